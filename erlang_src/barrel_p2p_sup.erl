@@ -78,6 +78,7 @@ init([]) ->
     ok = barrel_p2p_shard:create_table(),
     ok = barrel_p2p_rings:create_table(),
     ok = barrel_p2p_slots:create_table(),
+    ok = barrel_p2p_admission:create_table(),
     ok = barrel_p2p_candidates:create_table(),
     ok = barrel_p2p_grantor:create_table(),
     Children = [

@@ -30,7 +30,7 @@ groups() ->
             orderly_moves_lose_no_call_no_count_and_no_map_write,
             a_failing_singleton_moves_with_its_state,
             a_broken_version_takes_no_work_and_holds_up_the_last_drain,
-            a_partition_that_starts_nowhere_stops_moving_and_holds_up_no_drain,
+            a_partition_that_starts_nowhere_stops_moving_and_is_named_by_a_drain,
             a_state_outlives_a_successor_that_is_killed_in_its_init,
             the_children_of_a_paused_node_do_not_continue,
             the_children_of_the_larger_side_continue
@@ -101,7 +101,8 @@ a_broken_version_takes_no_work_and_holds_up_the_last_drain(Config) ->
     _ = [set_health(Config, Node, broken) || Node <- New],
     _ = [start_application(Config, Node) || Node <- New],
     Movable = [Target || Target <- targets(), Target =:= singleton orelse element(1, Target) =:= named],
-    _ = [await_equal(Config, Node, fun() -> lists:keymember(ring, 1, [Set || #{set := Set} <- barrel_p2p_slots:failing()]) end, true) || Node <- New],
+    _ = [await_equal(Config, Node, fun() -> lists:keymember(ring, 1, [Set || #{set := Set} <- barrel_p2p_failures:list()]) end, true) || Node <- New],
+    _ = [await_equal(Config, Node, fun() -> lists:member(named, unready_rings()) end, true) || Node <- New],
     Check = fun() -> ?assertEqual([Mark || _ <- Movable], run(Config, Old, fun() -> [call(Target, count) || Target <- Movable] end)) end,
     Check(),
     Drain = fun(Ms) -> {ok, Open} = barrel_p2p:drain(#{timeout => Ms}), maps:get(handovers, Open, []) end,
@@ -116,21 +117,24 @@ a_broken_version_takes_no_work_and_holds_up_the_last_drain(Config) ->
     _ = await_settled(Config, Nodes),
     assert_counts(Config, Old, Mark).
 
-a_partition_that_starts_nowhere_stops_moving_and_holds_up_no_drain(Config) ->
+a_partition_that_starts_nowhere_stops_moving_and_is_named_by_a_drain(Config) ->
     Nodes = ?config(nodes, Config),
     #{{named, 0} := Home} = await_settled(Config, Nodes),
     [Target] = [{named, Key} || {named, Key} <- targets(), erlang:phash2(Key, ?PARTITIONS) =:= 0],
     _ = [set_health(Config, Node, {broken, {named, 0}}) || Node <- Nodes],
     Count = run(Config, Home, fun() -> Last = call(Target, count), {'EXIT', _} = (catch call(Target, crash)), Last end),
-    Failures = fun() -> lists:sum([Failed || #{failures := Failed} <- barrel_p2p_slots:failing()]) end,
+    Failures = fun() -> lists:sum([Failed || #{set := {ring, _, _}, index := 0, failures := Failed} <- barrel_p2p_failures:list()]) end,
     _ = [await_equal(Config, Node, fun() -> Failures() > 0 andalso barrel_p2p_shard:place(named, element(2, Target)) end, Home) || Node <- Nodes],
-    Tenure = fun() -> map_get(tenure, barrel_p2p_slots:get({tenure, barrel_p2p_slots:slot({ring, named, ?PARTITIONS}, 0)})) end,
+    Tenure = fun() -> barrel_p2p_slot_life:tenure(barrel_p2p_slots:get({life, barrel_p2p_slots:slot({ring, named, ?PARTITIONS}, 0)})) end,
     AwaitFailures = fun(More) -> Before = run(Config, Home, Failures), await_equal(Config, Home, fun() -> Failures() >= Before + More end, true) end,
     AwaitFailures(2),
     #{phase := held, fence := Fence} = run(Config, Home, Tenure),
     AwaitFailures(4),
     ?assertMatch(#{phase := held, fence := Fence}, run(Config, Home, Tenure)),
-    ?assertEqual(error, run(Config, Home, fun() -> maps:find(handovers, element(2, barrel_p2p:drain(#{timeout => ?WAIT_MS}))) end)),
+    Drain = fun(Options) -> {ok, Open} = run(Config, Home, fun() -> barrel_p2p:drain(Options) end), Open end,
+    Discarded = maps:with([handovers, last_states], Drain(#{timeout => ?WAIT_MS, discard_state => true})),
+    ?assertEqual(#{last_states => [#{set => {ring, named, ?PARTITIONS}, index => 0}]}, Discarded),
+    ?assertMatch(#{handovers := [#{index := 0, step := failing}]}, Drain(#{timeout => 0})),
     ok = run(Config, Home, fun barrel_p2p:undrain/0),
     _ = [set_health(Config, Node, healthy) || Node <- Nodes],
     ?assertEqual(Count, run(Config, Home, fun() -> call(Target, count) end)).
@@ -154,7 +158,7 @@ a_state_outlives_a_successor_that_is_killed_in_its_init(Config) ->
     ok = ?CLUSTER:restart_node(Cluster, Killed),
     start_application(Config, Killed),
     _ = await_settled(Config, Nodes),
-    Copies = fun() -> [Slot || {Slot, _} <- barrel_p2p_slots:list(state)] ++ [Slot || {Slot, #{tenure := #{phase := given}}} <- barrel_p2p_slots:list(tenure)] end,
+    Copies = fun() -> [Slot || {Slot, _} <- barrel_p2p_slots:list(state)] ++ [Slot || {Slot, Life} <- barrel_p2p_slots:list(life), barrel_p2p_slot_life:state(Life) =:= given] end,
     _ = [await_equal(Config, Node, Copies, []) || Node <- Nodes].
 
 the_children_of_a_paused_node_do_not_continue(Config) ->
@@ -202,12 +206,22 @@ start_application(Config, Node) ->
 
 %% Stops the application on all other nodes, and sets the count of each child to the returned mark.
 gather(Config, Node) ->
-    Stop = fun() -> {ok, _} = barrel_p2p:drain(#{timeout => ?WAIT_MS}), gen_server:stop(?MODULE) end,
+    Stop = fun() ->
+        {ok, Open} = barrel_p2p:drain(#{timeout => ?WAIT_MS}),
+        ?assertEqual(#{calls => [], streams => []}, maps:remove(last_copies, Open)),
+        gen_server:stop(?MODULE)
+    end,
     _ = [ok = run(Config, Other, Stop) || Other <- ?config(nodes, Config) -- [Node]],
     _ = await_settled(Config, [Node]),
     Mark = make_ref(),
     _ = run(Config, Node, fun() -> [ok = call(Target, {set, Mark}) || Target <- targets()] end),
     Mark.
+
+unready_rings() ->
+    case barrel_p2p:ready() of
+        {error, [{failing, Rings}]} -> Rings;
+        _ -> []
+    end.
 
 assert_counts(Config, Node, Count) ->
     ?assertEqual([{Target, Count} || Target <- targets()], run(Config, Node, fun() -> [{Target, call(Target, count)} || Target <- targets()] end)).

@@ -606,14 +606,16 @@ unsubscribe_shard(Pid) -> barrel_p2p_shard:unsubscribe(Pid).
 %% @doc Keeps `State' for the next child of this singleton or partition, on any node. Call it in `terminate' of a child that
 %% traps exits, or of a process in that child's supervision tree.
 %%
-%% Errors: `too_large' if the state exceeds 4 MiB encoded, which is also logged, and `not_a_child' in any other process.
--spec hand_over(State :: term()) -> ok | {error, too_large | not_a_child}.
-hand_over(State) -> barrel_p2p_runner:hand_over(State).
+%% Errors: `already_handed_over' if another process of this child has handed over, which is also logged, and
+%% `not_a_child' in any other process.
+-spec hand_over(State :: term()) -> ok | {error, already_handed_over | not_a_child}.
+hand_over(State) -> barrel_p2p_kept_state:hand_over(State).
 
-%% @doc Returns the fence of this child, and the state that its predecessor handed over, if it did. Call it in `init'.
+%% @doc Returns the fence of this child, and the state that its predecessor handed over, if it did. Call it in `init'
+%% or `handle_continue'.
 %% In a process that is no such child, as in a unit test, the fence is 0.
 -spec take_over() -> #{fence := barrel_p2p_fences:fence(), state => term()}.
-take_over() -> barrel_p2p_runner:take_over().
+take_over() -> barrel_p2p_kept_state:take_over().
 
 %%%===================================================================
 %%% Reminders
@@ -719,9 +721,12 @@ drain() ->
 %% the number of unread `reminders', the `maps' that no remaining node has in full yet, and the `last_copies' of maps that
 %% no remaining node has open. The node stays a member until it stops or leaves.
 %%
+%% A state of a child that no other member can take is an unfinished handover. With `discard_state => true', or without
+%% other members, it is listed in `last_states' instead. `lost_states' lists those that were lost during the drain.
+%%
 %% Errors: `not_started' if the application is not running, `cancelled' if {@link undrain/0} was called meanwhile,
 %% `invalid_option' if `timeout' is neither `infinity' nor 0 to 4294967295. The node then does not begin to drain.
--spec drain(barrel_p2p_options:or_list(#{timeout => timeout()})) ->
+-spec drain(barrel_p2p_options:or_list(#{timeout => timeout(), discard_state => boolean()})) ->
     {ok, barrel_p2p_drain:open()} | {error, not_started | cancelled | {invalid_option, term()}}.
 drain(Options) ->
     barrel_p2p_drain:drain(barrel_p2p_options:to_map(Options)).

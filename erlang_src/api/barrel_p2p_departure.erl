@@ -11,12 +11,19 @@
 -export_type([work/0, copies/0]).
 
 %% A key is present only if it has something to report.
--type work() :: #{handovers => [barrel_p2p_pending:handover(), ...], reminders => Unread :: pos_integer()}.
+-type work() :: #{
+    handovers => [barrel_p2p_pending:handover(), ...],
+    last_states => [barrel_p2p_pending:child(), ...],
+    lost_states => [barrel_p2p_losses:loss(), ...],
+    reminders => Unread :: pos_integer()
+}.
 %% `maps': no node that stays has confirmed every entry. `last_copies': no such node has the map open.
 -type copies() :: #{maps => [barrel_p2p_map:name(), ...], last_copies => [barrel_p2p_map:name(), ...]}.
 
 %% How long a stop or a leave waits beyond the time that the children may need to stop.
 -define(EXTRA_MS, 10000).
+%% How often that time is granted again while states are being sent: ten minutes in all.
+-define(MAX_EXTENSIONS, 60).
 %% Replicas that are equal need a round trip to confirm it, so they get this time also after the deadline.
 -define(CONFIRM_MS, 250).
 %% A wait that has not ended this long after its deadline is held up by a process of the library.
@@ -29,7 +36,9 @@
 -spec prepare_stop() -> ok.
 prepare_stop() ->
     try barrel_p2p_coordination:count_leaving(1) of
-        ok -> hand_over()
+        ok ->
+            ok = hand_over(),
+            barrel_p2p_pending:report_last_states()
     catch
         %% the application stops because its supervisor has exited
         error:badarg -> ok
@@ -46,10 +55,11 @@ leave() ->
             erpc:receive_response(erpc:send_request(node(), fun() -> hand_over_and_leave(Sup) end))
     end.
 
-%% @doc Returns the unfinished handovers and the number of unread reminders.
+%% @doc For a drain: returns the unfinished handovers, the states that end or were lost, and the number of unread reminders.
 -spec open_work() -> work().
 open_work() ->
-    without_empty(#{handovers => barrel_p2p_pending:handovers(), reminders => barrel_p2p_reminder:unread()}).
+    Children = barrel_p2p_pending:drain_work(),
+    without_empty(Children#{reminders => barrel_p2p_reminder:unread()}).
 
 %% @doc Waits until, for each map, a node that neither drains nor leaves has every entry that this node has now. The wait
 %% also ends when `IsCancelled' returns `true'.
@@ -84,18 +94,26 @@ hand_over_and_leave(Sup) ->
 %% Neither a crash nor a hanging process of the library may keep the node from going, so another process waits.
 hand_over() ->
     Deadline = add_ms(add_ms(barrel_p2p_time:now_ms(), ?EXTRA_MS), barrel_p2p_ownership:stop_ms()),
-    {Pid, Monitor} = spawn_monitor(fun() -> log_unfinished(await_all(Deadline)) end),
-    receive
-        {'DOWN', Monitor, process, Pid, _Reason} -> ok
-    after to_timeout(barrel_p2p_time:time_left(add_ms(Deadline, ?OVERDUE_MS))) ->
-        true = erlang:demonitor(Monitor, [flush]),
-        true = exit(Pid, kill),
-        ok
+    hand_over(Deadline, ?MAX_EXTENSIONS).
+
+hand_over(Deadline, Extensions) ->
+    Request = erpc:send_request(node(), fun() -> await_all(Deadline) end),
+    try erpc:receive_response(Request, to_timeout(barrel_p2p_time:time_left(add_ms(Deadline, ?OVERDUE_MS)))) of
+        Open ->
+            case Open =/= #{} andalso Extensions > 0 andalso barrel_p2p_transfer:is_sending() of
+                true -> hand_over(barrel_p2p_time:deadline(?EXTRA_MS), Extensions - 1);
+                false -> log_unfinished(Open)
+            end
+    catch
+        _:_CrashOrTimeout -> ok
     end.
 
 %% Children write maps while they stop, and read reminders are removed from one, so the maps come last.
 await_all(Deadline) ->
-    Poll = fun(_Before) -> Open = open_work(), {Open =:= #{}, Open} end,
+    Poll = fun(_Before) ->
+        Open = without_empty(#{handovers => barrel_p2p_pending:stop_work(), reminders => barrel_p2p_reminder:unread()}),
+        {Open =:= #{}, Open}
+    end,
     Work = poll(Poll, #{}, Deadline, ?FIRST_PAUSE_MS),
     maps:merge(Work, maps:with([maps], copy_maps(Deadline, fun() -> false end))).
 

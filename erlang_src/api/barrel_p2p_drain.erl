@@ -25,6 +25,8 @@
     calls := [call()],
     streams := [barrel_p2p_streams:info()],
     handovers => [barrel_p2p_pending:handover(), ...],
+    last_states => [barrel_p2p_pending:child(), ...],
+    lost_states => [barrel_p2p_losses:loss(), ...],
     reminders => Unread :: pos_integer(),
     maps => [barrel_p2p_map:name(), ...],
     last_copies => [barrel_p2p_map:name(), ...]
@@ -42,18 +44,26 @@
 %% @doc Drains this node. Waits until it may be killed, for at most
 %% `timeout' milliseconds (default 10000), and returns what is still open. The node keeps draining until it
 %% stops or {@link cancel/0} is called.
--spec drain(#{timeout => timeout()}) -> {ok, open()} | {error, not_started | cancelled | {invalid_option, term()}}.
+-spec drain(#{timeout => timeout(), discard_state => boolean()}) ->
+    {ok, open()} | {error, not_started | cancelled | {invalid_option, term()}}.
 drain(Options) when is_map(Options) ->
-    case maps:get(timeout, Options, ?DEFAULT_MS) of
-        Ms when Ms =:= infinity; is_integer(Ms), Ms >= 0, Ms < 1 bsl 32 -> drain_until(barrel_p2p_time:deadline(Ms));
-        Invalid -> {error, {invalid_option, {timeout, Invalid}}}
+    case maps:get(discard_state, Options, false) of
+        false -> drain(maps:get(timeout, Options, ?DEFAULT_MS), keep_states);
+        true -> drain(maps:get(timeout, Options, ?DEFAULT_MS), discard_states);
+        Invalid -> {error, {invalid_option, {discard_state, Invalid}}}
     end.
 
-drain_until(Deadline) ->
+drain(Ms, States) when Ms =:= infinity; is_integer(Ms), Ms >= 0, Ms < 1 bsl 32 ->
+    drain_until(barrel_p2p_time:deadline(Ms), States);
+drain(Invalid, _States) ->
+    {error, {invalid_option, {timeout, Invalid}}}.
+
+drain_until(Deadline, States) ->
     case whereis(barrel_p2p_registry) of
         undefined ->
             {error, not_started};
         _ ->
+            ok = barrel_p2p_pending:begin_drain(States),
             ok = barrel_p2p_drain_flag:set(),
             ok = barrel_p2p_coordination:refresh(),
             ok = barrel_p2p_streams:publish_tags(),
@@ -81,7 +91,8 @@ cancel() ->
 %%%===================================================================
 
 wait(Deadline, Pause) ->
-    Work = barrel_p2p_departure:open_work(),
+    All = barrel_p2p_departure:open_work(),
+    Work = maps:without([last_states, lost_states], All),
     case {barrel_p2p_drain_flag:is_set(), barrel_p2p_time:time_left(Deadline)} of
         {false, _} ->
             {error, cancelled};
@@ -94,7 +105,7 @@ wait(Deadline, Pause) ->
             Open = Work#{calls => calls(), streams => barrel_p2p_streams:list()},
             case Open =:= #{calls => [], streams => []} orelse barrel_p2p_time:time_left(Deadline) of
                 Done when Done =:= true; Done =:= 0 ->
-                    copy_maps(Open, Deadline);
+                    copy_maps(maps:merge(All, Open), Deadline);
                 Left ->
                     receive
                     after min(Pause, Left) -> wait(Deadline, min(2 * Pause, ?MAX_PAUSE_MS))

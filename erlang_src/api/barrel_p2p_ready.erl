@@ -31,12 +31,15 @@
     | no_leases
     %% during a move to tokens: no channel has opened to these members, which have no token
     | {no_channel, [node()]}
+    %% the children of these rings start on another node, and not on this one
+    | {failing, Rings :: [term()]}
     | draining.
 
 %% @doc Returns `ok' if this node is ready, or all reasons why it is not.
 -spec ready() -> ok | {error, [reason(), ...]}.
 ready() ->
-    case first_readiness(boot(init:get_status()) ++ endpoint() ++ barrel_p2p_join_status:reasons()) ++ token() ++ cookie() ++ drain() of
+    Starting = first_readiness(boot(init:get_status()) ++ endpoint() ++ barrel_p2p_join_status:reasons()),
+    case Starting ++ token() ++ cookie() ++ children() ++ drain() of
         [] -> ok;
         Reasons -> {error, Reasons}
     end.
@@ -61,6 +64,8 @@ format_reason(no_leases) -> <<"the node cannot grant leases yet">>;
 format_reason({no_channel, Nodes}) ->
     Text = names("no channel has opened to the members without a token: ", Nodes),
     <<Text/binary, "; if that lasts, make the authority with --cookie-file, from their cookie">>;
+format_reason({failing, Rings}) ->
+    names("the node cannot start the children of the rings ", [barrel_p2p_text:term(Ring, 160) || Ring <- Rings]);
 format_reason(draining) -> <<"the node is draining">>.
 
 names(Text, Names) ->
@@ -117,6 +122,13 @@ cookie() ->
         [{no_channel, Nodes} || not barrel_p2p_coordination:was_ready(cookie), [_ | _] = Nodes <- [barrel_p2p_token:members_without_token()]]
     catch
         error:badarg -> []
+    end.
+
+%% A deploy must not replace the nodes on which they do start.
+children() ->
+    case barrel_p2p_failures:broken_rings() of
+        [] -> [];
+        Rings -> [{failing, Rings}]
     end.
 
 drain() ->

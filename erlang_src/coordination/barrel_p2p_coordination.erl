@@ -20,14 +20,14 @@
 %% A `draining' node acts only if no other node can. A node that is `joining' or has `left' does not act.
 -type status() :: joining | active | draining | left.
 -type counter() :: elections | expired_leases | forced_elections | acquired_partitions | forced_partitions | fired_reminders
-    | retried_reminders | reminder_crashes | failed_children.
+    | retried_reminders | reminder_crashes | failed_children | lost_states.
 -type wait() :: barrel_p2p_join_wait:reason() | {syncing, [barrel_p2p_map:name(), ...]}.
 
 %% {counter(), Count}, {leaving, Callers}, and {Flag, boolean()}. All rows exist from the start, so the size is constant.
 -define(TABLE, ?MODULE).
 -define(REMINDERS, barrel_p2p_reminders).
 -define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders, retried_reminders,
-    reminder_crashes, failed_children]).
+    reminder_crashes, failed_children, lost_states]).
 -define(FLAGS, [can_work, has_data, shut_out, {ready, data}, {ready, leases}, {ready, cookie}]).
 
 %% @doc Returns the status of this node. Raises `badarg' if the application is not running.
@@ -67,8 +67,12 @@ waits_for() ->
 %% @doc Adds one to a counter.
 -spec count(counter()) -> ok.
 count(Counter) ->
-    _ = ets:update_counter(?TABLE, Counter, 1),
-    ok.
+    try ets:update_counter(?TABLE, Counter, 1) of
+        _ -> ok
+    catch
+        %% a child can outlive the application
+        error:badarg -> ok
+    end.
 
 %% @doc Returns the counts since the application started, or zeros if it is not running.
 -spec counts() -> #{counter() => non_neg_integer()}.

@@ -12,11 +12,11 @@
 
 %% API
 -export([participants/0, grantors/0, departing/0]).
--export([lacks_tenures/1, follows_holders/1, all_follow_holders/0]).
+-export([lacks_tenures/1, follows_holders/1]).
 %% Internal
 -export([create_table/0, own_facts/0, update/1]).
 
-%% {participants | grantors | departing, [node()]}, {all_follow_holders, boolean()}, and
+%% {participants | grantors | departing, [node()]}, and
 %% {{version, node()}, version()} for each other participant
 -define(TABLE, ?MODULE).
 %% Not an atom, because an older node that has reached `max_remote_atoms' would refuse the entry.
@@ -57,11 +57,6 @@ follows_holders(Node) when Node =:= node() ->
 follows_holders(Node) ->
     read({version, Node}, unknown) =:= follows_holders.
 
-%% @doc Whether {@link follows_holders/1} is true for all participants.
--spec all_follow_holders() -> boolean().
-all_follow_holders() ->
-    read(all_follow_holders, true).
-
 read(Key, Default) ->
     try ets:lookup(?TABLE, Key) of
         [{_, Value}] -> Value;
@@ -92,12 +87,10 @@ update(Entries) ->
     Participants = [node() | [Node || {Node, _} <- Entries]],
     Gone = participants() -- Participants,
     Versions = [{{version, Node}, version(Entry)} || {Node, Entry} <- Entries],
-    AllFollow = lists:all(fun({_, Version}) -> Version =:= follows_holders end, Versions),
     true = ets:insert(?TABLE, [
         {participants, Participants},
         {grantors, lists:filter(fun barrel_p2p_remembered:is_voter/1, Participants)},
-        {departing, [Node || {Node, Entry} <- Entries, is_departing(Entry)]},
-        {all_follow_holders, AllFollow}
+        {departing, [Node || {Node, Entry} <- Entries, is_departing(Entry)]}
         | Versions
     ]),
     lists:foreach(fun(Node) -> ets:delete(?TABLE, {version, Node}) end, Gone).

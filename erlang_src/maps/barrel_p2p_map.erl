@@ -27,7 +27,7 @@
     unsubscribe/1, unsubscribe/2
 ]).
 %% Internal
--export([request_remove/4, fold/3]).
+-export([request_remove/4, fold/3, set_write_guard/1]).
 -export([with_defaults/1, forward_event/1, gossip_started/1, begin_first_syncs/0, is_valid/2]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
@@ -60,12 +60,15 @@
     %% too many writes are in flight, or the disk cannot keep up
     | busy
     | not_listening
+    %% the caller belongs to a child of a singleton or a ring that has been replaced on another node
+    | superseded
     %% the write is visible on all nodes but not durable; it is retried, and may be lost if this node dies first
     | {disk, Text :: binary()}.
 -type event() :: {barrel_p2p_map, name(), {put, key(), value()} | {remove, key()}}.
 
 %% The gossip node's limit for the encoded key and value together.
 -define(MAX_BYTES, 62464).
+-define(WRITE_GUARD, {?MODULE, write_guard}).
 
 %%%===================================================================
 %%% API
@@ -109,7 +112,7 @@ put(Name, Key, Value) ->
 %% Refuses a very large term without encoding it. The gossip node checks the exact limit.
 put_if_small(Name, Key, Value) ->
     case barrel_p2p_canonical:check(Key, Value, ?MAX_BYTES) of
-        ok -> call(Name, {put, barrel_p2p_canonical:encode(Key), barrel_p2p_term:encode(Value)});
+        ok -> write(Name, {put, barrel_p2p_canonical:encode(Key), barrel_p2p_term:encode(Value)});
         {error, _} = Error -> Error
     end.
 
@@ -119,7 +122,7 @@ remove(Name, Key) ->
     %% A removal is a write, but a deep key from an older node must stay removable.
     case barrel_p2p_canonical:is_too_deep(Key) andalso get(Name, Key) =:= not_found of
         true -> {error, too_deep};
-        false -> call(Name, {remove, barrel_p2p_canonical:encode(Key)})
+        false -> write(Name, {remove, barrel_p2p_canonical:encode(Key)})
     end.
 
 %% @doc Reads a value. Returns `not_found' also if the map is not open. While the file of a map with
@@ -205,6 +208,12 @@ request_remove(Name, Key, Label, Requests) ->
         error -> Requests
     end.
 
+%% @private Sets the function that each writer runs first. With `until' it runs again if the process of
+%% the map reads the write after that time of the wall clock.
+-spec set_write_guard(fun(() -> ok | {until, Ms :: integer()} | {error, error()})) -> ok.
+set_write_guard(Guard) ->
+    persistent_term:put(?WRITE_GUARD, Guard).
+
 %% @private Folds over the entries, without a copy of the whole map.
 -spec fold(name(), fun((key(), value(), Acc) -> Acc), Acc) -> Acc.
 fold(Name, Fun, Initial) ->
@@ -274,6 +283,20 @@ read(Name, Read) ->
             end;
         error ->
             []
+    end.
+
+write(Name, Write) ->
+    Guard = persistent_term:get(?WRITE_GUARD, fun() -> ok end),
+    case Guard() of
+        ok ->
+            call(Name, Write);
+        {until, Time} ->
+            case call(Name, {until, Time, Write}) of
+                expired -> write(Name, Write);
+                Result -> Result
+            end;
+        {error, _} = Error ->
+            Error
     end.
 
 %% If the map is deleted during the call, the result is `no_such_map'.

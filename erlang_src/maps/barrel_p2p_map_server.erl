@@ -174,6 +174,11 @@ handle_call({subscribe, Pid}, _From, #state{map = #map{name = Name}, subscribers
     {reply, ok, State#state{subscribers = Added}};
 handle_call({unsubscribe, Pid}, _From, State) ->
     {reply, ok, unsubscribe(Pid, State)};
+handle_call({until, Time, Write}, From, State) ->
+    case os:system_time(millisecond) =< Time of
+        true -> handle_call(Write, From, State);
+        false -> {reply, expired, State}
+    end;
 handle_call(Write, From, State) when element(1, Write) =:= put; element(1, Write) =:= remove ->
     {noreply, write(Write, From, State)};
 handle_call(_Request, _From, State) ->

@@ -82,6 +82,8 @@ catalogue() ->
         {barrel_p2p_children, gauge, [], "singletons and partitions whose child this node runs or starts"},
         {barrel_p2p_children_failing, gauge, [], "children that have failed three times in a row on this node"},
         {barrel_p2p_child_failures_total, counter, [], "failed starts and exits of children on this node"},
+        {barrel_p2p_states_lost_total, counter, [], "states of children that this node knows to be lost"},
+        {barrel_p2p_moves_stuck, gauge, [], "children that should leave this node and cannot"},
         {barrel_p2p_reminders, gauge, [state], "pending reminders: stored are those of the cluster, owned those that this node has to fire"},
         {barrel_p2p_reminder_subscribers, gauge, [], "subscribers to reminders on this node"},
         {barrel_p2p_reminder_overdue_seconds, gauge, [], "how long the earliest owned reminder has been due, or 0"},
@@ -284,7 +286,9 @@ partitions() ->
         barrel_p2p_partitions_forced_total => [{[], Forced}],
         barrel_p2p_rings => [{[], length(barrel_p2p_rings:list())}],
         barrel_p2p_children => [{[], length(barrel_p2p_slots:held())}],
-        barrel_p2p_children_failing => [{[], length(barrel_p2p_slots:failing())}],
+        barrel_p2p_children_failing => [{[], length(barrel_p2p_failures:list())}],
+        barrel_p2p_states_lost_total => [{[], map_get(lost_states, barrel_p2p_coordination:counts())}],
+        barrel_p2p_moves_stuck => [{[], length(barrel_p2p_pending:stuck_moves())}],
         barrel_p2p_child_failures_total => [{[], Failures}]
     }.
 

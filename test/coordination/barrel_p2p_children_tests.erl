@@ -15,7 +15,6 @@ children_test_() ->
         fun a_child_that_cannot_start_harms_no_other_and_is_reported/0,
         fun a_crash_keeps_the_state_and_a_kill_does_not/0,
         fun a_state_is_kept_until_an_init_has_succeeded/0,
-        fun a_state_that_is_too_large_is_refused/0,
         fun children_start_and_stop_in_parallel/0,
         fun an_admitted_call_finishes_and_a_later_one_waits_for_the_successor/0,
         fun a_call_waits_for_a_ring_and_fails_like_that_of_a_gen_server/0,
@@ -50,7 +49,7 @@ a_child_that_cannot_start_harms_no_other_and_is_reported() ->
     Ring = start_ring(fun(init, 0) -> is_on(IsBroken) andalso {stop, {shutdown, bad_data}}; (_, _) -> ok end, #{backoff => {1, 20}}),
     Healthy = barrel_p2p_shard_children:which_children(Ring),
     ?assertMatch([{1, _}, {2, _}, {3, _}], Healthy),
-    await(fun() -> [Failure || #{failures := Count} = Failure <- barrel_p2p_slots:failing(), Count > 5] =/= [] end),
+    await(fun() -> [Failure || #{failures := Count} = Failure <- barrel_p2p_failures:list(), Count > 5] =/= [] end),
     ?assertEqual([children_failing], findings()),
     ?assertMatch({ok, [#{child := <<"partition 0 of ring r">>, reason := <<"{shutdown,bad_data}">>}]}, barrel_p2p_admin_commands:run("failing", [], 1)),
     ?assertMatch({ok, [#{failing := 0}, #{name := <<"r">>, partitions := 4, nodes := 1, held := 4, failing := 1}]}, barrel_p2p_admin_commands:run("rings", [], 1)),
@@ -70,19 +69,10 @@ a_state_is_kept_until_an_init_has_succeeded() ->
     {1, Fence} = {call(0, add), call(0, fence)},
     ok = gen_server:stop(First),
     Failing = start_ring(fun(_, _) -> {stop, shutdown} end, #{backoff => {1, 1}}),
-    await(fun() -> length(barrel_p2p_slots:failing()) =:= 4 end),
+    await(fun() -> length(barrel_p2p_failures:list()) =:= 4 end),
     ok = gen_server:stop(Failing),
     _ = start_ring(fun ignore/2, #{}),
     ?assertEqual({2, true}, {call(0, add), call(0, fence) > Fence}).
-
-a_state_that_is_too_large_is_refused() ->
-    Ring = start_ring(fun ignore/2, #{}),
-    [Fits, TooLarge] = [<<0:Size/unit:8>> || Size <- [4 bsl 20 - 6, 4 bsl 20 - 5]],
-    _ = [ok = call(Partition, {set, State}) || {Partition, State} <- [{0, Fits}, {1, TooLarge}]],
-    ?assertEqual({error, too_large}, call(1, {run, fun() -> barrel_p2p:hand_over(TooLarge) end})),
-    ok = gen_server:stop(Ring),
-    _ = start_ring(fun ignore/2, #{}),
-    ?assert({Fits, 0} =:= {call(0, count), call(1, count)}).
 
 %% No child finishes a step before all have begun it.
 children_start_and_stop_in_parallel() ->
@@ -119,18 +109,23 @@ a_call_waits_for_a_ring_and_fails_like_that_of_a_gen_server() ->
 %% The process of the call does not run between its request for admission and the answer, as on a busy node.
 a_call_that_is_admitted_after_its_timeout_does_not_run() ->
     _ = start_ring(fun ignore/2, #{}),
-    {parent, Runner} = process_info(call(0, pid), parent),
+    Child = call(0, pid),
+    {parent, Runner} = process_info(Child, parent),
     ok = sys:suspend(Runner),
+    {ok, Gate} = barrel_p2p_admission:find({ring, r, 4}, 0),
+    ok = barrel_p2p_admission:shut(Gate),
+    kill(Child),
     {Caller, Monitor} = spawn_monitor(barrel_p2p_shard_children, call, [r, key(0), add, 1000]),
-    FindCalls = fun() -> [Pid || {'$gen_call', {Pid, _}, admit} <- element(2, process_info(Runner, messages))] end,
+    FindCalls = fun() -> [Pid || {'$gen_call', {Pid, _}, await_gate} <- element(2, process_info(Runner, messages))] end,
     await(fun() -> FindCalls() =/= [] end),
     [Call] = FindCalls(),
     true = erlang:suspend_process(Call),
     ok = sys:resume(Runner),
-    sync(Runner),
-    ?assertMatch({timeout, _}, receive {'DOWN', Monitor, process, Caller, Reason} -> Reason end),
+    ?assertEqual(0, call(0, count)),
+    Deadline = barrel_p2p_time:deadline(1000),
+    await(fun() -> barrel_p2p_time:time_left(Deadline) =:= 0 end),
     true = erlang:resume_process(Call),
-    await(fun() -> not is_process_alive(Call) end),
+    ?assertMatch({timeout, _}, receive {'DOWN', Monitor, process, Caller, Reason} -> Reason end),
     ?assertEqual(1, call(0, add)).
 
 a_child_that_hangs_in_its_start_is_killed() ->
@@ -150,7 +145,7 @@ a_child_that_hangs_in_its_stop_is_killed_and_logged() ->
     try
         ok = gen_server:stop(Singleton),
         ?assertNot(is_process_alive(Child)),
-        ?assertNotEqual(nomatch, string:find(next(warning), "did not stop in time"))
+        ?assertNotEqual(nomatch, string:find(next(error), "did not stop in time"))
     after
         logger:remove_primary_filter(?MODULE)
     end.
@@ -268,12 +263,12 @@ a_copy_is_removed_when_a_successor_has_started() ->
             {_Count, Fence} = give_away({shutdown, taken}),
             Successor = barrel_p2p_tenure:new(Fence + 1),
             publish_tenure(Successor),
-            ?assertMatch([#{index := 0, step := starting, to := b@h}], barrel_p2p_pending:handovers()),
+            ?assertMatch([#{index := 0, step := starting, to := b@h}], barrel_p2p_pending:stop_work()),
             ?assertMatch({[], _}, barrel_p2p_transfer:give([{slot(), Fence}], self())),
             ok = gen_server:call(barrel_p2p_ownership, {release, slot(), Fence, b@h}),
             ?assertEqual(given, phase()),
             Report(Successor#{started := Fence + 1}),
-            ?assertEqual({[], undefined}, {barrel_p2p_pending:handovers(), barrel_p2p_slots:get({state, slot()})}),
+            ?assertEqual({[], undefined}, {barrel_p2p_pending:stop_work(), barrel_p2p_slots:get({state, slot()})}),
             remove_tenure()
         end
      || Report <- [fun publish_tenure/1, fun(#{fence := Later}) -> ok = gen_server:call(barrel_p2p_ownership, {release, slot(), Later, b@h}) end]
@@ -338,7 +333,7 @@ malformed_entries_and_options_are_refused() ->
     ?assertEqual({Servers, 1}, {lists:map(fun whereis/1, [barrel_p2p_rings, barrel_p2p_ownership]), call(0, add)}),
     Valid = #{ring => r, start => {m, f, []}},
     ?assertEqual({error, {already_started, Ring}}, barrel_p2p_shard_children:start_link(Valid)),
-    Invalid = [{partitions, 0}, {partitions, 8193}, {ring, <<0:1024/unit:8>>}, {backoff, {0, 1}}, {backoff, {2, 1}}, {on_failure, ignore}],
+    Invalid = [{partitions, 0}, {partitions, 8193}, {ring, <<0:1024/unit:8>>}, {backoff, {0, 1}}, {backoff, {2, 1}}, {on_failure, ignore}, {start_timeout, 0}],
     _ = [?assertEqual({error, {invalid_option, {Key, Value}}}, barrel_p2p_shard_children:start_link(Valid#{Key => Value})) || {Key, Value} <- Invalid],
     ?assertEqual({error, {invalid_option, {partitions, 4}}}, barrel_p2p_shard_children:start_link(#{partitions => 4, start => {m, f, []}})).
 
@@ -373,7 +368,7 @@ slot() ->
     barrel_p2p_slots:slot({ring, r, 4}, 0).
 
 phase() ->
-    map_get(phase, map_get(tenure, barrel_p2p_slots:get({tenure, slot()}))).
+    map_get(phase, barrel_p2p_slot_life:tenure(barrel_p2p_slots:get({life, slot()}))).
 
 %% Parks partition 0 with a state, and gives it to a taker that exits with this reason.
 give_away(Exit) ->

@@ -425,7 +425,7 @@ a_singleton_stops_its_child_before_it_hands_over() ->
     Child = started(),
     await(fun() -> barrel_p2p_singleton:whereis(name) =:= Child end),
     publish(#{priority => 1}),
-    receive {stopping, Child} -> await(fun() -> own_status() =:= stopping end) end,
+    receive {stopping, Child} -> ?assertEqual(leading, own_status()) end,
     Child ! finish,
     await(fun() -> own_status() =:= waiting end),
     ?assertEqual(undefined, barrel_p2p_singleton:whereis(name)),
@@ -436,28 +436,28 @@ a_singleton_stops_its_child_before_it_hands_over() ->
     ?assertNot(is_process_alive(Second)).
 
 a_resigned_singleton_is_a_candidate_until_its_child_has_stopped() ->
-    assert_lease_is_held_until_the_child_has_stopped(fun(_Singleton) -> ok = barrel_p2p:resign(name) end),
+    assert_lease_is_held_until_the_child_has_stopped(leading, fun(_Singleton) -> ok = barrel_p2p:resign(name) end),
     ?assertEqual({shutdown, {candidacy_ended, normal}}, receive {'EXIT', _Singleton, Reason} -> Reason end).
 
 a_singleton_may_resign_while_its_child_stops() ->
-    assert_lease_is_held_until_the_child_has_stopped(fun(_Singleton) ->
+    assert_lease_is_held_until_the_child_has_stopped(leading, fun(_Singleton) ->
         publish(#{priority => 1}),
-        await(fun() -> own_status() =:= stopping end),
+        receive {stopping, _} = Stopping -> self() ! Stopping end,
         ok = barrel_p2p:resign(name),
         report([test_groups:entry_down(?SPACE, b@h, 1)])
     end).
 
 a_killed_singleton_is_a_candidate_until_its_child_has_stopped() ->
-    assert_lease_is_held_until_the_child_has_stopped(fun(Singleton) -> exit(Singleton, kill) end).
+    assert_lease_is_held_until_the_child_has_stopped(stopping, fun(Singleton) -> exit(Singleton, kill) end).
 
-assert_lease_is_held_until_the_child_has_stopped(End) ->
+assert_lease_is_held_until_the_child_has_stopped(Status, End) ->
     process_flag(trap_exit, true),
     end_silent_start(),
     Singleton = start_singleton(self(), [{quorum, 1}, {on_failure, exit}]),
     Child = started(),
     {{ok, Key}, Candidacy} = {barrel_p2p_candidates:key(name), candidacy()},
     End(Singleton),
-    receive {stopping, Child} -> await(fun() -> own_status() =:= stopping end) end,
+    receive {stopping, Child} -> await(fun() -> own_status() =:= Status end) end,
     _ = sys:get_state(Candidacy),
     ?assertEqual([], request_as_other(Key)),
     Child ! finish,

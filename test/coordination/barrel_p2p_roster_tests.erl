@@ -23,9 +23,7 @@ without_the_application_the_roster_is_empty_test() ->
 
 the_entry_of_a_node_shows_its_version() ->
     publish(current@h, (barrel_p2p_roster:own_facts())#{since => 1}),
-    ?assert(barrel_p2p_roster:all_follow_holders()),
     publish(second@h, #{since => 1}),
-    ?assertNot(barrel_p2p_roster:all_follow_holders()),
     publish(first@h, #{}),
     publish(malformed@h, #{since => 1, <<"follows_holders">> => 1}),
     ?assertEqual({false, true}, abilities(node())),
@@ -39,8 +37,7 @@ a_node_that_is_gone_has_no_version() ->
     publish(first@h, #{}),
     test_groups:report([test_groups:entry_down(?SPACE, first@h, 0)]),
     test_groups:await(fun() -> abilities(first@h) =:= {false, false} end),
-    ?assertEqual([node()], barrel_p2p_roster:participants()),
-    ?assert(barrel_p2p_roster:all_follow_holders()).
+    ?assertEqual([node()], barrel_p2p_roster:participants()).
 
 nodes_that_drain_or_leave_are_departing() ->
     publish(a@h, #{draining => false}),

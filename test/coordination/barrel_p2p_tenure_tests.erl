@@ -25,15 +25,46 @@ of_two_tenures_exactly_the_greater_side_or_the_higher_fence_continues_test() ->
      || PhaseA <- [held, parked], PhaseB <- [held, parked], SideA <- [1, 2, 3], SideB <- [1, 2, 3], FenceA <- [5, 7], FenceB <- [5, 6]
     ].
 
+of_three_rivals_exactly_the_greatest_rank_continues_test() ->
+    Kinds = [{Use, Side, Met} || Use <- lists:enumerate([unused, inherited, used]), Side <- [1, 2], Met <- [false, true]],
+    _ = [
+        begin
+            Nodes = [{A, 5, a}, {B, 6, b}, {C, 7, c}],
+            {_, _, Winner} = lists:max([{Kind, tiebreak(Kind, Fence), Node} || {Kind, Fence, Node} <- Nodes]),
+            Tenures = maps:from_list([{Node, (barrel_p2p_tenure:new(Fence))#{use := Use}} || {{{_, Use}, _, _}, Fence, Node} <- Nodes]),
+            Meet = fun({{_, Side, Met}, _, Node}, All) ->
+                {Own, Others} = maps:take(Node, All),
+                All#{Node := barrel_p2p_tenure:meet(Node, Own, Others, fun(_) -> {Side, Met} end)}
+            end,
+            ?assertEqual([Winner], barrel_p2p_tenure:nodes_in([held], lists:foldl(Meet, Tenures, Nodes ++ Nodes)))
+        end
+     || A <- Kinds, B <- Kinds, C <- Kinds
+    ].
+
+%% Of nodes that have always been alone, the oldest wins.
+tiebreak({_, _, true}, Fence) -> Fence;
+tiebreak({_, _, false}, Fence) -> -Fence.
+
+use_does_not_count_beside_a_rival_without_a_rank_test() ->
+    Used = (barrel_p2p_tenure:new(5))#{use := used},
+    ?assertEqual({lost, held}, meet({Used, 1}, {tenure(held, 6, 6), 2})),
+    ?assertEqual({held, lost}, meet({Used, 1}, {barrel_p2p_tenure:new(6), 2})).
+
+an_empty_child_that_has_moved_still_loses_to_a_used_one_test() ->
+    Move = fun(Use, Fence) ->
+        barrel_p2p_tenure:succeed(Fence + 2, (barrel_p2p_tenure:new(Fence))#{phase := parked, use := Use, stateful := true})
+    end,
+    ?assertEqual({held, lost}, meet({Move(used, 5), 1}, {Move(unused, 6), 2})).
+
 a_side_of_one_with_a_lower_fence_needs_no_answer_test() ->
-    Meet = fun(Side, Fence) -> map_get(phase, barrel_p2p_tenure:meet(a, tenure(held, 1, Fence), #{b => tenure(held, 2, 6)}, fun(_) -> Side end)) end,
+    Meet = fun(Side, Fence) -> map_get(phase, barrel_p2p_tenure:meet(a, tenure(held, 1, Fence), #{b => tenure(held, 2, 6)}, fun(_) -> {Side, true} end)) end,
     ?assertEqual([lost, held, held], [Meet(1, 5), Meet(2, 5), Meet(1, 7)]).
 
 a_stated_side_does_not_change_and_ends_with_its_rival_test() ->
     Others = #{b => tenure(held, 2, 6)},
-    Met = barrel_p2p_tenure:meet(a, tenure(held, 1, 5), Others, fun(2) -> 3 end),
-    ?assertEqual(Met, barrel_p2p_tenure:meet(a, Met, Others, fun(_) -> 1 end)),
-    ?assertEqual(tenure(held, 1, 5), barrel_p2p_tenure:meet(a, Met, #{}, fun(_) -> 1 end)).
+    Met = barrel_p2p_tenure:meet(a, tenure(held, 1, 5), Others, fun(2) -> {3, true} end),
+    ?assertEqual(Met, barrel_p2p_tenure:meet(a, Met, Others, fun(_) -> {1, true} end)),
+    ?assertEqual(tenure(held, 1, 5), barrel_p2p_tenure:meet(a, Met, #{}, fun(_) -> {1, true} end)).
 
 a_parked_tenure_yields_to_its_successor_whatever_the_sides_test() ->
     Successor = barrel_p2p_tenure:succeed(6, tenure(parked, 1, 5)),
@@ -68,7 +99,7 @@ a_declined_partition_goes_to_an_active_node_then_to_a_draining_one_then_home_tes
     _ = [?assertEqual([a], barrel_p2p_rendezvous:divert(1, [a], #{a => #{size => 1, status => active, since => 0, declined => Malformed}})) || Malformed <- [<<>>, 1]].
 
 a_tenure_needs_all_known_keys_test() ->
-    Valid = tenure(held, 1, 1),
+    Valid = maps:with([phase, fence, started, origin, sides], tenure(held, 1, 1)),
     ?assert(barrel_p2p_tenure:is_tenure(Valid#{later => key})),
     Invalid = [[] | [maps:remove(Key, Valid) || Key <- maps:keys(Valid)]] ++ [Valid#{Key := -1} || Key <- maps:keys(Valid)],
     ?assertEqual([], lists:filter(fun barrel_p2p_tenure:is_tenure/1, Invalid)).
@@ -98,13 +129,14 @@ the_oldest_member_sets_the_size_and_draining_nodes_come_last_test() ->
     Settle = fun(Status) -> barrel_p2p_rendezvous:settle(#{a => Member(8, active, 3), b => Member(4, Status, 1), c => Member(4, draining, 2)}) end,
     ?assertEqual([{4, Nodes, [{a, 8}]} || Nodes <- [[b], [b, c], [c]]], lists:map(Settle, [active, draining, stopping])).
 
+%% As that of a singleton with a quorum, which competes by its side.
 tenure(Phase, Origin, Fence) ->
-    (barrel_p2p_tenure:new(Origin))#{phase := Phase, fence := Fence}.
+    (barrel_p2p_tenure:new(Origin))#{phase := Phase, fence := Fence, ranked := false}.
 
 %% Returns the phases after the nodes a and b have exchanged their tenures twice.
 meet({A, SideA}, {B, SideB}) ->
     Exchange = fun({OfA, OfB}) ->
-        {barrel_p2p_tenure:meet(a, OfA, #{b => OfB}, fun(_) -> SideA end), barrel_p2p_tenure:meet(b, OfB, #{a => OfA}, fun(_) -> SideB end)}
+        {barrel_p2p_tenure:meet(a, OfA, #{b => OfB}, fun(_) -> {SideA, true} end), barrel_p2p_tenure:meet(b, OfB, #{a => OfA}, fun(_) -> {SideB, true} end)}
     end,
     {#{phase := PhaseA}, #{phase := PhaseB}} = Exchange(Exchange({A, B})),
     {PhaseA, PhaseB}.

@@ -28,8 +28,11 @@
     supervisor => pid(),
     %% if there are other members, the candidate waits this long for candidacies that began at the same moment
     delay_ms => non_neg_integer(),
-    %% a singleton, which takes office only if this node can work
-    tenured => true
+    %% A singleton, which takes office only if this node can work. In a voluntary move it gets the event
+    %% `{move, leave | resign}', and leads until it calls confirm_stopped/1. `stay' calls the move off.
+    tenured => true,
+    %% with `tenured': runs before the call of resign/1 returns
+    on_resign => fun(() -> ok)
 }.
 
 %% Times are monotonic milliseconds.
@@ -40,6 +43,8 @@
     entered = false :: boolean(),
     %% the candidacy ends when the work of the candidate has stopped
     ending = false :: boolean(),
+    %% a singleton that leads only until its child has moved
+    moving = false :: boolean(),
     not_before :: integer(),
     %% the timer that ends `rest/2'
     resting :: reference() | undefined,
@@ -81,7 +86,7 @@ enter(Candidacy) ->
 
 %% @doc Ends the candidacy, and waits for the exit of the process.
 %%
-%% A leader with `stop_ms' is revoked first. The call does not wait for its work to stop, because the caller may be that work.
+%% A leading singleton moves its child first. The call does not wait for that, because the caller may be the child.
 -spec resign(pid()) -> ok.
 resign(Candidacy) ->
     try gen_server:call(Candidacy, resign, infinity) of
@@ -144,8 +149,11 @@ handle_call(enter, _From, #state{args = #{key := Key}, own = Own} = State) ->
         {error, _} = Error ->
             {stop, normal, Error, State}
     end;
-handle_call(resign, _From, #state{args = #{stop_ms := _}, own = #{status := leading}} = State) ->
-    {reply, stopping, step_down(State#state{ending = true})};
+handle_call(resign, _From, #state{ending = true} = State) ->
+    {reply, stopping, State};
+handle_call(resign, _From, #state{args = #{on_resign := OnResign}, own = #{status := leading}} = State) ->
+    ok = OnResign(),
+    {reply, stopping, begin_move(resign, State#state{ending = true})};
 handle_call(resign, _From, #state{own = #{status := stopping}} = State) ->
     {reply, stopping, State#state{ending = true}};
 handle_call(resign, _From, State) ->
@@ -165,10 +173,14 @@ add(Key, Own) ->
     end.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
+handle_cast(stopped, #state{moving = true, own = #{status := leading}} = State) ->
+    ok = log_revoked(State),
+    handle_cast(stopped, show(#{status => stopping}, State));
 handle_cast(stopped, #state{ending = true} = State) ->
     {stop, normal, State};
 handle_cast(stopped, #state{own = #{status := stopping}} = State) ->
-    {noreply, evaluate(release_lease(update(#{status => waiting}, State)))};
+    Waiting = end_move(#{status => waiting}, State),
+    {noreply, evaluate(release_lease(Waiting))};
 handle_cast({rest, Ms}, State) ->
     {noreply, evaluate(State#state{resting = erlang:start_timer(Ms, self(), rested)})};
 handle_cast(_Message, State) ->
@@ -240,7 +252,20 @@ decide(#state{args = #{key := Key} = Args, own = #{status := Status} = Own, rest
     case node_status(Args) of
         Outside when Outside =:= left orelse Resting =/= undefined, Status =:= leading -> step_down;
         Outside when Outside =:= left orelse Outside =:= joining orelse Resting =/= undefined, Status =/= leading -> follow;
-        _ -> barrel_p2p_election:decide(Own, barrel_p2p_candidates:others(Key))
+        _ -> decide_among(Own, barrel_p2p_candidates:others(Key))
+    end.
+
+%% A singleton may postpone its move, unless a leader without a tenure already runs a second child.
+decide_among(#{quorum := Quorum} = Own, Others) ->
+    HasRival = Quorum =:= none andalso barrel_p2p_election:leader(Others) =/= error,
+    case barrel_p2p_election:decide(Own, Others) of
+        step_down when is_map_key(tenured, Own) ->
+            case HasRival andalso not lists:all(fun(Other) -> is_map_key(tenured, Other) end, Others) of
+                true -> step_down;
+                false -> move
+            end;
+        Decision ->
+            Decision
     end.
 
 apply_decision(follow, #state{own = #{status := stopping}} = State) ->
@@ -249,10 +274,17 @@ apply_decision(_Decision, #state{own = #{yielded := true}} = State) ->
     request_lease(release_lease(State#state{awaiting = undefined}));
 apply_decision(follow, State) ->
     release_lease(State#state{awaiting = undefined, standing = undefined});
-apply_decision(stay, #state{lease = undefined} = State) ->
-    State;
+apply_decision(move, #state{moving = false} = State) ->
+    renew_lease(begin_move(leave, State));
+apply_decision(move, State) ->
+    renew_lease(State);
+apply_decision(Decision, #state{moving = true, ending = true} = State) when Decision =/= step_down ->
+    renew_lease(State);
+apply_decision(Decision, #state{moving = true} = State) when Decision =/= step_down ->
+    ok = notify(stay, State),
+    apply_decision(Decision, end_move(#{}, State));
 apply_decision(stay, State) ->
-    request_lease(State);
+    renew_lease(State);
 apply_decision(raise_fence, State) ->
     take_office_alone(raise_fence, State);
 apply_decision(step_down, State) ->
@@ -262,7 +294,7 @@ apply_decision({await, _, _} = Decision, #state{awaiting = forced} = State) ->
 apply_decision({await, _, _} = Decision, #state{awaiting = undefined} = State) ->
     apply_decision(Decision, State#state{awaiting = barrel_p2p_time:now_ms()});
 apply_decision({await, _, infinity}, State) ->
-    release_lease(State);
+    release_lease(State#state{awaiting = undefined});
 apply_decision({await, Nodes, Ms} = Decision, #state{awaiting = Since} = State) ->
     case barrel_p2p_time:now_ms() >= Since + Ms of
         true ->
@@ -303,10 +335,18 @@ take_office(Fence, #state{args = #{name := Name}} = State) ->
     ok = notify({elected, Fence}, Leading),
     Leading.
 
+%% With `infinity' the winner of any version waits without a limit.
+begin_move(Wish, State) ->
+    ok = notify({move, Wish}, State),
+    update(#{stop_ms => infinity}, State#state{moving = true}).
+
+end_move(Changes, #state{args = Args} = State) ->
+    update(Changes#{stop_ms => maps:get(stop_ms, Args, 0)}, State#state{moving = false}).
+
 %% The candidate is notified first, because a log handler can block.
-step_down(#state{args = #{name := Name} = Args} = State) ->
+step_down(#state{args = Args} = State) ->
     ok = notify(revoked, show(#{status => stopping}, State)),
-    ok = barrel_p2p_log:report(info, "this node is no longer the leader", #{name => Name}),
+    ok = log_revoked(State),
     case Args of
         #{stop_ms := _} -> update(#{status => stopping}, State);
         _ -> release_lease(update(#{status => waiting}, State))
@@ -315,6 +355,9 @@ step_down(#state{args = #{name := Name} = Args} = State) ->
 %%%===================================================================
 %%% The lease
 %%%===================================================================
+
+renew_lease(#state{lease = undefined} = State) -> State;
+renew_lease(State) -> request_lease(State).
 
 %% A candidate that has yielded has no lease, and only probes.
 request_lease(#state{args = #{key := Key}, lease = Lease, next_request = Next} = State) ->
@@ -427,6 +470,9 @@ notify(_Event, #state{entered = false}) ->
 notify(Event, #state{args = #{name := Name, pid := Pid}}) ->
     Pid ! {barrel_p2p_leader, Name, Event},
     ok.
+
+log_revoked(#state{args = #{name := Name}}) ->
+    barrel_p2p_log:report(info, "this node is no longer the leader", #{name => Name}).
 
 log_forced(Nodes, Ms, #state{args = #{name := Name}}) ->
     ok = barrel_p2p_coordination:count(forced_elections),

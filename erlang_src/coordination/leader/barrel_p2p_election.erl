@@ -8,7 +8,7 @@
 -module(barrel_p2p_election).
 
 %% API
--export([decide/2, leader/1, since/2, highest_fence/1, is_candidate/1]).
+-export([decide/2, leader/1, sort/1, since/2, highest_fence/1, is_candidate/1]).
 
 -export_type([candidate/0, quorum/0, decision/0]).
 
@@ -85,6 +85,11 @@ leader(Candidates) ->
         [] -> error;
         Leaders -> {ok, element(2, lists:max(Leaders))}
     end.
+
+%% @doc Sorts candidates by their rank, the winner first.
+-spec sort([candidate()]) -> [candidate()].
+sort(Candidates) ->
+    lists:sort(fun(First, Second) -> rank(First) >= rank(Second) end, Candidates).
 
 %% @doc Returns `since' for a new candidacy or member of a ring. It is younger than all that its node sees, even if the clock is behind.
 -spec since(ClockUs :: non_neg_integer(), Others :: [#{since := integer(), _ => _}]) -> non_neg_integer().

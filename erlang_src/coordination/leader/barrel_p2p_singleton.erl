@@ -9,7 +9,7 @@
 -behaviour(gen_server).
 
 %% API
--export([child_spec/1, start_link/1, whereis/1, call/3]).
+-export([child_spec/1, start_link/1, whereis/1, call/3, discard_state/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -28,7 +28,8 @@
         shutdown => brutal_kill | timeout(),
         type => worker | supervisor,
         backoff => {MinMs :: pos_integer(), MaxMs :: pos_integer()},
-        on_failure => retry | exit
+        on_failure => retry | exit,
+        start_timeout => timeout()
     }
     | [{atom(), term()}].
 
@@ -41,8 +42,9 @@
     candidacy :: pid() | undefined,
     %% this process has ended the candidacy
     is_yielding = false :: boolean(),
-    %% of the child on this node, in a row
-    failures = 0 :: non_neg_integer()
+    %% of the child on this node, in a row, and since its last answered call
+    failures = 0 :: non_neg_integer(),
+    streak = 0 :: non_neg_integer()
 }).
 
 %% Nodes that start together see each other's candidacies within this time, so only one of them starts the child.
@@ -100,7 +102,15 @@ whereis(Name) ->
 %% The call waits while the child moves or starts, and the request runs at most once. Exits as `gen_server:call/3' does.
 -spec call(Name :: term(), Request :: term(), timeout()) -> Reply :: term().
 call(Name, Request, Timeout) ->
-    barrel_p2p_gate:call(fun() -> {{singleton, Name}, 0} end, Request, Timeout, {?MODULE, call, [Name, Request, Timeout]}).
+    barrel_p2p_call:call(fun() -> {{singleton, Name}, 0} end, Request, Timeout, {?MODULE, call, [Name, Request, Timeout]}).
+
+%% @doc Drops the state that any node keeps for the singleton, so that its next child starts without one.
+%% A child that keeps failing is restarted for that. A healthy child keeps its state.
+%%
+%% `not_discarded' lists the nodes that did not answer, or run a version before 0.3.0.
+-spec discard_state(Name :: term()) -> ok | {error, not_started | {not_discarded, [node(), ...]}}.
+discard_state(Name) ->
+    barrel_p2p_kept_state:discard({singleton, Name}, all).
 
 %%%===================================================================
 %%% gen_server
@@ -114,7 +124,8 @@ init({Name, Election, Spec}) ->
         stop_ms => barrel_p2p_child_options:stop_ms(Spec),
         supervisor => spawn(fun() -> outlive(Singleton, Name) end),
         delay_ms => ?DELAY_MS,
-        tenured => true
+        tenured => true,
+        on_resign => fun() -> close_gate(Name) end
     },
     case enter(#state{name = Name, options = Options, spec = Spec, children = barrel_p2p_children:new({singleton, Name}, Spec)}) of
         {ok, _} = Entered -> Entered;
@@ -126,6 +137,13 @@ outlive(Singleton, Name) ->
     ok = barrel_p2p_candidacy:await_exit(Singleton),
     _ = [barrel_p2p_candidacy:await_exit(Runner) || #{pid := Runner} <- [barrel_p2p_slots:get({runner, slot(Name)})]],
     ok.
+
+%% A call that follows `resign' goes to the successor, unless the child is busy.
+close_gate(Name) ->
+    case barrel_p2p_admission:find({singleton, Name}, 0) of
+        {ok, Gate} -> barrel_p2p_admission:close(Gate);
+        error -> ok
+    end.
 
 slot(Name) ->
     barrel_p2p_slots:slot({singleton, Name}, 0).
@@ -154,21 +172,14 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
-handle_info({barrel_p2p_leader, _, {elected, _}}, #state{name = Name, children = Children, failures = Failures} = State) ->
-    %% the message can be older than a revocation
-    case barrel_p2p_leader:fence(Name) of
-        {ok, Fence} ->
-            _ = erlang:send_after(?CHECK_MS, self(), {check_tenure, Fence}),
-            {noreply, State#state{children = barrel_p2p_children:start(0, #{fence => Fence, failures => Failures}, Children)}};
-        {error, not_leader} ->
-            {noreply, State}
-    end;
+handle_info({barrel_p2p_leader, _, {elected, _}}, State) ->
+    {noreply, start_child(State)};
+handle_info({barrel_p2p_leader, _, stay}, State) ->
+    {noreply, start_child(State)};
+handle_info({barrel_p2p_leader, _, {move, Wish}}, #state{children = Children} = State) ->
+    {noreply, confirm_if_stopped(State#state{children = barrel_p2p_children:move(0, Wish, Children)})};
 handle_info({barrel_p2p_leader, _, revoked}, #state{children = Children} = State) ->
-    Stopping = State#state{children = barrel_p2p_children:stop(0, Children)},
-    case barrel_p2p_children:has_runner(0, Children) of
-        true -> {noreply, Stopping};
-        false -> handle_event({stopped, 0}, Stopping)
-    end;
+    {noreply, confirm_if_stopped(State#state{children = barrel_p2p_children:stop(0, Children)})};
 handle_info({'DOWN', _, process, Candidacy, Reason}, #state{candidacy = Candidacy, spec = #{on_failure := exit}, is_yielding = false} = State) ->
     {stop, {shutdown, {candidacy_ended, Reason}}, State};
 handle_info({'DOWN', _, process, Candidacy, _Reason}, #state{candidacy = Candidacy, children = Children} = State) ->
@@ -202,16 +213,41 @@ handle_info(Message, #state{children = Before} = State) ->
 terminate(_Reason, #state{children = Children}) ->
     barrel_p2p_children:terminate(Children).
 
-handle_event({stopped, _}, #state{candidacy = Candidacy} = State) ->
-    _ = Candidacy =:= undefined orelse barrel_p2p_candidacy:confirm_stopped(Candidacy),
-    {noreply, State};
-handle_event({exited, _, {shutdown, {failing, Failures}}}, #state{spec = #{backoff := Backoff}, candidacy = Candidacy} = State) ->
-    _ = Candidacy =:= undefined orelse barrel_p2p_candidacy:rest(Candidacy, barrel_p2p_runner:backoff(Failures, Backoff)),
-    {noreply, State#state{failures = Failures}};
+%% The message of the candidacy can be older than a revocation.
+start_child(#state{name = Name, options = Options, children = Children} = State) ->
+    case barrel_p2p_leader:fence(Name) of
+        {ok, Fence} ->
+            _ = erlang:send_after(?CHECK_MS, self(), {check_tenure, Fence}),
+            Args = #{
+                fence => Fence,
+                has_quorum => maps:get(quorum, Options, none) =/= none,
+                failures => State#state.failures,
+                streak => State#state.streak
+            },
+            State#state{children = barrel_p2p_children:start(0, Args, Children)};
+        {error, not_leader} ->
+            State
+    end.
+
+confirm_if_stopped(#state{candidacy = Candidacy, children = Children} = State) ->
+    case is_pid(Candidacy) andalso not barrel_p2p_children:has_runner(0, Children) of
+        true -> barrel_p2p_candidacy:confirm_stopped(Candidacy);
+        false -> ok
+    end,
+    State.
+
+handle_event({stopped, _}, State) ->
+    {noreply, confirm_if_stopped(State)};
+handle_event({exited, _, {shutdown, {failing, Failures, Streak}}}, #state{spec = #{backoff := Backoff}} = State) ->
+    case State#state.candidacy of
+        undefined -> ok;
+        Candidacy -> barrel_p2p_candidacy:rest(Candidacy, barrel_p2p_runner:backoff(Streak, Backoff))
+    end,
+    {noreply, State#state{failures = Failures, streak = Streak}};
 handle_event({exited, _, _Reason}, State) ->
     {noreply, yield(State)};
 handle_event(stable, State) ->
-    {noreply, State#state{failures = 0}};
+    {noreply, State#state{failures = 0, streak = 0}};
 handle_event({outbid, Theirs}, State) ->
     _ = erlang:send_after(?CHECK_MS, self(), {check_fence, Theirs}),
     {noreply, State};

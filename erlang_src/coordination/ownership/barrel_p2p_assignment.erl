@@ -5,9 +5,14 @@
 -module(barrel_p2p_assignment).
 
 %% API
--export([owner/2, successor/2]).
+-export([owner/2, successor/2, destination/2]).
 
 -type set() :: barrel_p2p_slots:set().
+
+%% The largest state that moves voluntarily. Both nodes hold it encoded and decoded at the same time.
+-define(MAX_BYTES, (256 bsl 20)).
+%% A node of 0.2.0 would drop a larger state at its own next move.
+-define(MAX_BYTES_OF_0_2, (4 bsl 20)).
 
 %% @doc Returns the leader of a singleton, or the node of a partition.
 -spec owner(set(), Index :: non_neg_integer()) -> node() | undefined.
@@ -26,7 +31,7 @@ owner({default, _Tag, Size}, Partition) ->
 -spec successor(set(), Index :: non_neg_integer()) -> node() | undefined | {failing, node()}.
 successor({singleton, Name} = Set, Index) ->
     {ok, Key} = barrel_p2p_candidates:key(Name),
-    Others = barrel_p2p_candidates:others(Key),
+    Others = barrel_p2p_election:sort(barrel_p2p_candidates:others(Key)),
     Willing = [node(Pid) || #{pid := Pid, draining := false} = Candidate <- Others, maps:get(yielded, Candidate, false) =/= true],
     Failing = [{failing, node(Pid)} || #{pid := Pid, failing := true} <- Others],
     case {owner(Set, Index), Willing ++ Failing, barrel_p2p_coordination:status()} of
@@ -42,3 +47,56 @@ successor({ring, Name, Size} = Set, Partition) ->
     end;
 successor(Set, Index) ->
     owner(Set, Index).
+
+%% @doc Returns where the state of a local child would go.
+-spec destination(set(), Index :: non_neg_integer()) -> barrel_p2p_slot_life:destination().
+destination(Set, Index) ->
+    Successor = successor(Set, Index),
+    case {find_abandonment(Set, Index), barrel_p2p_coordination:can_work()} of
+        {{abandoned, _} = Abandoned, _} -> Abandoned;
+        {none, false} -> forced;
+        {none, true} -> check_successor(Set, Successor)
+    end.
+
+find_abandonment(Set, Index) ->
+    case {is_resized(Set), barrel_p2p_roster:lacks_tenures(owner(Set, Index))} of
+        {true, _} -> {abandoned, resized};
+        {false, true} -> {abandoned, old_version};
+        {false, false} -> none
+    end.
+
+is_resized({singleton, _}) ->
+    false;
+is_resized({default, _, Size}) ->
+    barrel_p2p_shard:established_size() =/= Size;
+is_resized({ring, Name, Size}) ->
+    case barrel_p2p_rings:find(Name) of
+        {ok, Established, _} -> Established =/= Size;
+        error -> false
+    end.
+
+check_successor(_Set, {failing, _}) ->
+    here;
+check_successor(_Set, Node) when Node =:= node(); Node =:= undefined ->
+    case barrel_p2p_drain_flag:is_set() andalso barrel_p2p_directory:size() > 0 of
+        true -> nowhere;
+        false -> here
+    end;
+check_successor(Set, Node) ->
+    case {takes_states(Set, Node), barrel_p2p_connector:is_connected(Node)} of
+        {false, _} -> nowhere;
+        {true, false} -> {no_channel, Node};
+        {true, true} -> {node, Node, max_bytes(Node)}
+    end.
+
+%% The drain of a departing node may have returned, so it may be killed at any moment.
+takes_states(Set, Node) ->
+    IsChildless = element(1, Set) =:= default andalso lists:member(Node, barrel_p2p_shard:childless()),
+    IsDeparting = lists:member(Node, barrel_p2p_roster:departing()),
+    not (IsChildless orelse IsDeparting orelse barrel_p2p_roster:lacks_tenures(Node)).
+
+max_bytes(Node) ->
+    case barrel_p2p_roster:follows_holders(Node) of
+        true -> ?MAX_BYTES;
+        false -> ?MAX_BYTES_OF_0_2
+    end.

@@ -5,7 +5,7 @@
 -module(barrel_p2p_child_options).
 
 %% API
--export([parse/1, shutdown_ms/1, stop_ms/1]).
+-export([parse/1, shutdown_ms/1, stop_ms/1, is_normal_exit/1]).
 
 -export_type([spec/0, error/0]).
 
@@ -16,7 +16,11 @@
     shutdown := brutal_kill | timeout(),
     type := worker | supervisor,
     backoff := {MinMs :: pos_integer(), MaxMs :: pos_integer()},
-    on_failure := retry | exit
+    on_failure := retry | exit,
+    start_timeout := timeout(),
+    %% Not for applications. A voluntary move waits for this function. Its process lives until the
+    %% child has stopped or the move is called off.
+    prepare_move => fun((Child :: pid()) -> ok)
 }.
 -type error() :: {invalid_option, term()} | {missing_option, start}.
 
@@ -30,9 +34,15 @@ parse(Options) when length(Options) >= 0 ->
         [Invalid | _] -> {error, {invalid_option, Invalid}}
     end;
 parse(#{start := _} = Options) ->
-    Keys = [start, restart, shutdown, type, backoff, on_failure],
-    Shutdown = maps:get(maps:get(type, Options, worker), #{supervisor => infinity}, 5000),
-    Defaults = #{restart => permanent, shutdown => Shutdown, type => worker, backoff => {100, 30000}, on_failure => retry},
+    Keys = [start, restart, shutdown, type, backoff, on_failure, start_timeout, prepare_move],
+    Defaults = #{
+        restart => permanent,
+        shutdown => default_shutdown(Options),
+        type => worker,
+        backoff => {100, 30000},
+        on_failure => retry,
+        start_timeout => infinity
+    },
     Spec = maps:merge(Defaults, maps:with(Keys, Options)),
     case [Option || Option <- maps:to_list(Spec), not is_option(Option)] of
         [] -> {ok, Spec, maps:without(Keys, Options)};
@@ -43,6 +53,9 @@ parse(Options) when is_map(Options) ->
 parse(Options) ->
     {error, {invalid_option, Options}}.
 
+default_shutdown(#{type := supervisor}) -> infinity;
+default_shutdown(#{}) -> 5000.
+
 is_option({start, {Module, Function, Arguments}}) when is_atom(Module), is_atom(Function), length(Arguments) >= 0 -> true;
 is_option({restart, Restart}) -> Restart =:= permanent orelse Restart =:= transient;
 is_option({shutdown, Ms}) when is_integer(Ms) -> Ms >= 0 andalso Ms =< ?MAX_MS;
@@ -50,6 +63,9 @@ is_option({shutdown, Shutdown}) -> Shutdown =:= brutal_kill orelse Shutdown =:= 
 is_option({type, Type}) -> Type =:= worker orelse Type =:= supervisor;
 is_option({backoff, {Min, Max}}) when is_integer(Min), is_integer(Max) -> 0 < Min andalso Min =< Max andalso Max =< ?MAX_MS;
 is_option({on_failure, OnFailure}) -> OnFailure =:= retry orelse OnFailure =:= exit;
+is_option({start_timeout, Ms}) when is_integer(Ms) -> Ms > 0 andalso Ms =< ?MAX_MS;
+is_option({start_timeout, Timeout}) -> Timeout =:= infinity;
+is_option({prepare_move, Prepare}) -> is_function(Prepare, 1);
 is_option(_) -> false.
 
 %% @doc Returns `shutdown' as a time.
@@ -57,7 +73,14 @@ is_option(_) -> false.
 shutdown_ms(#{shutdown := brutal_kill}) -> 0;
 shutdown_ms(#{shutdown := Ms}) -> Ms.
 
-%% @doc Returns the longest time of a stop: `shutdown' for the admitted calls, and again for the child.
+%% @doc Returns the longest time of a forced stop: `shutdown' for the admitted calls, and again for the child.
 -spec stop_ms(spec()) -> timeout().
 stop_ms(#{shutdown := infinity}) -> infinity;
 stop_ms(Spec) -> min(2 * shutdown_ms(Spec), ?MAX_MS).
+
+%% @doc Whether a `transient' child needs no restart after this reason.
+-spec is_normal_exit(Reason :: term()) -> boolean().
+is_normal_exit(normal) -> true;
+is_normal_exit(shutdown) -> true;
+is_normal_exit({shutdown, _}) -> true;
+is_normal_exit(_) -> false.

@@ -1,68 +1,46 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Gives the runners of this node their tenures, by the rules of {@link barrel_p2p_tenure}.
+%%% @doc The driver of {@link barrel_p2p_slot_life}: it passes each slot of this node its events, and
+%%% runs the effects.
 %%%
-%%% A {@link barrel_p2p_runner} exists while its slot is assigned to this node. It gets `{granted, Fence}' when its child
-%%% may start, `lost' when another tenure continues, and `{outbid, Theirs, Raised}' when one with a higher fence has lost.
-%%% Its exit parks the tenure. The own tenures are in {@link barrel_p2p_slots}, where a restarted process finds them.
+%%% The slots and the reports of their runners are in {@link barrel_p2p_slots}, where a restarted
+%%% process finds them. Entries, transfers and stops are begun for all events in the mailbox together.
 -module(barrel_p2p_ownership).
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, add_runner/1, confirm_start/2, run_elsewhere/2, stop_ms/0]).
+-export([start_link/0, read_report/1, run_elsewhere/2, nodes_with_tenures/0, stop_ms/0]).
+%% Internal: also called by other nodes
+-export([discard/2, is_sole_holder/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 -type slot() :: barrel_p2p_slots:slot().
--type fence() :: barrel_p2p_fences:fence().
--type own() :: #{
-    set := barrel_p2p_slots:set(),
-    tenure := barrel_p2p_tenure:tenure(),
-    %% the runner, or since when the tenure has had none, in monotonic milliseconds
-    holder := pid() | integer(),
-    %% the highest fence of a rival
-    outbid := fence(),
-    %% the other nodes that have a copy, and those that hold the tenure
-    copies := [node()],
-    successors := [node()],
-    %% the child had failed when its last runner on this node exited
-    failed := boolean()
-}.
 
 -record(state, {
     entries :: barrel_p2p_tenure_entries:entries(),
-    own :: #{slot() => own()},
-    runners = #{} :: #{slot() => #{pid := pid(), set := barrel_p2p_slots:set(), _ => _}},
-    %% the slots whose tenure is on its way to another node, and to this one
-    giving = #{} :: #{slot() => fence()},
-    taking = #{} :: #{slot() => barrel_p2p_slots:set()},
-    %% since when the transfers of a slot have failed
-    unreachable = #{} :: #{slot() => integer()},
-    %% the slots whose tenure has vanished lately, with the timer that ends the wait for its successor
-    vanished = #{} :: #{slot() => reference()},
-    highest = 0 :: fence(),
+    %% the highest fence of any other node
+    highest = 0 :: barrel_p2p_fences:fence(),
+    members = [] :: [node()],
     side = barrel_p2p_side:new() :: barrel_p2p_side:history(),
-    tick :: reference() | undefined,
-    %% collected during one evaluation
-    changed = [] :: [slot()],
-    takes = [] :: [{node(), {slot(), fence()}}]
+    sample_timer :: reference() | undefined,
+    pace = barrel_p2p_pace:new() :: barrel_p2p_pace:pace(),
+    %% for each predecessor, the running transfers and the waiting slots
+    takes = #{} :: #{node() => {non_neg_integer(), queue:queue(barrel_p2p_transfer:request())}},
+    %% the slots that have a tenure or are getting one
+    active = #{} :: #{slot() => []},
+    %% the garbage of this process may keep large states in memory
+    has_garbage = false :: boolean(),
+    %% the slots to publish; a list while the message `flush' is in the mailbox
+    changed :: [slot()] | undefined
 }).
 
--define(TICK_MS, 1000).
-%% The entry of a successor, or that of a restarted server, may arrive this much after the removal of the previous one.
--define(VANISHED_MS, 3000).
-%% The node that gave a tenure away knows that there is a successor, so it waits this many times as long for a congested line.
--define(TAKEN_ROUNDS, 10).
+-define(SAMPLE_MS, 1000).
 %% Calls wait this long for a predecessor that does not confirm the end of its copy.
--define(RELEASE_MS, 1000).
--define(RETRY_MS, 100).
-%% A parked tenure is given up if no channel to its node can be opened for this long.
--define(UNREACHABLE_MS, 10000).
-%% The states of one transfer have at most 64 MiB.
--define(MAX_TRANSFER, 16).
-%% A parked tenure without a state only orders map writes, which have spread after this time.
--define(STATELESS_MS, 60000).
+-define(DROP_COPIES_MS, 1000).
+%% More transfers from one node would only lengthen the queue of its channel.
+-define(MAX_TRANSFERS, 8).
 
 %%%===================================================================
 %%% API
@@ -72,23 +50,10 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Reports that the caller has registered as the runner of a slot. Asynchronous.
--spec add_runner(slot()) -> ok.
-add_runner(Slot) ->
-    gen_server:cast(?MODULE, {runner, Slot}).
-
-%% @doc Reports that the child of the calling runner has started, which makes all copies outdated. Copies with a state are
-%% removed before the return, so that none is used after this child has answered a call.
--spec confirm_start(slot(), HasState :: boolean()) -> ok.
-confirm_start(Slot, HasState) ->
-    case barrel_p2p_slots:get({tenure, Slot}) of
-        #{tenure := #{phase := held, fence := Fence, started := Started}, copies := Nodes} when Started < Fence ->
-            Members = [Node || HasState, Node <- Nodes, barrel_p2p_directory:is_member(Node)],
-            _ = Members =:= [] orelse erpc:multicall(Members, gen_server, call, [?MODULE, {release, Slot, Fence, node()}, infinity], ?RELEASE_MS),
-            gen_server:cast(?MODULE, {started, Slot, self()});
-        _ ->
-            ok
-    end.
+%% @doc Makes the server read the report of a slot's runner. Asynchronous.
+-spec read_report(slot()) -> ok.
+read_report(Slot) ->
+    gen_server:cast(?MODULE, {report, Slot}).
 
 %% @doc Returns those of the partitions whose child has started on another node.
 -spec run_elsewhere(barrel_p2p_slots:set(), [Index]) -> [Index] when Index :: non_neg_integer().
@@ -100,10 +65,25 @@ run_elsewhere(Set, Indexes) ->
         exit:{_, {gen_server, call, _}} -> []
     end.
 
-%% @doc Returns the longest time that a child of this node may need to stop.
+%% @doc Returns the other nodes that have a tenure or a copy.
+-spec nodes_with_tenures() -> [node()].
+nodes_with_tenures() ->
+    gen_server:call(?MODULE, nodes_with_tenures, infinity).
+
+%% @doc Returns the longest time that a child of this node may need in a forced stop.
 -spec stop_ms() -> timeout().
 stop_ms() ->
     lists:max([0 | [Ms || {_, #{stop_ms := Ms}} <- barrel_p2p_slots:list(runner)]]).
+
+%% @private Drops the states that this node keeps.
+-spec discard(barrel_p2p_slots:name(), Index :: non_neg_integer() | all) -> ok.
+discard(Name, Index) ->
+    gen_server:call(?MODULE, {discard, Name, Index}, infinity).
+
+%% @private Whether this node sees the tenure of `Node' for each slot, and no rival.
+-spec is_sole_holder(node(), [slot()]) -> boolean().
+is_sole_holder(Node, Slots) when length(Slots) >= 0 ->
+    gen_server:call(?MODULE, {is_sole_holder, Node, Slots}, infinity).
 
 %%%===================================================================
 %%% gen_server
@@ -111,312 +91,331 @@ stop_ms() ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    Own = maps:from_list(barrel_p2p_slots:list(tenure)),
-    Entries = barrel_p2p_tenure_entries:subscribe(maps:map(fun(_, #{tenure := Tenure}) -> Tenure end, Own)),
-    maps:foreach(fun(_Slot, Kept) -> notify(Kept) end, Own),
-    Started = lists:foldl(fun watch_runner/2, #state{entries = Entries, own = Own}, [Slot || {Slot, _} <- barrel_p2p_slots:list(runner)]),
+    ok = barrel_p2p_map:set_write_guard(fun barrel_p2p_pause:check_write/0),
+    Lives = barrel_p2p_slots:list(life),
+    Tenures = maps:from_list([{Slot, barrel_p2p_slot_life:tenure(Life)} || {Slot, Life} <- Lives]),
+    Entries = barrel_p2p_tenure_entries:subscribe(maps:filter(fun(_, Own) -> is_map(Own) end, Tenures)),
     %% the snapshot was sent before the reply
     receive
-        {barrel_p2p_entries, Snapshot} -> {ok, evaluate_all(element(2, apply_update(Snapshot, Started)))}
+        {barrel_p2p_entries, Snapshot} ->
+            {_Changes, Synced} = apply_update(Snapshot, #state{entries = Entries}),
+            Resumed = lists:foldl(fun resume_slot/2, Synced, Lives),
+            Runners = [Slot || {Slot, _} <- barrel_p2p_slots:list(runner)],
+            {ok, lists:foldl(fun apply_report/2, Resumed, Runners)}
     end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
-handle_call({give, Wanted, Taker}, _From, #state{own = Own, giving = Giving} = State) ->
-    Parcels = [
-        {Slot, Tenure, find_state(Slot)}
-     || {Slot, Fence} <- Wanted, #{Slot := #{tenure := #{fence := Same} = Tenure}} <- [Own], Same =:= Fence, can_give(Slot, Tenure, State)
-    ],
-    Fences = maps:from_list([{Slot, Fence} || {Slot, #{fence := Fence}, _} <- Parcels]),
-    _ = erlang:monitor(process, Taker, [{tag, {given, Fences}}]),
-    {reply, Parcels, State#state{giving = maps:merge(Giving, Fences)}};
-handle_call({release, Slot, Later, Taker}, _From, #state{own = Own, giving = Giving} = State) ->
-    case Own of
-        #{Slot := #{tenure := #{phase := Phase, fence := Fence}}} when Fence < Later, Phase =:= given orelse is_map_key(Slot, Giving) ->
-            {reply, ok, evaluate([], await_taker(#{Slot => Fence}, Taker, drop(Slot, State)))};
-        _ ->
-            {reply, ok, State}
-    end;
+handle_call({give, Wanted, Taker}, _From, State) ->
+    Free = [Request || {Slot, _} = Request <- Wanted, lists:member(find_state(Slot), [parked, given])],
+    Next = apply_events([{Slot, {give, Fence, Taker}} || {Slot, Fence} <- Free], State),
+    Slots = [Slot || {Slot, _} <- Free, find_state(Slot) =:= giving],
+    _ = erlang:monitor(process, Taker, [{tag, {given, Slots}}]),
+    {reply, [{Slot, find_tenure(Slot), barrel_p2p_kept_state:find(Slot)} || Slot <- Slots], Next};
+handle_call({release, {_, _} = Slot, Fence, Taker}, _From, State) ->
+    {reply, ok, apply_event(Slot, {successor_works, Taker, Fence}, State)};
+handle_call({taken, Parcels}, _From, State) ->
+    Events = [{Slot, {taken, Tenure, Bytes}} || {{_, _} = Slot, Tenure, Bytes} <- Parcels],
+    {reply, ok, apply_events(Events, State)};
 handle_call({run_elsewhere, Digest, Indexes}, _From, State) ->
-    IsRunning = fun(#{phase := Phase, fence := Fence, started := Started}) -> Phase =:= held andalso Started =:= Fence end,
-    {reply, [Index || Index <- Indexes, lists:any(IsRunning, maps:values(others({Digest, Index}, State)))], State};
-handle_call({taken, Parcels}, _From, #state{taking = Taking} = State) ->
-    Valid = [
-        Parcel
-     || {Slot, Tenure, Bytes} = Parcel <- Parcels, is_map_key(Slot, Taking), can_accept(Slot, State),
-        barrel_p2p_tenure:is_tenure(Tenure), Bytes =:= undefined orelse is_binary(Bytes)
+    Runs = fun(Index) -> barrel_p2p_tenure:has_running_child(others({Digest, Index}, State)) end,
+    {reply, lists:filter(Runs, Indexes), State};
+handle_call(nodes_with_tenures, _From, #state{entries = Entries} = State) ->
+    {reply, barrel_p2p_tenure_entries:nodes(Entries), State};
+handle_call({discard, Name, Wanted}, _From, #state{active = Active} = State) ->
+    Slots = [
+        Slot
+     || {_, Index} = Slot <- maps:keys(Active),
+        Wanted =:= all orelse Wanted =:= Index,
+        barrel_p2p_slots:name(barrel_p2p_slot_life:set(find_life(Slot))) =:= Name
     ],
-    {reply, ok, evaluate([Slot || {Slot, _, _} <- Valid], lists:foldl(fun accept/2, State, Valid))};
+    {reply, ok, lists:foldl(fun discard_state/2, State, Slots)};
+handle_call({is_sole_holder, Node, Slots}, _From, State) ->
+    IsSole = fun(Slot) ->
+        All = (others(Slot, State))#{node() => find_tenure(Slot)},
+        barrel_p2p_tenure:nodes_in([held, parked], All) =:= [Node]
+    end,
+    {reply, lists:all(IsSole, Slots), State};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast({runner, Slot}, State) ->
-    {noreply, evaluate([Slot], watch_runner(Slot, State))};
-%% The starts that are in the mailbox are published together.
-handle_cast({started, Slot, Runner}, #state{own = Own, changed = Changed} = State) ->
-    case Own of
-        #{Slot := #{tenure := #{fence := Fence} = Tenure, holder := Runner} = Kept} ->
-            _ = [self() ! publish || Changed =:= []],
-            {noreply, store(Slot, Kept#{tenure := Tenure#{started := Fence}}, State)};
-        _ ->
-            {noreply, State}
-    end;
+handle_cast({report, Slot}, State) ->
+    {noreply, apply_report(Slot, State)};
 handle_cast(refresh, State) ->
-    {noreply, evaluate_all(State)};
+    {noreply, apply_events([{Slot, tick} || {Slot, _} <- barrel_p2p_slots:list(life)], begin_batch(State))};
+handle_cast(connected, State) ->
+    {noreply, apply_events([{Slot, tick} || {Slot, #{wish := leave}} <- barrel_p2p_slots:list(runner)], State)};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({barrel_p2p_entries, Update}, State) ->
-    {Slots, Applied} = apply_update(Update, State),
-    {noreply, evaluate(Slots, Applied)};
-handle_info({{runner_down, Slot}, _Monitor, process, Pid, _Reason}, #state{runners = Runners} = State) ->
-    case Runners of
-        #{Slot := #{pid := Pid} = Runner} ->
-            ok = barrel_p2p_slots:remove({runner, Slot}, Runner),
-            {noreply, evaluate([Slot], State#state{runners = maps:remove(Slot, Runners), unreachable = maps:remove(Slot, State#state.unreachable)})};
-        _ ->
-            {noreply, State}
-    end;
-handle_info(publish, State) ->
-    {noreply, evaluate([], State)};
-handle_info({{given, Fences}, _Monitor, process, Taker, Reason}, #state{giving = Giving} = State) ->
-    Slots = maps:keys(Fences),
-    Ended = State#state{giving = maps:without(Slots, Giving)},
-    case Reason of
-        {shutdown, taken} -> {noreply, evaluate(Slots, await_taker(Fences, node(Taker), lists:foldl(fun keep_copy/2, Ended, Slots)))};
-        _ -> {noreply, evaluate(Slots, Ended)}
-    end;
-handle_info({{took, Slots}, _Monitor, process, _Taker, Reason}, #state{unreachable = Unreachable} = State) ->
-    _ = erlang:send_after(?RETRY_MS, self(), {retry, Slots}),
-    case Reason of
-        {shutdown, taken} -> {noreply, State#state{unreachable = maps:without(Slots, Unreachable)}};
-        _ -> {noreply, State#state{unreachable = maps:merge(maps:from_keys(Slots, barrel_p2p_time:now_ms()), Unreachable)}}
-    end;
-handle_info({retry, Slots}, #state{taking = Taking} = State) ->
-    {noreply, evaluate(Slots, State#state{taking = maps:without(Slots, Taking)})};
-handle_info({timeout, Timer, {vanished, Slots, Taker, Rounds}}, #state{vanished = Vanished} = State) ->
-    Ended = [Slot || Slot <- Slots, maps:get(Slot, Vanished, none) =:= Timer],
-    case Rounds > 1 andalso barrel_p2p_directory:is_member(Taker) of
-        true -> {noreply, await_successors(Ended, Taker, Rounds - 1, State)};
-        false -> {noreply, evaluate(Ended, State#state{vanished = maps:without(Ended, Vanished)})}
-    end;
-handle_info({timeout, Timer, tick}, #state{tick = Timer, own = Own} = State) ->
-    {noreply, evaluate([Slot || {Slot, #{holder := Since}} <- maps:to_list(Own), is_integer(Since)], State#state{tick = undefined})};
+    {Changes, Applied} = apply_update(Update, State),
+    {noreply, apply_events([{Slot, {others_changed, Before}} || {Slot, Before} <- Changes], Applied)};
+handle_info({{runner_down, Slot}, _Monitor, process, Pid, _Reason}, State) ->
+    {noreply, remove_runner(Slot, Pid, State)};
+handle_info({{given, Slots}, _Monitor, process, Taker, Reason}, State) ->
+    Result =
+        case Reason of
+            {shutdown, taken} -> {ok, node(Taker)};
+            _ -> error
+        end,
+    Next = apply_events([{Slot, {give_ended, Taker, Result}} || Slot <- Slots], State),
+    {noreply, Next#state{has_garbage = true}};
+handle_info({{took, Node, Wanted}, _Monitor, process, _Taker, Reason}, #state{takes = Takes} = State) ->
+    Result =
+        case Reason of
+            {shutdown, taken} -> ok;
+            _ -> error
+        end,
+    #{Node := {Running, Queue}} = Takes,
+    Ended = State#state{takes = Takes#{Node := {Running - 1, Queue}}},
+    Next = apply_events([{Slot, {take_ended, Result}} || {Slot, _} <- Wanted], Ended),
+    {noreply, Next#state{has_garbage = true}};
+handle_info({{copies_dropped, Slot}, _Monitor, process, _Pid, _Reason}, State) ->
+    {noreply, apply_event(Slot, copies_dropped, State)};
+handle_info({tick, Slot}, State) ->
+    {noreply, apply_event(Slot, tick, State)};
+handle_info({timeout, _, sample} = Timeout, #state{has_garbage = true} = State) ->
+    true = garbage_collect(),
+    handle_info(Timeout, State#state{has_garbage = false});
+handle_info({timeout, Timer, sample}, #state{sample_timer = Timer} = State) ->
+    {noreply, begin_batch(State#state{sample_timer = undefined})};
+handle_info(flush, State) ->
+    {noreply, end_batch(State)};
 handle_info(_Message, State) ->
     {noreply, State}.
 
-watch_runner(Slot, #state{runners = Runners} = State) ->
+%%%===================================================================
+%%% Events
+%%%===================================================================
+
+resume_slot({Slot, Life}, State) ->
+    case barrel_p2p_slot_life:runner(Life) of
+        #{pid := Pid} -> watch_runner(Slot, Pid);
+        undefined -> ok
+    end,
+    apply_event(Slot, restarted, track_slot(Slot, barrel_p2p_slot_life:new(), Life, begin_batch(State))).
+
+apply_update(Update, #state{entries = Before, highest = Highest} = State) ->
+    {Slots, Entries} = barrel_p2p_tenure_entries:apply_update(Update, Before),
+    Applied = State#state{entries = Entries, members = barrel_p2p_directory:members()},
+    Fences = [Fence || Slot <- Slots, #{fence := Fence} <- maps:values(others(Slot, Applied))],
+    {[{Slot, others(Slot, State)} || Slot <- Slots], Applied#state{highest = lists:max([Highest | Fences])}}.
+
+apply_report(Slot, State) ->
+    case {barrel_p2p_slots:get({runner, Slot}), find_runner(Slot)} of
+        {Report, Known} when Report =:= undefined; Report =:= Known ->
+            State;
+        {#{pid := Pid} = Report, #{pid := Pid}} ->
+            apply_event(Slot, {runner, Report}, State);
+        {#{pid := Pid} = Report, undefined} ->
+            ok = watch_runner(Slot, Pid),
+            apply_event(Slot, {runner, Report}, State);
+        {_, #{pid := Exited}} ->
+            apply_report(Slot, remove_runner(Slot, Exited, State))
+    end.
+
+watch_runner(Slot, Pid) ->
+    _ = erlang:monitor(process, Pid, [{tag, {runner_down, Slot}}]),
+    ok.
+
+%% A runner that was killed has left its rows behind.
+remove_runner({_, Index} = Slot, Pid, State) ->
     case barrel_p2p_slots:get({runner, Slot}) of
-        #{pid := Pid} = Runner ->
-            _ = erlang:monitor(process, Pid, [{tag, {runner_down, Slot}}]),
-            State#state{runners = Runners#{Slot => Runner}};
-        undefined ->
+        #{pid := Pid} = Last -> barrel_p2p_slots:remove({runner, Slot}, Last);
+        _ -> ok
+    end,
+    case find_runner(Slot) of
+        #{pid := Pid, set := Set} ->
+            ok = barrel_p2p_admission:remove(Set, Index, Pid),
+            ok = barrel_p2p_context:remove(Pid),
+            ok = barrel_p2p_kept_state:reset_writer(Slot),
+            apply_event(Slot, runner_down, State);
+        _ ->
             State
     end.
 
-apply_update(Update, #state{entries = Before, vanished = Vanished, highest = Highest} = State) ->
-    {Slots, Entries} = barrel_p2p_tenure_entries:apply_update(Update, Before),
-    Fences = [Fence || Slot <- Slots, #{fence := Fence} <- maps:values(barrel_p2p_tenure_entries:others(Slot, Entries))],
-    HasTenure = fun(Slot) -> barrel_p2p_tenure:without_copies(barrel_p2p_tenure_entries:others(Slot, Entries)) =/= #{} end,
-    {Present, Absent} = lists:partition(HasTenure, Slots),
-    Replaced = fun(Slot) -> maps:to_list(barrel_p2p_tenure_entries:others(Slot, Before)) -- maps:to_list(barrel_p2p_tenure_entries:others(Slot, Entries)) end,
-    Gone = [Slot || Slot <- Absent, not is_map_key(Slot, Vanished), lists:any(fun may_continue/1, Replaced(Slot))],
-    Applied = State#state{entries = Entries, vanished = maps:without(Present, Vanished), highest = lists:max([Highest | Fences])},
-    {Slots, await_successors(Gone, undefined, 1, Applied)}.
+%% The caller may have seen the exit of the runner before this process has.
+discard_state(Slot, State) ->
+    Runner = find_runner(Slot),
+    case Runner =:= undefined orelse is_process_alive(map_get(pid, Runner)) of
+        true -> apply_event(Slot, discard, State);
+        false -> apply_event(Slot, discard, remove_runner(Slot, map_get(pid, Runner), State))
+    end.
 
-%% A slot may be assigned to this node again before the entry of the taker has arrived.
-await_taker(Fences, Taker, State) ->
-    Later = fun(Slot, Given) -> [Fence || #{fence := Fence} <- maps:values(barrel_p2p_tenure:without_copies(others(Slot, State))), Fence > Given] end,
-    await_successors([Slot || {Slot, Given} <- maps:to_list(Fences), Later(Slot, Given) =:= []], Taker, ?TAKEN_ROUNDS, State).
+apply_events(Events, State) ->
+    lists:foldl(fun({Slot, Event}, Acc) -> apply_event(Slot, Event, Acc) end, State, Events).
 
-await_successors(Slots, Taker, Rounds, #state{vanished = Vanished} = State) ->
-    Timer = Slots =/= [] andalso erlang:start_timer(?VANISHED_MS, self(), {vanished, Slots, Taker, Rounds}),
-    State#state{vanished = maps:merge(Vanished, maps:from_keys(Slots, Timer))}.
+apply_event(Slot, Event, Previous) ->
+    State = begin_batch(Previous),
+    Before = find_life(Slot),
+    {Life, Effects} = barrel_p2p_slot_life:handle(Event, read_env(Slot, Before, State), Before),
+    %% a restarted process must not find a tenure without its state, or a child without its tenure
+    {Keeping, Others} = lists:splitwith(fun is_keep_state/1, Effects),
+    Run = fun(Effect, Acc) -> run_effect(Effect, Slot, Life, Acc) end,
+    Kept = lists:foldl(Run, State, Keeping),
+    case barrel_p2p_slot_life:is_idle(Life) of
+        true -> barrel_p2p_slots:remove({life, Slot});
+        false -> barrel_p2p_slots:put({life, Slot}, Life)
+    end,
+    track_slot(Slot, Before, Life, lists:foldl(Run, Kept, Others)).
 
-may_continue({Node, #{phase := Phase}}) ->
-    Phase =:= parked orelse Phase =:= given orelse Phase =:= held andalso barrel_p2p_directory:is_member(Node).
+is_keep_state({keep_state, _}) -> true;
+is_keep_state(_Effect) -> false.
+
+read_env({_, Index} = Slot, Life, #state{highest = Highest, side = Side} = State) ->
+    IsUsed =
+        case barrel_p2p_slot_life:runner(Life) of
+            #{flags := Flags} -> barrel_p2p_context:is_used(Flags);
+            undefined -> false
+        end,
+    #{
+        node => node(),
+        now => barrel_p2p_time:now_ms(),
+        others => others(Slot, State),
+        members => State#state.members,
+        can_start => barrel_p2p_coordination:can_start(),
+        destination => fun(Set) -> barrel_p2p_assignment:destination(Set, Index) end,
+        drain => barrel_p2p_pending:current_drain(),
+        bytes => barrel_p2p_kept_state:bytes(barrel_p2p_kept_state:find(Slot)),
+        is_used => IsUsed,
+        next_fence => fun(Above) -> barrel_p2p_fences:successor(max(Above, Highest)) end,
+        history => fun(Fence) -> read_history(Fence, Side) end
+    }.
+
+%% The upper bits of a fence are milliseconds of the wall clock.
+read_history(Fence, Side) ->
+    Time = Fence bsr 16,
+    FirstMember = barrel_p2p_slots:get({node, first_member}),
+    {barrel_p2p_side:smallest(Time, Side), is_integer(FirstMember) andalso FirstMember =< Time}.
+
+%%%===================================================================
+%%% Effects
+%%%===================================================================
+
+run_effect({take, Node, Fence, Bytes}, Slot, _Life, #state{takes = Takes} = State) ->
+    {Running, Queue} = maps:get(Node, Takes, {0, queue:new()}),
+    State#state{takes = Takes#{Node => {Running, queue:in({{Slot, Fence}, Bytes}, Queue)}}};
+run_effect(Effect, Slot, Life, State) ->
+    _ = run_effect(Effect, Slot, Life),
+    State.
+
+run_effect({to_runner, Message}, _Slot, Life) ->
+    map_get(pid, barrel_p2p_slot_life:runner(Life)) ! {?MODULE, Message};
+run_effect({access, Access}, _Slot, Life) ->
+    barrel_p2p_context:set_access(Access, map_get(flags, barrel_p2p_slot_life:runner(Life)));
+run_effect({drop_copies, Nodes, Fence}, Slot, _Life) ->
+    Members = lists:filter(fun barrel_p2p_directory:is_member/1, Nodes),
+    Call = [?MODULE, {release, Slot, Fence, node()}, infinity],
+    Monitor = {monitor, [{tag, {copies_dropped, Slot}}]},
+    spawn_opt(erpc, multicall, [Members, gen_server, call, Call, ?DROP_COPIES_MS], [Monitor]);
+run_effect({connect, Node}, _Slot, _Life) ->
+    barrel_p2p_connector:start(Node);
+run_effect({keep_state, Bytes}, Slot, _Life) ->
+    barrel_p2p_kept_state:put(Slot, Bytes);
+run_effect(drop_state, Slot, _Life) ->
+    barrel_p2p_kept_state:put(Slot, undefined);
+run_effect({state_lost, Cause}, {_, Index}, Life) ->
+    barrel_p2p_losses:record(barrel_p2p_slot_life:set(Life), Index, Cause);
+run_effect(state_found, {_, Index}, Life) ->
+    barrel_p2p_losses:withdraw(barrel_p2p_slot_life:set(Life), Index);
+run_effect({tick_at, Time}, Slot, _Life) ->
+    erlang:send_after(Time, self(), {tick, Slot}, [{abs, true}]).
+
+track_slot(Slot, Before, Life, #state{changed = Changed, active = Active, pace = Pace} = State) ->
+    Marked =
+        case barrel_p2p_slot_life:tenure(Before) =:= barrel_p2p_slot_life:tenure(Life) of
+            true -> State;
+            false -> State#state{changed = [Slot | Changed]}
+        end,
+    case {barrel_p2p_slot_life:state(Before), barrel_p2p_slot_life:state(Life)} of
+        {Same, Same} ->
+            Marked;
+        {From, vacant} ->
+            Marked#state{active = maps:remove(Slot, Active), pace = update_pace(From, vacant, Slot, Life, Pace)};
+        {From, To} ->
+            Marked#state{active = Active#{Slot => []}, pace = update_pace(From, To, Slot, Life, Pace)}
+    end.
+
+update_pace(_From, queued, Slot, Life, Pace) ->
+    barrel_p2p_pace:enqueue(Slot, map_get(memory, barrel_p2p_slot_life:runner(Life)), Pace);
+update_pace(_From, To, _Slot, _Life, Pace) when To =:= stopping; To =:= releasing ->
+    Pace;
+update_pace(_From, parked, Slot, _Life, Pace) ->
+    Bytes = barrel_p2p_kept_state:bytes(barrel_p2p_kept_state:find(Slot)),
+    barrel_p2p_pace:handle_parked(Slot, Bytes, barrel_p2p_time:now_ms(), Pace);
+update_pace(_From, giving, Slot, _Life, Pace) ->
+    barrel_p2p_pace:handle_giving(Slot, Pace);
+update_pace(giving, _To, Slot, _Life, Pace) ->
+    barrel_p2p_pace:handle_given(Slot, barrel_p2p_time:now_ms(), Pace);
+update_pace(_From, _To, Slot, _Life, Pace) ->
+    barrel_p2p_pace:remove(Slot, Pace).
+
+%%%===================================================================
+%%% Batches
+%%%===================================================================
+
+begin_batch(#state{changed = undefined, side = Side} = State) ->
+    self() ! flush,
+    Now = os:system_time(millisecond),
+    Members = barrel_p2p_directory:members(),
+    ok = maybe_record_first_member(Members, Now),
+    ok = barrel_p2p_pause:sample(),
+    State#state{changed = [], members = Members, side = barrel_p2p_side:sample(Now, length(Members) + 1, Side)};
+begin_batch(State) ->
+    State.
+
+maybe_record_first_member([], _Now) ->
+    ok;
+maybe_record_first_member(_Members, Now) ->
+    _ = barrel_p2p_slots:put_new({node, first_member}, Now),
+    ok.
+
+end_batch(#state{pace = Before} = State) ->
+    {Slots, Pace} = barrel_p2p_pace:admit(barrel_p2p_time:now_ms(), Before),
+    Next = apply_events([{Slot, may_stop} || Slot <- Slots], State#state{pace = Pace}),
+    ok = barrel_p2p_drain_flag:need_channels(handovers, Next#state.active =/= #{}),
+    ok = barrel_p2p_tenure_entries:publish(Next#state.changed, fun find_tenure/1, Next#state.entries),
+    Takes = maps:filtermap(fun start_transfers/2, Next#state.takes),
+    schedule_sample(Next#state{changed = undefined, takes = Takes}).
+
+start_transfers(Node, {Running, Queue}) ->
+    case queue:is_empty(Queue) orelse Running >= ?MAX_TRANSFERS of
+        true when Running =:= 0 ->
+            false;
+        true ->
+            {true, {Running, Queue}};
+        false ->
+            {{_, Wanted} = Batch, Rest} = barrel_p2p_transfer:next_batch(Queue),
+            Monitor = {monitor, [{tag, {took, Node, Wanted}}]},
+            _ = spawn_opt(barrel_p2p_transfer, take, [self(), Node, Batch], [Monitor]),
+            start_transfers(Node, {Running + 1, Rest})
+    end.
+
+schedule_sample(#state{active = Active} = State) when Active =:= #{} ->
+    ok = barrel_p2p_pause:stop(),
+    State#state{side = barrel_p2p_side:new()};
+schedule_sample(#state{sample_timer = undefined} = State) ->
+    State#state{sample_timer = erlang:start_timer(?SAMPLE_MS, self(), sample)};
+schedule_sample(State) ->
+    State.
+
+%%%===================================================================
+%%% Reading
+%%%===================================================================
+
+find_life(Slot) ->
+    case barrel_p2p_slots:get({life, Slot}) of
+        undefined -> barrel_p2p_slot_life:new();
+        Life -> Life
+    end.
+
+find_state(Slot) -> barrel_p2p_slot_life:state(find_life(Slot)).
+
+find_tenure(Slot) -> barrel_p2p_slot_life:tenure(find_life(Slot)).
+
+find_runner(Slot) -> barrel_p2p_slot_life:runner(find_life(Slot)).
 
 others(Slot, #state{entries = Entries}) ->
     barrel_p2p_tenure_entries:others(Slot, Entries).
-
-%%%===================================================================
-%%% The slots
-%%%===================================================================
-
-evaluate_all(#state{own = Own, runners = Runners} = State) ->
-    evaluate(lists:usort(maps:keys(Own) ++ maps:keys(Runners)), State).
-
-evaluate(Slots, State) ->
-    #state{own = Own, changed = Changed, takes = Takes} = Evaluated = lists:foldl(fun evaluate_slot/2, sample_side(State), Slots),
-    Find = fun(Slot) -> maps:get(tenure, maps:get(Slot, Own, #{}), undefined) end,
-    ok = barrel_p2p_tenure_entries:publish(Changed, Find, Evaluated#state.entries),
-    ok = barrel_p2p_drain_flag:need_channels(handovers, Own =/= #{}),
-    maps:foreach(fun start_transfers/2, maps:groups_from_list(fun({Node, _}) -> Node end, fun({_, Wanted}) -> Wanted end, Takes)),
-    Evaluated#state{changed = [], takes = []}.
-
-sample_side(#state{own = Own, runners = Runners} = State) when Own =:= #{}, Runners =:= #{} ->
-    State#state{side = barrel_p2p_side:new()};
-sample_side(#state{tick = undefined} = State) ->
-    sample_side(State#state{tick = erlang:start_timer(?TICK_MS, self(), tick)});
-sample_side(#state{side = Side} = State) ->
-    State#state{side = barrel_p2p_side:sample(os:system_time(millisecond), length(barrel_p2p_directory:members()) + 1, Side)}.
-
-evaluate_slot(Slot, #state{giving = Giving} = State) when is_map_key(Slot, Giving) ->
-    State;
-evaluate_slot(Slot, #state{own = Own, runners = Runners} = State) ->
-    Others = others(Slot, State),
-    Runner = maps:get(Slot, Runners, #{pid => undefined}),
-    case Own of
-        #{Slot := Kept} -> apply_phase(Slot, locate(meet(park(Slot, Kept, Runner), Others, State), Others), Others, Runner, State);
-        _ -> claim(Slot, Others, Runner, State)
-    end.
-
-park(Slot, #{holder := Holder, tenure := #{phase := Phase} = Tenure} = Kept, #{pid := Runner}) when is_pid(Holder), Holder =/= Runner ->
-    Kept#{holder := barrel_p2p_time:now_ms(), failed := barrel_p2p_slots:has_failed(Slot), tenure := Tenure#{phase := maps:get(Phase, #{held => parked}, lost)}};
-park(_Slot, Kept, _Runner) ->
-    Kept.
-
-%% The entry of the predecessor may still show its copy as parked.
-locate(Kept, Others) ->
-    In = fun(Phases) -> [Node || {Node, #{phase := Phase}} <- maps:to_list(Others), lists:member(Phase, Phases)] end,
-    case Kept#{copies => In([parked, given]), successors => In([held])} of
-        #{holder := Since, successors := []} = Located when is_integer(Since), map_get(successors, Kept) =/= [] -> Located#{holder := barrel_p2p_time:now_ms()};
-        Located -> Located
-    end.
-
-%% The upper bits of a fence are milliseconds of the wall clock.
-meet(#{tenure := Tenure, outbid := Outbid} = Kept, Others, #state{side = History}) ->
-    Side = fun(Fence) -> barrel_p2p_side:smallest(Fence bsr 16, History) end,
-    Kept#{
-        tenure := barrel_p2p_tenure:meet(node(), Tenure, Others, Side),
-        outbid := lists:max([Outbid | [Fence || #{fence := Fence} <- maps:values(Others)]])
-    }.
-
-apply_phase(Slot, #{tenure := #{phase := lost}, holder := Holder}, Others, Runner, State) when not is_pid(Holder) ->
-    claim(Slot, Others, Runner, drop(Slot, State));
-apply_phase(Slot, #{tenure := #{phase := given}} = Kept, Others, Runner, State) ->
-    claim(Slot, Others, Runner, keep_parked(Slot, Kept, State));
-apply_phase(Slot, #{tenure := #{phase := parked} = Tenure} = Kept, Others, Runner, State) ->
-    case can_start(Runner) andalso barrel_p2p_tenure:rivals(Tenure, Others) =:= #{} of
-        true -> grant(Slot, barrel_p2p_tenure:succeed(next_fence(Tenure, State), Tenure), Runner, State);
-        false -> keep_parked(Slot, Kept, State)
-    end;
-apply_phase(Slot, #{tenure := #{phase := held, fence := Fence, started := Started} = Tenure, outbid := Outbid, holder := Holder} = Kept, Others, _Runner, State) when
-    Outbid > Fence, Others =:= #{}, not is_map_key(Slot, State#state.vanished)
-->
-    Raised = next_fence(Tenure, State),
-    Holder ! {?MODULE, {outbid, Outbid, Raised}},
-    store(Slot, Kept#{tenure := Tenure#{fence := Raised, started := maps:get(Started, #{Fence => Raised}, Started)}}, State);
-apply_phase(Slot, #{tenure := #{phase := Phase}} = Kept, _Others, _Runner, #state{own = Own} = State) ->
-    _ = [notify(Kept) || Phase =:= lost, #{Slot := #{tenure := #{phase := held}}} <- [Own]],
-    store(Slot, Kept, State).
-
-%% A node of 0.1.0 runs the child without a tenure, so the state would be outdated when the slot returns.
-keep_parked({_, Index} = Slot, #{set := Set, holder := Since, successors := Successors} = Kept, State) ->
-    IsUseless = find_state(Slot) =:= undefined andalso Successors =:= [] andalso barrel_p2p_time:now_ms() - Since > ?STATELESS_MS,
-    case IsUseless orelse barrel_p2p_roster:lacks_tenures(barrel_p2p_assignment:owner(Set, Index)) of
-        true -> drop(Slot, State);
-        false -> store(Slot, Kept, State)
-    end.
-
-claim(Slot, Others, Runner, #state{taking = Taking, takes = Takes, vanished = Vanished, unreachable = Unreachable} = State) ->
-    case can_start(Runner) andalso not is_map_key(Slot, Taking) andalso barrel_p2p_tenure:claim(with_copy(Slot, Others, State)) of
-        Local when Local =:= create orelse element(2, Local) =:= node(), not is_map_key(Slot, Vanished) ->
-            create(Slot, Runner, State);
-        {take, Node, Fence} when Node =/= node() ->
-            case barrel_p2p_time:now_ms() - maps:get(Slot, Unreachable, barrel_p2p_time:now_ms()) < ?UNREACHABLE_MS of
-                true -> State#state{taking = Taking#{Slot => map_get(set, Runner)}, takes = [{Node, {Slot, Fence}} | Takes]};
-                false -> ok = log_unreachable(Node, Slot, Runner), create(Slot, Runner, State)
-            end;
-        _ ->
-            State
-    end.
-
-can_start(#{pid := Pid}) ->
-    is_pid(Pid) andalso barrel_p2p_coordination:can_start().
-
-with_copy(Slot, Others, #state{own = Own}) ->
-    maps:merge(Others, maps:from_list([{node(), Copy} || #{Slot := #{tenure := Copy}} <- [Own]])).
-
-create(Slot, Runner, #state{own = Own, highest = Highest} = State) ->
-    case Own of
-        #{Slot := #{tenure := Copy}} ->
-            grant(Slot, barrel_p2p_tenure:succeed(next_fence(Copy, State), Copy), Runner, State);
-        _ ->
-            ok = barrel_p2p_slots:remove({state, Slot}),
-            grant(Slot, barrel_p2p_tenure:new(barrel_p2p_fences:successor(Highest)), Runner, State)
-    end.
-
-grant(Slot, Tenure, #{pid := Pid, set := Set}, #state{unreachable = Unreachable} = State) ->
-    Kept = new_own(Slot, Set, Tenure, Pid, State),
-    Stored = store(Slot, Kept, State#state{unreachable = maps:remove(Slot, Unreachable)}),
-    ok = notify(Kept),
-    Stored.
-
-new_own(Slot, Set, Tenure, Holder, State) ->
-    locate(#{set => Set, tenure => Tenure, holder => Holder, outbid => 0, failed => false}, others(Slot, State)).
-
-can_give(Slot, _Tenure, #state{giving = Giving}) when is_map_key(Slot, Giving) ->
-    false;
-can_give(Slot, #{phase := given, fence := Fence}, #state{vanished = Vanished} = State) ->
-    not is_map_key(Slot, Vanished) andalso barrel_p2p_tenure:claim(with_copy(Slot, others(Slot, State), State)) =:= {take, node(), Fence};
-can_give(_Slot, #{phase := Phase}, _State) ->
-    Phase =:= parked.
-
-keep_copy(Slot, #state{own = Own} = State) ->
-    case Own of
-        #{Slot := #{tenure := Tenure} = Kept} -> store(Slot, Kept#{tenure := Tenure#{phase := given}, holder := barrel_p2p_time:now_ms()}, State);
-        _ -> State
-    end.
-
-can_accept(Slot, #state{own = Own, giving = Giving}) ->
-    case Own of
-        _ when is_map_key(Slot, Giving) -> false;
-        #{Slot := #{tenure := #{phase := Phase}}} -> Phase =:= given;
-        _ -> true
-    end.
-
-%% The tenure is parked here first, because the runner that wanted it may have exited.
-accept({Slot, Tenure, Bytes}, #state{taking = Taking} = State) ->
-    ok = barrel_p2p_slots:remove({state, Slot}),
-    _ = Bytes =:= undefined orelse barrel_p2p_slots:put({state, Slot}, {make_ref(), Bytes}),
-    Parked = (barrel_p2p_tenure:succeed(next_fence(Tenure, State), Tenure))#{phase := parked},
-    store(Slot, new_own(Slot, map_get(Slot, Taking), Parked, barrel_p2p_time:now_ms(), State), State).
-
-next_fence(#{fence := Fence}, #state{highest = Highest}) ->
-    barrel_p2p_fences:successor(max(Fence, Highest)).
-
-notify(#{holder := Pid, tenure := #{phase := held, fence := Fence}}) -> Pid ! {?MODULE, {granted, Fence}}, ok;
-notify(#{holder := Pid, tenure := #{phase := lost}}) when is_pid(Pid) -> Pid ! {?MODULE, lost}, ok;
-notify(_Parked) -> ok.
-
-store(Slot, Kept, #state{own = Own} = State) when map_get(Slot, Own) =:= Kept ->
-    State;
-store(Slot, Kept, #state{own = Own, changed = Changed} = State) ->
-    ok = barrel_p2p_slots:put({tenure, Slot}, Kept),
-    State#state{own = Own#{Slot => Kept}, changed = [Slot | Changed]}.
-
-drop(Slot, #state{own = Own, changed = Changed} = State) ->
-    _ = [barrel_p2p_slots:remove({Kind, Slot}) || Kind <- [state, tenure]],
-    State#state{own = maps:remove(Slot, Own), changed = [Slot | Changed]}.
-
-find_state(Slot) ->
-    case barrel_p2p_slots:get({state, Slot}) of
-        {_, Bytes} -> Bytes;
-        undefined -> undefined
-    end.
-
-start_transfers(_Node, []) ->
-    ok;
-start_transfers(Node, All) ->
-    {Wanted, Rest} = lists:split(min(?MAX_TRANSFER, length(All)), All),
-    _ = spawn_opt(barrel_p2p_transfer, take, [self(), Node, Wanted], [{monitor, [{tag, {took, [Slot || {Slot, _} <- Wanted]}}]}]),
-    start_transfers(Node, Rest).
-
-log_unreachable(Node, {_, Index}, #{set := Set}) ->
-    barrel_p2p_log:report(warning, "a child starts without the state of its predecessor, whose node accepts no channel", #{
-        child => barrel_p2p_slots:describe(Set, Index),
-        peer => Node,
-        remedy => <<"make net_adm:ping/1 to that node work; check its cookie and its addresses">>
-    }).

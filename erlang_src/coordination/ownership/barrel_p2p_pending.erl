@@ -1,38 +1,163 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The handovers that must finish before this node, which drains or leaves, may stop. Runs in the caller.
+%%% @doc The handovers that must finish before this node, which drains or leaves, may stop, and the moves
+%%% that do not end. Runs in the caller.
 -module(barrel_p2p_pending).
 
 %% API
--export([handovers/0]).
+-export([begin_drain/1, current_drain/0, drain_work/0, stop_work/0, report_last_states/0, stuck_moves/0]).
 
--export_type([handover/0]).
+-export_type([handover/0, child/0, step/0, work/0]).
 
-%% `stopping': the child still runs here. `parked': the successor has not taken over. `starting': it has, and its child has
-%% not started. `failing': the child has not started on any node that stays, so this node keeps it.
--type step() :: stopping | parked | starting | failing.
--type handover() :: #{set := barrel_p2p_slots:set(), index := non_neg_integer(), step := step(), to := node() | undefined}.
+-type step() ::
+    %% the child still runs here; the successor has not taken over; it has, and its child does not work yet
+    stopping | parked | starting
+    %% the child works on no node that stays
+    | failing
+    %% the state stays here
+    | too_large | no_successor | no_channel.
+-type child() :: #{set := barrel_p2p_slots:set(), index := non_neg_integer()}.
+-type handover() :: #{
+    set := barrel_p2p_slots:set(), index := non_neg_integer(), step := step(), to := node() | undefined
+}.
+-type work() :: #{handovers := [handover()], last_states := [child()], lost_states := [barrel_p2p_losses:loss()]}.
 
 %% The next owner on the default ring may run no children, so a stop waits for it only this long.
 -define(DEFAULT_RING_MS, 5000).
+%% A move that has been in one step for this long is reported.
+-define(STUCK_MS, 10000).
 
-%% @doc Returns the unfinished handovers. That of a child which has failed on this node too ends when its state has moved.
--spec handovers() -> [handover()].
-handovers() ->
-    %% any reply shows that the server has seen the status of this node
-    _ = [gen_server:receive_response(gen_server:send_request(Server, read), infinity) || Server <- [barrel_p2p_shard_server, barrel_p2p_rings]],
+%% @doc Records a call of `drain', before the node is marked as draining.
+-spec begin_drain(keep_states | discard_states) -> ok.
+begin_drain(States) ->
+    Since =
+        case read_drain() of
+            #{since := First} -> First;
+            undefined -> barrel_p2p_time:now_ms()
+        end,
+    barrel_p2p_slots:put({node, drain}, #{id => make_ref(), since => Since, states => States}).
+
+%% @doc Returns a term that differs for each call of `drain', or `undefined' if the node does not drain.
+-spec current_drain() -> reference() | undefined.
+current_drain() ->
+    case read_drain() of
+        #{id := Id} -> Id;
+        undefined -> undefined
+    end.
+
+read_drain() ->
+    case barrel_p2p_drain_flag:is_set() of
+        true -> barrel_p2p_slots:get({node, drain});
+        false -> undefined
+    end.
+
+%% @doc Returns what a drain waits for, the states that end with this node, and those that the drain has lost.
+-spec drain_work() -> work().
+drain_work() ->
+    {Moving, Stranded} = list_handovers(),
+    case may_discard() of
+        true ->
+            Last = [maps:with([set, index], Handover) || Handover <- Stranded],
+            #{handovers => Moving, last_states => Last, lost_states => list_losses()};
+        false ->
+            #{handovers => Moving ++ Stranded, last_states => [], lost_states => list_losses()}
+    end.
+
+may_discard() ->
+    case read_drain() of
+        #{states := discard_states} -> true;
+        _ -> barrel_p2p_directory:size() =:= 0
+    end.
+
+list_losses() ->
+    case read_drain() of
+        #{states := keep_states, since := Since} -> [Loss || #{at := At} = Loss <- barrel_p2p_losses:list(), At >= Since];
+        _ -> []
+    end.
+
+%% @doc Returns the handovers that a stop waits for: those that have a successor.
+-spec stop_work() -> [handover()].
+stop_work() ->
+    {Moving, _Stranded} = list_handovers(),
+    Moving.
+
+%% @doc Logs the states that end with this node, which is about to stop.
+-spec report_last_states() -> ok.
+report_last_states() ->
+    Last = [
+        {Set, Index}
+     || {{_, Index}, #{set := Set, state := State, stateful := true}} <- list_slots(), State =/= given
+    ],
+    case {Last, may_discard()} of
+        {[], _} ->
+            ok;
+        {_, true} ->
+            barrel_p2p_log:report(notice, "the states of children end with this node", #{count => length(Last)});
+        {_, false} ->
+            lists:foreach(fun({Set, Index}) -> barrel_p2p_losses:record(Set, Index, node_stops) end, Last)
+    end.
+
+%% @doc Returns the children that should leave this node, and have not for some time.
+-spec stuck_moves() -> [{child(), step()}].
+stuck_moves() ->
+    Now = barrel_p2p_time:now_ms(),
     [
-        #{set => Set, index => Index, step => Step, to => To}
-     || {{_, Index} = Slot, #{set := Set, failed := Failed} = Own} <- barrel_p2p_slots:list(tenure),
-        {Step, To} <- find_step(Own, barrel_p2p_assignment:successor(Set, Index), Failed orelse barrel_p2p_slots:has_failed(Slot))
+        {#{set => Set, index => Index}, running_step(Obstacle)}
+     || {{_, Index}, #{set := Set, state := State, since := Since, obstacle := Obstacle}} <- list_slots(),
+        Obstacle =/= undefined orelse State =:= closing orelse State =:= stopping,
+        Obstacle =:= too_large orelse Now - Since >= ?STUCK_MS
     ].
 
-find_step(#{tenure := #{phase := given}}, _Successor, true) -> [];
-find_step(#{tenure := #{phase := given}, successors := [Node | _]}, _Successor, false) -> [{starting, Node}];
-find_step(_Own, {failing, Node}, HasFailed) -> [{failing, Node} || not HasFailed];
-find_step(_Own, Node, _HasFailed) when Node =:= node() -> [];
-find_step(#{holder := Runner}, Node, _HasFailed) when is_pid(Runner) -> [{stopping, Node}];
-find_step(_Own, undefined, _HasFailed) -> [];
-find_step(#{set := {default, _, _}, holder := Since}, Node, _HasFailed) -> [{parked, Node} || barrel_p2p_time:now_ms() - Since < ?DEFAULT_RING_MS];
-find_step(_Own, Node, _HasFailed) -> [{parked, Node}].
+running_step(undefined) -> stopping;
+running_step(Obstacle) -> Obstacle.
+
+list_slots() ->
+    [
+        {Slot, barrel_p2p_slot_life:info(Life)}
+     || {Slot, Life} <- barrel_p2p_slots:list(life), barrel_p2p_slot_life:state(Life) =/= vacant
+    ].
+
+%% A stranded handover is that of a state which waiting alone will not move.
+list_handovers() ->
+    %% any reply shows that the server has seen the status of this node
+    Sync = fun(Server) -> gen_server:receive_response(gen_server:send_request(Server, read), infinity) end,
+    lists:foreach(Sync, [barrel_p2p_shard_server, barrel_p2p_rings, barrel_p2p_ownership]),
+    All = [classify_slot(Slot, Info) || {Slot, Info} <- list_slots()],
+    {[Handover || {moving, Handover} <- All], [Handover || {stranded, Handover} <- All]}.
+
+classify_slot({_, Index} = Slot, #{set := Set, failed := Failed} = Info) ->
+    Facts = Info#{failed := Failed orelse barrel_p2p_failures:has_failed(Slot)},
+    case find_step(Facts, barrel_p2p_assignment:successor(Set, Index)) of
+        {stranded, _, _} when map_get(stateful, Info) =:= false -> done;
+        {Kind, Step, To} -> {Kind, #{set => Set, index => Index, step => Step, to => To}}
+    end.
+
+find_step(#{state := given, successors := [Node | _], failed := true}, _Successor) ->
+    {stranded, failing, Node};
+find_step(#{state := given, successors := [Node | _]}, _Successor) ->
+    {moving, starting, Node};
+find_step(#{failed := true}, {failing, Node}) ->
+    {stranded, failing, Node};
+find_step(_Facts, {failing, Node}) ->
+    {moving, failing, Node};
+find_step(_Facts, Node) when Node =:= node() ->
+    {stranded, no_successor, undefined};
+find_step(#{state := given, failed := true}, Node) ->
+    {stranded, failing, Node};
+find_step(#{obstacle := no_successor}, _Node) ->
+    {stranded, no_successor, undefined};
+find_step(#{obstacle := too_large}, Node) ->
+    {stranded, too_large, Node};
+find_step(#{has_child := true, obstacle := Obstacle}, Node) ->
+    {moving, running_step(Obstacle), Node};
+find_step(_Facts, undefined) ->
+    {stranded, no_successor, undefined};
+find_step(#{set := {default, _, _}, state := State, since := Since}, Node) when State =/= giving ->
+    IsOverdue = barrel_p2p_time:now_ms() - Since >= ?DEFAULT_RING_MS,
+    case IsOverdue andalso not barrel_p2p_transfer:is_sending() of
+        true -> {stranded, no_successor, undefined};
+        false -> {moving, parked, Node}
+    end;
+find_step(_Facts, Node) ->
+    {moving, parked, Node}.

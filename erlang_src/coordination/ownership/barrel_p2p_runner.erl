@@ -1,18 +1,17 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The parent of the child of one slot, and the gate of its calls.
+%%% @doc The parent of the child of one slot. It follows the orders of {@link barrel_p2p_slot_life},
+%%% restarts the child with a backoff, and holds the calls that wait for the gate.
 %%%
-%%% The process exists while the slot is assigned to this node. It starts the child when {@link barrel_p2p_ownership}
-%%% has granted the tenure, and restarts it with a backoff. It blocks while the child starts or stops, so each slot has its
-%%% own process. {@link barrel_p2p_children} is its parent, and gets `{barrel_p2p_runner, Index, Event}'.
+%%% The process exists from when the slot is assigned to this node until its child has moved. It blocks
+%%% while the child starts, so each slot has its own process. {@link barrel_p2p_children} is its
+%%% parent, and gets `{barrel_p2p_runner, Index, Event}'.
 -module(barrel_p2p_runner).
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, set_fence/2, admit/2, backoff/2]).
-%% Run in the child
--export([hand_over/1, take_over/0]).
+-export([start_link/1, set_wish/2, set_fence/2, refresh/1, await_gate/2, backoff/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -23,39 +22,57 @@
     set := barrel_p2p_slots:set(),
     index := non_neg_integer(),
     spec := barrel_p2p_child_options:spec(),
-    %% only for a singleton: the fence of the election
+    %% only for a singleton: the fence of the election, and whether it has a lease
     fence => fence(),
-    %% those of earlier runners on this node
-    failures => non_neg_integer()
+    has_quorum => boolean(),
+    %% those of earlier runners on this node, and the delay before the first start
+    failures => non_neg_integer(),
+    streak => non_neg_integer(),
+    delay_ms => pos_integer()
 }.
-%% `stable': the child has run long enough for its failures to be forgotten. `failing': the start of a partition keeps
-%% failing. `recovered': a start has succeeded after a failure.
 -type event() ::
-    {child, pid() | undefined} | {failed, start | exit, Reason :: term()} | stable | {outbid, fence()}
-    | {failing, Index :: non_neg_integer(), Failures :: pos_integer()} | {recovered, Index :: non_neg_integer()}.
+    %% a start has begun; the child works, or the start has failed
+    starting | start_ended
+    | {child, pid() | undefined}
+    | {failed, start | exit, Reason :: term()}
+    %% the child has run long enough for its failures to be forgotten
+    | stable
+    | {outbid, fence()}
+    %% the start of a partition keeps failing; it has succeeded after a failure
+    | {failing, Index :: non_neg_integer(), Failures :: pos_integer()}
+    | {recovered, Index :: non_neg_integer()}.
 
 -record(state, {
     args :: args(),
     parent :: pid(),
     slot :: barrel_p2p_slots:slot(),
-    %% `undefined' until the tenure is granted
+    flags :: barrel_p2p_context:flags(),
+    order = wait :: barrel_p2p_slot_life:order(),
+    wish = stay :: barrel_p2p_slot_life:wish(),
+    %% `undefined' while an earlier runner of the slot lives
+    report :: barrel_p2p_slot_life:report() | undefined,
+    %% `undefined' until the tenure is held
     fence :: fence() | undefined,
-    %% `ended': the child needs no restart
-    child = none :: pid() | none | ended,
-    %% the child has read its fence
-    has_fence = false :: boolean(),
-    %% in a row, and the starts that found the name of the child on another node
+    %% `launching': the start function runs. `ended': the child needs no restart.
+    child = none :: {running, barrel_p2p_child:child()} | none | launching | ended,
+    must_restart = false :: boolean(),
+    %% a child has stopped in good order, and handed nothing over
+    is_stateless = false :: boolean(),
+    %% the failures in a row, those since the last answered call, and the starts that found the name
+    %% of the child on another node
     failures :: non_neg_integer(),
+    streak :: non_neg_integer(),
     name_waits = 0 :: non_neg_integer(),
-    timer :: reference() | undefined,
-    %% when the slot was assigned, in native monotonic time; `undefined' once a child has started
+    timer :: {start | stable, reference()} | undefined,
+    %% when the slot was assigned, until a child works, and when it was taken away; native monotonic times
     assigned_at :: integer() | undefined,
+    released_at :: integer() | undefined,
     %% by the monitor of the calling process
-    waiting = #{} :: #{reference() => gen_server:from()},
-    admitted = #{} :: #{reference() => []}
+    waiting = #{} :: #{reference() => gen_server:from()}
 }).
 
--define(MAX_STATE_BYTES, 4 bsl 20).
+-type result() :: {noreply, #state{}} | {noreply, #state{}, hibernate} | {stop, term(), #state{}}.
+
 -define(STABLE_MS, 5000).
 %% The name of the predecessor usually disappears within a round trip.
 -define(NAME_BACKOFF, {5, 100}).
@@ -66,70 +83,46 @@
 %%% API
 %%%===================================================================
 
-%% @doc Starts the process. To stop it, the caller sends it the exit signal `shutdown'. It exits by itself with
-%% `{shutdown, lost}', and that of a singleton with `{shutdown, {failing, Failures}}'.
+%% @doc Starts the process. To force a stop, the caller sends it the exit signal `shutdown'. It exits by
+%% itself with `{shutdown, moved | lost}', and that of a singleton with
+%% `{shutdown, {failing, Failures, Streak}}'.
 -spec start_link(args()) -> {ok, pid()}.
 start_link(Args) ->
     {ok, _} = gen_server:start_link(?MODULE, {self(), Args}, []).
+
+%% @doc Asks for a voluntary move, or calls it off. Asynchronous.
+-spec set_wish(pid(), barrel_p2p_slot_life:wish()) -> ok.
+set_wish(Runner, Wish) ->
+    gen_server:cast(Runner, {wish, Wish}).
 
 %% @doc Restarts the child of a singleton if this fence is new. Asynchronous.
 -spec set_fence(pid(), fence()) -> ok.
 set_fence(Runner, Fence) ->
     gen_server:cast(Runner, {fence, Fence}).
 
-%% @doc Waits until the child runs. It is then not stopped before the caller has exited, or `shutdown' has passed.
--spec admit(pid(), timeout()) -> {ok, Child :: pid()} | ended | refused.
-admit(Runner, Timeout) ->
-    try
-        gen_server:call(Runner, admit, Timeout)
-    catch
-        exit:{_, {gen_server, call, _}} -> refused
+%% @doc Reports that the child has taken or handed over a state. Asynchronous.
+-spec refresh(pid()) -> ok.
+refresh(Runner) ->
+    gen_server:cast(Runner, refresh).
+
+%% @doc Waits until the gate of a local slot has opened.
+-spec await_gate(barrel_p2p_slots:slot(), timeout()) -> open | ended | refused.
+await_gate(Slot, Timeout) ->
+    case barrel_p2p_slots:get({runner, Slot}) of
+        #{pid := Runner} ->
+            try
+                gen_server:call(Runner, await_gate, Timeout)
+            catch
+                exit:{_, {gen_server, call, _}} -> refused
+            end;
+        undefined ->
+            refused
     end.
 
 %% @doc Returns the delay after a number of failures in a row.
 -spec backoff(Failures :: pos_integer(), {Min :: non_neg_integer(), Max :: non_neg_integer()}) -> non_neg_integer().
 backoff(Failures, {Min, Max}) ->
     min(Max, Min bsl min(Failures - 1, 32)).
-
-%% @doc See {@link barrel_p2p:hand_over/1}.
--spec hand_over(State :: term()) -> ok | {error, too_large | not_a_child}.
-hand_over(State) ->
-    case {find_runner(), barrel_p2p_term:is_larger(State, ?MAX_STATE_BYTES) orelse term_to_binary(State)} of
-        {error, _} ->
-            {error, not_a_child};
-        {{ok, _, #{slot := Slot}}, Bytes} when is_binary(Bytes), byte_size(Bytes) =< ?MAX_STATE_BYTES ->
-            barrel_p2p_slots:put({state, Slot}, {make_ref(), Bytes});
-        {{ok, _, #{set := Set, slot := {_, Index}}}, _} ->
-            ok = barrel_p2p_log:report(error, "the state of a child exceeds 4 MiB, and its successor starts without it", #{
-                child => barrel_p2p_slots:describe(Set, Index),
-                remedy => <<"keep the state in a map or a database, or use a ring with more partitions">>
-            }),
-            {error, too_large}
-    end.
-
-%% @doc See {@link barrel_p2p:take_over/0}.
--spec take_over() -> #{fence := fence(), state => term()}.
-take_over() ->
-    case find_runner() of
-        {ok, Runner, #{slot := Slot, fence := Fence}} ->
-            gen_server:cast(Runner, has_fence),
-            maps:from_list([{fence, Fence} | [{state, binary_to_term(Bytes)} || {_, Bytes} <- [barrel_p2p_slots:get({state, Slot})]]]);
-        error ->
-            #{fence => 0}
-    end.
-
-%% The runner is blocked while its child starts and stops, so the child reads the runner's dictionary.
-find_runner() ->
-    Ancestors = [self() | [Parent || {parent, Parent} <- [process_info(self(), parent)]]] ++ [Pid || [_ | _] = All <- [get('$ancestors')], Pid <- All],
-    find_runner([Pid || Pid <- Ancestors, is_pid(Pid), node(Pid) =:= node()]).
-
-find_runner([]) ->
-    error;
-find_runner([Pid | Ancestors]) ->
-    case [Context || {dictionary, Dictionary} <- [process_info(Pid, dictionary)], {?MODULE, Context} <- Dictionary] of
-        [Context] -> {ok, Pid, Context};
-        [] -> find_runner(Ancestors)
-    end.
 
 %%%===================================================================
 %%% gen_server
@@ -138,227 +131,372 @@ find_runner([Pid | Ancestors]) ->
 -spec init({Parent :: pid(), args()}) -> {ok, #state{}}.
 init({Parent, #{set := Set, index := Index} = Args}) ->
     _ = process_flag(trap_exit, true),
-    State = #state{args = Args, parent = Parent, slot = barrel_p2p_slots:slot(Set, Index), failures = maps:get(failures, Args, 0)},
-    {ok, register_runner(State#state{assigned_at = erlang:monotonic_time()})}.
+    Failures = maps:get(failures, Args, 0),
+    State = register_runner(#state{
+        args = Args,
+        parent = Parent,
+        slot = barrel_p2p_slots:slot(Set, Index),
+        flags = barrel_p2p_context:new_flags(),
+        failures = Failures,
+        streak = maps:get(streak, Args, Failures),
+        assigned_at = erlang:monotonic_time()
+    }),
+    case Args of
+        #{delay_ms := Ms} -> {ok, start_timer(start, Ms, State)};
+        _ -> {ok, State}
+    end.
 
-%% The runner of a parent that was killed may still be stopping its child.
-register_runner(#state{args = #{set := Set, spec := Spec}, slot = Slot} = State) ->
-    _ =
-        case barrel_p2p_slots:register({runner, Slot}, #{set => Set, stop_ms => barrel_p2p_child_options:stop_ms(Spec)}) of
-            ok -> barrel_p2p_ownership:add_runner(Slot);
-            {error, {already_started, Other}} -> erlang:monitor(process, Other, [{tag, predecessor_down}]);
-            {error, not_started} -> ok
-        end,
-    State.
-
--spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
-handle_call(admit, {Pid, _} = From, #state{waiting = Waiting} = State) ->
-    {noreply, admit_waiting(State#state{waiting = Waiting#{erlang:monitor(process, Pid, [{tag, call_down}]) => From}})};
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | result().
+handle_call(await_gate, {Pid, _} = From, #state{waiting = Waiting} = State) ->
+    Monitor = erlang:monitor(process, Pid, [{tag, call_down}]),
+    {noreply, answer_waiting(State#state{waiting = Waiting#{Monitor => From}})};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
--spec handle_cast(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
-handle_cast(has_fence, State) ->
-    {noreply, State#state{has_fence = true}};
+-spec handle_cast(term(), #state{}) -> result().
+handle_cast({wish, stay}, State) ->
+    follow_order(State#state{wish = stay, released_at = undefined});
+handle_cast({wish, Wish}, State) ->
+    follow_order(State#state{wish = Wish, released_at = erlang:monotonic_time()});
 handle_cast({fence, Fence}, #state{args = Args, fence = undefined} = State) ->
     {noreply, State#state{args = Args#{fence => Fence}}};
 handle_cast({fence, Fence}, #state{fence = Before} = State) when Fence > Before ->
-    restart(State#state{fence = Fence});
-handle_cast(_Message, State) ->
-    {noreply, State}.
+    follow_order(State#state{fence = Fence, must_restart = true});
+handle_cast(_Refresh, State) ->
+    follow_order(State).
 
--spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
-handle_info({barrel_p2p_ownership, {granted, Fence}}, #state{args = Args, fence = undefined} = State) ->
-    start_child(State#state{fence = maps:get(fence, Args, Fence)});
-%% The server has restarted, and may have missed the start.
-handle_info({barrel_p2p_ownership, {granted, _}}, #state{slot = Slot, child = Child} = State) when Child =/= none ->
-    ok = barrel_p2p_ownership:confirm_start(Slot, false),
-    {noreply, State};
-handle_info({barrel_p2p_ownership, lost}, #state{args = #{set := Set, index := Index}} = State) ->
-    Stopped = release_child(State#state{admitted = #{}}),
-    ok = barrel_p2p_log:report(notice, "a child was stopped, because another node has run it meanwhile", #{child => barrel_p2p_slots:describe(Set, Index)}),
-    {stop, {shutdown, lost}, Stopped};
-handle_info({barrel_p2p_ownership, {outbid, Theirs, _}}, #state{args = #{fence := _}} = State) ->
-    {noreply, notify({outbid, Theirs}, State)};
-handle_info({barrel_p2p_ownership, {outbid, _, Raised}}, #state{has_fence = true} = State) ->
-    restart(State#state{fence = Raised});
-handle_info({barrel_p2p_ownership, {outbid, _, Raised}}, State) ->
-    {noreply, set_context(State#state{fence = Raised})};
-handle_info({'EXIT', Child, Reason}, #state{child = Child, args = #{spec := #{restart := Restart}}} = State) ->
-    Exited = notify({child, undefined}, State#state{child = none}),
-    case Restart =:= transient andalso is_normal(Reason) of
-        true -> {noreply, Exited#state{child = ended, timer = undefined}};
-        false -> handle_failure(exit, Reason, Exited)
-    end;
-handle_info({timeout, Timer, start}, #state{timer = Timer} = State) ->
-    start_child(State);
-handle_info({timeout, Timer, stable}, #state{timer = Timer, slot = Slot} = State) ->
-    ok = barrel_p2p_slots:remove({failure, Slot}),
-    {noreply, notify(stable, State#state{failures = 0})};
-handle_info({call_down, Monitor, process, _Pid, _Reason}, #state{waiting = Waiting, admitted = Admitted} = State) ->
-    {noreply, State#state{waiting = maps:remove(Monitor, Waiting), admitted = maps:remove(Monitor, Admitted)}};
+-spec handle_info(term(), #state{}) -> result().
+handle_info({barrel_p2p_ownership, Message}, State) ->
+    handle_ownership(Message, State);
+handle_info({timeout, Timer, start}, #state{timer = {start, Timer}} = State) ->
+    follow_order(State#state{timer = undefined});
+handle_info({timeout, Timer, stable}, #state{timer = {stable, Timer}} = State) ->
+    follow_order(forget_failures(State));
+handle_info({call_down, Monitor, process, _Pid, _Reason}, #state{waiting = Waiting} = State) ->
+    {noreply, State#state{waiting = maps:remove(Monitor, Waiting)}};
 handle_info({predecessor_down, _Monitor, process, _Pid, _Reason}, State) ->
     {noreply, register_runner(State)};
+handle_info(Message, #state{child = {running, Child}} = State) ->
+    Pid = barrel_p2p_child:pid(Child),
+    case Message of
+        {'EXIT', Pid, Reason} -> handle_exit(Reason, Child, State);
+        _ -> follow_order(update_child(barrel_p2p_child:handle_info(Message, Child), State))
+    end;
 handle_info(_Message, State) ->
     {noreply, State}.
 
 %% The waiting calls are refused by the exit.
 -spec terminate(term(), #state{}) -> ok.
-terminate(_Reason, State) ->
-    _ = release_child(State),
+terminate(Reason, #state{args = #{set := Set, index := Index}, child = {running, Child}} = State) ->
+    Releasing = State#state{released_at = erlang:monotonic_time()},
+    case Reason of
+        {shutdown, lost} ->
+            ok = barrel_p2p_admission:remove(Set, Index, self()),
+            ok = barrel_p2p_child:force_stop(at_once, Child),
+            What = "a child was stopped, because another node has run it meanwhile",
+            barrel_p2p_log:report(notice, What, #{child => barrel_p2p_slots:describe(Set, Index)});
+        _ ->
+            barrel_p2p_child:force_stop(await_calls, Child)
+    end,
+    case barrel_p2p_child:phase(Child) of
+        starting -> terminate(Reason, Releasing#state{child = none});
+        _ -> terminate(Reason, send_report(handle_stop(Releasing)))
+    end;
+terminate(_Reason, #state{args = #{set := Set, index := Index}}) ->
+    ok = barrel_p2p_admission:remove(Set, Index, self()),
+    barrel_p2p_context:remove(self()).
+
+%%%===================================================================
+%%% Orders
+%%%===================================================================
+
+handle_ownership({order, start, Fence}, #state{args = Args, fence = undefined} = State) ->
+    follow_order(State#state{order = start, fence = maps:get(fence, Args, Fence)});
+handle_ownership({order, Order, _Fence}, State) ->
+    follow_order(State#state{order = Order});
+handle_ownership({outbid, Theirs, _, _}, #state{args = #{fence := _}} = State) ->
+    ok = notify({outbid, Theirs}, State),
+    {noreply, State};
+handle_ownership({outbid, _, Fence, Restart}, #state{flags = Flags} = State) ->
+    Raised = State#state{fence = Fence},
+    ok = barrel_p2p_context:publish(context(Raised)),
+    MustRestart = Restart =:= restart orelse barrel_p2p_context:is_set(taken, Flags),
+    follow_order(Raised#state{must_restart = MustRestart});
+handle_ownership({no_channel, Node}, #state{failures = Failures} = State) ->
+    Failing = State#state{failures = barrel_p2p_failures:as_failing(Failures + 1) - 1},
+    count_failure(start, {no_channel_to_predecessor, Node}, Failing);
+handle_ownership(discard, #state{child = {running, Child}, failures = Failures} = State) ->
+    case barrel_p2p_child:phase(Child) =:= starting orelse barrel_p2p_failures:is_failing(Failures) of
+        true ->
+            ok = barrel_p2p_child:kill(Child),
+            handle_ownership(discard, remove_child(State));
+        false ->
+            {noreply, State}
+    end;
+handle_ownership(discard, #state{slot = Slot} = State) ->
+    ok = barrel_p2p_kept_state:put(Slot, undefined),
+    follow_order(State#state{timer = undefined, streak = 0}).
+
+follow_order(#state{order = lost} = State) ->
+    {stop, {shutdown, lost}, State};
+follow_order(#state{order = abort} = State) ->
+    {stop, {shutdown, moved}, State};
+follow_order(#state{child = {running, Child}, order = Order} = State) ->
+    case {Order, barrel_p2p_child:phase(Child)} of
+        {release, starting} -> {stop, {shutdown, moved}, State};
+        _ -> steer_child(Child, State)
+    end;
+follow_order(#state{order = release} = State) ->
+    {stop, {shutdown, moved}, State};
+follow_order(#state{child = none, timer = undefined, order = Order} = State) when
+    Order =:= start; Order =:= serve; Order =:= close
+->
+    start_child(State);
+follow_order(State) ->
+    {noreply, answer_waiting(send_report(State))}.
+
+steer_child(Before, #state{order = Order, must_restart = MustRestart} = State) ->
+    Child = barrel_p2p_child:drop_taken_state(Before),
+    Steered =
+        case Order of
+            start -> Child;
+            serve when not MustRestart -> barrel_p2p_child:serve(Child);
+            close when not MustRestart -> barrel_p2p_child:close(wait, Child);
+            _ -> barrel_p2p_child:close(stop, Child)
+        end,
+    Next = answer_waiting(send_report(State#state{child = {running, Steered}})),
+    case Order of
+        %% frees the encoded state, which the garbage of this process refers to
+        serve -> {noreply, Next, hibernate};
+        _ -> {noreply, Next}
+    end.
+
+answer_waiting(#state{child = {running, Child}} = State) ->
+    case barrel_p2p_child:is_open(Child) of
+        true -> answer_waiting(open, State);
+        false -> State
+    end;
+answer_waiting(#state{child = ended} = State) ->
+    answer_waiting(ended, State);
+answer_waiting(#state{order = refuse} = State) ->
+    answer_waiting(refused, State);
+answer_waiting(State) ->
+    State.
+
+answer_waiting(Answer, #state{waiting = Waiting} = State) ->
+    Reply = fun(Monitor, From) ->
+        true = erlang:demonitor(Monitor),
+        gen_server:reply(From, Answer)
+    end,
+    maps:foreach(Reply, Waiting),
+    State#state{waiting = #{}}.
+
+%%%===================================================================
+%%% Reports
+%%%===================================================================
+
+%% The runner of a parent that was killed may still be stopping its child.
+register_runner(#state{slot = Slot} = State) ->
+    Report = make_report(State),
+    case barrel_p2p_slots:register({runner, Slot}, Report) of
+        ok ->
+            ok = barrel_p2p_ownership:read_report(Slot),
+            State#state{report = Report};
+        {error, {already_started, Other}} ->
+            _ = erlang:monitor(process, Other, [{tag, predecessor_down}]),
+            State;
+        {error, not_started} ->
+            State
+    end.
+
+send_report(#state{report = undefined} = State) ->
+    State;
+send_report(#state{report = Sent, slot = Slot} = State) ->
+    case make_report(State) of
+        Sent ->
+            State;
+        Report ->
+            ok = barrel_p2p_slots:replace({runner, Slot}, Sent, Report),
+            ok = barrel_p2p_ownership:read_report(Slot),
+            State#state{report = Report}
+    end.
+
+make_report(#state{args = #{set := Set, spec := Spec} = Args} = State) ->
+    Status = child_status(State),
+    #{
+        pid => self(),
+        set => Set,
+        wish => State#state.wish,
+        child => Status,
+        stateful => is_stateful(State),
+        failing => barrel_p2p_failures:has_failed(State#state.slot),
+        has_quorum => maps:get(has_quorum, Args, false),
+        flags => State#state.flags,
+        memory => measure_memory(Status, State),
+        stop_ms => barrel_p2p_child_options:stop_ms(Spec)
+    }.
+
+child_status(#state{child = {running, Child}}) ->
+    case {barrel_p2p_child:phase(Child), barrel_p2p_child:was_quiet(Child)} of
+        {starting, _} -> starting;
+        {_, true} -> quiet;
+        {_, false} -> working
+    end;
+child_status(#state{child = launching}) -> starting;
+child_status(#state{order = close}) -> quiet;
+child_status(#state{order = stop}) -> stopped;
+child_status(#state{child = ended}) -> working;
+child_status(#state{child = none}) -> none.
+
+is_stateful(#state{child = {running, Child}, is_stateless = IsStateless}) ->
+    case barrel_p2p_child:is_stateful(Child) of
+        unknown when IsStateless -> false;
+        Stateful -> Stateful
+    end;
+is_stateful(#state{slot = Slot}) ->
+    barrel_p2p_kept_state:find(Slot) =/= undefined.
+
+measure_memory(quiet, #state{child = {running, Child}}) -> barrel_p2p_child:memory(Child);
+measure_memory(_Status, _State) -> 0.
+
+notify(Event, #state{parent = Parent, args = #{index := Index}}) ->
+    Parent ! {?MODULE, Index, Event},
     ok.
 
-is_normal(Reason) ->
-    Reason =:= normal orelse Reason =:= shutdown orelse is_tuple(Reason) andalso tuple_size(Reason) =:= 2 andalso element(1, Reason) =:= shutdown.
+emit_handover(_Step, undefined, _State) ->
+    ok;
+emit_handover(Step, Since, #state{args = #{set := Set, index := Index}} = State) ->
+    {Kind, Name} = barrel_p2p_slots:name(Set),
+    Bytes = barrel_p2p_kept_state:bytes(barrel_p2p_kept_state:find(State#state.slot)),
+    barrel_p2p_telemetry:emit(
+        [handover, Step],
+        #{duration => erlang:monotonic_time() - Since, state_bytes => Bytes},
+        #{kind => Kind, name => Name, partition => Index, fence => State#state.fence}
+    ).
 
 %%%===================================================================
-%%% Starting
+%%% Starts and exits
 %%%===================================================================
 
-restart(#state{child = Child} = State) when is_pid(Child) -> start_child(notify({child, undefined}, stop_child(State)));
-restart(State) -> {noreply, State}.
-
-start_child(#state{slot = Slot, failures = Failures} = Before) ->
-    State = set_context(Before#state{has_fence = false, timer = undefined}),
-    Handed = barrel_p2p_slots:get({state, Slot}),
-    case call_start(State) of
+start_child(#state{args = #{spec := Spec} = Args} = Before) ->
+    State = send_report(Before#state{child = launching, must_restart = false}),
+    ok = notify(starting, State),
+    case barrel_p2p_child:start(context(State), Spec, maps:get(has_quorum, Args, false)) of
         {ok, Child} ->
-            %% the child may have exited and handed over a newer state already
-            ok = barrel_p2p_slots:remove({state, Slot}, Handed),
-            Timer = hd([erlang:start_timer(?STABLE_MS, self(), stable) || Failures > 0] ++ [undefined]),
-            _ = [emit_handover(acquired, Since, Handed, State) || Since <- [State#state.assigned_at], Since =/= undefined],
-            Started = State#state{child = Child, name_waits = 0, timer = Timer, assigned_at = undefined},
-            {noreply, admit_waiting(notify({child, Child}, confirm_start(Handed, Started)))};
+            ok = notify({child, barrel_p2p_child:pid(Child)}, State),
+            follow_order(State#state{child = {running, Child}, name_waits = 0});
         ignore ->
-            {noreply, admit_waiting(notify({child, undefined}, confirm_start(Handed, State#state{child = ended})))};
+            follow_order(end_child(State));
         {error, {already_started, Pid}} when node(Pid) =/= node() ->
-            {noreply, wait_for_name(Pid, State)};
+            ok = notify(start_ended, State),
+            follow_order(wait_for_name(Pid, State#state{child = none}));
         {error, Reason} ->
-            handle_failure(start, Reason, notify({child, undefined}, State))
+            handle_failure(start, Reason, remove_child(State))
     end.
 
-confirm_start(Handed, #state{args = #{index := Index}, slot = Slot, child = Child, failures = Failures} = State) ->
-    _ = is_pid(Child) andalso barrel_p2p_slots:is_failing(Failures) orelse barrel_p2p_slots:remove({failure, Slot}),
-    ok = barrel_p2p_ownership:confirm_start(Slot, Handed =/= undefined),
-    _ = [notify({recovered, Index}, State) || Failures > 0],
-    State.
+context(#state{args = #{set := Set}, slot = Slot, fence = Fence, flags = Flags}) ->
+    #{runner => self(), set => Set, slot => Slot, fence => Fence, flags => Flags}.
 
-set_context(#state{args = #{set := Set}, slot = Slot, fence = Fence} = State) ->
-    _ = put(?MODULE, #{set => Set, slot => Slot, fence => Fence}),
-    State.
-
-call_start(#state{args = #{set := Set, index := Index, spec := #{start := {Module, Function, Arguments}}}}) ->
-    try apply(Module, Function, Arguments ++ [Index || element(1, Set) =/= singleton]) of
-        {ok, Pid} when is_pid(Pid) -> true = link(Pid), {ok, Pid};
-        {ok, Pid, _Info} when is_pid(Pid) -> true = link(Pid), {ok, Pid};
-        ignore -> ignore;
-        {error, _} = Error -> Error;
-        Other -> {error, Other}
-    catch
-        error:Reason:Stack -> {error, {'EXIT', {Reason, Stack}}};
-        _:Reason -> {error, {'EXIT', Reason}}
+update_child(Child, #state{child = {running, Before}} = State) ->
+    Updated = State#state{child = {running, Child}},
+    case {barrel_p2p_child:phase(Before), barrel_p2p_child:phase(Child)} of
+        {starting, working} -> handle_work(Updated);
+        _ -> Updated
     end.
+
+%% The report precedes the drop of the state, because the parent may kill a runner that reports `starting'.
+handle_work(#state{assigned_at = AssignedAt} = State) ->
+    ok = notify(start_ended, State),
+    ok = emit_handover(acquired, AssignedAt, State),
+    send_report(recover(State#state{assigned_at = undefined})).
+
+recover(#state{args = #{index := Index}, slot = Slot, failures = Failures} = State) ->
+    case barrel_p2p_failures:is_failing(Failures) of
+        true -> ok;
+        false -> barrel_p2p_failures:forget(Slot)
+    end,
+    case Failures of
+        0 ->
+            State;
+        _ ->
+            ok = notify({recovered, Index}, State),
+            start_timer(stable, ?STABLE_MS, State)
+    end.
+
+forget_failures(#state{slot = Slot} = State) ->
+    ok = barrel_p2p_failures:forget(Slot),
+    ok = notify(stable, State),
+    State#state{failures = 0, streak = 0, timer = undefined}.
+
+handle_exit(Reason, Child, #state{args = #{spec := Spec}} = State) ->
+    ok = barrel_p2p_child:handle_exit(Reason, Child),
+    IsNormal = barrel_p2p_child_options:is_normal_exit(Reason),
+    case {barrel_p2p_child:phase(Child), Spec} of
+        {stopping, _} -> follow_order(handle_stop(State));
+        {_, #{restart := transient}} when IsNormal -> follow_order(end_child(State));
+        {starting, #{on_failure := retry}} -> handle_failure(start, Reason, remove_child(State));
+        _ -> handle_failure(exit, Reason, remove_child(State))
+    end.
+
+%% A child that runs until its stop no longer counts as failing, so a drain waits for its successor.
+handle_stop(#state{slot = Slot, released_at = ReleasedAt} = State) ->
+    ok = barrel_p2p_failures:forget(Slot),
+    ok = emit_handover(released, ReleasedAt, State),
+    remove_child(State#state{is_stateless = barrel_p2p_kept_state:find(Slot) =:= undefined}).
+
+end_child(State) ->
+    Recovered = recover(remove_child(State)),
+    forget_failures(Recovered#state{child = ended}).
+
+remove_child(State) ->
+    ok = notify(start_ended, State),
+    ok = notify({child, undefined}, State),
+    State#state{child = none, timer = undefined}.
 
 wait_for_name(Holder, #state{args = #{set := Set, index := Index}, name_waits = Waits} = State) ->
-    _ = Waits =:= ?LOGGED_WAIT andalso
-        barrel_p2p_log:report(warning, "a child cannot start, because a process of another node has its name", #{
-            child => barrel_p2p_slots:describe(Set, Index),
-            peer => node(Holder),
-            remedy => <<"stop that process; the start is repeated until the name is free">>
-        }),
-    State#state{name_waits = Waits + 1, timer = erlang:start_timer(backoff(Waits + 1, ?NAME_BACKOFF), self(), start)}.
-
-%% The parent counts the failures of all children, and exits.
-handle_failure(Step, Reason, #state{args = #{spec := #{on_failure := exit}}} = State) ->
-    Timer = hd([erlang:start_timer(0, self(), start) || Step =:= exit] ++ [undefined]),
-    {noreply, notify({failed, Step, Reason}, State#state{timer = Timer})};
-handle_failure(Step, Reason, #state{args = #{set := Set, index := Index, spec := #{backoff := Backoff}}, slot = Slot} = State) ->
-    Failures = State#state.failures + 1,
-    Ms = backoff(Failures, Backoff),
-    Text = unicode:characters_to_binary(io_lib:format("~0tP", [Reason, 12], [{chars_limit, 300}])),
-    IsFailing = barrel_p2p_slots:is_failing(Failures),
-    _ = [barrel_p2p_slots:set_failure(Slot, #{set => Set, index => Index, failures => Failures, reason => Text}, Ms) || IsFailing orelse Step =:= start],
-    ok = barrel_p2p_coordination:count(failed_children),
-    %% only the powers of two, so that many failing children do not flood the log
-    _ = Failures band (Failures - 1) =:= 0 andalso
-        barrel_p2p_log:report(warning, "a child has failed, and is started again", #{
-            child => barrel_p2p_slots:describe(Set, Index), step => Step, reason => Text, failures => Failures, delay_ms => Ms
-        }),
-    case Set of
-        {singleton, _} when IsFailing ->
-            {stop, {shutdown, {failing, Failures}}, State};
+    case Waits of
+        ?LOGGED_WAIT ->
+            What = "a child cannot start, because a process of another node has its name",
+            barrel_p2p_log:report(warning, What, #{
+                child => barrel_p2p_slots:describe(Set, Index),
+                peer => node(Holder),
+                remedy => <<"stop that process; the start is repeated until the name is free">>
+            });
         _ ->
-            _ = [notify({failing, Index, Failures}, State) || IsFailing, Step =:= start],
-            {noreply, State#state{failures = Failures, timer = erlang:start_timer(Ms, self(), start)}}
-    end.
-
-admit_waiting(#state{child = none} = State) ->
-    State;
-admit_waiting(#state{child = ended, waiting = Waiting} = State) ->
-    maps:foreach(fun(_, From) -> gen_server:reply(From, ended) end, Waiting),
-    State#state{waiting = #{}};
-admit_waiting(#state{child = Child, waiting = Waiting, admitted = Admitted} = State) ->
-    maps:foreach(fun(_, From) -> gen_server:reply(From, {ok, Child}) end, Waiting),
-    State#state{waiting = #{}, admitted = maps:merge(Admitted, maps:from_keys(maps:keys(Waiting), []))}.
-
-notify(Event, #state{parent = Parent, args = #{index := Index}} = State) ->
-    Parent ! {?MODULE, Index, Event},
-    State.
-
-emit_handover(Step, Since, Handed, #state{args = #{set := Set, index := Index}, fence = Fence}) ->
-    Slot =
-        case Set of
-            {singleton, Name} -> #{kind => singleton, name => Name, partition => 0};
-            {ring, Name, _} -> #{kind => ring, name => Name, partition => Index};
-            {default, _, _} -> #{kind => ring, name => default, partition => Index}
-        end,
-    Measurements = #{duration => erlang:monotonic_time() - Since, state_bytes => iolist_size([Bytes || {_, Bytes} <- [Handed]])},
-    barrel_p2p_telemetry:emit([handover, Step], Measurements, Slot#{fence => Fence}).
-
-%%%===================================================================
-%%% Stopping
-%%%===================================================================
-
-%% A child that runs until its release no longer counts as failing, so a drain waits for its successor to start.
-release_child(#state{child = Child, slot = Slot} = State) when is_pid(Child) ->
-    ok = barrel_p2p_slots:remove({failure, Slot}),
-    Since = erlang:monotonic_time(),
-    Stopped = stop_child(State),
-    ok = emit_handover(released, Since, barrel_p2p_slots:get({state, Slot}), State),
-    Stopped;
-release_child(State) ->
-    State.
-
-stop_child(#state{child = Child, admitted = Admitted, args = #{spec := #{shutdown := Shutdown} = Spec}} = State) when is_pid(Child) ->
-    Ms = barrel_p2p_child_options:shutdown_ms(Spec),
-    Timer = Ms =/= infinity andalso erlang:start_timer(Ms, self(), calls),
-    ok = await_calls(Admitted, Timer),
-    Monitor = erlang:monitor(process, Child),
-    true = exit(Child, maps:get(Shutdown, #{brutal_kill => kill}, shutdown)),
-    receive
-        {'DOWN', Monitor, process, _, _} -> ok
-    after Ms ->
-        true = exit(Child, kill),
-        receive
-            {'DOWN', Monitor, process, _, _} -> log_killed(State)
-        end
+            ok
     end,
-    State#state{child = none, admitted = #{}};
-stop_child(State) ->
-    State.
+    start_timer(start, backoff(Waits + 1, ?NAME_BACKOFF), State#state{name_waits = Waits + 1}).
 
-log_killed(#state{args = #{spec := #{shutdown := brutal_kill}}}) ->
-    ok;
-log_killed(#state{args = #{set := Set, index := Index}}) ->
-    barrel_p2p_log:report(warning, "a child did not stop in time and was killed, so its state may be lost", #{
-        child => barrel_p2p_slots:describe(Set, Index),
-        remedy => <<"raise shutdown, or call hand_over/1 first in terminate">>
-    }).
-
-await_calls(Admitted, _Timer) when map_size(Admitted) =:= 0 ->
-    ok;
-await_calls(Admitted, Timer) ->
-    receive
-        {call_down, Monitor, process, _, _} when is_map_key(Monitor, Admitted) -> await_calls(maps:remove(Monitor, Admitted), Timer);
-        {timeout, Timer, calls} -> ok
+%% The parent counts the failures of all children. After a failed start it exits.
+handle_failure(Step, Reason, #state{args = #{spec := #{on_failure := exit}}} = State) ->
+    ok = notify({failed, Step, Reason}, State),
+    case Step of
+        exit -> {noreply, start_timer(start, 0, State)};
+        start -> {noreply, start_timer(start, ?STABLE_MS, State)}
+    end;
+handle_failure(Step, Reason, #state{flags = Flags} = State) ->
+    case barrel_p2p_context:is_set(answered, Flags) of
+        true -> count_failure(Step, Reason, State#state{streak = 0});
+        false -> count_failure(Step, Reason, State)
     end.
+
+count_failure(Step, Reason, #state{args = #{set := Set, index := Index, spec := Spec}} = State) ->
+    Failures = State#state.failures + 1,
+    Streak = State#state.streak + 1,
+    Ms = backoff(Streak, map_get(backoff, Spec)),
+    ok = barrel_p2p_failures:record(Set, Index, #{
+        step => Step, reason => Reason, failures => Failures, delay_ms => Ms
+    }),
+    Counted = start_timer(start, Ms, State#state{failures = Failures, streak = Streak}),
+    case {barrel_p2p_failures:is_failing(Failures), Set, Step} of
+        {true, {singleton, _}, _} ->
+            {stop, {shutdown, {failing, Failures, Streak}}, send_report(Counted)};
+        {true, _, start} ->
+            ok = notify({failing, Index, Failures}, State),
+            follow_order(Counted);
+        _ ->
+            follow_order(Counted)
+    end.
+
+start_timer(Kind, Ms, State) ->
+    State#state{timer = {Kind, erlang:start_timer(Ms, self(), Kind)}}.

@@ -7,7 +7,7 @@
 -module(barrel_p2p_side).
 
 %% API
--export([new/0, sample/3, smallest/2]).
+-export([new/0, sample/3, smallest/2, pause_ms/0]).
 
 -export_type([history/0]).
 
@@ -25,6 +25,11 @@
 -spec new() -> history().
 new() ->
     [].
+
+%% @doc Returns the longest gap between two samples that is no pause.
+-spec pause_ms() -> pos_integer().
+pause_ms() ->
+    ?PAUSE_MS.
 
 %% @doc Records the number of reachable members.
 -spec sample(Now :: integer(), Members :: pos_integer(), history()) -> history().

@@ -7,7 +7,9 @@
 -module(barrel_p2p_tenure_entries).
 
 %% API
--export([subscribe/1, apply_update/2, others/2, publish/3]).
+-export([subscribe/1, apply_update/2, others/2, nodes/1, publish/3]).
+%% API: in any process
+-export([holders/1]).
 
 -export_type([entries/0]).
 
@@ -25,11 +27,14 @@
 -opaque entries() :: #entries{}.
 
 -define(BLOCK, 32).
+%% The keys of a tenure that every version publishes.
+-define(COMMON_KEYS, [phase, fence, started, origin, sides]).
 
 %% @doc Subscribes the caller, with its own tenures.
 -spec subscribe(Own :: #{slot() => tenure()}) -> entries().
 subscribe(Own) ->
     Find = fun(Slot) -> maps:get(Slot, Own, undefined) end,
+    lists:foreach(fun({Slot, _}) -> write_holders(Slot, #{}) end, barrel_p2p_slots:list(holders)),
     Initial = [entry(Block, Find) || Block <- blocks(maps:keys(Own))],
     {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(tenures, <<>>), Initial),
     #entries{subscription = Subscription}.
@@ -38,6 +43,25 @@ subscribe(Own) ->
 -spec others(slot(), entries()) -> barrel_p2p_tenure:others().
 others(Slot, #entries{others = Others}) ->
     maps:get(Slot, Others, #{}).
+
+%% @doc Returns the other nodes that have a tenure of any slot.
+-spec nodes(entries()) -> [node()].
+nodes(#entries{remote = Remote}) ->
+    lists:usort([Node || {Node, _} <- maps:keys(Remote)]).
+
+%% @doc Returns the other nodes that hold the tenure of a slot.
+-spec holders(slot()) -> [node()].
+holders(Slot) ->
+    case barrel_p2p_slots:get({holders, Slot}) of
+        undefined -> [];
+        Nodes -> Nodes
+    end.
+
+write_holders(Slot, Others) ->
+    case barrel_p2p_tenure:nodes_in([held], Others) of
+        [] -> barrel_p2p_slots:remove({holders, Slot});
+        Nodes -> barrel_p2p_slots:put({holders, Slot}, Nodes)
+    end.
 
 %% @doc Sends the blocks of these slots. `Find' returns the own tenure of a slot.
 -spec publish([slot()], Find :: fun((slot()) -> tenure() | undefined), entries()) -> ok.
@@ -53,7 +77,7 @@ blocks(Slots) ->
 
 entry({<<Prefix:56, _/binary>> = Digest, Number}, Find) ->
     Indexes = lists:seq(Number * ?BLOCK, (Number + 1) * ?BLOCK - 1),
-    {Prefix bsl 8 + Number, {Digest, [{Index, Tenure} || Index <- Indexes, #{} = Tenure <- [Find({Digest, Index})]]}}.
+    {Prefix bsl 8 + Number, {Digest, [{Index, pack(Tenure)} || Index <- Indexes, #{} = Tenure <- [Find({Digest, Index})]]}}.
 
 %% @doc Applies and acknowledges an update. Returns the slots that it concerns.
 -spec apply_update(barrel_p2p_entries:update(), entries()) -> {[slot()], entries()}.
@@ -61,7 +85,9 @@ apply_update(Update, #entries{subscription = Subscription, remote = Remote} = En
     Events = barrel_p2p_entries:to_events(Update, fun() -> maps:keys(Remote) end),
     {Slots, Applied} = lists:mapfoldl(fun apply_event/2, Entries, Events),
     ok = barrel_p2p_entries:ack(Subscription),
-    {lists:usort(lists:append(Slots)), Applied}.
+    Changed = lists:usort(lists:append(Slots)),
+    lists:foreach(fun(Slot) -> write_holders(Slot, others(Slot, Applied)) end, Changed),
+    {Changed, Applied}.
 
 apply_event({put, Node, Id, Value}, Entries) -> replace(Node, Id, decode(Value), Entries);
 apply_event({remove, Node, Id}, Entries) -> replace(Node, Id, #{}, Entries);
@@ -81,7 +107,26 @@ decode(Value) ->
     {module, _} = code:ensure_loaded(barrel_p2p_tenure),
     case barrel_p2p_term:decode(Value) of
         {ok, {<<_:128>> = Digest, Tenures}} when length(Tenures) =< ?BLOCK ->
-            maps:from_list([{{Digest, Index}, Tenure} || {Index, Tenure} <- Tenures, is_integer(Index), barrel_p2p_tenure:is_tenure(Tenure)]);
+            maps:from_list([
+                {{Digest, Index}, unpack(Tenure)}
+             || {Index, Tenure} <- Tenures, is_integer(Index), barrel_p2p_tenure:is_tenure(Tenure)
+            ]);
         _ ->
             #{}
     end.
+
+%% A node of 0.2.0 that has used up `max_remote_atoms' would drop an entry with a new atom, and then
+%% start a second child. So the further facts have a number as their key.
+pack(#{ranked := IsRanked, stateful := IsStateful} = Tenure) ->
+    Further = {IsRanked, IsStateful, maps:get(bytes, Tenure, undefined), maps:get(rank, Tenure, undefined)},
+    maps:put(1, Further, maps:with(?COMMON_KEYS, Tenure)).
+
+unpack(#{1 := {IsRanked, IsStateful, Bytes, Rank}} = Tenure) ->
+    Further = #{ranked => IsRanked, stateful => IsStateful, bytes => Bytes, rank => Rank},
+    maps:merge(maps:with(?COMMON_KEYS, Tenure), maps:filter(fun is_valid/2, Further));
+unpack(Tenure) ->
+    maps:with(?COMMON_KEYS, Tenure).
+
+is_valid(bytes, Bytes) -> is_integer(Bytes) andalso Bytes >= 0;
+is_valid(rank, Rank) -> is_tuple(Rank) andalso tuple_size(Rank) =:= 4;
+is_valid(_Flag, Value) -> is_boolean(Value).

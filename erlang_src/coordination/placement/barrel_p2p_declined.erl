@@ -67,14 +67,24 @@ handle_info(retry, #declined{set = {ring, Name, Size}} = Declined) ->
     IsDiverted = fun(Partition) -> barrel_p2p_rings:owner(Name, Size, Partition) =/= barrel_p2p_rings:home(Name, Size, Partition) end,
     {Diverted, AtHome} = lists:partition(IsDiverted, find_running(Declined)),
     #declined{failures = Failures, partitions = Partitions} = Rest = forget(AtHome, Declined#declined{timer = undefined}),
-    Tried = lists:sublist(lists:sort([{map_get(Partition, Failures), Partition} || Partition <- Diverted, is_map_key(Partition, Partitions)]), 1),
-    start_timer(set_partitions(maps:without([Partition || {_, Partition} <- Tried], Partitions), Rest)).
+    BeingTried = maps:keys(Failures) -- maps:keys(Partitions),
+    IsHere = fun(Partition) -> barrel_p2p_rings:owner(Name, Size, Partition) =:= node() end,
+    Candidates = [{map_get(Partition, Failures), Partition} || Partition <- Diverted -- BeingTried],
+    %% a start that hangs lasts longer than the delay between two tries
+    case Candidates =/= [] andalso not lists:any(IsHere, BeingTried) of
+        true ->
+            {_, Next} = lists:min(Candidates),
+            start_timer(set_partitions(maps:remove(Next, Partitions), Rest));
+        false ->
+            start_timer(Rest)
+    end.
 
 find_running(#declined{set = Set, failures = Failures}) ->
     barrel_p2p_ownership:run_elsewhere(Set, maps:keys(Failures)).
 
 forget(Partitions, #declined{set = Set} = Declined) ->
-    _ = [barrel_p2p_slots:remove({failure, barrel_p2p_slots:slot(Set, Partition)}) || Partition <- Partitions],
+    Slots = [barrel_p2p_slots:slot(Set, Partition) || Partition <- Partitions],
+    lists:foreach(fun barrel_p2p_failures:forget/1, Slots),
     accept(Partitions, Declined).
 
 accept(Accepted, #declined{failures = Failures, partitions = Partitions} = Declined) ->
@@ -90,7 +100,7 @@ start_timer(#declined{failures = Failures} = Declined) when map_size(Failures) =
     Declined#declined{rounds = 0};
 start_timer(#declined{set = Set, backoff = Backoff, failures = Failures, timer = undefined, rounds = Rounds} = Declined) ->
     Ms = barrel_p2p_runner:backoff(lists:min(maps:values(Failures)) + Rounds, Backoff),
-    _ = [barrel_p2p_slots:extend_failure(barrel_p2p_slots:slot(Set, Partition), Ms) || Partition <- maps:keys(Failures)],
+    _ = [barrel_p2p_failures:extend(barrel_p2p_slots:slot(Set, Partition), Ms) || Partition <- maps:keys(Failures)],
     Declined#declined{timer = erlang:send_after(Ms, self(), {?MODULE, retry}), rounds = Rounds + 1};
 start_timer(Declined) ->
     Declined.

@@ -8,7 +8,7 @@
 -behaviour(gen_server).
 
 %% API
--export([child_spec/1, start_link/1, which_children/1, call/4]).
+-export([child_spec/1, start_link/1, which_children/1, call/4, discard_state/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -26,7 +26,10 @@
         shutdown => brutal_kill | timeout(),
         type => worker | supervisor,
         backoff => {MinMs :: pos_integer(), MaxMs :: pos_integer()},
-        on_failure => retry | exit
+        on_failure => retry | exit,
+        start_timeout => timeout(),
+        %% not for applications
+        prepare_move => fun((Child :: pid()) -> ok)
     }
     | [{atom(), term()}].
 -type ring() :: default | {named, Name :: term(), Size :: pos_integer()}.
@@ -46,6 +49,7 @@
 
 -define(PARTITIONS, 256).
 -define(STARTING_MS, 5000).
+-define(DECLINE_MS, 1000).
 %% How often a stopped application is looked for.
 -define(ATTACH_MS, 500).
 
@@ -105,16 +109,24 @@ which_children(Pid) ->
 %% The call waits while the child moves or starts, and the request runs at most once. Exits as `gen_server:call/3' does.
 -spec call(Ring :: term(), Key :: term(), Request :: term(), timeout()) -> Reply :: term().
 call(Ring, Key, Request, Timeout) ->
-    barrel_p2p_gate:call(fun() -> find_target(Ring, Key) end, Request, Timeout, {?MODULE, call, [Ring, Key, Request, Timeout]}).
+    barrel_p2p_call:call(fun() -> find_target(Ring, Key) end, Request, Timeout, {?MODULE, call, [Ring, Key, Request, Timeout]}).
 
 find_target(default, Key) ->
     Size = barrel_p2p_shard:established_size(),
-    {{default, any, Size}, erlang:phash2(Key, Size)};
+    {barrel_p2p_gate:resolve({default, any, Size}), erlang:phash2(Key, Size)};
 find_target(Ring, Key) ->
     case barrel_p2p_rings:find(Ring) of
         {ok, Size, _} -> {{ring, Ring, Size}, erlang:phash2(Key, Size)};
         error -> undefined
     end.
+
+%% @doc Drops the state that any node keeps for a partition, so that its next child starts without one.
+%% A child that keeps failing is restarted for that. A healthy child keeps its state, unless it is moving.
+%%
+%% `not_discarded' lists the nodes that did not answer, or run a version before 0.3.0.
+-spec discard_state(Ring :: term(), partition() | all) -> ok | {error, not_started | {not_discarded, [node(), ...]}}.
+discard_state(Ring, Partition) when Partition =:= all; is_integer(Partition), Partition >= 0 ->
+    barrel_p2p_kept_state:discard({ring, Ring}, Partition).
 
 %%%===================================================================
 %%% gen_server
@@ -154,7 +166,7 @@ handle_info({barrel_p2p_rings, Partitions}, #state{assigned = Assigned} = State)
 handle_info({barrel_p2p_declined, Message}, #state{declined = Declined} = State) ->
     {noreply, State#state{declined = barrel_p2p_declined:handle_info(Message, Declined)}};
 handle_info({barrel_p2p_shard, {acquired, Partition}}, State) ->
-    {noreply, acquire(Partition, State)};
+    {noreply, acquire(Partition, confirm(Partition, State))};
 handle_info({barrel_p2p_shard, {released, Partition}}, #state{owed = Owed, children = Children} = State) ->
     Released = release(Partition, State#state{owed = maps:update_with(Partition, fun(Count) -> Count + 1 end, 1, Owed)}),
     case barrel_p2p_children:has_runner(Partition, Children) of
@@ -185,6 +197,11 @@ handle_event({child_failed, _} = Reason, State) ->
     {stop, Reason, State};
 handle_event({stopped, Partition}, State) ->
     {noreply, answer(confirm(Partition, State))};
+%% The start has timed out. The delay lets the ring give the partition to another node before the next one hangs.
+handle_event({exited, Partition, {shutdown, {failing, Failures, _}}}, #state{spec = #{backoff := Backoff}} = State) ->
+    Args = #{failures => Failures, delay_ms => max(?DECLINE_MS, barrel_p2p_runner:backoff(Failures, Backoff))},
+    Children = barrel_p2p_children:start(Partition, Args, State#state.children),
+    handle_event({failing, Partition, Failures}, State#state{children = Children});
 %% The partition is still assigned to this node, so a new runner waits for its tenure.
 handle_event({exited, Partition, _Reason}, State) ->
     {noreply, acquire(Partition, State)};
@@ -235,7 +252,7 @@ acquire(Partition, #state{assigned = Assigned, children = Children, declined = D
     State#state{assigned = Assigned#{Partition => []}, children = barrel_p2p_children:start(Partition, Args, Children)}.
 
 release(Partition, #state{assigned = Assigned, children = Children} = State) ->
-    State#state{assigned = maps:remove(Partition, Assigned), children = barrel_p2p_children:stop(Partition, Children)}.
+    State#state{assigned = maps:remove(Partition, Assigned), children = barrel_p2p_children:move(Partition, leave, Children)}.
 
 confirm(Partition, #state{owed = Owed} = State) ->
     _ = [barrel_p2p_shard_server:confirm(Partition) || _ <- lists:seq(1, maps:get(Partition, Owed, 0))],

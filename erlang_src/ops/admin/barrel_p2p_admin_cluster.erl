@@ -93,12 +93,16 @@ ready([], _) ->
 
 -spec drain([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 drain([], Timeout) ->
-    case barrel_p2p:drain(#{timeout => Timeout}) of
+    drain([#{}], Timeout);
+drain([Options], Timeout) ->
+    case barrel_p2p:drain(Options#{timeout => Timeout}) of
         {ok, Open} ->
             LastCopies = [local_row(last_copy, Map) || Map <- maps:get(last_copies, Open, [])],
-            case open_rows(Open) of
-                [] -> {ok, LastCopies};
-                Rows -> {failed, Rows ++ LastCopies}
+            LastStates = [state_row(last_state, Child) || Child <- maps:get(last_states, Open, [])],
+            LostStates = [state_row(lost_state, Loss) || Loss <- maps:get(lost_states, Open, [])],
+            case open_rows(Open) ++ LostStates of
+                [] -> {ok, LastCopies ++ LastStates};
+                Rows -> {failed, Rows ++ LastCopies ++ LastStates}
             end;
         {error, cancelled} ->
             {error, "undrain was called meanwhile: the node is no longer draining"};
@@ -115,6 +119,10 @@ open_rows(#{calls := Calls, streams := Streams} = Open) ->
         ] ++
         [local_row(reminders, Unread) || #{reminders := Unread} <- [Open]] ++
         [local_row(map, Map) || Map <- maps:get(maps, Open, [])].
+
+state_row(Kind, #{set := Set, index := Index} = Child) ->
+    Row = local_row(Kind, barrel_p2p_slots:describe(Set, Index)),
+    Row#{process := maps:get(cause, Child, undefined)}.
 
 local_row(Kind, Detail) ->
     #{open => Kind, node => node(), process => undefined, detail => Detail}.

@@ -143,7 +143,7 @@ table() ->
         {"ready", [], [ready, reasons],
             fun barrel_p2p_admin_cluster:ready/2,
             "whether a load balancer should send work to this node"},
-        {"drain", [], [open, node, process, detail],
+        {"drain", [{flag, discard_state}], [open, node, process, detail],
             fun barrel_p2p_admin_cluster:drain/2,
             "before a stop: refuse new work, wait for open work, list what is left"},
         {"undrain", [], [ready, reasons],

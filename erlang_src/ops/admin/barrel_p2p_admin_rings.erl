@@ -24,13 +24,13 @@ rings([], _Timeout) ->
 failing([], _Timeout) ->
     {ok, [
         #{child => barrel_p2p_slots:describe(Set, Index), failures => Failures, reason => Reason}
-     || #{set := Set, index := Index, failures := Failures, reason := Reason} <- barrel_p2p_slots:failing()
+     || #{set := Set, index := Index, failures := Failures, reason := Reason} <- barrel_p2p_failures:list()
     ]}.
 
 %% @doc Returns the default ring, and then the named ones.
 -spec list() -> [row()].
 list() ->
-    Failing = count([Set || #{set := Set} <- barrel_p2p_slots:failing()]),
+    Failing = count([Set || #{set := Set} <- barrel_p2p_failures:list()]),
     Held = count(barrel_p2p_slots:held()),
     #{held := Own, nodes := Placed} = barrel_p2p_shard:info(),
     Default = #{name => <<"default">>, partitions => barrel_p2p_shard:established_size(), nodes => length(Placed), held => length(Own)},

@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about rings and children: other numbers of partitions, partitions without a child, and children that fail.
+%%% @doc Findings about rings and children: other numbers of partitions, partitions without a child, children that
+%%% fail or cannot move, and lost states.
 -module(barrel_p2p_doctor_placement).
 
 -behaviour(barrel_p2p_finding).
@@ -17,7 +18,9 @@
     established_size := pos_integer(),
     rings := [barrel_p2p_rings:info()],
     childless := [node()],
-    failing := [barrel_p2p_slots:failure()]
+    failing := [barrel_p2p_failures:failure()],
+    stuck := [{barrel_p2p_pending:child(), barrel_p2p_pending:step()}],
+    losses := [barrel_p2p_losses:loss()]
 }.
 
 %% The nodes or children that a text names.
@@ -31,13 +34,16 @@ facts() ->
         established_size => barrel_p2p_shard:established_size(),
         rings => barrel_p2p_rings:list(),
         childless => barrel_p2p_shard:childless(),
-        failing => barrel_p2p_slots:failing()
+        failing => barrel_p2p_failures:list(),
+        stuck => barrel_p2p_pending:stuck_moves(),
+        losses => barrel_p2p_losses:list()
     }.
 
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(#{rings := Rings, childless := Childless, failing := Failing} = Facts) ->
-    ring_size(Facts) ++ lists:append([partitions(Ring) || Ring <- Rings]) ++ childless(Childless) ++ failing(Failing).
+    Sizes = ring_size(Facts) ++ lists:flatmap(fun partitions/1, Rings),
+    Sizes ++ childless(Childless) ++ failing(Failing) ++ stuck_moves(Facts) ++ lost_states(Facts).
 
 ring_size(#{other_sizes := []}) ->
     [];
@@ -64,10 +70,42 @@ childless(Nodes) ->
 failing([]) ->
     [];
 failing([#{reason := Reason} | _] = Failing) ->
-    Describe = fun(#{set := Set, index := Index}) -> barrel_p2p_slots:describe(Set, Index) end,
-    What = ["children keep failing on this node: ", join(Describe, Failing), "; the first with ", Reason],
-    Remedy = "remove the cause, which barrel_p2p failing and the log show; the children are then started again by themselves",
+    What = ["children keep failing on this node: ", join(fun describe/1, Failing), "; the first with ", Reason],
+    Remedy =
+        "remove the cause, which barrel_p2p failing and the log show; the children are then started again by themselves. "
+        "If the state of a child is the cause, drop it with barrel_p2p_singleton:discard_state(Name) or "
+        "barrel_p2p_shard_children:discard_state(Ring, Partition)",
     [barrel_p2p_finding:new(children_failing, warning, What, Remedy, #{count => length(Failing)})].
+
+stuck_moves(#{stuck := Stuck}) ->
+    ByStep = maps:groups_from_list(fun({_, Step}) -> Step end, fun({Child, _}) -> Child end, Stuck),
+    [stuck_moves(Step, Children) || {Step, Children} <- lists:sort(maps:to_list(ByStep))].
+
+stuck_moves(Step, Children) ->
+    {Cause, Remedy} = explain_step(Step),
+    What = ["children stay on this node, because ", Cause, ": ", join(fun describe/1, Children)],
+    barrel_p2p_finding:new(moves_stuck, warning, What, Remedy, #{count => length(Children)}).
+
+explain_step(stopping) ->
+    {"they are busy or do not stop", "wait, or see what those children are doing; a stop of the node may lose their states"};
+explain_step(too_large) ->
+    {"their states exceed 256 MiB, or 4 MiB for a node of 0.2.0", "make the states smaller or upgrade that node, then drain"};
+explain_step(no_successor) ->
+    {"no other node can take their states", "start or undrain a node that runs these children"};
+explain_step(no_channel) ->
+    {"no channel to their next node opens", "make net_adm:ping/1 to that node work; check its cookie and its addresses"}.
+
+lost_states(#{losses := Losses}) ->
+    ByCause = maps:groups_from_list(fun(#{cause := Cause}) -> Cause end, Losses),
+    [lost_states(Cause, Children) || {Cause, Children} <- lists:sort(maps:to_list(ByCause))].
+
+lost_states(Cause, Children) ->
+    {Text, Remedy} = barrel_p2p_losses:explain(Cause),
+    What = ["states were lost in the last hour: ", join(fun describe/1, Children), "; for each, ", Text],
+    barrel_p2p_finding:new(states_lost, warning, What, Remedy, #{count => length(Children)}).
+
+describe(#{set := Set, index := Index}) ->
+    barrel_p2p_slots:describe(Set, Index).
 
 sizes(Others) ->
     join(fun({Node, Size}) -> [barrel_p2p_admin_text:short_term(Size), " on ", barrel_p2p_text:value(Node)] end, Others).

@@ -1,0 +1,171 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Sends a call to the node of a child: the holder of its tenure, or else the node to which the
+%%% slot is assigned. Runs in the caller.
+%%%
+%%% Only a call that {@link barrel_p2p_gate} has not admitted is repeated, so a request runs at most once.
+-module(barrel_p2p_call).
+
+%% API
+-export([call/4, forward/4]).
+%% Internal: runs in the process of a local call
+-export([run/5]).
+
+-type set() :: barrel_p2p_slots:set().
+-type index() :: non_neg_integer().
+-type deadline() :: barrel_p2p_time:deadline().
+-type target() :: {set(), index()} | undefined.
+
+%% The delay before a refused call is repeated. A handover takes a few round trips.
+-define(BACKOFF, {2, 100}).
+%% The node is looked up again at this interval while no channel to it opens.
+-define(CONNECT_MS, 500).
+
+%% @doc Calls the child of the slot that `Find' returns. Exits with `{Reason, Location}', as
+%% `gen_server:call/3' does.
+-spec call(Find :: fun(() -> target()), Request :: term(), timeout(), Location :: term()) -> term().
+call(Find, Request, Timeout, Location) when
+    Timeout =:= infinity; is_integer(Timeout), Timeout >= 0, Timeout < 1 bsl 32
+->
+    case attempt(Find, Request, barrel_p2p_time:deadline(Timeout), return, 1) of
+        {reply, Reply} -> Reply;
+        {failed, Reason} -> exit({Reason, Location})
+    end.
+
+%% @doc Passes the call of another node to the holder, or else to the local gate.
+-spec forward(set(), index(), Request :: term(), deadline()) -> barrel_p2p_gate:result().
+forward(Set, Index, Request, Deadline) ->
+    case {barrel_p2p_admission:find(Set, Index), find_holders(Set, Index)} of
+        {error, [Holder | _]} ->
+            case barrel_p2p_roster:follows_holders(Holder) of
+                true -> send_remote(Holder, Set, Index, Request, Deadline, wait);
+                %% a node of 0.2.0 postpones no move
+                false -> refused
+            end;
+        _ ->
+            barrel_p2p_gate:enter_until(Set, Index, Request, Deadline, wait)
+    end.
+
+attempt(Find, Request, Deadline, Mode, Number) ->
+    case send(Find(), Request, Deadline, Mode) of
+        closing -> attempt(Find, Request, Deadline, choose_mode(), Number);
+        refused -> repeat(Find, Request, Deadline, Number);
+        Result -> Result
+    end.
+
+repeat(Find, Request, Deadline, Number) ->
+    case {barrel_p2p_slots:exists(), barrel_p2p_time:time_left(Deadline)} of
+        {false, _} ->
+            {failed, noproc};
+        {true, 0} ->
+            {failed, timeout};
+        {true, Left} ->
+            timer:sleep(min(Left, barrel_p2p_runner:backoff(Number, ?BACKOFF))),
+            attempt(Find, Request, Deadline, return, Number + 1)
+    end.
+
+%% The caller's own gate may be waiting for this call.
+choose_mode() ->
+    case barrel_p2p_context:find() of
+        {ok, #{flags := Flags}} ->
+            case barrel_p2p_context:is_set(closing, Flags) of
+                true -> pass;
+                false -> wait
+            end;
+        error ->
+            wait
+    end.
+
+send(undefined, _Request, _Deadline, _Mode) ->
+    refused;
+send({Set, Index} = Target, Request, Deadline, Mode) ->
+    case barrel_p2p_admission:find(Set, Index) of
+        {ok, Gate} ->
+            send_local(Gate, Target, Request, Deadline, Mode);
+        error ->
+            case find_node(Set, Index) of
+                undefined -> refused;
+                Node when Node =:= node() -> send_local(undefined, Target, Request, Deadline, Mode);
+                Node -> send_remote(Node, Set, Index, Request, Deadline, Mode)
+            end
+    end.
+
+find_node(Set, Index) ->
+    case find_holders(Set, Index) of
+        [Holder] -> Holder;
+        _NoneOrRivals -> barrel_p2p_assignment:owner(Set, Index)
+    end.
+
+find_holders(Set, Index) ->
+    barrel_p2p_tenure_entries:holders(barrel_p2p_slots:slot(Set, Index)).
+
+%%%===================================================================
+%%% On this node
+%%%===================================================================
+
+%% The process of the call ends at the deadline, so the caller needs no timer.
+send_local(Gate, Target, Request, Deadline, Mode) ->
+    case is_child(Gate, Target) of
+        true ->
+            {failed, calling_self};
+        false ->
+            {_, Monitor} = spawn_monitor(?MODULE, run, [Gate, Target, Request, Deadline, Mode]),
+            receive
+                {'DOWN', Monitor, process, _, {?MODULE, Result}} -> Result;
+                {'DOWN', Monitor, process, _, Reason} -> {failed, Reason}
+            end
+    end.
+
+%% A child has no gate during its `init'.
+is_child(undefined, {Set, Index}) ->
+    case barrel_p2p_slots:get({runner, barrel_p2p_slots:slot(Set, Index)}) of
+        #{pid := Runner} -> process_info(self(), parent) =:= {parent, Runner};
+        undefined -> false
+    end;
+is_child(Gate, _Target) ->
+    barrel_p2p_admission:child(Gate) =:= self().
+
+%% @private
+-spec run(Gate, target(), Request :: term(), deadline(), barrel_p2p_gate:mode()) -> no_return() when
+    Gate :: barrel_p2p_admission:gate() | undefined.
+run(undefined, {Set, Index}, Request, Deadline, Mode) ->
+    exit({?MODULE, barrel_p2p_gate:enter_until(Set, Index, Request, Deadline, Mode)});
+run(Gate, Target, Request, Deadline, Mode) ->
+    case barrel_p2p_gate:pass(Gate, Request, Deadline, Mode) of
+        {_, _} = Result -> exit({?MODULE, Result});
+        _NotAdmitted -> run(undefined, Target, Request, Deadline, Mode)
+    end.
+
+%%%===================================================================
+%%% On another node
+%%%===================================================================
+
+send_remote(Node, Set, Index, Request, Deadline, Mode) ->
+    %% a caller without children on the default ring does not know their holders
+    KnowsSet = element(1, Set) =/= default orelse element(2, Set) =/= any,
+    case KnowsSet andalso barrel_p2p_roster:follows_holders(Node) of
+        true ->
+            call_node(Node, [Set, Index, Request], Deadline, [Mode]);
+        false ->
+            case barrel_p2p_roster:lacks_tenures(Node) of
+                true -> refused;
+                false -> call_node(Node, [Set, Index, Request], Deadline, [])
+            end
+    end.
+
+%% Without the first step, a channel that never opened would look like one that closed with the
+%% request in it.
+call_node(Node, Arguments, Deadline, Further) ->
+    case barrel_p2p_connector:await(Node, min(?CONNECT_MS, barrel_p2p_time:time_left(Deadline))) of
+        true ->
+            Timeout = barrel_p2p_time:time_left(Deadline),
+            try
+                erpc:call(Node, barrel_p2p_gate, enter, Arguments ++ [Timeout | Further], Timeout)
+            catch
+                error:{erpc, timeout} -> {failed, timeout};
+                error:{erpc, noconnection} -> {failed, {nodedown, Node}}
+            end;
+        false ->
+            refused
+    end.

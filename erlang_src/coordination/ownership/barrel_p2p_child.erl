@@ -1,0 +1,432 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc One run of a child: its start, the proof that it works, its gate, its stop, and what becomes
+%%% of its state. Runs in {@link barrel_p2p_runner}, which passes on unknown messages.
+%%%
+%%% <pre>
+%%%   starting --> working --> stopping
+%%% </pre>
+%%%
+%%% An OTP process answers a system message after all earlier messages, and after `handle_continue'.
+%%% That <em>probe</em> shows that a new child works, and that an old one has read its requests.
+-module(barrel_p2p_child).
+
+%% API
+-export([start/3, pid/1, phase/1, is_stateful/1, is_open/1, was_quiet/1, memory/1]).
+-export([serve/1, close/2, drop_taken_state/1, handle_info/2, handle_exit/2, force_stop/2, kill/1]).
+
+-export_type([child/0]).
+
+-record(move, {
+    %% the process of `prepare_move'
+    preparer :: pid() | undefined,
+    closing :: barrel_p2p_closing:closing() | preparing | prepared,
+    %% the gate that has closed last
+    closed :: barrel_p2p_admission:gate()
+}).
+
+-record(child, {
+    pid :: pid(),
+    phase = starting :: starting | working | stopping,
+    context :: barrel_p2p_context:context(),
+    spec :: barrel_p2p_child_options:spec(),
+    is_otp :: boolean(),
+    traps_exits = true :: boolean(),
+    %% the state that the child was given; `dropped' when it works and has read it
+    given :: barrel_p2p_kept_state:kept() | dropped,
+    %% the current gate, and the earlier ones that have unanswered calls
+    gates :: [barrel_p2p_admission:gate(), ...],
+    has_served = false :: boolean(),
+    %% the tag of the unanswered probe
+    probe :: reference() | undefined,
+    move :: #move{} | undefined,
+    timer :: reference() | undefined
+}).
+
+-opaque child() :: #child{}.
+
+%% A child that is no OTP process works when it has lived this long.
+-define(WORKS_MS, 500).
+%% In a voluntary move, the time beyond `shutdown' for a child that has yet to hand its state over.
+%% It cannot return from `terminate', and its callers wait, so there must be a limit.
+-define(HAND_OVER_MS, 60000).
+-define(POLL_MS, 5).
+
+%%%===================================================================
+%%% Starting
+%%%===================================================================
+
+%% @doc Calls the start function, and blocks until it returns.
+-spec start(barrel_p2p_context:context(), barrel_p2p_child_options:spec(), HasQuorum :: boolean()) ->
+    {ok, child()} | ignore | {error, term()}.
+start(#{set := Set, slot := {_, Index} = Slot, flags := Flags} = Context, Spec, HasQuorum) ->
+    lists:foreach(fun(Flag) -> barrel_p2p_context:clear(Flag, Flags) end, [taken, answered, closing]),
+    ok = barrel_p2p_admission:remove(Set, Index, self()),
+    ok = barrel_p2p_kept_state:reset_writer(Slot),
+    ok = barrel_p2p_context:publish(Context),
+    Given = barrel_p2p_kept_state:find(Slot),
+    Result = call_start(Set, Index, Spec),
+    HasTaken = barrel_p2p_context:is_set(taken, Flags),
+    case Result of
+        {ok, Pid} ->
+            true = link(Pid),
+            Child = #child{
+                pid = Pid,
+                context = Context,
+                spec = Spec,
+                is_otp = is_otp_process(Pid),
+                given = Given,
+                gates = [barrel_p2p_admission:new({Set, Index}, Pid, Flags, HasQuorum)]
+            },
+            {ok, await_work(Child)};
+        _ when HasTaken ->
+            Result;
+        _ ->
+            ok = restore_state(Slot, Given),
+            Result
+    end.
+
+call_start(Set, Index, #{start := {Module, Function, Given}}) ->
+    Arguments =
+        case Set of
+            {singleton, _} -> Given;
+            _ -> Given ++ [Index]
+        end,
+    try apply(Module, Function, Arguments) of
+        {ok, Pid} when is_pid(Pid) -> {ok, Pid};
+        {ok, Pid, _Info} when is_pid(Pid) -> {ok, Pid};
+        ignore -> ignore;
+        {error, _} = Error -> Error;
+        Other -> {error, Other}
+    catch
+        error:Reason:Stack -> {error, {'EXIT', {Reason, Stack}}};
+        _:Reason -> {error, {'EXIT', Reason}}
+    end.
+
+%% Another process could crash on a system message. The stack shows no behaviour if it is deep, or if
+%% the process hibernates, so the callbacks count too.
+is_otp_process(Pid) when node(Pid) =/= node() ->
+    false;
+is_otp_process(Pid) ->
+    has_callbacks(proc_lib:translate_initial_call(Pid)) orelse runs_behaviour(Pid).
+
+has_callbacks({supervisor, _, 1}) ->
+    true;
+has_callbacks({Module, init, 1}) ->
+    erlang:function_exported(Module, handle_call, 3) orelse
+        erlang:function_exported(Module, callback_mode, 0);
+has_callbacks(_) ->
+    false.
+
+runs_behaviour(Pid) ->
+    case lists:reverse(read_info(Pid, current_stacktrace, [])) of
+        [{proc_lib, _, _, _}, {Module, _, _, _} | _] ->
+            lists:member(Module, [gen_server, gen_statem, gen_event]);
+        _ ->
+            false
+    end.
+
+await_work(#child{is_otp = true} = Child) -> send_probe(Child);
+await_work(#child{is_otp = false} = Child) -> start_timer(?WORKS_MS, works, Child).
+
+send_probe(#child{is_otp = true, pid = Pid} = Child) ->
+    Tag = make_ref(),
+    Pid ! {system, {self(), Tag}, {debug, {statistics, get}}},
+    Child#child{probe = Tag};
+send_probe(#child{is_otp = false} = Child) ->
+    Child.
+
+%% @doc Drops the state that a child was given, if it works and has read it.
+-spec drop_taken_state(child()) -> child().
+drop_taken_state(#child{phase = working, given = {_, _} = Given} = Child) ->
+    case has_taken(Child) of
+        true ->
+            ok = barrel_p2p_kept_state:remove(slot(Child), Given),
+            Child#child{given = dropped};
+        false ->
+            Child
+    end;
+drop_taken_state(Child) ->
+    Child.
+
+%%%===================================================================
+%%% Reading
+%%%===================================================================
+
+%% @doc Returns the process.
+-spec pid(child()) -> pid().
+pid(#child{pid = Pid}) -> Pid.
+
+%% @doc Returns the phase.
+-spec phase(child()) -> starting | working | stopping.
+phase(#child{phase = Phase}) -> Phase.
+
+%% @doc Whether the child has a state. One that has called `take_over/0' may have read only its fence.
+-spec is_stateful(child()) -> boolean() | unknown.
+is_stateful(#child{given = undefined, traps_exits = TrapsExits} = Child) ->
+    case {barrel_p2p_kept_state:find(slot(Child)), has_taken(Child) andalso TrapsExits} of
+        {{_, _}, _} -> true;
+        {undefined, true} -> unknown;
+        {undefined, false} -> false
+    end;
+is_stateful(#child{}) ->
+    true.
+
+%% @doc Whether the gate admits all calls.
+-spec is_open(child()) -> boolean().
+is_open(#child{gates = [Gate | _]}) ->
+    barrel_p2p_admission:is_open(Gate).
+
+%% @doc Whether {@link close/2} waits only for the permission to stop.
+-spec was_quiet(child()) -> boolean().
+was_quiet(#child{move = #move{closing = preparing}}) -> false;
+was_quiet(#child{move = #move{closing = prepared}}) -> false;
+was_quiet(#child{move = #move{closing = Closing}}) -> barrel_p2p_closing:was_quiet(Closing);
+was_quiet(#child{move = undefined}) -> false.
+
+%% @doc Returns the bytes of the child's heap and of the binaries that it refers to.
+-spec memory(child()) -> non_neg_integer().
+memory(#child{pid = Pid}) ->
+    Counted = [heap_size, old_heap_size, bin_vheap_size, bin_old_vheap_size],
+    Info = read_info(Pid, garbage_collection_info, []),
+    Words = lists:sum([Size || {Key, Size} <- Info, lists:member(Key, Counted)]),
+    Words * erlang:system_info(wordsize).
+
+%%%===================================================================
+%%% The gate
+%%%===================================================================
+
+%% @doc Opens the gate of a working child, and calls off a move.
+-spec serve(child()) -> child().
+serve(#child{phase = working, move = #move{}} = Child) -> open_gate(end_move(Child));
+serve(#child{phase = working, has_served = false} = Child) -> open_gate(Child);
+serve(Child) -> Child.
+
+%% @doc Advances a voluntary stop. With `stop', the child gets its exit signal as soon as it is quiet.
+-spec close(stop | wait, child()) -> child().
+close(_Goal, #child{phase = Phase} = Child) when Phase =/= working ->
+    Child;
+close(Goal, #child{move = undefined} = Child) ->
+    close(Goal, prepare_move(Child));
+close(_Goal, #child{move = #move{closing = preparing}} = Child) ->
+    Child;
+close(Goal, #child{move = #move{closing = prepared} = Move} = Child) ->
+    Closing = barrel_p2p_closing:new(barrel_p2p_time:now_ms(), shutdown_ms(Child), rand:uniform()),
+    close(Goal, close_gate(Child#child{move = Move#move{closing = Closing}}));
+close(Goal, #child{move = #move{closing = Before, closed = Gate} = Move} = Child) ->
+    Unanswered = barrel_p2p_admission:count(Gate),
+    Facts = #{is_read => has_read(Unanswered, Child), unanswered => Unanswered, may_stop => Goal =:= stop},
+    {Action, Closing} = barrel_p2p_closing:poll(barrel_p2p_time:now_ms(), Facts, Before),
+    Polled = Child#child{move = Move#move{closing = Closing}},
+    case Action of
+        {wait, Ms} -> start_timer(Ms, poll, Polled);
+        open -> close(Goal, open_gate(Polled));
+        close -> close(Goal, close_gate(Polled));
+        stop -> stop_unless_passed(Unanswered, Polled)
+    end.
+
+prepare_move(#child{spec = #{prepare_move := Prepare}, pid = Pid, gates = [Gate | _]} = Child) ->
+    Runner = self(),
+    Preparer = spawn_link(fun() ->
+        _ = Prepare(Pid),
+        Runner ! {?MODULE, prepared, self()},
+        timer:sleep(infinity)
+    end),
+    Child#child{move = #move{preparer = Preparer, closing = preparing, closed = Gate}};
+prepare_move(#child{gates = [Gate | _]} = Child) ->
+    Child#child{move = #move{closing = prepared, closed = Gate}}.
+
+end_move(#child{move = #move{preparer = Preparer}} = Child) when is_pid(Preparer) ->
+    true = exit(Preparer, kill),
+    Child#child{move = undefined};
+end_move(Child) ->
+    Child#child{move = undefined}.
+
+has_read(_Unanswered, #child{is_otp = true, probe = Probe}) ->
+    Probe =:= undefined;
+has_read(Unanswered, #child{is_otp = false, pid = Pid}) ->
+    Unanswered =:= 0 orelse read_info(Pid, message_queue_len, 0) =:= 0.
+
+open_gate(#child{gates = [Current | _] = Gates, context = #{flags := Flags}} = Child) ->
+    ok = barrel_p2p_context:clear(closing, Flags),
+    Open = barrel_p2p_admission:open(Current),
+    Child#child{gates = [Open | lists:filter(fun has_calls/1, Gates)], has_served = true}.
+
+close_gate(#child{gates = [Gate | _], move = Move, context = #{flags := Flags}} = Child) ->
+    ok = barrel_p2p_context:set(closing, Flags),
+    ok = barrel_p2p_admission:close(Gate),
+    send_probe(Child#child{move = Move#move{closed = Gate}}).
+
+has_calls(Gate) ->
+    barrel_p2p_admission:count(Gate) > 0.
+
+%%%===================================================================
+%%% Stopping
+%%%===================================================================
+
+%% A call may have passed the closing gate since the calls were counted.
+stop_unless_passed(Counted, #child{gates = [Gate | _]} = Child) ->
+    ok = barrel_p2p_admission:shut(Gate),
+    case barrel_p2p_admission:count(Gate) > Counted of
+        true -> start_timer(1, poll, Child);
+        false -> start_timer(shutdown_ms(Child), overdue, send_exit(Child#child{phase = stopping}))
+    end.
+
+send_exit(#child{pid = Pid, spec = #{shutdown := Shutdown}} = Child) ->
+    ok = barrel_p2p_kept_state:reset_writer(slot(Child)),
+    Checked = check_trap_exit(Child),
+    case Shutdown of
+        brutal_kill -> exit(Pid, kill);
+        _ -> exit(Pid, shutdown)
+    end,
+    Checked.
+
+%% @doc Handles a probe, a timer or the process of `prepare_move', and ignores other messages.
+-spec handle_info(term(), child()) -> child().
+handle_info({Tag, _Reply}, #child{phase = starting, probe = Tag} = Child) when is_reference(Tag) ->
+    check_trap_exit(Child#child{phase = working, probe = undefined});
+handle_info({Tag, _Reply}, #child{probe = Tag} = Child) ->
+    Child#child{probe = undefined};
+handle_info({timeout, Timer, works}, #child{timer = Timer} = Child) ->
+    check_trap_exit(Child#child{phase = working});
+handle_info({timeout, Timer, overdue}, #child{timer = Timer} = Child) ->
+    case is_stateful(Child) =:= false orelse barrel_p2p_kept_state:is_handed_over(slot(Child)) of
+        true -> start_timer(0, kill, Child);
+        false -> start_timer(?HAND_OVER_MS, kill, Child)
+    end;
+handle_info({timeout, Timer, kill}, #child{timer = Timer, pid = Pid} = Child) ->
+    true = exit(Pid, kill),
+    Child;
+handle_info({?MODULE, prepared, Pid}, #child{move = #move{preparer = Pid} = Move} = Child) ->
+    Child#child{move = Move#move{closing = prepared}};
+handle_info({'EXIT', Pid, _}, #child{move = #move{preparer = Pid, closing = preparing} = Move} = Child) ->
+    Child#child{move = Move#move{closing = prepared}};
+handle_info(_Message, Child) ->
+    Child.
+
+%% @doc Stops the child, and blocks. With `await_calls' the admitted calls first have `shutdown' to
+%% end. The child then has `shutdown' to exit.
+-spec force_stop(await_calls | at_once, child()) -> ok.
+force_stop(_Calls, #child{phase = stopping} = Child) ->
+    handle_exit(await_exit(shutdown_ms(Child), Child), Child);
+force_stop(Calls, #child{gates = [Gate | _] = Gates, context = #{flags := Flags}} = Child) ->
+    ok = barrel_p2p_context:set(closing, Flags),
+    ok = barrel_p2p_admission:shut(Gate),
+    case Calls of
+        await_calls -> await_calls(Gates, barrel_p2p_time:deadline(shutdown_ms(Child)));
+        at_once -> ok
+    end,
+    case send_exit(Child) of
+        #child{phase = working} = Working -> force_stop(Calls, Working#child{phase = stopping});
+        Starting -> handle_exit(await_exit(shutdown_ms(Child), Starting), Starting)
+    end.
+
+await_calls(Gates, Deadline) ->
+    case lists:any(fun has_calls/1, Gates) andalso barrel_p2p_time:time_left(Deadline) =/= 0 of
+        true ->
+            timer:sleep(?POLL_MS),
+            await_calls(Gates, Deadline);
+        false ->
+            ok
+    end.
+
+%% The child may have removed its link. If it is dead, the new link reports `noproc' after the real reason.
+await_exit(Timeout, #child{pid = Pid} = Child) ->
+    true = link(Pid),
+    receive
+        {'EXIT', Pid, Reason} -> Reason
+    after Timeout ->
+        true = exit(Pid, kill),
+        await_exit(infinity, Child)
+    end.
+
+%% @doc Stops a child whose state is not wanted, and blocks for at most `shutdown'.
+-spec kill(child()) -> ok.
+kill(#child{gates = [Gate | _]} = Child) ->
+    ok = barrel_p2p_admission:shut(Gate),
+    _ = await_exit(shutdown_ms(Child), send_exit(end_move(Child))),
+    ok.
+
+%% @doc Decides which state is kept after the exit of the child, and reports a loss.
+-spec handle_exit(Reason :: term(), child()) -> ok.
+handle_exit(Reason, #child{gates = [Gate | _]} = Child) ->
+    ok = barrel_p2p_admission:shut(Gate),
+    settle_state(Reason, end_move(Child)).
+
+%% A child that crashes in `handle_continue' hands over the state of its `init', which is empty unless
+%% it took over there.
+settle_state(Reason, #child{phase = starting, given = Given, context = #{flags := Flags}} = Child) ->
+    case has_taken(Child) andalso (Reason =:= shutdown orelse barrel_p2p_context:is_set(taken_in_init, Flags)) of
+        true -> ok;
+        false -> restore_state(slot(Child), Given)
+    end;
+settle_state(Reason, #child{given = {_, _} = Given} = Child) ->
+    case {has_taken(Child), barrel_p2p_kept_state:find(slot(Child))} of
+        {true, _} ->
+            ok = barrel_p2p_kept_state:remove(slot(Child), Given),
+            settle_state(Reason, Child#child{given = dropped});
+        {false, Given} ->
+            ok;
+        {false, _Replaced} ->
+            record_loss(not_taken, Child)
+    end;
+settle_state(Reason, #child{phase = Phase} = Child) ->
+    IsKept = barrel_p2p_kept_state:find(slot(Child)) =/= undefined,
+    IsSafe = is_stateful(Child) =:= false orelse barrel_p2p_kept_state:is_handed_over(slot(Child)),
+    case classify_exit(Reason, Child) of
+        killed when IsSafe -> warn("a child did not stop in time and was killed", <<"raise shutdown">>, Child);
+        killed -> record_loss(killed, Child);
+        _ when IsKept; IsSafe -> ok;
+        crashed when Phase =:= stopping -> record_loss(crashed, Child);
+        _ when Child#child.given =:= undefined -> ok;
+        crashed -> record_loss(crashed, Child);
+        clean when Phase =:= stopping, not Child#child.traps_exits -> record_loss(no_trap_exit, Child);
+        clean -> warn("a child got a state, and has handed none over", <<"call hand_over/1 in terminate">>, Child)
+    end.
+
+classify_exit(killed, #child{phase = stopping, spec = #{shutdown := brutal_kill}}) ->
+    clean;
+classify_exit(killed, #child{phase = stopping}) ->
+    killed;
+classify_exit(Reason, _Child) ->
+    case barrel_p2p_child_options:is_normal_exit(Reason) of
+        true -> clean;
+        false -> crashed
+    end.
+
+restore_state(Slot, {_, Bytes}) -> barrel_p2p_kept_state:put(Slot, Bytes);
+restore_state(_Slot, undefined) -> ok.
+
+record_loss(Cause, #child{context = #{set := Set, slot := {_, Index}}}) ->
+    barrel_p2p_losses:record(Set, Index, Cause).
+
+warn(What, Remedy, #child{context = #{set := Set, slot := {_, Index}}}) ->
+    barrel_p2p_log:report(warning, What, #{child => barrel_p2p_slots:describe(Set, Index), remedy => Remedy}).
+
+%%%===================================================================
+%%% Helpers
+%%%===================================================================
+
+slot(#child{context = #{slot := Slot}}) -> Slot.
+
+has_taken(#child{context = #{flags := Flags}}) -> barrel_p2p_context:is_set(taken, Flags).
+
+shutdown_ms(#child{spec = Spec}) -> barrel_p2p_child_options:shutdown_ms(Spec).
+
+check_trap_exit(#child{pid = Pid, traps_exits = Before} = Child) ->
+    Child#child{traps_exits = read_info(Pid, trap_exit, Before)}.
+
+read_info(Pid, Item, Default) ->
+    case node(Pid) =:= node() andalso process_info(Pid, Item) of
+        {Item, Value} -> Value;
+        _ -> Default
+    end.
+
+start_timer(Ms, Message, #child{timer = Timer} = Child) when is_reference(Timer) ->
+    _ = erlang:cancel_timer(Timer),
+    start_timer(Ms, Message, Child#child{timer = undefined});
+start_timer(infinity, _Message, Child) ->
+    Child;
+start_timer(Ms, Message, Child) ->
+    Child#child{timer = erlang:start_timer(Ms, self(), Message)}.

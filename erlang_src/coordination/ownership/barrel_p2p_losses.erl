@@ -1,0 +1,97 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The lost states that this node knows of: in the log, as a metric, and for `drain' and `doctor'.
+%%% The functions run in the caller.
+-module(barrel_p2p_losses).
+
+%% API
+-export([record/3, withdraw/2, list/0, explain/1]).
+
+-export_type([cause/0, loss/0]).
+
+-type cause() ::
+    node_gone | node_stops | killed | crashed | no_trap_exit | not_taken | second_state | rival
+    | resized | old_version.
+-type loss() :: #{
+    set := barrel_p2p_slots:set(),
+    index := non_neg_integer(),
+    cause := cause(),
+    %% in monotonic milliseconds
+    at := integer()
+}.
+
+%% How long a loss is listed.
+-define(LISTED_MS, 3600000).
+%% A ring loses many states at once, so each cause is logged once in this time for a set.
+-define(LOG_MS, 1000).
+
+%% @doc Reports a lost state.
+-spec record(barrel_p2p_slots:set(), Index :: non_neg_integer(), cause()) -> ok.
+record(Set, Index, Cause) ->
+    Now = barrel_p2p_time:now_ms(),
+    Loss = #{set => Set, index => Index, cause => Cause, at => Now},
+    ok = barrel_p2p_slots:put({loss, barrel_p2p_slots:slot(Set, Index)}, Loss),
+    ok = barrel_p2p_coordination:count(lost_states),
+    case barrel_p2p_slots:get({logged, Cause}) of
+        {Set, At} when Now - At < ?LOG_MS ->
+            ok;
+        _ ->
+            ok = barrel_p2p_slots:put({logged, Cause}, {Set, Now}),
+            {Text, Remedy} = explain(Cause),
+            barrel_p2p_log:report(error, "the state of a child is lost", #{
+                child => barrel_p2p_slots:describe(Set, Index),
+                cause => Text,
+                lost_in_the_last_hour => length(list()),
+                remedy => Remedy
+            })
+    end.
+
+%% @doc Forgets that a state was lost with its node, because that node has returned.
+-spec withdraw(barrel_p2p_slots:set(), Index :: non_neg_integer()) -> ok.
+withdraw(Set, Index) ->
+    Key = {loss, barrel_p2p_slots:slot(Set, Index)},
+    case barrel_p2p_slots:get(Key) of
+        #{cause := node_gone} = Loss -> barrel_p2p_slots:remove(Key, Loss);
+        _ -> ok
+    end.
+
+%% @doc Returns the last loss of each slot in the last hour, and removes older ones.
+-spec list() -> [loss()].
+list() ->
+    Oldest = barrel_p2p_time:now_ms() - ?LISTED_MS,
+    IsRecent = fun({_, #{at := At}}) -> At >= Oldest end,
+    {Recent, Old} = lists:partition(IsRecent, barrel_p2p_slots:list(loss)),
+    lists:foreach(fun({Slot, Loss}) -> barrel_p2p_slots:remove({loss, Slot}, Loss) end, Old),
+    [Loss || {_, Loss} <- Recent].
+
+%% @doc Returns the texts for a cause.
+-spec explain(cause()) -> {Cause :: binary(), Remedy :: binary()}.
+explain(node_gone) ->
+    {<<"its node has stopped or become unreachable without a handover">>,
+        <<"drain a node before it stops; keep what must survive a kill in a map or a database">>};
+explain(node_stops) ->
+    {<<"this node stops, and no other node has taken the state">>,
+        <<"stop a node only after barrel_p2p drain has succeeded">>};
+explain(killed) ->
+    {<<"the child did not stop in time and was killed">>,
+        <<"drain a node before it stops, raise shutdown, or call hand_over/1 first in terminate">>};
+explain(crashed) ->
+    {<<"the child has crashed without hand_over/1">>,
+        <<"see the child's crash report; call hand_over/1 first in terminate, for every reason">>};
+explain(no_trap_exit) ->
+    {<<"the child does not trap exits, so its terminate was not called">>,
+        <<"call process_flag(trap_exit, true) in init">>};
+explain(not_taken) ->
+    {<<"the child was given a state, and has never read it">>, <<"call take_over/0 in init">>};
+explain(second_state) ->
+    {<<"two processes of one child have called hand_over/1, and the second was refused">>,
+        <<"let one process collect the states and hand them over together">>};
+explain(rival) ->
+    {<<"two nodes ran the child while they were separated, and the other child continues">>,
+        <<"use min_members or a quorum, or keep the state in a database">>};
+explain(resized) ->
+    {<<"the ring has another number of partitions now">>,
+        <<"give a new number of partitions a ring with a new name, and copy the data">>};
+explain(old_version) ->
+    {<<"its next node runs barrel_p2p 0.1.0, which takes no state">>, <<"upgrade that node">>}.
