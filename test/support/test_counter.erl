@@ -24,6 +24,7 @@ init({Hook, Id}) ->
 handle_call(add, _From, #{count := Count} = State) -> {reply, Count + 1, State#{count := Count + 1}};
 handle_call({set, Count}, _From, State) -> {reply, ok, State#{count := Count}};
 handle_call({run, Fun}, _From, State) -> {reply, Fun(), State};
+handle_call({defer, Fun}, From, State) -> _ = spawn(fun() -> gen_server:reply(From, Fun()) end), {noreply, State};
 handle_call(pid, _From, State) -> {reply, self(), State};
 handle_call(crash, _From, State) -> {stop, {shutdown, crash}, State};
 handle_call(Key, _From, State) -> {reply, map_get(Key, State), State}.
