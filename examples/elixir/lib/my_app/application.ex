@@ -10,7 +10,8 @@ defmodule MyApp.Application do
     children = [
       MyApp.Orders,
       {DynamicSupervisor, name: MyApp.Carts},
-      {:barrel_p2p_singleton, name: :sales, start: {MyApp.Sales, :start_link, []}}
+      {:barrel_p2p_singleton,
+       name: :sales, start: {MyApp.Sales, :start_link, []}, start_timeout: 10_000}
     ]
 
     # MyApp.Sales must join its group again after a restart of MyApp.Orders.
