@@ -62,7 +62,6 @@ build_beams() {
     modules=$(cd "$lib/ebin" && echo *.beam | sed 's/\.beam//g; s/ /, /g')
     sed "s/{modules, *\[\]}/{modules, [$modules]}/" erlang_src/barrel_p2p.app.src >"$lib/ebin/.app.$$"
     mv "$lib/ebin/.app.$$" "$lib/ebin/barrel_p2p.app"
-    link_into "$lib/ct" "$root"/ct/*/*_SUITE_data
 }
 
 # run_vm RUNNER NAME MODULE...: prints the report in one piece, so that those of other VMs do not cut into it.

@@ -10,6 +10,9 @@
 %%% <li>`owner': a process that lives as long as the case, group or suite. The configuration functions do not.</li>
 %%% </ul>
 %%%
+%%% It also sets `data_dir' to the directory beside the source of the suite. Common Test looks beside
+%%% the compiled module, which is not in the folder of its subject.
+%%%
 %%% On other systems than Linux it skips the cases that a suite names with `-linux_only([Case])', or `-linux_only(all)'.
 %%%
 %%% `rebar.config' and {@link suite_runner} install the hook.
@@ -36,13 +39,14 @@ on_exit(Config, Fun) ->
 %%%===================================================================
 
 init(_Id, _Options) ->
+    ok = test_vm:clear_environment(),
     {ok, #{}}.
 
 terminate(Owners) ->
     lists:foreach(fun clean_up/1, maps:values(Owners)).
 
 pre_init_per_suite(Suite, Config, Owners) ->
-    open({suite, Suite}, skip_unless_supported(Suite, all, Config), Owners).
+    open(Suite, {suite, Suite}, skip_unless_supported(Suite, all, Config), Owners).
 
 post_init_per_suite(Suite, _Config, Result, Owners) ->
     close_unless_started({suite, Suite}, Result, Owners).
@@ -50,8 +54,8 @@ post_init_per_suite(Suite, _Config, Result, Owners) ->
 post_end_per_suite(Suite, Config, Result, Owners) ->
     close({suite, Suite}, Config, Result, Owners).
 
-pre_init_per_group(_Suite, Group, Config, Owners) ->
-    open({group, Group}, Config, Owners).
+pre_init_per_group(Suite, Group, Config, Owners) ->
+    open(Suite, {group, Group}, Config, Owners).
 
 post_init_per_group(_Suite, Group, _Config, Result, Owners) ->
     close_unless_started({group, Group}, Result, Owners).
@@ -60,7 +64,8 @@ post_end_per_group(_Suite, Group, Config, Result, Owners) ->
     close({group, Group}, Config, Result, Owners).
 
 pre_init_per_testcase(Suite, Case, Before, Owners) ->
-    {Config, Opened} = open({testcase, Case}, skip_unless_supported(Suite, Case, Before), Owners),
+    Supported = skip_unless_supported(Suite, Case, Before),
+    {Config, Opened} = open(Suite, {testcase, Case}, Supported, Owners),
     case is_list(Config) andalso not lists:keymember(cluster, 1, Config) of
         true -> {[{cluster, cluster:new(Config)} | Config], Opened};
         false -> {Config, Opened}
@@ -82,11 +87,16 @@ skip_unless_supported(Suite, Case, Config) ->
         false -> Config
     end.
 
-open(Scope, Config, Owners) when is_list(Config) ->
+open(Suite, Scope, Config, Owners) when is_list(Config) ->
     Owner = spawn(timer, sleep, [infinity]),
-    {[{owner, Owner} | lists:keydelete(owner, 1, Config)], Owners#{Scope => Owner}};
-open(_Scope, SkippedOrFailed, Owners) ->
+    WithData = lists:keystore(data_dir, 1, Config, {data_dir, data_dir(Suite)}),
+    {[{owner, Owner} | lists:keydelete(owner, 1, WithData)], Owners#{Scope => Owner}};
+open(_Suite, _Scope, SkippedOrFailed, Owners) ->
     {SkippedOrFailed, Owners}.
+
+data_dir(Suite) ->
+    Source = proplists:get_value(source, Suite:module_info(compile)),
+    filename:rootname(Source) ++ "_data/".
 
 %% Common Test calls no end function after an init function that skipped or failed.
 close_unless_started(_Scope, Result, Owners) when is_list(Result); Result =:= ok ->

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Runs EUnit modules for `tools/eunit.sh'.
+%%% @doc Runs EUnit modules for `tools/eunit.sh', and gives `rebar3 eunit' the same tests and timeouts.
 %%%
 %%% EUnit's list of all tests, with their times, goes to standard output. The module is also the listener that reports
 %%% the failures.
@@ -9,7 +9,7 @@
 -behaviour(eunit_listener).
 
 %% API
--export([main/1]).
+-export([main/1, all_tests/0]).
 %% Callbacks of EUnit
 -export([start/1, init/1, handle_begin/3, handle_end/3, handle_cancel/3, terminate/2]).
 
@@ -19,8 +19,29 @@
 %% @doc Halts with 0 if all tests passed and no fixture failed.
 -spec main([module()]) -> no_return().
 main(Modules) ->
-    Result = eunit:test([{atom_to_list(Module), module_tests(Module)} || Module <- Modules], [verbose, {report, {?MODULE, []}}]),
+    Result = eunit:test(tests(Modules), [verbose, {report, {?MODULE, []}}]),
     halt(case Result of ok -> 0; _ -> 1 end).
+
+%% @doc The generator that `rebar.config' names. The tests run in an empty directory, so that they
+%% neither read nor leave the files of a node in the checkout.
+-spec all_tests() -> tuple().
+all_tests() ->
+    Sources = filelib:wildcard("test/**/*_tests.erl", test_os:source_root()),
+    Modules = [list_to_atom(filename:basename(Source, ".erl")) || Source <- Sources],
+    {setup, fun set_up/0, fun file:set_cwd/1, tests(Modules)}.
+
+%% Returns the previous working directory.
+set_up() ->
+    ok = test_vm:clear_environment(),
+    {ok, Previous} = file:get_cwd(),
+    Dir = filename:join(test_os:source_root(), "_build/test/logs/eunit"),
+    _ = file:del_dir_r(Dir),
+    ok = filelib:ensure_path(Dir),
+    ok = file:set_cwd(Dir),
+    Previous.
+
+tests(Modules) ->
+    [{atom_to_list(Module), module_tests(Module)} || Module <- Modules].
 
 module_tests(Module) ->
     [

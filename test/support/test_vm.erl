@@ -5,7 +5,7 @@
 %%% are too short on a busy machine.
 -module(test_vm).
 
--export([test/2, run/2, options/1, call/4]).
+-export([test/2, run/2, options/1, call/4, clear_environment/0]).
 
 -define(WAIT_MS, 50000).
 
@@ -35,3 +35,10 @@ options(Options) ->
 -spec call(Vm :: pid(), module(), Function :: atom(), Arguments :: list()) -> term().
 call(Vm, Module, Function, Arguments) ->
     peer:call(Vm, Module, Function, Arguments, ?WAIT_MS).
+
+%% @doc Unsets the variables that are meant for the user's own nodes, so that no test inherits them.
+-spec clear_environment() -> ok.
+clear_environment() ->
+    Flags = ["ERL_FLAGS", "ERL_AFLAGS", "ERL_ZFLAGS"],
+    Tokens = ["BARREL_P2P_TOKEN", "BARREL_P2P_TOKEN_FILE", "BARREL_P2P_REVOKED"],
+    lists:foreach(fun os:unsetenv/1, Flags ++ Tokens).

@@ -11,7 +11,7 @@
 a_second_build_writes_neither_a_beam_nor_the_list_of_inputs_test() ->
     Root = string:trim(test_os:command(["mktemp", "-d"])),
     try
-        [ok = filelib:ensure_path(filename:join(Root, Dir)) || Dir <- ["bench", "ct/a/a_SUITE_data", "erlang_src", "include", "priv", "test"]],
+        [ok = filelib:ensure_path(filename:join(Root, Dir)) || Dir <- ["bench", "ct/a", "erlang_src", "include", "priv", "test"]],
         Sources = [{"erlang_src/a.erl", "-module(a).\n"}, {"ct/a/a_SUITE.erl", "-module(a_SUITE).\n"}, {"erlang_src/barrel_p2p.app.src", ""}],
         [ok = file:write_file(filename:join(Root, File), Text) || {File, Text} <- Sources],
         [set_mtime(filename:join(Root, File), 1000) || {File, _} <- Sources],
