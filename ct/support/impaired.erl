@@ -222,6 +222,7 @@ tun_unavailable() ->
     end.
 
 build() ->
+    ok = test_build:extend_timetrap(),
     Root = root(),
     Script =
         "cargo=$(sh native/build.sh --find-cargo) && PATH=$(dirname \"$cargo\"):$PATH && export PATH && "

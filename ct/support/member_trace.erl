@@ -37,8 +37,11 @@ simulate(Members, Seed, Dir) ->
     File = filename:join(Dir, lists:concat([Members, "-", Seed, ".trace"])),
     Program =
         case os:getenv("BARREL_P2P_SIM") of
-            false -> ["bash", in_checkout("tools/sim.sh")];
-            Given -> [Given]
+            false ->
+                ok = test_build:extend_timetrap(),
+                ["bash", in_checkout("tools/sim.sh")];
+            Given ->
+                [Given]
         end,
     {0, _} = run(Program ++ ["--trace", File, "--nodes", integer_to_list(Members), "--seed", integer_to_list(Seed)]),
     {ok, Text} = file:read_file(File),

@@ -11,7 +11,7 @@
 
 -include_lib("common_test/include/ct.hrl").
 
--export([init/1, attacker/1, env/2]).
+-export([init/1, attacker/1, env/2, extend_timetrap/0]).
 
 %% @doc For init_per_suite: the library, built unless BARREL_P2P_NIF_FAULTS names one.
 -spec init(Config :: list()) -> list() | {skip, string()}.
@@ -35,6 +35,13 @@ attacker(Config) ->
 env(Variables, Config) ->
     [{"BARREL_P2P_NIF", ?config(library, Config)} | Variables].
 
+%% @doc Gives the calling case or configuration function the time for a clean build with cargo.
+%% `make test' builds the programs before the suites start, but other runners do not.
+-spec extend_timetrap() -> ok.
+extend_timetrap() ->
+    _ = ct:timetrap({minutes, 60}),
+    ok.
+
 add_artefact(Key, Variable, File, Config) ->
     case os:getenv(Variable) of
         false ->
@@ -47,6 +54,7 @@ add_artefact(Key, Variable, File, Config) ->
     end.
 
 build() ->
+    ok = extend_timetrap(),
     Root = test_os:source_root(),
     case test_os:command(["sh", filename:join([Root, "native", "build.sh"]), "--find-cargo"], []) of
         {0, Found} ->

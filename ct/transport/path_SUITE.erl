@@ -75,8 +75,6 @@ tun() ->
     ].
 
 init_per_suite(Config) ->
-    %% cargo may need a clean build
-    ct:timetrap({minutes, 15}),
     case impaired:unavailable(udp) of
         false -> Config;
         {true, Why} -> {skip, Why}
