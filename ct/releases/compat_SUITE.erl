@@ -19,10 +19,13 @@
 -export([
     released_data_opens_with_its_contents/1,
     released_pin_records_reminders_and_fences_open/1,
+    released_queues_open/1,
+    released_tokens_and_revocations_hold/1,
     released_functions_keys_metrics_and_commands_exist/1,
     public_functions_return_the_same_as_in_the_release/1,
     a_node_is_upgraded_in_place/1,
     a_rolling_upgrade_has_no_second_child_and_loses_no_reminder/1,
+    a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job/1,
     a_downgrade_keeps_the_key_maps_and_reminders/1,
     a_late_key_directory_is_accepted_by_a_released_node/1,
     each_tool_version_works_with_each_node_version/1
@@ -34,6 +37,8 @@
 -define(WITHOUT_BUILD, [
     released_data_opens_with_its_contents,
     released_pin_records_reminders_and_fences_open,
+    released_queues_open,
+    released_tokens_and_revocations_hold,
     released_functions_keys_metrics_and_commands_exist
 ]).
 
@@ -59,6 +64,13 @@ groups() ->
         {release_84335d5, [], Common ++ [
             released_pin_records_reminders_and_fences_open,
             a_rolling_upgrade_has_no_second_child_and_loses_no_reminder
+        ]},
+        {release_c2d19ad, [], Common ++ [
+            released_pin_records_reminders_and_fences_open,
+            released_queues_open,
+            released_tokens_and_revocations_hold,
+            a_rolling_upgrade_has_no_second_child_and_loses_no_reminder,
+            a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job
         ]}
     ].
 
@@ -70,6 +82,7 @@ init_per_group(Group, Config) ->
         {release, Release},
         {api, maps:from_list(Api)},
         {archive, filename:join(Dir, "data.tgz")},
+        {tokens, filename:join(Dir, "tokens.tgz")},
         {released, os:getenv("BARREL_P2P_RELEASED_" ++ Release)}
         | Config
     ].
@@ -124,20 +137,22 @@ released_data_opens_with_its_contents(Config) ->
 
 released_pin_records_reminders_and_fences_open(Config) ->
     _ = unpack_data(Config),
+    #{keeper_pinned := KeeperAt, other_pinned := OtherAt, fence := Stored} =
+        stored_values(?config(release, Config)),
     Options = #{longnames => true, cookie => ?COOKIE, start_app => true},
     %% one node at a time, so that each shows only its own files
     Records = fun(Node) ->
         [maps:with([name, origin, added_at, last_seen], Pin) || Pin <- cluster:call(Node, barrel_p2p_dist_keys, list_pins, [])]
     end,
     Other = cluster:start(?config(cluster, Config), other, Options),
-    ?assertEqual([#{name => <<"keeper@127.0.0.1">>, origin => tofu, added_at => 1798314080, last_seen => 1798314080}], Records(Other)),
+    ?assertEqual([#{name => <<"keeper@127.0.0.1">>, origin => tofu, added_at => KeeperAt, last_seen => KeeperAt}], Records(Other)),
     ok = cluster:stop(Other, init_stop),
     Keeper = cluster:start(?config(cluster, Config), keeper, Options),
-    ?assertEqual([#{name => <<"other@127.0.0.1">>, origin => tofu, added_at => 1798314071, last_seen => 1798314071}], Records(Keeper)),
+    ?assertEqual([#{name => <<"other@127.0.0.1">>, origin => tofu, added_at => OtherAt, last_seen => OtherAt}], Records(Keeper)),
     %% a node opens its reminders at the first write or subscription
     ok = cluster:call(Keeper, barrel_p2p, cancel_reminder, [absent]),
     Invoices = [{{invoice, I}, 4102444800000 + I, #{amount => I}} || I <- lists:seq(11, 40)],
-    Reminders = fun() -> [{Key, At, Payload} || #{key := Key, at := At, payload := Payload} <- barrel_p2p_reminder:list(100)] end,
+    Reminders = fun() -> list_reminders(none) end,
     cluster:await_equal(Keeper, Reminders, [{<<"overdue">>, 1000, late} | Invoices], ?WAIT_MS),
     ?assertMatch({barrel_p2p_reminder, <<"overdue">>, late, _}, cluster:run(Keeper, fun() ->
         ok = barrel_p2p:subscribe_reminders(),
@@ -145,12 +160,55 @@ released_pin_records_reminders_and_fences_open(Config) ->
     end)),
     cluster:await_equal(Keeper, Reminders, Invoices, ?WAIT_MS),
     %% the clock alone would give a greater fence, so the stored one is read too
-    Stored = 117854311388872704,
     ?assertMatch({{reply, {ok, Stored}}, _, _}, cluster:run(Keeper, fun() ->
         gen_server:receive_response(barrel_p2p_fences:request(0, read, gen_server:reqids_new()), ?WAIT_MS, true)
     end)),
     _ = cluster:start_candidate(Keeper, importer, #{}),
     ?assertMatch({ok, Fence} when Fence > Stored, cluster:await(Keeper, {barrel_p2p, fence, [importer]}, ?WAIT_MS)).
+
+released_queues_open(Config) ->
+    _ = unpack_data(Config),
+    Keeper = cluster:start(?config(cluster, Config), keeper, (compat_nodes:new())#{cookie => ?COOKIE}),
+    ok = cluster:call(Keeper, barrel_p2p, cancel_reminder, [absent]),
+    Mails = [{{mail, I}, 4102444800000 + I, I} || I <- lists:seq(6, 20)],
+    List = fun() -> list_reminders(mails) end,
+    cluster:await_equal(Keeper, List, [{digest, 1000, daily} | Mails], ?WAIT_MS),
+    ok = cluster:run(Keeper, fun() ->
+        ok = barrel_p2p:subscribe_reminders(self(), #{queue => mails}),
+        receive
+            {barrel_p2p_reminder, digest, daily, Fence} -> barrel_p2p:ack_reminder(digest, Fence)
+        after ?WAIT_MS -> timeout
+        end
+    end),
+    cluster:await(Keeper, fun() -> not lists:member({digest, 1000, daily}, List()) end, ?WAIT_MS),
+    [{digest, Next, daily} | Rest] = cluster:run(Keeper, List),
+    ?assertEqual({1000, Mails}, {Next rem 86400000, Rest}).
+
+%% The archive has an authority, three of its tokens, and the data of the node `holder', which has
+%% stored the revocation of one. All of them were made for this test.
+released_tokens_and_revocations_hold(Config) ->
+    Cluster = ?config(cluster, Config),
+    Path = fun(Name) -> filename:join(cluster:dir(Cluster), Name) end,
+    {0, _} = test_os:command(["tar", "-xzf", ?config(tokens, Config), "-C", Path(".")], []),
+    ok = file:rename(Path("holder/data"), Path("data")),
+    {ok, #{id := RevokedId}} = barrel_p2p_token:show({file, Path("revoked.token")}),
+    {ok, [_, _, _] = Grants} = barrel_p2p_authority:list(Path("authority")),
+    ?assertEqual([RevokedId], [Id || #{id := Id, revoked := true} <- Grants]),
+    ?assertMatch({ok, #{client := true}}, barrel_p2p_token:show({file, Path("client.token")})),
+    Start = fun(Name, File, Options) ->
+        Env = [{"BARREL_P2P_TOKEN_FILE", Path(File)}],
+        cluster:start(Cluster, Name, Options#{longnames => true, os_env => Env})
+    end,
+    Holder = Start(holder, "kept.token", #{start_app => true}),
+    Revoked = Start(revoked, "revoked.token", #{}),
+    Client = Start(client, "client.token", #{listen => false}),
+    ?assertEqual({pang, pong}, {cluster:ping(Revoked, Holder), cluster:ping(Client, Holder)}),
+    %% last, because a new token carries the revocation too
+    {ok, Token, _Grant} = barrel_p2p_authority:create(Path("authority"), #{}),
+    ok = file:write_file(Path("new.token"), Token),
+    New = Start(new, "new.token", #{start_app => true}),
+    ok = cluster:call(New, barrel_p2p, join, [Holder, #{await => ?WAIT_MS}]),
+    compat_nodes:await_members([Holder, New]).
 
 released_functions_keys_metrics_and_commands_exist(Config) ->
     #{functions := Modules, keys := Keys, metrics := Metrics, commands := Commands} = ?config(api, Config),
@@ -185,12 +243,20 @@ accepts_arguments(Released, {_Name, Arguments}) ->
     Options -- CurrentOptions =:= [] andalso lists:prefix(Widened, Current) andalso
         lists:all(fun(Word) -> hd(Word) =:= $[ end, lists:nthtail(length(Positional), Current)).
 
+%% An option and its value are one word.
+words("") ->
+    [];
 words(Arguments) ->
-    [Word || Word <- re:split(Arguments, " (?!N\\])", [{return, list}]), Word =/= ""].
+    Word = "\\[[^]]+\\]\\S*|--\\S+ \\S+|\\S+",
+    {match, Words} = re:run(Arguments, Word, [global, {capture, first, list}]),
+    lists:append(Words).
 
 usage({optional, Word}) -> "[" ++ usage(Word) ++ "]";
+usage({required, Option}) -> string:trim(usage(Option), both, "[]");
 usage({flag, Word}) -> "[--" ++ option_name(Word) ++ "]";
 usage({number, Word}) -> "[--" ++ option_name(Word) ++ " N]";
+usage({contacts, Word}) -> "[--" ++ option_name(Word) ++ " CONTACT]...";
+usage({Kind, Word}) -> "[--" ++ option_name(Word) ++ " " ++ usage(Kind) ++ "]";
 usage(Word) -> string:uppercase(atom_to_list(Word)).
 
 option_name(Word) ->
@@ -288,6 +354,70 @@ await_children([First | _] = Nodes, Partitions) ->
     {ok, Node} = cluster:await(First, Compare, ?WAIT_MS),
     Node.
 
+a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job(Config) ->
+    Cluster = ?config(cluster, Config),
+    Released = compat_nodes:old(Config),
+    Names = maps:from_list([{cluster:start(Cluster, Name, Released), Name} || Name <- [a, b, c]]),
+    [First | Others] = Nodes = lists:sort(maps:keys(Names)),
+    _ = [ok = cluster:call(Node, barrel_p2p, join, [First, #{await => ?WAIT_MS}]) || Node <- Others],
+    compat_nodes:await_placement(Nodes),
+    ok = barrel_p2p_soak_records:open(cluster:dir(Cluster)),
+    %% one after the other, because released nodes that start a ring together start it twice
+    _ = [launch_workload(Cluster, Node, [N || N <- Nodes, N =< Node]) || Node <- Nodes],
+    roll_workload(Cluster, Names, compat_nodes:new()),
+    roll_workload(Cluster, Names, Released),
+    _ = [ok = cluster:call(Node, compat_workload, stop_clients, []) || Node <- Nodes],
+    await_records(fun compat_workload:missing_jobs/1),
+    Records = barrel_p2p_soak_records:read(),
+    ?assertEqual([], compat_workload:failures(Records)),
+    ?assertEqual(#{}, compat_workload:wrong_counts(Records)),
+    ?assertMatch({_, []}, barrel_p2p_soak_judge:follow_children(Records)),
+    Calls = [Id || {_, _, {counted, Id, _, _}} <- Records],
+    Jobs = [Key || {_, _, {queued, Key}} <- Records],
+    {comment, io_lib:format("~b calls, ~b jobs", [length(Calls), length(Jobs)])}.
+
+%% Restarts each node with another version. While both versions run, children move because of a stop,
+%% a join, a drain and `resign/1'.
+roll_workload(Cluster, Names, Options) ->
+    [A, B, C] = Nodes = lists:sort(maps:keys(Names)),
+    Replace = fun(Node) ->
+        ok = cluster:stop(Node, init_stop),
+        Node = cluster:start(Cluster, map_get(Node, Names), Options),
+        launch_workload(Cluster, Node, Nodes)
+    end,
+    Resign = fun(Node) ->
+        ok = cluster:call(Node, barrel_p2p, resign, [singleton]),
+        await_work(Nodes, {resigned, Node})
+    end,
+    Replace(A),
+    %% the order in which they lead: the oldest candidate first
+    lists:foreach(Resign, [B, C, A]),
+    ?assertMatch({ok, _}, cluster:call(B, barrel_p2p, drain, [])),
+    Replace(B),
+    Replace(C).
+
+launch_workload(Cluster, Node, Working) ->
+    ok = cluster:call(Node, compat_workload, launch, [cluster:dir(Cluster)]),
+    await_work(Working, {launched, Node}).
+
+%% Records an event, and waits until all nodes have worked after it.
+await_work(Nodes, Event) ->
+    ok = barrel_p2p_soak_records:write({event, Event}),
+    Earlier = length(barrel_p2p_soak_records:read()),
+    await_records(fun(Records) ->
+        Later = lists:nthtail(Earlier, Records),
+        [{Event, Work} || Work <- compat_workload:missing_work(Nodes, Later)]
+    end).
+
+await_records(FindMissing) ->
+    Check = fun() ->
+        case FindMissing(barrel_p2p_soak_records:read()) of
+            [] -> true;
+            Missing -> {missing, Missing}
+        end
+    end,
+    ?assertEqual(true, cluster:poll(Check, 2 * ?WAIT_MS, 250)).
+
 a_downgrade_keeps_the_key_maps_and_reminders(Config) ->
     Cluster = ?config(cluster, Config),
     Env = #{env => [{replicated_maps, [{kept, #{persist => true}}]}]},
@@ -381,6 +511,20 @@ tool(Config, Name, Sources, Ebin) ->
     Maker = filename:join([Sources, "tools", "cli.escript"]),
     {0, _} = test_os:command(["escript", Maker, Ebin, Tool], []),
     Tool.
+
+%% Runs on a node. `none' selects the reminders without a queue.
+list_reminders(Queue) ->
+    [
+        {Key, At, Payload}
+     || #{key := Key, at := At, payload := Payload} = Reminder <- barrel_p2p_reminder:list(100),
+        maps:get(queue, Reminder, none) =:= Queue
+    ].
+
+%% When each node of the released data was pinned by the other one, and the fence of `importer'.
+stored_values("84335d5") ->
+    #{keeper_pinned => 1798314080, other_pinned => 1798314071, fence => 117854311388872704};
+stored_values("c2d19ad") ->
+    #{keeper_pinned => 1798573247, other_pinned => 1798573236, fence => 117871296178159616}.
 
 %% What the map `prices' of the released data holds.
 prices() ->

@@ -16,11 +16,14 @@
 -export([
     both_versions_form_one_cluster/1,
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
+    both_versions_admit_a_token_and_apply_its_revocation/1,
     a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender/1,
     a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender/1,
     a_blocked_receiver_loses_no_bulk_of_a_released_sender/1,
     a_released_receiver_gets_bulk_and_mixed_messages_in_order/1,
     both_versions_share_groups_leaders_partitions_and_reminders/1,
+    a_node_without_queues_stores_their_reminders/1,
+    the_roster_has_the_version_of_each_node/1,
     the_released_limits_hold_while_a_released_node_is_a_member/1,
     a_released_node_joins_a_node_with_more_names_than_it_holds/1,
     a_released_node_gets_every_message_of_a_burst_of_tree_publishes/1,
@@ -61,16 +64,24 @@ groups() ->
         ]},
         {release_84335d5, [], Common ++ [
             both_versions_share_groups_leaders_partitions_and_reminders,
+            a_node_without_queues_stores_their_reminders,
+            the_roster_has_the_version_of_each_node,
             the_released_limits_hold_while_a_released_node_is_a_member,
             a_released_node_joins_a_node_with_more_names_than_it_holds,
             a_released_node_gets_every_message_of_a_burst_of_tree_publishes,
+            a_released_node_loses_the_names_of_a_killed_node_early
+        ]},
+        {release_c2d19ad, [], Common ++ [
+            both_versions_share_groups_leaders_partitions_and_reminders,
+            the_roster_has_the_version_of_each_node,
+            both_versions_admit_a_token_and_apply_its_revocation,
             a_released_node_loses_the_names_of_a_killed_node_early
         ]}
     ].
 
 init_per_group(Group, Config) ->
     "release_" ++ Release = atom_to_list(Group),
-    [{released, os:getenv("BARREL_P2P_RELEASED_" ++ Release)} | Config].
+    [{release, Release}, {released, os:getenv("BARREL_P2P_RELEASED_" ++ Release)} | Config].
 
 end_per_group(_Group, _Config) ->
     ok.
@@ -107,6 +118,31 @@ released_nodes_stay_members_while_the_cluster_moves_to_tokens(Config) ->
     ?assertEqual(#{Old => none, First => Grant, Second => Grant}, cluster:call(Second, barrel_p2p_revocation, members, [])),
     First = cluster:restart(Cluster, First, #{env => []}),
     ?assertEqual([pang, pang, pong], [cluster:ping(Old, First), cluster:ping(First, Old), cluster:ping(First, Second)]).
+
+%% Each version spreads the revocation of a node of the other one.
+both_versions_admit_a_token_and_apply_its_revocation(Config) ->
+    Cluster = ?config(cluster, Config),
+    Authority = filename:join(cluster:dir(Cluster), "authority"),
+    {ok, _} = barrel_p2p_authority:init(Authority, #{}),
+    Start = fun(Name, Options) ->
+        {ok, Token, #{id := Id}} = barrel_p2p_authority:create(Authority, #{}),
+        Env = [{"BARREL_P2P_TOKEN", binary_to_list(Token)}],
+        {cluster:start(Cluster, Name, Options#{os_env => Env}), Id}
+    end,
+    {Old, _} = Start(old, compat_nodes:old(Config)),
+    {New, _} = Start(new, compat_nodes:new()),
+    ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
+    AdmitAndRevoke = fun(Member, {Node, Id}) ->
+        ok = cluster:call(Node, barrel_p2p, join, [Member, #{await => ?WAIT_MS}]),
+        compat_nodes:await_members([Old, New, Node]),
+        {ok, #{statement := Statement}} = barrel_p2p_authority:revoke(Authority, Id),
+        Outcome = cluster:call(Member, barrel_p2p_revocation, revoke, [Statement, ?WAIT_MS]),
+        ?assertMatch({ok, #{confirmed := [_, _], unconfirmed := []}}, Outcome),
+        compat_nodes:await_members([Old, New]),
+        ?assertEqual([pang, pang], [cluster:ping(Node, Other) || Other <- [Old, New]])
+    end,
+    AdmitAndRevoke(Old, Start(new2, compat_nodes:new())),
+    AdmitAndRevoke(New, Start(old2, compat_nodes:old(Config))).
 
 both_versions_form_one_cluster(Config) ->
     Cluster = ?config(cluster, Config),
@@ -234,15 +270,6 @@ both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
      || {From, Pid} <- Directions
     ],
     AwaitAll(fun() -> barrel_p2p_reminder:list(1) end, []),
-    %% the released node stores a reminder of a queue and does not fire it, and a cancel reaches that node
-    OldKey = proplists:get_value(Old, cluster:run(New, Places)),
-    ok = cluster:call(New, barrel_p2p, remind, [OldKey, 0, queued, #{queue => jobs}]),
-    ok = cluster:call(Old, barrel_p2p, remind_after, [OldKey, 3600000, cancelled]),
-    ok = cluster:call(New, barrel_p2p, cancel_reminder, [OldKey]),
-    ?assertEqual([], cluster:call(Old, barrel_p2p_reminder, list, [1])),
-    AwaitAll(fun() -> [Value || {_, Value} <- barrel_p2p:map_to_list(barrel_p2p_reminders)] end, [{2, 0, queued, none}]),
-    ?assertEqual([], [Message || {barrel_p2p_reminder, _, queued, _} = Message <- element(2, cluster:call(Old, erlang, process_info, [OnOld, messages]))]),
-    ?assertEqual(ok, cluster:call(New, barrel_p2p_reminder_peers, catch_up, [])),
     %% leadership, for which the other version must grant a lease
     _ = [
         begin
@@ -257,6 +284,41 @@ both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
      || {First, Second} <- [{Old, New}, {New, Old}]
     ],
     ?assertEqual([], [Event || Node <- Nodes, #{level := error} = Event <- cluster:logs(Node)]).
+
+%% The released node does not fire them, and a cancel reaches that node.
+a_node_without_queues_stores_their_reminders(Config) ->
+    [Old, New] = Nodes = start_pair(Config),
+    compat_nodes:await_placement(lists:sort(Nodes)),
+    Subscriber = cluster:call(Old, erlang, spawn, [timer, sleep, [infinity]]),
+    ok = cluster:call(Old, barrel_p2p, subscribe_reminders, [Subscriber]),
+    OldKeys = fun() -> [Key || Key <- lists:seq(1, 1000), barrel_p2p:place(Key) =:= Old] end,
+    [OldKey | _] = cluster:run(New, OldKeys),
+    ok = cluster:call(New, barrel_p2p, remind, [OldKey, 0, queued, #{queue => jobs}]),
+    ok = cluster:call(Old, barrel_p2p, remind_after, [OldKey, 3600000, cancelled]),
+    ok = cluster:call(New, barrel_p2p, cancel_reminder, [OldKey]),
+    ?assertEqual([], cluster:call(Old, barrel_p2p_reminder, list, [1])),
+    Stored = fun() -> [Value || {_, Value} <- barrel_p2p:map_to_list(barrel_p2p_reminders)] end,
+    _ = [cluster:await_equal(Node, Stored, [{2, 0, queued, none}], ?WAIT_MS) || Node <- Nodes],
+    %% a later reminder is the first one that the released node fires
+    ok = cluster:call(New, barrel_p2p, remind_after, [OldKey, 0, plain]),
+    Fired = fun() ->
+        {messages, Messages} = process_info(Subscriber, messages),
+        [Payload || {barrel_p2p_reminder, _, Payload, _} <- Messages]
+    end,
+    cluster:await_equal(Old, Fired, [plain], ?WAIT_MS),
+    ?assertEqual(ok, cluster:call(New, barrel_p2p_reminder_peers, catch_up, [])),
+    ?assertEqual([], [Event || Node <- Nodes, #{level := error} = Event <- cluster:logs(Node)]).
+
+the_roster_has_the_version_of_each_node(Config) ->
+    [Old, New] = start_pair(Config),
+    Other = start_member(Config, other, compat_nodes:new(), Old),
+    compat_nodes:await_placement(lists:sort([Old, New, Other])),
+    Ask = fun(Function, Arguments) -> cluster:call(New, barrel_p2p_roster, Function, Arguments) end,
+    ?assertEqual(?config(release, Config) =:= "84335d5", Ask(lacks_tenures, [Old])),
+    ?assertEqual([false, true], [Ask(follows_holders, [Node]) || Node <- [Old, Other]]),
+    ?assertNot(Ask(all_follow_holders, [])),
+    ok = cluster:stop(Old, init_stop),
+    cluster:await_equal(New, {barrel_p2p_roster, all_follow_holders, []}, true, ?WAIT_MS).
 
 %% The ring has one entry of the 65,536, and the tags give way.
 the_released_limits_hold_while_a_released_node_is_a_member(Config) ->

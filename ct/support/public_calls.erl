@@ -19,10 +19,16 @@
 run(Other, Release) ->
     _ = put(?CALLS, []),
     First = [fun clock/1, fun members/1, fun services/1, fun maps/1, fun replica/1, fun broadcasts/1, fun streams/1, fun metrics/1, fun keys/1],
-    Second = [fun groups/1, fun leaders/1, fun placement/1, fun reminders/1, fun discovery/1, fun operation/1],
-    Last = [fun identity/1, fun leave/1, fun test_cluster/1],
-    lists:foreach(fun(Part) -> Part(Other) end, First ++ [Part || Release =/= "3a7d25a", Part <- Second] ++ Last),
+    Last = [fun identity/1, fun leave/1, fun(_) -> test_cluster(Release) end],
+    lists:foreach(fun(Part) -> Part(Other) end, First ++ added_parts(Release) ++ Last),
     lists:reverse(erase(?CALLS)).
+
+added_parts("3a7d25a") ->
+    [];
+added_parts("84335d5") ->
+    [fun groups/1, fun leaders/1, fun placement/1, fun reminders/1, fun discovery/1, fun operation/1];
+added_parts("c2d19ad") ->
+    added_parts("84335d5") ++ [fun directory/1, fun children/1, fun queues/1, fun text/1].
 
 %% @doc Returns the calls whose result lacks something that `Old' has. `New' may have more, such as extra map keys.
 differences(Old, New) when length(Old) =:= length(New) ->
@@ -364,6 +370,60 @@ operation(Other) ->
     ok = call(barrel_p2p_endpoint, renew, []),
     ok = barrel_p2p:join(Other, #{await => ?WAIT_MS}).
 
+directory(_) ->
+    ok = call(barrel_p2p, set_member_tags, [#{role => <<"web">>}]),
+    {error, invalid_tags} = call(barrel_p2p, set_member_tags, [#{role => 1.5}]),
+    [_] = call(barrel_p2p, members, [#{tags => #{role => <<"web">>}}]),
+    ok = call(barrel_p2p, resolve_name_conflicts, []),
+    [] = call(barrel_p2p_pg, which_nodes, [pg, group]).
+
+children(_) ->
+    {error, not_a_child} = call(barrel_p2p, hand_over, [state]),
+    _ = call(barrel_p2p, take_over, []),
+    Hook = fun(_Step, _Id) -> ok end,
+    Start = {test_counter, start_link, [Hook, counter]},
+    {ok, Singleton} = barrel_p2p_singleton:start_link(#{name => counter, start => Start}),
+    1 = call(barrel_p2p_singleton, call, [counter, add, ?WAIT_MS]),
+    #{fence := _} = call(barrel_p2p_singleton, call, [counter, {run, fun barrel_p2p:take_over/0}, ?WAIT_MS]),
+    {raised, exit, _} = call(barrel_p2p_singleton, call, [none, add, 1]),
+    Options = #{ring => ring, partitions => 4, start => {test_counter, start_link, [Hook]}},
+    {ok, Ring} = call(barrel_p2p_shard_children, start_link, [Options]),
+    1 = call(barrel_p2p_shard_children, call, [ring, key, add, ?WAIT_MS]),
+    {raised, exit, _} = call(barrel_p2p_shard_children, call, [none, key, add, 1]),
+    Node = node(),
+    Node = call(barrel_p2p_shard, place, [ring, key]),
+    undefined = call(barrel_p2p_shard, place, [none, key]),
+    [Node] = call(barrel_p2p_shard, owners, [ring, key, 2]),
+    true = call(barrel_p2p_shard, is_owner, [ring, key]),
+    _ = call(barrel_p2p_shard, partition, [ring, key]),
+    ok = gen_server:stop(Ring),
+    ok = gen_server:stop(Singleton).
+
+queues(_) ->
+    use_queue(barrel_p2p, subscribe_reminders, ack_reminder),
+    use_queue(barrel_p2p_reminder, subscribe, ack).
+
+use_queue(Module, Subscribe, Ack) ->
+    Queue = #{queue => Module},
+    ok = call(Module, remind_after, [daily, 3600000, payload, Queue#{every => 86400000}]),
+    {error, exists} = call(Module, remind, [daily, 0, payload, Queue#{if_absent => true}]),
+    {error, _} = call(Module, remind, [daily, 0, payload, Queue#{colour => red}]),
+    {ok, _} = call(barrel_p2p_reminder, get, [Module, daily]),
+    not_found = call(barrel_p2p_reminder, get, [daily]),
+    ok = call(barrel_p2p_reminder, cancel, [Module, daily]),
+    ok = call(Module, Subscribe, [self(), Queue]),
+    ok = call(Module, remind, [job, 0, Module, Queue]),
+    receive
+        {barrel_p2p_reminder, job, Module, Fence} -> ok = call(Module, Ack, [job, Fence])
+    after ?WAIT_MS -> error({no_message, job})
+    end,
+    ok = barrel_p2p:unsubscribe_reminders().
+
+text(_) ->
+    false = call(barrel_p2p_text, is_printable, [$\e]),
+    "{a,1}" = call(barrel_p2p_text, term, [{a, 1}]),
+    _ = call(barrel_p2p_text, value, [name]).
+
 identity(_) ->
     Dir = filename:absname("spare_keys"),
     {Public, Secret} = barrel_p2p_dist_auth:generate_keypair(),
@@ -380,7 +440,7 @@ identity(_) ->
 leave(_) ->
     ok = call(barrel_p2p, leave, []).
 
-test_cluster(_) ->
+test_cluster(Release) ->
     {ok, Single} = call(barrel_p2p_test_cluster, start, [1]),
     ok = call(barrel_p2p_test_cluster, stop, [Single]),
     {ok, Cluster} = call(barrel_p2p_test_cluster, start, [2, #{name => inner}]),
@@ -393,6 +453,7 @@ test_cluster(_) ->
     First = call(barrel_p2p_test_cluster, call, [Cluster, First, fun erlang:node/0, []]),
     First = call(barrel_p2p_test_cluster, call, [Cluster, First, erlang, node, []]),
     ok = call(barrel_p2p_test_cluster, await, [Cluster, First, {erlang, is_atom, [ok]}, ?WAIT_MS]),
+    ok = maybe_cut_direct(Release, Cluster, [[First], [Second]]),
     ok = call(barrel_p2p_test_cluster, partition, [Cluster, [[First], [Second]]]),
     ok = call(barrel_p2p_test_cluster, heal, [Cluster]),
     ok = call(barrel_p2p_test_cluster, suspend_node, [Cluster, Second]),
@@ -403,6 +464,11 @@ test_cluster(_) ->
     ok = call(barrel_p2p_test_cluster, stop_node, [Cluster, Third]),
     ok = call(barrel_p2p_test_cluster, restart_node, [Cluster, Third, #{applications => []}]),
     ok = call(barrel_p2p_test_cluster, stop, [Cluster]).
+
+maybe_cut_direct(Release, _Cluster, _Groups) when Release =:= "3a7d25a"; Release =:= "84335d5" ->
+    ok;
+maybe_cut_direct(_Release, Cluster, Groups) ->
+    call(barrel_p2p_test_cluster, cut_direct, [Cluster, Groups]).
 
 %%%===================================================================
 %%% barrel_p2p_replica

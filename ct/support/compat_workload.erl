@@ -1,0 +1,156 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc An application that is written against the API of `c2d19ad': counters in a singleton and in a
+%%% named ring, a worker of a queue, and clients that keep calling the counters and setting jobs.
+%%%
+%%% All of them append to {@link barrel_p2p_soak_records}, from which the test reads the outcome.
+-module(compat_workload).
+
+%% API: on a node
+-export([launch/1, stop_clients/0]).
+%% API: the records
+-export([missing_work/2, failures/1, wrong_counts/1, missing_jobs/1]).
+%% Callbacks
+-export([start/2, stop/1, init/1, start_process/1]).
+
+-type records() :: [{Ms :: integer(), node(), Fact :: tuple()}].
+
+-define(RECORDS, barrel_p2p_soak_records).
+-define(CLIENTS, [singleton_client, ring_client, queue_client]).
+-define(PARTITIONS, 16).
+%% The release hands over at most 4 MiB.
+-define(SINGLETON_BYTES, (3 bsl 20)).
+-define(PARTITION_BYTES, (64 bsl 10)).
+-define(CALL_MS, 25000).
+%% The time between two requests of a client, and the duration of a job.
+-define(PAUSE_MS, 20).
+-define(JOB_MS, 10).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Starts the application.
+-spec launch(Records :: file:filename()) -> ok.
+launch(Records) ->
+    ok = ?RECORDS:open(Records),
+    Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, []}}],
+    ok = application:load({application, ?MODULE, Keys}),
+    application:start(?MODULE, permanent).
+
+%% @doc Returns when the clients of this node have recorded their last request.
+-spec stop_clients() -> ok.
+stop_clients() ->
+    lists:foreach(fun(Id) -> ok = supervisor:terminate_child(?MODULE, Id) end, ?CLIENTS).
+
+%% @doc Returns `[]' if each node has called every counter, had an answer from every node, and run a job.
+-spec missing_work([node()], records()) -> [tuple()].
+missing_work(Nodes, Records) ->
+    Calls = [{called, Id} || Id <- [singleton | lists:seq(0, ?PARTITIONS - 1)]],
+    Answers = [{answer_from, Node} || Node <- Nodes],
+    Expected = [{Node, Work} || Node <- Nodes, Work <- [ran | Calls ++ Answers]],
+    Expected -- [{Node, Work} || {_, Node, Fact} <- Records, Work <- to_work(Fact)].
+
+to_work({counted, Id, _Count, Holder}) -> [{called, Id}, {answer_from, Holder}];
+to_work({ran, _Key}) -> [ran];
+to_work(_Fact) -> [].
+
+%% @doc Returns the requests of clients that have failed.
+-spec failures(records()) -> records().
+failures(Records) ->
+    [Record || {_, _, {failed, _}} = Record <- Records].
+
+%% @doc Returns the counters whose answers are not 1, 2, 3 and so on, with the answers that do not fit.
+%% A lost state repeats an answer, and a request that ran twice skips one.
+-spec wrong_counts(records()) -> #{term() => [pos_integer()]}.
+wrong_counts(Records) ->
+    Answers = [{Id, Count} || {_, _, {counted, Id, Count, _}} <- Records],
+    ById = maps:groups_from_list(fun({Id, _}) -> Id end, fun({_, Count}) -> Count end, Answers),
+    Wrong = maps:map(fun(_, Counts) -> Counts -- lists:seq(1, length(Counts)) end, ById),
+    maps:filter(fun(_, Counts) -> Counts =/= [] end, Wrong).
+
+%% @doc Returns the jobs that were accepted and have not run.
+-spec missing_jobs(records()) -> [term()].
+missing_jobs(Records) ->
+    [Key || {_, _, {queued, Key}} <- Records] -- [Key || {_, _, {ran, Key}} <- Records].
+
+%%%===================================================================
+%%% Callbacks
+%%%===================================================================
+
+-spec start(application:start_type(), []) -> supervisor:startlink_ret().
+start(_Type, []) ->
+    supervisor:start_link({local, ?MODULE}, ?MODULE, []).
+
+-spec stop([]) -> ok.
+stop(_State) ->
+    ok.
+
+-spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
+init([]) ->
+    Singleton = barrel_p2p_singleton:child_spec(#{
+        name => singleton,
+        start => {compat_counter, start_link, [?SINGLETON_BYTES, singleton]}
+    }),
+    Ring = barrel_p2p_shard_children:child_spec(#{
+        ring => counters,
+        partitions => ?PARTITIONS,
+        start => {compat_counter, start_link, [?PARTITION_BYTES]}
+    }),
+    Processes = [
+        #{id => Id, start => {?MODULE, start_process, [Id]}, shutdown => infinity}
+     || Id <- [worker | ?CLIENTS]
+    ],
+    {ok, {#{intensity => 0}, [Singleton, Ring | Processes]}}.
+
+-spec start_process(atom()) -> {ok, pid()}.
+start_process(Id) ->
+    proc_lib:start_link(erlang, apply, [fun init_process/1, [Id]]).
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+%% A stop ends the worker in the middle of a job, and a client only between two requests.
+init_process(worker) ->
+    ok = barrel_p2p:subscribe_reminders(self(), #{queue => jobs}),
+    ok = proc_lib:init_ack({ok, self()}),
+    run_jobs();
+init_process(Client) ->
+    _ = process_flag(trap_exit, true),
+    ok = proc_lib:init_ack({ok, self()}),
+    run_client(Client, 1).
+
+run_jobs() ->
+    receive
+        {barrel_p2p_reminder, Key, job, Fence} ->
+            timer:sleep(?JOB_MS),
+            ok = ?RECORDS:write({ran, Key}),
+            ok = barrel_p2p:ack_reminder(Key, Fence)
+    end,
+    run_jobs().
+
+run_client(Client, Number) ->
+    try send_request(Client, Number) of
+        Fact -> ok = ?RECORDS:write(Fact)
+    catch
+        Class:Reason -> ok = ?RECORDS:write({failed, {Client, Class, Reason}})
+    end,
+    receive
+        {'EXIT', _Supervisor, shutdown} -> exit(shutdown)
+    after ?PAUSE_MS ->
+        run_client(Client, Number + 1)
+    end.
+
+send_request(singleton_client, _Number) ->
+    {Count, Holder} = barrel_p2p_singleton:call(singleton, add, ?CALL_MS),
+    {counted, singleton, Count, Holder};
+send_request(ring_client, Number) ->
+    {Count, Holder} = barrel_p2p_shard_children:call(counters, Number, add, ?CALL_MS),
+    {counted, erlang:phash2(Number, ?PARTITIONS), Count, Holder};
+send_request(queue_client, Number) ->
+    Key = {node(), erlang:system_info(creation), Number},
+    %% some jobs become due after their node has stopped
+    ok = barrel_p2p:remind_after(Key, (Number rem 4) * 1000, job, #{queue => jobs}),
+    {queued, Key}.
