@@ -43,9 +43,10 @@ set_up() ->
 tests(Modules) ->
     [{atom_to_list(Module), module_tests(Module)} || Module <- Modules].
 
+%% Each function has its own process, so that it inherits no messages, links or flags of another one.
 module_tests(Module) ->
     [
-        add_timeouts(Test, ?TIMEOUT_S)
+        {spawn, add_timeouts(Test, ?TIMEOUT_S)}
      || {Name, 0} <- Module:module_info(exports),
         Test <-
             [fun Module:Name/0 || lists:suffix("_test", atom_to_list(Name))] ++
