@@ -119,7 +119,6 @@ ip(N) ->
 
 start_dns(Config, Zone) ->
     Vm = netns:start_node(Config, ?config(machines, Config), dns, "dns@dns.test", ["-barrel_p2p", "listen_port", "0"]),
-    true = cluster:call(Vm, code, add_pathz, [filename:dirname(code:which(test_dns))]),
     {Server, Address} = cluster:call(Vm, test_dns, start, [ip(4), Zone]),
     {Vm, Server, Address}.
 

@@ -576,7 +576,8 @@ arguments(#{data := Data} = Cluster, Name, Opts) ->
 
 plain_arguments(#{cookie := Cookie} = Cluster, Name, Opts) ->
     Args = lists:append([
-        ["-pa", library(Opts), "-pz", ebin(?MODULE)],
+        %% rebar3 compiles the helpers of ct/ and of test/ into two directories
+        ["-pa", library(Opts), "-pz", ebin(?MODULE), ebin(test_vm)],
         name(Name, Opts),
         carrier(maps:get(carrier, Opts, barrel_p2p), Cluster),
         ["-epmd_module", atom_to_list(maps:get(epmd_module, Opts, barrel_p2p_epmd))],
