@@ -30,6 +30,8 @@ groups() ->
             [
                 a_queue_runs_on_its_workers_and_a_drain_waits_for_acknowledgements,
                 a_drain_waits_until_the_mailbox_is_read,
+                a_move_waits_for_a_long_run_while_other_jobs_go_on,
+                a_partition_delivers_again_when_its_move_is_called_off,
                 attempts_follow_a_move_and_outlive_a_restart_of_all_nodes,
                 the_next_owner_continues_the_runs_of_a_killed_node,
                 a_paused_owner_fires_no_cancelled_reminder,
@@ -83,6 +85,32 @@ a_drain_waits_until_the_mailbox_is_read(Config) ->
     finish_drain(Config, A),
     await_stored(Config, 0),
     ?assertEqual(Keys, lists:usort([Key || {Key, _, _} <- journal(Config)])).
+
+a_move_waits_for_a_long_run_while_other_jobs_go_on(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    [Long, Quick, Later | _] = drain_during_a_long_run(Config, ?Q),
+    remind(Config, A, [Quick], 0, ?Q),
+    await_stored(Config, 1),
+    [{Long, Fence, A}, {Quick, _, A}] = journal(Config),
+    ok = run(Config, A, fun() -> barrel_p2p:ack_reminder(Long, Fence) end),
+    await_equal(Config, B, fun() -> barrel_p2p_shard:is_owner({barrel_p2p_queue, jobs}, Long) end, true),
+    remind(Config, A, [Later], 0, ?Q),
+    await_stored(Config, 0),
+    ?assertMatch([{Long, _, A}, {Quick, _, A}, {Later, _, B}], journal(Config)),
+    ok = run(Config, A, fun barrel_p2p:undrain/0).
+
+%% The window is full, so only the end of the drain can open the partition.
+a_partition_delivers_again_when_its_move_is_called_off(Config) ->
+    [A | _] = ?config(nodes, Config),
+    [Long, Quick | _] = drain_during_a_long_run(Config, ?Q#{window => 1}),
+    remind(Config, A, [Quick], 0, ?Q),
+    Owned = fun() -> [Count || #{owned := Count} <- barrel_p2p_reminder:queues(1)] end,
+    await_equal(Config, A, Owned, [0]),
+    ok = run(Config, A, fun barrel_p2p:undrain/0),
+    await_equal(Config, A, Owned, [1]),
+    ok = run(Config, A, fun() -> barrel_p2p_reminder:cancel(jobs, Long) end),
+    await_stored(Config, 0),
+    ?assertMatch([{Long, _, A}, {Quick, _, A}], journal(Config)).
 
 attempts_follow_a_move_and_outlive_a_restart_of_all_nodes(Config) ->
     [A, B, C] = Nodes = ?config(nodes, Config),
@@ -216,8 +244,11 @@ start_receiver(Config, Node, Options, Mode) ->
         barrel_p2p:subscribe_reminders(Pid, Options)
     end).
 
+%% A run with the payload `long' is not acknowledged.
 journal_runs(Journal) ->
     receive
+        {barrel_p2p_reminder, Key, long, Fence} ->
+            ok = coordination_node:append(Journal, {Key, Fence, node()});
         {barrel_p2p_reminder, Key, _, Fence} ->
             ok = coordination_node:append(Journal, {Key, Fence, node()}),
             ok = barrel_p2p:ack_reminder(Key, Fence)
@@ -226,6 +257,22 @@ journal_runs(Journal) ->
 
 journal(Config) ->
     coordination_node:read_journal(?config(journal, Config)).
+
+%% Returns the keys of the one partition that the first node still holds. The first key has the run.
+drain_during_a_long_run(Config, Options) ->
+    [A, B, _] = ?config(nodes, Config),
+    _ = [start_receiver(Config, Node, Options#{retry_ms => ?HOUR_MS}, reading) || Node <- [A, B]],
+    await_ring(Config, [A, B]),
+    All = lists:seq(1, 1000),
+    Held = fun() -> [Key || Key <- All, barrel_p2p_shard:is_owner({barrel_p2p_queue, jobs}, Key)] end,
+    [Long | _] = run(Config, A, Held),
+    Partition = fun(Key) -> barrel_p2p_reminder_store:partition({jobs, Key, 0}) end,
+    {Staying, Moving} = lists:partition(fun(Key) -> Partition(Key) =:= Partition(Long) end, All),
+    ok = run(Config, A, fun() -> barrel_p2p:remind(Long, 0, long, ?Q) end),
+    await_equal(Config, A, fun barrel_p2p_reminder:unread/0, 1),
+    {ok, #{reminders := 1}} = run(Config, A, fun() -> barrel_p2p:drain(#{timeout => 0}) end),
+    await_equal(Config, B, Held, Moving),
+    Staying.
 
 %% The receiver reads once the node drains, and is stopped as a supervisor would stop it when the drain has returned.
 finish_drain(Config, Node) ->

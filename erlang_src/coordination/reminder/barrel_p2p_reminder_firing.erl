@@ -263,11 +263,13 @@ give_back(Ids, Firing) ->
     lists:foreach(fun(Id) -> barrel_p2p_reminder_index:give_back(Id, is_active(Id, Firing)) end, Ids),
     Firing.
 
-%% @doc Returns the reminders that are unread, unacknowledged or not yet written, by partition.
+%% @doc Returns the partitions with a reminder that is unread, unacknowledged or not yet written, each
+%% with its unacknowledged runs.
 -spec busy_partitions(firing()) -> #{{queue(), partition()} => [id()]}.
 busy_partitions(#firing{mailboxes = Mailboxes, queues = Queues, writes = Writes}) ->
-    Delivered = barrel_p2p_reminder_mailboxes:ids(Mailboxes) ++ barrel_p2p_reminder_queues:ids(Queues),
-    maps:groups_from_list(fun slot/1, barrel_p2p_reminder_writes:ids(Writes) ++ Delivered).
+    Others = barrel_p2p_reminder_mailboxes:ids(Mailboxes) ++ barrel_p2p_reminder_writes:ids(Writes),
+    Runs = maps:groups_from_list(fun slot/1, barrel_p2p_reminder_queues:ids(Queues)),
+    maps:merge(maps:from_keys(lists:map(fun slot/1, Others), []), Runs).
 
 %%%===================================================================
 %%% Delivery

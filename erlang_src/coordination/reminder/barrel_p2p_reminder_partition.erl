@@ -5,6 +5,8 @@
 %%%
 %%% The child sends `{barrel_p2p_reminder_partition, acquired | released, Queue, Partition, Child}' to
 %%% {@link barrel_p2p_reminder_server}. After `released' it waits for {@link confirm/1}, and so does the next owner.
+%%% Before a voluntary move, a temporary process sends `{barrel_p2p_reminder_partition, moving, Child, Preparer}'
+%%% and waits likewise.
 -module(barrel_p2p_reminder_partition).
 -behaviour(gen_server).
 
@@ -17,16 +19,18 @@
 
 -type state() :: {Server :: pid(), barrel_p2p_reminder_store:queue(), barrel_p2p_rendezvous:partition()}.
 
-%% The longest wait for acknowledgements. It is the default of `retry_ms', after which a run is repeated anyway.
+%% The longest wait for acknowledgements when the ring stops. It is the default of `retry_ms'.
 -define(SHUTDOWN_MS, 30000).
 
 %% @doc Makes this node a member of the ring of a queue, until the caller sends the linked process the exit signal `shutdown'.
 -spec start_ring(barrel_p2p_reminder_store:queue()) -> {ok, pid()} | {error, term()}.
 start_ring(Queue) ->
+    Server = self(),
     barrel_p2p_shard_children:start_link(#{
         ring => barrel_p2p_reminder_store:ring(Queue),
         partitions => barrel_p2p_reminder_store:partitions(),
-        start => {?MODULE, start_link, [self(), Queue]},
+        start => {?MODULE, start_link, [Server, Queue]},
+        prepare_move => fun(Child) -> await_confirmation(Server, {?MODULE, moving, Child, self()}) end,
         shutdown => ?SHUTDOWN_MS
     }).
 
@@ -42,10 +46,10 @@ await_exit(Ring) ->
         {'EXIT', Ring, _} -> ok
     end.
 
-%% @doc Lets the child of a released partition exit.
--spec confirm(Child :: pid()) -> ok.
-confirm(Child) ->
-    Child ! confirmed,
+%% @doc Lets the child of a released partition exit, or the preparer of a move return.
+-spec confirm(pid()) -> ok.
+confirm(Pid) ->
+    Pid ! confirmed,
     ok.
 
 %% @private
@@ -73,8 +77,11 @@ handle_cast(_Message, State) ->
 %% @private
 -spec terminate(term(), state()) -> ok.
 terminate(_Reason, {Server, Queue, Partition}) ->
+    await_confirmation(Server, {?MODULE, released, Queue, Partition, self()}).
+
+await_confirmation(Server, Message) ->
     Monitor = erlang:monitor(process, Server),
-    Server ! {?MODULE, released, Queue, Partition, self()},
+    Server ! Message,
     receive
         confirmed -> ok;
         {'DOWN', Monitor, process, _, _} -> ok

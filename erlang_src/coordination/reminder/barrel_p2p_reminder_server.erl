@@ -44,6 +44,7 @@
     %% a ring that has failed is started again by a timer
     rings = #{} :: #{queue() => {running | stopping, pid()} | failed},
     children = #{} :: #{{queue(), partition()} => pid()},
+    moves = barrel_p2p_reminder_moves:new() :: barrel_p2p_reminder_moves:moves(),
     %% the released partitions that are not confirmed yet
     releasing = [] :: [{{queue(), partition()}, Child :: pid() | default}],
     %% the next step: a message that is on its way, or a timer with its time in milliseconds since 1970
@@ -207,12 +208,18 @@ handle_info({barrel_p2p_shard, {released, Partition}}, #state{settling = Settlin
 handle_info({barrel_p2p_reminder_partition, acquired, Queue, Partition, Child}, #state{children = Children, firing = Firing} = State) ->
     _ = erlang:monitor(process, Child, [{tag, {child_down, Queue, Partition}}]),
     {noreply, set_firing(barrel_p2p_reminder_firing:activate(Queue, Partition, Firing), State#state{children = Children#{{Queue, Partition} => Child}})};
+handle_info({barrel_p2p_reminder_partition, moving, Child, Preparer}, State) ->
+    {noreply, start_move(Child, Preparer, State)};
+handle_info({{preparer_down, Slot}, _Monitor, process, Preparer, _Reason}, State) ->
+    {noreply, call_off_move(Slot, Preparer, State)};
 handle_info({barrel_p2p_reminder_partition, released, Queue, Partition, Child}, State) ->
     {noreply, release(Queue, Partition, Child, State)};
 handle_info({{child_down, Queue, Partition}, _Monitor, process, Child, _Reason}, #state{children = Children, firing = Firing} = State) when
     map_get({Queue, Partition}, Children) =:= Child
 ->
-    {noreply, set_firing(barrel_p2p_reminder_firing:abandon(Queue, Partition, Firing), State#state{children = maps:remove({Queue, Partition}, Children)})};
+    Slot = {Queue, Partition},
+    Removed = remove_move(Slot, State#state{children = maps:remove(Slot, Children)}),
+    {noreply, set_firing(barrel_p2p_reminder_firing:abandon(Queue, Partition, Firing), Removed)};
 handle_info({barrel_p2p_entries, Update}, #state{subscription = Subscription} = State) ->
     ok = barrel_p2p_entries:ack(Subscription),
     case lists:keymember(put, 1, barrel_p2p_entries:to_events(Update, fun() -> [] end)) of
@@ -308,8 +315,11 @@ wake(#state{wake = Wake} = State) ->
 
 step(Before) ->
     #state{firing = Firing, subscribers = Subscribers} = State = notice_pause(Before),
-    {Ms, Stepped} = barrel_p2p_reminder_firing:step(active_ms(State), may_fire(State), Firing),
-    Next = publish(confirm_releases(update_rings(State#state{firing = Stepped}))),
+    Now = active_ms(State),
+    {Moves, Moved} = barrel_p2p_reminder_moves:step(Now, State#state.moves, Firing),
+    {Ms, Stepped} = barrel_p2p_reminder_firing:step(Now, may_fire(State), Moved),
+    WithRings = update_rings(State#state{firing = Stepped, moves = Moves}),
+    Next = publish(confirm_releases(WithRings)),
     case barrel_p2p_subscribers:count(Subscribers) + map_size(Next#state.rings) of
         0 -> Next#state{wake = none, stepped = undefined};
         _ -> sleep(min(Ms, ?MAX_SLEEP_MS), Next#state{stepped = read_clocks()})
@@ -361,8 +371,35 @@ settle_ms() ->
         _ -> ?SETTLE_MS
     end.
 
+start_move(Child, Preparer, #state{children = Children, moves = Moves, firing = Firing} = State) ->
+    IsReleased = lists:keymember(Child, 2, State#state.releasing),
+    case lists:keyfind(Child, 2, maps:to_list(Children)) of
+        {{Queue, Partition} = Slot, _} when not IsReleased ->
+            _ = erlang:monitor(process, Preparer, [{tag, {preparer_down, Slot}}]),
+            Started = barrel_p2p_reminder_moves:start(Slot, Preparer, active_ms(State), Moves),
+            Closed = barrel_p2p_reminder_firing:deactivate(Queue, Partition, Firing),
+            set_firing(Closed, State#state{moves = Started});
+        _ ->
+            ok = barrel_p2p_reminder_partition:confirm(Preparer),
+            State
+    end.
+
+call_off_move({Queue, Partition} = Slot, Preparer, #state{moves = Moves, firing = Firing} = State) ->
+    case barrel_p2p_reminder_moves:call_off(Slot, Preparer, Moves) of
+        {ok, Rest} ->
+            Opened = barrel_p2p_reminder_firing:activate(Queue, Partition, Firing),
+            set_firing(Opened, State#state{moves = Rest});
+        error ->
+            State
+    end.
+
+remove_move(Slot, #state{moves = Moves} = State) ->
+    State#state{moves = barrel_p2p_reminder_moves:remove(Slot, Moves)}.
+
 release(Queue, Partition, Child, #state{releasing = Releasing, firing = Firing} = State) ->
-    set_firing(barrel_p2p_reminder_firing:deactivate(Queue, Partition, Firing), State#state{releasing = [{{Queue, Partition}, Child} | Releasing]}).
+    Slot = {Queue, Partition},
+    Released = remove_move(Slot, State#state{releasing = [{Slot, Child} | Releasing]}),
+    set_firing(barrel_p2p_reminder_firing:deactivate(Queue, Partition, Firing), Released).
 
 confirm_releases(#state{releasing = []} = State) ->
     State;
