@@ -24,7 +24,7 @@ root=$(CDPATH='' cd -- "$here/.." && pwd -P)
 . "$root/tools/run_erlang.sh"
 
 kind=${3:-library}
-minutes=${1:-$([ "$kind" = library ] && echo 10 || echo 3)}
+minutes=${1:-$([ "$kind" = library ] && echo 10 || echo 5)}
 seed=${2:-$((RANDOM * 32768 + RANDOM))}
 wrong() {
     echo "soak: $1; for example: make soak MINUTES=10 SEED=4711" >&2

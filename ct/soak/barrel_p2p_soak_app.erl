@@ -3,29 +3,33 @@
 %%%
 %%% @doc The application of the soak, and its supervisor. It uses only what the manual describes.
 %%%
-%%% A node of the role `web' runs a client. One of the role `backend' also runs the counters and a worker.
+%%% A node of the role `web' runs a client. One of the role `backend' also runs the counters and the workers.
 -module(barrel_p2p_soak_app).
 -behaviour(application).
 -behaviour(supervisor).
 
 %% API
--export([launch/3, stop_client/0, counters/0, call/2]).
+-export([launch/4, stop_client/0, counters/0, owners/1, shutdown_ms/0, call/2]).
 %% Callbacks
 -export([start/2, stop/1, init/1, refuse_start/0]).
 
--export_type([role/0]).
+-export_type([role/0, version/0]).
 
 -type role() :: backend | web.
+-type version() :: good | barrel_p2p_soak_bad_counter:fault().
 
 -define(PARTITIONS, 16).
 %% Far longer than a move. Times are reported, and not judged.
--define(CALL_MS, 60000).
+-define(CALL_MS, 120000).
+-define(START_TIMEOUT_MS, 1500).
 
 %% @doc Starts the application. It is permanent, so the VM halts if its supervisor gives up.
--spec launch(role(), Quorum :: none | majority, Records :: file:filename()) -> ok.
-launch(Role, Quorum, Records) ->
+-spec launch(role(), version(), Quorum :: none | majority, Records :: file:filename()) -> ok.
+launch(Role, Version, Quorum, Records) ->
     ok = barrel_p2p_soak_records:open(Records),
-    ok = application:load({application, ?MODULE, [{applications, [barrel_p2p]}, {mod, {?MODULE, {Role, Quorum}}}]}),
+    ok = barrel_p2p_soak_records:write({launched, Version}),
+    Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, {Role, Version, Quorum}}}],
+    ok = application:load({application, ?MODULE, Keys}),
     application:start(?MODULE, permanent).
 
 %% @doc Returns when the requests of this node's client are answered, and it sends no more.
@@ -37,7 +41,18 @@ stop_client() ->
 counters() ->
     [singleton | lists:seq(0, ?PARTITIONS - 1)].
 
--spec call(barrel_p2p_soak_records:counter(), add | read) -> Reply :: term() | {failed, term()}.
+%% @doc Returns the members of the ring, with the owner of this partition first.
+-spec owners(Partition :: non_neg_integer()) -> [node()].
+owners(Partition) ->
+    barrel_p2p_shard:owners(counters, find_key(Partition, 0), ?PARTITIONS).
+
+%% @doc Returns the option `shutdown' of the counters.
+-spec shutdown_ms() -> pos_integer().
+shutdown_ms() ->
+    10000.
+
+-spec call(barrel_p2p_soak_records:counter(), barrel_p2p_soak_counter:request()) ->
+    Reply :: term() | {failed, term()}.
 call(Counter, Request) ->
     try
         case Counter of
@@ -61,17 +76,36 @@ stop(_State) ->
     ok.
 
 %% The supervisor tolerates no exit, because no failure of a counter may reach it.
-init({Role, Quorum}) ->
-    Options = #{shutdown => 10000, backoff => {100, 2000}},
-    Backend = [
-        barrel_p2p_singleton:child_spec(Options#{name => broken, start => {?MODULE, refuse_start, []}}),
-        barrel_p2p_singleton:child_spec(Options#{name => counter, quorum => Quorum, start => {barrel_p2p_soak_counter, start_link, [singleton]}}),
-        barrel_p2p_shard_children:child_spec(Options#{ring => counters, partitions => ?PARTITIONS, start => {barrel_p2p_soak_counter, start_link, []}}),
-        #{id => worker, start => {barrel_p2p_soak_worker, start_link, []}}
-    ],
+init({Role, Version, Quorum}) ->
     Group = [#{id => scope, start => {barrel_p2p_pg, start_link, []}}, #{id => listener, start => {barrel_p2p_soak_client, start_listener, []}}],
     Client = #{id => client, start => {barrel_p2p_soak_client, start_link, []}, shutdown => infinity},
-    {ok, {#{intensity => 0}, Group ++ [Child || Role =:= backend, Child <- Backend] ++ [Client]}}.
+    {ok, {#{intensity => 0}, Group ++ children(Role, Version, Quorum) ++ [Client]}}.
+
+children(web, _Version, _Quorum) ->
+    [];
+children(backend, Version, Quorum) ->
+    Broken = options({?MODULE, refuse_start, []}),
+    Singleton = counter_options(Version, [singleton]),
+    Ring = counter_options(Version, []),
+    [
+        barrel_p2p_singleton:child_spec(Broken#{name => broken}),
+        barrel_p2p_singleton:child_spec(Singleton#{name => counter, quorum => Quorum}),
+        barrel_p2p_shard_children:child_spec(Ring#{ring => counters, partitions => ?PARTITIONS}),
+        #{id => worker, start => {barrel_p2p_soak_worker, start_link, []}},
+        #{id => mailer, start => {barrel_p2p_soak_mailer, start_link, []}, type => supervisor}
+    ].
+
+counter_options(good, Arguments) ->
+    options({barrel_p2p_soak_counter, start_link, Arguments});
+counter_options(Fault, Arguments) ->
+    Options = options({barrel_p2p_soak_bad_counter, start_link, [Fault | Arguments]}),
+    case Fault of
+        init_hangs -> Options#{start_timeout => ?START_TIMEOUT_MS};
+        _ -> Options
+    end.
+
+options(Start) ->
+    #{start => Start, shutdown => shutdown_ms(), backoff => {100, 2000}}.
 
 %% @private The start of a singleton that works on no node.
 -spec refuse_start() -> {error, broken}.

@@ -141,7 +141,10 @@ resident(OsPid) ->
 
 names() ->
     [
-        {deploy_steps, "no VM halted, and no request raised an exception"},
+        {deploy_steps, "every step ended, no request raised an exception, and no state was damaged"},
+        {no_halt, "no VM has halted by itself"},
+        {conditions, "busy, large and calling children, bad jobs and versions, and joint starts have occurred"},
+        {drains, "each drain has ended without open work"},
         {handovers, "at least ten children moved while calls waited for them"},
         {healthy_calls, "every call to a healthy child succeeded, and every job was accepted"},
         {counters, "each counter equals its acknowledged increments"},

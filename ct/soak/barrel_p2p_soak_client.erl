@@ -8,7 +8,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, start_listener/0, set_recurring_jobs/0, read_all/0]).
+-export([start_link/0, start_listener/0, set_recurring_jobs/0, read_all/0, add/2, keep_busy/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -18,6 +18,7 @@
 -define(MAX_DELAY_MS, 8000).
 -define(RECURRING_JOBS, 8).
 -define(EVERY_MS, 2000).
+-define(BURST_CALLS, 400).
 
 -spec start_link() -> {ok, pid()}.
 start_link() ->
@@ -47,6 +48,25 @@ read_all() ->
     Read = fun(Counter) -> ?RECORDS:write({read, Counter, barrel_p2p_soak_app:call(Counter, read)}) end,
     _ = barrel_p2p_test_cluster:in_parallel([fun() -> Read(Counter) end || Counter <- barrel_p2p_soak_app:counters()]),
     ?RECORDS:write({members, lists:sort([node(Pid) || Pid <- barrel_p2p_pg:get_members(listeners)])}).
+
+%% @doc Increments a counter with this request, and records the answer.
+-spec add(?RECORDS:counter(), barrel_p2p_soak_counter:request()) -> ok.
+add(Counter, Request) ->
+    Began = os:system_time(millisecond),
+    ?RECORDS:write({called, Counter, Began, barrel_p2p_soak_app:call(Counter, Request)}).
+
+%% @doc Gives a counter more work than a forced stop waits for, which is twice its `shutdown'.
+%% Returns when all calls have ended.
+-spec keep_busy(?RECORDS:counter(), long_call | burst_call) -> ok.
+keep_busy(Counter, long_call) ->
+    add(Counter, {long_call, busy_ms()});
+keep_busy(Counter, burst_call) ->
+    Add = fun() -> add(Counter, {burst_call, busy_ms() div ?BURST_CALLS}) end,
+    _ = barrel_p2p_test_cluster:in_parallel(lists:duplicate(?BURST_CALLS, Add)),
+    ok.
+
+busy_ms() ->
+    round(2.4 * barrel_p2p_soak_app:shutdown_ms()).
 
 %% The state is the number of requests in progress.
 init([]) ->
@@ -80,11 +100,7 @@ request(0) ->
     Due = os:system_time(millisecond) + rand:uniform(?MAX_DELAY_MS),
     ?RECORDS:write({set, Key, Due, barrel_p2p:remind(Key, Due, job, #{queue => jobs})});
 request(1) ->
-    add(singleton);
+    add(singleton, add);
 request(_) ->
     Counters = barrel_p2p_soak_app:counters(),
-    add(lists:nth(rand:uniform(length(Counters)), Counters)).
-
-add(Counter) ->
-    Began = os:system_time(millisecond),
-    ?RECORDS:write({called, Counter, Began, barrel_p2p_soak_app:call(Counter, add)}).
+    add(lists:nth(rand:uniform(length(Counters)), Counters), add).

@@ -3,7 +3,8 @@
 %%%
 %%% @doc The application soak: takes {@link barrel_p2p_soak_app} through the events that a seed chooses.
 %%%
-%%% The events come in rounds, each kind once in a round. A step follows the previous one as soon as `ready' or `drain'
+%%% Every run begins with the required events, however long they take.
+%%% Then the events come in rounds, each kind once in a round. A step follows the previous one as soon as `ready' or `drain'
 %%% allows it. The nodes have the default configuration. {@link barrel_p2p_soak_judge} judges the records.
 -module(barrel_p2p_soak_deploys).
 
@@ -14,11 +15,10 @@
 -define(APP, barrel_p2p_soak_app).
 -define(MIN_BACKENDS, 3).
 -define(MAX_BACKENDS, 5).
-%% A short run on a slow machine still has its handovers.
--define(MIN_EVENTS, 3).
 %% The limit of each step, and of the time to settle. Most of it is a margin for a loaded machine.
 -define(WAIT_MS, 120000).
 -define(POLL_MS, 1000).
+-define(STEP_POLL_MS, 250).
 %% The longest pause, partition or absence of a killed node. About half of them end before the others have reacted.
 -define(FAULT_MS, 16000).
 
@@ -61,38 +61,66 @@ main() ->
 
 %% @doc Runs one seed and prints its counts. Leaves the logs and `journal.txt', the records as text, in `dir'.
 -spec run(options()) -> [barrel_p2p_soak_check:verdict()].
-run(#{kind := Kind, seed := Seed, ms := Ms, dir := Dir} = Options) ->
+run(#{kind := Kind, seed := Seed, dir := Dir} = Options) ->
     _ = rand:seed(exsss, Seed),
     {ok, Cluster} = ?CLUSTER:start(?MIN_BACKENDS, #{dir => Dir}),
     ok = ?RECORDS:open(Dir),
     ok = ?RECORDS:write({event, {start}}),
     try
         Run = #run{options = Options, cluster = Cluster, nodes = [{Node, backend} || Node <- ?CLUSTER:nodes(Cluster)]},
-        _ = [launch(Node, Run) || Node <- nodes_of(Run)],
-        _ = [await_ready(Node, Run) || Node <- nodes_of(Run)],
-        ok = call(hd(nodes_of(Run)), barrel_p2p_soak_client, set_recurring_jobs, [], Run),
-        Records = settle(run_events([], ?MIN_EVENTS, now_ms() + Ms, Run)),
+        Records = run_application(Run),
         _ = [
             io:format("~-22s ~s~n", [Label, lists:join(", ", [io_lib:format("~0p ~b", [What, N]) || {What, N} <- Counts])])
          || {Label, Counts} <- barrel_p2p_soak_judge:counts(Records)
         ],
-        [barrel_p2p_soak_check:logs(Dir) | barrel_p2p_soak_judge:verdicts(Kind, ?APP:counters(), Records)]
+        [check_logs(Kind, Dir) | barrel_p2p_soak_judge:verdicts(Kind, ?APP:counters(), Records)]
     after
         ok = ?CLUSTER:stop(Cluster),
         ok = ?RECORDS:write_text(filename:join(Dir, "journal.txt"))
     end.
 
-run_events(Round, Needed, Deadline, #run{options = #{kind := Kind}, cluster = Cluster} = Run) ->
-    case {Needed > 0 orelse now_ms() < Deadline, Round} of
-        {false, _} ->
-            Run;
-        {true, []} ->
-            run_events(shuffle(events(Kind)), Needed, Deadline, Run);
-        {true, [Event | Rest]} ->
-            Next = run_event(Event, Run),
-            _ = [error({halted, Node}) || Node <- nodes_of(Next) -- ?CLUSTER:running(Cluster)],
-            run_events(Rest, Needed - 1, Deadline, Next)
+%% Returns the records. A failed step ends the run, and the records until then are judged.
+run_application(#run{options = #{kind := Kind, ms := Ms}} = Run) ->
+    Deadline = now_ms() + Ms,
+    try
+        launch(nodes_of(Run), good, Run),
+        lists:foreach(fun(Node) -> await_ready(Node, Run) end, nodes_of(Run)),
+        ok = call(hd(nodes_of(Run)), barrel_p2p_soak_client, set_recurring_jobs, [], Run),
+        Required = shuffle(conditions() ++ required_events(Kind)),
+        Next = lists:foldl(fun run_checked/2, Run, Required),
+        settle(run_events(shuffle(events(Kind) -- Required), Deadline, Next))
+    catch
+        Class:Reason:Stack ->
+            ok = ?RECORDS:write({failed, {Class, Reason, Stack}}),
+            read_records(Run)
     end.
+
+read_records(#run{cluster = Cluster}) ->
+    ok = ?RECORDS:write({running, ?CLUSTER:running(Cluster)}),
+    ?RECORDS:read().
+
+check_logs(Kind, Dir) ->
+    {logs, Checked, Errors} = barrel_p2p_soak_check:logs(Dir),
+    {logs, Checked, [Error || Error <- Errors, not barrel_p2p_soak_judge:is_expected(Kind, Error)]}.
+
+run_events(Round, Deadline, #run{options = #{kind := Kind}} = Run) ->
+    case {now_ms() < Deadline, Round} of
+        {false, _} -> Run;
+        {true, []} -> run_events(shuffle(conditions() ++ events(Kind)), Deadline, Run);
+        {true, [Event | Rest]} -> run_events(Rest, Deadline, run_checked(Event, Run))
+    end.
+
+run_checked(Event, Run) ->
+    Next = run_event(Event, Run),
+    check_running(nodes_of(Next), Next),
+    Next.
+
+conditions() ->
+    Versions = [{bad_version, Fault} || Fault <- barrel_p2p_soak_bad_counter:faults()],
+    [busy, bad_jobs, start_together | Versions].
+
+required_events(orderly) -> [restart];
+required_events(all) -> [pause, kill, partition].
 
 events(orderly) -> [restart, restart_without_disks, replace, scale_up, scale_down, other_role, resign, slow_line];
 events(all) -> [restart, scale_up, scale_down, other_role, slow_line, pause, kill, partition, cold_start].
@@ -106,7 +134,7 @@ await_settled(Deadline, Run) ->
     _ = [ok = call(Node, barrel_p2p_soak_client, read_all, [], Run) || Node <- nodes_of(Run)],
     %% a child that starts or stops in this time makes the reads outdated
     timer:sleep(?POLL_MS),
-    Records = ?RECORDS:read(),
+    Records = read_records(Run),
     case barrel_p2p_soak_judge:is_settled(?APP:counters(), Records) orelse now_ms() > Deadline of
         true -> Records;
         false -> await_settled(Deadline, Run)
@@ -117,18 +145,7 @@ await_settled(Deadline, Run) ->
 %%%===================================================================
 
 run_event(Event, Run) when Event =:= restart; Event =:= restart_without_disks ->
-    How = choose_stop(),
-    announce({Event, How}),
-    _ = [
-        begin
-            stop(Node, How, Run),
-            _ = [remove_disk(Node, Run) || Event =:= restart_without_disks],
-            start([Node], Run),
-            await_ready(Node, Run)
-        end
-     || Node <- shuffle(nodes_of(Run))
-    ],
-    Run;
+    restart_all(Event, choose_stop(), Run);
 run_event(replace, #run{nodes = Nodes} = Run) ->
     How = choose_stop(),
     announce({replace, How}),
@@ -150,17 +167,66 @@ run_event(other_role, Run) ->
     end;
 run_event(resign, Run) ->
     announce({resign}),
-    {ok, _, Child} = call(hd(nodes_of(Run)), ?APP, call, [singleton, read], Run),
-    _ = call(node(Child), barrel_p2p, resign, [counter], Run),
+    resign(Run),
     Run;
 run_event(slow_line, #run{options = #{own_network := true}} = Run) ->
-    announce({slow_line}),
-    "" = os:cmd("tc qdisc add dev lo root tbf rate 20mbit burst 100k latency 50ms 2>&1"),
-    Restarted = run_event(restart, Run),
+    How = choose_stop(),
+    Rate = line_rate(How),
+    announce({slow_line, Rate}),
+    "" = os:cmd("tc qdisc add dev lo root tbf rate " ++ Rate ++ " burst 100k latency 50ms 2>&1"),
+    Restarted = restart_all(restart, How, Run),
     "" = os:cmd("tc qdisc del dev lo root 2>&1"),
     Restarted;
 run_event(slow_line, Run) ->
     run_event(restart, Run);
+run_event(busy, Run) ->
+    {Node, Partitions} = find_largest_share(Run),
+    [First, Second | _] = shuffle(Partitions),
+    Loads = [{First, burst_call}, {Second, long_call}, {singleton, choose([burst_call, long_call])}],
+    Cause = choose([join, join, drain_and_stop, drain_and_kill]),
+    announce({busy, Cause, Node, Loads}),
+    move_busy(Cause, Node, Loads, Run),
+    await_ready(Node, Run),
+    %% the next event may be a forced stop, which does not wait for a backlog
+    await_answers(Run),
+    Run;
+run_event(bad_jobs, Run) ->
+    announce({bad_jobs}),
+    Since = os:system_time(millisecond),
+    ok = call(hd(nodes_of(Run)), barrel_p2p_soak_mailer, set_jobs, [], Run),
+    await_condition(bad_job, any, Since),
+    Run;
+run_event({bad_version, Fault}, #run{cluster = Cluster} = Run) ->
+    Node = find_owner(barrel_p2p_soak_counter:large_partition(), Run),
+    How = choose_stop(),
+    announce({bad_version, Fault, How, Node}),
+    await_child(barrel_p2p_soak_counter:large_partition(), Node, Run),
+    stop(Node, How, Run),
+    Since = os:system_time(millisecond),
+    ok = ?CLUSTER:restart_node(Cluster, Node),
+    launch([Node], Fault, Run),
+    await_condition(Fault, any, Since),
+    resign(Run),
+    await_answers(Run),
+    stop(Node, How, Run),
+    start([Node], Run),
+    await_ready(Node, Run),
+    Run;
+run_event(start_together, #run{cluster = Cluster} = Before) ->
+    announce({start_together}),
+    Backends = nodes_of(backend, Before),
+    Surplus = Backends -- lists:sublist(Backends, ?MAX_BACKENDS - 2),
+    Remove = fun(Node, Acc) -> remove(Node, drain_and_stop, Acc) end,
+    #run{nodes = Nodes} = lists:foldl(Remove, await_members(Before), Surplus),
+    %% only a restart boots several VMs at once
+    {ok, First} = ?CLUSTER:add_node(Cluster),
+    {ok, Second} = ?CLUSTER:add_node(Cluster),
+    Run = Before#run{nodes = Nodes ++ [{First, backend}, {Second, backend}]},
+    start([First, Second], Run),
+    ok = ?RECORDS:write({condition, start_together, [First, Second]}),
+    await_ready(First, Run),
+    await_ready(Second, Run),
+    Run;
 run_event(pause, #run{cluster = Cluster} = Run) ->
     {Node, Ms} = {hd(shuffle(nodes_of(backend, Run))), rand:uniform(?FAULT_MS)},
     announce({pause, Node, Ms}),
@@ -183,15 +249,64 @@ run_event(partition, #run{cluster = Cluster, nodes = Nodes} = Run) ->
     ok = ?CLUSTER:heal(Cluster),
     Run;
 run_event(cold_start, Run) ->
-    {How, Order} = {hd(shuffle([stop_node, kill_node])), shuffle(nodes_of(Run))},
-    announce({cold_start, How, Order}),
+    {How, Order} = {choose([stop_node, kill_node]), shuffle(nodes_of(Run))},
+    Groups = choose([[Order], [[Node] || Node <- Order]]),
+    announce({cold_start, How, Groups}),
     halt_nodes(Order, How, Run),
-    _ = [begin timer:sleep(rand:uniform(?FAULT_MS div 2)), start([Node], Run) end || Node <- Order],
-    _ = [await_ready(Node, Run) || Node <- Order],
+    Start = fun(Nodes) ->
+        timer:sleep(rand:uniform(?FAULT_MS div 2)),
+        start(Nodes, Run)
+    end,
+    lists:foreach(Start, Groups),
+    lists:foreach(fun(Node) -> await_ready(Node, Run) end, Order),
     Run.
 
+restart_all(Event, How, Run) ->
+    announce({Event, How}),
+    Restart = fun(Node) ->
+        stop(Node, How, Run),
+        case Event of
+            restart_without_disks -> remove_disk(Node, Run);
+            restart -> ok
+        end,
+        start([Node], Run),
+        await_ready(Node, Run)
+    end,
+    lists:foreach(Restart, shuffle(nodes_of(Run))),
+    Run.
+
+%% A stop without a drain has a deadline, within which both large states must pass the line.
+line_rate(stop) -> "100mbit";
+line_rate(_Drain) -> "20mbit".
+
+%% Busy children are moved by a join or a drain, since only those moves may be postponed.
+move_busy(join, Node, Loads, #run{cluster = Cluster} = Run) ->
+    stop(Node, drain_and_stop, Run),
+    ok = ?CLUSTER:restart_node(Cluster, Node),
+    while_busy(Loads, Node, fun() -> launch([Node], good, Run) end, Run);
+move_busy(How, Node, Loads, Run) ->
+    Partitions = [Counter || {Counter, _} <- Loads, Counter =/= singleton],
+    lists:foreach(fun(Partition) -> await_child(Partition, Node, Run) end, Partitions),
+    %% its client would otherwise wait for the busy children before the drain begins
+    ok = call(Node, ?APP, stop_client, [], Run),
+    while_busy(Loads, Node, fun() -> stop(Node, How, Run) end, Run),
+    start([Node], Run).
+
+while_busy(Loads, Node, Step, Run) ->
+    [Client | _] = nodes_of(Run) -- [Node],
+    Since = os:system_time(millisecond),
+    Callers = [
+        fun() -> call(Client, barrel_p2p_soak_client, keep_busy, [Counter, Load], Run) end
+     || {Counter, Load} <- Loads
+    ],
+    Move = fun() ->
+        lists:foreach(fun({Counter, Load}) -> await_condition(Load, Counter, Since) end, Loads),
+        Step()
+    end,
+    ?CLUSTER:in_parallel([Move | Callers]).
+
 choose_stop() ->
-    hd(shuffle([drain_and_stop, drain_and_kill, stop])).
+    choose([drain_and_stop, drain_and_kill, stop]).
 
 announce(Event) ->
     {_, {Hour, Minute, Second}} = calendar:local_time(),
@@ -205,7 +320,7 @@ announce(Event) ->
 add(Role, #run{cluster = Cluster, nodes = Nodes} = Before) ->
     {ok, Node} = ?CLUSTER:add_node(Cluster),
     Run = Before#run{nodes = Nodes ++ [{Node, Role}]},
-    launch(Node, Run),
+    launch([Node], good, Run),
     await_ready(Node, Run),
     Run.
 
@@ -215,12 +330,79 @@ remove(Node, How, #run{nodes = Nodes} = Run) ->
 
 start(Nodes, #run{cluster = Cluster} = Run) ->
     ok = ?CLUSTER:restart_node(Cluster, Nodes),
-    lists:foreach(fun(Node) -> launch(Node, Run) end, Nodes).
+    launch(Nodes, good, Run).
 
-%% The singleton of every third seed has a quorum.
-launch(Node, #run{options = #{seed := Seed, dir := Dir}, nodes = Nodes} = Run) ->
-    Quorum = maps:get(Seed rem 3, #{0 => majority}, none),
-    ok = call(Node, ?APP, launch, [proplists:get_value(Node, Nodes), Quorum, Dir], Run).
+%% Starts the application on these nodes at the same moment.
+launch(Nodes, Version, #run{options = #{seed := Seed, dir := Dir}, nodes = Roles} = Run) ->
+    Launch = fun(Node) ->
+        Role = proplists:get_value(Node, Roles),
+        ok = call(Node, ?APP, launch, [Role, Version, quorum(Seed), Dir], Run)
+    end,
+    ?CLUSTER:in_parallel([fun() -> Launch(Node) end || Node <- Nodes]).
+
+quorum(Seed) when Seed rem 3 =:= 0 -> majority;
+quorum(_Seed) -> none.
+
+resign(Run) ->
+    call(find_child(singleton, Run), barrel_p2p, resign, [counter], Run).
+
+%% Returns the node that owns most of the healthy partitions, and those partitions.
+find_largest_share(Run) ->
+    Healthy = lists:filter(fun barrel_p2p_soak_counter:is_healthy/1, ?APP:counters() -- [singleton]),
+    Shares = maps:groups_from_list(fun(Partition) -> find_owner(Partition, Run) end, Healthy),
+    {_, Node} = lists:max([{length(Share), Owner} || {Owner, Share} <- maps:to_list(Shares)]),
+    {Node, map_get(Node, Shares)}.
+
+%% Returns the owner of a partition once all backends are in the ring.
+find_owner(Partition, Run) ->
+    Backends = lists:sort(nodes_of(backend, Run)),
+    await({whole_ring, Backends}, fun() ->
+        Owners = call(hd(Backends), ?APP, owners, [Partition], Run),
+        case lists:sort(Owners) of
+            Backends -> hd(Owners);
+            _ -> false
+        end
+    end).
+
+%% Returns the node of a counter once it answers.
+find_child(Counter, Run) ->
+    await({answer, Counter}, fun() ->
+        case call(hd(nodes_of(Run)), ?APP, call, [Counter, read], Run) of
+            {ok, _Count, Child} -> node(Child);
+            {failed, _} -> false
+        end
+    end).
+
+await_child(Counter, Node, Run) ->
+    await({child, Counter, Node}, fun() -> find_child(Counter, Run) =:= Node end).
+
+await_answers(Run) ->
+    ?CLUSTER:in_parallel([fun() -> find_child(Counter, Run) end || Counter <- ?APP:counters()]).
+
+await_condition(Name, Subject, Since) ->
+    IsWanted = fun
+        ({Ms, _, {condition, Seen, Of}}) when Ms >= Since, Seen =:= Name ->
+            Subject =:= any orelse Subject =:= Of;
+        (_Record) ->
+            false
+    end,
+    await({Name, Subject}, fun() -> lists:any(IsWanted, ?RECORDS:read()) end).
+
+%% Returns the first result of `Fun' that is not `false'.
+await(What, Fun) ->
+    await(What, Fun, now_ms() + ?WAIT_MS).
+
+await(What, Fun, Deadline) ->
+    Result = Fun(),
+    case {Result, now_ms() < Deadline} of
+        {false, true} ->
+            timer:sleep(?STEP_POLL_MS),
+            await(What, Fun, Deadline);
+        {false, false} ->
+            error({timeout, What});
+        _ ->
+            Result
+    end.
 
 await_ready(Node, #run{cluster = Cluster}) ->
     IsReady = fun() ->
@@ -237,7 +419,7 @@ await_members(#run{options = #{kind := Kind}, cluster = Cluster} = Run) ->
     Run.
 
 stop(Node, stop, Run) ->
-    measure(stop, Node, fun() -> halt_nodes([Node], stop_node, Run) end);
+    measure(stop, Node, fun() -> halt_nodes([Node], init_stop, Run) end);
 stop(Node, drain_and_stop, Run) ->
     drain(Node, Run),
     stop(Node, stop, Run);
@@ -248,12 +430,27 @@ stop(Node, drain_and_kill, Run) ->
     halt_nodes([Node], kill_node, Run).
 
 drain(Node, Run) ->
-    {ok, _} = measure(drain, Node, fun() -> call(Node, barrel_p2p, drain, [#{timeout => ?WAIT_MS}], Run) end).
+    Drain = fun() -> call(Node, barrel_p2p, drain, [#{timeout => ?WAIT_MS}], Run) end,
+    {ok, Open} = measure(drain, Node, Drain),
+    ?RECORDS:write({drained, Node, Open}).
 
-halt_nodes(Nodes, Function, #run{cluster = Cluster}) ->
-    _ = [error({halted, Node}) || Node <- Nodes -- ?CLUSTER:running(Cluster)],
-    ok = ?CLUSTER:Function(Cluster, Nodes),
+halt_nodes(Nodes, How, #run{cluster = Cluster} = Run) ->
+    check_running(Nodes, Run),
+    case How of
+        init_stop ->
+            %% stop_node/2 kills a VM after 15 s, which is less than a stop may take
+            lists:foreach(fun(Node) -> ok = call(Node, init, stop, [], Run) end, Nodes),
+            await({stop, Nodes}, fun() -> Nodes -- ?CLUSTER:running(Cluster) =:= Nodes end);
+        _ ->
+            ok = ?CLUSTER:How(Cluster, Nodes)
+    end,
     lists:foreach(fun(Node) -> ?RECORDS:write({ended, Node}) end, Nodes).
+
+check_running(Nodes, #run{cluster = Cluster}) ->
+    case Nodes -- ?CLUSTER:running(Cluster) of
+        [] -> ok;
+        Halted -> error({halted, Halted})
+    end.
 
 %% The node keeps its key pair, as one that gets it from a secret does.
 remove_disk(Node, #run{options = #{dir := Dir}}) ->
@@ -274,6 +471,9 @@ nodes_of(#run{nodes = Nodes}) ->
 
 nodes_of(Role, #run{nodes = Nodes}) ->
     [Node || {Node, Of} <- Nodes, Of =:= Role].
+
+choose(List) ->
+    hd(shuffle(List)).
 
 shuffle(List) ->
     [Element || {_, Element} <- lists:sort([{rand:uniform(), Element} || Element <- List])].

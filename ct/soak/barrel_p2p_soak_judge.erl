@@ -4,7 +4,7 @@
 %%% @doc The invariants of the application soak, as functions of its records. Pure.
 -module(barrel_p2p_soak_judge).
 
--export([verdicts/3, is_settled/2, counts/1, follow_children/1]).
+-export([verdicts/3, is_settled/2, is_expected/2, conditions/0, counts/1, follow_children/1]).
 
 -type records() :: [barrel_p2p_soak_records:record()].
 -type counters() :: [barrel_p2p_soak_records:counter()].
@@ -14,19 +14,29 @@
 %% @doc Judges a run. Only orderly events promise answers, exact counts, one child at a time and all messages.
 -spec verdicts(orderly | all, counters(), records()) -> [barrel_p2p_soak_check:verdict()].
 verdicts(all, Counters, Records) ->
-    Handovers = length(handovers(Records)),
+    Events = [Event || {_, _, {event, Event}} <- Records],
+    Failures = [{Node, What} || {_, Node, {failed, What}} <- Records],
+    Launches = [Node || {_, Node, {launched, _}} <- Records],
+    Missing = conditions() -- [Name || {_, _, {condition, Name, _}} <- Records],
+    Handovers = handovers(Records),
     [
-        {deploy_steps, count([x || {_, _, {event, _}} <- Records], "events"), [{Node, What} || {_, Node, {failed, What}} <- Records]},
-        {handovers, [integer_to_list(Handovers), " handovers"], [{only, Handovers} || Handovers < ?MIN_HANDOVERS]}
+        {deploy_steps, count(Events, "events"), Failures},
+        {no_halt, count(Launches, "VMs"), halted_nodes(Launches, Records)},
+        {conditions, count(conditions(), "conditions"), Missing},
+        {handovers, count(Handovers, "handovers"), check_handovers(length(Handovers))}
         | settled(Counters, Records)
     ];
 verdicts(orderly, Counters, Records) ->
-    Calls = [Call || {_, _, {called, Counter, _, _}} = Call <- Records, barrel_p2p_soak_counter:is_healthy(Counter)],
-    Failed = [Call || {_, _, {called, _, _, {failed, _}}} = Call <- Calls] ++ [Set || {_, _, {set, _, _, {error, _}}} = Set <- Records],
+    Calls = [Call || {_, _, Fact} = Call <- Records, is_healthy_call(Fact)],
+    Failed = [Call || {_, _, {called, _, _, {failed, _}}} = Call <- Calls],
+    Refused = [Set || {_, _, {set, _, _, {error, _}}} = Set <- Records],
+    Drains = [{Node, maps:remove(last_copies, Open)} || {_, _, {drained, Node, Open}} <- Records],
+    Unclean = [Drain || {_, Open} = Drain <- Drains, Open =/= #{calls => [], streams => []}],
     Messages = group([{{Listener, Sender}, Number} || {_, _, {received, Listener, Sender, Number}} <- Records]),
     verdicts(all, Counters, Records) ++
         [
-            {healthy_calls, count(Calls, "calls"), Failed},
+            {healthy_calls, count(Calls, "calls"), Failed ++ Refused},
+            {drains, count(Drains, "drains"), Unclean},
             {counters, count(Counters, "counters"), lists:append([wrong_counts(Counter, Records) || Counter <- Counters])},
             {succession, count([x || {_, _, {starting, _, _}} <- Records], "starts"), element(2, follow_children(Records))},
             {publications, count(lists:append(maps:values(Messages)), "messages"), [
@@ -34,13 +44,45 @@ verdicts(orderly, Counters, Records) ->
             ]}
         ].
 
+%% @doc Returns the conditions that must occur in every run.
+-spec conditions() -> [atom()].
+conditions() ->
+    [burst_call, long_call, large_state, nested_call, bad_job, start_together] ++
+        barrel_p2p_soak_bad_counter:faults().
+
+%% @doc Whether an error in a log is the crash by a bad job, or the report of a state that a fault has lost.
+-spec is_expected(orderly | all, {File :: term(), Report :: iodata()}) -> boolean().
+is_expected(orderly, {_File, Report}) ->
+    re:run(Report, "reason: bad_job") =/= nomatch;
+is_expected(all, {_File, Report} = Error) ->
+    is_expected(orderly, Error) orelse re:run(Report, "the state of a child is lost") =/= nomatch.
+
+check_handovers(Count) when Count < ?MIN_HANDOVERS -> [{only, Count}];
+check_handovers(_Count) -> [].
+
+%% Each VM was ended by the driver, or runs at the end.
+halted_nodes(Launches, Records) ->
+    Ended = [Node || {_, _, {ended, Node}} <- Records],
+    Running = lists:last([Nodes || {_, _, {running, Nodes}} <- Records]),
+    Launches -- (Ended ++ Running).
+
+is_healthy_call({called, _, _, {failed, {shutdown, bad_version}}}) -> false;
+is_healthy_call({called, Counter, _, _}) -> barrel_p2p_soak_counter:is_healthy(Counter);
+is_healthy_call(_Fact) -> false.
+
 %% @doc Whether the invariants hold that may need time after the last event.
 -spec is_settled(counters(), records()) -> boolean().
 is_settled(Counters, Records) ->
     lists:all(fun({_, _, Broken}) -> Broken =:= [] end, settled(Counters, Records)).
 
+%% A run that a failed step has ended does not settle.
 settled(Counters, Records) ->
-    {_, [{_, _, {settling, Nodes}} | Later]} = lists:splitwith(fun(Record) -> not is_settling(Record) end, Records),
+    case lists:dropwhile(fun(Record) -> not is_settling(Record) end, Records) of
+        [{_, _, {settling, Nodes}} | Later] -> settled(Counters, Records, Nodes, Later);
+        [] -> []
+    end.
+
+settled(Counters, Records, Nodes, Later) ->
     Jobs = [{Key, Due} || {_, _, {set, Key, Due, ok}} <- Records],
     [Runs, LaterRuns] = [group([{Key, Ms} || {Ms, _, {ran, Key}} <- Part]) || Part <- [Records, Later]],
     {Children, _} = follow_children(Records),
@@ -68,12 +110,16 @@ job_faults(Key, recurring, _Runs, LaterRuns) -> [stopped_recurring || length(map
 job_faults(Key, Due, Runs, _LaterRuns) when is_map_key(Key, Runs) -> [early || lists:min(map_get(Key, Runs)) < Due];
 job_faults(_Key, _Due, _Runs, _LaterRuns) -> [never_ran].
 
-%% The answers to the increments are 1 to N, and the counter ends at N.
+%% The answers to the increments are 1 to N, and the counter ends at N. A counter that was
+%% never read breaks `one_child' or `deploy_steps'.
 wrong_counts(Counter, Records) ->
     Answers = lists:sort([Count || {_, _, {called, Of, _, {ok, Count}}} <- Records, Of =:= Counter]),
     Last = lists:last([none | [Count || {_, _, {read, Of, {ok, Count, _}}} <- Records, Of =:= Counter]]),
-    Gaps = gaps([0 | Answers]),
-    [{Counter, {acknowledged, length(Answers)}, {count, Last}, lists:sublist(Gaps, 3)} || Last =/= length(Answers) orelse Gaps =/= []].
+    Acknowledged = length(Answers),
+    case gaps([0 | Answers]) of
+        [] when Last =:= Acknowledged; Last =:= none -> [];
+        Gaps -> [{Counter, {acknowledged, Acknowledged}, {count, Last}, lists:sublist(Gaps, 3)}]
+    end.
 
 gaps(Numbers) ->
     [{A, followed_by, B} || {A, B} <- lists:zip(lists:droplast(Numbers), tl(Numbers)), B =/= A + 1].
@@ -113,15 +159,19 @@ counts(Records) ->
     Times = group(Waits ++ [{Step, Ms} || {_, _, {took, Step, _, Ms}} <- Records]),
     [
         {"events", Tally([element(1, Event) || {_, _, {event, Event}} <- Records])},
-        {"handovers under calls", Tally([hd([singleton || Counter =:= singleton] ++ [partitions]) || Counter <- handovers(Records)])},
+        {"conditions", Tally([Name || {_, _, {condition, Name, _}} <- Records])},
+        {"handovers under calls", Tally([kind_of(Counter) || Counter <- handovers(Records)])},
         {"calls", Tally([outcome(Answer) || {_, _, {called, _, _, Answer}} <- Records])},
         {"jobs", Tally([set || {_, _, {set, _, _, ok}} <- Records] ++ [element(1, Key) || {_, _, {ran, Key}} <- Records])},
         {"longest, ms", lists:sort([{Step, lists:max(All)} || {Step, All} <- maps:to_list(Times)])}
     ].
 
+kind_of(singleton) -> singleton;
+kind_of(_Partition) -> partitions.
+
 outcome({ok, _}) -> ok;
 outcome({failed, {nodedown, _}}) -> nodedown;
-outcome({failed, {shutdown, crashed}}) -> crashed;
+outcome({failed, {shutdown, Reason}}) -> Reason;
 outcome({failed, Reason}) -> Reason.
 
 group(Pairs) ->

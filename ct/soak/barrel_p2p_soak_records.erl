@@ -21,7 +21,12 @@
     %% of workers and counters
     | {ran, Key :: term()}
     | {starting | started | stopped, counter(), pid()}
+    %% a condition that each run must have, with its counter, job or nodes
+    | {condition, Name :: atom(), Subject :: term()}
     %% of the driver
+    | {launched, barrel_p2p_soak_app:version()}
+    | {drained, node(), barrel_p2p_drain:open()}
+    | {running, [node()]}
     | {event, term()}
     | {took, Step :: atom(), node(), Ms :: integer()}
     | {not_ready, Reasons :: [term()]}

@@ -10,7 +10,7 @@
 -export([suite/0, all/0, an_application_loses_nothing_in_orderly_events/1]).
 
 suite() ->
-    [{timetrap, {minutes, 10}}].
+    [{timetrap, {minutes, 20}}].
 
 all() ->
     [an_application_loses_nothing_in_orderly_events].

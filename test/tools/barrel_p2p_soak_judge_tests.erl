@@ -19,6 +19,13 @@ each_fault_breaks_its_invariant_test_() ->
      || {Title, Records, Orderly, All} <- [
             {"an exception", add({failed, badarg}), [deploy_steps], [deploy_steps]},
             {"a move without a call", replace({called, singleton, 50, {ok, 5}}, [{called, singleton, 52, {ok, 5}}]), [handovers], [handovers]},
+            {"a halted VM", add({running, []}), [no_halt], [no_halt]},
+            {"a halted VM that was started again", add({launched, good}), [no_halt], [no_halt]},
+            {"a missing condition", replace({condition, bad_job, 1}, []), [conditions], [conditions]},
+            {"a clean drain", add({drained, a, #{calls => [], streams => []}}), [], []},
+            {"an open handover", add({drained, a, #{calls => [], streams => [], handovers => [x]}}), [drains], []},
+            {"a call to a bad version", add({called, 1, 0, {failed, {shutdown, bad_version}}}), [], []},
+            {"a counter without an answer", replace({read, singleton, {ok, ?LAST, ?LAST}}, []), [one_child], [one_child]},
             {"a failed call", add({called, singleton, 0, {failed, timeout}}), [healthy_calls], []},
             {"a failed call to the unhealthy child", add({called, 0, 0, {failed, noproc}}), [], []},
             {"a refused job", add({set, other, 0, {error, busy}}), [healthy_calls], []},
@@ -37,6 +44,19 @@ each_fault_breaks_its_invariant_test_() ->
         ]
     ].
 
+a_run_that_ends_early_still_shows_a_lost_state_test() ->
+    Records = replace({settling, [a]}, [{called, singleton, 0, {ok, 1}}, {failed, timeout}]),
+    ?assertEqual([counters, deploy_steps], broken(orderly, Records)).
+
+only_faults_excuse_a_lost_state_in_a_log_test() ->
+    Kinds = fun(Text) ->
+        [Kind || Kind <- [orderly, all], barrel_p2p_soak_judge:is_expected(Kind, {"a.log", Text})]
+    end,
+    ?assertEqual([orderly, all], Kinds("errorContext: child_terminated / reason: bad_job")),
+    ?assertEqual([all], Kinds("barrel_p2p: the state of a child is lost")),
+    ?assertEqual([], Kinds("reason: reached_max_restart_intensity")),
+    ?assertEqual([], Kinds("** When Server state == []")).
+
 %% The singleton moves between the nodes `a' and `b'. Numbers stand for the pids of its children.
 good() ->
     Life = fun(N) ->
@@ -46,7 +66,9 @@ good() ->
     end,
     Jobs = [{set, once, 200, ok}, {set, again, recurring, ok}, {settling, [a]}, {ran, once}, {ran, again}, {ran, again}],
     Reads = [{received, listener, sender, 1}, {members, [a]}, {read, singleton, {ok, ?LAST, ?LAST}}],
-    lists:flatmap(Life, lists:seq(1, ?LAST)) ++ [{200, a, Fact} || Fact <- Jobs ++ Reads].
+    Conditions = [{condition, Name, 1} || Name <- barrel_p2p_soak_judge:conditions()],
+    Facts = [{launched, good}, {running, [a]}] ++ Conditions ++ Jobs ++ Reads,
+    lists:flatmap(Life, lists:seq(1, ?LAST)) ++ [{200, a, Fact} || Fact <- Facts].
 
 add(Fact) ->
     good() ++ [{200, a, Fact}].
