@@ -16,6 +16,7 @@
 crash_test_() ->
     Cases = [
         fun bad_jobs_of_a_backlog_are_set_aside_and_the_others_run/0,
+        fun a_worker_that_subscribes_before_the_crash_is_reported_also_pauses/0,
         fun attempts_add_up_and_end_with_the_run_of_a_recurring_reminder/0,
         fun a_run_that_is_set_aside_can_be_retried_replaced_or_cancelled/0,
         fun attempts_that_are_malformed_or_orphaned_have_no_effect/0,
@@ -38,6 +39,24 @@ bad_jobs_of_a_backlog_are_set_aside_and_the_others_run() ->
     ?assertEqual([queue_set_aside], findings()),
     ?assertMatch({ok, [#{set_aside := 2, retrying := 0, attempts := 2}]}, command("queues", [])),
     ?assertMatch(#{barrel_p2p_queue_attempts := [{[<<"q">>], 2}]}, barrel_p2p_metrics:samples()).
+
+a_worker_that_subscribes_before_the_crash_is_reported_also_pauses() ->
+    Server = whereis(barrel_p2p_reminder_server),
+    [Old, New] = [spawn(timer, sleep, [infinity]) || _ <- [old, new]],
+    ok = barrel_p2p:subscribe_reminders(Old, ?Q#{window => 1}),
+    _ = [ok = barrel_p2p:remind(Key, 0, bad, ?Q) || Key <- lists:seq(1, 100)],
+    await(fun() -> process_info(Old, message_queue_len) =:= {message_queue_len, 1} end),
+    ok = sys:suspend(Server),
+    Request = erpc:send_request(node(), barrel_p2p, subscribe_reminders, [New, ?Q]),
+    await(fun() -> lists:keymember('$gen_call', 1, element(2, process_info(Server, messages))) end),
+    Server ! step,
+    true = exit(Old, bad),
+    false = is_process_alive(Old),
+    ok = sys:resume(Server),
+    ok = erpc:receive_response(Request),
+    _ = sys:get_state(Server),
+    ?assertEqual({messages, []}, process_info(New, messages)),
+    true = exit(New, shutdown).
 
 attempts_add_up_and_end_with_the_run_of_a_recurring_reminder() ->
     start_worker(?Q),

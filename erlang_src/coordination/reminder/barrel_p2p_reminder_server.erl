@@ -165,7 +165,7 @@ handle_call({find, Queue, Key}, _From, State) ->
 handle_call({ack, Key, Fence}, _From, #state{firing = Firing} = State) ->
     {reply, ok, set_firing(barrel_p2p_reminder_firing:ack(Key, Fence, Firing), State)};
 handle_call({subscribe, Pid, Queue, Options}, From, Before) ->
-    #state{subscribers = Subscribers, firing = Firing} = State = notice_pause(Before),
+    #state{subscribers = Subscribers, firing = Firing} = State = notice_pause(await_exits(Queue, Before)),
     Queues = barrel_p2p_subscribers:get(Pid, Subscribers, #{}),
     Added = State#state{subscribers = barrel_p2p_subscribers:put(Pid, Queues#{Queue => Options}, Subscribers)},
     Changed = barrel_p2p_reminder_firing:subscribe(Pid, Queue, Options, active_ms(State), Firing),
@@ -312,6 +312,23 @@ wake(#state{wake = Wake} = State) ->
     _ = [erlang:cancel_timer(Timer, [{async, true}, {info, false}]) || {Timer, _} <- [Wake]],
     self() ! step,
     State#state{wake = sent}.
+
+%% A supervisor can restart a worker before the monitor has reported the crash that must pause the queue.
+await_exits(Queue, #state{subscribers = Subscribers} = State) ->
+    Exiting = [
+        Pid
+     || {Pid, #{Queue := _}} <- barrel_p2p_subscribers:to_list(Subscribers),
+        node(Pid) =:= node(),
+        not is_process_alive(Pid)
+    ],
+    lists:foldl(fun await_exit/2, State, Exiting).
+
+await_exit(Pid, State) ->
+    receive
+        {subscriber_down, _Monitor, process, Pid, _Reason} = Down ->
+            {noreply, Next} = handle_info(Down, State),
+            Next
+    end.
 
 step(Before) ->
     #state{firing = Firing, subscribers = Subscribers} = State = notice_pause(Before),
