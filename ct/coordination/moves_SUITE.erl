@@ -138,6 +138,8 @@ children_that_call_each_other_move_without_a_failed_call(Config) ->
     await_equal(Config, A, fun() -> lists:min(each(count)) > 0 end, true),
     join_ring(Config, B, #{shutdown => infinity}),
     ?assertEqual(#{}, drain(Config, A, #{})),
+    ok = run(Config, A, fun barrel_p2p:undrain/0),
+    ok = run(Config, B, fun() -> gen_server:stop(?MODULE) end),
     Visits = run(Config, C, fun() -> lists:sum(lists:map(fun handover_SUITE:stop_caller/1, Players)) end),
     ?assertEqual(Visits, run(Config, C, fun() -> lists:sum(each(count)) end)).
 

@@ -129,12 +129,17 @@ is_child(Gate, _Target) ->
 %% @private
 -spec run(Gate, target(), Request :: term(), deadline(), barrel_p2p_gate:mode()) -> no_return() when
     Gate :: barrel_p2p_admission:gate() | undefined.
-run(undefined, {Set, Index}, Request, Deadline, Mode) ->
-    exit({?MODULE, barrel_p2p_gate:enter_until(Set, Index, Request, Deadline, Mode)});
 run(Gate, Target, Request, Deadline, Mode) ->
+    %% the stop of the caller's application would kill this process, and the gate would wait for its call
+    true = group_leader(whereis(init), self()),
+    exit({?MODULE, pass_gate(Gate, Target, Request, Deadline, Mode)}).
+
+pass_gate(undefined, {Set, Index}, Request, Deadline, Mode) ->
+    barrel_p2p_gate:enter_until(Set, Index, Request, Deadline, Mode);
+pass_gate(Gate, Target, Request, Deadline, Mode) ->
     case barrel_p2p_gate:pass(Gate, Request, Deadline, Mode) of
-        {_, _} = Result -> exit({?MODULE, Result});
-        _NotAdmitted -> run(undefined, Target, Request, Deadline, Mode)
+        {_, _} = Result -> Result;
+        _NotAdmitted -> pass_gate(undefined, Target, Request, Deadline, Mode)
     end.
 
 %%%===================================================================

@@ -312,11 +312,16 @@ force_stop(_Calls, #child{phase = stopping} = Child) ->
     handle_exit(await_exit(shutdown_ms(Child), Child), Child);
 force_stop(Calls, #child{gates = [Gate | _] = Gates, context = #{flags := Flags}} = Child) ->
     ok = barrel_p2p_context:set(closing, Flags),
+    Deadline =
+        case Calls of
+            await_calls -> barrel_p2p_time:deadline(shutdown_ms(Child));
+            at_once -> barrel_p2p_time:now_ms()
+        end,
+    %% children that stop together must be able to finish their calls to each other
+    ok = barrel_p2p_admission:close(Gate),
+    ok = await_calls(Gates, Deadline),
     ok = barrel_p2p_admission:shut(Gate),
-    case Calls of
-        await_calls -> await_calls(Gates, barrel_p2p_time:deadline(shutdown_ms(Child)));
-        at_once -> ok
-    end,
+    ok = await_calls(Gates, Deadline),
     case send_exit(Child) of
         #child{phase = working} = Working -> force_stop(Calls, Working#child{phase = stopping});
         Starting -> handle_exit(await_exit(shutdown_ms(Child), Starting), Starting)

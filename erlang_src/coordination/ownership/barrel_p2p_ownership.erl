@@ -37,6 +37,7 @@
 }).
 
 -define(SAMPLE_MS, 1000).
+-define(SUPERSEDED_MS, 60000).
 %% Calls wait this long for a predecessor that does not confirm the end of its copy.
 -define(DROP_COPIES_MS, 1000).
 %% More transfers from one node would only lengthen the queue of its channel.
@@ -174,6 +175,9 @@ handle_info({{took, Node, Wanted}, _Monitor, process, _Taker, Reason}, #state{ta
     {noreply, Next#state{has_garbage = true}};
 handle_info({{copies_dropped, Slot}, _Monitor, process, _Pid, _Reason}, State) ->
     {noreply, apply_event(Slot, copies_dropped, State)};
+handle_info({remove_context, Runner}, State) ->
+    ok = barrel_p2p_context:remove(Runner),
+    {noreply, State};
 handle_info({tick, Slot}, State) ->
     {noreply, apply_event(Slot, tick, State)};
 handle_info({timeout, _, sample} = Timeout, #state{has_garbage = true} = State) ->
@@ -227,14 +231,21 @@ remove_runner({_, Index} = Slot, Pid, State) ->
         _ -> ok
     end,
     case find_runner(Slot) of
-        #{pid := Pid, set := Set} ->
+        #{pid := Pid, set := Set, flags := Flags} ->
             ok = barrel_p2p_admission:remove(Set, Index, Pid),
-            ok = barrel_p2p_context:remove(Pid),
+            ok = remove_context(Pid, barrel_p2p_context:access(Flags)),
             ok = barrel_p2p_kept_state:reset_writer(Slot),
             apply_event(Slot, runner_down, State);
         _ ->
             State
     end.
+
+%% The descendants of a child that has lost may outlive it, and must not write maps while they stop.
+remove_context(Runner, superseded) ->
+    _ = erlang:send_after(?SUPERSEDED_MS, ?MODULE, {remove_context, Runner}),
+    ok;
+remove_context(Runner, _Access) ->
+    barrel_p2p_context:remove(Runner).
 
 %% The caller may have seen the exit of the runner before this process has.
 discard_state(Slot, State) ->

@@ -48,9 +48,9 @@ stop() ->
 %% the wall clock, because the pause may begin while its write is queued.
 -spec check_write() -> ok | {until, Ms :: integer()} | {error, superseded}.
 check_write() ->
-    case barrel_p2p_slots:get(?ROW) =/= undefined andalso barrel_p2p_context:find() of
+    case barrel_p2p_context:find() of
         {ok, #{flags := Flags}} -> await_access(Flags, barrel_p2p_time:deadline(?MAX_WAIT_MS));
-        _ -> ok
+        error -> ok
     end.
 
 await_access(Flags, Deadline) ->

@@ -203,8 +203,7 @@ terminate(Reason, #state{args = #{set := Set, index := Index}, child = {running,
         _ -> terminate(Reason, send_report(handle_stop(Releasing)))
     end;
 terminate(_Reason, #state{args = #{set := Set, index := Index}}) ->
-    ok = barrel_p2p_admission:remove(Set, Index, self()),
-    barrel_p2p_context:remove(self()).
+    barrel_p2p_admission:remove(Set, Index, self()).
 
 %%%===================================================================
 %%% Orders
