@@ -23,6 +23,7 @@
     a_released_receiver_gets_bulk_and_mixed_messages_in_order/1,
     both_versions_share_groups_leaders_partitions_and_reminders/1,
     a_node_without_queues_stores_their_reminders/1,
+    a_released_worker_gets_a_run_that_is_set_aside/1,
     the_roster_has_the_version_of_each_node/1,
     the_released_limits_hold_while_a_released_node_is_a_member/1,
     a_released_node_joins_a_node_with_more_names_than_it_holds/1,
@@ -75,6 +76,7 @@ groups() ->
             both_versions_share_groups_leaders_partitions_and_reminders,
             the_roster_has_the_version_of_each_node,
             both_versions_admit_a_token_and_apply_its_revocation,
+            a_released_worker_gets_a_run_that_is_set_aside,
             a_released_node_loses_the_names_of_a_killed_node_early
         ]}
     ].
@@ -308,6 +310,21 @@ a_node_without_queues_stores_their_reminders(Config) ->
     cluster:await_equal(Old, Fired, [plain], ?WAIT_MS),
     ?assertEqual(ok, cluster:call(New, barrel_p2p_reminder_peers, catch_up, [])),
     ?assertEqual([], [Event || Node <- Nodes, #{level := error} = Event <- cluster:logs(Node)]).
+
+a_released_worker_gets_a_run_that_is_set_aside(Config) ->
+    [Old, New] = start_pair(Config),
+    ok = cluster:call(New, barrel_p2p, remind, [key, 0, bad, #{queue => jobs}]),
+    Crash = fun() -> receive {barrel_p2p_reminder, key, bad, _} -> exit(bad) end end,
+    Crashing = cluster:call(New, erlang, spawn, [Crash]),
+    ok = cluster:call(New, barrel_p2p, subscribe_reminders, [Crashing, #{queue => jobs, max_attempts => 1}]),
+    cluster:await(Old, fun() -> is_tuple(barrel_p2p_reminder:get(jobs, key)) end, ?WAIT_MS),
+    cluster:await_equal(Old, fun() -> length(barrel_p2p:map_keys(barrel_p2p_reminders)) end, 2, ?WAIT_MS),
+    [#{fence := Fence}] = cluster:call(New, barrel_p2p_reminder, list_set_aside, [jobs, 9]),
+    ?assertMatch([#{key := key, fence := Fence}], cluster:call(Old, barrel_p2p_reminder, list, [9])),
+    Work = fun() -> receive {barrel_p2p_reminder, key, bad, Fence} -> barrel_p2p:ack_reminder(key, Fence) end end,
+    Worker = cluster:call(Old, erlang, spawn, [Work]),
+    ok = cluster:call(Old, barrel_p2p, subscribe_reminders, [Worker, #{queue => jobs}]),
+    cluster:await_equal(New, fun() -> barrel_p2p_reminder:list(9) end, [], ?WAIT_MS).
 
 the_roster_has_the_version_of_each_node(Config) ->
     [Old, New] = start_pair(Config),
