@@ -31,6 +31,8 @@ groups() ->
             a_drain_fails_if_no_member_can_take_a_state,
             a_child_that_never_hands_over_holds_up_no_drain,
             no_state_returns_to_a_drained_node,
+            a_crashing_singleton_does_not_return_to_a_drained_node,
+            a_loss_in_a_drain_is_reported_on_both_nodes,
             children_that_call_each_other_move_without_a_failed_call,
             a_start_that_times_out_gives_the_partition_back,
             a_state_is_discarded_from_any_node,
@@ -50,7 +52,8 @@ init_per_testcase(Case, Config) ->
     Config.
 
 end_per_testcase(_Case, Config) ->
-    Steps = [fun() -> catch gen_server:stop(?MODULE) end, fun barrel_p2p:undrain/0, fun() -> discard(all) end],
+    Discard = fun() -> ok = discard(all), ok = barrel_p2p_singleton:discard_state(name) end,
+    Steps = [fun() -> catch gen_server:stop(?MODULE) end, fun barrel_p2p:undrain/0, Discard],
     _ = [run(Config, Node, Step) || Step <- Steps, Node <- ?config(nodes, Config)],
     ok.
 
@@ -125,6 +128,24 @@ no_state_returns_to_a_drained_node(Config) ->
     await_equal(Config, B, fun open_steps/0, [{Partition, no_successor} || Partition <- partitions()]),
     ?assertEqual([B], run(Config, A, fun nodes_of_children/0)).
 
+a_crashing_singleton_does_not_return_to_a_drained_node(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    Call = fun(Request) -> barrel_p2p_singleton:call(name, Request, ?WAIT_MS) end,
+    Spec = barrel_p2p_singleton:child_spec(#{name => name, start => {test_counter, start_link, [fun(_, _) -> ok end, 0]}}),
+    _ = [run(Config, Node, fun() -> supervise(Spec), Call(add) end) || Node <- [A, B]],
+    ?assertEqual(#{}, drain(Config, A, #{})),
+    Crash = fun() -> {'EXIT', _} = (catch Call(crash)), {node(Call(pid)), Call(count)} end,
+    _ = [?assertEqual({B, 2}, run(Config, B, Crash)) || _ <- lists:seq(1, 5)].
+
+a_loss_in_a_drain_is_reported_on_both_nodes(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    join_ring(Config, A, hook(fun(terminate, Partition) when Partition > 0 -> exit(broken); (_, _) -> ok end)),
+    assert_counts(Config, A, 0),
+    join_ring(Config, B, #{}),
+    await_equal(Config, A, fun nodes_of_children/0, [A, B]),
+    ?assertMatch(#{lost_states := [#{cause := crashed} | _]}, drain(Config, A, #{})),
+    ?assertEqual([{Partition, not_handed_over} || Partition <- tl(partitions())], run(Config, B, fun losses/0)).
+
 %% The keys have no cycle, and their partitions do.
 children_that_call_each_other_move_without_a_failed_call(Config) ->
     [A, B, C] = ?config(nodes, Config),
@@ -164,7 +185,7 @@ a_state_is_discarded_from_any_node(Config) ->
 after_a_pause_the_used_child_continues_and_the_loser_writes_nothing(Config) ->
     [A, B, _] = ?config(nodes, Config),
     Save = fun(Step) -> persistent_term:put({?MODULE, Step}, barrel_p2p:map_put(saved, key, stale)) end,
-    _ = drain(Config, B, #{}),
+    ?assertEqual(#{}, drain(Config, B, #{})),
     join_ring(Config, A, hook(fun(terminate, 0) -> Save(terminate); (_, _) -> ok end)),
     Fences = run(Config, A, fun() -> _ = each(add), each(fence) end),
     await_equal(Config, B, fun nodes_of_children/0, [A]),
@@ -183,8 +204,7 @@ after_a_pause_the_used_child_continues_and_the_loser_writes_nothing(Config) ->
     await_equal(Config, B, fun barrel_p2p_slots:held/0, []),
     await_equal(Config, A, fun() -> Fences -- each(fence) end, Fences),
     ?assertEqual({[new, 1, 1, 1, 1, 1, 1, 1], {ok, new}}, run(Config, B, fun() -> {each(count), barrel_p2p:map_get(saved, key)} end)),
-    Losses = fun() -> [{Index, Cause} || #{index := Index, cause := Cause} <- barrel_p2p_losses:list()] end,
-    ?assertEqual([[{0, rival}], [{0, node_gone}]], [run(Config, Node, Losses) || Node <- [A, B]]).
+    ?assertEqual([[{0, rival}], [{0, node_gone}]], [run(Config, Node, fun losses/0) || Node <- [A, B]]).
 
 %%%===================================================================
 %%% Helpers
@@ -211,7 +231,10 @@ hook(Hook) ->
 
 start_ring(Options) ->
     All = maps:merge(hook(fun(_, _) -> ok end), Options#{ring => ring(), partitions => ?PARTITIONS}),
-    {ok, Sup} = supervisor:start_link({local, ?MODULE}, ?MODULE, barrel_p2p_shard_children:child_spec(All)),
+    supervise(barrel_p2p_shard_children:child_spec(All)).
+
+supervise(Child) ->
+    {ok, Sup} = supervisor:start_link({local, ?MODULE}, ?MODULE, Child),
     unlink(Sup).
 
 init(Child) ->
@@ -230,6 +253,9 @@ nodes_of_children() -> lists:usort([node(Pid) || Pid <- each(pid)]).
 call(Partition, Request) ->
     {value, Key} = lists:search(fun(Key) -> erlang:phash2(Key, ?PARTITIONS) =:= Partition end, lists:seq(1, 100)),
     barrel_p2p_shard_children:call(ring(), Key, Request, ?WAIT_MS).
+
+losses() ->
+    [{Index, Cause} || #{set := {ring, Ring, _}, index := Index, cause := Cause} <- barrel_p2p_losses:list(), Ring =:= ring()].
 
 open_steps() ->
     #{handovers := Open} = barrel_p2p_pending:drain_work(),

@@ -16,6 +16,7 @@
 moves_test_() ->
     Cases = [
         fun a_busy_child_outlasts_its_shutdown_and_keeps_office/0,
+        fun the_busy_worker_of_a_supervisor_is_not_killed/0,
         fun a_slow_terminate_is_not_killed_before_it_has_handed_over/0,
         fun an_unanswered_call_blocks_no_other_caller/0,
         fun an_overdue_call_fails_and_the_state_moves/0,
@@ -47,6 +48,18 @@ a_busy_child_outlasts_its_shutdown_and_keeps_office() ->
     ?assertEqual(lists:seq(2, 101) ++ [done], lists:sort(lists:map(fun erpc:receive_response/1, [Slow | Queued]))),
     await(fun() -> not is_process_alive(Child) end),
     ?assertEqual({101, []}, {call(count), findings()}).
+
+the_busy_worker_of_a_supervisor_is_not_killed() ->
+    {Test, Block} = {self(), blocker()},
+    _ = start(supervised(#{init => fun(State) -> Test ! {taken, take(State)} end}), #{type => supervisor}),
+    0 = next(taken),
+    [{worker, Worker, _, _}] = call(which_children),
+    spawn_link(fun() -> sys:replace_state(Worker, fun({Script, _}) -> {Script, Block()} end, infinity) end),
+    Worker = next(blocked),
+    ok = barrel_p2p:resign(name),
+    await(fun() -> findings() =:= [moves_stuck] end),
+    Worker ! continue,
+    ?assertEqual(done, next(taken)).
 
 a_slow_terminate_is_not_killed_before_it_has_handed_over() ->
     Hook = fun(terminate, _) -> timer:sleep(200); (init, _) -> ok end,
@@ -84,15 +97,21 @@ a_state_can_be_taken_in_handle_continue() ->
 
 a_crash_in_handle_continue_is_a_failed_start_that_keeps_the_state() ->
     keep_state(7),
+    Crash = fun(State) -> exit({shutdown, State}) end,
+    Scripts = [
+        #{continue => Crash},
+        #{continue => fun(State) -> Crash(take(State)) end},
+        #{init => fun(Placeholder) -> 7 = take(none), Placeholder end, continue => Crash}
+    ],
     _ = [
         begin
             #{failed_children := Before} = barrel_p2p_coordination:counts(),
-            Broken = start_scripted(#{continue => fun(State) -> exit({shutdown, Read(State)}) end}, #{backoff => {1, 20}}),
+            Broken = start(Start, #{backoff => {1, 20}}),
             await(fun() -> map_get(failed_children, barrel_p2p_coordination:counts()) > Before + 3 end),
             ?assertMatch([#{step := start}], barrel_p2p_failures:list()),
             ok = gen_server:stop(Broken)
         end
-     || Read <- [fun take/1, fun(State) -> State end]
+     || Script <- Scripts, Start <- [scripted(Script), supervised(Script)]
     ],
     _ = start_counter(#{}),
     ?assertEqual(7, call(count)).
@@ -198,6 +217,8 @@ drain_rows() ->
 %%% A child whose callbacks are functions of its state
 %%%===================================================================
 
+init({supervise, Start}) ->
+    {ok, {#{}, [#{id => worker, start => Start, shutdown => 2000}]}};
 init(Script) ->
     process_flag(trap_exit, true),
     {ok, run_step(init, {Script, 0}), {continue, start}}.
@@ -232,7 +253,13 @@ start_counter(Options) ->
     start({test_counter, start_link, [fun(_, _) -> ok end, name]}, Options).
 
 start_scripted(Script, Options) ->
-    start({gen_server, start_link, [?MODULE, Script, []]}, Options).
+    start(scripted(Script), Options).
+
+scripted(Script) ->
+    {gen_server, start_link, [?MODULE, Script, []]}.
+
+supervised(Script) ->
+    {supervisor, start_link, [?MODULE, {supervise, scripted(Script)}]}.
 
 keep_state(State) ->
     Singleton = start_counter(#{}),

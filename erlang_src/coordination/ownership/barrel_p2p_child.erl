@@ -7,9 +7,6 @@
 %%% <pre>
 %%%   starting --> working --> stopping
 %%% </pre>
-%%%
-%%% An OTP process answers a system message after all earlier messages, and after `handle_continue'.
-%%% That <em>probe</em> shows that a new child works, and that an old one has read its requests.
 -module(barrel_p2p_child).
 
 %% API
@@ -31,7 +28,7 @@
     phase = starting :: starting | working | stopping,
     context :: barrel_p2p_context:context(),
     spec :: barrel_p2p_child_options:spec(),
-    is_otp :: boolean(),
+    kind :: barrel_p2p_probe:kind(),
     traps_exits = true :: boolean(),
     %% the state that the child was given; `dropped' when it works and has read it
     given :: barrel_p2p_kept_state:kept() | dropped,
@@ -64,27 +61,23 @@ start(#{set := Set, slot := {_, Index} = Slot, flags := Flags} = Context, Spec, 
     lists:foreach(fun(Flag) -> barrel_p2p_context:clear(Flag, Flags) end, [taken, answered, closing]),
     ok = barrel_p2p_admission:remove(Set, Index, self()),
     ok = barrel_p2p_kept_state:reset_writer(Slot),
-    ok = barrel_p2p_context:publish(Context),
     Given = barrel_p2p_kept_state:find(Slot),
-    Result = call_start(Set, Index, Spec),
-    HasTaken = barrel_p2p_context:is_set(taken, Flags),
-    case Result of
+    ok = barrel_p2p_context:publish(Context#{given => Given}),
+    case call_start(Set, Index, Spec) of
         {ok, Pid} ->
             true = link(Pid),
             Child = #child{
                 pid = Pid,
                 context = Context,
                 spec = Spec,
-                is_otp = is_otp_process(Pid),
+                kind = barrel_p2p_probe:classify(Pid),
                 given = Given,
                 gates = [barrel_p2p_admission:new({Set, Index}, Pid, Flags, HasQuorum)]
             },
             {ok, await_work(Child)};
-        _ when HasTaken ->
-            Result;
-        _ ->
-            ok = restore_state(Slot, Given),
-            Result
+        NoChild ->
+            ok = barrel_p2p_kept_state:restore(self()),
+            NoChild
     end.
 
 call_start(Set, Index, #{start := {Module, Function, Given}}) ->
@@ -104,38 +97,20 @@ call_start(Set, Index, #{start := {Module, Function, Given}}) ->
         _:Reason -> {error, {'EXIT', Reason}}
     end.
 
-%% Another process could crash on a system message. The stack shows no behaviour if it is deep, or if
-%% the process hibernates, so the callbacks count too.
-is_otp_process(Pid) when node(Pid) =/= node() ->
-    false;
-is_otp_process(Pid) ->
-    has_callbacks(proc_lib:translate_initial_call(Pid)) orelse runs_behaviour(Pid).
+await_work(#child{kind = other} = Child) -> start_timer(?WORKS_MS, works, Child);
+await_work(Child) -> send_probe(Child).
 
-has_callbacks({supervisor, _, 1}) ->
-    true;
-has_callbacks({Module, init, 1}) ->
-    erlang:function_exported(Module, handle_call, 3) orelse
-        erlang:function_exported(Module, callback_mode, 0);
-has_callbacks(_) ->
-    false.
-
-runs_behaviour(Pid) ->
-    case lists:reverse(read_info(Pid, current_stacktrace, [])) of
-        [{proc_lib, _, _, _}, {Module, _, _, _} | _] ->
-            lists:member(Module, [gen_server, gen_statem, gen_event]);
-        _ ->
-            false
+send_probe(#child{kind = other} = Child) ->
+    Child;
+send_probe(#child{kind = Kind, pid = Pid, given = Given} = Child) ->
+    case is_tuple(Given) andalso not has_taken(Child) of
+        true -> Child#child{probe = barrel_p2p_probe:send(Kind, Pid, untaken)};
+        false -> Child#child{probe = barrel_p2p_probe:send(Kind, Pid, taken)}
     end.
 
-await_work(#child{is_otp = true} = Child) -> send_probe(Child);
-await_work(#child{is_otp = false} = Child) -> start_timer(?WORKS_MS, works, Child).
-
-send_probe(#child{is_otp = true, pid = Pid} = Child) ->
-    Tag = make_ref(),
-    Pid ! {system, {self(), Tag}, {debug, {statistics, get}}},
-    Child#child{probe = Tag};
-send_probe(#child{is_otp = false} = Child) ->
-    Child.
+mark_working(#child{context = Context} = Child) ->
+    ok = barrel_p2p_context:publish(Context),
+    check_trap_exit(Child#child{phase = working, probe = undefined}).
 
 %% @doc Drops the state that a child was given, if it works and has read it.
 -spec drop_taken_state(child()) -> child().
@@ -243,10 +218,10 @@ end_move(#child{move = #move{preparer = Preparer}} = Child) when is_pid(Preparer
 end_move(Child) ->
     Child#child{move = undefined}.
 
-has_read(_Unanswered, #child{is_otp = true, probe = Probe}) ->
-    Probe =:= undefined;
-has_read(Unanswered, #child{is_otp = false, pid = Pid}) ->
-    Unanswered =:= 0 orelse read_info(Pid, message_queue_len, 0) =:= 0.
+has_read(Unanswered, #child{kind = other, pid = Pid}) ->
+    Unanswered =:= 0 orelse read_info(Pid, message_queue_len, 0) =:= 0;
+has_read(_Unanswered, #child{probe = Probe}) ->
+    Probe =:= undefined.
 
 open_gate(#child{gates = [Current | _] = Gates, context = #{flags := Flags}} = Child) ->
     ok = barrel_p2p_context:clear(closing, Flags),
@@ -285,11 +260,11 @@ send_exit(#child{pid = Pid, spec = #{shutdown := Shutdown}} = Child) ->
 %% @doc Handles a probe, a timer or the process of `prepare_move', and ignores other messages.
 -spec handle_info(term(), child()) -> child().
 handle_info({Tag, _Reply}, #child{phase = starting, probe = Tag} = Child) when is_reference(Tag) ->
-    check_trap_exit(Child#child{phase = working, probe = undefined});
+    mark_working(Child);
 handle_info({Tag, _Reply}, #child{probe = Tag} = Child) ->
     Child#child{probe = undefined};
 handle_info({timeout, Timer, works}, #child{timer = Timer} = Child) ->
-    check_trap_exit(Child#child{phase = working});
+    mark_working(Child);
 handle_info({timeout, Timer, overdue}, #child{timer = Timer} = Child) ->
     case is_stateful(Child) =:= false orelse barrel_p2p_kept_state:is_handed_over(slot(Child)) of
         true -> start_timer(0, kill, Child);
@@ -324,7 +299,20 @@ force_stop(Calls, #child{gates = [Gate | _] = Gates, context = #{flags := Flags}
     ok = await_calls(Gates, Deadline),
     case send_exit(Child) of
         #child{phase = working} = Working -> force_stop(Calls, Working#child{phase = stopping});
-        Starting -> handle_exit(await_exit(shutdown_ms(Child), Starting), Starting)
+        Starting -> stop_starting(Starting)
+    end.
+
+%% The child may finish its start, and answer calls to its pid, before it reads the exit signal.
+stop_starting(#child{kind = Kind, probe = Tag} = Child) ->
+    Reason = await_exit(shutdown_ms(Child), Child),
+    HasWorked =
+        receive
+            {Tag, _Reply} -> true
+        after 0 -> Kind =:= other andalso Reason =:= shutdown
+        end,
+    case HasWorked andalso has_taken(Child) andalso barrel_p2p_kept_state:is_handed_over(slot(Child)) of
+        true -> handle_exit(Reason, mark_working(Child));
+        false -> handle_exit(Reason, Child)
     end.
 
 await_calls(Gates, Deadline) ->
@@ -351,7 +339,7 @@ await_exit(Timeout, #child{pid = Pid} = Child) ->
 kill(#child{gates = [Gate | _]} = Child) ->
     ok = barrel_p2p_admission:shut(Gate),
     _ = await_exit(shutdown_ms(Child), send_exit(end_move(Child))),
-    ok.
+    barrel_p2p_context:remove(self()).
 
 %% @doc Decides which state is kept after the exit of the child, and reports a loss.
 -spec handle_exit(Reason :: term(), child()) -> ok.
@@ -359,13 +347,8 @@ handle_exit(Reason, #child{gates = [Gate | _]} = Child) ->
     ok = barrel_p2p_admission:shut(Gate),
     settle_state(Reason, end_move(Child)).
 
-%% A child that crashes in `handle_continue' hands over the state of its `init', which is empty unless
-%% it took over there.
-settle_state(Reason, #child{phase = starting, given = Given, context = #{flags := Flags}} = Child) ->
-    case has_taken(Child) andalso (Reason =:= shutdown orelse barrel_p2p_context:is_set(taken_in_init, Flags)) of
-        true -> ok;
-        false -> restore_state(slot(Child), Given)
-    end;
+settle_state(_Reason, #child{phase = starting}) ->
+    barrel_p2p_kept_state:restore(self());
 settle_state(Reason, #child{given = {_, _} = Given} = Child) ->
     case {has_taken(Child), barrel_p2p_kept_state:find(slot(Child))} of
         {true, _} ->
@@ -386,6 +369,8 @@ settle_state(Reason, #child{phase = Phase} = Child) ->
         crashed when Phase =:= stopping -> record_loss(crashed, Child);
         _ when Child#child.given =:= undefined -> ok;
         crashed -> record_loss(crashed, Child);
+        %% a supervisor exits in good order also after it has killed a worker
+        clean when Child#child.kind =:= supervisor -> record_loss(crashed, Child);
         clean when Phase =:= stopping, not Child#child.traps_exits -> record_loss(no_trap_exit, Child);
         clean -> warn("a child got a state, and has handed none over", <<"call hand_over/1 in terminate">>, Child)
     end.
@@ -399,9 +384,6 @@ classify_exit(Reason, _Child) ->
         true -> clean;
         false -> crashed
     end.
-
-restore_state(Slot, {_, Bytes}) -> barrel_p2p_kept_state:put(Slot, Bytes);
-restore_state(_Slot, undefined) -> ok.
 
 record_loss(Cause, #child{context = #{set := Set, slot := {_, Index}}}) ->
     barrel_p2p_losses:record(Set, Index, Cause).

@@ -8,7 +8,7 @@
 -module(barrel_p2p_context).
 
 %% API
--export([new_flags/0, publish/1, remove/1, find/0]).
+-export([new_flags/0, publish/1, remove/1, find/0, find/1]).
 -export([set/2, clear/2, is_set/2]).
 -export([mark_used/1, is_used/1, set_access/2, access/1]).
 
@@ -19,11 +19,13 @@
     set := barrel_p2p_slots:set(),
     slot := barrel_p2p_slots:slot(),
     fence := barrel_p2p_fences:fence(),
-    flags := flags()
+    flags := flags(),
+    %% until the child works: the state that it was given
+    given => {reference(), binary()} | undefined
 }.
 -type flags() :: atomics:atomics_ref().
-%% The child has called `take_over/0'; it did so in `init'; it has answered a call; its gate is closing.
--type flag() :: taken | taken_in_init | answered | closing.
+%% The child has called `take_over/0'; it has answered a call; its gate is closing.
+-type flag() :: taken | answered | closing.
 %% `contested': a rival is known, and the winner is not. `superseded': the rival has won.
 -type access() :: open | contested | superseded.
 
@@ -39,7 +41,7 @@
 %% @doc Returns the flags of a new runner.
 -spec new_flags() -> flags().
 new_flags() ->
-    atomics:new(6, []).
+    atomics:new(5, []).
 
 %% @doc Makes a context visible to the descendants of its runner.
 -spec publish(context()) -> ok.
@@ -59,6 +61,8 @@ find() ->
         _ -> find(list_parents(self(), ?MAX_DEPTH))
     end.
 
+%% @doc Returns the context of the first of these processes that is a runner.
+-spec find([pid() | term()]) -> {ok, context()} | error.
 find([]) ->
     error;
 find([Process | Ancestors]) ->
@@ -89,8 +93,7 @@ is_set(Flag, Flags) -> atomics:get(Flags, index(Flag)) =:= 1.
 
 index(taken) -> 3;
 index(answered) -> 4;
-index(closing) -> 5;
-index(taken_in_init) -> 6.
+index(closing) -> 5.
 
 %% @doc Records a call or a map write. After `suspended' the caller must not make it.
 -spec mark_used(flags()) -> ok | suspended.

@@ -8,7 +8,8 @@
 %% Run in the child
 -export([hand_over/1, take_over/0]).
 %% API
--export([find/1, bytes/1, put/2, remove/2, is_handed_over/1, reset_writer/1, discard/2]).
+-export([find/1, bytes/1, put/2, remove/2, restore/1, discard/2]).
+-export([has_taken_over/1, is_handed_over/1, reset_writer/1]).
 
 -export_type([kept/0]).
 
@@ -40,9 +41,9 @@ hand_over(State) ->
 -spec take_over() -> #{fence := barrel_p2p_fences:fence(), state => term()}.
 take_over() ->
     case barrel_p2p_context:find() of
-        {ok, #{slot := Slot, fence := Fence, flags := Flags, runner := Runner}} ->
+        {ok, #{slot := Slot, fence := Fence, flags := Flags, runner := Runner} = Context} ->
             %% read first, because the runner drops a state that is taken
-            Kept = find(Slot),
+            Kept = maps:get(given, Context, find(Slot)),
             ok = mark_taken(Runner, Flags),
             ok = maybe_reset_writer(Slot, Flags),
             case Kept of
@@ -54,12 +55,7 @@ take_over() ->
     end.
 
 mark_taken(Runner, Flags) ->
-    {current_stacktrace, Stack} = process_info(self(), current_stacktrace),
-    %% the last call counts, because an earlier one may have read only the fence
-    case lists:keymember(init_it, 2, Stack) of
-        true -> barrel_p2p_context:set(taken_in_init, Flags);
-        false -> barrel_p2p_context:clear(taken_in_init, Flags)
-    end,
+    _ = erlang:put(?MODULE, taken),
     case barrel_p2p_context:is_set(taken, Flags) of
         true ->
             ok;
@@ -100,6 +96,27 @@ put(Slot, Bytes) -> barrel_p2p_slots:put({state, Slot}, {make_ref(), Bytes}).
 -spec remove(slot(), kept()) -> ok.
 remove(Slot, Kept) ->
     barrel_p2p_slots:remove({state, Slot}, Kept).
+
+%% @doc If the child of a runner has ended before it worked, keeps the state that it was given. What it has
+%% handed over is not trusted: after a crash in `handle_continue', that is the placeholder of its `init'.
+-spec restore(Runner :: pid()) -> ok.
+restore(Runner) ->
+    case barrel_p2p_context:find([Runner]) of
+        {ok, #{slot := Slot, given := {_, _} = Given}} ->
+            %% descendants that are still stopping must not hand over afterwards
+            ok = barrel_p2p_context:remove(Runner),
+            barrel_p2p_slots:put({state, Slot}, Given);
+        _ ->
+            ok
+    end.
+
+%% @doc Whether a local process has called {@link take_over/0}.
+-spec has_taken_over(pid()) -> boolean().
+has_taken_over(Pid) ->
+    case process_info(Pid, dictionary) of
+        {dictionary, Dictionary} -> lists:keymember(?MODULE, 1, Dictionary);
+        undefined -> false
+    end.
 
 %% @doc Whether a process has handed over since {@link reset_writer/1}.
 -spec is_handed_over(slot()) -> boolean().

@@ -6,13 +6,13 @@
 -module(barrel_p2p_losses).
 
 %% API
--export([record/3, withdraw/2, list/0, explain/1]).
+-export([record/3, withdraw/2, list/0, was_just_lost/1, explain/1]).
 
 -export_type([cause/0, loss/0]).
 
 -type cause() ::
-    node_gone | node_stops | killed | crashed | no_trap_exit | not_taken | second_state | rival
-    | resized | old_version.
+    node_gone | node_stops | not_handed_over | killed | crashed | no_trap_exit | not_taken
+    | second_state | rival | resized | old_version.
 -type loss() :: #{
     set := barrel_p2p_slots:set(),
     index := non_neg_integer(),
@@ -23,6 +23,7 @@
 
 %% How long a loss is listed.
 -define(LISTED_MS, 3600000).
+-define(RECENT_MS, 60000).
 %% A ring loses many states at once, so each cause is logged once in this time for a set.
 -define(LOG_MS, 1000).
 
@@ -65,6 +66,14 @@ list() ->
     lists:foreach(fun({Slot, Loss}) -> barrel_p2p_slots:remove({loss, Slot}, Loss) end, Old),
     [Loss || {_, Loss} <- Recent].
 
+%% @doc Whether the state of a slot was lost in the last minute.
+-spec was_just_lost(barrel_p2p_slots:slot()) -> boolean().
+was_just_lost(Slot) ->
+    case barrel_p2p_slots:get({loss, Slot}) of
+        #{at := At} -> barrel_p2p_time:now_ms() - At < ?RECENT_MS;
+        undefined -> false
+    end.
+
 %% @doc Returns the texts for a cause.
 -spec explain(cause()) -> {Cause :: binary(), Remedy :: binary()}.
 explain(node_gone) ->
@@ -73,6 +82,9 @@ explain(node_gone) ->
 explain(node_stops) ->
     {<<"this node stops, and no other node has taken the state">>,
         <<"stop a node only after barrel_p2p drain has succeeded">>};
+explain(not_handed_over) ->
+    {<<"the child on the previous node has ended without handing it over">>,
+        <<"the log of that node has the cause; drain a node before it stops">>};
 explain(killed) ->
     {<<"the child did not stop in time and was killed">>,
         <<"drain a node before it stops, raise shutdown, or call hand_over/1 first in terminate">>};

@@ -233,6 +233,7 @@ remove_runner({_, Index} = Slot, Pid, State) ->
     case find_runner(Slot) of
         #{pid := Pid, set := Set, flags := Flags} ->
             ok = barrel_p2p_admission:remove(Set, Index, Pid),
+            ok = barrel_p2p_kept_state:restore(Pid),
             ok = remove_context(Pid, barrel_p2p_context:access(Flags)),
             ok = barrel_p2p_kept_state:reset_writer(Slot),
             apply_event(Slot, runner_down, State);

@@ -218,7 +218,10 @@ handle_ownership({outbid, Theirs, _, _}, #state{args = #{fence := _}} = State) -
     {noreply, State};
 handle_ownership({outbid, _, Fence, Restart}, #state{flags = Flags} = State) ->
     Raised = State#state{fence = Fence},
-    ok = barrel_p2p_context:publish(context(Raised)),
+    case barrel_p2p_context:find([self()]) of
+        {ok, Context} -> barrel_p2p_context:publish(Context#{fence := Fence});
+        error -> ok
+    end,
     MustRestart = Restart =:= restart orelse barrel_p2p_context:is_set(taken, Flags),
     follow_order(Raised#state{must_restart = MustRestart});
 handle_ownership({no_channel, Node}, #state{failures = Failures} = State) ->
@@ -489,13 +492,24 @@ count_failure(Step, Reason, #state{args = #{set := Set, index := Index, spec := 
     Counted = start_timer(start, Ms, State#state{failures = Failures, streak = Streak}),
     case {barrel_p2p_failures:is_failing(Failures), Set, Step} of
         {true, {singleton, _}, _} ->
-            {stop, {shutdown, {failing, Failures, Streak}}, send_report(Counted)};
+            case may_give_up_office(State) of
+                true -> {stop, {shutdown, {failing, Failures, Streak}}, send_report(Counted)};
+                false -> follow_order(Counted)
+            end;
         {true, _, start} ->
             ok = notify({failing, Index, Failures}, State),
             follow_order(Counted);
         _ ->
             follow_order(Counted)
     end.
+
+%% Once the child has worked here, the drain of its predecessor has returned. That node may be killed at any
+%% moment, so a state goes only to a candidate that does not drain.
+may_give_up_office(#state{args = #{set := Set}, assigned_at = undefined} = State) ->
+    Successor = barrel_p2p_assignment:successor(Set, 0),
+    not is_stateful(State) orelse is_atom(Successor) andalso Successor =/= node();
+may_give_up_office(_HasNotWorked) ->
+    true.
 
 start_timer(Kind, Ms, State) ->
     State#state{timer = {Kind, erlang:start_timer(Ms, self(), Kind)}}.

@@ -432,6 +432,8 @@ take_tenure(Node, Fence, #{others := Others} = Env, Life) ->
 %% The tenure is parked here first, because the runner that wanted it may have exited.
 accept_tenure(Taken, Bytes, Env, #life{transfer = discard} = Life) when Bytes =/= undefined ->
     accept_tenure(Taken, undefined, Env, Life);
+accept_tenure(#{state_lost := true} = Taken, undefined, Env, Life) ->
+    accept_tenure(Taken#{state_lost := false}, undefined, Env, emit({state_lost, not_handed_over}, Life));
 accept_tenure(#{fence := Fence} = Taken, Bytes, #{next_fence := NextFence} = Env, Life) ->
     Next = barrel_p2p_tenure:succeed(NextFence(Fence), Taken#{stateful => Bytes =/= undefined}),
     Parked = maps:merge(Next#{phase := parked}, maps:with([bytes], Taken)),
@@ -486,7 +488,6 @@ plan_move_to(forced, _Runner) -> abort;
 plan_move_to({abandoned, _}, _Runner) -> abort;
 plan_move_to({node, _, MaxBytes}, _Runner) -> {move, MaxBytes};
 plan_move_to(_Destination, #{wish := resign}) -> {move, infinity};
-plan_move_to(_Destination, #{failing := true}) -> {move, infinity};
 plan_move_to(_Destination, #{stateful := false}) -> {move, 0};
 plan_move_to(nowhere, #{stateful := unknown}) -> {move, 0};
 plan_move_to({no_channel, _} = NoChannel, _Runner) -> {postpone, NoChannel};

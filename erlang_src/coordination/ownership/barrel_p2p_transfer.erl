@@ -136,8 +136,9 @@ offer(Wanted, Taker) ->
 
 give(Wanted, Taker, Pack) when length(Wanted) >= 0, is_pid(Taker) ->
     MakeParcel = fun
-        ({_Slot, _Tenure, undefined} = Parcel) ->
-            Parcel;
+        %% the metrics and findings of this node may end in a moment
+        ({Slot, Tenure, undefined}) ->
+            {Slot, Tenure#{state_lost => barrel_p2p_losses:was_just_lost(Slot)}, undefined};
         ({Slot, Tenure, Kept}) ->
             ok = record_progress(),
             {Slot, Tenure, Pack(Kept)}
