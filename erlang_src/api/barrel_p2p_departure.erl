@@ -22,8 +22,9 @@
 
 %% How long a stop or a leave waits beyond the time that the children may need to stop.
 -define(EXTRA_MS, 10000).
-%% How often that time is granted again while states are being sent: ten minutes in all.
--define(MAX_EXTENSIONS, 60).
+%% How often that time is granted again while states are being sent, and while they wait for their successor.
+-define(SENDING_EXTENSIONS, 60).
+-define(WAITING_EXTENSIONS, 1).
 %% Replicas that are equal need a round trip to confirm it, so they get this time also after the deadline.
 -define(CONFIRM_MS, 250).
 %% A wait that has not ended this long after its deadline is held up by a process of the library.
@@ -94,24 +95,31 @@ hand_over_and_leave(Sup) ->
 %% Neither a crash nor a hanging process of the library may keep the node from going, so another process waits.
 hand_over() ->
     Deadline = add_ms(add_ms(barrel_p2p_time:now_ms(), ?EXTRA_MS), barrel_p2p_ownership:stop_ms()),
-    hand_over(Deadline, ?MAX_EXTENSIONS).
+    hand_over(barrel_p2p_directory:members(), Deadline, 0).
 
-hand_over(Deadline, Extensions) ->
-    Request = erpc:send_request(node(), fun() -> await_all(Deadline) end),
+hand_over(Members, Deadline, Extensions) ->
+    Request = erpc:send_request(node(), fun() -> await_all(Members, Deadline) end),
     try erpc:receive_response(Request, to_timeout(barrel_p2p_time:time_left(add_ms(Deadline, ?OVERDUE_MS)))) of
         Open ->
-            case Open =/= #{} andalso Extensions > 0 andalso barrel_p2p_transfer:is_sending() of
-                true -> hand_over(barrel_p2p_time:deadline(?EXTRA_MS), Extensions - 1);
+            case Open =/= #{} andalso may_extend(Extensions) of
+                true -> hand_over(Members, barrel_p2p_time:deadline(?EXTRA_MS), Extensions + 1);
                 false -> log_unfinished(Open)
             end
     catch
         _:_CrashOrTimeout -> ok
     end.
 
+may_extend(Extensions) ->
+    case barrel_p2p_transfer:is_sending() of
+        true -> Extensions < ?SENDING_EXTENSIONS;
+        false -> Extensions < ?WAITING_EXTENSIONS andalso barrel_p2p_pending:has_last_states()
+    end.
+
 %% Children write maps while they stop, and read reminders are removed from one, so the maps come last.
-await_all(Deadline) ->
+await_all(Members, Deadline) ->
     Poll = fun(_Before) ->
-        Open = without_empty(#{handovers => barrel_p2p_pending:stop_work(), reminders => barrel_p2p_reminder:unread()}),
+        Handovers = barrel_p2p_pending:stop_work(Members),
+        Open = without_empty(#{handovers => Handovers, reminders => barrel_p2p_reminder:unread()}),
         {Open =:= #{}, Open}
     end,
     Work = poll(Poll, #{}, Deadline, ?FIRST_PAUSE_MS),

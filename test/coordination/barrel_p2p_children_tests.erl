@@ -263,12 +263,12 @@ a_copy_is_removed_when_a_successor_has_started() ->
             {_Count, Fence} = give_away({shutdown, taken}),
             Successor = barrel_p2p_tenure:new(Fence + 1),
             publish_tenure(Successor),
-            ?assertMatch([#{index := 0, step := starting, to := b@h}], barrel_p2p_pending:stop_work()),
+            ?assertMatch([#{index := 0, step := starting, to := b@h}], barrel_p2p_pending:stop_work([])),
             ?assertMatch({[], _}, barrel_p2p_transfer:give([{slot(), Fence}], self())),
             ok = gen_server:call(barrel_p2p_ownership, {release, slot(), Fence, b@h}),
             ?assertEqual(given, phase()),
             Report(Successor#{started := Fence + 1}),
-            ?assertEqual({[], undefined}, {barrel_p2p_pending:stop_work(), barrel_p2p_slots:get({state, slot()})}),
+            ?assertEqual({[], undefined}, {barrel_p2p_pending:stop_work([]), barrel_p2p_slots:get({state, slot()})}),
             remove_tenure()
         end
      || Report <- [fun publish_tenure/1, fun(#{fence := Later}) -> ok = gen_server:call(barrel_p2p_ownership, {release, slot(), Later, b@h}) end]

@@ -10,7 +10,7 @@
 -module(barrel_p2p_child).
 
 %% API
--export([start/3, pid/1, phase/1, is_stateful/1, is_open/1, was_quiet/1, memory/1]).
+-export([start/3, pid/1, phase/1, is_stateful/1, is_open/1, status/1, memory/1]).
 -export([serve/1, close/2, drop_taken_state/1, handle_info/2, handle_exit/2, force_stop/2, kill/1]).
 
 -export_type([child/0]).
@@ -153,12 +153,19 @@ is_stateful(#child{}) ->
 is_open(#child{gates = [Gate | _]}) ->
     barrel_p2p_admission:is_open(Gate).
 
-%% @doc Whether {@link close/2} waits only for the permission to stop.
--spec was_quiet(child()) -> boolean().
-was_quiet(#child{move = #move{closing = preparing}}) -> false;
-was_quiet(#child{move = #move{closing = prepared}}) -> false;
-was_quiet(#child{move = #move{closing = Closing}}) -> barrel_p2p_closing:was_quiet(Closing);
-was_quiet(#child{move = undefined}) -> false.
+%% @doc Returns the status for the runner's report. `quiet': only the permission to stop is missing.
+-spec status(child()) -> starting | working | preparing | quiet.
+status(#child{phase = starting}) ->
+    starting;
+status(#child{move = undefined}) ->
+    working;
+status(#child{move = #move{closing = Closing}}) when Closing =:= preparing; Closing =:= prepared ->
+    preparing;
+status(#child{move = #move{closing = Closing}}) ->
+    case barrel_p2p_closing:was_quiet(Closing) of
+        true -> quiet;
+        false -> working
+    end.
 
 %% @doc Returns the bytes of the child's heap and of the binaries that it refers to.
 -spec memory(child()) -> non_neg_integer().

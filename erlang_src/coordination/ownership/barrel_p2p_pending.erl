@@ -6,7 +6,8 @@
 -module(barrel_p2p_pending).
 
 %% API
--export([begin_drain/1, current_drain/0, drain_work/0, stop_work/0, report_last_states/0, stuck_moves/0]).
+-export([begin_drain/1, current_drain/0, drain_work/0, stuck_moves/0]).
+-export([stop_work/1, has_last_states/0, report_last_states/0]).
 
 -export_type([handover/0, child/0, step/0, work/0]).
 
@@ -76,19 +77,31 @@ list_losses() ->
         _ -> []
     end.
 
-%% @doc Returns the handovers that a stop waits for: those that have a successor.
--spec stop_work() -> [handover()].
-stop_work() ->
-    {Moving, _Stranded} = list_handovers(),
-    Moving.
+%% @doc Returns the handovers that a stop waits for: those that have a successor. One of the `Members' at
+%% the beginning of the stop that has become unreachable may be a successor in a short pause.
+-spec stop_work(Members :: [node()]) -> [handover()].
+stop_work(Members) ->
+    {Moving, Stranded} = list_handovers(),
+    case [Node || {Node, #{status := unreachable}} <- barrel_p2p_directory:rows(), lists:member(Node, Members)] of
+        [] -> Moving;
+        _ -> Moving ++ Stranded
+    end.
+
+%% @doc Whether this node has a state that no other node has.
+-spec has_last_states() -> boolean().
+has_last_states() ->
+    list_last_states() =/= [].
+
+list_last_states() ->
+    [
+        {Set, Index}
+     || {{_, Index}, #{set := Set, state := State, stateful := true}} <- list_slots(), State =/= given
+    ].
 
 %% @doc Logs the states that end with this node, which is about to stop.
 -spec report_last_states() -> ok.
 report_last_states() ->
-    Last = [
-        {Set, Index}
-     || {{_, Index}, #{set := Set, state := State, stateful := true}} <- list_slots(), State =/= given
-    ],
+    Last = list_last_states(),
     case {Last, may_discard()} of
         {[], _} ->
             ok;
@@ -104,10 +117,15 @@ stuck_moves() ->
     Now = barrel_p2p_time:now_ms(),
     [
         {#{set => Set, index => Index}, running_step(Obstacle)}
-     || {{_, Index}, #{set := Set, state := State, since := Since, obstacle := Obstacle}} <- list_slots(),
+     || {{_, Index} = Slot, #{set := Set, state := State, since := Since, obstacle := Obstacle}} <- list_slots(),
         Obstacle =/= undefined orelse State =:= closing orelse State =:= stopping,
-        Obstacle =:= too_large orelse Now - Since >= ?STUCK_MS
+        Obstacle =:= too_large orelse Now - Since >= ?STUCK_MS,
+        not is_preparing(barrel_p2p_slots:get({runner, Slot}))
     ].
+
+%% The partition of a queue waits for its runs, within their own limit.
+is_preparing(#{child := preparing}) -> true;
+is_preparing(_Report) -> false.
 
 running_step(undefined) -> stopping;
 running_step(Obstacle) -> Obstacle.

@@ -338,12 +338,7 @@ make_report(#state{args = #{set := Set, spec := Spec} = Args} = State) ->
         stop_ms => barrel_p2p_child_options:stop_ms(Spec)
     }.
 
-child_status(#state{child = {running, Child}}) ->
-    case {barrel_p2p_child:phase(Child), barrel_p2p_child:was_quiet(Child)} of
-        {starting, _} -> starting;
-        {_, true} -> quiet;
-        {_, false} -> working
-    end;
+child_status(#state{child = {running, Child}}) -> barrel_p2p_child:status(Child);
 child_status(#state{child = launching}) -> starting;
 child_status(#state{order = close}) -> quiet;
 child_status(#state{order = stop}) -> stopped;

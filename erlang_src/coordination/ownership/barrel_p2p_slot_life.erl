@@ -55,7 +55,7 @@
     set := barrel_p2p_slots:set(),
     wish := wish(),
     %% `quiet' answers the order `close', and `stopped' the order `stop'
-    child := none | starting | working | quiet | stopped,
+    child := none | starting | working | preparing | quiet | stopped,
     %% `unknown': the child may hand a state over, and has not had the occasion
     stateful := boolean() | unknown,
     failing := boolean(),
