@@ -17,6 +17,7 @@ crash_test_() ->
     Cases = [
         fun bad_jobs_of_a_backlog_are_set_aside_and_the_others_run/0,
         fun a_worker_that_subscribes_before_the_crash_is_reported_also_pauses/0,
+        fun jobs_that_end_their_worker_without_a_crash_are_set_aside_too/0,
         fun attempts_add_up_and_end_with_the_run_of_a_recurring_reminder/0,
         fun a_run_that_is_set_aside_can_be_retried_replaced_or_cancelled/0,
         fun attempts_that_are_malformed_or_orphaned_have_no_effect/0,
@@ -57,6 +58,13 @@ a_worker_that_subscribes_before_the_crash_is_reported_also_pauses() ->
     _ = sys:get_state(Server),
     ?assertEqual({messages, []}, process_info(New, messages)),
     true = exit(New, shutdown).
+
+jobs_that_end_their_worker_without_a_crash_are_set_aside_too() ->
+    Reasons = [normal, shutdown],
+    _ = [ok = barrel_p2p:remind(key, 0, Reason, #{queue => Reason}) || Reason <- Reasons],
+    Exit = fun(_Key, Reason) -> exit(Reason) end,
+    _ = [test_job_worker:start_supervisor(#{queue => Reason, max_attempts => 1}, Exit) || Reason <- Reasons],
+    _ = [await(fun() -> barrel_p2p_reminder:list_set_aside(Reason, 1) =/= [] end) || Reason <- Reasons].
 
 attempts_add_up_and_end_with_the_run_of_a_recurring_reminder() ->
     start_worker(?Q),

@@ -58,7 +58,7 @@ an_exit_is_a_crash_if_a_run_may_have_caused_it() ->
     ?assertEqual([badarg], Crashes(end_run(a, acknowledged, with_runs([a])))),
     ?assertEqual([badarg, killed, {shutdown, why}], Crashes(with_runs([a]))),
     {[], Returned} = ?QUEUES:handle_stop(self(), 0, with_runs([a])),
-    ?assertEqual(Reasons -- [shutdown], Crashes(deliver({q, a, 1}, shared, Returned))).
+    ?assertEqual(Reasons, Crashes(deliver({q, a, 1}, shared, Returned))).
 
 %% The run takes 4 s, and the pause 6 s.
 known_bad_runs_take_a_tenth_of_the_time() ->

@@ -55,18 +55,17 @@ unsubscribe(Pid, #queues{by_name = ByName, runs = Runs} = Queues) ->
             Queues#queues{by_name = Rest}
     end.
 
-%% @doc Whether a run may have caused an exit. A supervisor also restarts a worker that returns, so
-%% that counts when it happens again with the same run.
+%% @doc Whether a run may have caused an exit. A supervisor also restarts a worker that returns or
+%% exits with `shutdown', so that counts when it happens again with the same run.
 -spec is_crash(pid(), Reason :: term(), Now :: integer(), queues()) -> boolean().
 is_crash(Pid, Reason, Now, #queues{runs = Runs} = Queues) ->
     Oldest = barrel_p2p_reminder_runs:oldest(Pid, Runs),
     case {barrel_p2p_reminder_pause:classify_exit(Reason), Oldest} of
         {crashed, _} -> barrel_p2p_reminder_runs:is_known(Pid, Runs);
-        {stopped, _} -> false;
+        {_, {_, isolated}} -> true;
         {_, none} -> false;
         {aborted, _} -> true;
-        {returned, {_, isolated}} -> true;
-        {returned, {{Name, _, _} = Id, shared}} ->
+        {_ReturnedOrStopped, {{Name, _, _} = Id, shared}} ->
             barrel_p2p_reminder_workers:was_left(Id, Now, find(Name, Queues))
     end.
 

@@ -65,8 +65,16 @@
 new(Name) ->
     #workers{name = Name}.
 
-%% @doc Adds a worker, or changes its options.
+%% @doc Adds a worker, or changes its options. A new worker that follows one which has ended with open
+%% runs is a restart. The supervisor counts it whatever the reason was, so the queue pauses.
 -spec put(pid(), options(), Now :: integer(), workers()) -> workers().
+put(Pid, Options, Now, #workers{workers = None, left = {Oldest, Until}} = Queue) when None =:= #{}, Now < Until ->
+    Queue#workers{
+        workers = #{Pid => Options},
+        pause = barrel_p2p_reminder_pause:start(Now),
+        %% remembered until that run has been delivered again
+        left = {Oldest, Now + 2 * barrel_p2p_reminder_pause:duration_ms()}
+    };
 put(Pid, Options, Now, #workers{workers = Workers, pause = Pause} = Queue) ->
     Queue#workers{
         workers = Workers#{Pid => Options},
