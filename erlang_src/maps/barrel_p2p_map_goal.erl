@@ -25,6 +25,7 @@
 -define(NO_REPLICA_MS, 1000).
 %% A member announces a persistent map only when it has read its file, which in a cold start can be after its join.
 -define(LOADING_MS, 5000).
+-define(STALLED_MS, 60000).
 -define(MAX_ASKED, 3).
 %% The mark of an operation that no node has written. A new goal to fetch it is `waiting' only for a node that has the map open.
 -define(PROBE, <<0:256, 1:64>>).
@@ -49,11 +50,15 @@ pursue(Map, Ticket, Goal, Timeout) ->
             reached
     end.
 
-%% @doc Waits until a goal is reached, or until `Deadline' in monotonic milliseconds.
+%% @doc Waits until a goal is reached, until `Deadline' in monotonic milliseconds, or until nothing has arrived for a minute.
 -spec await(Map :: non_neg_integer(), ticket(), barrel_p2p_nif:map_goal(), Deadline :: integer() | infinity) ->
     reached | no_replica | bad_goal | timeout.
 await(Map, Ticket, Goal, Deadline) ->
-    poll(fun() -> pursue(Map, Ticket, Goal, barrel_p2p_time:time_left(Deadline)) end, #{no_replica => ?NO_REPLICA_MS}, Deadline).
+    Pursue = fun() -> pursue(Map, Ticket, Goal, barrel_p2p_time:time_left(Deadline)) end,
+    case poll(Pursue, #{no_replica => ?NO_REPLICA_MS, waiting => ?STALLED_MS}, Deadline) of
+        waiting -> timeout;
+        Progress -> Progress
+    end.
 
 %% @doc Waits until the table has the entries of the other replicas, or none of them answers.
 -spec await_first_sync(Map :: non_neg_integer(), IsPersistent :: boolean()) -> ok.

@@ -7,7 +7,7 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
--export([init/1, handle_continue/2, handle_call/3, terminate/2]).
+-export([init/1, handle_continue/2, handle_call/3, handle_info/2, terminate/2]).
 
 -import(test_groups, [await/1]).
 
@@ -23,6 +23,8 @@ moves_test_() ->
         fun a_state_can_be_taken_in_handle_continue/0,
         fun a_crash_in_handle_continue_is_a_failed_start_that_keeps_the_state/0,
         fun a_start_that_times_out_is_reported_and_keeps_the_state/0,
+        fun a_child_works_before_it_has_read_the_whole_backlog_of_its_init/0,
+        fun a_crash_after_an_acknowledged_job_keeps_the_new_state/0,
         fun the_second_process_that_hands_over_is_refused/0,
         fun each_way_to_lose_a_state_is_reported/0,
         fun a_child_that_calls_itself_fails_at_once/0,
@@ -130,6 +132,25 @@ a_start_that_times_out_is_reported_and_keeps_the_state() ->
     _ = start_counter(#{}),
     ?assertEqual(7, call(count)).
 
+%% Each message takes 50 ms until the gate is open, so the backlog would outlast the wait.
+a_child_works_before_it_has_read_the_whole_backlog_of_its_init() ->
+    IsOpen = fun() ->
+        case barrel_p2p_admission:find({singleton, name}, 0) of
+            {ok, Gate} -> barrel_p2p_admission:is_open(Gate);
+            error -> false
+        end
+    end,
+    Work = fun(Count) -> _ = barrel_p2p_test_node:await(IsOpen, 50), Count + 1 end,
+    _ = start_scripted(#{init => fun(State) -> _ = [self() ! Work || _ <- lists:seq(1, 1000)], State end}, #{}),
+    ?assertEqual(1000, call(count)).
+
+a_crash_after_an_acknowledged_job_keeps_the_new_state() ->
+    keep_state(7),
+    Job = fun(7) -> ok = barrel_p2p:ack_reminder(key, 1), crash; (crash) -> survived end,
+    Crash = fun(crash) -> exit({shutdown, crash}); (State) -> State end,
+    _ = start_scripted(#{init => fun(State) -> self() ! Job, self() ! Crash, take(State) end}, #{}),
+    ?assertEqual(survived, call(count)).
+
 the_second_process_that_hands_over_is_refused() ->
     Test = self(),
     HandOver = fun(State) -> erpc:call(node(), barrel_p2p, hand_over, [State], ?WAIT_MS) end,
@@ -228,6 +249,9 @@ handle_continue(start, State) ->
 
 handle_call(count, _From, {_, Count} = State) ->
     {reply, Count, State}.
+
+handle_info(Fun, {Script, Count}) ->
+    {noreply, {Script, Fun(Count)}}.
 
 terminate(_Reason, {#{terminate := Terminate}, Count}) -> Terminate(Count);
 terminate(_Reason, {_, Count}) -> barrel_p2p:hand_over(Count).

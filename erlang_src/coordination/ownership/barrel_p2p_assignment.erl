@@ -37,7 +37,7 @@ successor({singleton, Name} = Set, Index) ->
     case {owner(Set, Index), Willing ++ Failing, barrel_p2p_coordination:status()} of
         {Other, _, _} when Other =/= node(), Other =/= undefined -> Other;
         {_, [Other | _], _} -> Other;
-        {_, [], left} -> undefined;
+        {_, [], left} -> find_draining(Others);
         {Owner, [], _} -> Owner
     end;
 successor({ring, Name, Size} = Set, Partition) ->
@@ -47,6 +47,12 @@ successor({ring, Name, Size} = Set, Partition) ->
     end;
 successor(Set, Index) ->
     owner(Set, Index).
+
+find_draining(Candidates) ->
+    case [node(Pid) || #{pid := Pid} <- Candidates, lists:member(node(Pid), barrel_p2p_roster:draining())] of
+        [Node | _] -> Node;
+        [] -> undefined
+    end.
 
 %% @doc Returns where the state of a local child would go.
 -spec destination(set(), Index :: non_neg_integer()) -> barrel_p2p_slot_life:destination().

@@ -49,6 +49,7 @@
 %% It cannot return from `terminate', and its callers wait, so there must be a limit.
 -define(HAND_OVER_MS, 60000).
 -define(POLL_MS, 5).
+-define(BACKLOG_MS, 100).
 
 %%%===================================================================
 %%% Starting
@@ -98,7 +99,8 @@ call_start(Set, Index, #{start := {Module, Function, Given}}) ->
     end.
 
 await_work(#child{kind = other} = Child) -> start_timer(?WORKS_MS, works, Child);
-await_work(Child) -> send_probe(Child).
+await_work(#child{kind = server} = Child) -> start_timer(?POLL_MS, {backlog, 0}, send_probe(Child));
+await_work(#child{kind = supervisor} = Child) -> send_probe(Child).
 
 send_probe(#child{kind = other} = Child) ->
     Child;
@@ -270,8 +272,17 @@ handle_info({Tag, _Reply}, #child{phase = starting, probe = Tag} = Child) when i
     mark_working(Child);
 handle_info({Tag, _Reply}, #child{probe = Tag} = Child) ->
     Child#child{probe = undefined};
-handle_info({timeout, Timer, works}, #child{timer = Timer} = Child) ->
+handle_info({timeout, Timer, works}, #child{phase = starting, timer = Timer} = Child) ->
     mark_working(Child);
+handle_info({barrel_p2p_context, works}, #child{phase = starting} = Child) ->
+    mark_working(Child);
+%% The probe waits behind what has arrived during `init'. A child that has read two of those messages has handled one.
+handle_info({timeout, Timer, {backlog, Most}}, #child{phase = starting, timer = Timer, pid = Pid} = Child) ->
+    case barrel_p2p_probe:count_ahead(Pid, Child#child.probe) of
+        0 -> Child;
+        Ahead when Ahead =< Most - 2 -> mark_working(Child);
+        Ahead -> start_timer(?BACKLOG_MS, {backlog, max(Ahead, Most)}, Child)
+    end;
 handle_info({timeout, Timer, overdue}, #child{timer = Timer} = Child) ->
     case is_stateful(Child) =:= false orelse barrel_p2p_kept_state:is_handed_over(slot(Child)) of
         true -> start_timer(0, kill, Child);
@@ -314,7 +325,8 @@ stop_starting(#child{kind = Kind, probe = Tag} = Child) ->
     Reason = await_exit(shutdown_ms(Child), Child),
     HasWorked =
         receive
-            {Tag, _Reply} -> true
+            {Tag, _Reply} -> true;
+            {barrel_p2p_context, works} -> true
         after 0 -> Kind =:= other andalso Reason =:= shutdown
         end,
     case HasWorked andalso has_taken(Child) andalso barrel_p2p_kept_state:is_handed_over(slot(Child)) of

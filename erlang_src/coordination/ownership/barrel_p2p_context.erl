@@ -10,7 +10,7 @@
 %% API
 -export([new_flags/0, publish/1, remove/1, find/0, find/1]).
 -export([set/2, clear/2, is_set/2]).
--export([mark_used/1, is_used/1, set_access/2, access/1]).
+-export([record_work/0, mark_used/1, is_used/1, set_access/2, access/1]).
 
 -export_type([context/0, flags/0, access/0]).
 
@@ -94,6 +94,23 @@ is_set(Flag, Flags) -> atomics:get(Flags, index(Flag)) =:= 1.
 index(taken) -> 3;
 index(answered) -> 4;
 index(closing) -> 5.
+
+%% @doc Records that the caller has finished a job. If it belongs to a child, that child is used, and works.
+-spec record_work() -> ok.
+record_work() ->
+    case find() of
+        {ok, #{flags := Flags} = Context} ->
+            _ = mark_used(Flags),
+            notify_if_starting(Context);
+        error ->
+            ok
+    end.
+
+notify_if_starting(#{given := _, runner := Runner}) ->
+    Runner ! {?MODULE, works},
+    ok;
+notify_if_starting(#{}) ->
+    ok.
 
 %% @doc Records a call or a map write. After `suspended' the caller must not make it.
 -spec mark_used(flags()) -> ok | suspended.

@@ -141,7 +141,8 @@ list_handovers() ->
     %% any reply shows that the server has seen the status of this node
     Sync = fun(Server) -> gen_server:receive_response(gen_server:send_request(Server, read), infinity) end,
     lists:foreach(Sync, [barrel_p2p_shard_server, barrel_p2p_rings, barrel_p2p_ownership]),
-    All = [classify_slot(Slot, Info) || {Slot, Info} <- list_slots()],
+    IsSending = barrel_p2p_transfer:is_sending(),
+    All = [classify_slot(Slot, Info#{is_sending => IsSending}) || {Slot, Info} <- list_slots()],
     {[Handover || {moving, Handover} <- All], [Handover || {stranded, Handover} <- All]}.
 
 classify_slot({_, Index} = Slot, #{set := Set, failed := Failed} = Info) ->
@@ -171,9 +172,8 @@ find_step(#{has_child := true, obstacle := Obstacle}, Node) ->
     {moving, running_step(Obstacle), Node};
 find_step(_Facts, undefined) ->
     {stranded, no_successor, undefined};
-find_step(#{set := {default, _, _}, state := State, since := Since}, Node) when State =/= giving ->
-    IsOverdue = barrel_p2p_time:now_ms() - Since >= ?DEFAULT_RING_MS,
-    case IsOverdue andalso not barrel_p2p_transfer:is_sending() of
+find_step(#{set := {default, _, _}, is_sending := false, since := Since}, Node) ->
+    case barrel_p2p_time:now_ms() - Since >= ?DEFAULT_RING_MS of
         true -> {stranded, no_successor, undefined};
         false -> {moving, parked, Node}
     end;

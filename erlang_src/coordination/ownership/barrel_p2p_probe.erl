@@ -8,7 +8,7 @@
 -module(barrel_p2p_probe).
 
 %% API
--export([classify/1, send/3]).
+-export([classify/1, send/3, count_ahead/2]).
 
 -export_type([kind/0]).
 
@@ -62,6 +62,17 @@ send(supervisor, Pid, State) ->
     {Runner, Tag} = {self(), make_ref()},
     _ = spawn(fun() -> probe_tree(Pid, State, Runner, Tag) end),
     Tag.
+
+%% @doc Returns the number of messages that a server has to read before a probe.
+-spec count_ahead(pid(), Tag :: reference()) -> non_neg_integer().
+count_ahead(Pid, Tag) ->
+    case process_info(Pid, messages) of
+        {messages, Messages} -> length(lists:takewhile(fun(Message) -> not is_probe(Message, Tag) end, Messages));
+        undefined -> 0
+    end.
+
+is_probe({system, {_, Tag}, _}, Tag) -> true;
+is_probe(_Message, _Tag) -> false.
 
 probe_tree(Supervisor, State, Runner, Tag) ->
     try await_workers(Supervisor, State) of

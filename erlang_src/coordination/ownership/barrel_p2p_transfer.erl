@@ -24,8 +24,8 @@
 -type request() :: {wanted(), Bytes :: term()}.
 -type batch() :: {whole | pieces, [wanted()]}.
 
-%% Enough for the largest map on a line of 40 Mbit/s.
--define(MAPS_MS, 60000).
+%% Enough for the largest map on a line of 4 Mbit/s.
+-define(MAPS_MS, 600000).
 -define(MIN_PIECE, (16 bsl 10)).
 -define(MAX_PIECE, (2 bsl 20)).
 %% A piece should occupy the channel for about this long beyond two round trips.
@@ -115,13 +115,13 @@ await_maps(Node, Mark) ->
 %%% On the predecessor
 %%%===================================================================
 
-%% @doc Whether this node has sent a state or a piece in the last ten seconds.
+%% @doc Whether a successor is fetching a state or map writes from this node, or just has.
 -spec is_sending() -> boolean().
 is_sending() ->
-    case barrel_p2p_slots:get({node, last_transfer}) of
-        undefined -> false;
-        At -> barrel_p2p_time:now_ms() - At < ?STALLED_MS
-    end.
+    At = barrel_p2p_slots:get({node, last_transfer}),
+    IsGiving = fun({_Slot, Life}) -> barrel_p2p_slot_life:state(Life) =:= giving end,
+    is_integer(At) andalso barrel_p2p_time:now_ms() - At < ?STALLED_MS orelse
+        lists:any(IsGiving, barrel_p2p_slots:list(life)).
 
 %% @private Returns tenures with their states.
 -spec give([wanted()], Taker :: pid()) -> {[parcel()], Mark :: term()}.

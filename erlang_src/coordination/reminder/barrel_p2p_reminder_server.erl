@@ -106,6 +106,7 @@ unsubscribe(Pid) ->
 %% @doc Ends a run. The map is written after the return.
 -spec ack(Key :: term(), fence()) -> ok | {error, not_started}.
 ack(Key, Fence) ->
+    ok = barrel_p2p_context:record_work(),
     call({ack, Key, Fence}).
 
 %% @doc Returns the counts of the last step.
