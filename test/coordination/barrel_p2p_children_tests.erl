@@ -231,8 +231,7 @@ a_node_that_has_given_a_tenure_away_waits_for_the_entry_of_the_taker() ->
     Taker = spawn(timer, sleep, [infinity]),
     {[_Parcel], _Mark} = barrel_p2p_transfer:give([{slot(), Fence}], Taker),
     _ = start_ring(fun ignore/2, #{}),
-    %% the server knows the runners in the order of their partitions
-    1 = call(3, add),
+    await(fun() -> barrel_p2p_slot_life:runner(barrel_p2p_slots:get({life, slot()})) =/= undefined end),
     %% the server gets the acknowledgement, and then the entry
     Server = whereis(barrel_p2p_ownership),
     ok = sys:suspend(Server),

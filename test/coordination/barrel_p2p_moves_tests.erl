@@ -149,6 +149,7 @@ a_crash_after_an_acknowledged_job_keeps_the_new_state() ->
     Job = fun(7) -> ok = barrel_p2p:ack_reminder(key, 1), crash; (crash) -> survived end,
     Crash = fun(crash) -> exit({shutdown, crash}); (State) -> State end,
     _ = start_scripted(#{init => fun(State) -> self() ! Job, self() ! Crash, take(State) end}, #{}),
+    await(fun() -> map_get(failed_children, barrel_p2p_coordination:counts()) =:= 1 end),
     ?assertEqual(survived, call(count)).
 
 the_second_process_that_hands_over_is_refused() ->

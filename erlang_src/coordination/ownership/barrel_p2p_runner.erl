@@ -12,6 +12,8 @@
 
 %% API
 -export([start_link/1, set_wish/2, set_fence/2, refresh/1, await_gate/2, backoff/2]).
+%% Internal
+-export([run/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -88,7 +90,14 @@
 %% `{shutdown, {failing, Failures, Streak}}'.
 -spec start_link(args()) -> {ok, pid()}.
 start_link(Args) ->
-    {ok, _} = gen_server:start_link(?MODULE, {self(), Args}, []).
+    %% a wait for `init' would search the caller's mailbox, which has the events of all earlier runners
+    {ok, proc_lib:spawn_link(?MODULE, run, [self(), Args])}.
+
+%% @private
+-spec run(Parent :: pid(), args()) -> no_return().
+run(Parent, Args) ->
+    {ok, State} = init({Parent, Args}),
+    gen_server:enter_loop(?MODULE, [], State).
 
 %% @doc Asks for a voluntary move, or calls it off. Asynchronous.
 -spec set_wish(pid(), barrel_p2p_slot_life:wish()) -> ok.
