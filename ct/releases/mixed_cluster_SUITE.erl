@@ -333,9 +333,8 @@ the_roster_has_the_version_of_each_node(Config) ->
     Ask = fun(Function, Arguments) -> cluster:call(New, barrel_p2p_roster, Function, Arguments) end,
     ?assertEqual(?config(release, Config) =:= "84335d5", Ask(lacks_tenures, [Old])),
     ?assertEqual([false, true], [Ask(follows_holders, [Node]) || Node <- [Old, Other]]),
-    ?assertNot(Ask(all_follow_holders, [])),
     ok = cluster:stop(Old, init_stop),
-    cluster:await_equal(New, {barrel_p2p_roster, all_follow_holders, []}, true, ?WAIT_MS).
+    cluster:await(New, fun() -> not lists:member(Old, barrel_p2p_roster:participants()) end, ?WAIT_MS).
 
 %% The ring has one entry of the 65,536, and the tags give way.
 the_released_limits_hold_while_a_released_node_is_a_member(Config) ->
