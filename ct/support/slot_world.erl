@@ -67,7 +67,8 @@ act({large, IsLarge}, World) ->
     World#world{is_large = IsLarge};
 %% The others declare a paused node unreachable, and it notices nothing until it continues.
 act({pause, Name, Ms}, #world{now = Now} = World) ->
-    Paused = set(Name, #node.paused_until, Now + Ms, World),
+    #node{paused_until = Until} = get(Name, World),
+    Paused = set(Name, #node.paused_until, max(Until, Now + Ms), World),
     post(Name, Name, 0, resumed, send_all(Name, {entry, undefined}, Paused));
 act({cut, Name}, #world{cut_off = CutOff} = World) ->
     reconnect(World#world{cut_off = lists:usort([Name | CutOff])});
