@@ -18,6 +18,7 @@ crash_test_() ->
         fun bad_jobs_of_a_backlog_are_set_aside_and_the_others_run/0,
         fun a_worker_that_subscribes_before_the_crash_is_reported_also_pauses/0,
         fun jobs_that_end_their_worker_without_a_crash_are_set_aside_too/0,
+        fun a_worker_that_unsubscribes_in_its_crash_pauses_the_queue/0,
         fun attempts_add_up_and_end_with_the_run_of_a_recurring_reminder/0,
         fun a_run_that_is_set_aside_can_be_retried_replaced_or_cancelled/0,
         fun attempts_that_are_malformed_or_orphaned_have_no_effect/0,
@@ -65,6 +66,21 @@ jobs_that_end_their_worker_without_a_crash_are_set_aside_too() ->
     Exit = fun(_Key, Reason) -> exit(Reason) end,
     _ = [test_job_worker:start_supervisor(#{queue => Reason, max_attempts => 1}, Exit) || Reason <- Reasons],
     _ = [await(fun() -> barrel_p2p_reminder:list_set_aside(Reason, 1) =/= [] end) || Reason <- Reasons].
+
+a_worker_that_unsubscribes_in_its_crash_pauses_the_queue() ->
+    Test = self(),
+    _ = [ok = barrel_p2p:remind(Key, 0, bad, ?Q) || Key <- [1, 2]],
+    test_job_worker:start_supervisor(?Q#{window => 1}, fun
+        (Key, good) ->
+            Test ! {done, Key};
+        (Key, bad) ->
+            {ok, #{fence := Fence}} = barrel_p2p_reminder:get(q, Key),
+            ok = barrel_p2p:unsubscribe_reminders(),
+            ok = barrel_p2p:ack_reminder(Key, Fence),
+            ok = barrel_p2p:remind({good, Key}, 1, good, ?Q),
+            exit(bad)
+    end),
+    ?assertEqual([{good, 1}, {good, 2}], lists:sort([await_done(), await_done()])).
 
 attempts_add_up_and_end_with_the_run_of_a_recurring_reminder() ->
     start_worker(?Q),

@@ -55,7 +55,7 @@ an_exit_is_a_crash_if_a_run_may_have_caused_it() ->
     Reasons = [badarg, killed, {shutdown, why}, normal, shutdown],
     Crashes = fun(Queues) -> [Reason || Reason <- Reasons, ?QUEUES:is_crash(self(), Reason, 0, Queues)] end,
     ?assertEqual([], Crashes(with_runs([]))),
-    ?assertEqual([badarg], Crashes(end_run(a, acknowledged, with_runs([a])))),
+    ?assertEqual([badarg, {shutdown, why}], Crashes(end_run(a, acknowledged, with_runs([a])))),
     ?assertEqual([badarg, killed, {shutdown, why}], Crashes(with_runs([a]))),
     {[], Returned} = ?QUEUES:handle_stop(self(), 0, with_runs([a])),
     ?assertEqual(Reasons, Crashes(deliver({q, a, 1}, shared, Returned))).

@@ -7,7 +7,7 @@
 
 %% API
 -export([new/0, subscribe/5, unsubscribe/2, handle_exit/4, ack/3, find/4, refresh/2, handle_info/3]).
--export([activate/3, deactivate/3, abandon/3, reset_ownership/1, is_active/2, step/3]).
+-export([activate/3, deactivate/3, abandon/3, reset_ownership/1, is_active/2, pause/3, step/3]).
 -export([busy_partitions/1, wanted_queues/2, has_runs/2, has_spare/2, counts/1]).
 
 -export_type([firing/0]).
@@ -82,9 +82,16 @@ handle_exit(Pid, Reason, Now, #firing{mailboxes = Mailboxes, queues = Queues} = 
         mailboxes = barrel_p2p_reminder_mailboxes:handle_exit(Pid, Reason, Now, Mailboxes)
     }).
 
+%% @doc Pauses a queue, or with `[]' the deliveries to subscribers.
+-spec pause(barrel_p2p_reminder_store:queue(), Now :: integer(), firing()) -> firing().
+pause([], Now, Firing) ->
+    Firing#firing{pause = barrel_p2p_reminder_pause:start(Now)};
+pause(Name, Now, #firing{queues = Queues} = Firing) ->
+    Firing#firing{queues = barrel_p2p_reminder_queues:pause(Name, Now, Queues)}.
+
 pause_subscribers(Pid, Now, #firing{subscribers = Subscribers} = Firing) ->
     case ordsets:is_element(Pid, Subscribers) of
-        true -> Firing#firing{pause = barrel_p2p_reminder_pause:start(Now)};
+        true -> pause([], Now, Firing);
         false -> Firing
     end.
 

@@ -8,7 +8,7 @@
 -module(barrel_p2p_reminder_queues).
 
 %% API
--export([new/0, subscribe/5, unsubscribe/2, is_crash/4, handle_crash/4, handle_stop/3]).
+-export([new/0, subscribe/5, unsubscribe/2, is_crash/4, handle_crash/4, handle_stop/3, pause/3]).
 -export([next/4, deliver/5, end_run/3, expire/4, prune/3]).
 -export([names/1, wanted/2, pauses/2, has_runs/2, has_spare/2, ids/1, counts/1]).
 
@@ -63,6 +63,7 @@ is_crash(Pid, Reason, Now, #queues{runs = Runs} = Queues) ->
     case {barrel_p2p_reminder_pause:classify_exit(Reason), Oldest} of
         {crashed, _} -> barrel_p2p_reminder_runs:is_known(Pid, Runs);
         {_, {_, isolated}} -> true;
+        {aborted, none} when Reason =/= killed -> barrel_p2p_reminder_runs:is_known(Pid, Runs);
         {_, none} -> false;
         {aborted, _} -> true;
         {_ReturnedOrStopped, {{Name, _, _} = Id, shared}} ->
@@ -86,6 +87,11 @@ handle_crash(Pid, Reason, Now, Queues) ->
         _ ->
             {none, Paused}
     end.
+
+%% @doc Pauses a queue.
+-spec pause(queue(), Now :: integer(), queues()) -> queues().
+pause(Name, Now, Queues) ->
+    store(Name, barrel_p2p_reminder_workers:handle_crash([], Now, find(Name, Queues)), Queues).
 
 %% @doc Removes a worker that has not crashed. Returns the runs that go back to the index.
 -spec handle_stop(pid(), Now :: integer(), queues()) -> {[id()], queues()}.

@@ -38,6 +38,8 @@
     %% `failed' is retried by a timer
     map = closed :: closed | failed | {open, pid()},
     subscribers :: barrel_p2p_subscribers:subscribers(#{queue() => barrel_p2p_reminder_workers:options() | []}),
+    %% the processes that have just unsubscribed, perhaps in the `terminate' of a crash, by their monitors
+    former = #{} :: #{reference() => {pid(), [queue()]}},
     firing :: barrel_p2p_reminder_firing:firing(),
     %% the partitions of the default ring during ?SETTLE_MS
     settling = #{} :: #{partition() => Timer :: reference()},
@@ -173,7 +175,8 @@ handle_call({subscribe, Pid, Queue, Options}, From, Before) ->
     Subscribed = publish(set_firing(Changed, Added)),
     gen_server:reply(From, ok),
     {noreply, open_map(announce(Subscribed))};
-handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers, firing = Firing} = State) ->
+handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers, firing = Firing} = Before) ->
+    State = watch_former(Pid, Before),
     Rest =
         case barrel_p2p_reminder_firing:has_runs(Pid, Firing) of
             %% it stays monitored
@@ -231,6 +234,17 @@ handle_info({subscriber_down, _Monitor, process, Pid, Reason}, Before) ->
     #state{subscribers = Subscribers, firing = Firing} = State = notice_pause(Before),
     Removed = State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)},
     {noreply, set_firing(barrel_p2p_reminder_firing:handle_exit(Pid, Reason, active_ms(State), Firing), Removed)};
+handle_info({former_down, Monitor, process, _Pid, Reason}, #state{former = Former} = Before) ->
+    {{_, Queues}, Rest} = maps:take(Monitor, Former),
+    #state{firing = Firing} = State = notice_pause(Before#state{former = Rest}),
+    Pause = fun(Queue, Acc) -> barrel_p2p_reminder_firing:pause(Queue, active_ms(State), Acc) end,
+    case barrel_p2p_reminder_pause:classify_exit(Reason) of
+        crashed -> {noreply, set_firing(lists:foldl(Pause, Firing, Queues), State)};
+        _ -> {noreply, State}
+    end;
+handle_info({forget_former, Monitor}, #state{former = Former} = State) ->
+    true = erlang:demonitor(Monitor, [flush]),
+    {noreply, State#state{former = maps:remove(Monitor, Former)}};
 handle_info({map_down, _Monitor, process, Map, _Reason}, #state{map = {open, Map}} = State) ->
     {noreply, open_map(State#state{map = closed})};
 handle_info(use_map, State) ->
@@ -314,19 +328,23 @@ wake(#state{wake = Wake} = State) ->
     self() ! step,
     State#state{wake = sent}.
 
+watch_former(Pid, #state{subscribers = Subscribers, former = Former} = State) ->
+    Queues = maps:keys(barrel_p2p_subscribers:get(Pid, Subscribers, #{})),
+    Monitor = erlang:monitor(process, Pid, [{tag, former_down}]),
+    _ = erlang:send_after(barrel_p2p_reminder_pause:duration_ms(), self(), {forget_former, Monitor}),
+    State#state{former = Former#{Monitor => {Pid, Queues}}}.
+
 %% A supervisor can restart a worker before the monitor has reported the crash that must pause the queue.
-await_exits(Queue, #state{subscribers = Subscribers} = State) ->
-    Exiting = [
-        Pid
-     || {Pid, #{Queue := _}} <- barrel_p2p_subscribers:to_list(Subscribers),
-        node(Pid) =:= node(),
-        not is_process_alive(Pid)
-    ],
+await_exits(Queue, #state{subscribers = Subscribers, former = Former} = State) ->
+    Watched =
+        [{subscriber_down, Pid} || {Pid, #{Queue := _}} <- barrel_p2p_subscribers:to_list(Subscribers)] ++
+            [{former_down, Pid} || {Pid, _} <- maps:values(Former)],
+    Exiting = [Exit || {_, Pid} = Exit <- Watched, node(Pid) =:= node(), not is_process_alive(Pid)],
     lists:foldl(fun await_exit/2, State, Exiting).
 
-await_exit(Pid, State) ->
+await_exit({Tag, Pid}, State) ->
     receive
-        {subscriber_down, _Monitor, process, Pid, _Reason} = Down ->
+        {Tag, _Monitor, process, Pid, _Reason} = Down ->
             {noreply, Next} = handle_info(Down, State),
             Next
     end.
