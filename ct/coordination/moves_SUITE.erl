@@ -117,7 +117,11 @@ a_child_that_never_hands_over_holds_up_no_drain(Config) ->
     [A | _] = ?config(nodes, Config),
     join_ring(Config, A, hook(fun(terminate, _) -> exit(shutdown); (init, _) -> ok end)),
     assert_counts(Config, A, 0),
-    ?assertEqual(#{}, drain(Config, A, #{})).
+    ?assertEqual(#{}, drain(Config, A, #{})),
+    assert_counts(Config, A, 0),
+    %% the next drain must check again
+    ok = run(Config, A, fun barrel_p2p:undrain/0),
+    await_equal(Config, A, fun open_steps/0, [{Partition, no_successor} || Partition <- partitions()]).
 
 no_state_returns_to_a_drained_node(Config) ->
     [A, B, _] = ?config(nodes, Config),

@@ -80,6 +80,7 @@ cancel() ->
             ok = barrel_p2p_registry:announce(),
             ok = barrel_p2p_entries:announce(),
             ok = barrel_p2p_drain_flag:clear(),
+            ok = barrel_p2p_pending:end_drain(),
             ok = barrel_p2p_coordination:refresh(),
             barrel_p2p_streams:publish_tags();
         false ->

@@ -23,7 +23,9 @@ moves_test_() ->
         fun a_state_can_be_taken_in_handle_continue/0,
         fun a_crash_in_handle_continue_is_a_failed_start_that_keeps_the_state/0,
         fun a_start_that_times_out_is_reported_and_keeps_the_state/0,
-        fun a_child_works_before_it_has_read_the_whole_backlog_of_its_init/0,
+        fun a_server_without_a_state_may_stay_in_handle_continue/0,
+        fun a_worker_takes_over_after_another_one_has_read_the_fence/0,
+        fun a_first_child_reports_a_terminate_that_crashes/0,
         fun a_crash_after_an_acknowledged_job_keeps_the_new_state/0,
         fun the_second_process_that_hands_over_is_refused/0,
         fun each_way_to_lose_a_state_is_reported/0,
@@ -55,7 +57,7 @@ the_busy_worker_of_a_supervisor_is_not_killed() ->
     {Test, Block} = {self(), blocker()},
     _ = start(supervised(#{init => fun(State) -> Test ! {taken, take(State)} end}), #{type => supervisor}),
     0 = next(taken),
-    [{worker, Worker, _, _}] = call(which_children),
+    [{1, Worker, _, _}] = call(which_children),
     spawn_link(fun() -> sys:replace_state(Worker, fun({Script, _}) -> {Script, Block()} end, infinity) end),
     Worker = next(blocked),
     ok = barrel_p2p:resign(name),
@@ -100,6 +102,7 @@ a_state_can_be_taken_in_handle_continue() ->
 a_crash_in_handle_continue_is_a_failed_start_that_keeps_the_state() ->
     keep_state(7),
     Crash = fun(State) -> exit({shutdown, State}) end,
+    Chained = #{continue => fun(State) -> self() ! Crash, State end},
     Scripts = [
         #{continue => Crash},
         #{continue => fun(State) -> Crash(take(State)) end},
@@ -113,7 +116,7 @@ a_crash_in_handle_continue_is_a_failed_start_that_keeps_the_state() ->
             ?assertMatch([#{step := start}], barrel_p2p_failures:list()),
             ok = gen_server:stop(Broken)
         end
-     || Script <- Scripts, Start <- [scripted(Script), supervised(Script)]
+     || Start <- lists:map(fun scripted/1, [Chained | Scripts]) ++ lists:map(fun supervised/1, Scripts)
     ],
     _ = start_counter(#{}),
     ?assertEqual(7, call(count)).
@@ -132,17 +135,35 @@ a_start_that_times_out_is_reported_and_keeps_the_state() ->
     _ = start_counter(#{}),
     ?assertEqual(7, call(count)).
 
-%% Each message takes 50 ms until the gate is open, so the backlog would outlast the wait.
-a_child_works_before_it_has_read_the_whole_backlog_of_its_init() ->
-    IsOpen = fun() ->
-        case barrel_p2p_admission:find({singleton, name}, 0) of
-            {ok, Gate} -> barrel_p2p_admission:is_open(Gate);
-            error -> false
+a_server_without_a_state_may_stay_in_handle_continue() ->
+    Block = blocker(),
+    _ = start_scripted(#{continue => fun(_) -> Block() end}, #{shutdown => 0}),
+    First = next(blocked),
+    Life = fun() -> barrel_p2p_slots:get({life, barrel_p2p_slots:slot({singleton, name}, 0)}) end,
+    await(fun() -> barrel_p2p_slot_life:state(Life()) =:= running end),
+    ok = barrel_p2p:resign(name),
+    ?assertNotEqual(First, next(blocked)).
+
+a_worker_takes_over_after_another_one_has_read_the_fence() ->
+    keep_state(7),
+    Test = self(),
+    Slow = fun(State) -> timer:sleep(100), Test ! {taken, take(State)} end,
+    Starts = [scripted(#{init => fun take/1, terminate => fun(_) -> ok end}), scripted(#{continue => Slow})],
+    _ = start({supervisor, start_link, [?MODULE, {supervise, Starts}]}, #{}),
+    ?assertEqual(7, next(taken)).
+
+a_first_child_reports_a_terminate_that_crashes() ->
+    Script = #{init => fun take/1, terminate => fun(_) -> exit(broken) end},
+    WithCheckpoint = scripted(Script#{continue => fun barrel_p2p:hand_over/1}),
+    _ = [
+        begin
+            Singleton = start(Start, #{}),
+            _ = call(Request),
+            ok = gen_server:stop(Singleton)
         end
-    end,
-    Work = fun(Count) -> _ = barrel_p2p_test_node:await(IsOpen, 50), Count + 1 end,
-    _ = start_scripted(#{init => fun(State) -> _ = [self() ! Work || _ <- lists:seq(1, 1000)], State end}, #{}),
-    ?assertEqual(1000, call(count)).
+     || {Start, Request} <- [{supervised(Script), which_children}, {WithCheckpoint, count}]
+    ],
+    ?assertMatch(#{lost_states := 2}, barrel_p2p_coordination:counts()).
 
 a_crash_after_an_acknowledged_job_keeps_the_new_state() ->
     keep_state(7),
@@ -239,8 +260,8 @@ drain_rows() ->
 %%% A child whose callbacks are functions of its state
 %%%===================================================================
 
-init({supervise, Start}) ->
-    {ok, {#{}, [#{id => worker, start => Start, shutdown => 2000}]}};
+init({supervise, Starts}) ->
+    {ok, {#{}, [#{id => Id, start => Start, shutdown => 2000} || {Id, Start} <- lists:enumerate(Starts)]}};
 init(Script) ->
     process_flag(trap_exit, true),
     {ok, run_step(init, {Script, 0}), {continue, start}}.
@@ -284,7 +305,7 @@ scripted(Script) ->
     {gen_server, start_link, [?MODULE, Script, []]}.
 
 supervised(Script) ->
-    {supervisor, start_link, [?MODULE, {supervise, scripted(Script)}]}.
+    {supervisor, start_link, [?MODULE, {supervise, [scripted(Script)]}]}.
 
 keep_state(State) ->
     Singleton = start_counter(#{}),

@@ -37,6 +37,10 @@
     has_served = false :: boolean(),
     %% the tag of the unanswered probe
     probe :: reference() | undefined,
+    probes_twice = false :: boolean(),
+    %% the workers of a supervisor that have taken over, and how they have ended in its stop
+    takers = [] :: [pid()],
+    taker_exits = [] :: [Reason :: term()],
     move :: #move{} | undefined,
     timer :: reference() | undefined
 }).
@@ -49,7 +53,6 @@
 %% It cannot return from `terminate', and its callers wait, so there must be a limit.
 -define(HAND_OVER_MS, 60000).
 -define(POLL_MS, 5).
--define(BACKLOG_MS, 100).
 
 %%%===================================================================
 %%% Starting
@@ -98,21 +101,35 @@ call_start(Set, Index, #{start := {Module, Function, Given}}) ->
         _:Reason -> {error, {'EXIT', Reason}}
     end.
 
-await_work(#child{kind = other} = Child) -> start_timer(?WORKS_MS, works, Child);
-await_work(#child{kind = server} = Child) -> start_timer(?POLL_MS, {backlog, 0}, send_probe(Child));
-await_work(#child{kind = supervisor} = Child) -> send_probe(Child).
+await_work(#child{kind = other} = Child) ->
+    start_timer(?WORKS_MS, works, Child);
+await_work(#child{kind = server, given = undefined, spec = #{start_timeout := infinity}} = Child) ->
+    start_timer(?WORKS_MS, silent, send_probe(Child));
+%% `handle_continue' may send the message in which the child loads its state, which then follows the first probe.
+await_work(#child{kind = server, given = {_, _}} = Child) ->
+    send_probe(Child#child{probes_twice = true});
+await_work(Child) ->
+    send_probe(Child).
 
 send_probe(#child{kind = other} = Child) ->
     Child;
-send_probe(#child{kind = Kind, pid = Pid, given = Given} = Child) ->
-    case is_tuple(Given) andalso not has_taken(Child) of
-        true -> Child#child{probe = barrel_p2p_probe:send(Kind, Pid, untaken)};
-        false -> Child#child{probe = barrel_p2p_probe:send(Kind, Pid, taken)}
-    end.
+send_probe(#child{kind = Kind, pid = Pid, phase = starting, given = {_, _}} = Child) ->
+    Child#child{probe = barrel_p2p_probe:send(Kind, Pid, given)};
+send_probe(#child{kind = Kind, pid = Pid} = Child) ->
+    Child#child{probe = barrel_p2p_probe:send(Kind, Pid, none)}.
+
+handle_answer(_Answer, #child{probes_twice = true} = Child) ->
+    send_probe(Child#child{probes_twice = false});
+handle_answer(Answer, #child{phase = starting} = Child) ->
+    handle_answer(Answer, mark_working(Child));
+handle_answer(Takers, #child{kind = supervisor} = Child) ->
+    Child#child{probe = undefined, takers = Takers};
+handle_answer(_Answer, Child) ->
+    Child#child{probe = undefined, kind = server}.
 
 mark_working(#child{context = Context} = Child) ->
     ok = barrel_p2p_context:publish(Context),
-    check_trap_exit(Child#child{phase = working, probe = undefined}).
+    check_trap_exit(Child#child{phase = working}).
 
 %% @doc Drops the state that a child was given, if it works and has read it.
 -spec drop_taken_state(child()) -> child().
@@ -259,7 +276,9 @@ stop_unless_passed(Counted, #child{gates = [Gate | _]} = Child) ->
 
 send_exit(#child{pid = Pid, spec = #{shutdown := Shutdown}} = Child) ->
     ok = barrel_p2p_kept_state:reset_writer(slot(Child)),
-    Checked = check_trap_exit(Child),
+    Takers = lists:filter(fun erlang:is_process_alive/1, Child#child.takers),
+    lists:foreach(fun(Taker) -> erlang:monitor(process, Taker, [{tag, taker_down}]) end, Takers),
+    Checked = check_trap_exit(Child#child{takers = Takers, taker_exits = []}),
     case Shutdown of
         brutal_kill -> exit(Pid, kill);
         _ -> exit(Pid, shutdown)
@@ -268,21 +287,20 @@ send_exit(#child{pid = Pid, spec = #{shutdown := Shutdown}} = Child) ->
 
 %% @doc Handles a probe, a timer or the process of `prepare_move', and ignores other messages.
 -spec handle_info(term(), child()) -> child().
-handle_info({Tag, _Reply}, #child{phase = starting, probe = Tag} = Child) when is_reference(Tag) ->
-    mark_working(Child);
-handle_info({Tag, _Reply}, #child{probe = Tag} = Child) ->
-    Child#child{probe = undefined};
+handle_info({Tag, Answer}, #child{probe = Tag} = Child) when is_reference(Tag) ->
+    handle_answer(Answer, Child);
+%% A server without a state may stay in `handle_continue' for good, as one that polls does.
+handle_info({timeout, Timer, silent}, #child{phase = starting, timer = Timer} = Child) ->
+    case is_stateful(check_trap_exit(Child)) of
+        false -> mark_working(Child#child{kind = other});
+        _ -> Child
+    end;
+handle_info({taker_down, _Monitor, process, Pid, Reason}, #child{takers = Takers, taker_exits = Exits} = Child) ->
+    Child#child{takers = lists:delete(Pid, Takers), taker_exits = [Reason | Exits]};
 handle_info({timeout, Timer, works}, #child{phase = starting, timer = Timer} = Child) ->
     mark_working(Child);
 handle_info({barrel_p2p_context, works}, #child{phase = starting} = Child) ->
     mark_working(Child);
-%% The probe waits behind what has arrived during `init'. A child that has read two of those messages has handled one.
-handle_info({timeout, Timer, {backlog, Most}}, #child{phase = starting, timer = Timer, pid = Pid} = Child) ->
-    case barrel_p2p_probe:count_ahead(Pid, Child#child.probe) of
-        0 -> Child;
-        Ahead when Ahead =< Most - 2 -> mark_working(Child);
-        Ahead -> start_timer(?BACKLOG_MS, {backlog, max(Ahead, Most)}, Child)
-    end;
 handle_info({timeout, Timer, overdue}, #child{timer = Timer} = Child) ->
     case is_stateful(Child) =:= false orelse barrel_p2p_kept_state:is_handed_over(slot(Child)) of
         true -> start_timer(0, kill, Child);
@@ -364,7 +382,21 @@ kill(#child{gates = [Gate | _]} = Child) ->
 -spec handle_exit(Reason :: term(), child()) -> ok.
 handle_exit(Reason, #child{gates = [Gate | _]} = Child) ->
     ok = barrel_p2p_admission:shut(Gate),
-    settle_state(Reason, end_move(Child)).
+    settle_state(find_reason(Reason, Child), end_move(Child)).
+
+%% A supervisor exits in good order also after it has killed a worker.
+find_reason(shutdown, #child{phase = stopping, takers = [Pid | _]} = Child) ->
+    receive
+        {taker_down, _, process, Pid, _} = Down -> find_reason(shutdown, handle_info(Down, Child))
+    after ?WORKS_MS -> shutdown
+    end;
+find_reason(shutdown, #child{phase = stopping, taker_exits = Exits}) ->
+    case lists:dropwhile(fun barrel_p2p_child_options:is_normal_exit/1, Exits) of
+        [Abnormal | _] -> Abnormal;
+        [] -> shutdown
+    end;
+find_reason(Reason, _Child) ->
+    Reason.
 
 settle_state(_Reason, #child{phase = starting}) ->
     barrel_p2p_kept_state:restore(self());
@@ -384,12 +416,13 @@ settle_state(Reason, #child{phase = Phase} = Child) ->
     case classify_exit(Reason, Child) of
         killed when IsSafe -> warn("a child did not stop in time and was killed", <<"raise shutdown">>, Child);
         killed -> record_loss(killed, Child);
-        _ when IsKept; IsSafe -> ok;
+        _ when IsSafe -> ok;
         crashed when Phase =:= stopping -> record_loss(crashed, Child);
+        _ when IsKept -> ok;
         _ when Child#child.given =:= undefined -> ok;
         crashed -> record_loss(crashed, Child);
-        %% a supervisor exits in good order also after it has killed a worker
-        clean when Child#child.kind =:= supervisor -> record_loss(crashed, Child);
+        %% a supervisor that gives up exits with `shutdown'
+        clean when Child#child.kind =:= supervisor, Phase =:= working -> record_loss(crashed, Child);
         clean when Phase =:= stopping, not Child#child.traps_exits -> record_loss(no_trap_exit, Child);
         clean -> warn("a child got a state, and has handed none over", <<"call hand_over/1 in terminate">>, Child)
     end.

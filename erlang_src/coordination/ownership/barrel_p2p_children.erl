@@ -33,6 +33,7 @@
     child = not_started :: pid() | undefined | not_started,
     %% since when the child has been starting
     start :: integer() | undefined,
+    has_worked = false :: boolean(),
     timer :: reference() | undefined
 }).
 
@@ -131,8 +132,8 @@ handle_info({barrel_p2p_runner, Index, Event}, #children{runners = Runners} = Ch
 handle_info({'EXIT', Pid, Reason}, #children{indexes = Indexes} = Children) when is_map_key(Pid, Indexes) ->
     {Index, OtherIndexes} = maps:take(Pid, Indexes),
     {Runner, OtherRunners} = maps:take(Index, Children#children.runners),
-    #runner{status = Status} = set_timer(infinity, Runner),
-    handle_exit(Status, Reason, Index, Children#children{runners = OtherRunners, indexes = OtherIndexes});
+    Rest = Children#children{runners = OtherRunners, indexes = OtherIndexes},
+    handle_exit(set_timer(infinity, Runner), Reason, Index, Rest);
 handle_info({timeout, Timer, {?MODULE, Pid}}, #children{indexes = Indexes} = Children) when is_map_key(Pid, Indexes) ->
     Index = map_get(Pid, Indexes),
     case map_get(Index, Children#children.runners) of
@@ -162,6 +163,8 @@ start_if_wanted(Index, #children{set = Set, spec = Spec, wanted = Wanted, indexe
 
 handle_event({child, Pid}, Index, Runner, Children) ->
     {none, put_runner(Index, Runner#runner{child = Pid}, Children)};
+handle_event(works, Index, Runner, Children) ->
+    handle_event(start_ended, Index, Runner#runner{has_worked = true}, Children);
 handle_event(Event, _Index, #runner{status = stopping}, Children) when Event =:= starting; Event =:= start_ended ->
     {none, Children};
 handle_event(starting, Index, Runner, #children{spec = #{start_timeout := Timeout}} = Children) ->
@@ -180,18 +183,27 @@ handle_event({failed, exit, _Reason}, _Index, _Runner, #children{exits = Exits} 
 handle_event(Event, _Index, _Runner, Children) ->
     {Event, Children}.
 
-handle_exit(timed_out, _Reason, _Index, #children{spec = #{on_failure := exit}} = Children) ->
+handle_exit(#runner{status = timed_out}, _Reason, _Index, #children{spec = #{on_failure := exit}} = Children) ->
     {{child_failed, start_timeout}, Children};
-handle_exit(timed_out, _Reason, Index, #children{wanted = Wanted} = Children) when is_map_key(Index, Wanted) ->
+handle_exit(#runner{status = timed_out} = Runner, _Reason, Index, #children{wanted = Wanted} = Children) when
+    is_map_key(Index, Wanted)
+->
     #children{set = Set, spec = #{backoff := Backoff}} = Children,
     Failures = barrel_p2p_failures:as_failing(maps:get(failures, map_get(Index, Wanted), 0) + 1),
     Ms = barrel_p2p_runner:backoff(Failures, Backoff),
     Failure = #{step => start, reason => start_timeout, failures => Failures, delay_ms => Ms},
     ok = barrel_p2p_failures:record(Set, Index, Failure),
-    {{exited, Index, {shutdown, {failing, Failures, Failures}}}, stop(Index, Children)};
-handle_exit(running, Reason, Index, Children) when Reason =/= {shutdown, moved} ->
+    %% the slot could go to a predecessor whose drain has returned, and which may be killed at any moment
+    case Runner#runner.has_worked andalso barrel_p2p_roster:draining() =/= [] of
+        true ->
+            #children{runners = #{Index := Next}} = Restarted = start_if_wanted(Index, Children),
+            {none, put_runner(Index, Next#runner{has_worked = true}, Restarted)};
+        false ->
+            {{exited, Index, {shutdown, {failing, Failures, Failures}}}, stop(Index, Children)}
+    end;
+handle_exit(#runner{status = running}, Reason, Index, Children) when Reason =/= {shutdown, moved} ->
     {{exited, Index, Reason}, stop(Index, Children)};
-handle_exit(_Status, _Reason, Index, Children) ->
+handle_exit(_Runner, _Reason, Index, Children) ->
     {{stopped, Index}, start_if_wanted(Index, Children)}.
 
 await_runners(#children{indexes = Indexes}) when map_size(Indexes) =:= 0 ->

@@ -6,7 +6,7 @@
 -module(barrel_p2p_pending).
 
 %% API
--export([begin_drain/1, current_drain/0, drain_work/0, stuck_moves/0]).
+-export([begin_drain/1, end_drain/0, current_drain/0, drain_work/0, stuck_moves/0]).
 -export([stop_work/1, has_last_states/0, report_last_states/0]).
 
 -export_type([handover/0, child/0, step/0, work/0]).
@@ -38,6 +38,11 @@ begin_drain(States) ->
             undefined -> barrel_p2p_time:now_ms()
         end,
     barrel_p2p_slots:put({node, drain}, #{id => make_ref(), since => Since, states => States}).
+
+%% @doc Records a call of `undrain'. A child that had no state in this drain may have one in the next.
+-spec end_drain() -> ok.
+end_drain() ->
+    lists:foreach(fun({_, #{pid := Runner}}) -> barrel_p2p_runner:end_drain(Runner) end, barrel_p2p_slots:list(runner)).
 
 %% @doc Returns a term that differs for each call of `drain', or `undefined' if the node does not drain.
 -spec current_drain() -> reference() | undefined.

@@ -8,7 +8,7 @@
 -module(barrel_p2p_probe).
 
 %% API
--export([classify/1, send/3, count_ahead/2]).
+-export([classify/1, send/3]).
 
 -export_type([kind/0]).
 
@@ -16,8 +16,8 @@
 
 %% The pause before a supervisor is asked again whose worker has exited.
 -define(RESTART_MS, 10).
-%% While a worker does not answer, the one that takes the state is looked for at this interval.
--define(TAKER_MS, 1000).
+%% How long a start waits for the workers that have not taken over.
+-define(OTHERS_MS, 5000).
 
 %% @doc Returns the kind of a process. An `other' one could crash on a system message.
 -spec classify(pid()) -> kind().
@@ -51,9 +51,9 @@ runs_behaviour({current_stacktrace, Stack}) ->
 runs_behaviour(undefined) ->
     false.
 
-%% @doc Returns the tag of the answer `{Tag, _}'. `untaken': no process has read the child's state
-%% yet, so any worker may be about to.
--spec send(supervisor | server, pid(), taken | untaken) -> Tag :: reference().
+%% @doc Returns the tag of the answer `{Tag, _}'. That of a supervisor lists the workers that have taken
+%% over. `given': the child starts with a state, which any worker may be about to read.
+-spec send(supervisor | server, pid(), given | none) -> Tag :: reference().
 send(server, Pid, _State) ->
     Tag = make_ref(),
     Pid ! {system, {self(), Tag}, {debug, {statistics, get}}},
@@ -63,20 +63,9 @@ send(supervisor, Pid, State) ->
     _ = spawn(fun() -> probe_tree(Pid, State, Runner, Tag) end),
     Tag.
 
-%% @doc Returns the number of messages that a server has to read before a probe.
--spec count_ahead(pid(), Tag :: reference()) -> non_neg_integer().
-count_ahead(Pid, Tag) ->
-    case process_info(Pid, messages) of
-        {messages, Messages} -> length(lists:takewhile(fun(Message) -> not is_probe(Message, Tag) end, Messages));
-        undefined -> 0
-    end.
-
-is_probe({system, {_, Tag}, _}, Tag) -> true;
-is_probe(_Message, _Tag) -> false.
-
 probe_tree(Supervisor, State, Runner, Tag) ->
     try await_workers(Supervisor, State) of
-        ok -> Runner ! {Tag, ok}
+        Takers -> Runner ! {Tag, Takers}
     catch
         exit:_ ->
             timer:sleep(?RESTART_MS),
@@ -86,14 +75,24 @@ probe_tree(Supervisor, State, Runner, Tag) ->
             end
     end.
 
-%% A worker without the state is left out, because it may block for good, as one that accepts connections does.
-await_workers(Supervisor, State) ->
-    Workers = list_workers(Supervisor),
-    case {[Pid || {Pid, true} <- Workers], State} of
-        {[], untaken} ->
-            lists:foreach(fun({Pid, _}) -> sys:statistics(Pid, get, ?TAKER_MS) end, Workers);
-        {Takers, _} ->
-            lists:foreach(fun(Pid) -> sys:statistics(Pid, get, infinity) end, Takers)
+%% Other workers may block for good, as one that accepts connections does.
+await_workers(Supervisor, none) ->
+    Takers = [Pid || {Pid, true} <- list_workers(Supervisor)],
+    lists:foreach(fun(Pid) -> sys:statistics(Pid, get, infinity) end, Takers),
+    Takers;
+await_workers(Supervisor, given) ->
+    Deadline = barrel_p2p_time:deadline(?OTHERS_MS),
+    Answers = [await_worker(Pid, Deadline) || {Pid, _} <- list_workers(Supervisor)],
+    case {await_workers(Supervisor, none), lists:member(timeout, Answers)} of
+        {[], true} -> await_workers(Supervisor, given);
+        {Takers, _} -> Takers
+    end.
+
+await_worker(Pid, Deadline) ->
+    try
+        sys:statistics(Pid, get, barrel_p2p_time:time_left(Deadline))
+    catch
+        exit:{timeout, _} -> timeout
     end.
 
 %% A named worker that has just exited may be the one with the state. Dynamic ones come and go all the time.

@@ -11,7 +11,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, set_wish/2, set_fence/2, refresh/1, await_gate/2, backoff/2]).
+-export([start_link/1, set_wish/2, set_fence/2, refresh/1, end_drain/1, await_gate/2, backoff/2]).
 %% Internal
 -export([run/2]).
 %% gen_server
@@ -33,8 +33,8 @@
     delay_ms => pos_integer()
 }.
 -type event() ::
-    %% a start has begun; the child works, or the start has failed
-    starting | start_ended
+    %% a start has begun; it has ended with a child that works, or without one
+    starting | works | start_ended
     | {child, pid() | undefined}
     | {failed, start | exit, Reason :: term()}
     %% the child has run long enough for its failures to be forgotten
@@ -58,7 +58,7 @@
     %% `launching': the start function runs. `ended': the child needs no restart.
     child = none :: {running, barrel_p2p_child:child()} | none | launching | ended,
     must_restart = false :: boolean(),
-    %% a child has stopped in good order, and handed nothing over
+    %% a child has stopped during this drain, and handed nothing over
     is_stateless = false :: boolean(),
     %% the failures in a row, those since the last answered call, and the starts that found the name
     %% of the child on another node
@@ -113,6 +113,11 @@ set_fence(Runner, Fence) ->
 -spec refresh(pid()) -> ok.
 refresh(Runner) ->
     gen_server:cast(Runner, refresh).
+
+%% @doc Reports that the node no longer drains. Asynchronous.
+-spec end_drain(pid()) -> ok.
+end_drain(Runner) ->
+    gen_server:cast(Runner, end_drain).
 
 %% @doc Waits until the gate of a local slot has opened.
 -spec await_gate(barrel_p2p_slots:slot(), timeout()) -> open | ended | refused.
@@ -171,6 +176,8 @@ handle_cast({fence, Fence}, #state{args = Args, fence = undefined} = State) ->
     {noreply, State#state{args = Args#{fence => Fence}}};
 handle_cast({fence, Fence}, #state{fence = Before} = State) when Fence > Before ->
     follow_order(State#state{fence = Fence, must_restart = true});
+handle_cast(end_drain, State) ->
+    follow_order(State#state{is_stateless = false});
 handle_cast(_Refresh, State) ->
     follow_order(State).
 
@@ -412,7 +419,7 @@ update_child(Child, #state{child = {running, Before}} = State) ->
 
 %% The report precedes the drop of the state, because the parent may kill a runner that reports `starting'.
 handle_work(#state{assigned_at = AssignedAt} = State) ->
-    ok = notify(start_ended, State),
+    ok = notify(works, State),
     ok = emit_handover(acquired, AssignedAt, State),
     send_report(recover(State#state{assigned_at = undefined})).
 
@@ -448,7 +455,8 @@ handle_exit(Reason, Child, #state{args = #{spec := Spec}} = State) ->
 handle_stop(#state{slot = Slot, released_at = ReleasedAt} = State) ->
     ok = barrel_p2p_failures:forget(Slot),
     ok = emit_handover(released, ReleasedAt, State),
-    remove_child(State#state{is_stateless = barrel_p2p_kept_state:find(Slot) =:= undefined}).
+    IsStateless = barrel_p2p_drain_flag:is_set() andalso barrel_p2p_kept_state:find(Slot) =:= undefined,
+    remove_child(State#state{is_stateless = IsStateless}).
 
 end_child(State) ->
     Recovered = recover(remove_child(State)),
