@@ -57,9 +57,9 @@ pub(crate) use overlay::MAX_RECORDS;
 pub(crate) use persisted::{decode_persisted, encode_persisted};
 pub(crate) use store::{decode_piece, encode_piece};
 
-/// Oldest and newest version of this format that this code speaks. Both have the same frames. A node
-/// of version 2 holds a larger registry (`room.rs`), and reads bundles of broadcasts.
-pub const VERSIONS: (u16, u16) = (1, 2);
+/// Oldest and newest version of this format that this code speaks. A node of version 2 holds a larger
+/// registry (`room.rs`), and reads bundles of broadcasts. Version 3 adds kinds of frames.
+pub const VERSIONS: (u16, u16) = (1, 3);
 
 /// Features this code knows; none yet.
 pub const FEATURES: u64 = 0;
