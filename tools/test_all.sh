@@ -169,6 +169,7 @@ use_programs() {
         mkdir -p target && cp -Rp "$library_target" target/packaging
     fi
     export BARREL_P2P_SIM=$target/debug/barrel_sim BARREL_P2P_IMPAIR=$target/debug/barrel_impair
+    export BARREL_P2P_PAST=$target/debug/barrel_past
     export BARREL_P2P_NIF_FAULTS=$target/debug/libbarrel_p2p_nif.so BARREL_P2P_ATTACKER=$target/debug/examples/attack
 }
 
@@ -199,11 +200,11 @@ erlang_tests() {
         "$(sum "$log" '.*Skipped ([0-9]+) tests.*')" $code $((SECONDS - from))
 }
 
-# Each figure of the simulator's table counts as one. Runs mass joins in small clusters.
+# Each figure of the simulator's table counts as one. Runs mass joins and deploys in small clusters.
 # `make prove' runs the other families, and `make sim' the large clusters.
 simulator() {
     local from=$SECONDS code bad log=$work/sim
-    run "$log" "$BARREL_P2P_SIM" --table --reduced --seeds 1 --rows H14
+    run "$log" "$BARREL_P2P_SIM" --table --reduced --seeds 1 --rows H14,Y1
     code=$?
     bad=$(sum "$log" '^[0-9]+ figures, ([0-9]+) fail.*')
     [ $code -eq 0 ] || save_failures simulator "$log" 'FAIL|fails; again: |panicked at' '^'

@@ -11,6 +11,7 @@
 //! - [`adapter`] wraps the complete node as a machine (a *whole* node). [`overlay`] wraps only the
 //!   overlay and the tree (a *bare* node).
 //! - [`measure`] inspects a world: the shape of the overlay, the reach of a broadcast.
+//! - [`past`] generates the rows of a map with a long history, also for real nodes.
 //! - [`scenarios`] has the experiments, and [`report`] formats their results.
 //!
 //! # Guarantees
@@ -30,6 +31,7 @@ pub mod kernel;
 pub mod measure;
 pub mod overlay;
 mod overlay_fold;
+pub mod past;
 pub mod report;
 pub mod run;
 pub mod scenarios;

@@ -13,6 +13,7 @@ mod crowd;
 mod detection;
 mod determinism;
 mod failures;
+mod history;
 mod limits;
 mod members;
 mod memory;
@@ -135,6 +136,16 @@ pub const ALL: &[Scenario] = &[
         besides: 300,
         whole: churn::run::<SimNode>,
         bare: Some(churn::run::<Overlay>),
+    },
+    Scenario {
+        name: "history",
+        rows: &["Y1", "Y2"],
+        nodes: 50_000,
+        further: 10_000,
+        reduced: 5000,
+        besides: 0,
+        whole: |plan, _| history::run(plan),
+        bare: None,
     },
     Scenario {
         name: "failures",
