@@ -162,8 +162,8 @@ put_candidate(Name, Changes) ->
 
 put_owner(Size) ->
     put_entry(placement, 0, #{ring_size => Size, status => active, held => []}),
-    Expected = #{participants => [node(), b@h], other_sizes => [{b@h, Size} || Size =/= 64]},
-    await(fun() -> maps:with([participants, other_sizes], barrel_p2p_shard:info()) =:= Expected end).
+    Expected = #{nodes => [node(), b@h], other_sizes => [{b@h, Size} || Size =/= 64]},
+    await(fun() -> maps:with([nodes, other_sizes], barrel_p2p_shard:info()) =:= Expected end).
 
 put_entry(Kind, Id, Value) ->
     test_groups:report([test_groups:entry_up(barrel_p2p_entries:space(Kind, <<>>), b@h, Id, term_to_binary(Value))]).
