@@ -61,7 +61,9 @@ fn answer<'a>(env: Env<'a>, answer: &Answer) -> Term<'a> {
         }
         Answer::Progress(Progress::Reached) => atom(env, "reached").encode(env),
         Answer::Progress(Progress::Fetching) => atom(env, "fetching").encode(env),
-        Answer::Progress(Progress::Waiting) => atom(env, "waiting").encode(env),
+        Answer::Progress(Progress::Waiting | Progress::Refused(_)) => {
+            atom(env, "waiting").encode(env)
+        }
         Answer::Progress(Progress::NoReplica) => atom(env, "no_replica").encode(env),
         Answer::Names(names) => {
             let names = names.iter().map(|name| text(env, name));

@@ -205,7 +205,6 @@ impl Node {
         if is_due(self.members.poll_timeout()) {
             self.members.handle_timeout(now.mono);
         }
-        self.update_map_leads();
         self.expire_opening_maps(now);
         self.stores.handle_timeout(now, &mut self.clock);
         self.sync_when_due(now);

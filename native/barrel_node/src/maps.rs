@@ -3,8 +3,7 @@
 //! Replicated maps: opening, writing and persisting them, and tracking their replicas.
 //!
 //! Only nodes that have opened a map replicate it. Each replica announces itself in the registry
-//! under a reserved key. So every node knows its sync partners for a map, and which replica
-//! adopts the values of a departed writer.
+//! under a reserved key. So every node knows its sync partners for a map.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -94,16 +93,12 @@ impl Node {
             LwwMap::restore(me, inc, config, now, records).map_err(|_| CorruptMap)?
         };
         store.start_log(incarnation);
-        self.stores.maps.insert(map, store);
-        for claim in self
-            .members
-            .exceptions()
-            .filter(|claim| !self.members.is_up(claim.member))
-        {
-            if let Some(store) = self.stores.maps.get_mut(&map) {
-                store.depart(now, claim.member);
+        for (member, _) in self.members.iter() {
+            if self.members.is_up(member) {
+                store.show(member);
             }
         }
+        self.stores.maps.insert(map, store);
         let stamp = self.clock.now(now.wall_ms);
         // If the registry is full, other nodes do not learn of this replica.
         if self.has_room_for(&replica_key(map), &[]) {
@@ -265,6 +260,12 @@ impl Node {
         self.stores.maps.get(&map)
     }
 
+    /// The limit because of which this node lacks operations of a map, if there is one.
+    #[must_use]
+    pub fn map_limit(&self, map: Topic) -> Option<map::Limit> {
+        self.map(map)?.limit()
+    }
+
     /// All open maps.
     pub fn maps(&self) -> impl Iterator<Item = (Topic, &LwwMap)> {
         self.stores.maps.iter().map(|(topic, map)| (*topic, map))
@@ -307,17 +308,6 @@ impl Node {
                 token: self.persist_token,
                 batch,
             });
-        }
-    }
-
-    /// Decides for each map whether this node adopts the values of departed writers. The live
-    /// replica with the smallest id does, except while most members are unreachable.
-    pub(crate) fn update_map_leads(&mut self) {
-        let (me, cut_off) = (self.id(), self.members.is_partitioned());
-        for (topic, map) in &mut self.stores.maps {
-            let alive = |replica: &NodeId| *replica == me || self.members.is_up(*replica);
-            let first = self.stores.replicas.of(*topic).find(alive);
-            map.set_lead(!cut_off && first.is_none_or(|first| first == me));
         }
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use barrel_ormap::delta::{MAX_CHUNK, MAX_SEQ};
 use barrel_ormap::digest::MAX_HAVE;
+use barrel_ormap::map::{LogName, WholeBuckets};
 use barrel_ormap::{Clock, Delta, Hlc, LwwMap, MapDelta, Pair, Registry, Removes, Summary, Want};
 use barrel_plumtree::IdCache;
 use bytes::Bytes;
@@ -24,15 +25,11 @@ use crate::keys::Keys;
 use crate::maps::Replicas;
 use crate::record::Record;
 use crate::simulated::Pool;
-use crate::sync::RemoteState;
 use crate::topic::{MessageId, Topic};
 use crate::unread::Unread;
 use crate::{NodeId, Now};
 
 pub(crate) use output::StoreOutput;
-
-/// The most writers without a record (departed members) in one map. An estimate.
-const MAX_DEPARTED_WRITERS: usize = 4096;
 
 /// Removals that the directory remembers per log. Such a log has one live entry, and listing it
 /// costs as much as one removal. The few removals cover records that arrive out of order.
@@ -169,43 +166,18 @@ impl Stores {
             .map(Box::new)
     }
 
-    /// The buckets that differ from a peer's, and those of the logs that it has yet to confirm.
-    pub(crate) fn buckets_to_compare(
-        &self,
-        topic: Topic,
-        peer: NodeId,
-        theirs: &[u64; 256],
-    ) -> Vec<u8> {
-        let Some(ours) = self.buckets(topic) else {
-            return Vec::new();
-        };
-        let map = self.maps.get(&topic).into_iter();
-        let unconfirmed: BTreeSet<u8> = map.flat_map(|map| map.unconfirmed_buckets(peer)).collect();
-        let differs = |at: &u8| ours[usize::from(*at)] != theirs[usize::from(*at)];
-        (0..=u8::MAX)
-            .filter(|at| differs(at) || unconfirmed.contains(at))
-            .collect()
+    /// The buckets of the directory or the registry that differ from a peer's.
+    pub(crate) fn different_buckets(&self, topic: Topic, theirs: &[u64; 256]) -> Vec<u8> {
+        let log = self.log(topic).into_iter();
+        log.flat_map(|log| log.digest().different(theirs)).collect()
     }
 
-    /// Advances the reset of a map by the logs that the peer's summaries omit.
-    pub(crate) fn confirm_unknown_logs(
-        &mut self,
-        topic: Topic,
-        peer: NodeId,
-        remote: &RemoteState,
-    ) {
-        if let Some(map) = self.maps.get_mut(&topic) {
-            map.confirm_unknown_logs(peer, &remote.requested, &remote.summaries);
+    pub(crate) fn summaries(&self, topic: Topic, buckets: &[u8]) -> WholeBuckets {
+        if let Some(map) = self.maps.get(&topic) {
+            return map.whole_buckets(buckets);
         }
-    }
-
-    pub(crate) fn summaries(&self, topic: Topic, buckets: &[u8]) -> Vec<Summary> {
-        let of = |bucket: &u8| match (self.log(topic), self.maps.get(&topic)) {
-            (Some(log), _) => log.summaries(*bucket),
-            (_, Some(map)) => map.summaries(*bucket),
-            _ => Vec::new(),
-        };
-        buckets.iter().flat_map(of).collect()
+        let of = |bucket: &u8| Some(self.log(topic)?.summaries(*bucket));
+        WholeBuckets::All(buckets.iter().filter_map(of).flatten().collect())
     }
 
     pub(crate) fn wants(&mut self, topic: Topic, peer: NodeId, theirs: &[Summary]) -> Vec<Want> {
@@ -218,28 +190,10 @@ impl Stores {
             .unwrap_or_default()
     }
 
-    /// Requests entries that were applied here but have been lost. Called when the sync of a map
-    /// found no missing operations. `remote` describes the peer's differing buckets.
-    pub(crate) fn repairs(
-        &mut self,
-        topic: Topic,
-        peer: NodeId,
-        remote: &RemoteState,
-    ) -> Vec<Want> {
-        let map = self.maps.get_mut(&topic);
-        map.map(|map| map.repairs(peer, &remote.buckets, &remote.summaries))
-            .unwrap_or_default()
-    }
-
     /// Records that a peer has the same root, so no entries are missing here.
     pub(crate) fn on_equal_root(&mut self, topic: Topic, peer: NodeId) {
         if let Some(map) = self.maps.get_mut(&topic) {
-            let buckets = *map.buckets();
-            let wants = map.repairs(peer, &buckets, &[]);
-            debug_assert!(
-                wants.is_empty(),
-                "equal roots but entries to repair: {wants:?}"
-            );
+            map.handle_equal_root(peer);
         }
     }
 
@@ -335,13 +289,7 @@ impl Stores {
             }
             None if topic == Topic::REGISTRY => false,
             None if directory.has_left(origin, incarnation) => true,
-            None if arrival == Arrival::Broadcast => false,
-            None => self.maps.get(&topic).is_some_and(|map| {
-                let is_departed = |writer: &NodeId| directory.context(*writer).is_none();
-                let departed = map.writers().filter(is_departed).take(MAX_DEPARTED_WRITERS);
-                let departed: Vec<_> = departed.collect();
-                departed.len() < MAX_DEPARTED_WRITERS || departed.contains(&origin)
-            }),
+            None => arrival == Arrival::Answer,
         }
     }
 
@@ -414,7 +362,7 @@ impl Stores {
     pub(crate) fn hide(&mut self, now: Now, member: NodeId) {
         self.registry.hide(now.mono, member);
         for map in self.maps.values_mut() {
-            map.depart(now, member);
+            map.hide(member);
         }
     }
 
@@ -446,14 +394,14 @@ impl Stores {
 
     /// Ends an incarnation of a member. Its services are dropped; its map entries stay. `left`
     /// means that there is no newer incarnation, so its record is dropped too.
-    pub(crate) fn depart(&mut self, now: Now, member: NodeId, incarnation: u64, left: bool) {
+    pub(crate) fn depart(&mut self, member: NodeId, incarnation: u64, left: bool) {
         self.registry.depart(member, incarnation);
         if left {
             if let Some(directory) = &mut self.directory {
                 directory.depart(member, incarnation);
             }
             for map in self.maps.values_mut() {
-                map.depart(now, member);
+                map.hide(member);
             }
         }
     }
@@ -489,7 +437,7 @@ impl Stores {
             .min()
     }
 
-    /// Whether the log of `origin` has a hole. For a map, whether any log has one.
+    /// Whether the log of `origin` has a hole. For a map, whether its current log has one.
     pub(crate) fn has_hole(&self, topic: Topic, origin: NodeId) -> bool {
         match topic {
             Topic::DIRECTORY => self
@@ -497,7 +445,11 @@ impl Stores {
                 .as_ref()
                 .is_some_and(|log| log.has_hole(origin)),
             Topic::REGISTRY => self.registry.has_hole(origin),
-            map => self.maps.get(&map).is_some_and(|map| map.stats().holes > 0),
+            map => self.maps.get(&map).is_some_and(|map| {
+                let logs = LogName::new(origin, 0)..=LogName::new(origin, u64::MAX);
+                let last = map.logs_with_holes().range(logs).next_back();
+                last.is_some_and(|log| self.is_written(*log))
+            }),
         }
     }
 
@@ -506,14 +458,31 @@ impl Stores {
         let log = |log: &Registry| log.stats().with_holes > 0;
         self.directory.as_ref().is_some_and(log)
             || log(&self.registry)
-            || self.maps.values().any(|map| map.stats().holes > 0)
+            || self.maps.values().any(|map| self.has_new_hole(map))
+    }
+
+    /// A hole in the log of an ended incarnation may be permanent, and is left to the periodic syncs.
+    fn has_new_hole(&self, map: &LwwMap) -> bool {
+        map.logs_with_holes()
+            .iter()
+            .any(|log| self.is_written(*log))
+    }
+
+    /// Whether a log belongs to the current incarnation of a member. Always true without a directory.
+    fn is_written(&self, log: LogName) -> bool {
+        let Some(directory) = &self.directory else {
+            return true;
+        };
+        directory
+            .context(log.origin)
+            .is_some_and(|(inc, _)| inc == log.inc)
     }
 
     /// Returns the maps that have missed a delta or have a hole, and clears the first mark.
     pub(crate) fn take_incomplete(&mut self) -> BTreeSet<Topic> {
         let mut incomplete = std::mem::take(&mut self.incomplete);
         incomplete.retain(|map| self.maps.contains_key(map));
-        let holes = self.maps.iter().filter(|(_, map)| map.stats().holes > 0);
+        let holes = self.maps.iter().filter(|(_, map)| self.has_new_hole(map));
         incomplete.extend(holes.map(|(topic, _)| *topic));
         incomplete
     }

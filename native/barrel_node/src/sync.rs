@@ -20,9 +20,9 @@
 //! contains everything that its answer depends on, and each chunk can be applied alone. A broken
 //! link therefore loses only the rest of the answer.
 //!
-//! For a map, the initiator keeps the responder's buckets and summaries until they are complete.
-//! If it then wants nothing, both have applied the same operations. If their entries still
-//! differ, the initiator fetches the entries that it has lost.
+//! A map can have any number of logs, so `sync/comparison.rs` replaces the exchange of summaries. If
+//! the initiator then wants nothing, it has applied all operations of the responder. If their entries
+//! still differ, it fetches those that it has lost.
 //!
 //! This file has the messages and the state of the rounds. `sync/handler.rs` schedules syncs and
 //! handles the messages. `sync/backlog.rs` catches up peers whose send queue was full.
@@ -30,6 +30,7 @@
 //! `sync/goal.rs` syncs a map on request.
 
 mod backlog;
+mod comparison;
 mod divergence;
 mod goal;
 mod handler;
@@ -40,6 +41,7 @@ use std::time::Duration;
 
 use barrel_members::Claim;
 use barrel_ormap::delta::MAX_SEQ;
+use barrel_ormap::map::{Comparison, Page, Question};
 use barrel_ormap::{Summary, Want};
 
 use crate::NodeId;
@@ -71,10 +73,6 @@ pub(crate) const MAX_SERVED: usize = 16 * MAX_WANTS;
 /// The most ranges in the pending wants of one peer.
 pub(crate) const MAX_SERVED_RANGES: usize = 16 * MAX_WANT_RANGES;
 
-/// The most summaries kept per round of a map, for the check for lost entries. Enough for all logs
-/// of a large cluster. A round with more skips the check.
-pub(crate) const MAX_COLLECTED: usize = 16 * MAX_SUMMARIES;
-
 /// A round expires after this time without a message from the peer. An estimate: longer than any
 /// round trip.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -99,6 +97,16 @@ pub(crate) enum SyncMessage {
         last: bool,
         buckets: Vec<u8>,
         summaries: Vec<Summary>,
+    },
+    Questions {
+        topic: Topic,
+        request: u64,
+        questions: Vec<Question>,
+    },
+    Page {
+        topic: Topic,
+        request: u64,
+        page: Page,
     },
     Wants {
         topic: Topic,
@@ -125,6 +133,8 @@ impl SyncMessage {
             | Self::Equal { topic }
             | Self::Buckets { topic, .. }
             | Self::Summaries { topic, .. }
+            | Self::Questions { topic, .. }
+            | Self::Page { topic, .. }
             | Self::Wants { topic, .. }
             | Self::Chunk { topic, .. }
             | Self::Done { topic } => *topic,
@@ -135,11 +145,13 @@ impl SyncMessage {
     /// Whether the initiator of the sync sends this message.
     pub(crate) fn is_from_initiator(&self) -> bool {
         match self {
-            Self::Root { .. } | Self::Wants { .. } => true,
+            Self::Root { .. } | Self::Questions { .. } | Self::Wants { .. } => true,
             Self::Summaries { answer, .. } | Self::Claims { answer, .. } => !answer,
-            Self::Equal { .. } | Self::Buckets { .. } | Self::Chunk { .. } | Self::Done { .. } => {
-                false
-            }
+            Self::Equal { .. }
+            | Self::Buckets { .. }
+            | Self::Page { .. }
+            | Self::Chunk { .. }
+            | Self::Done { .. } => false,
         }
     }
 }
@@ -148,6 +160,7 @@ impl SyncMessage {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rounds {
     running: BTreeMap<(NodeId, Topic), Round>,
+    comparisons: comparison::Comparisons,
     served: BTreeMap<NodeId, Served>,
     /// Syncs and announcements that wait for room on a link.
     pub(crate) backlog: Backlog,
@@ -164,18 +177,6 @@ fn want_key(topic: Topic, want: &Want) -> WantKey {
     (topic, want.base < MAX_SEQ, want.origin, want.inc)
 }
 
-/// The peer's digest of a map, as received in this round.
-#[derive(Clone, Debug)]
-pub(crate) struct RemoteState {
-    pub(crate) buckets: Box<[u64; 256]>,
-    /// The buckets whose summaries were requested, in ascending order. They include all that
-    /// differed.
-    pub(crate) requested: Vec<u8>,
-    pub(crate) summaries: Vec<Summary>,
-    /// The last summaries have arrived.
-    is_complete: bool,
-}
-
 /// One running sync, on either side.
 #[derive(Clone, Debug, Default)]
 struct Round {
@@ -186,17 +187,14 @@ struct Round {
     /// A chunk has changed the local store.
     has_new_data: bool,
     until: Duration,
-    remote: Option<RemoteState>,
+    /// For a map, the comparison once it is finished.
+    found: Option<Comparison>,
 }
 
 impl Rounds {
     /// Starts a round. Returns `false` if one is running with this peer for this topic.
     pub(crate) fn begin(&mut self, now: Duration, peer: NodeId, topic: Topic) -> bool {
-        let running = self
-            .running
-            .get(&(peer, topic))
-            .is_some_and(|round| round.until > now);
-        if running {
+        if self.runs_until(peer, topic) > Some(now) {
             return false;
         }
         let round = Round {
@@ -218,48 +216,16 @@ impl Rounds {
         }
     }
 
-    /// Stores the peer's buckets, and starts to collect its summaries.
-    pub(crate) fn store_buckets(
-        &mut self,
-        peer: NodeId,
-        topic: Topic,
-        buckets: Box<[u64; 256]>,
-        requested: &[u8],
-    ) {
-        if let Some(round) = self.running.get_mut(&(peer, topic)) {
-            round.remote = Some(RemoteState {
-                buckets,
-                requested: requested.to_vec(),
-                summaries: Vec::new(),
-                is_complete: false,
-            });
-        }
+    /// Keeps a finished comparison until the end of the round.
+    fn store_comparison(&mut self, now: Duration, map: Topic, found: Comparison) {
+        let round = self.running.entry((found.peer(), map)).or_default();
+        round.has_new_data |= found.has_new_rows();
+        round.until = now + ROUND_TIMEOUT;
+        round.found = Some(found);
     }
 
-    /// Adds to the collected summaries of the peer.
-    pub(crate) fn store_summaries(
-        &mut self,
-        peer: NodeId,
-        topic: Topic,
-        more: &[Summary],
-        last: bool,
-    ) {
-        if let Some(round) = self.running.get_mut(&(peer, topic))
-            && let Some(remote) = &mut round.remote
-        {
-            if remote.summaries.len() + more.len() > MAX_COLLECTED {
-                round.remote = None;
-            } else {
-                remote.summaries.extend_from_slice(more);
-                remote.is_complete = last;
-            }
-        }
-    }
-
-    /// The buckets and summaries of this round, if all have arrived.
-    pub(crate) fn remote_state(&self, peer: NodeId, topic: Topic) -> Option<&RemoteState> {
-        let remote = self.running.get(&(peer, topic))?.remote.as_ref();
-        remote.filter(|remote| remote.is_complete)
+    fn comparison(&self, peer: NodeId, map: Topic) -> Option<&Comparison> {
+        self.running.get(&(peer, map))?.found.as_ref()
     }
 
     /// Records that wants are sent to this peer.
@@ -320,7 +286,8 @@ impl Rounds {
 
     /// The deadline of the round with this peer, if one is running.
     pub(crate) fn runs_until(&self, peer: NodeId, topic: Topic) -> Option<Duration> {
-        self.running.get(&(peer, topic)).map(|round| round.until)
+        let until = self.running.get(&(peer, topic)).map(|round| round.until);
+        until.max(self.comparisons.runs_until(peer, topic))
     }
 
     /// The latest deadline of a fetch of this map from a node other than `peer`. That fetch may
@@ -329,12 +296,14 @@ impl Rounds {
         let others = self.running.iter().filter(|((other, of_topic), round)| {
             topic.is_map() && *of_topic == topic && *other != peer && round.wanting
         });
-        others.map(|(_, round)| round.until).max()
+        let until = others.map(|(_, round)| round.until).max();
+        until.max(self.comparisons.fetched_until(peer, topic))
     }
 
     /// Forgets a peer whose link is gone.
     pub(crate) fn drop_peer(&mut self, peer: NodeId) {
         self.running.retain(|(other, _), _| *other != peer);
+        self.comparisons.retain(|other, _, _| other != peer);
         self.served.remove(&peer);
         self.backlog.drop_peer(peer);
     }
@@ -342,6 +311,7 @@ impl Rounds {
     /// Forgets a store that is gone.
     pub(crate) fn drop_topic(&mut self, topic: Topic) {
         self.running.retain(|(_, of_topic), _| *of_topic != topic);
+        self.comparisons.retain(|_, map, _| map != topic);
         for queue in self.served.values_mut() {
             queue.retain(|(of_topic, ..), _| *of_topic != topic);
         }
@@ -351,6 +321,7 @@ impl Rounds {
     /// Drops the rounds that have timed out.
     pub(crate) fn expire(&mut self, now: Duration) {
         self.running.retain(|_, round| round.until > now);
+        self.comparisons.retain(|_, _, until| until > now);
     }
 
     /// Queues a peer's wants. A want replaces an earlier one for the same log.
@@ -409,11 +380,14 @@ impl Rounds {
 
     /// The number of collected summaries in all rounds.
     pub(crate) fn collected_summaries(&self) -> usize {
-        let remote = self
+        let finished = self
             .running
             .values()
-            .filter_map(|round| round.remote.as_ref());
-        remote.map(|remote| remote.summaries.len()).sum()
+            .filter_map(|round| round.found.as_ref());
+        finished
+            .chain(self.comparisons.iter())
+            .map(Comparison::size)
+            .sum()
     }
 
     /// The number of running rounds for a topic.

@@ -32,9 +32,6 @@ impl Node {
             self.stores.unread.insert(map, BTreeSet::new());
             let opened = self.open_map(now, map, config, []);
             debug_assert_eq!(opened, Ok(()), "an empty table cannot be corrupt");
-            if let Some(store) = self.stores.maps.get_mut(&map) {
-                store.set_unread(true);
-            }
         }
     }
 
@@ -72,7 +69,6 @@ impl Node {
         let Some(store) = self.stores.maps.get_mut(&map) else {
             return Ok(Vec::new());
         };
-        store.set_unread(false);
         let records = persisted.iter();
         let records =
             records.map(|(key, value)| wire::decode_persisted(key.clone(), value.clone()));

@@ -12,7 +12,7 @@
 //! | pending wants | 16,000 of about 150 B | |
 //! | ranges in these wants | 33,000 of 16 B | |
 //! | announced messages that are missing | 4,096 of about 200 B | |
-//! | summaries of a map, during a sync | 16,000 of 72 B for each map | |
+//! | summaries of a map, during a sync | 40,000 of 72 B for each map | |
 //! | logs that differ from a replica's | | 64 of 48 B for 16 replicas of each map |
 //! | frames that wait for a dial | | 64 dials of 64 KiB |
 //! | cached records | | views, links and dials, and 130, of at most 1.5 KiB |
@@ -23,12 +23,13 @@
 //! | members | | 16,384 |
 //! | entries of the registry | | 16,384 logs, 2^20 entries, 512 MiB |
 //! | entries of the directory | | 18,432 logs, 2^20 entries, 512 MiB |
-//! | entries of each map | | 2^20 entries, 256 MiB |
+//! | entries of each map | | 4,000,000 logs, 2^20 entries, 256 MiB |
 //!
 //! The last four are replicated state, to which each member can write up to the per-origin limits.
 //! A map has settings of its own, so [`Usage`] does not count its entries.
 
 use barrel_ormap::digest::MAX_HAVE;
+use barrel_ormap::map::Comparison;
 
 use crate::admission::max_records;
 use crate::config::Config;
@@ -37,7 +38,7 @@ use crate::node::Node;
 use crate::queue::QUEUE_BYTES;
 use crate::record_cache::SLACK;
 use crate::sync::Backlog;
-use crate::sync::{MAX_COLLECTED, MAX_SERVED, MAX_SERVED_RANGES};
+use crate::sync::{MAX_SERVED, MAX_SERVED_RANGES};
 use crate::wire::MAX_RECORDS;
 
 /// The most rounds per topic that this node starts by itself before the first times out: one per
@@ -184,7 +185,7 @@ impl Node {
             dials: MAX_DIALS,
             dial_bytes: MAX_DIALS * MAX_WAITING_BYTES,
             rounds: (links + OWN_ROUNDS) * topics,
-            summaries: (links + OWN_ROUNDS) * maps * MAX_COLLECTED,
+            summaries: (links + OWN_ROUNDS) * maps * Comparison::MAX_SIZE,
             backlog: Backlog::limit(links, topics),
             wants: links * MAX_SERVED,
             // The want being answered gains up to `MAX_HAVE` ranges.

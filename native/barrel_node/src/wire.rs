@@ -11,7 +11,7 @@
 //! kind 16..=28  overlay        wire/overlay.rs
 //! kind 32..=35  tree           wire/tree.rs
 //! kind 48..=50  members        wire/members.rs
-//! kind 64..=71  sync           wire/sync.rs
+//! kind 64..=74  sync           wire/sync.rs
 //! kind 128..    optional: ignored if unknown
 //!
 //! 128 clock     the receiver's clock is ahead of the sender's, by ms varint
@@ -33,6 +33,7 @@ use bytes::Bytes;
 mod bundle;
 mod members;
 mod overlay;
+mod page;
 mod persisted;
 mod reader;
 mod record;
@@ -54,6 +55,7 @@ use writer::Writer;
 pub(crate) use bundle::{bundle_len, decode_bundle, encode_bundle};
 pub(crate) use members::{decode_claim, encode_claim};
 pub(crate) use overlay::MAX_RECORDS;
+pub use persisted::is_age_key;
 pub(crate) use persisted::{decode_persisted, encode_persisted};
 pub(crate) use store::{decode_piece, encode_piece};
 
@@ -233,7 +235,7 @@ mod tests {
     #[test]
     fn empty_frames_and_unknown_kinds_are_malformed() {
         assert_eq!(decode(Bytes::new()), Err(Malformed));
-        for kind in [0, 2, 15, 29, 31, 36, 47, 51, 63, 72, 127] {
+        for kind in [0, 2, 15, 29, 31, 36, 47, 51, 63, 75, 127] {
             assert_eq!(
                 decode(Bytes::from(vec![kind; 64])),
                 Err(Malformed),

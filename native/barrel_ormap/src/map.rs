@@ -2,55 +2,64 @@
 
 //! A replicated map that any node can write.
 //!
-//! # Conflicts
+//! All replicas end with the latest write or removal of each key, however often nodes restart or are
+//! replaced. A removed key can return only through a replica that was out of touch for longer than
+//! removals are remembered. This holds for writes that reached a surviving node or disk.
 //!
-//! Each key is a last-writer-wins register. Every write gets a *stamp*, which consists of a
-//! hybrid logical clock time and the writer. The greatest stamp wins on every replica, whatever
-//! the order of arrival. A removal is a write without a value. [`Mode`] decides between a
-//! removal and a concurrent value.
+//! # The model
 //!
-//! # Replication
+//! ```text
+//!   log            applied    live entries                          index
+//!   A, start 1     1..=9      none: packed into a row of 40 bytes
+//!   A, start 2     1..=4      2: sky = blue  <--------------------  sky
+//!                             4: sea removed, was A/1/7  <--------  sea
+//!   B, start 1     1..=2, 5   5: sand = white  <------------------  sand
+//!        |
+//!        +--> one summary each --> 256 buckets --> root
+//! ```
 //!
-//! Each incarnation of a writer has a log, and each write is one operation of it. Log and
-//! operation number are the *dot* of the value. A replica stores which operations of each log it
-//! has applied, and only those of their entries that are still live. A replaced value is simply
-//! dropped. So a chunk of a log carries only live entries, and chunks can be applied in any
-//! order, twice or in pieces.
+//! Each incarnation of a writer has a *log*, and each write is one operation of it. Log and operation
+//! number are the *dot* of the entry. A replica stores which operations of each log it has applied,
+//! and only those of their entries that are still live. So a chunk of a log carries only live entries,
+//! and chunks can be applied in any order, twice or in pieces.
 //!
-//! # Values outlive their writer
+//! Each key is a last-writer-wins register. Every write gets a *stamp*, which consists of a hybrid
+//! logical clock time and the writer. The greatest stamp wins on every replica, and the value that
+//! loses is dropped. A removal is a write without a value. An entry with a stamp too far in the future
+//! is applied but *parked*: it takes effect when the local clock reaches its stamp.
 //!
-//! A writer that restarts opens a new log. Its old log keeps its values until they are replaced.
-//! The values of an unreachable or departed writer stay too. After a long absence, another node
-//! *moves* them: it rewrites them into its own log with their old stamps ([`LwwMap::depart`]).
+//! A value stays in the log that wrote it, and a log is never forgotten. An operation that is applied
+//! and has no entry was replaced or removed. One that is not applied is new, however late it arrives.
+//! A log without entries is therefore kept as a [`Row`].
+//!
+//! # Sync
+//!
+//! Equal roots end a sync. Otherwise a [`Comparison`] narrows the differing buckets down to logs, in
+//! [pages](Page), which also carry the rows. The replica then requests the operations that it lacks.
 //!
 //! # Collecting removals
 //!
 //! A removal must be remembered, or a replica that missed it would bring the value back. It is
-//! kept for [`Config::horizon`], even if its key has a later value by then, and at least until
-//! the value that it removed has been applied here. Then it is *collected*, and the log records
-//! the last operation whose removal it has lost.
+//! kept until it is [`Config::horizon`] old, even if its key has a later value by then, and at least
+//! until the value that it removed has been applied here. Its age is sent and stored with it. Then it
+//! is *collected*, and the log records the last operation whose removal it has lost.
 //!
 //! A replica that lacks that operation cannot simply apply the rest of the log. It needs a
 //! *reset*: for each log of which it holds values, it asks the peer for the live set, drops
 //! the other values, and only then continues. Its own new writes stay, because the peer has not
 //! applied them.
 //!
-//! The horizon has a cost: a removed value can reappear in four cases.
+//! So even after a horizon out of touch, a removed value reappears only in three cases:
 //!
 //! - The value was written concurrently with the removal, has a lower stamp, and arrives after
 //!   the removal was collected. A replica that still has the removal then writes it again.
-//! - The value was replaced and then removed. A replica that was away for longer than the horizon
-//!   sends it to a replica that has only seen the removal.
+//! - The value was replaced and then removed. A replica that was away sends it to a replica that has
+//!   only seen the removal.
 //! - A replica applied the collected removal, but not the value, in a sync that was interrupted.
 //!   It then reached no informed replica for another horizon, and syncs with one that still has
 //!   the value.
-//! - The log of the value or of its removal was closed, and a replica that was away gets the writer's
-//!   later logs only from replicas that do not know of that.
 //!
-//! # Clock errors
-//!
-//! A value with a stamp too far in the future is applied but *parked*. It is kept beside the
-//! current value and takes effect when the local clock reaches its stamp.
+//! Nodes of 0.1.0 and 0.2.0 do forget logs. `map/older.rs` describes what follows from that.
 
 mod answer;
 mod apply;
@@ -59,51 +68,53 @@ mod compare;
 mod config;
 mod delta;
 mod entry;
+mod epoch;
 mod expiry;
-mod floors;
 mod index;
 mod limits;
 mod log;
+mod logs;
 mod mark;
-mod moving;
+mod older;
+mod own;
+mod page;
 mod record;
 mod rejoin;
+mod removals;
 mod reset;
-mod restarts;
-mod stranded;
+mod rows;
+mod span;
+mod stored_ages;
 mod sync;
+mod update;
 mod view;
 
-use std::borrow::Borrow;
-use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::ops::Bound;
-use std::sync::Arc;
-use std::time::Duration;
 
-use crate::delta::{Add, MAX_BATCH, MAX_CHUNK, MAX_PAIR};
-use crate::digest::Digest;
+use crate::delta::{Add, MAX_PAIR};
 use crate::hlc::{Clock, Hlc, Now};
 use crate::node_id::NodeId;
 use crate::pair::Pair;
 
-use entry::{ByAge, Entry};
-use log::Log;
-use reset::Resets;
+use entry::Entry;
 
 pub use apply::{Applied, ApplyError};
-pub use compare::Difference;
-pub use config::{Config, Mode};
-pub use delta::{Collected, MapDelta};
+pub use compare::{Comparison, Difference};
+pub use config::Config;
+pub use delta::{Ages, Collected, MapDelta};
 pub use entry::{Birth, LogName};
+pub use limits::Limit;
 pub use mark::Mark;
+pub use older::WholeBuckets;
+pub use page::{MAX_PAGE_ITEMS, MAX_QUESTIONS, Page, Part, Question};
 pub use record::{Corrupt, Record, RecordId};
 pub use rejoin::RejoinError;
+pub use rows::Row;
+pub use span::Span;
+pub use stored_ages::{MAX_STEPS, Step, Uptime};
 pub use view::Change;
-
-/// Maximum number of removals collected, or logs queried for a reset, in one call. Keeps calls
-/// short.
-const PER_TURN: usize = 1_000;
 
 /// Why a value was not written. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +123,7 @@ pub enum PutError {
     Empty,
     /// Key and value have more than [`MAX_PAIR`] bytes together.
     TooLarge,
-    /// The limit on entries, bytes or logs is reached.
+    /// The limit on entries or bytes is reached.
     Full,
 }
 
@@ -133,7 +144,7 @@ pub struct Stats {
     pub bytes: usize,
     /// Logs known.
     pub logs: usize,
-    /// Ranges applied beyond the base, of all logs.
+    /// Ranges beyond the base, applied or dead, of all logs.
     pub holes: usize,
     /// Logs whose entries differed from those of a peer that had applied the same operations.
     pub audit_mismatches: u64,
@@ -143,7 +154,7 @@ pub struct Stats {
     pub resets: u64,
     /// Entries dropped because a peer's live set showed that they are dead.
     pub dropped: u64,
-    /// Values that were moved to this node's log.
+    /// Values that were moved to this node's log, because a peer had closed theirs.
     pub moved: u64,
     /// Entries that were parked because their stamp was too far in the future.
     pub ahead: u64,
@@ -153,111 +164,34 @@ pub struct Stats {
     pub full_comparisons: u64,
 }
 
-/// A live entry that is ordered by its key only.
-#[derive(Clone, Debug)]
-struct ByKey(Arc<Entry>);
-
-impl Borrow<[u8]> for ByKey {
-    fn borrow(&self) -> &[u8] {
-        self.0.key()
-    }
-}
-
-impl Ord for ByKey {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.0.key().cmp(other.0.key())
-    }
-}
-
-impl PartialOrd for ByKey {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for ByKey {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.key() == other.0.key()
-    }
-}
-
-impl Eq for ByKey {}
-
 /// One replica of a last-writer-wins map.
 #[derive(Clone, Debug)]
 pub struct LwwMap {
     config: Config,
-    me: LogName,
-    /// This node's last operation, and the last one that [`LwwMap::commit`] has returned.
-    seq: u64,
-    published: u64,
-    /// A dropped replica of this incarnation wrote the operations up to this one. They are
-    /// fetched back from peers.
-    lost: u64,
-    logs: BTreeMap<LogName, Log>,
-    /// Logs up to this incarnation that are not in `logs` are closed.
-    floors: BTreeMap<NodeId, u64>,
-    /// The floors of peers that this replica has handled, where they were above its own.
-    seen_floors: BTreeMap<NodeId, u64>,
-    /// Higher floors, each with the peer that has it, until this replica has caught up with that peer.
-    offered_floors: BTreeMap<NodeId, (u64, NodeId)>,
-    /// The winning entry of each key. Includes removals and excludes parked entries.
-    current: BTreeSet<ByKey>,
-    /// Live entries with a stamp too far in the future, earliest first.
-    parked: BTreeMap<(Hlc, LogName, u64), Arc<Entry>>,
-    /// Live removals, the oldest first.
-    removals: BTreeSet<ByAge>,
-    /// Removals that are due for collection, but whose value has not arrived yet.
-    waiting: BTreeSet<ByAge>,
-    /// The limit on removals was exceeded, and shedding is not finished yet.
-    is_shedding: bool,
-    /// When `waiting` is checked again.
-    recheck_at: Duration,
-    /// Removals whose key has a later entry, oldest first, and their total number.
-    replaced: BTreeMap<Box<[u8]>, VecDeque<Arc<Entry>>>,
-    replaced_count: usize,
-    /// Live entries that have moved, by birth and dot.
-    moved: BTreeMap<(LogName, u64, LogName, u64), Arc<Entry>>,
-    /// The number of live entries, and the bytes of their keys and values.
-    entries: usize,
-    bytes: usize,
-    /// Bytes of the keys of removals.
-    removal_bytes: usize,
-    /// See [`Collected`].
-    epoch: u64,
-    resets: Resets,
-    /// Logs with moved values that a peer has closed, each with that peer.
-    stranded: BTreeMap<LogName, NodeId>,
-    /// Peers whose collected removals this replica has taken over without having caught up with
-    /// them yet, and since when.
-    unsure: BTreeMap<NodeId, Duration>,
-    /// A mark in `unsure` was dropped without a confirmation, and no peer has had the same root
-    /// since, or confirmed all values.
-    unsure_expired: bool,
-    /// Peers with which a full comparison has begun, until this replica has caught up with them.
-    comparing: BTreeSet<NodeId>,
-    /// The progress of the repair of each log that differs from a peer's copy.
-    repaired: BTreeMap<LogName, u64>,
-    view: view::View,
-    departed: BTreeMap<NodeId, Duration>,
-    /// Peers have closed the log that this replica writes.
-    disowned: bool,
-    /// The highest clashing incarnation of this node, until `poll_clash` returns it.
-    clash: Option<u64>,
-    /// An incarnation that this replica has ended before its node, until `poll_clash` returns it.
-    ended: Option<u64>,
-    /// The sizes at restore, which may exceed the current limits.
-    restored: limits::Restored,
-    /// Whether this node moves the values of departed writers.
-    lead: bool,
-    /// This node's records have yet to be merged.
-    is_unread: bool,
-    digest: Digest,
-    /// Logs that have changed since the digest was brought up to date.
-    touched: BTreeSet<LogName>,
-    unsaved: BTreeSet<RecordId>,
+    /// The time and the drift limit of the current call.
     now: Now,
     drift_ms: u64,
+
+    // The replicated state, and its indexes.
+    own: own::OwnLog,
+    logs: logs::Logs,
+    index: index::Index,
+    removals: removals::Removals,
+
+    // Syncs with peers.
+    epoch: epoch::Epoch,
+    resets: reset::Resets,
+    repairs: sync::Repairs,
+    refusal: Option<limits::Refusal>,
+
+    // What older versions have pruned.
+    floors: older::Floors,
+    moved: older::Moved,
+
+    // The outputs: to readers, to the disk and to metrics.
+    view: view::View,
+    ages: stored_ages::StoredAges,
+    unsaved: record::Unsaved,
     stats: Stats,
 }
 
@@ -265,50 +199,7 @@ impl LwwMap {
     /// Creates an empty replica. The node must not have used `inc` before; see
     /// [`ApplyError::Clash`].
     pub fn new(me: NodeId, inc: u64, config: Config) -> Self {
-        Self {
-            config,
-            me: LogName { origin: me, inc },
-            seq: 0,
-            published: 0,
-            lost: 0,
-            logs: BTreeMap::new(),
-            floors: BTreeMap::new(),
-            seen_floors: BTreeMap::new(),
-            offered_floors: BTreeMap::new(),
-            current: BTreeSet::new(),
-            parked: BTreeMap::new(),
-            removals: BTreeSet::new(),
-            waiting: BTreeSet::new(),
-            is_shedding: false,
-            recheck_at: Duration::ZERO,
-            replaced: BTreeMap::new(),
-            replaced_count: 0,
-            moved: BTreeMap::new(),
-            entries: 0,
-            bytes: 0,
-            removal_bytes: 0,
-            epoch: 0,
-            resets: Resets::default(),
-            stranded: BTreeMap::new(),
-            unsure: BTreeMap::new(),
-            unsure_expired: false,
-            comparing: BTreeSet::new(),
-            repaired: BTreeMap::new(),
-            view: view::View::default(),
-            departed: BTreeMap::new(),
-            disowned: false,
-            clash: None,
-            ended: None,
-            restored: limits::Restored::default(),
-            lead: false,
-            is_unread: false,
-            digest: Digest::default(),
-            touched: BTreeSet::new(),
-            unsaved: BTreeSet::new(),
-            now: Now::default(),
-            drift_ms: 0,
-            stats: Stats::default(),
-        }
+        Self::reopen(me, inc, 0, config)
     }
 
     /// Creates an empty replica to replace one that was dropped in the same incarnation. `written`
@@ -318,14 +209,24 @@ impl LwwMap {
     /// goes into the log of the next incarnation, and causes a [clash](LwwMap::poll_clash).
     pub fn reopen(me: NodeId, inc: u64, written: u64, config: Config) -> Self {
         Self {
-            lost: written,
-            ..Self::new(me, inc, config)
+            now: Now::default(),
+            drift_ms: 0,
+            own: own::OwnLog::new(LogName::new(me, inc), written),
+            logs: logs::Logs::new(config.audit_key),
+            index: index::Index::default(),
+            removals: removals::Removals::new(config.horizon),
+            epoch: epoch::Epoch::new(config.horizon, 0),
+            resets: reset::Resets::default(),
+            repairs: sync::Repairs::default(),
+            refusal: None,
+            floors: older::Floors::default(),
+            moved: older::Moved::default(),
+            view: view::View::new(me, &config),
+            ages: stored_ages::StoredAges::new(&config),
+            unsaved: record::Unsaved::new(&config),
+            stats: Stats::default(),
+            config,
         }
-    }
-
-    /// Returns the number of operations that this incarnation has written.
-    pub fn written(&self) -> u64 {
-        self.seq.max(self.lost)
     }
 
     /// Writes a value with a stamp above that of the key's current entry. [`LwwMap::commit`]
@@ -342,9 +243,9 @@ impl LwwMap {
     ) -> Result<(), PutError> {
         self.check_put(key, value)?;
         self.set_time(now, clock);
-        let before = self.current.get(key).map_or(Hlc::ZERO, |old| old.0.hlc);
+        let before = self.index.current(key).map_or(Hlc::ZERO, |old| old.hlc);
         let hlc = clock.now_after(now.wall_ms, before);
-        self.write(Pair::new(key, value), hlc, None, Vec::new());
+        self.write(Pair::new(key, value), hlc, Vec::new());
         self.finish_update();
         Ok(())
     }
@@ -363,24 +264,22 @@ impl LwwMap {
         key: &[u8],
         value: &[u8],
     ) -> Result<(), PutError> {
-        if self.current.contains(key) {
+        if self.index.current(key).is_some() {
             return Ok(());
         }
         self.check_put(key, value)?;
         self.set_time(now, clock);
-        self.write(Pair::new(key, value), Hlc::new(0, 1), None, Vec::new());
+        self.write(Pair::new(key, value), Hlc::new(0, 1), Vec::new());
         self.finish_update();
         Ok(())
     }
 
-    fn check_put(&mut self, key: &[u8], value: &[u8]) -> Result<(), PutError> {
+    fn check_put(&self, key: &[u8], value: &[u8]) -> Result<(), PutError> {
         if value.is_empty() {
             Err(PutError::Empty)
         } else if key.len() + value.len() > MAX_PAIR {
             Err(PutError::TooLarge)
-        } else if !self.has_room([(key, Some(key.len() + value.len()), true)].into_iter())
-            || !self.has_room_for_log(self.me)
-        {
+        } else if !self.has_room([(key, Some(key.len() + value.len()), true)].into_iter()) {
             Err(PutError::Full)
         } else {
             Ok(())
@@ -390,52 +289,31 @@ impl LwwMap {
     /// Removes a key and returns true if it had a value here. Removing an unknown key writes
     /// nothing, so that such calls cannot fill the map.
     pub fn remove(&mut self, now: Now, clock: &mut Clock, key: &[u8]) -> bool {
-        let Some(old) = self.current.get(key).map(|old| Arc::clone(&old.0)) else {
+        let Some(old) = self.index.current(key).filter(|old| !old.is_removal()) else {
             return false;
         };
-        // A removal only needs room for this node's log.
-        if old.is_removal() || !self.has_room_for_log(self.me) {
-            return false;
-        }
-        self.set_time(now, clock);
-        let above = clock.now_after(now.wall_ms, old.hlc);
-        let (hlc, writer) = match self.config.mode {
-            Mode::LastWrite => (above, None),
-            Mode::ObservedRemove => (old.hlc, Some(old.writer())),
-        };
+        let hlc = clock.now_after(now.wall_ms, old.hlc);
         let birth = Birth {
             moves: 0,
             ..old.birth()
         };
-        self.write(Pair::new(key, &[]), hlc, writer, vec![birth]);
+        self.set_time(now, clock);
+        self.write(Pair::new(key, &[]), hlc, vec![birth]);
         self.finish_update();
         true
     }
 
-    /// Returns this node's next operations to broadcast, at most [`MAX_BATCH`] of them. Call it
-    /// until it returns `None`.
-    #[must_use]
-    pub fn commit(&mut self) -> Option<MapDelta> {
-        if self.published == self.seq {
-            return None;
-        }
-        let until = self.seq.min(self.published + MAX_BATCH);
-        let delta = self.chunk(self.me, self.published, until, MAX_CHUNK)?;
-        self.published = delta.delta.to;
-        Some(delta)
-    }
-
     /// Returns the visible value of a key.
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        let entry = &self.current.get(key)?.0;
-        self.shows(entry).then(|| entry.pair.value())
+        let entry = self.index.current(key)?;
+        self.view.shows(entry).then(|| entry.pair.value())
     }
 
     /// Returns those of `keys` that have a value, newest first. The order follows the stamps, so it
     /// is the same on all replicas with the same values.
     pub fn newest_first<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) -> Vec<&'a [u8]> {
         let entries = keys.into_iter().filter_map(|key| {
-            let entry = &self.current.get(key)?.0;
+            let entry = self.index.current(key)?;
             (!entry.is_removal()).then(|| (Reverse(entry.rank()), key))
         });
         let mut entries: Vec<_> = entries.collect();
@@ -445,35 +323,56 @@ impl LwwMap {
 
     /// Iterates over the origins of all logs, once per log.
     pub fn writers(&self) -> impl Iterator<Item = NodeId> {
-        self.logs.keys().map(|log| log.origin)
+        self.logs.names().map(|log| log.origin)
+    }
+
+    /// Returns the greatest number of logs that one writer has. Scans all logs.
+    pub fn most_logs_of_one_writer(&self) -> usize {
+        let (mut most, mut count, mut previous) = (0, 0, None);
+        for writer in self.writers() {
+            count = if previous == Some(writer) {
+                count + 1
+            } else {
+                1
+            };
+            most = most.max(count);
+            previous = Some(writer);
+        }
+        most
+    }
+
+    /// The logs that lack an operation before an applied one.
+    pub fn logs_with_holes(&self) -> &BTreeSet<LogName> {
+        self.logs.with_holes()
     }
 
     /// Iterates over the visible entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Pair> {
-        let shown = self.current.iter().filter(|entry| self.shows(&entry.0));
-        shown.map(|entry| &entry.0.pair)
+        self.iter_from(Bound::Unbounded)
     }
 
     /// Iterates over the visible entries after `key`, in key order.
     pub fn iter_after(&self, key: &[u8]) -> impl Iterator<Item = &Pair> {
-        let after = (Bound::Excluded(key), Bound::Unbounded);
-        let shown = self.current.range::<[u8], _>(after);
-        shown
-            .filter(|entry| self.shows(&entry.0))
-            .map(|entry| &entry.0.pair)
+        self.iter_from(Bound::Excluded(key))
+    }
+
+    fn iter_from(&self, from: Bound<&[u8]>) -> impl Iterator<Item = &Pair> {
+        let current = self.index.current_from(from);
+        let shown = current.filter(|entry| self.view.shows(entry));
+        shown.map(|entry| &entry.pair)
     }
 
     /// Counters and sizes.
     pub fn stats(&self) -> Stats {
         Stats {
-            entries: self.entries,
-            removals: self.removal_count(),
-            removal_bytes: self.removal_bytes,
-            waiting: self.waiting.len(),
-            parked: self.parked.len(),
-            bytes: self.bytes,
+            entries: self.index.len(),
+            removals: self.removals.len(),
+            removal_bytes: self.removals.bytes(),
+            waiting: self.removals.waiting(),
+            parked: self.index.parked().len(),
+            bytes: self.index.bytes(),
             logs: self.logs.len(),
-            holes: self.logs.values().map(|log| log.applied.cloud.len()).sum(),
+            holes: self.logs.holes(),
             ..self.stats
         }
     }
@@ -483,48 +382,13 @@ impl LwwMap {
         &self.config
     }
 
-    /// The log that this replica writes.
-    pub fn me(&self) -> LogName {
-        self.me
-    }
-
-    /// Activates parked entries that are due, collects old removals, and moves the values of
-    /// departed writers.
-    pub fn handle_timeout(&mut self, now: Now, clock: &mut Clock) {
-        self.set_time(now, clock);
-        self.expire_unsure();
-        self.unpark(clock);
-        self.collect();
-        self.move_values();
-        self.finish_update();
-    }
-
-    /// Returns when [`LwwMap::handle_timeout`] should be called.
-    #[must_use]
-    pub fn poll_timeout(&self) -> Option<Duration> {
-        let collect = self.removals.first();
-        let collect = collect.map(|ByAge(entry)| entry.since().saturating_add(self.config.horizon));
-        let unpark = self.parked.first_key_value().map(|((hlc, ..), _)| {
-            let wall_ms = hlc.wall_time().saturating_add(1);
-            let wait = wall_ms.saturating_sub(self.now.wall_ms.saturating_add(self.drift_ms));
-            self.now.mono.saturating_add(Duration::from_millis(wait))
-        });
-        let unsure_until = self.unsure.values().min();
-        let unsure_until = unsure_until.map(|since| since.saturating_add(self.config.horizon));
-        let recheck = (!self.waiting.is_empty()).then_some(self.recheck_at);
-        [collect, recheck, unsure_until, unpark, self.move_at()]
-            .into_iter()
-            .flatten()
-            .min()
-    }
-
     /// Appends a local operation that must win its key.
-    fn write(&mut self, pair: Pair, hlc: Hlc, writer: Option<NodeId>, births: Vec<Birth>) {
+    fn write(&mut self, pair: Pair, hlc: Hlc, births: Vec<Birth>) {
         let won = self.append(|log, seq, now| {
             let add = Add {
                 seq,
                 hlc,
-                writer,
+                writer: None,
                 pair,
             };
             Entry::new(log, add, births, now)
@@ -532,25 +396,8 @@ impl LwwMap {
         debug_assert!(won, "a local write lost against the current entry");
     }
 
-    /// Appends a local operation and returns true if it won its key. The caller has checked the
-    /// limits.
-    fn append(&mut self, entry: impl FnOnce(&Arc<LogName>, u64, Duration) -> Entry) -> bool {
-        if self.seq < self.lost {
-            // Peers may have a different operation with the next number.
-            self.end_incarnation();
-        }
-        let (now, seq) = (self.now.mono, self.seq + 1);
-        let log = self.open(self.me);
-        let entry = entry(&log.name, seq, now);
-        log.cover(seq - 1, seq);
-        self.seq = seq;
-        self.mark_unsaved(RecordId::Log(self.me));
-        self.touched.insert(self.me);
-        self.insert_entry(entry)
-    }
-
-    /// Stores the time and drift limit of the current call.
-    fn set_time(&mut self, now: Now, clock: &Clock) {
+    /// Sets the time for the methods that take none. Answers state the ages at this time.
+    pub fn set_time(&mut self, now: Now, clock: &Clock) {
         self.now = now;
         self.drift_ms = clock.max_drift_ms();
     }
@@ -558,8 +405,12 @@ impl LwwMap {
     /// Must be called at the end of every method that changes the map.
     fn finish_update(&mut self) {
         self.shed_removals();
-        self.refresh_digest();
-        if cfg!(debug_assertions) && self.entries <= check::MAX_CHECKED_ENTRIES {
+        self.logs.refresh();
+        if self.epoch.take_change() {
+            self.unsaved.insert(RecordId::Map);
+        }
+        self.ages.save(self.now, &self.epoch, &mut self.unsaved);
+        if cfg!(debug_assertions) && self.index.len().max(self.logs.len()) <= check::MAX_CHECKED {
             self.check();
         }
     }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use barrel_node::{Keys, Record, Saved, Table, Topic};
+use barrel_node::{Keys, Record, Saved, Table, Topic, is_age_key};
 use barrel_quic::util::fsutil;
 use barrel_quic::util::panics::catch_panic;
 use bytes::Bytes;
@@ -188,7 +188,7 @@ impl StoreFile {
 
     /// All rows of a table.
     pub(super) fn rows(&mut self, table: Table) -> Result<Rows, DiskError> {
-        let read = read(&self.opened()?.database, &name(table));
+        let read = read_with_ages(&self.opened()?.database, table);
         read.map_err(|error| self.cause_of(DiskError::from_redb(&self.path, &error)))
     }
 
@@ -284,8 +284,11 @@ impl StoreFile {
         let (there, content) = match open(&path) {
             Ok(Some(there)) => {
                 // The node merges the maps that it knows. For all other tables our copy wins.
-                let unknown =
-                    |table: &str| !known.iter().any(|map| table == name(Table::Map(*map)));
+                let unknown = |table: &str| {
+                    !known
+                        .iter()
+                        .any(|map| table.starts_with(&name(Table::Map(*map))))
+                };
                 let mut there = there;
                 copy(ours, &there.database, unknown)
                     .map_err(|e| cause_of(DiskError::from_redb(&path, &e), &there.monitor))?;
@@ -468,6 +471,12 @@ fn copy(from: &Database, to: &Database, wanted: impl Fn(&str) -> bool) -> Result
     Ok(())
 }
 
+fn read_with_ages(database: &Database, table: Table) -> Result<Rows, redb::Error> {
+    let mut rows = read(database, &name(table))?;
+    rows.extend(read(database, &ages_name(table))?);
+    Ok(rows)
+}
+
 fn read(database: &Database, name: &str) -> Result<Rows, redb::Error> {
     let reading = database.begin_read()?;
     let table = match reading.open_table(definition(name)) {
@@ -487,13 +496,20 @@ fn write(database: &Database, backlog: &mut Backlog) -> Result<(), redb::Error> 
     writing.set_durability(redb::Durability::Immediate)?;
     for map in &backlog.forgotten {
         writing.delete_table(definition(&name(Table::Map(*map))))?;
+        writing.delete_table(definition(&ages_name(Table::Map(*map))))?;
     }
     let mut rows = backlog.rows.iter().peekable();
-    while let Some(((table, _), _)) = rows.peek() {
-        let table = *table;
-        let name = name(table);
+    let place =
+        |(table, key): &(Table, Bytes)| (*table, matches!(table, Table::Map(_)) && is_age_key(key));
+    while let Some((first, _)) = rows.peek() {
+        let (table, is_age) = place(first);
+        let name = if is_age {
+            ages_name(table)
+        } else {
+            name(table)
+        };
         let mut open = writing.open_table(definition(&name))?;
-        while let Some(((_, key), value)) = rows.next_if(|((of, _), _)| *of == table) {
+        while let Some(((_, key), value)) = rows.next_if(|(row, _)| place(row) == (table, is_age)) {
             match value {
                 Some(value) => open.insert(key.as_ref(), value.as_ref())?,
                 None => open.remove(key.as_ref())?,
@@ -515,6 +531,11 @@ fn name(table: Table) -> String {
         Table::Peers => "peers".into(),
         Table::Map(map) => format!("map {:016x}", map.0),
     }
+}
+
+/// The ages of a map have a table of their own, which older versions ignore.
+fn ages_name(table: Table) -> String {
+    format!("{} ages", name(table))
 }
 
 const RESTORE_REMEDY: &str =

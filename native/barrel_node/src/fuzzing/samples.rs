@@ -4,7 +4,10 @@
 
 use barrel_hyparview::{Component, DisconnectReason, Message as Overlay, Priority};
 use barrel_members::{Claim, Message as Liveness, Status};
-use barrel_ormap::map::{Birth, Collected, LogName, Record as Persisted, RecordId};
+use barrel_ormap::map::{
+    Ages, Birth, Collected, LogName, Page, Part, Question, Record as Persisted, RecordId, Row,
+    Span, Step, Uptime,
+};
 use barrel_ormap::{
     Add, Coverage, Delta, Hlc, LiveSet, MapDelta, Pair, RangeSet, Removal, Removes, Summary, Sweep,
     Want,
@@ -273,7 +276,46 @@ fn sync(topic: Topic) -> Vec<SyncMessage> {
             .into_iter()
             .map(|piece| SyncMessage::Chunk { topic, piece }),
     );
+    if topic.is_map() {
+        messages.extend(map_sync(topic, summary));
+    }
     messages
+}
+
+fn map_sync(topic: Topic, summary: Summary) -> Vec<SyncMessage> {
+    let span = Span::of_bucket(0);
+    let row = Row {
+        name: span.last(),
+        base: 3,
+        collected: 2,
+    };
+    let logs = Part::Logs {
+        rows: vec![row],
+        summaries: vec![summary],
+    };
+    let page = Page {
+        epoch: 1,
+        unsure_ms: 0,
+        parts: vec![(span.first(), Part::Hash(7)), (span.last(), logs)],
+    };
+    let mut piece = pieces(topic).swap_remove(0);
+    if let Piece::Map(delta) = &mut piece {
+        delta.ages.removals.push((2, 1_000));
+    }
+    let (request, questions) = (1, vec![Question { span, count: 2 }]);
+    vec![
+        SyncMessage::Questions {
+            topic,
+            request,
+            questions,
+        },
+        SyncMessage::Page {
+            topic,
+            request,
+            page,
+        },
+        SyncMessage::Chunk { topic, piece },
+    ]
 }
 
 /// A delta with an entry and a removal, and a delta with a live set.
@@ -337,6 +379,7 @@ fn pieces(topic: Topic) -> Vec<Piece> {
             births,
             unknown,
             collected: Collected { upto: 0, epoch: 1 },
+            ages: Ages::default(),
         })
     };
     vec![
@@ -384,6 +427,20 @@ fn persisted() -> Vec<(Vec<u8>, Vec<u8>)> {
         ),
         (RecordId::Floor(Peer::B.id()), Persisted::Floor(3)),
         (RecordId::Map, Persisted::Map { epoch: 2 }),
+        (
+            RecordId::Steps(log),
+            Persisted::Steps(vec![Step {
+                seq: 2,
+                uptime_ms: 5,
+            }]),
+        ),
+        (
+            RecordId::Uptime,
+            Persisted::Uptime(Uptime {
+                ms: 9,
+                unsure_ms: 1,
+            }),
+        ),
     ];
     let written = records
         .iter()

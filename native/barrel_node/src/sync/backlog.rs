@@ -196,6 +196,7 @@ impl Node {
         }
         if is_initiator {
             self.rounds.end(peer, topic);
+            self.abort_comparison(peer, topic);
         }
         self.defer_sync(peer, topic);
     }

@@ -169,15 +169,25 @@ impl Node {
     /// Compares a map with the peer's summaries at the end of a round. Returns `false` if the round
     /// has none.
     pub(super) fn check_divergence(&mut self, now: Now, peer: NodeId, map: Topic) -> bool {
-        let remote = self.rounds.remote_state(peer, map);
+        let remote = self.rounds.comparison(peer, map);
         let (Some(remote), Some(store)) = (remote, self.stores.maps.get_mut(&map)) else {
             return false;
         };
-        let found = store.differences(&remote.requested, &remote.summaries);
+        let found = store.differences(remote);
         let is_behind = |one: &Difference| matches!(one, Difference::Behind(..));
-        let is_behind = found.iter().any(is_behind);
-        let is_stuck = self.divergences.is_stuck(now.mono, (map, peer), &found);
-        self.partners.on_compared(map, peer, is_behind, is_stuck);
+        let is_behind = remote.is_cut() || found.iter().any(is_behind);
+        // A reset of many logs takes many rounds, during which the same operations are refused.
+        let advances = self.rounds.has_new_data(peer, map) && store.limit().is_none();
+        let is_stuck = !advances && self.divergences.is_stuck(now.mono, (map, peer), &found);
+        if !is_behind {
+            self.partners.on_fetched(map, peer);
+        } else if is_stuck {
+            self.partners.on_stuck(map, peer, store.limit());
+        }
+        if found.is_empty() && is_behind {
+            // The next round compares the remaining logs.
+            return true;
+        }
         if found.is_empty() {
             self.divergences.remove(map, peer);
             self.mark_synced(now, map);

@@ -9,12 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use barrel_ormap::map::Mark;
+use barrel_ormap::map::{Comparison, Limit, LogName, Mark};
 use barrel_ormap::{LwwMap, Summary};
 
 use crate::maps::Replicas;
 use crate::node::Node;
-use crate::sync::{MAX_COLLECTED, SyncMessage};
 use crate::topic::Topic;
 use crate::{NodeId, Now};
 
@@ -25,7 +24,7 @@ const MAX_PARTNERS: usize = 3;
 /// What the syncs of a map are to achieve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// This node has what the reachable replicas that have run longest had, as far as it can apply it.
+    /// This node has what the reachable replicas that have run longest had.
     CatchUp,
     /// This node has the operations of a mark of the named node.
     Fetch(Arc<str>, Mark),
@@ -44,6 +43,8 @@ pub enum Progress {
     Waiting,
     /// The goal needs a replica, and no reachable node has one.
     NoReplica,
+    /// This node cannot catch up, because it refuses entries. The periodic syncs go on.
+    Refused(Limit),
 }
 
 /// The replicas that goals have synced with.
@@ -60,13 +61,14 @@ struct Partner {
     fetched: u64,
     /// This node has as much of that as it can apply.
     caught_up: u64,
+    /// Syncs with the peer are stuck at a limit.
+    is_refused: bool,
     /// The peer has what this node had.
     copied: u64,
     /// What this node had, and the peer has not been seen to have.
     offer: Option<(u64, Mark)>,
-    /// The peer's summaries of the logs in which this node is behind: those of an answer that is
-    /// arriving, and those of the first complete answer. Later answers show newer writes too.
-    answer: Option<(u64, Vec<Summary>)>,
+    /// The peer's summaries of the logs in which the first complete comparison found this node behind.
+    /// Later comparisons show newer writes too.
     target: Option<(u64, Vec<Summary>)>,
 }
 
@@ -75,6 +77,7 @@ impl Partner {
         self.fetched = self.fetched.max(ticket);
         self.caught_up = self.caught_up.max(ticket);
         self.target = None;
+        self.is_refused = false;
     }
 
     /// Credits a target or an offer of which nothing is left.
@@ -86,29 +89,27 @@ impl Partner {
             }
         }
         if let Some((ticket, _)) = self.offer.take_if(|(_, mark)| mark.is_empty()) {
-            self.copied = ticket;
+            self.copied = self.copied.max(ticket);
         }
     }
 
-    fn on_answer(&mut self, store: &LwwMap, summaries: &[Summary], is_last: bool) {
-        if let Some((_, behind)) = &mut self.answer {
-            let room = MAX_COLLECTED.saturating_sub(behind.len());
-            behind.extend(
-                summaries
-                    .iter()
-                    .filter(|theirs| store.lacks(theirs))
-                    .take(room),
-            );
+    fn on_comparison(&mut self, store: &LwwMap, found: &Comparison) {
+        if found.is_cut() {
+            return;
         }
-        match (self.answer.take_if(|_| is_last), &mut self.target) {
-            (Some((_, behind)), Some((_, target))) => {
+        match &mut self.target {
+            Some((_, target)) => {
                 // The peer may have closed a log since.
-                let open: BTreeSet<_> = behind.iter().map(|log| (log.origin, log.inc)).collect();
-                target.retain(|log| open.contains(&(log.origin, log.inc)));
+                let open: BTreeSet<_> = found.behind().iter().map(LogName::of).collect();
+                target.retain(|theirs| open.contains(&LogName::of(theirs)));
             }
-            (Some(answer), None) => self.target = Some(answer),
-            (None, _) => {}
+            None => self.target = Some((self.round, found.behind().to_vec())),
         }
+        match &mut self.offer {
+            Some((_, mark)) => store.strip_mark(mark, found),
+            None => self.offer = store.mark_lacked(found).map(|mark| (self.round, mark)),
+        }
+        self.settle(store);
     }
 }
 
@@ -120,55 +121,35 @@ impl Partners {
         }
     }
 
-    /// Records what a message shows of the peer's replica. Under continuous writes the rounds of both
-    /// nodes cross and end each other, so this does not depend on the state of a round.
-    pub(crate) fn on_message(&mut self, store: &LwwMap, peer: NodeId, msg: &SyncMessage) {
-        let Some(partner) = self.0.get_mut(&(msg.topic(), peer)) else {
-            return;
-        };
-        match msg {
-            SyncMessage::Equal { .. } => {
-                let round = partner.round;
-                partner.set_fetched(round);
-                if let Some((ticket, _)) = partner.offer.take_if(|(ticket, _)| *ticket <= round) {
-                    partner.copied = ticket;
-                }
-            }
-            SyncMessage::Buckets { buckets, .. } => {
-                partner.answer = Some((partner.round, Vec::new()));
-                if let Some((_, mark)) = &mut partner.offer {
-                    store.strip_by_buckets(mark, buckets);
-                }
-            }
-            SyncMessage::Summaries {
-                answer,
-                last,
-                summaries,
-                ..
-            } => {
-                if *answer {
-                    partner.on_answer(store, summaries, *last);
-                }
-                if let Some((_, mark)) = &mut partner.offer {
-                    store.strip_by_summaries(mark, summaries);
-                }
-            }
-            _ => {}
+    /// Records that the peer has the root with which this node began its round.
+    pub(crate) fn on_equal(&mut self, map: Topic, peer: NodeId) {
+        if let Some(partner) = self.0.get_mut(&(map, peer)) {
+            partner.set_fetched(partner.round);
+            (partner.copied, partner.offer) = (partner.round, None);
         }
     }
 
-    /// Records the end of a round with the peer's summaries. `is_stuck`: further rounds would not help.
-    pub(crate) fn on_compared(
-        &mut self,
-        map: Topic,
-        peer: NodeId,
-        is_behind: bool,
-        is_stuck: bool,
-    ) {
+    /// Records what a comparison shows of the peer's replica. Under continuous writes the rounds of both
+    /// nodes cross and end each other, so this does not wait for the end of a round.
+    pub(crate) fn on_comparison(&mut self, map: Topic, store: &LwwMap, found: &Comparison) {
+        if let Some(partner) = self.0.get_mut(&(map, found.peer())) {
+            partner.on_comparison(store, found);
+        }
+    }
+
+    /// Records the end of a round that has left this node behind in no log.
+    pub(crate) fn on_fetched(&mut self, map: Topic, peer: NodeId) {
+        if let Some(partner) = self.0.get_mut(&(map, peer)) {
+            partner.set_fetched(partner.round);
+        }
+    }
+
+    /// Records that further rounds would not bring the missing operations.
+    pub(crate) fn on_stuck(&mut self, map: Topic, peer: NodeId, limit: Option<Limit>) {
         match self.0.get_mut(&(map, peer)) {
-            Some(partner) if !is_behind => partner.set_fetched(partner.round),
-            Some(partner) if is_stuck => partner.caught_up = partner.round,
-            _ => {}
+            Some(partner) if limit.is_some() => partner.is_refused = true,
+            Some(partner) => partner.caught_up = partner.round,
+            None => {}
         }
     }
 
@@ -197,7 +178,7 @@ impl Node {
     fn fetch_from(&mut self, now: Now, map: Topic, ticket: u64, name: &str) -> Progress {
         let (holder, replicas) = (self.members.by_name(name), self.other_replicas(map));
         match holder.filter(|holder| replicas.contains(holder)) {
-            // The peer has closed a log of the mark since, so its operations cannot be fetched.
+            // The mark does not list all logs, or the peer has closed one since.
             Some(peer) if self.partner_state(map, peer).fetched >= ticket => Progress::Reached,
             Some(peer) => self.sync_for_goal(now, map, ticket, &[peer]),
             None => {
@@ -220,6 +201,13 @@ impl Node {
         if peers.is_empty() {
             return Progress::Reached;
         }
+        if let Some(limit) = self.map_limit(map)
+            && peers
+                .iter()
+                .any(|peer| self.partner_state(map, *peer).is_refused)
+        {
+            return Progress::Refused(limit);
+        }
         self.sync_for_goal(now, map, ticket, &peers)
     }
 
@@ -230,13 +218,9 @@ impl Node {
         ticket: u64,
         excluded: &[Arc<str>],
     ) -> Progress {
-        let store = self.stores.maps.get(&map);
-        let Some(mark) = store
-            .map(|store| store.mark())
-            .filter(|mark| !mark.is_empty())
-        else {
+        if self.map(map).is_none_or(|store| store.stats().logs == 0) {
             return Progress::Reached;
-        };
+        }
         let excluded = excluded.iter().map(|name| self.members.by_name(name));
         let excluded: Vec<NodeId> = excluded.flatten().collect();
         let mut peers = self.other_replicas(map);
@@ -246,14 +230,11 @@ impl Node {
         if peers.is_empty() {
             return Progress::NoReplica;
         }
-        for peer in &peers {
-            let partner = self.partner_state(map, *peer);
-            if partner.copied >= ticket {
-                return Progress::Reached;
-            }
-            if partner.offer.as_ref().is_none_or(|(old, _)| *old < ticket) {
-                partner.offer = Some((ticket, mark.clone()));
-            }
+        if peers
+            .iter()
+            .any(|peer| self.partner_state(map, *peer).copied >= ticket)
+        {
+            return Progress::Reached;
         }
         self.sync_for_goal(now, map, ticket, &peers)
     }

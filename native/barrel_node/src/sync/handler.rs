@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use barrel_members::{ClaimOutcome, MAX_REFUTATION_SEQ};
-use barrel_ormap::{LwwMap, Summary};
+use barrel_ormap::map::{Ages, WholeBuckets};
+use barrel_ormap::{LwwMap, Summary, Want};
 use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
@@ -161,8 +162,8 @@ impl Node {
     }
 
     pub(crate) fn on_sync(&mut self, now: Now, peer: NodeId, msg: SyncMessage) {
-        if let Some(store) = self.stores.maps.get(&msg.topic()) {
-            self.partners.on_message(store, peer, &msg);
+        if let Some(store) = self.stores.maps.get_mut(&msg.topic()) {
+            store.set_time(now, &self.clock);
         }
         match msg {
             SyncMessage::Root { topic, root } => {
@@ -173,23 +174,29 @@ impl Node {
                 }
             }
             SyncMessage::Equal { topic } => {
+                self.partners.on_equal(topic, peer);
                 self.rounds.end(peer, topic);
                 self.on_equal_root(now, peer, topic);
                 self.on_sync_finished(now, peer, topic, false);
             }
-            SyncMessage::Buckets { topic, buckets } => {
-                if self.rounds.extend_timeout(now.mono, peer, topic) {
-                    let requested = self.stores.buckets_to_compare(topic, peer, &buckets);
-                    if requested.is_empty() {
-                        // A write in transit made the roots differ. The peer would not answer.
-                        return self.on_sync(now, peer, SyncMessage::Equal { topic });
-                    }
-                    if topic.is_map() {
-                        self.rounds.store_buckets(peer, topic, buckets, &requested);
-                    }
-                    self.send_summaries(now, peer, topic, false, &requested);
-                }
-            }
+            SyncMessage::Buckets { topic, buckets } => self.on_buckets(now, peer, topic, &buckets),
+            SyncMessage::Questions {
+                topic,
+                request,
+                questions,
+            } => self.on_questions(now, peer, topic, request, &questions),
+            SyncMessage::Page {
+                topic,
+                request,
+                page,
+            } => self.on_page(now, peer, topic, request, page),
+            SyncMessage::Summaries {
+                topic,
+                answer: true,
+                last,
+                summaries,
+                ..
+            } if topic.is_map() => self.on_map_answer(now, peer, topic, &summaries, last),
             SyncMessage::Summaries {
                 topic,
                 answer,
@@ -199,12 +206,6 @@ impl Node {
             } => {
                 if topic == Topic::REGISTRY {
                     self.skip_oversized_logs(now, peer, &mut summaries);
-                }
-                if answer {
-                    self.rounds.store_summaries(peer, topic, &summaries, last);
-                    if let Some(remote) = self.rounds.remote_state(peer, topic) {
-                        self.stores.confirm_unknown_logs(topic, peer, remote);
-                    }
                 }
                 self.on_summaries(now, peer, topic, &summaries, answer && last);
                 if last && !self.rounds.is_wanting(peer, topic) {
@@ -223,21 +224,40 @@ impl Node {
                 }
             }
             SyncMessage::Chunk { topic, piece } => self.on_chunk(now, peer, topic, piece),
-            SyncMessage::Done { topic } => {
-                let is_compared = self.check_divergence(now, peer, topic);
-                let is_new = self.rounds.end(peer, topic);
-                if is_new {
-                    self.start_sync(now, peer, topic);
-                } else if !topic.is_map() {
-                    self.mark_synced(now, topic);
-                } else if !is_compared {
-                    // Without the peer's summaries, the replicas are not known to be equal.
-                    self.mark_map_ready(topic);
-                }
-                self.on_sync_finished(now, peer, topic, is_new);
-            }
+            SyncMessage::Done { topic } => self.finish_round(now, peer, topic),
             SyncMessage::Claims { answer, claims } => self.on_claims(now, peer, answer, claims),
         }
+    }
+
+    fn on_buckets(&mut self, now: Now, peer: NodeId, topic: Topic, theirs: &[u64; 256]) {
+        if !self.rounds.extend_timeout(now.mono, peer, topic) {
+            return;
+        }
+        if topic.is_map() {
+            return self.on_map_buckets(now, peer, topic, theirs);
+        }
+        let different = self.stores.different_buckets(topic, theirs);
+        if different.is_empty() {
+            // A write in transit made the roots differ. The peer would not answer.
+            self.on_sync(now, peer, SyncMessage::Equal { topic });
+        } else {
+            self.send_summaries(now, peer, topic, false, &different);
+        }
+    }
+
+    /// Ends a round, and begins the next if it has brought new data.
+    pub(super) fn finish_round(&mut self, now: Now, peer: NodeId, topic: Topic) {
+        let is_compared = self.check_divergence(now, peer, topic);
+        let is_new = self.rounds.end(peer, topic);
+        if is_new {
+            self.start_sync(now, peer, topic);
+        } else if !topic.is_map() {
+            self.mark_synced(now, topic);
+        } else if !is_compared {
+            // Without the peer's summaries, the replicas are not known to be equal.
+            self.mark_map_ready(topic);
+        }
+        self.on_sync_finished(now, peer, topic, is_new);
     }
 
     fn on_equal_root(&mut self, now: Now, peer: NodeId, topic: Topic) {
@@ -299,7 +319,7 @@ impl Node {
         theirs: &[Summary],
         last: bool,
     ) {
-        let mut wants = self.stores.wants(topic, peer, theirs);
+        let wants = self.stores.wants(topic, peer, theirs);
         while let Some(want) = self.stores.poll_repair(topic) {
             let origin = want.origin;
             self.rounds.start_fetch(now.mono, origin, topic);
@@ -315,23 +335,31 @@ impl Node {
                 up.asked = true;
             }
         }
-        let nothing_wanted = wants.is_empty() && !self.rounds.is_wanting(peer, topic);
-        if last && nothing_wanted {
-            let remote = self.rounds.remote_state(peer, topic);
-            wants = remote.map_or_else(Vec::new, |remote| self.stores.repairs(topic, peer, remote));
-            if wants.is_empty() {
-                self.check_divergence(now, peer, topic);
-                self.rounds.end(peer, topic);
-            }
+        if !wants.is_empty() {
+            self.send_wants(now, peer, topic, wants);
+        } else if last && !self.rounds.is_wanting(peer, topic) {
+            self.rounds.end(peer, topic);
         }
-        if wants.is_empty() {
-            return;
-        }
-        let fetched_until = self.rounds.fetched_until(peer, topic);
-        if fetched_until.is_some_and(|until| until > now.mono) {
-            // Another peer is already sending this map. Request the remainder afterwards.
+    }
+
+    /// If another peer is already sending this map, ends the round and syncs again afterwards.
+    pub(super) fn defer_to_other_fetch(&mut self, now: Now, peer: NodeId, topic: Topic) -> bool {
+        let is_fetching = self.rounds.fetched_until(peer, topic) > Some(now.mono);
+        if is_fetching {
             self.rounds.end(peer, topic);
             self.defer_sync(peer, topic);
+        }
+        is_fetching
+    }
+
+    pub(super) fn send_wants(
+        &mut self,
+        now: Now,
+        peer: NodeId,
+        topic: Topic,
+        mut wants: Vec<Want>,
+    ) {
+        if self.defer_to_other_fetch(now, peer, topic) {
             return;
         }
         if topic.is_map() {
@@ -441,7 +469,7 @@ impl Node {
         }
     }
 
-    fn send_summaries(
+    pub(super) fn send_summaries(
         &mut self,
         now: Now,
         peer: NodeId,
@@ -449,7 +477,10 @@ impl Node {
         answer: bool,
         buckets: &[u8],
     ) {
-        let summaries = self.stores.summaries(topic, buckets);
+        let (summaries, is_complete) = match self.stores.summaries(topic, buckets) {
+            WholeBuckets::All(summaries) => (summaries, true),
+            WholeBuckets::Selected(summaries) => (summaries, false),
+        };
         // Keep a bucket in one message: the receiver treats logs missing from it as finished.
         let mut batches = vec![Vec::new()];
         for bucket in summaries.chunk_by(|a, b| a.origin.bucket() == b.origin.bucket()) {
@@ -468,7 +499,7 @@ impl Node {
             } else {
                 Vec::new()
             };
-            let last = at + 1 == count;
+            let last = is_complete && at + 1 == count;
             self.send_sync(
                 now,
                 peer,
@@ -490,7 +521,12 @@ impl Node {
             let omits_names = topic == Topic::REGISTRY
                 && origin.is_some_and(|origin| self.is_oversized_for(peer, origin));
             let (_, want) = self.rounds.next_served(peer)?;
-            if let Some(piece) = self.stores.answer(topic, want, omits_names) {
+            if let Some(mut piece) = self.stores.answer(topic, want, omits_names) {
+                if let Piece::Map(delta) = &mut piece
+                    && !self.reads_pages(peer)
+                {
+                    delta.ages = Ages::default();
+                }
                 return Some(wire::encode(&Frame::Sync(SyncMessage::Chunk {
                     topic,
                     piece,

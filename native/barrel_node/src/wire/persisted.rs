@@ -8,6 +8,8 @@
 //!   1 log    origin 16 bytes, inc u64
 //!   2 floor  origin 16 bytes
 //!   3 map
+//!   4 steps  origin 16 bytes, inc u64
+//!   5 uptime
 //! values, after the version byte 1
 //!   entry  hlc u64, parked u8, 0 or 1 + writer 16 bytes,
 //!          births: count varint, then origin 16 bytes, inc varint, seq varint,
@@ -17,10 +19,12 @@
 //!          count varint, then first varint + last varint each
 //!   floor  inc varint
 //!   map    epoch varint
+//!   steps  count varint, then seq varint + uptime in ms varint each
+//!   uptime ms varint, unsure ms varint
 //! ```
 
 use barrel_ormap::delta::MAX_CHUNK;
-use barrel_ormap::map::{Birth, LogName, Record, RecordId};
+use barrel_ormap::map::{Birth, LogName, MAX_STEPS, Record, RecordId, Step, Uptime};
 use barrel_ormap::{Coverage, Hlc, Pair, RangeSet};
 use bytes::Bytes;
 
@@ -36,6 +40,13 @@ const MAX_BIRTHS: usize = 64;
 /// More than the ranges of any log.
 const MAX_RANGES: usize = 1 << 16;
 
+/// Whether a row of a map holds ages. Older versions take such a row for damage, so a file must keep
+/// it where they do not look.
+#[must_use]
+pub fn is_age_key(key: &[u8]) -> bool {
+    matches!(key, [4 | 5, ..])
+}
+
 /// Encodes the key of a record, and its value unless the record is deleted.
 pub(crate) fn encode_persisted(id: &RecordId, record: Option<&Record>) -> (Bytes, Option<Bytes>) {
     let mut key = Writer::default();
@@ -44,6 +55,8 @@ pub(crate) fn encode_persisted(id: &RecordId, record: Option<&Record>) -> (Bytes
         RecordId::Log(log) => key.u8(1).raw(&log.origin.0).u64(log.inc),
         RecordId::Floor(origin) => key.u8(2).raw(&origin.0),
         RecordId::Map => key.u8(3),
+        RecordId::Steps(log) => key.u8(4).raw(&log.origin.0).u64(log.inc),
+        RecordId::Uptime => key.u8(5),
     };
     (key.finish(), record.map(encode_record))
 }
@@ -88,6 +101,14 @@ fn encode_record(record: &Record) -> Bytes {
         Record::Map { epoch } => {
             out.varint(*epoch);
         }
+        Record::Steps(steps) => {
+            out.list(steps, |out, step| {
+                out.varint(step.seq).varint(step.uptime_ms);
+            });
+        }
+        Record::Uptime(uptime) => {
+            out.varint(uptime.ms).varint(uptime.unsure_ms);
+        }
     }
     out.finish()
 }
@@ -98,6 +119,8 @@ fn read_key(mut from: Reader) -> Read<RecordId> {
         1 => RecordId::Log(read_log(&mut from)?),
         2 => RecordId::Floor(id(&mut from)?),
         3 => RecordId::Map,
+        4 => RecordId::Steps(read_log(&mut from)?),
+        5 => RecordId::Uptime,
         _ => return Err(Malformed),
     };
     from.end()?;
@@ -130,6 +153,16 @@ fn read_value(of: &RecordId, mut from: Reader) -> Read<Record> {
         RecordId::Map => Record::Map {
             epoch: from.varint()?,
         },
+        RecordId::Steps(_) => Record::Steps(from.list(MAX_STEPS, |from| {
+            Ok(Step {
+                seq: from.varint()?,
+                uptime_ms: from.varint()?,
+            })
+        })?),
+        RecordId::Uptime => Record::Uptime(Uptime {
+            ms: from.varint()?,
+            unsure_ms: from.varint()?,
+        }),
     };
     from.end()?;
     Ok(record)
@@ -257,6 +290,13 @@ mod tests {
             (node(), number())
                 .prop_map(|(origin, inc)| (RecordId::Floor(origin), Record::Floor(inc))),
             number().prop_map(|epoch| (RecordId::Map, Record::Map { epoch })),
+            (log(), number(), number()).prop_map(|(log, seq, uptime_ms)| {
+                let steps = vec![Step { seq, uptime_ms }];
+                (RecordId::Steps(log), Record::Steps(steps))
+            }),
+            (number(), number()).prop_map(|(ms, unsure_ms)| {
+                (RecordId::Uptime, Record::Uptime(Uptime { ms, unsure_ms }))
+            }),
         ]
     }
 
@@ -309,7 +349,7 @@ mod tests {
 
         #[test]
         fn any_bytes_are_a_canonical_record_or_refused(
-            kind in 0..5u8,
+            kind in 0..7u8,
             name in vec(any::<u8>(), 0..40),
             value in vec(any::<u8>(), 0..200),
         ) {

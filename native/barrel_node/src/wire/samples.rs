@@ -216,6 +216,7 @@ pub(super) fn map_delta() -> impl Strategy<Value = MapDelta> {
                 births,
                 unknown,
                 collected: Collected { upto, epoch },
+                ages: Default::default(),
                 delta,
             }
         },

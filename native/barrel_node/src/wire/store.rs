@@ -18,7 +18,7 @@
 //! ```
 
 use barrel_ormap::delta::MAX_CHUNK;
-use barrel_ormap::map::Collected;
+use barrel_ormap::map::{Ages, Collected};
 use barrel_ormap::{Add, Delta, Hlc, LiveSet, MapDelta, Pair, Removal, Removes};
 use bytes::Bytes;
 
@@ -60,6 +60,7 @@ pub(super) fn write_piece(out: &mut Writer, piece: &Piece) {
             births,
             unknown,
             collected,
+            ..
         }) => {
             write(out, delta);
             out.list(births, |out, (seq, birth)| {
@@ -90,6 +91,7 @@ pub(super) fn read_piece(topic: Topic, from: &mut Reader) -> Read<Piece> {
         births,
         unknown,
         collected,
+        ages: Ages::default(),
     };
     delta.validate().map_err(|_| Malformed)?;
     Ok(Piece::Map(delta))
@@ -340,6 +342,7 @@ mod tests {
                 delta,
                 births: vec![(seq, Birth { log, seq, moves }); 8],
                 unknown: Vec::new(),
+                ages: Ages::default(),
                 collected: Collected {
                     upto: seq,
                     epoch: u64::MAX,

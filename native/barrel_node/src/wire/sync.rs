@@ -18,23 +18,34 @@
 //! 70 done       topic varint
 //! 71 claims     topic varint (of the claims), answer u8,
 //!               claims: count varint, then as in wire/members.rs
+//!
+//! from version 3, for maps only
+//! 72 chunk      topic varint, unsure ms varint,
+//!               removals: count varint, then seq varint + age in ms varint each; map delta
+//! 73 questions  topic varint, request varint, then as in wire/page.rs
+//! 74 page       topic varint, request varint, then as in wire/page.rs
 //! ```
 
 use barrel_ormap::delta::MAX_CHUNK;
-use barrel_ormap::{Summary, Sweep, Want};
+use barrel_ormap::map::Ages;
+use barrel_ormap::{MapDelta, Summary, Sweep, Want};
 
 use super::id;
 use super::reader::{Malformed, Read, Reader};
 use super::writer::Writer;
-use super::{members, store};
+use super::{members, page, store};
+use crate::stores::Piece;
 use crate::sync::{MAX_CLAIMS, MAX_SUMMARIES, MAX_WANT_RANGES, MAX_WANTS, SyncMessage};
 use crate::topic::Topic;
 
 /// Kinds of this protocol.
-pub(super) const KINDS: std::ops::RangeInclusive<u8> = 64..=71;
+pub(super) const KINDS: std::ops::RangeInclusive<u8> = 64..=74;
 
 /// More than the ranges of any log.
 const MAX_RANGES: usize = 1024;
+
+/// More than the removals of any chunk, each of which has a stamp of 8 bytes.
+const MAX_AGES: usize = MAX_CHUNK / 8;
 
 pub(super) fn write(out: &mut Writer, msg: &SyncMessage) {
     match msg {
@@ -70,8 +81,30 @@ pub(super) fn write(out: &mut Writer, msg: &SyncMessage) {
             out.u8(68).varint(topic.0).list(wants, write_want);
         }
         SyncMessage::Chunk { topic, piece } => {
-            out.u8(69).varint(topic.0);
+            match piece {
+                Piece::Map(MapDelta { ages, .. }) if *ages != Ages::default() => {
+                    out.u8(72).varint(topic.0).varint(ages.unsure_ms);
+                    out.list(&ages.removals, |out, (seq, age_ms)| {
+                        out.varint(*seq).varint(*age_ms);
+                    })
+                }
+                _ => out.u8(69).varint(topic.0),
+            };
             store::write_piece(out, piece);
+        }
+        SyncMessage::Questions {
+            topic,
+            request,
+            questions,
+        } => {
+            page::write_questions(out.u8(73).varint(topic.0).varint(*request), questions);
+        }
+        SyncMessage::Page {
+            topic,
+            request,
+            page,
+        } => {
+            page::write_page(out.u8(74).varint(topic.0).varint(*request), page);
         }
         SyncMessage::Done { topic } => {
             out.u8(70).varint(topic.0);
@@ -121,8 +154,36 @@ pub(super) fn read(kind: u8, from: &mut Reader) -> Read<SyncMessage> {
             answer: from.bool()?,
             claims: from.list(MAX_CLAIMS, members::read_claim)?,
         },
+        72 => SyncMessage::Chunk {
+            topic,
+            piece: read_aged_piece(topic, from)?,
+        },
+        73 => SyncMessage::Questions {
+            topic,
+            request: from.varint()?,
+            questions: page::read_questions(from)?,
+        },
+        74 => SyncMessage::Page {
+            topic,
+            request: from.varint()?,
+            page: page::read_page(from)?,
+        },
         _ => return Err(Malformed),
     })
+}
+
+fn read_aged_piece(topic: Topic, from: &mut Reader) -> Read<Piece> {
+    let ages = Ages {
+        unsure_ms: from.varint()?,
+        removals: from.list(MAX_AGES, |from| Ok((from.varint()?, from.varint()?)))?,
+    };
+    if ages == Ages::default() || from.left() > MAX_CHUNK {
+        return Err(Malformed);
+    }
+    match store::read_piece(topic, from)? {
+        Piece::Map(delta) => Ok(Piece::Map(MapDelta { ages, ..delta })),
+        Piece::Log(_) => Err(Malformed),
+    }
 }
 
 /// Requires strictly ascending buckets, so that an answer is never larger than the whole store.
@@ -135,7 +196,7 @@ fn read_buckets(from: &mut Reader) -> Read<Vec<u8>> {
     }
 }
 
-fn write_summary(out: &mut Writer, summary: &Summary) {
+pub(super) fn write_summary(out: &mut Writer, summary: &Summary) {
     out.raw(&summary.origin.0)
         .varint(summary.inc)
         .varint(summary.base);
@@ -144,7 +205,7 @@ fn write_summary(out: &mut Writer, summary: &Summary) {
         .bool(summary.settled);
 }
 
-fn read_summary(from: &mut Reader) -> Read<Summary> {
+pub(super) fn read_summary(from: &mut Reader) -> Read<Summary> {
     Ok(Summary {
         origin: id(from)?,
         inc: from.varint()?,

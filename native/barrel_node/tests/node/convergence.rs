@@ -89,7 +89,19 @@ fn is_empty_live_set(frame: &[u8]) -> bool {
 
 #[test]
 fn first_writes_on_both_sides_of_a_long_partition_converge() {
+    assert_converges(&mut apart_beyond_the_horizon(), &["a", "b"]);
+}
+
+fn apart_in_version_2() -> Replicas {
     let mut replicas = apart_beyond_the_horizon();
+    replicas.config.dialect.versions = (1, 2);
+    restart(&mut replicas, 1);
+    replicas
+}
+
+#[test]
+fn a_peer_of_version_2_gets_the_empty_live_set_of_an_unknown_log() {
+    let mut replicas = apart_in_version_2();
     assert_converges(&mut replicas, &["a", "b"]);
     let mut frames = replicas.net.frames.iter();
     assert!(frames.any(|(.., frame)| is_empty_live_set(frame)));
@@ -98,7 +110,7 @@ fn first_writes_on_both_sides_of_a_long_partition_converge() {
 /// Released versions do not send the live set of a log that they do not know.
 #[test]
 fn replicas_converge_with_a_peer_that_omits_empty_live_sets() {
-    let mut replicas = apart_beyond_the_horizon();
+    let mut replicas = apart_in_version_2();
     replicas.net.drops = is_empty_live_set;
     assert_converges(&mut replicas, &["a", "b"]);
 }
@@ -178,13 +190,13 @@ fn a_removal_after_a_leave_holds_when_the_node_joins_again_beyond_the_horizon() 
 }
 
 #[test]
-fn a_removal_holds_when_its_log_was_closed_while_a_replica_was_away() {
+fn a_removal_holds_when_its_writer_restarted_often_while_a_replica_was_away() {
     let mut replicas = cluster(3);
     replicas.put(2, "removed", "value");
     replicas.pass(seconds(1));
     replicas.stop(2);
     assert!(replicas.remove(0, "removed"));
-    for _ in 0..=replicas.map_config.max_logs_per_origin {
+    for _ in 0..300 {
         restart(&mut replicas, 0);
         replicas.put(0, "a", "value");
         replicas.pass(seconds(1));
@@ -329,7 +341,7 @@ fn a_map_that_is_written_all_the_time_is_not_taken_for_divergent() {
 }
 
 #[test]
-fn a_busy_map_closes_the_logs_of_a_writer_that_restarts_often() {
+fn a_busy_map_keeps_the_logs_of_a_writer_that_restarts_often() {
     const STARTS: usize = 22;
     let mut replicas = cluster(4);
     for round in 0..15_000 {
@@ -340,7 +352,7 @@ fn a_busy_map_closes_the_logs_of_a_writer_that_restarts_often() {
         replicas.put(round % 3, &(round % 7).to_string(), "value");
         replicas.pass(Duration::from_millis(7));
     }
-    let logs = replicas.map_config.max_logs_per_origin + 2;
+    let logs = STARTS + 2;
     for node in 0..4 {
         assert_eq!(replicas.map(node).stats().logs, logs, "node {node}");
         assert_eq!(replicas.contents(node).len(), STARTS + 7, "node {node}");

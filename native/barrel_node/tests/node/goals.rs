@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::net::Net;
 use crate::net::replicas::{Replicas, name, topic};
 use barrel_node::{Config, Goal, MapConfig, Mark, Progress};
+use barrel_ormap::map::Limit;
 
 const POLL: Duration = Duration::from_millis(20);
 
@@ -31,7 +32,7 @@ fn large_values(replicas: &Replicas, node: usize) -> usize {
 }
 
 /// Repeats the request until it has a result. `meanwhile` runs before each repetition.
-fn pursue(
+pub fn pursue(
     replicas: &mut Replicas,
     node: usize,
     goal: &Goal,
@@ -91,7 +92,7 @@ fn a_first_sync_ends_with_the_entries_although_other_replicas_are_new_and_writes
 }
 
 #[test]
-fn a_first_sync_ends_if_the_entries_do_not_fit() {
+fn a_first_sync_is_refused_until_the_entries_fit() {
     let mut replicas = slow_cluster(2, MapConfig::default());
     replicas.stop(0);
     put_large(&mut replicas, 1, 10);
@@ -99,8 +100,16 @@ fn a_first_sync_ends_if_the_entries_do_not_fit() {
     replicas.map_config.max_entries = 2;
     restart_without_disk(&mut replicas, &[0]);
     let result = pursue(&mut replicas, 0, &Goal::CatchUp, |_| ());
-    assert_eq!(result, Progress::Reached);
+    assert_eq!(result, Progress::Refused(Limit::Full));
     assert!(large_values(&replicas, 0) < 10);
+    for key in 2..10 {
+        assert!(replicas.remove(1, &format!("large{key}")));
+    }
+    assert!(replicas.pass_until(Duration::from_secs(60), Replicas::are_maps_equal));
+    assert_eq!(
+        pursue(&mut replicas, 0, &Goal::CatchUp, |_| ()),
+        Progress::Reached
+    );
 }
 
 #[test]

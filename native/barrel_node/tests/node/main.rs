@@ -11,6 +11,7 @@ mod entries;
 mod exchange;
 mod floods;
 mod goals;
+mod history;
 mod hostile;
 mod maps;
 mod names;

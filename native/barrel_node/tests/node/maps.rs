@@ -562,12 +562,11 @@ fn a_long_partitioned_replica_catches_up_while_the_map_is_in_use() {
     assert_eq!(missing(ids[4]), 0);
 }
 
-/// No node has the writer's record any more, and another replica has adopted its value.
+/// No node has the writer's record any more.
 #[test]
 fn a_long_partitioned_replica_gets_the_values_of_a_departed_writer() {
     let config = map::Config {
         horizon: seconds(20),
-        departed_after: seconds(60),
         ..map::Config::default()
     };
     let (mut net, ids) = replicas(5, &config);

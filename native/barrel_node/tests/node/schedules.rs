@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use crate::net::Net;
 use crate::net::replicas::{Contents, Replicas, id, name, topic};
-use barrel_node::{Config, MapConfig};
+use barrel_node::{Config, MapConfig, VERSIONS};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -35,7 +35,7 @@ struct Setup {
     delay_ms: u64,
     /// Frames in flight on a link. With few, a node applies chunks while it still answers.
     window: usize,
-    /// Lowers the limits at which logs are closed, values moved and removals listed no more.
+    /// Lowers the limits of the registry, and restarts every second node with wire version 2.
     is_tight: bool,
 }
 
@@ -63,6 +63,8 @@ enum Step {
     Stop(usize),
     Start(usize),
     Restart(usize),
+    /// Restarts a node this often. Each incarnation writes a key and removes it.
+    CrashLoop(usize, u16),
     /// Restarts a node without its disk.
     Replace(usize),
     /// Leaves the cluster and joins it again.
@@ -114,6 +116,8 @@ fn fault() -> impl Strategy<Value = Step> {
         1 => node().prop_map(Step::Stop),
         1 => node().prop_map(Step::Start),
         5 => node().prop_map(Step::Restart),
+        1 => (node(), prop_oneof![9 => 2..40u16, 1 => 250..600u16])
+            .prop_map(|(node, starts)| Step::CrashLoop(node, starts)),
         1 => node().prop_map(Step::Replace),
         1 => node().prop_map(Step::Rejoin),
         1 => (node(), node()).prop_map(|(node, other)| Step::Forget(node, other)),
@@ -135,6 +139,7 @@ fn schedule() -> impl Strategy<Value = Vec<Step>> {
 /// The cluster, and what its users may expect of it.
 struct Run {
     replicas: Replicas,
+    is_tight: bool,
     writes: usize,
     services: BTreeMap<usize, Contents>,
     /// The keys of `Add` that no node has removed, with their writer.
@@ -144,20 +149,19 @@ struct Run {
 }
 
 impl Run {
-    fn new(setup: &Setup, close_after: Duration) -> Self {
+    fn new(setup: &Setup) -> Self {
         let horizon = Duration::from_secs(setup.horizon_s);
         let (mut config, mut map_config) = (Config::default(), MapConfig::default());
-        (map_config.horizon, map_config.close_after) = (horizon, close_after);
+        map_config.horizon = horizon;
         if setup.is_tight {
             config.registry.limits.max_log = 2;
             config.registry.give_up_after = horizon.max(Duration::from_secs(60));
-            map_config.departed_after = horizon.max(Duration::from_secs(60));
-            map_config.max_logs_per_origin = 2;
         }
         let mut net = Net::default();
         (net.delay, net.window) = (Duration::from_millis(setup.delay_ms), setup.window);
         Self {
             replicas: Replicas::new(net, setup.nodes, config, map_config),
+            is_tight: setup.is_tight,
             writes: 0,
             services: BTreeMap::new(),
             kept: BTreeMap::new(),
@@ -183,6 +187,12 @@ impl Run {
             }
             Step::PassMs(ms) => replicas.pass(Duration::from_millis(ms)),
             Step::PassHorizon => replicas.pass(replicas.map_config.horizon * 11 / 10),
+            Step::CrashLoop(node, starts) => {
+                for _ in 0..starts {
+                    self.step(&Step::Restart(node));
+                    self.step(&Step::Touch(node));
+                }
+            }
             Step::Start(node) => {
                 if !replicas.is_running(node % replicas.count) {
                     replicas.start(node % replicas.count);
@@ -213,6 +223,8 @@ impl Run {
 
     fn step_on(&mut self, node: usize, step: &Step) {
         self.writes += 1;
+        let is_older = self.is_tight && node % 2 == 1;
+        self.replicas.config.dialect.versions = if is_older { (1, 2) } else { VERSIONS };
         let (replicas, new) = (&mut self.replicas, self.writes.to_string());
         match *step {
             Step::Put(_, key) => replicas.put(node, &format!("shared {key}"), &new),
@@ -338,11 +350,7 @@ impl Run {
 }
 
 fn check(setup: &Setup, steps: &[Step]) -> Result<(), String> {
-    check_closing_after(MapConfig::default().close_after, setup, steps)
-}
-
-fn check_closing_after(wait: Duration, setup: &Setup, steps: &[Step]) -> Result<(), String> {
-    let mut run = Run::new(setup, wait);
+    let mut run = Run::new(setup);
     steps.iter().for_each(|step| run.step(step));
     run.heal_and_check()
 }

@@ -12,8 +12,8 @@ use crate::node_id::NodeId;
 use crate::ranges::{Coverage, RangeSet};
 
 use super::LwwMap;
-use super::delta::{Collected, MapDelta, overhead, per_birth, per_range};
-use super::entry::{Birth, FIRST, LogName};
+use super::delta::{Ages, Collected, MapDelta, overhead, per_birth, per_range};
+use super::entry::{Birth, LogName};
 use super::log::Log;
 
 impl LwwMap {
@@ -26,7 +26,7 @@ impl LwwMap {
         };
         let size = budget.min(MAX_CHUNK);
         if let Some(above) = want.repair {
-            if self.may_hold_removed_values() {
+            if self.epoch.may_hold_removed_values() {
                 return Vec::new();
             }
             return self.repair_delta(name, above, size).into_iter().collect();
@@ -34,7 +34,7 @@ impl LwwMap {
         if want.base >= MAX_SEQ {
             return vec![self.live_set_delta(name, want.sweep.upto, size)];
         }
-        let Some(log) = self.logs.get(&name) else {
+        let Some(log) = self.logs.get(name) else {
             return Vec::new();
         };
         let mut cloud = RangeSet::new();
@@ -56,9 +56,10 @@ impl LwwMap {
                 if left == 0 && !deltas.is_empty() {
                     return deltas;
                 }
-                let Some(chunk) = self.chunk(name, from, last, left.min(MAX_CHUNK)) else {
+                let Some(mut chunk) = self.chunk(name, from, last, left.min(MAX_CHUNK)) else {
                     return deltas;
                 };
+                chunk.ages = self.ages_of(name, &chunk.delta.adds);
                 from = chunk.delta.to;
                 left = left.saturating_sub(chunk.encoded_len());
                 deltas.push(chunk);
@@ -67,13 +68,25 @@ impl LwwMap {
         deltas
     }
 
+    fn ages_of(&self, name: LogName, adds: &[Add]) -> Ages {
+        let removals = adds.iter().filter(|add| add.pair.value().is_empty());
+        let removals = removals
+            .filter_map(|add| self.logs.entry(name, add.seq))
+            .filter(|removal| !self.index.is_parked(removal))
+            .map(|removal| (removal.seq, removal.age_ms(self.now.mono)));
+        Ages {
+            removals: removals.collect(),
+            unsure_ms: self.epoch.unsure_ms(self.now),
+        }
+    }
+
     /// Returns the operations `(from, to]` of one log, for a peer that missed their broadcast.
     ///
     /// Returns `None` if they are not all applied here, if a removal among them may have been
     /// collected, or if they do not fit into one chunk.
     pub fn delta(&self, origin: NodeId, inc: u64, from: u64, to: u64) -> Option<MapDelta> {
         let name = LogName { origin, inc };
-        let log = self.logs.get(&name)?;
+        let log = self.logs.get(name)?;
         if from >= to || !log.applied.contains_all(from, to) {
             return None;
         }
@@ -91,15 +104,14 @@ impl LwwMap {
     /// Whether the operation is applied here.
     pub fn covers(&self, origin: NodeId, inc: u64, seq: u64) -> bool {
         let name = LogName { origin, inc };
-        let log = self.logs.get(&name);
+        let log = self.logs.get(name);
         log.is_some_and(|log| log.applied.contains(seq)) || self.is_closed(name)
     }
 
     /// Returns true if the operations `(from, to]` of one log are applied, or the log is closed.
     pub fn covers_all(&self, origin: NodeId, inc: u64, from: u64, to: u64) -> bool {
         let name = LogName { origin, inc };
-        let log = self.logs.get(&name);
-        log.is_some_and(|log| log.applied.contains_all(from, to)) || self.is_closed(name)
+        self.logs.has_applied(name, from, to) || self.is_closed(name)
     }
 
     /// Returns the live entries of `(from, until]`: about `size` bytes, but at least one operation.
@@ -110,10 +122,10 @@ impl LwwMap {
         until: u64,
         size: usize,
     ) -> Option<MapDelta> {
-        let log = self.logs.get(&name)?;
+        let log = self.logs.get(name)?;
         let (mut adds, mut births) = (Vec::new(), Vec::new());
         let (mut to, mut bytes) = (until, overhead());
-        for (seq, add, own) in self.live_in(log, from, until) {
+        for (seq, add, own) in self.live_in(&log, from, until) {
             bytes += add.encoded_len() + own.len() * per_birth();
             if bytes > size && !adds.is_empty() {
                 to = seq - 1;
@@ -123,7 +135,7 @@ impl LwwMap {
             births.extend(own.iter().map(|birth| (seq, *birth)));
         }
         let removes = Removes::List(Vec::new());
-        Some(self.build_delta(log, (from, to), adds, births, removes))
+        Some(self.build_delta(&log, (from, to), adds, births, removes))
     }
 
     /// Iterates over the live entries of `(from, until]`.
@@ -138,23 +150,19 @@ impl LwwMap {
     ) -> impl Iterator<Item = (u64, Add, &'a [Birth])> + 'a {
         let end = until.max(from) + 1;
         let mut here = log.live.range(from + 1..end).peekable();
-        let moved = (*log.name, from + 1, FIRST, 0)..(*log.name, end, FIRST, 0);
-        let mut moved = self.moved.range(moved).peekable();
+        let mut moved = self.moved.born_in(*log.name, from, until).peekable();
         std::iter::from_fn(move || {
-            let seq = moved.peek().map(|((_, seq, ..), _)| *seq);
+            let seq = moved.peek().map(|(seq, _)| *seq);
             match here.peek() {
                 Some((live, _)) if seq.is_none_or(|seq| **live <= seq) => {
                     // Skip a moved copy whose original is still in this log.
-                    moved.next_if(|((_, seq, ..), _)| seq == *live);
+                    moved.next_if(|(seq, _)| seq == *live);
                     let (seq, entry) = here.next()?;
                     Some((*seq, entry.add(), entry.births()))
                 }
                 _ => {
                     let (_, entry) = moved.next()?;
-                    while moved
-                        .next_if(|((_, next, ..), _)| Some(*next) == seq)
-                        .is_some()
-                    {}
+                    while moved.next_if(|(next, _)| Some(*next) == seq).is_some() {}
                     Some((seq?, entry.add_at_birth(), &[][..]))
                 }
             }
@@ -164,17 +172,16 @@ impl LwwMap {
     /// Returns the live set above an operation, including values that have moved from this log.
     fn live_set_delta(&self, name: LogName, above: u64, size: usize) -> MapDelta {
         let empty = Log::new(name);
-        let log = self.logs.get(&name);
+        let log = self.logs.get(name);
+        let log = log.as_deref();
         let complete = match log {
             Some(log) => log.applied.top(),
             None if self.is_closed(name) => MAX_SEQ,
             None => 0,
         };
         let above = above.min(complete);
-        let moved = self
-            .moved
-            .range((name, above + 1, FIRST, 0)..(name, complete + 1, FIRST, 0));
-        let mut live: Vec<u64> = moved.map(|((_, seq, ..), _)| *seq).collect();
+        let moved = self.moved.born_in(name, above, complete);
+        let mut live: Vec<u64> = moved.map(|(seq, _)| seq).collect();
         live.extend(
             log.iter()
                 .flat_map(|log| log.live.range(above + 1..).map(|(seq, _)| *seq)),
@@ -212,7 +219,7 @@ impl LwwMap {
 
     /// Returns a repair with as many live entries above an operation as fit.
     fn repair_delta(&self, name: LogName, above: u64, size: usize) -> Option<MapDelta> {
-        let complete = self.logs.get(&name)?.applied.top();
+        let complete = self.logs.get(name)?.applied.top();
         let above = above.min(complete);
         let mut repair = self.chunk(name, above, complete, size)?;
         let set = LiveSet {
@@ -226,7 +233,7 @@ impl LwwMap {
         // Omit keys with another parked entry: at the peer it may already have replaced this one.
         repair.delta.adds.retain(|add| {
             let key = add.pair.key();
-            let mut parked = self.parked.values();
+            let mut parked = self.index.parked();
             !parked.any(|parked| parked.key() == key && parked.seq_in(name) != Some(add.seq))
         });
         let added = |seq: u64| repair.delta.adds.iter().any(|add| add.seq == seq);
@@ -254,13 +261,14 @@ impl LwwMap {
         };
         let collected = Collected {
             upto: log.collected,
-            epoch: self.advertised_epoch(),
+            epoch: self.epoch.advertised(self.me().inc),
         };
         MapDelta {
             delta,
             births,
             unknown: Vec::new(),
             collected,
+            ages: Ages::default(),
         }
     }
 }

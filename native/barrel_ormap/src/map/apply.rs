@@ -13,9 +13,8 @@ use crate::node_id::NodeId;
 use super::LwwMap;
 use super::delta::MapDelta;
 use super::entry::{Entry, LogName};
-use super::floors::RECENT_MS;
 use super::log::MAX_RANGES;
-use super::record::RecordId;
+use super::older::RECENT_MS;
 
 /// The result of applying a delta.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -41,7 +40,7 @@ pub enum ApplyError {
     Unconfirmed,
     /// Too many earlier operations are missing. Fetch them first.
     TooManyHoles,
-    /// The limit on logs is reached, for this writer or for the map.
+    /// The limit on logs is reached.
     TooManyLogs,
     /// The budget for entries or bytes is used up.
     Full,
@@ -91,15 +90,15 @@ impl LwwMap {
             origin: delta.delta.origin,
             inc: delta.delta.inc,
         };
-        if name == self.me && delta.delta.to > self.seq.max(self.lost) {
-            self.clash = self.clash.max(Some(name.inc));
+        if name == self.me() && delta.delta.to > self.written() {
+            self.own.report_clash(name.inc);
             return Err(ApplyError::Clash);
         }
-        if name == self.me && delta.delta.from > self.seq {
-            if from.is_some_and(|from| self.comparing.contains(&from)) && self.seq < self.lost {
+        if name == self.me() && delta.delta.from > self.own.seq() {
+            if from.is_some_and(|from| self.repairs.is_comparing(from)) {
                 // The dropped replica took the missing operations with it. Only a log that this
                 // replica no longer writes can have a hole.
-                self.end_incarnation();
+                self.own.end_if_incomplete();
             }
             return Err(ApplyError::TooManyHoles);
         }
@@ -108,6 +107,7 @@ impl LwwMap {
         if let Some(from) = from {
             self.resets.set_epoch(from, delta.collected.epoch);
         }
+        let range = (delta.delta.from, delta.delta.to);
         let applied = match (&delta.delta.removes, from) {
             (Removes::LiveSet(set), Some(from)) if set.whole => {
                 Ok(self.apply_repair(clock, from, name, &delta, set))
@@ -117,9 +117,11 @@ impl LwwMap {
             (Removes::LiveSet(_), None) => Ok(Applied::default()),
             (Removes::List(_), _) => self.apply_operations(clock, from, name, delta),
         };
-        if name == self.me {
-            self.seq = self.logs.get(&name).map_or(0, |log| log.applied.base);
-            self.published = self.published.max(self.seq.min(self.lost));
+        if name == self.me() {
+            self.own.handle_fetched(self.logs.summary(name).base);
+        }
+        if let Err(error) = applied {
+            self.note_refusal(name, range, error);
         }
         self.finish_update();
         applied
@@ -135,7 +137,7 @@ impl LwwMap {
         set: &LiveSet,
     ) -> Applied {
         let mut new = self.vacate_reused_dots(name, &delta.delta.adds);
-        let Some(log) = self.logs.get(&name) else {
+        let Some(log) = self.logs.get(name) else {
             return Applied::default();
         };
         let log_name = log.name.clone();
@@ -152,7 +154,7 @@ impl LwwMap {
             let births = delta.births_of(add.seq);
             let entry = Entry::new(&log_name, add, births, self.now.mono);
             if let Some(removal) = self.removal_of(&entry) {
-                self.append(|log, seq, _| removal.moved(log, seq));
+                self.append(|log, seq, now| removal.moved(log, seq, now));
                 continue;
             }
             let birth = entry.birth().log;
@@ -163,11 +165,7 @@ impl LwwMap {
                 self.resets.require_confirmation(Some(from), birth);
             }
         }
-        if set.until < set.complete {
-            self.repaired.insert(name, set.until);
-        } else {
-            self.repaired.remove(&name);
-        }
+        self.repairs.advance(name, set);
         let latest = Hlc::ZERO;
         Applied { new, latest }
     }
@@ -178,32 +176,28 @@ impl LwwMap {
     fn vacate_reused_dots(&mut self, name: LogName, theirs: &[Add]) -> bool {
         let values = theirs.iter().filter(|add| !add.pair.value().is_empty());
         let reused = values.filter_map(|add| {
-            let ours = self.logs.get(&name)?.live.get(&add.seq)?;
-            let is_parked = self.parked.contains_key(&(ours.hlc, name, add.seq));
+            let ours = self.logs.entry(name, add.seq)?;
+            let is_parked = self.index.is_parked(ours);
             (ours.add() != *add && !is_parked).then(|| Arc::clone(ours))
         });
         let reused: Vec<_> = reused.collect();
-        if reused.is_empty() || !self.has_room_for_log(self.me) {
+        if reused.is_empty() {
             return false;
         }
         for entry in reused {
-            self.append(|log, seq, _| entry.moved(log, seq));
+            self.append(|log, seq, now| entry.moved(log, seq, now));
             // A replaced removal is still there.
-            let log = self.logs.get(&name);
-            if log.is_some_and(|log| log.live.contains_key(&entry.seq)) {
-                self.drop_live(&entry);
-            }
+            self.drop_live(&entry);
         }
         true
     }
 
     /// Returns the removal that beats this value here. The peer still shows the value, so it has
     /// forgotten the removal and must receive it again.
-    fn removal_of(&mut self, entry: &Entry) -> Option<Arc<Entry>> {
-        let current = self.current.get(entry.key()).map(|current| &current.0);
+    fn removal_of(&self, entry: &Entry) -> Option<Arc<Entry>> {
+        let current = self.index.current(entry.key());
         let removal = current.filter(|current| current.is_removal() && current.beats(entry))?;
-        let removal = Arc::clone(removal);
-        self.has_room_for_log(self.me).then_some(removal)
+        Some(Arc::clone(removal))
     }
 
     fn apply_operations(
@@ -214,11 +208,19 @@ impl LwwMap {
         delta: MapDelta,
     ) -> Result<Applied, ApplyError> {
         let (from, to) = (delta.delta.from, delta.delta.to);
-        let known = self.logs.get(&name);
-        if self.is_closed(name) || known.is_some_and(|log| log.applied.contains_all(from, to)) {
+        if from == to || self.covers_all(name.origin, name.inc, from, to) {
             return Ok(Applied::default());
         }
-        if known.is_some_and(|log| !log.applied.admits(from, to, MAX_RANGES)) {
+        let max_ranges = if self.has_room_for_holes() {
+            MAX_RANGES
+        } else {
+            0
+        };
+        let fits = match self.logs.get(name) {
+            Some(log) => log.applied.admits(from, to, max_ranges),
+            None => from == 0 || max_ranges > 0,
+        };
+        if !fits {
             return Err(ApplyError::TooManyHoles);
         }
         self.check_reset(peer, name, &delta)?;
@@ -246,14 +248,17 @@ impl LwwMap {
         name: LogName,
         delta: &'a MapDelta,
     ) -> impl Iterator<Item = (&'a [u8], Option<usize>, bool)> + Clone {
-        let log = self.logs.get(&name);
+        let log = self.logs.get(name);
         let adds = delta.delta.adds.iter();
-        let new = adds.filter(move |add| log.is_none_or(|log| !log.applied.contains(add.seq)));
+        let new = adds.filter(move |add| {
+            log.as_ref()
+                .is_none_or(|log| !log.applied.contains(add.seq))
+        });
         new.map(|add| {
             // A removal is kept even if it loses.
             let removal = add.pair.value().is_empty();
-            let old = self.current.get(add.pair.key()).filter(|_| removal);
-            let wins = old.is_none_or(|old| old.0.hlc < add.hlc);
+            let old = self.index.current(add.pair.key()).filter(|_| removal);
+            let wins = old.is_none_or(|old| old.hlc < add.hlc);
             let counts = wins && clock.accepts(self.now.wall_ms, add.hlc);
             let size = (!removal).then(|| add.pair.bytes());
             (add.pair.key(), size, counts)
@@ -262,13 +267,19 @@ impl LwwMap {
 
     /// Returns the last operation before the first entry that would exceed the limits on parking.
     fn until_too_far(&self, clock: &Clock, name: LogName, delta: &MapDelta) -> u64 {
-        let log = self.logs.get(&name);
-        let parked = log.map_or(0, |log| log.parked);
-        let room = self.config.max_parked.saturating_sub(self.parked.len());
+        let log = self.logs.get(name);
+        let parked = self.index.parked().filter(|one| *one.log == name).count();
+        let room = self
+            .config
+            .max_parked
+            .saturating_sub(self.index.parked().len());
         let room = room.min(self.config.max_parked_per_log.saturating_sub(parked));
         let adds = delta.delta.adds.iter();
         let mut ahead = adds
-            .filter(|add| log.is_none_or(|log| !log.applied.contains(add.seq)))
+            .filter(|add| {
+                log.as_ref()
+                    .is_none_or(|log| !log.applied.contains(add.seq))
+            })
             .filter(|add| !clock.accepts(self.now.wall_ms, add.hlc));
         ahead.nth(room).map_or(delta.delta.to, |add| add.seq - 1)
     }
@@ -285,22 +296,23 @@ impl LwwMap {
         let from = delta.delta.from;
         let recent = self.now.wall_ms.saturating_sub(RECENT_MS);
         let is_recent = |add: &Add| add.hlc.wall_time() >= recent;
-        let log = self.open(name);
+        let log = self.open_log(name);
         log.was_current = peer.is_none() && delta.delta.adds.last().is_some_and(is_recent);
         let log_name = log.name.clone();
         let before = log.applied.clone();
         let dead = log.dead.clone();
         log.cover(from, until);
-        self.mark_unsaved(RecordId::Log(name));
-        self.touched.insert(name);
         let forgotten = until.min(delta.collected.upto);
         if from < forgotten && !before.contains_all(from, forgotten) {
             self.raise_collected(name, forgotten);
-            self.raise_epoch();
-            peer.into_iter().for_each(|peer| self.mark_unsure(peer));
+            self.epoch.raise(self.now);
+            if let Some(peer) = peer {
+                self.epoch.mark_unsure(self.now, peer);
+            }
             if delta.collected.epoch == 0 {
                 // Catching up with the peer does not clear this mark.
-                self.mark_unsure(self.me.origin);
+                let (me, age_ms) = (self.me().origin, delta.ages.unsure_ms);
+                self.epoch.continue_unsure(self.now, me, age_ms);
             }
         }
         let (now, wall_ms) = (self.now.mono, self.now.wall_ms);
@@ -314,6 +326,7 @@ impl LwwMap {
             mutant!(ClaimTooMuch if add.seq % 5 == 0 => continue);
             let is_due = clock.accepts(wall_ms, add.hlc);
             let entry = Entry::new(&log_name, add.clone(), delta.births_of(add.seq), now);
+            let entry = entry.with_age(delta.ages.of(add.seq));
             if self.is_dead(&entry) {
                 continue;
             }
@@ -345,11 +358,11 @@ impl LwwMap {
         let Some(birth) = entry.moved_from() else {
             return false;
         };
-        let current = self.current.get(entry.key()).map(|current| &current.0);
+        let current = self.index.current(entry.key());
         let is_held = current.is_some_and(|current| current.is_same_write(entry))
             || self
-                .parked
-                .values()
+                .index
+                .parked()
                 .any(|other| other.key() == entry.key() && other.is_same_write(entry));
         self.has_applied_birth(birth) && !is_held
     }

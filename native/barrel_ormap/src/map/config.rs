@@ -6,31 +6,14 @@ use std::time::Duration;
 
 use crate::audit::AuditKey;
 
-/// How a conflict between a removal and a concurrent value is resolved.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Mode {
-    /// A removal is a write like any other: the greater stamp wins.
-    #[default]
-    LastWrite,
-    /// A removal wins against the value that it observed, and against values with lower stamps. A
-    /// later value that it did not observe stays. This is the observed-remove set (Shapiro,
-    /// Preguica, Baquero and Zawirski 2011) on top of a register.
-    ObservedRemove,
-}
-
 /// The settings of one map. They must be equal on all nodes, except for `prune_on_peer_down`,
 /// `persist` and the budgets. The defaults are estimates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// How a conflict between a removal and a concurrent value is resolved.
-    pub mode: Mode,
-    /// How long a removal is remembered after it arrives. The default of an hour outlasts a restart
-    /// or a failed switch.
+    /// How long a removal is remembered. The default of an hour outlasts a restart or a failed
+    /// switch.
     pub horizon: Duration,
-    /// How long after a writer's departure its values are moved. The default is a day; until then
-    /// the writer is likely to return.
-    pub departed_after: Duration,
-    /// Hides the values of writers that are not reachable, on this node.
+    /// Shows only the values of writers that are reachable, on this node.
     pub prune_on_peer_down: bool,
     /// Whether to track changed records for [`LwwMap::poll_record`](super::LwwMap::poll_record).
     pub persist: bool,
@@ -47,14 +30,9 @@ pub struct Config {
     pub max_parked: usize,
     /// Maximum number of parked entries per log, so that one wrong clock cannot use up the total.
     pub max_parked_per_log: usize,
-    /// Maximum number of logs. The default suits 16,384 members, most of which have one log.
+    /// Maximum number of logs, which bounds the memory that peers can fill. The default is 160 MB of
+    /// rows, or a thousand starts a day for ten years.
     pub max_logs: usize,
-    /// Logs of one writer above which it closes its empty logs. From half of this number on,
-    /// the writer moves its old values to its current log. The hard limit is 16 times as high.
-    pub max_logs_per_origin: usize,
-    /// How long a surplus log with collected removals stays open after a peer had it too. Replicas
-    /// that return from a partition learn of those removals from it. Four periodic syncs.
-    pub close_after: Duration,
     /// The key of the audit hash.
     pub audit_key: AuditKey,
 }
@@ -62,9 +40,7 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            mode: Mode::default(),
             horizon: Duration::from_secs(60 * 60),
-            departed_after: Duration::from_secs(24 * 60 * 60),
             prune_on_peer_down: false,
             persist: false,
             max_entries: 1_000_000,
@@ -73,9 +49,7 @@ impl Default for Config {
             max_removal_bytes: 64 * 1024 * 1024,
             max_parked: 1024,
             max_parked_per_log: 64,
-            max_logs: 32_768,
-            max_logs_per_origin: 16,
-            close_after: Duration::from_secs(60),
+            max_logs: 4_000_000,
             audit_key: AuditKey::default(),
         }
     }

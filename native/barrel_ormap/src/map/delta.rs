@@ -29,6 +29,23 @@ pub struct Collected {
     pub epoch: u64,
 }
 
+/// The ages that an answer carries. A broadcast has none, and neither has the answer of an older
+/// version, so they start at 0 then.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct Ages {
+    /// The operations that are removals, in ascending order, each with its age in milliseconds.
+    pub removals: Vec<(u64, u64)>,
+    /// With epoch 0: the milliseconds since the sender's last reason for it.
+    pub unsure_ms: u64,
+}
+
+impl Ages {
+    pub(super) fn of(&self, seq: u64) -> u64 {
+        let at = self.removals.binary_search_by_key(&seq, |(seq, _)| *seq);
+        at.map_or(0, |at| self.removals[at].1)
+    }
+}
+
 /// A part of one log of a map. Replaced entries are not listed: each entry replaces any entry
 /// with the same key and a lower stamp, in any log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +60,8 @@ pub struct MapDelta {
     pub unknown: Vec<(u64, u64)>,
     /// Which removals the sender has collected.
     pub collected: Collected,
+    /// They do not count towards the size of the chunk.
+    pub ages: Ages,
 }
 
 impl MapDelta {

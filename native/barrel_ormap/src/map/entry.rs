@@ -9,6 +9,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use crate::delta::Add;
+use crate::digest::Summary;
 use crate::hlc::Hlc;
 use crate::node_id::NodeId;
 use crate::pair::Pair;
@@ -24,6 +25,21 @@ pub struct LogName {
     /// The origin's incarnation.
     pub inc: u64,
 }
+
+impl LogName {
+    /// The log of this incarnation.
+    pub const fn new(origin: NodeId, inc: u64) -> Self {
+        Self { origin, inc }
+    }
+
+    /// The log that a summary describes.
+    pub fn of(summary: &Summary) -> Self {
+        Self::new(summary.origin, summary.inc)
+    }
+}
+
+/// A removal is taken to be at most this old when it arrives: 34 years.
+pub(super) const MAX_AGE_MS: u64 = 1 << 40;
 
 /// The smallest log name, for range queries.
 pub(super) const FIRST: LogName = LogName {
@@ -54,6 +70,8 @@ struct Extra {
     births: SmallVec<[Birth; 1]>,
     /// When a removal arrived here, in monotonic milliseconds.
     since_ms: u64,
+    /// Its age at that time.
+    age_ms: u64,
 }
 
 /// A key with its value, or a removal, whose value is empty. The *dot* (log and operation)
@@ -75,6 +93,7 @@ impl Entry {
             writer,
             births: births.into_iter().collect(),
             since_ms: millis(now),
+            age_ms: 0,
         };
         Self {
             pair: add.pair,
@@ -86,7 +105,7 @@ impl Entry {
     }
 
     /// Returns a copy as a new operation of another log, with one more move.
-    pub(super) fn moved(&self, log: &Arc<LogName>, seq: u64) -> Self {
+    pub(super) fn moved(&self, log: &Arc<LogName>, seq: u64, now: Duration) -> Self {
         let moves = self.moves().saturating_add(1);
         let first = match self.births().iter().find(|birth| birth.moves > 0) {
             None if self.is_removal() => self.births().first().copied(),
@@ -97,21 +116,25 @@ impl Entry {
         let births = [Birth { moves, ..first }]
             .into_iter()
             .chain(others.copied());
-        self.copy_to(log, seq, births.take(MAX_BIRTHS).collect())
+        self.copy_to(log, seq, births.take(MAX_BIRTHS).collect(), now)
     }
 
     /// Returns a copy as an operation of the writer's next incarnation.
-    pub(super) fn rewritten(&self, log: &Arc<LogName>, seq: u64) -> Self {
-        self.copy_to(log, seq, self.births().to_vec())
+    pub(super) fn rewritten(&self, log: &Arc<LogName>, seq: u64, now: Duration) -> Self {
+        self.copy_to(log, seq, self.births().to_vec(), now)
     }
 
-    fn copy_to(&self, log: &Arc<LogName>, seq: u64, births: Vec<Birth>) -> Self {
+    fn copy_to(&self, log: &Arc<LogName>, seq: u64, births: Vec<Birth>, now: Duration) -> Self {
         let add = Add {
             seq,
             writer: Some(self.writer()),
             ..self.add()
         };
-        Self::new(log, add, births, self.since())
+        Self::new(log, add, births, now)
+    }
+
+    pub(super) fn dot(&self) -> (LogName, u64) {
+        (*self.log, self.seq)
     }
 
     pub(super) fn key(&self) -> &[u8] {
@@ -133,10 +156,29 @@ impl Entry {
         Duration::from_millis(since_ms)
     }
 
+    /// Returns when a removal was written at the latest, in monotonic milliseconds. That may be before
+    /// the clock began, so [`MAX_AGE_MS`] is added.
+    pub(super) fn written_ms(&self) -> u64 {
+        let extra = self.extra.as_ref();
+        extra.map_or(0, |extra| extra.since_ms + MAX_AGE_MS - extra.age_ms)
+    }
+
+    pub(super) fn age_ms(&self, now: Duration) -> u64 {
+        (millis(now) + MAX_AGE_MS).saturating_sub(self.written_ms())
+    }
+
+    /// Sets the age with which a removal has arrived.
+    pub(super) fn with_age(mut self, age_ms: u64) -> Self {
+        if let Some(extra) = &mut self.extra {
+            extra.age_ms = age_ms.min(MAX_AGE_MS);
+        }
+        self
+    }
+
     /// Restarts the horizon of a removal at `now`.
     pub(super) fn remembered_from(mut self, now: Duration) -> Self {
         if let Some(extra) = &mut self.extra {
-            extra.since_ms = millis(now);
+            (extra.since_ms, extra.age_ms) = (millis(now), 0);
         }
         self
     }
@@ -196,8 +238,8 @@ impl Entry {
 
     /// Returns the sort key that resolves conflicts; the greatest wins.
     ///
-    /// The stamp decides first. A removal wins against a value with the same stamp; see
-    /// [`Mode`](super::Mode). Among copies of one value, the most moves win, then the greatest dot.
+    /// The stamp decides first. A removal wins against a value with the same stamp.
+    /// Among copies of one value, the most moves win, then the greatest dot.
     pub(super) fn rank(&self) -> (Hlc, NodeId, bool, u32, LogName, u64) {
         let (writer, removal) = (self.writer(), self.is_removal());
         (self.hlc, writer, removal, self.moves(), *self.log, self.seq)
@@ -214,36 +256,36 @@ impl Entry {
 }
 
 /// Converts to milliseconds, which is precise enough for a horizon of minutes.
-fn millis(time: Duration) -> u64 {
+pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A live removal, ordered by its time of arrival.
 #[derive(Clone, Debug)]
-pub(super) struct ByAge(pub(super) Arc<Entry>);
+pub(super) struct ByArrival(pub(super) Arc<Entry>);
 
-impl ByAge {
-    fn age(&self) -> (Duration, LogName, u64) {
+impl ByArrival {
+    fn order(&self) -> (Duration, LogName, u64) {
         (self.0.since(), *self.0.log, self.0.seq)
     }
 }
 
-impl Ord for ByAge {
+impl Ord for ByArrival {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.age().cmp(&other.age())
+        self.order().cmp(&other.order())
     }
 }
 
-impl PartialOrd for ByAge {
+impl PartialOrd for ByArrival {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for ByAge {
+impl PartialEq for ByArrival {
     fn eq(&self, other: &Self) -> bool {
-        self.age() == other.age()
+        self.order() == other.order()
     }
 }
 
-impl Eq for ByAge {}
+impl Eq for ByArrival {}

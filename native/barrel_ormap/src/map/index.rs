@@ -1,140 +1,173 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Inserts and removes live entries, and maintains their indexes.
+//! Finds live entries by key, and decides which entry of a key wins.
 //!
-//! A live entry is in its log and in exactly one of `current`, `parked` and `replaced`. A
-//! replaced value is dropped at once. A replaced removal is kept until it is collected, because a
-//! peer that has neither the removal nor its replacement may still send the removed value.
+//! A live entry is in exactly one of `current`, `parked` and `replaced`. A replaced value is dropped
+//! at once. A replaced removal is kept until it is collected, because a peer that has neither the
+//! removal nor its replacement may still send the removed value.
 
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
-use super::entry::{ByAge, Entry};
-use super::record::RecordId;
-use super::{ByKey, LwwMap};
+use crate::hlc::Hlc;
 
-impl LwwMap {
-    /// Makes the entry the current one of its key, unless the current one beats it. Returns true if
-    /// it won.
-    pub(super) fn insert_entry(&mut self, entry: Entry) -> bool {
-        let old = self.current.get(entry.key());
-        if old.is_some_and(|old| !entry.beats(&old.0)) {
-            if entry.is_removal() {
-                let entry = Arc::new(entry);
-                self.link(&entry);
-                self.keep_replaced(entry);
-            }
-            return false;
+use super::entry::{Entry, LogName};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Index {
+    /// The winning entry of each key, which may be a removal.
+    current: BTreeSet<ByKey>,
+    /// Entries with a stamp too far in the future, earliest first.
+    parked: BTreeMap<(Hlc, LogName, u64), Arc<Entry>>,
+    /// Removals whose key has a later entry, oldest first.
+    replaced: BTreeMap<Box<[u8]>, VecDeque<Arc<Entry>>>,
+    len: usize,
+    bytes: usize,
+}
+
+impl Index {
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The bytes of all keys and values.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the winning entry of a key.
+    pub(super) fn current(&self, key: &[u8]) -> Option<&Arc<Entry>> {
+        self.current.get(key).map(|entry| &entry.0)
+    }
+
+    /// Iterates over the winning entries in key order.
+    pub(super) fn current_from<'a>(
+        &'a self,
+        from: Bound<&[u8]>,
+    ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
+        let entries = self.current.range::<[u8], _>((from, Bound::Unbounded));
+        entries.map(|entry| &entry.0)
+    }
+
+    /// Iterates over the parked entries, earliest first.
+    pub(super) fn parked(&self) -> impl ExactSizeIterator<Item = &Arc<Entry>> {
+        self.parked.values()
+    }
+
+    pub(super) fn is_parked(&self, entry: &Entry) -> bool {
+        self.parked.contains_key(&parking_order(entry))
+    }
+
+    pub(super) fn is_current(&self, entry: &Entry) -> bool {
+        self.current(entry.key())
+            .is_some_and(|current| current.dot() == entry.dot())
+    }
+
+    /// Adds an entry that wins its key. Returns the value that it has replaced.
+    pub(super) fn insert_winner(&mut self, entry: Arc<Entry>) -> Option<Arc<Entry>> {
+        self.count(&entry);
+        let ByKey(old) = self.current.replace(ByKey(entry))?;
+        self.uncount(&old);
+        if old.is_removal() {
+            self.insert_replaced(old);
+            return None;
         }
-        self.track_change(entry.key());
-        let entry = Arc::new(entry);
-        self.link(&entry);
-        if let Some(ByKey(old)) = self.current.replace(ByKey(entry)) {
-            if old.is_removal() {
-                self.keep_replaced(old);
-            } else {
-                self.unlink(&old);
-            }
-        }
-        true
+        Some(old)
     }
 
-    /// Keeps a removal that has been replaced.
-    fn keep_replaced(&mut self, entry: Arc<Entry>) {
-        let removals = self.replaced.entry(entry.key().into()).or_default();
-        removals.push_back(entry);
-        self.replaced_count += 1;
+    /// Adds a removal that does not win its key.
+    pub(super) fn insert_replaced(&mut self, removal: Arc<Entry>) {
+        self.count(&removal);
+        let removals = self.replaced.entry(removal.key().into()).or_default();
+        removals.push_back(removal);
     }
 
-    /// Drops a removal and records in its log that it was collected.
-    pub(super) fn forget(&mut self, removal: &Arc<Entry>) {
-        self.drop_live(removal);
-        self.raise_collected(*removal.log, removal.seq);
+    pub(super) fn insert_parked(&mut self, entry: Arc<Entry>) {
+        self.count(&entry);
+        self.parked.insert(parking_order(&entry), entry);
     }
 
-    /// Drops a live entry from all indexes and updates the visible value.
-    pub(super) fn drop_live(&mut self, entry: &Arc<Entry>) {
-        let at = (entry.hlc, *entry.log, entry.seq);
-        if self.unpark_one(at).is_some() {
+    /// Removes a live entry. If it won its key, the best replaced removal takes its place.
+    pub(super) fn remove(&mut self, entry: &Entry) {
+        self.uncount(entry);
+        if self.parked.remove(&parking_order(entry)).is_some() {
             return;
         }
-        let is_it = |other: &Arc<Entry>| other.seq == entry.seq && other.log == entry.log;
-        let current = self.current.get(entry.key());
-        if current.is_some_and(|current| is_it(&current.0)) {
-            self.track_change(entry.key());
-            self.current.remove(entry.key());
-            self.promote(entry.key());
-        } else if let Some(removals) = self.replaced.get_mut(entry.key()) {
-            // Usually the first, because the oldest removal is collected first.
-            if let Some(at) = removals.iter().position(is_it) {
-                removals.remove(at);
-                self.replaced_count -= 1;
-            }
-            if removals.is_empty() {
-                self.replaced.remove(entry.key());
-            }
+        if !self.is_current(entry) {
+            return self.remove_replaced(entry);
         }
-        self.unlink(entry);
-    }
-
-    /// Makes the highest-ranked replaced removal of the key its current entry.
-    fn promote(&mut self, key: &[u8]) {
-        let Some(removals) = self.replaced.get_mut(key) else {
-            return;
-        };
-        let best = (1..removals.len()).fold(0, |best, at| {
-            if removals[at].beats(&removals[best]) {
-                at
-            } else {
-                best
-            }
-        });
-        let best = removals.remove(best);
-        if removals.is_empty() {
-            self.replaced.remove(key);
-        }
-        if let Some(best) = best {
-            self.replaced_count -= 1;
+        self.current.remove(entry.key());
+        let replaced = self.replaced.get(entry.key()).into_iter().flatten();
+        if let Some(best) = replaced.max_by_key(|removal| removal.rank()).cloned() {
+            self.remove_replaced(&best);
             self.current.insert(ByKey(best));
         }
     }
 
-    /// Adds a live entry to its log, the counters and the secondary indexes.
-    pub(super) fn link(&mut self, entry: &Arc<Entry>) {
-        let name = *entry.log;
-        if let Some(log) = self.logs.get_mut(&name) {
-            log.link(entry, &self.config.audit_key);
+    fn remove_replaced(&mut self, removal: &Entry) {
+        let Some(removals) = self.replaced.get_mut(removal.key()) else {
+            return;
+        };
+        // Usually the first, because the oldest removal is collected first.
+        if let Some(at) = removals.iter().position(|one| one.dot() == removal.dot()) {
+            removals.remove(at);
         }
-        self.entries += 1;
-        self.bytes += entry.pair.bytes();
-        if entry.is_removal() {
-            self.removal_bytes += entry.pair.bytes();
-            self.removals.insert(ByAge(Arc::clone(entry)));
+        if removals.is_empty() {
+            self.replaced.remove(removal.key());
         }
-        if entry.moved_from().is_some() {
-            let birth = entry.birth();
-            let at = (birth.log, birth.seq, name, entry.seq);
-            self.moved.insert(at, Arc::clone(entry));
-        }
-        self.mark_unsaved(RecordId::Entry(name, entry.seq));
-        self.touched.insert(name);
     }
 
-    pub(super) fn unlink(&mut self, entry: &Arc<Entry>) {
-        let name = *entry.log;
-        if let Some(log) = self.logs.get_mut(&name) {
-            log.unlink(entry, &self.config.audit_key);
-        }
-        self.entries -= 1;
+    fn count(&mut self, entry: &Entry) {
+        self.len += 1;
+        self.bytes += entry.pair.bytes();
+    }
+
+    fn uncount(&mut self, entry: &Entry) {
+        self.len -= 1;
         self.bytes -= entry.pair.bytes();
-        if entry.is_removal() {
-            self.drop_removal(entry);
-        }
-        if entry.moved_from().is_some() {
-            let birth = entry.birth();
-            self.moved.remove(&(birth.log, birth.seq, name, entry.seq));
-        }
-        self.view.forget(name, entry.seq);
-        self.mark_unsaved(RecordId::Entry(name, entry.seq));
-        self.touched.insert(name);
+    }
+
+    /// Iterates over all entries.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        self.current_from(Bound::Unbounded)
+            .chain(self.parked())
+            .chain(self.replaced.values().flatten())
     }
 }
+
+fn parking_order(entry: &Entry) -> (Hlc, LogName, u64) {
+    (entry.hlc, *entry.log, entry.seq)
+}
+
+/// A live entry that is ordered by its key only.
+#[derive(Clone, Debug)]
+struct ByKey(Arc<Entry>);
+
+impl Borrow<[u8]> for ByKey {
+    fn borrow(&self) -> &[u8] {
+        self.0.key()
+    }
+}
+
+impl Ord for ByKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.key().cmp(other.0.key())
+    }
+}
+
+impl PartialOrd for ByKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for ByKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.key() == other.0.key()
+    }
+}
+
+impl Eq for ByKey {}

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::audit::AuditKey;
+use crate::delta::MAX_SEQ;
 use crate::digest::Summary;
 use crate::ranges::{Coverage, RangeSet};
 
@@ -27,6 +27,22 @@ pub(super) fn has_more(theirs: &Summary, ours: &Summary) -> bool {
     theirs.base > ours.base || theirs.cloud != 0 && theirs.cloud != ours.cloud && far
 }
 
+/// The summary of a log without operations.
+pub(super) fn empty_summary(name: LogName) -> Summary {
+    Summary {
+        origin: name.origin,
+        inc: name.inc,
+        base: 0,
+        cloud: 0,
+        audit: 0,
+        settled: true,
+    }
+}
+
+pub(super) fn has_operations(summary: &Summary) -> bool {
+    summary.base > 0 || summary.cloud != 0
+}
+
 /// One log. Operations that are applied and have no live entry were replaced by later
 /// values of their keys.
 #[derive(Clone, Debug)]
@@ -42,14 +58,8 @@ pub(super) struct Log {
     /// The sum of the hashes of all live values. Removals are not in it, because
     /// replicas collect them at different times.
     pub(super) audit: u128,
-    /// The number of parked entries.
-    pub(super) parked: usize,
-    /// The hash that this log currently contributes to the digest.
-    pub(super) hash: Option<u128>,
     /// The writer still wrote this log when the last of its operations arrived here.
     pub(super) was_current: bool,
-    /// When a sync first found it to be a surplus log.
-    pub(super) surplus_since: Option<Duration>,
 }
 
 impl Log {
@@ -61,10 +71,7 @@ impl Log {
             live: BTreeMap::new(),
             collected: 0,
             audit: 0,
-            parked: 0,
-            hash: None,
             was_current: false,
-            surplus_since: None,
         }
     }
 
@@ -116,13 +123,43 @@ impl Log {
             settled: self.applied.cloud.is_empty(),
         }
     }
+
+    /// Panics if an invariant is violated.
+    pub(super) fn check(&self, key: &AuditKey) {
+        assert!(
+            is_sound(&self.applied, &self.dead, self.collected),
+            "{self:?}"
+        );
+        let mut audit = 0u128;
+        for (seq, entry) in &self.live {
+            assert_eq!((*self.name, *seq), entry.dot());
+            assert!(self.applied.contains(*seq), "{entry:?} is not applied");
+            audit = audit.wrapping_add(audit_hash(entry, key));
+        }
+        assert_eq!(audit, self.audit, "{:?}", self.name);
+    }
 }
 
 /// Returns an entry's contribution to the audit hash.
-pub(super) fn audit_hash(entry: &Entry, key: &AuditKey) -> u128 {
+fn audit_hash(entry: &Entry, key: &AuditKey) -> u128 {
     if entry.is_removal() {
         0
     } else {
         key.entry(&entry.add())
     }
+}
+
+/// Returns true if a log's state is valid: the cloud lies beyond the base, no operation is both
+/// applied and dead, and `collected` is not beyond the applied operations.
+pub(super) fn is_sound(applied: &Coverage, dead: &RangeSet, collected: u64) -> bool {
+    let Coverage { base, cloud } = applied;
+    let last = applied.top().max(dead.last().unwrap_or(0)).max(*base);
+    let beyond = |first: u64| first.saturating_sub(1) > *base;
+    let apart = |(first, last)| first > *base && cloud.missing(first, last) == [(first, last)];
+    cloud.len() <= MAX_RANGES
+        && dead.len() <= MAX_RANGES
+        && last <= MAX_SEQ
+        && collected <= applied.top()
+        && cloud.iter().all(|(first, _)| beyond(first))
+        && dead.iter().all(apart)
 }

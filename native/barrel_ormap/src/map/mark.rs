@@ -1,17 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 
 //! Marks: the operations that a replica had applied at one moment.
+//!
+//! A mark lists the logs that were written last, and has one hash for the operations of all others.
+//! A replica that differs in those cannot tell whether it is behind, and must sync with the marker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::delta::MAX_SEQ;
-use crate::digest::Summary;
 use crate::node_id::NodeId;
 
-use super::LwwMap;
-use super::compare::open_logs;
 use super::entry::LogName;
-use super::sync::CLOSED;
+use super::log::has_more;
+use super::logs::MAX_RECENT;
+use super::{Comparison, LwwMap};
+
+/// The origin of a range with this incarnation is the hash of the logs that are not listed. An older
+/// version takes it for a log that it lacks, and syncs.
+const UNLISTED: u64 = u64::MAX;
 
 /// The encoded size of one range: origin, incarnation, and the two bounds.
 const RANGE_BYTES: usize = 16 + 3 * 8;
@@ -55,52 +61,66 @@ impl Mark {
 impl LwwMap {
     /// Returns the operations that are applied here, of all writers.
     pub fn mark(&self) -> Mark {
-        let ranges = self.logs.iter().flat_map(|(name, log)| {
+        if self.logs.len() <= MAX_RECENT {
+            return self.mark_of(self.logs.names());
+        }
+        let listed: BTreeSet<_> = self.logs.recent().collect();
+        let hash = self.logs.hash_operations_except(&listed);
+        let mut mark = self.mark_of(listed.into_iter());
+        mark.0.push((LogName::new(hash.into(), UNLISTED), 0, 1));
+        mark
+    }
+
+    fn mark_of(&self, names: impl Iterator<Item = LogName>) -> Mark {
+        let mut ranges = Vec::new();
+        for log in names.filter_map(|name| self.logs.get(name)) {
+            ranges.push((*log.name, 0, log.applied.base));
             let cloud = log.applied.cloud.iter();
-            let cloud = cloud.map(|(first, last)| (*name, first - 1, last));
-            [(*name, 0, log.applied.base)].into_iter().chain(cloud)
-        });
-        Mark(ranges.filter(|(_, from, to)| from < to).collect())
+            ranges.extend(cloud.map(|(first, last)| (*log.name, first - 1, last)));
+        }
+        ranges.retain(|(_, from, to)| from < to);
+        Mark(ranges)
     }
 
-    /// Whether each operation of the mark is applied here, or its log is closed.
+    /// Whether each operation of the mark is certainly applied here, or its log is closed.
     pub fn covers_mark(&self, mark: &Mark) -> bool {
-        let mut ranges = mark.0.iter();
-        ranges.all(|(log, from, to)| self.covers_all(log.origin, log.inc, *from, *to))
+        let (ranges, hash) = match mark.0.split_last() {
+            Some(((log, ..), ranges)) if log.inc == UNLISTED => (ranges, Some(log.origin)),
+            _ => (&mark.0[..], None),
+        };
+        let is_covered = |(log, from, to): &(LogName, u64, u64)| {
+            self.covers_all(log.origin, log.inc, *from, *to)
+        };
+        let listed = ranges.iter().map(|(log, ..)| *log);
+        ranges.iter().all(is_covered)
+            && hash.is_none_or(|hash| self.has_unlisted_operations(listed.collect(), hash))
     }
 
-    /// Whether, judging by a peer's summary, it may have operations that this replica lacks.
-    pub fn lacks(&self, theirs: &Summary) -> bool {
-        let (origin, inc) = (theirs.origin, theirs.inc);
-        let name = LogName { origin, inc };
-        theirs.base != CLOSED && !self.is_closed(name) && self.want(name, theirs).is_some()
+    /// The logs that were written last here may have begun after the mark, so this tries without them.
+    fn has_unlisted_operations(&self, mut listed: BTreeSet<LogName>, hash: NodeId) -> bool {
+        let matches = |listed: &_| NodeId::from(self.logs.hash_operations_except(listed)) == hash;
+        let mut recent = self.logs.recent();
+        matches(&listed) || recent.any(|name| listed.insert(name) && matches(&listed))
     }
 
-    /// Removes from an earlier mark of this replica the logs that a peer's buckets show it to have.
-    pub fn strip_by_buckets(&self, mark: &mut Mark, theirs: &[u64; 256]) {
-        mark.0.retain(|(name, ..)| {
-            let bucket = usize::from(name.origin.bucket());
-            self.logs.contains_key(name) && self.buckets()[bucket] != theirs[bucket]
+    /// Returns a mark of the logs in which the peer is behind, unless they are too many.
+    pub fn mark_lacked(&self, found: &Comparison) -> Option<Mark> {
+        let names = self.lacked_by_peer(found).map(|ours| LogName::of(&ours));
+        found.has_all_operations().then(|| self.mark_of(names))
+    }
+
+    /// Removes from a mark of this replica what a later comparison shows the peer to have.
+    pub fn strip_mark(&self, mark: &mut Mark, found: &Comparison) {
+        if !found.has_all_operations() {
+            return;
+        }
+        let different = found
+            .summaries()
+            .map(|theirs| (LogName::of(theirs), theirs));
+        let different: BTreeMap<_, _> = different.collect();
+        mark.0.retain(|(name, _, to)| match different.get(name) {
+            Some(theirs) => theirs.base < *to && has_more(&self.logs.summary(*name), theirs),
+            None => false,
         });
-    }
-
-    /// Removes from an earlier mark of this replica the operations that a peer's summaries show it to
-    /// have. `summaries` must consist of whole buckets.
-    pub fn strip_by_summaries(&self, mark: &mut Mark, summaries: &[Summary]) {
-        let open = open_logs(summaries);
-        let floors = summaries.iter().filter(|theirs| theirs.base == CLOSED);
-        let floors: BTreeMap<_, _> = floors.map(|floor| (floor.origin, floor.inc)).collect();
-        mark.0.retain(
-            |(name, _, to)| match (self.logs.get(name), open.get(name)) {
-                (Some(log), Some(theirs)) => {
-                    let ours = log.summary(&self.config.audit_key);
-                    theirs.base < *to && (theirs.base, theirs.cloud) != (ours.base, ours.cloud)
-                }
-                (Some(_), None) => floors
-                    .get(&name.origin)
-                    .is_none_or(|floor| *floor < name.inc),
-                (None, _) => false,
-            },
-        );
     }
 }

@@ -7,8 +7,7 @@
 //! [`LwwMap::restore`] builds a replica from the records, with a new incarnation. The logs of
 //! earlier incarnations are kept.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::delta::{Add, MAX_PAIR, MAX_SEQ};
 use crate::hlc::{Hlc, Now};
@@ -19,8 +18,9 @@ use crate::ranges::{Coverage, RangeSet};
 use super::LwwMap;
 use super::config::Config;
 use super::entry::{Birth, Entry, LogName};
-use super::limits::Restored;
-use super::log::{Log, MAX_RANGES};
+use super::epoch::Epoch;
+use super::log::is_sound;
+use super::stored_ages::{Step, Uptime};
 
 /// The key of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +33,10 @@ pub enum RecordId {
     Floor(NodeId),
     /// The state of the map as a whole.
     Map,
+    /// The ages of the removals of a log.
+    Steps(LogName),
+    /// The time to which the steps refer.
+    Uptime,
 }
 
 /// The contents of a record.
@@ -67,6 +71,40 @@ pub enum Record {
         /// See [`Collected`](super::Collected::epoch).
         epoch: u64,
     },
+    /// The ages of the removals of a log. Without them, or without the uptime, they start at 0.
+    Steps(Vec<Step>),
+    /// The uptime.
+    Uptime(Uptime),
+}
+
+/// The records that have changed, if the map is persistent.
+#[derive(Clone, Debug)]
+pub(super) struct Unsaved {
+    is_persistent: bool,
+    ids: BTreeSet<RecordId>,
+}
+
+impl Unsaved {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            is_persistent: config.persist,
+            ids: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn insert(&mut self, id: RecordId) {
+        if self.is_persistent {
+            self.ids.insert(id);
+        }
+    }
+
+    pub(super) fn contains(&self, id: RecordId) -> bool {
+        self.ids.contains(&id)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.ids.is_empty()
+    }
 }
 
 /// Why records cannot be restored.
@@ -84,19 +122,20 @@ impl LwwMap {
     /// Changes are tracked only if [`Config::persist`] is set.
     #[must_use]
     pub fn poll_record(&mut self) -> Option<(RecordId, Option<Record>)> {
-        let id = self.unsaved.pop_first()?;
+        let id = self.unsaved.ids.pop_first()?;
         Some((id, self.record(id)))
     }
 
     /// All records.
     pub fn snapshot(&self) -> impl Iterator<Item = (RecordId, Record)> {
-        let entries = self.logs.iter().flat_map(|(name, log)| {
-            let seqs = log.live.keys();
-            seqs.map(|seq| RecordId::Entry(*name, *seq))
-        });
-        let logs = self.logs.keys().map(|name| RecordId::Log(*name));
-        let floors = self.floors.keys().map(|origin| RecordId::Floor(*origin));
-        let ids = entries.chain(logs).chain(floors).chain([RecordId::Map]);
+        let entries = self.logs.open_logs().flat_map(|log| log.live.values());
+        let ids = entries
+            .map(|entry| RecordId::Entry(*entry.log, entry.seq))
+            .chain(self.logs.names().map(RecordId::Log))
+            .chain(self.floors.writers().map(RecordId::Floor))
+            .chain([RecordId::Map])
+            .chain(self.ages.steps().keys().copied().map(RecordId::Steps))
+            .chain([RecordId::Uptime]);
         ids.filter_map(|id| Some((id, self.record(id)?)))
     }
 
@@ -117,68 +156,69 @@ impl LwwMap {
     ) -> Result<Self, Corrupt> {
         let mut map = Self::new(me, inc, config);
         map.now = now;
-        let mut entries = BTreeMap::new();
+        let (mut entries, mut steps) = (BTreeMap::new(), BTreeMap::new());
         for (id, record) in records {
             match (id, record) {
                 (RecordId::Entry(..), record @ Record::Entry { .. }) => {
                     entries.insert(id, record);
                 }
+                (RecordId::Steps(log), Record::Steps(of_log)) => {
+                    steps.insert(log, of_log);
+                }
                 (id, record) => map.restore_metadata(id, record)?,
             }
         }
-        let latest_inc = map.logs_of(me).last().map(|log| log.inc);
-        let latest_inc = latest_inc.max(map.floors.get(&me).copied());
+        let latest_inc = map.logs.latest_incarnation(me).max(map.floors.get(me));
         if let Some(latest_inc) = latest_inc.filter(|latest_inc| *latest_inc >= inc) {
             return Err(Corrupt::Incarnation(latest_inc));
         }
         for (id, record) in entries {
-            map.restore_entry(id, record)?;
+            map.restore_entry(id, record, &steps)?;
         }
-        map.restored = Restored {
-            logs: map.logs.len(),
-            floors: map.floors.len(),
-            parked: map.parked.len(),
-        };
-        if map.epoch == 0 && map.logs.values().any(|log| log.collected > 0) {
-            map.raise_epoch();
-            map.mark_unsure(me);
+        let has_collected = |name| map.logs.get(name).is_some_and(|log| log.collected > 0);
+        if map.epoch.is_unset() && map.logs.names().any(has_collected) {
+            let age_ms = map.ages.uptime().map_or(0, |uptime| uptime.unsure_ms);
+            map.epoch.raise(now);
+            map.epoch.continue_unsure(now, me, age_ms);
         }
-        map.touched.extend(map.logs.keys());
-        map.unsaved.clear();
+        map.unsaved.ids.clear();
+        // An older version may have added or collected removals without changing the steps.
+        for log in steps.keys().chain(map.ages.steps().keys()) {
+            if steps.get(log) != map.ages.steps().get(log) {
+                map.unsaved.insert(RecordId::Steps(*log));
+            }
+        }
         map.finish_update();
         Ok(map)
-    }
-
-    pub(super) fn mark_unsaved(&mut self, id: RecordId) {
-        if self.config.persist {
-            self.unsaved.insert(id);
-        }
     }
 
     fn record(&self, id: RecordId) -> Option<Record> {
         Some(match id {
             RecordId::Entry(name, seq) => {
-                let entry = self.logs.get(&name)?.live.get(&seq)?;
+                let entry = self.logs.entry(name, seq)?;
                 let add = entry.add();
                 Record::Entry {
                     pair: add.pair,
                     hlc: add.hlc,
                     writer: add.writer,
                     births: entry.births().to_vec(),
-                    parked: self.parked.contains_key(&(entry.hlc, name, seq)),
+                    parked: self.index.is_parked(entry),
                 }
             }
             RecordId::Log(name) => {
-                let log = self.logs.get(&name)?;
+                let log = self.logs.get(name)?;
                 Record::Log {
                     applied: log.applied.clone(),
                     dead: log.dead.clone(),
                     collected: log.collected,
                 }
             }
-            RecordId::Floor(origin) => Record::Floor(*self.floors.get(&origin)?),
-            RecordId::Map if self.may_hold_removed_values() => Record::Map { epoch: 0 },
-            RecordId::Map => Record::Map { epoch: self.epoch },
+            RecordId::Floor(origin) => Record::Floor(self.floors.get(origin)?),
+            RecordId::Map => Record::Map {
+                epoch: self.epoch.stored(),
+            },
+            RecordId::Steps(name) => Record::Steps(self.ages.steps().get(&name)?.clone()),
+            RecordId::Uptime => Record::Uptime(self.ages.uptime()?),
         })
     }
 
@@ -191,27 +231,27 @@ impl LwwMap {
                     dead,
                     collected,
                 },
-            ) if is_sound(&applied, &dead, collected) => {
-                let log = Log {
-                    applied,
-                    dead,
-                    collected,
-                    ..Log::new(name)
-                };
-                if self.logs.insert(name, log).is_some() {
-                    return Err(Corrupt::Record(id));
-                }
+            ) if is_sound(&applied, &dead, collected) && !self.logs.contains(name) => {
+                let log = self.logs.open(name);
+                (log.applied, log.dead, log.collected) = (applied, dead, collected);
+                self.logs.refresh();
             }
-            (RecordId::Floor(origin), Record::Floor(inc)) => {
-                self.floors.insert(origin, inc);
+            (RecordId::Floor(origin), Record::Floor(inc)) => self.floors.restore(origin, inc),
+            (RecordId::Map, Record::Map { epoch }) => {
+                self.epoch = Epoch::new(self.config.horizon, epoch);
             }
-            (RecordId::Map, Record::Map { epoch }) => self.epoch = epoch,
+            (RecordId::Uptime, Record::Uptime(uptime)) => self.ages.restore(self.now, uptime),
             _ => return Err(Corrupt::Record(id)),
         }
         Ok(())
     }
 
-    fn restore_entry(&mut self, id: RecordId, record: Record) -> Result<(), Corrupt> {
+    fn restore_entry(
+        &mut self,
+        id: RecordId,
+        record: Record,
+        steps: &BTreeMap<LogName, Vec<Step>>,
+    ) -> Result<(), Corrupt> {
         let (
             RecordId::Entry(name, seq),
             Record::Entry {
@@ -225,7 +265,7 @@ impl LwwMap {
         else {
             return Err(Corrupt::Record(id));
         };
-        let log = self.logs.get(&name);
+        let log = self.logs.get(name);
         let fits = pair.bytes() <= MAX_PAIR && seq <= MAX_SEQ;
         let Some(log) = log.filter(|log| fits && log.applied.contains(seq)) else {
             return Err(Corrupt::Record(id));
@@ -236,7 +276,11 @@ impl LwwMap {
             writer,
             pair,
         };
-        let entry = Entry::new(&Arc::clone(&log.name), add, births, self.now.mono);
+        let age_ms = match (self.ages.uptime(), steps.get(&name)) {
+            (Some(uptime), Some(steps)) => uptime.age_ms(steps, seq),
+            _ => 0,
+        };
+        let entry = Entry::new(&log.name, add, births, self.now.mono).with_age(age_ms);
         if parked {
             self.park(entry);
         } else {
@@ -244,19 +288,4 @@ impl LwwMap {
         }
         Ok(())
     }
-}
-
-/// Returns true if a log's state is valid: the cloud lies beyond the base, no operation is both
-/// applied and dead, and `collected` is not beyond the applied operations.
-pub(super) fn is_sound(applied: &Coverage, dead: &RangeSet, collected: u64) -> bool {
-    let Coverage { base, cloud } = applied;
-    let last = applied.top().max(dead.last().unwrap_or(0)).max(*base);
-    let beyond = |first: u64| first.saturating_sub(1) > *base;
-    let apart = |(first, last)| first > *base && cloud.missing(first, last) == [(first, last)];
-    cloud.len() <= MAX_RANGES
-        && dead.len() <= MAX_RANGES
-        && last <= MAX_SEQ
-        && collected <= applied.top()
-        && cloud.iter().all(|(first, _)| beyond(first))
-        && dead.iter().all(apart)
 }

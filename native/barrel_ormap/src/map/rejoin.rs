@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::digest::{Summary, Want};
+use crate::digest::Want;
 use crate::hlc::{Clock, Hlc, Now};
 use crate::node_id::NodeId;
 use crate::pair::Pair;
@@ -42,12 +42,6 @@ pub enum RejoinError {
 }
 
 impl LwwMap {
-    /// Sets whether this node has records that are not merged yet. They may have writes that no peer
-    /// has, so the replica neither empties nor closes its node's earlier logs meanwhile.
-    pub fn set_unread(&mut self, is_unread: bool) {
-        self.is_unread = is_unread;
-    }
-
     /// Merges the records into this replica. `removed` lists the keys that were removed here while
     /// the records were unreadable; their stored values are removed too.
     ///
@@ -71,11 +65,10 @@ impl LwwMap {
             max_parked: usize::MAX / 2,
             max_parked_per_log: usize::MAX / 2,
             max_logs: usize::MAX / 2,
-            max_logs_per_origin: usize::MAX / 2,
             ..limits.clone()
         };
         let mut stored = Self::restore(
-            self.me.origin,
+            self.me().origin,
             STORED_INCARNATION,
             config.clone(),
             now,
@@ -83,10 +76,11 @@ impl LwwMap {
         )
         .map_err(RejoinError::Corrupt)?;
         // The stored replica has no peer to catch up with, so its live sets must count.
-        let unsure = !std::mem::take(&mut stored.unsure).is_empty()
-            || self.unsure.contains_key(&self.me.origin);
+        let me = self.me().origin;
+        let unsure = stored.epoch.suspend_unsure().is_unsure_of(me) || self.epoch.is_unsure_of(me);
         let rewritten = self.writes_behind_stored(&stored);
         self.config = config;
+        self.set_time(now, clock);
         let joined = self.sync_with_stored(now, clock, &mut stored);
         // Redo local writes only if the stored entry won. A newer write of a peer stays.
         let removed = removed.iter().map(|key| (&**key, &[][..]));
@@ -104,36 +98,36 @@ impl LwwMap {
         }
         self.config = limits;
         if unsure {
-            self.mark_unsure(self.me.origin);
+            self.epoch.mark_unsure(self.now, me);
         }
+        self.finish_update();
         joined?;
-        let latest_inc = stored.logs_of(self.me.origin).last().map(|log| log.inc);
-        if latest_inc.is_some_and(|latest_inc| latest_inc > self.me.inc) {
-            self.clash = self.clash.max(latest_inc);
+        let latest_inc = stored.logs.latest_incarnation(me);
+        if let Some(inc) = latest_inc.filter(|inc| *inc > self.me().inc) {
+            self.own.report_clash(inc);
         }
         Ok(())
     }
 
     fn stamp(&self, key: &[u8]) -> Option<(Hlc, NodeId)> {
-        let entry = &self.current.get(key)?.0;
+        let entry = self.index.current(key)?;
         Some((entry.hlc, entry.writer()))
     }
 
     /// Returns the writes of this incarnation whose stamp is not above the stored write of an
     /// earlier one. This happens if the clock went back while its floor was unreadable.
     fn writes_behind_stored(&self, stored: &Self) -> Vec<Pair> {
-        let own = self.logs.get(&self.me);
-        let own = own.into_iter().flat_map(|log| log.live.values());
+        let own = self.logs.entries(self.me());
         // A moved value keeps its old stamp: it is not a new write.
         let own = own.filter(|entry| entry.moved_from().is_none());
         let own = own.filter(|entry| {
-            let Some(old) = stored.current.get(entry.key()).map(|old| &old.0) else {
+            let Some(old) = stored.index.current(entry.key()) else {
                 return false;
             };
-            let by_us = [entry.writer(), old.writer()] == [self.me.origin; 2];
+            let by_us = [entry.writer(), old.writer()] == [self.me().origin; 2];
             let stamp = Some((entry.hlc, entry.writer()));
             let wins = stamp == self.stamp(entry.key());
-            by_us && wins && *old.log != self.me && entry.hlc <= old.hlc
+            by_us && wins && *old.log != self.me() && entry.hlc <= old.hlc
         });
         own.map(|entry| entry.pair.clone()).collect()
     }
@@ -149,27 +143,29 @@ impl LwwMap {
         // An operation may have arrived without its value because the value was replaced, and the
         // replacement may be lost. The audit finds that only if both replicas have applied the same,
         // so sync in both directions. Pending confirmations of peers do not concern local records.
-        let unsure = std::mem::take(&mut self.unsure);
+        let epoch = self.epoch.suspend_unsure();
         stored.pull_from(now, &mut clock.clone(), self);
-        self.unsure = unsure;
+        self.epoch = epoch;
         // The stored replica has just caught up, and must answer the requests for repairs.
-        stored.unsure.clear();
+        stored.epoch.suspend_unsure();
         for _ in 0..MAX_ROUNDS {
-            let wants = self.repairs(self.me.origin, stored.buckets(), &self.different(stored));
+            let found = self.compare_with(now, clock, stored);
+            let wants = self.repairs(&found);
             if !self.apply_answers(now, clock, stored, &wants) {
                 break;
             }
         }
-        self.resets.discard(self.me.origin);
-        let mut logs = stored.logs.values();
-        let joined = logs.all(|log| self.has_applied(log));
+        self.resets.discard(self.me().origin);
+        let mut logs = stored.logs.names().filter_map(|name| stored.logs.get(name));
+        let joined = logs.all(|log| self.has_applied(&log));
         joined.then_some(()).ok_or(RejoinError::Refused)
     }
 
     fn pull_from(&mut self, now: Now, clock: &mut Clock, other: &Self) {
         let mut idle = 0;
         for _ in 0..MAX_ROUNDS {
-            let wants = self.wants(self.me.origin, &self.different(other));
+            let found = self.compare_with(now, clock, other);
+            let wants = self.wants_after(&found);
             let new = self.apply_answers(now, clock, other, &wants);
             idle = if new { 0 } else { idle + 1 };
             if wants.is_empty() || idle >= IDLE_ROUNDS {
@@ -178,16 +174,11 @@ impl LwwMap {
         }
     }
 
-    fn different(&self, other: &Self) -> Vec<Summary> {
-        let different = self.digest.different(other.buckets());
-        different.flat_map(|b| other.summaries(b)).collect()
-    }
-
     /// Applies the answers of `other`. Returns true if they contained anything new.
     fn apply_answers(&mut self, now: Now, clock: &mut Clock, other: &Self, wants: &[Want]) -> bool {
         let mut new = false;
         for delta in wants.iter().flat_map(|want| other.answer(want, BUDGET)) {
-            let applied = self.apply(now, clock, self.me.origin, delta);
+            let applied = self.apply(now, clock, self.me().origin, delta);
             new |= applied.is_ok_and(|applied| applied.new);
         }
         new

@@ -14,16 +14,6 @@
 //! - The peer's [epoch](super::Collected::epoch) changes, because it has forgotten a removal early
 //!   or taken over another node's collection.
 //! - An old entry of the log arrives from a different node.
-//!
-//! A replica that has only partly caught up advertises epoch 0: it has applied operations, but
-//! not yet all their removals. A third node or its own file can still give it a value that one of
-//! those removals removed. In an audit that value looks like one that the peer has lost. So such a
-//! replica sends no repairs, and asks for the live sets again when it has caught up with a peer.
-//!
-//! Its peers refuse its operations with collected removals, and fetch them from a better informed
-//! replica. There may be none, or two replicas may each have partly caught up with the other. So in
-//! a [full comparison](LwwMap::begin_full_comparison) a replica accepts epoch 0. It then advertises
-//! epoch 0 itself for a horizon, because it cannot tell whose removals it has taken over.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,24 +21,36 @@ use std::time::Duration;
 
 use barrel_base::mutant;
 
-use crate::delta::LiveSet;
+use crate::delta::{LiveSet, MAX_SEQ};
+use crate::digest::{Sweep, Want};
 use crate::hlc::{Hlc, Now};
 use crate::node_id::NodeId;
 use crate::ranges::RangeSet;
 
 use super::apply::{Applied, ApplyError};
 use super::delta::MapDelta;
-use super::entry::{Entry, FIRST, LogName};
+use super::entry::{Entry, LogName};
 use super::log::MAX_RANGES;
-use super::record::RecordId;
-use super::{LwwMap, PER_TURN};
+use super::{LwwMap, Span};
 
 /// Maximum number of concurrent resets; the oldest is dropped. A replica catches up with few
 /// peers at a time.
 const MAX_RESETS: usize = 8;
 
-/// Maximum number of peers in `LwwMap::unsure`. A replica catches up with few peers at a time.
-const MAX_UNSURE: usize = 64;
+/// The most live sets that one sync requests. The next sync continues.
+const MAX_REQUESTS: usize = 4_000;
+
+/// Builds a request for the live set above an operation, without any entries.
+pub(super) fn live_set_request(name: LogName, above: u64) -> Want {
+    let sweep = Sweep {
+        upto: above,
+        as_of: 0,
+    };
+    Want {
+        sweep,
+        ..Want::after(name.origin, name.inc, MAX_SEQ)
+    }
+}
 
 #[derive(Clone, Debug)]
 struct Reset {
@@ -79,9 +81,12 @@ impl Resets {
             .map(|(log, above)| (*log, *above))
     }
 
-    /// Returns true if a reset is in progress, so that some entries may be dead.
-    pub(super) fn is_in_progress(&self) -> bool {
-        self.0.iter().any(|reset| !reset.pending.is_empty())
+    /// Returns requests for the live sets that the reset with this peer still needs.
+    pub(super) fn requests(&self, peer: NodeId) -> Vec<Want> {
+        self.unconfirmed(peer)
+            .take(MAX_REQUESTS)
+            .map(|(name, above)| live_set_request(name, above))
+            .collect()
     }
 
     /// Makes every peer except `peer` confirm `log` again, because an old entry of it was applied.
@@ -105,12 +110,20 @@ impl Resets {
         self.0.retain(|reset| reset.peer != peer);
     }
 
-    /// Confirms the logs of which the peer has applied nothing.
-    pub(super) fn confirm_unknown(&mut self, peer: NodeId, is_unknown: impl Fn(LogName) -> bool) {
+    /// Confirms the logs in a span of which the peer has applied nothing.
+    pub(super) fn confirm_unknown(
+        &mut self,
+        peer: NodeId,
+        span: Span,
+        is_unknown: impl Fn(LogName) -> bool,
+    ) {
         let Some(reset) = self.get_mut(peer).filter(|reset| !reset.pending.is_empty()) else {
             return;
         };
-        reset.pending.retain(|log, _| !is_unknown(*log));
+        let unknown = reset
+            .pending
+            .extract_if(span.names(), |log, _| is_unknown(*log));
+        unknown.for_each(drop);
         if reset.pending.is_empty() {
             // Without a live set the epoch stays unknown, so the reset counts for no later one.
             reset.epoch.get_or_insert(0);
@@ -134,15 +147,11 @@ impl LwwMap {
         mutant!(NoReset => return Ok(()));
         let forgotten = delta.delta.to.min(delta.collected.upto);
         let first = delta.delta.from;
-        let known = match self.logs.get(&name) {
-            Some(log) => log.applied.contains_all(first, forgotten),
-            None => false,
-        };
-        if forgotten <= first || known {
+        if forgotten <= first || self.logs.has_applied(name, first, forgotten) {
             return Ok(());
         }
         let is_reliable = delta.collected.epoch > 0;
-        let Some(from) = from.filter(|from| is_reliable || self.comparing.contains(from)) else {
+        let Some(from) = from.filter(|from| is_reliable || self.repairs.is_comparing(*from)) else {
             return Err(ApplyError::Unconfirmed);
         };
         let begins = self.resets.get_mut(from).is_none();
@@ -157,10 +166,10 @@ impl LwwMap {
     }
 
     fn to_confirm(&self) -> BTreeMap<LogName, u64> {
-        let logs = self.logs.values().filter(|log| log.has_values());
+        let logs = self.logs.open_logs().filter(|log| log.has_values());
         let mut pending: BTreeMap<_, _> = logs.map(|log| (*log.name, 0)).collect();
         // The peer may know a moved value only by its birth.
-        pending.extend(self.moved.keys().map(|(birth, ..)| (*birth, 0)));
+        pending.extend(self.moved.iter().map(|entry| (entry.birth().log, 0)));
         pending
     }
 
@@ -214,11 +223,6 @@ impl LwwMap {
         });
     }
 
-    /// Returns true if this replica may hold a value although it has applied the removal of it.
-    pub(super) fn may_hold_removed_values(&self) -> bool {
-        !self.unsure.is_empty() || self.unsure_expired
-    }
-
     /// Makes a peer whose operations are all applied here confirm all logs once more. Returns true if
     /// that has started a reset.
     pub(super) fn begin_final_reset(&mut self, peer: NodeId, state: u64) -> bool {
@@ -239,10 +243,8 @@ impl LwwMap {
     pub(super) fn handle_equal_operations(&mut self, peer: NodeId, state: u64) {
         let confirms =
             |reset: &mut Reset| reset.final_for == Some(state) && reset.pending.is_empty();
-        if self.resets.get_mut(peer).is_some_and(confirms)
-            && std::mem::take(&mut self.unsure_expired)
-        {
-            self.mark_unsaved(RecordId::Map);
+        if self.resets.get_mut(peer).is_some_and(confirms) {
+            self.epoch.handle_confirmed();
         }
     }
 
@@ -265,10 +267,10 @@ impl LwwMap {
         }
         self.stats.dropped += dead.len() as u64;
         if !dead.is_empty() {
-            self.raise_epoch();
+            self.epoch.raise(self.now);
             // A repair can bring these values back before this replica has caught up with the peer.
-            if from != self.me.origin || dead.iter().any(|entry| entry.is_removal()) {
-                self.mark_unsure(from);
+            if from != self.me().origin || dead.iter().any(|entry| entry.is_removal()) {
+                self.epoch.mark_unsure(self.now, from);
             }
         }
         self.mark_dead(name, delta, set);
@@ -283,17 +285,17 @@ impl LwwMap {
     /// this log.
     fn dead_by(&self, name: LogName, delta: &MapDelta, set: &LiveSet) -> Vec<Arc<Entry>> {
         let dead = |seq: u64| delta.declares_dead(set, seq);
-        let log = self.logs.get(&name).map(|log| &log.live);
+        let log = self.logs.get(name);
         let span = set.above + 1..set.until.max(set.above) + 1;
-        let live = log.into_iter().flat_map(|live| live.range(span.clone()));
+        let live = log.iter().flat_map(|log| log.live.range(span.clone()));
         // A value that has moved is judged by the log of its birth. A peer that lacks only the
         // copy may be waiting for a later one.
         let here = live.filter(|(seq, entry)| entry.moved_from().is_none() && dead(**seq));
         let here = here.map(|(_, entry)| entry);
-        let moved = self.moved.range((name, 0, FIRST, 0)..);
-        let moved = moved.take_while(|((log, ..), _)| *log == name);
-        let moved = moved
-            .filter(|((_, seq, ..), _)| dead(*seq))
+        let moved = self
+            .moved
+            .born_in(name, set.above, set.until)
+            .filter(|(seq, _)| dead(*seq))
             .map(|(_, entry)| entry);
         let all = here
             .chain(moved)
@@ -303,15 +305,18 @@ impl LwwMap {
 
     /// Returns true if a parked entry will replace this one. At the peer it may already have.
     fn is_superseded_by_parked(&self, entry: &Entry) -> bool {
-        let mut parked = self.parked.values();
+        let mut parked = self.index.parked();
         parked.any(|other| other.key() == entry.key() && other.beats(entry))
     }
 
     /// Marks dead operations that are not applied yet, so that a late chunk cannot revive them.
     fn mark_dead(&mut self, name: LogName, delta: &MapDelta, set: &LiveSet) {
-        let Some(log) = self.logs.get_mut(&name) else {
+        let lacks_some =
+            self.logs.contains(name) && !self.logs.has_applied(name, set.above, set.until);
+        if !lacks_some || !self.has_room_for_holes() {
             return;
-        };
+        }
+        let log = self.open_log(name);
         let mut unknown = RangeSet::new();
         delta
             .unknown
@@ -330,7 +335,6 @@ impl LwwMap {
                 }
             }
         }
-        self.mark_unsaved(RecordId::Log(name));
     }
 
     /// Records that the peer has confirmed a part of a log. Returns true if that is progress.
@@ -352,101 +356,37 @@ impl LwwMap {
         true
     }
 
-    /// Records that the log no longer knows what the operation `seq` removed.
-    pub(super) fn raise_collected(&mut self, name: LogName, seq: u64) {
-        if let Some(log) = self.logs.get_mut(&name) {
-            log.collected = log.collected.max(seq);
-            self.mark_unsaved(RecordId::Log(name));
-        }
-    }
-
-    /// Changes the epoch, which invalidates this replica's confirmations at its peers. Using the wall
-    /// clock keeps epochs distinct if the replica is restored from older records.
-    pub(super) fn raise_epoch(&mut self) {
-        self.epoch = self.now.wall_ms.max(self.epoch.saturating_add(1));
-        self.mark_unsaved(RecordId::Map);
-    }
-
-    /// Records that this replica has taken over collected removals from `peer`. Until it has caught
-    /// up with that peer, its own live sets are unreliable and it advertises epoch 0.
-    pub(super) fn mark_unsure(&mut self, peer: NodeId) {
-        if self.unsure.len() >= MAX_UNSURE {
-            self.unsure.pop_first();
-            self.unsure_expired = true;
-        }
-        self.unsure.insert(peer, self.now.mono);
-        self.mark_unsaved(RecordId::Map);
-    }
-
-    /// Handles the news that a peer has closed a writer's logs up to `floor`. This replica may have
-    /// missed removals in them, and no operation will say so. It takes them over as collected.
-    pub(super) fn handle_floor(&mut self, peer: NodeId, floor: LogName) {
-        let known = self.floors.get(&floor.origin);
-        let known = known.max(self.seen_floors.get(&floor.origin));
-        if peer == self.me.origin || known >= Some(&floor.inc) {
-            return;
-        }
-        if self.seen_floors.len() >= self.config.max_logs {
-            self.seen_floors.pop_first();
-        }
-        self.seen_floors.insert(floor.origin, floor.inc);
-        self.raise_epoch();
-        self.mark_unsure(peer);
-    }
-
     /// Called when this replica has applied all operations of the peer. Clears the unsure mark if
     /// the peer has also confirmed all logs.
     pub(super) fn handle_caught_up(&mut self, peer: NodeId) {
-        if !self.unsure.contains_key(&peer) {
+        if !self.epoch.is_unsure_of(peer) {
             return;
         }
         match self.resets.get_mut(peer) {
-            Some(reset) if reset.pending.is_empty() => {
-                self.unsure.remove(&peer);
-                self.mark_unsaved(RecordId::Map);
-            }
+            Some(reset) if reset.pending.is_empty() => self.epoch.handle_caught_up(peer),
             Some(_) => {}
             None => self.begin_reset(peer, None),
         }
     }
 
     /// Called when the peer has the same operations and values, which confirms all logs.
-    pub(super) fn handle_equal_root(&mut self, peer: NodeId) {
+    pub(super) fn confirm_all(&mut self, peer: NodeId) {
         if self.resets.unconfirmed(peer).next().is_some() {
             self.resets.discard(peer);
         }
-        if self.unsure.remove(&peer).is_some() | std::mem::take(&mut self.unsure_expired) {
-            self.mark_unsaved(RecordId::Map);
-        }
+        self.epoch.handle_caught_up(peer);
+        self.epoch.handle_confirmed();
     }
 
     /// Iterates over the peers with which this replica has only partly caught up.
     pub fn unfinished_peers(&self) -> impl Iterator<Item = NodeId> {
-        let peers = self.unsure.keys().copied();
-        peers.filter(|peer| *peer != self.me.origin)
+        let peers = self.epoch.unsure_peers();
+        peers.filter(|peer| *peer != self.me().origin)
     }
 
-    /// Clears unsure marks that are older than the horizon.
-    pub(super) fn expire_unsure(&mut self) {
-        let (now, horizon) = (self.now.mono, self.config.horizon);
-        let marks = self.unsure.len();
-        self.unsure
-            .retain(|_, since| since.saturating_add(horizon) > now);
-        self.unsure_expired |= self.unsure.len() < marks;
-    }
-
-    /// The incarnation goes into the bits above the wall clock, so that a replica that restarts from
-    /// older records does not repeat an epoch even if its clock was set back.
-    pub(super) fn advertised_epoch(&self) -> u64 {
-        if self.unsure.is_empty() && self.epoch > 0 {
-            self.epoch | (self.me.inc % 128) << 42
-        } else {
-            0
-        }
-    }
-
-    /// Returns up to `PER_TURN` logs that the peer has yet to confirm.
-    pub(super) fn unconfirmed(&self, peer: NodeId) -> Vec<(LogName, u64)> {
-        self.resets.unconfirmed(peer).take(PER_TURN).collect()
+    /// Iterates over the buckets of the logs that the peer is next asked to confirm.
+    pub fn unconfirmed_buckets(&self, peer: NodeId) -> impl Iterator<Item = u8> {
+        let logs = self.resets.unconfirmed(peer).take(MAX_REQUESTS);
+        logs.map(|(log, _)| log.origin.bucket())
     }
 }

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::node_id::NodeId;
 use crate::pair::Pair;
 
-use super::LwwMap;
-use super::entry::{Entry, FIRST, LogName};
+use super::entry::{Entry, LogName};
+use super::index::Index;
+use super::{Config, LwwMap, Span};
 
 /// A change of the visible entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,124 +55,138 @@ impl PartialEq for Key {
 
 impl Eq for Key {}
 
+/// A key that may have changed.
+#[derive(Clone, Debug)]
+struct Pending {
+    /// Its place in `View::order`.
+    number: u64,
+    /// The value that readers have last seen.
+    reported: Option<Pair>,
+}
+
 /// Local state that is not replicated.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct View {
-    /// Writers that are not reachable.
-    hidden: BTreeSet<NodeId>,
+    /// With `prune_on_peer_down`: this node and the reachable members.
+    reachable: Option<BTreeSet<NodeId>>,
     /// Live entries that were [rejected](LwwMap::reject).
     rejected: BTreeSet<(LogName, u64)>,
-    /// Keys that may have changed, each with the value last reported to readers. It holds each key
-    /// once, and the caller empties it after each update.
-    changed: BTreeMap<Key, Option<Pair>>,
+    /// Holds each key once. The caller empties it after each update.
+    pending: BTreeMap<Key, Pending>,
+    /// The same keys, in the order of their last changes.
+    order: BTreeMap<u64, Key>,
 }
 
 impl View {
-    /// Clears the rejection of an entry that is no longer live.
-    pub(super) fn forget(&mut self, log: LogName, seq: u64) {
-        self.rejected.remove(&(log, seq));
+    pub(super) fn new(me: NodeId, config: &Config) -> Self {
+        Self {
+            reachable: config.prune_on_peer_down.then(|| BTreeSet::from([me])),
+            rejected: BTreeSet::new(),
+            pending: BTreeMap::new(),
+            order: BTreeMap::new(),
+        }
     }
 
-    pub(super) fn rejected(&self) -> impl Iterator<Item = &(LogName, u64)> {
-        self.rejected.iter()
+    /// Clears the rejection of an entry that is no longer live.
+    pub(super) fn forget(&mut self, entry: &Entry) {
+        self.rejected.remove(&entry.dot());
+    }
+
+    pub(super) fn rejected(&self) -> &BTreeSet<(LogName, u64)> {
+        &self.rejected
+    }
+
+    /// Returns true if the entry is visible when it is the current entry of its key.
+    pub(super) fn shows(&self, entry: &Entry) -> bool {
+        !entry.is_removal() && !self.hides(entry.writer()) && !self.rejected.contains(&entry.dot())
+    }
+
+    fn hides(&self, writer: NodeId) -> bool {
+        let reachable = self.reachable.as_ref();
+        reachable.is_some_and(|reachable| !reachable.contains(&writer))
+    }
+
+    /// Saves the visible value of a key before an update, so that `poll_change` can compare.
+    pub(super) fn track_change(&mut self, index: &Index, key: &[u8]) {
+        let number = self.order.last_key_value().map_or(0, |(last, _)| last + 1);
+        let reported = match self.pending.remove(key) {
+            Some(earlier) => {
+                self.order.remove(&earlier.number);
+                earlier.reported
+            }
+            None => self.shown(index, key),
+        };
+        let key = match index.current(key) {
+            Some(entry) => Key(entry.pair.clone()),
+            None => Key(Pair::new(key, &[])),
+        };
+        self.order.insert(number, key.clone());
+        self.pending.insert(key, Pending { number, reported });
+    }
+
+    fn shown(&self, index: &Index, key: &[u8]) -> Option<Pair> {
+        let entry = index.current(key)?;
+        self.shows(entry).then(|| entry.pair.clone())
+    }
+
+    fn poll_change(&mut self, index: &Index) -> Option<Change> {
+        loop {
+            let (_, Key(pair)) = self.order.pop_first()?;
+            let key = pair.key();
+            let reported = self.pending.remove(key)?.reported;
+            match self.shown(index, key) {
+                shown if shown == reported => {}
+                Some(pair) => return Some(Change::Put(pair)),
+                None => return Some(Change::Removed { key: key.into() }),
+            }
+        }
     }
 }
 
 impl LwwMap {
-    /// Returns the next change, in key order and once per key. Replacing a value by an equal one is
-    /// not a change.
+    /// Returns the next change. Several changes of a key are merged into the last one. Replacing a
+    /// value by an equal one is not a change.
     #[must_use]
     pub fn poll_change(&mut self) -> Option<Change> {
-        while let Some((key, reported)) = self.view.changed.pop_first() {
-            let shown = self.shown(key.0.key());
-            if shown == reported {
-                continue;
-            }
-            return Some(match shown {
-                Some(pair) => Change::Put(pair),
-                None => Change::Removed {
-                    key: key.0.key().into(),
-                },
-            });
-        }
-        None
+        self.view.poll_change(&self.index)
     }
 
-    /// Marks a writer as unreachable. With `prune_on_peer_down`, its values are hidden.
-    pub fn hide(&mut self, origin: NodeId) {
-        // The set is bounded by the maximum number of logs.
-        let room = self.view.hidden.len() < self.config.max_logs;
-        if room && !self.view.hidden.contains(&origin) {
-            self.track_changes_of_writer(origin);
-            self.view.hidden.insert(origin);
+    /// Marks a writer as reachable. With `prune_on_peer_down`, its values are hidden until then.
+    pub fn show(&mut self, writer: NodeId) {
+        if let Some(reachable) = self.change_reachable(writer) {
+            reachable.insert(writer);
         }
-        self.finish_update();
     }
 
-    /// Marks a writer as reachable, and cancels its departure.
-    pub fn show(&mut self, origin: NodeId) {
-        self.departed.remove(&origin);
-        if self.view.hidden.contains(&origin) {
-            self.track_changes_of_writer(origin);
-            self.view.hidden.remove(&origin);
+    /// Marks another node as unreachable or departed.
+    pub fn hide(&mut self, writer: NodeId) {
+        if let Some(reachable) = self.change_reachable(writer) {
+            reachable.remove(&writer);
         }
-        self.finish_update();
+    }
+
+    /// Tracks the keys of a writer, and returns the set that decides whether they are shown.
+    fn change_reachable(&mut self, writer: NodeId) -> Option<&mut BTreeSet<NodeId>> {
+        if !self.config.prune_on_peer_down || writer == self.me().origin {
+            return None;
+        }
+        let logs = self.logs.open_within(Span::of_writer(writer));
+        let entries = logs.flat_map(|log| log.live.values());
+        for entry in entries.chain(self.moved.born_of(writer)) {
+            self.view.track_change(&self.index, entry.key());
+        }
+        self.view.reachable.as_mut()
     }
 
     /// Hides this value of another node, which a validator has refused. It is still stored and
     /// forwarded. Does nothing if the key has a different value by now.
     pub fn reject(&mut self, key: &[u8], value: &[u8]) {
-        let Some(entry) = self.current.get(key).map(|entry| &entry.0) else {
+        let Some(entry) = self.index.current(key) else {
             return;
         };
-        if entry.pair.value() == value && entry.writer() != self.me.origin {
-            let dot = (*entry.log, entry.seq);
-            self.track_change(key);
-            self.view.rejected.insert(dot);
+        if entry.pair.value() == value && entry.writer() != self.me().origin {
+            self.view.track_change(&self.index, key);
+            self.view.rejected.insert(entry.dot());
         }
-        self.finish_update();
-    }
-
-    /// Returns true if the entry is visible when it is the current entry of its key.
-    pub(super) fn shows(&self, entry: &Entry) -> bool {
-        let view = &self.view;
-        let hidden = self.config.prune_on_peer_down && view.hidden.contains(&entry.writer());
-        let rejected = view.rejected.contains(&(*entry.log, entry.seq));
-        !(entry.is_removal() || hidden || rejected)
-    }
-
-    /// Saves the visible value of a key before an update, so that `poll_change` can compare.
-    pub(super) fn track_change(&mut self, key: &[u8]) {
-        if self.view.changed.contains_key(key) {
-            return;
-        }
-        let shown = self.shown(key);
-        let pair = match self.current.get(key) {
-            Some(entry) => entry.0.pair.clone(),
-            None => Pair::new(key, &[]),
-        };
-        self.view.changed.insert(Key(pair), shown);
-    }
-
-    fn shown(&self, key: &[u8]) -> Option<Pair> {
-        let entry = &self.current.get(key)?.0;
-        self.shows(entry).then(|| entry.pair.clone())
-    }
-
-    fn track_changes_of_writer(&mut self, writer: NodeId) {
-        if !self.config.prune_on_peer_down {
-            return;
-        }
-        let logs = self.logs_of(writer).filter_map(|name| self.logs.get(&name));
-        let here = logs.flat_map(|log| log.live.values());
-        let first = LogName {
-            origin: writer,
-            inc: 0,
-        };
-        let moved = self.moved.range((first, 0, FIRST, 0)..);
-        let moved = moved.take_while(|((birth, ..), _)| birth.origin == writer);
-        let theirs = here.chain(moved.map(|(_, entry)| entry));
-        let pairs: Vec<Pair> = theirs.map(|entry| entry.pair.clone()).collect();
-        pairs.iter().for_each(|pair| self.track_change(pair.key()));
     }
 }

@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use barrel_ormap::map::{ApplyError, Config, LogName, Record, RecordId};
-use barrel_ormap::{Clock, Hlc, LwwMap, MapDelta, NodeId, Now};
+use barrel_ormap::{Clock, Hlc, LwwMap, MapDelta, NodeId, Now, Want};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+
+use crate::released;
 
 pub(crate) const START: u64 = 1_800_000_000_000;
 pub(crate) const NODES: usize = 4;
@@ -59,8 +61,8 @@ pub(crate) enum Step {
     Plug(usize),
     /// Continues with a new incarnation and keeps all state.
     Reincarnate(usize),
-    /// The first node marks the second as departed and becomes the lead.
-    Depart(usize, usize),
+    /// The first node moves the values of the second, as a released version does.
+    Move(usize, usize),
 }
 
 /// A write in the model.
@@ -152,11 +154,12 @@ pub(crate) fn shown(map: &LwwMap) -> BTreeMap<Vec<u8>, Vec<u8>> {
         .collect()
 }
 
-/// The summaries of the buckets that differ.
-pub(crate) fn difference(from: &LwwMap, to: &LwwMap) -> Vec<barrel_ormap::Summary> {
-    let different = |b: &u8| from.buckets()[usize::from(*b)] != to.buckets()[usize::from(*b)];
-    let buckets = (0..=u8::MAX).filter(different);
-    buckets.flat_map(|bucket| from.summaries(bucket)).collect()
+/// Compares with a peer, and returns the requests of one round.
+pub(crate) fn requests(map: &mut LwwMap, now: Now, clock: &mut Clock, from: &LwwMap) -> Vec<Want> {
+    let found = map.compare_with(now, clock, from);
+    let mut wants = map.wants_after(&found);
+    wants.extend(map.repairs(&found));
+    wants
 }
 
 impl Cluster {
@@ -236,10 +239,18 @@ impl Cluster {
                 self.nodes[node].map.reincarnate(self.incarnations);
                 self.publish(node);
             }
-            Step::Depart(node, other) => {
-                let now = self.now(node);
-                self.nodes[node].map.set_lead(true);
-                self.nodes[node].map.depart(now, key_of(other));
+            Step::Move(node, other) => {
+                self.incarnations += 1;
+                let into = LogName::new(key_of(NODES + node), self.incarnations);
+                let map = &self.nodes[node].map;
+                let resets =
+                    (0..NODES).any(|peer| map.unconfirmed_buckets(key_of(peer)).count() > 0);
+                if !resets {
+                    let delta = released::move_values(map, key_of(other), into);
+                    self.in_flight
+                        .extend((0..NODES).map(|to| (node, to, delta.clone())));
+                    self.apply(node, None, delta);
+                }
             }
         }
     }
@@ -349,11 +360,9 @@ impl Cluster {
         }
         // A reset takes one round more.
         for _ in 0..4 {
-            let summaries = difference(&self.nodes[from].map, &self.nodes[to].map);
-            let buckets = *self.nodes[from].map.buckets();
-            let map = &mut self.nodes[to].map;
-            let mut wants = map.wants(key_of(from), &summaries);
-            wants.extend(map.repairs(key_of(from), &buckets, &summaries));
+            let now = self.now(to);
+            let [ours, theirs] = self.nodes.get_disjoint_mut([to, from]).expect("two nodes");
+            let wants = requests(&mut ours.map, now, &mut ours.clock, &theirs.map);
             if wants.is_empty() {
                 return;
             }

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use barrel_ormap::delta::MAX_PAIR;
-use barrel_ormap::map::{ApplyError, Change, Config, Corrupt, Mode, PutError, RecordId};
+use barrel_ormap::map::{ApplyError, Change, Config, Corrupt, PutError, RecordId};
 use barrel_ormap::{LwwMap, Pair};
 
-use crate::cluster::{START, difference, key_of, shown, values};
+use crate::cluster::{START, key_of, shown};
 use crate::replica::{Node, config, node, three};
 
 fn put(key: &str, value: &str) -> Change {
@@ -151,7 +151,10 @@ fn values_of_unreachable_writers_are_hidden_only_with_prune_on_peer_down() {
         node(3, 3, prune),
     );
     a.put("key", "value");
+    pruning.pull(&a);
+    assert_eq!(pruning.changes(), [], "the writer was never reachable");
     for other in [&mut plain, &mut pruning] {
+        other.map.show(key_of(1));
         other.pull(&a);
         other.changes();
         other.map.hide(key_of(1));
@@ -163,67 +166,6 @@ fn values_of_unreachable_writers_are_hidden_only_with_prune_on_peer_down() {
     assert_eq!(plain.map.root(), pruning.map.root());
     pruning.map.show(key_of(1));
     assert_eq!(pruning.changes(), [put("key", "value")]);
-}
-
-#[test]
-fn values_of_a_departed_writer_move_without_a_visible_change() {
-    let [mut a, mut b, mut c] = three();
-    (0..100).for_each(|n| a.put(&format!("{n}"), "value"));
-    a.remove("5");
-    b.pull(&a);
-    c.pull(&a);
-    b.changes();
-    c.changes();
-    b.map.set_lead(true);
-    b.map.depart(b.now, key_of(1));
-    assert_eq!(b.map.poll_timeout(), Some(Duration::from_secs(60)));
-    b.pass(59);
-    assert_eq!(b.map.stats().moved, 0);
-    b.pass(1);
-    b.pass(0);
-    assert_eq!(b.map.stats().moved, 99);
-    assert_eq!(b.changes(), []);
-    c.pass(60);
-    c.pull(&b);
-    assert_eq!(c.changes(), []);
-    assert_eq!((shown(&b.map), b.map.root()), (shown(&c.map), c.map.root()));
-    assert!(
-        values(&c.map)
-            .keys()
-            .all(|(log, _)| log.origin == key_of(2))
-    );
-    // A new node that receives the old log first does not treat the moved values as dead.
-    let mut d = node(4, 4, config());
-    d.pull(&c);
-    assert_eq!(shown(&d.map), shown(&b.map));
-    // A later write of the original writer still wins.
-    a.put("7", "later");
-    c.pull(&a);
-    assert_eq!(c.get("7"), Some("later"));
-}
-
-#[test]
-fn a_lead_that_was_away_does_not_bring_back_what_was_removed() {
-    let [mut a, mut b, mut c] = three();
-    a.put("key", "value");
-    b.pull(&a);
-    c.pull(&a);
-    // A and B remove the value and collect the removal.
-    a.remove("key");
-    b.pull(&a);
-    a.pass(60);
-    b.pass(60);
-    assert_eq!(b.map.stats().removals, 0);
-    // C is isolated, marks the writer as departed and moves the value.
-    c.map.set_lead(true);
-    c.map.depart(c.now, key_of(1));
-    c.pass(60);
-    assert_eq!((c.map.stats().moved, c.get("key")), (1, Some("value")));
-    b.pull(&c);
-    assert_eq!(b.get("key"), None);
-    c.pull(&b);
-    assert_eq!((c.get("key"), c.map.stats().resets), (None, 1));
-    assert_eq!(b.map.root(), c.map.root());
 }
 
 #[test]
@@ -299,20 +241,36 @@ fn a_removal_is_kept_until_its_value_has_arrived() {
 }
 
 #[test]
-fn a_concurrent_value_survives_a_removal_only_with_observed_remove() {
-    for (mode, kept) in [(Mode::LastWrite, None), (Mode::ObservedRemove, Some("new"))] {
-        let config = Config { mode, ..config() };
-        let [mut a, mut b] = [1, 2].map(|n| node(n, n as u64, config.clone()));
-        a.put("key", "old");
-        b.pull(&a);
-        b.now.wall_ms += 1;
-        b.put("key", "new");
-        a.now.wall_ms += 2;
-        assert!(a.remove("key"));
-        a.pull(&b);
-        b.pull(&a);
-        assert_eq!((a.get("key"), b.get("key")), (kept, kept), "{mode:?}");
-        assert_eq!(a.map.root(), b.map.root());
+fn a_removal_wins_against_an_earlier_write_that_it_has_not_seen() {
+    let [mut a, mut b, _] = three();
+    a.put("key", "old");
+    b.pull(&a);
+    b.now.wall_ms += 1;
+    b.put("key", "new");
+    a.now.wall_ms += 2;
+    assert!(a.remove("key"));
+    a.pull(&b);
+    b.pull(&a);
+    assert_eq!((a.get("key"), b.get("key")), (None, None));
+    assert_eq!(a.map.root(), b.map.root());
+}
+
+#[test]
+fn changes_are_reported_in_the_order_of_the_writer() {
+    let [mut a, mut b, _] = three();
+    a.put("b", "old");
+    b.pull(&a);
+    let _ = (a.changes(), b.changes());
+    a.put("a", "merged");
+    a.put("z", "new");
+    a.remove("b");
+    a.put("a", "last");
+    b.pull(&a);
+    for node in [&mut a, &mut b] {
+        assert_eq!(
+            node.changes(),
+            [put("z", "new"), removed("b"), put("a", "last")]
+        );
     }
 }
 
@@ -346,15 +304,8 @@ fn a_lost_value_is_repaired_from_a_peer_with_the_same_operations() {
     b.pull(&a);
     b.put("key", "second");
     // C gets A's log without the replaced value, but not B's replacement. Then B is lost.
-    let summaries = difference(&b.map, &c.map);
-    let wants = c.map.wants(key_of(2), &summaries);
-    let first = wants
-        .iter()
-        .find(|want| want.origin == key_of(1))
-        .expect("its log");
-    for delta in b.map.answer(first, usize::MAX) {
-        assert_eq!(c.apply_from(&b, delta), Ok(true));
-    }
+    c.requests(&b);
+    assert!(c.map.covers(key_of(1), 1, 1));
     assert_eq!(c.get("key"), None);
     c.pull(&a);
     assert_eq!(c.get("key"), Some("first"));
@@ -438,7 +389,6 @@ fn records_saved_under_higher_limits_stay_and_new_values_are_refused() {
         max_parked: 1,
         max_parked_per_log: 1,
         max_logs: 2,
-        max_logs_per_origin: 1,
         ..config()
     };
     let saved: Vec<_> = a.map.snapshot().collect();
@@ -495,31 +445,4 @@ fn a_range_is_resent_only_if_it_is_complete_and_fits() {
     b.pull(&a);
     assert_eq!(range(&b, 4, 6), None, "it does not fit into a chunk");
     assert!(range(&b, 4, 5).is_some() && range(&b, 5, 6).is_some());
-}
-
-#[test]
-fn a_writer_detects_that_peers_have_closed_its_log() {
-    let small = Config {
-        max_logs: 2,
-        ..config()
-    };
-    let [mut a, mut b, _] = three();
-    let mut c = node(3, 3, small);
-    a.put("key", "value");
-    c.pull(&a);
-    c.map.depart(c.now, key_of(1));
-    c.map.set_lead(true);
-    c.pass(120);
-    assert_eq!(c.map.stats().moved, 1);
-    b.put("other", "value");
-    c.pull(&b);
-    assert_eq!(c.map.stats().logs, 2, "the log of A has made room");
-    assert_eq!((a.map.is_disowned(), a.map.poll_clash()), (false, None));
-    a.pull(&c);
-    assert_eq!((a.map.is_disowned(), a.map.poll_clash()), (true, Some(1)));
-    a.map.reincarnate(2);
-    assert!(!a.map.is_disowned());
-    a.put("key", "later");
-    b.pull(&a);
-    assert_eq!(b.get("key"), Some("later"));
 }

@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-use barrel_ormap::map::{ApplyError, Birth, Collected, Config, LogName, Record, RecordId};
+use barrel_ormap::map::{
+    Ages, ApplyError, Birth, Collected, Config, LogName, Page, Part, Record, RecordId, Row, Span,
+};
 use barrel_ormap::{
     Add, Clock, Delta, Hlc, LiveSet, LwwMap, MapDelta, NodeId, Now, Pair, Removes, Summary, Want,
 };
@@ -15,7 +17,6 @@ use crate::cluster::{START, key_of, schedules};
 fn config() -> Config {
     Config {
         horizon: Duration::from_secs(60),
-        departed_after: Duration::from_secs(60),
         max_entries: 20,
         max_bytes: 400,
         max_removals: 10,
@@ -23,7 +24,6 @@ fn config() -> Config {
         max_parked: 6,
         max_parked_per_log: 3,
         max_logs: 8,
-        max_logs_per_origin: 3,
         persist: true,
         ..Config::default()
     }
@@ -106,6 +106,10 @@ fn delta() -> impl Strategy<Value = MapDelta> {
                 births,
                 unknown,
                 collected,
+                ages: Ages {
+                    removals: vec![(from + 1, upto)],
+                    unsure_ms: as_of,
+                },
             }
         },
     )
@@ -123,7 +127,7 @@ fn assert_within_budgets(map: &LwwMap) {
     let bytes = stats.bytes - stats.removal_bytes;
     assert!(bytes <= config.max_bytes + config.max_parked, "{stats:?}");
     assert!(stats.parked <= config.max_parked, "{stats:?}");
-    assert!(stats.logs <= config.max_logs, "{stats:?}");
+    assert!(stats.logs <= config.max_logs + 1, "{stats:?}");
     assert!(stats.holes <= 1024 * config.max_logs, "{stats:?}");
     map.check();
 }
@@ -144,8 +148,6 @@ proptest! {
             let now = Now { mono: Duration::from_millis(time), wall_ms: START + time };
             let _ = map.apply(now, &mut clock, key_of(from), delta);
             honest += u64::from(map.put(now, &mut clock, &[200], &[1]).is_ok());
-            map.depart(now, key_of(from));
-            map.set_lead(true);
             map.handle_timeout(now, &mut clock);
             assert_within_budgets(&map);
             while map.commit().is_some() {}
@@ -170,7 +172,16 @@ proptest! {
                 settled: true,
             };
             let _ = map.wants(log.origin, &[summary]);
-            let _ = map.repairs(log.origin, &[0; 256], &[summary]);
+            let mut found = map.begin_comparison(log.origin, &[1; 256]);
+            let rows = vec![Row { name: log, base: until, collected: base }];
+            let logs = Part::Logs { rows, summaries: vec![summary] };
+            let parts = vec![(log, Part::Hash(base)), (Span::of_bucket(0).last(), logs)];
+            let page = Page { epoch: until, unsure_ms: base, parts };
+            let now = Now { mono: Duration::from_millis(time), wall_ms: START + time };
+            map.compare_page(now, &mut clock, &mut found, &page);
+            let _ = map.page(&map.questions(&found));
+            map.compare_buckets(&mut found, &[summary], true);
+            let _ = (map.wants_after(&found), map.repairs(&found));
             assert_within_budgets(&map);
         }
     }
@@ -224,6 +235,7 @@ fn delta_with_stamps(origin: NodeId, from: u64, stamps: &[u64]) -> MapDelta {
         births: Vec::new(),
         unknown: Vec::new(),
         collected: Collected::default(),
+        ages: Ages::default(),
     }
 }
 

@@ -8,7 +8,7 @@ use barrel_ormap::map::{Config, Record, RecordId};
 use barrel_ormap::{Clock, LwwMap, MapDelta, NodeId, Now};
 use proptest::prelude::*;
 
-use crate::cluster::{Cluster, NODES, START, Step, difference, key_of, schedules};
+use crate::cluster::{Cluster, NODES, START, Step, key_of, requests, schedules};
 
 const NOW: Now = Now {
     mono: std::time::Duration::from_secs(1),
@@ -51,7 +51,7 @@ fn join(a: &LwwMap, b: &LwwMap) -> LwwMap {
     let mut joined = a.clone();
     let from = b.me().origin;
     loop {
-        let wants = joined.wants(from, &difference(b, &joined));
+        let wants = requests(&mut joined, NOW, &mut Clock::default(), b);
         let deltas: Vec<_> = wants.iter().flat_map(|want| b.answer(want, 300)).collect();
         if deltas.is_empty() {
             return joined;
@@ -110,7 +110,7 @@ proptest! {
         for map in &maps {
             let mut copy = empty();
             let mut deltas = Vec::new();
-            for want in copy.wants(map.me().origin, &difference(map, &copy)) {
+            for want in requests(&mut copy, NOW, &mut Clock::default(), map) {
                 let mut want = want;
                 // Request piece by piece, like a replica that applies each answer.
                 loop {

@@ -4,11 +4,14 @@
 //!
 //! `BARREL_SCHEDULES` is the number of schedules per property.
 
+mod ages;
 mod cluster;
 mod examples;
+mod history;
 mod hostile;
 mod laws;
 mod moves;
+mod released;
 mod removals;
 mod replica;
 mod restarts;

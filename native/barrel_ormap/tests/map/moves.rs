@@ -1,16 +1,111 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A value that moves again, after the log of its birth was closed, while a replica first fetches it.
+//! A replica follows released versions, which move values and close logs.
 
-use crate::cluster::difference;
-use crate::replica::{Node, config, three};
+use crate::cluster::{key_of, shown, values};
+use crate::replica::{Node, config, node, three};
 
-/// What else has happened. The test tries every combination.
+#[test]
+fn values_move_and_their_log_closes_without_a_visible_change() {
+    let [mut a, mut released, mut c] = three();
+    (0..100).for_each(|n| a.put(&format!("{n}"), "value"));
+    released.pull(&a);
+    c.pull(&a);
+    c.changes();
+    released.move_values_of(key_of(1));
+    // A new node that receives the old log first does not treat the moved values as dead.
+    let mut new = node(4, 4, config());
+    new.pull(&released);
+    released.close(a.map.me());
+    c.pull(&released);
+    assert_eq!(c.changes(), []);
+    // The floor is stored and passed on.
+    c.restart();
+    new.pull(&c);
+    for replica in [&c, &new] {
+        assert_eq!(shown(&replica.map), shown(&a.map));
+        assert_eq!(replica.map.root(), released.map.root());
+    }
+}
+
+#[test]
+fn a_value_does_not_return_when_a_stale_replica_moves_it() {
+    let [mut a, _, mut released] = three();
+    a.put("key", "value");
+    released.pull(&a);
+    a.remove("key");
+    a.pass(60);
+    released.pass(60);
+    released.move_values_of(key_of(1));
+    a.pull(&released);
+    released.pull(&a);
+    assert_eq!((a.get("key"), released.get("key")), (None, None));
+    assert_eq!(a.map.root(), released.map.root());
+}
+
+#[test]
+fn a_removal_in_a_closed_log_holds_on_the_replicas_that_missed_it() {
+    let [mut released, mut b, mut c] = three();
+    b.put("removed", "value");
+    c.pull(&b);
+    released.pull(&b);
+    released.remove("removed");
+    let log = released.map.me();
+    released.pass(60);
+    released.close(log);
+    released.put("later", "value");
+    (b.now, c.now) = (released.now, released.now);
+    b.pull(&released);
+    c.pull(&b);
+    released.pull(&c);
+    for replica in [&released, &b, &c] {
+        assert_eq!(replica.get("removed"), None);
+        assert_eq!(replica.map.root(), released.map.root());
+    }
+}
+
+#[test]
+fn a_value_that_is_stranded_in_a_closed_log_moves_on() {
+    let [mut writer, mut released, mut c] = three();
+    writer.put("key", "value");
+    released.pull(&writer);
+    let mut backup = released.clone();
+    let log = released.move_values_of(key_of(1));
+    c.pull(&released);
+    // The released node loses the log into which it has moved the value, and closes it.
+    backup.close(log);
+    for _ in 0..2 {
+        c.pull(&backup);
+        backup.pull(&c);
+    }
+    assert_eq!((c.get("key"), c.map.stats().moved), (Some("value"), 1));
+    assert_eq!(values(&c.map), values(&backup.map));
+    assert_eq!(c.map.root(), backup.map.root());
+}
+
+#[test]
+fn a_writer_detects_that_a_peer_has_closed_its_log() {
+    let [mut a, mut released, _] = three();
+    a.put("key", "value");
+    released.pull(&a);
+    released.move_values_of(key_of(1));
+    released.close(a.map.me());
+    assert_eq!(a.map.poll_clash(), None);
+    a.pull(&released);
+    assert_eq!(a.map.poll_clash(), Some(1));
+    a.map.reincarnate(2);
+    a.put("key", "later");
+    released.pull(&a);
+    assert_eq!(released.get("key"), Some("later"));
+}
+
+/// A value moves again, after the log of its birth was closed, while a replica first fetches it. This is
+/// what else has happened. The test tries every combination.
 #[derive(Clone, Copy, Debug)]
 struct Case {
     /// The late replica has the log of the birth, up to the operation before it.
     has_first_log: bool,
-    /// The stale replica lacks the end of the log that the value leaves.
+    /// The stale replica lacks the last write.
     lacks_last_write: bool,
     /// The late replica has collected a removal, so the others need a reset.
     has_collected: bool,
@@ -37,22 +132,18 @@ fn interrupt_first_sync(case: Case) -> [Node; 3] {
         late.put("removed", "value");
         assert!(late.remove("removed"));
     }
-    for _ in 0..=config().max_logs_per_origin {
-        replicas[0].restart();
-        replicas[0].put("replaced", "value");
-        pass(&mut replicas, 10);
-        let [writer, stale, _] = &mut replicas;
-        stale.pull(writer);
-        writer.pull(stale);
-        stale.pull(writer);
-    }
-    let [writer, _, late] = &mut replicas;
+    let birth = writer.map.me();
+    pass(&mut replicas, 100);
+    let [writer, stale, late] = &mut replicas;
+    writer.move_values_of(birth.origin);
+    stale.pull(writer);
+    writer.close(birth);
+    stale.pull(writer);
     if case.lacks_last_write {
         writer.put("last", "value");
     }
-    let summaries = difference(&writer.map, &late.map);
-    let wants = late.map.wants(writer.map.me().origin, &summaries);
-    writer.restart();
+    let wants = late.requests(writer);
+    writer.move_values_of(birth.origin);
     pass(&mut replicas, 1);
     let [writer, _, late] = &mut replicas;
     for want in wants {

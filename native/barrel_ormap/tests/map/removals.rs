@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use barrel_ormap::map::{Config, Mode, PutError};
+use barrel_ormap::map::{Config, PutError};
 use barrel_ormap::{Clock, LwwMap, Now};
 use proptest::prelude::*;
 
@@ -92,33 +92,29 @@ fn a_value_does_not_return_after_its_removal_was_forgotten() {
     }
 }
 
-fn few_removals(mode: Mode) -> Config {
+fn few_removals() -> Config {
     Config {
-        mode,
         max_removals: 3,
-        ..long_config(mode)
+        ..long_config()
     }
 }
 
 fn assert_removals_hold(steps: &[Step]) {
-    for mode in [Mode::LastWrite, Mode::ObservedRemove] {
-        for config in [long_config(mode), few_removals(mode)] {
-            let result = check_beyond_horizon(steps, config);
-            assert_eq!(result, Ok(()), "{mode:?} {steps:?}");
-        }
+    for config in [long_config(), few_removals()] {
+        assert_eq!(check_beyond_horizon(steps, config), Ok(()), "{steps:?}");
     }
 }
 
 /// Node 0 gives two values the same stamp and removes the second, which node 2 then moves.
 #[test]
 fn a_removed_value_is_not_mistaken_for_another_with_the_same_stamp() {
-    use Step::{Depart, Pass, Put, Remove, Sync, Unplug};
+    use Step::{Move, Pass, Put, Remove, Sync, Unplug};
     assert_removals_hold(&[
         Put(0, 2),
         Unplug(0),
         Put(0, 2),
         Sync(2, 0),
-        Depart(2, 0),
+        Move(2, 0),
         Remove(0, 2),
         Pass(120_000),
     ]);
@@ -262,11 +258,6 @@ proptest! {
 
     #[test]
     fn removals_may_be_forgotten_early(steps in long_partitions()) {
-        prop_assert_eq!(check_beyond_horizon(&steps, few_removals(Mode::LastWrite)), Ok(()));
-    }
-
-    #[test]
-    fn removals_may_be_forgotten_early_with_observed_remove(steps in long_partitions()) {
-        prop_assert_eq!(check_beyond_horizon(&steps, few_removals(Mode::ObservedRemove)), Ok(()));
+        prop_assert_eq!(check_beyond_horizon(&steps, few_removals()), Ok(()));
     }
 }

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use barrel_ormap::map::{ApplyError, Change, Config};
-use barrel_ormap::{Clock, LwwMap, MapDelta, Now};
+use barrel_ormap::{Clock, LwwMap, MapDelta, Now, Want};
 
-use crate::cluster::{START, difference, key_of};
+use crate::cluster::{START, key_of, requests};
 
 /// A replica with its clocks.
 #[derive(Clone)]
@@ -20,7 +20,6 @@ pub(crate) struct Node {
 pub(crate) fn config() -> Config {
     Config {
         horizon: Duration::from_secs(60),
-        departed_after: Duration::from_secs(60),
         persist: true,
         ..Config::default()
     }
@@ -66,16 +65,15 @@ impl Node {
         applied.map(|applied| applied.new)
     }
 
+    /// Compares with the other replica, which brings its rows, and returns the requests.
+    pub(crate) fn requests(&mut self, from: &Self) -> Vec<Want> {
+        requests(&mut self.map, self.now, &mut self.clock, &from.map)
+    }
+
     /// Syncs from the other replica, in five rounds.
     pub(crate) fn pull(&mut self, from: &Self) {
         for _ in 0..5 {
-            let summaries = difference(&from.map, &self.map);
-            let mut wants = self.map.wants(from.map.me().origin, &summaries);
-            wants.extend(
-                self.map
-                    .repairs(from.map.me().origin, from.map.buckets(), &summaries),
-            );
-            for want in wants {
+            for want in self.requests(from) {
                 for delta in from.map.answer(&want, usize::MAX) {
                     let _ = self.apply_from(from, delta);
                 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use barrel_ormap::map::{Config, Mode};
+use barrel_ormap::map::Config;
 use proptest::prelude::*;
 
 use crate::cluster::{Cluster, NODES, Step, schedules, shown_write, values};
@@ -85,7 +85,7 @@ pub(crate) fn long_partitions() -> impl Strategy<Value = Vec<Step>> {
         2 => (0u64..90_000).prop_map(Step::Pass),
         1 => any::<u8>().prop_map(Step::Split),
         1 => (node(), node(), 0..6usize).prop_map(|(to, from, n)| Step::Pull(to, from, n)),
-        1 => (node(), node()).prop_map(|(node, other)| Step::Depart(node, other)),
+        1 => (node(), 0..2 * NODES).prop_map(|(node, other)| Step::Move(node, other)),
         1 => node().prop_map(Step::Flush),
         1 => node().prop_map(Step::Restart),
         1 => node().prop_map(Step::Unplug),
@@ -94,19 +94,17 @@ pub(crate) fn long_partitions() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..100)
 }
 
-fn config(mode: Mode) -> Config {
+fn config() -> Config {
     Config {
-        mode,
         persist: true,
         ..Config::default()
     }
 }
 
-pub(crate) fn long_config(mode: Mode) -> Config {
+pub(crate) fn long_config() -> Config {
     Config {
         horizon: HORIZON,
-        departed_after: 2 * HORIZON,
-        ..config(mode)
+        ..config()
     }
 }
 
@@ -123,7 +121,7 @@ fn run(steps: &[Step], config: Config) -> Cluster {
 
 /// Checks that each key has its last acknowledged write, and that no removed value returns.
 fn check_last_write_wins(steps: &[Step]) -> Result<(), String> {
-    let mut cluster = run(steps, config(Mode::LastWrite));
+    let mut cluster = run(steps, config());
     // With skews of an hour, parked values need up to that long. Advance time in steps.
     cluster.nodes.iter_mut().for_each(|node| {
         node.map.check();
@@ -226,17 +224,12 @@ proptest! {
 
     #[test]
     fn resets_keep_removals_effective_beyond_the_horizon(steps in long_partitions()) {
-        prop_assert_eq!(check_beyond_horizon(&steps, long_config(Mode::LastWrite)), Ok(()));
-    }
-
-    #[test]
-    fn resets_keep_observed_removals_effective_beyond_the_horizon(steps in long_partitions()) {
-        prop_assert_eq!(check_beyond_horizon(&steps, long_config(Mode::ObservedRemove)), Ok(()));
+        prop_assert_eq!(check_beyond_horizon(&steps, long_config()), Ok(()));
     }
 
     #[test]
     fn equal_roots_mean_equal_values(steps in durable()) {
-        let mut cluster = Cluster::new(config(Mode::LastWrite));
+        let mut cluster = Cluster::new(config());
         for step in &steps {
             cluster.run(step);
             for a in &cluster.nodes {
@@ -274,7 +267,7 @@ mod mutants {
         let _mutant = Mutant::enable("NoReset");
         assert!(is_detected(
             long_partitions(),
-            |steps| check_beyond_horizon(steps, long_config(Mode::LastWrite))
+            |steps| check_beyond_horizon(steps, long_config())
         ));
     }
 
@@ -294,7 +287,7 @@ mod mutants {
 /// An operation that is marked dead is applied before the operations below it.
 #[test]
 fn a_log_is_restorable_after_a_dead_operation_was_applied() {
-    use Step::{Deliver, Depart, Duplicate, Pass, Pull, Put, Remove, Restart, Sync};
+    use Step::{Deliver, Duplicate, Move, Pass, Pull, Put, Remove, Restart, Sync};
     let steps = [
         Put(1, 103),
         Pull(3, 1, 1),
@@ -307,7 +300,7 @@ fn a_log_is_restorable_after_a_dead_operation_was_applied() {
         Deliver(180_798_439_293_780_704),
         Put(0, 0),
         Put(0, 0),
-        Depart(3, 1),
+        Move(3, 1),
         Pass(38_363),
         Pass(81_637),
         Deliver(890_315_279_180_482_783),
@@ -318,51 +311,41 @@ fn a_log_is_restorable_after_a_dead_operation_was_applied() {
         Remove(2, 0),
         Restart(2),
     ];
-    assert_eq!(
-        check_beyond_horizon(&steps, long_config(Mode::LastWrite)),
-        Ok(())
-    );
+    assert_eq!(check_beyond_horizon(&steps, long_config()), Ok(()));
 }
 
 /// Node 0 fetches its old value from node 2 and moves it, while its disk has the later write.
 #[test]
 fn a_moved_value_does_not_override_a_later_write_on_the_disk() {
-    use Step::{Depart, Pass, Put, Remove, Sync, Unplug};
+    use Step::{Move, Pass, Put, Remove, Sync, Unplug};
     for later in [Put(0, 2), Remove(0, 2)] {
         let steps = [
-            Depart(2, 0),
             Put(0, 2),
             Sync(2, 0),
+            Move(2, 0),
             later,
             Unplug(0),
             Pass(60_000),
-            Depart(0, 2),
-            Pass(60_000),
             Sync(0, 2),
+            Move(0, NODES + 2),
             Pass(60_000),
         ];
-        assert_eq!(
-            check_beyond_horizon(&steps, long_config(Mode::LastWrite)),
-            Ok(())
-        );
+        assert_eq!(check_beyond_horizon(&steps, long_config()), Ok(()));
     }
 }
 
 /// Node 2 gives two values the same stamp, and node 3 moves the first.
 #[test]
 fn replicas_agree_on_one_of_two_values_with_the_same_stamp() {
-    use Step::{Depart, Pass, Put, Sync, Unplug};
+    use Step::{Move, Pass, Put, Sync, Unplug};
     let steps = [
-        Depart(3, 2),
         Put(2, 6),
         Sync(3, 2),
+        Move(3, 2),
         Unplug(2),
         Put(2, 6),
         Pass(120_000),
         Sync(2, 3),
     ];
-    assert_eq!(
-        check_beyond_horizon(&steps, long_config(Mode::LastWrite)),
-        Ok(())
-    );
+    assert_eq!(check_beyond_horizon(&steps, long_config()), Ok(()));
 }

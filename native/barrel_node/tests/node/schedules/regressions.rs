@@ -2,13 +2,11 @@
 
 //! Schedules that are too rare for the few random ones of a usual run.
 
-use std::time::Duration;
-
 use super::Step::{
     self, Add, Delete, Flap, Heal, PassHorizon, PassMs, Put, ReadLate, Rejoin, Reopen, Replace,
     Restart, Split, Start, Stop, Touch, Unregister,
 };
-use super::{Run, Setup, check, check_closing_after};
+use super::{Run, Setup, check};
 
 /// Small limits on four nodes.
 const TIGHT: Setup = Setup {
@@ -29,14 +27,9 @@ const WIDE: Setup = Setup {
 const ADD: Step = Add(0, false);
 const PUT: Step = Put(0, 0);
 
-/// Closes surplus logs without a wait, which keeps a schedule about closed logs short.
-fn check_eager(setup: &Setup, steps: &[Step]) -> Result<(), String> {
-    check_closing_after(Duration::ZERO, setup, steps)
-}
-
-/// Node 3 moves a value that the other side never saw, and closes the log in which it wrote it.
+/// Node 3 writes a value that the other side never saw, and restarts twice.
 #[test]
-fn a_value_that_has_moved_out_of_a_closed_log_is_not_lost() {
+fn an_unseen_value_of_an_earlier_incarnation_is_not_lost() {
     let steps = [
         [
             PassMs(21),
@@ -52,19 +45,19 @@ fn a_value_that_has_moved_out_of_a_closed_log_is_not_lost() {
         &[PassHorizon, PassMs(8927), Restart(3), Flap(0), Flap(33)],
         &[Touch(0), PassHorizon],
     ];
-    assert_eq!(check_eager(&TIGHT, &steps.concat()), Ok(()));
+    assert_eq!(check(&TIGHT, &steps.concat()), Ok(()));
 }
 
-/// Nodes 1 and 2 miss a removal whose log is then closed, and one catches up through the other.
+/// Nodes 1 and 2 miss a removal whose writer then restarts, and one catches up through the other.
 #[test]
-fn a_removal_in_a_closed_log_holds_on_all_replicas_that_missed_it() {
+fn a_removal_in_an_old_log_holds_on_all_replicas_that_missed_it() {
     let steps = [
         [Rejoin(0), Split(11), Split(7), Put(0, 0), Add(0, false)].as_slice(),
         &[Put(0, 0), PassHorizon, Restart(1), Restart(1), Delete(0, 0)],
         &[Split(22), PassHorizon, Restart(3), Restart(0)],
         &[Add(0, false), Restart(0), PassHorizon],
     ];
-    assert_eq!(check_eager(&TIGHT, &steps.concat()), Ok(()));
+    assert_eq!(check(&TIGHT, &steps.concat()), Ok(()));
 }
 
 /// The peers know the next number of the log as removed, and a reset precedes the new incarnation.
@@ -80,7 +73,7 @@ fn a_write_just_after_a_map_was_opened_again_survives_a_reset() {
         [Split(1), Add(2, false), PassMs(3110), Delete(4, 0), Flap(2)].as_slice(),
         &[PassHorizon, PassHorizon, Reopen(2), Add(2, false)],
     ];
-    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }
 
 /// Node 3 stops before it has taken the incarnation that its write into the new map calls for.
@@ -92,7 +85,7 @@ fn a_write_just_after_a_map_was_opened_again_survives_a_restart() {
         &[Reopen(3), Add(3, false), Add(1, false), Reopen(0)],
         &[Split(0), Restart(3), PassHorizon],
     ];
-    assert_eq!(check_eager(&WIDE, &steps.concat()), Ok(()));
+    assert_eq!(check(&WIDE, &steps.concat()), Ok(()));
 }
 
 /// Node 0 writes under a number that it has used before, and takes over a collected removal from
@@ -107,7 +100,7 @@ fn a_replica_that_was_unsure_for_a_horizon_sends_repairs_again() {
         &[PassHorizon, Heal, Add(0, false), Add(0, false)],
         &[ReadLate(1, 293), Split(1)],
     ];
-    let mut run = Run::new(&setup, Duration::ZERO);
+    let mut run = Run::new(&setup);
     steps.concat().iter().for_each(|step| run.step(step));
     run.replicas.repeat_incarnation(0);
     for step in [Put(0, 0), PassHorizon, Restart(0), Touch(0)] {
@@ -116,10 +109,9 @@ fn a_replica_that_was_unsure_for_a_horizon_sends_repairs_again() {
     assert_eq!(run.heal_and_check(), Ok(()));
 }
 
-/// Node 1 moves a value that node 3 removes, and closes the log of its birth. It learns of the removal
-/// from node 2, which does not know that log.
+/// Node 1 learns of a removal by node 3 from node 2, which does not know the log of the value.
 #[test]
-fn a_moved_value_does_not_return_through_a_replica_that_never_knew_its_birth() {
+fn a_value_does_not_return_through_a_replica_that_never_knew_its_log() {
     let setup = Setup {
         horizon_s: 4,
         delay_ms: 0,
@@ -133,13 +125,13 @@ fn a_moved_value_does_not_return_through_a_replica_that_never_knew_its_birth() {
             &[Split(9), PassHorizon],
             &ending,
         ];
-        assert_eq!(check_eager(&setup, &steps.concat()), Ok(()), "{ending:?}");
+        assert_eq!(check(&setup, &steps.concat()), Ok(()), "{ending:?}");
     }
 }
 
 /// Only the disk of node 0 has its last write, while it fetches the rest of that log from its peers.
 #[test]
-fn a_log_is_not_closed_before_the_disk_was_read() {
+fn a_log_is_completed_from_a_disk_that_is_read_late() {
     let setup = Setup {
         horizon_s: 4,
         ..TIGHT
@@ -148,13 +140,12 @@ fn a_log_is_not_closed_before_the_disk_was_read() {
         [Touch(0), Restart(0), Add(0, false), PassHorizon].as_slice(),
         &[Add(0, false), ReadLate(0, 1190), ReadLate(0, 360)],
     ];
-    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }
 
-/// Node 0 moves a value again that node 1 removes. Nodes 2 and 3 came after the log of its birth was
-/// closed.
+/// Node 0 keeps a value that node 1 removes. Nodes 2 and 3 came after its log had ended.
 #[test]
-fn a_replica_that_came_later_refuses_a_removed_value_of_a_closed_log() {
+fn a_replica_that_came_later_refuses_a_removed_value_of_an_old_log() {
     let setup = Setup {
         horizon_s: 4,
         delay_ms: 0,
@@ -176,12 +167,12 @@ fn a_replica_that_came_later_refuses_a_removed_value_of_a_closed_log() {
         ],
         &[PassMs(25_820), PUT, Touch(1), PassHorizon],
     ];
-    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }
 
-/// Node 1 is away while a value that has moved is removed, and the log that it moved to is closed.
+/// Node 1 is away while a value is removed, and its writer restarts.
 #[test]
-fn a_log_that_peers_have_closed_is_emptied_of_moved_values() {
+fn an_old_log_is_emptied_on_a_replica_that_was_away() {
     let setup = Setup {
         horizon_s: 60,
         delay_ms: 0,
@@ -194,7 +185,7 @@ fn a_log_that_peers_have_closed_is_emptied_of_moved_values() {
         &[Delete(0, 5), PassHorizon, ReadLate(0, 0), Delete(0, 0)],
         &[Replace(0), PassMs(5000), Split(15), PassHorizon],
     ];
-    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }
 
 /// Node 1 drops a value in a reset with node 0, and gets it back from node 2 before the reset ends.
@@ -216,7 +207,7 @@ fn a_value_that_was_dropped_and_repaired_is_not_passed_on() {
             Restart(0),
         ],
     ];
-    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }
 
 /// Node 2 gets the newer logs of node 1 from node 0, before either knows of the collected removal.
@@ -239,7 +230,7 @@ fn a_log_with_a_collected_removal_stays_open_for_a_second_stale_replica() {
 
 /// Nodes 0 and 2 get the newer logs of node 1, but not the end of its first one, and agree on that.
 #[test]
-fn stale_replicas_close_no_log_of_a_writer_that_is_cut_off() {
+fn stale_replicas_accept_the_end_of_a_log_after_they_have_agreed_without_it() {
     let setup = Setup {
         nodes: 3,
         horizon_s: 60,
@@ -257,9 +248,9 @@ fn stale_replicas_close_no_log_of_a_writer_that_is_cut_off() {
     }
 }
 
-/// Node 3 fetches a log from node 0 just after a value has moved on, and then agrees with node 1.
+/// Node 3 fetches a part of the map from node 0, and then agrees with node 1.
 #[test]
-fn a_value_that_moves_again_during_a_first_sync_is_not_lost() {
+fn no_value_is_lost_after_an_interrupted_first_sync() {
     let setup = Setup {
         horizon_s: 60,
         delay_ms: 5,

@@ -1,0 +1,266 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Compares the logs of a map with a peer's, after their buckets have differed.
+//!
+//! ```text
+//! initiator                               responder
+//!   | questions --------------------------> |
+//!   | <------------------------------- page |   repeated until each differing span is listed
+//!   | summaries of what the peer lacks ---> |   the responder sends its wants
+//!   | wants ------------------------------> |
+//! ```
+//!
+//! A peer before version 3 exchanges the summaries of whole buckets instead. A comparison is kept
+//! apart from its round, because a fetch in the other direction can end that.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use barrel_ormap::Summary;
+use barrel_ormap::map::{Comparison, Page, Part, Question};
+
+use crate::node::Node;
+use crate::stores::Arrival;
+use crate::sync::{ROUND_TIMEOUT, SyncMessage};
+use crate::topic::Topic;
+use crate::{NodeId, Now};
+
+/// A page with this many logs is part of a bulk transfer, which one peer at a time should make.
+const BULK_PAGE: usize = 500;
+
+/// The comparisons that wait for a peer.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Comparisons {
+    running: BTreeMap<(NodeId, Topic), Running>,
+    requests: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Running {
+    found: Comparison,
+    /// The number of the last request. A page with another one answers an expired comparison.
+    request: u64,
+    until: Duration,
+}
+
+impl Comparisons {
+    /// Returns the number for the next request.
+    fn insert(&mut self, now: Now, map: Topic, found: Comparison) -> u64 {
+        self.requests += 1;
+        let running = Running {
+            found,
+            request: self.requests,
+            until: now.mono + ROUND_TIMEOUT,
+        };
+        self.running.insert((running.found.peer(), map), running);
+        self.requests
+    }
+
+    fn remove(&mut self, peer: NodeId, map: Topic) -> Option<Comparison> {
+        Some(self.running.remove(&(peer, map))?.found)
+    }
+
+    fn remove_answered(&mut self, peer: NodeId, map: Topic, request: u64) -> Option<Comparison> {
+        if self.running.get(&(peer, map))?.request != request {
+            return None;
+        }
+        self.remove(peer, map)
+    }
+
+    pub(super) fn runs_until(&self, peer: NodeId, map: Topic) -> Option<Duration> {
+        self.running.get(&(peer, map)).map(|running| running.until)
+    }
+
+    /// The latest deadline of a comparison that brings rows from a node other than `peer`.
+    pub(super) fn fetched_until(&self, peer: NodeId, map: Topic) -> Option<Duration> {
+        let others = self.running.iter().filter(|((other, of_map), running)| {
+            *of_map == map && *other != peer && running.found.has_new_rows()
+        });
+        others.map(|(_, running)| running.until).max()
+    }
+
+    pub(super) fn retain(&mut self, keep: impl Fn(NodeId, Topic, Duration) -> bool) {
+        self.running
+            .retain(|(peer, map), running| keep(*peer, *map, running.until));
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Comparison> {
+        self.running.values().map(|running| &running.found)
+    }
+}
+
+impl Node {
+    /// Whether the peer reads pages, and the ages of a chunk.
+    pub(super) fn reads_pages(&self, peer: NodeId) -> bool {
+        self.links.up(peer).is_some_and(|up| up.version >= 3)
+    }
+
+    pub(super) fn on_map_buckets(
+        &mut self,
+        now: Now,
+        peer: NodeId,
+        map: Topic,
+        theirs: &[u64; 256],
+    ) {
+        let Some(store) = self.stores.maps.get(&map) else {
+            return;
+        };
+        if self.rounds.comparisons.runs_until(peer, map) > Some(now.mono) {
+            return;
+        }
+        let found = store.begin_comparison(peer, theirs);
+        if found.is_finished() {
+            // A write in transit made the roots differ.
+            self.on_sync(now, peer, SyncMessage::Equal { topic: map });
+        } else if self.reads_pages(peer) {
+            self.request_page(now, map, found);
+        } else {
+            let buckets = found.pending_buckets();
+            self.rounds.comparisons.insert(now, map, found);
+            self.send_summaries(now, peer, map, false, &buckets);
+        }
+    }
+
+    fn request_page(&mut self, now: Now, topic: Topic, found: Comparison) {
+        if let Some(store) = self.stores.maps.get(&topic) {
+            let (peer, questions) = (found.peer(), store.questions(&found));
+            let request = self.rounds.comparisons.insert(now, topic, found);
+            self.send_sync(
+                now,
+                peer,
+                SyncMessage::Questions {
+                    topic,
+                    request,
+                    questions,
+                },
+            );
+        }
+    }
+
+    pub(super) fn on_questions(
+        &mut self,
+        now: Now,
+        peer: NodeId,
+        topic: Topic,
+        request: u64,
+        questions: &[Question],
+    ) {
+        // An empty page ends the comparison of a map that was closed here.
+        let store = self.stores.maps.get(&topic);
+        let page = store.map_or_else(Page::default, |store| store.page(questions));
+        self.send_sync(
+            now,
+            peer,
+            SyncMessage::Page {
+                topic,
+                request,
+                page,
+            },
+        );
+    }
+
+    pub(super) fn on_page(
+        &mut self,
+        now: Now,
+        peer: NodeId,
+        map: Topic,
+        request: u64,
+        mut page: Page,
+    ) {
+        let Some(mut found) = self.rounds.comparisons.remove_answered(peer, map, request) else {
+            return;
+        };
+        self.rounds.extend_timeout(now.mono, peer, map);
+        if count_logs(&page) >= BULK_PAGE && self.defer_to_other_fetch(now, peer, map) {
+            return;
+        }
+        self.withhold_unknown_incarnations(map, &mut page);
+        if let Some(store) = self.stores.maps.get_mut(&map) {
+            store.compare_page(now, &mut self.clock, &mut found, &page);
+        }
+        if found.is_finished() {
+            self.finish_comparison(now, map, found);
+        } else {
+            self.request_page(now, map, found);
+        }
+    }
+
+    /// Turns the rows that would be refused as chunks into summaries, so that they are not applied.
+    fn withhold_unknown_incarnations(&self, map: Topic, page: &mut Page) {
+        for (_, part) in &mut page.parts {
+            if let Part::Logs { rows, summaries } = part {
+                let unknown = rows.extract_if(.., |row| {
+                    let (origin, inc) = (row.name.origin, row.name.inc);
+                    !self
+                        .stores
+                        .is_known_incarnation(map, origin, inc, Arrival::Answer)
+                });
+                summaries.extend(unknown.map(|row| row.summary()));
+            }
+        }
+    }
+
+    /// Handles one message of the answer of a peer before version 3.
+    pub(super) fn on_map_answer(
+        &mut self,
+        now: Now,
+        peer: NodeId,
+        map: Topic,
+        summaries: &[Summary],
+        is_last: bool,
+    ) {
+        let found = self.rounds.comparisons.remove(peer, map);
+        let (Some(mut found), Some(store)) = (found, self.stores.maps.get_mut(&map)) else {
+            return;
+        };
+        store.compare_buckets(&mut found, summaries, is_last);
+        if found.is_finished() {
+            self.finish_comparison(now, map, found);
+        } else {
+            self.rounds.comparisons.insert(now, map, found);
+        }
+    }
+
+    /// Ends a comparison whose request could not be sent.
+    pub(super) fn abort_comparison(&mut self, peer: NodeId, map: Topic) {
+        self.rounds.comparisons.remove(peer, map);
+    }
+
+    fn finish_comparison(&mut self, now: Now, map: Topic, found: Comparison) {
+        let Some(store) = self.stores.maps.get_mut(&map) else {
+            return;
+        };
+        let peer = found.peer();
+        let is_wanting = self.rounds.is_wanting(peer, map);
+        self.partners.on_comparison(map, store, &found);
+        let offers = store.offers(&found);
+        let mut wants = store.wants_after(&found);
+        if wants.is_empty() && !is_wanting {
+            wants = store.repairs(&found);
+        }
+        self.rounds.store_comparison(now.mono, map, found);
+        if !offers.is_empty() && self.reads_pages(peer) {
+            let offer = SyncMessage::Summaries {
+                topic: map,
+                answer: false,
+                last: true,
+                buckets: Vec::new(),
+                summaries: offers,
+            };
+            self.send_sync(now, peer, offer);
+        }
+        if !wants.is_empty() {
+            self.send_wants(now, peer, map, wants);
+        } else if !is_wanting {
+            self.finish_round(now, peer, map);
+        }
+    }
+}
+
+fn count_logs(page: &Page) -> usize {
+    let of_part = |(_, part): &(_, Part)| match part {
+        Part::Hash(_) => 0,
+        Part::Logs { rows, summaries } => rows.len() + summaries.len(),
+    };
+    page.parts.iter().map(of_part).sum()
+}

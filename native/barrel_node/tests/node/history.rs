@@ -1,0 +1,119 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Joins, handovers and drains of a map with a long history, and the writers that a map shows.
+
+use std::time::Duration;
+
+use crate::goals::pursue;
+use crate::net::Net;
+use crate::net::replicas::{Replicas, id, name, topic};
+use barrel_node::{Config, Goal, MapConfig, Progress, Table};
+use bytes::Bytes;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Three nodes, of which the last is stopped. Each past writer has left a collected removal.
+fn cluster(writers: usize, map_config: MapConfig) -> Replicas {
+    let mut net = Net::default();
+    net.delay = Duration::from_millis(10);
+    let disk = net.disks.entry(id(0)).or_default();
+    let mut write = |key: Vec<u8>, value| {
+        disk.insert((Table::Map(topic()), key.into()), Bytes::from_static(value));
+    };
+    write(vec![3], &[1, 1]);
+    for writer in 1..=writers as u128 {
+        let origin = writer.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
+        let inc = 1_700_000_000_000_u64.to_be_bytes();
+        write(
+            [&[1][..], &origin.to_be_bytes(), &inc].concat(),
+            &[1, 3, 2, 0, 0],
+        );
+    }
+    let mut replicas = Replicas::new(net, 3, Config::default(), map_config);
+    replicas.put(0, "old", "value");
+    assert!(replicas.pass_until(60 * SECOND, Replicas::are_maps_equal));
+    replicas.stop(2);
+    replicas.net.disks.remove(&id(2));
+    replicas.pass(30 * SECOND);
+    replicas
+}
+
+/// Returns the bytes of all frames until the goal is reached, while nodes 0 and 1 keep writing.
+fn bytes_to_reach(replicas: &mut Replicas, node: usize, goal: &Goal) -> usize {
+    let write =
+        |replicas: &mut Replicas| (0..2).for_each(|node| replicas.put(node, "busy", "value"));
+    replicas.net.frames.clear();
+    assert_eq!(pursue(replicas, node, goal, write), Progress::Reached);
+    replicas
+        .net
+        .frames
+        .iter()
+        .map(|(.., frame)| frame.len())
+        .sum()
+}
+
+fn join(replicas: &mut Replicas) {
+    replicas.start(2);
+    while replicas.net.nodes[&id(2)].replicas(topic()).count() < 3 {
+        replicas.pass(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn a_node_that_joins_a_busy_map_gets_each_row_about_once() {
+    const WRITERS: usize = 40_000;
+    let mut replicas = cluster(WRITERS, MapConfig::default());
+    join(&mut replicas);
+    let bytes = bytes_to_reach(&mut replicas, 2, &Goal::CatchUp);
+    assert!(replicas.map(2).stats().logs > WRITERS);
+    assert!(replicas.contents(2).contains_key("old"));
+    assert!(bytes < 60 * WRITERS, "{bytes}");
+}
+
+#[test]
+fn a_handover_and_a_drain_do_not_send_the_history() {
+    let mut replicas = cluster(40_000, MapConfig::default());
+    replicas.put(0, "handed over", "value");
+    let fetch = Goal::Fetch(name(0).into(), replicas.map(0).mark());
+    let handover = bytes_to_reach(&mut replicas, 1, &fetch);
+    assert!(replicas.contents(1).contains_key("handed over"));
+    replicas.put(0, "drained", "value");
+    let drain = bytes_to_reach(&mut replicas, 0, &Goal::Copy(Vec::new()));
+    assert!(replicas.contents(1).contains_key("drained"));
+    assert!(handover.max(drain) < 30_000, "{handover} and {drain}");
+}
+
+#[test]
+fn a_peer_of_version_2_gets_the_history_without_a_new_kind_of_frame() {
+    let mut replicas = cluster(6_000, MapConfig::default());
+    assert!(replicas.remove(0, "old"));
+    replicas.config.dialect.versions = (1, 2);
+    join(&mut replicas);
+    bytes_to_reach(&mut replicas, 2, &Goal::CatchUp);
+    assert!(replicas.map(2).stats().logs > 6_000);
+    assert_eq!(replicas.map(2).stats().removals, 1);
+    for (_, to, frame) in &replicas.net.frames {
+        assert!(*to != id(2) || !(72..=74).contains(&frame[0]));
+    }
+}
+
+#[test]
+fn with_pruning_a_new_node_hides_the_values_of_a_writer_that_it_never_knew() {
+    let map_config = MapConfig {
+        prune_on_peer_down: true,
+        ..MapConfig::default()
+    };
+    let mut replicas = cluster(0, map_config);
+    replicas.put(1, "stays", "value");
+    replicas.act(0, |node, now| node.leave(now));
+    replicas.pass(SECOND);
+    replicas.stop(0);
+    join_and_expect(&mut replicas, 2, &["stays"]);
+    join_and_expect(&mut replicas, 0, &["old", "stays"]);
+}
+
+fn join_and_expect(replicas: &mut Replicas, node: usize, keys: &[&str]) {
+    replicas.start(node);
+    assert!(replicas.pass_until(60 * SECOND, Replicas::are_maps_equal));
+    assert!(replicas.contents(node).keys().eq(keys));
+}
