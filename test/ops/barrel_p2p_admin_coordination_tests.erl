@@ -162,7 +162,11 @@ put_candidate(Name, Changes) ->
 
 put_owner(Size) ->
     put_entry(placement, 0, #{ring_size => Size, status => active, held => []}),
-    Expected = #{nodes => [node(), b@h], other_sizes => [{b@h, Size} || Size =/= 64]},
+    Expected =
+        case Size of
+            64 -> #{nodes => lists:sort([node(), b@h]), other_sizes => []};
+            _ -> #{nodes => [node()], other_sizes => [{b@h, Size}]}
+        end,
     await(fun() -> maps:with([nodes, other_sizes], barrel_p2p_shard:info()) =:= Expected end).
 
 put_entry(Kind, Id, Value) ->

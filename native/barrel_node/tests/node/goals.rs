@@ -32,7 +32,7 @@ fn large_values(replicas: &Replicas, node: usize) -> usize {
 }
 
 /// Repeats the request until it has a result. `meanwhile` runs before each repetition.
-pub fn pursue(
+pub(crate) fn pursue(
     replicas: &mut Replicas,
     node: usize,
     goal: &Goal,

@@ -70,9 +70,8 @@ fn a_node_that_joins_a_busy_map_gets_each_row_about_once() {
     assert!(bytes < 60 * WRITERS, "{bytes}");
 }
 
-#[test]
-fn a_handover_and_a_drain_do_not_send_the_history() {
-    let mut replicas = cluster(40_000, MapConfig::default());
+fn bytes_of_a_handover_and_a_drain(writers: usize) -> usize {
+    let mut replicas = cluster(writers, MapConfig::default());
     replicas.put(0, "handed over", "value");
     let fetch = Goal::Fetch(name(0).into(), replicas.map(0).mark());
     let handover = bytes_to_reach(&mut replicas, 1, &fetch);
@@ -80,7 +79,13 @@ fn a_handover_and_a_drain_do_not_send_the_history() {
     replicas.put(0, "drained", "value");
     let drain = bytes_to_reach(&mut replicas, 0, &Goal::Copy(Vec::new()));
     assert!(replicas.contents(1).contains_key("drained"));
-    assert!(handover.max(drain) < 30_000, "{handover} and {drain}");
+    handover + drain
+}
+
+#[test]
+fn a_handover_and_a_drain_do_not_send_the_history() {
+    let [short, long] = [20_000, 200_000].map(bytes_of_a_handover_and_a_drain);
+    assert!(long < 2 * short, "{short} and {long}");
 }
 
 #[test]
