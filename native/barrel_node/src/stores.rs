@@ -271,7 +271,7 @@ impl Stores {
 
     /// Whether a record confirms this incarnation of `origin`. Always true without a directory.
     /// Map entries outlive the records of their writers, so the sync of a map may also bring
-    /// origins without a record, and later incarnations of an unreachable origin.
+    /// origins without a record, and later incarnations of an origin whose clock has gone back.
     pub(crate) fn is_known_incarnation(
         &self,
         topic: Topic,
@@ -284,9 +284,7 @@ impl Stores {
         };
         match directory.context(origin) {
             Some((known, _)) if topic == Topic::REGISTRY => incarnation == known,
-            Some((known, _)) => {
-                incarnation <= known || arrival == Arrival::Answer && !self.registry.shows(origin)
-            }
+            Some((known, _)) => incarnation <= known || arrival == Arrival::Answer,
             None if topic == Topic::REGISTRY => false,
             None if directory.has_left(origin, incarnation) => true,
             None => arrival == Arrival::Answer,

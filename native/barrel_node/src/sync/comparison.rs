@@ -20,7 +20,6 @@ use barrel_ormap::Summary;
 use barrel_ormap::map::{Comparison, Page, Part, Question};
 
 use crate::node::Node;
-use crate::stores::Arrival;
 use crate::sync::{ROUND_TIMEOUT, SyncMessage};
 use crate::topic::Topic;
 use crate::{NodeId, Now};
@@ -159,14 +158,7 @@ impl Node {
         );
     }
 
-    pub(super) fn on_page(
-        &mut self,
-        now: Now,
-        peer: NodeId,
-        map: Topic,
-        request: u64,
-        mut page: Page,
-    ) {
+    pub(super) fn on_page(&mut self, now: Now, peer: NodeId, map: Topic, request: u64, page: Page) {
         let Some(mut found) = self.rounds.comparisons.remove_answered(peer, map, request) else {
             return;
         };
@@ -174,7 +166,6 @@ impl Node {
         if count_logs(&page) >= BULK_PAGE && self.defer_to_other_fetch(now, peer, map) {
             return;
         }
-        self.withhold_unknown_incarnations(map, &mut page);
         if let Some(store) = self.stores.maps.get_mut(&map) {
             store.compare_page(now, &mut self.clock, &mut found, &page);
         }
@@ -182,21 +173,6 @@ impl Node {
             self.finish_comparison(now, map, found);
         } else {
             self.request_page(now, map, found);
-        }
-    }
-
-    /// Turns the rows that would be refused as chunks into summaries, so that they are not applied.
-    fn withhold_unknown_incarnations(&self, map: Topic, page: &mut Page) {
-        for (_, part) in &mut page.parts {
-            if let Part::Logs { rows, summaries } = part {
-                let unknown = rows.extract_if(.., |row| {
-                    let (origin, inc) = (row.name.origin, row.name.inc);
-                    !self
-                        .stores
-                        .is_known_incarnation(map, origin, inc, Arrival::Answer)
-                });
-                summaries.extend(unknown.map(|row| row.summary()));
-            }
         }
     }
 

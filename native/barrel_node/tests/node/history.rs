@@ -102,6 +102,20 @@ fn a_peer_of_version_2_gets_the_history_without_a_new_kind_of_frame() {
     }
 }
 
+/// No running node has the record of the writer's earlier start.
+#[test]
+fn a_new_node_gets_the_values_of_a_member_whose_incarnation_has_gone_back() {
+    let mut replicas = cluster(0, MapConfig::default());
+    let earlier = replicas.map(0).me().inc;
+    (0..2).for_each(|node| replicas.stop(node));
+    replicas.net.saved.clear();
+    replicas.net.disks.remove(&id(0));
+    replicas.start_in(0, earlier - 3_600_000);
+    replicas.open_map(0);
+    replicas.start(1);
+    join_and_expect(&mut replicas, 2, &["old"]);
+}
+
 #[test]
 fn with_pruning_a_new_node_hides_the_values_of_a_writer_that_it_never_knew() {
     let map_config = MapConfig {

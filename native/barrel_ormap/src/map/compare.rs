@@ -14,7 +14,7 @@ use crate::node_id::NodeId;
 
 use super::delta::{Ages, Collected, MapDelta};
 use super::entry::LogName;
-use super::log::{empty_summary, has_more};
+use super::log::{empty_summary, has_more, top};
 use super::older::is_floor;
 use super::page::{MAX_QUESTIONS, Page, Part, Question};
 use super::rows::Row;
@@ -34,7 +34,7 @@ const MAX_REFUSED_ROWS: usize = 64;
 /// behind makes no progress, however many new writes both receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Difference {
-    /// This replica lacks the operation after this one, and the peer has it.
+    /// This replica lacks operations after this one, and the peer has some.
     Behind(LogName, u64),
     /// The peer lacks the operation after this one, or only one replica has closed the log.
     Ahead(LogName, u64),
@@ -313,6 +313,8 @@ impl LwwMap {
             Some(Difference::Ahead(name, 0))
         } else if ours.base < theirs.base {
             Some(Difference::Behind(name, ours.base))
+        } else if top(&ours) < top(theirs) {
+            Some(Difference::Behind(name, top(&ours)))
         } else if ours.base > theirs.base {
             Some(Difference::Ahead(name, theirs.base))
         } else {

@@ -27,6 +27,11 @@ pub(super) fn has_more(theirs: &Summary, ours: &Summary) -> bool {
     theirs.base > ours.base || theirs.cloud != 0 && theirs.cloud != ours.cloud && far
 }
 
+/// The last applied operation, or a lower one if the cloud reaches very far.
+pub(super) fn top(summary: &Summary) -> u64 {
+    summary.base.saturating_add(summary.cloud & REACH)
+}
+
 /// The summary of a log without operations.
 pub(super) fn empty_summary(name: LogName) -> Summary {
     Summary {

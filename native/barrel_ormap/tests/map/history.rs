@@ -2,7 +2,9 @@
 
 //! Maps with a long history of writers.
 
-use barrel_ormap::map::{Config, Limit, LogName, Mark, Part, Record, RecordId, WholeBuckets};
+use barrel_ormap::map::{
+    Config, Difference, Limit, LogName, Mark, Part, Record, RecordId, WholeBuckets,
+};
 use barrel_ormap::{Coverage, Hlc, LwwMap, NodeId, Pair, RangeSet};
 
 use crate::cluster::{START, key_of, shown};
@@ -107,6 +109,12 @@ fn a_row_keeps_its_gap_and_reopens_for_a_late_operation() {
     assert_eq!(b.apply_from(&a, second.clone()), Ok(true));
     b.put("replaced", "new");
     b.restart();
+    let found = c.map.compare_with(c.now, &mut c.clock, &b.map);
+    assert!(
+        c.map
+            .differences(&found)
+            .contains(&Difference::Behind(a.map.me(), 0))
+    );
     c.pull(&b);
     assert_eq!(c.map.root(), b.map.root());
     assert_eq!(c.apply_from(&a, second), Ok(false));
