@@ -72,6 +72,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }) {
             if known.is_none() && claim.status == Status::Left {
                 self.handle_contender_left(now, claim.member);
+                if self.ages.is_refused(&claim) {
+                    self.depart(now, claim);
+                    return ClaimOutcome::New;
+                }
             }
             let until = now + self.config.early_claim_ttl;
             if !self.early.insert(from, claim, until) {
@@ -160,7 +164,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             incarnation,
             reason: DownReason::Unreachable,
         });
-        self.drop_later(member);
+        self.drop_later(now, member);
         self.handle_holder_unreachable(now, member);
         self.speed_up_probing(now);
         if let Some((lost, of)) = self.partition.record_loss(now, self.up()) {
@@ -201,6 +205,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let until = now + self.config.left_claim_ttl;
         let was_up = self.is_up(claim.member);
         let name = self.name(claim.member);
+        self.track_departure(now, claim);
         self.remove_member(claim.member);
         self.departed.insert(claim, Some(until));
         self.push(Output::Depart {

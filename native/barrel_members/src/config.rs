@@ -44,8 +44,8 @@ pub struct Config {
     /// The TTL of a received record is clamped to this range. The defaults of a minute and a
     /// week are estimates.
     pub ttl_bounds: (Duration, Duration),
-    /// How long after its record expires a member is dropped. Default 24 h, as long as the
-    /// registry keeps the entries of an unreachable origin.
+    /// How long after its record expires a member is dropped. The default of 24 h outlasts an
+    /// overnight partition.
     pub drop_after: Duration,
     /// How long a `Left` claim is included in syncs. Default two minutes: a few sync rounds.
     pub left_claim_ttl: Duration,

@@ -20,6 +20,8 @@ pub(crate) struct Entry<P> {
     pub(crate) summary: Arc<RecordSummary>,
     /// When the record expires, in seconds of the local clock.
     pub(crate) expires: u32,
+    /// The age that the record had when it arrived here, in seconds.
+    pub(crate) inherited: u32,
 }
 
 /// All records that a node knows. A clone shares its memory with the original.
@@ -159,6 +161,7 @@ mod tests {
             member,
             summary: Arc::new(summary),
             expires: 0,
+            inherited: 0,
         }
     }
 

@@ -76,7 +76,8 @@
 //! A node is a member if its signed record is known. The driver verifies the record and passes a
 //! [`RecordSummary`]. The time to live starts when this node first sees that version of the record,
 //! so clocks of different nodes are never compared. When a record expires its member becomes
-//! unreachable, and is dropped after [`Config::drop_after`]. `name_conflicts.rs` has the rules
+//! unreachable, and is dropped after [`Config::drop_after`]. That time includes the
+//! [`RecordAge`] that the record had on other nodes (`ages.rs`). `name_conflicts.rs` has the rules
 //! for two keys with the same name.
 //!
 //! # Malicious members
@@ -99,6 +100,7 @@
 
 #![forbid(unsafe_code)]
 
+mod ages;
 mod capacity;
 mod claims;
 mod closed_ports;
@@ -123,6 +125,7 @@ mod status;
 mod summary;
 mod suspicion;
 
+pub use ages::RecordAge;
 pub use config::Config;
 pub use directory::Directory;
 pub use members::Members;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use crate::ages::Ages;
 use crate::closed_ports::Evidence;
 use crate::config::Config;
 use crate::departed::Departed;
@@ -46,6 +47,7 @@ pub struct Members<P> {
     pub(crate) directory: Directory<P>,
     pub(crate) exceptions: Exceptions<P>,
     pub(crate) departed: Departed<P>,
+    pub(crate) ages: Ages<P>,
     pub(crate) early: EarlyClaims<P>,
     pub(crate) senders: Senders<P>,
     /// The peers with a working link. The driver bounds them.
@@ -101,6 +103,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             directory,
             exceptions: Exceptions::new(),
             departed: Departed::new(),
+            ages: Ages::new(config.max_members),
             early: EarlyClaims::new(),
             senders: Senders::new(),
             linked: BTreeSet::new(),
@@ -147,6 +150,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             member: self.me,
             summary: Arc::new(summary),
             expires: u32::MAX,
+            inherited: 0,
         });
     }
 
@@ -210,6 +214,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             self.expire_probes(now);
         }
         self.expire_records(now);
+        self.expire_ages(now);
         self.resolve_names(now);
         self.run_probe_slot(now);
         self.debug_check();
@@ -226,6 +231,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let others = [
             self.sweep_at,
             self.departed.poll_timeout(),
+            self.ages.poll_timeout(),
             self.early.poll_timeout(),
             self.contenders.poll_timeout(),
             self.own.poll_timeout(),

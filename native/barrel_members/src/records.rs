@@ -33,7 +33,12 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         summary: impl Into<Arc<RecordSummary>>,
     ) -> Result<(), RecordError<P>> {
         self.start_timers(now);
-        let result = self.accept_record(now, member, summary.into());
+        let summary = summary.into();
+        let result = self.accept_record(now, member, Arc::clone(&summary));
+        if matches!(result, Err(RecordError::NameTaken { .. })) && !self.directory.contains(member)
+        {
+            self.track_refused(now, member, &summary);
+        }
         self.resolve_names(now);
         self.debug_check();
         result
@@ -96,6 +101,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             self.relist_departure(now, member, summary.incarnation);
             return Err(RecordError::Departed);
         }
+        if let Some(left) = self.ages.departure(member, summary.incarnation) {
+            self.depart(now, left);
+            return Err(RecordError::Departed);
+        }
         let known = self.record_summary(member).cloned();
         if let Some(known) = &known {
             match known.version().cmp(&summary.version()) {
@@ -119,16 +128,13 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             self.make_room(summary.pinned)?;
         }
         if let Some(other) = displaced {
+            self.track_displaced(now, other);
             self.forget(other, DownReason::Displaced);
         }
-        let seen = known
-            .as_ref()
-            .is_some_and(|k| k.version() == summary.version());
         let was_up = self.is_up(member);
-        let expires = match self.directory.get(member) {
-            Some(entry) if seen => entry.expires,
-            _ => self.expiry(now, &summary),
-        };
+        let expires = self.expiry(now, &summary);
+        let age = self.ages.find(now, member, &summary);
+        self.ages.remove(member);
         let incarnation = summary.incarnation;
         self.contenders.remove(member);
         self.sweep_by(expires);
@@ -136,10 +142,15 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             member,
             summary,
             expires,
+            inherited: age.map_or(0, |age| age.seconds),
         });
+        self.drop_later(now, member);
         match known.map(|known| known.incarnation) {
             Some(old) if old == incarnation => {}
-            old => self.handle_new_incarnation(now, member, old.filter(|_| was_up)),
+            old => {
+                let sent = age.map(|age| age.claim);
+                self.handle_new_incarnation(now, member, old.filter(|_| was_up), sent);
+            }
         }
         Ok(())
     }
@@ -180,6 +191,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
                 member: self.me,
                 summary,
                 expires: u32::MAX,
+                inherited: 0,
             });
         }
         Ok(())
@@ -227,8 +239,14 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// Handles the first record of a member's incarnation. `old` is the previous incarnation, if
-    /// that was up.
-    fn handle_new_incarnation(&mut self, now: Duration, member: P, old: Option<u64>) {
+    /// that was up. `sent` is the claim that came with the record.
+    fn handle_new_incarnation(
+        &mut self,
+        now: Duration,
+        member: P,
+        old: Option<u64>,
+        sent: Option<Claim<P>>,
+    ) {
         self.exceptions.clear(member);
         self.probes.remove(member);
         self.departed.remove(member);
@@ -243,13 +261,17 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let Some(initial) = self.state(member) else {
             return;
         };
-        match self.early.take(member, initial.incarnation) {
+        let early = self.early.take(member, initial.incarnation);
+        let is_current = |sent: &Claim<P>| early.is_none_or(|early| sent.supersedes(&early));
+        let sent = sent.filter(|sent| sent.status == Status::Unreachable && is_current(sent));
+        match sent.or(early) {
             Some(claim) if claim.status == Status::Unreachable => {
                 // It was never reported up, so no event is needed.
                 self.exceptions.set(now, claim, ClaimSource::Remote);
                 self.push(Output::Hide(member));
-                self.push(Output::Broadcast(claim));
-                self.drop_later(member);
+                if sent.is_none() {
+                    self.push(Output::Broadcast(claim));
+                }
                 self.forward_to_subject(claim);
             }
             early => {
@@ -298,14 +320,18 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         Some(now.saturating_sub(Duration::from_secs(seen.into())))
     }
 
-    fn drop_time(&self, expires: u32) -> u32 {
-        expires.saturating_add(seconds(self.config.drop_after))
+    fn drop_time(&self, entry: &Entry<P>) -> u32 {
+        let end = entry
+            .expires
+            .saturating_add(seconds(self.config.drop_after));
+        end.saturating_sub(entry.inherited)
     }
 
     /// Schedules the removal of an unreachable member for `drop_after` past its record's expiry.
-    pub(crate) fn drop_later(&mut self, member: P) {
+    pub(crate) fn drop_later(&mut self, now: Duration, member: P) {
         if let Some(entry) = self.directory.get(member) {
-            let at = self.drop_time(entry.expires);
+            // A deadline in the past would look like a pause of this process.
+            let at = self.drop_time(entry).max(seconds(now));
             self.sweep_by(at);
         }
     }
@@ -325,14 +351,19 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let second = u32::try_from(now.as_secs()).unwrap_or(u32::MAX);
         let (mut over, mut next) = (Vec::new(), u32::MAX);
         for entry in self.directory.iter() {
-            if entry.expires <= second {
-                over.push((entry.member, entry.expires));
+            let at = self.drop_time(entry);
+            // An inherited age counts only against a member that is unreachable.
+            let due = match at < entry.expires && !self.is_up(entry.member) {
+                true => at,
+                false => entry.expires,
+            };
+            if due <= second {
+                over.push((entry.member, at));
             } else {
-                next = next.min(entry.expires);
+                next = next.min(due);
             }
         }
-        for (member, expires) in over {
-            let at = self.drop_time(expires);
+        for (member, at) in over {
             match self.state(member) {
                 Some(_) if member == self.me => {}
                 Some(state) if state.status < Status::Unreachable => {
@@ -359,7 +390,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
 
     /// Drops a member and records it as departed, because other nodes may still have its record.
     /// If the member returns, it receives a `Left` claim and starts a new incarnation.
-    fn drop_member(&mut self, state: Claim<P>) {
+    pub(crate) fn drop_member(&mut self, state: Claim<P>) {
         let status = Status::Left;
         self.remove_member(state.member);
         self.departed.insert(Claim { status, ..state }, None);

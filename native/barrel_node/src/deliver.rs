@@ -292,8 +292,8 @@ impl Node {
         self.members.check_keys(self.keys.are_checked());
         match self.members.handle_record(now.mono, id, record_summary) {
             Ok(()) => {
-                if is_newer {
-                    // A new incarnation is reported with `NodeUp` instead.
+                if is_newer || is_new && !self.members.is_up(id) {
+                    // A new incarnation that is up is reported with `NodeUp` instead.
                     self.emit(Event::Member { node: id, name });
                 }
                 self.newcomers.add(now.mono, id);
@@ -305,6 +305,10 @@ impl Node {
                 if self.members.record_summary(id).is_none() =>
             {
                 self.stores.hide(now, id);
+            }
+            Err(barrel_members::RecordError::Departed) => {
+                let left = self.members.record_summary(id).is_none();
+                self.stores.depart(now, id, incarnation, left);
             }
             // `members` emits its own events for the other refusals.
             Err(_) => {}

@@ -50,6 +50,11 @@ impl Node {
                 }
                 self.on_tree_message(now, peer, msg);
             }
+            Frame::Ages(ages) => {
+                for age in ages {
+                    self.members.handle_age(now.mono, age);
+                }
+            }
             Frame::Members(msg) => {
                 if self.members.handle_message(now.mono, peer, msg).is_err() {
                     self.report_violation(now, peer, Violation::Claims);

@@ -276,7 +276,7 @@ impl Node {
             Sent::Dropped(Some(link)) if class == Class::Control => {
                 self.close(now, link, CloseReason::TooSlow)
             }
-            // Not reached for repair and payload: `sync/backlog.rs` checks for room first.
+            // `sync/backlog.rs` checks for room first, and `ages.rs` repeats its frames.
             Sent::Dropped(Some(_)) => {}
             Sent::Dropped(None) => self.on_unreachable(now, to),
         }

@@ -47,6 +47,7 @@
 #![forbid(unsafe_code)]
 
 mod admission;
+mod ages;
 mod batch;
 mod config;
 mod contacts;

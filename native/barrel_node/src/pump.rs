@@ -121,7 +121,12 @@ impl Node {
             TreeOutput::Send {
                 to,
                 msg: TreeMessage::Gossip { id, round, body },
-            } if id.topic != Topic::CLAIMS => self.send_payload(now, to, (id, round), body),
+            } if id.topic != Topic::CLAIMS => {
+                if id.topic == Topic::DIRECTORY {
+                    self.send_age(now, to, id.origin);
+                }
+                self.send_payload(now, to, (id, round), body);
+            }
             // Claims are sent as control too: a leave claim must not arrive after the disconnect.
             TreeOutput::Send { to, msg } => self.send(now, to, Class::Control, &Frame::Tree(msg)),
             TreeOutput::Deliver { from, id, body, .. } => {
@@ -181,7 +186,10 @@ impl Node {
                 }
             }
             MembersOutput::Yield { to } => self.yields_to = Some(to),
-            MembersOutput::Refresh => self.renew_record(now),
+            MembersOutput::Refresh => {
+                self.renew_record(now);
+                self.repeat_ages(now);
+            }
             MembersOutput::NewIncarnation { incarnation } => {
                 self.identity.incarnation = incarnation;
                 self.stores.restart(incarnation);

@@ -11,6 +11,7 @@
 //! kind 16..=28  overlay        wire/overlay.rs
 //! kind 32..=35  tree           wire/tree.rs
 //! kind 48..=50  members        wire/members.rs
+//! kind 52       ages           wire/members.rs
 //! kind 64..=74  sync           wire/sync.rs
 //! kind 128..    optional: ignored if unknown
 //!
@@ -53,7 +54,7 @@ use reader::{Malformed, Read, Reader};
 use writer::Writer;
 
 pub(crate) use bundle::{bundle_len, decode_bundle, encode_bundle};
-pub(crate) use members::{decode_claim, encode_claim};
+pub(crate) use members::{MAX_AGES, decode_claim, encode_claim};
 pub(crate) use overlay::MAX_RECORDS;
 pub use persisted::is_age_key;
 pub(crate) use persisted::{decode_persisted, encode_persisted};
@@ -100,6 +101,7 @@ pub(crate) enum Frame {
     },
     Tree(barrel_plumtree::Message<MessageId>),
     Members(barrel_members::Message<NodeId>),
+    Ages(Vec<barrel_members::RecordAge<NodeId>>),
     Sync(SyncMessage),
     /// A timestamp of the receiver was ahead of the sender's clock.
     Clock {
@@ -126,6 +128,7 @@ pub(crate) fn encode(frame: &Frame) -> Bytes {
         Frame::Overlay { msg, records } => overlay::write(&mut out, msg, records),
         Frame::Tree(msg) => tree::write(&mut out, msg),
         Frame::Members(msg) => members::write(&mut out, msg),
+        Frame::Ages(ages) => members::write_ages(&mut out, ages),
         Frame::Sync(msg) => sync::write(&mut out, msg),
         Frame::Clock { ahead_ms } => {
             out.u8(128).varint(*ahead_ms);
@@ -156,6 +159,7 @@ pub(crate) fn decode(bytes: Bytes) -> Read<Frame> {
             Frame::Overlay { msg, records }
         }
         kind if tree::KINDS.contains(&kind) => Frame::Tree(tree::read(kind, &mut from)?),
+        members::AGES => Frame::Ages(members::read_ages(&mut from)?),
         kind if members::KINDS.contains(&kind) => Frame::Members(members::read(kind, &mut from)?),
         kind if sync::KINDS.contains(&kind) => Frame::Sync(sync::read(kind, &mut from)?),
         128 => Frame::Clock {

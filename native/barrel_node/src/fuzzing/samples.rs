@@ -99,6 +99,12 @@ fn frames() -> Vec<Frame> {
         answer: false,
         claims: claims(),
     }));
+    let age = |claim| barrel_members::RecordAge {
+        claim,
+        seq: 0,
+        seconds: 3600,
+    };
+    frames.push(Frame::Ages(claims().into_iter().map(age).collect()));
     frames
 }
 

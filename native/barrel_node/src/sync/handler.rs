@@ -216,6 +216,9 @@ impl Node {
                 }
             }
             SyncMessage::Wants { topic, wants } => {
+                if topic == Topic::DIRECTORY {
+                    self.send_wanted_ages(now, peer, &wants);
+                }
                 if self.stores.root(topic).is_some() {
                     self.rounds.serve(peer, topic, wants);
                     if let Some(link) = self.links.mark_ready(peer) {
@@ -425,6 +428,8 @@ impl Node {
                     self.report_violation(now, peer, Violation::Claims);
                     return;
                 }
+                // A new node gets all claims before the records that raise its limit.
+                ClaimOutcome::Refused if !self.stores.knows(claim.member) => {}
                 ClaimOutcome::Refused => self.on_refused_claim(now, peer),
                 ClaimOutcome::Known | ClaimOutcome::Unwanted => {}
             }
@@ -436,7 +441,12 @@ impl Node {
     }
 
     fn send_claims(&mut self, now: Now, peer: NodeId, answer: bool) {
-        let claims: Vec<_> = self.members.exceptions().collect();
+        let mut claims: Vec<_> = self.members.exceptions().collect();
+        if claims.len() > MAX_CLAIMS {
+            // A full queue or the peer's rate limit must not drop the same claims in each round.
+            let first = self.rng.random_range(0..claims.len() as u64);
+            claims.rotate_left(first as usize);
+        }
         if claims.is_empty() && !answer {
             self.send_sync(now, peer, SyncMessage::Claims { answer, claims });
             return;

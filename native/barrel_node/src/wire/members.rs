@@ -9,9 +9,10 @@
 //! 48 pass on        claim
 //! 49 probe request  member 16 bytes
 //! 50 probe answer   member 16 bytes, reachable u8
+//! 52 ages           count varint, each: claim, seq varint, seconds varint; from version 3 on
 //! ```
 
-use barrel_members::{Claim, Message, Status};
+use barrel_members::{Claim, Message, RecordAge, Status};
 use bytes::Bytes;
 
 use super::id;
@@ -21,6 +22,12 @@ use crate::NodeId;
 
 /// Kinds of this protocol.
 pub(super) const KINDS: std::ops::RangeInclusive<u8> = 48..=50;
+
+/// The kind of a list of ages.
+pub(super) const AGES: u8 = 52;
+
+/// Ages in one frame, of about 30 bytes each. A longer list takes several frames.
+pub(crate) const MAX_AGES: usize = 1000;
 
 pub(super) fn write(out: &mut Writer, msg: &Message<NodeId>) {
     match msg {
@@ -46,6 +53,24 @@ pub(super) fn read(kind: u8, from: &mut Reader) -> Read<Message<NodeId>> {
             reachable: from.bool()?,
         },
         _ => return Err(Malformed),
+    })
+}
+
+pub(super) fn write_ages(out: &mut Writer, ages: &[RecordAge<NodeId>]) {
+    debug_assert!(ages.len() <= MAX_AGES);
+    out.u8(AGES).list(ages, |out, age| {
+        write_claim(out, &age.claim);
+        out.varint(age.seq).varint(age.seconds.into());
+    });
+}
+
+pub(super) fn read_ages(from: &mut Reader) -> Read<Vec<RecordAge<NodeId>>> {
+    from.list(MAX_AGES, |from| {
+        Ok(RecordAge {
+            claim: read_claim(from)?,
+            seq: from.varint()?,
+            seconds: u32::try_from(from.varint()?).map_err(|_| Malformed)?,
+        })
     })
 }
 
@@ -157,6 +182,11 @@ mod tests {
         #[test]
         fn a_claim_round_trips(claim in claim()) {
             assert_round_trips(&claim, &encode_claim(&claim), decode_claim);
+        }
+
+        #[test]
+        fn ages_round_trip(claim in claim(), seq in number(), seconds: u32, count in 0..4_usize) {
+            assert_frame_round_trips(&Frame::Ages(vec![RecordAge { claim, seq, seconds }; count]));
         }
 
         #[test]
