@@ -196,8 +196,13 @@ impl Node {
             let ahead_ms = latest.wall_time().saturating_sub(now.wall_ms);
             self.report_wrong_clock(now, from, ahead_ms);
         }
-        self.stores
-            .apply(now, &mut self.clock, from, topic, piece, arrival)
+        let applied = self
+            .stores
+            .apply(now, &mut self.clock, from, topic, piece, arrival);
+        if topic == Topic::REGISTRY {
+            self.limit_hidden_names();
+        }
+        applied
     }
 
     /// Reports a peer's wrong clock, once per link, locally and to the peer, which alone can
@@ -304,7 +309,7 @@ impl Node {
             Err(barrel_members::RecordError::NameTaken { .. })
                 if self.members.record_summary(id).is_none() =>
             {
-                self.stores.hide(now, id);
+                self.hide_member(now, id);
             }
             Err(barrel_members::RecordError::Departed) => {
                 let left = self.members.record_summary(id).is_none();

@@ -158,13 +158,13 @@ impl Node {
                 self.send(now, to, Class::Control, &Frame::Members(msg))
             }
             MembersOutput::Probe(peer) => self.probe(now, peer),
-            MembersOutput::Hide(member) => self.stores.hide(now, member),
+            MembersOutput::Hide(member) => self.hide_member(now, member),
             MembersOutput::Forget(member) => {
                 let name = self.name(member);
                 self.stores.forget(member);
                 self.emit_member_removed(member, name);
             }
-            MembersOutput::Show(member) => self.stores.show(member),
+            MembersOutput::Show(member) => self.show_member(now, member),
             MembersOutput::Depart {
                 member,
                 incarnation,

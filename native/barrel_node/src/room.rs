@@ -5,17 +5,21 @@
 //! *Names* are services and memberships of groups. They may fill the registry up to
 //! [`Config::max_names`](crate::Config). The library's other entries may use the rest of its limits.
 //!
+//! The names of unreachable members take no room. They are kept while they fit beside the visible
+//! ones, and are otherwise fetched again when their member returns.
+//!
 //! A node of version 1 of the wire format has smaller limits, which all writes keep while such a
 //! node is a member. If it joins a registry that is already larger, no name is removed, and
 //! `sync/oversized.rs` applies.
 
 use barrel_ormap::Size;
 
-use crate::NodeId;
 use crate::config::Config;
 use crate::entries::is_name;
 use crate::event::Event;
 use crate::node::Node;
+use crate::topic::Topic;
+use crate::{NodeId, Now};
 
 /// The default of [`Config::max_names`](crate::Config).
 pub(crate) const DEFAULT_NAMES: usize = 1 << 20;
@@ -65,9 +69,30 @@ impl Node {
     pub(crate) fn has_room_for_names(&self, growth: Size) -> bool {
         let (registry, max) = (&self.stores.registry, self.config.max_names);
         let fits = |limit, used| size(limit).without(used).holds(growth);
-        let is_allowed = fits(max, registry.size())
-            || fits(stored_names(max), registry.size()) && fits(max, registry.shown_size());
+        let is_allowed = fits(max, registry.size()) || fits(max, registry.shown_size());
         is_allowed && self.fits_version_1(growth)
+    }
+
+    /// Gives up hidden logs that could take the room of visible names.
+    pub(crate) fn limit_hidden_names(&mut self) {
+        let (registry, max) = (&mut self.stores.registry, self.config.max_names);
+        if !size(max).holds(registry.size()) {
+            // After a partition, more than `max` names may be visible.
+            let excess = registry.shown_size().without(size(max));
+            registry.shrink_hidden(size(max).without(excess));
+        }
+    }
+
+    pub(crate) fn hide_member(&mut self, now: Now, member: NodeId) {
+        self.stores.hide(now, member);
+        self.limit_hidden_names();
+    }
+
+    pub(crate) fn show_member(&mut self, now: Now, member: NodeId) {
+        if self.stores.registry.is_given_up(member) {
+            self.start_sync(now, member, Topic::REGISTRY);
+        }
+        self.stores.show(member);
     }
 
     /// Whether a write is allowed. The registry checks its own limits as well.

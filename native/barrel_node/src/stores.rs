@@ -358,7 +358,7 @@ impl Stores {
     }
 
     pub(crate) fn hide(&mut self, now: Now, member: NodeId) {
-        self.registry.hide(now.mono, member);
+        self.registry.hide(member);
         for map in self.maps.values_mut() {
             map.hide(member);
         }
@@ -421,7 +421,6 @@ impl Stores {
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Now, clock: &mut Clock) {
-        self.registry.handle_timeout(now.mono);
         for map in self.maps.values_mut() {
             map.handle_timeout(now, clock);
         }
@@ -430,9 +429,7 @@ impl Stores {
 
     pub(crate) fn poll_timeout(&self) -> Option<Duration> {
         let maps = self.maps.values().filter_map(LwwMap::poll_timeout);
-        maps.chain(self.registry.poll_timeout())
-            .chain(self.opening.values().copied())
-            .min()
+        maps.chain(self.opening.values().copied()).min()
     }
 
     /// Whether the log of `origin` has a hole. For a map, whether its current log has one.

@@ -2,8 +2,7 @@
 
 //! The registry: each origin writes its own log, and every replica holds all logs.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::digest::Digest;
 use crate::hlc::Hlc;
@@ -28,20 +27,17 @@ pub use config::{Budget, Config, Limits, RegistryError, Size};
 
 use changes::Changes;
 use departed::Departed;
-use liveness::Absence;
 use own::ByKey;
 use sync::Repair;
 
 /// One node's replica of the entries that all nodes have registered.
 ///
-/// It does no I/O and gets the time only from [`Registry::hide`] and
-/// [`Registry::handle_timeout`]. Cloning is cheap, because the logs are copied on write.
+/// It does no I/O and has no clock. Cloning is cheap, because the logs are copied on write.
 #[derive(Clone, Debug)]
 pub struct Registry {
     me: NodeId,
     config: Config,
     slots: Slots,
-    /// Covers the slots that are advertised to peers.
     digest: Digest,
     /// The dot of each of this node's entries, by key.
     own: BTreeMap<ByKey, u64>,
@@ -50,9 +46,7 @@ pub struct Registry {
     /// The highest incarnation of this node for which a peer has operations unknown here.
     clash: Option<u64>,
     /// Origins that are hidden from readers.
-    absent: BTreeMap<NodeId, Absence>,
-    /// No timeout of an absent origin is due before this time.
-    absent_at: Option<Duration>,
+    absent: BTreeSet<NodeId>,
     departed: Departed,
     repairs: BTreeMap<NodeId, Repair>,
     changes: Changes,
@@ -105,8 +99,7 @@ impl Registry {
             own: BTreeMap::new(),
             announced: 0,
             clash: None,
-            absent: BTreeMap::new(),
-            absent_at: None,
+            absent: BTreeSet::new(),
             departed: Departed::default(),
             repairs: BTreeMap::new(),
             changes: Changes::default(),
@@ -145,7 +138,7 @@ impl Registry {
 
     /// The size of the logs that readers see.
     pub fn shown_size(&self) -> Size {
-        let hidden = self.absent.keys().map(|origin| self.size_of(*origin));
+        let hidden = self.absent.iter().map(|origin| self.size_of(*origin));
         hidden.fold(self.size(), Size::without)
     }
 
@@ -207,12 +200,10 @@ impl Registry {
             );
             entries += slot.live().len();
             bytes += slot.bytes();
-            if self.is_advertised(slot.origin) {
-                digest.add(
-                    slot.origin.bucket(),
-                    slot.summary().hash(&self.config.audit),
-                );
-            }
+            digest.add(
+                slot.origin.bucket(),
+                slot.summary().hash(&self.config.audit),
+            );
         }
         assert_eq!(digest, self.digest, "the digest follows the logs");
         assert_eq!(
@@ -233,10 +224,7 @@ impl Registry {
             self.departed.len() <= limits.max_departed && self.repairs.len() <= limits.max_repairs
         );
         assert!(self.absent.len() <= limits.max_origins);
-        assert!(
-            !self.absent.contains_key(&self.me),
-            "this node is never hidden"
-        );
+        assert!(!self.absent.contains(&self.me), "this node is never hidden");
         self.check_own();
     }
 
@@ -249,7 +237,7 @@ impl Registry {
 
     /// Whether readers see the origin's entries.
     pub fn shows(&self, origin: NodeId) -> bool {
-        !self.absent.contains_key(&origin)
+        !self.absent.contains(&origin)
     }
 
     /// Inserts a slot and updates the digest and counters. Returns the slot that it replaces.
@@ -272,23 +260,19 @@ impl Registry {
     fn add_to_totals(&mut self, slot: &Slot) {
         self.counters.entries += slot.live().len();
         self.counters.bytes += slot.bytes();
-        if self.is_advertised(slot.origin) {
-            self.digest.add(
-                slot.origin.bucket(),
-                slot.summary().hash(&self.config.audit),
-            );
-        }
+        self.digest.add(
+            slot.origin.bucket(),
+            slot.summary().hash(&self.config.audit),
+        );
     }
 
     fn remove_from_totals(&mut self, slot: &Slot) {
         self.counters.entries -= slot.live().len();
         self.counters.bytes -= slot.bytes();
-        if self.is_advertised(slot.origin) {
-            self.digest.remove(
-                slot.origin.bucket(),
-                slot.summary().hash(&self.config.audit),
-            );
-        }
+        self.digest.remove(
+            slot.origin.bucket(),
+            slot.summary().hash(&self.config.audit),
+        );
     }
 
     /// Queues the changes of `effect` for the reader, unless the origin is hidden.

@@ -209,6 +209,10 @@ impl Node {
                 }
                 self.on_summaries(now, peer, topic, &summaries, answer && last);
                 if last && !self.rounds.is_wanting(peer, topic) {
+                    if answer && topic == Topic::REGISTRY {
+                        // The roots stay different while only one of the nodes keeps a hidden log.
+                        self.mark_synced(now, topic);
+                    }
                     self.on_sync_finished(now, peer, topic, false);
                 }
                 if !answer && !buckets.is_empty() {

@@ -52,11 +52,39 @@ fn the_names_of_all_nodes_share_one_limit_that_spares_the_library() {
 }
 
 #[test]
-fn the_names_of_one_unreachable_member_leave_room_for_a_successor() {
-    let (mut net, ids) = cluster(4);
-    for (id, expected) in ids.iter().zip([MAX_NAMES, MAX_NAMES, 0]) {
-        assert_eq!(fill(&mut net, *id), expected);
+fn the_names_of_unreachable_members_yield_to_live_ones() {
+    let (mut net, ids) = cluster(6);
+    for id in &ids[1..] {
+        assert_eq!(fill(&mut net, *id), MAX_NAMES);
+        let registry = net.nodes[&ids[0]].registry();
+        assert_eq!(registry.shown_size().entries, MAX_NAMES);
+        assert!(registry.size().entries <= 2 * MAX_NAMES);
         net.kill(*id);
         net.run(Duration::from_secs(60));
+        let root = net.nodes[&ids[0]].registry().root();
+        assert!(
+            net.nodes
+                .values()
+                .all(|node| node.registry().root() == root)
+        );
     }
+}
+
+#[test]
+fn names_that_have_yielded_return_with_their_member() {
+    let (mut net, ids) = cluster(3);
+    fill(&mut net, ids[1]);
+    net.partition(&[ids[1]]);
+    net.run(Duration::from_secs(60));
+    net.register(ids[2], "one more", "");
+    net.run(Duration::from_secs(5));
+    net.kill(ids[2]);
+    net.run(Duration::from_secs(60));
+    assert_eq!(net.nodes[&ids[0]].registry().size().entries, 1);
+    net.heal();
+    net.run(Duration::from_secs(120));
+    assert_eq!(
+        net.nodes[&ids[0]].registry().shown_size().entries,
+        MAX_NAMES
+    );
 }

@@ -155,7 +155,6 @@ impl Run {
         map_config.horizon = horizon;
         if setup.is_tight {
             config.registry.limits.max_log = 2;
-            config.registry.give_up_after = horizon.max(Duration::from_secs(60));
         }
         let mut net = Net::default();
         (net.delay, net.window) = (Duration::from_millis(setup.delay_ms), setup.window);

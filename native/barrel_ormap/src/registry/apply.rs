@@ -104,7 +104,6 @@ impl Registry {
         let (effect, result) = slot.merge(delta, &context);
         result?;
         self.repairs.remove(&origin);
-        self.resume_advertising(origin);
         if let Some(old) = self.put_slot(slot) {
             self.queue_log_removal(&old, RemovalCause::Restarted);
         }
@@ -137,7 +136,6 @@ impl Registry {
         origin: NodeId,
         change: impl FnOnce(&mut Slot, &Config) -> T,
     ) -> T {
-        let is_advertised = self.is_advertised(origin);
         let Self {
             slots,
             config,
@@ -158,10 +156,8 @@ impl Registry {
         let (hash, entries, bytes) = sums(slot);
         let result = change(slot, config);
         let (new_hash, new_entries, new_bytes) = sums(slot);
-        if is_advertised {
-            digest.remove(origin.bucket(), hash);
-            digest.add(origin.bucket(), new_hash);
-        }
+        digest.remove(origin.bucket(), hash);
+        digest.add(origin.bucket(), new_hash);
         counters.entries = counters.entries + new_entries - entries;
         counters.bytes = counters.bytes + new_bytes - bytes;
         result

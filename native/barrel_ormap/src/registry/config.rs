@@ -2,8 +2,6 @@
 
 //! Limits, settings and errors of the registry.
 
-use std::time::Duration;
-
 use crate::audit::AuditKey;
 use crate::delta::Malformed;
 use crate::origin::MergeContext;
@@ -83,25 +81,12 @@ impl Size {
 }
 
 /// The settings of a registry.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
     /// The budgets.
     pub limits: Limits,
     /// The key of the audit hash, the same in the whole cluster.
     pub audit: AuditKey,
-    /// How long an origin may be unreachable before its log is dropped. The default of a day is an
-    /// estimate that outlasts an overnight partition.
-    pub give_up_after: Duration,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            limits: Limits::default(),
-            audit: AuditKey::default(),
-            give_up_after: Duration::from_secs(24 * 60 * 60),
-        }
-    }
 }
 
 impl Config {

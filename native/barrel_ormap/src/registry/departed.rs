@@ -64,13 +64,15 @@ impl Departed {
 
     /// Forgets the departure of an origin that was given up. One that left stays departed.
     pub(crate) fn readmit(&mut self, origin: NodeId) {
-        if self
-            .known
-            .get(&origin)
-            .is_some_and(|departure| !departure.left)
-        {
+        if self.is_given_up(origin) {
             self.known.remove(&origin);
         }
+    }
+
+    pub(crate) fn is_given_up(&self, origin: NodeId) -> bool {
+        self.known
+            .get(&origin)
+            .is_some_and(|departure| !departure.left)
     }
 
     /// Iterates over `(origin, last incarnation, left)`.

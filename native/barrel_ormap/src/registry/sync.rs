@@ -44,13 +44,10 @@ impl Registry {
         &self.digest
     }
 
-    /// Returns the summaries of the advertised logs in a bucket.
+    /// Returns the summaries of the logs in a bucket.
     pub fn summaries(&self, bucket: u8) -> Vec<Summary> {
         let slots = self.slots.bucket(bucket).iter();
-        slots
-            .filter(|slot| self.is_advertised(slot.origin))
-            .map(Slot::summary)
-            .collect()
+        slots.map(Slot::summary).collect()
     }
 
     /// Returns requests for what this replica lacks, given the summaries of `peer`.
@@ -77,7 +74,7 @@ impl Registry {
     /// Answers a request with chunks to be applied in order. They total about `budget` bytes, but
     /// there is at least one chunk. If the answer is partial, the requester asks again.
     pub fn answer(&self, want: &Want, budget: usize) -> Vec<Delta> {
-        let slot = self.advertised_slot(want.origin);
+        let slot = self.slots.slot(want.origin);
         slot.map_or_else(Vec::new, |slot| self.answer_from(slot, want, budget))
     }
 
@@ -89,18 +86,13 @@ impl Registry {
         budget: usize,
         keep: impl Fn(&[u8]) -> bool,
     ) -> Vec<Delta> {
-        match self.advertised_slot(want.origin) {
+        match self.slots.slot(want.origin) {
             // The last request of each answer needs no copy.
             Some(slot) if !self.answer_from(slot, want, 1).is_empty() => {
                 self.answer_from(&slot.select(keep), want, budget)
             }
             _ => Vec::new(),
         }
-    }
-
-    fn advertised_slot(&self, origin: NodeId) -> Option<&Slot> {
-        let slot = self.slots.slot(origin);
-        slot.filter(|_| self.is_advertised(origin))
     }
 
     fn answer_from(&self, slot: &Slot, want: &Want, budget: usize) -> Vec<Delta> {
@@ -143,9 +135,7 @@ impl Registry {
             self.detect_clash(theirs.inc, theirs.base);
             return None;
         }
-        if self.departed.covers(origin, theirs.inc)
-            || !self.is_advertised(origin) && self.slots.slot(origin).is_some()
-        {
+        if self.departed.covers(origin, theirs.inc) {
             return None;
         }
         let Some(slot) = self

@@ -2,8 +2,6 @@
 
 //! Checks that no input makes a registry exceed its budgets.
 
-use std::time::Duration;
-
 use super::rng::Rng;
 use super::rules::{key, put};
 use crate::registry::{Budget, Change, Config, Limits, Registry, RegistryError};
@@ -99,9 +97,9 @@ fn random_deltas_stay_within_the_budgets() {
             let _ = registry.wants(key(1), &[summary]);
             match rng.below(20) {
                 0 => registry.depart(key(rng.below(200) as u8), 1),
-                1 => registry.hide(Duration::from_secs(step), key(rng.below(200) as u8)),
+                1 => registry.hide(key(rng.below(200) as u8)),
                 2 => registry.show(key(rng.below(9) as u8)),
-                3 => registry.handle_timeout(Duration::from_secs(step * 3_600)),
+                3 => registry.shrink_hidden(crate::Size::default()),
                 _ => {}
             }
             registry.check();

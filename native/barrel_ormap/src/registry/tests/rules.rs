@@ -2,8 +2,6 @@
 
 //! Scripted tests of each rule of the registry.
 
-use std::time::Duration;
-
 use crate::registry::{Applied, Change, Config, Limits, Registry, RegistryError};
 use crate::{Add, Delta, Hlc, LiveSet, Malformed, NodeId, Pair, Removes, Sweep, Want};
 
@@ -290,7 +288,7 @@ fn an_unreachable_origin_is_hidden_and_returns_without_traffic() {
     let first = put(&mut owner, "a", "1");
     other.apply(key(1), &first).unwrap();
     let root = other.root();
-    other.hide(Duration::ZERO, key(1));
+    other.hide(key(1));
     assert_eq!(other.root(), root);
     let second = put(&mut owner, "b", "1");
     other.apply(key(1), &second).unwrap();
@@ -310,7 +308,7 @@ fn a_forgotten_origin_leaves_no_state_and_may_return() {
         other.apply(key(1), &delta).unwrap();
         assert_eq!((other.origin_count(), names(&other, 1).len()), (2, 1));
         if hidden {
-            other.hide(Duration::ZERO, key(1));
+            other.hide(key(1));
         }
         other.forget(key(1));
         other.check();
@@ -329,23 +327,16 @@ fn a_forgotten_origin_leaves_no_state_and_may_return() {
 }
 
 #[test]
-fn a_long_absent_origin_is_first_not_advertised_and_then_dropped() {
-    let hours = |n: u64| Duration::from_secs(n * 3600);
+fn a_log_that_was_given_up_returns_only_with_its_origin() {
     let (mut owner, mut other, mut third) = (node(1), node(2), node(3));
     let delta = put(&mut owner, "a", "1");
     other.apply(key(1), &delta).unwrap();
     third.apply(key(1), &delta).unwrap();
-    other.hide(hours(1), key(1));
-    assert_eq!(other.poll_timeout(), Some(hours(13)));
-    other.handle_timeout(hours(13));
-    other.check();
-    assert!(other.summaries(1).is_empty());
-    assert!(other.answer(&Want::after(key(1), 1, 0), 1000).is_empty());
+    other.hide(key(1));
+    other.shrink_hidden(other.size());
     assert_eq!(names(&other, 1), ["a"]);
-    assert_eq!(other.poll_timeout(), Some(hours(25)));
-    other.handle_timeout(hours(25));
+    other.shrink_hidden(crate::Size::default());
     other.check();
-    assert_eq!((names(&other, 1).len(), other.poll_timeout()), (0, None));
     // A stale copy at a peer does not bring it back.
     assert_eq!(catch_up(&mut other, &third, 1000), 1);
     assert_eq!(names(&other, 1).len(), 0);
@@ -367,8 +358,8 @@ fn a_dropped_origin_is_advertised_again_in_a_new_incarnation() {
     let mut other = node(2);
     let delta = put(&mut node(1), "a", "1");
     other.apply(key(1), &delta).unwrap();
-    other.hide(Duration::ZERO, key(1));
-    other.handle_timeout(Duration::from_secs(90_000));
+    other.hide(key(1));
+    other.shrink_hidden(crate::Size::default());
     let mut new = Registry::new(key(1), 2, config());
     let delta = put(&mut new, "b", "1");
     other.apply(key(1), &delta).unwrap();

@@ -3,7 +3,6 @@
 //! A few replicas, the deltas in flight between them, and a model of what each origin wrote.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::rng::Rng;
 use crate::registry::{Change, Config, Limits, Registry};
@@ -101,7 +100,7 @@ impl World {
             84..92 => self.graft(node, other),
             92..94 => self.restart(node),
             94..96 => self.sides[node] = !self.sides[node],
-            96..98 => self.nodes[node].hide(Duration::ZERO, key(other)),
+            96..98 => self.nodes[node].hide(key(other)),
             _ => self.nodes[node].show(key(other)),
         }
         node
