@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use barrel_base::RateLimiter;
 use barrel_hyparview::HyParView;
 use barrel_members::{Members, Status};
 use barrel_ormap::hlc::Clock;
@@ -79,6 +80,8 @@ pub struct Node {
     pub(crate) repair_attempts: u32,
     /// The sequence number of the last broadcast that belongs to no store.
     pub(crate) broadcast_seq: u64,
+    /// Limits the commits that a second change of a service causes.
+    pub(crate) early_commits: RateLimiter,
     /// [`Event::Joined`] has been emitted.
     pub(crate) joined: bool,
     /// When each store was last found equal to a peer's.
@@ -171,6 +174,7 @@ impl Node {
             partners: Partners::default(),
             synced_at: BTreeMap::new(),
             broadcast_seq: 0,
+            early_commits: RateLimiter::default(),
             joined: false,
             initial_sync_done: false,
             services_complete: false,

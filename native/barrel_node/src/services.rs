@@ -28,6 +28,7 @@
 //! that missed both, or joins later, gets the operation by a sync (`sync.rs`): with each new
 //! neighbour, after it finds a hole in a log, and periodically (every 15 s by default).
 
+use barrel_base::Rate;
 use barrel_ormap::delta::MAX_PAIR;
 use barrel_ormap::{Registry, RegistryError};
 
@@ -37,6 +38,10 @@ use crate::node::Node;
 use crate::pump::piece_id;
 use crate::stores::WriteError;
 use crate::wire;
+
+/// Commits per second, and in a burst, that keep two changes of one service apart. As many as the
+/// driver makes, so they at most double the messages. Beyond it, peers see only the later change.
+const EARLY_COMMITS: u32 = 1000;
 
 impl Node {
     /// Registers a service of this node, or changes its value. The event is emitted immediately;
@@ -49,7 +54,17 @@ impl Node {
         if key.first() == Some(&RESERVED) {
             return Err(WriteError::Reserved);
         }
+        self.commit_before_change(now, key);
         self.insert_own(now, key, value)
+    }
+
+    /// Broadcasts the entry of a service before it is replaced or removed. A delta carries only live
+    /// entries, so subscribers on other nodes would otherwise miss it.
+    fn commit_before_change(&mut self, now: Now, key: &[u8]) {
+        let rate = Rate::per_second(EARLY_COMMITS, EARLY_COMMITS);
+        if self.stores.registry.is_unannounced(key) && self.early_commits.try_take(now.mono, rate) {
+            self.commit(now);
+        }
     }
 
     /// Inserts a service or an internal entry into this node's log.
@@ -76,6 +91,7 @@ impl Node {
 
     /// Unregisters a service of this node. Returns whether it was registered.
     pub fn unregister(&mut self, now: Now, key: &[u8]) -> bool {
+        self.commit_before_change(now, key);
         let was = key.first() != Some(&RESERVED) && self.stores.registry.remove(key);
         self.pump(now);
         was

@@ -92,6 +92,8 @@ pub(crate) struct Effect {
     pub(crate) has_new_operations: bool,
     pub(crate) removed: SmallVec<[(u64, Entry); 2]>,
     pub(crate) added: SmallVec<[(u64, Entry); 2]>,
+    /// Which operation removed an entry, as far as the delta says.
+    pub(crate) removals: SmallVec<[Removal; 2]>,
     /// The log had holes before or after the change, so a key may have had two entries.
     pub(crate) gaps: bool,
     /// The origin has denied later operations that a peer had reported.

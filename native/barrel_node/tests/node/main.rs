@@ -20,5 +20,6 @@ mod oversized;
 mod relays;
 mod room;
 mod schedules;
+mod service_order;
 mod signatures;
 mod unread;

@@ -122,6 +122,7 @@ impl Slot {
         for removal in list {
             if self.contains(removal.seq) {
                 self.remove_entry(removal.seq, context.audit, effect);
+                effect.removals.push(*removal);
             } else if early(self, removal.seq) {
                 self.mark_dead(removal.seq, removal.seq);
             }

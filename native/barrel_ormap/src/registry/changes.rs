@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use crate::delta::Removal;
 use crate::hlc::Hlc;
 use crate::live::{Entry, Live};
 use crate::node_id::NodeId;
@@ -96,13 +97,17 @@ impl Changes {
         self.0.push_back(Queued::One(change));
     }
 
-    /// Queues the changes that `effect` made.
+    /// Queues the changes that `effect` made: one for each key, in the order of the origin's
+    /// operations. The removals of a live set name no operation, and come last.
     ///
     /// While operations are missing, a key may have two entries, and the later one is visible. In
     /// that case `others` must hold all live entries of the origin.
     pub(crate) fn push_effect(&mut self, origin: NodeId, effect: Effect, others: Option<&Live>) {
         let Effect {
-            mut added, removed, ..
+            mut added,
+            removed,
+            mut removals,
+            ..
         } = effect;
         if let ([_], [], None) = (&added[..], &removed[..], others) {
             for (_, Entry { hlc, pair }) in added.drain(..) {
@@ -128,7 +133,10 @@ impl Changes {
                 visible.after = later(visible.after, (seq, entry));
             }
         }
-        for Visible { before, after } in visible.into_values() {
+        removals.sort_unstable_by_key(|removal| removal.seq);
+        let mut visible: Vec<_> = visible.into_values().collect();
+        visible.sort_by_cached_key(|visible| visible.position(&removals));
+        for Visible { before, after } in visible {
             let change = match (before, after) {
                 (before, after) if before == after => continue,
                 (Some((_, old)), None) => Change::Removed {
@@ -206,6 +214,21 @@ impl Changes {
 struct Visible<'a> {
     before: Option<(u64, &'a Entry)>,
     after: Option<(u64, &'a Entry)>,
+}
+
+impl Visible<'_> {
+    /// Orders the changes of one update. `removals` are sorted by the entry that they removed.
+    fn position(&self, removals: &[Removal]) -> (u64, u64) {
+        let old = self.before.map_or(0, |(seq, _)| seq);
+        let operation = match self.after {
+            Some((seq, _)) => seq,
+            None => {
+                let found = removals.binary_search_by_key(&old, |removal| removal.seq);
+                found.map_or(u64::MAX, |at| removals[at].by)
+            }
+        };
+        (operation, old)
+    }
 }
 
 fn later<'a>(

@@ -97,6 +97,11 @@ impl Registry {
         self.own_slot().base - self.announced
     }
 
+    /// Whether this node has an entry with this key that [`Registry::poll_delta`] has not returned.
+    pub fn is_unannounced(&self, key: &[u8]) -> bool {
+        self.own.get(key).is_some_and(|seq| *seq > self.announced)
+    }
+
     /// Returns a copy of this registry for the node `me`, sharing its memory. For simulations that
     /// start with converged nodes. If the log of `me` has the incarnation `inc`, it is continued.
     #[must_use]
