@@ -29,6 +29,7 @@ groups() ->
             only_the_record_of_the_last_run_is_used,
             a_node_grants_at_once_after_an_orderly_restart,
             a_node_that_is_cut_off_remembers_its_members,
+            the_age_of_an_absent_member_outlives_a_restart,
             a_member_that_left_during_a_restart_stops_counting,
             killed_members_count_until_they_are_forgotten
         ]}
@@ -155,6 +156,27 @@ a_node_that_is_cut_off_remembers_its_members(Config) ->
      || Lose <- Losses
     ],
     ?assertMatch({error, _}, run(Config, D, fun forget_unreachable/0)),
+    ok = ?CLUSTER:heal(Cluster),
+    ok = run(Config, D, fun() -> barrel_p2p:join(A, #{await => ?WAIT_MS}) end),
+    ok = ?CLUSTER:await_members(Cluster, ?WAIT_MS).
+
+the_age_of_an_absent_member_outlives_a_restart(Config) ->
+    [A, B, C, D] = ?config(nodes, Config),
+    Cluster = ?config(cluster, Config),
+    Dir = run(Config, D, fun barrel_p2p_coordination_map:dir/0),
+    Ttl = run(Config, D, fun() -> barrel_p2p_config:get(departed_ttl_ms) end),
+    ok = ?CLUSTER:partition(Cluster, [[A, B, C], [D]]),
+    ok = ?CLUSTER:kill_node(Cluster, D),
+    Rows = [{Node, 1, -2, -1} || Node <- [A, B, C]],
+    ok = barrel_p2p_lease_files:write_members(Dir, Rows ++ [{A, Ttl}, {B, Ttl div 2}]),
+    ok = ?CLUSTER:restart_node(Cluster, D),
+    ok = ?CLUSTER:partition(Cluster, [[A, B, C], [D]]),
+    await_equal(Config, D, fun barrel_p2p_voters:unreachable/0, [B, C]),
+    Older = fun() ->
+        {ok, Stored} = barrel_p2p_lease_files:read_members(Dir),
+        [Node || {Node, Age} <- Stored, Age > Ttl div 2]
+    end,
+    await_equal(Config, D, Older, [B]),
     ok = ?CLUSTER:heal(Cluster),
     ok = run(Config, D, fun() -> barrel_p2p:join(A, #{await => ?WAIT_MS}) end),
     ok = ?CLUSTER:await_members(Cluster, ?WAIT_MS).

@@ -12,16 +12,18 @@
 -module(barrel_p2p_remembered).
 
 %% Reading
--export([is_voter/1, count/0, absent/0, export/0]).
+-export([is_voter/1, count/0, absent/0, absences/0, export/0]).
 %% Writing
 -export([put/2, delete/1, mark_absent/0, import/1, delete_witnessed/1]).
 %% Internal
 -export([create_table/0]).
 
--export_type([row/0]).
+-export_type([row/0, absence/0]).
 
 %% Only the order of stamps has a meaning. Those of an earlier run are negative.
 -type row() :: {node(), Incarnation :: non_neg_integer(), FirstSeen :: integer(), Lost :: integer() | present}.
+%% Differs each time that a member becomes absent.
+-type absence() :: {node(), Lost :: integer()}.
 
 -define(TABLE, ?MODULE).
 -define(VOTERS, {?MODULE, voters}).
@@ -46,7 +48,12 @@ count() ->
 %% @doc Returns the absent members.
 -spec absent() -> [node()].
 absent() ->
-    [Node || {Node, _, _, Lost} <- rows(), Lost =/= present].
+    [Node || {Node, _Lost} <- absences()].
+
+%% @doc Returns the absent members with the stamps of their loss.
+-spec absences() -> [absence()].
+absences() ->
+    [{Node, Lost} || {Node, _, _, Lost} <- rows(), Lost =/= present].
 
 %% @doc Returns the argument for {@link import/1} in the next run.
 -spec export() -> [row()].

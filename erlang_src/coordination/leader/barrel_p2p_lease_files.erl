@@ -11,6 +11,12 @@
 
 -include_lib("kernel/include/file.hrl").
 
+-export_type([age/0]).
+
+%% For how long this node has run while a member was absent.
+-type age() :: {node(), Ms :: non_neg_integer()}.
+%% Version 0.2.0 skips the ages.
+-type members() :: [barrel_p2p_remembered:row() | age()].
 -type open() :: [{barrel_p2p_candidates:key(), barrel_p2p_grants:holder()}].
 
 -define(LEASES, "leases").
@@ -83,7 +89,7 @@ check_leases(_Record, _Endpoint, _Now) ->
     error.
 
 %% @doc Replaces the members on disk, atomically and durably.
--spec write_members(Dir :: binary(), [barrel_p2p_remembered:row()]) -> ok | {error, term()}.
+-spec write_members(Dir :: binary(), members()) -> ok | {error, term()}.
 write_members(Dir, Rows) ->
     File = filename:join(Dir, ?MEMBERS),
     Temporary = <<File/binary, ".new">>,
@@ -98,7 +104,7 @@ write_members(Dir, Rows) ->
     end.
 
 %% @doc Returns what {@link write_members/2} has written.
--spec read_members(Dir :: binary()) -> {ok, [barrel_p2p_remembered:row()]} | {error, enoent | damaged | term()}.
+-spec read_members(Dir :: binary()) -> {ok, members()} | {error, enoent | damaged | term()}.
 read_members(Dir) ->
     read(filename:join(Dir, ?MEMBERS)).
 

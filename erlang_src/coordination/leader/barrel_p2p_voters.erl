@@ -23,14 +23,20 @@
     write = idle :: idle | pausing | pending,
     %% a failure has been logged, and no write has succeeded since
     logged = false :: boolean(),
-    %% while members are absent: those that were up at the last check, and since when each absent one is known as that
-    check :: {Up :: [node()], #{node() => integer()}} | undefined
+    %% while members are absent: those that were up at the last check
+    check :: [node()] | undefined,
+    %% since when each absent member is absent, in monotonic milliseconds without downtime
+    absent_since = #{} :: #{barrel_p2p_remembered:absence() => integer()},
+    %% when the ages on disk are next brought up to date
+    save_at :: integer()
 }).
 
 %% Limits the writes while many members join.
 -define(WRITE_MS, 1000).
 %% This node has the records of all members from a member that has been up for so long.
 -define(CHECK_MS, 5000).
+%% The most time that a kill takes from the age of an absent member.
+-define(SAVE_MS, 60000).
 
 %%%===================================================================
 %%% API
@@ -78,7 +84,7 @@ start_link() ->
 init([]) ->
     _ = process_flag(trap_exit, true),
     self() ! changed,
-    {ok, read_file(#state{})}.
+    {ok, read_file(#state{save_at = barrel_p2p_time:now_ms()})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
 handle_call(_Request, _From, State) ->
@@ -101,11 +107,13 @@ handle_info(resume, #state{write = pending} = State) ->
     handle_info(changed, State#state{write = idle});
 handle_info(resume, State) ->
     {noreply, State#state{write = idle}};
-handle_info(check, #state{check = {Before, Known}} = State) ->
-    ok = barrel_p2p_remembered:delete_witnessed(lists:filter(fun barrel_p2p_directory:is_member/1, Before)),
-    Oldest = erlang:monotonic_time(millisecond) - barrel_p2p_config:get(departed_ttl_ms),
-    _ = [barrel_p2p_remembered:delete(Node) || Node <- barrel_p2p_remembered:absent(), #{Node := Since} <- [Known], Since =< Oldest],
-    {noreply, schedule_check(Known, State#state{check = undefined})};
+handle_info(check, #state{check = Before} = State) when is_list(Before) ->
+    Synced = lists:filter(fun barrel_p2p_directory:is_member/1, Before),
+    ok = barrel_p2p_remembered:delete_witnessed(Synced),
+    Ttl = barrel_p2p_config:get(departed_ttl_ms),
+    Expired = [Node || {Node, Age} <- ages(State), Age >= Ttl],
+    lists:foreach(fun barrel_p2p_remembered:delete/1, Expired),
+    {noreply, schedule_check(maybe_save_ages(State#state{check = undefined}))};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -118,35 +126,63 @@ terminate(_Reason, State) ->
 %%% Internal
 %%%===================================================================
 
-schedule_check(#state{check = undefined} = State) -> schedule_check(#{}, State);
-schedule_check(State) -> State.
-
-schedule_check(Known, State) ->
-    case barrel_p2p_remembered:absent() of
+schedule_check(#state{check = undefined, absent_since = Known} = State) ->
+    case barrel_p2p_remembered:absences() of
         [] ->
-            State;
-        Absent ->
+            State#state{absent_since = #{}};
+        Absences ->
             _ = erlang:send_after(?CHECK_MS, self(), check),
-            Since = maps:merge(maps:from_keys(Absent, erlang:monotonic_time(millisecond)), maps:with(Absent, Known)),
-            State#state{check = {barrel_p2p_directory:members(), Since}}
+            New = maps:from_keys(Absences, barrel_p2p_time:now_ms()),
+            Since = maps:merge(New, maps:with(Absences, Known)),
+            State#state{check = barrel_p2p_directory:members(), absent_since = Since}
+    end;
+schedule_check(State) ->
+    State.
+
+-spec ages(#state{}) -> [barrel_p2p_lease_files:age()].
+ages(#state{absent_since = Known}) ->
+    Now = barrel_p2p_time:now_ms(),
+    Current = maps:with(barrel_p2p_remembered:absences(), Known),
+    [{Node, Now - Since} || {{Node, _Lost}, Since} <- maps:to_list(Current)].
+
+-spec maybe_save_ages(#state{}) -> #state{}.
+maybe_save_ages(#state{save_at = At} = State) ->
+    case barrel_p2p_time:now_ms() of
+        Now when Now >= At ->
+            self() ! changed,
+            State#state{save_at = Now + ?SAVE_MS};
+        _ ->
+            State
     end.
 
 %% A VM can get its name, and with it its directory, after the application has started.
 read_file(#state{dir = Before} = State) ->
     case barrel_p2p_coordination_map:dir() of
         Dir when Dir =:= Before; Dir =:= undefined -> State;
-        Dir -> State#state{dir = Dir, has_file = import(barrel_p2p_lease_files:read_members(Dir), Dir)}
+        Dir -> import(barrel_p2p_lease_files:read_members(Dir), State#state{dir = Dir})
     end.
 
-import({ok, Rows}, _Dir) ->
-    ok =:= barrel_p2p_remembered:import(Rows);
-import({error, Reason}, Dir) ->
-    _ = lists:member(Reason, [enoent, enotdir]) orelse log_failure(Reason, Dir),
-    Reason =:= damaged.
+%% A stored age applies only to its stored row: a member that this run has seen starts anew.
+import({ok, Stored}, #state{absent_since = Known} = State) ->
+    Rows = [Row || {_, _, _, _} = Row <- Stored],
+    Ages = maps:from_list([Age || {_, _} = Age <- Stored]),
+    ok = barrel_p2p_remembered:import(Rows),
+    Now = barrel_p2p_time:now_ms(),
+    Since = [{{Node, Lost}, Now - maps:get(Node, Ages, 0)} || {Node, _, _, Lost} <- Rows],
+    State#state{has_file = true, absent_since = maps:merge(maps:from_list(Since), Known)};
+import({error, Reason}, State) when Reason =:= enoent; Reason =:= enotdir ->
+    State#state{has_file = false};
+import({error, Reason}, #state{dir = Dir} = State) ->
+    log_failure(Reason, Dir),
+    State#state{has_file = Reason =:= damaged}.
+
+write_members(#state{dir = Dir} = State) ->
+    Rows = barrel_p2p_remembered:export(),
+    barrel_p2p_lease_files:write_members(Dir, Rows ++ ages(State)).
 
 write_file(#state{dir = Dir, has_file = HasFile, logged = Logged} = State) ->
     IsWanted = Dir =/= undefined andalso (HasFile orelse barrel_p2p_candidates:uses_leases() =/= never),
-    case IsWanted andalso barrel_p2p_lease_files:write_members(Dir, barrel_p2p_remembered:export()) of
+    case IsWanted andalso write_members(State) of
         false ->
             State;
         ok ->
@@ -154,8 +190,10 @@ write_file(#state{dir = Dir, has_file = HasFile, logged = Logged} = State) ->
         %% the gossip node creates the directory, and reports if it cannot
         {error, enoent} ->
             State#state{write = pending};
+        {error, _} when Logged ->
+            State#state{write = pending};
         {error, Reason} ->
-            _ = Logged orelse log_failure(Reason, Dir),
+            log_failure(Reason, Dir),
             State#state{write = pending, logged = true}
     end.
 
