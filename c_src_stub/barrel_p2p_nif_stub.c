@@ -78,6 +78,7 @@
     F(gossip_remembered,      2) \
     F(gossip_views,           2) \
     F(gossip_tree,            2) \
+    F(gossip_refusals,        2) \
     F(gossip_sync_lags,       2) \
     F(gossip_apply,           3) \
     F(gossip_broadcast,       3) \

@@ -21,6 +21,7 @@
 %%% node     {dial_info, Id, Name}      gossip owner  addresses and secret are needed to dial; reply with gossip_dial_info/4
 %%% node     {views, Tag, A, P}         caller        the reply to gossip_views/2
 %%% node     {tree, Tag, Stats}         caller        the reply to gossip_tree/2
+%%% node     {refusals, Tag, List}      caller        the reply to gossip_refusals/2
 %%% node     {sync_lags, Tag, Lags}     caller        the reply to gossip_sync_lags/2
 %%% node     {map_stats, Tag, Maps}     caller        the reply to map_stats/2
 %%% node     {identified, Tag, Result}  caller        the result of node_identify/4
@@ -119,6 +120,7 @@
     gossip_remembered/2,
     gossip_views/2,
     gossip_tree/2,
+    gossip_refusals/2,
     gossip_sync_lags/2,
     gossip_apply/3,
     gossip_broadcast/3,
@@ -731,6 +733,11 @@ gossip_tree(_Node, _Tag) -> not_loaded().
 %% `{barrel_p2p, Node, {sync_lags, Tag, [{members | services | maps, Ms}]}}', with one element per map.
 -spec gossip_sync_lags(node_handle(), Tag :: non_neg_integer()) -> ok | {error, busy | closed}.
 gossip_sync_lags(_Node, _Tag) -> not_loaded().
+
+%% @doc Requests what limits have refused in the last minute. The caller gets
+%% `{barrel_p2p, Node, {refusals, Tag, [atom()]}}'.
+-spec gossip_refusals(node_handle(), Tag :: non_neg_integer()) -> ok | {error, busy | closed}.
+gossip_refusals(_Node, _Tag) -> not_loaded().
 
 %% @doc Writes services and internal entries of this node, and sends internal broadcasts of at most 64 KiB, in order. The
 %% value `undefined' removes a key. A body that is `accepted' is sent even if the links are full. The event `written'

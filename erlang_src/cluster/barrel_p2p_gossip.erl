@@ -21,7 +21,7 @@
 %% API
 -export([join/1, join_and_notify/1, join_found/1, join_connected/1]).
 -export([leave/0, forget/1]).
--export([members/0, views/0, find_views/0, sync_lags/0]).
+-export([members/0, views/0, find_views/0, sync_lags/0, refusals/0]).
 -export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, follow/1, map_synced/0]).
 %% Internal: run in the process
 -export([new/0, start/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -31,7 +31,9 @@
 %% `restarted': the gossip node is new or absent, and has no services, entries or open maps. `LastSeen' is when
 %% another member was last up, in monotonic milliseconds.
 -type output() :: {restarted, LastSeen :: integer() | undefined} | barrel_p2p_join_status:output().
--export_type([contact/0, state/0, output/0]).
+-export_type([refusal/0, contact/0, state/0, output/0]).
+
+-type refusal() :: member | contender | own_name | remote_names | broadcast.
 
 -record(state, {
     handle :: barrel_p2p_nif:node_handle() | undefined,
@@ -138,6 +140,14 @@ sync_lags() ->
     case barrel_p2p_endpoint:request(fun barrel_p2p_nif:gossip_sync_lags/2, ?REPLY_TIMEOUT_MS) of
         {ok, {sync_lags, _, Lags}} -> maps:from_list(lists:sort(Lags));
         {error, _} -> #{}
+    end.
+
+%% @doc Returns what the limits of the gossip node have refused or dropped in the last minute.
+-spec refusals() -> [refusal()].
+refusals() ->
+    case barrel_p2p_endpoint:request(fun barrel_p2p_nif:gossip_refusals/2, ?REPLY_TIMEOUT_MS) of
+        {ok, {refusals, _, Refusals}} -> Refusals;
+        {error, _} -> []
     end.
 
 %% @doc Runs a write in the gossip node and returns after the events that it caused have been handled.

@@ -48,6 +48,7 @@ subjects() ->
         barrel_p2p_doctor_terms,
         barrel_p2p_doctor_names,
         barrel_p2p_doctor_groups,
+        barrel_p2p_doctor_refusals,
         barrel_p2p_doctor_leaders,
         barrel_p2p_doctor_placement,
         barrel_p2p_doctor_reminders,

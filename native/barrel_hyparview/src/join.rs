@@ -37,7 +37,7 @@ impl<P: Peer> HyParView<P> {
         };
         let others = self.active.peers().filter(|peer| *peer != joiner);
         let others = sample(&mut self.rng, others, walks);
-        let ttl = self.config.arwl;
+        let ttl = self.config.arwl.min(crate::MAX_TTL);
         for to in others {
             self.relay(now, to, Message::ForwardJoin { joiner, ttl });
         }

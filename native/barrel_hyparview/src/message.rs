@@ -2,10 +2,10 @@
 
 //! Protocol messages. They hold only ids; the wire encoding adds addresses and signatures.
 
-/// Maximum number of ids in one message. Correct nodes send fewer than twenty.
+/// Maximum number of ids in one message. A longer shuffle is cut, and is only a sample.
 pub const MAX_PEERS: usize = 64;
 
-/// Maximum TTL of a random walk. Correct nodes use 6.
+/// Maximum TTL of a random walk. A longer configured walk is shortened to it.
 pub const MAX_TTL: u8 = 16;
 
 /// A message between two nodes.

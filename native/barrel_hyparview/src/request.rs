@@ -39,7 +39,8 @@ pub(crate) struct Request<P> {
     pub(crate) retried: bool,
 }
 
-/// Maximum number of pending requests. The walks of this many joiners may end here at once.
+/// Maximum number of pending requests. The walks of this many joiners may end here at once. A
+/// further joiner finds its neighbours elsewhere.
 pub(crate) const MAX_REQUESTS: usize = 64;
 
 #[derive(Clone, Debug)]

@@ -17,7 +17,7 @@ use crate::status::{Claim, MAX_REFUTATION_SEQ, Status};
 use crate::suspicion::ROUNDING;
 
 /// A peer may send a burst of twice the directory size plus this many claims. The constant
-/// covers a small cluster in which many changes happen at once.
+/// covers a small cluster in which many changes happen at once. A sync repeats the excess.
 const BURST: u32 = 256;
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {

@@ -90,6 +90,13 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Sets `max_members`. A larger directory reserves as many slots for pinned keys as the default.
+    pub fn set_max_members(&mut self, max_members: usize) {
+        let default = Self::default();
+        self.max_members = max_members;
+        self.max_unpinned = default.max_unpinned + max_members.saturating_sub(default.max_members);
+    }
+
     /// The suspect timeout for a cluster of `members` nodes, where recent refutations took at
     /// most `refutation_delay`.
     pub fn suspect_timeout(&self, members: usize, refutation_delay: Duration) -> Duration {
@@ -106,6 +113,13 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_larger_directory_holds_more_unpinned_members() {
+        let mut config = Config::default();
+        config.set_max_members(50_000);
+        assert_eq!(config.max_unpinned, 50_000 - 4_096);
+    }
 
     #[test]
     fn the_suspect_timeout_grows_with_cluster_size_and_refutation_delay() {

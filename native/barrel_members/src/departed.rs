@@ -11,7 +11,7 @@ use crate::exceptions::fingerprint;
 use crate::status::{Claim, Status};
 
 /// The same limit as in the stores. Beyond it the oldest departure is forgotten; if its record
-/// still circulates, it reappears as a member that answers no probe.
+/// still circulates, it reappears as a member that answers no probe, until its age ends it.
 const LIMIT: usize = 4_096;
 
 #[derive(Clone, Debug)]

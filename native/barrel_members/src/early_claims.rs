@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::status::Claim;
 
 /// Maximum number of claims kept: one for each node if a tenth of a large cluster joins within a
-/// minute, which is more than has been observed.
+/// minute, which is more than has been observed. The next sync repeats a claim that found no room.
 const LIMIT: usize = 1_024;
 
 /// Maximum number of claims kept from one peer, so that a single peer cannot fill the table.

@@ -15,7 +15,8 @@ use crate::probe_order::Round;
 /// fail. Members beyond the limit are left to the periodic probes.
 const MAX_PROBES: usize = 32;
 
-/// Maximum number of members that this node probes at the request of peers.
+/// Maximum number of members that this node probes at the request of peers. A request beyond this
+/// limit or the next gets no answer; a live member refutes the suspicion that may follow.
 const MAX_REQUESTS: usize = 16;
 
 /// Maximum number of peers that wait for the result of one requested probe.

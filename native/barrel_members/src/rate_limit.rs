@@ -15,6 +15,10 @@ const LIMIT: usize = 256;
 #[derive(Clone, Debug, Default)]
 struct Sender {
     limiter: RateLimiter,
+    /// The largest burst so far.
+    burst: Option<u32>,
+    /// The unused growth of the burst. A new node gets claims before the records that raise it.
+    growth: u32,
     active_at: Duration,
     was_refused: bool,
 }
@@ -34,8 +38,14 @@ impl<P: Copy + Ord + Debug> Senders<P> {
 
     /// Whether the peer may send one more claim or request: `burst` at once, and `rate` per second.
     pub(crate) fn admit(&mut self, now: Duration, peer: P, burst: u32, rate: u32) -> bool {
-        let limiter = &mut self.sender(now, peer).limiter;
-        limiter.try_take(now, Rate::per_second(rate, burst))
+        let sender = self.sender(now, peer);
+        sender.growth += burst.saturating_sub(sender.burst.unwrap_or(burst));
+        sender.burst = sender.burst.max(Some(burst));
+        if sender.growth > 0 {
+            sender.growth -= 1;
+            return true;
+        }
+        sender.limiter.try_take(now, Rate::per_second(rate, burst))
     }
 
     /// Records a refusal. Returns whether it is the first for this peer.

@@ -9,7 +9,7 @@ use barrel_gossip::persist::StoreFile;
 use barrel_gossip::{
     Announcement, Answer, DialInfo, DialInfoRequest, DialInfoSender, Gossip, GossipHooks, Settings,
 };
-use barrel_node::{BroadcastError, Contact, MessageId, Request, Topic, WriteError};
+use barrel_node::{BroadcastError, Contact, MessageId, Refusal, Request, Topic, WriteError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustler::{Atom, Binary, Encoder, Env, LocalPid, NifResult, ResourceArc, Term};
@@ -89,7 +89,9 @@ fn decode_config(opts: Term<'_>) -> NifResult<barrel_node::Config> {
     config.members.probe_period = millis(opts, atoms::probe_period_ms())?;
     config.members.suspect_base = millis(opts, atoms::suspect_timeout_ms())?;
     config.members.link_timeout = millis(opts, atoms::idle_timeout_ms())?;
-    config.members.max_members = field(opts, atoms::max_members())?;
+    config
+        .members
+        .set_max_members(field(opts, atoms::max_members())?);
     config.members.drop_after = millis(opts, atoms::departed_ttl_ms())?;
     config.max_names = field(opts, atoms::max_names())?;
     config.max_drift_ms = field(opts, atoms::max_clock_drift_ms())?;
@@ -400,6 +402,38 @@ fn gossip_sync_lags<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -
         })?;
         Ok(atoms::ok().encode(env))
     })
+}
+
+/// Replies with `{barrel_p2p, Node, {refusals, Ref, [Refusal]}}`.
+#[rustler::nif]
+fn gossip_refusals<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<'a> {
+    let (caller, handle) = (env.pid(), node.clone());
+    with_gossip(env, &node, |running| {
+        running.gossip.call(move |node, now| {
+            let reply = build(|env| {
+                let refusals = node.refusals(now).map(|refusal| refusal_atom(env, refusal));
+                (
+                    signal::atom(env, "refusals"),
+                    tag,
+                    refusals.collect::<Vec<_>>(),
+                )
+                    .encode(env)
+            });
+            signal::send(&caller, handle, reply);
+        })?;
+        Ok(atoms::ok().encode(env))
+    })
+}
+
+fn refusal_atom(env: Env<'_>, refusal: Refusal) -> Atom {
+    let name = match refusal {
+        Refusal::Member => "member",
+        Refusal::Contender => "contender",
+        Refusal::OwnName => "own_name",
+        Refusal::RemoteNames => "remote_names",
+        Refusal::Broadcast => "broadcast",
+    };
+    signal::atom(env, name)
 }
 
 fn texts<'a>(env: Env<'a>, texts: &[Arc<str>]) -> Vec<Term<'a>> {

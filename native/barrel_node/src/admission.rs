@@ -21,11 +21,11 @@ use crate::config::Config;
 use crate::keys::KeyTrust;
 use crate::node::Node;
 use crate::wire;
-use crate::{NodeId, Now};
+use crate::{NodeId, Now, Refusal};
 
 /// Per window, and in one burst, a peer may introduce half of `max_unpinned` nodes, so that no
 /// single peer fills all slots. A new node learns most members from its contact and the rest from
-/// its other neighbours. The length is an estimate.
+/// its other neighbours, or in later syncs. The length is an estimate.
 const INTRODUCTION_WINDOW: Duration = Duration::from_secs(60 * 60);
 
 /// The most records of non-members; more than a cluster has honest name conflicts.
@@ -52,12 +52,18 @@ impl Node {
         };
         let placed = self.keys.record_trust(&claims) == KeyTrust::Placed;
         if !self.members.has_room(placed) {
+            self.report_refusal(now, Refusal::Member);
             return false;
         }
+        if placed {
+            return true;
+        }
         let non_members = self.stores.non_member_records(self.members.len());
-        placed
-            || non_members < MAX_NON_MEMBERS
-                && (from == delta.origin || self.may_introduce(now, from))
+        if non_members >= MAX_NON_MEMBERS && self.members.by_name(&claims.name).is_some() {
+            self.report_refusal(now, Refusal::Contender);
+            return false;
+        }
+        from == delta.origin || self.may_introduce(now, from)
     }
 
     /// Whether a peer may introduce one more unknown node. Its own record does not count.

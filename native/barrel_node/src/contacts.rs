@@ -18,7 +18,7 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 /// The longest interval is also at most this multiple of the first.
 const GROWTH: u32 = 12;
 
-/// The most contacts; more than an operator configures.
+/// The most contacts that are dialled again, besides the configured ones. Each is dialled once.
 const MAX_CONTACTS: usize = 64;
 
 /// The contacts and when each is dialled next.
@@ -58,9 +58,10 @@ impl Contacts {
         if let Some(seed) = self.find(&address) {
             return !std::mem::replace(&mut seed.dialling, true);
         }
-        if self.known.len() >= MAX_CONTACTS {
-            let oldest = self.known.iter().position(|seed| !seed.configured);
-            self.known.remove(oldest.unwrap_or(0));
+        if self.known.len() >= MAX_CONTACTS + self.configured.len()
+            && let Some(oldest) = self.known.iter().position(|seed| !seed.configured)
+        {
+            self.known.remove(oldest);
         }
         self.known.push(Seed {
             configured: self.configured.contains(&address),
@@ -241,7 +242,7 @@ mod tests {
         for number in 0..2 * MAX_CONTACTS {
             contacts.add(at(0), format!("n{number}@host").into());
         }
-        assert_eq!(contacts.known.len(), MAX_CONTACTS);
+        assert_eq!(contacts.known.len(), MAX_CONTACTS + 1);
         assert!(contacts.find(&seed).is_some());
     }
 

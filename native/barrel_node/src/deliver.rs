@@ -17,7 +17,7 @@ use crate::record::BadRecord;
 use crate::stores::{Arrival, Piece, PieceError};
 use crate::topic::{MessageId, Topic};
 use crate::wire::{self, Frame};
-use crate::{NodeId, Now};
+use crate::{NodeId, Now, Refusal};
 
 /// A peer is reported only above this multiple of the per-peer claim rate, because it forwards
 /// the claims of its own neighbours. An estimate: nodes rarely have more neighbours.
@@ -196,11 +196,15 @@ impl Node {
             let ahead_ms = latest.wall_time().saturating_sub(now.wall_ms);
             self.report_wrong_clock(now, from, ahead_ms);
         }
+        let refused = self.stores.registry.refused_deltas();
         let applied = self
             .stores
             .apply(now, &mut self.clock, from, topic, piece, arrival);
         if topic == Topic::REGISTRY {
             self.limit_hidden_names();
+        }
+        if self.stores.registry.refused_deltas() > refused {
+            self.report_refusal(now, Refusal::RemoteNames);
         }
         applied
     }

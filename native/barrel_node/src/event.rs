@@ -223,6 +223,8 @@ pub enum Event {
         /// The violation.
         what: Violation,
     },
+    /// A limit has refused or dropped data. Repeated at most every ten minutes.
+    Refused(crate::Refusal),
     /// A node of version 1 has become a member, and cannot hold the log of this node.
     RegistryTooLarge(NodeId),
     /// A peer has no wire format version in common with this node.

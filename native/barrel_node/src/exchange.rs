@@ -26,7 +26,7 @@ const CHECK: Duration = Duration::from_secs(1);
 /// Consecutive syncs without a result before the join fails. Each waits 10 s for an answer.
 const MAX_RESTARTS: u8 = 3;
 
-/// The most concurrent exchanges; equal to the limit on contacts.
+/// The most concurrent exchanges. Beyond it the oldest is not reported, but its sync goes on.
 const MAX_OPEN: usize = 64;
 
 /// The exchanges that have not ended.

@@ -70,6 +70,7 @@ mod pump;
 mod queue;
 mod record;
 mod record_cache;
+mod refusals;
 mod room;
 mod saved;
 mod services;
@@ -95,6 +96,7 @@ pub use node::{BroadcastError, ForgetError, Identity, Node};
 pub use record::{
     BadRecord, MAX_ADDRESS, MAX_ADDRESSES, MAX_NAME, MAX_VOUCHERS, Record, RecordClaims,
 };
+pub use refusals::Refusal;
 pub use saved::Saved;
 pub use simulated::Pool;
 pub use stores::WriteError;

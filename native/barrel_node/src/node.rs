@@ -25,6 +25,7 @@ use crate::links::Links;
 use crate::queue::Class;
 use crate::record::{Record, RecordClaims};
 use crate::record_cache::{Newcomers, RecordCache};
+use crate::refusals::Refusals;
 use crate::room;
 use crate::saved::Saved;
 use crate::stores::Stores;
@@ -64,6 +65,7 @@ pub struct Node {
     pub(crate) newcomers: Newcomers,
     /// The members, and some former ones, that know only version 1 of the wire format.
     pub(crate) version_1: BTreeSet<NodeId>,
+    pub(crate) refusals: Refusals,
     pub(crate) contacts: Contacts,
     /// The first exchanges with contacts that are in progress.
     pub(crate) exchanges: Exchanges,
@@ -166,6 +168,7 @@ impl Node {
             dial_backs: DialBacks::default(),
             newcomers: Newcomers::default(),
             version_1: BTreeSet::new(),
+            refusals: Refusals::default(),
             repair_at: None,
             repair_attempts: 0,
             links: Links::default(),

@@ -30,7 +30,7 @@ use crate::queue::Class;
 use crate::stores::{Piece, StoreOutput};
 use crate::topic::{MessageId, Topic};
 use crate::wire::{self, Frame};
-use crate::{NodeId, Now};
+use crate::{NodeId, Now, Refusal};
 
 /// How far an incarnation without a signature may be above this node's, so that a peer
 /// cannot exhaust the number space. 70 years in milliseconds: the error of a clock set to 1970.
@@ -136,6 +136,9 @@ impl Node {
             }
             TreeOutput::Event(TreeEvent::Lost { id, .. }) => {
                 self.emit(Event::Lost(id));
+                if id.topic.is_broadcast() {
+                    self.report_refusal(now, Refusal::Broadcast);
+                }
                 if self.stores.maps.contains_key(&id.topic) {
                     self.stores.incomplete.insert(id.topic);
                 }
@@ -160,6 +163,7 @@ impl Node {
             MembersOutput::Probe(peer) => self.probe(now, peer),
             MembersOutput::Hide(member) => self.hide_member(now, member),
             MembersOutput::Forget(member) => {
+                self.report_refusal(now, Refusal::Member);
                 let name = self.name(member);
                 self.stores.forget(member);
                 self.emit_member_removed(member, name);

@@ -14,6 +14,7 @@
 
 use barrel_ormap::Size;
 
+use crate::admission::max_records;
 use crate::config::Config;
 use crate::entries::is_name;
 use crate::event::Event;
@@ -59,6 +60,7 @@ pub(crate) fn set_limits(config: &mut Config) {
         1 => version_1_limits(config),
         _ => (all, all),
     };
+    config.registry.limits.max_origins = max_records(config);
     let limits = &mut config.registry.limits;
     (limits.max_entries, limits.max_origin_entries) = (total.entries, log.entries);
     (limits.max_bytes, limits.max_origin_bytes) = (total.bytes, log.bytes);

@@ -32,12 +32,12 @@ use barrel_base::Rate;
 use barrel_ormap::delta::MAX_PAIR;
 use barrel_ormap::{Registry, RegistryError};
 
-use crate::Now;
 use crate::maps::RESERVED;
 use crate::node::Node;
 use crate::pump::piece_id;
 use crate::stores::WriteError;
 use crate::wire;
+use crate::{Now, Refusal};
 
 /// Commits per second, and in a burst, that keep two changes of one service apart. As many as the
 /// driver makes, so they at most double the messages. Beyond it, peers see only the later change.
@@ -55,7 +55,11 @@ impl Node {
             return Err(WriteError::Reserved);
         }
         self.commit_before_change(now, key);
-        self.insert_own(now, key, value)
+        let result = self.insert_own(now, key, value);
+        if result == Err(WriteError::Full) {
+            self.report_refusal(now, Refusal::OwnName);
+        }
+        result
     }
 
     /// Broadcasts the entry of a service before it is replaced or removed. A delta carries only live

@@ -18,7 +18,6 @@ use barrel_ormap::{Clock, Delta, Hlc, LwwMap, MapDelta, Pair, Registry, Removes,
 use barrel_plumtree::IdCache;
 use bytes::Bytes;
 
-use crate::admission::max_records;
 use crate::config::Config;
 use crate::entries::is_name;
 use crate::keys::Keys;
@@ -492,13 +491,10 @@ impl Piece {
     }
 }
 
-/// The directory's settings: those of the registry, but with a short removal log, and with one
-/// log for each possible member and non-member.
+/// The directory's settings: those of the registry, but with a short removal log.
 fn directory_config(config: &Config) -> barrel_ormap::Config {
-    let max_origins = max_records(config);
     let mut config = config.registry.clone();
     config.limits.max_log = config.limits.max_log.min(DIRECTORY_LOG);
-    config.limits.max_origins = max_origins;
     config
 }
 

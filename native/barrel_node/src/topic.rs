@@ -33,6 +33,11 @@ impl Topic {
     /// The first topic of a map.
     pub const RESERVED: u64 = 16;
 
+    /// Whether the topic carries messages of applications, which no sync repairs.
+    pub(crate) fn is_broadcast(self) -> bool {
+        matches!(self, Self::BROADCAST | Self::INTERNAL | Self::BUNDLE)
+    }
+
     /// The topic of a map: the 64-bit FNV-1a hash of its name. A collision needs deliberately
     /// chosen names, and a member that can choose them can already write to both maps.
     #[must_use]

@@ -130,6 +130,11 @@ impl Registry {
         }
     }
 
+    /// [`Stats::full`], in constant time.
+    pub fn refused_deltas(&self) -> u64 {
+        self.counters.full
+    }
+
     /// The size of all logs.
     pub fn size(&self) -> Size {
         let Stats { entries, bytes, .. } = self.counters;

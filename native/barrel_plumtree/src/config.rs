@@ -7,6 +7,9 @@ use std::time::Duration;
 /// The settings of one node. Nodes may use different settings.
 ///
 /// A default is an estimate unless a measurement or a source is given.
+///
+/// The limits drop only announcements and repairs, never a message on its way through the tree. The
+/// driver must sync the data that every node needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// An IHAVE is sent as soon as this many ids are queued for a neighbour. 32 ids of 34 bytes

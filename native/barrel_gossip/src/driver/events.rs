@@ -1,6 +1,6 @@
 //! Logs the events of the gossip node and converts them for the layer above.
 
-use barrel_node::{Contact, Event, NodeId, RecordClaims, Status};
+use barrel_node::{Contact, Event, NodeId, RecordClaims, Refusal, Status};
 use barrel_quic::identity::PublicKey;
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::identity::token::Chain;
@@ -91,6 +91,7 @@ impl Driver {
                 remedy = "run versions of barrel_p2p that can talk to each other",
                 "a node speaks no version of the gossip that this node speaks"
             ),
+            Event::Refused(refusal) => log_refusal(*refusal),
             Event::RegistryTooLarge(member) => tracing::error!(
                 member = self.node.name(*member).as_deref().unwrap_or_default(),
                 remedy = "upgrade or stop that member; until then it does not see the names of \
@@ -139,6 +140,34 @@ impl Driver {
             Event::Partitioned(false) => tracing::info!("most members are in sight again"),
             _ => {}
         }
+    }
+}
+
+fn log_refusal(refusal: Refusal) {
+    match refusal {
+        Refusal::Member => tracing::error!(
+            remedy = "raise max_members on all nodes, or drop dead members: barrel_p2p forget \
+                      --unreachable",
+            "the member directory is full, so this node does not know all members"
+        ),
+        Refusal::Contender => tracing::error!(
+            remedy = "give each node its own name; the keys of stopped nodes expire after \
+                      departed_ttl_ms",
+            "too many keys use the names of other members, so no new key can take over a name"
+        ),
+        Refusal::OwnName => tracing::warn!(
+            remedy =
+                "raise max_names on all nodes, use smaller metas, and upgrade members of 0.1.0",
+            "a service of this node was refused, because the registry is full"
+        ),
+        Refusal::RemoteNames => tracing::error!(
+            remedy = "raise max_names to the same value on all nodes",
+            "the registry is full, so this node lacks services, groups or leaders of other nodes"
+        ),
+        Refusal::Broadcast => tracing::warn!(
+            remedy = "broadcast less, or use a map for data that every node must get",
+            "this node or a neighbour has missed broadcasts, because a link was too slow or was lost"
+        ),
     }
 }
 

@@ -22,7 +22,7 @@ use crate::queue::Class;
 use crate::sync::SyncMessage;
 use crate::topic::{MessageId, Topic};
 use crate::wire::{self, Frame};
-use crate::{NodeId, Now};
+use crate::{NodeId, Now, Refusal};
 
 /// The most pending announcements per peer, 25 KB in all. One message can hold 1024.
 const MAX_UNANNOUNCED: usize = 512;
@@ -95,6 +95,8 @@ impl Node {
             } else if self.stores.is_replicated(id.topic) {
                 self.stores.incomplete.insert(id.topic);
                 self.repair_soon(now);
+            } else if id.topic.is_broadcast() {
+                self.report_refusal(now, Refusal::Broadcast);
             }
             return;
         }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::reader::{Read, Reader};
 use super::writer::Writer;
 
-/// Bounds the events that one message causes.
+/// Bounds the events that one message causes. Further bodies go into the next bundle.
 const MAX_BODIES: usize = 1024;
 
 /// The longest varint in a bundle.

@@ -14,6 +14,7 @@ mod floods;
 mod goals;
 mod history;
 mod hostile;
+mod limits;
 mod maps;
 mod names;
 mod net;

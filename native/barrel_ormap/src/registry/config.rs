@@ -30,7 +30,7 @@ pub struct Limits {
     pub max_log: usize,
     /// Origins remembered as departed or given up, so that stale copies cannot bring them back.
     pub max_departed: usize,
-    /// Origins whose copy is damaged and waits for repair.
+    /// Origins whose copy is damaged and waits for repair. A later sync finds further ones again.
     pub max_repairs: usize,
     /// Changes queued for the reader. Beyond it, the reader gets a reset and all entries again.
     pub max_changes: usize,

@@ -83,7 +83,7 @@ fn random_deltas_stay_within_the_budgets() {
     for seed in 0..200 {
         let mut rng = Rng::new(seed);
         let mut registry = Registry::new(key(0), 1, tight());
-        for step in 0..100u64 {
+        for _ in 0..100 {
             let delta = random_delta(&mut rng);
             let _ = registry.apply(key(rng.below(9) as u8), &delta);
             let summary = Summary {
