@@ -27,7 +27,6 @@ pub(super) fn start(world: &mut World<SimNode>, node: NodeNo, seed: u64, saved: 
         params.config.members.record_ttl = EXPIRY;
         params.config.members.drop_after = EXPIRY;
         params.config.members.left_claim_ttl = EXPIRY;
-        params.config.registry.give_up_after = EXPIRY;
         SimNode::start(params, now)
     });
 }
