@@ -27,6 +27,7 @@
     an_impossible_join_is_refused_at_once/1,
     a_failed_join_reports_its_cause/1,
     a_partition_affects_only_the_listed_nodes/1,
+    a_full_directory_is_a_finding/1,
     a_node_is_added_to_a_cluster/1,
     a_cluster_ends_with_its_owner/1,
     everything_works_beside_tcp_distribution/1
@@ -57,6 +58,7 @@ all() ->
         an_impossible_join_is_refused_at_once,
         a_failed_join_reports_its_cause,
         a_partition_affects_only_the_listed_nodes,
+        a_full_directory_is_a_finding,
         a_node_is_added_to_a_cluster,
         a_cluster_ends_with_its_owner,
         everything_works_beside_tcp_distribution
@@ -85,6 +87,14 @@ a_join_is_reported_on_both_sides(Config) ->
     await_event(A, {peer_down, B, nodedown}),
     await_event(A, {node_down, B, unreachable}),
     ?assertEqual([A], cluster:call(A, barrel_p2p, members, [])).
+
+a_full_directory_is_a_finding(Config) ->
+    A = start(?config(cluster, Config), a, []),
+    B = start(?config(cluster, Config), b, [{max_members, 1}]),
+    ok = cluster:call(B, barrel_p2p, join, [A]),
+    true = cluster:await(B, fun() -> barrel_p2p_doctor_refusals:facts() =/= [] end, ?WAIT_MS),
+    Facts = cluster:call(B, barrel_p2p_doctor_refusals, facts, []),
+    ?assertMatch([#{id := directory_full}], barrel_p2p_doctor_refusals:findings(Facts)).
 
 the_state_of_the_contact_is_visible_when_join_returns(Config) ->
     {A, B} = pair(Config),

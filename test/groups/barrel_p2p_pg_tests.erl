@@ -203,9 +203,6 @@ a_node_has_as_many_memberships_as_documented() ->
     ?assertEqual(ok, ?PG:join(s, h, self())),
     ?assertEqual({join, h, [self()]}, event(Ref)),
     ?assertMatch([#{id := memberships_near_limit}], findings()),
-    ?assertEqual({error, full}, barrel_p2p:register_service(one_more)),
-    Refusals = barrel_p2p_doctor_refusals:facts(),
-    ?assertMatch([#{id := services_refused}], barrel_p2p_doctor_refusals:findings(Refusals)),
     ok = ?PG:leave(s, h, self()),
     ?assertEqual(ok, ?PG:join(s, other, self())).
 

@@ -51,6 +51,12 @@ impl Node {
         current.map(|(refusal, _)| *refusal)
     }
 
+    /// Whether a limit may have kept out the entry by which a node announces a map.
+    pub(crate) fn may_lack_replicas(&self, now: Now) -> bool {
+        self.refusals(now)
+            .any(|refusal| matches!(refusal, Refusal::Member | Refusal::RemoteNames))
+    }
+
     pub(crate) fn report_refusal(&mut self, now: Now, refusal: Refusal) {
         let deadlines = self.refusals.0.entry(refusal).or_default();
         deadlines.current_until = now.mono + CURRENT_FOR;

@@ -168,6 +168,11 @@ impl Node {
             (None, _) => Progress::Reached,
             (Some(store), Goal::Fetch(_, mark)) if store.covers_mark(mark) => Progress::Reached,
             (_, Goal::Fetch(name, _)) => self.fetch_from(now, map, ticket, name),
+            (_, Goal::CatchUp)
+                if self.may_lack_replicas(now) && self.other_replicas(map).is_empty() =>
+            {
+                Progress::Refused(Limit::Full)
+            }
             (_, Goal::CatchUp) => self.catch_up_with_oldest(now, map, ticket),
             (_, Goal::Copy(excluded)) => self.copy_to_any(now, map, ticket, excluded),
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::net::frames::{self, Claim, DIRECTORY, Delta, Record, UNREACHABLE};
 use crate::net::{Net, attack::Attack};
-use barrel_node::{Config, Event, NodeId, Refusal};
+use barrel_node::{Config, Event, Goal, MapConfig, NodeId, Progress, Refusal, Topic};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -96,4 +96,18 @@ fn a_walk_that_is_configured_too_long_is_shortened() {
     config.overlay.arwl = u8::MAX;
     net.cluster(4, &config);
     assert_no_violation(&net);
+}
+
+#[test]
+fn a_map_is_not_synced_while_a_full_directory_hides_its_replicas() {
+    let (mut net, mut config) = (Net::default(), Config::default());
+    config.members.set_max_members(1);
+    let ids = net.cluster(2, &config);
+    let (now, map) = (net.now, Topic(1000));
+    let progress = net.act(ids[1], |node| {
+        node.open_map(now, map, MapConfig::default(), [])
+            .expect("no records");
+        node.pursue_goal(now, map, 1, &Goal::CatchUp)
+    });
+    assert!(matches!(progress, Progress::Refused(_)), "{progress:?}");
 }
