@@ -313,11 +313,11 @@ impl Node {
             Err(barrel_members::RecordError::NameTaken { .. })
                 if self.members.record_summary(id).is_none() =>
             {
-                self.hide_member(now, id);
+                self.hide_member(id);
             }
             Err(barrel_members::RecordError::Departed) => {
                 let left = self.members.record_summary(id).is_none();
-                self.stores.depart(now, id, incarnation, left);
+                self.stores.depart(id, incarnation, left);
             }
             // `members` emits its own events for the other refusals.
             Err(_) => {}

@@ -161,7 +161,7 @@ impl Node {
                 self.send(now, to, Class::Control, &Frame::Members(msg))
             }
             MembersOutput::Probe(peer) => self.probe(now, peer),
-            MembersOutput::Hide(member) => self.hide_member(now, member),
+            MembersOutput::Hide(member) => self.hide_member(member),
             MembersOutput::Forget(member) => {
                 self.report_refusal(now, Refusal::Member);
                 let name = self.name(member);

@@ -85,8 +85,8 @@ impl Node {
         }
     }
 
-    pub(crate) fn hide_member(&mut self, now: Now, member: NodeId) {
-        self.stores.hide(now, member);
+    pub(crate) fn hide_member(&mut self, member: NodeId) {
+        self.stores.hide(member);
         self.limit_hidden_names();
     }
 

@@ -356,7 +356,7 @@ impl Stores {
         self.registry.forget(member);
     }
 
-    pub(crate) fn hide(&mut self, now: Now, member: NodeId) {
+    pub(crate) fn hide(&mut self, member: NodeId) {
         self.registry.hide(member);
         for map in self.maps.values_mut() {
             map.hide(member);
