@@ -263,6 +263,10 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), state()) -> state().
 handle_cast({endpoint, opened}, State) ->
     start(State);
+handle_cast({endpoint, closed}, #state{standalone = true, handle = Handle} = State) when Handle =/= undefined ->
+    %% no endpoint closes a standalone gossip node, and it may have the file open
+    ok = barrel_p2p_nif:node_close(Handle, 0),
+    handle_cast({endpoint, closed}, State#state{handle = undefined});
 handle_cast({endpoint, closed}, State) ->
     %% node() changes only when net_kernel has exited
     update_status(closed, State#state{handle = undefined, net_kernel = erlang:monitor(process, net_kernel)});

@@ -338,8 +338,10 @@ handle_call(reconfigure, _From, #state{handle = Handle} = State) ->
         end,
     {reply, Reply, State#state{handle = NewHandle}};
 handle_call(close, _From, State) ->
+    %% A listener must no longer find the handle.
+    Closed = forget_wanted(do_close(State)),
     notify_listeners(closed),
-    {reply, ok, forget_wanted(do_close(State))};
+    {reply, ok, Closed};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 

@@ -145,6 +145,11 @@ fn gossip_start<'a>(
         Ok(gossip) => {
             let running = RunningGossip { gossip, lookups };
             *shared.gossip.lock() = Some(running);
+            // The endpoint may have closed meanwhile. Nothing would then release the store file.
+            if node.endpoint().is_none() && !shared.local_node.alone {
+                drop(shared.gossip.lock().take());
+                return Ok((atoms::error(), atoms::closed()).encode(env));
+            }
             Ok(atoms::ok().encode(env))
         }
         Err(error) => Ok(failure(env, "system", &error.to_string())),

@@ -142,9 +142,10 @@ impl NodeHandle {
 
 impl Shared {
     pub(crate) fn close(&self, limit: Duration) {
-        // Stop the gossip first, so that its streams end in order with the endpoint.
-        drop(self.gossip.lock().take());
+        // A concurrent `gossip_start` relies on the order of these two.
         let endpoint = self.endpoint.lock().take();
+        // Stop the gossip before the shutdown, so that its streams end in order with the endpoint.
+        drop(self.gossip.lock().take());
         if let Some(endpoint) = endpoint {
             endpoint.shut_down(limit);
         }
@@ -234,8 +235,9 @@ impl Upper for Shared {
             &self.owner,
             build(|env| (atoms::down(), text(env, reason)).encode(env)),
         );
+        let endpoint = self.endpoint.lock().take();
         drop(self.gossip.lock().take());
-        self.endpoint.lock().take();
+        drop(endpoint);
         self.handle.lock().take();
     }
 }
