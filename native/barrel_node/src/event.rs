@@ -205,6 +205,13 @@ pub enum Event {
     },
     /// The first sync of an opened map is over, so writes may be acknowledged.
     MapReady(Topic),
+    /// The result of [`Node::await_copies`](crate::Node::await_copies).
+    Copied {
+        /// The id of the wait.
+        id: u64,
+        /// Whether enough replicas have the write.
+        result: Result<(), crate::CopiesError>,
+    },
     /// A broadcast of an application.
     Broadcast {
         /// The message id.

@@ -60,7 +60,12 @@ impl Node {
                     self.report_violation(now, peer, Violation::Claims);
                 }
             }
-            Frame::Sync(msg) => self.on_sync(now, peer, msg),
+            Frame::Sync(msg) => {
+                self.share_clock(now, peer, &msg);
+                self.on_sync(now, peer, msg);
+            }
+            Frame::Copies(msg) => self.on_copies_message(now, peer, msg),
+            Frame::Latest(stamp) => self.on_latest_stamp(now, stamp),
             Frame::Clock { ahead_ms } => self.on_wrong_clock(peer, ahead_ms),
             Frame::Ends(theirs, ours) => {
                 if let Some(up) = self.links.up_mut(peer) {
@@ -120,6 +125,7 @@ impl Node {
             up.version = ours.1.min(theirs.1);
             up.features = greeting.features & self.config.dialect.features;
         }
+        self.copies.waits.on_greeting(now.mono);
     }
 
     /// Reports at most once per link, because the peer's clock may be the wrong one.

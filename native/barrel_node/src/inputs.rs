@@ -247,6 +247,7 @@ impl Node {
             self.catch_up_at(),
             self.divergences.retry_at(),
             self.exchanges.check_at(),
+            self.copies.waits.poll_timeout(),
             self.contacts.due_at(self.is_alone()),
         ]
         .into_iter()
@@ -277,6 +278,7 @@ impl Node {
                 self.close(now, link, CloseReason::TooSlow)
             }
             // `sync/backlog.rs` checks for room first, and `ages.rs` repeats its frames.
+            // The next sync sends the clock again.
             Sent::Dropped(Some(_)) => {}
             Sent::Dropped(None) => self.on_unreachable(now, to),
         }

@@ -23,7 +23,7 @@
 //! 1. pass an input:     handle_link_up, handle_link_down, handle_dial_failed,
 //!                       handle_message, handle_persisted, handle_timeout,
 //!                       or an application request: join, leave, register, ...
-//! 2. execute outputs:   poll_output until None
+//! 2. execute outputs:   poll_output until None; then confirm_copies, and poll_output again
 //! 3. send frames:       after Output::Ready, poll_send for that link until None
 //! 4. set the timer:     poll_timeout
 //! ```
@@ -51,8 +51,10 @@ mod ages;
 mod batch;
 mod config;
 mod contacts;
+mod copies;
 mod deliver;
 mod dial_back;
+mod early_writes;
 mod entries;
 mod event;
 mod exchange;
@@ -88,6 +90,7 @@ pub use barrel_ormap::map::{Config as MapConfig, Mark};
 pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
 pub use batch::{BatchOutcome, Request};
 pub use config::{Config, Dialect};
+pub use copies::CopiesError;
 pub use dial_back::{DIAL_BACK_REPEAT, DialPurpose};
 pub use event::{CloseReason, Contact, Event, Output, Table, Violation, Write};
 pub use keys::{KeyTrust, Keys, PublicKey, Signature};

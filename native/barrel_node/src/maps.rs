@@ -36,14 +36,10 @@ const SYNC_WAIT: Duration = Duration::from_secs(2);
 /// Concurrent first syncs of a map. One would be enough, but that replica may not answer.
 const MAX_FIRST_SYNCS: usize = 3;
 
-/// The most maps that are tracked per node; more than any application opens.
-const MAX_MAPS_PER_NODE: usize = 1024;
-
-/// The nodes that replicate each map.
+/// The nodes that replicate each map. Bounded by the registry, which has an entry for each pair.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replicas {
     by_map: BTreeMap<Topic, BTreeSet<NodeId>>,
-    by_node: BTreeMap<NodeId, usize>,
 }
 
 /// The meaning of a registry change.
@@ -99,13 +95,9 @@ impl Node {
             }
         }
         self.stores.maps.insert(map, store);
-        let stamp = self.clock.now(now.wall_ms);
-        // If the registry is full, other nodes do not learn of this replica.
-        if self.has_room_for(&replica_key(map), &[]) {
-            let _ = self.stores.registry.insert(&replica_key(map), &[], stamp);
-        }
         self.stores.opening.insert(map, now.mono + SYNC_WAIT);
         self.stores.unsynced.insert(map);
+        self.announce_map(now, map);
         self.pump(now);
         let others: Vec<NodeId> = self
             .stores
@@ -123,6 +115,20 @@ impl Node {
         }
         self.pump(now);
         Ok(())
+    }
+
+    /// Announces that this node replicates an open map. Returns `false` while the registry has no
+    /// room for that, and must then be called again.
+    pub fn announce_map(&mut self, now: Now, map: Topic) -> bool {
+        let key = replica_key(map);
+        if self.stores.registry.own_value(&key).is_some() {
+            return true;
+        }
+        let stamp = self.clock.now(now.wall_ms);
+        let is_announced =
+            self.has_room_for(&key, &[]) && self.stores.registry.insert(&key, &[], stamp).is_ok();
+        self.pump(now);
+        is_announced
     }
 
     /// Syncs with a newly announced replica if the map has not been synced yet, as happens when
@@ -156,6 +162,7 @@ impl Node {
 
     /// Closes a map. Its entries stay on the other replicas.
     pub fn close_map(&mut self, now: Now, map: Topic) {
+        self.drop_copies(map);
         self.synced_at.remove(&map);
         self.stores.unread.remove(&map);
         if let Some(store) = self.stores.maps.remove(&map) {
@@ -334,40 +341,29 @@ impl Replicas {
             return RegistryChange::Nothing;
         };
         let map = Topic(u64::from_be_bytes(name));
-        let count = self.by_node.entry(origin).or_default();
-        if is_open
-            && *count < MAX_MAPS_PER_NODE
-            && self.by_map.entry(map).or_default().insert(origin)
-        {
-            *count += 1;
+        let replicas = self.by_map.entry(map).or_default();
+        if is_open && replicas.insert(origin) {
             return RegistryChange::NewReplica {
                 map,
                 replica: origin,
             };
-        } else if !is_open
-            && self
-                .by_map
-                .get_mut(&map)
-                .is_some_and(|replicas| replicas.remove(&origin))
-        {
-            *count -= 1;
         }
-        self.remove_empty(map, origin);
-        RegistryChange::Nothing
-    }
-
-    fn remove_empty(&mut self, map: Topic, origin: NodeId) {
-        if self.by_map.get(&map).is_some_and(BTreeSet::is_empty) {
+        if !is_open {
+            replicas.remove(&origin);
+        }
+        if replicas.is_empty() {
             self.by_map.remove(&map);
         }
-        if self.by_node.get(&origin) == Some(&0) {
-            self.by_node.remove(&origin);
-        }
+        RegistryChange::Nothing
     }
 
     /// The replicas of a map, ordered by id.
     pub(crate) fn of(&self, map: Topic) -> impl Iterator<Item = NodeId> {
         self.by_map.get(&map).into_iter().flatten().copied()
+    }
+
+    pub(crate) fn contains(&self, map: Topic, node: NodeId) -> bool {
+        self.by_map.get(&map).is_some_and(|all| all.contains(&node))
     }
 
     /// Chooses a random sync partner for a map.

@@ -17,6 +17,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::config::Config;
 use crate::contacts::Contacts;
+use crate::copies::Copies;
 use crate::dial_back::DialBacks;
 use crate::event::{Contact, Event, Output, Write};
 use crate::exchange::Exchanges;
@@ -69,6 +70,7 @@ pub struct Node {
     pub(crate) contacts: Contacts,
     /// The first exchanges with contacts that are in progress.
     pub(crate) exchanges: Exchanges,
+    pub(crate) copies: Copies,
     pub(crate) dial_backs: DialBacks,
     pub(crate) rounds: Rounds,
     pub(crate) divergences: Divergences,
@@ -165,6 +167,7 @@ impl Node {
             sync_at: now.mono,
             contacts: Contacts::new(config.contact_retry, config.configured_contacts.clone()),
             exchanges: Exchanges::default(),
+            copies: Copies::default(),
             dial_backs: DialBacks::default(),
             newcomers: Newcomers::default(),
             version_1: BTreeSet::new(),

@@ -106,6 +106,7 @@ impl Node {
     pub fn commit(&mut self, now: Now) {
         self.broadcast_deltas(now);
         self.pump(now);
+        self.request_copies(now);
     }
 
     pub(crate) fn broadcast_deltas(&mut self, now: Now) {

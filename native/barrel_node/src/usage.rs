@@ -18,6 +18,7 @@
 //! | cached records | | views, links and dials, and 130, of at most 1.5 KiB |
 //! | broadcasts of applications | | 32,768 ids, 8 MiB of bodies |
 //! | recent messages of the tree | | 4,096 of about 100 B |
+//! | requests for copies, not counted here | 16,384 of about 100 B and 4 MiB of keys, for each map | |
 //! | banned peers | | 256 of about 50 B |
 //! | claims about nodes without a record | 128 | 1,024 |
 //! | members | | 16,384 |

@@ -13,6 +13,8 @@
 //! kind 48..=50  members        wire/members.rs
 //! kind 52       ages           wire/members.rs
 //! kind 64..=74  sync           wire/sync.rs
+//! kind 80..=81  copies         wire/copies.rs
+//! kind 82       latest: the greatest timestamp of the sender's clock, hlc u64
 //! kind 128..    optional: ignored if unknown
 //!
 //! 128 clock     the receiver's clock is ahead of the sender's, by ms varint
@@ -29,9 +31,11 @@
 //! Decoding never panics: it returns a frame or [`Malformed`], and allocates in proportion to the
 //! input. Encoding asserts the limits that decoding checks.
 
+use barrel_ormap::Hlc;
 use bytes::Bytes;
 
 mod bundle;
+mod copies;
 mod members;
 mod overlay;
 mod page;
@@ -46,6 +50,7 @@ mod tree;
 mod writer;
 
 use crate::NodeId;
+use crate::copies::CopiesMessage;
 use crate::keys::{PublicKey, Signature};
 use crate::record::{MAX_VOUCHERS, RecordClaims};
 use crate::sync::SyncMessage;
@@ -103,6 +108,9 @@ pub(crate) enum Frame {
     Members(barrel_members::Message<NodeId>),
     Ages(Vec<barrel_members::RecordAge<NodeId>>),
     Sync(SyncMessage),
+    Copies(CopiesMessage),
+    /// The greatest timestamp that the sender has issued or accepted.
+    Latest(Hlc),
     /// A timestamp of the receiver was ahead of the sender's clock.
     Clock {
         ahead_ms: u64,
@@ -130,6 +138,10 @@ pub(crate) fn encode(frame: &Frame) -> Bytes {
         Frame::Members(msg) => members::write(&mut out, msg),
         Frame::Ages(ages) => members::write_ages(&mut out, ages),
         Frame::Sync(msg) => sync::write(&mut out, msg),
+        Frame::Copies(msg) => copies::write(&mut out, msg),
+        Frame::Latest(stamp) => {
+            out.u8(82).u64(stamp.to_u64());
+        }
         Frame::Clock { ahead_ms } => {
             out.u8(128).varint(*ahead_ms);
         }
@@ -162,6 +174,8 @@ pub(crate) fn decode(bytes: Bytes) -> Read<Frame> {
         members::AGES => Frame::Ages(members::read_ages(&mut from)?),
         kind if members::KINDS.contains(&kind) => Frame::Members(members::read(kind, &mut from)?),
         kind if sync::KINDS.contains(&kind) => Frame::Sync(sync::read(kind, &mut from)?),
+        kind if copies::KINDS.contains(&kind) => Frame::Copies(copies::read(kind, &mut from)?),
+        82 => Frame::Latest(Hlc::from_u64(from.u64()?)),
         128 => Frame::Clock {
             ahead_ms: from.varint()?,
         },

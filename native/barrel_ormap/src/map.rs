@@ -303,6 +303,17 @@ impl LwwMap {
         true
     }
 
+    /// Writes a removal for a key that has no value here, but may have one on another replica.
+    pub fn remove_unseen(&mut self, now: Now, clock: &mut Clock, key: &[u8]) {
+        if key.len() < MAX_PAIR {
+            self.set_time(now, clock);
+            let before = self.stamp(key).map_or(Hlc::ZERO, |(hlc, _)| hlc);
+            let hlc = clock.now_after(now.wall_ms, before);
+            self.write(Pair::new(key, &[]), hlc, Vec::new());
+            self.finish_update();
+        }
+    }
+
     /// Returns the visible value of a key.
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let entry = self.index.current(key)?;

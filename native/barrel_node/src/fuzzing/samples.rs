@@ -18,6 +18,7 @@ use bytes::Bytes;
 use super::MAP;
 use super::harness::{Peer, record_of};
 use crate::NodeId;
+use crate::copies::{CopiesMessage, CopyRequest};
 use crate::pump::{claim_id, piece_id};
 use crate::stores::Piece;
 use crate::sync::SyncMessage;
@@ -81,6 +82,16 @@ fn frames() -> Vec<Frame> {
         let records = vec![record_of(Peer::Outsider).bytes().clone()];
         Frame::Overlay { msg, records }
     }));
+    let request = CopyRequest {
+        id: 1,
+        key: b"key".as_slice().into(),
+        stamp: (Hlc::new(1, 0), Peer::A.id()),
+    };
+    frames.extend([
+        Frame::Latest(request.stamp.0),
+        Frame::Copies(CopiesMessage::Confirmations(vec![request.id])),
+        Frame::Copies(CopiesMessage::Requests(MAP, vec![request])),
+    ]);
     frames.extend(tree().into_iter().map(Frame::Tree));
     frames.extend([
         Frame::Members(Liveness::DirectClaim(claims()[0])),

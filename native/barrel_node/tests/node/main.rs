@@ -7,6 +7,7 @@ mod backlog;
 mod closed_ports;
 mod cluster;
 mod convergence;
+mod copies;
 mod dial_back;
 mod entries;
 mod exchange;

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::net::Net;
-use barrel_node::{Config, NodeId, WriteError};
+use barrel_node::{Config, MapConfig, NodeId, Topic, WriteError};
 
 const MAX_NAMES: usize = 20;
 
@@ -31,6 +31,33 @@ fn fill(net: &mut Net, id: NodeId) -> usize {
     });
     net.run(Duration::from_secs(2));
     count
+}
+
+#[test]
+fn every_replica_is_announced_as_soon_as_the_registry_has_room() {
+    let mut net = Net::default();
+    let mut config = Config {
+        version_1_entries: 1100,
+        ..Config::default()
+    };
+    config.dialect.versions = (1, 1);
+    let ids = net.cluster(2, &config);
+    net.run(Duration::from_secs(5));
+    let (now, map) = (net.now, |number: u16| Topic::of_map(&number.to_be_bytes()));
+    net.act(ids[0], |node| {
+        for number in 0..=1100 {
+            assert_eq!(
+                node.open_map(now, map(number), MapConfig::default(), []),
+                Ok(())
+            );
+        }
+        assert!(!node.announce_map(now, map(1100)));
+        node.close_map(now, map(0));
+        assert!(node.announce_map(now, map(1100)));
+        node.commit(now);
+    });
+    net.run(Duration::from_secs(2));
+    assert!((1..=1100).all(|number| net.nodes[&ids[1]].replicas(map(number)).eq([ids[0]])));
 }
 
 #[test]

@@ -109,7 +109,8 @@ impl LwwMap {
         Ok(())
     }
 
-    fn stamp(&self, key: &[u8]) -> Option<(Hlc, NodeId)> {
+    /// Returns the stamp of the key's current value or removal.
+    pub fn stamp(&self, key: &[u8]) -> Option<(Hlc, NodeId)> {
         let entry = self.index.current(key)?;
         Some((entry.hlc, entry.writer()))
     }
