@@ -21,6 +21,8 @@
     unconfirmed :: reference() | undefined,
     %% timer of the next check while this node waits for maps
     recheck :: reference() | undefined,
+    %% for maps with a long mailbox: about this many of its messages are changes, the others are requests
+    unread = #{} :: #{Map :: non_neg_integer() => pos_integer()},
     %% maps whose changes are dropped until they call `barrel_p2p_gossip:follow/1'
     behind = #{} :: #{Map :: non_neg_integer() => []}
 }).
@@ -29,7 +31,7 @@
 %% For a map the pause is at most ?MAP_WAIT_MS.
 -define(SLOW_MAILBOX, 100).
 -define(MAP_WAIT_MS, 200).
-%% The changes of a map with a longer mailbox are dropped.
+%% The changes of a map with more unread changes are dropped.
 -define(MAX_MAP_MAILBOX, 4096).
 %% How long unconfirmed services and members are kept after a restart: about the time needed to rejoin and sync.
 -define(UNCONFIRMED_MS, 30000).
@@ -73,8 +75,8 @@ handle_cast(Message, #state{gossip = Gossip} = State) ->
     {noreply, set_gossip(barrel_p2p_gossip:handle_cast(Message, Gossip), State)}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info(next_batch, State) ->
-    {noreply, read_batch(State)};
+handle_info({next_batch, CaughtUp}, #state{unread = Unread} = State) ->
+    {noreply, read_batch(State#state{unread = maps:without(CaughtUp, Unread)})};
 handle_info({timeout, Timer, recheck}, #state{recheck = Timer} = State) ->
     {noreply, update_coordination(State)};
 handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) ->
@@ -159,7 +161,8 @@ handle_event({disk, Disk}, State) ->
     ok = barrel_p2p_map_sup:set_disk(Disk),
     State;
 handle_event(Event, State) when
-    element(1, Event) =:= map_ready; element(1, Event) =:= map_unread; element(1, Event) =:= map_read
+    element(1, Event) =:= map_ready; element(1, Event) =:= map_unread; element(1, Event) =:= map_read;
+    element(1, Event) =:= map_limits
 ->
     barrel_p2p_map:forward_event(Event),
     State;
@@ -179,18 +182,41 @@ handle_event(Event, #state{gossip = Gossip} = State) ->
 %% Reading pauses for receivers with a long mailbox. For a map the pause is limited, because its validator
 %% may itself be waiting for this process. A map that is far behind gets `map_behind' and no further
 %% changes, until it calls `barrel_p2p_gossip:follow/1' and requests a replay.
-schedule_batch(Events, HasEntries, #state{behind = Behind} = State) ->
-    Written = lists:usort([Map || {map_put, Map, _, _} <- Events, not is_map_key(Map, Behind)]),
-    Maps = [{Map, Pid, mailbox_size(Pid)} || Map <- Written, {ok, Pid} <- [barrel_p2p_map_sup:find_pid(Map)]],
-    FarBehind = [Map || {Map, _, Size} <- Maps, Size > ?MAX_MAP_MAILBOX],
+schedule_batch(Events, HasEntries, #state{behind = Behind, unread = Before} = State) ->
+    Changes = maps:without(maps:keys(Behind), lists:foldl(fun count_change/2, #{}, Events)),
+    Maps = lists:filtermap(fun(Change) -> find_slow_map(Change, Before) end, maps:to_list(Changes)),
+    FarBehind = [Map || {Map, _, Count} <- Maps, Count > ?MAX_MAP_MAILBOX],
     lists:foreach(fun(Map) -> barrel_p2p_map:forward_event({map_behind, Map}) end, FarBehind),
-    Slow = [{Pid, ?MAP_WAIT_MS} || {_, Pid, Size} <- Maps, Size > ?SLOW_MAILBOX, Size =< ?MAX_MAP_MAILBOX],
+    Slow = [{Map, Pid, ?MAP_WAIT_MS} || {Map, Pid, Count} <- Maps, Count > ?SLOW_MAILBOX, Count =< ?MAX_MAP_MAILBOX],
+    Servers = [{barrel_p2p_plumtree, lists:keymember(broadcast, 1, Events)}, {barrel_p2p_entries, HasEntries}],
     %% these servers never block, so waiting for them needs no timeout
-    Names = [barrel_p2p_plumtree || lists:keymember(broadcast, 1, Events)] ++ [barrel_p2p_entries || HasEntries],
-    Servers = [Pid || Name <- Names, Pid <- [whereis(Name)], is_pid(Pid)],
-    ok = continue_after(Slow ++ [{Pid, infinity} || Pid <- Servers, mailbox_size(Pid) > ?SLOW_MAILBOX]),
-    State#state{behind = maps:merge(Behind, maps:from_keys(FarBehind, []))}.
+    Busy = [{Name, Name, infinity} || {Name, true} <- Servers, mailbox_size(whereis(Name)) > ?SLOW_MAILBOX],
+    ok = continue_after(Slow ++ Busy),
+    Unread = maps:from_list([{Map, Count} || {Map, _, Count} <- Maps]),
+    State#state{
+        behind = maps:merge(Behind, maps:from_keys(FarBehind, [])),
+        unread = maps:merge(maps:without(maps:keys(Changes), Before), Unread)
+    }.
 
+count_change(Event, Counts) when element(1, Event) =:= map_put; element(1, Event) =:= map_removed ->
+    maps:update_with(element(2, Event), fun(Count) -> Count + 1 end, 1, Counts);
+count_change(_Event, Counts) ->
+    Counts.
+
+%% Thousands of writers fill a mailbox too. They must not cause a replay, which loses the order of changes.
+find_slow_map({Map, New}, Unread) ->
+    case barrel_p2p_map_sup:find_pid(Map) of
+        {ok, Pid} ->
+            case mailbox_size(Pid) of
+                Size when Size > ?SLOW_MAILBOX -> {true, {Map, Pid, min(Size, New + maps:get(Map, Unread, 0))}};
+                _ -> false
+            end;
+        error ->
+            false
+    end.
+
+mailbox_size(undefined) ->
+    0;
 mailbox_size(Pid) ->
     case process_info(Pid, message_queue_len) of
         {message_queue_len, Size} -> Size;
@@ -198,19 +224,19 @@ mailbox_size(Pid) ->
     end.
 
 continue_after([]) ->
-    self() ! next_batch,
+    self() ! {next_batch, []},
     ok;
 continue_after(Readers) ->
     Server = self(),
     _ = spawn_link(fun() ->
         %% any reply shows that the receiver has handled its earlier messages
         Now = erlang:monotonic_time(millisecond),
-        Requests = [{gen_server:send_request(Pid, read), Ms} || {Pid, Ms} <- Readers],
+        Requests = [{Id, gen_server:send_request(To, read), Ms} || {Id, To, Ms} <- Readers],
         Until = fun
             (infinity) -> infinity;
             (Ms) -> {abs, Now + Ms}
         end,
-        _ = [gen_server:receive_response(Request, Until(Ms)) || {Request, Ms} <- Requests],
-        Server ! next_batch
+        Replies = [{Id, gen_server:receive_response(Request, Until(Ms))} || {Id, Request, Ms} <- Requests],
+        Server ! {next_batch, [Id || {Id, {reply, _}} <- Replies]}
     end),
     ok.

@@ -28,6 +28,7 @@
     the_doctors_remedy_for_many_removals_works/1,
     a_full_disk_is_an_error_to_the_caller/1,
     a_corrupted_file_is_kept_aside_and_entries_come_from_peers/1,
+    a_node_that_is_named_again_and_again_keeps_its_file/1,
     a_second_node_on_the_same_directory_reports_an_error/1
 ]).
 %% On the nodes
@@ -57,6 +58,7 @@ all() ->
         the_doctors_remedy_for_many_removals_works,
         a_full_disk_is_an_error_to_the_caller,
         a_corrupted_file_is_kept_aside_and_entries_come_from_peers,
+        a_node_that_is_named_again_and_again_keeps_its_file,
         a_second_node_on_the_same_directory_reports_an_error
     ].
 
@@ -434,13 +436,18 @@ on_a_full_disk(Config, Disk) ->
     ?assertEqual({ok, 1}, call(A, map_get, [m, before])),
     ok = call(B, map_put, [m, elsewhere, 1]),
     await_value(A, m, elsewhere, {ok, 1}),
+    %% a full disk is no copy, also of a value or a removal that the node shows already
+    Two = #{copies => 2, timeout => 500},
+    ?assertEqual({error, timeout}, cluster:call(B, barrel_p2p_map, put, [m, elsewhere, 1, Two])),
+    ?assertEqual({error, timeout}, cluster:call(B, barrel_p2p_map, remove, [m, absent, Two])),
     ok = file:delete(Filler),
+    ?assertEqual(ok, cluster:call(B, barrel_p2p_map, put, [m, copied, 1, Two#{timeout := ?WAIT_MS}])),
     await_equal(A, {barrel_p2p, map_put, [m, 'after', 1]}, ok),
     ok = cluster:kill(A),
     ok = cluster:kill(B),
     A = cluster:restart(?config(cluster, Config), A),
     {ok, _} = call(A, new_map, [m, #{persist => true}]),
-    [?assertEqual({ok, 1}, call(A, map_get, [m, Key])) || Key <- [before, elsewhere, 'after']].
+    [?assertEqual({ok, 1}, call(A, map_get, [m, Key])) || Key <- [before, elsewhere, copied, 'after']].
 
 %% The first writes may fit into free space inside the file.
 put_until_refused(Node, Value, N) ->
@@ -466,6 +473,21 @@ a_corrupted_file_is_kept_aside_and_entries_come_from_peers(Config) ->
     [Kept] = filelib:wildcard(binary_to_list(filename:join(Dir, "stores.redb.corrupt-*"))),
     ?assertEqual(byte_size(Damaged), filelib:file_size(Kept)),
     ?assertEqual(ok, call(A, map_put, [m, new, 1])).
+
+a_node_that_is_named_again_and_again_keeps_its_file(Config) ->
+    Cluster = ?config(cluster, Config),
+    Env = [{barrel_p2p_map_data_dir, filename:join(cluster:dir(Cluster), "maps")}, {replicated_maps, [{m, #{persist => true}}]}],
+    Node = cluster:start(Cluster, a, #{nameless => true, carrier => inet_tcp, kernel => cluster:tcp_ports(), start_app => true, env => Env}),
+    Round = fun(N) ->
+        {ok, _} = cluster:call(Node, net_kernel, start, [[late, shortnames]]),
+        cluster:await(Node, {barrel_p2p_endpoint, port, []}, ?WAIT_MS),
+        await_equal(Node, {barrel_p2p, map_put, [m, {named, N}, v]}, ok),
+        ok = cluster:call(Node, net_kernel, stop, []),
+        await_equal(Node, {barrel_p2p_endpoint, port, []}, undefined),
+        await_equal(Node, {barrel_p2p, map_put, [m, {nameless, N}, v]}, ok)
+    end,
+    lists:foreach(Round, lists:seq(1, 5)),
+    ?assertEqual(10, cluster:call(Node, barrel_p2p_map, size, [m])).
 
 a_second_node_on_the_same_directory_reports_an_error(Config) ->
     Dir = filename:join(cluster:dir(?config(cluster, Config)), "shared"),

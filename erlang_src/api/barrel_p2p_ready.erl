@@ -59,7 +59,8 @@ format_reason({dns, refused}) -> <<"the node was not joined with its contacts fr
 format_reason({dns, unresolved}) -> <<"the lookup of the node's contacts in DNS fails">>;
 format_reason({searching, Names}) -> names("the node looks for its cluster at ", Names);
 format_reason(syncing) -> <<"the node fetches the members and services of its cluster">>;
-format_reason({syncing, Maps}) -> names("the node lacks the first sync of the maps ", Maps);
+format_reason({syncing, Maps}) ->
+    names("the node lacks the first sync of the maps ", lists:map(fun describe_map/1, Maps));
 format_reason(no_leases) -> <<"the node cannot grant leases yet">>;
 format_reason({no_channel, Nodes}) ->
     Text = names("no channel has opened to the members without a token: ", Nodes),
@@ -70,6 +71,12 @@ format_reason(draining) -> <<"the node is draining">>.
 
 names(Text, Names) ->
     unicode:characters_to_binary([Text | lists:join(", ", [io_lib:format("~ts", [Name]) || Name <- Names])]).
+
+describe_map(Name) ->
+    case barrel_p2p_map_limits:current(Name) of
+        [] -> Name;
+        [Limit | _] -> io_lib:format("~ts (at the limit ~ts; see barrel_p2p doctor)", [Name, Limit])
+    end.
 
 refusal_text(Text, Nodes) ->
     Reasons = maps:values(maps:with(Nodes, barrel_p2p_join_status:failures())),

@@ -130,6 +130,7 @@
 -export([hlc_now/0, hlc_update/2]).
 %% Replicated maps
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
+-export([map_erase/4, map_await_copies/6]).
 -export([map_sort/4, map_marks/2, map_pursue/5, map_stats/2]).
 %% One distribution channel
 -export([
@@ -343,6 +344,8 @@
     | {map_unread, Map :: non_neg_integer(), Cause :: binary()}
     %% The entries on disk have now been read and reported.
     | {map_read, Map :: non_neg_integer()}
+    %% Sent every second while the map is at a limit, and once afterwards.
+    | {map_limits, Map :: non_neg_integer(), [full | logs | clock_ahead | registry | removals]}
     %% Whether the store file is usable.
     | {disk, ok | {error, #{text := binary(), file := binary(), remedy := binary(), denied := read_only | permission | false}}}
     | {broadcast, Body :: binary()}
@@ -359,7 +362,7 @@
 %% `catch_up': this node has what the oldest replicas had. `fetch': it has a mark of that node. `copy': a replica other
 %% than these has what this node had.
 -type map_goal() :: catch_up | {fetch, Name :: binary(), Mark :: binary()} | {copy, Excluded :: [binary()]}.
--type map_progress() :: reached | fetching | waiting | no_replica.
+-type map_progress() :: reached | fetching | waiting | no_replica | refused.
 %% `{disk, Text}': the write is visible but not durable. It is retried, and may be lost if this node stops.
 %% `full': the store has reached its limit. `reserved': an empty value, or a key that begins with a zero byte.
 %% Only `gossip_forget/3' gives `not_found' and `up'.
@@ -805,6 +808,19 @@ map_recall(_Node, _Id, _Map, _Key, _Value, _Alone) -> not_loaded().
 -spec map_remove(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Key :: binary()) ->
     ok | {error, busy | closed}.
 map_remove(_Node, _Id, _Map, _Key) -> not_loaded().
+
+%% @doc Like {@link map_remove/4}, but writes a removal also if the key is absent.
+-spec map_erase(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Key :: binary()) ->
+    ok | {error, busy | closed}.
+map_erase(_Node, _Id, _Map, _Key) -> not_loaded().
+
+%% @doc Waits at most `Ms' until `Others' other nodes have the key's current entry or a later one. The event
+%% `{written, Id, {ok, copied | timeout | busy | no_such_map | no_entry}}' follows.
+-spec map_await_copies(node_handle(), Id, Map, Key :: binary(), Others :: pos_integer(), Ms) ->
+    ok | {error, busy | closed}
+when
+    Id :: non_neg_integer(), Map :: non_neg_integer(), Ms :: non_neg_integer().
+map_await_copies(_Node, _Id, _Map, _Key, _Others, _Ms) -> not_loaded().
 
 %% @doc Hides a value written by another node on this node. The event `{map_removed, Map, Key}' follows, unless the key
 %% has another value by then.

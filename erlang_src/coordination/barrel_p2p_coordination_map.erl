@@ -16,8 +16,7 @@ open(Name) ->
     case barrel_p2p_map_sup:keep_map(Name, barrel_p2p_map:with_defaults(#{persist => true, internal => true})) of
         {ok, Pid} ->
             _ = barrel_p2p_map_server:await_open(Pid),
-            %% Writes wait for the first sync, and the removal of an unknown key changes nothing.
-            _ = barrel_p2p_map:remove(Name, unknown),
+            _ = barrel_p2p_map:await_writable(Name),
             {ok, Pid};
         {error, _} = Error ->
             Error

@@ -6,7 +6,7 @@
 %%% Every node that opens a map ({@link new/2}) holds a full copy and may write to it. The last write
 %%% wins, ordered by a hybrid logical clock. A read is an ETS lookup in the calling process. A write
 %%% returns when it is visible on this node and, with `persist', on disk. Other nodes get it
-%%% asynchronously.
+%%% asynchronously; {@link put/4} and {@link remove/3} can wait for them.
 %%%
 %%% The gossip node holds the authoritative copy. `barrel_p2p_gossip' forwards its events to one process
 %%% per map ({@link barrel_p2p_map_server}), the only writer of the map's table. That process runs the
@@ -18,19 +18,24 @@
 -export([
     new/1, new/2,
     delete_map/1,
-    put/3,
-    remove/2,
+    await/2,
+    put/3, put/4,
+    remove/2, remove/3,
     get/2,
     keys/1,
     to_list/1,
+    size/1,
+    fold/3,
+    select/2,
     subscribe/1, subscribe/2,
     unsubscribe/1, unsubscribe/2
 ]).
 %% Internal
--export([request_remove/4, fold/3, set_write_guard/1]).
+-export([request_remove/4, await_writable/1, set_write_guard/1]).
 -export([with_defaults/1, forward_event/1, gossip_started/1, begin_first_syncs/0, is_valid/2]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
+-export_type([write_options/0, copies_error/0, await_error/0, limit/0]).
 
 -type name() :: atom().
 -type key() :: term().
@@ -64,6 +69,18 @@
     | superseded
     %% the write is visible on all nodes but not durable; it is retried, and may be lost if this node dies first
     | {disk, Text :: binary()}.
+-type write_options() :: #{
+    %% the nodes that must have the write, this one included; 1 by default
+    copies => pos_integer(),
+    %% in milliseconds; 5000 by default
+    timeout => timeout()
+}.
+%% After `timeout' the write is not undone, and may still reach the other nodes.
+-type copies_error() :: timeout | {invalid_option, term()} | error().
+-type await_error() :: timeout | no_such_map | {limit, limit()} | {disk, Text :: binary()}.
+%% With `registry', other nodes do not know that this node keeps the map. With the others, this node
+%% has refused entries of other nodes.
+-type limit() :: full | logs | clock_ahead | registry.
 -type event() :: {barrel_p2p_map, name(), {put, key(), value()} | {remove, key()}}.
 
 %% The gossip node's limit for the encoded key and value together.
@@ -95,14 +112,38 @@ new(Name, Options) ->
 delete_map(Name) ->
     barrel_p2p_map_sup:stop_map(Name).
 
+%% @doc Waits until this node has the entries of the cluster, or has found that no other member keeps
+%% the map. `{limit, Limit}' is returned without a wait, for as long as the map is at that limit. With
+%% `{disk, Text}' the sync has ended, but the entries of this node's file are missing.
+-spec await(name(), timeout()) -> ok | {error, await_error()}.
+await(Name, Timeout) when Timeout =:= infinity; is_integer(Timeout), Timeout >= 0 ->
+    barrel_p2p_map_first_sync:await(Name, barrel_p2p_time:deadline(Timeout)).
+
 %% @doc Writes a value, which supersedes every value of the key that this node has seen. Returns
 %% `invalid_value' if the validator rejects it, and `too_large' if key and value exceed 61 KiB encoded.
 -spec put(name(), key(), value()) -> ok | {error, invalid_value | error()}.
 put(Name, Key, Value) ->
+    case prepare_put(Name, Key, Value) of
+        {ok, Write} -> write(Name, Write, infinity);
+        {error, _} = Error -> Error
+    end.
+
+%% @doc Like {@link put/3}, but returns when `copies' nodes have the write or a later one of its key,
+%% on disk where the map has `persist'. Nodes before 0.3.0 do not count. A write that is refused with
+%% `busy' is repeated until the timeout.
+-spec put(name(), key(), value(), barrel_p2p_options:or_list(write_options())) ->
+    ok | {error, invalid_value | copies_error()}.
+put(Name, Key, Value, Options) ->
+    case prepare_put(Name, Key, Value) of
+        {ok, Write} -> write_with_copies(Name, Write, Options);
+        {error, _} = Error -> Error
+    end.
+
+prepare_put(Name, Key, Value) ->
     case barrel_p2p_map_sup:find(Name) of
         {ok, #{options := Options}} ->
             case is_valid(Options, Value) of
-                true -> put_if_small(Name, Key, Value);
+                true -> encode_put(Key, Value);
                 false -> {error, invalid_value}
             end;
         error ->
@@ -110,19 +151,38 @@ put(Name, Key, Value) ->
     end.
 
 %% Refuses a very large term without encoding it. The gossip node checks the exact limit.
-put_if_small(Name, Key, Value) ->
+encode_put(Key, Value) ->
     case barrel_p2p_canonical:check(Key, Value, ?MAX_BYTES) of
-        ok -> write(Name, {put, barrel_p2p_canonical:encode(Key), barrel_p2p_term:encode(Value)});
+        ok -> {ok, {put, barrel_p2p_canonical:encode(Key), barrel_p2p_term:encode(Value)}};
         {error, _} = Error -> Error
     end.
 
-%% @doc Removes a key. Succeeds also if the key has no value.
+%% @doc Removes a key. Succeeds also if the key has no value. Until {@link await/2} returns `ok', it
+%% also removes an earlier value that this node has not fetched.
 -spec remove(name(), key()) -> ok | {error, error()}.
 remove(Name, Key) ->
-    %% A removal is a write, but a deep key from an older node must stay removable.
+    case {encode_removed_key(Name, Key), await(Name, 0)} of
+        {{ok, Bytes}, ok} -> write(Name, {remove, Bytes, if_present}, infinity);
+        {{ok, Bytes}, {error, _}} -> write(Name, {remove, Bytes, always}, infinity);
+        {{error, _} = Error, _} -> Error
+    end.
+
+%% @doc Like {@link remove/2}, with the options of {@link put/4}. It writes a removal also if the key
+%% has no value on this node.
+-spec remove(name(), key(), barrel_p2p_options:or_list(write_options())) ->
+    ok | {error, copies_error()}.
+remove(Name, Key, Options) ->
+    case encode_removed_key(Name, Key) of
+        {ok, Bytes} when byte_size(Bytes) >= ?MAX_BYTES -> {error, too_large};
+        {ok, Bytes} -> write_with_copies(Name, {remove, Bytes, always}, Options);
+        {error, _} = Error -> Error
+    end.
+
+%% A removal is a write, but a deep key from an older node must stay removable.
+encode_removed_key(Name, Key) ->
     case barrel_p2p_canonical:is_too_deep(Key) andalso get(Name, Key) =:= not_found of
         true -> {error, too_deep};
-        false -> write(Name, {remove, barrel_p2p_canonical:encode(Key)})
+        false -> {ok, barrel_p2p_canonical:encode(Key)}
     end.
 
 %% @doc Reads a value. Returns `not_found' also if the map is not open. While the file of a map with
@@ -168,12 +228,31 @@ find(Table, Key) ->
 %% keys that exist only in the file are missing.
 -spec keys(name()) -> [key()].
 keys(Name) ->
-    read(Name, fun(Table) -> ets:select(Table, [{{'$1', '_'}, [], ['$1']}]) end).
+    read(Name, fun(Table) -> ets:select(Table, [{{'$1', '_'}, [], ['$1']}]) end, []).
 
 %% @doc Like {@link keys/1}, but returns keys with their values.
 -spec to_list(name()) -> [{key(), value()}].
 to_list(Name) ->
-    read(Name, fun ets:tab2list/1).
+    read(Name, fun ets:tab2list/1, []).
+
+%% @doc Returns the number of {@link keys/1}, in constant time.
+-spec size(name()) -> non_neg_integer().
+size(Name) ->
+    read(Name, fun barrel_p2p_ets:size/1, 0).
+
+%% @doc Folds over the entries in no particular order, without a copy of the whole map. `Fun' may write
+%% to the map. A key that is added or removed meanwhile may be missed. Returns `Initial' if the map is
+%% not open, or is deleted meanwhile.
+-spec fold(name(), fun((key(), value(), Acc) -> Acc), Acc) -> Acc.
+fold(Name, Fun, Initial) when is_function(Fun, 3) ->
+    Step = fun({Key, Value}, Acc) -> Fun(Key, Value, Acc) end,
+    read(Name, fun(Table) -> ets:foldl(Step, Initial, Table) end, Initial).
+
+%% @doc Like `ets:select/2' over the tuples `{Key, Value}'. Returns `[]' if the map is not open, and
+%% raises `badarg' for an invalid match specification.
+-spec select(name(), ets:match_spec()) -> [term()].
+select(Name, MatchSpec) ->
+    read(Name, fun(Table) -> ets:select(Table, MatchSpec) end, []).
 
 %% @doc Subscribes the calling process, see {@link subscribe/2}.
 -spec subscribe(name()) -> ok | {error, no_such_map}.
@@ -183,7 +262,7 @@ subscribe(Name) ->
 %% @doc Sends `Pid' an {@type event()} for each change of the entries that are visible on this node.
 -spec subscribe(name(), pid()) -> ok | {error, no_such_map}.
 subscribe(Name, Pid) when is_pid(Pid) ->
-    call(Name, {subscribe, Pid}).
+    call(Name, {subscribe, Pid}, infinity).
 
 %% @doc Unsubscribes the calling process, see {@link unsubscribe/2}.
 -spec unsubscribe(name()) -> ok | {error, no_such_map}.
@@ -193,7 +272,7 @@ unsubscribe(Name) ->
 %% @doc Unsubscribes `Pid'. No event is sent after this returns, but earlier ones may be in its mailbox.
 -spec unsubscribe(name(), pid()) -> ok | {error, no_such_map}.
 unsubscribe(Name, Pid) ->
-    call(Name, {unsubscribe, Pid}).
+    call(Name, {unsubscribe, Pid}, infinity).
 
 %%%===================================================================
 %%% Internal exports
@@ -204,7 +283,7 @@ unsubscribe(Name, Pid) ->
 -spec request_remove(name(), key(), Label :: term(), gen_server:request_id_collection()) -> gen_server:request_id_collection().
 request_remove(Name, Key, Label, Requests) ->
     case barrel_p2p_map_sup:find(Name) of
-        {ok, #{pid := Pid}} -> gen_server:send_request(Pid, {remove, barrel_p2p_canonical:encode(Key)}, Label, Requests);
+        {ok, #{pid := Pid}} -> gen_server:send_request(Pid, {remove, barrel_p2p_canonical:encode(Key), if_present}, Label, Requests);
         error -> Requests
     end.
 
@@ -214,10 +293,10 @@ request_remove(Name, Key, Label, Requests) ->
 set_write_guard(Guard) ->
     persistent_term:put(?WRITE_GUARD, Guard).
 
-%% @private Folds over the entries, without a copy of the whole map.
--spec fold(name(), fun((key(), value(), Acc) -> Acc), Acc) -> Acc.
-fold(Name, Fun, Initial) ->
-    hd(read(Name, fun(Table) -> [ets:foldl(fun({Key, Value}, Acc) -> Fun(Key, Value, Acc) end, Initial, Table)] end) ++ [Initial]).
+%% @private Waits as long as a write to a map of the library would, and changes nothing.
+-spec await_writable(name()) -> ok | {error, error()}.
+await_writable(Name) ->
+    call(Name, {remove, barrel_p2p_canonical:encode(unknown), if_present}, infinity).
 
 %% @private Adds the defaults of missing options.
 -spec with_defaults(barrel_p2p_options:or_list(options())) -> options().
@@ -261,6 +340,7 @@ forward_event(Event) ->
 %% another member was last up, in monotonic milliseconds.
 -spec gossip_started(LastSeen :: integer() | undefined) -> ok.
 gossip_started(LastSeen) ->
+    ok = barrel_p2p_map_sup:renew_replicas(),
     lists:foreach(fun(Pid) -> Pid ! {gossip_started, LastSeen} end, barrel_p2p_map_sup:pids()).
 
 %% @private Notifies all maps that {@link barrel_p2p_join_wait} may have begun an epoch.
@@ -273,26 +353,33 @@ begin_first_syncs() ->
 %%%===================================================================
 
 %% A missing or concurrently deleted table reads as empty.
-read(Name, Read) ->
+read(Name, Read, Empty) ->
     case barrel_p2p_map_sup:find_table(Name) of
         {ok, Table, _} ->
             try
                 Read(Table)
             catch
-                error:badarg -> []
+                error:badarg:Stack ->
+                    case ets:info(Table, size) of
+                        undefined -> Empty;
+                        _ -> erlang:raise(error, badarg, Stack)
+                    end
             end;
         error ->
-            []
+            Empty
     end.
 
-write(Name, Write) ->
+write_with_copies(Name, {_, Key, _} = Write, Options) ->
+    barrel_p2p_map_copies:write(Name, Key, fun(Deadline) -> write(Name, Write, Deadline) end, Options).
+
+write(Name, Write, Deadline) ->
     Guard = persistent_term:get(?WRITE_GUARD, fun() -> ok end),
     case Guard() of
         ok ->
-            call(Name, Write);
+            call(Name, Write, Deadline);
         {until, Time} ->
-            case call(Name, {until, Time, Write}) of
-                expired -> write(Name, Write);
+            case call(Name, {until, Time, Write}, Deadline) of
+                expired -> write(Name, Write, Deadline);
                 Result -> Result
             end;
         {error, _} = Error ->
@@ -300,12 +387,13 @@ write(Name, Write) ->
     end.
 
 %% If the map is deleted during the call, the result is `no_such_map'.
-call(Name, Request) ->
+call(Name, Request, Deadline) ->
     case barrel_p2p_map_sup:find(Name) of
         {ok, #{pid := Pid}} ->
             try
-                gen_server:call(Pid, Request, infinity)
+                gen_server:call(Pid, Request, barrel_p2p_time:time_left(Deadline))
             catch
+                exit:{timeout, {gen_server, call, _}} -> {error, timeout};
                 exit:{_Reason, {gen_server, call, _}} -> {error, no_such_map}
             end;
         error ->

@@ -8,7 +8,7 @@
 -module(barrel_p2p_map_goal).
 
 %% API
--export([new_ticket/0, pursue/4, await/4, await_first_sync/2]).
+-export([new_ticket/0, pursue/4, await/4, await_replica/1, catch_up/2]).
 
 -export_type([ticket/0]).
 
@@ -19,7 +19,7 @@
 -define(MAX_PAUSE_MS, 50).
 %% The least time for a reply, so that a goal that is reached is reported also at the deadline.
 -define(MIN_REPLY_MS, 100).
-%% A first sync ends when no replica has sent anything for this long. A member may be up and yet not reachable from here.
+%% Replicas that send nothing for this long are silent. A member may be up and yet not reachable from here.
 -define(SILENT_MS, 15000).
 %% A replica that was just opened is announced within this time, and other replicas supply what a lost node had sent.
 -define(NO_REPLICA_MS, 1000).
@@ -57,16 +57,25 @@ await(Map, Ticket, Goal, Deadline) ->
     Pursue = fun() -> pursue(Map, Ticket, Goal, barrel_p2p_time:time_left(Deadline)) end,
     case poll(Pursue, #{no_replica => ?NO_REPLICA_MS, waiting => ?STALLED_MS}, Deadline) of
         waiting -> timeout;
+        refused -> timeout;
         Progress -> Progress
     end.
 
-%% @doc Waits until the table has the entries of the other replicas, or none of them answers.
--spec await_first_sync(Map :: non_neg_integer(), IsPersistent :: boolean()) -> ok.
-await_first_sync(Map, IsPersistent) ->
-    _ = IsPersistent andalso poll(fun() -> find_replica(Map) end, #{no_replica => ?LOADING_MS}, infinity),
-    Ticket = new_ticket(),
-    _ = poll(fun() -> pursue(Map, Ticket, catch_up, infinity) end, #{waiting => ?SILENT_MS, no_replica => 0}, infinity),
+%% @doc Gives members that are still reading their files the time to announce a replica.
+-spec await_replica(Map :: non_neg_integer()) -> ok.
+await_replica(Map) ->
+    _ = poll(fun() -> find_replica(Map) end, #{no_replica => ?LOADING_MS}, infinity),
     ok.
+
+%% @doc Waits until the table has the entries of the oldest replicas. `refused': a limit keeps some out.
+-spec catch_up(Map :: non_neg_integer(), ticket()) -> ok | refused | silent.
+catch_up(Map, Ticket) ->
+    Pursue = fun() -> pursue(Map, Ticket, catch_up, infinity) end,
+    case poll(Pursue, #{waiting => ?SILENT_MS, no_replica => 0}, infinity) of
+        waiting -> silent;
+        refused -> refused;
+        _ -> ok
+    end.
 
 %% `no_replica': there are members, and none of those that have run longest is known to have the map open.
 find_replica(Map) ->
@@ -89,7 +98,7 @@ poll(Pursue, Limits, Deadline, Before, Pause) ->
             {Progress, _} -> Before;
             _ -> {Progress, Now}
         end,
-    case {Now - Since >= maps:get(Progress, Limits#{reached => 0, bad_goal => 0}, infinity), barrel_p2p_time:time_left(Deadline)} of
+    case {Now - Since >= maps:get(Progress, Limits#{reached => 0, refused => 0, bad_goal => 0}, infinity), barrel_p2p_time:time_left(Deadline)} of
         {true, _} ->
             Progress;
         {false, 0} ->

@@ -91,7 +91,8 @@
     subscribers :: barrel_p2p_subscribers:subscribers([])
 }).
 
--type write() :: {put, Key :: binary(), Value :: binary()} | {remove, Key :: binary()}.
+%% With `always' a removal is written also for a key without a value.
+-type write() :: {put, Key :: binary(), Value :: binary()} | {remove, Key :: binary(), if_present | always}.
 
 %% After a disk error the map stays open, in memory only.
 -define(is_disk_error(Reason), (element(1, Reason) =:= disk)).
@@ -142,6 +143,8 @@ call(Pid, Request) ->
 -spec init(args()) -> {ok, #state{}, {continue, open}}.
 init(#{name := Name, id := Id, table := Table, options := Options}) ->
     ok = barrel_p2p_map_sup:set_pid(Name, Id, self()),
+    %% The gossip node repeats the report of a limit that still holds.
+    ok = barrel_p2p_map_limits:update(Name, []),
     Known = barrel_p2p_map_sup:subscribers(Name),
     {ok, Table, File} = barrel_p2p_map_sup:find_table(Name),
     Hidden = barrel_p2p_hidden:new(),
@@ -191,7 +194,8 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({gossip_event, Event}, State) ->
     {noreply, sort_undecided(handle_event(Event, State))};
-handle_info({gossip_started, LastSeen}, #state{map = #map{options = #{tombstone_ttl_ms := Ttl}}} = State) ->
+handle_info({gossip_started, LastSeen}, #state{map = #map{name = Name, options = #{tombstone_ttl_ms := Ttl}}} = State) ->
+    ok = barrel_p2p_map_limits:update(Name, []),
     Opened = #state{epoch = Epoch} = open(reply_deferred({error, not_listening}, State)),
     _ = erlang:send_after(?UNCONFIRMED_MS, self(), {confirmed, Epoch}),
     Isolated = is_integer(LastSeen) andalso erlang:monotonic_time(millisecond) - LastSeen >= Ttl,
@@ -201,6 +205,7 @@ handle_info({gossip_started, LastSeen}, #state{map = #map{options = #{tombstone_
 handle_info(begin_first_sync, State) ->
     {noreply, begin_first_sync(State)};
 handle_info({first_sync_ended, {ok, Epoch} = FirstSync}, #state{map = #map{name = Name}, first_sync = FirstSync} = State) ->
+    ok = barrel_p2p_map_limits:update(Name, []),
     ok = barrel_p2p_map_sup:set_synced(Name, Epoch),
     ok = barrel_p2p_gossip:map_synced(),
     {noreply, State};
@@ -254,14 +259,14 @@ open(#state{map = #map{id = Map, options = Options}, epoch = Last} = State) ->
         }
     ).
 
-begin_first_sync(#state{map = #map{id = Map, options = #{persist := IsPersistent}}, first_sync = Last} = State) ->
+begin_first_sync(#state{map = #map{name = Name, options = Options}, first_sync = Last} = State) ->
     case barrel_p2p_join_wait:epoch() of
         Epoch when Epoch =:= Last; Epoch =:= waiting ->
             State;
         Epoch ->
             Server = self(),
             _ = spawn_link(fun() ->
-                ok = barrel_p2p_map_goal:await_first_sync(Map, IsPersistent),
+                ok = barrel_p2p_map_first_sync:run(Name, Options, Epoch),
                 Server ! {first_sync_ended, Epoch}
             end),
             State#state{first_sync = Epoch}
@@ -293,7 +298,7 @@ write(Write, From, #state{ready = false, queued = Queued} = State) ->
 write({put, Key, Value} = Write, From, #state{map = #map{id = Map}, epoch = Epoch, validated = Validated} = State) ->
     Put = fun(Node, Id) -> barrel_p2p_nif:map_put(Node, Id, Map, Key, Value) end,
     request(Put, {written, Epoch, From, Write}, State#state{validated = Validated#{Key => Value}});
-write({remove, Key} = Write, From, #state{epoch = Epoch} = State) ->
+write({remove, Key, _} = Write, From, #state{epoch = Epoch} = State) ->
     Term = decode_key(Key),
     case {barrel_p2p_map_keys:encodings(Term, State#state.keys), unreported_row(Term, State)} of
         %% Recall the row first. Removing a key that the gossip node does not know yet leaves no
@@ -303,9 +308,11 @@ write({remove, Key} = Write, From, #state{epoch = Epoch} = State) ->
         {Encodings, _} -> write_each(Encodings ++ [canonical], From, Write, ok, State)
     end.
 
-request_remove({remove, Key} = Write, From, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
-    Remove = fun(Node, Id) -> barrel_p2p_nif:map_remove(Node, Id, Map, Key) end,
-    request(Remove, {written, Epoch, From, Write}, State).
+request_remove({remove, Key, Mode} = Write, From, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
+    request(removal(Map, Key, Mode), {written, Epoch, From, Write}, State).
+
+removal(Map, Key, if_present) -> fun(Node, Id) -> barrel_p2p_nif:map_remove(Node, Id, Map, Key) end;
+removal(Map, Key, always) -> fun(Node, Id) -> barrel_p2p_nif:map_erase(Node, Id, Map, Key) end.
 
 %% Applies a write to each of the given encodings of its key in turn, then replies to the caller.
 write_each([], From, _Write, Answer, State) ->
@@ -320,7 +327,7 @@ write_each([Encoding | _] = Encodings, From, Write, Answer, #state{map = #map{id
     Fun =
         case Write of
             {put, _, Value} -> fun(Node, Id) -> barrel_p2p_nif:map_put(Node, Id, Map, Key, Value) end;
-            {remove, _} -> fun(Node, Id) -> barrel_p2p_nif:map_remove(Node, Id, Map, Key) end
+            {remove, _, Mode} -> removal(Map, Key, Mode)
         end,
     request(Fun, {written_each, Epoch, From, Write, Answer, Encodings}, State).
 
@@ -393,7 +400,7 @@ handle_reply({recalled, Epoch, [_ | Keys] = All}, Result, #state{epoch = Epoch} 
             recall(Keys, State)
     end;
 %% If another node had already removed the key, no event was sent, so the row is deleted here.
-handle_reply({written, _, From, {remove, Key}}, Result, State) when
+handle_reply({written, _, From, {remove, Key, _}}, Result, State) when
     Result =:= ok; element(1, element(2, Result)) =:= disk
 ->
     Gone = [K || {K, _} <- unreported_row(decode_key(Key), State)],
@@ -404,7 +411,8 @@ handle_reply({written, _, From, {put, _, _} = Write}, ok, State) ->
     finish_put(From, Write, ok, State);
 handle_reply({written, _, From, {put, _, _} = Write}, {error, {disk, _}} = Error, State) ->
     finish_put(From, Write, Error, State);
-handle_reply({written, _, From, Write}, Result, State) ->
+handle_reply({written, _, From, Write}, Result, #state{map = #map{name = Name}} = State) ->
+    ok = report_refusal(Name, Result),
     gen_server:reply(From, api_result(Result)),
     forget_validated(Write, State);
 handle_reply({written_each, _, From, Write, Answer, [_ | Encodings]}, ok, State) ->
@@ -431,6 +439,10 @@ handle_reply({close, From}, Result, State) ->
     State;
 handle_reply(_StaleLabel, _Result, State) ->
     State.
+
+report_refusal(Name, {error, full}) -> barrel_p2p_map_limits:report(Name, writes_full);
+report_refusal(Name, {error, busy}) -> barrel_p2p_map_limits:report(Name, writes_busy);
+report_refusal(_Name, _Result) -> ok.
 
 %% The table is current only after a replay. A request before it may also have found the map not yet open.
 to_progress({error, bad_goal}, _IsCurrent, _State) -> bad_goal;
@@ -601,6 +613,9 @@ handle_event({map_unread, _, Cause}, #state{map = #map{name = Name}} = State) ->
     _ = barrel_p2p_map_sup:find_unreadable(Name) =:= error andalso log_denied(barrel_p2p_map_sup:disk(), State),
     ok = barrel_p2p_map_sup:set_file(Name, {unreadable, Cause}),
     State#state{unreadable = true, read = false};
+handle_event({map_limits, _, Limits}, #state{map = #map{name = Name}} = State) ->
+    ok = barrel_p2p_map_limits:update(Name, Limits),
+    State;
 handle_event({map_read, _}, State) ->
     finish_read(State#state{unreadable = false});
 handle_event({map_ready, _}, #state{queued = Queued} = State) ->

@@ -22,7 +22,7 @@
 -export([start_link/0, await_files/1, start_map/2, keep_map/2, stop_map/1, find/1, find_table/1, find_pid/1, pids/0, names/0]).
 -export([subscribers/1, add_subscriber/2, remove_subscriber/2, set_pid/3]).
 -export([set_file/2, find_unreadable/1, set_disk/1, disk/0, set_hidden/2, hidden/0]).
--export([id/1, set_synced/2, find_synced/1]).
+-export([id/1, set_synced/2, find_synced/1, set_note/3, find_note/2, renew_replicas/0, find_replica/1]).
 %% supervisor
 -export([init/1]).
 %% Internal, run in a supervisor
@@ -41,7 +41,8 @@
 -export_type([file/0]).
 
 %% {{map, Name}, entry()}, {{table, Name}, ets:table(), file()}, {{id, Id}, pid()}, {{subscriber, Name, pid()}},
-%% {disk, disk()}, {{hidden, Name}, barrel_p2p_hidden:table()}, {{synced, Name}, Epoch}
+%% {disk, disk()}, {{hidden, Name}, barrel_p2p_hidden:table()}, {{synced, Name}, Epoch},
+%% {{note, Name, Subject}, term()}, {gossip_node, reference()}
 -define(MAPS, barrel_p2p_maps).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
@@ -136,6 +137,7 @@ remove(Name) ->
             true = ets:delete(?MAPS, {id, Id}),
             true = ets:delete(?MAPS, {hidden, Name}),
             true = ets:delete(?MAPS, {synced, Name}),
+            true = ets:match_delete(?MAPS, {{note, Name, '_'}, '_'}),
             true = ets:match_delete(?MAPS, {{subscriber, Name, '_'}}),
             %% the table is public, so a process other than its owner can delete it
             true = ets:delete(Table),
@@ -218,6 +220,30 @@ set_synced(Name, Epoch) ->
 -spec find_synced(barrel_p2p_map:name()) -> {ok, Epoch :: pos_integer()} | error.
 find_synced(Name) ->
     lookup({synced, Name}).
+
+%% @doc Stores a fact about a map for {@link barrel_p2p_map_limits}, until the map is deleted.
+-spec set_note(barrel_p2p_map:name(), Subject :: atom(), term()) -> ok.
+set_note(Name, Subject, Note) ->
+    true = ets:insert(?MAPS, {{note, Name, Subject}, Note}),
+    ok.
+
+-spec find_note(barrel_p2p_map:name(), Subject :: atom()) -> {ok, term()} | error.
+find_note(Name, Subject) ->
+    lookup({note, Name, Subject}).
+
+%% @doc Records that the gossip node has restarted, and has lost its replicas.
+-spec renew_replicas() -> ok.
+renew_replicas() ->
+    true = ets:insert(?MAPS, {gossip_node, make_ref()}),
+    ok.
+
+%% @doc Returns a term that changes when the gossip node restarts, or the map is deleted and opened again.
+-spec find_replica(barrel_p2p_map:name()) -> {ok, term()} | error.
+find_replica(Name) ->
+    case find_table(Name) of
+        {ok, Table, _} -> {ok, {Table, lookup(gossip_node)}};
+        error -> error
+    end.
 
 %% @doc Records the state of the stores' file.
 -spec set_disk(disk()) -> ok.

@@ -57,6 +57,10 @@ map_test_() ->
                 {Title, {timeout, 60, fun() -> Test(Vm) end}}
              || {Title, Test} <- [
                     {"a written value can be read", fun written_is_read/1},
+                    {"entries can be counted, folded and selected", in_vm(fun queries/0)},
+                    {"a node without a name is one copy", in_vm(fun one_copy/0)},
+                    {"events keep their order while thousands of requests wait", in_vm(fun ordered_events/0)},
+                    {"removals that are forgotten early are a finding", in_vm(fun forgotten_removals/0)},
                     {"keys and values are any terms", fun any_terms/1},
                     {"a key has one value, however its entries are encoded", fun other_encodings/1},
                     {"of several encodings of a key the latest write is read", fun latest_encoding/1},
@@ -93,6 +97,60 @@ written_is_read(Vm) ->
     ?assertEqual(ok, call(Vm, map_remove, [simple, k])),
     ?assertEqual(not_found, call(Vm, map_get, [simple, k])),
     ?assertEqual([{l, v}], call(Vm, map_to_list, [simple])).
+
+in_vm(Test) ->
+    fun(Vm) -> test_vm:call(Vm, erlang, apply, [Test, []]) end.
+
+queries() ->
+    Sum = fun(_Key, Value, Acc) -> Acc + Value end,
+    Large = [{{'$1', '$2'}, [{'>', '$2', 2}], ['$1']}],
+    Query = fun() ->
+        {barrel_p2p_map:size(query), barrel_p2p_map:fold(query, Sum, 0), barrel_p2p_map:select(query, Large)}
+    end,
+    ?assertEqual({0, 0, []}, Query()),
+    {ok, _} = barrel_p2p_map:new(query),
+    [ok = barrel_p2p_map:put(query, Key, Value) || {Key, Value} <- [{a, 1}, {b, 2}, {c, 3}]],
+    ?assertEqual({3, 6, [c]}, Query()),
+    ?assertError(badarg, barrel_p2p_map:select(query, [invalid])),
+    ?assertError(badarg, barrel_p2p_map:fold(query, fun(_, _, _) -> error(badarg) end, 0)),
+    ok = barrel_p2p_map:fold(query, fun(Key, _, ok) -> barrel_p2p_map:remove(query, Key) end, ok),
+    ?assertEqual({0, 0, []}, Query()).
+
+one_copy() ->
+    ?assertEqual({error, no_such_map}, barrel_p2p_map:await(lone, infinity)),
+    ?assertEqual({error, no_such_map}, barrel_p2p_map:remove(lone, k, #{})),
+    {ok, _} = barrel_p2p_map:new(lone),
+    ?assertEqual(ok, barrel_p2p_map:await(lone, ?WAIT_MS)),
+    ?assertEqual(ok, barrel_p2p_map:put(lone, k, 1, [{copies, 1}])),
+    ?assertEqual({error, timeout}, barrel_p2p_map:put(lone, k, 2, #{copies => 2, timeout => 50})),
+    [
+        ?assertEqual({error, {invalid_option, Option}}, barrel_p2p_map:put(lone, k, 3, [Option]))
+     || Option <- [{copies, 0}, {copies, all}, {timeout, -1}, {timeout, 1 bsl 64}, {colour, red}]
+    ],
+    ?assertEqual({error, too_large}, barrel_p2p_map:remove(lone, <<0:800000>>, #{})),
+    ?assertEqual(ok, barrel_p2p_map:remove(lone, absent, #{timeout => infinity})),
+    ?assertEqual([{k, 2}], barrel_p2p_map:to_list(lone)).
+
+ordered_events() ->
+    {ok, Pid} = barrel_p2p_map:new(ordered),
+    ok = barrel_p2p_map:await(ordered, ?WAIT_MS),
+    ok = barrel_p2p_map:subscribe(ordered),
+    ok = sys:suspend(Pid),
+    [barrel_p2p_map:request_remove(ordered, absent, N, gen_server:reqids_new()) || N <- lists:seq(1, 5000)],
+    Keys = lists:seq(20, 1, -1),
+    [put_bytes(ordered, barrel_p2p_canonical:encode(Key), barrel_p2p_term:encode(v)) || Key <- Keys],
+    ok = sys:resume(Pid),
+    ?assertEqual(Keys, [receive {barrel_p2p_map, ordered, {put, Key, v}} -> Key end || _ <- Keys]).
+
+forgotten_removals() ->
+    {ok, _} = barrel_p2p_map:new(shed),
+    [ok = barrel_p2p_map:remove(shed, <<N:32, 0:480000>>, #{}) || N <- lists:seq(1, 1200)],
+    await(fun() -> lists:member({shed, removals}, barrel_p2p_doctor_map_limits:facts()) end),
+    ?assertMatch(
+        [#{id := map_removals_forgotten, level := warning}],
+        barrel_p2p_doctor_map_limits:findings([{shed, removals}])
+    ),
+    ok = barrel_p2p_map:delete_map(shed).
 
 any_terms(Vm) ->
     {ok, _} = call(Vm, new_map, [terms]),

@@ -287,13 +287,28 @@ to_repeat(Options) ->
 %%%===================================================================
 
 put(Name, At, Payload, Repeat, IfAbsent) ->
-    Find = maps:get(IfAbsent, #{true => fun find_synced/1, false => fun find/1}),
-    case barrel_p2p_canonical:is_too_deep(element(2, Name)) orelse Find(Name) of
-        true -> {error, too_deep};
+    case find_replaced(Name, IfAbsent) of
         {ok, _Fences, true} when IfAbsent -> {error, exists};
         {ok, Older, _IsPending} -> replace(Name, Older, At, Payload, Repeat);
         {error, _} = Error -> Error
     end.
+
+find_replaced({_Queue, Key} = Name, IfAbsent) ->
+    case {barrel_p2p_canonical:is_too_deep(Key), barrel_p2p_map_mark:is_synced(map())} of
+        {true, _} -> {error, too_deep};
+        {false, true} -> find(Name);
+        {false, false} when IfAbsent -> find_synced(Name);
+        {false, false} -> add_unfetched(Name, find(Name))
+    end.
+
+%% The new fence must also exceed those that the first sync has yet to bring.
+add_unfetched({Queue, Key} = Name, {ok, Local, IsPending}) ->
+    case barrel_p2p_reminder_peers:find_unfetched(Queue, barrel_p2p_canonical:normalize(Key)) of
+        {ok, Remote} -> {ok, lists:usort(Local ++ Remote), IsPending};
+        no_answer -> find_synced(Name)
+    end;
+add_unfetched(_Name, {error, _} = Error) ->
+    Error.
 
 replace({Queue, Key} = Name, Older, At, Payload, Repeat) ->
     Fence = barrel_p2p_reminder_store:new_fence(Queue, lists:max([0 | Older])),

@@ -5,7 +5,7 @@
 -module(barrel_p2p_reminder_peers).
 
 %% API
--export([await_first_sync/1, find_fences/2, remove/2, catch_up/0]).
+-export([await_first_sync/1, find_fences/2, find_unfetched/2, remove/2, catch_up/0]).
 
 -type fence() :: barrel_p2p_fences:fence().
 
@@ -36,11 +36,32 @@ find_fences(Queue, Key) ->
             true -> barrel_p2p_directory:members();
             false -> lists:filter(fun barrel_p2p_directory:is_member/1, [barrel_p2p_reminder_store:place(Queue, Key)])
         end,
-    %% nodes of 0.1.0 have this function with one argument
-    Replies = erpc:multicall(Nodes, barrel_p2p_reminder_server, find_fences, [Queue || Queue =/= []] ++ [Key], ?REPLY_MS),
+    request_fences(Nodes, Queue, Key).
+
+%% @doc Returns the fences that the members that have run longest have for a key.
+-spec find_unfetched(barrel_p2p_reminder_store:queue(), Key :: term()) -> {ok, [fence()]} | no_answer.
+find_unfetched(Queue, Key) ->
+    Rows = barrel_p2p_directory:rows(),
+    ByAge = lists:sort([{Started, Node} || {Node, #{status := up, incarnation := Started}} <- Rows]),
+    Nodes = [Node || {_, Node} <- lists:sublist(ByAge, ?CATCH_UP_NODES)],
+    case request_fences(Nodes, Queue, Key) of
+        [] when Nodes =/= [] -> no_answer;
+        Replies -> {ok, lists:append([Fences || {_, Fences} <- Replies])}
+    end.
+
+request_fences(Nodes, Queue, Key) ->
+    Arguments =
+        case Queue of
+            %% nodes of 0.1.0 have only this form
+            [] -> [Key];
+            _ -> [Queue, Key]
+        end,
+    Replies = erpc:multicall(Nodes, barrel_p2p_reminder_server, find_fences, Arguments, ?REPLY_MS),
     [{Node, lists:filter(fun barrel_p2p_fences:is_fence/1, Fences)} || {Node, Reply} <- lists:zip(Nodes, Replies), Fences <- to_fences(Reply)].
 
 to_fences({ok, {ok, Fences}}) when length(Fences) >= 0 -> [Fences];
+%% the version of that node has no such reminders
+to_fences({error, {exception, undef, _}}) -> [[]];
 to_fences(_) -> [].
 
 has_parked_entries() ->

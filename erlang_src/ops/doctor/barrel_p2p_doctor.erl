@@ -45,6 +45,7 @@ subjects() ->
         barrel_p2p_doctor_drain,
         barrel_p2p_doctor_map_file,
         barrel_p2p_doctor_maps,
+        barrel_p2p_doctor_map_limits,
         barrel_p2p_doctor_terms,
         barrel_p2p_doctor_names,
         barrel_p2p_doctor_groups,
@@ -130,13 +131,15 @@ causes(Id) when Id =:= partitions_without_child; Id =:= queue_no_worker; Id =:= 
     [too_few_members, work_refused, work_waits, ring_size_differs, partitions_differ, children_failing, reminders_no_subscriber];
 causes(queue_behind) -> [queue_no_worker];
 causes(leader_left) -> [left, name_lost, token_revoked, token_expired];
-causes(Id) when Id =:= too_few_members; Id =:= work_refused; Id =:= work_waits; Id =:= mesh_incomplete -> [alone];
+causes(work_waits) -> [alone, map_incomplete];
+causes(Id) when Id =:= too_few_members; Id =:= work_refused; Id =:= mesh_incomplete -> [alone];
 causes(alone) -> [contact_refused, contact_unreachable, dns_empty, dns_failed, split, left, name_lost, connected_not_joined];
 causes(contact_refused) -> [token_revoked, token_expired, token_refused, key_not_kept, cookie_generated, trust_store_full, trust_store_unreadable, excluded_members];
 causes(contact_unreachable) -> [endpoint_closed, endpoint_file_unwritable];
 causes(Id) when Id =:= neighbour_silent; Id =:= links_lost -> [unreachable];
 causes(Id) when Id =:= unreachable; Id =:= address_dead -> [endpoint_closed];
-causes(map_divergent) -> [map_nearly_full, own_clock_skew, clock_skew];
+causes(map_divergent) -> [map_incomplete];
+causes(map_incomplete) -> [map_nearly_full, own_clock_skew, clock_skew];
 causes(map_file) -> [not_writable];
 causes(name_lost) -> [name_taken];
 causes(endpoint_closed) -> [configuration_invalid, name_taken];

@@ -24,6 +24,7 @@ pub(super) use self::thread::start;
 use super::announcement::Tunnels;
 use super::dials::Dials;
 use super::keys::NodeKeys;
+use super::map_limits::LimitWatch;
 use super::maps::{MapRequest, Opening, Persistence};
 use super::{Announcement, GossipChannel, GossipHooks, Notification, Settings, Shared};
 use crate::persist::{Disk, DiskError, Report, Rows};
@@ -100,6 +101,7 @@ pub(super) struct Driver {
     commit_at: Instant,
     pub(super) events: Vec<Notification>,
     pub(super) persistence: Persistence,
+    limits: LimitWatch,
     /// The error of the dial failure that is being handled, for `Event::JoinFailed`.
     error: Option<OpenError>,
 }
@@ -170,6 +172,7 @@ impl Driver {
             commit_at: started_at,
             events: Vec::new(),
             persistence: Persistence::new(disk.clone(), incarnation),
+            limits: LimitWatch::default(),
             error: None,
         }
     }
@@ -178,6 +181,7 @@ impl Driver {
     async fn run(&mut self, inputs: &mut mpsc::UnboundedReceiver<Input>) {
         loop {
             self.process_outputs();
+            self.confirm_copies();
             let input = if self.can_read() {
                 inputs.try_recv().ok()
             } else {
@@ -335,6 +339,10 @@ impl Driver {
         if self.persistence.peers_due(Instant::now()) {
             self.persistence
                 .save_peers(&self.node.saved(clock(self.started_at)));
+        }
+        if !shared.inbox.is_full() {
+            let now = self.now();
+            self.events.extend(self.limits.check(&mut self.node, now));
         }
         let unread_for = shared.inbox.unread_for(Instant::now());
         if unread_for >= self.unread_timeout && self.suspended.is_none() {

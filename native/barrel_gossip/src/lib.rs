@@ -26,6 +26,7 @@ mod dials;
 mod driver;
 mod inbox;
 mod keys;
+mod map_limits;
 mod maps;
 mod peers;
 pub mod persist;
@@ -59,6 +60,7 @@ pub use self::announcement::Announcement;
 use self::announcement::Tunnels;
 use self::driver::{Input, NodeCall};
 use self::inbox::Inbox;
+pub use self::map_limits::MapLimit;
 use self::maps::MapRequest;
 use self::peers::PeerStreams;
 use self::reach::Members;
@@ -181,6 +183,13 @@ pub enum Notification {
     },
     /// The persisted entries of an unread map were loaded. Their events precede this one.
     MapRead(Topic),
+    /// Sent every second while a map is at a limit, and once afterwards.
+    MapLimits {
+        /// The map.
+        map: Topic,
+        /// The limits that it is at.
+        limits: Vec<MapLimit>,
+    },
     /// Ends the events for one page of [`Gossip::read_map_page`].
     PageEnd {
         /// The id of the request.

@@ -89,6 +89,8 @@ pub(super) struct Persistence {
     submitted: u64,
     durable: u64,
     reported: u64,
+    /// The last job that brings a copy up to date after it was read again.
+    merged: u64,
     /// (sequence number, token of the gossip node) for each pending batch, oldest first.
     tokens: VecDeque<(u64, u64)>,
     /// (sequence number, map, request id) of requests that wait for the disk, oldest first.
@@ -118,6 +120,7 @@ impl Persistence {
             submitted: 0,
             durable: 0,
             reported: 0,
+            merged: 0,
             tokens: VecDeque::new(),
             waiting: VecDeque::new(),
             awaiting_read: Vec::new(),
@@ -144,6 +147,16 @@ impl Persistence {
         self.write(batch);
         self.tokens.push_back((self.submitted, token));
         None
+    }
+
+    /// Whether the disk has a map as it was at the batch `token`, or the map is not persistent.
+    fn is_durable(&self, map: Topic, token: u64) -> bool {
+        self.persistent.get(&map).is_none_or(|copy| {
+            // After a failed job, `tokens` no longer lists every batch that is missing.
+            *copy == DiskCopy::Current
+                && self.durable >= self.reported.max(self.merged)
+                && self.tokens.front().is_none_or(|(_, first)| token < *first)
+        })
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -353,6 +366,7 @@ impl Driver {
         self.persistence.persistent.insert(map, DiskCopy::Current);
         // `batch` is never an error, because a join without rows cannot fail.
         self.persistence.write(batch.unwrap_or_default());
+        self.persistence.merged = self.persistence.submitted;
         self.process_outputs();
         if unread {
             self.events.push(Notification::MapRead(map));
@@ -442,6 +456,14 @@ impl Driver {
         }
         let cause = persistence.failure.clone().unwrap_or_default();
         self.reply(id, Err(WriteFailure::Disk(cause)));
+    }
+
+    /// Confirms the writes of other nodes that have become durable. No output may be pending.
+    pub(super) fn confirm_copies(&mut self) {
+        let now = self.now();
+        let is_durable = |map, token| self.persistence.is_durable(map, token);
+        self.node.confirm_copies(now, is_durable);
+        self.process_outputs();
     }
 
     fn read_map_page(&mut self, id: u64, map: Topic, after: &[u8]) {

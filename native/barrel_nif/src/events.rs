@@ -1,8 +1,8 @@
 //! Encodes gossip events as terms.
 
 use barrel_gossip::persist::{Denial, DiskError};
-use barrel_gossip::{Answer, MemberInfo, Notification, WriteFailure};
-use barrel_node::{Contact, Event, ForgetError, Progress, RemovalCause, WriteError};
+use barrel_gossip::{Answer, MapLimit, MemberInfo, Notification, WriteFailure};
+use barrel_node::{Contact, CopiesError, Event, ForgetError, Progress, RemovalCause, WriteError};
 use barrel_quic::seam::OpenError;
 use rustler::{Atom, Encoder, Env, Term};
 
@@ -28,6 +28,10 @@ pub(crate) fn encode<'a>(env: Env<'a>, item: &Notification) -> Term<'a> {
             (atoms::map_unread(), map.0, text(env, cause)).encode(env)
         }
         Notification::MapRead(map) => (atoms::map_read(), map.0).encode(env),
+        Notification::MapLimits { map, limits } => {
+            let limits: Vec<_> = limits.iter().map(|limit| map_limit(env, *limit)).collect();
+            (atom(env, "map_limits"), map.0, limits).encode(env)
+        }
         Notification::PageEnd { id, more } => {
             let result = match more {
                 Some(last) => (atoms::more(), binary(env, last)).encode(env),
@@ -70,6 +74,14 @@ fn answer<'a>(env: Env<'a>, answer: &Answer) -> Term<'a> {
             names.collect::<Vec<_>>().encode(env)
         }
     }
+}
+
+fn map_limit(env: Env<'_>, limit: MapLimit) -> Atom {
+    let name = match limit {
+        MapLimit::Registry => "registry",
+        MapLimit::Removals => "removals",
+    };
+    atom(env, name)
 }
 
 fn disk_state<'a>(env: Env<'a>, state: &Result<(), DiskError>) -> Term<'a> {
@@ -197,6 +209,16 @@ fn event<'a>(
             (atoms::map_removed(), map.0, binary(env, key)).encode(env)
         }
         Event::MapReady(map) => (atoms::map_ready(), map.0).encode(env),
+        Event::Copied { id, result } => {
+            let answer = match result {
+                Ok(()) => "copied",
+                Err(CopiesError::Timeout) => "timeout",
+                Err(CopiesError::Busy) => "busy",
+                Err(CopiesError::NoSuchMap) => "no_such_map",
+                Err(CopiesError::NoEntry) => "no_entry",
+            };
+            (atoms::written(), id, (atoms::ok(), atom(env, answer))).encode(env)
+        }
         other => (atoms::info(), text(env, &format!("{other:?}"))).encode(env),
     }
 }

@@ -1,6 +1,7 @@
 //! Replicated maps: the functions `map_*`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use barrel_gossip::Answer;
 use barrel_node::{Goal, LwwMap, MapConfig, Mark, Node, Now, Topic, WriteError};
@@ -128,6 +129,44 @@ fn map_remove<'a>(
     Ok(with_gossip(env, &node, |running| {
         running.gossip.write_map(id, map, move |node, now| {
             node.map_remove(now, map, &key).map(|_| ())
+        })?;
+        Ok(atoms::ok().encode(env))
+    }))
+}
+
+#[rustler::nif]
+fn map_erase<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    id: u64,
+    map: u64,
+    key: Binary<'a>,
+) -> NifResult<Term<'a>> {
+    let map = topic(map)?;
+    let key = key.as_slice().to_vec();
+    Ok(with_gossip(env, &node, |running| {
+        let erase = move |node: &mut Node, now| node.map_erase(now, map, &key);
+        running.gossip.write_map(id, map, erase)?;
+        Ok(atoms::ok().encode(env))
+    }))
+}
+
+/// Reports when `others` other replicas have the current entry of a key, or after `ms`.
+#[rustler::nif]
+fn map_await_copies<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    id: u64,
+    map: u64,
+    key: Binary<'a>,
+    others: usize,
+    ms: u64,
+) -> NifResult<Term<'a>> {
+    let map = topic(map)?;
+    let key = key.as_slice().to_vec();
+    Ok(with_gossip(env, &node, |running| {
+        running.gossip.call(move |node, now| {
+            node.await_copies(now, id, (map, &key), others, Duration::from_millis(ms));
         })?;
         Ok(atoms::ok().encode(env))
     }))

@@ -1,0 +1,147 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% What callers of a map can wait for on real nodes: copies of their writes, and the first sync.
+-module(map_waits_SUITE).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+%% common_test
+-export([suite/0, all/0]).
+%% Cases
+-export([
+    confirmed_writes_of_many_callers_are_on_the_other_disk/1,
+    a_wait_for_copies_ends_with_a_new_replica_or_with_the_local_one/1,
+    a_removal_before_the_first_sync_removes_the_value_of_the_cluster/1,
+    a_reminder_that_is_set_during_the_first_sync_replaces_that_of_the_cluster/1,
+    a_first_sync_waits_for_a_replica_that_it_cannot_reach/1
+]).
+
+-define(CLUSTER, barrel_p2p_test_cluster).
+-define(WAIT_MS, 60000).
+-define(TWO, #{copies => 2, timeout => ?WAIT_MS}).
+
+suite() ->
+    [{timetrap, {minutes, 4}}].
+
+all() ->
+    [
+        confirmed_writes_of_many_callers_are_on_the_other_disk,
+        a_wait_for_copies_ends_with_a_new_replica_or_with_the_local_one,
+        a_removal_before_the_first_sync_removes_the_value_of_the_cluster,
+        a_reminder_that_is_set_during_the_first_sync_replaces_that_of_the_cluster,
+        a_first_sync_waits_for_a_replica_that_it_cannot_reach
+    ].
+
+confirmed_writes_of_many_callers_are_on_the_other_disk(Config) ->
+    Maps = {replicated_maps, [{m, #{persist => true}}]},
+    A = start(Config, a, [Maps]),
+    B = start(Config, b, [Maps, {contact_nodes, [A]}]),
+    ok = call(B, await, [m, ?WAIT_MS]),
+    Write = fun
+        (N) when N rem 10 =:= 0 ->
+            ok = barrel_p2p_map:put(m, N, N, ?TWO),
+            barrel_p2p_map:remove(m, N, ?TWO);
+        (N) ->
+            barrel_p2p_map:put(m, N, N, ?TWO)
+    end,
+    Keys = lists:seq(1, 10000),
+    Results = cluster:run(A, fun() -> cluster:parallel([fun() -> Write(N) end || N <- Keys]) end),
+    lists:foreach(fun cluster:kill/1, [B, A]),
+    ?assertEqual([ok], lists:usort(Results)),
+    B = cluster:restart(?config(cluster, Config), B),
+    ?assertEqual([N || N <- Keys, N rem 10 =/= 0], lists:sort(call(B, keys, [m]))).
+
+a_wait_for_copies_ends_with_a_new_replica_or_with_the_local_one(Config) ->
+    A = start(Config, a, [{replicated_maps, [{m, #{}}]}]),
+    B = start(Config, b, [{contact_nodes, [A]}]),
+    PutDuring = fun(Value, Copies, Action) ->
+        cluster:run(A, fun() ->
+            ok = barrel_p2p_map:subscribe(m),
+            Options = #{copies => Copies, timeout => infinity},
+            Put = erpc:send_request(node(), barrel_p2p_map, put, [m, k, Value, Options]),
+            receive {barrel_p2p_map, m, {put, k, Value}} -> Action() end,
+            erpc:receive_response(Put, ?WAIT_MS)
+        end)
+    end,
+    ?assertEqual(ok, PutDuring(1, 2, fun() -> erpc:call(B, barrel_p2p_map, new, [m]) end)),
+    ?assertEqual(ok, call(A, remove, [m, never_written, ?TWO])),
+    ?assertEqual({error, not_listening}, PutDuring(2, 3, fun barrel_p2p_endpoint:renew/0)),
+    ?assertEqual({error, no_such_map}, PutDuring(3, 3, fun() -> barrel_p2p_map:delete_map(m) end)).
+
+a_removal_before_the_first_sync_removes_the_value_of_the_cluster(Config) ->
+    Maps = {replicated_maps, [{m, #{}}]},
+    A = start(Config, a, [Maps]),
+    [ok = call(A, put, [m, Key, old]) || Key <- [removed, changed, kept]],
+    ok = cluster:signal(A, "STOP"),
+    B = start(Config, b, [Maps, {contact_nodes, [A]}]),
+    ?assertEqual({error, timeout}, call(B, await, [m, 0])),
+    ok = call(B, remove, [m, removed]),
+    ok = call(B, put, [m, changed, new]),
+    ok = cluster:signal(A, "CONT"),
+    Entries = fun() -> lists:sort(barrel_p2p_map:to_list(m)) end,
+    [cluster:await_equal(Node, Entries, [{changed, new}, {kept, old}], ?WAIT_MS) || Node <- [A, B]].
+
+%% The first reminder has the fence of a clock that is ahead. It reaches the new node's table only
+%% after the second has got its fence.
+a_reminder_that_is_set_during_the_first_sync_replaces_that_of_the_cluster(Config) ->
+    A = start(Config, a, []),
+    B = start(Config, b, []),
+    Remind = fun(Payload) -> barrel_p2p:remind_after(key, 3600000, Payload) end,
+    ok = cluster:run(A, fun() ->
+        {ok, _} = barrel_p2p_nif:hlc_update(barrel_p2p_nif:hlc_now() + (50000 bsl 16), 60000),
+        Remind(old)
+    end),
+    ok = cluster:run(B, fun() ->
+        not_found = barrel_p2p_reminder:get(key),
+        {ok, #{pid := Map}} = barrel_p2p_map_sup:find(barrel_p2p_reminder:map()),
+        ok = sys:suspend(Map),
+        ok = barrel_p2p:join(A),
+        true = cluster:poll(fun() -> lists:member(A, barrel_p2p:members()) end, ?WAIT_MS, 10),
+        Request = erpc:send_request(node(), fun() -> Remind(new) end),
+        HasPut = fun() ->
+            {messages, Messages} = process_info(Map, messages),
+            [Put || {'$gen_call', _, {put, _, _} = Put} <- Messages] =/= []
+        end,
+        true = cluster:poll(HasPut, ?WAIT_MS, 10),
+        ok = sys:resume(Map),
+        erpc:receive_response(Request, ?WAIT_MS)
+    end),
+    Payloads = fun() -> [Payload || #{payload := Payload} <- barrel_p2p_reminder:list(10)] end,
+    [cluster:await_equal(Node, Payloads, [new], ?WAIT_MS) || Node <- [A, B]].
+
+%% The node in the middle keeps `shared', and can replace the first node for that map.
+a_first_sync_waits_for_a_replica_that_it_cannot_reach(Config) ->
+    Cluster = cluster:start_joined(Config, 3, [{relay, false}]),
+    [A, Middle, B] = ?CLUSTER:nodes(Cluster),
+    Call = fun(Node, Function, Args) -> ?CLUSTER:call(Cluster, Node, barrel_p2p_map, Function, Args) end,
+    Findings = fun() -> [{Id, Details} || #{id := Id, details := Details} <- findings()] end,
+    try
+        [{ok, _} = Call(Node, new, [Map]) || {Node, Map} <- [{A, single}, {A, shared}, {Middle, shared}]],
+        [ok = Call(A, put, [Map, k, v]) || Map <- [single, shared]],
+        ok = ?CLUSTER:partition(Cluster, [[A], [B]]),
+        IsCut = fun() -> element(1, barrel_p2p_gossip:views()) =:= [Middle] end,
+        ok = ?CLUSTER:await(Cluster, B, IsCut, ?WAIT_MS),
+        [{ok, _} = Call(B, new, [Map]) || Map <- [single, shared]],
+        ?assertEqual(ok, Call(B, await, [shared, ?WAIT_MS])),
+        ?assertEqual({ok, v}, Call(B, get, [shared, k])),
+        Silent = [{map_incomplete, #{map => single, cause => silent}}],
+        ok = ?CLUSTER:await(Cluster, B, fun() -> Findings() =:= Silent end, ?WAIT_MS),
+        ?assertEqual({error, timeout}, Call(B, await, [single, 0])),
+        ok = ?CLUSTER:heal(Cluster),
+        ?assertEqual(ok, Call(B, await, [single, ?WAIT_MS])),
+        ?assertEqual({ok, v}, Call(B, get, [single, k])),
+        ?assertEqual([], ?CLUSTER:call(Cluster, B, Findings, []))
+    after
+        ?CLUSTER:stop(Cluster)
+    end.
+
+findings() ->
+    barrel_p2p_doctor_map_limits:findings(barrel_p2p_doctor_map_limits:facts()).
+
+start(Config, Name, Env) ->
+    cluster:start(?config(cluster, Config), Name, #{start_app => true, env => Env}).
+
+call(Node, Function, Arguments) ->
+    cluster:call(Node, barrel_p2p_map, Function, Arguments, 2 * ?WAIT_MS).

@@ -1,0 +1,98 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Writes that return when several nodes have them. The functions run in the caller.
+%%%
+%%% After the local write, the gossip node collects confirmations for the entry that the key has then.
+%%% That is the write or a later one, unless the local replica was replaced in between.
+-module(barrel_p2p_map_copies).
+
+%% API
+-export([write/4]).
+
+-define(DEFAULTS, #{copies => 1, timeout => 5000}).
+%% The longest single wait in the gossip node, which does not notice that a caller has exited.
+-define(MAX_WAIT_MS, 60000).
+%% The longest delay before a request is repeated that was refused with `busy'.
+-define(BUSY_RETRY_MS, 200).
+
+%% @doc Runs `Write' with the deadline of the options, and waits for the copies of the encoded key.
+-spec write(barrel_p2p_map:name(), Key :: binary(), Write, Options :: term()) -> Result when
+    Write :: fun((barrel_p2p_time:deadline()) -> Result),
+    Result :: ok | {error, barrel_p2p_map:copies_error()}.
+write(Name, Key, Write, Options) ->
+    case check_options(barrel_p2p_options:to_map(Options)) of
+        {ok, #{copies := Copies, timeout := Timeout}} ->
+            write(Name, Key, Write, Copies - 1, barrel_p2p_time:deadline(Timeout));
+        {error, _} = Error ->
+            Error
+    end.
+
+check_options(Options) when is_map(Options) ->
+    case lists:dropwhile(fun is_option/1, maps:to_list(Options)) of
+        [] -> {ok, maps:merge(?DEFAULTS, Options)};
+        [Invalid | _] -> {error, {invalid_option, Invalid}}
+    end;
+check_options(Options) ->
+    {error, {invalid_option, Options}}.
+
+is_option({copies, Copies}) when is_integer(Copies) -> Copies >= 1 andalso Copies < 1 bsl 32;
+is_option({timeout, Ms}) when is_integer(Ms) -> Ms >= 0 andalso Ms < 1 bsl 32;
+is_option(Option) -> Option =:= {timeout, infinity}.
+
+write(Name, Key, Write, Others, Deadline) ->
+    Replica = barrel_p2p_map_sup:find_replica(Name),
+    case Write(Deadline) of
+        ok when Others > 0 ->
+            await_copies(Name, Replica, Key, Others, Deadline);
+        {error, busy} ->
+            case pause(Deadline) of
+                ok -> write(Name, Key, Write, Others, Deadline);
+                expired -> {error, busy}
+            end;
+        Result ->
+            Result
+    end.
+
+await_copies(Name, Replica, Key, Others, Deadline) ->
+    Answer = request_copies(barrel_p2p_map_sup:id(Name), Key, Others, Deadline),
+    case {barrel_p2p_map_sup:find_replica(Name), Answer} of
+        {error, _} ->
+            {error, no_such_map};
+        {Replica, copied} ->
+            ok;
+        {Replica, not_yet} ->
+            case pause(Deadline) of
+                ok -> await_copies(Name, Replica, Key, Others, Deadline);
+                expired -> {error, timeout}
+            end;
+        {Replica, no_such_map} ->
+            {error, no_such_map};
+        %% the removal is older than `tombstone_ttl_ms', so no node can confirm it any more
+        {Replica, no_entry} ->
+            {error, timeout};
+        _ ->
+            {error, not_listening}
+    end.
+
+request_copies(Map, Key, Others, Deadline) ->
+    Request = fun(Node, Id) ->
+        Ms = min(barrel_p2p_time:time_left(Deadline), ?MAX_WAIT_MS),
+        barrel_p2p_nif:map_await_copies(Node, Id, Map, Key, Others, Ms)
+    end,
+    Requests = barrel_p2p_gossip:request_write(Request, copies, gen_server:reqids_new()),
+    case gen_server:receive_response(Requests, barrel_p2p_time:time_left(Deadline), true) of
+        {{reply, {_, Reason}}, _, _} when Reason =:= busy; Reason =:= timeout -> not_yet;
+        {{reply, {ok, Answer}}, _, _} -> Answer;
+        timeout -> not_yet;
+        _ -> closed
+    end.
+
+%% The delay differs between callers, so that they do not return together.
+pause(Deadline) ->
+    Ms = 1 + erlang:phash2(make_ref(), ?BUSY_RETRY_MS),
+    timer:sleep(min(Ms, barrel_p2p_time:time_left(Deadline))),
+    case barrel_p2p_time:time_left(Deadline) of
+        0 -> expired;
+        _ -> ok
+    end.

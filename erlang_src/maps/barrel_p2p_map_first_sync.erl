@@ -1,0 +1,91 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Runs and awaits the first sync of a map. The functions run in the caller.
+%%%
+%%% A first sync does not end while a member that is up has entries that this node lacks. If one of
+%%% the oldest replicas does not answer, any member that has had its own first sync can replace it.
+-module(barrel_p2p_map_first_sync).
+
+%% API
+-export([run/3, await/2]).
+
+%% Each attempt at a limit transfers entries that are then refused.
+-define(REFUSED_PAUSE_MS, 3000).
+%% The members, besides the neighbours, that are asked to replace a replica that does not answer.
+-define(MAX_OTHERS, 3).
+-define(REPLY_MS, 5000).
+%% The longest interval between two checks of `await/2'.
+-define(MAX_PAUSE_MS, 50).
+
+%% @doc Returns when the table has the entries of the cluster, or no other member keeps the map. It may
+%% also return when the epoch of {@link barrel_p2p_join_wait} has ended.
+-spec run(barrel_p2p_map:name(), barrel_p2p_map:options(), Epoch :: {ok, pos_integer()}) -> ok.
+run(Name, #{persist := true}, Epoch) ->
+    ok = barrel_p2p_map_goal:await_replica(barrel_p2p_map_sup:id(Name)),
+    catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket());
+run(Name, #{}, Epoch) ->
+    catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket()).
+
+catch_up(Name, Epoch, Ticket) ->
+    Result = barrel_p2p_map_goal:catch_up(barrel_p2p_map_sup:id(Name), Ticket),
+    case {Result, barrel_p2p_join_wait:epoch()} of
+        {refused, Epoch} ->
+            timer:sleep(?REFUSED_PAUSE_MS),
+            catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket());
+        {silent, Epoch} ->
+            case lists:any(fun(Node) -> fetch_from(Node, Name) end, synced_members(Name)) of
+                true ->
+                    ok;
+                false ->
+                    ok = barrel_p2p_map_limits:report(Name, silent),
+                    catch_up(Name, Epoch, Ticket)
+            end;
+        _ ->
+            ok
+    end.
+
+synced_members(Name) ->
+    {Neighbours, _Passive} = barrel_p2p_gossip:views(),
+    Others = barrel_p2p_directory:members() -- Neighbours,
+    Shuffled = lists:sort([{rand:uniform(), Node} || Node <- Others]),
+    Nodes = Neighbours ++ [Node || {_, Node} <- lists:sublist(Shuffled, ?MAX_OTHERS)],
+    Replies = erpc:multicall(Nodes, barrel_p2p_map_mark, is_synced, [Name], ?REPLY_MS),
+    [Node || {Node, {ok, true}} <- lists:zip(Nodes, Replies)].
+
+fetch_from(Node, Name) ->
+    Map = barrel_p2p_map_sup:id(Name),
+    try lists:keyfind(Map, 1, erpc:call(Node, barrel_p2p_map_mark, new, [], ?REPLY_MS)) of
+        %% no node has written to the map
+        false -> true;
+        Mark -> barrel_p2p_map_mark:await(Node, [Mark], infinity) =:= ok
+    catch
+        _:_NoAnswer -> false
+    end.
+
+%% @doc See {@link barrel_p2p_map:await/2}.
+-spec await(barrel_p2p_map:name(), barrel_p2p_time:deadline()) ->
+    ok | {error, barrel_p2p_map:await_error()}.
+await(Name, Deadline) ->
+    await(Name, Deadline, 1).
+
+await(Name, Deadline, Pause) ->
+    case {status(Name), barrel_p2p_time:time_left(Deadline)} of
+        {syncing, 0} ->
+            {error, timeout};
+        {syncing, Left} ->
+            timer:sleep(min(Pause, Left)),
+            await(Name, Deadline, min(2 * Pause, ?MAX_PAUSE_MS));
+        {Result, _} ->
+            Result
+    end.
+
+status(Name) ->
+    IsSynced = barrel_p2p_map_mark:is_synced(Name),
+    case {barrel_p2p_map_sup:find_table(Name), barrel_p2p_map_limits:current(Name)} of
+        {error, _} -> {error, no_such_map};
+        {_, [Limit | _]} -> {error, {limit, Limit}};
+        {{ok, _, read}, []} when IsSynced -> ok;
+        {{ok, _, {unreadable, Cause}}, []} when IsSynced -> {error, {disk, Cause}};
+        _ -> syncing
+    end.
