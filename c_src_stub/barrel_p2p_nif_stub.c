@@ -99,6 +99,7 @@
     F(map_show,               4) \
     F(map_sort,               4) \
     F(map_marks,              2) \
+    F(map_histories,          2) \
     F(map_pursue,             5) \
     F(map_stats,              2) \
     /* one dist channel */       \

@@ -15,7 +15,8 @@
     a_wait_for_copies_ends_with_a_new_replica_or_with_the_local_one/1,
     a_removal_before_the_first_sync_removes_the_value_of_the_cluster/1,
     a_reminder_that_is_set_during_the_first_sync_replaces_that_of_the_cluster/1,
-    a_first_sync_waits_for_a_replica_that_it_cannot_reach/1
+    a_first_sync_waits_for_a_replica_that_it_cannot_reach/1,
+    a_node_at_a_limit_becomes_ready_when_the_cause_is_gone/1
 ]).
 
 -define(CLUSTER, barrel_p2p_test_cluster).
@@ -31,7 +32,8 @@ all() ->
         a_wait_for_copies_ends_with_a_new_replica_or_with_the_local_one,
         a_removal_before_the_first_sync_removes_the_value_of_the_cluster,
         a_reminder_that_is_set_during_the_first_sync_replaces_that_of_the_cluster,
-        a_first_sync_waits_for_a_replica_that_it_cannot_reach
+        a_first_sync_waits_for_a_replica_that_it_cannot_reach,
+        a_node_at_a_limit_becomes_ready_when_the_cause_is_gone
     ].
 
 confirmed_writes_of_many_callers_are_on_the_other_disk(Config) ->
@@ -136,6 +138,50 @@ a_first_sync_waits_for_a_replica_that_it_cannot_reach(Config) ->
     after
         ?CLUSTER:stop(Cluster)
     end.
+
+a_node_at_a_limit_becomes_ready_when_the_cause_is_gone(Config) ->
+    case filelib:wildcard("/usr/lib/*/faketime/libfaketimeMT.so.1") of
+        [] -> {skip, "libfaketime is not installed"};
+        [Library | _] -> join_with_a_slow_clock(Config, Library)
+    end.
+
+join_with_a_slow_clock(Config, Library) ->
+    Cluster = ?config(cluster, Config),
+    Maps = {replicated_maps, [{m, #{}}]},
+    A = start(Config, a, [Maps]),
+    Fill = fun() -> [ok = barrel_p2p_map:put(m, N, N) || N <- lists:seq(1, 200)] end,
+    _ = cluster:run(A, Fill),
+    Clock = filename:join(cluster:dir(Cluster), "clock"),
+    SetClock = fun(Offset) ->
+        ok = file:write_file(Clock ++ ".new", Offset),
+        ok = file:rename(Clock ++ ".new", Clock)
+    end,
+    SetClock("-300s"),
+    OsEnv = [
+        {"LD_PRELOAD", Library},
+        {"FAKETIME_TIMESTAMP_FILE", Clock},
+        {"FAKETIME_CACHE_DURATION", "1"},
+        {"FAKETIME_DONT_FAKE_MONOTONIC", "1"},
+        {"FAKETIME_FORCE_MONOTONIC_FIX", "0"}
+    ],
+    B = cluster:start(Cluster, b, #{start_app => true, os_env => OsEnv, env => [Maps, {contact_nodes, [A]}]}),
+    Limit = {error, {limit, clock_ahead}},
+    ?assertEqual(Limit, call(B, await, [m, ?WAIT_MS])),
+    cluster:await_log(B, cluster:has_text(["lacks entries of other nodes"]), ?WAIT_MS),
+    ?assertMatch([#{id := map_incomplete, level := error}], cluster:run(B, fun findings/0)),
+    CatchUp = fun() -> barrel_p2p_map_goal:catch_up(barrel_p2p_map_sup:id(m), barrel_p2p_map_goal:new_ticket()) end,
+    cluster:await_equal(B, CatchUp, refused, ?WAIT_MS),
+    ?assertEqual({error, [{syncing, [m]}]}, cluster:call(B, barrel_p2p, ready, [])),
+    SetClock("+0"),
+    cluster:await_equal(B, {barrel_p2p, ready, []}, ok, ?WAIT_MS),
+    ?assertEqual({ok, 200}, {call(B, await, [m, 0]), call(B, size, [m])}),
+    %% a node that was ready stays so
+    Ahead = fun() -> os:system_time(second) - erpc:call(B, os, system_time, [second]) > 200 end,
+    SetClock("-300s"),
+    cluster:await(A, Ahead, ?WAIT_MS),
+    _ = cluster:run(A, Fill),
+    cluster:await_equal(B, {barrel_p2p_map, await, [m, 0]}, Limit, ?WAIT_MS),
+    ?assertEqual(ok, cluster:call(B, barrel_p2p, ready, [])).
 
 findings() ->
     barrel_p2p_doctor_map_limits:findings(barrel_p2p_doctor_map_limits:facts()).

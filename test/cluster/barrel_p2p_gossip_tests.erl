@@ -69,7 +69,7 @@ a_write_during_a_gossip_restart_succeeds_test_() ->
             {ok, _} = barrel_p2p_endpoint:open(member()),
             Key = barrel_p2p_term:encode(key),
             Put = gen_server:send_request(Map, {put, Key, barrel_p2p_term:encode(2)}),
-            Remove = gen_server:send_request(Map, {remove, barrel_p2p_term:encode(other)}),
+            Remove = gen_server:send_request(Map, {remove, barrel_p2p_term:encode(other), if_present}),
             _ = sys:get_state(Map),
             ok = sys:resume(barrel_p2p_gossip),
             ?assertEqual([{reply, ok}, {reply, ok}], [gen_server:receive_response(Request, ?WAIT_MS) || Request <- [Put, Remove]]),

@@ -338,7 +338,7 @@ validators(Vm) ->
 too_large(Vm) ->
     {ok, _} = call(Vm, new_map, [large]),
     {ok, Document} = file:read_file(filename:join(test_os:source_root(), "docs/concepts/maps.md")),
-    {match, [KiB]} = re:run(Document, "have more than ([0-9]+) KiB", [{capture, all_but_first, list}]),
+    {match, [KiB]} = re:run(Document, "One entry may have ([0-9]+) KiB", [{capture, all_but_first, list}]),
     %% four bytes for the key, six for the binary's header
     Max = list_to_integer(KiB) * 1024 - 4 - 6,
     ?assertEqual({error, too_large}, call(Vm, map_put, [large, k, binary:copy(<<0>>, Max + 1)])),
@@ -357,7 +357,7 @@ the_limits_of_a_map_are_those_of_the_gossip_test() ->
     Rust = File("native/barrel_ormap/src/map/config.rs"),
     ?assertMatch({match, _}, re:run(Rust, "max_entries: 1_000_000,")),
     ?assertMatch({match, _}, re:run(Rust, "max_bytes: 256 \\* 1024 \\* 1024,")),
-    ?assertMatch({match, _}, re:run(File("docs/concepts/maps.md"), "`\\{error, full\\}` \\| a million entries, or 256 MiB")).
+    ?assertMatch({match, _}, re:run(File("docs/concepts/maps.md"), "a million values, or 256 MiB")).
 
 events(Vm) ->
     {ok, _} = call(Vm, new_map, [watched]),

@@ -46,6 +46,7 @@ subjects() ->
         barrel_p2p_doctor_map_file,
         barrel_p2p_doctor_maps,
         barrel_p2p_doctor_map_limits,
+        barrel_p2p_doctor_map_history,
         barrel_p2p_doctor_terms,
         barrel_p2p_doctor_names,
         barrel_p2p_doctor_groups,

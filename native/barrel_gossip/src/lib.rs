@@ -40,8 +40,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_node::{
-    BatchOutcome, DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Link, MapConfig, Node, NodeId,
-    Now, Progress, Request, Saved, Topic, WriteError,
+    BatchOutcome, DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Link, MapConfig, MapHistory,
+    Node, NodeId, Now, Progress, Request, Saved, Topic, WriteError,
 };
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::identity::name::{NodeName, PeerName};
@@ -225,6 +225,8 @@ pub enum Notification {
 pub enum Answer {
     /// The encoded mark of each open map.
     Marks(Vec<(Topic, Vec<u8>)>),
+    /// The history of each map that a member of an older version replicates.
+    Histories(Vec<(Topic, MapHistory)>),
     /// The state of a goal.
     Progress(Progress),
     /// The names of nodes.

@@ -3,13 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use barrel_node::{Node, Now, Topic};
+use barrel_node::{Limit, Node, Now, Topic};
 
 use super::Notification;
 
 /// A limit that a map has reached on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MapLimit {
+    /// This node lacks operations that it has refused.
+    Refused(Limit),
     /// The registry has no room to announce this replica.
     Registry,
     /// Removals were forgotten early since the last check.
@@ -35,7 +37,7 @@ impl LimitWatch {
         let mut notifications = Vec::new();
         for (map, shed) in maps.collect::<Vec<_>>() {
             let last = self.0.entry(map).or_default();
-            let mut limits = Vec::new();
+            let mut limits = Vec::from_iter(node.map_limit(map).map(MapLimit::Refused));
             if !node.announce_map(now, map) {
                 limits.push(MapLimit::Registry);
             }

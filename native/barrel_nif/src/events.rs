@@ -2,7 +2,9 @@
 
 use barrel_gossip::persist::{Denial, DiskError};
 use barrel_gossip::{Answer, MapLimit, MemberInfo, Notification, WriteFailure};
-use barrel_node::{Contact, CopiesError, Event, ForgetError, Progress, RemovalCause, WriteError};
+use barrel_node::{
+    Contact, CopiesError, Event, ForgetError, Limit, MapHistory, Progress, RemovalCause, WriteError,
+};
 use barrel_quic::seam::OpenError;
 use rustler::{Atom, Encoder, Env, Term};
 
@@ -65,10 +67,13 @@ fn answer<'a>(env: Env<'a>, answer: &Answer) -> Term<'a> {
         }
         Answer::Progress(Progress::Reached) => atom(env, "reached").encode(env),
         Answer::Progress(Progress::Fetching) => atom(env, "fetching").encode(env),
-        Answer::Progress(Progress::Waiting | Progress::Refused(_)) => {
-            atom(env, "waiting").encode(env)
-        }
+        Answer::Progress(Progress::Waiting) => atom(env, "waiting").encode(env),
+        Answer::Progress(Progress::Refused(_)) => atom(env, "refused").encode(env),
         Answer::Progress(Progress::NoReplica) => atom(env, "no_replica").encode(env),
+        Answer::Histories(all) => {
+            let all = all.iter().map(|(map, one)| (map.0, map_history(env, one)));
+            all.collect::<Vec<_>>().encode(env)
+        }
         Answer::Names(names) => {
             let names = names.iter().map(|name| text(env, name));
             names.collect::<Vec<_>>().encode(env)
@@ -76,8 +81,25 @@ fn answer<'a>(env: Env<'a>, answer: &Answer) -> Term<'a> {
     }
 }
 
+fn map_history<'a>(env: Env<'a>, history: &MapHistory) -> Term<'a> {
+    let older = history.older_replicas.iter();
+    let older: Vec<_> = older
+        .map(|(name, version)| (text(env, name), *version))
+        .collect();
+    let fields = [
+        ("older", older.encode(env)),
+        ("logs", history.logs.encode(env)),
+        ("departed_logs", history.departed_logs.encode(env)),
+        ("writer_logs", history.writer_logs.encode(env)),
+    ];
+    signal::map(env, &fields.map(|(name, value)| (atom(env, name), value)))
+}
+
 fn map_limit(env: Env<'_>, limit: MapLimit) -> Atom {
     let name = match limit {
+        MapLimit::Refused(Limit::Full) => "full",
+        MapLimit::Refused(Limit::Logs) => "logs",
+        MapLimit::Refused(Limit::ClockAhead) => "clock_ahead",
         MapLimit::Registry => "registry",
         MapLimit::Removals => "removals",
     };

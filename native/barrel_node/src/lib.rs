@@ -66,6 +66,7 @@ mod group;
 mod inputs;
 mod keys;
 mod links;
+mod map_history;
 mod maps;
 mod node;
 mod pump;
@@ -86,7 +87,7 @@ mod wire;
 
 pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved as SavedPeers};
 pub use barrel_members::Status;
-pub use barrel_ormap::map::{Config as MapConfig, Mark};
+pub use barrel_ormap::map::{Config as MapConfig, Limit, Mark};
 pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
 pub use batch::{BatchOutcome, Request};
 pub use config::{Config, Dialect};
@@ -94,6 +95,7 @@ pub use copies::CopiesError;
 pub use dial_back::{DIAL_BACK_REPEAT, DialPurpose};
 pub use event::{CloseReason, Contact, Event, Output, Table, Violation, Write};
 pub use keys::{KeyTrust, Keys, PublicKey, Signature};
+pub use map_history::MapHistory;
 pub use maps::CorruptMap;
 pub use node::{BroadcastError, ForgetError, Identity, Node};
 pub use record::{

@@ -204,7 +204,10 @@ impl Node {
         peers.truncate(MAX_PARTNERS);
         peers.retain(|peer| self.partner_state(map, *peer).caught_up < ticket);
         if peers.is_empty() {
-            return Progress::Reached;
+            // The replica whose operations were refused may be unreachable only for a moment.
+            return self
+                .map_limit(map)
+                .map_or(Progress::Reached, Progress::Refused);
         }
         if let Some(limit) = self.map_limit(map)
             && peers

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Writes that wait for copies, and writes during a first sync.
+//! Writes that wait for copies, writes during a first sync, and replicas of older versions.
 
 use std::time::Duration;
 
-use barrel_node::{Config, CopiesError, Event, MapConfig, Now};
+use barrel_node::{Config, CopiesError, Event, MapConfig, MapHistory, Now};
 
 use crate::net::Net;
-use crate::net::replicas::{Replicas, id, topic};
+use crate::net::replicas::{Replicas, id, name, topic};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -102,6 +102,33 @@ fn a_node_of_version_2_is_not_asked_and_does_not_count() {
 }
 
 #[test]
+fn the_history_of_a_map_is_measured_only_beside_an_older_replica() {
+    let mut replicas = cluster(3);
+    for node in [1, 1, 1, 2] {
+        replicas.stop(node);
+        replicas.start(node);
+        replicas.put(node, "key", "value");
+        replicas.pass(TIMEOUT);
+    }
+    replicas.act(2, |node, now| node.leave(now));
+    assert_eq!(replicas.act(0, |node, _| node.map_history(topic())), None);
+    replicas.stop(1);
+    replicas.config.dialect.versions = (1, 2);
+    replicas.start(1);
+    replicas.pass(TIMEOUT);
+    let history = MapHistory {
+        older_replicas: vec![(name(1).into(), 2)],
+        logs: 4,
+        departed_logs: 1,
+        writer_logs: 3,
+    };
+    assert_eq!(
+        replicas.act(0, |node, _| node.map_history(topic())),
+        Some(history)
+    );
+}
+
+#[test]
 fn a_replica_that_has_died_since_its_confirmation_does_not_count() {
     let mut replicas = cluster(3);
     replicas.put(0, "key", "value");
@@ -172,7 +199,7 @@ fn writes_during_a_first_sync_win_against_values_of_a_clock_that_is_ahead() {
         }
     });
     // No chunk arrives.
-    replicas.net.drops = |frame| frame[0] == 72;
+    replicas.net.drops = |frame| matches!(frame[0], 69 | 72);
     replicas.open_map(1);
     assert!(replicas.contents(1).is_empty());
     replicas.put(1, "changed", "new");
