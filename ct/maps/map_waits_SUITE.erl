@@ -16,7 +16,8 @@
     a_removal_before_the_first_sync_removes_the_value_of_the_cluster/1,
     a_reminder_that_is_set_during_the_first_sync_replaces_that_of_the_cluster/1,
     a_first_sync_waits_for_a_replica_that_it_cannot_reach/1,
-    a_node_at_a_limit_becomes_ready_when_the_cause_is_gone/1
+    a_node_at_a_limit_becomes_ready_when_the_cause_is_gone/1,
+    a_full_directory_is_an_error_of_the_first_sync/1
 ]).
 
 -define(CLUSTER, barrel_p2p_test_cluster).
@@ -33,7 +34,8 @@ all() ->
         a_removal_before_the_first_sync_removes_the_value_of_the_cluster,
         a_reminder_that_is_set_during_the_first_sync_replaces_that_of_the_cluster,
         a_first_sync_waits_for_a_replica_that_it_cannot_reach,
-        a_node_at_a_limit_becomes_ready_when_the_cause_is_gone
+        a_node_at_a_limit_becomes_ready_when_the_cause_is_gone,
+        a_full_directory_is_an_error_of_the_first_sync
     ].
 
 confirmed_writes_of_many_callers_are_on_the_other_disk(Config) ->
@@ -182,6 +184,14 @@ join_with_a_slow_clock(Config, Library) ->
     _ = cluster:run(A, Fill),
     cluster:await_equal(B, {barrel_p2p_map, await, [m, 0]}, Limit, ?WAIT_MS),
     ?assertEqual(ok, cluster:call(B, barrel_p2p, ready, [])).
+
+a_full_directory_is_an_error_of_the_first_sync(Config) ->
+    Maps = {replicated_maps, [{m, #{}}]},
+    A = start(Config, a, [Maps]),
+    ok = call(A, put, [m, k, v]),
+    B = start(Config, b, [Maps, {max_members, 1}, {contact_nodes, [A]}]),
+    ?assertEqual({error, {limit, registry}}, call(B, await, [m, ?WAIT_MS])),
+    ?assertMatch({error, _}, cluster:call(B, barrel_p2p, ready, [])).
 
 findings() ->
     barrel_p2p_doctor_map_limits:findings(barrel_p2p_doctor_map_limits:facts()).

@@ -78,8 +78,8 @@
 %% After `timeout' the write is not undone, and may still reach the other nodes.
 -type copies_error() :: timeout | {invalid_option, term()} | error().
 -type await_error() :: timeout | no_such_map | {limit, limit()} | {disk, Text :: binary()}.
-%% With `registry', other nodes do not know that this node keeps the map. With the others, this node
-%% has refused entries of other nodes.
+%% With `registry', a full registry or directory hides which nodes keep the map. With the others, this
+%% node has refused entries of other nodes.
 -type limit() :: full | logs | clock_ahead | registry.
 -type event() :: {barrel_p2p_map, name(), {put, key(), value()} | {remove, key()}}.
 

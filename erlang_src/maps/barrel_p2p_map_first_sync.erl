@@ -31,7 +31,7 @@ catch_up(Name, Epoch, Ticket) ->
     Result = barrel_p2p_map_goal:catch_up(barrel_p2p_map_sup:id(Name), Ticket),
     case {Result, barrel_p2p_join_wait:epoch()} of
         {refused, Epoch} ->
-            timer:sleep(?REFUSED_PAUSE_MS),
+            ok = pause_after_refusal(Name),
             catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket());
         {silent, Epoch} ->
             case lists:any(fun(Node) -> fetch_from(Node, Name) end, synced_members(Name)) of
@@ -43,6 +43,16 @@ catch_up(Name, Epoch, Ticket) ->
             end;
         _ ->
             ok
+    end.
+
+%% The gossip node reports a limit of the map itself within the pause. Without one, the directory or
+%% the registry has refused what may announce a replica. Those have their own log entries and findings.
+pause_after_refusal(Name) ->
+    Before = barrel_p2p_map_limits:current(Name),
+    timer:sleep(?REFUSED_PAUSE_MS),
+    case Before ++ barrel_p2p_map_limits:current(Name) of
+        [] -> barrel_p2p_map_sup:set_note(Name, no_replicas, barrel_p2p_time:deadline(2 * ?REFUSED_PAUSE_MS));
+        _ -> ok
     end.
 
 synced_members(Name) ->
@@ -87,5 +97,12 @@ status(Name) ->
         {_, [Limit | _]} -> {error, {limit, Limit}};
         {{ok, _, read}, []} when IsSynced -> ok;
         {{ok, _, {unreadable, Cause}}, []} when IsSynced -> {error, {disk, Cause}};
+        _ -> unsynced_status(Name)
+    end.
+
+unsynced_status(Name) ->
+    Now = barrel_p2p_time:now_ms(),
+    case barrel_p2p_map_sup:find_note(Name, no_replicas) of
+        {ok, Until} when Now < Until -> {error, {limit, registry}};
         _ -> syncing
     end.

@@ -221,7 +221,7 @@ set_synced(Name, Epoch) ->
 find_synced(Name) ->
     lookup({synced, Name}).
 
-%% @doc Stores a fact about a map for {@link barrel_p2p_map_limits}, until the map is deleted.
+%% @doc Stores a fact about the limits of a map, until the map is deleted.
 -spec set_note(barrel_p2p_map:name(), Subject :: atom(), term()) -> ok.
 set_note(Name, Subject, Note) ->
     true = ets:insert(?MAPS, {{note, Name, Subject}, Note}),
