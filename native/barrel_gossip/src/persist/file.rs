@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use barrel_node::{Keys, Record, Saved, Table, Topic, is_age_key};
 use barrel_quic::util::fsutil;
 use barrel_quic::util::panics::catch_panic;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
 
 use super::error::{DiskError, FORMAT};
@@ -22,7 +22,11 @@ pub const FILE: &str = "stores.redb";
 
 /// Size of redb's cache. Rows are read only once, so this is an estimate for the inner pages of a
 /// map with a million entries.
-const CACHE: usize = 16 << 20;
+const CACHE: usize = 4 << 20;
+
+/// Rows are read into shared blocks of this size. Small allocations that the gossip thread frees would
+/// stay in the heap of the disk thread.
+const READ_BLOCK: usize = 1 << 20;
 
 /// How long to wait for a file that is in use. An endpoint that has just closed may still be
 /// writing its last rows.
@@ -483,7 +487,14 @@ fn read(database: &Database, name: &str) -> Result<Rows, redb::Error> {
         Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Rows::new()),
         table => table?,
     };
-    let bytes = |guard: redb::AccessGuard<'_, &[u8]>| Bytes::copy_from_slice(guard.value());
+    let mut block = BytesMut::new();
+    let mut bytes = |guard: redb::AccessGuard<'_, &[u8]>| {
+        if block.capacity() < guard.value().len() {
+            block = BytesMut::with_capacity(READ_BLOCK);
+        }
+        block.extend_from_slice(guard.value());
+        block.split().freeze()
+    };
     table
         .iter()?
         .map(|row| row.map(|(key, value)| (bytes(key), bytes(value))))

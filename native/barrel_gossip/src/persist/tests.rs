@@ -663,3 +663,24 @@ fn a_full_disk_is_reported_and_nothing_is_lost_when_there_is_room() {
     assert_eq!(rows(&disk, MAP), Ok(both));
     assert!(kept_aside(dir).is_empty());
 }
+
+#[test]
+fn the_ages_of_a_map_are_read_with_it_but_are_not_in_the_table_that_older_versions_read() {
+    use redb::{ReadableDatabase, ReadableTableMetadata, TableDefinition};
+
+    let dir = tempfile::tempdir().unwrap();
+    let mut backlog = Backlog::default();
+    for key in [3, 4, 5] {
+        let row = (Table::Map(MAP), Bytes::from(vec![key]));
+        backlog.rows.insert(row, Some(Bytes::from_static(b"value")));
+    }
+    let mut file = StoreFile::open(dir.path()).unwrap();
+    file.commit(&mut backlog).unwrap();
+    assert_eq!(file.rows(Table::Map(MAP)).unwrap().len(), 3);
+    drop(file);
+
+    let database = redb::Database::open(dir.path().join(FILE)).unwrap();
+    let table = TableDefinition::<&[u8], &[u8]>::new("map 000000000000004d");
+    let table = database.begin_read().unwrap().open_table(table).unwrap();
+    assert_eq!(table.len().unwrap(), 1);
+}
