@@ -4,6 +4,7 @@
 # Measures the functions that applications call, on clusters of this machine.
 #
 #   bash bench/apps.sh services       services beside global and pg, then maps; about a minute
+#   bash bench/apps.sh history        a map with 1, 10,000 and 100,000 past writers; about 2 minutes
 #   bash bench/apps.sh groups         process groups beside pg, global and services; about half a minute
 #   bash bench/apps.sh growth [PART]  the targets of names and groups: rates, group, publish, kill, million; about 3 minutes
 #   bash bench/apps.sh leaders        the time to a successor, beside global and a via name; about 80 s
@@ -14,7 +15,8 @@
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering, idle cost and memory
 #
 # The library must be built (rebar3 compile). ERL names another erl. docs/performance.md
-# explains the figures. Nothing is left behind, even after Ctrl-C.
+# explains the figures. Nothing is left behind, even after Ctrl-C. For `history' cargo builds
+# barrel_past, unless BARREL_P2P_PAST is its absolute path.
 set -euo pipefail
 
 here=$(CDPATH='' cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd -P)
@@ -27,10 +29,23 @@ usage() {
     exit 2
 }
 
+# Prints the path of the program.
+build_past() {
+    local cargo
+    cargo=$(sh "$root/native/build.sh" --find-cargo) || return
+    cd "$root" || return
+    PATH=$(dirname -- "$cargo"):$PATH "$cargo" build --quiet --locked -p barrel_sim --bin barrel_past || return
+    realpath -- "${CARGO_TARGET_DIR:-target}/debug/barrel_past"
+}
+
 part=${1:-}
 arguments=()
 case "$part" in
     services | groups | leaders | moves | children | streams) ;;
+    history)
+        past=${BARREL_P2P_PAST:-$(build_past)}
+        arguments=(-past "$past")
+        ;;
     growth)
         case "${2:-}" in
             '') arguments=(-parts rates group publish kill million) ;;
@@ -60,6 +75,6 @@ case "$part" in
 esac
 
 begin_erlang bench "${ERL:-erl}"
-compile_erl "$here"/barrel_p2p_bench_{services,names,maps,groups,growth,figures,leaders,moves,children,reminders,streams,cluster,table,usage}.erl
+compile_erl "$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,reminders,streams,cluster,table,usage}.erl
 # The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main ${arguments[@]+"${arguments[@]}"}
