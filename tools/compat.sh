@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Runs compat_SUITE and mixed_cluster_SUITE with the released versions: their data, their public functions, one
+# Runs the suites that need the released versions: their data, their public functions, one
 # cluster of both, an upgrade in place. A release is taken from the history of this checkout and
 # built once, in a cache directory; BARREL_P2P_RELEASE_CACHE names another one.
 #
@@ -69,7 +69,7 @@ done
 
 # rebar3 takes groups for one suite only.
 code=0
-for suite in compat_SUITE mixed_cluster_SUITE; do
+for suite in compat_SUITE mixed_cluster_SUITE mixed_maps_SUITE; do
     rebar3 ct --suite "ct/releases/$suite" --group "${groups#,}" || code=$?
 done
 exit $code

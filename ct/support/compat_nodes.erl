@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Released and current nodes, for `compat_SUITE' and `mixed_cluster_SUITE'.
+%%% @doc Released and current nodes, for the suites of `make compat'.
 -module(compat_nodes).
 
 -include_lib("common_test/include/ct.hrl").

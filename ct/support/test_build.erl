@@ -1,17 +1,17 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Builds the Rust artefacts that only tests need: the attacker, and the library with the feature `faults', which
+%%% Builds the Rust artefacts that only tests need: the attacker, `barrel_past', and the library with the feature `faults', which
 %%% injects failures or imitates another version (`native/barrel_quic/src/util/faults.rs'). Shipped libraries do not
 %%% have that feature.
 %%%
-%%% One cargo command builds both. Because it includes an example, cargo selects the same dependency features as for
+%%% One cargo command builds all. Because it includes an example, cargo selects the same dependency features as for
 %%% the Rust tests and reuses their build.
 -module(test_build).
 
 -include_lib("common_test/include/ct.hrl").
 
--export([init/1, attacker/1, env/2, extend_timetrap/0]).
+-export([init/1, attacker/1, past/1, env/2, extend_timetrap/0]).
 
 %% @doc For init_per_suite: the library, built unless BARREL_P2P_NIF_FAULTS names one.
 -spec init(Config :: list()) -> list() | {skip, string()}.
@@ -29,6 +29,11 @@ init(Config) ->
 -spec attacker(Config :: list()) -> list() | {skip, string()}.
 attacker(Config) ->
     add_artefact(attacker, "BARREL_P2P_ATTACKER", "examples/attack", Config).
+
+%% @doc Like {@link init/1}, for the program of {@link map_history} and BARREL_P2P_PAST.
+-spec past(Config :: list()) -> list() | {skip, string()}.
+past(Config) ->
+    add_artefact(past, "BARREL_P2P_PAST", "barrel_past", Config).
 
 %% @doc The environment of a node with this library and these variables.
 -spec env([{string(), string()}], Config :: list()) -> [{string(), string()}].
@@ -59,7 +64,7 @@ build() ->
     case test_os:command(["sh", filename:join([Root, "native", "build.sh"]), "--find-cargo"], []) of
         {0, Found} ->
             Target = os:getenv("CARGO_TARGET_DIR", filename:join(Root, "target")),
-            Build = ["build", "--workspace", "--all-features", "--locked", "--quiet", "--lib", "--example", "attack"],
+            Build = ["build", "--workspace", "--all-features", "--locked", "--quiet", "--lib", "--bins", "--example", "attack"],
             Manifest = ["--manifest-path", filename:join(Root, "Cargo.toml"), "--target-dir", Target],
             Cargo = string:trim(Found),
             Path = filename:dirname(Cargo) ++ ":" ++ os:getenv("PATH", ""),

@@ -1,0 +1,264 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% Maps with a long history on released and current nodes. Released nodes move values, close logs,
+%%% and accept the logs of at most 4,096 departed writers.
+%%%
+%%% The groups are those of `mixed_cluster_SUITE'.
+-module(mixed_maps_SUITE).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+%% common_test
+-export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2]).
+%% Cases
+-export([
+    current_nodes_follow_released_nodes_that_close_logs/1,
+    a_partial_replica_becomes_whole_after_its_upgrade/1,
+    a_long_history_causes_no_storm_of_syncs_with_a_released_node/1,
+    a_file_with_removals_opens_whole_on_the_released_version/1
+]).
+
+-define(MAP, shared).
+%% Several periodic syncs.
+-define(WAIT_MS, 120000).
+-define(FILE_POLL_MS, 500).
+%% The shortest interval between the periodic syncs of a node.
+-define(SYNC_PERIOD_MS, 11250).
+
+suite() ->
+    [{timetrap, {minutes, 10}}].
+
+all() ->
+    [{group, Group} || {Group, _, _} <- groups()].
+
+groups() ->
+    Cases = [
+        current_nodes_follow_released_nodes_that_close_logs,
+        a_partial_replica_becomes_whole_after_its_upgrade,
+        a_long_history_causes_no_storm_of_syncs_with_a_released_node,
+        a_file_with_removals_opens_whole_on_the_released_version
+    ],
+    [{Group, [], Cases} || Group <- [release_3a7d25a, release_84335d5, release_c2d19ad]].
+
+init_per_group(Group, Config) ->
+    "release_" ++ Release = atom_to_list(Group),
+    case os:getenv("BARREL_P2P_RELEASED_" ++ Release) of
+        false -> {skip, "run by `make compat'"};
+        Library -> test_build:past([{released, Library} | Config])
+    end.
+
+end_per_group(_Group, _Config) ->
+    ok.
+
+%%%===================================================================
+%%% Cases
+%%%===================================================================
+
+%% A released node moves values from its ninth log on, and closes empty logs from its 17th. The node
+%% that is away has values that are removed before their move, and others that are removed after it.
+current_nodes_follow_released_nodes_that_close_logs(Config) ->
+    New = start(Config, new, current, []),
+    Away = start(Config, away, current, [New]),
+    Old = [Old1, Old2] = [start(Config, Name, released, [New]) || Name <- [old1, old2]],
+    Restart = fun(From, To, Model) ->
+        Starts = [{Node, Start} || Start <- lists:seq(From, To), Node <- Old],
+        lists:foldl(fun(Start, Acc) -> write_and_restart(Config, Start, New, Acc) end, Model, Starts)
+    end,
+    Early = Restart(1, 3, #{}),
+    await_content([Away], Early),
+    ok = cluster:stop(Away, init_stop),
+    Moving = Restart(4, 12, remove(New, [{Old1, 1, a}, {Old2, 2, a}], Early)),
+    await_rows(Config, Old, moved_value, 20),
+    await_content(Old, Moving),
+    Removed = remove(Old1, [{Old2, 1, a}, {Old1, 3, a}], remove(New, [{Old1, 2, a}], Moving)),
+    Closing = Restart(13, 19, put(New, [{{Old2, 3, a}, replaced}], Removed)),
+    await_rows(Config, Old, floor, length(Old)),
+    Away = start(Config, away, current, [Old1]),
+    Late = start(Config, late, current, [Old2]),
+    Nodes = [New, Away, Late | Old],
+    await_content(Nodes, Closing),
+    Final = remove(Late, [{Old1, 1, b}], remove(Away, [{Old2, 1, b}], Closing)),
+    await_content(Nodes, Final),
+    await_equal_files(Config, Nodes),
+    assert_content(Nodes, Final).
+
+a_partial_replica_becomes_whole_after_its_upgrade(Config) ->
+    Past = write_past(Config, whole, 8000),
+    Whole = start(Config, whole, released, []),
+    assert_content([Whole], Past),
+    Partial = start(Config, partial, released, [Whole]),
+    await_rows(Config, [Partial], log, 4096),
+    Held = cluster:call(Partial, barrel_p2p, map_keys, [?MAP]),
+    Missing = maps:keys(Past) -- Held,
+    ?assertMatch({[_ | _], [_, _ | _]}, {Held, Missing}),
+    Written = put(Partial, [{lists:last(Missing), replaced}], remove(Partial, [hd(Held)], Past)),
+    Final = remove(Whole, [hd(Missing)], Written),
+    await_content([Whole], Final),
+    ok = cluster:stop(Partial, init_stop),
+    Partial = start(Config, partial, current, [Whole]),
+    await_content([Partial], Final),
+    await_equal_files(Config, [Whole, Partial]),
+    assert_content([Whole, Partial], Final).
+
+%% The replicas never become equal, so each periodic sync may list all logs. Nothing else may.
+a_long_history_causes_no_storm_of_syncs_with_a_released_node(Config) ->
+    Writers = 40000,
+    Past = write_past(Config, new, Writers),
+    New = start(Config, new, current, []),
+    Early = put(New, [{before_the_join, 1}], Past),
+    Old = start(Config, old, released, [New]),
+    await_value(Old, before_the_join, {ok, 1}),
+    Before = traffic(New),
+    Until = erlang:monotonic_time(millisecond) + 3 * ?SYNC_PERIOD_MS,
+    {Us, Final} = timer:tc(fun() -> exchange_writes(Old, New, Until, Early) end),
+    Bytes = traffic(New) - Before,
+    Syncs = 2 * (1 + Us div 1000 div ?SYNC_PERIOD_MS),
+    ?assert(Bytes < Syncs * Writers * 100, {Bytes, Syncs}),
+    assert_content([New], Final),
+    {comment, io_lib:format("~b kB in ~b s", [Bytes div 1000, Us div 1000000])}.
+
+%% The source returns with removed values, so it shows that the released node has the removals.
+a_file_with_removals_opens_whole_on_the_released_version(Config) ->
+    Past = write_past(Config, source, 2000),
+    Source = start(Config, source, current, []),
+    Node = start(Config, node, current, [Source]),
+    Written = put(Node, [{own, 1}, {removed, 1}], Past),
+    await_content([Source, Node], Written),
+    Before = remove(Source, lists:seq(1, 50), Written),
+    await_content([Node], Before),
+    ok = cluster:stop(Source, init_stop),
+    Final = remove(Node, [removed | lists:seq(51, 100)], Before),
+    ok = cluster:stop(Node, init_stop),
+    Node = start(Config, node, released, []),
+    assert_content([Node], Final),
+    ?assertEqual(101, count_rows(Config, Node, removal)),
+    Source = start(Config, source, current, [Node]),
+    await_content([Source], Final),
+    Again = remove(Node, [own], Final),
+    ok = cluster:stop(Source, init_stop),
+    ok = cluster:stop(Node, init_stop),
+    Node = start(Config, node, current, []),
+    assert_content([Node], Again).
+
+%%%===================================================================
+%%% Nodes
+%%%===================================================================
+
+start(Config, Name, Version, Contacts) ->
+    Options =
+        case Version of
+            current -> compat_nodes:new();
+            released -> compat_nodes:old(Config)
+        end,
+    Env = [map_history:env(Config, Name), {contact_nodes, Contacts}],
+    open_map(cluster:start(?config(cluster, Config), Name, Options#{env => Env})).
+
+open_map(Node) ->
+    {ok, _} = cluster:call(Node, barrel_p2p, new_map, [?MAP, #{persist => true}]),
+    Node.
+
+traffic(Node) ->
+    Info = cluster:call(Node, barrel_p2p_endpoint, info, []),
+    maps:get(sent_bytes, Info) + maps:get(received_bytes, Info).
+
+%%%===================================================================
+%%% Writes. Each function returns the model: the right content of the map.
+%%%===================================================================
+
+write_past(Config, Name, Writers) ->
+    Content = [{Key, {value, Key}} || Key <- lists:seq(1, 1000)],
+    ok = map_history:write(Config, Name, ?MAP, #{writers => Writers, content => Content}),
+    maps:from_list(Content).
+
+put(Node, Pairs, Model) ->
+    Put = fun({Key, Value}) -> ok = cluster:call(Node, barrel_p2p, map_put, [?MAP, Key, Value]) end,
+    lists:foreach(Put, Pairs),
+    maps:merge(Model, maps:from_list(Pairs)).
+
+remove(Node, Keys, Model) ->
+    Remove = fun(Key) -> ok = cluster:call(Node, barrel_p2p, map_remove, [?MAP, Key]) end,
+    lists:foreach(Remove, Keys),
+    maps:without(Keys, Model).
+
+write_and_restart(Config, {Node, Start}, Witness, Model) ->
+    Written = put(Node, [{{Node, Start, a}, Start}, {{Node, Start, b}, Start}], Model),
+    await_content([Witness], Written),
+    ok = cluster:call(Node, application, stop, [barrel_p2p]),
+    Node = open_map(cluster:restart(?config(cluster, Config), Node)),
+    Written.
+
+%% The nodes take turns: one writes two keys, and the other removes one of them.
+exchange_writes(Writer, Remover, Until, Model) ->
+    Turn = map_size(Model),
+    Written = put(Writer, [{{kept, Turn}, Turn}, {passed, Turn}], Model),
+    await_value(Remover, passed, {ok, Turn}),
+    Removed = remove(Remover, [passed], Written),
+    await_value(Writer, passed, not_found),
+    await_value(Remover, {kept, Turn}, {ok, Turn}),
+    case erlang:monotonic_time(millisecond) < Until of
+        true -> exchange_writes(Remover, Writer, Until, Removed);
+        false -> Removed
+    end.
+
+%%%===================================================================
+%%% Checks
+%%%===================================================================
+
+await_value(Node, Key, Expected) ->
+    cluster:await_equal(Node, {barrel_p2p, map_get, [?MAP, Key]}, Expected, ?WAIT_MS).
+
+await_content(Nodes, Model) ->
+    Compare = fun() -> compare_content(Model) end,
+    lists:foreach(fun(Node) -> cluster:await_equal(Node, Compare, [], ?WAIT_MS) end, Nodes).
+
+%% Also checks that no node has found a corrupt file or a violation of the protocol.
+assert_content(Nodes, Model) ->
+    lists:foreach(
+        fun(Node) ->
+            ?assertEqual({Node, []}, {Node, cluster:run(Node, fun compare_content/1, [Model])}),
+            ?assertEqual({Node, []}, {Node, lists:filter(fun is_complaint/1, cluster:logs(Node))})
+        end,
+        Nodes
+    ).
+
+%% A node that restarts every second exceeds a rate limit of the overlay, which concerns no map.
+is_complaint(Event) ->
+    Has = fun(Text) -> (cluster:has_text([Text]))(Event) end,
+    Has("corrupt") orelse (Has("does not keep to the protocol") andalso not Has("overlay message")).
+
+compare_content(Model) ->
+    compare(maps:to_list(Model), barrel_p2p:map_to_list(?MAP)).
+
+compare(Expected, Found) ->
+    [{missing, One} || One <- Expected -- Found] ++ [{surplus, One} || One <- Found -- Expected].
+
+count_rows(Config, Node, Kind) ->
+    length(proplists:lookup_all(Kind, map_history:read(Config, Node, ?MAP))).
+
+await_rows(Config, Nodes, Kind, Least) ->
+    await_none(fun() ->
+        Counts = [{Node, count_rows(Config, Node, Kind)} || Node <- Nodes],
+        [{Node, Kind, Count} || {Node, Count} <- Counts, Count < Least]
+    end).
+
+%% Equal replicas have the same logs, and each value and removal at the same place in them.
+await_equal_files(Config, [First | Others]) ->
+    Read = fun(Node) ->
+        Rows = map_history:read(Config, Node, ?MAP),
+        [Row || {Kind, _} = Row <- Rows, Kind =/= floor, Kind =/= other]
+    end,
+    await_none(fun() ->
+        Expected = Read(First),
+        [{Node, Difference} || Node <- Others, Difference <- compare(Expected, Read(Node))]
+    end).
+
+await_none(ListFaults) ->
+    Condition = fun() ->
+        case ListFaults() of
+            [] -> true;
+            Faults -> Faults
+        end
+    end,
+    ?assertEqual(true, cluster:poll(Condition, ?WAIT_MS, ?FILE_POLL_MS)).
