@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use barrel_node::Topic;
 use barrel_sim::past::{Past, Rows};
 use bytes::{Buf, BufMut, Bytes};
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 
 const USAGE: &str = "\
 usage: barrel_past write STORE MAP PAIRS WRITERS STARTS   add a map with the content of PAIRS
@@ -68,7 +68,11 @@ fn read_rows(store: &str, map: &str) -> Outcome<Vec<u8>> {
     let database = Database::open(store)?;
     let reading = database.begin_read()?;
     let mut out = Vec::new();
-    for row in reading.open_table(Table::new(&table_name(map)))?.iter()? {
+    let table = match reading.open_table(Table::new(&table_name(map))) {
+        Err(TableError::TableDoesNotExist(_)) => return Ok(out),
+        table => table?,
+    };
+    for row in table.iter()? {
         let (key, value) = row?;
         for field in [key.value(), value.value()] {
             out.put_u32(field.len().try_into()?);
