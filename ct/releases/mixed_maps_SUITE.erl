@@ -17,6 +17,7 @@
     current_nodes_follow_released_nodes_that_close_logs/1,
     a_partial_replica_becomes_whole_after_its_upgrade/1,
     a_long_history_causes_no_storm_of_syncs_with_a_released_node/1,
+    a_key_with_more_logs_than_a_released_node_keeps_loses_no_value/1,
     a_file_with_removals_opens_whole_on_the_released_version/1
 ]).
 
@@ -26,6 +27,9 @@
 -define(FILE_POLL_MS, 500).
 %% The shortest interval between the periodic syncs of a node.
 -define(SYNC_PERIOD_MS, 11250).
+%% The most traffic of a sync with a released node, and of a turn of exchange_writes/4.
+-define(SYNC_BYTES, 1000000).
+-define(TURN_BYTES, 2000).
 
 suite() ->
     [{timetrap, {minutes, 10}}].
@@ -38,6 +42,7 @@ groups() ->
         current_nodes_follow_released_nodes_that_close_logs,
         a_partial_replica_becomes_whole_after_its_upgrade,
         a_long_history_causes_no_storm_of_syncs_with_a_released_node,
+        a_key_with_more_logs_than_a_released_node_keeps_loses_no_value,
         a_file_with_removals_opens_whole_on_the_released_version
     ],
     [{Group, [], Cases} || Group <- [release_3a7d25a, release_84335d5, release_c2d19ad]].
@@ -46,7 +51,7 @@ init_per_group(Group, Config) ->
     "release_" ++ Release = atom_to_list(Group),
     case os:getenv("BARREL_P2P_RELEASED_" ++ Release) of
         false -> {skip, "run by `make compat'"};
-        Library -> test_build:past([{released, Library} | Config])
+        Library -> test_build:past([{release, Release}, {released, Library} | Config])
     end.
 
 end_per_group(_Group, _Config) ->
@@ -85,7 +90,7 @@ current_nodes_follow_released_nodes_that_close_logs(Config) ->
     assert_content(Nodes, Final).
 
 a_partial_replica_becomes_whole_after_its_upgrade(Config) ->
-    Past = write_past(Config, whole, 8000),
+    Past = write_past(Config, whole, #{writers => 8000}),
     Whole = start(Config, whole, released, []),
     assert_content([Whole], Past),
     Partial = start(Config, partial, released, [Whole]),
@@ -102,10 +107,9 @@ a_partial_replica_becomes_whole_after_its_upgrade(Config) ->
     await_equal_files(Config, [Whole, Partial]),
     assert_content([Whole, Partial], Final).
 
-%% The replicas never become equal, so each periodic sync may list all logs. Nothing else may.
+%% The replicas never become equal, so each periodic sync lists logs.
 a_long_history_causes_no_storm_of_syncs_with_a_released_node(Config) ->
-    Writers = 40000,
-    Past = write_past(Config, new, Writers),
+    Past = write_past(Config, new, #{writers => 40000, starts => 2000}),
     New = start(Config, new, current, []),
     Early = put(New, [{before_the_join, 1}], Past),
     Old = start(Config, old, released, [New]),
@@ -115,13 +119,38 @@ a_long_history_causes_no_storm_of_syncs_with_a_released_node(Config) ->
     {Us, Final} = timer:tc(fun() -> exchange_writes(Old, New, Until, Early) end),
     Bytes = traffic(New) - Before,
     Syncs = 2 * (1 + Us div 1000 div ?SYNC_PERIOD_MS),
-    ?assert(Bytes < Syncs * Writers * 100, {Bytes, Syncs}),
+    Turns = map_size(Final) - map_size(Early),
+    ?assert(Bytes < Syncs * ?SYNC_BYTES + Turns * ?TURN_BYTES, {Bytes, Syncs, Turns}),
     assert_content([New], Final),
-    {comment, io_lib:format("~b kB in ~b s", [Bytes div 1000, Us div 1000000])}.
+    ok = cluster:stop(Old, init_stop),
+    Old = start(Config, old, current, [New]),
+    await_content([Old], Final),
+    await_equal_files(Config, [New, Old]),
+    assert_content([New, Old], Final),
+    {comment, io_lib:format("~b kB, ~b turns, ~b s", [Bytes div 1000, Turns, Us div 1000000])}.
+
+%% Current nodes keep a log for each start. A released node closes or refuses the surplus ones.
+a_key_with_more_logs_than_a_released_node_keeps_loses_no_value(Config) ->
+    Limits = #{"3a7d25a" => 16, "84335d5" => 256, "c2d19ad" => 514},
+    Starts = 100 + maps:get(?config(release, Config), Limits),
+    Past = write_past(Config, new, #{writers => 2000, starts => Starts}),
+    New = start(Config, new, current, []),
+    Old = start(Config, old, released, [New]),
+    await_rows(Config, [Old], floor, 1),
+    Until = erlang:monotonic_time(millisecond) + 2 * ?SYNC_PERIOD_MS,
+    Final = exchange_writes(Old, New, Until, Past),
+    assert_content([New], Final),
+    Late = start(Config, late, current, [Old]),
+    await_content([New, Late], Final),
+    ok = cluster:stop(Old, init_stop),
+    Old = start(Config, old, current, [New]),
+    await_content([Old], Final),
+    await_equal_files(Config, [New, Late, Old]),
+    assert_content([New, Late, Old], Final).
 
 %% The source returns with removed values, so it shows that the released node has the removals.
 a_file_with_removals_opens_whole_on_the_released_version(Config) ->
-    Past = write_past(Config, source, 2000),
+    Past = write_past(Config, source, #{writers => 2000, starts => 100}),
     Source = start(Config, source, current, []),
     Node = start(Config, node, current, [Source]),
     Written = put(Node, [{own, 1}, {removed, 1}], Past),
@@ -167,9 +196,9 @@ traffic(Node) ->
 %%% Writes. Each function returns the model: the right content of the map.
 %%%===================================================================
 
-write_past(Config, Name, Writers) ->
+write_past(Config, Name, Past) ->
     Content = [{Key, {value, Key}} || Key <- lists:seq(1, 1000)],
-    ok = map_history:write(Config, Name, ?MAP, #{writers => Writers, content => Content}),
+    ok = map_history:write(Config, Name, ?MAP, Past#{content => Content}),
     maps:from_list(Content).
 
 put(Node, Pairs, Model) ->
