@@ -129,10 +129,11 @@ a_long_history_causes_no_storm_of_syncs_with_a_released_node(Config) ->
     assert_content([New, Old], Final),
     {comment, io_lib:format("~b kB, ~b turns, ~b s", [Bytes div 1000, Turns, Us div 1000000])}.
 
-%% Current nodes keep a log for each start. A released node closes or refuses the surplus ones.
+%% Current nodes keep a log for each start. The releases keep 16, 256 and 514 of one key, which is
+%% fewer than have a value here.
 a_key_with_more_logs_than_a_released_node_keeps_loses_no_value(Config) ->
-    Limits = #{"3a7d25a" => 16, "84335d5" => 256, "c2d19ad" => 514},
-    Starts = 100 + maps:get(?config(release, Config), Limits),
+    ByRelease = #{"3a7d25a" => 116, "84335d5" => 1000, "c2d19ad" => 2000},
+    Starts = maps:get(?config(release, Config), ByRelease),
     Past = write_past(Config, new, #{writers => 2000, starts => Starts}),
     New = start(Config, new, current, []),
     Old = start(Config, old, released, [New]),
