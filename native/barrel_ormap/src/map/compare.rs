@@ -194,6 +194,10 @@ impl LwwMap {
                 Part::Hash(hash) if *hash == self.hash_span(span) => {}
                 Part::Hash(_) => different.push(span),
                 Part::Logs { rows, summaries } => {
+                    for floor in summaries.iter().filter(|theirs| is_floor(theirs)) {
+                        // A floor is judged by the logs that were here before these rows.
+                        self.handle_floor(found.peer, LogName::of(floor));
+                    }
                     refused += self.apply_rows(clock, found, page, rows);
                     let mut listed = summaries.clone();
                     listed.extend(rows.iter().map(Row::summary));

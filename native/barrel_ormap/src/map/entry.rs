@@ -124,6 +124,18 @@ impl Entry {
         self.copy_to(log, seq, self.births().to_vec(), now)
     }
 
+    /// Returns a copy that no longer depends on the log of its birth. A value gets the next stamp, so
+    /// that it replaces the original on every replica.
+    pub(super) fn rescued(&self, log: &Arc<LogName>, seq: u64, now: Duration) -> Self {
+        if self.is_removal() {
+            return self.rewritten(log, seq, now);
+        }
+        Self {
+            hlc: Hlc::from_u64(self.hlc.to_u64().saturating_add(1)),
+            ..self.copy_to(log, seq, Vec::new(), now)
+        }
+    }
+
     fn copy_to(&self, log: &Arc<LogName>, seq: u64, births: Vec<Birth>, now: Duration) -> Self {
         let add = Add {
             seq,

@@ -258,6 +258,7 @@ impl LwwMap {
     ) -> Applied {
         let mut dead = self.dead_by(name, delta, set);
         let has_moved = self.settle_stranded(from, name, set, &mut dead);
+        let has_rescued = self.rescue(name, set, &mut dead);
         for entry in &dead {
             if entry.is_removal() {
                 self.forget(entry);
@@ -276,7 +277,7 @@ impl LwwMap {
         self.mark_dead(name, delta, set);
         let confirmed = self.confirm(from, name, set);
         Applied {
-            new: confirmed || has_moved || !dead.is_empty(),
+            new: confirmed || has_moved || has_rescued || !dead.is_empty(),
             latest: Hlc::ZERO,
         }
     }

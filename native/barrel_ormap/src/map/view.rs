@@ -172,7 +172,7 @@ impl LwwMap {
         }
         let logs = self.logs.open_within(Span::of_writer(writer));
         let entries = logs.flat_map(|log| log.live.values());
-        for entry in entries.chain(self.moved.born_of(writer)) {
+        for entry in entries.chain(self.moved.written_by(writer)) {
             self.view.track_change(&self.index, entry.key());
         }
         self.view.reachable.as_mut()

@@ -44,7 +44,8 @@ fn with_history(number: usize, names: impl Iterator<Item = LogName>, every: usiz
         }
     }
     let mut replica = node(number, START, config());
-    replica.map = LwwMap::restore(key_of(number), START, config(), replica.now, records).unwrap();
+    replica.map = LwwMap::restore(key_of(number), START, config(), replica.now, records)
+        .expect("valid records");
     replica
 }
 

@@ -83,6 +83,40 @@ fn a_value_that_is_stranded_in_a_closed_log_moves_on() {
     assert_eq!(c.map.root(), backup.map.root());
 }
 
+/// The released node has room for 16 logs of the writer, and gets them before the first.
+#[test]
+fn a_floor_above_a_log_that_the_peer_never_had_loses_no_write() {
+    let [mut writer, mut released, mut c] = three();
+    c.put("removed", "value");
+    released.pull(&c);
+    writer.pull(&c);
+    writer.put("old", "value");
+    writer.remove("removed");
+    let mut logs = Vec::new();
+    for _ in 0..17 {
+        writer.restart();
+        writer.put("replaced", "value");
+        logs.push(writer.map.me());
+        let delta = writer.map.commit().expect("a write");
+        assert_eq!(released.apply_from(&writer, delta), Ok(true));
+    }
+    c.pull(&writer);
+    released.close(logs[0]);
+    for _ in 0..3 {
+        c.pull(&released);
+        writer.pull(&released);
+        released.pull(&c);
+        released.pull(&writer);
+    }
+    for replica in [&writer, &released, &c] {
+        assert_eq!(
+            (replica.get("old"), replica.get("removed")),
+            (Some("value"), None)
+        );
+        assert_eq!(replica.map.root(), released.map.root());
+    }
+}
+
 #[test]
 fn a_writer_detects_that_a_peer_has_closed_its_log() {
     let [mut a, mut released, _] = three();

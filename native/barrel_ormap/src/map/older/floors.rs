@@ -9,6 +9,11 @@
 //! Values that have moved *into* a closed log are *stranded*. The live set of that log does not decide
 //! about them, so the replica asks for those of their births. A value that the peer holds, or has yet
 //! to fetch, moves on to this node's log.
+//!
+//! An older node also closes a log when a writer has more logs than it keeps. That floor is
+//! *doubtful*: it covers all earlier logs, also those that the node never had. So their entries are
+//! *rescued*: written again as new operations. A removed value may return by that, if this replica was
+//! away for a horizon, but no value is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +34,9 @@ const CLOSED: u64 = u64::MAX;
 /// The most floors of each kind. The versions that make floors keep no more.
 const MAX_FLOORS: usize = 32_768;
 
+/// Every older version keeps this many logs of one writer.
+const KEPT_LOGS: usize = 16;
+
 /// A broadcast write of at most this age shows that its log is still written. A writer needs about
 /// as long to restart and move its values.
 pub(in crate::map) const RECENT_MS: u64 = 1_000;
@@ -42,11 +50,17 @@ pub(in crate::map) struct Floors {
     /// A writer's logs up to this incarnation are closed, unless the replica has them.
     own: BTreeMap<NodeId, u64>,
     /// The floors of peers that this replica has handled, where they were above its own.
-    seen: BTreeMap<NodeId, u64>,
+    seen: BTreeMap<NodeId, Seen>,
     /// Higher floors, each with the peer that has it, until this replica has caught up with that peer.
     offered: BTreeMap<NodeId, (u64, NodeId)>,
     /// Logs with stranded values, each with the peer that has closed it.
     stranded: BTreeMap<LogName, NodeId>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    inc: u64,
+    is_doubtful: bool,
 }
 
 impl Floors {
@@ -97,8 +111,17 @@ impl LwwMap {
             return;
         }
         insert_bounded(&mut self.floors.offered, floor.origin, (floor.inc, peer));
-        if peer != self.me().origin && self.floors.seen.get(&floor.origin) < Some(&floor.inc) {
-            insert_bounded(&mut self.floors.seen, floor.origin, floor.inc);
+        let before = self.floors.seen.get(&floor.origin);
+        if peer != self.me().origin && before.is_none_or(|seen| seen.inc < floor.inc) {
+            // Beside the logs that it kept, the peer made room for one and lacked another. This is
+            // decided now, because the sync adds the later logs of the writer.
+            let is_doubtful = before.is_some_and(|seen| seen.is_doubtful)
+                || self.logs.count(Span::of_writer(floor.origin)) >= KEPT_LOGS + 2;
+            let seen = Seen {
+                inc: floor.inc,
+                is_doubtful,
+            };
+            insert_bounded(&mut self.floors.seen, floor.origin, seen);
             self.epoch.raise(self.now);
             self.epoch.mark_unsure(self.now, peer);
         }
@@ -178,6 +201,38 @@ impl LwwMap {
             self.unsaved.insert(RecordId::Floor(evicted));
         }
         self.unsaved.insert(RecordId::Floor(name.origin));
+    }
+
+    fn has_doubtful_floor(&self, writer: NodeId) -> bool {
+        match self.floors.seen.get(&writer) {
+            Some(seen) => seen.is_doubtful,
+            None => self.logs.count(Span::of_writer(writer)) > KEPT_LOGS,
+        }
+    }
+
+    /// Takes the entries out of `dead` and rescues them, if the live set is that of a log below a
+    /// doubtful floor. Returns true if there were any.
+    pub(in crate::map) fn rescue(
+        &mut self,
+        name: LogName,
+        set: &LiveSet,
+        dead: &mut Vec<Arc<Entry>>,
+    ) -> bool {
+        if dead.is_empty() || set.complete < MAX_SEQ || !self.has_doubtful_floor(name.origin) {
+            return false;
+        }
+        // A parked entry stays where it is until it is due.
+        dead.retain(|entry| !self.index.is_parked(entry));
+        let has_any = !dead.is_empty();
+        for entry in dead.drain(..) {
+            self.append(|log, seq, now| entry.rescued(log, seq, now));
+            self.stats.moved += 1;
+            if entry.is_removal() {
+                self.forget(&entry);
+                self.epoch.raise(self.now);
+            }
+        }
+        has_any
     }
 
     /// Returns the logs to ask about. This replica has applied all operations of the peer.
