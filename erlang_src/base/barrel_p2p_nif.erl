@@ -345,7 +345,7 @@
     %% The entries on disk have now been read and reported.
     | {map_read, Map :: non_neg_integer()}
     %% Sent every second while the map is at a limit, and once afterwards.
-    | {map_limits, Map :: non_neg_integer(), [full | logs | clock_ahead | registry | removals]}
+    | {map_limits, Map :: non_neg_integer(), [full | logs | clock_ahead | slow_sync | registry | removals]}
     %% Whether the store file is usable.
     | {disk, ok | {error, #{text := binary(), file := binary(), remedy := binary(), denied := read_only | permission | false}}}
     | {broadcast, Body :: binary()}

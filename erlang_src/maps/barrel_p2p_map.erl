@@ -80,7 +80,7 @@
 -type await_error() :: timeout | no_such_map | {limit, limit()} | {disk, Text :: binary()}.
 %% With `registry', a full registry or directory hides which nodes keep the map. With the others, this
 %% node has refused entries of other nodes.
--type limit() :: full | logs | clock_ahead | registry.
+-type limit() :: full | logs | clock_ahead | slow_sync | registry.
 -type event() :: {barrel_p2p_map, name(), {put, key(), value()} | {remove, key()}}.
 
 %% The gossip node's limit for the encoded key and value together.

@@ -3,8 +3,9 @@
 %%%
 %%% @doc Runs and awaits the first sync of a map. The functions run in the caller.
 %%%
-%%% A first sync does not end while a member that is up has entries that this node lacks. If one of
-%%% the oldest replicas does not answer, any member that has had its own first sync can replace it.
+%%% A first sync does not end while a member that is up has entries that this node lacks, nor when a
+%%% member becomes unreachable in the transfer. Any member that has had its own first sync can replace
+%%% a replica that does not answer.
 -module(barrel_p2p_map_first_sync).
 
 %% API

@@ -70,6 +70,9 @@ explain(clock_ahead) ->
     {error, "lacks entries of other nodes, because too many have a time in the future",
         "set the clocks of all nodes by NTP; the entries arrive when this node's clock is within"
         " max_clock_drift_ms of their time"};
+explain(slow_sync) ->
+    {error, "lacks entries of other nodes, because checking its old entries takes too long",
+        "give this node a faster line, or use a longer tombstone_ttl_ms on all nodes"};
 explain(registry) ->
     {error, "is not announced to other nodes, because the registry is full",
         "unregister names, raise max_names, or upgrade the members of 0.1.0; until then new nodes"
@@ -87,4 +90,5 @@ explain(writes_busy) ->
         "repeat a write after {error, busy}, as barrel_p2p_map:put/4 does until its timeout"};
 explain(silent) ->
     {warning, "waits for its first sync, because a member that keeps it does not send the entries",
-        "make the members that keep the map reachable from this node, directly or by a relay"}.
+        "make the members that keep the map reachable from this node, directly or by a relay; if one is"
+        " gone for good, barrel_p2p forget ends the wait without its entries"}.

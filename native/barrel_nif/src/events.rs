@@ -100,6 +100,7 @@ fn map_limit(env: Env<'_>, limit: MapLimit) -> Atom {
         MapLimit::Refused(Limit::Full) => "full",
         MapLimit::Refused(Limit::Logs) => "logs",
         MapLimit::Refused(Limit::ClockAhead) => "clock_ahead",
+        MapLimit::Refused(Limit::SlowReset) => "slow_sync",
         MapLimit::Registry => "registry",
         MapLimit::Removals => "removals",
     };

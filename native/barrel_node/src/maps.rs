@@ -5,12 +5,12 @@
 //! Only nodes that have opened a map replicate it. Each replica announces itself in the registry
 //! under a reserved key. So every node knows its sync partners for a map.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use barrel_ormap::hlc::Clock;
 use barrel_ormap::map::{self, PutError};
-use barrel_ormap::{LwwMap, Pair};
+use barrel_ormap::{Hlc, LwwMap, Pair};
 use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IteratorRandom;
@@ -39,7 +39,8 @@ const MAX_FIRST_SYNCS: usize = 3;
 /// The nodes that replicate each map. Bounded by the registry, which has an entry for each pair.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replicas {
-    by_map: BTreeMap<Topic, BTreeSet<NodeId>>,
+    /// Each with the stamp of its announcement.
+    by_map: BTreeMap<Topic, BTreeMap<NodeId, Hlc>>,
 }
 
 /// The meaning of a registry change.
@@ -321,10 +322,10 @@ impl Node {
 
 impl Replicas {
     /// Classifies a registry event, and updates the replicas if it concerns a map.
-    pub(crate) fn on_event(&mut self, event: &Event) -> RegistryChange {
+    pub(crate) fn on_event(&mut self, event: &Event, stamp: Hlc) -> RegistryChange {
         match event {
-            Event::ServiceUp { origin, pair } => self.update(*origin, pair, true),
-            Event::ServiceDown { origin, pair, .. } => self.update(*origin, pair, false),
+            Event::ServiceUp { origin, pair } => self.update(*origin, pair, Some(stamp)),
+            Event::ServiceDown { origin, pair, .. } => self.update(*origin, pair, None),
             Event::ServicesReset => {
                 *self = Self::default();
                 RegistryChange::Service
@@ -333,7 +334,7 @@ impl Replicas {
         }
     }
 
-    fn update(&mut self, origin: NodeId, pair: &Pair, is_open: bool) -> RegistryChange {
+    fn update(&mut self, origin: NodeId, pair: &Pair, opened_at: Option<Hlc>) -> RegistryChange {
         let Some((&RESERVED, name)) = pair.key().split_first() else {
             return RegistryChange::Service;
         };
@@ -342,13 +343,15 @@ impl Replicas {
         };
         let map = Topic(u64::from_be_bytes(name));
         let replicas = self.by_map.entry(map).or_default();
-        if is_open && replicas.insert(origin) {
+        if let Some(stamp) = opened_at
+            && replicas.insert(origin, stamp).is_none()
+        {
             return RegistryChange::NewReplica {
                 map,
                 replica: origin,
             };
         }
-        if !is_open {
+        if opened_at.is_none() {
             replicas.remove(&origin);
         }
         if replicas.is_empty() {
@@ -359,11 +362,19 @@ impl Replicas {
 
     /// The replicas of a map, ordered by id.
     pub(crate) fn of(&self, map: Topic) -> impl Iterator<Item = NodeId> {
-        self.by_map.get(&map).into_iter().flatten().copied()
+        self.by_map
+            .get(&map)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
+            .copied()
     }
 
     pub(crate) fn contains(&self, map: Topic, node: NodeId) -> bool {
-        self.by_map.get(&map).is_some_and(|all| all.contains(&node))
+        self.opened_at(map, node).is_some()
+    }
+
+    pub(crate) fn opened_at(&self, map: Topic, node: NodeId) -> Option<Hlc> {
+        self.by_map.get(&map)?.get(&node).copied()
     }
 
     /// Chooses a random sync partner for a map.

@@ -2,7 +2,7 @@
 
 //! Turns the changes of the stores into events, and into inputs for the other parts.
 
-use barrel_ormap::{LwwMap, Pair};
+use barrel_ormap::{Hlc, LwwMap, Pair};
 
 use super::Stores;
 use crate::NodeId;
@@ -59,7 +59,12 @@ impl Stores {
             return Some(StoreOutput::Clash(theirs));
         }
         loop {
-            let event = match self.registry.poll_change()? {
+            let change = self.registry.poll_change()?;
+            let stamp = match change {
+                barrel_ormap::Change::Added { hlc, .. } => hlc,
+                _ => Hlc::ZERO,
+            };
+            let event = match change {
                 barrel_ormap::Change::Added { origin, pair, .. }
                 | barrel_ormap::Change::Replaced { origin, pair, .. }
                     if is_internal(pair.key()) =>
@@ -79,7 +84,7 @@ impl Stores {
                 barrel_ormap::Change::Reset => Event::ServicesReset,
                 barrel_ormap::Change::Complete => Event::ServicesComplete,
             };
-            match self.replicas.on_event(&event) {
+            match self.replicas.on_event(&event, stamp) {
                 RegistryChange::Service => return Some(StoreOutput::Event(event)),
                 RegistryChange::NewReplica { map, replica } => {
                     return Some(StoreOutput::NewReplica { map, replica });

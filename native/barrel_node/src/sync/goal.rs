@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use barrel_members::Members;
 use barrel_ormap::map::{Comparison, Limit, LogName, Mark};
 use barrel_ormap::{LwwMap, Summary};
 
-use crate::maps::Replicas;
 use crate::node::Node;
 use crate::topic::Topic;
 use crate::{NodeId, Now};
@@ -24,7 +24,8 @@ const MAX_PARTNERS: usize = 3;
 /// What the syncs of a map are to achieve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// This node has what the reachable replicas that have run longest had.
+    /// This node has what the reachable replicas that have run longest had, and the one that has
+    /// opened the map first.
     CatchUp,
     /// This node has the operations of a mark of the named node.
     Fetch(Arc<str>, Mark),
@@ -61,6 +62,8 @@ struct Partner {
     fetched: u64,
     /// This node has as much of that as it can apply.
     caught_up: u64,
+    /// Entries were arriving while this node waited for the peer.
+    fetching: u64,
     /// Syncs with the peer are stuck at a limit.
     is_refused: bool,
     /// The peer has what this node had.
@@ -153,10 +156,19 @@ impl Partners {
         }
     }
 
-    /// Forgets the nodes that are unreachable or have closed the map.
-    pub(crate) fn retain_replicas(&mut self, known: &Replicas) {
+    /// Iterates over the peers that may have been sending entries for this goal, and have not finished.
+    fn unfinished(&self, map: Topic, ticket: u64) -> impl Iterator<Item = NodeId> {
+        let all = self.0.iter();
+        all.filter(move |((of_map, _), partner)| {
+            *of_map == map && partner.caught_up < ticket && ticket <= partner.fetching
+        })
+        .map(|((_, peer), _)| *peer)
+    }
+
+    /// Forgets the nodes that are no members any more.
+    pub(crate) fn retain_members(&mut self, members: &Members<NodeId>) {
         self.0
-            .retain(|(map, peer), _| known.of(*map).any(|replica| replica == *peer));
+            .retain(|(_, peer), _| members.record_summary(*peer).is_some());
     }
 }
 
@@ -196,13 +208,24 @@ impl Node {
     /// An incarnation is the time of a start. New nodes are equal to each other without any entry.
     fn catch_up_with_oldest(&mut self, now: Now, map: Topic, ticket: u64) -> Progress {
         let mut peers = self.other_replicas(map);
+        let opened_at = |peer: &NodeId| self.stores.replicas.opened_at(map, *peer);
+        let first = peers.iter().copied().min_by_key(opened_at);
         peers.sort_by_key(|peer| {
             self.members
                 .record_summary(*peer)
                 .map(|one| one.incarnation)
         });
         peers.truncate(MAX_PARTNERS);
+        peers.extend(first.filter(|first| !peers.contains(first)));
         peers.retain(|peer| self.partner_state(map, *peer).caught_up < ticket);
+        let is_unreachable =
+            |peer| self.members.record_summary(peer).is_some() && !self.members.is_up(peer);
+        if peers.is_empty() && self.partners.unfinished(map, ticket).any(is_unreachable) {
+            // The other replicas may be as incomplete as this one.
+            return self
+                .map_limit(map)
+                .map_or(Progress::Waiting, Progress::Refused);
+        }
         if peers.is_empty() {
             // The replica whose operations were refused may be unreachable only for a moment.
             return self
@@ -253,7 +276,9 @@ impl Node {
         for peer in peers {
             let partner = self.partner_state(map, *peer);
             partner.issued = partner.issued.max(ticket);
-            if !is_fetching && !self.rounds.serves(*peer, map) {
+            if is_fetching {
+                partner.fetching = partner.fetching.max(ticket);
+            } else if !self.rounds.serves(*peer, map) {
                 self.start_sync(now, *peer, map);
             }
         }

@@ -78,7 +78,7 @@ impl Node {
             self.sync_at = self.next_sync_at(now.mono);
             self.rounds.expire(now.mono);
             self.divergences.retain_replicas(&self.stores.replicas);
-            self.partners.retain_replicas(&self.stores.replicas);
+            self.partners.retain_members(&self.members);
             if let Some(peer) = self.partner() {
                 self.sync_all(now, peer);
             }

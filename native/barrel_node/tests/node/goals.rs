@@ -176,3 +176,56 @@ fn a_round_ends_when_a_write_in_transit_has_made_the_replicas_equal() {
     let took = replicas.net.now.mono - began;
     assert!(took < Duration::from_secs(1), "{took:?}");
 }
+
+#[test]
+fn old_nodes_that_open_a_map_together_wait_for_the_young_node_that_has_it() {
+    let mut replicas = slow_cluster(5, MapConfig::default());
+    for node in 0..4 {
+        replicas.act(node, |node, now| node.close_map(now, topic()));
+    }
+    put_large(&mut replicas, 4, 50);
+    replicas.pass(Duration::from_secs(60));
+    replicas.net.drops = |frame| frame[0] == 69 && frame[1] > 127;
+    (0..4).for_each(|node| replicas.open_map(node));
+    assert_first_sync_waits(&mut replicas, 0);
+    replicas.net.drops = |_| false;
+    assert_eq!(
+        pursue(&mut replicas, 0, &Goal::CatchUp, |_| ()),
+        Progress::Reached
+    );
+    assert_eq!(large_values(&replicas, 0), 50);
+}
+
+fn poll_first_sync(replicas: &mut Replicas, node: usize) -> Progress {
+    replicas.pass(POLL);
+    replicas.act(node, |node, now| {
+        node.pursue_goal(now, topic(), 1, &Goal::CatchUp)
+    })
+}
+
+fn assert_first_sync_waits(replicas: &mut Replicas, node: usize) {
+    for _ in 0..250 {
+        assert_ne!(poll_first_sync(replicas, node), Progress::Reached);
+    }
+}
+
+#[test]
+fn a_first_sync_whose_source_is_lost_waits_until_that_is_forgotten() {
+    let mut replicas = slow_cluster(2, MapConfig::default());
+    replicas.stop(0);
+    put_large(&mut replicas, 1, 100);
+    replicas.pass(Duration::from_secs(30));
+    restart_without_disk(&mut replicas, &[0]);
+    while large_values(&replicas, 0) < 10 {
+        poll_first_sync(&mut replicas, 0);
+    }
+    replicas.stop(1);
+    replicas.pass(Duration::from_secs(60));
+    assert_first_sync_waits(&mut replicas, 0);
+    assert!(
+        replicas
+            .act(0, |node, now| node.forget(now, &name(1)))
+            .is_ok()
+    );
+    assert_eq!(poll_first_sync(&mut replicas, 0), Progress::Reached);
+}

@@ -38,6 +38,8 @@ pub enum ApplyError {
     NeedsReset,
     /// A reset is needed, but the sender's live sets are outstanding or currently unreliable.
     Unconfirmed,
+    /// Like `Unconfirmed`, but the live sets keep arriving too slowly to count.
+    ResetTooSlow,
     /// Too many earlier operations are missing. Fetch them first.
     TooManyHoles,
     /// The limit on logs is reached.

@@ -244,7 +244,9 @@ impl LwwMap {
             }
             match self.apply(self.now, clock, found.peer, chunk_of(row, from, page)) {
                 Ok(applied) => found.has_new_rows |= applied.new,
-                Err(ApplyError::NeedsReset | ApplyError::Unconfirmed) => refused += 1,
+                Err(
+                    ApplyError::NeedsReset | ApplyError::Unconfirmed | ApplyError::ResetTooSlow,
+                ) => refused += 1,
                 // The log remains as a difference.
                 Err(_) => {}
             }

@@ -23,6 +23,8 @@ pub enum Limit {
     Logs,
     /// The number of parked entries: a writer's clock is ahead, or this node's is behind.
     ClockAhead,
+    /// The time for a reset, which is half the horizon.
+    SlowReset,
 }
 
 /// The last refusal of the operations `(from, to]`.
@@ -48,6 +50,7 @@ impl LwwMap {
             ApplyError::Full => Limit::Full,
             ApplyError::TooManyLogs => Limit::Logs,
             ApplyError::TooFarAhead => Limit::ClockAhead,
+            ApplyError::ResetTooSlow => Limit::SlowReset,
             _ => return,
         };
         let at = self.now.mono;

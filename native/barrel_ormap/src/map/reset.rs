@@ -64,6 +64,10 @@ struct Reset {
     /// The reset started after this replica had caught up with the peer, so no dead value that the
     /// peer has applied can arrive later. The number is the sum of the peer's buckets at that time.
     final_for: Option<u64>,
+    /// The peer has confirmed a log since `since`.
+    has_advanced: bool,
+    /// How often the reset has become too old although it advanced.
+    overruns: u32,
 }
 
 /// The resets in progress, and finished resets that are still valid.
@@ -160,6 +164,8 @@ impl LwwMap {
         }
         match self.resets.get_mut(from) {
             Some(reset) if reset.pending.is_empty() => Ok(()),
+            // One overrun can be a network partition.
+            Some(reset) if reset.overruns > 1 => Err(ApplyError::ResetTooSlow),
             _ if begins => Err(ApplyError::NeedsReset),
             _ => Err(ApplyError::Unconfirmed),
         }
@@ -196,6 +202,9 @@ impl LwwMap {
         let pending = self.to_confirm();
         for reset in self.resets.0.iter_mut().filter(|reset| is_old(reset)) {
             (reset.since, reset.pending) = (now, pending.clone());
+            if std::mem::take(&mut reset.has_advanced) {
+                reset.overruns = reset.overruns.saturating_add(1);
+            }
         }
     }
 
@@ -220,6 +229,8 @@ impl LwwMap {
             since,
             pending,
             final_for: None,
+            has_advanced: false,
+            overruns: 0,
         });
     }
 
@@ -354,6 +365,7 @@ impl LwwMap {
             return std::mem::replace(above, set.until) < set.until;
         }
         reset.pending.remove(&name);
+        reset.has_advanced = true;
         true
     }
 

@@ -348,7 +348,12 @@ impl Cluster {
         };
         match applied {
             Ok(_)
-            | Err(ApplyError::NeedsReset | ApplyError::Unconfirmed | ApplyError::TooFarAhead) => {}
+            | Err(
+                ApplyError::NeedsReset
+                | ApplyError::Unconfirmed
+                | ApplyError::ResetTooSlow
+                | ApplyError::TooFarAhead,
+            ) => {}
             Err(refused) => panic!("{refused:?}"),
         }
     }

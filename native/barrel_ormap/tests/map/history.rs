@@ -157,6 +157,25 @@ fn the_limit_on_logs_is_reported() {
 }
 
 #[test]
+fn a_reset_that_keeps_taking_too_long_is_reported_until_it_ends() {
+    let whole = with_history(1, (0..100).map(new_keys), 10);
+    let mut slow = with_history(2, (0..50).map(new_keys), 10);
+    for _ in 0..3 {
+        assert_eq!(slow.map.limit(), None);
+        let first = slow.requests(&whole).swap_remove(0);
+        let live_set = whole.map.answer(&first, usize::MAX).swap_remove(0);
+        assert_eq!(slow.apply_from(&whole, live_set), Ok(true));
+        slow.pass(30);
+    }
+    assert_eq!(slow.map.limit(), Some(Limit::SlowReset));
+    slow.pull(&whole);
+    assert_eq!(
+        (slow.map.limit(), slow.map.root()),
+        (None, whole.map.root())
+    );
+}
+
+#[test]
 fn an_answer_of_whole_buckets_counts_only_if_no_message_is_missing() {
     let whole = with_history(1, (0..3_000).map(new_keys), 10);
     for (lost, is_cut) in [(None, false), (Some(1), true)] {
