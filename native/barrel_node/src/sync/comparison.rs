@@ -70,10 +70,10 @@ impl Comparisons {
         self.running.get(&(peer, map)).map(|running| running.until)
     }
 
-    /// The latest deadline of a comparison that brings rows from a node other than `peer`.
+    /// The latest deadline of a comparison that brings many logs from a node other than `peer`.
     pub(super) fn fetched_until(&self, peer: NodeId, map: Topic) -> Option<Duration> {
         let others = self.running.iter().filter(|((other, of_map), running)| {
-            *of_map == map && *other != peer && running.found.has_new_rows()
+            *of_map == map && *other != peer && running.found.listed() >= BULK_PAGE
         });
         others.map(|(_, running)| running.until).max()
     }
@@ -144,9 +144,16 @@ impl Node {
         request: u64,
         questions: &[Question],
     ) {
-        // An empty page ends the comparison of a map that was closed here.
+        // An empty page cuts the comparison.
         let store = self.stores.maps.get(&topic);
-        let page = store.map_or_else(Page::default, |store| store.page(questions));
+        let mut page = store.map_or_else(Page::default, |store| store.page(questions));
+        let is_joining = self.stores.unsynced.contains(&topic)
+            && self.rounds.fetched_until(peer, topic) > Some(now.mono);
+        if is_joining && count_logs(&page) >= BULK_PAGE {
+            // Each replica would read the whole history from this node, only to find it behind.
+            page = Page::default();
+            self.defer_sync(peer, topic);
+        }
         self.send_sync(
             now,
             peer,

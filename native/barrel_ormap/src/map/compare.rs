@@ -65,6 +65,7 @@ pub struct Comparison {
     pub(super) closed: Vec<LogName>,
     is_cut: bool,
     has_new_rows: bool,
+    listed: usize,
 }
 
 impl Comparison {
@@ -89,6 +90,11 @@ impl Comparison {
     /// Whether it has applied rows that were new here.
     pub fn has_new_rows(&self) -> bool {
         self.has_new_rows
+    }
+
+    /// How many logs the peer's pages have listed so far.
+    pub fn listed(&self) -> usize {
+        self.listed
     }
 
     /// The peer's summaries of the logs in which this replica was behind.
@@ -161,6 +167,7 @@ impl LwwMap {
             closed: Vec::new(),
             is_cut: false,
             has_new_rows: false,
+            listed: 0,
         }
     }
 
@@ -201,6 +208,7 @@ impl LwwMap {
                     refused += self.apply_rows(clock, found, page, rows);
                     let mut listed = summaries.clone();
                     listed.extend(rows.iter().map(Row::summary));
+                    found.listed += listed.len();
                     self.compare_span(found, span, &listed);
                 }
             }
