@@ -90,10 +90,14 @@ an_admitted_call_finishes_and_a_later_one_waits_for_the_successor() ->
     Slow = {run, fun() -> Test ! {running, self()}, receive continue -> done end end},
     spawn_link(fun() -> Test ! {slow, barrel_p2p_singleton:call(name, Slow, ?WAIT_MS)} end),
     Child = next(running),
+    %% the runner would open the gate again if the first call lasted for 100 ms
+    {parent, Runner} = process_info(Child, parent),
+    ok = sys:suspend(Runner),
     ok = barrel_p2p:resign(name),
     spawn_link(fun() -> Test ! {later, barrel_p2p_singleton:call(name, pid, ?WAIT_MS)} end),
     Child ! continue,
     ?assertEqual(done, next(slow)),
+    ok = sys:resume(Runner),
     ?assertNotEqual(Child, next(later)).
 
 a_call_waits_for_a_ring_and_fails_like_that_of_a_gen_server() ->

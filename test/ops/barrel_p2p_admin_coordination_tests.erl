@@ -165,7 +165,7 @@ put_owner(Size) ->
     Expected =
         case Size of
             64 -> #{nodes => lists:sort([node(), b@h]), other_sizes => []};
-            _ -> #{nodes => [node()], other_sizes => [{b@h, Size}]}
+            _ -> #{nodes => [b@h], other_sizes => [{b@h, Size}]}
         end,
     await(fun() -> maps:with([nodes, other_sizes], barrel_p2p_shard:info()) =:= Expected end).
 
