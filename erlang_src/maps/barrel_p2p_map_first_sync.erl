@@ -34,6 +34,8 @@ catch_up(Name, Epoch, Ticket) ->
         {refused, Epoch} ->
             ok = pause_after_refusal(Name),
             catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket());
+        {source_lost, Epoch} ->
+            barrel_p2p_map_limits:report(Name, source_lost);
         {silent, Epoch} ->
             case lists:any(fun(Node) -> fetch_from(Node, Name) end, synced_members(Name)) of
                 true ->

@@ -68,13 +68,22 @@ await_replica(Map) ->
     ok.
 
 %% @doc Waits until the table has the entries of the oldest replicas. `refused': a limit keeps some out.
--spec catch_up(Map :: non_neg_integer(), ticket()) -> ok | refused | silent.
+%% `source_lost': the last replica has left in the transfer.
+-spec catch_up(Map :: non_neg_integer(), ticket()) -> ok | refused | silent | source_lost.
 catch_up(Map, Ticket) ->
     Pursue = fun() -> pursue(Map, Ticket, catch_up, infinity) end,
     case poll(Pursue, #{waiting => ?SILENT_MS, no_replica => 0}, infinity) of
         waiting -> silent;
         refused -> refused;
+        no_replica -> explain_no_replica(Map);
         _ -> ok
+    end.
+
+%% A map that no gossip node has opened gives this answer to every goal, and has had no source.
+explain_no_replica(Map) ->
+    case pursue(Map, new_ticket(), catch_up, infinity) of
+        no_replica -> ok;
+        _ -> source_lost
     end.
 
 %% `no_replica': there are members, and none of those that have run longest is known to have the map open.

@@ -40,6 +40,9 @@ pub(crate) const MAX_WAITS: usize = 16_384;
 /// The most bytes of their keys.
 const MAX_KEY_BYTES: usize = 4 << 20;
 
+/// The stamp of a key without an entry. A request for it waits only for the disk.
+const NO_STAMP: (Hlc, NodeId) = (Hlc::ZERO, NodeId([0; 16]));
+
 /// Asks whether the entry of a key has at least this stamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CopyRequest {
@@ -68,8 +71,25 @@ impl Node {
             CopiesMessage::Requests(map, requests) => {
                 self.on_copy_requests(now, peer, map, requests);
             }
-            CopiesMessage::Confirmations(ids) => self.on_confirmations(peer, &ids),
+            CopiesMessage::Confirmations(ids) => {
+                self.partners.on_confirmations(peer, &ids);
+                self.on_confirmations(peer, &ids);
+            }
         }
+    }
+
+    /// Whether a node is linked, and of a version that confirms nothing.
+    pub(crate) fn lacks_confirmations(&self, peer: NodeId) -> bool {
+        self.links
+            .up(peer)
+            .is_some_and(|up| up.version < FIRST_VERSION)
+    }
+
+    /// Asks a replica to confirm `id` when all that it has now of a map is durable.
+    pub(crate) fn request_flush(&mut self, now: Now, peer: NodeId, map: Topic, id: u64) {
+        let (key, stamp) = (Box::default(), NO_STAMP);
+        let msg = CopiesMessage::Requests(map, vec![CopyRequest { id, key, stamp }]);
+        self.send_copies_message(now, peer, Class::Repair, msg);
     }
 
     /// Ends the waits and drops the requests of a map that is closed.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use barrel_ormap::LwwMap;
 
-use super::{CopiesMessage, CopyRequest, MAX_KEY_BYTES, MAX_WAITS};
+use super::{CopiesMessage, CopyRequest, MAX_KEY_BYTES, MAX_WAITS, NO_STAMP};
 use crate::node::Node;
 use crate::queue::Class;
 use crate::topic::Topic;
@@ -69,7 +69,7 @@ impl Pending {
         }
         let mut ended = Vec::new();
         for (id, (since, request)) in &self.missing {
-            let has_arrived = store.stamp(&request.key) >= Some(request.stamp);
+            let has_arrived = store.stamp(&request.key).unwrap_or(NO_STAMP) >= request.stamp;
             if has_arrived {
                 self.applied.push_back((token, *id));
             }
@@ -158,7 +158,7 @@ mod tests {
         for (key_len, kept) in [(1, MAX_WAITS), (1024, MAX_KEY_BYTES / 1024)] {
             let mut pending = Pending::default();
             for id in 0..20_000 {
-                let (key, stamp) = (vec![0; key_len].into(), (Hlc::ZERO, NodeId::default()));
+                let (key, stamp) = (vec![0; key_len].into(), (Hlc::new(1, 0), NodeId::default()));
                 pending.add(Duration::ZERO, CopyRequest { id, key, stamp });
             }
             assert_eq!(pending.len(), kept);

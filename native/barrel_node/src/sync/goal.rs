@@ -29,7 +29,7 @@ pub enum Goal {
     CatchUp,
     /// This node has the operations of a mark of the named node.
     Fetch(Arc<str>, Mark),
-    /// One replica other than the named nodes has what this node had.
+    /// One replica other than the named nodes has what this node had, on its disk if both persist it.
     Copy(Vec<Arc<str>>),
 }
 
@@ -68,6 +68,8 @@ struct Partner {
     is_refused: bool,
     /// The peer has what this node had.
     copied: u64,
+    /// That is also durable there.
+    flushed: u64,
     /// What this node had, and the peer has not been seen to have.
     offer: Option<(u64, Mark)>,
     /// The peer's summaries of the logs in which the first complete comparison found this node behind.
@@ -156,6 +158,14 @@ impl Partners {
         }
     }
 
+    pub(crate) fn on_confirmations(&mut self, peer: NodeId, ids: &[u64]) {
+        for ((map, other), partner) in &mut self.0 {
+            if *other == peer && ids.contains(&flush_id(*map, partner.copied)) {
+                partner.flushed = partner.copied;
+            }
+        }
+    }
+
     /// Iterates over the peers that may have been sending entries for this goal, and have not finished.
     fn unfinished(&self, map: Topic, ticket: u64) -> impl Iterator<Item = NodeId> {
         let all = self.0.iter();
@@ -170,6 +180,11 @@ impl Partners {
         self.0
             .retain(|(_, peer), _| members.record_summary(*peer).is_some());
     }
+}
+
+/// The top bit keeps these ids apart from those of writes. The topic of a map is a hash.
+fn flush_id(map: Topic, ticket: u64) -> u64 {
+    map.0.wrapping_add(ticket) | 1 << 63
 }
 
 impl Node {
@@ -226,6 +241,12 @@ impl Node {
                 .map_limit(map)
                 .map_or(Progress::Waiting, Progress::Refused);
         }
+        if first.is_none() && self.partners.unfinished(map, ticket).next().is_some() {
+            // The last replica has left in the transfer.
+            return self
+                .map_limit(map)
+                .map_or(Progress::NoReplica, Progress::Refused);
+        }
         if peers.is_empty() {
             // The replica whose operations were refused may be unreachable only for a moment.
             return self
@@ -261,13 +282,23 @@ impl Node {
         if peers.is_empty() {
             return Progress::NoReplica;
         }
-        if peers
-            .iter()
-            .any(|peer| self.partner_state(map, *peer).copied >= ticket)
-        {
-            return Progress::Reached;
+        let is_on_disk =
+            self.map(map).is_some_and(|store| store.config().persist) && !self.is_map_unread(map);
+        let mut behind = Vec::new();
+        for peer in peers {
+            let Partner {
+                copied, flushed, ..
+            } = *self.partner_state(map, peer);
+            let needs_flush = is_on_disk && flushed < ticket && !self.lacks_confirmations(peer);
+            if copied >= ticket && !needs_flush {
+                return Progress::Reached;
+            } else if copied >= ticket && self.links.is_up(peer) {
+                self.request_flush(now, peer, map, flush_id(map, copied));
+            } else {
+                behind.push(peer);
+            }
         }
-        self.sync_for_goal(now, map, ticket, &peers)
+        self.sync_for_goal(now, map, ticket, &behind)
     }
 
     /// Begins no round while entries are in transit, because it would request them again.

@@ -41,6 +41,9 @@ pub(crate) fn pursue(
     let ticket = replicas.net.now.wall_ms;
     for _ in 0..3000 {
         meanwhile(replicas);
+        for node in replicas.running() {
+            replicas.act(node, |node, now| node.confirm_copies(now, |_, _| true));
+        }
         match replicas.act(node, |node, now| {
             node.pursue_goal(now, topic(), ticket, goal)
         }) {
@@ -227,5 +230,22 @@ fn a_first_sync_whose_source_is_lost_waits_until_that_is_forgotten() {
             .act(0, |node, now| node.forget(now, &name(1)))
             .is_ok()
     );
-    assert_eq!(poll_first_sync(&mut replicas, 0), Progress::Reached);
+    assert_eq!(poll_first_sync(&mut replicas, 0), Progress::NoReplica);
+}
+
+#[test]
+fn a_copy_of_a_persistent_map_counts_only_when_it_is_durable() {
+    let mut replicas = slow_cluster(2, MapConfig::default());
+    replicas.put(0, "key", "value");
+    let goal = Goal::Copy(Vec::new());
+    for is_durable in [false, true] {
+        let is_reached = (0..500).any(|_| {
+            replicas.pass(POLL);
+            replicas.act(1, |node, now| node.confirm_copies(now, |_, _| is_durable));
+            replicas.act(0, |node, now| node.pursue_goal(now, topic(), 1, &goal))
+                == Progress::Reached
+        });
+        assert!(replicas.are_maps_equal());
+        assert_eq!(is_reached, is_durable);
+    }
 }
