@@ -348,9 +348,11 @@ a_node_is_found_wherever_its_socket_is(Config) ->
     assert_command(Config, ["status"], ?NO_NODE, "several nodes run here"),
     {?DONE, OfRelease} = collect(open(Config, ?config(tool, Config), ["status"], [{"RELEASE_NODE", atom_to_list(B)}]), <<>>),
     ?assertNotEqual(nomatch, string:find(OfRelease, atom_to_list(B))),
-    %% a logout removes the runtime directory
+    %% a logout removes the runtime directory, and a node that runs may restore its socket at once
+    ok = cluster:signal(A, "STOP"),
     ok = file:del_dir_r(filename:join(?config(runtime, Config), "barrel_p2p")),
     assert_command(Config, ["status"], ?DONE, atom_to_list(B)),
+    ok = cluster:signal(A, "CONT"),
     trigger_file_check(A),
     assert_command(Config, ["status", "--node", "a"], ?DONE, atom_to_list(A)).
 
