@@ -253,10 +253,12 @@ assert_content(Nodes, Model) ->
         Nodes
     ).
 
-%% A node that restarts every second exceeds a rate limit of the overlay, which concerns no map.
+%% A node that restarts every second exceeds a rate limit of the overlay, and each start puts its clock
+%% ahead of the stored floor. Neither concerns the logs of a map.
 is_complaint(Event) ->
     Has = fun(Text) -> (cluster:has_text([Text]))(Event) end,
-    Has("corrupt") orelse (Has("does not keep to the protocol") andalso not Has("overlay message")).
+    IsOfRestarts = Has("overlay message") orelse Has("a timestamp from the future"),
+    Has("corrupt") orelse (Has("does not keep to the protocol") andalso not IsOfRestarts).
 
 compare_content(Model) ->
     compare(maps:to_list(Model), barrel_p2p:map_to_list(?MAP)).

@@ -58,14 +58,14 @@ another_gossip_version_is_refused_and_both_are_logged(Config) ->
         fun({From, To}) -> ok = cluster:call(From, barrel_p2p, join, [To]) end,
         [{Own, Other}, {Other, Own}]
     ),
-    _ = cluster:await_log(Own, cluster:has_text(["no version of the gossip", "7-8", "1-2"]), ?WAIT_MS),
-    _ = cluster:await_log(Other, cluster:has_text(["no version of the gossip", "1-2", "7-8"]), ?WAIT_MS),
+    _ = cluster:await_log(Own, cluster:has_text(["no version of the gossip", "7-8", "1-3"]), ?WAIT_MS),
+    _ = cluster:await_log(Other, cluster:has_text(["no version of the gossip", "1-3", "7-8"]), ?WAIT_MS),
     ?assertEqual([Own], cluster:call(Own, barrel_p2p, members, [])),
     ?assertEqual([Other], cluster:call(Other, barrel_p2p, members, [])),
     ?assertEqual(pong, cluster:call(Other, net_adm, ping, [Own])).
 
 a_common_gossip_version_is_enough(Config) ->
-    assert_compatible(pair(Config, "gossip:1-3")).
+    assert_compatible(pair(Config, "gossip:1-9")).
 
 features_that_one_side_has_are_ignored(Config) ->
     assert_compatible(pair(Config, "features:8000000000000001")).
