@@ -112,6 +112,14 @@ impl Node {
         map: Topic,
         requests: Vec<CopyRequest>,
     ) {
+        if let [flush] = &requests[..]
+            && flush.stamp == NO_STAMP
+            && self.is_map_unread(map)
+        {
+            // This node has run without its file since its start, as read-only containers do.
+            let msg = CopiesMessage::Confirmations(vec![flush.id]);
+            return self.send_copies_message(now, peer, Class::Repair, msg);
+        }
         if let Some(up) = self.links.up(peer)
             && self.stores.maps.contains_key(&map)
         {

@@ -249,3 +249,19 @@ fn a_copy_of_a_persistent_map_counts_only_when_it_is_durable() {
         assert_eq!(is_reached, is_durable);
     }
 }
+
+#[test]
+fn a_replica_that_never_had_its_file_takes_a_copy_in_memory() {
+    let mut replicas = slow_cluster(2, MapConfig::default());
+    let config = replicas.map_config.clone();
+    replicas.act(1, |node, now| {
+        node.close_map(now, topic());
+        node.open_unread_map(now, topic(), config);
+    });
+    replicas.put(0, "key", "value");
+    let goal = Goal::Copy(Vec::new());
+    assert!((0..500).any(|_| {
+        replicas.pass(POLL);
+        replicas.act(0, |node, now| node.pursue_goal(now, topic(), 1, &goal)) == Progress::Reached
+    }));
+}
