@@ -9,7 +9,7 @@
 -module(barrel_p2p_map_first_sync).
 
 %% API
--export([run/3, await/2]).
+-export([run/3, tolerate_silence/1, await/2]).
 
 %% Each attempt at a limit transfers entries that are then refused.
 -define(REFUSED_PAUSE_MS, 3000).
@@ -22,11 +22,27 @@
 %% @doc Returns when the table has the entries of the cluster, or no other member keeps the map. It may
 %% also return when the epoch of {@link barrel_p2p_join_wait} has ended.
 -spec run(barrel_p2p_map:name(), barrel_p2p_map:options(), Epoch :: {ok, pos_integer()}) -> ok.
-run(Name, #{persist := true}, Epoch) ->
+run(Name, Options, Epoch) ->
+    Ticket = barrel_p2p_map_goal:new_ticket(),
+    case attempt(Name, Options, Epoch, Ticket) of
+        ok -> ok;
+        %% the source may have restarted, and still be reading its file
+        source_lost -> report_lost_source(Name, attempt(Name, Options, Epoch, Ticket))
+    end.
+
+%% @doc Lets the first sync of a map end, after a warning, if its replicas stay silent.
+-spec tolerate_silence(barrel_p2p_map:name()) -> ok.
+tolerate_silence(Name) ->
+    barrel_p2p_map_sup:set_note(Name, tolerates_silence, true).
+
+attempt(Name, #{persist := true}, Epoch, Ticket) ->
     ok = barrel_p2p_map_goal:await_replica(barrel_p2p_map_sup:id(Name)),
-    catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket());
-run(Name, #{}, Epoch) ->
-    catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket()).
+    catch_up(Name, Epoch, Ticket);
+attempt(Name, #{}, Epoch, Ticket) ->
+    catch_up(Name, Epoch, Ticket).
+
+report_lost_source(_Name, ok) -> ok;
+report_lost_source(Name, source_lost) -> barrel_p2p_map_limits:report(Name, source_lost).
 
 catch_up(Name, Epoch, Ticket) ->
     Result = barrel_p2p_map_goal:catch_up(barrel_p2p_map_sup:id(Name), Ticket),
@@ -35,17 +51,21 @@ catch_up(Name, Epoch, Ticket) ->
             ok = pause_after_refusal(Name),
             catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket());
         {source_lost, Epoch} ->
-            barrel_p2p_map_limits:report(Name, source_lost);
+            source_lost;
         {silent, Epoch} ->
             case lists:any(fun(Node) -> fetch_from(Node, Name) end, synced_members(Name)) of
-                true ->
-                    ok;
-                false ->
-                    ok = barrel_p2p_map_limits:report(Name, silent),
-                    catch_up(Name, Epoch, Ticket)
+                true -> ok;
+                false -> handle_silence(Name, Epoch, Ticket)
             end;
         _ ->
             ok
+    end.
+
+handle_silence(Name, Epoch, Ticket) ->
+    ok = barrel_p2p_map_limits:report(Name, silent),
+    case barrel_p2p_map_sup:find_note(Name, tolerates_silence) of
+        {ok, true} -> ok;
+        error -> catch_up(Name, Epoch, Ticket)
     end.
 
 %% The gossip node reports a limit of the map itself within the pause. Without one, the directory or

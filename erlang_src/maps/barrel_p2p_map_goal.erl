@@ -27,7 +27,7 @@
 -define(LOADING_MS, 5000).
 -define(STALLED_MS, 60000).
 -define(MAX_ASKED, 3).
-%% The mark of an operation that no node has written. A new goal to fetch it is `waiting' only for a node that has the map open.
+%% The mark of an operation that no node has written. A new goal to fetch it is `waiting' or `fetching' only for a node that has the map open.
 -define(PROBE, <<0:256, 1:64>>).
 
 %% @doc Returns the ticket for a new goal. Only syncs that begin afterwards count for it.
@@ -89,7 +89,10 @@ explain_no_replica(Map) ->
 %% `no_replica': there are members, and none of those that have run longest is known to have the map open.
 find_replica(Map) ->
     Members = lists:sort([{Started, Node} || {Node, #{status := up, incarnation := Started}} <- barrel_p2p_directory:rows()]),
-    Lacks = fun({_, Node}) -> pursue(Map, new_ticket(), {fetch, atom_to_binary(Node, utf8), ?PROBE}, infinity) =/= waiting end,
+    Lacks = fun({_, Node}) ->
+        Goal = {fetch, atom_to_binary(Node, utf8), ?PROBE},
+        not lists:member(pursue(Map, new_ticket(), Goal, infinity), [waiting, fetching])
+    end,
     case Members =/= [] andalso lists:all(Lacks, lists:sublist(Members, ?MAX_ASKED)) of
         true -> no_replica;
         false -> reached

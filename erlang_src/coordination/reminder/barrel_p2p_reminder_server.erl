@@ -281,10 +281,18 @@ announce(#state{subscription = Subscription} = State) ->
     ok = barrel_p2p_entries:set(Subscription, [{0, true}]),
     State#state{announced = true}.
 
+%% Members that have no path to each other would otherwise stop for good at the first use of reminders.
+keep_working(Map) ->
+    case barrel_p2p_coordination:can_work() of
+        true -> barrel_p2p_map_first_sync:tolerate_silence(Map);
+        false -> ok
+    end.
+
 open_map(#state{map = closed} = State) ->
     Map = barrel_p2p_reminder_store:map(),
     case barrel_p2p_coordination_map:open(Map) of
         {ok, Pid} ->
+            ok = keep_working(Map),
             ok = barrel_p2p_coordination_map:mark_used(Map),
             _ = erlang:monitor(process, Pid, [{tag, map_down}]),
             _ = barrel_p2p_map:subscribe(Map),
