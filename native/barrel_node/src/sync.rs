@@ -293,11 +293,17 @@ impl Rounds {
     /// The latest deadline of a fetch of this map from a node other than `peer`. That fetch may
     /// bring everything that `peer` has.
     pub(crate) fn fetched_until(&self, peer: NodeId, topic: Topic) -> Option<Duration> {
-        let others = self.running.iter().filter(|((other, of_topic), round)| {
-            topic.is_map() && *of_topic == topic && *other != peer && round.wanting
+        let others = self.sources(topic).filter(|(other, _)| *other != peer);
+        others.map(|(_, until)| until).max()
+    }
+
+    /// The peers from which a map is being fetched, each with its deadline.
+    fn sources(&self, topic: Topic) -> impl Iterator<Item = (NodeId, Duration)> {
+        let wanting = self.running.iter().filter(move |((_, of_topic), round)| {
+            topic.is_map() && *of_topic == topic && round.wanting
         });
-        let until = others.map(|(_, round)| round.until).max();
-        until.max(self.comparisons.fetched_until(peer, topic))
+        let sending = wanting.map(|((peer, _), round)| (*peer, round.until));
+        sending.chain(self.comparisons.sources(topic))
     }
 
     /// Forgets a peer whose link is gone.

@@ -70,12 +70,12 @@ impl Comparisons {
         self.running.get(&(peer, map)).map(|running| running.until)
     }
 
-    /// The latest deadline of a comparison that brings many logs from a node other than `peer`.
-    pub(super) fn fetched_until(&self, peer: NodeId, map: Topic) -> Option<Duration> {
-        let others = self.running.iter().filter(|((other, of_map), running)| {
-            *of_map == map && *other != peer && running.found.listed() >= BULK_PAGE
+    /// The peers that are listing many logs of a map, each with its deadline.
+    pub(super) fn sources(&self, map: Topic) -> impl Iterator<Item = (NodeId, Duration)> {
+        let bulk = self.running.iter().filter(move |((_, of_map), running)| {
+            *of_map == map && running.found.listed() >= BULK_PAGE
         });
-        others.map(|(_, running)| running.until).max()
+        bulk.map(|((peer, _), running)| (*peer, running.until))
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(NodeId, Topic, Duration) -> bool) {

@@ -62,7 +62,7 @@ struct Partner {
     fetched: u64,
     /// This node has as much of that as it can apply.
     caught_up: u64,
-    /// Entries were arriving while this node waited for the peer.
+    /// The peer has been sending entries.
     fetching: u64,
     /// Syncs with the peer are stuck at a limit.
     is_refused: bool,
@@ -166,7 +166,7 @@ impl Partners {
         }
     }
 
-    /// Iterates over the peers that may have been sending entries for this goal, and have not finished.
+    /// Iterates over the peers that have been sending entries for this goal, and have not finished.
     fn unfinished(&self, map: Topic, ticket: u64) -> impl Iterator<Item = NodeId> {
         let all = self.0.iter();
         all.filter(move |((of_map, _), partner)| {
@@ -304,12 +304,15 @@ impl Node {
     /// Begins no round while entries are in transit, because it would request them again.
     fn sync_for_goal(&mut self, now: Now, map: Topic, ticket: u64, peers: &[NodeId]) -> Progress {
         let is_fetching = self.rounds.fetched_until(self.id(), map) > Some(now.mono);
+        for (source, _) in self.rounds.sources(map) {
+            let partner = self.partners.0.entry((map, source)).or_default();
+            partner.issued = partner.issued.max(ticket);
+            partner.fetching = partner.fetching.max(ticket);
+        }
         for peer in peers {
             let partner = self.partner_state(map, *peer);
             partner.issued = partner.issued.max(ticket);
-            if is_fetching {
-                partner.fetching = partner.fetching.max(ticket);
-            } else if !self.rounds.serves(*peer, map) {
+            if !is_fetching && !self.rounds.serves(*peer, map) {
                 self.start_sync(now, *peer, map);
             }
         }
