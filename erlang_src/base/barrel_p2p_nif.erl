@@ -849,7 +849,8 @@ map_sort(_Node, _Id, _Map, _Keys) -> not_loaded().
 -spec map_marks(node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed}.
 map_marks(_Node, _Id) -> not_loaded().
 
-%% @doc Counts the logs of each map that an older member keeps. The event `{written, Id, {ok, [{Map, map_history()}]}}' follows.
+%% @doc Counts the logs of each map that an older member keeps.
+%% The event `{written, Id, {ok, [{Map, map_history()}]}}' follows.
 -spec map_histories(node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed}.
 map_histories(_Node, _Id) -> not_loaded().
 

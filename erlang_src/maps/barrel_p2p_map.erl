@@ -283,8 +283,11 @@ unsubscribe(Name, Pid) ->
 -spec request_remove(name(), key(), Label :: term(), gen_server:request_id_collection()) -> gen_server:request_id_collection().
 request_remove(Name, Key, Label, Requests) ->
     case barrel_p2p_map_sup:find(Name) of
-        {ok, #{pid := Pid}} -> gen_server:send_request(Pid, {remove, barrel_p2p_canonical:encode(Key), if_present}, Label, Requests);
-        error -> Requests
+        {ok, #{pid := Pid}} ->
+            Remove = {remove, barrel_p2p_canonical:encode(Key), if_present},
+            gen_server:send_request(Pid, Remove, Label, Requests);
+        error ->
+            Requests
     end.
 
 %% @private Sets the function that each writer runs first. With `until' it runs again if the process of

@@ -27,7 +27,8 @@
 -define(LOADING_MS, 5000).
 -define(STALLED_MS, 60000).
 -define(MAX_ASKED, 3).
-%% The mark of an operation that no node has written. A new goal to fetch it is `waiting' or `fetching' only for a node that has the map open.
+%% The mark of an operation that no node has written. A new goal to fetch it is `waiting' or
+%% `fetching' only for a node that has the map open.
 -define(PROBE, <<0:256, 1:64>>).
 
 %% @doc Returns the ticket for a new goal. Only syncs that begin afterwards count for it.
@@ -100,7 +101,8 @@ find_replica(Map) ->
 
 %% A state in `Limits' is the result once it has lasted for its time.
 poll(Pursue, Limits, Deadline) ->
-    poll(Pursue, Limits, Deadline, {none, 0}, ?FIRST_PAUSE_MS).
+    WithFinal = Limits#{reached => 0, refused => 0, bad_goal => 0},
+    poll(Pursue, WithFinal, Deadline, {none, 0}, ?FIRST_PAUSE_MS).
 
 poll(Pursue, Limits, Deadline, Before, Pause) ->
     Progress = Pursue(),
@@ -110,7 +112,8 @@ poll(Pursue, Limits, Deadline, Before, Pause) ->
             {Progress, _} -> Before;
             _ -> {Progress, Now}
         end,
-    case {Now - Since >= maps:get(Progress, Limits#{reached => 0, refused => 0, bad_goal => 0}, infinity), barrel_p2p_time:time_left(Deadline)} of
+    IsResult = Now - Since >= maps:get(Progress, Limits, infinity),
+    case {IsResult, barrel_p2p_time:time_left(Deadline)} of
         {true, _} ->
             Progress;
         {false, 0} ->

@@ -194,7 +194,8 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({gossip_event, Event}, State) ->
     {noreply, sort_undecided(handle_event(Event, State))};
-handle_info({gossip_started, LastSeen}, #state{map = #map{name = Name, options = #{tombstone_ttl_ms := Ttl}}} = State) ->
+handle_info({gossip_started, LastSeen}, #state{map = Map} = State) ->
+    #map{name = Name, options = #{tombstone_ttl_ms := Ttl}} = Map,
     ok = barrel_p2p_map_limits:update(Name, []),
     Opened = #state{epoch = Epoch} = open(reply_deferred({error, not_listening}, State)),
     _ = erlang:send_after(?UNCONFIRMED_MS, self(), {confirmed, Epoch}),

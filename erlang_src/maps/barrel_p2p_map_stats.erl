@@ -47,7 +47,8 @@ fetch_stats(Names) ->
             #{}
     end.
 
-%% @doc Returns the history of each map that a member of an older version keeps. Scans their logs. Empty like {@link all/0}.
+%% @doc Returns the history of each map that a member of an older version keeps. Scans their logs.
+%% Empty like {@link all/0}.
 -spec histories() -> [{barrel_p2p_map:name(), barrel_p2p_nif:map_history()}].
 histories() ->
     Requests = barrel_p2p_gossip:request_write(fun barrel_p2p_nif:map_histories/2, histories, gen_server:reqids_new()),
