@@ -308,7 +308,9 @@ fn consecutive_writes_are_batched_into_few_messages() {
     let (before, began) = (one.call_node(broadcasts), Instant::now());
     for round in 0..3000_u32 {
         one.call_node(move |node, now| {
-            node.register(now, b"service", &round.to_be_bytes())
+            // Two changes of one name would be kept apart.
+            let name = format!("service {round}");
+            node.register(now, name.as_bytes(), &round.to_be_bytes())
                 .unwrap();
         });
     }
