@@ -107,7 +107,7 @@ impl LwwMap {
         self.set_time(now, clock);
         self.renew_resets();
         if let Some(from) = from {
-            self.resets.set_epoch(from, delta.collected.epoch);
+            self.set_peer_epoch(from, delta.collected.epoch);
         }
         let range = (delta.delta.from, delta.delta.to);
         let applied = match (&delta.delta.removes, from) {

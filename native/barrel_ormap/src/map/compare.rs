@@ -27,6 +27,9 @@ const MAX_DIFFERENCES: usize = 4_000;
 /// The most spans that wait. Each level of splits adds up to one page of them.
 const MAX_PENDING: usize = 8_000;
 
+/// The most pages. The longest history fills a fifth of them; a faulty peer could send them for ever.
+const MAX_PAGES: usize = 20_000;
+
 /// The most refused rows that are requested as operations. One shows that this replica is behind.
 const MAX_REFUSED_ROWS: usize = 64;
 
@@ -66,6 +69,7 @@ pub struct Comparison {
     is_cut: bool,
     has_new_rows: bool,
     listed: usize,
+    pages: usize,
 }
 
 impl Comparison {
@@ -168,6 +172,7 @@ impl LwwMap {
             is_cut: false,
             has_new_rows: false,
             listed: 0,
+            pages: 0,
         }
     }
 
@@ -220,7 +225,9 @@ impl LwwMap {
             found.pending.push_front(span);
         }
         found.questions = (2 * page.parts.len()).min(MAX_QUESTIONS);
-        if found.is_cut || page.parts.is_empty() || found.pending.len() > MAX_PENDING {
+        found.pages += 1;
+        let is_too_long = found.pages > MAX_PAGES || found.pending.len() > MAX_PENDING;
+        if found.is_cut || page.parts.is_empty() || is_too_long {
             found.cut();
         }
         self.finish_update();

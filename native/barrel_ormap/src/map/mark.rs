@@ -103,15 +103,22 @@ impl LwwMap {
         matches(&listed) || recent.any(|name| listed.insert(name) && matches(&listed))
     }
 
-    /// Returns a mark of the logs in which the peer is behind, unless they are too many.
+    /// Returns a mark of the logs in which the peer is behind, if the comparison shows them all.
     pub fn mark_lacked(&self, found: &Comparison) -> Option<Mark> {
         let names = self.lacked_by_peer(found).map(|ours| LogName::of(&ours));
-        found.has_all_operations().then(|| self.mark_of(names))
+        self.shows_all_that_peer_lacks(found)
+            .then(|| self.mark_of(names))
+    }
+
+    /// A peer may lack the values of a log that it has closed, until they are rescued or dropped here.
+    fn shows_all_that_peer_lacks(&self, found: &Comparison) -> bool {
+        let mut closed = found.closed.iter().filter_map(|name| self.logs.get(*name));
+        found.has_all_operations() && !closed.any(|log| log.has_values())
     }
 
     /// Removes from a mark of this replica what a later comparison shows the peer to have.
     pub fn strip_mark(&self, mark: &mut Mark, found: &Comparison) {
-        if !found.has_all_operations() {
+        if !self.shows_all_that_peer_lacks(found) {
             return;
         }
         let different = found

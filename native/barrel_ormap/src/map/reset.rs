@@ -100,15 +100,6 @@ impl Resets {
         }
     }
 
-    /// Records the peer's epoch. Discards its reset if that was for a different epoch.
-    pub(super) fn set_epoch(&mut self, peer: NodeId, epoch: u64) {
-        if let Some(reset) = self.get_mut(peer) {
-            reset.epoch.get_or_insert(epoch);
-        }
-        self.0
-            .retain(|reset| reset.peer != peer || reset.epoch == Some(epoch));
-    }
-
     /// Discards the reset with a peer.
     pub(super) fn discard(&mut self, peer: NodeId) {
         self.0.retain(|reset| reset.peer != peer);
@@ -140,6 +131,27 @@ impl Resets {
 }
 
 impl LwwMap {
+    /// Records the peer's epoch. Discards its reset if that was for a different epoch.
+    pub(super) fn set_peer_epoch(&mut self, peer: NodeId, epoch: u64) {
+        let Some(reset) = self.resets.get_mut(peer) else {
+            return;
+        };
+        if *reset.epoch.get_or_insert(epoch) == epoch {
+            return;
+        }
+        // Batches of collected removals can change the epoch before each attempt has ended.
+        let is_slow = self.now.mono.saturating_sub(reset.since.mono) >= self.config.horizon / 16;
+        let is_overrun = is_slow && reset.has_advanced && !reset.pending.is_empty();
+        let overruns = reset.overruns.saturating_add(1);
+        self.resets.discard(peer);
+        if is_overrun {
+            self.begin_reset(peer, Some(epoch));
+            if let Some(reset) = self.resets.get_mut(peer) {
+                reset.overruns = overruns;
+            }
+        }
+    }
+
     /// Checks that no collected removal prevents applying the delta. Starts a reset if one is
     /// needed.
     pub(super) fn check_reset(

@@ -71,6 +71,9 @@ impl LwwMap {
     pub(super) fn open_log(&mut self, name: LogName) -> &mut Log {
         mutant!(NoSealedLog if !self.logs.contains(name) => self.drop_older_logs(name));
         self.unsaved.insert(RecordId::Log(name));
+        if self.floors.is_below_seen(name) && !self.logs.contains(name) {
+            self.floors.note_late_log(name.origin);
+        }
         self.logs.open(name)
     }
 

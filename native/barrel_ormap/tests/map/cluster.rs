@@ -37,6 +37,8 @@ pub(crate) fn schedules() -> ProptestConfig {
 pub(crate) enum Step {
     Put(usize, u8),
     Remove(usize, u8),
+    /// Removes a key also if the node has no value for it.
+    Erase(usize, u8),
     /// A message in flight arrives, arrives and stays in flight, or is lost.
     Deliver(usize),
     Duplicate(usize),
@@ -203,6 +205,7 @@ impl Cluster {
         match *step {
             Step::Put(node, key) => self.put(node, key % 8),
             Step::Remove(node, key) => self.remove(node, key % 8),
+            Step::Erase(node, key) => self.erase(node, key % 8),
             Step::Deliver(at) => self.deliver(at, true),
             Step::Duplicate(at) => self.deliver(at, false),
             Step::Lose(at) => {
@@ -274,6 +277,16 @@ impl Cluster {
             assert_eq!(map.get(&[key]), None, "a removal is seen at once");
             self.record_write(node, key, Vec::new(), before);
         }
+    }
+
+    fn erase(&mut self, node: usize, key: u8) {
+        let now = self.now(node);
+        let Node { map, clock, .. } = &mut self.nodes[node];
+        if map.get(&[key]).is_some() {
+            return self.remove(node, key);
+        }
+        map.remove_unseen(now, clock, &[key]);
+        self.record_write(node, key, Vec::new(), None);
     }
 
     /// Writes `keys` keys without broadcasting.

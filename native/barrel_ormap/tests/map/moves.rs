@@ -84,8 +84,8 @@ fn a_value_that_is_stranded_in_a_closed_log_moves_on() {
 }
 
 /// The released node has room for 16 logs of the writer, and gets them before the first.
-#[test]
-fn a_floor_above_a_log_that_the_peer_never_had_loses_no_write() {
+/// The second replica has a floor above the first log of the writer, which it never had.
+fn forced_floor() -> [Node; 3] {
     let [mut writer, mut released, mut c] = three();
     c.put("removed", "value");
     released.pull(&c);
@@ -102,6 +102,57 @@ fn a_floor_above_a_log_that_the_peer_never_had_loses_no_write() {
     }
     c.pull(&writer);
     released.close(logs[0]);
+    [writer, released, c]
+}
+
+#[test]
+fn a_new_replica_that_sees_a_floor_before_the_log_below_it_keeps_the_values() {
+    let [writer, mut released, _] = forced_floor();
+    let mut late = node(4, 4, config());
+    late.requests(&released);
+    late.pull(&writer);
+    late.pull(&released);
+    released.pull(&late);
+    assert_eq!([late.get("old"), released.get("old")], [Some("value"); 2]);
+}
+
+#[test]
+fn values_below_the_floor_of_a_peer_do_not_count_as_copied() {
+    let [_, released, mut c] = forced_floor();
+    let found = c.map.compare_with(c.now, &mut c.clock, &released.map);
+    assert_eq!(c.map.mark_lacked(&found), None);
+}
+
+#[test]
+fn a_moved_value_stays_removed_however_often_its_upgraded_writer_restarts() {
+    let [mut writer, mut upgraded, mut away] = three();
+    writer.put("key", "value");
+    let birth = writer.map.me();
+    writer.restart();
+    upgraded.pull(&writer);
+    away.pull(&writer);
+    upgraded.move_values_of(key_of(1));
+    upgraded.close(birth);
+    writer.pull(&upgraded);
+    away.pull(&upgraded);
+    away.restart();
+    for _ in 0..20 {
+        writer.restart();
+        writer.put("other", "value");
+    }
+    upgraded.pull(&writer);
+    away.pull(&upgraded);
+    assert!(upgraded.remove("key"));
+    upgraded.pass(200);
+    away.pass(200);
+    away.pull(&upgraded);
+    upgraded.pull(&away);
+    assert_eq!([away.get("key"), upgraded.get("key")], [None; 2]);
+}
+
+#[test]
+fn a_floor_above_a_log_that_the_peer_never_had_loses_no_write() {
+    let [mut writer, mut released, mut c] = forced_floor();
     for _ in 0..3 {
         c.pull(&released);
         writer.pull(&released);

@@ -18,8 +18,9 @@ fn node() -> impl Strategy<Value = usize> {
 
 fn write() -> impl Strategy<Value = Step> {
     prop_oneof![
-        3 => (node(), any::<u8>()).prop_map(|(node, key)| Step::Put(node, key)),
-        1 => (node(), any::<u8>()).prop_map(|(node, key)| Step::Remove(node, key)),
+        9 => (node(), any::<u8>()).prop_map(|(node, key)| Step::Put(node, key)),
+        1 => (node(), any::<u8>()).prop_map(|(node, key)| Step::Erase(node, key)),
+        3 => (node(), any::<u8>()).prop_map(|(node, key)| Step::Remove(node, key)),
     ]
 }
 
@@ -159,7 +160,7 @@ pub(crate) fn check_beyond_horizon(steps: &[Step], config: Config) -> Result<(),
         }
         durable_steps.push(step.clone());
         // Every write is durable at once, so that every write counts.
-        if let Step::Put(node, _) | Step::Remove(node, _) = step {
+        if let Step::Put(node, _) | Step::Remove(node, _) | Step::Erase(node, _) = step {
             durable_steps.push(Step::Flush(*node));
         }
     }

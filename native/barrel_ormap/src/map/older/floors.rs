@@ -61,6 +61,8 @@ pub(in crate::map) struct Floors {
 struct Seen {
     inc: u64,
     is_doubtful: bool,
+    /// A log below the floor has arrived since, so the floor was judged without it.
+    has_late_log: bool,
 }
 
 impl Floors {
@@ -74,6 +76,18 @@ impl Floors {
 
     pub(in crate::map) fn restore(&mut self, writer: NodeId, inc: u64) {
         self.own.insert(writer, inc);
+    }
+
+    pub(in crate::map) fn is_below_seen(&self, name: LogName) -> bool {
+        self.seen
+            .get(&name.origin)
+            .is_some_and(|seen| name.inc <= seen.inc)
+    }
+
+    pub(in crate::map) fn note_late_log(&mut self, writer: NodeId) {
+        self.seen
+            .entry(writer)
+            .and_modify(|seen| seen.has_late_log = true);
     }
 
     /// Iterates over the floors of all writers that can have a log in the span.
@@ -120,6 +134,7 @@ impl LwwMap {
             let seen = Seen {
                 inc: floor.inc,
                 is_doubtful,
+                has_late_log: before.is_some_and(|seen| seen.has_late_log),
             };
             insert_bounded(&mut self.floors.seen, floor.origin, seen);
             self.epoch.raise(self.now);
@@ -203,10 +218,15 @@ impl LwwMap {
         self.unsaved.insert(RecordId::Floor(name.origin));
     }
 
-    fn has_doubtful_floor(&self, writer: NodeId) -> bool {
-        match self.floors.seen.get(&writer) {
-            Some(seen) => seen.is_doubtful,
-            None => self.logs.count(Span::of_writer(writer)) > KEPT_LOGS,
+    fn has_doubtful_floor(&self, name: LogName) -> bool {
+        match self.floors.seen.get(&name.origin) {
+            Some(seen) if seen.is_doubtful => true,
+            Some(seen) if !seen.has_late_log => false,
+            // The logs of an upgraded writer grow in number, which says nothing about its closed ones.
+            _ => {
+                self.logs.contains(name)
+                    && self.logs.count(Span::of_writer(name.origin)) > KEPT_LOGS
+            }
         }
     }
 
@@ -218,7 +238,7 @@ impl LwwMap {
         set: &LiveSet,
         dead: &mut Vec<Arc<Entry>>,
     ) -> bool {
-        if dead.is_empty() || set.complete < MAX_SEQ || !self.has_doubtful_floor(name.origin) {
+        if dead.is_empty() || set.complete < MAX_SEQ || !self.has_doubtful_floor(name) {
             return false;
         }
         // A parked entry stays where it is until it is due.
