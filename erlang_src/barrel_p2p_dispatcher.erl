@@ -171,6 +171,9 @@ handle_event(Change, #state{behind = Behind} = State) when
 ->
     _ = is_map_key(element(2, Change), Behind) orelse barrel_p2p_map:forward_event(Change),
     State;
+handle_event(limit_reached, State) ->
+    ok = barrel_p2p_coordination:note_limit(),
+    State;
 handle_event(services_complete, #state{gossip = Gossip} = State) ->
     ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:apply_event(services_complete)),
     set_gossip(barrel_p2p_gossip:handle_event(services_complete, Gossip), State);

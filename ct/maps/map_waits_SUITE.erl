@@ -17,6 +17,8 @@
     a_reminder_that_is_set_during_the_first_sync_replaces_that_of_the_cluster/1,
     a_first_sync_waits_for_a_replica_that_it_cannot_reach/1,
     a_node_at_a_limit_becomes_ready_when_the_cause_is_gone/1,
+    a_node_is_not_ready_while_a_limit_hides_the_reminders/1,
+    new_nodes_do_not_take_the_part_of_a_lost_source_for_the_whole/1,
     a_full_directory_is_an_error_of_the_first_sync/1
 ]).
 
@@ -35,6 +37,8 @@ all() ->
         a_reminder_that_is_set_during_the_first_sync_replaces_that_of_the_cluster,
         a_first_sync_waits_for_a_replica_that_it_cannot_reach,
         a_node_at_a_limit_becomes_ready_when_the_cause_is_gone,
+        a_node_is_not_ready_while_a_limit_hides_the_reminders,
+        new_nodes_do_not_take_the_part_of_a_lost_source_for_the_whole,
         a_full_directory_is_an_error_of_the_first_sync
     ].
 
@@ -123,7 +127,12 @@ a_first_sync_waits_for_a_replica_that_it_cannot_reach(Config) ->
     Findings = fun() -> [{Id, Details} || #{id := Id, details := Details} <- findings()] end,
     try
         [{ok, _} = Call(Node, new, [Map]) || {Node, Map} <- [{A, single}, {A, shared}, {Middle, shared}]],
-        [ok = Call(A, put, [Map, k, v]) || Map <- [single, shared]],
+        ok = Call(A, put, [single, k, v]),
+        ok = Call(A, put, [shared, k, v, ?TWO]),
+        %% the name follows the announcements of the maps in the log of the first node
+        Register = fun() -> barrel_p2p:register_name(marker, whereis(kernel_sup)) end,
+        yes = ?CLUSTER:call(Cluster, A, Register, []),
+        ok = ?CLUSTER:await(Cluster, B, fun() -> is_pid(barrel_p2p:whereis_name(marker)) end, ?WAIT_MS),
         ok = ?CLUSTER:partition(Cluster, [[A], [B]]),
         IsCut = fun() -> element(1, barrel_p2p_gossip:views()) =:= [Middle] end,
         ok = ?CLUSTER:await(Cluster, B, IsCut, ?WAIT_MS),
@@ -171,7 +180,9 @@ join_with_a_slow_clock(Config, Library) ->
     ?assertEqual(Limit, call(B, await, [m, ?WAIT_MS])),
     cluster:await_log(B, cluster:has_text(["lacks entries of other nodes"]), ?WAIT_MS),
     ?assertMatch([#{id := map_incomplete, level := error}], cluster:run(B, fun findings/0)),
-    CatchUp = fun() -> barrel_p2p_map_goal:catch_up(barrel_p2p_map_sup:id(m), barrel_p2p_map_goal:new_ticket()) end,
+    CatchUp = fun() ->
+        barrel_p2p_map_goal:first_sync(barrel_p2p_map_sup:id(m), barrel_p2p_map_goal:new_ticket(), 0)
+    end,
     cluster:await_equal(B, CatchUp, refused, ?WAIT_MS),
     ?assertEqual({error, [{syncing, [m]}]}, cluster:call(B, barrel_p2p, ready, [])),
     SetClock("+0"),
@@ -192,6 +203,32 @@ a_full_directory_is_an_error_of_the_first_sync(Config) ->
     B = start(Config, b, [Maps, {max_members, 1}, {contact_nodes, [A]}]),
     ?assertEqual({error, {limit, registry}}, call(B, await, [m, ?WAIT_MS])),
     ?assertMatch({error, _}, cluster:call(B, barrel_p2p, ready, [])).
+
+a_node_is_not_ready_while_a_limit_hides_the_reminders(Config) ->
+    A = start(Config, a, []),
+    ok = cluster:call(A, barrel_p2p, remind_after, [key, 3600000, payload]),
+    B = start(Config, b, [{max_members, 1}, {contact_nodes, [A]}]),
+    cluster:await(B, fun() -> barrel_p2p_join_wait:epoch() =/= waiting end, ?WAIT_MS),
+    ?assertEqual({error, [{syncing, [barrel_p2p_reminders]}]}, cluster:call(B, barrel_p2p, ready, [])).
+
+new_nodes_do_not_take_the_part_of_a_lost_source_for_the_whole(Config) ->
+    Maps = {replicated_maps, [{m, #{}}]},
+    A = start(Config, a, [Maps]),
+    Fill = fun() -> [ok = barrel_p2p_map:put(m, N, <<N:400000>>) || N <- lists:seq(1, 200)] end,
+    _ = cluster:run(A, Fill),
+    B = start(Config, b, []),
+    _ = impaired:between(A, B, #{settings => [{both, rate, 2000000}]}),
+    ok = cluster:call(B, barrel_p2p, join, [A]),
+    {ok, _} = call(B, new, [m]),
+    cluster:await(B, fun() -> barrel_p2p_map:size(m) > 0 end, ?WAIT_MS),
+    cluster:kill(A),
+    C = start(Config, c, [Maps, {contact_nodes, [B]}]),
+    Causes = fun() -> [Cause || #{details := #{cause := Cause}} <- findings()] end,
+    [cluster:await_equal(Node, Causes, [silent], ?WAIT_MS) || Node <- [B, C]],
+    ?assertEqual({error, [{syncing, [m]}]}, cluster:call(C, barrel_p2p, ready, [])),
+    ok = cluster:call(B, barrel_p2p, forget, [A]),
+    [cluster:await_equal(Node, Causes, [source_lost], ?WAIT_MS) || Node <- [B, C]],
+    cluster:await_equal(C, {barrel_p2p, ready, []}, ok, ?WAIT_MS).
 
 findings() ->
     barrel_p2p_doctor_map_limits:findings(barrel_p2p_doctor_map_limits:facts()).

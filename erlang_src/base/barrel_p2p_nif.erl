@@ -357,12 +357,17 @@
     | {written, Id :: non_neg_integer(), {applied, Refused :: [pos_integer()], Names :: boolean(), Broadcasts :: boolean()}}
     %% The answer to a query. Follows the events for all earlier changes.
     | {written, Id :: non_neg_integer(), {ok, Answer :: term()}}
+    %% See `gossip_refusals/2'.
+    | limit_reached
     %% A text to log.
     | {info, binary()}.
 %% `catch_up': this node has what the oldest replicas had. `fetch': it has a mark of that node. `copy': a replica other
-%% than these has what this node had.
--type map_goal() :: catch_up | {fetch, Name :: binary(), Mark :: binary()} | {copy, Excluded :: [binary()]}.
--type map_progress() :: reached | fetching | waiting | no_replica | refused.
+%% than these has what this node had. `first_sync' is `catch_up', and also waits for each transfer
+%% that was cut short, until `forget_sources'.
+-type map_goal() ::
+    catch_up | first_sync | forget_sources
+    | {fetch, Name :: binary(), Mark :: binary()} | {copy, Excluded :: [binary()]}.
+-type map_progress() :: reached | fetching | waiting | no_replica | source_lost | refused.
 %% `older' has the members with a wire format before version 3 that keep the map.
 -type map_history() :: #{
     older := [{Name :: binary(), Version :: non_neg_integer()}],

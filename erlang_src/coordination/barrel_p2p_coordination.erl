@@ -14,6 +14,7 @@
 -export([status/0, can_work/0, can_start/0, waits_for/0, count/1, counts/0]).
 %% Internal
 -export([create_table/0, refresh/0, update/0, await_entries/0, count_leaving/1, set_shut_out/1, set_ready/1, was_ready/1]).
+-export([note_limit/0]).
 
 -export_type([status/0, counter/0, wait/0]).
 
@@ -28,7 +29,7 @@
 -define(REMINDERS, barrel_p2p_reminders).
 -define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders, retried_reminders,
     reminder_crashes, failed_children, lost_states]).
--define(FLAGS, [can_work, has_data, shut_out, {ready, data}, {ready, leases}, {ready, cookie}]).
+-define(FLAGS, [can_work, has_data, shut_out, limit_reached, {ready, data}, {ready, leases}, {ready, cookie}]).
 
 %% @doc Returns the status of this node. Raises `badarg' if the application is not running.
 -spec status() -> status().
@@ -60,9 +61,27 @@ can_start() ->
 waits_for() ->
     Configured = [Name || {Name, _} <- barrel_p2p_config:get(replicated_maps)],
     Open = [Name || Name <- [?REMINDERS | Configured], barrel_p2p_map_sup:find_table(Name) =/= error],
-    Used = [?REMINDERS || barrel_p2p_entries_table:list(barrel_p2p_entries:space(reminders, <<>>)) =/= []],
+    Used = [?REMINDERS || may_use_reminders()],
     Unsynced = [Name || Name <- lists:usort(Open ++ Used), not barrel_p2p_map_mark:is_synced(Name)],
     barrel_p2p_join_wait:reasons() ++ [{syncing, Unsynced} || Unsynced =/= []].
+
+may_use_reminders() ->
+    case barrel_p2p_entries_table:list(barrel_p2p_entries:space(reminders, <<>>)) of
+        [] -> is_set(limit_reached) andalso not is_set(can_work) andalso may_lack_entries();
+        _ -> true
+    end.
+
+%% Every member announces the use of reminders, so one member in the directory is enough.
+may_lack_entries() ->
+    Refusals = barrel_p2p_gossip:refusals(),
+    lists:member(remote_names, Refusals) orelse
+        (lists:member(member, Refusals) andalso barrel_p2p_directory:size() =:= 0).
+
+%% @private Records that the gossip node has refused something, and has to be asked about that.
+-spec note_limit() -> ok.
+note_limit() ->
+    true = ets:insert(?TABLE, {limit_reached, true}),
+    ok.
 
 %% @doc Adds one to a counter.
 -spec count(counter()) -> ok.

@@ -15,6 +15,10 @@
 -define(REFUSED_PAUSE_MS, 3000).
 %% The members, besides the neighbours, that are asked to replace a replica that does not answer.
 -define(MAX_OTHERS, 3).
+%% A member to which a lost source has sent everything ends its own first sync in this time.
+-define(REPLACE_AFTER_MS, 500).
+%% A source that has restarted announces the map only when it has read its file.
+-define(GIVE_UP_AFTER_MS, 5000).
 -define(REPLY_MS, 5000).
 %% The longest interval between two checks of `await/2'.
 -define(MAX_PAUSE_MS, 50).
@@ -22,51 +26,50 @@
 %% @doc Returns when the table has the entries of the cluster, or no other member keeps the map. It may
 %% also return when the epoch of {@link barrel_p2p_join_wait} has ended.
 -spec run(barrel_p2p_map:name(), barrel_p2p_map:options(), Epoch :: {ok, pos_integer()}) -> ok.
-run(Name, Options, Epoch) ->
-    Ticket = barrel_p2p_map_goal:new_ticket(),
-    case attempt(Name, Options, Epoch, Ticket) of
-        ok -> ok;
-        %% the source may have restarted, and still be reading its file
-        source_lost -> report_lost_source(Name, attempt(Name, Options, Epoch, Ticket))
-    end.
+run(Name, #{persist := true}, Epoch) ->
+    ok = barrel_p2p_map_goal:await_replica(barrel_p2p_map_sup:id(Name)),
+    catch_up(Name, Epoch);
+run(Name, #{}, Epoch) ->
+    catch_up(Name, Epoch).
 
 %% @doc Lets the first sync of a map end, after a warning, if its replicas stay silent.
 -spec tolerate_silence(barrel_p2p_map:name()) -> ok.
 tolerate_silence(Name) ->
     barrel_p2p_map_sup:set_note(Name, tolerates_silence, true).
 
-attempt(Name, #{persist := true}, Epoch, Ticket) ->
-    ok = barrel_p2p_map_goal:await_replica(barrel_p2p_map_sup:id(Name)),
-    catch_up(Name, Epoch, Ticket);
-attempt(Name, #{}, Epoch, Ticket) ->
-    catch_up(Name, Epoch, Ticket).
+catch_up(Name, Epoch) ->
+    catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket(), ?REPLACE_AFTER_MS).
 
-report_lost_source(_Name, ok) -> ok;
-report_lost_source(Name, source_lost) -> barrel_p2p_map_limits:report(Name, source_lost).
-
-catch_up(Name, Epoch, Ticket) ->
-    Result = barrel_p2p_map_goal:catch_up(barrel_p2p_map_sup:id(Name), Ticket),
+catch_up(Name, Epoch, Ticket, GraceMs) ->
+    Result = barrel_p2p_map_goal:first_sync(barrel_p2p_map_sup:id(Name), Ticket, GraceMs),
     case {Result, barrel_p2p_join_wait:epoch()} of
         {refused, Epoch} ->
             ok = pause_after_refusal(Name),
-            catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket());
-        {source_lost, Epoch} ->
-            source_lost;
-        {silent, Epoch} ->
+            catch_up(Name, Epoch);
+        {source_lost, Epoch} when GraceMs =:= ?GIVE_UP_AFTER_MS ->
+            ok = barrel_p2p_map_limits:report(Name, source_lost),
+            forget_sources(Name, Ticket);
+        {Cause, Epoch} when Cause =/= ok ->
             case lists:any(fun(Node) -> fetch_from(Node, Name) end, synced_members(Name)) of
-                true -> ok;
-                false -> handle_silence(Name, Epoch, Ticket)
+                true -> forget_sources(Name, Ticket);
+                false -> keep_waiting(Cause, Name, Epoch, Ticket)
             end;
         _ ->
             ok
     end.
 
-handle_silence(Name, Epoch, Ticket) ->
+keep_waiting(source_lost, Name, Epoch, Ticket) ->
+    catch_up(Name, Epoch, Ticket, ?GIVE_UP_AFTER_MS);
+keep_waiting(silent, Name, Epoch, Ticket) ->
     ok = barrel_p2p_map_limits:report(Name, silent),
     case barrel_p2p_map_sup:find_note(Name, tolerates_silence) of
-        {ok, true} -> ok;
-        error -> catch_up(Name, Epoch, Ticket)
+        {ok, true} -> forget_sources(Name, Ticket);
+        error -> catch_up(Name, Epoch, Ticket, ?REPLACE_AFTER_MS)
     end.
+
+forget_sources(Name, Ticket) ->
+    _ = barrel_p2p_map_goal:await(barrel_p2p_map_sup:id(Name), Ticket, forget_sources, infinity),
+    ok.
 
 %% The gossip node reports a limit of the map itself within the pause. Without one, the directory or
 %% the registry has refused what may announce a replica. Those have their own log entries and findings.

@@ -8,7 +8,7 @@
 -module(barrel_p2p_map_goal).
 
 %% API
--export([new_ticket/0, pursue/4, await/4, await_replica/1, catch_up/2]).
+-export([new_ticket/0, pursue/4, await/4, await_replica/1, first_sync/3]).
 
 -export_type([ticket/0]).
 
@@ -69,22 +69,16 @@ await_replica(Map) ->
     ok.
 
 %% @doc Waits until the table has the entries of the oldest replicas. `refused': a limit keeps some out.
-%% `source_lost': the last replica has left in the transfer.
--spec catch_up(Map :: non_neg_integer(), ticket()) -> ok | refused | silent | source_lost.
-catch_up(Map, Ticket) ->
-    Pursue = fun() -> pursue(Map, Ticket, catch_up, infinity) end,
-    case poll(Pursue, #{waiting => ?SILENT_MS, no_replica => 0}, infinity) of
+%% `source_lost': a replica has gone in the transfer, and has not returned within `GraceMs'.
+-spec first_sync(Map :: non_neg_integer(), ticket(), GraceMs :: non_neg_integer()) ->
+    ok | refused | silent | source_lost.
+first_sync(Map, Ticket, GraceMs) ->
+    Pursue = fun() -> pursue(Map, Ticket, first_sync, infinity) end,
+    case poll(Pursue, #{waiting => ?SILENT_MS, source_lost => GraceMs, no_replica => 0}, infinity) of
         waiting -> silent;
         refused -> refused;
-        no_replica -> explain_no_replica(Map);
+        source_lost -> source_lost;
         _ -> ok
-    end.
-
-%% A map that no gossip node has opened gives this answer to every goal, and has had no source.
-explain_no_replica(Map) ->
-    case pursue(Map, new_ticket(), catch_up, infinity) of
-        no_replica -> ok;
-        _ -> source_lost
     end.
 
 %% `no_replica': there are members, and none of those that have run longest is known to have the map open.

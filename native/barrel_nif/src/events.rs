@@ -70,6 +70,7 @@ fn answer<'a>(env: Env<'a>, answer: &Answer) -> Term<'a> {
         Answer::Progress(Progress::Waiting) => atom(env, "waiting").encode(env),
         Answer::Progress(Progress::Refused(_)) => atom(env, "refused").encode(env),
         Answer::Progress(Progress::NoReplica) => atom(env, "no_replica").encode(env),
+        Answer::Progress(Progress::SourceLost) => atom(env, "source_lost").encode(env),
         Answer::Histories(all) => {
             let all = all.iter().map(|(map, one)| (map.0, map_history(env, one)));
             all.collect::<Vec<_>>().encode(env)
@@ -221,6 +222,7 @@ fn event<'a>(
         Event::InternalBroadcast(body) => {
             (atoms::internal_broadcast(), binary(env, body)).encode(env)
         }
+        Event::Refused(_) => atom(env, "limit_reached").encode(env),
         Event::ServicesReset => atoms::services_reset().encode(env),
         Event::ServicesComplete => atoms::services_complete().encode(env),
         Event::Broadcast { body, .. } => (atoms::broadcast(), binary(env, body)).encode(env),

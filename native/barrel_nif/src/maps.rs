@@ -280,7 +280,12 @@ fn decode_goal<'a>(env: Env<'a>, goal: Term<'a>) -> Option<Goal> {
     } else if let Ok((tag, names)) = goal.decode::<(Atom, Vec<&str>)>() {
         is(tag, "copy").then(|| Goal::Copy(names.into_iter().map(Arc::from).collect()))
     } else {
-        is(goal.decode().ok()?, "catch_up").then_some(Goal::CatchUp)
+        match goal.atom_to_string().ok()?.as_str() {
+            "catch_up" => Some(Goal::CatchUp),
+            "first_sync" => Some(Goal::FirstSync),
+            "forget_sources" => Some(Goal::ForgetSources),
+            _ => None,
+        }
     }
 }
 

@@ -46,7 +46,7 @@ impl Node {
         let readers: Vec<_> = self
             .overlay
             .active()
-            .filter(|peer| self.reads_ages(*peer))
+            .filter(|peer| self.links.has_version_3(*peer))
             .collect();
         if let Some(peer) = readers.into_iter().choose(&mut self.rng) {
             self.send_ages(now, peer, &ages);
@@ -54,14 +54,10 @@ impl Node {
     }
 
     fn send_ages(&mut self, now: Now, peer: NodeId, ages: &[RecordAge<NodeId>]) {
-        if self.reads_ages(peer) {
+        if self.links.has_version_3(peer) {
             for batch in ages.chunks(MAX_AGES) {
                 self.send(now, peer, Class::Repair, &Frame::Ages(batch.to_vec()));
             }
         }
-    }
-
-    fn reads_ages(&self, peer: NodeId) -> bool {
-        self.links.up(peer).is_some_and(|up| up.version >= 3)
     }
 }

@@ -30,9 +30,6 @@ use crate::{NodeId, Now};
 
 pub use waits::CopiesError;
 
-/// The first version of the wire format in which a node confirms copies.
-const FIRST_VERSION: u16 = 3;
-
 /// The most writes that wait for copies on one node. A replica holds as many requests for each link
 /// and map, at about 100 bytes and the key.
 pub(crate) const MAX_WAITS: usize = 16_384;
@@ -80,9 +77,7 @@ impl Node {
 
     /// Whether a node is linked, and of a version that confirms nothing.
     pub(crate) fn lacks_confirmations(&self, peer: NodeId) -> bool {
-        self.links
-            .up(peer)
-            .is_some_and(|up| up.version < FIRST_VERSION)
+        self.links.is_up(peer) && !self.links.has_version_3(peer)
     }
 
     /// Asks a replica to confirm `id` when all that it has now of a map is durable.

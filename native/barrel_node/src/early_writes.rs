@@ -16,9 +16,6 @@ use crate::topic::Topic;
 use crate::wire::Frame;
 use crate::{NodeId, Now};
 
-/// The first version of the wire format with [`Frame::Latest`].
-const FIRST_VERSION: u16 = 3;
-
 impl Node {
     /// Like [`Node::map_remove`], but writes a removal also for a key without a value.
     ///
@@ -41,8 +38,7 @@ impl Node {
             (Some(_), SyncMessage::Wants { .. }) => true,
             _ => false,
         };
-        let version = self.links.up(peer).map_or(0, |up| up.version);
-        if may_lack_entries && version >= FIRST_VERSION {
+        if may_lack_entries && self.links.has_version_3(peer) {
             self.send(
                 now,
                 peer,

@@ -130,6 +130,12 @@ pub(crate) enum Sent {
 }
 
 impl Links {
+    /// Whether the link to a peer is up, and carries the frames of version 3.
+    pub(crate) fn has_version_3(&self, peer: NodeId) -> bool {
+        self.up(peer)
+            .is_some_and(|up| up.version >= crate::wire::VERSION_3)
+    }
+
     /// Queues a frame on the peer's link, or for a dial if there is no link.
     pub(crate) fn send(&mut self, now: Duration, to: NodeId, class: Class, frame: Bytes) -> Sent {
         if let Some(up) = self.up.get_mut(&to) {

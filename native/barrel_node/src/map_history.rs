@@ -6,9 +6,7 @@ use std::sync::Arc;
 
 use crate::node::Node;
 use crate::topic::Topic;
-
-/// The first version of the wire format whose nodes sync any history.
-const FIRST_UNLIMITED: u16 = 3;
+use crate::wire::VERSION_3;
 
 /// The counts that older versions limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +31,7 @@ impl Node {
             .replicas(map)
             .filter_map(|replica| self.member(replica))
             .map(|(claims, _)| (claims.name, claims.versions.1))
-            .filter(|(_, version)| *version < FIRST_UNLIMITED)
+            .filter(|(_, version)| *version < VERSION_3)
             .collect();
         if older_replicas.is_empty() {
             return None;

@@ -19,6 +19,7 @@ use crate::event::{Event, Output, Table, Write};
 use crate::node::Node;
 use crate::pump::MAX_JUMP;
 use crate::stores::WriteError;
+use crate::sync::Sources;
 use crate::topic::Topic;
 use crate::wire;
 use crate::{NodeId, Now};
@@ -39,8 +40,8 @@ const MAX_FIRST_SYNCS: usize = 3;
 /// The nodes that replicate each map. Bounded by the registry, which has an entry for each pair.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replicas {
-    /// Each with the stamp of its announcement.
-    by_map: BTreeMap<Topic, BTreeMap<NodeId, Hlc>>,
+    /// Each with the stamp and the content of its announcement.
+    by_map: BTreeMap<Topic, BTreeMap<NodeId, (Hlc, Sources)>>,
 }
 
 /// The meaning of a registry change.
@@ -132,6 +133,18 @@ impl Node {
         is_announced
     }
 
+    /// Changes the value of this node's announcement, and keeps its stamp.
+    pub(crate) fn announce_sources(&mut self, map: Topic, sources: &[u8]) {
+        let key = replica_key(map);
+        if let Some(stamp) = self.stores.replicas.opened_at(map, self.id())
+            && self.stores.registry.own_value(&key) != Some(sources)
+            && self.has_room_for(&key, sources)
+        {
+            // If the registry is full, the next request of the first sync tries again.
+            let _ = self.stores.registry.insert(&key, sources, stamp);
+        }
+    }
+
     /// Syncs with a newly announced replica if the map has not been synced yet, as happens when
     /// it was opened before the join.
     pub(crate) fn on_new_replica(&mut self, now: Now, map: Topic, replica: NodeId) {
@@ -165,6 +178,7 @@ impl Node {
     pub fn close_map(&mut self, now: Now, map: Topic) {
         self.drop_copies(map);
         self.synced_at.remove(&map);
+        self.sources.remove(&map);
         self.stores.unread.remove(&map);
         if let Some(store) = self.stores.maps.remove(&map) {
             let written = (store.me().inc, store.written());
@@ -344,7 +358,9 @@ impl Replicas {
         let map = Topic(u64::from_be_bytes(name));
         let replicas = self.by_map.entry(map).or_default();
         if let Some(stamp) = opened_at
-            && replicas.insert(origin, stamp).is_none()
+            && replicas
+                .insert(origin, (stamp, Sources::decode(pair.value())))
+                .is_none()
         {
             return RegistryChange::NewReplica {
                 map,
@@ -374,7 +390,12 @@ impl Replicas {
     }
 
     pub(crate) fn opened_at(&self, map: Topic, node: NodeId) -> Option<Hlc> {
-        self.by_map.get(&map)?.get(&node).copied()
+        Some(self.by_map.get(&map)?.get(&node)?.0)
+    }
+
+    pub(crate) fn sources(&self, map: Topic, node: NodeId) -> Sources {
+        let announced = self.by_map.get(&map).and_then(|all| all.get(&node));
+        announced.map_or_else(Sources::default, |(_, sources)| sources.clone())
     }
 
     /// Chooses a random sync partner for a map.

@@ -30,7 +30,7 @@ use crate::refusals::Refusals;
 use crate::room;
 use crate::saved::Saved;
 use crate::stores::Stores;
-use crate::sync::{Divergences, Partners, Rounds};
+use crate::sync::{Divergences, Partners, Rounds, Sources};
 use crate::topic::{MessageId, Topic};
 use crate::wire;
 use crate::{NodeId, Now};
@@ -75,6 +75,7 @@ pub struct Node {
     pub(crate) rounds: Rounds,
     pub(crate) divergences: Divergences,
     pub(crate) partners: Partners,
+    pub(crate) sources: BTreeMap<Topic, Sources>,
     pub(crate) rng: ChaCha8Rng,
     /// The time of the next periodic sync.
     pub(crate) sync_at: Duration,
@@ -178,6 +179,7 @@ impl Node {
             rounds: Rounds::default(),
             divergences: Divergences::default(),
             partners: Partners::default(),
+            sources: BTreeMap::new(),
             synced_at: BTreeMap::new(),
             broadcast_seq: 0,
             early_commits: RateLimiter::default(),
@@ -262,6 +264,7 @@ impl Node {
         self.rounds = Rounds::default();
         self.divergences = Divergences::default();
         self.partners = Partners::default();
+        self.sources.clear();
         self.pump(now);
     }
 

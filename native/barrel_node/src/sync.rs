@@ -27,7 +27,7 @@
 //! This file has the messages and the state of the rounds. `sync/handler.rs` schedules syncs and
 //! handles the messages. `sync/backlog.rs` catches up peers whose send queue was full.
 //! `sync/divergence.rs` handles replicas of a map that a sync has left different.
-//! `sync/goal.rs` syncs a map on request.
+//! `sync/goal.rs` syncs a map on request, and `sync/sources.rs` decides when a first sync has ended.
 
 mod backlog;
 mod comparison;
@@ -35,6 +35,7 @@ mod divergence;
 mod goal;
 mod handler;
 mod oversized;
+mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,6 +53,7 @@ pub(crate) use backlog::Backlog;
 pub(crate) use divergence::Divergences;
 pub(crate) use goal::Partners;
 pub use goal::{Goal, Progress};
+pub(crate) use sources::Sources;
 
 /// Summaries in one message: 48 to 64 bytes each, so that a message is at most 64 KiB.
 pub(crate) const MAX_SUMMARIES: usize = 1000;

@@ -22,7 +22,7 @@
 //! | banned peers | | 256 of about 50 B |
 //! | claims about nodes without a record | 128 | 1,024 |
 //! | members | | 16,384 |
-//! | entries of the registry | | 16,384 logs, 2^20 entries, 512 MiB |
+//! | entries of the registry | | 18,432 logs, twice `max_names` and 65,536 entries, of 512 B |
 //! | entries of the directory | | 18,432 logs, 2^20 entries, 512 MiB |
 //! | entries of each map | | 4,000,000 logs, 2^20 entries, 256 MiB |
 //!

@@ -66,8 +66,11 @@ pub(crate) use persisted::{decode_persisted, encode_persisted};
 pub(crate) use store::{decode_piece, encode_piece};
 
 /// Oldest and newest version of this format that this code speaks. A node of version 2 holds a larger
-/// registry (`room.rs`), and reads bundles of broadcasts. Version 3 adds kinds of frames.
-pub const VERSIONS: (u16, u16) = (1, 3);
+/// registry (`room.rs`), and reads bundles of broadcasts.
+pub const VERSIONS: (u16, u16) = (1, VERSION_3);
+
+/// The first version with pages of logs, ages, confirmed copies and [`Frame::Latest`].
+pub(crate) const VERSION_3: u16 = 3;
 
 /// Features this code knows; none yet.
 pub const FEATURES: u64 = 0;

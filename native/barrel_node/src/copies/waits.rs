@@ -8,12 +8,13 @@ use std::time::Duration;
 use barrel_ormap::delta::MAX_CHUNK;
 use rand::seq::SliceRandom;
 
-use super::{CopiesMessage, CopyRequest, FIRST_VERSION, MAX_KEY_BYTES, MAX_WAITS};
+use super::{CopiesMessage, CopyRequest, MAX_KEY_BYTES, MAX_WAITS};
 use crate::event::Event;
 use crate::links::MAX_DIALS;
 use crate::node::Node;
 use crate::queue::Class;
 use crate::topic::Topic;
+use crate::wire::VERSION_3;
 use crate::{NodeId, Now};
 
 /// Replicas that are asked beyond those needed, so that a slow or failed one delays no write.
@@ -212,7 +213,7 @@ impl Node {
         let ranked = self.replicas(map).filter_map(|peer| {
             let up = self.links.up(peer)?;
             let rtt = up.rtt.unwrap_or(Duration::MAX);
-            (up.version >= FIRST_VERSION).then_some((!up.neighbor, rtt, peer))
+            (up.version >= VERSION_3).then_some((!up.neighbor, rtt, peer))
         });
         let ranked: BTreeSet<_> = ranked.collect();
         ranked.into_iter().map(|(.., peer)| peer).collect()
@@ -225,7 +226,7 @@ impl Node {
         peers.shuffle(&mut self.rng);
         let can_confirm = |peer: &NodeId| {
             self.member(*peer)
-                .is_some_and(|(claims, _)| claims.versions.1 >= FIRST_VERSION)
+                .is_some_and(|(claims, _)| claims.versions.1 >= VERSION_3)
         };
         let room = (MAX_DIALS / 2).saturating_sub(self.links.dialled().count());
         let chosen = peers.into_iter().filter(can_confirm).take(count.min(room));

@@ -61,7 +61,8 @@ impl Stores {
         loop {
             let change = self.registry.poll_change()?;
             let stamp = match change {
-                barrel_ormap::Change::Added { hlc, .. } => hlc,
+                barrel_ormap::Change::Added { hlc, .. }
+                | barrel_ormap::Change::Replaced { hlc, .. } => hlc,
                 _ => Hlc::ZERO,
             };
             let event = match change {

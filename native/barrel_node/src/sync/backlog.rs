@@ -181,12 +181,7 @@ impl Node {
     /// Whether both this node and the peer have the store.
     pub(crate) fn is_shared_with(&self, topic: Topic, peer: NodeId) -> bool {
         self.stores.is_replicated(topic)
-            && (!topic.is_map()
-                || self
-                    .stores
-                    .replicas
-                    .of(topic)
-                    .any(|replica| replica == peer))
+            && (!topic.is_map() || self.stores.replicas.contains(topic, peer))
     }
 
     /// Queues a sync message. If the queue is full, the sync is restarted later.

@@ -89,11 +89,6 @@ impl Comparisons {
 }
 
 impl Node {
-    /// Whether the peer reads pages, and the ages of a chunk.
-    pub(super) fn reads_pages(&self, peer: NodeId) -> bool {
-        self.links.up(peer).is_some_and(|up| up.version >= 3)
-    }
-
     pub(super) fn on_map_buckets(
         &mut self,
         now: Now,
@@ -111,7 +106,7 @@ impl Node {
         if found.is_finished() {
             // A write in transit made the roots differ.
             self.on_sync(now, peer, SyncMessage::Equal { topic: map });
-        } else if self.reads_pages(peer) {
+        } else if self.links.has_version_3(peer) {
             self.request_page(now, map, found);
         } else {
             let buckets = found.pending_buckets();
@@ -222,7 +217,7 @@ impl Node {
             wants = store.repairs(&found);
         }
         self.rounds.store_comparison(now.mono, map, found);
-        if !offers.is_empty() && self.reads_pages(peer) {
+        if !offers.is_empty() && self.links.has_version_3(peer) {
             let offer = SyncMessage::Summaries {
                 topic: map,
                 answer: false,

@@ -154,7 +154,7 @@ impl Divergences {
     /// Forgets the nodes that are unreachable or have closed the map.
     pub(crate) fn retain_replicas(&mut self, known: &Replicas) {
         for (map, replicas) in &mut self.0 {
-            replicas.retain(|peer, _| known.of(*map).any(|replica| replica == *peer));
+            replicas.retain(|peer, _| known.contains(*map, *peer));
         }
     }
 
@@ -190,6 +190,7 @@ impl Node {
         }
         if found.is_empty() {
             self.divergences.remove(map, peer);
+            self.finish_source(map, peer);
             self.mark_synced(now, map);
             return true;
         }
@@ -203,6 +204,7 @@ impl Node {
         }
         // In a map that is being written, each round leaves differences, but other ones.
         if !is_behind && divergence.rounds == 1 {
+            self.finish_source(map, peer);
             self.mark_synced(now, map);
         }
         true

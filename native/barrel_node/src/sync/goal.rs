@@ -27,6 +27,10 @@ pub enum Goal {
     /// This node has what the reachable replicas that have run longest had, and the one that has
     /// opened the map first.
     CatchUp,
+    /// Like [`Goal::CatchUp`], and no transfer to this node or to those replicas has been cut short.
+    FirstSync,
+    /// The first sync no longer waits for the transfers that were cut short. Reached at once.
+    ForgetSources,
     /// This node has the operations of a mark of the named node.
     Fetch(Arc<str>, Mark),
     /// One replica other than the named nodes has what this node had, on its disk if both persist it.
@@ -44,6 +48,8 @@ pub enum Progress {
     Waiting,
     /// The goal needs a replica, and no reachable node has one.
     NoReplica,
+    /// A replica has left, closed the map or lost its entries, before it had sent them all.
+    SourceLost,
     /// This node cannot catch up, because it refuses entries. The periodic syncs go on.
     Refused(Limit),
 }
@@ -62,8 +68,6 @@ struct Partner {
     fetched: u64,
     /// This node has as much of that as it can apply.
     caught_up: u64,
-    /// The peer has been sending entries.
-    fetching: u64,
     /// Syncs with the peer are stuck at a limit.
     is_refused: bool,
     /// The peer has what this node had.
@@ -166,15 +170,6 @@ impl Partners {
         }
     }
 
-    /// Iterates over the peers that have been sending entries for this goal, and have not finished.
-    fn unfinished(&self, map: Topic, ticket: u64) -> impl Iterator<Item = NodeId> {
-        let all = self.0.iter();
-        all.filter(move |((of_map, _), partner)| {
-            *of_map == map && partner.caught_up < ticket && ticket <= partner.fetching
-        })
-        .map(|((_, peer), _)| *peer)
-    }
-
     /// Forgets the nodes that are no members any more.
     pub(crate) fn retain_members(&mut self, members: &Members<NodeId>) {
         self.0
@@ -195,12 +190,9 @@ impl Node {
             (None, _) => Progress::Reached,
             (Some(store), Goal::Fetch(_, mark)) if store.covers_mark(mark) => Progress::Reached,
             (_, Goal::Fetch(name, _)) => self.fetch_from(now, map, ticket, name),
-            (_, Goal::CatchUp)
-                if self.may_lack_replicas(now) && self.other_replicas(map).is_empty() =>
-            {
-                Progress::Refused(Limit::Full)
-            }
-            (_, Goal::CatchUp) => self.catch_up_with_oldest(now, map, ticket),
+            (_, Goal::CatchUp) => self.catch_up_with(now, map, ticket, self.oldest_replicas(map)),
+            (_, Goal::FirstSync) => self.pursue_first_sync(now, map, ticket),
+            (_, Goal::ForgetSources) => self.forget_sources(map),
             (_, Goal::Copy(excluded)) => self.copy_to_any(now, map, ticket, excluded),
         };
         self.pump(now);
@@ -214,39 +206,38 @@ impl Node {
             Some(peer) if self.partner_state(map, peer).fetched >= ticket => Progress::Reached,
             Some(peer) => self.sync_for_goal(now, map, ticket, &[peer]),
             None => {
-                self.catch_up_with_oldest(now, map, ticket);
+                self.catch_up_with(now, map, ticket, self.oldest_replicas(map));
                 Progress::NoReplica
             }
         }
     }
 
     /// An incarnation is the time of a start. New nodes are equal to each other without any entry.
-    fn catch_up_with_oldest(&mut self, now: Now, map: Topic, ticket: u64) -> Progress {
+    pub(super) fn oldest_replicas(&self, map: Topic) -> Vec<NodeId> {
         let mut peers = self.other_replicas(map);
         let opened_at = |peer: &NodeId| self.stores.replicas.opened_at(map, *peer);
         let first = peers.iter().copied().min_by_key(opened_at);
-        peers.sort_by_key(|peer| {
-            self.members
-                .record_summary(*peer)
-                .map(|one| one.incarnation)
-        });
+        peers.sort_by_key(|peer| self.incarnation_of(*peer));
         peers.truncate(MAX_PARTNERS);
         peers.extend(first.filter(|first| !peers.contains(first)));
-        peers.retain(|peer| self.partner_state(map, *peer).caught_up < ticket);
-        let is_unreachable =
-            |peer| self.members.record_summary(peer).is_some() && !self.members.is_up(peer);
-        if peers.is_empty() && self.partners.unfinished(map, ticket).any(is_unreachable) {
-            // The other replicas may be as incomplete as this one.
-            return self
-                .map_limit(map)
-                .map_or(Progress::Waiting, Progress::Refused);
+        peers
+    }
+
+    pub(super) fn has_caught_up(&mut self, map: Topic, peer: NodeId, ticket: u64) -> bool {
+        self.partner_state(map, peer).caught_up >= ticket
+    }
+
+    pub(super) fn catch_up_with(
+        &mut self,
+        now: Now,
+        map: Topic,
+        ticket: u64,
+        mut peers: Vec<NodeId>,
+    ) -> Progress {
+        if peers.is_empty() && self.may_lack_replicas(now) {
+            return Progress::Refused(Limit::Full);
         }
-        if first.is_none() && self.partners.unfinished(map, ticket).next().is_some() {
-            // The last replica has left in the transfer.
-            return self
-                .map_limit(map)
-                .map_or(Progress::NoReplica, Progress::Refused);
-        }
+        peers.retain(|peer| !self.has_caught_up(map, *peer, ticket));
         if peers.is_empty() {
             // The replica whose operations were refused may be unreachable only for a moment.
             return self
@@ -278,7 +269,6 @@ impl Node {
         let mut peers = self.other_replicas(map);
         peers.retain(|peer| !excluded.contains(peer));
         peers.sort_by_key(|peer| !self.links.is_up(*peer));
-        peers.truncate(MAX_PARTNERS);
         if peers.is_empty() {
             return Progress::NoReplica;
         }
@@ -294,8 +284,11 @@ impl Node {
                 return Progress::Reached;
             } else if copied >= ticket && self.links.is_up(peer) {
                 self.request_flush(now, peer, map, flush_id(map, copied));
-            } else {
+            } else if behind.len() < MAX_PARTNERS {
+                // A replica whose disk confirms nothing leaves its place to the next one.
                 behind.push(peer);
+            } else {
+                break;
             }
         }
         self.sync_for_goal(now, map, ticket, &behind)
@@ -304,11 +297,6 @@ impl Node {
     /// Begins no round while entries are in transit, because it would request them again.
     fn sync_for_goal(&mut self, now: Now, map: Topic, ticket: u64, peers: &[NodeId]) -> Progress {
         let is_fetching = self.rounds.fetched_until(self.id(), map) > Some(now.mono);
-        for (source, _) in self.rounds.sources(map) {
-            let partner = self.partners.0.entry((map, source)).or_default();
-            partner.issued = partner.issued.max(ticket);
-            partner.fetching = partner.fetching.max(ticket);
-        }
         for peer in peers {
             let partner = self.partner_state(map, *peer);
             partner.issued = partner.issued.max(ticket);
@@ -323,7 +311,7 @@ impl Node {
         }
     }
 
-    fn other_replicas(&self, map: Topic) -> Vec<NodeId> {
+    pub(super) fn other_replicas(&self, map: Topic) -> Vec<NodeId> {
         let is_other = |replica: &NodeId| *replica != self.id() && self.members.is_up(*replica);
         self.replicas(map).filter(is_other).collect()
     }

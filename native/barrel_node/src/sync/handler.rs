@@ -270,6 +270,7 @@ impl Node {
     fn on_equal_root(&mut self, now: Now, peer: NodeId, topic: Topic) {
         self.stores.on_equal_root(topic, peer);
         self.divergences.remove(topic, peer);
+        self.finish_source(topic, peer);
         self.mark_synced(now, topic);
     }
 
@@ -377,6 +378,9 @@ impl Node {
             }
         }
         self.rounds.start_fetch(now.mono, peer, topic);
+        if self.stores.unsynced.contains(&topic) {
+            self.add_source(topic, peer);
+        }
         if let Some(up) = self.links.up_mut(peer) {
             up.asked = true;
         }
@@ -537,7 +541,7 @@ impl Node {
             let (_, want) = self.rounds.next_served(peer)?;
             if let Some(mut piece) = self.stores.answer(topic, want, omits_names) {
                 if let Piece::Map(delta) = &mut piece
-                    && !self.reads_pages(peer)
+                    && !self.links.has_version_3(peer)
                 {
                     delta.ages = Ages::default();
                 }

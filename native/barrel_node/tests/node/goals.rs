@@ -70,9 +70,10 @@ fn restart_without_disk(replicas: &mut Replicas, nodes: &[usize]) {
         replicas.net.disks.remove(&crate::net::replicas::id(*node));
         replicas.start(*node);
     }
+    let running = replicas.running().len();
     while nodes
         .iter()
-        .any(|node| replicas.act(*node, |node, _| node.replicas(topic()).count()) < replicas.count)
+        .any(|node| replicas.act(*node, |node, _| node.replicas(topic()).count()) < running)
     {
         replicas.pass(POLL);
     }
@@ -87,7 +88,7 @@ fn a_first_sync_ends_with_the_entries_although_other_replicas_are_new_and_writes
     replicas.pass(Duration::from_secs(30));
     restart_without_disk(&mut replicas, &new);
     assert!(large_values(&replicas, 0) < 100);
-    let result = pursue(&mut replicas, 0, &Goal::CatchUp, keep_writing(4));
+    let result = pursue(&mut replicas, 0, &Goal::FirstSync, keep_writing(4));
     assert_eq!(
         (result, large_values(&replicas, 0)),
         (Progress::Reached, 100)
@@ -102,7 +103,7 @@ fn a_first_sync_is_refused_until_the_entries_fit() {
     replicas.pass(Duration::from_secs(30));
     replicas.map_config.max_entries = 2;
     restart_without_disk(&mut replicas, &[0]);
-    let result = pursue(&mut replicas, 0, &Goal::CatchUp, |_| ());
+    let result = pursue(&mut replicas, 0, &Goal::FirstSync, |_| ());
     assert_eq!(result, Progress::Refused(Limit::Full));
     assert!(large_values(&replicas, 0) < 10);
     for key in 2..10 {
@@ -110,7 +111,7 @@ fn a_first_sync_is_refused_until_the_entries_fit() {
     }
     assert!(replicas.pass_until(Duration::from_secs(60), Replicas::are_maps_equal));
     assert_eq!(
-        pursue(&mut replicas, 0, &Goal::CatchUp, |_| ()),
+        pursue(&mut replicas, 0, &Goal::FirstSync, |_| ()),
         Progress::Reached
     );
 }
@@ -174,7 +175,7 @@ fn a_round_ends_when_a_write_in_transit_has_made_the_replicas_equal() {
     let mut replicas = slow_cluster(2, MapConfig::default());
     replicas.put(1, "key", "value");
     let began = replicas.net.now.mono;
-    let result = pursue(&mut replicas, 0, &Goal::CatchUp, |_| ());
+    let result = pursue(&mut replicas, 0, &Goal::FirstSync, |_| ());
     assert_eq!(result, Progress::Reached);
     let took = replicas.net.now.mono - began;
     assert!(took < Duration::from_secs(1), "{took:?}");
@@ -193,7 +194,7 @@ fn old_nodes_that_open_a_map_together_wait_for_the_young_node_that_has_it() {
     assert_first_sync_waits(&mut replicas, 0);
     replicas.net.drops = |_| false;
     assert_eq!(
-        pursue(&mut replicas, 0, &Goal::CatchUp, |_| ()),
+        pursue(&mut replicas, 0, &Goal::FirstSync, |_| ()),
         Progress::Reached
     );
     assert_eq!(large_values(&replicas, 0), 50);
@@ -202,7 +203,7 @@ fn old_nodes_that_open_a_map_together_wait_for_the_young_node_that_has_it() {
 fn poll_first_sync(replicas: &mut Replicas, node: usize) -> Progress {
     replicas.pass(POLL);
     replicas.act(node, |node, now| {
-        node.pursue_goal(now, topic(), 1, &Goal::CatchUp)
+        node.pursue_goal(now, topic(), 1, &Goal::FirstSync)
     })
 }
 
@@ -212,25 +213,85 @@ fn assert_first_sync_waits(replicas: &mut Replicas, node: usize) {
     }
 }
 
-#[test]
-fn a_first_sync_whose_source_is_lost_waits_until_that_is_forgotten() {
-    let mut replicas = slow_cluster(2, MapConfig::default());
+/// Node 0 has a tenth of the entries of node 1, which has stopped. Node 2 has yet to start.
+fn interrupted_transfer(persist: bool) -> Replicas {
+    let mut replicas = slow_cluster(3, MapConfig::default());
+    replicas.map_config.persist = persist;
     replicas.stop(0);
+    replicas.stop(2);
     put_large(&mut replicas, 1, 100);
     replicas.pass(Duration::from_secs(30));
     restart_without_disk(&mut replicas, &[0]);
     while large_values(&replicas, 0) < 10 {
-        poll_first_sync(&mut replicas, 0);
+        replicas.pass(POLL);
     }
     replicas.stop(1);
     replicas.pass(Duration::from_secs(60));
     assert_first_sync_waits(&mut replicas, 0);
+    replicas
+}
+
+#[test]
+fn nodes_with_the_same_part_wait_for_its_source_and_report_its_loss() {
+    let mut replicas = interrupted_transfer(true);
+    restart_without_disk(&mut replicas, &[2]);
+    assert_first_sync_waits(&mut replicas, 2);
+    assert_first_sync_waits(&mut replicas, 0);
+    assert_eq!(large_values(&replicas, 2), large_values(&replicas, 0));
     assert!(
         replicas
             .act(0, |node, now| node.forget(now, &name(1)))
             .is_ok()
     );
-    assert_eq!(poll_first_sync(&mut replicas, 0), Progress::NoReplica);
+    replicas.pass(Duration::from_secs(60));
+    let goals = [
+        (Goal::FirstSync, Progress::SourceLost),
+        (Goal::ForgetSources, Progress::Reached),
+        (Goal::FirstSync, Progress::Reached),
+    ];
+    for (goal, expected) in goals {
+        for node in [0, 2] {
+            assert_eq!(pursue(&mut replicas, node, &goal, |_| ()), expected);
+        }
+        replicas.pass(Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn a_source_that_restarts_with_its_disk_completes_the_first_sync() {
+    let mut replicas = interrupted_transfer(true);
+    replicas.start(1);
+    replicas.pass(Duration::from_secs(3));
+    let result = pursue(&mut replicas, 0, &Goal::FirstSync, |_| ());
+    assert_eq!(
+        (result, large_values(&replicas, 0)),
+        (Progress::Reached, 100)
+    );
+}
+
+#[test]
+fn a_source_that_restarts_without_its_entries_is_lost() {
+    let mut replicas = interrupted_transfer(false);
+    restart_without_disk(&mut replicas, &[1]);
+    assert!(replicas.pass_until(Duration::from_secs(60), Replicas::are_maps_equal));
+    let result = pursue(&mut replicas, 0, &Goal::FirstSync, |_| ());
+    assert_eq!(result, Progress::SourceLost);
+}
+
+#[test]
+fn a_copy_reaches_the_only_replica_whose_disk_works() {
+    let mut replicas = slow_cluster(6, MapConfig::default());
+    replicas.put(0, "key", "value");
+    let goal = Goal::Copy(Vec::new());
+    for healthy in 1..6 {
+        assert!((0..500).any(|_| {
+            replicas.pass(POLL);
+            replicas.act(healthy, |node, now| node.confirm_copies(now, |_, _| true));
+            replicas.act(0, |node, now| {
+                node.pursue_goal(now, topic(), healthy as u64, &goal)
+            }) == Progress::Reached
+        }));
+    }
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn a_node_that_joins_a_busy_map_gets_each_row_about_once() {
     const WRITERS: usize = 40_000;
     let mut replicas = cluster(WRITERS, MapConfig::default());
     join(&mut replicas);
-    let bytes = bytes_to_reach(&mut replicas, 2, &Goal::CatchUp);
+    let bytes = bytes_to_reach(&mut replicas, 2, &Goal::FirstSync);
     assert!(replicas.map(2).stats().logs > WRITERS);
     assert!(replicas.contents(2).contains_key("old"));
     assert!(bytes < 60 * WRITERS, "{bytes}");
@@ -94,7 +94,7 @@ fn a_peer_of_version_2_gets_the_history_without_a_new_kind_of_frame() {
     assert!(replicas.remove(0, "old"));
     replicas.config.dialect.versions = (1, 2);
     join(&mut replicas);
-    bytes_to_reach(&mut replicas, 2, &Goal::CatchUp);
+    bytes_to_reach(&mut replicas, 2, &Goal::FirstSync);
     assert!(replicas.map(2).stats().logs > 6_000);
     assert_eq!(replicas.map(2).stats().removals, 1);
     for (_, to, frame) in &replicas.net.frames {

@@ -89,6 +89,44 @@ fn a_node_joins_a_cluster_with_thousands_of_dead_members() {
 }
 
 #[test]
+fn too_many_keys_for_one_name_are_reported() {
+    let mut cluster = Attack::of(1);
+    for number in 0..1100_u64 {
+        let mut key = [0xee; 32];
+        key[..8].copy_from_slice(&number.to_le_bytes());
+        let record = Record::of(key, "copied@host");
+        let delta = Delta::of(record.id(), 1, 0, 1).add(
+            1,
+            cluster.stamp(),
+            record.name.as_bytes(),
+            &record.bytes(),
+        );
+        cluster.send(delta.gossip(DIRECTORY));
+    }
+    assert_eq!(
+        refusals(&cluster.net, cluster.honest[0]),
+        [Refusal::Contender]
+    );
+}
+
+#[test]
+fn a_broadcast_that_was_announced_and_never_arrives_is_reported() {
+    let mut cluster = Attack::of(1);
+    cluster.send(frames::ihave(&[frames::BroadcastId {
+        topic: Topic::BROADCAST.0,
+        origin: NodeId([7; 16]),
+        incarnation: 1,
+        seq: 1,
+        span: 0,
+    }]));
+    cluster.net.run(MINUTE / 2);
+    assert_eq!(
+        refusals(&cluster.net, cluster.honest[0]),
+        [Refusal::Broadcast]
+    );
+}
+
+#[test]
 fn a_walk_that_is_configured_too_long_is_shortened() {
     let (mut net, mut config) = (Net::default(), Config::default());
     config.overlay.arwl = u8::MAX;

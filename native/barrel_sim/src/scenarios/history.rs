@@ -199,7 +199,7 @@ impl Fleet {
         for service in 0..SERVICES {
             cluster::register(&mut self.world, node, &format!("service {node} {service}"));
         }
-        self.pursue(node, &Goal::CatchUp);
+        self.pursue(node, &Goal::FirstSync);
         let joined = replica::node(&self.world, node);
         self.tally.wrong_at_join += self.count_wrong(joined);
         self.containers.push_back(node);
