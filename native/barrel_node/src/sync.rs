@@ -37,7 +37,7 @@ mod handler;
 mod oversized;
 mod sources;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use barrel_members::Claim;
@@ -74,6 +74,9 @@ pub(crate) const MAX_SERVED: usize = 16 * MAX_WANTS;
 
 /// The most ranges in the pending wants of one peer.
 pub(crate) const MAX_SERVED_RANGES: usize = 16 * MAX_WANT_RANGES;
+
+/// This many logs are part of a bulk transfer, which one peer at a time should make.
+const BULK_LOGS: usize = 500;
 
 /// A round expires after this time without a message from the peer. An estimate: longer than any
 /// round trip.
@@ -186,6 +189,11 @@ struct Round {
     wanting: bool,
     /// For a map, the keys of these wants; at most [`MAX_SERVED`].
     requested: BTreeSet<WantKey>,
+    /// Batches of these wants that follow the peer's next `Done`. The peer sends that whenever it has
+    /// answered all wants, so it could end the round between two batches that are sent at once.
+    postponed: VecDeque<Vec<Want>>,
+    /// The round continues a bulk transfer. Another peer would first have to confirm all logs again.
+    is_continued: bool,
     /// A chunk has changed the local store.
     has_new_data: bool,
     until: Duration,
@@ -249,12 +257,41 @@ impl Rounds {
         let round = self.running.entry((peer, topic)).or_default();
         if round.until <= now {
             round.requested.clear();
+            round.postponed.clear();
         }
         wants.retain(|want| !round.requested.contains(&want_key(topic, want)));
         let room = MAX_SERVED - round.requested.len();
         round
             .requested
             .extend(wants.iter().take(room).map(|want| want_key(topic, want)));
+    }
+
+    /// Keeps batches for later. The next round requests those that have no room.
+    fn postpone(&mut self, peer: NodeId, map: Topic, batches: Vec<Vec<Want>>) {
+        if let Some(round) = self.running.get_mut(&(peer, map)) {
+            round.postponed.extend(batches);
+            round.postponed.truncate(MAX_SERVED / MAX_WANTS);
+        }
+    }
+
+    fn take_postponed(&mut self, now: Duration, peer: NodeId, map: Topic) -> Option<Vec<Want>> {
+        let round = self.running.get_mut(&(peer, map))?;
+        round.until = now + ROUND_TIMEOUT;
+        round.postponed.pop_front()
+    }
+
+    /// Whether a round has requested many logs, or has left some for the next.
+    fn is_bulk(&self, peer: NodeId, map: Topic) -> bool {
+        self.running.get(&(peer, map)).is_some_and(|round| {
+            round.requested.len() >= BULK_LOGS
+                || round.found.as_ref().is_some_and(Comparison::is_cut)
+        })
+    }
+
+    fn mark_continued(&mut self, peer: NodeId, map: Topic) {
+        if let Some(round) = self.running.get_mut(&(peer, map)) {
+            round.is_continued = true;
+        }
     }
 
     /// Whether chunks are expected from this peer.
@@ -302,7 +339,7 @@ impl Rounds {
     /// The peers from which a map is being fetched, each with its deadline.
     fn sources(&self, topic: Topic) -> impl Iterator<Item = (NodeId, Duration)> {
         let wanting = self.running.iter().filter(move |((_, of_topic), round)| {
-            topic.is_map() && *of_topic == topic && round.wanting
+            topic.is_map() && *of_topic == topic && (round.wanting || round.is_continued)
         });
         let sending = wanting.map(|((peer, _), round)| (*peer, round.until));
         sending.chain(self.comparisons.sources(topic))

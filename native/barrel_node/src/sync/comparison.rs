@@ -20,12 +20,9 @@ use barrel_ormap::Summary;
 use barrel_ormap::map::{Comparison, Page, Part, Question};
 
 use crate::node::Node;
-use crate::sync::{ROUND_TIMEOUT, SyncMessage};
+use crate::sync::{BULK_LOGS, ROUND_TIMEOUT, SyncMessage};
 use crate::topic::Topic;
 use crate::{NodeId, Now};
-
-/// A page with this many logs is part of a bulk transfer, which one peer at a time should make.
-const BULK_PAGE: usize = 500;
 
 /// The comparisons that wait for a peer.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +70,7 @@ impl Comparisons {
     /// The peers that are listing many logs of a map, each with its deadline.
     pub(super) fn sources(&self, map: Topic) -> impl Iterator<Item = (NodeId, Duration)> {
         let bulk = self.running.iter().filter(move |((_, of_map), running)| {
-            *of_map == map && running.found.listed() >= BULK_PAGE
+            *of_map == map && running.found.listed() >= BULK_LOGS
         });
         bulk.map(|((peer, _), running)| (*peer, running.until))
     }
@@ -144,7 +141,7 @@ impl Node {
         let mut page = store.map_or_else(Page::default, |store| store.page(questions));
         let is_joining = self.stores.unsynced.contains(&topic)
             && self.rounds.fetched_until(peer, topic) > Some(now.mono);
-        if is_joining && count_logs(&page) >= BULK_PAGE {
+        if is_joining && count_logs(&page) >= BULK_LOGS {
             // Each replica would read the whole history from this node, only to find it behind.
             page = Page::default();
             self.defer_sync(peer, topic);
@@ -165,7 +162,7 @@ impl Node {
             return;
         };
         self.rounds.extend_timeout(now.mono, peer, map);
-        if count_logs(&page) >= BULK_PAGE && self.defer_to_other_fetch(now, peer, map) {
+        if count_logs(&page) >= BULK_LOGS && self.defer_to_other_fetch(now, peer, map) {
             return;
         }
         if let Some(store) = self.stores.maps.get_mut(&map) {

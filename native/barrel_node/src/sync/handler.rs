@@ -231,7 +231,12 @@ impl Node {
                 }
             }
             SyncMessage::Chunk { topic, piece } => self.on_chunk(now, peer, topic, piece),
-            SyncMessage::Done { topic } => self.finish_round(now, peer, topic),
+            SyncMessage::Done { topic } => {
+                match self.rounds.take_postponed(now.mono, peer, topic) {
+                    Some(wants) => self.send_sync(now, peer, SyncMessage::Wants { topic, wants }),
+                    None => self.finish_round(now, peer, topic),
+                }
+            }
             SyncMessage::Claims { answer, claims } => self.on_claims(now, peer, answer, claims),
         }
     }
@@ -255,9 +260,13 @@ impl Node {
     /// Ends a round, and begins the next if it has brought new data.
     pub(super) fn finish_round(&mut self, now: Now, peer: NodeId, topic: Topic) {
         let is_compared = self.check_divergence(now, peer, topic);
+        let is_bulk = self.rounds.is_bulk(peer, topic);
         let is_new = self.rounds.end(peer, topic);
         if is_new {
             self.start_sync(now, peer, topic);
+            if is_bulk {
+                self.rounds.mark_continued(peer, topic);
+            }
         } else if !topic.is_map() {
             self.mark_synced(now, topic);
         } else if !is_compared {
@@ -384,7 +393,11 @@ impl Node {
         if let Some(up) = self.links.up_mut(peer) {
             up.asked = true;
         }
-        for wants in batch_wants(wants) {
+        let mut batches = batch_wants(wants);
+        if topic.is_map() {
+            self.rounds.postpone(peer, topic, batches.split_off(1));
+        }
+        for wants in batches {
             self.send_sync(now, peer, SyncMessage::Wants { topic, wants });
         }
     }
