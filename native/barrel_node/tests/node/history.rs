@@ -12,8 +12,17 @@ use bytes::Bytes;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Three nodes, of which the last is stopped. Each past writer has left a collected removal.
-fn cluster(writers: usize, map_config: MapConfig) -> Replicas {
+fn log_name(writer: u128) -> Vec<u8> {
+    let origin = writer.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
+    [
+        &origin.to_be_bytes()[..],
+        &1_700_000_000_000_u64.to_be_bytes(),
+    ]
+    .concat()
+}
+
+/// On the disk of the first node, each past writer has left a collected removal.
+fn net_with_history(writers: usize) -> Net {
     let mut net = Net::default();
     net.delay = Duration::from_millis(10);
     let disk = net.disks.entry(id(0)).or_default();
@@ -22,13 +31,14 @@ fn cluster(writers: usize, map_config: MapConfig) -> Replicas {
     };
     write(vec![3], &[1, 1]);
     for writer in 1..=writers as u128 {
-        let origin = writer.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
-        let inc = 1_700_000_000_000_u64.to_be_bytes();
-        write(
-            [&[1][..], &origin.to_be_bytes(), &inc].concat(),
-            &[1, 3, 2, 0, 0],
-        );
+        write([vec![1], log_name(writer)].concat(), &[1, 3, 2, 0, 0]);
     }
+    net
+}
+
+/// Three nodes, of which the last is stopped.
+fn cluster(writers: usize, map_config: MapConfig) -> Replicas {
+    let net = net_with_history(writers);
     let mut replicas = Replicas::new(net, 3, Config::default(), map_config);
     replicas.put(0, "old", "value");
     assert!(replicas.pass_until(60 * SECOND, Replicas::are_maps_equal));
@@ -135,4 +145,40 @@ fn join_and_expect(replicas: &mut Replicas, node: usize, keys: &[&str]) {
     replicas.start(node);
     assert!(replicas.pass_until(60 * SECOND, Replicas::are_maps_equal));
     assert!(replicas.contents(node).keys().eq(keys));
+}
+
+/// The logs with values need several rounds, and each further peer would have to confirm them all.
+#[test]
+fn a_node_that_joins_many_replicas_gets_thousands_of_open_logs_about_once() {
+    const WRITERS: usize = 10_000;
+    const NEW: usize = 11;
+    let mut net = net_with_history(WRITERS);
+    let disk = net.disks.entry(id(0)).or_default();
+    for writer in (1..=WRITERS as u128).step_by(2) {
+        let key = [&[0][..], &log_name(writer), &3_u64.to_be_bytes()].concat();
+        let entry = [
+            &[1][..],
+            &1_u64.to_be_bytes(),
+            &[0, 0, 0, 16],
+            &writer.to_be_bytes(),
+            b"v",
+        ]
+        .concat();
+        disk.insert((Table::Map(topic()), key.into()), entry.into());
+    }
+    let disk = disk.clone();
+    net.disks
+        .extend((1..NEW).map(|node| (id(node), disk.clone())));
+    net.window = 1;
+    net.delay = Duration::from_millis(1);
+    let mut replicas = Replicas::new(net, NEW + 1, Config::default(), MapConfig::default());
+    let is_whole = |replicas: &Replicas| replicas.map(NEW).root() == replicas.map(0).root();
+    assert!(replicas.pass_until(60 * SECOND, is_whole));
+    let received = replicas
+        .net
+        .frames
+        .iter()
+        .filter(|(_, to, _)| *to == id(NEW));
+    let bytes: usize = received.map(|(.., frame)| frame.len()).sum();
+    assert!((30 * WRITERS..150 * WRITERS).contains(&bytes), "{bytes}");
 }
