@@ -82,7 +82,13 @@ refusal_text(Text, Nodes) ->
     Reasons = maps:values(maps:with(Nodes, barrel_p2p_join_status:failures())),
     case [Reason || Reason <- Reasons, Reason =:= {auth, {refused, refused}} orelse Reason =:= {auth, refused}] of
         [] -> Text;
-        _ -> <<Text/binary, ", most likely for another secret, such as a cookie that changes with each build">>
+        _ -> <<Text/binary, ", most likely for ", (likely_cause())/binary>>
+    end.
+
+likely_cause() ->
+    case barrel_p2p_token:is_required() of
+        true -> <<"a wrong name in a contact">>;
+        false -> <<"another secret, such as a cookie that changes with each build">>
     end.
 
 %% Data and leases are checked last, because a node that is still starting may not have opened its maps.

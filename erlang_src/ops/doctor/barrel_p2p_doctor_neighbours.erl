@@ -141,11 +141,17 @@ refusing(#{refusing := Refusing}) ->
             channel_refused,
             error,
             io_lib:format("no distribution channel opens to the neighbour ~ts, so messages to it are lost", [Node]),
-            "the logs of both nodes name the cause. Give both the same cookie; during a move to tokens, make the authority with --cookie-file",
+            ["the logs of both nodes name the cause. ", channel_remedy()],
             #{neighbour => Node}
         )
      || Node <- Refusing
     ].
+
+channel_remedy() ->
+    case barrel_p2p_token:is_required() of
+        true -> "Check net_kernel:allow/1, and remove calls of erlang:set_cookie/2";
+        false -> "Give both the same cookie; during a move to tokens, make the authority with --cookie-file"
+    end.
 
 %% If most of the compared nodes differ from this one in the same direction, the clock of this node is the wrong one.
 clocks_agree(#{clocks := Clocks, max_clock_drift_ms := Max}) ->

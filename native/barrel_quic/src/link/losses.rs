@@ -43,8 +43,8 @@ const PORT_CLOSED: &str = "check whether the peer was killed; if a firewall or a
 const RESTARTED: &str =
     "check why the peer has restarted without an orderly stop, and whether it is started twice";
 const DISTRUSTED: &str = "nothing, if a key was removed on purpose; else place the key again on the node that closed the link";
-const EXCLUDED: &str = "check that net_kernel:allow/1 on each node includes the other, and that both have the same \
-    cookie (or cluster_secret)";
+const EXCLUDED: &str = "check that net_kernel:allow/1 on each node includes the other; \
+    the log of the node that closed the link names any other cause";
 const BUG: &str = "report it with the logs of both nodes";
 const UNREAD: &str =
     "check whether one of the two nodes hangs; else report it with the logs of both";

@@ -24,6 +24,10 @@ const MAX_SOURCES: usize = 64;
 const NAME_IN_USE: &str = "the name or the key of one node has another link; if that node has replaced a killed one, it \
     is admitted within seconds, and otherwise give each node its own name and key directory";
 
+/// The cause of a plain refusal between nodes with tokens, which prove no cookie.
+const NAME_REFUSED: &str = "refused; check that the address is that of the dialled node, and that \
+    net_kernel:allow/1 there includes this node; the log of the peer names the cause";
+
 impl Hub {
     pub(crate) fn stats(&self) -> Vec<LinkStats> {
         let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
@@ -158,11 +162,13 @@ impl Hub {
             return;
         };
         let (code, message) = describe_refusal(failure);
+        let is_by_peer = matches!(failure, HandshakeFailure::Ended(LinkEnd::PeerClosed(_)));
         let cause = match code {
             Code::ChangedKey if self.requires_token() => {
                 return tracing::info!(peer = %name, "a dial has found the successor of a member");
             }
             Code::Conflict if self.requires_token() => NAME_IN_USE.to_owned(),
+            Code::Refused if is_by_peer && self.requires_token() => NAME_REFUSED.to_owned(),
             _ => failure.to_string(),
         };
         tracing::warn!(
