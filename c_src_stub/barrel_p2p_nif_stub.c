@@ -39,7 +39,12 @@
     F(authority_init,         2) \
     F(authority_create,       2) \
     F(authority_list,         1) \
-    F(authority_revoke,       2) \
+    F(authority_show,         1) \
+    F(authority_tool_token,   2) \
+    F(authority_revoke,       4) \
+    F(token_clients,          1) \
+    F(token_statements,       1) \
+    F(token_statement_ids,    1) \
     F(token_show,             1) \
     F(token_open,             1) \
     F(token_cookie,           1) \

@@ -17,7 +17,14 @@
     the_escript_uses_the_library_of_its_build/1,
     the_tool_and_a_shell_are_clients_where_nothing_is_writable/1,
     an_expiring_token_is_reported_and_replaced_in_its_file/1,
-    a_statement_revokes_and_a_refusal_names_its_remedy/1
+    a_statement_revokes_and_a_refusal_names_its_remedy/1,
+    a_terminal_is_asked_before_members_are_shut_out/1,
+    an_outdated_authority_revokes_and_keeps_what_a_member_knows/1,
+    a_command_fails_if_its_output_is_lost/1,
+    a_large_token_causes_a_warning/1,
+    a_client_uses_its_contacts_and_is_recorded/1,
+    a_node_with_an_expired_token_is_stopped_by_the_tool/1,
+    a_refusal_between_nodes_with_tokens_names_no_cookie/1
 ]).
 
 -define(WAIT_MS, 60000).
@@ -32,7 +39,14 @@ all() ->
         the_escript_uses_the_library_of_its_build,
         the_tool_and_a_shell_are_clients_where_nothing_is_writable,
         an_expiring_token_is_reported_and_replaced_in_its_file,
-        a_statement_revokes_and_a_refusal_names_its_remedy
+        a_statement_revokes_and_a_refusal_names_its_remedy,
+        a_terminal_is_asked_before_members_are_shut_out,
+        an_outdated_authority_revokes_and_keeps_what_a_member_knows,
+        a_command_fails_if_its_output_is_lost,
+        a_large_token_causes_a_warning,
+        a_client_uses_its_contacts_and_is_recorded,
+        a_node_with_an_expired_token_is_stopped_by_the_tool,
+        a_refusal_between_nodes_with_tokens_names_no_cookie
     ].
 
 init_per_testcase(the_tool_and_a_shell_are_clients_where_nothing_is_writable, Config) ->
@@ -66,6 +80,7 @@ an_authority_needs_no_node(Config) ->
     _ = expect(Config, ["token", "revoke", "0123456789abcdef", "--authority", Authority], 1, "^barrel_p2p: "),
     _ = expect(Config, token_cluster:revoke(Config, Token, []), 0, "statement +bp2p_revoked_.*run on any member: barrel_p2p revoke bp2p_revoked_"),
     _ = expect(Config, token_cluster:revoke(Config, Token, ["--node", "absent"]), 3, "no member has confirmed"),
+    ok = file:write_file(filename:join(Authority, "._" ++ Id ++ ".grant"), "metadata"),
     _ = expect(Config, ["token", "list", "--authority", Authority], 0, ["\n", Id, " +revoked [^\n]*front end +false"]).
 
 the_escript_uses_the_library_of_its_build(Config) ->
@@ -85,13 +100,13 @@ the_tool_and_a_shell_are_clients_where_nothing_is_writable(Config) ->
     A = start(Config, a, 1, ?TOKEN(Token), #{}),
     Address = token_cluster:address(Config, A),
     _ = cluster:await_log(A, cluster:has_text(["the command-line tool reaches this node only with a token"]), ?WAIT_MS),
-    _ = expect(Config, ["status"], ?TOKEN(Client), 3, "give --node NAME@HOST"),
+    _ = expect(Config, ["status"], ?TOKEN(Token), 3, "give --node NAME@HOST"),
     _ = expect(Config, ["status"], [{"RELEASE_NODE", Address} | ?TOKEN(Token)], 0, ["trust +token\n.*token +", id(Token)]),
     Ask = fun(Words, Code, Pattern) -> expect(Config, Words ++ ["--node", Address], ?TOKEN(Client), Code, Pattern) end,
     ok = cluster:call(A, barrel_p2p, register_service, [greeter, cluster:call(A, erlang, whereis, [init]), #{}]),
     _ = Ask(["services"], 0, "greeter +a@127.0.0.1"),
     _ = Ask(["rpc", "a", "barrel_p2p", "members", "--json"], 0, "\\A\\[\"a@127.0.0.1\"\\]\n\\z"),
-    _ = Ask(["token", "list"], 0, ["\\A[^\n]*\n", id(Token), " +valid +never +a@\\* +- +a@127.0.0.1\n\\z"]),
+    _ = Ask(["token", "list"], 0, ["\\A[^\n]*\n", id(Token), " +valid +never +a@\\* +- +a@127.0.0.1 "]),
     _ = expect(Config, ["status", "--node", Address], ?TOKEN(lists:sublist(Client, 120)), 3, "cut"),
 
     Open = fun(Program, Words) ->
@@ -181,9 +196,131 @@ a_statement_revokes_and_a_refusal_names_its_remedy(Config) ->
     await_members([A, B]),
     ?assertEqual([], findings(B)).
 
+a_terminal_is_asked_before_members_are_shut_out(Config) ->
+    [Token, Other] = [create(Config, []) || _ <- [1, 2]],
+    [A, B, C] = start_cluster(Config, [{a, Token}, {b, Token}, {c, Other}]),
+    Remote = fun(Node) -> ["--node", token_cluster:address(Config, Node)] end,
+    Revoke = token_cluster:revoke(Config, Token, Remote(A)),
+    ?assertEqual(1, answer(Config, Revoke, "2 of 3 members: a@127.0.0.1, b@", "", "nothing was revoked")),
+    ?assertMatch({ok, #{revoked := []}}, barrel_p2p_authority:show(path(Config, "authority"))),
+
+    Statement = field("statement", expect(Config, token_cluster:revoke(Config, Other, []), 0, "")),
+    Deliver = ["revoke", Statement, "--node", "a"],
+    ?assertEqual(1, answer(Config, Deliver, "1 of 3 members: c@", "n", "nothing was revoked")),
+    %% A script is not asked. The member that it names is the one that is shut out.
+    Report = "removed +c@127.0.0.1\nconfirmed +c@127.0.0.1\n.*repeat the command",
+    _ = expect(Config, token_cluster:revoke(Config, Other, Remote(C)), 1, Report),
+    await_members([A, B]),
+
+    ?assertEqual(0, answer(Config, Revoke, "whole cluster", "y", "every member is shut out")),
+    await_finding(A, token_revoked),
+    await_finding(B, token_revoked).
+
+an_outdated_authority_revokes_and_keeps_what_a_member_knows(Config) ->
+    Token = create(Config, []),
+    Backup = path(Config, "backup"),
+    _ = test_os:command(["cp", "-Rp", path(Config, "authority"), Backup]),
+    [Used, Unused, Earlier] = [create(Config, []) || _ <- [1, 2, 3]],
+    [A, _B] = start_cluster(Config, [{a, Token}, {b, Used}]),
+    _ = expect(Config, token_cluster:revoke(Config, Earlier, ["--node", "a"]), 0, "confirmed +a@"),
+    Revoke = fun(Text) -> ["token", "revoke", id(Text), "--authority", Backup, "--node", "a"] end,
+    Value = field("BARREL_P2P_REVOKED", expect(Config, Revoke(Used), 0, "removed +b@")),
+    {ok, Ids} = barrel_p2p_token:statement_ids(list_to_binary(Value)),
+    ?assertEqual([id(Earlier), id(Used)], lists:map(fun binary_to_list/1, Ids)),
+    await_members([A]),
+
+    File = path(Config, "unused.token"),
+    ok = file:write_file(File, Unused),
+    _ = expect(Config, Revoke(Unused), 1, "knows no token.*--token-file"),
+    _ = expect(Config, Revoke(Token) ++ ["--token-file", File], 1, "the file holds the token"),
+    _ = expect(Config, Revoke(Unused) ++ ["--token-file", File], 0, "confirmed +a@"),
+    _ = expect(Config, ["token", "list", "--authority", Backup], 0, [id(Unused), " +revoked"]).
+
+%% Standard output is open only for reading, because not every system has /dev/full.
+a_command_fails_if_its_output_is_lost(Config) ->
+    _ = start_cluster(Config, [{a, create(Config, [])}]),
+    Create = "token create --authority " ++ path(Config, "authority"),
+    Check = fun(Command) ->
+        Result = shell(Config, "\"$0\" " ++ Command ++ " 1</dev/null", []),
+        ?assertMatch({1, "barrel_p2p: the command has run, but its output" ++ _}, Result, Command)
+    end,
+    lists:foreach(Check, [Create, "--version", "members --json", "monitor"]),
+    %% `yes' ends when the reader has closed the pipe.
+    Piped = fun(Command) ->
+        shell(Config, "{ yes 2>&-; \"$0\" " ++ Command ++ " 2>/dev/null; echo $? >&2; } | true", [])
+    end,
+    ?assertEqual({0, "0\n"}, Piped("monitor")),
+    ?assertEqual({0, "1\n"}, Piped(Create)).
+
+a_large_token_causes_a_warning(Config) ->
+    Authority = path(Config, "authority"),
+    Ids = [list_to_binary(id(create(Config, []))) || _ <- lists:seq(1, 40)],
+    lists:foreach(fun(Id) -> {ok, _} = barrel_p2p_authority:revoke(Authority, Id) end, Ids),
+    _ = expect(Config, ["token", "create", "--authority", Authority], 0, "warning: [^\n]*4 KiB").
+
+a_client_uses_its_contacts_and_is_recorded(Config) ->
+    A = start(Config, a, 2, ?TOKEN(create(Config, [])), #{env => [{tcp_port, lists:last(token_cluster:ports(Config))}]}),
+    Tcp = "tcp:127.0.0.1:" ++ integer_to_list(lists:last(token_cluster:ports(Config))),
+    %% Without its socket the node is reached only over the network.
+    ok = cluster:call(A, supervisor, terminate_child, [barrel_p2p_sup, barrel_p2p_admin]),
+    Create = fun(Contact) ->
+        Request = #{client => true, contacts => [Contact]},
+        {ok, Token, _} = barrel_p2p_authority:create(path(Config, "authority"), Request),
+        binary_to_list(Token)
+    end,
+    Client = create(Config, ["--client", "--label", "laptop"]),
+    Check = fun(Token) ->
+        _ = expect(Config, ["members"], ?TOKEN(Token), 0, "\na@127.0.0.1 +up"),
+        Row = [id(Token), " +valid [^\n]* 20\\d\\d-\\S+ +127.0.0.1:\\d+\n"],
+        expect(Config, ["token", "list", "--node", "a@127.0.0.1"], ?TOKEN(Token), 0, Row)
+    end,
+    lists:foreach(Check, [Client, Create(token_cluster:address(Config, A)), Create(Tcp)]),
+    _ = expect(Config, ["drain"], ?TOKEN(Client), 3, "give --node"),
+    IsEntry = cluster:has_text(["a client has connected", id(Client), "laptop", "127.0.0.1:"]),
+    _ = cluster:await_log(A, IsEntry, ?WAIT_MS),
+    ?assertMatch([#{level := notice}], lists:filter(IsEntry, cluster:logs(A))).
+
+a_node_with_an_expired_token_is_stopped_by_the_tool(Config) ->
+    File = path(Config, "token"),
+    Env = [{"BARREL_P2P_TOKEN_FILE", File}],
+    ok = file:write_file(File, create(Config, [])),
+    A = start(Config, a, 1, Env, #{}),
+    ok = file:write_file(File, create(Config, ["--ttl", "8s"])),
+    await_finding(A, token_expired),
+    _ = expect(Config, ["rpc", "a", "init", "stop"], Env, 0, "ok"),
+    ?assertEqual(ok, cluster:await_exit(A, ?WAIT_MS)).
+
+a_refusal_between_nodes_with_tokens_names_no_cookie(Config) ->
+    Token = create(Config, []),
+    [A, _B] = start_cluster(Config, [{a, Token}, {b, Token}]),
+    OfB = "127.0.0.1:" ++ integer_to_list(lists:nth(2, token_cluster:ports(Config))),
+    Output = expect(Config, ["join", "wrong@127.0.0.1", OfB, "--node", "a"], 1, "another name"),
+    ?assertEqual(nomatch, string:find(Output, "cookie")),
+    _ = cluster:await_log(A, cluster:has_text(["a peer refused this node"]), ?WAIT_MS),
+    ?assertEqual([], lists:filter(cluster:has_text(["same cookie"]), cluster:logs(A))).
+
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+start_cluster(Config, Tokens) ->
+    Nodes = cluster:parallel([
+        fun() -> start(Config, Name, Index, ?TOKEN(Token), #{}) end
+     || {Index, {Name, Token}} <- lists:enumerate(Tokens)
+    ]),
+    await_members(Nodes),
+    Nodes.
+
+%% Runs the tool on a terminal, answers its question, and returns its exit code.
+answer(Config, Words, Question, Answer, Result) ->
+    Command = lists:flatten(lists:join(" ", [token_cluster:tool() | Words])),
+    Env = token_cluster:environment(Config, [{"SHELL", "/bin/sh"}]),
+    Options = [{args, ["-qec", Command, "/dev/null"]}, {env, Env}, exit_status, stderr_to_stdout],
+    Port = open_port({spawn_executable, os:find_executable("script")}, Options),
+    await_output(Port, ["(?s)", Question, ".*y/N"], ""),
+    true = port_command(Port, [Answer, "\r"]),
+    await_output(Port, Result, ""),
+    await_exit(Port).
 
 show(Config, Input) ->
     ok = file:write_file(path(Config, "input"), Input),

@@ -86,7 +86,9 @@
     trust_mark_seen/2
 ]).
 %% Tokens
--export([authority_init/2, authority_create/2, authority_list/1, authority_revoke/2]).
+-export([authority_init/2, authority_create/2, authority_list/1, authority_revoke/4]).
+-export([authority_show/1, authority_tool_token/2]).
+-export([token_clients/1, token_statements/1, token_statement_ids/1]).
 -export([token_show/1, token_open/1, token_cookie/1, token_status/1, token_revoke/2]).
 %% Endpoint files
 -export([lease_publish/4, lease_renew/1, lease_release/1, lease_lookup/2, lease_list/1]).
@@ -535,10 +537,33 @@ authority_create(_Dir, _Request) -> not_loaded().
 -spec authority_list(Dir :: binary()) -> {ok, [#{revoked := boolean(), atom() => term()}]} | token_error().
 authority_list(_Dir) -> not_loaded().
 
-%% @doc Records a revocation. Returns the statement of this one, and that of all.
--spec authority_revoke(Dir :: binary(), Id :: binary()) ->
+%% @doc Returns the id of an authority, and those of the tokens that it has revoked.
+-spec authority_show(Dir :: binary()) ->
+    {ok, #{authority := binary(), revoked := [binary()]}} | token_error().
+authority_show(_Dir) -> not_loaded().
+
+%% @doc Makes a client token without revocations, and does not record it.
+-spec authority_tool_token(Dir :: binary(), Contacts :: [binary()]) ->
+    {ok, Token :: binary()} | token_error().
+authority_tool_token(_Dir, _Contacts) -> not_loaded().
+
+%% @doc Records a revocation, and those in `Statements'. The id must be in the directory or in
+%% `Known'. Returns the statement of this one, and that of all.
+-spec authority_revoke(Dir :: binary(), Id :: binary(), Known :: [binary()], Statements :: [binary()]) ->
     {ok, #{id := binary(), statement := binary(), revoked := binary()}} | token_error().
-authority_revoke(_Dir, _Id) -> not_loaded().
+authority_revoke(_Dir, _Id, _Known, _Statements) -> not_loaded().
+
+%% @doc Returns the last use of each token by a client of this node, oldest first.
+-spec token_clients(tokens()) -> [{grant(), Seconds :: non_neg_integer(), Address :: binary()}].
+token_clients(_Tokens) -> not_loaded().
+
+%% @doc Returns a statement for each revocation that this node knows.
+-spec token_statements(tokens()) -> [{Id :: binary(), Statement :: binary()}].
+token_statements(_Tokens) -> not_loaded().
+
+%% @doc Returns the ids in a statement, without checking its signatures.
+-spec token_statement_ids(Statement :: binary()) -> {ok, [binary()]} | token_error().
+token_statement_ids(_Statement) -> not_loaded().
 
 %% @doc Verifies a token and returns its public parts. `configured' chooses among the variables and the key `token'.
 -spec token_show({text | file, binary()} | {configured, Key :: binary() | undefined}) -> {ok, #{atom() => term()}} | token_error().

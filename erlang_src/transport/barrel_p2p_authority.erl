@@ -7,10 +7,11 @@
 -module(barrel_p2p_authority).
 
 %% API
--export([init/2, create/2, list/1, revoke/2]).
+-export([init/2, create/2, create_for_tool/2, show/1, list/1, revoke/2, revoke/3]).
 
--export_type([request/0]).
+-export_type([request/0, signed/0]).
 
+-type signed() :: #{id := barrel_p2p_token:id(), statement := binary(), revoked := binary()}.
 -type request() :: #{
     %% As in `contact_nodes'.
     contacts => [unicode:chardata()],
@@ -50,6 +51,19 @@ create(Dir, Request) ->
         end
     end).
 
+%% @doc Makes a client token that holds no revocations. It is not recorded, so it must stay in this VM.
+-spec create_for_tool(file:filename_all(), Contacts :: [binary()]) ->
+    {ok, Token :: binary()} | barrel_p2p_token:error().
+create_for_tool(Dir, Contacts) ->
+    call(fun() -> barrel_p2p_nif:authority_tool_token(path(Dir, no_authority), Contacts) end).
+
+%% @doc Returns the id of the authority, and those of the tokens that it has revoked.
+-spec show(file:filename_all()) ->
+    {ok, #{authority := barrel_p2p_token:id(), revoked := [barrel_p2p_token:id()]}}
+    | barrel_p2p_token:error().
+show(Dir) ->
+    call(fun() -> barrel_p2p_nif:authority_show(path(Dir, no_authority)) end).
+
 %% @doc Returns the grants of all tokens, oldest first, each with the additional key `revoked'.
 -spec list(file:filename_all()) -> {ok, [#{revoked := boolean(), atom() => term()}]} | barrel_p2p_token:error().
 list(Dir) ->
@@ -57,10 +71,18 @@ list(Dir) ->
 
 %% @doc Records the revocation of a token; no node learns of it yet. `statement' holds this revocation, and `revoked' all
 %% of them, as the value for `BARREL_P2P_REVOKED'. Repeating the call changes nothing.
--spec revoke(file:filename_all(), barrel_p2p_token:id()) ->
-    {ok, #{id := barrel_p2p_token:id(), statement := binary(), revoked := binary()}} | barrel_p2p_token:error().
-revoke(Dir, Id) when is_binary(Id) ->
-    call(fun() -> barrel_p2p_nif:authority_revoke(path(Dir, no_authority), Id) end).
+-spec revoke(file:filename_all(), barrel_p2p_token:id()) -> {ok, signed()} | barrel_p2p_token:error().
+revoke(Dir, Id) ->
+    revoke(Dir, Id, #{ids => [], statements => []}).
+
+%% @doc Like {@link revoke/2}, for a directory that may be out of date. `ids' are further tokens of
+%% this authority. `statements' are further revocations, which are verified and recorded.
+-spec revoke(file:filename_all(), barrel_p2p_token:id(), Known) ->
+    {ok, signed()} | barrel_p2p_token:error()
+when
+    Known :: #{ids := [barrel_p2p_token:id()], statements := [binary()]}.
+revoke(Dir, Id, #{ids := Ids, statements := Statements}) when is_binary(Id) ->
+    call(fun() -> barrel_p2p_nif:authority_revoke(path(Dir, no_authority), Id, Ids, Statements) end).
 
 %%%===================================================================
 %%% Internal

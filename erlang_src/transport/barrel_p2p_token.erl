@@ -10,6 +10,7 @@
 %% API
 -export([show/1, is_configured/0, is_required/0, status/0, state/1, has_ended/1, members_without_token/0, explain/1, is_refusal/1]).
 %% Internal
+-export([clients/0, statements/0, statement_ids/1]).
 -export([open/3, activate/2, cookie/0, restore_cookie/0, contacts/0, revoke/1, path/1, with_native/1]).
 
 -export_type([id/0, grant/0, status/0, refusal/0, error/0]).
@@ -210,6 +211,27 @@ revoke(Statement) when is_binary(Statement) ->
         undefined -> {error, {no_token, <<"this node has no token; run the command on a member that has one">>}};
         Tokens -> barrel_p2p_nif:token_revoke(Tokens, Statement)
     end.
+
+%% @private The last use of each token by a client of this node, oldest first.
+-spec clients() -> [{grant(), Seconds :: non_neg_integer(), Address :: binary()}].
+clients() ->
+    case handle() of
+        undefined -> [];
+        Tokens -> barrel_p2p_nif:token_clients(Tokens)
+    end.
+
+%% @private A statement for each revocation that this node knows.
+-spec statements() -> #{id() => binary()}.
+statements() ->
+    case handle() of
+        undefined -> #{};
+        Tokens -> maps:from_list(barrel_p2p_nif:token_statements(Tokens))
+    end.
+
+%% @private The ids in a statement. Its signatures are not checked.
+-spec statement_ids(Statement :: binary()) -> {ok, [id()]} | error().
+statement_ids(Statement) ->
+    with_native(fun() -> barrel_p2p_nif:token_statement_ids(Statement) end).
 
 %% @private A file name as Rust expects it.
 -spec path(file:filename_all()) -> {ok, binary()} | {error, Text :: binary()}.

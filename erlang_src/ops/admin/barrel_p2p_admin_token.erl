@@ -9,18 +9,40 @@
 %% Internal
 -export([row/1]).
 
-%% @doc Lists the tokens of the members, the members without one, and the revocations that this node knows.
+%% @doc Lists the tokens of the members and of this node's clients, the members without one, and the
+%% revocations that this node knows. `token revoke' reads `authority' and `statement'.
 -spec token_list([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 token_list([], _) ->
     case barrel_p2p_node_state:tokens() of
-        #{own := #{revoked := Revoked}, used := Used, without := Without} ->
-            {ok,
-                lists:map(fun row/1, Used) ++
-                    [#{id => none, members => Without} || Without =/= []] ++
-                    [#{id => Id, state => revoked, members => []} || Id <- Revoked -- [InUse || #{id := InUse} <- Used]]};
+        #{own := #{authority := Authority}, used := Used, without := Without} ->
+            OfMembers = lists:map(fun row/1, Used),
+            NoToken = [#{id => none, members => Without} || Without =/= []],
+            OfClients = lists:map(fun client_row/1, barrel_p2p_token:clients()),
+            Revoked = [
+                #{id => Id, state => revoked, statement => Statement}
+             || {Id, Statement} <- lists:sort(maps:to_list(barrel_p2p_token:statements()))
+            ],
+            Defaults = #{authority => Authority, members => []},
+            {ok, merge_rows(OfMembers ++ NoToken ++ OfClients ++ Revoked, Defaults)};
         none ->
             {error, "this node has no token; token list --authority DIR lists the tokens of an authority"}
     end.
+
+client_row({Grant, Time, Address}) ->
+    row(Grant#{
+        state => barrel_p2p_token:state(Grant),
+        last_client => barrel_p2p_admin_text:date(Time),
+        client_address => Address
+    }).
+
+%% Returns one row for each id, in the place of its first one. Later fields win.
+merge_rows(Rows, Defaults) ->
+    Merge = fun(#{id := Id} = Row, ById) ->
+        ById#{Id => maps:merge(maps:get(Id, ById, Defaults), Row)}
+    end,
+    Merged = lists:foldl(Merge, #{}, Rows),
+    Ids = lists:uniq([Id || #{id := Id} <- Rows]),
+    [maps:get(Id, Merged) || Id <- Ids].
 
 %% @doc Fails if a member has not confirmed the revocation, or admits nodes without a token.
 -spec revoke([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().

@@ -18,6 +18,7 @@
 -type options() :: #{
     json := boolean(),
     erlang => true,
+    any_member => boolean(),
     via => {tcp, {Host :: string(), inet:port_number()}},
     node := string() | undefined,
     timeout := pos_integer(),
@@ -36,6 +37,12 @@
 
 %% Extra time for the node's reply, beyond the command's timeout.
 -define(REPLY_MARGIN_MS, 30000).
+%% The commands that a contact of a client token may answer. The others change or judge one node,
+%% which the user must choose.
+-define(FOR_ANY_MEMBER, [
+    "status", "members", "services", "groups", "leaders", "rings", "reminders", "queues", "maps",
+    "ping", "rpc", "monitor", "token list"
+]).
 %% The first column of the help.
 -define(USAGE_WIDTH, 47).
 
@@ -46,13 +53,34 @@ main() ->
 
 -spec main([string()]) -> no_return().
 main(Words) ->
-    _ = [io:setopts(Device, [{encoding, unicode}]) || Device <- [standard_io, standard_error]],
+    ok = barrel_p2p_cli_stdio:open(),
     halt(execute(Words)).
 
 %% @private Runs a command line and returns its exit code.
 -spec execute([string()]) -> non_neg_integer().
 execute(Words) ->
-    case parse(Words) of
+    Parsed = parse(Words),
+    Code = execute_parsed(Parsed),
+    case barrel_p2p_cli_stdio:status() of
+        ok -> Code;
+        {error, Reason} -> handle_lost_output(Reason, Parsed, Code)
+    end.
+
+%% A reader such as `head' closes its pipe on purpose. A new token has no other copy, though.
+handle_lost_output(Reason, Parsed, Code) ->
+    case Reason =:= epipe andalso not creates_token(Parsed) of
+        true ->
+            Code;
+        false ->
+            print_error(barrel_p2p_cli_stdio:format_error(Reason)),
+            max(Code, ?EXIT_FAILED)
+    end.
+
+creates_token({run, {"token create", _, _, _, _}, _, _}) -> true;
+creates_token(_Parsed) -> false.
+
+execute_parsed(Parsed) ->
+    case Parsed of
         {help, Prefix} ->
             print(help(Prefix)),
             ?EXIT_OK;
@@ -72,7 +100,7 @@ execute(Words) ->
     end.
 
 %% An authority does not know the members.
-own_shape("token list", Columns) -> (Columns -- [members]) ++ [client, created];
+own_shape("token list", Columns) -> (Columns -- [members, last_client, client_address]) ++ [client, created];
 own_shape(_Name, Shape) -> Shape.
 
 %% With a token or `--via' a shell needs no local node: its target supplies the settings.
@@ -84,7 +112,7 @@ run("remsh", [Target], Shape, #{node := Given} = Options) ->
         end,
     request("remsh", [re:replace(Target, "^([^:]*):[0-9]+$", "\\1", [{return, binary}])], Shape, Options#{node := Node});
 run(Name, Arguments, Shape, Options) ->
-    request(Name, Arguments, Shape, Options).
+    request(Name, Arguments, Shape, Options#{any_member => lists:member(Name, ?FOR_ANY_MEMBER)}).
 
 has_only_token() ->
     barrel_p2p_cli_client:has_token() andalso element(1, barrel_p2p_admin_socket:find(undefined)) =:= error.
@@ -134,13 +162,19 @@ request_time(_Name, Timeout) -> Timeout.
 handle_reply(Reply, Socket, Wait, Shape, Options) ->
     case Reply of
         {ok, {ok, Data}} when Shape =:= shell ->
-            case barrel_p2p_cli_shell:run(Data, Options) of
+            case barrel_p2p_cli_shell:run(Data, with_via(Options)) of
                 {ok, Code} -> Code;
                 {error, _} = Error -> handle_answer(Error, Shape, Options)
             end;
         {ok, {event, Data}} ->
             show({event, Shape}, Data, Options),
-            handle_reply(barrel_p2p_admin_socket:recv(Socket, infinity), Socket, infinity, Shape, Options);
+            case barrel_p2p_cli_stdio:status() of
+                ok ->
+                    Next = barrel_p2p_admin_socket:recv(Socket, infinity),
+                    handle_reply(Next, Socket, infinity, Shape, Options);
+                {error, _} ->
+                    ?EXIT_OK
+            end;
         {ok, {part, Rows}} ->
             receive_parts(Socket, Wait, Shape, Options, first_part(Rows, Shape, Options));
         {ok, Answer} ->
@@ -149,9 +183,19 @@ handle_reply(Reply, Socket, Wait, Shape, Options) ->
             report_no_reply(Reason)
     end.
 
+%% A `tcp:' contact of the token acts as `--via'.
+with_via(Options) ->
+    case application:get_env(barrel_p2p, via) of
+        {ok, {tcp, _} = Via} -> Options#{via => Via};
+        _ -> Options
+    end.
+
 handle_answer({error, Why}, _Shape, _Options) ->
     print_error(Why),
     ?EXIT_FAILED;
+handle_answer({unreachable, Why}, _Shape, _Options) ->
+    print_error(Why),
+    ?EXIT_NO_NODE;
 handle_answer({Outcome, Data}, Shape, Options) ->
     show(Shape, Data, Options),
     maps:get(Outcome, #{ok => ?EXIT_OK, failed => ?EXIT_FAILED, no_node => ?EXIT_NO_NODE}).
@@ -199,16 +243,11 @@ show([_ | _] = Keys, #{notes := Notes} = Data, Options) ->
 show(Shape, Data, #{json := false}) ->
     print(barrel_p2p_cli_show:text(Shape, Data)).
 
-%% The reader of a pipe may have closed it, as `head' does.
 print(Text) ->
-    try
-        io:put_chars(Text)
-    catch
-        error:_ -> halt(?EXIT_OK)
-    end.
+    barrel_p2p_cli_stdio:print(Text).
 
 print_error(Text) ->
-    io:put_chars(standard_error, ["barrel_p2p: ", barrel_p2p_text:lines(Text), "\n"]).
+    barrel_p2p_cli_stdio:print_error(Text).
 
 %%%===================================================================
 %%% Argument parsing

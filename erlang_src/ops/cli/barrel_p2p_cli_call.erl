@@ -33,7 +33,7 @@
 %% code 1 on an error.
 -spec main() -> no_return().
 main() ->
-    _ = [io:setopts(Device, [{encoding, unicode}]) || Device <- [standard_io, standard_error]],
+    ok = barrel_p2p_cli_stdio:open(),
     Result =
         case parse(init:get_plain_arguments()) of
             {ok, Call} -> run(Call);
@@ -41,12 +41,19 @@ main() ->
         end,
     case Result of
         {ok, Text} ->
-            io:put_chars(Text),
-            halt(0);
+            barrel_p2p_cli_stdio:print(Text),
+            case barrel_p2p_cli_stdio:status() of
+                {error, Reason} when Reason =/= epipe -> fail(barrel_p2p_cli_stdio:format_error(Reason));
+                _ -> halt(0)
+            end;
         {error, Why} ->
-            io:put_chars(standard_error, ["erl_call: ", Why, "\n"]),
-            halt(1)
+            fail(Why)
     end.
+
+-spec fail(unicode:chardata()) -> no_return().
+fail(Why) ->
+    io:put_chars(standard_error, ["erl_call: ", Why, "\n"]),
+    halt(1).
 
 %% @private
 -spec parse([string()]) -> {ok, call()} | {error, unicode:chardata()}.

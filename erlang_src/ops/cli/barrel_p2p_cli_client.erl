@@ -8,9 +8,13 @@
 -module(barrel_p2p_cli_client).
 
 %% API
--export([connect/2, has_token/0, load_library/0]).
+-export([connect/2, reconnect/3, has_token/0, load_library/0]).
+
+%% How long silent contacts delay the dial to a node whose name is given.
+-define(CONTACT_MS, 2000).
 
 %% @doc Connects to the node `Name', which has the forms of {@link barrel_p2p_admin_socket:find/1} or is `name@host:port'.
+%% With the option `any_member' and without a name, a contact of a client token will do.
 -spec connect(Name :: string() | undefined, #{timeout := pos_integer(), atom() => term()}) ->
     {ok, barrel_p2p_admin_socket:connection(), node()} | {error, unicode:chardata()}.
 connect(Name, #{via := _} = Options) ->
@@ -22,9 +26,20 @@ connect(Name, Options) ->
     case {barrel_p2p_admin_socket:find(Name), has_token(), wanted(Name)} of
         {{ok, _, _} = Found, _, _} -> Found;
         {{error, Why}, false, _} -> {error, [Why, ["; with BARREL_P2P_TOKEN the tool connects over the network" || Name =/= undefined]]};
-        {{error, Why}, true, ""} -> {error, [Why, "; to connect with the token, give --node NAME@HOST[:PORT]"]};
-        {{error, _}, true, Wanted} -> connect_as_client(Wanted, Options)
+        {{error, Why}, true, ""} -> connect_to_any(Why, Options);
+        {{error, _}, true, Wanted} -> connect_to_named(Wanted, Options)
     end.
+
+%% @doc Returns a new connection to the same node. A connection serves one command.
+-spec reconnect(barrel_p2p_admin_socket:connection(), node(), Timeout :: pos_integer()) ->
+    {ok, barrel_p2p_admin_socket:connection(), node()} | {error, unicode:chardata()}.
+reconnect({process, _}, Node, Timeout) ->
+    case net_kernel:hidden_connect_node(Node) of
+        true -> start_server(Node, Timeout);
+        _ -> {error, [atom_to_list(Node), " is no longer reached; repeat the command"]}
+    end;
+reconnect(_Socket, Node, _Timeout) ->
+    barrel_p2p_admin_socket:find(atom_to_list(Node)).
 
 wanted(undefined) -> os:getenv("RELEASE_NODE", "");
 wanted(Name) -> Name.
@@ -59,12 +74,53 @@ follow_link(File) ->
 %%% As a client
 %%%===================================================================
 
+connect_to_any(Why, #{timeout := Timeout} = Options) ->
+    case maps:get(any_member, Options, false) andalso search_contacts("", Timeout) of
+        {ok, Node, Address} ->
+            barrel_p2p_cli_stdio:print_error(["asking ", atom_to_list(Node), ", a contact of the token"]),
+            connect_at(Node, Address, Options);
+        {error, no_endpoint} ->
+            {error, ["the tool cannot start as a client: ", explain_failure()]};
+        {error, Reason} ->
+            {error, ["no contact of the token is reached", explain_dial('NAME@HOST', Reason, nocookie)]};
+        false ->
+            {error, [Why, "; to connect with the token, give --node NAME@HOST[:PORT]"]}
+    end.
+
+%% The contacts come first, because they know the port and the protocol.
+connect_to_named(Name, Options) ->
+    HasPort = re:run(Name, "@([^:]*|\\[.*\\]):[0-9]+$", [unicode]) =/= nomatch,
+    case not HasPort andalso search_contacts(with_host(Name), ?CONTACT_MS) of
+        {ok, Node, Address} -> connect_at(Node, Address, Options);
+        _ -> connect_as_client(Name, Options)
+    end.
+
+%% Returns `false' unless the token is for clients and has contacts. With the token of a member, a
+%% command is meant for the node of this machine, even if that has stopped.
+search_contacts(Name, Timeout) ->
+    case load_library() =:= ok andalso barrel_p2p_token:show(configured) of
+        {ok, #{client := true, contacts := [_ | _]}} ->
+            prepare_client(),
+            barrel_p2p_cli_contacts:find(Name, Timeout);
+        _ ->
+            false
+    end.
+
+connect_at(Node, {tcp, {Ip, Port}}, Options) ->
+    ok = application:set_env(barrel_p2p, via, {tcp, {inet:ntoa(Ip), Port}}),
+    start_client(Node, Node, nocookie, Options);
+connect_at(Node, Address, Options) ->
+    start_client(Node, {Node, Address}, nocookie, Options).
+
+prepare_client() ->
+    _ = application:load(barrel_p2p),
+    %% Standard output belongs to the result.
+    ok = logger:set_primary_config(level, none).
+
 connect_as_client(Name, Options) ->
     case load_library() of
         ok ->
-            %% Standard output belongs to the result.
-            ok = logger:set_primary_config(level, none),
-            _ = application:load(barrel_p2p),
+            prepare_client(),
             Contact = barrel_p2p_join:parse_contact(with_host(Name)),
             case {configure(Options), barrel_p2p_config:is_contact(Contact)} of
                 {{error, _} = Error, _} -> Error;

@@ -11,15 +11,22 @@
 
 %% Several times a token with the most revocations.
 -define(MAX_INPUT, 1048576).
+%% Some secret stores, and a line that is pasted into a terminal, hold no more.
+-define(LARGE_TOKEN, 4096).
 
 %% @doc Whether the tool runs this command itself.
 -spec runs_here(barrel_p2p_admin_commands:command(), Arguments :: [term()]) -> boolean().
 runs_here({"token list", _, _, _, _}, Arguments) -> Arguments =/= [];
+runs_here({"revoke", _, _, _, _}, _Arguments) -> true;
 runs_here({_, _, _, Function, _}, _Arguments) -> Function =:= tool.
 
 %% @doc Runs a command. `no_node' is a result that could not be handed to the node that the user has named.
 -spec run(Name :: string(), Arguments :: [term()], barrel_p2p_cli:options()) ->
-    {ok | failed | no_node, Data :: term()} | {error, unicode:chardata()}.
+    {ok | failed | no_node, Data :: term()} | {error | unreachable, unicode:chardata()}.
+run("revoke", [Statement], Options) ->
+    barrel_p2p_cli_revoke:deliver_statement(Statement, #{}, Options);
+run("revoke", [Statement, Given], Options) ->
+    barrel_p2p_cli_revoke:deliver_statement(Statement, Given, Options);
 run(Name, Arguments, Options) ->
     case barrel_p2p_cli_client:load_library() of
         ok ->
@@ -38,9 +45,14 @@ command("authority init", [Dir, Given], _) ->
 command("token create", [#{authority := Dir} = Given], #{json := IsJson}) ->
     Limits = maps:with([name, ttl, client, label], Given),
     case barrel_p2p_authority:create(Dir, Limits#{contacts => maps:get(contact, Given, [])}) of
-        {ok, Token, Grant} when IsJson -> {ok, (barrel_p2p_admin_token:row(Grant))#{token => Token}};
-        {ok, Token, _} -> {ok, [Token, "\n"]};
-        {error, _} = Error -> Error
+        {ok, Token, Grant} ->
+            warn_if_large(byte_size(Token)),
+            case IsJson of
+                true -> {ok, (barrel_p2p_admin_token:row(Grant))#{token => Token}};
+                false -> {ok, [Token, "\n"]}
+            end;
+        {error, _} = Error ->
+            Error
     end;
 command("token show", [], _) ->
     case barrel_p2p_token:show(source()) of
@@ -48,53 +60,34 @@ command("token show", [], _) ->
         {error, _} = Error -> Error
     end;
 command("token list", [#{authority := Dir}], _) ->
-    case barrel_p2p_authority:list(Dir) of
-        {ok, Grants} -> {ok, [barrel_p2p_admin_token:row(with_state(maps:remove(revoked, G), Is)) || #{revoked := Is} = G <- Grants]};
-        {error, _} = Error -> Error
+    case {barrel_p2p_authority:list(Dir), barrel_p2p_authority:show(Dir)} of
+        {{ok, Grants}, {ok, #{revoked := Revoked}}} ->
+            WithoutGrant = Revoked -- [Id || #{id := Id} <- Grants],
+            Rows = lists:map(fun grant_row/1, Grants),
+            {ok, Rows ++ [#{id => Id, state => revoked} || Id <- WithoutGrant]};
+        {{ok, _}, Error} ->
+            Error;
+        {Error, _} ->
+            Error
     end;
-command("token revoke", [Id, #{authority := Dir}], Options) ->
-    case barrel_p2p_authority:revoke(Dir, Id) of
-        {ok, Signed} -> deliver(Signed, Options);
-        {error, _} = Error -> Error
-    end.
+command("token revoke", [Id, Given], Options) ->
+    barrel_p2p_cli_revoke:revoke_token(string:lowercase(Id), Given, Options).
+
+warn_if_large(Size) when Size < ?LARGE_TOKEN ->
+    ok;
+warn_if_large(Size) ->
+    barrel_p2p_cli_stdio:print_error([
+        "warning: with its revocations and contacts the token has ", integer_to_list(Size),
+        " bytes, and some secret stores hold only 4 KiB; pass it in BARREL_P2P_TOKEN_FILE, and give "
+        "tokens a --ttl, so that later tokens can omit their revocations"
+    ]).
+
+grant_row(Listed) ->
+    {IsRevoked, Grant} = maps:take(revoked, Listed),
+    barrel_p2p_admin_token:row(with_state(Grant, IsRevoked)).
 
 with_state(Grant, _IsRevoked = true) -> Grant#{state => revoked};
 with_state(Grant, _IsRevoked = false) -> Grant#{state => barrel_p2p_token:state(Grant)}.
-
-%%%===================================================================
-%%% Revoking
-%%%===================================================================
-
-%% The node gets all revocations, because an earlier one may never have reached a member.
-deliver(#{id := Id, statement := Statement, revoked := All}, #{node := Name, timeout := Timeout} = Options) ->
-    Signed = #{id => Id, statement => Statement, 'BARREL_P2P_REVOKED' => All},
-    case ask(Name, {"revoke", [All], Timeout}, Options) of
-        {ok, {Outcome, #{} = Report}} ->
-            {Outcome, maps:merge(maps:remove(ids, Report), Signed)};
-        {ok, {error, Why}} ->
-            Own = ["; the tool has used this token itself, so the revocation may have ended its link" || {ok, #{id := Used}} <- [barrel_p2p_token:show(configured)], Used =:= Id],
-            {failed, undelivered(Signed, [Why | Own])};
-        {error, Why} when Name =/= undefined; is_map_key(via, Options) ->
-            {no_node, undelivered(Signed, Why)};
-        {error, _} ->
-            {ok, undelivered(Signed, "the tool has found no single node here")}
-    end.
-
-ask(Name, Request, #{timeout := Timeout} = Options) ->
-    case barrel_p2p_cli_client:connect(Name, Options) of
-        {ok, Connection, _} ->
-            _ = barrel_p2p_admin_socket:send(Connection, Request),
-            case barrel_p2p_admin_socket:recv(Connection, 2 * Timeout) of
-                {ok, _} = Reply -> Reply;
-                {error, _} -> {ok, {error, "the node did not answer"}}
-            end;
-        {error, _} = Error ->
-            Error
-    end.
-
-undelivered(#{statement := Statement} = Signed, Why) ->
-    Notes = [["no member has confirmed the revocation: ", Why], ["to put it into effect, run on any member: barrel_p2p revoke ", Statement]],
-    Signed#{notes => lists:map(fun unicode:characters_to_binary/1, Notes)}.
 
 %%%===================================================================
 %%% Standard input

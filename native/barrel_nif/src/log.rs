@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use barrel_quic::util::log_limit::NOTICE;
 use barrel_quic::util::pool::BACKGROUND;
 use parking_lot::Mutex;
 use rustler::{Atom, Encoder, Env, Error, LocalPid, NifResult, Term};
@@ -62,12 +63,12 @@ pub(crate) fn install() {
 
 struct Bridge;
 
-/// Returns the rank of a level, as in [`LEVEL`]. `tracing` has no notice level, so no event has
-/// rank 3.
-fn rank(level: Level) -> u8 {
-    match level {
+/// Returns the rank of an event, as in [`LEVEL`].
+fn rank(metadata: &Metadata<'_>) -> u8 {
+    match *metadata.level() {
         Level::ERROR => 1,
         Level::WARN => 2,
+        Level::INFO if metadata.target() == NOTICE => 3,
         Level::INFO => 4,
         Level::DEBUG | Level::TRACE => 5,
     }
@@ -85,15 +86,15 @@ impl Subscriber for Bridge {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let ours = metadata.target().starts_with("barrel_");
         let level = LEVEL.load(Ordering::Relaxed);
-        metadata.is_event() && rank(*metadata.level()) <= if ours { level } else { level.min(2) }
+        metadata.is_event() && rank(metadata) <= if ours { level } else { level.min(2) }
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
         Some(match LEVEL.load(Ordering::Relaxed) {
             0 => LevelFilter::OFF,
             1 => LevelFilter::ERROR,
-            2 | 3 => LevelFilter::WARN,
-            4 => LevelFilter::INFO,
+            2 => LevelFilter::WARN,
+            3 | 4 => LevelFilter::INFO,
             _ => LevelFilter::DEBUG,
         })
     }
@@ -184,6 +185,7 @@ impl Entry {
         let level = match self.level {
             Level::ERROR => atoms::error(),
             Level::WARN => atoms::warning(),
+            Level::INFO if self.target == NOTICE => atoms::notice(),
             Level::INFO => atoms::info(),
             Level::DEBUG | Level::TRACE => atoms::debug(),
         };

@@ -1,15 +1,15 @@
 //! Tokens: the functions `authority_*` and `token_*`.
 //!
 //! The variables are read here, so that the secret key of a token never becomes a term. Only
-//! `authority_create/2` returns one.
+//! `authority_create/2` and `authority_tool_token/2` return one.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use barrel_quic::identity::name::PeerName;
 use barrel_quic::identity::token::{
-    Authority, Grant, KeyId, Revocation, Statement, Token, TokenError, TokenRequest, TokenSettings,
-    TokenTrust, unix_time,
+    Authority, ClientUse, Grant, KeyId, Revocation, Statement, Token, TokenError, TokenRequest,
+    TokenSettings, TokenTrust, unix_time,
 };
 use parking_lot::Mutex;
 use rustler::{Atom, Binary, Encoder, Env, Error, NifResult, Resource, ResourceArc, Term};
@@ -158,10 +158,45 @@ fn authority_list<'a>(env: Env<'a>, dir: Term<'a>) -> NifResult<Term<'a>> {
 }
 
 #[rustler::nif(schedule = "DirtyIo")]
-fn authority_revoke<'a>(env: Env<'a>, dir: Term<'a>, token: Binary<'a>) -> NifResult<Term<'a>> {
+fn authority_show<'a>(env: Env<'a>, dir: Term<'a>) -> NifResult<Term<'a>> {
+    let shown = Authority::open(&path(dir)?).and_then(|open| {
+        let revoked = ids(env, open.revocations()?.iter().map(Revocation::id));
+        let fields = [
+            (token_atoms::authority(), id(env, open.id())),
+            (token_atoms::revoked(), revoked),
+        ];
+        Ok(signal::map(env, &fields))
+    });
+    Ok(reply(env, shown))
+}
+
+#[rustler::nif(schedule = "DirtyIo")]
+fn authority_tool_token<'a>(
+    env: Env<'a>,
+    dir: Term<'a>,
+    contacts: Vec<String>,
+) -> NifResult<Term<'a>> {
+    let made =
+        Authority::open(&path(dir)?).and_then(|open| open.create_for_tool(contacts, unix_time()));
+    Ok(reply(env, made.map(|token| text(env, &token.to_text()))))
+}
+
+#[rustler::nif(schedule = "DirtyIo")]
+fn authority_revoke<'a>(
+    env: Env<'a>,
+    dir: Term<'a>,
+    token: Binary<'a>,
+    known: Vec<String>,
+    statements: Vec<Binary<'a>>,
+) -> NifResult<Term<'a>> {
     let revoked = Authority::open(&path(dir)?).and_then(|open| {
         let token = KeyId::parse(&token).ok_or(TokenError::UnknownToken)?;
-        let (one, all) = open.revoke(token)?;
+        if !known.contains(&token.to_string()) {
+            open.check_id(token)?;
+        }
+        let others = statements.iter().map(|text| Statement::parse(text));
+        let others = others.collect::<Result<Vec<_>, _>>()?;
+        let (one, all) = open.revoke_known(token, &others)?;
         let fields = [
             (token_atoms::id(), id(env, token)),
             (token_atoms::statement(), text(env, &one.to_text())),
@@ -257,6 +292,44 @@ fn token_status<'a>(env: Env<'a>, tokens: ResourceArc<TokenHandle>) -> Term<'a> 
         (token_atoms::refused_as(), or_undefined(refused_as)),
     ]);
     signal::map(env, &fields)
+}
+
+#[rustler::nif(schedule = "DirtyIo")]
+fn token_clients<'a>(env: Env<'a>, tokens: ResourceArc<TokenHandle>) -> Vec<Term<'a>> {
+    let describe = |used: &ClientUse| {
+        let address = text(env, &used.address.to_string());
+        (grant(env, &used.grant), used.time, address).encode(env)
+    };
+    tokens
+        .0
+        .clients()
+        .last_uses()
+        .iter()
+        .map(describe)
+        .collect()
+}
+
+#[rustler::nif(schedule = "DirtyIo")]
+fn token_statements<'a>(env: Env<'a>, tokens: ResourceArc<TokenHandle>) -> Vec<Term<'a>> {
+    let describe = |one: Revocation| {
+        let statement = Statement {
+            authority: tokens.0.authority(),
+            revocations: vec![one],
+        };
+        (id(env, one.id()), text(env, &statement.to_text())).encode(env)
+    };
+    tokens
+        .0
+        .revocations_after(0)
+        .into_iter()
+        .map(describe)
+        .collect()
+}
+
+#[rustler::nif(schedule = "DirtyIo")]
+fn token_statement_ids<'a>(env: Env<'a>, text: Binary<'a>) -> Term<'a> {
+    let describe = |parsed: Statement| ids(env, parsed.revocations.iter().map(Revocation::id));
+    reply(env, Statement::parse(&text).map(describe))
 }
 
 /// Applies a statement, and returns its ids after the attempt to store them.

@@ -14,10 +14,12 @@
 //! revocation  revocations, and statements that carry them
 //! authority   the directory of an authority
 //! trust       what a running node admits
+//! clients     the last use of each token by a client
 //! ```
 
 mod authority;
 mod chain;
+mod clients;
 mod error;
 mod grant;
 mod reader;
@@ -32,6 +34,7 @@ use zeroize::Zeroizing;
 
 pub use self::authority::{Authority, TokenRequest};
 pub use self::chain::{Chain, MAX_CHAIN};
+pub use self::clients::{ClientUse, Clients};
 pub use self::error::{TokenError, TokenRefusal};
 pub use self::grant::{Grant, GrantTerms, KeyId, unix_time};
 use self::reader::Reader;

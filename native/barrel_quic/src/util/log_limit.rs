@@ -9,6 +9,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The target of an `info` event that is logged at Erlang's level `notice`, which `tracing` lacks.
+pub const NOTICE: &str = "barrel_notice";
+
 /// Maximum number of entries per window for all keys together: about one screen.
 pub const BUDGET: u32 = 20;
 

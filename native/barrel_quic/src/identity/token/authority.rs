@@ -26,6 +26,14 @@ const GRANT_EXTENSION: &str = "grant";
 /// The longest lifetime of a token that expires: 100 years.
 const MAX_TTL: u64 = 100 * 366 * 24 * 3600;
 
+/// A new token holds all revocations up to this number, which take 3 KiB. A node cannot tell that a
+/// revoked token has expired, so without a disk it warns of each revocation that its token lacks.
+const FEW_REVOCATIONS: usize = 32;
+
+/// The seconds by which the clock of a node may differ from that of the authority: a day covers
+/// every wrong time zone.
+const CLOCK_MARGIN: u64 = 24 * 3600;
+
 /// An open authority. All its functions block on the disk.
 pub struct Authority {
     dir: PathBuf,
@@ -95,6 +103,41 @@ impl Authority {
 
     /// Makes a token at `now` seconds since 1970, and records its grant.
     pub fn create(&self, request: TokenRequest, now: u64) -> Result<Token, TokenError> {
+        let mut token = self.sign_token(request, now)?;
+        token.revocations = self.revocations()?;
+        if token.revocations.len() > FEW_REVOCATIONS {
+            token
+                .revocations
+                .retain(|one| !self.has_long_expired(one.id(), now));
+        }
+        let grant = &token.grant;
+        fsutil::write_atomic(&self.dir, &grant_file(grant.id()), &grant.encode(), 0o600)?;
+        Ok(token)
+    }
+
+    /// Makes the client token with which the tool delivers a revocation. It is not recorded, so it
+    /// must not leave the process. It holds no revocations, so connecting changes nothing.
+    pub fn create_for_tool(&self, contacts: Vec<String>, now: u64) -> Result<Token, TokenError> {
+        let request = TokenRequest {
+            contacts,
+            ttl: Some(CLOCK_MARGIN),
+            client: true,
+            label: "token revoke".into(),
+            ..TokenRequest::default()
+        };
+        self.sign_token(request, now)
+    }
+
+    /// False if the grant is missing or damaged.
+    fn has_long_expired(&self, id: KeyId, now: u64) -> bool {
+        let Ok(Some(grant)) = self.read_grant(&self.dir.join(grant_file(id))) else {
+            return false;
+        };
+        let expires = grant.terms().expires;
+        expires.is_some_and(|end| now.saturating_sub(end) >= CLOCK_MARGIN)
+    }
+
+    fn sign_token(&self, request: TokenRequest, now: u64) -> Result<Token, TokenError> {
         if !are_contacts(&request.contacts) {
             return Err(TokenError::BadContact);
         }
@@ -110,15 +153,13 @@ impl Authority {
         };
         let key = Identity::generate()?;
         let grant = Grant::sign(&self.key, key.public(), terms)?;
-        let revocations = self.revocations()?;
-        fsutil::write_atomic(&self.dir, &grant_file(grant.id()), &grant.encode(), 0o600)?;
         Ok(Token {
             authority: self.key.public(),
             key,
             grant,
             cookie: self.cookie.clone(),
             contacts: request.contacts,
-            revocations,
+            revocations: Vec::new(),
         })
     }
 
@@ -128,7 +169,7 @@ impl Authority {
         let mut grants = Vec::new();
         for entry in fs::read_dir(&self.dir).map_err(FileFault::io("list", &self.dir))? {
             let path = entry.map_err(FileFault::io("list", &self.dir))?.path();
-            if path.extension().is_some_and(|end| end == GRANT_EXTENSION) {
+            if is_grant_file(&path) {
                 grants.extend(self.read_grant(&path)?);
             }
         }
@@ -142,29 +183,56 @@ impl Authority {
 
     /// Revokes a token, unless it is revoked. Returns a statement of this revocation, and one of all.
     pub fn revoke(&self, id: KeyId) -> Result<(Statement, Statement), TokenError> {
-        let _lock = DirLock::take(&self.dir)?;
-        // A mistyped id must not look like a success.
-        if self.read_grant(&self.dir.join(grant_file(id)))?.is_none() {
-            return Err(TokenError::UnknownToken);
+        self.check_id(id)?;
+        self.revoke_known(id, &[])
+    }
+
+    /// Checks that the directory has the grant or the revocation of a token. A mistyped id must not
+    /// look like a success.
+    pub fn check_id(&self, id: KeyId) -> Result<(), TokenError> {
+        let is_revoked = self.revocations()?.iter().any(|one| one.id() == id);
+        if is_revoked || self.read_grant(&self.dir.join(grant_file(id)))?.is_some() {
+            Ok(())
+        } else {
+            Err(TokenError::UnknownToken)
         }
-        let revocation = Revocation::sign(&self.key, id);
+    }
+
+    /// Like [`Self::revoke`], for an id that the caller has checked. Also records `others`, which
+    /// another copy of the authority may have signed.
+    pub fn revoke_known(
+        &self,
+        id: KeyId,
+        others: &[Statement],
+    ) -> Result<(Statement, Statement), TokenError> {
+        for other in others {
+            other.verify(&self.key.public())?;
+        }
+        let _lock = DirLock::take(&self.dir)?;
         let statement = |revocations| Statement {
             authority: self.id(),
             revocations,
         };
+        let one = statement(vec![Revocation::sign(&self.key, id)]);
         let mut all = statement(self.revocations()?);
-        if !all.revocations.contains(&revocation) {
-            if all.revocations.len() >= MAX_REVOCATIONS {
-                return Err(TokenError::TooManyRevocations);
+        let recorded = all.revocations.len();
+        for revocation in others.iter().chain([&one]).flat_map(|new| &new.revocations) {
+            if !all.revocations.contains(revocation) {
+                all.revocations.push(*revocation);
             }
-            all.revocations.push(revocation);
+        }
+        if all.revocations.len() > MAX_REVOCATIONS {
+            return Err(TokenError::TooManyRevocations);
+        }
+        if all.revocations.len() > recorded {
             let line = all.to_text() + "\n";
             fsutil::write_atomic(&self.dir, REVOKED_FILE, line.as_bytes(), 0o600)?;
         }
-        Ok((statement(vec![revocation]), all))
+        Ok((one, all))
     }
 
-    fn revocations(&self) -> Result<Vec<Revocation>, TokenError> {
+    /// All recorded revocations.
+    pub fn revocations(&self) -> Result<Vec<Revocation>, TokenError> {
         let path = self.dir.join(REVOKED_FILE);
         let Some(content) = fsutil::read(&path, MAX_FILE, Links::Follow)? else {
             return Ok(Vec::new());
@@ -188,6 +256,12 @@ impl Authority {
 
 fn grant_file(id: KeyId) -> String {
     format!("{id}.{GRANT_EXTENSION}")
+}
+
+/// Archivers and file synchronizers add files such as `._<id>.grant` and `<id> (copy).grant`.
+fn is_grant_file(path: &Path) -> bool {
+    let stem = path.file_stem().unwrap_or_default();
+    KeyId::parse(stem.as_encoded_bytes()).is_some_and(|id| path.ends_with(grant_file(id)))
 }
 
 fn read_cookie(path: &Path) -> Result<Zeroizing<String>, TokenError> {

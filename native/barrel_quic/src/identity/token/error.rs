@@ -155,8 +155,11 @@ pub enum TokenError {
     /// The lifetime is invalid.
     #[error("the lifetime is invalid; give one from a second to 100 years")]
     BadTtl,
-    /// The authority has made no token with this id.
-    #[error("this authority has made no token with that id; barrel_p2p token list shows the ids")]
+    /// The authority knows no token with this id.
+    #[error(
+        "this authority knows no token with that id; barrel_p2p token list shows the ids. If its \
+         directory is older than the token, give --node with a member that lists it, or --token-file"
+    )]
     UnknownToken,
     /// A file cannot be read or written.
     #[error(transparent)]

@@ -332,6 +332,35 @@ fn an_authority_lists_and_revokes_its_tokens() {
 }
 
 #[test]
+fn a_new_token_omits_only_the_revocations_of_long_expired_tokens() {
+    const DAY: u64 = 24 * 3600;
+    let dir = TempDir::new().unwrap();
+    let authority = Authority::init(dir.path(), None).unwrap();
+    let revoke = |ttl| {
+        let request = TokenRequest {
+            ttl,
+            ..TokenRequest::default()
+        };
+        let id = authority.create(request, NOW).unwrap().grant.id();
+        authority.revoke(id).unwrap();
+        id
+    };
+    let held_at = |now| -> Vec<KeyId> {
+        let token = authority.create(TokenRequest::default(), now).unwrap();
+        token.revocations().iter().map(Revocation::id).collect()
+    };
+    let needed = [revoke(None), revoke(Some(DAY)), KeyId([1; 8])];
+    authority.revoke_known(needed[2], &[]).unwrap();
+    assert_eq!(held_at(NOW + 9 * DAY), needed);
+    for _ in 0..30 {
+        revoke(Some(1));
+    }
+    assert_eq!(held_at(NOW + DAY).len(), 33);
+    assert_eq!(held_at(NOW + DAY + 1), needed);
+    assert_eq!(authority.revocations().unwrap().len(), 33);
+}
+
+#[test]
 fn an_invalid_request_makes_no_token() {
     let dir = TempDir::new().unwrap();
     let authority = Authority::init(dir.path(), None).unwrap();

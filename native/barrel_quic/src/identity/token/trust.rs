@@ -15,8 +15,8 @@ use self::files::Files;
 use self::verified::VerifiedChains;
 use super::text::sha256_prefix;
 use super::{
-    Chain, Grant, KeyId, MAX_REVOCATIONS, Revocation, Statement, Token, TokenError, TokenRefusal,
-    unix_time,
+    Chain, Clients, Grant, KeyId, MAX_REVOCATIONS, Revocation, Statement, Token, TokenError,
+    TokenRefusal, unix_time,
 };
 use crate::identity::PublicKey;
 use crate::identity::name::PeerName;
@@ -51,6 +51,7 @@ pub struct TokenTrust {
     state: Mutex<State>,
     verified: VerifiedChains,
     files: Files,
+    clients: Clients,
     /// Signals a new token or revocation.
     changes: watch::Sender<()>,
 }
@@ -117,6 +118,7 @@ impl TokenTrust {
             }),
             verified: VerifiedChains::default(),
             files,
+            clients: Clients::new(),
             changes: watch::Sender::new(()),
         };
         trust.insert(&[token.revocations(), &durable, &inherited].concat())?;
@@ -132,6 +134,11 @@ impl TokenTrust {
     /// Whether peers without a token may be admitted.
     pub fn accepts_without_token(&self) -> bool {
         self.accept_without_token
+    }
+
+    /// The clients that tokens have admitted.
+    pub fn clients(&self) -> &Clients {
+        &self.clients
     }
 
     /// The token in use.

@@ -12,7 +12,7 @@ use crate::identity::PublicKey;
 use crate::identity::hello::{Proven, TokenClaim};
 use crate::identity::name::NodeName;
 use crate::identity::tls;
-use crate::identity::token::{Statement, TokenTrust};
+use crate::identity::token::{ClientUse, Statement, TokenTrust, unix_time};
 use crate::link::Link;
 use crate::link::token::{EXPIRY_CHECK, LinkToken};
 use crate::seam::{Code, LinkEnd};
@@ -49,6 +49,20 @@ impl Hub {
             peer_digest: claim.revocations,
             grant: Mutex::new(Arc::clone(grant)),
         })
+    }
+
+    /// Records the peer of a new link, if it is a client with a token.
+    pub(super) fn record_client(&self, link: &Link) {
+        if let Some(token) = &link.token
+            && link.peer.name.is_client()
+        {
+            let used = ClientUse {
+                grant: Arc::clone(&token.grant.lock()),
+                address: link.peer.address,
+                time: unix_time(),
+            };
+            token.trust.clients().record(self.now(), used);
+        }
     }
 
     /// Closes the links that a token has admitted under this name, with another key and from an
