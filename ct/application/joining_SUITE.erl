@@ -51,7 +51,7 @@ replace_over_a_slow_line(Config) ->
     When = fun(Condition) -> fun() -> cluster:await(New, fun() -> Condition() andalso {ok, Sizes()} end, ?SOON) end end,
     ?assertEqual(
         [{ok, [30, 60]}, {ok, [30, 60]}],
-        cluster:parallel([When(fun() -> barrel_p2p:ready() =:= ok end), When(fun barrel_p2p_coordination:can_work/0)])
+        cluster:parallel([When(fun() -> barrel_p2p:ready() =:= ok end), When(fun barrel_p2p_lifecycle:can_work/0)])
     ),
     Write = fun(Tag, Then) -> cluster:run(Old, fun() -> put_values(Tag, 25), Then() end) end,
     {ok, #{maps := Unconfirmed}} = Write(hurried, fun() -> barrel_p2p:drain(#{timeout => 0}) end),
@@ -119,9 +119,9 @@ a_stale_node_waits_for_the_members_that_it_remembers(Config) ->
     ok = cluster:signal(Current, "STOP"),
     Stale = cluster:restart(Cluster, Stale),
     cluster:await_equal(Stale, {barrel_p2p, ready, []}, {error, [{searching, [Current]}, {syncing, [?MAP]}]}, ?SOON),
-    ?assertEqual({false, [work_waits]}, cluster:run(Stale, fun() -> {barrel_p2p_coordination:can_work(), findings()} end)),
+    ?assertEqual({false, [work_waits]}, cluster:run(Stale, fun() -> {barrel_p2p_lifecycle:can_work(), findings()} end)),
     ok = cluster:signal(Current, "CONT"),
-    Keys = fun() -> barrel_p2p_coordination:can_work() andalso {ok, barrel_p2p_map:keys(?MAP)} end,
+    Keys = fun() -> barrel_p2p_lifecycle:can_work() andalso {ok, barrel_p2p_map:keys(?MAP)} end,
     ?assertEqual({ok, []}, cluster:await(Stale, Keys, ?SOON)).
 
 %% Only in the long run, because the map must be opened within 5 s.
@@ -143,7 +143,7 @@ a_refused_node_does_not_work(Config) ->
     cluster:await_equal(B, {barrel_p2p_coordination, status, []}, active, ?SOON),
     %% five refusals take longer than the wait for a contact that does not answer
     ok = cluster:run(B, fun await_refusals/1, [prove:rounds(1, 5)]),
-    ?assertEqual({false, undefined}, cluster:run(B, fun() -> {barrel_p2p_coordination:can_work(), whereis(job)} end)),
+    ?assertEqual({false, undefined}, cluster:run(B, fun() -> {barrel_p2p_lifecycle:can_work(), whereis(job)} end)),
     _ = prove:is_full() andalso ok =:= cluster:kill(A) andalso cluster:await(B, fun() -> is_pid(whereis(job)) end, ?SOON).
 
 a_node_does_nothing_until_it_has_seen_min_members(Config) ->
@@ -153,7 +153,7 @@ a_node_does_nothing_until_it_has_seen_min_members(Config) ->
     cluster:await(A, fun() -> is_pid(whereis(job)) end, ?SOON),
     {Candidate, follower} = cluster:start_candidate(B, plain, #{}),
     cluster:await_equal(B, {barrel_p2p, ready, []}, ok, ?SOON),
-    View = fun() -> {barrel_p2p_coordination:can_work(), whereis(job), barrel_p2p:place(key), findings()} end,
+    View = fun() -> {barrel_p2p_lifecycle:can_work(), whereis(job), barrel_p2p:place(key), findings()} end,
     ?assertEqual({false, undefined, undefined, [too_few_members]}, cluster:run(B, View)),
     ?assertEqual({true, ok}, cluster:run(B, fun() -> {barrel_p2p:connect_node(A), barrel_p2p:ready()} end)),
     cluster:await_equal(B, {barrel_p2p, leader, [plain]}, {ok, B, Candidate}, ?SOON),

@@ -13,7 +13,7 @@
 -module(barrel_p2p_drain).
 
 %% API
--export([drain/1, cancel/0]).
+-export([drain/1, start/3, cancel/0]).
 %% Internal: runs in one process per node
 -export([calls_from/1]).
 
@@ -63,14 +63,19 @@ drain_until(Deadline, States) ->
         undefined ->
             {error, not_started};
         _ ->
-            ok = barrel_p2p_pending:begin_drain(States),
-            ok = barrel_p2p_drain_flag:set(),
-            ok = barrel_p2p_coordination:refresh(),
-            ok = barrel_p2p_streams:publish_tags(),
-            ok = barrel_p2p_registry:withdraw(barrel_p2p_time:time_left(Deadline)),
-            ok = barrel_p2p_entries:withdraw(barrel_p2p_time:time_left(Deadline)),
+            ok = start(request, States, Deadline),
             wait(Deadline, ?FIRST_PAUSE_MS)
     end.
+
+%% @doc Begins to drain. Waits only until the names of this node are withdrawn.
+-spec start(request | expiry, keep_states | discard_states, barrel_p2p_time:deadline()) -> ok.
+start(Cause, States, Deadline) ->
+    ok = barrel_p2p_pending:begin_drain(States),
+    ok = barrel_p2p_drain_flag:set(Cause),
+    ok = barrel_p2p_coordination:refresh(),
+    ok = barrel_p2p_streams:publish_tags(),
+    ok = barrel_p2p_registry:withdraw(barrel_p2p_time:time_left(Deadline)),
+    ok = barrel_p2p_entries:withdraw(barrel_p2p_time:time_left(Deadline)).
 
 %% @doc Ends draining: other nodes find the services and the group members of this node again.
 -spec cancel() -> ok.

@@ -5,7 +5,7 @@
 %%%
 %%% A starting node is not ready until it has joined one of its `contact_nodes', or none is reachable
 %%% ({@link barrel_p2p_join_status}). It must also have its data and be able to grant leases, but these two never make a
-%%% ready node unready. The functions run in the caller.
+%%% ready node unready, unless its token had ended. The functions run in the caller.
 -module(barrel_p2p_ready).
 
 %% API
@@ -21,7 +21,7 @@
     | stopping
     | not_distributed
     | endpoint_closed
-    | {token, expired | revoked}
+    | barrel_p2p_lifecycle:reason()
     | barrel_p2p_join_status:reason()
     %% contacts and remembered members that may have the entries of its maps
     | {searching, [node() | string()]}
@@ -38,8 +38,9 @@
 %% @doc Returns `ok' if this node is ready, or all reasons why it is not.
 -spec ready() -> ok | {error, [reason(), ...]}.
 ready() ->
-    Starting = first_readiness(boot(init:get_status()) ++ endpoint() ++ barrel_p2p_join_status:reasons()),
-    case Starting ++ token() ++ cookie() ++ children() ++ drain() of
+    Joining = barrel_p2p_join_status:reasons() ++ barrel_p2p_lifecycle:reasons(),
+    Starting = first_readiness(boot(init:get_status()) ++ endpoint() ++ Joining),
+    case Starting ++ cookie() ++ children() ++ drain() of
         [] -> ok;
         Reasons -> {error, Reasons}
     end.
@@ -51,6 +52,8 @@ format_reason(starting) -> <<"the node is starting">>;
 format_reason(stopping) -> <<"the node is stopping">>;
 format_reason(not_distributed) -> <<"the node has no name">>;
 format_reason(endpoint_closed) -> <<"no UDP port is open">>;
+format_reason({token, refused}) -> <<"members refuse the token of the node as expired; compare the clocks">>;
+format_reason(rejoining) -> <<"the node has a valid token again, and waits for the members that it knew">>;
 format_reason({token, State}) -> <<"the token of the node is ", (atom_to_binary(State))/binary>>;
 format_reason({joining, Nodes}) -> names("the node is joining ", Nodes);
 format_reason({refused, Nodes}) -> refusal_text(names("the node was not joined with ", Nodes), Nodes);
@@ -125,9 +128,6 @@ endpoint() ->
         {_, undefined} -> [endpoint_closed];
         {_, {ok, _}} -> []
     end.
-
-token() ->
-    [{token, State} || #{state := State} <- [barrel_p2p_token:status()], barrel_p2p_token:has_ended(State)].
 
 %% barrel_p2p_token_watch opens the channel.
 cookie() ->

@@ -5,17 +5,27 @@
 -module(barrel_p2p_drain_flag).
 
 %% API
--export([is_set/0, set/0, clear/0, refuses_channels/0, need_channels/2]).
+-export([is_set/0, set/0, cause/0, set/1, clear/0, refuses_channels/0, need_channels/2]).
 
 %% @doc Whether this node is draining.
 -spec is_set() -> boolean().
 is_set() ->
-    persistent_term:get(?MODULE, false).
+    cause() =/= none.
 
-%% @doc Marks this node as draining. No process is notified.
+%% @doc Returns why this node drains. `expiry': its token is about to end.
+-spec cause() -> none | request | expiry.
+cause() ->
+    persistent_term:get(?MODULE, none).
+
+%% @equiv set(request)
 -spec set() -> ok.
 set() ->
-    persistent_term:put(?MODULE, true).
+    set(request).
+
+%% @doc Marks this node as draining. No process is notified.
+-spec set(request | expiry) -> ok.
+set(Cause) ->
+    persistent_term:put(?MODULE, Cause).
 
 %% @doc Whether this node drains, and no leases, handovers or members of groups need new channels to it.
 -spec refuses_channels() -> boolean().

@@ -361,6 +361,8 @@
     | {written, Id :: non_neg_integer(), {ok, Answer :: term()}}
     %% See `gossip_refusals/2'.
     | limit_reached
+    %% This node has no link, and its token was refused at the address of a member.
+    | refused_as_expired
     %% A text to log.
     | {info, binary()}.
 %% `catch_up': this node has what the oldest replicas had. `fetch': it has a mark of that node. `copy': a replica other

@@ -23,7 +23,9 @@
 -export([leave/0, forget/1]).
 -export([members/0, views/0, find_views/0, sync_lags/0, refusals/0]).
 -export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, follow/1, map_synced/0]).
+-export([check_token/0, end_refusal/0]).
 %% Internal: run in the process
+-export([remove_member/3, join_contacts/1, search_cluster/1]).
 -export([new/0, start/1, handle_call/3, handle_cast/2, handle_info/2]).
 -export([take_events/1, handle_event/2, expire_unconfirmed/1, take_outputs/1]).
 
@@ -58,6 +60,8 @@
     present = #{} :: #{{node_up | peer_up, node()} => boolean()},
     %% when another member was last up, in monotonic milliseconds; set by down events and restarts
     last_seen :: integer() | undefined,
+    %% the last members that have left the directory and may still run
+    former = [] :: [contact()],
     %% newest first
     outputs = [] :: [output()]
 }).
@@ -185,6 +189,16 @@ follow(Map) ->
 map_synced() ->
     gen_server:cast(?MODULE, map_synced).
 
+%% @doc Applies the state of this node's token, asynchronously.
+-spec check_token() -> ok.
+check_token() ->
+    gen_server:cast(?MODULE, check_token).
+
+%% @doc Reports that no member is left that could admit this node.
+-spec end_refusal() -> ok.
+end_refusal() ->
+    gen_server:cast(?MODULE, end_refusal).
+
 %% @doc Calls `Fun' with the node handle, asynchronously. The result is ignored.
 -spec run_async(fun((barrel_p2p_nif:node_handle()) -> ok | {error, busy | closed})) -> ok.
 run_async(Fun) ->
@@ -220,7 +234,7 @@ update_status(Event, State) ->
 
 update_wait(Event, State) ->
     Apply = fun
-        ({redial, Nodes}, Acc) -> lists:foldl(fun join_contact/2, Acc, [Node || not has_left(), Acc#state.handle =/= undefined, Node <- Nodes]);
+        ({redial, Nodes}, Acc) -> join_all(Nodes, Acc);
         (Output, Acc) -> output(Output, Acc)
     end,
     lists:foldl(Apply, State, barrel_p2p_join_wait:handle_event(Event)).
@@ -380,6 +394,39 @@ rejoin(#state{handle = Handle, joiners = Joiners} = State) ->
             lists:foldl(fun join_contact/2, State, barrel_p2p_contacts:named() ++ nodes_of(maps:keys(Joiners)) ++ Known)
     end.
 
+%% @private Begins the waits of a start again, and dials the members that this node has known.
+-spec search_cluster(state()) -> state().
+search_cluster(#state{former = Former} = State) ->
+    Known = lists:sublist(barrel_p2p_directory:contacts(?MAX_REJOINS) ++ Former, ?MAX_REJOINS),
+    Names = lists:map(fun barrel_p2p_contacts:name/1, Known),
+    Searching = update_status({returning, Names}, State),
+    join_all(Known ++ barrel_p2p_contacts:named(), Searching).
+
+%% @private Dials the named contacts that are no members.
+-spec join_contacts(state()) -> state().
+join_contacts(State) ->
+    IsMissing = fun(Contact) -> not barrel_p2p_directory:is_member(barrel_p2p_contacts:name(Contact)) end,
+    join_all(lists:filter(IsMissing, barrel_p2p_contacts:named()), State).
+
+join_all(Contacts, #state{handle = Handle, standalone = Standalone} = State) ->
+    case Handle =:= undefined orelse Standalone orelse has_left() of
+        true -> State;
+        false -> lists:foldl(fun join_contact/2, State, Contacts)
+    end.
+
+%% @private Applies the event `member_gone'.
+-spec remove_member(node(), barrel_p2p_remembered:fate(), state()) -> state().
+remove_member(Node, Fate, #state{former = Former} = State) ->
+    Record = barrel_p2p_directory:lookup(Node),
+    ok = barrel_p2p_directory:delete(Node, Fate),
+    case Record of
+        {ok, #{addresses := [Address | _]}} when Fate =/= gone ->
+            Others = lists:keydelete(Node, 1, Former),
+            State#state{former = lists:sublist([{Node, Address} | Others], ?MAX_REJOINS)};
+        _ ->
+            State
+    end.
+
 join_contact(Contact, #state{handle = Handle} = State) ->
     {Name, Known} = remember_contact(Contact, State),
     %% a node can be its own contact if all nodes share one configuration
@@ -464,9 +511,6 @@ handle_event({member, Name, #{reachable := Reachable} = Known}, State) ->
         end,
     Record = maps:with([key, addresses, incarnation, hidden, token], Known),
     ok = barrel_p2p_directory:put(node_of(Name), Record#{status => Status}),
-    State;
-handle_event({member_gone, Name}, State) ->
-    ok = barrel_p2p_directory:delete(node_of(Name)),
     State;
 handle_event({node_up, Name}, State) ->
     Up = {node_up, node_of(Name)},

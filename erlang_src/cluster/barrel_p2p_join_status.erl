@@ -131,6 +131,8 @@ apply_event(started, #state{phase = Phase}) ->
     lists:foldl(fun(Node, Acc) -> apply_event({node_up, Node}, Acc) end, Started, barrel_p2p_directory:members());
 apply_event(closed, #state{phase = left} = State) ->
     start_attempt(State#state{left = false});
+apply_event({returning, _Members}, State) ->
+    State#state{failures = #{}};
 apply_event({join, true}, State) ->
     State#state{left = false};
 apply_event({join, false}, #state{left = name_lost} = State) ->

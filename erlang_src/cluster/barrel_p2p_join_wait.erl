@@ -21,9 +21,10 @@
 
 -type event() ::
     barrel_p2p_join_status:event()
-    | restarted | left | services_complete | {remembered, [node()]} | {dialling | contact_joined, node()}
+    | restarted | left | services_complete | {remembered | returning, [node()]}
+    | {dialling | contact_joined, node()}
     %% these arrive as the message `{barrel_p2p_join_status, Event}'
-    | {expired | overdue | redial, Attempt :: reference()}.
+    | {expired | overdue | redial | unrenewed, Attempt :: reference()}.
 %% `redial': join these contacts again.
 -type output() :: barrel_p2p_join_status:output() | {redial, [node()]}.
 -type reason() ::
@@ -40,6 +41,8 @@
     expired = false :: boolean(),
     epoch = 0 :: non_neg_integer(),
     remembered = [] :: [node()],
+    %% after a return: the members whose tokens had ended too
+    awaited = [] :: [node()],
     %% contacts whose join has no outcome yet
     dialling = [] :: [node()],
     %% a sync of members and entries has ended in this phase
@@ -59,6 +62,9 @@
 -define(SYNC_MS, 2000).
 %% The longest wait for the sync with a contact that has answered.
 -define(MAX_SYNC_MS, 60000).
+%% When all tokens have ended, each node keeps the states of its children. The first nodes that are
+%% renewed would start them empty, so they wait this long for each further one.
+-define(RENEWAL_MS, 30000).
 
 %%%===================================================================
 %%% API
@@ -128,9 +134,20 @@ apply_event({remembered, Nodes}, #state{phase = searching} = State) ->
         [] -> begin_epoch(alone, State);
         _ -> State#state{remembered = Nodes}
     end;
+apply_event({returning, Nodes}, State) ->
+    Searching = begin_search(State#state{dialling = [], awaited = find_unrenewed()}),
+    apply_event({remembered, Nodes}, Searching);
+apply_event({unrenewed, Attempt}, #state{attempt = Attempt} = State) ->
+    State#state{awaited = []};
 apply_event({dialling, Node}, #state{dialling = Dialling} = State) ->
     State#state{dialling = lists:usort([Node | Dialling])};
-apply_event({contact_joined, Node}, #state{dialling = Dialling} = State) ->
+apply_event({contact_joined, Node}, #state{dialling = Dialling} = Before) ->
+    %% a node that returns may never have lost this member
+    State =
+        case barrel_p2p_directory:is_member(Node) andalso is_awaited(Node, Before) of
+            true -> apply_event({node_up, Node}, Before);
+            false -> Before
+        end,
     State#state{dialling = lists:delete(Node, Dialling), has_entries = true};
 apply_event(services_complete, State) ->
     State#state{has_entries = true};
@@ -138,9 +155,9 @@ apply_event({join_failed, Node, Reason}, #state{dialling = Dialling} = State) ->
     prolong_search(is_refusal(Reason), State#state{dialling = lists:delete(Node, Dialling)});
 apply_event(dns_changed, State) ->
     prolong_search(dns_refusals() =/= [], State);
-apply_event({node_up, Node}, #state{phase = Phase} = State) ->
-    Counted = add_member(Node, State),
-    case Phase =:= searching orelse Phase =:= alone orelse has_min_members(Counted) > has_min_members(State) of
+apply_event({node_up, Node}, #state{phase = Phase, awaited = Awaited} = State) ->
+    Counted = add_member(Node, State#state{awaited = lists:delete(Node, Awaited)}),
+    case is_awaited(Node, State) orelse Phase =:= alone orelse has_min_members(Counted) > has_min_members(State) of
         true -> begin_phase(syncing, [{expired, ?SYNC_MS}, {overdue, ?MAX_SYNC_MS}], Counted#state{has_entries = false});
         false -> Counted
     end;
@@ -153,6 +170,8 @@ apply_event({applied, Attempt}, #state{phase = applying, attempt = Attempt} = St
 apply_event(_Event, State) ->
     State.
 
+advance(#state{awaited = [_ | _]} = State) ->
+    State;
 advance(#state{phase = searching, expired = true} = State) ->
     case refusals() of
         [] -> begin_epoch(alone, State);
@@ -180,12 +199,25 @@ prolong_search(_IsRefused, State) ->
     State.
 
 begin_epoch(Phase, #state{epoch = Epoch} = State) ->
-    begin_phase(Phase, [], State#state{epoch = Epoch + 1}).
+    begin_phase(Phase, [], State#state{epoch = Epoch + 1, awaited = []}).
 
-begin_phase(Phase, Timers, State) ->
+begin_phase(Phase, Timers, #state{awaited = Awaited} = State) ->
     Attempt = make_ref(),
-    _ = [erlang:send_after(Ms, self(), {barrel_p2p_join_status, {Timer, Attempt}}) || {Timer, Ms} <- Timers],
+    Start = fun({Timer, Ms}) -> erlang:send_after(Ms, self(), {barrel_p2p_join_status, {Timer, Attempt}}) end,
+    lists:foreach(Start, Timers ++ [{unrenewed, ?RENEWAL_MS} || Awaited =/= []]),
     State#state{phase = Phase, attempt = Attempt, expired = false}.
+
+is_awaited(Node, #state{phase = Phase, awaited = Awaited}) ->
+    Phase =:= searching orelse lists:member(Node, Awaited).
+
+%% A member whose token has not ended has taken over the work of the others.
+find_unrenewed() ->
+    Rows = barrel_p2p_directory:rows(),
+    Expired = [Node || {Node, #{token := #{} = Grant}} <- Rows, barrel_p2p_token:state(Grant) =:= expired],
+    case [Node || {Node, #{status := unreachable}} <- Rows] -- Expired of
+        [] -> lists:usort(Expired ++ barrel_p2p_remembered:absent());
+        _ -> []
+    end.
 
 add_member(Node, #state{seen = Seen} = State) ->
     case has_min_members(State) of
@@ -220,9 +252,13 @@ is_refusal({auth, {refused, Code}}) -> Code =/= wrong_name;
 is_refusal(Reason) -> Reason =:= {auth, refused}.
 
 %% Any host can send a plain refusal. One about the key of this node comes from a node that has the secret.
+%% One about its token counts too, because a wrong token would otherwise found a second cluster.
 dns_refusals() ->
     Failed = maps:get(failed, barrel_p2p_join_status:dns(), []),
-    [Failure || {_, {auth, {refused, Code}}} = Failure <- Failed, lists:member(Code, [changed_key, unknown_key, distrusted])].
+    [Failure || {_, {auth, {refused, Code}}} = Failure <- Failed, is_about_this_node(Code)].
+
+is_about_this_node(Code) ->
+    lists:member(Code, [changed_key, unknown_key, distrusted]) orelse barrel_p2p_token:is_refusal(Code).
 
 read() ->
     hd(ets:lookup(?TABLE, state)).

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Whether this node may lead, own partitions and fire reminders.
+%%% @doc Connects leaders, placement and reminders with {@link barrel_p2p_lifecycle}.
 %%%
 %%% A node that has not joined its contacts sees no other candidate and no other owner, so it would take everything.
 %%% It therefore does not act while {@link barrel_p2p_join_status} says `joining', nor before it has seen `min_members'.
@@ -11,10 +11,10 @@
 -module(barrel_p2p_coordination).
 
 %% API
--export([status/0, can_work/0, can_start/0, waits_for/0, count/1, counts/0]).
+-export([status/0, waits_for/0, count/1, counts/0]).
 %% Internal
--export([create_table/0, refresh/0, update/0, await_entries/0, count_leaving/1, set_shut_out/1, set_ready/1, was_ready/1]).
--export([note_limit/0]).
+-export([create_table/0, refresh/0, update/0, await_entries/0, count_leaving/1, set_ready/1, was_ready/1]).
+-export([note_limit/0, reset_readiness/0]).
 
 -export_type([status/0, counter/0, wait/0]).
 
@@ -24,37 +24,23 @@
     | retried_reminders | reminder_crashes | failed_children | lost_states.
 -type wait() :: barrel_p2p_join_wait:reason() | {syncing, [barrel_p2p_map:name(), ...]}.
 
-%% {counter(), Count}, {leaving, Callers}, and {Flag, boolean()}. All rows exist from the start, so the size is constant.
+%% {counter(), Count}, and {Flag, boolean()}. All rows exist from the start, so the size is constant.
 -define(TABLE, ?MODULE).
 -define(REMINDERS, barrel_p2p_reminders).
 -define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders, retried_reminders,
     reminder_crashes, failed_children, lost_states]).
--define(FLAGS, [can_work, has_data, shut_out, limit_reached, {ready, data}, {ready, leases}, {ready, cookie}]).
+-define(FLAGS, [limit_reached, {ready, data}, {ready, leases}, {ready, cookie}]).
 
-%% @doc Returns the status of this node. Raises `badarg' if the application is not running.
+%% @doc Returns the state of this node in the terms that all versions exchange.
+%% Raises `badarg' if the application is not running.
 -spec status() -> status().
 status() ->
-    IsOut = ets:lookup_element(?TABLE, leaving, 2) > 0 orelse is_set(shut_out),
-    case {barrel_p2p_join_status:status(), IsOut, barrel_p2p_join_wait:missing_members()} of
-        {Status, _, _} when Status =:= left; IsOut -> left;
-        {joined, false, 0} ->
-            case barrel_p2p_drain_flag:is_set() of
-                false -> active;
-                true -> draining
-            end;
-        _ -> joining
+    case barrel_p2p_lifecycle:state() of
+        shut_out -> left;
+        syncing -> active;
+        working -> active;
+        State -> State
     end.
-
-%% @doc Whether singletons, shard children and reminders may run on this node. Once true, it stays so until the node leaves.
--spec can_work() -> boolean().
-can_work() ->
-    is_set(can_work) andalso lists:member(status(), [active, draining]).
-
-%% @doc Whether further work may start. It differs from {@link can_work/0} while a node that has worked alone has its first
-%% sync with a cluster.
--spec can_start() -> boolean().
-can_start() ->
-    is_set(has_data) andalso can_work().
 
 %% @doc Returns why this node lacks the data for its work. Raises `badarg' if the application is not running.
 -spec waits_for() -> [wait()].
@@ -67,7 +53,7 @@ waits_for() ->
 
 may_use_reminders() ->
     case barrel_p2p_entries_table:list(barrel_p2p_entries:space(reminders, <<>>)) of
-        [] -> is_set(limit_reached) andalso not is_set(can_work) andalso may_lack_entries();
+        [] -> is_set(limit_reached) andalso not barrel_p2p_lifecycle:can_work() andalso may_lack_entries();
         _ -> true
     end.
 
@@ -106,7 +92,8 @@ counts() ->
 -spec create_table() -> ok.
 create_table() ->
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-    true = ets:insert(?TABLE, [{Counter, 0} || Counter <- [leaving | ?COUNTERS]] ++ [{Flag, false} || Flag <- ?FLAGS]),
+    true = ets:insert(?TABLE, [{Counter, 0} || Counter <- ?COUNTERS] ++ [{Flag, false} || Flag <- ?FLAGS]),
+    _ = barrel_p2p_lifecycle:handle_event({progress, progress([])}),
     ok.
 
 %% @private Makes the servers of coordination read the status and the name of this node again.
@@ -115,31 +102,47 @@ refresh() ->
     Servers = [barrel_p2p_candidates, barrel_p2p_shard_server, barrel_p2p_rings, barrel_p2p_ownership, barrel_p2p_reminder_server],
     lists:foreach(fun(Server) -> gen_server:cast(Server, refresh) end, Servers).
 
-%% @private Evaluates {@link can_work/0} and {@link can_start/0}, and returns {@link waits_for/0}. Only the process
-%% `barrel_p2p_gossip' calls this.
+%% @private Reports the progress of the join to the lifecycle, and returns {@link waits_for/0}. Only the
+%% process `barrel_p2p_gossip' calls this.
 -spec update() -> [wait()].
 update() ->
     Waits = waits_for(),
-    %% a node that had its data after its boot was ready, whether or not it was asked
-    _ = Waits =/= [] andalso is_set(has_data) andalso element(2, init:get_status()) =:= started andalso set_ready(data),
-    HasJoined = barrel_p2p_join_status:status() =:= joined andalso barrel_p2p_join_wait:missing_members() =:= 0,
-    true = ets:insert(?TABLE, [{has_data, Waits =:= []}, {can_work, HasJoined andalso (Waits =:= [] orelse is_set(can_work))}]),
+    Transition = barrel_p2p_lifecycle:handle_event({progress, progress(Waits)}),
+    ok = keep_readiness(Transition, init:get_status()),
     ok = refresh(),
     Waits.
+
+progress(Waits) ->
+    IsHeldBack = barrel_p2p_join_wait:missing_members() > 0 orelse is_token_refused(Waits),
+    case {barrel_p2p_join_status:status(), barrel_p2p_join_wait:epoch(), Waits} of
+        {joined, _, _} when IsHeldBack -> joining;
+        {joined, waiting, _} -> searching;
+        {joined, _, [_ | _]} -> lacks_data;
+        {joined, _, []} -> has_data;
+        {Status, _, _} -> Status
+    end.
+
+is_token_refused([{refused_by, Refusals} | _]) ->
+    Codes = [Code || {_Contact, {auth, {refused, Code}}} <- Refusals],
+    lists:any(fun barrel_p2p_token:is_refusal/1, Codes) andalso not barrel_p2p_lifecycle:can_work();
+is_token_refused(_Waits) ->
+    false.
+
+%% A node that had its data after its boot was ready, whether or not it was asked.
+keep_readiness({working, After}, {_, started}) when After =/= working -> set_ready(data);
+keep_readiness(_Transition, _Boot) -> ok.
 
 %% @private Counts the callers that are stopping this node or leaving. The status is `left' while there are any.
 -spec count_leaving(1 | -1) -> ok.
 count_leaving(Change) ->
-    _ = ets:update_counter(?TABLE, leaving, Change),
+    ok = barrel_p2p_lifecycle:count_leaving(Change),
     refresh().
 
-%% @private The status is `left' while no peer would admit this node, because the cluster has given its work to others.
--spec set_shut_out(boolean()) -> ok.
-set_shut_out(IsOut) ->
-    case is_set(shut_out) of
-        IsOut -> ok;
-        _ -> true = ets:insert(?TABLE, {shut_out, IsOut}), refresh()
-    end.
+%% @private Makes readiness wait for the data again, as after a start.
+-spec reset_readiness() -> ok.
+reset_readiness() ->
+    true = ets:insert(?TABLE, {{ready, data}, false}),
+    ok.
 
 %% @private Records that this node has been ready, so that its data, leases or cookie no longer make it unready.
 -spec set_ready(data | leases | cookie) -> ok.
@@ -150,7 +153,7 @@ set_ready(Subject) ->
 %% @private Whether the subject no longer counts for readiness. Reminders that are first used after the sync do not.
 -spec was_ready(data | leases | cookie) -> boolean().
 was_ready(Subject) ->
-    is_set({ready, Subject}) orelse Subject =:= data andalso is_set(has_data).
+    is_set({ready, Subject}) orelse Subject =:= data andalso barrel_p2p_lifecycle:can_start().
 
 is_set(Flag) ->
     ets:lookup(?TABLE, Flag) =:= [{Flag, true}].

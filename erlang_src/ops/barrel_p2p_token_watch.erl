@@ -3,7 +3,7 @@
 %%%
 %%% @doc Watches this node's token. Runs only on a node that has one.
 %%%
-%%% It stops the node's coordinated work while the token is revoked or expired. During a move to tokens it opens the
+%%% It has the lifecycle follow the token, and drains the node shortly before an expiry. During a move to tokens it opens the
 %%% channel that readiness waits for. It also logs the findings that no failure announces: an expiry that comes near, a
 %%% migration that is not finished, and a revocation that a restart would lose.
 -module(barrel_p2p_token_watch).
@@ -19,6 +19,9 @@
 
 -define(LOGGED, [token_expiring, accept_without_token, revocation_in_memory]).
 -define(CHECK_MS, 1000).
+%% A node drains for the last tenth of its token's life, within these bounds.
+-define(MIN_DRAIN_S, 5).
+-define(MAX_DRAIN_S, 60).
 -define(REPORT_MS, 60000).
 %% Logs are rotated, so a finding is repeated daily.
 -define(REPEAT_MS, 86400000).
@@ -45,9 +48,12 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
 handle_info(check, State) ->
-    _ = erlang:send_after(?CHECK_MS, self(), check),
-    _ = [barrel_p2p_coordination:set_shut_out(barrel_p2p_token:has_ended(Token)) || #{state := Token} <- [barrel_p2p_token:status()]],
-    _ = barrel_p2p_coordination:was_ready(cookie) orelse try_cookie(barrel_p2p_token:members_without_token()),
+    %% a token expires at a full second
+    _ = erlang:send_after(?CHECK_MS - os:system_time(millisecond) rem ?CHECK_MS, self(), check),
+    ok = barrel_p2p_gossip:check_token(),
+    ok = maybe_end_refusal(),
+    ok = follow_expiry(barrel_p2p_drain_flag:cause(), barrel_p2p_token:status()),
+    ok = maybe_try_cookie(),
     {noreply, State};
 handle_info(report, Logged) ->
     _ = erlang:send_after(?REPORT_MS, self(), report),
@@ -56,14 +62,63 @@ handle_info(report, Logged) ->
 handle_info(_Message, State) ->
     {noreply, State}.
 
+maybe_end_refusal() ->
+    KnowsMembers = barrel_p2p_directory:size() + barrel_p2p_remembered:count() > 0,
+    case barrel_p2p_lifecycle:is_refused() andalso not KnowsMembers of
+        true -> barrel_p2p_gossip:end_refusal();
+        false -> ok
+    end.
+
+follow_expiry(none, #{grant := #{id := Id} = Grant, state := Validity}) when Validity =/= expired ->
+    case ends_soon(Grant) andalso has_successor(Grant) of
+        true ->
+            barrel_p2p_log:report(warning, "the token of this node expires soon, and the node drains", #{
+                token => Id,
+                remedy => <<"give the node a new token; with a token file, that also ends the drain">>
+            }),
+            barrel_p2p_drain:start(expiry, keep_states, barrel_p2p_time:deadline(?CHECK_MS));
+        false ->
+            ok
+    end;
+follow_expiry(expiry, #{grant := Grant}) ->
+    case ends_soon(Grant) of
+        true -> ok;
+        false -> barrel_p2p_drain:cancel()
+    end;
+follow_expiry(_Cause, _Status) ->
+    ok.
+
+ends_soon(#{expires := never}) ->
+    false;
+ends_soon(#{created := Created, expires := Expires}) ->
+    Seconds = max(?MIN_DRAIN_S, min(?MAX_DRAIN_S, (Expires - Created) div 10)),
+    Expires - os:system_time(second) =< Seconds.
+
+has_successor(#{expires := Own}) ->
+    LastsLonger = fun
+        ({_Node, #{status := unreachable}}) -> false;
+        ({_Node, #{token := #{expires := Expires}}}) -> Expires =:= never orelse Expires > Own;
+        (_WithoutToken) -> true
+    end,
+    lists:any(LastsLonger, barrel_p2p_directory:rows()).
+
+maybe_try_cookie() ->
+    case barrel_p2p_coordination:was_ready(cookie) of
+        true -> ok;
+        false -> try_cookie(barrel_p2p_token:members_without_token())
+    end.
+
 %% The token has replaced the cookie. A link that proves `cluster_secret' does not show whether these members have it.
 try_cookie([]) ->
-    none;
+    ok;
 try_cookie(Nodes) ->
     Node = lists:nth(rand:uniform(length(Nodes)), Nodes),
-    spawn(fun() -> net_kernel:connect_node(Node) =:= true andalso note_cookie() end).
+    _ = spawn(fun() -> note_cookie(net_kernel:connect_node(Node)) end),
+    ok.
 
-note_cookie() ->
+note_cookie(Connected) when Connected =/= true ->
+    ok;
+note_cookie(true) ->
     try
         barrel_p2p_coordination:set_ready(cookie)
     catch

@@ -14,7 +14,7 @@
 %% Reading
 -export([lookup/1, members/0, is_member/1, contacts/1, rows/0, size/0]).
 %% Writing
--export([put/2, delete/1, clear/0]).
+-export([put/2, delete/2, clear/0]).
 %% Internal
 -export([create_table/0]).
 
@@ -95,10 +95,10 @@ put(Node, #{incarnation := Incarnation} = Member) ->
     ok.
 
 %% @private
--spec delete(node()) -> ok.
-delete(Node) ->
+-spec delete(node(), barrel_p2p_remembered:fate()) -> ok.
+delete(Node, Fate) ->
     true = ets:delete(?TABLE, Node),
-    barrel_p2p_remembered:delete(Node).
+    barrel_p2p_remembered:handle_removal(Node, Fate).
 
 %% @private
 -spec clear() -> ok.

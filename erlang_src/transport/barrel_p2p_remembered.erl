@@ -12,19 +12,23 @@
 -module(barrel_p2p_remembered).
 
 %% Reading
--export([is_voter/1, count/0, absent/0, absences/0, export/0]).
+-export([is_voter/1, count/0, all/0, absent/0, revoked/0, absences/0, export/0]).
 %% Writing
--export([put/2, delete/1, mark_absent/0, import/1, delete_witnessed/1]).
+-export([put/2, delete/1, handle_removal/2, add_revoked/1, mark_absent/0, import/1, delete_witnessed/1]).
 %% Internal
 -export([create_table/0]).
 
--export_type([row/0, absence/0]).
+-export_type([row/0, absence/0, fate/0]).
 
 %% Only the order of stamps has a meaning. Those of an earlier run are negative.
 -type row() :: {node(), Incarnation :: non_neg_integer(), FirstSeen :: integer(), Lost :: integer() | present}.
 %% Differs each time that a member becomes absent.
 -type absence() :: {node(), Lost :: integer()}.
+%% Why a member is no longer in the directory. `unknown': it may still run.
+-type fate() :: gone | unknown | {revoked, barrel_p2p_token:id()}.
 
+%% The stamp of a revoked member's loss. No witness is that old.
+-define(REVOKED, -(1 bsl 58)).
 -define(TABLE, ?MODULE).
 -define(VOTERS, {?MODULE, voters}).
 
@@ -44,6 +48,16 @@ is_voter(Node) ->
 -spec count() -> non_neg_integer().
 count() ->
     barrel_p2p_ets:size(?TABLE).
+
+%% @doc Returns these members.
+-spec all() -> [node()].
+all() ->
+    [Node || {Node, _, _, _} <- rows()].
+
+%% @doc Returns the members that are absent because their token is revoked.
+-spec revoked() -> [node()].
+revoked() ->
+    [Node || {Node, Lost} <- absences(), Lost =< ?REVOKED].
 
 %% @doc Returns the absent members.
 -spec absent() -> [node()].
@@ -83,6 +97,28 @@ put(Node, Incarnation) ->
 -spec delete(node()) -> ok.
 delete(Node) ->
     notify(ets:delete(?TABLE, Node)).
+
+%% @doc Reports that a member is no longer in the directory. For a revoked voter, `barrel_p2p_voters'
+%% gets `{revoked, Id, Node}'.
+-spec handle_removal(node(), fate()) -> ok.
+handle_removal(Node, gone) ->
+    delete(Node);
+handle_removal(Node, unknown) ->
+    _ = ets:select_replace(?TABLE, [set_loss(Node, '=:=', stamp())]),
+    notify(true);
+handle_removal(Node, {revoked, Id}) ->
+    IsVoter = ets:update_element(?TABLE, Node, {4, ?REVOKED}),
+    ok = gen_server:cast(barrel_p2p_voters, {revoked, Id, Node}),
+    notify(IsVoter).
+
+%% @doc Counts a revoked voter, unless the directory has it.
+-spec add_revoked(node()) -> ok.
+add_revoked(Node) ->
+    _ = ets:select_replace(?TABLE, [set_loss(Node, '=/=', ?REVOKED)]),
+    import([{Node, 0, stamp(), ?REVOKED}]).
+
+set_loss(Node, ComparedToPresent, Stamp) ->
+    {{Node, '$1', '$2', '$3'}, [{ComparedToPresent, '$3', present}], [{{Node, '$1', '$2', Stamp}}]}.
 
 %% @doc Reports that the directory is lost.
 -spec mark_absent() -> ok.

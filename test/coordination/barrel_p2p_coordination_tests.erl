@@ -14,7 +14,6 @@ setting_a_flag_adds_no_row() ->
     Rows = ets:info(barrel_p2p_coordination, size),
     Subjects = [data, leases, cookie],
     lists:foreach(fun barrel_p2p_coordination:set_ready/1, Subjects),
-    ok = barrel_p2p_coordination:set_shut_out(true),
+    ok = barrel_p2p_coordination:note_limit(),
     ?assertEqual(Subjects, lists:filter(fun barrel_p2p_coordination:was_ready/1, Subjects)),
-    ?assertEqual(left, barrel_p2p_coordination:status()),
     ?assertEqual(Rows, ets:info(barrel_p2p_coordination, size)).

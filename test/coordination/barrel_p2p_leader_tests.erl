@@ -353,7 +353,7 @@ a_majority_counts_lost_members_until_a_witness_is_synced() ->
     _ = [put_member(Node, 1, up) || Node <- [b@h, c@h, d@h, e@h]],
     Saved = barrel_p2p_remembered:export(),
     NextRun = fun() ->
-        _ = [barrel_p2p_directory:delete(Node) || Node <- [b@h, c@h, d@h, e@h]],
+        _ = [barrel_p2p_directory:delete(Node, gone) || Node <- [b@h, c@h, d@h, e@h]],
         barrel_p2p_remembered:import(Saved)
     end,
     _ = [
@@ -400,7 +400,7 @@ members_that_are_no_voters_neither_count_nor_grant() ->
     {ok, follower} = barrel_p2p:lead(name, #{quorum => majority}),
     ?assertMatch({elected, _}, event()),
     ?assertEqual([], barrel_p2p_doctor_leaders:findings(barrel_p2p_doctor_leaders:facts(0))),
-    _ = [barrel_p2p_directory:delete(Node) || Node <- [runner@b, runner@c]],
+    _ = [barrel_p2p_directory:delete(Node, gone) || Node <- [runner@b, runner@c]],
     put_member(node@b, 1, up),
     add_participants([node@b]),
     ?assertEqual({2, [node(), node@b]}, {barrel_p2p_voters:majority(), barrel_p2p_roster:grantors()}).

@@ -37,7 +37,7 @@ members_lists_only_reachable_nodes() ->
     ?assertEqual({ok, member(unreachable)}, barrel_p2p_directory:lookup('b@h')),
     ok = barrel_p2p_directory:put('b@h', member(up)),
     ?assertEqual(['a@h', 'b@h'], lists:sort(barrel_p2p_directory:members())),
-    ok = barrel_p2p_directory:delete('a@h'),
+    ok = barrel_p2p_directory:delete('a@h', gone),
     ?assertEqual({error, not_found}, barrel_p2p_directory:lookup('a@h')).
 
 contacts_lists_reachable_members_first() ->

@@ -243,13 +243,15 @@ is_unwilling(Args) ->
     barrel_p2p_drain_flag:is_set() orelse lists:member(node_status(Args), [left | [joining || is_map_key(tenured, Args)]]).
 
 node_status(Args) ->
-    case {barrel_p2p_coordination:status(), is_map_key(tenured, Args) andalso not barrel_p2p_coordination:can_work()} of
+    case {barrel_p2p_coordination:status(), is_map_key(tenured, Args) andalso not barrel_p2p_lifecycle:can_work()} of
         {Status, true} when Status =/= left -> joining;
         {Status, _} -> Status
     end.
 
 decide(#state{args = #{key := Key} = Args, own = #{status := Status} = Own, resting = Resting}) ->
+    IsRefused = barrel_p2p_lifecycle:is_refused(),
     case node_status(Args) of
+        _ when IsRefused, Status =/= leading -> follow;
         Outside when Outside =:= left orelse Resting =/= undefined, Status =:= leading -> step_down;
         Outside when Outside =:= left orelse Outside =:= joining orelse Resting =/= undefined, Status =/= leading -> follow;
         _ -> decide_among(Own, barrel_p2p_candidates:others(Key))

@@ -16,7 +16,7 @@
 %% For how long this node has run while a member was absent.
 -type age() :: {node(), Ms :: non_neg_integer()}.
 %% Version 0.2.0 skips the ages.
--type members() :: [barrel_p2p_remembered:row() | age()].
+-type members() :: [barrel_p2p_remembered:row() | age() | barrel_p2p_revoked_voters:stored()].
 -type open() :: [{barrel_p2p_candidates:key(), barrel_p2p_grants:holder()}].
 
 -define(LEASES, "leases").

@@ -11,7 +11,7 @@
 %% API
 -export([count/0, majority/0, unreachable/0, forget/1]).
 %% Internal
--export([start_link/0]).
+-export([start_link/0, fate_of/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -27,6 +27,7 @@
     check :: [node()] | undefined,
     %% since when each absent member is absent, in monotonic milliseconds without downtime
     absent_since = #{} :: #{barrel_p2p_remembered:absence() => integer()},
+    revoked = barrel_p2p_revoked_voters:new() :: barrel_p2p_revoked_voters:pending(),
     %% when the ages on disk are next brought up to date
     save_at :: integer()
 }).
@@ -71,6 +72,30 @@ forget(Node) ->
             Error
     end.
 
+%% @private Returns the fate of a member that the gossip node has removed. It may report that twice.
+-spec fate_of(node()) -> barrel_p2p_remembered:fate().
+fate_of(Node) ->
+    case {barrel_p2p_directory:lookup(Node), barrel_p2p_token:status()} of
+        {_, none} ->
+            gone;
+        {{ok, #{token := #{id := Id}, status := Status}}, #{revoked := Revoked}} ->
+            case lists:member(Id, Revoked) of
+                true -> {revoked, Id};
+                false -> fate(Status)
+            end;
+        {{ok, #{status := Status}}, _} ->
+            fate(Status);
+        {{error, not_found}, _} ->
+            unknown
+    end.
+
+%% Outside its cluster, a node sees the records of all members expire.
+fate(Status) ->
+    case Status =:= unreachable andalso barrel_p2p_lifecycle:is_outside() of
+        true -> unknown;
+        false -> gone
+    end.
+
 %% @private
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
@@ -94,6 +119,10 @@ handle_call(_Request, _From, State) ->
 handle_cast({broadcast, <<"forget ", Name/binary>>}, State) ->
     _ = [barrel_p2p_remembered:delete(Node) || Node <- barrel_p2p_remembered:absent(), atom_to_binary(Node) =:= Name],
     {noreply, State};
+handle_cast({revoked, Id, Node}, #state{revoked = Pending} = State) ->
+    {noreply, State#state{revoked = barrel_p2p_revoked_voters:add(Id, Node, Pending)}};
+handle_cast({revocation, Stored}, #state{revoked = Pending} = State) ->
+    handle_info(changed, State#state{revoked = barrel_p2p_revoked_voters:merge(Stored, Pending)});
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -108,12 +137,15 @@ handle_info(resume, #state{write = pending} = State) ->
 handle_info(resume, State) ->
     {noreply, State#state{write = idle}};
 handle_info(check, #state{check = Before} = State) when is_list(Before) ->
-    Synced = lists:filter(fun barrel_p2p_directory:is_member/1, Before),
-    ok = barrel_p2p_remembered:delete_witnessed(Synced),
-    Ttl = barrel_p2p_config:get(departed_ttl_ms),
-    Expired = [Node || {Node, Age} <- ages(State), Age >= Ttl],
-    lists:foreach(fun barrel_p2p_remembered:delete/1, Expired),
-    {noreply, schedule_check(maybe_save_ages(State#state{check = undefined}))};
+    Checked =
+        case barrel_p2p_lifecycle:is_outside() of
+            true -> State#state{absent_since = #{}};
+            false -> remove_absent(lists:filter(fun barrel_p2p_directory:is_member/1, Before), State)
+        end,
+    {noreply, schedule_check(maybe_save_ages(Checked#state{check = undefined}))};
+handle_info({has_revoked, Node, Ids}, #state{revoked = Pending} = State) ->
+    Confirmed = barrel_p2p_revoked_voters:confirm(Node, Ids, Pending),
+    {noreply, State#state{revoked = barrel_p2p_revoked_voters:advance(barrel_p2p_time:now_ms(), Confirmed)}};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -126,10 +158,28 @@ terminate(_Reason, State) ->
 %%% Internal
 %%%===================================================================
 
+remove_absent(Synced, #state{revoked = Before} = State) ->
+    ok = barrel_p2p_remembered:delete_witnessed(Synced),
+    Pending = barrel_p2p_revoked_voters:advance(barrel_p2p_time:now_ms(), Before),
+    Ttl = barrel_p2p_config:get(departed_ttl_ms),
+    Expired = [Node || {Node, Age} <- ages(State), Age >= Ttl],
+    case uses_leases(State) of
+        true ->
+            Unrevoked = Expired -- barrel_p2p_revoked_voters:counted(Pending),
+            lists:foreach(fun barrel_p2p_remembered:delete/1, Unrevoked),
+            State#state{revoked = barrel_p2p_revoked_voters:poll(Pending)};
+        false ->
+            lists:foreach(fun barrel_p2p_remembered:delete/1, Expired),
+            State#state{revoked = Pending}
+    end.
+
+uses_leases(#state{has_file = HasFile}) ->
+    HasFile orelse barrel_p2p_candidates:uses_leases() =/= never.
+
 schedule_check(#state{check = undefined, absent_since = Known} = State) ->
     case barrel_p2p_remembered:absences() of
         [] ->
-            State#state{absent_since = #{}};
+            State#state{absent_since = #{}, revoked = barrel_p2p_revoked_voters:new()};
         Absences ->
             _ = erlang:send_after(?CHECK_MS, self(), check),
             New = maps:from_keys(Absences, barrel_p2p_time:now_ms()),
@@ -169,7 +219,12 @@ import({ok, Stored}, #state{absent_since = Known} = State) ->
     ok = barrel_p2p_remembered:import(Rows),
     Now = barrel_p2p_time:now_ms(),
     Since = [{{Node, Lost}, Now - maps:get(Node, Ages, 0)} || {Node, _, _, Lost} <- Rows],
-    State#state{has_file = true, absent_since = maps:merge(maps:from_list(Since), Known)};
+    Revocations = [Revocation || {_, _, _} = Revocation <- Stored],
+    State#state{
+        has_file = true,
+        absent_since = maps:merge(maps:from_list(Since), Known),
+        revoked = lists:foldl(fun barrel_p2p_revoked_voters:merge/2, State#state.revoked, Revocations)
+    };
 import({error, Reason}, State) when Reason =:= enoent; Reason =:= enotdir ->
     State#state{has_file = false};
 import({error, Reason}, #state{dir = Dir} = State) ->
@@ -178,10 +233,11 @@ import({error, Reason}, #state{dir = Dir} = State) ->
 
 write_members(#state{dir = Dir} = State) ->
     Rows = barrel_p2p_remembered:export(),
-    barrel_p2p_lease_files:write_members(Dir, Rows ++ ages(State)).
+    Revocations = barrel_p2p_revoked_voters:export(State#state.revoked),
+    barrel_p2p_lease_files:write_members(Dir, Rows ++ ages(State) ++ Revocations).
 
-write_file(#state{dir = Dir, has_file = HasFile, logged = Logged} = State) ->
-    IsWanted = Dir =/= undefined andalso (HasFile orelse barrel_p2p_candidates:uses_leases() =/= never),
+write_file(#state{dir = Dir, logged = Logged} = State) ->
+    IsWanted = Dir =/= undefined andalso uses_leases(State),
     case IsWanted andalso write_members(State) of
         false ->
             State;

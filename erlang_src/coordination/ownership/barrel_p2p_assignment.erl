@@ -58,7 +58,7 @@ find_draining(Candidates) ->
 -spec destination(set(), Index :: non_neg_integer()) -> barrel_p2p_slot_life:destination().
 destination(Set, Index) ->
     Successor = successor(Set, Index),
-    case {find_abandonment(Set, Index), barrel_p2p_coordination:can_work()} of
+    case {find_abandonment(Set, Index), barrel_p2p_lifecycle:can_work()} of
         {{abandoned, _} = Abandoned, _} -> Abandoned;
         {none, false} -> forced;
         {none, true} -> check_successor(Set, Successor)

@@ -287,7 +287,7 @@ read_env({_, Index} = Slot, Life, #state{highest = Highest, side = Side} = State
         now => barrel_p2p_time:now_ms(),
         others => others(Slot, State),
         members => State#state.members,
-        can_start => barrel_p2p_coordination:can_start(),
+        can_start => barrel_p2p_lifecycle:can_start(),
         destination => fun(Set) -> barrel_p2p_assignment:destination(Set, Index) end,
         drain => barrel_p2p_pending:current_drain(),
         bytes => barrel_p2p_kept_state:bytes(barrel_p2p_kept_state:find(Slot)),

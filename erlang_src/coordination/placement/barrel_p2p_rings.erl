@@ -200,7 +200,7 @@ update_ring(Key, #state{members = Members} = Before) ->
     publish(Key, Row, Own, Before).
 
 own_member(Key, #{} = Row, Others) ->
-    case barrel_p2p_coordination:can_work() of
+    case barrel_p2p_lifecycle:can_work() of
         true ->
             Since = maps:get(since, Row, barrel_p2p_election:since(os:system_time(microsecond), maps:values(Others))),
             _ = is_map_key(since, Row) orelse barrel_p2p_slots:replace({member, Key}, Row, Row#{since => Since}),

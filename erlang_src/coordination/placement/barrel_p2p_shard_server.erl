@@ -141,7 +141,7 @@ rebalance(#state{size = Size, entries = Entries, acquisition = Before} = State) 
     ok = barrel_p2p_roster:update(Remote),
     {Own, {Established, Nodes}} = settle(own_entry(Remote, State), Remote),
     #state{ring = Ring} = Placed = set_nodes(Established, Nodes, State#state{own = Own}),
-    Assigned = [Partition || {Partition, Node} <- maps:to_list(barrel_p2p_rendezvous:owners(Ring)), Node =:= node()],
+    Assigned = assigned(Ring, Before),
     Holding = [Entry || {_, #{held := [_ | _]} = Entry} <- Remote],
     Taken = lists:append([taken(Entry, Assigned, Size) || Entry <- Holding]),
     StopMs = lists:max([0 | [Ms || #{stop_ms := Ms} <- Holding]]),
@@ -156,6 +156,14 @@ rebalance(#state{size = Size, entries = Entries, acquisition = Before} = State) 
     Changed = lists:foldl(fun apply_change/2, Placed#state{acquisition = Acquisition}, Changes),
     publish(restart_timer(Changed)).
 
+assigned(Ring, Acquisition) ->
+    Owners = maps:to_list(barrel_p2p_rendezvous:owners(Ring)),
+    Own = [Partition || {Partition, Node} <- Owners, Node =:= node()],
+    case barrel_p2p_lifecycle:is_refused() of
+        true -> Own -- (Own -- barrel_p2p_acquisition:held(Acquisition));
+        false -> Own
+    end.
+
 find_childless(Entries, Nodes) ->
     case [Node || {Node, #{children := true}} <- Entries] of
         [] -> [];
@@ -169,7 +177,7 @@ taken(_OtherSize, Assigned, _Size) -> Assigned.
 %% A node that owns nothing publishes `joining', which 0.1.0 understands. One that still waits for its data takes partitions
 %% only while no node has it.
 own_entry(Remote, #state{size = Size, is_placed = IsPlaced, subscribers = Subscribers}) ->
-    CanWork = barrel_p2p_coordination:can_work(),
+    CanWork = barrel_p2p_lifecycle:can_work(),
     IsNeeded = CanWork orelse [Node || {Node, #{status := active} = Entry} <- Remote, maps:get(working, Entry, true) =:= true] =:= [],
     Status =
         case barrel_p2p_coordination:status() of

@@ -283,7 +283,7 @@ announce(#state{subscription = Subscription} = State) ->
 
 %% Members that have no path to each other would otherwise stop for good at the first use of reminders.
 keep_working(Map) ->
-    case barrel_p2p_coordination:can_work() of
+    case barrel_p2p_lifecycle:can_work() of
         true -> barrel_p2p_map_first_sync:tolerate_silence(Map);
         false -> ok
     end.
@@ -373,7 +373,7 @@ sleep(0, State) -> wake(State#state{wake = none});
 sleep(Ms, State) -> State#state{wake = {erlang:start_timer(Ms, self(), step), os:system_time(millisecond) + Ms}}.
 
 may_fire(#state{map = {open, _}, catching_up = undefined}) ->
-    barrel_p2p_coordination:can_start() andalso barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map());
+    barrel_p2p_lifecycle:can_start() andalso barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map());
 may_fire(_State) ->
     false.
 

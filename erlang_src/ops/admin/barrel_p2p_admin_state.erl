@@ -26,6 +26,7 @@ status([], _) ->
         otp => list_to_binary([erlang:system_info(otp_release), ", ERTS ", erlang:system_info(version)]),
         os_pid => list_to_integer(os:getpid()),
         uptime_s => Uptime div 1000,
+        state => barrel_p2p_lifecycle:state(),
         carrier => carrier(),
         members => length(barrel_p2p:members()),
         neighbours => length(barrel_p2p:active_view()),

@@ -9,22 +9,30 @@
 %% Callbacks
 -export([facts/0, findings/1]).
 
--type fact() :: barrel_p2p_coordination:wait() | {min_members, Wanted :: pos_integer(), Missing :: pos_integer()}.
+-type fact() ::
+    barrel_p2p_coordination:wait()
+    | barrel_p2p_lifecycle:reason()
+    | {min_members, Wanted :: pos_integer(), Missing :: pos_integer()}.
 
 -define(WAITS, "singletons, shard children and reminders wait, because ").
 
 %% @doc What this node waits for. A node that has left or already works waits for nothing.
 -spec facts() -> [fact()].
 facts() ->
-    try barrel_p2p_coordination:status() =:= left orelse barrel_p2p_coordination:can_work() of
-        true ->
-            [];
-        false ->
-            Missing = barrel_p2p_join_wait:missing_members(),
-            lists:sublist(barrel_p2p_coordination:waits_for(), 1) ++ [{min_members, barrel_p2p_config:get(min_members), Missing} || Missing > 0]
+    try {barrel_p2p_lifecycle:state(), barrel_p2p_lifecycle:reasons(), barrel_p2p_lifecycle:can_work()} of
+        {Out, _, _} when Out =:= left; Out =:= shut_out -> [];
+        {_, [_ | _] = Reasons, _} -> Reasons;
+        {_, [], true} -> [];
+        {_, [], false} -> lists:sublist(barrel_p2p_coordination:waits_for(), 1) ++ missing_members()
     catch
         %% the application is not running
         error:badarg -> []
+    end.
+
+missing_members() ->
+    case barrel_p2p_join_wait:missing_members() of
+        0 -> [];
+        Missing -> [{min_members, barrel_p2p_config:get(min_members), Missing}]
     end.
 
 %% @doc Evaluates the facts.
@@ -39,6 +47,10 @@ finding({refused_by, [{Contact, Reason} | _]}) ->
             false -> {barrel_p2p_admin_text:address(Contact), barrel_p2p_dns_contacts:explain(Reason)}
         end,
     barrel_p2p_finding:new(work_refused, warning, [?WAITS, Name, " runs and has not admitted this node: ", Cause], Remedy, #{});
+finding({token, refused}) ->
+    What = "this node starts no further work, because members refuse its token as expired",
+    Remedy = "correct the clock of this node or of the members, or give the node a new token",
+    barrel_p2p_finding:new(work_refused, warning, What, Remedy, #{});
 finding({min_members, Wanted, Missing}) ->
     barrel_p2p_finding:new(
         too_few_members,

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use barrel_node::{KeyTrust, Keys, NodeId, RecordClaims, Signature};
 use barrel_quic::identity::name::{NodeName, PeerName};
-use barrel_quic::identity::token::{Chain, TokenTrust, unix_time};
+use barrel_quic::identity::token::{Chain, TokenTrust};
 use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::identity::voucher::Vouchers;
 use barrel_quic::identity::{self, Identity, PublicKey};
@@ -94,9 +94,9 @@ impl Keys for NodeKeys {
         let Some(tokens) = self.tokens.as_ref().filter(has_chain) else {
             return self.key_trust(&claims.name, &claims.key);
         };
+        // Only links check the expiry. The clock may be wrong, and the member must stay a voter.
         let is_admitted = PeerName::parse(false, &*claims.name).is_ok_and(|name| {
-            let checked =
-                tokens.check(&claims.vouchers, &name, &PublicKey(claims.key), unix_time());
+            let checked = tokens.check(&claims.vouchers, &name, &PublicKey(claims.key), 0);
             checked.is_ok()
         });
         // A token signs for any number of keys, so the limits for unplaced keys apply.

@@ -149,6 +149,8 @@ pub trait GossipHooks: Send + Sync + 'static {
 pub enum Notification {
     /// The gossip node panicked and was restarted with empty stores and the next incarnation.
     Restarted,
+    /// This node has no link, and its token was refused as expired at the address of a member.
+    RefusedAsExpired,
     /// An event of the gossip node.
     Event {
         /// The event.
@@ -538,8 +540,7 @@ impl Gossip {
         self.call(move |node, now| node.recheck_trust(now, name.as_ref().map(NodeName::as_str)))
     }
 
-    /// Publishes the chain of a new token, and removes the members whose token is revoked or has
-    /// expired.
+    /// Publishes the chain of a new token, and removes the members whose token is revoked.
     ///
     /// # Errors
     /// The request was not queued.

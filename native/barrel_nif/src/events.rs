@@ -13,6 +13,7 @@ use crate::signal::{self, atom, atoms, binary, text};
 /// Encodes an event as one element of the list that `gossip_take/2` returns.
 pub(crate) fn encode<'a>(env: Env<'a>, item: &Notification) -> Term<'a> {
     match item {
+        Notification::RefusedAsExpired => atom(env, "refused_as_expired").encode(env),
         Notification::Restarted => atoms::restarted().encode(env),
         Notification::Event { event, name, error } => {
             self::event(env, event, name.as_deref(), error.as_ref())

@@ -11,7 +11,7 @@ use barrel_quic::stream::channel::Sent;
 use bytes::Bytes;
 
 use super::{Driver, PeerLink, clock};
-use crate::{GossipChannel, Shared};
+use crate::{GossipChannel, Notification, Shared};
 
 /// Bytes and frames read from one link before the next link is served.
 const READ_BYTES: usize = 64 << 10;
@@ -114,7 +114,13 @@ impl Driver {
         tracing::debug!(peer = %name, reason = %error, "no gossip link");
         let now = self.now();
         self.error = Some(error.clone());
-        for contact in self.dials.finish(name) {
+        let contacts = self.dials.finish(name);
+        if let OpenError::RefusedByPeer(Code::TokenExpired)
+        | OpenError::Link(LinkEnd::PeerClosed(Code::TokenExpired)) = error
+        {
+            self.report_refused_token(name, &contacts);
+        }
+        for contact in contacts {
             match contact {
                 // The peer is alive: it proved its key, but another node with its name has a link.
                 Contact::Peer(peer) if *error == OpenError::RefusedHere(Code::Conflict) => {
@@ -125,6 +131,14 @@ impl Driver {
         }
         self.process_outputs();
         self.error = None;
+    }
+
+    fn report_refused_token(&mut self, name: &NodeName, contacts: &[Contact]) {
+        let is_known = self.node.members().by_name(name.as_str()).is_some()
+            || contacts.iter().any(|one| matches!(one, Contact::Peer(_)));
+        if is_known && self.links.is_empty() {
+            self.events.push(Notification::RefusedAsExpired);
+        }
     }
 
     pub(super) fn on_closed(&mut self, shared: &Arc<Shared>, link: Link, end: &StreamEnd) {
@@ -255,8 +269,8 @@ fn format_end(address: SocketAddr) -> Bytes {
 fn link_down_reason(end: &StreamEnd) -> LinkDown {
     match end {
         StreamEnd::Finished | StreamEnd::Unread | StreamEnd::Local => LinkDown::Closed,
-        // The peer did not answer a liveness probe.
-        StreamEnd::Link(LinkEnd::Local(Code::Unanswered)) => LinkDown::Failed,
+        // The peer did not answer a liveness probe, or is refused from now on.
+        StreamEnd::Link(LinkEnd::Local(Code::Unanswered | Code::TokenExpired)) => LinkDown::Failed,
         StreamEnd::Link(LinkEnd::Local(_)) => LinkDown::Closed,
         StreamEnd::Link(LinkEnd::PeerClosed(Code::Drained | Code::Superseded)) => LinkDown::Closed,
         StreamEnd::Reset(_) | StreamEnd::Link(_) | StreamEnd::Protocol(_) | StreamEnd::Panicked => {

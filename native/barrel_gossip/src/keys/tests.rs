@@ -135,7 +135,7 @@ fn a_joiner_of_a_thousand_members_checks_each_grant_and_each_chain_once() {
 }
 
 #[test]
-fn a_record_with_a_bad_chain_makes_no_member() {
+fn a_record_with_a_bad_chain_makes_no_member_and_one_that_has_expired_does() {
     let issuer = Issuer::new();
     let (valid, revoked) = (issuer.token(), issuer.token());
     let tokens = joiner_trust(&valid);
@@ -161,7 +161,7 @@ fn a_record_with_a_bad_chain_makes_no_member() {
         with_chain("renamed@h", |_, key| sign(&node("a@h").into(), key)),
         with_token("valid@h", &valid),
     ];
-    let expected = ["contact@h", "joiner@h", "valid@h"].map(String::from);
+    let expected = ["contact@h", "expired@h", "joiner@h", "valid@h"].map(String::from);
     assert_eq!(names(&join(&tokens, others)), expected.into());
 }
 
