@@ -47,6 +47,8 @@
     F(token_statement_ids,    1) \
     F(token_show,             1) \
     F(token_open,             1) \
+    F(token_check_disk,       2) \
+    F(token_use_disk,         2) \
     F(token_cookie,           1) \
     F(token_status,           1) \
     F(token_revoke,           2) \

@@ -4,7 +4,7 @@
 # of the two finds the other after a restart:
 #
 #   barrel_p2p authority init authority
-#   export BARREL_P2P_TOKEN=$(barrel_p2p token create --authority authority --contact node@172.30.91.11,node@172.30.91.12)
+#   export BARREL_P2P_TOKEN=$(barrel_p2p token create --authority authority --cluster demo --contact node@172.30.91.11,node@172.30.91.12)
 #   docker compose -f docker/compose.yaml build a
 #   docker compose -f docker/compose.yaml up --detach
 #   docker compose -f docker/compose.yaml exec a barrel_p2p members

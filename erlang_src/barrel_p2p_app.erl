@@ -11,7 +11,7 @@
 %%% </ul>
 %%%
 %%% The start fails if the native library is missing or is the C stub, the configuration is invalid, a security setting
-%%% cannot be applied, or this carrier was requested but is not in use.
+%%% cannot be applied, the data is of another cluster, or this carrier was requested but is not in use.
 -module(barrel_p2p_app).
 -behaviour(application).
 
@@ -92,7 +92,7 @@ flush_log() ->
 
 start_processes() ->
     State = #{started => start_dist_sup()},
-    case barrel_p2p_naming:open_endpoint() of
+    case open_endpoint() of
         ok ->
             ok = barrel_p2p_settings:record_start_values(),
             case start_supervisor() of
@@ -104,6 +104,18 @@ start_processes() ->
             end;
         {error, _} = Error ->
             undo(State, Error)
+    end.
+
+open_endpoint() ->
+    case barrel_p2p_naming:open_endpoint() of
+        ok -> use_disk();
+        {error, _} = Error -> Error
+    end.
+
+use_disk() ->
+    case barrel_p2p_token_disk:use() of
+        ok -> ok;
+        {error, {_Code, Text} = Reason} -> refuse({token, Reason}, Text)
     end.
 
 %% Other nodes may pin the key from now on, so it must be on disk first.

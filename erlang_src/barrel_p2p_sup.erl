@@ -19,6 +19,7 @@
 %%%   barrel_p2p_mesh          connects all members of a full mesh
 %%%   barrel_p2p_dns_contacts  joins the nodes behind DNS contacts
 %%%   barrel_p2p_member_tags   publishes the tags of this node
+%%%   barrel_p2p_cluster_name  publishes the name of the cluster
 %%%   barrel_p2p_naming        opens the endpoint of a node that gets its name late
 %%%   barrel_p2p_telemetry     passes events to the handlers of `telemetry'
 %%%   barrel_p2p_token_watch   reacts when a token ends or needs an operator
@@ -97,6 +98,7 @@ init([]) ->
         worker(barrel_p2p_mesh),
         worker(barrel_p2p_dns_contacts),
         worker(barrel_p2p_member_tags),
+        worker(barrel_p2p_cluster_name),
         worker(barrel_p2p_naming),
         worker(barrel_p2p_telemetry),
         worker(barrel_p2p_token_watch),

@@ -127,6 +127,7 @@ fn tokens() -> Vec<Vec<u8>> {
     let claim = TokenClaim {
         authority: statement.authority,
         revocations: [0; 16],
+        affiliation: None,
         chain: chain.clone(),
     };
     vec![

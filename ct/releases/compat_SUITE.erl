@@ -204,7 +204,7 @@ released_tokens_and_revocations_hold(Config) ->
     Client = Start(client, "client.token", #{listen => false}),
     ?assertEqual({pang, pong}, {cluster:ping(Revoked, Holder), cluster:ping(Client, Holder)}),
     %% last, because a new token carries the revocation too
-    {ok, Token, _Grant} = barrel_p2p_authority:create(Path("authority"), #{}),
+    {ok, Token, _Grant} = barrel_p2p_authority:create(Path("authority"), #{cluster => "named"}),
     ok = file:write_file(Path("new.token"), Token),
     New = Start(new, "new.token", #{start_app => true}),
     ok = cluster:call(New, barrel_p2p, join, [Holder, #{await => ?WAIT_MS}]),

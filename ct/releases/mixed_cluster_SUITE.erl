@@ -17,6 +17,7 @@
     both_versions_form_one_cluster/1,
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
     both_versions_admit_a_token_and_apply_its_revocation/1,
+    a_released_node_ignores_the_name_of_a_cluster/1,
     a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender/1,
     a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender/1,
     a_blocked_receiver_loses_no_bulk_of_a_released_sender/1,
@@ -76,6 +77,7 @@ groups() ->
             both_versions_share_groups_leaders_partitions_and_reminders,
             the_roster_has_the_version_of_each_node,
             both_versions_admit_a_token_and_apply_its_revocation,
+            a_released_node_ignores_the_name_of_a_cluster,
             a_released_worker_gets_a_run_that_is_set_aside,
             a_released_node_loses_the_names_of_a_killed_node_early
         ]}
@@ -145,6 +147,31 @@ both_versions_admit_a_token_and_apply_its_revocation(Config) ->
     end,
     AdmitAndRevoke(Old, Start(new2, compat_nodes:new())),
     AdmitAndRevoke(New, Start(old2, compat_nodes:old(Config))).
+
+%% One node is rolled back with its named token and disk, and then connects two clusters.
+a_released_node_ignores_the_name_of_a_cluster(Config) ->
+    Cluster = ?config(cluster, Config),
+    Authority = filename:join(cluster:dir(Cluster), "authority"),
+    {ok, _} = barrel_p2p_authority:init(Authority, #{}),
+    Start = fun(Name, ClusterName, Options) ->
+        {ok, Token, _} = barrel_p2p_authority:create(Authority, #{cluster => ClusterName}),
+        Env = [{"BARREL_P2P_TOKEN", binary_to_list(Token)}],
+        cluster:start(Cluster, Name, Options#{os_env => Env})
+    end,
+    Findings = fun() ->
+        Found = barrel_p2p_doctor_cluster:findings(barrel_p2p_doctor_cluster:facts()),
+        [{Id, Nodes} || #{id := Id, details := #{nodes := Nodes}} <- Found]
+    end,
+    New = Start(new, "production", compat_nodes:new()),
+    ok = cluster:kill(Start(old, "production", compat_nodes:new())),
+    Old = Start(old, "production", compat_nodes:old(Config)),
+    ?assertEqual([], cluster:call(Old, barrel_p2p_token, contacts, [])),
+    ok = cluster:call(Old, barrel_p2p, join, [New, #{await => ?WAIT_MS}]),
+    cluster:await_equal(New, Findings, [{cluster_name_missing, [Old]}], ?WAIT_MS),
+    Other = Start(other, "staging", compat_nodes:new()),
+    ok = cluster:call(Other, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
+    cluster:await_equal(New, Findings, [{clusters_merged, [Old]}], ?WAIT_MS),
+    ?assertEqual([pong, pang], [cluster:ping(Other, Node) || Node <- [Old, New]]).
 
 both_versions_form_one_cluster(Config) ->
     Cluster = ?config(cluster, Config),

@@ -43,8 +43,8 @@ check "both see two members" see 2 "$a" "$b"
 scenario "Authentication: tokens"
 tool=$root/priv/bin/barrel_p2p
 "$tool" authority init "$work/authority" >/dev/null
-first=$("$tool" token create --authority "$work/authority" --contact "$a")
-second=$("$tool" token create --authority "$work/authority" --contact "$a")
+first=$("$tool" token create --authority "$work/authority" --cluster demo --contact "$a")
+second=$("$tool" token create --authority "$work/authority" --cluster demo --contact "$a")
 for node in "$a" "$b"; do token=$first start "$node"; done
 token=$second start "$c"
 check "three nodes join by their tokens" see 3 "$a" "$b" "$c"

@@ -77,7 +77,7 @@ start() {
     local node=$1
     shift
     docker run --detach --init --label "$name" --name "$(container "$node")" --network "$name" --ip "${node#*@}" \
-        --env NODE="${node%@*}" --env COOKIE="$cookie" --env BARREL_P2P_TOKEN="${token:-}" "$name" "$@" >/dev/null
+        --env NODE="${node%@*}" --env COOKIE="$cookie" ${token:+--env "BARREL_P2P_TOKEN=$token"} "$name" "$@" >/dev/null
 }
 
 # remove NODE: with its key

@@ -90,6 +90,7 @@
 -export([authority_show/1, authority_tool_token/2]).
 -export([token_clients/1, token_statements/1, token_statement_ids/1]).
 -export([token_show/1, token_open/1, token_cookie/1, token_status/1, token_revoke/2]).
+-export([token_check_disk/2, token_use_disk/2]).
 %% Endpoint files
 -export([lease_publish/4, lease_renew/1, lease_release/1, lease_lookup/2, lease_list/1]).
 %% The endpoint
@@ -532,7 +533,7 @@ authority_init(_Dir, _CookieFile) -> not_loaded().
 
 %% @doc Makes a token, and records its grant.
 -spec authority_create(Dir :: binary(), Request) -> {ok, {Token :: binary(), grant()}} | token_error() when
-    Request :: #{contacts := [binary()], client := boolean(), label := binary(), name => binary(), ttl => non_neg_integer()}.
+    Request :: #{contacts := [binary()], client := boolean(), label := binary(), name | cluster => binary(), ttl => non_neg_integer()}.
 authority_create(_Dir, _Request) -> not_loaded().
 
 %% @doc Returns the grants of an authority, oldest first, each with the additional key `revoked'.
@@ -582,6 +583,14 @@ token_show(_Source) -> not_loaded().
         accept_without_token := boolean()
     }.
 token_open(_Opts) -> not_loaded().
+
+%% @doc Gives the node the name of the cluster that `Dir' remembers. Fails if it has another one.
+-spec token_check_disk(tokens(), Dir :: binary()) -> ok | token_error().
+token_check_disk(_Tokens, _Dir) -> not_loaded().
+
+%% @doc Like {@link token_check_disk/2}, and has `Dir' remember authority and name from now on.
+-spec token_use_disk(tokens(), Dir :: binary()) -> ok | token_error().
+token_use_disk(_Tokens, _Dir) -> not_loaded().
 
 %% @doc The cookie in the token.
 -spec token_cookie(tokens()) -> binary().

@@ -46,6 +46,7 @@
     auth_enabled := boolean(),
     %% Whether only holders of a token are admitted. The cookie and the pins then decide nothing.
     tokens_only => boolean(),
+    empty_token_variables => [string()],
     socket_options => barrel_p2p_listen_options:facts(),
     storage => barrel_p2p_check_storage:facts(),
     %% The command that would start this node with this carrier.
@@ -91,6 +92,7 @@ facts() ->
         key_files => key_files(),
         auth_enabled => barrel_p2p_config:get(auth_enabled),
         tokens_only => barrel_p2p_token:is_required(),
+        empty_token_variables => barrel_p2p_token:empty_variables(),
         socket_options => barrel_p2p_listen_options:facts(),
         storage => barrel_p2p_check_storage:facts(),
         start_command => barrel_p2p_start_command:text()
@@ -103,6 +105,7 @@ findings(Facts) ->
         fun carrier/1,
         fun key_modes/1,
         fun auth_enabled/1,
+        fun empty_token/1,
         fun cookie/1,
         fun storage/1,
         fun socket_options/1,
@@ -226,6 +229,18 @@ auth_enabled(#{auth_enabled := false}) ->
             "remove auth_enabled from the configuration; a changed key is accepted with barrel_p2p_dist_keys:store_key/2",
             #{}
         )
+    ].
+
+empty_token(Facts) ->
+    [
+        barrel_p2p_finding:new(
+            token_empty,
+            warning,
+            [Name, " is set and empty, so this node has no token, and a cluster with tokens refuses it"],
+            "check the command or secret that fills the variable and restart the node, or unset it",
+            #{variable => list_to_binary(Name)}
+        )
+     || Name <- maps:get(empty_token_variables, Facts, [])
     ].
 
 cookie(#{alive := false}) ->

@@ -5,7 +5,7 @@
 %%%
 %%% It has the lifecycle follow the token, and drains the node shortly before an expiry. During a move to tokens it opens the
 %%% channel that readiness waits for. It also logs the findings that no failure announces: an expiry that comes near, a
-%%% migration that is not finished, and a revocation that a restart would lose.
+%%% migration that is not finished, a revocation that a restart would lose, and data of another cluster.
 -module(barrel_p2p_token_watch).
 -behaviour(gen_server).
 
@@ -17,7 +17,10 @@
 %% When each finding that still holds was logged, in monotonic milliseconds.
 -type state() :: #{{Id :: atom(), Details :: map()} => integer()}.
 
--define(LOGGED, [token_expiring, accept_without_token, revocation_in_memory]).
+-define(LOGGED, [
+    token_expiring, accept_without_token, revocation_in_memory,
+    data_of_other_authority, cluster_not_stored, clusters_merged
+]).
 -define(CHECK_MS, 1000).
 %% A node drains for the last tenth of its token's life, within these bounds.
 -define(MIN_DRAIN_S, 5).
@@ -57,7 +60,9 @@ handle_info(check, State) ->
     {noreply, State};
 handle_info(report, Logged) ->
     _ = erlang:send_after(?REPORT_MS, self(), report),
-    Findings = barrel_p2p_doctor_token:findings(barrel_p2p_doctor_token:facts()),
+    Findings =
+        barrel_p2p_doctor_token:findings(barrel_p2p_doctor_token:facts()) ++
+            barrel_p2p_doctor_cluster:findings(barrel_p2p_doctor_cluster:facts()),
     {noreply, maps:from_list([report(Finding, Logged) || #{id := Id} = Finding <- Findings, lists:member(Id, ?LOGGED)])};
 handle_info(_Message, State) ->
     {noreply, State}.

@@ -15,6 +15,7 @@
 -type request() :: #{
     %% As in `contact_nodes'.
     contacts => [unicode:chardata()],
+    cluster => unicode:chardata(),
     %% The names of members. `*' matches any text.
     name => unicode:chardata(),
     %% Seconds. Without it the token does not expire.
@@ -99,6 +100,8 @@ check_option(contacts, Contacts) ->
     lists:flatmap(fun check_contacts/1, Contacts);
 check_option(name, Pattern) ->
     text(Pattern, bad_pattern);
+check_option(cluster, Name) ->
+    text(Name, bad_cluster);
 check_option(label, Label) ->
     text(Label, bad_label);
 %% Rust refuses 0, and names the range.

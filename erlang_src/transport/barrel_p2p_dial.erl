@@ -188,11 +188,13 @@ await_up(Stream, Addresses, Routes, #target{node = Node} = Target, Failed) ->
             end
     end.
 
-%% The address has no node, or a different node. A different node replies only with `refused', or has no token.
+%% The address has no node, or a different node. A different node replies only with `refused' or
+%% `other_cluster', or has no token.
 is_address_failure({connect, _}) -> true;
 is_address_failure({auth, changed_key}) -> true;
 is_address_failure({auth, {refused, refused}}) -> true;
 is_address_failure({auth, no_token}) -> true;
+is_address_failure({auth, {refused, other_cluster}}) -> true;
 is_address_failure(_) -> false.
 
 %% The first failure is the most informative one.

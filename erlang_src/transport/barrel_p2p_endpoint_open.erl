@@ -130,6 +130,7 @@ prefer_published_port(#{mode := client}, Settings) ->
 
 open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
     {ok, Tokens} = check(token, barrel_p2p_token:open(Spec, node_name(Spec), Settings)),
+    ok = check(token, barrel_p2p_token_disk:check(Spec, node_name(Spec), Tokens)),
     {ok, Trust} = check(trust_store, barrel_p2p_settings:open_trust(Settings)),
     Found = found_incarnation(KeyDir),
     Opened = barrel_p2p_nif:node_open(maps:merge(barrel_p2p_settings:options(Settings), #{

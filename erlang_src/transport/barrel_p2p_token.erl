@@ -9,11 +9,12 @@
 
 %% API
 -export([show/1, is_configured/0, is_required/0, status/0, state/1, has_ended/1, members_without_token/0, explain/1, is_refusal/1]).
+-export([empty_variables/0]).
 %% Internal
 -export([clients/0, statements/0, statement_ids/1]).
 -export([open/3, activate/2, cookie/0, restore_cookie/0, contacts/0, revoke/1, path/1, with_native/1]).
 
--export_type([id/0, grant/0, status/0, refusal/0, error/0]).
+-export_type([id/0, grant/0, status/0, disk/0, refusal/0, error/0]).
 
 %% 16 hexadecimal digits.
 -type id() :: binary().
@@ -22,6 +23,10 @@
     grant := grant(),
     authority := id(),
     contacts := [binary()],
+    %% The name in the token or on the disk. A node without one adopts that of a peer.
+    cluster := binary() | undefined,
+    adopted_cluster := binary() | undefined,
+    disk := disk() | undefined,
     source := variable | {file, binary()} | key,
     state := valid | expiring | expired | revoked,
     accept_without_token := boolean(),
@@ -35,18 +40,23 @@
     %% The code with which a peer refused the token of this node, unless a link has opened since.
     refused_as := refusal() | undefined
 }.
--type refusal() :: no_token | bad_token | other_authority | token_expired | token_revoked | token_name | client_token.
+%% The directory that remembers cluster and authority.
+-type disk() :: #{dir := binary(), other_authority => id(), store_error => binary()}.
+-type refusal() ::
+    no_token | bad_token | other_authority | other_cluster
+    | token_expired | token_revoked | token_name | client_token.
 %% The text has the cause and the remedy.
 -type error() :: {error, {Code :: atom(), Text :: binary()}}.
 
 %% The handle of the last endpoint. It outlives the endpoint, so that the contacts stay while that is reopened.
 -define(HANDLE, {?MODULE, handle}).
+-define(VARIABLES, ["BARREL_P2P_TOKEN", "BARREL_P2P_TOKEN_FILE"]).
 
 %%%===================================================================
 %%% API
 %%%===================================================================
 
-%% @doc Verifies a token, and returns its grant with `authority', `contacts' and the ids of its `revocations'.
+%% @doc Verifies a token, and returns its grant with `authority', `cluster', `contacts' and the ids of its `revocations'.
 -spec show({text, binary()} | {file, file:filename_all()} | configured) -> {ok, #{atom() => term()}} | error().
 show({text, Text}) when is_binary(Text) ->
     with_native(fun() -> barrel_p2p_nif:token_show({text, Text}) end);
@@ -62,7 +72,15 @@ show(configured) ->
 -spec is_configured() -> boolean().
 is_configured() ->
     barrel_p2p_config:get(token) =/= undefined orelse
-        lists:any(fun(Name) -> os:getenv(Name, "") =/= "" end, ["BARREL_P2P_TOKEN_FILE", "BARREL_P2P_TOKEN"]).
+        lists:any(fun(Name) -> os:getenv(Name, "") =/= "" end, ?VARIABLES).
+
+%% @doc Returns the variables for a token that are set and empty, if the node has no token.
+-spec empty_variables() -> [string()].
+empty_variables() ->
+    case is_configured() of
+        true -> [];
+        false -> [Name || Name <- ?VARIABLES, os:getenv(Name) =:= ""]
+    end.
 
 %% @doc Whether the configuration admits only peers with a token.
 -spec is_required() -> boolean().
@@ -113,6 +131,9 @@ explain(bad_token) ->
     {"the token is not signed by the authority", "make one with barrel_p2p token create"};
 explain(other_authority) ->
     {"the tokens of the two nodes are of different authorities", "give both tokens of one authority"};
+explain(other_cluster) ->
+    {"the two nodes are in clusters with different names",
+        "correct the contacts, or give both tokens with the same --cluster"};
 explain(token_expired) ->
     {"the token has expired", "make a new one with barrel_p2p token create, or correct the clocks"};
 explain(token_revoked) ->
@@ -125,7 +146,10 @@ explain(client_token) ->
 %% @doc Whether a close code is a {@link refusal()}.
 -spec is_refusal(term()) -> boolean().
 is_refusal(Code) ->
-    lists:member(Code, [no_token, bad_token, other_authority, token_expired, token_revoked, token_name, client_token]).
+    lists:member(Code, [
+        no_token, bad_token, other_authority, other_cluster,
+        token_expired, token_revoked, token_name, client_token
+    ]).
 
 %%%===================================================================
 %%% Internal

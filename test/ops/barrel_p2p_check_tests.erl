@@ -190,6 +190,7 @@ good() ->
         cluster_secret => false,
         key_files => [{<<"/k/node.key">>, 8#100600}],
         auth_enabled => true,
+        empty_token_variables => [],
         tokens_only => false
     }.
 

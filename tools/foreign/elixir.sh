@@ -131,7 +131,7 @@ needs_only_the_token() {
     local tool pid
     tool=$(echo "$release"/lib/barrel_p2p-*/priv/bin/barrel_p2p)
     "$tool" authority init "$work/own_authority"
-    BARREL_P2P_TOKEN=$("$tool" token create --authority "$work/own_authority" --name 'my_app@*')
+    BARREL_P2P_TOKEN=$("$tool" token create --authority "$work/own_authority" --cluster test --name 'my_app@*')
     export BARREL_P2P_TOKEN
     exec 4<>"$work/started"
     ERL_AFLAGS="-args_file $work/started.args" read_only "$my_app" start >"$work/node.output" 2>&1 &

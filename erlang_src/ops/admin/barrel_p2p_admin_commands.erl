@@ -22,7 +22,7 @@
     {Name :: string(), [argument() | {optional, argument()} | option() | {required, option()}], shape(), function() | tool, Help :: string()}.
 %% `{flag, dry_run}' is `--dry-run', and `{number, days}' is `--days N'. The options that were given are passed
 %% to the command as a map in an extra last argument. A `time' is passed in seconds, and `contacts' may be repeated.
--type option() :: {flag | number | time | contacts | dir | file | pattern | text, Key :: atom()}.
+-type option() :: {flag | number | time | contacts | dir | file | name | pattern | text, Key :: atom()}.
 %% How the tool parses an argument, see barrel_p2p_cli:argument/2.
 -type argument() :: node | name | endpoint | key | module | function | arguments | dir | id | statement.
 %% How the tool prints a result: a map or list of maps with these keys first, a binary verbatim, any term,
@@ -91,10 +91,11 @@ table() ->
             "whether UDP reaches NODE (default: this node) from here and from neighbours"},
         {"authority init", [dir, {file, cookie_file}], [authority], tool,
             "create the key that signs tokens; keep DIR off the cluster"},
-        {"token create", [{required, {dir, authority}}, {contacts, contact}, {pattern, name}, {time, ttl}, {flag, client}, {text, label}],
+        {"token create", [{required, {dir, authority}}, {contacts, contact}, {pattern, name}, {time, ttl}, {flag, client}, {text, label},
+                {name, cluster}],
             text, tool,
             "print a new token, for BARREL_P2P_TOKEN; --contact a@host or dns:NAME, --ttl 90d"},
-        {"token show", [], [id, label, name, client, created, expires, state, authority, contacts, revocations], tool,
+        {"token show", [], [id, label, name, client, created, expires, state, authority, contacts, revocations, cluster], tool,
             "the id and limits of the token on standard input"},
         {"token list", [{dir, authority}], [id, state, expires, name, label, members, last_client, client_address],
             fun barrel_p2p_admin_token:token_list/2,

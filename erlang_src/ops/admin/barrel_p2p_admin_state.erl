@@ -20,7 +20,8 @@ status([], _) ->
     {ok, Version} = application:get_key(barrel_p2p, vsn),
     {Uptime, _} = erlang:statistics(wall_clock),
     #{links := Links, endpoint := Endpoint} = barrel_p2p:info(),
-    {ok, maps:merge(maps:merge(endpoint(Endpoint), trust()), #{
+    Admission = maps:merge(trust(), cluster()),
+    {ok, maps:merge(maps:merge(endpoint(Endpoint), Admission), #{
         node => node(),
         version => list_to_binary(Version),
         otp => list_to_binary([erlang:system_info(otp_release), ", ERTS ", erlang:system_info(version)]),
@@ -41,6 +42,13 @@ trust() ->
         #{grant := #{id := Id}, accept_without_token := false} -> #{trust => token, token => Id};
         #{grant := #{id := Id}} -> #{trust => barrel_p2p_dist_keys:get_trust_mode(), token => Id};
         none -> #{trust => barrel_p2p_dist_keys:get_trust_mode()}
+    end.
+
+cluster() ->
+    case barrel_p2p_token:status() of
+        #{cluster := Name} when is_binary(Name) -> #{cluster => Name};
+        #{adopted_cluster := Name} when is_binary(Name) -> #{adopted_cluster => Name};
+        _ -> #{}
     end.
 
 endpoint(closed) -> #{listens_at => undefined, fingerprint => undefined};

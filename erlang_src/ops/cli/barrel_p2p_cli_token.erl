@@ -43,7 +43,7 @@ command("authority init", [Dir], Options) ->
 command("authority init", [Dir, Given], _) ->
     barrel_p2p_authority:init(Dir, Given);
 command("token create", [#{authority := Dir} = Given], #{json := IsJson}) ->
-    Limits = maps:with([name, ttl, client, label], Given),
+    Limits = maps:with([cluster, name, ttl, client, label], Given),
     case barrel_p2p_authority:create(Dir, Limits#{contacts => maps:get(contact, Given, [])}) of
         {ok, Token, Grant} ->
             warn_if_large(byte_size(Token)),

@@ -67,7 +67,7 @@ token_file(#{file_error := undefined}) ->
     [];
 token_file(#{file_error := Text}) ->
     What = ["the token file has changed and is not accepted, so a restart would fail or leave the cluster: ", Text],
-    [barrel_p2p_finding:new(token_file, warning, What, "write a valid token of this authority to the file", #{})].
+    [barrel_p2p_finding:new(token_file, warning, What, "write a valid token of this cluster to the file", #{})].
 
 other_token(#{id := Id, state := State, expires := At, members := Nodes}) ->
     barrel_p2p_finding:new(

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use barrel_quic::identity::name::PeerName;
 use barrel_quic::identity::token::{
-    Authority, ClientUse, Grant, KeyId, Revocation, Statement, Token, TokenError, TokenRequest,
-    TokenSettings, TokenTrust, unix_time,
+    Affiliation, Authority, ClientUse, ClusterName, Disk, Grant, KeyId, Revocation, Statement,
+    Token, TokenError, TokenRequest, TokenSettings, TokenTrust, unix_time,
 };
 use parking_lot::Mutex;
 use rustler::{Atom, Binary, Encoder, Env, Error, NifResult, Resource, ResourceArc, Term};
@@ -23,6 +23,7 @@ mod token_atoms {
     rustler::atoms! {
         id, label, created, expires, never, authority, revocations, revoked, statement, ttl, grant, source, variable,
         configured, accept_without_token, only_in_memory, store_error, file_error, refused_as,
+        cluster, adopted_cluster, disk, dir, other_authority,
     }
 }
 
@@ -54,12 +55,19 @@ fn reply<'a, T: Encoder>(env: Env<'a>, result: Result<T, impl Into<Failure>>) ->
     }
 }
 
+fn reply_ok(env: Env<'_>, result: Result<(), TokenError>) -> Term<'_> {
+    match result {
+        Ok(()) => atoms::ok().encode(env),
+        Err(error) => failure(env, error.code(), &error.to_string()),
+    }
+}
+
 /// Reads the token of this VM. `key` is the value of the configuration key.
 fn find_token(key: Option<Binary<'_>>) -> Result<Found, Failure> {
     let variable = raw::getenv(c"BARREL_P2P_TOKEN");
     match (key, variable, raw::getenv(c"BARREL_P2P_TOKEN_FILE")) {
-        (Some(text), None, None) => Ok((Token::parse(&text)?, atoms::key(), None)),
-        (None, Some(text), None) => Ok((Token::parse(&text)?, token_atoms::variable(), None)),
+        (Some(text), None, None) => Ok((Token::parse_setting(&text)?, atoms::key(), None)),
+        (None, Some(text), None) => Ok((Token::parse_setting(&text)?, token_atoms::variable(), None)),
         (None, None, Some(name)) => {
             let file = PathBuf::from(String::from_utf8_lossy(&name).as_ref());
             let token = Token::read(&file)?;
@@ -108,6 +116,36 @@ pub(crate) fn grant<'a>(env: Env<'a>, grant: &Grant) -> Term<'a> {
     signal::map(env, &grant_fields(env, grant))
 }
 
+fn cluster<'a>(env: Env<'a>, name: Option<&ClusterName>) -> Term<'a> {
+    name.map_or(atoms::undefined().encode(env), |name| {
+        text(env, name.as_str())
+    })
+}
+
+/// The keys `cluster` and `adopted_cluster` of the status.
+fn affiliation_fields<'a>(env: Env<'a>, affiliation: &Affiliation) -> [(Atom, Term<'a>); 2] {
+    let (own, adopted) = match affiliation {
+        Affiliation::Named(name) => (Some(name), None),
+        other => (None, other.name()),
+    };
+    [
+        (token_atoms::cluster(), cluster(env, own)),
+        (token_atoms::adopted_cluster(), cluster(env, adopted)),
+    ]
+}
+
+/// The key `disk` of the status.
+fn disk(env: Env<'_>, disk: Disk) -> Term<'_> {
+    let mut fields = vec![(token_atoms::dir(), text(env, &disk.dir.to_string_lossy()))];
+    if let Some(other) = disk.other_authority {
+        fields.push((token_atoms::other_authority(), id(env, other)));
+    }
+    if let Some(error) = disk.error {
+        fields.push((token_atoms::store_error(), text(env, &error)));
+    }
+    signal::map(env, &fields)
+}
+
 /// The public fields of a token besides its grant.
 fn token_fields<'a>(env: Env<'a>, token: &Token) -> Vec<(Atom, Term<'a>)> {
     vec![
@@ -129,6 +167,9 @@ fn authority_init<'a>(env: Env<'a>, dir: Term<'a>, cookie_file: Term<'a>) -> Nif
 fn authority_create<'a>(env: Env<'a>, dir: Term<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
     let request = TokenRequest {
         contacts: field(opts, atoms::contacts())?,
+        cluster: optional(opts, token_atoms::cluster())
+            .map(Term::decode)
+            .transpose()?,
         pattern: optional(opts, atoms::name())
             .map(Term::decode)
             .transpose()?,
@@ -223,6 +264,7 @@ fn token_show<'a>(env: Env<'a>, source: (Atom, Term<'a>)) -> NifResult<Term<'a>>
     let describe = |token: Token| {
         let revoked = ids(env, token.revocations().iter().map(Revocation::id));
         let mut fields = [grant_fields(env, token.grant()), token_fields(env, &token)].concat();
+        fields.push((token_atoms::cluster(), cluster(env, token.cluster())));
         fields.push((token_atoms::revocations(), revoked));
         signal::map(env, &fields)
     };
@@ -256,6 +298,24 @@ fn token_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
     Ok(reply(env, opened))
 }
 
+#[rustler::nif(schedule = "DirtyIo")]
+fn token_check_disk<'a>(
+    env: Env<'a>,
+    tokens: ResourceArc<TokenHandle>,
+    dir: Term<'a>,
+) -> NifResult<Term<'a>> {
+    Ok(reply_ok(env, tokens.0.check_disk(&path(dir)?)))
+}
+
+#[rustler::nif(schedule = "DirtyIo")]
+fn token_use_disk<'a>(
+    env: Env<'a>,
+    tokens: ResourceArc<TokenHandle>,
+    dir: Term<'a>,
+) -> NifResult<Term<'a>> {
+    Ok(reply_ok(env, tokens.0.use_disk(&path(dir)?)))
+}
+
 #[rustler::nif]
 fn token_cookie<'a>(env: Env<'a>, tokens: ResourceArc<TokenHandle>) -> Term<'a> {
     text(env, tokens.0.token().cookie())
@@ -275,7 +335,12 @@ fn token_status<'a>(env: Env<'a>, tokens: ResourceArc<TokenHandle>) -> Term<'a> 
         .refused_as
         .map(|code| signal::atom(env, code).encode(env));
     let mut fields = token_fields(env, &token);
+    fields.extend(affiliation_fields(env, &trust.affiliation()));
     fields.extend([
+        (
+            token_atoms::disk(),
+            or_undefined(status.disk.map(|used| disk(env, used))),
+        ),
         (token_atoms::grant(), grant(env, token.grant())),
         (token_atoms::source(), source),
         (

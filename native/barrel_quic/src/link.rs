@@ -423,6 +423,15 @@ impl Link {
                     // Each may cost a signature check, and a peer may send a thousand.
                     tokio::task::yield_now().await;
                 }
+                Ok(Control::Cluster(theirs)) => {
+                    let token = self.token.as_ref().ok_or(Code::Protocol);
+                    if let Err(code) =
+                        token.and_then(|token| token.handle_affiliation(&self.peer, &theirs))
+                    {
+                        return self.close(code);
+                    }
+                    tokio::task::yield_now().await;
+                }
                 Ok(Control::Chain(chain)) => {
                     let token = self.token.as_ref().ok_or(Code::Protocol);
                     if let Err(code) =

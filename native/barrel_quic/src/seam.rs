@@ -139,6 +139,8 @@ pub enum Code {
     TokenName,
     /// The peer listens, and its token is for clients.
     ClientToken,
+    /// The peer is in a cluster with another name.
+    OtherCluster,
     /// A code this version does not know.
     Other(u64),
 }
@@ -167,6 +169,7 @@ const CODES: &[(u64, Code, &str)] = &[
     (20, Code::TokenRevoked, "token_revoked"),
     (21, Code::TokenName, "token_name"),
     (22, Code::ClientToken, "client_token"),
+    (23, Code::OtherCluster, "other_cluster"),
 ];
 
 impl Code {
@@ -214,7 +217,7 @@ impl Code {
 
     /// Whether the code refuses a token that was shown.
     pub(crate) fn is_about_token(self) -> bool {
-        (Self::BadToken.to_wire()..=Self::ClientToken.to_wire()).contains(&self.to_wire())
+        (Self::BadToken.to_wire()..=Self::OtherCluster.to_wire()).contains(&self.to_wire())
     }
 }
 

@@ -20,7 +20,7 @@
 //! Verified::prove(secret)           cluster secret      -> Proven
 //! ```
 //!
-//! Between two nodes with tokens the hello has version 2. It carries a chain of signatures in place
+//! Between two nodes with tokens the hello has version 2 or 3. It carries a chain of signatures in place
 //! of the MAC, and [`Verified::prove_token`] is the last step.
 //!
 //! The secret may depend on the peer's name, so [`Verified`] exposes the name. The next check is
@@ -37,9 +37,11 @@ use ring::hmac;
 pub use self::reject::Reject;
 pub use self::secret::Secret;
 use crate::identity::name::{MAX_NAME, NodeName, PeerName};
-use crate::identity::token::{DIGEST_SIZE, Grant, KeyId, MAX_CHAIN, TokenRefusal, TokenTrust};
+use crate::identity::token::{
+    Affiliation, DIGEST_SIZE, Grant, KeyId, MAX_AFFILIATION, MAX_CHAIN, TokenRefusal, TokenTrust,
+};
 use crate::identity::voucher::{self, Vouchers};
-use crate::identity::{self, BadSignature, KEY_SIZE, PublicKey, SIGNATURE_SIZE};
+use crate::identity::{self, BadSignature, KEY_SIZE, PublicKey, SIGNATURE_SIZE, tls};
 
 /// First bytes of every hello. Separates its signature from any other use of the key.
 const LABEL: &[u8; 16] = b"barrel_p2p hello";
@@ -52,6 +54,9 @@ pub const VERSION: u8 = 1;
 
 /// The version of a hello with a token.
 pub const TOKEN_VERSION: u8 = 2;
+
+/// The version of a hello with a token and an affiliation.
+const CLUSTER_VERSION: u8 = 3;
 
 /// The version in use: [`VERSION`], unless a test overrides it.
 fn version() -> u8 {
@@ -69,12 +74,13 @@ pub const EXPORTER_SIZE: usize = 32;
 pub const PROOF_SIZE: usize = 32;
 
 /// Maximum length of a hello in bytes.
-pub const MAX_HELLO: usize =
-    FIXED_SIZE + MAX_NAME + MAX_NAME + voucher::MAX_SIZE + SIGNATURE_SIZE + PROOF_SIZE;
+pub const MAX_HELLO: usize = FIXED_SIZE + MAX_NAME + MAX_NAME + MAX_CLAIM + SIGNATURE_SIZE;
 
-// A hello with a token is no longer than one with vouchers and a proof.
-const _: () =
-    assert!(size_of::<KeyId>() + DIGEST_SIZE + MAX_CHAIN <= voucher::MAX_SIZE + PROOF_SIZE);
+/// The most bytes of a [`TokenClaim`].
+const MAX_CLAIM: usize = size_of::<KeyId>() + DIGEST_SIZE + 1 + MAX_AFFILIATION + MAX_CHAIN;
+
+// A hello with vouchers and a proof is no longer than one with a token.
+const _: () = assert!(voucher::MAX_SIZE + PROOF_SIZE <= MAX_CLAIM);
 
 /// Everything before the signature except the two names and the vouchers.
 const FIXED_SIZE: usize = LABEL.len() + 1 + 8 + 1 + EXPORTER_SIZE + KEY_SIZE + 8 + 1 + 1 + 1;
@@ -113,16 +119,19 @@ pub struct TokenClaim {
     pub authority: KeyId,
     /// The digest of the revocations that the sender knows.
     pub revocations: [u8; DIGEST_SIZE],
+    /// The sender's cluster; `None` in a hello of version 2.
+    pub affiliation: Option<Affiliation>,
     /// The encoded chain for the sender's key and name.
     pub chain: Vec<u8>,
 }
 
 impl TokenClaim {
-    /// The claim of the node with this trust and key.
-    pub fn of(tokens: &TokenTrust, key: &PublicKey) -> Self {
+    /// The claim of the node with this trust and key, for a connection with this ALPN.
+    pub fn of(tokens: &TokenTrust, key: &PublicKey, protocol: &[u8]) -> Self {
         Self {
             authority: tokens.authority(),
             revocations: tokens.digest().1,
+            affiliation: (protocol == tls::ALPN_CLUSTER).then(|| tokens.affiliation()),
             chain: tokens.own_chain(key),
         }
     }

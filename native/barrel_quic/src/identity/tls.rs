@@ -30,12 +30,15 @@ pub const ALPN: &[u8] = b"barrel-p2p/1";
 /// The application protocol with the hello that shows a token.
 pub const ALPN_TOKEN: &[u8] = b"barrel-p2p/2";
 
+/// The application protocol with the hello that shows a token and a cluster.
+pub const ALPN_CLUSTER: &[u8] = b"barrel-p2p/3";
+
 /// The protocols of a node without a token.
 pub const WITHOUT_TOKEN: &[&[u8]] = &[ALPN];
 
-/// The protocols of a node with a token, the preferred one first. It names the older one even if it
+/// The protocols of a node with a token, the preferred one first. It names the oldest one even if it
 /// exchanges no such hello, so that both ends learn why they get no link.
-pub const WITH_TOKEN: &[&[u8]] = &[ALPN_TOKEN, ALPN];
+pub const WITH_TOKEN: &[&[u8]] = &[ALPN_CLUSTER, ALPN_TOKEN, ALPN];
 
 /// The server name that every initiator sends. It is the same for all nodes, so that it reveals
 /// nothing to an eavesdropper.

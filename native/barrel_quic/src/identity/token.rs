@@ -9,6 +9,8 @@
 //!
 //! ```text
 //! text        the printable form of tokens and statements
+//! values      how that form is found in a file or variable
+//! cluster     the name of a cluster
 //! grant       what the authority allows a token
 //! chain       a grant and the token's signature for one node
 //! revocation  revocations, and statements that carry them
@@ -20,12 +22,14 @@
 mod authority;
 mod chain;
 mod clients;
+mod cluster;
 mod error;
 mod grant;
 mod reader;
 mod revocation;
 mod text;
 mod trust;
+mod values;
 
 use std::fmt;
 use std::path::Path;
@@ -35,17 +39,22 @@ use zeroize::Zeroizing;
 pub use self::authority::{Authority, TokenRequest};
 pub use self::chain::{Chain, MAX_CHAIN};
 pub use self::clients::{ClientUse, Clients};
+pub use self::cluster::{Affiliation, ClusterName, MAX_AFFILIATION, OtherCluster};
 pub use self::error::{TokenError, TokenRefusal};
 pub use self::grant::{Grant, GrantTerms, KeyId, unix_time};
 use self::reader::Reader;
 pub use self::revocation::{MAX_REVOCATIONS, REVOCATION_SIZE, Revocation, Statement};
 pub use self::text::Kind;
-pub use self::trust::{DIGEST_SIZE, TokenSettings, TokenStatus, TokenTrust};
+pub use self::trust::{DIGEST_SIZE, Disk, TokenSettings, TokenStatus, TokenTrust};
 use crate::identity::{Identity, KEY_SIZE, PublicKey};
 use crate::util::fsutil::{self, FileFault, Links};
 
 /// The most contacts in a token. A DNS name stands for any number of nodes.
 pub const MAX_CONTACTS: usize = 16;
+
+/// The name of the cluster is encoded as a last contact with this prefix. Version 0.2.0 skips a
+/// contact of an unknown form, so a node keeps its token in a rollback.
+const CLUSTER_PREFIX: &str = "cluster:";
 
 /// The longest token file: a token with all contacts and revocations has about 105 kB.
 const MAX_FILE: usize = 256 << 10;
@@ -58,7 +67,7 @@ const MAX_FILE: usize = 256 << 10;
 ///     32  the token's secret seed
 ///      .  the grant
 ///   1, N  the cookie
-///      1  the number of contacts, then each as 1, N
+///      1  the number of contacts, then each as 1, N; the last may be `cluster:NAME`
 ///   72 R  revocations
 /// ```
 pub struct Token {
@@ -67,6 +76,7 @@ pub struct Token {
     grant: Grant,
     cookie: Zeroizing<String>,
     contacts: Vec<String>,
+    cluster: Option<ClusterName>,
     revocations: Vec<Revocation>,
 }
 
@@ -75,6 +85,17 @@ impl Token {
     pub fn parse(text: &[u8]) -> Result<Self, TokenError> {
         let body = text::decode(Kind::Token, text)?;
         Self::decode(&body).ok_or(TokenError::Damaged(Kind::Token))
+    }
+
+    /// Like [`Token::parse`] for a variable or a key, which may hold the name of a file by mistake.
+    pub fn parse_setting(text: &[u8]) -> Result<Self, TokenError> {
+        let is_path = |text: &str| text.starts_with(['/', '.', '~']) || Path::new(text).exists();
+        match Self::parse(text) {
+            Err(TokenError::NoPrefix(_)) if str::from_utf8(text).is_ok_and(is_path) => {
+                Err(TokenError::PathAsToken)
+            }
+            parsed => parsed,
+        }
     }
 
     /// Reads a token from a file. Container engines choose the owner and mode of a secret and
@@ -92,19 +113,27 @@ impl Token {
         let cookie = Zeroizing::new(from.text()?.to_owned());
         let count = usize::from(from.byte()?);
         let contacts = (0..count).map(|_| from.text().map(str::to_owned));
-        let contacts: Vec<String> = contacts.collect::<Option<_>>()?;
+        let mut contacts: Vec<String> = contacts.collect::<Option<_>>()?;
         let revocations = Revocation::decode_all(from.rest())?;
         let is_valid = is_cookie(&cookie)
             && are_contacts(&contacts)
             && *grant.key() == key.public()
             && grant.is_signed_by(&authority)
             && revocations.iter().all(|one| one.is_signed_by(&authority));
+        let cluster = contacts
+            .last()
+            .and_then(|last| last.strip_prefix(CLUSTER_PREFIX));
+        let cluster = cluster.and_then(|name| ClusterName::parse(name.as_bytes()));
+        if cluster.is_some() {
+            contacts.pop();
+        }
         is_valid.then_some(Self {
             authority,
             key,
             grant,
             cookie,
             contacts,
+            cluster,
             revocations,
         })
     }
@@ -117,8 +146,14 @@ impl Token {
         body.extend_from_slice(self.key.secret_seed().as_slice());
         body.extend_from_slice(&self.grant.encode());
         reader::push_text(&mut body, &self.cookie);
-        body.push(self.contacts.len() as u8);
-        for contact in &self.contacts {
+        let mut contacts = self.contacts.clone();
+        contacts.extend(
+            self.cluster
+                .iter()
+                .map(|name| format!("{CLUSTER_PREFIX}{name}")),
+        );
+        body.push(contacts.len() as u8);
+        for contact in &contacts {
             reader::push_text(&mut body, contact);
         }
         body.extend(self.revocations.iter().flat_map(Revocation::encode));
@@ -143,6 +178,11 @@ impl Token {
     /// The contacts, in the syntax of `contact_nodes`.
     pub fn contacts(&self) -> &[String] {
         &self.contacts
+    }
+
+    /// The name of the cluster.
+    pub fn cluster(&self) -> Option<&ClusterName> {
+        self.cluster.as_ref()
     }
 
     /// The revocations that were made before this token.

@@ -6,12 +6,15 @@
 //! | 3: u8 | port: u64, BE | address: 16 bytes   |      SEEN
 //! | 4: u8 | 0: u64 | revocation: 72 bytes       |      REVOKED
 //! | 5: u8 | length: u64, BE | chain             |      CHAIN
+//! | 6: u8 | length: u64, BE | affiliation       |      CLUSTER
 //! ```
 
 use std::net::{IpAddr, SocketAddr};
 
 use crate::engine::Source;
-use crate::identity::token::{MAX_CHAIN, REVOCATION_SIZE, Revocation};
+use crate::identity::token::{
+    Affiliation, MAX_AFFILIATION, MAX_CHAIN, REVOCATION_SIZE, Revocation,
+};
 use crate::seam::StreamEnd;
 
 /// Feature bit: the node understands [`Control::Seen`].
@@ -22,6 +25,7 @@ const PING: u8 = 2;
 const SEEN: u8 = 3;
 const REVOKED: u8 = 4;
 const CHAIN: u8 = 5;
+const CLUSTER: u8 = 6;
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +45,8 @@ pub(crate) enum Control {
     Revoked(Revocation),
     /// The sender has a new token, with this chain. Only between nodes with tokens.
     Chain(Vec<u8>),
+    /// The sender has a new affiliation. Only after hellos that had one.
+    Cluster(Affiliation),
 }
 
 impl Control {
@@ -58,6 +64,10 @@ impl Control {
             }
             Self::Revoked(revocation) => [head(REVOKED, 0), revocation.encode()].concat(),
             Self::Chain(chain) => [&head(CHAIN, chain.len() as u64)[..], chain].concat(),
+            Self::Cluster(affiliation) => {
+                let bytes = affiliation.encode();
+                [head(CLUSTER, bytes.len() as u64), bytes].concat()
+            }
         }
     }
 
@@ -91,6 +101,14 @@ impl Control {
                 from.fill(&mut chain).await?;
                 Ok(Self::Chain(chain))
             }
+            (CLUSTER, Ok(length @ 1..)) if usize::from(length) <= MAX_AFFILIATION => {
+                let mut bytes = vec![0; length.into()];
+                from.fill(&mut bytes).await?;
+                let affiliation = Affiliation::decode(&bytes);
+                affiliation
+                    .map(Self::Cluster)
+                    .ok_or(StreamEnd::Protocol("no name of a cluster"))
+            }
             _ => Err(StreamEnd::Protocol("no control message")),
         }
     }
@@ -121,6 +139,7 @@ pub(super) mod tests {
             six,
             revoked,
             chain,
+            Control::Cluster(Affiliation::decode(b"\x02production").unwrap()),
         ] {
             let bytes = message.encode();
             assert_eq!(Control::read(&mut Input(&bytes)).await, Ok(message));
@@ -134,7 +153,14 @@ pub(super) mod tests {
     async fn unknown_kinds_and_impossible_values_are_refused() {
         let too_long = (CHAIN, MAX_CHAIN as u64 + 1);
         let of_tokens = [(REVOKED, 1), (CHAIN, 0), too_long, (CHAIN, u64::MAX)];
-        for (kind, value) in [[(0, 1), (6, 1), (SEEN, 0), (SEEN, 65_536)], of_tokens].concat() {
+        let of_clusters = [0, 1, 9, 65].map(|length| (CLUSTER, length));
+        for (kind, value) in [
+            [(0, 1), (7, 1), (SEEN, 0), (SEEN, 65_536)],
+            of_tokens,
+            of_clusters,
+        ]
+        .concat()
+        {
             let bytes = [&[kind][..], &value.to_be_bytes(), &[1; 16]].concat();
             let read = Control::read(&mut Input(&bytes)).await;
             assert!(matches!(read, Err(StreamEnd::Protocol(_))), "{read:?}");

@@ -31,7 +31,7 @@ use self::dial::{Dial, MAX_UNCHECKED_DIALS};
 pub(crate) use self::shutdown::CLOSE_REPEATED;
 pub(crate) use self::tokens::maintain_token_files;
 use crate::config::{Config, TunnelConfig};
-use crate::engine::Engine;
+use crate::engine::{Connection, Engine};
 use crate::identity::hello::TokenClaim;
 use crate::identity::name::{NodeName, PeerName};
 use crate::identity::newkey::NewKey;
@@ -214,13 +214,16 @@ impl Hub {
             }
     }
 
-    fn local_node(&self, tokens: Option<&Arc<TokenTrust>>) -> LocalNode<'_> {
+    fn local_node(&self, conn: &Connection) -> LocalNode<'_> {
+        let (key, protocol) = (self.identity.public(), conn.protocol().unwrap_or_default());
         LocalNode {
             identity: &self.identity,
             name: &self.name,
             incarnation: self.incarnation,
             features: self.features(),
-            claim: tokens.map(|tokens| TokenClaim::of(tokens, &self.identity.public())),
+            claim: self
+                .tokens_for(conn)
+                .map(|tokens| TokenClaim::of(tokens, &key, &protocol)),
         }
     }
 

@@ -17,6 +17,7 @@
 //! | 7a | in place of the secret, if both nodes have a token or this one requires it: the chain admits the peer | `no_token`, `other_authority`, `bad_token`, `token_revoked`, `token_expired`, `client_token`, `token_name` | `identity/token/trust.rs` |
 //! | 8 | initiator only: the node that answered is the one that was dialled | `wrong_name` | `link/hub/dial.rs` |
 //! | 9 | initiator only: it has the key that the request expects | `changed_key` | `link/hub/dial.rs` |
+//! | 9a | the peer is in no other cluster | `other_cluster` | `link/hub/tokens.rs` |
 //! | 10a | the name is not pinned to another key | `changed_key` | `identity/trust.rs` |
 //! | 10b | with strict trust, a key is stored for the name | `unknown_key` | `identity/trust.rs` |
 //! | 10c | the key is not pinned to another name | `conflict` | `identity/trust.rs` |
@@ -39,6 +40,7 @@ use std::fmt;
 use crate::identity::PublicKey;
 use crate::identity::hello::Reject;
 use crate::identity::name::PeerName;
+use crate::identity::token::OtherCluster;
 use crate::identity::trust::Distrust;
 use crate::link::table::TableConflict;
 use crate::seam::{Code, LinkEnd};
@@ -57,6 +59,8 @@ pub(crate) enum HandshakeFailure {
         /// The peer's key.
         key: PublicKey,
     },
+    /// The two nodes are in clusters with different names.
+    OtherCluster(OtherCluster, PeerName, PublicKey),
     /// The key is not trusted under that name.
     Distrusted(Box<Distrust>, PeerName, PublicKey),
     /// The link table has a conflicting live link.
@@ -101,6 +105,7 @@ impl HandshakeFailure {
             | Self::NotAllowed(_)
             | Self::Malformed(_)
             | Self::Internal(_) => Code::Refused,
+            Self::OtherCluster(..) => Code::OtherCluster,
             Self::UnexpectedKey { .. } => Code::ChangedKey,
             Self::Distrusted(distrust, ..) => match **distrust {
                 Distrust::Changed { .. } => Code::ChangedKey,
@@ -120,6 +125,7 @@ impl fmt::Display for HandshakeFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Rejected(reject, ..) => write!(f, "{reject}"),
+            Self::OtherCluster(other, ..) => write!(f, "{other}"),
             Self::UnexpectedKey { known, .. } => write!(
                 f,
                 "the cluster knows this node by the key {}; another node is at its address. If the node was set up \
@@ -191,6 +197,10 @@ pub(super) fn remedy(code: Code) -> &'static str {
         }
         Code::BadToken | Code::OtherAuthority => {
             "the token of this node is not of the peer's authority: make one there with barrel_p2p token create"
+        }
+        Code::OtherCluster => {
+            "the peer is in another cluster, which its log names: correct the contacts, or give both \
+             nodes tokens with the same --cluster"
         }
         Code::TokenExpired => {
             "the token of this node has expired by the peer's clock: make a new one with barrel_p2p token create"

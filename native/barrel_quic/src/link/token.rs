@@ -4,6 +4,8 @@
 //! so a revocation floods all links. An end that replaces its token sends its new chain. The link
 //! closes when the token of the peer is revoked or has expired. The close hands a revoked peer the
 //! statement, so that the holders of a token do not go on as a cluster of their own.
+//!
+//! An end whose affiliation changes sends the new one, and a peer in another cluster closes the link.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +16,10 @@ use tokio::time::sleep;
 
 use crate::engine::Connection;
 use crate::identity::PublicKey;
+use crate::identity::hello::TokenClaim;
 use crate::identity::token::{
-    DIGEST_SIZE, Grant, Revocation, Statement, TokenError, TokenRefusal, TokenTrust, unix_time,
+    Affiliation, DIGEST_SIZE, Grant, Revocation, Statement, TokenError, TokenRefusal, TokenTrust,
+    unix_time,
 };
 use crate::link::control::Control;
 use crate::seam::{Code, Peer};
@@ -31,8 +35,8 @@ const FORWARDING_TIME: Duration = Duration::from_millis(500);
 pub(crate) struct LinkToken {
     pub(crate) trust: Arc<TokenTrust>,
     pub(crate) own_key: PublicKey,
-    /// The chain in the hello of this node.
-    pub(crate) shown: Vec<u8>,
+    /// The claim in the hello of this node.
+    pub(crate) shown: TokenClaim,
     /// The digest of the revocations in the hello of the peer.
     pub(crate) peer_digest: [u8; DIGEST_SIZE],
     /// Guards the current grant of the peer.
@@ -44,6 +48,8 @@ pub(super) struct TokenUpdates<'a> {
     token: &'a LinkToken,
     changes: watch::Receiver<()>,
     chain: Vec<u8>,
+    /// `None` if the peer knows no names of clusters.
+    affiliation: Option<Affiliation>,
     revocations: usize,
 }
 
@@ -107,6 +113,15 @@ impl LinkToken {
         Ok(())
     }
 
+    /// Checks the new affiliation of the peer.
+    pub(super) fn handle_affiliation(&self, peer: &Peer, theirs: &Affiliation) -> Result<(), Code> {
+        let admitted = self.trust.admit_affiliation(&peer.name, theirs);
+        admitted.map_err(|cause| {
+            tracing::warn!(peer = %peer.name, %cause, "a peer was disconnected");
+            Code::OtherCluster
+        })
+    }
+
     pub(super) fn updates(&self) -> TokenUpdates<'_> {
         let mut changes = self.trust.subscribe();
         changes.mark_changed();
@@ -114,7 +129,8 @@ impl LinkToken {
         TokenUpdates {
             token: self,
             changes,
-            chain: self.shown.clone(),
+            chain: self.shown.chain.clone(),
+            affiliation: self.shown.affiliation.clone(),
             revocations: if digest == self.peer_digest { count } else { 0 },
         }
     }
@@ -144,6 +160,15 @@ impl TokenUpdates<'_> {
             if chain != self.chain {
                 self.chain.clone_from(&chain);
                 bytes = Control::Chain(chain).encode();
+            }
+            let affiliation = trust.affiliation();
+            if let Some(sent) = self
+                .affiliation
+                .as_mut()
+                .filter(|sent| **sent != affiliation)
+            {
+                sent.clone_from(&affiliation);
+                bytes.extend(Control::Cluster(affiliation).encode());
             }
             self.revocations += revocations.len();
             for revocation in revocations {

@@ -41,6 +41,7 @@ impl Holder {
         TokenClaim {
             authority: KeyId::of(token.authority()),
             revocations: [0; 16],
+            affiliation: None,
             chain: Chain::sign(token, &node(PEER).into(), &self.identity.public()).encode(),
         }
     }

@@ -6,9 +6,10 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use barrel_quic::endpoint::CutPaths;
-use barrel_quic::seam::{LinkEnd, LinkPath, MigrateError, OpenError, Protocol};
+use barrel_quic::seam::{Code, LinkEnd, LinkPath, MigrateError, OpenError, Protocol};
 
 use crate::common::cluster::Cluster;
+use crate::common::tokens::{Issuer, token_trust};
 use crate::common::{
     Event, Node, PacketStream, Plan, SECRET, TRANSIENT, Watched, closed_port, is_probe, noise,
     poll_until,
@@ -456,4 +457,22 @@ fn a_relay_drops_what_exceeds_its_rate_and_the_link_delivers_everything() {
     near.send(&packet);
     assert!(far.recv() == Ok(packet));
     assert!(relay.endpoint.tunnel_stats().relay_drops > 0);
+}
+
+/// The relay has no token, so both clusters link to it.
+#[test]
+fn nodes_with_different_cluster_names_refuse_each_other_through_a_relay() {
+    let issuer = Issuer::new();
+    let named = |name: &str| {
+        let token = issuer.token_with(|request| request.cluster = Some(name.into()));
+        let mut plan = plan(name);
+        plan.tokens = Some(token_trust(&plan.name, &token, true));
+        plan
+    };
+    let (_cluster, [a, b, _relay]) = start([named("a"), named("b"), plan("relay")]);
+    block(&a, &[&b]);
+    assert_eq!(
+        a.open(&b).err(),
+        Some(OpenError::RefusedByPeer(Code::OtherCluster))
+    );
 }

@@ -23,11 +23,12 @@
 //!                 ++ exporter ++ all of the above)
 //! ```
 //!
-//! Version 2 has the same fields up to the expected name, and then these:
+//! Versions 2 and 3 have the same fields up to the expected name, and then these:
 //!
 //! ```text
 //!              8  id of the authority
 //!             16  digest of the sender's revocations
+//!           1, A  only in version 3: the sender's affiliation
 //!              .  chain, see the module `token`
 //!             64  Ed25519 signature by the own key over all of the above
 //! ```
@@ -35,11 +36,11 @@
 //! All versions must begin with the label and the version.
 
 use super::{
-    Credential, Hello, LABEL, MAX_HELLO, PROOF_SIZE, Reject, Role, Secret, SignedHello,
-    TOKEN_VERSION, TokenClaim, UnverifiedHello, proof, version,
+    CLUSTER_VERSION, Credential, Hello, LABEL, MAX_HELLO, PROOF_SIZE, Reject, Role, Secret,
+    SignedHello, TOKEN_VERSION, TokenClaim, UnverifiedHello, proof, version,
 };
 use crate::identity::name::{NodeName, PeerName};
-use crate::identity::token::{KeyId, MAX_CHAIN, TokenRefusal};
+use crate::identity::token::{Affiliation, KeyId, MAX_CHAIN, TokenRefusal};
 use crate::identity::voucher::Vouchers;
 use crate::identity::{Identity, PublicKey, SIGNATURE_SIZE};
 
@@ -57,9 +58,17 @@ impl Hello {
 
     /// Encodes the hello with a token, and signs it with `identity`.
     pub fn seal_with_token(&self, identity: &Identity, claim: &TokenClaim) -> Vec<u8> {
-        let mut bytes = self.encode_head(TOKEN_VERSION, identity);
+        let version = match claim.affiliation {
+            Some(_) => CLUSTER_VERSION,
+            None => TOKEN_VERSION,
+        };
+        let mut bytes = self.encode_head(version, identity);
         bytes.extend_from_slice(&claim.authority.0);
         bytes.extend_from_slice(&claim.revocations);
+        if let Some(affiliation) = claim.affiliation.as_ref().map(Affiliation::encode) {
+            bytes.push(affiliation.len() as u8);
+            bytes.extend(affiliation);
+        }
         bytes.extend_from_slice(&claim.chain);
         let signature = identity.sign(&bytes);
         bytes.extend_from_slice(&signature);
@@ -102,7 +111,7 @@ impl SignedHello {
             return Err(Reject::NotAHello);
         }
         let theirs = reader.byte()?;
-        if has_token && theirs != TOKEN_VERSION {
+        if has_token && !matches!(theirs, TOKEN_VERSION | CLUSTER_VERSION) {
             return Err(Reject::Token(TokenRefusal::NoToken));
         }
         if !has_token && theirs != version() {
@@ -125,7 +134,7 @@ impl SignedHello {
             expected => Some(NodeName::parse(expected).map_err(Reject::Expected)?),
         };
         let (vouchers, claim) = if has_token {
-            (Vouchers::default(), Some(reader.claim()?))
+            (Vouchers::default(), Some(reader.claim(theirs)?))
         } else {
             let vouchers = Vouchers::decode(reader.all_but_last(SIGNATURE_SIZE + PROOF_SIZE)?);
             (vouchers.ok_or(Reject::Trailing)?, None)
@@ -204,8 +213,14 @@ impl<'a> Reader<'a> {
         self.bytes(length)
     }
 
-    fn claim(&mut self) -> Result<TokenClaim, Reject> {
+    fn claim(&mut self, version: u8) -> Result<TokenClaim, Reject> {
         let (authority, revocations) = (KeyId(self.array()?), self.array()?);
+        let affiliation = match version {
+            CLUSTER_VERSION => {
+                Some(Affiliation::decode(self.name()?).ok_or(Reject::Field("cluster"))?)
+            }
+            _ => None,
+        };
         let chain = self.all_but_last(SIGNATURE_SIZE)?;
         if chain.len() > MAX_CHAIN {
             return Err(Reject::Trailing);
@@ -213,6 +228,7 @@ impl<'a> Reader<'a> {
         Ok(TokenClaim {
             authority,
             revocations,
+            affiliation,
             chain: chain.to_vec(),
         })
     }

@@ -103,7 +103,7 @@ fn the_longest_hello_has_the_maximum_length() {
         ..dialling()
     };
     let bytes = hello.seal(&with_predecessors(voucher::MAX_VOUCHERS), &secret());
-    assert_eq!(bytes.len(), MAX_HELLO);
+    assert_eq!(bytes.len(), 1019, "the limit of released nodes");
     assert_eq!(SignedHello::decode(&bytes).unwrap().hello, hello);
 }
 

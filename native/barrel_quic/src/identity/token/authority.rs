@@ -13,8 +13,8 @@ use zeroize::Zeroizing;
 
 use super::reader::Reader;
 use super::{
-    Grant, GrantTerms, KeyId, MAX_FILE, MAX_REVOCATIONS, Revocation, Statement, Token, TokenError,
-    are_contacts, is_cookie,
+    ClusterName, Grant, GrantTerms, KeyId, MAX_CONTACTS, MAX_FILE, MAX_REVOCATIONS, Revocation,
+    Statement, Token, TokenError, are_contacts, is_cookie,
 };
 use crate::identity::{Identity, KEY_SIZE, hex};
 use crate::util::fsutil::{self, DirLock, FileFault, Links};
@@ -46,6 +46,8 @@ pub struct Authority {
 pub struct TokenRequest {
     /// The contacts, in the syntax of `contact_nodes`.
     pub contacts: Vec<String>,
+    /// The name of the cluster.
+    pub cluster: Option<String>,
     /// The pattern of member names; `None` allows all.
     pub pattern: Option<String>,
     /// The lifetime in seconds; `None` is unlimited.
@@ -138,7 +140,11 @@ impl Authority {
     }
 
     fn sign_token(&self, request: TokenRequest, now: u64) -> Result<Token, TokenError> {
-        if !are_contacts(&request.contacts) {
+        let parse =
+            |name: String| ClusterName::parse(name.as_bytes()).ok_or(TokenError::BadCluster);
+        let cluster = request.cluster.map(parse).transpose()?;
+        let places = request.contacts.len() + usize::from(cluster.is_some());
+        if !are_contacts(&request.contacts) || places > MAX_CONTACTS {
             return Err(TokenError::BadContact);
         }
         if request.ttl.is_some_and(|ttl| !(1..=MAX_TTL).contains(&ttl)) {
@@ -159,6 +165,7 @@ impl Authority {
             grant,
             cookie: self.cookie.clone(),
             contacts: request.contacts,
+            cluster,
             revocations: Vec::new(),
         })
     }

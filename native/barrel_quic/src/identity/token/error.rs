@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use super::cluster::{ClusterName, MAX_CLUSTER_NAME};
 use super::grant::{MAX_LABEL, MAX_PATTERN};
 use super::text::Kind;
 use super::{KeyId, MAX_CONTACTS, MAX_REVOCATIONS};
@@ -72,6 +73,17 @@ pub enum TokenError {
     /// The text is something else.
     #[error("the text is no {0}, which begins with {prefix}; use the line that barrel_p2p printed", prefix = .0.prefix())]
     NoPrefix(Kind),
+    /// The text has no value.
+    #[error(
+        "the text is empty or only a comment, and holds no {0}; check the command that wrote it"
+    )]
+    Empty(Kind),
+    /// The text has different values of the wanted kind.
+    #[error("the text holds more than one {0}; keep one")]
+    Several(Kind),
+    /// The name of a file stands in place of a token.
+    #[error("the name of a file is given as a token; put it into BARREL_P2P_TOKEN_FILE instead")]
+    PathAsToken,
     /// The end of the text is missing.
     #[error("the {0} is cut: its end is missing; copy the whole line again")]
     Cut(Kind),
@@ -103,6 +115,43 @@ pub enum TokenError {
         /// The authority of this node.
         ours: KeyId,
     },
+    /// A new token of a running node names another cluster.
+    #[error(
+        "the token is for the cluster {theirs}, and this node runs in {ours}; use a token with \
+         --cluster {ours}, or restart the node to move it"
+    )]
+    OtherCluster {
+        /// The name in the new token.
+        theirs: ClusterName,
+        /// The name of the running node.
+        ours: ClusterName,
+    },
+    /// The data directory remembers another name.
+    #[error(
+        "the token is for the cluster {own}, but the data in {dir} is of the cluster {stored}; use a \
+         token with --cluster {stored}. To move this node to {own}, remove that directory to drop \
+         the data, or only the file {dir}/cluster to keep the data and merge it into {own}"
+    )]
+    DataOfOtherCluster {
+        /// The directory.
+        dir: PathBuf,
+        /// The name that it remembers.
+        stored: ClusterName,
+        /// The name of this node.
+        own: ClusterName,
+    },
+    /// The stored name is invalid.
+    #[error(
+        "{0} is unreadable or holds no name of a cluster; remove it if the data beside it belongs \
+         to the cluster of the token"
+    )]
+    BadClusterFile(PathBuf),
+    /// The name for a new token is invalid.
+    #[error(
+        "the name of the cluster is invalid; use 1 to {MAX_CLUSTER_NAME} ASCII letters, digits, dots, \
+         hyphens and underscores, and begin with a letter or digit"
+    )]
+    BadCluster,
     /// The token does not admit this node.
     #[error(transparent)]
     Refused(#[from] TokenRefusal),
@@ -140,7 +189,8 @@ pub enum TokenError {
     BadCookie(PathBuf),
     /// The contacts are invalid.
     #[error(
-        "a token holds at most {MAX_CONTACTS} contacts of at most 255 characters; use dns:NAME for more"
+        "a token holds at most {MAX_CONTACTS} contacts of at most 255 characters, and one fewer \
+         with --cluster; use dns:NAME for more"
     )]
     BadContact,
     /// The pattern is invalid.
@@ -173,15 +223,21 @@ impl TokenError {
     /// The error code for Erlang.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::NoPrefix(Kind::Token) => "not_a_token",
-            Self::NoPrefix(Kind::Statement) => "not_a_statement",
+            Self::NoPrefix(Kind::Token) | Self::Empty(Kind::Token) | Self::PathAsToken => {
+                "not_a_token"
+            }
+            Self::NoPrefix(Kind::Statement) | Self::Empty(Kind::Statement) => "not_a_statement",
             Self::Cut(Kind::Token) => "token_cut",
             Self::Cut(Kind::Statement) => "statement_cut",
-            Self::Damaged(Kind::Token) => "token_damaged",
+            Self::Damaged(Kind::Token) | Self::Several(Kind::Token) => "token_damaged",
             Self::Version(Kind::Token) => "token_version",
-            Self::Damaged(Kind::Statement) | Self::Version(Kind::Statement) => "statement_damaged",
+            Self::Damaged(Kind::Statement)
+            | Self::Version(Kind::Statement)
+            | Self::Several(Kind::Statement) => "statement_damaged",
             Self::NoFile(_) | Self::TokenAsPath | Self::File(_) => "token_file",
             Self::OtherAuthority { .. } => "other_authority",
+            Self::OtherCluster { .. } | Self::DataOfOtherCluster { .. } => "other_cluster",
+            Self::BadCluster | Self::BadClusterFile(_) => "bad_cluster",
             Self::Refused(refusal) => refusal.code(),
             Self::BadVariable(_) | Self::StaleVariable(_) | Self::BadStore(_) => "bad_revocations",
             Self::TooManyRevocations => "too_many_revocations",

@@ -42,6 +42,7 @@ fn token(seed: u8, terms: GrantTerms) -> Token {
         grant: Grant::sign(&key(1), key(seed).public(), terms).unwrap(),
         cookie: Zeroizing::new("the cookie".into()),
         contacts: vec!["dns:my-app".into()],
+        cluster: None,
         revocations: vec![Revocation::sign(&key(1), KeyId([9; 8]))],
     }
 }
@@ -83,6 +84,41 @@ fn white_space_quotes_and_a_byte_order_mark_do_not_count() {
     let parsed = Token::parse(format!("\u{feff} \"{head}\r\n  {tail}\"\n").as_bytes()).unwrap();
     assert_eq!(*parsed.to_text(), *TEXT);
     assert_eq!(parsed.contacts(), ["dns:my-app"]);
+}
+
+#[test]
+fn a_token_is_found_among_comments_and_variables_in_each_encoding() {
+    let token = &*TEXT;
+    for text in [
+        format!("{token}\r\n"),
+        format!("# \u{10a} ttl=90d\n{token} # web\n# bp2p_token_old\n"),
+        format!("A=1\nexport BARREL_P2P_TOKEN='{token}'\nB=2\n"),
+        format!("{token}\n{token}\n"),
+    ] {
+        for text in [format!("\u{feff}{text}"), text] {
+            let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [little, big, text.into_bytes()] {
+                assert_eq!(*Token::parse(&bytes).unwrap().to_text(), *token);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_text_without_exactly_one_token_is_refused_with_its_cause() {
+    let two = format!("{}\n{}", *TEXT, *token(3, terms()).to_text());
+    for (text, cause) in [
+        ("", "empty"),
+        ("# web\n\n", "empty"),
+        (&two, "more than one"),
+        ("/run/secrets/token", "BARREL_P2P_TOKEN_FILE"),
+        ("Cargo.toml", "BARREL_P2P_TOKEN_FILE"),
+        ("YnAycA==", "is no token"),
+    ] {
+        let error = Token::parse_setting(text.as_bytes()).unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+    }
 }
 
 #[test]

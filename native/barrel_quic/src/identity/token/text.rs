@@ -18,7 +18,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest;
 use zeroize::Zeroizing;
 
-use super::TokenError;
+use super::{TokenError, values};
 
 const VERSION: u8 = 1;
 const HEAD: usize = 5;
@@ -67,19 +67,20 @@ pub(super) fn encode(kind: Kind, content: &[u8]) -> Zeroizing<String> {
     text
 }
 
-/// Returns the content. White space and quotes do not count, because editors wrap long lines and
-/// not every reader of an environment file removes quotes.
+/// Returns the content of the one value of this kind in a text.
 pub(super) fn decode(kind: Kind, text: &[u8]) -> Result<Zeroizing<Vec<u8>>, TokenError> {
-    let mut bare = Zeroizing::new(Vec::with_capacity(text.len()));
-    bare.extend(significant_bytes(text));
-    let prefix = kind.prefix().as_bytes();
-    let Some(chars) = bare.strip_prefix(prefix) else {
-        return Err(if !bare.is_empty() && prefix.starts_with(&bare) {
-            TokenError::Cut(kind)
-        } else {
-            TokenError::NoPrefix(kind)
+    let values = values::extract(text);
+    let mut found = after_prefix(kind, &values);
+    let Some(chars) = found.next() else {
+        return Err(match values.trim_ascii() {
+            [] if !text.contains(&b'=') => TokenError::Empty(kind),
+            start @ [_, ..] if kind.prefix().as_bytes().starts_with(start) => TokenError::Cut(kind),
+            _ => TokenError::NoPrefix(kind),
         });
     };
+    if found.any(|other| other != chars) {
+        return Err(TokenError::Several(kind));
+    }
     let from_base64 = |chars: &[u8]| {
         let bytes = URL_SAFE_NO_PAD.decode(chars).map(Zeroizing::new);
         bytes.map_err(|_| TokenError::Damaged(kind))
@@ -101,17 +102,15 @@ pub(super) fn decode(kind: Kind, text: &[u8]) -> Result<Zeroizing<Vec<u8>>, Toke
     }
 }
 
-/// Whether a text begins like one of this kind.
+/// Whether a value in the text begins like one of this kind.
 pub(super) fn has_prefix(kind: Kind, text: &[u8]) -> bool {
-    let bare = significant_bytes(text);
-    bare.take(kind.prefix().len()).eq(kind.prefix().bytes())
+    after_prefix(kind, &values::extract(text)).next().is_some()
 }
 
-/// Some editors begin a file with a byte order mark.
-fn significant_bytes(text: &[u8]) -> impl Iterator<Item = u8> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    let is_ignored = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'"' | b'\'');
-    text.iter().copied().filter(move |byte| !is_ignored(byte))
+/// The values of this kind, without their prefix.
+fn after_prefix(kind: Kind, values: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let values = values.split(|byte| *byte == b'\n');
+    values.filter_map(move |value| value.strip_prefix(kind.prefix().as_bytes()))
 }
 
 fn checksum(bytes: &[u8]) -> [u8; CHECKSUM] {

@@ -1,6 +1,7 @@
 //! What a node with a token admits: its own token, the revocations that it knows, and the check of
 //! the chains of other nodes.
 
+mod disk;
 mod files;
 mod verified;
 
@@ -11,12 +12,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+pub use self::disk::Disk;
 use self::files::Files;
 use self::verified::VerifiedChains;
 use super::text::sha256_prefix;
 use super::{
-    Chain, Clients, Grant, KeyId, MAX_REVOCATIONS, Revocation, Statement, Token, TokenError,
-    TokenRefusal, unix_time,
+    Affiliation, Chain, Clients, Grant, KeyId, MAX_REVOCATIONS, OtherCluster, Revocation,
+    Statement, Token, TokenError, TokenRefusal, unix_time,
 };
 use crate::identity::PublicKey;
 use crate::identity::name::PeerName;
@@ -52,13 +54,17 @@ pub struct TokenTrust {
     verified: VerifiedChains,
     files: Files,
     clients: Clients,
-    /// Signals a new token or revocation.
+    /// Held while the files of the [`Disk`] are written.
+    disk_writes: Mutex<()>,
+    /// Signals a new token, revocation or affiliation.
     changes: watch::Sender<()>,
 }
 
 #[derive(Debug)]
 struct State {
     token: Arc<Token>,
+    affiliation: Affiliation,
+    disk: Option<Disk>,
     /// The chain for the key that was last asked for.
     chain: Option<(PublicKey, Vec<u8>)>,
     /// In the order of their arrival, so that a link needs only a count of those that it has sent.
@@ -72,6 +78,8 @@ struct State {
 /// The state of a [`TokenTrust`], for operators.
 #[derive(Debug)]
 pub struct TokenStatus {
+    /// The data directory, once the application uses one.
+    pub disk: Option<Disk>,
     /// All revoked tokens.
     pub revoked: Vec<KeyId>,
     /// Those that a restart would forget.
@@ -104,12 +112,23 @@ impl TokenTrust {
         }
         let previous = previous.filter(|previous| previous.authority == authority);
         let inherited = previous.map_or_else(Vec::new, |previous| previous.revocations_after(0));
+        let affiliation = match previous {
+            // The data of a node outlives its endpoint, also if the disk remembers nothing.
+            Some(previous)
+                if previous.name == settings.name && previous.state.lock().disk.is_some() =>
+            {
+                previous.affiliation()
+            }
+            _ => Affiliation::Unnamed,
+        };
         let trust = Self {
             authority,
             name: settings.name,
             accept_without_token: settings.accept_without_token,
             state: Mutex::new(State {
                 token: Arc::clone(&token),
+                affiliation: affiliation_with(&affiliation, &token)?,
+                disk: None,
                 chain: None,
                 revocations: Vec::new(),
                 revoked: BTreeSet::new(),
@@ -119,6 +138,7 @@ impl TokenTrust {
             verified: VerifiedChains::default(),
             files,
             clients: Clients::new(),
+            disk_writes: Mutex::default(),
             changes: watch::Sender::new(()),
         };
         trust.insert(&[token.revocations(), &durable, &inherited].concat())?;
@@ -144,6 +164,31 @@ impl TokenTrust {
     /// The token in use.
     pub fn token(&self) -> Arc<Token> {
         Arc::clone(&self.state.lock().token)
+    }
+
+    /// The cluster of this node.
+    pub fn affiliation(&self) -> Affiliation {
+        self.state.lock().affiliation.clone()
+    }
+
+    /// Checks that an authenticated peer is in no other cluster. An unnamed member adopts the name of
+    /// a named member in the same step, so of two concurrent handshakes only one can name it.
+    pub(crate) fn admit_affiliation(
+        &self,
+        peer: &PeerName,
+        theirs: &Affiliation,
+    ) -> Result<(), OtherCluster> {
+        let are_members = !self.name.is_client() && !peer.is_client();
+        let mut state = self.state.lock();
+        match (&state.affiliation, theirs) {
+            (Affiliation::Unnamed, Affiliation::Named(name)) if are_members => {
+                state.affiliation = Affiliation::Adopted(name.clone());
+                drop(state);
+                self.changes.send_replace(());
+                Ok(())
+            }
+            (ours, _) => ours.check_peer(theirs),
+        }
     }
 
     /// The encoded chain that admits this node with `key`.
@@ -269,6 +314,7 @@ impl TokenTrust {
         let in_token = state.token.revocations().iter().map(Revocation::id);
         let durable: BTreeSet<KeyId> = in_token.chain(state.durable.iter().copied()).collect();
         TokenStatus {
+            disk: state.disk.clone(),
             revoked: state.revoked.iter().copied().collect(),
             only_in_memory: state.revoked.difference(&durable).copied().collect(),
             store_error,
@@ -277,7 +323,7 @@ impl TokenTrust {
         }
     }
 
-    /// Replaces the token by another one of the same authority that admits this node.
+    /// Replaces the token by another one of the same authority and cluster that admits this node.
     fn replace_token(&self, token: Token) -> Result<(), TokenError> {
         if *token.authority() != self.authority {
             let (theirs, ours) = (KeyId::of(token.authority()), self.authority());
@@ -287,6 +333,7 @@ impl TokenTrust {
         let token = Arc::new(token);
         let former = {
             let mut state = self.state.lock();
+            state.affiliation = affiliation_with(&state.affiliation, &token)?;
             (state.chain, state.refused_as) = (None, None);
             std::mem::replace(&mut state.token, Arc::clone(&token))
         };
@@ -295,5 +342,17 @@ impl TokenTrust {
             self.changes.send_replace(());
         }
         self.insert(token.revocations()).map(drop)
+    }
+}
+
+/// The affiliation of a running node after it has taken `token`. It keeps a name that it has.
+fn affiliation_with(current: &Affiliation, token: &Token) -> Result<Affiliation, TokenError> {
+    match (current.name(), token.cluster()) {
+        (Some(ours), Some(theirs)) if ours != theirs => Err(TokenError::OtherCluster {
+            theirs: theirs.clone(),
+            ours: ours.clone(),
+        }),
+        (_, Some(name)) => Ok(Affiliation::Named(name.clone())),
+        (_, None) => Ok(current.clone()),
     }
 }

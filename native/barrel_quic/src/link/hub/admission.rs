@@ -60,7 +60,7 @@ impl Hub {
             return Ok(());
         }
         let tokens = self.tokens_for(conn);
-        let local = self.local_node(tokens);
+        let local = self.local_node(conn);
         let verified = local.verify(&bytes, Role::Initiator, &exporter)?;
         if tokens.is_none() && self.requires_token() {
             let claimed = (verified.name().clone(), *verified.key());
@@ -112,6 +112,7 @@ impl Hub {
         hello: Proven,
         dialled: bool,
     ) -> Result<Admitted, HandshakeFailure> {
+        self.check_cluster(&hello)?;
         let peer = Peer {
             name: hello.name().clone(),
             key: *hello.key(),
@@ -331,7 +332,10 @@ impl Drop for LinkDownGuard {
         hub.remove_link(link);
         link.mark_ended();
         tracing::info!(peer = %link.peer.name, reason = %end, "link down");
-        hub.note_token_verdict(&link.conn, end);
+        // A peer that has turned to another cluster says nothing about the token of this node.
+        if *end != LinkEnd::PeerClosed(Code::OtherCluster) {
+            hub.note_token_verdict(&link.conn, end);
+        }
         // The first is logged with its cause. The second ends a dial that sought a former node.
         let is_explained = matches!(end, LinkEnd::Local(code) if code.is_about_token())
             || link.token.is_some() && *end == LinkEnd::PeerClosed(Code::ChangedKey);

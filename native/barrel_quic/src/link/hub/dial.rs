@@ -617,7 +617,7 @@ impl Hub {
         }
         let exporter = handshake::exporter(conn)?;
         let (mut send, mut recv) = conn.open_bi().await.map_err(HandshakeFailure::Ended)?;
-        let local = self.local_node(tokens);
+        let local = self.local_node(conn);
         let hello = local.seal(Role::Initiator, exporter, target.name.as_ref(), secret);
         handshake::write_hello(&mut send, &hello).await?;
         let answer = handshake::read_hello(&mut recv).await?;
@@ -659,11 +659,12 @@ impl Hub {
 /// Whether the member itself has answered, so that another path would end in the same way. Another node
 /// at its private address only refuses, or lacks a token.
 fn is_verdict(error: &OpenError) -> bool {
-    use Code::{NoToken, OtherAuthority, Refused, WrongName};
+    use Code::{NoToken, OtherAuthority, OtherCluster, Refused, WrongName};
     match error {
-        OpenError::RefusedByPeer(code) | OpenError::RefusedHere(code) => {
-            !matches!(code, Refused | WrongName | NoToken | OtherAuthority)
-        }
+        OpenError::RefusedByPeer(code) | OpenError::RefusedHere(code) => !matches!(
+            code,
+            Refused | WrongName | NoToken | OtherAuthority | OtherCluster
+        ),
         _ => false,
     }
 }

@@ -143,6 +143,7 @@ impl Hub {
             HandshakeFailure::Rejected(_, claimed) => claimed.clone().unzip(),
             HandshakeFailure::UnexpectedKey { name, key, .. }
             | HandshakeFailure::Distrusted(_, name, key)
+            | HandshakeFailure::OtherCluster(_, name, key)
             | HandshakeFailure::Table(_, name, key) => (Some(name.clone()), Some(*key)),
             HandshakeFailure::NoSecret(name) | HandshakeFailure::NotAllowed(name) => {
                 (Some(name.clone()), None)

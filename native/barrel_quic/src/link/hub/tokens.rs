@@ -14,6 +14,7 @@ use crate::identity::name::NodeName;
 use crate::identity::tls;
 use crate::identity::token::{ClientUse, Statement, TokenTrust, unix_time};
 use crate::link::Link;
+use crate::link::refusal::HandshakeFailure;
 use crate::link::token::{EXPIRY_CHECK, LinkToken};
 use crate::seam::{Code, LinkEnd};
 
@@ -29,7 +30,12 @@ const BUSY_PAUSE: Duration = Duration::from_millis(100);
 impl Hub {
     /// The tokens of this node, if both ends of the connection have one.
     pub(super) fn tokens_for(&self, conn: &Connection) -> Option<&Arc<TokenTrust>> {
-        let has_token = |_: &_| conn.protocol().as_deref() == Some(tls::ALPN_TOKEN);
+        let has_token = |_: &_| {
+            matches!(
+                conn.protocol().as_deref(),
+                Some(tls::ALPN_TOKEN | tls::ALPN_CLUSTER)
+            )
+        };
         self.tokens.as_ref().filter(has_token)
     }
 
@@ -39,13 +45,27 @@ impl Hub {
         tokens.is_some_and(|tokens| !tokens.accepts_without_token())
     }
 
+    /// Refuses a peer of another cluster.
+    pub(super) fn check_cluster(&self, hello: &Proven) -> Result<(), HandshakeFailure> {
+        let theirs = hello
+            .token()
+            .and_then(|(claim, _)| claim.affiliation.as_ref());
+        let (Some(tokens), Some(theirs)) = (&self.tokens, theirs) else {
+            return Ok(());
+        };
+        let admitted = tokens.admit_affiliation(hello.name(), theirs);
+        admitted.map_err(|other| {
+            HandshakeFailure::OtherCluster(other, hello.name().clone(), *hello.key())
+        })
+    }
+
     /// The state of a link whose hellos were `own` and `theirs`. `None` unless both have a token.
     pub(super) fn link_token(&self, own: Option<TokenClaim>, theirs: &Proven) -> Option<LinkToken> {
         let (claim, grant) = theirs.token()?;
         Some(LinkToken {
             trust: Arc::clone(self.tokens.as_ref()?),
             own_key: self.identity.public(),
-            shown: own?.chain,
+            shown: own?,
             peer_digest: claim.revocations,
             grant: Mutex::new(Arc::clone(grant)),
         })
@@ -111,7 +131,7 @@ impl Hub {
     }
 }
 
-/// Stores the revocations after each change, and reads the token file. It has a task of its own, so
+/// Stores revocations and name after each change, and reads the token file. It has a task of its own, so
 /// that a slow disk delays no revocation. Ends with the runtime.
 pub(crate) async fn maintain_token_files(tokens: Arc<TokenTrust>) {
     let mut changes = tokens.subscribe();
@@ -121,6 +141,7 @@ pub(crate) async fn maintain_token_files(tokens: Arc<TokenTrust>) {
         let upkeep = tokio::task::spawn_blocking(move || {
             files.reload_token();
             files.store_revocations();
+            files.update_disk();
         });
         // A panic is logged, and the next round tries again.
         let _ = upkeep.await;
