@@ -8,6 +8,7 @@
 #
 # That is the kind `library'. The kinds `orderly' and `all' run an application with counters, jobs and a group
 # instead, through deploys only, or also through faults. The records of its clients and workers are judged.
+# The kind `tokens' ends and renews the tokens of a leader's and a queue's nodes, and sets their clocks wrong.
 #
 #   bash tools/soak.sh [MINUTES [SEED [KIND]]]      in a built checkout; `make soak' builds it first
 #
@@ -39,8 +40,8 @@ esac
 
 case "$kind" in
     library) driver=(-s barrel_p2p_soak main) ;;
-    orderly | all) driver=(-s barrel_p2p_soak_deploys main -kind "$kind") ;;
-    *) wrong "KIND is not library, orderly or all: $kind" ;;
+    orderly | all | tokens) driver=(-s barrel_p2p_soak_deploys main -kind "$kind") ;;
+    *) wrong "KIND is not library, orderly, all or tokens: $kind" ;;
 esac
 
 # The slow line is a limit on the loopback device, so the application gets a network namespace of its own.
@@ -58,7 +59,7 @@ if [ "$kind" != library ]; then
 fi
 
 begin_erlang soak "${ERL:-erl}"
-compile_erl "$root"/ct/soak/*.erl "$root"/ct/support/{growth,test_os}.erl
+compile_erl "$root"/ct/soak/*.erl "$root"/ct/support/{growth,test_os,token_fleet}.erl
 
 # After a failure the logs of the nodes are kept for debugging.
 keep_logs() {

@@ -141,6 +141,8 @@ resident(OsPid) ->
 
 names() ->
     [
+        {leases, "no two leases of a majority overlap"},
+        {cancellations, "no cancelled reminder fires on a node that can reach the others"},
         {deploy_steps, "every step ended, no request raised an exception, and no state was damaged"},
         {no_halt, "no VM has halted by itself"},
         {conditions, "busy, large and calling children, bad jobs and versions, and joint starts have occurred"},

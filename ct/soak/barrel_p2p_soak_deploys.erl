@@ -23,7 +23,7 @@
 -define(FAULT_MS, 16000).
 
 -type options() :: #{
-    kind := orderly | all,
+    kind := orderly | all | tokens,
     seed := integer(),
     ms := pos_integer(),
     dir := file:filename(),
@@ -61,6 +61,8 @@ main() ->
 
 %% @doc Runs one seed and prints its counts. Leaves the logs and `journal.txt', the records as text, in `dir'.
 -spec run(options()) -> [barrel_p2p_soak_check:verdict()].
+run(#{kind := tokens} = Options) ->
+    barrel_p2p_soak_tokens:run(Options);
 run(#{kind := Kind, seed := Seed, dir := Dir} = Options) ->
     _ = rand:seed(exsss, Seed),
     {ok, Cluster} = ?CLUSTER:start(?MIN_BACKENDS, #{dir => Dir}),

@@ -23,6 +23,11 @@
     | {starting | started | stopped, counter(), pid()}
     %% a condition that each run must have, with its counter, job or nodes
     | {condition, Name :: atom(), Subject :: term()}
+    %% of the soak of tokens
+    | {probing, Fence :: integer()}
+    | {held, Fence :: integer(), boolean()}
+    | {cancelled, Keys :: [term()], node(), whole | partitioned}
+    | {fired, Key :: term(), Members :: [node()]}
     %% of the driver
     | {launched, barrel_p2p_soak_app:version()}
     | {drained, node(), barrel_p2p_drain:open()}

@@ -1,0 +1,148 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% Leaders, children and reminders when tokens expire, are revoked and are renewed.
+-module(token_end_SUITE).
+-behaviour(gen_server).
+
+-include_lib("stdlib/include/assert.hrl").
+
+-import(token_fleet, [await/4, await_state/3, await_whole/2, call/3, give/3, revoke/3]).
+
+-export([suite/0, all/0]).
+-export([
+    a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal/1,
+    states_and_voters_outlast_the_end_of_all_tokens/1,
+    revoked_members_count_until_a_majority_has_the_revocation/1,
+    a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none/1
+]).
+-export([start_link/0, init/1, handle_call/3, handle_cast/2, terminate/2]).
+
+-define(CLUSTER, barrel_p2p_test_cluster).
+-define(WAIT_MS, 60000).
+-define(SHORT, #{ttl => 10}).
+
+suite() ->
+    [{timetrap, {minutes, 6}}].
+
+all() ->
+    [
+        a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal,
+        states_and_voters_outlast_the_end_of_all_tokens,
+        revoked_members_count_until_a_majority_has_the_revocation,
+        a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none
+    ].
+
+a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal(Config) ->
+    {Fleet, [A, B]} = start(Config, 2),
+    start_counter(Fleet, [B]),
+    ?assertEqual(1, call(Fleet, B, fun add/0)),
+    start_counter(Fleet, [A]),
+    ok = call(Fleet, A, fun() -> barrel_p2p:remind_after(key, 3600000, payload) end),
+    await(Fleet, [B], fun() -> barrel_p2p_reminder:get(key) =/= not_found end, true),
+    give(Fleet, [B], ?SHORT),
+    await_state(Fleet, [B], shut_out),
+    await(Fleet, [A], fun barrel_p2p_voters:unreachable/0, [B]),
+    ?assertEqual(2, call(Fleet, A, fun add/0)),
+    ok = call(Fleet, A, fun() -> barrel_p2p:cancel_reminder(key) end),
+    AtFirstWork = fun() ->
+        true = cluster:poll(fun barrel_p2p_lifecycle:can_start/0, ?WAIT_MS, 1),
+        barrel_p2p_reminder:get(key)
+    end,
+    Steps = [fun() -> call(Fleet, B, AtFirstWork) end, fun() -> give(Fleet, [B], #{}) end],
+    ?assertEqual([not_found, ok], cluster:parallel(Steps)),
+    await_whole(Fleet, [A, B]).
+
+states_and_voters_outlast_the_end_of_all_tokens(Config) ->
+    {Fleet, [A, B, C] = Nodes} = start(Config, 3),
+    start_counter(Fleet, [C]),
+    ?assertEqual(1, call(Fleet, C, fun add/0)),
+    start_counter(Fleet, [A, B]),
+    Expire = fun() -> give(Fleet, Nodes, ?SHORT) end,
+    Revoke = fun() ->
+        give(Fleet, Nodes, #{}),
+        revoke(Fleet, A, A)
+    end,
+    EndAndRenew = fun({Count, End}) ->
+        End(),
+        await_state(Fleet, Nodes, shut_out),
+        await(Fleet, Nodes, fun() -> {length(barrel_p2p:members()), barrel_p2p_voters:count()} end, {1, 3}),
+        give(Fleet, [A, B], #{contacts => []}),
+        await(Fleet, [A, B], fun barrel_p2p:members/0, [A, B]),
+        ?assertEqual(joining, call(Fleet, A, fun barrel_p2p_lifecycle:state/0)),
+        give(Fleet, [C], #{contacts => []}),
+        await_whole(Fleet, Nodes),
+        ?assertEqual(Count, call(Fleet, A, fun add/0))
+    end,
+    lists:foreach(EndAndRenew, [{2, Expire}, {3, Revoke}]).
+
+revoked_members_count_until_a_majority_has_the_revocation(Config) ->
+    {Fleet, [A, B, C, New]} = start(Config, 4),
+    Cluster = token_fleet:cluster(Fleet),
+    ok = ?CLUSTER:stop_node(Cluster, New),
+    await(Fleet, [A, B, C], fun barrel_p2p_voters:count/0, 3),
+    start_candidate(Fleet, A, #{quorum => majority}),
+    await(Fleet, [B], fun barrel_p2p_candidates:uses_leases/0, now),
+    ok = ?CLUSTER:partition(Cluster, [[A, New], [B, C]]),
+    revoke(Fleet, C, A),
+    await(Fleet, [A], fun() -> barrel_p2p_directory:lookup(C) end, {error, not_found}),
+    ok = token_fleet:boot(Fleet, New),
+    await(Fleet, [New, A], fun barrel_p2p_remembered:revoked/0, [C]),
+    ok = ?CLUSTER:heal(Cluster),
+    await(Fleet, [A, B, New], fun barrel_p2p_voters:unreachable/0, []),
+    await_whole(Fleet, [A, B, New]).
+
+a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none(Config) ->
+    case token_fleet:has_clocks() of
+        true -> refuse_as_expired(start(Config, 2));
+        false -> {skip, "libfaketime is not installed"}
+    end.
+
+refuse_as_expired({Fleet, [A, B]}) ->
+    start_counter(Fleet, [B]),
+    ?assertEqual(1, call(Fleet, B, fun add/0)),
+    start_candidate(Fleet, A, #{}),
+    await(Fleet, [B], fun() -> element(2, barrel_p2p:leader(job)) end, A),
+    start_candidate(Fleet, B, #{}),
+    token_fleet:set_clock(Fleet, B, "-2h"),
+    give(Fleet, [B], ?SHORT),
+    View = fun() -> {barrel_p2p:ready(), barrel_p2p:members(), barrel_p2p:leader(job)} end,
+    await(Fleet, [B], View, {{error, [{token, refused}]}, [B], {error, no_leader}}),
+    ?assertEqual(2, call(Fleet, B, fun add/0)),
+    give(Fleet, [B], #{}),
+    await_whole(Fleet, [A, B]).
+
+%% The fleet stops with the process of the case.
+start(Config, Count) ->
+    Fleet = token_fleet:start(token_cluster:path(Config, "fleet"), Count),
+    {Fleet, token_fleet:nodes(Fleet)}.
+
+start_candidate(Fleet, Node, Options) ->
+    Candidate = fun() ->
+        {ok, _} = barrel_p2p:lead(job, Options),
+        timer:sleep(infinity)
+    end,
+    call(Fleet, Node, fun() -> spawn(Candidate) end).
+
+start_counter(Fleet, Nodes) ->
+    Spec = barrel_p2p_singleton:child_spec(#{name => counter, start => {?MODULE, start_link, []}}),
+    [{ok, _} = call(Fleet, Node, fun() -> supervisor:start_child(kernel_safe_sup, Spec) end) || Node <- Nodes].
+
+add() ->
+    barrel_p2p_singleton:call(counter, add, ?WAIT_MS).
+
+start_link() ->
+    gen_server:start_link(?MODULE, [], []).
+
+init([]) ->
+    process_flag(trap_exit, true),
+    {ok, maps:get(state, barrel_p2p:take_over(), 0)}.
+
+handle_call(add, _From, Count) ->
+    {reply, Count + 1, Count + 1}.
+
+handle_cast(_Message, Count) ->
+    {noreply, Count}.
+
+terminate(_Reason, Count) ->
+    barrel_p2p:hand_over(Count).
