@@ -14,7 +14,8 @@
     a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal/1,
     states_and_voters_outlast_the_end_of_all_tokens/1,
     revoked_members_count_until_a_majority_has_the_revocation/1,
-    a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none/1
+    a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none/1,
+    a_corrected_clock_ends_a_shut_out_and_delays_no_write/1
 ]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, terminate/2]).
 
@@ -30,7 +31,8 @@ all() ->
         a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal,
         states_and_voters_outlast_the_end_of_all_tokens,
         revoked_members_count_until_a_majority_has_the_revocation,
-        a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none
+        a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none,
+        a_corrected_clock_ends_a_shut_out_and_delays_no_write
     ].
 
 a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal(Config) ->
@@ -93,10 +95,7 @@ revoked_members_count_until_a_majority_has_the_revocation(Config) ->
     await_whole(Fleet, [A, B, New]).
 
 a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none(Config) ->
-    case token_fleet:has_clocks() of
-        true -> refuse_as_expired(start(Config, 2));
-        false -> {skip, "libfaketime is not installed"}
-    end.
+    with_clocks(Config, fun refuse_as_expired/1).
 
 refuse_as_expired({Fleet, [A, B]}) ->
     start_counter(Fleet, [B]),
@@ -111,6 +110,23 @@ refuse_as_expired({Fleet, [A, B]}) ->
     ?assertEqual(2, call(Fleet, B, fun add/0)),
     give(Fleet, [B], #{}),
     await_whole(Fleet, [A, B]).
+
+a_corrected_clock_ends_a_shut_out_and_delays_no_write(Config) ->
+    with_clocks(Config, fun({Fleet, [A, B]}) ->
+        [{ok, _} = call(Fleet, Node, fun() -> barrel_p2p:new_map(m) end) || Node <- [A, B]],
+        token_fleet:set_clock(Fleet, B, "+2h"),
+        await_state(Fleet, [B], shut_out),
+        ok = call(Fleet, B, fun() -> barrel_p2p:map_put(m, key, value) end),
+        token_fleet:set_clock(Fleet, B, "+0"),
+        await_whole(Fleet, [A, B]),
+        await(Fleet, [A], fun() -> barrel_p2p:map_get(m, key) end, {ok, value})
+    end).
+
+with_clocks(Config, Test) ->
+    case token_fleet:has_clocks() of
+        true -> Test(start(Config, 2));
+        false -> {skip, "libfaketime is not installed"}
+    end.
 
 %% The fleet stops with the process of the case.
 start(Config, Count) ->

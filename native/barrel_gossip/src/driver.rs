@@ -1,5 +1,6 @@
 //! The event loop of the node thread: feeds inputs to the gossip node and executes its outputs.
 
+mod clock;
 mod events;
 mod links;
 mod thread;
@@ -7,7 +8,7 @@ mod thread;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use barrel_node::{
     Contact, Identity as NodeIdentity, Link, LinkDown, Node, NodeId, Now, Output, Topic,
@@ -20,6 +21,7 @@ use barrel_quic::util::panics::catch_panic;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
+use self::clock::NodeClock;
 pub(super) use self::thread::start;
 use super::announcement::Tunnels;
 use super::dials::Dials;
@@ -80,7 +82,7 @@ pub(super) type NodeCall = Box<dyn FnOnce(&mut Node, Now) -> Option<Notification
 /// Owns the gossip node and its links for one incarnation.
 pub(super) struct Driver {
     pub(super) node: Node,
-    started_at: Instant,
+    clock: NodeClock,
     shared: Weak<Shared>,
     endpoint: Weak<Endpoint>,
     hooks: Arc<dyn GossipHooks>,
@@ -125,7 +127,8 @@ impl Driver {
         endpoint: &Weak<Endpoint>,
         hooks: &Arc<dyn GossipHooks>,
     ) -> Self {
-        let started_at = Instant::now();
+        let clock = NodeClock::new(settings.tokens.clone());
+        let started_at = clock.started_at;
         let announcement = Announcement {
             addresses: settings.addresses.clone(),
             outside: None,
@@ -152,12 +155,12 @@ impl Driver {
             identity,
             keys,
             settings.seed ^ incarnation,
-            clock(started_at),
+            clock.now(),
             settings.saved.clone(),
         );
         Self {
             node,
-            started_at,
+            clock,
             shared: Weak::clone(shared),
             endpoint: Weak::clone(endpoint),
             hooks: Arc::clone(hooks),
@@ -222,7 +225,7 @@ impl Driver {
     }
 
     pub(super) fn now(&self) -> Now {
-        clock(self.started_at)
+        self.clock.now()
     }
 
     fn can_read(&self) -> bool {
@@ -235,7 +238,10 @@ impl Driver {
     }
 
     fn wake_at(&self) -> Instant {
-        let node = self.node.poll_timeout().map(|due| self.started_at + due);
+        let node = self
+            .node
+            .poll_timeout()
+            .map(|due| self.clock.started_at + due);
         let dials = self.dials.next_deadline();
         let uncommitted = self.uncommitted.then_some(self.commit_at);
         [node, dials, uncommitted, Some(self.housekeeping_at)]
@@ -338,7 +344,7 @@ impl Driver {
         }
         if self.persistence.peers_due(Instant::now()) {
             self.persistence
-                .save_peers(&self.node.saved(clock(self.started_at)));
+                .save_peers(&self.node.saved(self.clock.now()));
         }
         if !shared.inbox.is_full() {
             let now = self.now();
@@ -382,17 +388,5 @@ impl Driver {
         for peer in peers {
             self.node.join(now, Contact::Peer(peer));
         }
-    }
-}
-
-/// Reads the monotonic clock and the wall clock.
-fn clock(started_at: Instant) -> Now {
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH);
-    let wall_ms = wall.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0));
-    #[cfg(feature = "faults")]
-    let wall_ms = wall_ms.saturating_add_signed(barrel_quic::util::faults::POSE.clock_ms);
-    Now {
-        mono: started_at.elapsed(),
-        wall_ms,
     }
 }

@@ -5,7 +5,7 @@ use barrel_quic::identity::PublicKey;
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::identity::token::Chain;
 
-use super::{Driver, clock};
+use super::Driver;
 use crate::{Announcement, MemberInfo, Notification};
 
 impl Driver {
@@ -24,11 +24,11 @@ impl Driver {
             // The next start waits for the saved peers, but not for one that has left.
             Event::Left | Event::NodeDown { left: true, .. } => self
                 .persistence
-                .save_peers(&self.node.saved(clock(self.started_at))),
+                .save_peers(&self.node.saved(self.clock.now())),
             // A node without contacts finds the cluster again through its neighbours alone.
             Event::PeerUp(_) if self.node.overlay().active().nth(1).is_none() => {
                 self.persistence
-                    .save_peers(&self.node.saved(clock(self.started_at)));
+                    .save_peers(&self.node.saved(self.clock.now()));
             }
             _ => {}
         }

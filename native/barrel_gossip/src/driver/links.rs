@@ -10,7 +10,7 @@ use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
 use barrel_quic::stream::channel::Sent;
 use bytes::Bytes;
 
-use super::{Driver, PeerLink, clock};
+use super::{Driver, PeerLink};
 use crate::{GossipChannel, Notification, Shared};
 
 /// Bytes and frames read from one link before the next link is served.
@@ -236,7 +236,7 @@ impl Driver {
     /// Saves the state and closes all links after their queued frames are sent.
     pub(super) fn close_all(&mut self) {
         self.persistence
-            .save_at_shutdown(&self.node.saved(clock(self.started_at)));
+            .save_at_shutdown(&self.node.saved(self.clock.now()));
         for entry in std::mem::take(&mut self.links).into_values() {
             entry.channel.close();
         }

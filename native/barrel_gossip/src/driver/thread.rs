@@ -1,7 +1,6 @@
 //! Starts the node thread, and restarts the gossip node after a panic.
 
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::seam::Code;
@@ -52,7 +51,7 @@ fn open_disk(settings: &mut Settings, shared: &Weak<Shared>) -> std::io::Result<
     }
     if settings.saved.is_none() {
         // An earlier gossip node on this endpoint may already have used the configured incarnation.
-        settings.incarnation = settings.incarnation.max(clock(Instant::now()).wall_ms);
+        settings.incarnation = settings.incarnation.max(clock::wall_ms());
     }
     let Some(shared) = shared.upgrade() else {
         return Ok(Err("the node is closing".into()));

@@ -1,0 +1,65 @@
+//! The time that the gossip node is given.
+//!
+//! The stamps of maps never go back, so a wall clock that was ahead for a moment delays the node's
+//! writes for as long as it was wrong. A jump beyond the end of the own token shuts the node out until
+//! an operator corrects the clock or renews the token. It is followed only in the second case.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use barrel_node::Now;
+use barrel_quic::identity::token::TokenTrust;
+
+/// Peers accept stamps that are at most this far ahead.
+const MAX_JUMP_MS: u64 = 60_000;
+
+pub(super) struct NodeClock {
+    pub(super) started_at: Instant,
+    tokens: Option<Arc<TokenTrust>>,
+    /// The last reading that was followed.
+    last: Cell<Now>,
+}
+
+impl NodeClock {
+    pub(super) fn new(tokens: Option<Arc<TokenTrust>>) -> Self {
+        let start = Now {
+            wall_ms: wall_ms(),
+            ..Now::default()
+        };
+        Self {
+            started_at: Instant::now(),
+            tokens,
+            last: Cell::new(start),
+        }
+    }
+
+    pub(super) fn now(&self) -> Now {
+        let (mono, wall_ms, last) = (self.started_at.elapsed(), wall_ms(), self.last.get());
+        let elapsed_ms = mono.saturating_sub(last.mono).as_millis() as u64;
+        let expected_ms = last.wall_ms.saturating_add(elapsed_ms);
+        if wall_ms.saturating_sub(expected_ms) > MAX_JUMP_MS && self.has_token_expired(wall_ms) {
+            return Now {
+                mono,
+                wall_ms: expected_ms,
+            };
+        }
+        self.last.set(Now { mono, wall_ms });
+        self.last.get()
+    }
+
+    fn has_token_expired(&self, wall_ms: u64) -> bool {
+        let tokens = self.tokens.as_ref();
+        let expires = tokens.and_then(|tokens| tokens.token().grant().terms().expires);
+        expires.is_some_and(|seconds| seconds <= wall_ms / 1000)
+    }
+}
+
+/// Reads the wall clock.
+pub(super) fn wall_ms() -> u64 {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH);
+    let wall_ms = wall.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0));
+    #[cfg(feature = "faults")]
+    let wall_ms = wall_ms.saturating_add_signed(barrel_quic::util::faults::POSE.clock_ms);
+    wall_ms
+}
