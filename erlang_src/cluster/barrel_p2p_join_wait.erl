@@ -115,7 +115,7 @@ handle_event(Event) ->
     Next = advance(apply_event(Event, State)),
     true = ets:insert(?TABLE, Next),
     [changed || epoch(Next) =/= epoch(State)] ++
-        [{synced, Attempt} || Next#state.phase =:= applying, State#state.phase =/= applying] ++
+        [{synced, Next#state.attempt} || Next#state.phase =:= applying, State#state.phase =/= applying] ++
         [{redial, [Node || {Node, _} <- named_refusals()]} || Event =:= {redial, Attempt}, Next#state.phase =:= searching].
 
 %%%===================================================================
