@@ -20,6 +20,9 @@ join_wait_test_() ->
         fun a_refusal_from_dns_counts_only_if_it_is_about_the_key/0,
         fun the_first_contact_that_is_joined_may_be_new_too/0,
         fun a_lone_node_syncs_with_each_cluster_that_it_joins/0,
+        fun a_refused_token_at_an_address_from_dns_keeps_the_node_waiting/0,
+        fun a_node_that_returns_syncs_also_with_a_member_that_it_never_lost/0,
+        fun a_node_that_returns_gives_up_on_members_that_are_not_renewed/0,
         fun min_members_count_when_their_entries_are_applied/0
     ],
     Run = fun(Test) ->
@@ -89,6 +92,27 @@ min_members_count_when_their_entries_are_applied() ->
     ?assertEqual({[changed], 1}, {member(b@h), missing_members()}),
     finish(event(services_complete), 3),
     ?assertEqual({[], 0}, {event(left), missing_members()}).
+
+a_refused_token_at_an_address_from_dns_keeps_the_node_waiting() ->
+    start([a@h]),
+    Refusal = {auth, {refused, other_authority}},
+    ?assertEqual([], dns_failure(Refusal) ++ timeout(expired)),
+    ?assertEqual([{refused_by, [{?ADDRESS, Refusal}]}], reasons()).
+
+a_node_that_returns_syncs_also_with_a_member_that_it_never_lost() ->
+    start([a@h]),
+    [] = member(a@h),
+    finish(event({contact_joined, a@h}), 1),
+    ?assertEqual([changed], event({returning, [a@h]})),
+    finish(event({contact_joined, a@h}), 2).
+
+a_node_that_returns_gives_up_on_members_that_are_not_renewed() ->
+    start([a@h]),
+    lists:foreach(fun barrel_p2p_remembered:add_revoked/1, [a@h, b@h]),
+    [] = event({returning, [a@h, b@h]}),
+    [] = member(a@h),
+    ?assertEqual([], event({contact_joined, a@h}) ++ timeout(expired)),
+    finish(timeout(unrenewed), 1).
 
 start(Contacts) ->
     ok = application:set_env(barrel_p2p, contact_nodes, Contacts),
