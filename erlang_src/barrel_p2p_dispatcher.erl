@@ -83,6 +83,8 @@ handle_cast(Message, #state{gossip = Gossip} = State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({next_batch, CaughtUp}, #state{unread = Unread} = State) ->
     {noreply, read_batch(State#state{unread = maps:without(CaughtUp, Unread)})};
+handle_info({timeout, Timer, renewal_wait}, State) ->
+    handle_info({barrel_p2p_join_status, {renewal_tick, Timer, barrel_p2p_roster:working()}}, State);
 handle_info({timeout, Timer, recheck}, #state{recheck = Timer} = State) ->
     {noreply, update_coordination(State)};
 handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) ->
@@ -223,6 +225,13 @@ handle_event(refused_as_expired, State) ->
     update_lifecycle(refused, check_token(State));
 handle_event({Kind, _Name} = Event, Before) when Kind =:= peer_up; Kind =:= node_up ->
     #state{gossip = Gossip} = State = update_lifecycle(admitted, check_token(Before)),
+    set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State);
+handle_event({member, _Name, #{reachable := false}} = Event, Before) when Before#state.token =/= undefined ->
+    #state{gossip = Gossip} = State =
+        case barrel_p2p_token:has_clock_outrun_members() of
+            true -> update_lifecycle(refused, Before);
+            false -> Before
+        end,
     set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State);
 handle_event({member_gone, Name}, #state{gossip = Gossip} = State) ->
     Node = binary_to_atom(Name, utf8),

@@ -15,7 +15,8 @@
     states_and_voters_outlast_the_end_of_all_tokens/1,
     revoked_members_count_until_a_majority_has_the_revocation/1,
     a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none/1,
-    a_corrected_clock_ends_a_shut_out_and_delays_no_write/1
+    a_corrected_clock_ends_a_shut_out_and_delays_no_write/1,
+    a_node_whose_clock_ends_all_other_tokens_takes_no_work/1
 ]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, terminate/2]).
 
@@ -32,7 +33,8 @@ all() ->
         states_and_voters_outlast_the_end_of_all_tokens,
         revoked_members_count_until_a_majority_has_the_revocation,
         a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none,
-        a_corrected_clock_ends_a_shut_out_and_delays_no_write
+        a_corrected_clock_ends_a_shut_out_and_delays_no_write,
+        a_node_whose_clock_ends_all_other_tokens_takes_no_work
     ].
 
 a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal(Config) ->
@@ -71,7 +73,7 @@ states_and_voters_outlast_the_end_of_all_tokens(Config) ->
         await(Fleet, Nodes, fun() -> {length(barrel_p2p:members()), barrel_p2p_voters:count()} end, {1, 3}),
         give(Fleet, [A, B], #{contacts => []}),
         await(Fleet, [A, B], fun barrel_p2p:members/0, [A, B]),
-        ?assertEqual(joining, call(Fleet, A, fun barrel_p2p_lifecycle:state/0)),
+        await(Fleet, [A, B], fun barrel_p2p:ready/0, {error, [{rejoining, [C]}]}),
         give(Fleet, [C], #{contacts => []}),
         await_whole(Fleet, Nodes),
         ?assertEqual(Count, call(Fleet, A, fun add/0))
@@ -120,6 +122,18 @@ a_corrected_clock_ends_a_shut_out_and_delays_no_write(Config) ->
         token_fleet:set_clock(Fleet, B, "+0"),
         await_whole(Fleet, [A, B]),
         await(Fleet, [A], fun() -> barrel_p2p:map_get(m, key) end, {ok, value})
+    end).
+
+a_node_whose_clock_ends_all_other_tokens_takes_no_work(Config) ->
+    with_clocks(Config, fun({Fleet, [A, B]}) ->
+        give(Fleet, [B], #{ttl => 86400}),
+        token_fleet:set_clock(Fleet, B, "+2h"),
+        await(Fleet, [B], fun barrel_p2p_token:has_clock_outrun_members/0, true),
+        %% otherwise a link checks the clock only once a minute
+        give(Fleet, [B], #{ttl => 86400}),
+        await(Fleet, [B], fun barrel_p2p:ready/0, {error, [{token, refused}]}),
+        token_fleet:set_clock(Fleet, B, "+0"),
+        await_whole(Fleet, [A, B])
     end).
 
 with_clocks(Config, Test) ->

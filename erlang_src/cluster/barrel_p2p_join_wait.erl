@@ -13,7 +13,7 @@
 -module(barrel_p2p_join_wait).
 
 %% API
--export([epoch/0, reasons/0, missing_members/0]).
+-export([epoch/0, reasons/0, missing_members/0, unrenewed/0]).
 %% Internal
 -export([create_table/0, handle_event/1]).
 
@@ -23,8 +23,9 @@
     barrel_p2p_join_status:event()
     | restarted | left | services_complete | {remembered | returning, [node()]}
     | {dialling | contact_joined, node()}
+    | {renewal_tick, Timer :: reference(), Working :: [node()]}
     %% these arrive as the message `{barrel_p2p_join_status, Event}'
-    | {expired | overdue | redial | unrenewed, Attempt :: reference()}.
+    | {expired | overdue | redial, Attempt :: reference()}.
 %% `redial': join these contacts again.
 -type output() :: barrel_p2p_join_status:output() | {redial, [node()]}.
 -type reason() ::
@@ -41,8 +42,7 @@
     expired = false :: boolean(),
     epoch = 0 :: non_neg_integer(),
     remembered = [] :: [node()],
-    %% after a return: the members whose tokens had ended too
-    awaited = [] :: [node()],
+    renewal = barrel_p2p_renewal_wait:none() :: barrel_p2p_renewal_wait:wait(),
     %% contacts whose join has no outcome yet
     dialling = [] :: [node()],
     %% a sync of members and entries has ended in this phase
@@ -62,9 +62,8 @@
 -define(SYNC_MS, 2000).
 %% The longest wait for the sync with a contact that has answered.
 -define(MAX_SYNC_MS, 60000).
-%% When all tokens have ended, each node keeps the states of its children. The first nodes that are
-%% renewed would start them empty, so they wait this long for each further one.
--define(RENEWAL_MS, 30000).
+%% The members without a valid token that are dialled at a time.
+-define(MAX_REDIALS, 8).
 
 %%%===================================================================
 %%% API
@@ -101,6 +100,14 @@ missing_members() ->
         #state{seen = Seen, min_members = Min} -> max(1, Min - 1 - length(Seen))
     end.
 
+%% @doc Returns the members for whose renewal this node waits.
+-spec unrenewed() -> [node()].
+unrenewed() ->
+    unrenewed(read()).
+
+unrenewed(#state{renewal = Wait}) ->
+    barrel_p2p_renewal_wait:awaited(Wait).
+
 %% @private
 -spec create_table() -> ok.
 create_table() ->
@@ -111,12 +118,22 @@ create_table() ->
 %% @private Applies an event, after {@link barrel_p2p_join_status} has. The change is visible on return.
 -spec handle_event(event()) -> [output()].
 handle_event(Event) ->
-    #state{attempt = Attempt} = State = read(),
+    State = read(),
     Next = advance(apply_event(Event, State)),
     true = ets:insert(?TABLE, Next),
     [changed || epoch(Next) =/= epoch(State)] ++
         [{synced, Next#state.attempt} || Next#state.phase =:= applying, State#state.phase =/= applying] ++
-        [{redial, [Node || {Node, _} <- named_refusals()]} || Event =:= {redial, Attempt}, Next#state.phase =:= searching].
+        redials(Event, Next).
+
+redials({redial, Attempt}, #state{phase = searching, attempt = Attempt}) ->
+    [{redial, [Node || {Node, _} <- named_refusals()]}];
+redials({renewal_tick, _, _}, State) ->
+    case unrenewed(State) of
+        [] -> [];
+        Nodes -> [{redial, lists:sublist(Nodes, ?MAX_REDIALS)}]
+    end;
+redials(_Event, _State) ->
+    [].
 
 %%%===================================================================
 %%% Events
@@ -135,10 +152,10 @@ apply_event({remembered, Nodes}, #state{phase = searching} = State) ->
         _ -> State#state{remembered = Nodes}
     end;
 apply_event({returning, Nodes}, State) ->
-    Searching = begin_search(State#state{dialling = [], awaited = find_unrenewed()}),
+    Searching = begin_search(State#state{dialling = [], renewal = barrel_p2p_renewal_wait:start()}),
     apply_event({remembered, Nodes}, Searching);
-apply_event({unrenewed, Attempt}, #state{attempt = Attempt} = State) ->
-    State#state{awaited = []};
+apply_event({renewal_tick, Timer, Working}, #state{renewal = Wait} = State) ->
+    State#state{renewal = barrel_p2p_renewal_wait:handle_tick(Timer, Working, Wait)};
 apply_event({dialling, Node}, #state{dialling = Dialling} = State) ->
     State#state{dialling = lists:usort([Node | Dialling])};
 apply_event({contact_joined, Node}, #state{dialling = Dialling} = Before) ->
@@ -152,11 +169,12 @@ apply_event({contact_joined, Node}, #state{dialling = Dialling} = Before) ->
 apply_event(services_complete, State) ->
     State#state{has_entries = true};
 apply_event({join_failed, Node, Reason}, #state{dialling = Dialling} = State) ->
-    prolong_search(is_refusal(Reason), State#state{dialling = lists:delete(Node, Dialling)});
+    Noted = note_answer(Node, Reason, State#state{dialling = lists:delete(Node, Dialling)}),
+    prolong_search(is_refusal(Reason), Noted);
 apply_event(dns_changed, State) ->
     prolong_search(dns_refusals() =/= [], State);
-apply_event({node_up, Node}, #state{phase = Phase, awaited = Awaited} = State) ->
-    Counted = add_member(Node, State#state{awaited = lists:delete(Node, Awaited)}),
+apply_event({node_up, Node}, #state{phase = Phase, renewal = Wait} = State) ->
+    Counted = add_member(Node, State#state{renewal = barrel_p2p_renewal_wait:handle_return(Node, Wait)}),
     case is_awaited(Node, State) orelse Phase =:= alone orelse has_min_members(Counted) > has_min_members(State) of
         true -> begin_phase(syncing, [{expired, ?SYNC_MS}, {overdue, ?MAX_SYNC_MS}], Counted#state{has_entries = false});
         false -> Counted
@@ -164,25 +182,29 @@ apply_event({node_up, Node}, #state{phase = Phase, awaited = Awaited} = State) -
 apply_event({expired, Attempt}, #state{attempt = Attempt} = State) ->
     State#state{expired = true};
 apply_event({overdue, Attempt}, #state{phase = syncing, attempt = Attempt} = State) ->
-    State#state{phase = applying};
+    State#state{expired = true, dialling = []};
 apply_event({applied, Attempt}, #state{phase = applying, attempt = Attempt} = State) ->
     begin_epoch(synced, count_members(State));
 apply_event(_Event, State) ->
     State.
 
-advance(#state{awaited = [_ | _]} = State) ->
-    State;
-advance(#state{phase = searching, expired = true} = State) ->
+advance(State) ->
+    case unrenewed(State) of
+        [] -> advance_phase(State);
+        _ -> State
+    end.
+
+advance_phase(#state{phase = searching, expired = true} = State) ->
     case refusals() of
         [] -> begin_epoch(alone, State);
         _ -> State
     end;
-advance(#state{phase = syncing} = State) ->
+advance_phase(#state{phase = syncing} = State) ->
     case has_synced(State) of
         true -> State#state{phase = applying};
         false -> State
     end;
-advance(State) ->
+advance_phase(State) ->
     State.
 
 has_synced(#state{expired = true, dialling = Dialling}) ->
@@ -199,25 +221,21 @@ prolong_search(_IsRefused, State) ->
     State.
 
 begin_epoch(Phase, #state{epoch = Epoch} = State) ->
-    begin_phase(Phase, [], State#state{epoch = Epoch + 1, awaited = []}).
+    begin_phase(Phase, [], State#state{epoch = Epoch + 1, renewal = barrel_p2p_renewal_wait:none()}).
 
-begin_phase(Phase, Timers, #state{awaited = Awaited} = State) ->
+begin_phase(Phase, Timers, State) ->
     Attempt = make_ref(),
     Start = fun({Timer, Ms}) -> erlang:send_after(Ms, self(), {barrel_p2p_join_status, {Timer, Attempt}}) end,
-    lists:foreach(Start, Timers ++ [{unrenewed, ?RENEWAL_MS} || Awaited =/= []]),
+    lists:foreach(Start, Timers),
     State#state{phase = Phase, attempt = Attempt, expired = false}.
 
-is_awaited(Node, #state{phase = Phase, awaited = Awaited}) ->
-    Phase =:= searching orelse lists:member(Node, Awaited).
+is_awaited(Node, #state{phase = Phase} = State) ->
+    Phase =:= searching orelse lists:member(Node, unrenewed(State)).
 
-%% A member whose token has not ended has taken over the work of the others.
-find_unrenewed() ->
-    Rows = barrel_p2p_directory:rows(),
-    Expired = [Node || {Node, #{token := #{} = Grant}} <- Rows, barrel_p2p_token:state(Grant) =:= expired],
-    case [Node || {Node, #{status := unreachable}} <- Rows] -- Expired of
-        [] -> lists:usort(Expired ++ barrel_p2p_remembered:absent());
-        _ -> []
-    end.
+note_answer(Node, {auth, _}, #state{renewal = Wait} = State) ->
+    State#state{renewal = barrel_p2p_renewal_wait:handle_answer(Node, Wait)};
+note_answer(_Node, _Failure, State) ->
+    State.
 
 add_member(Node, #state{seen = Seen} = State) ->
     case has_min_members(State) of

@@ -39,7 +39,7 @@
     | refused | admitted.
 %% `searching': the contacts have answered or failed, and {@link barrel_p2p_join_wait} still waits.
 -type progress() :: left | joining | searching | lacks_data | has_data.
--type reason() :: {token, expired | revoked | refused} | rejoining.
+-type reason() :: {token, expired | revoked | refused} | {rejoining, Unrenewed :: [node()]}.
 
 %% {phase, phase()}, and {leaving, Callers}
 -define(TABLE, ?MODULE).
@@ -75,7 +75,7 @@ can_work() ->
 can_start() ->
     phase() =:= working andalso not is_leaving().
 
-%% @doc Whether this node has no link, and members refuse its token.
+%% @doc Whether this node has lost its links because its clock and the members' differ about an expiry.
 -spec is_refused() -> boolean().
 is_refused() ->
     reasons() =:= [{token, refused}].
@@ -88,11 +88,13 @@ is_outside() ->
 %% @doc Returns why this node is outside.
 -spec reasons() -> [reason()].
 reasons() ->
-    try phase() of
-        {shut_out, Cause} -> [{token, Cause}];
-        {refused, _} -> [{token, refused}];
-        returning -> [rejoining];
-        _ -> []
+    try
+        case phase() of
+            {shut_out, Cause} -> [{token, Cause}];
+            {refused, _} -> [{token, refused}];
+            returning -> [{rejoining, barrel_p2p_join_wait:unrenewed()}];
+            _ -> []
+        end
     catch
         %% the application is not running
         error:badarg -> []

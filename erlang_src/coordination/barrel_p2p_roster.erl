@@ -11,12 +11,12 @@
 -module(barrel_p2p_roster).
 
 %% API
--export([participants/0, grantors/0, departing/0, draining/0]).
+-export([participants/0, grantors/0, departing/0, draining/0, working/0]).
 -export([lacks_tenures/1, follows_holders/1]).
 %% Internal
 -export([create_table/0, own_facts/0, update/1]).
 
-%% {participants | grantors | departing | draining, [node()]}, and
+%% {participants | grantors | departing | draining | working, [node()]}, and
 %% {{version, node()}, version()} for each other participant
 -define(TABLE, ?MODULE).
 %% Not an atom, because an older node that has reached `max_remote_atoms' would refuse the entry.
@@ -48,6 +48,11 @@ departing() ->
 -spec draining() -> [node()].
 draining() ->
     read(draining, []).
+
+%% @doc Returns the other participants that may run children and reminders.
+-spec working() -> [node()].
+working() ->
+    read(working, []).
 
 %% @doc Whether a node is a participant that runs 0.1.0, and so knows neither tenures nor gates.
 -spec lacks_tenures(node() | undefined) -> boolean().
@@ -96,6 +101,7 @@ update(Entries) ->
         {participants, Participants},
         {grantors, lists:filter(fun barrel_p2p_remembered:is_voter/1, Participants)},
         {departing, [Node || {Node, Entry} <- Entries, is_departing(Entry)]},
+        {working, [Node || {Node, #{working := true}} <- Entries]},
         {draining, [Node || {Node, #{draining := true, working := true}} <- Entries]}
         | Versions
     ]),

@@ -27,7 +27,9 @@
 %% Why a member is no longer in the directory. `unknown': it may still run.
 -type fate() :: gone | unknown | {revoked, barrel_p2p_token:id()}.
 
-%% The stamp of a revoked member's loss. No witness is that old.
+%% Stamps of a loss that no witness precedes: the other members may have been shut out too, or may
+%% have dropped a revoked one as well.
+-define(UNWITNESSED, -(1 bsl 57)).
 -define(REVOKED, -(1 bsl 58)).
 -define(TABLE, ?MODULE).
 -define(VOTERS, {?MODULE, voters}).
@@ -104,7 +106,7 @@ delete(Node) ->
 handle_removal(Node, gone) ->
     delete(Node);
 handle_removal(Node, unknown) ->
-    _ = ets:select_replace(?TABLE, [set_loss(Node, '=:=', stamp())]),
+    _ = ets:select_replace(?TABLE, [set_loss(Node, '=:=', ?UNWITNESSED + stamp())]),
     notify(true);
 handle_removal(Node, {revoked, Id}) ->
     IsVoter = ets:update_element(?TABLE, Node, {4, ?REVOKED}),

@@ -9,7 +9,7 @@
 
 %% API
 -export([show/1, is_configured/0, is_required/0, status/0, state/1, has_ended/1, members_without_token/0, explain/1, is_refusal/1]).
--export([empty_variables/0]).
+-export([empty_variables/0, has_clock_outrun_members/0]).
 %% Internal
 -export([clients/0, statements/0, statement_ids/1]).
 -export([open/3, activate/2, cookie/0, restore_cookie/0, contacts/0, revoke/1, path/1, with_native/1]).
@@ -50,6 +50,8 @@
 
 %% The handle of the last endpoint. It outlives the endpoint, so that the contacts stay while that is reopened.
 -define(HANDLE, {?MODULE, handle}).
+%% A member is unreachable this many seconds after its token has expired, at the latest.
+-define(EXPIRY_NOTICED_S, 120).
 -define(VARIABLES, ["BARREL_P2P_TOKEN", "BARREL_P2P_TOKEN_FILE"]).
 
 %%%===================================================================
@@ -111,6 +113,19 @@ state(#{created := Created, expires := Expires}) ->
         Left when 5 * Left =< Expires - Created -> expiring;
         _ -> valid
     end.
+
+%% @doc Whether the tokens of all reachable members expired too long ago for the clock to be right.
+-spec has_clock_outrun_members() -> boolean().
+has_clock_outrun_members() ->
+    Limit = os:system_time(second) - ?EXPIRY_NOTICED_S,
+    IsLongExpired = fun(Node) ->
+        case barrel_p2p_directory:lookup(Node) of
+            {ok, #{token := #{expires := Expires}}} -> is_integer(Expires) andalso Expires < Limit;
+            _ -> false
+        end
+    end,
+    Members = barrel_p2p_directory:members(),
+    Members =/= [] andalso lists:all(IsLongExpired, Members).
 
 %% @doc Whether peers refuse a token in this state.
 -spec has_ended(valid | expiring | expired | revoked) -> boolean().

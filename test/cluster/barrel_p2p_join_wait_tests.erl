@@ -22,7 +22,7 @@ join_wait_test_() ->
         fun a_lone_node_syncs_with_each_cluster_that_it_joins/0,
         fun a_refused_token_at_an_address_from_dns_keeps_the_node_waiting/0,
         fun a_node_that_returns_syncs_also_with_a_member_that_it_never_lost/0,
-        fun a_node_that_returns_gives_up_on_members_that_are_not_renewed/0,
+        fun a_node_that_returns_waits_while_unrenewed_members_answer/0,
         fun min_members_count_when_their_entries_are_applied/0
     ],
     Run = fun(Test) ->
@@ -106,13 +106,30 @@ a_node_that_returns_syncs_also_with_a_member_that_it_never_lost() ->
     ?assertEqual([changed], event({returning, [a@h]})),
     finish(event({contact_joined, a@h}), 2).
 
-a_node_that_returns_gives_up_on_members_that_are_not_renewed() ->
+a_node_that_returns_waits_while_unrenewed_members_answer() ->
     start([a@h]),
     lists:foreach(fun barrel_p2p_remembered:add_revoked/1, [a@h, b@h]),
     [] = event({returning, [a@h, b@h]}),
     [] = member(a@h),
     ?assertEqual([], event({contact_joined, a@h}) ++ timeout(expired)),
-    finish(timeout(unrenewed), 1).
+    AnswerAndTick = fun() -> event({join_failed, b@h, {auth, token_revoked}}) ++ renewal_tick([]) end,
+    ?assertEqual([[{redial, [b@h]}]], lists:usort([AnswerAndTick() || _ <- lists:seq(1, 300)])),
+    ?assertEqual([], timeout(overdue)),
+    finish(AnswerAndTick(), 1),
+    Return = fun() -> event({returning, [a@h]}) ++ event({contact_joined, a@h}) end,
+    [changed] = Return(),
+    finish(lists:last([renewal_tick([]) || _Silent <- lists:seq(1, 16)]), 2),
+    [changed] = Return(),
+    [{redial, _}] = renewal_tick([a@h]),
+    finish(renewal_tick([a@h]), 3),
+    [changed] = Return(),
+    ok = barrel_p2p_remembered:delete(b@h),
+    finish(renewal_tick([]), 4).
+
+renewal_tick(Working) ->
+    Wait = lists:keyfind(wait, 1, tuple_to_list(hd(ets:lookup(barrel_p2p_join_wait, state)))),
+    [Timer] = lists:filter(fun is_reference/1, tuple_to_list(Wait)),
+    event({renewal_tick, Timer, Working}).
 
 start(Contacts) ->
     ok = application:set_env(barrel_p2p, contact_nodes, Contacts),

@@ -67,11 +67,13 @@ a_node_that_is_shut_out_removes_no_voter() ->
     Member = #{key => <<0:256>>, addresses => [], incarnation => 1, hidden => false, status => up},
     [ok = barrel_p2p_directory:put(Node, Member) || Node <- [b@h, witness@h]],
     ok = barrel_p2p_directory:delete(b@h, unknown),
-    ?assertEqual([b@h], absent_after_a_check()),
+    ok = barrel_p2p_remembered:import([{c@h, 1, 0, erlang:unique_integer([positive, monotonic])}]),
+    ?assertEqual([b@h, c@h], absent_after_a_check()),
     [barrel_p2p_lifecycle:handle_event(Event) || Event <- [{token, valid}, {progress, has_data}]],
-    ?assertEqual([], absent_after_a_check()).
+    %% the witness may have been shut out too
+    ?assertEqual([b@h], absent_after_a_check()).
 
 absent_after_a_check() ->
     [barrel_p2p_voters ! Message || Message <- [resume, check]],
     _ = sys:get_state(barrel_p2p_voters),
-    barrel_p2p_remembered:absent().
+    lists:sort(barrel_p2p_remembered:absent()).

@@ -128,9 +128,11 @@ all_causes(Id) ->
 
 %% The findings that can lead to a finding. There must be no cycle.
 causes(Id) when Id =:= leader_no_quorum; Id =:= leader_not_elected; Id =:= leader_joining; Id =:= majority_at_risk ->
-    [too_few_members, work_refused, work_waits, quorums_differ, map_file];
+    [too_few_members, work_refused, work_awaits_renewal, work_waits,
+        quorums_differ, map_file];
 causes(Id) when Id =:= partitions_without_child; Id =:= queue_no_worker; Id =:= reminders_stalled; Id =:= reminders_overdue ->
-    [too_few_members, work_refused, work_waits, ring_size_differs, partitions_differ, children_failing, reminders_no_subscriber];
+    [too_few_members, work_refused, work_awaits_renewal, work_waits,
+        ring_size_differs, partitions_differ, children_failing, reminders_no_subscriber];
 causes(queue_behind) -> [queue_no_worker];
 causes(leader_left) -> [left, name_lost, token_revoked, token_expired];
 causes(work_waits) -> [alone, map_incomplete];

@@ -48,9 +48,15 @@ finding({refused_by, [{Contact, Reason} | _]}) ->
         end,
     barrel_p2p_finding:new(work_refused, warning, [?WAITS, Name, " runs and has not admitted this node: ", Cause], Remedy, #{});
 finding({token, refused}) ->
-    What = "this node starts no further work, because members refuse its token as expired",
-    Remedy = "correct the clock of this node or of the members, or give the node a new token",
+    What = "this node starts no further work, because it and its members disagree about an expiry",
+    Remedy =
+        "correct the clock of this node or of the members, or renew the tokens; if the members have "
+        "stopped for good, run barrel_p2p forget --unreachable --force",
     barrel_p2p_finding:new(work_refused, warning, What, Remedy, #{});
+finding({rejoining, [_ | _] = Nodes} = Reason) ->
+    What = [?WAITS, barrel_p2p_ready:format_reason(Reason)],
+    Remedy = "renew their tokens, because they may hold states; barrel_p2p forget NODE gives those up",
+    barrel_p2p_finding:new(work_awaits_renewal, warning, What, Remedy, #{nodes => Nodes});
 finding({min_members, Wanted, Missing}) ->
     barrel_p2p_finding:new(
         too_few_members,
