@@ -170,7 +170,7 @@ start(Config, Name, Env) ->
     cluster:start(?config(cluster, Config), Name, #{start_app => true, env => Env}).
 
 await_work(Node) ->
-    true = cluster:await(Node, {barrel_p2p_coordination, can_start, []}, ?SOON).
+    true = cluster:await(Node, {barrel_p2p_lifecycle, can_start, []}, ?SOON).
 
 %% The following functions run on the nodes.
 

@@ -38,7 +38,7 @@ all() ->
     ].
 
 a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal(Config) ->
-    {Fleet, [A, B]} = start(Config, 2),
+    {Fleet, [A, B, Retired]} = start(Config, 3),
     start_counter(Fleet, [B]),
     ?assertEqual(1, call(Fleet, B, fun add/0)),
     start_counter(Fleet, [A]),
@@ -49,12 +49,15 @@ a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal(Config) ->
     await(Fleet, [A], fun barrel_p2p_voters:unreachable/0, [B]),
     ?assertEqual(2, call(Fleet, A, fun add/0)),
     ok = call(Fleet, A, fun() -> barrel_p2p:cancel_reminder(key) end),
+    await(Fleet, [B], fun barrel_p2p:members/0, [B]),
+    ok = ?CLUSTER:stop_node(token_fleet:cluster(Fleet), Retired),
     AtFirstWork = fun() ->
         true = cluster:poll(fun barrel_p2p_lifecycle:can_start/0, ?WAIT_MS, 1),
         barrel_p2p_reminder:get(key)
     end,
     Steps = [fun() -> call(Fleet, B, AtFirstWork) end, fun() -> give(Fleet, [B], #{}) end],
     ?assertEqual([not_found, ok], cluster:parallel(Steps)),
+    await(Fleet, [A, B], fun barrel_p2p_voters:count/0, 2),
     await_whole(Fleet, [A, B]).
 
 states_and_voters_outlast_the_end_of_all_tokens(Config) ->

@@ -5,7 +5,8 @@
 %%% {@link barrel_p2p_join_wait}.
 %%%
 %%% When all tokens have ended, each node keeps the states of its children and its last writes. The first
-%%% nodes that are renewed would start those children empty, so they wait while the others answer.
+%%% nodes that are renewed would start those children empty, so they wait while the others answer
+%%% and no member works.
 -module(barrel_p2p_renewal_wait).
 
 %% API
@@ -36,16 +37,14 @@
 none() ->
     #wait{}.
 
-%% @doc Begins to wait, unless a member with a valid token has taken the work over. The caller gets
+%% @doc Begins to wait for all missing members, because their records may be outdated. The caller gets
 %% `{timeout, Timer, renewal_wait}' for each tick.
 -spec start() -> wait().
 start() ->
     Rows = barrel_p2p_directory:rows(),
     Expired = [Node || {Node, #{token := #{} = Grant}} <- Rows, barrel_p2p_token:state(Grant) =:= expired],
-    case [Node || {Node, #{status := unreachable}} <- Rows] -- Expired of
-        [] -> schedule_tick(#wait{nodes = lists:usort(Expired ++ barrel_p2p_remembered:absent())});
-        _ -> none()
-    end.
+    Unreachable = [Node || {Node, #{status := unreachable}} <- Rows],
+    schedule_tick(#wait{nodes = lists:usort(Expired ++ Unreachable ++ barrel_p2p_remembered:absent())}).
 
 %% @doc Returns the members that have yet to return.
 -spec awaited(wait()) -> [node()].

@@ -22,9 +22,9 @@
     data_of_other_authority, cluster_not_stored, clusters_merged
 ]).
 -define(CHECK_MS, 1000).
-%% A node drains for the last tenth of its token's life, within these bounds.
+%% A node drains for the last hundredth of its token's life, within these bounds.
 -define(MIN_DRAIN_S, 5).
--define(MAX_DRAIN_S, 60).
+-define(MAX_DRAIN_S, 600).
 -define(REPORT_MS, 60000).
 %% Logs are rotated, so a finding is repeated daily.
 -define(REPEAT_MS, 86400000).
@@ -96,7 +96,7 @@ follow_expiry(_Cause, _Status) ->
 ends_soon(#{expires := never}) ->
     false;
 ends_soon(#{created := Created, expires := Expires}) ->
-    Seconds = max(?MIN_DRAIN_S, min(?MAX_DRAIN_S, (Expires - Created) div 10)),
+    Seconds = max(?MIN_DRAIN_S, min(?MAX_DRAIN_S, (Expires - Created) div 100)),
     Expires - os:system_time(second) =< Seconds.
 
 has_successor(#{expires := Own}) ->

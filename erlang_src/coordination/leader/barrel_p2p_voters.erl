@@ -119,6 +119,10 @@ handle_call(_Request, _From, State) ->
 handle_cast({broadcast, <<"forget ", Name/binary>>}, State) ->
     _ = [barrel_p2p_remembered:delete(Node) || Node <- barrel_p2p_remembered:absent(), atom_to_binary(Node) =:= Name],
     {noreply, State};
+handle_cast({have_left, Nodes}, State) ->
+    Returned = Nodes -- barrel_p2p_remembered:absent(),
+    lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes -- Returned),
+    {noreply, State};
 handle_cast({revoked, Id, Node}, #state{revoked = Pending} = State) ->
     {noreply, State#state{revoked = barrel_p2p_revoked_voters:add(Id, Node, Pending)}};
 handle_cast({revocation, Stored}, #state{revoked = Pending} = State) ->
@@ -160,6 +164,7 @@ terminate(_Reason, State) ->
 
 remove_absent(Synced, #state{revoked = Before} = State) ->
     ok = barrel_p2p_remembered:delete_witnessed(Synced),
+    ok = ask_witness(barrel_p2p_remembered:find_witness(Synced)),
     Pending = barrel_p2p_revoked_voters:advance(barrel_p2p_time:now_ms(), Before),
     Ttl = barrel_p2p_config:get(departed_ttl_ms),
     Expired = [Node || {Node, Age} <- ages(State), Age >= Ttl],
@@ -172,6 +177,20 @@ remove_absent(Synced, #state{revoked = Before} = State) ->
             lists:foreach(fun barrel_p2p_remembered:delete/1, Expired),
             State#state{revoked = Pending}
     end.
+
+ask_witness(none) ->
+    ok;
+ask_witness({Witness, Unknown}) ->
+    _ = spawn(fun() ->
+        try erpc:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
+            %% its application has stopped
+            [] -> ok;
+            Counted -> gen_server:cast(?MODULE, {have_left, Unknown -- Counted})
+        catch
+            _:_NoAnswer -> ok
+        end
+    end),
+    ok.
 
 uses_leases(#state{has_file = HasFile}) ->
     HasFile orelse barrel_p2p_candidates:uses_leases() =/= never.

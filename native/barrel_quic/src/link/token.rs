@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use crate::engine::Connection;
@@ -41,6 +41,8 @@ pub(crate) struct LinkToken {
     pub(crate) peer_digest: [u8; DIGEST_SIZE],
     /// Guards the current grant of the peer.
     pub(crate) grant: Mutex<Arc<Grant>>,
+    /// Signals a new grant, which may expire sooner.
+    pub(crate) renewed: Notify,
 }
 
 /// The chain and the number of revocations that this node has sent on the control stream of a link.
@@ -85,6 +87,7 @@ impl LinkToken {
             tokio::select! {
                 // The sender lives as long as `self.trust`.
                 _ = changes.changed() => {}
+                () = self.renewed.notified() => {}
                 () = sleep(EXPIRY_CHECK.min(Duration::from_secs(left))) => {}
             }
         }
@@ -110,6 +113,7 @@ impl LinkToken {
     /// Checks the new chain of the peer, and uses its grant from now on.
     pub(super) fn handle_chain(&self, peer: &Peer, chain: &[u8]) -> Result<(), Code> {
         *self.grant.lock() = (self.trust).check(chain, &peer.name, &peer.key, unix_time())?;
+        self.renewed.notify_one();
         Ok(())
     }
 

@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::Hub;
@@ -68,6 +69,7 @@ impl Hub {
             shown: own?,
             peer_digest: claim.revocations,
             grant: Mutex::new(Arc::clone(grant)),
+            renewed: Notify::new(),
         })
     }
 
