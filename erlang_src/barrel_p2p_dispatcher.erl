@@ -18,6 +18,8 @@
 -record(state, {
     %% the token that this node had at the last check
     token :: barrel_p2p_token:id() | undefined,
+    %% the members that were unreachable when this node returned, and have not been up since
+    unseen = [] :: [node()],
     gossip :: barrel_p2p_gossip:state(),
     %% timer that removes the services and members that a restarted gossip node has not confirmed
     unconfirmed :: reference() | undefined,
@@ -172,7 +174,7 @@ update_lifecycle(Event, #state{gossip = Gossip} = State) ->
         {_, Back} when Back =:= returning; Back =:= resyncing ->
             Searching = barrel_p2p_gossip:search_cluster(Gossip),
             ok = barrel_p2p_coordination:reset_readiness(),
-            update_coordination(set_gossip(Searching, State));
+            update_coordination(set_gossip(Searching, State#state{unseen = barrel_p2p_voters:unreachable()}));
         {_, _Outside} ->
             update_coordination(State)
     end.
@@ -223,9 +225,10 @@ handle_event(Change, #state{behind = Behind} = State) when
     State;
 handle_event(refused_as_expired, State) ->
     update_lifecycle(refused, check_token(State));
-handle_event({Kind, _Name} = Event, Before) when Kind =:= peer_up; Kind =:= node_up ->
+handle_event({Kind, Name} = Event, Before) when Kind =:= peer_up; Kind =:= node_up ->
     #state{gossip = Gossip} = State = update_lifecycle(admitted, check_token(Before)),
-    set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State);
+    Unseen = lists:delete(binary_to_atom(Name, utf8), State#state.unseen),
+    set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State#state{unseen = Unseen});
 handle_event({member, _Name, #{reachable := false}} = Event, Before) when Before#state.token =/= undefined ->
     #state{gossip = Gossip} = State =
         case barrel_p2p_token:has_clock_outrun_members() of
@@ -235,7 +238,7 @@ handle_event({member, _Name, #{reachable := false}} = Event, Before) when Before
     set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State);
 handle_event({member_gone, Name}, #state{gossip = Gossip} = State) ->
     Node = binary_to_atom(Name, utf8),
-    Fate = barrel_p2p_voters:fate_of(Node),
+    Fate = barrel_p2p_voters:fate_of(Node, State#state.unseen),
     set_gossip(barrel_p2p_gossip:remove_member(Node, Fate, Gossip), State);
 handle_event(limit_reached, State) ->
     ok = barrel_p2p_coordination:note_limit(),

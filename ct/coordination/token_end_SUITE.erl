@@ -74,6 +74,12 @@ states_and_voters_outlast_the_end_of_all_tokens(Config) ->
         End(),
         await_state(Fleet, Nodes, shut_out),
         await(Fleet, Nodes, fun() -> {length(barrel_p2p:members()), barrel_p2p_voters:count()} end, {1, 3}),
+        Drain = fun() ->
+            {ok, Open} = barrel_p2p:drain(#{timeout => 0}),
+            ok = barrel_p2p:undrain(),
+            maps:get(handovers, Open, [])
+        end,
+        ?assertMatch([_ | _], lists:append([call(Fleet, Node, Drain) || Node <- Nodes])),
         give(Fleet, [A, B], #{contacts => []}),
         await(Fleet, [A, B], fun barrel_p2p:members/0, [A, B]),
         await(Fleet, [A, B], fun barrel_p2p:ready/0, {error, [{rejoining, [C]}]}),

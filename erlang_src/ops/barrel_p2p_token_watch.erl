@@ -85,8 +85,8 @@ follow_expiry(none, #{grant := #{id := Id} = Grant, state := Validity}) when Val
         false ->
             ok
     end;
-follow_expiry(expiry, #{grant := Grant}) ->
-    case ends_soon(Grant) of
+follow_expiry(expiry, #{grant := Grant, state := Validity}) ->
+    case Validity =/= expired andalso ends_soon(Grant) andalso has_successor(Grant) of
         true -> ok;
         false -> barrel_p2p_drain:cancel()
     end;

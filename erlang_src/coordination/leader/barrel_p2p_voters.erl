@@ -11,7 +11,7 @@
 %% API
 -export([count/0, majority/0, unreachable/0, forget/1]).
 %% Internal
--export([start_link/0, fate_of/1]).
+-export([start_link/0, fate_of/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -73,25 +73,27 @@ forget(Node) ->
     end.
 
 %% @private Returns the fate of a member that the gossip node has removed. It may report that twice.
--spec fate_of(node()) -> barrel_p2p_remembered:fate().
-fate_of(Node) ->
+%% `Unseen' are the members that have not been up since this node was outside its cluster.
+-spec fate_of(node(), Unseen :: [node()]) -> barrel_p2p_remembered:fate().
+fate_of(Node, Unseen) ->
     case {barrel_p2p_directory:lookup(Node), barrel_p2p_token:status()} of
         {_, none} ->
             gone;
         {{ok, #{token := #{id := Id}, status := Status}}, #{revoked := Revoked}} ->
             case lists:member(Id, Revoked) of
                 true -> {revoked, Id};
-                false -> fate(Status)
+                false -> fate(Node, Status, Unseen)
             end;
         {{ok, #{status := Status}}, _} ->
-            fate(Status);
+            fate(Node, Status, Unseen);
         {{error, not_found}, _} ->
             unknown
     end.
 
 %% Outside its cluster, a node sees the records of all members expire.
-fate(Status) ->
-    case Status =:= unreachable andalso barrel_p2p_lifecycle:is_outside() of
+fate(Node, Status, Unseen) ->
+    WasOutside = barrel_p2p_lifecycle:is_outside() orelse lists:member(Node, Unseen),
+    case Status =:= unreachable andalso WasOutside of
         true -> unknown;
         false -> gone
     end.

@@ -73,8 +73,11 @@ drain_work() ->
 may_discard() ->
     case read_drain() of
         #{states := discard_states} -> true;
-        _ -> barrel_p2p_directory:size() =:= 0
+        _ -> barrel_p2p_directory:size() =:= 0 andalso not has_lost_its_cluster()
     end.
+
+has_lost_its_cluster() ->
+    barrel_p2p_lifecycle:is_outside() andalso barrel_p2p_remembered:count() > 0.
 
 list_losses() ->
     case read_drain() of
