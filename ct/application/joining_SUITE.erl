@@ -119,7 +119,8 @@ a_stale_node_waits_for_the_members_that_it_remembers(Config) ->
     ok = cluster:signal(Current, "STOP"),
     Stale = cluster:restart(Cluster, Stale),
     cluster:await_equal(Stale, {barrel_p2p, ready, []}, {error, [{searching, [Current]}, {syncing, [?MAP]}]}, ?SOON),
-    ?assertEqual({false, [work_waits]}, cluster:run(Stale, fun() -> {barrel_p2p_lifecycle:can_work(), findings()} end)),
+    Waits = fun() -> {barrel_p2p_lifecycle:can_work(), findings()} end,
+    ?assertEqual({false, [work_waits]}, cluster:run(Stale, Waits)),
     ok = cluster:signal(Current, "CONT"),
     Keys = fun() -> barrel_p2p_lifecycle:can_work() andalso {ok, barrel_p2p_map:keys(?MAP)} end,
     ?assertEqual({ok, []}, cluster:await(Stale, Keys, ?SOON)).

@@ -259,7 +259,8 @@ a_large_token_causes_a_warning(Config) ->
     _ = expect(Config, ["token", "create", "--authority", Authority], 0, "warning: [^\n]*4 KiB").
 
 a_client_uses_its_contacts_and_is_recorded(Config) ->
-    A = start(Config, a, 2, ?TOKEN(create(Config, [])), #{env => [{tcp_port, lists:last(token_cluster:ports(Config))}]}),
+    WithTcp = #{env => [{tcp_port, lists:last(token_cluster:ports(Config))}]},
+    A = start(Config, a, 2, ?TOKEN(create(Config, [])), WithTcp),
     Tcp = "tcp:127.0.0.1:" ++ integer_to_list(lists:last(token_cluster:ports(Config))),
     %% Without its socket the node is reached only over the network.
     ok = cluster:call(A, supervisor, terminate_child, [barrel_p2p_sup, barrel_p2p_admin]),

@@ -533,7 +533,10 @@ authority_init(_Dir, _CookieFile) -> not_loaded().
 
 %% @doc Makes a token, and records its grant.
 -spec authority_create(Dir :: binary(), Request) -> {ok, {Token :: binary(), grant()}} | token_error() when
-    Request :: #{contacts := [binary()], client := boolean(), label := binary(), name | cluster => binary(), ttl => non_neg_integer()}.
+    Request :: #{
+        contacts := [binary()], client := boolean(), label := binary(),
+        name | cluster => binary(), ttl => non_neg_integer()
+    }.
 authority_create(_Dir, _Request) -> not_loaded().
 
 %% @doc Returns the grants of an authority, oldest first, each with the additional key `revoked'.

@@ -279,8 +279,10 @@ refused_by_peer(_Node, refused) ->
             {"it refused this node, most likely because the node at that address has another name",
                 "check the name, and net_kernel:allow/1 there; its log says more"};
         false ->
-            {"it refused this node, most likely for another secret, or because the node at that address has another name",
-                "give both the same cookie or cluster_secret, not a cookie that changes with each build, and check the name; its log says more"}
+            {"it refused this node, most likely for another secret, "
+                "or because the node at that address has another name",
+                "give both the same cookie or cluster_secret, not a cookie that changes with each build, "
+                "and check the name; its log says more"}
     end;
 refused_by_peer(Node, changed_key) ->
     {[atom_to_list(Node), " has pinned another key for this node than ", own_fingerprint()],
@@ -319,7 +321,8 @@ refused_locally(_Node, refused) ->
                 "check its address, and allow its name here; the log of this node says more"};
         false ->
             {"it did not prove the secret of this node, or net_kernel:allow/1 excludes it",
-                "give both the same cookie or cluster_secret, not a cookie that changes with each build; the log of this node says more"}
+                "give both the same cookie or cluster_secret, not a cookie that changes with each build; "
+                "the log of this node says more"}
     end;
 refused_locally(_Node, Code) ->
     {io_lib:format("this node refused it: ~0tp", [Code]), "the log of this node says more"}.

@@ -3,8 +3,9 @@
 %%%
 %%% @doc Watches this node's token. Runs only on a node that has one.
 %%%
-%%% It has the lifecycle follow the token, and drains the node shortly before an expiry. During a move to tokens it opens the
-%%% channel that readiness waits for. It also logs the findings that no failure announces: an expiry that comes near, a
+%%% It has the lifecycle follow the token, and drains the node shortly before an expiry.
+%%% During a move to tokens it opens the channel that readiness waits for.
+%%% It also logs the findings that no failure announces: an expiry that comes near, a
 %%% migration that is not finished, a revocation that a restart would lose, and data of another cluster.
 -module(barrel_p2p_token_watch).
 -behaviour(gen_server).

@@ -8,7 +8,7 @@
 -module(barrel_p2p_token).
 
 %% API
--export([show/1, is_configured/0, is_required/0, status/0, state/1, has_ended/1, members_without_token/0, explain/1, is_refusal/1]).
+-export([show/1, is_configured/0, is_required/0, status/0, state/1, members_without_token/0, explain/1, is_refusal/1]).
 -export([empty_variables/0, has_clock_outrun_members/0]).
 %% Internal
 -export([clients/0, statements/0, statement_ids/1]).
@@ -58,7 +58,8 @@
 %%% API
 %%%===================================================================
 
-%% @doc Verifies a token, and returns its grant with `authority', `cluster', `contacts' and the ids of its `revocations'.
+%% @doc Verifies a token, and returns its grant with `authority', `cluster', `contacts' and
+%% the ids of its `revocations'.
 -spec show({text, binary()} | {file, file:filename_all()} | configured) -> {ok, #{atom() => term()}} | error().
 show({text, Text}) when is_binary(Text) ->
     with_native(fun() -> barrel_p2p_nif:token_show({text, Text}) end);
@@ -126,11 +127,6 @@ has_clock_outrun_members() ->
     end,
     Members = barrel_p2p_directory:members(),
     Members =/= [] andalso lists:all(IsLongExpired, Members).
-
-%% @doc Whether peers refuse a token in this state.
--spec has_ended(valid | expiring | expired | revoked) -> boolean().
-has_ended(State) ->
-    State =:= expired orelse State =:= revoked.
 
 %% @doc Returns the reachable members without a token, sorted, if this node has one and accepts them.
 -spec members_without_token() -> [node()].

@@ -34,7 +34,8 @@ a_revocation_in_memory_names_the_error_of_the_disk_test() ->
     ?assertMatch({match, _}, re:run(What, "revocation of ab .*: disk full")).
 
 every_refusal_has_a_notice_test() ->
-    Codes = [no_token, bad_token, other_authority, other_cluster, token_expired, token_revoked, token_name, client_token],
+    Codes = [no_token, bad_token, other_authority, other_cluster,
+        token_expired, token_revoked, token_name, client_token],
     Findings = findings(#{}, #{refusals => [{Code, 1} || Code <- Codes]}),
     ?assertEqual(Codes, [Code || #{level := notice, details := #{code := Code}} <- Findings]).
 

@@ -206,6 +206,8 @@ explain_failure() ->
     case {barrel_p2p_token:state(Grant), barrel_p2p_token:status()} of
         {expired, _} -> lists:join("; ", tuple_to_list(barrel_p2p_token:explain(token_expired)));
         {_, #{refused_as := Code}} when Code =/= undefined -> lists:join("; ", tuple_to_list(barrel_p2p_token:explain(Code)));
-        {_, #{}} -> "is it running, at UDP port 9100 or that of --node NAME@HOST:PORT, and with a valid token of this authority? Its log names a refusal";
+        {_, #{}} ->
+            "is it running, at UDP port 9100 or that of --node NAME@HOST:PORT, "
+            "and with a valid token of this authority? Its log names a refusal";
         {_, none} -> "BARREL_P2P_REVOKED is not valid or names this token, or no UDP socket can be opened"
     end.

@@ -138,7 +138,9 @@ causes(leader_left) -> [left, name_lost, token_revoked, token_expired];
 causes(work_waits) -> [alone, map_incomplete];
 causes(Id) when Id =:= too_few_members; Id =:= work_refused; Id =:= mesh_incomplete -> [alone];
 causes(alone) -> [contact_refused, contact_unreachable, dns_empty, dns_failed, split, left, name_lost, connected_not_joined];
-causes(contact_refused) -> [token_empty, token_revoked, token_expired, token_refused, key_not_kept, cookie_generated, trust_store_full, trust_store_unreadable, excluded_members];
+causes(contact_refused) ->
+    [token_empty, token_revoked, token_expired, token_refused, key_not_kept, cookie_generated,
+        trust_store_full, trust_store_unreadable, excluded_members];
 causes(contact_unreachable) -> [endpoint_closed, endpoint_file_unwritable];
 causes(Id) when Id =:= neighbour_silent; Id =:= links_lost -> [unreachable];
 causes(Id) when Id =:= unreachable; Id =:= address_dead -> [endpoint_closed];

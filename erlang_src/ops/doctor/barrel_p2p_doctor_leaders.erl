@@ -145,7 +145,8 @@ describe(joining, Names) ->
     {leader_joining, notice, ["there is no leader for ", Names, ", because this node is still joining its contacts"],
         "wait: this node takes office after its first sync, or after 15 s"};
 describe(left, Names) ->
-    {leader_left, warning, ["there is no leader for ", Names, ", because this node has left its cluster or is shut out"],
+    {leader_left, warning,
+        ["there is no leader for ", Names, ", because this node has left its cluster or is shut out"],
         "if its token has ended, replace that and leave the node running; else run barrel_p2p join NODE"};
 describe({no_quorum, Quorum, Needed, Granting}, Names) ->
     {leader_no_quorum, error,

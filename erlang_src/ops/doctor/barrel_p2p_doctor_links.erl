@@ -20,9 +20,16 @@
 -spec facts() -> facts().
 facts() ->
     case barrel_p2p_endpoint:info() of
-        #{recent_losses := Losses} -> Losses;
+        #{recent_losses := Losses} -> without_ended_refusals(Losses, barrel_p2p_token:status());
         {error, closed} -> []
     end.
+
+%% After a renewal, their remedy would be to renew the token.
+without_ended_refusals(Losses, #{state := valid, refused_as := undefined}) ->
+    Up = lists:map(fun erlang:atom_to_binary/1, barrel_p2p_directory:members()),
+    [Loss || {Peer, Cause, _, _} = Loss <- Losses, Cause =/= refused orelse not lists:member(Peer, Up)];
+without_ended_refusals(Losses, _Token) ->
+    Losses.
 
 %% @doc Names each peer that was lost repeatedly, or once by a timeout, which a setting can prevent.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].

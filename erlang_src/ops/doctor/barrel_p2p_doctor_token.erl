@@ -106,7 +106,8 @@ in_memory(#{only_in_memory := Ids, store_error := Error}) ->
                 "the revocation of ", names(Ids), " is only in the memory of this node, so a restart of all nodes may undo it",
                 [[": ", Error] || Error =/= undefined]
             ],
-            "give the node a token that was made after the revocation, or the BARREL_P2P_REVOKED that token revoke prints, or a writable data_dir; "
+            "give the node a token that was made after the revocation, "
+            "or the BARREL_P2P_REVOKED that token revoke prints, or a writable data_dir; "
             "a new token may omit the revocation of an expired one",
             #{tokens => lists:sublist(Ids, ?MAX_NAMES)}
         )
