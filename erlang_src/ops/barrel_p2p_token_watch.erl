@@ -56,7 +56,7 @@ handle_info(check, State) ->
     _ = erlang:send_after(?CHECK_MS - os:system_time(millisecond) rem ?CHECK_MS, self(), check),
     ok = barrel_p2p_gossip:check_token(),
     ok = maybe_end_refusal(),
-    ok = follow_expiry(barrel_p2p_drain_flag:cause(), barrel_p2p_token:status()),
+    ok = follow_expiry(barrel_p2p_drain_flag:cause(), will_lose_links(barrel_p2p_token:status())),
     ok = maybe_try_cookie(),
     {noreply, State};
 handle_info(report, Logged) ->
@@ -75,24 +75,21 @@ maybe_end_refusal() ->
         false -> ok
     end.
 
-follow_expiry(none, #{grant := #{id := Id} = Grant, state := Validity}) when Validity =/= expired ->
-    case ends_soon(Grant) andalso has_successor(Grant) of
-        true ->
-            barrel_p2p_log:report(warning, "the token of this node expires soon, and the node drains", #{
-                token => Id,
-                remedy => <<"give the node a new token; with a token file, that also ends the drain">>
-            }),
-            barrel_p2p_drain:start(expiry, keep_states, barrel_p2p_time:deadline(?CHECK_MS));
-        false ->
-            ok
-    end;
-follow_expiry(expiry, #{grant := Grant, state := Validity}) ->
-    case Validity =/= expired andalso ends_soon(Grant) andalso has_successor(Grant) of
-        true -> ok;
-        false -> barrel_p2p_drain:cancel()
-    end;
-follow_expiry(_Cause, _Status) ->
+follow_expiry(none, true) ->
+    barrel_p2p_log:report(warning, "this node drains, because an expiry is about to end its links", #{
+        remedy => <<"write a new token to its token file, or correct its clock; that ends the drain">>
+    }),
+    barrel_p2p_drain:start(expiry, keep_states, barrel_p2p_time:deadline(?CHECK_MS));
+follow_expiry(expiry, false) ->
+    barrel_p2p_drain:cancel();
+follow_expiry(_Cause, _WillLoseLinks) ->
     ok.
+
+%% Links notice a jump of the clock within a minute.
+will_lose_links(#{grant := Grant, state := Validity}) when Validity =:= valid; Validity =:= expiring ->
+    (ends_soon(Grant) andalso has_successor(Grant)) orelse barrel_p2p_token:has_clock_outrun_members();
+will_lose_links(_EndedOrClosed) ->
+    false.
 
 ends_soon(#{expires := never}) ->
     false;
