@@ -16,7 +16,8 @@
     revoked_members_count_until_a_majority_has_the_revocation/1,
     a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none/1,
     a_corrected_clock_ends_a_shut_out_and_delays_no_write/1,
-    a_node_whose_clock_ends_all_other_tokens_takes_no_work/1
+    a_node_whose_clock_ends_all_other_tokens_takes_no_work/1,
+    a_node_that_restarts_with_a_new_token_waits_for_the_others/1
 ]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, terminate/2]).
 
@@ -34,7 +35,8 @@ all() ->
         revoked_members_count_until_a_majority_has_the_revocation,
         a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none,
         a_corrected_clock_ends_a_shut_out_and_delays_no_write,
-        a_node_whose_clock_ends_all_other_tokens_takes_no_work
+        a_node_whose_clock_ends_all_other_tokens_takes_no_work,
+        a_node_that_restarts_with_a_new_token_waits_for_the_others
     ].
 
 a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal(Config) ->
@@ -144,6 +146,17 @@ a_node_whose_clock_ends_all_other_tokens_takes_no_work(Config) ->
         token_fleet:set_clock(Fleet, B, "+0"),
         await_whole(Fleet, [A, B])
     end).
+
+a_node_that_restarts_with_a_new_token_waits_for_the_others(Config) ->
+    {Fleet, [A, B]} = start(Config, 2),
+    start_candidate(Fleet, B, #{quorum => majority}),
+    give(Fleet, [A, B], ?SHORT),
+    await(Fleet, [B], fun barrel_p2p:members/0, [B]),
+    give(Fleet, [B], #{}),
+    ok = token_fleet:boot(Fleet, B),
+    await(Fleet, [B], fun barrel_p2p_lifecycle:reasons/0, [{rejoining, [A]}]),
+    give(Fleet, [A], #{}),
+    await_whole(Fleet, [A, B]).
 
 with_clocks(Config, Test) ->
     case token_fleet:has_clocks() of

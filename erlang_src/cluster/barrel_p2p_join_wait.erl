@@ -119,7 +119,8 @@ create_table() ->
 -spec handle_event(event()) -> [output()].
 handle_event(Event) ->
     State = read(),
-    Next = advance(apply_event(Event, State)),
+    Applied = apply_event(Event, State),
+    Next = advance(maybe_await_renewals(Applied)),
     true = ets:insert(?TABLE, Next),
     [changed || epoch(Next) =/= epoch(State)] ++
         [{synced, Next#state.attempt} || Next#state.phase =:= applying, State#state.phase =/= applying] ++
@@ -186,6 +187,11 @@ apply_event({overdue, Attempt}, #state{phase = syncing, attempt = Attempt} = Sta
 apply_event({applied, Attempt}, #state{phase = applying, attempt = Attempt} = State) ->
     begin_epoch(synced, count_members(State));
 apply_event(_Event, State) ->
+    State.
+
+maybe_await_renewals(#state{epoch = 0, renewal = Wait} = State) ->
+    State#state{renewal = barrel_p2p_renewal_wait:start_if_needed(Wait)};
+maybe_await_renewals(State) ->
     State.
 
 advance(State) ->

@@ -10,7 +10,7 @@
 -module(barrel_p2p_renewal_wait).
 
 %% API
--export([none/0, start/0, awaited/1, handle_return/2, handle_answer/2, handle_tick/3]).
+-export([none/0, start/0, start_if_needed/1, awaited/1, handle_return/2, handle_answer/2, handle_tick/3]).
 
 -export_type([wait/0]).
 
@@ -20,6 +20,8 @@
     %% the time since a member has returned, and since one has answered
     waited_ms = 0 :: non_neg_integer(),
     silent_ms = 0 :: non_neg_integer(),
+    %% the handshakes that had failed for an ended token at the last tick; `undefined' before the wait
+    refusals :: non_neg_integer() | undefined,
     %% the members that worked at the last tick
     working = [] :: [node()]
 }).
@@ -32,7 +34,7 @@
 %% A machine that is not meant to return must not stop the cluster for good.
 -define(LONGEST_MS, 600000).
 
-%% @doc Returns a wait that has ended.
+%% @doc Returns a wait that has not begun.
 -spec none() -> wait().
 none() ->
     #wait{}.
@@ -45,6 +47,14 @@ start() ->
     Expired = [Node || {Node, #{token := #{} = Grant}} <- Rows, barrel_p2p_token:state(Grant) =:= expired],
     Unreachable = [Node || {Node, #{status := unreachable}} <- Rows],
     schedule_tick(#wait{nodes = lists:usort(Expired ++ Unreachable ++ barrel_p2p_remembered:absent())}).
+
+%% @doc For a node that has just started: begins to wait, once, if it has met an ended token.
+-spec start_if_needed(wait()) -> wait().
+start_if_needed(#wait{refusals = Refusals} = Wait) ->
+    case Refusals =:= undefined andalso count_refusals() > 0 of
+        true -> start();
+        false -> Wait
+    end.
 
 %% @doc Returns the members that have yet to return.
 -spec awaited(wait()) -> [node()].
@@ -70,11 +80,16 @@ handle_answer(Node, #wait{nodes = Nodes} = Wait) ->
 %% @doc Lets time pass. A member that has just returned may still show that it works, so that counts
 %% only at two ticks in a row.
 -spec handle_tick(Timer :: reference(), Working :: [node()], wait()) -> wait().
-handle_tick(Timer, Working, #wait{timer = Timer, waited_ms = Waited, silent_ms = Silent} = Wait) ->
+handle_tick(Timer, Working, #wait{timer = Timer, waited_ms = Waited, refusals = Refusals} = Wait) ->
+    Silent =
+        case count_refusals() of
+            Refusals -> Wait#wait.silent_ms;
+            _More -> 0
+        end,
     HasResumed = Working -- Wait#wait.working =/= Working,
     case HasResumed orelse Silent >= ?SILENT_MS orelse Waited >= ?LONGEST_MS of
         true ->
-            none();
+            Wait#wait{nodes = []};
         false ->
             Known = [Node || {Node, _} <- barrel_p2p_directory:rows()] ++ barrel_p2p_remembered:absent(),
             Forgotten = Wait#wait.nodes -- Known,
@@ -88,5 +103,16 @@ handle_tick(Timer, Working, #wait{timer = Timer, waited_ms = Waited, silent_ms =
 handle_tick(_Outdated, _Working, Wait) ->
     Wait.
 
-schedule_tick(#wait{nodes = []}) -> none();
-schedule_tick(Wait) -> Wait#wait{timer = erlang:start_timer(?TICK_MS, self(), renewal_wait)}.
+schedule_tick(#wait{nodes = []} = Wait) ->
+    Wait;
+schedule_tick(Wait) ->
+    Wait#wait{timer = erlang:start_timer(?TICK_MS, self(), renewal_wait), refusals = count_refusals()}.
+
+%% These include the dials of members that cannot be dialled.
+count_refusals() ->
+    case barrel_p2p_token:is_configured() andalso barrel_p2p_endpoint:info() of
+        #{handshakes := Counts} ->
+            lists:sum([proplists:get_value(Code, Counts, 0) || Code <- [token_expired, token_revoked]]);
+        _ ->
+            0
+    end.

@@ -93,12 +93,15 @@ reasons() ->
             {shut_out, Cause} -> [{token, Cause}];
             {refused, _} -> [{token, refused}];
             returning -> [{rejoining, barrel_p2p_join_wait:unrenewed()}];
-            _ -> []
+            _ -> rejoining(barrel_p2p_join_wait:unrenewed())
         end
     catch
         %% the application is not running
         error:badarg -> []
     end.
+
+rejoining([]) -> [];
+rejoining(Unrenewed) -> [{rejoining, Unrenewed}].
 
 %%%===================================================================
 %%% Internal

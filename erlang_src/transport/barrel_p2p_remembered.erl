@@ -15,7 +15,7 @@
 -export([is_voter/1, count/0, all/0, absent/0, revoked/0, absences/0, export/0]).
 %% Writing
 -export([put/2, delete/1, handle_removal/2, add_revoked/1, mark_absent/0, import/1, delete_witnessed/1]).
--export([find_witness/1]).
+-export([unknown/0, find_witness/1]).
 %% Internal
 -export([create_table/0]).
 
@@ -142,15 +142,24 @@ delete_witnessed(Synced) ->
     Witnessed = [Row || {_, _, _, Lost} = Row <- rows(), is_integer(Lost), Oldest < Lost],
     lists:foreach(fun(Row) -> notify(ets:delete_object(?TABLE, Row)) end, Witnessed).
 
-%% @doc Returns the one of these members that this node has known longest, and the members whose fate
-%% has become `unknown' since. They have left if that member does not count them either.
--spec find_witness(Synced :: [node()]) -> {node(), Unknown :: [node(), ...]} | none.
+%% @doc Returns the absent members whose fate is `unknown'.
+-spec unknown() -> [node()].
+unknown() ->
+    [Node || {Node, Lost} <- absences(), is_unknown(Lost)].
+
+is_unknown(Lost) ->
+    ?REVOKED < Lost andalso Lost < ?UNWITNESSED div 2.
+
+%% @doc Returns the one of these members that this node has known longest, and the members that have
+%% become absent since. They have left if that member does not count them either.
+-spec find_witness(Synced :: [node()]) -> {node(), Absent :: [node(), ...]} | none.
 find_witness(Synced) ->
     Known = [{First, Node} || Node <- Synced, {_, _, First, present} <- ets:lookup(?TABLE, Node)],
     {Since, Witness} = lists:min([{stamp(), node()} | Known]),
-    case [Node || {Node, Lost} <- absences(), ?UNWITNESSED + Since < Lost, Lost < ?UNWITNESSED div 2] of
+    IsLater = fun(Lost) -> Since < Lost orelse (is_unknown(Lost) andalso ?UNWITNESSED + Since < Lost) end,
+    case [Node || {Node, Lost} <- absences(), IsLater(Lost)] of
         [] -> none;
-        Unknown -> {Witness, Unknown}
+        Absent -> {Witness, Absent}
     end.
 
 %% @private The owner of the directory's table calls this.

@@ -79,10 +79,13 @@ fate_of(Node, Unseen) ->
     case {barrel_p2p_directory:lookup(Node), barrel_p2p_token:status()} of
         {_, none} ->
             gone;
-        {{ok, #{token := #{id := Id}, status := Status}}, #{revoked := Revoked}} ->
-            case lists:member(Id, Revoked) of
-                true -> {revoked, Id};
-                false -> fate(Node, Status, Unseen)
+        {{ok, #{token := #{id := Id} = Grant, status := Status}}, #{revoked := Revoked}} ->
+            SeemsExpired = Status =:= unreachable andalso barrel_p2p_token:state(Grant) =:= expired,
+            case {lists:member(Id, Revoked), SeemsExpired andalso not reaches_majority()} of
+                {true, _} -> {revoked, Id};
+                %% the clock of this node may be what cuts it off
+                {false, true} -> unknown;
+                {false, false} -> fate(Node, Status, Unseen)
             end;
         {{ok, #{status := Status}}, _} ->
             fate(Node, Status, Unseen);
@@ -165,31 +168,47 @@ terminate(_Reason, State) ->
 %%%===================================================================
 
 remove_absent(Synced, #state{revoked = Before} = State) ->
-    ok = barrel_p2p_remembered:delete_witnessed(Synced),
-    ok = ask_witness(barrel_p2p_remembered:find_witness(Synced)),
+    case barrel_p2p_token:is_configured() of
+        true -> ok = ask_witness(barrel_p2p_remembered:find_witness(Synced));
+        false -> ok = barrel_p2p_remembered:delete_witnessed(Synced)
+    end,
     Pending = barrel_p2p_revoked_voters:advance(barrel_p2p_time:now_ms(), Before),
     Ttl = barrel_p2p_config:get(departed_ttl_ms),
     Expired = [Node || {Node, Age} <- ages(State), Age >= Ttl],
     case uses_leases(State) of
         true ->
-            Unrevoked = Expired -- barrel_p2p_revoked_voters:counted(Pending),
-            lists:foreach(fun barrel_p2p_remembered:delete/1, Unrevoked),
+            Kept = barrel_p2p_revoked_voters:counted(Pending) ++ kept_by_minority(),
+            lists:foreach(fun barrel_p2p_remembered:delete/1, Expired -- Kept),
             State#state{revoked = barrel_p2p_revoked_voters:poll(Pending)};
         false ->
             lists:foreach(fun barrel_p2p_remembered:delete/1, Expired),
             State#state{revoked = Pending}
     end.
 
+kept_by_minority() ->
+    case reaches_majority() of
+        true -> [];
+        false -> barrel_p2p_remembered:unknown()
+    end.
+
+reaches_majority() ->
+    2 * length(lists:filter(fun barrel_p2p_remembered:is_voter/1, unreachable())) < count().
+
+%% A witness that was shut out counts voters that are not in its directory.
 ask_witness(none) ->
     ok;
-ask_witness({Witness, Unknown}) ->
+ask_witness({Witness, Absent}) ->
     _ = spawn(fun() ->
         try erpc:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
             %% its application has stopped
             [] -> ok;
-            Counted -> gen_server:cast(?MODULE, {have_left, Unknown -- Counted})
+            Counted -> gen_server:cast(?MODULE, {have_left, Absent -- Counted})
         catch
-            _:_NoAnswer -> ok
+            %% an older version has only its directory
+            error:{exception, undef, _} ->
+                gen_server:cast(?MODULE, {have_left, Absent -- barrel_p2p_remembered:unknown()});
+            _:_NoAnswer ->
+                ok
         end
     end),
     ok.
