@@ -26,7 +26,7 @@
     %% of the soak of tokens
     | {probing, Fence :: integer()}
     | {held, Fence :: integer(), boolean()}
-    | {cancelled, Keys :: [term()], node(), whole | partitioned}
+    | {cancelled, Keys :: [term()], node(), CutOff :: [node()]}
     | {fired, Key :: term(), Members :: [node()]}
     %% of the driver
     | {launched, barrel_p2p_soak_app:version()}

@@ -67,7 +67,7 @@ run_event(Fault, Network, Fleet) ->
     begin_fault(Fault, Victims, Operator, Fleet),
     ok = token_fleet:call(Fleet, Operator, fun() -> cancel_reminders(Keys) end),
     case barrel_p2p_time:time_left(Due) > ?SPREAD_MS of
-        true -> ok = ?RECORDS:write({cancelled, Keys, Operator, Network});
+        true -> ok = ?RECORDS:write({cancelled, Keys, Operator, cut_off_from(Operator, Sides)});
         false -> ok
     end,
     timer:sleep(barrel_p2p_time:time_left(Due) + ?SPREAD_MS),
@@ -81,6 +81,9 @@ choose_sides(whole, _Victims, _Others) ->
     [];
 choose_sides(partitioned, Victims, Others) ->
     tuple_to_list(lists:split(rand:uniform(?NODES - 1), Victims ++ Others)).
+
+cut_off_from(Node, Sides) ->
+    lists:append([Side || Side <- Sides, not lists:member(Node, Side)]).
 
 begin_fault(expiry, Victims, _Operator, Fleet) ->
     ok = token_fleet:give(Fleet, Victims, ?SHORT_TOKEN),
@@ -173,18 +176,22 @@ judge_leases(Records) ->
     {Terms, _, Broken} = lists:foldl(Step, {[], #{}, []}, Records),
     {leases, io_lib:format("~b terms", [length(Terms)]), lists:usort(Broken)}.
 
+%% A node behind a partition reaches the others when that has healed and they are its members again.
 judge_reminders(Records) ->
     Step = fun
-        ({_, {cancelled, Keys, On, Network}}, {Cancelled, Broken}) ->
-            {maps:merge(Cancelled, maps:from_keys(Keys, {On, Network})), Broken};
-        ({Node, {fired, Key, Members}}, {Cancelled, Broken}) when is_map_key(Key, Cancelled) ->
-            {On, Network} = map_get(Key, Cancelled),
-            case Network =:= whole orelse lists:member(On, Members) of
-                true -> {Cancelled, [{Node, Key} | Broken]};
-                false -> {Cancelled, Broken}
+        ({_, {cancelled, Keys, On, CutOff}}, {Cancelled, _Network, Broken}) ->
+            {maps:merge(Cancelled, maps:from_keys(Keys, {On, CutOff})), cut, Broken};
+        ({_, {event, {recover, heal}}}, {Cancelled, _Network, Broken}) ->
+            {Cancelled, healed, Broken};
+        ({Node, {fired, Key, Members}}, {Cancelled, Network, Broken} = Acc) when is_map_key(Key, Cancelled) ->
+            {On, CutOff} = map_get(Key, Cancelled),
+            IsBack = Network =:= healed andalso lists:member(On, Members),
+            case IsBack orelse not lists:member(Node, CutOff) of
+                true -> {Cancelled, Network, [{Node, Key} | Broken]};
+                false -> Acc
             end;
         (_Record, Acc) ->
             Acc
     end,
-    {Cancelled, Broken} = lists:foldl(Step, {#{}, []}, Records),
+    {Cancelled, _, Broken} = lists:foldl(Step, {#{}, healed, []}, Records),
     {cancellations, io_lib:format("~b reminders", [map_size(Cancelled)]), Broken}.
