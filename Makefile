@@ -28,7 +28,7 @@ test: setup toolchain ## everything: setup, toolchain, lint, cargo, eunit, ct
 prove: setup toolchain build ## the long runs: order, races, restarts, growth, fuzzing
 	@bash tools/prove.sh
 
-sim: toolchain ## the gossip core at 10,000 nodes: the acceptance table, 35 minutes of processor time
+sim: toolchain ## the gossip core at 10,000 nodes: the acceptance table, 40 minutes of processor time
 	@bash tools/sim.sh --table
 
 bench: setup toolchain build ## 25 minutes of measurements beside inet_tcp, inet_tls and bare QUIC
