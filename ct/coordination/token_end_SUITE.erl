@@ -17,7 +17,8 @@
     a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none/1,
     a_corrected_clock_ends_a_shut_out_and_delays_no_write/1,
     a_node_whose_clock_ends_all_other_tokens_takes_no_work/1,
-    a_node_that_restarts_with_a_new_token_waits_for_the_others/1
+    a_node_that_restarts_with_a_new_token_waits_for_the_others/1,
+    a_cancellation_that_waited_for_the_clock_precedes_the_reminder/1
 ]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, terminate/2]).
 
@@ -36,7 +37,8 @@ all() ->
         a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none,
         a_corrected_clock_ends_a_shut_out_and_delays_no_write,
         a_node_whose_clock_ends_all_other_tokens_takes_no_work,
-        a_node_that_restarts_with_a_new_token_waits_for_the_others
+        a_node_that_restarts_with_a_new_token_waits_for_the_others,
+        a_cancellation_that_waited_for_the_clock_precedes_the_reminder
     ].
 
 a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal(Config) ->
@@ -157,6 +159,30 @@ a_node_that_restarts_with_a_new_token_waits_for_the_others(Config) ->
     await(Fleet, [B], fun barrel_p2p_lifecycle:reasons/0, [{rejoining, [A]}]),
     give(Fleet, [A], #{}),
     await_whole(Fleet, [A, B]).
+
+a_cancellation_that_waited_for_the_clock_precedes_the_reminder(Config) ->
+    with_clocks(Config, fun({Fleet, [A, B]}) ->
+        Map = barrel_p2p_reminder_store:map(),
+        Remind = fun(Key, Ms) -> barrel_p2p:remind_after(Key, Ms, job, #{queue => jobs}) end,
+        Worker = call(Fleet, B, fun() -> spawn(timer, sleep, [infinity]) end),
+        ok = call(Fleet, B, fun() -> barrel_p2p:subscribe_reminders(Worker, #{queue => jobs}) end),
+        [ok, ok] = call(Fleet, A, fun() -> [Remind(cancelled, 600000), Remind(kept, 700000)] end),
+        await(Fleet, [B], fun() -> length(barrel_p2p_reminder:list(3)) end, 2),
+        token_fleet:set_clock(Fleet, B, "-2h"),
+        Now = os:system_time(second),
+        await(Fleet, [B], fun() -> os:system_time(second) < Now end, true),
+        %% `cancel/2' would also remove it on its owner, which a node that is cut off misses
+        [ok] = call(Fleet, A, fun() ->
+            [barrel_p2p_map:remove(Map, Key) || {jobs, cancelled, _} = Key <- barrel_p2p_map:keys(Map)]
+        end),
+        await(Fleet, [B], fun() -> maps:get(parked, maps:get(Map, barrel_p2p_map_stats:all())) end, 1),
+        token_fleet:set_clock(Fleet, B, "+15m"),
+        Fired = fun() ->
+            {messages, Messages} = process_info(Worker, messages),
+            [Key || {barrel_p2p_reminder, Key, _, _} <- Messages]
+        end,
+        await(Fleet, [B], Fired, [kept])
+    end).
 
 with_clocks(Config, Test) ->
     case token_fleet:has_clocks() of

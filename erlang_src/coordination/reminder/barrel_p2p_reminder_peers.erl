@@ -13,6 +13,8 @@
 -define(REPLY_MS, 3000).
 %% As long as a starting node waits for its contacts.
 -define(CATCH_UP_MS, 15000).
+%% Entries that are parked for longer come from a clock that is ahead.
+-define(PARKED_MS, 5000).
 %% One would do, but it may have been paused too.
 -define(CATCH_UP_NODES, 3).
 -define(POLL_MS, 20).
@@ -76,7 +78,21 @@ remove(Nodes, MapKeys) ->
 %% @doc Returns when this node has the writes of other members, or none of them has answered for 15 s.
 -spec catch_up() -> ok.
 catch_up() ->
-    catch_up(erlang:monotonic_time(millisecond) + ?CATCH_UP_MS).
+    ok = await_parked(barrel_p2p_time:deadline(?PARKED_MS)),
+    catch_up(barrel_p2p_time:deadline(?CATCH_UP_MS)).
+
+%% Cancellations that arrived while the clock was behind take effect when the map next reads the clock,
+%% which it does in a sync.
+await_parked(Deadline) ->
+    Left = barrel_p2p_time:time_left(Deadline),
+    case Left > 0 andalso has_parked_entries() of
+        true ->
+            _ = barrel_p2p_map_mark:catch_up(barrel_p2p_reminder_store:map(), Left),
+            timer:sleep(?RETRY_MS),
+            await_parked(Deadline);
+        false ->
+            ok
+    end.
 
 catch_up(Deadline) ->
     Ranked = lists:sort([{Status =/= up, rand:uniform(), Node} || {Node, #{status := Status}} <- barrel_p2p_directory:rows()]),
