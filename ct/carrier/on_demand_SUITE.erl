@@ -263,7 +263,7 @@ an_impostor_at_the_address_of_a_member_is_refused(Config) ->
     ?assertMatch({match, _}, re:run(maps:get(<<"cause">>, Fields), "store_key")),
     %% the impostor's key was not pinned
     {error, not_found} = cluster:call(A, barrel_p2p_dist_keys, lookup_key, [Victim]),
-    ok = cluster:call(A, barrel_p2p_directory, delete, [Victim]).
+    ok = cluster:call(A, barrel_p2p_directory, delete, [Victim, gone]).
 
 %%%===================================================================
 %%% On the nodes

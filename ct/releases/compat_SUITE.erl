@@ -180,7 +180,8 @@ released_queues_open(Config) ->
         after ?WAIT_MS -> timeout
         end
     end),
-    cluster:await(Keeper, fun() -> not lists:member({digest, 1000, daily}, List()) end, ?WAIT_MS),
+    %% the list omits a finished run until the next one is written
+    cluster:await(Keeper, fun() -> [At || {digest, At, daily} <- List(), At > 1000] =/= [] end, ?WAIT_MS),
     [{digest, Next, daily} | Rest] = cluster:run(Keeper, List),
     ?assertEqual({1000, Mails}, {Next rem 86400000, Rest}).
 
