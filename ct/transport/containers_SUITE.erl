@@ -63,7 +63,9 @@ nodes_with_nothing_writable_join_and_say_what_they_cannot_keep(Config) ->
     ok = cluster:kill(B),
     true = cluster:await(A, fun() -> barrel_p2p:members() =:= [A] andalso barrel_p2p_endpoint:links() =:= [] end, ?WAIT_MS),
     B = cluster:restart(Cluster, B),
-    ?assertEqual({pang, {pinned, Key}}, {cluster:ping(B, A), cluster:call(A, barrel_p2p_dist_keys, lookup_pin, [B])}),
+    %% A ping can begin a second attempt, whose refusal the join would share.
+    ?assertNot(cluster:call(B, net_kernel, connect_node, [A])),
+    ?assertEqual({pinned, Key}, cluster:call(A, barrel_p2p_dist_keys, lookup_pin, [B])),
     ok = cluster:call(A, barrel_p2p_dist_keys, store_key, [B, maps:get(key, info(B))]),
     ?assertEqual(ok, cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}])),
     [true = cluster:await(Node, fun() -> barrel_p2p:members() =:= [A, B] end, ?WAIT_MS) || Node <- [A, B]].
