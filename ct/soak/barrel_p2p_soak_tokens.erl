@@ -106,7 +106,10 @@ recover(Step, Fleet) ->
             ?CLUSTER:heal(token_fleet:cluster(Fleet));
         Node ->
             ok = token_fleet:set_clock(Fleet, Node, "+0"),
-            token_fleet:give(Fleet, [Node], #{})
+            ok = token_fleet:give(Fleet, [Node], #{}),
+            %% the clock is read once a second, and a reminder set by the former time is due at once
+            Now = os:system_time(second),
+            token_fleet:await(Fleet, [Node], fun() -> os:system_time(second) >= Now end, true)
     end.
 
 await_leader(Fleet) ->
