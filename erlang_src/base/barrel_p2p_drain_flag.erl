@@ -5,7 +5,7 @@
 -module(barrel_p2p_drain_flag).
 
 %% API
--export([is_set/0, set/0, cause/0, set/1, clear/0, refuses_channels/0, need_channels/2]).
+-export([is_set/0, cause/0, set/1, clear/0, refuses_channels/0, need_channels/2]).
 
 %% @doc Whether this node is draining.
 -spec is_set() -> boolean().
@@ -16,11 +16,6 @@ is_set() ->
 -spec cause() -> none | request | expiry.
 cause() ->
     persistent_term:get(?MODULE, none).
-
-%% @equiv set(request)
--spec set() -> ok.
-set() ->
-    set(request).
 
 %% @doc Marks this node as draining. No process is notified.
 -spec set(request | expiry) -> ok.

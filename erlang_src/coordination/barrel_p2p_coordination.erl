@@ -108,7 +108,7 @@ refresh() ->
 update() ->
     Waits = waits_for(),
     Transition = barrel_p2p_lifecycle:handle_event({progress, progress(Waits)}),
-    ok = keep_readiness(Transition, init:get_status()),
+    ok = keep_readiness(Transition),
     ok = refresh(),
     Waits.
 
@@ -129,8 +129,13 @@ is_token_refused(_Waits) ->
     false.
 
 %% A node that had its data after its boot was ready, whether or not it was asked.
-keep_readiness({working, After}, {_, started}) when After =/= working -> set_ready(data);
-keep_readiness(_Transition, _Boot) -> ok.
+keep_readiness({working, After}) when After =/= working ->
+    case init:get_status() of
+        {_, started} -> set_ready(data);
+        _ -> ok
+    end;
+keep_readiness(_Transition) ->
+    ok.
 
 %% @private Counts the callers that are stopping this node or leaving. The status is `left' while there are any.
 -spec count_leaving(1 | -1) -> ok.

@@ -310,7 +310,7 @@ a_node_is_not_ready_until_its_resumed_leases_are_renewed() ->
     await(fun barrel_p2p_grantor:is_ready/0).
 
 a_draining_node_accepts_channels_while_leases_need_them() ->
-    ok = barrel_p2p_drain_flag:set(),
+    ok = barrel_p2p_drain_flag:set(request),
     publish(#{quorum => 2}),
     ?assertNot(barrel_p2p_drain_flag:refuses_channels()),
     report([test_groups:entry_down(?SPACE, b@h, 1)]),

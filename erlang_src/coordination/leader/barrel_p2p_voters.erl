@@ -9,7 +9,7 @@
 -behaviour(gen_server).
 
 %% API
--export([count/0, majority/0, unreachable/0, forget/1]).
+-export([count/0, majority/0, unreachable/0, has_majority_without/1, forget/1]).
 %% Internal
 -export([start_link/0, fate_of/2]).
 %% gen_server
@@ -58,6 +58,11 @@ majority() ->
 unreachable() ->
     lists:usort([Node || {Node, #{status := unreachable}} <- barrel_p2p_directory:rows()] ++ barrel_p2p_remembered:absent()).
 
+%% @doc Whether more than half of the voters are not among these members.
+-spec has_majority_without([node()]) -> boolean().
+has_majority_without(Nodes) ->
+    2 * length(lists:filter(fun barrel_p2p_remembered:is_voter/1, Nodes)) < count().
+
 %% @doc Like {@link barrel_p2p_join:forget/1}, and also for a member that nodes only remember.
 -spec forget(node()) -> ok | {error, not_found | up | not_listening | busy}.
 forget(Node) ->
@@ -81,7 +86,7 @@ fate_of(Node, Unseen) ->
             gone;
         {{ok, #{token := #{id := Id} = Grant, status := Status}}, #{revoked := Revoked}} ->
             SeemsExpired = Status =:= unreachable andalso barrel_p2p_token:state(Grant) =:= expired,
-            case {lists:member(Id, Revoked), SeemsExpired andalso not reaches_majority()} of
+            case {lists:member(Id, Revoked), SeemsExpired andalso not has_majority_without(unreachable())} of
                 {true, _} -> {revoked, Id};
                 %% the clock of this node may be what cuts it off
                 {false, true} -> unknown;
@@ -186,13 +191,10 @@ remove_absent(Synced, #state{revoked = Before} = State) ->
     end.
 
 kept_by_minority() ->
-    case reaches_majority() of
+    case has_majority_without(unreachable()) of
         true -> [];
         false -> barrel_p2p_remembered:unknown()
     end.
-
-reaches_majority() ->
-    2 * length(lists:filter(fun barrel_p2p_remembered:is_voter/1, unreachable())) < count().
 
 %% A witness that was shut out counts voters that are not in its directory.
 ask_witness(none) ->

@@ -44,7 +44,7 @@ leave([], _) ->
 forget([#{unreachable := true} = Options], _) ->
     Nodes = barrel_p2p_voters:unreachable(),
     Names = lists:map(fun erlang:atom_to_binary/1, Nodes),
-    case 2 * length(lists:filter(fun barrel_p2p_remembered:is_voter/1, Nodes)) < barrel_p2p_voters:count() orelse is_map_key(force, Options) of
+    case barrel_p2p_voters:has_majority_without(Nodes) orelse is_map_key(force, Options) of
         true ->
             forget_each(Names, []);
         false ->
