@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Checks the API pages against the exports, the configuration of ExDoc against the pages, and the help of the shell.
+%%% @doc Checks the API pages against the exports, the configuration of ExDoc, and the
+%%% documentation of the public modules.
 -module(barrel_p2p_docs_api_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -68,35 +69,18 @@ is_type([Module, Name]) ->
 %%% ExDoc and the shell
 %%%===================================================================
 
-the_extras_of_ex_doc_are_the_pages_that_exist_test() ->
-    Pages = filelib:wildcard("*.md", root()) ++ filelib:wildcard("docs/**/*.md", root()),
-    Extras = [Path || {Path, _Name} <- extras()],
-    ?assertEqual({{not_in_rebar_config, []}, {no_such_page, []}}, {
-        {not_in_rebar_config, Pages -- Extras}, {no_such_page, Extras -- Pages}
-    }).
-
-no_two_extras_are_written_to_the_same_file_test() ->
-    Names = [Name || {_Path, Name} <- extras()],
-    ?assertEqual([], Names -- lists:usort(Names)),
-    ?assert(lists:member(ex_doc_option(main), Names)).
-
-every_extra_but_the_front_pages_is_in_one_group_test() ->
-    Grouped = [binary_to_list(Path) || {_Title, Paths} <- ex_doc_option(groups_for_extras), Path <- Paths],
-    ?assertEqual(lists:sort([Path || {Path, _} <- extras()]), lists:sort(["README.md", "docs/README.md" | Grouped])).
-
-ex_doc_shows_and_groups_the_public_modules_test() ->
-    Grouped = lists:sort(lists:append([Modules || {_Title, Modules} <- ex_doc_option(groups_for_modules)])),
-    Filter = ex_doc_option(filter_modules),
-    All = [filename:basename(File, ".erl") || File <- filelib:wildcard("erlang_src/**/*.erl", root())],
-    ?assertEqual(Grouped, lists:sort([list_to_atom(Name) || Name <- All, re:run(Name, Filter) =/= nomatch])),
+ex_doc_shows_the_modules_of_the_api_page_test() ->
     %% Users implement the behaviour of barrel_p2p_discovery.
     Public = [barrel_p2p_discovery | modules_of(functions_in(read(?API))) -- ?PARTLY_PUBLIC],
-    ?assertEqual(lists:sort(Public), Grouped).
+    ?assertEqual(lists:sort(Public), test_examples:public_modules()).
 
-only_the_manual_profile_needs_a_plugin_test() ->
-    Config = rebar_config(),
-    Profiles = [{default, Config} | proplists:get_value(profiles, Config)],
-    ?assertEqual([manual], [Name || {Name, Options} <- Profiles, {Key, _} <- Options, lists:member(Key, [plugins, project_plugins])]).
+only_the_commands_that_publish_need_a_plugin_test_() ->
+    [
+        ?_assertEqual([], plugins(["do", "compile,edoc,", "eunit,", "ct"])),
+        ?_assertEqual([rebar3_ex_doc], plugins(["ex_doc"])),
+        ?_assertEqual([rebar3_ex_doc], plugins(["do", "clean,ex_doc"])),
+        ?_assertEqual([rebar3_hex, rebar3_ex_doc], plugins(["hex", "build"]))
+    ].
 
 %% For a function with only an equiv tag, the shell shows no description.
 every_function_of_the_main_module_has_a_description_test() ->
@@ -148,18 +132,19 @@ tagged(Module, Tag) ->
      || {Number, Line} <- lists:enumerate(string:split(read(File), "\n", all)), lists:prefix(Tag, Line)
     ].
 
-%% Each page with the name of its HTML file.
-extras() ->
-    [
-        case Extra of
-            {Path, #{filename := Name}} -> {Path, Name};
-            Path -> {Path, string:lowercase(filename:basename(Path, ".md"))}
-        end
-     || Extra <- ex_doc_option(extras)
-    ].
-
-ex_doc_option(Key) ->
-    lists:foldl(fun proplists:get_value/2, rebar_config(), [profiles, manual, ex_doc, Key]).
+%% The plugins of all profiles, when rebar3 is called with these arguments.
+plugins(Arguments) ->
+    {ok, Tokens, _} = erl_scan:string(read("rebar.config.script")),
+    {ok, Script} = erl_parse:parse_exprs(Tokens),
+    Call = fun
+        ({init, get_plain_arguments}, []) -> ["rebar3" | Arguments];
+        ({Module, Function}, Values) -> apply(Module, Function, Values)
+    end,
+    Bindings = [{'CONFIG', rebar_config()}, {'SCRIPT', "rebar.config.script"}],
+    {value, Config, _} = erl_eval:exprs(Script, Bindings, none, {value, Call}),
+    Profiles = [Options || {_Name, Options} <- proplists:get_value(profiles, Config)],
+    All = lists:append([Config | Profiles]),
+    proplists:append_values(plugins, All) ++ proplists:append_values(project_plugins, All).
 
 rebar_config() ->
     {ok, Config} = file:consult(filename:join(root(), "rebar.config")),

@@ -30,6 +30,7 @@
 -module(test_examples).
 
 -export([run/1, examples/1, parse/1, check/2, compile/2, start_shell/1, eval/2, stop_shell/0]).
+-export([public_modules/0]).
 %% supervisor
 -export([init/1]).
 
@@ -70,6 +71,13 @@ parse_forms(Text) ->
 examples(Page) ->
     Lines = string:split(read(Page), "\n", all),
     scan(lists:enumerate([string:trim(Line, trailing) || Line <- Lines]), []).
+
+%% @doc Returns the modules that ExDoc shows, sorted.
+-spec public_modules() -> [module()].
+public_modules() ->
+    Options = [global, {capture, [1], list}],
+    {match, Names} = re:run(read("docs/ex_doc.exs"), ":(barrel_p2p\\w*)", Options),
+    lists:usort([list_to_atom(Name) || [Name] <- Names]).
 
 read(File) ->
     {ok, Text} = file:read_file(filename:join(test_os:source_root(), File)),

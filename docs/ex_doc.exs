@@ -1,0 +1,163 @@
+# SPDX-License-Identifier: Apache-2.0
+#
+# The configuration of `rebar3 ex_doc`. ExDoc evaluates it with its own copy of Elixir.
+#
+# Every Markdown file in the root and below docs/ is a page. Its folder is its section in the
+# sidebar, and the links of that folder's README.md give the order.
+#
+# The pages are written for GitHub. ExDoc finds the target of a link by its base name alone, and
+# spells anchors differently. So it reads copies that have unique names and translated links.
+
+defmodule Manual do
+  @copies "_build/ex_doc"
+
+  @doc "Returns the pages of a folder: its hub, and then the others in the order of the hub."
+  @spec section(Path.t()) :: [Path.t()]
+  def section(folder) do
+    hub = Path.join(folder, "README.md")
+    pages = Path.wildcard("#{folder}/**/*.md")
+    linked = if hub in pages, do: linked_files(hub), else: []
+    ([hub | linked] ++ pages) |> Enum.uniq() |> Enum.filter(&(&1 in pages))
+  end
+
+  @doc "Returns the path of a page's copy. docs/how-to/tokens.md becomes how-to-tokens.md."
+  @spec copy_path(Path.t()) :: Path.t()
+  def copy_path(page), do: Path.join(@copies, copy_name(page))
+
+  @doc "Writes the copy of a page. Links to files that are not among `pages` lead to `source_url`."
+  @spec write_copy(Path.t(), [Path.t()], String.t()) :: :ok
+  def write_copy(page, pages, source_url) do
+    text =
+      Regex.replace(code_or_link(), File.read!(page), fn
+        code, "" -> code
+        _, link -> "](#{translate(URI.parse(link), page, pages, source_url)})"
+      end)
+
+    File.mkdir_p!(@copies)
+    File.write!(copy_path(page), text)
+  end
+
+  # Code is matched too, so that text in it is not taken for a link.
+  defp code_or_link, do: ~r/```.*?```|`[^`]*`|\]\(([^)\s]+)\)/s
+
+  defp linked_files(page) do
+    for [_, link] <- Regex.scan(code_or_link(), File.read!(page)) do
+      target(URI.parse(link), page)
+    end
+  end
+
+  defp copy_name("docs/README.md"), do: "manual.md"
+
+  defp copy_name(page) do
+    page
+    |> String.replace_prefix("docs/", "")
+    |> String.replace_suffix("/README.md", ".md")
+    |> String.replace("/", "-")
+    |> String.downcase()
+  end
+
+  defp target(%URI{path: nil}, page), do: page
+  defp target(link, page), do: Path.relative_to_cwd(Path.expand(link.path, Path.dirname(page)))
+
+  defp translate(%URI{scheme: nil} = link, page, pages, source_url) do
+    file = target(link, page)
+
+    cond do
+      not File.exists?(file) ->
+        IO.warn("#{page} links to #{link}, which does not exist", [])
+        link
+
+      file in pages ->
+        %{link | path: copy_name(file), fragment: anchor(file, link.fragment)}
+
+      String.starts_with?(file, "docs/images/") ->
+        Path.relative_to(file, "docs")
+
+      true ->
+        %{URI.parse("#{source_url}/#{file}") | fragment: link.fragment}
+    end
+  end
+
+  defp translate(external_link, _page, _pages, _source_url), do: external_link
+
+  defp anchor(_page, nil), do: nil
+
+  # ExDoc gives anchors only to headings of the second and third level.
+  defp anchor(page, fragment) do
+    headings = for [_, text] <- Regex.scan(~r/^###? (.+)$/m, File.read!(page)), do: text
+
+    case Enum.find(headings, &(github_anchor(&1) == fragment)) do
+      nil ->
+        IO.warn("#{page} has no heading of level 2 or 3 for the anchor ##{fragment}", [])
+        fragment
+
+      heading ->
+        heading |> String.downcase() |> String.replace(~r/\W+/u, "-") |> String.trim("-")
+    end
+  end
+
+  defp github_anchor(heading) do
+    heading |> String.downcase() |> String.replace(~r/[^\w -]/u, "") |> String.replace(" ", "-")
+  end
+end
+
+{:ok, [{:application, :barrel_p2p, app}]} = :file.consult("erlang_src/barrel_p2p.app.src")
+{_, repository} = List.keyfind(app[:links], ~c"GitHub", 0)
+
+front_pages = ["README.md", "docs/README.md"]
+
+sections = [
+  Overview: Manual.section("docs/overview"),
+  Tutorials: Manual.section("docs/tutorials"),
+  Concepts: Manual.section("docs/concepts"),
+  "How-to": Manual.section("docs/how-to"),
+  Reference: Manual.section("docs/reference")
+]
+
+placed = front_pages ++ Enum.concat(Keyword.values(sections))
+others = (Path.wildcard("docs/**/*.md") ++ Path.wildcard("*.md")) -- placed
+pages = placed ++ others
+
+Enum.each(pages, &Manual.write_copy(&1, pages, "#{repository}/blob/v#{app[:vsn]}"))
+
+module_groups = [
+  "Main API": [:barrel_p2p],
+  Coordination: [
+    :barrel_p2p_singleton,
+    :barrel_p2p_shard_children,
+    :barrel_p2p_reminder,
+    :barrel_p2p_leader,
+    :barrel_p2p_shard
+  ],
+  "Groups, streams and broadcast": [:barrel_p2p_pg, :barrel_p2p_streams, :barrel_p2p_plumtree],
+  "Replicated state": [:barrel_p2p_map, :barrel_p2p_replica, :barrel_p2p_hlc],
+  "Keys and trust": [:barrel_p2p_dist_keys, :barrel_p2p_dist_auth, :barrel_p2p_rotate],
+  Operation: [:barrel_p2p_metrics, :barrel_p2p_path_stats, :barrel_p2p_discovery],
+  Testing: [:barrel_p2p_test_cluster]
+]
+
+public = Enum.concat(Keyword.values(module_groups))
+
+# A page may name a function of an internal module, which has no page to link to.
+internal_function? = fn code ->
+  case Regex.run(~r/^(barrel_p2p\w*):/, code) do
+    [_, module] -> String.to_atom(module) not in public
+    nil -> false
+  end
+end
+
+[
+  proglang: :erlang,
+  package: app[:pkg_name],
+  source_url: to_string(repository),
+  main: "readme",
+  assets: %{"docs/images" => "images"},
+  extras: for(page <- pages, do: {Manual.copy_path(page), source: page}),
+  groups_for_extras:
+    for {title, section} <- sections ++ [Project: others] do
+      {title, Enum.map(section, &Manual.copy_path/1)}
+    end,
+  groups_for_modules: module_groups,
+  filter_modules: fn module, _metadata -> module in public end,
+  skip_code_autolink_to: internal_function?
+]
