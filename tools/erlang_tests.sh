@@ -8,7 +8,8 @@
 #                    The warnings of the compiler stay in the file `.warnings' of these directories
 #   run_vms RUNNER   for each line `NAME MODULE...' of its input, calls RUNNER:main(Modules) in a VM of its own
 #
-# BARREL_P2P_JOBS is the number of VMs that run at once. Tests mostly wait, so the default is four per processor.
+# BARREL_P2P_JOBS is the number of VMs that run at once. Tests wait much, so the default exceeds the
+# processors. With many more, nodes get too little processor time for the timeouts of the library.
 # Needs $root, the checkout, as the working directory.
 
 unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS BARREL_P2P_TOKEN BARREL_P2P_TOKEN_FILE BARREL_P2P_REVOKED
@@ -87,5 +88,5 @@ export -f run_vm
 
 run_vms() {
     # shellcheck disable=SC2016 # bash expands the arguments
-    xargs -P "${BARREL_P2P_JOBS:-$((4 * processors))}" -L 1 bash -c 'run_vm "$@"' run_vm "$1" || return 1
+    xargs -P "${BARREL_P2P_JOBS:-$((2 * processors + 1))}" -L 1 bash -c 'run_vm "$@"' run_vm "$1" || return 1
 }

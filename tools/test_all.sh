@@ -27,7 +27,7 @@ unset BARREL_P2P_NIF
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-touch "$work/rows" "$work/failures"
+touch "$work/rows" "$work/failures" "$work/briefs"
 niceness=0
 
 # row NAME PASSED FAILED SKIPPED EXIT_CODE SECONDS
@@ -99,6 +99,11 @@ save_failures() {
         }' "$2")
     if [ -z "$output" ]; then output=$(tail -n 20 "$2" | cut -c 1-200 | sed 's/^/    /'); fi
     printf '\n==> failed in %s:\n%s\n' "$1" "$output" >>"$work/failures"
+    # One line for each report, which even the last screen of a log shows.
+    printf '%s\n' "$output" | sed 's/^    //' | awk -v from="$3" '
+        NR > 1 && $0 ~ from { print "" }
+        { gsub(/ +/, " "); printf "%s ", $0 }
+        END { print "" }' | cut -c 1-500 >>"$work/briefs"
 }
 
 # lint PART: `rust' or `erlang'.
@@ -257,6 +262,7 @@ esac
 
 cat "$work/failures"
 echo
+cat "$work/briefs"
 awk '
     { print; passed += $(NF - 7); failed += $(NF - 5); skipped += $(NF - 3) }
     END {
