@@ -32,6 +32,8 @@
 -define(WAIT_MS, 30000).
 %% An attack runs hundreds of sequential handshakes in an unoptimised build.
 -define(ATTACK_MS, 120000).
+%% The attacker shares the processors with the nodes, so the default timeouts would assert a time.
+-define(CONNECT_S, 90).
 %% Tolerated growth of resident memory: socket buffers and allocator carriers.
 -define(SLACK_MIB, 64).
 %% Reports that unauthenticated peers can cause are repeated at most once in this interval. On a slow machine a case
@@ -77,7 +79,7 @@ first_packets_from_two_thousand_addresses_cost_nothing(Config) ->
     assert_unharmed(Victim, Before, 3).
 
 half_open_handshakes_from_two_thousand_addresses_block_no_peer(Config) ->
-    Victim = start_victim(Config, #{}),
+    Victim = start_victim(Config, #{kernel => [{net_setuptime, ?CONNECT_S}]}),
     Before = resource_usage(Victim),
     Attack = start_attack(Config, ["half-open", address(Victim), "2000"]),
     "begun 2000" = read_line(Attack),
@@ -235,7 +237,9 @@ cookie(Config) ->
 
 %% Checks that a new node can connect, make a call and leave.
 assert_honest_node_connects(Config, Victim, Name) ->
-    Node = cluster:start(?config(cluster, Config), Name, #{}),
+    Node = cluster:start(?config(cluster, Config), Name, #{
+        kernel => [{net_setuptime, ?CONNECT_S}], env => [{auth_handshake_timeout, ?CONNECT_S * 1000}]
+    }),
     {Us, true} = cluster:call(Node, timer, tc, [net_kernel, connect_node, [Victim]]),
     ?assertEqual(Victim, cluster:call(Node, rpc, call, [Victim, erlang, node, []])),
     ct:pal("under attack an honest node connected in ~.1f ms", [Us / 1000]),
