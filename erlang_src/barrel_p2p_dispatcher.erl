@@ -16,10 +16,7 @@
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2]).
 
 -record(state, {
-    %% the token that this node had at the last check
-    token :: barrel_p2p_token:id() | undefined,
-    %% the members that were unreachable when this node returned, and have not been up since
-    unseen = [] :: [node()],
+    token = barrel_p2p_token_events:new() :: barrel_p2p_token_events:state(),
     gossip :: barrel_p2p_gossip:state(),
     %% timer that removes the services and members that a restarted gossip node has not confirmed
     unconfirmed :: reference() | undefined,
@@ -73,10 +70,10 @@ handle_cast(retry_services, State) ->
     {noreply, State};
 handle_cast(map_synced, State) ->
     {noreply, update_coordination(State)};
-handle_cast(check_token, State) ->
-    {noreply, check_token(State)};
+handle_cast({check_token, Clock}, State) ->
+    {noreply, update_token({check, Clock}, State)};
 handle_cast(end_refusal, State) ->
-    {noreply, update_lifecycle(admitted, State)};
+    {noreply, update_token(end_refusal, State)};
 handle_cast({follow, Map}, #state{behind = Behind} = State) ->
     {noreply, State#state{behind = maps:remove(Map, Behind)}};
 handle_cast(Message, #state{gossip = Gossip} = State) ->
@@ -137,47 +134,18 @@ update_coordination(#state{recheck = Old} = State) ->
         _ -> State#state{recheck = undefined}
     end.
 
-%%%===================================================================
-%%% The token
-%%%===================================================================
+update_token(Event, #state{token = Token} = State) ->
+    {Actions, Next} = barrel_p2p_token_events:handle_event(Event, Token),
+    lists:foldl(fun perform/2, State#state{token = Next}, Actions).
 
-%% A node that loses its members with its token must not take over their work.
-check_token_before_losses(_Events, #state{token = undefined} = State) ->
-    State;
-check_token_before_losses(Events, State) ->
-    case lists:any(fun(Kind) -> lists:keymember(Kind, 1, Events) end, [entry_down, node_down, member_gone]) of
-        true -> check_token(State);
-        false -> State
-    end.
-
-check_token(#state{token = Before} = State) ->
-    case barrel_p2p_token:status() of
-        #{state := Validity, grant := #{id := Id}} ->
-            Checked = update_lifecycle({token, Validity}, State#state{token = Id}),
-            case Before =:= Id orelse Before =:= undefined of
-                true -> Checked;
-                false -> handle_new_token(Checked)
-            end;
-        none ->
-            State
-    end.
-
-%% A refusal concerned the former token, and the new one may have other contacts.
-handle_new_token(Before) ->
-    #state{gossip = Gossip} = State = update_lifecycle(admitted, Before),
-    set_gossip(barrel_p2p_gossip:join_contacts(Gossip), State).
-
-update_lifecycle(Event, #state{gossip = Gossip} = State) ->
-    case barrel_p2p_lifecycle:handle_event(Event) of
-        {Same, Same} ->
-            State;
-        {_, Back} when Back =:= returning; Back =:= resyncing ->
-            Searching = barrel_p2p_gossip:search_cluster(Gossip),
-            ok = barrel_p2p_coordination:reset_readiness(),
-            update_coordination(set_gossip(Searching, State#state{unseen = barrel_p2p_voters:unreachable()}));
-        {_, _Outside} ->
-            update_coordination(State)
-    end.
+perform(search_cluster, #state{gossip = Gossip} = State) ->
+    Searching = barrel_p2p_gossip:search_cluster(Gossip),
+    ok = barrel_p2p_coordination:reset_readiness(),
+    set_gossip(Searching, State);
+perform(join_contacts, #state{gossip = Gossip} = State) ->
+    set_gossip(barrel_p2p_gossip:join_contacts(Gossip), State);
+perform(update_coordination, State) ->
+    update_coordination(State).
 
 %%%===================================================================
 %%% Events
@@ -188,7 +156,7 @@ read_batch(#state{gossip = Gossip} = State) ->
         [] ->
             State;
         Events ->
-            Handled = handle_events(Events, [], check_token_before_losses(Events, State)),
+            Handled = handle_events(Events, [], update_token({batch, Events}, State)),
             %% after the other events: `restarted' is the first of its batch, and must be handled first
             HasEntries = barrel_p2p_entries:notify(Events),
             schedule_batch(Events, HasEntries, Handled)
@@ -224,29 +192,25 @@ handle_event(Change, #state{behind = Behind} = State) when
     _ = is_map_key(element(2, Change), Behind) orelse barrel_p2p_map:forward_event(Change),
     State;
 handle_event(refused_as_expired, State) ->
-    update_lifecycle(refused, check_token(State));
-handle_event({Kind, Name} = Event, Before) when Kind =:= peer_up; Kind =:= node_up ->
-    #state{gossip = Gossip} = State = update_lifecycle(admitted, check_token(Before)),
-    Unseen = lists:delete(binary_to_atom(Name, utf8), State#state.unseen),
-    set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State#state{unseen = Unseen});
-handle_event({member, _Name, #{reachable := false}} = Event, Before) when Before#state.token =/= undefined ->
-    #state{gossip = Gossip} = State =
-        case barrel_p2p_token:has_clock_outrun_members() of
-            true -> update_lifecycle(refused, Before);
-            false -> Before
-        end,
-    set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State);
+    update_token(refused_as_expired, State);
+handle_event({Kind, Name} = Event, State) when Kind =:= peer_up; Kind =:= node_up ->
+    pass_on(Event, update_token({up, binary_to_atom(Name, utf8)}, State));
+handle_event({member, Name, #{reachable := false}} = Event, State) ->
+    pass_on(Event, update_token({unreachable, binary_to_atom(Name, utf8)}, State));
 handle_event({member_gone, Name}, #state{gossip = Gossip} = State) ->
     Node = binary_to_atom(Name, utf8),
-    Fate = barrel_p2p_voters:fate_of(Node, State#state.unseen),
+    Fate = barrel_p2p_voters:fate_of(Node, barrel_p2p_token_events:unseen(State#state.token)),
     set_gossip(barrel_p2p_gossip:remove_member(Node, Fate, Gossip), State);
 handle_event(limit_reached, State) ->
     ok = barrel_p2p_coordination:note_limit(),
     State;
-handle_event(services_complete, #state{gossip = Gossip} = State) ->
+handle_event(services_complete, State) ->
     ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:apply_event(services_complete)),
-    set_gossip(barrel_p2p_gossip:handle_event(services_complete, Gossip), State);
-handle_event(Event, #state{gossip = Gossip} = State) ->
+    pass_on(services_complete, State);
+handle_event(Event, State) ->
+    pass_on(Event, State).
+
+pass_on(Event, #state{gossip = Gossip} = State) ->
     set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State).
 
 %% Schedules the next batch behind the other messages of this process.

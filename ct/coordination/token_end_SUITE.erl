@@ -17,7 +17,9 @@
     a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none/1,
     a_corrected_clock_ends_a_shut_out_and_delays_no_write/1,
     a_node_whose_clock_ends_all_other_tokens_takes_no_work/1,
+    a_node_whose_clock_is_behind_hands_over_before_it_is_refused/1,
     a_node_that_restarts_with_a_new_token_waits_for_the_others/1,
+    a_node_that_remembers_no_voters_waits_too/1,
     a_cancellation_that_waited_for_the_clock_precedes_the_reminder/1
 ]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, terminate/2]).
@@ -37,7 +39,9 @@ all() ->
         a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none,
         a_corrected_clock_ends_a_shut_out_and_delays_no_write,
         a_node_whose_clock_ends_all_other_tokens_takes_no_work,
+        a_node_whose_clock_is_behind_hands_over_before_it_is_refused,
         a_node_that_restarts_with_a_new_token_waits_for_the_others,
+        a_node_that_remembers_no_voters_waits_too,
         a_cancellation_that_waited_for_the_clock_precedes_the_reminder
     ].
 
@@ -120,8 +124,9 @@ refuse_as_expired({Fleet, [A, B]}) ->
     start_candidate(Fleet, B, #{}),
     token_fleet:set_clock(Fleet, B, "-2h"),
     give(Fleet, [B], ?SHORT),
-    View = fun() -> {barrel_p2p:ready(), barrel_p2p:members(), barrel_p2p:leader(job)} end,
-    await(Fleet, [B], View, {{error, [{token, refused}]}, [B], {error, no_leader}}),
+    View = fun() -> {barrel_p2p_lifecycle:reasons(), barrel_p2p:members(), barrel_p2p:leader(job)} end,
+    await(Fleet, [B], View, {[{token, refused}], [B], {error, no_leader}}),
+    ?assertMatch({error, [{token, refused} | _]}, call(Fleet, B, fun barrel_p2p:ready/0)),
     ?assertEqual(2, call(Fleet, B, fun add/0)),
     give(Fleet, [B], #{}),
     await_whole(Fleet, [A, B]).
@@ -141,13 +146,43 @@ a_node_whose_clock_ends_all_other_tokens_takes_no_work(Config) ->
     with_clocks(Config, fun({Fleet, [A, B]}) ->
         give(Fleet, [B], #{ttl => 86400}),
         token_fleet:set_clock(Fleet, B, "+2h"),
-        await(Fleet, [B], fun barrel_p2p_token:has_clock_outrun_members/0, true),
+        await(Fleet, [B], fun() -> barrel_p2p_token:has_clock_outrun_members(agrees) end, true),
         %% otherwise a link checks the clock only once a minute
         give(Fleet, [B], #{ttl => 86400}),
         await(Fleet, [B], fun barrel_p2p:ready/0, {error, [{token, refused}]}),
         token_fleet:set_clock(Fleet, B, "+0"),
         await_whole(Fleet, [A, B])
     end).
+
+a_node_whose_clock_is_behind_hands_over_before_it_is_refused(Config) ->
+    with_clocks(Config, fun({Fleet, [A, B]}) ->
+        start_counter(Fleet, [B]),
+        ?assertEqual(1, call(Fleet, B, fun add/0)),
+        start_counter(Fleet, [A]),
+        give(Fleet, [A], #{ttl => 86400}),
+        give(Fleet, [B], #{ttl => 4 * 3600}),
+        token_fleet:set_clock(Fleet, A, "+230m"),
+        await_state(Fleet, [B], draining),
+        await(Fleet, [A], fun() -> element(2, barrel_p2p:leader(counter)) end, A),
+        ?assertEqual(2, call(Fleet, A, fun add/0)),
+        token_fleet:set_clock(Fleet, B, "+230m"),
+        give(Fleet, [B], #{ttl => 86400}),
+        await_whole(Fleet, [A, B])
+    end).
+
+a_node_that_remembers_no_voters_waits_too(Config) ->
+    {Fleet, [A, B]} = start(Config, 2),
+    start_counter(Fleet, [A]),
+    ?assertEqual(1, call(Fleet, A, fun add/0)),
+    give(Fleet, [A, B], ?SHORT),
+    await_state(Fleet, [A, B], shut_out),
+    give(Fleet, [B], #{}),
+    ok = token_fleet:boot(Fleet, B),
+    start_counter(Fleet, [B]),
+    await(Fleet, [B], fun barrel_p2p_lifecycle:reasons/0, [{rejoining, strangers}]),
+    give(Fleet, [A], #{}),
+    await_whole(Fleet, [A, B]),
+    ?assertEqual(2, call(Fleet, B, fun add/0)).
 
 a_node_that_restarts_with_a_new_token_waits_for_the_others(Config) ->
     {Fleet, [A, B]} = start(Config, 2),

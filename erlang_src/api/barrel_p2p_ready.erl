@@ -54,6 +54,7 @@ format_reason(not_distributed) -> <<"the node has no name">>;
 format_reason(endpoint_closed) -> <<"no UDP port is open">>;
 format_reason({token, refused}) -> <<"the node and its members disagree about the expiry of a token">>;
 format_reason({rejoining, []}) -> <<"the node has a valid token again, and looks for its cluster">>;
+format_reason({rejoining, strangers}) -> <<"the node waits for nodes whose tokens have ended">>;
 format_reason({rejoining, Nodes}) -> names("the node waits for these members, which may need new tokens: ", Nodes);
 format_reason({token, State}) -> <<"the token of the node is ", (atom_to_binary(State))/binary>>;
 format_reason({joining, Nodes}) -> names("the node is joining ", Nodes);

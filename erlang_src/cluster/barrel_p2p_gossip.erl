@@ -23,7 +23,7 @@
 -export([leave/0, forget/1]).
 -export([members/0, views/0, find_views/0, sync_lags/0, refusals/0]).
 -export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, follow/1, map_synced/0]).
--export([check_token/0, end_refusal/0]).
+-export([check_token/1, end_refusal/0, report_unrenewed/0]).
 %% Internal: run in the process
 -export([remove_member/3, join_contacts/1, search_cluster/1]).
 -export([new/0, start/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -190,9 +190,14 @@ map_synced() ->
     gen_server:cast(?MODULE, map_synced).
 
 %% @doc Applies the state of this node's token, asynchronously.
--spec check_token() -> ok.
-check_token() ->
-    gen_server:cast(?MODULE, check_token).
+-spec check_token(barrel_p2p_token:clock()) -> ok.
+check_token(Clock) ->
+    gen_server:cast(?MODULE, {check_token, Clock}).
+
+%% @doc Reports that a node with an ended token still answers another member.
+-spec report_unrenewed() -> ok.
+report_unrenewed() ->
+    gen_server:cast(?MODULE, unrenewed_reported).
 
 %% @doc Reports that no member is left that could admit this node.
 -spec end_refusal() -> ok.
@@ -286,6 +291,8 @@ handle_cast({endpoint, closed}, State) ->
     update_status(closed, State#state{handle = undefined, net_kernel = erlang:monitor(process, net_kernel)});
 handle_cast({endpoint, failed}, State) ->
     reply_to_writers({error, not_listening}, State);
+handle_cast(unrenewed_reported, State) ->
+    update_wait(unrenewed_reported, State);
 handle_cast({run_async, Fun}, State) ->
     _ = with_handle(State, Fun),
     State;

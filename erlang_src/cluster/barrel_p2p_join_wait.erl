@@ -23,6 +23,7 @@
     barrel_p2p_join_status:event()
     | restarted | left | services_complete | {remembered | returning, [node()]}
     | {dialling | contact_joined, node()}
+    | unrenewed_reported
     | {renewal_tick, Timer :: reference(), Working :: [node()]}
     %% these arrive as the message `{barrel_p2p_join_status, Event}'
     | {expired | overdue | redial, Attempt :: reference()}.
@@ -62,8 +63,6 @@
 -define(SYNC_MS, 2000).
 %% The longest wait for the sync with a contact that has answered.
 -define(MAX_SYNC_MS, 60000).
-%% The members without a valid token that are dialled at a time.
--define(MAX_REDIALS, 8).
 
 %%%===================================================================
 %%% API
@@ -101,7 +100,7 @@ missing_members() ->
     end.
 
 %% @doc Returns the members for whose renewal this node waits.
--spec unrenewed() -> [node()].
+-spec unrenewed() -> barrel_p2p_renewal_wait:awaited().
 unrenewed() ->
     unrenewed(read()).
 
@@ -120,7 +119,7 @@ create_table() ->
 handle_event(Event) ->
     State = read(),
     Applied = apply_event(Event, State),
-    Next = advance(maybe_await_renewals(Applied)),
+    Next = advance(maybe_await_renewals(Event, Applied)),
     true = ets:insert(?TABLE, Next),
     [changed || epoch(Next) =/= epoch(State)] ++
         [{synced, Next#state.attempt} || Next#state.phase =:= applying, State#state.phase =/= applying] ++
@@ -128,10 +127,10 @@ handle_event(Event) ->
 
 redials({redial, Attempt}, #state{phase = searching, attempt = Attempt}) ->
     [{redial, [Node || {Node, _} <- named_refusals()]}];
-redials({renewal_tick, _, _}, State) ->
-    case unrenewed(State) of
+redials({renewal_tick, _, _}, #state{renewal = Wait}) ->
+    case barrel_p2p_renewal_wait:next_dials(Wait) of
         [] -> [];
-        Nodes -> [{redial, lists:sublist(Nodes, ?MAX_REDIALS)}]
+        Nodes -> [{redial, Nodes}]
     end;
 redials(_Event, _State) ->
     [].
@@ -157,6 +156,8 @@ apply_event({returning, Nodes}, State) ->
     apply_event({remembered, Nodes}, Searching);
 apply_event({renewal_tick, Timer, Working}, #state{renewal = Wait} = State) ->
     State#state{renewal = barrel_p2p_renewal_wait:handle_tick(Timer, Working, Wait)};
+apply_event(unrenewed_reported, #state{renewal = Wait} = State) ->
+    State#state{renewal = barrel_p2p_renewal_wait:handle_report(Wait)};
 apply_event({dialling, Node}, #state{dialling = Dialling} = State) ->
     State#state{dialling = lists:usort([Node | Dialling])};
 apply_event({contact_joined, Node}, #state{dialling = Dialling} = Before) ->
@@ -189,9 +190,12 @@ apply_event({applied, Attempt}, #state{phase = applying, attempt = Attempt} = St
 apply_event(_Event, State) ->
     State.
 
-maybe_await_renewals(#state{epoch = 0, renewal = Wait} = State) ->
+%% The check reads the whole directory, and a sync reports each member.
+maybe_await_renewals({node_up, _}, State) ->
+    State;
+maybe_await_renewals(_Event, #state{epoch = 0, renewal = Wait} = State) ->
     State#state{renewal = barrel_p2p_renewal_wait:start_if_needed(Wait)};
-maybe_await_renewals(State) ->
+maybe_await_renewals(_Event, State) ->
     State.
 
 advance(State) ->
@@ -236,7 +240,8 @@ begin_phase(Phase, Timers, State) ->
     State#state{phase = Phase, attempt = Attempt, expired = false}.
 
 is_awaited(Node, #state{phase = Phase} = State) ->
-    Phase =:= searching orelse lists:member(Node, unrenewed(State)).
+    Awaited = unrenewed(State),
+    Phase =:= searching orelse Awaited =:= strangers orelse lists:member(Node, Awaited).
 
 note_answer(Node, {auth, _}, #state{renewal = Wait} = State) ->
     State#state{renewal = barrel_p2p_renewal_wait:handle_answer(Node, Wait)};

@@ -39,7 +39,7 @@
     | refused | admitted.
 %% `searching': the contacts have answered or failed, and {@link barrel_p2p_join_wait} still waits.
 -type progress() :: left | joining | searching | lacks_data | has_data.
--type reason() :: {token, expired | revoked | refused} | {rejoining, Unrenewed :: [node()]}.
+-type reason() :: {token, expired | revoked | refused} | {rejoining, barrel_p2p_renewal_wait:awaited()}.
 
 %% {phase, phase()}, and {leaving, Callers}
 -define(TABLE, ?MODULE).

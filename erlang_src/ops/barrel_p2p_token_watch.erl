@@ -3,7 +3,7 @@
 %%%
 %%% @doc Watches this node's token. Runs only on a node that has one.
 %%%
-%%% It has the lifecycle follow the token, and drains the node shortly before an expiry.
+%%% It has the lifecycle follow the token, and runs {@link barrel_p2p_expiry_watch}.
 %%% During a move to tokens it opens the channel that readiness waits for.
 %%% It also logs the findings that no failure announces: an expiry that comes near, a
 %%% migration that is not finished, a revocation that a restart would lose, and data of another cluster.
@@ -15,17 +15,19 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
-%% When each finding that still holds was logged, in monotonic milliseconds.
--type state() :: #{{Id :: atom(), Details :: map()} => integer()}.
+-record(state, {
+    %% when each finding that still holds was logged, in monotonic milliseconds
+    logged = #{} :: #{{Id :: atom(), Details :: map()} => integer()},
+    clocks = barrel_p2p_expiry_watch:new() :: barrel_p2p_expiry_watch:clocks()
+}).
+
+-type state() :: #state{}.
 
 -define(LOGGED, [
     token_expiring, accept_without_token, revocation_in_memory,
     data_of_other_authority, cluster_not_stored, clusters_merged
 ]).
 -define(CHECK_MS, 1000).
-%% A node drains for the last hundredth of its token's life, within these bounds.
--define(MIN_DRAIN_S, 5).
--define(MAX_DRAIN_S, 600).
 -define(REPORT_MS, 60000).
 %% Logs are rotated, so a finding is repeated daily.
 -define(REPEAT_MS, 86400000).
@@ -40,13 +42,15 @@ start_link() ->
 -spec init([]) -> {ok, state()}.
 init([]) ->
     _ = [self() ! Step || Step <- [check, report]],
-    {ok, #{}}.
+    {ok, #state{}}.
 
 -spec handle_call(term(), gen_server:from(), state()) -> {reply, {error, unknown_call}, state()}.
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), state()) -> {noreply, state()}.
+handle_cast({barrel_p2p_expiry_watch, Message}, #state{clocks = Clocks} = State) ->
+    {noreply, State#state{clocks = barrel_p2p_expiry_watch:handle_message(Message, Clocks)}};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -54,17 +58,17 @@ handle_cast(_Message, State) ->
 handle_info(check, State) ->
     %% a token expires at a full second
     _ = erlang:send_after(?CHECK_MS - os:system_time(millisecond) rem ?CHECK_MS, self(), check),
-    ok = barrel_p2p_gossip:check_token(),
+    Clocks = barrel_p2p_expiry_watch:check(State#state.clocks),
     ok = maybe_end_refusal(),
-    ok = follow_expiry(barrel_p2p_drain_flag:cause(), will_lose_links(barrel_p2p_token:status())),
     ok = maybe_try_cookie(),
-    {noreply, State};
-handle_info(report, Logged) ->
+    {noreply, State#state{clocks = Clocks}};
+handle_info(report, #state{logged = Before} = State) ->
     _ = erlang:send_after(?REPORT_MS, self(), report),
     Findings =
         barrel_p2p_doctor_token:findings(barrel_p2p_doctor_token:facts()) ++
             barrel_p2p_doctor_cluster:findings(barrel_p2p_doctor_cluster:facts()),
-    {noreply, maps:from_list([report(Finding, Logged) || #{id := Id} = Finding <- Findings, lists:member(Id, ?LOGGED)])};
+    Logged = [report(Finding, Before) || #{id := Id} = Finding <- Findings, lists:member(Id, ?LOGGED)],
+    {noreply, State#state{logged = maps:from_list(Logged)}};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -74,36 +78,6 @@ maybe_end_refusal() ->
         true -> barrel_p2p_gossip:end_refusal();
         false -> ok
     end.
-
-follow_expiry(none, true) ->
-    barrel_p2p_log:report(warning, "this node drains, because an expiry is about to end its links", #{
-        remedy => <<"write a new token to its token file, or correct its clock; that ends the drain">>
-    }),
-    barrel_p2p_drain:start(expiry, keep_states, barrel_p2p_time:deadline(?CHECK_MS));
-follow_expiry(expiry, false) ->
-    barrel_p2p_drain:cancel();
-follow_expiry(_Cause, _WillLoseLinks) ->
-    ok.
-
-%% Links notice a jump of the clock within a minute.
-will_lose_links(#{grant := Grant, state := Validity}) when Validity =:= valid; Validity =:= expiring ->
-    (ends_soon(Grant) andalso has_successor(Grant)) orelse barrel_p2p_token:has_clock_outrun_members();
-will_lose_links(_EndedOrClosed) ->
-    false.
-
-ends_soon(#{expires := never}) ->
-    false;
-ends_soon(#{created := Created, expires := Expires}) ->
-    Seconds = max(?MIN_DRAIN_S, min(?MAX_DRAIN_S, (Expires - Created) div 100)),
-    Expires - os:system_time(second) =< Seconds.
-
-has_successor(#{expires := Own}) ->
-    LastsLonger = fun
-        ({_Node, #{status := unreachable}}) -> false;
-        ({_Node, #{token := #{expires := Expires}}}) -> Expires =:= never orelse Expires > Own;
-        (_WithoutToken) -> true
-    end,
-    lists:any(LastsLonger, barrel_p2p_directory:rows()).
 
 maybe_try_cookie() ->
     case barrel_p2p_coordination:was_ready(cookie) of

@@ -9,12 +9,12 @@
 
 %% API
 -export([show/1, is_configured/0, is_required/0, status/0, state/1, members_without_token/0, explain/1, is_refusal/1]).
--export([empty_variables/0, has_clock_outrun_members/0]).
+-export([empty_variables/0, has_clock_outrun_members/1, has_clock_outrun/2]).
 %% Internal
 -export([clients/0, statements/0, statement_ids/1]).
 -export([open/3, activate/2, cookie/0, restore_cookie/0, contacts/0, revoke/1, path/1, with_native/1]).
 
--export_type([id/0, grant/0, status/0, disk/0, refusal/0, error/0]).
+-export_type([id/0, grant/0, status/0, disk/0, refusal/0, error/0, clock/0]).
 
 %% 16 hexadecimal digits.
 -type id() :: binary().
@@ -45,6 +45,8 @@
 -type refusal() ::
     no_token | bad_token | other_authority | other_cluster
     | token_expired | token_revoked | token_name | client_token.
+%% `ahead': a comparison has shown that this node's clock ends the tokens of its peers early.
+-type clock() :: agrees | ahead.
 %% The text has the cause and the remedy.
 -type error() :: {error, {Code :: atom(), Text :: binary()}}.
 
@@ -115,18 +117,23 @@ state(#{created := Created, expires := Expires}) ->
         _ -> valid
     end.
 
-%% @doc Whether the tokens of all reachable members expired too long ago for the clock to be right.
--spec has_clock_outrun_members() -> boolean().
-has_clock_outrun_members() ->
-    Limit = os:system_time(second) - ?EXPIRY_NOTICED_S,
-    IsLongExpired = fun(Node) ->
-        case barrel_p2p_directory:lookup(Node) of
-            {ok, #{token := #{expires := Expires}}} -> is_integer(Expires) andalso Expires < Limit;
-            _ -> false
-        end
-    end,
+%% @doc Whether {@link has_clock_outrun/2} holds for all reachable members.
+-spec has_clock_outrun_members(clock()) -> boolean().
+has_clock_outrun_members(Clock) ->
     Members = barrel_p2p_directory:members(),
-    Members =/= [] andalso lists:all(IsLongExpired, Members).
+    Members =/= [] andalso lists:all(fun(Node) -> has_clock_outrun(Node, Clock) end, Members).
+
+%% @doc Whether the token of a reachable member has expired only because this node's clock is wrong.
+%% Without a comparison, that shows in an expiry that is long past.
+-spec has_clock_outrun(node(), clock()) -> boolean().
+has_clock_outrun(Node, Clock) ->
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, #{token := #{expires := Expires}}} when is_integer(Expires) ->
+            Ago = os:system_time(second) - Expires,
+            Ago > ?EXPIRY_NOTICED_S orelse (Ago >= 0 andalso Clock =:= ahead);
+        _ ->
+            false
+    end.
 
 %% @doc Returns the reachable members without a token, sorted, if this node has one and accepts them.
 -spec members_without_token() -> [node()].

@@ -23,6 +23,7 @@ join_wait_test_() ->
         fun a_refused_token_at_an_address_from_dns_keeps_the_node_waiting/0,
         fun a_node_that_returns_syncs_also_with_a_member_that_it_never_lost/0,
         fun a_node_that_returns_waits_while_unrenewed_members_answer/0,
+        fun answers_to_another_member_prolong_the_wait_and_all_awaited_are_dialled/0,
         fun min_members_count_when_their_entries_are_applied/0
     ],
     Run = fun(Test) ->
@@ -125,6 +126,15 @@ a_node_that_returns_waits_while_unrenewed_members_answer() ->
     [changed] = Return(),
     ok = barrel_p2p_remembered:delete(b@h),
     finish(renewal_tick([]), 4).
+
+answers_to_another_member_prolong_the_wait_and_all_awaited_are_dialled() ->
+    start([]),
+    Nodes = [list_to_atom([Letter | "@h"]) || Letter <- lists:seq($a, $t)],
+    lists:foreach(fun barrel_p2p_remembered:add_revoked/1, Nodes),
+    [] = event({returning, Nodes}),
+    Outputs = [event(unrenewed_reported) ++ renewal_tick([]) || _ <- lists:seq(1, 50)],
+    ?assertEqual(Nodes, barrel_p2p_join_wait:unrenewed()),
+    ?assertEqual(Nodes, lists:usort([Node || [{redial, Dials}] <- Outputs, Node <- Dials])).
 
 renewal_tick(Working) ->
     Wait = lists:keyfind(wait, 1, tuple_to_list(hd(ets:lookup(barrel_p2p_join_wait, state)))),

@@ -129,6 +129,9 @@ handle_call(_Request, _From, State) ->
 handle_cast({broadcast, <<"forget ", Name/binary>>}, State) ->
     _ = [barrel_p2p_remembered:delete(Node) || Node <- barrel_p2p_remembered:absent(), atom_to_binary(Node) =:= Name],
     {noreply, State};
+handle_cast({broadcast, <<"unrenewed">>}, State) ->
+    ok = barrel_p2p_gossip:report_unrenewed(),
+    {noreply, State};
 handle_cast({have_left, Nodes}, State) ->
     Returned = Nodes -- barrel_p2p_remembered:absent(),
     lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes -- Returned),

@@ -57,6 +57,10 @@ finding({rejoining, [_ | _] = Nodes} = Reason) ->
     What = [?WAITS, barrel_p2p_ready:format_reason(Reason)],
     Remedy = "renew their tokens, because they may hold states; barrel_p2p forget NODE gives those up",
     barrel_p2p_finding:new(work_awaits_renewal, warning, What, Remedy, #{nodes => Nodes});
+finding({rejoining, strangers} = Reason) ->
+    What = [?WAITS, barrel_p2p_ready:format_reason(Reason)],
+    Remedy = "the log names them; renew their tokens, because they may hold states, or stop them",
+    barrel_p2p_finding:new(work_awaits_renewal, warning, What, Remedy, #{nodes => []});
 finding({min_members, Wanted, Missing}) ->
     barrel_p2p_finding:new(
         too_few_members,

@@ -199,17 +199,12 @@ versions(#{node := Node, versions := Versions}) ->
 text(Address) ->
     barrel_p2p_admin_text:address(Address).
 
-%% @private Returns a neighbour's clock offset and version. A correct clock shows a time between the request and
-%% the reply, so the offset is the distance from that interval. Maps and reminders use the time of the operating system,
-%% which Erlang's system time does not follow after a step.
+%% @private Returns a neighbour's clock offset and version.
 -spec query_neighbour(node()) -> {Ahead :: integer(), Version :: string()} | silent | refusing.
 query_neighbour(Node) ->
     try
         {ok, Version} = erpc:call(Node, application, get_key, [barrel_p2p, vsn], ?CALL_TIMEOUT_MS),
-        SentAt = os:system_time(millisecond),
-        Time = erpc:call(Node, os, system_time, [millisecond], ?CALL_TIMEOUT_MS),
-        RepliedAt = os:system_time(millisecond),
-        {max(0, Time - RepliedAt) + min(0, Time - SentAt), Version}
+        {barrel_p2p_time:clock_offset(Node, ?CALL_TIMEOUT_MS), Version}
     catch
         error:{erpc, noconnection} -> refusing;
         %% also a node that is still starting and has no version yet
