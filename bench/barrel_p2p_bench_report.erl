@@ -129,7 +129,7 @@ ratio(Ratio) -> float_to_list(Ratio, [{decimals, 2}]).
 
 legend() ->
     "\nFigures are medians over the rounds. \"/ inet_tcp\" is the first carrier divided by inet_tcp: of times\n"
-    "and costs less than 1 is better, of rates more than 1. docs/performance.md says how each is measured.\n".
+    "and costs less than 1 is better, of rates more than 1. bench/README.md says how each is measured.\n".
 
 targets_table(Samples) ->
     Targets = barrel_p2p_bench_targets:judge(Samples),

@@ -3,7 +3,7 @@
 %%%
 %%% @doc The performance targets of the carrier, and pure functions that check a run against them.
 %%%
-%%% Targets are ratios within one run. docs/performance.md explains them.
+%%% Targets are ratios within one run. bench/README.md explains their figures.
 -module(barrel_p2p_bench_targets).
 
 -export([judge/1]).

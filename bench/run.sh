@@ -3,7 +3,7 @@
 #
 # Measures barrel_p2p beside inet_tcp, inet_tls (TLS 1.3) and QUIC without the
 # BEAM, in one run, on one Erlang/OTP and one machine, and says which targets are
-# met. docs/performance.md says what each figure means.
+# met. bench/README.md says what each figure means.
 #
 #   bash bench/run.sh                 about 25 minutes
 #   bash bench/run.sh --quick         about 6 minutes: does everything work?
