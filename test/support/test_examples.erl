@@ -8,7 +8,7 @@
 %%% <ul>
 %%% <li>A module is compiled, with warnings as errors, and loaded on both nodes of the suite's cluster.</li>
 %%% <li>A `sys.config', a `{barrel_p2p, Env}' or keys of the configuration are validated by `barrel_p2p_config'. The
-%%% empty `cluster_secret', which readers must replace, is accepted.</li>
+%%% `cluster_secret' `YOUR_SECRET', which readers must replace, is accepted.</li>
 %%% <li>Terms of `rebar.config' and of an `.app.src' file are parsed. Any other constant term is an error.</li>
 %%% <li>Everything else is evaluated as expressions. The final full stop is optional.</li>
 %%% </ul>
@@ -163,9 +163,12 @@ validate(Env) ->
         {error, Report} -> error(unicode:characters_to_binary(barrel_p2p_config:format_error(Report)))
     end.
 
-replace_placeholder({cluster_secret, <<>>}) -> {cluster_secret, binary:encode_hex(crypto:strong_rand_bytes(32))};
-replace_placeholder({Key, _} = Entry) when is_atom(Key) -> Entry;
-replace_placeholder(Term) -> error({unknown_kind_of_term, Term}).
+replace_placeholder({cluster_secret, <<"YOUR_SECRET">>}) ->
+    {cluster_secret, binary:encode_hex(crypto:strong_rand_bytes(32))};
+replace_placeholder({Key, _} = Entry) when is_atom(Key) ->
+    Entry;
+replace_placeholder(Term) ->
+    error({unknown_kind_of_term, Term}).
 
 %% @doc Compiles an example that is a module. `File' is where its source is written.
 -spec compile(example(), File :: file:filename()) -> binary().

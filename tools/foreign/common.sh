@@ -119,7 +119,7 @@ sample() {
         { block = block $0 "\n" }
         END { if (found) printf "%s", block; else { print FILENAME " has no sample with " text >"/dev/stderr"; exit 1 } }
     ' "$root/$1" | sed -e "s|https://github.com/barrel-p2p/barrel_p2p|file://$work/repository|" \
-        -e "s|/etc/my_app|$work|g" -e "s|CHANGE_ME|$cookie|" -e "s|<<\"\">>|<<\"$secret\">>|"
+        -e "s|/etc/my_app|$work|g" -e "s|CHANGE_ME|$cookie|" -e "s|YOUR_SECRET|$secret|"
 }
 
 # Commits the contents of the package to $work/repository. A dependency on it has the files and modes that users receive.
