@@ -188,25 +188,24 @@ replays() {
 }
 
 follows_the_tutorial() {
-    local settled='MyApp.Orders.subscribers() == [MyApp.Sales.whereis()]' pid
+    local ring='length(:barrel_p2p_shard.owners(:carts, 1, 2)) == 2' pid
+    local singleton='match?([%{candidates: [_, _]}], :barrel_p2p_leader.list())'
     unset RELEASE_NODE
     eval "$(sample $tutorial 'mix release')"
     exec 4<>"$work/started"
     ERL_AFLAGS="-args_file $work/started.args" eval "$(sample $tutorial 'a daemon')"
     for _ in a b; do read -r -t $deadline -u 4; done
-    for name in a b; do await_on $name "length(:barrel_p2p.members()) == 2 and $settled"; done
+    for name in a b; do await_on $name "$ring and $singleton"; done
     replays ':barrel_p2p.members()'
-    replays 'MyApp.Cart.open'
-    for name in a b; do await_on $name 'MyApp.Prices.fetch("tea") == {:ok, 450} and is_pid(MyApp.Cart.whereis("ada"))'; done
+    replays 'MyApp.Prices.put'
     replays 'MyApp.Cart.checkout'
-    await_on b 'MyApp.Sales.total() > 0'
-    replays 'MyApp.Sales.total'
     in_terminal "RELEASE_NODE=b@127.0.0.1 bin/my_app remote" "(b@127.0.0.1)1> " 'MyApp.Sales.total() + 1000' 1450
+    replays 'barrel_p2p drain'
     pid=$(a pid)
     eval "$(sample $tutorial 'a stop')"
     await_exit "$pid"
-    await_on b "length(:barrel_p2p.members()) == 1 and $settled"
-    replays 'MyApp.Sales.whereis()))'
+    await_on b 'MyApp.Prices.fetch("tea") == {:ok, 450}'
+    replays 'MyApp.Report.run_now'
     pid=$(b pid)
     b stop
     await_exit "$pid"

@@ -5,7 +5,8 @@ defmodule MyApp.ClusterTest do
   alias MyApp.{Cart, Conditions, Prices, Sales}
 
   setup do
-    {:ok, cluster} = Cluster.start(3, applications: [:my_app])
+    # With min_members, no node starts the singleton or the carts before it has joined.
+    {:ok, cluster} = Cluster.start(3, applications: [:my_app], env: [min_members: 3])
     on_exit(fn -> :ok = Cluster.stop(cluster) end)
     %{cluster: cluster, nodes: Cluster.nodes(cluster)}
   end
@@ -18,21 +19,25 @@ defmodule MyApp.ClusterTest do
     assert Cluster.await(cluster, c, {Conditions, :price?, ["tea", 450]}, 60_000) == :ok
   end
 
-  test "an order uses three nodes", %{cluster: cluster, nodes: [a, b, c] = nodes} do
-    await(cluster, nodes, :sales_on?, [nodes])
+  test "carts and the total survive a deploy", %{cluster: cluster, nodes: [a, b, c] = nodes} do
+    await(cluster, nodes, :shared_by?, [3])
     :ok = Cluster.call(cluster, a, Prices, :put, ["tea", 450])
-    {:ok, _} = Cluster.call(cluster, b, Cart, :open, ["ada"])
-    await(cluster, [b], :price?, ["tea", 450])
-    await(cluster, [c], :cart?, ["ada"])
+    for customer <- 1..20, do: :ok = Cluster.call(cluster, a, Cart, :add, [customer, "tea"])
+    assert Cluster.call(cluster, b, Cart, :checkout, [1]) == {:ok, 450}
 
-    assert Cluster.call(cluster, c, Cart, :add, ["ada", "tea"]) == :ok
-    assert Cluster.call(cluster, c, Cart, :checkout, ["ada"]) == {:ok, 450}
-    await(cluster, nodes, :total?, [450])
+    for node <- [a, b] do
+      {:ok, _} = Cluster.call(cluster, node, :barrel_p2p, :drain, [[timeout: 50_000]])
+      :ok = Cluster.stop_node(cluster, node)
+    end
+
+    for customer <- 2..20, do: assert(Cluster.call(cluster, c, Cart, :total, [customer]) == 450)
+    assert Cluster.call(cluster, c, Sales, :total, []) == 450
+    await(cluster, [c], :scheduled?, [])
   end
 
   test "the singleton moves when its node is killed", %{cluster: cluster, nodes: nodes} do
     await(cluster, nodes, :sales_on?, [nodes])
-    victim = node(Cluster.call(cluster, hd(nodes), Sales, :whereis, []))
+    victim = node(Cluster.call(cluster, hd(nodes), :barrel_p2p_singleton, :whereis, [:sales]))
     :ok = Cluster.kill_node(cluster, victim)
     survivors = nodes -- [victim]
     await(cluster, survivors, :sales_on?, [survivors])

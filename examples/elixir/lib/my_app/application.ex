@@ -9,12 +9,13 @@ defmodule MyApp.Application do
 
     children = [
       MyApp.Orders,
-      {DynamicSupervisor, name: MyApp.Carts},
       {:barrel_p2p_singleton,
-       name: :sales, start: {MyApp.Sales, :start_link, []}, start_timeout: 10_000}
+       name: :sales, start: {MyApp.Sales, :start_link, []}, start_timeout: 10_000},
+      {:barrel_p2p_shard_children,
+       ring: :carts, start: {MyApp.Cart, :start_link, []}, start_timeout: 10_000},
+      MyApp.Report
     ]
 
-    # MyApp.Sales must join its group again after a restart of MyApp.Orders.
-    Supervisor.start_link(children, strategy: :rest_for_one, name: MyApp.Supervisor)
+    Supervisor.start_link(children, strategy: :one_for_one, name: MyApp.Supervisor)
   end
 end
