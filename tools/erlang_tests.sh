@@ -18,23 +18,48 @@ processors=$(getconf _NPROCESSORS_ONLN)
 build=$root/_build/ct/otp$(erl -noinput -eval 'io:put_chars(erlang:system_info(otp_release)), halt().')
 export lib=$build/lib/barrel_p2p logs=$build/logs
 
-# compile DIR SOURCE...: compiles the sources that changed or had a warning. A changed header or another list of sources compiles all.
-compile() {
-    local out=$1 inputs source module changed=()
+# remove_outdated DIR SOURCE...: removes the beams of sources that are gone, or all beams if a header
+# has changed or is gone. DIR/.inputs has a line for each source and header of the last build.
+remove_outdated() {
+    local out=$1 inputs gone
     shift
     inputs=$(printf '%s\n' "$@" && find include erlang_src ct test bench -name '*.hrl' -exec cksum {} + | sort)
-    if [ "$inputs" != "$(cat "$out/.inputs" 2>/dev/null)" ]; then
-        rm -rf "$out"
-        mkdir -p "$out"
-        echo "$inputs" >"$out/.inputs"
-    fi
+    [ "$inputs" != "$(cat "$out/.inputs" 2>/dev/null)" ] || return 0
+    mkdir -p "$out"
+    touch "$out/.inputs"
+    echo "$inputs" | grep -vxFf /dev/stdin "$out/.inputs" | while read -r gone; do
+        case $gone in
+            *.hrl) rm -f "$out"/*.beam ;;
+            *) rm -f "$out/$(basename "$gone" .erl).beam" ;;
+        esac
+    done
+    echo "$inputs" >"$out/.inputs"
+}
+
+# check_module_names DIR...: fails if two sources have one name, since only one of them would be loaded.
+check_module_names() {
+    find "$@" -name '*.erl' | sort | awk -F / '
+        $NF in first { print "build: " first[$NF] " and " $0 " are one module: rename one"; bad = 1 }
+        { first[$NF] = $0 }
+        END { exit bad }' >&2
+}
+
+# compile DIR SOURCE...: compiles the sources that are new, changed or had a warning.
+compile() {
+    local out=$1 source module changed=()
+    shift
+    remove_outdated "$out" "$@"
     for source in "$@"; do
         module=${source##*/}
         if [ ! "$out/${module%.erl}.beam" -nt "$source" ] || { [ -s "$out/.warnings" ] && grep -qF "$source:" "$out/.warnings"; }; then
             changed+=("$source")
         fi
     done
-    [ ${#changed[@]} -gt 0 ] || return 0
+    if [ ${#changed[@]} -eq 0 ]; then
+        # A warning in a header still holds. Any other is of a source that is gone.
+        grep -qs '\.hrl:' "$out/.warnings" || : >"$out/.warnings"
+        return 0
+    fi
     : >"$out/.warnings"
     printf '%s\n' "${changed[@]}" |
         xargs -P "$processors" -n $((${#changed[@]} / processors + 1)) \
@@ -56,6 +81,7 @@ link_into() {
 # shellcheck disable=SC2046 # lists of words
 build_beams() {
     local modules
+    check_module_names erlang_src ct test bench || return
     mkdir -p "$lib"
     link_into "$lib" "$root/priv" "$root/include"
     compile "$lib/ebin" $(find erlang_src -name '*.erl' | sort) || return
