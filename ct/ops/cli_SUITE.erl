@@ -106,7 +106,7 @@ every_command_has_text_and_json_output(Config) ->
     _ = [cluster:await(N, fun() -> length(barrel_p2p:members()) =:= 2 end, ?WAIT_MS) || N <- [A, B]],
     _ = cluster:start_candidate(A, billing, #{}),
     cluster:await(A, fun() -> barrel_p2p:is_leader(billing) end, ?WAIT_MS),
-    assert_command(Config, ["reminders", "--node", "a"], ?DONE, "note +no reachable node has used reminders.*total +-"),
+    assert_command(Config, ["reminders", "--node", "a"], ?DONE, "note +no reachable node uses reminders.*total +-"),
     ok = cluster:call(A, barrel_p2p, remind, [{invoice, 7}, 4102444800000, overdue]),
     Rows = [
         %% arguments, exit code, pattern for the text output, pattern for the JSON output
