@@ -53,6 +53,8 @@
 %% need not all dial each other.
 -define(MAX_DIALS, 3).
 -define(LOOKUP_MS, 5000).
+%% The pause before a node that has left is asked again. It takes frequent joins for a flood.
+-define(LEFT_MS, 10000).
 
 %%%===================================================================
 %%% API
@@ -140,7 +142,8 @@ run_round(Names, #state{round = Last, attempts = Before, status = Logged} = Stat
     Resolved = [Name || {Name, #{failures := Failures}} <- Lookups, Failures =:= [] orelse lists:member(Name, State#state.resolved)],
     Ranks = ranks(maps:values(Found)),
     Addresses = lists:sort(maps:keys(Ranks)),
-    Due = lists:sublist(least_recent_first(not_members(Addresses, Before), Before, Ranks), ?MAX_DIALS),
+    Candidates = not_members(Addresses, Before) -- recently_left(Last + 1, Before),
+    Due = lists:sublist(least_recent_first(Candidates, Before, Ranks), ?MAX_DIALS),
     New = parallel(fun(Address) -> {Address, {Last + 1, join_address(Address)}} end, Due),
     Attempts = maps:merge(maps:with(Addresses, Before), maps:from_list(New)),
     Open = not_members(Addresses, Attempts),
@@ -173,6 +176,10 @@ not_members(Addresses, Attempts) ->
      || {Address, {_, {ok, Node}}} <- maps:to_list(Attempts), Node =:= node() orelse barrel_p2p_directory:is_member(Node)
     ],
     Addresses -- (barrel_p2p_addresses:announced() ++ Announced ++ Proven).
+
+recently_left(Round, Attempts) ->
+    RoundMs = barrel_p2p_config:get(contact_retry_ms),
+    [Address || {Address, {At, {error, left}}} <- maps:to_list(Attempts), (Round - At) * RoundMs < ?LEFT_MS].
 
 %% Ties are broken by the order of the SRV records, and then randomly, which spreads the joins of nodes that start together.
 least_recent_first(Addresses, Attempts, Ranks) ->
@@ -218,7 +225,7 @@ log_failure({{tcp, _} = Contact, Reason}) ->
     barrel_p2p_join:report(Contact, Reason);
 log_failure({Address, Reason}) ->
     {Cause, Remedy} = explain(Reason),
-    barrel_p2p_log:report(warning, "a contact from DNS was not joined", #{
+    barrel_p2p_contact_log:report(Address, Reason, "a contact from DNS was not joined", #{
         address => barrel_p2p_host:format_address(Address),
         cause => unicode:characters_to_binary(Cause),
         remedy => unicode:characters_to_binary(Remedy)

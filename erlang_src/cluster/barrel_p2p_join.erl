@@ -143,7 +143,7 @@ forget(Node) when is_atom(Node) ->
 -spec report(node() | tcp_contact(), Reason :: term()) -> ok.
 report(Node, Reason) ->
     {Cause, Remedy} = explain(Node, Reason),
-    barrel_p2p_log:report(warning, "a contact was not joined", #{
+    barrel_p2p_contact_log:report(Node, Reason, "a contact was not joined", #{
         contact => format_contact(Node),
         cause => unicode:characters_to_binary(Cause),
         remedy => unicode:characters_to_binary(Remedy)
