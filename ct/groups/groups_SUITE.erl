@@ -26,6 +26,7 @@
     members_of_a_killed_node_stay_gone/1,
     many_memberships_reach_every_node/1,
     a_publisher_does_not_wait_for_a_paused_node/1,
+    publish_reaches_an_unreachable_node_while_its_channel_lives/1,
     a_renamed_node_publishes_its_members_again/1
 ]).
 
@@ -40,7 +41,12 @@ suite() ->
     [prove:timetrap(5, 15)].
 
 all() ->
-    [{group, six}, a_publisher_does_not_wait_for_a_paused_node, a_renamed_node_publishes_its_members_again].
+    [
+        {group, six},
+        a_publisher_does_not_wait_for_a_paused_node,
+        publish_reaches_an_unreachable_node_while_its_channel_lives,
+        a_renamed_node_publishes_its_members_again
+    ].
 
 groups() ->
     [
@@ -341,6 +347,49 @@ a_publisher_does_not_wait_for_a_paused_node(Config) ->
     ?assertEqual([B], run(Two, A, fun() -> _ = [ok = ?PG:publish(group, N) || N <- lists:seq(1, 200)], nodes() end)),
     ok = ?CLUSTER:resume_node(Cluster, B),
     await_equal(Two, B, fun() -> process_info(Member, message_queue_len) end, {message_queue_len, 200000}).
+
+publish_reaches_an_unreachable_node_while_its_channel_lives(Config) ->
+    Opts = #{start_app => true, kernel => [{net_ticktime, 600}]},
+    [A, B] = [cluster:start(?config(cluster, Config), Name, Opts) || Name <- [a, b]],
+    _ = [{ok, _} = cluster:call(Node, ?PG, start, [pg]) || Node <- [A, B]],
+    ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
+    pong = cluster:ping(A, B),
+    Member = cluster:call(B, erlang, spawn, [timer, sleep, [infinity]]),
+    Await = fun(Group, Members, Nodes) ->
+        Read = fun() -> {?PG:get_members(Group), ?PG:which_nodes(pg, Group)} end,
+        cluster:await_equal(A, Read, {Members, Nodes}, ?WAIT_MS)
+    end,
+    WhilePaused = fun(Group, Fun) ->
+        ok = cluster:call(B, ?PG, join, [Group, Member]),
+        Await(Group, [Member], [B]),
+        ok = cluster:signal(B, "STOP"),
+        try
+            cluster:await_equal(A, {barrel_p2p, members, []}, [A], ?WAIT_MS),
+            Await(Group, [], [B]),
+            Fun()
+        after
+            cluster:signal(B, "CONT")
+        end
+    end,
+    WhilePaused(first, fun() -> ok = cluster:call(A, ?PG, publish, [first, paused]) end),
+    Await(first, [Member], [B]),
+    cluster:await_equal(B, fun() -> mailbox(Member) end, [paused], ?WAIT_MS),
+
+    %% a scope that exits writes no leave notes
+    ok = cluster:call(B, gen_server, stop, [barrel_p2p_pg_scope:name(pg)]),
+    Await(first, [], []),
+    {ok, _} = cluster:call(B, ?PG, start, [pg]),
+
+    %% a full channel holds no publisher back, and a closed one ends the sending
+    WhilePaused(second, fun() ->
+        Fill = fun() ->
+            Large = binary:copy(<<0>>, 1 bsl 20),
+            lists:usort([?PG:publish(second, Large) || _ <- lists:seq(1, 200)])
+        end,
+        ?assertEqual([ok], cluster:run(A, Fill)),
+        true = cluster:call(A, erlang, disconnect_node, [B]),
+        Await(second, [], [])
+    end).
 
 a_renamed_node_publishes_its_members_again(Config) ->
     Cluster = ?config(cluster, Config),

@@ -136,7 +136,8 @@ which_local_groups() ->
 which_local_groups(Scope) when is_atom(Scope) ->
     barrel_p2p_pg_table:local_groups(barrel_p2p_pg_scope:name(Scope)).
 
-%% @doc Returns the other nodes that {@link publish/3} sends to: those with members of the group, also if they drain.
+%% @doc Returns the other nodes that {@link publish/3} sends to: those with members of the group, also if they drain,
+%% or are unreachable and still connected.
 -spec which_nodes(scope(), group()) -> [node()].
 which_nodes(Scope, Group) ->
     barrel_p2p_pg_table:remote_nodes(barrel_p2p_pg_scope:name(Scope), Group).
@@ -263,7 +264,7 @@ offer_to_tree(Scope, Group, Message, Deadline) ->
 %% A node of 0.1.0 ignores fragments, and has no tags.
 to_fragments(Scope, Group, Message) ->
     Max = barrel_p2p_pg_fragments:max_bytes(),
-    AllRead = lists:all(fun(Node) -> is_map_key(<<"otp">>, barrel_p2p_member_tags:lookup(Node)) end, which_nodes(Scope, Group)),
+    AllRead = lists:all(fun allows_fragments/1, which_nodes(Scope, Group)),
     MayFit = AllRead andalso not barrel_p2p_term:is_larger({Group, Message}, Max),
     case MayFit andalso iolist_to_binary(barrel_p2p_pg_scope:encode_broadcast(Group, Message)) of
         Body when byte_size(Body) =< Max -> barrel_p2p_pg_fragments:split(erlang:md5(term_to_binary(make_ref())), Body);
@@ -288,4 +289,11 @@ retry_while_busy(Send, Deadline) ->
             retry_while_busy(Send, Deadline);
         {Result, _} ->
             Result
+    end.
+
+%% The tags of an unreachable node are hidden, and the tree does not reach it.
+allows_fragments(Node) ->
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, #{status := unreachable}} -> true;
+        _ -> is_map_key(<<"otp">>, barrel_p2p_member_tags:lookup(Node))
     end.

@@ -15,10 +15,12 @@
 %% API
 -export([first_number/0, leave_note/2, new/0, apply_update/3, handle_timeout/2, deadline/1]).
 
--export_type([order/0]).
+-export_type([order/0, update/0]).
 
 -type id() :: barrel_p2p_entries:id().
--type event() :: barrel_p2p_entries:event().
+%% `leave' stands for a leave note. After `remove' the process may still be a member on its node.
+-type event() :: barrel_p2p_entries:event() | {leave, node(), id()}.
+-type update() :: barrel_p2p_entries:update() | {events, [event()]}.
 
 %% The changes of one node.
 -record(log, {
@@ -59,7 +61,7 @@ new() ->
     #{}.
 
 %% @doc Returns an update that has the changes that are due, in their order, and no notes.
--spec apply_update(Now :: integer(), barrel_p2p_entries:update(), order()) -> {barrel_p2p_entries:update(), order()}.
+-spec apply_update(Now :: integer(), barrel_p2p_entries:update(), order()) -> {update(), order()}.
 apply_update(Now, {snapshot, Entries}, _Order) ->
     {_, Order} = apply_update(Now, {events, [{put, Node, Id, Value} || {Node, Id, Value} <- Entries]}, new()),
     {{snapshot, [Entry || {_, Id, Value} = Entry <- Entries, not is_note(Id, Value)]}, Order};
@@ -67,7 +69,7 @@ apply_update(Now, {events, Events}, Order) ->
     finish(Now, lists:foldl(fun apply_event/2, {[], Order}, Events)).
 
 %% @doc Returns the changes that have waited until the {@link deadline/1}.
--spec handle_timeout(Now :: integer(), order()) -> {barrel_p2p_entries:update(), order()}.
+-spec handle_timeout(Now :: integer(), order()) -> {update(), order()}.
 handle_timeout(Now, Order) ->
     finish(Now, {[], Order}).
 
@@ -86,7 +88,7 @@ apply_event({put, Node, Id, Value} = Put, {Due, Order}) ->
             apply_put(Put, Due, Order);
         {ok, _} ->
             case is_note(Id, Value) of
-                true -> {[{remove, Node, Id} | Due], Order};
+                true -> {[{leave, Node, Id} | Due], Order};
                 false -> {[Put | Due], Order}
             end
     end;
@@ -109,9 +111,9 @@ apply_put({put, Node, Id, Value} = Put, Due, Order) ->
     Changes =
         case parse_note(Id, Value) of
             {ok, Number, Membership} when Id >= Log#log.next ->
-                [{Id, {put, Node, Id, Membership}}, {Number, {remove, Node, Id}}];
+                [{Id, {put, Node, Id, Membership}}, {Number, {leave, Node, Id}}];
             {ok, Number, _} ->
-                [{Number, {remove, Node, Id}}];
+                [{Number, {leave, Node, Id}}];
             error ->
                 [{Id, Put}]
         end,

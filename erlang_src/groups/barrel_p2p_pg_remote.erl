@@ -9,7 +9,7 @@
 -module(barrel_p2p_pg_remote).
 
 %% API
--export([new/1, apply_update/2, show/2, count_refused/1]).
+-export([new/1, apply_update/2, show/2, count_refused/1, has_retained/1, check_retained/1]).
 
 -export_type([remote/0]).
 
@@ -18,6 +18,7 @@
 
 -record(remote, {
     shown = #{} :: #{key() => {barrel_p2p_pg:group(), pid()}},
+    retained = barrel_p2p_pg_retained:new() :: barrel_p2p_pg_retained:retained(),
     hidden :: barrel_p2p_hidden:table(),
     refused = #{} :: #{key() => []},
     %% a refused entry has been logged
@@ -32,7 +33,7 @@ new(Hidden) ->
     #remote{hidden = Hidden}.
 
 %% @doc Applies an update, and returns the changes in order. Broadcasts in the update are ignored.
--spec apply_update(barrel_p2p_entries:update(), remote()) -> {changes(), remote()}.
+-spec apply_update(barrel_p2p_pg_order:update(), remote()) -> {changes(), remote()}.
 apply_update({snapshot, Entries}, #remote{shown = Shown, hidden = Hidden, refused = Refused} = Remote) ->
     Present = maps:from_keys([{Node, Id} || {Node, Id, _} <- Entries], []),
     Gone = [Key || Key <- maps:keys(Shown) ++ barrel_p2p_hidden:ids(Hidden) ++ maps:keys(Refused), not is_map_key(Key, Present)],
@@ -52,16 +53,41 @@ show(Entries, Remote) ->
 count_refused(#remote{refused = Refused}) ->
     map_size(Refused).
 
+%% @doc Whether {@link check_retained/1} has work.
+-spec has_retained(remote()) -> boolean().
+has_retained(#remote{retained = Retained}) ->
+    not barrel_p2p_pg_retained:is_empty(Retained).
+
+%% @doc See {@link barrel_p2p_pg_retained:check/1}.
+-spec check_retained(remote()) -> {changes(), remote()}.
+check_retained(#remote{retained = Retained} = Remote) ->
+    set_retained(barrel_p2p_pg_retained:check(Retained), {[], Remote}).
+
 apply_event({put, Node, Id, Value}, {_, #remote{shown = Shown}} = Acc) ->
     Key = {Node, Id},
     case {barrel_p2p_term:decode(Value), Shown} of
         {{ok, Membership}, #{Key := Membership}} -> Acc;
-        {Decoded, _} -> add_entry(Key, Value, Decoded, remove_entry(Key, Acc))
+        {Decoded, _} -> add_entry(Key, Value, Decoded, end_membership(Key, Acc))
     end;
-apply_event({remove, Node, Id}, Acc) ->
-    remove_entry({Node, Id}, Acc);
+apply_event({leave, Node, Id}, Acc) ->
+    end_membership({Node, Id}, Acc);
+apply_event({remove, Node, Id}, {_, #remote{shown = Shown, retained = Retained}} = Acc) ->
+    Key = {Node, Id},
+    Removed = remove_entry(Key, Acc),
+    case Shown of
+        #{Key := Membership} ->
+            set_retained(barrel_p2p_pg_retained:add(Key, Membership, Retained), Removed);
+        _ ->
+            Removed
+    end;
 apply_event({broadcast, _}, Acc) ->
     Acc.
+
+end_membership(Key, {_, #remote{retained = Retained}} = Acc) ->
+    set_retained(barrel_p2p_pg_retained:remove(Key, Retained), remove_entry(Key, Acc)).
+
+set_retained({New, Retained}, {Changes, Remote}) ->
+    {New ++ Changes, Remote#remote{retained = Retained}}.
 
 add_entry({Node, _} = Key, _Value, {ok, {Group, Pid}}, {Changes, #remote{shown = Shown} = Remote}) when
     is_pid(Pid), node(Pid) =:= Node

@@ -42,6 +42,8 @@
     %% runs while changes of other nodes wait for earlier ones
     order_timer :: reference() | undefined,
     remote :: barrel_p2p_pg_remote:remote(),
+    %% runs while memberships are retained
+    retained_timer :: reference() | undefined,
     fragments = barrel_p2p_pg_fragments:new() :: barrel_p2p_pg_fragments:buffer(),
     %% runs while a message is incomplete
     fragments_timer :: reference() | undefined,
@@ -63,6 +65,8 @@
 -define(NOTE_MS, 2000).
 %% An incomplete message waits at least this long for its next fragment, which the tree may have to request again.
 -define(FRAGMENT_MS, 30000).
+%% How often retained memberships are checked.
+-define(RETAINED_MS, 1000).
 %% Exits are handled this many at a time, in about a millisecond. Calls are answered between two batches.
 -define(EXIT_BATCH, 256).
 %% How often the process tries to subscribe while the application is not running.
@@ -203,6 +207,9 @@ handle_info({timeout, Timer, remove_notes}, State) ->
     {noreply, remove_notes([Timer], State)};
 handle_info({timeout, Timer, order}, #state{order_timer = Timer, order = Order} = State) ->
     {noreply, apply_ordered(barrel_p2p_pg_order:handle_timeout(barrel_p2p_time:now_ms(), Order), State#state{order_timer = undefined})};
+handle_info({timeout, Timer, retained}, #state{retained_timer = Timer, remote = Remote} = State) ->
+    Checked = barrel_p2p_pg_remote:check_retained(Remote),
+    {noreply, apply_remote(Checked, State#state{retained_timer = undefined})};
 handle_info({timeout, Timer, fragments}, #state{fragments_timer = Timer, fragments = Fragments} = State) ->
     {noreply, keep_fragments(barrel_p2p_pg_fragments:rotate(Fragments), State#state{fragments_timer = undefined})};
 handle_info({timeout, Timer, Step}, #state{hidden = Hidden, hidden_timer = Timer, remote = Remote} = State) ->
@@ -348,7 +355,14 @@ apply_remote({Changes, Remote}, #state{counts = Counts, hidden = Hidden, hidden_
     ok = apply_changes(remote, Changes, State),
     ok = atomics:put(Counts, ?HIDDEN, barrel_p2p_hidden:count(Hidden)),
     ok = atomics:put(Counts, ?REFUSED, barrel_p2p_pg_remote:count_refused(Remote)),
-    State#state{remote = Remote, hidden_timer = barrel_p2p_hidden:schedule(Hidden, Timer)}.
+    HiddenTimer = barrel_p2p_hidden:schedule(Hidden, Timer),
+    schedule_retained(State#state{remote = Remote, hidden_timer = HiddenTimer}).
+
+schedule_retained(#state{retained_timer = Timer, remote = Remote} = State) ->
+    case Timer =:= undefined andalso barrel_p2p_pg_remote:has_retained(Remote) of
+        true -> State#state{retained_timer = erlang:start_timer(?RETAINED_MS, self(), retained)};
+        false -> State
+    end.
 
 handle_broadcast(Body, #state{fragments = Fragments, backlog = Backlog} = State) ->
     case barrel_p2p_pg_fragments:add(Body, Fragments) of

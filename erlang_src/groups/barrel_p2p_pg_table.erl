@@ -4,8 +4,8 @@
 %%% @doc The ETS tables of one scope. Any process reads them, and only the scope's process writes them.
 %%%
 %%% A group with members has one row, `{Group, Local, Remote, Nodes}'. `Nodes' counts the memberships of each other
-%%% node, including the withdrawn ones of draining nodes. These are not in `Remote', and a group that has no others is
-%%% not listed.
+%%% node, including the withdrawn ones of draining or paused nodes. These are not in `Remote', and a group
+%%% that has no others is not listed.
 %%%
 %%% Writing a row copies it, so `Local' and `Remote' each list a limited number of members. The others are in
 %%% <em>chunks</em> in the <em>overflow</em> table. A membership never moves, so a read finds all that last

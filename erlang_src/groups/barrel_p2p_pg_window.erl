@@ -40,10 +40,23 @@ send(_Scope, _Group, _Message, Nodes) when map_size(Nodes) =:= 0 ->
 send(Scope, Group, Message, Nodes) ->
     Publish = {publish, Group, Message},
     Size = erlang:external_size(Publish),
-    maps:foreach(fun(Node, _) -> erlang:send({Scope, Node}, Publish) end, Nodes),
+    maps:foreach(fun(Node, _) -> send_to({Scope, Node}, Publish) end, Nodes),
     %% not by name: a late answer must not reach the table of a restarted application
     Table = ets:whereis(?MODULE),
     maps:foreach(fun(Node, Members) -> count(Table, {Scope, Node}, Members, Size) end, Nodes).
+
+%% The channel to an unreachable node may stay full until it closes, so no publisher waits for it.
+send_to({_, Node} = To, Publish) ->
+    case erlang:send(To, Publish, [nosuspend]) of
+        ok -> ok;
+        nosuspend -> send_if_member(Node, To, Publish)
+    end.
+
+send_if_member(Node, To, Publish) ->
+    case barrel_p2p_directory:is_member(Node) of
+        true -> erlang:send(To, Publish, []);
+        false -> ok
+    end.
 
 count(Table, To, Members, Size) ->
     Operations = [{#row.deliveries, Members}, {#row.bytes, Size}, {#row.confirmed_deliveries, 0}, {#row.confirmed_bytes, 0}],
