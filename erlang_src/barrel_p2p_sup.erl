@@ -23,6 +23,7 @@
 %%%   barrel_p2p_naming        opens the endpoint of a node that gets its name late
 %%%   barrel_p2p_telemetry     passes events to the handlers of `telemetry'
 %%%   barrel_p2p_token_watch   reacts when a token ends or needs an operator
+%%%   barrel_p2p_usage_watch   warns of features that the settings defeat
 %%%   barrel_p2p_admin         serves the command-line tool
 %%%   barrel_p2p_metrics_http  serves metrics and readiness over HTTP
 %%% </pre>
@@ -102,6 +103,7 @@ init([]) ->
         worker(barrel_p2p_naming),
         worker(barrel_p2p_telemetry),
         worker(barrel_p2p_token_watch),
+        worker(barrel_p2p_usage_watch),
         worker(barrel_p2p_admin),
         worker(barrel_p2p_metrics_http)
     ],

@@ -58,6 +58,7 @@ subjects() ->
         barrel_p2p_doctor_queues,
         barrel_p2p_doctor_neighbours,
         barrel_p2p_doctor_mesh,
+        barrel_p2p_doctor_usage,
         barrel_p2p_doctor_trust
     ].
 
