@@ -3,6 +3,8 @@ defmodule BarrelP2P.PubSubTest do
   use ExUnit.Case
   import ExUnit.CaptureLog
 
+  @supervisor Local.Adapter.Supervisor
+
   setup do
     start_supervised!({Phoenix.PubSub, name: Local, adapter: BarrelP2P.PubSub})
     :ok = Phoenix.PubSub.subscribe(Local, "news")
@@ -15,8 +17,8 @@ defmodule BarrelP2P.PubSubTest do
   end
 
   test "a failing dispatcher and an unknown message lose no other message" do
-    receivers = Supervisor.which_children(Local.Adapter)
-    for {name, pid, _, _} <- receivers, name != :scope, do: send(pid, :unknown)
+    receivers = Supervisor.which_children(@supervisor)
+    for {name, pid, _, _} <- receivers, name != :scope, is_pid(pid), do: send(pid, :unknown)
 
     log =
       capture_log(fn ->
@@ -26,16 +28,16 @@ defmodule BarrelP2P.PubSubTest do
       end)
 
     assert log =~ ~s(dropped a message for the topic "news", because the dispatcher Missing)
-    assert Supervisor.which_children(Local.Adapter) == receivers
+    assert Supervisor.which_children(@supervisor) == receivers
   end
 
   test "the receivers join again after a restart of the scope" do
-    {:scope, scope, _, _} = List.keyfind(Supervisor.which_children(Local.Adapter), :scope, 0)
+    {:scope, scope, _, _} = List.keyfind(Supervisor.which_children(@supervisor), :scope, 0)
     monitor = Process.monitor(Local.Adapter.Receiver1)
     Process.exit(scope, :kill)
     assert_receive {:DOWN, ^monitor, _, _, :shutdown}
     # The supervisor answers when it has completed the restart.
-    assert %{active: 9} = Supervisor.count_children(Local.Adapter)
+    assert %{active: 9} = Supervisor.count_children(@supervisor)
     assert Subscriber.reaches?(Local, [node()])
   end
 
@@ -48,7 +50,7 @@ defmodule BarrelP2P.PubSubTest do
       assert_receive message when byte_size(message) == size
     end
 
-    :ok = Supervisor.terminate_child(Tree.Adapter, :scope)
+    :ok = Supervisor.terminate_child(Tree.Adapter.Supervisor, :scope)
     assert Phoenix.PubSub.broadcast(Tree, "news", :hello) == :ok
   end
 

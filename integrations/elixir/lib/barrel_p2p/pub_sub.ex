@@ -22,12 +22,15 @@ defmodule BarrelP2P.PubSub do
   show until they join again.
 
   Each node runs the same number of receivers, so nodes may differ in `:pool_size` and `:via`.
+
+  The adapter also exchanges messages with connected nodes that run the default adapter, so you
+  can change it in a rolling deploy. Keep `:pool_size` as it is until all nodes have changed.
   """
 
   # `@behaviour Phoenix.PubSub.Adapter` is left out, because it would need Phoenix to compile.
   use Supervisor
 
-  alias BarrelP2P.PubSub.Receiver
+  alias BarrelP2P.PubSub.{Bridge, Receiver}
 
   @typedoc "The name that Phoenix gives the adapter. Also the name of its scope and its table."
   @type adapter_name :: atom()
@@ -54,7 +57,8 @@ defmodule BarrelP2P.PubSub do
       raise ArgumentError, "the option :via must be :auto, :direct or :tree, got: #{inspect(via)}"
     end
 
-    Supervisor.start_link(__MODULE__, {pubsub, adapter_name, via}, name: adapter_name)
+    arguments = {pubsub, adapter_name, via, Keyword.get(options, :pool_size) || 1}
+    Supervisor.start_link(__MODULE__, arguments, name: Module.concat(adapter_name, Supervisor))
   end
 
   @doc "Returns the name under which `direct_broadcast/5` reaches this node."
@@ -76,6 +80,7 @@ defmodule BarrelP2P.PubSub do
       envelope = {:broadcast, {self(), number}, topic, message, dispatcher}
       # The local receiver keeps a copy for requests. The tree delivers one by itself.
       if via == :direct, do: send({receiver, node()}, envelope)
+      forward_to_default_nodes(adapter_name, receiver, envelope)
       publish(if(via == :auto, do: :tree, else: via), adapter_name, receiver, envelope)
     end
   end
@@ -83,6 +88,7 @@ defmodule BarrelP2P.PubSub do
   def broadcast(adapter_name, topic, message, dispatcher) do
     with {:ok, receiver, via} <- select_receiver(adapter_name, self()) do
       envelope = {:broadcast, node(), topic, message, dispatcher}
+      forward_to_default_nodes(adapter_name, receiver, envelope)
       publish(if(via == :auto, do: :direct, else: via), adapter_name, receiver, envelope)
     end
   end
@@ -98,8 +104,12 @@ defmodule BarrelP2P.PubSub do
       when is_atom(node_name) do
     # By name, because a reply can be due before the membership of its target has arrived.
     with {:ok, receiver, _via} <- select_receiver(adapter_name, self()) do
-      send({receiver, node_name}, {:direct, topic, message, dispatcher})
-      :ok
+      if node_name in Bridge.default_nodes(adapter_name, receiver) do
+        Bridge.forward(adapter_name, node_name, topic, message, dispatcher)
+      else
+        send({receiver, node_name}, {:direct, topic, message, dispatcher})
+        :ok
+      end
     end
   end
 
@@ -108,7 +118,7 @@ defmodule BarrelP2P.PubSub do
   end
 
   @impl true
-  def init({pubsub, adapter_name, via}) do
+  def init({pubsub, adapter_name, via, pool_size}) do
     names = for index <- 1..@receivers, do: Module.concat(adapter_name, "Receiver#{index}")
     :ets.new(adapter_name, [:named_table, read_concurrency: true])
     :ets.insert(adapter_name, Enum.with_index(names, fn name, index -> {index, name, via} end))
@@ -120,7 +130,8 @@ defmodule BarrelP2P.PubSub do
 
     # The receivers must join again after a restart of the scope.
     scope = %{id: :scope, start: {:barrel_p2p_pg, :start_link, [adapter_name]}}
-    Supervisor.init([scope | receivers], strategy: :rest_for_one)
+    bridges = Bridge.child_specs(pubsub, adapter_name, pool_size)
+    Supervisor.init([scope | receivers] ++ bridges, strategy: :rest_for_one)
   end
 
   # A process or a tracker's topic always uses the same receiver, which keeps its order.
@@ -129,6 +140,12 @@ defmodule BarrelP2P.PubSub do
     {:ok, receiver, via}
   rescue
     _ in [ArgumentError, MatchError] -> {:error, :not_started}
+  end
+
+  defp forward_to_default_nodes(adapter_name, receiver, {_, _, topic, message, dispatcher}) do
+    adapter_name
+    |> Bridge.default_nodes(receiver)
+    |> Enum.each(&Bridge.forward(adapter_name, &1, topic, message, dispatcher))
   end
 
   # A group has one member on each node. `:barrel_p2p_pg.publish/3` would save no copy, and

@@ -17,6 +17,9 @@ defmodule Subscriber do
     Enum.frequencies(found) == Map.new(nodes, &{&1, 8}) and nodes -- tagged == []
   end
 
+  @doc "Returns whether a group of the default adapter has at least `count` members."
+  def has_workers?(group, count), do: length(:pg.get_members(Phoenix.PubSub, group)) >= count
+
   @doc "Broadcasts `{sender, 1}` to `{sender, count}` from each of `senders` processes."
   def broadcast_series(pubsub, senders, count) do
     1..senders
@@ -58,7 +61,7 @@ defmodule Subscriber do
 
   @impl true
   def init(options) do
-    child = {Phoenix.PubSub, [adapter: BarrelP2P.PubSub] ++ options}
+    child = {Phoenix.PubSub, Keyword.put_new(options, :adapter, BarrelP2P.PubSub)}
     {:ok, _} = Supervisor.start_link([child], strategy: :one_for_one)
     :ok = Phoenix.PubSub.subscribe(options[:name], Keyword.get(options, :topic, "news"))
     {:ok, {[], nil}}

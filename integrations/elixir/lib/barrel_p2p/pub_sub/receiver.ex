@@ -136,7 +136,8 @@ defmodule BarrelP2P.PubSub.Receiver do
 
   # The sender names the dispatcher, which this node may lack during an upgrade. A crash
   # would lose the other messages in the mailbox.
-  defp dispatch(pubsub, topic, message, dispatcher) do
+  @spec dispatch(pubsub :: atom(), binary(), term(), module()) :: :ok
+  def dispatch(pubsub, topic, message, dispatcher) do
     Phoenix.PubSub.local_broadcast(pubsub, topic, message, dispatcher)
   catch
     kind, reason ->
