@@ -112,8 +112,9 @@ handle_output({restarted, LastSeen}, #state{unconfirmed = Old} = State) ->
     ok = barrel_p2p_registry:gossip_started(),
     ok = barrel_p2p_coordination:refresh(),
     ok = barrel_p2p_map:gossip_started(LastSeen),
-    _ = Old =:= undefined orelse erlang:cancel_timer(Old),
-    State#state{unconfirmed = erlang:start_timer(?UNCONFIRMED_MS, self(), unconfirmed)};
+    ok = cancel_timer(Old),
+    Timer = erlang:start_timer(?UNCONFIRMED_MS, self(), unconfirmed),
+    report_name(barrel_p2p_endpoint:name(undefined), State#state{unconfirmed = Timer});
 handle_output(changed, State) ->
     ok = barrel_p2p_map:begin_first_syncs(),
     update_coordination(State);
@@ -127,8 +128,23 @@ handle_output({synced, Attempt}, State) ->
     end),
     State.
 
+%% A node that has waited for its name now waits for its cluster, as after a start.
+report_name(undefined, State) ->
+    State;
+report_name(_Name, #state{gossip = Gossip} = State) ->
+    case barrel_p2p_lifecycle:handle_event(named) of
+        {unnamed, _} -> set_gossip(barrel_p2p_gossip:restart_waits(Gossip), State);
+        _ -> State
+    end.
+
+cancel_timer(undefined) ->
+    ok;
+cancel_timer(Timer) ->
+    _ = erlang:cancel_timer(Timer),
+    ok.
+
 update_coordination(#state{recheck = Old} = State) ->
-    _ = Old =:= undefined orelse erlang:cancel_timer(Old),
+    ok = cancel_timer(Old),
     case barrel_p2p_coordination:update() of
         [{syncing, _Maps}] -> State#state{recheck = erlang:start_timer(?RECHECK_MS, self(), recheck)};
         _ -> State#state{recheck = undefined}

@@ -25,7 +25,7 @@
 -export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, follow/1, map_synced/0]).
 -export([check_token/1, end_refusal/0, report_unrenewed/0]).
 %% Internal: run in the process
--export([remove_member/3, join_contacts/1, search_cluster/1]).
+-export([remove_member/3, join_contacts/1, search_cluster/1, restart_waits/1]).
 -export([new/0, start/1, handle_call/3, handle_cast/2, handle_info/2]).
 -export([take_events/1, handle_event/2, expire_unconfirmed/1, take_outputs/1]).
 
@@ -101,9 +101,9 @@ join_found(Node) ->
 
 %% @doc Joins a node that is connected by distribution. Returns `left' if this node has left its cluster;
 %% only {@link join/1} rejoins then. It is not a failure if the peer has no gossip node or has left.
--spec join_connected(node()) -> ok | {error, left | not_listening | busy}.
-join_connected(Node) ->
-    gen_server:call(?MODULE, {join_connected, Node}).
+-spec join_connected(contact()) -> ok | {error, left | not_listening | busy}.
+join_connected(Contact) ->
+    gen_server:call(?MODULE, {join_connected, Contact}).
 
 -spec leave() -> ok | {error, not_listening | busy}.
 leave() ->
@@ -258,11 +258,17 @@ handle_call({join, Contact, Joiners}, _From, State) ->
     {Name, Known} = remember_contact(Contact, State),
     Answer = with_handle(State, fun(Handle) -> barrel_p2p_nif:gossip_join(Handle, Name) end),
     {reply, Answer, add_joiners(Name, Joiners, update_status({join, Answer =:= ok}, note_dial(Name, Answer, Known)))};
-handle_call({Join, Node}, {Caller, _} = From, #state{connected = Connected} = State) when Join =:= join_found; Join =:= join_connected ->
+handle_call({Join, Contact}, {Caller, _} = From, #state{connected = Connected} = State) when
+    Join =:= join_found; Join =:= join_connected
+->
     case {has_left(), Join} of
-        {true, _} -> {reply, {error, left}, State};
-        {false, join_found} -> handle_call({join, Node, [Caller]}, From, State);
-        {false, join_connected} -> handle_call({join, Node, []}, From, State#state{connected = Connected#{atom_to_binary(Node, utf8) => []}})
+        {true, _} ->
+            {reply, {error, left}, State};
+        {false, join_found} ->
+            handle_call({join, Contact, [Caller]}, From, State);
+        {false, join_connected} ->
+            Name = atom_to_binary(barrel_p2p_contacts:name(Contact), utf8),
+            handle_call({join, Contact, []}, From, State#state{connected = Connected#{Name => []}})
     end;
 handle_call(leave, _From, #state{standalone = Standalone} = State) ->
     case with_handle(State, fun barrel_p2p_nif:gossip_leave/1) of
@@ -408,6 +414,11 @@ search_cluster(#state{former = Former} = State) ->
     Names = lists:map(fun barrel_p2p_contacts:name/1, Known),
     Searching = update_status({returning, Names}, State),
     join_all(Known ++ barrel_p2p_contacts:named(), Searching).
+
+%% @private Begins the waits of a start again, for a node that has just got its name.
+-spec restart_waits(state()) -> state().
+restart_waits(State) ->
+    output(changed, update_status(named, State)).
 
 %% @private Dials the named contacts that are no members.
 -spec join_contacts(state()) -> state().

@@ -9,7 +9,7 @@
 
 %% API
 -export([join/1, parse_contact/1, await/2, await_found/1, connect_node/1, disconnect_node/1, leave/0, forget/1]).
--export([is_contact/1, identify/1, report/2, explain/2]).
+-export([join_connected/1, is_contact/1, identify/1, report/2, explain/2]).
 
 -type refusal() :: cannot_join_self | not_distributed | not_listening | busy.
 -type name() :: node() | binary() | string().
@@ -35,6 +35,11 @@ join(Given) ->
 
 start_join({tcp, _} = Contact) -> start_identify(Contact, fun join/1);
 start_join(Contact) -> barrel_p2p_gossip:join(Contact).
+
+%% @doc Like {@link barrel_p2p_gossip:join_connected/1}, also just after this node has got its name.
+-spec join_connected(barrel_p2p_gossip:contact()) -> ok | {error, left | refusal()}.
+join_connected(Contact) ->
+    join(Contact, fun barrel_p2p_gossip:join_connected/1).
 
 %% @doc Returns whether a result of {@link parse_contact/1} can be joined.
 -spec is_contact(term()) -> boolean().

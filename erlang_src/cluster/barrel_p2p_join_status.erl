@@ -18,8 +18,8 @@
 -export_type([event/0, output/0, reason/0]).
 
 -type event() ::
-    %% the process has started; the endpoint has closed for good
-    started | closed
+    %% the process has started; the node has got a name; the endpoint has closed for good
+    started | named | closed
     %% the gossip node has accepted or refused a request to join; it has accepted a request to leave
     | {join, Accepted :: boolean()} | leave
     %% events of the gossip node
@@ -129,6 +129,8 @@ apply_event(started, #state{phase = Phase}) ->
         end,
     %% after a restart of the process the directory still lists the members
     lists:foldl(fun(Node, Acc) -> apply_event({node_up, Node}, Acc) end, Started, barrel_p2p_directory:members());
+apply_event(named, State) ->
+    start_attempt(State#state{contacts = barrel_p2p_contacts:names() -- [node()]});
 apply_event(closed, #state{phase = left} = State) ->
     start_attempt(State#state{left = false});
 apply_event({returning, _Members}, State) ->

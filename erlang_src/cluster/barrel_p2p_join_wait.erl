@@ -146,6 +146,8 @@ apply_event(Lost, #state{phase = Phase} = State) when Lost =:= started; Lost =:=
         Lost =:= left -> begin_epoch(alone, Reset);
         true -> begin_search(Reset)
     end;
+apply_event(named, State) ->
+    begin_search(State);
 apply_event({remembered, Nodes}, #state{phase = searching} = State) ->
     case contacts() ++ Nodes of
         [] -> begin_epoch(alone, State);

@@ -14,6 +14,9 @@
 %%% this node when its application starts. If the key is `auto' and therefore off, a node that stays alone beside a
 %%% connected node logs one warning.
 %%%
+%%% A node that is connected over another carrier has no link, so it is asked for its port. Such
+%%% nodes may belong to different clusters on purpose, so `auto' does not join them.
+%%%
 %%% The server never blocks, because each attempt runs in its own process.
 -module(barrel_p2p_mesh).
 -behaviour(gen_server).
@@ -45,6 +48,8 @@
 -define(MAX_BACKOFF_MS, 60000).
 %% Time for a program that connects first and then joins by itself.
 -define(WARN_MS, 5000).
+%% How long a node on another carrier may take to report its port.
+-define(PORT_MS, 15000).
 %% Keeps a node that joins a large mesh from dialling all members at once.
 -define(MAX_RUNNING, 16).
 
@@ -68,10 +73,11 @@ missing() ->
     [Node || {Node, #{status := up, hidden := false}} <- barrel_p2p_directory:rows(), not lists:member(Node, Connected)].
 
 %% @doc Returns the connected nodes that `join_connected' would join, if that key is off only by default.
+%% Waits for the answers of those that use another carrier.
 -spec unjoined() -> [node()].
 unjoined() ->
-    IsOff = barrel_p2p_config:get(join_connected) =:= auto andalso not joins_connected(),
-    [Node || IsOff, barrel_p2p_join_status:status() =:= joined, Node <- nodes(), can_join(Node)].
+    Contacts = find_contacts(lists:filter(fun is_left_out/1, nodes())),
+    lists:map(fun barrel_p2p_contacts:name/1, Contacts).
 
 %% @doc Describes the result of {@link unjoined/0}, for the log and for `doctor'.
 -spec unjoined_finding([node(), ...]) -> barrel_p2p_finding:finding().
@@ -100,6 +106,10 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast({unjoined, [_ | _] = Nodes}, #state{warned = false} = State) ->
+    #{id := Id, what := What, remedy := Remedy} = unjoined_finding(Nodes),
+    ok = barrel_p2p_log:report(warning, What, #{finding => Id, remedy => Remedy}),
+    {noreply, State#state{warned = true}};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -118,8 +128,6 @@ handle_info({nodedown, Node, _Info}, State) ->
     {noreply, channel_down(Node, cancel({warn, Node}, cancel({join, Node}, State)))};
 handle_info({timeout, Timer, Task}, #state{timers = Timers, queue = Queue} = State) ->
     case Timers of
-        #{Task := Timer} when element(1, Task) =:= warn ->
-            {noreply, warn_if_alone(State#state{timers = maps:remove(Task, Timers)})};
         #{Task := Timer} ->
             {noreply, run(State#state{timers = maps:remove(Task, Timers), queue = queue:in(Task, Queue)})};
         _ ->
@@ -140,17 +148,6 @@ member_up(Node, #state{attempts = Attempts} = State) ->
 
 channel_up(Node, JoinDelay, State) ->
     schedule({warn, Node}, ?WARN_MS, schedule({join, Node}, JoinDelay, State)).
-
-%% In a cluster that has formed, a connected node that is no member is usually a shell or a tool.
-warn_if_alone(#state{warned = Warned} = State) ->
-    case not Warned andalso barrel_p2p_directory:members() =:= [] andalso unjoined() of
-        [_ | _] = Nodes ->
-            #{id := Id, what := What, remedy := Remedy} = unjoined_finding(Nodes),
-            ok = barrel_p2p_log:report(warning, What, #{finding => Id, remedy => Remedy}),
-            State#state{warned = true};
-        _ ->
-            State
-    end.
 
 channel_down(Node, #state{since = Since, attempts = Attempts} = State) ->
     {From, Rest} =
@@ -197,22 +194,36 @@ backoff(Attempts) ->
 is_needed({connect, Node}) ->
     is_full() andalso lists:member(Node, missing());
 is_needed({join, Node}) ->
-    joins_connected() andalso can_join(Node);
-%% The node is checked when the timer expires.
-is_needed({warn, _Node}) ->
-    not joins_connected().
+    can_join(Node) andalso joins_connected(Node);
+%% In a cluster that has formed, a connected node that is no member is usually a shell or a tool.
+is_needed({warn, Node}) ->
+    barrel_p2p_directory:members() =:= [] andalso not joins_connected(Node).
 
 can_join(Node) ->
-    is_visible_member() andalso lists:member(Node, nodes()) andalso not barrel_p2p_directory:is_member(Node) andalso has_link(Node).
+    not barrel_p2p_flags:is_hidden() andalso lists:member(Node, nodes()) andalso
+        not barrel_p2p_directory:is_member(Node).
 
-joins_connected() ->
+joins_connected(Node) ->
     case barrel_p2p_config:get(join_connected) of
-        auto -> barrel_p2p_flags:connect_all();
+        auto -> is_full() andalso has_link(Node);
         Enabled -> Enabled
     end.
 
-%% A connection over another carrier has no authenticated link that a join could use. The list of channels is no
-%% substitute: ERTS reports `nodeup' before the channel appears there.
+is_left_out(Node) ->
+    barrel_p2p_config:get(join_connected) =:= auto andalso barrel_p2p_join_status:status() =:= joined andalso
+        can_join(Node) andalso not joins_connected(Node).
+
+%% Leaves out the nodes that have no endpoint, or lack the library.
+find_contacts(Nodes) ->
+    {Linked, Others} = lists:partition(fun has_link/1, Nodes),
+    Answers = erpc:multicall(Others, barrel_p2p_dist, listen_port, [], ?PORT_MS),
+    Contacts = [
+        {Node, {barrel_p2p_host:host_of(Node), Port}}
+     || {Node, {ok, {ok, Port}}} <- lists:zip(Others, Answers)
+    ],
+    Linked ++ lists:filter(fun barrel_p2p_config:is_contact/1, Contacts).
+
+%% The list of channels is no substitute: ERTS reports `nodeup' before the channel appears there.
 has_link(Node) ->
     Name = atom_to_binary(Node),
     lists:any(fun(#{name := Other, client := IsClient}) -> Other =:= Name andalso not IsClient end, barrel_p2p_endpoint:links()).
@@ -241,13 +252,17 @@ run(#state{running = Running, queue = Queue} = State) ->
             end
     end.
 
-attempt({connect, Node}) -> net_kernel:connect_node(Node);
-attempt({join, Node}) -> barrel_p2p_gossip:join_connected(Node).
+attempt({connect, Node}) ->
+    net_kernel:connect_node(Node);
+attempt({join, Node}) ->
+    lists:foreach(fun barrel_p2p_join:join_connected/1, find_contacts([Node]));
+attempt({warn, _Node}) ->
+    gen_server:cast(?MODULE, {unjoined, unjoined()}).
 
 count_attempt({connect, Node}, #state{attempts = Attempts} = State) ->
     State#state{attempts = maps:update_with(Node, fun(N) -> N + 1 end, 1, Attempts)};
-count_attempt({join, _}, State) ->
+count_attempt(_Task, State) ->
     State.
 
 handle_attempt_end({connect, Node}, State) -> connect_again(Node, State);
-handle_attempt_end({join, _}, State) -> State.
+handle_attempt_end(_Task, State) -> State.

@@ -4,7 +4,9 @@
 %%% @doc The state of this node, which says whether it may lead, own partitions and fire reminders.
 %%%
 %%% <pre>
-%%%              has the members       has its data
+%%%     unnamed
+%%%        | gets a name
+%%%        v     has the members       has its data
 %%%     joining -----------------> syncing ------> working -------------+ members refuse
 %%%      ^   ^                                      ^   | meets a       | its token
 %%%      |   | join/1                               |   v cluster       v
@@ -16,6 +18,7 @@
 %%%
 %%% Every phase leads to `left' by a leave, and to `shut_out' by the own clock or a signed revocation.
 %%% Any host can send a refusal, so a `refused' node keeps the work that it has.
+%%% {@link barrel_p2p_unnamed} decides whether a VM begins as `unnamed' or as `joining'.
 %%%
 %%% The process `barrel_p2p_gossip' calls {@link handle_event/1}. Other processes read a table. A drain
 %%% and a leave begin in their callers, so {@link state/0} adds them to the phase.
@@ -30,13 +33,13 @@
 
 -type state() :: joining | syncing | working | draining | left | shut_out.
 -type phase() ::
-    joining | syncing | working | resyncing | left | returning
+    unnamed | joining | syncing | working | resyncing | left | returning
     | {refused, with_work | without_work}
     | {shut_out, expired | revoked}.
 -type event() ::
     {progress, progress()}
     | {token, valid | expiring | expired | revoked}
-    | refused | admitted.
+    | refused | admitted | named.
 %% `searching': the contacts have answered or failed, and {@link barrel_p2p_join_wait} still waits.
 -type progress() :: left | joining | searching | lacks_data | has_data.
 -type reason() :: {token, expired | revoked | refused} | {rejoining, barrel_p2p_renewal_wait:awaited()}.
@@ -61,6 +64,7 @@ state() ->
 to_state({shut_out, _}) -> shut_out;
 to_state({refused, with_work}) -> syncing;
 to_state({refused, without_work}) -> joining;
+to_state(unnamed) -> joining;
 to_state(returning) -> joining;
 to_state(resyncing) -> syncing;
 to_state(Phase) -> Phase.
@@ -111,7 +115,12 @@ rejoining(Unrenewed) -> [{rejoining, Unrenewed}].
 -spec create_table() -> ok.
 create_table() ->
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-    true = ets:insert(?TABLE, [{phase, joining}, {leaving, 0}]),
+    Phase =
+        case barrel_p2p_unnamed:lacks_name() of
+            true -> unnamed;
+            false -> joining
+        end,
+    true = ets:insert(?TABLE, [{phase, Phase}, {leaving, 0}]),
     ok.
 
 %% @private Applies an event, and returns the phases before and after it.
@@ -130,6 +139,8 @@ count_leaving(Change) ->
 
 %% @private The transitions.
 -spec next(phase(), event()) -> phase().
+next(unnamed, named) -> joining;
+next(unnamed, _Event) -> unnamed;
 next(_Phase, {token, Ended}) when Ended =:= expired; Ended =:= revoked -> {shut_out, Ended};
 next({shut_out, _}, {token, _Valid}) -> returning;
 next({shut_out, _} = Phase, _Event) -> Phase;

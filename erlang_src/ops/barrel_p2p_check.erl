@@ -23,6 +23,7 @@
     %% Whether net_kernel has called listen or address of this carrier.
     carrier_active := boolean(),
     alive := boolean(),
+    lacks_name => boolean(),
     connect_all := boolean(),
     prevent_overlapping_partitions := boolean(),
     %% The kernel parameter. `undefined' is OTP's default: connect on demand.
@@ -74,6 +75,7 @@ facts() ->
         proto_dist => init:get_argument(proto_dist),
         carrier_active => barrel_p2p_dist:is_active(),
         alive => node() =/= 'nonode@nohost',
+        lacks_name => barrel_p2p_unnamed:lacks_name(),
         connect_all => barrel_p2p_flags:connect_all(),
         prevent_overlapping_partitions => application:get_env(kernel, prevent_overlapping_partitions, true),
         dist_auto_connect => application:get_env(kernel, dist_auto_connect, undefined),
@@ -108,6 +110,7 @@ findings(Facts) ->
         fun empty_token/1,
         fun cookie/1,
         fun storage/1,
+        fun unnamed/1,
         fun socket_options/1,
         fun full_mesh/1,
         fun auto_connect/1,
@@ -193,6 +196,9 @@ carrier(#{proto_dist := {ok, [Protocols]}}) ->
     ];
 carrier(_) ->
     [].
+
+unnamed(#{lacks_name := true}) -> [barrel_p2p_unnamed:finding()];
+unnamed(_) -> [].
 
 socket_options(#{socket_options := Facts}) -> barrel_p2p_listen_options:findings(Facts);
 socket_options(_) -> [].

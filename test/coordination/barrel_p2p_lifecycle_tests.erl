@@ -12,7 +12,7 @@
 -define(ID, <<"0123456789abcdef">>).
 
 events() ->
-    [refused, admitted] ++
+    [refused, admitted, named] ++
         [{progress, Progress} || Progress <- [left, joining, searching, lacks_data, has_data]] ++
         [{token, State} || State <- [valid, expiring, expired, revoked]].
 
@@ -30,6 +30,10 @@ only_a_token_shuts_a_node_out_and_lets_it_return_test() ->
     Others = events() -- [Event || {token, _} = Event <- events()],
     ?assertNot(lists:keymember(shut_out, 1, reachable([joining], Others))),
     ?assertEqual([{shut_out, revoked}], reachable([{shut_out, revoked}], Others)).
+
+only_a_name_lets_an_unnamed_node_join_test() ->
+    ?assertEqual([unnamed], reachable([unnamed], events() -- [named])),
+    ?assertEqual(joining, next(unnamed, named)).
 
 every_phase_can_reach_work_test() ->
     [?assert(lists:member(working, reachable([Phase], events()))) || Phase <- reachable([joining], events())].

@@ -1,0 +1,44 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Recognises a VM that is configured for a cluster and has no node name, such as that of
+%%% `bin/my_app eval'. It cannot join, so its work would run beside that of the cluster.
+%%%
+%%% Tests and development shells often share the configuration of the cluster, and must work alone.
+%%% The functions run in the caller.
+-module(barrel_p2p_unnamed).
+
+%% API
+-export([lacks_name/0, finding/0]).
+
+%% @doc Whether this VM must not work until it has a name.
+-spec lacks_name() -> boolean().
+lacks_name() ->
+    not is_alive() andalso has_cluster() andalso is_deployed().
+
+%% @doc Describes that state, for the log and for `doctor'.
+-spec finding() -> barrel_p2p_finding:finding().
+finding() ->
+    What =
+        "this VM has a token or contacts but no node name, so it is not in the cluster: it runs no "
+        "singletons, shard children or reminders, and its writes to maps and queues stay local",
+    Remedy =
+        "run tasks that need the cluster on a running node, for example with rpc instead of eval; "
+        "or give this VM a node name",
+    barrel_p2p_finding:new(unnamed, warning, What, Remedy, #{}).
+
+%% The contacts of a token are read only when an endpoint opens.
+has_cluster() ->
+    barrel_p2p_token:is_configured() orelse barrel_p2p_config:get(contact_nodes) =/= [].
+
+%% The scripts of a Mix release pass RELEASE_LIB. Unlike their variables, no other VM inherits it.
+is_deployed() ->
+    IsRelease = code:get_mode() =:= embedded orelse has_flag(boot_var, "RELEASE_LIB"),
+    IsBuildTool = lists:any(fun erlang:module_loaded/1, ['Elixir.Mix.CLI', rebar3]),
+    IsRelease orelse (has_flag(proto_dist, "barrel_p2p") andalso not IsBuildTool).
+
+has_flag(Flag, Value) ->
+    case init:get_argument(Flag) of
+        {ok, Occurrences} -> lists:member(Value, lists:append(Occurrences));
+        error -> false
+    end.
