@@ -20,6 +20,7 @@
     a_node_whose_clock_is_behind_hands_over_before_it_is_refused/1,
     a_node_that_restarts_with_a_new_token_waits_for_the_others/1,
     a_node_that_remembers_no_voters_waits_too/1,
+    a_retired_machine_that_still_runs_delays_no_restart/1,
     a_cancellation_that_waited_for_the_clock_precedes_the_reminder/1
 ]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, terminate/2]).
@@ -42,6 +43,7 @@ all() ->
         a_node_whose_clock_is_behind_hands_over_before_it_is_refused,
         a_node_that_restarts_with_a_new_token_waits_for_the_others,
         a_node_that_remembers_no_voters_waits_too,
+        a_retired_machine_that_still_runs_delays_no_restart,
         a_cancellation_that_waited_for_the_clock_precedes_the_reminder
     ].
 
@@ -183,6 +185,14 @@ a_node_that_remembers_no_voters_waits_too(Config) ->
     give(Fleet, [A], #{}),
     await_whole(Fleet, [A, B]),
     ?assertEqual(2, call(Fleet, B, fun add/0)).
+
+a_retired_machine_that_still_runs_delays_no_restart(Config) ->
+    {Fleet, [Retired, B]} = start(Config, 2),
+    revoke(Fleet, Retired, B),
+    await_state(Fleet, [Retired], shut_out),
+    await(Fleet, [B], fun() -> maps:get(only_in_memory, barrel_p2p_token:status()) end, []),
+    ok = token_fleet:boot(Fleet, B),
+    await_state(Fleet, [B], working).
 
 a_node_that_restarts_with_a_new_token_waits_for_the_others(Config) ->
     {Fleet, [A, B]} = start(Config, 2),

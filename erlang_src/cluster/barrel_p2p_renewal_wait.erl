@@ -53,19 +53,33 @@ none() ->
 %% `{timeout, Timer, renewal_wait}' for each tick.
 -spec start() -> wait().
 start() ->
+    schedule_tick(#wait{awaited = missing_members()}).
+
+missing_members() ->
     Unreachable = [Node || {Node, #{status := unreachable}} <- barrel_p2p_directory:rows()],
-    Missing = expired_members() ++ Unreachable ++ barrel_p2p_remembered:absent(),
-    schedule_tick(#wait{awaited = lists:usort(Missing)}).
+    lists:usort(expired_members() ++ Unreachable ++ barrel_p2p_remembered:absent()).
 
 %% @doc For a node that has just started: begins to wait, once, if it has met an ended token.
 -spec start_if_needed(wait()) -> wait().
 start_if_needed(#wait{refusals = undefined} = Wait) ->
-    case barrel_p2p_token:is_configured() andalso count_refusals() + length(expired_members()) > 0 of
+    case barrel_p2p_token:is_configured() andalso has_met_unrenewed() of
         true -> maybe_await_strangers(start(), barrel_p2p_token:status());
         false -> Wait
     end;
 start_if_needed(Wait) ->
     Wait.
+
+has_met_unrenewed() ->
+    count_refusals([token_expired]) > 0 orelse
+        expired_members() =/= [] orelse
+        (count_refusals([token_revoked]) > 0 andalso is_newer_than_revocations()).
+
+%% A token that was valid before a revocation shows that the cluster has gone on without that node.
+is_newer_than_revocations() ->
+    case {barrel_p2p_token:show(configured), barrel_p2p_token:status()} of
+        {{ok, #{revocations := InToken}}, #{revoked := Known}} -> Known -- InToken =:= [];
+        _ -> false
+    end.
 
 %% If tokens are in variables, the other nodes need a restart too. That loses their states anyway, and
 %% a wait would only stall the rolling deploy.
@@ -127,7 +141,7 @@ handle_tick(Timer, Working, #wait{timer = Timer} = Before) ->
             Wait#wait{awaited = []};
         false ->
             schedule_tick(Wait#wait{
-                awaited = without_forgotten(Wait#wait.awaited),
+                awaited = update_awaited(Wait#wait.awaited),
                 waited_ms = Waited + ?TICK_MS,
                 silent_ms = Silent + ?TICK_MS,
                 unreported_ms = Wait#wait.unreported_ms + ?TICK_MS,
@@ -146,9 +160,13 @@ note_refusals(_More, Wait) ->
     _ = spawn(barrel_p2p_entries, broadcast, [barrel_p2p_entries:space(leaders, <<>>), "unrenewed"]),
     handle_report(Wait).
 
-without_forgotten(strangers) ->
-    strangers;
-without_forgotten(Nodes) ->
+%% A sync gives names to the strangers, and `forget' removes a name.
+update_awaited(strangers) ->
+    case missing_members() of
+        [] -> strangers;
+        Nodes -> Nodes
+    end;
+update_awaited(Nodes) ->
     Known = [Node || {Node, _} <- barrel_p2p_directory:rows()] ++ barrel_p2p_remembered:absent(),
     Nodes -- (Nodes -- Known).
 
@@ -159,9 +177,12 @@ schedule_tick(Wait) ->
 
 %% These include the dials of members that cannot be dialled.
 count_refusals() ->
+    count_refusals([token_expired, token_revoked]).
+
+count_refusals(Codes) ->
     case barrel_p2p_token:is_configured() andalso barrel_p2p_endpoint:info() of
         #{handshakes := Counts} ->
-            lists:sum([proplists:get_value(Code, Counts, 0) || Code <- [token_expired, token_revoked]]);
+            lists:sum([proplists:get_value(Code, Counts, 0) || Code <- Codes]);
         _ ->
             0
     end.

@@ -39,11 +39,13 @@ will_lose_links(#{now := Now, own := Own, members := Members} = View) ->
         judge_clock(View) =:= ahead.
 
 %% @doc Returns `ahead' if this node's clock ends the tokens of most peers early. A pair cannot tell
-%% which clock is wrong, so there the holder of the token drains instead.
+%% which clock is wrong, so there the holder of the token drains instead, unless both tokens end.
 -spec judge_clock(view()) -> barrel_p2p_token:clock().
-judge_clock(#{peers := Peers} = View) ->
-    Outrun = [Node || Node <- ending(View), offset(Node, View) < 0],
-    case map_size(Peers) > 1 andalso is_most(Outrun, View) of
+judge_clock(#{now := Now, own := Own, peers := Peers} = View) ->
+    %% with a smaller offset, the peer's own drain comes in time
+    IsOutrun = fun(Node) -> -offset(Node, View) > drain_seconds(map_get(Node, Peers)) div 2 end,
+    Outrun = lists:filter(IsOutrun, ending(View)),
+    case (map_size(Peers) > 1 orelse ends_soon(Own, Now)) andalso is_most(Outrun, View) of
         true -> ahead;
         false -> agrees
     end.
@@ -64,7 +66,8 @@ refusing(#{now := Now, own := Own, peers := Peers} = View) ->
      || {Node, Grant} <- maps:to_list(Peers),
         offset(Node, View) > 0,
         ends_soon(Own, Now + offset(Node, View)),
-        outlasts(Grant, 0, Own)
+        outlasts(Grant, 0, Own),
+        not ends_soon(Grant, Now + offset(Node, View))
     ].
 
 is_most(Nodes, #{peers := Peers}) ->
@@ -76,11 +79,13 @@ offset(Node, #{offsets := Offsets}) ->
         _ -> 0
     end.
 
-ends_soon(#{created := Created, expires := Expires}, Now) when is_integer(Expires) ->
-    Seconds = max(?MIN_DRAIN_S, min(?MAX_DRAIN_S, (Expires - Created) div 20)),
-    Expires - Now =< Seconds;
+ends_soon(#{expires := Expires} = Grant, Now) when is_integer(Expires) ->
+    Expires - Now =< drain_seconds(Grant);
 ends_soon(_WithoutExpiry, _Now) ->
     false.
+
+drain_seconds(#{created := Created, expires := Expires}) ->
+    max(?MIN_DRAIN_S, min(?MAX_DRAIN_S, (Expires - Created) div 20)).
 
 outlasts(#{expires := Expires}, Offset, #{expires := Own}) when is_integer(Expires) ->
     Expires - Offset > Own;

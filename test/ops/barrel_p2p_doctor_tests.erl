@@ -121,8 +121,9 @@ faults_of_endpoint_files_are_found_test_() ->
     ].
 
 a_draining_node_is_reported_test() ->
-    ?assertEqual([], barrel_p2p_doctor_drain:findings(false)),
-    ?assertMatch([#{id := draining, level := notice}], barrel_p2p_doctor_drain:findings(true)).
+    ?assertEqual([], barrel_p2p_doctor_drain:findings(none)),
+    ?assertMatch([#{id := draining, level := notice}], barrel_p2p_doctor_drain:findings(request)),
+    ?assertMatch([#{id := draining, level := warning}], barrel_p2p_doctor_drain:findings(expiry)).
 
 %% Runs in this VM, which is not distributed.
 each_subject_can_be_examined_test() ->

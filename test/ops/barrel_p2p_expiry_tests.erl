@@ -19,8 +19,10 @@ only_the_side_that_will_be_cut_off_drains_test_() ->
         {"behind", [c], [{a, 0, ?LATE}, {b, 0, ?LATE}, {c, -?OFF, ?SOON}]},
         {"behind, in a pair", [c], [{a, 0, ?LATE}, {c, -?OFF, ?SOON}]},
         {"behind, one token", [a, b], [{a, 0, ?SOON}, {b, 0, ?SOON}, {c, -?OFF, ?SOON}]},
+        {"slightly ahead", [a, b], [{a, 0, ?SOON}, {b, 0, ?SOON}, {c, 3, ?LATE}]},
         {"ahead", [c], [{a, 0, ?NEXT}, {b, 0, ?NEXT}, {c, ?OFF, ?LATE}]},
         {"ahead, in a pair", [a], [{a, 0, ?NEXT}, {c, ?OFF, ?LATE}]},
+        {"ahead, both tokens of a pair", [c], [{a, 0, ?NEXT}, {c, ?OFF, ?NEXT + 12}]},
         {"ahead, one token", [c], [{a, 0, ?NEXT}, {b, 0, ?NEXT}, {c, ?OFF, ?NEXT}]},
         {"ahead, one token, in a pair", [c], [{a, 0, ?NEXT}, {c, ?OFF, ?NEXT}]}
     ],

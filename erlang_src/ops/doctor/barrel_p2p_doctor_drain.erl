@@ -9,16 +9,20 @@
 %% Callbacks
 -export([facts/0, findings/1]).
 
-%% @doc Whether this node is draining.
--spec facts() -> boolean().
+%% @doc Why this node is draining.
+-spec facts() -> none | request | expiry.
 facts() ->
-    barrel_p2p_drain_flag:is_set().
+    barrel_p2p_drain_flag:cause().
 
 %% @doc Evaluates the fact.
--spec findings(IsDraining :: boolean()) -> [barrel_p2p_finding:finding()].
-findings(false) ->
+-spec findings(none | request | expiry) -> [barrel_p2p_finding:finding()].
+findings(none) ->
     [];
-findings(true) ->
+findings(expiry) ->
+    What = "this node is draining, because an expiry is about to end its links",
+    Remedy = "write a new token to its token file, or correct the clocks; that ends the drain",
+    [barrel_p2p_finding:new(draining, warning, What, Remedy, #{})];
+findings(request) ->
     [
         barrel_p2p_finding:new(
             draining,

@@ -52,8 +52,12 @@ read_facts() ->
         members => barrel_p2p_voters:count(),
         granting => length(barrel_p2p_roster:grantors()),
         majority => barrel_p2p_candidacy:quorum_size(majority),
-        names => barrel_p2p_leader:list()
+        names => read_names(barrel_p2p_lifecycle:reasons())
     }.
+
+%% No candidate takes office during the wait for renewals, which has its own finding.
+read_names([{rejoining, _}]) -> [];
+read_names(_Reasons) -> barrel_p2p_leader:list().
 
 read_status() ->
     try
