@@ -159,5 +159,10 @@ end
     end,
   groups_for_modules: module_groups,
   filter_modules: fn module, _metadata -> module in public end,
-  skip_code_autolink_to: internal_function?
+  skip_code_autolink_to: internal_function?,
+  # This page also names the functions that do not exist here.
+  skip_undefined_reference_warnings_on: [
+    "docs/reference/published-api.md",
+    Manual.copy_path("docs/reference/published-api.md")
+  ]
 ]

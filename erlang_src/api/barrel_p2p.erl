@@ -3,25 +3,36 @@
 %%%
 %%% @doc The main API of barrel_p2p: Erlang clusters over authenticated QUIC.
 %%%
-%%% Start each node with `-args_file priv/barrel_p2p.args' (the file is in this application), and start the application
-%%% `barrel_p2p'. Messages, links, monitors and `rpc' then work as over TCP. A node joins a cluster through any member:
+%%% ```
+%%% ok = barrel_p2p:join(Peer, #{await => 5000}),     % Peer is the name of any member
+%%% true = lists:member(Peer, barrel_p2p:members()),
+%%% Peer = erpc:call(Peer, erlang, node, []).         % ordinary distribution
+%%% '''
 %%%
-%%% <pre>
-%%% ok = barrel_p2p:join('a@192.0.2.10', #{await => 5000}),
-%%% barrel_p2p:members().
-%%% </pre>
+%%% Start each node with `-args_file priv/barrel_p2p.args' (the file is in this application), and
+%%% start the application `barrel_p2p'. Messages, links, monitors and `erpc' then work as over TCP.
 %%%
-%%% Where to begin for each subject:
+%%% In production, give each machine a token from `barrel_p2p token create', with `--cluster' and
+%%% `--contact'. Its node then joins by itself. See
+%%% <a href="how-to-tokens.md">docs/how-to/tokens.md</a>.
+%%%
+%%% These are the recommended ways. <a href="overview-choosing.md">docs/overview/choosing.md</a>
+%%% compares them with the alternatives.
+%%%
+%%% <ul>
+%%% <li>One process in the cluster: a singleton, with {@link barrel_p2p_singleton:call/3}.</li>
+%%% <li>State by key: a named ring of {@link barrel_p2p_shard_children}.</li>
+%%% <li>Later work: a queue of {@link barrel_p2p_reminder}.</li>
+%%% <li>Sending to many processes: a group of {@link barrel_p2p_pg}.</li>
+%%% </ul>
+%%%
+%%% Where to begin for other subjects:
 %%%
 %%% <ul>
 %%% <li>Membership: {@link join/2}, {@link members/0}, {@link subscribe/1}.</li>
-%%% <li>Services, which are processes found by name: {@link register_service/3}, {@link whereis_service/1}, and
-%%% `{via, barrel_p2p, Name}' as the name of a `gen_server'.</li>
-%%% <li>Replicated maps: {@link new_map/2}, {@link map_put/3}, {@link map_get/2}.</li>
-%%% <li>Process groups: start a scope with {@link barrel_p2p_pg:start_link/0}, then {@link join_group/2} and
-%%% {@link publish/2}.</li>
-%%% <li>One process per cluster: {@link lead/2}, or {@link barrel_p2p_singleton} in a supervisor.</li>
-%%% <li>One node per key: {@link place/1}. Durable timers: {@link remind/3}.</li>
+%%% <li>Services, which are processes found by name: {@link register_service/3},
+%%% {@link whereis_service/1}, and `{via, barrel_p2p, Name}' as the name of a `gen_server'.</li>
+%%% <li>The same data on every node: {@link barrel_p2p_map}.</li>
 %%% <li>Byte streams between nodes: {@link barrel_p2p_streams}.</li>
 %%% <li>Operation: {@link info/0}, {@link ready/0}, {@link drain/1}.</li>
 %%% <li>Clusters for your tests: {@link barrel_p2p_test_cluster}.</li>
@@ -29,10 +40,14 @@
 %%%
 %%% Options, metadata and tags are maps or keyword lists.
 %%%
-%%% Reads use the copy on this node. A write is visible on this node when it returns, and on other nodes shortly after.
+%%% Reads use the copy on this node. A write is visible on this node when it returns, and on other
+%%% nodes shortly after.
 %%%
-%%% In the shell, `h(barrel_p2p, join)' describes a function. The manual begins at `docs/README.md'.
+%%% In the shell, `h(barrel_p2p, join)' describes a function. The manual begins at
+%%% <a href="manual.md">docs/README.md</a>.
 -module(barrel_p2p).
+
+-include("barrel_p2p.hrl").
 
 %% Membership
 -export([
@@ -108,27 +123,205 @@
 %% Operation
 -export([info/0, ready/0, drain/0, drain/1, undrain/0, set_log_level/1]).
 
--type contact() :: barrel_p2p_join:contact().
+-export_type([
+    or_list/1, contact/0, tcp_contact/0, member_info/0, member_event/0, service_entry/0,
+    service_event/0, service_filter/0, whereis_options/0, fence/0, migration_options/0,
+    migration_error/0, unready_reason/0, open_work/0, open_call/0, child/0, child_set/0, handover/0,
+    handover_step/0, lost_state/0, loss_cause/0, log_level/0
+]).
+
+-type or_list(Map) :: Map | [{Key :: term(), Value :: term()}].
+%% A map, or a keyword list with the same keys.
+
+-type contact() ::
+    node() | binary() | string()
+    | {node() | binary() | string(), {inet:hostname() | inet:ip_address(), inet:port_number()}}
+    | tcp_contact().
+%% A node to join through: its name, or its name and address. See {@link join/1}.
+
+-type tcp_contact() :: {tcp, {inet:hostname() | binary() | inet:ip_address(), inet:port_number()}}.
+%% Whichever member has its `tcp_port' at this address.
+
 -type member_info() :: #{
     node := node(),
-    key := barrel_p2p_nif:public_key(),
+    key := barrel_p2p_dist_keys:public_key(),
     addresses := [barrel_p2p_discovery:address()],
     incarnation := non_neg_integer(),
     status := up | unreachable,
-    %% empty for an unreachable member and for a node of 0.1.0; a key is a binary if its atom does not exist here
     tags := #{atom() | binary() => binary()},
-    %% other nodes do not connect to a hidden member automatically
     hidden := boolean(),
-    %% an authenticated link to it is up
     connected := boolean(),
-    %% the round-trip time of that link, in microseconds
     rtt_us := non_neg_integer() | undefined,
-    %% it is in the active view
     active := boolean(),
-    %% a distribution channel to it is up
     distribution := boolean()
 }.
--export_type([contact/0, member_info/0]).
+%% What this node knows about a member.
+%% <ul>
+%% <li>`tags' is empty for an unreachable member and for a node of 0.1.0. A key is a binary if its
+%% atom does not exist on this node.</li>
+%% <li>`hidden': other nodes do not connect to the member automatically.</li>
+%% <li>`connected': an authenticated link to it is up.</li>
+%% <li>`rtt_us': the round-trip time of that link, in microseconds.</li>
+%% <li>`active': it is in the active view.</li>
+%% <li>`distribution': a distribution channel to it is up.</li>
+%% </ul>
+
+-type member_event() ::
+    {peer_up, node()}
+    | {peer_down, node(), graceful | nodedown | connect_failed | dropped | blocked}
+    | joined
+    | left
+    | {join_failed, Contact :: node() | tcp_contact(), Reason :: term()}
+    | {node_up, node()}
+    | {node_down, node(), left | unreachable}
+    | {partitioned, boolean()}.
+%% `node_up' and `node_down' report members. `peer_up' and `peer_down' report neighbours.
+%% <a href="concepts-membership.md">docs/concepts/membership.md</a> describes each event.
+
+-type service_entry() :: #service_entry{}.
+%% One registration of a service. The record is in `barrel_p2p/include/barrel_p2p.hrl'.
+
+-type service_event() ::
+    {service_registered | service_unregistered | service_updated, Name :: term(), node()}
+    | {service_down, Name :: term(), node(), Reason :: term()}
+    | {service_conflict, Name :: term(), node(),
+        #{older := pid(), younger := pid(), winner := pid() | none}}.
+%% A change of a service. <a href="concepts-services.md">docs/concepts/services.md</a> describes
+%% each event.
+
+-type service_filter() :: all | {name, term()} | {match, ets:match_pattern() | term()}.
+%% The names that a subscriber gets events for. See {@link subscribe_services/2}.
+
+-type whereis_options() :: #{
+    retries => non_neg_integer(),
+    strategy => local_first | random | nearest,
+    prefer => [TagKey :: atom()]
+}.
+%% See {@link whereis_service/2}.
+
+-type fence() :: non_neg_integer().
+%% A fencing token. Send it with each write, so that the receiver can refuse the writes of a former
+%% leader or child, which has a lower one.
+
+-type migration_options() :: #{
+    timeout => pos_integer(),
+    local => barrel_p2p_discovery:address()
+}.
+%% The options of {@link migrate_peer/2}.
+%% <ul>
+%% <li>`timeout' is in milliseconds, and at most one hour. The default is 5000.</li>
+%% <li>`local' is the new local address. Port 0 means any port. The default is another port on the
+%% address of the endpoint.</li>
+%% </ul>
+
+-type migration_error() ::
+    not_connected
+    | timeout
+    | migration_disabled
+    | peer_migration_disabled
+    | tunnelled
+    | {bind, Cause :: binary()}.
+%% Why a link did not move.
+%% <ul>
+%% <li>`timeout': the new path did not work in both directions.</li>
+%% <li>`migration_disabled': `migration_enabled' is false on this node.</li>
+%% <li>`peer_migration_disabled': `migration_enabled' is false on the peer, or the peer is too
+%% old.</li>
+%% <li>`tunnelled': the link uses a relay or TCP, and finds the direct path by itself.</li>
+%% <li>`bind': the address is not local, or the port is in use.</li>
+%% </ul>
+
+-type unready_reason() ::
+    starting
+    | stopping
+    | not_distributed
+    | endpoint_closed
+    | {token, expired | revoked | refused}
+    | {rejoining, Unrenewed :: [node()]}
+    | not_started
+    | {joining | refused, [node()]}
+    | {dns, joining | refused | unresolved}
+    | {searching, [node() | string()]}
+    | syncing | {syncing, [barrel_p2p_map:name()]}
+    | no_leases
+    | {no_channel, [node()]}
+    | {failing, Rings :: [term()]}
+    | draining.
+%% Why a node is not ready.
+%% <ul>
+%% <li>`starting': other applications have not started yet.</li>
+%% <li>`joining': these contacts have not answered yet.</li>
+%% <li>`refused': authentication with these contacts has failed, and no other contact was
+%% joined.</li>
+%% <li>`dns': the same for `dns:' and `tcp:' contacts. They are `unresolved' until their lookup has
+%% succeeded once.</li>
+%% <li>`searching': these contacts and remembered members may have the entries of this node's
+%% maps.</li>
+%% <li>`syncing': the node fetches the members and services, or the entries of the listed maps.</li>
+%% <li>`no_leases': the cluster has a candidate with a quorum, and this node cannot grant a lease
+%% yet.</li>
+%% <li>`no_channel': during a move to tokens, no channel has opened to these members, which have no
+%% token.</li>
+%% <li>`failing': the children of these rings start on another node, but not on this one.</li>
+%% </ul>
+
+-type open_work() :: #{
+    calls := [open_call()],
+    streams := [barrel_p2p_streams:info()],
+    handovers => [handover(), ...],
+    last_states => [child(), ...],
+    lost_states => [lost_state(), ...],
+    reminders => Unread :: pos_integer(),
+    maps => [barrel_p2p_map:name(), ...],
+    last_copies => [barrel_p2p_map:name(), ...]
+}.
+%% The work that was still open when {@link drain/1} returned. An optional key is present only if it
+%% has something to report.
+
+-type open_call() :: #{caller := pid(), process := pid() | atom()}.
+%% A remote process that is waiting for a reply from a local process.
+
+-type child() :: #{set := child_set(), index := non_neg_integer()}.
+%% The child of a singleton or a ring. `index' is its partition, or 0 for a singleton.
+
+-type child_set() ::
+    {singleton, Name :: term()}
+    | {ring, Name :: term(), Size :: pos_integer()}
+    | {default, Tag :: term(), Size :: pos_integer()}.
+%% The children of one child specification. The tag tells those on the default ring apart.
+
+-type handover() :: #{
+    set := child_set(), index := non_neg_integer(), step := handover_step(), to := node() | undefined
+}.
+%% A child that has not finished its move.
+
+-type handover_step() ::
+    stopping | parked | starting | failing | too_large | no_successor | no_channel.
+%% How far a move has come. <a href="how-to-deploy.md">docs/how-to/deploy.md</a> says what you can
+%% do.
+%% <ul>
+%% <li>`stopping': the child still runs on this node.</li>
+%% <li>`parked': the successor has not taken over.</li>
+%% <li>`starting': the successor has taken over, but its child does not work yet.</li>
+%% <li>`failing': the child works on no node that stays.</li>
+%% <li>`too_large', `no_successor', `no_channel': the state stays on this node.</li>
+%% </ul>
+
+-type lost_state() :: #{
+    set := child_set(),
+    index := non_neg_integer(),
+    cause := loss_cause(),
+    at := integer()
+}.
+%% A child whose state was lost. `at' is in monotonic milliseconds.
+
+-type loss_cause() ::
+    node_gone | node_stops | not_handed_over | killed | crashed | no_trap_exit | not_taken
+    | second_state | rival | resized | old_version.
+%% Why a state was lost.
+
+-type log_level() :: none | error | warning | notice | info | debug.
+%% See {@link set_log_level/1}.
 
 %%%===================================================================
 %%% Membership
@@ -153,7 +346,7 @@ join(Contact) ->
 %% {@link members/0} includes the contact's members and {@link whereis_service/1} finds its services. If all
 %% contacts fail, the error is the reason of the last failure. Without `await' it returns at once, like
 %% {@link join/1}. An empty list gives `{error, no_contact}'.
--spec join(contact() | [contact()], barrel_p2p_options:or_list(#{await => Milliseconds :: timeout()})) ->
+-spec join(contact() | [contact()], or_list(#{await => Milliseconds :: timeout()})) ->
     ok | {error, timeout | cannot_join_self | not_distributed | not_listening | term()}.
 join(Contact, Options) when not is_list(Contact); is_integer(hd(Contact)) ->
     join([Contact], Options);
@@ -226,7 +419,7 @@ members() ->
 
 %% @doc Returns the live members that have all the given tags, sorted. This node is included if it has them. Raises
 %% `badarg' for any other option, and for a value of a tag that is not a binary or a string.
--spec members(barrel_p2p_options:or_list(#{tags => barrel_p2p_options:or_list(#{atom() | binary() => binary() | string()})})) -> [node()].
+-spec members(or_list(#{tags => or_list(#{atom() | binary() => binary() | string()})})) -> [node()].
 members(Options) ->
     Map = barrel_p2p_options:to_map(Options),
     case is_map(Map) andalso {barrel_p2p_tags:to_stored(maps:get(tags, Map, #{})), maps:keys(Map) -- [tags]} of
@@ -240,7 +433,7 @@ members(Options) ->
 %% Errors: `invalid_tags' unless the keys are atoms and the values UTF-8 binaries or strings, `reserved_key' for
 %% `version' and `otp', `too_large' if keys and values together exceed 512 bytes, `not_started' if the application is
 %% not running.
--spec set_member_tags(barrel_p2p_options:or_list(#{atom() => binary() | string()})) ->
+-spec set_member_tags(or_list(#{atom() => binary() | string()})) ->
     ok | {error, invalid_tags | reserved_key | too_large | not_started}.
 set_member_tags(Tags) ->
     barrel_p2p_member_tags:set(Tags).
@@ -274,7 +467,7 @@ subscribe() ->
     subscribe(self()).
 
 %% @doc Sends `Pid' the message `{barrel_p2p_event, Event}' for each membership event, until it unsubscribes or
-%% exits. See {@link barrel_p2p_events}.
+%% exits. See {@link member_event()}.
 -spec subscribe(pid()) -> ok.
 subscribe(Pid) ->
     barrel_p2p_events:subscribe(Pid).
@@ -299,7 +492,7 @@ register_service(Name) ->
     register_service(Name, self(), #{}).
 
 %% @doc Registers the calling process, see {@link register_service/3}.
--spec register_service(Name :: term(), Meta :: barrel_p2p_options:or_list(map())) ->
+-spec register_service(Name :: term(), Meta :: or_list(map())) ->
     ok | {error, already_registered | too_large | too_deep | reserved_key | full | not_listening}.
 register_service(Name, Meta) ->
     register_service(Name, self(), Meta).
@@ -312,14 +505,14 @@ register_service(Name, Meta) ->
 %% Errors: `already_registered' if this node has the name, `not_local' if `Pid' is remote, `too_large' if name and
 %% metadata exceed 60 KiB encoded, `reserved_key' if `Meta' has the key `<<"$barrel_p2p_via">>', `full' if the
 %% registry has no room (`max_names'), `not_listening' if the gossip node could not be started.
--spec register_service(Name :: term(), pid(), Meta :: barrel_p2p_options:or_list(map())) ->
+-spec register_service(Name :: term(), pid(), Meta :: or_list(map())) ->
     ok | {error, already_registered | not_local | too_large | too_deep | reserved_key | full | not_listening}.
 register_service(Name, Pid, Meta) ->
     barrel_p2p_registry:register_service(Name, Pid, barrel_p2p_options:to_map(Meta)).
 
 %% @doc Replaces the metadata of a local service. Returns `not_found' if this node has not registered `Name'. The
 %% other errors are those of {@link register_service/3}.
--spec update_service(Name :: term(), Meta :: barrel_p2p_options:or_list(map())) ->
+-spec update_service(Name :: term(), Meta :: or_list(map())) ->
     ok | {error, not_found | too_large | too_deep | reserved_key | full | not_listening}.
 update_service(Name, Meta) ->
     barrel_p2p_registry:update_service(Name, barrel_p2p_options:to_map(Meta)).
@@ -330,7 +523,7 @@ unregister_service(Name) ->
     barrel_p2p_registry:unregister_service(Name).
 
 %% @doc Returns all entries with this name: at most one per node, the local one first.
--spec lookup(Name :: term()) -> {ok, [barrel_p2p_registry:entry()]} | {error, not_found}.
+-spec lookup(Name :: term()) -> {ok, [service_entry()]} | {error, not_found}.
 lookup(Name) ->
     barrel_p2p_registry:lookup(Name).
 
@@ -361,7 +554,7 @@ whereis_service(Name) ->
 %%   <dd>A list of keys of member tags. If some holders have the same values for them as this node, picks one of these,
 %%   at random unless `strategy' is given. Keys that this node has no tag for are ignored.</dd>
 %% </dl>
--spec whereis_service(Name :: term(), barrel_p2p_options:or_list(barrel_p2p_registry:options())) ->
+-spec whereis_service(Name :: term(), or_list(whereis_options())) ->
     {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name, Options) ->
     barrel_p2p_registry:whereis_service(Name, barrel_p2p_options:to_map(Options)).
@@ -383,11 +576,11 @@ subscribe_services(Pid) ->
     subscribe_services(Pid, all).
 
 %% @doc Sends `Pid' the message `{barrel_p2p_service_event, Event}' for each change of a matching service, see
-%% {@link barrel_p2p_registry:event()}.
+%% {@link service_event()}.
 %%
 %% `Filter' is `all', `{name, Name}', or `{match, Pattern}' with a match specification pattern for the name. Each
 %% call adds a filter. An event that matches several filters is sent once.
--spec subscribe_services(pid(), barrel_p2p_registry:filter()) -> ok.
+-spec subscribe_services(pid(), service_filter()) -> ok.
 subscribe_services(Pid, Filter) ->
     barrel_p2p_registry:subscribe(Pid, Filter).
 
@@ -449,7 +642,7 @@ new_map(Name) -> barrel_p2p_map:new(Name).
 %% Options: `persist' stores the entries on this node's disk, `validator' rejects values, `prune_on_peer_down' hides
 %% values whose writer is not a live member, and `tombstone_ttl_ms' is how long a removal is remembered.
 %% See {@link barrel_p2p_map:new/2}.
--spec new_map(barrel_p2p_map:name(), barrel_p2p_options:or_list(barrel_p2p_map:options())) ->
+-spec new_map(barrel_p2p_map:name(), or_list(barrel_p2p_map:options())) ->
     {ok, pid()} | {error, invalid_map_name | term()}.
 new_map(Name, Options) -> barrel_p2p_map:new(Name, Options).
 
@@ -529,7 +722,7 @@ publish(Group, Message) -> barrel_p2p_pg:publish(Group, Message).
 
 %% @doc Makes the caller a candidate for leading `Name', with the default options. See {@link lead/2}.
 -spec lead(Name :: term()) ->
-    {ok, {leader, barrel_p2p_fences:fence()} | follower} | {error, barrel_p2p_leader:error()}.
+    {ok, {leader, fence()} | follower} | {error, barrel_p2p_leader:error()}.
 lead(Name) -> barrel_p2p_leader:lead(Name, #{}).
 
 %% @doc Makes the caller a candidate for leading `Name', until it resigns or exits. Returns its current role.
@@ -541,8 +734,10 @@ lead(Name) -> barrel_p2p_leader:lead(Name, #{}).
 %% Options: `priority' (default 0; the highest wins), and `quorum', the number of nodes that must grant a lease.
 %% Without a quorum, each side of a network partition elects a leader. See {@link barrel_p2p_leader:lead/2} for the
 %% errors.
--spec lead(Name :: term(), barrel_p2p_options:or_list(barrel_p2p_leader:options())) ->
-    {ok, {leader, barrel_p2p_fences:fence()} | follower} | {error, barrel_p2p_leader:error()}.
+%%
+%% To run one process in the cluster, prefer {@link barrel_p2p_singleton}.
+-spec lead(Name :: term(), or_list(barrel_p2p_leader:options())) ->
+    {ok, {leader, fence()} | follower} | {error, barrel_p2p_leader:error()}.
 lead(Name, Options) -> barrel_p2p_leader:lead(Name, Options).
 
 %% @doc Ends this node's candidacy for `Name', if it has one. The candidate gets no `revoked' for it.
@@ -558,7 +753,7 @@ leader(Name) -> barrel_p2p_leader:leader(Name).
 is_leader(Name) -> barrel_p2p_leader:is_leader(Name).
 
 %% @doc Returns the fence of the current term, if the candidate of this node leads `Name'.
--spec fence(Name :: term()) -> {ok, barrel_p2p_fences:fence()} | {error, not_leader}.
+-spec fence(Name :: term()) -> {ok, fence()} | {error, not_leader}.
 fence(Name) -> barrel_p2p_leader:fence(Name).
 
 %%%===================================================================
@@ -567,6 +762,9 @@ fence(Name) -> barrel_p2p_leader:fence(Name).
 
 %% @doc Returns the node that a key is assigned to. Returns `undefined' if the application is not running, or while
 %% this node is joining or has left and sees no other node.
+%%
+%% To keep state by key, prefer a named ring of {@link barrel_p2p_shard_children}, which moves the
+%% state with the key.
 -spec place(Key :: term()) -> node() | undefined.
 place(Key) -> barrel_p2p_shard:place(Key).
 
@@ -579,7 +777,7 @@ owners(Key, N) -> barrel_p2p_shard:owners(Key, N).
 is_owner(Key) -> barrel_p2p_shard:is_owner(Key).
 
 %% @doc Returns the partition of a key, from 0 to `ring_size' - 1.
--spec partition(Key :: term()) -> barrel_p2p_rendezvous:partition().
+-spec partition(Key :: term()) -> barrel_p2p_shard:partition().
 partition(Key) -> barrel_p2p_shard:partition(Key).
 
 %% @doc Subscribes the calling process, see {@link subscribe_shard/1}.
@@ -614,7 +812,7 @@ hand_over(State) -> barrel_p2p_kept_state:hand_over(State).
 %% @doc Returns the fence of this child, and the state that its predecessor handed over, if it did. Call it in `init'
 %% or `handle_continue'.
 %% In a process that is no such child, as in a unit test, the fence is 0.
--spec take_over() -> #{fence := barrel_p2p_fences:fence(), state => term()}.
+-spec take_over() -> #{fence := fence(), state => term()}.
 take_over() -> barrel_p2p_kept_state:take_over().
 
 %%%===================================================================
@@ -624,6 +822,9 @@ take_over() -> barrel_p2p_kept_state:take_over().
 %% @doc Sets a reminder for a time in milliseconds since 1970, and replaces any other with this key. Returns when it is
 %% on the disk of this node. It fires on the node that owns `Key' at that time, see {@link subscribe_reminders/1}.
 %% See {@link barrel_p2p_reminder:remind/3} for the errors.
+%%
+%% Prefer {@link remind/4} with a queue. Without a queue, the work is lost if the subscriber crashes
+%% before it is done.
 -spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
 remind(Key, FireAtMs, Payload) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payload).
 
@@ -632,12 +833,12 @@ remind(Key, FireAtMs, Payload) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payl
 remind_after(Key, DelayMs, Payload) -> barrel_p2p_reminder:remind_after(Key, DelayMs, Payload).
 
 %% @doc Like {@link remind/3}, in a queue, recurring or only if absent. See {@link barrel_p2p_reminder:remind/4}.
--spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), barrel_p2p_options:or_list(barrel_p2p_reminder:options())) ->
+-spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), or_list(barrel_p2p_reminder:options())) ->
     ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 remind(Key, FireAtMs, Payload, Options) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payload, Options).
 
 %% @doc Like {@link remind/4}, for `DelayMs' milliseconds after the current time of this node.
--spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), barrel_p2p_options:or_list(barrel_p2p_reminder:options())) ->
+-spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), or_list(barrel_p2p_reminder:options())) ->
     ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 remind_after(Key, DelayMs, Payload, Options) -> barrel_p2p_reminder:remind_after(Key, DelayMs, Payload, Options).
 
@@ -659,7 +860,7 @@ subscribe_reminders() -> barrel_p2p_reminder:subscribe(self()).
 subscribe_reminders(Pid) -> barrel_p2p_reminder:subscribe(Pid).
 
 %% @doc Makes a local process a worker of a queue. It calls {@link ack_reminder/2} for each reminder that it has handled.
--spec subscribe_reminders(pid(), barrel_p2p_options:or_list(barrel_p2p_reminder:worker_options())) ->
+-spec subscribe_reminders(pid(), or_list(barrel_p2p_reminder:worker_options())) ->
     ok | {error, not_local | barrel_p2p_reminder:option_error()}.
 subscribe_reminders(Pid, Options) -> barrel_p2p_reminder:subscribe(Pid, Options).
 
@@ -676,15 +877,15 @@ unsubscribe_reminders(Pid) -> barrel_p2p_reminder:unsubscribe(Pid).
 %%%===================================================================
 
 %% @doc Moves this node's end of the link to `Node' to another port, see {@link migrate_peer/2}.
--spec migrate_peer(node()) -> ok | {error, barrel_p2p_migration:error()}.
+-spec migrate_peer(node()) -> ok | {error, migration_error()}.
 migrate_peer(Node) -> barrel_p2p_migration:migrate_peer(Node, #{}).
 
 %% @doc Moves this node's end of the link to `Node' to another address or port, and returns when the peer uses the new
 %% path. Channels and streams are not affected.
 %%
 %% Options: `local', the new `{Ip, Port}', and `timeout' in milliseconds (default 5000). See
-%% {@link barrel_p2p_migration:error()} for the errors.
--spec migrate_peer(node(), barrel_p2p_options:or_list(barrel_p2p_migration:options())) -> ok | {error, barrel_p2p_migration:error()}.
+%% {@link migration_error()} for the errors.
+-spec migrate_peer(node(), or_list(migration_options())) -> ok | {error, migration_error()}.
 migrate_peer(Node, Options) -> barrel_p2p_migration:migrate_peer(Node, barrel_p2p_options:to_map(Options)).
 
 %%%===================================================================
@@ -703,13 +904,13 @@ info() ->
 
 %% @doc Whether a load balancer should send work to this node. A node is ready if it has finished booting, its
 %% endpoint is open, it has joined one of its `contact_nodes' (if any is reachable), it has its data and can grant
-%% leases, and it is not draining. Otherwise the reasons are returned, see {@link barrel_p2p_ready}.
--spec ready() -> ok | {error, [barrel_p2p_ready:reason(), ...]}.
+%% leases, and it is not draining. Otherwise the reasons are returned, see {@link unready_reason()}.
+-spec ready() -> ok | {error, [unready_reason(), ...]}.
 ready() ->
     barrel_p2p_ready:ready().
 
 %% @doc Prepares this node for a stop and waits up to 10 seconds for open work, see {@link drain/1}.
--spec drain() -> {ok, barrel_p2p_drain:open()} | {error, not_started | cancelled}.
+-spec drain() -> {ok, open_work()} | {error, not_started | cancelled}.
 drain() ->
     drain(#{}).
 
@@ -726,8 +927,8 @@ drain() ->
 %%
 %% Errors: `not_started' if the application is not running, `cancelled' if {@link undrain/0} was called meanwhile,
 %% `invalid_option' if `timeout' is neither `infinity' nor 0 to 4294967295. The node then does not begin to drain.
--spec drain(barrel_p2p_options:or_list(#{timeout => timeout(), discard_state => boolean()})) ->
-    {ok, barrel_p2p_drain:open()} | {error, not_started | cancelled | {invalid_option, term()}}.
+-spec drain(or_list(#{timeout => timeout(), discard_state => boolean()})) ->
+    {ok, open_work()} | {error, not_started | cancelled | {invalid_option, term()}}.
 drain(Options) ->
     barrel_p2p_drain:drain(barrel_p2p_options:to_map(Options)).
 
@@ -737,7 +938,7 @@ undrain() ->
     barrel_p2p_drain:cancel().
 
 %% @doc Sets the minimum level that this library logs, in Erlang and Rust. It takes effect immediately.
--spec set_log_level(barrel_p2p_log:level()) -> ok | {error, bad_level | {native, term()}}.
+-spec set_log_level(log_level()) -> ok | {error, bad_level | {native, term()}}.
 set_log_level(Level) ->
     barrel_p2p_log:set_level(Level).
 

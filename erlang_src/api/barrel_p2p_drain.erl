@@ -19,20 +19,8 @@
 
 -export_type([open/0, call/0]).
 
-%% The work that was still open at the timeout. An optional key is present only if it has something to report; see
-%% {@link barrel_p2p_departure}.
--type open() :: #{
-    calls := [call()],
-    streams := [barrel_p2p_streams:info()],
-    handovers => [barrel_p2p_pending:handover(), ...],
-    last_states => [barrel_p2p_pending:child(), ...],
-    lost_states => [barrel_p2p_losses:loss(), ...],
-    reminders => Unread :: pos_integer(),
-    maps => [barrel_p2p_map:name(), ...],
-    last_copies => [barrel_p2p_map:name(), ...]
-}.
-%% A remote process that is waiting for a reply from a local process.
--type call() :: #{caller := pid(), process := pid() | atom()}.
+-type open() :: barrel_p2p:open_work().
+-type call() :: barrel_p2p:open_call().
 
 -define(DEFAULT_MS, 10000).
 %% The first and the maximum interval between polls.

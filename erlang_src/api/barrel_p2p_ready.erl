@@ -15,25 +15,7 @@
 
 -export_type([reason/0]).
 
--type reason() ::
-    %% other applications have not started yet
-    starting
-    | stopping
-    | not_distributed
-    | endpoint_closed
-    | barrel_p2p_lifecycle:reason()
-    | barrel_p2p_join_status:reason()
-    %% contacts and remembered members that may have the entries of its maps
-    | {searching, [node() | string()]}
-    %% it fetches the members and services, or the entries of these maps
-    | syncing | {syncing, [barrel_p2p_map:name()]}
-    %% the cluster has a candidate with a quorum, and this node cannot grant a lease yet
-    | no_leases
-    %% during a move to tokens: no channel has opened to these members, which have no token
-    | {no_channel, [node()]}
-    %% the children of these rings start on another node, and not on this one
-    | {failing, Rings :: [term()]}
-    | draining.
+-type reason() :: barrel_p2p:unready_reason().
 
 %% @doc Returns `ok' if this node is ready, or all reasons why it is not.
 -spec ready() -> ok | {error, [reason(), ...]}.

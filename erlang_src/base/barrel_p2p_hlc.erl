@@ -3,6 +3,12 @@
 %%%
 %%% @doc A hybrid logical clock, for ordering events across nodes.
 %%%
+%%% ```
+%%% Remote = erpc:call(Peer, barrel_p2p_hlc, now, []),     % Peer is another node
+%%% {ok, Local} = barrel_p2p_hlc:update(Remote),
+%%% lt = barrel_p2p_hlc:compare(Remote, Local).
+%%% '''
+%%%
 %%% A timestamp is close to the wall clock, and greater than every timestamp that this node has issued or
 %%% received. Send {@link now/0} with a message and call {@link update/1} on arrival. Timestamps then follow
 %%% causality even if the wall clocks differ.

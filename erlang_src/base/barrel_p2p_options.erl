@@ -7,10 +7,6 @@
 %% API
 -export([to_map/1]).
 
--export_type([or_list/1]).
-
--type or_list(Map) :: Map | [{Key :: term(), Value :: term()}].
-
 %% @doc Converts a list of pairs. The first value of a key counts, as in `proplists' and Elixir's `Keyword'. Any other
 %% term is returned unchanged, so that the caller refuses it with its own error.
 -spec to_map(term()) -> term().

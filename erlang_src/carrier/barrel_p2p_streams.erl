@@ -3,6 +3,28 @@
 %%%
 %%% @doc Byte streams between processes on two nodes, independent of the distribution.
 %%%
+%%% Accept the streams of a tag on one node:
+%%%
+%%% ```
+%%% ok = barrel_p2p_streams:register_acceptor(<<"uploads">>, self(), #{active => false}).
+%%% '''
+%%%
+%%% Open a stream on another node, where `Peer' is the name of the first:
+%%%
+%%% ```
+%%% %% On the other node
+%%% {ok, Out} = barrel_p2p_streams:open(<<"uploads">>, Peer),
+%%% ok = barrel_p2p_streams:send(Out, <<"hello">>, fin).
+%%% '''
+%%%
+%%% The acceptor gets the stream, and reads from it:
+%%%
+%%% ```
+%%% In = receive {barrel_p2p_stream, Stream, {opened, <<"uploads">>, _Node}} -> Stream end,
+%%% {ok, <<"hello">>} = barrel_p2p_streams:recv(In, 5, 30000),
+%%% ok = barrel_p2p_streams:close(In).
+%%% '''
+%%%
 %%% A tag names the purpose of a stream. One process per node accepts the streams of a tag, and any process can open them.
 %%% Streams run over the authenticated link between the two nodes and keep it open. They need no distribution channel.
 %%% A slow reader blocks only its own writer.
@@ -14,9 +36,9 @@
 %%% {barrel_p2p_stream, Stream, {opened, Tag, Node}}   to the acceptor, which now owns the stream
 %%% {barrel_p2p_stream, Stream, {data, Binary}}
 %%% {barrel_p2p_stream, Stream, fin}                   the other side sends no more data
-%%% {barrel_p2p_stream, Stream, passive}               the count of `{active, N}' has reached zero
+%%% {barrel_p2p_stream, Stream, passive}               the count of {active, N} has reached zero
 %%% {barrel_p2p_stream, Stream, {reset, Code}}         ended: the other side called reset/2
-%%% {barrel_p2p_stream, Stream, {closed, Reason}}      ended: `normal', or the cause of the failure
+%%% {barrel_p2p_stream, Stream, {closed, Reason}}      ended: normal, or the cause of the failure
 %%% </pre>
 %%%
 %%% Each side ends its own direction by passing `fin' to {@link send/3}. {@link close/1} or the exit of the owner ends both
@@ -53,25 +75,31 @@
 
 -export_type([stream/0, tag/0, info/0]).
 
--type stream() :: barrel_p2p_nif:pipe().
-%% 1 to 255 bytes. The prefix `barrel_p2p:' is reserved.
+-type stream() :: term().
+%% The handle of a stream. Treat it as opaque.
+
 -type tag() :: binary().
--type active() :: barrel_p2p_nif:active().
+%% The purpose of a stream, in 1 to 255 bytes. The prefix `barrel_p2p:' is reserved.
+
+-type active() :: boolean() | once | 1..32767.
+%% As the option `active' of `gen_tcp'.
+
 -type info() :: #{
     stream := stream(),
     tag := tag(),
     node := node() | undefined,
     owner := pid(),
-    %% Whether this node opened the stream.
     opened_here := boolean(),
     active := active(),
     priority := 0..255,
     sent_bytes := non_neg_integer(),
     received_bytes := non_neg_integer(),
-    %% Bytes queued for sending, and bytes received but not yet read.
     queued := non_neg_integer(),
     waiting := non_neg_integer()
 }.
+%% The state of a stream. `opened_here' says whether this node opened it. `queued' counts the bytes
+%% that wait to be sent. `waiting' counts the bytes that are received but not yet read.
+
 -type ended() :: closed | {reset, Code :: non_neg_integer()}.
 
 %% Rows {Tag, Pid, Active}. The supervisor owns the table, so that acceptors survive a crash of the server.
@@ -95,7 +123,7 @@ register_acceptor(Tag, Pid) ->
 %% initial mode of these streams. The registration ends when the process exits.
 %%
 %% Returns `{error, conflict}' if another process accepts the tag, and `{error, bad_tag}' for an invalid or reserved tag.
--spec register_acceptor(tag(), pid(), barrel_p2p_options:or_list(#{active => active()})) -> ok | {error, conflict | bad_tag}.
+-spec register_acceptor(tag(), pid(), barrel_p2p:or_list(#{active => active()})) -> ok | {error, conflict | bad_tag}.
 register_acceptor(Tag, Pid, Options) when is_pid(Pid), node(Pid) =:= node() ->
     Active = active(barrel_p2p_options:to_map(Options)),
     case is_tag(Tag) of
@@ -134,7 +162,7 @@ open(Tag, Node) ->
 %% <li>`draining': this node is draining ({@link barrel_p2p:drain/1}).</li>
 %% <li>`bad_tag', `timeout'.</li>
 %% </ul>
--spec open(tag(), node(), barrel_p2p_options:or_list(#{priority => 0..255, timeout => pos_integer(), active => active()})) ->
+-spec open(tag(), node(), barrel_p2p:or_list(#{priority => 0..255, timeout => pos_integer(), active => active()})) ->
     {ok, stream()} | {error, no_acceptor | timeout | bad_tag | draining | {connect, term()} | {auth, term()} | term()}.
 open(Tag, Node, Given) when is_atom(Node) ->
     Options = barrel_p2p_options:to_map(Given),
@@ -312,6 +340,7 @@ create_table() ->
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
     ok.
 
+%% @doc Starts the server. Only the supervisor of the library calls it.
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
@@ -320,12 +349,14 @@ start_link() ->
 %%% gen_server. The state maps the monitors of acceptors to their tags.
 %%%===================================================================
 
+%% @private
 -spec init([]) -> {ok, #{reference() => tag()}}.
 init([]) ->
     ok = barrel_p2p_endpoint:add_listener(?MODULE),
     gen_server:cast(self(), {endpoint, opened}),
     {ok, maps:from_list([{erlang:monitor(process, Pid), Tag} || {Tag, Pid, _} <- ets:tab2list(?TABLE)])}.
 
+%% @private
 -spec handle_call(term(), gen_server:from(), map()) -> {reply, term(), map()}.
 handle_call({register, Tag, Pid, Active}, _From, State) ->
     %% A restarted acceptor may register before the 'DOWN' of its predecessor arrives.
@@ -346,6 +377,7 @@ handle_call(publish_tags, _From, State) ->
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
+%% @private
 -spec handle_cast(term(), map()) -> {noreply, map()}.
 handle_cast({endpoint, opened}, State) ->
     publish_all_tags(),
@@ -353,6 +385,7 @@ handle_cast({endpoint, opened}, State) ->
 handle_cast(_Message, State) ->
     {noreply, State}.
 
+%% @private
 -spec handle_info(term(), map()) -> {noreply, map()}.
 handle_info({barrel_p2p, _Endpoint, {opened, Stream, Tag, #{name := Name}}}, State) ->
     _ =

@@ -18,15 +18,7 @@
 
 -export_type([event/0]).
 
--type event() ::
-    {peer_up, node()}
-    | {peer_down, node(), graceful | nodedown | connect_failed | dropped | blocked}
-    | joined
-    | left
-    | {join_failed, Contact :: node() | barrel_p2p_join:tcp_contact(), Reason :: term()}
-    | {node_up, node()}
-    | {node_down, node(), left | unreachable}
-    | {partitioned, boolean()}.
+-type event() :: barrel_p2p:member_event().
 
 -define(COUNTERS, {?MODULE, counters}).
 -define(COUNTED, [{peer_up, 1}, {peer_down, 2}, {node_up, 3}, {node_down, 4}]).

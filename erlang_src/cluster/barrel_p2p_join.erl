@@ -12,9 +12,8 @@
 -export([is_contact/1, identify/1, report/2, explain/2]).
 
 -type refusal() :: cannot_join_self | not_distributed | not_listening | busy.
--type name() :: node() | binary() | string().
--type tcp_contact() :: {tcp, {inet:hostname() | binary() | inet:ip_address(), inet:port_number()}}.
--type contact() :: name() | {name(), {inet:hostname() | inet:ip_address(), inet:port_number()}} | tcp_contact().
+-type tcp_contact() :: barrel_p2p:tcp_contact().
+-type contact() :: barrel_p2p:contact().
 -type address() :: barrel_p2p_discovery:address() | {tcp, barrel_p2p_discovery:address()}.
 -export_type([refusal/0, contact/0, tcp_contact/0, address/0]).
 

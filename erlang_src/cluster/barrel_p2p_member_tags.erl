@@ -26,7 +26,7 @@
 %%%===================================================================
 
 %% @doc Replaces the tags of this node, until the application stops.
--spec set(barrel_p2p_options:or_list(barrel_p2p_tags:given())) -> ok | {error, barrel_p2p_tags:error() | not_started}.
+-spec set(barrel_p2p:or_list(barrel_p2p_tags:given())) -> ok | {error, barrel_p2p_tags:error() | not_started}.
 set(Tags) ->
     case {barrel_p2p_tags:check(Tags), ets:whereis(?TABLE)} of
         {{error, _} = Error, _} ->

@@ -3,6 +3,16 @@
 %%%
 %%% @doc Broadcasts to all members.
 %%%
+%%% ```
+%%% ok = barrel_p2p_plumtree:subscribe(self(), evict),
+%%% ok = barrel_p2p_plumtree:broadcast(evict, {user, 42}),     % on any node
+%%% receive {plumtree_broadcast, {evict, {user, 42}}} -> ok end.
+%%% '''
+%%%
+%%% To send to many processes, prefer a group of {@link barrel_p2p_pg}. Use this module for a
+%%% message that every node needs. See
+%%% <a href="concepts-broadcast.md">docs/concepts/broadcast.md</a>.
+%%%
 %%% A message travels along a spanning tree of the overlay and reaches each member at most once. Nodes that
 %%% join later do not get it. Subscribers receive `{plumtree_broadcast, {Tag, Payload}}', including those on
 %%% the sending node.
@@ -11,7 +21,7 @@
 %%% may fall behind should watch its `message_queue_len' and unsubscribe.
 %%%
 %%% A message that cannot be decoded, or needs more new atoms than `max_remote_atoms' still allows, is
-%%% counted and dropped ({@link barrel_p2p_term}).
+%%% counted and dropped.
 -module(barrel_p2p_plumtree).
 -behaviour(gen_server).
 
@@ -24,19 +34,14 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
-%% The first four values are gauges. The others count since the gossip node started.
 -type stats() :: #{
     eager_peers := non_neg_integer(),
     lazy_peers := non_neg_integer(),
-    %% message ids that are remembered to detect duplicates
     cached_messages := non_neg_integer(),
-    %% messages that were announced but have not arrived yet
     pending_ihaves := non_neg_integer(),
-    %% broadcasts that originated on this node
     broadcasts := non_neg_integer(),
     gossip_sent := non_neg_integer(),
     gossip_received := non_neg_integer(),
-    %% received messages that were already known
     duplicates := non_neg_integer(),
     ihave_sent := non_neg_integer(),
     ihave_received := non_neg_integer(),
@@ -44,11 +49,18 @@
     graft_received := non_neg_integer(),
     prune_sent := non_neg_integer(),
     prune_received := non_neg_integer(),
-    %% messages that were announced but that no neighbour supplied
     lost := non_neg_integer(),
-    %% received messages that this node could not decode
     undecodable := non_neg_integer()
 }.
+%% The first four values are gauges. The others count since the gossip node started.
+%% <ul>
+%% <li>`cached_messages': message ids that are remembered to detect duplicates.</li>
+%% <li>`pending_ihaves': messages that were announced but have not arrived yet.</li>
+%% <li>`broadcasts': broadcasts that originated on this node.</li>
+%% <li>`duplicates': received messages that were already known.</li>
+%% <li>`lost': messages that were announced but that no neighbour supplied.</li>
+%% <li>`undecodable': received messages that this node could not decode.</li>
+%% </ul>
 
 -record(state, {
     subscribers :: barrel_p2p_subscribers:subscribers(all | [Tag :: term()]),
@@ -139,14 +151,17 @@ received(Body) ->
 %%% gen_server
 %%%===================================================================
 
+%% @doc Starts the server. Only the supervisor of the library calls it.
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
+%% @private
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     {ok, #state{subscribers = barrel_p2p_subscribers:restore(?MODULE)}}.
 
+%% @private
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
 handle_call(undecodable, _From, #state{undecodable = Undecodable} = State) ->
     {reply, Undecodable, State};
@@ -163,6 +178,7 @@ handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers} = State
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
+%% @private
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({received, Body}, #state{undecodable = Undecodable} = State) ->
     case barrel_p2p_term:decode(Body) of
@@ -175,6 +191,7 @@ handle_cast({received, Body}, #state{undecodable = Undecodable} = State) ->
 handle_cast(_Message, State) ->
     {noreply, State}.
 
+%% @private
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, #state{subscribers = Subscribers} = State) ->
     {noreply, State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)}};

@@ -3,13 +3,22 @@
 %%%
 %%% @doc Process groups over the whole cluster, with the API of OTP's `pg', and {@link publish/3}.
 %%%
-%%% OTP's `pg' shows the members on directly connected nodes. This module shows those on all reachable members of the
-%%% cluster. To switch, replace `pg:' by `barrel_p2p_pg:'. The two modules are independent and can run side by side,
-%%% also with scopes of the same name.
+%%% ```
+%%% Scope = #{id => games, start => {barrel_p2p_pg, start_link, [games]}},
+%%% {ok, _} = supervisor:start_child(MySupervisor, Scope),     % once on each node
+%%% ok = barrel_p2p_pg:join(games, {table, 7}, self()),
+%%% ok = barrel_p2p_pg:publish(games, {table, 7}, your_turn),  % on any of these nodes
+%%% receive your_turn -> ok end.
+%%% '''
 %%%
-%%% A scope is a process that the application of the user starts. The default scope is `pg'. Reads are ETS lookups in
-%%% the calling process. A change is visible on this node when its call returns, and on other nodes some round trips
-%%% later. docs/concepts/groups.md has the limits, and the differences from `pg'.
+%%% OTP's `pg' shows the members on directly connected nodes. This module shows those on all
+%%% reachable members of the cluster. To switch, replace `pg:' by `barrel_p2p_pg:'. The two modules
+%%% are independent and can run side by side, also with scopes of the same name.
+%%%
+%%% A scope is a process that your application starts. The default scope is `pg'. Reads are ETS
+%%% lookups in the calling process. A change is visible on this node when its call returns, and on
+%%% other nodes some round trips later. <a href="concepts-groups.md">docs/concepts/groups.md</a> has
+%%% the limits, and the differences from `pg'.
 -module(barrel_p2p_pg).
 
 -compile({no_auto_import, [monitor/2, demonitor/1, demonitor/2]}).
@@ -27,8 +36,10 @@
 -type scope() :: atom().
 -type group() :: term().
 -type publish_options() :: #{via => direct | tree | prefer_tree}.
-%% `not_started': the scope does not run on this node. The others come only from `tree'.
+
 -type publish_error() :: not_started | too_large | busy | not_listening.
+%% `not_started' means that the scope does not run on this node. The other errors come only from
+%% `tree'.
 
 -define(DEFAULT_SCOPE, pg).
 %% A larger message is not even encoded for the tree, whose limit is lower.
@@ -208,7 +219,7 @@ publish(Scope, Group, Message) ->
 %% order, and takes at most 60 KiB. `via => prefer_tree' uses the tree for up to 8 MiB, in fragments. It sends like
 %% `direct' what the tree does not take within a second, and so fails only with `not_started'.
 %% Raises `{bad_option, {Key, Value}}' for any other option.
--spec publish(scope(), group(), Message :: term(), barrel_p2p_options:or_list(publish_options())) -> ok | {error, publish_error()}.
+-spec publish(scope(), group(), Message :: term(), barrel_p2p:or_list(publish_options())) -> ok | {error, publish_error()}.
 publish(Scope, Group, Message, Options) ->
     case maps:fold(fun check_option/3, direct, barrel_p2p_options:to_map(Options)) of
         direct -> publish_direct(Scope, Group, Message);

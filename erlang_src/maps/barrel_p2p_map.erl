@@ -3,15 +3,22 @@
 %%%
 %%% @doc Replicated maps.
 %%%
+%%% ```
+%%% {ok, _} = barrel_p2p_map:new(switches),          % on each node that needs the map
+%%% ok = barrel_p2p_map:await(switches, 30000),      % until it has the entries of the others
+%%% ok = barrel_p2p_map:put(switches, dark_mode, true),
+%%% {ok, true} = barrel_p2p_map:get(switches, dark_mode).
+%%% '''
+%%%
 %%% Every node that opens a map ({@link new/2}) holds a full copy and may write to it. The last write
 %%% wins, ordered by a hybrid logical clock. A read is an ETS lookup in the calling process. A write
 %%% returns when it is visible on this node and, with `persist', on disk. Other nodes get it
 %%% asynchronously; {@link put/4} and {@link remove/3} can wait for them.
 %%%
-%%% The gossip node holds the authoritative copy. `barrel_p2p_gossip' forwards its events to one process
-%%% per map ({@link barrel_p2p_map_server}), the only writer of the map's table. That process runs the
-%%% application's validator on values from other nodes, so a slow validator delays only its own map.
-%%% Local values are validated in the calling process.
+%%% The gossip node holds the authoritative copy. Each map has one process, which is the only writer
+%%% of its table. That process runs your validator on values from other nodes, so a slow validator
+%%% delays only its own map. Local values are validated in the calling process. See
+%%% <a href="concepts-maps.md">docs/concepts/maps.md</a>.
 -module(barrel_p2p_map).
 
 %% API
@@ -41,46 +48,63 @@
 -type key() :: term().
 -type value() :: term().
 -type validator() :: fun((value()) -> boolean()) | {module(), Function :: atom()}.
+
 -type options() :: #{
-    %% called for every value; any result but `true', or an exception, rejects the value
     validator => validator(),
-    %% how long a removal is remembered; must be the same on all nodes
     tombstone_ttl_ms => pos_integer(),
-    %% on this node, hides values whose writer is not a live member
     prune_on_peer_down => boolean(),
-    %% stores the entries on the disk of this node
     persist => boolean(),
-    %% not for applications: the library has opened the map, and reports its disk errors
     internal => true,
-    %% from the published 0.1 API; ignored
     scan_ms => term()
 }.
+%% The options of a map.
+%% <ul>
+%% <li>`validator' is called for every value. Any result but `true', or an exception, rejects the
+%% value.</li>
+%% <li>`tombstone_ttl_ms': how long a removal is remembered. Use the same value on all nodes.</li>
+%% <li>`prune_on_peer_down' hides, on this node, the values whose writer is not a live member.</li>
+%% <li>`persist' stores the entries on the disk of this node.</li>
+%% <li>`internal' is not for applications: the library has opened the map, and reports its disk
+%% errors.</li>
+%% <li>`scan_ms' is from the published 0.1 API, and is ignored.</li>
+%% </ul>
+
 -type error() ::
     no_such_map
     | too_large
-    %% more than 128 maps are nested in the key
     | too_deep
-    %% the map has a million entries, or 256 MiB
     | full
-    %% too many writes are in flight, or the disk cannot keep up
     | busy
     | not_listening
-    %% the caller belongs to a child of a singleton or a ring that has been replaced on another node
     | superseded
-    %% the write is visible on all nodes but not durable; it is retried, and may be lost if this node dies first
     | {disk, Text :: binary()}.
+%% The errors of a write.
+%% <ul>
+%% <li>`too_deep': more than 128 maps are nested in the key.</li>
+%% <li>`full': the map has a million entries, or 256 MiB.</li>
+%% <li>`busy': too many writes are in flight, or the disk cannot keep up.</li>
+%% <li>`superseded': the caller belongs to a child of a singleton or a ring that has been replaced
+%% on another node.</li>
+%% <li>`disk': the write is visible on all nodes but not durable. It is retried, and may be lost if
+%% this node dies first.</li>
+%% </ul>
+
 -type write_options() :: #{
-    %% the nodes that must have the write, this one included; 1 by default
     copies => pos_integer(),
-    %% in milliseconds; 5000 by default
     timeout => timeout()
 }.
-%% After `timeout' the write is not undone, and may still reach the other nodes.
+%% `copies' is the number of nodes that must have the write, this one included. The default is 1.
+%% `timeout' is in milliseconds, and 5000 by default.
+
 -type copies_error() :: timeout | {invalid_option, term()} | error().
+%% After `timeout' the write is not undone, and may still reach the other nodes.
+
 -type await_error() :: timeout | no_such_map | {limit, limit()} | {disk, Text :: binary()}.
-%% With `registry', a full registry or directory hides which nodes keep the map. With the others, this
-%% node has refused entries of other nodes.
+
 -type limit() :: full | logs | clock_ahead | slow_sync | registry.
+%% With `registry', a full registry or directory hides which nodes keep the map. With the others,
+%% this node has refused entries of other nodes.
+
 -type event() :: {barrel_p2p_map, name(), {put, key(), value()} | {remove, key()}}.
 
 %% The gossip node's limit for the encoded key and value together.
@@ -99,7 +123,7 @@ new(Name) ->
 %% @doc Opens a map on this node and returns its process. If the map is already open, it keeps its
 %% options. With `persist', the entries of its file are visible on return, unless the file is unreadable.
 %% `Name' must be a non-empty atom. `{invalid_option, Option}' names the first invalid option.
--spec new(name(), barrel_p2p_options:or_list(options())) ->
+-spec new(name(), barrel_p2p:or_list(options())) ->
     {ok, pid()} | {error, invalid_map_name | {invalid_option, term()} | error() | term()}.
 new(Name, Options) ->
     case barrel_p2p_map_options:check(Name, Options) of
@@ -131,7 +155,7 @@ put(Name, Key, Value) ->
 %% @doc Like {@link put/3}, but returns when `copies' nodes have the write or a later one of its key,
 %% on disk where the map has `persist'. Nodes before 0.3.0 do not count. A write that is refused with
 %% `busy' is repeated until the timeout.
--spec put(name(), key(), value(), barrel_p2p_options:or_list(write_options())) ->
+-spec put(name(), key(), value(), barrel_p2p:or_list(write_options())) ->
     ok | {error, invalid_value | copies_error()}.
 put(Name, Key, Value, Options) ->
     case prepare_put(Name, Key, Value) of
@@ -169,7 +193,7 @@ remove(Name, Key) ->
 
 %% @doc Like {@link remove/2}, with the options of {@link put/4}. It writes a removal also if the key
 %% has no value on this node.
--spec remove(name(), key(), barrel_p2p_options:or_list(write_options())) ->
+-spec remove(name(), key(), barrel_p2p:or_list(write_options())) ->
     ok | {error, copies_error()}.
 remove(Name, Key, Options) ->
     case encode_removed_key(Name, Key) of
@@ -259,7 +283,7 @@ select(Name, MatchSpec) ->
 subscribe(Name) ->
     subscribe(Name, self()).
 
-%% @doc Sends `Pid' an {@type event()} for each change of the entries that are visible on this node.
+%% @doc Sends `Pid' an {@link event()} for each change of the entries that are visible on this node.
 -spec subscribe(name(), pid()) -> ok | {error, no_such_map}.
 subscribe(Name, Pid) when is_pid(Pid) ->
     call(Name, {subscribe, Pid}, infinity).
@@ -302,7 +326,7 @@ await_writable(Name) ->
     call(Name, {remove, barrel_p2p_canonical:encode(unknown), if_present}, infinity).
 
 %% @private Adds the defaults of missing options.
--spec with_defaults(barrel_p2p_options:or_list(options())) -> options().
+-spec with_defaults(barrel_p2p:or_list(options())) -> options().
 with_defaults(Given) ->
     Options = barrel_p2p_options:to_map(Given),
     Defaults = #{

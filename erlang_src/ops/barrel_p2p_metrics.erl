@@ -3,14 +3,20 @@
 %%%
 %%% @doc The metrics of this node, as terms or in the Prometheus text format.
 %%%
-%%% {@link catalogue/0} defines all metrics, and a test compares it with docs/reference/metrics.md. Values are counted
-%%% where they arise, in Rust and Erlang atomics, and are read on request in the calling process. Metrics add
-%%% no work per message.
+%%% ```
+%%% Body = barrel_p2p_metrics:text(),     % for the /metrics route of your web server
+%%% #{barrel_p2p_members := Samples} = barrel_p2p_metrics:samples().
+%%% '''
+%%%
+%%% <a href="reference-metrics.md">docs/reference/metrics.md</a> and {@link catalogue/0} list all
+%%% metrics. The library can also serve them over HTTP itself: see
+%%% <a href="how-to-observe.md">docs/how-to/observe.md</a>.
+%%%
+%%% Values are counted where they arise, in Rust and Erlang atomics, and are read on request in the
+%%% calling process. Metrics add no work per message.
 %%%
 %%% The `erlang_vm_dist_*' names are those that the usual VM collectors use for TCP distribution. Those
 %%% collectors do not see this carrier's channels.
-%%%
-%%% {@link barrel_p2p_metrics_http} serves the metrics over HTTP.
 -module(barrel_p2p_metrics).
 
 %% API
@@ -18,8 +24,9 @@
 
 -export_type([metric/0]).
 
-%% The name includes the unit. The name of a counter ends in `_total'.
 -type metric() :: {Name :: atom(), counter | gauge, Labels :: [atom()], Help :: string()}.
+%% The definition of a metric. The name includes the unit. The name of a counter ends in `_total'.
+
 -type sample() :: {[LabelValue :: term()], number()}.
 
 %% Other nodes choose the names, so their number is limited.

@@ -58,11 +58,10 @@
 -export_type([name/0, entry/0, event/0, filter/0, options/0]).
 
 -type name() :: barrel_p2p_services:name().
--type entry() :: #service_entry{}.
--type event() :: barrel_p2p_services:change() | barrel_p2p_conflict_resolver:event().
-%% `match' takes a match specification pattern for the name
--type filter() :: all | {name, name()} | {match, ets:match_pattern() | term()}.
--type options() :: #{retries => non_neg_integer(), strategy => local_first | random | nearest, prefer => [TagKey :: atom()]}.
+-type entry() :: barrel_p2p:service_entry().
+-type event() :: barrel_p2p:service_event().
+-type filter() :: barrel_p2p:service_filter().
+-type options() :: barrel_p2p:whereis_options().
 
 %% What changes the local services.
 -type change() :: {call, Request :: term(), gen_server:from()} | {exit, pid(), Reason :: term()} | {expire, name(), reference()} | republish.

@@ -3,6 +3,33 @@
 %%%
 %%% @doc Replicated state with an application-defined merge.
 %%%
+%%% This callback module keeps a set that only grows:
+%%%
+%%% ```
+%%% -module(badges).
+%%% -behaviour(barrel_p2p_replica).
+%%% -export([replica_merge_delta/2, replica_apply_full_sync/2]).
+%%% -export([replica_full_sync_snapshot/1, replica_remove_node/2]).
+%%%
+%%% replica_merge_delta(Name, Delta) ->
+%%%     replica_apply_full_sync(Name, [{Key} || Key <- maps:keys(Delta)]).
+%%%
+%%% replica_apply_full_sync(Name, Rows) ->
+%%%     true = ets:insert(Name, Rows),
+%%%     ok.
+%%%
+%%% replica_full_sync_snapshot(Name) -> {sync, ets:tab2list(Name)}.
+%%% replica_remove_node(_Name, _Node) -> ok.
+%%% '''
+%%%
+%%% Create its table and start a replica on each node. Then any of them can add to the set:
+%%%
+%%% ```
+%%% badges = ets:new(badges, [ordered_set, named_table, public]),
+%%% {ok, _} = barrel_p2p_replica:start_link(#{name => badges, callback => badges}),
+%%% ok = barrel_p2p_replica:broadcast_update(badges, {add, {ada, gold}, true}).
+%%% '''
+%%%
 %%% Use this behaviour if you need another merge rule or data structure than {@link barrel_p2p_map} has.
 %%% The state lives in your own process or table. The replica process exchanges it with the nodes that run
 %%% a replica of the same name:
@@ -92,7 +119,7 @@
 
 %% @doc Starts a replica and registers it locally as `name'. One `callback' module can serve several
 %% replicas. Returns an error if the library's processes are not running within 5 seconds.
--spec start_link(barrel_p2p_options:or_list(config())) -> {ok, pid()} | {error, term()}.
+-spec start_link(barrel_p2p:or_list(config())) -> {ok, pid()} | {error, term()}.
 start_link(Config) ->
     #{name := Name, callback := Module} = barrel_p2p_options:to_map(Config),
     gen_server:start_link({local, Name}, ?MODULE, {Name, Module}, []).
@@ -120,6 +147,7 @@ merge(Delta, Map) ->
 %%% gen_server
 %%%===================================================================
 
+%% @private
 -spec init({atom(), module()}) -> {ok, #state{}} | {stop, term()}.
 init({Name, Module}) ->
     Tag = tag(Name),
@@ -133,6 +161,7 @@ init({Name, Module}) ->
             {stop, Reason}
     end.
 
+%% @private
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call({pull, Known}, From, State) ->
     Snapshot = snapshot(State),
@@ -147,10 +176,12 @@ handle_call({pull, Known}, From, State) ->
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
+%% @private
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(_Message, State) ->
     {noreply, State}.
 
+%% @private
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
 handle_info({plumtree_broadcast, {_Tag, {delta, #{} = Delta}}}, State) ->
     advance_clock(Delta),

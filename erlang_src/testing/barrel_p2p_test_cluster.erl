@@ -27,7 +27,7 @@
 %%% All timeouts are in milliseconds. Functions that need a running node raise `{not_running, Node}' or
 %%% `{unknown_node, Node}'.
 %%%
-%%% A cluster has one server, and one keeper process per node ({@link barrel_p2p_test_node}). Calls to nodes bypass the
+%%% A cluster has one server, and one keeper process per node. Calls to nodes bypass the
 %%% server, which is busy while nodes start and stop.
 -module(barrel_p2p_test_cluster).
 -behaviour(gen_server).
@@ -64,29 +64,38 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
--export_type([cluster/0, options/0]).
+-export_type([cluster/0, options/0, condition/0]).
 
 -opaque cluster() :: {pid(), ets:tid()}.
+
+-type condition() :: fun(() -> term()) | {module(), atom(), [term()]}.
+%% A function that {@link await/4} calls on a node.
+
 -type options() :: #{
-    %% Prefix of the node names: <name>01@127.0.0.1 and so on. Default: `node'.
     name => atom(),
-    %% Directory for all files. Default: a temporary one, removed when the cluster stops.
     dir => file:filename(),
-    %% Application environment of barrel_p2p.
     env => [{atom(), term()}],
-    %% Extra arguments of erl. They override those of the cluster.
     args => [string()],
-    %% Applications to start on each node after barrel_p2p.
     applications => [atom()],
-    %% Whether the nodes join each other before start/2 returns. Default: true.
     join => boolean(),
-    %% The distribution carrier. Default: barrel_p2p.
     carrier => barrel_p2p | inet_tcp,
-    %% Timeout of each step. Default: 60000.
     timeout => pos_integer(),
-    %% The cluster stops when this process exits.
     owner => pid()
 }.
+%% The options of a cluster.
+%% <ul>
+%% <li>`name': the prefix of the node names. The default gives `node01@127.0.0.1' and so on.</li>
+%% <li>`dir': the directory for all files. The default is a temporary one, which is removed when the
+%% cluster stops.</li>
+%% <li>`env': the application environment of `barrel_p2p'.</li>
+%% <li>`args': further arguments of `erl'. They override those of the cluster.</li>
+%% <li>`applications': the applications to start on each node after `barrel_p2p'.</li>
+%% <li>`join': whether the nodes join each other before {@link start/2} returns. The default is
+%% `true'.</li>
+%% <li>`carrier': the distribution carrier. The default is `barrel_p2p'.</li>
+%% <li>`timeout': the time limit of each step. The default is 60000.</li>
+%% <li>`owner': the cluster stops when this process exits.</li>
+%% </ul>
 
 -record(node, {
     name :: node(),
@@ -124,7 +133,7 @@ start(N) ->
 
 %% @doc Starts `N' nodes and, unless `join' is `false', waits until all are members. After an error no node is left
 %% running. `{not_booted, Failures}' and `{not_started, Failures}' list the nodes whose VM or applications did not start.
--spec start(N :: pos_integer(), barrel_p2p_options:or_list(options())) -> {ok, cluster()} | {error, term()}.
+-spec start(N :: pos_integer(), barrel_p2p:or_list(options())) -> {ok, cluster()} | {error, term()}.
 start(N, Options) when is_integer(N), N > 0 ->
     case gen_server:start(?MODULE, {N, maps:merge(#{owner => self()}, barrel_p2p_options:to_map(Options))}, [{timeout, infinity}]) of
         {ok, Server} -> {ok, {Server, gen_server:call(Server, table, infinity)}};
@@ -179,7 +188,7 @@ call(Cluster, Node, Module, Function, Arguments) ->
 
 %% @doc Waits until `Condition' returns `true' on a node. It is evaluated after each membership event and every 100 ms.
 %% After `Ms' the error contains its last result.
--spec await(cluster(), node(), barrel_p2p_test_node:condition(), timeout()) -> ok | {error, {timeout, Last :: term()}}.
+-spec await(cluster(), node(), condition(), timeout()) -> ok | {error, {timeout, Last :: term()}}.
 await(Cluster, Node, Condition, Ms) ->
     call(Cluster, Node, barrel_p2p_test_node, await, [Condition, Ms]).
 
@@ -234,7 +243,7 @@ restart_node(Cluster, Nodes) ->
     restart_node(Cluster, Nodes, #{}).
 
 %% @doc Like {@link restart_node/2}, but first merges `Options' into those of the cluster. They also apply to later starts.
--spec restart_node(cluster(), node() | [node()], barrel_p2p_options:or_list(options())) -> ok | {error, term()}.
+-spec restart_node(cluster(), node() | [node()], barrel_p2p:or_list(options())) -> ok | {error, term()}.
 restart_node({Server, _}, Nodes, Options) ->
     #{} = More = barrel_p2p_options:to_map(Options),
     gen_server:call(Server, {restart, to_list(Nodes), More}, infinity).
@@ -260,6 +269,7 @@ heal({Server, _}) ->
 %%% gen_server
 %%%===================================================================
 
+%% @private
 -spec init({pos_integer(), options()}) -> {ok, #state{}} | {stop, term()}.
 init({N, #{owner := Owner} = Options}) ->
     process_flag(trap_exit, true),
@@ -284,6 +294,7 @@ init({N, #{owner := Owner} = Options}) ->
             {stop, Reason}
     end.
 
+%% @private
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
 handle_call(table, _From, #state{table = Table} = State) ->
     {reply, Table, State};
@@ -330,10 +341,12 @@ handle_call(heal, From, State) ->
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
+%% @private
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(_Message, State) ->
     {noreply, State}.
 
+%% @private
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
 handle_info({'DOWN', Owner, process, _Pid, _Reason}, #state{owner = Owner} = State) ->
     {stop, normal, State};
@@ -344,6 +357,7 @@ handle_info({'EXIT', Keeper, _Reason}, #state{table = Table} = State) ->
 handle_info(_Message, State) ->
     {noreply, State}.
 
+%% @private
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, #state{table = Table, dir = Dir, made_dir = MadeDir} = State) ->
     ok = halt_all([Node || #node{name = Node} <- ets:tab2list(Table)], kill, State),

@@ -31,8 +31,7 @@
     env => [{atom(), term()}]
 }.
 -type up() :: #{peer := pid(), os_pid := string(), node := node()}.
-%% A condition holds when it returns `true'.
--type condition() :: fun(() -> term()) | {module(), atom(), [term()]}.
+-type condition() :: barrel_p2p_test_cluster:condition().
 
 %% How long a VM may take to stop before it is killed.
 -define(GRACE_MS, 15000).

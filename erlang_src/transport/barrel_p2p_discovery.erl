@@ -3,8 +3,21 @@
 %%%
 %%% @doc Resolves node names to addresses through a chain of backends. The first hit wins.
 %%%
-%%% The key `discovery_backends' lists modules or `{Module, Opts}' in order. A backend needs only `lookup/2' or
-%%% `lookup/3'. It may return host names, which the chain resolves ({@link barrel_p2p_host}).
+%%% Implement this behaviour if your own inventory knows where nodes listen:
+%%%
+%%% ```
+%%% -module(my_inventory).
+%%% -behaviour(barrel_p2p_discovery).
+%%% -export([lookup/2]).
+%%%
+%%% lookup('db@rack1', _Host) -> {ok, {{192, 0, 2, 10}, 9100}};
+%%% lookup(_Node, _Host) -> {error, not_found}.
+%%% '''
+%%%
+%%% The key `discovery_backends' lists modules or `{Module, Opts}' in order. A backend needs only
+%%% one of the two `lookup' callbacks. It may return host names, which the chain resolves.
+%%% <a href="reference-configuration.md">docs/reference/configuration.md</a> lists the backends of
+%%% the library.
 %%%
 %%% The static and file backends read local data and run in the caller. Any other backend runs in a worker process until
 %%% the caller's deadline. A crash counts as a miss of that backend and is logged once.
@@ -12,9 +25,6 @@
 %%% Names of this machine are never looked up in DNS, which cannot know their nodes: an unknown local node must fail
 %%% immediately. A local node is dialled at the loopback addresses, unless its endpoint file names the one address that it
 %%% is bound to.
-%%%
-%%% The module keeps no state. {@link resolve/2} may block, so it must not run in `net_kernel'. {@link register/4} works
-%%% in early boot.
 -module(barrel_p2p_discovery).
 
 %% API
@@ -29,19 +39,27 @@
 -type address() :: {inet:ip_address(), inet:port_number()}.
 -type endpoint() :: {inet:ip_address() | string() | binary(), inet:port_number()}.
 -type answer() :: {ok, endpoint()} | {ok, [endpoint()]} | {error, not_found | term()}.
+
 -type context() :: #{
-    %% The Opts of `{Module, Opts}', or `#{}' for a bare module.
     opts := term(),
-    %% The time limit for the backend.
     timeout_ms := pos_integer(),
-    %% Whether the host is this machine.
     local := boolean()
 }.
+%% What a backend gets with each lookup.
+%% <ul>
+%% <li>`opts': the `Opts' of `{Module, Opts}', or `#{}' for a bare module.</li>
+%% <li>`timeout_ms': the time limit for the backend.</li>
+%% <li>`local': whether the host is this machine.</li>
+%% </ul>
+
 -type details() :: #{node := binary(), host := string(), tried := [{module(), term()}]}.
 
 -callback lookup(Node :: node(), Host :: string()) -> answer().
-%% Called instead of lookup/2 when it is exported.
+%% Returns where a node listens.
+
 -callback lookup(Node :: node(), Host :: string(), context()) -> answer().
+%% Like the other `lookup', with a context. It is called instead if it is exported.
+
 -callback init(Opts :: term()) -> {ok, State :: term()} | {error, term()}.
 -callback register(Node :: node(), inet:port_number(), State :: term()) -> {ok, State :: term()} | {error, term()}.
 -callback unregister(Node :: node()) -> ok | {error, term()}.
@@ -63,7 +81,8 @@
 %%% API
 %%%===================================================================
 
-%% @doc The addresses to dial for a node, best first, within `TimeoutMs'.
+%% @private The addresses to dial for a node, best first, within `TimeoutMs'.
+%% It may block, so it must not run in `net_kernel'.
 -spec resolve(node(), TimeoutMs :: pos_integer()) ->
     {ok, [address(), ...]} | {error, {no_address, details()}}.
 resolve(Node, TimeoutMs) ->
@@ -89,7 +108,7 @@ resolve([{Module, Opts} | Backends], Node, Host, Local, Deadline, Tried) ->
             resolve(Backends, Node, Host, Local, Deadline, [{Module, Reason} | Tried])
     end.
 
-%% @doc Returns the addresses of all nodes behind a DNS name. SRV records are queried only if `Port' is `undefined'.
+%% @private Returns the addresses of all nodes behind a DNS name. SRV records are queried only if `Port' is `undefined'.
 -spec resolve_dns(Host :: string(), inet:port_number() | undefined, TimeoutMs :: pos_integer()) -> barrel_p2p_discovery_dns:found().
 resolve_dns(Host, Port, TimeoutMs) ->
     Dns = barrel_p2p_discovery_dns,
@@ -99,7 +118,7 @@ resolve_dns(Host, Port, TimeoutMs) ->
         {error, Reason} -> #{groups => [], failures => [Reason]}
     end.
 
-%% @doc Returns the statically configured addresses of a node. Uses the network only to resolve configured host names.
+%% @private Returns the statically configured addresses of a node. Uses the network only to resolve configured host names.
 -spec configured(node(), TimeoutMs :: pos_integer()) -> [address()].
 configured(Node, TimeoutMs) ->
     Static = [{Module, Opts} || {Module, Opts} <- backends(), Module =:= barrel_p2p_discovery_static],
@@ -109,8 +128,8 @@ configured(Node, TimeoutMs) ->
         {error, {no_address, _}} -> []
     end.
 
-%% @doc Publishes where this node listens. Only the file backend can refuse the name. Custom backends register in the
-%% background, and their failures do not affect the result.
+%% @private Publishes where this node listens. Only the file backend can refuse the name. Custom backends register in the
+%% background, and their failures do not affect the result. Works in early boot.
 -spec register(Name :: atom() | string(), Host :: string(), inet:port_number(), any | inet:ip_address()) ->
     ok | {error, duplicate_name | term()}.
 register(Name, Host, Port, BindIp) ->
@@ -126,7 +145,7 @@ register(Name, Host, Port, BindIp) ->
             register_others(Backends, Node, Port)
     end.
 
-%% @doc Withdraws what {@link register/4} published.
+%% @private Withdraws what {@link register/4} published.
 -spec unregister(node() | binary()) -> ok.
 unregister(Node) ->
     _ = barrel_p2p_discovery_file:unregister(Node),
@@ -134,7 +153,7 @@ unregister(Node) ->
         Module:unregister(to_atom(Node))
     end).
 
-%% @doc Returns the nodes on `Host' that any backend knows, in the format of `erl_epmd:names/1'.
+%% @private Returns the nodes on `Host' that any backend knows, in the format of `erl_epmd:names/1'.
 -spec names(Host :: string()) -> {ok, [{Name :: string(), inet:port_number()}]}.
 names(Host) ->
     {ok, Nodes} = list_nodes(Host),
@@ -336,7 +355,7 @@ published_host(Host, {0, 0, 0, 0}) -> list_to_binary(Host);
 published_host(Host, {0, 0, 0, 0, 0, 0, 0, 0}) -> list_to_binary(Host);
 published_host(_Host, Ip) -> list_to_binary(inet:ntoa(Ip)).
 
-%% @doc Returns the port to assume for another node: this node's fixed `listen_port', since the nodes of a cluster are
+%% @private Returns the port to assume for another node: this node's fixed `listen_port', since the nodes of a cluster are
 %% usually configured alike, else 9100.
 -spec default_port() -> inet:port_number().
 default_port() ->

@@ -3,6 +3,11 @@
 %%%
 %%% @doc The identity of this node: its Ed25519 key pair.
 %%%
+%%% ```
+%%% {ok, Key} = barrel_p2p_dist_auth:get_public_key(),
+%%% Fingerprint = barrel_p2p_dist_keys:fingerprint_text(Key).     % as the log shows it
+%%% '''
+%%%
 %%% These functions are for operators and tools, for example a script that creates keys before the first boot. The
 %%% handshake does not use them: Rust reads the secret key itself. Only {@link load_keypair/1} and
 %%% {@link generate_keypair/0} expose a secret key to Erlang.

@@ -3,8 +3,18 @@
 %%%
 %%% @doc The trust store, which maps node names to public keys.
 %%%
-%%% The keys are files in `<auth_key_dir>/trusted'. A key is *pinned* at the first contact with its node, or *placed*
-%%% by an operator. Changes take effect immediately: links to nodes that are no longer trusted are closed. Without an
+%%% ```
+%%% {Key, _Secret} = barrel_p2p_dist_auth:generate_keypair(),
+%%% ok = barrel_p2p_dist_keys:store_key('sensor@192.0.2.7', Key),
+%%% true = barrel_p2p_dist_keys:is_trusted('sensor@192.0.2.7', Key),
+%%% ok = barrel_p2p_dist_keys:delete_key('sensor@192.0.2.7').
+%%% '''
+%%%
+%%% To admit machines, prefer tokens, with which you place no keys. See
+%%% <a href="how-to-tokens.md">docs/how-to/tokens.md</a>.
+%%%
+%%% The keys are files in `<auth_key_dir>/trusted'. A key is <em>pinned</em> at the first contact with its node, or
+%%% <em>placed</em> by an operator. Changes take effect immediately: links to nodes that are no longer trusted are closed. Without an
 %%% open endpoint the functions use the configured directory, and may return `{error, {native, Reason}}' if the native
 %%% library cannot be loaded.
 %%%
@@ -32,11 +42,48 @@
     fingerprint_text/1
 ]).
 
--export_type([peer_key/0, peer/0, pin/0]).
+-export_type([peer_key/0, peer/0, pin/0, public_key/0, refused_key/0, counts/0]).
 
 -type peer_key() :: #peer_key{}.
-%% As in {@link barrel_p2p_nif:trust_list/1}, except that `last_seen' is the current time for a node in {@link present/0}.
--type pin() :: barrel_p2p_nif:trusted().
+
+-type public_key() :: <<_:256>>.
+%% An Ed25519 public key.
+
+-type pin() :: #{
+    name := binary(),
+    client := boolean(),
+    key := public_key(),
+    fingerprint := binary(),
+    added_at := non_neg_integer(),
+    last_seen := non_neg_integer() | undefined,
+    origin := tofu | placed,
+    written := boolean()
+}.
+%% A key of the trust store. Times are in seconds since 1970.
+%% <ul>
+%% <li>`last_seen' is the current time for a node in {@link present/0}. It is `undefined' if the
+%% node was not seen since its key was placed.</li>
+%% <li>`origin' is `tofu' if the key was pinned at the first contact.</li>
+%% <li>`written' is `false' while the key is only in memory, because its node may be
+%% short-lived.</li>
+%% </ul>
+
+-type refused_key() :: #{
+    name := binary(),
+    client := boolean(),
+    key := public_key(),
+    refused_at := non_neg_integer()
+}.
+%% A key that this node has refused. `name' is a node name, or the host of a client. `refused_at' is
+%% in seconds since 1970.
+
+-type counts() :: #{
+    pins := non_neg_integer(),
+    held := non_neg_integer(),
+    max_pins := pos_integer()
+}.
+%% The size of the trust store. `held' counts the keys that are only in memory.
+
 -type peer() :: node() | binary().
 
 %% @doc Places `Key' for `Node', replacing any other key and closing the links that use it.
@@ -117,7 +164,7 @@ list_pins() ->
     end.
 
 %% @doc Returns the recently refused keys, newest first.
--spec list_refused() -> [barrel_p2p_nif:refused_key()].
+-spec list_refused() -> [refused_key()].
 list_refused() ->
     case barrel_p2p_endpoint:trust() of
         {ok, Store} -> barrel_p2p_nif:trust_refused(Store);
@@ -125,7 +172,7 @@ list_refused() ->
     end.
 
 %% @doc Returns the number of member keys and its limit.
--spec counts() -> {ok, barrel_p2p_nif:trust_counts()} | {error, term()}.
+-spec counts() -> {ok, counts()} | {error, term()}.
 counts() ->
     with_store(fun barrel_p2p_nif:trust_counts/1).
 
@@ -166,12 +213,12 @@ get_trust_mode() ->
     end.
 
 %% @doc The SHA-256 digest of a public key.
--spec fingerprint(barrel_p2p_nif:public_key()) -> <<_:256>>.
+-spec fingerprint(public_key()) -> <<_:256>>.
 fingerprint(Key) when byte_size(Key) =:= 32 ->
     <<_:32/binary>> = binary:decode_hex(fingerprint_text(Key)).
 
 %% @doc Returns the fingerprint as 64 hexadecimal digits, as the log shows it.
--spec fingerprint_text(barrel_p2p_nif:public_key()) -> <<_:512>>.
+-spec fingerprint_text(public_key()) -> <<_:512>>.
 fingerprint_text(Key) when byte_size(Key) =:= 32 ->
     ok = barrel_p2p_native:ensure_loaded(),
     barrel_p2p_nif:fingerprint(Key).

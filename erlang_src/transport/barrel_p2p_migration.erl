@@ -12,24 +12,8 @@
 
 -export_type([options/0, error/0]).
 
--type options() :: #{
-    %% Milliseconds, at most one hour. The default is 5000.
-    timeout => pos_integer(),
-    %% The new local address. Port 0 means any. The default is another port on the endpoint's address.
-    local => barrel_p2p_discovery:address()
-}.
--type error() ::
-    not_connected
-    %% The new path did not work in both directions.
-    | timeout
-    %% `migration_enabled' is false on this node.
-    | migration_disabled
-    %% `migration_enabled' is false on the peer, or the peer is too old.
-    | peer_migration_disabled
-    %% The link uses a relay or TCP, and finds the direct path by itself.
-    | tunnelled
-    %% The address is not local, or the port is in use.
-    | {bind, Cause :: binary()}.
+-type options() :: barrel_p2p:migration_options().
+-type error() :: barrel_p2p:migration_error().
 
 -define(TIMEOUT_MS, 5000).
 -define(MAX_TIMEOUT_MS, 3600000).

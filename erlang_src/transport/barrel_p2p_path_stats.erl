@@ -3,6 +3,11 @@
 %%%
 %%% @doc QUIC statistics of the link to a node.
 %%%
+%%% ```
+%%% pong = net_adm:ping(Peer),     % opens a link to the node Peer, if there is none
+%%% {ok, #{srtt := Microseconds, path := Path}} = barrel_p2p_path_stats:summary(Peer).
+%%% '''
+%%%
 %%% Times are in microseconds and sizes in bytes. The counters cover all traffic of the link: distribution, gossip and
 %%% application streams.
 -module(barrel_p2p_path_stats).
@@ -13,26 +18,32 @@
 -export_type([summary/0]).
 
 -type summary() :: #{
-    %% Round-trip time: smoothed, latest, minimum and mean deviation (RFC 9002 section 5).
     srtt := non_neg_integer(),
     latest_rtt := non_neg_integer(),
     min_rtt := non_neg_integer(),
     rtt_var := non_neg_integer(),
-    %% The congestion window, and the unacknowledged bytes as of the last acknowledgement.
     cwnd := non_neg_integer(),
     bytes_in_flight := non_neg_integer(),
     sent_packets := non_neg_integer(),
     lost_packets := non_neg_integer(),
     sent_bytes := non_neg_integer(),
     received_bytes := non_neg_integer(),
-    %% The current maximum size of a datagram.
     mtu := pos_integer(),
     path := direct | relay | tcp,
-    %% The name of the relay. `remote' is then the address at which the relay sees the peer.
     relay := binary() | undefined,
     local := barrel_p2p_discovery:address(),
     remote := barrel_p2p_discovery:address()
 }.
+%% The statistics of a link.
+%% <ul>
+%% <li>`srtt', `latest_rtt', `min_rtt', `rtt_var': the smoothed, latest and minimum round-trip time,
+%% and its mean deviation (RFC 9002 section 5).</li>
+%% <li>`cwnd': the congestion window.</li>
+%% <li>`bytes_in_flight': the unacknowledged bytes as of the last acknowledgement.</li>
+%% <li>`mtu': the current maximum size of a datagram.</li>
+%% <li>`relay': the name of the relay. `remote' is then the address at which the relay sees the
+%% peer.</li>
+%% </ul>
 
 %% @doc Returns the statistics of the link that new streams to `Node' use, or `{error, not_connected}' if there is no link.
 -spec summary(node()) -> {ok, summary()} | {error, not_connected}.

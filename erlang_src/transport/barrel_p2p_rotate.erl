@@ -3,6 +3,10 @@
 %%%
 %%% @doc Replaces the identity key or the TLS certificate of this node.
 %%%
+%%% ```
+%%% {ok, #{cert_file := NewFile, backup_dir := OldFiles}} = barrel_p2p_rotate:rotate_cert().
+%%% '''
+%%%
 %%% The old identity key vouches for the new one for `rotation_overlap_ms'. Within that time, a peer that knows the old
 %%% key accepts the new one, from a handshake with this node or from gossip. The old files are moved to `backups/<time>'
 %%% in the same directory.
@@ -19,7 +23,7 @@
 -export_type([identity/0, cert/0]).
 
 -type identity() :: #{
-    public_key := barrel_p2p_nif:public_key(),
+    public_key := barrel_p2p_dist_keys:public_key(),
     key_file := binary(),
     backup_dir := binary(),
     restart_required := false
@@ -42,7 +46,7 @@ rotate_identity() ->
 %% `{error, not_opened}' means that the new key is on disk but the endpoint did not reopen. The node keeps retrying.
 %% `{error, {key_file, Text}}' means that the key is that of `auth_key_file', which is only read. Raises `badarg' for an
 %% unknown option.
--spec rotate_identity(barrel_p2p_options:or_list(#{key_dir => file:name_all()})) -> {ok, identity()} | {error, term()}.
+-spec rotate_identity(barrel_p2p:or_list(#{key_dir => file:name_all()})) -> {ok, identity()} | {error, term()}.
 rotate_identity(Opts) ->
     with_dir(key_dir, auth_key_dir, Opts, fun(Dir, Endpoint) ->
         case rotate_keypair(Dir, barrel_p2p_settings:value(auth_key_dir), barrel_p2p_settings:value(auth_key_file)) of
@@ -74,7 +78,7 @@ rotate_cert() ->
 %%
 %% Returns an error if the operator supplied the certificate or the files cannot be written. Raises `badarg' for an
 %% unknown option.
--spec rotate_cert(barrel_p2p_options:or_list(#{cert_dir => file:name_all()})) -> {ok, cert()} | {error, term()}.
+-spec rotate_cert(barrel_p2p:or_list(#{cert_dir => file:name_all()})) -> {ok, cert()} | {error, term()}.
 rotate_cert(Opts) ->
     with_dir(cert_dir, quic_cert_dir, Opts, fun(Dir, Endpoint) ->
         case barrel_p2p_nif:rotate_certificate(Dir, Endpoint) of

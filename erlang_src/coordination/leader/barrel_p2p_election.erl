@@ -12,7 +12,7 @@
 
 -export_type([candidate/0, quorum/0, decision/0]).
 
--type quorum() :: none | majority | pos_integer().
+-type quorum() :: barrel_p2p_leader:quorum().
 -type candidate() :: #{
     pid := pid(),
     priority := integer(),

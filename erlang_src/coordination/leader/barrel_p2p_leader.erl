@@ -1,9 +1,24 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Leadership: one process of the cluster leads under a name. docs/concepts/leadership.md has the rules.
+%%% @doc Leader election: one process of the cluster leads under a name.
 %%%
-%%% The functions run in the caller. Reads are ETS lookups. Each local candidate has a {@link barrel_p2p_candidacy}.
+%%% ```
+%%% Fence =
+%%%     case barrel_p2p_leader:lead(indexer, #{}) of
+%%%         {ok, {leader, First}} -> First;
+%%%         {ok, follower} -> receive {barrel_p2p_leader, indexer, {elected, Later}} -> Later end
+%%%     end,
+%%% {ok, Fence} = barrel_p2p_leader:fence(indexer),
+%%% ok = barrel_p2p_leader:resign(indexer).
+%%% '''
+%%%
+%%% To run one process in the cluster, prefer {@link barrel_p2p_singleton}. Use this module for a
+%%% process that runs on every node and only changes its role. It must stop its work when it gets
+%%% `{barrel_p2p_leader, Name, revoked}'.
+%%%
+%%% The functions run in the calling process. Reads are ETS lookups. See
+%%% <a href="concepts-leadership.md">docs/concepts/leadership.md</a>.
 -module(barrel_p2p_leader).
 
 %% API
@@ -11,33 +26,62 @@
 %% Internal
 -export([check_options/1, enter/2]).
 
--export_type([options/0, error/0, event/0, info/0]).
+-export_type([options/0, error/0, event/0, info/0, quorum/0, candidate/0]).
 
--type fence() :: barrel_p2p_fences:fence().
+-type fence() :: barrel_p2p:fence().
+
 -type options() :: #{
-    %% the highest wins; a signed integer of 64 bits, 0 by default
     priority => integer(),
-    %% the number of nodes that must grant a lease; `none' by default
-    quorum => barrel_p2p_election:quorum()
+    quorum => quorum()
 }.
+%% The options of a candidate.
+%% <ul>
+%% <li>`priority': the highest wins. It is a signed integer of 64 bits, and 0 by default.</li>
+%% <li>`quorum' is `none' by default.</li>
+%% </ul>
+
+-type quorum() :: none | majority | pos_integer().
+%% The number of nodes that must grant a lease. Without a quorum, each side of a netsplit elects a
+%% leader.
+
+-type candidate() :: #{
+    pid := pid(),
+    priority := integer(),
+    quorum := quorum(),
+    since := non_neg_integer(),
+    status := waiting | leading | stopping,
+    fence := fence(),
+    draining := boolean(),
+    _ => _
+}.
+%% A process that leads or waits to lead.
+%% <ul>
+%% <li>`since': when its candidacy began, in microseconds.</li>
+%% <li>`status' is `stopping' if it is revoked, but its work has not ended yet.</li>
+%% <li>`fence' is that of its current or last term.</li>
+%% <li>`draining': its node drains.</li>
+%% </ul>
+
 -type error() :: already_candidate | {invalid_option, term()} | too_large | too_deep | full | not_started.
 -type event() :: {barrel_p2p_leader, Name :: term(), {elected, fence()} | revoked}.
+
 -type info() :: #{
-    %% `hidden' if the name needs more atoms than `max_remote_atoms' allows
     name := {ok, term()} | hidden,
-    leader := barrel_p2p_election:candidate() | undefined,
-    candidates := [barrel_p2p_election:candidate()]
+    leader := candidate() | undefined,
+    candidates := [candidate()]
 }.
+%% A name with its candidates. `name' is `hidden' if it needs more atoms than `max_remote_atoms'
+%% allows.
 
 %%%===================================================================
 %%% API
 %%%===================================================================
 
-%% @doc Makes the caller a candidate until it resigns or exits. It gets an {@type event()} for each later change.
+%% @doc Makes the caller a candidate until it resigns or exits. It gets an {@link event()} for each later change.
 %%
 %% Errors: `already_candidate' if a process of this node is one, `too_large' if the name exceeds 59 KiB encoded,
 %% `full' if the registry has no room, `not_started' if the application is not running.
--spec lead(Name :: term(), barrel_p2p_options:or_list(options())) -> {ok, {leader, fence()} | follower} | {error, error()}.
+-spec lead(Name :: term(), barrel_p2p:or_list(options())) -> {ok, {leader, fence()} | follower} | {error, error()}.
 lead(Name, Given) ->
     Options = barrel_p2p_options:to_map(Given),
     case check_options(Options) of

@@ -1,10 +1,41 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Runs one child in the whole cluster, on the node of the leader of a name.
+%%% @doc Runs one process in the whole cluster, and starts it on another node when its node stops.
 %%%
-%%% Each node that may run the child has this process in a supervisor. The process is the candidate. It starts the child
-%%% when it is elected, and stops the child when it is revoked. docs/concepts/leadership.md has an example.
+%%% Write the child as a `gen_server'. It passes its state to its successor:
+%%%
+%%% ```
+%%% -module(tickets).
+%%% -behaviour(gen_server).
+%%% -export([start_link/0, init/1, handle_call/3, handle_cast/2, terminate/2]).
+%%%
+%%% start_link() -> gen_server:start_link(?MODULE, [], []).
+%%%
+%%% init([]) ->
+%%%     process_flag(trap_exit, true),
+%%%     {ok, maps:get(state, barrel_p2p:take_over(), 0)}.
+%%%
+%%% handle_call(next, _From, Last) -> {reply, Last + 1, Last + 1}.
+%%% handle_cast(_Message, Last) -> {noreply, Last}.
+%%% terminate(_Reason, Last) -> barrel_p2p:hand_over(Last).
+%%% '''
+%%%
+%%% Add the singleton to a supervisor on each node that may run the child. Call it from any node:
+%%%
+%%% ```
+%%% Options = #{name => tickets, start => {tickets, start_link, []}, start_timeout => 10000},
+%%% {ok, _} = supervisor:start_child(MySupervisor, barrel_p2p_singleton:child_spec(Options)),
+%%% 1 = barrel_p2p_singleton:call(tickets, next, 15000).
+%%% '''
+%%%
+%%% The process in your supervisor is a candidate for the name. It starts the child when it is
+%%% elected, and stops the child when it is revoked. {@link call/3} waits while the child moves.
+%%%
+%%% The state is in memory, so it is lost if its node is killed. Without the option `quorum', each
+%%% side of a netsplit runs a child. See
+%%% <a href="concepts-leadership.md">docs/concepts/leadership.md</a> and
+%%% <a href="concepts-children.md">docs/concepts/children.md</a>.
 -module(barrel_p2p_singleton).
 -behaviour(gen_server).
 
@@ -17,13 +48,12 @@
 
 -export_type([options/0]).
 
-%% `restart', `shutdown' and `type' are those of the child, as in a child specification.
 -type options() ::
     #{
         name := term(),
         start := {module(), Function :: atom(), Arguments :: [term()]},
         priority => integer(),
-        quorum => barrel_p2p_election:quorum(),
+        quorum => barrel_p2p_leader:quorum(),
         restart => permanent | transient,
         shutdown => brutal_kill | timeout(),
         type => worker | supervisor,
@@ -32,6 +62,9 @@
         start_timeout => timeout()
     }
     | [{atom(), term()}].
+%% `name' identifies the singleton in the cluster, and `start' starts and links its child.
+%% `priority' and `quorum' are those of {@link barrel_p2p_leader:options()}.
+%% <a href="concepts-children.md">docs/concepts/children.md</a> describes the other options.
 
 -record(state, {
     name :: term(),
@@ -116,6 +149,7 @@ discard_state(Name) ->
 %%% gen_server
 %%%===================================================================
 
+%% @private
 -spec init({Name :: term(), barrel_p2p_leader:options(), barrel_p2p_child_options:spec()}) -> {ok, #state{}} | {stop, term()}.
 init({Name, Election, Spec}) ->
     _ = process_flag(trap_exit, true),
@@ -158,6 +192,7 @@ enter(#state{name = Name, options = Options} = State) ->
             Error
     end.
 
+%% @private
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
 handle_call(whereis, _From, #state{children = Children} = State) ->
     case barrel_p2p_children:list(Children) of
@@ -167,10 +202,12 @@ handle_call(whereis, _From, #state{children = Children} = State) ->
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
+%% @private
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(_Message, State) ->
     {noreply, State}.
 
+%% @private
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
 handle_info({barrel_p2p_leader, _, {elected, _}}, State) ->
     {noreply, start_child(State)};
@@ -209,6 +246,7 @@ handle_info(Message, #state{children = Before} = State) ->
     {Event, Children} = barrel_p2p_children:handle_info(Message, Before),
     handle_event(Event, State#state{children = Children}).
 
+%% @private
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, #state{children = Children}) ->
     barrel_p2p_children:terminate(Children).

@@ -10,16 +10,8 @@
 
 -export_type([cause/0, loss/0]).
 
--type cause() ::
-    node_gone | node_stops | not_handed_over | killed | crashed | no_trap_exit | not_taken
-    | second_state | rival | resized | old_version.
--type loss() :: #{
-    set := barrel_p2p_slots:set(),
-    index := non_neg_integer(),
-    cause := cause(),
-    %% in monotonic milliseconds
-    at := integer()
-}.
+-type cause() :: barrel_p2p:loss_cause().
+-type loss() :: barrel_p2p:lost_state().
 
 %% How long a loss is listed.
 -define(LISTED_MS, 3600000).

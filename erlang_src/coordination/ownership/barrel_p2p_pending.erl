@@ -11,17 +11,9 @@
 
 -export_type([handover/0, child/0, step/0, work/0]).
 
--type step() ::
-    %% the child still runs here; the successor has not taken over; it has, and its child does not work yet
-    stopping | parked | starting
-    %% the child works on no node that stays
-    | failing
-    %% the state stays here
-    | too_large | no_successor | no_channel.
--type child() :: #{set := barrel_p2p_slots:set(), index := non_neg_integer()}.
--type handover() :: #{
-    set := barrel_p2p_slots:set(), index := non_neg_integer(), step := step(), to := node() | undefined
-}.
+-type step() :: barrel_p2p:handover_step().
+-type child() :: barrel_p2p:child().
+-type handover() :: barrel_p2p:handover().
 -type work() :: #{handovers := [handover()], last_states := [child()], lost_states := [barrel_p2p_losses:loss()]}.
 
 %% The next owner on the default ring may run no children, so a stop waits for it only this long.

@@ -16,8 +16,8 @@
 
 -export_type([set/0, slot/0, name/0]).
 
-%% The slots of one child specification. The tag tells those on the default ring apart.
--type set() :: {singleton, Name :: term()} | {ring, Name :: term(), Size :: pos_integer()} | {default, Tag :: term(), Size :: pos_integer()}.
+%% The slots of one child specification.
+-type set() :: barrel_p2p:child_set().
 %% The digest of the set, and the partition. That of a singleton is 0.
 -type slot() :: {Digest :: binary(), Index :: non_neg_integer()}.
 %% A set as its user names it. The default ring is `default'.

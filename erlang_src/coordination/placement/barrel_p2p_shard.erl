@@ -1,9 +1,19 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Placement: each key belongs to a partition, and each partition to one node. docs/concepts/placement.md has the rules.
+%%% @doc Finds the node of a key: each key belongs to a partition, and each partition to one node.
 %%%
-%%% Reads are ETS lookups in the caller. {@link barrel_p2p_shard_server} writes the table.
+%%% ```
+%%% Partition = barrel_p2p_shard:partition({user, 42}),
+%%% Node = barrel_p2p_shard:place({user, 42}).
+%%% '''
+%%%
+%%% This module starts no process and moves no state. To keep state by key, prefer a named ring of
+%%% {@link barrel_p2p_shard_children}. {@link place/2} finds the node of a key on such a ring. The
+%%% functions without the argument `Ring' use the default ring.
+%%%
+%%% Reads are ETS lookups in the calling process. See
+%%% <a href="concepts-placement.md">docs/concepts/placement.md</a>.
 -module(barrel_p2p_shard).
 
 %% API
@@ -15,20 +25,26 @@
 %% Internal: writing
 -export([create_table/0, set_info/1, set_owners/2, set_held/2, read/2]).
 
--export_type([event/0, info/0]).
+-export_type([partition/0, event/0, info/0]).
 
--type partition() :: barrel_p2p_rendezvous:partition().
+-type partition() :: non_neg_integer().
+%% The number of a partition. The first is 0.
+
 -type event() :: {barrel_p2p_shard, {acquired | released, partition()}}.
+
 -type info() :: #{
-    %% the nodes among which the partitions are divided
     nodes := [node()],
-    %% the reachable nodes that support placement, leases and reminders
     participants := [node()],
-    %% the nodes whose `ring_size' differs from that of this node
     other_sizes := [{node(), pos_integer()}],
-    %% the partitions that this node has acquired
     held := [partition()]
 }.
+%% The default ring as this node sees it.
+%% <ul>
+%% <li>`nodes': the nodes among which the partitions are divided.</li>
+%% <li>`participants': the reachable nodes that support placement, leases and reminders.</li>
+%% <li>`other_sizes': the nodes whose `ring_size' differs from that of this node.</li>
+%% <li>`held': the partitions that this node has acquired.</li>
+%% </ul>
 
 %% {size, Size}, {partition(), node()}, {{held, partition()}, boolean()}, and one row for each key of set_info/1
 -define(TABLE, ?MODULE).
@@ -99,7 +115,7 @@ partition(Ring, Key) ->
         error -> undefined
     end.
 
-%% @doc Sends `Pid' an {@type event()} for each change, beginning with `acquired' for each partition that this node
+%% @doc Sends `Pid' an {@link event()} for each change, beginning with `acquired' for each partition that this node
 %% holds. Subscribing again has no effect.
 -spec subscribe(pid()) -> ok.
 subscribe(Pid) when is_pid(Pid) ->

@@ -1,9 +1,44 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Runs one child for each partition that this node owns. docs/concepts/placement.md has the rules and examples.
+%%% @doc Keeps state by key in processes that are spread over the cluster.
 %%%
-%%% The next owner of a partition starts its child when the previous one has stopped, with the state that it handed over.
+%%% A ring divides the keys into partitions, and runs one child for each partition. Write the child
+%%% as a `gen_server':
+%%%
+%%% ```
+%%% -module(scores).
+%%% -behaviour(gen_server).
+%%% -export([start_link/1, init/1, handle_call/3, handle_cast/2, terminate/2]).
+%%%
+%%% start_link(_Partition) -> gen_server:start_link(?MODULE, [], []).
+%%%
+%%% init([]) ->
+%%%     process_flag(trap_exit, true),
+%%%     {ok, maps:get(state, barrel_p2p:take_over(), #{})}.
+%%%
+%%% handle_call({add, Player, Points}, _From, Scores) ->
+%%%     Score = maps:get(Player, Scores, 0) + Points,
+%%%     {reply, Score, Scores#{Player => Score}}.
+%%%
+%%% handle_cast(_Message, Scores) -> {noreply, Scores}.
+%%% terminate(_Reason, Scores) -> barrel_p2p:hand_over(Scores).
+%%% '''
+%%%
+%%% Add a named ring to a supervisor on each node that may run children. Call a key from any node:
+%%%
+%%% ```
+%%% Options = #{ring => scores, start => {scores, start_link, []}, start_timeout => 10000},
+%%% {ok, _} = supervisor:start_child(MySupervisor, barrel_p2p_shard_children:child_spec(Options)),
+%%% 3 = barrel_p2p_shard_children:call(scores, ada, {add, ada, 3}, 15000).
+%%% '''
+%%%
+%%% When a node joins or drains, some partitions move. The next child starts when the previous one
+%%% has stopped, and gets the state that it handed over. {@link call/4} waits meanwhile.
+%%%
+%%% The state is in memory, so it is lost if its node is killed. See
+%%% <a href="concepts-placement.md">docs/concepts/placement.md</a> and
+%%% <a href="concepts-children.md">docs/concepts/children.md</a>.
 -module(barrel_p2p_shard_children).
 -behaviour(gen_server).
 
@@ -14,9 +49,8 @@
 
 -export_type([options/0]).
 
--type partition() :: barrel_p2p_rendezvous:partition().
-%% The partition is appended to `Arguments'. `restart', `shutdown' and `type' are those of the children, as in a child
-%% specification.
+-type partition() :: barrel_p2p_shard:partition().
+
 -type options() ::
     #{
         start := {module(), Function :: atom(), Arguments :: [term()]},
@@ -28,10 +62,14 @@
         backoff => {MinMs :: pos_integer(), MaxMs :: pos_integer()},
         on_failure => retry | exit,
         start_timeout => timeout(),
-        %% not for applications
         prepare_move => fun((Child :: pid()) -> ok)
     }
     | [{atom(), term()}].
+%% `ring' names the ring. A named ring has 256 `partitions' by default. `start' starts and links a
+%% child, and gets the partition as a further, last argument.
+%% <a href="concepts-children.md">docs/concepts/children.md</a> describes the other options.
+%% `prepare_move' is not for applications.
+
 -type ring() :: default | {named, Name :: term(), Size :: pos_integer()}.
 
 -record(state, {
@@ -132,6 +170,7 @@ discard_state(Ring, Partition) when Partition =:= all; is_integer(Partition), Pa
 %%% gen_server
 %%%===================================================================
 
+%% @private
 -spec init({ring(), barrel_p2p_child_options:spec()}) -> {ok, #state{}} | {stop, term()}.
 init({Ring, Spec}) ->
     _ = process_flag(trap_exit, true),
@@ -140,6 +179,7 @@ init({Ring, Spec}) ->
         {error, Reason} -> {stop, Reason}
     end.
 
+%% @private
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call(which_children, _From, #state{children = undefined} = State) ->
     {reply, [], State};
@@ -148,10 +188,12 @@ handle_call(which_children, From, #state{asking = Asking} = State) ->
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
+%% @private
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(_Message, State) ->
     {noreply, State}.
 
+%% @private
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
 handle_info(attach, #state{children = undefined} = State) ->
     case attach(State) of
@@ -186,6 +228,7 @@ handle_info(Message, #state{children = Before} = State) ->
     {Event, Children} = barrel_p2p_children:handle_info(Message, Before),
     handle_event(Event, State#state{children = Children}).
 
+%% @private
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, #state{children = undefined}) ->
     ok;

@@ -1,9 +1,29 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Durable reminders: a message at a given time, on the node that owns its key. docs/concepts/reminders.md has the rules.
+%%% @doc Durable timers and job queues, which survive the node that set them.
 %%%
-%%% Writes run in the caller, and go to a persistent map.
+%%% ```
+%%% %% In a worker, on each node that can do the work:
+%%% ok = barrel_p2p_reminder:subscribe(self(), #{queue => letters, max_attempts => 20}),
+%%%
+%%% %% On any node:
+%%% ok = barrel_p2p_reminder:remind_after({welcome, 7}, 50, ada, #{queue => letters}),
+%%%
+%%% %% The worker does the work, and then acknowledges it:
+%%% receive
+%%%     {barrel_p2p_reminder, Key, ada, Fence} -> ok = barrel_p2p_reminder:ack(Key, Fence)
+%%% end.
+%%% '''
+%%%
+%%% A reminder in a queue goes to one worker, and is repeated until it is acknowledged. So write
+%%% your job in a way that allows it to run twice.
+%%%
+%%% A reminder without a queue goes to the subscribers on the node that owns its key. It has no
+%%% acknowledgement, so its work is lost if the subscriber crashes.
+%%%
+%%% Writes run in the calling process, and go to a persistent map. See
+%%% <a href="concepts-reminders.md">docs/concepts/reminders.md</a>.
 -module(barrel_p2p_reminder).
 
 -compile({no_auto_import, [get/1]}).
@@ -16,31 +36,49 @@
 
 -export_type([event/0, error/0, option_error/0, queue/0, options/0, worker_options/0, reminder/0, stats/0, queue_info/0]).
 
--type fence() :: barrel_p2p_fences:fence().
+-type fence() :: barrel_p2p:fence().
 -type event() :: {barrel_p2p_reminder, Key :: term(), Payload :: term(), fence()}.
-%% After `disk' the change is made, but it is not durable on this node.
+
 -type error() :: too_large | too_deep | full | busy | not_listening | not_started | {disk, Text :: binary()}.
-%% A binary has at most 255 bytes.
+%% After `disk' the change is made, but it is not durable on this node.
+
 -type queue() :: atom() | binary().
+%% The name of a queue. A binary has at most 255 bytes.
+
 -type options() :: #{
     queue => queue(),
-    %% an existing reminder stays, and the result is `{error, exists}'
     if_absent => boolean(),
-    %% The others need a queue. `next' gets the due time as its last argument, and returns a later one or `stop'.
     every => Ms :: pos_integer(),
     next => {module(), Function :: atom(), Arguments :: [term()]},
     missed => once | skip
 }.
-%% The defaults are 32, 30000 and `infinity'.
+%% The options of a reminder. `every', `next' and `missed' need a `queue'.
+%% <ul>
+%% <li>`if_absent': an existing reminder stays, and the result is `{error, exists}'.</li>
+%% <li>`every': the reminder recurs at this interval.</li>
+%% <li>`next': a function that gets the due time as its last argument, and returns a later time or
+%% `stop'.</li>
+%% <li>`missed': times that have passed without a run get one run together (`once', the default), or
+%% none (`skip').</li>
+%% </ul>
+
 -type worker_options() :: #{
     queue => queue(),
     window => 1..10000,
     retry_ms => pos_integer(),
     max_attempts => pos_integer() | infinity
 }.
+%% The options of a worker.
+%% <ul>
+%% <li>`window': the most unacknowledged runs of this worker. The default is 32.</li>
+%% <li>`retry_ms': the time after which an unacknowledged run is repeated. The default is
+%% 30000.</li>
+%% <li>`max_attempts': a run that has crashed its worker this often is set aside. The default is
+%% `infinity'.</li>
+%% </ul>
+
 -type option_error() :: {invalid_option, term()} | {missing_option, queue | every}.
-%% `at', in milliseconds since 1970, and `fence' are those of the next run. With `failed', the `next' function has
-%% failed for this reason, and is called again at that time.
+
 -type reminder() :: #{
     key := term(),
     at := integer(),
@@ -51,28 +89,37 @@
     next => {module(), atom(), [term()]},
     missed => once | skip,
     failed => binary(),
-    %% Only a run that has crashed its worker has these, with either `retry_at' or `set_aside'.
     attempts => pos_integer(),
     last_error => binary(),
     retry_at => integer(),
     set_aside => true
 }.
+%% A stored reminder.
+%% <ul>
+%% <li>`at', in milliseconds since 1970, and `fence' are those of the next run.</li>
+%% <li>`failed': the `next' function has failed for this reason, and is called again at the time
+%% `at'.</li>
+%% <li>Only a run that has crashed its worker has `attempts', `last_error', and either `retry_at' or
+%% `set_aside'.</li>
+%% </ul>
+
 -type stats() :: #{
-    %% all reminders of the cluster, and those without a queue that this node has to fire
     stored := non_neg_integer(),
     owned := non_neg_integer(),
-    %% the time of the earliest owned one
     next_at := integer() | undefined,
     subscribers := non_neg_integer()
 }.
-%% `nodes' are the members of its ring. `owned', `workers' and `unacknowledged' count this node, and the
-%% others the cluster.
+%% `stored' counts all reminders of the cluster. `owned' counts those without a queue that this node
+%% has to fire, and `next_at' is the time of the earliest of these.
+
 -type queue_info() :: #{
     name := queue(),
     nodes := [node()],
     next_at := integer() | undefined,
     stored | failed | retrying | set_aside | attempts | owned | workers | unacknowledged => non_neg_integer()
 }.
+%% The state of a queue. `nodes' are the members of its ring. `owned', `workers' and
+%% `unacknowledged' count this node. The other numbers count the cluster.
 
 -define(IS_TIME(Ms), is_integer(Ms), abs(Ms) < 1 bsl 63).
 %% A key of this size cannot fit an entry of the map.
@@ -88,13 +135,16 @@
 %% on the disk of this node.
 %%
 %% Errors: `too_large' if key and payload exceed 60 KiB encoded, `full' with a million reminders or 256 MiB of them.
+%%
+%% Prefer {@link remind/4} with a queue. Without a queue, the work is lost if the subscriber crashes
+%% before it is done.
 -spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, error()}.
 remind(Key, FireAtMs, Payload) when ?IS_TIME(FireAtMs) ->
     put({[], Key}, FireAtMs, Payload, none, false).
 
 %% @doc Like {@link remind/3}, with options. Each queue has its own keys. With `if_absent' the call waits for the first
 %% sync like {@link cancel/1}.
--spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), barrel_p2p_options:or_list(options())) ->
+-spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), barrel_p2p:or_list(options())) ->
     ok | {error, exists | option_error() | error()}.
 remind(Key, FireAtMs, Payload, Given) when ?IS_TIME(FireAtMs) ->
     Options = barrel_p2p_options:to_map(Given),
@@ -109,7 +159,7 @@ remind_after(Key, DelayMs, Payload) when is_integer(DelayMs), DelayMs >= 0 ->
     remind(Key, os:system_time(millisecond) + DelayMs, Payload).
 
 %% @doc Like {@link remind/4}, for `DelayMs' after the current time of this node.
--spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), barrel_p2p_options:or_list(options())) ->
+-spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), barrel_p2p:or_list(options())) ->
     ok | {error, exists | option_error() | error()}.
 remind_after(Key, DelayMs, Payload, Options) when is_integer(DelayMs), DelayMs >= 0 ->
     remind(Key, os:system_time(millisecond) + DelayMs, Payload, Options).
@@ -135,14 +185,14 @@ cancel(Key) ->
 cancel(Queue, Key) ->
     with_queue(Queue, fun() -> remove({Queue, Key}) end).
 
-%% @doc Sends `Pid' an {@type event()} for each reminder without a queue that fires on this node. Subscribing again has no effect.
+%% @doc Sends `Pid' an {@link event()} for each reminder without a queue that fires on this node. Subscribing again has no effect.
 -spec subscribe(pid()) -> ok.
 subscribe(Pid) when is_pid(Pid) ->
     barrel_p2p_reminder_server:subscribe(Pid, [], []).
 
 %% @doc Makes a local process a worker of a queue, or changes its options. It calls {@link ack/2} for each
-%% {@type event()}. Without options this is {@link subscribe/1}.
--spec subscribe(pid(), barrel_p2p_options:or_list(worker_options())) -> ok | {error, not_local | option_error()}.
+%% {@link event()}. Without options this is {@link subscribe/1}.
+-spec subscribe(pid(), barrel_p2p:or_list(worker_options())) -> ok | {error, not_local | option_error()}.
 subscribe(Pid, Given) when is_pid(Pid) ->
     Options = barrel_p2p_options:to_map(Given),
     case {check_options([queue | maps:keys(?WORKER_DEFAULTS)], Options), Options} of

@@ -2,6 +2,9 @@
 defmodule BarrelP2P.Libcluster do
   @moduledoc """
   Makes libcluster join the nodes that its strategy finds, instead of connecting to each.
+
+      topology = BarrelP2P.Libcluster.topology(strategy: Cluster.Strategy.Gossip)
+      {Cluster.Supervisor, [[my_app: topology]]}
   """
 
   @callbacks [
@@ -13,9 +16,6 @@ defmodule BarrelP2P.Libcluster do
 
   @doc """
   Adds `:connect`, `:disconnect` and `:list_nodes` to the options of a topology.
-
-      topology = BarrelP2P.Libcluster.topology(strategy: Cluster.Strategy.Gossip)
-      {Cluster.Supervisor, [[my_app: topology]]}
 
   Raises `ArgumentError` if `:strategy` is missing, or if one of the three has another value.
   """
