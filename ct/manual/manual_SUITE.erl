@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Runs the Erlang examples of README.md and of docs/, except the tutorials, on a cluster of two nodes.
+%%% Runs the Erlang examples of README.md, of docs/ except the tutorials, and of the headers of the
+%%% public modules, on a cluster of two nodes.
 %%% test/support/test_examples.erl describes how a block is handled. `BARREL_P2P_PAGES' selects pages by wildcards.
 %%% Another case follows docs/how-to/backup.md.
 -module(manual_SUITE).
@@ -33,9 +34,18 @@ every_example_works(Config) ->
     ?assertEqual([], [{Page, Line} || {Page, Line, _} <- Failures]).
 
 pages() ->
-    Wildcards = string:lexemes(os:getenv("BARREL_P2P_PAGES", "README.md docs/**/*.md"), " "),
+    Wildcards =
+        case os:getenv("BARREL_P2P_PAGES") of
+            false -> ["README.md", "docs/**/*.md" | module_pages()];
+            Selected -> string:lexemes(Selected, " ")
+        end,
     Pages = lists:append([filelib:wildcard(Wildcard, test_os:source_root()) || Wildcard <- Wildcards]),
     [Page || Page <- Pages, not lists:prefix("docs/tutorials/", Page)].
+
+%% The example of barrel_p2p_test_cluster needs an application of the reader.
+module_pages() ->
+    Modules = test_examples:public_modules() -- [barrel_p2p_test_cluster],
+    [test_examples:source(Module) || Module <- Modules].
 
 run_page(Cluster, Dir, Page) ->
     [A, B] = barrel_p2p_test_cluster:nodes(Cluster),

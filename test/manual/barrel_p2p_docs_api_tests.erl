@@ -82,6 +82,29 @@ only_the_commands_that_publish_need_a_plugin_test_() ->
         ?_assertEqual([rebar3_hex, rebar3_ex_doc], plugins(["hex", "build"]))
     ].
 
+every_public_module_begins_with_an_example_test() ->
+    Sources = [test_examples:source(Module) || Module <- test_examples:public_modules()],
+    ?assertEqual([], [File || File <- Sources, test_examples:examples(File) =:= []]).
+
+%% ExDoc has no page for a type of an internal module.
+public_modules_use_only_public_types_test_() ->
+    Public = test_examples:public_modules(),
+    [{atom_to_list(Module), ?_assertEqual([], internal_types(Module, Public))} || Module <- Public].
+
+internal_types(Module, Public) ->
+    [
+        Type
+     || {Owner, _Name} = Type <- remote_types(documented_forms(Module)),
+        lists:prefix("barrel_p2p", atom_to_list(Owner)),
+        not lists:member(Owner, Public)
+    ].
+
+%% edoc takes the comment below a type as its description.
+no_public_type_has_a_comment_above_it_test() ->
+    Sources = [test_examples:source(Module) || Module <- test_examples:public_modules()],
+    Pattern = "^%.*\n-(type|opaque|callback) ",
+    ?assertEqual([], [File || File <- Sources, re:run(read(File), Pattern, [multiline]) =/= nomatch]).
+
 %% For a function with only an equiv tag, the shell shows no description.
 every_function_of_the_main_module_has_a_description_test() ->
     Described = tagged(barrel_p2p, "%% @doc "),
@@ -124,13 +147,37 @@ public_functions(Module) ->
 
 %% The functions whose comment has a line that begins with Tag.
 tagged(Module, Tag) ->
-    [File] = filelib:wildcard("erlang_src/**/" ++ atom_to_list(Module) ++ ".erl", root()),
-    {ok, Forms} = epp:parse_file(filename:join(root(), File), [{includes, [filename:join(root(), "include")]}]),
+    File = test_examples:source(Module),
+    Forms = forms(Module),
     Functions = [{erl_anno:line(Anno), {Module, Name, Arity}} || {function, Anno, Name, Arity, _} <- Forms],
     [
         hd([Function || {Start, Function} <- Functions, Start > Number])
      || {Number, Line} <- lists:enumerate(string:split(read(File), "\n", all)), lists:prefix(Tag, Line)
     ].
+
+%% The types and callbacks of a module, and the specs of its public functions.
+documented_forms(Module) ->
+    Public = public_functions(Module),
+    IsDocumented = fun
+        ({attribute, _, spec, {{Name, Arity}, _}}) -> lists:member({Module, Name, Arity}, Public);
+        ({attribute, _, Kind, _}) -> Kind =:= type orelse Kind =:= callback;
+        (_) -> false
+    end,
+    lists:filter(IsDocumented, forms(Module)).
+
+remote_types({remote_type, _, [{atom, _, Module}, {atom, _, Name}, Arguments]}) ->
+    [{Module, Name} | remote_types(Arguments)];
+remote_types(Form) when is_tuple(Form) ->
+    remote_types(tuple_to_list(Form));
+remote_types(Forms) when is_list(Forms) ->
+    lists:flatmap(fun remote_types/1, Forms);
+remote_types(_) ->
+    [].
+
+forms(Module) ->
+    File = filename:join(root(), test_examples:source(Module)),
+    {ok, Forms} = epp:parse_file(File, [{includes, [filename:join(root(), "include")]}]),
+    Forms.
 
 %% The plugins of all profiles, when rebar3 is called with these arguments.
 plugins(Arguments) ->

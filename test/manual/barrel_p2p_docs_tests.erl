@@ -209,6 +209,16 @@ the_changelog_has_a_section_for_this_version_test() ->
 links_between_documents_lead_to_a_file_and_a_heading_test_() ->
     [{File, fun() -> ?assertEqual([], broken_links(File)) end} || File <- documents()].
 
+%% The hub also gives a page its position in the sidebar of ExDoc.
+every_page_is_linked_from_the_hub_of_its_folder_test() ->
+    Pages = filelib:wildcard("docs/*/*.md", root()),
+    Hubs = lists:usort([filename:join(filename:dirname(Page), "README.md") || Page <- Pages]),
+    Linked = [
+        filename:join(filename:dirname(Hub), Name)
+     || Hub <- Hubs, Name <- matches(Hub, "\\]\\(([^)#]+)")
+    ],
+    ?assertEqual([], Pages -- (Hubs ++ Linked)).
+
 %%%===================================================================
 %%% Internal
 %%%===================================================================

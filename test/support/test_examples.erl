@@ -27,10 +27,13 @@
 %%% <!-- await: Expression -->             first wait until this is true, for example until gossip has arrived
 %%% <!-- tested by: ct/some_SUITE.erl -->  that file runs the block, and must contain the path of the page
 %%% '''
+%%%
+%%% The header of a module is a page too, and its verbatim blocks are its examples. A block that
+%%% begins with the comment "On the other node" is evaluated on the second node.
 -module(test_examples).
 
 -export([run/1, examples/1, parse/1, check/2, compile/2, start_shell/1, eval/2, stop_shell/0]).
--export([public_modules/0]).
+-export([public_modules/0, source/1]).
 %% supervisor
 -export([init/1]).
 
@@ -70,7 +73,18 @@ parse_forms(Text) ->
 -spec examples(Page :: file:filename()) -> [example()].
 examples(Page) ->
     Lines = string:split(read(Page), "\n", all),
-    scan(lists:enumerate([string:trim(Line, trailing) || Line <- Lines]), []).
+    Numbered = lists:enumerate([string:trim(Line, trailing) || Line <- Lines]),
+    case filename:extension(Page) of
+        ".erl" -> scan_header(Numbered);
+        _ -> scan(Numbered, [])
+    end.
+
+%% @doc Returns the path of a module of the library, relative to the project root.
+-spec source(module()) -> file:filename().
+source(Module) ->
+    Wildcard = "erlang_src/**/" ++ atom_to_list(Module) ++ ".erl",
+    [File] = filelib:wildcard(Wildcard, test_os:source_root()),
+    File.
 
 %% @doc Returns the modules that ExDoc shows, sorted.
 -spec public_modules() -> [module()].
@@ -96,6 +110,18 @@ scan([{Number, Line} | Lines], Marks) ->
         {_, nomatch} ->
             scan(Lines, [])
     end.
+
+scan_header([{_, "-module" ++ _} | _]) ->
+    [];
+scan_header([{Number, "%%% ```"} | Lines]) ->
+    {Block, Rest} = lists:splitwith(fun({_, Text}) -> Text =/= "%%% '''" end, Lines),
+    Code = lists:append([string:slice(Text, length("%%% ")) ++ "\n" || {_, Text} <- Block]),
+    [#{line => Number, code => Code, marks => header_marks(Code)} | scan_header(Rest)];
+scan_header([_ | Lines]) ->
+    scan_header(Lines).
+
+header_marks("%% On the other node" ++ _) -> [{"on", "peer"}];
+header_marks(_Code) -> [].
 
 %% @doc Classifies the code of an example.
 -spec parse(string()) -> {module, module()} | {terms, [term()]} | expressions.
