@@ -118,7 +118,13 @@ placed = front_pages ++ Enum.concat(Keyword.values(sections))
 others = (Path.wildcard("docs/**/*.md") ++ Path.wildcard("*.md")) -- placed
 pages = placed ++ others
 
-Enum.each(pages, &Manual.write_copy(&1, pages, "#{repository}/blob/v#{app[:vsn]}"))
+source_url = "#{repository}/blob/v#{app[:vsn]}"
+Enum.each(pages, &Manual.write_copy(&1, pages, source_url))
+
+# "View source" leads to the original. The option `source` of a page would do that too, but
+# ExDoc 0.40 then resolves links by the base name of the original.
+originals = Map.new(pages, &{Manual.copy_path(&1), &1})
+source_link = fn path, line -> "#{source_url}/#{Map.get(originals, path, path)}#L#{line}" end
 
 module_groups = [
   "Main API": [:barrel_p2p],
@@ -146,13 +152,14 @@ internal_function? = fn code ->
   end
 end
 
+# With the option `package`, the footer would link to the copies, which are not in the package.
 [
   proglang: :erlang,
-  package: app[:pkg_name],
   source_url: to_string(repository),
+  source_url_pattern: source_link,
   main: "readme",
   assets: %{"docs/images" => "images"},
-  extras: for(page <- pages, do: {Manual.copy_path(page), source: page}),
+  extras: Enum.map(pages, &Manual.copy_path/1),
   groups_for_extras:
     for {title, section} <- sections ++ [Project: others] do
       {title, Enum.map(section, &Manual.copy_path/1)}
@@ -161,8 +168,5 @@ end
   filter_modules: fn module, _metadata -> module in public end,
   skip_code_autolink_to: internal_function?,
   # This page also names the functions that do not exist here.
-  skip_undefined_reference_warnings_on: [
-    "docs/reference/published-api.md",
-    Manual.copy_path("docs/reference/published-api.md")
-  ]
+  skip_undefined_reference_warnings_on: [Manual.copy_path("docs/reference/published-api.md")]
 ]
