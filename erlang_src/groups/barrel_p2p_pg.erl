@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Process groups over the whole cluster, with the API of OTP's `pg', and {@link publish/3}.
+%%% @doc Process groups over the whole cluster, with the API of OTP's `pg' and publishing.
 %%%
 %%% ```
 %%% Scope = #{id => games, start => {barrel_p2p_pg, start_link, [games]}},
