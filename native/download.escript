@@ -1,11 +1,14 @@
 #!/usr/bin/env escript
-%%! -noinput +S 1 +sbwt none +sbwtdcpu none +sbwtdio none -kernel logger_level none
+%%! -noinput +S 1 +Q 1024 +sbwt none +sbwtdcpu none +sbwtdio none -kernel logger_level none
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% download.escript URL FILE: prints the cause and exits with 1 if the download fails. It uses OTP's client, because
 %%% the usual images for Erlang and Elixir have neither curl nor wget. Like them it reads https_proxy, http_proxy,
 %%% no_proxy and SSL_CERT_FILE.
+%%%
+%%% The caller must check the checksum of the file: a system without CA certificates, such as a slim
+%%% image, does not verify the server.
 
 %% Where a firewall drops the packets, the build from source starts after this time.
 -define(CONNECT_MS, 15000).
@@ -13,6 +16,8 @@
 %% An archive has a few megabytes.
 -define(MAX_BYTES, (128 bsl 20)).
 -define(MAX_REDIRECTS, 5).
+%% The pauses before each further attempt, after a failure that may pass.
+-define(PAUSES_MS, [500, 2000]).
 
 main([Url, File]) ->
     try
@@ -26,28 +31,81 @@ fail(Cause) ->
     io:format("~ts~n", [Cause]),
     halt(1).
 
-download(Url, File) ->
+download(Given, File) ->
     start(inets),
     start(ssl),
-    ok = httpc:set_options([{ipfamily, inet6fb4}]),
-    write(File, fetch(Url, ?MAX_REDIRECTS)).
+    {Url, Login} = split_login(Given),
+    Logins = #{origin(Url) => Login},
+    write(File, fetch_with_retries(Url, Logins, ?PAUSES_MS)).
 
-%% Follows redirects itself, because the options for TLS depend on the host.
-fetch(Url, Redirects) ->
-    case request(Url, is_list(Url) andalso uri_string:parse(Url)) of
-        {redirect, _} when Redirects =:= 0 -> throw("too many redirects");
-        {redirect, Location} -> fetch(uri_string:resolve(Location, Url), Redirects - 1);
-        {ok, Bytes} -> Bytes
+fetch_with_retries(Url, Logins, Pauses) ->
+    case {fetch(Url, Logins, ?MAX_REDIRECTS), Pauses} of
+        {{ok, Bytes}, _} ->
+            Bytes;
+        {{transient, Cause}, []} ->
+            throw(Cause);
+        {{transient, _}, [Pause | Later]} ->
+            timer:sleep(Pause),
+            fetch_with_retries(Url, Logins, Later)
     end.
 
-request(Url, #{scheme := Scheme, host := Host}) ->
-    Options = [{autoredirect, false}, {connect_timeout, ?CONNECT_MS}, {ssl, tls(Scheme, Host)} | use_proxy(Scheme)],
-    case httpc:request(get, {Url, []}, Options, [{sync, false}, {stream, self}]) of
+%% Follows redirects itself, because the login, the proxy and the options for TLS depend on the host.
+fetch(Url, Logins, Redirects) ->
+    case request(Url, Logins) of
+        {redirect, _} when Redirects =:= 0 -> throw("too many redirects");
+        {redirect, Location} -> fetch(uri_string:resolve(Location, Url), Logins, Redirects - 1);
+        Result -> Result
+    end.
+
+%% Each request has its own client, because the proxy of a client cannot be unset.
+request(Url, Logins) ->
+    {Scheme, Host, _Port} = Origin = origin(Url),
+    Login = maps:get(Origin, Logins, none),
+    {Proxy, ProxyLogin} = proxy_options(Scheme, Host),
+    Tls = tls(Scheme, Host, Login),
+    Options = [{autoredirect, false}, {connect_timeout, ?CONNECT_MS}, {ssl, Tls} | ProxyLogin],
+    {ok, _} = inets:start(httpc, [{profile, download}]),
+    ok = httpc:set_options([{ipfamily, inet6fb4} | Proxy], download),
+    Delivery = [{sync, false}, {stream, self}],
+    try httpc:request(get, {Url, login_headers(Login)}, Options, Delivery, download) of
         {ok, Request} -> collect(Request, [], 0);
         {error, Reason} -> throw(describe(Reason))
+    after
+        inets:stop(httpc, download)
+    end.
+
+origin(Url) ->
+    case is_list(Url) andalso uri_string:parse(Url) of
+        #{scheme := Scheme, host := Host} = Parts ->
+            {string:lowercase(Scheme), string:lowercase(Host), maps:get(port, Parts, undefined)};
+        _ ->
+            throw("the address is no URL")
+    end.
+
+%% Returns the URL without its login, and `{User, Password}' as lists of bytes, or `none'.
+split_login(Url) ->
+    Bytes = unicode:characters_to_binary(Url, unicode, file:native_name_encoding()),
+    case re:run(Bytes, "^([^/]*//)([^/:]*):?([^/]*)@(.*)$", [{capture, all_but_first, list}]) of
+        {match, [Start, User, Password, Rest]} -> {Start ++ Rest, {unquote(User), unquote(Password)}};
+        nomatch -> {Url, none}
+    end.
+
+%% As in curl, a `%' that begins no escape stands for itself.
+unquote([$%, High, Low | Rest]) ->
+    try binary:decode_hex(<<High, Low>>) of
+        <<Byte>> -> [Byte | unquote(Rest)]
+    catch
+        error:badarg -> [$% | unquote([High, Low | Rest])]
     end;
-request(_Url, _Invalid) ->
-    throw("the address is no URL").
+unquote([Byte | Rest]) ->
+    [Byte | unquote(Rest)];
+unquote([]) ->
+    [].
+
+login_headers(none) ->
+    [];
+login_headers({User, Password}) ->
+    [{"authorization", "Basic " ++ base64:encode_to_string(User ++ ":" ++ Password)}].
 
 start(Application) ->
     case application:ensure_all_started(Application) of
@@ -55,8 +113,22 @@ start(Application) ->
         {error, _} -> throw(["this Erlang lacks the application ", atom_to_list(Application)])
     end.
 
-tls("https", Host) ->
-    Trusted = authorities(getenv(["SSL_CERT_FILE", "HEX_CACERTS_PATH"])),
+tls("https", Host, Login) ->
+    case authorities(getenv(["SSL_CERT_FILE", "HEX_CACERTS_PATH"])) of
+        [] when Login =:= none ->
+            [{verify, verify_none}];
+        [] ->
+            throw(
+                "the password is not sent, because this system has no CA certificates to verify "
+                "the mirror (install ca-certificates, or set SSL_CERT_FILE)"
+            );
+        Trusted ->
+            verified_tls(Host, Trusted)
+    end;
+tls(_Scheme, _Host, _Login) ->
+    [{verify, verify_peer}, {cacerts, []}].
+
+verified_tls(Host, Trusted) ->
     %% OTP 25 would compare an IP address with the names of the certificate, so verify/3 checks the host in its place.
     {Reference, Indication} =
         case inet:parse_strict_address(Host) of
@@ -71,9 +143,7 @@ tls("https", Host) ->
         {customize_hostname_check, host_rules()},
         {reuse_sessions, false},
         {verify_fun, {fun(Certificate, Event, State) -> verify(Certificate, Event, State) end, {Reference, Trusted}}}
-    ];
-tls(_Scheme, _Host) ->
-    [{verify, verify_peer}, {cacerts, []}].
+    ].
 
 host_rules() ->
     [{match_fun, public_key:pkix_verify_hostname_match_fun(https)}].
@@ -85,7 +155,7 @@ verify(Certificate, valid_peer, {Reference, _} = State) ->
     end;
 %% A small mirror is often its own authority. The validation checks the dates.
 verify(Certificate, {bad_cert, selfsigned_peer} = Reason, {_, Trusted} = State) ->
-    Own = [Der || Der <- Trusted, is_binary(Der), (catch public_key:pkix_decode_cert(Der, otp)) =:= Certificate],
+    Own = [Der || Der <- Trusted, is_encoding_of(Der, Certificate)],
     case [public_key:pkix_path_validation(Der, [Der], []) || Der <- Own] of
         [{ok, _} | _] -> verify(Certificate, valid_peer, State);
         [{error, Invalid} | _] -> {fail, Invalid};
@@ -98,12 +168,20 @@ verify(_Certificate, {extension, _}, State) ->
 verify(_Certificate, valid, State) ->
     {valid, State}.
 
+is_encoding_of(Der, Certificate) ->
+    try
+        public_key:pkix_decode_cert(Der, otp) =:= Certificate
+    catch
+        _:_ -> false
+    end.
+
 authorities([File | _]) ->
     case file:read_file(File) of
         {ok, Pem} ->
-            Trusted = [Der || {'Certificate', Der, _} <- public_key:pem_decode(Pem)],
-            Trusted =/= [] orelse throw([File, " has no certificate in PEM format"]),
-            Trusted;
+            case [Der || {'Certificate', Der, _} <- public_key:pem_decode(Pem)] of
+                [] -> throw([File, " has no certificate in PEM format"]);
+                Trusted -> Trusted
+            end;
         {error, Reason} ->
             throw([filename:absname(File), ": ", file:format_error(Reason)])
     end;
@@ -111,27 +189,58 @@ authorities([]) ->
     try
         public_key:cacerts_get()
     catch
-        error:_ -> throw("this system has no CA certificates (Debian, Alpine: ca-certificates)")
+        error:_ -> []
     end.
 
-%% Returns the options of the request.
-use_proxy(Scheme) ->
-    case getenv([Scheme ++ "_proxy", string:uppercase(Scheme) ++ "_PROXY"]) of
-        [] ->
-            [];
-        [Given | _] ->
-            #{host := Host} = Proxy = uri_string:parse("//" ++ lists:last(string:split(Given, "://"))),
-            Direct = [exception(Name) || Names <- getenv(["no_proxy", "NO_PROXY"]), Name <- string:lexemes(Names, ", ")],
-            Option = maps:get(Scheme, #{"http" => proxy, "https" => https_proxy}),
-            ok = httpc:set_options([{Option, {{Host, maps:get(port, Proxy, 80)}, Direct}}]),
-            case string:split(maps:get(userinfo, Proxy, ""), ":") of
-                [User, Password] -> [{proxy_auth, {uri_string:unquote(User), uri_string:unquote(Password)}}];
-                [_] -> []
-            end
+%% Returns the options of the client, and those of the request.
+proxy_options(Scheme, Host) ->
+    Proxies = getenv([Scheme ++ "_proxy", string:uppercase(Scheme) ++ "_PROXY"]),
+    case Proxies =:= [] orelse is_exempt(Host) of
+        true -> {[], []};
+        false -> parse_proxy(hd(Proxies))
     end.
 
-exception("." ++ _ = Domain) -> "*" ++ Domain;
-exception(Host) -> Host.
+%% httpc uses the option `proxy' for both schemes.
+parse_proxy(Given) ->
+    Authority = lists:last(string:split(Given, "://")),
+    {Url, Login} = split_login("//" ++ Authority),
+    case uri_string:parse(Url) of
+        #{host := Host} = Parts ->
+            Address = {Host, maps:get(port, Parts, 80)},
+            {[{proxy, {Address, []}}], [{proxy_auth, Login} || Login =/= none]};
+        _ ->
+            throw("the proxy in https_proxy or http_proxy is no URL")
+    end.
+
+is_exempt(Host) ->
+    Lists = lists:join(",", getenv(["no_proxy", "NO_PROXY"])),
+    Entries = string:lexemes(string:lowercase(lists:append(Lists)), ", "),
+    lists:any(fun(Entry) -> covers(Entry, Host) end, Entries).
+
+covers("*", _Host) ->
+    true;
+covers(Entry, Host) ->
+    case inet:parse_strict_address(Host) of
+        {ok, Ip} -> covers_address(string:split(Entry, "/"), to_bits(Ip));
+        {error, _} -> lists:suffix(to_domain(Entry), to_domain(Host))
+    end.
+
+to_domain(Name) ->
+    "." ++ string:trim(Name, both, "*.").
+
+covers_address([Address], Bits) ->
+    covers_address([Address, integer_to_list(bit_size(Bits))], Bits);
+covers_address([Network, Length], Bits) ->
+    case {inet:parse_strict_address(Network), string:to_integer(Length)} of
+        {{ok, Ip}, {Size, ""}} when Size >= 0, Size =< bit_size(Bits) ->
+            Other = to_bits(Ip),
+            bit_size(Other) =:= bit_size(Bits) andalso <<Other:Size/bits>> =:= <<Bits:Size/bits>>;
+        _ ->
+            false
+    end.
+
+to_bits({A, B, C, D}) -> <<A, B, C, D>>;
+to_bits(Ipv6) -> <<<<Group:16>> || Group <- tuple_to_list(Ipv6)>>.
 
 getenv(Names) ->
     [Value || Name <- Names, [_ | _] = Value <- [os:getenv(Name)]].
@@ -143,14 +252,24 @@ collect(Request, Parts, Size) ->
         {http, {Request, stream_start, _}} -> collect(Request, Parts, Size);
         {http, {Request, stream, Part}} -> collect(Request, [Parts, Part], Size + byte_size(Part));
         {http, {Request, stream_end, _}} -> {ok, Parts};
-        {http, {Request, {{_, Status, _}, Headers, _}}} -> redirect(Status, lists:keyfind("location", 1, Headers));
-        {http, {Request, {error, Reason}}} -> throw(describe(Reason))
+        {http, {Request, {{_, Status, _}, Headers, _}}} -> handle_status(Status, lists:keyfind("location", 1, Headers));
+        {http, {Request, {error, Reason}}} -> handle_error(Reason)
     after ?SILENCE_MS ->
         throw("the server does not answer")
     end.
 
-redirect(Status, {_, Location}) when Status div 100 =:= 3 -> {redirect, Location};
-redirect(Status, _Location) -> throw(["HTTP status ", integer_to_list(Status)]).
+handle_status(Status, {_, Location}) when Status div 100 =:= 3 ->
+    {redirect, Location};
+handle_status(Status, _Location) ->
+    Cause = ["HTTP status ", integer_to_list(Status)],
+    case lists:member(Status, [408, 429, 500, 502, 503, 504]) of
+        true -> {transient, Cause};
+        false -> throw(Cause)
+    end.
+
+%% A connection that broke is tried again. Without a network, the build from source starts at once.
+handle_error({failed_connect, _} = Reason) -> throw(describe(Reason));
+handle_error(Reason) -> {transient, describe(Reason)}.
 
 write(File, Bytes) ->
     case file:write_file(File, Bytes) of

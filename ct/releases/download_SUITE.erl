@@ -17,6 +17,10 @@
     nothing_is_requested_unless_a_library_fits/1,
     the_platform_chooses_the_archive/1,
     a_failed_download_leads_to_a_build/1,
+    a_passing_failure_is_retried/1,
+    only_the_mirror_gets_the_decoded_password/1,
+    without_ca_certificates_the_library_arrives_but_no_password_leaves/1,
+    no_proxy_has_domains_networks_and_a_wildcard/1,
     https_follows_a_redirect_and_checks_the_certificate/1,
     the_certificate_must_name_the_host_or_its_address/1,
     a_proxy_is_used_and_the_cache_is_optional/1
@@ -37,6 +41,10 @@ all() ->
         nothing_is_requested_unless_a_library_fits,
         the_platform_chooses_the_archive,
         a_failed_download_leads_to_a_build,
+        a_passing_failure_is_retried,
+        only_the_mirror_gets_the_decoded_password,
+        without_ca_certificates_the_library_arrives_but_no_password_leaves,
+        no_proxy_has_domains_networks_and_a_wildcard,
         the_certificate_must_name_the_host_or_its_address
         | [Case || prove:is_full(), Case <- [https_follows_a_redirect_and_checks_the_certificate, a_proxy_is_used_and_the_cache_is_optional]]
     ].
@@ -177,6 +185,58 @@ a_failed_download_leads_to_a_build(Config) ->
         Answers
     ).
 
+a_passing_failure_is_retried(Config) ->
+    BadGateway = "HTTP/1.1 502 Bad Gateway\r\ncontent-length: 0\r\n\r\n",
+    CutShort = "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\ncut short",
+    Url = serve({once, BadGateway, {once, CutShort, found(?config(archive, Config))}}),
+    {0, _} = build(Config, Url, []),
+    ?assertMatch([_, _, _], requests()),
+    ?assertEqual({ok, ?LIBRARY}, installed(Config)).
+
+only_the_mirror_gets_the_decoded_password(Config) ->
+    Store = serve(found(?config(archive, Config))),
+    "http://" ++ Mirror = serve({once, redirect("/moved"), redirect(Store)}),
+    {0, Printed} = build(Config, "http://me%40corp:secret%2F%25:%zz%@" ++ Mirror, []),
+    ?assertMatch([_, "/moved", "/"], requests()),
+    ?assertEqual(lists:duplicate(2, "me@corp:secret/%:%zz%"), received(login)),
+    ?assertEqual(nomatch, string:find(Printed, "secret")).
+
+without_ca_certificates_the_library_arrives_but_no_password_leaves(Config) ->
+    {ok, _} = application:ensure_all_started(ssl),
+    Environment = hide_ca_certificates(Config),
+    Tls = certificate(chain, {dNSName, "localhost"}),
+    "https://" ++ Mirror = Url = serve(ssl, Tls, found(?config(archive, Config))),
+    {1, Printed} = build(Config, "https://me:secret@" ++ Mirror, Environment),
+    assert_contains(Printed, ["the password is not sent", "ca-certificates"]),
+    ?assertEqual([], requests()),
+    {0, _} = build(Config, Url, Environment),
+    ?assertEqual({ok, ?LIBRARY}, installed(Config)).
+
+%% One server is both mirror and proxy. A request to a proxy has the whole URL as its target.
+no_proxy_has_domains_networks_and_a_wildcard(Config) ->
+    "http://127.0.0.1" ++ Port = serve(found(?config(archive, Config))),
+    Proxy = "http://proxy.test" ++ Port,
+    Hosts = "{host, {127,0,0,1}, [\"mirror.corp.test\", \"proxy.test\"]}.\n{lookup, [file]}.\n",
+    text(?config(dir, Config), "inetrc", Hosts),
+    Inetrc = filename:join(?config(dir, Config), "inetrc"),
+    Environment = [{"http_proxy", Proxy}, {"ERL_INETRC", Inetrc}, {"HOME", false}],
+    lists:foreach(
+        fun({Host, NoProxy, Start}) ->
+            {0, _} = build(Config, "http://" ++ Host ++ Port, [{"no_proxy", NoProxy} | Environment]),
+            [Target] = requests(),
+            ?assert(lists:prefix(Start, Target), {NoProxy, Target})
+        end,
+        prove:first(3, [
+            {"mirror.corp.test", "other.test, Corp.test", "/"},
+            {"mirror.corp.test", "orp.test,mirror,.", "http:"},
+            {"mirror.corp.test", "*", "/"},
+            {"mirror.corp.test", ".corp.test", "/"},
+            {"mirror.corp.test", "*.corp.test", "/"},
+            {"127.0.0.1", "127.0.0.0/9", "/"},
+            {"127.0.0.1", "0.0.1,127.128.0.0/9,::/0,127.0.0.1/33,127.0.0.1/x", "http:"}
+        ])
+    ).
+
 %% GitHub redirects to another host.
 https_follows_a_redirect_and_checks_the_certificate(Config) ->
     {ok, _} = application:ensure_all_started(ssl),
@@ -238,6 +298,17 @@ environment(Config, Url) ->
     Unset = ["BARREL_P2P_FROM_SOURCE", "HEX_OFFLINE", "REBAR_OFFLINE", "CARGO_NET_OFFLINE", "http_proxy", "HTTP_PROXY", "https_proxy", "HTTPS_PROXY", "no_proxy", "NO_PROXY"],
     [{"BARREL_P2P_DOWNLOAD_URL", Url} | [{Name, false} || Name <- Unset]] ++ user_build:without_rust(Config, ?config(bin, Config)).
 
+%% Replaces the module of OTP that reads the certificates of the system. Returns the environment.
+hide_ca_certificates(Config) ->
+    Dir = ?config(dir, Config),
+    Source = "-module(pubkey_os_cacerts).\n-export([get/0]).\nget() -> error(enoent).\n",
+    text(Dir, "pubkey_os_cacerts.erl", Source),
+    {ok, _} = compile:file(filename:join(Dir, "pubkey_os_cacerts.erl"), [{outdir, Dir}]),
+    Escript = user_build:quote(os:find_executable("escript")),
+    Command = ["ERL_FLAGS='-pa ..' exec ", Escript, " \"$@\""],
+    script(filename:join(?config(bin, Config), "escript"), Command),
+    [{"SSL_CERT_FILE", false}, {"HEX_CACERTS_PATH", false}].
+
 installed(Config) ->
     file:read_file(filename:join(?config(sources, Config), "priv/barrel_p2p_nif.so")).
 
@@ -273,6 +344,7 @@ serve(Answer) ->
     serve(gen_tcp, [], Answer).
 
 %% Returns the URL of a server that ends with the case. It reports each request before it sends Answer.
+%% With `{once, First, Later}', the first request gets another answer.
 serve(Transport, Options, Answer) ->
     Case = self(),
     {ok, Listener} = Transport:listen(0, [{ip, {127, 0, 0, 1}}, {active, false}, {packet, line}, list | Options]),
@@ -287,11 +359,12 @@ accept(Transport, Listener, Case, Answer) ->
         {ok, Socket} ->
             {ok, Line} = Transport:recv(Socket, 0),
             ["GET", Target, _] = string:lexemes(Line, " "),
-            skip_headers(Transport, Socket),
+            report_login(Transport, Socket, Case),
             Case ! {request, Target},
-            ok = Transport:send(Socket, Answer),
+            {Bytes, Later} = next_answer(Answer),
+            ok = Transport:send(Socket, Bytes),
             ok = Transport:close(Socket),
-            accept(Transport, Listener, Case, Answer);
+            accept(Transport, Listener, Case, Later);
         refused ->
             accept(Transport, Listener, Case, Answer);
         {error, _} ->
@@ -311,17 +384,32 @@ connection(ssl, Listener) ->
             Error
     end.
 
-skip_headers(Transport, Socket) ->
+next_answer({once, First, Later}) -> {First, Later};
+next_answer(Always) -> {Always, Always}.
+
+%% Reads all headers.
+report_login(Transport, Socket, Case) ->
     case Transport:recv(Socket, 0) of
-        {ok, "\r\n"} -> ok;
-        {ok, _} -> skip_headers(Transport, Socket)
+        {ok, "\r\n"} ->
+            ok;
+        {ok, "authorization: Basic " ++ Encoded} ->
+            Case ! {login, base64:decode_to_string(Encoded)},
+            report_login(Transport, Socket, Case);
+        {ok, _} ->
+            report_login(Transport, Socket, Case)
     end.
+
+redirect(Location) ->
+    ["HTTP/1.1 302 Found\r\nlocation: ", Location, "\r\ncontent-length: 0\r\n\r\n"].
 
 found(Body) ->
     ["HTTP/1.1 200 OK\r\ncontent-length: ", integer_to_list(byte_size(Body)), "\r\n\r\n", Body].
 
 requests() ->
+    received(request).
+
+received(Tag) ->
     receive
-        {request, Target} -> [Target | requests()]
+        {Tag, Value} -> [Value | received(Tag)]
     after 0 -> []
     end.
