@@ -352,6 +352,10 @@ a_node_is_found_wherever_its_socket_is(Config) ->
     ok = cluster:signal(A, "STOP"),
     ok = file:del_dir_r(filename:join(?config(runtime, Config), "barrel_p2p")),
     assert_command(Config, ["status"], ?DONE, atom_to_list(B)),
+    %% the only node that is found does not stand in for the named one
+    Drain = open(Config, ?config(tool, Config), ["drain"], [{"RELEASE_NODE", atom_to_list(A)}]),
+    {?NO_NODE, Refusal} = collect(Drain, <<>>),
+    ?assertNotEqual(nomatch, string:find(Refusal, "RELEASE_NODE names " ++ atom_to_list(A))),
     ok = cluster:signal(A, "CONT"),
     trigger_file_check(A),
     assert_command(Config, ["status", "--node", "a"], ?DONE, atom_to_list(A)).

@@ -93,7 +93,7 @@ greeting() ->
 %%%===================================================================
 
 %% @doc Connects to the node with this name, which may be just the part before the `@'. With `undefined',
-%% exactly one node must be running, or one of several must have the name in `RELEASE_NODE'.
+%% the name is that in `RELEASE_NODE'. Without any name, exactly one node must be running.
 -spec find(Name :: string() | undefined) -> {ok, gen_tcp:socket(), node()} | {error, unicode:chardata()}.
 find(Name) ->
     Dirs = barrel_p2p_config_dirs:socket_dirs(),
@@ -118,9 +118,9 @@ find(Name) ->
     end.
 
 choose(undefined, Found) ->
-    case choose(os:getenv("RELEASE_NODE", ""), Found) of
-        {[_], _} = Chosen -> Chosen;
-        _ -> {Found, []}
+    case os:getenv("RELEASE_NODE", "") of
+        "" -> {Found, []};
+        Name -> choose(Name, Found)
     end;
 choose(Name, Found) ->
     lists:partition(fun({_, Greeting}) -> is_wanted(Name, Greeting) end, Found).
@@ -136,6 +136,11 @@ explain_no_match(_Name, [{_, {_, Version, Node}}], _, _) ->
     ]);
 explain_no_match(_Name, [_ | _] = Several, _, _) ->
     ["several nodes run here, choose one with --node: ", names(Several)];
+explain_no_match(undefined, [], [_ | _] = Others, _) ->
+    [
+        "RELEASE_NODE names ", os:getenv("RELEASE_NODE", ""), ", which was not found here; ",
+        "--node chooses another node: ", names(Others)
+    ];
 explain_no_match(_Name, [], [_ | _] = Others, _) ->
     ["no node of this name runs here, but: ", names(Others)];
 explain_no_match(_Name, [], [], Dirs) ->
