@@ -18,6 +18,6 @@ else
 fi
 unset COOKIE
 
-exec erl -noinput -name "${NODE:-node}@$address" -pa /opt/barrel_p2p/ebin \
+exec erl +Q 65536 -noinput -name "${NODE:-node}@$address" -pa /opt/barrel_p2p/ebin \
     -args_file /opt/barrel_p2p/priv/barrel_p2p.args "$@" \
     -eval '{ok, _} = application:ensure_all_started(barrel_p2p), io:format("~s is up~n", [node()]).'

@@ -36,7 +36,7 @@ for out in "${REBAR_BARE_COMPILER_OUTPUT_DIR:-}" "${REBAR_DEPS_DIR:-}/barrel_p2p
     sources=$(for beam in $beams; do find erlang_src -name "$(basename "$beam" .beam).erl"; done)
     mkdir -p "$out/doc/chunks"
     # shellcheck disable=SC2086 # a list of words
-    if erl -noinput -eval '
+    if erl +Q 1024 -noinput -eval '
         {ok, _} = application:ensure_all_started(edoc),
         [Dir | Sources] = init:get_plain_arguments(),
         Layout = [{doclet, edoc_doclet_chunks}, {layout, edoc_layout_chunks}, {dir, Dir}],

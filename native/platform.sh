@@ -7,7 +7,7 @@
 # The processor of the VM. It differs from that of the machine in a 32-bit container and under Rosetta.
 vm_processor() {
     if command -v erl >/dev/null; then
-        processor=$(run_erlang erl -noinput -boot no_dot_erlang -eval 'io:put_chars(erlang:system_info(system_architecture)), halt().')
+        processor=$(run_erlang erl +Q 1024 -noinput -boot no_dot_erlang -eval 'io:put_chars(erlang:system_info(system_architecture)), halt().')
     else
         processor=$(uname -m)
     fi

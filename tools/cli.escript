@@ -30,6 +30,6 @@ main([Ebin, File]) ->
             _ -> "/usr/bin/env escript"
         end,
     %% stdin belongs to the remote shell; arguments are UTF-8 in any locale; with a token the tool may become a client
-    Flags = "-noinput +fnu -nocookie -proto_dist barrel_p2p -epmd_module barrel_p2p_epmd -start_epmd false -escript main barrel_p2p_cli",
+    Flags = "-noinput +fnu +Q 1024 -nocookie -proto_dist barrel_p2p -epmd_module barrel_p2p_epmd -start_epmd false -escript main barrel_p2p_cli",
     ok = escript:create(File, [{shebang, Shebang}, {emu_args, Flags}, {archive, [{"barrel_p2p.app", Application} | Beams], []}]),
     ok = file:change_mode(File, 8#755).

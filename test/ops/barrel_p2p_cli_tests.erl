@@ -105,3 +105,10 @@ parsed(Words) ->
 usage_error(Words) ->
     {usage_error, Why} = barrel_p2p_cli:parse(string:lexemes(Words, " ")),
     unicode:characters_to_binary(Why).
+
+%% ERL_MAX_PORTS has the effect of a high limit of open files.
+the_port_table_of_the_tool_stays_small_test() ->
+    Start = filename:join(code:lib_dir(barrel_p2p), "priv/bin/barrel_p2p_erl"),
+    Print = "io:write(erlang:system_info(port_limit)), halt().",
+    Words = ["sh", Start, "-noinput", "-eval", Print],
+    ?assertEqual({0, "1024"}, test_os:command(Words, [{"ERL_MAX_PORTS", "1000000"}])).

@@ -97,7 +97,7 @@ arguments(#{node := Node, long_names := LongNames, host := Host, ebin := Ebin}) 
         end,
     boot() ++ [Name, <<"undefined@", Host/binary>>, "-remsh", atom_to_list(Node), "-hidden", "-pa", Ebin] ++
         ["-proto_dist", "barrel_p2p", "-epmd_module", "barrel_p2p_epmd", "-start_epmd", "false"] ++
-        ["-kernel", "connect_all", "false"].
+        ["-kernel", "connect_all", "false", "+Q", "1024"].
 
 %% Reuses the boot script of this VM, because a release may have no other.
 boot() ->
