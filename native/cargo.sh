@@ -150,6 +150,8 @@ build_from_source() {
     [ -f "$root/Cargo.lock" ] || locked=""
     choose_target
     link_dynamically
+    # macOS 27 may refuse to load a library that Rust before 1.98 has stripped, also that of a macro.
+    case "$host $triple" in *-apple-darwin*) export CARGO_PROFILE_RELEASE_STRIP=none ;; esac
     stamp=$target/$(cargo_target)/barrel_p2p.sources
 
     (

@@ -16,6 +16,7 @@
     a_machine_without_rust_gets_instructions/1,
     an_old_rust_is_reported/1,
     a_library_for_musl_is_shared/1,
+    nothing_is_stripped_on_or_for_macos/1,
     the_library_uses_no_static_tls/1,
     nerves_and_the_vm_decide_the_target/1,
     the_target_of_a_cargo_configuration_is_installed/1,
@@ -42,6 +43,7 @@ all() ->
         a_machine_without_rust_gets_instructions,
         an_old_rust_is_reported,
         a_library_for_musl_is_shared,
+        nothing_is_stripped_on_or_for_macos,
         the_library_uses_no_static_tls,
         nerves_and_the_vm_decide_the_target,
         the_target_of_a_cargo_configuration_is_installed,
@@ -106,6 +108,19 @@ a_library_for_musl_is_shared(Config) ->
     assert_contains(Linked, ["target-feature=-crt-static"]),
     {0, Own} = Build([{"CARGO_TARGET_X86_64_UNKNOWN_LINUX_MUSL_LINKER", "mine"} | Cross]),
     assert_contains(Own, ["target-feature=-crt-static"]).
+
+nothing_is_stripped_on_or_for_macos(Config) ->
+    {_Bin, Rustc, Build} = stand_in_for_rust(Config),
+    [Mac, Linux] = ["aarch64-apple-darwin", "aarch64-unknown-linux-gnu"],
+    lists:foreach(
+        fun({Host, Target, Strip}) ->
+            ok = Rustc(Host),
+            Environment = [{"CARGO_BUILD_TARGET", Target}, {"CARGO_PROFILE_RELEASE_STRIP", "symbols"}],
+            {0, Printed} = Build(Environment),
+            assert_contains(Printed, ["CARGO_PROFILE_RELEASE_STRIP=" ++ Strip])
+        end,
+        [{Mac, Linux, "none"}, {Linux, Mac, "none"}, {Linux, Linux, "symbols"}]
+    ).
 
 %% For libraries loaded at run time, glibc reserves little static TLS and musl none.
 the_library_uses_no_static_tls(_Config) ->
