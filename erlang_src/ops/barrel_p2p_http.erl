@@ -60,11 +60,7 @@
 %% @doc Opens the port and starts the server. The caller gets no exit signal if the port cannot be opened.
 -spec start_link(options()) -> {ok, pid()} | {error, inet:posix() | system_limit}.
 start_link(#{ip := Ip, port := Port} = Options) ->
-    Listening = gen_tcp:listen(Port, [
-        {inet_backend, inet}, binary, {ip, Ip}, {active, false}, {reuseaddr, true}, {nodelay, true}, {backlog, 1024},
-        {recbuf, ?SOCKET_BUFFER_BYTES}, {sndbuf, ?SOCKET_BUFFER_BYTES}, {buffer, 4096}
-    ]),
-    case Listening of
+    case listen(Ip, Port) of
         {ok, Listener} ->
             {ok, Server} = gen_server:start_link(?MODULE, {Listener, Options}, []),
             ok = gen_tcp:controlling_process(Listener, Server),
@@ -115,6 +111,23 @@ terminate(_Reason, #state{listener = Listener}) ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+%% `::' stands for all addresses of both families, whatever the default of the system is, and also on
+%% a system without IPv6.
+listen({0, 0, 0, 0, 0, 0, 0, 0} = All, Port) ->
+    case open_listener(Port, [{ip, All}, {ipv6_v6only, false}]) of
+        {error, Reason} when Reason =:= eafnosupport; Reason =:= eaddrnotavail -> listen(any, Port);
+        Result -> Result
+    end;
+listen(Ip, Port) ->
+    open_listener(Port, [{ip, Ip}]).
+
+open_listener(Port, Address) ->
+    gen_tcp:listen(Port, [
+        {inet_backend, inet}, binary, {active, false}, {reuseaddr, true}, {nodelay, true},
+        {backlog, 1024}, {recbuf, ?SOCKET_BUFFER_BYTES}, {sndbuf, ?SOCKET_BUFFER_BYTES}, {buffer, 4096}
+        | Address
+    ]).
 
 %% The acceptor becomes the process of the connection that it accepts.
 start_acceptor(Listener, Options) ->

@@ -31,6 +31,23 @@ server_test_() ->
      || {Ms, Test} <- Tests
     ].
 
+the_unspecified_ipv6_address_serves_each_family_of_the_system_test() ->
+    Handler = fun(_Request) -> {200, [], ""} end,
+    Options = #{ip => {0, 0, 0, 0, 0, 0, 0, 0}, port => 0, handler => Handler, timeout_ms => ?NEVER_MS},
+    {ok, Server} = barrel_p2p_http:start_link(Options),
+    {ok, Interfaces} = inet:getifaddrs(),
+    Ipv6 = [Ip || {_, Fields} <- Interfaces, {addr, {0, 0, 0, 0, 0, 0, 0, 1} = Ip} <- Fields],
+    lists:foreach(
+        fun(Ip) ->
+            {ok, Socket} = gen_tcp:connect(Ip, port(Server), [{active, false}, {packet, line}]),
+            ok = gen_tcp:send(Socket, [?GET("/"), "\r\n"]),
+            ?assertMatch({ok, "HTTP/1.1 200" ++ _}, gen_tcp:recv(Socket, 0, ?WAIT_MS)),
+            ok = gen_tcp:close(Socket)
+        end,
+        [?LOOPBACK | Ipv6]
+    ),
+    ok = gen_server:stop(Server).
+
 requests_over_a_limit_are_refused_before_they_end({_, Port}) ->
     Large = binary:copy(<<"a">>, 2 bsl 20),
     Requests = [
