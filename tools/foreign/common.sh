@@ -86,19 +86,23 @@ await_exit() {
 in_terminal() {
     local pid
     output=""
-    coproc terminal { SHELL=/bin/sh script -qec "echo \$\$ >'$work/terminal.pid'; exec env $1" /dev/null; }
-    pid=$terminal_PID
+    rm -f "$work/keyboard" "$work/screen"
+    mkfifo "$work/keyboard" "$work/screen"
+    SHELL=/bin/sh script -qec "echo \$\$ >'$work/terminal.pid'; exec env $1" /dev/null <"$work/keyboard" >"$work/screen" &
+    pid=$!
+    exec 17>"$work/keyboard" 18<"$work/screen"
     read_terminal "$2"
-    echo "$3" >&"${terminal[1]}"
+    echo "$3" >&17
     read_terminal "$4"
     kill -KILL -- "-$(cat "$work/terminal.pid")"
     wait "$pid" || true
+    exec 17>&- 18<&-
 }
 
 read_terminal() {
     local character
     until [[ $output == *"$1" ]]; do
-        read -r -N 1 -t $deadline -u "${terminal[0]}" character || { printf '\nmissing in the terminal: %s\n' "$1" && false; }
+        read -r -N 1 -t $deadline -u 18 character || { printf '\nmissing in the terminal: %s\n' "$1" && false; }
         printf %s "$character"
         output+=$character
     done
