@@ -63,7 +63,7 @@ compile() {
     : >"$out/.warnings"
     printf '%s\n' "${changed[@]}" |
         xargs -P "$processors" -n $((${#changed[@]} / processors + 1)) \
-            erlc +debug_info -I include -I "$lib/.." -pa "$lib/ebin" -o "$out" >>"$out/.warnings" && return
+            erlc +debug_info -I include -I "$lib/.." -pa "$lib/ebin" -o "$out" >>"$out/.warnings" 2>&1 && return
     cat "$out/.warnings" >&2
     return 1
 }

@@ -6,7 +6,17 @@
 #   sh tools/lint.sh                  all steps; goes on after a failure, exits 1 at the end
 #   sh tools/lint.sh FILE             and appends `passed NAME' or `failed NAME' to FILE
 #   sh tools/lint.sh FILE rust        only the Rust steps; `erlang' runs all others
+#   sh tools/lint.sh --rust-version   print the Rust on which warnings are errors
 set -u
+
+# Each release of a compiler brings new warnings. They fail the lint only on this Rust and up to this
+# OTP, and are printed on any other.
+strict_rust=1.95
+strict_otp=29
+if [ "${1:-}" = --rust-version ]; then
+    echo $strict_rust
+    exit 0
+fi
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
 cd "$root" || exit 1
@@ -24,6 +34,17 @@ step() {
         echo "==> lint: $name FAILED"
         echo "failed $name" >>"$results"
         failures=$((failures + 1))
+    fi
+}
+
+# A step whose result depends on the release of OTP.
+otp_step() {
+    if [ "$otp" -gt $strict_otp ]; then
+        echo "==> lint: $1 (not counted: OTP $otp is newer than $strict_otp)"
+        shift
+        "$@"
+    else
+        step "$@"
     fi
 }
 
@@ -47,7 +68,7 @@ warnings() {
 edoc() {
     output=$(erl -noinput -eval '
         {ok, Config} = file:consult("rebar.config"),
-        halt(case catch edoc:application(barrel_p2p, ".", proplists:get_value(edoc_opts, Config)) of ok -> 0; _ -> 1 end).' 2>&1)
+        halt(try edoc:application(barrel_p2p, ".", proplists:get_value(edoc_opts, Config)) of ok -> 0 catch _:_ -> 1 end).' 2>&1)
     code=$?
     echo "$output"
     [ $code -eq 0 ] && ! echo "$output" | grep -Eq 'error:|warning:'
@@ -97,20 +118,28 @@ advisories() {
 }
 
 if [ "$part" != erlang ]; then
+    case $(rust --version) in
+        "cargo $strict_rust."*) level=--deny=warnings ;;
+        *)
+            level=--cap-lints=warn
+            echo "==> lint: warnings are errors only on Rust $strict_rust"
+            ;;
+    esac
     step "rustfmt" rust fmt --all --check
-    step "clippy" rust clippy --workspace --all-targets --all-features --locked --quiet -- -D warnings
+    step "clippy" rust clippy --workspace --all-targets --all-features --locked --quiet -- $level
     # With the examples, cargo selects the features of dependencies that clippy has checked.
-    step "rustdoc" env RUSTDOCFLAGS="-D warnings" sh -c '
+    step "rustdoc" env RUSTDOCFLAGS=$level sh -c '
         cargo=$(sh native/build.sh --find-cargo) && PATH=$(dirname -- "$cargo"):$PATH &&
         "$cargo" doc --workspace --no-deps --all-features --lib --examples --locked --quiet'
     advisories
 fi
 if [ "$part" != rust ]; then
-    step "erlang warnings" warnings
-    step "xref" rebar3 xref
-    step "examples" examples
-    step "dialyzer" types
-    step "edoc" edoc
+    otp=$(erl -noinput -eval 'io:put_chars(erlang:system_info(otp_release)), halt().')
+    otp_step "erlang warnings" warnings
+    otp_step "xref" rebar3 xref
+    otp_step "examples" examples
+    otp_step "dialyzer" types
+    otp_step "edoc" edoc
     step "shell scripts" shell_scripts
 fi
 
