@@ -2,11 +2,13 @@
 #
 # The tag native-VERSION builds the native libraries, boots two nodes with each, and publishes them with their SHA256SUMS.
 # It precedes the tag vVERSION, whose commit must contain those sums. See docs/how-to/release.md.
+# A run that is started by hand publishes nothing, and keeps the libraries as its artifacts.
 name: libraries
 
 on:
   push:
     tags: ["native-*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -18,6 +20,7 @@ defaults:
 jobs:
   build:
     strategy:
+      fail-fast: false
       matrix:
         include:
           - { target: x86_64-unknown-linux-gnu, os: ubuntu-24.04, image: "erlang:25-slim", platform: linux/amd64 }
@@ -34,10 +37,11 @@ jobs:
       # The nodes get the library as a user does, by the choice and the checks of native/build.sh.
       BOOT: rebar3 compile && escript tools/boot.escript _build/default/lib/barrel_p2p
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: The tag names the version of the sources
+        if: github.event_name == 'push'
         run: grep -qxF "version = \"${GITHUB_REF_NAME#native-}\"" Cargo.toml
       - run: sh tools/toolchain.sh
       - name: Install a linker for an old glibc
@@ -55,7 +59,7 @@ jobs:
           cp prebuilt/SHA256SUMS native/
           mv prebuilt/SHA256SUMS "prebuilt/$TRIPLE.sums"
       - if: matrix.platform == 'linux/arm/v7'
-        uses: docker/setup-qemu-action@v3
+        uses: docker/setup-qemu-action@v4
       - name: Boot in a container
         if: matrix.image
         env:
@@ -70,7 +74,7 @@ jobs:
       - name: Boot
         if: runner.os == 'macOS'
         run: HEX_OFFLINE=1 sh -c "$BOOT"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.target }}
           path: prebuilt
@@ -81,7 +85,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           merge-multiple: true
       - name: All libraries have the same sources
@@ -91,6 +95,7 @@ jobs:
           grep -v ' sources$' SHA256SUMS | sha256sum --check --strict
       # Fails if the release exists: projects may have its sums already.
       - name: Publish
+        if: github.event_name == 'push'
         env:
           GH_TOKEN: ${{ github.token }}
         run: >-

@@ -14,6 +14,21 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
+  # The other jobs use the Rust of the runner, whose warnings are only printed.
+  lint:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - name: Install the Rust on which warnings are errors
+        run: |
+          version=$(sh tools/lint.sh --rust-version)
+          rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
+          rustup override set "$version"
+      - run: sh tools/lint.sh /dev/null rust
+
   test:
     strategy:
       fail-fast: false
@@ -26,7 +41,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: erlef/setup-beam@v1
@@ -35,7 +50,7 @@ jobs:
           rebar3-version: ${{ matrix.beam.rebar3 }}
       - run: bash .ci/run
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs-${{ matrix.os }}-${{ matrix.beam.otp }}
           path: _build/ct/*/logs/*/*.txt
