@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build lint check test prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
+.PHONY: help setup toolchain build lint eunit ct check test prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
 
 help: ## this list
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-11s %s\n", $$1, $$2 }'
@@ -18,6 +18,12 @@ build: ## compile Rust and Erlang, and make the command-line tool
 
 lint: ## rustfmt, clippy, rustdoc, compiler warnings, xref, dialyzer, edoc, sh -n
 	@sh tools/quick.sh sh tools/lint.sh
+
+eunit: ## unit tests of Erlang: T=FOLDER, T=MODULE or T=MODULE:TEST for some
+	@sh tools/quick.sh bash tools/eunit.sh $(T)
+
+ct: ## suites on real nodes: T=SUITE or T=SUITE:CASE for some
+	@sh tools/quick.sh bash tools/ct.sh $(T)
 
 check: setup toolchain ## after a small change: lint, unit tests and one real cluster
 	@sh tools/quick.sh bash tools/test_all.sh check

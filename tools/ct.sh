@@ -5,25 +5,30 @@
 #
 #   bash tools/ct.sh                 all suites of ct/
 #   bash tools/ct.sh carrier maps    these suites
+#   bash tools/ct.sh maps:CASE       one case, in each group that has it
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
 cd "$root"
 . tools/erlang_tests.sh
 
-suites=()
-for name in "${@:-*}"; do
+jobs=()
+for wanted in "${@:-*}"; do
+    IFS=: read -r name only <<<"$wanted"
     # shellcheck disable=SC2206 # a pattern
     found=(ct/*/${name%_SUITE}_SUITE.erl)
     if [ ! -f "${found[0]}" ]; then
         echo "ct: there is no suite $name in ct/" >&2
         exit 2
     fi
-    suites+=("${found[@]}")
+    for source in "${found[@]}"; do
+        suite=$(basename "$source" .erl)
+        bytes=$(wc -c <"$source" | tr -d ' ')
+        jobs+=("$bytes $suite${only:+.$only} $suite${only:+ $only}")
+    done
 done
 
 sh native/build.sh
 build_beams
 # The largest source first, so that the short suites fill the end of the run.
-# shellcheck disable=SC2012 # plain file names
-ls -S "${suites[@]}" | sed -E 's|.*/(.*)\.erl|\1 \1|' | run_vms suite_runner
+printf '%s\n' "${jobs[@]}" | sort -rn | cut -d ' ' -f 2- | run_vms suite_runner

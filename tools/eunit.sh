@@ -6,6 +6,7 @@
 #
 #   bash tools/eunit.sh                      all folders
 #   bash tools/eunit.sh maps leader_tests    this folder, and the module barrel_p2p_leader_tests
+#   bash tools/eunit.sh leader_tests:TEST    one function, with or without its suffix _test or _test_
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
@@ -22,13 +23,14 @@ modules() {
 # shellcheck disable=SC2046 # plain names
 [ $# -gt 0 ] || set -- $(find test -name '*_tests.erl' | cut -d / -f 2 | sort | uniq -c | sort -rn | awk '{ print $2 }')
 jobs=()
-for name in "$@"; do
+for wanted in "$@"; do
+    IFS=: read -r name only <<<"$wanted"
     found=$(modules "$name")
     if [ -z "$found" ]; then
         echo "eunit: there is no folder or module $name in test/" >&2
         exit 2
     fi
-    jobs+=("$name $found")
+    jobs+=("$name${only:+.$only} ${only:+only $only }$found")
 done
 
 sh native/build.sh

@@ -4,16 +4,27 @@
 %%% @doc Runs one suite for `tools/ct.sh', with the logs in the current directory.
 %%%
 %%% The failures and the summary go to standard error, apart from the output of Common Test. The module is also the hook
-%%% that reports the failures.
+%%% that reports the failures, and that selects a single case.
 -module(suite_runner).
 
 %% API
 -export([main/1]).
 %% Callbacks of Common Test
--export([init/2, on_tc_fail/4, on_tc_skip/4]).
+-export([init/2, post_groups/2, post_all/3, on_tc_fail/4, on_tc_skip/4]).
 
 %% @doc Halts with 0 if nothing failed, also no configuration function, and no case was skipped after a failure.
--spec main([module()]) -> no_return().
+%% The arguments are the suite, and optionally one of its cases.
+-spec main([atom()]) -> no_return().
+main([Suite, Case]) ->
+    case select(Suite:all(), Suite, Case) of
+        [] ->
+            Format = "ct: ~ts has no case ~ts, or runs it only with BARREL_P2P_PROVE=full~n",
+            io:format(standard_error, Format, [Suite, Case]),
+            halt(2);
+        _ ->
+            ok = persistent_term:put({?MODULE, only}, Case),
+            main([Suite])
+    end;
 main([Suite]) ->
     Result = ct:run_test([
         {dir, filename:dirname(code:which(Suite))},
@@ -33,6 +44,38 @@ main([Suite]) ->
 
 init(_Id, State) ->
     {ok, State}.
+
+%% The option `testcase' of Common Test would run a case without the setup of its groups.
+post_groups(Suite, Groups) ->
+    maybe_select(Groups, Suite).
+
+post_all(Suite, All, _Groups) ->
+    maybe_select(All, Suite).
+
+maybe_select(Entries, Suite) ->
+    case persistent_term:get({?MODULE, only}, all) of
+        all -> Entries;
+        Case -> select(Entries, Suite, Case)
+    end.
+
+%% Keeps the case, and the groups that lead to it.
+select({skip, _} = Skip, _Suite, _Case) ->
+    Skip;
+select(Entries, Suite, Case) ->
+    lists:filtermap(fun(Entry) -> select_entry(Entry, Suite, Case) end, Entries).
+
+select_entry(Reference, Suite, Case) when element(1, Reference) =:= group ->
+    Group = lists:keyfind(element(2, Reference), 1, Suite:groups()),
+    select_entry(Group, Suite, Case) =/= false;
+select_entry({testcase, Name, _Repeat}, _Suite, Case) ->
+    Name =:= Case;
+select_entry({Group, Properties, Entries}, Suite, Case) ->
+    case select(Entries, Suite, Case) of
+        [] -> false;
+        Selected -> {true, {Group, Properties, Selected}}
+    end;
+select_entry(Name, _Suite, Case) ->
+    Name =:= Case.
 
 on_tc_fail(Suite, Case, Reason, State) ->
     print_reason(Suite, Case, "FAILED", Reason),

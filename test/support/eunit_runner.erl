@@ -17,9 +17,23 @@
 -define(TIMEOUT_S, 60).
 
 %% @doc Halts with 0 if all tests passed and no fixture failed.
--spec main([module()]) -> no_return().
+%% The arguments are modules. Before them, `only' and a name select one function.
+-spec main([atom()]) -> no_return().
+main([only, Name | Modules]) ->
+    Names = [lists:concat([Name, Suffix]) || Suffix <- ["", "_test", "_test_"]],
+    IsWanted = fun(Function) -> lists:member(atom_to_list(Function), Names) end,
+    case lists:append([module_tests(Module, IsWanted) || Module <- Modules]) of
+        [] ->
+            io:format(standard_error, "eunit: there is no test ~ts in ~w~n", [Name, Modules]),
+            halt(2);
+        Tests ->
+            run(Tests)
+    end;
 main(Modules) ->
-    Result = eunit:test(tests(Modules), [verbose, {report, {?MODULE, []}}]),
+    run(tests(Modules)).
+
+run(Tests) ->
+    Result = eunit:test(Tests, [verbose, {report, {?MODULE, []}}]),
     halt(case Result of ok -> 0; _ -> 1 end).
 
 %% @doc The generator that `rebar.config' names. The tests run in an empty directory, so that they
@@ -41,13 +55,14 @@ set_up() ->
     Previous.
 
 tests(Modules) ->
-    [{atom_to_list(Module), module_tests(Module)} || Module <- Modules].
+    [{atom_to_list(Module), module_tests(Module, fun(_) -> true end)} || Module <- Modules].
 
 %% Each function has its own process, so that it inherits no messages, links or flags of another one.
-module_tests(Module) ->
+module_tests(Module, IsWanted) ->
     [
         {spawn, add_timeouts(Test, ?TIMEOUT_S)}
      || {Name, 0} <- Module:module_info(exports),
+        IsWanted(Name),
         Test <-
             [fun Module:Name/0 || lists:suffix("_test", atom_to_list(Name))] ++
                 [{generator, fun Module:Name/0} || lists:suffix("_test_", atom_to_list(Name))]
