@@ -133,9 +133,9 @@ the_active_mode_limits_the_number_of_messages(Config) ->
     Send(2),
     ?assertEqual([{data, <<2>>}, passive], [element(2, next_event(Reader)) || _ <- [1, 2]]),
     %% counts add up, as those of inet do
-    Add = fun(Times) -> in(Reader, fun() -> catch barrel_p2p_streams:setopts(Other, [{active, Times}]) end) end,
+    Add = fun(Times) -> in(Reader, fun() -> barrel_p2p_streams:setopts(Other, [{active, Times}]) end) end,
     ?assertEqual([ok, ok], [Add(Times) || Times <- [3, 32764]]),
-    ?assertMatch({'EXIT', {badarg, _}}, Add(1)),
+    ok = in(Reader, fun() -> ?assertError(badarg, barrel_p2p_streams:setopts(Other, [{active, 1}])) end),
     ?assertMatch(#{active := 32767}, in(Reader, fun() -> barrel_p2p_streams:info(Other) end)),
     ok = Add(false),
     ok = in(Writer, fun() -> barrel_p2p_streams:close(Stream) end),

@@ -88,7 +88,7 @@ a_failing_singleton_moves_with_its_state(Config) ->
     Count = run(Config, Failing, fun() ->
         Last = call(singleton, add),
         ok = persistent_term:put(?MODULE, broken),
-        {'EXIT', _} = (catch call(singleton, crash)),
+        ?assertExit(_, call(singleton, crash)),
         Last
     end),
     ?assertMatch({Count, Pid} when node(Pid) =/= Failing, run(Config, Failing, fun() -> {call(singleton, count), call(singleton, pid)} end)),
@@ -122,7 +122,7 @@ a_partition_that_starts_nowhere_stops_moving_and_is_named_by_a_drain(Config) ->
     #{{named, 0} := Home} = await_settled(Config, Nodes),
     [Target] = [{named, Key} || {named, Key} <- targets(), erlang:phash2(Key, ?PARTITIONS) =:= 0],
     _ = [set_health(Config, Node, {broken, {named, 0}}) || Node <- Nodes],
-    Count = run(Config, Home, fun() -> Last = call(Target, count), {'EXIT', _} = (catch call(Target, crash)), Last end),
+    Count = run(Config, Home, fun() -> Last = call(Target, count), ?assertExit(_, call(Target, crash)), Last end),
     Failures = fun() -> lists:sum([Failed || #{set := {ring, _, _}, index := 0, failures := Failed} <- barrel_p2p_failures:list()]) end,
     _ = [await_equal(Config, Node, fun() -> Failures() > 0 andalso barrel_p2p_shard:place(named, element(2, Target)) end, Home) || Node <- Nodes],
     Tenure = fun() -> barrel_p2p_slot_life:tenure(barrel_p2p_slots:get({life, barrel_p2p_slots:slot({ring, named, ?PARTITIONS}, 0)})) end,
@@ -145,7 +145,7 @@ a_state_outlives_a_successor_that_is_killed_in_its_init(Config) ->
     Cluster = ?config(cluster, Config),
     Mark = gather(Config, Old),
     Recovered = lists:keyfind(named, 1, targets()),
-    Mark = run(Config, Old, fun() -> lists:last([begin {'EXIT', _} = (catch call(Recovered, crash)), call(Recovered, count) end || _ <- lists:seq(1, 3)]) end),
+    Mark = run(Config, Old, fun() -> lists:last([begin ?assertExit(_, call(Recovered, crash)), call(Recovered, count) end || _ <- lists:seq(1, 3)]) end),
     set_health(Config, Killed, hanging),
     start_application(Config, Killed),
     Starting = fun() -> {ok, Open} = barrel_p2p:drain(#{timeout => 0}), [To || #{step := starting, to := To} <- maps:get(handovers, Open, [])] end,
@@ -256,7 +256,7 @@ call(singleton, Request) -> barrel_p2p_singleton:call(singleton, Request, ?WAIT_
 call({Ring, Key}, Request) -> barrel_p2p_shard_children:call(Ring, Key, Request, ?WAIT_MS).
 
 keep_adding(Target, Count) ->
-    Result = (catch call(Target, add)),
+    Result = try call(Target, add) catch Class:Reason -> {Class, Reason} end,
     receive
         {stop, From} when Result =:= Count + 1 -> From ! {self(), ok}
     after 20 ->

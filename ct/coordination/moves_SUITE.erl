@@ -53,7 +53,8 @@ init_per_testcase(Case, Config) ->
 
 end_per_testcase(_Case, Config) ->
     Discard = fun() -> ok = discard(all), ok = barrel_p2p_singleton:discard_state(name) end,
-    Steps = [fun() -> catch gen_server:stop(?MODULE) end, fun barrel_p2p:undrain/0, Discard],
+    Stop = fun() -> try gen_server:stop(?MODULE) catch exit:_ -> ok end end,
+    Steps = [Stop, fun barrel_p2p:undrain/0, Discard],
     _ = [run(Config, Node, Step) || Step <- Steps, Node <- ?config(nodes, Config)],
     ok.
 
@@ -138,7 +139,7 @@ a_crashing_singleton_does_not_return_to_a_drained_node(Config) ->
     Spec = barrel_p2p_singleton:child_spec(#{name => name, start => {test_counter, start_link, [fun(_, _) -> ok end, 0]}}),
     _ = [run(Config, Node, fun() -> supervise(Spec), Call(add) end) || Node <- [A, B]],
     ?assertEqual(#{}, drain(Config, A, #{})),
-    Crash = fun() -> {'EXIT', _} = (catch Call(crash)), {node(Call(pid)), Call(count)} end,
+    Crash = fun() -> ?assertExit(_, Call(crash)), {node(Call(pid)), Call(count)} end,
     _ = [?assertEqual({B, 2}, run(Config, B, Crash)) || _ <- lists:seq(1, 5)].
 
 a_loss_in_a_drain_is_reported_on_both_nodes(Config) ->

@@ -62,7 +62,7 @@ end_per_testcase(_Case, Config) ->
 
 a_queue_runs_on_its_workers_and_a_drain_waits_for_acknowledgements(Config) ->
     [A, B, Web] = ?config(nodes, Config),
-    _ = [start_receiver(Config, Node, ?Q#{window => 4}, Mode) || {Node, Mode} <- [{A, held}, {B, reading}]],
+    _ = [start_receiver(Config, Node, #{queue => jobs, window => 4}, Mode) || {Node, Mode} <- [{A, held}, {B, reading}]],
     await_ring(Config, [A, B]),
     Keys = lists:seq(1, 100),
     remind(Config, Web, Keys, 0, ?Q),
@@ -102,7 +102,7 @@ a_move_waits_for_a_long_run_while_other_jobs_go_on(Config) ->
 %% The window is full, so only the end of the drain can open the partition.
 a_partition_delivers_again_when_its_move_is_called_off(Config) ->
     [A | _] = ?config(nodes, Config),
-    [Long, Quick | _] = drain_during_a_long_run(Config, ?Q#{window => 1}),
+    [Long, Quick | _] = drain_during_a_long_run(Config, #{queue => jobs, window => 1}),
     remind(Config, A, [Quick], 0, ?Q),
     Owned = fun() -> [Count || #{owned := Count} <- barrel_p2p_reminder:queues(1)] end,
     await_equal(Config, A, Owned, [0]),
@@ -118,7 +118,7 @@ attempts_follow_a_move_and_outlive_a_restart_of_all_nodes(Config) ->
     Attempts = fun() -> [maps:with([attempts, set_aside], Run) || Run <- barrel_p2p_reminder:list(1)] end,
     CrashOnce = fun() ->
         Worker = spawn(fun() -> receive {barrel_p2p_reminder, _, _, _} -> exit(bad) end end),
-        barrel_p2p:subscribe_reminders(Worker, ?Q#{max_attempts => 2})
+        barrel_p2p:subscribe_reminders(Worker, #{queue => jobs, max_attempts => 2})
     end,
     remind(Config, C, [bad], 0, ?Q),
     ok = run(Config, A, CrashOnce),
@@ -143,7 +143,7 @@ the_next_owner_continues_the_runs_of_a_killed_node(Config) ->
     await_ring(Config, [A, B]),
     [Once, Recurring] = run(Config, A, fun() -> lists:sublist([N || N <- lists:seq(1, 100), barrel_p2p_reminder_store:place(jobs, N) =:= A], 2) end),
     remind(Config, B, [Once], 0, ?Q),
-    remind(Config, B, [Recurring], 0, ?Q#{every => 20}),
+    remind(Config, B, [Recurring], 0, #{queue => jobs, every => 20}),
     await_equal(Config, A, fun barrel_p2p_reminder:unread/0, 2),
     Unread = run(Config, A, fun() -> barrel_p2p_reminder_mailboxes:reminders_in(whereis(receiver)) end),
     ok = ?CLUSTER:kill_node(?config(cluster, Config), A),

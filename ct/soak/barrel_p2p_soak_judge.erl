@@ -6,7 +6,7 @@
 
 -export([verdicts/3, is_settled/2, is_expected/2, conditions/0, counts/1, follow_children/1]).
 
--type records() :: [barrel_p2p_soak_records:record()].
+-type records() :: [barrel_p2p_soak_records:entry()].
 -type counters() :: [barrel_p2p_soak_records:counter()].
 
 -define(MIN_HANDOVERS, 10).

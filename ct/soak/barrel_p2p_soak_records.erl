@@ -8,7 +8,7 @@
 
 -export([open/1, write/1, read/0, write_text/1]).
 
--export_type([record/0, counter/0]).
+-export_type([entry/0, counter/0]).
 
 -type counter() :: singleton | Partition :: non_neg_integer().
 -type fact() ::
@@ -38,7 +38,7 @@
     | {ended, node()}
     | {failed, term()}
     | {settling, Running :: [node()]}.
--type record() :: {Milliseconds :: integer(), node(), fact()}.
+-type entry() :: {Milliseconds :: integer(), node(), fact()}.
 
 %% @doc Sets the directory of the records for this VM.
 -spec open(file:filename()) -> ok.
@@ -50,7 +50,7 @@ write(Fact) ->
     ok = file:write_file(persistent_term:get(?MODULE), term_to_binary({os:system_time(millisecond), node(), Fact}), [append, raw]).
 
 %% @doc Returns the records in the order of their writes.
--spec read() -> [record()].
+-spec read() -> [entry()].
 read() ->
     {ok, Bytes} = file:read_file(persistent_term:get(?MODULE)),
     decode(Bytes).

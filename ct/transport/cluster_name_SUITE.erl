@@ -74,7 +74,7 @@ another_cluster_is_refused_directly_and_at_a_tcp_gate(Config) ->
     Gate = start(Config, c, #{}, #{env => [{tcp_port, Port}]}),
     ?assertEqual([?REFUSED, ?REFUSED], [join(A, B), join(B, A)]),
     _ = cluster:await_log(A, cluster:has_text(["cluster staging", "in production"]), ?WAIT_MS),
-    Env = write_token(Config, client, ?STAGING#{client => true}),
+    Env = write_token(Config, client, maps:put(client, true, ?STAGING)),
     Via = ["--via", "tcp:127.0.0.1:" ++ integer_to_list(Port)],
     Client = cluster:start(?config(cluster, Config), client, #{
         longnames => true, listen => false, os_env => Env, env => [{via, lists:last(Via)}]

@@ -77,7 +77,8 @@ end_per_group(_Group, _Config) ->
 
 end_per_testcase(_Case, Config) ->
     Read = fun() -> [maps:with([name, path, relay, address], Link) || Link <- barrel_p2p_endpoint:links()] end,
-    [ct:log("links of ~s: ~p", [Node, catch cluster:run(Node, Read)]) || ?config(tc_status, Config) =/= ok, Node <- members(Config)],
+    Links = fun(Node) -> try cluster:run(Node, Read) catch _:Reason -> Reason end end,
+    [ct:log("links of ~s: ~p", [Node, Links(Node)]) || ?config(tc_status, Config) =/= ok, Node <- members(Config)],
     ok.
 
 %%%===================================================================

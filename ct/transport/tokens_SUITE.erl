@@ -254,10 +254,11 @@ the_key_of_a_token_appears_nowhere(Config) ->
 %% Runs on a node.
 everything() ->
     IsServer = fun(Pid) -> element(1, proc_lib:translate_initial_call(Pid)) =/= proc_lib end,
+    State = fun(Pid) -> try sys:get_state(Pid, 1000) catch _:Reason -> Reason end end,
     {
         [process_info(Pid, [dictionary, messages, backtrace]) || Pid <- processes()],
-        [catch sys:get_state(Pid, 1000) || Name <- registered(), "barrel_p2p" ++ _ <- [atom_to_list(Name)], Pid <- [whereis(Name)], IsServer(Pid)],
-        [catch ets:tab2list(Table) || Table <- ets:all()],
+        [State(Pid) || Name <- registered(), "barrel_p2p" ++ _ <- [atom_to_list(Name)], Pid <- [whereis(Name)], IsServer(Pid)],
+        [try ets:tab2list(Table) catch error:badarg -> [] end || Table <- ets:all()],
         persistent_term:get(),
         init:get_arguments(),
         [barrel_p2p_token:status(), barrel_p2p_token:show(configured), barrel_p2p_endpoint:info(), barrel_p2p_settings:pending()]

@@ -33,7 +33,8 @@ an_invalid_timeout_does_not_begin_a_drain() ->
 %% A join that had begun would return `not_distributed'.
 an_invalid_argument_does_not_begin_a_join() ->
     [?assertEqual({error, {invalid_option, {await, Ms}}}, barrel_p2p:join(a@host, #{await => Ms})) || Ms <- [1 bsl 63, 1.5, never]],
-    {'EXIT', {badarg, [{barrel_p2p, join, [[a@host, 7], _], _} | _]}} = catch barrel_p2p:join([a@host, 7], #{}).
+    Trace = try barrel_p2p:join([a@host, 7], #{}) catch error:badarg:Stack -> Stack end,
+    ?assertMatch([{barrel_p2p, join, [[a@host, 7], _], _} | _], Trace).
 
 keyword_lists_stand_for_maps() ->
     {ok, _} = barrel_p2p:new_map(m, [{validator, fun is_atom/1}, {validator, fun is_integer/1}]),

@@ -60,7 +60,13 @@ a_child_that_cannot_start_harms_no_other_and_is_reported() ->
 
 a_crash_keeps_the_state_and_a_kill_does_not() ->
     _ = start_ring(fun ignore/2, #{backoff => {1, 1}}),
-    _ = [?assertMatch({Count, {'EXIT', {{shutdown, crash}, _}}}, {call(0, add), catch call(0, crash)}) || Count <- lists:seq(1, 20)],
+    lists:foreach(
+        fun(Count) ->
+            ?assertEqual(Count, call(0, add)),
+            ?assertExit({{shutdown, crash}, _}, call(0, crash))
+        end,
+        lists:seq(1, 20)
+    ),
     kill(call(0, pid)),
     ?assertEqual(1, call(0, add)).
 

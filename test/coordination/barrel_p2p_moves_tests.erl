@@ -204,7 +204,7 @@ each_way_to_lose_a_state_is_reported() ->
 
 a_child_that_calls_itself_fails_at_once() ->
     Test = self(),
-    CallSelf = fun() -> Test ! {result, catch call(add)} end,
+    CallSelf = fun() -> Test ! {result, try call(add) catch exit:Reason -> {'EXIT', Reason} end} end,
     _ = start({test_counter, start_link, [fun(_, _) -> CallSelf() end, name]}, #{}),
     _ = call({run, CallSelf}),
     ok = barrel_p2p:resign(name),
@@ -214,7 +214,13 @@ a_child_that_calls_itself_fails_at_once() ->
 %% Thirty doubled delays would take days.
 an_answered_call_resets_the_delay_and_not_the_failures() ->
     _ = start_counter(#{backoff => {1, 1 bsl 31}}),
-    _ = [?assertMatch({Count, {'EXIT', _}}, {call(add), catch call(crash)}) || Count <- lists:seq(1, 30)],
+    lists:foreach(
+        fun(Count) ->
+            ?assertEqual(Count, call(add)),
+            ?assertExit(_, call(crash))
+        end,
+        lists:seq(1, 30)
+    ),
     ?assertEqual([children_failing], findings()).
 
 a_kept_state_can_be_discarded_and_a_healthy_one_cannot() ->

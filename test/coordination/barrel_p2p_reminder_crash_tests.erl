@@ -34,7 +34,7 @@ bad_jobs_of_a_backlog_are_set_aside_and_the_others_run() ->
     Bad = lists:sublist(Keys, 2),
     _ = [ok = barrel_p2p:remind(Key, 0, bad, ?Q) || Key <- Bad],
     _ = [ok = barrel_p2p:remind(Key, 1, good, ?Q) || Key <- Good],
-    start_worker(?Q#{max_attempts => 1}),
+    start_worker(#{queue => q, max_attempts => 1}),
     ?assertEqual(Good, lists:sort([await_done() || _ <- Good])),
     await(fun() -> [Key || #{key := Key, attempts := 1} <- barrel_p2p_reminder:list(9)] =:= Bad end),
     ?assertEqual(barrel_p2p_reminder:list(9), barrel_p2p_reminder:list_set_aside(q, 9)),
@@ -45,7 +45,7 @@ bad_jobs_of_a_backlog_are_set_aside_and_the_others_run() ->
 a_worker_that_subscribes_before_the_crash_is_reported_also_pauses() ->
     Server = whereis(barrel_p2p_reminder_server),
     [Old, New] = [spawn(timer, sleep, [infinity]) || _ <- [old, new]],
-    ok = barrel_p2p:subscribe_reminders(Old, ?Q#{window => 1}),
+    ok = barrel_p2p:subscribe_reminders(Old, #{queue => q, window => 1}),
     _ = [ok = barrel_p2p:remind(Key, 0, bad, ?Q) || Key <- lists:seq(1, 100)],
     await(fun() -> process_info(Old, message_queue_len) =:= {message_queue_len, 1} end),
     ok = sys:suspend(Server),
@@ -70,7 +70,7 @@ jobs_that_end_their_worker_without_a_crash_are_set_aside_too() ->
 a_worker_that_unsubscribes_in_its_crash_pauses_the_queue() ->
     Test = self(),
     _ = [ok = barrel_p2p:remind(Key, 0, bad, ?Q) || Key <- [1, 2]],
-    test_job_worker:start_supervisor(?Q#{window => 1}, fun
+    test_job_worker:start_supervisor(#{queue => q, window => 1}, fun
         (Key, good) ->
             Test ! {done, Key};
         (Key, bad) ->
@@ -84,7 +84,7 @@ a_worker_that_unsubscribes_in_its_crash_pauses_the_queue() ->
 
 attempts_add_up_and_end_with_the_run_of_a_recurring_reminder() ->
     start_worker(?Q),
-    ok = barrel_p2p:remind_after(key, 0, bad, ?Q#{every => ?HOUR_MS}),
+    ok = barrel_p2p:remind_after(key, 0, bad, #{queue => q, every => ?HOUR_MS}),
     await(fun() -> [Count || #{attempts := Count} <- barrel_p2p_reminder:list(1)] =:= [2] end),
     {ok, #{fence := Fence} = Failing} = barrel_p2p_reminder:get(q, key),
     ?assertMatch(#{last_error := <<"bad">>, retry_at := _}, Failing),
@@ -107,7 +107,7 @@ a_run_that_is_set_aside_can_be_retried_replaced_or_cancelled() ->
     _ = put_job(due, {1, 0}),
     start_worker(?Q),
     ?assertEqual(due, await_done()),
-    ?assertEqual({error, exists}, barrel_p2p:remind(replaced, 0, good, ?Q#{if_absent => true})),
+    ?assertEqual({error, exists}, barrel_p2p:remind(replaced, 0, good, #{queue => q, if_absent => true})),
     ok = barrel_p2p:remind(replaced, 0, good, ?Q),
     ?assertEqual(replaced, await_done()),
     Retry = fun(Key) ->

@@ -53,7 +53,7 @@ each_queue_has_its_own_keys_and_waits_for_its_worker() ->
     await_empty().
 
 each_run_goes_to_one_worker_within_its_window() ->
-    Workers = [start_worker(?Q#{window => Window}) || Window <- [2, 3]],
+    Workers = [start_worker(#{queue => q, window => Window}) || Window <- [2, 3]],
     _ = [ok = barrel_p2p:remind(N, 0, x, ?Q) || N <- lists:seq(1, 50)],
     Open = [forwarded() || _ <- lists:seq(1, 5)],
     await(fun() -> [{45, 5}] =:= [{Owned, Runs} || #{owned := Owned, unacknowledged := Runs} <- barrel_p2p_reminder:queues(1)] end),
@@ -64,7 +64,7 @@ each_run_goes_to_one_worker_within_its_window() ->
     await_empty().
 
 a_run_is_repeated_with_its_fence_until_it_is_acknowledged() ->
-    ok = barrel_p2p:subscribe_reminders(self(), ?Q#{window => 1, retry_ms => 10}),
+    ok = barrel_p2p:subscribe_reminders(self(), #{queue => q, window => 1, retry_ms => 10}),
     ok = barrel_p2p:remind(failing, 0, x, ?Q),
     {failing, x, Fence} = run(),
     ok = barrel_p2p:ack_reminder(failing, Fence + 1),
@@ -83,19 +83,19 @@ await_run_of(Key) ->
 
 a_worker_that_hangs_gets_no_more_than_its_window() ->
     Hung = spawn_link(fun() -> receive never -> ok end end),
-    ok = barrel_p2p:subscribe_reminders(Hung, ?Q#{window => 1, retry_ms => 1}),
+    ok = barrel_p2p:subscribe_reminders(Hung, #{queue => q, window => 1, retry_ms => 1}),
     ok = barrel_p2p:remind(key, 0, x, ?Q),
     await(fun() -> map_get(retried_reminders, barrel_p2p_coordination:counts()) > 0 end),
-    ok = barrel_p2p:subscribe_reminders(self(), ?Q#{retry_ms => 1}),
+    ok = barrel_p2p:subscribe_reminders(self(), #{queue => q, retry_ms => 1}),
     _ = [{key, x, _} = run() || _ <- lists:seq(1, 10)],
     ?assertEqual({message_queue_len, 1}, process_info(Hung, message_queue_len)).
 
 the_runs_of_a_worker_that_exits_are_repeated() ->
-    First = start_worker(?Q#{retry_ms => ?HOUR_MS}),
+    First = start_worker(#{queue => q, retry_ms => ?HOUR_MS}),
     Runs = [begin ok = barrel_p2p:remind(N, 0, x, ?Q), {First, N, Fence} = forwarded(), {N, Fence} end || N <- [1, 2, 3]],
     true = unlink(First),
     true = exit(First, shutdown),
-    Second = start_worker(?Q#{retry_ms => ?HOUR_MS}),
+    Second = start_worker(#{queue => q, retry_ms => ?HOUR_MS}),
     ?assertEqual([{Second, N, Fence} || {N, Fence} <- Runs], lists:sort([forwarded() || _ <- Runs])).
 
 a_ring_stops_when_its_runs_are_acknowledged() ->
@@ -111,19 +111,19 @@ a_ring_stops_when_its_runs_are_acknowledged() ->
 
 missed_runs_fire_once_or_are_skipped() ->
     First = os:system_time(millisecond) - 10 * ?HOUR_MS - ?HOUR_MS div 2,
-    _ = [ok = barrel_p2p:remind(Missed, First, x, ?Q#{every => ?HOUR_MS, missed => Missed}) || Missed <- [once, skip]],
+    _ = [ok = barrel_p2p:remind(Missed, First, x, #{queue => q, every => ?HOUR_MS, missed => Missed}) || Missed <- [once, skip]],
     ok = barrel_p2p:subscribe_reminders(self(), ?Q),
     {once, x, Fence} = run(),
     ok = barrel_p2p:ack_reminder(once, Fence),
     await(fun() -> [At || #{at := At} <- barrel_p2p_reminder:list(5)] =:= [First + 11 * ?HOUR_MS || _ <- [once, skip]] end),
     ?assertMatch({ok, #{every := ?HOUR_MS, missed := once, fence := Next}} when Next > Fence, barrel_p2p_reminder:get(q, once)),
-    ?assertEqual({error, exists}, barrel_p2p:remind(once, 0, x, ?Q#{every => 1, if_absent => true})),
+    ?assertEqual({error, exists}, barrel_p2p:remind(once, 0, x, #{queue => q, every => 1, if_absent => true})),
     _ = [ok = barrel_p2p_reminder:cancel(q, Key) || Key <- [once, skip]],
     await_empty().
 
 a_next_function_gives_each_time_and_the_end() ->
     ok = barrel_p2p:subscribe_reminders(self(), ?Q),
-    ok = barrel_p2p:remind(key, 5, x, ?Q#{next => {?MODULE, next_until, [self()]}}),
+    ok = barrel_p2p:remind(key, 5, x, #{queue => q, next => {?MODULE, next_until, [self()]}}),
     Fences = [
         begin
             {key, x, Fence} = run(),
@@ -143,7 +143,7 @@ next_until(Test, Due) ->
 
 an_acknowledgement_does_not_revive_a_cancelled_or_replaced_job() ->
     ok = barrel_p2p:subscribe_reminders(self(), ?Q),
-    Start = fun() -> ok = barrel_p2p:remind(key, 0, x, ?Q#{next => {?MODULE, next_until, [self()]}}), element(3, run()) end,
+    Start = fun() -> ok = barrel_p2p:remind(key, 0, x, #{queue => q, next => {?MODULE, next_until, [self()]}}), element(3, run()) end,
     Replaced = Start(),
     Cancelled = Start(),
     ok = barrel_p2p:ack_reminder(key, Replaced),
@@ -159,12 +159,12 @@ an_acknowledgement_does_not_revive_a_cancelled_or_replaced_job() ->
     await_empty().
 
 a_failing_next_function_harms_only_its_reminder() ->
-    ok = barrel_p2p:subscribe_reminders(self(), ?Q#{window => 1}),
+    ok = barrel_p2p:subscribe_reminders(self(), #{queue => q, window => 1}),
     Ways = [raise, kill, same_time, no_time],
     Functions = [{missing, {no_such_module, next, []}} | [{Way, {?MODULE, misbehave, [Way]}} || Way <- Ways]],
     _ = [
         begin
-            ok = barrel_p2p:remind(Key, 0, x, ?Q#{next => Next}),
+            ok = barrel_p2p:remind(Key, 0, x, #{queue => q, next => Next}),
             {Key, x, Fence} = run(),
             ok = barrel_p2p:ack_reminder(Key, Fence)
         end
@@ -177,7 +177,7 @@ a_failing_next_function_harms_only_its_reminder() ->
     ?assertMatch({ok, #{failed := <<"{undef,{no_such_module,next,1}}">>}}, barrel_p2p_reminder:get(q, missing)),
     ?assertEqual([queue_next_failed], findings()),
     %% the function is called again with the same time, and the run is not repeated
-    ok = barrel_p2p:remind(mended, 1 bsl 62, x, ?Q#{next => {?MODULE, next_until, [self()]}}),
+    ok = barrel_p2p:remind(mended, 1 bsl 62, x, #{queue => q, next => {?MODULE, next_until, [self()]}}),
     {ok, #{fence := Mended}} = barrel_p2p_reminder:get(q, mended),
     _ = barrel_p2p_reminder_store:put_progress({q, mended, Mended}, 0, {failed, 7, 7, <<"undef">>}),
     ok = barrel_p2p_reminder:cancel(q, healthy),
@@ -197,13 +197,13 @@ a_next_function_has_a_time_limit_and_catches_up_in_bounded_steps_test() ->
 
 wrong_options_are_refused_and_unknown_entries_stay() ->
     Invalid = [{queue, "q"}, {queue, []}, {queue, <<0:256/unit:8>>}, {every, 0}, {every, 1.5}, {next, fun abs/1}, {missed, all}, {if_absent, 1}, {window, 1}],
-    _ = [?assertEqual({error, {invalid_option, {Key, Value}}}, barrel_p2p:remind(key, 0, x, ?Q#{Key => Value})) || {Key, Value} <- Invalid],
-    ?assertEqual({error, {invalid_option, {next, {m, f, []}}}}, barrel_p2p:remind(key, 0, x, ?Q#{every => 1, next => {m, f, []}})),
+    _ = [?assertEqual({error, {invalid_option, {Key, Value}}}, barrel_p2p:remind(key, 0, x, #{queue => q, Key => Value})) || {Key, Value} <- Invalid],
+    ?assertEqual({error, {invalid_option, {next, {m, f, []}}}}, barrel_p2p:remind(key, 0, x, #{queue => q, every => 1, next => {m, f, []}})),
     ?assertEqual({error, {missing_option, queue}}, barrel_p2p:remind_after(key, 0, x, #{every => 1})),
-    ?assertEqual({error, {missing_option, every}}, barrel_p2p:remind(key, 0, x, ?Q#{missed => skip})),
+    ?assertEqual({error, {missing_option, every}}, barrel_p2p:remind(key, 0, x, #{queue => q, missed => skip})),
     ?assertEqual({error, {invalid_option, [queue]}}, barrel_p2p:remind(key, 0, x, [queue])),
-    ?assertEqual({error, too_large}, barrel_p2p:remind(<<0:62000/unit:8>>, 0, x, ?Q#{every => 1})),
-    _ = [?assertEqual({error, {invalid_option, {Key, 0}}}, barrel_p2p:subscribe_reminders(self(), ?Q#{Key => 0})) || Key <- [window, retry_ms, max_attempts, every]],
+    ?assertEqual({error, too_large}, barrel_p2p:remind(<<0:62000/unit:8>>, 0, x, #{queue => q, every => 1})),
+    _ = [?assertEqual({error, {invalid_option, {Key, 0}}}, barrel_p2p:subscribe_reminders(self(), #{queue => q, Key => 0})) || Key <- [window, retry_ms, max_attempts, every]],
     ?assertEqual({error, {missing_option, queue}}, barrel_p2p:subscribe_reminders(self(), #{window => 1})),
     ?assertEqual({error, not_local}, barrel_p2p:subscribe_reminders(test_groups:remote_pid(b@h, 1), ?Q)),
     _ = [?assertEqual({error, {invalid_option, {queue, 1}}}, barrel_p2p_reminder:Function(1, key)) || Function <- [get, cancel]],
@@ -216,11 +216,11 @@ wrong_options_are_refused_and_unknown_entries_stay() ->
     await(fun() -> lists:sort(barrel_p2p:map_to_list(?MAP)) =:= Unknown end).
 
 the_tool_the_metrics_and_the_page_show_queues() ->
-    _ = [ok = barrel_p2p:remind(Key, 0, x, ?Q#{every => ?HOUR_MS}) || Key <- [a, b]],
+    _ = [ok = barrel_p2p:remind(Key, 0, x, #{queue => q, every => ?HOUR_MS}) || Key <- [a, b]],
     await(fun() -> findings() =:= [queue_no_worker] end),
     ?assertEqual([], barrel_p2p_doctor_reminders:findings(barrel_p2p_doctor_reminders:facts())),
     ?assertMatch({ok, #{next := [#{queue := <<"q">>, repeat := <<"every 3600000 ms">>, owner := undefined}, _]}}, barrel_p2p_admin_commands:run("reminders", [], 1000)),
-    ok = barrel_p2p:subscribe_reminders(self(), ?Q#{window => 1}),
+    ok = barrel_p2p:subscribe_reminders(self(), #{queue => q, window => 1}),
     Row = #{name => <<"q">>, stored => 2, failed => 0, nodes => 1, workers => 1, unacknowledged => 1,
         retrying => 0, set_aside => 0, attempts => 0},
     await(fun() -> barrel_p2p_admin_commands:run("queues", [], 1000) =:= {ok, [Row]} andalso findings() =:= [queue_behind] end),
@@ -228,7 +228,7 @@ the_tool_the_metrics_and_the_page_show_queues() ->
     ?assertEqual([{[<<"q">>, State], N} || {State, N} <- [{stored, 2}, {failed, 0}, {owned, 1}, {unacknowledged, 1}, {retrying, 0}, {set_aside, 0}]], metric(barrel_p2p_queue_reminders)),
     ?assertEqual([{[<<"q">>], 1}], metric(barrel_p2p_queue_nodes)),
     _ = [ok = barrel_p2p:ack_reminder(Key, Fence) || _ <- [a, b], {Key, x, Fence} <- [run()]],
-    await(fun() -> findings() =:= [] andalso metric(barrel_p2p_queue_overdue_seconds) =:= [{[<<"q">>], 0.0}] end).
+    await(fun() -> findings() =:= [] andalso metric(barrel_p2p_queue_overdue_seconds) =:= [{[<<"q">>], +0.0}] end).
 
 %%%===================================================================
 %%% Internal
