@@ -31,11 +31,10 @@
 -define(LAST_ACTIVE, 3).
 
 -record(output, {
-    owner :: pid(),
     stream :: barrel_p2p_nif:stream(),
-    handle :: erlang:dist_handle() | undefined,
-    stats :: atomics:atomics_ref() | undefined,
-    idle :: barrel_p2p_dist_idle:state() | undefined
+    handle :: erlang:dist_handle(),
+    stats :: atomics:atomics_ref(),
+    idle :: barrel_p2p_dist_idle:state()
 }).
 
 %%%===================================================================
@@ -59,14 +58,11 @@ stats(Stats) ->
 %% @private
 -spec output_init(Owner :: pid(), barrel_p2p_nif:stream()) -> no_return().
 output_init(Owner, Stream) ->
-    output_handshake(#output{owner = Owner, stream = Stream}).
-
-output_handshake(#output{owner = Owner, stream = Stream} = Output) ->
     receive
         {handshake_complete, Owner, Node, DHandle} ->
-            output_pull(output_up(Node, DHandle, Output));
+            output_pull(output_up(Node, DHandle, Owner, Stream));
         {barrel_p2p, Stream, {closed, _Reason}} ->
-            output_closed(Output);
+            output_closed(Owner, Stream);
         Unexpected ->
             exit({unexpected_message, Unexpected})
     end.
@@ -75,22 +71,23 @@ output_handshake(#output{owner = Owner, stream = Stream} = Output) ->
 %% - On a simultaneous connect the peer sends `nok' and closes. The owner then waits for net_kernel to replace it with
 %%   the other connection. An earlier exit would fail the whole attempt.
 %% - The peer may have completed the handshake first, sent its messages and closed.
--spec output_closed(#output{}) -> no_return().
-output_closed(#output{owner = Owner} = Output) ->
+-spec output_closed(Owner :: pid(), barrel_p2p_nif:stream()) -> no_return().
+output_closed(Owner, Stream) ->
     receive
         {handshake_complete, Owner, Node, DHandle} ->
-            _ = output_up(Node, DHandle, Output),
+            _ = output_up(Node, DHandle, Owner, Stream),
             output_ended()
     end.
 
-output_up(Node, DHandle, #output{owner = Owner, stream = Stream} = Output) ->
+output_up(Node, DHandle, Owner, Stream) ->
     false = erlang:dist_ctrl_set_opt(DHandle, get_size, true),
     Stats = atomics:new(3, [{signed, true}]),
     ok = atomics:put(Stats, ?LAST_ACTIVE, now_ms()),
     ok = barrel_p2p_dist_ctrl:publish(Node, Stream, {?MODULE, Stats}),
     _ = start_input(Owner, Stream, DHandle, Stats),
     Owner ! {self(), started},
-    Output#output{handle = DHandle, stats = Stats, idle = barrel_p2p_dist_idle:new(Node, Stream, DHandle)}.
+    Idle = barrel_p2p_dist_idle:new(Node, Stream, DHandle),
+    #output{stream = Stream, handle = DHandle, stats = Stats, idle = Idle}.
 
 output_idle(#output{stream = Stream} = Output) ->
     receive

@@ -338,6 +338,8 @@ handle_info(_Message, State) ->
 %%% Starting the gossip node
 %%%===================================================================
 
+%% The dialyzer of OTP 29 objects to comparing a handle with a field that may be `undefined'.
+-dialyzer({no_opaque, start_gossip/2}).
 start_gossip({ok, Handle}, #state{handle = Handle} = State) ->
     State;
 start_gossip({ok, Handle}, #state{standalone = true, handle = Standalone} = State) when Standalone =/= undefined ->
