@@ -237,7 +237,7 @@
     | not_distributed
     | endpoint_closed
     | {token, expired | revoked | refused}
-    | {rejoining, Unrenewed :: [node()]}
+    | {rejoining, Unrenewed :: [node()] | strangers}
     | not_started
     | {joining | refused, [node()]}
     | {dns, joining | refused | unresolved}
