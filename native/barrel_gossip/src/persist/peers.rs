@@ -72,23 +72,22 @@ pub(super) fn decode(rows: &Rows) -> (SavedPeers, Vec<Bytes>) {
     let mut records = Vec::new();
     for (key, value) in rows {
         match key.as_ref() {
-            LOST => peers.lost = value.chunks_exact(24).filter_map(lost).collect(),
-            SEEDS => peers.seeds = value.chunks_exact(16).filter_map(node).collect(),
+            LOST => peers.lost = value.as_chunks().0.iter().filter_map(lost).collect(),
+            SEEDS => peers.seeds = value.as_chunks().0.iter().map(node).collect(),
             _ => records.push(value.clone()),
         }
     }
     (peers, records)
 }
 
-fn lost(bytes: &[u8]) -> Option<(NodeId, Duration)> {
-    let (peer, since) = bytes.split_at_checked(16)?;
+fn lost(bytes: &[u8; 24]) -> Option<(NodeId, Duration)> {
+    let (peer, since) = bytes.split_first_chunk()?;
     let since = u64::from_be_bytes(since.try_into().ok()?);
-    Some((node(peer)?, Duration::from_millis(since)))
+    Some((node(peer), Duration::from_millis(since)))
 }
 
-fn node(bytes: &[u8]) -> Option<NodeId> {
-    let bytes: [u8; 16] = bytes.try_into().ok()?;
-    Some(u128::from_be_bytes(bytes).into())
+fn node(bytes: &[u8; 16]) -> NodeId {
+    u128::from_be_bytes(*bytes).into()
 }
 
 fn row(table: Table, key: &[u8], value: &[u8]) -> Write {

@@ -196,7 +196,9 @@ pub(super) fn delta() -> impl Strategy<Value = Delta> {
 pub(super) fn map_delta() -> impl Strategy<Value = MapDelta> {
     let ranges = btree_set(number(), 0..8).prop_map(|ends| {
         let ends: Vec<u64> = ends.into_iter().collect();
-        ends.chunks_exact(2)
+        let (pairs, _) = ends.as_chunks::<2>();
+        pairs
+            .iter()
             .map(|pair| (pair[0], pair[1]))
             .collect::<Vec<_>>()
     });

@@ -143,10 +143,9 @@ fn parse(value: &str) -> Option<(Fault, u64)> {
 
 /// Counts one pass of an injection point, and panics if `fault` is due.
 pub fn inject(fault: Fault) {
-    let passed = LEFT[fault as usize].fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
-        left.checked_sub(1)
-    });
-    assert!(passed != Ok(1), "{fault:?} on purpose");
+    // A count of 0 wraps to a number that no run uses up.
+    let left = LEFT[fault as usize].fetch_sub(1, Ordering::SeqCst);
+    assert!(left != 1, "{fault:?} on purpose");
 }
 
 #[cfg(test)]

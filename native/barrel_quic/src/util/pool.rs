@@ -166,7 +166,6 @@ impl Drop for Pool {
 #[cfg(test)]
 mod tests {
     use std::sync::Barrier;
-    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::mpsc::{RecvTimeoutError, channel};
 
     use super::*;
@@ -174,12 +173,12 @@ mod tests {
     const WAIT: Duration = Duration::from_secs(60);
 
     /// A pool of at most four threads, of which the system grants as many as the counter holds.
-    fn pool_with_limit(limit: usize) -> (Pool, Arc<AtomicUsize>) {
-        let left = Arc::new(AtomicUsize::new(limit));
+    fn pool_with_limit(limit: usize) -> (Pool, Arc<Mutex<usize>>) {
+        let left = Arc::new(Mutex::new(limit));
         let counter = Arc::clone(&left);
         let start = move |_: &str, body| {
-            left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
-                .map_err(|_| io::ErrorKind::WouldBlock)?;
+            let mut left = left.lock();
+            *left = left.checked_sub(1).ok_or(io::ErrorKind::WouldBlock)?;
             std::thread::Builder::new().spawn(body).map(drop)
         };
         (Pool::with_start("test", 4, Box::new(start)), counter)
@@ -196,7 +195,7 @@ mod tests {
         for _ in 0..8 {
             results.recv_timeout(WAIT).unwrap();
         }
-        assert_eq!(left.load(Ordering::SeqCst), 96);
+        assert_eq!(*left.lock(), 96);
     }
 
     #[test]
@@ -222,7 +221,7 @@ mod tests {
         pool.submit(move || waiting.send(()).unwrap());
         pool.submit_or_drop(move || dropped.send(()).unwrap());
         assert_eq!(gone.recv_timeout(WAIT), Err(RecvTimeoutError::Disconnected));
-        left.store(1, Ordering::SeqCst);
+        *left.lock() = 1;
         pool.reserve().unwrap();
         assert_eq!(ran.recv_timeout(WAIT), Ok(()));
     }

@@ -62,12 +62,9 @@ impl Router {
                 sockets[front]
                     .send_to(datagram, self.initiator.lock().unwrap())
                     .unwrap();
-            } else if index == front
-                && self
-                    .to_drop
-                    .fetch_update(SeqCst, SeqCst, |n| n.checked_sub(1))
-                    .is_err()
-            {
+            } else if index == front && self.to_drop.load(SeqCst) > 0 {
+                self.to_drop.fetch_sub(1, SeqCst);
+            } else if index == front {
                 *self.initiator.lock() = Some(from);
                 sockets[self.port.load(SeqCst)]
                     .send_to(datagram, target)
