@@ -8,6 +8,8 @@ pub(crate) mod cut;
 pub(crate) mod errqueue;
 pub(crate) mod forwarding;
 pub(crate) mod interfaces;
+#[cfg(any(target_os = "macos", all(test, target_os = "linux")))]
+mod ipv4_source;
 pub(crate) mod paths;
 pub(crate) mod probe;
 pub(crate) mod quotes;
@@ -159,6 +161,15 @@ fn bind_device(_socket: &Socket, _device: &str) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+/// Fails if an IPv4 socket holds the port. macOS and BSD would bind a dual-stack socket beside that
+/// one, which would then get all datagrams of IPv4.
+fn check_ipv4_port(port: u16) -> io::Result<()> {
+    match std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)) {
+        Err(cause) if cause.kind() == io::ErrorKind::AddrInUse => Err(cause),
+        _ => Ok(()),
+    }
+}
+
 fn open(device: Option<&str>, address: SocketAddr, dual: bool) -> io::Result<Bound> {
     let socket = Socket::new(
         Domain::for_address(address),
@@ -176,6 +187,9 @@ fn open(device: Option<&str>, address: SocketAddr, dual: bool) -> io::Result<Bou
                 format!("bind_to_device {device:?} of inet_dist_listen_options: {cause}"),
             )
         })?;
+    }
+    if !cfg!(target_os = "linux") && dual && address.is_ipv6() {
+        check_ipv4_port(address.port())?;
     }
     socket.bind(&address.into())?;
     let small_buffer = enlarge_buffers(&SockRef::from(&socket));
@@ -366,6 +380,18 @@ mod tests {
         assert_eq!(segments_that_fit(1452), 45);
         assert_eq!(segments_that_fit(0), MAX_SEND);
         assert!(segments_that_fit(8900) * 8900 <= MAX_SEND);
+    }
+
+    #[test]
+    fn a_port_that_an_ipv4_socket_holds_is_taken_for_both_versions() {
+        for ip in [Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST] {
+            let holder = bind(Some(ip.into()), &[0]).unwrap();
+            let port = holder.address.port();
+            assert!(check_ipv4_port(port).is_err());
+            let error = bind(None, &[port]).err().unwrap();
+            assert_eq!(error.cause.kind(), io::ErrorKind::AddrInUse);
+        }
+        assert!(check_ipv4_port(0).is_ok());
     }
 
     #[test]

@@ -428,13 +428,15 @@ impl Paths {
         let Some(destination) = for_socket(path.remote, udp.address().is_ipv6()) else {
             return Ok(());
         };
+        // quinn's source address is that of the original path, and may no longer exist.
+        let source = transmit.src_ip.filter(|ip| path.may_send_from(*ip));
         udp.send(&Transmit {
             destination,
             ecn: transmit.ecn,
             contents: transmit.contents,
             segment_size: transmit.segment_size,
-            // quinn's source address is that of the original path, and may no longer exist.
-            src_ip: transmit.src_ip.filter(|ip| path.may_send_from(*ip)),
+            // Only Linux accepts an IPv4 source in the mapped form.
+            src_ip: source.map(|ip| ip.to_canonical()),
         })
     }
 

@@ -228,6 +228,13 @@ impl UdpIo {
     /// Retries a send that failed because of an ICMP report about an earlier datagram, to any peer.
     /// Other errors are logged, and QUIC retransmits the lost data.
     fn send_with_retries(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        // macOS has no GSO, so this is one datagram. After a failure quinn-udp tries, and reports its error.
+        #[cfg(target_os = "macos")]
+        if let Some(std::net::IpAddr::V4(source)) = transmit.src_ip
+            && super::ipv4_source::send(&self.io, source, transmit).is_ok()
+        {
+            return Ok(());
+        }
         for _ in 1..MAX_TRIES {
             match self.state().try_send((&self.io).into(), transmit) {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
