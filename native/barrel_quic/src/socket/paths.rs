@@ -386,7 +386,9 @@ impl Paths {
             }
             stays
         });
-        if extra_sockets.is_empty() && routes.is_empty() {
+        // A link whose tunnel has closed must not become a direct one to the address of that tunnel.
+        let is_all_main = sockets.iter().all(|number| *number == MAIN);
+        if is_all_main && extra_sockets.is_empty() && routes.is_empty() {
             self.moved.store(false, Ordering::SeqCst);
         }
     }
