@@ -76,6 +76,7 @@ impl Members {
         Some(Member {
             key: reach.key,
             addresses: reach.announcement.to_dial(),
+            outside: reach.announcement.outside,
             is_up: reach.is_up,
             tcp_port: reach.tunnels.tcp_port,
             relays: reach.tunnels.relays.iter().filter_map(find_relay).collect(),

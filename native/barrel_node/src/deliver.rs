@@ -82,6 +82,10 @@ impl Node {
         }
         self.members
             .handle_closed_port_report(now.mono, id.origin, suspicion);
+        self.emit(Event::ClosedPort {
+            node: suspicion.member,
+            incarnation: suspicion.incarnation,
+        });
         DeliveryOutcome::New
     }
 

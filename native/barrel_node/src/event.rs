@@ -223,6 +223,13 @@ pub enum Event {
     InternalBroadcast(Bytes),
     /// All batches up to this token are durable.
     Durable(u64),
+    /// Another member has lost its link to this member because of a closed port.
+    ClosedPort {
+        /// The member whose port is closed.
+        node: NodeId,
+        /// The start of that member.
+        incarnation: u64,
+    },
     /// A peer has violated the protocol.
     Misbehaved {
         /// The peer.

@@ -284,6 +284,18 @@ impl Endpoint {
         }
     }
 
+    /// Handles the report of another member that this start of a member has died. A tunnelled link to
+    /// that member ends unless the member answers.
+    pub fn handle_death_report(&self, name: &NodeName, incarnation: u64) {
+        let hub = self.hub.lock().clone();
+        if let Some(hub) = hub {
+            // The incarnation of a gossip node starts at or above that of its endpoint.
+            hub.handle_death_report(|link| {
+                link.peer.name.member() == Some(name) && link.peer.incarnation <= incarnation
+            });
+        }
+    }
+
     /// Moves this end of the links to a member to another socket, at this address or on any
     /// port. `done` is called with the result on a thread of this endpoint.
     pub fn migrate(

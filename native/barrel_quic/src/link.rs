@@ -42,6 +42,7 @@ use crate::link::token::{LinkToken, TokenUpdates};
 pub use crate::link::upper::Upper;
 use crate::seam::{Code, LinkEnd, LinkId, LinkStats, Peer, StreamEnd};
 use crate::socket::paths::Paths;
+use crate::socket::routes::PathKind;
 use crate::stream::Stream;
 use crate::util::panics::catch_panic_async;
 
@@ -80,6 +81,8 @@ pub(crate) struct Link {
     /// The link has started or ended, or its last stream has ended.
     phase_changed: Notify,
     liveness: LivenessCheck,
+    /// A member has reported the peer as dead. Awaited only by `watch_death_reports`.
+    reported_dead: Notify,
     /// A PING must be sent. Awaited only by `write_control`.
     ping: Notify,
     /// The peer's address must be reported to it. Awaited only by `write_control`.
@@ -171,6 +174,7 @@ impl Link {
             changed: Notify::new(),
             phase_changed: Notify::new(),
             liveness: LivenessCheck::default(),
+            reported_dead: Notify::new(),
             ping: Notify::new(),
             report_address: Notify::new(),
             seen: Mutex::default(),
@@ -262,19 +266,27 @@ impl Link {
         }
     }
 
-    /// Counts a closed-port report. If it returns `true`, the caller must run
-    /// [`check_liveness`](Self::check_liveness).
-    pub(crate) fn note_port_closed(&self) -> bool {
-        let is_first = self.liveness.note_port_closed();
-        if let Some(migrator) = self.migrator.as_ref().filter(|_| is_first) {
+    /// Counts a closed-port report, and starts a liveness check unless one is running.
+    pub(crate) fn handle_closed_port(self: &Arc<Self>) {
+        if !self.liveness.note_port_closed() {
+            return;
+        }
+        if let Some(migrator) = &self.migrator {
             migrator.doubt();
         }
-        is_first
+        let link = Arc::clone(self);
+        // A panic is logged and does not affect the link.
+        tokio::spawn(catch_panic_async("liveness", async move {
+            let ping = || link.elicit_answer();
+            if link.check_liveness(&link.liveness, ping).await == Liveness::Dead {
+                link.close(Code::Unanswered);
+            }
+        }));
     }
 
     /// Whether ICMP has just reported the peer's port as closed.
     pub(crate) fn has_closed_port(&self) -> bool {
-        self.liveness.is_running()
+        self.liveness.is_running() && self.path().kind() == PathKind::Direct
     }
 
     /// Whether the link carries a channel or a stream of an application.
@@ -288,26 +300,33 @@ impl Link {
         self.counts.lock().held > 0
     }
 
-    /// Pings the peer, and closes the link if the peer is dead.
-    pub(crate) async fn check_liveness(&self) {
+    /// Closes the link if the peer does not answer after a member has reported it as dead. That report
+    /// comes only once, so it stays valid until a frame arrives.
+    async fn watch_death_reports(&self) {
+        let check = LivenessCheck::default();
+        let ping = || {
+            check.note_port_closed();
+            self.elicit_answer();
+        };
+        loop {
+            self.reported_dead.notified().await;
+            let before = self.frames_received();
+            while self.frames_received() == before {
+                if self.check_liveness(&check, ping).await == Liveness::Dead {
+                    return self.close(Code::ReportedDead);
+                }
+            }
+        }
+    }
+
+    async fn check_liveness(&self, check: &LivenessCheck, ping: impl Fn()) -> Liveness {
         let wait = async |pause| {
             let began = Instant::now();
             sleep(pause).await;
             began.elapsed()
         };
         let rtt = self.conn.rtt();
-        let verdict = self
-            .liveness
-            .run(
-                rtt,
-                || self.frames_received(),
-                || self.elicit_answer(),
-                wait,
-            )
-            .await;
-        if verdict == Liveness::Dead {
-            self.close(Code::Unanswered);
-        }
+        check.run(rtt, || self.frames_received(), ping, wait).await
     }
 
     /// Both counts grow while the peer reads what the streams send.
@@ -383,6 +402,7 @@ impl Link {
                 () = self.write_control(send) => self.conn.closed().await,
                 () = watch_token => self.conn.closed().await,
                 () = watch_path => self.conn.closed().await,
+                () = self.watch_death_reports() => self.conn.closed().await,
                 () = self.watch_address() => self.conn.closed().await,
                 () = self.announce_moves() => self.conn.closed().await,
             }

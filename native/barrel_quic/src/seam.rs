@@ -119,7 +119,7 @@ pub enum Code {
     Internal,
     /// The peer broke the protocol above QUIC.
     Protocol,
-    /// ICMP reported the peer's port as closed, and the peer did not answer PINGs.
+    /// The peer's port is closed, and the peer did not answer PINGs.
     Unanswered,
     /// The operator does not trust the key of the peer any more.
     Distrusted,
@@ -141,6 +141,8 @@ pub enum Code {
     ClientToken,
     /// The peer is in a cluster with another name.
     OtherCluster,
+    /// A member reported the peer as dead, and the peer did not answer PINGs.
+    ReportedDead,
     /// A code this version does not know.
     Other(u64),
 }
@@ -170,6 +172,7 @@ const CODES: &[(u64, Code, &str)] = &[
     (21, Code::TokenName, "token_name"),
     (22, Code::ClientToken, "client_token"),
     (23, Code::OtherCluster, "other_cluster"),
+    (24, Code::ReportedDead, "reported_dead"),
 ];
 
 impl Code {
@@ -210,6 +213,7 @@ impl Code {
                 | Self::Internal
                 | Self::Protocol
                 | Self::Unanswered
+                | Self::ReportedDead
                 | Self::IdleTimeout
                 | Self::Other(_)
         )

@@ -15,6 +15,7 @@ impl Driver {
         match event {
             // The writer gets `Notification::Written` instead.
             Event::Durable(_) => return,
+            Event::ClosedPort { node, incarnation } => return self.report_death(node, incarnation),
             // The layer above knows the services of this node.
             Event::ServiceUp { origin, .. } | Event::ServiceDown { origin, .. }
                 if origin == self.node.id() =>
@@ -75,6 +76,16 @@ impl Driver {
             },
         };
         self.events.push(notification);
+    }
+
+    /// Passes the report of a closed port to the transport, which gets no ICMP through a tunnel.
+    fn report_death(&self, member: NodeId, incarnation: u64) {
+        if let Some(endpoint) = self.endpoint.upgrade()
+            && let Some(name) = self.node.name(member)
+            && let Ok(name) = NodeName::parse(&*name)
+        {
+            endpoint.handle_death_report(&name, incarnation);
+        }
     }
 
     /// Logs the events that an operator should know about.

@@ -270,7 +270,9 @@ fn link_down_reason(end: &StreamEnd) -> LinkDown {
     match end {
         StreamEnd::Finished | StreamEnd::Unread | StreamEnd::Local => LinkDown::Closed,
         // The peer did not answer a liveness probe, or is refused from now on.
-        StreamEnd::Link(LinkEnd::Local(Code::Unanswered | Code::TokenExpired)) => LinkDown::Failed,
+        StreamEnd::Link(LinkEnd::Local(
+            Code::Unanswered | Code::ReportedDead | Code::TokenExpired,
+        )) => LinkDown::Failed,
         StreamEnd::Link(LinkEnd::Local(_)) => LinkDown::Closed,
         StreamEnd::Link(LinkEnd::PeerClosed(Code::Drained | Code::Superseded)) => LinkDown::Closed,
         StreamEnd::Reset(_) | StreamEnd::Link(_) | StreamEnd::Protocol(_) | StreamEnd::Panicked => {

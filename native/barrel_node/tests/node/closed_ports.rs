@@ -41,6 +41,11 @@ fn is_down_early(at_witness: Ends, at_suspect: Option<Ends>) -> bool {
     };
     net.run(Duration::from_secs(1));
     let is_early = is_down(&net);
+    let is_report =
+        |event: &Event| matches!(event, Event::ClosedPort { node, .. } if *node == suspect);
+    for witness in witnesses {
+        assert_eq!(net.count(*witness, is_report), usize::from(is_early));
+    }
     net.run(Duration::from_secs(5));
     assert!(is_down(&net));
     is_early

@@ -11,6 +11,7 @@
 //! | 3: u8 | ticket: 8 bytes | address | name, or length 0 |  OFFER
 //! | 4: u8 |                                                  ACCEPT
 //! | 5: u8 | ticket: 8 bytes | address |                      GRANT
+//! | 6: u8 |                                                  DEAD
 //!
 //! name:    | length: u8 | node name |
 //! address: | IPv6 address, IPv4 as ::ffff:a.b.c.d | port: u16, BE |
@@ -18,10 +19,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use super::Link;
 use super::streams::HeldStream;
 use crate::engine::{RecvStream, SendStream, Source};
 use crate::identity::name::NodeName;
-use crate::seam::StreamEnd;
+use crate::seam::{LinkEnd, StreamEnd};
 use crate::socket::tunnels::Ticket;
 
 /// The tag of these streams.
@@ -35,6 +37,7 @@ const OPEN: u8 = 2;
 const OFFER: u8 = 3;
 const ACCEPT: u8 = 4;
 const GRANT: u8 = 5;
+const DEAD: u8 = 6;
 
 const INVALID: StreamEnd = StreamEnd::Protocol("no message about a circuit");
 
@@ -52,13 +55,16 @@ pub(crate) enum CircuitMessage {
     Offer(Ticket, SocketAddr, Option<NodeName>),
     Accept,
     Grant(Ticket, SocketAddr),
+    /// The relay ends the circuit, because the node at its other end has died. A node of 0.2.0 takes
+    /// this for the end of the stream.
+    Dead,
 }
 
 /// A stream with [`RELAY_TAG`]. It keeps its link from being drained as idle.
 pub(crate) struct RelayStream {
     pub(super) send: SendStream,
     pub(super) recv: RecvStream,
-    pub(super) _held: HeldStream,
+    pub(super) held: HeldStream,
 }
 
 impl RelayStream {
@@ -77,7 +83,19 @@ impl RelayStream {
 
     /// Waits for the end of a stream whose messages are exchanged. A further byte ends it too.
     pub(crate) async fn ended(&mut self) {
-        let _ = self.recv.fill(&mut [0]).await;
+        self.ended_with().await;
+    }
+
+    /// Like [`ended`](Self::ended). Returns the end of the link, if that has ended the stream.
+    pub(crate) async fn ended_with(&mut self) -> Option<LinkEnd> {
+        match self.recv.fill(&mut [0]).await {
+            Err(StreamEnd::Link(end)) => Some(end),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn link(&self) -> &Link {
+        &self.held.0
     }
 }
 
@@ -103,6 +121,7 @@ impl CircuitMessage {
                 [vec![OFFER], end(ticket, address), name(from.as_ref())].concat()
             }
             Self::Accept => vec![ACCEPT],
+            Self::Dead => vec![DEAD],
             Self::Grant(ticket, address) => [vec![GRANT], end(ticket, address)].concat(),
         }
     }
@@ -124,6 +143,7 @@ impl CircuitMessage {
                 Ok(Self::Offer(ticket, address, read_name(from).await?))
             }
             [ACCEPT] => Ok(Self::Accept),
+            [DEAD] => Ok(Self::Dead),
             [GRANT] => Ok(Self::Grant(
                 read_array(from).await?,
                 read_address(from).await?,
@@ -176,6 +196,7 @@ mod tests {
                 may_dial: true,
             },
             CircuitMessage::Accept,
+            CircuitMessage::Dead,
             CircuitMessage::Grant([3; 8], four),
         ] {
             let bytes = message.encode();
@@ -193,7 +214,7 @@ mod tests {
             |address: &str| CircuitMessage::Grant([1; 8], address.parse().unwrap()).encode();
         for bytes in [
             &[0][..],
-            &[6],
+            &[7],
             b"\x02\x02\x03a@b",
             b"\x02\x01\x00",
             b"\x02\x01\x03a\nb",

@@ -12,6 +12,8 @@ pub struct Member {
     pub key: PublicKey,
     /// Where it may be dialled.
     pub addresses: Vec<SocketAddr>,
+    /// The address of its router among these, if it is behind a NAT.
+    pub outside: Option<SocketAddr>,
     /// The cluster considers it alive. No relay is asked for another member.
     pub is_up: bool,
     /// The port at which it accepts TCP, at the same IP addresses.

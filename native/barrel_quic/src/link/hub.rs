@@ -1,9 +1,10 @@
 //! The hub: the state that all tasks of an endpoint share, above all the table of its links.
 //!
 //! Each file in `hub/` adds one job to [`Hub`]: dialling, admission, key pinning, tokens,
-//! migration, tunnels, relaying, reports and shutdown.
+//! migration, tunnels, relaying, deaths behind tunnels, reports and shutdown.
 
 mod admission;
+mod deaths;
 mod detours;
 mod dial;
 mod kept_relays;
@@ -50,7 +51,6 @@ use crate::socket::paths::Paths;
 use crate::socket::routes::{PathKind, canonical};
 use crate::socket::unanswered::UnansweredDials;
 use crate::util::log_limit::LogLimiter;
-use crate::util::panics::catch_panic_async;
 
 /// Feature bits that are always set. Bit 0: both ends of a channel agree before one closes it as
 /// idle.
@@ -180,12 +180,7 @@ impl Hub {
                 .cloned()
                 .collect()
         };
-        for link in links.into_iter().filter(|link| link.note_port_closed()) {
-            // A panic is logged and does not affect the link.
-            tokio::spawn(catch_panic_async("liveness", async move {
-                link.check_liveness().await
-            }));
-        }
+        links.iter().for_each(Link::handle_closed_port);
     }
 
     /// Takes a link out of the table; new streams will not use it.

@@ -1,4 +1,4 @@
-//! Checks whether a peer is alive after ICMP has reported its port as closed.
+//! Checks whether a peer is alive after its port was reported as closed, usually by ICMP.
 //!
 //! The host of a killed process answers with *port unreachable*. So does a host whose firewall is
 //! being reloaded, and an on-path attacker can forge the report. Therefore the link sends PINGs. It

@@ -70,7 +70,7 @@ impl Cause {
             LinkEnd::Local(code) | LinkEnd::PeerClosed(code) => match code {
                 Code::Shutdown | Code::Drained => return None,
                 Code::IdleTimeout => ("peer_timeout", PEER_PAUSED),
-                Code::Unanswered => (code.as_str(), PORT_CLOSED),
+                Code::Unanswered | Code::ReportedDead => ("unanswered", PORT_CLOSED),
                 Code::Superseded => (code.as_str(), RESTARTED),
                 Code::Distrusted => (code.as_str(), DISTRUSTED),
                 Code::Internal | Code::Protocol => (code.as_str(), BUG),
@@ -88,7 +88,7 @@ fn is_exit_of_client(peer: &PeerName, end: &LinkEnd) -> bool {
     peer.is_client()
         && matches!(
             end,
-            Timeout | Reset | Local(Code::Unanswered | Code::Superseded)
+            Timeout | Reset | Local(Code::Unanswered | Code::ReportedDead | Code::Superseded)
         )
 }
 

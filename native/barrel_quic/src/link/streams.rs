@@ -73,7 +73,7 @@ impl Link {
         self.wait_for(|counts| counts.started || counts.ended).await;
         let opening = PendingOpen::new(self).ok()?;
         let (mut send, mut recv) = self.conn.open_bi().await.ok()?;
-        let _held = opening.opened().into_held()?;
+        let held = opening.opened().into_held()?;
         let first = [stream::preamble(RELAY_TAG), request.encode()].concat();
         send.write_all(first).await.ok()?;
         // A silent link gives no answer, but a caller that dials must not wait for its end.
@@ -81,11 +81,7 @@ impl Link {
             ANSWER_TIMEOUT + 2 * self.conn.rtt(),
             stream::read_answer(&mut recv),
         );
-        matches!(answer.await, Ok(Ok(Answer::Accepted))).then_some(RelayStream {
-            send,
-            recv,
-            _held,
-        })
+        matches!(answer.await, Ok(Ok(Answer::Accepted))).then_some(RelayStream { send, recv, held })
     }
 
     pub(super) async fn accept_streams(self: &Arc<Self>, hub: &Arc<Hub>) -> LinkEnd {
@@ -185,7 +181,7 @@ impl ActiveStream {
 }
 
 /// Keeps the stream of a circuit counted while it lives.
-pub(super) struct HeldStream(Arc<Link>);
+pub(super) struct HeldStream(pub(super) Arc<Link>);
 
 impl Drop for HeldStream {
     fn drop(&mut self) {
@@ -219,11 +215,11 @@ async fn accept_stream(
     };
     if tag == RELAY_TAG {
         let link = Arc::clone(&active.link);
-        if let Some(_held) = active.into_held()
+        if let Some(held) = active.into_held()
             && stream::answer(&mut send, Answer::Accepted).await.is_ok()
         {
             // A panic is logged, and ends only this circuit.
-            let serving = hub.serve_relay_stream(&link, RelayStream { send, recv, _held });
+            let serving = hub.serve_relay_stream(&link, RelayStream { send, recv, held });
             let _ = catch_panic_async("relay", Box::pin(serving)).await;
         }
         return;

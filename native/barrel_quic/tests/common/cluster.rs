@@ -26,6 +26,7 @@ impl Cluster {
         let member = Member {
             key: node.key(),
             addresses: vec![node.address()],
+            outside: None,
             is_up: true,
             tcp_port: node.endpoint.tcp_port(),
             relays: Vec::new(),

@@ -18,5 +18,6 @@ mod outages;
 mod rotation;
 mod stalls;
 mod tokens;
+mod tunnel_deaths;
 mod tunnel_strangers;
 mod tunnels;

@@ -51,12 +51,12 @@ fn paths(node: &Node, to: &Node) -> Vec<LinkPath> {
     links.map(|link| link.path).collect()
 }
 
-fn through(relay: &Node) -> LinkPath {
+pub(crate) fn through(relay: &Node) -> LinkPath {
     LinkPath::Relay(Some(relay.name()))
 }
 
 #[track_caller]
-fn await_path(one: &Node, other: &Node, path: &LinkPath) {
+pub(crate) fn await_path(one: &Node, other: &Node, path: &LinkPath) {
     poll_until(&format!("both ends use the path {path}"), || {
         let is_used = |paths: Vec<LinkPath>| paths.as_slice() == std::slice::from_ref(path);
         (is_used(paths(one, other)) && is_used(paths(other, one))).then_some(())
@@ -343,20 +343,25 @@ fn a_node_without_udp_dials_tcp_keeps_that_relay_and_reaches_others_through_it()
     assert_eq!(entry.endpoint.tunnel_stats().tcp_refused, 0);
 }
 
+/// Forwards one TCP connection.
+pub(crate) fn splice(near: &TcpStream, to: SocketAddr) {
+    let far = TcpStream::connect(to).unwrap();
+    for (from, to) in [(near, &far), (&far, near)] {
+        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+        std::thread::spawn(move || {
+            let _ = std::io::copy(&mut from, &mut to);
+            to.shutdown(Shutdown::Both)
+        });
+    }
+}
+
 /// Forwards TCP connections, as `ssh -L` does. Returns its address and the connections so far.
 fn forward(to: SocketAddr) -> (SocketAddr, mpsc::Receiver<TcpStream>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let (address, (report, accepted)) = (listener.local_addr().unwrap(), mpsc::channel());
     std::thread::spawn(move || {
         for near in listener.incoming().map(Result::unwrap) {
-            let far = TcpStream::connect(to).unwrap();
-            for (from, to) in [(&near, &far), (&far, &near)] {
-                let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
-                std::thread::spawn(move || {
-                    let _ = std::io::copy(&mut from, &mut to);
-                    to.shutdown(Shutdown::Both)
-                });
-            }
+            splice(&near, to);
             let _ = report.send(near);
         }
     });

@@ -11,7 +11,6 @@ use tokio::time::{sleep, timeout};
 
 use super::Hub;
 use super::dial::LinkRequest;
-use super::relay::serve_circuit;
 use crate::identity::name::{NodeName, PeerName};
 use crate::link::circuit::{CircuitMessage, RELAY_TAG, RelayStream};
 use crate::link::{Link, Member};
@@ -297,7 +296,9 @@ impl Hub {
         };
         let (open, held) = self.open_circuit(&link, hop, ticket, address)?;
         self.known_detours.lock().note_relay(relay);
-        tokio::spawn(catch_panic_async("circuit", serve_circuit(open, stream)));
+        let hub = Arc::clone(self);
+        let serving = async move { hub.serve_circuit(open, stream).await };
+        tokio::spawn(catch_panic_async("circuit", serving));
         Some(held)
     }
 

@@ -34,8 +34,9 @@ fn pauses() -> impl Iterator<Item = Duration> {
 
 impl Hub {
     /// Watches the path of a link. Never ends.
-    pub(crate) async fn steer(self: &Arc<Self>, link: &Link) -> Infallible {
+    pub(crate) async fn steer(self: &Arc<Self>, link: &Arc<Link>) -> Infallible {
         let (Some(migrator), Some(name)) = (link.tunnel_migrator(), link.peer.name.member()) else {
+            self.watch_tcp_port(link, link.path()).await;
             return std::future::pending().await;
         };
         loop {
@@ -53,10 +54,11 @@ impl Hub {
                     ),
                 }
             };
+            let renew = self.renew_circuit(link, migrator, name, path);
             tokio::select! {
                 biased;
                 () = migrator.left(&self.paths, path) => {}
-                _ = async { tokio::join!(watch, self.renew_circuit(link, migrator, name, path)) } => {
+                _ = async { tokio::join!(watch, renew, self.watch_tcp_port(link, path)) } => {
                     std::future::pending().await
                 }
             }

@@ -48,7 +48,7 @@ impl Hub {
                 }
                 let (open, _held) = self.open_circuit(link, hop, ticket, address)?;
                 stream.write(&CircuitMessage::Accept).await?;
-                serve_circuit(open, stream).await;
+                self.serve_circuit(open, stream).await;
             }
             _ => return None,
         }
@@ -86,15 +86,32 @@ impl Hub {
         }
         let grant = CircuitMessage::Grant(ticket, target_hop.path.remote);
         if requester.write(&grant).await.is_some() {
-            tokio::select! {
-                () = requester.ended() => {}
-                () = target.ended() => {}
+            let (ended, hop, end, other) = tokio::select! {
+                end = requester.ended_with() => (&requester, requester_hop, end, &mut target),
+                end = target.ended_with() => (&target, target_hop, end, &mut requester),
+            };
+            if end.is_some_and(|end| self.shows_death(ended.link(), hop.path, &end)) {
+                let _ = timeout(MESSAGE_TIMEOUT, other.write(&CircuitMessage::Dead)).await;
             }
         }
         drop((requester, target));
         sleep(LINGER).await;
         forwarding.remove(&ticket);
         Some(())
+    }
+
+    /// Ends the circuit together with its stream.
+    pub(super) async fn serve_circuit(&self, open: OpenTunnel, mut stream: RelayStream) {
+        let last = tokio::select! {
+            last = stream.read() => last,
+            () = open.tunnel.ended() => None,
+        };
+        if last == Some(CircuitMessage::Dead) {
+            self.handle_death_report(|link| link.path() == open.path);
+        }
+        open.tunnel.end();
+        drop(stream);
+        sleep(LINGER).await;
     }
 
     /// Opens this end of a circuit through the peer of `link`. `None` if that peer is a client.
@@ -113,14 +130,4 @@ impl Hub {
 
 fn message_time(link: &Link) -> Duration {
     MESSAGE_TIMEOUT + 2 * link.conn.rtt()
-}
-
-/// Ends the circuit together with its stream.
-pub(super) async fn serve_circuit(open: OpenTunnel, mut stream: RelayStream) {
-    tokio::select! {
-        () = stream.ended() => open.tunnel.end(),
-        () = open.tunnel.ended() => {}
-    }
-    drop(stream);
-    sleep(LINGER).await;
 }
