@@ -36,6 +36,8 @@ a_cold_start_a_deploy_and_a_stop_log_no_warning(Config) ->
     drain_and_stop(D, #{discard_state => true}),
     Lines = lists:append([log_lines(Config, Name) || Name <- [a, b, c, d]]),
     ?assertMatch([_ | _], matching(" notice: .*was not joined", Lines)),
+    Admitted = ["a token has admitted a node.*", token_cluster:id(Token)],
+    ?assertMatch([_], matching(Admitted, log_lines(Config, a))),
     %% OTP's `peer' reports the end of its own control channel
     ?assertEqual([], matching(" (warning|error|critical): (?!.*peer_supervision)", Lines)).
 

@@ -93,7 +93,7 @@ explain(second_state) ->
         <<"let one process collect the states and hand them over together">>};
 explain(rival) ->
     {<<"two nodes ran the child while they were separated, and the other child continues">>,
-        <<"use min_members or a quorum, or keep the state in a database">>};
+        <<"keep the state in a database; a singleton can use a quorum, and a cold start min_members">>};
 explain(resized) ->
     {<<"the ring has another number of partitions now">>,
         <<"give a new number of partitions a ring with a new name, and copy the data">>};

@@ -111,6 +111,6 @@ finding({set_aside, _, Count, #{attempts := Attempts} = Example}, Queue) ->
     ).
 
 format_example(#{key := Key, attempts := Attempts, last_error := Reason}) ->
-    io_lib:format("attempt ~b of ~ts ended with ~ts", [
+    io_lib:format("attempt ~b for the key ~ts ended with ~ts", [
         Attempts, barrel_p2p_admin_text:short_term(Key), barrel_p2p_text:line(Reason)
     ]).

@@ -17,6 +17,7 @@
 //! authority   the directory of an authority
 //! trust       what a running node admits
 //! clients     the last use of each token by a client
+//! hosts       the log of the hosts that use each token
 //! ```
 
 mod authority;
@@ -25,6 +26,7 @@ mod clients;
 mod cluster;
 mod error;
 mod grant;
+mod hosts;
 mod reader;
 mod revocation;
 mod text;

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 pub use self::disk::Disk;
 use self::files::Files;
 use self::verified::VerifiedChains;
+use super::hosts::Hosts;
 use super::text::sha256_prefix;
 use super::{
     Affiliation, Chain, Clients, Grant, KeyId, MAX_REVOCATIONS, OtherCluster, Revocation,
@@ -54,6 +55,7 @@ pub struct TokenTrust {
     verified: VerifiedChains,
     files: Files,
     clients: Clients,
+    hosts: Hosts,
     /// Held while the files of the [`Disk`] are written.
     disk_writes: Mutex<()>,
     /// Signals a new token, revocation or affiliation.
@@ -138,6 +140,7 @@ impl TokenTrust {
             verified: VerifiedChains::default(),
             files,
             clients: Clients::new(),
+            hosts: Hosts::default(),
             disk_writes: Mutex::default(),
             changes: watch::Sender::new(()),
         };
@@ -154,6 +157,11 @@ impl TokenTrust {
     /// Whether peers without a token may be admitted.
     pub fn accepts_without_token(&self) -> bool {
         self.accept_without_token
+    }
+
+    /// The hosts from which tokens have admitted members.
+    pub(crate) fn hosts(&self) -> &Hosts {
+        &self.hosts
     }
 
     /// The clients that tokens have admitted.

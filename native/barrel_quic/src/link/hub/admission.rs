@@ -231,7 +231,7 @@ impl Hub {
             }
             PeerName::Client(_) => Vec::new(),
         };
-        self.record_client(&link);
+        self.record_token_use(&link);
         self.count_handshake("accepted");
         if let Some(token) = &link.token {
             token.trust.note_verdict(None);

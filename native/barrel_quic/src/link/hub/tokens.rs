@@ -73,17 +73,20 @@ impl Hub {
         })
     }
 
-    /// Records the peer of a new link, if it is a client with a token.
-    pub(super) fn record_client(&self, link: &Link) {
-        if let Some(token) = &link.token
-            && link.peer.name.is_client()
-        {
+    /// Records the peer of a new link, if it has a token.
+    pub(super) fn record_token_use(&self, link: &Link) {
+        let Some(token) = &link.token else { return };
+        let grant = Arc::clone(&token.grant.lock());
+        let address = link.peer.address;
+        if link.peer.name.is_client() {
             let used = ClientUse {
-                grant: Arc::clone(&token.grant.lock()),
-                address: link.peer.address,
+                grant,
+                address,
                 time: unix_time(),
             };
             token.trust.clients().record(self.now(), used);
+        } else {
+            token.trust.hosts().record(&grant, &link.peer.name, address);
         }
     }
 
