@@ -320,11 +320,15 @@ a_node_with_another_ring_size_owns_nothing() ->
 
 specifications_on_the_default_ring_keep_their_states_apart() ->
     Start = fun() -> [start_children(fun ignore/2, #{}) || _ <- [first, second]] end,
-    Counts = fun(Pids) -> [lists:sum([gen_server:call(Child, count) || {_, Child} <- barrel_p2p_shard_children:which_children(Pid)]) || Pid <- Pids] end,
+    Count = fun(Pid) ->
+        Children = fun() -> barrel_p2p_shard_children:which_children(Pid) end,
+        true = cluster:poll(fun() -> length(Children()) =:= 64 end, ?WAIT_MS, 1),
+        lists:sum([gen_server:call(Child, count) || {_, Child} <- Children()])
+    end,
     Before = Start(),
     ?assertEqual(1, barrel_p2p_shard_children:call(default, key, add, ?WAIT_MS)),
     lists:foreach(fun gen_server:stop/1, Before),
-    ?assertEqual([1, 0], Counts(Start())),
+    ?assertEqual([1, 0], lists:map(Count, Start())),
     Entry = #{ring_size => 64, status => active, held => [], since => 1 bsl 62, children => false},
     publish(barrel_p2p_entries:space(placement, <<>>), 0, Entry, barrel_p2p_shard_server),
     ?assertEqual([partitions_without_child], findings()).
