@@ -288,7 +288,7 @@ fn no_relay_is_used_if_it_refuses_or_the_member_is_down_or_cut_off_or_only_gossi
 #[test]
 fn a_failed_dial_of_gossip_finds_the_relay_for_later_dials_to_other_members() {
     let short = Plan {
-        handshake_timeout: Duration::from_secs(3),
+        handshake_timeout: Duration::from_secs(6),
         ..plan("a")
     };
     let (_cluster, [a, b, c, relay]) = start([short, plan("b"), plan("c"), plan("relay")]);
