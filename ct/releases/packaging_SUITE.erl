@@ -133,7 +133,10 @@ the_stub_library_stays_out_of_the_sources(Config) ->
     Environment = [{"PATH", Bin}, {"CARGO_HOME", false}, {"HOME", ?config(dir, Config)}],
     ok = rebar3(Config, Sources, "as stub compile", Environment),
     {ok, InPriv} = file:list_dir(filename:join(Sources, "priv")),
-    ?assertEqual([".gitignore", "barrel_p2p.args", "bin", "page", "relx"], lists:sort(InPriv)),
+    ?assertEqual(
+        [".gitignore", "barrel_p2p.args", "barrel_p2p_drop_in.args", "bin", "page", "relx"],
+        lists:sort(InPriv)
+    ),
     Private = filename:join([Sources, "_build", "stub", "lib", "barrel_p2p", "priv"]),
     ?assert(filelib:is_regular(filename:join(Private, "barrel_p2p_nif.so"))),
     Options = #{

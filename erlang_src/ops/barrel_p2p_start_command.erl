@@ -24,8 +24,15 @@ text() ->
         flag => Flag,
         name => Name,
         ebin => relative(filename:dirname(filename:absname(code:which(?MODULE)))),
-        args_file => relative(filename:absname(filename:join(barrel_p2p_native:priv_dir(), "barrel_p2p.args")))
+        args_file => relative(filename:absname(filename:join(barrel_p2p_native:priv_dir(), args_file())))
     }).
+
+%% The command must not take the full mesh from a node that has one.
+args_file() ->
+    case barrel_p2p_flags:connect_all() of
+        true -> "barrel_p2p_drop_in.args";
+        false -> "barrel_p2p.args"
+    end.
 
 %% @private
 -spec text(program(), #{flag := string(), name := string(), ebin := string(), args_file := string()}) -> unicode:chardata().
