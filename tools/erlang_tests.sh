@@ -86,7 +86,7 @@ build_beams() {
     link_into "$lib" "$root/priv" "$root/include"
     compile "$lib/ebin" $(find erlang_src -name '*.erl' | sort) || return
     compile "$lib/ct" $(find ct test bench -name '*.erl' | sort) || return
-    modules=$(cd "$lib/ebin" && echo *.beam | sed 's/\.beam//g; s/ /, /g')
+    modules=$(cd "$lib/ebin" && echo *.beam | sed -E "s/([^ ]+)\.beam/'\1'/g; s/ /, /g")
     sed "s/{modules, *\[\]}/{modules, [$modules]}/" erlang_src/barrel_p2p.app.src >"$lib/ebin/.app.$$"
     mv "$lib/ebin/.app.$$" "$lib/ebin/barrel_p2p.app"
 }

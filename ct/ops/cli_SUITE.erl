@@ -162,7 +162,7 @@ every_command_has_text_and_json_output(Config) ->
     assert_command(Config, ["trust", "remove", "c@host", "--node", NameA], ?NO, "no key of c@host"),
     assert_command(Config, ["identity", "rotate", "--node", "a"], ?DONE, "backup_dir +/"),
     assert_command(Config, ["leave", "--node", "a", "--json"], ?DONE, "{\"left\":\"" ++ NameA ++ "\"}"),
-    TestedSeparately = ["identity rotate", "leave", "monitor", "remsh", "trust remove"] ++
+    TestedSeparately = ["identity rotate", "install", "leave", "monitor", "remsh", "trust remove"] ++
         %% in token_tool_SUITE
         ["authority init", "token create", "token show", "token revoke"],
     Untried = [

@@ -89,6 +89,8 @@ table() ->
         {"reachability", [{optional, node}], [address, from, rtt_us, error],
             fun barrel_p2p_admin_nodes:reachability/2,
             "whether UDP reaches NODE (default: this node) from here and from neighbours"},
+        {"install", [{flag, dry_run}], text, tool,
+            "make the release of the project in this directory use barrel_p2p"},
         {"authority init", [dir, {file, cookie_file}], [authority], tool,
             "create the key that signs tokens; keep DIR off the cluster"},
         {"token create", [{required, {dir, authority}}, {contacts, contact}, {pattern, name},

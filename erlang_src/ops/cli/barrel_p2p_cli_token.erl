@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The commands for an authority and its tokens. They run in the tool and need no node. Part of the escript.
+%%% @doc The commands for an authority and its tokens, and `install'. They run in the tool and need
+%%% no node. Part of the escript.
 -module(barrel_p2p_cli_token).
 
 %% API
@@ -38,6 +39,10 @@ run(Name, Arguments, Options) ->
             Error
     end.
 
+command("install", [], _) ->
+    barrel_p2p_install:run(".", #{});
+command("install", [Given], _) ->
+    barrel_p2p_install:run(".", Given);
 command("authority init", [Dir], Options) ->
     command("authority init", [Dir, #{}], Options);
 command("authority init", [Dir, Given], _) ->

@@ -1,0 +1,168 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Makes the release of a project use the drop-in profile. Runs in the tool or in mix.
+%%%
+%%% {@link barrel_p2p_install_mix} and {@link barrel_p2p_install_rebar} read the project and return
+%%% steps. Only this module writes, so a dry run reports the same changes as a real one.
+-module(barrel_p2p_install).
+
+%% API
+-export([run/2, run/3]).
+
+-export_type([step/0, edit/0]).
+
+%% An `edit' gets the contents of the file, which are empty if it does not exist. A `script' is an
+%% executable file. Paths are relative to the project.
+-type step() ::
+    {edit | script, file:filename(), fun((binary()) -> edit())}
+    | {manual, file:filename(), Instruction :: unicode:chardata(), Lines :: [iodata()]}
+    | {note, unicode:chardata()}.
+-type edit() :: {ok, iodata()} | {manual, Instruction :: unicode:chardata(), Lines :: [iodata()]}.
+-type options() :: #{dry_run => true}.
+-type result() :: {ok | failed, Report :: binary()} | {error, unicode:chardata()}.
+
+%% Files that commonly set ERL_AFLAGS for a release.
+-define(ENVIRONMENT_FILES, ["rel/env.sh.eex", "rel/overlays/bin/server", "Dockerfile*", "fly.toml"]).
+-define(GUIDES, "https://github.com/barrel-p2p/barrel_p2p/blob/main/docs/how-to/").
+
+%% @doc Like {@link run/3}, with the build tool whose file is in `Dir'.
+-spec run(Dir :: file:filename(), options()) -> result().
+run(Dir, Options) ->
+    case filelib:wildcard("{mix.exs,rebar.config}", Dir) of
+        [] -> {error, "there is no rebar.config or mix.exs here; run this in the root of a project"};
+        ["mix.exs"] -> run(mix, Dir, Options);
+        _ -> run(rebar3, Dir, Options)
+    end.
+
+%% @doc Edits the project in `Dir'. Returns `failed' if the report has changes that the user must
+%% make, and `error' if no file was considered.
+-spec run(mix | rebar3, Dir :: file:filename(), options()) -> result().
+run(BuildTool, Dir, Options) ->
+    case plan(BuildTool, Dir) of
+        {ok, Steps} ->
+            Outcomes = [run_step(Step, Dir, Options) || Step <- environment_steps(Dir) ++ Steps],
+            Status =
+                case lists:keymember(manual, 1, Outcomes) of
+                    true -> failed;
+                    false -> ok
+                end,
+            Summary = summary(Status, Options, token_commands(BuildTool, Dir)),
+            {Status, unicode:characters_to_binary([lists:map(fun format/1, Outcomes), Summary])};
+        {error, _} = Error ->
+            Error
+    end.
+
+plan(mix, Dir) -> barrel_p2p_install_mix:plan(Dir);
+plan(rebar3, Dir) -> barrel_p2p_install_rebar:plan(Dir).
+
+environment_steps(Dir) ->
+    [
+        {edit, File, fun barrel_p2p_install_flags:remove_from_environment/1}
+     || Pattern <- ?ENVIRONMENT_FILES,
+        File <- filelib:wildcard(Pattern, Dir),
+        filelib:is_regular(filename:join(Dir, File))
+    ].
+
+%%%===================================================================
+%%% Steps
+%%%===================================================================
+
+run_step({_Kind, File, _Edit} = Step, Dir, Options) ->
+    Path = filename:join(Dir, File),
+    case file:read_file(Path) of
+        {ok, Old} -> edit_file(Step, Path, {update, Old}, Options);
+        {error, enoent} -> edit_file(Step, Path, {create, <<>>}, Options);
+        {error, Reason} -> {manual, File, [file:format_error(Reason), "; make it readable"], []}
+    end;
+run_step(ManualOrNote, _Dir, _Options) ->
+    ManualOrNote.
+
+edit_file({Kind, File, Edit}, Path, {Action, Old}, Options) ->
+    case Edit(Old) of
+        {ok, Contents} ->
+            New = iolist_to_binary(Contents),
+            case write_file(Kind, Path, Old, New, Options) of
+                unchanged ->
+                    {keep, File, []};
+                ok when Kind =:= script ->
+                    {Action, File, []};
+                ok ->
+                    {Action, File, difference(Old, New)};
+                {error, Reason} ->
+                    Instruction = [file:format_error(Reason), "; make these changes"],
+                    {manual, File, Instruction, difference(Old, New)}
+            end;
+        {manual, Instruction, Lines} ->
+            {manual, File, Instruction, Lines}
+    end.
+
+%% Writing in place keeps the mode and the owner of a file, and a symbolic link.
+write_file(_Kind, _Path, Same, Same, _Options) ->
+    unchanged;
+write_file(_Kind, _Path, _Old, _New, #{dry_run := true}) ->
+    ok;
+write_file(Kind, Path, _Old, New, _Options) ->
+    case {filelib:ensure_dir(Path), file:write_file(Path, New)} of
+        {ok, ok} when Kind =:= script -> file:change_mode(Path, 8#755);
+        {ok, Written} -> Written;
+        {Error, _} -> Error
+    end.
+
+%%%===================================================================
+%%% The report
+%%%===================================================================
+
+difference(Old, New) ->
+    Before = binary:split(Old, [<<"\r">>, <<"\n">>], [global, trim_all]),
+    After = binary:split(New, [<<"\r">>, <<"\n">>], [global, trim_all]),
+    [["- ", Line] || Line <- Before -- After] ++ [["+ ", Line] || Line <- After -- Before].
+
+format({note, Text}) -> ["note: ", Text, "\n"];
+format({manual, File, Instruction, Lines}) -> ["TO DO ", File, ": ", Instruction, "\n", indent(Lines)];
+format({Action, File, Lines}) -> [atom_to_list(Action), " ", File, "\n", indent(Lines)].
+
+indent(Lines) ->
+    [["    ", decode(iolist_to_binary(Line)), "\n"] || Line <- Lines].
+
+decode(Bytes) ->
+    case unicode:characters_to_binary(Bytes) of
+        Bytes -> Bytes;
+        _NotUtf8 -> binary_to_list(Bytes)
+    end.
+
+summary(_Status, #{dry_run := true}, _Commands) ->
+    "\nThis was a dry run. No file has changed.\n";
+summary(ok, _Options, Commands) ->
+    Commands;
+summary(failed, _Options, Commands) ->
+    [Commands, "\nThe installation is not complete. First make the changes marked TO DO.\n"].
+
+%% The authority and the token are secrets, so the commands write them outside the project.
+token_commands(BuildTool, Dir) ->
+    Tool = find_tool(BuildTool, Dir),
+    Project = lists:last([Part || Part <- filename:split(filename:absname(Dir)), Part =/= "."]),
+    Prefix = ["~/", re:replace(Project, "[^A-Za-z0-9_-]", "_", [global, unicode])],
+    [
+        "\nCreate a token. Its contact is a DNS name of your nodes, or one node as name@host:\n\n",
+        indent([
+            [Tool, " authority init ", Prefix, ".authority"],
+            [Tool, " token create --authority ", Prefix, ".authority \\"],
+            ["    --cluster production --contact dns:my-app.internal >", Prefix, ".token"]
+        ]),
+        "\nOpen UDP port 9100, and start each node with the token's path in BARREL_P2P_TOKEN_FILE.\n"
+        "These nodes cannot connect to nodes that use TCP. To move a running cluster, see\n"
+        ?GUIDES "migrate.md\n"
+    ].
+
+find_tool(BuildTool, Dir) ->
+    Parents =
+        case BuildTool of
+            mix -> ["deps", "_build/*/lib"];
+            rebar3 -> ["_build/*/{lib,checkouts}"]
+        end,
+    Find = fun(Parent) -> filelib:wildcard(Parent ++ "/barrel_p2p/priv/bin/barrel_p2p", Dir) end,
+    case lists:flatmap(Find, Parents) of
+        [Tool | _] -> unicode:characters_to_binary(Tool);
+        [] -> "barrel_p2p"
+    end.

@@ -1,0 +1,50 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The steps of {@link barrel_p2p_install} for a mix project. `mix release' finds the files in
+%%% `rel' by their names, so `mix.exs' needs no change.
+-module(barrel_p2p_install_mix).
+
+%% API
+-export([plan/1]).
+
+%% @doc Returns the steps for the project in `Dir'.
+-spec plan(file:filename()) -> {ok, [barrel_p2p_install:step()]} | {error, unicode:chardata()}.
+plan(Dir) ->
+    Node = barrel_p2p_install_flags:node_flags(Dir),
+    Client = barrel_p2p_install_flags:client_flags(),
+    IsInUmbrella = has_key(Dir, "build_path") andalso has_key(Dir ++ "/../..", "apps_path"),
+    case {IsInUmbrella, has_key(Dir, "rel_templates_path")} of
+        {true, _} ->
+            {error, "this application is part of an umbrella; run this in the umbrella's root"};
+        {false, true} ->
+            Where = "mix.exs sets rel_templates_path; in that directory, ",
+            Add = [Where, "remove every -proto_dist, and add these lines"],
+            Copy = [Where, "create it as a copy of this file"],
+            {ok, [
+                {manual, "vm.args.eex", Add, Node},
+                {manual, "remote.vm.args.eex", Add, Client},
+                {manual, "overlays/bin/barrel_p2p", Copy, [unicode:characters_to_binary(tool())]}
+            ]};
+        {false, false} ->
+            {ok, [
+                flags_step("rel/vm.args.eex", Node),
+                flags_step("rel/remote.vm.args.eex", Client),
+                {script, "rel/overlays/bin/barrel_p2p", fun add_tool/1}
+            ]}
+    end.
+
+flags_step(File, Flags) ->
+    {edit, File, fun(Text) -> barrel_p2p_install_flags:add(Flags, Text) end}.
+
+add_tool(<<>>) -> {ok, _} = file:read_file(tool());
+add_tool(Existing) -> {ok, Existing}.
+
+tool() ->
+    filename:join(barrel_p2p_native:priv_dir(), "relx/barrel_p2p").
+
+has_key(Dir, Key) ->
+    case file:read_file(filename:join(Dir, "mix.exs")) of
+        {ok, Text} -> re:run(Text, ["^[^#\\n]*\\b", Key, ":"], [multiline]) =/= nomatch;
+        {error, _} -> false
+    end.

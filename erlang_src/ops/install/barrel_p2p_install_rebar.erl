@@ -1,0 +1,269 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The steps of {@link barrel_p2p_install} for a rebar3 project.
+%%%
+%%% A section is the list of relx options at the top of `rebar.config', or that of one profile.
+-module(barrel_p2p_install_rebar).
+
+%% API
+-export([plan/1]).
+
+-record(section, {
+    path :: [atom(), ...],
+    %% With the inherited options, and in reverse order, because the last one counts in relx.
+    options :: [term()]
+}).
+-record(app, {name :: atom(), file :: file:filename(), keys :: [term()]}).
+
+-define(DEPENDENCY,
+    "{barrel_p2p, {git, \"https://github.com/barrel-p2p/barrel_p2p\", {branch, \"main\"}}}"
+).
+-define(SCRIPTS, "_build/default/*/barrel_p2p/priv/relx/").
+-define(DEFAULT_VM_ARGS, "config/vm.args").
+
+%% @doc Returns the steps for the project in `Dir'.
+-spec plan(file:filename()) -> {ok, [barrel_p2p_install:step()]} | {error, unicode:chardata()}.
+plan(Dir) ->
+    Apps = read_apps(Dir),
+    case {lists:keymember(barrel_p2p, #app.name, Apps), consult(Dir, "rebar.config")} of
+        {true, _} ->
+            {error, "this is barrel_p2p itself; run this in the root of your own project"};
+        {false, {ok, Config}} ->
+            case find_obstacle(Dir, sections(Config), Apps) of
+                none -> {ok, steps(Dir, Config, Apps)};
+                Obstacle -> {ok, manual_steps(Dir, Obstacle)}
+            end;
+        {false, {error, Reason}} ->
+            {error, ["rebar.config: ", file:format_error(Reason), "; correct that first"]}
+    end.
+
+find_obstacle(Dir, Sections, Apps) ->
+    Options = all_options(Sections),
+    Obstacles = [
+        {mentions(Dir, "relx.config", "release"), "the release is in relx.config"},
+        {mentions(Dir, "rebar.config.script", "relx"), "a script computes the release"},
+        {lists:any(fun has_own_options/1, Options), "a release has its own options"},
+        {lists:member({vm_args, false}, Options), "the release has no vm.args"},
+        {releases(Sections) =:= [] andalso length(Apps) =/= 1, "there is no release yet"}
+    ],
+    proplists:get_value(true, Obstacles, none).
+
+has_own_options({release, _Name, _Goals, [_ | _]}) -> true;
+has_own_options(_Option) -> false.
+
+manual_steps(Dir, Obstacle) ->
+    Overlays = [Obstacle, "; add these overlays to it, the second only if it includes ERTS"],
+    Flags = barrel_p2p_install_flags:node_flags(Dir),
+    [
+        {manual, "rebar.config", Overlays, [[overlay("barrel_p2p"), ","], overlay("erl_call")]},
+        manual_application_step(),
+        {manual, "vm.args", "remove every -proto_dist, and add these lines", Flags}
+    ].
+
+manual_application_step() ->
+    {manual, "rebar.config", "list this first in the applications of the release", ["barrel_p2p"]}.
+
+steps(Dir, Config, Apps) ->
+    Added = new_release(sections(Config), Apps),
+    Sections = sections([{relx, list(relx, Config) ++ Added} | Config]),
+    Release = [{[relx], format_option(Option)} || Option <- Added],
+    Additions = dependency(Dir, Config) ++ Release ++ overlays(Sections),
+    [append_step("rebar.config", Additions)] ++
+        application_steps(Sections, Apps) ++ vm_args_steps(Dir, Sections) ++ erts_notes(Sections).
+
+append_step(File, Additions) ->
+    {edit, File, fun(Text) -> append_all(Additions, Text) end}.
+
+append_all(Additions, Text) ->
+    Append = fun
+        ({Path, Element}, {ok, Edited}) -> barrel_p2p_install_terms:append(Path, Element, Edited);
+        (_Addition, error) -> error
+    end,
+    case lists:foldl(Append, {ok, Text}, Additions) of
+        {ok, New} ->
+            {ok, New};
+        error ->
+            Lines = [io_lib:format("~s  % in ~w", [Element, Path]) || {Path, Element} <- Additions],
+            {manual, "the installer cannot edit its syntax; add these terms", Lines}
+    end.
+
+%%%===================================================================
+%%% rebar.config
+%%%===================================================================
+
+dependency(Dir, Config) ->
+    IsListed = lists:member(barrel_p2p, names(list(deps, Config))),
+    case IsListed orelse mentions(Dir, "{apps,lib}/*/rebar.config", "barrel_p2p") of
+        true -> [];
+        false -> [{[deps], ?DEPENDENCY}]
+    end.
+
+new_release([#section{options = Options} | _] = Sections, Apps) ->
+    case {releases(Sections), Apps} of
+        {[], [#app{name = Name, keys = Keys}]} ->
+            Release = {release, {Name, proplists:get_value(vsn, Keys, "0.1.0")}, [Name]},
+            case Options of
+                [] -> [Release, {mode, prod}];
+                _ -> [Release]
+            end;
+        _ ->
+            []
+    end.
+
+format_option({release, {Name, Version}, Goals}) ->
+    Text = io_lib:format("{release, {~tw, ~0tp}, ~tw}", [Name, Version, Goals]),
+    unicode:characters_to_binary(Text);
+format_option({mode, prod}) ->
+    "{mode, prod}".
+
+%% In a release without ERTS, the overlay of `erl_call' would create a directory that the start
+%% script takes for ERTS. Profiles inherit the overlays of the top section.
+overlays([Top | _] = Sections) ->
+    Wanted = [{Top, "barrel_p2p"} | [{Section, "erl_call"} || Section <- with_erl_call(Sections)]],
+    [
+        {Path ++ [overlay], overlay(Script)}
+     || {#section{path = Path, options = Options}, Script} <- Wanted,
+        overlay_sources(Script, Options) =:= []
+    ].
+
+with_erl_call([Top | Profiles] = Sections) ->
+    case lists:all(fun includes_erts/1, Sections) of
+        true -> [Top];
+        false -> lists:filter(fun includes_erts/1, Profiles)
+    end.
+
+overlay("barrel_p2p") -> "{copy, \"" ?SCRIPTS "barrel_p2p\", \"bin/\"}";
+overlay("erl_call") -> "{copy, \"" ?SCRIPTS "erl_call\", \"erts-{{erts_vsn}}/bin/\"}".
+
+%% The files that overlays put into the release under this name.
+overlay_sources(Name, Options) ->
+    [From || {overlay, All} <- Options, {_, From, [_ | _] = To} <- All, target(From, To) =:= Name].
+
+target(From, To) ->
+    case lists:last(To) of
+        $/ -> filename:basename(From);
+        _ -> filename:basename(To)
+    end.
+
+includes_erts(#section{options = Options}) ->
+    lists:foldr(fun includes_erts/2, false, Options).
+
+includes_erts({include_erts, Value}, _Before) -> Value =/= false;
+includes_erts({mode, Mode}, _Before) -> Mode =:= prod;
+includes_erts({dev_mode, true}, _Before) -> false;
+includes_erts(_Option, Before) -> Before.
+
+erts_notes(Sections) ->
+    case lists:all(fun includes_erts/1, Sections) of
+        true ->
+            [];
+        false ->
+            [{note,
+                "a release without the overlay of erl_call, as in the mode dev, needs this for\n"
+                "daemon, ping and stop, in its root: export USE_NODETOOL=1 ERL_LIBS=$PWD/lib"}]
+    end.
+
+%%%===================================================================
+%%% Applications and flags
+%%%===================================================================
+
+application_steps(Sections, Apps) ->
+    Goals = lists:append([names(Listed) || {_Name, Listed} <- releases(Sections)]),
+    Released = [App || #app{name = Name} = App <- Apps, lists:member(Name, Goals)],
+    case {lists:member(barrel_p2p, Goals), Released} of
+        {true, _} -> [];
+        {false, []} -> [manual_application_step()];
+        {false, _} -> lists:map(fun application_step/1, Released)
+    end.
+
+application_step(#app{file = File, keys = Keys}) ->
+    case lists:member(barrel_p2p, list(applications, Keys)) of
+        true -> append_step(File, []);
+        false -> append_step(File, [{[application, applications], "barrel_p2p"}])
+    end.
+
+vm_args_steps(Dir, Sections) ->
+    [{Name, _} | _] = releases(Sections),
+    Flags = barrel_p2p_install_flags:node_flags(Dir),
+    Edit = fun
+        (<<>>) -> barrel_p2p_install_flags:add(Flags, new_vm_args(Name));
+        (Text) -> barrel_p2p_install_flags:add(Flags, Text)
+    end,
+    Files = [vm_args_file(Dir, Section) || Section <- Sections, releases([Section]) =/= []],
+    [{edit, File, Edit} || File <- lists:usort(Files)].
+
+%% In the order in which relx prefers them.
+vm_args_file(Dir, #section{options = Options}) ->
+    Candidates = lists:append([
+        [File || {vm_args_src, [_ | _] = File} <- Options],
+        overlay_sources("vm.args", Options),
+        [File || {vm_args, [_ | _] = File} <- Options],
+        filelib:wildcard(?DEFAULT_VM_ARGS ".src", Dir)
+    ]),
+    case Candidates of
+        ["./" ++ First | _] -> First;
+        [First | _] -> First;
+        [] -> ?DEFAULT_VM_ARGS
+    end.
+
+%% The flags that relx generates, but with a cookie that cannot be guessed. The start script needs a
+%% cookie, and a token replaces it.
+new_vm_args(Name) ->
+    {ok, Device} = file:open("/dev/urandom", [read, raw, binary]),
+    {ok, Random} = file:read(Device, 32),
+    ok = file:close(Device),
+    iolist_to_binary([
+        ["-sname ", atom_to_binary(Name), "\n"],
+        ["-setcookie ", binary:encode_hex(Random), "\n"],
+        "+C multi_time_warp\n"
+    ]).
+
+%%%===================================================================
+%%% Reading the project
+%%%===================================================================
+
+sections(Config) ->
+    Top = lists:reverse(list(relx, Config)),
+    Profiles = [
+        #section{path = [profiles, Name, relx], options = lists:reverse(list(relx, Profile), Top)}
+     || {Name, Profile} <- list(profiles, Config), list(relx, Profile) =/= []
+    ],
+    [#section{path = [relx], options = Top} | Profiles].
+
+all_options(Sections) ->
+    lists:append([Options || #section{options = Options} <- Sections]).
+
+releases(Sections) ->
+    [
+        {element(1, element(2, Release)), element(3, Release)}
+     || Release <- proplists:lookup_all(release, all_options(Sections))
+    ].
+
+read_apps(Dir) ->
+    Files = filelib:wildcard("*src/*.app.src", Dir) ++
+        filelib:wildcard("{apps,lib}/*/src/*.app.src", Dir),
+    lists:flatmap(fun(File) -> read_app(Dir, File) end, Files).
+
+read_app(Dir, File) ->
+    case consult(Dir, File) of
+        {ok, [{application, Name, Keys}]} -> [#app{name = Name, file = File, keys = Keys}];
+        _ -> []
+    end.
+
+consult(Dir, File) ->
+    file:consult(filename:join(Dir, File)).
+
+mentions(Dir, Pattern, Word) ->
+    Read = [file:read_file(filename:join(Dir, File)) || File <- filelib:wildcard(Pattern, Dir)],
+    re:run([Text || {ok, Text} <- Read], ["^[^%\\n]*", Word], [multiline]) =/= nomatch.
+
+%% Dependencies and the goals of a release are names, or tuples that begin with a name.
+names(Entries) ->
+    proplists:get_keys(Entries).
+
+list(Key, Options) ->
+    case lists:keyfind(Key, 1, Options) of
+        {Key, List} when is_list(List) -> List;
+        _ -> []
+    end.

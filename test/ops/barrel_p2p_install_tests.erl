@@ -1,0 +1,218 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The installers, on the files of projects. `make foreign' builds and boots their releases.
+-module(barrel_p2p_install_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+-define(CARRIER, "-epmd_module barrel_p2p_epmd -proto_dist barrel_p2p\n-start_epmd false\n").
+-define(HEADING, "## Distribution over barrel_p2p\n").
+-define(PROFILE,
+    ?HEADING ?CARRIER "-kernel connect_all true\n-kernel prevent_overlapping_partitions false\n"
+    "-kernel net_ticktime 60\n"
+).
+-define(VM_ARGS, "rel/vm.args.eex").
+-define(RELEASE, "{release, {shop, \"1\"}, [shop]}").
+-define(TOOL, {copy, "_build/default/*/barrel_p2p/priv/relx/barrel_p2p", "bin/"}).
+-define(ERL_CALL, {copy, "_build/default/*/barrel_p2p/priv/relx/erl_call", "erts-{{erts_vsn}}/bin/"}).
+
+%%%===================================================================
+%%% mix, and flags
+%%%===================================================================
+
+a_mix_project_gets_the_profile_and_the_tool_test() ->
+    {ok, Report, Changed} = mix(#{}),
+    ?assertMatch(
+        #{
+            ?VM_ARGS := ?PROFILE,
+            "rel/remote.vm.args.eex" := ?HEADING ?CARRIER "-kernel connect_all false\n" ++ _,
+            "rel/overlays/bin/barrel_p2p" := "#!/bin/sh" ++ _
+        },
+        Changed
+    ),
+    assert_contains(Report, "token create --authority ~/").
+
+another_carrier_is_removed_and_the_rest_is_kept_test_() ->
+    [
+        ?_assertEqual(Kept ++ ?PROFILE, changed(?VM_ARGS, mix(#{?VM_ARGS => Old})))
+     || {Old, Kept} <- [
+            {"+Q 1024", "+Q 1024\n\n"},
+            {"-proto_dist inet6_tcp\n", ""},
+            {"+Q 1024\r\n-proto_dist inet_tls\r\n", "+Q 1024\r\n\n"},
+            {"+Q 1024 -proto_dist a b -heart # caf\351\n", "+Q 1024 -heart # caf\351\n\n"},
+            {"-start_epmd true -epmd_module Elixir.My.Epmd\n", ""},
+            {?CARRIER "-proto_dist barrel_p2p\n", ""},
+            {"##-proto_dist a -kernel net_ticktime 5\n", "##-proto_dist a -kernel net_ticktime 5\n\n"}
+        ]
+    ].
+
+the_settings_of_the_project_are_not_overridden_test() ->
+    Result = mix(#{
+        ?VM_ARGS => "-connect_all false\n",
+        "config/config.exs" => "config :kernel, net_ticktime: 20\n# prevent_overlapping_partitions"
+    }),
+    ?assertEqual(
+        "-connect_all false\n\n" ?HEADING ?CARRIER "-kernel prevent_overlapping_partitions false\n",
+        changed(?VM_ARGS, Result)
+    ).
+
+a_carrier_is_removed_from_the_environment_test_() ->
+    [
+        ?_assertEqual(New, changed(File, mix(#{File => Old})))
+     || {File, Old, New} <- [
+            {"rel/env.sh.eex", "export ERL_AFLAGS=\"-proto_dist inet6_tcp\"\n", "export ERL_AFLAGS=\"\"\n"},
+            {"rel/env.sh.eex", "ERL_FLAGS=\"-proto_dist a $ERL_FLAGS\"", "ERL_FLAGS=\"$ERL_FLAGS\""},
+            {"Dockerfile", "ENV ERL_AFLAGS \"+S 1 -proto_dist a +Q 9\"", "ENV ERL_AFLAGS \"+S 1 +Q 9\""},
+            {"fly.toml", "ERL_AFLAGS = '-proto_dist a -start_epmd false'", "ERL_AFLAGS = ''"}
+        ]
+    ].
+
+a_file_that_is_unsafe_to_edit_stays_and_its_lines_are_shown_test_() ->
+    [
+        ?_test(begin
+            {failed, Report, Changed} = mix(#{File => Text}),
+            ?assertNot(is_map_key(File, Changed)),
+            assert_contains(Report, "TO DO " ++ File ++ ".*\n    .*-proto_dist")
+        end)
+     || {File, Text} <- [
+            {?VM_ARGS, "-args_file other.args\n"},
+            {?VM_ARGS, "-extra word\n"},
+            {?VM_ARGS, "-proto_dist <%= carrier %>\n"},
+            {?VM_ARGS, "-proto_dist\n  inet_tls\n"},
+            {?VM_ARGS, "<%= if tls do %>\n-proto_dist inet_tls\n<% end %>\n"},
+            {"rel/env.sh.eex", "export ERL_AFLAGS=\"-proto_dist inet${V}_tcp\"\n"},
+            {"Dockerfile", "ENV ERL_AFLAGS -proto_dist inet6_tcp\n"}
+        ]
+    ].
+
+another_directory_of_templates_is_left_to_the_user_test() ->
+    {failed, Report, Changed} = mix(#{"mix.exs" => "[rel_templates_path: path()]"}),
+    ?assertEqual(#{}, Changed),
+    assert_contains(Report, "-dist_listen false").
+
+a_file_that_cannot_be_read_is_reported_test() ->
+    {failed, Report, _} = mix(#{"rel" => "a file"}),
+    assert_contains(Report, "TO DO rel/vm.args.eex: not a directory").
+
+%%%===================================================================
+%%% rebar3
+%%%===================================================================
+
+an_application_without_a_release_gets_one_test() ->
+    Result = rebar("% no newline", #{}),
+    ?assertMatch(
+        [
+            {deps, [{barrel_p2p, {git, _, _}}]},
+            {relx, [{release, {shop, "1"}, [shop]}, {mode, prod}, {overlay, [?TOOL, ?ERL_CALL]}]}
+        ],
+        terms(changed("rebar.config", Result))
+    ),
+    assert_contains(changed("src/shop.app.src", Result), "\\[kernel, stdlib, barrel_p2p\\]"),
+    assert_contains(changed("config/vm.args", Result), "^-sname shop\n-setcookie \\w{64}\n").
+
+comments_and_layout_are_kept_test() ->
+    Before = "%% caf\303\251 {relx, [\n{deps, [barrel_p2p]}.\n{relx, [" ?RELEASE ",\n"
+        "\t{overlay, [\n\t\t{mkdir, \"]\303\251\"}",
+    After = " % logs ]\n\t]}]}.\n",
+    Added = ",\n\t\t{copy, \"_build/default/*/barrel_p2p/priv/relx/barrel_p2p\", \"bin/\"}",
+    ?assertEqual(Before ++ Added ++ After, changed("rebar.config", rebar(Before ++ After, #{}))).
+
+each_profile_gets_its_flags_and_only_one_with_erts_gets_erl_call_test() ->
+    Config =
+        "{relx, [" ?RELEASE ", {mode, dev}, {vm_args, \"./dev.args\"}]}.\n"
+        "{profiles, [{test, []}, {prod, [{relx, [{mode, prod}, {vm_args_src, \"prod.args\"}]}]}]}.",
+    {ok, Report, Changed} = rebar(Config, #{"dev.args" => "-sname a\n", "prod.args" => "-name ${N}\n"}),
+    ?assertMatch(
+        [
+            {relx, [_, _, _, {overlay, [?TOOL]}]},
+            {profiles, [{test, []}, {prod, [{relx, [_, _, {overlay, [?ERL_CALL]}]}]}]},
+            {deps, _}
+        ],
+        terms(map_get("rebar.config", Changed))
+    ),
+    ?assertMatch(#{"dev.args" := "-sname a\n\n" ?PROFILE}, Changed),
+    ?assertMatch(#{"prod.args" := "-name ${N}\n\n" ?PROFILE}, Changed),
+    assert_contains(Report, "USE_NODETOOL").
+
+a_release_that_is_unsafe_to_edit_is_left_to_the_user_test_() ->
+    [
+        ?_test(begin
+            {failed, Report, Changed} = rebar(Config, Files),
+            ?assertNot(is_map_key("rebar.config", Changed)),
+            assert_contains(Report, "priv/relx/barrel_p2p")
+        end)
+     || {Config, Files} <- [
+            {"", #{"relx.config" => ?RELEASE "."}},
+            {"", #{"rebar.config.script" => "[{relx, []} | CONFIG]."}},
+            {"", #{"apps/b/src/b.app.src" => "{application, b, []}."}},
+            {"{relx, [{release, {shop, \"1\"}, [shop], [{overlay, []}]}]}.", #{}},
+            {"{relx, [" ?RELEASE " | []]}.", #{}}
+        ]
+    ].
+
+a_wrong_directory_or_a_broken_file_is_an_error_test_() ->
+    [
+        ?_test(begin
+            {error, Why, Changed} = install(Files, Subdir),
+            ?assertEqual(#{}, Changed),
+            assert_contains(Why, Expected)
+        end)
+     || {Files, Subdir, Expected} <- [
+            {#{"README" => ""}, ".", "root of a project"},
+            {#{"rebar.config" => "{deps, [}."}, ".", "rebar.config: 1: syntax error"},
+            {#{"mix.exs" => "apps_path: 1", "apps/a/mix.exs" => "build_path: 1"}, "apps/a", "umbrella"}
+        ]
+    ].
+
+%%%===================================================================
+%%% Helpers
+%%%===================================================================
+
+mix(Files) ->
+    install(maps:merge(#{"mix.exs" => ""}, Files), ".").
+
+rebar(Config, Files) ->
+    App = "{application, shop, [{vsn, \"1\"}, {applications, [kernel, stdlib]}]}.\n",
+    install(Files#{"rebar.config" => Config, "src/shop.app.src" => App}, ".").
+
+%% Returns the files that have changed. Asserts that a dry run and a second run change none.
+install(Files, Subdir) ->
+    Name = lists:concat([?MODULE, "_", os:getpid(), "_", erlang:unique_integer([positive])]),
+    Root = filename:join(os:getenv("TMPDIR", "/tmp"), Name),
+    Dir = filename:join(Root, Subdir),
+    maps:foreach(fun(File, Text) -> write(filename:join(Root, File), Text) end, Files),
+    try
+        {Status, _} = barrel_p2p_install:run(Dir, #{dry_run => true}),
+        ?assertEqual(Files, read_all(Root)),
+        {Status, Report} = barrel_p2p_install:run(Dir, #{}),
+        Installed = read_all(Root),
+        {Status, _} = barrel_p2p_install:run(Dir, #{}),
+        ?assertEqual(Installed, read_all(Root)),
+        {Status, Report, maps:from_list(maps:to_list(Installed) -- maps:to_list(Files))}
+    after
+        ok = file:del_dir_r(Root)
+    end.
+
+write(Path, Text) ->
+    ok = filelib:ensure_dir(Path),
+    ok = file:write_file(Path, Text).
+
+read_all(Dir) ->
+    Read = [{File, file:read_file(filename:join(Dir, File))} || File <- filelib:wildcard("**", Dir)],
+    maps:from_list([{File, binary_to_list(Text)} || {File, {ok, Text}} <- Read]).
+
+changed(File, {ok, _Report, Changed}) ->
+    map_get(File, Changed).
+
+terms(Text) ->
+    case erl_scan:tokens([], Text, 1) of
+        {done, {ok, Tokens, _}, Rest} ->
+            {ok, Term} = erl_parse:parse_term(Tokens),
+            [Term | terms(Rest)];
+        {more, _} ->
+            []
+    end.
+
+assert_contains(Text, Pattern) ->
+    ?assertMatch({{match, _}, _}, {re:run(Text, Pattern), Text}).
