@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# An Erlang project made of the samples in docs/overview/getting-started.md and docs/how-to/production.md: its release, the start script of relx,
+# An Erlang project made of the samples in getting-started.md, install.md and production.md: its release, the start script of relx,
 # and `rebar3 shell'. The start script changed in relx 4.8; to test that one, put a rebar3 that includes it first in PATH.
 . "$(dirname -- "$0")/common.sh"
 
@@ -13,10 +13,11 @@ export PIPE_DIR=$work/pipes/
 build_release() {
     make_repository
     mkdir src config
-    echo "{application, my_app, [{description, \"A user\"}, {vsn, \"0.1.0\"}, $(sample docs/overview/getting-started.md '{applications,')]}." >src/my_app.app.src
+    echo "{application, my_app, [{description, \"A user\"}, {vsn, \"0.1.0\"}, $(sample docs/how-to/install.md '{applications,')]}." >src/my_app.app.src
     sample docs/overview/getting-started.md '{deps,' >rebar.config
-    sample docs/overview/getting-started.md '{relx,' >>rebar.config
-    sample docs/overview/getting-started.md '-name my_app@' >config/vm.args
+    sample docs/how-to/install.md '{relx,' >>rebar.config
+    sample docs/how-to/install.md '-name my_app@' >config/vm.args
+    sample docs/how-to/production.md '-start_epmd false' >>config/vm.args
     # for the release handler
     sed -i 's/\[my_app\]/[my_app, sasl]/' rebar.config
     echo '[].' | tee config/sys.config >"$work/remote.config"
@@ -85,7 +86,7 @@ check_start_script() {
 }
 
 build_dev_release() {
-    sed -i -e 's/{mode, prod}/{mode, dev}/' -e 's/{overlay, .*/{overlay, []}/' rebar.config
+    sed -i -e 's/{mode, prod}/{mode, dev}/' -e '/erl_call/d' rebar.config
     rm -r _build/default/rel
     exits 0 rebar3 release
     output_lacks "barrel_p2p: Source code not found"
