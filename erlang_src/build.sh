@@ -36,11 +36,13 @@ for out in "${REBAR_BARE_COMPILER_OUTPUT_DIR:-}" "${REBAR_DEPS_DIR:-}/barrel_p2p
     sources=$(for beam in $beams; do find erlang_src -name "$(basename "$beam" .beam).erl"; done)
     mkdir -p "$out/doc/chunks"
     # shellcheck disable=SC2086 # a list of words
-    if erl +Q 1024 -noinput -eval '
+    if erl +Q 1024 -noinput -pa "$out/ebin" -eval '
         {ok, _} = application:ensure_all_started(edoc),
         [Dir | Sources] = init:get_plain_arguments(),
         Layout = [{doclet, edoc_doclet_chunks}, {layout, edoc_layout_chunks}, {dir, Dir}],
         edoc:files(Sources, [{preprocess, true}, {includes, ["include"]} | Layout]),
+        Modules = [filename:basename(Source, ".erl") || Source <- Sources],
+        [(list_to_atom(Task)):write_docs(Dir) || "Elixir.Mix.Tasks." ++ _ = Task <- Modules],
         halt().' -extra "$out/doc" $sources >/dev/null 2>&1
     then
         : >"$stamp"

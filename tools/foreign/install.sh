@@ -83,6 +83,7 @@ mix_knows_the_task() {
     exits 0 mix help
     output_has "mix barrel_p2p.install"
     exits 0 mix help barrel_p2p.install
+    output_has --dry-run
     exits 2 mix barrel_p2p.install --dryrun
 }
 
