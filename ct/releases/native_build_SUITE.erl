@@ -206,8 +206,9 @@ each_mix_build_has_its_own_library(Config) ->
     end,
     lists:foreach(Compile, ["host", "host", "rpi4"]),
     [?assertEqual(list_to_binary(Target), read(filename:join(Priv(Target), "barrel_p2p_nif.so"))) || Target <- ["host", "rpi4"]],
-    ?assertEqual(["barrel_p2p.args", "barrel_p2p_nif.so", "barrel_p2p_nif.sources"], filelib:wildcard("*", Priv("host"))),
-    ?assertEqual(["barrel_p2p.args"], filelib:wildcard("*", filename:join(Sources, "priv"))).
+    Flags = ["barrel_p2p.args", "barrel_p2p_drop_in.args"],
+    ?assertEqual(Flags ++ ["barrel_p2p_nif.so", "barrel_p2p_nif.sources"], filelib:wildcard("*", Priv("host"))),
+    ?assertEqual(Flags, filelib:wildcard("*", filename:join(Sources, "priv"))).
 
 a_library_of_another_platform_is_kept(Config) ->
     Sources = small_checkout(Config, "shared"),

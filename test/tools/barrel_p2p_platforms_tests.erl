@@ -8,6 +8,8 @@
 -include_lib("eunit/include/eunit.hrl").
 
 -define(LINUX, "cfg(target_os = \"linux\")").
+%% Code for macOS, whose tests also run on Linux.
+-define(MACOS, "cfg(any(target_os = \"macos\", all(test, target_os = \"linux\")))").
 
 %% The names in paths of the crate nix that every platform has. Run `make ports' before you add one.
 -define(PORTABLE,
@@ -64,11 +66,11 @@ linux_dependencies(Manifest) ->
 names_of_nix(Code) ->
     [Name || Path <- matches(Code, "\\bnix::([\\w:]*(?:\\{[^}]*\\})?)"), Name <- matches(Path, "(\\w+)")].
 
-%% Separates the code for all systems from the items for Linux.
+%% Separates the code for all systems from the items for named systems.
 split_guarded([], Common, Guarded) ->
     {lists:join("\n", lists:reverse(Common)), Guarded};
 split_guarded([Line | Lines], Common, Guarded) ->
-    case binary:split(Line, <<"#[" ?LINUX "]">>) of
+    case binary:split(Line, [<<"#[" ?LINUX "]">>, <<"#[" ?MACOS "]">>]) of
         [Indent, <<>>] ->
             Last = ["^", Indent, "(?![ /])(?:.*[;}]|[})],)$"],
             {Item, [End | Rest]} = lists:splitwith(fun(Next) -> re:run(Next, Last) =:= nomatch end, Lines),
