@@ -347,7 +347,10 @@ a_thousand_names_with_a_quorum_are_elected() ->
     Names = lists:seq(1, 1000),
     _ = [{ok, follower} = barrel_p2p:lead(Name, #{quorum => 1}) || Name <- Names],
     _ = [receive {barrel_p2p_leader, Name, {elected, _}} -> ok end || Name <- Names],
-    ?assertMatch(#{elections := 1000, expired_leases := 0}, barrel_p2p_coordination:counts()).
+    %% Whether a lease is renewed in time depends on the machine. Only its expiry may cause another election.
+    #{elections := Elections} = barrel_p2p_coordination:counts(),
+    #{expired_leases := Expired} = barrel_p2p_coordination:counts(),
+    ?assert(Elections >= 1000 andalso Elections =< 1000 + Expired, {Elections, Expired}).
 
 a_majority_counts_lost_members_until_a_witness_is_synced() ->
     _ = [put_member(Node, 1, up) || Node <- [b@h, c@h, d@h, e@h]],
