@@ -387,6 +387,9 @@ publish_reaches_an_unreachable_node_while_its_channel_lives(Config) ->
             lists:usort([?PG:publish(second, Large) || _ <- lists:seq(1, 200)])
         end,
         ?assertEqual([ok], cluster:run(A, Fill)),
+        IsDrop = cluster:has_text(["members of a group are dropped", atom_to_list(B)]),
+        #{level := warning} = cluster:await_log(A, IsDrop, ?WAIT_MS),
+        ?assertMatch([_], lists:filter(IsDrop, cluster:logs(A))),
         true = cluster:call(A, erlang, disconnect_node, [B]),
         Await(second, [], [])
     end).

@@ -24,7 +24,16 @@
 %% A node is silent while the answer to a probe takes longer.
 -define(PROBE_MS, 200).
 
--record(row, {to, deliveries = 0, bytes = 0, confirmed_deliveries = 0, confirmed_bytes = 0, late_probes = 0}).
+-record(row, {
+    to,
+    deliveries = 0,
+    bytes = 0,
+    confirmed_deliveries = 0,
+    confirmed_bytes = 0,
+    late_probes = 0,
+    %% messages since the last confirmation
+    dropped = 0
+}).
 
 %% @doc Creates the table, which the caller owns.
 -spec create_table() -> ok.
@@ -55,7 +64,22 @@ send_to({_, Node} = To, Publish) ->
 send_if_member(Node, To, Publish) ->
     case barrel_p2p_directory:is_member(Node) of
         true -> erlang:send(To, Publish, []);
-        false -> ok
+        false -> report_first_drop(To)
+    end.
+
+report_first_drop({_, Node} = To) ->
+    try ets:update_counter(?MODULE, To, {#row.dropped, 1}, #row{}) of
+        1 ->
+            barrel_p2p_log:report(warning, "messages for the members of a group are dropped", #{
+                node => Node,
+                cause => <<"the node is unreachable, and its channel is full">>,
+                remedy => <<"check that node; raise +zdbbl to keep more messages for a paused one">>
+            });
+        _ ->
+            ok
+    catch
+        %% the application has stopped
+        error:badarg -> ok
     end.
 
 count(Table, To, Members, Size) ->
@@ -86,8 +110,14 @@ is_full(Table, {_, Node} = To, {Deliveries, Bytes}) ->
     end.
 
 confirm(Table, To, {Deliveries, Bytes}, KeepsWaiting) ->
-    await(gen_server:send_request(To, confirm), KeepsWaiting) andalso
-        update(Table, To, raise(#row.confirmed_deliveries, Deliveries) ++ raise(#row.confirmed_bytes, Bytes)).
+    case await(gen_server:send_request(To, confirm), KeepsWaiting) of
+        true ->
+            Confirm = raise(#row.confirmed_deliveries, Deliveries) ++ raise(#row.confirmed_bytes, Bytes),
+            ResetDropped = {#row.dropped, 0, 0, 0},
+            update(Table, To, [ResetDropped | Confirm]);
+        false ->
+            false
+    end.
 
 %% Answers arrive in any order. These operations leave the larger of the two values.
 raise(Position, Value) ->
