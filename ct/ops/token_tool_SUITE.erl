@@ -293,11 +293,14 @@ a_node_with_an_expired_token_is_stopped_by_the_tool(Config) ->
 
 a_refusal_between_nodes_with_tokens_names_no_cookie(Config) ->
     Token = create(Config, []),
-    [A, _B] = start_cluster(Config, [{a, Token}, {b, Token}]),
+    [A, B] = start_cluster(Config, [{a, Token}, {b, Token}]),
+    [ok = cluster:call(Node, barrel_p2p_log, set_level, [info]) || Node <- [A, B]],
     OfB = "127.0.0.1:" ++ integer_to_list(lists:nth(2, token_cluster:ports(Config))),
     Output = expect(Config, ["join", "wrong@127.0.0.1", OfB, "--node", "a"], 1, "another name"),
     ?assertEqual(nomatch, string:find(Output, "cookie")),
-    _ = cluster:await_log(A, cluster:has_text(["a peer refused this node"]), ?WAIT_MS),
+    %% a deploy that reuses addresses causes the same refusal, so only the join warns
+    #{level := info} = cluster:await_log(A, cluster:has_text(["a peer refused this node"]), ?WAIT_MS),
+    #{level := info} = cluster:await_log(B, cluster:has_text(["dialled another node"]), ?WAIT_MS),
     ?assertEqual([], lists:filter(cluster:has_text(["same cookie"]), cluster:logs(A))).
 
 %%%===================================================================

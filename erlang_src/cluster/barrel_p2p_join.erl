@@ -281,7 +281,7 @@ refused_by_peer(_Node, refused) ->
     case barrel_p2p_token:is_required() of
         true ->
             {"it refused this node, most likely because the node at that address has another name",
-                "check the name, and net_kernel:allow/1 there; its log says more"};
+                "check the name, and net_kernel:allow/1 there"};
         false ->
             {"it refused this node, most likely for another secret, "
                 "or because the node at that address has another name",

@@ -164,12 +164,20 @@ impl Hub {
         };
         let (code, message) = describe_refusal(failure);
         let is_by_peer = matches!(failure, HandshakeFailure::Ended(LinkEnd::PeerClosed(_)));
+        let is_misdialled = matches!(failure, HandshakeFailure::Rejected(Reject::NotMe, _));
         let cause = match code {
             Code::ChangedKey if self.requires_token() => {
                 return tracing::info!(peer = %name, "a dial has found the successor of a member");
             }
             Code::Conflict if self.requires_token() => NAME_IN_USE.to_owned(),
-            Code::Refused if is_by_peer && self.requires_token() => NAME_REFUSED.to_owned(),
+            // In a deploy, a new node often gets the address of a stopped one, which is still dialled.
+            // A join reports its own failure, and the peer warns of every other cause.
+            Code::Refused if is_by_peer && self.requires_token() => {
+                return tracing::info!(peer = %name, %address, cause = NAME_REFUSED, "{message}");
+            }
+            Code::Refused if is_misdialled && self.requires_token() => {
+                return tracing::info!(peer = %name, %address, cause = %failure, "{message}");
+            }
             _ => failure.to_string(),
         };
         tracing::warn!(
