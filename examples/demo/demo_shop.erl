@@ -3,12 +3,15 @@
 %%%
 %%% @doc A small workload for the live page. It runs inside each node of {@link demo}.
 %%%
-%%% Each node has a process that offers a service, is in two groups, is a candidate for leader and writes to a map.
+%%% Each node has a process that offers a service, is in two groups and writes to a map. One node runs
+%%% the singleton `billing'.
 %%% The node with the page also sends data to the services, at rates that rise and fall.
 -module(demo_shop).
 
 %% API
 -export([start/1, start_traffic/0]).
+%% Callbacks
+-export([start_billing/0]).
 
 -define(SERVICES, [checkout, catalogue, search, payments]).
 -define(WRITE_MS, 3000).
@@ -33,10 +36,17 @@ start_traffic() ->
     _ = [spawn(fun() -> send_data(Service, 0, Step) end) || {Service, Step} <- [{catalogue, 0.03}, {search, 0.05}, {payments, 0.08}]],
     ok.
 
+%% @doc Starts the child of the singleton.
+-spec start_billing() -> {ok, pid()}.
+start_billing() ->
+    {ok, spawn_link(fun serve/0)}.
+
 init(Number, Caller) ->
     ok = barrel_p2p:register_service(lists:nth(1 + (Number - 1) rem length(?SERVICES), ?SERVICES)),
     [ok = barrel_p2p_pg:join(shop, Group, self()) || Group <- [prices, {region, element(1 + Number rem 2, {east, west})}]],
-    {ok, _} = barrel_p2p:lead(billing, #{priority => Number}),
+    {ok, _} = barrel_p2p_singleton:start_link(#{
+        name => billing, start => {?MODULE, start_billing, []}, start_timeout => 10000, priority => Number
+    }),
     {ok, _} = timer:send_interval(?WRITE_MS, write),
     Caller ! {self(), started},
     serve().
@@ -44,7 +54,7 @@ init(Number, Caller) ->
 serve() ->
     receive
         write -> _ = barrel_p2p:map_put(orders, rand:uniform(500), node());
-        _DataOrLeaderEvent -> ok
+        _Data -> ok
     end,
     serve().
 

@@ -48,15 +48,14 @@ build() (
     touch _build/built
 )
 
-# All nodes of one data directory share a secret. `ln' fails if another window has just made it.
-read_secret() {
-    if [ ! -f "$CHAT_DATA/secret" ]; then
-        od -An -N 32 -tx1 /dev/urandom | tr -d ' \n' >"$node_dir/secret"
-        ln "$node_dir/secret" "$CHAT_DATA/secret" 2>/dev/null || true
-        rm "$node_dir/secret"
-    fi
-    cat "$CHAT_DATA/secret"
-}
+# The nodes of one data directory have one authority. The lock keeps two windows from making it.
+create_token() (
+    exec 9>"$CHAT_DATA/lock"
+    lock
+    tool=$PWD/_build/default/checkouts/barrel_p2p/priv/bin/barrel_p2p
+    [ -d "$CHAT_DATA/authority" ] || "$tool" authority init "$CHAT_DATA/authority" >/dev/null
+    "$tool" token create --authority "$CHAT_DATA/authority" --cluster chat --label "$CHAT_NODE" >"$1"
+)
 
 # Every node that has run here is a contact, so a new node can join while the seed is down.
 list_contacts() {
@@ -113,9 +112,10 @@ umask 077
 mkdir -p "$node_dir"
 exec 9>"$node_dir/lock"
 lock -n || fail "$CHAT_NODE runs in another window; choose another number: $0 node N"
-CHAT_SECRET=$(read_secret)
+[ -s "$node_dir/token" ] || create_token "$node_dir/token" </dev/null
+BARREL_P2P_TOKEN_FILE=$node_dir/token
 CHAT_CONTACTS=$(list_contacts)
-export CHAT_NODE CHAT_DATA CHAT_CWD CHAT_SECRET CHAT_CONTACTS
+export CHAT_NODE CHAT_DATA CHAT_CWD CHAT_CONTACTS BARREL_P2P_TOKEN_FILE
 
 run_node
 case $status in
