@@ -14,8 +14,9 @@
 ).
 -define(VM_ARGS, "rel/vm.args.eex").
 -define(RELEASE, "{release, {shop, \"1\"}, [shop]}").
--define(TOOL, {copy, "_build/default/*/barrel_p2p/priv/relx/barrel_p2p", "bin/"}).
--define(ERL_CALL, {copy, "_build/default/*/barrel_p2p/priv/relx/erl_call", "erts-{{erts_vsn}}/bin/"}).
+-define(TOOL, {copy, "{{barrel_p2p}}/priv/relx/barrel_p2p", "bin/barrel_p2p"}).
+-define(START, {template, "{{barrel_p2p}}/priv/relx/start", "bin/{{release_name}}"}).
+-define(ERL_CALL, {copy, "{{barrel_p2p}}/priv/relx/erl_call", "erts-{{erts_vsn}}/bin/erl_call"}).
 
 %%%===================================================================
 %%% mix, and flags
@@ -115,25 +116,34 @@ comments_and_layout_are_kept_test() ->
     Before = "%% caf\303\251 {relx, [\n{deps, [barrel_p2p]}.\n{relx, [" ?RELEASE ",\n"
         "\t{overlay, [\n\t\t{mkdir, \"]\303\251\"}",
     After = " % logs ]\n\t]}]}.\n",
-    Added = ",\n\t\t{copy, \"_build/default/*/barrel_p2p/priv/relx/barrel_p2p\", \"bin/\"}",
+    Added = ",\n\t\t{copy, \"{{barrel_p2p}}/priv/relx/barrel_p2p\", \"bin/barrel_p2p\"}"
+        ",\n\t\t{template, \"{{barrel_p2p}}/priv/relx/start\", \"bin/{{release_name}}\"}",
     ?assertEqual(Before ++ Added ++ After, changed("rebar.config", rebar(Before ++ After, #{}))).
 
 each_profile_gets_its_flags_and_only_one_with_erts_gets_erl_call_test() ->
     Config =
         "{relx, [" ?RELEASE ", {mode, dev}, {vm_args, \"./dev.args\"}]}.\n"
         "{profiles, [{test, []}, {prod, [{relx, [{mode, prod}, {vm_args_src, \"prod.args\"}]}]}]}.",
-    {ok, Report, Changed} = rebar(Config, #{"dev.args" => "-sname a\n", "prod.args" => "-name ${N}\n"}),
+    {ok, _, Changed} = rebar(Config, #{"dev.args" => "-sname a\n", "prod.args" => "-name ${N}\n"}),
     ?assertMatch(
         [
-            {relx, [_, _, _, {overlay, [?TOOL]}]},
+            {relx, [_, _, _, {overlay, [?TOOL, ?START]}]},
             {profiles, [{test, []}, {prod, [{relx, [_, _, {overlay, [?ERL_CALL]}]}]}]},
             {deps, _}
         ],
         terms(map_get("rebar.config", Changed))
     ),
     ?assertMatch(#{"dev.args" := "-sname a\n\n" ?PROFILE}, Changed),
-    ?assertMatch(#{"prod.args" := "-name ${N}\n\n" ?PROFILE}, Changed),
-    assert_contains(Report, "USE_NODETOOL").
+    ?assertMatch(#{"prod.args" := "-name ${N}\n\n" ?PROFILE}, Changed).
+
+the_start_script_of_the_project_is_not_replaced_test_() ->
+    [
+        ?_test(begin
+            Config = changed("rebar.config", rebar("{relx, [" ?RELEASE ", " ++ Option ++ "]}.", #{})),
+            ?assertEqual(nomatch, string:find(Config, "relx/start"))
+        end)
+     || Option <- ["{generate_start_script, false}", "{overlay, [{copy, \"run\", \"bin/shop\"}]}"]
+    ].
 
 a_release_that_is_unsafe_to_edit_is_left_to_the_user_test_() ->
     [
@@ -147,6 +157,7 @@ a_release_that_is_unsafe_to_edit_is_left_to_the_user_test_() ->
             {"", #{"rebar.config.script" => "[{relx, []} | CONFIG]."}},
             {"", #{"apps/b/src/b.app.src" => "{application, b, []}."}},
             {"{relx, [{release, {shop, \"1\"}, [shop], [{overlay, []}]}]}.", #{}},
+            {"{profiles, [{prod, [{deps, [barrel_p2p]}]}]}.", #{}},
             {"{relx, [" ?RELEASE " | []]}.", #{}}
         ]
     ].

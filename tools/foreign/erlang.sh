@@ -86,7 +86,8 @@ check_start_script() {
 }
 
 build_dev_release() {
-    sed -i -e 's/{mode, prod}/{mode, dev}/' -e '/erl_call/d' rebar.config
+    sed -i -e 's/{mode, prod}/{mode, dev}/' \
+        -e "s|{copy.*erl_call.*|$(sample docs/how-to/install.md '{template,'),|" rebar.config
     rm -r _build/default/rel
     exits 0 rebar3 release
     output_lacks "barrel_p2p: Source code not found"
@@ -95,9 +96,10 @@ build_dev_release() {
 control_dev_release() {
     cd _build/default/rel/my_app
     my_app=bin/my_app
-    export USE_NODETOOL=1 ERL_LIBS=$PWD/lib
     timeout $deadline "$my_app" daemon
     prints pong "$my_app" ping
+    prints "['$node']" "$my_app" eval 'barrel_p2p:members().'
+    prints pong env USE_NODETOOL=1 ERL_LIBS="$PWD/lib" "$my_app-0.1.0" ping
     stops
 }
 

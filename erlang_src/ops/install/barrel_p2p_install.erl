@@ -16,8 +16,7 @@
 %% executable file. Paths are relative to the project.
 -type step() ::
     {edit | script, file:filename(), fun((binary()) -> edit())}
-    | {manual, file:filename(), Instruction :: unicode:chardata(), Lines :: [iodata()]}
-    | {note, unicode:chardata()}.
+    | {manual, file:filename(), Instruction :: unicode:chardata(), Lines :: [iodata()]}.
 -type edit() :: {ok, iodata()} | {manual, Instruction :: unicode:chardata(), Lines :: [iodata()]}.
 -type options() :: #{dry_run => true}.
 -type result() :: {ok | failed, Report :: binary()} | {error, unicode:chardata()}.
@@ -75,8 +74,8 @@ run_step({_Kind, File, _Edit} = Step, Dir, Options) ->
         {error, enoent} -> edit_file(Step, Path, {create, <<>>}, Options);
         {error, Reason} -> {manual, File, [file:format_error(Reason), "; make it readable"], []}
     end;
-run_step(ManualOrNote, _Dir, _Options) ->
-    ManualOrNote.
+run_step(Manual, _Dir, _Options) ->
+    Manual.
 
 edit_file({Kind, File, Edit}, Path, {Action, Old}, Options) ->
     case Edit(Old) of
@@ -118,7 +117,6 @@ difference(Old, New) ->
     After = binary:split(New, [<<"\r">>, <<"\n">>], [global, trim_all]),
     [["- ", Line] || Line <- Before -- After] ++ [["+ ", Line] || Line <- After -- Before].
 
-format({note, Text}) -> ["note: ", Text, "\n"];
 format({manual, File, Instruction, Lines}) -> ["TO DO ", File, ": ", Instruction, "\n", indent(Lines)];
 format({Action, File, Lines}) -> [atom_to_list(Action), " ", File, "\n", indent(Lines)].
 

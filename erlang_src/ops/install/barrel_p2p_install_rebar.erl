@@ -19,7 +19,8 @@
 -define(DEPENDENCY,
     "{barrel_p2p, {git, \"https://github.com/barrel-p2p/barrel_p2p\", {branch, \"main\"}}}"
 ).
--define(SCRIPTS, "_build/default/*/barrel_p2p/priv/relx/").
+%% relx has a variable with the directory of each application of the release.
+-define(SCRIPTS, "{{barrel_p2p}}/priv/relx/").
 -define(DEFAULT_VM_ARGS, "config/vm.args").
 
 %% @doc Returns the steps for the project in `Dir'.
@@ -30,7 +31,7 @@ plan(Dir) ->
         {true, _} ->
             {error, "this is barrel_p2p itself; run this in the root of your own project"};
         {false, {ok, Config}} ->
-            case find_obstacle(Dir, sections(Config), Apps) of
+            case find_obstacle(Dir, Config, Apps) of
                 none -> {ok, steps(Dir, Config, Apps)};
                 Obstacle -> {ok, manual_steps(Dir, Obstacle)}
             end;
@@ -38,25 +39,38 @@ plan(Dir) ->
             {error, ["rebar.config: ", file:format_error(Reason), "; correct that first"]}
     end.
 
-find_obstacle(Dir, Sections, Apps) ->
+find_obstacle(Dir, Config, Apps) ->
+    Sections = sections(Config),
     Options = all_options(Sections),
     Obstacles = [
         {mentions(Dir, "relx.config", "release"), "the release is in relx.config"},
         {mentions(Dir, "rebar.config.script", "relx"), "a script computes the release"},
         {lists:any(fun has_own_options/1, Options), "a release has its own options"},
         {lists:member({vm_args, false}, Options), "the release has no vm.args"},
+        {is_only_in_profile(Config), "only the release of a profile has the dependency"},
         {releases(Sections) =:= [] andalso length(Apps) =/= 1, "there is no release yet"}
     ],
     proplists:get_value(true, Obstacles, none).
+
+is_only_in_profile(Config) ->
+    Profiles = [Profile || {_Name, Profile} <- list(profiles, Config)],
+    not has_dependency(Config) andalso lists:any(fun has_dependency/1, Profiles).
+
+has_dependency(Config) ->
+    lists:member(barrel_p2p, names(list(deps, Config))).
 
 has_own_options({release, _Name, _Goals, [_ | _]}) -> true;
 has_own_options(_Option) -> false.
 
 manual_steps(Dir, Obstacle) ->
-    Overlays = [Obstacle, "; add these overlays to it, the second only if it includes ERTS"],
+    Overlays = [
+        [overlay("barrel_p2p"), ","],
+        [overlay("erl_call"), "  % if it includes ERTS"],
+        [overlay("start"), "  % if it does not"]
+    ],
     Flags = barrel_p2p_install_flags:node_flags(Dir),
     [
-        {manual, "rebar.config", Overlays, [[overlay("barrel_p2p"), ","], overlay("erl_call")]},
+        {manual, "rebar.config", [Obstacle, "; add these overlays to it"], Overlays},
         manual_application_step(),
         {manual, "vm.args", "remove every -proto_dist, and add these lines", Flags}
     ].
@@ -70,7 +84,7 @@ steps(Dir, Config, Apps) ->
     Release = [{[relx], format_option(Option)} || Option <- Added],
     Additions = dependency(Dir, Config) ++ Release ++ overlays(Sections),
     [append_step("rebar.config", Additions)] ++
-        application_steps(Sections, Apps) ++ vm_args_steps(Dir, Sections) ++ erts_notes(Sections).
+        application_steps(Sections, Apps) ++ vm_args_steps(Dir, Sections).
 
 append_step(File, Additions) ->
     {edit, File, fun(Text) -> append_all(Additions, Text) end}.
@@ -93,8 +107,7 @@ append_all(Additions, Text) ->
 %%%===================================================================
 
 dependency(Dir, Config) ->
-    IsListed = lists:member(barrel_p2p, names(list(deps, Config))),
-    case IsListed orelse mentions(Dir, "{apps,lib}/*/rebar.config", "barrel_p2p") of
+    case has_dependency(Config) orelse mentions(Dir, "{apps,lib}/*/rebar.config", "barrel_p2p") of
         true -> [];
         false -> [{[deps], ?DEPENDENCY}]
     end.
@@ -125,7 +138,20 @@ overlays([Top | _] = Sections) ->
         {Path ++ [overlay], overlay(Script)}
      || {#section{path = Path, options = Options}, Script} <- Wanted,
         overlay_sources(Script, Options) =:= []
-    ].
+    ] ++ start_overlay(Sections).
+
+start_overlay(Sections) ->
+    case lists:all(fun includes_erts/1, Sections) orelse has_own_start_script(Sections) of
+        true -> [];
+        false -> [{[relx, overlay], overlay("start")}]
+    end.
+
+has_own_start_script(Sections) ->
+    Options = all_options(Sections),
+    Names = [atom_to_list(Name) || {Name, _Goals} <- releases(Sections)],
+    IsOverlaid = fun(Name) -> overlay_sources(Name, Options) =/= [] end,
+    lists:member({generate_start_script, false}, Options) orelse
+        lists:any(IsOverlaid, ["{{release_name}}", "{{ release_name }}" | Names]).
 
 with_erl_call([Top | Profiles] = Sections) ->
     case lists:all(fun includes_erts/1, Sections) of
@@ -133,8 +159,10 @@ with_erl_call([Top | Profiles] = Sections) ->
         false -> lists:filter(fun includes_erts/1, Profiles)
     end.
 
-overlay("barrel_p2p") -> "{copy, \"" ?SCRIPTS "barrel_p2p\", \"bin/\"}";
-overlay("erl_call") -> "{copy, \"" ?SCRIPTS "erl_call\", \"erts-{{erts_vsn}}/bin/\"}".
+%% With a directory as the target, relx ignores a missing source, and packs that directory twice.
+overlay("start") -> "{template, \"" ?SCRIPTS "start\", \"bin/{{release_name}}\"}";
+overlay("barrel_p2p") -> "{copy, \"" ?SCRIPTS "barrel_p2p\", \"bin/barrel_p2p\"}";
+overlay("erl_call") -> "{copy, \"" ?SCRIPTS "erl_call\", \"erts-{{erts_vsn}}/bin/erl_call\"}".
 
 %% The files that overlays put into the release under this name.
 overlay_sources(Name, Options) ->
@@ -153,16 +181,6 @@ includes_erts({include_erts, Value}, _Before) -> Value =/= false;
 includes_erts({mode, Mode}, _Before) -> Mode =:= prod;
 includes_erts({dev_mode, true}, _Before) -> false;
 includes_erts(_Option, Before) -> Before.
-
-erts_notes(Sections) ->
-    case lists:all(fun includes_erts/1, Sections) of
-        true ->
-            [];
-        false ->
-            [{note,
-                "a release without the overlay of erl_call, as in the mode dev, needs this for\n"
-                "daemon, ping and stop, in its root: export USE_NODETOOL=1 ERL_LIBS=$PWD/lib"}]
-    end.
 
 %%%===================================================================
 %%% Applications and flags
