@@ -18,6 +18,7 @@
     a_configured_port_is_used/1,
     a_taken_port_stops_the_boot_and_is_named/1,
     ports_stay_in_the_range_of_the_kernel_parameters/1,
+    the_port_of_erl_epmd_is_reported_as_ignored/1,
     the_interface_of_the_kernel_parameter_is_used/1,
     a_restarted_node_finds_a_contact_that_moved_before_its_stop/1,
     a_restarted_node_discovers_a_contact_that_moved_after_its_stop/1,
@@ -33,6 +34,7 @@ all() ->
         a_configured_port_is_used,
         a_taken_port_stops_the_boot_and_is_named,
         ports_stay_in_the_range_of_the_kernel_parameters,
+        the_port_of_erl_epmd_is_reported_as_ignored,
         the_interface_of_the_kernel_parameter_is_used,
         a_restarted_node_finds_a_contact_that_moved_before_its_stop,
         a_restarted_node_discovers_a_contact_that_moved_after_its_stop,
@@ -131,6 +133,18 @@ ports_stay_in_the_range_of_the_kernel_parameters(Config) ->
     ok = cluster:connect(A, B),
     {1, Output} = cluster:boot_fails(C, x, Opts),
     assert_contains(Output, integer_to_list(Min + 1)).
+
+the_port_of_erl_epmd_is_reported_as_ignored(Config) ->
+    [Port, Ignored] = cluster:free_ports(2),
+    A = cluster:start(?config(cluster, Config), a, #{
+        start_app => true,
+        args => ["-erl_epmd_port", integer_to_list(Ignored)],
+        env => [{listen_port, auto}],
+        kernel => [{inet_dist_listen_min, Port}]
+    }),
+    ?assertEqual(Port, port_of(A)),
+    _ = cluster:await_log(A, cluster:has_text(["ERL_DIST_PORT", "listen_port"]), 30000),
+    ok.
 
 the_interface_of_the_kernel_parameter_is_used(Config) ->
     C = ?config(cluster, Config),

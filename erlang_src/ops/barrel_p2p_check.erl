@@ -31,6 +31,8 @@
     epmd_module := module() | none,
     %% Whether this node is registered with an epmd daemon.
     epmd := barrel_p2p_epmd_client:status(),
+    %% The port that was set for OTP's `erl_epmd', and the one that `listen_port' `auto' has taken.
+    ports => {Requested :: integer() | undefined, inet:port_number()} | undefined,
     hidden := boolean(),
     %% Whether this node accepts links, and so is a member.
     listens := boolean(),
@@ -81,6 +83,7 @@ facts() ->
         dist_auto_connect => application:get_env(kernel, dist_auto_connect, undefined),
         epmd_module => epmd_module(),
         epmd => barrel_p2p_epmd_client:status(),
+        ports => ports(),
         hidden => barrel_p2p_flags:is_hidden(),
         listens => barrel_p2p_endpoint:name(undefined) =/= undefined,
         net_ticktime => net_ticktime(),
@@ -115,6 +118,7 @@ findings(Facts) ->
         fun full_mesh/1,
         fun auto_connect/1,
         fun epmd_module/1,
+        fun ignored_port/1,
         fun hidden/1,
         fun congestion_control/1,
         fun net_ticktime/1,
@@ -340,6 +344,17 @@ epmd_module(#{alive := true, carrier_active := true, epmd := {failed, Reason}}) 
 epmd_module(_) ->
     [].
 
+ignored_port(#{ports := {Requested, Port}}) when is_integer(Requested), Requested > 0, Requested =/= Port ->
+    What = io_lib:format(
+        "this node listens on UDP port ~b instead of ~b, because ERL_DIST_PORT, -erl_epmd_port and "
+        "erl_epmd_node_listen_port have no effect on this carrier",
+        [Port, Requested]
+    ),
+    Remedy = "set listen_port on all nodes, and open that UDP port; or remove the other setting",
+    [barrel_p2p_finding:new(port_ignored, warning, What, Remedy, #{requested => Requested})];
+ignored_port(_) ->
+    [].
+
 hidden(#{alive := true, carrier_active := true, hidden := true, listens := true}) ->
     [
         barrel_p2p_finding:new(
@@ -409,6 +424,24 @@ epmd_module() ->
     case init:get_argument(no_epmd) of
         {ok, _} -> none;
         error -> net_kernel:epmd_module()
+    end.
+
+ports() ->
+    case {barrel_p2p_dist:is_active(), barrel_p2p_config:get(listen_port), barrel_p2p_dist:listen_port()} of
+        {true, auto, {ok, Port}} -> {requested_port(), Port};
+        _ -> undefined
+    end.
+
+%% The start script of relx turns ERL_DIST_PORT into the flag.
+requested_port() ->
+    case barrel_p2p_flags:last(erl_epmd_port) of
+        {ok, Text} ->
+            case string:to_integer(Text) of
+                {Port, ""} -> Port;
+                _ -> undefined
+            end;
+        undefined ->
+            application:get_env(kernel, erl_epmd_node_listen_port, undefined)
     end.
 
 net_ticktime() ->

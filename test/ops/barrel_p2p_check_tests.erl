@@ -74,12 +74,16 @@ settings_that_hinder_connections_have_findings_test_() ->
             {epmd_module, #{epmd_module => erl_epmd}},
             {epmd_module, #{epmd_module => erl_epmd, epmd => {failed, econnrefused}}},
             {epmd_not_registered, #{epmd => {failed, econnrefused}}},
+            {port_ignored, #{ports => {9000, 9100}}},
             {hidden, #{hidden => true}},
             {bbr, #{congestion_control => bbr}},
             {net_ticktime, #{net_ticktime => 5}},
             {keep_alive, #{keep_alive_ms => 1667}}
         ]
     ].
+
+a_port_that_is_in_use_or_not_requested_has_no_finding_test() ->
+    [?assertEqual([], ids((good())#{ports => {Port, 9100}})) || Port <- [undefined, 0, 9100]].
 
 a_hidden_node_that_does_not_listen_has_no_finding_test() ->
     ?assertEqual([], ids((good())#{hidden := true, listens := false})).
@@ -177,6 +181,7 @@ good() ->
         dist_auto_connect => undefined,
         epmd_module => barrel_p2p_epmd,
         epmd => off,
+        ports => undefined,
         hidden => false,
         listens => true,
         net_ticktime => 60,
