@@ -58,6 +58,23 @@ the_settings_of_the_project_are_not_overridden_test() ->
         changed(?VM_ARGS, Result)
     ).
 
+a_setting_of_the_runtime_configuration_is_not_overridden_test() ->
+    Result = mix(#{"config/runtime.exs" => "config :kernel, net_ticktime: 20"}),
+    ?assertEqual(nomatch, string:find(changed(?VM_ARGS, Result), "net_ticktime")).
+
+the_commands_name_the_port_of_the_project_test_() ->
+    [
+        ?_test(begin
+            {ok, Report, _} = mix(#{File => Text}),
+            assert_contains(Report, "(?s)dns:my-app.internal" ++ Expected)
+        end)
+     || {File, Text, Expected} <- [
+            {?VM_ARGS, "-kernel inet_dist_listen_min 9000", ":9000 .*UDP port 9000"},
+            {"config/prod.exs", "config :kernel, inet_dist_listen_min: 4370", ":4370 .*port 4370"},
+            {?VM_ARGS, "# -kernel inet_dist_listen_min 9000", " .*UDP port 9100"}
+        ]
+    ].
+
 a_carrier_is_removed_from_the_environment_test_() ->
     [
         ?_assertEqual(New, changed(File, mix(#{File => Old})))
@@ -135,6 +152,25 @@ each_profile_gets_its_flags_and_only_one_with_erts_gets_erl_call_test() ->
     ),
     ?assertMatch(#{"dev.args" := "-sname a\n\n" ?PROFILE}, Changed),
     ?assertMatch(#{"prod.args" := "-name ${N}\n\n" ?PROFILE}, Changed).
+
+each_profile_keeps_the_settings_of_its_own_configuration_test() ->
+    Config =
+        "{relx, [" ?RELEASE "]}.\n"
+        "{profiles, [{prod, [{relx, [{vm_args, \"prod.args\"}, {sys_config, \"prod.config\"}]}]}]}.",
+    Result = rebar(Config, #{
+        "config/sys.config" => "[{kernel, [{connect_all, false}]}].",
+        "prod.config" => "[{kernel, [{net_ticktime, 120}]}].",
+        "prod.args" => "-sname a\n"
+    }),
+    assert_contains(changed("config/vm.args", Result), "net_ticktime 60"),
+    assert_contains(changed("prod.args", Result), "connect_all true"),
+    ?assertEqual(nomatch, string:find(changed("prod.args", Result), "net_ticktime")).
+
+a_vm_args_with_a_computed_path_is_not_created_test() ->
+    Overlay = "{overlay, [{copy, \"{{site}}/vm.args\", \"releases/1/vm.args\"}]}",
+    {failed, Report, Changed} = rebar("{relx, [" ?RELEASE ", " ++ Overlay ++ "]}.", #{}),
+    ?assertEqual(["rebar.config", "src/shop.app.src"], lists:sort(maps:keys(Changed))),
+    assert_contains(Report, "TO DO {{site}}/vm.args").
 
 the_start_script_of_the_project_is_not_replaced_test_() ->
     [

@@ -141,17 +141,28 @@ token_commands(BuildTool, Dir) ->
     Tool = find_tool(BuildTool, Dir),
     Project = lists:last([Part || Part <- filename:split(filename:absname(Dir)), Part =/= "."]),
     Prefix = ["~/", re:replace(Project, "[^A-Za-z0-9_-]", "_", [global, unicode])],
+    {Port, Contact} = find_port(Dir),
     [
         "\nCreate a token. Its contact is a DNS name of your nodes, or one node as name@host:\n\n",
         indent([
             [Tool, " authority init ", Prefix, ".authority"],
             [Tool, " token create --authority ", Prefix, ".authority \\"],
-            ["    --cluster production --contact dns:my-app.internal >", Prefix, ".token"]
+            ["    --cluster production --contact ", Contact, " >", Prefix, ".token"]
         ]),
-        "\nOpen UDP port 9100, and start each node with the token's path in BARREL_P2P_TOKEN_FILE.\n"
+        "\nOpen UDP port ", Port,
+        ", and start each node with the token's path in BARREL_P2P_TOKEN_FILE.\n"
         "These nodes cannot connect to nodes that use TCP. To move a running cluster, see\n"
         ?GUIDES "migrate.md\n"
     ].
+
+%% A node listens in the range of the kernel, but dials a contact without a port at 9100.
+find_port(Dir) ->
+    Patterns = ["rel/vm.args*", "config/**" | ?ENVIRONMENT_FILES],
+    Files = [File || Pattern <- Patterns, File <- filelib:wildcard(Pattern, Dir)],
+    case barrel_p2p_install_flags:kernel_port(Dir, Files) of
+        {ok, Port} -> {Port, "dns:my-app.internal:" ++ Port};
+        error -> {"9100", "dns:my-app.internal"}
+    end.
 
 find_tool(BuildTool, Dir) ->
     Parents =

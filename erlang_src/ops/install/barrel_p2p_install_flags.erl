@@ -8,16 +8,15 @@
 -module(barrel_p2p_install_flags).
 
 %% API
--export([node_flags/1, client_flags/0, add/2, remove_from_environment/1]).
+-export([node_flags/2, client_flags/0, kernel_port/2, add/2, remove_from_environment/1]).
 
 -define(CARRIER, "(?<![\\w-])-(?:proto_dist|epmd_module|start_epmd)\\b").
 -define(VALUES, "(?:[ \\t]+\\w[\\w.]*)+").
 
 %% @doc Returns the lines of the drop-in profile. A flag overrides a configuration file, so the
-%% settings that the project in `Dir' has in such a file are left out.
--spec node_flags(Dir :: file:filename()) -> [binary()].
-node_flags(Dir) ->
-    Files = filelib:wildcard("config/{sys.config,sys.config.src,config.exs,prod.exs}", Dir),
+%% settings that the project in `Dir' has in one of these files are left out.
+-spec node_flags(Dir :: file:filename(), Files :: [file:filename()]) -> [binary()].
+node_flags(Dir, Files) ->
     Config = [read_config(filename:join(Dir, File)) || File <- Files],
     [Flag || Flag <- profile(), is_carrier(Flag) orelse not is_set(Flag, Config)].
 
@@ -26,6 +25,20 @@ node_flags(Dir) ->
 client_flags() ->
     Carrier = lists:filter(fun is_carrier/1, profile()),
     Carrier ++ [<<"-kernel connect_all false">>, <<"-dist_listen false">>].
+
+%% @doc Returns the value of `inet_dist_listen_min', if the files of the project have only one.
+-spec kernel_port(Dir :: file:filename(), Files :: [file:filename()]) -> {ok, string()} | error.
+kernel_port(Dir, Files) ->
+    Code = [[read_config(filename:join(Dir, File)), "\n"] || File <- Files],
+    case re:run(Code, "inet_dist_listen_min[\\s,:]+([1-9]\\d*)\\b", [global, {capture, [1], list}]) of
+        {match, Matches} ->
+            case lists:usort(Matches) of
+                [[Port]] -> {ok, Port};
+                _ -> error
+            end;
+        nomatch ->
+            error
+    end.
 
 profile() ->
     File = filename:join(barrel_p2p_native:priv_dir(), "barrel_p2p_drop_in.args"),

@@ -8,10 +8,12 @@
 %% API
 -export([plan/1]).
 
+-define(CONFIG_FILES, ["config/config.exs", "config/prod.exs", "config/runtime.exs"]).
+
 %% @doc Returns the steps for the project in `Dir'.
 -spec plan(file:filename()) -> {ok, [barrel_p2p_install:step()]} | {error, unicode:chardata()}.
 plan(Dir) ->
-    Node = barrel_p2p_install_flags:node_flags(Dir),
+    Node = barrel_p2p_install_flags:node_flags(Dir, ?CONFIG_FILES),
     Client = barrel_p2p_install_flags:client_flags(),
     IsInUmbrella = has_key(Dir, "build_path") andalso has_key(Dir ++ "/../..", "apps_path"),
     case {IsInUmbrella, has_key(Dir, "rel_templates_path")} of

@@ -22,6 +22,7 @@
 %% relx has a variable with the directory of each application of the release.
 -define(SCRIPTS, "{{barrel_p2p}}/priv/relx/").
 -define(DEFAULT_VM_ARGS, "config/vm.args").
+-define(DEFAULT_SYS_CONFIGS, ["config/sys.config", "config/sys.config.src"]).
 
 %% @doc Returns the steps for the project in `Dir'.
 -spec plan(file:filename()) -> {ok, [barrel_p2p_install:step()]} | {error, unicode:chardata()}.
@@ -68,7 +69,7 @@ manual_steps(Dir, Obstacle) ->
         [overlay("erl_call"), "  % if it includes ERTS"],
         [overlay("start"), "  % if it does not"]
     ],
-    Flags = barrel_p2p_install_flags:node_flags(Dir),
+    Flags = barrel_p2p_install_flags:node_flags(Dir, ?DEFAULT_SYS_CONFIGS),
     [
         {manual, "rebar.config", [Obstacle, "; add these overlays to it"], Overlays},
         manual_application_step(),
@@ -203,13 +204,36 @@ application_step(#app{file = File, keys = Keys}) ->
 
 vm_args_steps(Dir, Sections) ->
     [{Name, _} | _] = releases(Sections),
-    Flags = barrel_p2p_install_flags:node_flags(Dir),
+    Files = [
+        {vm_args_file(Dir, Section), sys_config_files(Section)}
+     || Section <- Sections, releases([Section]) =/= []
+    ],
+    [
+        vm_args_step(Dir, Name, File, proplists:append_values(File, Files))
+     || File <- lists:sort(proplists:get_keys(Files))
+    ].
+
+vm_args_step(Dir, Name, File, ConfigFiles) ->
+    Flags = barrel_p2p_install_flags:node_flags(Dir, ConfigFiles),
     Edit = fun
         (<<>>) -> barrel_p2p_install_flags:add(Flags, new_vm_args(Name));
         (Text) -> barrel_p2p_install_flags:add(Flags, Text)
     end,
-    Files = [vm_args_file(Dir, Section) || Section <- Sections, releases([Section]) =/= []],
-    [{edit, File, Edit} || File <- lists:usort(Files)].
+    case File =:= ?DEFAULT_VM_ARGS orelse filelib:is_regular(filename:join(Dir, File)) of
+        true -> {edit, File, Edit};
+        false -> {manual, File, "there is no such file; add these lines to its source", Flags}
+    end.
+
+sys_config_files(#section{options = Options}) ->
+    Candidates = lists:append([
+        [File || {sys_config_src, [_ | _] = File} <- Options],
+        overlay_sources("sys.config", Options),
+        [File || {sys_config, [_ | _] = File} <- Options]
+    ]),
+    case Candidates of
+        [First | _] -> [First];
+        [] -> ?DEFAULT_SYS_CONFIGS
+    end.
 
 %% In the order in which relx prefers them.
 vm_args_file(Dir, #section{options = Options}) ->
