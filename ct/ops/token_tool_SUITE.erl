@@ -23,6 +23,7 @@
     a_command_fails_if_its_output_is_lost/1,
     a_large_token_causes_a_warning/1,
     a_client_uses_its_contacts_and_is_recorded/1,
+    a_client_logs_no_notice_of_its_peer/1,
     a_node_with_an_expired_token_is_stopped_by_the_tool/1,
     a_refusal_between_nodes_with_tokens_names_no_cookie/1
 ]).
@@ -45,6 +46,7 @@ all() ->
         a_command_fails_if_its_output_is_lost,
         a_large_token_causes_a_warning,
         a_client_uses_its_contacts_and_is_recorded,
+        a_client_logs_no_notice_of_its_peer,
         a_node_with_an_expired_token_is_stopped_by_the_tool,
         a_refusal_between_nodes_with_tokens_names_no_cookie
     ].
@@ -280,6 +282,19 @@ a_client_uses_its_contacts_and_is_recorded(Config) ->
     IsEntry = cluster:has_text(["a client has connected", id(Client), "laptop", "127.0.0.1:"]),
     _ = cluster:await_log(A, IsEntry, ?WAIT_MS),
     ?assertMatch([#{level := notice}], lists:filter(IsEntry, cluster:logs(A))).
+
+a_client_logs_no_notice_of_its_peer(Config) ->
+    Token = ?TOKEN(create(Config, [])),
+    A = start(Config, a, 1, Token, #{disk => true}),
+    Client = cluster:start(?config(cluster, Config), client, #{
+        longnames => true,
+        args => ["-dist_listen", "false"],
+        os_env => token_cluster:environment(Config, Token)
+    }),
+    ok = cluster:call(Client, barrel_p2p, set_log_level, [info]),
+    ?assert(cluster:call(Client, net_kernel, connect_node, [cluster:call(A, erlang, node, [])])),
+    IsEntry = cluster:has_text(["a token has admitted a node"]),
+    ?assertMatch(#{level := info}, cluster:await_log(Client, IsEntry, ?WAIT_MS)).
 
 a_node_with_an_expired_token_is_stopped_by_the_tool(Config) ->
     File = path(Config, "token"),

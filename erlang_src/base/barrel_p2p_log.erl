@@ -127,12 +127,23 @@ forward_batch() ->
     end.
 
 %% The Rust module is named only for the entries of dependencies, whose texts do not explain themselves.
-log_native({Level, Target, Message, Fields}) ->
+log_native({NativeLevel, Target, Message, Fields}) ->
+    Level = adjust_level(NativeLevel),
     Report = #{what => Message, fields => maps:from_list(lists:delete({<<"suppressed">>, 0}, Fields))},
     case Target of
         <<"barrel_", _/binary>> -> log(Level, Report, [barrel_p2p, native]);
         _ -> log(Level, Report#{target => Target}, [barrel_p2p, native])
     end.
+
+%% Rust's notices record admitted peers. A client logs to its standard output, where they would
+%% become part of the result of `bin/my_app pid' or `rpc'.
+adjust_level(notice) ->
+    case barrel_p2p_endpoint_table:lookup(open) of
+        #{mode := client} -> info;
+        _ -> notice
+    end;
+adjust_level(Level) ->
+    Level.
 
 log(Level, Report, Domain) ->
     case prepare_handler() of
