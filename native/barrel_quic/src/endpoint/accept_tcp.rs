@@ -16,7 +16,7 @@ use crate::link::hub::Hub;
 use crate::socket::paths::{HeldTunnel, OpenTunnel, Paths};
 use crate::socket::routes::Path;
 use crate::socket::tcp::TcpIo;
-use crate::socket::tunnels::Carrier;
+use crate::socket::tunnels::TunnelIo;
 use crate::util::panics::catch_panic_async;
 
 /// Most connections without a link. A quarter of the descriptors of a shell on macOS.
@@ -50,7 +50,7 @@ pub(super) async fn accept_tcp(listener: TcpListener, hub: Arc<Hub>, paths: Arc<
             continue;
         };
         make_room(&hub, &paths, &strangers);
-        let (open, held) = paths.open_tunnel(Carrier::Tcp(tcp), from);
+        let (open, held) = paths.open_tunnel(TunnelIo::Tcp(tcp), from);
         strangers.lock().insert(open.path, Instant::now());
         let (hub, strangers) = (Arc::clone(&hub), Arc::clone(&strangers));
         tokio::spawn(async move {

@@ -12,7 +12,7 @@ use super::turn::{BULK, Purpose, Runner};
 use crate::socket::paths::OpenTunnel;
 use crate::socket::routes::Path;
 use crate::socket::tcp::{self, Malformed, TcpIo};
-use crate::socket::tunnels::{self, Carrier, HEADER, Ticket};
+use crate::socket::tunnels::{self, HEADER, Ticket, TunnelIo};
 
 impl Router {
     /// Routes or forwards datagrams of `stride` bytes that have the header of one circuit.
@@ -79,7 +79,7 @@ impl Engine {
         open: &OpenTunnel,
         admit: impl FnMut(usize) -> bool,
     ) -> Result<(), Malformed> {
-        let Carrier::Tcp(tcp) = &open.tunnel.carrier else {
+        let TunnelIo::Tcp(tcp) = &open.tunnel.io else {
             return Ok(());
         };
         tokio::select! {

@@ -41,7 +41,7 @@ use crate::socket::routes::{
     KIND_SHIFT, MAIN, Path, PathKind, Routes, canonical, for_socket, survives_sweep,
     unrouted_address,
 };
-use crate::socket::tunnels::{Carrier, Ticket, Tunnel};
+use crate::socket::tunnels::{Ticket, Tunnel, TunnelIo};
 use crate::socket::udp::{Icmp, UdpIo};
 
 /// Starts the task that reads a new socket.
@@ -247,9 +247,9 @@ impl Paths {
 
     /// The address of this end of a path.
     pub(crate) fn local(&self, path: Path) -> SocketAddr {
-        let below = self.tunnel(path).and_then(|tunnel| match &tunnel.carrier {
-            Carrier::Tcp(tcp) => tcp.local_address(),
-            Carrier::Circuit(circuit) => Some(self.local(circuit.hop.path)),
+        let below = self.tunnel(path).and_then(|tunnel| match &tunnel.io {
+            TunnelIo::Tcp(tcp) => tcp.local_address(),
+            TunnelIo::Circuit(circuit) => Some(self.local(circuit.hop.path)),
         });
         let extra = self.extra_socket(path.socket_id);
         below.unwrap_or_else(|| extra.as_ref().unwrap_or(&self.main).address())

@@ -57,14 +57,14 @@ pub(crate) struct Circuit {
 }
 
 /// What carries the datagrams of a tunnel.
-pub(crate) enum Carrier {
+pub(crate) enum TunnelIo {
     Tcp(TcpIo),
     Circuit(Circuit),
 }
 
 /// One end of a tunnel.
 pub(crate) struct Tunnel {
-    pub(crate) carrier: Carrier,
+    pub(crate) io: TunnelIo,
     /// A test has cut the peer off.
     is_cut: AtomicBool,
     has_ended: AtomicBool,
@@ -72,9 +72,9 @@ pub(crate) struct Tunnel {
 }
 
 impl Tunnel {
-    pub(super) fn new(carrier: Carrier) -> Self {
+    pub(super) fn new(io: TunnelIo) -> Self {
         Self {
-            carrier,
+            io,
             is_cut: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
             ended: Notify::new(),
@@ -82,9 +82,9 @@ impl Tunnel {
     }
 
     pub(crate) fn circuit(&self) -> Option<&Circuit> {
-        match &self.carrier {
-            Carrier::Circuit(circuit) => Some(circuit),
-            Carrier::Tcp(_) => None,
+        match &self.io {
+            TunnelIo::Circuit(circuit) => Some(circuit),
+            TunnelIo::Tcp(_) => None,
         }
     }
 
@@ -117,13 +117,13 @@ impl Tunnel {
     /// # Errors
     /// The UDP socket below a circuit is full.
     pub(super) fn send(&self, paths: &Paths, contents: &[u8], stride: usize) -> io::Result<()> {
-        match &self.carrier {
+        match &self.io {
             _ if self.is_cut() => Ok(()),
-            Carrier::Tcp(tcp) => {
+            TunnelIo::Tcp(tcp) => {
                 tcp.send(contents, stride);
                 Ok(())
             }
-            Carrier::Circuit(Circuit { hop, ticket, .. }) => WRAPPED.with_borrow_mut(|wrapped| {
+            TunnelIo::Circuit(Circuit { hop, ticket, .. }) => WRAPPED.with_borrow_mut(|wrapped| {
                 wrapped.clear();
                 for datagram in contents.chunks(stride) {
                     wrap(ticket, datagram, wrapped);

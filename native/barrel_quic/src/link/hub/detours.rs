@@ -18,7 +18,7 @@ use crate::seam::OpenError;
 use crate::socket::interfaces;
 use crate::socket::paths::HeldTunnel;
 use crate::socket::tcp::TcpIo;
-use crate::socket::tunnels::{Carrier, Hop};
+use crate::socket::tunnels::{Hop, TunnelIo};
 use crate::util::panics::catch_panic_async;
 
 /// A TCP connection needs no third node, so it gets this head start on the relays.
@@ -181,7 +181,7 @@ impl Hub {
             Ok(Err(cause)) => return Err(OpenError::Tcp(format!("{address}: {cause}"))),
             Err(_) => return Err(OpenError::Tcp(format!("{address}: no answer"))),
         };
-        let (open, held) = self.paths.open_tunnel(Carrier::Tcp(tcp), address);
+        let (open, held) = self.paths.open_tunnel(TunnelIo::Tcp(tcp), address);
         let engine = Arc::clone(&self.engine);
         // After an error or a panic the tunnel closes, which its link notices.
         let serving = async move { engine.serve_tcp(&open, |_| true).await };

@@ -12,7 +12,7 @@ use crate::identity::name::NodeName;
 use crate::link::Link;
 use crate::link::circuit::{CircuitMessage, RelayStream};
 use crate::socket::paths::{HeldTunnel, OpenTunnel};
-use crate::socket::tunnels::{Carrier, Circuit, Hop, Ticket};
+use crate::socket::tunnels::{Circuit, Hop, Ticket, TunnelIo};
 
 /// How long a message may take, plus two round trips. A target that is slower is probably dead.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -123,7 +123,7 @@ impl Hub {
         address: SocketAddr,
     ) -> Option<(OpenTunnel, HeldTunnel)> {
         let relay = link.peer.name.member()?.clone();
-        let circuit = Carrier::Circuit(Circuit { relay, hop, ticket });
+        let circuit = TunnelIo::Circuit(Circuit { relay, hop, ticket });
         Some(self.paths.open_tunnel(circuit, address))
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{CandidateSocket, Paths, SocketIo};
 use crate::socket::forwarding::Forwarding;
 use crate::socket::routes::{MAIN, Path, PathKind, canonical, is_tunnel, unrouted_address};
-use crate::socket::tunnels::{Carrier, Ticket, Tunnel};
+use crate::socket::tunnels::{Ticket, Tunnel, TunnelIo};
 
 /// A tunnel for the task that serves it. Dropping this closes the tunnel.
 pub(crate) struct OpenTunnel {
@@ -36,10 +36,10 @@ impl Paths {
     /// Opens a tunnel. `remote` is the address of the peer, for a circuit as its relay sees it.
     pub(crate) fn open_tunnel(
         self: &Arc<Self>,
-        carrier: Carrier,
+        io: TunnelIo,
         remote: SocketAddr,
     ) -> (OpenTunnel, HeldTunnel) {
-        let tunnel = Arc::new(Tunnel::new(carrier));
+        let tunnel = Arc::new(Tunnel::new(io));
         let kind = tunnel
             .circuit()
             .map_or(PathKind::Tcp, |_| PathKind::Circuit);
