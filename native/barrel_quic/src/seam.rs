@@ -21,6 +21,8 @@
 //!
 //! [`Stream::request_write`]: crate::stream::Stream::request_write
 
+mod path_report;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,6 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::path_report::{Candidate, PathFailure, PathReport, Unreached};
 pub use crate::congestion::rtt::RttStats;
 use crate::identity::PublicKey;
 use crate::identity::hello::Secret;
