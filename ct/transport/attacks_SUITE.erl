@@ -79,7 +79,7 @@ first_packets_from_two_thousand_addresses_cost_nothing(Config) ->
     assert_unharmed(Victim, Before, 3).
 
 half_open_handshakes_from_two_thousand_addresses_block_no_peer(Config) ->
-    Victim = start_victim(Config, #{kernel => [{net_setuptime, ?CONNECT_S}]}),
+    Victim = start_victim(Config, long_timeouts()),
     Before = resource_usage(Victim),
     Attack = start_attack(Config, ["half-open", address(Victim), "2000"]),
     "begun 2000" = read_line(Attack),
@@ -235,11 +235,12 @@ cookie(Config) ->
     #{cookie := Cookie} = ?config(cluster, Config),
     Cookie.
 
+long_timeouts() ->
+    #{kernel => [{net_setuptime, ?CONNECT_S}], env => [{auth_handshake_timeout, ?CONNECT_S * 1000}]}.
+
 %% Checks that a new node can connect, make a call and leave.
 assert_honest_node_connects(Config, Victim, Name) ->
-    Node = cluster:start(?config(cluster, Config), Name, #{
-        kernel => [{net_setuptime, ?CONNECT_S}], env => [{auth_handshake_timeout, ?CONNECT_S * 1000}]
-    }),
+    Node = cluster:start(?config(cluster, Config), Name, long_timeouts()),
     {Us, true} = cluster:call(Node, timer, tc, [net_kernel, connect_node, [Victim]]),
     ?assertEqual(Victim, cluster:call(Node, rpc, call, [Victim, erlang, node, []])),
     ct:pal("under attack an honest node connected in ~.1f ms", [Us / 1000]),

@@ -108,6 +108,8 @@ fn hundreds_of_half_open_handshakes_from_as_many_addresses_do_not_keep_an_honest
     let b = victim("b@127.0.0.1", 22).start();
     println!("before: {:?}", time_honest_peer(&b, "calm@127.0.0.1"));
     let raw = Raw::crowd(b.address(), false);
+    let distant = Raw::new();
+    let slow = distant.connect(b.address()).unwrap();
     // Complete TLS from a validated address, but send no hello.
     let held = dial(&raw, HALF_OPEN, |_, conn| async { conn });
     held.until("the gate is full, and more", |held| {
@@ -125,6 +127,9 @@ fn hundreds_of_half_open_handshakes_from_as_many_addresses_do_not_keep_an_honest
     });
     println!("after: {:?}", time_honest_peer(&b, "again@127.0.0.1"));
     assert!(b.recorder.secret_requests.inspect(|asked| asked.len() == 3));
+    // This handshake is older than the whole flood.
+    let hello = Forged::initiator(&slow, "slow@h", &b).proven(&Identity::generate().unwrap());
+    assert_eq!(distant.send_hello(&slow, &hello).err(), None);
     // One line per kind of warning, with one of the flood's addresses.
     warnings.wait(&["the oldest are given up", "address=\"127.64."]);
     // Each kind once, for each node that is flooded in this process.

@@ -3,7 +3,6 @@
 //! Its datagrams pass the same [gate](crate::link::gate) and handshake as those of UDP.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -12,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::link::gate::oldest_of_busiest;
 use crate::link::hub::Hub;
 use crate::socket::paths::{HeldTunnel, OpenTunnel, Paths};
 use crate::socket::routes::Path;
@@ -79,15 +79,11 @@ fn make_room(hub: &Hub, paths: &Paths, strangers: &Strangers) {
     }
 }
 
-/// If there is no room, the oldest connection of the IP address that has the most.
+/// If there is no room, the oldest connection of the network that has the most.
 fn choose_evicted(strangers: &BTreeMap<Path, Instant>) -> Option<Path> {
-    let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
-    for path in strangers.keys() {
-        *counts.entry(path.remote.ip()).or_default() += 1;
-    }
-    let rank =
-        |(path, since): &(&Path, &Instant)| (counts[&path.remote.ip()], std::cmp::Reverse(**since));
-    let (path, _) = strangers.iter().max_by_key(rank)?;
+    let entries = strangers.iter();
+    let (_, path) =
+        oldest_of_busiest(entries.map(|(path, since)| (path.remote.ip(), (since, path))))?;
     (strangers.len() >= MAX_STRANGERS).then_some(*path)
 }
 

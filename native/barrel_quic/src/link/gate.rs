@@ -5,11 +5,12 @@
 //!
 //! * From [`RETRY_AT`] handshakes in progress, a peer must first validate its address with a Retry
 //!   (RFC 9000 section 8.1), which needs no state here.
-//! * Beyond [`MAX_HANDSHAKES`], the oldest handshake is aborted. A real peer needs only
-//!   milliseconds, so the oldest one is stalled.
+//! * Beyond [`MAX_HANDSHAKES`], the oldest handshake of the busiest network is aborted. A flood
+//!   replaces all handshakes in half a second, and a distant or busy peer needs longer.
 //! * At most [`PER_SECOND`] handshakes start in a second. Further attempts are ignored, and a real
 //!   peer repeats its first packet.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -102,14 +103,20 @@ impl Gate {
         self.next
     }
 
-    /// Registers a started handshake. Beyond [`MAX_HANDSHAKES`], aborts the oldest and returns `true`.
+    /// Registers a started handshake. Beyond [`MAX_HANDSHAKES`], aborts one and returns `true`.
     pub fn register(&mut self, ticket: u64, task: AbortHandle, from: IpAddr) -> bool {
         self.under_way.insert(ticket, (task, from));
         if self.under_way.len() <= MAX_HANDSHAKES {
             return false;
         }
-        if let Some((_, (oldest, _))) = self.under_way.pop_first() {
-            oldest.abort();
+        let sources = self
+            .under_way
+            .iter()
+            .map(|(ticket, (_, ip))| (*ip, *ticket));
+        if let Some(ticket) = oldest_of_busiest(sources)
+            && let Some((task, _)) = self.under_way.remove(&ticket)
+        {
+            task.abort();
         }
         true
     }
@@ -128,6 +135,26 @@ impl Gate {
     pub fn release(&mut self, ticket: u64) {
         self.under_way.remove(&ticket);
     }
+}
+
+/// Follows the prefix with the most entries byte by byte, and returns the lowest value of the address
+/// that remains. Of two prefixes with as many entries, it follows the one with the lowest value.
+pub(crate) fn oldest_of_busiest<T: Copy + Ord>(
+    entries: impl Iterator<Item = (IpAddr, T)>,
+) -> Option<T> {
+    let octets = |ip| match ip {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
+        IpAddr::V6(ip) => ip.octets(),
+    };
+    let oldest = |network: &[([u8; 16], T)]| network.iter().map(|(_, value)| *value).min();
+    let mut sorted: Vec<_> = entries.map(|(ip, value)| (octets(ip), value)).collect();
+    sorted.sort_unstable();
+    let mut network = sorted.as_slice();
+    for byte in 0..16 {
+        let parts = network.chunk_by(|one, next| one.0[byte] == next.0[byte]);
+        network = parts.max_by_key(|part| (part.len(), Reverse(oldest(part))))?;
+    }
+    oldest(network)
 }
 
 #[cfg(test)]
@@ -170,6 +197,15 @@ mod tests {
         assert_eq!(gate.under_way.len(), MAX_HANDSHAKES);
         assert!(tasks.remove(0).await.unwrap_err().is_cancelled());
         assert!(!tasks[0].is_finished());
+    }
+
+    #[test]
+    fn a_network_with_many_addresses_does_not_displace_an_older_handshake_of_another() {
+        for flood in ["192.0.3.", "198.51.100.", "2001:db8::"] {
+            let flood = (1..100).map(|n| (format!("{flood}{n}").parse().unwrap(), n));
+            let honest = ([192, 0, 2, 1].into(), 0);
+            assert_eq!(oldest_of_busiest(flood.chain([honest])), Some(1));
+        }
     }
 
     #[tokio::test]
