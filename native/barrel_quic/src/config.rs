@@ -103,3 +103,9 @@ pub enum StartError {
     #[error("TLS: {0}")]
     Tls(String),
 }
+
+/// How long one address may take to answer. 4 s by default, independent of the idle timeout: the
+/// caller has other addresses to try within `net_setuptime` (7 s).
+pub(crate) fn attempt_time(handshake_timeout: Duration) -> Duration {
+    handshake_timeout * 2 / 5
+}

@@ -12,7 +12,7 @@ use ring::hmac;
 use super::ids::ConnectionIds;
 use super::silence::Timeouts;
 use super::sizes::PRECISION;
-use crate::config::{Config, MAX_HANDSHAKES};
+use crate::config::{Config, MAX_HANDSHAKES, attempt_time};
 use crate::congestion::{self, Congestion, Meter};
 use crate::identity::certs::TlsMaterial;
 use crate::identity::tls::{self, TlsSetupError};
@@ -47,6 +47,8 @@ pub(super) struct Settings {
     send_window: u64,
     /// Guards the timeouts, which also apply to existing connections.
     pub(super) timeouts: Mutex<Timeouts>,
+    /// The least idle timeout before a peer is admitted.
+    pub(super) attempt_time: Duration,
     max_datagram: u16,
     congestion: Congestion,
     protocols: &'static [&'static [u8]],
@@ -74,6 +76,7 @@ impl Settings {
                 keep_alive: config.keep_alive,
                 idle: config.idle_timeout,
             }),
+            attempt_time: attempt_time(config.handshake_timeout),
             max_datagram: config.max_datagram,
             congestion: config.congestion,
             protocols,
@@ -147,6 +150,7 @@ impl Settings {
                 keep_alive: Duration::from_secs(1),
                 idle: Duration::from_secs(5),
             }),
+            attempt_time: Duration::from_secs(4),
             max_datagram: 8900,
             congestion,
             tls: Mutex::new((server, client)),

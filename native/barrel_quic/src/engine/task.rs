@@ -126,6 +126,10 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
 fn handle_silence(engine: &Engine, core: &Core, state: &mut State, now: Instant) -> Option<Stop> {
     state.silence.timeouts = *engine.settings.timeouts.lock();
     let is_admitted = state.window.is_some();
+    if !is_admitted {
+        let timeouts = &mut state.silence.timeouts;
+        timeouts.idle = timeouts.idle.max(engine.settings.attempt_time);
+    }
     let action = state.silence.handle_timeout(now, state.quic.rtt())?;
     if action == Action::Probe {
         send_small_probes(state, now);

@@ -1,8 +1,11 @@
 //! Links during an outage of their path. `engine/silence` tests the timing in virtual time.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use crate::common::{DEADLINE, Node, Plan, poll_until};
+use crate::tunnels::proxy;
 use barrel_quic::endpoint::CutPaths;
 use barrel_quic::identity::trust::Mode;
 use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
@@ -144,4 +147,25 @@ fn a_channel_that_is_reset_counts_as_lost_on_both_nodes_and_a_closed_one_does_no
     for node in [a, b] {
         assert_eq!(losses(&node), [("channel_reset", 1)]);
     }
+}
+
+/// QUIC needs two seconds to send its first packet six times.
+#[test]
+fn the_idle_timeout_does_not_end_a_dial_whose_first_packets_are_lost() {
+    let plan = Plan {
+        idle_timeout: Duration::from_millis(300),
+        handshake_timeout: DEADLINE,
+        ..patient("a@127.0.0.1")
+    };
+    let (a, b) = (plan.start(), Node::start("b@127.0.0.1"));
+    let lost = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&lost);
+    let path = proxy(b.address(), move |_, _| counted.fetch_add(1, SeqCst) >= 5);
+    let (request, handle) = a.request(&b.name(), &[path]);
+    let opening = a.opening(request, handle);
+    poll_until("a packet has passed", || {
+        (lost.load(SeqCst) > 5).then_some(())
+    });
+    a.endpoint.set_idle_timeout(DEADLINE);
+    assert_eq!(opening.wait().err(), None);
 }

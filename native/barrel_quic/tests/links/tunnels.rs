@@ -171,7 +171,10 @@ fn a_link_returns_to_its_only_relay_which_has_restarted_and_knows_no_member() {
 }
 
 /// Starts a proxy to a node for one initiator. `passes` gets each datagram, and whether it goes to the node.
-fn proxy(node: SocketAddr, passes: impl Fn(&[u8], bool) -> bool + Send + 'static) -> SocketAddr {
+pub(crate) fn proxy(
+    node: SocketAddr,
+    passes: impl Fn(&[u8], bool) -> bool + Send + 'static,
+) -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap();
     std::thread::spawn(move || {

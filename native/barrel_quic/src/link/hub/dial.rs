@@ -495,10 +495,8 @@ impl Hub {
         connected
     }
 
-    /// How long one address may take to answer. 4 s by default, independent of the idle timeout: the
-    /// caller has other addresses to try within `net_setuptime` (7 s).
     pub(super) fn attempt_time(&self) -> Duration {
-        self.handshake_timeout * 2 / 5
+        crate::config::attempt_time(self.handshake_timeout)
     }
 
     /// Whether datagrams to that address reach this endpoint itself. Other machines may announce the
