@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Contacts from DNS, as a headless service of Kubernetes gives them. Node names hold no address. Needs root.
+%%% Contacts from DNS, as a headless service of Kubernetes gives them. Node names hold no address. Needs root
+%%% and nftables.
 -module(dns_contacts_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -15,7 +16,10 @@
     service_records_name_the_ports/1,
     a_node_that_is_refused_is_not_ready_until_its_secret_is_right/1,
     a_node_is_not_ready_until_a_lookup_has_succeeded/1,
-    a_node_that_left_stops_looking_for_contacts/1
+    a_node_that_left_stops_looking_for_contacts/1,
+    every_kind_of_contact_falls_back_to_tcp/1,
+    a_refusal_over_tcp_keeps_a_node_from_being_ready/1,
+    a_closed_port_does_not_delay_readiness/1
 ]).
 
 -define(NAME, "app.test").
@@ -29,11 +33,14 @@ all() ->
         service_records_name_the_ports,
         a_node_that_is_refused_is_not_ready_until_its_secret_is_right,
         a_node_is_not_ready_until_a_lookup_has_succeeded,
-        a_node_that_left_stops_looking_for_contacts
+        a_node_that_left_stops_looking_for_contacts,
+        every_kind_of_contact_falls_back_to_tcp,
+        a_refusal_over_tcp_keeps_a_node_from_being_ready,
+        a_closed_port_does_not_delay_readiness
     ].
 
 init_per_testcase(_Case, Config) ->
-    case netns:create_lan(Config, [a, b, c, dns]) of
+    case netns:create_lan(Config, [a, b, c, dns, d]) of
         {ok, Machines} -> [{machines, Machines} | Config];
         {error, Why} -> {skip, Why}
     end.
@@ -110,12 +117,67 @@ a_node_that_left_stops_looking_for_contacts(Config) ->
     await_failed(A, fun(Failed) -> lists:member({{ip(2), 9100}, left}, Failed) end),
     [?assertEqual([Node], cluster:call(Node, barrel_p2p, members, [])) || Node <- [A, B]].
 
+%% Each contact is in the token of a new node. The first round must succeed.
+every_kind_of_contact_falls_back_to_tcp(Config) ->
+    Dns = start_dns(Config, #{
+        {?NAME, a} => [ip(1)],
+        {"pod-a.test", a} => [ip(1)],
+        {"_barrel-p2p._udp.srv.test", srv} => [{0, 0, 443, ?NAME}]
+    }),
+    Authority = token_cluster:path(Config, "authority"),
+    {ok, _} = barrel_p2p_authority:init(Authority, #{}),
+    Start = fun(Machine, Contacts, TcpPort) ->
+        {ok, Token, _} = barrel_p2p_authority:create(Authority, #{contacts => Contacts}),
+        Env = [{token, Token}, {tcp_port, TcpPort}, {contact_nodes, []}, {contact_retry_ms, 600000}],
+        start(Config, Dns, Machine, Env)
+    end,
+    A = Start(a, [], 443),
+    block_udp(Config, a, "drop"),
+    Join = fun({Machine, Contact, TcpPort}) ->
+        Node = Start(Machine, [Contact], TcpPort),
+        await_ready(Node, ok),
+        ?assertEqual([A, Node], cluster:call(Node, barrel_p2p, members, []), Contact),
+        ?assertEqual(tcp, cluster:call(Node, netns, path, [A])),
+        ?assertEqual([], lists:filter(cluster:has_text(["not joined"]), cluster:logs(Node))),
+        ok = cluster:stop(Node, init_stop),
+        netns:await_members([A])
+    end,
+    lists:foreach(Join, [
+        {b, "dns:" ?NAME, 443}, {c, "dns:srv.test", 9100}, {d, "app@pod-a.test", 443}
+    ]).
+
+a_refusal_over_tcp_keeps_a_node_from_being_ready(Config) ->
+    Dns = start_dns(Config, #{{?NAME, a} => [ip(1)]}),
+    Secret = "the secret of this cluster",
+    A = start(Config, Dns, a, [{tcp_port, 9100}, {cluster_secret, Secret}]),
+    block_udp(Config, a, "reject"),
+    B = start(Config, Dns, b, [{tcp_port, 9100}, {cluster_secret, "the secret of another one"}]),
+    await_ready(B, {error, [{dns, refused}]}),
+    ok = cluster:call(B, application, set_env, [barrel_p2p, cluster_secret, Secret]),
+    netns:await_members([A, B]).
+
+%% With this handshake timeout, any wait for an answer would outlast the wait for readiness. At the
+%% first address the node reaches its own `tcp_port'.
+a_closed_port_does_not_delay_readiness(Config) ->
+    Dns = start_dns(Config, #{{?NAME, a} => [ip(1), ip(2)]}),
+    Env = [{listen_port, 5001}, {tcp_port, 5001}, {auth_handshake_timeout, 600000}],
+    A = start(Config, Dns, a, [{contact_nodes, "dns:" ?NAME ":9100"} | Env]),
+    await_ready(A, ok),
+    Closed = [{{ip(N), 9100}, {connect, {econnrefused, {ip(N), 9100}}}} || N <- [1, 2]],
+    await_failed(A, fun(Failed) -> Failed =:= Closed end),
+    Logged = lists:filter(cluster:has_text(["10.91.0.2"]), cluster:logs(A)),
+    ?assertMatch([#{level := notice}], Logged).
+
 %%%===================================================================
 %%% Steps
 %%%===================================================================
 
 ip(N) ->
     {10, 91, 0, N}.
+
+block_udp(Config, Machine, Verdict) ->
+    Chain = "chain arriving { type filter hook input priority 0; meta l4proto udp " ++ Verdict ++ "; }",
+    ok = netns:rules(?config(machines, Config), Machine, "table inet wall { " ++ Chain ++ "; }").
 
 start_dns(Config, Zone) ->
     Vm = netns:start_node(Config, ?config(machines, Config), dns, "dns@dns.test", ["-barrel_p2p", "listen_port", "0"]),

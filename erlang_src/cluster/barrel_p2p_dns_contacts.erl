@@ -187,7 +187,7 @@ least_recent_first(Addresses, Attempts, Ranks) ->
     [Address || {_, _, _, Address} <- lists:sort(Ranked)].
 
 join_address(Address) ->
-    case barrel_p2p_join:identify(Address) of
+    case barrel_p2p_tcp_fallback:identify(Address) of
         {ok, Node} when Node =/= node() -> join_node(Node);
         {ok, _} = Own -> Own;
         {error, _} = Error -> Error
