@@ -32,6 +32,7 @@ test: setup toolchain ## everything: setup, toolchain, lint, cargo, eunit, ct
 	@sh tools/quick.sh bash tools/test_all.sh
 
 prove: setup toolchain build ## the long runs: order, races, restarts, growth, fuzzing
+	@sh tools/setup.sh haproxy
 	@bash tools/prove.sh
 
 sim: toolchain ## the gossip core at 10,000 nodes: the acceptance table, 40 minutes of processor time

@@ -3,13 +3,14 @@
 #
 # Installs the Debian packages that building and testing need, only those that
 # are missing. On another system it says what is needed, and checks Erlang.
+# The arguments name further packages.
 set -eu
 
 floor=25
 packages="erlang-base erlang-dev erlang-eunit erlang-common-test erlang-dialyzer
 erlang-tools erlang-ssl erlang-crypto erlang-parsetools erlang-syntax-tools
 erlang-runtime-tools erlang-xmerl erlang-inets erlang-edoc erlang-os-mon rebar3 gcc libc6-dev
-make git curl ca-certificates iproute2 nftables procps openssl libfaketime"
+make git curl ca-certificates iproute2 nftables procps openssl libfaketime $*"
 
 installed() {
     [ "$(dpkg-query -W -f '${db:Status-Status}' "$1" 2>/dev/null)" = installed ]
