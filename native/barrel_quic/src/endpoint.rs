@@ -37,7 +37,8 @@ use crate::link::Upper;
 use crate::link::hub::{CLOSE_REPEATED, Hub};
 pub use crate::link::losses::{Cause, LossCounts};
 use crate::seam::{
-    LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, Peer, Protocol, TunnelStats,
+    LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, PathReport, Peer, Protocol,
+    TunnelStats,
 };
 use crate::socket;
 pub use crate::socket::cut::CutPaths;
@@ -171,6 +172,12 @@ impl Endpoint {
     pub fn tunnel_stats(&self) -> TunnelStats {
         let hub = self.hub.lock().clone();
         hub.map(|hub| hub.tunnel_stats()).unwrap_or_default()
+    }
+
+    /// The paths that do not work, and why.
+    pub fn path_report(&self) -> PathReport {
+        let hub = self.hub.lock().clone();
+        hub.map(|hub| hub.path_report()).unwrap_or_default()
     }
 
     /// Changes the idle timeout, also of the links that are up.

@@ -13,6 +13,8 @@ pub(crate) mod liveness;
 pub(crate) mod losses;
 pub(crate) mod migration;
 mod path;
+mod path_health;
+pub(crate) mod policy;
 pub(crate) mod refusal;
 mod streams;
 pub mod table;
@@ -108,6 +110,8 @@ struct Counts {
     next: u64,
     /// The live streams of circuits. They keep the link, but a shutdown does not wait for them.
     held: usize,
+    /// There was such a stream, so the path must be wide enough for circuits.
+    has_held: bool,
     /// Streams that the peer may have open.
     allowed: u32,
     /// `None` before the first stream.
@@ -271,9 +275,7 @@ impl Link {
         if !self.liveness.note_port_closed() {
             return;
         }
-        if let Some(migrator) = &self.migrator {
-            migrator.doubt();
-        }
+        self.doubt_path(policy::Trouble::Silence);
         let link = Arc::clone(self);
         // A panic is logged and does not affect the link.
         tokio::spawn(catch_panic_async("liveness", async move {

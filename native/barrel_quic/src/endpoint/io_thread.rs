@@ -154,6 +154,10 @@ fn start_tasks(
     }
     // A panic is logged. Other members must then search for a relay.
     tokio::spawn(catch_panic_async("relays", Arc::clone(&hub).keep_relays()));
+    tokio::spawn(catch_panic_async(
+        "entrances",
+        Arc::clone(&hub).keep_entrances(),
+    ));
     let certificate = Arc::new(Certificate {
         hub: Arc::downgrade(&hub),
         chain: Mutex::new(config.tls.chain.clone()),

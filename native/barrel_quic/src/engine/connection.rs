@@ -200,6 +200,22 @@ impl Connection {
         self.inspect(|state| state.quic.rtt())
     }
 
+    /// The round trip without queues.
+    pub(crate) fn least_rtt(&self) -> Duration {
+        self.inspect(|state| {
+            state
+                .sender
+                .meter
+                .route_rtt(state.quic.min_rtt())
+                .min(state.quic.rtt())
+        })
+    }
+
+    /// Whether [`unanswered`](Self::unanswered) would return.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        self.inspect(|state| state.silence.is_unanswered())
+    }
+
     pub(crate) fn stats(&self) -> ConnectionStats {
         self.inspect(|state| state.quic.stats())
     }

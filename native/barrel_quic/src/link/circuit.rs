@@ -18,6 +18,7 @@
 //! ```
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use super::Link;
 use super::streams::HeldStream;
@@ -94,7 +95,7 @@ impl RelayStream {
         }
     }
 
-    pub(crate) fn link(&self) -> &Link {
+    pub(crate) fn link(&self) -> &Arc<Link> {
         &self.held.0
     }
 }

@@ -1,22 +1,30 @@
 //! The hub: the state that all tasks of an endpoint share, above all the table of its links.
 //!
 //! Each file in `hub/` adds one job to [`Hub`]: dialling, admission, key pinning, tokens,
-//! migration, tunnels, relaying, deaths behind tunnels, reports and shutdown.
+//! migration, tunnels, entrances, relaying, deaths behind tunnels, reports and shutdown. The choice of
+//! a path is not among them: `steering` and `tunnel_dial` only drive the [policy](super::policy).
 
 mod admission;
+mod attempts;
+mod candidates;
 mod deaths;
-mod detours;
 mod dial;
+mod entrance_dial;
+mod entrances;
 mod kept_relays;
 mod migration;
-mod moves;
+mod offers;
 mod own_dials;
+mod path_log;
 mod pins;
+mod race;
 mod relay;
 mod reports;
 mod shutdown;
+mod steering;
 mod tokens;
-mod via;
+mod tunnel_dial;
+mod tunnels;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,9 +33,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 
-use self::detours::KnownDetours;
 use self::dial::{Dial, MAX_UNCHECKED_DIALS};
 pub(crate) use self::shutdown::CLOSE_REPEATED;
 pub(crate) use self::tokens::maintain_token_files;
@@ -99,15 +106,10 @@ pub(crate) struct Hub {
     /// Counts trust changes, so that an admission in progress can detect one.
     trust_changes: AtomicU64,
     pub(crate) tunnels: TunnelConfig,
-    /// Guards the tunnels that have worked.
-    known_detours: Mutex<KnownDetours>,
-    /// Guards the relays that this node keeps.
-    kept_relays: Mutex<Vec<(NodeName, PublicKey)>>,
-    /// A link is up, or the addresses of this node have changed.
-    relays_may_change: Notify,
-    /// Guards the name of the member at the address `via`.
-    via_entry: Mutex<Option<NodeName>>,
-    dialling_via: Semaphore,
+    relays: kept_relays::Relays,
+    entrances: entrances::Entrances,
+    /// Guards the failed dials and the narrow paths.
+    path_log: Mutex<path_log::PathLog>,
     own_dials: own_dials::OwnDials,
     tcp_refused: AtomicU64,
 }
@@ -155,11 +157,9 @@ impl Hub {
             closing: AtomicBool::new(false),
             trust_changes: AtomicU64::new(0),
             tunnels: config.tunnels.clone(),
-            known_detours: Mutex::default(),
-            kept_relays: Mutex::default(),
-            relays_may_change: Notify::new(),
-            via_entry: Mutex::default(),
-            dialling_via: Semaphore::new(1),
+            relays: kept_relays::Relays::default(),
+            entrances: entrances::Entrances::new(),
+            path_log: Mutex::default(),
             own_dials: own_dials::OwnDials::default(),
             tcp_refused: AtomicU64::new(0),
         })
@@ -181,6 +181,10 @@ impl Hub {
                 .collect()
         };
         links.iter().for_each(Link::handle_closed_port);
+    }
+
+    fn links(&self) -> Vec<Arc<Link>> {
+        self.table.lock().live.values().cloned().collect()
     }
 
     /// Takes a link out of the table; new streams will not use it.
@@ -279,11 +283,13 @@ impl Table {
         link.is_silent().then(|| Arc::clone(link))
     }
 
-    /// Drains the silent links of a peer that has answered on another path, so that they win no tie.
-    fn drain_silent(&self, key: &PublicKey) {
+    /// Drains the links of a peer that must win no tie against a new link on this kind of path: the
+    /// silent ones, and relayed ones, which cannot be the hop of a circuit.
+    fn drain_inferior(&self, key: &PublicKey, new: PathKind) {
         let ids = self.links.links_of(key).iter();
         for link in ids.filter_map(|id| self.live.get(id)) {
-            if link.is_silent() {
+            let is_relayed = link.path().kind() == PathKind::Circuit && !link.peer.name.is_client();
+            if link.is_silent() || is_relayed && new != PathKind::Circuit {
                 link.drain();
             }
         }

@@ -7,19 +7,24 @@
 //! invitation is ignored unless its number is above that of the last one followed. The same counter
 //! protects the acceptor's messages about [tunnels](crate::socket::tunnels) from replay.
 
+mod series;
+
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ring::rand::{SecureRandom, SystemRandom};
+use ring::rand::{SystemRandom, generate};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::sleep;
 
+use self::series::Listener;
+pub(crate) use self::series::Series;
 use crate::engine::Connection;
 use crate::identity::tls::NoExporter;
-use crate::socket::challenge::{ChallengeKey, Message, SILENCE_SIZE, Token};
+use crate::link::policy::Trouble;
+use crate::socket::challenge::{ChallengeKey, Message, REPORT_SIZE, Token};
 use crate::socket::paths::{CandidateSocket, ChallengeHandler, Paths};
 use crate::socket::routes::{MAIN, Path, PathKind};
 
@@ -28,11 +33,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Most unanswered challenges that are remembered. Older ones have been repeated anyway.
 const MAX_PENDING: usize = 16;
-
-/// A link leaves a working tunnel only for a path that answers nearly all challenges of a trial. With
-/// half of the datagrams lost in each direction, one trial in 2,600 passes, and with a twentieth four in five.
-const TRIAL_CHALLENGES: u32 = 8;
-const TRIAL_ANSWERS: u32 = 7;
 
 /// The migration state of one end of a link.
 pub(crate) struct Migrator {
@@ -48,12 +48,14 @@ pub(crate) struct Migrator {
     path_changed: Notify,
     /// A packet must be sent on the current path.
     must_send: Notify,
-    /// Wakes all who wait: a challenge was answered, or the path may have changed.
+    /// Wakes all who wait: the path may have changed.
     progress: Notify,
     /// The path may have failed.
     doubted: Notify,
-    /// [`Pending::opened`] is set.
-    opened: Notify,
+    /// The path may lose much.
+    lossy: Notify,
+    /// [`Pending::offered`] has a path.
+    offered: Notify,
 }
 
 #[derive(Default)]
@@ -67,35 +69,24 @@ struct Pending {
     followed: u64,
     /// The number of the latest opening or silence of the acceptor.
     reported: u64,
-    /// Where the latest opening came from.
-    opened: Option<SocketAddr>,
-    /// Challenges of the current path that were answered.
-    verified: u64,
+    /// The path of the latest opening.
+    offered: Option<Path>,
+    /// One for each [`Series`].
+    listeners: Vec<Listener>,
 }
 
+/// A challenge whose answer moves the link.
 struct Challenge {
     number: u64,
     path: Path,
-    purpose: Purpose,
+    /// The invitation that it follows, or 0.
+    invitation: u64,
 }
 
-#[derive(Clone, Copy)]
-enum Purpose {
-    /// The answer moves the link. The number is that of the invitation which it follows, or 0.
-    Move(u64),
-    /// The answer starts a trial.
-    Search,
-    /// One of several challenges with consecutive numbers. Each bit stands for an answer.
-    Trial(u32),
-}
-
-impl Purpose {
-    fn challenges(self) -> u64 {
-        match self {
-            Self::Trial(_) => TRIAL_CHALLENGES.into(),
-            _ => 1,
-        }
-    }
+/// Unguessable, so that a peer cannot redirect its traffic to a third party.
+fn random_number() -> Option<u64> {
+    let bytes = generate(&SystemRandom::new()).ok()?.expose();
+    Some(u64::from_be_bytes(bytes))
 }
 
 impl Migrator {
@@ -111,7 +102,8 @@ impl Migrator {
             must_send: Notify::new(),
             progress: Notify::new(),
             doubted: Notify::new(),
-            opened: Notify::new(),
+            lossy: Notify::new(),
+            offered: Notify::new(),
         })
     }
 
@@ -141,36 +133,30 @@ impl Migrator {
         self.wait_for(|| self.current_path(paths) != path).await;
     }
 
-    /// Challenges the current path at this interval, until it answers. For the initiator.
-    pub(crate) async fn verify(&self, paths: &Paths, path: Path, interval: Duration) {
-        let before = self.pending.lock().verified;
-        loop {
-            self.challenge(paths, path, 0);
-            tokio::select! {
-                biased;
-                () = self.wait_for(|| self.pending.lock().verified != before) => return,
-                () = sleep(interval) => {}
-            }
+    /// Reports a trouble that the connection itself cannot see.
+    pub(crate) fn doubt(&self, trouble: Trouble) {
+        match trouble {
+            Trouble::Silence => self.doubted.notify_one(),
+            Trouble::Loss => self.lossy.notify_one(),
         }
     }
 
-    /// Reports that the path may have failed.
-    pub(crate) fn doubt(&self) {
-        self.doubted.notify_one();
+    /// Waits for [`doubt`](Self::doubt), or for a report of the acceptor.
+    pub(crate) async fn doubted(&self) -> Trouble {
+        tokio::select! {
+            biased;
+            () = self.doubted.notified() => Trouble::Silence,
+            () = self.lossy.notified() => Trouble::Loss,
+        }
     }
 
-    /// Waits for [`doubt`](Self::doubt), or for the acceptor's report of a silence.
-    pub(crate) async fn doubted(&self) {
-        self.doubted.notified().await;
-    }
-
-    /// Waits for an address from which the acceptor has reached the main socket.
-    pub(crate) async fn opened(&self) -> SocketAddr {
+    /// Waits for a path on which the acceptor has reached this end.
+    pub(crate) async fn offered(&self) -> Path {
         loop {
-            if let Some(address) = self.pending.lock().opened.take() {
-                return address;
+            if let Some(path) = self.pending.lock().offered.take() {
+                return path;
             }
-            self.opened.notified().await;
+            self.offered.notified().await;
         }
     }
 
@@ -180,23 +166,23 @@ impl Migrator {
         pending.invitations
     }
 
-    /// Tells the initiator that its packets do not arrive.
-    pub(crate) fn report_silence(&self, paths: &Paths) {
-        let silence = self.key.seal(Message::Silence(self.next_number()));
+    /// Tells the initiator of a trouble with the current path.
+    pub(crate) fn report(&self, paths: &Paths, trouble: Trouble) {
+        let report = self.key.seal(match trouble {
+            Trouble::Silence => Message::Silence(self.next_number()),
+            Trouble::Loss => Message::Loss(self.next_number()),
+        });
         paths.send_challenge(
             self.current_path(paths),
             self.conn.local_ip(),
-            &silence[..SILENCE_SIZE],
+            &report[..REPORT_SIZE],
         );
     }
 
-    /// Sends an opening from the main socket to each address of the initiator.
-    pub(crate) fn open_paths(&self, paths: &Paths, addresses: &[SocketAddr]) {
+    /// Sends an opening, which asks the initiator to try this path.
+    pub(crate) fn offer(&self, paths: &Paths, path: Path) {
         let opening = self.key.seal(Message::Opening(self.next_number()));
-        for remote in addresses.iter().copied() {
-            let socket_id = MAIN;
-            paths.send_challenge(Path { socket_id, remote }, self.conn.local_ip(), &opening);
-        }
+        paths.send_challenge(path, self.conn.local_ip(), &opening);
     }
 
     /// Returns whether an opening or a silence is no replay.
@@ -258,63 +244,32 @@ impl Migrator {
     }
 
     /// Sends a challenge on a path. The response moves the link to that path.
-    pub(crate) fn challenge(&self, paths: &Paths, path: Path, invitation: u64) {
-        self.send_challenges(paths, path, Purpose::Move(invitation));
-    }
-
-    /// Like [`challenge`](Self::challenge), but the link does not move to a path that loses much.
-    pub(crate) fn try_path(&self, paths: &Paths, path: Path) {
-        self.send_challenges(paths, path, Purpose::Search);
-    }
-
-    fn send_challenges(&self, paths: &Paths, path: Path, purpose: Purpose) {
-        // Unguessable, so that a peer cannot redirect its traffic to a third party.
-        let mut number = [0; 8];
-        if SystemRandom::new().fill(&mut number).is_err() {
+    fn challenge(&self, paths: &Paths, path: Path, invitation: u64) {
+        let Some(number) = random_number() else {
             return;
-        }
-        let number = u64::from_be_bytes(number);
+        };
         {
             let mut pending = self.pending.lock();
             pending.challenges.truncate(MAX_PENDING - 1);
             pending.challenges.push_front(Challenge {
                 number,
                 path,
-                purpose,
+                invitation,
             });
         }
-        for offset in 0..purpose.challenges() {
-            let challenge = Message::Challenge(number.wrapping_add(offset));
-            paths.send_challenge(path, None, &self.key.seal(challenge));
-        }
+        paths.send_challenge(path, None, &self.key.seal(Message::Challenge(number)));
     }
 
     fn handle_response(&self, paths: &Paths, path: Path, number: u64) {
-        let is_current = path == self.current_path(paths);
         let mut pending = self.pending.lock();
-        let offset = |sent: &Challenge| number.wrapping_sub(sent.number);
-        let is_answered =
-            |sent: &Challenge| sent.path == path && offset(sent) < sent.purpose.challenges();
-        let Some(index) = pending.challenges.iter().position(is_answered) else {
+        for listener in &pending.listeners {
+            listener.handle_response(path, number);
+        }
+        let is_answered = |sent: &&Challenge| sent.path == path && sent.number == number;
+        let Some(sent) = pending.challenges.iter().find(is_answered) else {
             return;
         };
-        let sent = &mut pending.challenges[index];
-        match sent.purpose {
-            Purpose::Move(invitation) => pending.followed = pending.followed.max(invitation),
-            Purpose::Search => {
-                pending.challenges.remove(index);
-                drop(pending);
-                return self.send_challenges(paths, path, Purpose::Trial(0));
-            }
-            Purpose::Trial(before) => {
-                let answers = before | 1 << offset(sent);
-                sent.purpose = Purpose::Trial(answers);
-                if answers.count_ones() < TRIAL_ANSWERS {
-                    return;
-                }
-            }
-        }
-        pending.verified += u64::from(is_current);
+        pending.followed = pending.followed.max(sent.invitation);
         drop(pending);
         self.move_to(paths, path);
     }
@@ -340,7 +295,9 @@ impl ChallengeHandler for Migrator {
                 let has_tunnel = [path, current].map(|one| one.kind()) != [PathKind::Direct; 2];
                 if has_tunnel || here.contains(&Some(path.socket_id)) {
                     // Use the source address that the link's packets will have.
-                    let response = self.key.seal(Message::Response(number));
+                    let response = self
+                        .key
+                        .seal_padded(Message::Response(number), datagram.len());
                     paths.send_challenge(path, self.conn.local_ip(), &response);
                 }
             }
@@ -353,10 +310,11 @@ impl ChallengeHandler for Migrator {
                 self.challenge(paths, to, number);
             }
             (Some(Message::Opening(number)), true)
-                if path.socket_id == MAIN && self.accept_report(number) =>
+                if (path.socket_id == MAIN || path.kind() == PathKind::Tcp)
+                    && self.accept_report(number) =>
             {
-                self.pending.lock().opened = Some(path.remote);
-                self.opened.notify_one();
+                self.pending.lock().offered = Some(path);
+                self.offered.notify_one();
             }
             (Some(Message::Silence(number)), true) if self.accept_report(number) => {
                 // The acceptor's NAT may have given it another address.
@@ -365,7 +323,10 @@ impl ChallengeHandler for Migrator {
                 if path != current && are_direct {
                     self.challenge(paths, path, 0);
                 }
-                self.doubt();
+                self.doubt(Trouble::Silence);
+            }
+            (Some(Message::Loss(number)), true) if self.accept_report(number) => {
+                self.doubt(Trouble::Loss)
             }
             // Invalid, replayed, or reflected back to its sender.
             _ => {}

@@ -9,11 +9,11 @@ use super::Link;
 use crate::link::circuit::FEATURE_TUNNELS;
 use crate::link::control::FEATURE_SEEN;
 use crate::link::migration::Migrator;
-use crate::seam::{LinkPath, MigrateError};
+use crate::seam::{Candidate, LinkPath, MigrateError};
 use crate::socket::interfaces;
 use crate::socket::paths::{CandidateSocket, MigrationGroup};
 use crate::socket::routes::{MAIN, Path, PathKind};
-use crate::socket::tunnels::Hop;
+use crate::socket::tunnels::{Hop, Tunnel, TunnelIo};
 
 /// The longest extra wait for the peer to follow after a migration has timed out.
 const MIGRATION_GRACE: Duration = Duration::from_secs(1);
@@ -33,15 +33,37 @@ impl Link {
 
     /// What carries the datagrams now.
     pub(super) fn link_path(&self) -> LinkPath {
-        let path = self.path();
+        let mut path = self.path();
+        if let Some(circuit) = self.paths.tunnel(path).as_deref().and_then(Tunnel::circuit) {
+            if self.peer.name.member() != Some(&circuit.relay) {
+                return LinkPath::Relay(Some(circuit.relay.clone()));
+            }
+            path = circuit.hop.path;
+        }
         match path.kind() {
             PathKind::Direct => LinkPath::Direct,
             PathKind::Tcp => LinkPath::Tcp,
-            PathKind::Circuit => {
-                let tunnel = self.paths.tunnel(path);
-                LinkPath::Relay(tunnel.and_then(|tunnel| Some(tunnel.circuit()?.relay.clone())))
-            }
+            PathKind::Circuit => LinkPath::Relay(None),
         }
+    }
+
+    /// The candidate that a path stands for. `None` if its tunnel is closed.
+    pub(super) fn candidate_of(&self, path: Path) -> Option<Candidate> {
+        if path.kind() == PathKind::Direct {
+            return Some(Candidate::Direct(path.remote));
+        }
+        Some(match &self.paths.tunnel(path)?.io {
+            TunnelIo::Tcp(tcp) if tcp.is_initiator => Candidate::Tcp(path.remote),
+            // Each connection of the peer comes from another port.
+            TunnelIo::Tcp(_) => Candidate::Tcp(SocketAddr::new(path.remote.ip(), 0)),
+            TunnelIo::Circuit(circuit) => Candidate::Relay(circuit.relay.clone()),
+        })
+    }
+
+    /// Whether the link uses a TCP connection that this node has opened.
+    pub(super) fn has_opened_tcp(&self) -> bool {
+        let path = self.path();
+        path.kind() == PathKind::Tcp && self.candidate_of(path) == Some(Candidate::Tcp(path.remote))
     }
 
     /// The current path, if a circuit can use it.
@@ -49,7 +71,7 @@ impl Link {
         let (path, local_ip) = (self.path(), self.conn.local_ip());
         let is_usable =
             self.peer.features & FEATURE_TUNNELS != 0 && path.kind() != PathKind::Circuit;
-        is_usable.then_some(Hop { path, local_ip })
+        (is_usable && !self.has_lost_tunnel()).then_some(Hop { path, local_ip })
     }
 
     /// The migration state, if the link can move to a tunnel.

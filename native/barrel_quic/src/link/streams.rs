@@ -167,6 +167,7 @@ impl ActiveStream {
         let mut counts = self.link.counts.lock();
         let has_room = counts.held < MAX_RELAY_STREAMS && !counts.closing;
         counts.held += usize::from(has_room);
+        counts.has_held = true;
         has_room.then(|| HeldStream(Arc::clone(&self.link)))
     }
 

@@ -2,13 +2,14 @@
 //!
 //! They are not QUIC packets: the first byte lacks QUIC's *fixed bit* (RFC 9000 section 17). Both
 //! ends of a link derive the key from its TLS session, so a third party cannot forge them. All have
-//! the minimum size that a QUIC path must carry (section 8.2.1), except that a silence has no zeros:
-//! it must also pass a path that has become too narrow.
+//! the minimum size that a QUIC path must carry (section 8.2.1), except that a silence and a loss have
+//! no zeros: they must also pass a path that has become too narrow. On the hop of a circuit, a challenge
+//! and its response have as many more zeros as the header of a circuit has bytes.
 //!
 //! ```text
 //!  offset  bytes  field
 //!       0      1  0
-//!       1      1  1 challenge, 2 response, 3 invitation, 4 opening, 6 silence; 5 is the header of a circuit
+//!       1      1  1 challenge, 2 response, 3 invitation, 4 opening, 6 silence, 7 loss; 5 is a circuit
 //!       2      8  token of the link
 //!      10      8  number: random in a challenge, echoed in its response; otherwise a counter
 //!      18     16  invitation only: IP address of the sender, IPv4 as ::ffff:a.b.c.d; :: = the link's current one
@@ -26,12 +27,16 @@ use crate::identity::tls::{self, KeyingMaterial, NoExporter};
 /// Bytes of each of these datagrams.
 pub(crate) const SIZE: usize = 1200;
 
+/// Bytes of a challenge that tests whether a path can carry circuits.
+pub(crate) const HOP_SIZE: usize = SIZE + super::tunnels::HEADER;
+
 const SIGNED: usize = 36;
 const PROOF: usize = 32;
 
-/// Bytes of a [`Message::Silence`].
-pub(crate) const SILENCE_SIZE: usize = SIGNED + PROOF;
+/// Bytes of a [`Message::Silence`] or a [`Message::Loss`].
+pub(crate) const REPORT_SIZE: usize = SIGNED + PROOF;
 const SILENCE: u8 = 6;
+const LOSS: u8 = 7;
 
 const LABEL: &[u8] = b"EXPERIMENTAL barrel_p2p path";
 
@@ -47,10 +52,12 @@ pub(crate) enum Message {
     Response(u64),
     /// Asks the initiator to challenge this address. An unspecified IP means the link's current one.
     Invitation(u64, SocketAddr),
-    /// Asks the initiator of a tunnelled link to challenge the direct path on which this arrives.
+    /// Asks the initiator to try the direct path or TCP connection on which this arrives.
     Opening(u64),
     /// Tells the initiator that its packets do not arrive.
     Silence(u64),
+    /// Tells the initiator that the path loses many packets of the acceptor.
+    Loss(u64),
 }
 
 /// The key of one link.
@@ -62,9 +69,9 @@ pub(crate) struct ChallengeKey {
 /// The token of a datagram, if it has this format. Not authenticated.
 pub(crate) fn token(datagram: &[u8]) -> Option<Token> {
     match (datagram, datagram.len()) {
-        ([0, _, rest @ ..], SIZE) | ([0, SILENCE, rest @ ..], SILENCE_SIZE) => {
-            rest.first_chunk().copied()
-        }
+        ([0, _, rest @ ..], SIZE)
+        | ([0, 1 | 2, rest @ ..], HOP_SIZE)
+        | ([0, SILENCE | LOSS, rest @ ..], REPORT_SIZE) => rest.first_chunk().copied(),
         _ => None,
     }
 }
@@ -96,6 +103,7 @@ impl ChallengeKey {
             Message::Invitation(number, address) => (3, number, Some(address)),
             Message::Opening(number) => (4, number, None),
             Message::Silence(number) => (SILENCE, number, None),
+            Message::Loss(number) => (LOSS, number, None),
         };
         let mut datagram = [0; SIZE];
         datagram[1] = kind;
@@ -112,6 +120,13 @@ impl ChallengeKey {
         }
         let proof = hmac::sign(&self.key, &datagram[..SIGNED]);
         datagram[SIGNED..SIGNED + PROOF].copy_from_slice(proof.as_ref());
+        datagram
+    }
+
+    /// Like [`seal`](Self::seal), for a datagram of this size.
+    pub(crate) fn seal_padded(&self, message: Message, size: usize) -> Vec<u8> {
+        let mut datagram = self.seal(message).to_vec();
+        datagram.resize(size, 0);
         datagram
     }
 
@@ -133,6 +148,7 @@ impl ChallengeKey {
             }
             4 => Some(Message::Opening(number)),
             SILENCE => Some(Message::Silence(number)),
+            LOSS => Some(Message::Loss(number)),
             _ => None,
         }
     }
@@ -157,6 +173,7 @@ mod tests {
             any::<u64>().prop_map(Message::Response),
             any::<u64>().prop_map(Message::Opening),
             any::<u64>().prop_map(Message::Silence),
+            any::<u64>().prop_map(Message::Loss),
             (any::<u64>(), addresses).prop_map(|(n, address)| Message::Invitation(n, address)),
         ]
     }

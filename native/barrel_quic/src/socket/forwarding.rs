@@ -1,7 +1,7 @@
 //! What a relay does with datagrams: it passes those of a [circuit](super::tunnels) from one of its
 //! two hops to the other, unchanged. It answers none, so it cannot be used to reflect traffic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -38,6 +38,8 @@ pub(crate) struct Forwarding {
 #[derive(Default)]
 struct Table {
     circuits: BTreeMap<Ticket, Hops>,
+    /// Both hops of each circuit.
+    hops: BTreeSet<(Path, Ticket)>,
     limit: Option<Limit>,
 }
 
@@ -74,16 +76,26 @@ impl Forwarding {
 
     /// Returns false if there are too many circuits, or the ticket is in use.
     pub(crate) fn insert(&self, ticket: Ticket, requester: Hop, target: Hop) -> bool {
-        let circuits = &mut self.table.lock().circuits;
+        let Table { circuits, hops, .. } = &mut *self.table.lock();
         let has_room = circuits.len() < MAX_CIRCUITS && !circuits.contains_key(&ticket);
         if has_room {
             circuits.insert(ticket, Hops::new(requester, target));
+            hops.extend([(requester.path, ticket), (target.path, ticket)]);
         }
         has_room
     }
 
     pub(crate) fn remove(&self, ticket: &Ticket) {
-        self.table.lock().circuits.remove(ticket);
+        let mut table = self.table.lock();
+        if let Some(removed) = table.circuits.remove(ticket) {
+            table.hops.remove(&(removed.requester.path, *ticket));
+            table.hops.remove(&(removed.target.path, *ticket));
+        }
+    }
+
+    pub(super) fn has_hop(&self, path: Path) -> bool {
+        let tickets = (path, [u8::MIN; 8])..=(path, [u8::MAX; 8]);
+        self.table.lock().hops.range(tickets).next().is_some()
     }
 
     /// The number of circuits, the forwarded bytes and the dropped datagrams.
@@ -104,7 +116,9 @@ impl Forwarding {
         stride: usize,
     ) {
         let next = {
-            let Table { circuits, limit } = &mut *self.table.lock();
+            let Table {
+                circuits, limit, ..
+            } = &mut *self.table.lock();
             let count = circuits.len();
             circuits.get_mut(ticket).and_then(|hops| {
                 let hop = hops.next(from)?;

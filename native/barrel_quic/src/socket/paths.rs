@@ -484,7 +484,7 @@ impl Paths {
             let received = &buf[..meta.len];
             // Of coalesced datagrams only the last may be shorter than the stride.
             let from = match meta.stride {
-                challenge::SIZE => 0,
+                challenge::SIZE | challenge::HOP_SIZE => 0,
                 stride => meta.len.saturating_sub(1) / stride.max(1) * stride,
             };
             let last = received.get(from..).unwrap_or_default();
@@ -493,7 +493,7 @@ impl Paths {
                 remote: canonical(meta.addr),
             };
             // Challenges stay in the buffer. quinn drops them because they are not QUIC.
-            for datagram in last.chunks(challenge::SIZE) {
+            for datagram in last.chunks(meta.stride.max(1)) {
                 self.handle_challenge(path, datagram);
             }
             meta.addr = self.quinn_address(path);

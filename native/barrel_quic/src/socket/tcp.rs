@@ -48,7 +48,7 @@ const LOCK_WAIT: Duration = Duration::from_millis(50);
 /// One TCP connection. Any thread may send.
 pub(crate) struct TcpIo {
     stream: TcpStream,
-    is_initiator: bool,
+    pub(crate) is_initiator: bool,
     /// Guards the bytes that the system has not taken yet.
     queue: Mutex<Vec<u8>>,
     /// The queue is no longer empty.

@@ -67,6 +67,8 @@ pub(crate) struct Tunnel {
     pub(crate) io: TunnelIo,
     /// A test has cut the peer off.
     is_cut: AtomicBool,
+    /// A datagram has arrived on the circuit.
+    has_received: AtomicBool,
     has_ended: AtomicBool,
     ended: Notify,
 }
@@ -76,6 +78,7 @@ impl Tunnel {
         Self {
             io,
             is_cut: AtomicBool::new(false),
+            has_received: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
             ended: Notify::new(),
         }
@@ -94,6 +97,18 @@ impl Tunnel {
 
     pub(crate) fn is_cut(&self) -> bool {
         self.is_cut.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_received(&self) {
+        self.has_received.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_received(&self) -> bool {
+        self.has_received.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::SeqCst)
     }
 
     /// Wakes the task that serves the tunnel, and the link that must leave it.

@@ -6,6 +6,7 @@
 mod common;
 
 mod admission;
+mod balancers;
 mod cluster_names;
 mod engine;
 #[cfg(target_os = "linux")]

@@ -3,10 +3,14 @@
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use barrel_base::{Rate, RateLimiter};
 use barrel_quic::endpoint::CutPaths;
-use barrel_quic::seam::{Code, LinkEnd, LinkPath, MigrateError, OpenError, Protocol};
+use barrel_quic::seam::{
+    Candidate, Code, LinkEnd, LinkPath, MigrateError, OpenError, PathFailure, Protocol,
+};
+use parking_lot::Mutex;
 
 use crate::common::cluster::Cluster;
 use crate::common::tokens::{Issuer, token_trust};
@@ -45,7 +49,7 @@ pub(crate) fn block(node: &Node, others: &[&Node]) {
     node.endpoint.cut(CutPaths::Direct, addresses);
 }
 
-fn paths(node: &Node, to: &Node) -> Vec<LinkPath> {
+pub(crate) fn paths(node: &Node, to: &Node) -> Vec<LinkPath> {
     let links = node.endpoint.links().into_iter();
     let links = links.filter(|link| link.peer.key == to.key());
     links.map(|link| link.path).collect()
@@ -205,6 +209,87 @@ fn a_link_leaves_a_path_that_passes_only_small_packets_in_one_direction() {
         let streams = (a.opening(request, handle).wait().unwrap().0, b.accepted());
         is_narrow.store(true, SeqCst);
         exchange(&streams);
+    }
+}
+
+/// Links two nodes through a proxy.
+fn pair_at(from: &Node, to: &Node, path: SocketAddr) -> (PacketStream, PacketStream) {
+    let (request, handle) = from.request(&to.name(), &[path]);
+    (
+        from.opening(request, handle).wait().unwrap().0,
+        to.accepted(),
+    )
+}
+
+#[test]
+fn a_hop_that_becomes_too_narrow_for_circuits_moves_to_tcp_whichever_end_has_dialled() {
+    for relay_dials in [true, false] {
+        let (_cluster, [a, b, relay]) = start([plan("a"), plan("b"), with_tcp(plan("relay"))]);
+        block(&a, &[&b, &relay]);
+        let is_narrow = Arc::new(AtomicBool::new(false));
+        let narrow = Arc::clone(&is_narrow);
+        let (from, to) = if relay_dials {
+            (&relay, &a)
+        } else {
+            (&a, &relay)
+        };
+        let path = proxy(to.address(), move |datagram, _| {
+            datagram.len() <= 1200 || !narrow.load(SeqCst)
+        });
+        let _hop = pair_at(from, to, path);
+        let streams = a.pair(&b);
+        is_narrow.store(true, SeqCst);
+        exchange(&streams);
+        await_path(&a, &relay, &LinkPath::Tcp);
+    }
+}
+
+#[test]
+fn a_narrow_hop_without_tcp_and_the_dial_that_fails_on_it_are_reported() {
+    let (_cluster, [a, b, relay]) = start(["a", "b", "relay"].map(plan));
+    block(&a, &[&b]);
+    let path = proxy(relay.address(), |datagram, _| datagram.len() <= 1200);
+    let _hop = pair_at(&a, &relay, path);
+    assert!(a.open(&b).is_err());
+    let report = poll_until("the hop is reported", || {
+        Some(a.endpoint.path_report()).filter(|report| report.narrow == [relay.name()])
+    });
+    let unreached = report.unreached.iter().find(|one| one.name == b.name());
+    let (tried, failures): (Vec<_>, Vec<_>) = unreached.unwrap().failures.iter().cloned().unzip();
+    assert_eq!(
+        tried,
+        [
+            Candidate::Direct(b.address()),
+            Candidate::Relay(relay.name())
+        ]
+    );
+    assert_eq!(failures[0], PathFailure::NoAnswer);
+}
+
+#[test]
+fn a_link_leaves_a_path_that_loses_the_data_of_either_end() {
+    for to_acceptor in [true, false] {
+        let (_cluster, [a, b]) = start([plan("a"), with_tcp(plan("b"))]);
+        block(&a, &[&b]);
+        let (began, limiter) = (Instant::now(), Mutex::new(RateLimiter::default()));
+        let path = proxy(b.address(), move |datagram, is_for_acceptor| {
+            let rate = Rate::per_second(16_000, 32_000);
+            is_for_acceptor != to_acceptor
+                || datagram.len() <= 1452
+                    && limiter
+                        .lock()
+                        .take_or_owe(began.elapsed(), rate, datagram.len())
+        });
+        let (near, far) = pair_at(&a, &b, path);
+        let (from, to) = if to_acceptor {
+            (near, far)
+        } else {
+            (far, near)
+        };
+        let packet = noise(3, 2_000_000);
+        from.send(&packet);
+        assert!(to.recv() == Ok(packet));
+        await_path(&a, &b, &LinkPath::Tcp);
     }
 }
 

@@ -113,11 +113,12 @@ impl Hub {
         dialled: bool,
     ) -> Result<Admitted, HandshakeFailure> {
         self.check_cluster(&hello)?;
+        let path = self.paths.path(conn.remote_address(), dialled);
         let peer = Peer {
             name: hello.name().clone(),
             key: *hello.key(),
             incarnation: hello.incarnation(),
-            address: self.paths.path(conn.remote_address(), dialled).remote,
+            address: path.remote,
             dialled,
             features: hello.features() & self.features(),
         };
@@ -132,7 +133,7 @@ impl Hub {
             }
             let mut displaced =
                 table.close_replaced_links(&peer, &previous_keys, hello.token().is_some());
-            table.drain_silent(&peer.key);
+            table.drain_inferior(&peer.key, path.kind());
             table.sync_draining(&peer.key);
             let admission = table
                 .links
@@ -222,6 +223,7 @@ impl Hub {
         }
         let waiting = match &link.peer.name {
             PeerName::Member(name) => {
+                self.path_log.lock().clear_unreached(name);
                 let mut table = self.table.lock();
                 table
                     .dials
@@ -330,6 +332,7 @@ impl Drop for LinkDownGuard {
     fn drop(&mut self) {
         let Self { hub, link, end } = self;
         hub.remove_link(link);
+        hub.entrances.recheck();
         link.mark_ended();
         tracing::info!(peer = %link.peer.name, reason = %end, "link down");
         // A peer that has turned to another cluster says nothing about the token of this node.

@@ -7,31 +7,28 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::Hub;
 use super::admission::predecessors;
-use super::detours::{Detour, Scope};
+use super::candidates::Scope;
+use super::race::NEXT_ADDRESS;
+use super::tunnels::NewPath;
 use crate::engine::Connection;
 use crate::identity::PublicKey;
 use crate::identity::hello::{Reject, Role, Secret};
-use crate::identity::name::{NodeName, PeerName};
+use crate::identity::name::NodeName;
 use crate::identity::token::TokenRefusal;
 use crate::link::Link;
 use crate::link::handshake;
 use crate::link::refusal::HandshakeFailure;
-use crate::seam::{Code, LinkEnd, OpenError, OpenRequest, Peer, Protocol};
+use crate::seam::{Code, LinkEnd, OpenError, OpenRequest, Peer};
 use crate::socket::interfaces;
-use crate::socket::paths::{CandidateSocket, HeldTunnel};
+use crate::socket::paths::CandidateSocket;
 use crate::socket::probe::{self, Refusal};
 use crate::socket::routes::{canonical, is_tunnel, unrouted_address};
 use crate::stream::Stream;
 use crate::util::panics::catch_panic_async;
-
-/// Delay before the next address of a peer is tried beside the ones under way
-/// (the Connection Attempt Delay of RFC 8305).
-const NEXT_ADDRESS: Duration = Duration::from_millis(250);
 
 /// Time without an answer after which a member without a known NAT is asked to dial back. Its
 /// firewall may admit only replies. This is half of one attempt by default, and longer than a slow
@@ -48,6 +45,7 @@ pub(super) struct Dial {
     key: Option<PublicKey>,
     /// The widest scope of the requests.
     scope: watch::Sender<Scope>,
+    is_unanswered: bool,
     pub(super) waiting: Vec<Waiting>,
 }
 
@@ -63,7 +61,7 @@ pub(super) struct LinkRequest<'a> {
 
 /// A connection after its TLS handshake, with its socket if that is not the main one. The socket must
 /// be held until the connection is a link.
-type Connected = (Connection, Option<CandidateSocket>);
+pub(super) type Connected = (Connection, Option<CandidateSocket>);
 
 /// A request that waits for a dial.
 type Waiting = oneshot::Sender<Result<Arc<Link>, OpenError>>;
@@ -72,11 +70,11 @@ type Waiting = oneshot::Sender<Result<Arc<Link>, OpenError>>;
 #[derive(Clone)]
 pub(super) struct Target {
     /// `None`: whichever member is at the address.
-    name: Option<NodeName>,
-    key: Option<PublicKey>,
+    pub(super) name: Option<NodeName>,
+    pub(super) key: Option<PublicKey>,
     /// At least one. If the peer refuses a secret, the next one is tried.
     pub(super) secrets: Vec<Secret>,
-    scope: watch::Receiver<Scope>,
+    pub(super) scope: watch::Receiver<Scope>,
 }
 
 impl Target {
@@ -228,6 +226,7 @@ impl Hub {
                     addresses: request.addresses.to_vec(),
                     key: request.key,
                     scope,
+                    is_unanswered: false,
                     waiting: vec![waiter],
                 };
                 table.dials.insert(request.name.clone(), dial);
@@ -271,33 +270,20 @@ impl Hub {
 
     // Dialling
 
-    /// Dials whichever member is at an address, and returns its authenticated name. The link then
-    /// lingers like any unused one.
-    ///
-    /// # Cancel safety
-    /// Dropping the future abandons the handshake.
-    pub(crate) async fn identify(
-        self: &Arc<Self>,
-        (protocol, address): (Protocol, SocketAddr),
-        secrets: Vec<Secret>,
-    ) -> Result<PeerName, OpenError> {
-        let link = match protocol {
-            Protocol::Udp => {
-                self.race_in_time(&Target::any(secrets), vec![address])
-                    .await
-            }
-            Protocol::Tcp => {
-                let dialling = timeout(
-                    self.handshake_timeout,
-                    self.dial_tcp_contact(address, secrets),
-                );
-                dialling.await.unwrap_or(Err(OpenError::Timeout))
-            }
-        };
-        Ok(link?.peer.name.clone())
+    /// Records that no address of a dial has answered in time.
+    pub(super) fn note_dial_without_answer(&self, name: &NodeName) {
+        if let Some(dial) = self.table.lock().dials.get_mut(name) {
+            dial.is_unanswered = true;
+        }
     }
 
-    async fn race_in_time(
+    pub(super) fn dials_without_answer(&self) -> Vec<NodeName> {
+        let table = self.table.lock();
+        let dials = table.dials.iter().filter(|(_, dial)| dial.is_unanswered);
+        dials.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(super) async fn race_in_time(
         self: &Arc<Self>,
         target: &Target,
         addresses: Vec<SocketAddr>,
@@ -347,106 +333,12 @@ impl Hub {
         }
     }
 
-    /// Tries the addresses in parallel, with staggered starts. Tunnels follow when none has answered
-    /// in a quarter of the time for an attempt, or when all have failed. They are tried again while an
-    /// address may still answer, because a relay or a TCP port may be about to come back.
-    ///
-    /// Only the TLS handshakes run in parallel. Hellos are exchanged on one connection at a time, or
-    /// a peer with two addresses would get two links from this dial.
-    async fn race(
-        self: &Arc<Self>,
-        target: &Target,
-        addresses: &[SocketAddr],
-    ) -> Result<Arc<Link>, OpenError> {
-        let name = target.name.as_ref();
-        let outside = name.and_then(|name| self.upper.outside_address(name));
-        let mut attempts = JoinSet::new();
-        let mut left = addresses.iter();
-        let silence = || OpenError::Unreachable(addresses.to_vec());
-        let mut errors = Vec::new();
-        let mut scope = target.scope.clone();
-        let mut detours_at = name.map(|name| match self.tcp_contact(name) {
-            Some(_) => Instant::now() + NEXT_ADDRESS,
-            None => Instant::now() + self.attempt_time() / 4,
-        });
-        let (mut detours, mut may_repeat) = (JoinSet::new(), name.is_some());
-        loop {
-            if let Some(address) = left.next() {
-                let connecting = Arc::clone(self).connect(*address, outside == Some(*address));
-                attempts.spawn(catch_panic_async("connect", connecting));
-            }
-            if scope.has_changed().unwrap_or(false) {
-                detours_at.get_or_insert_with(Instant::now);
-            }
-            let is_due = |at: &mut Instant| attempts.is_empty() || *at <= Instant::now();
-            if let (Some(name), Some(_)) = (name, detours_at.take_if(is_due))
-                && !(attempts.is_empty() && Self::is_dead_here(&errors))
-            {
-                let scope = *scope.borrow_and_update();
-                for detour in self.detours(name, addresses, scope) {
-                    let connecting = Arc::clone(self).connect_by(detour);
-                    detours.spawn(catch_panic_async("detour", connecting));
-                }
-            }
-            if attempts.is_empty() && detours.is_empty() {
-                break;
-            }
-            let ended = tokio::select! {
-                biased;
-                Some(ended) = attempts.join_next() => ended,
-                Some(ended) = detours.join_next() => match ended {
-                    Ok(Ok(Some(connected))) => Ok(Ok(Ok(connected))),
-                    // The errors of the direct path say more.
-                    _ => continue,
-                },
-                () = sleep(NEXT_ADDRESS), if left.len() > 0 => continue,
-                () = sleep_until(detours_at.unwrap_or_else(Instant::now)), if detours_at.is_some() => continue,
-                () = sleep(2 * NEXT_ADDRESS), if may_repeat && detours_at.is_none() && detours.is_empty() => {
-                    detours_at = Some(Instant::now());
-                    continue;
-                }
-                Ok(()) = scope.changed(), if detours_at.is_none() => {
-                    detours_at = Some(Instant::now());
-                    continue;
-                }
-            };
-            let authenticated = match ended {
-                Ok(Ok(Ok(connected))) => self.authenticate(connected, target).await,
-                Ok(Ok(Err(error))) => Err(error),
-                Ok(Err(_)) | Err(_) => Err(OpenError::Link(LinkEnd::Panicked)),
-            };
-            match authenticated {
-                Ok(link) => return Ok(link),
-                Err(OpenError::Unreachable(_)) => errors.push(silence()),
-                Err(error) => {
-                    may_repeat &= error.is_address_error();
-                    if is_verdict(&error) {
-                        (detours_at, detours) = (None, JoinSet::new());
-                    }
-                    errors.push(error);
-                }
-            }
-        }
-        Err(errors
-            .into_iter()
-            .max_by_key(relevance)
-            .unwrap_or_else(silence))
-    }
-
-    /// Connects through a tunnel. Gives up when the direct attempts do.
-    async fn connect_by(self: Arc<Self>, detour: Detour) -> Option<Connected> {
-        let connecting = async { self.connect_through(self.open_detour(detour).await?).await };
-        timeout(self.attempt_time() * 3 / 4, connecting)
-            .await
-            .ok()?
-    }
-
     /// `None`: no node answers through the tunnel.
-    pub(super) async fn connect_through(&self, tunnel: HeldTunnel) -> Option<Connected> {
-        let HeldTunnel { path, hold } = tunnel;
+    pub(super) async fn connect_through(&self, tunnel: NewPath) -> Option<Connected> {
+        let path = tunnel.path;
         tokio::select! {
             biased;
-            conn = self.establish(unrouted_address(path)) => Some((conn.ok()?, Some(hold))),
+            conn = self.establish(unrouted_address(path)) => Some((conn.ok()?, tunnel.keep())),
             () = self.paths.tunnel_ended(path) => None,
         }
     }
@@ -455,7 +347,7 @@ impl Hub {
     ///
     /// `is_outside`: the address is that of a NAT. It drops or rejects packets until the member behind
     /// it dials the port of this endpoint, so the attempt uses that port and ignores rejections.
-    async fn connect(
+    pub(super) async fn connect(
         self: Arc<Self>,
         address: SocketAddr,
         is_outside: bool,
@@ -466,33 +358,44 @@ impl Hub {
         if is_outside {
             return self.connect_from(false, address).await;
         }
-        let main = self.paths.main();
-        let local = probe::Local {
-            ip: main.address().ip(),
-            device: main.device(),
-        };
-        let to_error = |refusal| match refusal {
-            Refusal::ClosedPort => OpenError::ClosedPort(address),
-            Refusal::NoRoute => OpenError::NoRoute(address),
-        };
         let unchecked = self.unchecked_dials.try_acquire();
         if unchecked.is_err() {
-            let departure = timeout(self.attempt_time(), probe::await_departure(local, address));
+            let departure = timeout(
+                self.attempt_time(),
+                probe::await_departure(self.probe_source(), address),
+            );
             let departed = departure.await;
-            (departed.map_err(|_| OpenError::Unreachable(vec![address]))?).map_err(to_error)?;
+            (departed.map_err(|_| OpenError::Unreachable(vec![address]))?)
+                .map_err(|refusal| refusal_error(refusal, address))?;
         }
         let own_port = self.unanswered.lock().needs_port(address);
-        let connected = tokio::select! {
-            biased;
-            connected = self.connect_from(own_port, address) => connected,
-            refusal = probe::refused(local, address) => Err(to_error(refusal)),
-        };
+        let connected = self.connect_unless_refused(own_port, address).await;
         match &connected {
             Ok(_) => self.unanswered.lock().note_answer(address),
             Err(OpenError::Unreachable(_)) => self.unanswered.lock().note_silence(address),
             Err(_) => {}
         }
         connected
+    }
+
+    pub(super) async fn connect_unless_refused(
+        &self,
+        own_port: bool,
+        address: SocketAddr,
+    ) -> Result<Connected, OpenError> {
+        tokio::select! {
+            biased;
+            connected = self.connect_from(own_port, address) => connected,
+            refusal = probe::refused(self.probe_source(), address) => Err(refusal_error(refusal, address)),
+        }
+    }
+
+    fn probe_source(&self) -> probe::Local<'_> {
+        let main = self.paths.main();
+        probe::Local {
+            ip: main.address().ip(),
+            device: main.device(),
+        }
     }
 
     pub(super) fn attempt_time(&self) -> Duration {
@@ -654,30 +557,6 @@ impl Hub {
     }
 }
 
-/// Whether the member itself has answered, so that another path would end in the same way. Another node
-/// at its private address only refuses, or lacks a token.
-fn is_verdict(error: &OpenError) -> bool {
-    use Code::{NoToken, OtherAuthority, OtherCluster, Refused, WrongName};
-    match error {
-        OpenError::RefusedByPeer(code) | OpenError::RefusedHere(code) => !matches!(
-            code,
-            Refused | WrongName | NoToken | OtherAuthority | OtherCluster
-        ),
-        _ => false,
-    }
-}
-
-/// Ranks the errors of several addresses. The attempt that came closest to the peer is reported.
-fn relevance(error: &OpenError) -> u8 {
-    match error {
-        OpenError::OwnAddress(_) => 0,
-        OpenError::NoRoute(_) => 1,
-        OpenError::Unreachable(_) => 2,
-        OpenError::ClosedPort(_) => 3,
-        _ => 4,
-    }
-}
-
 /// The acceptor has a link before the initiator has checked its hello. So a refusal can also end a
 /// link, and the caller gets the same error as during the handshake.
 fn to_open_error(end: LinkEnd) -> OpenError {
@@ -695,4 +574,11 @@ fn was_retired(end: &LinkEnd) -> bool {
         LinkEnd::Local(Code::Drained | Code::Superseded)
             | LinkEnd::PeerClosed(Code::Drained | Code::Superseded)
     )
+}
+
+fn refusal_error(refusal: Refusal, address: SocketAddr) -> OpenError {
+    match refusal {
+        Refusal::ClosedPort => OpenError::ClosedPort(address),
+        Refusal::NoRoute => OpenError::NoRoute(address),
+    }
 }

@@ -1,21 +1,29 @@
-//! Keeps links to two relays while other members cannot dial this node. Its record names them.
+//! The relays that this node knows. It keeps links to two while other members cannot dial it, and
+//! its record names them.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use barrel_base::{Rate, RateLimiter};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Hub;
+use super::candidates::Scope;
 use crate::identity::PublicKey;
 use crate::identity::name::NodeName;
 use crate::link::Link;
 use crate::link::circuit::{CircuitMessage, RelayStream};
+use crate::seam::Candidate;
 use crate::socket::interfaces;
 use crate::socket::routes::PathKind;
+use crate::util::panics::catch_panic_async;
 
 /// One relay may die.
-const KEPT: usize = 2;
+pub(super) const KEPT: usize = 2;
 
 /// The pauses between dials for a missing relay. The cluster may have no other one.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
@@ -28,15 +36,72 @@ const SETTLE_TIME: Duration = Duration::from_millis(250);
 /// Members among which one is chosen for a dial.
 const CANDIDATES: usize = 16;
 
+/// Relays that are remembered because they have worked.
+const RECENT: usize = 2;
+
+/// The relays that this node knows.
+#[derive(Default)]
+pub(super) struct Relays {
+    /// Guards the relays that this node keeps.
+    kept: Mutex<Vec<(NodeName, PublicKey)>>,
+    /// Guards the relays that have worked, the latest first.
+    recent: Mutex<VecDeque<NodeName>>,
+    /// Guards the limit of [`Hub::search_later`].
+    searches: Mutex<RateLimiter>,
+    /// A link is up or has moved, or the addresses of this node have changed.
+    may_change: Notify,
+}
+
 impl Hub {
+    /// The relays that this node keeps, and those that have worked.
+    pub(super) fn known_relays(&self) -> Vec<NodeName> {
+        let mut relays: Vec<_> = self.relays.recent.lock().iter().cloned().collect();
+        relays.extend(self.kept_relays().into_iter().map(|(name, _)| name));
+        relays
+    }
+
+    /// Remembers the relay of a path that a link to `peer` has taken.
+    pub(super) fn note_relay(&self, peer: &NodeName, path: &Candidate) {
+        if let Candidate::Relay(relay) = path
+            && relay != peer
+        {
+            let mut recent = self.relays.recent.lock();
+            recent.retain(|known| known != relay);
+            recent.push_front(relay.clone());
+            recent.truncate(RECENT);
+        }
+    }
+
+    /// Follows a failed dial that asked only the known relays. If the member is still up when a death
+    /// would be known, it is dialled with a search, and later dials ask the relay that was found.
+    ///
+    /// By default the search follows after 15 s, and at most once a minute.
+    pub(super) fn search_later(self: &Arc<Self>, name: NodeName) {
+        let delay = self.handshake_timeout * 3 / 2;
+        let rate = Rate::every(delay * 4, 1);
+        if !self.member(&name).is_some_and(|member| member.is_up)
+            || !self.relays.searches.lock().try_take(self.now(), rate)
+        {
+            return;
+        }
+        let hub = Arc::downgrade(self);
+        tokio::spawn(catch_panic_async("search", async move {
+            sleep(delay).await;
+            let hub = hub.upgrade()?;
+            let member = hub.member(&name).filter(|member| member.is_up)?;
+            hub.dial_member(&name, member, Scope::Search).await
+        }));
+    }
+
     /// The relays that this node keeps.
     pub(crate) fn kept_relays(&self) -> Vec<(NodeName, PublicKey)> {
-        self.kept_relays.lock().clone()
+        self.relays.kept.lock().clone()
     }
 
     /// Checks whether this node needs relays, or has better ones.
     pub(crate) fn recheck_relays(&self) {
-        self.relays_may_change.notify_one();
+        self.relays.may_change.notify_one();
+        self.entrances.recheck();
     }
 
     /// Never ends.
@@ -45,7 +110,7 @@ impl Hub {
         let (mut pause, mut dial_at, mut is_lacking) = (MIN_PAUSE, Instant::now(), false);
         loop {
             tokio::select! {
-                () = self.relays_may_change.notified() => {}
+                () = self.relays.may_change.notified() => {}
                 () = sleep_until(dial_at), if is_lacking => {}
                 Some(ended) = keeping.join_next() => {
                     self.change_relays(|kept| kept.retain(|(name, _)| ended.as_ref().ok() != Some(name)));
@@ -86,7 +151,7 @@ impl Hub {
 
     fn change_relays(&self, change: impl FnOnce(&mut Vec<(NodeName, PublicKey)>)) {
         let has_changed = {
-            let mut kept = self.kept_relays.lock();
+            let mut kept = self.relays.kept.lock();
             let before = kept.len();
             change(&mut kept);
             kept.len() != before
@@ -97,9 +162,17 @@ impl Hub {
     }
 
     fn needs_relays(&self) -> bool {
-        let has_dialled_tcp = || self.hop_links().iter().any(|link| is_dialled_tcp(link));
+        let is_outside = || {
+            let links = self.links();
+            let has_circuits = links
+                .iter()
+                .any(|link| link.path().kind() == PathKind::Circuit);
+            links.iter().any(|link| {
+                link.has_opened_tcp() || has_circuits && self.entrances.is_forwarded(link.path())
+            })
+        };
         self.upper.directory().is_some_and(|directory| {
-            directory.is_behind_nat() || self.paths.has_moved() && has_dialled_tcp()
+            directory.is_behind_nat() || self.paths.has_moved() && is_outside()
         })
     }
 
@@ -107,7 +180,8 @@ impl Hub {
     async fn keep_relay(&self, link: &Arc<Link>) -> Option<(NodeName, RelayStream)> {
         let (name, kept) = (link.peer.name.member()?, self.kept_relays());
         let is_needed = kept.len() < KEPT && kept.iter().all(|(kept, _)| kept != name);
-        if !is_needed || !leads_outside(link) || !self.member(name)?.is_open_relay {
+        let is_outside = leads_outside(link) || self.entrances.is_forwarded(link.path());
+        if !is_needed || !is_outside || !self.member(name)?.is_open_relay {
             return None;
         }
         let asking = async {
@@ -127,7 +201,7 @@ impl Hub {
 
     /// Returns an unlinked member that may be a relay.
     fn choose_relay(&self) -> Option<NodeName> {
-        let needs_tcp = self.hop_links().iter().any(|link| is_dialled_tcp(link));
+        let needs_tcp = self.hop_links().iter().any(|link| link.has_opened_tcp());
         let is_suitable = |name: &NodeName| {
             let member = self.member(name);
             member.is_some_and(|one| one.is_open_relay && (!needs_tcp || one.tcp_port.is_some()))
@@ -138,12 +212,8 @@ impl Hub {
     }
 }
 
-fn is_dialled_tcp(link: &Link) -> bool {
-    link.peer.dialled && link.path().kind() == PathKind::Tcp
-}
-
 /// Whether the link passes the NAT or the firewall. A relay on this side of it would be of no use.
 fn leads_outside(link: &Link) -> bool {
     let seen = link.seen_address();
-    is_dialled_tcp(link) || seen.is_some_and(|seen| !interfaces::is_local(seen.ip()))
+    link.has_opened_tcp() || seen.is_some_and(|seen| !interfaces::is_local(seen.ip()))
 }

@@ -13,7 +13,7 @@ use crate::link::Link;
 use crate::link::gate::{Gate, Pressure};
 use crate::link::refusal::HandshakeFailure;
 use crate::link::token::close_refused;
-use crate::seam::{Code, LinkEnd, LinkStats, TunnelStats};
+use crate::seam::{Code, LinkEnd, LinkStats, PathReport, TunnelStats};
 use crate::socket::interfaces;
 use crate::socket::routes::{Path, PathKind, canonical};
 
@@ -45,6 +45,16 @@ impl Hub {
             relayed_bytes,
             relay_drops,
             tcp_refused: self.tcp_refused.load(Ordering::Relaxed),
+        }
+    }
+
+    pub(crate) fn path_report(&self) -> PathReport {
+        let sticky = self.entrances.sticky();
+        let log = self.path_log.lock();
+        PathReport {
+            unreached: log.unreached(self.now()),
+            narrow: log.narrow(self.now()),
+            sticky,
         }
     }
 

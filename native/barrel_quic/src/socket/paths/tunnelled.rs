@@ -102,7 +102,16 @@ impl Paths {
             self.forwarding.forward(self, (from, &ticket), run, stride);
             return None;
         };
-        (!self.tunnel(path)?.is_cut()).then_some(path)
+        let tunnel = self.tunnel(path)?;
+        tunnel.note_received();
+        (!tunnel.is_cut()).then_some(path)
+    }
+
+    /// Whether a circuit uses this path, at one of its ends or at its relay.
+    pub(crate) fn is_hop(&self, path: Path) -> bool {
+        let tickets = (path, [u8::MIN; 8])..=(path, [u8::MAX; 8]);
+        let ends_here = self.table.lock().circuits.range(tickets).next().is_some();
+        ends_here || self.forwarding.has_hop(path)
     }
 
     /// Whether a link that this end dialled at `known` may move to `remote` on the main socket. All
