@@ -18,6 +18,9 @@
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
     both_versions_admit_a_token_and_apply_its_revocation/1,
     a_released_node_ignores_the_name_of_a_cluster/1,
+    a_released_node_dials_through_a_relay/1,
+    a_released_node_is_a_relay/1,
+    a_released_node_is_dialled_through_a_relay/1,
     a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender/1,
     a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender/1,
     a_blocked_receiver_loses_no_bulk_of_a_released_sender/1,
@@ -78,6 +81,9 @@ groups() ->
             the_roster_has_the_version_of_each_node,
             both_versions_admit_a_token_and_apply_its_revocation,
             a_released_node_ignores_the_name_of_a_cluster,
+            a_released_node_dials_through_a_relay,
+            a_released_node_is_a_relay,
+            a_released_node_is_dialled_through_a_relay,
             a_released_worker_gets_a_run_that_is_set_aside,
             a_released_node_loses_the_names_of_a_killed_node_early
         ]}
@@ -122,6 +128,48 @@ released_nodes_stay_members_while_the_cluster_moves_to_tokens(Config) ->
     ?assertEqual(#{Old => none, First => Grant, Second => Grant}, cluster:call(Second, barrel_p2p_revocation, members, [])),
     First = cluster:restart(Cluster, First, #{env => []}),
     ?assertEqual([pang, pang, pong], [cluster:ping(Old, First), cluster:ping(First, Old), cluster:ping(First, Second)]).
+
+a_released_node_dials_through_a_relay(Config) ->
+    check_relayed_link(Config, initiator).
+
+a_released_node_is_a_relay(Config) ->
+    check_relayed_link(Config, relay).
+
+a_released_node_is_dialled_through_a_relay(Config) ->
+    check_relayed_link(Config, acceptor).
+
+%% The link begins at the relay, becomes direct, and returns to the relay, all under traffic.
+check_relayed_link(Config, Released) ->
+    Options = fun
+        (Position) when Position =:= Released -> compat_nodes:old(Config);
+        (_) -> compat_nodes:new()
+    end,
+    Start = fun(Position) ->
+        OneAddress = maps:put(env, [{listen_ip, {127, 0, 0, 1}}], Options(Position)),
+        cluster:start(?config(cluster, Config), Position, OneAddress)
+    end,
+    [A, Relay, B] = Nodes = lists:map(Start, [initiator, relay, acceptor]),
+    Ends = [{A, B}, {B, A}],
+    [set_direct_path(From, To, cut) || {From, To} <- Ends],
+    [ok = cluster:call(Node, barrel_p2p, join, [Relay, #{await => ?WAIT_MS}]) || Node <- [A, B]],
+    compat_nodes:await_members(Nodes),
+    ok = cluster:connect(A, B),
+    Flows = [weather_traffic:start(From, To, [light]) || {From, To} <- Ends],
+    Step = fun({Direct, Path}) ->
+        [set_direct_path(From, To, Direct) || {From, To} <- Ends],
+        [cluster:await_equal(From, {netns, path, [To]}, Path, 2 * ?WAIT_MS) || {From, To} <- Ends],
+        Bulk = fun(To) -> erpc:call(To, erlang, byte_size, [<<0:1000000/unit:8>>], ?WAIT_MS) end,
+        [?assertEqual(1000000, cluster:run(From, Bulk, [To])) || {From, To} <- Ends]
+    end,
+    lists:foreach(Step, [{cut, {relay, Relay}}, {open, direct}, {cut, {relay, Relay}}]),
+    [?assertMatch({_Count, []}, weather_traffic:finish(Flow)) || Flow <- Flows],
+    ?assertEqual([], [Event || Node <- [A, B], {nodedown, _, _} = Event <- cluster:events(Node)]).
+
+set_direct_path(From, _To, open) ->
+    ok = cluster:call(From, barrel_p2p_test_node, cut, [{direct, []}]);
+set_direct_path(From, To, cut) ->
+    {ok, Address} = cluster:call(To, barrel_p2p_test_node, address, []),
+    ok = cluster:call(From, barrel_p2p_test_node, cut, [{direct, [Address]}]).
 
 %% Each version spreads the revocation of a node of the other one.
 both_versions_admit_a_token_and_apply_its_revocation(Config) ->
