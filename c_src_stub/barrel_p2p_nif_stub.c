@@ -66,6 +66,7 @@
     F(node_secret,            3) \
     F(node_info,              1) \
     F(node_links,             1) \
+    F(node_path_report,       1) \
     F(node_sources,           2) \
     F(node_identify,          4) \
     F(node_migrate,           5) \

@@ -128,7 +128,7 @@ every_command_has_text_and_json_output(Config) ->
         {["maps"], ?DONE, "users +0 +false", "\"entries\":0"},
         {["streams"], ?DONE, "files +" ++ NameB, "\"tag\":\"files\""},
         {["metrics"], ?DONE, "barrel_p2p_members{status=\"up\"} 1\n", "barrel_p2p_members"},
-        {["ping", NameB], ?DONE, "rtt_us +\\d+", "\"rtt_us\":\\d+"},
+        {["ping", NameB], ?DONE, "rtt_us  \\d+\npath    direct\n", "\"rtt_us\":\\d+"},
         {["ping", "absent@127.0.0.1"], ?NO, "absent@127.0.0.1 is not reached", "is not reached"},
         {["migrate", NameB], ?DONE, "local +\\S+:\\d+", "\"remote\":\"127.0.0.1:\\d+\""},
         {["migrate", "absent@127.0.0.1"], ?NO, "there is none", "there is none"},

@@ -22,6 +22,7 @@
 ]).
 
 -define(LONGEST_CALL_MS, 5000).
+-define(WAIT_MS, 120000).
 -define(DEVICES, [1, 2, 3, 4]).
 
 -record(scene, {
@@ -63,7 +64,8 @@ init_per_testcase(_Case, Config) ->
 
 calls_survive_a_deploy_behind_haproxy(Config) ->
     Scene = start(Config, {haproxy, roundrobin}),
-    three_times("haproxy: a backend is replaced", fun(S) -> replace(S, sigterm) end, Scene).
+    three_times("haproxy: a backend is replaced", fun(S) -> replace(S, sigterm) end, Scene),
+    [] = lists:append([cluster:run(device(N), fun findings/0) || N <- ?DEVICES]).
 
 calls_survive_kills_behind_haproxy(Config) ->
     Scene = start(Config, {haproxy, roundrobin}),
@@ -75,6 +77,7 @@ calls_survive_a_deploy_behind_a_udp_balancer(Config) ->
 
 calls_survive_a_deploy_behind_a_sticky_balancer(Config) ->
     Scene = start(Config, {haproxy, source}),
+    [cluster:await_equal(device(N), fun findings/0, [sticky_balancer], ?WAIT_MS) || N <- ?DEVICES],
     three_times("sticky haproxy: a backend is replaced", fun(S) -> replace(S, sigterm) end, Scene).
 
 calls_survive_restarts_of_haproxy(Config) ->
@@ -198,6 +201,10 @@ check(Step, #scene{callers = Callers} = Scene) ->
         [] -> Scene;
         Faults -> error({disturbed, Step, Faults})
     end.
+
+findings() ->
+    Facts = barrel_p2p_doctor_path_faults:facts(),
+    [Id || #{id := Id} <- barrel_p2p_doctor_path_faults:findings(Facts)].
 
 links() ->
     Links = barrel_p2p_endpoint:links(),

@@ -106,6 +106,8 @@ a_node_with_relay_false_forwards_nothing(Config) ->
 assert_path(Cluster, From, To, Path, Relay) ->
     await(Cluster, From, fun() -> has_path(To, Path) end),
     ?assertMatch({ok, #{relay := Relay}}, call(Cluster, From, barrel_p2p_path_stats, summary, [To])),
+    Ping = call(Cluster, From, barrel_p2p_admin_commands, run, ["ping", [atom_to_binary(To)], ?WAIT_MS]),
+    ?assertMatch({ok, #{path := Path, relay := Relay}}, Ping),
     {ok, Members} = call(Cluster, From, barrel_p2p_admin_commands, run, ["members", [], ?WAIT_MS]),
     ?assertMatch([#{path := Path, relay := Relay}], [Row || #{node := Node} = Row <- Members, Node =:= To]),
     #{links := #{rows := Rows}} = call(Cluster, From, barrel_p2p_page_state, read, []),

@@ -102,6 +102,7 @@
     node_secret/3,
     node_info/1,
     node_links/1,
+    node_path_report/1,
     node_sources/2,
     node_identify/4,
     node_migrate/5,
@@ -166,6 +167,7 @@
 ]).
 
 -export_type([map_goal/0, map_progress/0, map_history/0, tokens/0, grant/0]).
+-export_type([path_report/0, path_failure/0]).
 -export_type([
     gossip_opts/0,
     map_opts/0,
@@ -209,6 +211,18 @@
     dialled := boolean(),
     %% The feature bits that both sides set in their hello.
     features := non_neg_integer()
+}.
+-type path_report() :: #{
+    %% The nodes whose latest dial has failed, and to which no link has come up since.
+    unreached := [#{name := binary(), age_ms := non_neg_integer(), failures := [path_failure()]}],
+    %% The peers whose direct path passes small datagrams, but not those of a circuit.
+    narrow := [binary()],
+    %% The addresses of contacts at which many dials in a row have reached the same member.
+    sticky := [{udp | tcp, {inet:ip_address(), inet:port_number()}, Member :: binary()}]
+}.
+-type path_failure() :: {
+    {direct | tcp, {inet:ip_address(), inet:port_number()}} | {relay, Name :: binary()},
+    no_answer | closed_port | no_route | refused | relay_unreachable | relay_refused | lossy
 }.
 -type dial() :: #{
     %% Addresses to dial if there is no link.
@@ -684,6 +698,10 @@ node_info(_Node) -> not_loaded().
 %% `path' is `direct', `tcp' or `relay'. With the last, `relay' is the relay's name, and `address' is as the relay sees it.
 -spec node_links(node_handle()) -> [map()].
 node_links(_Node) -> not_loaded().
+
+%% @doc Returns the paths that do not work. All lists are empty if the endpoint is closed.
+-spec node_path_report(node_handle()) -> path_report().
+node_path_report(_Node) -> not_loaded().
 
 %% @doc `Used' lists the local addresses of links to other machines, most used first, and then the source addresses for
 %% `Others'. `Seen' lists the addresses at which peers see this endpoint, newest link first. Sends no packet.

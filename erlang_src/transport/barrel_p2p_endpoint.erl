@@ -35,6 +35,7 @@
     opened_with/0,
     info/0,
     links/0,
+    path_report/0,
     request/2
 ]).
 %% gen_server
@@ -222,6 +223,14 @@ links() ->
     case handle() of
         {ok, Handle} -> barrel_p2p_nif:node_links(Handle);
         {error, closed} -> []
+    end.
+
+%% @doc Returns the paths that do not work.
+-spec path_report() -> barrel_p2p_nif:path_report().
+path_report() ->
+    case handle() of
+        {ok, Handle} -> barrel_p2p_nif:node_path_report(Handle);
+        {error, closed} -> #{unreached => [], narrow => [], sticky => []}
     end.
 
 %% @doc Calls an asynchronous NIF and waits up to `Ms' milliseconds for its reply. `Request(Handle, Tag)' must call a NIF

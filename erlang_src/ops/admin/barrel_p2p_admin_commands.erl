@@ -83,7 +83,7 @@ table() ->
         {"streams", [{optional, node}], [tag, node, owner, opened_here, sent_bytes, received_bytes, queued, waiting],
             fun barrel_p2p_admin_state:streams/2,
             "open streams of applications, or those to NODE"},
-        {"ping", [node], [node, rtt_us],
+        {"ping", [node], [node, rtt_us, path, relay],
             fun barrel_p2p_admin_nodes:ping/2,
             "connect to a node and measure the round trip"},
         {"reachability", [{optional, node}], [address, from, rtt_us, error],

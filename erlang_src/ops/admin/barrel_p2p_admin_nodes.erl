@@ -11,15 +11,23 @@
 -spec ping([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 ping([Name], Timeout) ->
     Node = barrel_p2p_admin_text:node_of(Name),
+    Start = erlang:monotonic_time(millisecond),
     %% the first call may have to connect, so the second one is measured
     try [timer:tc(erpc, call, [Node, erlang, node, [], Timeout]) || _ <- [connect, measure]] of
-        [_, {Microseconds, Node}] -> {ok, #{node => Node, rtt_us => Microseconds}}
+        [_, {Microseconds, Node}] -> {ok, maps:merge(#{node => Node, rtt_us => Microseconds}, path(Node))}
     catch
         error:{erpc, Reason} ->
             case Reason =:= timeout andalso lists:member(Node, nodes(connected)) of
                 true -> {error, io_lib:format("~ts is connected, and did not answer within ~b ms", [Name, Timeout])};
-                false -> {error, explain_unreachable(Node)}
+                false -> {error, explain_unreachable(Node, Start)}
             end
+    end.
+
+%% A channel of another carrier does not use the link.
+path(Node) ->
+    case {barrel_p2p_admin_state:carrier(), barrel_p2p_path_stats:summary(Node)} of
+        {Carrier, {ok, Link}} when Carrier =/= other -> maps:with([path, relay], Link);
+        _ -> #{path => undefined, relay => undefined}
     end.
 
 -spec reachability([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
@@ -56,11 +64,12 @@ rpc([Name, Module, Function], Timeout) ->
     rpc([Name, Module, Function, term_to_binary([])], Timeout);
 rpc([Name, Module, Function, Arguments], Timeout) ->
     Node = barrel_p2p_admin_text:node_of(Name),
+    Start = erlang:monotonic_time(millisecond),
     %% with a timeout, erpc runs the call in a separate process, also on this node
     try
         {ok, erpc:call(Node, module_of(Module), binary_to_atom(Function), binary_to_term(Arguments), Timeout)}
     catch
-        error:{erpc, noconnection} -> {error, explain_unreachable(Node)};
+        error:{erpc, noconnection} -> {error, explain_unreachable(Node, Start)};
         error:{erpc, timeout} -> {error, io_lib:format("no answer within ~b ms; it may still be running", [Timeout])};
         error:{exception, Reason, Stack} -> {error, format_exception(barrel_p2p_text:syntax(), Reason, Stack)};
         exit:{exception, Reason} -> {error, ["the call exited: ", barrel_p2p_text:term(Reason)]};
@@ -111,7 +120,8 @@ remsh([Name], Timeout) ->
             }}
     end.
 
-explain_unreachable(Node) ->
+explain_unreachable(Node, Start) ->
+    Failures = barrel_p2p_path_failures:since(Node, Start),
     Answers = barrel_p2p_reach:ask(addresses(Node, 1000)),
     Why =
         case {Answers, [Address || {Address, {ok, _}} <- Answers]} of
@@ -123,7 +133,10 @@ explain_unreachable(Node) ->
             {_, [Address | _]} ->
                 ["UDP ", barrel_p2p_admin_text:address(Address), " answers, so one refuses the other: both logs say why"]
         end,
-    [atom_to_list(Node), " is not reached: ", Why].
+    [atom_to_list(Node), " is not reached: ", Why, format_tried(Failures)].
+
+format_tried([]) -> [];
+format_tried(Failures) -> ["; paths tried: ", barrel_p2p_path_failures:format(Failures)].
 
 addresses(Node, _Timeout) when Node =:= node() ->
     barrel_p2p_addresses:announced();

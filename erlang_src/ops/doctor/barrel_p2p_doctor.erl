@@ -41,6 +41,7 @@ subjects() ->
         barrel_p2p_doctor_joining,
         barrel_p2p_doctor_links,
         barrel_p2p_doctor_paths,
+        barrel_p2p_doctor_path_faults,
         barrel_p2p_doctor_allow,
         barrel_p2p_doctor_files,
         barrel_p2p_doctor_drain,
@@ -145,6 +146,7 @@ causes(contact_refused) ->
 causes(contact_unreachable) -> [endpoint_closed, endpoint_file_unwritable];
 causes(Id) when Id =:= neighbour_silent; Id =:= links_lost -> [unreachable];
 causes(Id) when Id =:= unreachable; Id =:= address_dead -> [endpoint_closed];
+causes(no_path) -> [narrow_path];
 causes(map_divergent) -> [map_incomplete];
 causes(map_incomplete) -> [map_nearly_full, own_clock_skew, clock_skew];
 causes(map_file) -> [not_writable];

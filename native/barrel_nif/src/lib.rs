@@ -24,6 +24,7 @@ mod library;
 mod log;
 mod maps;
 mod node_handle;
+mod path_report;
 mod port;
 mod raw;
 mod signal;
