@@ -39,6 +39,10 @@ const LATE: Duration = Duration::from_millis(50);
 /// datagrams back until the neighbour answers ARP.
 const NEIGHBOUR_LIFETIME: Duration = Duration::from_secs(8);
 
+/// The longest time for which a slow tunnel postpones the probes. Its progress is not authenticated,
+/// and does not show that the peer is alive. A line of 64 kbit/s carries 240 kB in this time.
+const MAX_POSTPONEMENT: Duration = Duration::from_secs(30);
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeouts {
     pub(super) keep_alive: Duration,
@@ -75,6 +79,8 @@ pub(super) struct Silence {
     pub(super) timeouts: Timeouts,
     frames: Frames,
     received_at: Instant,
+    /// See [`note_progress`](Self::note_progress).
+    progress_at: Instant,
     wait: Option<Wait>,
 }
 
@@ -95,6 +101,7 @@ impl Silence {
             timeouts,
             frames: Frames::default(),
             received_at: now,
+            progress_at: now,
             wait: None,
         }
     }
@@ -113,6 +120,7 @@ impl Silence {
     /// When to call [`handle_timeout`](Self::handle_timeout).
     pub(super) fn deadline(&self) -> Instant {
         let keep_alive = self.received_at + self.timeouts.keep_alive;
+        let keep_alive = keep_alive.max(self.progress_at + self.probe_interval());
         self.wait.as_ref().map_or(keep_alive, |wait| wait.due)
     }
 
@@ -143,6 +151,27 @@ impl Silence {
         } else {
             Action::Probe
         })
+    }
+
+    /// Restarts the wait at a time when the link's tunnel has made progress. A probe would only lengthen
+    /// the queue of a slow line. Call it before [`handle_timeout`](Self::handle_timeout).
+    pub(super) fn note_progress(&mut self, at: Instant) {
+        let interval = self.next_interval(Duration::ZERO, Duration::ZERO);
+        let started = self.deadline() - self.wait.as_ref().map_or(interval, |wait| wait.interval);
+        let limit = self.received_at + self.timeouts.keep_alive + MAX_POSTPONEMENT;
+        if at <= started || at > limit {
+            return;
+        }
+        self.progress_at = at;
+        if let Some(wait) = &mut self.wait {
+            (wait.before, wait.unanswered) = (Duration::ZERO, Duration::ZERO);
+            (wait.interval, wait.due) = (interval, at + interval);
+        }
+    }
+
+    /// Whether a packet waits for its answer.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.wait.is_some()
     }
 
     /// Whether nothing has arrived for [`SILENT_AFTER`], or for a shorter idle timeout.

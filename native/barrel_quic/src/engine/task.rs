@@ -130,6 +130,9 @@ fn handle_silence(engine: &Engine, core: &Core, state: &mut State, now: Instant)
         let timeouts = &mut state.silence.timeouts;
         timeouts.idle = timeouts.idle.max(engine.settings.attempt_time);
     }
+    if is_admitted && let Some(at) = engine.tunnel_progress(state) {
+        state.silence.note_progress(at);
+    }
     let action = state.silence.handle_timeout(now, state.quic.rtt())?;
     if action == Action::Probe {
         send_small_probes(state, now);

@@ -1,18 +1,22 @@
 //! Routes the datagrams of [tunnels](crate::socket::tunnels), and reads TCP connections.
 
 use std::net::Ipv6Addr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
 use quinn::udp::RecvMeta;
 
 use super::Engine;
 use super::router::{Batch, MIN_COST, Router};
+use super::state::State;
 use super::turn::{BULK, Purpose, Runner};
 use crate::socket::paths::OpenTunnel;
-use crate::socket::routes::Path;
+use crate::socket::routes::{Path, PathKind};
 use crate::socket::tcp::{self, Malformed, TcpIo};
-use crate::socket::tunnels::{self, HEADER, Ticket, TunnelIo};
+use crate::socket::tunnels::{self, HEADER, SLOW_HOP, Ticket, TunnelIo};
+
+/// A slow tunnel reports its progress at least this often.
+const PROGRESS_LIFETIME: Duration = Duration::from_secs(1);
 
 impl Router {
     /// Routes or forwards datagrams of `stride` bytes that have the header of one circuit.
@@ -32,6 +36,11 @@ impl Router {
         while !run.is_empty() {
             let mut datagram = run.split_to(stride.min(run.len()));
             datagram.advance(HEADER);
+            if datagram == SLOW_HOP
+                && let Some(tunnel) = paths.tunnel(path)
+            {
+                tunnel.note_slow(now);
+            }
             paths.handle_challenge(path, &datagram);
             self.route(engine, now, &meta, datagram, batch);
         }
@@ -85,8 +94,34 @@ impl Engine {
         tokio::select! {
             result = self.read_tcp(open, tcp, admit) => result,
             _ = tcp.flush() => Ok(()),
+            () = tcp.watch(|| self.report_slow(open)) => Ok(()),
             () = open.tunnel.ended() => Ok(()),
         }
+    }
+
+    fn report_slow(&self, open: &OpenTunnel) {
+        let paths = self.socket.paths();
+        open.tunnel.note_slow(Instant::now());
+        paths.forwarding().report_slow_hop(paths, open.path);
+    }
+
+    /// The latest time at which the tunnel of a connection has shown that it works, although the
+    /// connection may have received no packet.
+    pub(super) fn tunnel_progress(&self, state: &State) -> Option<Instant> {
+        let (paths, quic) = (self.socket.paths(), &state.quic);
+        let path = paths.path(quic.remote_address(), quic.side().is_client());
+        if path.kind() == PathKind::Direct {
+            return None;
+        }
+        let tunnel = paths.tunnel(path).filter(|tunnel| !tunnel.is_cut())?;
+        // The datagrams of circuits must not replace the keep-alives of the link to their relay.
+        let read_at = tunnel.read_at().filter(|_| state.silence.is_waiting());
+        tunnel.slow_at(paths).max(read_at)
+    }
+
+    /// Whether the full queue of a working tunnel explains the losses of a connection.
+    pub(super) fn is_tunnel_busy(&self, state: &State, now: Instant) -> bool {
+        (self.tunnel_progress(state)).is_some_and(|at| now < at + PROGRESS_LIFETIME)
     }
 
     async fn read_tcp(
@@ -99,6 +134,7 @@ impl Engine {
         while let Ok(count @ 1..) = tcp.receive(&mut reader).await {
             self.socket.count_received(count);
             let frames = reader.take_frames()?;
+            tcp.progress.count_read(count, frames.len());
             if !admit(frames.len()) {
                 return Err(Malformed);
             }

@@ -260,6 +260,9 @@ impl Core {
         if state.silence.is_unanswered() != state.is_unanswered {
             (state.is_unanswered, state.has_news) = (!state.is_unanswered, true);
         }
+        if state.sender.meter.is_narrow() && engine.is_tunnel_busy(state, now) {
+            state.sender.meter.clear_large_losses();
+        }
         state.has_news |= state.sender.meter.is_narrow();
         if state.quic.remote_address() != remote {
             *self.remote.lock() = state.quic.remote_address();

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::socket::paths::Paths;
 use crate::socket::routes::Path;
-use crate::socket::tunnels::{Hop, Ticket};
+use crate::socket::tunnels::{Hop, SLOW_HOP, Ticket, wrap};
 
 /// Most circuits through this node: one for each member of the largest cluster.
 const MAX_CIRCUITS: usize = 16_384;
@@ -105,6 +105,20 @@ impl Forwarding {
             self.forwarded_bytes.load(Ordering::Relaxed),
             self.drops.load(Ordering::Relaxed),
         )
+    }
+
+    /// Sends [`SLOW_HOP`] to the other end of each circuit that has the hop `slow`.
+    pub(crate) fn report_slow_hop(&self, paths: &Paths, slow: Path) {
+        let ends: Vec<(Ticket, Hop)> = (self.table.lock().circuits.iter_mut())
+            .filter(|(_, hops)| hops.is_proven)
+            .filter_map(|(ticket, hops)| Some((*ticket, hops.next(slow)?)))
+            .collect();
+        for (ticket, hop) in ends {
+            let mut datagram = Vec::new();
+            wrap(&ticket, SLOW_HOP, &mut datagram);
+            // The next report replaces one that a full socket has refused.
+            let _ = hop.send(paths, &datagram, datagram.len());
+        }
     }
 
     /// Forwards or drops datagrams of `stride` bytes that have arrived with this ticket.

@@ -6,7 +6,10 @@
 //! ```
 //!
 //! QUIC runs above it unchanged, and repeats what seems lost. So the queue is short, and drops
-//! datagrams when it is full, as a router does.
+//! datagrams when it is full, as a router does. `progress` tells a slow connection from a failed one.
+
+mod counters;
+mod progress;
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -17,6 +20,7 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Notify;
 
+use self::progress::Progress;
 use crate::socket::bind_device;
 use crate::socket::udp::UdpIo;
 
@@ -53,6 +57,7 @@ pub(crate) struct TcpIo {
     queue: Mutex<Vec<u8>>,
     /// The queue is no longer empty.
     queued: Notify,
+    pub(crate) progress: Progress,
 }
 
 /// The peer does not speak this protocol.
@@ -125,6 +130,7 @@ impl TcpIo {
             is_initiator,
             queue: Mutex::new(if is_initiator { PREAMBLE } else { &[] }.to_vec()),
             queued: Notify::new(),
+            progress: Progress::default(),
         })
     }
 
@@ -148,6 +154,7 @@ impl TcpIo {
         if !queue.is_empty() {
             self.queued.notify_one();
         }
+        self.progress.count_moved(contents.len());
     }
 
     fn write(&self, queue: &mut Vec<u8>) -> io::Result<()> {
@@ -172,6 +179,14 @@ impl TcpIo {
             self.write(&mut self.queue.lock())?;
             tokio::task::coop::consume_budget().await;
         }
+    }
+
+    /// Calls `on_slow` several times a second while the connection is [slow](progress). Never ends.
+    ///
+    /// # Cancel safety
+    /// Only a sample is lost.
+    pub(crate) async fn watch(&self, on_slow: impl Fn()) {
+        self.progress.watch(&self.stream, on_slow).await;
     }
 
     pub(crate) fn reader(&self) -> FrameReader {
@@ -267,6 +282,27 @@ mod tests {
             }
         }
         Ok(frames)
+    }
+
+    #[tokio::test]
+    #[cfg(target_os = "linux")]
+    async fn the_counters_of_both_ends_show_the_bytes_of_a_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let sender = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (receiver, _) = listener.accept().await.unwrap();
+        let Some(before) = counters::read(&sender) else {
+            // An emulator or a sandbox may lack sock_diag.
+            return;
+        };
+        assert_eq!(sender.try_write(&[7; 100]).unwrap(), 100);
+        receiver.readable().await.unwrap();
+        assert_eq!(
+            counters::read(&sender).unwrap().written,
+            before.written + 100
+        );
+        assert_eq!(counters::read(&receiver).unwrap().arrived, 1);
     }
 
     #[test]

@@ -15,7 +15,9 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
+use parking_lot::Mutex;
 use quinn::udp::Transmit;
 use tokio::sync::Notify;
 
@@ -29,6 +31,10 @@ const MARK: [u8; 2] = [0, 5];
 
 /// Bytes that a circuit adds. With them QUIC's 1200 bytes still fit the smallest path of IPv6.
 pub(crate) const HEADER: usize = 10;
+
+/// The datagram with which a relay reports that the other hop of a circuit is a slow TCP connection.
+/// A node of 0.2.0 drops it, because it is no QUIC packet.
+pub(crate) const SLOW_HOP: &[u8] = &[0];
 
 /// Most datagrams of one send call. Linux before 6.9 refuses more.
 const MAX_SEGMENTS: usize = 64;
@@ -71,6 +77,8 @@ pub(crate) struct Tunnel {
     has_received: AtomicBool,
     has_ended: AtomicBool,
     ended: Notify,
+    /// Guards the time of the latest [`note_slow`](Self::note_slow).
+    slow_at: Mutex<Option<Instant>>,
 }
 
 impl Tunnel {
@@ -81,6 +89,7 @@ impl Tunnel {
             has_received: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
             ended: Notify::new(),
+            slow_at: Mutex::default(),
         }
     }
 
@@ -109,6 +118,27 @@ impl Tunnel {
 
     pub(crate) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::SeqCst)
+    }
+
+    /// Records that the tunnel works, and that its datagrams wait for a slow line.
+    pub(crate) fn note_slow(&self, now: Instant) {
+        *self.slow_at.lock() = Some(now);
+    }
+
+    /// When the tunnel, or a hop of it, was last seen to be slow.
+    pub(crate) fn slow_at(&self, paths: &Paths) -> Option<Instant> {
+        let hop = (self.circuit()).and_then(|circuit| paths.tunnel(circuit.hop.path));
+        let of_hop = hop.and_then(|hop| *hop.slow_at.lock());
+        of_hop.max(*self.slow_at.lock())
+    }
+
+    /// When bytes last arrived over TCP. `None` for a circuit: bytes of its relay say nothing about
+    /// the peer.
+    pub(crate) fn read_at(&self) -> Option<Instant> {
+        match &self.io {
+            TunnelIo::Tcp(tcp) => tcp.progress.read_at(),
+            TunnelIo::Circuit(_) => None,
+        }
     }
 
     /// Wakes the task that serves the tunnel, and the link that must leave it.

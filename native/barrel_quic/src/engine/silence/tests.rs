@@ -15,6 +15,8 @@ struct Scene {
     outage: Range<u64>,
     /// This process does not run in this time.
     pause: Range<u64>,
+    /// The tunnel of the link makes progress in this time.
+    progress: Range<u64>,
 }
 
 /// When the link first became silent, and when it closed.
@@ -33,6 +35,7 @@ const DEFAULTS: Scene = Scene {
     traffic: None,
     outage: 0..0,
     pause: 0..0,
+    progress: 0..0,
 };
 
 impl Scene {
@@ -50,6 +53,9 @@ impl Scene {
                 continue;
             }
             let now = start + ms(time);
+            if time >= self.progress.start && silence.deadline() <= now {
+                silence.note_progress(start + ms((time - time % 300).min(self.progress.end)));
+            }
             // The timer comes first, as it may when a process resumes.
             let action = silence.handle_timeout(now, ms(self.rtt));
             if silence.is_silent() {
@@ -177,4 +183,26 @@ fn a_peer_that_died_during_a_pause_is_closed_afterwards() {
         ..DEFAULTS
     };
     assert_eq!(scene.run(100_000).closed, Some(60_000 + 5300));
+}
+
+#[test]
+fn the_progress_of_a_tunnel_postpones_silence_until_it_ends_or_reaches_the_limit() {
+    for traffic in [None, Some(20)] {
+        for (end, counted) in [(12_000, 12_000), (90_000, 33_000)] {
+            let scene = Scene {
+                traffic,
+                outage: 3000..90_000,
+                progress: 3000..end,
+                ..DEFAULTS
+            };
+            let seen = scene.run(90_000);
+            let expected = counted + 4000..counted + 7000;
+            for at in [seen.silent, seen.closed] {
+                assert!(
+                    at.is_some_and(|at| expected.contains(&at)),
+                    "{scene:?}: {seen:?}"
+                );
+            }
+        }
+    }
 }
