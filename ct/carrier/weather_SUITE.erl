@@ -18,12 +18,21 @@
 -export([
     a_receiver_with_a_blocked_scheduler_loses_nothing/1,
     a_long_path_recovers_from_heavy_loss_and_reordering/1,
-    a_channel_survives_random_weather/1
+    a_channel_survives_random_weather/1,
+    a_link_follows_the_weather_of_its_paths/1,
+    a_tcp_tunnel_is_kept_when_its_line_slows_down/1,
+    a_tcp_tunnel_that_passes_nothing_is_replaced/1
 ]).
 
 -define(MIB, (1024 * 1024)).
 %% What SECURITY.md allows a link to hold of received bytes, and `send_window', `pull_budget' and `+zdbbl'.
 -define(MEMORY, ((46 + 8 + 4 + 1) * ?MIB)).
+%% The time in which a link must leave a slow path.
+-define(MOVE_MS, 60000).
+-define(TCP_PORT, 9101).
+%% Round trips in milliseconds: of a line without a fault, and the least that traffic adds on a throttled one.
+-define(CLEAR_RTT, 10).
+-define(QUEUE_RTT, 100).
 
 suite() ->
     [prove:timetrap(4, 60)].
@@ -33,6 +42,14 @@ all() ->
         a_receiver_with_a_blocked_scheduler_loses_nothing,
         a_long_path_recovers_from_heavy_loss_and_reordering,
         a_channel_survives_random_weather
+    ] ++ [Case || prove:is_full(), Case <- path_cases()].
+
+%% These need root, and assert times.
+path_cases() ->
+    [
+        a_link_follows_the_weather_of_its_paths,
+        a_tcp_tunnel_is_kept_when_its_line_slows_down,
+        a_tcp_tunnel_that_passes_nothing_is_replaced
     ].
 
 init_per_suite(Config) ->
@@ -44,7 +61,13 @@ init_per_suite(Config) ->
 end_per_suite(_Config) ->
     ok.
 
-init_per_testcase(_Case, Config) ->
+init_per_testcase(Case, Config) ->
+    case lists:member(Case, path_cases()) andalso impaired:unavailable(tun) of
+        false -> set_seed(Config);
+        {true, Why} -> {skip, Why}
+    end.
+
+set_seed(Config) ->
     Seed = list_to_integer(os:getenv("BARREL_P2P_SEED", integer_to_list(rand:uniform(1 bsl 32)))),
     ct:pal("BARREL_P2P_SEED=~b", [Seed]),
     _ = rand:seed(exsss, Seed),
@@ -110,6 +133,168 @@ a_channel_survives_random_weather(Config) ->
         ?assertEqual([], [Bytes || Bytes <- Grown, Bytes > ?MEMORY]),
         {0, []}
     end).
+
+%% The seed fixes the changes and their times. Half of them concern the path in use, which may differ between runs.
+a_link_follows_the_weather_of_its_paths(Config) ->
+    Network = four_paths:create(Config),
+    Lines = maps:from_keys(four_paths:names(), {open, ?CLEAR_RTT}),
+    maps:foreach(fun(Name, Line) -> set_line(Network, Name, Line) end, Lines),
+    B = four_paths:start_member(Config, Network, b, [{tcp_port, ?TCP_PORT}]),
+    A = four_paths:start_member(Config, Network, a, [{tcp_port, ?TCP_PORT}, {contact_nodes, [B]}]),
+    Relays = [four_paths:start_member(Config, Network, Name, [{contact_nodes, [B]}]) || Name <- [relay1, relay2]],
+    netns:await_members([A, B | Relays]),
+    ok = cluster:connect(A, B),
+    Traffic = [weather_traffic:start(From, To, [light]) || {From, To} <- [{A, B}, {B, A}]],
+    Kinds = lists:append([shuffle([block, block, throttle, delay, restore, restore]) || _ <- lists:seq(1, 5)]),
+    prove:check("weather, changes of single paths", length(Kinds), fun() ->
+        Round = fun(Kind, Before) ->
+            After = change_one_line(Network, Kind, four_paths:current(A, B), Before),
+            Late = await_good_path({A, B}, After, erlang:monotonic_time(millisecond)),
+            timer:sleep(rand:uniform(8000)),
+            {Late, After}
+        end,
+        {Results, _} = lists:mapfoldl(Round, Lines, Kinds),
+        maps:foreach(fun(Name, Line) -> set_line(Network, Name, Line) end, Lines),
+        assert_channel_lasts({A, B}),
+        [?assertMatch({_Count, []}, weather_traffic:finish(One)) || One <- Traffic],
+        Failures = lists:append(Results),
+        {length(Failures), Failures}
+    end).
+
+%% The queue of the slow line holds eight seconds, which is longer than the idle timeout.
+a_tcp_tunnel_is_kept_when_its_line_slows_down(Config) ->
+    {Network, [A, B, Relayed] = Nodes} = start_with_only_tcp(Config),
+    Connects = four_paths:tcp_connects(Network),
+    Pairs = [{A, B}, {B, A}, {A, Relayed}, {Relayed, A}],
+    prove:check("weather, transfers over a slow TCP tunnel", length(Pairs), fun() ->
+        Percents = [{Pair, transfer_on_a_slow_line(Network, Pair)} || Pair <- Pairs],
+        ct:pal("bytes on the line, in percent of the transfer: ~p", [Percents]),
+        ?assertEqual(Connects, four_paths:tcp_connects(Network)),
+        assert_no_nodedown(Nodes),
+        [?assertEqual([], lost_members(Node)) || Node <- Nodes],
+        Wasteful = [Result || {_, Percent} = Result <- Percents, Percent > 125],
+        {length(Wasteful), Wasteful}
+    end).
+
+%% The system of a stopped node still acknowledges segments, as a proxy does whose backend hangs.
+a_tcp_tunnel_that_passes_nothing_is_replaced(Config) ->
+    {Network, [A, B, _]} = start_with_only_tcp(Config),
+    Traffic = weather_traffic:start(A, B, [light]),
+    Blackout = fun(IsOn) -> four_paths:set(Network, tcp, [{blackout, IsOn}]) end,
+    Signal = fun(Signal) -> cluster:signal(B, Signal) end,
+    lists:foreach(
+        fun({Fault, Start, End}) ->
+            ok = weather_traffic:await_progress(Traffic, ?MIB),
+            Before = four_paths:tcp_connects(Network),
+            Fault(Start),
+            {Us, true} = timer:tc(cluster, poll, [fun() -> four_paths:tcp_connects(Network) > Before end, 3000, 50]),
+            Fault(End),
+            ct:pal("a new connection after ~b ms", [Us div 1000])
+        end,
+        [{Blackout, true, false}, {Signal, "STOP", "CONT"}]
+    ),
+    finish([A, B], [Traffic]).
+
+%%%===================================================================
+%%% Single paths
+%%%===================================================================
+
+%% A line is `blocked', or `{open | throttled, RoundTripMs}'. The last one that works is not blocked.
+change_one_line(Network, Kind, Current, Lines) ->
+    Shuffled = shuffle(four_paths:names()),
+    Ordered = pick([[Current], []]) ++ Shuffled,
+    Line = new_line(Kind),
+    IsAllowed = fun(Name) ->
+        IsChange = maps:get(Name, Lines, Line) =/= Line,
+        IsChange andalso lists:usort(maps:values(Lines#{Name := Line})) =/= [blocked]
+    end,
+    case lists:search(IsAllowed, Ordered) of
+        {value, Name} ->
+            ct:log("on ~s: ~s becomes ~w", [Current, Name, Line]),
+            set_line(Network, Name, Line),
+            Lines#{Name := Line};
+        false ->
+            Lines
+    end.
+
+new_line(block) -> blocked;
+new_line(throttle) -> {throttled, ?CLEAR_RTT};
+new_line(delay) -> {open, pick([30, 80, 200])};
+new_line(restore) -> {open, ?CLEAR_RTT}.
+
+%% A throttled line carries a quarter of the traffic.
+set_line(Network, Name, blocked) ->
+    four_paths:set(Network, Name, [{blackout, true}]);
+set_line(Network, Name, {throttled, Rtt}) ->
+    four_paths:set(Network, Name, [{delay, Rtt div 2}, {rate, 256000}, {queue, 32768}, {blackout, false}]);
+set_line(Network, Name, {open, Rtt}) ->
+    four_paths:set(Network, Name, [{delay, Rtt div 2}, {rate, off}, {blackout, false}]).
+
+%% Returns a list with the failure if the time runs out.
+await_good_path({A, B} = Pair, Lines, Start) ->
+    assert_channel_lasts(Pair),
+    Current = four_paths:current(A, B),
+    Ms = erlang:monotonic_time(millisecond) - Start,
+    case is_good(maps:get(Current, Lines, blocked), Lines) of
+        true ->
+            ct:log("on ~s after ~b ms: ~w", [Current, Ms, Lines]),
+            [];
+        false when Ms > ?MOVE_MS ->
+            ct:log("on ~s for too long: ~w", [Current, Lines]),
+            [{stays_on, Current, Lines}];
+        false ->
+            timer:sleep(100),
+            await_good_path(Pair, Lines, Start)
+    end.
+
+is_good(blocked, _Lines) -> false;
+is_good({throttled, Rtt}, Lines) -> is_good({open, Rtt + ?QUEUE_RTT}, Lines);
+is_good({open, Rtt}, Lines) -> [Other || {open, Other} <- maps:values(Lines), 2 * Other =< Rtt] =:= [].
+
+assert_channel_lasts({A, B}) ->
+    Events = cluster:events(A) ++ cluster:events(B),
+    ?assertEqual([], [Event || {nodedown, Node, _} = Event <- Events, Node =:= A orelse Node =:= B]).
+
+%% The first node reaches the second over TCP, and the third through the second.
+start_with_only_tcp(Config) ->
+    Network = four_paths:create(Config),
+    [set_line(Network, Name, blocked) || Name <- four_paths:names() -- [tcp]],
+    four_paths:set(Network, tcp, [{delay, 40}, {rate, 2000000}, {queue, 65536}]),
+    B = four_paths:start_member(Config, Network, b, [{tcp_port, ?TCP_PORT}]),
+    Relayed = four_paths:start_member(Config, Network, relay1, [{contact_nodes, [B]}]),
+    A = four_paths:start_member(Config, Network, a, [{contact_nodes, [lists:concat(["tcp:10.91.0.1:", ?TCP_PORT])]}]),
+    Nodes = [A, B, Relayed],
+    netns:await_members(Nodes),
+    [ok = cluster:connect(A, Peer) || Peer <- [B, Relayed]],
+    ?assertEqual([tcp, b], [four_paths:current(A, Peer) || Peer <- [B, Relayed]]),
+    lists:foreach(fun collect_member_events/1, Nodes),
+    {Network, Nodes}.
+
+%% Returns the bytes on the line in percent of the transfer. The first transfer opens the windows.
+transfer_on_a_slow_line(Network, Pair) ->
+    Size = 150000,
+    transfer(Pair, ?MIB),
+    four_paths:set(Network, tcp, [{rate, 64000}]),
+    Before = four_paths:line_bytes(Network, tcp),
+    transfer(Pair, Size),
+    Bytes = four_paths:line_bytes(Network, tcp) - Before,
+    four_paths:set(Network, tcp, [{rate, 2000000}]),
+    Bytes * 100 div Size.
+
+transfer({From, To}, Size) ->
+    Size = cluster:run(From, fun() -> erpc:call(To, erlang, byte_size, [<<0:Size/unit:8>>], 60000) end).
+
+%% The events stay in the mailbox of a process.
+collect_member_events(Node) ->
+    Collect = fun() ->
+        barrel_p2p:subscribe(),
+        timer:sleep(infinity)
+    end,
+    true = cluster:run(Node, fun() -> register(member_events, spawn(Collect)) end).
+
+lost_members(Node) ->
+    {messages, Events} = cluster:run(Node, fun() -> process_info(whereis(member_events), messages) end),
+    [Member || {barrel_p2p_event, {node_down, Member, _}} <- Events].
 
 %%%===================================================================
 %%% Weather
