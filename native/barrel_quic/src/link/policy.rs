@@ -438,7 +438,7 @@ impl PathPolicy {
             Status::Untried if self.entries.values().any(is_running) => self.wave_at,
             Status::Untried => Duration::ZERO,
             Status::Tried { at, .. } if self.phase == Phase::Working => {
-                at + entry.pause(self.usage)
+                at + entry.pause(self.usage, self.winning_rtt())
             }
             Status::Tried { at, .. } => at + entry.pause_in_search(),
         };

@@ -10,6 +10,8 @@
 //! * A peer may dial **again** because it has dropped its first link. Of two links with the same
 //!   initiator, the newer wins.
 //!
+//! Before these rules apply, the hub drains a silent link, and a relayed one if the new link is not.
+//!
 //! While a link lives, its name belongs to one key and its key to one name.
 //!
 //! These rules do not apply among clients. A client claims no name, and all shells of an operator

@@ -165,6 +165,17 @@ impl CandidateSocket {
     pub(crate) fn reserve(&self, remote: SocketAddr, group: MigrationGroup) -> bool {
         *self.serves.lock().entry(remote).or_insert(group) == group
     }
+
+    /// Closes a socket or tunnel that no link has used, without waiting for a sweep.
+    pub(crate) fn close(self) {
+        let removed = self
+            .paths
+            .table
+            .lock()
+            .extra_sockets
+            .remove(&self.socket_id);
+        removed.iter().for_each(ExtraSocket::close);
+    }
 }
 
 impl Drop for CandidateSocket {

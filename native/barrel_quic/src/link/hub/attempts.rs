@@ -17,6 +17,9 @@ use crate::socket::routes::{MAIN, Path};
 /// Challenges of one check, and of one measurement of the current path.
 const CHALLENGES: u32 = 4;
 
+/// The first answer on a path may have waited this long for the threads of its nodes.
+const WAKE_TIME: Duration = Duration::from_millis(20);
+
 /// Tests the path that a link uses.
 pub(super) async fn check_current(link: &Link, test: Test) -> Result<(), PathFailure> {
     let mut series = link.challenge_series(link.path())?;
@@ -54,8 +57,7 @@ async fn test_path(
         }
         Test::Trial(most) => {
             quality.rtt = series.ask(3 * link.answer_time()).await?;
-            if quality.rtt > most {
-                // The first answer may have waited for a thread to wake.
+            if quality.rtt > most && quality.rtt - most < WAKE_TIME {
                 quality.rtt = series.ask(most).await.unwrap_or(quality.rtt);
             }
             if quality.rtt <= most {

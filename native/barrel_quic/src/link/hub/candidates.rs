@@ -15,6 +15,9 @@ use crate::socket::routes::{Path, PathKind};
 /// Linked members that a search asks. More than a usual active view.
 const LINKED_RELAYS: usize = 8;
 
+/// Linked members with which a working link compares its path. Each costs 2.4 kB every 40 s.
+const COMPARED_LINKS: usize = 4;
+
 /// Most links among which the nearest ones are chosen. Each costs the lock of its connection.
 const MEASURED_LINKS: usize = 32;
 
@@ -75,7 +78,7 @@ impl CandidateFinder {
             return Vec::new();
         }
         hub.entrances.recheck();
-        self.tunnels(hub, addresses, scope, SEARCHED_RELAYS)
+        self.tunnels(hub, addresses, scope, (LINKED_RELAYS, SEARCHED_RELAYS))
     }
 
     pub(super) fn for_link(
@@ -97,10 +100,10 @@ impl CandidateFinder {
         } else if hub.paths.is_hop(path) {
             scope = Scope::OneHop;
         }
-        let others = match path.kind() {
-            _ if !policy.has_path() => SEARCHED_RELAYS,
-            PathKind::Circuit if link.has_lasting_streams() => COMPARED_RELAYS,
-            _ => 0,
+        let counts = match path.kind() {
+            _ if !policy.has_path() => (LINKED_RELAYS, SEARCHED_RELAYS),
+            PathKind::Circuit if link.has_lasting_streams() => (COMPARED_LINKS, COMPARED_RELAYS),
+            _ => (COMPARED_LINKS, 0),
         };
         let addresses = hub.addresses_of(&self.name);
         let mut found = Vec::new();
@@ -113,7 +116,7 @@ impl CandidateFinder {
         if let Some(Candidate::Relay(relay)) = policy.current() {
             found.push(hub.listed_relay(relay.clone(), Rank::KnownRelay));
         }
-        found.extend(self.tunnels(hub, &addresses, scope, others));
+        found.extend(self.tunnels(hub, &addresses, scope, counts));
         let direct = addresses.into_iter().map(Candidate::Direct);
         for candidate in direct.chain(offered.and_then(|path| link.candidate_of(path))) {
             let rank = Rank::of(&candidate);
@@ -131,7 +134,7 @@ impl CandidateFinder {
         hub: &Hub,
         addresses: &[SocketAddr],
         scope: Scope,
-        others: usize,
+        (linked, others): (usize, usize),
     ) -> Vec<Listed> {
         let tcp = hub.tcp_addresses(&self.name, addresses).into_iter();
         let mut found: Vec<_> = tcp
@@ -153,7 +156,7 @@ impl CandidateFinder {
                 .map(|relay| hub.listed_relay(relay, Rank::KnownRelay)),
         );
         if scope == Scope::Search {
-            found.extend(hub.linked_relays(&self.name));
+            found.extend(hub.linked_relays(&self.name).into_iter().take(linked));
         }
         if scope == Scope::Search && others > 0 {
             let chosen = self.choose_others(hub).iter().take(others);

@@ -70,10 +70,13 @@ impl Hub {
                     return Ok(link);
                 }
                 Err(error) => {
-                    if is_verdict(&error) {
+                    let failure = to_failure(&error);
+                    // Only the member itself is at the end of a circuit.
+                    let is_relayed = matches!(candidate, Candidate::Relay(_));
+                    if is_verdict(&error) || is_relayed && failure == PathFailure::Refused {
                         tunnels = None;
                     }
-                    failures.insert(candidate, to_failure(&error));
+                    failures.insert(candidate, failure);
                     errors.push(error);
                 }
             }

@@ -16,47 +16,38 @@ use crate::link::policy::Attempt;
 use crate::link::{Link, Member};
 use crate::seam::{Candidate, PathFailure};
 use crate::socket::interfaces;
-use crate::socket::paths::{CandidateSocket, HeldTunnel, OpenTunnel};
+use crate::socket::paths::{CandidateSocket, HeldTunnel};
 use crate::socket::routes::Path;
 use crate::socket::tcp::TcpIo;
-use crate::socket::tunnels::{Tunnel, TunnelIo};
+use crate::socket::tunnels::TunnelIo;
 use crate::util::panics::catch_panic_async;
 
-/// A path that no link uses yet. Dropping this closes a tunnel that was opened for it.
+/// A path that no link uses yet. Dropping this closes a socket or tunnel that was opened for it.
 pub(super) struct NewPath {
     pub(super) path: Path,
     hold: Option<CandidateSocket>,
-    tunnel: Option<Arc<Tunnel>>,
 }
 
 impl NewPath {
     pub(super) fn existing(path: Path) -> Self {
-        Self {
-            path,
-            hold: None,
-            tunnel: None,
-        }
+        Self { path, hold: None }
     }
 
-    fn of_tunnel(open: &OpenTunnel, HeldTunnel { path, hold }: HeldTunnel) -> Self {
-        Self {
-            path,
-            hold: Some(hold),
-            tunnel: Some(Arc::clone(&open.tunnel)),
-        }
+    fn of_tunnel(HeldTunnel { path, hold }: HeldTunnel) -> Self {
+        let hold = Some(hold);
+        Self { path, hold }
     }
 
     /// Leaves the path open while a link uses it, or the result is held.
     pub(super) fn keep(mut self) -> Option<CandidateSocket> {
-        self.tunnel = None;
         self.hold.take()
     }
 }
 
 impl Drop for NewPath {
     fn drop(&mut self) {
-        if let Some(tunnel) = &self.tunnel {
-            tunnel.end();
+        if let Some(hold) = self.hold.take() {
+            hold.close();
         }
     }
 }
@@ -92,7 +83,6 @@ impl Hub {
         Ok(NewPath {
             path: Path { socket_id, remote },
             hold: Some(socket),
-            tunnel: None,
         })
     }
 
@@ -103,12 +93,11 @@ impl Hub {
         let connected = timeout(self.attempt_time(), connecting).await;
         let tcp = connected.map_err(|_| io::Error::new(ErrorKind::TimedOut, "no answer"))??;
         let (open, held) = self.paths.open_tunnel(TunnelIo::Tcp(tcp), address);
-        let new = NewPath::of_tunnel(&open, held);
         let engine = Arc::clone(&self.engine);
         // After an error or a panic the tunnel closes, which its link notices.
         let serving = async move { engine.serve_tcp(&open, |_| true).await };
         tokio::spawn(catch_panic_async("tcp", serving));
-        Ok(new)
+        Ok(NewPath::of_tunnel(held))
     }
 
     /// Asks one relay for a circuit. `may_dial`: the relay may dial the target.
@@ -167,11 +156,10 @@ impl Hub {
         target: &NodeName,
     ) -> Result<NewPath, PathFailure> {
         let (open, held) = self.open_circuit(&leg).ok_or(PathFailure::RelayRefused)?;
-        let new = NewPath::of_tunnel(&open, held);
         let (hub, target) = (Arc::clone(self), target.clone());
         let serving = async move { hub.serve_circuit(open, leg, Some(target)).await };
         tokio::spawn(catch_panic_async("circuit", serving));
-        Ok(new)
+        Ok(NewPath::of_tunnel(held))
     }
 
     /// Returns the link to a member. A new one passes no relay.

@@ -12,6 +12,9 @@ const DIRECT_PAUSE: Duration = Duration::from_secs(8);
 /// The first and the longest pause of a tunnel. A faster path is found within a minute.
 const TUNNEL_PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
 
+/// The pause of a path that works and is no faster.
+const SLOWER_PAUSE: Duration = Duration::from_secs(40);
+
 /// The longest pause where a better path would gain little.
 const IDLE_PAUSE: Duration = Duration::from_mins(5);
 
@@ -167,12 +170,20 @@ impl Entry {
         self.status = Status::Tried { at, result };
     }
 
-    /// The pause while the link has a working path.
-    pub(super) fn pause(&self, usage: Usage) -> Duration {
-        let is_slower = self.was_slow && matches!(self.status, Status::Tried { result: Ok(_), .. });
+    /// The pause while the link has a working path. `winning`: a round trip that would move it now.
+    pub(super) fn pause(&self, usage: Usage, winning: Option<Duration>) -> Duration {
+        let is_slower = match self.status {
+            Status::Tried {
+                result: Ok(rtt), ..
+            } => self.attempts > 2 && Some(rtt) > winning,
+            _ => false,
+        };
         let (first, most) = TUNNEL_PAUSES;
         match usage {
-            _ if self.rank == Rank::Direct && !is_slower => direct_pause(usage, self.attempts),
+            _ if self.rank == Rank::Direct && !(is_slower && self.was_slow) => {
+                direct_pause(usage, self.attempts)
+            }
+            Usage::Traffic if is_slower => SLOWER_PAUSE,
             Usage::Traffic => backoff(first, most, self.attempts),
             Usage::Idle | Usage::Open => backoff(first, IDLE_PAUSE, self.attempts),
         }

@@ -69,6 +69,7 @@ fn index_of(attempt: &Attempt) -> usize {
 struct World {
     now: Duration,
     policy: PathPolicy,
+    timeout: Option<Duration>,
     lines: [Line; 5],
     current: usize,
     usage: Usage,
@@ -87,6 +88,7 @@ impl World {
             lines,
             current,
             usage: Usage::Traffic,
+            timeout: None,
             running: Vec::new(),
             attempts: Vec::new(),
             moves: Vec::new(),
@@ -97,10 +99,12 @@ impl World {
 
     fn run(&mut self, seconds: u64) {
         let end = self.now + Duration::from_secs(seconds);
+        self.act();
         while self.now < end {
             self.now += STEP;
-            self.observe();
-            self.act();
+            if self.observe() || self.timeout.is_some_and(|at| at <= self.now) {
+                self.act();
+            }
             while let Some(due) = self.running.iter().position(|(at, _)| *at <= self.now) {
                 let (_, action) = self.running.remove(due);
                 self.finish(action);
@@ -109,16 +113,18 @@ impl World {
         }
     }
 
-    fn observe(&mut self) {
+    /// Returns whether the policy has had an event.
+    fn observe(&mut self) -> bool {
         let line = self.lines[self.current];
         let Ok(rtt) = line.rtt() else {
             self.silence += STEP;
             self.longest_silence = self.longest_silence.max(self.silence);
-            if self.silence >= Duration::from_secs(1) {
+            let is_trouble = self.silence >= Duration::from_secs(1) && self.policy.has_path();
+            if is_trouble {
                 self.policy
                     .handle_trouble(self.now, Trouble::Silence, ANSWER_TIME);
             }
-            return;
+            return is_trouble;
         };
         self.silence = Duration::ZERO;
         if self
@@ -136,7 +142,9 @@ impl World {
                 self.policy
                     .handle_trouble(self.now, Trouble::Loss, ANSWER_TIME);
             }
+            return true;
         }
+        false
     }
 
     fn act(&mut self) {
@@ -151,9 +159,9 @@ impl World {
                 }
             }
         }
-        let timeout = self.policy.poll_timeout();
+        self.timeout = self.policy.poll_timeout();
         assert!(
-            timeout.is_none_or(|at| at > self.now),
+            self.timeout.is_none_or(|at| at > self.now),
             "the driver would spin"
         );
         assert!(self.running.len() <= 2 * RANKS.len() + 2);
