@@ -48,7 +48,7 @@ const SAMPLES: usize = 5;
 /// A smaller gain may be noise, and is not worth the work of a relay.
 const MIN_GAIN: Duration = Duration::from_millis(5);
 
-/// A path with a better rank may seem this much slower, until the link has left it as slow.
+/// A path with a better rank may seem this much slower, until the link has left one as slow.
 const PREFERENCE: Duration = Duration::from_millis(50);
 
 /// The pause after the nth failure in a row: `first`, and then twice as long each time.
@@ -133,6 +133,9 @@ struct Current {
     check: Option<Test>,
     /// The round trips of the latest samples.
     rtts: VecDeque<Duration>,
+    /// The round trip that the link has given up for the rank of this path. Several small steps must
+    /// not add up to a path that it would leave again.
+    concession: Duration,
 }
 
 impl Current {
@@ -144,6 +147,7 @@ impl Current {
             has_ended: false,
             check: None,
             rtts: VecDeque::new(),
+            concession: Duration::ZERO,
         }
     }
 }
@@ -317,13 +321,22 @@ impl PathPolicy {
             }
             return Verdict::Stay;
         };
+        let concession = match (reason, result) {
+            (Reason::Outranked, Ok(quality)) => self.concession_for(quality),
+            _ => Duration::ZERO,
+        };
         if let Some(left) = self.current.take() {
             self.entry(&left.candidate)
                 .hold_back(now, reason, now - left.since);
         }
-        self.handle_move(now, attempt.candidate.clone());
-        if let (Test::Open, Some(current)) = (attempt.test, &mut self.current) {
-            current.is_proven = false;
+        let is_proven = attempt.test != Test::Open;
+        self.current = Some(Current {
+            is_proven,
+            concession,
+            ..Current::new(now, attempt.candidate.clone())
+        });
+        self.restart(now, Phase::Working);
+        if !is_proven {
             self.handle_trouble(now, Trouble::Silence, 4 * ANSWER_TIME);
         }
         Verdict::Move
@@ -544,6 +557,13 @@ impl PathPolicy {
         clearly_below(*rtts.iter().min()?)
     }
 
+    fn concession_for(&self, quality: Quality) -> Duration {
+        match (&self.current, quality.current_rtt) {
+            (Some(current), Some(rtt)) => (quality.rtt + current.concession).saturating_sub(rtt),
+            _ => Duration::ZERO,
+        }
+    }
+
     fn reason_to_move(&self, attempt: &Attempt, quality: Quality) -> Option<Reason> {
         match (self.phase, attempt.test) {
             (Phase::Searching, _) => return Some(Reason::Failed),
@@ -553,16 +573,14 @@ impl PathPolicy {
         }
         let entry = self.entries.get(&attempt.candidate)?;
         if self.is_preferred(entry) {
-            let margin = if entry.was_slow {
+            let margin = if self.entries.values().any(|one| one.was_slow) {
                 MIN_GAIN / 2
             } else {
                 PREFERENCE
             };
-            let is_close = |current: Duration| quality.rtt <= current + margin.max(current / 4);
-            return quality
-                .current_rtt
-                .is_none_or(is_close)
-                .then_some(Reason::Outranked);
+            let is_close = Some(quality.rtt) <= quality.current_rtt
+                || self.concession_for(quality) <= margin.max(quality.rtt / 5);
+            return is_close.then_some(Reason::Outranked);
         }
         // Both measurements must agree, because a busy node inflates either.
         let mut winning = self.winning_rtt()?;
