@@ -54,6 +54,8 @@ pub(crate) struct Migrator {
     doubted: Notify,
     /// The path may lose much.
     lossy: Notify,
+    /// The initiator has found the path narrow.
+    pub(crate) narrow: Notify,
     /// [`Pending::offered`] has a path.
     offered: Notify,
 }
@@ -67,7 +69,7 @@ struct Pending {
     invited: Option<u32>,
     /// The latest invitation that was followed.
     followed: u64,
-    /// The number of the latest opening or silence of the acceptor.
+    /// The number of the latest opening or report of the peer.
     reported: u64,
     /// The path of the latest opening.
     offered: Option<Path>,
@@ -103,6 +105,7 @@ impl Migrator {
             progress: Notify::new(),
             doubted: Notify::new(),
             lossy: Notify::new(),
+            narrow: Notify::new(),
             offered: Notify::new(),
         })
     }
@@ -117,7 +120,8 @@ impl Migrator {
         self.progress.notify_waiters();
     }
 
-    async fn wait_for(&self, is_reached: impl Fn() -> bool) {
+    /// Waits for a condition on the path of the link.
+    pub(crate) async fn wait_for(&self, is_reached: impl Fn() -> bool) {
         loop {
             let mut progress = pin!(self.progress.notified());
             progress.as_mut().enable();
@@ -179,13 +183,19 @@ impl Migrator {
         );
     }
 
+    /// Tells the acceptor that the current path is narrow, so that `doctor` names it at both ends.
+    pub(crate) fn report_narrow(&self, paths: &Paths) {
+        let report = self.key.seal(Message::Narrow(self.next_number()));
+        paths.send_challenge(self.current_path(paths), None, &report[..REPORT_SIZE]);
+    }
+
     /// Sends an opening, which asks the initiator to try this path.
     pub(crate) fn offer(&self, paths: &Paths, path: Path) {
         let opening = self.key.seal(Message::Opening(self.next_number()));
         paths.send_challenge(path, self.conn.local_ip(), &opening);
     }
 
-    /// Returns whether an opening or a silence is no replay.
+    /// Returns whether an opening or a report is no replay.
     fn accept_report(&self, number: u64) -> bool {
         let mut pending = self.pending.lock();
         let is_new = number > pending.reported;
@@ -327,6 +337,9 @@ impl ChallengeHandler for Migrator {
             }
             (Some(Message::Loss(number)), true) if self.accept_report(number) => {
                 self.doubt(Trouble::Loss)
+            }
+            (Some(Message::Narrow(number)), false) if self.accept_report(number) => {
+                self.narrow.notify_one()
             }
             // Invalid, replayed, or reflected back to its sender.
             _ => {}

@@ -65,14 +65,16 @@ impl Link {
         }
     }
 
-    /// Waits until the link has left this path, or its tunnel has closed.
-    pub(super) async fn wait_off(&self, path: Path) {
+    /// Waits until a hop has closed, or the link has another one for its circuits. While the link
+    /// itself is relayed, the circuits keep the hop, which may be their only one.
+    pub(super) async fn wait_hop_replaced(&self, hop: Path) {
         let Some(migrator) = &self.migrator else {
-            return self.paths.tunnel_ended(path).await;
+            return self.paths.tunnel_ended(hop).await;
         };
+        let is_other_hop = |path: Path| path != hop && path.kind() != PathKind::Circuit;
         tokio::select! {
-            () = self.paths.tunnel_ended(path) => {}
-            () = migrator.left(&self.paths, path) => {}
+            () = self.paths.tunnel_ended(hop) => {}
+            () = migrator.wait_for(|| is_other_hop(self.path())) => {}
         }
     }
 

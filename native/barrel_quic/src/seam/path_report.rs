@@ -58,8 +58,6 @@ pub struct Unreached {
     pub name: NodeName,
     /// The time since that dial.
     pub age: Duration,
-    /// The dial could ask any member to relay. One for gossip asks only the known relays.
-    pub has_searched: bool,
     /// Each candidate that was tried.
     pub failures: Vec<(Candidate, PathFailure)>,
 }

@@ -2,14 +2,14 @@
 //!
 //! They are not QUIC packets: the first byte lacks QUIC's *fixed bit* (RFC 9000 section 17). Both
 //! ends of a link derive the key from its TLS session, so a third party cannot forge them. All have
-//! the minimum size that a QUIC path must carry (section 8.2.1), except that a silence and a loss have
+//! the minimum size that a QUIC path must carry (section 8.2.1), except that the kinds from 6 have
 //! no zeros: they must also pass a path that has become too narrow. On the hop of a circuit, a challenge
 //! and its response have as many more zeros as the header of a circuit has bytes.
 //!
 //! ```text
 //!  offset  bytes  field
 //!       0      1  0
-//!       1      1  1 challenge, 2 response, 3 invitation, 4 opening, 6 silence, 7 loss; 5 is a circuit
+//!       1      1  1 challenge, 2 response, 3 invitation, 4 opening, 6 silence, 7 loss, 8 narrow; 5 is a circuit
 //!       2      8  token of the link
 //!      10      8  number: random in a challenge, echoed in its response; otherwise a counter
 //!      18     16  invitation only: IP address of the sender, IPv4 as ::ffff:a.b.c.d; :: = the link's current one
@@ -33,10 +33,11 @@ pub(crate) const HOP_SIZE: usize = SIZE + super::tunnels::HEADER;
 const SIGNED: usize = 36;
 const PROOF: usize = 32;
 
-/// Bytes of a [`Message::Silence`] or a [`Message::Loss`].
+/// Bytes of a message that reports a bad path.
 pub(crate) const REPORT_SIZE: usize = SIGNED + PROOF;
 const SILENCE: u8 = 6;
 const LOSS: u8 = 7;
+const NARROW: u8 = 8;
 
 const LABEL: &[u8] = b"EXPERIMENTAL barrel_p2p path";
 
@@ -58,6 +59,8 @@ pub(crate) enum Message {
     Silence(u64),
     /// Tells the initiator that the path loses many packets of the acceptor.
     Loss(u64),
+    /// Tells the acceptor that only small datagrams pass.
+    Narrow(u64),
 }
 
 /// The key of one link.
@@ -71,7 +74,7 @@ pub(crate) fn token(datagram: &[u8]) -> Option<Token> {
     match (datagram, datagram.len()) {
         ([0, _, rest @ ..], SIZE)
         | ([0, 1 | 2, rest @ ..], HOP_SIZE)
-        | ([0, SILENCE | LOSS, rest @ ..], REPORT_SIZE) => rest.first_chunk().copied(),
+        | ([0, SILENCE..=NARROW, rest @ ..], REPORT_SIZE) => rest.first_chunk().copied(),
         _ => None,
     }
 }
@@ -104,6 +107,7 @@ impl ChallengeKey {
             Message::Opening(number) => (4, number, None),
             Message::Silence(number) => (SILENCE, number, None),
             Message::Loss(number) => (LOSS, number, None),
+            Message::Narrow(number) => (NARROW, number, None),
         };
         let mut datagram = [0; SIZE];
         datagram[1] = kind;
@@ -149,6 +153,7 @@ impl ChallengeKey {
             4 => Some(Message::Opening(number)),
             SILENCE => Some(Message::Silence(number)),
             LOSS => Some(Message::Loss(number)),
+            NARROW => Some(Message::Narrow(number)),
             _ => None,
         }
     }
@@ -174,6 +179,7 @@ mod tests {
             any::<u64>().prop_map(Message::Opening),
             any::<u64>().prop_map(Message::Silence),
             any::<u64>().prop_map(Message::Loss),
+            any::<u64>().prop_map(Message::Narrow),
             (any::<u64>(), addresses).prop_map(|(n, address)| Message::Invitation(n, address)),
         ]
     }

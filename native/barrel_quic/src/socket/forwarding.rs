@@ -93,6 +93,11 @@ impl Forwarding {
         }
     }
 
+    pub(super) fn hop_sockets(&self) -> BTreeSet<u32> {
+        let table = self.table.lock();
+        table.hops.iter().map(|(hop, _)| hop.socket_id).collect()
+    }
+
     pub(super) fn has_hop(&self, path: Path) -> bool {
         let tickets = (path, [u8::MIN; 8])..=(path, [u8::MAX; 8]);
         self.table.lock().hops.range(tickets).next().is_some()

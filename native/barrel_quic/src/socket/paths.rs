@@ -376,12 +376,14 @@ impl Paths {
     }
 
     /// Removes the sockets and routes that two consecutive calls found unused. `used` holds the quinn
-    /// address of each connection, and whether this end is its initiator.
+    /// address of each connection, and whether this end is its initiator. Circuits use their hops.
     pub(crate) fn sweep(&self, used: &BTreeSet<(SocketAddr, bool)>) {
+        let mut sockets = self.forwarding.hop_sockets();
         let mut table = self.table.lock();
         let Table {
             extra_sockets,
             routes,
+            circuits,
             ..
         } = &mut *table;
         let dialled = used.iter().filter(|(_, dialled)| *dialled);
@@ -389,7 +391,8 @@ impl Paths {
         let current = used
             .iter()
             .map(|(known, dialled)| routes.path(*known, *dialled).socket_id);
-        let sockets: BTreeSet<u32> = current.collect();
+        sockets.extend(current);
+        sockets.extend(circuits.keys().map(|(hop, _)| hop.socket_id));
         extra_sockets.retain(|number, extra| {
             let stays = survives_sweep(&mut extra.idle, extra.held || sockets.contains(number));
             if !stays {

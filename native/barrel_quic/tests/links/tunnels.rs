@@ -254,6 +254,9 @@ fn a_narrow_hop_without_tcp_and_the_dial_that_fails_on_it_are_reported() {
     let report = poll_until("the hop is reported", || {
         Some(a.endpoint.path_report()).filter(|report| report.narrow == [relay.name()])
     });
+    poll_until("its acceptor reports it too", || {
+        (relay.endpoint.path_report().narrow == [a.name()]).then_some(())
+    });
     let unreached = report.unreached.iter().find(|one| one.name == b.name());
     let (tried, failures): (Vec<_>, Vec<_>) = unreached.unwrap().failures.iter().cloned().unzip();
     assert_eq!(

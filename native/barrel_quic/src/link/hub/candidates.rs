@@ -91,14 +91,12 @@ impl CandidateFinder {
         // A closed port on this machine is that of a dead process.
         let is_dead = link.has_closed_port() && interfaces::is_local(link.remote().ip());
         let is_hopeless = is_dead || hub.is_cut_off(&self.name);
-        let Some(mut scope) = hub.scope_of(link).filter(|_| !is_hopeless) else {
+        let Some(scope) = hub.scope_of(link).filter(|_| !is_hopeless) else {
             return Vec::new();
         };
         let path = link.path();
         if !policy.has_path() {
             hub.entrances.recheck();
-        } else if hub.paths.is_hop(path) {
-            scope = Scope::OneHop;
         }
         let counts = match path.kind() {
             _ if !policy.has_path() => (LINKED_RELAYS, SEARCHED_RELAYS),

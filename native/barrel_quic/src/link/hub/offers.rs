@@ -43,6 +43,11 @@ impl Hub {
                 biased;
                 () = migrator.left(&self.paths, path) => {
                     (path, offers, offered_at) = (link.path(), 0, self.now());
+                    self.path_log.lock().clear_narrow(name);
+                    continue;
+                }
+                () = migrator.narrow.notified() => {
+                    self.path_log.lock().note_narrow(self.now(), name);
                     continue;
                 }
                 Some(_) = connections.join_next() => continue,

@@ -74,10 +74,10 @@ impl PathLog {
         let all = self
             .unreached
             .iter()
-            .map(|(name, (at, (scope, failures)))| Unreached {
+            .map(|(name, (at, (_, failures)))| Unreached {
                 name: name.clone(),
                 age: now.saturating_sub(*at),
-                has_searched: *scope == Scope::Search,
+
                 failures: failures.clone().into_iter().collect(),
             });
         all.filter(|one| one.age < LIFETIME).collect()

@@ -218,7 +218,7 @@ impl Hub {
         let last = tokio::select! {
             last = leg.stream.read() => last,
             () = open.tunnel.ended() => None,
-            () = hop_link.wait_off(leg.hop.path) => None,
+            () = hop_link.wait_hop_replaced(leg.hop.path) => None,
             () = watch_hop => None,
         };
         if last == Some(CircuitMessage::Dead) {

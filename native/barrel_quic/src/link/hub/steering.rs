@@ -276,6 +276,7 @@ impl<'a> Steering<'a> {
             Err(PathFailure::NoAnswer) if has_received && self.path.kind() == PathKind::Direct => {
                 self.narrow_checks += 1;
                 if self.narrow_checks >= NARROW_CHECKS {
+                    self.migrator.report_narrow(&self.hub.paths);
                     self.hub
                         .path_log
                         .lock()
