@@ -30,6 +30,9 @@ use crate::seam::{Candidate, PathFailure};
 /// The time for an answer, plus two round trips. Also the head start of each wave of attempts.
 pub(crate) const ANSWER_TIME: Duration = Duration::from_millis(250);
 
+/// The longest wait before a search. A round trip of seconds must not use up the idle timeout.
+pub(crate) const MAX_DOUBT: Duration = Duration::from_secs(1);
+
 /// Relays of one wave that may dial the peer. Each may cost two handshakes, also if the peer is dead.
 const WAVE: usize = 3;
 
@@ -257,7 +260,7 @@ impl PathPolicy {
     ) {
         match (trouble, self.phase) {
             (Trouble::Silence, Phase::Working | Phase::Degraded { .. }) => {
-                let until = now + answer_time;
+                let until = now + answer_time.min(MAX_DOUBT);
                 self.phase = Phase::Doubted { until };
                 self.start_check(Test::Answer);
             }

@@ -17,7 +17,7 @@ use crate::link::Link;
 use crate::link::migration::Migrator;
 use crate::link::policy::traffic::TrafficMeter;
 use crate::link::policy::{
-    ANSWER_TIME, Action, Attempt, PathPolicy, Quality, Test, Trouble, Verdict, backoff,
+    ANSWER_TIME, Action, Attempt, MAX_DOUBT, PathPolicy, Quality, Test, Trouble, Verdict, backoff,
 };
 use crate::seam::{Candidate, PathFailure};
 use crate::socket::routes::{MAIN, Path, PathKind};
@@ -318,7 +318,7 @@ impl<'a> Steering<'a> {
     }
 
     fn note_answer(&mut self) {
-        self.quiet_until = Instant::now() + self.link.answer_time();
+        self.quiet_until = Instant::now() + self.link.answer_time().min(MAX_DOUBT);
         self.finder = CandidateFinder::new(self.name.clone());
         self.narrow_checks = 0;
         self.hub.path_log.lock().clear_narrow(self.name);

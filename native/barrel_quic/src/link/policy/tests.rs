@@ -241,6 +241,24 @@ fn a_search_tries_tcp_then_the_relays_and_a_node_behind_a_nat_last() {
 }
 
 #[test]
+fn a_round_trip_of_seconds_does_not_delay_a_search() {
+    let mut world = World::new([Blocked, Open(10), Blocked, Blocked, Blocked], DIRECT);
+    world
+        .policy
+        .handle_trouble(world.now, Trouble::Silence, Duration::from_secs(8));
+    world.run(2);
+    assert_eq!(world.current, TCP);
+}
+
+#[test]
+fn small_steps_to_better_ranks_do_not_add_up_to_a_slow_path() {
+    let mut world = World::new([Open(60), Open(48), Open(39), Blocked, Blocked], DIRECT);
+    world.run(600);
+    let moves: Vec<_> = world.moves.iter().map(|(_, to)| *to).collect();
+    assert_eq!(moves, [KNOWN, TCP]);
+}
+
+#[test]
 fn a_linked_relay_may_dial_only_after_it_has_refused() {
     let mut world = World::new([Blocked; 5], DIRECT);
     world.lines[LINKED] = Fails(PathFailure::RelayRefused);
