@@ -53,7 +53,8 @@ pub struct Config {
     /// The interval between periodic syncs, with 25 % jitter. It bounds how long a lost
     /// broadcast goes unnoticed. Comparable systems use 10 to 30 s.
     pub sync_period: Duration,
-    /// How long an idle link to a non-neighbour stays open. An estimate: a few round trips.
+    /// How long an idle link to a non-neighbour stays open, except in a small cluster. An
+    /// estimate: a few round trips.
     pub linger: Duration,
     /// The first wait before a contact that did not answer is dialled again.
     pub contact_retry: Duration,

@@ -212,11 +212,22 @@ impl Node {
         for link in self.links.stalled(now.mono) {
             self.close(now, link, CloseReason::TooSlow);
         }
-        for link in self.links.unneeded(now.mono, self.config.linger) {
+        let expired = self.unneeded_links().filter(|(_, at)| *at <= now.mono);
+        for (link, _) in expired.collect::<Vec<_>>() {
             self.close(now, link, CloseReason::Unneeded);
         }
         self.dial_contacts(now);
         self.pump(now);
+    }
+
+    /// The links that this node closes unless they are used again, each with its deadline.
+    fn unneeded_links(&self) -> impl Iterator<Item = (Link, Duration)> {
+        let keeps_members =
+            self.members.up() <= self.config.overlay.small_cluster_size && !self.members.has_left();
+        self.links
+            .temporary()
+            .filter(move |(peer, ..)| !(keeps_members && self.members.is_up(*peer)))
+            .map(|(_, link, last_use)| (link, last_use + self.config.linger))
     }
 
     fn dial_contacts(&mut self, now: Now) {
@@ -241,7 +252,7 @@ impl Node {
             self.tree.poll_timeout(),
             self.members.poll_timeout(),
             self.stores.poll_timeout(),
-            self.links.unneeded_at(self.config.linger),
+            self.unneeded_links().map(|(_, at)| at).min(),
             Some(self.sync_at),
             self.repair_at,
             self.catch_up_at(),

@@ -5,6 +5,9 @@
 //! A link is dialled on demand and closed after it has been idle for a while. Shuffle replies,
 //! probes and syncs use such temporary links; only links between neighbours stay open. Only the
 //! initiator closes an idle link, so that the acceptor cannot close it before the first message.
+//!
+//! In a small cluster the links to all members stay open. The same two nodes would otherwise make a
+//! handshake every few seconds, and each costs as many bytes as a minute of keep-alives.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -341,22 +344,12 @@ impl Links {
         }
     }
 
-    /// The temporary links that this node dialled and that have been idle for `linger`.
-    pub(crate) fn unneeded(&self, now: Duration, linger: Duration) -> Vec<Link> {
+    /// The idle links that this node dialled to non-neighbours, with their peers and last uses.
+    pub(crate) fn temporary(&self) -> impl Iterator<Item = (NodeId, Link, Duration)> {
         self.up
-            .values()
-            .filter(|up| up.is_temporary() && up.last_use + linger <= now)
-            .map(|up| up.link)
-            .collect()
-    }
-
-    /// When the next temporary link will have been idle for `linger`.
-    pub(crate) fn unneeded_at(&self, linger: Duration) -> Option<Duration> {
-        self.up
-            .values()
-            .filter(|up| up.is_temporary())
-            .map(|up| up.last_use + linger)
-            .min()
+            .iter()
+            .filter(|(_, up)| up.is_temporary())
+            .map(|(peer, up)| (*peer, up.link, up.last_use))
     }
 
     /// Bytes queued for pending dials.

@@ -258,6 +258,8 @@ fn a_member_is_forgotten_while_its_key_is_refused() {
     net.act(observer, |node| node.recheck_trust(now, None));
     let lost = |event: &Event| matches!(event, Event::PeerDown { peer, name: Some(_), .. } if *peer == refused);
     assert_eq!(net.count(observer, lost), 1, "the event has its name");
+    // The driver must close the links of a refused member.
+    net.fail_links(|a, b| a != other && b != other);
     net.run(seconds(60));
     assert_eq!(net.nodes[&observer].members().up(), 2);
     assert!(!net.nodes[&observer].overlay().is_active(refused));

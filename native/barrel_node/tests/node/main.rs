@@ -15,6 +15,7 @@ mod floods;
 mod goals;
 mod history;
 mod hostile;
+mod idle;
 mod limits;
 mod maps;
 mod names;

@@ -264,7 +264,7 @@ impl Net {
         self.cut.clear();
     }
 
-    fn fail_links(&mut self, which: impl Fn(NodeId, NodeId) -> bool) {
+    pub fn fail_links(&mut self, which: impl Fn(NodeId, NodeId) -> bool) {
         let gone: Vec<(NodeId, Link)> = self
             .ends
             .iter()
