@@ -52,8 +52,10 @@ pub struct HyParView<P> {
     pub(crate) component_tracker: ComponentTracker<P>,
 
     pub(crate) requests: Requests<P>,
-    /// Candidates to skip in this repair pass. A pass ends with the shuffle period.
+    /// Candidates to skip in this repair pass. A pass usually ends with the shuffle period.
     pub(crate) refused: BTreeSet<P>,
+    /// Further shuffle periods that this pass may last if all members have refused.
+    pub(crate) pass_extensions: u32,
     /// Whether this pass has run out of candidates.
     pub(crate) exhausted: bool,
     pub(crate) under_filled_since: Option<Duration>,
@@ -134,6 +136,7 @@ impl<P: Peer> HyParView<P> {
             component_tracker: ComponentTracker::new(me),
             requests: Requests::new(),
             refused: BTreeSet::new(),
+            pass_extensions: 0,
             exhausted: false,
             under_filled_since: None,
             backoff: Backoff::default(),
@@ -304,6 +307,9 @@ impl<P: Peer> HyParView<P> {
         self.start_timers(now);
         if let Some(mass_join) = self.mass_join.as_mut().filter(|_| members > self.members) {
             mass_join.extend(now);
+        }
+        if members != self.members {
+            self.pass_extensions = 0;
         }
         self.members = members;
         self.most_members = self.most_members.max(members);
@@ -483,10 +489,7 @@ impl<P: Peer> HyParView<P> {
             self.lost.expire(now, lost_config.keep);
         }
         self.merge_pause = self.merge_pause.saturating_sub(1);
-        self.refused.clear();
-        self.backoff.reset();
-        self.hints.clear();
-        self.exhausted = false;
+        self.extend_or_restart_pass();
         self.shrink(now);
         self.shuffle();
         self.maybe_probe(now);

@@ -174,6 +174,7 @@ impl<P: Peer> HyParView<P> {
         if !self.active.remove(peer) {
             return;
         }
+        self.pass_extensions = 0;
         self.outputs.push_back(Output::Down { peer, reason });
         if let Some(disconnect_reason) = disconnect {
             self.send(peer, Message::Disconnect { disconnect_reason });

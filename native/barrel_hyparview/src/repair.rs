@@ -13,10 +13,14 @@ use crate::request::{Purpose, Request};
 use crate::switch::Role;
 use crate::{HyParView, Peer};
 
+/// Shuffle periods by which a pass is extended after all members have refused. It bounds the wait
+/// for a member that has a free slot but does not know this node.
+const MAX_PASS_EXTENSIONS: u32 = 11;
+
 impl<P: Peer> HyParView<P> {
     /// Sends requests for the free slots, several at once: first to peers named in a refusal, then
     /// to random peers of the passive view. The random ones wait for the pause after a refusal. A
-    /// peer that refused is not asked again until the next shuffle period.
+    /// peer that refused is not asked again until the next pass.
     pub(crate) fn fill_active_view(&mut self, now: Duration) {
         if self.left {
             return;
@@ -42,6 +46,22 @@ impl<P: Peer> HyParView<P> {
                 return;
             }
         }
+    }
+
+    /// Starts the next pass, unless every member is a neighbour or has refused. Views of different
+    /// sizes can leave a slot free for ever, and a member that gets a free slot sends requests itself.
+    pub(crate) fn extend_or_restart_pass(&mut self) {
+        let all_refused =
+            !self.active.is_empty() && self.active.len() + self.refused.len() + 1 == self.members;
+        if all_refused && self.pass_extensions > 0 {
+            self.pass_extensions -= 1;
+            return;
+        }
+        self.pass_extensions = MAX_PASS_EXTENSIONS;
+        self.refused.clear();
+        self.backoff.reset();
+        self.hints.clear();
+        self.exhausted = false;
     }
 
     /// A node without a neighbour never waits.

@@ -464,6 +464,46 @@ fn a_configured_size_is_a_bound_even_in_a_small_cluster() {
     assert_eq!(harness.node.target(), 5);
 }
 
+/// A node with the neighbours 1 to 4, which the full node 5 has evicted.
+fn evicted_among(members: usize) -> Harness {
+    let mut harness = Harness::new(Config::default());
+    harness.node.handle_cluster_size(harness.now, members);
+    harness.fill(1..=5);
+    harness.receive(5, disconnect(DisconnectReason::Evicted));
+    harness
+}
+
+/// Lets node 5 refuse all requests for some shuffle periods, and returns their number.
+fn refuse_requests(harness: &mut Harness, periods: u32) -> u32 {
+    let mut requests = 0;
+    for _ in 0..periods {
+        harness.now += harness.node.config().shuffle_period;
+        harness.node.handle_timeout(harness.now);
+        if sent(&harness.outputs(), 5).contains(&own_low(harness)) {
+            requests += 1;
+            harness.receive(5, reply(false));
+        }
+    }
+    requests
+}
+
+#[test]
+fn requests_become_rare_only_when_all_members_have_refused() {
+    assert_eq!(refuse_requests(&mut evicted_among(6), 36), 3);
+    assert_eq!(refuse_requests(&mut evicted_among(100), 36), 36);
+}
+
+#[test]
+fn a_lost_neighbour_or_a_new_member_ends_the_wait_after_refusals() {
+    let mut harness = evicted_among(6);
+    assert_eq!(refuse_requests(&mut harness, 3), 1);
+    harness.node.handle_cluster_size(harness.now, 7);
+    harness.fill(6..=6);
+    assert_eq!(refuse_requests(&mut harness, 3), 1);
+    harness.receive(1, disconnect(DisconnectReason::Evicted));
+    assert_eq!(refuse_requests(&mut harness, 1), 1);
+}
+
 #[test]
 fn forced_evictions_are_capped_and_spare_the_oldest_links() {
     let mut harness = Harness::new(Config {
