@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep};
 use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
 pub use crate::link::circuit::RELAY_TAG;
-use crate::link::control::Control;
+use crate::link::control::{Control, FEATURE_KEEP_ALIVE};
 pub use crate::link::directory::{Directory, Member};
 use crate::link::hub::Hub;
 use crate::link::liveness::{Liveness, LivenessCheck};
@@ -400,7 +400,7 @@ impl Link {
                 end = self.conn.closed() => end,
                 end = self.accept_streams(hub) => end,
                 never = hub.steer(self) => match never {},
-                () = self.read_control(recv) => self.conn.closed().await,
+                () = self.read_control(recv, watchdog) => self.conn.closed().await,
                 () = self.write_control(send) => self.conn.closed().await,
                 () = watch_token => self.conn.closed().await,
                 () = watch_path => self.conn.closed().await,
@@ -417,7 +417,7 @@ impl Link {
     }
 
     /// Handles the peer's control messages. Ends with the control stream, or on an invalid message.
-    async fn read_control(&self, mut recv: RecvStream) {
+    async fn read_control(&self, mut recv: RecvStream, watchdog: Option<Duration>) {
         loop {
             match Control::read(&mut recv).await {
                 Ok(Control::Drain(opened)) => {
@@ -433,6 +433,9 @@ impl Link {
                         migrator.recheck_path();
                     }
                 }
+                // The watchdog would take the longer silence for a broken path.
+                Ok(Control::KeepAlive(_)) if watchdog.is_some() => {}
+                Ok(Control::KeepAlive(interval)) => self.conn.set_peer_keep_alive(interval),
                 Ok(Control::Seen(address)) if self.peer.dialled => {
                     *self.seen.lock() = Some(address)
                 }
@@ -475,6 +478,14 @@ impl Link {
         let mut updates = self.token.as_ref().map(LinkToken::updates);
         if updates.is_some() {
             send.send_first();
+        }
+        if self.peer.features & FEATURE_KEEP_ALIVE != 0
+            && let Some(interval) = self.conn.keep_alive_to_announce()
+        {
+            let message = Control::KeepAlive(interval).encode();
+            if send.write_all(message).await.is_err() {
+                return self.close(Code::Protocol);
+            }
         }
         loop {
             let (idle, send_drain, done) = {

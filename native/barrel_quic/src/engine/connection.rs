@@ -155,6 +155,16 @@ impl Connection {
         }
     }
 
+    /// See [`Silence::keep_alive_to_announce`].
+    pub(crate) fn keep_alive_to_announce(&self) -> Option<Duration> {
+        self.inspect(|state| state.silence.keep_alive_to_announce())
+    }
+
+    /// See [`Silence::set_peer_keep_alive`].
+    pub(crate) fn set_peer_keep_alive(&self, interval: Duration) {
+        self.update(|state| state.silence.set_peer_keep_alive(interval));
+    }
+
     /// Sets how many streams the peer may have open.
     pub(crate) fn allow_streams(&self, count: u32) {
         let count = VarInt::from_u32(count);

@@ -11,6 +11,9 @@
 //!
 //! An outage begins at most a round trip after the first unanswered packet was sent. So one that is
 //! shorter than the idle timeout ends before the last probes do.
+//!
+//! A keep-alive costs both ends traffic. So an end with a longer interval than the default announces
+//! it, and its peer then waits as long.
 
 use std::time::{Duration, Instant};
 
@@ -19,6 +22,14 @@ use quinn_proto::ConnectionStats;
 /// After this much silence a link counts as *silent*, however long its idle timeout is. Its peer is
 /// then suspected. It equals the default idle timeout.
 pub const SILENT_AFTER: Duration = Duration::from_secs(5);
+
+/// An end with a longer interval announces it. An end with a shorter one was configured for fast
+/// detection, and ignores such an announcement.
+const DEFAULT_KEEP_ALIVE: Duration = Duration::from_secs(1);
+
+/// The longest interval that a peer can ask for. This end may be behind a NAT, and many of those
+/// forget a flow after 30 s.
+const MAX_PEER_KEEP_ALIVE: Duration = Duration::from_secs(25);
 
 /// The longest time between two probes, and so the longest delay after an outage.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,6 +88,8 @@ pub(super) enum Action {
 
 pub(super) struct Silence {
     pub(super) timeouts: Timeouts,
+    /// The accepted interval of the peer, or zero.
+    peer_keep_alive: Duration,
     frames: Frames,
     received_at: Instant,
     /// See [`note_progress`](Self::note_progress).
@@ -99,10 +112,24 @@ impl Silence {
     pub(super) fn new(now: Instant, timeouts: Timeouts) -> Self {
         Self {
             timeouts,
+            peer_keep_alive: Duration::ZERO,
             frames: Frames::default(),
             received_at: now,
             progress_at: now,
             wait: None,
+        }
+    }
+
+    /// The interval of this end, if the peer should learn of it.
+    pub(super) fn keep_alive_to_announce(&self) -> Option<Duration> {
+        Some(self.timeouts.keep_alive).filter(|own| *own > DEFAULT_KEEP_ALIVE)
+    }
+
+    /// Applies the interval that the peer has announced. It never causes more keep-alives, and does
+    /// not change the wait for an answer.
+    pub(super) fn set_peer_keep_alive(&mut self, interval: Duration) {
+        if self.timeouts.keep_alive >= DEFAULT_KEEP_ALIVE {
+            self.peer_keep_alive = interval.min(MAX_PEER_KEEP_ALIVE);
         }
     }
 
@@ -119,7 +146,7 @@ impl Silence {
 
     /// When to call [`handle_timeout`](Self::handle_timeout).
     pub(super) fn deadline(&self) -> Instant {
-        let keep_alive = self.received_at + self.timeouts.keep_alive;
+        let keep_alive = self.received_at + self.keep_alive();
         let keep_alive = keep_alive.max(self.progress_at + self.probe_interval());
         self.wait.as_ref().map_or(keep_alive, |wait| wait.due)
     }
@@ -158,7 +185,7 @@ impl Silence {
     pub(super) fn note_progress(&mut self, at: Instant) {
         let interval = self.next_interval(Duration::ZERO, Duration::ZERO);
         let started = self.deadline() - self.wait.as_ref().map_or(interval, |wait| wait.interval);
-        let limit = self.received_at + self.timeouts.keep_alive + MAX_POSTPONEMENT;
+        let limit = self.received_at + self.keep_alive() + MAX_POSTPONEMENT;
         if at <= started || at > limit {
             return;
         }
@@ -197,6 +224,10 @@ impl Silence {
 
     fn silent_after(&self) -> Duration {
         self.timeouts.idle.min(SILENT_AFTER)
+    }
+
+    fn keep_alive(&self) -> Duration {
+        self.timeouts.keep_alive.max(self.peer_keep_alive)
     }
 
     fn probe_interval(&self) -> Duration {

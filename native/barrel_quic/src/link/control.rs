@@ -7,9 +7,11 @@
 //! | 4: u8 | 0: u64 | revocation: 72 bytes       |      REVOKED
 //! | 5: u8 | length: u64, BE | chain             |      CHAIN
 //! | 6: u8 | length: u64, BE | affiliation       |      CLUSTER
+//! | 7: u8 | milliseconds: u64, BE               |      KEEP_ALIVE
 //! ```
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use crate::engine::Source;
 use crate::identity::token::{
@@ -20,12 +22,16 @@ use crate::seam::StreamEnd;
 /// Feature bit: the node understands [`Control::Seen`].
 pub(crate) const FEATURE_SEEN: u64 = 16;
 
+/// Feature bit: the node understands [`Control::KeepAlive`].
+pub(crate) const FEATURE_KEEP_ALIVE: u64 = 128;
+
 const DRAIN: u8 = 1;
 const PING: u8 = 2;
 const SEEN: u8 = 3;
 const REVOKED: u8 = 4;
 const CHAIN: u8 = 5;
 const CLUSTER: u8 = 6;
+const KEEP_ALIVE: u8 = 7;
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +53,8 @@ pub(crate) enum Control {
     Chain(Vec<u8>),
     /// The sender has a new affiliation. Only after hellos that had one.
     Cluster(Affiliation),
+    /// The sender asks for at least this much silence before a keep-alive.
+    KeepAlive(Duration),
 }
 
 impl Control {
@@ -55,6 +63,10 @@ impl Control {
         match self {
             Self::Drain(opened) => head(DRAIN, *opened),
             Self::Ping => head(PING, 0),
+            Self::KeepAlive(interval) => head(
+                KEEP_ALIVE,
+                interval.as_millis().try_into().unwrap_or(u64::MAX),
+            ),
             Self::Seen(address) => {
                 let ip = match address.ip() {
                     IpAddr::V4(ip) => ip.to_ipv6_mapped(),
@@ -86,6 +98,7 @@ impl Control {
         match (kind, u16::try_from(value)) {
             (DRAIN, _) => Ok(Self::Drain(value)),
             (PING, _) => Ok(Self::Ping),
+            (KEEP_ALIVE, _) => Ok(Self::KeepAlive(Duration::from_millis(value))),
             (SEEN, Ok(port @ 1..)) => {
                 let mut ip = [0; 16];
                 from.fill(&mut ip).await?;
@@ -135,6 +148,7 @@ pub(super) mod tests {
         for message in [
             Control::Drain(u64::MAX),
             Control::Ping,
+            Control::KeepAlive(Duration::from_millis(u64::MAX)),
             four,
             six,
             revoked,
@@ -155,7 +169,7 @@ pub(super) mod tests {
         let of_tokens = [(REVOKED, 1), (CHAIN, 0), too_long, (CHAIN, u64::MAX)];
         let of_clusters = [0, 1, 9, 65].map(|length| (CLUSTER, length));
         for (kind, value) in [
-            [(0, 1), (7, 1), (SEEN, 0), (SEEN, 65_536)],
+            [(0, 1), (8, 1), (SEEN, 0), (SEEN, 65_536)],
             of_tokens,
             of_clusters,
         ]

@@ -48,7 +48,7 @@ use crate::identity::trust::TrustStore;
 use crate::identity::{Identity, PublicKey};
 use crate::link::Upper;
 use crate::link::circuit::FEATURE_TUNNELS;
-use crate::link::control::FEATURE_SEEN;
+use crate::link::control::{FEATURE_KEEP_ALIVE, FEATURE_SEEN};
 use crate::link::handshake::LocalNode;
 use crate::link::losses::Losses;
 use crate::link::table::LinkTable;
@@ -61,7 +61,8 @@ use crate::util::log_limit::LogLimiter;
 
 /// Feature bits that are always set. Bit 0: both ends of a channel agree before one closes it as
 /// idle.
-const FEATURES: u64 = 1 | FEATURE_DEFERRED_PIN | FEATURE_SEEN | FEATURE_TUNNELS;
+const FEATURES: u64 =
+    1 | FEATURE_DEFERRED_PIN | FEATURE_SEEN | FEATURE_TUNNELS | FEATURE_KEEP_ALIVE;
 
 /// Feature bit: the node does not write the key of a new peer at once. See [`TrustStore::admit_peer`].
 const FEATURE_DEFERRED_PIN: u64 = 4;

@@ -253,6 +253,28 @@ fn a_keep_alive_has_two_packets_and_one_answer() {
     });
 }
 
+/// The keep-alives of a link between two nodes with the default interval serve as the clock.
+#[test]
+fn a_node_sends_fewer_keep_alives_only_to_the_peers_that_ask_for_it() {
+    let [server, usual] = ["server@127.0.0.1", "usual@127.0.0.1"].map(Node::start);
+    let devices = ["a@127.0.0.1", "b@127.0.0.1"].map(|name| quiet(name).start());
+    let _handles = [
+        devices[0].pair(&server),
+        server.pair(&devices[1]),
+        server.pair(&usual),
+    ];
+    devices.iter().chain([&usual]).for_each(await_full_size);
+    let sent = |node: &Node| node.endpoint.links()[0].sent_packets;
+    let mut last_change = (devices.each_ref().map(sent), sent(&usual));
+    poll_until("several keep-alives on the usual link alone", || {
+        let now = (devices.each_ref().map(sent), sent(&usual));
+        if now.0 != last_change.0 {
+            last_change = now;
+        }
+        (now.1 >= last_change.1 + 7).then_some(())
+    });
+}
+
 /// QUIC's own probes back off, and would number fewer than thirty within the deadline.
 #[test]
 fn a_node_whose_window_is_full_answers_the_probes_of_its_peer() {

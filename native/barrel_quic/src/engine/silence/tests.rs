@@ -7,6 +7,8 @@ use super::*;
 #[derive(Clone, Debug)]
 struct Scene {
     keep_alive: u64,
+    /// The interval that the peer has announced.
+    peer_keep_alive: u64,
     idle: u64,
     rtt: u64,
     /// The interval of the application's messages, if it sends any.
@@ -30,6 +32,7 @@ const STEP: u64 = 10;
 
 const DEFAULTS: Scene = Scene {
     keep_alive: 1000,
+    peer_keep_alive: 0,
     idle: 5000,
     rtt: 0,
     traffic: None,
@@ -46,6 +49,7 @@ impl Scene {
             idle: ms(self.idle),
         };
         let mut silence = Silence::new(start, timeouts);
+        silence.set_peer_keep_alive(ms(self.peer_keep_alive));
         let (mut frames, mut answers, mut seen) =
             (Frames::default(), VecDeque::new(), Seen::default());
         for time in (0..until).step_by(STEP as usize) {
@@ -152,6 +156,41 @@ fn rare_keep_alives_do_not_make_a_link_silent() {
         ..DEFAULTS
     };
     assert_eq!(scene.run(100_000), Seen::default());
+}
+
+#[test]
+fn a_peer_delays_keep_alives_within_limits() {
+    for (keep_alive, peer_keep_alive, first_packet) in [
+        (1000, 20_000, 20_000),
+        (1000, u64::MAX, 25_000),
+        (1000, 1, 1000),
+        (40_000, 20_000, 40_000),
+        (500, 20_000, 500),
+    ] {
+        let mut scene = Scene {
+            keep_alive,
+            peer_keep_alive,
+            ..DEFAULTS
+        };
+        assert_eq!(scene.run(100_000), Seen::default(), "{scene:?}");
+        scene.outage = 0..u64::MAX;
+        assert_eq!(
+            scene.run(100_000).closed,
+            Some(first_packet + 5300),
+            "{scene:?}"
+        );
+    }
+}
+
+#[test]
+fn a_peer_does_not_delay_the_detection_on_a_link_with_traffic() {
+    let [usual, delayed] = [0, 20_000].map(|peer_keep_alive| Scene {
+        peer_keep_alive,
+        traffic: Some(700),
+        outage: 3000..u64::MAX,
+        ..DEFAULTS
+    });
+    assert_eq!(delayed.run(100_000), usual.run(100_000));
 }
 
 /// The peer pauses too, and resumes a little later.
