@@ -13,7 +13,8 @@
 
 %% @doc Starts the cluster, and adds `cluster' and `nodes' to the configuration.
 start(Config) ->
-    Cluster = cluster:start_joined(Config, 6, [{active_size, 3}, {shuffle_period, 1000} | timing()]),
+    Overlay = [{active_size, 3}, {small_cluster_size, 0}, {shuffle_period, 1000}],
+    Cluster = cluster:start_joined(Config, 6, Overlay ++ timing()),
     [{cluster, Cluster}, {nodes, barrel_p2p_test_cluster:nodes(Cluster)} | Config].
 
 %% @doc Returns the settings with which a cluster detects failures in seconds.
