@@ -39,6 +39,10 @@ const DIAL_BACK_DELAY: Duration = Duration::from_secs(2);
 /// hold 20 kB of the buffer that all links share. Further dials make that check first.
 pub(super) const MAX_UNCHECKED_DIALS: usize = 2;
 
+/// A long attempt starts a new connection after this time without an answer. QUIC repeats its first
+/// packet ever more rarely, and the token of a Retry expires after 15 s.
+const RESTART_AFTER: Duration = Duration::from_secs(10);
+
 /// A dial under way.
 pub(super) struct Dial {
     addresses: Vec<SocketAddr>,
@@ -429,15 +433,21 @@ impl Hub {
 
     /// Runs the TLS handshake with a quinn address.
     async fn establish(&self, known: SocketAddr) -> Result<Connection, OpenError> {
+        let result = timeout(self.attempt_time(), self.establish_without_limit(known)).await;
+        result.map_err(|_| OpenError::Unreachable(vec![canonical(known)]))?
+    }
+
+    async fn establish_without_limit(&self, known: SocketAddr) -> Result<Connection, OpenError> {
         let address = canonical(known);
-        let conn = self
-            .engine
-            .connect(known)
-            .map_err(|error| OpenError::Handshake(error.to_string()))?;
-        let connected = tokio::select! {
-            connected = conn.established() => connected,
-            () = sleep(self.attempt_time()) => {
-                return Err(OpenError::Unreachable(vec![address]));
+        let (conn, connected) = loop {
+            let conn = self
+                .engine
+                .connect(known)
+                .map_err(|error| OpenError::Handshake(error.to_string()))?;
+            let has_ended = timeout(RESTART_AFTER, conn.established()).await.is_ok();
+            if has_ended || conn.stats().frame_rx.crypto > 0 {
+                let connected = conn.established().await;
+                break (conn, connected);
             }
         };
         match connected {
