@@ -91,6 +91,8 @@ only_the_owner_fires() ->
     Space = barrel_p2p_entries:space(placement, <<>>),
     test_groups:report([test_groups:entry_up(Space, b@h, 0, term_to_binary(#{ring_size => 64, status => active, held => []}))]),
     await(fun() -> length(map_get(held, barrel_p2p_shard:info())) < 64 end),
+    %% the server publishes that list before it releases the partitions
+    _ = sys:get_state(barrel_p2p_shard_server),
     {Own, Others} = lists:partition(fun barrel_p2p:is_owner/1, lists:seq(1, 100)),
     ok = barrel_p2p:subscribe_reminders(),
     _ = [ok = barrel_p2p:remind(Key, 0, x) || Key <- Others ++ Own],
