@@ -218,6 +218,8 @@
     %% The peers whose direct path passes small datagrams, but not those of a circuit.
     narrow := [binary()],
     %% The addresses of contacts at which many dials in a row have reached the same member.
+    %% `silent': the load balancer on which this node depends has just stopped answering
+    balancer := unused | used | silent,
     sticky := [{udp | tcp, {inet:ip_address(), inet:port_number()}, Member :: binary()}]
 }.
 -type path_failure() :: {

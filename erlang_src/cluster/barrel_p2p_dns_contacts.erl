@@ -55,6 +55,9 @@
 -define(LOOKUP_MS, 5000).
 %% The pause before a node that has left is asked again. It takes frequent joins for a flood.
 -define(LEFT_MS, 10000).
+%% A load balancer that stops answering may have a new address, which the links need within their
+%% idle timeout. So its state is read this often between the rounds.
+-define(BALANCER_MS, 500).
 
 %%%===================================================================
 %%% API
@@ -101,11 +104,8 @@ handle_call(_Request, _From, State) ->
 handle_cast({round_ended, State}, _Before) ->
     {noreply, finish_round(State)};
 %% A new endpoint has no links, and does not know where the contacts over TCP are.
-handle_cast({endpoint, opened}, #state{timer = Timer} = State) when is_reference(Timer) ->
-    case erlang:cancel_timer(Timer) of
-        false -> {noreply, State};
-        _ -> handle_info(start_round, State#state{attempts = #{}})
-    end;
+handle_cast({endpoint, opened}, State) ->
+    start_round_early(State#state{attempts = #{}});
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -118,12 +118,39 @@ handle_info(start_round, State) ->
             _ = proc_lib:spawn_link(fun() -> gen_server:cast(?MODULE, {round_ended, try_round(Names, State)}) end),
             {noreply, State}
     end;
+handle_info({check_balancer, Timer}, #state{timer = Timer} = State) ->
+    case barrel_p2p_endpoint:path_report() of
+        #{balancer := silent} ->
+            start_round_early(State);
+        #{} ->
+            ok = check_balancer_later(Timer),
+            {noreply, State}
+    end;
 handle_info(_Message, State) ->
     {noreply, State}.
 
 finish_round(#state{status = Status} = State) ->
     ok = barrel_p2p_join_status:set_dns(Status),
-    State#state{timer = erlang:send_after(barrel_p2p_config:get(contact_retry_ms), self(), start_round)}.
+    Timer = erlang:send_after(barrel_p2p_config:get(contact_retry_ms), self(), start_round),
+    case map_size(State#state.found) > 0 andalso uses_balancer() of
+        true -> ok = check_balancer_later(Timer);
+        false -> ok
+    end,
+    State#state{timer = Timer}.
+
+uses_balancer() ->
+    maps:get(balancer, barrel_p2p_endpoint:path_report()) =/= unused.
+
+check_balancer_later(Timer) ->
+    _ = erlang:send_after(?BALANCER_MS, self(), {check_balancer, Timer}),
+    ok.
+
+%% Without a running timer, a round has begun or is about to.
+start_round_early(#state{timer = Timer} = State) ->
+    case is_reference(Timer) andalso erlang:cancel_timer(Timer) of
+        false -> {noreply, State};
+        _ -> handle_info(start_round, State)
+    end.
 
 %%%===================================================================
 %%% A round

@@ -230,7 +230,7 @@ links() ->
 path_report() ->
     case handle() of
         {ok, Handle} -> barrel_p2p_nif:node_path_report(Handle);
-        {error, closed} -> #{unreached => [], narrow => [], sticky => []}
+        {error, closed} -> #{unreached => [], narrow => [], sticky => [], balancer => unused}
     end.
 
 %% @doc Calls an asynchronous NIF and waits up to `Ms' milliseconds for its reply. `Request(Handle, Tag)' must call a NIF

@@ -129,11 +129,17 @@ explain_unreachable(Node, Start) ->
                 "no address is known: is it running, and is its name right?";
             {_, []} ->
                 Probed = lists:join(", ", [barrel_p2p_admin_text:address(A) || {A, _} <- Answers]),
-                ["no answer at UDP ", Probed, ": is it running, does a firewall drop UDP? Then set tcp_port there"];
+                ["no answer at UDP ", Probed, ": is it running, ", firewall_hint(Failures)];
             {_, [Address | _]} ->
                 ["UDP ", barrel_p2p_admin_text:address(Address), " answers, so one refuses the other: both logs say why"]
         end,
     [atom_to_list(Node), " is not reached: ", Why, format_tried(Failures)].
+
+firewall_hint(Failures) ->
+    case [Path || {{tcp, _} = Path, _} <- Failures] of
+        [] -> "does a firewall drop UDP? Then set tcp_port there";
+        [_ | _] -> "does a firewall or a load balancer also stop TCP?"
+    end.
 
 format_tried([]) -> [];
 format_tried(Failures) -> ["; paths tried: ", barrel_p2p_path_failures:format(Failures)].

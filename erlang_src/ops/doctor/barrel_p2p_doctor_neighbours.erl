@@ -58,7 +58,7 @@ facts() ->
             end,
         left_out => barrel_p2p_addresses:left_out(),
         outside => barrel_p2p_addresses:outside(),
-        tunnelled => [Node || Node <- Neighbours, {ok, #{path := Path}} <- [barrel_p2p_path_stats:summary(Node)], Path =/= direct],
+        tunnelled => tunnelled(Neighbours),
         clocks => [{Node, Ahead} || {Node, {Ahead, _}} <- All],
         max_clock_drift_ms => barrel_p2p_config:get(max_clock_drift_ms),
         versions => [{node(), Version} | [{Node, Theirs} || {Node, {_, Theirs}} <- Answers]],
@@ -83,6 +83,19 @@ own_addresses(#{node := Node, reach := Reach}) ->
         )
      || {Prober, Answers} <- Reach, Prober =:= Node, {Address, {error, _}} <- Answers
     ].
+
+%% No neighbour needs to dial a node that enters through a load balancer.
+tunnelled(Neighbours) ->
+    case barrel_p2p_endpoint:path_report() of
+        #{balancer := unused} -> lists:filter(fun is_tunnelled/1, Neighbours);
+        #{} -> Neighbours
+    end.
+
+is_tunnelled(Node) ->
+    case barrel_p2p_path_stats:summary(Node) of
+        {ok, #{path := Path}} -> Path =/= direct;
+        {error, _} -> false
+    end.
 
 left_out(#{left_out := []}) ->
     [];

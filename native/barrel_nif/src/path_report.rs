@@ -28,6 +28,10 @@ fn node_path_report<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a>
             (atoms::unreached(), Vec::from_iter(unreached).encode(env)),
             (atoms::narrow(), Vec::from_iter(narrow).encode(env)),
             (atoms::sticky(), Vec::from_iter(sticky).encode(env)),
+            (
+                atoms::balancer(),
+                signal::atom(env, report.balancer.as_str()).encode(env),
+            ),
         ],
     )
 }

@@ -28,7 +28,7 @@ pub(crate) mod atoms {
         losses, recent_losses,
         device, token, tokens,
         tcp, tcp_port, relay, relays, relay_rate, via, path, direct, circuits, relayed_bytes, relay_drops, tcp_refused,
-        udp, unreached, narrow, sticky, age_ms, failures,
+        udp, unreached, narrow, sticky, balancer, age_ms, failures,
         addresses, timeout_ms, small_buffer, links, fingerprint, added_at,
         input, output, both, tofu, strict, strict_vouched, off, new, replace,
         // application streams

@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ use tokio::time::{Instant, sleep};
 use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
 pub use crate::link::circuit::RELAY_TAG;
-use crate::link::control::{Control, FEATURE_KEEP_ALIVE};
+use crate::link::control::{Control, FEATURE_BALANCED, FEATURE_KEEP_ALIVE};
 pub use crate::link::directory::{Directory, Member};
 use crate::link::hub::Hub;
 use crate::link::liveness::{Liveness, LivenessCheck};
@@ -91,6 +92,10 @@ pub(crate) struct Link {
     report_address: Notify,
     /// Guards the address of this end as the peer has reported it.
     seen: Mutex<Option<SocketAddr>>,
+    /// Either end knows that the link was dialled at a UDP load balancer.
+    is_balanced: AtomicBool,
+    /// The peer must learn that. Awaited only by `write_control`.
+    report_balancer: Notify,
     paths: Arc<Paths>,
     losses: Arc<Losses>,
     /// `None` if either end has disabled migration.
@@ -182,6 +187,8 @@ impl Link {
             ping: Notify::new(),
             report_address: Notify::new(),
             seen: Mutex::default(),
+            is_balanced: AtomicBool::new(false),
+            report_balancer: Notify::new(),
             paths,
             losses,
             migrator,
@@ -284,6 +291,14 @@ impl Link {
                 link.close(Code::Unanswered);
             }
         }));
+    }
+
+    /// Records at both ends that the link passes a UDP load balancer.
+    pub(crate) fn mark_balanced(&self) {
+        self.is_balanced.store(true, Ordering::Relaxed);
+        if self.peer.features & FEATURE_BALANCED != 0 {
+            self.report_balancer.notify_one();
+        }
     }
 
     /// Whether ICMP has just reported the peer's port as closed.
@@ -436,6 +451,7 @@ impl Link {
                 // The watchdog would take the longer silence for a broken path.
                 Ok(Control::KeepAlive(_)) if watchdog.is_some() => {}
                 Ok(Control::KeepAlive(interval)) => self.conn.set_peer_keep_alive(interval),
+                Ok(Control::Balanced) => self.is_balanced.store(true, Ordering::Relaxed),
                 Ok(Control::Seen(address)) if self.peer.dialled => {
                     *self.seen.lock() = Some(address)
                 }
@@ -522,6 +538,7 @@ impl Link {
                 () = self.changed.notified() => continue,
                 () = self.ping.notified() => Control::Ping.encode(),
                 () = self.report_address.notified() => Control::Seen(self.remote()).encode(),
+                () = self.report_balancer.notified() => Control::Balanced.encode(),
                 bytes = TokenUpdates::next(updates.as_mut()) => bytes,
                 () = sleep(linger), if idle => {
                     let mut counts = self.counts.lock();

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use self::path_report::{Candidate, PathFailure, PathReport, Unreached};
+pub use self::path_report::{Balancer, Candidate, PathFailure, PathReport, Unreached};
 pub use crate::congestion::rtt::RttStats;
 use crate::identity::PublicKey;
 use crate::identity::hello::Secret;

@@ -8,6 +8,7 @@
 //! | 5: u8 | length: u64, BE | chain             |      CHAIN
 //! | 6: u8 | length: u64, BE | affiliation       |      CLUSTER
 //! | 7: u8 | milliseconds: u64, BE               |      KEEP_ALIVE
+//! | 8: u8 | 0: u64                              |      BALANCED
 //! ```
 
 use std::net::{IpAddr, SocketAddr};
@@ -25,6 +26,9 @@ pub(crate) const FEATURE_SEEN: u64 = 16;
 /// Feature bit: the node understands [`Control::KeepAlive`].
 pub(crate) const FEATURE_KEEP_ALIVE: u64 = 128;
 
+/// Feature bit: the node understands [`Control::Balanced`].
+pub(crate) const FEATURE_BALANCED: u64 = 256;
+
 const DRAIN: u8 = 1;
 const PING: u8 = 2;
 const SEEN: u8 = 3;
@@ -32,6 +36,7 @@ const REVOKED: u8 = 4;
 const CHAIN: u8 = 5;
 const CLUSTER: u8 = 6;
 const KEEP_ALIVE: u8 = 7;
+const BALANCED: u8 = 8;
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +60,8 @@ pub(crate) enum Control {
     Cluster(Affiliation),
     /// The sender asks for at least this much silence before a keep-alive.
     KeepAlive(Duration),
+    /// The link passes a load balancer, so a closed port may be one of that balancer.
+    Balanced,
 }
 
 impl Control {
@@ -63,6 +70,7 @@ impl Control {
         match self {
             Self::Drain(opened) => head(DRAIN, *opened),
             Self::Ping => head(PING, 0),
+            Self::Balanced => head(BALANCED, 0),
             Self::KeepAlive(interval) => head(
                 KEEP_ALIVE,
                 interval.as_millis().try_into().unwrap_or(u64::MAX),
@@ -98,6 +106,7 @@ impl Control {
         match (kind, u16::try_from(value)) {
             (DRAIN, _) => Ok(Self::Drain(value)),
             (PING, _) => Ok(Self::Ping),
+            (BALANCED, Ok(0)) => Ok(Self::Balanced),
             (KEEP_ALIVE, _) => Ok(Self::KeepAlive(Duration::from_millis(value))),
             (SEEN, Ok(port @ 1..)) => {
                 let mut ip = [0; 16];
@@ -148,6 +157,7 @@ pub(super) mod tests {
         for message in [
             Control::Drain(u64::MAX),
             Control::Ping,
+            Control::Balanced,
             Control::KeepAlive(Duration::from_millis(u64::MAX)),
             four,
             six,
@@ -169,7 +179,7 @@ pub(super) mod tests {
         let of_tokens = [(REVOKED, 1), (CHAIN, 0), too_long, (CHAIN, u64::MAX)];
         let of_clusters = [0, 1, 9, 65].map(|length| (CLUSTER, length));
         for (kind, value) in [
-            [(0, 1), (8, 1), (SEEN, 0), (SEEN, 65_536)],
+            [(0, 1), (9, 0), (SEEN, 0), (SEEN, 65_536)],
             of_tokens,
             of_clusters,
         ]

@@ -48,9 +48,10 @@ use crate::identity::trust::TrustStore;
 use crate::identity::{Identity, PublicKey};
 use crate::link::Upper;
 use crate::link::circuit::FEATURE_TUNNELS;
-use crate::link::control::{FEATURE_KEEP_ALIVE, FEATURE_SEEN};
+use crate::link::control::{FEATURE_BALANCED, FEATURE_KEEP_ALIVE, FEATURE_SEEN};
 use crate::link::handshake::LocalNode;
 use crate::link::losses::Losses;
+use crate::link::policy::Trouble;
 use crate::link::table::LinkTable;
 use crate::link::{FEATURE_MIGRATION, Link};
 use crate::seam::{Code, LinkId, Peer};
@@ -61,8 +62,12 @@ use crate::util::log_limit::LogLimiter;
 
 /// Feature bits that are always set. Bit 0: both ends of a channel agree before one closes it as
 /// idle.
-const FEATURES: u64 =
-    1 | FEATURE_DEFERRED_PIN | FEATURE_SEEN | FEATURE_TUNNELS | FEATURE_KEEP_ALIVE;
+const FEATURES: u64 = 1
+    | FEATURE_DEFERRED_PIN
+    | FEATURE_SEEN
+    | FEATURE_TUNNELS
+    | FEATURE_KEEP_ALIVE
+    | FEATURE_BALANCED;
 
 /// Feature bit: the node does not write the key of a new peer at once. See [`TrustStore::admit_peer`].
 const FEATURE_DEFERRED_PIN: u64 = 4;
@@ -181,7 +186,12 @@ impl Hub {
                 .cloned()
                 .collect()
         };
-        links.iter().for_each(Link::handle_closed_port);
+        for link in links {
+            match self.ends_at_balancer(&link) {
+                true => link.doubt_path(Trouble::Silence),
+                false => link.handle_closed_port(),
+            }
+        }
     }
 
     fn links(&self) -> Vec<Arc<Link>> {

@@ -56,6 +56,8 @@ pub(crate) struct Migrator {
     lossy: Notify,
     /// The initiator has found the path narrow.
     pub(crate) narrow: Notify,
+    /// The initiator has asked for an offer.
+    pub(crate) requested: Notify,
     /// [`Pending::offered`] has a path.
     offered: Notify,
 }
@@ -106,6 +108,7 @@ impl Migrator {
             doubted: Notify::new(),
             lossy: Notify::new(),
             narrow: Notify::new(),
+            requested: Notify::new(),
             offered: Notify::new(),
         })
     }
@@ -170,23 +173,14 @@ impl Migrator {
         pending.invitations
     }
 
-    /// Tells the initiator of a trouble with the current path.
-    pub(crate) fn report(&self, paths: &Paths, trouble: Trouble) {
-        let report = self.key.seal(match trouble {
-            Trouble::Silence => Message::Silence(self.next_number()),
-            Trouble::Loss => Message::Loss(self.next_number()),
-        });
+    /// Sends a short message about the current path to the other end.
+    pub(crate) fn report(&self, paths: &Paths, message: fn(u64) -> Message) {
+        let report = self.key.seal(message(self.next_number()));
         paths.send_challenge(
             self.current_path(paths),
             self.conn.local_ip(),
             &report[..REPORT_SIZE],
         );
-    }
-
-    /// Tells the acceptor that the current path is narrow, so that `doctor` names it at both ends.
-    pub(crate) fn report_narrow(&self, paths: &Paths) {
-        let report = self.key.seal(Message::Narrow(self.next_number()));
-        paths.send_challenge(self.current_path(paths), None, &report[..REPORT_SIZE]);
     }
 
     /// Sends an opening, which asks the initiator to try this path.
@@ -340,6 +334,9 @@ impl ChallengeHandler for Migrator {
             }
             (Some(Message::Narrow(number)), false) if self.accept_report(number) => {
                 self.narrow.notify_one()
+            }
+            (Some(Message::Request(number)), false) if self.accept_report(number) => {
+                self.requested.notify_one()
             }
             // Invalid, replayed, or reflected back to its sender.
             _ => {}

@@ -104,6 +104,8 @@ pub(crate) enum Action {
     Cancel,
     /// Call [`PathPolicy::set_candidates`].
     List,
+    /// Ask the peer to offer a TCP connection, which perhaps only it can open.
+    RequestOffer,
     /// Test the current path, and call [`PathPolicy::handle_check`].
     Check(Test),
     /// Test a candidate, and call [`PathPolicy::handle_result`].
@@ -163,6 +165,7 @@ pub(crate) struct PathPolicy {
     usage: Usage,
     entries: BTreeMap<Candidate, Entry>,
     list_at: Duration,
+    requested_at: Duration,
     /// The end of the head start of the latest wave.
     wave_at: Duration,
     /// Limits the attempts that the peer's offers cause.
@@ -179,6 +182,7 @@ impl PathPolicy {
             usage: Usage::Open,
             entries: BTreeMap::new(),
             list_at: now,
+            requested_at: now,
             wave_at: now,
             offers: RateLimiter::default(),
             actions: VecDeque::new(),
@@ -373,6 +377,7 @@ impl PathPolicy {
                     ANSWER_TIME
                 };
                 self.list_at = now + interval;
+                self.request_offer_if_due(now);
                 return Some(Action::List);
             }
             self.start_wave(now);
@@ -424,6 +429,18 @@ impl PathPolicy {
             && current.check.replace(test) != Some(test)
         {
             self.actions.push_back(Action::Check(test));
+        }
+    }
+
+    fn request_offer_if_due(&mut self, now: Duration) {
+        let pause = match (self.phase, self.usage) {
+            (Phase::Working, Usage::Traffic) => 5 * LIST_INTERVAL,
+            (Phase::Working, Usage::Idle | Usage::Open) => return,
+            _ => 4 * ANSWER_TIME,
+        };
+        if self.requested_at + pause <= now {
+            self.requested_at = now;
+            self.actions.push_back(Action::RequestOffer);
         }
     }
 

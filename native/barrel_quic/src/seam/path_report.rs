@@ -72,4 +72,29 @@ pub struct PathReport {
     /// The addresses of contacts at which many dials in a row have reached this member, although the
     /// cluster has other relays.
     pub sticky: Vec<(Protocol, SocketAddr, NodeName)>,
+    /// Whether this node depends on a load balancer or a forwarded port.
+    pub balancer: Balancer,
+}
+
+/// The state of the address through which a node reaches its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Balancer {
+    /// The node does not depend on one.
+    #[default]
+    Unused,
+    /// The node keeps relays there.
+    Used,
+    /// It has stopped answering in the last seconds, and may have another address now.
+    Silent,
+}
+
+impl Balancer {
+    /// A short name, an atom in Erlang.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unused => "unused",
+            Self::Used => "used",
+            Self::Silent => "silent",
+        }
+    }
 }

@@ -9,7 +9,8 @@
 //! ```text
 //!  offset  bytes  field
 //!       0      1  0
-//!       1      1  1 challenge, 2 response, 3 invitation, 4 opening, 6 silence, 7 loss, 8 narrow; 5 is a circuit
+//!       1      1  1 challenge, 2 response, 3 invitation, 4 opening, 6 silence, 7 loss, 8 narrow,
+//!                9 request; 5 is the header of a circuit
 //!       2      8  token of the link
 //!      10      8  number: random in a challenge, echoed in its response; otherwise a counter
 //!      18     16  invitation only: IP address of the sender, IPv4 as ::ffff:a.b.c.d; :: = the link's current one
@@ -38,6 +39,7 @@ pub(crate) const REPORT_SIZE: usize = SIGNED + PROOF;
 const SILENCE: u8 = 6;
 const LOSS: u8 = 7;
 const NARROW: u8 = 8;
+const REQUEST: u8 = 9;
 
 const LABEL: &[u8] = b"EXPERIMENTAL barrel_p2p path";
 
@@ -61,6 +63,8 @@ pub(crate) enum Message {
     Loss(u64),
     /// Tells the acceptor that only small datagrams pass.
     Narrow(u64),
+    /// Asks the acceptor for an opening over TCP.
+    Request(u64),
 }
 
 /// The key of one link.
@@ -74,7 +78,7 @@ pub(crate) fn token(datagram: &[u8]) -> Option<Token> {
     match (datagram, datagram.len()) {
         ([0, _, rest @ ..], SIZE)
         | ([0, 1 | 2, rest @ ..], HOP_SIZE)
-        | ([0, SILENCE..=NARROW, rest @ ..], REPORT_SIZE) => rest.first_chunk().copied(),
+        | ([0, SILENCE..=REQUEST, rest @ ..], REPORT_SIZE) => rest.first_chunk().copied(),
         _ => None,
     }
 }
@@ -108,6 +112,7 @@ impl ChallengeKey {
             Message::Silence(number) => (SILENCE, number, None),
             Message::Loss(number) => (LOSS, number, None),
             Message::Narrow(number) => (NARROW, number, None),
+            Message::Request(number) => (REQUEST, number, None),
         };
         let mut datagram = [0; SIZE];
         datagram[1] = kind;
@@ -154,6 +159,7 @@ impl ChallengeKey {
             SILENCE => Some(Message::Silence(number)),
             LOSS => Some(Message::Loss(number)),
             NARROW => Some(Message::Narrow(number)),
+            REQUEST => Some(Message::Request(number)),
             _ => None,
         }
     }
@@ -180,6 +186,7 @@ mod tests {
             any::<u64>().prop_map(Message::Silence),
             any::<u64>().prop_map(Message::Loss),
             any::<u64>().prop_map(Message::Narrow),
+            any::<u64>().prop_map(Message::Request),
             (any::<u64>(), addresses).prop_map(|(n, address)| Message::Invitation(n, address)),
         ]
     }

@@ -5,12 +5,15 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use barrel_quic::seam::{LinkPath, Protocol};
+use barrel_quic::seam::{self, LinkPath, Protocol};
 use parking_lot::Mutex;
 
 use crate::common::cluster::Cluster;
 use crate::common::{Node, SECRET, Watched, poll_until};
-use crate::tunnels::{block, exchange, paths, plan, splice, start, tcp_address, through, with_tcp};
+use crate::tunnels::{
+    block, client_via, exchange, open_via, paths, plan, splice, start, tcp_address, through,
+    with_tcp,
+};
 
 /// Passes each connection to the next backend.
 struct Balancer {
@@ -139,4 +142,64 @@ fn streams_survive_resets_after_which_the_balancer_chooses_another_backend() {
         balancer.reset();
         streams.iter().for_each(exchange);
     }
+}
+
+#[test]
+fn an_address_that_several_members_announce_is_taken_for_a_balancer() {
+    let (cluster, [g1, g2, device, _], _firewall) = start_network();
+    let balancer = Balancer::start(&[&g1, &g1, &g2]);
+    for backend in [&g1, &g2] {
+        cluster.change(backend, |member| {
+            member.tcp_port = Some(balancer.address.port())
+        });
+    }
+    balancer.enter(&device);
+    poll_until("two relays are kept", || {
+        (device.endpoint.kept_relays().len() == 2).then_some(())
+    });
+    assert!(!g1.endpoint.handshakes().contains_key("refused"));
+}
+
+#[test]
+fn a_device_dials_again_if_its_backend_does_not_relay() {
+    let (cluster, [g1, g2, device, _], firewall) = start_network();
+    let mut refusing = with_tcp(plan("refusing"));
+    refusing.tunnels.relay = false;
+    let refusing = cluster.start(refusing);
+    cluster.change(&refusing, |member| {
+        member.is_open_relay = false;
+        member.tcp_port = Some(firewall.local_addr().unwrap().port());
+    });
+    cluster.change(&g2, |member| member.is_open_relay = false);
+    block(&refusing, &[&device]);
+    Balancer::start(&[&refusing, &g1]).enter(&device);
+    exchange(&device.pair(&g2));
+}
+
+#[test]
+fn a_client_dials_again_if_a_backend_hangs() {
+    let (_cluster, [g1, ..], hanging) = start_network();
+    let balancer = Balancer::start(&[&g1]);
+    balancer
+        .backends
+        .lock()
+        .push_front(hanging.local_addr().unwrap());
+    let client = client_via(balancer.address);
+    exchange(&(
+        open_via(&client, g1.name().as_str()).unwrap(),
+        g1.accepted(),
+    ));
+}
+
+#[test]
+fn a_balancer_that_stops_answering_is_reported() {
+    let (_cluster, [g1, _, device, _], hanging) = start_network();
+    let balancer = Balancer::start(&[&g1]);
+    balancer.enter(&device);
+    let _streams = device.pair(&g1);
+    let has_state = |state| (device.endpoint.path_report().balancer == state).then_some(());
+    poll_until("it is used", || has_state(seam::Balancer::Used));
+    *balancer.backends.lock() = [hanging.local_addr().unwrap()].into();
+    balancer.reset();
+    poll_until("it is silent", || has_state(seam::Balancer::Silent));
 }

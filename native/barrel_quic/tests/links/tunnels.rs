@@ -271,8 +271,15 @@ fn a_narrow_hop_without_tcp_and_the_dial_that_fails_on_it_are_reported() {
 
 #[test]
 fn a_link_leaves_a_path_that_loses_the_data_of_either_end() {
-    for to_acceptor in [true, false] {
-        let (_cluster, [a, b]) = start([plan("a"), with_tcp(plan("b"))]);
+    for (to_acceptor, listener) in [(true, "b"), (false, "b"), (true, "a")] {
+        let plans = ["a", "b"].map(|name| {
+            if name == listener {
+                with_tcp(plan(name))
+            } else {
+                plan(name)
+            }
+        });
+        let (_cluster, [a, b]) = start(plans);
         block(&a, &[&b]);
         let (began, limiter) = (Instant::now(), Mutex::new(RateLimiter::default()));
         let path = proxy(b.address(), move |datagram, is_for_acceptor| {
@@ -459,13 +466,13 @@ fn forward(to: SocketAddr) -> (SocketAddr, mpsc::Receiver<TcpStream>) {
     (address, accepted)
 }
 
-fn client_via(address: SocketAddr) -> Node {
+pub(crate) fn client_via(address: SocketAddr) -> Node {
     let mut plan = Plan::client("laptop");
     plan.tunnels.via = Some(("localhost".into(), address.port()));
     plan.start()
 }
 
-fn open_via(client: &Node, to: &str) -> Result<PacketStream, OpenError> {
+pub(crate) fn open_via(client: &Node, to: &str) -> Result<PacketStream, OpenError> {
     let (request, handle) = client.request(&crate::common::node(to), &[]);
     Ok(client.opening(request, handle).wait()?.0)
 }

@@ -230,7 +230,7 @@ impl Hub {
         for mut address in addresses.iter().copied() {
             address.set_port(port);
             let is_own = Some(port) == own_port && self.has_ip(address.ip());
-            if !is_own && !found.contains(&address) {
+            if !is_own && !found.contains(&address) && !self.entrances.is_tcp_forwarder(address) {
                 found.push(address);
             }
         }

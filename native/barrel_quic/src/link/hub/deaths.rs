@@ -6,8 +6,9 @@
 //! reports the death.
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -39,7 +40,7 @@ impl Hub {
             return;
         };
         // The link has dialled a forwarder, so a firewall may refuse the port of the record.
-        if link.peer.dialled && address != path.remote {
+        if link.peer.dialled && address != path.remote || self.entrances.is_tcp_forwarder(address) {
             return;
         }
         loop {
@@ -65,7 +66,9 @@ impl Hub {
         }
         let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
         for link in links {
-            if is_reported(&link) && link.path().kind() != PathKind::Direct {
+            if is_reported(&link)
+                && (link.path().kind() != PathKind::Direct || self.ends_at_balancer(&link))
+            {
                 link.reported_dead.notify_one();
             }
         }
@@ -84,15 +87,28 @@ impl Hub {
         }
     }
 
+    /// Whether the address of a direct link is that of a load balancer, which may only be restarting.
+    pub(super) fn ends_at_balancer(&self, link: &Link) -> bool {
+        let ip = link.remote().ip();
+        link.is_balanced.load(Ordering::Relaxed)
+            && !self
+                .member_of(link)
+                .is_some_and(|member| is_own_host(&member, ip))
+    }
+
     fn member_of(&self, link: &Link) -> Option<Member> {
         self.member(link.peer.name.member()?)
     }
 }
 
+fn is_own_host(member: &Member, ip: IpAddr) -> bool {
+    let is_there = |address: &SocketAddr| address.ip() == ip;
+    member.addresses.iter().any(is_there) && !member.outside.iter().any(is_there)
+}
+
 /// The TCP port of a member, if the path ends at its host and not at a router or a load balancer.
 fn own_tcp_address(member: &Member, path: Path) -> Option<SocketAddr> {
-    let is_at_end = |address: &SocketAddr| address.ip() == path.remote.ip();
-    if !member.addresses.iter().any(is_at_end) || member.outside.iter().any(is_at_end) {
+    if !is_own_host(member, path.remote.ip()) {
         return None;
     }
     let mut address = path.remote;

@@ -373,7 +373,11 @@ impl Hub {
                 .map_err(|refusal| refusal_error(refusal, address))?;
         }
         let own_port = self.unanswered.lock().needs_port(address);
-        let connected = self.connect_unless_refused(own_port, address).await;
+        let connected = tokio::select! {
+            biased;
+            connected = self.connect_from(own_port, address) => connected,
+            error = self.await_refusal(address) => Err(error),
+        };
         match &connected {
             Ok(_) => self.unanswered.lock().note_answer(address),
             Err(OpenError::Unreachable(_)) => self.unanswered.lock().note_silence(address),
@@ -382,16 +386,9 @@ impl Hub {
         connected
     }
 
-    pub(super) async fn connect_unless_refused(
-        &self,
-        own_port: bool,
-        address: SocketAddr,
-    ) -> Result<Connected, OpenError> {
-        tokio::select! {
-            biased;
-            connected = self.connect_from(own_port, address) => connected,
-            refusal = probe::refused(self.probe_source(), address) => Err(refusal_error(refusal, address)),
-        }
+    /// Waits until a host or a router refuses datagrams to this address.
+    pub(super) async fn await_refusal(&self, address: SocketAddr) -> OpenError {
+        refusal_error(probe::refused(self.probe_source(), address).await, address)
     }
 
     fn probe_source(&self) -> probe::Local<'_> {
@@ -432,7 +429,7 @@ impl Hub {
     }
 
     /// Runs the TLS handshake with a quinn address.
-    async fn establish(&self, known: SocketAddr) -> Result<Connection, OpenError> {
+    pub(super) async fn establish(&self, known: SocketAddr) -> Result<Connection, OpenError> {
         let result = timeout(self.attempt_time(), self.establish_without_limit(known)).await;
         result.map_err(|_| OpenError::Unreachable(vec![canonical(known)]))?
     }

@@ -5,19 +5,21 @@ use std::time::Duration;
 
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Hub;
-use super::dial::{Connected, Target};
+use super::dial::Target;
+use super::tunnels::NewPath;
+use crate::engine::Connection;
 use crate::identity::hello::Secret;
 use crate::identity::name::{NodeName, PeerName};
 use crate::link::Link;
 use crate::link::policy::ANSWER_TIME;
 use crate::link::policy::entrances::Address;
 use crate::seam::{OpenError, Protocol};
-use crate::socket::routes::{MAIN, Path, PathKind, canonical};
+use crate::socket::routes::{MAIN, Path, PathKind, canonical, unrouted_address};
 
-/// Most links whose peer is looked for at an entrance. Each costs two challenges.
+/// Most links whose peer is looked for at an entrance. Each costs a challenge.
 const MAX_CHALLENGED: usize = 16;
 
 /// How long a dial waits for the hello of an earlier one, whose member may have died.
@@ -57,66 +59,91 @@ impl Hub {
         address: Address,
         secrets: Vec<Secret>,
     ) -> Result<Arc<Link>, OpenError> {
-        let began = Instant::now();
-        let connected = self.connect_to_entrance(address).await?;
-        // The handshake has taken at least a round trip.
-        let answer_time = began.elapsed().min(4 * ANSWER_TIME) + ANSWER_TIME / 4;
-        let path = self.paths.path(connected.0.remote_address(), true);
-        let _linking = timeout(LINKING_WAIT, self.entrances.linking.acquire()).await;
-        let link = match self.find_link_at(path, answer_time).await {
-            Some(link) => {
-                let has_own_path = link.hop().is_some() && link.is_answering();
-                if let Some(migrator) = link.tunnel_migrator().filter(|_| !has_own_path) {
-                    migrator.move_to(&self.paths, path);
-                }
-                link
-            }
-            None => self.authenticate(connected, &Target::any(secrets)).await?,
+        let new = self.open_entrance(address).await?;
+        let (path, began) = (new.path, Instant::now());
+        let known = self.links_to_challenge();
+        let connecting = async {
+            let conn = self.establish_at_entrance(address, path).await?;
+            // The handshake has taken a round trip, so the answer to a challenge is due.
+            sleep((began.elapsed() + ANSWER_TIME) / 4).await;
+            Ok((
+                conn,
+                timeout(LINKING_WAIT, self.entrances.linking.acquire()).await,
+            ))
         };
+        let (conn, _linking) = tokio::select! {
+            biased;
+            Some(link) = find_link_at(path, known.clone()) => return Ok(self.reuse_link(link, address.0, new)),
+            connected = connecting => connected?,
+        };
+        let mut newer = self.links_to_challenge();
+        newer.retain(|link| known.iter().all(|other| other.id != link.id));
+        let found = timeout(ANSWER_TIME + 2 * conn.rtt(), find_link_at(path, newer)).await;
+        if let Ok(Some(link)) = found {
+            return Ok(self.reuse_link(link, address.0, new));
+        }
+        let link = self
+            .authenticate((conn, new.keep()), &Target::any(secrets))
+            .await?;
         self.note_entrance((address.0, path.remote), &link);
         Ok(link)
     }
 
-    async fn connect_to_entrance(
+    async fn open_entrance(&self, (protocol, address): Address) -> Result<NewPath, OpenError> {
+        let explain = |cause| format!("{address}: {cause}");
+        match protocol {
+            // A UDP balancer keeps the backend of a port, also a dead one.
+            Protocol::Udp => self
+                .open_socket(canonical(address))
+                .map_err(explain)
+                .map_err(OpenError::Handshake),
+            Protocol::Tcp => self
+                .open_tcp(address)
+                .await
+                .map_err(explain)
+                .map_err(OpenError::Tcp),
+        }
+    }
+
+    async fn establish_at_entrance(
         &self,
         (protocol, address): Address,
-    ) -> Result<Connected, OpenError> {
-        // A UDP balancer keeps the backend of a port, also a dead one.
-        if protocol == Protocol::Udp {
-            return self.connect_unless_refused(true, address).await;
-        }
-        let opened = self.open_tcp(address).await;
-        let new = opened.map_err(|cause| OpenError::Tcp(format!("{address}: {cause}")))?;
-        self.connect_through(new).await.ok_or_else(|| {
-            OpenError::Tcp(format!(
+        path: Path,
+    ) -> Result<Connection, OpenError> {
+        let result = tokio::select! {
+            biased;
+            result = self.establish(unrouted_address(path)) => result,
+            error = self.await_refusal(address), if protocol == Protocol::Udp => Err(error),
+            () = self.paths.tunnel_ended(path) => Err(OpenError::ClosedPort(address)),
+        };
+        result.map_err(|error| match protocol {
+            Protocol::Udp => error,
+            Protocol::Tcp => OpenError::Tcp(format!(
                 "{address} has accepted the connection, but no node answers there"
-            ))
+            )),
         })
     }
 
-    /// The link whose peer is at the end of a path. Only that peer can answer its challenge.
-    async fn find_link_at(&self, path: Path, answer_time: Duration) -> Option<Arc<Link>> {
+    /// The links whose peer may answer at an entrance, first those that were dialled at one.
+    fn links_to_challenge(&self) -> Vec<Arc<Link>> {
         let is_elsewhere = |link: &Link| !self.entrances.is_forwarded(link.path());
         let mut links = self.links();
         links.retain(|link| link.peer.dialled && !link.is_draining());
         links.retain(|link| link.path().kind() != PathKind::Direct || !is_elsewhere(link));
         links.sort_by_cached_key(|link| is_elsewhere(link));
-        let mut asking = JoinSet::new();
-        for link in links.into_iter().take(MAX_CHALLENGED) {
-            asking.spawn(async move {
-                let mut series = link.challenge_series(path).ok()?;
-                if series.ask(answer_time).await.is_err() {
-                    series.ask(answer_time).await.ok()?;
-                }
-                Some(Arc::clone(&link))
-            });
+        links.truncate(MAX_CHALLENGED);
+        links
+    }
+
+    fn reuse_link(&self, link: Arc<Link>, protocol: Protocol, new: NewPath) -> Arc<Link> {
+        let has_own_path = link.hop().is_some() && link.is_answering();
+        if let Some(migrator) = link.tunnel_migrator().filter(|_| !has_own_path) {
+            migrator.move_to(&self.paths, new.path);
         }
-        while let Some(answer) = asking.join_next().await {
-            if let Ok(Some(link)) = answer {
-                return Some(link);
-            }
-        }
-        None
+        self.note_entrance((protocol, new.path.remote), &link);
+        // Even an unused path still carries the close of the abandoned handshake.
+        new.keep();
+        link
     }
 
     fn note_entrance(&self, address: Address, link: &Link) {
@@ -168,13 +195,40 @@ impl Hub {
         let addresses = addresses.map_err(|cause| OpenError::Tcp(format!("{host}: {cause}")))?;
         let mut result = Err(OpenError::Tcp(format!("{host} has no address")));
         for address in addresses {
-            result = self
-                .dial_entrance((Protocol::Tcp, address), secrets.to_vec())
-                .await;
+            let dial = || self.dial_entrance((Protocol::Tcp, address), secrets.to_vec());
+            // A balancer may have chosen a backend that hangs.
+            let again = async {
+                sleep(self.attempt_time() / 4).await;
+                dial().await
+            };
+            result = tokio::select! {
+                result = dial() => result,
+                Ok(link) = again => Ok(link),
+            };
             if !matches!(result, Err(OpenError::Tcp(_))) {
                 break;
             }
         }
         result
     }
+}
+
+/// Waits for the link whose peer is at the end of a path. Only that peer can answer its challenge.
+async fn find_link_at(path: Path, links: Vec<Arc<Link>>) -> Option<Arc<Link>> {
+    let mut asking = JoinSet::new();
+    for link in links {
+        asking.spawn(async move {
+            link.challenge_series(path)
+                .ok()?
+                .ask_repeatedly(2 * link.answer_time())
+                .await;
+            Some(link)
+        });
+    }
+    while let Some(answer) = asking.join_next().await {
+        if let Ok(Some(link)) = answer {
+            return Some(link);
+        }
+    }
+    None
 }

@@ -11,9 +11,9 @@ use tokio::time::{sleep, timeout};
 use super::Hub;
 use super::kept_relays::KEPT;
 use crate::identity::name::{NodeName, PeerName};
-use crate::link::Link;
 use crate::link::policy::entrances::{Address, Entrance, EntrancePolicy, Need, Owner};
-use crate::seam::Protocol;
+use crate::link::{Link, Member};
+use crate::seam::{Balancer, Candidate, Protocol};
 use crate::socket::routes::{Path, PathKind};
 use crate::util::panics::catch_panic_async;
 
@@ -44,6 +44,13 @@ fn address_of(path: Path) -> Option<Address> {
     }
 }
 
+fn announces(member: &Member, (protocol, address): Address) -> bool {
+    member.addresses.iter().any(|own| match protocol {
+        Protocol::Udp => *own == address,
+        Protocol::Tcp => own.ip() == address.ip() && member.tcp_port == Some(address.port()),
+    })
+}
+
 impl Entrances {
     pub(super) fn new() -> Self {
         Self {
@@ -66,6 +73,24 @@ impl Entrances {
     /// Whether a path leads to a load balancer or a forwarded port.
     pub(super) fn is_forwarded(&self, path: Path) -> bool {
         self.any(|one| Some(one.address) == address_of(path) && one.is_forwarded())
+    }
+
+    /// Whether a TCP address is known not to belong to one member, whatever a record says.
+    pub(super) fn is_tcp_forwarder(&self, address: SocketAddr) -> bool {
+        self.any(|one| one.address == (Protocol::Tcp, address) && one.owner == Owner::Forwarder)
+    }
+
+    /// The entrances that are needed and do not answer.
+    pub(super) fn unanswered(&self) -> Vec<Candidate> {
+        let policy = self.policy.lock();
+        let failing = policy
+            .all()
+            .filter(|one| one.is_urgent() && one.is_unanswered);
+        let to_candidate = |one: &Entrance| match one.address {
+            (Protocol::Udp, address) => Candidate::Direct(address),
+            (Protocol::Tcp, address) => Candidate::Tcp(address),
+        };
+        failing.map(to_candidate).collect()
     }
 
     pub(super) fn has_led_to(&self, name: &NodeName) -> bool {
@@ -107,6 +132,16 @@ struct Situation {
 }
 
 impl Hub {
+    pub(super) fn balancer(&self) -> Balancer {
+        if self.entrances.any(Entrance::has_just_failed) {
+            Balancer::Silent
+        } else if self.entrances.any(Entrance::is_forwarded) && !self.kept_relays().is_empty() {
+            Balancer::Used
+        } else {
+            Balancer::Unused
+        }
+    }
+
     /// The members that are linked at an entrance, and those at their own TCP port.
     pub(super) fn members_at_entrances(&self) -> Vec<NodeName> {
         let mut members = Vec::new();
@@ -144,13 +179,16 @@ impl Hub {
             let Some(member) = self.member(entrance.latest()) else {
                 continue;
             };
-            let is_own = |own: &SocketAddr| match entrance.address {
-                (Protocol::Udp, address) => *own == address,
-                (Protocol::Tcp, address) => {
-                    own.ip() == address.ip() && member.tcp_port == Some(address.port())
-                }
+            let is_shared = || {
+                let mut others = self
+                    .some_relays()
+                    .into_iter()
+                    .filter(|other| other.key != member.key);
+                others.any(|other| announces(&other, entrance.address))
             };
-            let owner = match member.addresses.iter().any(is_own) {
+            let owner = match announces(&member, entrance.address)
+                && (entrance.address.0 == Protocol::Udp || !is_shared())
+            {
                 true => Owner::Member,
                 false => Owner::Forwarder,
             };
@@ -195,7 +233,9 @@ impl Hub {
                     situation.pathless.push(name);
                 }
             } else if let Some(address) = address_of(path).filter(|_| !link.is_draining()) {
-                situation.relays += usize::from(is_forwarded || link.has_opened_tcp());
+                let is_relay = || self.member(&name).is_none_or(|member| member.is_open_relay);
+                situation.relays +=
+                    usize::from((is_forwarded || link.has_opened_tcp()) && is_relay());
                 situation.linked.push((name, address));
             }
         }
@@ -231,13 +271,21 @@ impl Hub {
             .then_some(Need::Spare)
     }
 
-    /// Whether the cluster has enough members that could be behind this entrance.
-    fn has_spare_relay(&self, entrance: &Entrance) -> bool {
+    /// A few members that are up and relay, those without a NAT first.
+    fn some_relays(&self) -> Vec<Member> {
         let Some(directory) = self.upper.directory() else {
-            return false;
+            return Vec::new();
         };
         let names = directory.relay_candidates(None, CANDIDATES);
-        let members = names.iter().filter_map(|name| directory.member(name));
+        names
+            .iter()
+            .filter_map(|name| directory.member(name))
+            .collect()
+    }
+
+    /// Whether the cluster has enough members that could be behind this entrance.
+    fn has_spare_relay(&self, entrance: &Entrance) -> bool {
+        let members = self.some_relays().into_iter();
         let backends = members.filter(|member| match entrance.address.0 {
             Protocol::Tcp => member.is_open_relay && member.tcp_port.is_some(),
             Protocol::Udp => member.is_open_relay && member.relays.is_empty(),

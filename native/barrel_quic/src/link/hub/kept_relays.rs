@@ -184,6 +184,9 @@ impl Hub {
         if !is_needed || !is_outside || !self.member(name)?.is_open_relay {
             return None;
         }
+        if link.path().kind() == PathKind::Direct && self.entrances.is_forwarded(link.path()) {
+            link.mark_balanced();
+        }
         let asking = async {
             let mut stream = link.open_relay_stream(&CircuitMessage::Keep).await?;
             (stream.read().await? == CircuitMessage::Accept).then_some(stream)

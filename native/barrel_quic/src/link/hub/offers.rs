@@ -15,6 +15,7 @@ use crate::link::Link;
 use crate::link::migration::Migrator;
 use crate::link::policy::traffic::{TrafficMeter, Usage};
 use crate::link::policy::{ANSWER_TIME, Trouble, direct_pause};
+use crate::socket::challenge::Message;
 use crate::socket::routes::{MAIN, Path, PathKind};
 use crate::util::panics::catch_panic_async;
 
@@ -50,6 +51,10 @@ impl Hub {
                     self.path_log.lock().note_narrow(self.now(), name);
                     continue;
                 }
+                () = migrator.requested.notified() => {
+                    self.offer_tcp(link, name, &mut connections);
+                    continue;
+                }
                 Some(_) = connections.join_next() => continue,
                 trouble = link.next_trouble(migrator, quiet_until) => trouble,
                 () = self.sleep_until(Some(meter.due_at())) => {
@@ -63,14 +68,14 @@ impl Hub {
                 () = self.sleep_until(offer_at) => {
                     (offers, offered_at) = (offers + 1, self.now());
                     self.offer_direct_paths(migrator, name);
-                    if usage == Usage::Traffic && offers % 2 == 0 {
-                        self.offer_tcp(link, name, &mut connections);
-                    }
                     continue;
                 }
             };
             quiet_until = Instant::now() + REPORT_PAUSE;
-            migrator.report(&self.paths, trouble);
+            match trouble {
+                Trouble::Silence => migrator.report(&self.paths, Message::Silence),
+                Trouble::Loss => migrator.report(&self.paths, Message::Loss),
+            }
             self.pass_on_trouble(path, trouble);
             self.offer_tcp(link, name, &mut connections);
             if is_tunnelled {

@@ -49,12 +49,13 @@ impl Hub {
     }
 
     pub(crate) fn path_report(&self) -> PathReport {
-        let sticky = self.entrances.sticky();
+        let (sticky, balancer) = (self.entrances.sticky(), self.balancer());
         let log = self.path_log.lock();
         PathReport {
             unreached: log.unreached(self.now()),
             narrow: log.narrow(self.now()),
             sticky,
+            balancer,
         }
     }
 

@@ -20,6 +20,7 @@ use crate::link::policy::{
     ANSWER_TIME, Action, Attempt, MAX_DOUBT, PathPolicy, Quality, Test, Trouble, Verdict, backoff,
 };
 use crate::seam::{Candidate, PathFailure};
+use crate::socket::challenge::Message;
 use crate::socket::routes::{MAIN, Path, PathKind};
 
 /// A path is reported as narrow when this many checks in a row fail while small packets arrive.
@@ -231,6 +232,8 @@ impl<'a> Steering<'a> {
                         .for_link(self.hub, &link, &self.policy, self.offered);
                     self.policy.set_candidates(self.hub.now(), listed);
                 }
+                Action::RequestOffer if self.hub.tunnels.tcp_port.is_none() => {}
+                Action::RequestOffer => self.migrator.report(&self.hub.paths, Message::Request),
                 Action::Check(test) => {
                     self.running.spawn(async move {
                         let frames = link.frames_received();
@@ -276,7 +279,7 @@ impl<'a> Steering<'a> {
             Err(PathFailure::NoAnswer) if has_received && self.path.kind() == PathKind::Direct => {
                 self.narrow_checks += 1;
                 if self.narrow_checks >= NARROW_CHECKS {
-                    self.migrator.report_narrow(&self.hub.paths);
+                    self.migrator.report(&self.hub.paths, Message::Narrow);
                     self.hub
                         .path_log
                         .lock()

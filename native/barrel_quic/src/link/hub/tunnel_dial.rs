@@ -83,6 +83,8 @@ impl<'a> TunnelDial<'a> {
                 .ends_at
                 .is_some_and(|at| is_hopeless || at <= hub.now())
             {
+                let entrances = hub.entrances.unanswered().into_iter();
+                failures.extend(entrances.map(|one| (one, PathFailure::NoAnswer)));
                 return None;
             }
             let wake_at = self
@@ -140,7 +142,7 @@ impl<'a> TunnelDial<'a> {
                     });
                 }
                 // A dial has no current path.
-                Action::Cancel | Action::Check(_) => {}
+                Action::Cancel | Action::RequestOffer | Action::Check(_) => {}
             }
         }
     }

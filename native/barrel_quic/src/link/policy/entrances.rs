@@ -38,7 +38,7 @@ pub(crate) enum Need {
     Urgent,
 }
 
-/// Whether the address is in the record of the member that has answered last.
+/// Whether the address is in the record of the member that has answered last, and of no other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Unknown,
@@ -59,6 +59,8 @@ pub(crate) struct Entrance {
     dialled_at: Duration,
     /// Dials in a row that have reached the same member again.
     repeats: u32,
+    /// No member has answered since the latest dial.
+    pub(crate) is_unanswered: bool,
 }
 
 impl Entrance {
@@ -83,6 +85,10 @@ impl Entrance {
 
     pub(crate) fn is_urgent(&self) -> bool {
         self.need == Some(Need::Urgent)
+    }
+
+    pub(crate) fn has_just_failed(&self) -> bool {
+        self.is_urgent() && self.is_unanswered && self.dials <= URGENT_DIALS
     }
 
     pub(crate) fn is_sticky(&self) -> bool {
@@ -123,7 +129,9 @@ impl EntrancePolicy {
             dials: 0,
             dialled_at: now,
             repeats: 0,
+            is_unanswered: false,
         });
+        entrance.is_unanswered = false;
         let is_repeat = entrance.members.front() == Some(member);
         entrance.repeats = if is_repeat {
             entrance.repeats.saturating_add(1)
@@ -160,6 +168,7 @@ impl EntrancePolicy {
         let entrance = all.find(|one| one.due_at().is_some_and(|at| at <= now))?;
         entrance.dials = entrance.dials.saturating_add(1);
         entrance.dialled_at = now;
+        entrance.is_unanswered = true;
         Some(entrance.clone())
     }
 

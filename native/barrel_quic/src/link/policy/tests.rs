@@ -152,6 +152,7 @@ impl World {
             match &action {
                 Action::Cancel => self.running.clear(),
                 Action::List => self.list(),
+                Action::RequestOffer => {}
                 Action::Check(_) => self.start(self.current, action),
                 Action::Try(attempt) => {
                     self.attempts.push((self.now, attempt.clone()));
@@ -206,7 +207,7 @@ impl World {
                     self.moves.push((self.now, index));
                 }
             }
-            Action::Cancel | Action::List => unreachable!(),
+            Action::Cancel | Action::List | Action::RequestOffer => unreachable!(),
         }
     }
 
