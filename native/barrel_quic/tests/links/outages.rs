@@ -1,13 +1,14 @@
 //! Links during an outage of their path. `engine/silence` tests the timing in virtual time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use crate::common::{DEADLINE, Node, Plan, poll_until};
 use crate::tunnels::proxy;
 use barrel_quic::endpoint::CutPaths;
 use barrel_quic::identity::trust::Mode;
+use barrel_quic::link::table::MAX_PER_PEER;
 use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
 use barrel_quic::stream::channel::Sent;
 
@@ -168,4 +169,39 @@ fn the_idle_timeout_does_not_end_a_dial_whose_first_packets_are_lost() {
     });
     a.endpoint.set_idle_timeout(DEADLINE);
     assert_eq!(opening.wait().err(), None);
+}
+
+#[test]
+fn outages_do_not_add_links_until_the_oldest_is_closed() {
+    let [a, b] = ["a@127.0.0.1", "b@127.0.0.1"].map(|name| patient(name).start());
+    let open_at = |path, tag: Option<&[u8]>| {
+        let (mut request, handle) = a.request(&b.name(), &[path]);
+        if let Some(tag) = tag {
+            request.tag = tag.to_vec();
+        }
+        let opened = a.opening(request, handle).wait();
+        opened.map(|(near, _)| (near, b.accepted()))
+    };
+    let mut links = Vec::new();
+    for _ in 0..MAX_PER_PEER / 2 {
+        let is_open = Arc::new(AtomicBool::new(true));
+        let passes = Arc::clone(&is_open);
+        let path = proxy(b.address(), move |_, _| passes.load(SeqCst));
+        let streams = open_at(path, None).unwrap();
+        let (gossip, _far) = open_at(path, Some(crate::common::TRANSIENT)).unwrap();
+        is_open.store(false, SeqCst);
+        // It ends when its link is silent.
+        assert_eq!(gossip.ended(), StreamEnd::Link(LinkEnd::Timeout));
+        links.push((is_open, streams));
+    }
+    assert!(matches!(
+        open_at(b.address(), None),
+        Err(OpenError::Unreachable(_))
+    ));
+    for (is_open, (near, far)) in &links {
+        is_open.store(true, SeqCst);
+        far.send(b"kept");
+        assert_eq!(near.recv().unwrap(), b"kept");
+    }
+    assert_eq!(a.endpoint.link_count(), links.len());
 }

@@ -22,6 +22,7 @@ use crate::identity::token::TokenRefusal;
 use crate::link::Link;
 use crate::link::handshake;
 use crate::link::refusal::HandshakeFailure;
+use crate::link::table::MAX_PER_PEER;
 use crate::seam::{Code, LinkEnd, OpenError, OpenRequest, Peer};
 use crate::socket::interfaces;
 use crate::socket::paths::CandidateSocket;
@@ -42,6 +43,10 @@ pub(super) const MAX_UNCHECKED_DIALS: usize = 2;
 /// A long attempt starts a new connection after this time without an answer. QUIC repeats its first
 /// packet ever more rarely, and the token of a Retry expires after 15 s.
 const RESTART_AFTER: Duration = Duration::from_secs(10);
+
+/// A peer with this many links is not dialled while its latest one may recover. Each outage can leave
+/// a link that streams keep open, and at [`MAX_PER_PEER`] the oldest one is closed with its channel.
+const CROWDED: usize = MAX_PER_PEER / 2;
 
 /// A dial under way.
 pub(super) struct Dial {
@@ -311,14 +316,26 @@ impl Hub {
         let is_expected = |link: &Arc<Link>| target.key.is_none_or(|key| link.matches_key(&key));
         let silent = self.table.lock().silent(&name).filter(is_expected);
         let recovered = async {
-            let link = silent?;
+            let link = silent.clone()?;
             link.conn.answered().await;
             Some(link)
+        };
+        let is_crowded =
+            |link: &&Arc<Link>| self.table.lock().links.links_of(&link.peer.key).len() >= CROWDED;
+        let dialling = async {
+            if let Some(link) = silent.as_ref().filter(is_crowded)
+                && timeout(self.attempt_time(), link.conn.closed())
+                    .await
+                    .is_err()
+            {
+                return Err(OpenError::Unreachable(addresses));
+            }
+            self.race_in_time(&target, addresses).await
         };
         let result = tokio::select! {
             biased;
             Some(link) = recovered => Ok(link),
-            result = self.race_in_time(&target, addresses) => result,
+            result = dialling => result,
         };
         let (dial, link) = {
             let mut table = self.table.lock();
