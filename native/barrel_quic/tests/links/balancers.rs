@@ -75,6 +75,7 @@ fn start_network() -> (Arc<Cluster>, [Node; 4], TcpListener) {
     let firewall = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let port = firewall.local_addr().unwrap().port();
     for backend in &nodes[..2] {
+        block(backend, &[&nodes[2], &nodes[3]]);
         cluster.change(backend, |member| member.tcp_port = Some(port));
     }
     for device in &nodes[2..] {

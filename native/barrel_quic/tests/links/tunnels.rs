@@ -226,6 +226,7 @@ fn a_hop_that_becomes_too_narrow_for_circuits_moves_to_tcp_whichever_end_has_dia
     for relay_dials in [true, false] {
         let (_cluster, [a, b, relay]) = start([plan("a"), plan("b"), with_tcp(plan("relay"))]);
         block(&a, &[&b, &relay]);
+        block(&relay, &[&a]);
         let is_narrow = Arc::new(AtomicBool::new(false));
         let narrow = Arc::clone(&is_narrow);
         let (from, to) = if relay_dials {
