@@ -217,9 +217,9 @@
     unreached := [#{name := binary(), age_ms := non_neg_integer(), failures := [path_failure()]}],
     %% The peers whose direct path passes small datagrams, but not those of a circuit.
     narrow := [binary()],
-    %% The addresses of contacts at which many dials in a row have reached the same member.
     %% `silent': the load balancer on which this node depends has just stopped answering
     balancer := unused | used | silent,
+    %% The addresses of contacts at which many dials in a row have reached the same member.
     sticky := [{udp | tcp, {inet:ip_address(), inet:port_number()}, Member :: binary()}]
 }.
 -type path_failure() :: {

@@ -6,7 +6,7 @@ use rustler::{Encoder, Env, ResourceArc, Term};
 use crate::node_handle::NodeHandle;
 use crate::signal::{self, atoms};
 
-/// Dirty, because it may wait for the lock of each link.
+/// Dirty, because it may encode thousands of failures.
 #[rustler::nif(schedule = "DirtyIo")]
 fn node_path_report<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
     let report = node.endpoint().map(|endpoint| endpoint.path_report());

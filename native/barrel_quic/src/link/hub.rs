@@ -34,6 +34,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
 use self::dial::{Dial, MAX_UNCHECKED_DIALS};
 pub(crate) use self::shutdown::CLOSE_REPEATED;
@@ -316,4 +317,14 @@ impl Table {
             }
         }
     }
+}
+
+/// Waits for the first task with a result, and aborts the others.
+async fn first_answer<T: 'static>(mut asking: JoinSet<Option<T>>) -> Option<T> {
+    while let Some(ended) = asking.join_next().await {
+        if let Ok(Some(answer)) = ended {
+            return Some(answer);
+        }
+    }
+    None
 }

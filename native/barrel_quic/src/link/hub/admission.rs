@@ -269,7 +269,7 @@ impl Hub {
 
     /// Closes the links to a peer that the layer above no longer admits.
     pub(crate) fn close_excluded(&self, name: &str) {
-        let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
+        let links = self.links();
         for link in links.iter().filter(|link| link.peer.name.as_str() == name) {
             link.close(Code::Refused);
         }
@@ -279,7 +279,7 @@ impl Hub {
     /// `None`. May block on the disk.
     pub(crate) fn close_distrusted(&self, name: Option<&NodeName>) {
         self.trust_changes.fetch_add(1, Ordering::SeqCst);
-        let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
+        let links = self.links();
         let is_selected = |link: &&Arc<Link>| name.is_none() || link.peer.name.member() == name;
         for link in links.iter().filter(is_selected) {
             if link.token.is_none() && !self.trust.still_trusts(&link.peer.name, &link.peer.key) {

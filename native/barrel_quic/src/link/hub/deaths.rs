@@ -64,7 +64,7 @@ impl Hub {
         if self.paths.icmp().is_none() {
             return;
         }
-        let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
+        let links = self.links();
         for link in links {
             if is_reported(&link)
                 && (link.path().kind() != PathKind::Direct || self.ends_at_balancer(&link))

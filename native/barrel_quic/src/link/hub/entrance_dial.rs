@@ -7,9 +7,9 @@ use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Hub;
 use super::dial::Target;
 use super::tunnels::NewPath;
+use super::{Hub, first_answer};
 use crate::engine::Connection;
 use crate::identity::hello::Secret;
 use crate::identity::name::{NodeName, PeerName};
@@ -225,10 +225,5 @@ async fn find_link_at(path: Path, links: Vec<Arc<Link>>) -> Option<Arc<Link>> {
             Some(link)
         });
     }
-    while let Some(answer) = asking.join_next().await {
-        if let Ok(Some(link)) = answer {
-            return Some(link);
-        }
-    }
-    None
+    first_answer(asking).await
 }

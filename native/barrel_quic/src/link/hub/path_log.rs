@@ -77,7 +77,6 @@ impl PathLog {
             .map(|(name, (at, (_, failures)))| Unreached {
                 name: name.clone(),
                 age: now.saturating_sub(*at),
-
                 failures: failures.clone().into_iter().collect(),
             });
         all.filter(|one| one.age < LIFETIME).collect()

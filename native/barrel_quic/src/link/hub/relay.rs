@@ -11,8 +11,8 @@ use ring::rand::{SystemRandom, generate};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::Hub;
 use super::kept_relays::KEPT;
+use super::{Hub, first_answer};
 use crate::identity::name::NodeName;
 use crate::link::Link;
 use crate::link::circuit::{CircuitMessage, RelayStream};
@@ -133,12 +133,7 @@ impl Hub {
                 timeout(hub.attempt_time(), grant).await.ok()?.ok()
             });
         }
-        while let Some(answer) = asking.join_next().await {
-            if let Ok(Some(leg)) = answer {
-                return Some(leg);
-            }
-        }
-        None
+        first_answer(asking).await
     }
 
     /// The relays in the target's record. If it lacks one, any linked member may be the new one.

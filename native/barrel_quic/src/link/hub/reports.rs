@@ -30,7 +30,7 @@ const NAME_REFUSED: &str = "refused; check that the address is that of the diall
 
 impl Hub {
     pub(crate) fn stats(&self) -> Vec<LinkStats> {
-        let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
+        let links = self.links();
         links.iter().map(|link| link.stats()).collect()
     }
 
@@ -85,7 +85,7 @@ impl Hub {
 
     /// The addresses at which peers see this endpoint, that of the latest link first.
     pub(crate) fn observed_addresses(&self) -> Vec<SocketAddr> {
-        let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
+        let links = self.links();
         let seen = links
             .iter()
             .rev()
