@@ -39,7 +39,14 @@ all() ->
         a_closed_port_does_not_delay_readiness
     ].
 
-init_per_testcase(_Case, Config) ->
+init_per_testcase(Case, Config) ->
+    BlockUdp = [every_kind_of_contact_falls_back_to_tcp, a_refusal_over_tcp_keeps_a_node_from_being_ready],
+    case netns:has_rules() orelse not lists:member(Case, BlockUdp) of
+        true -> create_machines(Config);
+        false -> {skip, "needs nft"}
+    end.
+
+create_machines(Config) ->
     case netns:create_lan(Config, [a, b, c, dns, d]) of
         {ok, Machines} -> [{machines, Machines} | Config];
         {error, Why} -> {skip, Why}
@@ -176,8 +183,7 @@ ip(N) ->
     {10, 91, 0, N}.
 
 block_udp(Config, Machine, Verdict) ->
-    Chain = "chain arriving { type filter hook input priority 0; meta l4proto udp " ++ Verdict ++ "; }",
-    ok = netns:rules(?config(machines, Config), Machine, "table inet wall { " ++ Chain ++ "; }").
+    ok = netns:filter_input(?config(machines, Config), Machine, "meta l4proto udp " ++ Verdict).
 
 start_dns(Config, Zone) ->
     Vm = netns:start_node(Config, ?config(machines, Config), dns, "dns@dns.test", ["-barrel_p2p", "listen_port", "0"]),

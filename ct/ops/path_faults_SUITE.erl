@@ -85,8 +85,7 @@ start(Config, Env) ->
     netns:await_members(lists:map(Start, [{middle, ?MIDDLE}, {a, ?A}, {b, ?B}])).
 
 drop(Config, Machine, Match) ->
-    Chain = "chain arriving { type filter hook input priority 0; " ++ Match ++ " drop; }",
-    ok = netns:rules(?config(machines, Config), Machine, "table inet wall { " ++ Chain ++ "; }").
+    ok = netns:filter_input(?config(machines, Config), Machine, Match ++ " drop").
 
 ping() ->
     cluster:call(?A, barrel_p2p_admin_commands, run, ["ping", [atom_to_binary(?B)], ?WAIT_MS]).

@@ -16,7 +16,7 @@
 
 -include_lib("common_test/include/ct.hrl").
 
--export([create/2, create_lan/2, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, start_node/5]).
+-export([create/2, create_lan/2, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, filter_input/3, start_node/5]).
 -export([masquerade/4, count_packets/2, start_member/5, join/2, await/2, await_members/1, path/1]).
 
 -export_type([machines/0]).
@@ -130,6 +130,12 @@ has_rules() ->
 rules(Machines, Name, Command) ->
     "" = test_os:command(["ip", "netns", "exec", maps:get(Name, Machines), "nft", Command]),
     ok.
+
+%% @doc Adds a rule for the packets that arrive at a machine, in the table `inet wall'.
+-spec filter_input(machines(), Machine :: atom(), Rule :: string()) -> ok.
+filter_input(Machines, Machine, Rule) ->
+    Chain = "chain arriving { type filter hook input priority 0; " ++ Rule ++ "; }",
+    rules(Machines, Machine, "table inet wall { " ++ Chain ++ "; }").
 
 %% @doc Lets `Router' translate what it sends to machine `Outside', replacing an earlier translation. It keeps the source
 %% port if that is free, or chooses a random one for each destination.
