@@ -37,6 +37,8 @@ bad_jobs_of_a_backlog_are_set_aside_and_the_others_run() ->
     start_worker(#{queue => q, max_attempts => 1}),
     ?assertEqual(Good, lists:sort([await_done() || _ <- Good])),
     await(fun() -> [Key || #{key := Key, attempts := 1} <- barrel_p2p_reminder:list(9)] =:= Bad end),
+    %% the worker reports a job before it acknowledges it
+    await(fun() -> length(barrel_p2p_reminder:list(9)) =:= length(Bad) end),
     ?assertEqual(barrel_p2p_reminder:list(9), barrel_p2p_reminder:list_set_aside(q, 9)),
     ?assertEqual([queue_set_aside], findings()),
     ?assertMatch({ok, [#{set_aside := 2, retrying := 0, attempts := 2}]}, command("queues", [])),
