@@ -131,6 +131,7 @@ module_groups = [
   Coordination: [
     :barrel_p2p_singleton,
     :barrel_p2p_shard_children,
+    :barrel_p2p_queue,
     :barrel_p2p_reminder,
     :barrel_p2p_leader,
     :barrel_p2p_shard

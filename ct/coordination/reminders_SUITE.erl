@@ -11,6 +11,7 @@
 
 -compile([export_all, nowarn_export_all]).
 
+-import(queue_nodes, [await_ring/2, await_stored/2]).
 -import(six_nodes, [run/3, await_equal/4]).
 
 -define(CLUSTER, barrel_p2p_test_cluster).
@@ -312,19 +313,6 @@ keys_of(Config, Owner, Count) ->
 %%%===================================================================
 %%% Checks
 %%%===================================================================
-
-%% Waits until each node holds exactly the partitions that the ring of the queue assigns to it.
-await_ring(Config, Members) ->
-    Ring = {barrel_p2p_queue, jobs},
-    IsSettled = fun() ->
-        barrel_p2p_rings:find(Ring) =:= {ok, 64, Members} andalso
-            lists:all(fun(Key) -> barrel_p2p_shard:is_owner(Ring, Key) =:= (barrel_p2p_shard:place(Ring, Key) =:= node()) end, lists:seq(1, 500))
-    end,
-    lists:foreach(fun(Node) -> await_equal(Config, Node, IsSettled, true) end, ?config(nodes, Config)).
-
-await_stored(Config, Count) ->
-    Stored = fun() -> {barrel_p2p_reminder:get(absent), map_get(stored, barrel_p2p_reminder:stats())} end,
-    lists:foreach(fun(Node) -> await_equal(Config, Node, Stored, {not_found, Count}) end, ?config(nodes, Config)).
 
 assert_only_a_later_one_fires(Config, Owner) ->
     await_stored(Config, 0),

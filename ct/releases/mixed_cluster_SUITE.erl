@@ -12,6 +12,8 @@
 
 %% common_test
 -export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, init_per_testcase/2]).
+%% On the nodes
+-export([journal_job/3]).
 %% Cases
 -export([
     both_versions_form_one_cluster/1,
@@ -27,6 +29,7 @@
     a_released_receiver_gets_bulk_and_mixed_messages_in_order/1,
     both_versions_share_groups_leaders_partitions_and_reminders/1,
     a_node_without_queues_stores_their_reminders/1,
+    jobs_share_a_queue_with_a_released_worker/1,
     a_released_worker_gets_a_run_that_is_set_aside/1,
     the_roster_has_the_version_of_each_node/1,
     the_released_limits_hold_while_a_released_node_is_a_member/1,
@@ -84,6 +87,7 @@ groups() ->
             a_released_node_dials_through_a_relay,
             a_released_node_is_a_relay,
             a_released_node_is_dialled_through_a_relay,
+            jobs_share_a_queue_with_a_released_worker,
             a_released_worker_gets_a_run_that_is_set_aside,
             a_released_node_loses_the_names_of_a_killed_node_early
         ]}
@@ -400,6 +404,39 @@ a_released_worker_gets_a_run_that_is_set_aside(Config) ->
     Worker = cluster:call(Old, erlang, spawn, [Work]),
     ok = cluster:call(Old, barrel_p2p, subscribe_reminders, [Worker, #{queue => jobs}]),
     cluster:await_equal(New, fun() -> barrel_p2p_reminder:list(9) end, [], ?WAIT_MS).
+
+jobs_share_a_queue_with_a_released_worker(Config) ->
+    [Old, New] = Nodes = start_pair(Config),
+    Journal = filename:join(?config(priv_dir, Config), "jobs" ++ ?config(release, Config)),
+    Work = fun Work() ->
+        receive
+            {barrel_p2p_reminder, Key, Payload, Fence} ->
+                ok = journal_job(Key, Payload, #{}),
+                ok = barrel_p2p:ack_reminder(Key, Fence),
+                Work()
+        end
+    end,
+    Worker = cluster:call(Old, erlang, spawn, [Work]),
+    ok = cluster:call(Old, barrel_p2p, subscribe_reminders, [Worker, #{queue => jobs}]),
+    Child = barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, journal_job}}),
+    {ok, _} = cluster:call(New, supervisor, start_child, [kernel_safe_sup, Child]),
+    Keys = lists:seq(1, 100),
+    Ring = {barrel_p2p_queue, jobs},
+    IsSettled = fun() ->
+        Owned = [Key || Key <- Keys, barrel_p2p_shard:is_owner(Ring, Key)],
+        Placed = [Key || Key <- Keys, barrel_p2p_shard:place(Ring, Key) =:= node()],
+        Owned =:= Placed andalso Owned =/= [] andalso Owned =/= Keys
+    end,
+    _ = [cluster:await(Node, IsSettled, ?WAIT_MS) || Node <- Nodes],
+    {OfOld, OfNew} = lists:split(50, Keys),
+    _ = [ok = cluster:call(Old, barrel_p2p, remind, [Key, 0, Journal, #{queue => jobs}]) || Key <- OfOld],
+    _ = [ok = cluster:call(New, barrel_p2p_queue, add, [jobs, Key, Journal]) || Key <- OfNew],
+    _ = [cluster:await_equal(Node, fun() -> barrel_p2p_reminder:list(1) end, [], ?WAIT_MS) || Node <- Nodes],
+    Expected = [{Key, cluster:call(New, barrel_p2p_shard, place, [Ring, Key])} || Key <- Keys],
+    cluster:await_equal(New, fun() -> lists:sort(coordination_node:read_journal(Journal)) end, Expected, ?WAIT_MS).
+
+journal_job(Key, Journal, _Info) ->
+    coordination_node:append(Journal, {Key, node()}).
 
 the_roster_has_the_version_of_each_node(Config) ->
     [Old, New] = start_pair(Config),

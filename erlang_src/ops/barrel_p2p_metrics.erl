@@ -99,6 +99,8 @@ catalogue() ->
         {barrel_p2p_reminder_crashes_total, counter, [], "crashes of workers and subscribers that have paused deliveries on this node"},
         {barrel_p2p_queue_attempts, gauge, [queue], "the sum of the attempts of the runs of a queue that are retrying or set aside"},
         {barrel_p2p_queue_reminders, gauge, [queue, state], "reminders of a queue in each state"},
+        {barrel_p2p_queue_jobs_running, gauge, [queue], "jobs that the worker of barrel_p2p_queue runs on this node"},
+        {barrel_p2p_queue_jobs_total, counter, [queue, outcome], "attempts of jobs on this node: done or failed"},
         {barrel_p2p_queue_nodes, gauge, [queue], "nodes that have a worker of a queue"},
         {barrel_p2p_queue_overdue_seconds, gauge, [queue], "how long the earliest owned reminder of a queue has waited for a worker, or 0"},
         {barrel_p2p_map_entries, gauge, [map], "entries of a replicated map"},
@@ -315,6 +317,12 @@ reminders() ->
         barrel_p2p_queue_reminders => [
             {[Name, State], map_get(State, Queue)}
          || {Name, Queue} <- Queues, State <- [stored, failed, owned, unacknowledged, retrying, set_aside]
+        ],
+        barrel_p2p_queue_jobs_running => [{[Name], Count} || {Name, #{jobs := #{running := Count}}} <- Queues],
+        barrel_p2p_queue_jobs_total => [
+            {[Name, Outcome], Count}
+         || {Name, #{jobs := #{done := Done, failures := Failures}}} <- Queues,
+            {Outcome, Count} <- [{done, Done}, {failed, Failures}]
         ],
         barrel_p2p_queue_nodes => [{[Name], length(Nodes)} || {Name, #{nodes := Nodes}} <- Queues],
         barrel_p2p_queue_overdue_seconds => [{[Name], overdue_seconds(At)} || {Name, #{next_at := At}} <- Queues]

@@ -72,10 +72,13 @@ export function drawTables(frame, rates, shorten) {
   drawTable('queues', queues, queues.rows, 'No queue has a reminder or a worker here.', [
     ['Name', '', queue => name(queue.name)],
     ['Reminders', 'number', queue => formatCount(queue.stored)],
-    ['Crashing', 'number optional', queue => formatCount(queue.retrying + queue.set_aside)],
+    ['Retrying', 'number optional', queue => formatCount(queue.retrying)],
+    ['Set aside', 'number optional', queue => formatCount(queue.set_aside)],
     ['Nodes', 'number', queue => queue.nodes ? formatCount(queue.nodes) : badge('unreachable', 'none')],
     ['Workers here', 'number optional', queue => formatCount(queue.workers)],
-    ['Running here', 'number', queue => formatCount(queue.unacknowledged)]
+    ['Running here', 'number', queue => formatCount(queue.unacknowledged)],
+    ['Done here', 'number optional', queue => queue.done === null ? '' : formatCount(queue.done)],
+    ['Failed here', 'number optional', queue => queue.failures === null ? '' : formatCount(queue.failures)]
   ]);
   const noLeaders = leaders.total === null ? 'There are too many to show. Call barrel_p2p_leader:list().' : 'No election has a candidate.';
   drawTable('leaders', leaders, sortByName(leaders.rows), noLeaders, [

@@ -6,11 +6,14 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
+-export([fail_once/3]).
+
 telemetry_test_() ->
     Tests = [
         fun members_and_channels_are_reported/0,
         fun a_singleton_reports_its_term_and_its_handover/0,
         fun a_reminder_is_reported_when_it_fires/0,
+        fun each_attempt_of_a_job_is_reported/0,
         fun a_handler_that_is_killed_loses_no_other_event/0,
         fun a_handler_that_blocks_delays_nothing_and_the_queue_is_limited/0
     ],
@@ -51,6 +54,19 @@ a_reminder_is_reported_when_it_fires() ->
         end
      || {Queue, Options} <- [{undefined, []}, {q, [{queue, q}]}]
     ].
+
+each_attempt_of_a_job_is_reported() ->
+    attach(fun(_) -> ok end),
+    {ok, Worker} = barrel_p2p_queue:start_link(#{queue => q, run => {?MODULE, fail_once}, backoff => {1, 1}}),
+    ok = barrel_p2p_queue:add(q, key, payload),
+    {_, #{fence := Fence} = Failed} = event([job, failed]),
+    Job = #{queue => q, key => key, fence => Fence, attempt => 2},
+    ?assertEqual(Job#{attempt := 1, reason => <<"{error,busy}">>, set_aside => false}, Failed),
+    ?assertMatch({#{duration := Time}, Job} when Time > 0, event([job, done])),
+    ok = gen_server:stop(Worker).
+
+fail_once(_Key, _Payload, #{attempt := 1}) -> {error, busy};
+fail_once(_Key, _Payload, _Info) -> ok.
 
 a_handler_that_is_killed_loses_no_other_event() ->
     Server = whereis(barrel_p2p_telemetry),

@@ -222,7 +222,7 @@ the_tool_the_metrics_and_the_page_show_queues() ->
     ?assertMatch({ok, #{next := [#{queue := <<"q">>, repeat := <<"every 3600000 ms">>, owner := undefined}, _]}}, barrel_p2p_admin_commands:run("reminders", [], 1000)),
     ok = barrel_p2p:subscribe_reminders(self(), #{queue => q, window => 1}),
     Row = #{name => <<"q">>, stored => 2, failed => 0, nodes => 1, workers => 1, unacknowledged => 1,
-        retrying => 0, set_aside => 0, attempts => 0},
+        retrying => 0, set_aside => 0, attempts => 0, running => undefined, done => undefined, failures => undefined},
     await(fun() -> barrel_p2p_admin_commands:run("queues", [], 1000) =:= {ok, [Row]} andalso findings() =:= [queue_behind] end),
     ?assertEqual(#{total => 1, rows => [Row]}, map_get(queues, barrel_p2p_page_state:read())),
     ?assertEqual([{[<<"q">>, State], N} || {State, N} <- [{stored, 2}, {failed, 0}, {owned, 1}, {unacknowledged, 1}, {retrying, 0}, {set_aside, 0}]], metric(barrel_p2p_queue_reminders)),

@@ -3,6 +3,9 @@
 %%%
 %%% @doc Durable timers and job queues, which survive the node that set them.
 %%%
+%%% To run a function for each job, use {@link barrel_p2p_queue}. Use this module to look up those
+%%% jobs, or to receive reminders as messages in a process of your own:
+%%%
 %%% ```
 %%% %% In a worker, on each node that can do the work:
 %%% ok = barrel_p2p_reminder:subscribe(self(), #{queue => letters, max_attempts => 20}),
@@ -99,8 +102,8 @@
 %% <li>`at', in milliseconds since 1970, and `fence' are those of the next run.</li>
 %% <li>`failed': the `next' function has failed for this reason, and is called again at the time
 %% `at'.</li>
-%% <li>Only a run that has crashed its worker has `attempts', `last_error', and either `retry_at' or
-%% `set_aside'.</li>
+%% <li>Only a job that has failed or crashed its worker has `attempts', `last_error', and either
+%% `retry_at' or `set_aside'.</li>
 %% </ul>
 
 -type stats() :: #{
@@ -115,11 +118,13 @@
 -type queue_info() :: #{
     name := queue(),
     nodes := [node()],
+    jobs := #{running | done | failures => non_neg_integer()},
     next_at := integer() | undefined,
     stored | failed | retrying | set_aside | attempts | owned | workers | unacknowledged => non_neg_integer()
 }.
 %% The state of a queue. `nodes' are the members of its ring. `owned', `workers' and
-%% `unacknowledged' count this node. The other numbers count the cluster.
+%% `unacknowledged' count this node. The other numbers count the cluster. `jobs' is empty unless this
+%% node has a worker of {@link barrel_p2p_queue}.
 
 -define(IS_TIME(Ms), is_integer(Ms), abs(Ms) < 1 bsl 63).
 %% A key of this size cannot fit an entry of the map.
@@ -270,13 +275,14 @@ list(Queues, Filter, Max) ->
 %% @private Returns the first `Max' of the queues that have reminders or a local worker. Scans no reminders.
 -spec queues(Max :: pos_integer()) -> [queue_info()].
 queues(Max) ->
-    #{queues := Local} = barrel_p2p_reminder_server:counts(),
+    #{queues := Local, pools := Pools} = barrel_p2p_reminder_server:counts(),
     Names = lists:sublist(lists:usort(maps:keys(Local) ++ barrel_p2p_reminder_index:queues(Max)), Max),
     [
         (barrel_p2p_reminder_index:counts(Name))#{
             name => Name,
             nodes => [Node || {ok, _, Nodes} <- [barrel_p2p_rings:find(barrel_p2p_reminder_store:ring(Name))], Node <- Nodes],
             next_at => barrel_p2p_reminder_index:next_at(Name),
+            jobs => maps:get(Name, Pools, #{}),
             workers => Workers,
             unacknowledged => Runs
         }

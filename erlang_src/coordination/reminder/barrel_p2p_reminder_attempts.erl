@@ -1,12 +1,12 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Counts a crash against the run that has caused it, and delays that run or sets it aside.
+%%% @doc Counts a crash or a failed job against its run, and delays that run or sets it aside.
 %%% Runs in {@link barrel_p2p_reminder_server}.
 -module(barrel_p2p_reminder_attempts).
 
 %% API
--export([add/4]).
+-export([add/4, add_failure/4, count/1]).
 %% Internal, exported for tests
 -export([delay_ms/1]).
 
@@ -23,7 +23,7 @@
 add(Id, Reason, Max, Writes) ->
     case barrel_p2p_reminder_index:find_taken(Id) of
         {ok, Run, Before} ->
-            Attempts = plan_next(count(Before) + 1, Max),
+            Attempts = plan_next(count(Before) + 1, Max, fun delay_ms/1),
             Text = format_reason(Reason),
             ok = barrel_p2p_reminder_index:set_attempts(Id, Attempts),
             ok = report(Id, Attempts, Text),
@@ -32,19 +32,43 @@ add(Id, Reason, Max, Writes) ->
             Writes
     end.
 
+%% @doc Like {@link add/4}, for a job of {@link barrel_p2p_queue}. The caller reports the outcome.
+-spec add_failure(barrel_p2p_reminder_pools:job(), Reason :: binary(), barrel_p2p_queue:options(), writes()) ->
+    {barrel_p2p_queue_job:outcome(), writes()}.
+add_failure(#{id := Id, fence := Run}, Reason, #{max_attempts := Max, backoff := Backoff}, Writes) ->
+    case barrel_p2p_reminder_index:find_taken(Id) of
+        {ok, Run, Before} ->
+            Attempts = plan_next(count(Before) + 1, Max, fun(Count) -> delay_ms(Count, Backoff) end),
+            Text = shorten([Char || <<Char/utf8>> <= Reason]),
+            ok = barrel_p2p_reminder_index:set_attempts(Id, Attempts),
+            {to_outcome(Attempts), barrel_p2p_reminder_writes:put_attempts(Id, Run, Attempts, Text, Writes)};
+        _ ->
+            {obsolete, Writes}
+    end.
+
+to_outcome({_, set_aside}) -> set_aside;
+to_outcome({_, _RetryAt}) -> retrying.
+
+%% @doc Returns the number of failed attempts.
+-spec count(barrel_p2p_reminder_store:attempts() | none) -> non_neg_integer().
 count(none) -> 0;
 count({Count, _}) -> Count.
 
-plan_next(Count, Max) when is_integer(Max), Count >= Max -> {Count, set_aside};
-plan_next(Count, _Max) -> {Count, os:system_time(millisecond) + delay_ms(Count)}.
+plan_next(Count, Max, _Delay) when is_integer(Max), Count >= Max -> {Count, set_aside};
+plan_next(Count, _Max, Delay) -> {Count, os:system_time(millisecond) + Delay(Count)}.
 
 %% @private Returns the delay after an attempt.
 -spec delay_ms(Count :: pos_integer()) -> pos_integer().
 delay_ms(Count) ->
-    min(barrel_p2p_reminder_pause:duration_ms() bsl min(Count - 1, 16), ?MAX_DELAY_MS).
+    delay_ms(Count, {barrel_p2p_reminder_pause:duration_ms(), ?MAX_DELAY_MS}).
+
+delay_ms(Count, {MinMs, MaxMs}) ->
+    min(MinMs bsl min(Count - 1, 32), MaxMs).
 
 format_reason(Reason) ->
-    Chars = lists:flatten(io_lib:format("~0tP", [Reason, 12], [{chars_limit, ?MAX_REASON_CHARS}])),
+    shorten(lists:flatten(io_lib:format("~0tP", [Reason, 12], [{chars_limit, ?MAX_REASON_CHARS}]))).
+
+shorten(Chars) ->
     <<<<Char/utf8>> || Char <- lists:sublist(Chars, ?MAX_REASON_CHARS)>>.
 
 report({Queue, Key, _}, {Count, Next}, Text) ->

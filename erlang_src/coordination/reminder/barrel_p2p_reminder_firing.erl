@@ -7,6 +7,7 @@
 
 %% API
 -export([new/0, subscribe/5, unsubscribe/2, handle_exit/4, ack/3, find/4, refresh/2, handle_info/3]).
+-export([find_pool/2, open_pool/4, close_pool/3, end_job/4, job_ms/2]).
 -export([activate/3, deactivate/3, abandon/3, reset_ownership/1, is_active/2, pause/3, step/3]).
 -export([busy_partitions/1, wanted_queues/2, has_runs/2, has_spare/2, counts/1]).
 
@@ -22,6 +23,7 @@
     mailboxes = barrel_p2p_reminder_mailboxes:new() :: barrel_p2p_reminder_mailboxes:mailboxes(),
     pause = none :: barrel_p2p_reminder_pause:pause(),
     queues = barrel_p2p_reminder_queues:new() :: barrel_p2p_reminder_queues:queues(),
+    pools = barrel_p2p_reminder_pools:new() :: barrel_p2p_reminder_pools:pools(),
     %% in milliseconds since 1970
     active = #{} :: #{{queue(), partition()} => Since :: integer()},
     writes :: barrel_p2p_reminder_writes:writes()
@@ -33,6 +35,8 @@
 -define(REPLACED_MS, 2000).
 %% Progress and attempts can arrive before their reminder, so they are removed only after this time.
 -define(ORPHAN_MS, 60000).
+%% About the time of a write to the disk.
+-define(COUNTING_MS, 10).
 
 %%%===================================================================
 %%% Subscribers
@@ -151,6 +155,55 @@ find(Queue, Key, Now, #firing{mailboxes = Mailboxes} = Firing) ->
     end.
 
 %%%===================================================================
+%%% Pools
+%%%===================================================================
+
+%% @doc Returns the worker of the pool of a queue.
+-spec find_pool(queue(), firing()) -> {ok, pid()} | error.
+find_pool(Queue, #firing{pools = Pools}) ->
+    barrel_p2p_reminder_pools:find_worker(Queue, Pools).
+
+%% @doc Adds the pool of a queue that has none.
+-spec open_pool(pid(), barrel_p2p_queue:options(), [barrel_p2p_reminder_pools:job()], firing()) -> firing().
+open_pool(Worker, Options, Jobs, #firing{pools = Pools} = Firing) ->
+    Firing#firing{pools = barrel_p2p_reminder_pools:open(Worker, Options, Jobs, Pools)}.
+
+%% @doc Ends the deliveries to a pool.
+-spec close_pool(pid(), queue(), firing()) -> firing().
+close_pool(Worker, Queue, #firing{pools = Pools} = Firing) ->
+    Firing#firing{pools = barrel_p2p_reminder_pools:close(Worker, Queue, Pools)}.
+
+%% @doc Acknowledges a job, or counts its failure.
+-spec end_job(pid(), barrel_p2p_reminder_pools:job(), barrel_p2p_queue_job:result(), firing()) -> firing().
+end_job(Worker, #{id := Id} = Job, Result, #firing{pools = Pools} = Firing) ->
+    case barrel_p2p_reminder_pools:end_job(Worker, Job, Result, Pools) of
+        {Options, Rest} ->
+            {Outcome, Ended} = apply_result(Job, Result, Options, Firing#firing{pools = Rest}),
+            ok = barrel_p2p_queue_job:report(Job, Result, Outcome),
+            give_back_key(Id, Ended);
+        error ->
+            Firing
+    end.
+
+apply_result(#{id := {Queue, Key, _} = Id, fence := Run, sent_at := SentAt}, ok, _Options, Firing) ->
+    case lists:member(Id, find_run(Key, Run, [Queue])) of
+        true -> {done, finish(Id, SentAt, Run, Firing)};
+        false -> {done, Firing}
+    end;
+apply_result(Job, {failed, #{reason := Reason}}, Options, #firing{writes = Writes} = Firing) ->
+    {Outcome, Counted} = barrel_p2p_reminder_attempts:add_failure(Job, Reason, Options, Writes),
+    {Outcome, Firing#firing{writes = Counted}}.
+
+%% Includes a replacement that has waited for the job.
+give_back_key({Queue, Key, _}, Firing) ->
+    give_back([{Queue, Key, Fence} || {Fence, _, taken} <- barrel_p2p_reminder_index:find(Queue, Key)], Firing).
+
+%% @doc Returns the longest time of a job, or 0 for a queue without a pool.
+-spec job_ms(queue(), firing()) -> non_neg_integer().
+job_ms(Queue, #firing{pools = Pools}) ->
+    barrel_p2p_reminder_pools:timeout_ms(Queue, Pools).
+
+%%%===================================================================
 %%% The map
 %%%===================================================================
 
@@ -212,6 +265,11 @@ handle_info({timeout, Timer, {retry, Id}}, Now, #firing{queues = Queues} = Firin
         error ->
             Firing
     end;
+handle_info({{pool_down, Queue}, _Monitor, process, Worker, _Reason}, _Now, #firing{pools = Pools} = Firing) ->
+    {Lost, Rest} = barrel_p2p_reminder_pools:remove(Worker, Queue, Pools),
+    lists:foldl(fun give_back_key/2, Firing#firing{pools = Rest}, Lost);
+handle_info({give_back, Id}, _Now, Firing) ->
+    give_back([Id], Firing);
 handle_info({replaced, Queue, Key}, _Now, #firing{writes = Writes} = Firing) ->
     case lists:reverse(barrel_p2p_reminder_index:find(Queue, Key)) of
         [{Fence, _, _}, _ | _] ->
@@ -273,9 +331,10 @@ give_back(Ids, Firing) ->
 %% @doc Returns the partitions with a reminder that is unread, unacknowledged or not yet written, each
 %% with its unacknowledged runs.
 -spec busy_partitions(firing()) -> #{{queue(), partition()} => [id()]}.
-busy_partitions(#firing{mailboxes = Mailboxes, queues = Queues, writes = Writes}) ->
+busy_partitions(#firing{mailboxes = Mailboxes, queues = Queues, pools = Pools, writes = Writes}) ->
     Others = barrel_p2p_reminder_mailboxes:ids(Mailboxes) ++ barrel_p2p_reminder_writes:ids(Writes),
-    Runs = maps:groups_from_list(fun slot/1, barrel_p2p_reminder_queues:ids(Queues)),
+    Open = barrel_p2p_reminder_queues:ids(Queues) ++ barrel_p2p_reminder_pools:ids(Pools),
+    Runs = maps:groups_from_list(fun slot/1, Open),
     maps:merge(maps:from_keys(lists:map(fun slot/1, Others), []), Runs).
 
 %%%===================================================================
@@ -287,7 +346,8 @@ busy_partitions(#firing{mailboxes = Mailboxes, queues = Queues, writes = Writes}
 step(Now, MayFire, #firing{mailboxes = Mailboxes} = Firing) ->
     Looked = remove_read(Firing#firing{mailboxes = barrel_p2p_reminder_mailboxes:look(Now, Mailboxes)}),
     Cleaned = drop_released(Now, Looked),
-    Names = [[] | barrel_p2p_reminder_queues:names(Cleaned#firing.queues)],
+    Pooled = barrel_p2p_reminder_pools:wanted(Cleaned#firing.pools),
+    Names = [[] | lists:uniq(barrel_p2p_reminder_queues:names(Cleaned#firing.queues) ++ Pooled)],
     Clock = os:system_time(millisecond),
     Fire = fun(Queue, Acc) -> fire(Queue, Now, Clock, Acc) end,
     Fired =
@@ -297,9 +357,10 @@ step(Now, MayFire, #firing{mailboxes = Mailboxes} = Firing) ->
         end,
     {next_step_ms(Names, Now, Clock, Fired), Fired}.
 
-%% What is due and was not delivered waits for an event. Retries wait for the server's periodic step.
+%% What is due and was not delivered waits for an event.
 next_step_ms(Names, Now, Clock, #firing{mailboxes = Mailboxes, pause = Pause, queues = Queues}) ->
-    Times = [At - Clock || At <- lists:map(fun barrel_p2p_reminder_index:next_at/1, Names), is_integer(At)],
+    Next = [barrel_p2p_reminder_index:next_at(Name, Lane) || Name <- Names, Lane <- [regular, retry]],
+    Times = [At - Clock || At <- Next, is_integer(At)],
     Pauses = [barrel_p2p_reminder_pause:time_left(Now, Pause) | barrel_p2p_reminder_queues:pauses(Now, Queues)],
     Look =
         case barrel_p2p_reminder_mailboxes:deadline(Mailboxes) of
@@ -308,11 +369,14 @@ next_step_ms(Names, Now, Clock, #firing{mailboxes = Mailboxes, pause = Pause, qu
         end,
     lists:min([Look | [Ms || Ms <- Times ++ Pauses, Ms > 0]]).
 
-%% The next owner repeats what a receiver has left behind in a released partition.
-drop_released(Now, #firing{mailboxes = Mailboxes, queues = Queues} = Firing) ->
+%% The next owner repeats what a receiver has left behind in a released partition. A pool repeats
+%% what the last subscribed worker of its queue has left behind.
+drop_released(Now, #firing{mailboxes = Mailboxes, queues = Queues, pools = Pools} = Firing) ->
     IsReleased = fun(Id) -> not is_active(Id, Firing) end,
     {Unread, OtherMailboxes} = barrel_p2p_reminder_mailboxes:drop_again(IsReleased, Mailboxes),
-    {Runs, OtherQueues} = barrel_p2p_reminder_queues:prune(IsReleased, Now, Queues),
+    OnlyPooled = barrel_p2p_reminder_pools:wanted(Pools) -- barrel_p2p_reminder_queues:wanted(Now, Queues),
+    IsLeft = fun({Queue, _, _} = Id) -> IsReleased(Id) orelse lists:member(Queue, OnlyPooled) end,
+    {Runs, OtherQueues} = barrel_p2p_reminder_queues:prune(IsLeft, Now, Queues),
     give_back(Unread ++ Runs, Firing#firing{mailboxes = OtherMailboxes, queues = OtherQueues}).
 
 remove_read(#firing{mailboxes = Mailboxes, writes = Writes} = Firing) ->
@@ -323,7 +387,7 @@ fire(Queue, Now, Clock, #firing{writes = Writes} = Firing) ->
     case barrel_p2p_reminder_writes:has_room(Writes) of
         true ->
             case take_next(Queue, Now, Clock, Firing) of
-                {Id, Receivers, Taken} -> fire(Queue, Now, Clock, deliver(Id, Receivers, Now, Taken));
+                {Id, Receivers, Taken} -> fire(Queue, Now, Clock, deliver_or_hold(Id, Receivers, Now, Taken));
                 {none, Waiting} -> Waiting
             end;
         false ->
@@ -349,7 +413,15 @@ take_next(Queue, Now, Clock, #firing{queues = Queues} = Firing) ->
             {Id, Lane} = take_run(Queue, Next),
             {Id, {Receiver, Lane}, Firing#firing{queues = Rest}};
         {none, Rest} ->
-            {none, Firing#firing{queues = Rest}}
+            take_for_pool(Queue, Due, Firing#firing{queues = Rest})
+    end.
+
+take_for_pool(Queue, Due, #firing{pools = Pools} = Firing) ->
+    case barrel_p2p_reminder_pools:next_lane(Queue, Due, Pools) of
+        none ->
+            {none, Firing};
+        Lane ->
+            {barrel_p2p_reminder_index:take_next(Queue, Lane), pool, Firing}
     end.
 
 is_due(Queue, Lane, Clock) ->
@@ -376,6 +448,19 @@ take_run(Queue, retry) ->
 take_run(_Queue, Id) ->
     ok = barrel_p2p_coordination:count(retried_reminders),
     {Id, regular}.
+
+%% A reminder stays taken until the running job with its key has ended. It also waits for the write of
+%% its last attempt, which after a short backoff could otherwise overwrite the next one.
+deliver_or_hold(Id, Receivers, Now, #firing{pools = Pools, writes = Writes} = Firing) ->
+    case {barrel_p2p_reminder_pools:is_running(Id, Pools), barrel_p2p_reminder_writes:is_counting(Id, Writes)} of
+        {true, _} ->
+            Firing;
+        {false, true} when Receivers =:= pool ->
+            ok = send_later(?COUNTING_MS, {give_back, Id}),
+            Firing;
+        {false, _} ->
+            deliver(Id, Receivers, Now, Firing)
+    end.
 
 %% The map is ahead of the index. So the reminder may just have been cancelled, or have a newer run.
 deliver({Queue, Key, Fence} = Id, Receivers, Now, #firing{active = Active, writes = Writes} = Firing) ->
@@ -408,6 +493,9 @@ send({[], _, _} = Id, _Run, Payload, Subscribers, Now, #firing{mailboxes = Mailb
         infinity -> remove_read(Firing#firing{mailboxes = Sent});
         _ -> Firing#firing{mailboxes = Sent}
     end;
+send(Id, Run, Payload, pool, _Now, #firing{pools = Pools} = Firing) ->
+    ok = barrel_p2p_coordination:count(fired_reminders),
+    Firing#firing{pools = barrel_p2p_reminder_pools:deliver(Id, Run, Payload, Pools)};
 send(Id, Run, Payload, {Receiver, Lane}, Now, #firing{queues = Queues} = Firing) ->
     ok = barrel_p2p_coordination:count(fired_reminders),
     Firing#firing{queues = barrel_p2p_reminder_queues:deliver(Receiver, Id, {Run, Payload, Lane}, Now, Queues)}.
@@ -425,8 +513,8 @@ finish(Id, SentAt, Run, #firing{writes = Writes} = Firing) ->
 
 %% @doc Returns the queues in whose rings this node belongs.
 -spec wanted_queues(Now :: integer(), firing()) -> [queue()].
-wanted_queues(Now, #firing{queues = Queues}) ->
-    barrel_p2p_reminder_queues:wanted(Now, Queues).
+wanted_queues(Now, #firing{queues = Queues, pools = Pools}) ->
+    lists:uniq(barrel_p2p_reminder_queues:wanted(Now, Queues) ++ barrel_p2p_reminder_pools:wanted(Pools)).
 
 %% @doc Whether a process has unacknowledged runs.
 -spec has_runs(pid(), firing()) -> boolean().
@@ -435,12 +523,18 @@ has_runs(Pid, #firing{queues = Queues}) ->
 
 %% @doc Whether a worker of a queue has room for a run, and nothing waits in its mailbox.
 -spec has_spare(queue(), firing()) -> boolean().
-has_spare(Queue, #firing{queues = Queues}) ->
-    barrel_p2p_reminder_queues:has_spare(Queue, Queues).
+has_spare(Queue, #firing{queues = Queues, pools = Pools}) ->
+    barrel_p2p_reminder_pools:has_room(Queue, Pools) orelse barrel_p2p_reminder_queues:has_spare(Queue, Queues).
 
 %% @doc Counts the subscribers, the reminders that a drain waits for, and for each queue the workers and their runs.
 -spec counts(firing()) -> barrel_p2p_reminder_server:counts().
-counts(#firing{subscribers = Subscribers, mailboxes = Mailboxes, queues = Queues, writes = Writes}) ->
-    ByQueue = barrel_p2p_reminder_queues:counts(Queues),
+counts(#firing{subscribers = Subscribers, mailboxes = Mailboxes, queues = Queues, pools = Pools, writes = Writes}) ->
+    ByPool = barrel_p2p_reminder_pools:counts(Pools),
+    AddPool = fun(Queue, #{running := Running}, Sums) ->
+        {Workers, Runs} = maps:get(Queue, Sums, {0, 0}),
+        Sums#{Queue => {Workers + 1, Runs + Running}}
+    end,
+    ByQueue = maps:fold(AddPool, barrel_p2p_reminder_queues:counts(Queues), ByPool),
     Open = length(barrel_p2p_reminder_mailboxes:ids(Mailboxes)) + lists:sum([Runs || {_, Runs} <- maps:values(ByQueue)]),
-    #{subscribers => length(Subscribers), unread => Open + barrel_p2p_reminder_writes:count(Writes), queues => ByQueue}.
+    Unread = Open + barrel_p2p_reminder_writes:count(Writes),
+    #{subscribers => length(Subscribers), unread => Unread, queues => ByQueue, pools => ByPool}.

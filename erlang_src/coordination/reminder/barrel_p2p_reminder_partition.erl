@@ -11,7 +11,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_ring/1, stop_rings/1, confirm/1]).
+-export([start_ring/2, stop_rings/1, confirm/1]).
 %% Internal
 -export([start_link/3]).
 %% gen_server
@@ -23,15 +23,16 @@
 -define(SHUTDOWN_MS, 30000).
 
 %% @doc Makes this node a member of the ring of a queue, until the caller sends the linked process the exit signal `shutdown'.
--spec start_ring(barrel_p2p_reminder_store:queue()) -> {ok, pid()} | {error, term()}.
-start_ring(Queue) ->
+%% The ring then waits `JobMs' longer for its open runs.
+-spec start_ring(barrel_p2p_reminder_store:queue(), JobMs :: non_neg_integer()) -> {ok, pid()} | {error, term()}.
+start_ring(Queue, JobMs) ->
     Server = self(),
     barrel_p2p_shard_children:start_link(#{
         ring => barrel_p2p_reminder_store:ring(Queue),
         partitions => barrel_p2p_reminder_store:partitions(),
         start => {?MODULE, start_link, [Server, Queue]},
         prepare_move => fun(Child) -> await_confirmation(Server, {?MODULE, moving, Child, self()}) end,
-        shutdown => ?SHUTDOWN_MS
+        shutdown => ?SHUTDOWN_MS + JobMs
     }).
 
 %% @doc Stops the rings of the caller, which traps exits, without waiting for acknowledgements.

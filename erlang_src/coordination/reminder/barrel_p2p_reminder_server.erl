@@ -15,6 +15,7 @@
 
 %% API
 -export([start_link/0, find/2, subscribe/3, unsubscribe/1, ack/2, counts/0]).
+-export([open_pool/2, close_pool/1, end_job/3]).
 %% Internal: other nodes call these
 -export([find_fences/1, find_fences/2]).
 %% gen_server
@@ -28,6 +29,7 @@
 -type counts() :: #{
     subscribers := non_neg_integer(),
     unread := non_neg_integer(),
+    pools := #{queue() => barrel_p2p_reminder_pools:counts()},
     queues := #{queue() => {Workers :: non_neg_integer(), Unacknowledged :: non_neg_integer()}}
 }.
 
@@ -111,10 +113,27 @@ ack(Key, Fence) ->
     ok = barrel_p2p_context:record_work(),
     call({ack, Key, Fence}).
 
+%% @doc Makes the caller the worker of a pool, until it or the returned server exits.
+-spec open_pool(barrel_p2p_queue:options(), [barrel_p2p_reminder_pools:job()]) ->
+    {ok, Server :: pid()} | {error, not_started | {already_started, pid()}}.
+open_pool(Options, Jobs) ->
+    call({open_pool, self(), Options, Jobs}).
+
+%% @doc Ends the deliveries to the caller's pool.
+-spec close_pool(queue()) -> ok.
+close_pool(Queue) ->
+    _ = call({close_pool, self(), Queue}),
+    ok.
+
+%% @doc Reports the result of a job of the caller's pool.
+-spec end_job(Server :: pid(), barrel_p2p_reminder_pools:job(), barrel_p2p_queue_job:result()) -> ok.
+end_job(Server, Job, Result) ->
+    gen_server:cast(Server, {end_job, self(), Job, Result}).
+
 %% @doc Returns the counts of the last step.
 -spec counts() -> counts().
 counts() ->
-    hd(barrel_p2p_ets:select(?COUNTS, [{{counts, '$1'}, [], ['$1']}]) ++ [#{subscribers => 0, unread => 0, queues => #{}}]).
+    hd(barrel_p2p_ets:select(?COUNTS, [{{counts, '$1'}, [], ['$1']}]) ++ [#{subscribers => 0, unread => 0, pools => #{}, queues => #{}}]).
 
 call(Request) ->
     try
@@ -184,12 +203,27 @@ handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers, firing 
             false -> barrel_p2p_subscribers:remove(Pid, Subscribers)
         end,
     {reply, ok, publish(set_firing(barrel_p2p_reminder_firing:unsubscribe(Pid, Firing), State#state{subscribers = Rest}))};
+handle_call({open_pool, Worker, #{queue := Queue} = Options, Jobs}, From, Before) ->
+    #state{firing = Firing} = State = notice_pause(Before),
+    case barrel_p2p_reminder_firing:find_pool(Queue, Firing) of
+        error ->
+            Added = barrel_p2p_reminder_firing:open_pool(Worker, Options, Jobs, Firing),
+            Opened = publish(set_firing(Added, State)),
+            gen_server:reply(From, {ok, self()}),
+            {noreply, open_map(announce(Opened))};
+        {ok, Other} ->
+            {reply, {error, {already_started, Other}}, State}
+    end;
+handle_call({close_pool, Worker, Queue}, _From, #state{firing = Firing} = State) ->
+    {reply, ok, set_firing(barrel_p2p_reminder_firing:close_pool(Worker, Queue, Firing), State)};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(refresh, State) ->
     {noreply, wake(State)};
+handle_cast({end_job, Worker, Job, Result}, #state{firing = Firing} = State) ->
+    {noreply, set_firing(barrel_p2p_reminder_firing:end_job(Worker, Job, Result, Firing), State)};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -463,13 +497,13 @@ update_rings(#state{map = {open, _}, rings = Rings, firing = Firing} = State) ->
         (Queue, {running, Ring}) when not is_map_key(Queue, Wanted) -> true = exit(Ring, shutdown), {stopping, Ring};
         (_Queue, Ring) -> Ring
     end,
-    Started = maps:map(fun(Queue, []) -> start_ring(Queue) end, maps:without(maps:keys(Rings), Wanted)),
+    Started = maps:map(fun(Queue, []) -> start_ring(Queue, Firing) end, maps:without(maps:keys(Rings), Wanted)),
     State#state{rings = maps:merge(maps:map(Stop, Rings), Started)};
 update_rings(State) ->
     State.
 
-start_ring(Queue) ->
-    case barrel_p2p_reminder_partition:start_ring(Queue) of
+start_ring(Queue, Firing) ->
+    case barrel_p2p_reminder_partition:start_ring(Queue, barrel_p2p_reminder_firing:job_ms(Queue, Firing)) of
         {ok, Ring} -> {running, Ring};
         {error, Reason} -> fail_ring(Queue, Reason)
     end.

@@ -9,7 +9,7 @@
 
 %% API
 -export([new/0, finish/4, remove/2, remove_replaced/2, remove_extras/2, put_attempts/5]).
--export([handle_info/2, has_room/1, count/1, ids/1]).
+-export([handle_info/2, has_room/1, is_counting/2, count/1, ids/1]).
 
 -export_type([writes/0]).
 
@@ -137,6 +137,11 @@ is_removed(_) -> false.
 -spec has_room(writes()) -> boolean().
 has_room(Writes) ->
     count(Writes) < ?MAX_WRITES.
+
+%% @doc Whether the attempts of a reminder are being written.
+-spec is_counting(id(), writes()) -> boolean().
+is_counting(Id, #writes{counting = Counting}) ->
+    lists:member(Id, maps:values(Counting)).
 
 %% @doc Returns the number of writes in flight.
 -spec count(writes()) -> non_neg_integer().

@@ -45,11 +45,12 @@ queues([], _) ->
 %% @doc Returns the rows of {@link queues/2}.
 -spec list_queues(Max :: pos_integer()) -> [map()].
 list_queues(Max) ->
+    lists:map(fun queue_row/1, barrel_p2p_reminder:queues(Max)).
+
+queue_row(#{name := Name, nodes := Nodes, jobs := Jobs} = Queue) ->
     Counts = [stored, failed, workers, unacknowledged, retrying, set_aside, attempts],
-    [
-        (maps:with(Counts, Queue))#{name => barrel_p2p_admin_text:short_term(Name), nodes => length(Nodes)}
-     || #{name := Name, nodes := Nodes} = Queue <- barrel_p2p_reminder:queues(Max)
-    ].
+    Row = maps:merge(maps:with(Counts, Queue), maps:from_keys([running, done, failures], undefined)),
+    maps:merge(Row#{name => barrel_p2p_admin_text:short_term(Name), nodes => length(Nodes)}, Jobs).
 
 row(#{key := Key, at := At, payload := Payload, fence := Fence} = Reminder) ->
     #{

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Findings about queues of reminders: one without a worker, workers that fall behind, runs that
-%%% crash their worker, and a failing `next' function.
+%%% fail or crash their worker, and a failing `next' function.
 -module(barrel_p2p_doctor_queues).
 
 -behaviour(barrel_p2p_finding).
@@ -65,7 +65,8 @@ finding({no_worker, _, Ms}, Queue) ->
         queue_no_worker,
         warning,
         io_lib:format("reminders of the queue ~ts have been due for up to ~b s, because no node has a worker for it", [Queue, Ms div 1000]),
-        "call barrel_p2p:subscribe_reminders/2 with this queue in a process on any node, or cancel its reminders",
+        "start barrel_p2p_queue for this queue on any node, or call barrel_p2p:subscribe_reminders/2; "
+        "otherwise cancel its reminders",
         #{queue => Queue, overdue_s => Ms div 1000}
     );
 finding({behind, _, Ms}, Queue) ->
@@ -73,8 +74,8 @@ finding({behind, _, Ms}, Queue) ->
         queue_behind,
         warning,
         io_lib:format("reminders of the queue ~ts have waited for a worker of this node for up to ~b s", [Queue, Ms div 1000]),
-        "check that the workers call barrel_p2p:ack_reminder/2 for each reminder, and do not crash; "
-        "otherwise start more of them",
+        "raise the concurrency of barrel_p2p_queue, or start more workers; check that subscribed workers "
+        "call barrel_p2p:ack_reminder/2 for each reminder, and do not crash",
         #{queue => Queue, overdue_s => Ms div 1000}
     );
 finding({next_failed, _, Count, Key, Reason}, Queue) ->
@@ -91,10 +92,10 @@ finding({retrying, _, Count, #{attempts := Attempts} = Example}, Queue) ->
     barrel_p2p_finding:new(
         queue_runs_crash,
         warning,
-        io_lib:format("~b runs of the queue ~ts have crashed their worker, and are repeated; ~ts", [
+        io_lib:format("~b runs of the queue ~ts have failed, and are repeated; ~ts", [
             Count, Queue, format_example(Example)
         ]),
-        "correct the worker, or call barrel_p2p_reminder:cancel/2; barrel_p2p reminders shows the "
+        "remove the cause, or call barrel_p2p_reminder:cancel/2; barrel_p2p reminders shows the "
         "attempts, and the worker's option max_attempts limits them",
         #{queue => Queue, reminders => Count, attempts => Attempts}
     );

@@ -1,0 +1,175 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Runs background jobs: now, later or on a schedule, on any node that has a worker.
+%%%
+%%% A job is a call of your function, in a process of its own:
+%%%
+%%% ```
+%%% -module(receipts).
+%%% -export([send/3]).
+%%%
+%%% send(Order, Address, #{attempt := Attempt}) ->
+%%%     logger:notice("receipt ~p to ~ts, attempt ~b", [Order, Address, Attempt]),
+%%%     ok.
+%%% '''
+%%%
+%%% Add a worker to a supervisor on each node that can do the work. Add jobs on any node:
+%%%
+%%% ```
+%%% Options = #{queue => receipts, run => {receipts, send}, concurrency => 10},
+%%% {ok, _} = supervisor:start_child(MySupervisor, barrel_p2p_queue:child_spec(Options)),
+%%% ok = barrel_p2p_queue:add(receipts, 7, <<"ada@example.com">>).
+%%% '''
+%%%
+%%% The result `ok' ends the job. Any other result, a crash or the timeout is a failed attempt, and
+%%% the job is repeated later. It is also repeated if its node is killed, so make it idempotent.
+%%%
+%%% A job is stored as a reminder, which {@link barrel_p2p_reminder} can look up and list. See
+%%% <a href="concepts-jobs.md">docs/concepts/jobs.md</a>.
+-module(barrel_p2p_queue).
+
+%% API
+-export([child_spec/1, start_link/1, add/3, add/4, cancel/2]).
+
+-export_type([options/0, job_options/0, info/0, start_error/0]).
+
+-type options() :: #{
+    queue := barrel_p2p_reminder:queue(),
+    run := {module(), Function :: atom()},
+    concurrency => 1..10000,
+    timeout => Ms :: pos_integer(),
+    max_attempts => pos_integer() | infinity,
+    backoff => {MinMs :: pos_integer(), MaxMs :: pos_integer()}
+}.
+%% The options of a worker. A time is at most 24 days.
+%% <ul>
+%% <li>`run': the function that gets the key, the payload and an {@link info()}.</li>
+%% <li>`concurrency': the most jobs that run on this node at once. The default is 10.</li>
+%% <li>`timeout': a job is killed after this time. The default is 60000.</li>
+%% <li>`max_attempts': a job that has failed this often is set aside. The default is 20.</li>
+%% <li>`backoff': the delay after the first failure, and the limit up to which it doubles. The
+%% default is 6 s and an hour.</li>
+%% </ul>
+
+-type job_options() :: #{
+    delay => Ms :: non_neg_integer(),
+    at => Ms :: integer(),
+    if_absent => boolean(),
+    every => Ms :: pos_integer(),
+    next => {module(), Function :: atom(), Arguments :: [term()]},
+    missed => once | skip
+}.
+%% A job is due either after `delay', or `at' a time in milliseconds since 1970. The other options
+%% are those of {@link barrel_p2p_reminder:options()}.
+
+-type info() :: #{fence := barrel_p2p:fence(), attempt := pos_integer()}.
+%% The third argument of a job. The first `attempt' is 1. A repetition has the same `fence'.
+
+-type start_error() ::
+    {invalid_option, term()}
+    | {missing_option, queue | run}
+    | {undefined_function, mfa()}
+    | {already_started, pid()}
+    | not_started.
+%% `already_started': this node has a worker of the queue. `not_started': the application
+%% `barrel_p2p' is not running.
+
+-define(DEFAULTS, #{concurrency => 10, timeout => 60000, max_attempts => 20, backoff => {6000, 3600000}}).
+%% A stop may wait twice the timeout, and that must fit the 32 bits of a timer.
+-define(IS_MS(Ms), is_integer(Ms), Ms >= 1, Ms =< 24 * 86400000).
+
+%%%===================================================================
+%%% Workers
+%%%===================================================================
+
+%% @doc Returns the child specification of a worker. Elixir's supervisors call this for
+%% `{:barrel_p2p_queue, options}'.
+-spec child_spec(barrel_p2p:or_list(options())) -> supervisor:child_spec().
+child_spec(Options) ->
+    Id =
+        case barrel_p2p_options:to_map(Options) of
+            #{queue := Queue} -> {?MODULE, Queue};
+            _ -> ?MODULE
+        end,
+    #{
+        id => Id,
+        start => {?MODULE, start_link, [Options]},
+        %% the timeout of the jobs limits a stop
+        shutdown => infinity,
+        modules => [barrel_p2p_queue_worker]
+    }.
+
+%% @doc Starts the worker of a queue on this node. When it is stopped, it waits for its running jobs.
+-spec start_link(barrel_p2p:or_list(options())) -> {ok, pid()} | {error, start_error()}.
+start_link(Given) ->
+    Options = barrel_p2p_options:to_map(Given),
+    case check_options(Options) of
+        ok -> barrel_p2p_queue_worker:start_link(maps:merge(?DEFAULTS, Options));
+        {error, _} = Error -> Error
+    end.
+
+check_options(Options) when is_map(Options) ->
+    case {lists:dropwhile(fun is_option/1, maps:to_list(Options)), Options} of
+        {[Invalid | _], _} -> {error, {invalid_option, Invalid}};
+        {[], #{queue := _, run := {Module, Function}}} -> check_function(Module, Function);
+        {[], #{queue := _}} -> {error, {missing_option, run}};
+        {[], _} -> {error, {missing_option, queue}}
+    end;
+check_options(Options) ->
+    {error, {invalid_option, Options}}.
+
+is_option({queue, Name}) -> barrel_p2p_reminder_store:is_queue(Name);
+is_option({run, {Module, Function}}) -> is_atom(Module) andalso is_atom(Function);
+is_option({concurrency, Max}) when is_integer(Max) -> Max >= 1 andalso Max =< 10000;
+is_option({timeout, Ms}) when ?IS_MS(Ms) -> true;
+is_option({max_attempts, Max}) -> Max =:= infinity orelse (is_integer(Max) andalso Max >= 1);
+is_option({backoff, {Min, Max}}) when ?IS_MS(Min), ?IS_MS(Max) -> Min =< Max;
+is_option(_) -> false.
+
+check_function(Module, Function) ->
+    _ = code:ensure_loaded(Module),
+    case erlang:function_exported(Module, Function, 3) of
+        true -> ok;
+        false -> {error, {undefined_function, {Module, Function, 3}}}
+    end.
+
+%%%===================================================================
+%%% Jobs
+%%%===================================================================
+
+%% @doc Adds a job that is due now, and replaces any other with this key in the queue. Returns when
+%% the job is on the disk of this node, which needs no worker.
+-spec add(barrel_p2p_reminder:queue(), Key :: term(), Payload :: term()) ->
+    ok | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+add(Queue, Key, Payload) ->
+    add(Queue, Key, Payload, #{}).
+
+%% @doc Like {@link add/3}, for a job that is due later or recurs.
+-spec add(barrel_p2p_reminder:queue(), Key :: term(), Payload :: term(), barrel_p2p:or_list(job_options())) ->
+    ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+add(Queue, Key, Payload, Given) ->
+    case barrel_p2p_options:to_map(Given) of
+        #{queue := Other} ->
+            {error, {invalid_option, {queue, Other}}};
+        #{} = Options ->
+            {At, Others} = take_time(Options),
+            barrel_p2p_reminder:remind(Key, At, Payload, Others#{queue => Queue});
+        Invalid ->
+            {error, {invalid_option, Invalid}}
+    end.
+
+%% An invalid or second time stays among the options, where `remind' refuses it.
+take_time(#{at := At} = Options) when is_integer(At), abs(At) < 1 bsl 63 ->
+    maps:take(at, Options);
+take_time(#{delay := Ms} = Options) when is_integer(Ms), Ms >= 0, Ms < 1 bsl 62 ->
+    {os:system_time(millisecond) + Ms, maps:remove(delay, Options)};
+take_time(Options) ->
+    {os:system_time(millisecond), Options}.
+
+%% @doc Removes a job, if it exists. A job that has begun runs to its end, and is not repeated.
+%% Waits like {@link barrel_p2p_reminder:cancel/1}.
+-spec cancel(barrel_p2p_reminder:queue(), Key :: term()) ->
+    ok | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+cancel(Queue, Key) ->
+    barrel_p2p_reminder:cancel(Queue, Key).

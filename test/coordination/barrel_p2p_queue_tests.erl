@@ -1,0 +1,314 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Jobs on a single node without a name. The worker is linked to the test, which fails if it exits.
+-module(barrel_p2p_queue_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+%% Callbacks
+-export([run/3, log/2]).
+
+-import(test_groups, [await/1]).
+
+-define(HOUR_MS, 3600000).
+-define(OPTIONS, #{queue => q, run => {?MODULE, run}}).
+
+queue_test_() ->
+    Cases = [
+        fun a_waiting_job_can_be_cancelled_or_replaced/0,
+        fun a_cancelled_job_keeps_its_place_until_it_ends/0,
+        fun a_replacement_waits_for_the_running_job_of_its_key/0,
+        fun every_kind_of_failure_is_logged_and_counted/0,
+        fun the_timeout_kills_a_job_that_traps_exits/0,
+        fun attempts_count_up_until_the_job_is_set_aside/0,
+        fun a_failed_job_waits_for_its_backoff/0,
+        fun retries_leave_room_for_new_jobs/0,
+        fun bad_jobs_of_a_backlog_get_exactly_their_attempts/0,
+        fun each_run_of_a_recurring_job_has_its_own_attempts/0,
+        fun a_stop_waits_for_running_jobs_and_begins_no_other/0,
+        fun the_jobs_of_a_killed_worker_end_and_are_repeated/0,
+        fun a_restart_of_the_server_repeats_no_running_job/0,
+        fun the_runs_that_a_subscribed_worker_leaves_become_jobs/0,
+        fun wrong_options_are_refused/0
+    ],
+    Tests = [{spawn, {timeout, 90, Case}} || Case <- Cases],
+    {foreach, fun test_groups:start/0, fun stop/1, Tests}.
+
+a_waiting_job_can_be_cancelled_or_replaced() ->
+    start_worker(#{concurrency => 1}),
+    First = begin_job(first),
+    lists:foreach(fun add/1, [cancelled, replaced]),
+    await_counts(#{owned => 2, running => 1}),
+    ok = barrel_p2p_queue:cancel(q, cancelled),
+    ok = barrel_p2p_queue:add(q, replaced, {return, ok}),
+    return(First, ok),
+    await_counts(#{stored => 0, running => 0, done => 2}),
+    assert_no_start().
+
+a_cancelled_job_keeps_its_place_until_it_ends() ->
+    start_worker(#{concurrency => 2}),
+    [Cancelled, _] = [begin_job(Key) || Key <- [1, 1.0]],
+    ok = barrel_p2p_queue:cancel(q, 1),
+    add(waiting),
+    await_counts(#{stored => 2, owned => 1, running => 2}),
+    ?assertEqual(2, barrel_p2p_reminder:unread()),
+    return(Cancelled, {error, late}),
+    await_start(waiting),
+    await_counts(#{stored => 2, retrying => 0, failures => 1}).
+
+a_replacement_waits_for_the_running_job_of_its_key() ->
+    start_worker(#{}),
+    Replace = fun(Result, Old) ->
+        lists:foreach(fun add/1, [key, key]),
+        return(begin_job(other), ok),
+        await_counts(#{stored => 1, owned => 0, running => 1}),
+        assert_no_start(),
+        return(Old, Result),
+        {New, #{attempt := 1}} = await_start(key),
+        New
+    end,
+    return(lists:foldl(Replace, begin_job(key), [ok, {error, failed}]), ok),
+    await_counts(#{stored => 0, done => 4, failures => 1}).
+
+every_kind_of_failure_is_logged_and_counted() ->
+    ok = logger:add_handler(?MODULE, ?MODULE, #{config => self()}),
+    ok = logger:set_module_level(barrel_p2p_log, error),
+    start_worker(#{max_attempts => 1}),
+    Good = begin_job(good),
+    Failures = [
+        {<<"{error,busy}">>, fun() -> {error, busy} end},
+        {<<"{bad_result,{ok,1}}">>, fun() -> {ok, 1} end},
+        {<<"{throw,ok}">>, fun() -> throw(ok) end},
+        {<<"{exit,normal}">>, fun() -> exit(normal) end},
+        {<<"{exit,killed}">>, fun() -> exit(self(), kill) end},
+        {<<"{exit,linked}">>, fun() -> spawn_link(erlang, exit, [linked]), timer:sleep(infinity) end}
+    ],
+    _ = [?assertMatch(#{reason := Text, attempt := 1}, fail_job(Text, Fun)) || {Text, Fun} <- Failures],
+    #{reason := Cut, stacktrace := Frames} = fail_job(large, fun() -> error(lists:seq(1, 100000)) end),
+    ?assert(byte_size(Cut) < 4000),
+    ?assertMatch(<<"[{barrel_p2p_queue_tests,", _/binary>>, Frames),
+    ?assertMatch(#{remedy := <<"return ok ", _/binary>>}, fail_job(nil, fun() -> nil end)),
+    await_counts(#{running => 1, failures => 8}),
+    ?assertMatch(
+        #{
+            barrel_p2p_queue_jobs_running := [{[<<"q">>], 1}],
+            barrel_p2p_queue_jobs_total := [{[<<"q">>, done], 0}, {[<<"q">>, failed], 8}]
+        },
+        barrel_p2p_metrics:samples()
+    ),
+    return(Good, ok),
+    await_counts(#{stored => 8, done => 1}),
+    await(fun() -> barrel_p2p_reminder:unread() =:= 0 end),
+    {ok, Rows} = barrel_p2p_admin_commands:run("queues", [], 1000),
+    ?assertMatch([#{workers := 1, running := 0, done := 1, failures := 8, set_aside := 8}], Rows),
+    ?assertMatch(#{queues := #{rows := Rows}}, barrel_p2p_page_state:read()),
+    Facts = barrel_p2p_doctor_queues:facts(),
+    ?assertMatch([#{id := queue_set_aside}], barrel_p2p_doctor_queues:findings(Facts)).
+
+the_timeout_kills_a_job_that_traps_exits() ->
+    start_worker(#{timeout => 50, max_attempts => 1}),
+    ok = barrel_p2p_queue:add(q, key, hang),
+    ?assertMatch(#{last_error := <<"{timeout,50}">>}, await_stored(key, set_aside)),
+    ?assertEqual(undefined, whereis(hanging_job)).
+
+attempts_count_up_until_the_job_is_set_aside() ->
+    start_worker(#{max_attempts => 3, backoff => {1, 1}}),
+    add(key),
+    Infos = [end_next(key, error) || _ <- [1, 2, 3]],
+    #{fence := Fence, attempts := 3} = await_stored(key, set_aside),
+    ?assertEqual([#{fence => Fence, attempt => Attempt} || Attempt <- [1, 2, 3]], Infos),
+    ok = barrel_p2p_reminder:retry(q, key),
+    ?assertEqual(hd(Infos), end_next(key, ok)),
+    await(fun() -> barrel_p2p:map_keys(barrel_p2p_reminders) =:= [] end).
+
+a_failed_job_waits_for_its_backoff() ->
+    start_worker(#{concurrency => 1, backoff => {?HOUR_MS, ?HOUR_MS}}),
+    return(begin_job(bad), error),
+    #{at := At, retry_at := RetryAt} = await_stored(bad, retry_at),
+    ?assert(RetryAt >= At + ?HOUR_MS),
+    return(begin_job(good), ok),
+    await_counts(#{retrying => 1, running => 0, done => 1, failures => 1}).
+
+retries_leave_room_for_new_jobs() ->
+    start_worker(#{concurrency => 4, backoff => {1, 1}}),
+    Bad = [begin_job(Key) || Key <- [1, 2, 3, 4]],
+    _ = [return(Pid, error) || Pid <- Bad],
+    await_counts(#{failures => 4, running => 2}),
+    _ = [begin_job(Key) || Key <- [5, 6]],
+    await_counts(#{owned => 2, running => 4}).
+
+bad_jobs_of_a_backlog_get_exactly_their_attempts() ->
+    _ = [ok = barrel_p2p_queue:add(q, Key, {return, error}) || Key <- lists:seq(1, 20)],
+    _ = [ok = barrel_p2p_queue:add(q, Key, {return, ok}) || Key <- lists:seq(21, 1000)],
+    start_worker(#{max_attempts => 5, backoff => {1, 1}}),
+    await_counts(#{stored => 20, set_aside => 20, running => 0, done => 980, failures => 100}).
+
+each_run_of_a_recurring_job_has_its_own_attempts() ->
+    start_worker(#{backoff => {1, 1}}),
+    ok = barrel_p2p_queue:add(q, key, self(), [{delay, 1}, {every, 10}]),
+    #{fence := Fence, attempt := 1} = end_next(key, error),
+    ?assertEqual(#{fence => Fence, attempt => 2}, end_next(key, ok)),
+    ?assertMatch(#{fence := Next, attempt := 1} when Next > Fence, end_next(key, ok)).
+
+a_stop_waits_for_running_jobs_and_begins_no_other() ->
+    Worker = start_worker(#{concurrency => 2}),
+    Job = begin_job(running),
+    Stop = erpc:send_request(node(), gen_server, stop, [Worker]),
+    await_counts(#{nodes => []}),
+    add(later),
+    ?assert(is_process_alive(Worker)),
+    return(Job, ok),
+    ok = erpc:receive_response(Stop),
+    assert_no_start(),
+    start_worker(#{}),
+    end_next(later, ok),
+    await_counts(#{stored => 0, done => 1}).
+
+the_jobs_of_a_killed_worker_end_and_are_repeated() ->
+    Worker = start_worker(#{}),
+    Job = begin_job(key),
+    Job ! fun() -> run(key, hang, #{}) end,
+    await(fun() -> whereis(hanging_job) =:= Job end),
+    ok = test_groups:kill(Worker),
+    start_worker(#{}),
+    await(fun() -> not is_process_alive(Job) end),
+    ?assertMatch(#{attempt := 1}, end_next(key, ok)).
+
+a_restart_of_the_server_repeats_no_running_job() ->
+    Worker = start_worker(#{}),
+    [Long, Short] = [begin_job(Key) || Key <- [long, short]],
+    ok = supervisor:terminate_child(barrel_p2p_coordination_sup, barrel_p2p_reminder_server),
+    return(Short, ok),
+    await(fun() -> map_size(test_state:get(barrel_p2p_queue_worker, running, sys:get_state(Worker))) =:= 1 end),
+    {ok, _} = supervisor:restart_child(barrel_p2p_coordination_sup, barrel_p2p_reminder_server),
+    await(fun() -> barrel_p2p_shard:is_owner({barrel_p2p_queue, q}, long) end),
+    return(begin_job(later), ok),
+    return(Long, ok),
+    await_counts(#{stored => 0, running => 0, done => 3}),
+    assert_no_start().
+
+the_runs_that_a_subscribed_worker_leaves_become_jobs() ->
+    Subscriber = spawn(timer, sleep, [infinity]),
+    ok = barrel_p2p:subscribe_reminders(Subscriber, #{queue => q, retry_ms => ?HOUR_MS}),
+    add(key),
+    await_counts(#{unacknowledged => 1}),
+    start_worker(#{}),
+    true = exit(Subscriber, shutdown),
+    end_next(key, ok),
+    await_counts(#{stored => 0}).
+
+wrong_options_are_refused() ->
+    Start = fun(Option) -> barrel_p2p_queue:start_link([Option | maps:to_list(?OPTIONS)]) end,
+    OfWorker = [
+        {queue, "q"}, {run, fun run/3}, {concurrency, 0}, {concurrency, 10001}, {timeout, infinity},
+        {timeout, 1 bsl 32}, {max_attempts, 0}, {backoff, {2, 1}}, {retry_ms, 1}
+    ],
+    _ = [?assertEqual({error, {invalid_option, Option}}, Start(Option)) || Option <- OfWorker],
+    ?assertEqual({error, {undefined_function, {?MODULE, log, 3}}}, Start({run, {?MODULE, log}})),
+    ?assertEqual({error, {missing_option, queue}}, barrel_p2p_queue:start_link([])),
+    ?assertEqual({error, {missing_option, run}}, barrel_p2p_queue:start_link([{queue, q}])),
+    ?assertEqual({error, {invalid_option, q}}, barrel_p2p_queue:start_link(q)),
+    Add = fun(Options) -> barrel_p2p_queue:add(q, key, payload, Options) end,
+    OfJob = [{delay, -1}, {delay, 1 bsl 63}, {at, now}, {queue, other}, {every, 0}, {colour, red}],
+    _ = [?assertEqual({error, {invalid_option, Option}}, Add([Option])) || Option <- OfJob],
+    ?assertEqual({error, {invalid_option, {delay, 1}}}, Add(#{at => 1, delay => 1})),
+    ?assertEqual({error, {invalid_option, 50}}, Add(50)),
+    Worker = start_worker(#{timeout => 24 * 24 * ?HOUR_MS}),
+    return(begin_job(key), ok),
+    _ = process_flag(trap_exit, true),
+    ?assertEqual({error, {already_started, Worker}}, barrel_p2p_queue:start_link(?OPTIONS)).
+
+a_worker_needs_the_application_test() ->
+    ?assertEqual({error, not_started}, barrel_p2p_queue:start_link(?OPTIONS)).
+
+%%%===================================================================
+%%% Callbacks
+%%%===================================================================
+
+run(_Key, {return, Result}, _Info) ->
+    Result;
+run(_Key, hang, _Info) ->
+    _ = process_flag(trap_exit, true),
+    true = register(hanging_job, self()),
+    timer:sleep(infinity);
+run(Key, Test, Info) ->
+    Monitor = erlang:monitor(process, Test),
+    Test ! {started, Key, self(), Info},
+    receive
+        {'DOWN', Monitor, process, _, _} -> ok;
+        Fun -> Fun()
+    end.
+
+log(#{msg := Message}, #{config := Test}) ->
+    Test ! Message.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+%% A worker that is left would attach to the server of the next case.
+stop(Sup) ->
+    _ = logger:remove_handler(?MODULE),
+    ok = logger:unset_module_level(barrel_p2p_log),
+    await(fun() -> whereis(?MODULE) =:= undefined end),
+    test_groups:stop(Sup).
+
+start_worker(Options) ->
+    List = maps:to_list(maps:merge(?OPTIONS, Options)),
+    #{id := {barrel_p2p_queue, q}, start := {Module, Function, Arguments}} = barrel_p2p_queue:child_spec(List),
+    {ok, Worker} = apply(Module, Function, Arguments),
+    true = register(?MODULE, Worker),
+    Worker.
+
+add(Key) ->
+    ok = barrel_p2p_queue:add(q, Key, self()).
+
+begin_job(Key) ->
+    add(Key),
+    {Pid, _Info} = await_start(Key),
+    Pid.
+
+return(Pid, Result) ->
+    Pid ! fun() -> Result end.
+
+end_next(Key, Result) ->
+    {Pid, Info} = await_start(Key),
+    return(Pid, Result),
+    Info.
+
+%% Returns the log entry.
+fail_job(Key, Fun) ->
+    begin_job(Key) ! Fun,
+    receive
+        {report, #{what := <<"a job has failed, and is set aside">>, key := Key} = Entry} -> Entry
+    after 30000 -> error({not_logged, Key})
+    end.
+
+await_start(Key) ->
+    receive
+        {started, Key, Pid, Info} -> {Pid, Info}
+    after 30000 -> error({not_started, Key})
+    end.
+
+assert_no_start() ->
+    receive
+        {started, Key, _, _} -> error({started, Key})
+    after 0 -> ok
+    end.
+
+await_counts(Expected) ->
+    Read = fun() ->
+        Queues = barrel_p2p_reminder:queues(1),
+        [maps:with(maps:keys(Expected), maps:merge(Queue, Jobs)) || #{jobs := Jobs} = Queue <- Queues]
+    end,
+    try
+        await(fun() -> Read() =:= [Expected] end)
+    catch
+        error:_ -> error({counts, Read(), expected, Expected})
+    end.
+
+await_stored(Key, Field) ->
+    Read = fun() -> element(2, barrel_p2p_reminder:get(q, Key)) end,
+    await(fun() -> is_map_key(Field, Read()) end),
+    Read().
