@@ -91,10 +91,12 @@
 
 -type write_options() :: #{
     copies => pos_integer(),
-    timeout => timeout()
+    timeout => timeout(),
+    needs_copies => fun(() -> boolean())
 }.
 %% `copies' is the number of nodes that must have the write, this one included. The default is 1.
-%% `timeout' is in milliseconds, and 5000 by default.
+%% `timeout' is in milliseconds, and 5000 by default. `needs_copies' is not for applications: the wait
+%% ends when it returns `false'.
 
 -type copies_error() :: timeout | {invalid_option, term()} | error().
 %% After `timeout' the write is not undone, and may still reach the other nodes.

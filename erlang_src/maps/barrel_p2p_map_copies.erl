@@ -13,6 +13,8 @@
 -define(DEFAULTS, #{copies => 1, timeout => 5000}).
 %% The longest single wait in the gossip node, which does not notice that a caller has exited.
 -define(MAX_WAIT_MS, 60000).
+%% How often `needs_copies' is called. A confirmation must fit between two calls.
+-define(RECHECK_MS, 3000).
 %% The longest delay before a request is repeated that was refused with `busy'.
 -define(BUSY_RETRY_MS, 200).
 
@@ -22,8 +24,8 @@
     Result :: ok | {error, barrel_p2p_map:copies_error()}.
 write(Name, Key, Write, Options) ->
     case check_options(barrel_p2p_options:to_map(Options)) of
-        {ok, #{copies := Copies, timeout := Timeout}} ->
-            write(Name, Key, Write, Copies - 1, barrel_p2p_time:deadline(Timeout));
+        {ok, #{timeout := Timeout} = Checked} ->
+            write(Name, Key, Write, Checked, barrel_p2p_time:deadline(Timeout));
         {error, _} = Error ->
             Error
     end.
@@ -38,24 +40,25 @@ check_options(Options) ->
 
 is_option({copies, Copies}) when is_integer(Copies) -> Copies >= 1 andalso Copies < 1 bsl 32;
 is_option({timeout, Ms}) when is_integer(Ms) -> Ms >= 0 andalso Ms < 1 bsl 32;
+is_option({needs_copies, Fun}) -> is_function(Fun, 0);
 is_option(Option) -> Option =:= {timeout, infinity}.
 
-write(Name, Key, Write, Others, Deadline) ->
+write(Name, Key, Write, Options, Deadline) ->
     Replica = barrel_p2p_map_sup:find_replica(Name),
     case Write(Deadline) of
-        ok when Others > 0 ->
-            await_copies(Name, Replica, Key, Others, Deadline);
+        ok when map_get(copies, Options) > 1 ->
+            await_copies(Name, Replica, Key, Options, Deadline);
         {error, busy} ->
             case pause(Deadline) of
-                ok -> write(Name, Key, Write, Others, Deadline);
+                ok -> write(Name, Key, Write, Options, Deadline);
                 expired -> {error, busy}
             end;
         Result ->
             Result
     end.
 
-await_copies(Name, Replica, Key, Others, Deadline) ->
-    Answer = request_copies(barrel_p2p_map_sup:id(Name), Key, Others, Deadline),
+await_copies(Name, Replica, Key, Options, Deadline) ->
+    Answer = request_copies(barrel_p2p_map_sup:id(Name), Key, Options, Deadline),
     case {barrel_p2p_map_sup:find_replica(Name), Answer} of
         {error, _} ->
             {error, no_such_map};
@@ -63,7 +66,7 @@ await_copies(Name, Replica, Key, Others, Deadline) ->
             ok;
         {Replica, not_yet} ->
             case pause(Deadline) of
-                ok -> await_copies(Name, Replica, Key, Others, Deadline);
+                ok -> await_copies(Name, Replica, Key, Options, Deadline);
                 expired -> {error, timeout}
             end;
         {Replica, no_such_map} ->
@@ -75,9 +78,17 @@ await_copies(Name, Replica, Key, Others, Deadline) ->
             {error, not_listening}
     end.
 
-request_copies(Map, Key, Others, Deadline) ->
+request_copies(Map, Key, #{copies := Copies, needs_copies := NeedsCopies}, Deadline) ->
+    case NeedsCopies() of
+        true -> request_copies(Map, Key, Copies - 1, ?RECHECK_MS, Deadline);
+        false -> copied
+    end;
+request_copies(Map, Key, #{copies := Copies}, Deadline) ->
+    request_copies(Map, Key, Copies - 1, ?MAX_WAIT_MS, Deadline).
+
+request_copies(Map, Key, Others, MaxMs, Deadline) ->
     Request = fun(Node, Id) ->
-        Ms = min(barrel_p2p_time:time_left(Deadline), ?MAX_WAIT_MS),
+        Ms = min(barrel_p2p_time:time_left(Deadline), MaxMs),
         barrel_p2p_nif:map_await_copies(Node, Id, Map, Key, Others, Ms)
     end,
     Requests = barrel_p2p_gossip:request_write(Request, copies, gen_server:reqids_new()),

@@ -9,6 +9,7 @@
 
 %% API
 -export([new_ticket/0, pursue/4, await/4, await_replica/1, first_sync/3]).
+-export([fetch_from_all/1, has_other_replica/1]).
 
 -export_type([ticket/0]).
 
@@ -81,13 +82,34 @@ first_sync(Map, Ticket, GraceMs) ->
         _ -> ok
     end.
 
+%% @doc Waits until the table has what each replica has now, for as long as that replica is reachable.
+-spec fetch_from_all(Map :: non_neg_integer()) -> ok.
+fetch_from_all(Map) ->
+    fetch_from(barrel_p2p_directory:members(), Map, new_ticket(), ?FIRST_PAUSE_MS).
+
+fetch_from(Nodes, Map, Ticket, Pause) ->
+    case [Node || Node <- Nodes, is_pending(Node, Map, Ticket)] of
+        [] ->
+            ok;
+        Pending ->
+            timer:sleep(Pause),
+            fetch_from(Pending, Map, Ticket, min(2 * Pause, ?MAX_PAUSE_MS))
+    end.
+
+is_pending(Node, Map, Ticket) ->
+    Goal = {fetch, atom_to_binary(Node, utf8), ?PROBE},
+    lists:member(pursue(Map, Ticket, Goal, infinity), [waiting, fetching]).
+
+%% @doc Whether another reachable member keeps a map to which this node has written.
+-spec has_other_replica(Map :: non_neg_integer()) -> boolean().
+has_other_replica(Map) ->
+    %% the lowest ticket needs only one sync with each replica
+    barrel_p2p_directory:size() > 0 andalso pursue(Map, 1, {copy, []}, infinity) =/= no_replica.
+
 %% `no_replica': there are members, and none of those that have run longest is known to have the map open.
 find_replica(Map) ->
     Members = lists:sort([{Started, Node} || {Node, #{status := up, incarnation := Started}} <- barrel_p2p_directory:rows()]),
-    Lacks = fun({_, Node}) ->
-        Goal = {fetch, atom_to_binary(Node, utf8), ?PROBE},
-        not lists:member(pursue(Map, new_ticket(), Goal, infinity), [waiting, fetching])
-    end,
+    Lacks = fun({_, Node}) -> not is_pending(Node, Map, new_ticket()) end,
     case Members =/= [] andalso lists:all(Lacks, lists:sublist(Members, ?MAX_ASKED)) of
         true -> no_replica;
         false -> reached

@@ -21,7 +21,7 @@
 %% API
 -export([start_link/0, await_files/1, start_map/2, keep_map/2, stop_map/1, find/1, find_table/1, find_pid/1, pids/0, names/0]).
 -export([subscribers/1, add_subscriber/2, remove_subscriber/2, set_pid/3]).
--export([set_file/2, find_unreadable/1, set_disk/1, disk/0, set_hidden/2, hidden/0]).
+-export([set_file/2, find_unreadable/1, set_disk/1, disk/0, set_hidden/2, hidden/0, count_hidden/1]).
 -export([id/1, set_synced/2, find_synced/1, set_note/3, find_note/2, renew_replicas/0, find_replica/1]).
 %% supervisor
 -export([init/1]).
@@ -270,6 +270,14 @@ set_hidden(Name, Table) ->
 hidden() ->
     Tables = barrel_p2p_ets:select(?MAPS, [{{{hidden, '$1'}, '$2'}, [], [{{'$1', '$2'}}]}]),
     lists:sort([{Name, barrel_p2p_hidden:count(Table)} || {Name, Table} <- Tables]).
+
+%% @doc Like {@link hidden/0}, for one map.
+-spec count_hidden(barrel_p2p_map:name()) -> non_neg_integer().
+count_hidden(Name) ->
+    case lookup({hidden, Name}) of
+        {ok, Table} -> barrel_p2p_hidden:count(Table);
+        error -> 0
+    end.
 
 %% @private Creates the index and the tables of the configured maps. The supervisor of the application calls this.
 -spec create_tables() -> ok.

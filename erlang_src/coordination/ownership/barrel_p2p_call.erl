@@ -8,7 +8,7 @@
 -module(barrel_p2p_call).
 
 %% API
--export([call/4, forward/4]).
+-export([call/4, request/3, forward/4]).
 %% Internal: runs in the process of a local call
 -export([run/5]).
 
@@ -28,10 +28,17 @@
 call(Find, Request, Timeout, Location) when
     Timeout =:= infinity; is_integer(Timeout), Timeout >= 0, Timeout < 1 bsl 32
 ->
-    case attempt(Find, Request, barrel_p2p_time:deadline(Timeout), return, 1) of
+    case request(Find, Request, barrel_p2p_time:deadline(Timeout)) of
         {reply, Reply} -> Reply;
-        {failed, Reason} -> exit({Reason, Location})
+        {failed, Reason} -> exit({Reason, Location});
+        no_target -> exit({timeout, Location})
     end.
+
+%% @doc Like {@link call/4}, without the exit. `no_target': `Find' has no slot at the deadline.
+-spec request(Find :: fun(() -> target()), Request :: term(), deadline()) ->
+    {reply, term()} | {failed, Reason :: term()} | no_target.
+request(Find, Request, Deadline) ->
+    attempt(Find, Request, Deadline, return, 1).
 
 %% @doc Passes the call of another node to the holder, or else to the local gate.
 -spec forward(set(), index(), Request :: term(), deadline()) -> barrel_p2p_gate:result().
@@ -59,7 +66,10 @@ repeat(Find, Request, Deadline, Number) ->
         {false, _} ->
             {failed, noproc};
         {true, 0} ->
-            {failed, timeout};
+            case Find() of
+                undefined -> no_target;
+                _ -> {failed, timeout}
+            end;
         {true, Left} ->
             timer:sleep(min(Left, barrel_p2p_runner:backoff(Number, ?BACKOFF))),
             attempt(Find, Request, Deadline, return, Number + 1)

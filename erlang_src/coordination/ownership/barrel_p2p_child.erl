@@ -7,6 +7,15 @@
 %%% <pre>
 %%%   starting --> working --> stopping
 %%% </pre>
+%%%
+%%% A <em>cooperative</em> child passes its requests to further processes, so only the child knows when
+%%% it works and when it can stop. Its gate stays open until then. It gets `{barrel_p2p_child, Message}':
+%%% <ul>
+%%% <li>`{probe, {Runner, Tag}}': it sends `{Tag, ok}' when it works.</li>
+%%% <li>`serve': its gate opens, or its move is called off.</li>
+%%% <li>`{finish, voluntary | forced, {Runner, Tag}}': it sends `{Tag, ok}' when it has ended its work,
+%%% and begins no further request.</li>
+%%% </ul>
 -module(barrel_p2p_child).
 
 %% API
@@ -28,7 +37,7 @@
     phase = starting :: starting | working | stopping,
     context :: barrel_p2p_context:context(),
     spec :: barrel_p2p_child_options:spec(),
-    kind :: barrel_p2p_probe:kind(),
+    kind :: barrel_p2p_probe:kind() | cooperative,
     traps_exits = true :: boolean(),
     %% the state that the child was given; `dropped' when it works and has read it
     given :: barrel_p2p_kept_state:kept() | dropped,
@@ -41,7 +50,8 @@
     %% the workers of a supervisor that have taken over, and how they have ended in its stop
     takers = [] :: [pid()],
     taker_exits = [] :: [Reason :: term()],
-    move :: #move{} | undefined,
+    %% the atoms are for a cooperative child, before and after it was sent `finish'
+    move :: #move{} | queued | finishing | undefined,
     timer :: reference() | undefined
 }).
 
@@ -74,7 +84,7 @@ start(#{set := Set, slot := {_, Index} = Slot, flags := Flags} = Context, Spec, 
                 pid = Pid,
                 context = Context,
                 spec = Spec,
-                kind = barrel_p2p_probe:classify(Pid),
+                kind = classify(Pid, Spec),
                 given = Given,
                 gates = [barrel_p2p_admission:new({Set, Index}, Pid, Flags, HasQuorum)]
             },
@@ -101,6 +111,13 @@ call_start(Set, Index, #{start := {Module, Function, Given}}) ->
         _:Reason -> {error, {'EXIT', Reason}}
     end.
 
+classify(_Pid, #{cooperative := true}) -> cooperative;
+classify(Pid, _Spec) -> barrel_p2p_probe:classify(Pid).
+
+await_work(#child{kind = cooperative, pid = Pid} = Child) ->
+    Tag = make_ref(),
+    Pid ! {?MODULE, {probe, {self(), Tag}}},
+    Child#child{probe = Tag};
 await_work(#child{kind = other} = Child) ->
     start_timer(?WORKS_MS, works, Child);
 await_work(#child{kind = server, given = undefined, spec = #{start_timeout := infinity}} = Child) ->
@@ -124,6 +141,8 @@ handle_answer(Answer, #child{phase = starting} = Child) ->
     handle_answer(Answer, mark_working(Child));
 handle_answer(Takers, #child{kind = supervisor} = Child) ->
     Child#child{probe = undefined, takers = Takers};
+handle_answer(_Answer, #child{kind = cooperative} = Child) ->
+    Child#child{probe = undefined};
 handle_answer(_Answer, Child) ->
     Child#child{probe = undefined, kind = server}.
 
@@ -178,6 +197,8 @@ status(#child{phase = starting}) ->
     starting;
 status(#child{move = undefined}) ->
     working;
+status(#child{kind = cooperative}) ->
+    quiet;
 status(#child{move = #move{closing = Closing}}) when Closing =:= preparing; Closing =:= prepared ->
     preparing;
 status(#child{move = #move{closing = Closing}}) ->
@@ -200,14 +221,22 @@ memory(#child{pid = Pid}) ->
 
 %% @doc Opens the gate of a working child, and calls off a move.
 -spec serve(child()) -> child().
-serve(#child{phase = working, move = #move{}} = Child) -> open_gate(end_move(Child));
-serve(#child{phase = working, has_served = false} = Child) -> open_gate(Child);
-serve(Child) -> Child.
+serve(#child{phase = working, move = undefined, has_served = true} = Child) ->
+    Child;
+serve(#child{phase = working, kind = cooperative, pid = Pid} = Child) ->
+    Pid ! {?MODULE, serve},
+    open_gate(end_move(Child));
+serve(#child{phase = working} = Child) ->
+    open_gate(end_move(Child));
+serve(Child) ->
+    Child.
 
 %% @doc Advances a voluntary stop. With `stop', the child gets its exit signal as soon as it is quiet.
 -spec close(stop | wait, child()) -> child().
 close(_Goal, #child{phase = Phase} = Child) when Phase =/= working ->
     Child;
+close(Goal, #child{kind = cooperative} = Child) ->
+    close_cooperative(Goal, Child);
 close(Goal, #child{move = undefined} = Child) ->
     close(Goal, prepare_move(Child));
 close(_Goal, #child{move = #move{closing = preparing}} = Child) ->
@@ -226,6 +255,23 @@ close(Goal, #child{move = #move{closing = Before, closed = Gate} = Move} = Child
         close -> close(Goal, close_gate(Polled));
         stop -> stop_unless_passed(Unanswered, Polled)
     end.
+
+close_cooperative(wait, #child{move = queued} = Child) ->
+    Child;
+close_cooperative(wait, Child) ->
+    (serve(Child))#child{move = queued};
+close_cooperative(stop, #child{move = finishing, probe = undefined, gates = [Gate | _]} = Child) ->
+    ok = barrel_p2p_admission:shut(Gate),
+    begin_stop(Child);
+close_cooperative(stop, #child{move = finishing} = Child) ->
+    Child;
+close_cooperative(stop, Child) ->
+    request_finish(voluntary, Child).
+
+request_finish(Kind, #child{pid = Pid} = Child) ->
+    Tag = make_ref(),
+    Pid ! {?MODULE, {finish, Kind, {self(), Tag}}},
+    Child#child{move = finishing, probe = Tag}.
 
 prepare_move(#child{spec = #{prepare_move := Prepare}, pid = Pid, gates = [Gate | _]} = Child) ->
     Runner = self(),
@@ -271,8 +317,11 @@ stop_unless_passed(Counted, #child{gates = [Gate | _]} = Child) ->
     ok = barrel_p2p_admission:shut(Gate),
     case barrel_p2p_admission:count(Gate) > Counted of
         true -> start_timer(1, poll, Child);
-        false -> start_timer(shutdown_ms(Child), overdue, send_exit(Child#child{phase = stopping}))
+        false -> begin_stop(Child)
     end.
+
+begin_stop(Child) ->
+    start_timer(shutdown_ms(Child), overdue, send_exit(Child#child{phase = stopping})).
 
 send_exit(#child{pid = Pid, spec = #{shutdown := Shutdown}} = Child) ->
     ok = barrel_p2p_kept_state:reset_writer(slot(Child)),
@@ -321,6 +370,11 @@ handle_info(_Message, Child) ->
 -spec force_stop(await_calls | at_once, child()) -> ok.
 force_stop(_Calls, #child{phase = stopping} = Child) ->
     handle_exit(await_exit(shutdown_ms(Child), Child), Child);
+force_stop(Calls, #child{kind = cooperative, phase = working, gates = [Gate | _]} = Child) ->
+    ok = barrel_p2p_context:set(closing, map_get(flags, Child#child.context)),
+    ok = await_finish(request_finish(forced, Child)),
+    ok = barrel_p2p_admission:shut(Gate),
+    force_stop(Calls, send_exit(Child#child{phase = stopping}));
 force_stop(Calls, #child{gates = [Gate | _] = Gates, context = #{flags := Flags}} = Child) ->
     ok = barrel_p2p_context:set(closing, Flags),
     Deadline =
@@ -350,6 +404,14 @@ stop_starting(#child{kind = Kind, probe = Tag} = Child) ->
     case HasWorked andalso has_taken(Child) andalso barrel_p2p_kept_state:is_handed_over(slot(Child)) of
         true -> handle_exit(Reason, mark_working(Child));
         false -> handle_exit(Reason, Child)
+    end.
+
+await_finish(#child{pid = Pid, probe = Tag} = Child) ->
+    Monitor = erlang:monitor(process, Pid),
+    receive
+        {Tag, ok} -> ok;
+        {'DOWN', Monitor, process, _, _} -> ok
+    after shutdown_ms(Child) -> ok
     end.
 
 await_calls(Gates, Deadline) ->

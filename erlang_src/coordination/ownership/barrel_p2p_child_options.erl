@@ -20,7 +20,9 @@
     start_timeout := timeout(),
     %% Not for applications. A voluntary move waits for this function. Its process lives until the
     %% child has stopped or the move is called off.
-    prepare_move => fun((Child :: pid()) -> ok)
+    prepare_move => fun((Child :: pid()) -> ok),
+    %% Not for applications, see {@link barrel_p2p_child}.
+    cooperative => true
 }.
 -type error() :: {invalid_option, term()} | {missing_option, start}.
 
@@ -34,7 +36,7 @@ parse(Options) when length(Options) >= 0 ->
         [Invalid | _] -> {error, {invalid_option, Invalid}}
     end;
 parse(#{start := _} = Options) ->
-    Keys = [start, restart, shutdown, type, backoff, on_failure, start_timeout, prepare_move],
+    Keys = [start, restart, shutdown, type, backoff, on_failure, start_timeout, prepare_move, cooperative],
     Defaults = #{
         restart => permanent,
         shutdown => default_shutdown(Options),
@@ -66,6 +68,7 @@ is_option({on_failure, OnFailure}) -> OnFailure =:= retry orelse OnFailure =:= e
 is_option({start_timeout, Ms}) when is_integer(Ms) -> Ms > 0 andalso Ms =< ?MAX_MS;
 is_option({start_timeout, Timeout}) -> Timeout =:= infinity;
 is_option({prepare_move, Prepare}) -> is_function(Prepare, 1);
+is_option({cooperative, true}) -> true;
 is_option(_) -> false.
 
 %% @doc Returns `shutdown' as a time.

@@ -21,16 +21,46 @@
 
 %% @doc Reports a lost state.
 -spec record(barrel_p2p_slots:set(), Index :: non_neg_integer(), cause()) -> ok.
+record({ring, Name, _} = Set, Index, Cause) when Cause =:= node_gone; Cause =:= node_stops ->
+    case barrel_p2p_slots:get({entities, Name}) of
+        #{store := Store} when Store =/= memory -> report_stored(Set, Cause);
+        _ -> record_loss(Set, Index, Cause)
+    end;
 record(Set, Index, Cause) ->
+    record_loss(Set, Index, Cause).
+
+%% The states of these entities are in their store. A node that stops reports its own casts.
+report_stored(_Set, node_stops) ->
+    ok;
+report_stored({ring, Name, _} = Set, node_gone) ->
+    case is_log_due(Set, stored) of
+        true ->
+            What = "entities of a lost node continue from their store, without the casts that it had queued",
+            Remedy = <<"drain a node before it stops; use a call for a request that must not be lost">>,
+            barrel_p2p_log:report(warning, What, #{entities => Name, remedy => Remedy});
+        false ->
+            ok
+    end.
+
+is_log_due(Set, Subject) ->
+    Now = barrel_p2p_time:now_ms(),
+    case barrel_p2p_slots:get({logged, Subject}) of
+        {Set, At} when Now - At < ?LOG_MS ->
+            false;
+        _ ->
+            ok = barrel_p2p_slots:put({logged, Subject}, {Set, Now}),
+            true
+    end.
+
+record_loss(Set, Index, Cause) ->
     Now = barrel_p2p_time:now_ms(),
     Loss = #{set => Set, index => Index, cause => Cause, at => Now},
     ok = barrel_p2p_slots:put({loss, barrel_p2p_slots:slot(Set, Index)}, Loss),
     ok = barrel_p2p_coordination:count(lost_states),
-    case barrel_p2p_slots:get({logged, Cause}) of
-        {Set, At} when Now - At < ?LOG_MS ->
+    case is_log_due(Set, Cause) of
+        false ->
             ok;
-        _ ->
-            ok = barrel_p2p_slots:put({logged, Cause}, {Set, Now}),
+        true ->
             {Text, Remedy} = explain(Cause),
             barrel_p2p_log:report(error, "the state of a child is lost", #{
                 child => barrel_p2p_slots:describe(Set, Index),
@@ -80,6 +110,9 @@ explain(not_handed_over) ->
 explain(killed) ->
     {<<"the child did not stop in time and was killed">>,
         <<"drain a node before it stops, raise shutdown, or call hand_over/1 first in terminate">>};
+explain(entity_killed) ->
+    {<<"the process of one of its entities was killed; the log names the key">>,
+        <<"end an entity with another reason than kill, or give the entities a store">>};
 explain(crashed) ->
     {<<"the child has crashed without hand_over/1">>,
         <<"see the child's crash report; call hand_over/1 first in terminate, for every reason">>};

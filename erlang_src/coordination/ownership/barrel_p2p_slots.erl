@@ -26,7 +26,7 @@
     %% by slot
     life | runner | state | writer | holders | failure | loss
     %% by runner, ring, node and cause
-    | context | member | default | connector | logged
+    | context | member | entities | default | connector | logged
     %% single facts of this node
     | node.
 

@@ -44,6 +44,8 @@
 
 %% API
 -export([child_spec/1, start_link/1, which_children/1, call/4, discard_state/2]).
+%% Internal
+-export([find_target/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -62,13 +64,14 @@
         backoff => {MinMs :: pos_integer(), MaxMs :: pos_integer()},
         on_failure => retry | exit,
         start_timeout => timeout(),
-        prepare_move => fun((Child :: pid()) -> ok)
+        prepare_move => fun((Child :: pid()) -> ok),
+        cooperative => true
     }
     | [{atom(), term()}].
 %% `ring' names the ring. A named ring has 256 `partitions' by default. `start' starts and links a
 %% child, and gets the partition as a further, last argument.
 %% <a href="concepts-children.md">docs/concepts/children.md</a> describes the other options.
-%% `prepare_move' is not for applications.
+%% `prepare_move' and `cooperative' are not for applications.
 
 -type ring() :: default | {named, Name :: term(), Size :: pos_integer()}.
 
@@ -149,6 +152,8 @@ which_children(Pid) ->
 call(Ring, Key, Request, Timeout) ->
     barrel_p2p_call:call(fun() -> find_target(Ring, Key) end, Request, Timeout, {?MODULE, call, [Ring, Key, Request, Timeout]}).
 
+%% @private Returns the slot of a key.
+-spec find_target(Ring :: term(), Key :: term()) -> {barrel_p2p_slots:set(), partition()} | undefined.
 find_target(default, Key) ->
     Size = barrel_p2p_shard:established_size(),
     {barrel_p2p_gate:resolve({default, any, Size}), erlang:phash2(Key, Size)};

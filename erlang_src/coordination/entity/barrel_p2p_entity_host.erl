@@ -1,0 +1,147 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The process that a user supervises for one kind of entities. It is the parent of their ring, and
+%%% of the index of their map.
+%%%
+%%% <pre>
+%%% barrel_p2p_entity_host
+%%%   barrel_p2p_entity_map_index         with the map store
+%%%   barrel_p2p_shard_children
+%%%     barrel_p2p_runner                 one for each local partition
+%%%       barrel_p2p_entity_partition
+%%%         barrel_p2p_entity_server      one for each running key
+%%% </pre>
+-module(barrel_p2p_entity_host).
+-behaviour(gen_server).
+
+%% API
+-export([start_link/1]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
+
+-export_type([spec/0]).
+
+%% The options, and what all local partitions share. `backend' is `store' with the map store as a module.
+-type spec() :: #{
+    name := barrel_p2p_entity:name(),
+    module := module(),
+    store := barrel_p2p_entity:store(),
+    idle := timeout(),
+    start_timeout := pos_integer(),
+    shutdown := pos_integer(),
+    partitions := 1..8192,
+    pid := Host :: pid(),
+    backend := memory | {module(), Arg :: term()},
+    counters := barrel_p2p_entity_stats:counters()
+}.
+
+-record(state, {
+    spec :: spec(),
+    %% `undefined' until the map has its entries
+    ring :: pid() | undefined
+}).
+
+-define(COUNTS_MS, 10000).
+-define(POLL_MS, 20).
+%% A partition keeps its own deadlines. Those of the ring add the time to encode its states on a busy node.
+-define(EXTRA_STOP_MS, 15000).
+
+%% @doc See {@link barrel_p2p_entity:start_link/1}.
+-spec start_link(barrel_p2p_entity_options:options()) -> gen_server:start_ret().
+start_link(Options) ->
+    case barrel_p2p_slots:exists() of
+        true -> gen_server:start_link(?MODULE, Options, []);
+        false -> {error, not_started}
+    end.
+
+-spec init(barrel_p2p_entity_options:options()) -> {ok, #state{}} | {stop, term()}.
+init(#{name := Name, store := Store} = Options) ->
+    _ = process_flag(trap_exit, true),
+    _ = erlang:send_after(?COUNTS_MS, self(), emit_counts),
+    Spec = Options#{pid => self(), backend => Store, counters => barrel_p2p_entity_stats:new_counters()},
+    case {barrel_p2p_slots:register({entities, Name}, Spec), Store} of
+        {ok, {map, Map}} -> open_map(Map, Spec);
+        {ok, _} -> start_ring(Spec);
+        {{error, Reason}, _} -> {stop, Reason}
+    end.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
+handle_info({barrel_p2p_entity_map_index, prepared}, #state{spec = Spec, ring = undefined} = State) ->
+    case start_ring(Spec) of
+        {ok, Started} -> {noreply, Started};
+        {stop, Reason} -> {stop, Reason, State}
+    end;
+handle_info(emit_counts, #state{spec = Spec} = State) ->
+    _ = erlang:send_after(?COUNTS_MS, self(), emit_counts),
+    ok = barrel_p2p_entity_stats:emit_counts(Spec),
+    {noreply, State};
+handle_info({'EXIT', _RingOrIndex, Reason}, State) ->
+    {stop, Reason, State};
+handle_info(_Message, State) ->
+    {noreply, State}.
+
+%% The row of the entities stays, because their kept states outlast this process.
+-spec terminate(term(), #state{}) -> ok.
+terminate(_Reason, #state{ring = undefined}) ->
+    ok;
+terminate(_Reason, #state{spec = #{shutdown := Shutdown} = Spec, ring = Ring}) ->
+    ok = await_casts(Spec, barrel_p2p_time:deadline(Shutdown)),
+    true = exit(Ring, shutdown),
+    barrel_p2p_candidacy:await_exit(Ring).
+
+%% A partition that moved here before the first sync would not serve until its end.
+open_map(Map, #{name := Name} = Spec) ->
+    Others = [Other || #{name := Other, store := {map, Same}} <- barrel_p2p_entity_stats:specs(), Same =:= Map],
+    case Others -- [Name] of
+        [] -> start_index(Map, Spec);
+        [Other | _] -> {stop, {unusable_map, Map, {used_by, Other}}}
+    end.
+
+start_index(Map, Spec) ->
+    case barrel_p2p_entity_map_index:start_link(Map) of
+        {ok, Index} ->
+            ok = barrel_p2p_entity_map_index:prepare(Index),
+            Arg = #{name => map_get(name, Spec), map => Map, index => Index},
+            {ok, #state{spec = Spec#{backend := {barrel_p2p_entity_map_store, Arg}}}};
+        {error, Cause} ->
+            {stop, {unusable_map, Map, Cause}}
+    end.
+
+start_ring(#{name := Name, partitions := Size, shutdown := Shutdown} = Spec) ->
+    Options = #{
+        ring => Name,
+        partitions => Size,
+        start => {barrel_p2p_entity_partition, start_link, [Spec]},
+        start_timeout => map_get(start_timeout, Spec),
+        shutdown => 2 * Shutdown + ?EXTRA_STOP_MS,
+        cooperative => true
+    },
+    case barrel_p2p_shard_children:start_link(Options) of
+        {ok, Ring} -> {ok, #state{spec = Spec, ring = Ring}};
+        {error, Reason} -> {stop, Reason}
+    end.
+
+%% There may be no node to take the casts. They may call other keys, so all partitions keep serving.
+await_casts(#{name := Name} = Spec, Deadline) ->
+    case {barrel_p2p_entity_stats:read(Spec), barrel_p2p_time:time_left(Deadline)} of
+        {#{casts := 0}, _} ->
+            ok;
+        {#{casts := Casts}, 0} ->
+            barrel_p2p_log:report(warning, "entities stop with casts, which are lost unless another node takes them", #{
+                entities => Name,
+                casts => Casts,
+                remedy => <<"drain a node before it stops, or raise shutdown">>
+            });
+        _ ->
+            timer:sleep(?POLL_MS),
+            await_casts(Spec, Deadline)
+    end.

@@ -1,0 +1,462 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The life of one key: its queue, its process, and its state while it has no process. Runs in
+%%% {@link barrel_p2p_entity_partition}.
+%%%
+%%% <pre>
+%%%   deleting --- down ---> starting ---> ready ---> busy ---> ready
+%%%                 ^                       |  |
+%%%                 |                       |  +---> pausing ---> paused ---> ready
+%%%              backoff                    v                       |
+%%%                 ^                    stopping &lt;-----------------+
+%%%                 |                       |
+%%%                 +-- after a failure --- ended ---> down
+%%% </pre>
+%%%
+%%% {@link handle/3} applies what has happened, and {@link advance/3} takes the next step that the
+%%% partition allows. The process gets one request at a time, so the others outlast its exit.
+-module(barrel_p2p_entity_key).
+
+%% API
+-export([new/2, restore/3, handle/3, advance/3, export/1]).
+%% Reading
+-export([key/1, pid/1, saved/1, status/1, deepest_call/1, deferred_at/1, info/1]).
+
+-export_type([life/0, event/0, order/0, exported/0, info/0]).
+
+-type spec() :: barrel_p2p_entity_host:spec().
+-type depth() :: barrel_p2p_entity_server:depth().
+-type saved() :: barrel_p2p_entity_server:saved().
+-type from() :: gen_server:from().
+-type request() :: {call, from(), Caller :: pid(), depth(), term()} | {cast, term()} | {delete, from() | none}.
+-type event() ::
+    {request, from(), barrel_p2p_entity_partition:request()}
+    | barrel_p2p_entity_server:event()
+    | {exit, Reason :: term()}
+    | {timeout, reference()}
+    | {caller_down, from()}.
+%% With `serve' a request runs at no less than this depth. With `start' the process gets no request.
+-type order() :: {serve, depth()} | start | pause | stop | wait.
+%% What a successor needs besides the state: whether to start the key, and its requests without a caller.
+-type exported() :: {running | failing | stopped, [request()]}.
+-type info() :: #{
+    running | queued | casts := non_neg_integer(),
+    failure := barrel_p2p_entity_stats:failure() | undefined
+}.
+
+-record(life, {
+    key :: barrel_p2p_entity:key(),
+    phase = down ::
+        down | backoff | starting | ready | {busy, request()} | pausing | paused | stopping | {deleting, request()}
+        %% the process has sent its state, in a request that now fails, or after the order to stop
+        | {ended, request() | ordered | none},
+    pid :: pid() | undefined,
+    %% with `memory', until the process has started
+    saved :: saved(),
+    queue = queue:new() :: queue:queue(request()),
+    length = 0 :: non_neg_integer(),
+    deferred = #{} :: #{from() => {Monitor :: reference(), At :: integer()}},
+    %% unless `expired', the key has a process also without requests
+    idle = expired :: reference() | never | expired,
+    used_at :: integer(),
+    %% limits `starting', `deleting', `ended' and `backoff'
+    timer :: reference() | expired | undefined,
+    failure :: barrel_p2p_entity_stats:failure() | undefined
+}).
+
+-opaque life() :: #life{}.
+
+%% Bounds the memory of a key that is slower than its callers.
+-define(MAX_QUEUE, 10000).
+-define(BACKOFF, {100, 30000}).
+%% A process may crash again and again before it reads a request. After this many, the calls fail.
+-define(MAX_RESTARTS, 10).
+%% Failures that are further apart are not in a row.
+-define(FORGET_MS, 60000).
+%% Entities leave a tenth of the process table to the rest of the node.
+-define(MAX_PROCESS_SHARE, 0.9).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Returns a key without a process.
+-spec new(barrel_p2p_entity:key(), saved()) -> life().
+new(Key, Saved) ->
+    #life{key = Key, saved = Saved, used_at = barrel_p2p_time:now_ms()}.
+
+%% @doc Continues a key of the predecessor.
+-spec restore(exported(), spec(), life()) -> life().
+restore({stopped, Requests}, _Spec, Life) -> set_queue(Requests, Life);
+restore({_RunningOrFailing, Requests}, Spec, Life) -> keep_running(Spec, set_queue(Requests, Life)).
+
+%% @doc Returns what moves with a key. The callers of the other requests send them again.
+-spec export(life()) -> exported().
+export(#life{queue = Queue} = Life) ->
+    Requests = [Request || Request <- queue:to_list(Queue), caller(Request) =:= none],
+    case Life of
+        #life{idle = expired} -> {stopped, Requests};
+        #life{failure = #{step := start}} -> {failing, Requests};
+        #life{} -> {running, Requests}
+    end.
+
+%% @doc Returns the key.
+-spec key(life()) -> barrel_p2p_entity:key().
+key(#life{key = Key}) -> Key.
+
+%% @doc Returns the linked process.
+-spec pid(life()) -> pid() | undefined.
+pid(#life{pid = Pid}) -> Pid.
+
+%% @doc Returns the state that the partition keeps.
+-spec saved(life()) -> saved().
+saved(#life{saved = Saved}) -> Saved.
+
+%% @doc `asleep': only {@link saved/1} remains. `quiet': no callback runs or can begin.
+%% `ready': the process has no request.
+-spec status(life()) -> asleep | quiet | ready | {working, depth()}.
+status(#life{phase = down, length = 0, idle = expired}) -> asleep;
+status(#life{phase = Phase}) when Phase =:= down; Phase =:= backoff; Phase =:= paused -> quiet;
+status(#life{phase = ready}) -> ready;
+status(#life{phase = {busy, {call, _, _, Depth, _}}}) -> {working, Depth};
+status(#life{}) -> {working, 0}.
+
+%% @doc Returns the greatest depth of a queued call.
+-spec deepest_call(life()) -> depth().
+deepest_call(#life{queue = Queue}) ->
+    lists:max([0 | [Depth || {call, _, _, Depth, _} <- queue:to_list(Queue)]]).
+
+%% @doc Returns the monotonic times at which the open replies were deferred.
+-spec deferred_at(life()) -> [integer()].
+deferred_at(#life{deferred = Deferred}) ->
+    [At || {_Monitor, At} <- maps:values(Deferred)].
+
+%% @doc Returns the counts of a key. `casts' includes a running one.
+-spec info(life()) -> info().
+info(#life{pid = Pid, length = Length} = Life) ->
+    Requests = [current_request(Life) | queue:to_list(Life#life.queue)],
+    Running =
+        case Pid of
+            undefined -> 0;
+            _ -> 1
+        end,
+    Casts = length([Cast || {cast, _} = Cast <- Requests]),
+    #{running => Running, queued => Length, casts => Casts, failure => recent_failure(Life)}.
+
+%%%===================================================================
+%%% Steps
+%%%===================================================================
+
+%% @doc Takes the next step, if the key does not wait for its process or a timer.
+-spec advance(order(), spec(), life()) -> life().
+advance({serve, _} = Order, Spec, #life{phase = paused} = Life) ->
+    advance(Order, Spec, command(resume, ready, Life));
+advance({serve, _}, _Spec, #life{phase = ready, length = 0, idle = expired} = Life) ->
+    command({stop, {shutdown, idle}}, stopping, Life);
+advance({serve, Least}, _Spec, #life{phase = ready, length = Length} = Life) when Length > 0 ->
+    case queue:get(Life#life.queue) of
+        {call, From, Caller, Depth, Message} = Request ->
+            command({call, max(Depth, Least), From, Caller, Message}, {busy, Request}, drop_first(Life));
+        {cast, Message} = Request ->
+            command({cast, Least, Message}, {busy, Request}, drop_first(Life));
+        {delete, _} ->
+            command({stop, {shutdown, deleted}}, stopping, Life)
+    end;
+advance({serve, _}, Spec, #life{phase = down} = Before) ->
+    Life = drop_abandoned(Before),
+    case queue:peek(Life#life.queue) of
+        {value, {delete, _} = Request} -> start_process({deleting, Request}, Spec, drop_first(Life));
+        {value, _} -> start_process(starting, Spec, Life);
+        empty -> advance(start, Spec, Life)
+    end;
+advance(start, Spec, #life{phase = down, idle = Idle} = Life) when Idle =/= expired ->
+    start_process(starting, Spec, Life);
+advance(pause, _Spec, #life{phase = ready} = Life) ->
+    command(pause, pausing, Life);
+advance(stop, _Spec, #life{phase = Phase} = Life) when Phase =:= ready; Phase =:= paused ->
+    command({stop, shutdown}, stopping, Life);
+advance(_Order, _Spec, Life) ->
+    Life.
+
+command(Command, Phase, #life{pid = Pid} = Life) ->
+    ok = barrel_p2p_entity_server:send(Pid, Command),
+    Life#life{phase = Phase}.
+
+start_process(Phase, #{start_timeout := Timeout} = Spec, Life) ->
+    try spawn_process(Phase, Spec, Life) of
+        Pid -> set_timer(Timeout, Life#life{phase = Phase, pid = Pid})
+    catch
+        error:system_limit -> handle_exit(Phase, system_limit, Spec, Life)
+    end.
+
+spawn_process({deleting, _}, Spec, #life{key = Key}) ->
+    barrel_p2p_entity_server:start_deletion(Spec, Key);
+spawn_process(starting, Spec, #life{key = Key, saved = Saved}) ->
+    case has_room_for_process() of
+        true -> barrel_p2p_entity_server:start_link(Spec, Key, Saved);
+        false -> error(system_limit)
+    end.
+
+has_room_for_process() ->
+    erlang:system_info(process_count) < ?MAX_PROCESS_SHARE * erlang:system_info(process_limit).
+
+%%%===================================================================
+%%% Events
+%%%===================================================================
+
+%% @doc Applies an event. Timers and monitors of a key have the tag `{barrel_p2p_entity_key, Key, ...}'.
+-spec handle(event(), spec(), life()) -> life().
+handle({request, From, whereis}, _Spec, #life{phase = {deleting, _}} = Life) ->
+    ok = reply(From, {ok, undefined}),
+    Life;
+handle({request, From, whereis}, _Spec, #life{pid = Pid} = Life) ->
+    ok = reply(From, {ok, Pid}),
+    Life;
+handle({request, From, Request}, Spec, #life{length = Length} = Life) when Length >= ?MAX_QUEUE ->
+    admit(From, Request, Spec, drop_abandoned(Life));
+handle({request, From, Request}, Spec, Life) ->
+    admit(From, Request, Spec, Life);
+handle({done, Outcome}, _Spec, #life{phase = {busy, Request}} = Life) ->
+    Ready = Life#life{phase = ready, used_at = barrel_p2p_time:now_ms(), failure = undefined},
+    finish_request(Outcome, caller(Request), Ready);
+handle({reply, From, Reply}, _Spec, Life) ->
+    ok = reply(From, {ok, Reply}),
+    forget_deferred(From, Life#life{used_at = barrel_p2p_time:now_ms()});
+handle({caller_down, From}, _Spec, Life) ->
+    forget_deferred(From, Life);
+handle({started, _}, Spec, #life{phase = starting, timer = Timer} = Life) when Timer =/= expired ->
+    Started = keep_running(Spec, cancel_timer(Life#life{phase = ready, saved = undefined})),
+    case Started of
+        #life{failure = #{step := start}} -> Started#life{failure = undefined};
+        #life{} -> Started
+    end;
+handle(paused, _Spec, #life{phase = pausing} = Life) ->
+    Life#life{phase = paused};
+handle({ended, Where, Saved}, #{shutdown := Shutdown}, #life{phase = Phase} = Life) when Phase =/= starting ->
+    set_timer(Shutdown, handle_end(Phase, Where, Life#life{saved = Saved}));
+handle({exit, killed}, Spec, #life{timer = expired} = Life) ->
+    handle({exit, timeout}, Spec, Life);
+handle({exit, Reason}, Spec, #life{phase = Phase, deferred = Deferred} = Life) ->
+    Callers = maps:keys(Deferred),
+    lists:foreach(fun(From) -> reply(From, {error, Reason}) end, Callers),
+    Answered = lists:foldl(fun forget_deferred/2, Life, Callers),
+    handle_exit(Phase, Reason, Spec, cancel_timer(Answered#life{phase = down, pid = undefined}));
+handle({timeout, Timer}, _Spec, #life{timer = Timer, phase = backoff} = Life) ->
+    Life#life{phase = down, timer = undefined};
+handle({timeout, Timer}, _Spec, #life{timer = Timer, pid = Pid} = Life) ->
+    true = exit(Pid, kill),
+    Life#life{timer = expired};
+handle({timeout, Timer}, #{idle := Idle}, #life{idle = Timer} = Life) ->
+    IsInUse = Life#life.length > 0 orelse Life#life.deferred =/= #{} orelse current_request(Life) =/= none,
+    case barrel_p2p_time:time_left(Life#life.used_at + Idle) of
+        _ when IsInUse -> Life#life{idle = start_timer(Idle, Life)};
+        0 -> Life#life{idle = expired};
+        Left -> Life#life{idle = start_timer(Left, Life)}
+    end;
+handle(_Outdated, _Spec, Life) ->
+    Life.
+
+finish_request({reply, Reply}, From, Life) ->
+    ok = reply(From, {ok, Reply}),
+    Life;
+finish_request(deferred, {Process, _} = From, #life{key = Key, deferred = Deferred} = Life) ->
+    Monitor = erlang:monitor(process, Process, [{tag, {?MODULE, Key, From}}]),
+    Life#life{deferred = Deferred#{From => {Monitor, Life#life.used_at}}};
+finish_request(noreply, _From, Life) ->
+    Life.
+
+forget_deferred(From, #life{deferred = Deferred} = Life) ->
+    case maps:take(From, Deferred) of
+        {{Monitor, _}, Rest} ->
+            true = erlang:demonitor(Monitor),
+            Life#life{deferred = Rest};
+        error ->
+            Life
+    end.
+
+%%%===================================================================
+%%% The queue
+%%%===================================================================
+
+admit(From, Request, Spec, #life{key = Key} = Life) ->
+    case find_limit(Request, Life) of
+        none ->
+            enqueue(to_queued(From, Request), Spec, Life);
+        Limit ->
+            ok = barrel_p2p_entity_stats:record_refusal(Spec, Key, Limit),
+            ok = reply(From, {error, overloaded}),
+            Life
+    end.
+
+%% A deletion is the remedy for a key that cannot start, and whose queue is full of casts.
+find_limit(delete, #life{length = ?MAX_QUEUE}) ->
+    none;
+find_limit(_Request, #life{length = Length}) when Length >= ?MAX_QUEUE ->
+    queue;
+find_limit(Request, #life{pid = undefined}) when Request =/= delete ->
+    case has_room_for_process() of
+        true -> none;
+        false -> processes
+    end;
+find_limit(_Request, _Life) ->
+    none.
+
+to_queued(From, {call, Caller, Depth, Message}) ->
+    {call, From, Caller, Depth, Message};
+to_queued(From, delete) ->
+    {delete, From};
+to_queued(From, delete_later) ->
+    ok = reply(From, {ok, ok}),
+    {delete, none};
+to_queued(From, {cast, _} = Cast) ->
+    ok = reply(From, {ok, ok}),
+    Cast.
+
+%% Only casts behind other casts wait for the end of a backoff.
+enqueue(Request, Spec, #life{phase = backoff, length = Length} = Life) when
+    Length =:= 0; element(1, Request) =/= cast
+->
+    enqueue(Request, Spec, cancel_timer(Life#life{phase = down}));
+enqueue(Request, Spec, #life{idle = expired, phase = Phase} = Life) when
+    Phase =:= ready; Phase =:= pausing; Phase =:= paused
+->
+    enqueue(Request, Spec, keep_running(Spec, Life));
+enqueue(Request, _Spec, #life{queue = Queue, length = Length} = Life) ->
+    Life#life{queue = queue:in(Request, Queue), length = Length + 1}.
+
+drop_first(#life{queue = Queue, length = Length} = Life) ->
+    Life#life{queue = queue:drop(Queue), length = Length - 1}.
+
+%% The process of a call exits at the caller's timeout.
+drop_abandoned(#life{length = 0} = Life) ->
+    Life;
+drop_abandoned(#life{queue = Queue} = Life) ->
+    From = caller(queue:get(Queue)),
+    case From =:= none orelse is_process_alive(element(1, From)) of
+        true -> Life;
+        false -> drop_abandoned(drop_first(Life))
+    end.
+
+set_queue(Requests, Life) ->
+    Life#life{queue = queue:from_list(Requests), length = length(Requests)}.
+
+current_request(#life{phase = {busy, Request}}) -> Request;
+current_request(#life{}) -> none.
+
+caller({call, From, _, _, _}) -> From;
+caller({delete, From}) -> From;
+caller(_CastOrNone) -> none.
+
+reply(none, _Result) -> ok;
+reply(From, Result) -> gen_server:reply(From, Result).
+
+%%%===================================================================
+%%% Exits
+%%%===================================================================
+
+handle_end({busy, Request}, in_request, Life) ->
+    Life#life{phase = {ended, Request}};
+handle_end({busy, Unread}, waiting, #life{queue = Queue, length = Length} = Life) ->
+    Life#life{phase = {ended, none}, queue = queue:in_r(Unread, Queue), length = Length + 1};
+handle_end(stopping, _Where, Life) ->
+    Life#life{phase = {ended, ordered}};
+handle_end({ended, _}, _Where, Life) ->
+    Life;
+handle_end(_Phase, _Where, Life) ->
+    Life#life{phase = {ended, none}}.
+
+handle_exit({deleting, {delete, From}}, normal, _Spec, Life) ->
+    ok = reply(From, {ok, ok}),
+    stop_running(Life#life{saved = undefined, failure = undefined});
+handle_exit({deleting, {delete, From}}, Reason, Spec, Life) ->
+    ok = reply(From, {error, {delete_failed, Reason}}),
+    count_failure(delete, Reason, Spec, Life);
+%% The partition stops, and the callers go to its successor.
+handle_exit(starting, interrupted, _Spec, Life) ->
+    Life;
+handle_exit(starting, Reason, Spec, Life) ->
+    fail_start(Reason, count_failure(start, Reason, Spec, Life));
+handle_exit({ended, Cause}, Reason, Spec, Life) when is_atom(Cause) ->
+    case {barrel_p2p_child_options:is_normal_exit(Reason), Cause} of
+        {true, ordered} -> Life;
+        {true, none} -> stop_running(Life);
+        {false, ordered} -> count_failure(terminate, Reason, Spec, Life);
+        {false, none} -> plan_restart(none, Reason, count_failure(info, Reason, Spec, Life))
+    end;
+handle_exit({ended, Request}, Reason, Spec, Life) ->
+    ok = reply(caller(Request), {error, Reason}),
+    plan_restart(Request, Reason, count_failure(element(1, Request), Reason, Spec, Life));
+handle_exit(Phase, Reason, Spec, #life{key = Key} = Life) ->
+    ok = barrel_p2p_entity_stats:record_kill(Spec, Key),
+    handle_exit({ended, current_request(Life#life{phase = Phase})}, Reason, Spec, Life).
+
+%% The calls fail. The casts wait for a start that succeeds, unless a deletion follows them.
+fail_start(Reason, #life{queue = Queue} = Life) ->
+    IsNoDeletion = fun(Request) -> element(1, Request) =/= delete end,
+    {Before, FromDeletion} = lists:splitwith(IsNoDeletion, queue:to_list(Queue)),
+    lists:foreach(fun(Request) -> reply(caller(Request), {error, {start_failed, Reason}}) end, Before),
+    case FromDeletion of
+        [] -> back_off(set_queue([Cast || {cast, _} = Cast <- Before], Life));
+        _ -> set_queue(FromDeletion, Life)
+    end.
+
+plan_restart(_Request, _Reason, #life{length = 0} = Life) ->
+    back_off(Life);
+%% A store that is down would otherwise fail all queued casts in a moment.
+plan_restart(_Request, {save_failed, _}, #life{queue = Queue} = Life) ->
+    case queue:all(fun(Request) -> caller(Request) =:= none end, Queue) of
+        true -> back_off(Life);
+        false -> Life
+    end;
+plan_restart(none, Reason, #life{failure = #{failures := Failures}} = Life) when Failures >= ?MAX_RESTARTS ->
+    fail_start(Reason, Life);
+plan_restart(_Request, _Reason, Life) ->
+    Life.
+
+back_off(#life{length = 0, idle = expired} = Life) ->
+    set_timer(?FORGET_MS, Life#life{phase = backoff});
+back_off(#life{failure = #{failures := Failures}} = Life) ->
+    set_timer(barrel_p2p_runner:backoff(Failures, ?BACKOFF), Life#life{phase = backoff}).
+
+count_failure(Step, Reason, Spec, #life{key = Key} = Life) ->
+    Failures =
+        case recent_failure(Life) of
+            #{failures := Before} -> Before + 1;
+            undefined -> 1
+        end,
+    Facts = #{key => Key, step => Step, reason => Reason, failures => Failures},
+    Life#life{failure = barrel_p2p_entity_stats:record_failure(Spec, Facts)}.
+
+recent_failure(#life{failure = undefined}) ->
+    undefined;
+recent_failure(#life{failure = #{step := Step, at := At} = Failure}) ->
+    case Step =:= start orelse barrel_p2p_time:now_ms() - At < ?FORGET_MS of
+        true -> Failure;
+        false -> undefined
+    end.
+
+%%%===================================================================
+%%% Timers
+%%%===================================================================
+
+keep_running(#{idle := infinity}, Life) -> Life#life{idle = never};
+keep_running(#{idle := Ms}, #life{idle = expired} = Life) -> Life#life{idle = start_timer(Ms, Life)};
+keep_running(_Spec, Life) -> Life.
+
+stop_running(#life{idle = Timer} = Life) ->
+    ok = cancel(Timer),
+    Life#life{idle = expired}.
+
+set_timer(Ms, Life) ->
+    (cancel_timer(Life))#life{timer = start_timer(Ms, Life)}.
+
+cancel_timer(#life{timer = Timer} = Life) ->
+    ok = cancel(Timer),
+    Life#life{timer = undefined}.
+
+start_timer(Ms, #life{key = Key}) ->
+    erlang:start_timer(Ms, self(), {?MODULE, Key}).
+
+cancel(Timer) when is_reference(Timer) -> erlang:cancel_timer(Timer, [{async, true}, {info, false}]);
+cancel(_NoTimer) -> ok.

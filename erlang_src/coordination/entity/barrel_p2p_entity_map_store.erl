@@ -1,0 +1,85 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Keeps the states of entities in a replicated map. Runs in the process of a key.
+%%%
+%%% A map cannot compare and write in one step. So each tenure writes its own entry `{Key, Fence}', and
+%%% the highest fence counts: a late write of a predecessor then replaces nothing. The version of a key
+%%% is that fence.
+-module(barrel_p2p_entity_map_store).
+-behaviour(barrel_p2p_entity_store).
+
+%% barrel_p2p_entity_store
+-export([load/2, save/4, delete/3]).
+
+-type arg() :: #{name := barrel_p2p_entity:name(), map := barrel_p2p_map:name(), index := pid()}.
+-type key() :: barrel_p2p_entity:key().
+-type fence() :: barrel_p2p_fences:fence().
+
+%% Long enough to notice that the only other replica has died.
+-define(WRITE_MS, 30000).
+
+-spec load(arg(), key()) -> {ok, term(), fence()} | not_found | {error, term()}.
+load(#{map := Map, index := Index}, Key) ->
+    case {barrel_p2p_map:await(Map, infinity), barrel_p2p_map_sup:count_hidden(Map)} of
+        {ok, 0} -> read(Map, Key, barrel_p2p_entity_map_index:fences(Index, Key));
+        {ok, _} -> {error, {limit, max_remote_atoms}};
+        {{error, _} = Error, _} -> Error
+    end.
+
+read(_Map, _Key, []) ->
+    not_found;
+read(Map, Key, [Highest | _]) ->
+    case barrel_p2p_map:get(Map, {Key, Highest}) of
+        {ok, Saved} -> {ok, Saved, Highest};
+        not_found -> {error, conflict};
+        {error, _} = Error -> Error
+    end.
+
+-spec save(arg(), key(), term(), fence() | undefined) -> {ok, fence()} | {error, term()}.
+save(#{index := Index} = Arg, Key, Saved, Version) ->
+    case {barrel_p2p_entity_map_index:fences(Index, Key), barrel_p2p_context:find()} of
+        {[Highest | _], _} when Highest =/= Version ->
+            {error, conflict};
+        {Fences, {ok, #{fence := Own}}} ->
+            %% after a restart of the cluster with an earlier clock, the stored fence is the higher one
+            write(Arg, Key, Saved, lists:reverse(lists:usort([Own | Fences])));
+        {_, error} ->
+            {error, superseded}
+    end.
+
+%% The lower entries go only when the new one has its copy. The next save repeats a failed removal.
+write(#{map := Map} = Arg, Key, Saved, [Fence | Lower]) ->
+    case barrel_p2p_map:put(Map, {Key, Fence}, Saved, write_options(Arg)) of
+        ok ->
+            lists:foreach(fun(Old) -> barrel_p2p_map:remove(Map, {Key, Old}) end, Lower),
+            {ok, Fence};
+        {error, _} = Error ->
+            Error
+    end.
+
+%% The highest entry goes last, so that an interruption uncovers no older state.
+-spec delete(arg(), key(), fence()) -> ok | {error, term()}.
+delete(#{index := Index} = Arg, Key, Version) ->
+    case barrel_p2p_entity_map_index:fences(Index, Key) of
+        [Version | _] = Fences -> remove(Arg, Key, lists:reverse(Fences));
+        _ -> {error, conflict}
+    end.
+
+remove(_Arg, _Key, []) ->
+    ok;
+remove(#{map := Map} = Arg, Key, [Fence | Higher]) ->
+    case barrel_p2p_map:remove(Map, {Key, Fence}, write_options(Arg)) of
+        ok -> remove(Arg, Key, Higher);
+        {error, _} = Error -> Error
+    end.
+
+write_options(Arg) ->
+    #{copies => 2, timeout => ?WRITE_MS, needs_copies => fun() -> has_other_replica(Arg) end}.
+
+%% Each node of the ring keeps the map, which usually spares the request to the gossip node.
+has_other_replica(#{name := Name, map := Map}) ->
+    case barrel_p2p_rings:find(Name) of
+        {ok, _Size, [_, _ | _]} -> true;
+        _ -> barrel_p2p_map_goal:has_other_replica(barrel_p2p_map_sup:id(Map))
+    end.

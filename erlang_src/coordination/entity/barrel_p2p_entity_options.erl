@@ -1,0 +1,70 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Checks the options of {@link barrel_p2p_entity}. Runs in the caller, and loads their modules.
+-module(barrel_p2p_entity_options).
+
+%% API
+-export([parse/1]).
+
+-export_type([options/0]).
+
+-type options() :: #{
+    name := barrel_p2p_entity:name(),
+    module := module(),
+    store := barrel_p2p_entity:store(),
+    idle := timeout(),
+    start_timeout := pos_integer(),
+    shutdown := pos_integer(),
+    partitions := 1..8192
+}.
+
+-define(DEFAULTS, #{store => memory, idle => 120000, start_timeout => 15000, shutdown => 5000, partitions => 256}).
+%% Sums of the limits must fit a timer.
+-define(MAX_LIMIT_MS, (1 bsl 30)).
+
+%% @doc Takes a map or a keyword list, and adds the defaults.
+-spec parse(term()) -> {ok, options()} | {error, Reason} when
+    Reason :: {invalid_option, term()} | {missing_option, name | module} | {missing_callback, mfa()}.
+parse(Given) ->
+    case barrel_p2p_options:to_map(Given) of
+        #{name := _, module := _} = Options -> check_values(maps:merge(?DEFAULTS, Options));
+        #{name := _} -> {error, {missing_option, module}};
+        #{} -> {error, {missing_option, name}};
+        Invalid -> {error, {invalid_option, Invalid}}
+    end.
+
+check_values(Options) ->
+    case lists:dropwhile(fun is_option/1, maps:to_list(Options)) of
+        [] -> check_callbacks(Options);
+        [Invalid | _] -> {error, {invalid_option, Invalid}}
+    end.
+
+is_option({name, Name}) -> Name =/= default andalso barrel_p2p_rings:is_name(Name);
+is_option({module, Module}) -> is_atom(Module);
+is_option({store, memory}) -> true;
+is_option({store, {map, Map}}) -> barrel_p2p_map_options:check(Map, #{}) =:= ok;
+is_option({store, {Module, _Arg}}) -> is_atom(Module);
+is_option({idle, Ms}) -> Ms =:= infinity orelse is_up_to(Ms, 1 bsl 32 - 1);
+is_option({start_timeout, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);
+is_option({shutdown, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);
+is_option({partitions, Size}) -> is_up_to(Size, 8192);
+is_option(_) -> false.
+
+is_up_to(Number, Max) ->
+    is_integer(Number) andalso Number > 0 andalso Number =< Max.
+
+check_callbacks(#{module := Module, store := Store} = Options) ->
+    Required = [{Module, init, 2}, {Module, handle_call, 3} | store_callbacks(Store)],
+    case lists:dropwhile(fun is_exported/1, Required) of
+        [] -> {ok, Options};
+        [Missing | _] -> {error, {missing_callback, Missing}}
+    end.
+
+store_callbacks(memory) -> [];
+store_callbacks({map, _}) -> [];
+store_callbacks({Module, _}) -> [{Module, load, 2}, {Module, save, 4}, {Module, delete, 3}].
+
+is_exported({Module, Function, Arity}) ->
+    _ = code:ensure_loaded(Module),
+    erlang:function_exported(Module, Function, Arity).

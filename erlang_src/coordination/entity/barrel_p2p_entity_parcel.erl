@@ -1,0 +1,80 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The state that a partition of entities hands over. Nodes of different versions exchange it.
+%%% Runs in {@link barrel_p2p_entity_partition}.
+-module(barrel_p2p_entity_parcel).
+
+%% API
+-export([pack/4, open/2]).
+
+-export_type([parcel/0]).
+
+-type key() :: barrel_p2p_entity:key().
+-type spec() :: barrel_p2p_entity_host:spec().
+-type parcel() :: #{
+    from := node(),
+    store := memory | {map, barrel_p2p_map:name()} | module,
+    states := #{key() => binary()},
+    keys := #{key() => barrel_p2p_entity_key:exported()},
+    sample := [key()],
+    %% after `open/2': the keys of which one must start, if there are any
+    candidates => [key()]
+}.
+
+-define(FORMAT, {entities, 1}).
+
+%% @doc Returns the term to hand over. No key may have a process.
+-spec pack(#{key() => barrel_p2p_entity_key:life()}, Asleep :: #{key() => binary()}, Sample :: [key()], spec()) ->
+    {Format :: term(), parcel()}.
+pack(Keys, Asleep, Sample, Spec) ->
+    {?FORMAT, #{
+        from => node(),
+        store => identify_store(Spec),
+        states => maps:fold(fun add_state/3, Asleep, Keys),
+        keys => maps:map(fun(_Key, Life) -> barrel_p2p_entity_key:export(Life) end, Keys),
+        sample => Sample
+    }}.
+
+add_state(Key, Life, States) ->
+    case barrel_p2p_entity_key:saved(Life) of
+        undefined -> States;
+        Saved -> States#{Key => Saved}
+    end.
+
+%% @doc Reads the result of `take_over/0'. A change of the store is refused if the keys would look new.
+-spec open(#{state => term(), _ => _}, spec()) ->
+    {ok, parcel()} | {error, {store_changed, From :: term(), To :: term()} | not_a_state_of_entities}.
+open(#{state := {?FORMAT, #{from := From, store := Before} = Parcel}}, Spec) ->
+    Store = identify_store(Spec),
+    case Before =:= Store orelse Before =:= memory orelse From =:= node() of
+        true -> {ok, choose_candidates(plan_saves(Store, Parcel), Spec)};
+        false -> {error, {store_changed, Before, Store}}
+    end;
+open(#{state := _}, _Spec) ->
+    {error, not_a_state_of_entities};
+open(#{}, Spec) ->
+    open(#{state => pack(#{}, #{}, [], Spec)}, Spec).
+
+%% The name and the argument of a module may change while its database stays.
+identify_store(#{store := memory}) -> memory;
+identify_store(#{store := {map, _} = Map}) -> Map;
+identify_store(#{store := {_Module, _Arg}}) -> module.
+
+%% A key that starts with a state from `memory' saves it in the store.
+plan_saves(memory, Parcel) ->
+    Parcel;
+plan_saves(_Store, #{states := States} = Parcel) ->
+    add_running(maps:keys(States), Parcel).
+
+choose_candidates(#{from := From, sample := Sample} = Parcel, Spec) ->
+    case From =:= node() orelse barrel_p2p_entity_stats:has_read_a_state(Spec) of
+        true ->
+            Parcel#{candidates => []};
+        false ->
+            #{keys := Keys} = WithSample = add_running(Sample, Parcel),
+            WithSample#{candidates => [Key || {Key, {running, _}} <- maps:to_list(Keys)]}
+    end.
+
+add_running(Further, #{keys := Keys} = Parcel) ->
+    Parcel#{keys := maps:merge(maps:from_keys(Further, {running, []}), Keys)}.

@@ -1,0 +1,312 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The child of one partition of a kind of entities. It is the parent of their processes, runs none
+%%% of their code, and never blocks. It is a cooperative child of {@link barrel_p2p_child}.
+%%%
+%%% <pre>
+%%%   syncing ---> on_trial ---> confirming ---> serving ---> moving ---> stopped
+%%%                                                 ^            |           |
+%%%                                                 +------------+-----------+
+%%% </pre>
+%%%
+%%% A partition is <em>on trial</em> while no entity has started from a saved state on this node. It
+%%% starts the keys that ran on its predecessor. If all fail, so does its own start, and it goes back.
+%%% No request runs before `serving', because until then the predecessor may continue with its copy.
+%%%
+%%% Each reply passes this process, and it answers all begun requests before it exits. So a caller that
+%%% sees its orderly exit knows that the request has not run, and sends it to the successor.
+-module(barrel_p2p_entity_partition).
+-behaviour(gen_server).
+
+%% API
+-export([start_link/2, request/4]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2, format_status/1]).
+
+-export_type([request/0]).
+
+-type key() :: barrel_p2p_entity:key().
+-type request() ::
+    {call, Caller :: pid(), barrel_p2p_entity_server:depth(), term()}
+    | {cast, term()} | delete | delete_later | whereis.
+
+-record(state, {
+    spec :: barrel_p2p_entity_host:spec(),
+    mode :: syncing | on_trial | confirming | serving | {moving, barrel_p2p_entity_move:move()} | stopped,
+    %% each key is in at most one of these two
+    keys = #{} :: #{key() => barrel_p2p_entity_key:life()},
+    asleep = #{} :: #{key() => Saved :: binary()},
+    pids = #{} :: #{pid() => key()},
+    %% the last key that has started, for the trial of a successor
+    sample = [] :: [key()],
+    %% the keys of the trial that have not failed
+    candidates = #{} :: #{key() => []},
+    %% the runner, while it waits for the start or the move
+    runner :: {pid(), reference()} | undefined,
+    timer :: reference() | undefined
+}).
+
+-type result() :: {noreply, #state{}} | {stop, term(), #state{}}.
+
+-define(TICK_MS, 25).
+-define(HIBERNATE_MS, 5000).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+-spec start_link(barrel_p2p_entity_host:spec(), Partition :: non_neg_integer()) -> gen_server:start_ret().
+start_link(Spec, _Partition) ->
+    gen_server:start_link(?MODULE, Spec, [{hibernate_after, ?HIBERNATE_MS}]).
+
+%% @doc Sends a request to the partition of a key, on any node. Runs in the caller.
+-spec request(barrel_p2p_entity:name(), key(), request(), barrel_p2p_time:deadline()) ->
+    {ok, Reply :: term()} | {error, Reason :: term()}.
+request(Name, Key, Request, Deadline) ->
+    Find = fun() -> barrel_p2p_shard_children:find_target(Name, Key) end,
+    case barrel_p2p_call:request(Find, {entity, Key, Request}, Deadline) of
+        {reply, Result} ->
+            Result;
+        {failed, Reason} when Reason =:= shutdown; Reason =:= noproc ->
+            case barrel_p2p_slots:exists() andalso barrel_p2p_time:time_left(Deadline) =/= 0 of
+                true -> request(Name, Key, Request, Deadline);
+                false -> {error, noproc}
+            end;
+        {failed, Reason} ->
+            {error, Reason};
+        no_target ->
+            {error, noproc}
+    end.
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+-spec init(barrel_p2p_entity_host:spec()) -> {ok, #state{}} | {stop, term()}.
+init(#{name := Name} = Spec) ->
+    _ = process_flag(trap_exit, true),
+    %% a restart of the application has removed the row
+    _ = barrel_p2p_slots:put_new({entities, Name}, Spec),
+    case barrel_p2p_entity_parcel:open(barrel_p2p_kept_state:take_over(), Spec) of
+        {ok, #{from := From} = Parcel} -> {ok, sync(From, restore(Parcel, Spec))};
+        {error, Reason} -> {stop, {shutdown, Reason}}
+    end.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
+handle_call({entity, Key, {call, _, _, _} = Request}, From, State) ->
+    {noreply, apply_event(Key, {request, From, Request}, State)};
+handle_call({entity, Key, Request}, {Process, _} = From, State) ->
+    case is_process_alive(Process) of
+        true -> {noreply, apply_event(Key, {request, From, Request}, State)};
+        false -> {noreply, State}
+    end;
+handle_call(stats, _From, #state{keys = Keys, asleep = Asleep} = State) ->
+    Infos = lists:map(fun barrel_p2p_entity_key:info/1, maps:values(Keys)),
+    {reply, barrel_p2p_entity_stats:summarize(Infos, map_size(Asleep), blocking_keys(State)), State};
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> result().
+handle_info({barrel_p2p_entity_server, Pid, Event}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
+    Key = map_get(Pid, Pids),
+    {noreply, apply_event(Key, Event, note_start(Key, Event, State))};
+handle_info({'EXIT', Pid, Reason}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
+    {Key, Others} = maps:take(Pid, Pids),
+    Exited = apply_event(Key, {exit, Reason}, State#state{pids = Others}),
+    drop_candidate(Key, Reason, forget_sample(Key, Reason, Exited));
+handle_info({timeout, Timer, {barrel_p2p_entity_key, Key}}, State) ->
+    {noreply, apply_event(Key, {timeout, Timer}, State)};
+handle_info({{barrel_p2p_entity_key, Key, From}, _Monitor, process, _, _}, State) ->
+    {noreply, apply_event(Key, {caller_down, From}, State)};
+handle_info({barrel_p2p_child, Message}, State) ->
+    {noreply, handle_runner(Message, State)};
+handle_info({barrel_p2p_entity_map_index, prepared}, #state{mode = syncing} = State) ->
+    {noreply, begin_trial(State)};
+handle_info({timeout, Timer, tick}, #state{timer = Timer} = State) ->
+    {noreply, tick(State)};
+handle_info(_Message, State) ->
+    {noreply, State}.
+
+-spec terminate(term(), #state{}) -> ok | {error, term()}.
+terminate(_Reason, #state{spec = Spec, pids = Pids} = State) ->
+    lists:foreach(fun barrel_p2p_entity_server:interrupt/1, maps:keys(Pids)),
+    #state{keys = Keys, asleep = Asleep, sample = Sample} = await_exits(State#state{mode = stopped}),
+    barrel_p2p_kept_state:hand_over(barrel_p2p_entity_parcel:pack(Keys, Asleep, Sample, Spec)).
+
+-spec format_status(map()) -> map().
+format_status(#{state := #state{spec = #{name := Name}, keys = Keys}} = Status) ->
+    Status#{state := #{entities => Name, keys => map_size(Keys)}}.
+
+%% After a crash of this process, an exit message may already have been read.
+await_exits(#state{pids = Pids} = State) ->
+    Monitors = [erlang:monitor(process, Pid) || Pid <- maps:keys(Pids)],
+    await_exits(length(Monitors), State).
+
+await_exits(0, State) ->
+    State;
+await_exits(Count, #state{pids = Pids} = State) ->
+    receive
+        {barrel_p2p_entity_server, Pid, Event} when is_map_key(Pid, Pids) ->
+            await_exits(Count, apply_event(map_get(Pid, Pids), Event, State));
+        {'DOWN', _, process, Pid, _} when is_map_key(Pid, Pids) ->
+            await_exits(Count - 1, apply_event(map_get(Pid, Pids), {exit, interrupted}, State));
+        _Unanswered ->
+            await_exits(Count, State)
+    end.
+
+%%%===================================================================
+%%% Keys
+%%%===================================================================
+
+apply_event(Key, Event, #state{spec = Spec, keys = Keys} = State) ->
+    case Keys of
+        #{Key := Life} -> poll_move(advance(barrel_p2p_entity_key:handle(Event, Spec, Life), State));
+        _ -> apply_event(Key, Event, wake(Key, State))
+    end.
+
+wake(Key, #state{keys = Keys, asleep = Asleep} = State) ->
+    Life = barrel_p2p_entity_key:new(Key, maps:get(Key, Asleep, undefined)),
+    State#state{keys = Keys#{Key => Life}, asleep = maps:remove(Key, Asleep)}.
+
+advance(Life, #state{spec = Spec, mode = serving} = State) ->
+    store(barrel_p2p_entity_key:advance({serve, 0}, Spec, Life), State);
+advance(Life, #state{spec = Spec, mode = {moving, Before}} = State) ->
+    {Advanced, Move} = barrel_p2p_entity_move:advance(Life, Spec, Before),
+    store(Advanced, State#state{mode = {moving, Move}});
+advance(Life, #state{spec = Spec, mode = on_trial} = State) ->
+    store(barrel_p2p_entity_key:advance(start, Spec, Life), State);
+advance(Life, State) ->
+    store(Life, State).
+
+advance_all(#state{keys = Keys} = State) ->
+    lists:foldl(fun advance/2, State, maps:values(Keys)).
+
+store(Life, #state{keys = Keys, pids = Pids} = State) ->
+    Key = barrel_p2p_entity_key:key(Life),
+    case barrel_p2p_entity_key:pid(Life) of
+        undefined -> store_stopped(Key, Life, State);
+        Pid -> State#state{keys = Keys#{Key := Life}, pids = Pids#{Pid => Key}}
+    end.
+
+store_stopped(Key, Life, #state{keys = Keys, asleep = Asleep} = State) ->
+    case {barrel_p2p_entity_key:status(Life), barrel_p2p_entity_key:saved(Life)} of
+        {asleep, undefined} -> State#state{keys = maps:remove(Key, Keys)};
+        {asleep, Saved} -> State#state{keys = maps:remove(Key, Keys), asleep = Asleep#{Key => Saved}};
+        _ -> State#state{keys = Keys#{Key := Life}}
+    end.
+
+%%%===================================================================
+%%% The start
+%%%===================================================================
+
+restore(#{states := States, keys := Exported, sample := Sample, candidates := Candidates}, Spec) ->
+    RestoreKey = fun(Key, Export) ->
+        Life = barrel_p2p_entity_key:new(Key, maps:get(Key, States, undefined)),
+        barrel_p2p_entity_key:restore(Export, Spec, Life)
+    end,
+    #state{
+        spec = Spec,
+        mode = syncing,
+        keys = maps:map(RestoreKey, Exported),
+        asleep = maps:without(maps:keys(Exported), States),
+        sample = Sample,
+        candidates = maps:from_keys(Candidates, [])
+    }.
+
+%% A handover includes the map writes of a predecessor that lives. Otherwise any replica may have the only copy.
+sync(From, #state{spec = #{backend := {barrel_p2p_entity_map_store, #{map := Map, index := Index}}}} = State) ->
+    IsHandedOver = From =/= node() andalso barrel_p2p_directory:is_member(From),
+    case IsHandedOver andalso barrel_p2p_map_mark:is_synced(Map) of
+        true ->
+            begin_trial(State);
+        false ->
+            ok = barrel_p2p_entity_map_index:prepare(Index),
+            State
+    end;
+sync(_From, State) ->
+    begin_trial(State).
+
+begin_trial(#state{candidates = Candidates} = State) when map_size(Candidates) =:= 0 ->
+    end_trial(State);
+begin_trial(State) ->
+    tick(advance_all(State#state{mode = on_trial})).
+
+end_trial(State) ->
+    answer_runner(State#state{mode = confirming, candidates = #{}}).
+
+note_start(Key, {started, Origin}, #state{spec = Spec, mode = Mode} = State) ->
+    ok = barrel_p2p_entity_stats:record_start(Spec, Origin),
+    case Mode of
+        on_trial -> end_trial(State#state{sample = [Key]});
+        _ -> State#state{sample = [Key]}
+    end;
+%% The other entity may be in a partition that is on trial too.
+note_start(_Key, start_waits, #state{mode = on_trial} = State) ->
+    end_trial(State);
+note_start(_Key, _Event, State) ->
+    State.
+
+%% A trial must not create a deleted key again. The process of a deletion exits with `normal'.
+forget_sample(Key, normal, #state{sample = [Key]} = State) -> State#state{sample = []};
+forget_sample(_Key, _Reason, State) -> State.
+
+drop_candidate(Key, Reason, #state{mode = on_trial, candidates = Candidates} = State) ->
+    case maps:remove(Key, Candidates) of
+        Left when map_size(Left) =:= 0 -> {stop, {shutdown, {entities_do_not_start, Reason}}, State};
+        Left -> {noreply, State#state{candidates = Left}}
+    end;
+drop_candidate(_Key, _Reason, State) ->
+    {noreply, State}.
+
+%%%===================================================================
+%%% The runner
+%%%===================================================================
+
+handle_runner({probe, Runner}, #state{mode = confirming} = State) ->
+    answer_runner(State#state{runner = Runner});
+handle_runner({probe, Runner}, State) ->
+    State#state{runner = Runner};
+handle_runner(serve, State) ->
+    advance_all(State#state{mode = serving, runner = undefined});
+handle_runner({finish, _Kind, Runner}, #state{mode = stopped} = State) ->
+    answer_runner(State#state{runner = Runner});
+handle_runner({finish, Kind, Runner}, #state{spec = #{shutdown := Shutdown}} = State) ->
+    tick(State#state{mode = {moving, barrel_p2p_entity_move:new(Kind, Shutdown)}, runner = Runner}).
+
+answer_runner(#state{runner = {Pid, Tag}} = State) ->
+    Pid ! {Tag, ok},
+    State#state{runner = undefined};
+answer_runner(State) ->
+    State.
+
+tick(#state{mode = on_trial, spec = Spec} = State) ->
+    case barrel_p2p_entity_stats:has_read_a_state(Spec) of
+        true -> end_trial(State);
+        false -> schedule_tick(State)
+    end;
+tick(#state{mode = {moving, Move}, keys = Keys} = State) ->
+    Busy = maps:with(barrel_p2p_entity_move:busy_keys(Move), Keys),
+    Advanced = lists:foldl(fun advance/2, State, maps:values(Busy)),
+    schedule_tick(poll_move(Advanced));
+tick(State) ->
+    State.
+
+schedule_tick(State) ->
+    State#state{timer = erlang:start_timer(?TICK_MS, self(), tick)}.
+
+poll_move(#state{mode = {moving, Move}, keys = Keys} = State) ->
+    case barrel_p2p_entity_move:poll(Keys, Move) of
+        unchanged -> State;
+        {changed, Next} -> poll_move(advance_all(State#state{mode = {moving, Next}}));
+        stopped -> answer_runner(State#state{mode = stopped})
+    end;
+poll_move(State) ->
+    State.
+
+blocking_keys(#state{mode = {moving, Move}}) -> barrel_p2p_entity_move:blocking_keys(Move);
+blocking_keys(#state{}) -> [].

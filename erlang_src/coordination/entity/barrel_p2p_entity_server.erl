@@ -1,0 +1,415 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The process of one entity. It runs the callbacks and the store, for one request of its
+%%% partition at a time.
+%%%
+%%% The state of the `gen_server' is that of the callbacks, so that `sys' shows it. The rest is in the
+%%% process dictionary, where the partition can read the last state of a process that hangs.
+%%%
+%%% The partition gets `{barrel_p2p_entity_server, Pid, Event}'.
+-module(barrel_p2p_entity_server).
+-behaviour(gen_server).
+
+%% By the partition
+-export([start_link/3, start_deletion/2, send/2, interrupt/1]).
+%% By any caller
+-export([begin_request/2]).
+%% Internal
+-export([run/2, delete/1]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2, handle_continue/2, terminate/2, format_status/1]).
+
+-export_type([command/0, event/0, depth/0, saved/0]).
+
+%% The tag of a reply has the form of `gen'.
+-dialyzer(no_improper_lists).
+
+%% The number of entities that wait for a request, each in a call to the next.
+-type depth() :: non_neg_integer().
+%% An encoded dump.
+-type saved() :: binary() | undefined.
+-type command() ::
+    {call, depth(), gen_server:from(), Caller :: pid(), Request :: term()}
+    | {cast, depth(), Request :: term()}
+    | pause | resume | {stop, Reason :: term()}.
+-type event() ::
+    {started, new | saved}
+    %% the start has been in a request to another entity for some time
+    | start_waits
+    | {done, {reply, term()} | deferred | noreply}
+    | {reply, gen_server:from(), Reply :: term()}
+    | paused
+    %% no further callback changes the state
+    | {ended, phase(), saved()}.
+-type phase() :: starting | waiting | in_request.
+-type result() :: {noreply, term(), barrel_p2p_entity:action()} | {stop, term(), term()}.
+
+-record(entity, {
+    name :: barrel_p2p_entity:name(),
+    key :: barrel_p2p_entity:key(),
+    module :: module(),
+    backend :: memory | {module(), term()},
+    partition :: pid(),
+    %% receives the deferred replies
+    alias :: reference() | undefined,
+    %% `init' has asked for exit messages
+    traps_exits = false :: boolean(),
+    phase = starting :: phase(),
+    depth = 0 :: depth(),
+    %% of the last callback; a command must not cancel it
+    timeout = infinity :: timeout(),
+    %% the last state that was saved, its dump, and the store's version of that
+    state = none :: {ok, term()} | none,
+    dump = new :: {saved, term()} | new,
+    version :: barrel_p2p_entity_store:version() | undefined
+}).
+
+-define(HIBERNATE_MS, 5000).
+-define(START_WAITS_MS, 500).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Starts the process of a key, and does not wait for it.
+-spec start_link(barrel_p2p_entity_host:spec(), barrel_p2p_entity:key(), saved()) -> pid().
+start_link(Spec, Key, Saved) ->
+    proc_lib:spawn_link(?MODULE, run, [new(Spec, Key), Saved]).
+
+%% @doc Starts a linked process that removes a key from the store, and then exits with `normal'.
+-spec start_deletion(barrel_p2p_entity_host:spec(), barrel_p2p_entity:key()) -> pid().
+start_deletion(Spec, Key) ->
+    proc_lib:spawn_link(?MODULE, delete, [new(Spec, Key)]).
+
+new(#{name := Name, module := Module, backend := Backend}, Key) ->
+    #entity{name = Name, key = Key, module = Module, backend = Backend, partition = self()}.
+
+%% @doc Sends a command. After `pause' the process handles only `resume' and `stop'.
+-spec send(pid(), command()) -> ok.
+send(Pid, Command) ->
+    Pid ! {?MODULE, Command},
+    ok.
+
+%% @doc Kills a process. The partition still gets `ended', with the state after the last finished callback.
+-spec interrupt(pid()) -> ok.
+interrupt(Pid) ->
+    ok = report_end(Pid, suspend_and_read(Pid)),
+    true = exit(Pid, kill),
+    ok.
+
+report_end(Pid, #entity{partition = Partition, phase = Phase} = Entity) ->
+    Partition ! {?MODULE, Pid, {ended, Phase, encode(Entity)}},
+    ok;
+report_end(_Pid, undefined) ->
+    ok.
+
+suspend_and_read(Pid) ->
+    try
+        true = erlang:suspend_process(Pid),
+        {dictionary, Dictionary} = process_info(Pid, dictionary),
+        proplists:get_value(?MODULE, Dictionary)
+    catch
+        error:_HasExited -> undefined
+    end.
+
+%% @doc Returns the depth of a request that the caller is about to send, or `self' if the caller is that entity.
+-spec begin_request(barrel_p2p_entity:name(), barrel_p2p_entity:key()) -> depth() | self.
+begin_request(Name, Key) ->
+    case get(?MODULE) of
+        undefined ->
+            case get('$process_label') of
+                %% in `terminate'
+                {barrel_p2p_entity, Name, Key} -> self;
+                _ -> 0
+            end;
+        #entity{} = Entity ->
+            ok = watch_start(Entity),
+            next_depth(Name, Key, Entity)
+    end.
+
+watch_start(#entity{phase = starting, partition = Partition}) ->
+    _ = erlang:send_after(?START_WAITS_MS, Partition, {?MODULE, self(), start_waits}),
+    ok;
+watch_start(#entity{}) ->
+    ok.
+
+next_depth(Name, Key, #entity{name = Name, key = Key}) -> self;
+next_depth(_Name, _Key, #entity{depth = Depth}) -> Depth + 1.
+
+%% @private
+-spec run(#entity{}, saved()) -> no_return().
+run(Entity, Saved) ->
+    {ok, State, Action} = init({Entity, Saved}),
+    gen_server:enter_loop(?MODULE, [{hibernate_after, ?HIBERNATE_MS}], State, self(), Action).
+
+%% @private
+-spec delete(#entity{}) -> ok.
+delete(#entity{backend = Backend, key = Key}) ->
+    barrel_p2p_entity_store:delete(Backend, Key).
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+%% The start also includes `handle_continue' and the messages that `init' has sent to itself. Until
+%% then the state may be a placeholder, and is not saved.
+-spec init({#entity{}, saved()}) -> {ok, term(), barrel_p2p_entity:action()}.
+init({#entity{name = Name, key = Key, module = Module, backend = Backend} = Entity, Saved}) ->
+    _ = put('$initial_call', {Module, init, 2}),
+    _ = put('$process_label', {barrel_p2p_entity, Name, Key}),
+    ok = update(Entity),
+    {Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
+    {Origin, Given} =
+        case Saved of
+            undefined -> {store, Stored};
+            _ -> {memory, {saved, binary_to_term(Saved)}}
+        end,
+    {State, Action} =
+        case run_callback(init, [Key, Given]) of
+            {ok, First} -> {First, infinity};
+            {ok, First, Next} = Result -> {First, check_action(init, Next, Result)};
+            {stop, Reason} -> exit(Reason);
+            Other -> refuse_result(init, Other)
+        end,
+    %% an exit signal would end the process without its state
+    TrapsExits = process_flag(trap_exit, true),
+    Loaded = Entity#entity{alias = alias(), traps_exits = TrapsExits, dump = Stored, version = Version},
+    ok = update(set_timeout(Action, Loaded#entity{state = {ok, State}})),
+    self() ! {?MODULE, {initialized, Origin}},
+    {ok, State, Action}.
+
+%% For callers that have the pid.
+-spec handle_call(term(), gen_server:from(), term()) -> result().
+handle_call(Request, From, State) ->
+    case run_call(Request, From, State) of
+        {{reply, Reply}, Result} ->
+            ok = gen_server:reply(From, Reply),
+            Result;
+        {deferred, Result} ->
+            Result
+    end.
+
+-spec handle_cast(term(), term()) -> result().
+handle_cast(Request, State) ->
+    run_and_save(handle_cast, Request, State).
+
+-spec handle_continue(term(), term()) -> result().
+handle_continue(Continue, State) ->
+    run_and_save(handle_continue, Continue, State).
+
+-spec handle_info(term(), term()) -> result().
+handle_info({?MODULE, Command}, State) ->
+    handle_command(Command, get(?MODULE), State);
+handle_info({[_Alias, ?MODULE, From], Reply}, State) ->
+    ok = notify({reply, From, Reply}),
+    keep(State);
+handle_info({'EXIT', _Pid, Reason} = Message, State) ->
+    case get(?MODULE) of
+        #entity{traps_exits = true} -> handle_message(Message, State);
+        _ when Reason =:= normal -> keep(State);
+        _ -> {stop, Reason, State}
+    end;
+handle_info(Message, State) ->
+    handle_message(Message, State).
+
+-spec terminate(term(), term()) -> term().
+terminate(Reason, State) ->
+    #entity{module = Module} = Entity = get(?MODULE),
+    ok = report_end(self(), Entity),
+    %% a crash report shows the dictionary, also if `format_status' hides the state
+    _ = erase(?MODULE),
+    case has_callback(Module, terminate, 2) of
+        true -> Module:terminate(Reason, State);
+        false -> ok
+    end.
+
+-spec format_status(map()) -> map().
+format_status(Status) ->
+    {Module, init, 2} = get('$initial_call'),
+    Unwrapped = maps:map(fun unwrap_message/2, Status),
+    case has_callback(Module, format_status, 1) of
+        true -> maps:map(fun add_key/2, Module:format_status(Unwrapped));
+        false -> maps:map(fun add_key/2, Unwrapped)
+    end.
+
+unwrap_message(message, {?MODULE, {call, _Depth, _From, _Caller, Request}}) -> Request;
+unwrap_message(message, {?MODULE, {cast, _Depth, Request}}) -> Request;
+unwrap_message(_Item, Value) -> Value.
+
+%% Reports show the label of a process only from OTP 27 on.
+add_key(message, Message) -> {get('$process_label'), Message};
+add_key(_Item, Value) -> Value.
+
+%%%===================================================================
+%%% Commands
+%%%===================================================================
+
+%% The process of a call exits at the caller's timeout.
+handle_command({call, Depth, {Process, _} = From, Caller, Request}, #entity{alias = Alias} = Entity, State) ->
+    case is_process_alive(Process) of
+        true ->
+            ok = update(Entity#entity{phase = in_request, depth = Depth}),
+            %% `gen_server:reply/2' sends to the alias, so a deferred reply also follows the save
+            {Outcome, Result} = run_call(Request, {Caller, [[alias | Alias], ?MODULE, From]}, State),
+            finish_request(Outcome, Result);
+        false ->
+            finish_request(noreply, keep(State))
+    end;
+handle_command({cast, Depth, Request}, Entity, State) ->
+    ok = update(Entity#entity{phase = in_request, depth = Depth}),
+    finish_request(noreply, handle_cast(Request, State));
+%% `handle_continue' has run, and may also have sent a message to this process.
+handle_command({initialized, Origin}, _Entity, State) ->
+    self() ! {?MODULE, {started, Origin}},
+    keep(State);
+handle_command({started, Origin}, #entity{backend = Backend, dump = Stored} = Entity, State) ->
+    Started = Entity#entity{phase = waiting, state = none},
+    %% the result of `init' is saved with the first request, which spares a new key one write
+    case Backend =/= memory andalso Origin =:= store andalso Entity#entity.state =:= {ok, State} of
+        true -> update(Started);
+        false -> update(save(State, Started))
+    end,
+    case {Origin, Stored} of
+        {store, new} -> notify({started, new});
+        _ -> notify({started, saved})
+    end,
+    keep(State);
+handle_command(pause, #entity{partition = Partition} = Entity, State) ->
+    ok = notify(paused),
+    receive
+        {?MODULE, Command} -> handle_command(Command, Entity, State);
+        {'EXIT', Partition, Reason} -> {stop, Reason, State}
+    end;
+handle_command(resume, _Entity, State) ->
+    keep(State);
+%% `sys:replace_state/2' may have changed the state.
+handle_command({stop, Reason}, #entity{backend = memory}, State) ->
+    apply_result(terminate, {stop, Reason, State});
+handle_command({stop, Reason}, _Entity, State) ->
+    ok = forward_replies(),
+    {stop, Reason, State}.
+
+finish_request(Outcome, Result) ->
+    ok = notify({done, Outcome}),
+    ok = update((get(?MODULE))#entity{phase = waiting, depth = 0}),
+    Result.
+
+keep(State) ->
+    {noreply, State, (get(?MODULE))#entity.timeout}.
+
+forward_replies() ->
+    receive
+        {[_Alias, ?MODULE, From], Reply} ->
+            ok = notify({reply, From, Reply}),
+            forward_replies()
+    after 0 -> ok
+    end.
+
+notify(Event) ->
+    (get(?MODULE))#entity.partition ! {?MODULE, self(), Event},
+    ok.
+
+update(Entity) ->
+    _ = put(?MODULE, Entity),
+    ok.
+
+%%%===================================================================
+%%% Callbacks
+%%%===================================================================
+
+handle_message(Message, State) ->
+    #entity{name = Name, key = Key, module = Module} = get(?MODULE),
+    case has_callback(Module, handle_info, 2) of
+        true ->
+            run_and_save(handle_info, Message, State);
+        false ->
+            barrel_p2p_log:report(warning, "an entity has dropped a message", #{
+                entities => Name,
+                key => barrel_p2p_entity_stats:to_text(Key),
+                message => barrel_p2p_entity_stats:to_text(Message),
+                remedy => <<"export handle_info/2">>
+            }),
+            {noreply, State, infinity}
+    end.
+
+run_call(Request, From, State) ->
+    case run_callback(handle_call, [Request, From, State]) of
+        {reply, Reply, Next} ->
+            {{reply, Reply}, continue(Next, infinity)};
+        {reply, Reply, Next, Action} = Result ->
+            {{reply, Reply}, continue(Next, check_action(handle_call, Action, Result))};
+        {stop, Reason, Reply, Next} ->
+            {{reply, Reply}, apply_result(handle_call, {stop, Reason, Next})};
+        Result ->
+            {deferred, apply_result(handle_call, Result)}
+    end.
+
+run_and_save(Callback, Message, State) ->
+    apply_result(Callback, run_callback(Callback, [Message, State])).
+
+run_callback(Callback, Arguments) ->
+    try
+        apply((get(?MODULE))#entity.module, Callback, Arguments)
+    catch
+        throw:Result -> Result
+    end.
+
+apply_result(_Callback, {noreply, State}) ->
+    continue(State, infinity);
+apply_result(Callback, {noreply, State, Action} = Result) ->
+    continue(State, check_action(Callback, Action, Result));
+apply_result(_Callback, {stop, _Reason, State} = Result) ->
+    ok = update(save(State, get(?MODULE))),
+    ok = forward_replies(),
+    Result;
+apply_result(Callback, Result) ->
+    refuse_result(Callback, Result).
+
+continue(State, Action) ->
+    Saved = save(State, get(?MODULE)),
+    ok = update(set_timeout(Action, Saved)),
+    {noreply, State, Action}.
+
+check_action(_Callback, Action, _Result) when Action =:= infinity; Action =:= hibernate -> Action;
+check_action(_Callback, Ms, _Result) when is_integer(Ms), Ms >= 0, Ms < 1 bsl 32 -> Ms;
+check_action(_Callback, {continue, _} = Action, _Result) -> Action;
+check_action(Callback, _Action, Result) -> refuse_result(Callback, Result).
+
+-spec refuse_result(Callback :: atom(), Result :: term()) -> no_return().
+refuse_result(Callback, Result) ->
+    exit({bad_return_value, {(get(?MODULE))#entity.module, Callback}, Result}).
+
+set_timeout(Timeout, #entity{timeout = Timeout} = Entity) -> Entity;
+set_timeout(Ms, Entity) when is_integer(Ms) -> Entity#entity{timeout = Ms};
+set_timeout(_Action, Entity) -> Entity#entity{timeout = infinity}.
+
+%% A recompilation in a development shell unloads the module.
+has_callback(Module, Function, Arity) ->
+    _ = code:ensure_loaded(Module),
+    erlang:function_exported(Module, Function, Arity).
+
+%%%===================================================================
+%%% The state
+%%%===================================================================
+
+%% `dump' runs after each change also with `memory'. At a stop, its crash would lose the state.
+save(_State, #entity{phase = starting} = Entity) ->
+    Entity;
+save(State, #entity{state = {ok, State}} = Entity) ->
+    Entity;
+save(State, #entity{module = Module, backend = Backend, key = Key} = Entity) ->
+    Dump =
+        case has_callback(Module, dump, 1) of
+            true -> run_callback(dump, [State]);
+            false -> State
+        end,
+    Version =
+        case Backend =:= memory orelse Entity#entity.dump =:= {saved, Dump} of
+            true -> Entity#entity.version;
+            false -> barrel_p2p_entity_store:save(Backend, Key, Dump, Entity#entity.version)
+        end,
+    Entity#entity{state = {ok, State}, dump = {saved, Dump}, version = Version}.
+
+encode(#entity{backend = memory, dump = {saved, Dump}}) -> term_to_binary(Dump);
+encode(#entity{}) -> undefined.

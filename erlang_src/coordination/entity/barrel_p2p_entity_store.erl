@@ -1,0 +1,99 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The behaviour of a store, which keeps the states of entities in a database.
+%%%
+%%% This store uses a public ETS table, which suits tests on one node:
+%%%
+%%% ```
+%%% -module(table_store).
+%%% -behaviour(barrel_p2p_entity_store).
+%%% -export([load/2, save/4, delete/3]).
+%%%
+%%% load(Table, Key) ->
+%%%     case ets:lookup(Table, Key) of
+%%%         [{_, Version, Saved}] -> {ok, Saved, Version};
+%%%         [] -> not_found
+%%%     end.
+%%%
+%%% save(Table, Key, Saved, undefined) ->
+%%%     Next = make_ref(),
+%%%     result(ets:insert_new(Table, {Key, Next, Saved}), {ok, Next});
+%%% save(Table, Key, Saved, Version) ->
+%%%     Next = make_ref(),
+%%%     Replace = [{{Key, Version, '_'}, [], [{const, {Key, Next, Saved}}]}],
+%%%     result(ets:select_replace(Table, Replace) =:= 1, {ok, Next}).
+%%%
+%%% delete(Table, Key, Version) ->
+%%%     result(ets:select_delete(Table, [{{Key, Version, '_'}, [], [true]}]) =:= 1, ok).
+%%%
+%%% result(true, Success) -> Success;
+%%% result(false, _Success) -> {error, conflict}.
+%%% '''
+%%%
+%%% With `store => {Module, Arg}', each callback gets `Arg' first. The callbacks of different keys run
+%%% at the same time, in the processes of those keys.
+%%%
+%%% `save' and `delete' must compare the version and write in one atomic step. That keeps a key correct
+%%% while two nodes run it. `save' gets `undefined' if `load' has returned `not_found'. Return
+%%% `not_found' only if the database has said so, and never for a failure.
+-module(barrel_p2p_entity_store).
+
+%% Internal: run in the process of a key, and exit on a failure
+-export([load/2, save/4, delete/2]).
+
+-export_type([version/0]).
+
+-type version() :: term().
+%% Identifies one write of a key. It is not `undefined', and is not used again after a `delete'.
+
+-callback load(Arg :: term(), barrel_p2p_entity:key()) ->
+    {ok, Saved :: term(), version()} | not_found | {error, Reason :: term()}.
+-callback save(Arg :: term(), barrel_p2p_entity:key(), Saved :: term(), version() | undefined) ->
+    {ok, version()} | {error, conflict | term()}.
+-callback delete(Arg :: term(), barrel_p2p_entity:key(), version()) ->
+    ok | {error, conflict | term()}.
+
+%% @private
+-spec load(memory | {module(), term()}, barrel_p2p_entity:key()) -> {new | {saved, term()}, version() | undefined}.
+load(memory, _Key) ->
+    {new, undefined};
+load({Module, Arg}, Key) ->
+    case run(Module, load, [Arg, Key]) of
+        {ok, Saved, Version} when Version =/= undefined -> {{saved, Saved}, Version};
+        not_found -> {new, undefined};
+        Other -> exit({load_failed, find_cause({Module, load}, Other)})
+    end.
+
+%% @private
+-spec save({module(), term()}, barrel_p2p_entity:key(), Saved :: term(), version() | undefined) -> version().
+save({Module, Arg}, Key, Saved, Version) ->
+    case run(Module, save, [Arg, Key, Saved, Version]) of
+        {ok, Next} when Next =/= undefined -> Next;
+        Other -> exit({save_failed, find_cause({Module, save}, Other)})
+    end.
+
+%% @private
+-spec delete(memory | {module(), term()}, barrel_p2p_entity:key()) -> ok.
+delete(Backend, Key) ->
+    case load(Backend, Key) of
+        {new, _} -> ok;
+        {_, Version} -> delete_version(Backend, Key, Version)
+    end.
+
+delete_version({Module, Arg}, Key, Version) ->
+    case run(Module, delete, [Arg, Key, Version]) of
+        ok -> ok;
+        Other -> exit(find_cause({Module, delete}, Other))
+    end.
+
+run(Module, Callback, Arguments) ->
+    try
+        apply(Module, Callback, Arguments)
+    catch
+        exit:Reason -> {error, Reason};
+        _:Reason:Stack -> {error, {Reason, Stack}}
+    end.
+
+find_cause(_Callback, {error, Reason}) when Reason =/= normal -> Reason;
+find_cause(Callback, Result) -> {bad_return_value, Callback, Result}.
