@@ -110,7 +110,7 @@ start_index(Map, Spec) ->
     case barrel_p2p_entity_map_index:start_link(Map) of
         {ok, Index} ->
             ok = barrel_p2p_entity_map_index:prepare(Index),
-            Arg = #{name => map_get(name, Spec), map => Map, index => Index},
+            Arg = #{map => Map, index => Index},
             {ok, #state{spec = Spec#{backend := {barrel_p2p_entity_map_store, Arg}}}};
         {error, Cause} ->
             {stop, {unusable_map, Map, Cause}}

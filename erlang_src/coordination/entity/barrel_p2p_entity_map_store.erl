@@ -12,7 +12,7 @@
 %% barrel_p2p_entity_store
 -export([load/2, save/4, delete/3]).
 
--type arg() :: #{name := barrel_p2p_entity:name(), map := barrel_p2p_map:name(), index := pid()}.
+-type arg() :: #{map := barrel_p2p_map:name(), index := pid()}.
 -type key() :: barrel_p2p_entity:key().
 -type fence() :: barrel_p2p_fences:fence().
 
@@ -37,20 +37,20 @@ read(Map, Key, [Highest | _]) ->
     end.
 
 -spec save(arg(), key(), term(), fence() | undefined) -> {ok, fence()} | {error, term()}.
-save(#{index := Index} = Arg, Key, Saved, Version) ->
+save(#{map := Map, index := Index}, Key, Saved, Version) ->
     case {barrel_p2p_entity_map_index:fences(Index, Key), barrel_p2p_context:find()} of
         {[Highest | _], _} when Highest =/= Version ->
             {error, conflict};
         {Fences, {ok, #{fence := Own}}} ->
             %% after a restart of the cluster with an earlier clock, the stored fence is the higher one
-            write(Arg, Key, Saved, lists:reverse(lists:usort([Own | Fences])));
+            write(Map, Key, Saved, lists:reverse(lists:usort([Own | Fences])));
         {_, error} ->
             {error, superseded}
     end.
 
 %% The lower entries go only when the new one has its copy. The next save repeats a failed removal.
-write(#{map := Map} = Arg, Key, Saved, [Fence | Lower]) ->
-    case barrel_p2p_map:put(Map, {Key, Fence}, Saved, write_options(Arg)) of
+write(Map, Key, Saved, [Fence | Lower]) ->
+    case barrel_p2p_map:put(Map, {Key, Fence}, Saved, write_options(Map)) of
         ok ->
             lists:foreach(fun(Old) -> barrel_p2p_map:remove(Map, {Key, Old}) end, Lower),
             {ok, Fence};
@@ -60,26 +60,20 @@ write(#{map := Map} = Arg, Key, Saved, [Fence | Lower]) ->
 
 %% The highest entry goes last, so that an interruption uncovers no older state.
 -spec delete(arg(), key(), fence()) -> ok | {error, term()}.
-delete(#{index := Index} = Arg, Key, Version) ->
+delete(#{map := Map, index := Index}, Key, Version) ->
     case barrel_p2p_entity_map_index:fences(Index, Key) of
-        [Version | _] = Fences -> remove(Arg, Key, lists:reverse(Fences));
+        [Version | _] = Fences -> remove(Map, Key, lists:reverse(Fences));
         _ -> {error, conflict}
     end.
 
-remove(_Arg, _Key, []) ->
+remove(_Map, _Key, []) ->
     ok;
-remove(#{map := Map} = Arg, Key, [Fence | Higher]) ->
-    case barrel_p2p_map:remove(Map, {Key, Fence}, write_options(Arg)) of
-        ok -> remove(Arg, Key, Higher);
+remove(Map, Key, [Fence | Higher]) ->
+    case barrel_p2p_map:remove(Map, {Key, Fence}, write_options(Map)) of
+        ok -> remove(Map, Key, Higher);
         {error, _} = Error -> Error
     end.
 
-write_options(Arg) ->
-    #{copies => 2, timeout => ?WRITE_MS, needs_copies => fun() -> has_other_replica(Arg) end}.
-
-%% Each node of the ring keeps the map, which usually spares the request to the gossip node.
-has_other_replica(#{name := Name, map := Map}) ->
-    case barrel_p2p_rings:find(Name) of
-        {ok, _Size, [_, _ | _]} -> true;
-        _ -> barrel_p2p_map_goal:has_other_replica(barrel_p2p_map_sup:id(Map))
-    end.
+write_options(Map) ->
+    NeedsCopies = fun() -> barrel_p2p_map_goal:has_other_replica(barrel_p2p_map_sup:id(Map)) end,
+    #{copies => 2, timeout => ?WRITE_MS, needs_copies => NeedsCopies}.

@@ -68,7 +68,7 @@ plan_saves(_Store, #{states := States} = Parcel) ->
     add_running(maps:keys(States), Parcel).
 
 choose_candidates(#{from := From, sample := Sample} = Parcel, Spec) ->
-    case From =:= node() orelse barrel_p2p_entity_stats:has_read_a_state(Spec) of
+    case From =:= node() orelse barrel_p2p_entity_stats:has_passed_trial(Spec) of
         true ->
             Parcel#{candidates => []};
         false ->

@@ -10,7 +10,7 @@
 %%%                                                 +------------+-----------+
 %%% </pre>
 %%%
-%%% A partition is <em>on trial</em> while no entity has started from a saved state on this node. It
+%%% A partition is <em>on trial</em> until an entity of this node has started from another node's state. It
 %%% starts the keys that ran on its predecessor. If all fail, so does its own start, and it goes back.
 %%% No request runs before `serving', because until then the predecessor may continue with its copy.
 %%%
@@ -240,10 +240,16 @@ end_trial(State) ->
     answer_runner(State#state{mode = confirming, candidates = #{}}).
 
 note_start(Key, {started, Origin}, #state{spec = Spec, mode = Mode} = State) ->
-    ok = barrel_p2p_entity_stats:record_start(Spec, Origin),
-    case Mode of
-        on_trial -> end_trial(State#state{sample = [Key]});
-        _ -> State#state{sample = [Key]}
+    ok = barrel_p2p_entity_stats:record_start(Spec),
+    Sampled = State#state{sample = [Key]},
+    case {Mode, Origin} of
+        {on_trial, saved} ->
+            ok = barrel_p2p_entity_stats:record_passed_trial(Spec),
+            end_trial(Sampled);
+        {on_trial, new} ->
+            end_trial(Sampled);
+        _ ->
+            Sampled
     end;
 %% The other entity may be in a partition that is on trial too.
 note_start(_Key, start_waits, #state{mode = on_trial} = State) ->
@@ -285,7 +291,7 @@ answer_runner(State) ->
     State.
 
 tick(#state{mode = on_trial, spec = Spec} = State) ->
-    case barrel_p2p_entity_stats:has_read_a_state(Spec) of
+    case barrel_p2p_entity_stats:has_passed_trial(Spec) of
         true -> end_trial(State);
         false -> schedule_tick(State)
     end;

@@ -6,9 +6,10 @@
 -module(barrel_p2p_entity_stats).
 
 %% Reading
--export([list/0, specs/0, read/1, count_in_cluster/1, has_read_a_state/1, to_text/1]).
+-export([list/0, specs/0, read/1, count_in_cluster/1, has_passed_trial/1, to_text/1]).
 %% Writing
--export([new_counters/0, record_start/2, record_failure/2, record_refusal/3, record_kill/2, emit_counts/1]).
+-export([new_counters/0, record_start/1, record_passed_trial/1]).
+-export([record_failure/2, record_refusal/3, record_kill/2, emit_counts/1]).
 %% Internal: in a partition, and called by other nodes
 -export([summarize/3, count/1]).
 
@@ -111,10 +112,10 @@ count_in_cluster(Name) ->
 count(Name) ->
     lists:sum([map_get(running, read(Spec)) || Spec <- specs(), map_get(name, Spec) =:= Name]).
 
-%% @doc Whether an entity has started from a saved state on this node.
--spec has_read_a_state(spec()) -> boolean().
-has_read_a_state(#{counters := Counters}) ->
-    atomics:get(Counters, index(restarts)) > 0.
+%% @doc Whether an entity of this node has started from a state of another node.
+-spec has_passed_trial(spec()) -> boolean().
+has_passed_trial(#{counters := Counters}) ->
+    atomics:get(Counters, index(passed_trials)) > 0.
 
 %% @doc Returns a key, a message or a reason as a short text.
 -spec to_text(term()) -> binary().
@@ -131,7 +132,7 @@ new_counters() ->
     atomics:new(7, []).
 
 index(starts) -> 1;
-index(restarts) -> 2;
+index(passed_trials) -> 2;
 index(failures) -> 3;
 index(failed_casts) -> 4;
 index(refusals) -> 5;
@@ -142,12 +143,14 @@ increment(Counter, #{counters := Counters}) ->
     atomics:add(Counters, index(Counter), 1).
 
 %% @doc Counts a successful start.
--spec record_start(spec(), new | saved) -> ok.
-record_start(Spec, new) ->
-    increment(starts, Spec);
-record_start(Spec, saved) ->
-    ok = increment(restarts, Spec),
+-spec record_start(spec()) -> ok.
+record_start(Spec) ->
     increment(starts, Spec).
+
+%% @doc Records that an entity has started from a state of another node.
+-spec record_passed_trial(spec()) -> ok.
+record_passed_trial(Spec) ->
+    increment(passed_trials, Spec).
 
 %% @doc Reports a failure of a key, and returns its record.
 -spec record_failure(spec(), #{key := key(), step := step(), reason := term(), failures := pos_integer()}) ->

@@ -21,23 +21,28 @@
 
 %% @doc Reports a lost state.
 -spec record(barrel_p2p_slots:set(), Index :: non_neg_integer(), cause()) -> ok.
-record({ring, Name, _} = Set, Index, Cause) when Cause =:= node_gone; Cause =:= node_stops ->
-    case barrel_p2p_slots:get({entities, Name}) of
-        #{store := Store} when Store =/= memory -> report_stored(Set, Cause);
-        _ -> record_loss(Set, Index, Cause)
+record({ring, Name, _} = Set, Index, Cause) ->
+    case is_stored(barrel_p2p_slots:get({entities, Name}), Cause) of
+        true -> report_stored(Set, Cause);
+        false -> record_loss(Set, Index, Cause)
     end;
 record(Set, Index, Cause) ->
     record_loss(Set, Index, Cause).
 
-%% The states of these entities are in their store. A node that stops reports its own casts.
+%% Whether a ring has entities whose store keeps their states through this event.
+is_stored(#{store := {map, _}}, Cause) -> lists:member(Cause, [node_gone, node_stops, resized]);
+is_stored(#{store := {_, _}}, Cause) -> lists:member(Cause, [node_gone, node_stops, resized, rival]);
+is_stored(_InMemory, _Cause) -> false.
+
+%% A node that stops reports its own casts.
 report_stored(_Set, node_stops) ->
     ok;
-report_stored({ring, Name, _} = Set, node_gone) ->
+report_stored({ring, Name, _} = Set, Cause) ->
     case is_log_due(Set, stored) of
         true ->
-            What = "entities of a lost node continue from their store, without the casts that it had queued",
+            What = "entities continue from their store, without any casts that their previous node had queued",
             Remedy = <<"drain a node before it stops; use a call for a request that must not be lost">>,
-            barrel_p2p_log:report(warning, What, #{entities => Name, remedy => Remedy});
+            barrel_p2p_log:report(warning, What, #{entities => Name, cause => Cause, remedy => Remedy});
         false ->
             ok
     end.
