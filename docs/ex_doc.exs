@@ -129,6 +129,8 @@ source_link = fn path, line -> "#{source_url}/#{Map.get(originals, path, path)}#
 module_groups = [
   "Main API": [:barrel_p2p],
   Coordination: [
+    :barrel_p2p_entity,
+    :barrel_p2p_entity_store,
     :barrel_p2p_singleton,
     :barrel_p2p_shard_children,
     :barrel_p2p_queue,

@@ -91,6 +91,13 @@ catalogue() ->
         {barrel_p2p_child_failures_total, counter, [], "failed starts and exits of children on this node"},
         {barrel_p2p_states_lost_total, counter, [], "states of children that this node knows to be lost"},
         {barrel_p2p_moves_stuck, gauge, [], "children that should leave this node and cannot"},
+        {barrel_p2p_entities, gauge, [name, state], "keys on this node: running, or idle with a state in memory"},
+        {barrel_p2p_entities_failing, gauge, [name], "keys that have failed three times in a row"},
+        {barrel_p2p_entity_queued_requests, gauge, [name], "requests that wait for their key"},
+        {barrel_p2p_entity_starts_total, counter, [name], "successful starts of the processes of keys"},
+        {barrel_p2p_entity_failures_total, counter, [name], "failed starts, callbacks, saves and deletions"},
+        {barrel_p2p_entity_failed_casts_total, counter, [name], "casts that have failed, and are not repeated"},
+        {barrel_p2p_entity_refusals_total, counter, [name], "requests that were refused with overloaded"},
         {barrel_p2p_reminders, gauge, [state], "pending reminders: stored are those of the cluster, owned those that this node has to fire"},
         {barrel_p2p_reminder_subscribers, gauge, [], "subscribers to reminders on this node"},
         {barrel_p2p_reminder_overdue_seconds, gauge, [], "how long the earliest owned reminder has been due, or 0"},
@@ -141,7 +148,7 @@ text() ->
 samples() ->
     lists:foldl(fun maps:merge/2, #{}, [
         endpoint(), links(), trust(), tokens(barrel_p2p_node_state:tokens()), members(), tree(), stores(), groups(), leaders(), partitions(),
-        reminders(), streams(), channels()
+        entities(), reminders(), streams(), channels()
     ]).
 
 %%%===================================================================
@@ -301,11 +308,27 @@ partitions() ->
         barrel_p2p_child_failures_total => [{[], Failures}]
     }.
 
+entities() ->
+    Kinds = [{name_label(Name), Stats} || #{name := Name} = Stats <- barrel_p2p_entity_stats:list()],
+    OfKinds = fun(Item) -> [{[Name], map_get(Item, Stats)} || {Name, Stats} <- Kinds] end,
+    #{
+        barrel_p2p_entities => [
+            {[Name, State], map_get(State, Stats)}
+         || {Name, Stats} <- Kinds, State <- [running, idle]
+        ],
+        barrel_p2p_entities_failing => OfKinds(failing),
+        barrel_p2p_entity_queued_requests => OfKinds(queued),
+        barrel_p2p_entity_starts_total => OfKinds(starts),
+        barrel_p2p_entity_failures_total => OfKinds(failures),
+        barrel_p2p_entity_failed_casts_total => OfKinds(failed_casts),
+        barrel_p2p_entity_refusals_total => OfKinds(refusals)
+    }.
+
 reminders() ->
     #{stored := Stored, owned := Owned, next_at := Next, subscribers := Subscribers} = barrel_p2p_reminder:stats(),
     #{fired_reminders := Fired, retried_reminders := Retried, reminder_crashes := Crashes} =
         barrel_p2p_coordination:counts(),
-    Queues = [{queue_label(Name), Queue} || #{name := Name} = Queue <- barrel_p2p_reminder:queues(?MAX_QUEUES)],
+    Queues = [{name_label(Name), Queue} || #{name := Name} = Queue <- barrel_p2p_reminder:queues(?MAX_QUEUES)],
     #{
         barrel_p2p_reminders => [{[stored], Stored}, {[owned], Owned}],
         barrel_p2p_reminder_subscribers => [{[], Subscribers}],
@@ -328,8 +351,8 @@ reminders() ->
         barrel_p2p_queue_overdue_seconds => [{[Name], overdue_seconds(At)} || {Name, #{next_at := At}} <- Queues]
     }.
 
-%% The atom and the binary with the same text are different queues.
-queue_label(Name) ->
+%% The atom and the binary with the same text are different names.
+name_label(Name) ->
     unicode:characters_to_binary(io_lib:format("~0tp", [Name])).
 
 overdue_seconds(At) ->

@@ -13,7 +13,7 @@ const badge = (kind, text = kind) => html('span', `badge ${kind}`, text);
 const dash = () => html('span', 'faint', '–');
 
 export function drawTables(frame, rates, shorten) {
-  const {members, links, tokens, services, groups, maps, rings, queues, leaders} = frame;
+  const {members, links, tokens, services, groups, maps, rings, entities, queues, leaders} = frame;
   const node = text => Object.assign(name(shorten(text)), {title: text});
   const rate = (link, key) => rates.has(link.name) ? formatRate(rates.get(link.name)[key]) : dash();
   const someNodes = ({nodes, count}) =>
@@ -68,6 +68,15 @@ export function drawTables(frame, rates, shorten) {
     ['Partitions', 'number', ring => formatCount(ring.partitions)],
     ['Held here', 'number', ring => formatCount(ring.held)],
     ['Failing here', 'number', ring => formatCount(ring.failing)]
+  ]);
+  drawTable('entities', entities, entities.rows, 'This node runs no entities.', [
+    ['Name', '', kind => name(kind.name)],
+    ['Store', 'optional faint', kind => name(kind.store)],
+    ['Running here', 'number', kind => formatCount(kind.running)],
+    ['Idle', 'number optional', kind => formatCount(kind.idle)],
+    ['Queued', 'number optional', kind => formatCount(kind.queued)],
+    ['Failing', 'number', kind => formatCount(kind.failing)],
+    ['Failures', 'number optional', kind => formatCount(kind.failures)]
   ]);
   drawTable('queues', queues, queues.rows, 'No queue has a reminder or a worker here.', [
     ['Name', '', queue => name(queue.name)],

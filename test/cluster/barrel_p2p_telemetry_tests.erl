@@ -13,6 +13,7 @@ telemetry_test_() ->
         fun members_and_channels_are_reported/0,
         fun a_singleton_reports_its_term_and_its_handover/0,
         fun a_reminder_is_reported_when_it_fires/0,
+        fun entities_report_failures_and_counts/0,
         fun each_attempt_of_a_job_is_reported/0,
         fun a_handler_that_is_killed_loses_no_other_event/0,
         fun a_handler_that_blocks_delays_nothing_and_the_queue_is_limited/0
@@ -54,6 +55,16 @@ a_reminder_is_reported_when_it_fires() ->
         end
      || {Queue, Options} <- [{undefined, []}, {q, [{queue, q}]}]
     ].
+
+entities_report_failures_and_counts() ->
+    attach(fun(_) -> ok end),
+    {ok, Host} = barrel_p2p_entity:start_link(#{name => carts, module => test_entity, partitions => 1}),
+    ?assertExit(_, barrel_p2p_entity:call(carts, key, crash, infinity)),
+    0 = barrel_p2p_entity:call(carts, key, get, infinity),
+    ?assertMatch({#{failures := 1}, #{key := key, step := call, reason := <<"on_purpose">>}}, event([entity, failure])),
+    Host ! emit_counts,
+    ?assertMatch({#{running := 1, starts := 2, failures := 1}, #{name := carts}}, event([entity, counts])),
+    ok = gen_server:stop(Host).
 
 each_attempt_of_a_job_is_reported() ->
     attach(fun(_) -> ok end),

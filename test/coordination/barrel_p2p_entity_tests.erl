@@ -25,6 +25,7 @@ entities_test_() ->
         fun a_full_queue_refuses_requests_and_keeps_its_order/0,
         fun no_request_is_lost_to_an_idle_stop/0,
         fun a_crash_fails_its_request_and_deferred_replies_only/0,
+        fun a_failing_key_shows_in_the_tool_and_the_metrics/0,
         fun a_crash_outside_a_request_fails_none/0,
         fun a_crash_report_names_the_key/0,
         fun a_crash_in_dump_keeps_the_earlier_state/0,
@@ -157,6 +158,15 @@ a_crash_fails_its_request_and_deferred_replies_only() ->
     await(fun() -> is_pid(barrel_p2p_entity:whereis(name, a)) end),
     2 = call(a, get),
     ?assertMatch(#{failing := 0}, stats()).
+
+a_failing_key_shows_in_the_tool_and_the_metrics() ->
+    _ = start_with_table(),
+    _ = [?assertFails(on_purpose, call(<<"a\nb">>, crash)) || _ <- [1, 2, 3]],
+    Run = fun(Command) -> barrel_p2p_admin_commands:run(Command, [], ?WAIT_MS) end,
+    ?assertMatch({ok, [#{store := <<"test_entity">>, failing := 1, failures := 3}]}, Run("entities")),
+    ?assertMatch({ok, [#{child := <<"key <<\"a\\nb\">> of name">>, reason := <<"on_purpose">>}]}, Run("failing")),
+    ?assertMatch([#{id := entities_failing}], barrel_p2p_doctor_entities:findings(barrel_p2p_doctor_entities:facts())),
+    ?assertNotEqual(nomatch, string:find(barrel_p2p_metrics:text(), "barrel_p2p_entities_failing{name=\"name\"} 1")).
 
 a_crash_outside_a_request_fails_none() ->
     start(#{}),

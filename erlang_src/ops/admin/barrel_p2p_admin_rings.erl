@@ -19,13 +19,14 @@
 rings([], _Timeout) ->
     {ok, list()}.
 
-%% @doc Lists the singletons and partitions whose children keep failing on this node.
+%% @doc Lists the singletons, partitions and entities that keep failing on this node.
 -spec failing([], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 failing([], _Timeout) ->
-    {ok, [
+    Children = [
         #{child => barrel_p2p_slots:describe(Set, Index), failures => Failures, reason => Reason}
      || #{set := Set, index := Index, failures := Failures, reason := Reason} <- barrel_p2p_failures:list()
-    ]}.
+    ],
+    {ok, Children ++ barrel_p2p_admin_entities:list_failing()}.
 
 %% @doc Returns the default ring, and then the named ones.
 -spec list() -> [row()].

@@ -40,7 +40,7 @@
 %% The commands that a contact of a client token may answer. The others change or judge one node,
 %% which the user must choose.
 -define(FOR_ANY_MEMBER, [
-    "status", "members", "services", "groups", "leaders", "rings", "reminders", "queues", "maps",
+    "status", "members", "services", "groups", "leaders", "rings", "entities", "reminders", "queues", "maps",
     "ping", "rpc", "monitor", "token list"
 ]).
 %% The first column of the help.

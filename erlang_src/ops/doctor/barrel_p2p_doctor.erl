@@ -55,6 +55,7 @@ subjects() ->
         barrel_p2p_doctor_refusals,
         barrel_p2p_doctor_leaders,
         barrel_p2p_doctor_placement,
+        barrel_p2p_doctor_entities,
         barrel_p2p_doctor_reminders,
         barrel_p2p_doctor_queues,
         barrel_p2p_doctor_neighbours,

@@ -48,6 +48,7 @@ read() ->
         groups => groups(),
         maps => maps(),
         rings => rings(),
+        entities => entities(),
         queues => queues(),
         leaders => leaders()
     }.
@@ -180,6 +181,10 @@ maps() ->
 queues() ->
     Queues = barrel_p2p_admin_reminders:list_queues(10 * ?MAX_ROWS),
     #{total => length(Queues), rows => lists:sublist(Queues, ?MAX_ROWS)}.
+
+entities() ->
+    Entities = barrel_p2p_admin_entities:list(),
+    #{total => length(Entities), rows => lists:sublist(Entities, ?MAX_ROWS)}.
 
 rings() ->
     Rings = barrel_p2p_admin_rings:list(),

@@ -1,0 +1,47 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Findings about entities: keys that keep failing, and keys that hold up a move.
+-module(barrel_p2p_doctor_entities).
+
+-behaviour(barrel_p2p_finding).
+
+%% Callbacks
+-export([facts/0, findings/1]).
+
+-export_type([facts/0]).
+
+-type facts() :: #{entities := [barrel_p2p_entity_stats:stats()]}.
+
+%% @doc Collects the data.
+-spec facts() -> facts().
+facts() ->
+    #{entities => barrel_p2p_entity_stats:list()}.
+
+%% @doc Evaluates the facts.
+-spec findings(facts()) -> [barrel_p2p_finding:finding()].
+findings(#{entities := All}) ->
+    lists:flatmap(fun failing/1, All) ++ lists:flatmap(fun blocking/1, All).
+
+failing(#{failing_keys := []}) ->
+    [];
+failing(#{name := Name, failing := Count, failing_keys := [#{step := Step, reason := Reason} | _] = Failures}) ->
+    What = io_lib:format("~b keys of the entities ~ts keep failing on this node: ~ts; the first in ~s with ~ts", [
+        Count, format_terms([Name]), format_terms([Key || #{key := Key} <- Failures]), Step, Reason
+    ]),
+    Remedy =
+        "remove the cause, which the log shows; the keys then continue by themselves. "
+        "If the state of a key is the cause, drop it with barrel_p2p_entity:delete(Name, Key)",
+    [barrel_p2p_finding:new(entities_failing, warning, What, Remedy, #{count => Count})].
+
+blocking(#{blocking_keys := []}) ->
+    [];
+blocking(#{name := Name, blocking_keys := Keys}) ->
+    What = ["a move of the entities ", format_terms([Name]), " waits for the callbacks of these keys: ", format_terms(Keys)],
+    Remedy =
+        "wait, or look at their processes with barrel_p2p_entity:whereis(Name, Key); "
+        "an orderly stop of the node interrupts those callbacks, and moves the states before them",
+    [barrel_p2p_finding:new(entities_block_move, warning, What, Remedy, #{count => length(Keys)})].
+
+format_terms(Terms) ->
+    lists:join(", ", lists:map(fun barrel_p2p_admin_text:short_term/1, Terms)).
