@@ -31,7 +31,7 @@ groups() ->
             a_move_waits_for_a_deferred_reply_and_not_for_a_long_poll,
             a_version_whose_entities_cannot_start_does_not_pass_a_drain,
             an_init_that_calls_an_idle_key_passes_a_drain,
-            a_store_can_be_added_and_not_removed,
+            a_store_is_added_only_on_request_and_never_removed,
             entities_continue_after_a_restart_of_the_application,
             with_a_map_kills_lose_no_acknowledged_update
         ]}
@@ -129,17 +129,19 @@ a_move_waits_for_a_deferred_reply_and_not_for_a_long_poll(Config) ->
     end,
     ?assertEqual(1, run(Config, B, fun() -> in_parallel([Poll, Move]), call(poll, get) end)).
 
+%% Some partitions are empty, and start with any version.
 a_version_whose_entities_cannot_start_does_not_pass_a_drain(Config) ->
     [A, B, C] = ?config(nodes, Config),
-    start(Config, A, #{}),
+    start(Config, A, #{partitions => 24}),
     _ = run(Config, C, fun() -> [put_to_sleep(Key, 1) || Key <- keys()] end),
     ok = run(Config, B, fun() -> test_entity:hook(init, fun(_, new) -> default end) end),
-    start(Config, B, #{}),
+    start(Config, B, #{partitions => 24}),
+    _ = drain(Config, A, #{timeout => 0}),
     await_equal(Config, B, fun() -> barrel_p2p:ready() =:= {error, [{failing, [name()]}]} end, true),
     ?assertMatch(#{handovers := [_ | _]}, drain(Config, A, #{timeout => 1000})),
     ?assertEqual([2], run(Config, C, fun() -> lists:usort(each(add)) end)),
     _ = run(Config, B, fun() -> stop(), test_entity:unhook() end),
-    start(Config, B, #{}),
+    start(Config, B, #{partitions => 24}),
     ?assertEqual(#{}, drain(Config, A, #{})),
     ?assertEqual([2], run(Config, C, fun() -> lists:usort(each(get)) end)).
 
@@ -153,11 +155,14 @@ an_init_that_calls_an_idle_key_passes_a_drain(Config) ->
     ?assertEqual(#{}, drain(Config, A, #{})),
     ?assertEqual([1, 1], run(Config, C, fun() -> [call(Key, get) || Key <- [key, index]] end)).
 
-a_store_can_be_added_and_not_removed(Config) ->
+a_store_is_added_only_on_request_and_never_removed(Config) ->
     [A, B, C] = ?config(nodes, Config),
     start(Config, A, #{}),
     _ = run(Config, C, fun() -> [put_to_sleep(Key, 1) || Key <- keys()] end),
     start(Config, B, #{store => open_map(Config, B)}),
+    await_equal(Config, B, fun barrel_p2p:ready/0, {error, [{failing, [?FUNCTION_NAME]}]}),
+    _ = run(Config, B, fun stop/0),
+    start(Config, B, #{store => open_map(Config, B), import_memory => true}),
     ?assertEqual(#{}, drain(Config, A, #{})),
     await_equal(Config, B, fun() -> barrel_p2p_map:size(name()) end, length(keys())),
     ok = run(Config, A, fun barrel_p2p:undrain/0),

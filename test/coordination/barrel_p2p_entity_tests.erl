@@ -34,8 +34,12 @@ entities_test_() ->
         fun a_failed_start_keeps_the_state_and_the_casts/0,
         fun a_key_that_cannot_start_can_be_deleted/0,
         fun an_entity_can_delete_itself_and_cannot_call_itself/0,
+        fun an_entity_that_deletes_itself_erases_no_later_update/0,
+        fun terminate_can_answer_deferred_calls/0,
+        fun the_save_of_a_cast_is_repeated_and_its_callback_is_not/0,
         fun a_hanging_start_or_terminate_is_ended/0,
         fun a_forced_stop_keeps_the_state_and_casts_of_a_hanging_key/0,
+        fun a_stop_waits_for_messages_to_self_unless_they_never_end/0,
         fun a_stop_finishes_the_queued_casts/0,
         fun a_reply_follows_the_save_and_only_changes_are_saved/0,
         fun a_conflict_or_failed_save_loads_the_key_again/0,
@@ -253,6 +257,44 @@ an_entity_can_delete_itself_and_cannot_call_itself() ->
     ok = call(a, {run, fun() -> barrel_p2p_entity:delete(name, a) end}),
     ?assertEqual(0, call(a, get)).
 
+an_entity_that_deletes_itself_erases_no_later_update() ->
+    Table = start_with_table(),
+    Block = blocker(),
+    Delete = fun(State) -> Block(), ok = barrel_p2p_entity:delete(name, a), {noreply, State} end,
+    hook(terminate, fun(normal, State) -> Delete(State); (_, _) -> ok end),
+    Try = fun(Begin) ->
+        ok = call(a, {set, 10}),
+        Begin(),
+        Pid = next(blocked),
+        ok = cast(a, add),
+        Pid ! continue,
+        ?assertEqual(1, call(a, get))
+    end,
+    Try(fun() -> cast(a, Delete) end),
+    Try(fun() -> call(a, pid) ! Delete end),
+    Try(fun() -> cast(a, fun(State) -> {stop, normal, State} end) end),
+    ?assertFails(on_purpose, call(a, {run, fun() -> barrel_p2p_entity:delete(name, a), exit(on_purpose) end})),
+    ok = call(unknown, {run, fun() -> barrel_p2p_entity:delete(name, unknown) end}),
+    ?assertMatch([{a, _, 1}], ets:tab2list(Table)).
+
+terminate_can_answer_deferred_calls() ->
+    hook(terminate, fun(_, From) -> gen_server:reply(From, again) end),
+    start(#{}),
+    Poll = request(a, fun(From, _) -> {noreply, From} end),
+    await(fun() -> call(a, get) =/= 0 end),
+    ok = barrel_p2p_entity:delete(name, a),
+    ?assertEqual(again, erpc:receive_response(Poll)).
+
+the_save_of_a_cast_is_repeated_and_its_callback_is_not() ->
+    Table = start_with_table(),
+    Report = reporter(refused),
+    hook(save, fun(a, Count) -> Report(Count), {error, read_only}; (b, _) -> default end),
+    _ = [ok = cast(a, fun(_) -> {noreply, call(b, add)} end) || _ <- [1, 2]],
+    ?assertEqual([1, 1], [next(refused), next(refused)]),
+    test_entity:unhook(),
+    ?assertEqual(2, call(a, get)),
+    ?assertMatch({[{a, _, 2}], #{failures := 0}}, {ets:lookup(Table, a), stats()}).
+
 a_hanging_start_or_terminate_is_ended() ->
     hook(init, fun(hanging, _) -> timer:sleep(infinity); (_, _) -> default end),
     hook(terminate, fun(_, _) -> timer:sleep(infinity) end),
@@ -274,6 +316,18 @@ a_forced_stop_keeps_the_state_and_casts_of_a_hanging_key() ->
     start(#{}),
     ?assertEqual(3, erpc:receive_response(Waiting)),
     ?assertEqual({2, 1, []}, {barrel_p2p_entity:count(name), call(b, get), barrel_p2p_losses:list()}).
+
+a_stop_waits_for_messages_to_self_unless_they_never_end() ->
+    Step = fun
+        Step(10) -> {noreply, done};
+        Step(Count) -> timer:sleep(1), self() ! Step, {noreply, Count + 1}
+    end,
+    start(#{}),
+    ok = cast(endless, fun(_) -> Step(11) end),
+    ok = cast(finite, Step),
+    stop(),
+    start(#{}),
+    ?assertEqual(done, call(finite, get)).
 
 a_stop_finishes_the_queued_casts() ->
     Table = start_with_table(),

@@ -48,6 +48,7 @@
     name := name(),
     module := module(),
     store => store(),
+    import_memory => boolean(),
     idle => timeout(),
     start_timeout => pos_integer(),
     shutdown => pos_integer(),
@@ -56,6 +57,8 @@
 %% Times are in milliseconds.
 %% <ul>
 %% <li>`store' is `memory' by default.</li>
+%% <li>`import_memory' (`false'): save the states of nodes that have `memory' in the store. They cannot
+%% return to such a node.</li>
 %% <li>`idle' (120000): a key stops when it has had no request for this long.</li>
 %% <li>`start_timeout' (15000): a start that takes longer fails.</li>
 %% <li>`shutdown' (5000): the time for `terminate', and for a deferred reply in a move. A stop
@@ -144,15 +147,22 @@ cast(Name, Key, Request) ->
 %% @doc Stops a key after its earlier requests, and removes its state. This also works for a key whose
 %% `init' fails. Exits like {@link cast/3}, or with `{delete_failed, Cause}'.
 %%
-%% An entity may delete itself. The function then returns when the removal is queued.
+%% An entity may delete itself. That takes effect when its callback has returned, before its reply and
+%% its next request.
 -spec delete(name(), key()) -> ok.
 delete(Name, Key) ->
-    Request =
+    Result =
         case barrel_p2p_entity_server:begin_request(Name, Key) of
-            self -> delete_later;
-            _ -> delete
+            self -> delete_self(Name, Key);
+            _ -> request(Name, Key, delete, ?TIMEOUT_MS)
         end,
-    unwrap(request(Name, Key, Request, ?TIMEOUT_MS), delete, [Name, Key]).
+    unwrap(Result, delete, [Name, Key]).
+
+delete_self(Name, Key) ->
+    case barrel_p2p_entity_server:delete_after_callback() of
+        ok -> {ok, ok};
+        starts_or_stops -> request(Name, Key, delete_next, ?TIMEOUT_MS)
+    end.
 
 %% @doc Returns the process of a key, for `sys' and observer. It does not start the key. Send requests
 %% by key, because the process changes with each idle stop, crash and move.

@@ -27,11 +27,13 @@
     name := barrel_p2p_entity:name(),
     module := module(),
     store := barrel_p2p_entity:store(),
+    import_memory := boolean(),
     idle := timeout(),
     start_timeout := pos_integer(),
     shutdown := pos_integer(),
     partitions := 1..8192,
     pid := Host :: pid(),
+    started_at := WallClockMs :: integer(),
     backend := memory | {module(), Arg :: term()},
     counters := barrel_p2p_entity_stats:counters()
 }.
@@ -59,7 +61,12 @@ start_link(Options) ->
 init(#{name := Name, store := Store} = Options) ->
     _ = process_flag(trap_exit, true),
     _ = erlang:send_after(?COUNTS_MS, self(), emit_counts),
-    Spec = Options#{pid => self(), backend => Store, counters => barrel_p2p_entity_stats:new_counters()},
+    Spec = Options#{
+        pid => self(),
+        started_at => os:system_time(millisecond),
+        backend => Store,
+        counters => barrel_p2p_entity_stats:new_counters()
+    },
     case {barrel_p2p_slots:register({entities, Name}, Spec), Store} of
         {ok, {map, Map}} -> open_map(Map, Spec);
         {ok, _} -> start_ring(Spec);
@@ -117,6 +124,7 @@ start_index(Map, Spec) ->
     end.
 
 start_ring(#{name := Name, partitions := Size, shutdown := Shutdown} = Spec) ->
+    ok = barrel_p2p_entity_trials:reset(Name),
     Options = #{
         ring => Name,
         partitions => Size,

@@ -153,7 +153,7 @@ info(#life{pid = Pid, length = Length} = Life) ->
 advance({serve, _} = Order, Spec, #life{phase = paused} = Life) ->
     advance(Order, Spec, command(resume, ready, Life));
 advance({serve, _}, _Spec, #life{phase = ready, length = 0, idle = expired} = Life) ->
-    command({stop, {shutdown, idle}}, stopping, Life);
+    command({after_messages, {stop, {shutdown, idle}}}, stopping, Life);
 advance({serve, Least}, _Spec, #life{phase = ready, length = Length} = Life) when Length > 0 ->
     case queue:get(Life#life.queue) of
         {call, From, Caller, Depth, Message} = Request ->
@@ -173,7 +173,7 @@ advance({serve, _}, Spec, #life{phase = down} = Before) ->
 advance(start, Spec, #life{phase = down, idle = Idle} = Life) when Idle =/= expired ->
     start_process(starting, Spec, Life);
 advance(pause, _Spec, #life{phase = ready} = Life) ->
-    command(pause, pausing, Life);
+    command({after_messages, pause}, pausing, Life);
 advance(stop, _Spec, #life{phase = Phase} = Life) when Phase =:= ready; Phase =:= paused ->
     command({stop, shutdown}, stopping, Life);
 advance(_Order, _Spec, Life) ->
@@ -213,6 +213,9 @@ handle({request, From, whereis}, _Spec, #life{phase = {deleting, _}} = Life) ->
 handle({request, From, whereis}, _Spec, #life{pid = Pid} = Life) ->
     ok = reply(From, {ok, Pid}),
     Life;
+handle({request, From, delete_next}, _Spec, Life) ->
+    ok = reply(From, {ok, ok}),
+    put_first({delete, none}, Life);
 handle({request, From, Request}, Spec, #life{length = Length} = Life) when Length >= ?MAX_QUEUE ->
     admit(From, Request, Spec, drop_abandoned(Life));
 handle({request, From, Request}, Spec, Life) ->
@@ -240,7 +243,7 @@ handle({exit, killed}, Spec, #life{timer = expired} = Life) ->
 handle({exit, Reason}, Spec, #life{phase = Phase, deferred = Deferred} = Life) ->
     Callers = maps:keys(Deferred),
     lists:foreach(fun(From) -> reply(From, {error, Reason}) end, Callers),
-    Answered = lists:foldl(fun forget_deferred/2, Life, Callers),
+    Answered = lists:foldl(fun forget_deferred/2, report_unanswered(Reason, Spec, Life), Callers),
     handle_exit(Phase, Reason, Spec, cancel_timer(Answered#life{phase = down, pid = undefined}));
 handle({timeout, Timer}, _Spec, #life{timer = Timer, phase = backoff} = Life) ->
     Life#life{phase = down, timer = undefined};
@@ -306,9 +309,6 @@ to_queued(From, {call, Caller, Depth, Message}) ->
     {call, From, Caller, Depth, Message};
 to_queued(From, delete) ->
     {delete, From};
-to_queued(From, delete_later) ->
-    ok = reply(From, {ok, ok}),
-    {delete, none};
 to_queued(From, {cast, _} = Cast) ->
     ok = reply(From, {ok, ok}),
     Cast.
@@ -324,6 +324,9 @@ enqueue(Request, Spec, #life{idle = expired, phase = Phase} = Life) when
     enqueue(Request, Spec, keep_running(Spec, Life));
 enqueue(Request, _Spec, #life{queue = Queue, length = Length} = Life) ->
     Life#life{queue = queue:in(Request, Queue), length = Length + 1}.
+
+put_first(Request, #life{queue = Queue, length = Length} = Life) ->
+    Life#life{queue = queue:in_r(Request, Queue), length = Length + 1}.
 
 drop_first(#life{queue = Queue, length = Length} = Life) ->
     Life#life{queue = queue:drop(Queue), length = Length - 1}.
@@ -357,14 +360,19 @@ reply(From, Result) -> gen_server:reply(From, Result).
 
 handle_end({busy, Request}, in_request, Life) ->
     Life#life{phase = {ended, Request}};
-handle_end({busy, Unread}, waiting, #life{queue = Queue, length = Length} = Life) ->
-    Life#life{phase = {ended, none}, queue = queue:in_r(Unread, Queue), length = Length + 1};
+handle_end({busy, Unread}, waiting, Life) ->
+    put_first(Unread, Life#life{phase = {ended, none}});
 handle_end(stopping, _Where, Life) ->
     Life#life{phase = {ended, ordered}};
 handle_end({ended, _}, _Where, Life) ->
     Life;
 handle_end(_Phase, _Where, Life) ->
     Life#life{phase = {ended, none}}.
+
+report_unanswered(shutdown, Spec, #life{phase = {ended, ordered}, deferred = Deferred} = Life) when Deferred =/= #{} ->
+    count_failure(call, unanswered_in_move, Spec, Life);
+report_unanswered(_Reason, _Spec, Life) ->
+    Life.
 
 handle_exit({deleting, {delete, From}}, normal, _Spec, Life) ->
     ok = reply(From, {ok, ok}),
@@ -403,12 +411,6 @@ fail_start(Reason, #life{queue = Queue} = Life) ->
 
 plan_restart(_Request, _Reason, #life{length = 0} = Life) ->
     back_off(Life);
-%% A store that is down would otherwise fail all queued casts in a moment.
-plan_restart(_Request, {save_failed, _}, #life{queue = Queue} = Life) ->
-    case queue:all(fun(Request) -> caller(Request) =:= none end, Queue) of
-        true -> back_off(Life);
-        false -> Life
-    end;
 plan_restart(none, Reason, #life{failure = #{failures := Failures}} = Life) when Failures >= ?MAX_RESTARTS ->
     fail_start(Reason, Life);
 plan_restart(_Request, _Reason, Life) ->

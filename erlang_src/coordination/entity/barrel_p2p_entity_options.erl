@@ -13,13 +13,21 @@
     name := barrel_p2p_entity:name(),
     module := module(),
     store := barrel_p2p_entity:store(),
+    import_memory := boolean(),
     idle := timeout(),
     start_timeout := pos_integer(),
     shutdown := pos_integer(),
     partitions := 1..8192
 }.
 
--define(DEFAULTS, #{store => memory, idle => 120000, start_timeout => 15000, shutdown => 5000, partitions => 256}).
+-define(DEFAULTS, #{
+    store => memory,
+    import_memory => false,
+    idle => 120000,
+    start_timeout => 15000,
+    shutdown => 5000,
+    partitions => 256
+}).
 %% Sums of the limits must fit a timer.
 -define(MAX_LIMIT_MS, (1 bsl 30)).
 
@@ -45,6 +53,7 @@ is_option({module, Module}) -> is_atom(Module);
 is_option({store, memory}) -> true;
 is_option({store, {map, Map}}) -> barrel_p2p_map_options:check(Map, #{}) =:= ok;
 is_option({store, {Module, _Arg}}) -> is_atom(Module);
+is_option({import_memory, Imports}) -> is_boolean(Imports);
 is_option({idle, Ms}) -> Ms =:= infinity orelse is_up_to(Ms, 1 bsl 32 - 1);
 is_option({start_timeout, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);
 is_option({shutdown, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);

@@ -13,7 +13,7 @@
 -type key() :: barrel_p2p_entity:key().
 -type spec() :: barrel_p2p_entity_host:spec().
 -type parcel() :: #{
-    from := node(),
+    origin := barrel_p2p_entity_trials:origin(),
     store := memory | {map, barrel_p2p_map:name()} | module,
     states := #{key() => binary()},
     keys := #{key() => barrel_p2p_entity_key:exported()},
@@ -29,7 +29,7 @@
     {Format :: term(), parcel()}.
 pack(Keys, Asleep, Sample, Spec) ->
     {?FORMAT, #{
-        from => node(),
+        origin => {node(), map_get(started_at, Spec)},
         store => identify_store(Spec),
         states => maps:fold(fun add_state/3, Asleep, Keys),
         keys => maps:map(fun(_Key, Life) -> barrel_p2p_entity_key:export(Life) end, Keys),
@@ -42,14 +42,19 @@ add_state(Key, Life, States) ->
         Saved -> States#{Key => Saved}
     end.
 
-%% @doc Reads the result of `take_over/0'. A change of the store is refused if the keys would look new.
+%% @doc Reads the result of `take_over/0'. A change of the store is refused, because the keys would look
+%% new, at the latest after a rollback.
 -spec open(#{state => term(), _ => _}, spec()) ->
     {ok, parcel()} | {error, {store_changed, From :: term(), To :: term()} | not_a_state_of_entities}.
-open(#{state := {?FORMAT, #{from := From, store := Before} = Parcel}}, Spec) ->
+open(#{state := {?FORMAT, #{origin := {From, _} = Origin, store := Before} = Parcel}}, Spec) ->
     Store = identify_store(Spec),
-    case Before =:= Store orelse Before =:= memory orelse From =:= node() of
-        true -> {ok, choose_candidates(plan_saves(Store, Parcel), Spec)};
-        false -> {error, {store_changed, Before, Store}}
+    IsImport = Before =:= memory andalso map_get(import_memory, Spec),
+    case Before =:= Store orelse IsImport orelse From =:= node() of
+        true ->
+            {ok, choose_candidates(plan_saves(Store, Parcel), Spec)};
+        false ->
+            ok = barrel_p2p_entity_trials:record(failed, Origin, Spec),
+            {error, {store_changed, Before, Store}}
     end;
 open(#{state := _}, _Spec) ->
     {error, not_a_state_of_entities};
@@ -67,8 +72,8 @@ plan_saves(memory, Parcel) ->
 plan_saves(_Store, #{states := States} = Parcel) ->
     add_running(maps:keys(States), Parcel).
 
-choose_candidates(#{from := From, sample := Sample} = Parcel, Spec) ->
-    case From =:= node() orelse barrel_p2p_entity_stats:has_passed_trial(Spec) of
+choose_candidates(#{origin := Origin, sample := Sample} = Parcel, Spec) ->
+    case barrel_p2p_entity_trials:has_passed(Origin, Spec) of
         true ->
             Parcel#{candidates => []};
         false ->

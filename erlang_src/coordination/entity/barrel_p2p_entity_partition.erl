@@ -10,8 +10,8 @@
 %%%                                                 +------------+-----------+
 %%% </pre>
 %%%
-%%% A partition is <em>on trial</em> until an entity of this node has started from another node's state. It
-%%% starts the keys that ran on its predecessor. If all fail, so does its own start, and it goes back.
+%%% A partition is <em>on trial</em> until an entity of this node has started from a state of its
+%%% predecessor. It starts the keys that ran there. If all fail, so does its own start, and it goes back.
 %%% No request runs before `serving', because until then the predecessor may continue with its copy.
 %%%
 %%% Each reply passes this process, and it answers all begun requests before it exits. So a caller that
@@ -29,7 +29,7 @@
 -type key() :: barrel_p2p_entity:key().
 -type request() ::
     {call, Caller :: pid(), barrel_p2p_entity_server:depth(), term()}
-    | {cast, term()} | delete | delete_later | whereis.
+    | {cast, term()} | delete | delete_next | whereis.
 
 -record(state, {
     spec :: barrel_p2p_entity_host:spec(),
@@ -40,7 +40,8 @@
     pids = #{} :: #{pid() => key()},
     %% the last key that has started, for the trial of a successor
     sample = [] :: [key()],
-    %% the keys of the trial that have not failed
+    %% the predecessor, and the keys of the trial that have not failed
+    origin :: barrel_p2p_entity_trials:origin(),
     candidates = #{} :: #{key() => []},
     %% the runner, while it waits for the start or the move
     runner :: {pid(), reference()} | undefined,
@@ -89,7 +90,7 @@ init(#{name := Name} = Spec) ->
     %% a restart of the application has removed the row
     _ = barrel_p2p_slots:put_new({entities, Name}, Spec),
     case barrel_p2p_entity_parcel:open(barrel_p2p_kept_state:take_over(), Spec) of
-        {ok, #{from := From} = Parcel} -> {ok, sync(From, restore(Parcel, Spec))};
+        {ok, #{origin := {From, _}} = Parcel} -> {ok, sync(From, restore(Parcel, Spec))};
         {error, Reason} -> {stop, {shutdown, Reason}}
     end.
 
@@ -204,7 +205,7 @@ store_stopped(Key, Life, #state{keys = Keys, asleep = Asleep} = State) ->
 %%% The start
 %%%===================================================================
 
-restore(#{states := States, keys := Exported, sample := Sample, candidates := Candidates}, Spec) ->
+restore(#{states := States, keys := Exported, sample := Sample, candidates := Candidates} = Parcel, Spec) ->
     RestoreKey = fun(Key, Export) ->
         Life = barrel_p2p_entity_key:new(Key, maps:get(Key, States, undefined)),
         barrel_p2p_entity_key:restore(Export, Spec, Life)
@@ -215,6 +216,7 @@ restore(#{states := States, keys := Exported, sample := Sample, candidates := Ca
         keys = maps:map(RestoreKey, Exported),
         asleep = maps:without(maps:keys(Exported), States),
         sample = Sample,
+        origin = map_get(origin, Parcel),
         candidates = maps:from_keys(Candidates, [])
     }.
 
@@ -239,12 +241,12 @@ begin_trial(State) ->
 end_trial(State) ->
     answer_runner(State#state{mode = confirming, candidates = #{}}).
 
-note_start(Key, {started, Origin}, #state{spec = Spec, mode = Mode} = State) ->
+note_start(Key, {started, Given}, #state{spec = Spec, mode = Mode} = State) ->
     ok = barrel_p2p_entity_stats:record_start(Spec),
     Sampled = State#state{sample = [Key]},
-    case {Mode, Origin} of
+    case {Mode, Given} of
         {on_trial, saved} ->
-            ok = barrel_p2p_entity_stats:record_passed_trial(Spec),
+            ok = barrel_p2p_entity_trials:record(passed, State#state.origin, Spec),
             end_trial(Sampled);
         {on_trial, new} ->
             end_trial(Sampled);
@@ -259,12 +261,16 @@ note_start(_Key, _Event, State) ->
 
 %% A trial must not create a deleted key again. The process of a deletion exits with `normal'.
 forget_sample(Key, normal, #state{sample = [Key]} = State) -> State#state{sample = []};
+forget_sample(Key, {shutdown, deleted}, #state{sample = [Key]} = State) -> State#state{sample = []};
 forget_sample(_Key, _Reason, State) -> State.
 
 drop_candidate(Key, Reason, #state{mode = on_trial, candidates = Candidates} = State) ->
     case maps:remove(Key, Candidates) of
-        Left when map_size(Left) =:= 0 -> {stop, {shutdown, {entities_do_not_start, Reason}}, State};
-        Left -> {noreply, State#state{candidates = Left}}
+        Left when map_size(Left) =:= 0 ->
+            ok = barrel_p2p_entity_trials:record(failed, State#state.origin, State#state.spec),
+            {stop, {shutdown, {entities_do_not_start, Reason}}, State};
+        Left ->
+            {noreply, State#state{candidates = Left}}
     end;
 drop_candidate(_Key, _Reason, State) ->
     {noreply, State}.
@@ -291,7 +297,7 @@ answer_runner(State) ->
     State.
 
 tick(#state{mode = on_trial, spec = Spec} = State) ->
-    case barrel_p2p_entity_stats:has_passed_trial(Spec) of
+    case barrel_p2p_entity_trials:has_passed(State#state.origin, Spec) of
         true -> end_trial(State);
         false -> schedule_tick(State)
     end;

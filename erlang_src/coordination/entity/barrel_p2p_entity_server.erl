@@ -13,8 +13,8 @@
 
 %% By the partition
 -export([start_link/3, start_deletion/2, send/2, interrupt/1]).
-%% By any caller
--export([begin_request/2]).
+%% In the caller of the API
+-export([begin_request/2, delete_after_callback/0]).
 %% Internal
 -export([run/2, delete/1]).
 %% gen_server
@@ -32,7 +32,9 @@
 -type command() ::
     {call, depth(), gen_server:from(), Caller :: pid(), Request :: term()}
     | {cast, depth(), Request :: term()}
-    | pause | resume | {stop, Reason :: term()}.
+    | pause | resume | {stop, Reason :: term()}
+    %% the command waits for an empty mailbox, because an entity may send its next step to itself
+    | {after_messages, command()}.
 -type event() ::
     {started, new | saved}
     %% the start has been in a request to another entity for some time
@@ -57,6 +59,8 @@
     traps_exits = false :: boolean(),
     phase = starting :: phase(),
     depth = 0 :: depth(),
+    %% what follows the running callback
+    write = once :: once | repeated | delete,
     %% of the last callback; a command must not cancel it
     timeout = infinity :: timeout(),
     %% the last state that was saved, its dump, and the store's version of that
@@ -67,6 +71,8 @@
 
 -define(HIBERNATE_MS, 5000).
 -define(START_WAITS_MS, 500).
+%% The key serves no request while it empties its mailbox.
+-define(MESSAGES_MS, 2000).
 
 %%%===================================================================
 %%% API
@@ -137,6 +143,14 @@ watch_start(#entity{}) ->
 next_depth(Name, Key, #entity{name = Name, key = Key}) -> self;
 next_depth(_Name, _Key, #entity{depth = Depth}) -> Depth + 1.
 
+%% @doc Makes the calling entity remove its state and stop, in place of its next save.
+-spec delete_after_callback() -> ok | starts_or_stops.
+delete_after_callback() ->
+    case get(?MODULE) of
+        #entity{phase = Phase} = Entity when Phase =/= starting -> update(Entity#entity{write = delete});
+        _ -> starts_or_stops
+    end.
+
 %% @private
 -spec run(#entity{}, saved()) -> no_return().
 run(Entity, Saved) ->
@@ -146,7 +160,8 @@ run(Entity, Saved) ->
 %% @private
 -spec delete(#entity{}) -> ok.
 delete(#entity{backend = Backend, key = Key}) ->
-    barrel_p2p_entity_store:delete(Backend, Key).
+    {_Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
+    barrel_p2p_entity_store:delete(Backend, Key, Version).
 
 %%%===================================================================
 %%% gen_server
@@ -213,16 +228,19 @@ handle_info({'EXIT', _Pid, Reason} = Message, State) ->
 handle_info(Message, State) ->
     handle_message(Message, State).
 
--spec terminate(term(), term()) -> term().
+-spec terminate(term(), term()) -> ok.
 terminate(Reason, State) ->
     #entity{module = Module} = Entity = get(?MODULE),
     ok = report_end(self(), Entity),
     %% a crash report shows the dictionary, also if `format_status' hides the state
     _ = erase(?MODULE),
+    %% these are of a callback that has crashed
+    _ = take_replies(),
     case has_callback(Module, terminate, 2) of
         true -> Module:terminate(Reason, State);
         false -> ok
-    end.
+    end,
+    forward_replies(Entity).
 
 -spec format_status(map()) -> map().
 format_status(Status) ->
@@ -257,7 +275,7 @@ handle_command({call, Depth, {Process, _} = From, Caller, Request}, #entity{alia
             finish_request(noreply, keep(State))
     end;
 handle_command({cast, Depth, Request}, Entity, State) ->
-    ok = update(Entity#entity{phase = in_request, depth = Depth}),
+    ok = update(Entity#entity{phase = in_request, depth = Depth, write = repeated}),
     finish_request(noreply, handle_cast(Request, State));
 %% `handle_continue' has run, and may also have sent a message to this process.
 handle_command({initialized, Origin}, _Entity, State) ->
@@ -275,6 +293,23 @@ handle_command({started, Origin}, #entity{backend = Backend, dump = Stored} = En
         _ -> notify({started, saved})
     end,
     keep(State);
+handle_command({after_messages, Command}, Entity, State) ->
+    handle_command({after_messages, Command, barrel_p2p_time:deadline(?MESSAGES_MS)}, Entity, State);
+handle_command({after_messages, Command, Deadline} = Postponed, #entity{name = Name, key = Key} = Entity, State) ->
+    case {process_info(self(), message_queue_len), barrel_p2p_time:time_left(Deadline)} of
+        {{_, 0}, _} ->
+            handle_command(Command, Entity, State);
+        {_, 0} ->
+            barrel_p2p_log:report(warning, "the mailbox of an entity does not become empty, and is lost in its stop", #{
+                entities => Name,
+                key => barrel_p2p_entity_stats:to_text(Key),
+                remedy => <<"send work that must go on with barrel_p2p_entity:cast/3, also to the own key">>
+            }),
+            handle_command(Command, Entity, State);
+        _ ->
+            self() ! {?MODULE, Postponed},
+            keep(State)
+    end;
 handle_command(pause, #entity{partition = Partition} = Entity, State) ->
     ok = notify(paused),
     receive
@@ -285,25 +320,26 @@ handle_command(resume, _Entity, State) ->
     keep(State);
 %% `sys:replace_state/2' may have changed the state.
 handle_command({stop, Reason}, #entity{backend = memory}, State) ->
-    apply_result(terminate, {stop, Reason, State});
-handle_command({stop, Reason}, _Entity, State) ->
-    ok = forward_replies(),
+    stop(Reason, State);
+handle_command({stop, Reason}, Entity, State) ->
+    ok = forward_replies(Entity),
     {stop, Reason, State}.
 
 finish_request(Outcome, Result) ->
     ok = notify({done, Outcome}),
-    ok = update((get(?MODULE))#entity{phase = waiting, depth = 0}),
+    ok = update((get(?MODULE))#entity{phase = waiting, depth = 0, write = once}),
     Result.
 
 keep(State) ->
     {noreply, State, (get(?MODULE))#entity.timeout}.
 
-forward_replies() ->
+forward_replies(#entity{partition = Partition}) ->
+    lists:foreach(fun(Event) -> Partition ! {?MODULE, self(), Event} end, take_replies()).
+
+take_replies() ->
     receive
-        {[_Alias, ?MODULE, From], Reply} ->
-            ok = notify({reply, From, Reply}),
-            forward_replies()
-    after 0 -> ok
+        {[_Alias, ?MODULE, From], Reply} -> [{reply, From, Reply} | take_replies()]
+    after 0 -> []
     end.
 
 notify(Event) ->
@@ -340,7 +376,7 @@ run_call(Request, From, State) ->
         {reply, Reply, Next, Action} = Result ->
             {{reply, Reply}, continue(Next, check_action(handle_call, Action, Result))};
         {stop, Reason, Reply, Next} ->
-            {{reply, Reply}, apply_result(handle_call, {stop, Reason, Next})};
+            {{reply, Reply}, stop(Reason, Next)};
         Result ->
             {deferred, apply_result(handle_call, Result)}
     end.
@@ -359,17 +395,25 @@ apply_result(_Callback, {noreply, State}) ->
     continue(State, infinity);
 apply_result(Callback, {noreply, State, Action} = Result) ->
     continue(State, check_action(Callback, Action, Result));
-apply_result(_Callback, {stop, _Reason, State} = Result) ->
-    ok = update(save(State, get(?MODULE))),
-    ok = forward_replies(),
-    Result;
+apply_result(_Callback, {stop, Reason, State}) ->
+    stop(Reason, State);
 apply_result(Callback, Result) ->
     refuse_result(Callback, Result).
 
 continue(State, Action) ->
+    case get(?MODULE) of
+        #entity{write = delete} ->
+            stop({shutdown, deleted}, State);
+        Entity ->
+            ok = update(set_timeout(Action, save(State, Entity))),
+            {noreply, State, Action}
+    end.
+
+stop(Reason, State) ->
     Saved = save(State, get(?MODULE)),
-    ok = update(set_timeout(Action, Saved)),
-    {noreply, State, Action}.
+    ok = update(Saved),
+    ok = forward_replies(Saved),
+    {stop, Reason, State}.
 
 check_action(_Callback, Action, _Result) when Action =:= infinity; Action =:= hibernate -> Action;
 check_action(_Callback, Ms, _Result) when is_integer(Ms), Ms >= 0, Ms < 1 bsl 32 -> Ms;
@@ -396,6 +440,12 @@ has_callback(Module, Function, Arity) ->
 %% `dump' runs after each change also with `memory'. At a stop, its crash would lose the state.
 save(_State, #entity{phase = starting} = Entity) ->
     Entity;
+save(_State, #entity{write = delete, backend = Backend, key = Key, version = Version} = Entity) ->
+    try barrel_p2p_entity_store:delete(Backend, Key, Version) of
+        ok -> Entity#entity{state = none, dump = new, version = undefined}
+    catch
+        exit:Cause -> exit({delete_failed, Cause})
+    end;
 save(State, #entity{state = {ok, State}} = Entity) ->
     Entity;
 save(State, #entity{module = Module, backend = Backend, key = Key} = Entity) ->
@@ -407,7 +457,7 @@ save(State, #entity{module = Module, backend = Backend, key = Key} = Entity) ->
     Version =
         case Backend =:= memory orelse Entity#entity.dump =:= {saved, Dump} of
             true -> Entity#entity.version;
-            false -> barrel_p2p_entity_store:save(Backend, Key, Dump, Entity#entity.version)
+            false -> barrel_p2p_entity_store:save(Backend, Key, Dump, Entity#entity.version, Entity#entity.write)
         end,
     Entity#entity{state = {ok, State}, dump = {saved, Dump}, version = Version}.
 

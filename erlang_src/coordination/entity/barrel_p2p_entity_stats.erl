@@ -6,10 +6,9 @@
 -module(barrel_p2p_entity_stats).
 
 %% Reading
--export([list/0, specs/0, read/1, count_in_cluster/1, has_passed_trial/1, to_text/1]).
+-export([list/0, specs/0, read/1, count_in_cluster/1, to_text/1]).
 %% Writing
--export([new_counters/0, record_start/1, record_passed_trial/1]).
--export([record_failure/2, record_refusal/3, record_kill/2, emit_counts/1]).
+-export([new_counters/0, record_start/1, record_failure/2, record_refusal/3, record_kill/2, emit_counts/1]).
 %% Internal: in a partition, and called by other nodes
 -export([summarize/3, count/1]).
 
@@ -112,11 +111,6 @@ count_in_cluster(Name) ->
 count(Name) ->
     lists:sum([map_get(running, read(Spec)) || Spec <- specs(), map_get(name, Spec) =:= Name]).
 
-%% @doc Whether an entity of this node has started from a state of another node.
--spec has_passed_trial(spec()) -> boolean().
-has_passed_trial(#{counters := Counters}) ->
-    atomics:get(Counters, index(passed_trials)) > 0.
-
 %% @doc Returns a key, a message or a reason as a short text.
 -spec to_text(term()) -> binary().
 to_text(Term) ->
@@ -129,15 +123,14 @@ to_text(Term) ->
 %% @doc Returns the counters for one kind of entities.
 -spec new_counters() -> counters().
 new_counters() ->
-    atomics:new(7, []).
+    atomics:new(6, []).
 
 index(starts) -> 1;
-index(passed_trials) -> 2;
-index(failures) -> 3;
-index(failed_casts) -> 4;
-index(refusals) -> 5;
-index(failure_logged_at) -> 6;
-index(refusal_logged_at) -> 7.
+index(failures) -> 2;
+index(failed_casts) -> 3;
+index(refusals) -> 4;
+index(failure_logged_at) -> 5;
+index(refusal_logged_at) -> 6.
 
 increment(Counter, #{counters := Counters}) ->
     atomics:add(Counters, index(Counter), 1).
@@ -146,11 +139,6 @@ increment(Counter, #{counters := Counters}) ->
 -spec record_start(spec()) -> ok.
 record_start(Spec) ->
     increment(starts, Spec).
-
-%% @doc Records that an entity has started from a state of another node.
--spec record_passed_trial(spec()) -> ok.
-record_passed_trial(Spec) ->
-    increment(passed_trials, Spec).
 
 %% @doc Reports a failure of a key, and returns its record.
 -spec record_failure(spec(), #{key := key(), step := step(), reason := term(), failures := pos_integer()}) ->
@@ -183,6 +171,8 @@ find_remedy(_Step, system_limit) ->
     find_remedy(processes);
 find_remedy(_Step, interrupted) ->
     <<"drain a node before it stops, or raise shutdown">>;
+find_remedy(call, unanswered_in_move) ->
+    <<"raise shutdown, or answer the deferred calls in terminate/2">>;
 find_remedy(terminate, timeout) ->
     <<"see what terminate/2 waits for, or raise shutdown">>;
 find_remedy(start, timeout) ->

@@ -40,7 +40,7 @@
 -module(barrel_p2p_entity_store).
 
 %% Internal: run in the process of a key, and exit on a failure
--export([load/2, save/4, delete/2]).
+-export([load/2, save/5, delete/3]).
 
 -export_type([version/0]).
 
@@ -54,6 +54,11 @@
 -callback delete(Arg :: term(), barrel_p2p_entity:key(), version()) ->
     ok | {error, conflict | term()}.
 
+%% Covers the failover of a database. A state that it never accepts blocks its key for as long.
+-define(REPEAT_MS, 30000).
+-define(BACKOFF, {50, 2000}).
+-define(IS_FINAL(Reason), (Reason =:= conflict orelse Reason =:= too_large orelse Reason =:= superseded)).
+
 %% @private
 -spec load(memory | {module(), term()}, barrel_p2p_entity:key()) -> {new | {saved, term()}, version() | undefined}.
 load(memory, _Key) ->
@@ -65,23 +70,30 @@ load({Module, Arg}, Key) ->
         Other -> exit({load_failed, find_cause({Module, load}, Other)})
     end.
 
-%% @private
--spec save({module(), term()}, barrel_p2p_entity:key(), Saved :: term(), version() | undefined) -> version().
-save({Module, Arg}, Key, Saved, Version) ->
-    case run(Module, save, [Arg, Key, Saved, Version]) of
-        {ok, Next} when Next =/= undefined -> Next;
-        Other -> exit({save_failed, find_cause({Module, save}, Other)})
+%% @private With `repeated' a failed save is tried again. The version makes that safe.
+-spec save({module(), term()}, barrel_p2p_entity:key(), Saved :: term(), version() | undefined, once | repeated) ->
+    version().
+save({Module, Arg}, Key, Saved, Version, once) ->
+    attempt_save(Module, [Arg, Key, Saved, Version], barrel_p2p_time:now_ms(), 1);
+save({Module, Arg}, Key, Saved, Version, repeated) ->
+    attempt_save(Module, [Arg, Key, Saved, Version], barrel_p2p_time:deadline(?REPEAT_MS), 1).
+
+attempt_save(Module, Arguments, Deadline, Number) ->
+    case {run(Module, save, Arguments), barrel_p2p_time:time_left(Deadline)} of
+        {{ok, Next}, _} when Next =/= undefined ->
+            Next;
+        {{error, Reason}, Left} when Left > 0, not ?IS_FINAL(Reason) ->
+            timer:sleep(barrel_p2p_runner:backoff(Number, ?BACKOFF)),
+            attempt_save(Module, Arguments, Deadline, Number + 1);
+        {Other, _} ->
+            exit({save_failed, find_cause({Module, save}, Other)})
     end.
 
 %% @private
--spec delete(memory | {module(), term()}, barrel_p2p_entity:key()) -> ok.
-delete(Backend, Key) ->
-    case load(Backend, Key) of
-        {new, _} -> ok;
-        {_, Version} -> delete_version(Backend, Key, Version)
-    end.
-
-delete_version({Module, Arg}, Key, Version) ->
+-spec delete(memory | {module(), term()}, barrel_p2p_entity:key(), version() | undefined) -> ok.
+delete(_Backend, _Key, undefined) ->
+    ok;
+delete({Module, Arg}, Key, Version) ->
     case run(Module, delete, [Arg, Key, Version]) of
         ok -> ok;
         Other -> exit(find_cause({Module, delete}, Other))

@@ -61,7 +61,10 @@ as_failing(Failures) ->
 broken_rings() ->
     Sets = [Set || #{set := {_, _, _} = Set, step := start} <- list()],
     Repeated = lists:usort(Sets -- lists:usort(Sets)),
-    [element(2, barrel_p2p_slots:name(Set)) || Set <- Repeated, works_only_elsewhere(Set)].
+    Broken = [element(2, barrel_p2p_slots:name(Set)) || Set <- Repeated, works_only_elsewhere(Set)],
+    %% empty partitions of entities start with any version, see `barrel_p2p_entity_trials'
+    Rejected = [Name || {ring, Name, _} <- Repeated, barrel_p2p_slots:get({verdict, Name}) =:= failed],
+    lists:usort(Broken ++ Rejected).
 
 works_only_elsewhere({_, _, Size} = Set) ->
     Working = [Of || {_, #{set := Of, child := working}} <- barrel_p2p_slots:list(runner)],

@@ -26,7 +26,9 @@
     %% by slot
     life | runner | state | writer | holders | failure | loss
     %% by runner, ring, node and cause
-    | context | member | entities | default | connector | logged
+    | context | member | default | connector | logged
+    %% by the name of entities
+    | entities | trials | verdict
     %% single facts of this node
     | node.
 
