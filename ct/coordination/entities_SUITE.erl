@@ -20,25 +20,32 @@ suite() ->
     [prove:timetrap(5, 10)].
 
 all() ->
-    [{group, three}].
+    [{group, deploys}, {group, faults}].
 
 groups() ->
     [
-        {three, [sequence], [
+        {deploys, [sequence], [
             running_keys_start_on_their_new_node_and_idle_ones_keep_their_states,
             chains_of_calls_and_ordered_casts_pass_drains_and_a_stop,
             a_slow_callback_holds_up_its_move_and_no_other_key,
             a_move_waits_for_a_deferred_reply_and_not_for_a_long_poll,
             a_version_whose_entities_cannot_start_does_not_pass_a_drain,
+            a_version_that_hangs_or_has_another_database_gives_its_partitions_back,
             an_init_that_calls_an_idle_key_passes_a_drain,
             a_store_is_added_only_on_request_and_never_removed,
-            entities_continue_after_a_restart_of_the_application,
+            entities_continue_after_a_restart_of_the_application
+        ]},
+        {faults, [sequence], [
+            after_a_netsplit_each_key_has_the_state_of_the_side_that_changed_it,
             with_a_map_kills_lose_no_acknowledged_update
         ]}
     ].
 
-init_per_group(three, Config) ->
-    Cluster = cluster:start_joined(Config, 3, []),
+init_per_group(deploys, Config) -> start_cluster([], Config);
+init_per_group(faults, Config) -> start_cluster(six_nodes:timing(), Config).
+
+start_cluster(Env, Config) ->
+    Cluster = cluster:start_joined(Config, 3, Env),
     [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)} | Config].
 
 end_per_group(_Group, _Config) ->
@@ -137,13 +144,27 @@ a_version_whose_entities_cannot_start_does_not_pass_a_drain(Config) ->
     ok = run(Config, B, fun() -> test_entity:hook(init, fun(_, new) -> default end) end),
     start(Config, B, #{partitions => 24}),
     _ = drain(Config, A, #{timeout => 0}),
-    await_equal(Config, B, fun() -> barrel_p2p:ready() =:= {error, [{failing, [name()]}]} end, true),
+    await_equal(Config, B, fun is_rejected/0, true),
     ?assertMatch(#{handovers := [_ | _]}, drain(Config, A, #{timeout => 1000})),
     ?assertEqual([2], run(Config, C, fun() -> lists:usort(each(add)) end)),
     _ = run(Config, B, fun() -> stop(), test_entity:unhook() end),
     start(Config, B, #{partitions => 24}),
     ?assertEqual(#{}, drain(Config, A, #{})),
     ?assertEqual([2], run(Config, C, fun() -> lists:usort(each(get)) end)).
+
+a_version_that_hangs_or_has_another_database_gives_its_partitions_back(Config) ->
+    [A, B, C] = ?config(nodes, Config),
+    NewStore = fun() -> #{store => {test_entity, ets:new(store, [public, {heir, whereis(rex), []}])}, partitions => 6} end,
+    start(Config, A, run(Config, A, NewStore)),
+    _ = run(Config, A, fun() -> each(add) end),
+    ok = run(Config, C, fun() -> test_entity:hook(init, fun(_, _) -> timer:sleep(infinity) end) end),
+    Try = fun(Node) ->
+        start(Config, Node, (run(Config, Node, NewStore))#{start_timeout => 500}),
+        await_equal(Config, Node, fun is_rejected/0, true),
+        ?assertEqual([1], run(Config, A, fun() -> lists:usort(each(get)) end)),
+        run(Config, Node, fun stop/0)
+    end,
+    lists:foreach(Try, [B, C]).
 
 an_init_that_calls_an_idle_key_passes_a_drain(Config) ->
     [A, B, C] = ?config(nodes, Config),
@@ -160,7 +181,7 @@ a_store_is_added_only_on_request_and_never_removed(Config) ->
     start(Config, A, #{}),
     _ = run(Config, C, fun() -> [put_to_sleep(Key, 1) || Key <- keys()] end),
     start(Config, B, #{store => open_map(Config, B)}),
-    await_equal(Config, B, fun barrel_p2p:ready/0, {error, [{failing, [?FUNCTION_NAME]}]}),
+    await_equal(Config, B, fun is_rejected/0, true),
     _ = run(Config, B, fun stop/0),
     start(Config, B, #{store => open_map(Config, B), import_memory => true}),
     ?assertEqual(#{}, drain(Config, A, #{})),
@@ -169,6 +190,21 @@ a_store_is_added_only_on_request_and_never_removed(Config) ->
     Refusals = fun() -> [Text || #{reason := <<"{shutdown,{store_changed", _/binary>> = Text} <- barrel_p2p_failures:list()] end,
     await_equal(Config, A, fun() -> Refusals() =/= [] end, true),
     ?assertEqual([2], run(Config, C, fun() -> lists:usort(each(add)) end)).
+
+after_a_netsplit_each_key_has_the_state_of_the_side_that_changed_it(Config) ->
+    [A, B, C] = ?config(nodes, Config),
+    ?assertEqual(#{}, drain(Config, B, #{})),
+    start(Config, A, #{partitions => 1}),
+    _ = run(Config, B, fun() -> [call(Key, {set, old}) || Key <- [untouched, read, changed, deleted]] end),
+    start(Config, B, #{partitions => 1}),
+    ok = ?CLUSTER:partition(?config(cluster, Config), [[A], [B, C]]),
+    await_equal(Config, A, fun barrel_p2p:members/0, [A]),
+    await_equal(Config, B, fun barrel_p2p:members/0, [B, C]),
+    Use = fun() -> [call(read, get), call(changed, {set, new}), barrel_p2p_entity:delete(name(), deleted)] end,
+    ?assertEqual([0, ok, ok], run(Config, B, Use)),
+    ok = ?CLUSTER:heal(?config(cluster, Config)),
+    ok = ?CLUSTER:await_members(?config(cluster, Config), ?WAIT_MS),
+    await_equal(Config, B, fun() -> [call(Key, get) || Key <- [untouched, read, changed, deleted]] end, [old, old, new, 0]).
 
 entities_continue_after_a_restart_of_the_application(Config) ->
     [A, B, _] = ?config(nodes, Config),
@@ -247,6 +283,8 @@ cast(Key, Request) -> barrel_p2p_entity:cast(name(), Key, Request).
 
 put_to_sleep(Key, State) ->
     barrel_p2p_candidacy:await_exit(call(Key, fun(_, _) -> {stop, {shutdown, tired}, self(), State} end)).
+
+is_rejected() -> barrel_p2p:ready() =:= {error, [{failing, [name()]}]}.
 
 read(Item) ->
     [#{Item := Value}] = barrel_p2p_entity_stats:list(),

@@ -317,7 +317,7 @@
 
 -type loss_cause() ::
     node_gone | node_stops | not_handed_over | killed | crashed | no_trap_exit | not_taken
-    | second_state | rival | resized | old_version | entity_killed.
+    | second_state | rival | resized | old_version | entity_killed | unread_write.
 %% Why a state was lost.
 
 -type log_level() :: none | error | warning | notice | info | debug.

@@ -392,7 +392,7 @@ the_map_store_reads_the_highest_fence_and_removes_the_others() ->
     ?assertMatch([{{a, Fence}, 21}] when Fence > 2, barrel_p2p_map:to_list(states)),
     ok = barrel_p2p_map:put(states, {a, 2}, late_write),
     ?assertFails({save_failed, too_large}, call(a, {set, <<0:500000>>})),
-    ?assertEqual(21, call(a, get)),
+    ?assertMatch({21, [#{cause := unread_write}]}, {call(a, get), barrel_p2p_losses:list()}),
     ok = barrel_p2p_map:put(states, {a, Future}, 30),
     ?assertFails({save_failed, conflict}, call(a, add)),
     ?assertEqual({31, [{{a, Future}, 31}]}, {call(a, add), barrel_p2p_map:to_list(states)}),

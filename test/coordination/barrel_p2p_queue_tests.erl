@@ -20,6 +20,7 @@ queue_test_() ->
         fun a_cancelled_job_keeps_its_place_until_it_ends/0,
         fun a_replacement_waits_for_the_running_job_of_its_key/0,
         fun every_kind_of_failure_is_logged_and_counted/0,
+        fun a_failed_attempt_ends_its_linked_processes/0,
         fun the_timeout_kills_a_job_that_traps_exits/0,
         fun attempts_count_up_until_the_job_is_set_aside/0,
         fun a_failed_job_waits_for_its_backoff/0,
@@ -105,6 +106,12 @@ every_kind_of_failure_is_logged_and_counted() ->
     ?assertMatch(#{queues := #{rows := Rows}}, barrel_p2p_page_state:read()),
     Facts = barrel_p2p_doctor_queues:facts(),
     ?assertMatch([#{id := queue_set_aside}], barrel_p2p_doctor_queues:findings(Facts)).
+
+a_failed_attempt_ends_its_linked_processes() ->
+    _ = start_worker(#{max_attempts => 1}),
+    {Helper, Monitor} = spawn_monitor(timer, sleep, [infinity]),
+    begin_job(key) ! fun() -> link(Helper), {error, busy} end,
+    ?assertEqual(shutdown, receive {'DOWN', Monitor, process, _, Reason} -> Reason end).
 
 the_timeout_kills_a_job_that_traps_exits() ->
     start_worker(#{timeout => 50, max_attempts => 1}),

@@ -70,8 +70,9 @@ is_type([Module, Name]) ->
 %%%===================================================================
 
 ex_doc_shows_the_modules_of_the_api_page_test() ->
-    %% Users implement the behaviour of barrel_p2p_discovery.
-    Public = [barrel_p2p_discovery | modules_of(functions_in(read(?API))) -- ?PARTLY_PUBLIC],
+    %% Users implement these behaviours.
+    Behaviours = [barrel_p2p_discovery, barrel_p2p_entity_store],
+    Public = Behaviours ++ (modules_of(functions_in(read(?API))) -- ?PARTLY_PUBLIC),
     ?assertEqual(lists:sort(Public), test_examples:public_modules()).
 
 only_the_commands_that_publish_need_a_plugin_test_() ->

@@ -60,7 +60,7 @@
 %% <li>`import_memory' (`false'): save the states of nodes that have `memory' in the store. They cannot
 %% return to such a node.</li>
 %% <li>`idle' (120000): a key stops when it has had no request for this long.</li>
-%% <li>`start_timeout' (15000): a start that takes longer fails.</li>
+%% <li>`start_timeout' (10000): a start that takes longer fails.</li>
 %% <li>`shutdown' (5000): the time for `terminate', and for a deferred reply in a move. A stop
 %% without a drain also waits this long for queued casts, and again for running callbacks.</li>
 %% <li>`partitions' (256): the keys of a partition move together. Use the same number on all nodes.</li>

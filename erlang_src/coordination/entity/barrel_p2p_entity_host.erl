@@ -100,10 +100,11 @@ handle_info(_Message, State) ->
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, #state{ring = undefined}) ->
     ok;
-terminate(_Reason, #state{spec = #{shutdown := Shutdown} = Spec, ring = Ring}) ->
+terminate(_Reason, #state{spec = #{name := Name, shutdown := Shutdown} = Spec, ring = Ring}) ->
     ok = await_casts(Spec, barrel_p2p_time:deadline(Shutdown)),
     true = exit(Ring, shutdown),
-    barrel_p2p_candidacy:await_exit(Ring).
+    ok = barrel_p2p_candidacy:await_exit(Ring),
+    barrel_p2p_entity_trials:reset(Name).
 
 %% A partition that moved here before the first sync would not serve until its end.
 open_map(Map, #{name := Name} = Spec) ->
@@ -114,7 +115,7 @@ open_map(Map, #{name := Name} = Spec) ->
     end.
 
 start_index(Map, Spec) ->
-    case barrel_p2p_entity_map_index:start_link(Map) of
+    case barrel_p2p_entity_map_index:start_link(Spec) of
         {ok, Index} ->
             ok = barrel_p2p_entity_map_index:prepare(Index),
             Arg = #{map => Map, index => Index},

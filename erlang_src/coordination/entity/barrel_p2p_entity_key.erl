@@ -29,17 +29,21 @@
 -type depth() :: barrel_p2p_entity_server:depth().
 -type saved() :: barrel_p2p_entity_server:saved().
 -type from() :: gen_server:from().
--type request() :: {call, from(), Caller :: pid(), depth(), term()} | {cast, term()} | {delete, from() | none}.
+-type request() ::
+    {call, from(), Caller :: pid(), depth(), term()} | {cast, term()} | {delete, from() | none} | {adopt, saved()}.
 -type event() ::
     {request, from(), barrel_p2p_entity_partition:request()}
     | barrel_p2p_entity_server:event()
+    %% the state of the key on a rival, which replaces none that a callback has changed
+    | {adopt, saved()}
     | {exit, Reason :: term()}
     | {timeout, reference()}
     | {caller_down, from()}.
 %% With `serve' a request runs at no less than this depth. With `start' the process gets no request.
 -type order() :: {serve, depth()} | start | pause | stop | wait.
 %% What a successor needs besides the state: whether to start the key, and its requests without a caller.
--type exported() :: {running | failing | stopped, [request()]}.
+%% A `used' key is running, and its store must have it.
+-type exported() :: {used | running | failing | stopped, [request()]}.
 -type info() :: #{
     running | queued | casts := non_neg_integer(),
     failure := barrel_p2p_entity_stats:failure() | undefined
@@ -54,6 +58,8 @@
     pid :: pid() | undefined,
     %% with `memory', until the process has started
     saved :: saved(),
+    %% the last process has loaded a state, or finished a request
+    is_saved = false :: boolean(),
     queue = queue:new() :: queue:queue(request()),
     length = 0 :: non_neg_integer(),
     deferred = #{} :: #{from() => {Monitor :: reference(), At :: integer()}},
@@ -89,7 +95,8 @@ new(Key, Saved) ->
 %% @doc Continues a key of the predecessor.
 -spec restore(exported(), spec(), life()) -> life().
 restore({stopped, Requests}, _Spec, Life) -> set_queue(Requests, Life);
-restore({_RunningOrFailing, Requests}, Spec, Life) -> keep_running(Spec, set_queue(Requests, Life)).
+restore({used, Requests}, Spec, Life) -> restore({running, Requests}, Spec, Life#life{is_saved = true});
+restore({_Running, Requests}, Spec, Life) -> keep_running(Spec, set_queue(Requests, Life)).
 
 %% @doc Returns what moves with a key. The callers of the other requests send them again.
 -spec export(life()) -> exported().
@@ -98,6 +105,7 @@ export(#life{queue = Queue} = Life) ->
     case Life of
         #life{idle = expired} -> {stopped, Requests};
         #life{failure = #{step := start}} -> {failing, Requests};
+        #life{is_saved = true} -> {used, Requests};
         #life{} -> {running, Requests}
     end.
 
@@ -161,12 +169,15 @@ advance({serve, Least}, _Spec, #life{phase = ready, length = Length} = Life) whe
         {cast, Message} = Request ->
             command({cast, Least, Message}, {busy, Request}, drop_first(Life));
         {delete, _} ->
-            command({stop, {shutdown, deleted}}, stopping, Life)
+            command({stop, {shutdown, deleted}}, stopping, Life);
+        {adopt, _} ->
+            command({stop, shutdown}, stopping, Life)
     end;
-advance({serve, _}, Spec, #life{phase = down} = Before) ->
+advance({serve, _} = Order, Spec, #life{phase = down} = Before) ->
     Life = drop_abandoned(Before),
     case queue:peek(Life#life.queue) of
         {value, {delete, _} = Request} -> start_process({deleting, Request}, Spec, drop_first(Life));
+        {value, {adopt, Saved}} -> advance(Order, Spec, adopt(Saved, drop_first(Life)));
         {value, _} -> start_process(starting, Spec, Life);
         empty -> advance(start, Spec, Life)
     end;
@@ -178,6 +189,9 @@ advance(stop, _Spec, #life{phase = Phase} = Life) when Phase =:= ready; Phase =:
     command({stop, shutdown}, stopping, Life);
 advance(_Order, _Spec, Life) ->
     Life.
+
+adopt(_Saved, #life{saved = {changed, _}} = Life) -> Life;
+adopt(Saved, Life) -> Life#life{saved = Saved}.
 
 command(Command, Phase, #life{pid = Pid} = Life) ->
     ok = barrel_p2p_entity_server:send(Pid, Command),
@@ -220,16 +234,19 @@ handle({request, From, Request}, Spec, #life{length = Length} = Life) when Lengt
     admit(From, Request, Spec, drop_abandoned(Life));
 handle({request, From, Request}, Spec, Life) ->
     admit(From, Request, Spec, Life);
+handle({adopt, _} = Request, _Spec, Life) ->
+    put_first(Request, Life);
 handle({done, Outcome}, _Spec, #life{phase = {busy, Request}} = Life) ->
-    Ready = Life#life{phase = ready, used_at = barrel_p2p_time:now_ms(), failure = undefined},
+    Ready = Life#life{phase = ready, is_saved = true, used_at = barrel_p2p_time:now_ms(), failure = undefined},
     finish_request(Outcome, caller(Request), Ready);
 handle({reply, From, Reply}, _Spec, Life) ->
     ok = reply(From, {ok, Reply}),
     forget_deferred(From, Life#life{used_at = barrel_p2p_time:now_ms()});
 handle({caller_down, From}, _Spec, Life) ->
     forget_deferred(From, Life);
-handle({started, _}, Spec, #life{phase = starting, timer = Timer} = Life) when Timer =/= expired ->
-    Started = keep_running(Spec, cancel_timer(Life#life{phase = ready, saved = undefined})),
+handle({started, Given}, Spec, #life{phase = starting, timer = Timer} = Life) when Timer =/= expired ->
+    Ready = Life#life{phase = ready, saved = undefined, is_saved = Given =:= saved},
+    Started = keep_running(Spec, cancel_timer(Ready)),
     case Started of
         #life{failure = #{step := start}} -> Started#life{failure = undefined};
         #life{} -> Started
@@ -349,7 +366,7 @@ current_request(#life{}) -> none.
 
 caller({call, From, _, _, _}) -> From;
 caller({delete, From}) -> From;
-caller(_CastOrNone) -> none.
+caller(_Other) -> none.
 
 reply(none, _Result) -> ok;
 reply(From, Result) -> gen_server:reply(From, Result).
@@ -396,7 +413,7 @@ handle_exit({ended, Request}, Reason, Spec, Life) ->
     ok = reply(caller(Request), {error, Reason}),
     plan_restart(Request, Reason, count_failure(element(1, Request), Reason, Spec, Life));
 handle_exit(Phase, Reason, Spec, #life{key = Key} = Life) ->
-    ok = barrel_p2p_entity_stats:record_kill(Spec, Key),
+    ok = barrel_p2p_entity_stats:record_loss(Spec, Key, entity_killed),
     handle_exit({ended, current_request(Life#life{phase = Phase})}, Reason, Spec, Life).
 
 %% The calls fail. The casts wait for a start that succeeds, unless a deletion follows them.
@@ -405,7 +422,7 @@ fail_start(Reason, #life{queue = Queue} = Life) ->
     {Before, FromDeletion} = lists:splitwith(IsNoDeletion, queue:to_list(Queue)),
     lists:foreach(fun(Request) -> reply(caller(Request), {error, {start_failed, Reason}}) end, Before),
     case FromDeletion of
-        [] -> back_off(set_queue([Cast || {cast, _} = Cast <- Before], Life));
+        [] -> back_off(set_queue([Request || Request <- Before, caller(Request) =:= none], Life));
         _ -> set_queue(FromDeletion, Life)
     end.
 

@@ -15,6 +15,7 @@
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 -record(state, {
+    spec :: barrel_p2p_entity_host:spec(),
     map :: barrel_p2p_map:name(),
     %% the map's options, and its table, which changes if the application restarts
     options :: barrel_p2p_map:options(),
@@ -29,9 +30,9 @@
 -define(RETRY_MS, 200).
 
 %% @doc Starts the process. A map that is not open gets `persist', unless the node has no name.
--spec start_link(barrel_p2p_map:name()) -> gen_server:start_ret().
-start_link(Map) ->
-    gen_server:start_link(?MODULE, Map, []).
+-spec start_link(barrel_p2p_entity_host:spec()) -> gen_server:start_ret().
+start_link(Spec) ->
+    gen_server:start_link(?MODULE, Spec, []).
 
 %% @doc Sends the caller `{barrel_p2p_entity_map_index, prepared}' when this node has what each
 %% reachable replica has now.
@@ -47,10 +48,10 @@ fences(Index, Key) ->
         {error, Reason} -> exit(Reason)
     end.
 
--spec init(barrel_p2p_map:name()) -> {ok, #state{}} | {stop, term()}.
-init(Map) ->
+-spec init(barrel_p2p_entity_host:spec()) -> {ok, #state{}} | {stop, term()}.
+init(#{store := {map, Map}} = Spec) ->
     _ = process_flag(trap_exit, true),
-    State = #state{map = Map, options = #{persist => is_alive()}, index = ets:new(?MODULE, [bag])},
+    State = #state{spec = Spec, map = Map, options = #{persist => is_alive()}, index = ets:new(?MODULE, [bag])},
     case open(State) of
         {ok, _} = Opened -> Opened;
         {error, Reason} -> {stop, Reason}
@@ -70,7 +71,9 @@ handle_cast({prepare, Pid}, #state{waiting = Waiting} = State) ->
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({barrel_p2p_map, _, {put, Entry, _Value}}, #state{index = Index} = State) ->
-    true = ets:insert(Index, select_entries([Entry])),
+    Entries = select_entries([Entry]),
+    lists:foreach(fun(New) -> check_order(New, State) end, Entries),
+    true = ets:insert(Index, Entries),
     {noreply, State};
 handle_info({barrel_p2p_map, _, {remove, {_, _} = Entry}}, #state{index = Index} = State) ->
     true = ets:delete_object(Index, Entry),
@@ -85,6 +88,21 @@ handle_info(retry, State) ->
     {noreply, start_sync(State)};
 handle_info(_Message, State) ->
     {noreply, State}.
+
+%% A serving partition has the writes of its predecessors. So the writer of the higher entry has not
+%% read one that arrives only now.
+check_order({Key, Fence}, #state{spec = Spec, index = Index}) ->
+    IsLate = lists:any(fun({_, Other}) -> Other > Fence end, ets:lookup(Index, Key)),
+    case IsLate andalso is_serving(Key, Spec) of
+        true -> barrel_p2p_entity_stats:record_loss(Spec, Key, unread_write);
+        false -> ok
+    end.
+
+is_serving(Key, #{name := Name, partitions := Size}) ->
+    case barrel_p2p_admission:find({ring, Name, Size}, erlang:phash2(Key, Size)) of
+        {ok, Gate} -> barrel_p2p_admission:is_open(Gate);
+        error -> false
+    end.
 
 start_sync(#state{map = Map, sync = undefined, waiting = [_ | _] = Waiting} = State) ->
     Opened = reopen(State),

@@ -24,7 +24,7 @@
     store => memory,
     import_memory => false,
     idle => 120000,
-    start_timeout => 15000,
+    start_timeout => 10000,
     shutdown => 5000,
     partitions => 256
 }).

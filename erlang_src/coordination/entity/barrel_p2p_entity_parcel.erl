@@ -8,32 +8,33 @@
 %% API
 -export([pack/4, open/2]).
 
--export_type([parcel/0]).
+-export_type([parcel/0, states/0]).
 
 -type key() :: barrel_p2p_entity:key().
 -type spec() :: barrel_p2p_entity_host:spec().
+-type states() :: #{key() => barrel_p2p_entity_server:saved()}.
 -type parcel() :: #{
     origin := barrel_p2p_entity_trials:origin(),
     store := memory | {map, barrel_p2p_map:name()} | module,
-    states := #{key() => binary()},
+    states := states(),
     keys := #{key() => barrel_p2p_entity_key:exported()},
     sample := [key()],
+    deleted := [Hash :: non_neg_integer()],
     %% after `open/2': the keys of which one must start, if there are any
-    candidates => [key()]
+    candidates => #{key() => used | running}
 }.
 
 -define(FORMAT, {entities, 1}).
 
 %% @doc Returns the term to hand over. No key may have a process.
--spec pack(#{key() => barrel_p2p_entity_key:life()}, Asleep :: #{key() => binary()}, Sample :: [key()], spec()) ->
+-spec pack(#{key() => barrel_p2p_entity_key:life()}, Asleep :: states(), #{sample | deleted := list()}, spec()) ->
     {Format :: term(), parcel()}.
-pack(Keys, Asleep, Sample, Spec) ->
-    {?FORMAT, #{
+pack(Keys, Asleep, Notes, Spec) ->
+    {?FORMAT, Notes#{
         origin => {node(), map_get(started_at, Spec)},
         store => identify_store(Spec),
         states => maps:fold(fun add_state/3, Asleep, Keys),
-        keys => maps:map(fun(_Key, Life) -> barrel_p2p_entity_key:export(Life) end, Keys),
-        sample => Sample
+        keys => maps:map(fun(_Key, Life) -> barrel_p2p_entity_key:export(Life) end, Keys)
     }}.
 
 add_state(Key, Life, States) ->
@@ -59,7 +60,7 @@ open(#{state := {?FORMAT, #{origin := {From, _} = Origin, store := Before} = Par
 open(#{state := _}, _Spec) ->
     {error, not_a_state_of_entities};
 open(#{}, Spec) ->
-    open(#{state => pack(#{}, #{}, [], Spec)}, Spec).
+    open(#{state => pack(#{}, #{}, #{sample => [], deleted => []}, Spec)}, Spec).
 
 %% The name and the argument of a module may change while its database stays.
 identify_store(#{store := memory}) -> memory;
@@ -73,13 +74,18 @@ plan_saves(_Store, #{states := States} = Parcel) ->
     add_running(maps:keys(States), Parcel).
 
 choose_candidates(#{origin := Origin, sample := Sample} = Parcel, Spec) ->
-    case barrel_p2p_entity_trials:has_passed(Origin, Spec) of
-        true ->
-            Parcel#{candidates => []};
-        false ->
-            #{keys := Keys} = WithSample = add_running(Sample, Parcel),
-            WithSample#{candidates => [Key || {Key, {running, _}} <- maps:to_list(Keys)]}
+    case {barrel_p2p_entity_trials:has_passed(Origin, Spec), select_keys(used, Parcel)} of
+        {true, _} ->
+            Parcel#{candidates => #{}};
+        {false, Used} when map_size(Used) > 0 ->
+            Parcel#{candidates => Used};
+        {false, _} ->
+            WithSample = add_running(Sample, Parcel),
+            WithSample#{candidates => select_keys(running, WithSample)}
     end.
+
+select_keys(Wanted, #{keys := Keys}) ->
+    maps:from_keys([Key || {Key, {Status, _}} <- maps:to_list(Keys), Status =:= Wanted], Wanted).
 
 add_running(Further, #{keys := Keys} = Parcel) ->
     Parcel#{keys := maps:merge(maps:from_keys(Further, {running, []}), Keys)}.

@@ -16,6 +16,8 @@
 %%%
 %%% Each reply passes this process, and it answers all begun requests before it exits. So a caller that
 %%% sees its orderly exit knows that the request has not run, and sends it to the successor.
+%%%
+%%% A partition that loses to a rival sends its states there, because most keys were not used on both.
 -module(barrel_p2p_entity_partition).
 -behaviour(gen_server).
 
@@ -29,20 +31,23 @@
 -type key() :: barrel_p2p_entity:key().
 -type request() ::
     {call, Caller :: pid(), barrel_p2p_entity_server:depth(), term()}
-    | {cast, term()} | delete | delete_next | whereis.
+    | {cast, term()} | delete | delete_next | whereis
+    | {adopt, barrel_p2p_entity_parcel:states()}.
 
 -record(state, {
     spec :: barrel_p2p_entity_host:spec(),
     mode :: syncing | on_trial | confirming | serving | {moving, barrel_p2p_entity_move:move()} | stopped,
     %% each key is in at most one of these two
     keys = #{} :: #{key() => barrel_p2p_entity_key:life()},
-    asleep = #{} :: #{key() => Saved :: binary()},
+    asleep = #{} :: barrel_p2p_entity_parcel:states(),
     pids = #{} :: #{pid() => key()},
     %% the last key that has started, for the trial of a successor
     sample = [] :: [key()],
+    %% the hashes of the last deleted keys, which must not return from a rival
+    deleted :: [non_neg_integer()],
     %% the predecessor, and the keys of the trial that have not failed
     origin :: barrel_p2p_entity_trials:origin(),
-    candidates = #{} :: #{key() => []},
+    candidates = #{} :: #{key() => used | running},
     %% the runner, while it waits for the start or the move
     runner :: {pid(), reference()} | undefined,
     timer :: reference() | undefined
@@ -51,6 +56,8 @@
 -type result() :: {noreply, #state{}} | {stop, term(), #state{}}.
 
 -define(TICK_MS, 25).
+-define(REMEMBERED_DELETIONS, 1000).
+-define(ADOPT_MS, 60000).
 -define(HIBERNATE_MS, 5000).
 
 %%%===================================================================
@@ -97,6 +104,8 @@ init(#{name := Name} = Spec) ->
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call({entity, Key, {call, _, _, _} = Request}, From, State) ->
     {noreply, apply_event(Key, {request, From, Request}, State)};
+handle_call({entity, _Key, {adopt, States}}, _From, State) ->
+    {reply, {ok, ok}, maps:fold(fun adopt/3, State, States)};
 handle_call({entity, Key, Request}, {Process, _} = From, State) ->
     case is_process_alive(Process) of
         true -> {noreply, apply_event(Key, {request, From, Request}, State)};
@@ -113,13 +122,15 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> result().
+handle_info({barrel_p2p_entity_server, Pid, deleted}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
+    {noreply, note_deletion(map_get(Pid, Pids), State)};
 handle_info({barrel_p2p_entity_server, Pid, Event}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
     Key = map_get(Pid, Pids),
-    {noreply, apply_event(Key, Event, note_start(Key, Event, State))};
+    note_start(Key, Event, apply_event(Key, Event, State));
 handle_info({'EXIT', Pid, Reason}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
     {Key, Others} = maps:take(Pid, Pids),
     Exited = apply_event(Key, {exit, Reason}, State#state{pids = Others}),
-    drop_candidate(Key, Reason, forget_sample(Key, Reason, Exited));
+    drop_candidate(Key, Reason, Exited);
 handle_info({timeout, Timer, {barrel_p2p_entity_key, Key}}, State) ->
     {noreply, apply_event(Key, {timeout, Timer}, State)};
 handle_info({{barrel_p2p_entity_key, Key, From}, _Monitor, process, _, _}, State) ->
@@ -136,8 +147,14 @@ handle_info(_Message, State) ->
 -spec terminate(term(), #state{}) -> ok | {error, term()}.
 terminate(_Reason, #state{spec = Spec, pids = Pids} = State) ->
     lists:foreach(fun barrel_p2p_entity_server:interrupt/1, maps:keys(Pids)),
-    #state{keys = Keys, asleep = Asleep, sample = Sample} = await_exits(State#state{mode = stopped}),
-    barrel_p2p_kept_state:hand_over(barrel_p2p_entity_parcel:pack(Keys, Asleep, Sample, Spec)).
+    #state{keys = Keys, asleep = Asleep} = Stopped = await_exits(State#state{mode = stopped}),
+    Notes = #{sample => Stopped#state.sample, deleted => Stopped#state.deleted},
+    {_Format, #{states := States}} = Packed = barrel_p2p_entity_parcel:pack(Keys, Asleep, Notes, Spec),
+    case has_lost() of
+        true -> send_to_winner(maps:filter(fun(_Key, {History, _}) -> History =:= changed end, States), Spec);
+        false -> ok
+    end,
+    barrel_p2p_kept_state:hand_over(Packed).
 
 -spec format_status(map()) -> map().
 format_status(#{state := #state{spec = #{name := Name}, keys = Keys}} = Status) ->
@@ -202,6 +219,35 @@ store_stopped(Key, Life, #state{keys = Keys, asleep = Asleep} = State) ->
     end.
 
 %%%===================================================================
+%%% Rivals
+%%%===================================================================
+
+has_lost() ->
+    case barrel_p2p_context:find() of
+        {ok, #{flags := Flags}} -> barrel_p2p_context:access(Flags) =:= superseded;
+        error -> false
+    end.
+
+%% The slot reports the loss in any case.
+send_to_winner(States, #{name := Name}) when map_size(States) > 0 ->
+    [AnyKey | _] = maps:keys(States),
+    _ = spawn(?MODULE, request, [Name, AnyKey, {adopt, States}, barrel_p2p_time:deadline(?ADOPT_MS)]),
+    ok;
+send_to_winner(_Empty, _Spec) ->
+    ok.
+
+adopt(Key, Saved, #state{spec = #{store := Store}, deleted = Deleted} = State) ->
+    case Store =:= memory andalso not lists:member(erlang:phash2(Key), Deleted) of
+        true -> apply_event(Key, {adopt, Saved}, State);
+        false -> State
+    end.
+
+%% A trial must not create the key again either.
+note_deletion(Key, #state{deleted = Deleted, sample = Sample} = State) ->
+    Hashes = lists:sublist([erlang:phash2(Key) | Deleted], ?REMEMBERED_DELETIONS),
+    State#state{deleted = Hashes, sample = Sample -- [Key]}.
+
+%%%===================================================================
 %%% The start
 %%%===================================================================
 
@@ -216,8 +262,9 @@ restore(#{states := States, keys := Exported, sample := Sample, candidates := Ca
         keys = maps:map(RestoreKey, Exported),
         asleep = maps:without(maps:keys(Exported), States),
         sample = Sample,
+        deleted = map_get(deleted, Parcel),
         origin = map_get(origin, Parcel),
-        candidates = maps:from_keys(Candidates, [])
+        candidates = Candidates
     }.
 
 %% A handover includes the map writes of a predecessor that lives. Otherwise any replica may have the only copy.
@@ -235,42 +282,37 @@ sync(_From, State) ->
 
 begin_trial(#state{candidates = Candidates} = State) when map_size(Candidates) =:= 0 ->
     end_trial(State);
-begin_trial(State) ->
+begin_trial(#state{origin = Origin, spec = Spec} = State) ->
+    %% until it has passed, because a start that hangs is killed
+    ok = barrel_p2p_entity_trials:record(failed, Origin, Spec),
     tick(advance_all(State#state{mode = on_trial})).
 
 end_trial(State) ->
     answer_runner(State#state{mode = confirming, candidates = #{}}).
 
-note_start(Key, {started, Given}, #state{spec = Spec, mode = Mode} = State) ->
+note_start(Key, {started, Given}, #state{spec = Spec, mode = Mode, candidates = Candidates} = State) ->
     ok = barrel_p2p_entity_stats:record_start(Spec),
     Sampled = State#state{sample = [Key]},
-    case {Mode, Given} of
-        {on_trial, saved} ->
+    case {Mode, Given, Candidates} of
+        {on_trial, saved, _} ->
             ok = barrel_p2p_entity_trials:record(passed, State#state.origin, Spec),
-            end_trial(Sampled);
-        {on_trial, new} ->
-            end_trial(Sampled);
+            {noreply, end_trial(Sampled)};
+        {on_trial, new, #{Key := running}} ->
+            {noreply, end_trial(Sampled)};
         _ ->
-            Sampled
+            drop_candidate(Key, missing_in_store, Sampled)
     end;
 %% The other entity may be in a partition that is on trial too.
 note_start(_Key, start_waits, #state{mode = on_trial} = State) ->
-    end_trial(State);
+    {noreply, end_trial(State)};
 note_start(_Key, _Event, State) ->
-    State.
+    {noreply, State}.
 
-%% A trial must not create a deleted key again. The process of a deletion exits with `normal'.
-forget_sample(Key, normal, #state{sample = [Key]} = State) -> State#state{sample = []};
-forget_sample(Key, {shutdown, deleted}, #state{sample = [Key]} = State) -> State#state{sample = []};
-forget_sample(_Key, _Reason, State) -> State.
-
-drop_candidate(Key, Reason, #state{mode = on_trial, candidates = Candidates} = State) ->
+%% A key is killed at `start_timeout'. So is this process, which unlike a failure is not tried three times.
+drop_candidate(Key, Reason, #state{mode = on_trial, candidates = Candidates} = State) when Reason =/= killed ->
     case maps:remove(Key, Candidates) of
-        Left when map_size(Left) =:= 0 ->
-            ok = barrel_p2p_entity_trials:record(failed, State#state.origin, State#state.spec),
-            {stop, {shutdown, {entities_do_not_start, Reason}}, State};
-        Left ->
-            {noreply, State#state{candidates = Left}}
+        Left when map_size(Left) =:= 0 -> {stop, {shutdown, {entities_do_not_start, Reason}}, State};
+        Left -> {noreply, State#state{candidates = Left}}
     end;
 drop_candidate(_Key, _Reason, State) ->
     {noreply, State}.

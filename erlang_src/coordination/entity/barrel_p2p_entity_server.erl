@@ -27,8 +27,8 @@
 
 %% The number of entities that wait for a request, each in a call to the next.
 -type depth() :: non_neg_integer().
-%% An encoded dump.
--type saved() :: binary() | undefined.
+%% An encoded dump. `initial': no callback has changed the state since the key was new.
+-type saved() :: {initial | changed, binary()} | undefined.
 -type command() ::
     {call, depth(), gen_server:from(), Caller :: pid(), Request :: term()}
     | {cast, depth(), Request :: term()}
@@ -41,7 +41,7 @@
     | start_waits
     | {done, {reply, term()} | deferred | noreply}
     | {reply, gen_server:from(), Reply :: term()}
-    | paused
+    | paused | deleted
     %% no further callback changes the state
     | {ended, phase(), saved()}.
 -type phase() :: starting | waiting | in_request.
@@ -66,6 +66,7 @@
     %% the last state that was saved, its dump, and the store's version of that
     state = none :: {ok, term()} | none,
     dump = new :: {saved, term()} | new,
+    history = initial :: initial | changed,
     version :: barrel_p2p_entity_store:version() | undefined
 }).
 
@@ -159,9 +160,11 @@ run(Entity, Saved) ->
 
 %% @private
 -spec delete(#entity{}) -> ok.
-delete(#entity{backend = Backend, key = Key}) ->
+delete(#entity{backend = Backend, key = Key, partition = Partition}) ->
     {_Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
-    barrel_p2p_entity_store:delete(Backend, Key, Version).
+    ok = barrel_p2p_entity_store:delete(Backend, Key, Version),
+    Partition ! {?MODULE, self(), deleted},
+    ok.
 
 %%%===================================================================
 %%% gen_server
@@ -175,10 +178,10 @@ init({#entity{name = Name, key = Key, module = Module, backend = Backend} = Enti
     _ = put('$process_label', {barrel_p2p_entity, Name, Key}),
     ok = update(Entity),
     {Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
-    {Origin, Given} =
+    {Origin, Given, History} =
         case Saved of
-            undefined -> {store, Stored};
-            _ -> {memory, {saved, binary_to_term(Saved)}}
+            undefined -> {store, Stored, initial};
+            {Kept, Bytes} -> {memory, {saved, binary_to_term(Bytes)}, Kept}
         end,
     {State, Action} =
         case run_callback(init, [Key, Given]) of
@@ -190,7 +193,7 @@ init({#entity{name = Name, key = Key, module = Module, backend = Backend} = Enti
     %% an exit signal would end the process without its state
     TrapsExits = process_flag(trap_exit, true),
     Loaded = Entity#entity{alias = alias(), traps_exits = TrapsExits, dump = Stored, version = Version},
-    ok = update(set_timeout(Action, Loaded#entity{state = {ok, State}})),
+    ok = update(set_timeout(Action, Loaded#entity{state = {ok, State}, history = History})),
     self() ! {?MODULE, {initialized, Origin}},
     {ok, State, Action}.
 
@@ -442,24 +445,31 @@ save(_State, #entity{phase = starting} = Entity) ->
     Entity;
 save(_State, #entity{write = delete, backend = Backend, key = Key, version = Version} = Entity) ->
     try barrel_p2p_entity_store:delete(Backend, Key, Version) of
-        ok -> Entity#entity{state = none, dump = new, version = undefined}
+        ok ->
+            ok = notify(deleted),
+            Entity#entity{state = none, dump = new, version = undefined}
     catch
         exit:Cause -> exit({delete_failed, Cause})
     end;
 save(State, #entity{state = {ok, State}} = Entity) ->
     Entity;
-save(State, #entity{module = Module, backend = Backend, key = Key} = Entity) ->
+save(State, #entity{module = Module} = Entity) ->
     Dump =
         case has_callback(Module, dump, 1) of
             true -> run_callback(dump, [State]);
             false -> State
         end,
-    Version =
-        case Backend =:= memory orelse Entity#entity.dump =:= {saved, Dump} of
-            true -> Entity#entity.version;
-            false -> barrel_p2p_entity_store:save(Backend, Key, Dump, Entity#entity.version, Entity#entity.write)
-        end,
-    Entity#entity{state = {ok, State}, dump = {saved, Dump}, version = Version}.
+    write(Dump, Entity#entity{state = {ok, State}}).
 
-encode(#entity{backend = memory, dump = {saved, Dump}}) -> term_to_binary(Dump);
+write(Dump, #entity{dump = {saved, Dump}} = Entity) ->
+    Entity;
+write(Dump, #entity{backend = memory, dump = new} = Entity) ->
+    Entity#entity{dump = {saved, Dump}};
+write(Dump, #entity{backend = memory} = Entity) ->
+    Entity#entity{dump = {saved, Dump}, history = changed};
+write(Dump, #entity{backend = Backend, key = Key, version = Version, write = Attempts} = Entity) ->
+    Next = barrel_p2p_entity_store:save(Backend, Key, Dump, Version, Attempts),
+    Entity#entity{dump = {saved, Dump}, version = Next}.
+
+encode(#entity{backend = memory, dump = {saved, Dump}, history = History}) -> {History, term_to_binary(Dump)};
 encode(#entity{}) -> undefined.

@@ -8,7 +8,7 @@
 %% Reading
 -export([list/0, specs/0, read/1, count_in_cluster/1, to_text/1]).
 %% Writing
--export([new_counters/0, record_start/1, record_failure/2, record_refusal/3, record_kill/2, emit_counts/1]).
+-export([new_counters/0, record_start/1, record_failure/2, record_refusal/3, record_loss/3, emit_counts/1]).
 %% Internal: in a partition, and called by other nodes
 -export([summarize/3, count/1]).
 
@@ -192,15 +192,15 @@ record_refusal(#{name := Name} = Spec, Key, Limit) ->
     Fields = #{entities => Name, key => to_text(Key), limit => Limit, remedy => find_remedy(Limit)},
     warn_each_second(refusal_logged_at, "an entity is overloaded, and refuses requests", Fields, Spec).
 
-%% @doc Reports a process that has exited without its state. Runs in its partition.
--spec record_kill(spec(), key()) -> ok.
-record_kill(#{name := Name, partitions := Size, store := memory}, Key) ->
-    {_Cause, Remedy} = barrel_p2p_losses:explain(entity_killed),
-    Fields = #{entities => Name, key => to_text(Key), remedy => Remedy},
-    ok = barrel_p2p_log:report(error, "an entity was killed, and its state is lost", Fields),
-    barrel_p2p_losses:record({ring, Name, Size}, erlang:phash2(Key, Size), entity_killed);
-record_kill(_Spec, _Key) ->
-    ok.
+%% @doc Reports that a key has lost its state, or updates of it.
+-spec record_loss(spec(), key(), entity_killed | unread_write) -> ok.
+record_loss(#{store := {_, _}}, _Key, entity_killed) ->
+    ok;
+record_loss(#{name := Name, partitions := Size}, Key, Cause) ->
+    {_Text, Remedy} = barrel_p2p_losses:explain(Cause),
+    Fields = #{entities => Name, key => to_text(Key), cause => Cause, remedy => Remedy},
+    ok = barrel_p2p_log:report(error, "a state of an entity is lost", Fields),
+    barrel_p2p_losses:record({ring, Name, Size}, erlang:phash2(Key, Size), Cause).
 
 %% @doc Passes the counts to `telemetry', if the node has it.
 -spec emit_counts(spec()) -> ok.

@@ -118,6 +118,9 @@ explain(killed) ->
 explain(entity_killed) ->
     {<<"the process of one of its entities was killed; the log names the key">>,
         <<"end an entity with another reason than kill, or give the entities a store">>};
+explain(unread_write) ->
+    {<<"an entity has continued without a state that only an unreachable node had; the log names the key">>,
+        <<"set min_members so that a cold start waits for all disks, or keep the states in a database">>};
 explain(crashed) ->
     {<<"the child has crashed without hand_over/1">>,
         <<"see the child's crash report; call hand_over/1 first in terminate, for every reason">>};

@@ -67,20 +67,25 @@ kill(Pid, Monitor, Cause) ->
         {'DOWN', Monitor, process, Pid, _} -> Cause
     end.
 
-%% @private After a crash the exit reason ends the linked processes, without a second log entry.
+%% @private
 -spec run(Guard :: pid(), {module(), atom()}, [term()]) -> ok.
 run(Guard, {Module, Function}, Arguments) ->
     try apply(Module, Function, Arguments) of
         ok -> send_result(Guard, ok);
-        {error, _} = Error -> send_result(Guard, {failed, describe(Error)});
-        Other -> send_result(Guard, {failed, describe({bad_result, Other})})
+        {error, _} = Error -> fail(Guard, describe(Error));
+        Other -> fail(Guard, describe({bad_result, Other}))
     catch
         Class:Reason:Stacktrace ->
             Failure = describe({Class, Reason}),
             Frames = lists:takewhile(fun(Frame) -> element(1, Frame) =/= ?MODULE end, Stacktrace),
-            ok = send_result(Guard, {failed, Failure#{stacktrace => format(Frames)}}),
-            exit(shutdown)
+            fail(Guard, Failure#{stacktrace => format(Frames)})
     end.
+
+%% The exit reason ends the linked processes, without a second log entry.
+-spec fail(Guard :: pid(), failure()) -> no_return().
+fail(Guard, Failure) ->
+    ok = send_result(Guard, {failed, Failure}),
+    exit(shutdown).
 
 send_result(Guard, Result) ->
     Guard ! {?MODULE, self(), Result},
