@@ -19,6 +19,8 @@
     two_new_nodes_of_one_name_exclude_each_other/1,
     an_existing_key_directory_is_used_at_once/1,
     a_new_key_is_accepted_on_all_members/1,
+    a_new_key_becomes_a_member_when_its_file_is_placed/1,
+    a_new_key_becomes_a_member_when_the_old_pin_is_removed/1,
     a_refused_key_is_accepted_by_its_fingerprint/1,
     old_pins_are_pruned_and_others_stay/1,
     a_full_trust_store_evicts_old_pins_for_new_nodes/1
@@ -37,6 +39,8 @@ all() ->
         two_new_nodes_of_one_name_exclude_each_other,
         an_existing_key_directory_is_used_at_once,
         a_new_key_is_accepted_on_all_members,
+        a_new_key_becomes_a_member_when_its_file_is_placed,
+        a_new_key_becomes_a_member_when_the_old_pin_is_removed,
         a_refused_key_is_accepted_by_its_fingerprint,
         old_pins_are_pruned_and_others_stay,
         a_full_trust_store_evicts_old_pins_for_new_nodes
@@ -145,6 +149,22 @@ a_new_key_is_accepted_on_all_members(Config) ->
     ok = cluster:call(C, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     [true = cluster:await(Node, fun() -> barrel_p2p:members() =:= lists:sort(Nodes) end, ?WAIT_MS) || Node <- Nodes].
 
+%% The gossip node is not notified. `trust accept' also writes the file before it notifies.
+a_new_key_becomes_a_member_when_its_file_is_placed(Config) ->
+    Cluster = ?config(cluster, Config),
+    [A, B] = start_cluster(Cluster, [a, b]),
+    Placed = filename:join(cluster:dir(Cluster), "placed"),
+    ok = file:write_file(Placed, restart_with_new_key(Cluster, B, [A])),
+    ok = file:rename(Placed, filename:join(trusted(Cluster, A), atom_to_list(B) ++ ".pub")),
+    rejoin(B, A).
+
+a_new_key_becomes_a_member_when_the_old_pin_is_removed(Config) ->
+    Cluster = ?config(cluster, Config),
+    [A, B] = start_cluster(Cluster, [a, b]),
+    _ = restart_with_new_key(Cluster, B, [A]),
+    {ok, _} = command(A, "trust remove", [name(B)]),
+    rejoin(B, A).
+
 a_refused_key_is_accepted_by_its_fingerprint(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B] = start_cluster(Cluster, [a, b]),
@@ -160,6 +180,11 @@ a_refused_key_is_accepted_by_its_fingerprint(Config) ->
     ?assertEqual(pang, cluster:ping(B, A)),
     ?assertMatch({ok, #{fingerprint := _}}, command(A, "trust add", [name(B), Fingerprint, #{fingerprint => true}])),
     ?assertEqual(pong, cluster:ping(B, A)).
+
+%% A join may share a dial that the contact has already refused, and is then repeated.
+rejoin(Node, Contact) ->
+    ok = cluster:call(Node, barrel_p2p, join, [Contact]),
+    cluster:await_equal(Contact, {barrel_p2p, members, []}, lists:sort([Node, Contact]), ?WAIT_MS).
 
 %% Restarts a node without its keys and checks that the others refuse it. Returns its new key.
 restart_with_new_key(Cluster, Node, Others) ->

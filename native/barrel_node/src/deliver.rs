@@ -302,6 +302,7 @@ impl Node {
         for before in self.keys.apply_vouchers(&claims) {
             self.members.handle_successor(now.mono, before, incarnation);
         }
+        self.recheck_holder(now, &name, id);
         self.members.check_keys(self.keys.are_checked());
         match self.members.handle_record(now.mono, id, record_summary) {
             Ok(()) => {

@@ -8,7 +8,6 @@ use barrel_hyparview::LinkDown;
 use bytes::Bytes;
 
 use crate::event::{CloseReason, Contact, Event, Output, Violation};
-use crate::keys::KeyTrust;
 use crate::links::Sent;
 use crate::node::Node;
 use crate::queue::Class;
@@ -161,27 +160,6 @@ impl Node {
             up.rtt = Some(rtt);
         }
         self.tree.handle_rtt(peer, rtt);
-    }
-
-    /// Reports a change of the trust store, for one name or for all. Members whose keys are now
-    /// refused are removed from all views and caches. The driver must close their links.
-    pub fn recheck_trust(&mut self, now: Now, name: Option<&str>) {
-        let members = self.members.iter();
-        let meant = members
-            .filter(|(_, record_summary)| name.is_none_or(|name| *record_summary.name == *name));
-        let is_refused = |id: &NodeId| {
-            self.member(*id)
-                .is_some_and(|(claims, _)| self.keys.record_trust(&claims) == KeyTrust::Refused)
-        };
-        let refused: Vec<NodeId> = meant.map(|(id, _)| id).filter(is_refused).collect();
-        for member in refused {
-            self.overlay.handle_forget(now.mono, member);
-            // Emit `PeerDown` while the member's name is still known.
-            self.pump(now);
-            self.record_cache.remove(member);
-            self.forget_member(now, member);
-        }
-        self.pump(now);
     }
 
     /// Reports that this process has not run for up to `pause`. Call it before the timers run.

@@ -81,6 +81,7 @@ mod simulated;
 mod stores;
 mod sync;
 mod topic;
+mod trust;
 mod unread;
 mod usage;
 mod wire;

@@ -266,9 +266,13 @@ impl Node {
         }
     }
 
-    /// Emits [`Event::Member`] for a removed member, unless a new incarnation has replaced it.
+    /// Emits [`Event::Member`] for a removed member, unless a new incarnation or another key has
+    /// replaced it. The driver keeps members by name, and would delete the successor.
     pub(crate) fn emit_member_removed(&mut self, member: NodeId, name: Option<Arc<str>>) {
-        if let Some(name) = name.filter(|_| self.members.record_summary(member).is_none()) {
+        if let Some(name) = name
+            && self.members.record_summary(member).is_none()
+            && self.members.by_name(&name).is_none()
+        {
             self.emit(Event::Member { node: member, name });
         }
     }

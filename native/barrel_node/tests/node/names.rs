@@ -2,7 +2,7 @@
 
 //! Nodes that restart without their data, so that a new key claims an old name.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::net::{Net, ToyKeys, key_of};
@@ -35,6 +35,38 @@ impl Keys for Unchecked {
 
     fn key_trust(&self, _name: &str, _key: &PublicKey) -> KeyTrust {
         KeyTrust::Unknown
+    }
+}
+
+/// The keys of node 1, which may have a pin for `n3@host`.
+struct Pinning(Mutex<Option<PublicKey>>);
+
+impl Pinning {
+    fn set_pin(&self, key: Option<u8>) {
+        *self.0.lock().expect("no panic") = key.map(key_of);
+    }
+}
+
+impl Keys for Pinning {
+    fn sign(&self, bytes: &[u8]) -> Signature {
+        ToyKeys(key_of(1)).sign(bytes)
+    }
+
+    fn verify(&self, key: &PublicKey, bytes: &[u8], signature: &Signature) -> bool {
+        ToyKeys(key_of(1)).verify(key, bytes, signature)
+    }
+
+    fn id(&self, key: &PublicKey) -> NodeId {
+        ToyKeys(key_of(1)).id(key)
+    }
+
+    fn key_trust(&self, name: &str, key: &PublicKey) -> KeyTrust {
+        let pin = *self.0.lock().expect("no panic");
+        match pin.filter(|_| name == "n3@host") {
+            Some(pin) if pin == *key => KeyTrust::Placed,
+            Some(_) => KeyTrust::Refused,
+            None => KeyTrust::Unknown,
+        }
     }
 }
 
@@ -187,4 +219,66 @@ fn a_member_is_forgotten_by_all_and_returns_as_a_new_one() {
     net.join(ids[4], ids[1]);
     net.run(seconds(60));
     assert_converged(&net, &ids);
+}
+
+/// The member that the events of `observer` give for a name. A driver keeps its rows by name.
+fn reported_holder(net: &Net, observer: NodeId, wanted: &str) -> Option<NodeId> {
+    let mut events = net.events[&observer].iter().rev();
+    let last = events.find_map(|event| match event {
+        Event::Member { node, name } if **name == *wanted => Some(*node),
+        _ => None,
+    });
+    last.filter(|node| net.nodes[&observer].member(*node).is_some())
+}
+
+/// Starts three members. Returns the first with its keys, and the third.
+fn start_pinning(net: &mut Net, pin: Option<u8>) -> (NodeId, Arc<Pinning>, NodeId) {
+    let keys = Arc::new(Pinning(Mutex::new(pin.map(key_of))));
+    let observer = net.start_with(1, "n1@host", 1, config(&[]), Arc::clone(&keys) as _);
+    start(net, 2, 2, true, &[1]);
+    let holder = start(net, 3, 3, true, &[1]);
+    net.run(seconds(30));
+    (observer, keys, holder)
+}
+
+#[test]
+fn a_new_key_gets_the_name_if_its_record_precedes_the_report_of_the_changed_pin() {
+    for pin in [Some(9), None] {
+        let mut net = Net::default();
+        let (observer, keys, old) = start_pinning(&mut net, Some(3));
+        net.kill(old);
+        net.run(seconds(30));
+        keys.set_pin(pin);
+        let new = start(&mut net, 9, 3, true, &[1]);
+        net.run(seconds(2));
+        let now = net.now;
+        net.act(observer, |node| node.recheck_trust(now, Some("n3@host")));
+        assert_eq!(reported_holder(&net, observer, "n3@host"), Some(new));
+        let clash = |event: &Event| matches!(event, Event::NameClash { .. });
+        assert_eq!(net.count(observer, clash), 0);
+    }
+}
+
+#[test]
+fn a_contender_that_is_pinned_is_reported_as_the_member() {
+    let mut net = Net::default();
+    let (observer, keys, _) = start_pinning(&mut net, None);
+    let contender = start(&mut net, 9, 3, true, &[1]);
+    net.run(seconds(2));
+    keys.set_pin(Some(9));
+    let now = net.now;
+    net.act(observer, |node| node.recheck_trust(now, Some("n3@host")));
+    assert_eq!(reported_holder(&net, observer, "n3@host"), Some(contender));
+}
+
+#[test]
+fn the_holder_stays_reported_when_a_contender_leaves() {
+    let mut net = Net::default();
+    let (observer, _, holder) = start_pinning(&mut net, None);
+    let contender = start(&mut net, 9, 3, true, &[1]);
+    net.run(seconds(2));
+    let now = net.now;
+    net.act(contender, |node| node.leave(now));
+    net.run(seconds(2));
+    assert_eq!(reported_holder(&net, observer, "n3@host"), Some(holder));
 }
