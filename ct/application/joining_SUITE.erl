@@ -54,7 +54,14 @@ replace_over_a_slow_line(Config) ->
         cluster:parallel([When(fun() -> barrel_p2p:ready() =:= ok end), When(fun barrel_p2p_lifecycle:can_work/0)])
     ),
     Write = fun(Tag, Then) -> cluster:run(Old, fun() -> put_values(Tag, 25), Then() end) end,
-    {ok, #{maps := Unconfirmed}} = Write(hurried, fun() -> barrel_p2p:drain(#{timeout => 0}) end),
+    %% the line may be faster than the writer, so the last write goes to a paused node
+    ok = Write(hurried, fun() -> ok end),
+    ok = cluster:signal(New, "STOP"),
+    {ok, #{maps := Unconfirmed}} = cluster:run(Old, fun() ->
+        put_values(hurried, 1),
+        barrel_p2p:drain(#{timeout => 0})
+    end),
+    ok = cluster:signal(New, "CONT"),
     ?assert(lists:member(?MAP, Unconfirmed)),
     ?assertEqual({ok, #{calls => [], streams => []}}, Write(drained, fun() -> barrel_p2p:drain(#{timeout => ?SOON}) end)),
     ?assertEqual([80, 60], cluster:run(New, fun() -> await_tables(), Sizes() end)),
