@@ -18,9 +18,9 @@
 %% application
 -export([start/2, prep_stop/1, stop/1, config_change/3]).
 
-%% How long the start waits for configured maps to load from disk. A full map of a million entries takes about 20
-%% seconds, and service managers allow 90 seconds for a start.
--define(MAP_FILES_MS, 60000).
+%% How long the start waits for the gossip node, the admin socket and the files of configured maps. A full map of a
+%% million entries takes about 20 seconds, and service managers allow 90 seconds for a start.
+-define(START_MS, 60000).
 
 -type state() :: #{started := boolean()}.
 
@@ -98,13 +98,28 @@ start_processes() ->
             case start_supervisor() of
                 {ok, Pid} ->
                     barrel_p2p_endpoint_report:opened(notice),
-                    ok = barrel_p2p_map_sup:await_files(?MAP_FILES_MS),
+                    ok = await_started(barrel_p2p_time:deadline(?START_MS)),
                     {ok, Pid, State};
                 Error -> undo(State, Error)
             end;
         {error, _} = Error ->
             undo(State, Error)
     end.
+
+%% These processes finish their start after `init/1'. Until then, joins and the command-line tool fail.
+await_started(Deadline) ->
+    Servers =
+        case barrel_p2p_endpoint:name(undefined) of
+            undefined -> [barrel_p2p_admin];
+            _Member -> [barrel_p2p_admin, barrel_p2p_gossip]
+        end,
+    lists:foreach(fun(Server) -> await_reply(Server, Deadline) end, Servers),
+    barrel_p2p_map_sup:await_files(barrel_p2p_time:time_left(Deadline)).
+
+%% Any reply will do. A crash is left to the supervisor.
+await_reply(Server, Deadline) ->
+    Request = gen_server:send_request(Server, started),
+    gen_server:receive_response(Request, barrel_p2p_time:time_left(Deadline)).
 
 open_endpoint() ->
     case barrel_p2p_naming:open_endpoint() of

@@ -505,12 +505,9 @@ is_accepting(Former) ->
 %%% Internal
 %%%===================================================================
 
-%% Returns when the admin socket exists.
 start(Config, Name, Options) ->
     Defaults = #{env => [{admin_socket, true}], longnames => true, start_app => true, os_env => environment(Config)},
-    Node = cluster:start(?config(cluster, Config), Name, maps:merge(Defaults, Options)),
-    _ = cluster:call(Node, sys, get_state, [barrel_p2p_admin]),
-    Node.
+    cluster:start(?config(cluster, Config), Name, maps:merge(Defaults, Options)).
 
 %% Sends the `monitor' command without starting the tool.
 monitor_events(File) ->

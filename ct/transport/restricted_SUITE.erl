@@ -17,6 +17,7 @@
 -export([
     links_open_and_carry_bulk_without_a_new_thread/1,
     the_gossip_and_the_endpoint_return_when_threads_are_available_again/1,
+    a_started_application_accepts_joins/1,
     addresses_are_announced_without_netlink/1,
     without_the_driver_the_process_controller_serves/1
 ]).
@@ -30,6 +31,7 @@ all() ->
     [
         links_open_and_carry_bulk_without_a_new_thread,
         the_gossip_and_the_endpoint_return_when_threads_are_available_again,
+        a_started_application_accepts_joins,
         addresses_are_announced_without_netlink,
         without_the_driver_the_process_controller_serves
     ].
@@ -91,6 +93,15 @@ the_gossip_and_the_endpoint_return_when_threads_are_available_again(Config) ->
     ?assertEqual(pong, cluster:ping(A, B)),
     AwaitGossip(second),
     ?assertEqual([], lists:filter(cluster:has_text(["panicked"]), cluster:logs(A))).
+
+a_started_application_accepts_joins(Config) ->
+    [B] = start(Config, [{b, #{}}]),
+    A = cluster:start(?config(cluster, Config), a, (restricted(Config, []))#{longnames => true}),
+    ok = restrict(Config, "slow_threads"),
+    {ok, _} = cluster:call(A, application, ensure_all_started, [barrel_p2p]),
+    %% a gossip node that has not started by now never will
+    ok = restrict(Config, "no_threads"),
+    ?assertEqual(ok, cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}])).
 
 addresses_are_announced_without_netlink(Config) ->
     Advertised = {{127, 0, 0, 7}, 19100},

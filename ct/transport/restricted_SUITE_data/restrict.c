@@ -14,8 +14,10 @@
 
 static int holds(const char *restriction) { return access(restriction, F_OK) == 0; }
 
-/* As at pids.max. */
+/* As with a small CPU quota, and at pids.max. */
 int pthread_create(pthread_t *thread, const pthread_attr_t *attributes, void *(*run)(void *), void *argument) {
+    if (holds("slow_threads"))
+        sleep(1);
     return holds("no_threads") ? EAGAIN : ORIGINAL(pthread_create)(thread, attributes, run, argument);
 }
 
