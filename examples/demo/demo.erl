@@ -4,7 +4,7 @@
 %%% @doc The steps of the demo, each printed and checked. It runs eight nodes with three neighbours each.
 %%%
 %%% This module runs in a node without a name, and controls a `barrel_p2p_test_cluster'.
-%%% The code that runs inside those nodes is in {@link demo_node} and {@link demo_shop}.
+%%% The code that runs inside those nodes is in {@link demo_node}, {@link demo_cart} and {@link demo_shop}.
 %%%
 %%% If a step fails, the demo prints the logs of the nodes and exits with code 1.
 -module(demo).
@@ -15,9 +15,10 @@
 -define(NODES, 8).
 -define(NEIGHBOURS, 3).
 -define(WAIT_MS, 30000).
-%% The time limit of the whole demo, which takes about 20 s. It does not apply while the demo waits for Enter.
+%% The time limit of the whole demo. It does not apply while the demo waits for Enter.
 -define(LIMIT_MS, 180000).
 -define(ROUND_TRIPS, 1000).
+-define(CARTS, 100).
 
 %%%===================================================================
 %%% API
@@ -59,8 +60,9 @@ run_steps(Main) ->
     relay(Cluster),
     killed(Cluster),
     partition(Cluster),
+    carts(Cluster),
     live_page(Cluster, Port, Main),
-    step(11, "The end"),
+    step(12, "The end"),
     ok = barrel_p2p_test_cluster:stop(Cluster),
     print("    All nodes have ended.~n").
 
@@ -228,10 +230,51 @@ partition(Cluster) ->
     [await_value(Cluster, Nodes, Key, Cups) || {Key, Cups} <- [{milk, 2}, {sugar, 3}, {tea, 7}]],
     print("    On each of them the map holds milk, sugar and tea.~n").
 
+carts(Cluster) ->
+    step(10, "Carts survive the replacement of a node, and a kill"),
+    [Front, Old, Victim, New | _] = nodes_of(Cluster),
+    [ok = call(Cluster, Node, demo_cart, start, []) || Node <- [Front, Old, Victim]],
+    await_carts(Cluster, [Front, Old, Victim]),
+    ok = call_carts(Cluster, add, [tea]),
+    print("    Three nodes run ~b carts: one process each, saved in a map. Each cart gets tea.~n", [?CARTS]),
+    replace_cart_node(Cluster, Old, New),
+    await_carts(Cluster, [Front, Victim, New]),
+    kill_cart_node(Cluster, Victim),
+    check(barrel_p2p_test_cluster:restart_node(Cluster, [Old, Victim]) =:= ok, "a node does not boot again"),
+    [check(call(Cluster, Node, barrel_p2p, join, [Front]) =:= ok, "a node cannot join again") || Node <- [Old, Victim]],
+    await_members(Cluster, nodes_of(Cluster)),
+    print("    ~s and ~s boot again.~n", [short(Old), short(Victim)]).
+
+replace_cart_node(Cluster, Old, New) ->
+    Held = call_carts(Cluster, count_on, [Old]),
+    print("    ~s has ~b of them. ~s takes its place, and ~s drains and stops.~n", [short(Old), Held, short(New), short(Old)]),
+    ok = call(Cluster, New, demo_cart, start, []),
+    {Shopper, Monitor} = spawn_monitor(fun() -> ok = call_carts(Cluster, add, [milk]) end),
+    {ok, _} = call(Cluster, Old, barrel_p2p, drain, [#{timeout => ?WAIT_MS}]),
+    ok = barrel_p2p_test_cluster:stop_node(Cluster, Old),
+    receive
+        {'DOWN', Monitor, process, Shopper, normal} -> ok;
+        {'DOWN', Monitor, process, Shopper, Reason} -> fail(io_lib:format("a call to a cart has failed: ~tp", [Reason]))
+    end,
+    check_carts(Cluster, [tea, milk]),
+    print("    Meanwhile each cart gets milk. No call fails, and all ~b hold [tea,milk].~n", [?CARTS]).
+
+kill_cart_node(Cluster, Victim) ->
+    Held = call_carts(Cluster, count_on, [Victim]),
+    ok = call_carts(Cluster, add, [sugar]),
+    ok = barrel_p2p_test_cluster:kill_node(Cluster, Victim),
+    print("    Each cart gets sugar. Right after the last reply, ~s is killed with its ~b carts.~n", [short(Victim), Held]),
+    {Micros, _} = timer:tc(fun() ->
+        %% a call that is sent to the killed node would fail
+        await_members(Cluster, barrel_p2p_test_cluster:running(Cluster)),
+        check_carts(Cluster, [tea, milk, sugar])
+    end),
+    print("    ~.1f s later they run on the other nodes, and all ~b hold [tea,milk,sugar].~n", [Micros / 1.0e6, ?CARTS]).
+
 live_page(Cluster, Port, Main) ->
-    step(10, "The live page of the first node"),
+    step(11, "The live page of the first node"),
     ok = demo_page:start_shop(Cluster),
-    Names = [atom_to_binary(Name) || Name <- [payments, prices, orders, billing | nodes_of(Cluster)]],
+    Names = [atom_to_binary(Name) || Name <- [carts, payments, prices, orders, billing | nodes_of(Cluster)]],
     check(demo_page:await_text(Port, Names) =:= ok, "the live page does not show the cluster"),
     print("    The nodes now run a small shop: services, groups, a map of orders, a leader and traffic.~n"),
     print("~n        ~s~n~n", [page_address(Port)]),
@@ -273,6 +316,17 @@ await_value(Cluster, Nodes, Key, Value) ->
         check(barrel_p2p_test_cluster:await(Cluster, Node, Condition, ?WAIT_MS) =:= ok, "a value of the map is not seen")
      || Node <- Nodes
     ].
+
+%% Applies a function of demo_cart to all customers, on the first node.
+call_carts(Cluster, Function, Arguments) ->
+    call(Cluster, hd(nodes_of(Cluster)), demo_cart, Function, [lists:seq(1, ?CARTS) | Arguments]).
+
+await_carts(Cluster, Nodes) ->
+    Condition = {demo_cart, run_on, [lists:seq(1, ?CARTS), Nodes]},
+    check(barrel_p2p_test_cluster:await(Cluster, hd(Nodes), Condition, ?WAIT_MS) =:= ok, "a node gets no carts").
+
+check_carts(Cluster, Items) ->
+    check(call_carts(Cluster, items, []) =:= lists:duplicate(?CARTS, Items), "a cart has lost or doubled an item").
 
 %% Two nodes that are not neighbours. With eight nodes and three neighbours each, such a pair exists.
 distant_pair(Cluster) ->

@@ -2,8 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # Eight Erlang nodes on this machine form a cluster over authenticated QUIC. The demo
-# shows joining, keys, a service, a map, a broadcast, a relay, a killed node, a network partition
-# and the live page. On a terminal it waits for Enter before it ends.
+# shows joining, keys, a service, a map, a broadcast, a relay, a killed node, a network partition,
+# carts that survive a deploy and a kill, and the live page. On a terminal it waits for Enter before it ends.
 #
 #   bash examples/demo/run.sh         in a built checkout; `make demo' builds it first
 #
