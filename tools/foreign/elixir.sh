@@ -188,7 +188,7 @@ replays() {
 }
 
 follows_the_tutorial() {
-    local ring='length(:barrel_p2p_shard.owners(:carts, 1, 2)) == 2' pid
+    local ring='length(:barrel_p2p_shard.owners(MyApp.Cart, 1, 2)) == 2' pid
     local singleton='match?([%{candidates: [_, _]}], :barrel_p2p_leader.list())'
     unset RELEASE_NODE
     eval "$(sample $tutorial 'mix release')"
@@ -215,7 +215,7 @@ require "the projects are copied" prepare_projects
 check "the scripts are formatted" mix format --check-formatted "$root"/tools/foreign/*.exs
 require "the modules of the integration pass their tests" passes_its_tests integration
 check "the integration compiles as a git dependency, without Phoenix" integration_is_a_dependency
-pages=$(cd "$root" && grep -rlE --include '*.md' '^ *```(elixir|eex)' docs | sort)
+pages=$(cd "$root" && grep -rlE --include '*.md' '^ *```(elixir|eex)' README.md docs | sort)
 for page in $pages; do check "the Elixir blocks of $page" page_is_right "$page"; done
 
 check "the example passes its tests, with test clusters" passes_its_tests my_app

@@ -35,6 +35,18 @@ defmodule MyApp.ClusterTest do
     await(cluster, [c], :scheduled?, [])
   end
 
+  test "carts survive the kill of their node", %{cluster: cluster, nodes: [a | _] = nodes} do
+    await(cluster, nodes, :shared_by?, [3])
+    :ok = Cluster.call(cluster, a, Prices, :put, ["tea", 450])
+    for customer <- 1..20, do: :ok = Cluster.call(cluster, a, Cart, :add, [customer, "tea"])
+
+    [victim] = Cluster.call(cluster, a, :barrel_p2p_shard, :owners, [Cart, 20, 1])
+    :ok = Cluster.kill_node(cluster, victim)
+    :ok = Cluster.await_members(cluster, 60_000)
+    [b | _] = Cluster.running(cluster)
+    for customer <- 1..20, do: assert(Cluster.call(cluster, b, Cart, :total, [customer]) == 450)
+  end
+
   test "the singleton moves when its node is killed", %{cluster: cluster, nodes: nodes} do
     await(cluster, nodes, :sales_on?, [nodes])
     victim = node(Cluster.call(cluster, hd(nodes), :barrel_p2p_singleton, :whereis, [:sales]))

@@ -11,9 +11,9 @@ defmodule MyApp.Application do
       MyApp.Orders,
       {:barrel_p2p_singleton,
        name: :sales, start: {MyApp.Sales, :start_link, []}, start_timeout: 10_000},
-      {:barrel_p2p_shard_children,
-       ring: :carts, start: {MyApp.Cart, :start_link, []}, start_timeout: 10_000},
-      MyApp.Report
+      MyApp.Cart,
+      {:barrel_p2p_queue, queue: :reports, run: {MyApp.Report, :run}},
+      {Task, &MyApp.Report.schedule/0}
     ]
 
     Supervisor.start_link(children, strategy: :one_for_one, name: MyApp.Supervisor)

@@ -5,9 +5,9 @@ defmodule MyApp.Conditions do
   def price?(item, cents), do: MyApp.Prices.fetch(item) == {:ok, cents}
   def scheduled?, do: match?({:ok, _}, :barrel_p2p_reminder.get(:reports, :nightly))
 
-  @doc "Returns whether the ring and the singleton are known to run on `count` nodes."
+  @doc "Returns whether the carts and the singleton are known to run on `count` nodes."
   def shared_by?(count) do
-    owners = :barrel_p2p_shard.owners(:carts, "ada", count)
+    owners = :barrel_p2p_shard.owners(MyApp.Cart, "ada", count)
     candidates = Enum.flat_map(:barrel_p2p_leader.list(), & &1.candidates)
     length(owners) == count and length(candidates) == count
   end
