@@ -109,7 +109,7 @@ a_slow_callback_holds_up_its_move_and_no_other_key(Config) ->
     _ = drain(Config, A, #{timeout => 0}),
     await_equal(Config, A, fun() -> read(blocking_keys) end, [slow]),
     Findings = fun() -> barrel_p2p_doctor_entities:findings(barrel_p2p_doctor_entities:facts()) end,
-    ?assertMatch([#{id := entities_block_move}], run(Config, A, Findings)),
+    ?assertMatch([#{id := entities_stuck}], run(Config, A, Findings)),
     ?assertEqual(A, run(Config, C, fun() -> node(call(other, pid)) end)),
     continue = run(Config, A, fun() -> Slow ! continue end),
     ?assertEqual(#{}, drain(Config, A, #{})),

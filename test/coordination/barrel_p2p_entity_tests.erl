@@ -37,6 +37,8 @@ entities_test_() ->
         fun an_entity_that_deletes_itself_erases_no_later_update/0,
         fun terminate_can_answer_deferred_calls/0,
         fun the_save_of_a_cast_is_repeated_and_its_callback_is_not/0,
+        fun a_hanging_callback_is_reported_and_can_be_deleted/0,
+        fun casts_that_end_with_their_node_are_a_loss_also_with_a_store/0,
         fun a_hanging_start_or_terminate_is_ended/0,
         fun a_forced_stop_keeps_the_state_and_casts_of_a_hanging_key/0,
         fun a_stop_waits_for_messages_to_self_unless_they_never_end/0,
@@ -169,7 +171,7 @@ a_failing_key_shows_in_the_tool_and_the_metrics() ->
     Run = fun(Command) -> barrel_p2p_admin_commands:run(Command, [], ?WAIT_MS) end,
     ?assertMatch({ok, [#{store := <<"test_entity">>, failing := 1, failures := 3}]}, Run("entities")),
     ?assertMatch({ok, [#{child := <<"key <<\"a\\nb\">> of name">>, reason := <<"on_purpose">>}]}, Run("failing")),
-    ?assertMatch([#{id := entities_failing}], barrel_p2p_doctor_entities:findings(barrel_p2p_doctor_entities:facts())),
+    ?assertEqual([entities_failing], findings()),
     ?assertNotEqual(nomatch, string:find(barrel_p2p_metrics:text(), "barrel_p2p_entities_failing{name=\"name\"} 1")).
 
 a_crash_outside_a_request_fails_none() ->
@@ -295,6 +297,32 @@ the_save_of_a_cast_is_repeated_and_its_callback_is_not() ->
     ?assertEqual(2, call(a, get)),
     ?assertMatch({[{a, _, 2}], #{failures := 0}}, {ets:lookup(Table, a), stats()}).
 
+a_hanging_callback_is_reported_and_can_be_deleted() ->
+    start(#{}),
+    1 = call(a, add),
+    {parent, Partition} = process_info(block(a), parent),
+    %% the monotonic times of the key are its only negative fields
+    Age = fun(_Key, Life) -> list_to_tuple([if Field < 0 -> Field - 60000; true -> Field end || Field <- tuple_to_list(Life)]) end,
+    sys:replace_state(Partition, fun(State) ->
+        Keys = test_state:get(barrel_p2p_entity_partition, keys, State),
+        test_state:set(barrel_p2p_entity_partition, keys, maps:map(Age, Keys), State)
+    end, ?WAIT_MS),
+    ?assertEqual([entities_stuck], findings()),
+    ok = barrel_p2p_entity:delete(name, a),
+    ?assertEqual({0, [], []}, {call(a, get), findings(), barrel_p2p_losses:list()}).
+
+casts_that_end_with_their_node_are_a_loss_also_with_a_store() ->
+    Stop = fun(Casts) ->
+        start(#{store => {test_entity, ets:new(store, [public])}, shutdown => 10}),
+        _ = block(a),
+        _ = [ok = cast(a, Cast) || Cast <- Casts],
+        stop(),
+        ok = barrel_p2p_losses:record({ring, name, 1}, 0, node_stops),
+        barrel_p2p_losses:list()
+    end,
+    ?assertEqual([], Stop([])),
+    ?assertMatch([#{cause := node_stops}], Stop([add])).
+
 a_hanging_start_or_terminate_is_ended() ->
     hook(init, fun(hanging, _) -> timer:sleep(infinity); (_, _) -> default end),
     hook(terminate, fun(_, _) -> timer:sleep(infinity) end),
@@ -363,7 +391,8 @@ a_conflict_or_failed_save_loads_the_key_again() ->
     hook(save, fun(_, _) -> ok end),
     ?assertFails({save_failed, {bad_return_value, {test_entity, save}, ok}}, call(a, add)),
     ok = cast(a, add),
-    ?assertMatch({11, #{failed_casts := 1}}, {call(a, get), stats()}).
+    ?assertMatch({11, #{failed_casts := 1}}, {call(a, get), stats()}),
+    ?assertEqual([entity_store_fails], findings()).
 
 a_failed_load_does_not_look_new() ->
     _ = start_with_table(),
@@ -433,6 +462,9 @@ request(Key, Request) -> erpc:send_request(node(), fun() -> call(Key, Request) e
 stats() ->
     [Stats] = barrel_p2p_entity_stats:list(),
     Stats.
+
+findings() ->
+    [Id || #{id := Id} <- barrel_p2p_doctor_entities:findings(barrel_p2p_doctor_entities:facts())].
 
 block(Key) ->
     _ = request(Key, {run, blocker()}),

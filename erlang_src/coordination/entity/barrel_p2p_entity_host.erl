@@ -35,6 +35,8 @@
     pid := Host :: pid(),
     started_at := WallClockMs :: integer(),
     backend := memory | {module(), Arg :: term()},
+    %% for `barrel_p2p_losses'
+    is_stored := fun(),
     counters := barrel_p2p_entity_stats:counters()
 }.
 
@@ -65,6 +67,7 @@ init(#{name := Name, store := Store} = Options) ->
         pid => self(),
         started_at => os:system_time(millisecond),
         backend => Store,
+        is_stored => fun barrel_p2p_entity_parcel:is_stored/3,
         counters => barrel_p2p_entity_stats:new_counters()
     },
     case {barrel_p2p_slots:register({entities, Name}, Spec), Store} of
@@ -101,7 +104,7 @@ handle_info(_Message, State) ->
 terminate(_Reason, #state{ring = undefined}) ->
     ok;
 terminate(_Reason, #state{spec = #{name := Name, shutdown := Shutdown} = Spec, ring = Ring}) ->
-    ok = await_casts(Spec, barrel_p2p_time:deadline(Shutdown)),
+    ok = await_casts(Spec, infinity, barrel_p2p_time:deadline(Shutdown)),
     true = exit(Ring, shutdown),
     ok = barrel_p2p_candidacy:await_exit(Ring),
     barrel_p2p_entity_trials:reset(Name).
@@ -140,7 +143,8 @@ start_ring(#{name := Name, partitions := Size, shutdown := Shutdown} = Spec) ->
     end.
 
 %% There may be no node to take the casts. They may call other keys, so all partitions keep serving.
-await_casts(#{name := Name} = Spec, Deadline) ->
+%% If further casts arrive, the cluster is still at work.
+await_casts(#{name := Name} = Spec, Before, Deadline) ->
     case {barrel_p2p_entity_stats:read(Spec), barrel_p2p_time:time_left(Deadline)} of
         {#{casts := 0}, _} ->
             ok;
@@ -150,7 +154,18 @@ await_casts(#{name := Name} = Spec, Deadline) ->
                 casts => Casts,
                 remedy => <<"drain a node before it stops, or raise shutdown">>
             });
-        _ ->
-            timer:sleep(?POLL_MS),
-            await_casts(Spec, Deadline)
+        {#{casts := Casts}, _} ->
+            case Casts > Before andalso has_other_node(Name) of
+                true ->
+                    ok;
+                false ->
+                    timer:sleep(?POLL_MS),
+                    await_casts(Spec, Casts, Deadline)
+            end
+    end.
+
+has_other_node(Name) ->
+    case barrel_p2p_rings:find(Name) of
+        {ok, _Size, Nodes} -> Nodes -- [node()] =/= [];
+        error -> false
     end.

@@ -21,7 +21,7 @@
 %% API
 -export([new/2, restore/3, handle/3, advance/3, export/1]).
 %% Reading
--export([key/1, pid/1, saved/1, status/1, deepest_call/1, deferred_at/1, info/1]).
+-export([key/1, pid/1, saved/1, status/1, deepest_call/1, deferred_at/1, is_stuck/1, info/1]).
 
 -export_type([life/0, event/0, order/0, exported/0, info/0]).
 
@@ -65,6 +65,7 @@
     deferred = #{} :: #{from() => {Monitor :: reference(), At :: integer()}},
     %% unless `expired', the key has a process also without requests
     idle = expired :: reference() | never | expired,
+    %% of the last command or reply
     used_at :: integer(),
     %% limits `starting', `deleting', `ended' and `backoff'
     timer :: reference() | expired | undefined,
@@ -80,6 +81,8 @@
 -define(MAX_RESTARTS, 10).
 %% Failures that are further apart are not in a row.
 -define(FORGET_MS, 60000).
+%% A callback that takes this long is reported, and a deletion interrupts it.
+-define(STUCK_MS, 60000).
 %% Entities leave a tenth of the process table to the rest of the node.
 -define(MAX_PROCESS_SHARE, 0.9).
 
@@ -140,6 +143,13 @@ deepest_call(#life{queue = Queue}) ->
 deferred_at(#life{deferred = Deferred}) ->
     [At || {_Monitor, At} <- maps:values(Deferred)].
 
+%% @doc Whether the process has not finished a command for a minute.
+-spec is_stuck(life()) -> boolean().
+is_stuck(#life{phase = Phase, used_at = UsedAt}) when Phase =:= pausing; Phase =:= stopping; element(1, Phase) =:= busy ->
+    barrel_p2p_time:now_ms() - UsedAt >= ?STUCK_MS;
+is_stuck(#life{}) ->
+    false.
+
 %% @doc Returns the counts of a key. `casts' includes a running one.
 -spec info(life()) -> info().
 info(#life{pid = Pid, length = Length} = Life) ->
@@ -195,7 +205,7 @@ adopt(Saved, Life) -> Life#life{saved = Saved}.
 
 command(Command, Phase, #life{pid = Pid} = Life) ->
     ok = barrel_p2p_entity_server:send(Pid, Command),
-    Life#life{phase = Phase}.
+    Life#life{phase = Phase, used_at = barrel_p2p_time:now_ms()}.
 
 start_process(Phase, #{start_timeout := Timeout} = Spec, Life) ->
     try spawn_process(Phase, Spec, Life) of
@@ -230,6 +240,12 @@ handle({request, From, whereis}, _Spec, #life{pid = Pid} = Life) ->
 handle({request, From, delete_next}, _Spec, Life) ->
     ok = reply(From, {ok, ok}),
     put_first({delete, none}, Life);
+handle({request, From, delete}, Spec, #life{pid = Pid} = Life) ->
+    case is_stuck(Life) of
+        true -> barrel_p2p_entity_server:interrupt(Pid);
+        false -> ok
+    end,
+    admit(From, delete, Spec, drop_abandoned(Life));
 handle({request, From, Request}, Spec, #life{length = Length} = Life) when Length >= ?MAX_QUEUE ->
     admit(From, Request, Spec, drop_abandoned(Life));
 handle({request, From, Request}, Spec, Life) ->

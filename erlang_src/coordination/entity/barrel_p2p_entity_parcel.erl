@@ -2,11 +2,11 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The state that a partition of entities hands over. Nodes of different versions exchange it.
-%%% Runs in {@link barrel_p2p_entity_partition}.
+%%% The functions run in the caller.
 -module(barrel_p2p_entity_parcel).
 
 %% API
--export([pack/4, open/2]).
+-export([pack/4, open/2, is_stored/3]).
 
 -export_type([parcel/0, states/0]).
 
@@ -61,6 +61,23 @@ open(#{state := _}, _Spec) ->
     {error, not_a_state_of_entities};
 open(#{}, Spec) ->
     open(#{state => pack(#{}, #{}, #{sample => [], deleted => []}, Spec)}, Spec).
+
+%% @doc Whether the store has all that is known of a parcel that is lost for this cause.
+-spec is_stored(barrel_p2p_entity:store(), barrel_p2p_losses:cause(), barrel_p2p_kept_state:kept()) -> boolean().
+is_stored(memory, _Cause, _Kept) -> false;
+is_stored({map, _}, rival, _Kept) -> false;
+is_stored(_Store, node_stops, Kept) -> not has_unsaved(Kept);
+is_stored(_Store, Cause, _Kept) -> lists:member(Cause, [node_gone, resized, rival]).
+
+has_unsaved({_Ref, Bytes}) ->
+    case binary_to_term(Bytes) of
+        {?FORMAT, #{keys := Keys, states := States}} when States =:= #{} ->
+            lists:any(fun({_Status, Requests}) -> Requests =/= [] end, maps:values(Keys));
+        _ ->
+            true
+    end;
+has_unsaved(undefined) ->
+    false.
 
 %% The name and the argument of a module may change while its database stays.
 identify_store(#{store := memory}) -> memory;

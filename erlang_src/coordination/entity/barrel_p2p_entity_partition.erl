@@ -362,5 +362,7 @@ poll_move(#state{mode = {moving, Move}, keys = Keys} = State) ->
 poll_move(State) ->
     State.
 
-blocking_keys(#state{mode = {moving, Move}}) -> barrel_p2p_entity_move:blocking_keys(Move);
-blocking_keys(#state{}) -> [].
+blocking_keys(#state{mode = {moving, Move}}) ->
+    barrel_p2p_entity_move:blocking_keys(Move);
+blocking_keys(#state{keys = Keys}) ->
+    [Key || {Key, Life} <- maps:to_list(Keys), barrel_p2p_entity_key:is_stuck(Life)].

@@ -22,7 +22,7 @@
 %% `failures' counts those in a row. `at' is the monotonic time of the last one.
 -type failure() :: #{key := key(), step := step(), reason := binary(), failures := pos_integer(), at := integer()}.
 %% `idle' counts the states in memory without a process, and `casts' the unfinished casts. `blocking_keys'
-%% have held up a move for 10 s. Both lists are cut to ten.
+%% have held up a move for 10 s, or their requests for a minute. Both lists are cut to ten.
 -type summary() :: #{
     running | idle | queued | casts | failing := non_neg_integer(),
     failing_keys := [failure()],
@@ -35,11 +35,14 @@
     running | idle | queued | casts | failing := non_neg_integer(),
     failing_keys := [failure()],
     blocking_keys := [key()],
+    %% a load or a save has failed in the last minute
+    has_store_failed := boolean(),
     starts | failures | failed_casts | refusals := non_neg_integer()
 }.
 
 -define(TOTALS, [starts, failures, failed_casts, refusals]).
 -define(LISTED, 10).
+-define(RECENT_S, 60).
 -define(REPLY_MS, 5000).
 
 %%%===================================================================
@@ -65,7 +68,8 @@ read(#{name := Name, partitions := Size, store := Store, counters := Counters}) 
     Responses = [gen_server:receive_response(Request, Deadline) || Request <- Requests],
     Sum = lists:foldl(fun add_summary/2, summarize([], 0, []), [Summary || {reply, Summary} <- Responses]),
     Totals = maps:from_list([{Total, atomics:get(Counters, index(Total))} || Total <- ?TOTALS]),
-    maps:merge(Sum, Totals#{name => Name, store => describe_store(Store)}).
+    HasFailed = erlang:system_time(second) - atomics:get(Counters, index(store_failed_at)) < ?RECENT_S,
+    maps:merge(Sum, Totals#{name => Name, store => describe_store(Store), has_store_failed => HasFailed}).
 
 add_summary(Summary, Sum) ->
     maps:merge_with(fun add_values/3, Sum, Summary).
@@ -123,14 +127,15 @@ to_text(Term) ->
 %% @doc Returns the counters for one kind of entities.
 -spec new_counters() -> counters().
 new_counters() ->
-    atomics:new(6, []).
+    atomics:new(7, []).
 
 index(starts) -> 1;
 index(failures) -> 2;
 index(failed_casts) -> 3;
 index(refusals) -> 4;
 index(failure_logged_at) -> 5;
-index(refusal_logged_at) -> 6.
+index(refusal_logged_at) -> 6;
+index(store_failed_at) -> 7.
 
 increment(Counter, #{counters := Counters}) ->
     atomics:add(Counters, index(Counter), 1).
@@ -146,6 +151,7 @@ record_start(Spec) ->
 record_failure(#{name := Name} = Spec, #{key := Key, step := Step, reason := Reason, failures := Failures} = Facts) ->
     Text = to_text(Reason),
     ok = increment(failures, Spec),
+    ok = note_store_failure(Reason, Spec),
     Metadata = #{name => Name, key => Key, step => Step, reason => Text},
     ok = barrel_p2p_telemetry:emit([entity, failure], #{failures => Failures}, Metadata),
     Fields = Facts#{entities => Name, key := to_text(Key), reason := Text, remedy => find_remedy(Step, Reason)},
@@ -158,6 +164,11 @@ record_failure(#{name := Name} = Spec, #{key := Key, step := Step, reason := Rea
             warn_each_second(failure_logged_at, "an entity has failed", Fields, Spec)
     end,
     Facts#{reason := Text, at => barrel_p2p_time:now_ms()}.
+
+note_store_failure({Kind, _}, #{counters := Counters}) when Kind =:= save_failed; Kind =:= load_failed ->
+    atomics:put(Counters, index(store_failed_at), erlang:system_time(second));
+note_store_failure(_Reason, _Spec) ->
+    ok.
 
 find_remedy(_Step, {save_failed, conflict}) ->
     <<"another node has written the key, as in a netsplit; the entity loads it again">>;

@@ -19,22 +19,21 @@
 %% A ring loses many states at once, so each cause is logged once in this time for a set.
 -define(LOG_MS, 1000).
 
-%% @doc Reports a lost state.
+%% @doc Reports a lost state, unless it is that of entities whose store has it.
 -spec record(barrel_p2p_slots:set(), Index :: non_neg_integer(), cause()) -> ok.
 record({ring, Name, _} = Set, Index, Cause) ->
-    case is_stored(barrel_p2p_slots:get({entities, Name}), Cause) of
+    case is_stored(barrel_p2p_slots:get({entities, Name}), barrel_p2p_slots:slot(Set, Index), Cause) of
         true -> report_stored(Set, Cause);
         false -> record_loss(Set, Index, Cause)
     end;
 record(Set, Index, Cause) ->
     record_loss(Set, Index, Cause).
 
-%% Whether a ring has entities whose store keeps their states through this event.
-is_stored(#{store := {map, _}}, Cause) -> lists:member(Cause, [node_gone, node_stops, resized]);
-is_stored(#{store := {_, _}}, Cause) -> lists:member(Cause, [node_gone, node_stops, resized, rival]);
-is_stored(_InMemory, _Cause) -> false.
+is_stored(#{is_stored := IsStored, store := Store}, Slot, Cause) ->
+    IsStored(Store, Cause, barrel_p2p_kept_state:find(Slot));
+is_stored(undefined, _Slot, _Cause) ->
+    false.
 
-%% A node that stops reports its own casts.
 report_stored(_Set, node_stops) ->
     ok;
 report_stored({ring, Name, _} = Set, Cause) ->

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about entities: keys that keep failing, and keys that hold up a move.
+%%% @doc Findings about entities: a failing store, keys that keep failing, and callbacks that do not end.
 -module(barrel_p2p_doctor_entities).
 
 -behaviour(barrel_p2p_finding).
@@ -21,7 +21,14 @@ facts() ->
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(#{entities := All}) ->
-    lists:flatmap(fun failing/1, All) ++ lists:flatmap(fun blocking/1, All).
+    lists:append([store(Stats) ++ failing(Stats) ++ blocking(Stats) || Stats <- All]).
+
+store(#{has_store_failed := false}) ->
+    [];
+store(#{name := Name}) ->
+    What = ["the store of the entities ", format_terms([Name]), " has failed a load or a save in the last minute"],
+    Remedy = "remove the cause, which the log shows; the keys then continue by themselves",
+    [barrel_p2p_finding:new(entity_store_fails, warning, What, Remedy, #{})].
 
 failing(#{failing_keys := []}) ->
     [];
@@ -37,11 +44,12 @@ failing(#{name := Name, failing := Count, failing_keys := [#{step := Step, reaso
 blocking(#{blocking_keys := []}) ->
     [];
 blocking(#{name := Name, blocking_keys := Keys}) ->
-    What = ["a move of the entities ", format_terms([Name]), " waits for the callbacks of these keys: ", format_terms(Keys)],
+    What = ["callbacks of the entities ", format_terms([Name]), " hold up requests or a move: ", format_terms(Keys)],
     Remedy =
         "wait, or look at their processes with barrel_p2p_entity:whereis(Name, Key); "
-        "an orderly stop of the node interrupts those callbacks, and moves the states before them",
-    [barrel_p2p_finding:new(entities_block_move, warning, What, Remedy, #{count => length(Keys)})].
+        "an orderly stop of the node interrupts those callbacks, and moves the states before them; "
+        "barrel_p2p_entity:delete(Name, Key) interrupts one after a minute, and drops the state",
+    [barrel_p2p_finding:new(entities_stuck, warning, What, Remedy, #{count => length(Keys)})].
 
 format_terms(Terms) ->
     lists:join(", ", lists:map(fun barrel_p2p_admin_text:short_term/1, Terms)).
