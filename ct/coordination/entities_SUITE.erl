@@ -141,6 +141,7 @@ a_version_whose_entities_cannot_start_does_not_pass_a_drain(Config) ->
     [A, B, C] = ?config(nodes, Config),
     start(Config, A, #{partitions => 24}),
     _ = run(Config, C, fun() -> [put_to_sleep(Key, 1) || Key <- keys()] end),
+    _ = run(Config, A, fun() -> [look_up({unknown, Number}) || Number <- lists:seq(1, 200)] end),
     ok = run(Config, B, fun() -> test_entity:hook(init, fun(_, new) -> default end) end),
     start(Config, B, #{partitions => 24}),
     _ = drain(Config, A, #{timeout => 0}),
@@ -195,16 +196,20 @@ after_a_netsplit_each_key_has_the_state_of_the_side_that_changed_it(Config) ->
     [A, B, C] = ?config(nodes, Config),
     ?assertEqual(#{}, drain(Config, B, #{})),
     start(Config, A, #{partitions => 1}),
-    _ = run(Config, B, fun() -> [call(Key, {set, old}) || Key <- [untouched, read, changed, deleted]] end),
+    _ = run(Config, B, fun() -> [call(Key, {set, old}) || Key <- [untouched, read, looked_up, changed, deleted]] end),
+    drawn = run(Config, A, fun() -> test_entity:hook(init, fun(token, new) -> {ok, drawn}; (_, _) -> default end), call(token, get) end),
+    ok = run(Config, A, fun test_entity:unhook/0),
     start(Config, B, #{partitions => 1}),
     ok = ?CLUSTER:partition(?config(cluster, Config), [[A], [B, C]]),
     await_equal(Config, A, fun barrel_p2p:members/0, [A]),
     await_equal(Config, B, fun barrel_p2p:members/0, [B, C]),
-    Use = fun() -> [call(read, get), call(changed, {set, new}), barrel_p2p_entity:delete(name(), deleted)] end,
-    ?assertEqual([0, ok, ok], run(Config, B, Use)),
+    Use = fun() -> [call(read, get), look_up(looked_up), call(changed, {set, new}), barrel_p2p_entity:delete(name(), deleted)] end,
+    ?assertEqual([0, ok, ok, ok], run(Config, B, Use)),
     ok = ?CLUSTER:heal(?config(cluster, Config)),
     ok = ?CLUSTER:await_members(?config(cluster, Config), ?WAIT_MS),
-    await_equal(Config, B, fun() -> [call(Key, get) || Key <- [untouched, read, changed, deleted]] end, [old, old, new, 0]).
+    await_equal(Config, B, fun() -> call(read, get) end, old),
+    Read = fun() -> [call(Key, get) || Key <- [untouched, looked_up, token, changed, deleted]] end,
+    ?assertEqual([old, old, drawn, new, 0], run(Config, B, Read)).
 
 entities_continue_after_a_restart_of_the_application(Config) ->
     [A, B, _] = ?config(nodes, Config),
@@ -283,6 +288,8 @@ cast(Key, Request) -> barrel_p2p_entity:cast(name(), Key, Request).
 
 put_to_sleep(Key, State) ->
     barrel_p2p_candidacy:await_exit(call(Key, fun(_, _) -> {stop, {shutdown, tired}, self(), State} end)).
+
+look_up(Key) -> call(Key, {run, fun() -> barrel_p2p_entity:delete(name(), Key) end}).
 
 is_rejected() -> barrel_p2p:ready() =:= {error, [{failing, [name()]}]}.
 

@@ -21,7 +21,7 @@
 %% API
 -export([new/2, restore/3, handle/3, advance/3, export/1]).
 %% Reading
--export([key/1, pid/1, saved/1, status/1, deepest_call/1, deferred_at/1, is_stuck/1, info/1]).
+-export([key/1, pid/1, saved/1, is_restartable/1, status/1, deepest_call/1, deferred_at/1, is_stuck/1, info/1]).
 
 -export_type([life/0, event/0, order/0, exported/0, info/0]).
 
@@ -58,8 +58,8 @@
     pid :: pid() | undefined,
     %% with `memory', until the process has started
     saved :: saved(),
-    %% the last process has loaded a state, or finished a request
-    is_saved = false :: boolean(),
+    %% `saved': the last process has loaded a state, or finished a request
+    storage = new :: new | saved | deleted,
     queue = queue:new() :: queue:queue(request()),
     length = 0 :: non_neg_integer(),
     deferred = #{} :: #{from() => {Monitor :: reference(), At :: integer()}},
@@ -98,7 +98,7 @@ new(Key, Saved) ->
 %% @doc Continues a key of the predecessor.
 -spec restore(exported(), spec(), life()) -> life().
 restore({stopped, Requests}, _Spec, Life) -> set_queue(Requests, Life);
-restore({used, Requests}, Spec, Life) -> restore({running, Requests}, Spec, Life#life{is_saved = true});
+restore({used, Requests}, Spec, Life) -> restore({running, Requests}, Spec, Life#life{storage = saved});
 restore({_Running, Requests}, Spec, Life) -> keep_running(Spec, set_queue(Requests, Life)).
 
 %% @doc Returns what moves with a key. The callers of the other requests send them again.
@@ -108,7 +108,7 @@ export(#life{queue = Queue} = Life) ->
     case Life of
         #life{idle = expired} -> {stopped, Requests};
         #life{failure = #{step := start}} -> {failing, Requests};
-        #life{is_saved = true} -> {used, Requests};
+        #life{storage = saved} -> {used, Requests};
         #life{} -> {running, Requests}
     end.
 
@@ -123,6 +123,11 @@ pid(#life{pid = Pid}) -> Pid.
 %% @doc Returns the state that the partition keeps.
 -spec saved(life()) -> saved().
 saved(#life{saved = Saved}) -> Saved.
+
+%% @doc Whether the process has started, and leaves a state.
+-spec is_restartable(life()) -> boolean().
+is_restartable(#life{phase = {ended, _}, storage = saved}) -> true;
+is_restartable(#life{}) -> false.
 
 %% @doc `asleep': only {@link saved/1} remains. `quiet': no callback runs or can begin.
 %% `ready': the process has no request.
@@ -201,6 +206,7 @@ advance(_Order, _Spec, Life) ->
     Life.
 
 adopt(_Saved, #life{saved = {changed, _}} = Life) -> Life;
+adopt({initial, _}, #life{saved = {initial, _}} = Life) -> Life;
 adopt(Saved, Life) -> Life#life{saved = Saved}.
 
 command(Command, Phase, #life{pid = Pid} = Life) ->
@@ -252,8 +258,10 @@ handle({request, From, Request}, Spec, Life) ->
     admit(From, Request, Spec, Life);
 handle({adopt, _} = Request, _Spec, Life) ->
     put_first(Request, Life);
+handle({done, _} = Event, Spec, #life{storage = new} = Life) ->
+    handle(Event, Spec, Life#life{storage = saved});
 handle({done, Outcome}, _Spec, #life{phase = {busy, Request}} = Life) ->
-    Ready = Life#life{phase = ready, is_saved = true, used_at = barrel_p2p_time:now_ms(), failure = undefined},
+    Ready = Life#life{phase = ready, used_at = barrel_p2p_time:now_ms(), failure = undefined},
     finish_request(Outcome, caller(Request), Ready);
 handle({reply, From, Reply}, _Spec, Life) ->
     ok = reply(From, {ok, Reply}),
@@ -261,12 +269,14 @@ handle({reply, From, Reply}, _Spec, Life) ->
 handle({caller_down, From}, _Spec, Life) ->
     forget_deferred(From, Life);
 handle({started, Given}, Spec, #life{phase = starting, timer = Timer} = Life) when Timer =/= expired ->
-    Ready = Life#life{phase = ready, saved = undefined, is_saved = Given =:= saved},
+    Ready = Life#life{phase = ready, saved = undefined, storage = Given},
     Started = keep_running(Spec, cancel_timer(Ready)),
     case Started of
         #life{failure = #{step := start}} -> Started#life{failure = undefined};
         #life{} -> Started
     end;
+handle({deleted, _}, _Spec, Life) ->
+    Life#life{storage = deleted};
 handle(paused, _Spec, #life{phase = pausing} = Life) ->
     Life#life{phase = paused};
 handle({ended, Where, Saved}, #{shutdown := Shutdown}, #life{phase = Phase} = Life) when Phase =/= starting ->

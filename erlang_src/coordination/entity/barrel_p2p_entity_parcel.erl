@@ -97,7 +97,7 @@ choose_candidates(#{origin := Origin, sample := Sample} = Parcel, Spec) ->
         {false, Used} when map_size(Used) > 0 ->
             Parcel#{candidates => Used};
         {false, _} ->
-            WithSample = add_running(Sample, Parcel),
+            WithSample = add_running(lists:sublist(Sample, 1), Parcel),
             WithSample#{candidates => select_keys(running, WithSample)}
     end.
 

@@ -41,7 +41,7 @@
     keys = #{} :: #{key() => barrel_p2p_entity_key:life()},
     asleep = #{} :: barrel_p2p_entity_parcel:states(),
     pids = #{} :: #{pid() => key()},
-    %% the last key that has started, for the trial of a successor
+    %% the last keys that have stopped with a state, for the trial of a successor
     sample = [] :: [key()],
     %% the hashes of the last deleted keys, which must not return from a rival
     deleted :: [non_neg_integer()],
@@ -56,6 +56,8 @@
 -type result() :: {noreply, #state{}} | {stop, term(), #state{}}.
 
 -define(TICK_MS, 25).
+%% A trial needs one key, but that key may be deleted.
+-define(SAMPLE_SIZE, 8).
 -define(REMEMBERED_DELETIONS, 1000).
 -define(ADOPT_MS, 60000).
 -define(HIBERNATE_MS, 5000).
@@ -122,14 +124,13 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> result().
-handle_info({barrel_p2p_entity_server, Pid, deleted}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
-    {noreply, note_deletion(map_get(Pid, Pids), State)};
 handle_info({barrel_p2p_entity_server, Pid, Event}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
     Key = map_get(Pid, Pids),
-    note_start(Key, Event, apply_event(Key, Event, State));
+    Applied = apply_event(Key, Event, State),
+    note_start(Key, Event, note_deletion(Key, Event, Applied));
 handle_info({'EXIT', Pid, Reason}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
     {Key, Others} = maps:take(Pid, Pids),
-    Exited = apply_event(Key, {exit, Reason}, State#state{pids = Others}),
+    Exited = apply_event(Key, {exit, Reason}, update_sample(Key, State#state{pids = Others})),
     drop_candidate(Key, Reason, Exited);
 handle_info({timeout, Timer, {barrel_p2p_entity_key, Key}}, State) ->
     {noreply, apply_event(Key, {timeout, Timer}, State)};
@@ -151,12 +152,12 @@ terminate(_Reason, #state{spec = Spec, pids = Pids} = State) ->
     Notes = #{sample => Stopped#state.sample, deleted => Stopped#state.deleted},
     {_Format, #{states := States}} = Packed = barrel_p2p_entity_parcel:pack(Keys, Asleep, Notes, Spec),
     case has_lost() of
-        true -> send_to_winner(maps:filter(fun(_Key, {History, _}) -> History =:= changed end, States), Spec);
+        true -> send_to_winner(States, Spec);
         false -> ok
     end,
     barrel_p2p_kept_state:hand_over(Packed).
 
--spec format_status(map()) -> map().
+-spec format_status(Status) -> Status when Status :: #{state | message | reason => term(), log => list()}.
 format_status(#{state := #state{spec = #{name := Name}, keys = Keys}} = Status) ->
     Status#{state := #{entities => Name, keys => map_size(Keys)}}.
 
@@ -242,10 +243,11 @@ adopt(Key, Saved, #state{spec = #{store := Store}, deleted = Deleted} = State) -
         false -> State
     end.
 
-%% A trial must not create the key again either.
-note_deletion(Key, #state{deleted = Deleted, sample = Sample} = State) ->
-    Hashes = lists:sublist([erlang:phash2(Key) | Deleted], ?REMEMBERED_DELETIONS),
-    State#state{deleted = Hashes, sample = Sample -- [Key]}.
+%% A key that looks new may have a state on a rival.
+note_deletion(Key, {deleted, changed}, #state{spec = #{store := memory}, deleted = Deleted} = State) ->
+    State#state{deleted = lists:sublist([erlang:phash2(Key) | Deleted], ?REMEMBERED_DELETIONS)};
+note_deletion(_Key, _Event, State) ->
+    State.
 
 %%%===================================================================
 %%% The start
@@ -290,17 +292,23 @@ begin_trial(#state{origin = Origin, spec = Spec} = State) ->
 end_trial(State) ->
     answer_runner(State#state{mode = confirming, candidates = #{}}).
 
+update_sample(Key, #state{keys = Keys, sample = Sample} = State) ->
+    Others = Sample -- [Key],
+    case barrel_p2p_entity_key:is_restartable(map_get(Key, Keys)) of
+        true -> State#state{sample = lists:sublist([Key | Others], ?SAMPLE_SIZE)};
+        false -> State#state{sample = Others}
+    end.
+
 note_start(Key, {started, Given}, #state{spec = Spec, mode = Mode, candidates = Candidates} = State) ->
     ok = barrel_p2p_entity_stats:record_start(Spec),
-    Sampled = State#state{sample = [Key]},
     case {Mode, Given, Candidates} of
         {on_trial, saved, _} ->
             ok = barrel_p2p_entity_trials:record(passed, State#state.origin, Spec),
-            {noreply, end_trial(Sampled)};
+            {noreply, end_trial(State)};
         {on_trial, new, #{Key := running}} ->
-            {noreply, end_trial(Sampled)};
+            {noreply, end_trial(State)};
         _ ->
-            drop_candidate(Key, missing_in_store, Sampled)
+            drop_candidate(Key, missing_in_store, State)
     end;
 %% The other entity may be in a partition that is on trial too.
 note_start(_Key, start_waits, #state{mode = on_trial} = State) ->

@@ -37,11 +37,13 @@
     | {after_messages, command()}.
 -type event() ::
     {started, new | saved}
-    %% the start has been in a request to another entity for some time
+    %% the start has been in a request to another key of its kind for some time
     | start_waits
     | {done, {reply, term()} | deferred | noreply}
     | {reply, gen_server:from(), Reply :: term()}
-    | paused | deleted
+    | paused
+    %% `initial': an entity has deleted itself because it is new
+    | {deleted, initial | changed}
     %% no further callback changes the state
     | {ended, phase(), saved()}.
 -type phase() :: starting | waiting | in_request.
@@ -131,14 +133,14 @@ begin_request(Name, Key) ->
                 _ -> 0
             end;
         #entity{} = Entity ->
-            ok = watch_start(Entity),
+            ok = watch_start(Name, Entity),
             next_depth(Name, Key, Entity)
     end.
 
-watch_start(#entity{phase = starting, partition = Partition}) ->
+watch_start(Name, #entity{name = Name, phase = starting, partition = Partition}) ->
     _ = erlang:send_after(?START_WAITS_MS, Partition, {?MODULE, self(), start_waits}),
     ok;
-watch_start(#entity{}) ->
+watch_start(_Name, #entity{}) ->
     ok.
 
 next_depth(Name, Key, #entity{name = Name, key = Key}) -> self;
@@ -163,7 +165,7 @@ run(Entity, Saved) ->
 delete(#entity{backend = Backend, key = Key, partition = Partition}) ->
     {_Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
     ok = barrel_p2p_entity_store:delete(Backend, Key, Version),
-    Partition ! {?MODULE, self(), deleted},
+    Partition ! {?MODULE, self(), {deleted, changed}},
     ok.
 
 %%%===================================================================
@@ -245,7 +247,7 @@ terminate(Reason, State) ->
     end,
     forward_replies(Entity).
 
--spec format_status(map()) -> map().
+-spec format_status(Status) -> Status when Status :: #{state | message | reason => term(), log => list()}.
 format_status(Status) ->
     {Module, init, 2} = get('$initial_call'),
     Unwrapped = maps:map(fun unwrap_message/2, Status),
@@ -446,7 +448,7 @@ save(_State, #entity{phase = starting} = Entity) ->
 save(_State, #entity{write = delete, backend = Backend, key = Key, version = Version} = Entity) ->
     try barrel_p2p_entity_store:delete(Backend, Key, Version) of
         ok ->
-            ok = notify(deleted),
+            ok = notify({deleted, Entity#entity.history}),
             Entity#entity{state = none, dump = new, version = undefined}
     catch
         exit:Cause -> exit({delete_failed, Cause})
