@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 defmodule MyApp.CartTest do
   use ExUnit.Case
-  alias MyApp.{Cart, Orders, Prices, Report}
+  alias MyApp.{Cart, Orders, Prices, Report, Sales}
 
   test "a checkout publishes the sum of the items that have a price, and the report counts it" do
+    total = Sales.total() + 900
     :ok = Orders.subscribe()
     :ok = Prices.put("tea", 450)
 
@@ -15,6 +16,6 @@ defmodule MyApp.CartTest do
     assert_receive {:order, "ada", 900}
 
     :ok = Report.run_now()
-    assert_receive {:report, 900}
+    assert_receive {:report, ^total}
   end
 end

@@ -40,6 +40,7 @@ defmodule BarrelP2P.EntityTest do
     end
 
     test "the functions can be overridden, and reach the name of use" do
+      :ok = :barrel_p2p_shard_children.discard_state({:custom, 1}, :all)
       start_supervised!(Custom)
       assert Custom.call(:key, {:add, 2}) == {30_000, 2}
       assert :barrel_p2p_entity.call({:custom, 1}, :key, :get, 30_000) == 2
