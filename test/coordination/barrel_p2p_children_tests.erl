@@ -47,7 +47,7 @@ outside_a_child_there_is_no_state_test() ->
 a_child_that_cannot_start_harms_no_other_and_is_reported() ->
     IsBroken = switch(),
     Ring = start_ring(fun(init, 0) -> is_on(IsBroken) andalso {stop, {shutdown, bad_data}}; (_, _) -> ok end, #{backoff => {1, 20}}),
-    Healthy = barrel_p2p_shard_children:which_children(Ring),
+    Healthy = test_groups:await_children(Ring, 3),
     ?assertMatch([{1, _}, {2, _}, {3, _}], Healthy),
     await(fun() -> [Failure || #{failures := Count} = Failure <- barrel_p2p_failures:list(), Count > 5] =/= [] end),
     ?assertEqual([children_failing], findings()),
@@ -55,7 +55,7 @@ a_child_that_cannot_start_harms_no_other_and_is_reported() ->
     ?assertMatch({ok, [#{failing := 0}, #{name := <<"r">>, partitions := 4, nodes := 1, held := 4, failing := 1}]}, barrel_p2p_admin_commands:run("rings", [], 1)),
     turn_off(IsBroken),
     ?assertEqual(1, call(0, add)),
-    ?assertEqual(Healthy, tl(barrel_p2p_shard_children:which_children(Ring))),
+    ?assertEqual(Healthy, tl(test_groups:await_children(Ring, 4))),
     await(fun() -> findings() =:= [] end).
 
 a_crash_keeps_the_state_and_a_kill_does_not() ->
@@ -193,8 +193,7 @@ the_start_of_a_candidacy_does_not_search_the_waiting_ones() ->
 
 no_child_stops_when_a_process_of_the_library_is_killed() ->
     Rings = [start_ring(fun ignore/2, #{}), start_children(fun ignore/2, #{})],
-    Before = lists:map(fun barrel_p2p_shard_children:which_children/1, Rings),
-    ?assertEqual([4, 64], lists:map(fun length/1, Before)),
+    Before = lists:zipwith(fun test_groups:await_children/2, Rings, [4, 64]),
     _ = [
         begin
             Old = whereis(Name),
@@ -321,9 +320,7 @@ a_node_with_another_ring_size_owns_nothing() ->
 specifications_on_the_default_ring_keep_their_states_apart() ->
     Start = fun() -> [start_children(fun ignore/2, #{}) || _ <- [first, second]] end,
     Count = fun(Pid) ->
-        Children = fun() -> barrel_p2p_shard_children:which_children(Pid) end,
-        true = cluster:poll(fun() -> length(Children()) =:= 64 end, ?WAIT_MS, 1),
-        lists:sum([gen_server:call(Child, count) || {_, Child} <- Children()])
+        lists:sum([gen_server:call(Child, count) || {_, Child} <- test_groups:await_children(Pid, 64)])
     end,
     Before = Start(),
     ?assertEqual(1, barrel_p2p_shard_children:call(default, key, add, ?WAIT_MS)),

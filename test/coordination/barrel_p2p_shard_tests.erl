@@ -75,7 +75,7 @@ malformed_entries_are_ignored_and_other_sizes_reported() ->
 children_end_with_placement() ->
     process_flag(trap_exit, true),
     {ok, Pid} = barrel_p2p_shard_children:start_link([{start, {?MODULE, start_child, []}}, {on_failure, exit}]),
-    {Partitions, Children} = lists:unzip(barrel_p2p_shard_children:which_children(Pid)),
+    {Partitions, Children} = lists:unzip(test_groups:await_children(Pid, length(?ALL))),
     ?assertEqual(?ALL, Partitions),
     test_groups:kill(whereis(barrel_p2p_shard_server)),
     ?assertEqual({shutdown, {placement_ended, killed}}, receive {'EXIT', Pid, Reason} -> Reason end),

@@ -4,7 +4,7 @@
 %%% @doc Helpers for the tests of internal entries and groups on a single node.
 -module(test_groups).
 
--export([start/0, stop/1, room/0, revoke_credit/0, kill/1, remote_pid/2, entry_up/4, entry_down/3, report/1, await/1]).
+-export([start/0, stop/1, room/0, revoke_credit/0, kill/1, remote_pid/2, entry_up/4, entry_down/3, report/1, await/1, await_children/2]).
 
 -define(WAIT_MS, 30000).
 
@@ -79,3 +79,10 @@ report(Events) ->
 -spec await(fun(() -> boolean())) -> ok.
 await(Condition) ->
     ok = barrel_p2p_test_node:await(Condition, ?WAIT_MS).
+
+%% @doc Returns the children of a ring once `Count' run. `which_children/1' waits only five seconds, and only
+%% for the partitions that are already assigned.
+-spec await_children(pid(), Count :: pos_integer()) -> [{non_neg_integer(), pid()}].
+await_children(Ring, Count) ->
+    await(fun() -> length(barrel_p2p_shard_children:which_children(Ring)) =:= Count end),
+    barrel_p2p_shard_children:which_children(Ring).
