@@ -8,7 +8,7 @@
 #   N kinds proven, N failed
 #
 #   bash tools/prove.sh              all
-#   bash tools/prove.sh order races  these suites alone; hints, lines, schedules, simulator and fuzz, too
+#   bash tools/prove.sh order races  these suites alone; elections, hints, lines, schedules, simulator and fuzz, too
 set -u
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
@@ -38,6 +38,14 @@ suite() {
 
 failures() {
     awk -F'|' '{ n += $3 } END { print n + 0 }' "$BARREL_P2P_PROVE_TABLE"
+}
+
+elections() {
+    local from=$SECONDS failed=0
+    echo
+    echo "==> a thousand leaders with a quorum on one node"
+    bash tools/eunit.sh leader_tests || failed=1
+    row "elections on one node" 1000 $failed $((SECONDS - from))
 }
 
 # Needs root, for its forged ICMP messages.
@@ -94,7 +102,7 @@ fuzz() {
 if [ $# -gt 0 ]; then
     for name in "$@"; do
         case $name in
-            hints | lines | schedules | simulator | fuzz) "$name" ;;
+            elections | hints | lines | schedules | simulator | fuzz) "$name" ;;
             *) suite "$name" ;;
         esac
     done
@@ -104,6 +112,7 @@ else
         suite "$name"
     done
     if [ "$(id -u)" -eq 0 ]; then hints; fi
+    elections
     lines
     schedules
     simulator

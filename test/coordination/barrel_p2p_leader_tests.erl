@@ -43,7 +43,7 @@ leader_test_() ->
         fun a_candidate_without_a_quorum_yields_until_no_other_stands/0,
         fun a_candidate_that_has_yielded_is_not_awaited/0,
         fun one_write_covers_all_waiting_fences/0,
-        fun a_thousand_names_with_a_quorum_are_elected/0,
+        fun many_names_with_a_quorum_are_elected/0,
         fun a_majority_counts_lost_members_until_a_witness_is_synced/0,
         fun a_majority_is_at_least_min_members/0,
         fun unreachable_members_are_forgotten_without_a_majority_only_by_force/0,
@@ -342,15 +342,17 @@ one_write_covers_all_waiting_fences() ->
     ?assert(First + 10 < Second andalso Second < Third),
     ?assertEqual({[{ok, Third}], [First, Third]}, {lists:usort(Stored), lists:sort(barrel_p2p:map_keys(barrel_p2p_fences))}).
 
-a_thousand_names_with_a_quorum_are_elected() ->
+%% Each leader renews once a second. A busy machine cannot do that for a thousand.
+many_names_with_a_quorum_are_elected() ->
     end_silent_start(),
-    Names = lists:seq(1, 1000),
+    Count = prove:rounds(200, 1000),
+    Names = lists:seq(1, Count),
     _ = [{ok, follower} = barrel_p2p:lead(Name, #{quorum => 1}) || Name <- Names],
     _ = [receive {barrel_p2p_leader, Name, {elected, _}} -> ok end || Name <- Names],
     %% Whether a lease is renewed in time depends on the machine. Only its expiry may cause another election.
     #{elections := Elections} = barrel_p2p_coordination:counts(),
     #{expired_leases := Expired} = barrel_p2p_coordination:counts(),
-    ?assert(Elections >= 1000 andalso Elections =< 1000 + Expired, {Elections, Expired}).
+    ?assert(Elections >= Count andalso Elections =< Count + Expired, {Elections, Expired}).
 
 a_majority_counts_lost_members_until_a_witness_is_synced() ->
     _ = [put_member(Node, 1, up) || Node <- [b@h, c@h, d@h, e@h]],
