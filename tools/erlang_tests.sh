@@ -61,6 +61,10 @@ compile() {
         return 0
     fi
     : >"$out/.warnings"
+    # A behaviour must exist before its modules are compiled. The second run reports its faults.
+    for source in $(grep -l '^-callback' "${changed[@]}"); do
+        erlc +debug_info -I include -I "$lib/.." -o "$out" "$source" >/dev/null 2>&1 || true
+    done
     printf '%s\n' "${changed[@]}" |
         xargs -P "$processors" -n $((${#changed[@]} / processors + 1)) \
             erlc +debug_info -I include -I "$lib/.." -pa "$lib/ebin" -o "$out" >>"$out/.warnings" 2>&1 && return
