@@ -299,6 +299,8 @@ fn consecutive_writes_are_batched_into_few_messages() {
             settings.node.overlay.shuffle_period = hour;
             settings.node.members.probe_period = hour;
             settings.node.sync_period = hour;
+            // No events are read during the writes.
+            settings.unread_timeout = hour;
         })
     });
     one.join(&other);
