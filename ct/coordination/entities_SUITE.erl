@@ -241,7 +241,7 @@ with_a_map_kills_lose_no_acknowledged_update(Config) ->
         Before = run(Config, C, fun() -> each(get) end),
         await_equal(Config, C, fun() -> lists:min(lists:zipwith(fun erlang:'-'/2, each(get), Before)) > 1 end, true),
         ok = ?CLUSTER:kill_node(?config(cluster, Config), Node),
-        await_equal(Config, C, fun() -> lists:member(Node, barrel_p2p:members()) end, false)
+        await_equal(Config, C, fun() -> lists:member(Node, barrel_p2p:members() ++ nodes(connected)) end, false)
     end,
     lists:foreach(Kill, [A, B]),
     Rounds = stop_players(Config, C, Players),
