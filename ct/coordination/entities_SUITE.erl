@@ -32,11 +32,12 @@ groups() ->
             a_version_whose_entities_cannot_start_does_not_pass_a_drain,
             a_version_that_hangs_or_has_another_database_gives_its_partitions_back,
             an_init_that_calls_an_idle_key_passes_a_drain,
-            a_store_is_added_only_on_request_and_never_removed,
+            a_node_with_another_store_takes_no_partition,
             entities_continue_after_a_restart_of_the_application
         ]},
         {faults, [sequence], [
             after_a_netsplit_each_key_has_the_state_of_the_side_that_changed_it,
+            with_a_map_a_read_in_a_netsplit_hides_no_update,
             with_a_map_kills_lose_no_acknowledged_update
         ]}
     ].
@@ -177,39 +178,38 @@ an_init_that_calls_an_idle_key_passes_a_drain(Config) ->
     ?assertEqual(#{}, drain(Config, A, #{})),
     ?assertEqual([1, 1], run(Config, C, fun() -> [call(Key, get) || Key <- [key, index]] end)).
 
-a_store_is_added_only_on_request_and_never_removed(Config) ->
+a_node_with_another_store_takes_no_partition(Config) ->
     [A, B, C] = ?config(nodes, Config),
     start(Config, A, #{}),
     _ = run(Config, C, fun() -> [put_to_sleep(Key, 1) || Key <- keys()] end),
     start(Config, B, #{store => open_map(Config, B)}),
     await_equal(Config, B, fun is_rejected/0, true),
-    _ = run(Config, B, fun stop/0),
-    start(Config, B, #{store => open_map(Config, B), import_memory => true}),
-    ?assertEqual(#{}, drain(Config, A, #{})),
-    await_equal(Config, B, fun() -> barrel_p2p_map:size(name()) end, length(keys())),
-    ok = run(Config, A, fun barrel_p2p:undrain/0),
-    Refusals = fun() -> [Text || #{reason := <<"{shutdown,{store_changed", _/binary>> = Text} <- barrel_p2p_failures:list()] end,
-    await_equal(Config, A, fun() -> Refusals() =/= [] end, true),
     ?assertEqual([2], run(Config, C, fun() -> lists:usort(each(add)) end)).
 
 after_a_netsplit_each_key_has_the_state_of_the_side_that_changed_it(Config) ->
-    [A, B, C] = ?config(nodes, Config),
+    [A, B, _] = ?config(nodes, Config),
     ?assertEqual(#{}, drain(Config, B, #{})),
     start(Config, A, #{partitions => 1}),
     _ = run(Config, B, fun() -> [call(Key, {set, old}) || Key <- [untouched, read, looked_up, changed, deleted]] end),
     drawn = run(Config, A, fun() -> test_entity:hook(init, fun(token, new) -> {ok, drawn}; (_, _) -> default end), call(token, get) end),
     ok = run(Config, A, fun test_entity:unhook/0),
     start(Config, B, #{partitions => 1}),
-    ok = ?CLUSTER:partition(?config(cluster, Config), [[A], [B, C]]),
-    await_equal(Config, A, fun barrel_p2p:members/0, [A]),
-    await_equal(Config, B, fun barrel_p2p:members/0, [B, C]),
+    cut_off_first(Config),
     Use = fun() -> [call(read, get), look_up(looked_up), call(changed, {set, new}), barrel_p2p_entity:delete(name(), deleted)] end,
     ?assertEqual([0, ok, ok, ok], run(Config, B, Use)),
-    ok = ?CLUSTER:heal(?config(cluster, Config)),
-    ok = ?CLUSTER:await_members(?config(cluster, Config), ?WAIT_MS),
+    heal(Config),
     await_equal(Config, B, fun() -> call(read, get) end, old),
     Read = fun() -> [call(Key, get) || Key <- [untouched, looked_up, token, changed, deleted]] end,
     ?assertEqual([old, old, drawn, new, 0], run(Config, B, Read)).
+
+with_a_map_a_read_in_a_netsplit_hides_no_update(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    _ = [start(Config, Node, #{store => open_map(Config, Node)}) || Node <- [A, B]],
+    cut_off_first(Config),
+    _ = run(Config, A, fun() -> each(add) end),
+    ?assertEqual([0], run(Config, B, fun() -> lists:usort(each(get)) end)),
+    heal(Config),
+    await_equal(Config, B, fun() -> lists:usort(each(get)) end, [1]).
 
 entities_continue_after_a_restart_of_the_application(Config) ->
     [A, B, _] = ?config(nodes, Config),
@@ -257,6 +257,16 @@ start(Config, Node, Options) ->
         Defaults = #{name => name(), module => test_entity, partitions => 4, shutdown => ?WAIT_MS, idle => infinity},
         moves_SUITE:supervise(barrel_p2p_entity:child_spec(maps:merge(Defaults, Options)))
     end).
+
+cut_off_first(Config) ->
+    [A, B, C] = ?config(nodes, Config),
+    ok = ?CLUSTER:partition(?config(cluster, Config), [[A], [B, C]]),
+    await_equal(Config, A, fun barrel_p2p:members/0, [A]),
+    await_equal(Config, B, fun barrel_p2p:members/0, [B, C]).
+
+heal(Config) ->
+    ok = ?CLUSTER:heal(?config(cluster, Config)),
+    ok = ?CLUSTER:await_members(?config(cluster, Config), ?WAIT_MS).
 
 open_map(Config, Node) ->
     run(Config, Node, fun() -> {ok, _} = barrel_p2p_map:new(name()), {map, name()} end).

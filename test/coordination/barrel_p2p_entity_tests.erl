@@ -46,7 +46,7 @@ entities_test_() ->
         fun a_reply_follows_the_save_and_only_changes_are_saved/0,
         fun a_conflict_or_failed_save_loads_the_key_again/0,
         fun a_failed_load_does_not_look_new/0,
-        fun states_in_memory_are_saved_when_a_store_is_added/0,
+        fun a_failed_deletion_keeps_the_earlier_casts/0,
         fun the_map_store_reads_the_highest_fence_and_removes_the_others/0,
         fun a_map_that_hides_or_mixes_entries_is_refused/0
     ],
@@ -257,7 +257,9 @@ an_entity_can_delete_itself_and_cannot_call_itself() ->
     ?assertFails({calling_self, _}, call(a, {run, fun() -> call(a, get) end})),
     1 = call(a, get),
     ok = call(a, {run, fun() -> barrel_p2p_entity:delete(name, a) end}),
-    ?assertEqual(0, call(a, get)).
+    ?assertEqual(0, call(a, get)),
+    hook(init, fun(Key, new) -> barrel_p2p_entity:delete(name, Key) end),
+    ?assertFails({start_failed, {calling_self, _}}, call(c, get)).
 
 an_entity_that_deletes_itself_erases_no_later_update() ->
     Table = start_with_table(),
@@ -403,14 +405,14 @@ a_failed_load_does_not_look_new() ->
     end,
     lists:foreach(Try, [fun(_) -> {error, down} end, fun(_) -> exit(normal) end, fun(_) -> undefined end]).
 
-states_in_memory_are_saved_when_a_store_is_added() ->
-    start(#{}),
-    1 = call(running, add),
-    ok = call(asleep, fun(_, _) -> {stop, normal, ok, 2} end),
-    stop(),
-    Table = start_with_table(),
-    await(fun() -> ets:info(Table, size) =:= 2 end),
-    ?assertMatch([{asleep, _, 2}, {running, _, 1}], lists:sort(ets:tab2list(Table))).
+a_failed_deletion_keeps_the_earlier_casts() ->
+    _ = start_with_table(),
+    hook(load, fun(_) -> {error, down} end),
+    _ = [ok = cast(a, {follow, Count}) || Count <- [0, 1]],
+    ?assertFails({delete_failed, _}, barrel_p2p_entity:delete(name, a)),
+    test_entity:unhook(),
+    await(fun() -> map_get(casts, stats()) =:= 0 end),
+    ?assertEqual(2, call(a, get)).
 
 the_map_store_reads_the_highest_fence_and_removes_the_others() ->
     {ok, _} = barrel_p2p_map:new(states),
@@ -422,8 +424,11 @@ the_map_store_reads_the_highest_fence_and_removes_the_others() ->
     ok = barrel_p2p_map:put(states, {a, 2}, late_write),
     ?assertFails({save_failed, too_large}, call(a, {set, <<0:500000>>})),
     ?assertMatch({21, [#{cause := unread_write}]}, {call(a, get), barrel_p2p_losses:list()}),
+    Overtaken = fun(_, _) -> {reply, barrel_p2p_map:put(states, {a, Future - 1}, 25), stale} end,
+    ?assertFails({save_failed, conflict}, call(a, Overtaken)),
+    ?assertEqual(25, call(a, get)),
     ok = barrel_p2p_map:put(states, {a, Future}, 30),
-    ?assertFails({save_failed, conflict}, call(a, add)),
+    await(fun() -> call(a, get) =:= 30 end),
     ?assertEqual({31, [{{a, Future}, 31}]}, {call(a, add), barrel_p2p_map:to_list(states)}),
     ok = barrel_p2p_entity:delete(name, a),
     ?assertEqual([], barrel_p2p_map:to_list(states)).

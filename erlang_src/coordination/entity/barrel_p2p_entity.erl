@@ -48,7 +48,6 @@
     name := name(),
     module := module(),
     store => store(),
-    import_memory => boolean(),
     idle => timeout(),
     start_timeout => pos_integer(),
     shutdown => pos_integer(),
@@ -57,8 +56,6 @@
 %% Times are in milliseconds.
 %% <ul>
 %% <li>`store' is `memory' by default.</li>
-%% <li>`import_memory' (`false'): save the states of nodes that have `memory' in the store. They cannot
-%% return to such a node.</li>
 %% <li>`idle' (120000): a key stops when it has had no request for this long.</li>
 %% <li>`start_timeout' (10000): a start that takes longer fails.</li>
 %% <li>`shutdown' (5000): the time for `terminate', and for a deferred reply in a move. A stop
@@ -148,7 +145,7 @@ cast(Name, Key, Request) ->
 %% `init' fails. Exits like {@link cast/3}, or with `{delete_failed, Cause}'.
 %%
 %% An entity may delete itself. That takes effect when its callback has returned, before its reply and
-%% its next request.
+%% its next request. During its start the function exits with `calling_self'.
 -spec delete(name(), key()) -> ok.
 delete(Name, Key) ->
     Result =

@@ -27,7 +27,6 @@
     name := barrel_p2p_entity:name(),
     module := module(),
     store := barrel_p2p_entity:store(),
-    import_memory := boolean(),
     idle := timeout(),
     start_timeout := pos_integer(),
     shutdown := pos_integer(),
@@ -36,7 +35,7 @@
     started_at := WallClockMs :: integer(),
     backend := memory | {module(), Arg :: term()},
     %% for `barrel_p2p_losses'
-    is_stored := fun(),
+    handle_loss := fun(),
     counters := barrel_p2p_entity_stats:counters()
 }.
 
@@ -67,7 +66,7 @@ init(#{name := Name, store := Store} = Options) ->
         pid => self(),
         started_at => os:system_time(millisecond),
         backend => Store,
-        is_stored => fun barrel_p2p_entity_parcel:is_stored/3,
+        handle_loss => fun barrel_p2p_entity_partition:handle_loss/3,
         counters => barrel_p2p_entity_stats:new_counters()
     },
     case {barrel_p2p_slots:register({entities, Name}, Spec), Store} of

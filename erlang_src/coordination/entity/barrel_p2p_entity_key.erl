@@ -34,7 +34,8 @@
 -type event() ::
     {request, from(), barrel_p2p_entity_partition:request()}
     | barrel_p2p_entity_server:event()
-    %% the state of the key on a rival, which replaces none that a callback has changed
+    %% the state of the key on a rival, which replaces none that a callback has changed; with a store
+    %% it is `undefined', and the key only starts again
     | {adopt, saved()}
     | {exit, Reason :: term()}
     | {timeout, reference()}
@@ -62,6 +63,8 @@
     storage = new :: new | saved | deleted,
     queue = queue:new() :: queue:queue(request()),
     length = 0 :: non_neg_integer(),
+    %% the casts that the running deletion has overtaken
+    skipped = [] :: [request()],
     deferred = #{} :: #{from() => {Monitor :: reference(), At :: integer()}},
     %% unless `expired', the key has a process also without requests
     idle = expired :: reference() | never | expired,
@@ -243,6 +246,10 @@ handle({request, From, whereis}, _Spec, #life{phase = {deleting, _}} = Life) ->
 handle({request, From, whereis}, _Spec, #life{pid = Pid} = Life) ->
     ok = reply(From, {ok, Pid}),
     Life;
+%% The request that has started the key would start it again, for ever.
+handle({request, From, delete_next}, _Spec, #life{phase = starting} = Life) ->
+    ok = reply(From, {error, calling_self}),
+    Life;
 handle({request, From, delete_next}, _Spec, Life) ->
     ok = reply(From, {ok, ok}),
     put_first({delete, none}, Life);
@@ -419,44 +426,48 @@ report_unanswered(_Reason, _Spec, Life) ->
 
 handle_exit({deleting, {delete, From}}, normal, _Spec, Life) ->
     ok = reply(From, {ok, ok}),
-    stop_running(Life#life{saved = undefined, failure = undefined});
+    stop_running(Life#life{saved = undefined, failure = undefined, skipped = []});
 handle_exit({deleting, {delete, From}}, Reason, Spec, Life) ->
     ok = reply(From, {error, {delete_failed, Reason}}),
-    count_failure(delete, Reason, Spec, Life);
+    Restored = lists:foldr(fun put_first/2, Life#life{skipped = []}, Life#life.skipped),
+    count_failure(delete, Reason, Spec, Restored);
 %% The partition stops, and the callers go to its successor.
 handle_exit(starting, interrupted, _Spec, Life) ->
     Life;
 handle_exit(starting, Reason, Spec, Life) ->
-    fail_start(Reason, count_failure(start, Reason, Spec, Life));
+    fail_start(Reason, Spec, count_failure(start, Reason, Spec, Life));
 handle_exit({ended, Cause}, Reason, Spec, Life) when is_atom(Cause) ->
     case {barrel_p2p_child_options:is_normal_exit(Reason), Cause} of
         {true, ordered} -> Life;
         {true, none} -> stop_running(Life);
         {false, ordered} -> count_failure(terminate, Reason, Spec, Life);
-        {false, none} -> plan_restart(none, Reason, count_failure(info, Reason, Spec, Life))
+        {false, none} -> plan_restart(Reason, Spec, count_failure(info, Reason, Spec, Life))
     end;
 handle_exit({ended, Request}, Reason, Spec, Life) ->
     ok = reply(caller(Request), {error, Reason}),
-    plan_restart(Request, Reason, count_failure(element(1, Request), Reason, Spec, Life));
+    plan_restart(Reason, Spec, count_failure(element(1, Request), Reason, Spec, Life));
 handle_exit(Phase, Reason, Spec, #life{key = Key} = Life) ->
     ok = barrel_p2p_entity_stats:record_loss(Spec, Key, entity_killed),
     handle_exit({ended, current_request(Life#life{phase = Phase})}, Reason, Spec, Life).
 
 %% The calls fail. The casts wait for a start that succeeds, unless a deletion follows them.
-fail_start(Reason, #life{queue = Queue} = Life) ->
+fail_start(Reason, Spec, #life{queue = Queue} = Life) ->
     IsNoDeletion = fun(Request) -> element(1, Request) =/= delete end,
     {Before, FromDeletion} = lists:splitwith(IsNoDeletion, queue:to_list(Queue)),
     lists:foreach(fun(Request) -> reply(caller(Request), {error, {start_failed, Reason}}) end, Before),
+    Kept = [Request || Request <- Before, caller(Request) =:= none],
     case FromDeletion of
-        [] -> back_off(set_queue([Request || Request <- Before, caller(Request) =:= none], Life));
-        _ -> set_queue(FromDeletion, Life)
+        [] -> back_off(set_queue(Kept, Life));
+        [Deletion | Later] -> start_process({deleting, Deletion}, Spec, set_queue(Later, Life#life{skipped = Kept}))
     end.
 
-plan_restart(_Request, _Reason, #life{length = 0} = Life) ->
+plan_restart(_Reason, _Spec, #life{length = 0} = Life) ->
     back_off(Life);
-plan_restart(none, Reason, #life{failure = #{failures := Failures}} = Life) when Failures >= ?MAX_RESTARTS ->
-    fail_start(Reason, Life);
-plan_restart(_Request, _Reason, Life) ->
+plan_restart(Reason, Spec, #life{failure = #{step := info, failures := Failures}} = Life) when
+    Failures >= ?MAX_RESTARTS, Reason =/= interrupted
+->
+    fail_start(Reason, Spec, Life);
+plan_restart(_Reason, _Spec, Life) ->
     Life.
 
 back_off(#life{length = 0, idle = expired} = Life) ->

@@ -89,19 +89,29 @@ handle_info(retry, State) ->
 handle_info(_Message, State) ->
     {noreply, State}.
 
-%% A serving partition has the writes of its predecessors. So the writer of the higher entry has not
-%% read one that arrives only now.
+%% A serving partition has the writes of its predecessors. So an entry that arrives only now is either
+%% its own, or one that it has not read.
+check_order({_Key, 0}, _State) ->
+    ok;
 check_order({Key, Fence}, #state{spec = Spec, index = Index}) ->
-    IsLate = lists:any(fun({_, Other}) -> Other > Fence end, ets:lookup(Index, Key)),
-    case IsLate andalso is_serving(Key, Spec) of
-        true -> barrel_p2p_entity_stats:record_loss(Spec, Key, unread_write);
-        false -> ok
+    Highest = lists:max([0 | [Other || {_, Other} <- ets:lookup(Index, Key)]]),
+    case Fence =/= Highest andalso find_gate(Key, Spec) of
+        {ok, Gate} when Fence > Highest ->
+            barrel_p2p_admission:child(Gate) ! {?MODULE, {new_entry, Key, Fence}},
+            ok;
+        {ok, Gate} ->
+            report_if_serving(Gate, Key, Spec);
+        _ ->
+            ok
     end.
 
-is_serving(Key, #{name := Name, partitions := Size}) ->
-    case barrel_p2p_admission:find({ring, Name, Size}, erlang:phash2(Key, Size)) of
-        {ok, Gate} -> barrel_p2p_admission:is_open(Gate);
-        error -> false
+find_gate(Key, #{name := Name, partitions := Size}) ->
+    barrel_p2p_admission:find({ring, Name, Size}, erlang:phash2(Key, Size)).
+
+report_if_serving(Gate, Key, Spec) ->
+    case barrel_p2p_admission:is_open(Gate) of
+        true -> barrel_p2p_entity_stats:record_loss(Spec, Key, unread_write);
+        false -> ok
     end.
 
 start_sync(#state{map = Map, sync = undefined, waiting = [_ | _] = Waiting} = State) ->

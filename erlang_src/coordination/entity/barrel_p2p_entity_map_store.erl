@@ -6,13 +6,16 @@
 %%% A map cannot compare and write in one step. So each tenure writes its own entry `{Key, Fence}', and
 %%% the highest fence counts: a late write of a predecessor then replaces nothing. The version of a key
 %%% is that fence.
+%%%
+%%% A state that only `init' has made gets the fence 0. So a read on one side of a netsplit does not hide
+%%% the updates of the other.
 -module(barrel_p2p_entity_map_store).
 -behaviour(barrel_p2p_entity_store).
 
 %% barrel_p2p_entity_store
 -export([load/2, save/4, delete/3]).
 
--type arg() :: #{map := barrel_p2p_map:name(), index := pid()}.
+-type arg() :: #{map := barrel_p2p_map:name(), index := pid(), is_initial => true}.
 -type key() :: barrel_p2p_entity:key().
 -type fence() :: barrel_p2p_fences:fence().
 
@@ -37,10 +40,12 @@ read(Map, Key, [Highest | _]) ->
     end.
 
 -spec save(arg(), key(), term(), fence() | undefined) -> {ok, fence()} | {error, term()}.
-save(#{map := Map, index := Index}, Key, Saved, Version) ->
+save(#{map := Map, index := Index} = Arg, Key, Saved, Version) ->
     case {barrel_p2p_entity_map_index:fences(Index, Key), barrel_p2p_context:find()} of
         {[Highest | _], _} when Highest =/= Version ->
             {error, conflict};
+        {[], {ok, _}} when is_map_key(is_initial, Arg) ->
+            write(Map, Key, Saved, [0]);
         {Fences, {ok, #{fence := Own}}} ->
             %% after a restart of the cluster with an earlier clock, the stored fence is the higher one
             write(Map, Key, Saved, lists:reverse(lists:usort([Own | Fences])));

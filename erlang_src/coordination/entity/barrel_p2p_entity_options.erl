@@ -13,7 +13,6 @@
     name := barrel_p2p_entity:name(),
     module := module(),
     store := barrel_p2p_entity:store(),
-    import_memory := boolean(),
     idle := timeout(),
     start_timeout := pos_integer(),
     shutdown := pos_integer(),
@@ -22,7 +21,6 @@
 
 -define(DEFAULTS, #{
     store => memory,
-    import_memory => false,
     idle => 120000,
     start_timeout => 10000,
     shutdown => 5000,
@@ -53,7 +51,6 @@ is_option({module, Module}) -> is_atom(Module);
 is_option({store, memory}) -> true;
 is_option({store, {map, Map}}) -> barrel_p2p_map_options:check(Map, #{}) =:= ok;
 is_option({store, {Module, _Arg}}) -> is_atom(Module);
-is_option({import_memory, Imports}) -> is_boolean(Imports);
 is_option({idle, Ms}) -> Ms =:= infinity orelse is_up_to(Ms, 1 bsl 32 - 1);
 is_option({start_timeout, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);
 is_option({shutdown, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);

@@ -6,7 +6,7 @@
 -module(barrel_p2p_entity_parcel).
 
 %% API
--export([pack/4, open/2, is_stored/3]).
+-export([pack/4, open/2, read_states/1, is_stored/3]).
 
 -export_type([parcel/0, states/0]).
 
@@ -49,10 +49,11 @@ add_state(Key, Life, States) ->
     {ok, parcel()} | {error, {store_changed, From :: term(), To :: term()} | not_a_state_of_entities}.
 open(#{state := {?FORMAT, #{origin := {From, _} = Origin, store := Before} = Parcel}}, Spec) ->
     Store = identify_store(Spec),
-    IsImport = Before =:= memory andalso map_get(import_memory, Spec),
-    case Before =:= Store orelse IsImport orelse From =:= node() of
+    %% a test may start the entities again with another store
+    IsEmptyRestart = From =:= node() andalso map_get(states, Parcel) =:= #{},
+    case Before =:= Store orelse IsEmptyRestart of
         true ->
-            {ok, choose_candidates(plan_saves(Store, Parcel), Spec)};
+            {ok, choose_candidates(Parcel, Spec)};
         false ->
             ok = barrel_p2p_entity_trials:record(failed, Origin, Spec),
             {error, {store_changed, Before, Store}}
@@ -61,6 +62,16 @@ open(#{state := _}, _Spec) ->
     {error, not_a_state_of_entities};
 open(#{}, Spec) ->
     open(#{state => pack(#{}, #{}, #{sample => [], deleted => []}, Spec)}, Spec).
+
+%% @doc Returns the keys that an encoded parcel names, and its states.
+-spec read_states(binary()) -> {[key()], states()}.
+read_states(Bytes) ->
+    case binary_to_term(Bytes) of
+        {?FORMAT, #{sample := Sample, keys := Keys, states := States}} ->
+            {Sample ++ maps:keys(Keys) ++ maps:keys(States), States};
+        _ ->
+            {[], #{}}
+    end.
 
 %% @doc Whether the store has all that is known of a parcel that is lost for this cause.
 -spec is_stored(barrel_p2p_entity:store(), barrel_p2p_losses:cause(), barrel_p2p_kept_state:kept()) -> boolean().
@@ -83,12 +94,6 @@ has_unsaved(undefined) ->
 identify_store(#{store := memory}) -> memory;
 identify_store(#{store := {map, _} = Map}) -> Map;
 identify_store(#{store := {_Module, _Arg}}) -> module.
-
-%% A key that starts with a state from `memory' saves it in the store.
-plan_saves(memory, Parcel) ->
-    Parcel;
-plan_saves(_Store, #{states := States} = Parcel) ->
-    add_running(maps:keys(States), Parcel).
 
 choose_candidates(#{origin := Origin, sample := Sample} = Parcel, Spec) ->
     case {barrel_p2p_entity_trials:has_passed(Origin, Spec), select_keys(used, Parcel)} of

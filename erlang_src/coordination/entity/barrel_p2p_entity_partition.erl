@@ -17,12 +17,13 @@
 %%% Each reply passes this process, and it answers all begun requests before it exits. So a caller that
 %%% sees its orderly exit knows that the request has not run, and sends it to the successor.
 %%%
-%%% A partition that loses to a rival sends its states there, because most keys were not used on both.
+%%% The states of a partition that loses to a rival go there, because most keys were not used on both.
+%%% With a store, the winner loads its keys again instead.
 -module(barrel_p2p_entity_partition).
 -behaviour(gen_server).
 
 %% API
--export([start_link/2, request/4]).
+-export([start_link/2, request/4, handle_loss/3]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2, format_status/1]).
 
@@ -75,7 +76,7 @@ start_link(Spec, _Partition) ->
     {ok, Reply :: term()} | {error, Reason :: term()}.
 request(Name, Key, Request, Deadline) ->
     Find = fun() -> barrel_p2p_shard_children:find_target(Name, Key) end,
-    case barrel_p2p_call:request(Find, {entity, Key, Request}, Deadline) of
+    try barrel_p2p_call:request(Find, {entity, Key, Request}, Deadline) of
         {reply, Result} ->
             Result;
         {failed, Reason} when Reason =:= shutdown; Reason =:= noproc ->
@@ -87,6 +88,9 @@ request(Name, Key, Request, Deadline) ->
             {error, Reason};
         no_target ->
             {error, noproc}
+    catch
+        %% the process of the call was not started
+        error:Limit when Limit =:= system_limit; Limit =:= {erpc, system_limit} -> {error, overloaded}
     end.
 
 %%%===================================================================
@@ -107,7 +111,7 @@ init(#{name := Name} = Spec) ->
 handle_call({entity, Key, {call, _, _, _} = Request}, From, State) ->
     {noreply, apply_event(Key, {request, From, Request}, State)};
 handle_call({entity, _Key, {adopt, States}}, _From, State) ->
-    {reply, {ok, ok}, maps:fold(fun adopt/3, State, States)};
+    {reply, {ok, ok}, absorb_rival(States, State)};
 handle_call({entity, Key, Request}, {Process, _} = From, State) ->
     case is_process_alive(Process) of
         true -> {noreply, apply_event(Key, {request, From, Request}, State)};
@@ -140,6 +144,11 @@ handle_info({barrel_p2p_child, Message}, State) ->
     {noreply, handle_runner(Message, State)};
 handle_info({barrel_p2p_entity_map_index, prepared}, #state{mode = syncing} = State) ->
     {noreply, begin_trial(State)};
+handle_info({barrel_p2p_entity_map_index, {new_entry, Key, Fence}}, State) when is_map_key(Key, State#state.keys) ->
+    case barrel_p2p_context:find() of
+        {ok, #{fence := Fence}} -> {noreply, State};
+        _OfAnotherTenure -> {noreply, adopt(Key, undefined, State)}
+    end;
 handle_info({timeout, Timer, tick}, #state{timer = Timer} = State) ->
     {noreply, tick(State)};
 handle_info(_Message, State) ->
@@ -150,12 +159,7 @@ terminate(_Reason, #state{spec = Spec, pids = Pids} = State) ->
     lists:foreach(fun barrel_p2p_entity_server:interrupt/1, maps:keys(Pids)),
     #state{keys = Keys, asleep = Asleep} = Stopped = await_exits(State#state{mode = stopped}),
     Notes = #{sample => Stopped#state.sample, deleted => Stopped#state.deleted},
-    {_Format, #{states := States}} = Packed = barrel_p2p_entity_parcel:pack(Keys, Asleep, Notes, Spec),
-    case has_lost() of
-        true -> send_to_winner(States, Spec);
-        false -> ok
-    end,
-    barrel_p2p_kept_state:hand_over(Packed).
+    barrel_p2p_kept_state:hand_over(barrel_p2p_entity_parcel:pack(Keys, Asleep, Notes, Spec)).
 
 -spec format_status(Status) -> Status when Status :: #{state | message | reason => term(), log => list()}.
 format_status(#{state := #state{spec = #{name := Name}, keys = Keys}} = Status) ->
@@ -223,24 +227,29 @@ store_stopped(Key, Life, #state{keys = Keys, asleep = Asleep} = State) ->
 %%% Rivals
 %%%===================================================================
 
-has_lost() ->
-    case barrel_p2p_context:find() of
-        {ok, #{flags := Flags}} -> barrel_p2p_context:access(Flags) =:= superseded;
-        error -> false
-    end.
+%% @doc Handles a parcel that this node drops, or has not got. Runs in {@link barrel_p2p_losses}.
+-spec handle_loss(barrel_p2p_entity_host:spec(), barrel_p2p_losses:cause(), barrel_p2p_kept_state:kept()) ->
+    IsStored :: boolean().
+handle_loss(#{name := Name, store := Store}, rival, {_Ref, Bytes} = Kept) ->
+    _ = spawn(fun() -> send_to_winner(Name, barrel_p2p_entity_parcel:read_states(Bytes)) end),
+    barrel_p2p_entity_parcel:is_stored(Store, rival, Kept);
+handle_loss(#{store := Store}, Cause, Kept) ->
+    barrel_p2p_entity_parcel:is_stored(Store, Cause, Kept).
 
-%% The slot reports the loss in any case.
-send_to_winner(States, #{name := Name}) when map_size(States) > 0 ->
-    [AnyKey | _] = maps:keys(States),
-    _ = spawn(?MODULE, request, [Name, AnyKey, {adopt, States}, barrel_p2p_time:deadline(?ADOPT_MS)]),
-    ok;
-send_to_winner(_Empty, _Spec) ->
+send_to_winner(Name, {[AnyKey | _], States}) ->
+    request(Name, AnyKey, {adopt, States}, barrel_p2p_time:deadline(?ADOPT_MS));
+send_to_winner(_Name, {[], _States}) ->
     ok.
 
-adopt(Key, Saved, #state{spec = #{store := Store}, deleted = Deleted} = State) ->
-    case Store =:= memory andalso not lists:member(erlang:phash2(Key), Deleted) of
-        true -> apply_event(Key, {adopt, Saved}, State);
-        false -> State
+absorb_rival(States, #state{spec = #{backend := memory}} = State) ->
+    maps:fold(fun adopt/3, State, States);
+absorb_rival(_States, #state{keys = Keys} = State) ->
+    maps:fold(fun(Key, _Life, Acc) -> adopt(Key, undefined, Acc) end, State, Keys).
+
+adopt(Key, Saved, #state{deleted = Deleted} = State) ->
+    case lists:member(erlang:phash2(Key), Deleted) of
+        true -> State;
+        false -> apply_event(Key, {adopt, Saved}, State)
     end.
 
 %% A key that looks new may have a state on a rival.

@@ -67,7 +67,7 @@
     timeout = infinity :: timeout(),
     %% the last state that was saved, its dump, and the store's version of that
     state = none :: {ok, term()} | none,
-    dump = new :: {saved, term()} | new,
+    dump = new :: {saved | unsaved, term()} | new,
     history = initial :: initial | changed,
     version :: barrel_p2p_entity_store:version() | undefined
 }).
@@ -175,16 +175,11 @@ delete(#entity{backend = Backend, key = Key, partition = Partition}) ->
 %% The start also includes `handle_continue' and the messages that `init' has sent to itself. Until
 %% then the state may be a placeholder, and is not saved.
 -spec init({#entity{}, saved()}) -> {ok, term(), barrel_p2p_entity:action()}.
-init({#entity{name = Name, key = Key, module = Module, backend = Backend} = Entity, Saved}) ->
+init({#entity{name = Name, key = Key, module = Module} = Entity, Saved}) ->
     _ = put('$initial_call', {Module, init, 2}),
     _ = put('$process_label', {barrel_p2p_entity, Name, Key}),
     ok = update(Entity),
-    {Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
-    {Origin, Given, History} =
-        case Saved of
-            undefined -> {store, Stored, initial};
-            {Kept, Bytes} -> {memory, {saved, binary_to_term(Bytes)}, Kept}
-        end,
+    #entity{dump = Given} = Loaded = load(Saved, Entity),
     {State, Action} =
         case run_callback(init, [Key, Given]) of
             {ok, First} -> {First, infinity};
@@ -194,10 +189,16 @@ init({#entity{name = Name, key = Key, module = Module, backend = Backend} = Enti
         end,
     %% an exit signal would end the process without its state
     TrapsExits = process_flag(trap_exit, true),
-    Loaded = Entity#entity{alias = alias(), traps_exits = TrapsExits, dump = Stored, version = Version},
-    ok = update(set_timeout(Action, Loaded#entity{state = {ok, State}, history = History})),
-    self() ! {?MODULE, {initialized, Origin}},
+    Initialized = Loaded#entity{alias = alias(), traps_exits = TrapsExits, state = {ok, State}},
+    ok = update(set_timeout(Action, Initialized)),
+    self() ! {?MODULE, initialized},
     {ok, State, Action}.
+
+load(undefined, #entity{backend = Backend, key = Key} = Entity) ->
+    {Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
+    Entity#entity{dump = Stored, version = Version};
+load({History, Bytes}, Entity) ->
+    Entity#entity{dump = {saved, binary_to_term(Bytes)}, history = History}.
 
 %% For callers that have the pid.
 -spec handle_call(term(), gen_server:from(), term()) -> result().
@@ -283,18 +284,13 @@ handle_command({cast, Depth, Request}, Entity, State) ->
     ok = update(Entity#entity{phase = in_request, depth = Depth, write = repeated}),
     finish_request(noreply, handle_cast(Request, State));
 %% `handle_continue' has run, and may also have sent a message to this process.
-handle_command({initialized, Origin}, _Entity, State) ->
-    self() ! {?MODULE, {started, Origin}},
+handle_command(initialized, _Entity, State) ->
+    self() ! {?MODULE, started},
     keep(State);
-handle_command({started, Origin}, #entity{backend = Backend, dump = Stored} = Entity, State) ->
-    Started = Entity#entity{phase = waiting, state = none},
-    %% the result of `init' is saved with the first request, which spares a new key one write
-    case Backend =/= memory andalso Origin =:= store andalso Entity#entity.state =:= {ok, State} of
-        true -> update(Started);
-        false -> update(save(State, Started))
-    end,
-    case {Origin, Stored} of
-        {store, new} -> notify({started, new});
+handle_command(started, #entity{dump = Given} = Entity, State) ->
+    ok = update(finish_start(State, Entity#entity{phase = waiting})),
+    case Given of
+        new -> notify({started, new});
         _ -> notify({started, saved})
     end,
     keep(State);
@@ -442,6 +438,16 @@ has_callback(Module, Function, Arity) ->
 %%% The state
 %%%===================================================================
 
+%% A store gets the result of `init' with the first request, which spares a new key one write.
+finish_start(State, #entity{backend = memory} = Entity) ->
+    Entity#entity{state = {ok, State}, dump = {saved, dump(State, Entity)}};
+finish_start(State, #entity{dump = new} = Entity) ->
+    Entity#entity{state = none, dump = {unsaved, dump(State, Entity)}};
+finish_start(State, #entity{state = {ok, State}} = Entity) ->
+    Entity#entity{state = none};
+finish_start(State, Entity) ->
+    save(State, Entity).
+
 %% `dump' runs after each change also with `memory'. At a stop, its crash would lose the state.
 save(_State, #entity{phase = starting} = Entity) ->
     Entity;
@@ -455,21 +461,25 @@ save(_State, #entity{write = delete, backend = Backend, key = Key, version = Ver
     end;
 save(State, #entity{state = {ok, State}} = Entity) ->
     Entity;
-save(State, #entity{module = Module} = Entity) ->
-    Dump =
-        case has_callback(Module, dump, 1) of
-            true -> run_callback(dump, [State]);
-            false -> State
-        end,
-    write(Dump, Entity#entity{state = {ok, State}}).
+save(State, Entity) ->
+    write(dump(State, Entity), Entity#entity{state = {ok, State}}).
+
+dump(State, #entity{module = Module}) ->
+    case has_callback(Module, dump, 1) of
+        true -> run_callback(dump, [State]);
+        false -> State
+    end.
 
 write(Dump, #entity{dump = {saved, Dump}} = Entity) ->
     Entity;
-write(Dump, #entity{backend = memory, dump = new} = Entity) ->
-    Entity#entity{dump = {saved, Dump}};
 write(Dump, #entity{backend = memory} = Entity) ->
     Entity#entity{dump = {saved, Dump}, history = changed};
-write(Dump, #entity{backend = Backend, key = Key, version = Version, write = Attempts} = Entity) ->
+write(Dump, #entity{backend = {barrel_p2p_entity_map_store = Store, Arg}, dump = {unsaved, Dump}} = Entity) ->
+    write_to({Store, Arg#{is_initial => true}}, Dump, Entity);
+write(Dump, #entity{backend = Backend} = Entity) ->
+    write_to(Backend, Dump, Entity).
+
+write_to(Backend, Dump, #entity{key = Key, version = Version, write = Attempts} = Entity) ->
     Next = barrel_p2p_entity_store:save(Backend, Key, Dump, Version, Attempts),
     Entity#entity{dump = {saved, Dump}, version = Next}.
 

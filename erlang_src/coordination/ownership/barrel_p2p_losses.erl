@@ -22,16 +22,16 @@
 %% @doc Reports a lost state, unless it is that of entities whose store has it.
 -spec record(barrel_p2p_slots:set(), Index :: non_neg_integer(), cause()) -> ok.
 record({ring, Name, _} = Set, Index, Cause) ->
-    case is_stored(barrel_p2p_slots:get({entities, Name}), barrel_p2p_slots:slot(Set, Index), Cause) of
+    case offer_to_entities(barrel_p2p_slots:get({entities, Name}), barrel_p2p_slots:slot(Set, Index), Cause) of
         true -> report_stored(Set, Cause);
         false -> record_loss(Set, Index, Cause)
     end;
 record(Set, Index, Cause) ->
     record_loss(Set, Index, Cause).
 
-is_stored(#{is_stored := IsStored, store := Store}, Slot, Cause) ->
-    IsStored(Store, Cause, barrel_p2p_kept_state:find(Slot));
-is_stored(undefined, _Slot, _Cause) ->
+offer_to_entities(#{handle_loss := HandleLoss} = Spec, Slot, Cause) ->
+    HandleLoss(Spec, Cause, barrel_p2p_kept_state:find(Slot));
+offer_to_entities(undefined, _Slot, _Cause) ->
     false.
 
 report_stored(_Set, node_stops) ->

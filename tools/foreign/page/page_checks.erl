@@ -9,7 +9,7 @@
 %% API
 -export([main/1]).
 %% Internal, runs on the nodes
--export([start_service/1, join_group/1]).
+-export([start_service/1, join_group/1, start_entities/1, init/2, handle_call/3]).
 
 -import(page_browser, [await/2, command/3, evaluate/2]).
 
@@ -34,7 +34,7 @@ main([Program, Address, Results]) ->
     [ok = call(Context, Node, barrel_p2p, join, [First]) || Node <- Others],
     Checks = [
         {"the graph shows all members, with round-trip times", fun shows_members/1},
-        {"services, groups, maps, leaders and throughput appear", fun shows_contents/1},
+        {"services, groups, maps, leaders, entities and throughput appear", fun shows_contents/1},
         {"names that look like HTML stay text", fun keeps_text/1},
         {"looking opens no channel, and an idle one closes", fun shows_channels/1},
         {"a killed node disappears without a reload", fun drops_killed_node/1},
@@ -78,6 +78,8 @@ shows_contents(#{browser := Browser, nodes := [First, Second, _, Last]} = Contex
     await(Browser, has_row(groups, "lobby,chat,2,1,2")),
     await(Browser, has_row(maps, "users,in memory,1")),
     await(Browser, has_row(leaders, "greeter,node04,1")),
+    ok = call(Context, First, ?MODULE, start_entities, [carts]),
+    await(Browser, has_row(entities, "carts,memory,1,0,0,0,0")),
     await(Browser, "/[1-9][0-9.]* (Ki)?B.s/.test(document.querySelector('#links').innerText)"),
     await(Browser, has_text(events, "greeter registered on node04")).
 
@@ -85,7 +87,8 @@ keeps_text(#{browser := Browser, nodes := [First, Second | _]} = Context) ->
     [ok = call(Context, Second, ?MODULE, start_service, [Name]) || Name <- ?HOSTILE],
     [ok = call(Context, First, ?MODULE, join_group, [Name]) || Name <- ?HOSTILE],
     [{ok, _} = call(Context, First, barrel_p2p, new_map, [binary_to_atom(Name)]) || Name <- ?HOSTILE],
-    [await(Browser, has_text(Section, Name)) || Section <- [services, groups, maps, leaders, events], Name <- ?HOSTILE],
+    [ok = call(Context, First, ?MODULE, start_entities, [Name]) || Name <- ?HOSTILE],
+    [await(Browser, has_text(Section, Name)) || Section <- [services, groups, maps, leaders, entities, events], Name <- ?HOSTILE],
     ?assertEqual(<<"0,">>, evaluate(Browser, "[document.querySelectorAll('main script, main img').length, window.injected]")).
 
 shows_channels(#{browser := Browser, nodes := [First, Second | _] = Nodes} = Context) ->
@@ -172,3 +175,12 @@ start_service(Name) ->
 join_group(Group) ->
     _ = barrel_p2p_pg:start(chat),
     barrel_p2p_pg:join(chat, Group, whereis(init)).
+
+start_entities(Name) ->
+    {ok, Host} = barrel_p2p_entity:start_link(#{name => Name, module => ?MODULE, partitions => 1}),
+    true = unlink(Host),
+    barrel_p2p_entity:call(Name, key, ping, 30000).
+
+init(_Key, _Saved) -> {ok, []}.
+
+handle_call(ping, _From, State) -> {reply, ok, State}.
