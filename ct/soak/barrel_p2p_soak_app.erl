@@ -3,19 +3,21 @@
 %%%
 %%% @doc The application of the soak, and its supervisor. It uses only what the manual describes.
 %%%
-%%% A node of the role `web' runs a client. One of the role `backend' also runs the counters and the workers.
+%%% A node of the role `web' runs a client. One of the role `backend' also runs the counters, the entities
+%%% and the workers.
 -module(barrel_p2p_soak_app).
 -behaviour(application).
 -behaviour(supervisor).
 
 %% API
--export([launch/4, stop_client/0, counters/0, owners/1, shutdown_ms/0, call/2]).
+-export([launch/5, stop_client/0, counters/0, owners/1, shutdown_ms/0, call/2]).
 %% Callbacks
 -export([start/2, stop/1, init/1, refuse_start/0]).
 
--export_type([role/0, version/0]).
+-export_type([role/0, version/0, load/0]).
 
 -type role() :: backend | web.
+-type load() :: with_entities | without_entities.
 -type version() :: good | barrel_p2p_soak_bad_counter:fault().
 
 -define(PARTITIONS, 16).
@@ -24,11 +26,11 @@
 -define(START_TIMEOUT_MS, 1500).
 
 %% @doc Starts the application. It is permanent, so the VM halts if its supervisor gives up.
--spec launch(role(), version(), Quorum :: none | majority, Records :: file:filename()) -> ok.
-launch(Role, Version, Quorum, Records) ->
+-spec launch(role(), version(), Quorum :: none | majority, load(), Records :: file:filename()) -> ok.
+launch(Role, Version, Quorum, Load, Records) ->
     ok = barrel_p2p_soak_records:open(Records),
     ok = barrel_p2p_soak_records:write({launched, Version}),
-    Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, {Role, Version, Quorum}}}],
+    Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, {Role, Version, Quorum, Load}}}],
     ok = application:load({application, ?MODULE, Keys}),
     application:start(?MODULE, permanent).
 
@@ -76,10 +78,15 @@ stop(_State) ->
     ok.
 
 %% The supervisor tolerates no exit, because no failure of a counter may reach it.
-init({Role, Version, Quorum}) ->
+init({Role, Version, Quorum, Load}) ->
     Group = [#{id => scope, start => {barrel_p2p_pg, start_link, []}}, #{id => listener, start => {barrel_p2p_soak_client, start_listener, []}}],
-    Client = #{id => client, start => {barrel_p2p_soak_client, start_link, []}, shutdown => infinity},
-    {ok, {#{intensity => 0}, Group ++ children(Role, Version, Quorum) ++ [Client]}}.
+    Client = #{id => client, start => {barrel_p2p_soak_client, start_link, [Load]}, shutdown => infinity},
+    {ok, {#{intensity => 0}, Group ++ children(Role, Version, Quorum) ++ entities(Role, Load) ++ [Client]}}.
+
+entities(backend, with_entities) ->
+    barrel_p2p_soak_entity:child_specs() ++ [barrel_p2p_soak_entity_load:child_spec()];
+entities(_Role, _Load) ->
+    [].
 
 children(web, _Version, _Quorum) ->
     [];

@@ -8,7 +8,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, start_listener/0, set_recurring_jobs/0, read_all/0, add/2, keep_busy/2]).
+-export([start_link/1, start_listener/0, set_recurring_jobs/0, read_all/0, add/2, keep_busy/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -20,9 +20,9 @@
 -define(EVERY_MS, 2000).
 -define(BURST_CALLS, 400).
 
--spec start_link() -> {ok, pid()}.
-start_link() ->
-    gen_server:start_link(?MODULE, [], []).
+-spec start_link(barrel_p2p_soak_app:load()) -> {ok, pid()}.
+start_link(Load) ->
+    gen_server:start_link(?MODULE, Load, []).
 
 -spec start_listener() -> {ok, pid()}.
 start_listener() ->
@@ -69,9 +69,13 @@ busy_ms() ->
     round(2.4 * barrel_p2p_soak_app:shutdown_ms()).
 
 %% The state is the number of requests in progress.
-init([]) ->
+init(Load) ->
     _ = process_flag(trap_exit, true),
     self() ! {tick, 0},
+    case Load of
+        with_entities -> self() ! entity_tick;
+        without_entities -> ok
+    end,
     {ok, 0}.
 
 handle_call(_Request, _From, Open) ->
@@ -84,6 +88,10 @@ handle_info({tick, N}, Open) ->
     _ = erlang:send_after(?TICK_MS, self(), {tick, N + 1}),
     _ = [ok = barrel_p2p_pg:publish(listeners, {news, self(), N div 8 + 1}) || N rem 8 =:= 0],
     _ = spawn_link(fun() -> request(N rem 8) end),
+    {noreply, Open + 1};
+handle_info(entity_tick, Open) ->
+    _ = erlang:send_after(?TICK_MS, self(), entity_tick),
+    _ = spawn_link(fun barrel_p2p_soak_entity_load:send_request/0),
     {noreply, Open + 1};
 handle_info({'EXIT', _Request, Reason}, Open) ->
     ok = record_exit(Reason),

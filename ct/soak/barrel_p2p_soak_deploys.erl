@@ -13,6 +13,7 @@
 -define(CLUSTER, barrel_p2p_test_cluster).
 -define(RECORDS, barrel_p2p_soak_records).
 -define(APP, barrel_p2p_soak_app).
+-define(ENTITY_LOAD, barrel_p2p_soak_entity_load).
 -define(MIN_BACKENDS, 3).
 -define(MAX_BACKENDS, 5).
 %% The limit of each step, and of the time to settle. Most of it is a margin for a loaded machine.
@@ -23,7 +24,8 @@
 -define(FAULT_MS, 16000).
 
 -type options() :: #{
-    kind := orderly | all | tokens,
+    kind := barrel_p2p_soak_judge:kind() | tokens,
+    load := ?APP:load(),
     seed := integer(),
     ms := pos_integer(),
     dir := file:filename(),
@@ -46,6 +48,7 @@ main() ->
     io:format("soak: an application; the same choices again: ~s~n", [Again]),
     Options = #{
         kind => list_to_atom(Kind),
+        load => with_entities,
         seed => list_to_integer(Seed),
         ms => round(barrel_p2p_soak:number(Minutes) * 60000),
         dir => filename:absname("nodes"),
@@ -71,15 +74,24 @@ run(#{kind := Kind, seed := Seed, dir := Dir} = Options) ->
     try
         Run = #run{options = Options, cluster = Cluster, nodes = [{Node, backend} || Node <- ?CLUSTER:nodes(Cluster)]},
         Records = run_application(Run),
-        _ = [
-            io:format("~-22s ~s~n", [Label, lists:join(", ", [io_lib:format("~0p ~b", [What, N]) || {What, N} <- Counts])])
-         || {Label, Counts} <- barrel_p2p_soak_judge:counts(Records)
-        ],
-        [check_logs(Kind, Dir) | barrel_p2p_soak_judge:verdicts(Kind, ?APP:counters(), Records)]
+        lists:foreach(fun print_counts/1, barrel_p2p_soak_judge:counts(Records)),
+        Verdicts = barrel_p2p_soak_judge:verdicts(Kind, ?APP:counters(), Records),
+        [check_logs(Kind, Dir) | Verdicts ++ judge_entities(Options)]
     after
         ok = ?CLUSTER:stop(Cluster),
         ok = ?RECORDS:write_text(filename:join(Dir, "journal.txt"))
     end.
+
+judge_entities(#{load := with_entities, kind := Kind}) ->
+    Records = ?RECORDS:read(entities),
+    lists:foreach(fun print_counts/1, barrel_p2p_soak_entity_judge:counts(Records)),
+    barrel_p2p_soak_entity_judge:verdicts(Kind, barrel_p2p_soak_entity:count(), Records);
+judge_entities(#{load := without_entities}) ->
+    [].
+
+print_counts({Label, Counts}) ->
+    Texts = [io_lib:format("~0p ~b", [What, N]) || {What, N} <- Counts],
+    io:format("~-22s ~s~n", [Label, lists:join(", ", Texts)]).
 
 %% Returns the records. A failed step ends the run, and the records until then are judged.
 run_application(#run{options = #{kind := Kind, ms := Ms}} = Run) ->
@@ -88,7 +100,8 @@ run_application(#run{options = #{kind := Kind, ms := Ms}} = Run) ->
         launch(nodes_of(Run), good, Run),
         lists:foreach(fun(Node) -> await_ready(Node, Run) end, nodes_of(Run)),
         ok = call(hd(nodes_of(Run)), barrel_p2p_soak_client, set_recurring_jobs, [], Run),
-        Required = shuffle(conditions() ++ required_events(Kind)),
+        ok = sweep_entities(update_all, Run),
+        Required = shuffle(conditions(Kind) ++ required_events(Kind)),
         Next = lists:foldl(fun run_checked/2, Run, Required),
         settle(run_events(shuffle(events(Kind) -- Required), Deadline, Next))
     catch
@@ -108,7 +121,7 @@ check_logs(Kind, Dir) ->
 run_events(Round, Deadline, #run{options = #{kind := Kind}} = Run) ->
     case {now_ms() < Deadline, Round} of
         {false, _} -> Run;
-        {true, []} -> run_events(shuffle(conditions() ++ events(Kind)), Deadline, Run);
+        {true, []} -> run_events(shuffle(conditions(Kind) ++ events(Kind)), Deadline, Run);
         {true, [Event | Rest]} -> run_events(Rest, Deadline, run_checked(Event, Run))
     end.
 
@@ -117,20 +130,31 @@ run_checked(Event, Run) ->
     check_running(nodes_of(Next), Next),
     Next.
 
-conditions() ->
+conditions(kills) ->
+    [];
+conditions(_Kind) ->
     Versions = [{bad_version, Fault} || Fault <- barrel_p2p_soak_bad_counter:faults()],
     [busy, bad_jobs, start_together | Versions].
 
 required_events(orderly) -> [restart];
+required_events(kills) -> [single_kill, single_kill];
 required_events(all) -> [pause, kill, partition].
 
 events(orderly) -> [restart, restart_without_disks, replace, scale_up, scale_down, other_role, resign, slow_line];
+events(kills) -> [scale_up, scale_down, other_role | lists:duplicate(5, single_kill)];
 events(all) -> [restart, scale_up, scale_down, other_role, slow_line, pause, kill, partition, cold_start].
 
 settle(Run) ->
     _ = [ok = call(Node, ?APP, stop_client, [], Run) || Node <- nodes_of(Run)],
     ok = ?RECORDS:write({settling, nodes_of(Run)}),
-    await_settled(now_ms() + ?WAIT_MS, Run).
+    Records = await_settled(now_ms() + ?WAIT_MS, Run),
+    ok = sweep_entities(read_all, Run),
+    Records.
+
+sweep_entities(Step, #run{options = #{load := with_entities}, nodes = [{Node, _} | _]} = Run) ->
+    measure(Step, Node, fun() -> call(Node, ?ENTITY_LOAD, Step, [], Run) end);
+sweep_entities(_Step, #run{options = #{load := without_entities}}) ->
+    ok.
 
 await_settled(Deadline, Run) ->
     _ = [ok = call(Node, barrel_p2p_soak_client, read_all, [], Run) || Node <- nodes_of(Run)],
@@ -243,6 +267,22 @@ run_event(kill, Run) ->
     timer:sleep(Ms),
     start(Nodes, Run),
     Run;
+run_event(single_kill, Run) ->
+    {Node, Ms} = {choose(nodes_of(backend, Run)), rand:uniform(?FAULT_MS)},
+    Disk = choose([keep_disk, lose_disk]),
+    announce({single_kill, Node, Ms, Disk}),
+    kill_during_updates(Node, Run),
+    case Disk of
+        lose_disk ->
+            remove_disk(Node, Run),
+            ok = ?RECORDS:write({lost_disk, Node});
+        keep_disk ->
+            ok
+    end,
+    timer:sleep(Ms),
+    start([Node], Run),
+    await_ready(Node, Run),
+    Run;
 run_event(partition, #run{cluster = Cluster, nodes = Nodes} = Run) ->
     {{Left, Right}, Ms} = {lists:split(rand:uniform(length(Nodes) - 1), shuffle(nodes_of(Run))), rand:uniform(?FAULT_MS)},
     announce({partition, Left, Right, Ms}),
@@ -262,6 +302,14 @@ run_event(cold_start, Run) ->
     lists:foreach(Start, Groups),
     lists:foreach(fun(Node) -> await_ready(Node, Run) end, Order),
     Run.
+
+%% The node's own callers get the answers that are closest to its kill.
+kill_during_updates(Victim, Run) ->
+    Start = fun(Node) -> {Node, call(Node, ?ENTITY_LOAD, start_burst, [], Run)} end,
+    Stop = fun({Node, Callers}) -> ok = call(Node, ?ENTITY_LOAD, stop_burst, [Callers], Run) end,
+    Bursts = ?CLUSTER:in_parallel([fun() -> Start(Node) end || Node <- nodes_of(Run)]),
+    halt_nodes([Victim], kill_node, Run),
+    lists:foreach(Stop, lists:keydelete(Victim, 1, Bursts)).
 
 restart_all(Event, How, Run) ->
     announce({Event, How}),
@@ -335,10 +383,10 @@ start(Nodes, #run{cluster = Cluster} = Run) ->
     launch(Nodes, good, Run).
 
 %% Starts the application on these nodes at the same moment.
-launch(Nodes, Version, #run{options = #{seed := Seed, dir := Dir}, nodes = Roles} = Run) ->
+launch(Nodes, Version, #run{options = #{seed := Seed, load := Load, dir := Dir}, nodes = Roles} = Run) ->
     Launch = fun(Node) ->
         Role = proplists:get_value(Node, Roles),
-        ok = call(Node, ?APP, launch, [Role, Version, quorum(Seed), Dir], Run)
+        ok = call(Node, ?APP, launch, [Role, Version, quorum(Seed), Load, Dir], Run)
     end,
     ?CLUSTER:in_parallel([fun() -> Launch(Node) end || Node <- Nodes]).
 

@@ -4,27 +4,34 @@
 %%% @doc The invariants of the application soak, as functions of its records. Pure.
 -module(barrel_p2p_soak_judge).
 
--export([verdicts/3, is_settled/2, is_expected/2, conditions/0, counts/1, follow_children/1]).
+-export([verdicts/3, is_settled/2, is_expected/2, conditions/0, counts/1, follow_children/1, tally/1]).
 
+-export_type([kind/0]).
+
+-type kind() :: orderly | kills | all.
 -type records() :: [barrel_p2p_soak_records:entry()].
 -type counters() :: [barrel_p2p_soak_records:counter()].
 
 -define(MIN_HANDOVERS, 10).
 
 %% @doc Judges a run. Only orderly events promise answers, exact counts, one child at a time and all messages.
--spec verdicts(orderly | all, counters(), records()) -> [barrel_p2p_soak_check:verdict()].
-verdicts(all, Counters, Records) ->
+-spec verdicts(kind(), counters(), records()) -> [barrel_p2p_soak_check:verdict()].
+verdicts(kills, Counters, Records) ->
     Events = [Event || {_, _, {event, Event}} <- Records],
     Failures = [{Node, What} || {_, Node, {failed, What}} <- Records],
     Launches = [Node || {_, Node, {launched, _}} <- Records],
+    [
+        {deploy_steps, count(Events, "events"), Failures},
+        {no_halt, count(Launches, "VMs"), halted_nodes(Launches, Records)}
+        | settled(Counters, Records)
+    ];
+verdicts(all, Counters, Records) ->
     Missing = conditions() -- [Name || {_, _, {condition, Name, _}} <- Records],
     Handovers = handovers(Records),
     [
-        {deploy_steps, count(Events, "events"), Failures},
-        {no_halt, count(Launches, "VMs"), halted_nodes(Launches, Records)},
         {conditions, count(conditions(), "conditions"), Missing},
         {handovers, count(Handovers, "handovers"), check_handovers(length(Handovers))}
-        | settled(Counters, Records)
+        | verdicts(kills, Counters, Records)
     ];
 verdicts(orderly, Counters, Records) ->
     Calls = [Call || {_, _, Fact} = Call <- Records, is_healthy_call(Fact)],
@@ -44,17 +51,17 @@ verdicts(orderly, Counters, Records) ->
             ]}
         ].
 
-%% @doc Returns the conditions that must occur in every run.
+%% @doc Returns the conditions that must occur in every run of the kinds `orderly' and `all'.
 -spec conditions() -> [atom()].
 conditions() ->
     [burst_call, long_call, large_state, nested_call, bad_job, start_together] ++
         barrel_p2p_soak_bad_counter:faults().
 
-%% @doc Whether an error in a log is the crash by a bad job, or the report of a state that a fault has lost.
--spec is_expected(orderly | all, {File :: term(), Report :: iodata()}) -> boolean().
+%% @doc Whether an error in a log is a planned crash, or the report of a state that a fault has lost.
+-spec is_expected(kind(), {File :: term(), Report :: iodata()}) -> boolean().
 is_expected(orderly, {_File, Report}) ->
-    re:run(Report, "reason: bad_job") =/= nomatch;
-is_expected(all, {_File, Report} = Error) ->
+    re:run(Report, "reason: bad_job|planned_crash") =/= nomatch;
+is_expected(_Faults, {_File, Report} = Error) ->
     is_expected(orderly, Error) orelse re:run(Report, "the state of a child is lost") =/= nomatch.
 
 check_handovers(Count) when Count < ?MIN_HANDOVERS -> [{only, Count}];
@@ -83,7 +90,12 @@ settled(Counters, Records) ->
     end.
 
 settled(Counters, Records, Nodes, Later) ->
-    Jobs = [{Key, Due} || {_, _, {set, Key, Due, ok}} <- Records],
+    %% a job is acknowledged when it is on the disk of one node
+    Losses = maps:from_list([{Node, Ms} || {Ms, _, {lost_disk, Node}} <- Records]),
+    Jobs = [
+        {Key, Due}
+     || {Ms, Node, {set, Key, Due, ok}} <- Records, Due =:= recurring orelse Ms > maps:get(Node, Losses, 0)
+    ],
     [Runs, LaterRuns] = [group([{Key, Ms} || {Ms, _, {ran, Key}} <- Part]) || Part <- [Records, Later]],
     {Children, _} = follow_children(Records),
     Reads = maps:from_list([{{Node, Counter}, Answer} || {_, Node, {read, Counter, Answer}} <- Later]),
@@ -154,17 +166,21 @@ handovers(Records) ->
 %% @doc Returns the figures of a run.
 -spec counts(records()) -> [{Label :: string(), [{term(), integer()}]}].
 counts(Records) ->
-    Tally = fun(Terms) -> lists:sort([{Term, length(All)} || {Term, All} <- maps:to_list(group([{Term, x} || Term <- Terms]))]) end,
     Waits = [{call, Ms - Began} || {Ms, _, {called, _, Began, {ok, _}}} <- Records],
     Times = group(Waits ++ [{Step, Ms} || {_, _, {took, Step, _, Ms}} <- Records]),
     [
-        {"events", Tally([element(1, Event) || {_, _, {event, Event}} <- Records])},
-        {"conditions", Tally([Name || {_, _, {condition, Name, _}} <- Records])},
-        {"handovers under calls", Tally([kind_of(Counter) || Counter <- handovers(Records)])},
-        {"calls", Tally([outcome(Answer) || {_, _, {called, _, _, Answer}} <- Records])},
-        {"jobs", Tally([set || {_, _, {set, _, _, ok}} <- Records] ++ [element(1, Key) || {_, _, {ran, Key}} <- Records])},
+        {"events", tally([element(1, Event) || {_, _, {event, Event}} <- Records])},
+        {"conditions", tally([Name || {_, _, {condition, Name, _}} <- Records])},
+        {"handovers under calls", tally([kind_of(Counter) || Counter <- handovers(Records)])},
+        {"calls", tally([outcome(Answer) || {_, _, {called, _, _, Answer}} <- Records])},
+        {"jobs", tally([set || {_, _, {set, _, _, ok}} <- Records] ++ [element(1, Key) || {_, _, {ran, Key}} <- Records])},
         {"longest, ms", lists:sort([{Step, lists:max(All)} || {Step, All} <- maps:to_list(Times)])}
     ].
+
+%% @doc Counts how often each term occurs.
+-spec tally([Term]) -> [{Term, pos_integer()}].
+tally(Terms) ->
+    lists:sort([{Term, length(All)} || {Term, All} <- maps:to_list(group([{Term, x} || Term <- Terms]))]).
 
 kind_of(singleton) -> singleton;
 kind_of(_Partition) -> partitions.

@@ -36,6 +36,8 @@ each_fault_breaks_its_invariant_test_() ->
             {"no child", add({ended, a}), [one_child], [one_child]},
             {"an answer of another child", add({read, singleton, {ok, ?LAST, 1}}), [one_child], [one_child]},
             {"a lost job", replace({ran, once}, []), [jobs], [jobs]},
+            {"a job on a lost disk", replace({ran, once}, [{lost_disk, a}]), [], []},
+            {"a lost job of another disk", replace({ran, once}, [{lost_disk, b}]), [jobs], [jobs]},
             {"an early job", replace({set, once, 200, ok}, [{set, once, 201, ok}]), [jobs], [jobs]},
             {"a lost recurring job", replace({ran, again}, []), [jobs], [jobs]},
             {"a lost message", add({received, listener, sender, 3}), [publications], []},
