@@ -115,7 +115,7 @@ run_erl() {
 }
 
 compile_erl() {
-    run_erl -eval '
+    run_erl -pa "$ebin" -eval '
         Results = [compile:file(File, [report, {outdir, "ebin"}]) || File <- init:get_plain_arguments()],
         halt(case lists:member(error, Results) of false -> 0; true -> 1 end).
     ' -extra "$@"
