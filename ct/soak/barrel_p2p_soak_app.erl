@@ -10,7 +10,7 @@
 -behaviour(supervisor).
 
 %% API
--export([launch/5, stop_client/0, counters/0, owners/1, shutdown_ms/0, call/2]).
+-export([launch/5, stop_client/0, restart_client/0, counters/0, owners/1, shutdown_ms/0, call/2]).
 %% Callbacks
 -export([start/2, stop/1, init/1, refuse_start/0]).
 
@@ -38,6 +38,11 @@ launch(Role, Version, Quorum, Load, Records) ->
 -spec stop_client() -> ok.
 stop_client() ->
     supervisor:terminate_child(?MODULE, client).
+
+-spec restart_client() -> ok.
+restart_client() ->
+    {ok, _} = supervisor:restart_child(?MODULE, client),
+    ok.
 
 -spec counters() -> [barrel_p2p_soak_records:counter()].
 counters() ->

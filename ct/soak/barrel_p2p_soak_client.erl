@@ -14,6 +14,7 @@
 
 -define(RECORDS, barrel_p2p_soak_records).
 -define(TICK_MS, 60).
+-define(ENTITY_TICK_MS, 100).
 %% Long enough for a job to wait through the replacement of some nodes.
 -define(MAX_DELAY_MS, 8000).
 -define(RECURRING_JOBS, 8).
@@ -90,7 +91,7 @@ handle_info({tick, N}, Open) ->
     _ = spawn_link(fun() -> request(N rem 8) end),
     {noreply, Open + 1};
 handle_info(entity_tick, Open) ->
-    _ = erlang:send_after(?TICK_MS, self(), entity_tick),
+    _ = erlang:send_after(?ENTITY_TICK_MS, self(), entity_tick),
     _ = spawn_link(fun barrel_p2p_soak_entity_load:send_request/0),
     {noreply, Open + 1};
 handle_info({'EXIT', _Request, Reason}, Open) ->

@@ -100,7 +100,7 @@ run_application(#run{options = #{kind := Kind, ms := Ms}} = Run) ->
         launch(nodes_of(Run), good, Run),
         lists:foreach(fun(Node) -> await_ready(Node, Run) end, nodes_of(Run)),
         ok = call(hd(nodes_of(Run)), barrel_p2p_soak_client, set_recurring_jobs, [], Run),
-        ok = sweep_entities(update_all, Run),
+        ok = create_entities(Run),
         Required = shuffle(conditions(Kind) ++ required_events(Kind)),
         Next = lists:foldl(fun run_checked/2, Run, Required),
         settle(run_events(shuffle(events(Kind) -- Required), Deadline, Next))
@@ -148,13 +148,22 @@ settle(Run) ->
     _ = [ok = call(Node, ?APP, stop_client, [], Run) || Node <- nodes_of(Run)],
     ok = ?RECORDS:write({settling, nodes_of(Run)}),
     Records = await_settled(now_ms() + ?WAIT_MS, Run),
-    ok = sweep_entities(read_all, Run),
+    ok = read_entities(Run),
     Records.
 
-sweep_entities(Step, #run{options = #{load := with_entities}, nodes = [{Node, _} | _]} = Run) ->
-    measure(Step, Node, fun() -> call(Node, ?ENTITY_LOAD, Step, [], Run) end);
-sweep_entities(_Step, #run{options = #{load := without_entities}}) ->
+%% This saturates a slow machine, where the requests of the clients would pile up.
+create_entities(#run{options = #{load := with_entities}} = Run) ->
+    lists:foreach(fun(Node) -> ok = call(Node, ?APP, stop_client, [], Run) end, nodes_of(Run)),
+    ok = sweep_entities(update_all, Run),
+    lists:foreach(fun(Node) -> ok = call(Node, ?APP, restart_client, [], Run) end, nodes_of(Run));
+create_entities(#run{options = #{load := without_entities}}) ->
     ok.
+
+read_entities(#run{options = #{load := with_entities}} = Run) -> sweep_entities(read_all, Run);
+read_entities(#run{options = #{load := without_entities}}) -> ok.
+
+sweep_entities(Step, #run{nodes = [{Node, _} | _]} = Run) ->
+    measure(Step, Node, fun() -> call(Node, ?ENTITY_LOAD, Step, [], Run) end).
 
 await_settled(Deadline, Run) ->
     _ = [ok = call(Node, barrel_p2p_soak_client, read_all, [], Run) || Node <- nodes_of(Run)],

@@ -14,7 +14,7 @@
 
 -define(ENTITY, barrel_p2p_soak_entity).
 -define(RECORDS, barrel_p2p_soak_records).
--define(WINDOW_KEYS, 100).
+-define(WINDOW_KEYS, 150).
 -define(WINDOW_STEP_MS, 200).
 -define(MAX_CHAIN, 4).
 -define(MAX_DISTANCE, 20).
