@@ -6,9 +6,9 @@
 # Meanwhile services, maps, broadcasts, calls, links and bulk transfers are in use. Checkpoints
 # verify the invariants and that memory has not grown.
 #
-# That is the kind `library'. The kinds `orderly', `kills' and `all' run an application with counters, entities,
-# jobs and a group instead: through deploys, through one kill at a time, or through all faults. The records of
-# its clients and workers are judged.
+# That is the kind `library'. The kinds `orderly' and `all' run an application with counters, entities,
+# jobs and a group instead: through deploys only, or also through faults. The records of its clients and workers
+# are judged. The kinds `entities' (deploys) and `kills' (one kill at a time) run it without the slow counters.
 # The kind `tokens' ends and renews the tokens of a leader's and a queue's nodes, and sets their clocks wrong.
 #
 #   bash tools/soak.sh [MINUTES [SEED [KIND]]]      in a built checkout; `make soak' builds it first
@@ -41,8 +41,8 @@ esac
 
 case "$kind" in
     library) driver=(-s barrel_p2p_soak main) ;;
-    orderly | kills | all | tokens) driver=(-s barrel_p2p_soak_deploys main -kind "$kind") ;;
-    *) wrong "KIND is not library, orderly, kills, all or tokens: $kind" ;;
+    orderly | entities | kills | all | tokens) driver=(-s barrel_p2p_soak_deploys main -kind "$kind") ;;
+    *) wrong "KIND is not library, orderly, entities, kills, all or tokens: $kind" ;;
 esac
 
 # The slow line is a limit on the loopback device, so the application gets a network namespace of its own.

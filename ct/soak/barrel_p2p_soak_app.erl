@@ -17,7 +17,7 @@
 -export_type([role/0, version/0, load/0]).
 
 -type role() :: backend | web.
--type load() :: with_entities | without_entities.
+-type load() :: #{counters := boolean(), entities := boolean()}.
 -type version() :: good | barrel_p2p_soak_bad_counter:fault().
 
 -define(PARTITIONS, 16).
@@ -86,16 +86,18 @@ stop(_State) ->
 init({Role, Version, Quorum, Load}) ->
     Group = [#{id => scope, start => {barrel_p2p_pg, start_link, []}}, #{id => listener, start => {barrel_p2p_soak_client, start_listener, []}}],
     Client = #{id => client, start => {barrel_p2p_soak_client, start_link, [Load]}, shutdown => infinity},
-    {ok, {#{intensity => 0}, Group ++ children(Role, Version, Quorum) ++ entities(Role, Load) ++ [Client]}}.
+    {ok, {#{intensity => 0}, Group ++ children(Role, Version, Quorum, Load) ++ entities(Role, Load) ++ [Client]}}.
 
-entities(backend, with_entities) ->
+entities(backend, #{entities := true}) ->
     barrel_p2p_soak_entity:child_specs() ++ [barrel_p2p_soak_entity_load:child_spec()];
 entities(_Role, _Load) ->
     [].
 
-children(web, _Version, _Quorum) ->
+children(web, _Version, _Quorum, _Load) ->
     [];
-children(backend, Version, Quorum) ->
+children(backend, _Version, _Quorum, #{counters := false}) ->
+    [#{id => worker, start => {barrel_p2p_soak_worker, start_link, []}}];
+children(backend, Version, Quorum, #{counters := true}) ->
     Broken = options({?MODULE, refuse_start, []}),
     Singleton = counter_options(Version, [singleton]),
     Ring = counter_options(Version, []),

@@ -8,7 +8,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, start_listener/0, set_recurring_jobs/0, read_all/0, add/2, keep_busy/2]).
+-export([start_link/1, start_listener/0, set_recurring_jobs/0, read_all/1, add/2, keep_busy/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -44,10 +44,10 @@ set_recurring_jobs() ->
     lists:foreach(Set, [{recurring, N} || N <- lists:seq(1, ?RECURRING_JOBS)]).
 
 %% @doc Records each counter and the members of the group, as this node sees them.
--spec read_all() -> ok.
-read_all() ->
+-spec read_all([?RECORDS:counter()]) -> ok.
+read_all(Counters) ->
     Read = fun(Counter) -> ?RECORDS:write({read, Counter, barrel_p2p_soak_app:call(Counter, read)}) end,
-    _ = barrel_p2p_test_cluster:in_parallel([fun() -> Read(Counter) end || Counter <- barrel_p2p_soak_app:counters()]),
+    _ = barrel_p2p_test_cluster:in_parallel([fun() -> Read(Counter) end || Counter <- Counters]),
     ?RECORDS:write({members, lists:sort([node(Pid) || Pid <- barrel_p2p_pg:get_members(listeners)])}).
 
 %% @doc Increments a counter with this request, and records the answer.
@@ -72,10 +72,13 @@ busy_ms() ->
 %% The state is the number of requests in progress.
 init(Load) ->
     _ = process_flag(trap_exit, true),
-    self() ! {tick, 0},
     case Load of
-        with_entities -> self() ! entity_tick;
-        without_entities -> ok
+        #{counters := true} -> self() ! {tick, 0};
+        #{counters := false} -> ok
+    end,
+    case Load of
+        #{entities := true} -> self() ! entity_tick;
+        #{entities := false} -> ok
     end,
     {ok, 0}.
 

@@ -48,7 +48,7 @@ main() ->
     io:format("soak: an application; the same choices again: ~s~n", [Again]),
     Options = #{
         kind => list_to_atom(Kind),
-        load => with_entities,
+        load => #{counters => lists:member(Kind, ["orderly", "all"]), entities => true},
         seed => list_to_integer(Seed),
         ms => round(barrel_p2p_soak:number(Minutes) * 60000),
         dir => filename:absname("nodes"),
@@ -75,18 +75,18 @@ run(#{kind := Kind, seed := Seed, dir := Dir} = Options) ->
         Run = #run{options = Options, cluster = Cluster, nodes = [{Node, backend} || Node <- ?CLUSTER:nodes(Cluster)]},
         Records = run_application(Run),
         lists:foreach(fun print_counts/1, barrel_p2p_soak_judge:counts(Records)),
-        Verdicts = barrel_p2p_soak_judge:verdicts(Kind, ?APP:counters(), Records),
+        Verdicts = barrel_p2p_soak_judge:verdicts(Kind, counters(Run), Records),
         [check_logs(Kind, Dir) | Verdicts ++ judge_entities(Options)]
     after
         ok = ?CLUSTER:stop(Cluster),
         ok = ?RECORDS:write_text(filename:join(Dir, "journal.txt"))
     end.
 
-judge_entities(#{load := with_entities, kind := Kind}) ->
+judge_entities(#{load := #{entities := true}, kind := Kind}) ->
     Records = ?RECORDS:read(entities),
     lists:foreach(fun print_counts/1, barrel_p2p_soak_entity_judge:counts(Records)),
     barrel_p2p_soak_entity_judge:verdicts(Kind, barrel_p2p_soak_entity:count(), Records);
-judge_entities(#{load := without_entities}) ->
+judge_entities(#{load := #{entities := false}}) ->
     [].
 
 print_counts({Label, Counts}) ->
@@ -95,12 +95,12 @@ print_counts({Label, Counts}) ->
 
 %% Returns the records. A failed step ends the run, and the records until then are judged.
 run_application(#run{options = #{kind := Kind, ms := Ms}} = Run) ->
-    Deadline = now_ms() + Ms,
     try
         launch(nodes_of(Run), good, Run),
         lists:foreach(fun(Node) -> await_ready(Node, Run) end, nodes_of(Run)),
         ok = call(hd(nodes_of(Run)), barrel_p2p_soak_client, set_recurring_jobs, [], Run),
         ok = create_entities(Run),
+        Deadline = now_ms() + Ms,
         Required = shuffle(conditions(Kind) ++ required_events(Kind)),
         Next = lists:foldl(fun run_checked/2, Run, Required),
         settle(run_events(shuffle(events(Kind) -- Required), Deadline, Next))
@@ -130,17 +130,19 @@ run_checked(Event, Run) ->
     check_running(nodes_of(Next), Next),
     Next.
 
-conditions(kills) ->
+conditions(Kind) when Kind =:= entities; Kind =:= kills ->
     [];
 conditions(_Kind) ->
     Versions = [{bad_version, Fault} || Fault <- barrel_p2p_soak_bad_counter:faults()],
     [busy, bad_jobs, start_together | Versions].
 
 required_events(orderly) -> [restart];
+required_events(entities) -> [restart];
 required_events(kills) -> [single_kill, single_kill];
 required_events(all) -> [pause, kill, partition].
 
 events(orderly) -> [restart, restart_without_disks, replace, scale_up, scale_down, other_role, resign, slow_line];
+events(entities) -> events(orderly) -- [resign];
 events(kills) -> [scale_up, scale_down, other_role | lists:duplicate(5, single_kill)];
 events(all) -> [restart, scale_up, scale_down, other_role, slow_line, pause, kill, partition, cold_start].
 
@@ -152,25 +154,25 @@ settle(Run) ->
     Records.
 
 %% This saturates a slow machine, where the requests of the clients would pile up.
-create_entities(#run{options = #{load := with_entities}} = Run) ->
+create_entities(#run{options = #{load := #{entities := true}}} = Run) ->
     lists:foreach(fun(Node) -> ok = call(Node, ?APP, stop_client, [], Run) end, nodes_of(Run)),
     ok = sweep_entities(update_all, Run),
     lists:foreach(fun(Node) -> ok = call(Node, ?APP, restart_client, [], Run) end, nodes_of(Run));
-create_entities(#run{options = #{load := without_entities}}) ->
+create_entities(#run{options = #{load := #{entities := false}}}) ->
     ok.
 
-read_entities(#run{options = #{load := with_entities}} = Run) -> sweep_entities(read_all, Run);
-read_entities(#run{options = #{load := without_entities}}) -> ok.
+read_entities(#run{options = #{load := #{entities := true}}} = Run) -> sweep_entities(read_all, Run);
+read_entities(#run{options = #{load := #{entities := false}}}) -> ok.
 
 sweep_entities(Step, #run{nodes = [{Node, _} | _]} = Run) ->
     measure(Step, Node, fun() -> call(Node, ?ENTITY_LOAD, Step, [], Run) end).
 
 await_settled(Deadline, Run) ->
-    _ = [ok = call(Node, barrel_p2p_soak_client, read_all, [], Run) || Node <- nodes_of(Run)],
+    _ = [ok = call(Node, barrel_p2p_soak_client, read_all, [counters(Run)], Run) || Node <- nodes_of(Run)],
     %% a child that starts or stops in this time makes the reads outdated
     timer:sleep(?POLL_MS),
     Records = read_records(Run),
-    case barrel_p2p_soak_judge:is_settled(?APP:counters(), Records) orelse now_ms() > Deadline of
+    case barrel_p2p_soak_judge:is_settled(counters(Run), Records) orelse now_ms() > Deadline of
         true -> Records;
         false -> await_settled(Deadline, Run)
     end.
@@ -524,6 +526,9 @@ measure(Step, Node, Fun) ->
 
 call(Node, Module, Function, Arguments, #run{cluster = Cluster}) ->
     ?CLUSTER:call(Cluster, Node, Module, Function, Arguments).
+
+counters(#run{options = #{load := #{counters := true}}}) -> ?APP:counters();
+counters(#run{options = #{load := #{counters := false}}}) -> [].
 
 nodes_of(#run{nodes = Nodes}) ->
     [Node || {Node, _} <- Nodes].

@@ -34,7 +34,7 @@ verdicts(Kind, Count, Records) ->
         | judge_promises(Kind, Reads, Records)
     ].
 
-judge_promises(orderly, Reads, Records) ->
+judge_promises(Kind, Reads, Records) when Kind =:= orderly; Kind =:= entities ->
     Requests = [Record || {_, _, {requested, _, _, _, _}} = Record <- Records],
     [
         {entity_requests, describe(length(Requests), "requests"), lists:filter(fun has_failed/1, Requests)},

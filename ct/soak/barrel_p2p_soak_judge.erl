@@ -8,7 +8,7 @@
 
 -export_type([kind/0]).
 
--type kind() :: orderly | kills | all.
+-type kind() :: orderly | entities | kills | all.
 -type records() :: [barrel_p2p_soak_records:entry()].
 -type counters() :: [barrel_p2p_soak_records:counter()].
 
@@ -25,6 +25,8 @@ verdicts(kills, Counters, Records) ->
         {no_halt, count(Launches, "VMs"), halted_nodes(Launches, Records)}
         | settled(Counters, Records)
     ];
+verdicts(entities, Counters, Records) ->
+    verdicts(kills, Counters, Records) ++ judge_answers(Records);
 verdicts(all, Counters, Records) ->
     Missing = conditions() -- [Name || {_, _, {condition, Name, _}} <- Records],
     Handovers = handovers(Records),
@@ -34,22 +36,23 @@ verdicts(all, Counters, Records) ->
         | verdicts(kills, Counters, Records)
     ];
 verdicts(orderly, Counters, Records) ->
-    Calls = [Call || {_, _, Fact} = Call <- Records, is_healthy_call(Fact)],
-    Failed = [Call || {_, _, {called, _, _, {failed, _}}} = Call <- Calls],
-    Refused = [Set || {_, _, {set, _, _, {error, _}}} = Set <- Records],
-    Drains = [{Node, maps:remove(last_copies, Open)} || {_, _, {drained, Node, Open}} <- Records],
-    Unclean = [Drain || {_, Open} = Drain <- Drains, Open =/= #{calls => [], streams => []}],
     Messages = group([{{Listener, Sender}, Number} || {_, _, {received, Listener, Sender, Number}} <- Records]),
-    verdicts(all, Counters, Records) ++
+    verdicts(all, Counters, Records) ++ judge_answers(Records) ++
         [
-            {healthy_calls, count(Calls, "calls"), Failed ++ Refused},
-            {drains, count(Drains, "drains"), Unclean},
             {counters, count(Counters, "counters"), lists:append([wrong_counts(Counter, Records) || Counter <- Counters])},
             {succession, count([x || {_, _, {starting, _, _}} <- Records], "starts"), element(2, follow_children(Records))},
             {publications, count(lists:append(maps:values(Messages)), "messages"), [
                 {Pair, Gap} || {Pair, Numbers} <- maps:to_list(Messages), Gap <- gaps(Numbers)
             ]}
         ].
+
+judge_answers(Records) ->
+    Calls = [Call || {_, _, Fact} = Call <- Records, is_healthy_call(Fact)],
+    Failed = [Call || {_, _, {called, _, _, {failed, _}}} = Call <- Calls],
+    Refused = [Set || {_, _, {set, _, _, {error, _}}} = Set <- Records],
+    Drains = [{Node, maps:remove(last_copies, Open)} || {_, _, {drained, Node, Open}} <- Records],
+    Unclean = [Drain || {_, Open} = Drain <- Drains, Open =/= #{calls => [], streams => []}],
+    [{healthy_calls, count(Calls, "calls"), Failed ++ Refused}, {drains, count(Drains, "drains"), Unclean}].
 
 %% @doc Returns the conditions that must occur in every run of the kinds `orderly' and `all'.
 -spec conditions() -> [atom()].
@@ -59,7 +62,7 @@ conditions() ->
 
 %% @doc Whether an error in a log is a planned crash, or the report of a state that a fault has lost.
 -spec is_expected(kind(), {File :: term(), Report :: iodata()}) -> boolean().
-is_expected(orderly, {_File, Report}) ->
+is_expected(Kind, {_File, Report}) when Kind =:= orderly; Kind =:= entities ->
     re:run(Report, "reason: bad_job|planned_crash") =/= nomatch;
 is_expected(_Faults, {_File, Report} = Error) ->
     is_expected(orderly, Error) orelse re:run(Report, "the state of a child is lost") =/= nomatch.

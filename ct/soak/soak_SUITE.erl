@@ -17,5 +17,6 @@ all() ->
 
 an_application_loses_nothing_in_orderly_events(Config) ->
     Dir = filename:join(?config(priv_dir, Config), "nodes"),
-    Verdicts = barrel_p2p_soak_deploys:run(#{kind => orderly, load => without_entities, seed => 1, ms => 15000, dir => Dir}),
+    Load = #{counters => true, entities => false},
+    Verdicts = barrel_p2p_soak_deploys:run(#{kind => orderly, load => Load, seed => 1, ms => 15000, dir => Dir}),
     ?assertEqual([], [{Invariant, lists:sublist(Broken, 5)} || {Invariant, _, [_ | _] = Broken} <- Verdicts]).
