@@ -64,8 +64,18 @@ conditions() ->
 -spec is_expected(kind(), {File :: term(), Report :: iodata()}) -> boolean().
 is_expected(Kind, {_File, Report}) when Kind =:= orderly; Kind =:= entities ->
     re:run(Report, "reason: bad_job|planned_crash") =/= nomatch;
-is_expected(_Faults, {_File, Report} = Error) ->
-    is_expected(orderly, Error) orelse re:run(Report, "the state of a child is lost") =/= nomatch.
+is_expected(kills, {_File, Report} = Error) ->
+    is_expected(orderly, Error) orelse re:run(Report, "the state of a child is lost") =/= nomatch;
+is_expected(all, {_File, Report} = Error) ->
+    %% after a network partition or a pause, two nodes have run the same entity
+    Patterns = [
+        "cause: unread_write",
+        "{save_failed, ?(conflict|superseded)}",
+        "a cast to an entity has failed.*reason: interrupted",
+        %% this report is cut before its reason, which the crash report repeats
+        "Last message in was {{barrel_p2p_entity,map,"
+    ],
+    is_expected(kills, Error) orelse re:run(Report, lists:join("|", Patterns)) =/= nomatch.
 
 check_handovers(Count) when Count < ?MIN_HANDOVERS -> [{only, Count}];
 check_handovers(_Count) -> [].

@@ -52,10 +52,13 @@ a_run_that_ends_early_still_shows_a_lost_state_test() ->
 
 only_faults_excuse_a_lost_state_in_a_log_test() ->
     Kinds = fun(Text) ->
-        [Kind || Kind <- [orderly, all], barrel_p2p_soak_judge:is_expected(Kind, {"a.log", Text})]
+        [Kind || Kind <- [orderly, entities, kills, all], barrel_p2p_soak_judge:is_expected(Kind, {"a.log", Text})]
     end,
-    ?assertEqual([orderly, all], Kinds("errorContext: child_terminated / reason: bad_job")),
-    ?assertEqual([all], Kinds("barrel_p2p: the state of a child is lost")),
+    ?assertEqual([orderly, entities, kills, all], Kinds("errorContext: child_terminated / reason: bad_job")),
+    ?assertEqual([kills, all], Kinds("barrel_p2p: the state of a child is lost")),
+    ?assertEqual([all], Kinds("a state of an entity is lost, cause: unread_write")),
+    ?assertEqual([all], Kinds("exception exit: {save_failed,conflict}")),
+    ?assertEqual([], Kinds("exception exit: {save_failed,timeout}")),
     ?assertEqual([], Kinds("reason: reached_max_restart_intensity")),
     ?assertEqual([], Kinds("** When Server state == []")).
 
