@@ -194,13 +194,15 @@ after_a_netsplit_each_key_has_the_state_of_the_side_that_changed_it(Config) ->
     drawn = run(Config, A, fun() -> test_entity:hook(init, fun(token, new) -> {ok, drawn}; (_, _) -> default end), call(token, get) end),
     ok = run(Config, A, fun test_entity:unhook/0),
     start(Config, B, #{partitions => 1}),
+    _ = run(Config, A, fun() -> [cast(busy, Cast) || Cast <- [fun(_) -> timer:sleep(infinity) end, {follow, 0}, {follow, 1}]] end),
     cut_off_first(Config),
     Use = fun() -> [call(read, get), look_up(looked_up), call(changed, {set, new}), barrel_p2p_entity:delete(name(), deleted)] end,
     ?assertEqual([0, ok, ok, ok], run(Config, B, Use)),
     heal(Config),
     await_equal(Config, B, fun() -> call(read, get) end, old),
     Read = fun() -> [call(Key, get) || Key <- [untouched, looked_up, token, changed, deleted]] end,
-    ?assertEqual([old, old, drawn, new, 0], run(Config, B, Read)).
+    ?assertEqual([old, old, drawn, new, 0], run(Config, B, Read)),
+    await_equal(Config, B, fun() -> call(busy, get) end, 2).
 
 with_a_map_a_read_in_a_netsplit_hides_no_update(Config) ->
     [A, B, _] = ?config(nodes, Config),

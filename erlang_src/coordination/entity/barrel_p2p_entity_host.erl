@@ -66,7 +66,7 @@ init(#{name := Name, store := Store} = Options) ->
         pid => self(),
         started_at => os:system_time(millisecond),
         backend => Store,
-        handle_loss => fun barrel_p2p_entity_partition:handle_loss/3,
+        handle_loss => fun barrel_p2p_entity_salvage:handle_loss/3,
         counters => barrel_p2p_entity_stats:new_counters()
     },
     case {barrel_p2p_slots:register({entities, Name}, Spec), Store} of

@@ -95,13 +95,13 @@ check_order({_Key, 0}, _State) ->
     ok;
 check_order({Key, Fence}, #state{spec = Spec, index = Index}) ->
     Highest = lists:max([0 | [Other || {_, Other} <- ets:lookup(Index, Key)]]),
-    case Fence =/= Highest andalso find_gate(Key, Spec) of
-        {ok, Gate} when Fence > Highest ->
-            barrel_p2p_admission:child(Gate) ! {?MODULE, {new_entry, Key, Fence}},
+    case find_gate(Key, Spec) of
+        {ok, Gate} when Fence >= Highest ->
+            barrel_p2p_admission:child(Gate) ! {?MODULE, {written, Key, Fence, Highest}},
             ok;
         {ok, Gate} ->
             report_if_serving(Gate, Key, Spec);
-        _ ->
+        error ->
             ok
     end.
 

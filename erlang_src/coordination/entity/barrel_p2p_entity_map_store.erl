@@ -5,7 +5,7 @@
 %%%
 %%% A map cannot compare and write in one step. So each tenure writes its own entry `{Key, Fence}', and
 %%% the highest fence counts: a late write of a predecessor then replaces nothing. The version of a key
-%%% is that fence.
+%%% is that fence with its state, because the other side of a netsplit may rewrite the entry.
 %%%
 %%% A state that only `init' has made gets the fence 0. So a read on one side of a netsplit does not hide
 %%% the updates of the other.
@@ -17,12 +17,12 @@
 
 -type arg() :: #{map := barrel_p2p_map:name(), index := pid(), is_initial => true}.
 -type key() :: barrel_p2p_entity:key().
--type fence() :: barrel_p2p_fences:fence().
+-type version() :: {barrel_p2p_fences:fence(), Saved :: term()}.
 
 %% Long enough to notice that the only other replica has died.
 -define(WRITE_MS, 30000).
 
--spec load(arg(), key()) -> {ok, term(), fence()} | not_found | {error, term()}.
+-spec load(arg(), key()) -> {ok, term(), version()} | not_found | {error, term()}.
 load(#{map := Map, index := Index}, Key) ->
     case {barrel_p2p_map:await(Map, infinity), barrel_p2p_map_sup:count_hidden(Map)} of
         {ok, 0} -> read(Map, Key, barrel_p2p_entity_map_index:fences(Index, Key));
@@ -34,41 +34,48 @@ read(_Map, _Key, []) ->
     not_found;
 read(Map, Key, [Highest | _]) ->
     case barrel_p2p_map:get(Map, {Key, Highest}) of
-        {ok, Saved} -> {ok, Saved, Highest};
+        {ok, Saved} -> {ok, Saved, {Highest, Saved}};
         not_found -> {error, conflict};
         {error, _} = Error -> Error
     end.
 
--spec save(arg(), key(), term(), fence() | undefined) -> {ok, fence()} | {error, term()}.
+-spec save(arg(), key(), term(), version() | undefined) -> {ok, version()} | {error, term()}.
 save(#{map := Map, index := Index} = Arg, Key, Saved, Version) ->
-    case {barrel_p2p_entity_map_index:fences(Index, Key), barrel_p2p_context:find()} of
-        {[Highest | _], _} when Highest =/= Version ->
+    Fences = barrel_p2p_entity_map_index:fences(Index, Key),
+    case {is_current(Version, read(Map, Key, Fences)), barrel_p2p_context:find()} of
+        {false, _} ->
             {error, conflict};
-        {[], {ok, _}} when is_map_key(is_initial, Arg) ->
+        {true, {ok, _}} when is_map_key(is_initial, Arg) ->
             write(Map, Key, Saved, [0]);
-        {Fences, {ok, #{fence := Own}}} ->
+        {true, {ok, #{fence := Own}}} ->
             %% after a restart of the cluster with an earlier clock, the stored fence is the higher one
             write(Map, Key, Saved, lists:reverse(lists:usort([Own | Fences])));
         {_, error} ->
             {error, superseded}
     end.
 
+%% A map that has lost the entry takes the state of the running entity.
+is_current(_Version, not_found) -> true;
+is_current(Version, {ok, _Saved, Current}) -> Version =:= Current;
+is_current(_Version, {error, _}) -> false.
+
 %% The lower entries go only when the new one has its copy. The next save repeats a failed removal.
 write(Map, Key, Saved, [Fence | Lower]) ->
     case barrel_p2p_map:put(Map, {Key, Fence}, Saved, write_options(Map)) of
         ok ->
             lists:foreach(fun(Old) -> barrel_p2p_map:remove(Map, {Key, Old}) end, Lower),
-            {ok, Fence};
+            {ok, {Fence, Saved}};
         {error, _} = Error ->
             Error
     end.
 
 %% The highest entry goes last, so that an interruption uncovers no older state.
--spec delete(arg(), key(), fence()) -> ok | {error, term()}.
+-spec delete(arg(), key(), version()) -> ok | {error, term()}.
 delete(#{map := Map, index := Index}, Key, Version) ->
-    case barrel_p2p_entity_map_index:fences(Index, Key) of
-        [Version | _] = Fences -> remove(Map, Key, lists:reverse(Fences));
-        _ -> {error, conflict}
+    Fences = barrel_p2p_entity_map_index:fences(Index, Key),
+    case is_current(Version, read(Map, Key, Fences)) of
+        true -> remove(Map, Key, lists:reverse(Fences));
+        false -> {error, conflict}
     end.
 
 remove(_Map, _Key, []) ->

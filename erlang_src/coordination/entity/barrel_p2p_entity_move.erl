@@ -47,17 +47,21 @@
 -define(SHORT_PATIENCE_MS, 1000).
 %% The period follows the time of slow callbacks up to this, and then only doubles.
 -define(MAX_EXPECTED_MS, 1500).
+%% A partition that has lost to a rival has no gate, so its keys cannot finish calls to each other.
+-define(LOSER_MS, 1000).
 -define(BLOCKING_MS, 10000).
 
 %% @doc Returns a move that begins at the next {@link poll/2}. A forced one waits `Shutdown' for
 %% callbacks, and again for the exits.
--spec new(voluntary | forced, Shutdown :: pos_integer()) -> move().
+-spec new(voluntary | await_calls | at_once, Shutdown :: pos_integer()) -> move().
+new(at_once, Shutdown) ->
+    new(await_calls, min(Shutdown, ?LOSER_MS));
 new(Kind, Shutdown) ->
     Now = barrel_p2p_time:now_ms(),
     Deadline =
         case Kind of
             voluntary -> infinity;
-            forced -> Now + Shutdown
+            await_calls -> Now + Shutdown
         end,
     #move{began = Now, since = Now, patience = Shutdown, shutdown = Shutdown, deadline = Deadline}.
 

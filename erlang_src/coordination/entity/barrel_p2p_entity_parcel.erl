@@ -6,7 +6,7 @@
 -module(barrel_p2p_entity_parcel).
 
 %% API
--export([pack/4, open/2, read_states/1, is_stored/3]).
+-export([pack/4, open/2, decode/1]).
 
 -export_type([parcel/0, states/0]).
 
@@ -63,32 +63,15 @@ open(#{state := _}, _Spec) ->
 open(#{}, Spec) ->
     open(#{state => pack(#{}, #{}, #{sample => [], deleted => []}, Spec)}, Spec).
 
-%% @doc Returns the keys that an encoded parcel names, and its states.
--spec read_states(binary()) -> {[key()], states()}.
-read_states(Bytes) ->
+%% @doc Returns the parcel in a kept state.
+-spec decode(barrel_p2p_kept_state:kept()) -> {ok, parcel()} | error.
+decode({_Ref, Bytes}) ->
     case binary_to_term(Bytes) of
-        {?FORMAT, #{sample := Sample, keys := Keys, states := States}} ->
-            {Sample ++ maps:keys(Keys) ++ maps:keys(States), States};
-        _ ->
-            {[], #{}}
-    end.
-
-%% @doc Whether the store has all that is known of a parcel that is lost for this cause.
--spec is_stored(barrel_p2p_entity:store(), barrel_p2p_losses:cause(), barrel_p2p_kept_state:kept()) -> boolean().
-is_stored(memory, _Cause, _Kept) -> false;
-is_stored({map, _}, rival, _Kept) -> false;
-is_stored(_Store, node_stops, Kept) -> not has_unsaved(Kept);
-is_stored(_Store, Cause, _Kept) -> lists:member(Cause, [node_gone, resized, rival]).
-
-has_unsaved({_Ref, Bytes}) ->
-    case binary_to_term(Bytes) of
-        {?FORMAT, #{keys := Keys, states := States}} when States =:= #{} ->
-            lists:any(fun({_Status, Requests}) -> Requests =/= [] end, maps:values(Keys));
-        _ ->
-            true
+        {?FORMAT, Parcel} -> {ok, Parcel};
+        _ -> error
     end;
-has_unsaved(undefined) ->
-    false.
+decode(undefined) ->
+    error.
 
 %% The name and the argument of a module may change while its database stays.
 identify_store(#{store := memory}) -> memory;

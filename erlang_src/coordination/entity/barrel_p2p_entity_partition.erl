@@ -23,7 +23,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/2, request/4, handle_loss/3]).
+-export([start_link/2, request/4]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2, format_status/1]).
 
@@ -60,7 +60,6 @@
 %% A trial needs one key, but that key may be deleted.
 -define(SAMPLE_SIZE, 8).
 -define(REMEMBERED_DELETIONS, 1000).
--define(ADOPT_MS, 60000).
 -define(HIBERNATE_MS, 5000).
 
 %%%===================================================================
@@ -144,9 +143,10 @@ handle_info({barrel_p2p_child, Message}, State) ->
     {noreply, handle_runner(Message, State)};
 handle_info({barrel_p2p_entity_map_index, prepared}, #state{mode = syncing} = State) ->
     {noreply, begin_trial(State)};
-handle_info({barrel_p2p_entity_map_index, {new_entry, Key, Fence}}, State) when is_map_key(Key, State#state.keys) ->
+%% An entity writes with the fence of its tenure, or with a higher one that the key already has.
+handle_info({barrel_p2p_entity_map_index, {written, Key, Fence, Before}}, State) when is_map_key(Key, State#state.keys) ->
     case barrel_p2p_context:find() of
-        {ok, #{fence := Fence}} -> {noreply, State};
+        {ok, #{fence := Own}} when Fence =:= Own; Fence =:= Before, Fence > Own -> {noreply, State};
         _OfAnotherTenure -> {noreply, adopt(Key, undefined, State)}
     end;
 handle_info({timeout, Timer, tick}, #state{timer = Timer} = State) ->
@@ -227,22 +227,12 @@ store_stopped(Key, Life, #state{keys = Keys, asleep = Asleep} = State) ->
 %%% Rivals
 %%%===================================================================
 
-%% @doc Handles a parcel that this node drops, or has not got. Runs in {@link barrel_p2p_losses}.
--spec handle_loss(barrel_p2p_entity_host:spec(), barrel_p2p_losses:cause(), barrel_p2p_kept_state:kept()) ->
-    IsStored :: boolean().
-handle_loss(#{name := Name, store := Store}, rival, {_Ref, Bytes} = Kept) ->
-    _ = spawn(fun() -> send_to_winner(Name, barrel_p2p_entity_parcel:read_states(Bytes)) end),
-    barrel_p2p_entity_parcel:is_stored(Store, rival, Kept);
-handle_loss(#{store := Store}, Cause, Kept) ->
-    barrel_p2p_entity_parcel:is_stored(Store, Cause, Kept).
-
-send_to_winner(Name, {[AnyKey | _], States}) ->
-    request(Name, AnyKey, {adopt, States}, barrel_p2p_time:deadline(?ADOPT_MS));
-send_to_winner(_Name, {[], _States}) ->
-    ok.
-
 absorb_rival(States, #state{spec = #{backend := memory}} = State) ->
     maps:fold(fun adopt/3, State, States);
+%% The index reports the keys that the sync changes.
+absorb_rival(_States, #state{spec = #{backend := {barrel_p2p_entity_map_store, #{index := Index}}}} = State) ->
+    ok = barrel_p2p_entity_map_index:prepare(Index),
+    State;
 absorb_rival(_States, #state{keys = Keys} = State) ->
     maps:fold(fun(Key, _Life, Acc) -> adopt(Key, undefined, Acc) end, State, Keys).
 

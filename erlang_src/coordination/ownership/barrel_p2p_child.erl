@@ -13,7 +13,7 @@
 %%% <ul>
 %%% <li>`{probe, {Runner, Tag}}': it sends `{Tag, ok}' when it works.</li>
 %%% <li>`serve': its gate opens, or its move is called off.</li>
-%%% <li>`{finish, voluntary | forced, {Runner, Tag}}': it sends `{Tag, ok}' when it has ended its work,
+%%% <li>`{finish, voluntary | await_calls | at_once, {Runner, Tag}}': it sends `{Tag, ok}' when it has ended its work,
 %%% and begins no further request.</li>
 %%% </ul>
 -module(barrel_p2p_child).
@@ -372,7 +372,7 @@ force_stop(_Calls, #child{phase = stopping} = Child) ->
     handle_exit(await_exit(shutdown_ms(Child), Child), Child);
 force_stop(Calls, #child{kind = cooperative, phase = working, gates = [Gate | _]} = Child) ->
     ok = barrel_p2p_context:set(closing, map_get(flags, Child#child.context)),
-    ok = await_finish(request_finish(forced, Child)),
+    ok = await_finish(request_finish(Calls, Child)),
     ok = barrel_p2p_admission:shut(Gate),
     force_stop(Calls, send_exit(Child#child{phase = stopping}));
 force_stop(Calls, #child{gates = [Gate | _] = Gates, context = #{flags := Flags}} = Child) ->

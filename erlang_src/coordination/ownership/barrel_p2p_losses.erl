@@ -34,17 +34,17 @@ offer_to_entities(#{handle_loss := HandleLoss} = Spec, Slot, Cause) ->
 offer_to_entities(undefined, _Slot, _Cause) ->
     false.
 
-report_stored(_Set, node_stops) ->
-    ok;
-report_stored({ring, Name, _} = Set, Cause) ->
+report_stored({ring, Name, _} = Set, node_gone) ->
     case is_log_due(Set, stored) of
         true ->
             What = "entities continue from their store, without any casts that their previous node had queued",
             Remedy = <<"drain a node before it stops; use a call for a request that must not be lost">>,
-            barrel_p2p_log:report(warning, What, #{entities => Name, cause => Cause, remedy => Remedy});
+            barrel_p2p_log:report(warning, What, #{entities => Name, remedy => Remedy});
         false ->
             ok
-    end.
+    end;
+report_stored(_Set, _Cause) ->
+    ok.
 
 is_log_due(Set, Subject) ->
     Now = barrel_p2p_time:now_ms(),
@@ -119,7 +119,7 @@ explain(entity_killed) ->
         <<"end an entity with another reason than kill, or give the entities a store">>};
 explain(unread_write) ->
     {<<"an entity has continued without a state that only an unreachable node had; the log names the key">>,
-        <<"set min_members so that a cold start waits for all disks, or keep the states in a database">>};
+        <<"set min_members so that a cold start waits for all disks, and use a database where netsplits occur">>};
 explain(crashed) ->
     {<<"the child has crashed without hand_over/1">>,
         <<"see the child's crash report; call hand_over/1 first in terminate, for every reason">>};
