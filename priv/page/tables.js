@@ -65,7 +65,7 @@ export function drawTables(frame, rates, shorten) {
   drawTable('rings', rings, rings.rows, 'There is no ring.', [
     ['Name', '', ring => name(ring.name)],
     ['Nodes', 'number', ring => formatCount(ring.nodes)],
-    ['Partitions', 'number', ring => formatCount(ring.partitions)],
+    ['Partitions', 'number optional', ring => formatCount(ring.partitions)],
     ['Held here', 'number', ring => formatCount(ring.held)],
     ['Failing here', 'number', ring => formatCount(ring.failing)]
   ]);
