@@ -68,7 +68,9 @@
 
 -spec start_link(barrel_p2p_entity_host:spec(), Partition :: non_neg_integer()) -> gen_server:start_ret().
 start_link(Spec, _Partition) ->
-    gen_server:start_link(?MODULE, Spec, [{hibernate_after, ?HIBERNATE_MS}]).
+    %% each request replaces the record of its key, so an old heap would mostly hold garbage
+    Options = [{hibernate_after, ?HIBERNATE_MS}, {spawn_opt, [{fullsweep_after, 0}]}],
+    gen_server:start_link(?MODULE, Spec, Options).
 
 %% @doc Sends a request to the partition of a key, on any node. Runs in the caller.
 -spec request(barrel_p2p_entity:name(), key(), request(), barrel_p2p_time:deadline()) ->

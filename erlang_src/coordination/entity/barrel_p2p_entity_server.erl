@@ -65,6 +65,7 @@
     write = once :: once | repeated | delete,
     %% of the last callback; a command must not cancel it
     timeout = infinity :: timeout(),
+    shrink_timer :: reference() | undefined,
     %% the last state that was saved, its dump, and the store's version of that
     state = none :: {ok, term()} | none,
     dump = new :: {saved | unsaved, term()} | new,
@@ -73,6 +74,9 @@
 }).
 
 -define(HIBERNATE_MS, 5000).
+%% A few requests grow a heap to 12 KiB. Hibernation copies the state, so only a small heap does it early.
+-define(SHRINK_MS, 100).
+-define(SMALL_HEAP_WORDS, 4096).
 -define(START_WAITS_MS, 500).
 %% The key serves no request while it empties its mailbox.
 -define(MESSAGES_MS, 2000).
@@ -225,6 +229,13 @@ handle_info({?MODULE, Command}, State) ->
 handle_info({[_Alias, ?MODULE, From], Reply}, State) ->
     ok = notify({reply, From, Reply}),
     keep(State);
+handle_info({timeout, _Timer, {?MODULE, shrink}}, State) ->
+    Entity = get(?MODULE),
+    ok = update(Entity#entity{shrink_timer = undefined}),
+    case {Entity#entity.timeout, process_info(self(), total_heap_size)} of
+        {infinity, {_, Words}} when Words =< ?SMALL_HEAP_WORDS -> {noreply, State, hibernate};
+        _ -> keep(State)
+    end;
 handle_info({'EXIT', _Pid, Reason} = Message, State) ->
     case get(?MODULE) of
         #entity{traps_exits = true} -> handle_message(Message, State);
@@ -406,9 +417,15 @@ continue(State, Action) ->
         #entity{write = delete} ->
             stop({shutdown, deleted}, State);
         Entity ->
-            ok = update(set_timeout(Action, save(State, Entity))),
+            Saved = set_timeout(Action, save(State, Entity)),
+            ok = update(plan_shrink(Action, Saved)),
             {noreply, State, Action}
     end.
+
+plan_shrink(infinity, #entity{shrink_timer = undefined} = Entity) ->
+    Entity#entity{shrink_timer = erlang:start_timer(?SHRINK_MS, self(), {?MODULE, shrink})};
+plan_shrink(_Action, Entity) ->
+    Entity.
 
 stop(Reason, State) ->
     Saved = save(State, get(?MODULE)),
