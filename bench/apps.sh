@@ -10,6 +10,7 @@
 #   bash bench/apps.sh leaders        the time to a successor, beside global and a via name; about 80 s
 #   bash bench/apps.sh moves          the wait of a call while its child moves, and the handover of a ring; about 100 s
 #   bash bench/apps.sh children       the processor time of a call to a ring, beside gen_server:call
+#   bash bench/apps.sh entities [PART]  the targets of entities: calls, growth, memory; about 5 minutes
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering, idle cost and memory
@@ -53,6 +54,13 @@ case "$part" in
             *) usage ;;
         esac
         ;;
+    entities)
+        case "${2:-}" in
+            '') arguments=(-parts calls growth memory) ;;
+            calls | growth | memory) arguments=(-parts "$2") ;;
+            *) usage ;;
+        esac
+        ;;
     reminders)
         case "${2:-100000}" in
             10000 | 100000 | 1000000) arguments=(-reminders "${2:-100000}") ;;
@@ -75,6 +83,6 @@ case "$part" in
 esac
 
 begin_erlang bench "${ERL:-erl}"
-compile_erl "$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,reminders,streams,cluster,table,usage}.erl
+compile_erl "$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,entities,counter,reminders,streams,cluster,table,usage}.erl
 # The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main ${arguments[@]+"${arguments[@]}"}
