@@ -43,6 +43,7 @@ init_per_suite(Config) ->
     ok = cluster:call(A, barrel_p2p, map_put, [users, 1, one]),
     ok = cluster:call(A, barrel_p2p, register_service, [greeter, cluster:call(A, erlang, whereis, [init]), #{}]),
     ok = cluster:call(A, barrel_p2p, remind_after, [job, 3600000, payload, #{queue => jobs}]),
+    1 = cluster:run(A, fun start_worker_and_entity/0),
     {ok, _} = cluster:call(A, barrel_p2p_pg, start, [chat]),
     ok = cluster:call(A, barrel_p2p_pg, join, [chat, lobby, cluster:call(A, erlang, whereis, [init])]),
     pong = cluster:ping(A, B),
@@ -52,6 +53,12 @@ init_per_suite(Config) ->
 
 end_per_suite(_Config) ->
     ok.
+
+start_worker_and_entity() ->
+    {ok, Worker} = barrel_p2p_queue:start_link(#{queue => jobs, run => {barrel_p2p_queue_tests, run}}),
+    {ok, Host} = barrel_p2p_entity:start_link(#{name => carts, module => test_entity, partitions => 1, idle => infinity}),
+    lists:foreach(fun erlang:unlink/1, [Worker, Host]),
+    barrel_p2p_entity:call(carts, key, add, ?SOON).
 
 every_metric_has_a_sample(Config) ->
     {A, _} = ?config(nodes, Config),
@@ -69,6 +76,7 @@ the_samples_match_the_state_of_the_node(Config) ->
     ?assertEqual(1, Value(barrel_p2p_members, [up])),
     ?assertEqual(1, Value(barrel_p2p_map_entries, [users])),
     ?assertEqual(1, Value(barrel_p2p_services, [shown])),
+    ?assertEqual(1, Value(barrel_p2p_entities, [<<"carts">>, running])),
     ?assertEqual(1, Value(barrel_p2p_groups, [chat])),
     ?assertEqual(1, Value(barrel_p2p_group_memberships, [chat, local])),
     ?assertEqual(1, Value(barrel_p2p_events_total, [node_up])),
