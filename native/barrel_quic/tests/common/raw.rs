@@ -26,9 +26,14 @@ impl Raw {
             let _inside = runtime.enter();
             let material = certs::ephemeral(SystemTime::now()).unwrap();
             let mut endpoint = quinn::Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-            endpoint.set_default_client_config(quinn::ClientConfig::new(
-                tls::client_crypto(&material, tls::WITHOUT_TOKEN).unwrap(),
-            ));
+            let crypto = tls::client_crypto(&material, tls::WITHOUT_TOKEN).unwrap();
+            // No node that accepts unidirectional streams announces an idle timeout. The probes of
+            // its peer rely on that, and would run such a timer early.
+            let mut transport = quinn::TransportConfig::default();
+            transport.max_idle_timeout(None);
+            let mut config = quinn::ClientConfig::new(crypto);
+            config.transport_config(transport.into());
+            endpoint.set_default_client_config(config);
             endpoint
         };
         Self { runtime, endpoint }
