@@ -153,10 +153,13 @@ deferred_at(#life{deferred = Deferred}) ->
 
 %% @doc Whether the process has not finished a command for a minute.
 -spec is_stuck(life()) -> boolean().
-is_stuck(#life{phase = Phase, used_at = UsedAt}) when Phase =:= pausing; Phase =:= stopping; element(1, Phase) =:= busy ->
-    barrel_p2p_time:now_ms() - UsedAt >= ?STUCK_MS;
-is_stuck(#life{}) ->
-    false.
+is_stuck(#life{phase = Phase, used_at = UsedAt}) ->
+    has_open_command(Phase) andalso barrel_p2p_time:now_ms() - UsedAt >= ?STUCK_MS.
+
+has_open_command({busy, _Request}) -> true;
+has_open_command(pausing) -> true;
+has_open_command(stopping) -> true;
+has_open_command(_Phase) -> false.
 
 %% @doc Returns the counts of a key. `casts' includes a running one.
 -spec info(life()) -> info().

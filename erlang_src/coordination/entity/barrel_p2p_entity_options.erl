@@ -72,5 +72,4 @@ store_callbacks({map, _}) -> [];
 store_callbacks({Module, _}) -> [{Module, load, 2}, {Module, save, 4}, {Module, delete, 3}].
 
 is_exported({Module, Function, Arity}) ->
-    _ = code:ensure_loaded(Module),
-    erlang:function_exported(Module, Function, Arity).
+    barrel_p2p_callback:exists(Module, Function, Arity).

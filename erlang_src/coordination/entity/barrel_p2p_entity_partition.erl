@@ -145,11 +145,10 @@ handle_info({barrel_p2p_child, Message}, State) ->
     {noreply, handle_runner(Message, State)};
 handle_info({barrel_p2p_entity_map_index, prepared}, #state{mode = syncing} = State) ->
     {noreply, begin_trial(State)};
-%% An entity writes with the fence of its tenure, or with a higher one that the key already has.
-handle_info({barrel_p2p_entity_map_index, {written, Key, Fence, Before}}, State) when is_map_key(Key, State#state.keys) ->
-    case barrel_p2p_context:find() of
-        {ok, #{fence := Own}} when Fence =:= Own; Fence =:= Before, Fence > Own -> {noreply, State};
-        _OfAnotherTenure -> {noreply, adopt(Key, undefined, State)}
+handle_info({barrel_p2p_entity_map_index, {written, Key, Fence, Before}}, State) ->
+    case is_map_key(Key, State#state.keys) andalso not is_own_write(Fence, Before) of
+        true -> {noreply, adopt(Key, undefined, State)};
+        false -> {noreply, State}
     end;
 handle_info({timeout, Timer, tick}, #state{timer = Timer} = State) ->
     {noreply, tick(State)};
@@ -237,6 +236,13 @@ absorb_rival(_States, #state{spec = #{backend := {barrel_p2p_entity_map_store, #
     State;
 absorb_rival(_States, #state{keys = Keys} = State) ->
     maps:fold(fun(Key, _Life, Acc) -> adopt(Key, undefined, Acc) end, State, Keys).
+
+%% An entity writes with the fence of its tenure, or with a higher one that the key already has.
+is_own_write(Fence, Before) ->
+    case barrel_p2p_context:find() of
+        {ok, #{fence := Own}} -> Fence =:= max(Own, Before) orelse Fence =:= Own;
+        error -> false
+    end.
 
 adopt(Key, Saved, #state{deleted = Deleted} = State) ->
     case lists:member(erlang:phash2(Key), Deleted) of

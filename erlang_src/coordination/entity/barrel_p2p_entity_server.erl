@@ -253,7 +253,7 @@ terminate(Reason, State) ->
     _ = erase(?MODULE),
     %% these are of a callback that has crashed
     _ = take_replies(),
-    case has_callback(Module, terminate, 2) of
+    case barrel_p2p_callback:exists(Module, terminate, 2) of
         true -> Module:terminate(Reason, State);
         false -> ok
     end,
@@ -263,7 +263,7 @@ terminate(Reason, State) ->
 format_status(Status) ->
     {Module, init, 2} = get('$initial_call'),
     Unwrapped = maps:map(fun unwrap_message/2, Status),
-    case has_callback(Module, format_status, 1) of
+    case barrel_p2p_callback:exists(Module, format_status, 1) of
         true -> maps:map(fun add_key/2, Module:format_status(Unwrapped));
         false -> maps:map(fun add_key/2, Unwrapped)
     end.
@@ -368,7 +368,7 @@ update(Entity) ->
 
 handle_message(Message, State) ->
     #entity{name = Name, key = Key, module = Module} = get(?MODULE),
-    case has_callback(Module, handle_info, 2) of
+    case barrel_p2p_callback:exists(Module, handle_info, 2) of
         true ->
             run_and_save(handle_info, Message, State);
         false ->
@@ -446,11 +446,6 @@ set_timeout(Timeout, #entity{timeout = Timeout} = Entity) -> Entity;
 set_timeout(Ms, Entity) when is_integer(Ms) -> Entity#entity{timeout = Ms};
 set_timeout(_Action, Entity) -> Entity#entity{timeout = infinity}.
 
-%% A recompilation in a development shell unloads the module.
-has_callback(Module, Function, Arity) ->
-    _ = code:ensure_loaded(Module),
-    erlang:function_exported(Module, Function, Arity).
-
 %%%===================================================================
 %%% The state
 %%%===================================================================
@@ -482,7 +477,7 @@ save(State, Entity) ->
     write(dump(State, Entity), Entity#entity{state = {ok, State}}).
 
 dump(State, #entity{module = Module}) ->
-    case has_callback(Module, dump, 1) of
+    case barrel_p2p_callback:exists(Module, dump, 1) of
         true -> run_callback(dump, [State]);
         false -> State
     end.

@@ -128,8 +128,7 @@ is_option({backoff, {Min, Max}}) when ?IS_MS(Min), ?IS_MS(Max) -> Min =< Max;
 is_option(_) -> false.
 
 check_function(Module, Function) ->
-    _ = code:ensure_loaded(Module),
-    case erlang:function_exported(Module, Function, 3) of
+    case barrel_p2p_callback:exists(Module, Function, 3) of
         true -> ok;
         false -> {error, {undefined_function, {Module, Function, 3}}}
     end.

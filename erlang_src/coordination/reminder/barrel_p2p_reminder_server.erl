@@ -133,7 +133,10 @@ end_job(Server, Job, Result) ->
 %% @doc Returns the counts of the last step.
 -spec counts() -> counts().
 counts() ->
-    hd(barrel_p2p_ets:select(?COUNTS, [{{counts, '$1'}, [], ['$1']}]) ++ [#{subscribers => 0, unread => 0, pools => #{}, queues => #{}}]).
+    case barrel_p2p_ets:lookup(?COUNTS, counts) of
+        [{counts, Counts}] -> Counts;
+        [] -> #{subscribers => 0, unread => 0, pools => #{}, queues => #{}}
+    end.
 
 call(Request) ->
     try

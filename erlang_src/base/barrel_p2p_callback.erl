@@ -1,0 +1,14 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Looks for a function in a module of the user. Runs in the caller.
+-module(barrel_p2p_callback).
+
+%% API
+-export([exists/3]).
+
+%% @doc Whether a module exports a function. Loads the module, which a development shell may have unloaded.
+-spec exists(module(), Function :: atom(), arity()) -> boolean().
+exists(Module, Function, Arity) ->
+    _ = code:ensure_loaded(Module),
+    erlang:function_exported(Module, Function, Arity).
