@@ -11,6 +11,7 @@
 %%% barrel_p2p_bench            the measurements and their order
 %%%   _place                    starts nodes, on loopback or in a network namespace
 %%%   _tunnels                  starts pairs whose link passes a relay or TCP
+%%%   _peers                    the measurements of one node with many peers
 %%%   _node, _calls             code that runs inside the nodes
 %%%   _bare                     QUIC without the BEAM
 %%%   _usage                    processor time and memory of OS processes
@@ -36,6 +37,9 @@
 -define(BULK_SENDERS, 4).
 %% Links of one node in the measurement `rtt_links'.
 -define(LINKS, 8).
+%% Peers of the hub in the measurements of `barrel_p2p_bench_peers'.
+-define(PEERS, 12).
+-define(ERPC_CALLERS, 32).
 %% Nodes that boot at the same time.
 -define(BOOTS, 4).
 %% Delay between the last connect and the reading of memory.
@@ -76,6 +80,12 @@
     relays = [] :: [barrel_p2p_bench_place:vm()],
     %% a measurement fails after this time
     timeout_ms :: pos_integer()
+}).
+%% One node with many peers.
+-record(star, {
+    carrier :: atom(),
+    hub :: barrel_p2p_bench_place:vm(),
+    peers :: [barrel_p2p_bench_place:vm(), ...]
 }).
 %% A pair of QUIC endpoints without the BEAM.
 -record(bare, {
@@ -233,21 +243,53 @@ veth_scenes(Plan) ->
     end.
 
 veth_kinds() ->
-    [{calls, 1}, {calls, 16}, {calls, 256}, paced, {bulk, ?MIB, 1}].
+    [{calls, 1}, {calls, 16}, {calls, 256}, erpc, paced, {bulk, ?MIB, 1}, {peers, fan_out}, {peers, spread}, {peers, serial}].
 
 veth_name({calls, Callers}) -> list_to_atom("calls" ++ integer_to_list(Callers));
+veth_name(erpc) -> erpc;
 veth_name(paced) -> paced;
+veth_name({peers, Kind}) -> Kind;
 veth_name({bulk, _, _}) -> veth_bulk.
 
 on_veth(Scene, Kinds, Plan) ->
     print("~ts~n", [barrel_p2p_bench_report:scene_title(Scene)]),
     Carriers = [C || C <- Plan#plan.carriers, lists:member(C, [barrel_p2p, barrel_p2p_process, barrel_p2p_nopoll, inet_tcp, inet_tls])],
+    WithPeers = [Kind || {peers, _} = Kind <- Kinds],
     barrel_p2p_bench_place:with_veth(fun
-        (Places) when Scene =:= pinned -> alternate(Scene, Kinds, Carriers, barrel_p2p_bench_place:pin(Places), Plan);
-        (Places) -> alternate(Scene, Kinds, Carriers, Places, Plan)
+        (Places) when Scene =:= pinned ->
+            Pinned = barrel_p2p_bench_place:pin(Places),
+            OfPairs = alternate(Scene, Kinds -- WithPeers, Carriers, Pinned, Plan),
+            OfPairs ++ alternate_stars(WithPeers, Carriers, Pinned, Plan);
+        (Places) ->
+            alternate(Scene, Kinds -- WithPeers, Carriers, Places, Plan)
     end).
 
+%% Like `alternate/5', with a hub at the first place and its peers at the second.
+alternate_stars(Kinds, Carriers, Places, #plan{rounds = Rounds} = Plan) ->
+    case [start_star(Carrier, Places) || Carrier <- Carriers, star_kinds(Carrier, Kinds) =/= []] of
+        [] ->
+            [];
+        Stars ->
+            Samples = [run_round(N, star_steps(N, Stars, Kinds), Plan) || N <- lists:seq(1, Rounds)],
+            lists:foreach(fun stop/1, Stars),
+            [{pinned, Carrier, Metric, Value} || {Carrier, Metric, Value} <- lists:append(Samples)]
+    end.
+
+star_steps(Number, Stars, Kinds) ->
+    [{Kind, Star} || Star <- rotate(Number, Stars), Kind <- star_kinds(carrier(Star), Kinds)].
+
+star_kinds(Carrier, Kinds) ->
+    [{peers, Kind} || Kind <- barrel_p2p_bench_peers:kinds(Carrier), lists:member({peers, Kind}, Kinds)].
+
+start_star(Carrier, {HubPlace, PeerPlace}) ->
+    Hub = barrel_p2p_bench_place:boot(HubPlace, Carrier, "hub", []),
+    Peers = boot_batches(PeerPlace, Carrier, [], lists:seq(1, ?PEERS), []),
+    lists:foreach(fun(Peer) -> connect_to(Peer, Hub) end, Peers),
+    #star{carrier = Carrier, hub = Hub, peers = Peers}.
+
 %% Measures each kind on all carriers, in rounds.
+alternate(_Scene, [], _Carriers, _Places, _Plan) ->
+    [];
 alternate(Scene, Kinds, Carriers, Places, #plan{rounds = Rounds} = Plan) ->
     Pairs = [start_connected(Carrier, Places, "") || Carrier <- Carriers],
     Samples = [run_round(N, [{Kind, Pair} || Kind <- Kinds, Pair <- rotate(N, Pairs)], Plan) || N <- lists:seq(1, Rounds)],
@@ -255,17 +297,21 @@ alternate(Scene, Kinds, Carriers, Places, #plan{rounds = Rounds} = Plan) ->
     [{Scene, Carrier, Metric, Value} || {Carrier, Metric, Value} <- lists:append(Samples)].
 
 %% Returns the calls a second, their median time, and the processor time and the packets for each.
-calls(Callers, PeriodMs, #pair{a = A, b = B, timeout_ms = Ms} = Pair, Plan) ->
+calls(Callers, PeriodMs, #pair{b = B, timeout_ms = Ms} = Pair, Plan) ->
+    Servers = barrel_p2p_bench_place:call(B, barrel_p2p_bench_calls, start_servers, [Callers], Ms),
+    Figures = call_servers(Servers, PeriodMs, Pair, Plan),
+    ok = barrel_p2p_bench_place:call(B, barrel_p2p_bench_calls, stop_servers, [Servers], Ms),
+    Figures.
+
+call_servers(Servers, PeriodMs, #pair{a = A, timeout_ms = Ms} = Pair, Plan) ->
     At = fun(Vm, Function, Args) -> barrel_p2p_bench_place:call(Vm, barrel_p2p_bench_calls, Function, Args, Ms) end,
     Usage = fun() -> {cpu_nanos(Pair), barrel_p2p_bench_usage:packets(barrel_p2p_bench_place:os_pid(A))} end,
-    Servers = At(B, start_servers, [Callers]),
     #{first := Warm} = At(A, run, [Servers, PeriodMs, Plan#plan.warm_ms]),
     true = barrel_p2p_bench_place:call(A, erlang, exit, [Warm, kill], Ms),
     {Cpu0, Packets0} = Usage(),
     #{calls := Calls, micros := Micros, first := First} = At(A, run, [Servers, PeriodMs, Plan#plan.run_ms]),
     {Cpu1, Packets1} = Usage(),
     Median = quantile(0.5, At(A, times, [First])),
-    ok = At(B, stop_servers, [Servers]),
     {Calls * 1.0e6 / Micros, Median, (Cpu1 - Cpu0) / 1000 / Calls, (Packets1 - Packets0) / Calls}.
 
 %%%===================================================================
@@ -380,6 +426,12 @@ sample(rtt_under_bulk, _Number, #bare{} = Bare, Plan) ->
 sample({calls, N}, _Number, Pair, Plan) ->
     {Rate, Median, Cpu, Packets} = calls(N, 0, Pair, Plan),
     [{{calls, N}, Rate}, {{call_p50, N}, Median}, {{cpu_per_call, N}, Cpu}, {{packets_per_call, N}, Packets}];
+sample(erpc, _Number, #pair{b = B} = Pair, Plan) ->
+    Nodes = lists:duplicate(?ERPC_CALLERS, barrel_p2p_bench_place:name(B)),
+    {Rate, _, Cpu, _} = call_servers(Nodes, 0, Pair, Plan),
+    [{erpc_calls, Rate}, {erpc_cpu, Cpu}];
+sample({peers, Kind}, _Number, #star{hub = Hub, peers = Peers}, #plan{warm_ms = Warm, run_ms = Run}) ->
+    barrel_p2p_bench_peers:sample(Kind, Hub, Peers, {Warm, Run});
 sample(paced, _Number, Pair, Plan) ->
     {_, Median, Cpu, _} = calls(1, ?PACE_MS, Pair, Plan),
     [{paced_p50, Median}, {paced_cpu, Cpu}];
@@ -759,10 +811,13 @@ kill(#pair{a = A, b = B}) ->
 
 stop(#pair{a = A, b = B, relays = Relays}) ->
     lists:foreach(fun barrel_p2p_bench_place:stop/1, [A, B | Relays]);
+stop(#star{hub = Hub, peers = Peers}) ->
+    lists:foreach(fun barrel_p2p_bench_place:stop/1, [Hub | Peers]);
 stop(#bare{listener = Listener}) ->
     barrel_p2p_bench_bare:stop(Listener).
 
 carrier(#pair{carrier = Carrier}) -> Carrier;
+carrier(#star{carrier = Carrier}) -> Carrier;
 carrier(#bare{}) -> bare.
 
 bare(Arguments, #bare{command = Command, listener = Listener}, Plan) ->

@@ -7,7 +7,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_servers/1, stop_servers/1, run/3, times/1]).
+-export([start_servers/1, stop_servers/1, run/3, times/1, await_period/1]).
 %% Callbacks
 -export([init/1, handle_call/3, handle_cast/2]).
 
@@ -28,7 +28,8 @@ stop_servers(Servers) ->
 
 %% @doc Calls all servers for `RunMs', each once in `PeriodMs', or without a pause if that is 0. `first' is the first
 %% caller, which waits for {@link times/1}, so that sorting its times does not count as processor time of the calls.
--spec run([pid(), ...], PeriodMs :: non_neg_integer(), RunMs :: pos_integer()) ->
+%% A node in place of a server is called with `erpc'.
+-spec run([pid() | node(), ...], PeriodMs :: non_neg_integer(), RunMs :: pos_integer()) ->
     #{calls := pos_integer(), micros := pos_integer(), first := pid()}.
 run([First | Others], PeriodMs, RunMs) ->
     {Self, Begin} = {self(), now_ns()},
@@ -43,6 +44,17 @@ times(First) ->
     First ! {times, self()},
     receive
         {First, Times} -> lists:sort(Times)
+    end.
+
+%% @doc Waits for the next multiple of `Ms' on the monotonic clock.
+-spec await_period(Ms :: non_neg_integer()) -> ok.
+await_period(0) ->
+    ok;
+await_period(Ms) ->
+    Now = erlang:monotonic_time(millisecond),
+    Timer = erlang:start_timer(Now + Ms - (Now rem Ms + Ms) rem Ms, self(), period, [{abs, true}]),
+    receive
+        {timeout, Timer, period} -> ok
     end.
 
 %%%===================================================================
@@ -88,7 +100,7 @@ run_caller(Parent, Server, PeriodMs, End, Initial) ->
 call_until(Server, PeriodMs, End, Number, Times) ->
     ok = await_period(PeriodMs),
     Begin = now_ns(),
-    #{id := Number, status := done} = gen_server:call(Server, request(Number), ?STALL_MS),
+    #{id := Number, status := done} = call(Server, request(Number)),
     case now_ns() of
         Now when Now < End -> call_until(Server, PeriodMs, End, Number + 1, add_time(Now - Begin, Times));
         Now -> {Number, add_time(Now - Begin, Times)}
@@ -97,14 +109,10 @@ call_until(Server, PeriodMs, End, Number, Times) ->
 add_time(_Time, none) -> none;
 add_time(Time, Times) -> [Time | Times].
 
-await_period(0) ->
-    ok;
-await_period(Ms) ->
-    Now = erlang:monotonic_time(millisecond),
-    Timer = erlang:start_timer(Now + Ms - (Now rem Ms + Ms) rem Ms, self(), period, [{abs, true}]),
-    receive
-        {timeout, Timer, period} -> ok
-    end.
+call(Node, Request) when is_atom(Node) ->
+    erpc:call(Node, maps, update, [status, done, Request], ?STALL_MS);
+call(Server, Request) ->
+    gen_server:call(Server, Request, ?STALL_MS).
 
 %% About 250 bytes in the external term format.
 request(Number) ->

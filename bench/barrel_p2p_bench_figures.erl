@@ -47,7 +47,20 @@ rows() ->
         [time({call_p50, N}, lists:flatten(["round trip, ", callers(N), ", p50"]), "us", 1, 0) || N <- ?CALLERS] ++
         [cost({packets_per_call, N}, ["packets for a call, ", callers(N)], "both ways", "1") || N <- ?CALLERS] ++
         [cost(paced_cpu, "processor time of a paced call", "us", "us"), time(paced_p50, "round trip of a paced call, p50", "us", 1, 0)] ++
+        peer_rows() ++
         message_rows().
+
+peer_rows() ->
+    [
+        rate(erpc_calls, "erpc calls, 32 callers", "/s", 1, "1/s"),
+        cost(erpc_cpu, "processor time of an erpc call, 32 callers", "us", "us"),
+        rate(spread_calls, "calls, 64 callers over 12 peers", "/s", 1, "1/s"),
+        cost(spread_cpu, "processor time of the hub, 64 callers over 12 peers", "us/call", "us"),
+        cost(fan_out_cpu, "processor time of the hub, fan-out to 12 peers", "us/message", "us"),
+        cost(serial_single, "serial time, single messages", "us/message", "us"),
+        cost(serial_batched, "serial time, batched messages", "us/message", "us"),
+        cost(serial_bulk, "serial time, bulk", "s/GiB", "s/GiB")
+    ].
 
 message_rows() ->
     [

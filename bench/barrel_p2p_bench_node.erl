@@ -14,7 +14,7 @@
 %% Both
 -export([compute/1]).
 %% Node A
--export([first_contact/1, round_trips/3, start_senders/2, stop_senders/1]).
+-export([first_contact/1, round_trips/3, start_senders/2, stop_senders/1, send_to_all/4]).
 
 %% A round trip that takes longer means that the channel is stuck.
 -define(STALL_MS, 120000).
@@ -165,6 +165,17 @@ start_senders(Sinks, Size) ->
     _ = restart(bench_senders, fun() -> senders(Sinks, Size) end),
     ok.
 
+%% @doc Sends `Count' binaries to each sink: one in `PeriodMs', or without a pause if that is 0. Raises unless all arrive.
+-spec send_to_all([pid()], Size :: pos_integer(), PeriodMs :: non_neg_integer(), Count :: pos_integer()) -> ok.
+send_to_all(Sinks, Size, PeriodMs, Count) ->
+    Data = binary:copy(<<"b">>, Size),
+    SendOnce = fun(_Number) ->
+        ok = barrel_p2p_bench_calls:await_period(PeriodMs),
+        lists:foreach(fun(Sink) -> Sink ! Data end, Sinks)
+    end,
+    lists:foreach(SendOnce, lists:seq(1, Count)),
+    lists:foreach(fun(Sink) -> {Count, _Bytes} = stop_sink(Sink) end, Sinks).
+
 %% @doc Stops the senders and checks that all their messages have arrived.
 -spec stop_senders(timeout()) -> ok | {error, term()}.
 stop_senders(Timeout) ->
@@ -200,13 +211,17 @@ all_arrived([], _Size) ->
 send(Sink, Data, Burst, Sent) ->
     receive
         stop ->
-            Sink ! {how_much, self()},
-            receive
-                {got, Sink, Messages, Bytes} -> {Sent, Messages, Bytes}
-            end
+            {Messages, Bytes} = stop_sink(Sink),
+            {Sent, Messages, Bytes}
     after 0 ->
         send_burst(Sink, Data, Burst),
         send(Sink, Data, Burst, Sent + Burst)
+    end.
+
+stop_sink(Sink) ->
+    Sink ! {how_much, self()},
+    receive
+        {got, Sink, Messages, Bytes} -> {Messages, Bytes}
     end.
 
 send_burst(_Sink, _Data, 0) ->

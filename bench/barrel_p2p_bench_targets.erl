@@ -51,6 +51,9 @@ call_targets(Scene) ->
 
 other_targets() ->
     [
+        target(pinned, erpc_calls, inet_tls, {at_least, 1.1}),
+        target(pinned, fan_out_cpu, inet_tls, {at_most, 0.9}),
+        target(pinned, spread_calls, inet_tls, {at_least, 1.5}),
         target(loopback, rtt_links_worst, inet_tcp, {at_most, 1.3}),
         target(loopback, rtt_computing, inet_tcp, {at_most, 1.5}),
         target(loopback, {messages, 16, 1}, inet_tcp, {at_least, 2.0}),

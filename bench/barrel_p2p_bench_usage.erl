@@ -4,7 +4,7 @@
 %%% @doc Reads the resource usage of OS processes, and facts about the machine, from Linux's /proc.
 -module(barrel_p2p_bench_usage).
 
--export([cpu_micros/1, cpu_nanos/1, private_kib/1, packets/1, allowed_processors/0, processor/0, kernel/0, load/0]).
+-export([cpu_micros/1, cpu_nanos/1, thread_nanos/2, private_kib/1, packets/1, allowed_processors/0, processor/0, kernel/0, load/0]).
 %% Internal, exported for tests
 -export([stat_micros/1, status_kib/1, status_processors/1]).
 
@@ -36,6 +36,13 @@ cpu_nanos(OsPids) ->
         nanos_of(File)
      || OsPid <- OsPids, File <- filelib:wildcard(proc(OsPid, "task/*/schedstat"))
     ]).
+
+%% @doc Like {@link cpu_nanos/1}, for the threads of one process that have this name.
+-spec thread_nanos(OsPid :: string(), Name :: binary()) -> non_neg_integer() | unknown.
+thread_nanos(OsPid, Name) ->
+    Tasks = filelib:wildcard(proc(OsPid, "task/*")),
+    Named = [Dir || Dir <- Tasks, file:read_file(filename:join(Dir, "comm")) =:= {ok, <<Name/binary, "\n">>}],
+    sum([nanos_of(filename:join(Dir, "schedstat")) || Dir <- Named]).
 
 nanos_of(File) ->
     case file:read_file(File) of

@@ -19,7 +19,8 @@
 #   --carriers A,B     CARRIERS=A,B   some of barrel_p2p,inet_tcp,inet_tls,barrel_p2p_1452,
 #                                     barrel_p2p_cubic,barrel_p2p_bbr,barrel_p2p_process,barrel_p2p_nopoll,barrel_p2p_token,
 #                                     barrel_p2p_relay,barrel_p2p_tcp
-#   --only A,B         ONLY=A,B       some of calls1,calls16,calls256,paced,veth_bulk, or veth for these five,
+#   --only A,B         ONLY=A,B       some of calls1,calls16,calls256,erpc,paced,veth_bulk,fan_out,spread,serial,
+#                                     or veth for these nine,
 #                                     which pinned or unpinned limits to one scene; lossy,rtt,messages,bulk,
 #                                     rtt_under_bulk,first_contact,rtt_links,rtt_computing,turns,idle,links,path,fairness;
 #                                     with --paths some of reordering,longer_lossy,longer,deep_queue,short_queue,bbr,many_senders
