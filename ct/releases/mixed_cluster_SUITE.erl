@@ -17,6 +17,7 @@
 %% Cases
 -export([
     both_versions_form_one_cluster/1,
+    only_links_to_released_nodes_lack_the_post_quantum_key_exchange/1,
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
     both_versions_admit_a_token_and_apply_its_revocation/1,
     a_released_node_ignores_the_name_of_a_cluster/1,
@@ -57,6 +58,7 @@ all() ->
 groups() ->
     Common = [
         both_versions_form_one_cluster,
+        only_links_to_released_nodes_lack_the_post_quantum_key_exchange,
         released_nodes_stay_members_while_the_cluster_moves_to_tokens,
         a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
         a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
@@ -132,6 +134,17 @@ released_nodes_stay_members_while_the_cluster_moves_to_tokens(Config) ->
     ?assertEqual(#{Old => none, First => Grant, Second => Grant}, cluster:call(Second, barrel_p2p_revocation, members, [])),
     First = cluster:restart(Cluster, First, #{env => []}),
     ?assertEqual([pang, pang, pong], [cluster:ping(Old, First), cluster:ping(First, Old), cluster:ping(First, Second)]).
+
+only_links_to_released_nodes_lack_the_post_quantum_key_exchange(Config) ->
+    Cluster = ?config(cluster, Config),
+    [Node, New] = [cluster:start(Cluster, Name, compat_nodes:new()) || Name <- [new1, new2]],
+    [Initiator, Acceptor] = [cluster:start(Cluster, Name, compat_nodes:old(Config)) || Name <- [old1, old2]],
+    [ok = cluster:connect(From, To) || {From, To} <- [{Initiator, Node}, {Node, Acceptor}, {Node, New}]],
+    #{links := Links} = cluster:call(Node, barrel_p2p, info, []),
+    ?assertEqual(
+        #{Initiator => x25519, Acceptor => x25519, New => x25519mlkem768},
+        maps:from_list([{binary_to_atom(Name), Group} || #{name := Name, key_exchange := Group} <- Links])
+    ).
 
 a_released_node_dials_through_a_relay(Config) ->
     check_relayed_link(Config, initiator).

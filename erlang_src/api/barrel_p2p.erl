@@ -893,6 +893,8 @@ migrate_peer(Node, Options) -> barrel_p2p_migration:migrate_peer(Node, barrel_p2
 %%%===================================================================
 
 %% @doc Returns information about the endpoint of this node and its links.
+%%
+%% The `key_exchange' of a link is the post-quantum `x25519mlkem768', or `x25519' if the peer runs 0.1.0 or 0.2.0.
 -spec info() -> #{endpoint := map() | closed, links := [map()]}.
 info() ->
     Endpoint =

@@ -85,6 +85,7 @@ fn node_links<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Vec<Term<'a>> 
             LinkPath::Relay(Some(relay)) => Some(signal::text(env, relay.as_str())),
             _ => None,
         };
+        let key_exchange = link.key_exchange.map(|name| signal::atom(env, name));
         [
             (
                 atoms::path(),
@@ -110,6 +111,7 @@ fn node_links<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Vec<Term<'a>> 
             ),
             (atoms::in_flight(), link.rtt_stats.in_flight.encode(env)),
             (atoms::mtu(), link.mtu.encode(env)),
+            (atoms::key_exchange(), or_undefined(env, key_exchange)),
             (atoms::cwnd(), link.cwnd.encode(env)),
             (atoms::sent_bytes(), link.sent_bytes.encode(env)),
             (atoms::received_bytes(), link.received_bytes.encode(env)),

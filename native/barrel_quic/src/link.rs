@@ -364,6 +364,7 @@ impl Link {
     pub(crate) fn stats(&self) -> LinkStats {
         let (stats, rtt_stats) = (self.conn.stats(), self.conn.rtt_stats());
         let path = self.link_path();
+        let key_exchange = self.conn.key_exchange();
         let counts = self.counts.lock();
         LinkStats {
             peer: self.peer.clone(),
@@ -374,6 +375,7 @@ impl Link {
             draining: counts.draining,
             rtt: stats.path.rtt,
             rtt_stats,
+            key_exchange,
             mtu: stats.path.current_mtu,
             cwnd: stats.path.cwnd,
             sent_bytes: stats.udp_tx.bytes,

@@ -18,7 +18,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, NamedGroup, ServerConfig,
+    SignatureScheme,
 };
 
 use crate::identity::certs::TlsMaterial;
@@ -130,16 +131,28 @@ pub(crate) fn export<const N: usize>(
     Ok(value)
 }
 
-#[allow(
-    deprecated,
-    reason = "ring has no post-quantum key exchange; docs/reference/decisions.md says why it is used"
-)]
+/// The name of a key exchange for Erlang, as OTP's `ssl` writes it.
+pub(crate) fn key_exchange_name(group: NamedGroup) -> Option<&'static str> {
+    match group {
+        NamedGroup::X25519MLKEM768 => Some("x25519mlkem768"),
+        NamedGroup::X25519 => Some("x25519"),
+        NamedGroup::secp256r1 => Some("secp256r1"),
+        _ => None,
+    }
+}
+
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    use rustls::crypto::ring::{default_provider, kx_group};
+    use rustls::crypto::aws_lc_rs::{default_provider, kx_group};
     Arc::new(CryptoProvider {
-        // Without P-384: rustls chooses it in any position, and it costs more than all other cryptography
-        // of a handshake together. X25519 is as strong as the Ed25519 keys of nodes.
-        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
+        // The ClientHello also offers the X25519 half of the first group alone, so a node without
+        // ML-KEM needs no further round trip.
+        // Without P-384: rustls prefers it to X25519 in any position, and it costs more than all other
+        // cryptography of a handshake together.
+        kx_groups: vec![
+            kx_group::X25519MLKEM768,
+            kx_group::X25519,
+            kx_group::SECP256R1,
+        ],
         ..default_provider()
     })
 }
@@ -421,16 +434,19 @@ mod tests {
         )
     }
 
-    #[test]
-    fn two_nodes_agree_on_x25519_in_the_first_flight() {
-        let material = crate::identity::certs::ephemeral(std::time::SystemTime::now()).unwrap();
-        let server = ServerConfig::builder_with_provider(provider())
+    /// The key exchange that an acceptor completes from the first ClientHello.
+    fn first_key_exchange(
+        initiator: Arc<CryptoProvider>,
+        acceptor: Arc<CryptoProvider>,
+    ) -> Option<NamedGroup> {
+        let material = material();
+        let server = ServerConfig::builder_with_provider(acceptor)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
             .with_single_cert(material.chain, material.key)
             .unwrap();
-        let client = ClientConfig::builder_with_provider(provider())
+        let client = ClientConfig::builder_with_provider(initiator)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(rustls::RootCertStore::empty())
@@ -442,15 +458,27 @@ mod tests {
         client.write_tls(&mut hello).unwrap();
         server.read_tls(&mut hello.as_slice()).unwrap();
         server.process_new_packets().unwrap();
-        let group = server
-            .negotiated_key_exchange_group()
-            .map(|group| group.name());
-        assert_eq!(group, Some(rustls::NamedGroup::X25519));
+        Some(server.negotiated_key_exchange_group()?.name())
     }
 
     #[test]
-    fn the_key_exchange_is_x25519_whatever_rustls_prefers() {
-        assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    fn two_nodes_agree_on_a_post_quantum_key_in_the_first_flight() {
+        let group = first_key_exchange(provider(), provider());
+        assert_eq!(group, Some(NamedGroup::X25519MLKEM768));
+    }
+
+    #[test]
+    fn a_node_without_ml_kem_gets_x25519_in_the_first_flight_in_both_roles() {
+        let mut classical = Arc::unwrap_or_clone(provider());
+        classical
+            .kx_groups
+            .retain(|group| group.name() != NamedGroup::X25519MLKEM768);
+        let classical = Arc::new(classical);
+        let groups = [
+            first_key_exchange(provider(), classical.clone()),
+            first_key_exchange(classical, provider()),
+        ];
+        assert_eq!(groups, [Some(NamedGroup::X25519); 2]);
     }
 
     #[test]

@@ -159,8 +159,9 @@ fn a_link_follows_an_acceptor_whose_router_gives_it_a_new_port() {
 }
 
 /// A node that has already discovered the datagram size of loopback.
-fn with_known_path() -> Node {
-    let (a, b) = (Node::start("a@127.0.0.1"), Node::start("first@127.0.0.1"));
+pub(crate) fn with_known_path(name: &str) -> Node {
+    let a = Node::start(&format!("{name}@127.0.0.1"));
+    let b = Node::start("first@127.0.0.1");
     let _pair = a.pair(&b);
     await_full_size(&a);
     b.endpoint.shut_down(DEADLINE);
@@ -170,7 +171,7 @@ fn with_known_path() -> Node {
 
 #[test]
 fn a_link_over_a_known_path_sends_no_probes() {
-    let (a, b) = (with_known_path(), Node::start("b@127.0.0.1"));
+    let (a, b) = (with_known_path("a"), Node::start("b@127.0.0.1"));
     let _pair = a.pair(&b);
     await_full_size(&b);
     let link = &a.endpoint.links()[0];
@@ -179,7 +180,7 @@ fn a_link_over_a_known_path_sends_no_probes() {
 
 #[test]
 fn a_known_path_that_has_become_narrow_still_carries_everything() {
-    let (a, b) = (with_known_path(), Node::start("b@127.0.0.1"));
+    let (a, b) = (with_known_path("a"), Node::start("b@127.0.0.1"));
     let (router, near, far) = Router::connect(&a, &b);
     router.limit.store(1400, SeqCst);
     for size in [5000, 500_000] {

@@ -9,6 +9,7 @@ mod admission;
 mod balancers;
 mod cluster_names;
 mod engine;
+mod first_flight;
 #[cfg(target_os = "linux")]
 mod hints;
 mod hostile;

@@ -213,7 +213,7 @@ fn a_link_leaves_a_path_that_passes_only_small_packets_in_one_direction() {
 }
 
 /// Links two nodes through a proxy.
-fn pair_at(from: &Node, to: &Node, path: SocketAddr) -> (PacketStream, PacketStream) {
+pub(crate) fn pair_at(from: &Node, to: &Node, path: SocketAddr) -> (PacketStream, PacketStream) {
     let (request, handle) = from.request(&to.name(), &[path]);
     (
         from.opening(request, handle).wait().unwrap().0,
