@@ -192,6 +192,7 @@ impl ControllerFactory for Factory {
             flight: Flight::new(),
             peaks: [0; 2],
             rtt_stats: RttStats::default(),
+            latest_acked: None,
             meter: Arc::clone(&self.meter),
         })
     }
@@ -223,6 +224,8 @@ struct MeteredController {
     /// The most bytes in flight in the current round and in the previous one.
     peaks: [u64; 2],
     rtt_stats: RttStats,
+    /// When the latest packet of the current ACK frame was sent, and the smoothed round trip.
+    latest_acked: Option<(Instant, Duration)>,
     meter: Arc<Meter>,
 }
 
@@ -281,7 +284,7 @@ impl Controller for MeteredController {
         if bytes >= LARGE {
             self.meter.clear_large_losses();
         }
-        self.rtt_stats.handle_ack(now, sent, rtt.get());
+        self.latest_acked = Some((sent, rtt.get()));
         let sample = now.saturating_duration_since(sent);
         let is_new_round = self.delay.handle_ack(now, sent);
         if is_new_round {
@@ -325,6 +328,10 @@ impl Controller for MeteredController {
         app_limited: bool,
         largest_packet_num_acked: Option<u64>,
     ) {
+        // The earlier packets have waited at the peer, so they are no samples.
+        if let Some((sent, smoothed)) = self.latest_acked.take() {
+            self.rtt_stats.handle_ack(now, sent, smoothed);
+        }
         self.rtt_stats.in_flight = in_flight;
         self.set_in_flight(now, in_flight);
         let limit = self.flight.limit();

@@ -20,6 +20,7 @@ mod addresses;
 mod close_repeat;
 mod connection;
 mod credit;
+mod delayed_ack;
 mod halves;
 mod handle;
 mod ids;

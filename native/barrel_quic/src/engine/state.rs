@@ -1,13 +1,14 @@
 //! What the lock of a connection guards, and the steps of a turn.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use quinn_proto::{ConnectionError, Dir, EndpointEvent, Event, StreamEvent, VarInt};
 
 use super::Engine;
 use super::close_repeat::CloseRepeater;
+use super::delayed_ack::DelayedAck;
 use super::halves::Waiters;
 use super::pump::Pump;
 use super::receive_window::{ReceiveWindow, Usage};
@@ -18,9 +19,6 @@ use super::timer::Timer;
 use super::turn::{Mail, Runner};
 use crate::congestion::Meter;
 use crate::seam::{Code, LinkEnd};
-
-/// How long an acknowledgement may wait for a reply to travel with: QUIC's `max_ack_delay`.
-const ACK_DELAY: Duration = Duration::from_millis(25);
 
 /// After this many bytes of datagrams their stream data is taken from quinn, which allows a stream
 /// only 1024 pieces. The frame of a small message has about 40 bytes.
@@ -50,8 +48,7 @@ pub(super) struct State {
     pub(super) is_unanswered: bool,
     /// The mail of the current turn. Kept for its allocations.
     pub(super) mail: Mail,
-    /// Until when sending was put off.
-    deferred: Option<Instant>,
+    delayed_ack: DelayedAck,
     /// The thread of this turn takes another one soon if it is asked to, and whether it must.
     pub(super) may_hold: bool,
     pub(super) has_held: bool,
@@ -81,14 +78,14 @@ impl State {
             silence,
             is_unanswered: false,
             mail: Mail::default(),
-            deferred: None,
+            delayed_ack: DelayedAck::default(),
             may_hold: false,
             has_held: false,
         }
     }
 
     pub(super) fn turn(&mut self, engine: &Engine, now: Instant, runner: Runner) -> Stop {
-        let datagrams = self.mail.events.len();
+        let datagrams = self.mail.events.len() as u64;
         let mut has_written = self.handle_datagrams();
         for id in self.mail.marked.drain(..) {
             self.pump.mark(id);
@@ -104,23 +101,20 @@ impl State {
             || delivery.must_transmit
             || self.pump.has_writes()
             || self.end.is_some();
-        // Small messages are usually answered, and their acknowledgement goes with the answer. QUIC lets
-        // that of a single datagram wait for a timer.
         let is_request = runner != Runner::Task && delivery.bytes > 0;
-        let is_single = datagrams == 1 && self.deferred.is_none();
         let may_defer = is_request && !is_pending && self.sender.is_idle();
-        let stop = if may_defer && (is_single || self.may_hold) {
-            self.deferred.get_or_insert(now + ACK_DELAY);
-            self.has_held = !is_single;
+        let may_await_timer = may_defer && self.delayed_ack.add(now, datagrams, delivery.bytes);
+        let stop = if may_await_timer || may_defer && self.may_hold {
+            self.has_held = !may_await_timer;
             Stop::Done
         } else if self.silence.may_wait_for_neighbour()
             && engine.socket.paths().main().is_half_full()
         {
             // The other half is for links whose peers answer. The next probe tries again.
-            self.deferred = None;
+            self.delayed_ack.clear();
             Stop::Done
         } else {
-            self.deferred = None;
+            self.delayed_ack.clear();
             (self.sender).send(&mut self.quic, &mut self.pump, &engine.socket, now, runner)
         };
         while let Some(event) = self.quic.poll_endpoint_events() {
@@ -211,7 +205,7 @@ impl State {
         let stalls = self.pump.stall_times().filter(|at| *at > now);
         stalls
             .chain(self.quic.poll_timeout())
-            .chain(self.deferred)
+            .chain(self.delayed_ack.deadline())
             .chain(self.window.as_ref().and_then(ReceiveWindow::deadline))
             .chain(self.end.is_none().then(|| self.silence.deadline()))
             .min()

@@ -238,6 +238,23 @@ fn the_io_thread_takes_the_socket_from_a_holder_that_does_not_read() {
     revoked.until("the holder is notified", |flag| flag.then_some(()));
 }
 
+/// quinn alone would acknowledge every second one. A busy machine spaces some rounds too widely.
+#[test]
+fn small_messages_in_one_direction_share_their_acknowledgements() {
+    const MESSAGES: u64 = 12;
+    let (a, b) = (quiet("a@127.0.0.1").start(), quiet("b@127.0.0.1").start());
+    let (near, far) = a.pair(&b);
+    let acknowledgements = || b.endpoint.links()[0].sent_packets;
+    poll_until("a round with one acknowledgement for four messages", || {
+        let before = acknowledgements();
+        for _ in 0..MESSAGES {
+            near.send(b"small");
+            assert_eq!(far.recv().unwrap(), b"small");
+        }
+        (acknowledgements() - before <= MESSAGES / 4).then_some(())
+    });
+}
+
 /// With a single packet both ends would send the same number: a keep-alive and its late answer.
 #[test]
 fn a_keep_alive_has_two_packets_and_one_answer() {
