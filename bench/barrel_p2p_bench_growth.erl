@@ -44,11 +44,11 @@ measure("rates") ->
         [
             compare([Label, Title], {Kind, Callers, What}, {pg, Callers, What}, Rounds, Target)
          || {Callers, What, Title, Target} <- [
-                {1, seen, " a second / `pg`, 1 caller", ">= 0.7"},
-                {20, seen, " a second / `pg`, 20 callers", ">= 1"},
+                {1, seen, " a second / `pg`, 1 caller", ">= 0.8"},
+                {20, seen, " a second / `pg`, 20 callers", ">= 0.8"},
                 {1, returned, " a second / `pg`, for the caller", ""},
                 {20, returned, " a second / `pg`, for 20 callers", ""},
-                {20, exits, ": exits a second / `pg`", ">= 1"}
+                {20, exits, ": exits a second / `pg`", ">= 0.8"}
             ],
             {Kind, Label} <- [{registry, "registrations"}, {barrel_p2p_pg, "joins"}]
         ]

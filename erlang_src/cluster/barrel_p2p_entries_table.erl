@@ -17,9 +17,11 @@
 
 -type epoch() :: integer().
 -type key() :: {barrel_p2p_entries:space(), barrel_p2p_entries:id(), node()}.
+%% A lookup compares about twenty keys. With the hash of the space in front, these comparisons end at small integers.
+-type row_key() :: {SpaceHash :: integer(), barrel_p2p_entries:id(), node(), barrel_p2p_entries:space()}.
 -type events() :: [{barrel_p2p_entries:space(), barrel_p2p_entries:event()}].
 
-%% {key(), Origin, Value, epoch()}, ordered, so that a space is read without scanning the others
+%% {row_key(), Origin, Value, epoch()}, ordered, so that a space is read without scanning the others
 -define(TABLE, ?MODULE).
 
 %% @doc Whether the table exists, which means that the application is running.
@@ -35,13 +37,13 @@ count() ->
 %% @doc Returns the entries of a space, ordered by their numbers.
 -spec list(barrel_p2p_entries:space()) -> [{node(), barrel_p2p_entries:id(), Value :: binary()}].
 list(Space) ->
-    ets:select(?TABLE, [{{{Space, '$1', '$2'}, '_', '$3', '_'}, [], [{{'$2', '$1', '$3'}}]}]).
+    ets:select(?TABLE, [{{{erlang:phash2(Space), '$1', '$2', Space}, '_', '$3', '_'}, [], [{{'$2', '$1', '$3'}}]}]).
 
 %% @doc Returns the value of one entry. Any process may call this.
 -spec find(key()) -> {ok, Value :: binary()} | error.
 find(Key) ->
     try
-        {ok, ets:lookup_element(?TABLE, Key, 3)}
+        {ok, ets:lookup_element(?TABLE, row_key(Key), 3)}
     catch
         error:badarg -> error
     end.
@@ -54,8 +56,9 @@ new_epoch() ->
 %% @doc Adds, changes or confirms an entry.
 -spec put(key(), Origin :: binary(), Value :: binary(), epoch()) -> events().
 put({Space, Id, Node} = Key, Origin, Value, Epoch) ->
-    Old = ets:lookup(?TABLE, Key),
-    true = ets:insert(?TABLE, {Key, Origin, Value, Epoch}),
+    RowKey = row_key(Key),
+    Old = ets:lookup(?TABLE, RowKey),
+    true = ets:insert(?TABLE, {RowKey, Origin, Value, Epoch}),
     case Old of
         [{_, _, Value, _}] -> [];
         _ -> [{Space, {put, Node, Id, Value}}]
@@ -64,9 +67,9 @@ put({Space, Id, Node} = Key, Origin, Value, Epoch) ->
 %% @doc Removes an entry if `Origin' wrote it. The node is `unknown' if the gossip node has already forgotten its name.
 -spec remove(key(), Origin :: binary()) -> events().
 remove({Space, Id, unknown}, Origin) ->
-    remove_keys(ets:select(?TABLE, [{{{Space, Id, '_'}, Origin, '_', '_'}, [], [{element, 1, '$_'}]}]));
+    remove_keys(ets:select(?TABLE, [{{{erlang:phash2(Space), Id, '_', Space}, Origin, '_', '_'}, [], [{element, 1, '$_'}]}]));
 remove(Key, Origin) ->
-    remove_keys([Key || {_, Writer, _, _} <- ets:lookup(?TABLE, Key), Writer =:= Origin]).
+    remove_keys([RowKey || {RowKey, Writer, _, _} <- ets:lookup(?TABLE, row_key(Key)), Writer =:= Origin]).
 
 %% @doc Removes the entries that were not reported in this epoch.
 -spec remove_older(epoch()) -> events().
@@ -75,7 +78,11 @@ remove_older(Epoch) ->
 
 remove_keys(Keys) ->
     lists:foreach(fun(Key) -> true = ets:delete(?TABLE, Key) end, Keys),
-    [{Space, {remove, Node, Id}} || {Space, Id, Node} <- Keys].
+    [{Space, {remove, Node, Id}} || {_, Id, Node, Space} <- Keys].
+
+-spec row_key(key()) -> row_key().
+row_key({Space, Id, Node}) ->
+    {erlang:phash2(Space), Id, Node, Space}.
 
 %% @private The supervisor calls this and owns the table, so entries stay visible while the processes restart.
 -spec create() -> ok.

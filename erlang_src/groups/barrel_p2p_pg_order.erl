@@ -38,16 +38,16 @@
 %% The broadcast tree repairs a lost batch within this time.
 -define(GAP_MS, 1000).
 %% A number this far from the expected one belongs to another run of the node.
--define(MAX_DISTANCE, (1 bsl 48)).
+-define(MAX_DISTANCE, (1 bsl 44)).
 %% Bounds the memory of the changes of one node that wait.
 -define(MAX_WAITING, 65536).
 %% How the external term format begins a tuple of three. A membership has two elements.
 -define(NOTE_PREFIX, 131, 104, 3).
 
-%% @doc Returns a random number from which a scope counts.
+%% @doc Returns a random number from which a scope counts. Numbers below 2^59 are small integers, which are cheaper as keys.
 -spec first_number() -> id().
 first_number() ->
-    {Number, _} = rand:uniform_s(1 bsl 62, rand:seed_s(exsss)),
+    {Number, _} = rand:uniform_s((1 bsl 59) - ?MAX_DISTANCE, rand:seed_s(exsss)),
     Number.
 
 %% @doc Returns the value that replaces a membership. The membership stays encoded, so a note creates no atoms.

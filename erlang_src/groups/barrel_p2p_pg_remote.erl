@@ -17,7 +17,8 @@
 -type changes() :: [barrel_p2p_pg_table:change()].
 
 -record(remote, {
-    shown = #{} :: #{key() => {barrel_p2p_pg:group(), pid()}},
+    %% {key(), {Group, Pid}}. As a map they would be copied by garbage collections.
+    shown :: ets:table(),
     retained = barrel_p2p_pg_retained:new() :: barrel_p2p_pg_retained:retained(),
     hidden :: barrel_p2p_hidden:table(),
     refused = #{} :: #{key() => []},
@@ -27,16 +28,17 @@
 
 -opaque remote() :: #remote{}.
 
-%% @doc Returns the state without memberships.
+%% @doc Returns the state without memberships. It has a table that belongs to the caller.
 -spec new(barrel_p2p_hidden:table()) -> remote().
 new(Hidden) ->
-    #remote{hidden = Hidden}.
+    #remote{shown = ets:new(?MODULE, [private]), hidden = Hidden}.
 
 %% @doc Applies an update, and returns the changes in order. Broadcasts in the update are ignored.
 -spec apply_update(barrel_p2p_pg_order:update(), remote()) -> {changes(), remote()}.
 apply_update({snapshot, Entries}, #remote{shown = Shown, hidden = Hidden, refused = Refused} = Remote) ->
     Present = maps:from_keys([{Node, Id} || {Node, Id, _} <- Entries], []),
-    Gone = [Key || Key <- maps:keys(Shown) ++ barrel_p2p_hidden:ids(Hidden) ++ maps:keys(Refused), not is_map_key(Key, Present)],
+    ShownKeys = ets:select(Shown, [{{'$1', '_'}, [], ['$1']}]),
+    Gone = [Key || Key <- ShownKeys ++ barrel_p2p_hidden:ids(Hidden) ++ maps:keys(Refused), not is_map_key(Key, Present)],
     Removals = [{remove, Node, Id} || {Node, Id} <- lists:sort(Gone)],
     apply_update({events, Removals ++ [{put, Node, Id, Value} || {Node, Id, Value} <- Entries]}, Remote);
 apply_update({events, Events}, Remote) ->
@@ -65,20 +67,19 @@ check_retained(#remote{retained = Retained} = Remote) ->
 
 apply_event({put, Node, Id, Value}, {_, #remote{shown = Shown}} = Acc) ->
     Key = {Node, Id},
-    case {barrel_p2p_term:decode(Value), Shown} of
-        {{ok, Membership}, #{Key := Membership}} -> Acc;
+    case {barrel_p2p_term:decode(Value), ets:lookup(Shown, Key)} of
+        {{ok, Membership}, [{_, Membership}]} -> Acc;
         {Decoded, _} -> add_entry(Key, Value, Decoded, end_membership(Key, Acc))
     end;
 apply_event({leave, Node, Id}, Acc) ->
     end_membership({Node, Id}, Acc);
 apply_event({remove, Node, Id}, {_, #remote{shown = Shown, retained = Retained}} = Acc) ->
     Key = {Node, Id},
-    Removed = remove_entry(Key, Acc),
-    case Shown of
-        #{Key := Membership} ->
-            set_retained(barrel_p2p_pg_retained:add(Key, Membership, Retained), Removed);
-        _ ->
-            Removed
+    case ets:lookup(Shown, Key) of
+        [{_, Membership}] ->
+            set_retained(barrel_p2p_pg_retained:add(Key, Membership, Retained), remove_entry(Key, Acc));
+        [] ->
+            remove_entry(Key, Acc)
     end;
 apply_event({broadcast, _}, Acc) ->
     Acc.
@@ -92,7 +93,8 @@ set_retained({New, Retained}, {Changes, Remote}) ->
 add_entry({Node, _} = Key, _Value, {ok, {Group, Pid}}, {Changes, #remote{shown = Shown} = Remote}) when
     is_pid(Pid), node(Pid) =:= Node
 ->
-    {[{verb(join, Key), Group, Pid} | Changes], Remote#remote{shown = Shown#{Key => {Group, Pid}}}};
+    true = ets:insert(Shown, {Key, {Group, Pid}}),
+    {[{verb(join, Key), Group, Pid} | Changes], Remote};
 add_entry(Key, Value, {error, too_many_atoms}, {_, #remote{hidden = Hidden}} = Acc) ->
     ok = barrel_p2p_hidden:add(Hidden, Key, [Value]),
     Acc;
@@ -101,10 +103,10 @@ add_entry({Node, _} = Key, _Value, _Decoded, {Changes, #remote{refused = Refused
     {Changes, Remote#remote{refused = Refused#{Key => []}, logged = true}}.
 
 remove_entry(Key, {Changes, #remote{shown = Shown, hidden = Hidden, refused = Refused} = Remote}) ->
-    case maps:take(Key, Shown) of
-        {{Group, Pid}, Rest} ->
-            {[{verb(leave, Key), Group, Pid} | Changes], Remote#remote{shown = Rest}};
-        error ->
+    case ets:take(Shown, Key) of
+        [{_, {Group, Pid}}] ->
+            {[{verb(leave, Key), Group, Pid} | Changes], Remote};
+        [] ->
             ok = barrel_p2p_hidden:remove(Hidden, Key),
             {Changes, Remote#remote{refused = maps:remove(Key, Refused)}}
     end.
