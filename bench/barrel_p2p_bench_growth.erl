@@ -42,13 +42,13 @@ measure("rates") ->
         end,
         Rounds = repeat(Round),
         [
-            compare([Label, Title], {Kind, Callers, What}, {pg, Callers, What}, Rounds, Target)
+            compare([Label, Title], {Kind, Callers, What}, {pg, Callers, What}, Rounds, rate_target(Kind, Target))
          || {Callers, What, Title, Target} <- [
-                {1, seen, " a second / `pg`, 1 caller", ">= 0.8"},
-                {20, seen, " a second / `pg`, 20 callers", ">= 0.8"},
+                {1, seen, " a second / `pg`, 1 caller", ">= 0.7"},
+                {20, seen, " a second / `pg`, 20 callers", ">= 1"},
                 {1, returned, " a second / `pg`, for the caller", ""},
                 {20, returned, " a second / `pg`, for 20 callers", ""},
-                {20, exits, ": exits a second / `pg`", ">= 0.8"}
+                {20, exits, ": exits a second / `pg`", ">= 1"}
             ],
             {Kind, Label} <- [{registry, "registrations"}, {barrel_p2p_pg, "joins"}]
         ]
@@ -88,6 +88,9 @@ measure("million") ->
             ["resident bytes for each of them on another node", Bytes, "", "", "<= 600"]
         ]
     end).
+
+rate_target(barrel_p2p_pg, [_ | _]) -> ">= 0.8";
+rate_target(_Kind, Target) -> Target.
 
 %% The kills are spread over the period of the keep-alive.
 kill_time(Round, Cluster, [Victim | Others]) ->

@@ -72,6 +72,36 @@ the_queue_batches_in_order_and_lets_the_library_pass_names_test_() ->
         ?assertMatch(#{unpublished := 0}, barrel_p2p_entries_writer:stats(Last))
     end}}.
 
+%% The writer never gets its timer here.
+names_are_gathered_only_while_no_caller_waits_and_they_are_few_test_() ->
+    {spawn, {timeout, 60, fun() ->
+        Test = self(),
+        Relay = spawn_link(fun Forward() -> Test ! receive Call -> Call end, Forward() end),
+        true = register(barrel_p2p_gossip, Relay),
+        Write = fun(Count, Waiter, Writer) ->
+            barrel_p2p_entries_writer:write_services(lists:duplicate(Count, {<<"key">>, <<>>}), Waiter, Writer)
+        end,
+        Answer = fun(Expected, Writer) ->
+            {Requests, Next} = receive {'$gen_call', _, _} = Call -> answer_call(Call, [], Writer) end,
+            ?assertEqual(Expected, length(Requests)),
+            Next
+        end,
+        Check = fun({Requests, Await}) ->
+            Gathering = Answer(1, Write(1, none, Write(1, none, new_writer()))),
+            Idle = Answer(2 + Requests, Await(Write(1, none, Gathering))),
+            Awaited = Await(Write(1, none, Write(1, none, Idle))),
+            Answer(1 + Requests, Answer(1, Awaited))
+        end,
+        lists:foreach(Check, [
+            {1, fun(Writer) -> Write(1, {Test, tag}, Writer) end},
+            {1, fun(Writer) -> barrel_p2p_entries_writer:put(?SPACE, [{1, a}], {Test, tag}, Writer) end},
+            {1, fun(Writer) -> barrel_p2p_entries_writer:broadcast(<<>>, 0, Writer) end},
+            {0, fun(Writer) -> barrel_p2p_entries_writer:flush(names, {Test, tag}, Writer) end}
+        ]),
+        Answer(300, Answer(512, Write(812, none, new_writer()))),
+        ok = test_groups:kill(Relay)
+    end}}.
+
 credit_is_limited_and_needs_a_grant_test() ->
     Credit = barrel_p2p_write_credit:new(),
     ?assertEqual(none, barrel_p2p_write_credit:take(names, 1, 0, Credit)),
@@ -172,10 +202,17 @@ new_writer() ->
     barrel_p2p_entries_writer:new(false, barrel_p2p_write_credit:new()).
 
 answer_batch(Refused, Writer) ->
-    {From, Apply} = receive {'$gen_call', Caller, {write, Fun}} -> {Caller, Fun} end,
+    receive
+        {timeout, _, gathering} = Timeout -> answer_batch(Refused, barrel_p2p_entries_writer:handle_info(Timeout, Writer));
+        {'$gen_call', _, _} = Call -> answer_call(Call, Refused, Writer)
+    end.
+
+answer_call({'$gen_call', From, {write, Apply}}, Refused, Writer) ->
     {env, [Requests]} = erlang:fun_info(Apply, env),
     gen_server:reply(From, {applied, Refused, true, true}),
-    {Requests, receive Reply -> barrel_p2p_entries_writer:handle_info(Reply, Writer) end}.
+    receive
+        {_Tag, {applied, _, _, _}} = Reply -> {Requests, barrel_p2p_entries_writer:handle_info(Reply, Writer)}
+    end.
 
 subscribe() ->
     {ok, Owner, _} = barrel_p2p_entries:subscribe(?SPACE, []),
