@@ -46,6 +46,8 @@
     pause :: reference() | undefined,
     %% the timer that runs while names are gathered
     gathering :: reference() | undefined,
+    %% the batches that have followed each other since no name was queued
+    streak = 0 :: non_neg_integer(),
     %% the keys whose last write was refused, and the timer that retries them
     unpublished = #{} :: #{{space(), id()} | (ServiceKey :: binary()) => request()},
     retry :: reference() | due | undefined,
@@ -61,7 +63,8 @@
 %% What a batch takes from each queue. It is small enough to be copied by a NIF on a normal scheduler.
 -define(BATCH_WRITES, 512).
 -define(BATCH_BYTES, 262144).
-%% Names are gathered for this time, if fewer than ?FEW_ITEMS are queued.
+%% Names are gathered for this time, after ?STREAK batches in a row, if fewer than ?FEW_ITEMS are queued.
+-define(STREAK, 3).
 -define(GATHER_MS, 4).
 -define(FEW_ITEMS, 256).
 %% Retry delay when the gossip thread's queue is full. It handles thousands of requests in that time.
@@ -162,7 +165,7 @@ handle_info(Message, #writer{requests = Requests} = Writer) ->
     case gen_server:check_response(Message, Requests, true) of
         {Response, Batch, Rest} ->
             Handled = handle_response(Response, Batch, Writer#writer{requests = Rest}),
-            send_batch(maybe_gather(Handled));
+            send_batch(count_batch(Handled));
         _ ->
             Writer
     end.
@@ -196,32 +199,40 @@ writes(Space, Ids, Withdrawal) ->
 
 enqueue(names, Items, #writer{names = Queue} = Writer) ->
     Queued = Writer#writer{names = lists:foldl(fun queue:in/2, Queue, Items)},
-    case lists:any(fun is_awaited/1, Items) of
+    case lists:any(fun is_urgent/1, Items) of
         true -> Queued#writer{gathering = undefined};
         false -> Queued
     end;
 enqueue(others, Items, #writer{others = Queue} = Writer) ->
     Writer#writer{others = lists:foldl(fun queue:in/2, Queue, Items), gathering = undefined}.
 
-maybe_gather(#writer{names = Names, others = Others} = Writer) ->
-    case queue:is_empty(Others) andalso not queue:is_empty(Names) andalso can_wait(Names, ?FEW_ITEMS) of
+count_batch(#writer{names = Names, streak = Streak} = Writer) ->
+    case queue:is_empty(Names) of
+        true -> Writer#writer{streak = 0};
+        false -> maybe_gather(Writer#writer{streak = Streak + 1})
+    end.
+
+maybe_gather(#writer{names = Names, others = Others, streak = Streak} = Writer) ->
+    case Streak >= ?STREAK andalso queue:is_empty(Others) andalso can_wait(Names, ?FEW_ITEMS) of
         true -> Writer#writer{gathering = erlang:start_timer(?GATHER_MS, self(), gathering)};
         false -> Writer
     end.
 
-%% Whether the queue has fewer than `Count' items, and no caller waits for one.
+%% Whether the queue has fewer than `Count' items, and none is urgent.
 can_wait(_Queue, 0) ->
     false;
 can_wait(Queue, Count) ->
     case queue:out(Queue) of
-        {{value, Item}, Rest} -> not is_awaited(Item) andalso can_wait(Rest, Count - 1);
+        {{value, Item}, Rest} -> not is_urgent(Item) andalso can_wait(Rest, Count - 1);
         {empty, _} -> true
     end.
 
-is_awaited({write, _Space, _Id}) -> false;
-is_awaited({service, _Write, Waiter}) -> is_tuple(Waiter);
-is_awaited({confirm, _Space, _Ids, Waiter}) -> is_tuple(Waiter);
-is_awaited({reply, _From}) -> true.
+is_urgent({write, _Space, _Id}) -> false;
+%% In one batch with the next registration of its name, a removal would cause no event on other nodes.
+is_urgent({service, {_Key, undefined}, _Waiter}) -> true;
+is_urgent({service, _Write, Waiter}) -> is_tuple(Waiter);
+is_urgent({confirm, _Space, _Ids, Waiter}) -> is_tuple(Waiter);
+is_urgent({reply, _From}) -> true.
 
 put_back(Items, Queue) ->
     lists:foldr(fun queue:in_r/2, Queue, Items).

@@ -73,7 +73,7 @@ the_queue_batches_in_order_and_lets_the_library_pass_names_test_() ->
     end}}.
 
 %% The writer never gets its timer here.
-names_are_gathered_only_while_no_caller_waits_and_they_are_few_test_() ->
+names_are_gathered_only_while_few_keep_arriving_and_none_is_urgent_test_() ->
     {spawn, {timeout, 60, fun() ->
         Test = self(),
         Relay = spawn_link(fun Forward() -> Test ! receive Call -> Call end, Forward() end),
@@ -82,23 +82,29 @@ names_are_gathered_only_while_no_caller_waits_and_they_are_few_test_() ->
             barrel_p2p_entries_writer:write_services(lists:duplicate(Count, {<<"key">>, <<>>}), Waiter, Writer)
         end,
         Answer = fun(Expected, Writer) ->
-            {Requests, Next} = receive {'$gen_call', _, _} = Call -> answer_call(Call, [], Writer) end,
+            {Requests, Next} = answer_batch([], Writer),
             ?assertEqual(Expected, length(Requests)),
             Next
         end,
-        Check = fun({Requests, Await}) ->
-            Gathering = Answer(1, Write(1, none, Write(1, none, new_writer()))),
-            Idle = Answer(2 + Requests, Await(Write(1, none, Gathering))),
-            Awaited = Await(Write(1, none, Write(1, none, Idle))),
-            Answer(1 + Requests, Answer(1, Awaited))
+        %% the third batch in a row is in flight, and one name is queued
+        Busy = fun() ->
+            First = Write(1, none, Write(1, none, new_writer())),
+            lists:foldl(fun(_, Writer) -> Write(1, none, Answer(1, Writer)) end, First, [second, third])
+        end,
+        Check = fun({Requests, AddUrgent}) ->
+            Gathering = Write(1, none, Answer(1, Busy())),
+            Answer(2 + Requests, AddUrgent(Gathering)),
+            Urgent = AddUrgent(Busy()),
+            Answer(1 + Requests, Answer(1, Urgent))
         end,
         lists:foreach(Check, [
             {1, fun(Writer) -> Write(1, {Test, tag}, Writer) end},
             {1, fun(Writer) -> barrel_p2p_entries_writer:put(?SPACE, [{1, a}], {Test, tag}, Writer) end},
             {1, fun(Writer) -> barrel_p2p_entries_writer:broadcast(<<>>, 0, Writer) end},
+            {1, fun(Writer) -> barrel_p2p_entries_writer:write_services([{<<"key">>, undefined}], none, Writer) end},
             {0, fun(Writer) -> barrel_p2p_entries_writer:flush(names, {Test, tag}, Writer) end}
         ]),
-        Answer(300, Answer(512, Write(812, none, new_writer()))),
+        Answer(301, Answer(1, Write(300, none, Busy()))),
         ok = test_groups:kill(Relay)
     end}}.
 
@@ -202,12 +208,7 @@ new_writer() ->
     barrel_p2p_entries_writer:new(false, barrel_p2p_write_credit:new()).
 
 answer_batch(Refused, Writer) ->
-    receive
-        {timeout, _, gathering} = Timeout -> answer_batch(Refused, barrel_p2p_entries_writer:handle_info(Timeout, Writer));
-        {'$gen_call', _, _} = Call -> answer_call(Call, Refused, Writer)
-    end.
-
-answer_call({'$gen_call', From, {write, Apply}}, Refused, Writer) ->
+    {From, Apply} = receive {'$gen_call', Caller, {write, Fun}} -> {Caller, Fun} end,
     {env, [Requests]} = erlang:fun_info(Apply, env),
     gen_server:reply(From, {applied, Refused, true, true}),
     receive
