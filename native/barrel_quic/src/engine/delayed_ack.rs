@@ -17,6 +17,10 @@ const GATHERING: Duration = Duration::from_millis(16);
 /// the default controller.
 const MAX_BYTES: u64 = 2300;
 
+/// For this time after a loss, every second datagram is acknowledged. With fewer acknowledgements
+/// the sender would lose its window on a lossy path.
+const AFTER_LOSS: Duration = Duration::from_secs(10);
+
 /// About the headers of a datagram.
 const OVERHEAD: u64 = 48;
 
@@ -26,6 +30,7 @@ pub(super) struct DelayedAck {
     since: Option<Instant>,
     datagrams: u64,
     bytes: u64,
+    lost_at: Option<Instant>,
 }
 
 impl DelayedAck {
@@ -35,7 +40,13 @@ impl DelayedAck {
         let since = *self.since.get_or_insert(now);
         self.datagrams += datagrams;
         self.bytes += bytes + datagrams * OVERHEAD;
-        self.datagrams == 1 || self.bytes <= MAX_BYTES && now < since + GATHERING
+        let is_lossy = self.lost_at.is_some_and(|at| now < at + AFTER_LOSS);
+        let has_room = self.bytes <= MAX_BYTES && now < since + GATHERING;
+        self.datagrams == 1 || has_room && !is_lossy
+    }
+
+    pub(super) fn note_loss(&mut self, now: Instant) {
+        self.lost_at = Some(now);
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -44,7 +55,7 @@ impl DelayedAck {
 
     /// quinn is free to send the acknowledgement.
     pub(super) fn clear(&mut self) {
-        *self = Self::default();
+        (self.since, self.datagrams, self.bytes) = (None, 0, 0);
     }
 }
 
@@ -71,6 +82,17 @@ mod tests {
     fn every_second_full_datagram_is_acknowledged() {
         for bytes in [1150, 1400, 8850] {
             assert_eq!(datagrams_per_ack(0, bytes), 2);
+        }
+    }
+
+    #[test]
+    fn every_second_small_datagram_is_acknowledged_for_a_while_after_a_loss() {
+        let (start, mut ack) = (Instant::now(), DelayedAck::default());
+        ack.note_loss(start);
+        for (now, may_wait) in [(start + AFTER_LOSS / 2, false), (start + AFTER_LOSS, true)] {
+            ack.clear();
+            assert!(ack.add(now, 1, 20));
+            assert_eq!(ack.add(now, 1, 20), may_wait);
         }
     }
 

@@ -73,6 +73,8 @@ pub(super) struct Delivery {
     pub(super) bytes: u64,
     /// The peer waits for a frame that is queued now.
     pub(super) must_transmit: bool,
+    /// Received data waits for an earlier packet.
+    pub(super) has_gap: bool,
 }
 
 impl Pump {
@@ -223,6 +225,7 @@ impl Pump {
         let mut delivery = Delivery {
             bytes: 0,
             must_transmit: self.collect(quic),
+            has_gap: false,
         };
         let mut readable = std::mem::take(&mut self.readable);
         readable.retain(|&id| {
@@ -340,7 +343,10 @@ impl ServedStream {
                     delivery.bytes += bytes.len() as u64;
                     self.events.data(bytes);
                 }
-                Ok(None) => break Ok(Reading::Drained),
+                Ok(None) => {
+                    delivery.has_gap |= self.reassembly.held().bytes > 0;
+                    break Ok(Reading::Drained);
+                }
                 Err(end) => break Err(end),
             }
         };

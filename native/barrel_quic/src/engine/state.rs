@@ -101,6 +101,9 @@ impl State {
             || delivery.must_transmit
             || self.pump.has_writes()
             || self.end.is_some();
+        if delivery.has_gap {
+            self.delayed_ack.note_loss(now);
+        }
         let is_request = runner != Runner::Task && delivery.bytes > 0;
         let may_defer = is_request && !is_pending && self.sender.is_idle();
         let may_await_timer = may_defer && self.delayed_ack.add(now, datagrams, delivery.bytes);
