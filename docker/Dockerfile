@@ -17,7 +17,6 @@ RUN apt-get update \
  && apt-get install -y --no-install-recommends ca-certificates curl gcc libc6-dev make erlang-dev rebar3 \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /barrel_p2p
-COPY .cargo .cargo
 COPY Cargo.toml Cargo.lock clippy.toml rebar.config rebar.lock Makefile ./
 COPY tools tools
 COPY native native

@@ -54,7 +54,6 @@ init_per_testcase(Case, Config) ->
 the_package_has_all_sources_and_no_build_output(Config) ->
     Dir = unpack_package(Config),
     Present = [
-        ".cargo/config.toml",
         "Cargo.toml",
         "Cargo.lock",
         "LICENSE",

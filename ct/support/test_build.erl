@@ -66,11 +66,9 @@ build() ->
             Target = os:getenv("CARGO_TARGET_DIR", filename:join(Root, "target")),
             Build = ["build", "--workspace", "--all-features", "--locked", "--quiet", "--lib", "--bins", "--example", "attack"],
             Manifest = ["--manifest-path", filename:join(Root, "Cargo.toml"), "--target-dir", Target],
-            %% cargo finds this file only from a directory of the checkout
-            Settings = ["--config", filename:join([Root, ".cargo", "config.toml"])],
             Cargo = string:trim(Found),
             Path = filename:dirname(Cargo) ++ ":" ++ os:getenv("PATH", ""),
-            {0, _} = test_os:command([Cargo | Build ++ Manifest ++ Settings], [{"PATH", Path}]),
+            {0, _} = test_os:command([Cargo | Build ++ Manifest], [{"PATH", Path}]),
             {ok, filename:join(Target, "debug")};
         {_, _} ->
             none

@@ -5,6 +5,7 @@
 
 pub mod certs;
 pub mod hello;
+mod key_exchange;
 pub mod keydir;
 pub mod keyfile;
 pub mod name;
@@ -17,9 +18,9 @@ pub mod voucher;
 
 use std::fmt;
 
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
-use aws_lc_rs::{digest, hkdf};
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
+use ring::rand::{SecureRandom, SystemRandom};
+use ring::{digest, hkdf};
 use zeroize::Zeroizing;
 
 use crate::identity::voucher::Vouchers;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use aws_lc_rs::hmac;
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid, RandomConnectionIdGenerator};
+use ring::hmac;
 
 /// 96 random bits do not repeat in the life of an identity. A repeated id would repeat its reset
 /// token (RFC 9000 section 10.3.2).

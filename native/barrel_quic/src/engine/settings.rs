@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::hmac;
 use parking_lot::Mutex;
 use quinn::{
     ClientConfig, EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
 };
+use ring::hmac;
 
 use super::ids::ConnectionIds;
 use super::silence::Timeouts;

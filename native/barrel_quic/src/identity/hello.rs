@@ -32,7 +32,7 @@ mod secret;
 
 use std::sync::Arc;
 
-use aws_lc_rs::hmac;
+use ring::hmac;
 
 pub use self::reject::Reject;
 pub use self::secret::Secret;

@@ -24,6 +24,7 @@ use rustls::{
 
 use crate::identity::certs::TlsMaterial;
 use crate::identity::hello::EXPORTER_SIZE;
+use crate::identity::key_exchange::X25519MlKem768;
 
 /// The application protocol with the hello that proves the secret.
 pub const ALPN: &[u8] = b"barrel-p2p/1";
@@ -141,18 +142,16 @@ pub(crate) fn key_exchange_name(group: NamedGroup) -> Option<&'static str> {
     }
 }
 
+#[allow(
+    deprecated,
+    reason = "the provider is deprecated for its lack of the key exchange that is added here"
+)]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    use rustls::crypto::aws_lc_rs::{default_provider, kx_group};
+    use rustls::crypto::ring::{default_provider, kx_group};
     Arc::new(CryptoProvider {
-        // The ClientHello also offers the X25519 half of the first group alone, so a node without
-        // ML-KEM needs no further round trip.
         // Without P-384: rustls prefers it to X25519 in any position, and it costs more than all other
         // cryptography of a handshake together.
-        kx_groups: vec![
-            kx_group::X25519MLKEM768,
-            kx_group::X25519,
-            kx_group::SECP256R1,
-        ],
+        kx_groups: vec![&X25519MlKem768, kx_group::X25519, kx_group::SECP256R1],
         ..default_provider()
     })
 }

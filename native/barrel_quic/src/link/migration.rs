@@ -14,8 +14,8 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use aws_lc_rs::rand::{SystemRandom, generate};
 use parking_lot::Mutex;
+use ring::rand::{SystemRandom, generate};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::sleep;
 

@@ -21,7 +21,7 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use aws_lc_rs::hmac;
+use ring::hmac;
 
 use crate::identity::tls::{self, KeyingMaterial, NoExporter};
 

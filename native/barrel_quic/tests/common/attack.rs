@@ -10,12 +10,12 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
-use aws_lc_rs::hmac;
 use barrel_quic::identity::Identity;
 use barrel_quic::identity::{certs, tls};
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, UdpPoller};
+use ring::hmac;
 
 use super::{DEADLINE, Node, Raw, SECRET, Watched};
 

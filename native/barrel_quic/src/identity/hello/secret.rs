@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use aws_lc_rs::hmac;
+use ring::hmac;
 use zeroize::Zeroizing;
 
 /// The cluster secret for one peer: never empty, wiped when dropped, never

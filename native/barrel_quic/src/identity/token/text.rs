@@ -13,9 +13,9 @@
 
 use std::fmt;
 
-use aws_lc_rs::digest;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::digest;
 use zeroize::Zeroizing;
 
 use super::{TokenError, values};

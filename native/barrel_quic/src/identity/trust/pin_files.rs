@@ -9,7 +9,7 @@ use std::fs;
 use std::io::ErrorKind::{InvalidFilename, NotFound};
 use std::path::Path;
 
-use aws_lc_rs::digest::{SHA256, digest};
+use ring::digest::{SHA256, digest};
 
 use crate::identity::hex;
 use crate::identity::name::NodeName;

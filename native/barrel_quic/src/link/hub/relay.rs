@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::rand::{SystemRandom, generate};
+use ring::rand::{SystemRandom, generate};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
