@@ -61,6 +61,7 @@ pub(crate) struct Meter {
     /// The window is unlimited for one transmit.
     one: AtomicBool,
     consulted: AtomicBool,
+    acknowledged: AtomicBool,
     lost: AtomicU64,
     in_flight: AtomicU64,
     flight_limit: AtomicU64,
@@ -98,6 +99,11 @@ impl Meter {
     /// send, and shows that in no other way.
     pub(crate) fn take_consulted(&self) -> bool {
         self.consulted.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether a packet was acknowledged for the first time since the last call.
+    pub(crate) fn take_acknowledged(&self) -> bool {
+        self.acknowledged.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn has_lost(&self) -> bool {
@@ -331,6 +337,7 @@ impl Controller for MeteredController {
         // The earlier packets have waited at the peer, so they are no samples.
         if let Some((sent, smoothed)) = self.latest_acked.take() {
             self.rtt_stats.handle_ack(now, sent, smoothed);
+            self.meter.acknowledged.store(true, Ordering::Relaxed);
         }
         self.rtt_stats.in_flight = in_flight;
         self.set_in_flight(now, in_flight);

@@ -44,8 +44,6 @@ pub(super) struct Sender {
     is_held_back: bool,
     /// The PING frames that had arrived by the latest turn.
     pings: u64,
-    /// The ACK frames that had arrived by the latest answer to a PING.
-    acks: u64,
     /// See [`Search::probe_limit`](super::sizes::Search::probe_limit).
     probe_limit: Option<(u16, Instant)>,
     pub(super) close_repeat: Option<Box<CloseRepeater>>,
@@ -73,7 +71,6 @@ impl Sender {
             refused: None,
             is_held_back: false,
             pings: 0,
-            acks: 0,
             probe_limit,
             close_repeat: None,
         }
@@ -89,12 +86,6 @@ impl Sender {
             self.meter.allow_one_transmit();
         }
         must_answer
-    }
-
-    /// Takes the number of ACK frames that have arrived. Returns whether there was none since the
-    /// previous call, so that the previous answer to a PING may have been lost.
-    pub(super) fn is_unacknowledged(&mut self, acks: u64) -> bool {
-        std::mem::replace(&mut self.acks, acks) == acks
     }
 
     /// Whether there is no unsent, held-back or lost data.

@@ -246,7 +246,9 @@ impl Core {
         let stats = state.quic.stats();
         state.silence.observe(now, (&stats).into());
         if state.sender.must_answer_pings(stats.frame_rx.ping) {
-            if state.sender.is_unacknowledged(stats.frame_rx.acks) {
+            // The previous answer may have been too large. ACK frames do not show that, because
+            // each PING repeats the old ones.
+            if !state.sender.meter.take_acknowledged() {
                 send_small_probes(state, now);
             }
             if stop == Stop::Done {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use crate::common::{DEADLINE, Event, Node, PacketStream, Plan, Watched, is_probe, poll_until};
+use crate::tunnels::{pair_at, proxy};
 use barrel_quic::seam::{LinkEnd, StreamEnd};
 use barrel_quic::stream::{Demand, Watch};
 use parking_lot::Mutex;
@@ -188,6 +189,34 @@ fn a_known_path_that_has_become_narrow_still_carries_everything() {
         near.send(&packet);
         assert!(far.recv().unwrap() == packet);
     }
+}
+
+/// Each answer to a probe postpones quinn's own timeout, which is longer here than the probes' interval.
+#[test]
+fn a_path_that_becomes_narrow_delivers_everything_to_a_peer_that_keeps_probing() {
+    let b = Plan {
+        keep_alive: Duration::from_millis(100),
+        ..quiet("b@127.0.0.1")
+    };
+    let (a, b) = (with_known_path("a"), b.start());
+    let too_large = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&too_large);
+    let is_first = AtomicBool::new(true);
+    let path = proxy(b.address(), move |datagram, to_acceptor| {
+        if is_first.swap(false, SeqCst) {
+            // This delay of the path becomes the first round trip.
+            std::thread::sleep(Duration::from_millis(800));
+        }
+        let fits = datagram.len() < 3000;
+        count.fetch_add(usize::from(to_acceptor && !fits), SeqCst);
+        fits
+    });
+    let (near, far) = pair_at(&a, &b, path);
+    let packet = crate::common::noise(1, 1_000_000);
+    near.send(&packet);
+    assert!(far.recv().unwrap() == packet);
+    // Without small answers, each probe would cost another large packet.
+    assert!(too_large.load(SeqCst) < 60, "{too_large:?}");
 }
 
 /// Each end has a full window, so a packet with room for data is too large, even if it is a probe.
