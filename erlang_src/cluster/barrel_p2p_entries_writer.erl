@@ -8,9 +8,6 @@
 %%% never waits for others. Services and memberships queue apart from the rest, because a million of them must not delay
 %%% a change of leader. {@link barrel_p2p_write_credit} says which requests are answered before they are done.
 %%%
-%%% Each batch wakes several threads on every node. So while names keep arriving and no caller waits for them, the writer
-%%% <em>gathers</em> them for a moment between two batches.
-%%%
 %%% The writer holds the internal entries that should exist. Such a key is written with the value that it has when its
 %%% turn comes, so a repeated write is harmless. Values are encoded for each write, because the encoding of a local pid
 %%% changes with the name of the node. {@link barrel_p2p_registry} holds the services.
@@ -44,10 +41,6 @@
     credit :: barrel_p2p_write_credit:credit(),
     %% the timer that runs while the gossip node is too busy for a batch
     pause :: reference() | undefined,
-    %% the timer that runs while names are gathered
-    gathering :: reference() | undefined,
-    %% the batches that have followed each other since no name was queued
-    streak = 0 :: non_neg_integer(),
     %% the keys whose last write was refused, and the timer that retries them
     unpublished = #{} :: #{{space(), id()} | (ServiceKey :: binary()) => request()},
     retry :: reference() | due | undefined,
@@ -63,10 +56,6 @@
 %% What a batch takes from each queue. It is small enough to be copied by a NIF on a normal scheduler.
 -define(BATCH_WRITES, 512).
 -define(BATCH_BYTES, 262144).
-%% Names are gathered for this time, after ?STREAK batches in a row, if fewer than ?FEW_ITEMS are queued.
--define(STREAK, 3).
--define(GATHER_MS, 4).
--define(FEW_ITEMS, 256).
 %% Retry delay when the gossip thread's queue is full. It handles thousands of requests in that time.
 -define(BUSY_RETRY_MS, 10).
 %% How often entries are retried for which the registry had no room.
@@ -157,17 +146,12 @@ set_withdrawn(Withdrawn, From, Writer) ->
 -spec handle_info(term(), writer()) -> writer().
 handle_info({timeout, Timer, pause}, #writer{pause = Timer} = Writer) ->
     send_batch(Writer#writer{pause = undefined});
-handle_info({timeout, Timer, gathering}, #writer{gathering = Timer} = Writer) ->
-    send_batch(Writer#writer{gathering = undefined});
 handle_info({timeout, Timer, retry}, #writer{retry = Timer} = Writer) ->
     send_batch(Writer#writer{retry = due});
 handle_info(Message, #writer{requests = Requests} = Writer) ->
     case gen_server:check_response(Message, Requests, true) of
-        {Response, Batch, Rest} ->
-            Handled = handle_response(Response, Batch, Writer#writer{requests = Rest}),
-            send_batch(count_batch(Handled));
-        _ ->
-            Writer
+        {Response, Batch, Rest} -> send_batch(handle_response(Response, Batch, Writer#writer{requests = Rest}));
+        _ -> Writer
     end.
 
 %% @doc Returns the counts that {@link barrel_p2p_entries:stats/0} describes.
@@ -197,48 +181,14 @@ writes(Space, Ids, Withdrawal) ->
         ending -> [{write, Space, Each} || Id <- Ids, Each <- [Id, barrel_p2p_entries:to_withdrawn(Id)]]
     end.
 
-enqueue(names, Items, #writer{names = Queue} = Writer) ->
-    Queued = Writer#writer{names = lists:foldl(fun queue:in/2, Queue, Items)},
-    case lists:any(fun is_urgent/1, Items) of
-        true -> Queued#writer{gathering = undefined};
-        false -> Queued
-    end;
-enqueue(others, Items, #writer{others = Queue} = Writer) ->
-    Writer#writer{others = lists:foldl(fun queue:in/2, Queue, Items), gathering = undefined}.
-
-count_batch(#writer{names = Names, streak = Streak} = Writer) ->
-    case queue:is_empty(Names) of
-        true -> Writer#writer{streak = 0};
-        false -> maybe_gather(Writer#writer{streak = Streak + 1})
-    end.
-
-maybe_gather(#writer{names = Names, others = Others, streak = Streak} = Writer) ->
-    case Streak >= ?STREAK andalso queue:is_empty(Others) andalso can_wait(Names, ?FEW_ITEMS) of
-        true -> Writer#writer{gathering = erlang:start_timer(?GATHER_MS, self(), gathering)};
-        false -> Writer
-    end.
-
-%% Whether the queue has fewer than `Count' items, and none is urgent.
-can_wait(_Queue, 0) ->
-    false;
-can_wait(Queue, Count) ->
-    case queue:out(Queue) of
-        {{value, Item}, Rest} -> not is_urgent(Item) andalso can_wait(Rest, Count - 1);
-        {empty, _} -> true
-    end.
-
-is_urgent({write, _Space, _Id}) -> false;
-%% In one batch with the next registration of its name, a removal would cause no event on other nodes.
-is_urgent({service, {_Key, undefined}, _Waiter}) -> true;
-is_urgent({service, _Write, Waiter}) -> is_tuple(Waiter);
-is_urgent({confirm, _Space, _Ids, Waiter}) -> is_tuple(Waiter);
-is_urgent({reply, _From}) -> true.
+enqueue(names, Items, #writer{names = Queue} = Writer) -> Writer#writer{names = lists:foldl(fun queue:in/2, Queue, Items)};
+enqueue(others, Items, #writer{others = Queue} = Writer) -> Writer#writer{others = lists:foldl(fun queue:in/2, Queue, Items)}.
 
 put_back(Items, Queue) ->
     lists:foldr(fun queue:in_r/2, Queue, Items).
 
-send_batch(#writer{requests = Requests, pause = Pause, gathering = Gathering} = Writer) ->
-    case Pause =:= undefined andalso Gathering =:= undefined andalso gen_server:reqids_size(Requests) =:= 0 of
+send_batch(#writer{requests = Requests, pause = Pause} = Writer) ->
+    case Pause =:= undefined andalso gen_server:reqids_size(Requests) =:= 0 of
         true -> send_next(Writer);
         false -> Writer
     end.

@@ -72,42 +72,6 @@ the_queue_batches_in_order_and_lets_the_library_pass_names_test_() ->
         ?assertMatch(#{unpublished := 0}, barrel_p2p_entries_writer:stats(Last))
     end}}.
 
-%% The writer never gets its timer here.
-names_are_gathered_only_while_few_keep_arriving_and_none_is_urgent_test_() ->
-    {spawn, {timeout, 60, fun() ->
-        Test = self(),
-        Relay = spawn_link(fun Forward() -> Test ! receive Call -> Call end, Forward() end),
-        true = register(barrel_p2p_gossip, Relay),
-        Write = fun(Count, Waiter, Writer) ->
-            barrel_p2p_entries_writer:write_services(lists:duplicate(Count, {<<"key">>, <<>>}), Waiter, Writer)
-        end,
-        Answer = fun(Expected, Writer) ->
-            {Requests, Next} = answer_batch([], Writer),
-            ?assertEqual(Expected, length(Requests)),
-            Next
-        end,
-        %% the third batch in a row is in flight, and one name is queued
-        Busy = fun() ->
-            First = Write(1, none, Write(1, none, new_writer())),
-            lists:foldl(fun(_, Writer) -> Write(1, none, Answer(1, Writer)) end, First, [second, third])
-        end,
-        Check = fun({Requests, AddUrgent}) ->
-            Gathering = Write(1, none, Answer(1, Busy())),
-            Answer(2 + Requests, AddUrgent(Gathering)),
-            Urgent = AddUrgent(Busy()),
-            Answer(1 + Requests, Answer(1, Urgent))
-        end,
-        lists:foreach(Check, [
-            {1, fun(Writer) -> Write(1, {Test, tag}, Writer) end},
-            {1, fun(Writer) -> barrel_p2p_entries_writer:put(?SPACE, [{1, a}], {Test, tag}, Writer) end},
-            {1, fun(Writer) -> barrel_p2p_entries_writer:broadcast(<<>>, 0, Writer) end},
-            {1, fun(Writer) -> barrel_p2p_entries_writer:write_services([{<<"key">>, undefined}], none, Writer) end},
-            {0, fun(Writer) -> barrel_p2p_entries_writer:flush(names, {Test, tag}, Writer) end}
-        ]),
-        Answer(301, Answer(1, Write(300, none, Busy()))),
-        ok = test_groups:kill(Relay)
-    end}}.
-
 credit_is_limited_and_needs_a_grant_test() ->
     Credit = barrel_p2p_write_credit:new(),
     ?assertEqual(none, barrel_p2p_write_credit:take(names, 1, 0, Credit)),
@@ -211,9 +175,7 @@ answer_batch(Refused, Writer) ->
     {From, Apply} = receive {'$gen_call', Caller, {write, Fun}} -> {Caller, Fun} end,
     {env, [Requests]} = erlang:fun_info(Apply, env),
     gen_server:reply(From, {applied, Refused, true, true}),
-    receive
-        {_Tag, {applied, _, _, _}} = Reply -> {Requests, barrel_p2p_entries_writer:handle_info(Reply, Writer)}
-    end.
+    {Requests, receive Reply -> barrel_p2p_entries_writer:handle_info(Reply, Writer) end}.
 
 subscribe() ->
     {ok, Owner, _} = barrel_p2p_entries:subscribe(?SPACE, []),
