@@ -31,7 +31,7 @@
 %% @doc Returns the state without memberships. It has a table that belongs to the caller.
 -spec new(barrel_p2p_hidden:table()) -> remote().
 new(Hidden) ->
-    #remote{shown = ets:new(?MODULE, [private]), hidden = Hidden}.
+    #remote{shown = ets:new(?MODULE, [protected]), hidden = Hidden}.
 
 %% @doc Applies an update, and returns the changes in order. Broadcasts in the update are ignored.
 -spec apply_update(barrel_p2p_pg_order:update(), remote()) -> {changes(), remote()}.
