@@ -151,7 +151,8 @@ mod tests {
 
     #[test]
     fn both_ends_refuse_a_share_with_a_wrong_length_or_a_zero_point() {
-        let faults: [fn(&[u8]) -> Vec<u8>; 5] = [
+        type Damage = fn(&[u8]) -> Vec<u8>;
+        let faults: [Damage; 5] = [
             |_| Vec::new(),
             |share| share[..share.len() - 32].to_vec(),
             |share| share[..share.len() - 1].to_vec(),
