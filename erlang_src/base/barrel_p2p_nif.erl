@@ -695,8 +695,9 @@ node_secret(_Node, _Id, _Secrets) -> not_loaded().
 node_info(_Node) -> not_loaded().
 
 %% @doc Returns one map per link: the keys of {@type peer()}, `local' (the address of this end), `streams', `rtt_us',
-%% `latest_rtt_us', `min_rtt_us', `rtt_var_us', `mtu', `key_exchange', `cwnd', `in_flight', `sent_bytes', `received_bytes',
-%% `sent_packets', `lost_packets', `doubts' (ICMP reports that the peer's port is closed) and `draining'.
+%% `latest_rtt_us', `min_rtt_us', `rtt_var_us', `mtu', `key_exchange', `cwnd', `in_flight',
+%% `sent_bytes', `received_bytes', `sent_packets', `lost_packets', `doubts' (ICMP reports that
+%% the peer's port is closed) and `draining'.
 %% `path' is `direct', `tcp' or `relay'. With the last, `relay' is the relay's name, and `address' is as the relay sees it.
 -spec node_links(node_handle()) -> [map()].
 node_links(_Node) -> not_loaded().

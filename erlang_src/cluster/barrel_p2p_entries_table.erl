@@ -17,11 +17,9 @@
 
 -type epoch() :: integer().
 -type key() :: {barrel_p2p_entries:space(), barrel_p2p_entries:id(), node()}.
-%% A lookup compares about twenty keys. With the hash of the space in front, these comparisons end at small integers.
--type row_key() :: {SpaceHash :: integer(), barrel_p2p_entries:id(), node(), barrel_p2p_entries:space()}.
 -type events() :: [{barrel_p2p_entries:space(), barrel_p2p_entries:event()}].
 
-%% {row_key(), Origin, Value, epoch()}, ordered, so that a space is read without scanning the others
+%% {RowKey, Origin, Value, epoch()}, ordered, so that a space is read without scanning the others
 -define(TABLE, ?MODULE).
 
 %% @doc Whether the table exists, which means that the application is running.
@@ -37,7 +35,8 @@ count() ->
 %% @doc Returns the entries of a space, ordered by their numbers.
 -spec list(barrel_p2p_entries:space()) -> [{node(), barrel_p2p_entries:id(), Value :: binary()}].
 list(Space) ->
-    ets:select(?TABLE, [{{{erlang:phash2(Space), '$1', '$2', Space}, '_', '$3', '_'}, [], [{{'$2', '$1', '$3'}}]}]).
+    Row = {row_key({Space, '$1', '$2'}), '_', '$3', '_'},
+    ets:select(?TABLE, [{Row, [], [{{'$2', '$1', '$3'}}]}]).
 
 %% @doc Returns the value of one entry. Any process may call this.
 -spec find(key()) -> {ok, Value :: binary()} | error.
@@ -67,7 +66,9 @@ put({Space, Id, Node} = Key, Origin, Value, Epoch) ->
 %% @doc Removes an entry if `Origin' wrote it. The node is `unknown' if the gossip node has already forgotten its name.
 -spec remove(key(), Origin :: binary()) -> events().
 remove({Space, Id, unknown}, Origin) ->
-    remove_keys(ets:select(?TABLE, [{{{erlang:phash2(Space), Id, '_', Space}, Origin, '_', '_'}, [], [{element, 1, '$_'}]}]));
+    Row = {row_key({Space, Id, '_'}), Origin, '_', '_'},
+    RowKeys = ets:select(?TABLE, [{Row, [], [{element, 1, '$_'}]}]),
+    remove_keys(RowKeys);
 remove(Key, Origin) ->
     remove_keys([RowKey || {RowKey, Writer, _, _} <- ets:lookup(?TABLE, row_key(Key)), Writer =:= Origin]).
 
@@ -80,7 +81,9 @@ remove_keys(Keys) ->
     lists:foreach(fun(Key) -> true = ets:delete(?TABLE, Key) end, Keys),
     [{Space, {remove, Node, Id}} || {_, Id, Node, Space} <- Keys].
 
--spec row_key(key()) -> row_key().
+%% Also makes the key of a pattern. A lookup compares about twenty keys. With the hash of the space
+%% in front, these comparisons end at small integers.
+-spec row_key({Space, Id, Node}) -> {SpaceHash :: non_neg_integer(), Id, Node, Space}.
 row_key({Space, Id, Node}) ->
     {erlang:phash2(Space), Id, Node, Space}.
 

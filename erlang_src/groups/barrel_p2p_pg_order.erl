@@ -44,7 +44,8 @@
 %% How the external term format begins a tuple of three. A membership has two elements.
 -define(NOTE_PREFIX, 131, 104, 3).
 
-%% @doc Returns a random number from which a scope counts. Numbers below 2^59 are small integers, which are cheaper as keys.
+%% @doc Returns a random number from which a scope counts. Numbers below 2^59 are small integers,
+%% which are cheaper as keys.
 -spec first_number() -> id().
 first_number() ->
     {Number, _} = rand:uniform_s((1 bsl 59) - ?MAX_DISTANCE, rand:seed_s(exsss)),

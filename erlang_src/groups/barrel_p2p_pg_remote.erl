@@ -38,7 +38,8 @@ new(Hidden) ->
 apply_update({snapshot, Entries}, #remote{shown = Shown, hidden = Hidden, refused = Refused} = Remote) ->
     Present = maps:from_keys([{Node, Id} || {Node, Id, _} <- Entries], []),
     ShownKeys = ets:select(Shown, [{{'$1', '_'}, [], ['$1']}]),
-    Gone = [Key || Key <- ShownKeys ++ barrel_p2p_hidden:ids(Hidden) ++ maps:keys(Refused), not is_map_key(Key, Present)],
+    Known = ShownKeys ++ barrel_p2p_hidden:ids(Hidden) ++ maps:keys(Refused),
+    Gone = [Key || Key <- Known, not is_map_key(Key, Present)],
     Removals = [{remove, Node, Id} || {Node, Id} <- lists:sort(Gone)],
     apply_update({events, Removals ++ [{put, Node, Id, Value} || {Node, Id, Value} <- Entries]}, Remote);
 apply_update({events, Events}, Remote) ->

@@ -83,7 +83,7 @@ impl Flight {
     }
 }
 
-/// Begins so many handshakes with half of a flight that the node demands a Retry for the next.
+/// Begins [`RETRY_AT`] handshakes, each with half of a flight. `node` then demands a Retry.
 fn fill_gate(raw: &Raw, node: &Node) -> Vec<Flight> {
     let begin = |number| {
         let flight = Flight::record(raw);
