@@ -173,6 +173,8 @@ carrier_order() ->
 %% Measures each kind on all carriers, in rounds.
 alternate_pairs(_Scene, [], _Carriers, _Places, _Plan) ->
     [];
+alternate_pairs(_Scene, _Kinds, [], _Places, _Plan) ->
+    [];
 alternate_pairs(Scene, Kinds, Carriers, Places, Plan) ->
     Pairs = [barrel_p2p_bench_subject:start_connected(Carrier, Places, "") || Carrier <- Carriers],
     Steps = fun(Rotated) -> [{Kind, Pair} || Kind <- Kinds, Pair <- Rotated] end,
