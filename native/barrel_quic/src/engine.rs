@@ -71,6 +71,7 @@ use self::workers::Workers;
 use crate::config::{Config, StartError};
 use crate::congestion::Meter;
 use crate::identity::certs::TlsMaterial;
+use crate::identity::hello::Role;
 use crate::identity::tls::{self, TlsSetupError};
 use crate::seam::Code;
 use crate::socket::EndpointSocket;
@@ -163,7 +164,8 @@ impl Engine {
         let (now, meter) = (Instant::now(), Arc::default());
         let search = self.sizes.lock().plan_search(now, remote);
         let mut config = self.settings.client();
-        config.transport_config(self.settings.transport(&meter, search.known()));
+        let known = search.known();
+        config.transport_config(self.settings.transport(Role::Initiator, &meter, known));
         let mut router = self.router.lock();
         if router.closed {
             return Err(ConnectError::EndpointStopping);
@@ -197,7 +199,8 @@ impl Engine {
         let (now, meter) = (Instant::now(), Arc::default());
         let search = self.sizes.lock().plan_search(now, attempt.remote_address());
         let mut config = self.settings.server();
-        config.transport_config(self.settings.transport(&meter, search.known()));
+        let known = search.known();
+        config.transport_config(self.settings.transport(Role::Acceptor, &meter, known));
         let (mut router, mut buffer) = (self.router.lock(), Vec::new());
         if !router.listening {
             router.endpoint.ignore(attempt);

@@ -3,6 +3,7 @@
 
 mod flow;
 mod grid;
+mod handshake;
 mod line;
 
 use std::fmt::Debug;

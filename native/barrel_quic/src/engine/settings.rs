@@ -15,6 +15,7 @@ use super::sizes::PRECISION;
 use crate::config::{Config, MAX_HANDSHAKES, attempt_time};
 use crate::congestion::{self, Congestion, Meter};
 use crate::identity::certs::TlsMaterial;
+use crate::identity::hello::Role;
 use crate::identity::tls::{self, TlsSetupError};
 
 /// Bytes that a peer may send on all streams before it is admitted: a hello with room to spare.
@@ -26,9 +27,13 @@ const UNAUTHENTICATED_STREAMS: u32 = 2;
 
 const QUIC_VERSION: u32 = 1;
 
-/// The initial round-trip estimate. The first packet is repeated after three times this. RFC 9002
-/// recommends 333 ms, which allows for the slowest paths of the Internet.
-const INITIAL_RTT: Duration = Duration::from_millis(100);
+/// The initiator's first estimate of the round trip. It repeats its first flight after three times
+/// this. That must be soon, because a NAT may drop the flight until the peer dials back.
+const INITIATOR_RTT: Duration = Duration::from_millis(100);
+
+/// The acceptor's first estimate, as RFC 9002 recommends. Its first flight has 2.6 kB, and on a slow
+/// line early copies would delay its hello by seconds. The first acknowledgement replaces the estimate.
+const ACCEPTOR_RTT: Duration = Duration::from_millis(333);
 
 /// A packet is lost when a later one is acknowledged and this many round trips have passed. TCP's RACK
 /// (RFC 8985) adapts this between 1.25 and 2, which quinn cannot.
@@ -104,7 +109,16 @@ impl Settings {
     }
 
     /// The transport of one connection, which starts with a `known` datagram size.
-    pub(super) fn transport(&self, meter: &Arc<Meter>, known: Option<u16>) -> Arc<TransportConfig> {
+    pub(super) fn transport(
+        &self,
+        role: Role,
+        meter: &Arc<Meter>,
+        known: Option<u16>,
+    ) -> Arc<TransportConfig> {
+        let initial_rtt = match role {
+            Role::Initiator => INITIATOR_RTT,
+            Role::Acceptor => ACCEPTOR_RTT,
+        };
         let mut transport = TransportConfig::default();
         let mut search = MtuDiscoveryConfig::default();
         let full = known.filter(|size| self.max_datagram.saturating_sub(*size) <= PRECISION);
@@ -118,7 +132,7 @@ impl Settings {
         transport
             // See `silence`. quinn still applies a timeout that the peer announces.
             .max_idle_timeout(None)
-            .initial_rtt(INITIAL_RTT)
+            .initial_rtt(initial_rtt)
             .packet_threshold(LOST_AFTER_PACKETS)
             .time_threshold(LOST_AFTER_ROUND_TRIPS)
             .congestion_controller_factory(Arc::new(controllers))

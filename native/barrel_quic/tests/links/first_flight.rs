@@ -1,6 +1,7 @@
 //! The post-quantum key share makes the first flight of each end two datagrams long.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::io::{self, Read};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -11,11 +12,16 @@ use barrel_quic::seam::LinkPath;
 
 use crate::common::{DEADLINE, Node, Plan, Raw};
 use crate::engine::with_known_path;
-use crate::tunnels::{await_path, block, exchange, pair_at, plan, proxy, start, through, with_tcp};
+use crate::tunnels::{
+    await_path, block, exchange, pair_at, plan, proxy, start, tcp_address, through, with_tcp,
+};
 
 /// The form and type bits of a packet's first byte.
 const INITIAL: u8 = 0xc;
 const RETRY: u8 = 0xf;
+
+/// The ciphertext of ML-KEM-768.
+const KEY_SHARE: usize = 1088;
 
 fn packet_type(datagram: &[u8]) -> u8 {
     datagram[0] >> 4
@@ -146,14 +152,64 @@ fn half_a_flight_counts_as_a_handshake_and_a_retry_is_smaller_than_either_half()
 
 #[test]
 fn a_flight_is_answered_when_both_halves_have_arrived_in_either_order() {
-    /// The ciphertext of ML-KEM-768.
-    const KEY_SHARE: usize = 1088;
     let (b, raw) = (patient("b"), Raw::new());
     for [first, second] in [[0, 1], [1, 0]] {
         let flight = Flight::record(&raw);
         assert!(flight.send(first, &b).len() < KEY_SHARE);
         assert!(flight.send(second, &b).len() > KEY_SHARE);
     }
+}
+
+/// The `handshake_timeout` on a slow line. An attempt has two fifths of this time.
+const SLOW_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long that line delays the second half of the acceptor's flight.
+const SLOW_DELAY: Duration = Duration::from_millis(6500);
+
+fn on_slow_line(name: &str) -> Plan {
+    Plan {
+        handshake_timeout: SLOW_TIMEOUT,
+        ..plan(name)
+    }
+}
+
+/// Forwards one connection, and delays what `to` sends after its first large datagram.
+fn slow_tcp_path(to: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || -> io::Result<u64> {
+        let (near, far) = (listener.accept()?.0, TcpStream::connect(to)?);
+        std::thread::scope(|scope| {
+            scope.spawn(|| io::copy(&mut &near, &mut &far));
+            io::copy(&mut (&far).take(1800), &mut &near)?;
+            std::thread::sleep(SLOW_DELAY);
+            io::copy(&mut &far, &mut &near)
+        })
+    });
+    address
+}
+
+#[test]
+fn a_handshake_that_the_peer_has_begun_may_take_longer_than_an_attempt() {
+    let [a, b] = ["a", "b"].map(|name| on_slow_line(name).start());
+    let large_answers = AtomicUsize::new(0);
+    let path = proxy(b.address(), move |datagram, to_acceptor| {
+        if !to_acceptor && datagram.len() > KEY_SHARE && large_answers.fetch_add(1, SeqCst) == 1 {
+            std::thread::sleep(SLOW_DELAY);
+        }
+        true
+    });
+    exchange(&pair_at(&a, &b, path));
+}
+
+#[test]
+fn a_handshake_in_a_tunnel_may_end_after_the_direct_attempt_has_failed() {
+    let (cluster, [a, b]) = start([on_slow_line("a"), with_tcp(on_slow_line("b"))]);
+    block(&a, &[&b]);
+    let path = slow_tcp_path(tcp_address(&b));
+    cluster.change(&b, |member| member.tcp_port = Some(path.port()));
+    exchange(&a.pair(&b));
+    await_path(&a, &b, &LinkPath::Tcp);
 }
 
 /// Both ends start with the size that the path had, so each first flight is one datagram that is too large.

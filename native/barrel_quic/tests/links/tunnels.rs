@@ -155,6 +155,8 @@ fn a_link_leaves_a_failed_path_and_a_dead_relay_and_loses_nothing() {
 fn a_link_returns_to_its_only_relay_which_has_restarted_and_knows_no_member() {
     let (cluster, [a, b, relay]) = start([plan("a"), plan("b"), with_tcp(plan("relay"))]);
     block(&a, &[&b, &relay]);
+    // As after a join. A dial has only two seconds for a new hop over TCP and a circuit on it.
+    drop(a.pair(&relay));
     let streams = a.pair(&b);
     await_path(&a, &relay, &LinkPath::Tcp);
     let mut again = Plan {

@@ -17,6 +17,7 @@ use crate::engine::receive_window::{ReceiveWindow, Usage};
 use crate::engine::sender::Sender;
 use crate::engine::settings::Settings;
 use crate::engine::state::varint;
+use crate::identity::hello::Role;
 use crate::identity::{certs, tls};
 
 const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
@@ -55,6 +56,10 @@ impl End {
             inbox: BTreeMap::new(),
             paused_until: now,
         }
+    }
+
+    pub(super) fn is_established(&self) -> bool {
+        (self.quic.as_ref()).is_some_and(|quic| !quic.is_handshaking())
     }
 
     /// When this end has something to do. `origin` is the start of the timers.
@@ -139,9 +144,11 @@ impl Flow {
             Kind::Link(congestion) => Settings::with_defaults(&material, congestion),
             Kind::Reference => Settings::with_defaults(&material, Congestion::Cubic),
         };
-        let transport = |meter| {
+        let transport = |role, meter| {
             let mut transport = match kind {
-                Kind::Link(_) => Arc::into_inner(settings.transport(meter, known)).expect("new"),
+                Kind::Link(_) => {
+                    Arc::into_inner(settings.transport(role, meter, known)).expect("new")
+                }
                 Kind::Reference => reference_transport(),
             };
             // The task of a link sends its keep-alives, and does not run here.
@@ -150,8 +157,8 @@ impl Flow {
         };
         let meters: [Arc<Meter>; 2] = Default::default();
         let (mut client, mut server) = (settings.client(), settings.server());
-        client.transport_config(transport(&meters[0]));
-        server.transport_config(transport(&meters[1]));
+        client.transport_config(transport(Role::Initiator, &meters[0]));
+        server.transport_config(transport(Role::Acceptor, &meters[1]));
         let mut config = EndpointConfig::default();
         config.max_udp_payload_size(8900).expect("a valid size");
         let config = Arc::new(config);

@@ -11,7 +11,7 @@ use super::flow::{End, Flow, Kind};
 const BATCH: Duration = Duration::from_micros(50);
 
 /// The IPv4 and UDP headers.
-const HEADERS: usize = 28;
+pub(super) const HEADERS: usize = 28;
 
 /// The properties of a line. Only loss and delay apply to acknowledgements.
 #[derive(Clone, Copy, Debug)]

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Hub;
 use super::admission::predecessors;
@@ -445,26 +445,16 @@ impl Hub {
         Ok((self.establish(known).await?, socket))
     }
 
-    /// Runs the TLS handshake with a quinn address.
+    /// Runs the TLS handshake with a quinn address. The peer must begin its part within the time of an
+    /// attempt. The rest may take longer, as it does on a slow line.
     pub(super) async fn establish(&self, known: SocketAddr) -> Result<Connection, OpenError> {
-        let result = timeout(self.attempt_time(), self.establish_without_limit(known)).await;
-        result.map_err(|_| OpenError::Unreachable(vec![canonical(known)]))?
-    }
-
-    async fn establish_without_limit(&self, known: SocketAddr) -> Result<Connection, OpenError> {
         let address = canonical(known);
-        let (conn, connected) = loop {
-            let conn = self
-                .engine
-                .connect(known)
-                .map_err(|error| OpenError::Handshake(error.to_string()))?;
-            let has_ended = timeout(RESTART_AFTER, conn.established()).await.is_ok();
-            if has_ended || conn.stats().frame_rx.crypto > 0 {
-                let connected = conn.established().await;
-                break (conn, connected);
-            }
-        };
-        match connected {
+        let start = Instant::now();
+        let conn = self
+            .await_answer(known, start + self.attempt_time())
+            .await?;
+        let connected = timeout_at(start + self.handshake_timeout, conn.established()).await;
+        match connected.unwrap_or(Err(LinkEnd::Timeout)) {
             Ok(()) => Ok(conn),
             Err(LinkEnd::Timeout | LinkEnd::PeerShutdown) => {
                 Err(OpenError::Unreachable(vec![address]))
@@ -472,6 +462,28 @@ impl Hub {
             Err(LinkEnd::PeerClosed(code)) => Err(OpenError::RefusedByPeer(code)),
             Err(LinkEnd::Transport(cause)) => Err(OpenError::Handshake(cause)),
             Err(other) => Err(OpenError::Handshake(other.to_string())),
+        }
+    }
+
+    /// Returns a connection whose handshake has ended, or has received data of the peer by the `deadline`.
+    async fn await_answer(
+        &self,
+        known: SocketAddr,
+        deadline: Instant,
+    ) -> Result<Connection, OpenError> {
+        loop {
+            let conn = self
+                .engine
+                .connect(known)
+                .map_err(|error| OpenError::Handshake(error.to_string()))?;
+            let until = deadline.min(Instant::now() + RESTART_AFTER);
+            let has_ended = timeout_at(until, conn.established()).await.is_ok();
+            if has_ended || conn.stats().frame_rx.crypto > 0 {
+                return Ok(conn);
+            }
+            if until == deadline {
+                return Err(OpenError::Unreachable(vec![canonical(known)]));
+            }
         }
     }
 

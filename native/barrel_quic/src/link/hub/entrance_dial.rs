@@ -169,12 +169,13 @@ impl Hub {
             _ => return Ok(entry),
         };
         let connecting = async {
-            let circuit = self.request_circuit(relay, name, true).await.ok()?;
+            let requesting = self.request_circuit(relay, name, true);
+            let circuit = timeout(self.attempt_time(), requesting).await.ok()?.ok()?;
             self.connect_through(circuit).await
         };
-        match timeout(self.attempt_time(), connecting).await {
-            Ok(Some(connected)) => self.authenticate(connected, target).await,
-            _ => Err(OpenError::Tcp(format!(
+        match connecting.await {
+            Some(connected) => self.authenticate(connected, target).await,
+            None => Err(OpenError::Tcp(format!(
                 "{relay} answers at {}:{}, and does not relay to {name}",
                 via.0, via.1
             ))),

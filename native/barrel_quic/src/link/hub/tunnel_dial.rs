@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::Hub;
 use super::candidates::{CandidateFinder, Scope};
 use super::dial::Connected;
+use super::tunnels::NewPath;
 use crate::identity::name::NodeName;
 use crate::link::policy::{ANSWER_TIME, Action, Attempt, PathPolicy};
 use crate::seam::{Candidate, PathFailure};
@@ -28,11 +29,13 @@ pub(super) struct TunnelDial<'a> {
     policy: PathPolicy,
     finder: CandidateFinder,
     starts_at: Duration,
-    /// Set when the direct attempts have failed. A wider scope moves it.
+    /// No tunnel opens after this time. Set when the direct attempts have failed. A wider scope moves it.
     ends_at: Option<Duration>,
-    running: JoinSet<(Attempt, Result<Connected, PathFailure>)>,
+    opening: JoinSet<(Attempt, Result<NewPath, PathFailure>)>,
+    /// The TLS handshakes on open tunnels. They outlast `ends_at`, because a slow line needs seconds.
+    handshakes: JoinSet<(Attempt, Option<Connected>)>,
     /// Many circuits may open at once, and one handshake is enough.
-    handshake: Arc<Semaphore>,
+    turn: Arc<Semaphore>,
 }
 
 impl<'a> TunnelDial<'a> {
@@ -56,8 +59,9 @@ impl<'a> TunnelDial<'a> {
             finder: CandidateFinder::new(name.clone()),
             starts_at: hub.now() + delay,
             ends_at: None,
-            running: JoinSet::new(),
-            handshake: Arc::new(Semaphore::new(1)),
+            opening: JoinSet::new(),
+            handshakes: JoinSet::new(),
+            turn: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -77,12 +81,13 @@ impl<'a> TunnelDial<'a> {
         hub.sleep_until(Some(self.starts_at)).await;
         hub.note_dial_without_answer(self.name);
         loop {
-            self.run_actions(failures);
+            let has_time = self.ends_at.is_none_or(|at| hub.now() < at);
+            if has_time {
+                self.run_actions(failures);
+            }
             let is_hopeless = self.policy.has_tried_all() && !hub.entrances.may_help(self.name);
-            if self
-                .ends_at
-                .is_some_and(|at| is_hopeless || at <= hub.now())
-            {
+            let is_over = !has_time || is_hopeless && self.ends_at.is_some();
+            if is_over && self.handshakes.is_empty() {
                 let entrances = hub.entrances.unanswered().into_iter();
                 failures.extend(entrances.map(|one| (one, PathFailure::NoAnswer)));
                 return None;
@@ -94,20 +99,27 @@ impl<'a> TunnelDial<'a> {
                 .chain(self.ends_at)
                 .min();
             tokio::select! {
-                Some(Ok((attempt, result))) = self.running.join_next() => match result {
-                    Ok(connected) => {
+                Some(Ok((attempt, opened))) = self.opening.join_next(), if has_time => match opened {
+                    Ok(tunnel) => self.start_handshake(attempt, tunnel),
+                    Err(failure) => self.note_failure(attempt, failure, failures),
+                },
+                Some(Ok((attempt, connected))) = self.handshakes.join_next() => match connected {
+                    Some(connected) => {
                         self.policy.exclude(&attempt.candidate);
                         return Some((attempt.candidate, connected));
                     }
-                    Err(failure) => {
-                        self.policy.handle_result(hub.now(), &attempt, Err(failure));
-                        failures.insert(attempt.candidate, failure);
-                    }
+                    None => self.note_failure(attempt, PathFailure::NoAnswer, failures),
                 },
                 Ok(()) = self.scope.changed() => self.widen(),
-                () = hub.sleep_until(wake_at) => {}
+                () = hub.sleep_until(wake_at), if has_time => {}
             }
         }
+    }
+
+    fn note_failure(&mut self, attempt: Attempt, failure: PathFailure, failures: &mut Failures) {
+        let now = self.hub.now();
+        self.policy.handle_result(now, &attempt, Err(failure));
+        failures.insert(attempt.candidate, failure);
     }
 
     /// A request with a wider scope gets the whole time for its relays.
@@ -133,29 +145,29 @@ impl<'a> TunnelDial<'a> {
                     failures
                         .entry(attempt.candidate.clone())
                         .or_insert(PathFailure::NoAnswer);
-                    let (hub, name) = (Arc::clone(self.hub), self.name.clone());
-                    let handshake = Arc::clone(&self.handshake);
-                    self.running.spawn(async move {
-                        let connecting = connect(&hub, &name, &attempt, &handshake);
-                        let result = catch_panic_async("tunnel", connecting).await;
-                        (attempt, result.unwrap_or(Err(PathFailure::NoAnswer)))
-                    });
+                    self.start_opening(attempt);
                 }
                 // A dial has no current path.
                 Action::Cancel | Action::RequestOffer | Action::Check(_) => {}
             }
         }
     }
-}
 
-async fn connect(
-    hub: &Arc<Hub>,
-    name: &NodeName,
-    attempt: &Attempt,
-    handshake: &Semaphore,
-) -> Result<Connected, PathFailure> {
-    let new = hub.open_tunnel(name, attempt).await?;
-    // The tunnel of the running handshake may be broken.
-    let _turn = timeout(2 * ANSWER_TIME, handshake.acquire()).await;
-    hub.connect_through(new).await.ok_or(PathFailure::NoAnswer)
+    fn start_opening(&mut self, attempt: Attempt) {
+        let (hub, name) = (Arc::clone(self.hub), self.name.clone());
+        self.opening.spawn(async move {
+            let opened = catch_panic_async("tunnel", hub.open_tunnel(&name, &attempt)).await;
+            (attempt, opened.unwrap_or(Err(PathFailure::NoAnswer)))
+        });
+    }
+
+    fn start_handshake(&mut self, attempt: Attempt, tunnel: NewPath) {
+        let (hub, turn) = (Arc::clone(self.hub), Arc::clone(&self.turn));
+        self.handshakes.spawn(async move {
+            // The tunnel of the running handshake may be broken.
+            let _turn = timeout(2 * ANSWER_TIME, turn.acquire()).await;
+            let connected = catch_panic_async("tunnel", hub.connect_through(tunnel)).await;
+            (attempt, connected.unwrap_or(None))
+        });
+    }
 }
