@@ -60,6 +60,7 @@ pub(crate) use self::handle::serve;
 pub use self::handle::{OWN_TAGS, Stream};
 use self::router::Router;
 use self::settings::Settings;
+pub(crate) use self::settings::Start;
 pub use self::silence::SILENT_AFTER;
 use self::silence::Silence;
 use self::sizes::{Search, Sizes};
@@ -71,7 +72,6 @@ use self::workers::Workers;
 use crate::config::{Config, StartError};
 use crate::congestion::Meter;
 use crate::identity::certs::TlsMaterial;
-use crate::identity::hello::Role;
 use crate::identity::tls::{self, TlsSetupError};
 use crate::seam::Code;
 use crate::socket::EndpointSocket;
@@ -160,12 +160,13 @@ impl Engine {
     pub(crate) fn connect(
         self: &Arc<Self>,
         remote: SocketAddr,
+        start: Start,
     ) -> Result<Connection, ConnectError> {
         let (now, meter) = (Instant::now(), Arc::default());
         let search = self.sizes.lock().plan_search(now, remote);
         let mut config = self.settings.client();
         let known = search.known();
-        config.transport_config(self.settings.transport(Role::Initiator, &meter, known));
+        config.transport_config(self.settings.transport(start, &meter, known));
         let mut router = self.router.lock();
         if router.closed {
             return Err(ConnectError::EndpointStopping);
@@ -200,7 +201,7 @@ impl Engine {
         let search = self.sizes.lock().plan_search(now, attempt.remote_address());
         let mut config = self.settings.server();
         let known = search.known();
-        config.transport_config(self.settings.transport(Role::Acceptor, &meter, known));
+        config.transport_config(self.settings.transport(Start::Accept, &meter, known));
         let (mut router, mut buffer) = (self.router.lock(), Vec::new());
         if !router.listening {
             router.endpoint.ignore(attempt);

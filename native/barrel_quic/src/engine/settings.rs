@@ -15,7 +15,6 @@ use super::sizes::PRECISION;
 use crate::config::{Config, MAX_HANDSHAKES, attempt_time};
 use crate::congestion::{self, Congestion, Meter};
 use crate::identity::certs::TlsMaterial;
-use crate::identity::hello::Role;
 use crate::identity::tls::{self, TlsSetupError};
 
 /// Bytes that a peer may send on all streams before it is admitted: a hello with room to spare.
@@ -27,14 +26,6 @@ const UNAUTHENTICATED_STREAMS: u32 = 2;
 
 const QUIC_VERSION: u32 = 1;
 
-/// The initiator's first estimate of the round trip. It repeats its first flight after three times
-/// this. That must be soon, because a NAT may drop the flight until the peer dials back.
-const INITIATOR_RTT: Duration = Duration::from_millis(100);
-
-/// The acceptor's first estimate, as RFC 9002 recommends. Its first flight has 2.6 kB, and on a slow
-/// line early copies would delay its hello by seconds. The first acknowledgement replaces the estimate.
-const ACCEPTOR_RTT: Duration = Duration::from_millis(333);
-
 /// A packet is lost when a later one is acknowledged and this many round trips have passed. TCP's RACK
 /// (RFC 8985) adapts this between 1.25 and 2, which quinn cannot.
 const LOST_AFTER_ROUND_TRIPS: f32 = 1.6;
@@ -45,6 +36,30 @@ const LOST_AFTER_PACKETS: u32 = 130;
 /// When large datagrams seem not to arrive, quinn falls back to 1200 bytes, and searches again after
 /// this time. A burst of loss can cause that too, and quinn's default is a minute.
 const SEARCH_AFTER_LOSS: Duration = Duration::from_secs(3);
+
+/// How a connection begins.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Start {
+    Dial,
+    /// The previous dial to this address had no answer.
+    Redial,
+    Accept,
+}
+
+impl Start {
+    /// The estimate of the round trip until the first acknowledgement. The first flight, of about
+    /// 2.5 kB, is repeated after three times this, and then with pauses that double.
+    fn initial_rtt(self) -> Duration {
+        Duration::from_millis(match self {
+            // A NAT may drop the flight until the peer dials back.
+            Self::Dial => 100,
+            // One copy in an attempt. With three, the dials alone keep a slow line too full for an answer.
+            Self::Redial => 700,
+            // As RFC 9002 recommends. On a slow line, earlier copies would delay the hello by seconds.
+            Self::Accept => 333,
+        })
+    }
+}
 
 /// The settings of new connections.
 pub(super) struct Settings {
@@ -111,14 +126,10 @@ impl Settings {
     /// The transport of one connection, which starts with a `known` datagram size.
     pub(super) fn transport(
         &self,
-        role: Role,
+        start: Start,
         meter: &Arc<Meter>,
         known: Option<u16>,
     ) -> Arc<TransportConfig> {
-        let initial_rtt = match role {
-            Role::Initiator => INITIATOR_RTT,
-            Role::Acceptor => ACCEPTOR_RTT,
-        };
         let mut transport = TransportConfig::default();
         let mut search = MtuDiscoveryConfig::default();
         let full = known.filter(|size| self.max_datagram.saturating_sub(*size) <= PRECISION);
@@ -132,7 +143,7 @@ impl Settings {
         transport
             // See `silence`. quinn still applies a timeout that the peer announces.
             .max_idle_timeout(None)
-            .initial_rtt(initial_rtt)
+            .initial_rtt(start.initial_rtt())
             .packet_threshold(LOST_AFTER_PACKETS)
             .time_threshold(LOST_AFTER_ROUND_TRIPS)
             .congestion_controller_factory(Arc::new(controllers))

@@ -1,4 +1,5 @@
-//! Counts unanswered dials by address, so that every third one uses a new local port.
+//! Counts unanswered dials by address, so that every third one uses a new local port. A dial after
+//! an unanswered one also repeats its first flight less often.
 //!
 //! A NAT, such as that of a Kubernetes service or a home network, maps the sender's port to a target
 //! machine, and each datagram renews the mapping. If the machine is replaced, dials from the same
@@ -28,6 +29,11 @@ struct Row {
 }
 
 impl UnansweredDials {
+    /// Whether the latest dial to that address had no answer.
+    pub(crate) fn contains(&self, address: SocketAddr) -> bool {
+        self.unanswered.contains_key(&address)
+    }
+
     /// Whether the next dial to that address must use a new port.
     pub(crate) fn needs_port(&self, address: SocketAddr) -> bool {
         let row = self.unanswered.get(&address);

@@ -15,9 +15,8 @@ use crate::congestion::{Congestion, Meter};
 use crate::engine::reassembly::Reassembly;
 use crate::engine::receive_window::{ReceiveWindow, Usage};
 use crate::engine::sender::Sender;
-use crate::engine::settings::Settings;
+use crate::engine::settings::{Settings, Start};
 use crate::engine::state::varint;
-use crate::identity::hello::Role;
 use crate::identity::{certs, tls};
 
 const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
@@ -138,16 +137,22 @@ pub(super) struct Flow {
 
 impl Flow {
     /// Begins the handshake. `known` is a remembered datagram size.
-    pub(super) fn connect(kind: Kind, known: Option<u16>, seed: u8, now: Instant) -> Self {
+    pub(super) fn connect(
+        kind: Kind,
+        start: Start,
+        known: Option<u16>,
+        seed: u8,
+        now: Instant,
+    ) -> Self {
         let material = certs::ephemeral(SystemTime::now()).expect("a certificate");
         let settings = match kind {
             Kind::Link(congestion) => Settings::with_defaults(&material, congestion),
             Kind::Reference => Settings::with_defaults(&material, Congestion::Cubic),
         };
-        let transport = |role, meter| {
+        let transport = |start, meter| {
             let mut transport = match kind {
                 Kind::Link(_) => {
-                    Arc::into_inner(settings.transport(role, meter, known)).expect("new")
+                    Arc::into_inner(settings.transport(start, meter, known)).expect("new")
                 }
                 Kind::Reference => reference_transport(),
             };
@@ -157,8 +162,8 @@ impl Flow {
         };
         let meters: [Arc<Meter>; 2] = Default::default();
         let (mut client, mut server) = (settings.client(), settings.server());
-        client.transport_config(transport(Role::Initiator, &meters[0]));
-        server.transport_config(transport(Role::Acceptor, &meters[1]));
+        client.transport_config(transport(start, &meters[0]));
+        server.transport_config(transport(Start::Accept, &meters[1]));
         let mut config = EndpointConfig::default();
         config.max_udp_payload_size(8900).expect("a valid size");
         let config = Arc::new(config);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::PATIENT;
 use super::flow::{End, Flow};
 use super::line::HEADERS;
+use crate::engine::Start;
 
 /// The kernel's `net_setuptime`, within which the first `net_adm:ping/1` needs its link.
 const SETUP_TIME: Duration = Duration::from_secs(7);
@@ -43,7 +44,7 @@ impl Direction {
 /// The time until the acceptor's hello has arrived. Each hello waits behind the copies of the handshake.
 fn time_until_link(kbit: f64, rtt: Duration) -> Duration {
     let start = Instant::now();
-    let mut flow = Flow::connect(PATIENT, None, 1, start);
+    let mut flow = Flow::connect(PATIENT, Start::Dial, None, 1, start);
     let [mut up, mut down] = [(); 2].map(|()| Direction {
         kbit,
         delay: rtt / 2,
@@ -70,4 +71,17 @@ fn a_link_opens_within_the_setup_time_on_a_slow_line() {
     let lines = [(16.0, 20), (16.0, 300), (32.0, 600), (64.0, 1200)];
     let times = lines.map(|(kbit, ms)| time_until_link(kbit, Duration::from_millis(ms)));
     assert!(times.iter().all(|time| *time < SETUP_TIME), "{times:?}");
+}
+
+/// Gossip dials a lost contact every ten seconds, at an address of each IP version.
+#[test]
+fn unanswered_redials_leave_half_of_a_slow_line_free() {
+    const ATTEMPT_MS: u64 = 4000;
+    const LINE_BYTES: usize = 10 * 16 * 125;
+    let start = Instant::now();
+    let mut flow = Flow::connect(PATIENT, Start::Redial, None, 1, start);
+    let times = (0..ATTEMPT_MS).map(|ms| start + Duration::from_millis(ms));
+    let datagrams = times.flat_map(|now| flow.run_sender(now));
+    let bytes: usize = datagrams.map(|one| one.len() + HEADERS).sum();
+    assert!(2 * bytes < LINE_BYTES / 2, "{bytes}");
 }

@@ -6,6 +6,7 @@ use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
 use super::flow::{End, Flow, Kind};
+use crate::engine::Start;
 
 /// Events within this time are handled together, as by one read of a socket.
 const BATCH: Duration = Duration::from_micros(50);
@@ -113,7 +114,7 @@ impl Line {
     /// Connects the flows, none of which sends yet.
     pub(super) fn idle(path: Path, kinds: &[Kind], known: Option<u16>, seed: u8) -> Self {
         let now = Instant::now();
-        let connect = |kind: &Kind| Flow::connect(*kind, known, seed, now);
+        let connect = |kind: &Kind| Flow::connect(*kind, Start::Dial, known, seed, now);
         // The size of a TLS signature varies. On a line without a rate that changes no time, so
         // every run has the same result.
         let mut ideal = Path::new(f64::INFINITY, path.rtt_ms, 0.0);

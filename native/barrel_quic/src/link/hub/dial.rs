@@ -14,7 +14,7 @@ use super::admission::predecessors;
 use super::candidates::Scope;
 use super::race::NEXT_ADDRESS;
 use super::tunnels::NewPath;
-use crate::engine::Connection;
+use crate::engine::{Connection, Start};
 use crate::identity::PublicKey;
 use crate::identity::hello::{Reject, Role, Secret};
 use crate::identity::name::NodeName;
@@ -471,10 +471,17 @@ impl Hub {
         known: SocketAddr,
         deadline: Instant,
     ) -> Result<Connection, OpenError> {
+        let address = canonical(known);
+        let was_silent = !is_tunnel(known) && self.unanswered.lock().contains(address);
+        let start = if was_silent {
+            Start::Redial
+        } else {
+            Start::Dial
+        };
         loop {
             let conn = self
                 .engine
-                .connect(known)
+                .connect(known, start)
                 .map_err(|error| OpenError::Handshake(error.to_string()))?;
             let until = deadline.min(Instant::now() + RESTART_AFTER);
             let has_ended = timeout_at(until, conn.established()).await.is_ok();
@@ -482,7 +489,7 @@ impl Hub {
                 return Ok(conn);
             }
             if until == deadline {
-                return Err(OpenError::Unreachable(vec![canonical(known)]));
+                return Err(OpenError::Unreachable(vec![address]));
             }
         }
     }
