@@ -36,6 +36,8 @@ start_node() {
     exec_rabbitmq "$1" rabbitmq-server >"$work/$1.output" 2>&1 &
     echo $! >"$work/$1.pid"
     rabbitmqctl "$1" wait --pid $! --timeout 120
+    # On a slow machine that command runs for more than a minute, and then writes its key like any node.
+    rm -rf "$work/$1"/data/rabbitmqcli-*
 }
 
 kill_node() {
