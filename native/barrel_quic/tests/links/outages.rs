@@ -173,7 +173,13 @@ fn the_idle_timeout_does_not_end_a_dial_whose_first_packets_are_lost() {
 
 #[test]
 fn outages_do_not_add_links_until_the_oldest_is_closed() {
-    let [a, b] = ["a@127.0.0.1", "b@127.0.0.1"].map(|name| patient(name).start());
+    // A probe that is late by half its interval counts as a pause, and not as silence. With short
+    // intervals, a link on a busy machine would never become silent.
+    let plan = |name| Plan {
+        keep_alive: Duration::from_secs(1),
+        ..patient(name)
+    };
+    let [a, b] = ["a@127.0.0.1", "b@127.0.0.1"].map(|name| plan(name).start());
     let open_at = |path, tag: Option<&[u8]>| {
         let (mut request, handle) = a.request(&b.name(), &[path]);
         if let Some(tag) = tag {

@@ -8,7 +8,8 @@ use barrel_quic::seam::{Code, LinkEnd, LinkPath, Protocol, StreamEnd};
 
 use crate::common::{Node, PacketStream, Plan, SECRET, poll_until};
 use crate::tunnels::{
-    await_path, block, exchange, plan, splice, start, tcp_address, through, with_tcp,
+    await_path, block, exchange, pair_through_tcp, plan, splice, start, tcp_address, through,
+    with_tcp,
 };
 
 /// Closes the sockets without sending CONNECTION_CLOSE.
@@ -87,8 +88,7 @@ fn a_report_of_a_member_ends_a_link_only_if_the_peer_does_not_answer() {
 #[test]
 fn a_killed_relay_and_a_report_about_a_former_start_leave_a_link_to_its_timeout() {
     let (_cluster, [a, b, relay]) = start([short_timeout("a"), plan("b"), with_tcp(plan("relay"))]);
-    block(&a, &[&b, &relay]);
-    let (near, _far) = a.pair(&b);
+    let (near, _far) = pair_through_tcp(&a, &relay, &b);
     kill(relay);
     a.endpoint
         .handle_death_report(&b.name(), b.plan.incarnation - 1);

@@ -67,6 +67,18 @@ pub(crate) fn await_path(one: &Node, other: &Node, path: &LinkPath) {
     });
 }
 
+/// Blocks the UDP of `from`, and opens a stream through a relay with a TCP port. The link to the relay
+/// comes first, as in a join. A dial has only two seconds for a new hop and a circuit on it.
+pub(crate) fn pair_through_tcp(
+    from: &Node,
+    relay: &Node,
+    to: &Node,
+) -> (PacketStream, PacketStream) {
+    block(from, &[to, relay]);
+    let _hop = from.pair(relay);
+    from.pair(to)
+}
+
 /// Sends enough for large datagrams and their batches, in both directions.
 #[track_caller]
 pub(crate) fn exchange((near, far): &(PacketStream, PacketStream)) {
@@ -154,10 +166,7 @@ fn a_link_leaves_a_failed_path_and_a_dead_relay_and_loses_nothing() {
 #[test]
 fn a_link_returns_to_its_only_relay_which_has_restarted_and_knows_no_member() {
     let (cluster, [a, b, relay]) = start([plan("a"), plan("b"), with_tcp(plan("relay"))]);
-    block(&a, &[&b, &relay]);
-    // As after a join. A dial has only two seconds for a new hop over TCP and a circuit on it.
-    drop(a.pair(&relay));
-    let streams = a.pair(&b);
+    let streams = pair_through_tcp(&a, &relay, &b);
     await_path(&a, &relay, &LinkPath::Tcp);
     let mut again = Plan {
         port: relay.address().port(),
