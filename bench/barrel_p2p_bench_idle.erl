@@ -28,9 +28,9 @@ when
 sample_cpu(Metric, Pairs, Ms) ->
     io:format("~ts: ", [maps:get(title, barrel_p2p_bench_figures:row(Metric))]),
     %% let the work of connecting finish
-    pause(?SETTLE_MS),
+    timer:sleep(?SETTLE_MS),
     Before = [barrel_p2p_bench_subject:cpu_nanos(Pair) || Pair <- Pairs],
-    pause(Ms),
+    timer:sleep(Ms),
     After = [barrel_p2p_bench_subject:cpu_nanos(Pair) || Pair <- Pairs],
     io:format("~b s~n", [Ms div 1000]),
     [
@@ -86,9 +86,9 @@ carrier_links(Carrier, #plan{links = Count}) ->
 
 %% Collects twice, because memory that the first collection frees returns to the system with a delay.
 memory(Hub) ->
-    pause(?SETTLE_MS),
+    timer:sleep(?SETTLE_MS),
     _ = vm_memory(Hub),
-    pause(?SETTLE_MS),
+    timer:sleep(?SETTLE_MS),
     Vm = vm_memory(Hub),
     {barrel_p2p_bench_usage:private_kib(barrel_p2p_bench_place:os_pid(Hub)), Vm}.
 
@@ -113,10 +113,4 @@ bare_links(#plan{links = Count} = Plan) ->
             io:format("."),
             PerLink = (After - Before) / Links,
             [{bare, link_memory, PerLink}, {bare, link_native, PerLink}]
-    end.
-
-%% Sleeps on purpose: a measurement lasts a fixed time.
-pause(Ms) ->
-    receive
-    after Ms -> ok
     end.

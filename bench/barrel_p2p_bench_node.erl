@@ -76,18 +76,12 @@ window(WarmMs, RunMs, OsPids) ->
 counter(Counts) ->
     receive
         {window, Asker, WarmMs, RunMs, OsPids} ->
-            pause(WarmMs),
+            timer:sleep(WarmMs),
             First = read_counts(Counts, OsPids),
-            pause(RunMs),
+            timer:sleep(RunMs),
             Last = read_counts(Counts, OsPids),
             Asker ! {window, maps:map(fun(Key, Value) -> minus(Value, maps:get(Key, First)) end, Last)},
             counter(Counts)
-    end.
-
-%% Sleeps on purpose: a measurement lasts a fixed time.
-pause(Ms) ->
-    receive
-    after Ms -> ok
     end.
 
 read_counts(Counts, OsPids) ->
@@ -112,7 +106,7 @@ compute(On) ->
     _ = erlang:system_flag(schedulers_online, if On -> max(1, All div 2); true -> All end),
     _ = restart(bench_compute, fun() ->
         _ = [spawn_link(fun() -> spin(0) end) || On, _ <- lists:seq(1, erlang:system_info(schedulers_online))],
-        pause(infinity)
+        timer:sleep(infinity)
     end),
     ok.
 
