@@ -27,7 +27,9 @@
     many_memberships_reach_every_node/1,
     a_publisher_does_not_wait_for_a_paused_node/1,
     publish_reaches_an_unreachable_node_while_its_channel_lives/1,
-    a_renamed_node_publishes_its_members_again/1
+    a_renamed_node_publishes_its_members_again/1,
+    a_change_precedes_the_next_message_in_a_full_mesh/1,
+    a_node_that_closes_idle_channels_announces_nothing/1
 ]).
 
 -import(six_nodes, [run/3, await_equal/4]).
@@ -45,7 +47,9 @@ all() ->
         {group, six},
         a_publisher_does_not_wait_for_a_paused_node,
         publish_reaches_an_unreachable_node_while_its_channel_lives,
-        a_renamed_node_publishes_its_members_again
+        a_renamed_node_publishes_its_members_again,
+        a_change_precedes_the_next_message_in_a_full_mesh,
+        a_node_that_closes_idle_channels_announces_nothing
     ].
 
 groups() ->
@@ -411,9 +415,61 @@ a_renamed_node_publishes_its_members_again(Config) ->
     ?assertEqual([B], [node(Pid) || Pid <- Members]),
     _ = [cluster:await_equal(Node, {?PG, get_members, [group]}, Members, ?WAIT_MS) || Node <- [A, Ref]].
 
+a_change_precedes_the_next_message_in_a_full_mesh(Config) ->
+    [A, B] = start_connected(Config, [{connect_all, true}]),
+    [First, Second] = [cluster:call(B, erlang, spawn, [timer, sleep, [infinity]]) || _ <- [1, 2]],
+    Monitor = cluster:run(A, fun() -> start_monitor(group) end),
+    Steps = [{join, First}, {join, Second}, {leave, First}, {join, First}, {leave, Second}],
+    %% no gossip reaches the scope of A
+    ok = cluster:call(A, sys, suspend, [barrel_p2p_entries]),
+    Seen = cluster:run(B, fun() -> [change_and_ask(Verb, Pid, A) || {Verb, Pid} <- Steps] end),
+    Both = lists:sort([First, Second]),
+    ?assertEqual([[First], Both, [Second], Both, [First]], Seen),
+
+    %% gossip brings the same changes, and then one that a draining node does not announce
+    ok = cluster:call(A, sys, resume, [barrel_p2p_entries]),
+    ok = cluster:run(B, fun() ->
+        ok = barrel_p2p_drain_flag:set(request),
+        ok = ?PG:leave(group, First),
+        barrel_p2p_drain_flag:clear()
+    end),
+    Events = fun() -> [{Verb, Pid} || {_, Verb, _, Pids} <- mailbox(Monitor), Pid <- Pids] end,
+    cluster:await_equal(A, Events, Steps ++ [{leave, First}], ?WAIT_MS),
+
+    %% a scope that exits before gossip has sent its join leaves no member behind
+    ok = cluster:call(B, sys, suspend, [barrel_p2p_entries]),
+    ?assertEqual([Second], cluster:run(B, fun() -> change_and_ask(join, Second, A) end)),
+    ok = cluster:call(B, gen_server, stop, [barrel_p2p_pg_scope:name(pg)]),
+    %% sooner than the join expires
+    cluster:await_equal(A, {?PG, get_members, [group]}, [], 20000).
+
+a_node_that_closes_idle_channels_announces_nothing(Config) ->
+    [A, B] = start_connected(Config, []),
+    Member = cluster:call(B, erlang, spawn, [timer, sleep, [infinity]]),
+    ok = cluster:call(A, sys, suspend, [barrel_p2p_entries]),
+    ?assertEqual([], cluster:run(B, fun() -> change_and_ask(join, Member, A) end)),
+    ok = cluster:call(A, sys, resume, [barrel_p2p_entries]),
+    cluster:await_equal(A, {?PG, get_members, [group]}, [Member], ?WAIT_MS).
+
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+%% Starts two members with a scope and a channel.
+start_connected(Config, Kernel) ->
+    Opts = #{start_app => true, kernel => Kernel},
+    [A, B] = Nodes = [cluster:start(?config(cluster, Config), Name, Opts) || Name <- [a, b]],
+    _ = [{ok, _} = cluster:call(Node, ?PG, start, [pg]) || Node <- Nodes],
+    ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
+    _ = [cluster:await_equal(Node, {barrel_p2p, members, []}, Nodes, ?WAIT_MS) || Node <- Nodes],
+    pong = cluster:ping(A, B),
+    Nodes.
+
+%% Returns the members that `Other' shows when its scope has handled what this node has sent it.
+change_and_ask(Verb, Pid, Other) ->
+    ok = ?PG:Verb(group, Pid),
+    ok = gen_server:call({barrel_p2p_pg_scope:name(pg), Other}, confirm),
+    lists:sort(erpc:call(Other, ?PG, get_members, [group])).
 
 await_members(Config, Nodes, Group, Members) ->
     _ = [await_equal(Config, Node, fun() -> lists:sort(?PG:get_members(Group)) end, lists:sort(Members)) || Node <- Nodes],
@@ -431,11 +487,12 @@ join_all(Config, Nodes, Group) ->
 
 %% Returns an observer that monitors the group.
 monitor_group(Config, Node, Group) ->
-    run(Config, Node, fun() ->
-        Caller = self(),
-        Pid = spawn(fun() -> Caller ! {self(), ?PG:monitor(Group)}, timer:sleep(infinity) end),
-        receive {Pid, _} -> Pid end
-    end).
+    run(Config, Node, fun() -> start_monitor(Group) end).
+
+start_monitor(Group) ->
+    Caller = self(),
+    Pid = spawn(fun() -> Caller ! {self(), ?PG:monitor(Group)}, timer:sleep(infinity) end),
+    receive {Pid, _} -> Pid end.
 
 %% The scope writes its table before it notifies, so this waits until the scope is idle.
 events(Config, Monitor) ->

@@ -17,7 +17,7 @@
 %%%
 %%% A scope is a process that your application starts. The default scope is `pg'. Reads are ETS
 %%% lookups in the calling process. A change is visible on this node when its call returns, and on
-%%% other nodes some round trips later. <a href="concepts-groups.md">docs/concepts/groups.md</a> has
+%%% other nodes up to some round trips later. <a href="concepts-groups.md">docs/concepts/groups.md</a> has
 %%% the limits, and the differences from `pg'.
 -module(barrel_p2p_pg).
 

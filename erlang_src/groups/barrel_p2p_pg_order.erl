@@ -13,7 +13,7 @@
 -module(barrel_p2p_pg_order).
 
 %% API
--export([first_number/0, leave_note/2, new/0, apply_update/3, handle_timeout/2, deadline/1]).
+-export([first_number/0, leave_note/2, is_note/2, new/0, is_next/4, apply_update/3, handle_timeout/2, deadline/1]).
 
 -export_type([order/0, update/0]).
 
@@ -56,10 +56,24 @@ first_number() ->
 leave_note(Number, Membership) ->
     {left, Number, barrel_p2p_term:encode(Membership)}.
 
+%% @doc Whether the value of an entry is a leave note.
+-spec is_note(id(), Value :: binary()) -> boolean().
+is_note(Id, Value) ->
+    parse_note(join_number(Id), Value) =/= error.
+
 %% @doc Returns the state without changes.
 -spec new() -> order().
 new() ->
     #{}.
+
+%% @doc Whether a change of the entry `Id' is the next one to report. A run of a node begins with
+%% any join.
+-spec is_next(node(), Number :: id(), id(), order()) -> boolean().
+is_next(Node, Number, Id, Order) ->
+    case find_log(Node, Id, Order) of
+        #log{new = true} -> Number =:= Id;
+        #log{next = Next} -> Number =:= Next
+    end.
 
 %% @doc Returns an update that has the changes that are due, in their order, and no notes.
 -spec apply_update(Now :: integer(), barrel_p2p_entries:update(), order()) -> {update(), order()}.
@@ -125,9 +139,6 @@ join_number(Id) ->
         {ok, Number} -> Number;
         error -> Id
     end.
-
-is_note(Id, Value) ->
-    parse_note(join_number(Id), Value) =/= error.
 
 parse_note(Id, <<?NOTE_PREFIX, _/binary>> = Value) ->
     case barrel_p2p_term:decode(Value) of

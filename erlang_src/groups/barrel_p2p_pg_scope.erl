@@ -6,7 +6,7 @@
 %%% It monitors the local members, writes the scope's table, notifies monitors and delivers messages that other nodes
 %%% publish. Each membership is an internal entry ({@link barrel_p2p_entries}) in the space of the scope. A join takes
 %%% effect when the write queue has accepted its entries. A leave takes effect at once, and leaves a note for
-%%% {@link barrel_p2p_pg_order}.
+%%% {@link barrel_p2p_pg_order}. Both can also reach other nodes ahead of gossip ({@link barrel_p2p_pg_announcer}).
 %%%
 %%% The process runs under a supervisor of the user, so it can start before the application and outlive it. Without
 %%% the application it serves local members only, and publishes them when the application starts.
@@ -38,6 +38,10 @@
     joining = #{} :: #{id() => {gen_server:from(), group(), [{id(), pid()}], Attempt :: first | last}},
     %% the entries that are leave notes, by the timer that removes them
     notes = #{} :: #{reference() => [id()]},
+    announcer :: barrel_p2p_pg_announcer:announcer(),
+    announced = barrel_p2p_pg_announced:new() :: barrel_p2p_pg_announced:announced(),
+    %% runs while announcements of other nodes are unconfirmed
+    announced_timer :: reference() | undefined,
     order = barrel_p2p_pg_order:new() :: barrel_p2p_pg_order:order(),
     %% runs while changes of other nodes wait for earlier ones
     order_timer :: reference() | undefined,
@@ -67,6 +71,8 @@
 -define(FRAGMENT_MS, 30000).
 %% How often retained memberships are checked.
 -define(RETAINED_MS, 1000).
+%% How often unconfirmed announcements are checked.
+-define(ANNOUNCED_MS, 5000).
 %% Exits are handled this many at a time, in about a millisecond. Calls are answered between two batches.
 -define(EXIT_BATCH, 256).
 %% How often the process tries to subscribe while the application is not running.
@@ -129,13 +135,28 @@ encode_broadcast(Group, Message) ->
 init(Scope) ->
     %% other nodes publish through this mailbox, and a long one on the heap would slow every garbage collection
     _ = process_flag(message_queue_data, off_heap),
-    _ = persistent_term:get(?KEY(Scope), undefined) =:= undefined andalso
-        persistent_term:put(?KEY(Scope), {name(Scope), new_counts()}),
-    {Table, Counts} = persistent_term:get(?KEY(Scope)),
-    Writer = barrel_p2p_pg_table:create(Table),
+    {Table, Counts} = ensure_term(Scope),
     Hidden = barrel_p2p_hidden:new(),
-    Remote = barrel_p2p_pg_remote:new(Hidden),
-    {ok, subscribe(#state{scope = Scope, table = Table, writer = Writer, counts = Counts, remote = Remote, hidden = Hidden})}.
+    State = #state{
+        scope = Scope,
+        table = Table,
+        writer = barrel_p2p_pg_table:create(Table),
+        counts = Counts,
+        announcer = barrel_p2p_pg_announcer:new(Table),
+        remote = barrel_p2p_pg_remote:new(Hidden),
+        hidden = Hidden
+    },
+    {ok, subscribe(State)}.
+
+ensure_term(Scope) ->
+    case persistent_term:get(?KEY(Scope), undefined) of
+        undefined ->
+            Term = {name(Scope), new_counts()},
+            ok = persistent_term:put(?KEY(Scope), Term),
+            Term;
+        Term ->
+            Term
+    end.
 
 new_counts() ->
     Counts = atomics:new(3, []),
@@ -178,6 +199,16 @@ handle_info({publish, Group, Message}, #state{table = Table} = State) ->
     {noreply, State};
 handle_info({barrel_p2p_entries, Update}, #state{subscription = {_, _}} = State) ->
     {noreply, handle_update(Update, State)};
+handle_info({announce, Scope, Changes}, #state{subscription = {_, _}} = State) when is_pid(Scope) ->
+    case barrel_p2p_directory:is_member(node(Scope)) of
+        true -> {noreply, accept_announcement(Scope, Changes, State)};
+        false -> {noreply, State}
+    end;
+handle_info({announcer_down, _Monitor, process, Scope, _Reason}, #state{announced = Announced} = State) ->
+    {noreply, undo_announced(barrel_p2p_pg_announced:handle_down(Scope, Announced), State)};
+handle_info({timeout, Timer, announced}, #state{announced_timer = Timer, announced = Announced} = State) ->
+    Expired = barrel_p2p_pg_announced:expire(barrel_p2p_time:now_ms(), Announced),
+    {noreply, schedule_announced(undo_announced(Expired, State#state{announced_timer = undefined}))};
 %% Notes take room in the registry, so they are removed early for a second attempt.
 handle_info({barrel_p2p_entries_written, Tag, {error, full}}, #state{joining = Joining, notes = Notes} = State) when
     element(4, map_get(Tag, Joining)) =:= first
@@ -188,7 +219,10 @@ handle_info({barrel_p2p_entries_written, Tag, {error, full}}, #state{joining = J
 handle_info({barrel_p2p_entries_written, Tag, Result}, #state{joining = Joining} = State) when is_map_key(Tag, Joining) ->
     {noreply, finish_join(Tag, Result, State)};
 handle_info({member_down, _Monitor, process, Pid, _Reason}, #state{exited = Exited} = State) ->
-    _ = queue:is_empty(Exited) andalso (self() ! remove_exited),
+    case queue:is_empty(Exited) of
+        true -> self() ! remove_exited;
+        false -> ok
+    end,
     {noreply, State#state{exited = queue:in(Pid, Exited)}};
 handle_info(deliver_backlog, State) ->
     {noreply, acknowledge(deliver_backlog(State))};
@@ -236,8 +270,10 @@ finish_join(Tag, Result, #state{joining = Joining} = State) ->
 reply_to_join(From, Group, Members, ok, #state{local = Local} = State) ->
     ok = apply_changes(local, [{join, Group, Pid} || {_, Pid} <- Members], State),
     Added = lists:foldl(fun({Id, Pid}, L) -> add_membership(Id, Group, Pid, L) end, Local, Members),
+    %% before the reply, so that the announcement precedes the next message of the caller
+    Announced = announce([{Id, Id, {Group, Pid}} || {Id, Pid} <- Members], State),
     gen_server:reply(From, ok),
-    State#state{local = Added};
+    Announced#state{local = Added};
 reply_to_join(From, _Group, _Members, Error, State) ->
     gen_server:reply(From, Error),
     State.
@@ -286,9 +322,19 @@ remove_memberships(Memberships, State) ->
 write_notes(_Memberships, #state{subscription = undefined} = State) ->
     State;
 write_notes(Memberships, #state{subscription = {Subscription, _}, notes = Notes} = State) ->
-    Entries = [{Id, barrel_p2p_pg_order:leave_note(next_number(State), {Group, Pid})} || {Id, Group, Pid} <- Memberships],
-    ok = barrel_p2p_entries:set(Subscription, Entries),
-    State#state{notes = Notes#{erlang:start_timer(?NOTE_MS, self(), remove_notes) => [Id || {Id, _} <- Entries]}}.
+    Changes = [new_leave(Membership, State) || Membership <- Memberships],
+    ok = barrel_p2p_entries:set(Subscription, [{Id, Note} || {_Number, Id, Note} <- Changes]),
+    Timer = erlang:start_timer(?NOTE_MS, self(), remove_notes),
+    announce(Changes, State#state{notes = Notes#{Timer => [Id || {Id, _, _} <- Memberships]}}).
+
+new_leave({Id, Group, Pid}, State) ->
+    Number = next_number(State),
+    {Number, Id, barrel_p2p_pg_order:leave_note(Number, {Group, Pid})}.
+
+announce(_Changes, #state{subscription = undefined} = State) ->
+    State;
+announce(Changes, #state{announcer = Announcer} = State) ->
+    State#state{announcer = barrel_p2p_pg_announcer:announce(Changes, Announcer)}.
 
 remove_notes(Timers, #state{notes = Notes} = State) ->
     Ids = lists:append(maps:values(maps:with(Timers, Notes))),
@@ -324,14 +370,33 @@ subscribe(#state{scope = Scope, local = Local} = State) ->
     end.
 
 handle_update(Update, #state{subscription = {Subscription, _}, order = Order, backlog = Backlog} = State) ->
-    Applied = apply_ordered(barrel_p2p_pg_order:apply_update(barrel_p2p_time:now_ms(), Update, Order), State),
-    Queued = lists:foldl(fun handle_broadcast/2, Applied, [Body || {events, Events} <- [Update], {broadcast, Body} <- Events]),
+    {Confirmed, Announced} = barrel_p2p_pg_announced:confirm(Update, State#state.announced),
+    Ordered = barrel_p2p_pg_order:apply_update(barrel_p2p_time:now_ms(), Confirmed, Order),
+    Applied = apply_ordered(Ordered, State#state{announced = Announced}),
+    Queued = lists:foldl(fun handle_broadcast/2, Applied, broadcasts(Update)),
     Delivered =
         case barrel_p2p_pg_backlog:is_empty(Backlog) of
             true -> deliver_backlog(Queued);
             false -> Queued
         end,
     acknowledge(Delivered#state{unacknowledged = Subscription}).
+
+broadcasts({events, Events}) -> [Body || {broadcast, Body} <- Events];
+broadcasts({snapshot, _Entries}) -> [].
+
+accept_announcement(Scope, Changes, #state{order = Order, announced = Announced} = State) ->
+    Now = barrel_p2p_time:now_ms(),
+    {Update, NewOrder, Accepted} = barrel_p2p_pg_announced:accept(Now, Scope, Changes, Order, Announced),
+    schedule_announced(apply_ordered({Update, NewOrder}, State#state{announced = Accepted})).
+
+undo_announced({Update, Announced}, #state{remote = Remote} = State) ->
+    apply_remote(barrel_p2p_pg_remote:apply_update(Update, Remote), State#state{announced = Announced}).
+
+schedule_announced(#state{announced_timer = Timer, announced = Announced} = State) ->
+    case Timer =:= undefined andalso not barrel_p2p_pg_announced:is_empty(Announced) of
+        true -> State#state{announced_timer = erlang:start_timer(?ANNOUNCED_MS, self(), announced)};
+        false -> State
+    end.
 
 acknowledge(#state{unacknowledged = Subscription, backlog = Backlog} = State) ->
     case Subscription =:= undefined orelse barrel_p2p_pg_backlog:is_full(Backlog) of

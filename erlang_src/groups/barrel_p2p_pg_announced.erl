@@ -1,0 +1,137 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The changes that other nodes have announced ({@link barrel_p2p_pg_announcer}), and that
+%%% gossip has not brought yet. Runs in the scope's process; times are monotonic milliseconds.
+%%%
+%%% An announcement counts only if it is the next change of its node, so it never overtakes another
+%%% one. It is <em>confirmed</em> by the next event of the registry about its entry.
+%%%
+%%% The registry cannot remove an entry that it has never had. So an unconfirmed join is undone when
+%%% its scope is gone, or after a time.
+-module(barrel_p2p_pg_announced).
+
+%% API
+-export([new/0, accept/5, confirm/2, handle_down/2, expire/2, is_empty/1]).
+
+-export_type([announced/0, change/0]).
+
+-type id() :: barrel_p2p_entries:id().
+-type change() :: {Number :: id(), id(), Value :: binary()}.
+-type update() :: barrel_p2p_pg_order:update().
+-type order() :: barrel_p2p_pg_order:order().
+
+-record(announced, {
+    unconfirmed = #{} :: #{{node(), id()} => {join | leave, Deadline :: integer()}},
+    %% the scopes that the caller monitors
+    scopes = #{} :: #{pid() => []}
+}).
+
+-opaque announced() :: #announced{}.
+
+%% Longer than gossip is behind on a slow line.
+-define(CONFIRM_MS, 30000).
+%% Bounds the memory while gossip is stuck and channels are not.
+-define(MAX_UNCONFIRMED, 65536).
+
+%% @doc Returns the state without changes.
+-spec new() -> announced().
+new() ->
+    #announced{}.
+
+%% @doc Applies an announcement to the order, and returns the changes that are due.
+%% When `Scope' is gone, the caller receives a message like `DOWN' with the tag `announcer_down'.
+-spec accept(Now :: integer(), Scope :: pid(), [change()], order(), announced()) ->
+    {update(), order(), announced()}.
+accept(Now, Scope, Changes, Order, Announced) ->
+    Accept = fun(Change, Acc) -> accept_change(Now, node(Scope), Change, Acc) end,
+    Monitored = monitor_scope(Scope, Announced),
+    {Due, NewOrder, Accepted} = lists:foldl(Accept, {[], Order, Monitored}, Changes),
+    {{events, lists:reverse(Due)}, NewOrder, Accepted}.
+
+%% @doc Returns an update of the registry without the joins whose leave was announced.
+-spec confirm(barrel_p2p_entries:update(), announced()) ->
+    {barrel_p2p_entries:update(), announced()}.
+confirm(Update, #announced{unconfirmed = Unconfirmed} = Announced) when
+    map_size(Unconfirmed) =:= 0
+->
+    {Update, Announced};
+confirm({snapshot, _} = Snapshot, Announced) ->
+    {Snapshot, Announced#announced{unconfirmed = #{}}};
+confirm({events, Events}, #announced{unconfirmed = Unconfirmed} = Announced) ->
+    {Kept, Rest} = lists:foldl(fun confirm_event/2, {[], Unconfirmed}, Events),
+    {{events, lists:reverse(Kept)}, Announced#announced{unconfirmed = Rest}}.
+
+%% @doc Undoes the unconfirmed joins of a scope that has exited, or whose channel has closed.
+-spec handle_down(Scope :: pid(), announced()) -> {update(), announced()}.
+handle_down(Scope, #announced{scopes = Scopes} = Announced) ->
+    IsOfScope = fun({Node, _Id}, {Verb, _Deadline}) -> Node =:= node(Scope) andalso Verb =:= join end,
+    undo(IsOfScope, Announced#announced{scopes = maps:remove(Scope, Scopes)}).
+
+%% @doc Undoes the joins that are unconfirmed for too long, and forgets such leaves.
+-spec expire(Now :: integer(), announced()) -> {update(), announced()}.
+expire(Now, Announced) ->
+    undo(fun(_Key, {_Verb, Deadline}) -> Deadline =< Now end, Announced).
+
+%% @doc Whether all changes are confirmed.
+-spec is_empty(announced()) -> boolean().
+is_empty(#announced{unconfirmed = Unconfirmed}) ->
+    map_size(Unconfirmed) =:= 0.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+monitor_scope(Scope, #announced{scopes = Scopes} = Announced) when is_map_key(Scope, Scopes) ->
+    Announced;
+monitor_scope(Scope, #announced{scopes = Scopes} = Announced) ->
+    _ = erlang:monitor(process, Scope, [{tag, announcer_down}]),
+    Announced#announced{scopes = Scopes#{Scope => []}}.
+
+accept_change(Now, Node, {Number, Id, Value}, {Due, Order, Announced}) ->
+    #announced{unconfirmed = Unconfirmed} = Announced,
+    HasRoom = map_size(Unconfirmed) < ?MAX_UNCONFIRMED,
+    case HasRoom andalso barrel_p2p_pg_order:is_next(Node, Number, Id, Order) of
+        true ->
+            Update = {events, [{put, Node, Id, Value}]},
+            {{events, Events}, NewOrder} = barrel_p2p_pg_order:apply_update(Now, Update, Order),
+            Added = Unconfirmed#{{Node, Id} => {verb(Number, Id), Now + ?CONFIRM_MS}},
+            {lists:reverse(Events, Due), NewOrder, Announced#announced{unconfirmed = Added}};
+        false ->
+            {Due, Order, Announced}
+    end.
+
+verb(Id, Id) -> join;
+verb(_Number, _Id) -> leave.
+
+confirm_event({put, Node, Id, Value} = Put, {Kept, Unconfirmed}) ->
+    case maps:take({Node, Id}, Unconfirmed) of
+        {{join, _}, Rest} ->
+            {[Put | Kept], Rest};
+        {{leave, _}, Rest} ->
+            case barrel_p2p_pg_order:is_note(Id, Value) of
+                true -> {[Put | Kept], Rest};
+                false -> {Kept, Unconfirmed}
+            end;
+        error ->
+            confirm_withdrawn(Node, Id, {[Put | Kept], Unconfirmed})
+    end;
+confirm_event({remove, Node, Id} = Remove, {Kept, Unconfirmed}) ->
+    {[Remove | Kept], maps:remove({Node, Id}, Unconfirmed)};
+confirm_event({broadcast, _} = Broadcast, {Kept, Unconfirmed}) ->
+    {[Broadcast | Kept], Unconfirmed}.
+
+%% A node that began to drain just after a join may never write the usual entry.
+confirm_withdrawn(Node, Id, {Kept, Unconfirmed}) ->
+    case barrel_p2p_entries:from_withdrawn(Id) of
+        {ok, Number} when element(1, map_get({Node, Number}, Unconfirmed)) =:= join ->
+            confirm_event({remove, Node, Number}, {Kept, Unconfirmed});
+        _ ->
+            {Kept, Unconfirmed}
+    end.
+
+undo(IsEnded, #announced{unconfirmed = Unconfirmed} = Announced) ->
+    Ended = maps:filter(IsEnded, Unconfirmed),
+    Leaves = [{leave, Node, Id} || {{Node, Id}, {join, _}} <- lists:sort(maps:to_list(Ended))],
+    Rest = maps:without(maps:keys(Ended), Unconfirmed),
+    {{events, Leaves}, Announced#announced{unconfirmed = Rest}}.
