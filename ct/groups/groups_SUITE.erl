@@ -29,6 +29,7 @@
     publish_reaches_an_unreachable_node_while_its_channel_lives/1,
     a_renamed_node_publishes_its_members_again/1,
     a_change_precedes_the_next_message_in_a_full_mesh/1,
+    an_announced_join_ends_without_gossip/1,
     a_node_that_closes_idle_channels_announces_nothing/1
 ]).
 
@@ -49,6 +50,7 @@ all() ->
         publish_reaches_an_unreachable_node_while_its_channel_lives,
         a_renamed_node_publishes_its_members_again,
         a_change_precedes_the_next_message_in_a_full_mesh,
+        an_announced_join_ends_without_gossip,
         a_node_that_closes_idle_channels_announces_nothing
     ].
 
@@ -426,22 +428,24 @@ a_change_precedes_the_next_message_in_a_full_mesh(Config) ->
     Both = lists:sort([First, Second]),
     ?assertEqual([[First], Both, [Second], Both, [First]], Seen),
 
-    %% gossip brings the same changes, and then one that a draining node does not announce
+    %% gossip brings the same changes, and then one that is not announced
     ok = cluster:call(A, sys, resume, [barrel_p2p_entries]),
-    ok = cluster:run(B, fun() ->
-        ok = barrel_p2p_drain_flag:set(request),
-        ok = ?PG:leave(group, First),
-        barrel_p2p_drain_flag:clear()
-    end),
+    ok = cluster:run(B, fun() -> leave_unannounced(First) end),
     Events = fun() -> [{Verb, Pid} || {_, Verb, _, Pids} <- mailbox(Monitor), Pid <- Pids] end,
-    cluster:await_equal(A, Events, Steps ++ [{leave, First}], ?WAIT_MS),
+    cluster:await_equal(A, Events, Steps ++ [{leave, First}], ?WAIT_MS).
 
-    %% a scope that exits before gossip has sent its join leaves no member behind
-    ok = cluster:call(B, sys, suspend, [barrel_p2p_entries]),
-    ?assertEqual([Second], cluster:run(B, fun() -> change_and_ask(join, Second, A) end)),
+%% No gossip reaches the scope of A. Each wait is shorter than the time after which a join expires.
+an_announced_join_ends_without_gossip(Config) ->
+    [A, B] = start_connected(Config, [{connect_all, true}]),
+    [Leaves, Stays] = [cluster:call(B, erlang, spawn, [timer, sleep, [infinity]]) || _ <- [1, 2]],
+    Await = fun(Members) -> cluster:await_equal(A, {?PG, get_members, [group]}, Members, 20000) end,
+    ok = cluster:call(A, sys, suspend, [barrel_p2p_entries]),
+    Joined = cluster:run(B, fun() -> change_and_ask(join, [Leaves, Stays], A) end),
+    ?assertEqual(lists:sort([Leaves, Stays]), Joined),
+    ok = cluster:run(B, fun() -> leave_unannounced(Leaves) end),
+    Await([Stays]),
     ok = cluster:call(B, gen_server, stop, [barrel_p2p_pg_scope:name(pg)]),
-    %% sooner than the join expires
-    cluster:await_equal(A, {?PG, get_members, [group]}, [], 20000).
+    Await([]).
 
 a_node_that_closes_idle_channels_announces_nothing(Config) ->
     [A, B] = start_connected(Config, []),
@@ -470,6 +474,11 @@ change_and_ask(Verb, Pid, Other) ->
     ok = ?PG:Verb(group, Pid),
     ok = gen_server:call({barrel_p2p_pg_scope:name(pg), Other}, confirm),
     lists:sort(erpc:call(Other, ?PG, get_members, [group])).
+
+leave_unannounced(Pid) ->
+    ok = barrel_p2p_drain_flag:set(request),
+    ok = ?PG:leave(group, Pid),
+    barrel_p2p_drain_flag:clear().
 
 await_members(Config, Nodes, Group, Members) ->
     _ = [await_equal(Config, Node, fun() -> lists:sort(?PG:get_members(Group)) end, lists:sort(Members)) || Node <- Nodes],

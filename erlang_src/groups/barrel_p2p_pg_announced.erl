@@ -7,28 +7,34 @@
 %%% An announcement counts only if it is the next change of its node, so it never overtakes another
 %%% one. It is <em>confirmed</em> by the next event of the registry about its entry.
 %%%
-%%% The registry cannot remove an entry that it has never had. So an unconfirmed join is undone when
-%%% its scope is gone, or after a time.
+%%% The registry cannot remove an entry that it has never had. So the scope of a join that stays
+%%% unconfirmed is asked whether the membership has ended. The join is also undone when its scope or
+%%% its node is gone, and in any case after a time.
 -module(barrel_p2p_pg_announced).
 
 %% API
--export([new/0, accept/5, confirm/2, handle_down/2, expire/2, is_empty/1]).
+-export([new/0, accept/5, confirm/2, is_empty/1]).
+-export([handle_down/3, expire/3, questions/2, handle_ended/3]).
 
--export_type([announced/0, change/0]).
+-export_type([announced/0, change/0, question/0]).
 
 -type id() :: barrel_p2p_entries:id().
--type change() :: {Number :: id(), id(), Value :: binary()}.
+-type change() :: {Number :: id(), id(), Member :: pid(), Value :: binary()}.
+%% The memberships of one node that may have ended.
+-type question() :: #{Member :: pid() => [id()]}.
 -type update() :: barrel_p2p_pg_order:update().
 -type order() :: barrel_p2p_pg_order:order().
 
 -record(announced, {
-    unconfirmed = #{} :: #{{node(), id()} => {join | leave, Deadline :: integer()}},
+    unconfirmed = #{} :: #{{node(), id()} => {join | leave, Member :: pid(), Since :: integer()}},
     %% the scopes that the caller monitors
     scopes = #{} :: #{pid() => []}
 }).
 
 -opaque announced() :: #announced{}.
 
+%% The broadcast tree repairs a lost batch within this time.
+-define(ASK_MS, 1000).
 %% Longer than gossip is behind on a slow line.
 -define(CONFIRM_MS, 30000).
 %% Bounds the memory while gossip is stuck and channels are not.
@@ -62,16 +68,40 @@ confirm({events, Events}, #announced{unconfirmed = Unconfirmed} = Announced) ->
     {Kept, Rest} = lists:foldl(fun confirm_event/2, {[], Unconfirmed}, Events),
     {{events, lists:reverse(Kept)}, Announced#announced{unconfirmed = Rest}}.
 
-%% @doc Undoes the unconfirmed joins of a scope that has exited, or whose channel has closed.
--spec handle_down(Scope :: pid(), announced()) -> {update(), announced()}.
-handle_down(Scope, #announced{scopes = Scopes} = Announced) ->
-    IsOfScope = fun({Node, _Id}, {Verb, _Deadline}) -> Node =:= node(Scope) andalso Verb =:= join end,
-    undo(IsOfScope, Announced#announced{scopes = maps:remove(Scope, Scopes)}).
+%% @doc Undoes the unconfirmed joins of a scope that has exited. They outlast a closed channel.
+-spec handle_down(Scope :: pid(), Reason :: term(), announced()) -> {update(), announced()}.
+handle_down(Scope, Reason, #announced{scopes = Scopes} = Announced) ->
+    IsEnded = fun({Node, _Id}, {Verb, _Member, _Since}) ->
+        Reason =/= noconnection andalso Node =:= node(Scope) andalso Verb =:= join
+    end,
+    undo(IsEnded, Announced#announced{scopes = maps:remove(Scope, Scopes)}).
 
-%% @doc Undoes the joins that are unconfirmed for too long, and forgets such leaves.
--spec expire(Now :: integer(), announced()) -> {update(), announced()}.
-expire(Now, Announced) ->
-    undo(fun(_Key, {_Verb, Deadline}) -> Deadline =< Now end, Announced).
+%% @doc Undoes the joins that are unconfirmed for too long, or whose node is not among the reachable
+%% `Members'. Forgets such leaves.
+-spec expire(Now :: integer(), Members :: [node()], announced()) -> {update(), announced()}.
+expire(Now, Members, Announced) ->
+    IsEnded = fun({Node, _Id}, {_Verb, _Member, Since}) ->
+        Now - Since >= ?CONFIRM_MS orelse not lists:member(Node, Members)
+    end,
+    undo(IsEnded, Announced).
+
+%% @doc Returns the joins that gossip should have confirmed by now.
+-spec questions(Now :: integer(), announced()) -> #{node() => question()}.
+questions(Now, #announced{unconfirmed = Unconfirmed}) ->
+    Add = fun
+        (Key, {join, Member, Since}, Questions) when Now - Since >= ?ASK_MS ->
+            add_question(Key, Member, Questions);
+        (_Key, _Change, Questions) ->
+            Questions
+    end,
+    maps:fold(Add, #{}, Unconfirmed).
+
+%% @doc Applies the answer to a question: the memberships that have ended.
+-spec handle_ended(node(), [id()], announced()) -> {update(), announced()}.
+handle_ended(Node, Ids, #announced{unconfirmed = Unconfirmed} = Announced) ->
+    Keys = [{Node, Id} || Id <- lists:sort(Ids)],
+    {Leaves, Changed} = lists:foldl(fun end_join/2, {[], Unconfirmed}, Keys),
+    {{events, lists:reverse(Leaves)}, Announced#announced{unconfirmed = Changed}}.
 
 %% @doc Whether all changes are confirmed.
 -spec is_empty(announced()) -> boolean().
@@ -88,14 +118,14 @@ monitor_scope(Scope, #announced{scopes = Scopes} = Announced) ->
     _ = erlang:monitor(process, Scope, [{tag, announcer_down}]),
     Announced#announced{scopes = Scopes#{Scope => []}}.
 
-accept_change(Now, Node, {Number, Id, Value}, {Due, Order, Announced}) ->
+accept_change(Now, Node, {Number, Id, Member, Value}, {Due, Order, Announced}) ->
     #announced{unconfirmed = Unconfirmed} = Announced,
     HasRoom = map_size(Unconfirmed) < ?MAX_UNCONFIRMED,
     case HasRoom andalso barrel_p2p_pg_order:is_next(Node, Number, Id, Order) of
         true ->
             Update = {events, [{put, Node, Id, Value}]},
             {{events, Events}, NewOrder} = barrel_p2p_pg_order:apply_update(Now, Update, Order),
-            Added = Unconfirmed#{{Node, Id} => {verb(Number, Id), Now + ?CONFIRM_MS}},
+            Added = Unconfirmed#{{Node, Id} => {verb(Number, Id), Member, Now}},
             {lists:reverse(Events, Due), NewOrder, Announced#announced{unconfirmed = Added}};
         false ->
             {Due, Order, Announced}
@@ -106,9 +136,9 @@ verb(_Number, _Id) -> leave.
 
 confirm_event({put, Node, Id, Value} = Put, {Kept, Unconfirmed}) ->
     case maps:take({Node, Id}, Unconfirmed) of
-        {{join, _}, Rest} ->
+        {{join, _, _}, Rest} ->
             {[Put | Kept], Rest};
-        {{leave, _}, Rest} ->
+        {{leave, _, _}, Rest} ->
             case barrel_p2p_pg_order:is_note(Id, Value) of
                 true -> {[Put | Kept], Rest};
                 false -> {Kept, Unconfirmed}
@@ -130,8 +160,21 @@ confirm_withdrawn(Node, Id, {Kept, Unconfirmed}) ->
             {Kept, Unconfirmed}
     end.
 
+add_question({Node, Id}, Member, Questions) ->
+    Question = maps:get(Node, Questions, #{}),
+    Questions#{Node => Question#{Member => [Id | maps:get(Member, Question, [])]}}.
+
+%% Gossip may still bring the join, so the change stays unconfirmed, as a leave.
+end_join({Node, Id} = Key, {Leaves, Unconfirmed}) ->
+    case Unconfirmed of
+        #{Key := {join, Member, Since}} ->
+            {[{leave, Node, Id} | Leaves], Unconfirmed#{Key := {leave, Member, Since}}};
+        _ ->
+            {Leaves, Unconfirmed}
+    end.
+
 undo(IsEnded, #announced{unconfirmed = Unconfirmed} = Announced) ->
     Ended = maps:filter(IsEnded, Unconfirmed),
-    Leaves = [{leave, Node, Id} || {{Node, Id}, {join, _}} <- lists:sort(maps:to_list(Ended))],
+    Leaves = [{leave, Node, Id} || {{Node, Id}, {join, _, _}} <- lists:sort(maps:to_list(Ended))],
     Rest = maps:without(maps:keys(Ended), Unconfirmed),
     {{events, Leaves}, Announced#announced{unconfirmed = Rest}}.

@@ -18,7 +18,7 @@
 
 -type id() :: barrel_p2p_entries:id().
 %% The number of a change, and the entry that it writes: a membership or a leave note.
--type change() :: {Number :: id(), id(), Value :: term()}.
+-type change() :: {Number :: id(), id(), Member :: pid(), Value :: term()}.
 
 -record(announcer, {
     %% the registered name of the scope
@@ -68,7 +68,10 @@ keeps_channels() ->
 
 %% The values are encoded, so that their atoms count towards `max_remote_atoms'.
 send(Name, Changes) ->
-    Encoded = [{Number, Id, barrel_p2p_term:encode(Value)} || {Number, Id, Value} <- Changes],
+    Encoded = [
+        {Number, Id, Member, barrel_p2p_term:encode(Value)}
+     || {Number, Id, Member, Value} <- Changes
+    ],
     Message = {announce, self(), Encoded},
     Send = fun(Node) -> erlang:send({Name, Node}, Message, [noconnect, nosuspend]) end,
     lists:foreach(Send, nodes()).

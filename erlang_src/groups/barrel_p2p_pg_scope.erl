@@ -72,7 +72,7 @@
 %% How often retained memberships are checked.
 -define(RETAINED_MS, 1000).
 %% How often unconfirmed announcements are checked.
--define(ANNOUNCED_MS, 5000).
+-define(ANNOUNCED_MS, 500).
 %% Exits are handled this many at a time, in about a millisecond. Calls are answered between two batches.
 -define(EXIT_BATCH, 256).
 %% How often the process tries to subscribe while the application is not running.
@@ -204,11 +204,16 @@ handle_info({announce, Scope, Changes}, #state{subscription = {_, _}} = State) w
         true -> {noreply, accept_announcement(Scope, Changes, State)};
         false -> {noreply, State}
     end;
-handle_info({announcer_down, _Monitor, process, Scope, _Reason}, #state{announced = Announced} = State) ->
-    {noreply, undo_announced(barrel_p2p_pg_announced:handle_down(Scope, Announced), State)};
-handle_info({timeout, Timer, announced}, #state{announced_timer = Timer, announced = Announced} = State) ->
-    Expired = barrel_p2p_pg_announced:expire(barrel_p2p_time:now_ms(), Announced),
-    {noreply, schedule_announced(undo_announced(Expired, State#state{announced_timer = undefined}))};
+handle_info({announcer_down, _Monitor, process, Scope, Reason}, #state{announced = Announced} = State) ->
+    {noreply, undo_announced(barrel_p2p_pg_announced:handle_down(Scope, Reason, Announced), State)};
+handle_info({timeout, Timer, announced}, #state{announced_timer = Timer} = State) ->
+    {noreply, check_announced(State#state{announced_timer = undefined})};
+handle_info({which_ended, Scope, Question}, #state{local = Local} = State) when is_pid(Scope) ->
+    Ended = [Id || {Pid, Ids} <- maps:to_list(Question), Id <- Ids -- local_ids(Pid, Local)],
+    _ = erlang:send(Scope, {ended, node(), Ended}, [noconnect, nosuspend]),
+    {noreply, State};
+handle_info({ended, Node, Ids}, #state{announced = Announced} = State) ->
+    {noreply, undo_announced(barrel_p2p_pg_announced:handle_ended(Node, Ids, Announced), State)};
 %% Notes take room in the registry, so they are removed early for a second attempt.
 handle_info({barrel_p2p_entries_written, Tag, {error, full}}, #state{joining = Joining, notes = Notes} = State) when
     element(4, map_get(Tag, Joining)) =:= first
@@ -271,7 +276,7 @@ reply_to_join(From, Group, Members, ok, #state{local = Local} = State) ->
     ok = apply_changes(local, [{join, Group, Pid} || {_, Pid} <- Members], State),
     Added = lists:foldl(fun({Id, Pid}, L) -> add_membership(Id, Group, Pid, L) end, Local, Members),
     %% before the reply, so that the announcement precedes the next message of the caller
-    Announced = announce([{Id, Id, {Group, Pid}} || {Id, Pid} <- Members], State),
+    Announced = announce([{Id, Id, Pid, {Group, Pid}} || {Id, Pid} <- Members], State),
     gen_server:reply(From, ok),
     Announced#state{local = Added};
 reply_to_join(From, _Group, _Members, Error, State) ->
@@ -285,6 +290,12 @@ add_membership(Id, Group, Pid, Local) ->
             _ -> {erlang:monitor(process, Pid, [{tag, member_down}]), #{}}
         end,
     Local#{Pid => {Monitor, Groups#{Group => [Id | maps:get(Group, Groups, [])]}}}.
+
+local_ids(Pid, Local) ->
+    case Local of
+        #{Pid := {_Monitor, Groups}} -> lists:append(maps:values(Groups));
+        _ -> []
+    end.
 
 take_membership(Group, Pid, {Taken, Local}) ->
     case Local of
@@ -323,13 +334,13 @@ write_notes(_Memberships, #state{subscription = undefined} = State) ->
     State;
 write_notes(Memberships, #state{subscription = {Subscription, _}, notes = Notes} = State) ->
     Changes = [new_leave(Membership, State) || Membership <- Memberships],
-    ok = barrel_p2p_entries:set(Subscription, [{Id, Note} || {_Number, Id, Note} <- Changes]),
+    ok = barrel_p2p_entries:set(Subscription, [{Id, Note} || {_, Id, _, Note} <- Changes]),
     Timer = erlang:start_timer(?NOTE_MS, self(), remove_notes),
     announce(Changes, State#state{notes = Notes#{Timer => [Id || {Id, _, _} <- Memberships]}}).
 
 new_leave({Id, Group, Pid}, State) ->
     Number = next_number(State),
-    {Number, Id, barrel_p2p_pg_order:leave_note(Number, {Group, Pid})}.
+    {Number, Id, Pid, barrel_p2p_pg_order:leave_note(Number, {Group, Pid})}.
 
 announce(_Changes, #state{subscription = undefined} = State) ->
     State;
@@ -388,6 +399,16 @@ accept_announcement(Scope, Changes, #state{order = Order, announced = Announced}
     Now = barrel_p2p_time:now_ms(),
     {Update, NewOrder, Accepted} = barrel_p2p_pg_announced:accept(Now, Scope, Changes, Order, Announced),
     schedule_announced(apply_ordered({Update, NewOrder}, State#state{announced = Accepted})).
+
+%% The next check repeats a question that could not be sent.
+check_announced(#state{table = Name, announced = Announced} = State) ->
+    Now = barrel_p2p_time:now_ms(),
+    {Update, Rest} = barrel_p2p_pg_announced:expire(Now, barrel_p2p_directory:members(), Announced),
+    Ask = fun(Node, Question) ->
+        erlang:send({Name, Node}, {which_ended, self(), Question}, [noconnect, nosuspend])
+    end,
+    maps:foreach(Ask, barrel_p2p_pg_announced:questions(Now, Rest)),
+    schedule_announced(undo_announced({Update, Rest}, State)).
 
 undo_announced({Update, Announced}, #state{remote = Remote} = State) ->
     apply_remote(barrel_p2p_pg_remote:apply_update(Update, Remote), State#state{announced = Announced}).

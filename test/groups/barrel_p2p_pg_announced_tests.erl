@@ -29,15 +29,27 @@ a_run_does_not_begin_with_a_leave_test() ->
 an_unconfirmed_join_is_undone_after_its_time_test() ->
     Steps = [{announce, join(1)}, {announce, join(2)}, {announce, leave(3, 2)}, {announce, join(4)}],
     {_, Announced} = run(Steps ++ [{gossip, join(1)}]),
-    ?assertEqual({{events, []}, Announced}, ?ANNOUNCED:expire(29999, Announced)),
-    {Update, Expired} = ?ANNOUNCED:expire(30000, Announced),
+    ?assertEqual({{events, []}, Announced}, ?ANNOUNCED:expire(29999, [node()], Announced)),
+    {Update, Expired} = ?ANNOUNCED:expire(30000, [node()], Announced),
     ?assertEqual({events, [{leave, node(), 4}]}, Update),
     ?assert(?ANNOUNCED:is_empty(Expired)).
 
-an_unconfirmed_join_is_undone_when_its_scope_is_gone_test() ->
+an_unconfirmed_join_is_undone_when_its_scope_or_node_is_gone_test() ->
     {_, Announced} = run([{announce, join(1)}, {announce, join(2)}, {gossip, join(1)}]),
-    {Update, _} = ?ANNOUNCED:handle_down(self(), Announced),
-    ?assertEqual({events, [{leave, node(), 2}]}, Update).
+    Undone = {events, [{leave, node(), 2}]},
+    ?assertMatch({Undone, _}, ?ANNOUNCED:handle_down(self(), killed, Announced)),
+    ?assertMatch({Undone, _}, ?ANNOUNCED:expire(0, [], Announced)),
+    ?assertMatch({{events, []}, _}, ?ANNOUNCED:handle_down(self(), noconnection, Announced)).
+
+an_unconfirmed_join_is_undone_once_when_its_scope_says_that_it_has_ended_test() ->
+    {_, Announced} = run([{announce, join(1)}, {announce, join(2)}, {gossip, join(1)}]),
+    ?assertEqual(#{}, ?ANNOUNCED:questions(999, Announced)),
+    ?assertEqual(#{node() => #{self() => [2]}}, ?ANNOUNCED:questions(1000, Announced)),
+    {Update, Ended} = ?ANNOUNCED:handle_ended(node(), [1, 2, 2], Announced),
+    ?assertEqual({events, [{leave, node(), 2}]}, Update),
+    ?assertEqual(#{}, ?ANNOUNCED:questions(1000, Ended)),
+    Late = {events, [{put, node(), 2, membership(2)}]},
+    ?assertMatch({{events, []}, _}, ?ANNOUNCED:confirm(Late, Ended)).
 
 a_withdrawn_membership_ends_its_announced_join_test() ->
     {_, Announced} = run([{announce, join(1)}]),
@@ -68,7 +80,7 @@ check_random_schedule() ->
     Announcements = [{announce, Change} || Change <- Changes, rand:uniform(10) > 1],
     Gossip = [{gossip, Change} || Change <- without_replaced(shuffle(Changes), [])],
     {Reported, Announced} = run([{gossip, join(1)} | interleave(Announcements, Gossip)]),
-    Expected = [{verb(Change), Id} || {_, Id, _} = Change <- [join(1) | Changes]],
+    Expected = [{verb(Change), Id} || {_, Id, _, _} = Change <- [join(1) | Changes]],
     ?assertEqual(Expected, Reported),
     ?assert(?ANNOUNCED:is_empty(Announced)).
 
@@ -82,7 +94,7 @@ random_changes(Number, Last, Members) ->
 
 without_replaced([], _Written) ->
     [];
-without_replaced([{Number, Id, _} = Change | Rest], Written) ->
+without_replaced([{Number, Id, _, _} = Change | Rest], Written) ->
     case Number =:= Id andalso lists:member(Id, Written) of
         true -> without_replaced(Rest, Written);
         false -> [Change | without_replaced(Rest, [Id | Written])]
@@ -107,7 +119,7 @@ run(Steps) ->
 step({announce, Change}, {Events, Order, Announced}) ->
     {{events, New}, NewOrder, Accepted} = ?ANNOUNCED:accept(0, self(), [Change], Order, Announced),
     {Events ++ New, NewOrder, Accepted};
-step({gossip, {_, Id, Value}}, {Events, Order, Announced}) ->
+step({gossip, {_, Id, _, Value}}, {Events, Order, Announced}) ->
     {Update, Confirmed} = ?ANNOUNCED:confirm({events, [{put, node(), Id, Value}]}, Announced),
     {{events, New}, NewOrder} = ?ORDER:apply_update(0, Update, Order),
     {Events ++ New, NewOrder, Confirmed}.
@@ -123,14 +135,14 @@ to_changes([Event | Events], Shown) ->
         _ -> to_changes(Events, Shown)
     end.
 
-verb({Id, Id, _}) -> join;
+verb({Id, Id, _, _}) -> join;
 verb(_) -> leave.
 
 join(Id) ->
-    {Id, Id, membership(Id)}.
+    {Id, Id, self(), membership(Id)}.
 
 leave(Number, Id) ->
-    {Number, Id, barrel_p2p_term:encode(?ORDER:leave_note(Number, {Id, self()}))}.
+    {Number, Id, self(), barrel_p2p_term:encode(?ORDER:leave_note(Number, {Id, self()}))}.
 
 membership(Id) ->
     barrel_p2p_term:encode({Id, self()}).
