@@ -385,9 +385,20 @@ add(Role, #run{cluster = Cluster, nodes = Nodes} = Before) ->
     await_ready(Node, Run),
     Run.
 
-remove(Node, How, #run{nodes = Nodes} = Run) ->
-    stop(Node, How, Run),
-    Run#run{nodes = lists:keydelete(Node, 1, Nodes)}.
+remove(Node, How, #run{options = #{seed := Seed}, nodes = Nodes} = Before) ->
+    stop(Node, How, Before),
+    Run = Before#run{nodes = lists:keydelete(Node, 1, Nodes)},
+    case {How, quorum(Seed)} of
+        {drain_and_kill, majority} -> forget(Node, Run);
+        _ -> ok
+    end,
+    Run.
+
+%% A killed member stays a voter, so the live nodes would become a minority.
+forget(Node, Run) ->
+    IsForgotten = fun() -> call(hd(nodes_of(Run)), barrel_p2p, forget, [Node], Run) =:= ok end,
+    true = await({forget, Node}, IsForgotten),
+    ok.
 
 start(Nodes, #run{cluster = Cluster} = Run) ->
     ok = ?CLUSTER:restart_node(Cluster, Nodes),
