@@ -49,8 +49,8 @@ fn late_rate(path: Path, kind: Kind, seconds: f64, seed: u8) -> f64 {
 }
 
 /// The rate in the seconds 7 to 10 after the path of a busy link has changed.
-fn rate_after_change(paths: [Path; 2]) -> f64 {
-    let mut line = Line::busy(paths[0], &[PATIENT], 1);
+fn rate_after_change(paths: [Path; 2], seed: u8) -> f64 {
+    let mut line = Line::busy(paths[0], &[PATIENT], seed);
     line.run(1.5);
     line.path = paths[1];
     line.run(7.0);
@@ -99,14 +99,14 @@ fn random_loss_costs_little_also_between_machines_that_pause() {
 #[test]
 fn a_lossy_route_that_becomes_longer_is_filled_again() {
     let paths = [10.0, 30.0].map(|rtt_ms| Path::new(25.0, rtt_ms, 80.0).losing(0.005));
-    assert_within(rate_after_change(paths), 0.8..);
+    assert_within(rate_after_change(paths, 1), 0.8..);
 }
 
 #[test]
 fn a_longer_route_raises_the_limits_of_flight_and_receive_window() {
     // The long route holds 2.25 MB, and both limits start at 1 MiB.
     let paths = [Path::new(10.0, 2.0, 100.0), Path::new(60.0, 300.0, 100.0)];
-    assert_within(rate_after_change(paths), 0.75..);
+    assert_within(rate_after_change(paths, 1), 0.75..);
 }
 
 #[test]

@@ -8,6 +8,10 @@ use super::*;
 const MBITS: [f64; 4] = [1.0, 10.0, 100.0, 1000.0];
 const RTTS_MS: [f64; 4] = [1.0, 20.0, 100.0, 300.0];
 
+/// Two runs that differ only in their seed can differ by a factor of two, where flows compete or
+/// packets are lost at random.
+const SEEDS: u8 = 8;
+
 #[derive(Default)]
 struct Table {
     missed: Vec<String>,
@@ -44,6 +48,10 @@ fn seconds(path: Path) -> (f64, f64) {
     (time, 2.0 * time)
 }
 
+fn mean(seeds: u8, run: impl Fn(u8) -> f64) -> f64 {
+    (1..=seeds).map(run).sum::<f64>() / f64::from(seeds)
+}
+
 fn cells() -> impl Iterator<Item = (f64, f64)> {
     MBITS
         .into_iter()
@@ -76,26 +84,32 @@ fn a_link_and_cubic_both_get_a_part_of_every_line() {
     let mut table = Table::default();
     for (mbit, rtt_ms) in cells() {
         for (name, path) in clean_lines(mbit, rtt_ms) {
-            let rates = |kind| measure(path, &[kind, Kind::Reference], seconds(path), 1).rates;
-            let (ours, theirs) = (rates(PATIENT), rates(Kind::Reference));
+            // One run of the fastest lines takes as long as those of all others.
+            let seeds = if mbit < 1000.0 { SEEDS } else { 1 };
+            let slower_rate = |kind| {
+                mean(seeds, |seed| {
+                    let rates = measure(path, &[kind, Kind::Reference], seconds(path), seed).rates;
+                    rates[0].min(rates[1])
+                })
+            };
             // Two Cubic flows do not share evenly either, so the slower of them is the measure.
-            let ratio = ours[0].min(ours[1]) / theirs[0].min(theirs[1]);
-            let name = format!("{mbit} Mbit/s, {rtt_ms} ms, {name}, rates {ours:.2?}");
-            table.add(name, ratio, 0.4..);
+            let ratio = slower_rate(PATIENT) / slower_rate(Kind::Reference);
+            table.add(format!("{mbit} Mbit/s, {rtt_ms} ms, {name}"), ratio, 0.4..);
         }
     }
     table.finish();
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes minutes"]
 fn a_link_follows_its_route_within_ten_seconds() {
     let mut table = Table::default();
     for (from, to) in [(10.0, 30.0), (2.0, 150.0), (100.0, 300.0), (150.0, 2.0)] {
         for (mbit, loss) in [(10.0, 0.0), (10.0, 0.005), (150.0, 0.0), (150.0, 0.005)] {
             let paths = [from, to].map(|rtt_ms| Path::new(mbit, rtt_ms, 80.0).losing(loss));
-            let new = measure(paths[1], &[PATIENT], (7.0, 3.0), 1).rates[0];
-            let ratio = rate_after_change(paths) / new;
+            let seeds = if loss > 0.0 { SEEDS } else { 1 };
+            let new_rate = |seed| measure(paths[1], &[PATIENT], (7.0, 3.0), seed).rates[0];
+            let ratio = mean(seeds, |seed| rate_after_change(paths, seed)) / mean(seeds, new_rate);
             let name = format!("{mbit} Mbit/s, {from} to {to} ms, loss {loss}");
             table.add(name, ratio, 0.75..);
         }
