@@ -355,11 +355,7 @@ a_publisher_does_not_wait_for_a_paused_node(Config) ->
     await_equal(Two, B, fun() -> process_info(Member, message_queue_len) end, {message_queue_len, 200000}).
 
 publish_reaches_an_unreachable_node_while_its_channel_lives(Config) ->
-    Opts = #{start_app => true, kernel => [{net_ticktime, 600}]},
-    [A, B] = [cluster:start(?config(cluster, Config), Name, Opts) || Name <- [a, b]],
-    _ = [{ok, _} = cluster:call(Node, ?PG, start, [pg]) || Node <- [A, B]],
-    ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
-    pong = cluster:ping(A, B),
+    [A, B] = start_connected(Config, [{net_ticktime, 600}]),
     Member = cluster:call(B, erlang, spawn, [timer, sleep, [infinity]]),
     Await = fun(Group, Members, Nodes) ->
         Read = fun() -> {?PG:get_members(Group), ?PG:which_nodes(pg, Group)} end,
@@ -431,8 +427,7 @@ a_change_precedes_the_next_message_in_a_full_mesh(Config) ->
     %% gossip brings the same changes, and then one that is not announced
     ok = cluster:call(A, sys, resume, [barrel_p2p_entries]),
     ok = cluster:run(B, fun() -> leave_unannounced(First) end),
-    Events = fun() -> [{Verb, Pid} || {_, Verb, _, Pids} <- mailbox(Monitor), Pid <- Pids] end,
-    cluster:await_equal(A, Events, Steps ++ [{leave, First}], ?WAIT_MS).
+    cluster:await_equal(A, fun() -> read_events(Monitor) end, Steps ++ [{leave, First}], ?WAIT_MS).
 
 %% No gossip reaches the scope of A. Each wait is shorter than the time after which a join expires.
 an_announced_join_ends_without_gossip(Config) ->
@@ -503,12 +498,13 @@ start_monitor(Group) ->
     Pid = spawn(fun() -> Caller ! {self(), ?PG:monitor(Group)}, timer:sleep(infinity) end),
     receive {Pid, _} -> Pid end.
 
-%% The scope writes its table before it notifies, so this waits until the scope is idle.
 events(Config, Monitor) ->
-    run(Config, node(Monitor), fun() ->
-        _ = sys:get_state(barrel_p2p_pg_scope:name(pg)),
-        [{Verb, Pid} || {_, Verb, _, Pids} <- mailbox(Monitor), Pid <- Pids]
-    end).
+    run(Config, node(Monitor), fun() -> read_events(Monitor) end).
+
+%% The scope writes its table before it notifies, so this waits until the scope is idle.
+read_events(Monitor) ->
+    _ = sys:get_state(barrel_p2p_pg_scope:name(pg)),
+    [{Verb, Pid} || {_, Verb, _, Pids} <- mailbox(Monitor), Pid <- Pids].
 
 %% Applies events to a list of members. Each process has one membership.
 replay([], Members) ->

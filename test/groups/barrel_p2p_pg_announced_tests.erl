@@ -111,7 +111,7 @@ interleave([First | Left], Right) ->
         2 -> interleave(Right, [First | Left])
     end.
 
-%% Returns what a monitor is told, and the state at the end.
+%% Returns the joins and leaves that the scope would send to a monitor, and the final state.
 run(Steps) ->
     {Events, _, Announced} = lists:foldl(fun step/2, {[], ?ORDER:new(), ?ANNOUNCED:new()}, Steps),
     {to_changes(Events, []), Announced}.
