@@ -104,14 +104,23 @@ kill_time(Round, Cluster, [Victim | Others]) ->
     end),
     Us / 1.0e6.
 
-%% `pg' needs a full mesh.
+%% `pg' needs a full mesh. With `connect_all', scopes also announce their changes, as they do in
+%% a release that replaces `pg'.
 with_mesh(Fun) ->
-    with_cluster(?NODES, #{args => ["-kernel", "prevent_overlapping_partitions", "false"]}, fun(Cluster, Nodes) ->
-        _ = [{ok, _} = ?CLUSTER:call(Cluster, Node, Module, start, [pg]) || Node <- Nodes, Module <- [barrel_p2p_pg, pg]],
-        _ = [pong = ?CLUSTER:call(Cluster, Node, net_adm, ping, [Other]) || Node <- Nodes, Other <- Nodes, Node < Other],
-        _ = [ok = ?CLUSTER:await(Cluster, Node, {barrel_p2p_bench_groups, is_ready, [?NODES]}, ?WAIT_MS) || Node <- Nodes],
+    Args = ["-kernel", "connect_all", "true", "prevent_overlapping_partitions", "false"],
+    with_cluster(?NODES, #{args => Args}, fun(Cluster, Nodes) ->
+        lists:foreach(fun(Node) -> start_scopes(Cluster, Node) end, Nodes),
+        lists:foreach(fun(Node) -> await_mesh(Cluster, Node) end, Nodes),
         Fun(Cluster, Nodes)
     end).
+
+start_scopes(Cluster, Node) ->
+    {ok, _} = ?CLUSTER:call(Cluster, Node, barrel_p2p_pg, start, [pg]),
+    {ok, _} = ?CLUSTER:call(Cluster, Node, pg, start, [pg]),
+    ok.
+
+await_mesh(Cluster, Node) ->
+    ok = ?CLUSTER:await(Cluster, Node, {barrel_p2p_bench_groups, is_ready, [?NODES]}, ?WAIT_MS).
 
 with_cluster(Size, Options, Fun) ->
     {ok, Cluster} = ?CLUSTER:start(Size, Options#{name => growth, timeout => ?WAIT_MS}),
