@@ -7,13 +7,14 @@
 //! removals are refused until the peer has *confirmed*, by its live set, every log of which this
 //! replica holds values. [`LwwMap::wants`] requests those live sets.
 //!
-//! A confirmation stops counting in three cases:
+//! A confirmation stops counting in four cases:
 //!
 //! - It is older than half the [horizon](super::Config::horizon). A newer one was made by a peer
 //!   that already had every removal that it has collected since.
 //! - The peer's [epoch](super::Collected::epoch) changes, because it has forgotten a removal early
 //!   or taken over another node's collection.
 //! - An old entry of the log arrives from a different node.
+//! - A parked entry is dropped that would have replaced a value of the log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -282,6 +283,7 @@ impl LwwMap {
         let mut dead = self.dead_by(name, delta, set);
         let has_moved = self.settle_stranded(from, name, set, &mut dead);
         let has_rescued = self.rescue(name, set, &mut dead);
+        let spared = self.logs_spared_for(&dead);
         for entry in &dead {
             if entry.is_removal() {
                 self.forget(entry);
@@ -299,6 +301,9 @@ impl LwwMap {
         }
         self.mark_dead(name, delta, set);
         let confirmed = self.confirm(from, name, set);
+        for log in spared {
+            self.resets.require_confirmation(None, log);
+        }
         Applied {
             new: confirmed || has_moved || has_rescued || !dead.is_empty(),
             latest: Hlc::ZERO,
@@ -331,6 +336,21 @@ impl LwwMap {
     fn is_superseded_by_parked(&self, entry: &Entry) -> bool {
         let mut parked = self.index.parked();
         parked.any(|other| other.key() == entry.key() && other.beats(entry))
+    }
+
+    /// Returns the logs of the values that parked entries among `dead` would have replaced. Until
+    /// now no live set could drop those values, so their logs must be confirmed again.
+    fn logs_spared_for(&self, dead: &[Arc<Entry>]) -> Vec<LogName> {
+        let mut logs = Vec::new();
+        for dropped in dead.iter().filter(|entry| self.index.is_parked(entry)) {
+            let key = dropped.key();
+            let parked = self.index.parked().filter(|entry| entry.key() == key);
+            let spared = parked
+                .chain(self.index.current(key))
+                .filter(|entry| !entry.is_removal() && dropped.beats(entry));
+            logs.extend(spared.map(|value| value.birth().log));
+        }
+        logs
     }
 
     /// Marks dead operations that are not applied yet, so that a late chunk cannot revive them.

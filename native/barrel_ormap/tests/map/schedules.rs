@@ -350,3 +350,56 @@ fn replicas_agree_on_one_of_two_values_with_the_same_stamp() {
     ];
     assert_eq!(check_beyond_horizon(&steps, long_config()), Ok(()));
 }
+
+/// Node 3 has a value, and has parked the write that ends it. Its peers have forgotten that write, so
+/// a reset drops it. The value must go too, whichever of the two logs is confirmed first.
+#[test]
+fn a_value_does_not_outlive_the_parked_write_that_a_reset_drops() {
+    use Step::{Flush, Move, Pass, Put, Remove, Restart, Skew, Sync};
+    let mut failures = Vec::new();
+    for (writer, ender) in [(0, 0), (0, 1), (1, 0)] {
+        for ending in [Remove(ender, 7), Put(ender, 7)] {
+            let plain = vec![Sync(3, writer)];
+            let moved = vec![Sync(3, writer), Move(3, writer)];
+            let parked = vec![Skew(3, -20_000), Sync(3, writer)];
+            for hold_value in [plain, moved, parked] {
+                let write_value = vec![Put(writer, 7), Sync(ender, writer)];
+                let park_ending = vec![
+                    Pass(5_000),
+                    ending.clone(),
+                    Skew(3, -5_000),
+                    Sync(3, ender),
+                    Flush(3),
+                ];
+                let forget_ending = vec![
+                    Remove(ender, 7),
+                    // A removal that node 3 misses, so that it needs a reset.
+                    Put(ender, 1),
+                    Remove(ender, 1),
+                    Sync(writer, ender),
+                    Pass(60_000),
+                    Restart(3),
+                    // Only a log with a value is confirmed.
+                    Put(ender, 0),
+                    Sync(writer, ender),
+                ];
+                let steps = [write_value, hold_value, park_ending, forget_ending].concat();
+                if let Err(violation) = check_key_stays_removed(&steps, 7) {
+                    failures.push(format!("{steps:?}: {violation}"));
+                }
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+fn check_key_stays_removed(steps: &[Step], key: u8) -> Result<(), String> {
+    let cluster = run(steps, long_config());
+    if let Some(violation) = cluster.disagreement() {
+        return Err(violation);
+    }
+    match cluster.nodes[0].map.get(&[key]) {
+        Some(value) => Err(format!("{value:?} is back")),
+        None => Ok(()),
+    }
+}
