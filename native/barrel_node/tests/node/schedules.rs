@@ -18,6 +18,7 @@ use std::time::Duration;
 use crate::net::Net;
 use crate::net::replicas::{Contents, Replicas, id, name, topic};
 use barrel_node::{Config, MapConfig, VERSIONS};
+use barrel_ormap::map::WholeBuckets;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -295,9 +296,26 @@ impl Run {
         self.removed.retain(|_, writer| *writer != node);
     }
 
+    /// The roots must be equal too, unless a sync in wire version 2 leaves out old empty logs. Two long
+    /// crash loops of one node cause that, with far more logs than a released version keeps.
+    fn are_maps_equal(&self) -> bool {
+        let (replicas, running) = (&self.replicas, self.replicas.running());
+        let buckets: Vec<u8> = (0..=u8::MAX).collect();
+        let has_unlisted_logs = |node: &usize| {
+            let listed = replicas.map(*node).whole_buckets(&buckets);
+            matches!(listed, WholeBuckets::Selected(_))
+        };
+        if !self.is_tight || !running.iter().any(has_unlisted_logs) {
+            return replicas.are_maps_equal();
+        }
+        running
+            .windows(2)
+            .all(|two| replicas.contents(two[0]) == replicas.contents(two[1]))
+    }
+
     fn difference(&self) -> Option<String> {
         let (replicas, running) = (&self.replicas, self.replicas.running());
-        if !replicas.are_maps_equal() {
+        if !self.are_maps_equal() {
             let state = |node: &usize| (replicas.contents(*node), replicas.map(*node).stats());
             let maps: Vec<_> = running.iter().map(state).collect();
             return Some(format!("the maps differ: {maps:?}"));
