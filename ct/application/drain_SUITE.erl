@@ -3,6 +3,7 @@
 %%%
 %%% Draining before a stop, and readiness, as load balancers and other nodes see them.
 -module(drain_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -5,6 +5,7 @@
 %%% keeps running. A forged member record is refused. Builds a library with the feature `faults', unless
 %%% BARREL_P2P_NIF_FAULTS names one.
 -module(faults_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

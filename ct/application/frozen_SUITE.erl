@@ -7,6 +7,7 @@
 %%% QUIC's idle timeout is shorter than a freeze here, so only that thread can have kept a link alive. The cases also
 %%% check in /proc that the thread ran.
 -module(frozen_SUITE).
+-tier(slow).
 
 %% They read /proc.
 -linux_only([

@@ -3,6 +3,7 @@
 %%%
 %%% A node works only when it has its data, and goes only when another node has it.
 -module(joining_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

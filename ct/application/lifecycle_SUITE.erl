@@ -5,6 +5,7 @@
 %%%
 %%% Cases that check whether a node announces its shutdown use an idle timeout beyond every deadline, and ignore ICMP.
 -module(lifecycle_SUITE).
+-tier(slow).
 
 %% It reads /proc.
 -linux_only([restarts_of_distribution_leak_nothing]).

@@ -3,6 +3,7 @@
 %%%
 %%% A healthy cluster logs no warning, so operators can alert on each one.
 -module(quiet_SUITE).
+-tier(slow).
 
 -include_lib("stdlib/include/assert.hrl").
 

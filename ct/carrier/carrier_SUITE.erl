@@ -3,6 +3,7 @@
 %%%
 %%% @doc What OTP requires of a carrier, on real nodes: ways to start, names, cookies and options.
 -module(carrier_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("kernel/include/net_address.hrl").

@@ -4,6 +4,7 @@
 %%% What `make conformance' relies on: raw packets through the port of a channel, which OTP's distribution_SUITE sends,
 %%% and the evaluation of that suite's results.
 -module(conformance_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("common_test/include/ct_event.hrl").

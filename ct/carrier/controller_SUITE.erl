@@ -3,6 +3,7 @@
 %%%
 %%% The two distribution controllers, and the hand-over of the socket between the I/O thread and the schedulers.
 -module(controller_SUITE).
+-tier(slow).
 
 %% They read /proc.
 -linux_only([

@@ -7,6 +7,7 @@
 %%% `sweep_now/0'. To check that a channel stays open, a case waits until it is idle and sweeps on both ends. When a
 %%% sweep returns, it has sent all its close requests.
 -module(idle_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

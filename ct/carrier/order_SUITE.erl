@@ -7,6 +7,7 @@
 %%% Each case runs many rounds of one kind between two nodes, with many process pairs at once and in both directions.
 %%% `order_node' defines the rounds.
 -module(order_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -4,6 +4,7 @@
 %%% @doc The distribution under load: message order, back-pressure, and the first and last messages of a connection.
 %%% Cases start a pair of nodes and run funs of this module on them.
 -module(pressure_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -6,6 +6,7 @@
 %%% A stream belongs to one process, which receives its events. The cases use an actor for this: a process on the node
 %%% that runs the funs it is sent.
 -module(streams_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

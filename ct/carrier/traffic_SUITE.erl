@@ -4,6 +4,7 @@
 %%% @doc What programs do over the distribution: messages of every size and kind, signals, calls and code loading.
 %%% Cases start a pair of nodes and run funs of this module on them.
 -module(traffic_SUITE).
+-tier(fast).
 -behaviour(gen_server).
 
 -include_lib("common_test/include/ct.hrl").

@@ -5,6 +5,7 @@
 %%%
 %%% `BARREL_P2P_SEED' repeats the choices of a run. Each sleep is the length of a fault.
 -module(weather_SUITE).
+-tier(slow).
 
 %% It reads /proc.
 -linux_only([a_channel_survives_random_weather]).

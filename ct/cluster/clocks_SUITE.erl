@@ -3,6 +3,7 @@
 %%%
 %%% Nodes whose clocks disagree. A test build of the library shifts its clock; the system clock is unchanged.
 -module(clocks_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

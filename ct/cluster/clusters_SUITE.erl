@@ -4,6 +4,7 @@
 %%% Clusters that are larger than the active view: twelve nodes with three neighbours each. The cases of the group
 %%% share one cluster, and each must leave all its members running and joined.
 -module(clusters_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -9,6 +9,7 @@
 %%% close, or ticks. The exception is a killed process, which the kernel reports to TCP peers; that case uses a short
 %%% idle timeout.
 -module(deaths_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

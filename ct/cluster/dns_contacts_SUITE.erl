@@ -4,6 +4,7 @@
 %%% Contacts from DNS, as a headless service of Kubernetes gives them. Node names hold no address. Needs root
 %%% and nftables.
 -module(dns_contacts_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

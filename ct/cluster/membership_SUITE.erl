@@ -3,6 +3,7 @@
 %%%
 %%% Joining, leaving and the membership events, in clusters of a few nodes.
 -module(membership_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

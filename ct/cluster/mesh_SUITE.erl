@@ -4,6 +4,7 @@
 %%% A full mesh, and the calls that libraries for clusters make: `global', `pg', `net_kernel', Mnesia and epmd. The nodes
 %%% join each other; the test does not connect them.
 -module(mesh_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -6,6 +6,7 @@
 %%% Each case causes a fault, checks all features when the cluster has settled, and leaves the cluster whole. After each
 %%% case the journal must show that no two leases overlapped.
 -module(coordination_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

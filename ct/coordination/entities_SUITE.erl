@@ -4,6 +4,7 @@
 %%% @doc Entities ({@link test_entity}) in moves, bad deploys and kills, on real nodes. Each case has its
 %%% own name for them, and so few partitions that its keys meet in each.
 -module(entities_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

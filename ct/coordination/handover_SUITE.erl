@@ -5,6 +5,7 @@
 %%%
 %%% The children are counters ({@link test_counter}). They write to a map when they stop, and journal their starts and stops.
 -module(handover_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

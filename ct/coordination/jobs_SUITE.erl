@@ -5,6 +5,7 @@
 %%%
 %%% Each case leaves the cluster whole, and without jobs and workers.
 -module(jobs_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

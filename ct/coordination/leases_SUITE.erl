@@ -3,6 +3,7 @@
 %%%
 %%% @doc Leases and majorities on four nodes, through restarts, draining and cuts. Each case leaves the cluster whole.
 -module(leases_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

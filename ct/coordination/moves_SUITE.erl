@@ -4,6 +4,7 @@
 %%% @doc Moves of children that are large, entangled, broken or paused, between real nodes. Each case
 %%% has a ring of counters ({@link test_counter}) with its own name.
 -module(moves_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -5,6 +5,7 @@
 %%%
 %%% Each case but the last leaves the cluster whole, and without reminders and receivers.
 -module(reminders_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

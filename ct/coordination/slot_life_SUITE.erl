@@ -4,6 +4,7 @@
 %%% @doc The life of a slot on four nodes, under seeded random schedules ({@link slot_world}). A failure
 %%% names its seed, which `check_orderly/1' or `check_faults/1' repeats.
 -module(slot_life_SUITE).
+-tier(slow).
 
 -include_lib("stdlib/include/assert.hrl").
 

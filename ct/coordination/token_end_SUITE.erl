@@ -3,6 +3,7 @@
 %%%
 %%% Leaders, children and reminders when tokens expire, are revoked and are renewed.
 -module(token_end_SUITE).
+-tier(slow).
 -behaviour(gen_server).
 
 -include_lib("stdlib/include/assert.hrl").

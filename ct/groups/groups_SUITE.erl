@@ -6,6 +6,7 @@
 %%% The cases of the group `six' share one cluster and leave it whole. Each uses a group of its own name. An
 %%% <em>observer</em> is a process that never reads its mailbox, so a case can compare all that it has received.
 -module(groups_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -6,6 +6,7 @@
 %%% They use the library of this test run, so neither rebar3 nor Rust is needed. `tools/foreign/examples.sh' builds the
 %%% releases and uses them in terminals.
 -module(examples_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 

@@ -6,6 +6,7 @@
 %%% test/support/test_examples.erl describes how a block is handled. `BARREL_P2P_PAGES' selects pages by wildcards.
 %%% Another case follows docs/how-to/backup.md.
 -module(manual_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

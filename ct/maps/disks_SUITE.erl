@@ -5,6 +5,7 @@
 %%% need no write continue, the others fail with an error that names the path, and no partial file is left. The disk is
 %%% a small mounted file system, so the cases need root.
 -module(disks_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -3,6 +3,7 @@
 %%%
 %%% Maps and reminders that thousands of departed nodes have written.
 -module(long_history_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

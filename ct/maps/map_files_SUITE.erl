@@ -4,6 +4,7 @@
 %%% Maps with `persist' whose file cannot be used when the node starts, and whose file is removed, moved or replaced while
 %%% the node runs.
 -module(map_files_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -3,6 +3,7 @@
 %%%
 %%% What callers of a map can wait for on real nodes: copies of their writes, and the first sync.
 -module(map_waits_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

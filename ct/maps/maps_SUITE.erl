@@ -3,6 +3,7 @@
 %%%
 %%% Replicated maps on real nodes: replication, values whose writer is down, persistence and disk failures.
 -module(maps_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -3,6 +3,7 @@
 %%%
 %%% Application state that is replicated with a custom merge (`replica_example').
 -module(replica_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -5,6 +5,7 @@
 %%% its own runtime directory, so it sees no other nodes. The directory name is short because socket paths have a
 %%% length limit.
 -module(cli_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("kernel/include/file.hrl").

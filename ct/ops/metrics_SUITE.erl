@@ -3,6 +3,7 @@
 %%%
 %%% @doc The metrics of a node that has a peer, a channel, a service and a map.
 -module(metrics_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -4,6 +4,7 @@
 %%% What `ping' and `doctor' say about paths that do not work. The machines `a' and `b' drop each
 %%% other's packets, and both reach `middle'. Needs root and nftables.
 -module(path_faults_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

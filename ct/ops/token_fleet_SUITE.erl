@@ -4,6 +4,7 @@
 %%% The life of a cluster with tokens: nodes that may write nothing are replaced and revoked, and running clusters move
 %%% to tokens by the steps of docs/how-to/tokens.md.
 -module(token_fleet_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -3,6 +3,7 @@
 %%%
 %%% What an operator of tokens types and reads: the commands, the tool as a client, `doctor', metrics and the live page.
 -module(token_tool_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

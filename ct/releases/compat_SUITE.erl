@@ -7,6 +7,7 @@
 %%% Each release has a group and a data directory, both named by its commit. Most cases need a build of the release, which
 %%% `make compat' creates and passes in BARREL_P2P_RELEASED_<commit>. Without it they are skipped.
 -module(compat_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -4,6 +4,7 @@
 %%% @doc The download of a published library, from a server of the case on loopback. The PATH has no Rust, so a build
 %%% from source shows as the message about cargo. `make foreign' downloads the real library, also with mix.
 -module(download_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

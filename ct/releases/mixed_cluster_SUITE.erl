@@ -6,6 +6,7 @@
 %%% Each release has a group that is named by its commit. `make compat' builds the release and passes it in
 %%% BARREL_P2P_RELEASED_<commit>. Without it the cases are skipped.
 -module(mixed_cluster_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -6,6 +6,7 @@
 %%%
 %%% The groups are those of `mixed_cluster_SUITE'.
 -module(mixed_maps_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -7,6 +7,7 @@
 %%% `make ports' runs the group `emulated' instead, whose second node has another processor. BARREL_P2P_EMULATED is the
 %%% directory of its `erl' and its `barrel_p2p_nif.so'.
 -module(mixed_otp_SUITE).
+-tier(slow).
 -behaviour(gen_server).
 
 -include_lib("common_test/include/ct.hrl").

@@ -4,6 +4,7 @@
 %%% @doc `native/build.sh' without a download: the toolchain, the target, the place of the library, and the messages.
 %%% The only Rust that a case compiles is a crate of one line.
 -module(native_build_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("kernel/include/file.hrl").

@@ -6,6 +6,7 @@
 %%%
 %%% `make prove' builds the native library of the releases from its sources. `make test' gives them the one of this run.
 -module(packaging_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("kernel/include/file.hrl").

@@ -4,6 +4,7 @@
 %%% Nodes with different protocol versions. The other version is a test build that imitates one. Each case connects in
 %%% both directions.
 -module(versions_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -6,6 +6,7 @@
 %%% On each node a recorder keeps the `service_conflict' events, the log entries about them and the exit reasons of the
 %%% holders. A case that needs no partition calls `register_name/2' for a name that another node already has.
 -module(name_conflicts_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -6,6 +6,7 @@
 %%% On each node a process collects the service events. An await consumes the first matching event. To check that an
 %%% event came only once, a case asserts that no event is left.
 -module(services_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -3,6 +3,7 @@
 %%%
 %%% @doc A short orderly seed of the application soak.
 -module(soak_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

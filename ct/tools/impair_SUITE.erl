@@ -3,6 +3,7 @@
 %%%
 %%% Black-box tests of the impairment tool. Its behaviour in virtual time is tested in native/barrel_impair.
 -module(impair_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

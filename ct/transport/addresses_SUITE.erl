@@ -4,6 +4,7 @@
 %%% The address of a node is missing at boot, or disappears while the node runs. The second case adds and removes
 %%% addresses in a network namespace and needs root.
 -module(addresses_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

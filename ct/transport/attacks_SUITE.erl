@@ -6,6 +6,7 @@
 %%% the source in a few lines, and that an honest node can connect meanwhile. The connect time is printed but not
 %%% asserted.
 -module(attacks_SUITE).
+-tier(slow).
 
 %% The cases read /proc, and use many loopback addresses.
 -linux_only(all).

@@ -7,6 +7,7 @@
 %%% All pairs of nodes call each other throughout. After each step of a case, no call has failed or
 %%% waited more than 5 s, and no node has had a `nodedown' for a node that still runs.
 -module(balancers_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 

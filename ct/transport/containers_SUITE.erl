@@ -3,6 +3,7 @@
 %%%
 %%% Nodes as containers run them: with `data_dir', with a key from a mounted secret, and with nothing writable.
 -module(containers_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -3,6 +3,7 @@
 %%%
 %%% Nodes beside an epmd daemon, which each case starts on 127.0.0.1 with a port of its own.
 -module(epmd_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

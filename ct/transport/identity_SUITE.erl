@@ -4,6 +4,7 @@
 %%% Authentication with real nodes: key files, pins, strict trust, secrets, names and certificates. Refusals are
 %%% checked on both sides.
 -module(identity_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("kernel/include/file.hrl").

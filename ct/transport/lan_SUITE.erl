@@ -3,6 +3,7 @@
 %%%
 %%% Clusters on several machines of one LAN: the traffic of a join, and staying connected. Needs root.
 -module(lan_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -3,6 +3,7 @@
 %%%
 %%% @doc Ticks, the ways in which a connection ends, and restarts under the same name.
 -module(liveness_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -4,6 +4,7 @@
 %%% @doc Links that migrate to other ports and addresses without disturbing the distribution, monitors, calls or
 %%% streams. `path_SUITE' covers impaired paths and address changes by a router.
 -module(migration_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

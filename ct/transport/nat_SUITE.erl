@@ -14,6 +14,7 @@
 %%% b and c have the same private address. No name server answers for their host names.
 %%% No member relays, so that only a direct path lets a case pass. `networks_SUITE' covers relays.
 -module(nat_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -3,6 +3,7 @@
 %%%
 %%% Two network namespaces joined by a cable, each with a node that has the default configuration. Needs root.
 -module(netns_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -6,6 +6,7 @@
 %%% Each group builds one network with one cluster, and its cases continue each other. Times are logged always, and
 %%% asserted only by `make prove', which also runs the large clusters.
 -module(networks_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

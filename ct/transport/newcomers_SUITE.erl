@@ -4,6 +4,7 @@
 %%% Nodes with new names: short-lived tools that leave no files, long-running nodes whose keys are persisted, and the
 %%% commands that maintain the trust store.
 -module(newcomers_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("kernel/include/file.hrl").

@@ -7,6 +7,7 @@
 %%% Most cases run a stream of numbered messages in both directions. A missing, corrupt or reordered message fails the
 %%% case, and so does a `nodedown'.
 -module(path_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -3,6 +3,7 @@
 %%%
 %%% @doc Which UDP port and which address a node binds.
 -module(ports_SUITE).
+-tier(slow).
 
 %% It binds 127.0.0.2.
 -linux_only([the_interface_of_the_kernel_parameter_is_used]).

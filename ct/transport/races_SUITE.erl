@@ -8,6 +8,7 @@
 %%% either side, or on an unexpected `nodeup' or `nodedown'. The same races run over `inet_tcp', to show that the suite
 %%% demands no more than OTP provides.
 -module(races_SUITE).
+-tier(slow).
 
 %% They read /proc.
 -linux_only([

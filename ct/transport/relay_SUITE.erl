@@ -6,6 +6,7 @@
 %%% A restarted relay sends to the node from other ports, like a router that has lost its NAT table. The suite
 %%% therefore also shows that a link follows the address of its peer.
 -module(relay_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

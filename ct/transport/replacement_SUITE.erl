@@ -3,6 +3,7 @@
 %%%
 %%% Nodes that restart without their data, contacts that are not members, and members that never return.
 -module(replacement_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -4,6 +4,7 @@
 %%% Nodes whose container or service manager refuses threads or netlink sockets. `restrict.c' imposes the restrictions.
 %%% Also a node whose VM lacks the driver interface.
 -module(restricted_SUITE).
+-tier(slow).
 
 %% The cases preload or edit a library.
 -linux_only(all).

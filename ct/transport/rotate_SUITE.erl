@@ -3,6 +3,7 @@
 %%%
 %%% Key rotation on running nodes, and keys that are no longer trusted.
 -module(rotate_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -3,6 +3,7 @@
 %%%
 %%% Nodes on machines behind routers that filter packets and translate addresses. Needs root and nftables.
 -module(routers_SUITE).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

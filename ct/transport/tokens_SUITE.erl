@@ -3,6 +3,7 @@
 %%%
 %%% Nodes that a token admits: the boot, refusals, revocation, expiry, and the secrecy of the token's key.
 -module(tokens_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

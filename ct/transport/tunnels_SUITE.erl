@@ -6,6 +6,7 @@
 %%% The cases of each group share their nodes. In the group `tcp' only the node `gate' has a `tcp_port', and no DNS has the
 %%% host of the node names.
 -module(tunnels_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
