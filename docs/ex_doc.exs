@@ -104,7 +104,7 @@ end
 {:ok, [{:application, :barrel_p2p, app}]} = :file.consult("erlang_src/barrel_p2p.app.src")
 {_, repository} = List.keyfind(app[:links], ~c"GitHub", 0)
 
-front_pages = ["README.md", "docs/README.md"]
+front_pages = ["README.md", "docs/README.md", "docs/features.md"]
 
 sections = [
   Overview: Manual.section("docs/overview"),

@@ -34,6 +34,22 @@ every_row_of_the_api_page_has_a_tier_test() ->
     ?assertNotEqual([], Rows),
     ?assertEqual([], [Row || Row <- Rows, re:run(Row, "\\| (stable|beta|internal) \\|$") =:= nomatch]).
 
+every_section_of_the_api_page_is_a_feature_with_its_tier_test() ->
+    Row = "api\\.md#([a-z-]+)\\) \\| (\\w+) \\|",
+    {match, Rows} = re:run(read("docs/features.md"), Row, [global, {capture, [1, 2], list}]),
+    Features = lists:usort([{Anchor, Tier} || [Anchor, Tier] <- Rows]),
+    Sections = [tiers_in(Text) || Text <- re:split(read(?API), "\n#+ ", [{return, list}])],
+    %% a section begins with its main functions
+    ?assertEqual([], [Main || [Main | _] <- Sections] -- Features),
+    ?assertEqual([], Features -- lists:append(Sections)).
+
+%% Returns the anchor of the section and the tier, for each row of public functions.
+tiers_in(Section) ->
+    [Heading | Lines] = string:lexemes(Section, "\n"),
+    Anchor = lists:flatten(string:replace(string:lowercase(Heading), " ", "-", all)),
+    Tiers = [lists:last(string:lexemes(Line, "| ")) || "| `" ++ _ = Line <- Lines],
+    [{Anchor, Tier} || Tier <- Tiers, Tier =/= "internal"].
+
 the_comparison_says_correctly_which_published_functions_exist_test() ->
     [Present, Absent] = [functions_in(Part) || Part <- string:split(read(?PUBLISHED), "## What will not come")],
     ?assertNotEqual([], Present),
