@@ -185,8 +185,7 @@ private_dir() ->
     [Dir | _] = barrel_p2p_config_dirs:socket_dirs(),
     ok = make_dir(Dir),
     New = filename:join(Dir, ["tool-", integer_to_list(rand:uniform(1 bsl 64), 36)]),
-    ok = file:make_dir(New),
-    ok = file:change_mode(New, 8#700),
+    ok = barrel_p2p_private:make_dir(New),
     New.
 
 %%%===================================================================
@@ -227,15 +226,17 @@ recv(Socket, Timeout) ->
 %%%===================================================================
 
 make_dir(Dir) ->
-    case file:make_dir(Dir) of
-        ok ->
-            ok = file:change_mode(Dir, 8#700),
-            check_dir(Dir);
-        {error, Reason} ->
-            case file:read_link_info(Dir) of
-                {ok, _} -> check_dir(Dir);
-                {error, _} -> {error, io_lib:format("cannot create ~ts: ~ts", [Dir, file:format_error(Reason)])}
-            end
+    case file:read_link_info(Dir) of
+        {ok, _} -> check_dir(Dir);
+        {error, _} -> create_dir(Dir)
+    end.
+
+%% A node that starts at the same time may create it first.
+create_dir(Dir) ->
+    Created = barrel_p2p_private:make_dir(Dir),
+    case {Created, file:read_link_info(Dir)} of
+        {{error, Cause}, {error, _}} -> {error, io_lib:format("cannot create ~ts: ~ts", [Dir, Cause])};
+        _ -> check_dir(Dir)
     end.
 
 check_dir(Dir) ->
