@@ -9,7 +9,8 @@
 -define(HELP, [
     "/nick NAME     change your name",
     "/who           list the people",
-    "/room [NAME]   show this room, or enter another",
+    "/room [NAME]   list the rooms and show this one, or enter another",
+    "/knock ROOM    call the people of another room",
     "/history [N]   show all lines of this room, or the last N",
     "/send FILE     send a file to the people in this room",
     "/kill          kill this node with SIGKILL",
@@ -41,11 +42,15 @@ run(<<"nick">>, Nick) ->
 run(<<"who">>, _) ->
     chat_view:people((chat_people:others())#{node() => chat_people:me()});
 run(<<"room">>, <<>>) ->
-    InUse = [Room || #{room := Room} <- [chat_people:me() | maps:values(chat_people:others())]],
-    Rooms = lists:usort(InUse ++ chat_lines:rooms()),
-    [{notice, ["Rooms:" | [[" #", Room] || Room <- Rooms]]} | chat_view:room(my_room(), chat_lines:list(my_room()))];
+    Rooms = lists:usort(chat_rooms:list() ++ chat_lines:rooms()),
+    Counted = [{Room, length(chat_rooms:sessions(Room))} || Room <- Rooms],
+    [chat_view:rooms(Counted) | chat_view:room(my_room(), chat_lines:list(my_room()))];
 run(<<"room">>, Room) ->
     update_me(#{room => string:trim(Room, leading, "#")});
+run(<<"knock">>, <<>>) ->
+    [{notice, "Name a room, as in /knock lobby."}];
+run(<<"knock">>, Room) ->
+    knock(string:trim(Room, leading, "#"));
 run(<<"history">>, Argument) ->
     Lines = chat_lines:list(my_room()),
     case string:to_integer(Argument) of
@@ -81,6 +86,17 @@ run(Unknown, _) ->
 add_line(Text) ->
     #{room := Room, nick := Nick} = chat_people:me(),
     report_write(chat_lines:add(Room, Nick, Text)).
+
+knock(Room) ->
+    case chat_rooms:sessions(Room) -- [self()] of
+        [] ->
+            [{notice, ["No other person is in #", Room, ". /room lists the rooms."]}];
+        Sessions ->
+            #{nick := Nick, room := From} = chat_people:me(),
+            Text = [Nick, " knocks, from #", From, "."],
+            lists:foreach(fun(Session) -> chat_session:notify(Session, Text) end, Sessions),
+            [{notice, ["You knock at #", Room, "."]}]
+    end.
 
 update_me(Changes) ->
     case chat_people:update(Changes) of

@@ -1,16 +1,17 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The session of this node's user: executes input, and reports changes of the two maps to a window.
+%%% @doc The session of this node's user: executes input, and reports changes to a window.
 %%%
-%%% An event of a map only schedules a refresh. The refresh reads both maps and compares them with what the window has
-%%% shown. So one new line, a late join and a healed network all take the same path.
+%%% An event of a map or of the registry only schedules a refresh. The refresh reads lines, people and
+%%% rooms, and compares them with what the window has shown. So one new line, a late join and a healed
+%%% network all take the same path.
 %%%
 %%% The window is a process. It receives `{chat_window, Rows, Prompt}', in which all text is safe for a terminal.
 -module(chat_session).
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, attach/1, input/1, notify/1]).
+-export([start_link/0, attach/1, input/1, notify/1, notify/2]).
 %% Callbacks
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -20,6 +21,7 @@
     room :: binary() | undefined,
     lines = [] :: [chat_lines:line()],
     people = #{} :: #{node() => chat_people:person()},
+    open_rooms = [] :: [binary()],
     refresh_scheduled = false :: boolean()
 }).
 
@@ -44,14 +46,20 @@ input(Text) ->
 %% @doc Shows a notice in the window.
 -spec notify(unicode:chardata()) -> ok.
 notify(Text) ->
-    gen_server:cast(?MODULE, {notify, Text}).
+    notify(?MODULE, Text).
+
+%% @doc Shows a notice in the window of a session, which may run on another node.
+-spec notify(Session :: gen_server:server_ref(), unicode:chardata()) -> ok.
+notify(Session, Text) ->
+    gen_server:cast(Session, {notify, Text}).
 
 %% @private
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     ok = chat_lines:subscribe(),
     ok = chat_people:subscribe(),
-    {ok, #state{}}.
+    ok = chat_rooms:subscribe(),
+    {ok, refresh([], #state{})}.
 
 %% @private
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
@@ -70,19 +78,31 @@ handle_cast({notify, Text}, State) ->
 
 %% @private
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({barrel_p2p_map, _Map, _Change}, #state{refresh_scheduled = false} = State) ->
-    _ = erlang:send_after(?REFRESH_DELAY_MS, self(), refresh),
-    {noreply, State#state{refresh_scheduled = true}};
+handle_info({barrel_p2p_map, _Map, _Change}, State) ->
+    {noreply, schedule_refresh(State)};
+handle_info({barrel_p2p_service_event, _Event}, State) ->
+    {noreply, schedule_refresh(State)};
 handle_info(refresh, State) ->
     {noreply, refresh([], State#state{refresh_scheduled = false})};
 handle_info(_Message, State) ->
     {noreply, State}.
 
-%% Shows `Rows', and then the changes since the last refresh.
-refresh(_Rows, #state{window = undefined} = State) ->
+schedule_refresh(#state{refresh_scheduled = true} = State) ->
     State;
-refresh(Rows, #state{window = Window} = State) ->
+schedule_refresh(State) ->
+    _ = erlang:send_after(?REFRESH_DELAY_MS, self(), refresh),
+    State#state{refresh_scheduled = true}.
+
+refresh(Rows, State) ->
     #{room := Room} = Me = chat_people:me(),
+    ok = chat_rooms:enter(Room),
+    update_window(Rows, Me, State).
+
+%% Shows `Rows', and then the changes since the last refresh.
+update_window(_Rows, _Me, #state{window = undefined} = State) ->
+    State;
+update_window(Rows, #{room := Room} = Me, #state{window = Window} = State) ->
+    Open = chat_rooms:list(),
     People = chat_people:others(),
     Lines = chat_lines:list(Room),
     LineRows =
@@ -90,8 +110,9 @@ refresh(Rows, #state{window = Window} = State) ->
             #state{room = Room, lines = Shown} -> chat_view:new_lines(Shown, Lines);
             #state{} -> chat_view:room(Room, Lines)
         end,
-    All = Rows ++ chat_view:people_changes(State#state.people, People) ++ LineRows,
+    RoomRows = chat_view:room_changes(State#state.open_rooms -- [Room], Open -- [Room]),
+    All = Rows ++ chat_view:people_changes(State#state.people, People) ++ RoomRows ++ LineRows,
     %% All text passes through here, so no other node can send a control character to the terminal.
     Safe = [{Kind, barrel_p2p_text:line(Text)} || {Kind, Text} <- All],
     Window ! {chat_window, Safe, barrel_p2p_text:line(chat_view:prompt(Me, chat_faults:is_cut()))},
-    State#state{room = Room, lines = Lines, people = People}.
+    State#state{room = Room, lines = Lines, people = People, open_rooms = Open}.

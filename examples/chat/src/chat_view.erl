@@ -1,10 +1,11 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Formats lines, people and errors as rows of the window. The session escapes the results.
+%%% @doc Formats lines, rooms, people and errors as rows of the window. The session escapes the results.
 -module(chat_view).
 
 %% API
--export([room/2, room/3, new_lines/2, people/1, people_changes/2, prompt/2, bytes/1, reason/1]).
+-export([room/2, room/3, new_lines/2, rooms/1, room_changes/2, people/1, people_changes/2]).
+-export([prompt/2, bytes/1, reason/1]).
 
 -export_type([row/0]).
 
@@ -32,6 +33,17 @@ new_lines(Shown, Lines) ->
     FromFirstNew = lists:dropwhile(IsKnown, Lines),
     [{notice, "Earlier lines have arrived. The order is now:"} || lists:any(IsKnown, FromFirstNew)] ++
         last_lines(FromFirstNew, ?PAGE).
+
+%% @doc Lists rooms, each with the number of people in it.
+-spec rooms([{Room :: binary(), People :: non_neg_integer()}]) -> row().
+rooms(Rooms) ->
+    {notice, ["Rooms:" | [io_lib:format(" #~ts (~b)", [Room, People]) || {Room, People} <- Rooms]]}.
+
+%% @doc Reports the rooms that have opened or closed.
+-spec room_changes(Before :: [binary()], After :: [binary()]) -> [row()].
+room_changes(Before, After) ->
+    [{notice, ["#", Room, " is closed."]} || Room <- Before -- After] ++
+        [{notice, ["#", Room, " is open."]} || Room <- After -- Before].
 
 %% @doc Lists people by nick.
 -spec people(people()) -> [row()].

@@ -6,7 +6,7 @@
 -include_lib("eunit/include/eunit.hrl").
 
 -import(barrel_p2p_test_cluster, [call/4, call/5]).
--import(chat_test_window, [type/3, await_row/3, rows/2, history/2, await/3]).
+-import(chat_test_window, [type/3, clear/2, await_row/3, rows/2, history/2, await/3]).
 
 %% Failures show as fast as in the demonstration.
 -define(ENV, [
@@ -18,6 +18,10 @@ cluster_test_() ->
         fun the_others_keep_talking_when_the_first_node_is_killed/1,
         fun a_returning_and_a_late_node_have_the_history/1,
         fun both_sides_of_a_cut_talk_and_then_agree_on_the_order/1,
+        fun a_room_is_open_while_a_person_is_in_it/1,
+        fun a_room_closes_with_its_last_node_and_returns_with_it/1,
+        fun a_room_that_both_sides_of_a_cut_open_becomes_one/1,
+        fun a_room_follows_the_process_of_its_session/1,
         fun a_line_is_shown_only_in_its_room/1,
         fun a_file_arrives_whole_and_replaces_none/1,
         fun a_file_beyond_a_limit_is_refused/1,
@@ -78,6 +82,72 @@ both_sides_of_a_cut_talk_and_then_agree_on_the_order(Cluster) ->
     [?assertEqual(Merged, history(Cluster, Node)) || Node <- Nodes],
     await_everybody(Cluster).
 
+a_room_is_open_while_a_person_is_in_it(Cluster) ->
+    [A, B, C, D] = running(Cluster),
+    type(Cluster, A, "/room tea"),
+    await_row(Cluster, C, "#tea is open."),
+    type(Cluster, B, "/room tea"),
+    await_rooms(Cluster, C, [{<<"lobby">>, [C, D]}, {<<"tea">>, [A, B]}]),
+    type(Cluster, C, "/room"),
+    await_row(Cluster, C, "Rooms: #lobby (2) #tea (2)"),
+    type(Cluster, C, "/knock #tea"),
+    [await_row(Cluster, Node, "node03 knocks, from #lobby.") || Node <- [A, B]],
+    type(Cluster, A, "/room lobby"),
+    await_rooms(Cluster, C, [{<<"lobby">>, [A, C, D]}, {<<"tea">>, [B]}]),
+    type(Cluster, B, "/room lobby"),
+    await_row(Cluster, C, "#tea is closed."),
+    Notices = [Text || {notice, "#tea" ++ _ = Text} <- rows(Cluster, C)],
+    ?assertEqual(["#tea is open.", "#tea is closed."], Notices),
+    return_to_lobby(Cluster).
+
+a_room_closes_with_its_last_node_and_returns_with_it(Cluster) ->
+    [A, _, _, D] = running(Cluster),
+    type(Cluster, D, "/room attic"),
+    await_row(Cluster, A, "#attic is open."),
+    clear(Cluster, A),
+    ok = barrel_p2p_test_cluster:kill_node(Cluster, D),
+    await_row(Cluster, A, "#attic is closed."),
+    ok = barrel_p2p_test_cluster:restart_node(Cluster, D),
+    chat_test_window:open(Cluster, D),
+    await_row(Cluster, A, "#attic is open."),
+    await_row(Cluster, D, "#lobby is open."),
+    type(Cluster, A, "/knock attic"),
+    await_row(Cluster, D, "ada knocks"),
+    return_to_lobby(Cluster).
+
+%% One room is left during the cut, and must not return after it.
+a_room_that_both_sides_of_a_cut_open_becomes_one(Cluster) ->
+    [A, B, C, D] = Nodes = running(Cluster),
+    type(Cluster, C, "/room attic"),
+    type(Cluster, D, "/room cellar"),
+    [await_row(Cluster, A, Row) || Row <- ["#attic is open.", "#cellar is open."]],
+    clear(Cluster, A),
+    type(Cluster, A, "/cut node02"),
+    [await_row(Cluster, A, Row) || Row <- ["#attic is closed.", "#cellar is closed."]],
+    [type(Cluster, Node, "/room tea") || Node <- [B, C]],
+    await_rooms(Cluster, A, [{<<"lobby">>, [A]}, {<<"tea">>, [B]}]),
+    await_rooms(Cluster, D, [{<<"cellar">>, [D]}, {<<"tea">>, [C]}]),
+    type(Cluster, A, "/heal"),
+    await_row(Cluster, A, "#cellar is open."),
+    Merged = [{<<"cellar">>, [D]}, {<<"lobby">>, [A]}, {<<"tea">>, [B, C]}],
+    [await_rooms(Cluster, Node, Merged) || Node <- Nodes],
+    type(Cluster, A, "/knock tea"),
+    [await_row(Cluster, Node, "ada knocks") || Node <- [B, C]],
+    return_to_lobby(Cluster).
+
+%% No map changes with the session, so only an event of the registry can update the other window.
+a_room_follows_the_process_of_its_session(Cluster) ->
+    [A, B | _] = running(Cluster),
+    type(Cluster, B, "/room attic"),
+    [await_row(Cluster, A, Row) || Row <- ["node02 went to #attic.", "#attic is open."]],
+    clear(Cluster, A),
+    ok = call(Cluster, B, supervisor, terminate_child, [chat_sup, chat_session]),
+    await_row(Cluster, A, "#attic is closed."),
+    {ok, _} = call(Cluster, B, supervisor, restart_child, [chat_sup, chat_session]),
+    await_row(Cluster, A, "#attic is open."),
+    ok = call(Cluster, B, fun() -> chat_session:attach(whereis(chat_test_window)) end, []),
+    return_to_lobby(Cluster).
+
 a_line_is_shown_only_in_its_room(Cluster) ->
     [A, B, C, _] = running(Cluster),
     type(Cluster, A, "/room files"),
@@ -133,6 +203,9 @@ text_of_other_nodes_stays_text(Cluster) ->
     await_row(Cluster, B, "<eve> \\e[2J\\e]0;title\\x{7}\\r\\n\\x{9B}\\x{202E}\\x{FF}"),
     await_row(Cluster, B, "<eve> from the future"),
     await_row(Cluster, B, "eve is here"),
+    await_row(Cluster, B, "#grüße is open."),
+    type(Cluster, B, "/room"),
+    await_row(Cluster, B, "#grüße (1)"),
     type(Cluster, B, "/who"),
     await_row(Cluster, B, "eve is in #files on \\e[31m@host"),
     send_file(Cluster, A, "..\e[2J", <<"x">>),
@@ -147,6 +220,8 @@ wrong_input_gets_a_remedy(Cluster) ->
     Answers = [
         {"/nick ada", "ada is taken."},
         {"/nick two words", "A name has 1 to 20"},
+        {"/knock", "Name a room"},
+        {"/knock nowhere", "No other person is in #nowhere."},
         {"/send", "Name a file"},
         {"/send /", "/ is not a file."},
         {"/cut nobody", "nobody is not here."},
@@ -175,6 +250,21 @@ await_everybody(Cluster) ->
     [await(Cluster, Node, fun() -> lists:sort([node() | maps:keys(chat_people:others())]) =:= Nodes end) || Node <- Nodes],
     [chat_test_window:sync(Cluster, Node) || Node <- Nodes].
 
+%% Waits until a node sees exactly these rooms, with sessions on these nodes.
+await_rooms(Cluster, Node, Expected) ->
+    Nodes = fun(Room) -> lists:sort([node(Pid) || Pid <- chat_rooms:sessions(Room)]) end,
+    await(Cluster, Node, fun() ->
+        Found = [{Room, Nodes(Room)} || Room <- chat_rooms:list()],
+        Found =:= Expected orelse {rooms, Found}
+    end).
+
+return_to_lobby(Cluster) ->
+    Nodes = running(Cluster),
+    [type(Cluster, Node, "/room lobby") || Node <- Nodes],
+    [await_rooms(Cluster, Node, [{<<"lobby">>, Nodes}]) || Node <- Nodes],
+    await_everybody(Cluster),
+    [clear(Cluster, Node) || Node <- Nodes].
+
 send_file(Cluster, Node, Name, Contents) ->
     Path = filename:join(barrel_p2p_test_cluster:dir(Cluster), Name),
     ok = file:write_file(Path, Contents),
@@ -198,6 +288,8 @@ start_endless_transfer(Node) ->
     Sender.
 
 write_hostile_entries() ->
+    Rooms = [malformed, <<"\e[2Jmalformed">>, <<"malformed", 255>>, <<"grüße"/utf8>>],
+    [ok = barrel_p2p:register_service({chat_room, Room}, whereis(init), #{}) || Room <- Rooms],
     Line = fun(Text) -> #{room => <<"files">>, nick => <<"eve">>, text => Text} end,
     {error, invalid_value} = chat_lines:add(<<"files">>, <<"\e[2J">>, <<"malformed">>),
     {error, invalid_value} = chat_lines:add(<<"files">>, <<"eve">>, binary:copy(<<"x">>, 4001)),

@@ -3,7 +3,7 @@
 %%% A window for tests: a process on the node that keeps the rows of the session.
 -module(chat_test_window).
 
--export([open/2, type/3, sync/2, rows/2, await_row/3, history/2, await/3]).
+-export([open/2, type/3, sync/2, clear/2, rows/2, await_row/3, history/2, await/3]).
 
 -import(barrel_p2p_test_cluster, [call/4, call/5]).
 
@@ -26,6 +26,12 @@ type(Cluster, Node, Text) ->
 %% Returns when the window shows the current contents of the maps.
 sync(Cluster, Node) ->
     type(Cluster, Node, "").
+
+%% Forgets the rows so far, so that a test can wait for one of them again.
+clear(Cluster, Node) ->
+    sync(Cluster, Node),
+    clear = call(Cluster, Node, erlang, send, [?MODULE, clear]),
+    ok.
 
 rows(Cluster, Node) ->
     call(Cluster, Node, fun rows/0, []).
@@ -63,6 +69,8 @@ keep_rows(Rows) ->
     receive
         {chat_window, New, _Prompt} ->
             keep_rows(Rows ++ New);
+        clear ->
+            keep_rows([]);
         {rows, From} ->
             From ! {?MODULE, Rows},
             keep_rows(Rows)
