@@ -13,6 +13,7 @@ releases=(
     3a7d25a42e8caa04c6e48fda5ac80cae56eeae4d
     84335d5f7f96ff5954b5017bad1b8a38265ca9c6
     c2d19adbfb2ba81ac0c206522e830ad378e6ae1c
+    a35b11cc74a324c6edb5d121c2870d7433b555e7
 )
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
 cache=$(realpath -m -- "${BARREL_P2P_RELEASE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/released}")

@@ -21,7 +21,10 @@
     released_data_opens_with_its_contents/1,
     released_pin_records_reminders_and_fences_open/1,
     released_queues_open/1,
+    released_entities_open/1,
+    released_jobs_keep_their_attempts/1,
     released_tokens_and_revocations_hold/1,
+    a_released_cluster_name_holds/1,
     released_functions_keys_metrics_and_commands_exist/1,
     public_functions_return_the_same_as_in_the_release/1,
     a_node_is_upgraded_in_place/1,
@@ -39,7 +42,10 @@
     released_data_opens_with_its_contents,
     released_pin_records_reminders_and_fences_open,
     released_queues_open,
+    released_entities_open,
+    released_jobs_keep_their_attempts,
     released_tokens_and_revocations_hold,
+    a_released_cluster_name_holds,
     released_functions_keys_metrics_and_commands_exist
 ]).
 
@@ -70,6 +76,15 @@ groups() ->
             released_pin_records_reminders_and_fences_open,
             released_queues_open,
             released_tokens_and_revocations_hold,
+            a_rolling_upgrade_has_no_second_child_and_loses_no_reminder,
+            a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job
+        ]},
+        {release_a35b11c, [], Common ++ [
+            released_pin_records_reminders_and_fences_open,
+            released_queues_open,
+            released_entities_open,
+            released_jobs_keep_their_attempts,
+            a_released_cluster_name_holds,
             a_rolling_upgrade_has_no_second_child_and_loses_no_reminder,
             a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job
         ]}
@@ -168,8 +183,7 @@ released_pin_records_reminders_and_fences_open(Config) ->
     ?assertMatch({ok, Fence} when Fence > Stored, cluster:await(Keeper, {barrel_p2p, fence, [importer]}, ?WAIT_MS)).
 
 released_queues_open(Config) ->
-    _ = unpack_data(Config),
-    Keeper = cluster:start(?config(cluster, Config), keeper, (compat_nodes:new())#{cookie => ?COOKIE}),
+    Keeper = start_keeper(Config),
     ok = cluster:call(Keeper, barrel_p2p, cancel_reminder, [absent]),
     Mails = [{{mail, I}, 4102444800000 + I, I} || I <- lists:seq(6, 20)],
     List = fun() -> list_reminders(mails) end,
@@ -186,13 +200,41 @@ released_queues_open(Config) ->
     [{digest, Next, daily} | Rest] = cluster:run(Keeper, List),
     ?assertEqual({1000, Mails}, {Next rem 86400000, Rest}).
 
+%% The first ten carts were deleted.
+released_entities_open(Config) ->
+    Keeper = start_keeper(Config),
+    ok = compat_callbacks:start_entities(Keeper, carts, {map, cart_states}),
+    Call = fun(K, Request) ->
+        cluster:call(Keeper, barrel_p2p_entity, call, [carts, {cart, K}, Request, ?WAIT_MS])
+    end,
+    Stored = lists:duplicate(10, []) ++ [[K, tea] || K <- lists:seq(11, 50)],
+    ?assertEqual(Stored, [Call(K, items) || K <- lists:seq(1, 50)]),
+    ?assertEqual([{1, Keeper}, {3, Keeper}], [Call(K, {add, milk}) || K <- [10, 11]]),
+    ok = cluster:call(Keeper, barrel_p2p_entity, delete, [carts, {cart, 12}]),
+    Keeper = cluster:restart(?config(cluster, Config), Keeper),
+    ok = compat_callbacks:start_entities(Keeper, carts, {map, cart_states}),
+    ?assertEqual([[milk], [milk, 11, tea], [], [13, tea]], [Call(K, items) || K <- [10, 11, 12, 13]]).
+
+released_jobs_keep_their_attempts(Config) ->
+    Keeper = start_keeper(Config),
+    ok = compat_callbacks:start_worker(Keeper, work, #{}),
+    SetAside = fun() ->
+        Jobs = barrel_p2p_reminder:list_set_aside(work, 100),
+        lists:sort([{Key, I, Count} || #{key := Key, payload := I, attempts := Count} <- Jobs])
+    end,
+    cluster:await_equal(Keeper, SetAside, [{{bad, I}, I, 1} || I <- [1, 2, 3]], ?WAIT_MS),
+    ok = cluster:call(Keeper, barrel_p2p_reminder, retry, [work, {bad, 2}]),
+    cluster:await_equal(Keeper, {barrel_p2p_reminder, get, [work, {bad, 2}]}, not_found, ?WAIT_MS),
+    ?assertEqual([{{bad, I}, I, 1} || I <- [1, 3]], cluster:run(Keeper, SetAside)),
+    Later = [{{later, I}, 4102444800000 + I, I} || I <- lists:seq(1, 10)],
+    ?assertMatch([_, _ | Later], cluster:run(Keeper, fun list_reminders/1, [work])).
+
 %% The archive has an authority, three of its tokens, and the data of the node `holder', which has
 %% stored the revocation of one. All of them were made for this test.
 released_tokens_and_revocations_hold(Config) ->
     Cluster = ?config(cluster, Config),
-    Path = fun(Name) -> filename:join(cluster:dir(Cluster), Name) end,
-    {0, _} = test_os:command(["tar", "-xzf", ?config(tokens, Config), "-C", Path(".")], []),
-    ok = file:rename(Path("holder/data"), Path("data")),
+    Dir = unpack_tokens(Config),
+    Path = fun(Name) -> filename:join(Dir, Name) end,
     {ok, #{id := RevokedId}} = barrel_p2p_token:show({file, Path("revoked.token")}),
     {ok, [_, _, _] = Grants} = barrel_p2p_authority:list(Path("authority")),
     ?assertEqual([RevokedId], [Id || #{id := Id, revoked := true} <- Grants]),
@@ -211,6 +253,26 @@ released_tokens_and_revocations_hold(Config) ->
     New = Start(new, "new.token", #{start_app => true}),
     ok = cluster:call(New, barrel_p2p, join, [Holder, #{await => ?WAIT_MS}]),
     compat_nodes:await_members([Holder, New]).
+
+%% The archive has an authority, a token of the cluster `sample', and the data of the node `holder',
+%% which has stored that name. All of them were made for this test.
+a_released_cluster_name_holds(Config) ->
+    Cluster = ?config(cluster, Config),
+    Dir = unpack_tokens(Config),
+    InCluster = fun(Name) ->
+        Authority = filename:join(Dir, "authority"),
+        {ok, Token, _Grant} = barrel_p2p_authority:create(Authority, #{cluster => Name}),
+        (compat_nodes:new())#{os_env => [{"BARREL_P2P_TOKEN", binary_to_list(Token)}]}
+    end,
+    {1, Refusal} = cluster:boot_fails(Cluster, holder, InCluster("staging")),
+    ?assertMatch({match, _}, re:run(Refusal, "cluster sample"), Refusal),
+    Kept = [{"BARREL_P2P_TOKEN_FILE", filename:join(Dir, "kept.token")}],
+    Holder = cluster:start(Cluster, holder, (compat_nodes:new())#{os_env => Kept}),
+    {ok, _} = cluster:call(Holder, barrel_p2p, new_map, [m, #{persist => true}]),
+    ?assertEqual([{k, 1}], cluster:call(Holder, barrel_p2p, map_to_list, [m])),
+    Same = cluster:start(Cluster, same, InCluster("sample")),
+    Other = cluster:start(Cluster, other, InCluster("staging")),
+    ?assertEqual([pong, pang], [cluster:ping(Node, Holder) || Node <- [Same, Other]]).
 
 released_functions_keys_metrics_and_commands_exist(Config) ->
     #{functions := Modules, keys := Keys, metrics := Metrics, commands := Commands} = ?config(api, Config),
@@ -365,9 +427,9 @@ a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job(Config) ->
     compat_nodes:await_placement(Nodes),
     ok = barrel_p2p_soak_records:open(cluster:dir(Cluster)),
     %% one after the other, because released nodes that start a ring together start it twice
-    _ = [launch_workload(Cluster, Node, [N || N <- Nodes, N =< Node]) || Node <- Nodes],
-    roll_workload(Cluster, Names, compat_nodes:new()),
-    roll_workload(Cluster, Names, Released),
+    _ = [launch_workload(Config, Node, [N || N <- Nodes, N =< Node]) || Node <- Nodes],
+    roll_workload(Config, Names, compat_nodes:new()),
+    roll_workload(Config, Names, Released),
     _ = [ok = cluster:call(Node, compat_workload, stop_clients, []) || Node <- Nodes],
     await_records(fun compat_workload:missing_jobs/1),
     Records = barrel_p2p_soak_records:read(),
@@ -380,16 +442,17 @@ a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job(Config) ->
 
 %% Restarts each node with another version. While both versions run, children move because of a stop,
 %% a join, a drain and `resign/1'.
-roll_workload(Cluster, Names, Options) ->
+roll_workload(Config, Names, Options) ->
+    Cluster = ?config(cluster, Config),
     [A, B, C] = Nodes = lists:sort(maps:keys(Names)),
     Replace = fun(Node) ->
         ok = cluster:stop(Node, init_stop),
         Node = cluster:start(Cluster, map_get(Node, Names), Options),
-        launch_workload(Cluster, Node, Nodes)
+        launch_workload(Config, Node, Nodes)
     end,
     Resign = fun(Node) ->
         ok = cluster:call(Node, barrel_p2p, resign, [singleton]),
-        await_work(Nodes, {resigned, Node})
+        await_work(Config, Nodes, {resigned, Node})
     end,
     Replace(A),
     %% the order in which they lead: the oldest candidate first
@@ -398,17 +461,19 @@ roll_workload(Cluster, Names, Options) ->
     Replace(B),
     Replace(C).
 
-launch_workload(Cluster, Node, Working) ->
-    ok = cluster:call(Node, compat_workload, launch, [cluster:dir(Cluster)]),
-    await_work(Working, {launched, Node}).
+launch_workload(Config, Node, Working) ->
+    Dir = cluster:dir(?config(cluster, Config)),
+    ok = cluster:call(Node, compat_workload, launch, [?config(release, Config), Dir]),
+    await_work(Config, Working, {launched, Node}).
 
 %% Records an event, and waits until all nodes have worked after it.
-await_work(Nodes, Event) ->
+await_work(Config, Nodes, Event) ->
+    Release = ?config(release, Config),
     ok = barrel_p2p_soak_records:write({event, Event}),
     Earlier = length(barrel_p2p_soak_records:read()),
     await_records(fun(Records) ->
         Later = lists:nthtail(Earlier, Records),
-        [{Event, Work} || Work <- compat_workload:missing_work(Nodes, Later)]
+        [{Event, Work} || Work <- compat_workload:missing_work(Release, Nodes, Later)]
     end).
 
 await_records(FindMissing) ->
@@ -482,7 +547,11 @@ each_tool_version_works_with_each_node_version(Config) ->
     _ = [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [shared]) || Node <- [A, B]],
     _ = [cluster:await(Node, fun() -> length(barrel_p2p:list_services()) =:= 2 end, ?WAIT_MS) || Node <- [A, B]],
     #{commands := Offered} = ?config(api, Config),
-    Reading = ["status", "members", "views", "services", "groups", "leaders", "reminders", "maps", "streams", "trust list", "identity show"],
+    ok = maybe_start_entities_and_workers([A, B], lists:keyfind("entities", 1, Offered)),
+    Reading = [
+        "status", "members", "views", "services", "groups", "leaders", "rings", "entities",
+        "reminders", "queues", "maps", "streams", "trust list", "identity show"
+    ],
     Commands = [Command || Command <- Reading, lists:keymember(Command, 1, Offered)],
     Fields = fun(Tool, Node, Command) ->
         Words = string:lexemes(Command, " ") ++ ["--json", "--node", atom_to_list(Node)],
@@ -498,6 +567,12 @@ each_tool_version_works_with_each_node_version(Config) ->
     ],
     ok = file:del_dir_r(Runtime).
 
+maybe_start_entities_and_workers(_Nodes, false) ->
+    ok;
+maybe_start_entities_and_workers(Nodes, _Command) ->
+    lists:foreach(fun(Node) -> compat_callbacks:start_entities(Node, carts, memory) end, Nodes),
+    lists:foreach(fun(Node) -> compat_callbacks:start_worker(Node, work, #{}) end, Nodes).
+
 %%%===================================================================
 %%% Internal
 %%%===================================================================
@@ -507,6 +582,17 @@ unpack_data(Config) ->
     Dir = cluster:dir(?config(cluster, Config)),
     {0, _} = test_os:command(["tar", "-xzf", ?config(archive, Config), "-C", Dir, "--strip-components=1"], []),
     Dir.
+
+unpack_tokens(Config) ->
+    Dir = cluster:dir(?config(cluster, Config)),
+    {0, _} = test_os:command(["tar", "-xzf", ?config(tokens, Config), "-C", Dir], []),
+    ok = file:rename(filename:join(Dir, "holder/data"), filename:join(Dir, "data")),
+    Dir.
+
+%% Starts a current node on the released data.
+start_keeper(Config) ->
+    _ = unpack_data(Config),
+    cluster:start(?config(cluster, Config), keeper, (compat_nodes:new())#{cookie => ?COOKIE}).
 
 tool(Config, Name, Sources, Ebin) ->
     Tool = filename:join(?config(priv_dir, Config), Name ++ "_tool"),
@@ -526,7 +612,9 @@ list_reminders(Queue) ->
 stored_values("84335d5") ->
     #{keeper_pinned => 1798314080, other_pinned => 1798314071, fence => 117854311388872704};
 stored_values("c2d19ad") ->
-    #{keeper_pinned => 1798573247, other_pinned => 1798573236, fence => 117871296178159616}.
+    #{keeper_pinned => 1798573247, other_pinned => 1798573236, fence => 117871296178159616};
+stored_values("a35b11c") ->
+    #{keeper_pinned => 1798756590, other_pinned => 1798756575, fence => 117883311844556800}.
 
 %% What the map `prices' of the released data holds.
 prices() ->

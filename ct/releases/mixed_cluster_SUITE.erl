@@ -18,10 +18,11 @@
 %% Cases
 -export([
     both_versions_form_one_cluster/1,
-    only_links_to_released_nodes_lack_the_post_quantum_key_exchange/1,
+    a_link_has_the_best_key_exchange_of_both_versions/1,
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
     both_versions_admit_a_token_and_apply_its_revocation/1,
     a_released_node_ignores_the_name_of_a_cluster/1,
+    both_versions_refuse_a_node_of_another_cluster/1,
     a_released_node_dials_through_a_relay/1,
     a_released_node_is_a_relay/1,
     a_released_node_is_dialled_through_a_relay/1,
@@ -33,6 +34,8 @@
     a_node_without_queues_stores_their_reminders/1,
     jobs_share_a_queue_with_a_released_worker/1,
     a_released_worker_gets_a_run_that_is_set_aside/1,
+    each_version_retries_a_job_that_the_other_has_set_aside/1,
+    entities_of_a_killed_node_continue_on_the_other_version/1,
     the_roster_has_the_version_of_each_node/1,
     the_released_limits_hold_while_a_released_node_is_a_member/1,
     a_released_node_joins_a_node_with_more_names_than_it_holds/1,
@@ -59,7 +62,7 @@ all() ->
 groups() ->
     Common = [
         both_versions_form_one_cluster,
-        only_links_to_released_nodes_lack_the_post_quantum_key_exchange,
+        a_link_has_the_best_key_exchange_of_both_versions,
         released_nodes_stay_members_while_the_cluster_moves_to_tokens,
         a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
         a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
@@ -92,6 +95,19 @@ groups() ->
             a_released_node_is_dialled_through_a_relay,
             jobs_share_a_queue_with_a_released_worker,
             a_released_worker_gets_a_run_that_is_set_aside,
+            a_released_node_loses_the_names_of_a_killed_node_early
+        ]},
+        {release_a35b11c, [], Common ++ [
+            both_versions_share_groups_leaders_partitions_and_reminders,
+            the_roster_has_the_version_of_each_node,
+            both_versions_admit_a_token_and_apply_its_revocation,
+            both_versions_refuse_a_node_of_another_cluster,
+            a_released_node_dials_through_a_relay,
+            a_released_node_is_a_relay,
+            a_released_node_is_dialled_through_a_relay,
+            jobs_share_a_queue_with_a_released_worker,
+            each_version_retries_a_job_that_the_other_has_set_aside,
+            entities_of_a_killed_node_continue_on_the_other_version,
             a_released_node_loses_the_names_of_a_killed_node_early
         ]}
     ].
@@ -136,14 +152,19 @@ released_nodes_stay_members_while_the_cluster_moves_to_tokens(Config) ->
     First = cluster:restart(Cluster, First, #{env => []}),
     ?assertEqual([pang, pang, pong], [cluster:ping(Old, First), cluster:ping(First, Old), cluster:ping(First, Second)]).
 
-only_links_to_released_nodes_lack_the_post_quantum_key_exchange(Config) ->
+a_link_has_the_best_key_exchange_of_both_versions(Config) ->
     Cluster = ?config(cluster, Config),
     [Node, New] = [cluster:start(Cluster, Name, compat_nodes:new()) || Name <- [new1, new2]],
     [Initiator, Acceptor] = [cluster:start(Cluster, Name, compat_nodes:old(Config)) || Name <- [old1, old2]],
     [ok = cluster:connect(From, To) || {From, To} <- [{Initiator, Node}, {Node, Acceptor}, {Node, New}]],
     #{links := Links} = cluster:call(Node, barrel_p2p, info, []),
+    Released =
+        case ?config(release, Config) of
+            "a35b11c" -> x25519mlkem768;
+            _ -> x25519
+        end,
     ?assertEqual(
-        #{Initiator => x25519, Acceptor => x25519, New => x25519mlkem768},
+        #{Initiator => Released, Acceptor => Released, New => x25519mlkem768},
         maps:from_list([{binary_to_atom(Name), Group} || #{name := Name, key_exchange := Group} <- Links])
     ).
 
@@ -216,14 +237,7 @@ both_versions_admit_a_token_and_apply_its_revocation(Config) ->
 
 %% One node is rolled back with its named token and disk, and then connects two clusters.
 a_released_node_ignores_the_name_of_a_cluster(Config) ->
-    Cluster = ?config(cluster, Config),
-    Authority = filename:join(cluster:dir(Cluster), "authority"),
-    {ok, _} = barrel_p2p_authority:init(Authority, #{}),
-    Start = fun(Name, ClusterName, Options) ->
-        {ok, Token, _} = barrel_p2p_authority:create(Authority, #{cluster => ClusterName}),
-        Env = [{"BARREL_P2P_TOKEN", binary_to_list(Token)}],
-        cluster:start(Cluster, Name, Options#{os_env => Env})
-    end,
+    Start = create_authority(Config),
     Findings = fun() ->
         Found = barrel_p2p_doctor_cluster:findings(barrel_p2p_doctor_cluster:facts()),
         [{Id, Nodes} || #{id := Id, details := #{nodes := Nodes}} <- Found]
@@ -238,6 +252,27 @@ a_released_node_ignores_the_name_of_a_cluster(Config) ->
     ok = cluster:call(Other, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
     cluster:await_equal(New, Findings, [{clusters_merged, [Old]}], ?WAIT_MS),
     ?assertEqual([pong, pang], [cluster:ping(Other, Node) || Node <- [Old, New]]).
+
+both_versions_refuse_a_node_of_another_cluster(Config) ->
+    Start = create_authority(Config),
+    Old = Start(old, "production", compat_nodes:old(Config)),
+    New = Start(new, "production", compat_nodes:new()),
+    Other = Start(other, "staging", compat_nodes:new()),
+    ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
+    ?assertEqual([pang, pang], [cluster:ping(Other, Old), cluster:ping(Old, Other)]),
+    _ = cluster:await_log(Old, cluster:has_text(["staging", "production"]), ?WAIT_MS),
+    compat_nodes:await_members([Old, New]).
+
+%% Returns a function that starts a node with a token of the new authority.
+create_authority(Config) ->
+    Cluster = ?config(cluster, Config),
+    Authority = filename:join(cluster:dir(Cluster), "authority"),
+    {ok, _} = barrel_p2p_authority:init(Authority, #{}),
+    fun(Name, ClusterName, Options) ->
+        {ok, Token, _} = barrel_p2p_authority:create(Authority, #{cluster => ClusterName}),
+        Env = [{"BARREL_P2P_TOKEN", binary_to_list(Token)}],
+        cluster:start(Cluster, Name, Options#{os_env => Env})
+    end.
 
 both_versions_form_one_cluster(Config) ->
     Cluster = ?config(cluster, Config),
@@ -452,13 +487,57 @@ jobs_share_a_queue_with_a_released_worker(Config) ->
 journal_job(Key, Journal, _Info) ->
     coordination_node:append(Journal, {Key, node()}).
 
+each_version_retries_a_job_that_the_other_has_set_aside(Config) ->
+    [Old, New] = start_pair(Config),
+    fail_and_retry_job(first, Old, New),
+    fail_and_retry_job(second, New, Old).
+
+fail_and_retry_job(Queue, Failing, Other) ->
+    ok = compat_callbacks:start_worker(Failing, Queue, #{max_attempts => 2, backoff => {1, 1}}),
+    ok = cluster:call(Other, barrel_p2p_queue, add, [Queue, bad, {fails_on, Failing}]),
+    SetAside = fun() ->
+        Jobs = barrel_p2p_reminder:list_set_aside(Queue, 9),
+        [{Key, Count} || #{key := Key, attempts := Count} <- Jobs]
+    end,
+    cluster:await_equal(Other, SetAside, [{bad, 2}], ?WAIT_MS),
+    Worker = {barrel_p2p_queue, Queue},
+    ok = cluster:call(Failing, supervisor, terminate_child, [kernel_safe_sup, Worker]),
+    ok = compat_callbacks:start_worker(Other, Queue, #{}),
+    ok = cluster:call(Other, barrel_p2p_reminder, retry, [Queue, bad]),
+    cluster:await_equal(Failing, {barrel_p2p_reminder, get, [Queue, bad]}, not_found, ?WAIT_MS).
+
+%% `compat_SUITE' moves entities between the versions with orderly stops.
+entities_of_a_killed_node_continue_on_the_other_version(Config) ->
+    [Old, New] = start_pair(Config),
+    Start = fun(Node) -> compat_callbacks:start_entities(Node, carts, {map, cart_states}) end,
+    lists:foreach(Start, [Old, New]),
+    fill_entities_and_kill(Old, New, lists:seq(1, 30)),
+    SecondOld = start_member(Config, second, compat_nodes:old(Config), New),
+    ok = Start(SecondOld),
+    fill_entities_and_kill(New, SecondOld, lists:seq(31, 60)).
+
+fill_entities_and_kill(Killed, Survivor, Keys) ->
+    CallAll = fun(Request) -> [barrel_p2p_entity:call(carts, K, Request, ?WAIT_MS) || K <- Keys] end,
+    Holders = fun() ->
+        _ = CallAll(items),
+        Pids = [barrel_p2p_entity:whereis(carts, Key) || Key <- Keys],
+        lists:usort([node(Pid) || Pid <- Pids, is_pid(Pid)])
+    end,
+    cluster:await_equal(Survivor, Holders, lists:sort([Killed, Survivor]), ?WAIT_MS),
+    _ = [cluster:run(Node, CallAll, [{add, Node}]) || Node <- [Killed, Survivor]],
+    ok = cluster:stop(Killed, sigkill),
+    %% a call that is sent before the node is known to be down exits with `nodedown'
+    compat_nodes:await_members([Survivor]),
+    ?assertEqual([[Survivor, Killed] || _ <- Keys], cluster:run(Survivor, CallAll, [items])).
+
 the_roster_has_the_version_of_each_node(Config) ->
     [Old, New] = start_pair(Config),
     Other = start_member(Config, other, compat_nodes:new(), Old),
     compat_nodes:await_placement(lists:sort([Old, New, Other])),
     Ask = fun(Function, Arguments) -> cluster:call(New, barrel_p2p_roster, Function, Arguments) end,
     ?assertEqual(?config(release, Config) =:= "84335d5", Ask(lacks_tenures, [Old])),
-    ?assertEqual([false, true], [Ask(follows_holders, [Node]) || Node <- [Old, Other]]),
+    ?assertEqual(?config(release, Config) =:= "a35b11c", Ask(follows_holders, [Old])),
+    ?assert(Ask(follows_holders, [Other])),
     ok = cluster:stop(Old, init_stop),
     cluster:await(New, fun() -> not lists:member(Old, barrel_p2p_roster:participants()) end, ?WAIT_MS).
 

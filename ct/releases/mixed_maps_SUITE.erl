@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Maps with a long history on released and current nodes. Released nodes move values, close logs,
-%%% and accept the logs of at most 4,096 departed writers.
+%%% Maps with a long history on released and current nodes. Nodes before 0.3.0 move values, close
+%%% logs, and accept the logs of at most 4,096 departed writers.
 %%%
 %%% The groups are those of `mixed_cluster_SUITE'.
 -module(mixed_maps_SUITE).
@@ -19,7 +19,9 @@
     a_partial_replica_becomes_whole_after_its_upgrade/1,
     a_long_history_causes_no_storm_of_syncs_with_a_released_node/1,
     a_key_with_more_logs_than_a_released_node_keeps_loses_no_value/1,
-    a_file_with_removals_opens_whole_on_the_released_version/1
+    a_file_with_removals_opens_whole_on_the_released_version/1,
+    a_long_history_passes_through_a_released_node/1,
+    each_version_confirms_the_copies_of_the_other/1
 ]).
 
 -define(MAP, shared).
@@ -46,7 +48,16 @@ groups() ->
         a_key_with_more_logs_than_a_released_node_keeps_loses_no_value,
         a_file_with_removals_opens_whole_on_the_released_version
     ],
-    [{Group, [], Cases} || Group <- [release_3a7d25a, release_84335d5, release_c2d19ad]].
+    [
+        {release_3a7d25a, [], Cases},
+        {release_84335d5, [], Cases},
+        {release_c2d19ad, [], Cases},
+        {release_a35b11c, [], [
+            a_file_with_removals_opens_whole_on_the_released_version,
+            a_long_history_passes_through_a_released_node,
+            each_version_confirms_the_copies_of_the_other
+        ]}
+    ].
 
 init_per_group(Group, Config) ->
     "release_" ++ Release = atom_to_list(Group),
@@ -172,6 +183,33 @@ a_file_with_removals_opens_whole_on_the_released_version(Config) ->
     ok = cluster:stop(Node, init_stop),
     Node = start(Config, node, current, []),
     assert_content([Node], Again).
+
+a_long_history_passes_through_a_released_node(Config) ->
+    Past = write_past(Config, source, #{writers => 8000, starts => 2000}),
+    Source = start(Config, source, current, []),
+    Old = start(Config, old, released, [Source]),
+    await_content([Old], Past),
+    await_equal_files(Config, [Source, Old]),
+    ok = cluster:stop(Source, init_stop),
+    Final = put(Old, [{1, replaced}], remove(Old, [2], Past)),
+    Late = start(Config, late, current, [Old]),
+    await_content([Late], Final),
+    assert_content([Old, Late], Final).
+
+each_version_confirms_the_copies_of_the_other(Config) ->
+    New = start(Config, new, current, []),
+    Old = start(Config, old, released, [New]),
+    compat_nodes:await_members([Old, New]),
+    Copies = #{copies => 2, timeout => ?WAIT_MS div 2},
+    lists:foreach(
+        fun({Writer, Keeper}) ->
+            ok = cluster:call(Writer, barrel_p2p_map, put, [?MAP, Writer, value, Copies]),
+            await_value(Keeper, Writer, {ok, value}),
+            ok = cluster:call(Writer, barrel_p2p_map, remove, [?MAP, Writer, Copies]),
+            await_value(Keeper, Writer, not_found)
+        end,
+        [{Old, New}, {New, Old}]
+    ).
 
 %%%===================================================================
 %%% Nodes

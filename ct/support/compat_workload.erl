@@ -3,23 +3,24 @@
 %%%
 %%% @doc An application that is written against the API of `c2d19ad': counters in a singleton and in a
 %%% named ring, a worker of a queue, and clients that keep calling the counters and setting jobs.
+%%% For `a35b11c' it also has entities in memory and in a map, and its worker is a `barrel_p2p_queue'.
 %%%
 %%% All of them append to {@link barrel_p2p_soak_records}, from which the test reads the outcome.
 -module(compat_workload).
 
 %% API: on a node
--export([launch/1, stop_clients/0]).
+-export([launch/2, stop_clients/0]).
 %% API: the records
--export([missing_work/2, failures/1, wrong_counts/1, missing_jobs/1]).
+-export([missing_work/3, failures/1, wrong_counts/1, missing_jobs/1]).
 %% Callbacks
--export([start/2, stop/1, init/1, start_process/1]).
+-export([start/2, stop/1, init/1, start_process/1, run_job/3]).
 
 -type records() :: [{Ms :: integer(), node(), Fact :: tuple()}].
 
 -define(RECORDS, barrel_p2p_soak_records).
--define(CLIENTS, [singleton_client, ring_client, queue_client]).
 -define(PARTITIONS, 16).
-%% The release hands over at most 4 MiB.
+-define(ENTITY_KEYS, 16).
+%% `c2d19ad' hands over at most 4 MiB.
 -define(SINGLETON_BYTES, (3 bsl 20)).
 -define(PARTITION_BYTES, (64 bsl 10)).
 -define(CALL_MS, 25000).
@@ -32,22 +33,24 @@
 %%%===================================================================
 
 %% @doc Starts the application.
--spec launch(Records :: file:filename()) -> ok.
-launch(Records) ->
+-spec launch(Release :: string(), Records :: file:filename()) -> ok.
+launch(Release, Records) ->
     ok = ?RECORDS:open(Records),
-    Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, []}}],
+    Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, Release}}],
     ok = application:load({application, ?MODULE, Keys}),
     application:start(?MODULE, permanent).
 
 %% @doc Returns when the clients of this node have recorded their last request.
 -spec stop_clients() -> ok.
 stop_clients() ->
-    lists:foreach(fun(Id) -> ok = supervisor:terminate_child(?MODULE, Id) end, ?CLIENTS).
+    Clients = [Id || {{client, _} = Id, _, _, _} <- supervisor:which_children(?MODULE)],
+    lists:foreach(fun(Id) -> ok = supervisor:terminate_child(?MODULE, Id) end, Clients).
 
 %% @doc Returns `[]' if each node has called every counter, had an answer from every node, and run a job.
--spec missing_work([node()], records()) -> [tuple()].
-missing_work(Nodes, Records) ->
-    Calls = [{called, Id} || Id <- [singleton | lists:seq(0, ?PARTITIONS - 1)]],
+-spec missing_work(Release :: string(), [node()], records()) -> [tuple()].
+missing_work(Release, Nodes, Records) ->
+    Entities = [{Name, Key} || {Name, _} <- entities(Release), Key <- lists:seq(1, ?ENTITY_KEYS)],
+    Calls = [{called, Id} || Id <- [singleton | lists:seq(0, ?PARTITIONS - 1)] ++ Entities],
     Answers = [{answer_from, Node} || Node <- Nodes],
     Expected = [{Node, Work} || Node <- Nodes, Work <- [ran | Calls ++ Answers]],
     Expected -- [{Node, Work} || {_, Node, Fact} <- Records, Work <- to_work(Fact)].
@@ -79,16 +82,16 @@ missing_jobs(Records) ->
 %%% Callbacks
 %%%===================================================================
 
--spec start(application:start_type(), []) -> supervisor:startlink_ret().
-start(_Type, []) ->
-    supervisor:start_link({local, ?MODULE}, ?MODULE, []).
+-spec start(application:start_type(), Release :: string()) -> supervisor:startlink_ret().
+start(_Type, Release) ->
+    supervisor:start_link({local, ?MODULE}, ?MODULE, Release).
 
 -spec stop([]) -> ok.
 stop(_State) ->
     ok.
 
--spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
-init([]) ->
+-spec init(Release :: string()) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
+init(Release) ->
     Singleton = barrel_p2p_singleton:child_spec(#{
         name => singleton,
         start => {compat_counter, start_link, [?SINGLETON_BYTES, singleton]}
@@ -98,13 +101,21 @@ init([]) ->
         partitions => ?PARTITIONS,
         start => {compat_counter, start_link, [?PARTITION_BYTES]}
     }),
-    Processes = [
-        #{id => Id, start => {?MODULE, start_process, [Id]}, shutdown => infinity}
-     || Id <- [worker | ?CLIENTS]
+    Common = #{module => compat_callbacks, partitions => ?PARTITIONS},
+    Entities = [
+        barrel_p2p_entity:child_spec(Common#{name => Name, store => Store})
+     || {Name, Store} <- entities(Release)
     ],
-    {ok, {#{intensity => 0}, [Singleton, Ring | Processes]}}.
+    Targets = [singleton, ring, queue | [{entity, Name} || {Name, _} <- entities(Release)]],
+    Clients = [process_spec({client, Target}) || Target <- Targets],
+    {ok, {#{intensity => 0}, [Singleton, Ring, worker_spec(Release) | Entities ++ Clients]}}.
 
--spec start_process(atom()) -> {ok, pid()}.
+-spec run_job(Key :: term(), job, Info :: map()) -> ok.
+run_job(Key, job, _Info) ->
+    timer:sleep(?JOB_MS),
+    ?RECORDS:write({ran, Key}).
+
+-spec start_process(worker | {client, term()}) -> {ok, pid()}.
 start_process(Id) ->
     proc_lib:start_link(erlang, apply, [fun init_process/1, [Id]]).
 
@@ -112,12 +123,21 @@ start_process(Id) ->
 %%% Internal
 %%%===================================================================
 
+entities("c2d19ad") -> [];
+entities("a35b11c") -> [{in_memory, memory}, {in_map, {map, entity_states}}].
+
+worker_spec("c2d19ad") -> process_spec(worker);
+worker_spec("a35b11c") -> barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, run_job}}).
+
+process_spec(Id) ->
+    #{id => Id, start => {?MODULE, start_process, [Id]}, shutdown => infinity}.
+
 %% A stop ends the worker in the middle of a job, and a client only between two requests.
 init_process(worker) ->
     ok = barrel_p2p:subscribe_reminders(self(), #{queue => jobs}),
     ok = proc_lib:init_ack({ok, self()}),
     run_jobs();
-init_process(Client) ->
+init_process({client, Client}) ->
     _ = process_flag(trap_exit, true),
     ok = proc_lib:init_ack({ok, self()}),
     run_client(Client, 1).
@@ -125,8 +145,7 @@ init_process(Client) ->
 run_jobs() ->
     receive
         {barrel_p2p_reminder, Key, job, Fence} ->
-            timer:sleep(?JOB_MS),
-            ok = ?RECORDS:write({ran, Key}),
+            ok = run_job(Key, job, #{}),
             ok = barrel_p2p:ack_reminder(Key, Fence)
     end,
     run_jobs().
@@ -143,13 +162,17 @@ run_client(Client, Number) ->
         run_client(Client, Number + 1)
     end.
 
-send_request(singleton_client, _Number) ->
+send_request(singleton, _Number) ->
     {Count, Holder} = barrel_p2p_singleton:call(singleton, add, ?CALL_MS),
     {counted, singleton, Count, Holder};
-send_request(ring_client, Number) ->
+send_request(ring, Number) ->
     {Count, Holder} = barrel_p2p_shard_children:call(counters, Number, add, ?CALL_MS),
     {counted, erlang:phash2(Number, ?PARTITIONS), Count, Holder};
-send_request(queue_client, Number) ->
+send_request({entity, Name}, Number) ->
+    Key = 1 + Number rem ?ENTITY_KEYS,
+    {Count, Holder} = barrel_p2p_entity:call(Name, Key, {add, 0}, ?CALL_MS),
+    {counted, {Name, Key}, Count, Holder};
+send_request(queue, Number) ->
     Key = {node(), erlang:system_info(creation), Number},
     %% some jobs become due after their node has stopped
     ok = barrel_p2p:remind_after(Key, (Number rem 4) * 1000, job, #{queue => jobs}),

@@ -28,7 +28,9 @@ added_parts("3a7d25a") ->
 added_parts("84335d5") ->
     [fun groups/1, fun leaders/1, fun placement/1, fun reminders/1, fun discovery/1, fun operation/1];
 added_parts("c2d19ad") ->
-    added_parts("84335d5") ++ [fun directory/1, fun children/1, fun queues/1, fun text/1].
+    added_parts("84335d5") ++ [fun directory/1, fun children/1, fun queues/1, fun text/1];
+added_parts("a35b11c") ->
+    added_parts("c2d19ad") ++ [fun map_queries/1, fun kept_states/1, fun entities/1, fun jobs/1].
 
 %% @doc Returns the calls whose result lacks something that `Old' has. `New' may have more, such as extra map keys.
 differences(Old, New) when length(Old) =:= length(New) ->
@@ -423,6 +425,50 @@ text(_) ->
     false = call(barrel_p2p_text, is_printable, [$\e]),
     "{a,1}" = call(barrel_p2p_text, term, [{a, 1}]),
     _ = call(barrel_p2p_text, value, [name]).
+
+map_queries(_) ->
+    {ok, _} = barrel_p2p:new_map(queried),
+    ok = call(barrel_p2p_map, await, [queried, ?WAIT_MS]),
+    {error, _} = call(barrel_p2p_map, await, [none, 0]),
+    ok = call(barrel_p2p_map, put, [queried, key, 2, #{copies => 1}]),
+    {error, _} = call(barrel_p2p_map, put, [queried, key, 3, #{colour => red}]),
+    1 = call(barrel_p2p_map, size, [queried]),
+    3 = call(barrel_p2p_map, fold, [queried, fun(key, Value, Sum) -> Sum + Value end, 1]),
+    [key] = call(barrel_p2p_map, select, [queried, [{{'$1', 2}, [], ['$1']}]]),
+    ok = call(barrel_p2p_map, remove, [queried, key, #{copies => 1}]).
+
+kept_states(_) ->
+    ok = call(barrel_p2p_singleton, discard_state, [counter]),
+    ok = call(barrel_p2p_shard_children, discard_state, [ring, all]).
+
+entities(_) ->
+    Options = #{name => carts, module => compat_callbacks, partitions => 4},
+    #{id := _} = call(barrel_p2p_entity, child_spec, [Options]),
+    {error, _} = call(barrel_p2p_entity, start_link, [Options#{colour => red}]),
+    {ok, Host} = call(barrel_p2p_entity, start_link, [Options]),
+    undefined = call(barrel_p2p_entity, whereis, [carts, key]),
+    ok = call(barrel_p2p_entity, cast, [carts, key, {add, tea}]),
+    [tea] = call(barrel_p2p_entity, call, [carts, key, items, ?WAIT_MS]),
+    {raised, exit, _} = call(barrel_p2p_entity, call, [none, key, items, 1]),
+    true = is_pid(call(barrel_p2p_entity, whereis, [carts, key])),
+    1 = call(barrel_p2p_entity, count, [carts]),
+    ok = call(barrel_p2p_entity, delete, [carts, key]),
+    ok = gen_server:stop(Host).
+
+jobs(_) ->
+    Options = #{queue => work, run => {compat_callbacks, run_job}, max_attempts => 1},
+    #{id := _} = call(barrel_p2p_queue, child_spec, [Options]),
+    {error, _} = call(barrel_p2p_queue, start_link, [#{queue => work}]),
+    {ok, Worker} = call(barrel_p2p_queue, start_link, [Options]),
+    ok = call(barrel_p2p_queue, add, [work, later, payload, #{delay => 3600000}]),
+    {error, exists} = call(barrel_p2p_queue, add, [work, later, payload, #{if_absent => true}]),
+    ok = call(barrel_p2p_queue, cancel, [work, later]),
+    ok = call(barrel_p2p_queue, add, [work, bad, {fails_on, node()}]),
+    true = cluster:poll(fun() -> barrel_p2p_reminder:list_set_aside(work, 1) =/= [] end, ?WAIT_MS, 10),
+    [#{key := bad}] = call(barrel_p2p_reminder, list_set_aside, [work, 9]),
+    ok = gen_server:stop(Worker),
+    ok = call(barrel_p2p_reminder, retry, [work, bad]),
+    not_found = call(barrel_p2p_reminder, retry, [work, later]).
 
 identity(_) ->
     Dir = filename:absname("spare_keys"),
