@@ -75,6 +75,7 @@ init([]) ->
     ok = barrel_p2p_drain_flag:clear(),
     ok = barrel_p2p_join_status:create_table(),
     ok = barrel_p2p_join_wait:create_table(),
+    ok = barrel_p2p_first_join:create_table(),
     ok = barrel_p2p_lifecycle:create_table(),
     ok = barrel_p2p_coordination:create_table(),
     ok = barrel_p2p_roster:create_table(),

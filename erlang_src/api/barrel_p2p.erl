@@ -538,7 +538,10 @@ list_services() ->
     barrel_p2p_registry:list_services().
 
 %% @doc Returns a process with this name, preferring the local one: `{ok, Pid}' if it is local, `{ok, Node, Pid}'
-%% otherwise. This is an ETS lookup and never blocks.
+%% otherwise. This is an ETS lookup.
+%%
+%% Only during the first join of this node does it wait for an unknown name: until the name arrives or each
+%% contact has synced or failed, and at most until 2 seconds after that join began.
 -spec whereis_service(Name :: term()) -> {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name) ->
     whereis_service(Name, #{}).
@@ -546,7 +549,8 @@ whereis_service(Name) ->
 %% @doc Like {@link whereis_service/1}, with options.
 %% <dl>
 %% <dt>`retries'</dt>
-%%   <dd>If the name is unknown, waits up to this many times 500 ms for a registration. The default is 0.</dd>
+%%   <dd>If the name is unknown, waits up to this many times 500 ms for a registration, instead of
+%%   waiting for the first join. With 0 the call never waits.</dd>
 %% <dt>`strategy'</dt>
 %%   <dd>`local_first' (the default) picks the local process, else a random one. `random' picks a random one.
 %%   `nearest' picks the local process, else the one on the linked node with the shortest round trip.</dd>

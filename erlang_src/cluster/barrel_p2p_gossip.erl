@@ -219,6 +219,8 @@ new() ->
     ok = barrel_p2p_endpoint:add_listener(?MODULE),
     %% after a restart of this process the table still lists the members, but the neighbours are unknown
     Present = maps:from_keys([{node_up, Node} || Node <- barrel_p2p_directory:members()], false),
+    %% the start of the application may return before these contacts are dialled
+    lists:foreach(fun barrel_p2p_first_join:add_contact/1, barrel_p2p_contacts:names() -- [node()]),
     update_status(started, #state{present = Present}).
 
 %% @private Starts the gossip node of the open endpoint, or a standalone one.
@@ -238,11 +240,18 @@ update_status(Event, State) ->
     update_wait(Event, lists:foldl(fun output/2, State, barrel_p2p_join_status:handle_event(Event))).
 
 update_wait(Event, State) ->
+    ok = update_first_join(Event),
     Apply = fun
         ({redial, Nodes}, Acc) -> join_all(Nodes, Acc);
         (Output, Acc) -> output(Output, Acc)
     end,
     lists:foldl(Apply, State, barrel_p2p_join_wait:handle_event(Event)).
+
+update_first_join({dialling, Node}) -> barrel_p2p_first_join:add_contact(Node);
+update_first_join({contact_joined, Node}) -> barrel_p2p_first_join:remove_contact(Node);
+update_first_join({join_failed, Node, _Reason}) -> barrel_p2p_first_join:remove_contact(Node);
+update_first_join(Event) when Event =:= leave; Event =:= name_lost -> barrel_p2p_first_join:remove_contacts();
+update_first_join(_Event) -> ok.
 
 note_dial(Name, ok, State) -> update_wait({dialling, node_of(Name)}, State);
 note_dial(_Name, {error, _}, State) -> State.

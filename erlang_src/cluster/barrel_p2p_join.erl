@@ -237,7 +237,11 @@ identify(Address) ->
 start_identify(Contact, Then) ->
     case barrel_p2p_endpoint:info() of
         #{mode := member} ->
-            _ = proc_lib:spawn(fun() -> finish_identify(identify_host(Contact), Contact, Then) end),
+            ok = barrel_p2p_first_join:add_contact(Contact),
+            _ = proc_lib:spawn(fun() ->
+                _ = finish_identify(identify_host(Contact), Contact, Then),
+                barrel_p2p_first_join:remove_contact(Contact)
+            end),
             ok;
         _ ->
             {error, not_listening}

@@ -77,6 +77,8 @@
     failing_since :: integer() | undefined,
     subscribers :: barrel_p2p_subscribers:subscribers([filter_test()]),
     waiting = #{} :: #{name() => #{reference() => gen_server:from()}},
+    %% the lookups that wait for the first join; each has its own timeout
+    first_lookups = #{} :: #{name() => [gen_server:from()]},
     conflicts = barrel_p2p_conflicts:new() :: barrel_p2p_conflicts:state(),
     conflict_broadcasts :: barrel_p2p_entries:subscription(),
     %% this node is draining: its services are visible only locally
@@ -159,8 +161,8 @@ lookup_local(Name) ->
 list_services() ->
     barrel_p2p_services:names().
 
-%% @doc Returns one process with this name, and its node if it is remote. Blocks only with `retries': up
-%% to 500 ms per retry, until a registration arrives.
+%% @doc Returns one process with this name, and its node if it is remote. Waits for an unknown name
+%% up to 500 ms per retry or, without `retries', as {@link barrel_p2p_first_join} says.
 -spec whereis_service(name(), options()) -> {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name, Options) ->
     Wait = retry_timeout(maps:get(retries, Options, 0)),
@@ -169,6 +171,10 @@ whereis_service(Name, Options) ->
         [] when Wait > 0 ->
             ok = gen_server:call(?MODULE, {await, barrel_p2p_canonical:normalize(Name), Wait}, infinity),
             whereis_service(Name, Options#{retries => 0});
+        [] when not is_map_key(retries, Options) ->
+            ok = await_first_join(Name, barrel_p2p_first_join:time_left()),
+            %% also without a wait, because the join may have ended since the first read
+            whereis_service(Name, Options#{retries => 0});
         [] ->
             {error, not_found};
         Pids ->
@@ -176,6 +182,19 @@ whereis_service(Name, Options) ->
                 Pid when node(Pid) =:= node() -> {ok, Pid};
                 Pid -> {ok, node(Pid), Pid}
             end
+    end.
+
+await_first_join(_Name, 0) ->
+    ok;
+await_first_join(Name, Ms) ->
+    try
+        case barrel_p2p_first_join:may_wait() of
+            true -> gen_server:call(?MODULE, {await_first_join, barrel_p2p_canonical:normalize(Name)}, Ms);
+            false -> ok
+        end
+    catch
+        %% the time is up, or the server has exited
+        exit:{_, {gen_server, call, _}} -> ok
     end.
 
 preferred_tags(#{prefer := Keys}) when length(Keys) >= 0 -> barrel_p2p_member_tags:own(Keys);
@@ -324,6 +343,14 @@ handle_call({await, Name, Ms}, From, #state{waiting = Waiting} = State) ->
         _ ->
             {reply, ok, State}
     end;
+handle_call({await_first_join, Name}, From, #state{first_lookups = Lookups} = State) ->
+    case barrel_p2p_services:pids(Name) =:= [] andalso barrel_p2p_first_join:time_left() > 0 of
+        true ->
+            Others = maps:get(Name, Lookups, []),
+            {noreply, State#state{first_lookups = Lookups#{Name => [From | Others]}}};
+        false ->
+            {reply, ok, State}
+    end;
 handle_call({subscribe, Pid, Filter}, _From, #state{subscribers = Subscribers} = State) ->
     Filters = barrel_p2p_subscribers:get(Pid, Subscribers, []),
     More =
@@ -371,6 +398,11 @@ handle_other_info({timeout, Timer, {await_timeout, Name}}, #state{waiting = Wait
             };
         _ ->
             State
+    end;
+handle_other_info(first_join_changed, #state{first_lookups = Lookups} = State) ->
+    case barrel_p2p_first_join:time_left() of
+        0 -> lists:foldl(fun wake_first_lookups/2, State, maps:keys(Lookups));
+        _ -> State
     end;
 handle_other_info({timeout, Timer, {expire_exit_note, Name}}, State) ->
     change({expire, Name, Timer}, State);
@@ -575,13 +607,16 @@ matches(all, _Name) -> true;
 matches({name, Wanted}, Name) -> Wanted =:= Name;
 matches({match, _Pattern, Spec}, Name) -> ets:match_spec_run([{Name}], Spec) =/= [].
 
-wake_waiters({service_registered, Name, _Node}, #state{waiting = Waiting} = State) when is_map_key(Name, Waiting) ->
-    {Waiters, Rest} = maps:take(Name, Waiting),
+wake_waiters({service_registered, Name, _Node}, #state{waiting = Waiting} = State) ->
     Wake = fun(Timer, From) ->
         _ = erlang:cancel_timer(Timer),
         gen_server:reply(From, ok)
     end,
-    ok = maps:foreach(Wake, Waiters),
-    State#state{waiting = Rest};
+    ok = maps:foreach(Wake, maps:get(Name, Waiting, #{})),
+    wake_first_lookups(Name, State#state{waiting = maps:remove(Name, Waiting)});
 wake_waiters(_Change, State) ->
     State.
+
+wake_first_lookups(Name, #state{first_lookups = Lookups} = State) ->
+    lists:foreach(fun(From) -> gen_server:reply(From, ok) end, maps:get(Name, Lookups, [])),
+    State#state{first_lookups = maps:remove(Name, Lookups)}.
