@@ -360,7 +360,7 @@ do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
         SetupTime
     end,
     {Stream, Peer} =
-        case barrel_p2p_dial:open(Node, Open, Time) of
+        case barrel_p2p_dist_log:watch_dial(Node, fun() -> barrel_p2p_dial:open(Node, Open, Time) end) of
             {ok, Opened, OpenedPeer} -> {Opened, OpenedPeer};
             {error, Reason} -> ?shutdown2(Node, Reason)
         end,
