@@ -4,7 +4,7 @@
 %%% @doc Runs a cluster of real nodes on this machine, for the tests of applications.
 %%%
 %%% ```
-%%% {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{applications => [my_app]}),
+%%% {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{profile => drop_in, applications => [my_app]}),
 %%% [A, B, C] = barrel_p2p_test_cluster:nodes(Cluster),
 %%% ok = barrel_p2p_test_cluster:call(Cluster, A, fun my_app:put/2, [key, value]),
 %%% ok = barrel_p2p_test_cluster:partition(Cluster, [[A, B], [C]]),
@@ -23,6 +23,8 @@
 %%% A cluster has an owner, by default the process that starts it. When the owner exits, all nodes are killed and the
 %%% temporary directory is removed. If the test VM dies, the nodes end and the directory stays. In Common Test, `init_per_suite' and `init_per_testcase' may run in processes that
 %%% exit before the case ends, so start the cluster in the case or set `owner'.
+%%%
+%%% In an ExUnit module, write `@after_compile :barrel_p2p_test_cluster' so that its functions can run on the nodes.
 %%%
 %%% All timeouts are in milliseconds. Functions that need a running node raise `{not_running, Node}' or
 %%% `{unknown_node, Node}'.
@@ -59,6 +61,8 @@
     cut_direct/2,
     heal/1
 ]).
+%% Callback of Elixir's compiler
+-export(['__after_compile__'/2]).
 %% For tests
 -export([node_name/2, in_order/1, in_parallel/1]).
 %% gen_server
@@ -72,6 +76,7 @@
 %% A function that {@link await/4} calls on a node.
 
 -type options() :: #{
+    profile => default | drop_in,
     name => atom(),
     dir => file:filename(),
     env => [{atom(), term()}],
@@ -84,10 +89,13 @@
 }.
 %% The options of a cluster.
 %% <ul>
+%% <li>`profile': `drop_in' gives the nodes the flags of the installer, and so a full mesh. They also get
+%% the configuration of the applications in this VM, except directories, addresses, contacts and
+%% credentials of `barrel_p2p'. The default is a partial mesh without that configuration.</li>
 %% <li>`name': the prefix of the node names. The default gives `node01@127.0.0.1' and so on.</li>
 %% <li>`dir': the directory for all files. The default is a temporary one, which is removed when the
 %% cluster stops.</li>
-%% <li>`env': the application environment of `barrel_p2p'.</li>
+%% <li>`env': the application environment of `barrel_p2p'. It overrides the profile.</li>
 %% <li>`args': further arguments of `erl'. They override those of the cluster.</li>
 %% <li>`applications': the applications to start on each node after `barrel_p2p'.</li>
 %% <li>`join': whether the nodes join each other before {@link start/2} returns. The default is
@@ -99,6 +107,7 @@
 
 -record(node, {
     name :: node(),
+    profile = default :: default | drop_in,
     %% `undefined' while the node is stopped.
     keeper :: pid() | undefined,
     up :: barrel_p2p_test_node:up() | undefined,
@@ -184,7 +193,17 @@ call(Cluster, Node, Fun, Arguments) ->
 -spec call(cluster(), node(), module(), Function :: atom(), Arguments :: [term()]) -> term().
 call(Cluster, Node, Module, Function, Arguments) ->
     #{peer := Peer} = up(Cluster, Node),
-    peer:call(Peer, Module, Function, Arguments, infinity).
+    try
+        peer:call(Peer, Module, Function, Arguments, infinity)
+    catch
+        error:undef:Stack ->
+            ok = barrel_p2p_test_code:explain_undef(Stack),
+            erlang:raise(error, undef, Stack);
+        %% from the process that evaluates a condition
+        error:{undef, Origin}:Stack when is_list(Origin) ->
+            ok = barrel_p2p_test_code:explain_undef(Origin),
+            erlang:raise(error, {undef, Origin}, Stack)
+    end.
 
 %% @doc Waits until `Condition' returns `true' on a node. It is evaluated after each membership event and every 100 ms.
 %% After `Ms' the error contains its last result.
@@ -198,14 +217,20 @@ await_members(Cluster, Ms) ->
     await_members(Cluster, running(Cluster), Ms).
 
 %% @doc Waits until each of `Nodes' sees exactly `Nodes' as members. After `Ms' the error lists the nodes that do not,
-%% each with `{timeout, Members}'.
+%% each with `{timeout, Members}'. With the profile `drop_in' it also waits until they are connected
+%% and `global' has synced.
 -spec await_members(cluster(), [node()], timeout()) -> ok | {error, [{node(), Seen :: term()}]}.
 await_members(Cluster, Nodes, Ms) ->
-    Condition = {barrel_p2p_test_node, knows, [Nodes]},
-    Results = in_parallel([fun() -> {Node, await(Cluster, Node, Condition, Ms)} end || Node <- Nodes]),
+    Results = in_parallel([fun() -> {Node, await_members_on(Cluster, Node, Nodes, Ms)} end || Node <- Nodes]),
     case [{Node, Reason} || {Node, {error, Reason}} <- Results] of
         [] -> ok;
         Late -> {error, Late}
+    end.
+
+await_members_on({_, Table} = Cluster, Node, Nodes, Ms) ->
+    case ets:lookup(Table, Node) of
+        [#node{profile = drop_in}] -> call(Cluster, Node, barrel_p2p_test_node, await_mesh, [Nodes, Ms]);
+        _ -> await(Cluster, Node, {barrel_p2p_test_node, knows, [Nodes]}, Ms)
     end.
 
 %% @doc Starts a node with the next number. It joins the others unless `join' is `false'. Returns when the node runs.
@@ -264,6 +289,11 @@ cut_direct({Server, _}, Groups) ->
 -spec heal(cluster()) -> ok.
 heal({Server, _}) ->
     gen_server:call(Server, heal, infinity).
+
+%% @private
+-spec '__after_compile__'(Environment :: map(), Beam :: binary()) -> ok.
+'__after_compile__'(_Environment, Beam) ->
+    barrel_p2p_test_code:keep(Beam).
 
 %%%===================================================================
 %%% gen_server
@@ -393,15 +423,27 @@ boot_and_start(Nodes, State) ->
     all_ok([fun() -> boot_all(Nodes, State) end, fun() -> start_all(Nodes, State) end]).
 
 %% Boots the VMs. With this library's carrier their ports are then known, so a partition applies before they join.
-boot_all(Nodes, #state{table = Table} = State) ->
-    Keepers = [{Node, barrel_p2p_test_node:start(spec(Node, State))} || Node <- Nodes],
+boot_all(_Nodes, #state{options = #{profile := Name}}) when Name =/= default, Name =/= drop_in ->
+    {error, {invalid_option, {profile, Name}}};
+boot_all(Nodes, #state{table = Table, options = Options} = State) ->
+    Name = maps:get(profile, Options, default),
+    Profile = barrel_p2p_test_profile:read(Name, maps:get(applications, Options, [])),
+    Keepers = [{Node, barrel_p2p_test_node:start(spec(Node, Profile, State))} || Node <- Nodes],
     Results = [{Node, Keeper, barrel_p2p_test_node:await_up(Keeper)} || {Node, Keeper} <- Keepers],
-    true = ets:insert(Table, [#node{name = Node, keeper = Keeper, up = Up} || {Node, Keeper, {ok, Up}} <- Results]),
+    Booted = [#node{name = Node, profile = Name, keeper = Keeper, up = Up} || {Node, Keeper, {ok, Up}} <- Results],
+    true = ets:insert(Table, Booted),
+    lists:foreach(fun(Node) -> prepare_node(Node, Profile) end, Booted),
     learn_addresses(Nodes, State),
     case [{Node, Reason} || {Node, _, {error, Reason}} <- Results] of
         [] -> apply_partition(State);
         Failed -> {error, {not_booted, Failed}}
     end.
+
+%% A configuration file could not hold every term of an environment.
+prepare_node(#node{up = #{peer := Peer}}, #{applications := Environments}) ->
+    ok = barrel_p2p_test_code:load_kept(Peer),
+    Options = [{persistent, true}, {timeout, infinity}],
+    ok = peer:call(Peer, application, set_env, [Environments, Options], infinity).
 
 start_all(Nodes, #state{options = Options} = State) ->
     Applications = [barrel_p2p | maps:get(applications, Options, [])],
@@ -443,7 +485,8 @@ learn_addresses(Nodes, #state{table = Table} = State) ->
         Nodes
     ).
 
-spec(Node, #state{table = Table, options = Options, dir = Dir, cookie = Cookie} = State) ->
+spec(Node, Profile, #state{table = Table, options = Options, dir = Dir, cookie = Cookie} = State) ->
+    #{kernel := Kernel, barrel_p2p := Configured, flags := Flags} = Profile,
     %% Running nodes first.
     All = [Name || {_, Name} <- lists:sort([{K =:= undefined, N} || #node{name = N, keeper = K} <- ets:tab2list(Table)])],
     Contacts =
@@ -451,17 +494,18 @@ spec(Node, #state{table = Table, options = Options, dir = Dir, cookie = Cookie} 
             true -> lists:delete(Node, lists:sublist(All, ?CONTACTS));
             false -> []
         end,
-    Env = lists:ukeymerge(
-        1, lists:ukeysort(1, maps:get(env, Options, [])), [{contact_nodes, Contacts}, {contact_retry_ms, 500}]
-    ),
+    Defaults = [{contact_nodes, Contacts}, {contact_retry_ms, 500} | Configured],
+    Args = maps:get(args, Options, []),
+    MoreArgs = lists:append([Flag || [Name | _] = Flag <- Flags, not lists:member(Name, Args)]),
     #{
         node => Node,
         dir => Dir,
         discovery_dir => filename:join(Dir, "discovery"),
         cookie => Cookie,
         carrier => maps:get(carrier, Options, barrel_p2p),
-        env => Env,
-        args => maps:get(args, Options, []),
+        kernel => Kernel,
+        env => lists:ukeysort(1, maps:get(env, Options, []) ++ Defaults),
+        args => MoreArgs ++ Args,
         boot_ms => timeout(State)
     }.
 

@@ -11,7 +11,7 @@
 %% API
 -export([start/1, await_up/1, finish/2, signal/2, flags/3, in_directory/2]).
 %% On the node
--export([address/0, cut/1, await/2, knows/1]).
+-export([address/0, cut/1, await/2, knows/1, await_mesh/2]).
 
 -export_type([spec/0, up/0, condition/0]).
 
@@ -28,6 +28,7 @@
     discovery_dir => file:filename(),
     cookie => string(),
     carrier => barrel_p2p | inet_tcp,
+    kernel => [{atom(), term()}],
     env => [{atom(), term()}]
 }.
 -type up() :: #{peer := pid(), os_pid := string(), node := node()}.
@@ -99,9 +100,11 @@ boot(#{dir := Dir, boot_ms := BootMs} = Spec) ->
         exit:Reason -> {error, Reason}
     end.
 
-%% A token of the developer's shell would join the node to a real cluster.
+%% A token of the developer's shell would join the node to a real cluster, and all nodes would
+%% share the directory of a real node.
 os_env(Given) ->
-    [{Name, false} || Name <- ["BARREL_P2P_TOKEN", "BARREL_P2P_TOKEN_FILE", "BARREL_P2P_REVOKED"], not lists:keymember(Name, 1, Given)] ++ Given.
+    Unset = ["BARREL_P2P_TOKEN", "BARREL_P2P_TOKEN_FILE", "BARREL_P2P_REVOKED", "BARREL_P2P_NODE_DIR"],
+    [{Name, false} || Name <- Unset, not lists:keymember(Name, 1, Given)] ++ Given.
 
 keeper_loop(Cluster, #{peer := Peer} = Up) ->
     receive
@@ -169,11 +172,11 @@ own_code() ->
     ].
 
 %% Writes the configuration file of the node.
-configuration(#{node := Node, dir := Dir} = Spec) ->
+configuration(#{node := Node, dir := Dir, kernel := Kernel} = Spec) ->
     [Short | _] = string:split(atom_to_list(Node), "@"),
     Base = filename:join(Dir, Short),
     Logger = [{handler, default, logger_std_h, #{config => #{file => Base ++ ".log"}}}],
-    Terms = [{kernel, [{connect_all, false}, {logger, Logger}]}, {barrel_p2p, environment(Spec)}],
+    Terms = [{kernel, [{logger, Logger} | Kernel]}, {barrel_p2p, environment(Spec)}],
     ok = file:write_file(Base ++ ".config", unicode:characters_to_binary(io_lib:format("~0tp.~n", [Terms]))),
     Base ++ ".config".
 
@@ -226,6 +229,30 @@ knows(Nodes) ->
     case barrel_p2p:members() of
         Expected -> true;
         Others -> Others
+    end.
+
+%% @doc Waits until exactly `Nodes' are members, and in a full mesh also until they are connected and
+%% `global' has exchanged its names with them.
+-spec await_mesh([node()], timeout()) -> ok | {error, {timeout, Last :: term()}}.
+await_mesh(Nodes, Ms) ->
+    Deadline = barrel_p2p_time:deadline(Ms),
+    case {await({?MODULE, knows, [Nodes]}, Ms), barrel_p2p_flags:connect_all()} of
+        {ok, true} -> await(fun() -> sync_global(Nodes, Deadline) end, barrel_p2p_time:time_left(Deadline));
+        {Result, _} -> Result
+    end.
+
+%% The library connects members only with its own carrier, and after a netsplit with a backoff.
+sync_global(Nodes, Deadline) ->
+    Sync = fun() ->
+        case [Node || Node <- Nodes, net_kernel:connect_node(Node) =/= true] of
+            [] -> global:sync() =:= ok;
+            Missing -> {not_connected, Missing}
+        end
+    end,
+    try
+        erpc:call(node(), Sync, max(?POLL_MS, barrel_p2p_time:time_left(Deadline)))
+    catch
+        error:{erpc, timeout} -> global_not_synced
     end.
 
 %% Events only shorten the wait, so a test can also wait while the application is stopped or restarts its processes.

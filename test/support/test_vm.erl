@@ -41,4 +41,4 @@ call(Vm, Module, Function, Arguments) ->
 clear_environment() ->
     Flags = ["ERL_FLAGS", "ERL_AFLAGS", "ERL_ZFLAGS"],
     Tokens = ["BARREL_P2P_TOKEN", "BARREL_P2P_TOKEN_FILE", "BARREL_P2P_REVOKED"],
-    lists:foreach(fun os:unsetenv/1, Flags ++ Tokens).
+    lists:foreach(fun os:unsetenv/1, ["BARREL_P2P_NODE_DIR" | Flags ++ Tokens]).

@@ -73,3 +73,70 @@ a_node_that_does_not_boot_is_an_error_that_names_it_test_() ->
             barrel_p2p_test_cluster:start(1, #{env => [{listen_prot, 0}]})
         )
     end}.
+
+an_unknown_profile_is_an_error_test() ->
+    Result = barrel_p2p_test_cluster:start(1, #{profile => dropin}),
+    ?assertEqual({error, {invalid_option, {profile, dropin}}}, Result).
+
+the_drop_in_profile_passes_on_the_configuration_but_no_directory_test_() ->
+    in_own_vm(fun() ->
+        %% no node could use this directory
+        Dir = "/dev/null/real",
+        true = os:putenv("BARREL_P2P_NODE_DIR", Dir),
+        Paths = [{Key, Dir} || {Key, directory, _, _} <- barrel_p2p_config:schema()],
+        Real = [{token, "real"}, {contact_nodes, ['real@127.0.0.1']}, {listen_port, 1} | Paths],
+        Own = [{closure, fun() -> Dir end}, {size, 1}],
+        Config = [{barrel_p2p, [{ring_size, 8}, {active_size, 3} | Real]}, {tools, Own}],
+        ok = application:set_env(Config, [{persistent, true}]),
+        {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{
+            profile => drop_in,
+            applications => [tools],
+            env => [{active_size, 4}],
+            args => ["-tools", "size", "2", "-kernel", "net_ticktime", "80"]
+        }),
+        [A, B] = barrel_p2p_test_cluster:nodes(Cluster),
+        Run = fun(Node, Fun) -> barrel_p2p_test_cluster:call(Cluster, Node, Fun, []) end,
+        Register = fun() -> global:register_name(one, whereis(init)) end,
+        ?assertEqual([yes, no], [Run(Node, Register) || Node <- [B, A]]),
+        {ok, Added} = barrel_p2p_test_cluster:add_node(Cluster),
+        ok = barrel_p2p_test_cluster:await_members(Cluster, 60000),
+        Run(Added, fun() ->
+            ?assertEqual([A, B], lists:sort(nodes())),
+            ?assertEqual(no, Register()),
+            ?assertEqual(false, os:getenv("BARREL_P2P_NODE_DIR")),
+            ?assertEqual(Real, Real -- application:get_all_env(barrel_p2p)),
+            ?assertEqual([8, 4], lists:map(fun barrel_p2p_config:get/1, [ring_size, active_size])),
+            ?assertEqual(Dir, (application:get_env(tools, closure, none))()),
+            ?assertEqual({ok, 2}, application:get_env(tools, size)),
+            ?assertEqual({ok, false}, application:get_env(kernel, prevent_overlapping_partitions)),
+            ?assertEqual(80, net_kernel:get_net_ticktime())
+        end),
+        barrel_p2p_test_cluster:stop(Cluster)
+    end).
+
+a_module_without_a_file_runs_on_the_nodes_after_the_logged_remedy_test_() ->
+    in_own_vm(fun() ->
+        Source = "-module(in_memory). -export([closure/0]). closure() -> fun() -> true end.",
+        {ok, Beam} = merl:compile_and_load(merl:quote(Source)),
+        Closure = apply(list_to_atom("in_memory"), closure, []),
+        Forward = fun(#{msg := Message}, Test) ->
+            Test ! Message,
+            stop
+        end,
+        {ok, Cluster} = barrel_p2p_test_cluster:start(1),
+        [Node] = barrel_p2p_test_cluster:nodes(Cluster),
+        ok = logger:add_primary_filter(forward, {Forward, self()}),
+        ?assertError(undef, barrel_p2p_test_cluster:call(Cluster, Node, Closure, [])),
+        ?assertError({undef, _}, barrel_p2p_test_cluster:await(Cluster, Node, Closure, 0)),
+        {messages, Logged} = process_info(self(), messages),
+        ?assertMatch([{report, #{module := in_memory}}, {report, #{module := in_memory}}], Logged),
+        ok = barrel_p2p_test_cluster:'__after_compile__'(#{}, Beam),
+        ok = barrel_p2p_test_cluster:restart_node(Cluster, Node),
+        ?assertEqual(ok, barrel_p2p_test_cluster:await(Cluster, Node, Closure, 0)),
+        barrel_p2p_test_cluster:stop(Cluster)
+    end).
+
+in_own_vm(Test) ->
+    Path = filename:absname(filename:dirname(code:where_is_file(?MODULE_STRING ".beam"))),
+    Run = fun(Vm) -> peer:call(Vm, erlang, apply, [Test, []], infinity) end,
+    {timeout, 180, fun() -> test_vm:run(["-pa", Path], Run) end}.

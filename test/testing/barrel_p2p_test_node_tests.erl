@@ -16,6 +16,7 @@ a_vm_that_does_not_boot_is_an_error_test_() ->
             discovery_dir => Dir,
             cookie => "c",
             carrier => barrel_p2p,
+            kernel => [],
             %% An unknown key.
             env => [{listen_prot, 0}],
             args => [],
