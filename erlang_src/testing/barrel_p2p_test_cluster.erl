@@ -523,16 +523,22 @@ node_name(Prefix, Number) ->
 in_order(Nodes) ->
     [Node || {_, Node} <- lists:sort([{length(atom_to_list(Node)), Node} || Node <- Nodes])].
 
-directory(Options) ->
-    {Dir, Made} =
-        case Options of
-            #{dir := Given} -> {filename:absname(Given), false};
-            _ -> {temporary_dir(), true}
-        end,
-    Discovery = filename:join(Dir, "discovery"),
-    ok = filelib:ensure_dir(filename:join(Discovery, "x")),
-    [ok = file:change_mode(D, 8#700) || D <- [Dir || Made] ++ [Discovery]],
-    {Dir, Made}.
+directory(#{dir := Given}) ->
+    Dir = filename:absname(Given),
+    ok = ensure_private_dir(filename:join(Dir, "discovery")),
+    {Dir, false};
+directory(_Options) ->
+    Dir = temporary_dir(),
+    ok = ensure_private_dir(Dir),
+    ok = ensure_private_dir(filename:join(Dir, "discovery")),
+    {Dir, true}.
+
+ensure_private_dir(Dir) ->
+    ok = filelib:ensure_dir(Dir),
+    case filelib:is_dir(Dir) of
+        true -> file:change_mode(Dir, 8#700);
+        false -> barrel_p2p_private:make_dir(Dir)
+    end.
 
 temporary_dir() ->
     Base =

@@ -171,14 +171,16 @@ own_code() ->
      || Dir <- code:get_path(), Dir =/= ".", not lists:prefix(Otp, Dir), filelib:is_dir(Dir)
     ].
 
-%% Writes the configuration file of the node.
+%% Writes the configuration file of the node, which may hold a secret or a token.
 configuration(#{node := Node, dir := Dir, kernel := Kernel} = Spec) ->
     [Short | _] = string:split(atom_to_list(Node), "@"),
     Base = filename:join(Dir, Short),
     Logger = [{handler, default, logger_std_h, #{config => #{file => Base ++ ".log"}}}],
     Terms = [{kernel, [{logger, Logger} | Kernel]}, {barrel_p2p, environment(Spec)}],
-    ok = file:write_file(Base ++ ".config", unicode:characters_to_binary(io_lib:format("~0tp.~n", [Terms]))),
-    Base ++ ".config".
+    File = Base ++ ".config",
+    _ = file:delete(File),
+    ok = barrel_p2p_private:write_file(File, unicode:characters_to_binary(io_lib:format("~0tp.~n", [Terms]))),
+    File.
 
 environment(#{discovery_dir := Discovery, env := Env}) ->
     Defaults = [{admin_socket, false}, {discovery_dir, Discovery}, {listen_ip, {127, 0, 0, 1}}, {listen_port, 0}],

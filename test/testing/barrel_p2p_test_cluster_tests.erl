@@ -5,6 +5,7 @@
 -module(barrel_p2p_test_cluster_tests).
 
 -include_lib("eunit/include/eunit.hrl").
+-include_lib("kernel/include/file.hrl").
 
 two_nodes_start_stop_and_leave_nothing_behind_test_() ->
     %% These override the cluster's own arguments.
@@ -13,6 +14,8 @@ two_nodes_start_stop_and_leave_nothing_behind_test_() ->
         {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{name => pair, args => Args}),
         [A, B] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
         Dir = barrel_p2p_test_cluster:dir(Cluster),
+        Modes = [mode(filename:join(Dir, Name)) || Name <- [".", "discovery", "pair01.config"]],
+        ?assertEqual([8#700, 8#700, 8#600], Modes),
         ?assertEqual(['pair01@127.0.0.1', 'pair02@127.0.0.1'], Nodes),
         ?assertEqual(Nodes, barrel_p2p_test_cluster:call(Cluster, A, fun barrel_p2p:members/0, [])),
         ?assertEqual(B, barrel_p2p_test_cluster:call(Cluster, B, erlang, node, [])),
@@ -83,7 +86,7 @@ the_drop_in_profile_passes_on_the_configuration_but_no_directory_test_() ->
         %% no node could use this directory
         Dir = "/dev/null/real",
         true = os:putenv("BARREL_P2P_NODE_DIR", Dir),
-        Paths = [{Key, Dir} || {Key, directory, _, _} <- barrel_p2p_config:schema()],
+        Paths = [{node_dir, Dir} | [{Key, Dir} || {Key, directory, _, _} <- barrel_p2p_config:schema()]],
         Real = [{token, "real"}, {contact_nodes, ['real@127.0.0.1']}, {listen_port, 1} | Paths],
         Own = [{closure, fun() -> Dir end}, {size, 1}],
         Config = [{barrel_p2p, [{ring_size, 8}, {active_size, 3} | Real]}, {tools, Own}],
@@ -135,6 +138,10 @@ a_module_without_a_file_runs_on_the_nodes_after_the_logged_remedy_test_() ->
         ?assertEqual(ok, barrel_p2p_test_cluster:await(Cluster, Node, Closure, 0)),
         barrel_p2p_test_cluster:stop(Cluster)
     end).
+
+mode(Path) ->
+    {ok, #file_info{mode = Mode}} = file:read_file_info(Path),
+    Mode band 8#777.
 
 in_own_vm(Test) ->
     Path = filename:absname(filename:dirname(code:where_is_file(?MODULE_STRING ".beam"))),
