@@ -71,6 +71,11 @@ the_commands_name_the_port_of_the_project_test_() ->
      || {File, Text, Expected} <- [
             {?VM_ARGS, "-kernel inet_dist_listen_min 9000", ":9000 .*UDP port 9000"},
             {"config/prod.exs", "config :kernel, inet_dist_listen_min: 4370", ":4370 .*port 4370"},
+            {?VM_ARGS, "-barrel_p2p listen_port 9200 -kernel inet_dist_listen_min $P", ":9200 .*port 9200"},
+            {"config/runtime.exs", "config :barrel_p2p,\n  listen_port: 9300", ":9300 .*port 9300"},
+            {"config/runtime.exs", "config :barrel_p2p, listen_port: port()", ":PORT "},
+            {"config/sys.config", "[{barrel_p2p, [{a, []}, {listen_port, 9400}]}].", ":9400 "},
+            {"config/sys.config", "[{barrel_p2p, []}, {web, [{listen_port, 80}]}].", " .*port 9100"},
             {?VM_ARGS, "# -kernel inet_dist_listen_min 9000", " .*UDP port 9100"}
         ]
     ].
@@ -175,7 +180,7 @@ a_vm_args_with_a_computed_path_is_not_created_test() ->
 the_start_script_of_the_project_is_not_replaced_test_() ->
     [
         ?_test(begin
-            Config = changed("rebar.config", rebar("{relx, [" ?RELEASE ", " ++ Option ++ "]}.", #{})),
+            {_, _, #{"rebar.config" := Config}} = rebar("{relx, [" ?RELEASE ", " ++ Option ++ "]}.", #{}),
             ?assertEqual(nomatch, string:find(Config, "relx/start"))
         end)
      || Option <- ["{generate_start_script, false}", "{overlay, [{copy, \"run\", \"bin/shop\"}]}"]
@@ -206,9 +211,103 @@ a_wrong_directory_or_a_broken_file_is_an_error_test_() ->
             assert_contains(Why, Expected)
         end)
      || {Files, Subdir, Expected} <- [
-            {#{"README" => ""}, ".", "root of a project"},
             {#{"rebar.config" => "{deps, [}."}, ".", "rebar.config: 1: syntax error"},
             {#{"mix.exs" => "apps_path: 1", "apps/a/mix.exs" => "build_path: 1"}, "apps/a", "umbrella"}
+        ]
+    ].
+
+%%%===================================================================
+%%% Cookies
+%%%===================================================================
+
+a_guessable_cookie_is_replaced_test_() ->
+    [
+        ?_test(begin
+            {ok, Report, _} = Result = rebar("", #{"config/vm.args" => Before ++ Cookie ++ After}),
+            Expected = ["^\\Q", Before, "\\E[0-9A-F]{64}\\Q", After, "\\E"],
+            assert_contains(changed("config/vm.args", Result), Expected),
+            assert_contains(Report, "old cookie could be guessed")
+        end)
+     || {Before, Cookie, After} <- [
+            {"-sname shop\n\n-setcookie ", "shop_cookie", "\n\n+K true\n"},
+            {"-setcookie ", "a_shop_with_a_long_name_2", "\r\n"},
+            {"-sname shop -setcookie '", "Shop1", "' +K true # why\n"},
+            {"-setcookie\t", "PLEASE_CHANGE_ME_BEFORE_USE", ""},
+            {"-setcookie ${COOKIE:-", "shop_cookie", "}\n"}
+        ]
+    ].
+
+any_other_cookie_stays_test_() ->
+    [
+        ?_assertEqual(Old ++ "\n" ?PROFILE, changed(?VM_ARGS, mix(#{?VM_ARGS => Old})))
+     || Old <- [
+            "-setcookie 4be1c0a97d3f52e86b01d9c7a3f4e528\n",
+            "-setcookie ${COOKIE}\n",
+            "-setcookie shop_${SUFFIX}\n",
+            "-setcookie <%= cookie() %>\n",
+            "-setcookie a@host 4be1c0a97d3f52e86b01d9c7a3f4e528\n",
+            "# -setcookie shop\n"
+        ]
+    ].
+
+an_installed_project_keeps_its_cookie_and_is_told_test() ->
+    {failed, Report, Changed} = rebar("", #{"config/vm.args" => "-setcookie shop_cookie\n" ?PROFILE}),
+    ?assertNot(is_map_key("config/vm.args", Changed)),
+    assert_contains(Report, "TO DO config/vm.args: .*guesses this cookie").
+
+%%%===================================================================
+%%% What the user must change
+%%%===================================================================
+
+each_trap_is_reported_once_until_it_is_removed_test_() ->
+    [
+        {File ++ ": " ++ Cause, ?_test(begin
+            {failed, Report, _} = mix(#{File => Trap}),
+            assert_contains(Report, ["TO DO ", File, ": .*", Cause]),
+            ?assertMatch([_], binary:matches(Report, <<"TO DO ">>)),
+            ?assertMatch({ok, _, _}, mix(#{File => Mended}))
+        end)}
+     || {File, Cause, Trap, Mended} <- [
+            {"Dockerfile", "Rust", "# no Rust\nRUN mix release", "RUN apk add cargo\nRUN mix release"},
+            {"ops/app.Dockerfile", "Rust", "RUN rebar3 as prod tar", "COPY release /app"},
+            {"Dockerfile", "remove", "  ENV ERL_AFLAGS -proto_dist inet6_tcp # IPv6", ""},
+            {"entry.sh", "remove", "ERL_AFLAGS='-proto_dist inet_tls' caf\351", "# -proto_dist a"},
+            {"bin/boot", "remove", "#!/bin/sh\nF=\"-proto_dist $P\"", "#!/bin/sh\n"},
+            {"k8s/app.yaml", "remove", "value: -epmd_module my_epmd", "value: +Q 1024"},
+            {"Procfile", "does not read", "web: mix phx.server", "web: bin/shop start"},
+            {"start.sh", "does not read", "erl -name shop", "erl -name shop -args_file vm.args"},
+            {"shop.service", "does not read", "Environment=RELEASE_VM_ARGS=/etc/vm.args", ""},
+            {"rel/env.sh.eex", "name", "RELEASE_DISTRIBUTION=none", "RELEASE_DISTRIBUTION=name"},
+            {"rel/env.sh.eex", "cookie", "RELEASE_COOKIE=\"${C:-shop}\"", "RELEASE_COOKIE=$(cat f)"},
+            {"compose.yml", "cookie", "RELEASE_COOKIE: secret", "RELEASE_COOKIE: ${RELEASE_COOKIE}"},
+            {"Dockerfile", "cookie", "ENV RELEASE_COOKIE shop", "ENV RELEASE_COOKIE $C"},
+            {"mix.exs", "cookie", "cookie: \"shop_cookie\"", "cookie: System.get_env(\"C\")"},
+            {"a.sh", "cookie", "echo '-setcookie shop' >>f", "  echo 'no -setcookie flag' >&2"},
+            {"vars.config", "cookie", "{cookie, \"shop\"}.", "{cookie, \"${COOKIE}\"}."},
+            {?VM_ARGS, "cookie", "-setcookie <%= @release.name %>_cookie", ""},
+            {"rel/env.sh.eex", "listen_port", "F='-kernel inet_dist_listen_min $P'", ""},
+            {?VM_ARGS, "no effect", "-erl_epmd_port 9", "-erl_epmd_port 9 -barrel_p2p listen_port 9"},
+            {"Dockerfile", "UDP", "EXPOSE 4369 9100", "EXPOSE 4369 9100/udp"}
+        ]
+    ].
+
+dependencies_builds_and_documents_are_not_reviewed_test() ->
+    Files = [
+        "deps/a/run.sh", "_build/a.sh", "out/releases/start_erl.data", "out/a.sh",
+        "other/mix.exs", "other/a.sh", "NOTES", "a.md"
+    ],
+    ?assertMatch({ok, _, _}, mix(maps:from_keys(Files, "erl -proto_dist inet_tls"))).
+
+a_runner_that_ignores_vm_args_is_reported_test_() ->
+    Own = "{relx, [" ?RELEASE ", {overlay, [{template, \"launch\", \"bin/shop\"}]}]}.",
+    [
+        ?_assertMatch({Status, _, _}, rebar(Config, Files))
+     || {Status, Config, Files} <- [
+            {failed, Own, #{"launch" => "exec erlexec"}},
+            {ok, Own, #{"launch" => "exec erlexec -args_file $DIR/vm.args"}},
+            {failed, "{relx, [" ?RELEASE ", {generate_start_script, false}]}.", #{}},
+            {failed, "{deps, [cuttlefish]}.", #{}},
+            {ok, "{deps, [cuttlefish]}.", #{"priv/vm.schema" => "{default, barrel_p2p_epmd}"}}
         ]
     ].
 

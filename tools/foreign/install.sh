@@ -75,7 +75,7 @@ changes_nothing() {
 # installs BUILD_TOOL: also runs the commands that the installer prints.
 installs() {
     exits 0 "install_with_$1"
-    sed -n "/ authority init /,/\.token$/{s/dns:my-app.internal/a@$address/;p}" <<<"$output" | sh -e
+    sed -n "/ authority init /,/\.token$/{s/my-app.internal/$address/;p}" <<<"$output" | sh -e
     test -s "$BARREL_P2P_TOKEN_FILE"
 }
 

@@ -5,6 +5,7 @@
 %%%
 %%% {@link barrel_p2p_install_mix} and {@link barrel_p2p_install_rebar} read the project and return
 %%% steps. Only this module writes, so a dry run reports the same changes as a real one.
+%%% {@link barrel_p2p_install_review} then looks at the result.
 -module(barrel_p2p_install).
 
 %% API
@@ -21,15 +22,24 @@
 -type options() :: #{dry_run => true}.
 -type result() :: {ok | failed, Report :: binary()} | {error, unicode:chardata()}.
 
+-record(change, {
+    kind :: edit | script,
+    action :: create | update,
+    file :: file:filename(),
+    old :: binary(),
+    new :: binary()
+}).
+
 %% Files that commonly set ERL_AFLAGS for a release.
 -define(ENVIRONMENT_FILES, ["rel/env.sh.eex", "rel/overlays/bin/server", "Dockerfile*", "fly.toml"]).
 -define(GUIDES, "https://github.com/barrel-p2p/barrel_p2p/blob/main/docs/how-to/").
 
-%% @doc Like {@link run/3}, with the build tool whose file is in `Dir'.
+%% @doc Like {@link run/3}, with the build tool whose file is in `Dir'. For any other
+%% project, it reports the lines to add.
 -spec run(Dir :: file:filename(), options()) -> result().
 run(Dir, Options) ->
     case filelib:wildcard("{mix.exs,rebar.config}", Dir) of
-        [] -> {error, "there is no rebar.config or mix.exs here; run this in the root of a project"};
+        [] -> {failed, unicode:characters_to_binary(explain_other_project(Dir))};
         ["mix.exs"] -> run(mix, Dir, Options);
         _ -> run(rebar3, Dir, Options)
     end.
@@ -40,13 +50,17 @@ run(Dir, Options) ->
 run(BuildTool, Dir, Options) ->
     case plan(BuildTool, Dir) of
         {ok, Steps} ->
-            Outcomes = [run_step(Step, Dir, Options) || Step <- environment_steps(Dir) ++ Steps],
+            Results = [run_step(Step, Dir, Options) || Step <- environment_steps(Dir) ++ Steps],
+            Edited = maps:from_list([{File, New} || #change{file = File, new = New} <- Results]),
+            Files = barrel_p2p_install_files:read(Dir, Edited),
+            Outcomes = lists:uniq(Results ++ barrel_p2p_install_review:steps(Files)),
             Status =
                 case lists:keymember(manual, 1, Outcomes) of
                     true -> failed;
                     false -> ok
                 end,
-            Summary = summary(Status, Options, token_commands(BuildTool, Dir)),
+            Port = barrel_p2p_install_review:port(Files),
+            Summary = summary(Status, Options, token_commands(find_tool(BuildTool, Dir), Dir, Port)),
             {Status, unicode:characters_to_binary([lists:map(fun format/1, Outcomes), Summary])};
         {error, _} = Error ->
             Error
@@ -54,6 +68,24 @@ run(BuildTool, Dir, Options) ->
 
 plan(mix, Dir) -> barrel_p2p_install_mix:plan(Dir);
 plan(rebar3, Dir) -> barrel_p2p_install_rebar:plan(Dir).
+
+%% Every build tool ends in a call of `erl', which reads these variables.
+explain_other_project(Dir) ->
+    Libs = filename:dirname(filename:dirname(filename:absname(barrel_p2p_native:priv_dir()))),
+    Quoted = unicode:characters_to_binary(["'", string:replace(Libs, "'", "'\\''", all), "'"]),
+    Start = "-eval '{ok,_}=application:ensure_all_started(barrel_p2p)'",
+    Flags = barrel_p2p_install_flags:node_flags(Dir, []) ++ ["-sname my_app -nocookie", Start],
+    Lines = [
+        ["export ERL_LIBS=", Quoted]
+        | [["export ERL_AFLAGS=\"$ERL_AFLAGS ", Flag, "\""] || Flag <- Flags]
+    ],
+    Instruction = "copy the compiled library to each machine, and add these lines with its path",
+    [
+        "There is no rebar.config or mix.exs here. With rebar3 or mix, run this in the root of a "
+        "project.\nWith Gleam, erlang.mk or another build tool:\n\n",
+        format({manual, "the script that starts your node", Instruction, Lines}),
+        summary(failed, #{}, token_commands([Quoted, "/barrel_p2p/priv/bin/barrel_p2p"], Dir, "9100"))
+    ].
 
 environment_steps(Dir) ->
     [
@@ -83,11 +115,9 @@ edit_file({Kind, File, Edit}, Path, {Action, Old}, Options) ->
             New = iolist_to_binary(Contents),
             case write_file(Kind, Path, Old, New, Options) of
                 unchanged ->
-                    {keep, File, []};
-                ok when Kind =:= script ->
-                    {Action, File, []};
+                    {keep, File};
                 ok ->
-                    {Action, File, difference(Old, New)};
+                    #change{kind = Kind, action = Action, file = File, old = Old, new = New};
                 {error, Reason} ->
                     Instruction = [file:format_error(Reason), "; make these changes"],
                     {manual, File, Instruction, difference(Old, New)}
@@ -117,8 +147,25 @@ difference(Old, New) ->
     After = binary:split(New, [<<"\r">>, <<"\n">>], [global, trim_all]),
     [["- ", Line] || Line <- Before -- After] ++ [["+ ", Line] || Line <- After -- Before].
 
-format({manual, File, Instruction, Lines}) -> ["TO DO ", File, ": ", Instruction, "\n", indent(Lines)];
-format({Action, File, Lines}) -> [atom_to_list(Action), " ", File, "\n", indent(Lines)].
+format({manual, File, Instruction, Lines}) ->
+    ["TO DO ", File, ": ", Instruction, "\n", indent(Lines)];
+format({keep, File}) ->
+    ["keep ", File, "\n"];
+format(#change{kind = script, action = Action, file = File}) ->
+    [atom_to_list(Action), " ", File, "\n"];
+format(#change{action = Action, file = File, old = Old, new = New}) ->
+    [atom_to_list(Action), " ", File, "\n", indent(difference(Old, New) ++ cookie_note(Old, New))].
+
+cookie_note(Old, New) ->
+    case lists:map(fun barrel_p2p_install_cookie:has_guessable_flag/1, [Old, New]) of
+        [true, false] ->
+            [
+                "The old cookie could be guessed, and admits other hosts to a node without a token.",
+                "Keep the new one secret. Nodes that still have the old one cannot connect."
+            ];
+        _ ->
+            []
+    end.
 
 indent(Lines) ->
     [["    ", decode(iolist_to_binary(Line)), "\n"] || Line <- Lines].
@@ -137,32 +184,31 @@ summary(failed, _Options, Commands) ->
     [Commands, "\nThe installation is not complete. First make the changes marked TO DO.\n"].
 
 %% The authority and the token are secrets, so the commands write them outside the project.
-token_commands(BuildTool, Dir) ->
-    Tool = find_tool(BuildTool, Dir),
+token_commands(Tool, Dir, Port) ->
     Project = lists:last([Part || Part <- filename:split(filename:absname(Dir)), Part =/= "."]),
     Prefix = ["~/", re:replace(Project, "[^A-Za-z0-9_-]", "_", [global, unicode])],
-    {Port, Contact} = find_port(Dir),
+    {Opened, Contact} = describe_port(Port),
     [
-        "\nCreate a token. Its contact is a DNS name of your nodes, or one node as name@host:\n\n",
+        "\nCreate a token. After dns:, write a DNS name of your nodes, or the address of one:\n\n",
         indent([
             [Tool, " authority init ", Prefix, ".authority"],
+            "umask 077",
             [Tool, " token create --authority ", Prefix, ".authority \\"],
             ["    --cluster production --contact ", Contact, " >", Prefix, ".token"]
         ]),
-        "\nOpen UDP port ", Port,
-        ", and start each node with the token's path in BARREL_P2P_TOKEN_FILE.\n"
+        "\nOpen ", Opened, ", and start each node with its token and a directory for its data:\n\n",
+        indent([
+            ["export BARREL_P2P_TOKEN_FILE=", Prefix, ".token BARREL_P2P_NODE_DIR=", Prefix, ".data"]
+        ]),
+        "\n"
         "These nodes cannot connect to nodes that use TCP. To move a running cluster, see\n"
         ?GUIDES "migrate.md\n"
     ].
 
 %% A node listens in the range of the kernel, but dials a contact without a port at 9100.
-find_port(Dir) ->
-    Patterns = ["rel/vm.args*", "config/**" | ?ENVIRONMENT_FILES],
-    Files = [File || Pattern <- Patterns, File <- filelib:wildcard(Pattern, Dir)],
-    case barrel_p2p_install_flags:kernel_port(Dir, Files) of
-        {ok, Port} -> {Port, "dns:my-app.internal:" ++ Port};
-        error -> {"9100", "dns:my-app.internal"}
-    end.
+describe_port("9100") -> {"UDP port 9100", "dns:my-app.internal"};
+describe_port(unknown) -> {"the UDP port that you wrote for PORT", "dns:my-app.internal:PORT"};
+describe_port(Port) -> {"UDP port " ++ Port, "dns:my-app.internal:" ++ Port}.
 
 find_tool(BuildTool, Dir) ->
     Parents =

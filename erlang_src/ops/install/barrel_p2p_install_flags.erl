@@ -8,7 +8,7 @@
 -module(barrel_p2p_install_flags).
 
 %% API
--export([node_flags/2, client_flags/0, kernel_port/2, add/2, remove_from_environment/1]).
+-export([node_flags/2, client_flags/0, add/2, remove_from_environment/1]).
 
 -define(CARRIER, "(?<![\\w-])-(?:proto_dist|epmd_module|start_epmd)\\b").
 -define(VALUES, "(?:[ \\t]+\\w[\\w.]*)+").
@@ -26,20 +26,6 @@ client_flags() ->
     Carrier = lists:filter(fun is_carrier/1, profile()),
     Carrier ++ [<<"-kernel connect_all false">>, <<"-dist_listen false">>].
 
-%% @doc Returns the value of `inet_dist_listen_min', if the files of the project have only one.
--spec kernel_port(Dir :: file:filename(), Files :: [file:filename()]) -> {ok, string()} | error.
-kernel_port(Dir, Files) ->
-    Code = [[read_config(filename:join(Dir, File)), "\n"] || File <- Files],
-    case re:run(Code, "inet_dist_listen_min[\\s,:]+([1-9]\\d*)\\b", [global, {capture, [1], list}]) of
-        {match, Matches} ->
-            case lists:usort(Matches) of
-                [[Port]] -> {ok, Port};
-                _ -> error
-            end;
-        nomatch ->
-            error
-    end.
-
 profile() ->
     File = filename:join(barrel_p2p_native:priv_dir(), "barrel_p2p_drop_in.args"),
     {ok, Text} = file:read_file(File),
@@ -51,7 +37,8 @@ read_config(File) ->
         {error, _} -> []
     end.
 
-%% @doc Adds lines of flags to the contents of a `vm.args' file.
+%% @doc Adds lines of flags to the contents of a `vm.args' file, and replaces a guessable cookie.
+%% A file that already has the carrier keeps its cookie, because a running cluster may depend on it.
 -spec add(Flags :: [binary()], Text :: binary()) -> barrel_p2p_install:edit().
 add(Flags, Text) ->
     Code = [[code(Line), "\n"] || Line <- lines(Text)],
@@ -65,7 +52,7 @@ add(Flags, Text) ->
             {ok, append(Text, Unset)};
         {false, none} ->
             Kept = iolist_to_binary([remove_carrier(Line) || Line <- lines(Text)]),
-            {ok, append(Kept, Carrier ++ Unset)};
+            {ok, append(barrel_p2p_install_cookie:replace(Kept), Carrier ++ Unset)};
         {_, Obstacle} ->
             Instruction = [Obstacle, "; give the VM each of these flags once, and no other value"],
             {manual, Instruction, Carrier ++ Unset}
@@ -116,7 +103,7 @@ remove_from_environment(Text) ->
         false ->
             {ok, Lines};
         true ->
-            Shown = [re:replace(Line, "\\s+$", "") || Line <- lines(Text), has_carrier(Line)],
+            Shown = [trim(code(Line)) || Line <- lines(Text), has_carrier(Line)],
             {manual, "remove -proto_dist, -epmd_module and -start_epmd with their values", Shown}
     end.
 
@@ -129,6 +116,9 @@ remove_from_variable(Line) ->
         Line -> Line;
         Shorter -> remove_from_variable(Shorter)
     end.
+
+trim(Line) ->
+    re:replace(Line, "^\\s+|\\s+$", "", [global, {return, binary}]).
 
 has_carrier(Line) ->
     is_carrier(code(Line)).

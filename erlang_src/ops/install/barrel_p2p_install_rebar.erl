@@ -70,10 +70,11 @@ manual_steps(Dir, Obstacle) ->
         [overlay("start"), "  % if it does not"]
     ],
     Flags = barrel_p2p_install_flags:node_flags(Dir, ?DEFAULT_SYS_CONFIGS),
+    Cookie = ["-setcookie ", barrel_p2p_install_cookie:random()],
     [
         {manual, "rebar.config", [Obstacle, "; add these overlays to it"], Overlays},
         manual_application_step(),
-        {manual, "vm.args", "remove every -proto_dist, and add these lines", Flags}
+        {manual, "vm.args", "remove every -proto_dist and -setcookie, and add these lines", [Cookie | Flags]}
     ].
 
 manual_application_step() ->
@@ -85,7 +86,9 @@ steps(Dir, Config, Apps) ->
     Release = [{[relx], format_option(Option)} || Option <- Added],
     Additions = dependency(Dir, Config) ++ Release ++ overlays(Sections),
     [append_step("rebar.config", Additions)] ++
-        application_steps(Sections, Apps) ++ vm_args_steps(Dir, Sections).
+        application_steps(Sections, Apps) ++
+        vm_args_steps(Dir, Sections) ++
+        runner_steps(Dir, Config, Sections).
 
 append_step(File, Additions) ->
     {edit, File, fun(Text) -> append_all(Additions, Text) end}.
@@ -148,11 +151,14 @@ start_overlay(Sections) ->
     end.
 
 has_own_start_script(Sections) ->
+    lists:member({generate_start_script, false}, all_options(Sections)) orelse
+        start_scripts(Sections) =/= [].
+
+start_scripts(Sections) ->
     Options = all_options(Sections),
     Names = [atom_to_list(Name) || {Name, _Goals} <- releases(Sections)],
-    IsOverlaid = fun(Name) -> overlay_sources(Name, Options) =/= [] end,
-    lists:member({generate_start_script, false}, Options) orelse
-        lists:any(IsOverlaid, ["{{release_name}}", "{{ release_name }}" | Names]).
+    Targets = ["{{release_name}}", "{{ release_name }}" | Names],
+    lists:usort(lists:append([overlay_sources(Target, Options) || Target <- Targets])).
 
 with_erl_call([Top | Profiles] = Sections) ->
     case lists:all(fun includes_erts/1, Sections) of
@@ -224,6 +230,31 @@ vm_args_step(Dir, Name, File, ConfigFiles) ->
         false -> {manual, File, "there is no such file; add these lines to its source", Flags}
     end.
 
+runner_steps(Dir, Config, Sections) ->
+    Flags = barrel_p2p_install_flags:node_flags(Dir, ?DEFAULT_SYS_CONFIGS),
+    Unread = "the start script may not read vm.args; pass that with -args_file, or add these flags",
+    Generated = "cuttlefish generates the flags of the node; add these to a schema, as vm_args",
+    Scripts = start_scripts(Sections),
+    case {lacks_cuttlefish_flags(Dir, Config), has_own_start_script(Sections), Scripts} of
+        {true, _, _} -> [{manual, "rebar.config", Generated, Flags}];
+        {false, true, []} -> [{manual, "rebar.config", Unread, Flags}];
+        _ -> [{manual, File, Unread, Flags} || File <- Scripts, not passes_flags(Dir, File)]
+    end.
+
+lacks_cuttlefish_flags(Dir, Config) ->
+    Used = names(list(deps, Config) ++ list(plugins, Config) ++ list(project_plugins, Config)),
+    Generators = [cuttlefish, rebar3_cuttlefish, rebar3_scuttler],
+    lists:any(fun(Name) -> lists:member(Name, Used) end, Generators) andalso
+        not mentions(Dir, "{apps,priv,config,rel}/**/*.schema", "barrel_p2p_epmd").
+
+passes_flags(_Dir, ?SCRIPTS "start") ->
+    true;
+passes_flags(Dir, Script) ->
+    case file:read_file(filename:join(Dir, Script)) of
+        {ok, Text} -> re:run(Text, "^[^#\\n]*(vm\\.args|barrel_p2p_epmd)", [multiline]) =/= nomatch;
+        {error, _} -> false
+    end.
+
 sys_config_files(#section{options = Options}) ->
     Candidates = lists:append([
         [File || {sys_config_src, [_ | _] = File} <- Options],
@@ -252,12 +283,9 @@ vm_args_file(Dir, #section{options = Options}) ->
 %% The flags that relx generates, but with a cookie that cannot be guessed. The start script needs a
 %% cookie, and a token replaces it.
 new_vm_args(Name) ->
-    {ok, Device} = file:open("/dev/urandom", [read, raw, binary]),
-    {ok, Random} = file:read(Device, 32),
-    ok = file:close(Device),
     iolist_to_binary([
         ["-sname ", atom_to_binary(Name), "\n"],
-        ["-setcookie ", binary:encode_hex(Random), "\n"],
+        ["-setcookie ", barrel_p2p_install_cookie:random(), "\n"],
         "+C multi_time_warp\n"
     ]).
 
