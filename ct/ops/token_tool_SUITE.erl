@@ -25,6 +25,9 @@
     a_large_token_causes_a_warning/1,
     a_client_uses_its_contacts_and_is_recorded/1,
     a_client_logs_no_notice_of_its_peer/1,
+    a_local_client_gets_the_token_of_its_node/1,
+    a_name_that_all_nodes_share_means_the_local_one/1,
+    the_lines_for_another_build_tool_start_a_member/1,
     a_node_with_an_expired_token_is_stopped_by_the_tool/1,
     a_refusal_between_nodes_with_tokens_names_no_cookie/1
 ]).
@@ -48,6 +51,9 @@ all() ->
         a_large_token_causes_a_warning,
         a_client_uses_its_contacts_and_is_recorded,
         a_client_logs_no_notice_of_its_peer,
+        a_local_client_gets_the_token_of_its_node,
+        a_name_that_all_nodes_share_means_the_local_one,
+        the_lines_for_another_build_tool_start_a_member,
         a_node_with_an_expired_token_is_stopped_by_the_tool,
         a_refusal_between_nodes_with_tokens_names_no_cookie
     ].
@@ -180,7 +186,6 @@ a_statement_revokes_and_a_refusal_names_its_remedy(Config) ->
     [A, B] = cluster:parallel([fun() -> start(Config, Name, I, ?TOKEN(T), #{}) end || {Name, I, T} <- [{a, 1, Token}, {b, 2, Doomed}]]),
     await_members([A, B]),
     _ = expect(Config, ["doctor", "--node", "a"], 0, "\\A(?!.*token)"),
-    _ = expect(Config, ["remsh", "b", "--node", "a"], 1, "set BARREL_P2P_TOKEN"),
     %% Two nodes run here, so the tool asks none.
     Statement = field("statement", expect(Config, token_cluster:revoke(Config, Doomed, []), 0, "no member has confirmed")),
     _ = expect(Config, ["revoke", lists:sublist(Statement, 60), "--node", "a"], 1, "cut"),
@@ -297,6 +302,53 @@ a_client_logs_no_notice_of_its_peer(Config) ->
     IsEntry = cluster:has_text(["a token has admitted a node"]),
     ?assertMatch(#{level := info}, cluster:await_log(Client, IsEntry, ?WAIT_MS)).
 
+a_local_client_gets_the_token_of_its_node(Config) ->
+    [Token, File] = [create(Config, []), path(Config, "token")],
+    ok = file:write_file(File, Token),
+    [A | _] = Nodes = cluster:parallel([
+        fun() -> start(Config, a, 1, ?TOKEN(Token), #{}) end,
+        fun() -> start(Config, b, 2, [{"BARREL_P2P_TOKEN_FILE", File}], #{}) end,
+        fun() -> start(Config, c, 3, [], #{env => [{token, create(Config, [])}]}) end
+    ]),
+    await_members(Nodes),
+    [?assertMatch({0, _}, ping_as_release(Config, Node, "")) || Node <- Nodes],
+    %% Another user or host has the address of the node, but not its socket.
+    ?assertMatch({1, _}, ping_as_release(Config, A, "XDG_RUNTIME_DIR= TMPDIR=$TMPDIR/other")),
+    ?assertMatch({1, _}, ping_as_release(Config, A, "RELEASE_NODE=")),
+
+    %% The target of the shell has no socket here, so the token comes from the node of the tool.
+    await_members([start(other_machine(Config), d, 4, ?TOKEN(Token), #{}) | Nodes]),
+    Shell = open_terminal(Config, ["remsh", "d", "--node", "a"]),
+    await_output(Shell, "\\(d@127.0.0.1\\)1> ", ""),
+    ?assertEqual(nomatch, string:find(os:cmd("ps -eww -o args"), Token)),
+    true = port_command(Shell, "\x07"),
+    await_output(Shell, "--> ", ""),
+    true = port_command(Shell, "q\r"),
+    ?assertEqual(0, await_exit(Shell)).
+
+a_name_that_all_nodes_share_means_the_local_one(Config) ->
+    Token = create(Config, []),
+    Far = start(other_machine(Config), a, 3, ?TOKEN(Token), #{host => "127.0.0.2"}),
+    Local = [start(Config, Name, Index, ?TOKEN(Token), #{}) || {Name, Index} <- [{a, 1}, {b, 2}]],
+    await_members([Far | Local]),
+    _ = expect(Config, ["rpc", "a", "erlang", "node"], 0, "^'a@127.0.0.1'"),
+    _ = expect(Config, ["rpc", "a", "erlang", "node", "--node", "b"], 1, "several nodes are called a"),
+    _ = expect(Config, ["forget", "a", "--node", "a"], 1, "several nodes are called a"),
+    Client = ?TOKEN(create(Config, ["--client"])),
+    _ = expect(other_machine(Config), ["rpc", "a", "erlang", "node"], Client, 1, "several nodes are called a").
+
+the_lines_for_another_build_tool_start_a_member(Config) ->
+    Project = path(Config, "project"),
+    user_build:text(Project, "gleam.toml", "name = \"my_app\"\n"),
+    Env = [{"PROJECT", Project}, {"ERL", cluster:erl(#{})} | ?TOKEN(create(Config, []))],
+    {1, Report} = shell(Config, "cd \"$PROJECT\" && \"$0\" install", Env),
+    ?assertEqual({ok, ["gleam.toml"]}, file:list_dir(Project)),
+    {match, Lines} = re:run(Report, "export ERL_.*\n", [global, {capture, first, list}]),
+    Start =
+        "cd \"$PROJECT\" && \"$ERL\" -noinput -barrel_p2p listen_port 0 listen_ip '{127,0,0,1}' "
+        "-eval 'true = barrel_p2p_dist:is_active(), true = [node()] == barrel_p2p:members(), halt()'",
+    ?assertMatch({0, _}, shell(Config, lists:flatten([Lines, Start]), Env)).
+
 a_node_with_an_expired_token_is_stopped_by_the_tool(Config) ->
     File = path(Config, "token"),
     Env = [{"BARREL_P2P_TOKEN_FILE", File}],
@@ -304,6 +356,8 @@ a_node_with_an_expired_token_is_stopped_by_the_tool(Config) ->
     A = start(Config, a, 1, Env, #{}),
     ok = file:write_file(File, create(Config, ["--ttl", "8s"])),
     await_finding(A, token_expired),
+    {1, Output} = ping_as_release(Config, A, ""),
+    user_build:assert_contains(Output, ["barrel_p2p rpc a@127.0.0.1 init stop"]),
     _ = expect(Config, ["rpc", "a", "init", "stop"], Env, 0, "ok"),
     ?assertEqual(ok, cluster:await_exit(A, ?WAIT_MS)).
 
@@ -331,12 +385,29 @@ start_cluster(Config, Tokens) ->
     await_members(Nodes),
     Nodes.
 
+%% Has the same ports, and another runtime directory.
+other_machine(Config) ->
+    [{ports, token_cluster:ports(Config)} | token_cluster:init(Config)].
+
+%% A client without a token, as the script of a mix release starts it. Exits with 0 if it connects.
+ping_as_release(Config, Node, Variables) ->
+    Command = [
+        Variables, " sh \"$0\"_erl -noinput -name rpc@127.0.0.1 -dist_listen false "
+        "-barrel_p2p contact_nodes '\"", token_cluster:address(Config, Node), "\"' "
+        "-eval \"erlang:set_cookie(of_the_release), Answer = net_adm:ping('", atom_to_list(Node), "'), "
+        "logger_std_h:filesync(default), halt(case Answer of pong -> 0; pang -> 1 end)\""
+    ],
+    shell(Config, lists:flatten(Command), [{"RELEASE_NODE", atom_to_list(Node)}]).
+
+open_terminal(Config, Words) ->
+    Command = lists:flatten(lists:join(" ", [token_cluster:tool() | Words])),
+    Env = token_cluster:environment(Config, [{"SHELL", "/bin/sh"}, {"TERM", "xterm"}]),
+    Options = [{args, ["-qec", Command, "/dev/null"]}, {env, Env}, exit_status, stderr_to_stdout],
+    open_port({spawn_executable, os:find_executable("script")}, Options).
+
 %% Runs the tool on a terminal, answers its question, and returns its exit code.
 answer(Config, Words, Question, Answer, Result) ->
-    Command = lists:flatten(lists:join(" ", [token_cluster:tool() | Words])),
-    Env = token_cluster:environment(Config, [{"SHELL", "/bin/sh"}]),
-    Options = [{args, ["-qec", Command, "/dev/null"]}, {env, Env}, exit_status, stderr_to_stdout],
-    Port = open_port({spawn_executable, os:find_executable("script")}, Options),
+    Port = open_terminal(Config, Words),
     await_output(Port, ["(?s)", Question, ".*y/N"], ""),
     true = port_command(Port, [Answer, "\r"]),
     await_output(Port, Result, ""),

@@ -177,19 +177,30 @@ is_refusal(Code) ->
 -spec open(barrel_p2p_endpoint:spec(), Name :: binary(), barrel_p2p_settings:settings()) ->
     {ok, barrel_p2p_nif:tokens() | undefined} | error().
 open(#{mode := Mode} = Spec, Name, #{auth_key_dir := KeyDir, accept_without_token := Accepts}) ->
-    case is_configured() andalso (Accepts orelse is_only_carrier(Spec) orelse other_carrier) of
-        false ->
+    ok = maybe_adopt_local(Spec),
+    case {is_configured(), Accepts orelse is_only_carrier(Spec)} of
+        {false, _} ->
             {ok, undefined};
-        other_carrier ->
+        {true, false} ->
             {error,
                 {other_carrier, <<
                     "this node has a token and another carrier, over which a revoked token would still connect with its cookie; "
                     "start it with -proto_dist barrel_p2p alone, or set accept_without_token while the cluster moves to tokens"
                 >>}};
-        true ->
+        {true, true} ->
             Opts = #{name => Name, client => Mode =:= client, key_dir => KeyDir, accept_without_token => Accepts},
             with_native(fun() -> barrel_p2p_nif:token_open(Opts#{token => barrel_p2p_config:get(token)}) end)
     end.
+
+%% A client with `via' controls a node elsewhere, even if a local one has the same name.
+maybe_adopt_local(#{mode := client, host := Host} = Spec) ->
+    IsDirect = barrel_p2p_config:get(via) =:= undefined,
+    case IsDirect andalso not is_configured() andalso is_only_carrier(Spec) of
+        true -> barrel_p2p_token_local:adopt(Host);
+        false -> ok
+    end;
+maybe_adopt_local(_Member) ->
+    ok.
 
 is_only_carrier(#{dist := false}) ->
     false;

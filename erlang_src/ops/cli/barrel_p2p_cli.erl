@@ -43,6 +43,8 @@
     "status", "members", "services", "groups", "leaders", "rings", "entities", "reminders", "queues", "maps",
     "ping", "rpc", "monitor", "token list"
 ]).
+%% The commands whose first argument may name the node that runs them.
+-define(FOR_OWN_NODE, ["rpc", "remsh", "ping", "reachability"]).
 %% The first column of the help.
 -define(USAGE_WIDTH, 47).
 
@@ -95,13 +97,39 @@ execute_parsed(Parsed) ->
         {run, {Name, _, Shape, _, _} = Command, Arguments, Options} ->
             case barrel_p2p_cli_token:runs_here(Command, Arguments) of
                 true -> handle_answer(barrel_p2p_cli_token:run(Name, Arguments, Options), own_shape(Name, Shape), Options);
-                false -> run(Name, Arguments, Shape, Options)
+                false -> run(Name, Arguments, Shape, choose_node(Name, Arguments, Options))
             end
     end.
 
 %% An authority does not know the members.
 own_shape("token list", Columns) -> (Columns -- [members, last_client, client_address]) ++ [client, created];
 own_shape(_Name, Shape) -> Shape.
+
+%% Of several local nodes, the target of a call or a shell serves the command itself.
+choose_node(Command, [Target | _], #{node := undefined} = Options) when
+    Command =:= "rpc" orelse Command =:= "remsh", not is_map_key(via, Options)
+->
+    Name = unicode:characters_to_list(Target),
+    case os:getenv("RELEASE_NODE", "") =:= "" andalso barrel_p2p_admin_socket:find(Name) of
+        {ok, Socket, Node} ->
+            ok = gen_tcp:close(Socket),
+            Options#{node := atom_to_list(Node)};
+        _ ->
+            Options
+    end;
+choose_node(_Command, _Arguments, Options) ->
+    Options.
+
+%% All nodes of a release have the same name before the `@'. That name means the local node, or the
+%% one that the user has chosen, but never a contact that happened to answer.
+complete_target(_Command, Arguments, {{process, _}, _Node}, #{node := undefined}) ->
+    Arguments;
+complete_target(Command, Arguments, {_Connection, Node}, _Options) ->
+    [Short | _] = binary:split(atom_to_binary(Node), <<"@">>),
+    case {lists:member(Command, ?FOR_OWN_NODE), Arguments} of
+        {true, [Short | Others]} -> [atom_to_binary(Node) | Others];
+        _ -> Arguments
+    end.
 
 %% With a token or `--via' a shell needs no local node: its target supplies the settings.
 run("remsh", [Target], Shape, #{node := Given} = Options) ->
@@ -120,11 +148,16 @@ has_only_token() ->
 request(Name, Arguments, Shape, #{node := Node, timeout := Timeout} = Options) ->
     %% JSON and the metrics are read by programs, and are the same for every node.
     case connect(Node, Options, not maps:get(json, Options) andalso not is_map_key(erlang, Options) andalso Shape =/= text) of
-        {ok, Socket, _} ->
-            _ = barrel_p2p_admin_socket:send(Socket, {Name, Arguments, request_time(Name, Timeout)}),
+        {ok, Socket, Reached} ->
+            Completed = complete_target(Name, Arguments, {Socket, Reached}, Options),
+            _ = barrel_p2p_admin_socket:send(Socket, {Name, Completed, request_time(Name, Timeout)}),
             Reply = barrel_p2p_admin_socket:recv(Socket, Timeout + ?REPLY_MARGIN_MS),
-            Code = handle_reply(Reply, Socket, Timeout + ?REPLY_MARGIN_MS, Shape, Options),
-            _ = is_empty_table(Reply, Shape, Options) andalso print_error(explain_empty(Name, Arguments)),
+            WithNode = Options#{node := atom_to_list(Reached)},
+            Code = handle_reply(Reply, Socket, Timeout + ?REPLY_MARGIN_MS, Shape, WithNode),
+            case is_empty_table(Reply, Shape, Options) of
+                true -> print_error(explain_empty(Name, Arguments));
+                false -> ok
+            end,
             Code;
         {error, Why} ->
             print_error(Why),

@@ -6,6 +6,7 @@
 %%% Other users can read a process's arguments and, on some systems, its environment. The cookie and the secret
 %%% are therefore passed in files: `.erlang.cookie' and a configuration file. Both are in a private temporary
 %%% home directory that is removed afterwards. A shell with a token inherits its variable, and needs no file.
+%%% Without the variable it gets the token from the local node ({@link barrel_p2p_token_local}).
 -module(barrel_p2p_cli_shell).
 
 -include_lib("kernel/include/net_address.hrl").
@@ -34,7 +35,7 @@ run(#{token := Token} = Target, Options) ->
         {true, _} -> run_with_token(Target, []);
         {false, #{source := {file, File}}} -> run_with_token(Target, [{"BARREL_P2P_TOKEN_FILE", unicode:characters_to_list(File)}]);
         {false, #{accept_without_token := true}} -> run_with_cookie(Target, Options);
-        {false, _} -> {error, "this cluster admits only holders of a token: set BARREL_P2P_TOKEN, for example to one of token create --client"}
+        {false, _} -> run_with_token(Target, [{"RELEASE_NODE", maps:get(node, Options)}])
     end;
 run(Target, Options) ->
     run_with_cookie(Target, Options).
@@ -67,8 +68,7 @@ run_with_cookie(#{cookie := Cookie, environment := Environment} = Target, #{key_
 
 %% OTP accepts a cookie file only if other users cannot read it.
 write(File, Text) ->
-    ok = file:write_file(File, unicode:characters_to_binary(Text)),
-    file:change_mode(File, 8#400).
+    barrel_p2p_private:write_file(File, unicode:characters_to_binary(Text)).
 
 start(Target, Flags, Variables) ->
     %% in a release, erl exists only in BINDIR
