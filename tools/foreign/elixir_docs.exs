@@ -83,5 +83,6 @@ defmodule Page do
   defp trim_lines(text), do: "\n" <> String.replace(text, ~r/^ +/m, "")
 end
 
+ExUnit.start(autorun: false)
 [page, project] = System.argv()
 Page.check(page, project)

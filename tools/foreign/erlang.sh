@@ -33,7 +33,7 @@ configure_secret() {
 
 # Writes the file `token'. The second contact of the sample is left out, because this namespace does not have its address.
 create_token() {
-    sample docs/overview/getting-started.md 'authority init' | sed 's/ --contact my_app@192.0.2.11//' |
+    sample docs/overview/getting-started.md 'authority init' | sed 's/ --contact dns:192.0.2.11//' |
         PATH=$(echo "$release"/lib/barrel_p2p-*/priv/bin):$PATH sh -e
 }
 
