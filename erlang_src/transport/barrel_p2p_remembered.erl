@@ -15,7 +15,7 @@
 -export([is_voter/1, count/0, all/0, absent/0, revoked/0, absences/0, export/0]).
 %% Writing
 -export([put/2, delete/1, handle_removal/2, add_revoked/1, mark_absent/0, import/1, delete_witnessed/1]).
--export([unknown/0, find_witness/1]).
+-export([delete_absent/1, unknown/0, find_witness/1]).
 %% Internal
 -export([create_table/0]).
 
@@ -100,6 +100,12 @@ put(Node, Incarnation) ->
 -spec delete(node()) -> ok.
 delete(Node) ->
     notify(ets:delete(?TABLE, Node)).
+
+%% @doc Removes a member, unless the directory has it by now.
+-spec delete_absent(node()) -> ok.
+delete_absent(Node) ->
+    Deleted = ets:select_delete(?TABLE, [{{Node, '_', '_', '$1'}, [{is_integer, '$1'}], [true]}]),
+    notify(Deleted > 0).
 
 %% @doc Reports that a member is no longer in the directory. For a revoked voter, `barrel_p2p_voters'
 %% gets `{revoked, Id, Node}'.

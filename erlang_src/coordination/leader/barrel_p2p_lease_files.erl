@@ -11,12 +11,14 @@
 
 -include_lib("kernel/include/file.hrl").
 
--export_type([age/0]).
+-export_type([age/0, keys/0]).
 
 %% For how long this node has run while a member was absent.
 -type age() :: {node(), Ms :: non_neg_integer()}.
-%% Version 0.2.0 skips the ages.
--type members() :: [barrel_p2p_remembered:row() | age() | barrel_p2p_revoked_voters:stored()].
+-type keys() :: #{node() => barrel_p2p_nif:public_key()}.
+%% Each version skips the elements that it does not know.
+-type members() ::
+    [barrel_p2p_remembered:row() | age() | barrel_p2p_revoked_voters:stored() | #{keys := keys()}].
 -type open() :: [{barrel_p2p_candidates:key(), barrel_p2p_grants:holder()}].
 
 -define(LEASES, "leases").

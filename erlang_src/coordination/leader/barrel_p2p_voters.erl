@@ -28,6 +28,8 @@
     %% since when each absent member is absent, in monotonic milliseconds without downtime
     absent_since = #{} :: #{barrel_p2p_remembered:absence() => integer()},
     revoked = barrel_p2p_revoked_voters:new() :: barrel_p2p_revoked_voters:pending(),
+    %% the last known key of each voter
+    keys = #{} :: barrel_p2p_lease_files:keys(),
     %% when the ages on disk are next brought up to date
     save_at :: integer()
 }).
@@ -146,13 +148,19 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(changed, #state{write = idle} = State) ->
     _ = erlang:send_after(?WRITE_MS, self(), resume),
-    {noreply, schedule_check(write_file(read_file(State#state{write = pausing})))};
+    Read = read_file(State#state{write = pausing}),
+    Written = write_file(remove_former_names(Read)),
+    {noreply, schedule_check(Written)};
 handle_info(changed, State) ->
     {noreply, read_file(State#state{write = pending})};
 handle_info(resume, #state{write = pending} = State) ->
     handle_info(changed, State#state{write = idle});
 handle_info(resume, State) ->
-    {noreply, State#state{write = idle}};
+    %% `changed' can arrive before the directory has the key of the new member.
+    case remove_former_names(State) of
+        State -> {noreply, State#state{write = idle}};
+        Changed -> handle_info(changed, Changed#state{write = idle})
+    end;
 handle_info(check, #state{check = Before} = State) when is_list(Before) ->
     Checked =
         case barrel_p2p_lifecycle:is_outside() of
@@ -168,7 +176,7 @@ handle_info(_Message, State) ->
 
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, State) ->
-    _ = write_file(State),
+    _ = write_file(remove_former_names(State)),
     ok.
 
 %%%===================================================================
@@ -192,6 +200,16 @@ remove_absent(Synced, #state{revoked = Before} = State) ->
             lists:foreach(fun barrel_p2p_remembered:delete/1, Expired),
             State#state{revoked = Pending}
     end.
+
+%% A voter that returns with its key under another name must not count twice. If all nodes have
+%% restarted, no witness knows that the former name is gone.
+remove_former_names(#state{keys = Known} = State) ->
+    Present = maps:from_list([{Node, Key} || {Node, #{key := Key}} <- barrel_p2p_directory:rows()]),
+    InUse = sets:from_list(maps:values(Present), [{version, 2}]),
+    Absent = maps:with(barrel_p2p_remembered:absent(), Known),
+    Former = [Node || {Node, Key} <- maps:to_list(Absent), sets:is_element(Key, InUse)],
+    lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Former),
+    State#state{keys = maps:with(barrel_p2p_remembered:all(), maps:merge(Known, Present))}.
 
 kept_by_minority() ->
     case has_majority_without(unreachable()) of
@@ -267,6 +285,7 @@ import({ok, Stored}, #state{absent_since = Known} = State) ->
     Revocations = [Revocation || {_, _, _} = Revocation <- Stored],
     State#state{
         has_file = true,
+        keys = lists:foldl(fun maps:merge/2, State#state.keys, [Keys || #{keys := Keys} <- Stored]),
         absent_since = maps:merge(maps:from_list(Since), Known),
         revoked = lists:foldl(fun barrel_p2p_revoked_voters:merge/2, State#state.revoked, Revocations)
     };
@@ -279,7 +298,8 @@ import({error, Reason}, #state{dir = Dir} = State) ->
 write_members(#state{dir = Dir} = State) ->
     Rows = barrel_p2p_remembered:export(),
     Revocations = barrel_p2p_revoked_voters:export(State#state.revoked),
-    barrel_p2p_lease_files:write_members(Dir, Rows ++ ages(State) ++ Revocations).
+    Keys = [#{keys => State#state.keys}],
+    barrel_p2p_lease_files:write_members(Dir, Rows ++ ages(State) ++ Revocations ++ Keys).
 
 write_file(#state{dir = Dir, logged = Logged} = State) ->
     IsWanted = Dir =/= undefined andalso uses_leases(State),
@@ -303,5 +323,5 @@ log_failure(Reason, Dir) ->
         reason => Reason,
         directory => Dir,
         effect => <<"after a restart, a majority on this node counts only the members that it hears of">>,
-        remedy => <<"make the directory readable and writable for this node, or set data_dir to another; a damaged file is replaced">>
+        remedy => <<"make the directory readable and writable for this node, or set node_dir to another; a damaged file is replaced">>
     }).

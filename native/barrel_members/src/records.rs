@@ -116,10 +116,15 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
                 Ordering::Less => {}
             }
         }
-        let renamed = known
-            .as_ref()
-            .is_none_or(|known| known.name != summary.name);
-        let displaced = if renamed {
+        let known = match known {
+            // The former name ends even if the new one is taken, so that two members can swap names.
+            Some(known) if known.name != summary.name => {
+                self.forget(member, DownReason::Restarted);
+                None
+            }
+            known => known,
+        };
+        let displaced = if known.is_none() {
             self.check_name(now, member, &summary)?
         } else {
             None

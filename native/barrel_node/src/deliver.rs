@@ -294,6 +294,7 @@ impl Node {
         let is_new = known
             .as_ref()
             .is_none_or(|known| known.incarnation < incarnation);
+        let former_name = known.as_ref().map(|known| known.name.clone());
         let is_newer = known.is_some_and(|known| {
             known.incarnation == record_summary.incarnation
                 && known.seq < record_summary.seq
@@ -304,7 +305,11 @@ impl Node {
         }
         self.recheck_holder(now, &name, id);
         self.members.check_keys(self.keys.are_checked());
-        match self.members.handle_record(now.mono, id, record_summary) {
+        let accepted = self.members.handle_record(now.mono, id, record_summary);
+        if let Some(name) = former_name.filter(|former| self.members.by_name(former).is_none()) {
+            self.emit(Event::Member { node: id, name });
+        }
+        match accepted {
             Ok(()) => {
                 if is_newer || is_new && !self.members.is_up(id) {
                     // A new incarnation that is up is reported with `NodeUp` instead.

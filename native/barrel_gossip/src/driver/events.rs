@@ -50,8 +50,10 @@ impl Driver {
             _ => None,
         };
         let notification = match event {
-            Event::Member { node, name } => {
-                let member = self.node.member(node);
+            Event::Member { name, .. } => {
+                // Erlang keeps members by name, and the node of the event may have another by now.
+                let holder = self.node.members().by_name(&name);
+                let member = holder.and_then(|holder| self.node.member(holder));
                 if let Some(shared) = self.shared.upgrade() {
                     shared.members.lock().update(&name, member.as_ref());
                 }

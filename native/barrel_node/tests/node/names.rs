@@ -282,3 +282,32 @@ fn the_holder_stays_reported_when_a_contender_leaves() {
     net.run(seconds(2));
     assert_eq!(reported_holder(&net, observer, "n3@host"), Some(holder));
 }
+
+#[test]
+fn killed_members_return_with_their_keys_under_new_or_swapped_names() {
+    for names in [["x@host", "y@host"], ["n4@host", "n3@host"]] {
+        for downtime in [0, 30] {
+            let mut net = Net::default();
+            let ids = net.cluster(4, &Config::default());
+            net.run(seconds(5));
+            net.kill(ids[2]);
+            net.kill(ids[3]);
+            net.run(seconds(downtime));
+            for (number, name) in [3, 4].into_iter().zip(names) {
+                let id = net.start_as(number, name, 2, Config::default());
+                net.join(id, ids[0]);
+            }
+            net.run(seconds(20));
+            assert_converged(&net, &ids);
+            let mut up = std::collections::BTreeSet::new();
+            for event in &net.events[&ids[1]] {
+                match event {
+                    Event::NodeUp { name, .. } => assert!(up.insert(&**name), "{name}"),
+                    Event::NodeDown { name, .. } => assert!(up.remove(&**name), "{name}"),
+                    _ => {}
+                }
+            }
+            assert_eq!(up, ["n1@host", names[0], names[1]].into());
+        }
+    }
+}
