@@ -38,7 +38,7 @@ COPY docker/node.sh /opt/node.sh
 RUN ln -s /opt/barrel_p2p/priv/bin/barrel_p2p /usr/local/bin/
 USER node
 WORKDIR /home/node
-# the identity of the node, among others
+# node.sh puts node_dir here: the key, the maps and the jobs of the node
 RUN mkdir data
 VOLUME /home/node/data
 EXPOSE 9100/udp

@@ -18,6 +18,13 @@ else
 fi
 unset COOKIE
 
+# The next container on this volume may have another address, and so another name. A directory in
+# the arguments is probably on another volume, and its data must stay there.
+case " $* " in
+    *" data_dir "* | *" node_dir "*) ;;
+    *) export BARREL_P2P_NODE_DIR="${BARREL_P2P_NODE_DIR-/home/node/data/node}" ;;
+esac
+
 exec erl +Q 65536 -noinput -name "${NODE:-node}@$address" -pa /opt/barrel_p2p/ebin \
     -args_file /opt/barrel_p2p/priv/barrel_p2p.args "$@" \
     -eval '{ok, _} = application:ensure_all_started(barrel_p2p), io:format("~s is up~n", [node()]).'

@@ -26,6 +26,7 @@
 
 -spec start(application:start_type(), term()) -> {ok, pid(), state()} | {error, term()}.
 start(_Type, _Args) ->
+    ok = barrel_p2p_vm:mark_application_start(),
     Steps = [
         {native, fun barrel_p2p_native:ensure_loaded/0},
         {invalid_configuration, fun barrel_p2p_config:load/0},
@@ -99,6 +100,7 @@ start_processes() ->
                 {ok, Pid} ->
                     barrel_p2p_endpoint_report:opened(notice),
                     ok = await_started(barrel_p2p_time:deadline(?START_MS)),
+                    ok = barrel_p2p_unused_data:report(),
                     {ok, Pid, State};
                 Error -> undo(State, Error)
             end;

@@ -28,3 +28,12 @@ check "the others notice that $e has stopped" see 4 "$a" "$b" "$c" "$d"
 docker restart "$(container "$e")" >/dev/null
 check "it is a member again after docker restart" see 5 "${nodes[@]}"
 check "it has the same key" says "$key" identity "$e" key
+
+scenario "Formation: a volume at another address"
+start "$a"
+check "$a opens a persistent map" ask "$a" rpc "$a" barrel_p2p new_map '[carts, #{persist => true}]'
+check "it stores an entry" says ok ask "$a" rpc "$a" barrel_p2p map_put '[carts, ada, tea]'
+docker kill "$(container "$a")" >/dev/null
+volume_of=$a start "$b"
+check "$b opens the map" ask "$b" rpc "$b" barrel_p2p new_map '[carts, #{persist => true}]'
+check "it has the entry" says tea ask "$b" rpc "$b" barrel_p2p map_get '[carts, ada]'

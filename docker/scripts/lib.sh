@@ -72,11 +72,12 @@ says() {
 # Nodes: NODE is a name such as $a
 # ---------------------------------------------------------------------------
 
-# start NODE [FLAG...]: a new container, so a new key. It uses $token if that is set.
+# start NODE [FLAG...]: a new container. It uses $token, and the volume of the node $volume_of, if those are set.
 start() {
     local node=$1
     shift
     docker run --detach --init --label "$name" --name "$(container "$node")" --network "$name" --ip "${node#*@}" \
+        ${volume_of:+--volumes-from "$(container "$volume_of")"} \
         --env NODE="${node%@*}" --env COOKIE="$cookie" ${token:+--env "BARREL_P2P_TOKEN=$token"} "$name" "$@" >/dev/null
 }
 

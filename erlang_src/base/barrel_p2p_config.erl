@@ -23,7 +23,8 @@
 %%% `trust_open/3'.
 %%%
 %%% Boot flags override the environment: `-barrel_p2p_dist_port P' overrides `listen_port', and
-%%% `-barrel_p2p_dist_cert_dir DIR' overrides `quic_cert_dir'.
+%%% `-barrel_p2p_dist_cert_dir DIR' overrides `quic_cert_dir'. The variable `BARREL_P2P_NODE_DIR'
+%%% overrides `node_dir'.
 -module(barrel_p2p_config).
 
 %% API
@@ -32,7 +33,8 @@
     get/1,
     get/2,
     configured/1,
-    has_map_dir/0,
+    node_dir/1,
+    standalone_map_dir/0,
     is_valid/1,
     schema/0,
     keys/1,
@@ -153,6 +155,8 @@ table() ->
         {max_remote_atoms, {integer, 0, 1048576}, 50000, #{read => [live]}, "new atoms that peers may cause"},
         {max_clock_drift_ms, ?MS, 500, #{read => [gossip], rust => max_clock_drift_ms}, "clock difference that is accepted"},
         %% Identity
+        {node_dir, optional_directory, undefined, #{read => [endpoint], late => reopen, weaker => replaced},
+            "the directory of keys, certificate and maps, whatever the name of the node"},
         {data_dir, directory, <<"data">>, #{read => [endpoint], late => reopen, weaker => other},
             "parent of the default directories of keys, certificate and maps"},
         {token, optional_token, undefined, #{read => [endpoint], late => reopen, weaker => replaced},
@@ -270,10 +274,17 @@ get(Key, Node) ->
             {error, _} -> Default
         end,
     case {Type, Value} of
-        {directory, {node_dir, Leaf}} -> barrel_p2p_config_dirs:node_dir(get(data_dir, Node), Node, Leaf);
+        {directory, {node_dir, Leaf}} -> default_dir(Node, Leaf);
         {directory, _} -> barrel_p2p_config_dirs:absolute(Value);
+        {optional_directory, <<_/binary>>} -> barrel_p2p_config_dirs:absolute(Value);
         {optional_file, <<_/binary>>} -> barrel_p2p_config_dirs:absolute(Value);
         _ -> Value
+    end.
+
+default_dir(Node, Leaf) ->
+    case node_dir(Node) of
+        undefined -> barrel_p2p_config_dirs:named_dir(get(data_dir, Node), Node, Leaf);
+        Dir -> filename:join(Dir, Leaf)
     end.
 
 checked_value(Key, Type, Default) ->
@@ -287,10 +298,27 @@ checked_value(Key, Type, Default) ->
 configured(Key) ->
     raw(Key) =/= undefined.
 
-%% @doc Whether the user has chosen a place for the maps. Without one, a VM that is no member stores nothing.
--spec has_map_dir() -> boolean().
-has_map_dir() ->
-    configured(barrel_p2p_map_data_dir) orelse configured(data_dir).
+%% @doc Returns `node_dir' if this VM uses it under that name. The `eval', `rpc' and shells of a
+%% release get the same setting as its node, and must leave the directory alone.
+-spec node_dir(node() | binary()) -> binary() | undefined.
+node_dir('nonode@nohost') ->
+    undefined;
+node_dir(Node) ->
+    case configured(node_dir) andalso not barrel_p2p_vm:is_tool() of
+        true -> get(node_dir, Node);
+        false -> undefined
+    end.
+
+%% @doc Returns where a VM that is no member stores its maps. Such a VM is usually a test or a tool,
+%% so it stores nothing by default, and never in `node_dir'.
+-spec standalone_map_dir() -> binary() | undefined.
+standalone_map_dir() ->
+    Node = current_node(),
+    case {configured(barrel_p2p_map_data_dir), configured(data_dir)} of
+        {true, _} -> get(barrel_p2p_map_data_dir, Node);
+        {false, true} -> barrel_p2p_config_dirs:named_dir(get(data_dir, Node), Node, "maps");
+        {false, false} -> undefined
+    end.
 
 %% @doc Returns whether a key is unset or has a valid value.
 -spec is_valid(key()) -> boolean().
@@ -521,6 +549,12 @@ flag(listen_port) ->
     end;
 flag(quic_cert_dir) ->
     barrel_p2p_flags:last(barrel_p2p_dist_cert_dir);
+flag(node_dir) ->
+    case os:getenv("BARREL_P2P_NODE_DIR", "") of
+        "" -> undefined;
+        %% The raw bytes of the path, in any locale.
+        Dir -> {ok, unicode:characters_to_binary(Dir, unicode, file:native_name_encoding())}
+    end;
 flag(_) ->
     undefined.
 

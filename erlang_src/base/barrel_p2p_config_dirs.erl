@@ -12,7 +12,7 @@
 -module(barrel_p2p_config_dirs).
 
 %% API
--export([absolute/1, node_dir/3, user_dirs/0, socket_dirs/0, uid/0]).
+-export([absolute/1, named_dir/3, has_release_root/0, user_dirs/0, socket_dirs/0, uid/0]).
 %% Internal, exported for tests
 -export([base_dir/2, discovery_dir/3, user_dirs/4, uid/1]).
 
@@ -71,8 +71,8 @@ user_dirs(Runtime, Login, Tmp, Uid) ->
     end.
 
 %% @doc Returns the absolute name of one of a node's directories below `DataDir'.
--spec node_dir(DataDir :: binary(), node() | binary(), Leaf :: string()) -> binary().
-node_dir(DataDir, Node, Leaf) ->
+-spec named_dir(DataDir :: binary(), node() | binary(), Leaf :: string()) -> binary().
+named_dir(DataDir, Node, Leaf) ->
     absolute(filename:join([DataDir, node_binary(Node), list_to_binary(Leaf)])).
 
 node_binary(Node) when is_atom(Node) -> atom_to_binary(Node, utf8);
@@ -85,6 +85,11 @@ absolute(user_dir) ->
 absolute(Dir) ->
     %% `filename:absname/1' would call the file server, which does not run in early boot.
     filename:absname(Dir, base_dir()).
+
+%% @doc Whether this VM has booted from a release, in any mode of code loading.
+-spec has_release_root() -> boolean().
+has_release_root() ->
+    release_of(barrel_p2p_flags:last(boot)) =/= none.
 
 %% Cached at first use, so that directories do not move when the working directory changes.
 base_dir() ->

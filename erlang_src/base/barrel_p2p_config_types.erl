@@ -24,6 +24,7 @@
     | optional_port
     | optional_tcp
     | directory
+    | optional_directory
     | optional_file
     | optional_secret
     | optional_token
@@ -90,6 +91,10 @@ check(directory, Value) ->
         {ok, <<_, _/binary>> = Text} -> {ok, Text};
         _ -> {error, "the name of a directory, a string or a binary"}
     end;
+check(optional_directory, undefined) ->
+    {ok, undefined};
+check(optional_directory, Value) ->
+    check(directory, Value);
 check(optional_file, undefined) ->
     {ok, undefined};
 check(optional_file, Value) ->

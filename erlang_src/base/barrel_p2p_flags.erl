@@ -7,7 +7,7 @@
 -module(barrel_p2p_flags).
 
 %% API
--export([last/1, connect_all/0, is_hidden/0]).
+-export([last/1, has_value/2, connect_all/0, is_hidden/0]).
 
 %% @doc The last value of a flag that may be given more than once.
 -spec last(Flag :: atom()) -> {ok, string()} | undefined.
@@ -20,6 +20,14 @@ last(Flag) ->
             end;
         error ->
             undefined
+    end.
+
+%% @doc Whether any occurrence of a flag has this value.
+-spec has_value(Flag :: atom(), string()) -> boolean().
+has_value(Flag, Value) ->
+    case init:get_argument(Flag) of
+        {ok, Occurrences} -> lists:member(Value, lists:append(Occurrences));
+        error -> false
     end.
 
 %% @doc Returns whether `global' connects all nodes. As in `global:init/1', the kernel parameter overrides the flag.

@@ -92,6 +92,7 @@
 -export([token_show/1, token_open/1, token_cookie/1, token_status/1, token_revoke/2]).
 -export([token_check_disk/2, token_use_disk/2]).
 %% Endpoint files
+-export([node_dir_open/4, node_dir_unused/3]).
 -export([lease_publish/4, lease_renew/1, lease_release/1, lease_lookup/2, lease_list/1]).
 %% The endpoint
 -export([
@@ -622,6 +623,22 @@ token_status(_Tokens) -> not_loaded().
 %% @doc Verifies and applies a statement, and tries to store it. Returns the ids in it.
 -spec token_revoke(tokens(), Statement :: binary()) -> {ok, [binary()]} | token_error().
 token_revoke(_Tokens, _Statement) -> not_loaded().
+
+%%%===================================================================
+%%% The directory of a node
+%%%===================================================================
+
+%% @doc Locks `Dir' until the VM ends or opens another one. An empty `Dir' takes in a directory of
+%% `DataDir'. With `IsPinned', a change of the name also changes the key.
+-spec node_dir_open(Dir :: binary(), DataDir :: binary(), Name :: binary(), IsPinned :: boolean()) ->
+    {ok, MovedFrom :: binary() | undefined, FormerName :: binary() | undefined}
+    | {error, {Code :: atom(), Text :: binary()}}.
+node_dir_open(_Dir, _DataDir, _Name, _IsPinned) -> not_loaded().
+
+%% @doc Returns the directories of stopped nodes in `Parents', newest first and without `Own'.
+-spec node_dir_unused(Parents :: [binary()], Own :: binary(), IgnoredMap :: non_neg_integer()) ->
+    [{Dir :: binary(), IsNodeDir :: boolean(), HasEntries :: boolean()}].
+node_dir_unused(_Parents, _Own, _IgnoredMap) -> not_loaded().
 
 %%%===================================================================
 %%% Endpoint files: <Dir>/<node>.endpoint, locked while their node runs

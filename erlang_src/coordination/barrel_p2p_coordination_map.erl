@@ -26,7 +26,10 @@ open(Name) ->
 %% configured directory. The unit tests of applications run in such VMs.
 -spec to_result(ok | {error, Reason}) -> ok | {error, Reason}.
 to_result({error, {disk, _}} = Error) ->
-    case barrel_p2p_endpoint:name(undefined) =/= undefined orelse barrel_p2p_config:has_map_dir() of
+    %% The `eval' of a release does not open `node_dir', so its write would be lost.
+    IsEval = barrel_p2p_vm:is_release() andalso barrel_p2p_config:configured(node_dir),
+    HasPlace = IsEval orelse barrel_p2p_config:standalone_map_dir() =/= undefined,
+    case barrel_p2p_endpoint:name(undefined) =/= undefined orelse HasPlace of
         true -> Error;
         false -> ok
     end;

@@ -31,14 +31,7 @@ finding() ->
 has_cluster() ->
     barrel_p2p_token:is_configured() orelse barrel_p2p_config:get(contact_nodes) =/= [].
 
-%% The scripts of a Mix release pass RELEASE_LIB. Unlike their variables, no other VM inherits it.
 is_deployed() ->
-    IsRelease = code:get_mode() =:= embedded orelse has_flag(boot_var, "RELEASE_LIB"),
     IsBuildTool = lists:any(fun erlang:module_loaded/1, ['Elixir.Mix.CLI', rebar3]),
-    IsRelease orelse (has_flag(proto_dist, "barrel_p2p") andalso not IsBuildTool).
-
-has_flag(Flag, Value) ->
-    case init:get_argument(Flag) of
-        {ok, Occurrences} -> lists:member(Value, lists:append(Occurrences));
-        error -> false
-    end.
+    HasCarrier = barrel_p2p_flags:has_value(proto_dist, "barrel_p2p"),
+    barrel_p2p_vm:is_release() orelse (HasCarrier andalso not IsBuildTool).

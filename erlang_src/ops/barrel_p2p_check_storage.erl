@@ -18,7 +18,7 @@
     %% The directories that this node may not write.
     denied => #{keys => binary(), maps => binary()},
     key_file => {binary(), Mode :: non_neg_integer()} | undefined,
-    %% Stored state in the default directories, where `data_dir' has taken their place.
+    %% Stored state in the default directories, where `node_dir' or `data_dir' has taken their place.
     unused => [{Old :: binary(), InUse :: binary()}]
 }.
 
@@ -39,9 +39,7 @@ member_facts() ->
         has_key => KeyFile =/= undefined orelse identify(KeyDir, "node.key") =/= none,
         denied => maps:filter(fun(_, Dir) -> is_denied(Dir) end, #{keys => KeyDir, maps => MapDir}),
         key_file => with_mode(KeyFile),
-        unused =>
-            [Found || KeyFile =:= undefined, Found <- unused(auth_key_dir, KeyDir, "keys", "node.key")] ++
-                unused(barrel_p2p_map_data_dir, MapDir, "maps", "stores.redb")
+        unused => find_unused(barrel_p2p_config:node_dir(node()), KeyFile, KeyDir, MapDir)
     }.
 
 %% A missing directory is created in its nearest ancestor.
@@ -58,9 +56,31 @@ with_mode(File) ->
         _ -> undefined
     end.
 
-unused(Key, InUse, Leaf, Name) ->
-    Old = barrel_p2p_config_dirs:node_dir(maps:get(data_dir, barrel_p2p_config:defaults()), node(), Leaf),
-    [{Old, InUse} || not barrel_p2p_config:configured(Key), not lists:member(identify(Old, Name), [none, identify(InUse, Name)])].
+find_unused(undefined, undefined, KeyDir, MapDir) ->
+    unused(auth_key_dir, KeyDir, default_data_dir(), "keys", "node.key") ++
+        unused_maps(MapDir, default_data_dir());
+find_unused(undefined, _KeyFile, _KeyDir, MapDir) ->
+    unused_maps(MapDir, default_data_dir());
+find_unused(_NodeDir, _KeyFile, _KeyDir, MapDir) ->
+    case identify(MapDir, "stores.redb") of
+        %% With another carrier, the first check precedes the move.
+        none -> [];
+        _ -> unused_maps(MapDir, barrel_p2p_config:get(data_dir))
+    end.
+
+default_data_dir() ->
+    maps:get(data_dir, barrel_p2p_config:defaults()).
+
+unused_maps(MapDir, DataDir) ->
+    unused(barrel_p2p_map_data_dir, MapDir, DataDir, "maps", "stores.redb").
+
+unused(Key, InUse, DataDir, Leaf, Name) ->
+    Old = barrel_p2p_config_dirs:named_dir(DataDir, node(), Leaf),
+    IsOther = not lists:member(identify(Old, Name), [none, identify(InUse, Name)]),
+    case IsOther andalso not barrel_p2p_config:configured(Key) of
+        true -> [{Old, InUse}];
+        false -> []
+    end.
 
 %% Links and mounts give one file several names.
 identify(Dir, Name) ->
@@ -80,7 +100,7 @@ key_not_kept(#{has_key := false, denied := #{keys := Dir}, trust := Trust}) when
             key_not_kept,
             warning,
             "the key of this node is only in memory: after a restart it has a new one, and peers that have pinned this one refuse it",
-            "set data_dir to a volume, or auth_key_file to a mounted secret, or auth_enabled to false on all nodes",
+            "set node_dir to a volume, or auth_key_file to a mounted secret, or auth_enabled to false on all nodes",
             #{directory => Dir}
         )
     ];
@@ -99,7 +119,7 @@ not_writable(#{denied := Denied, trust := Trust}) ->
             not_writable,
             notice,
             ["this node may not write its directories. It cannot keep ", lists:join("; nor ", Losses)],
-            "if you need any of that, set data_dir to a directory that the user of this node may write",
+            "if you need any of that, set node_dir to a directory that the user of this node may write",
             #{directories => iolist_to_binary(lists:join(" and ", Dirs))}
         )
      || Dirs =/= []
@@ -112,7 +132,7 @@ unused_data(Facts) ->
         barrel_p2p_finding:new(
             unused_data,
             warning,
-            ["this node has stored data in ", Old, ", and does not use it because data_dir is set"],
+            ["this node has stored data in ", Old, ", and does not use it because node_dir or data_dir is set"],
             ["stop the node, and put that directory in the place of ", InUse, "; or delete it"],
             #{directory => Old}
         )

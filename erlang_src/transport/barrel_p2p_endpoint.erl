@@ -478,9 +478,20 @@ field(Key) ->
 
 %% Returns an error instead of exiting, because the caller may be net_kernel or the owner of a channel.
 call(Request) ->
-    try
-        gen_server:call(?MODULE, Request, ?OPEN_TIMEOUT)
-    catch
-        exit:{timeout, _} -> {error, timeout};
-        exit:{_, _} -> {error, not_started}
+    await_reply(gen_server:send_request(?MODULE, Request)).
+
+%% A boot that gave up during the move to `node_dir' would copy the files anew at each start.
+await_reply(Request) ->
+    case gen_server:wait_response(Request, ?OPEN_TIMEOUT) of
+        timeout ->
+            case barrel_p2p_node_dir:is_copying() of
+                true -> await_reply(Request);
+                false -> to_result(gen_server:receive_response(Request, 0))
+            end;
+        Response ->
+            to_result(Response)
     end.
+
+to_result({reply, Reply}) -> Reply;
+to_result({error, _Exit}) -> {error, not_started};
+to_result(timeout) -> {error, timeout}.

@@ -42,7 +42,7 @@ open(Spec, Overrides) ->
         Class:Reason:Stack -> {error, {Class, Reason, Stack}}
     end.
 
-%% @doc Like {@link open/2}, but retries for two seconds while the name, identity or port is in use.
+%% @doc Like {@link open/2}, but retries for two seconds while the name, directory, identity or port is in use.
 -spec open_when_free(barrel_p2p_endpoint:spec()) -> result().
 open_when_free(Spec) ->
     open_when_free(Spec, erlang:monotonic_time(millisecond) + ?PREDECESSOR_MS).
@@ -116,6 +116,7 @@ open_when_free(Spec, Deadline) ->
 
 is_in_use({error, duplicate_name}) -> true;
 is_in_use({error, {identity_in_use, _}}) -> true;
+is_in_use({error, {node_dir, {in_use, _}}}) -> true;
 is_in_use({error, {bind, _}}) -> true;
 is_in_use(_) -> false.
 
@@ -129,8 +130,10 @@ prefer_published_port(#{mode := client}, Settings) ->
     Settings.
 
 open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
+    ok = check(node_dir, barrel_p2p_node_dir:open(node_name(Spec), Settings)),
     {ok, Tokens} = check(token, barrel_p2p_token:open(Spec, node_name(Spec), Settings)),
     ok = check(token, barrel_p2p_token_disk:check(Spec, node_name(Spec), Tokens)),
+    ok = maybe_search_unused_data(Spec, Settings, Tokens),
     {ok, Trust} = check(trust_store, barrel_p2p_settings:open_trust(Settings)),
     Found = found_incarnation(KeyDir),
     Opened = barrel_p2p_nif:node_open(maps:merge(barrel_p2p_settings:options(Settings), #{
@@ -158,6 +161,11 @@ open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
         {error, {identity_in_use, _} = Reason} -> throw({failed, refine_in_use(node_name(Spec), Reason)});
         {error, Reason} -> throw({failed, Reason})
     end.
+
+maybe_search_unused_data(#{mode := member} = Spec, Settings, Tokens) ->
+    barrel_p2p_unused_data:search(node_name(Spec), Settings, Tokens);
+maybe_search_unused_data(#{mode := client}, _Settings, _Tokens) ->
+    ok.
 
 %% Each opening replaces the file, so this VM reads it once.
 found_incarnation(undefined) ->

@@ -151,12 +151,7 @@ gossip_options(Kind) ->
     with_rust_names(maps:map(fun(Key, Value) -> gossip_value(Key, Value, Kind) end, values(barrel_p2p_config:keys(gossip)))).
 
 gossip_value(active_size, Size, _Kind) -> if_configured(active_size, max(?MIN_ACTIVE_SIZE, Size));
-%% A standalone node is usually a test or a tool, and stores nothing by default.
-gossip_value(barrel_p2p_map_data_dir, Dir, standalone) ->
-    case barrel_p2p_config:has_map_dir() of
-        true -> Dir;
-        false -> undefined
-    end;
+gossip_value(barrel_p2p_map_data_dir, _Dir, standalone) -> barrel_p2p_config:standalone_map_dir();
 gossip_value(_Key, Value, _Kind) -> Value.
 
 if_configured(Key, Value) ->
@@ -192,10 +187,18 @@ by_mode(#{mode := client}) ->
             true -> barrel_p2p_config:get(auth_key_dir);
             false -> undefined
         end,
-    #{auth_key_dir => KeyDir, quic_cert_dir => undefined, listen_port => [0], listen_ip => bind_ip(client), bind_to_device => undefined};
+    #{
+        node_dir => undefined,
+        auth_key_dir => KeyDir,
+        quic_cert_dir => undefined,
+        listen_port => [0],
+        listen_ip => bind_ip(client),
+        bind_to_device => undefined
+    };
 by_mode(#{mode := member} = Spec) ->
     Node = barrel_p2p_endpoint:node_name(Spec),
     #{
+        node_dir => barrel_p2p_config:node_dir(Node),
         auth_key_dir => barrel_p2p_config:get(auth_key_dir, Node),
         quic_cert_dir => barrel_p2p_config:get(quic_cert_dir, Node),
         listen_ip => bind_ip(member),

@@ -214,6 +214,7 @@ other_value({or_infinity, _}, _) -> infinity;
 other_value({one_of, Values}, Value) -> lists:last(Values -- [Value]);
 other_value(directory, Dir) -> <<Dir/binary, "-other">>;
 other_value(optional_file, _) -> <<"/a/key">>;
+other_value(optional_directory, _) -> <<"/a/key">>;
 other_value(listen_port, _) -> 1;
 other_value(listen_ip, _) -> {127, 0, 0, 2};
 other_value(optional_port, _) -> 0;

@@ -35,6 +35,7 @@ subjects() ->
     [
         barrel_p2p_doctor_token,
         barrel_p2p_doctor_cluster,
+        barrel_p2p_unused_data,
         barrel_p2p_doctor_settings,
         barrel_p2p_doctor_machine,
         barrel_p2p_doctor_members,

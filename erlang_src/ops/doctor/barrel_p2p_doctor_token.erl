@@ -107,7 +107,7 @@ in_memory(#{only_in_memory := Ids, store_error := Error}) ->
                 [[": ", Error] || Error =/= undefined]
             ],
             "give the node a token that was made after the revocation, "
-            "or the BARREL_P2P_REVOKED that token revoke prints, or a writable data_dir; "
+            "or the BARREL_P2P_REVOKED that token revoke prints, or a writable node_dir; "
             "a new token may omit the revocation of an expired one",
             #{tokens => lists:sublist(Ids, ?MAX_NAMES)}
         )

@@ -28,6 +28,7 @@ mod inbox;
 mod keys;
 mod map_limits;
 mod maps;
+pub mod node_dir;
 mod peers;
 pub mod persist;
 mod pinned;

@@ -15,6 +15,7 @@
 
 mod error;
 mod file;
+pub(crate) mod inspect;
 mod peers;
 mod storage;
 mod worker;

@@ -23,6 +23,7 @@ mod identity;
 mod library;
 mod log;
 mod maps;
+mod node_dir;
 mod node_handle;
 mod path_report;
 mod port;

@@ -109,4 +109,4 @@ pub use stores::WriteError;
 pub use sync::{Goal, Progress};
 pub use topic::{MessageId, Topic};
 pub use usage::Usage;
-pub use wire::{FEATURES, MAX_BODY, MAX_FRAME, VERSIONS, is_age_key};
+pub use wire::{FEATURES, MAX_BODY, MAX_FRAME, VERSIONS, is_age_key, is_entry_key};

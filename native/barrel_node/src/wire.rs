@@ -61,8 +61,8 @@ use writer::Writer;
 pub(crate) use bundle::{bundle_len, decode_bundle, encode_bundle};
 pub(crate) use members::{MAX_AGES, decode_claim, encode_claim};
 pub(crate) use overlay::MAX_RECORDS;
-pub use persisted::is_age_key;
 pub(crate) use persisted::{decode_persisted, encode_persisted};
+pub use persisted::{is_age_key, is_entry_key};
 pub(crate) use store::{decode_piece, encode_piece};
 
 /// Oldest and newest version of this format that this code speaks. A node of version 2 holds a larger

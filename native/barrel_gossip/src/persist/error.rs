@@ -72,7 +72,7 @@ impl DiskError {
             }
             Self::Io { remedy, .. } => remedy,
             Self::Denied { .. } => {
-                "set data_dir (or barrel_p2p_map_data_dir, if you use it) to a directory that the \
+                "set node_dir (or barrel_p2p_map_data_dir, if you use it) to a directory that the \
                  user of this node may write, such as a volume"
             }
         }

@@ -532,11 +532,11 @@ fn write(database: &Database, backlog: &mut Backlog) -> Result<(), redb::Error> 
     Ok(())
 }
 
-fn definition(name: &str) -> TableDefinition<'_, &'static [u8], &'static [u8]> {
+pub(super) fn definition(name: &str) -> TableDefinition<'_, &'static [u8], &'static [u8]> {
     TableDefinition::new(name)
 }
 
-fn name(table: Table) -> String {
+pub(super) fn name(table: Table) -> String {
     match table {
         Table::Node => "node".into(),
         Table::Peers => "peers".into(),

@@ -47,6 +47,12 @@ pub fn is_age_key(key: &[u8]) -> bool {
     matches!(key, [4 | 5, ..])
 }
 
+/// Whether a row of a map holds a live entry. Such rows sort before all others.
+#[must_use]
+pub fn is_entry_key(key: &[u8]) -> bool {
+    matches!(key, [0, ..])
+}
+
 /// Encodes the key of a record, and its value unless the record is deleted.
 pub(crate) fn encode_persisted(id: &RecordId, record: Option<&Record>) -> (Bytes, Option<Bytes>) {
     let mut key = Writer::default();

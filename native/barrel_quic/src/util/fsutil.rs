@@ -118,7 +118,8 @@ pub(crate) fn insecure_key_remedy(mode: u32) -> &'static str {
 }
 
 impl FileFault {
-    pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    /// Returns a function that wraps the error of an operation on `path`.
+    pub fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io {
             action,
@@ -179,21 +180,24 @@ fn io_remedy(kind: io::ErrorKind) -> &'static str {
 }
 
 /// A file's content with its permission bits.
-pub(crate) struct Content {
-    pub(crate) bytes: Vec<u8>,
+pub struct Content {
+    /// The whole file.
+    pub bytes: Vec<u8>,
     pub(crate) mode: u32,
     pub(crate) modified_secs: u64,
 }
 
 /// Whether symbolic links are followed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Links {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Links {
+    /// The target of a link is read.
     Follow,
+    /// A link is an error.
     Refuse,
 }
 
 /// Reads a regular file of at most `limit` bytes. Returns `None` if it does not exist.
-pub(crate) fn read(path: &Path, limit: usize, links: Links) -> Result<Option<Content>, FileFault> {
+pub fn read(path: &Path, limit: usize, links: Links) -> Result<Option<Content>, FileFault> {
     // Check the type before opening: opening a FIFO would block.
     let seen = match links {
         Links::Refuse => fs::symlink_metadata(path),
@@ -347,12 +351,7 @@ impl Drop for Temporary {
 
 /// Replaces `dir/name` atomically and durably: even after a crash it has either the old or the
 /// new content.
-pub(crate) fn write_atomic(
-    dir: &Path,
-    name: &str,
-    bytes: &[u8],
-    mode: u32,
-) -> Result<(), FileFault> {
+pub fn write_atomic(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> Result<(), FileFault> {
     let temporary = Temporary::write(dir, bytes, mode)?;
     temporary.sync()?;
     temporary.rename(&dir.join(name))?;
@@ -360,7 +359,7 @@ pub(crate) fn write_atomic(
 }
 
 /// Removes a file durably. Succeeds if it does not exist.
-pub(crate) fn remove(dir: &Path, name: &str) -> Result<(), FileFault> {
+pub fn remove(dir: &Path, name: &str) -> Result<(), FileFault> {
     let path = dir.join(name);
     match fs::remove_file(&path) {
         Ok(()) => sync_dir(dir),
@@ -398,7 +397,8 @@ fn stamp(time: SystemTime) -> String {
     format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
 }
 
-fn sync_dir(dir: &Path) -> Result<(), FileFault> {
+/// Waits until the entries of a directory are on the disk.
+pub fn sync_dir(dir: &Path) -> Result<(), FileFault> {
     File::open(dir)
         .and_then(|d| d.sync_all())
         .map_err(FileFault::io("write", dir))
@@ -406,7 +406,8 @@ fn sync_dir(dir: &Path) -> Result<(), FileFault> {
 
 /// An exclusive lock on a directory, released on drop. It excludes other processes and other
 /// handles in this process.
-pub(crate) struct DirLock {
+#[derive(Debug)]
+pub struct DirLock {
     _file: File,
 }
 
@@ -418,7 +419,11 @@ impl DirLock {
 
     /// Waits at most `timeout`.
     pub(crate) fn take_within(dir: &Path, timeout: Duration) -> Result<Self, FileFault> {
-        let path = dir.join(LOCK);
+        Self::take_file(dir.join(LOCK), timeout)
+    }
+
+    /// Takes the lock that has this file, and waits at most `timeout`.
+    pub fn take_file(path: PathBuf, timeout: Duration) -> Result<Self, FileFault> {
         let file = OpenOptions::new()
             .read(true)
             .write(true)

@@ -1,0 +1,58 @@
+//! Looks into the store file of another node, without changing it.
+
+use std::fs;
+use std::path::Path;
+
+use barrel_node::{Table, Topic, is_entry_key};
+use barrel_quic::util::panics::catch_panic;
+use redb::backends::InMemoryBackend;
+use redb::{Builder, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableHandle};
+
+use super::file::{definition, name};
+
+/// The file of a killed node needs a repair, which is made on a copy in memory. A file without
+/// entries is far smaller than this.
+const MAX_REPAIRED: u64 = 32 << 20;
+
+/// Whether a node has the file open.
+pub(crate) fn is_open(path: &Path) -> bool {
+    let opened = catch_panic("disk", || Builder::new().open_read_only(path));
+    matches!(opened, Ok(Err(DatabaseError::DatabaseAlreadyOpen)))
+}
+
+/// Whether a map other than `ignored` has entries. A file that cannot be read may have some.
+pub(crate) fn may_have_entries(path: &Path, ignored: Topic) -> bool {
+    if !path.exists() {
+        return false;
+    }
+    let found = catch_panic("disk", || search_file(path, ignored));
+    !matches!(found, Ok(Ok(false)))
+}
+
+fn search_file(path: &Path, ignored: Topic) -> Result<bool, redb::Error> {
+    match Builder::new().open_read_only(path) {
+        Err(DatabaseError::RepairAborted) if fs::metadata(path)?.len() <= MAX_REPAIRED => {
+            let (bytes, copy) = (fs::read(path)?, InMemoryBackend::new());
+            copy.set_len(bytes.len() as u64)?;
+            copy.write(0, &bytes)?;
+            search_tables(&Builder::new().create_with_backend(copy)?, ignored)
+        }
+        opened => search_tables(&opened?, ignored),
+    }
+}
+
+fn search_tables(database: &impl ReadableDatabase, ignored: Topic) -> Result<bool, redb::Error> {
+    let skipped = [Table::Node, Table::Peers, Table::Map(ignored)].map(name);
+    let reading = database.begin_read()?;
+    for table in reading.list_tables()? {
+        if skipped.iter().any(|skipped| skipped == table.name()) {
+            continue;
+        }
+        let rows = reading.open_table(definition(table.name()))?;
+        let first = rows.first()?;
+        if first.is_some_and(|(key, _)| is_entry_key(key.value())) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

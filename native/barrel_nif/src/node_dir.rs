@@ -1,0 +1,50 @@
+//! The directory of a node: the functions `node_dir_*`.
+
+use barrel_gossip::node_dir::{self, Settings, Unused};
+use barrel_node::Topic;
+use barrel_quic::identity::name::NodeName;
+use rustler::{Binary, Encoder, Env, Error, NifResult, Term};
+
+use crate::args::path;
+use crate::signal::{atoms, failure, text};
+
+#[rustler::nif(schedule = "DirtyIo")]
+fn node_dir_open<'a>(
+    env: Env<'a>,
+    dir: Term<'a>,
+    data_dir: Term<'a>,
+    name: Binary<'a>,
+    is_pinned: bool,
+) -> NifResult<Term<'a>> {
+    let settings = Settings {
+        dir: &path(dir)?,
+        data_dir: &path(data_dir)?,
+        name: &NodeName::parse(name.as_slice()).map_err(|_| Error::BadArg)?,
+        is_pinned,
+    };
+    let opened = match node_dir::open(settings) {
+        Ok(opened) => opened,
+        Err(error) => return Ok(failure(env, error.code(), &error.to_string())),
+    };
+    let undefined = atoms::undefined().encode(env);
+    let (source, former) = (opened.moved_from, opened.former_name);
+    let source = source.map_or(undefined, |dir| text(env, &dir.to_string_lossy()));
+    let former = former.map_or(undefined, |name| text(env, name.as_str()));
+    Ok((atoms::ok(), source, former).encode(env))
+}
+
+#[rustler::nif(schedule = "DirtyIo")]
+fn node_dir_unused<'a>(
+    env: Env<'a>,
+    parents: Vec<Term<'a>>,
+    own: Term<'a>,
+    ignored_map: u64,
+) -> NifResult<Vec<(Term<'a>, bool, bool)>> {
+    let parents: Vec<_> = parents.into_iter().map(path).collect::<NifResult<_>>()?;
+    let found = node_dir::find_unused(&parents, &path(own)?, Topic(ignored_map));
+    let describe = |unused: &Unused| {
+        let dir = text(env, &unused.dir.to_string_lossy());
+        (dir, unused.is_node_dir, unused.has_entries)
+    };
+    Ok(found.iter().map(describe).collect())
+}
