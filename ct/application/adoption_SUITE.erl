@@ -4,7 +4,7 @@
 %%% @doc What an existing application brings along: `global', Mnesia, TCP distribution, node names of
 %%% a hosting platform, and tasks that run in a VM without a name.
 -module(adoption_SUITE).
--tier(fast).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -6,7 +6,7 @@
 %%% Each node has its own discovery directory, so local discovery finds nothing: a node is given only the address of
 %%% the first one. With six nodes and three neighbours each, no node has a link to all others.
 -module(on_demand_SUITE).
--tier(slow).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc What programs do over the distribution: messages of every size and kind, signals, calls and code loading.
-%%% Cases start a pair of nodes and run funs of this module on them.
+%%% The cases of a group share a pair of nodes, and run funs of this module on them.
 -module(traffic_SUITE).
 -tier(fast).
 -behaviour(gen_server).
@@ -12,6 +12,7 @@
 
 %% Common Test
 -export([all/0, groups/0, suite/0]).
+-export([init_per_group/2, end_per_group/2]).
 %% Messages
 -export([
     binaries_of_every_size_arrive_whole/1,
@@ -51,7 +52,14 @@ suite() ->
     [{timetrap, {minutes, 3}}].
 
 all() ->
-    [{group, messages}, {group, signals}, {group, calls}, {group, process_controller}].
+    [
+        {group, messages},
+        {group, signals},
+        {group, calls},
+        {group, process_controller},
+        a_lost_node_ends_links_and_monitors,
+        global_and_pg_agree_in_a_full_mesh
+    ].
 
 groups() ->
     [
@@ -67,7 +75,6 @@ groups() ->
             links_carry_exits_both_ways,
             monitors_report_by_pid_and_by_name,
             exit_reasons_of_megabytes_arrive_whole,
-            a_lost_node_ends_links_and_monitors,
             processes_are_spawned_remotely_in_every_way
         ]},
         {calls, [], [
@@ -75,17 +82,29 @@ groups() ->
             generic_servers_answer_across_nodes,
             code_is_loaded_across_nodes,
             output_goes_to_a_remote_group_leader,
-            processes_are_inspected_remotely,
-            global_and_pg_agree_in_a_full_mesh
+            processes_are_inspected_remotely
         ]}
     ].
+
+init_per_group(calls, Before) ->
+    Config = add_pair(Before),
+    [{third, cluster:start(?config(cluster, Config), x, #{})} | Config];
+init_per_group(_Group, Config) ->
+    add_pair(Config).
+
+end_per_group(_Group, _Config) ->
+    ok.
+
+add_pair(Before) ->
+    Config = [{cluster, cluster:new(Before)} | Before],
+    [{nodes, pair(Config)} | Config].
 
 %%%===================================================================
 %%% Messages
 %%%===================================================================
 
 binaries_of_every_size_arrive_whole(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     K = 1024,
     M = 1024 * K,
     Around = [S + D || S <- [64, 256, 4 * K, 16 * K, 64 * K, 128 * K, 256 * K, M], D <- [-1, 0, 1]],
@@ -104,7 +123,7 @@ binaries_of_every_size_arrive_whole(Config) ->
     ?assertEqual(Sizes, Good).
 
 terms_of_every_kind_arrive_equal(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     Bad = cluster:run(A, fun() ->
         Echo = spawn_link(B, traffic_helpers, echo, []),
         [{Kind, ask(Echo, {echo, Term})} || {Kind, Term} <- terms(Echo), ask(Echo, {echo, Term}) =/= Term]
@@ -142,7 +161,7 @@ closure(Held) ->
 
 %% The atom cache of a channel has 2048 entries. Each atom's name contains the number sent with it.
 more_atoms_than_the_cache_holds_keep_their_names(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     Senders = 20,
     Each = 5000,
     Bad = cluster:run(A, fun() ->
@@ -171,7 +190,7 @@ collect_atoms(Left, Bad) ->
     end.
 
 two_hundred_pairs_talk_at_once(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     Pairs = 200,
     Rounds = 100,
     Done = cluster:run(A, fun() ->
@@ -195,7 +214,7 @@ two_hundred_pairs_talk_at_once(Config) ->
     ?assertEqual([{done, P} || P <- lists:seq(1, Pairs)], Done).
 
 names_and_aliases_are_addresses(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     cluster:run(A, fun() ->
         Echo = spawn_link(B, traffic_helpers, echo, []),
         true = ask(Echo, {register, echo}),
@@ -232,7 +251,7 @@ names_and_aliases_are_addresses(Config) ->
 %%%===================================================================
 
 links_carry_exits_both_ways(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     cluster:run(A, fun() ->
         process_flag(trap_exit, true),
         %% the remote end dies
@@ -269,7 +288,7 @@ links_carry_exits_both_ways(Config) ->
     end).
 
 monitors_report_by_pid_and_by_name(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     cluster:run(A, fun() ->
         Named = spawn(B, traffic_helpers, echo, []),
         true = ask(Named, {register, named}),
@@ -294,7 +313,7 @@ monitors_report_by_pid_and_by_name(Config) ->
     end).
 
 exit_reasons_of_megabytes_arrive_whole(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     cluster:run(A, fun() ->
         process_flag(trap_exit, true),
         [
@@ -360,7 +379,7 @@ a_lost_node_ends_links_and_monitors(Config) ->
     end)).
 
 processes_are_spawned_remotely_in_every_way(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     cluster:run(A, fun() ->
         process_flag(trap_exit, true),
         Self = self(),
@@ -399,9 +418,8 @@ processes_are_spawned_remotely_in_every_way(Config) ->
 %%%===================================================================
 
 rpc_and_erpc_answer_and_raise(Config) ->
-    C = ?config(cluster, Config),
-    {A, B} = pair(Config),
-    X = cluster:start(C, x, #{}),
+    {A, B} = ?config(nodes, Config),
+    X = ?config(third, Config),
     ok = cluster:connect(A, X),
     cluster:run(A, fun() ->
         3 = rpc:call(B, ?MODULE, add, [1, 2]),
@@ -443,9 +461,8 @@ raised(Fun) ->
     end.
 
 generic_servers_answer_across_nodes(Config) ->
-    C = ?config(cluster, Config),
-    {A, B} = pair(Config),
-    X = cluster:start(C, x, #{}),
+    {A, B} = ?config(nodes, Config),
+    X = ?config(third, Config),
     ok = cluster:connect(A, X),
     cluster:run(A, fun() ->
         Servers = [{ok, _} = erpc:call(N, gen_server, start, [{local, server}, ?MODULE, N, []]) || N <- [B, X]],
@@ -491,7 +508,7 @@ handle_cast({send_node, Pid}, Node) ->
     {noreply, Node}.
 
 code_is_loaded_across_nodes(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     Dir = filename:join(cluster:dir(?config(cluster, Config)), "code"),
     ok = filelib:ensure_dir(filename:join(Dir, "x")),
     cluster:run(A, fun() ->
@@ -523,7 +540,7 @@ code_is_loaded_across_nodes(Config) ->
 module(Name, Version) ->
     compiled([
         io_lib:format("%%% @doc What programs do over the distribution: messages of every size and kind, signals, calls and code loading.
-%%% Cases start a pair of nodes and run funs of this module on them.
+%%% The cases of a group share a pair of nodes, and run funs of this module on them.
 -module(~s).", [Name]),
         "-export([version/0, closure/1]).",
         io_lib:format("version() -> ~b.", [Version]),
@@ -533,7 +550,7 @@ module(Name, Version) ->
 large_module(Name) ->
     Functions = [io_lib:format("f~b() -> ~b.", [I, I]) || I <- lists:seq(1, 5000)],
     compiled([io_lib:format("%%% @doc What programs do over the distribution: messages of every size and kind, signals, calls and code loading.
-%%% Cases start a pair of nodes and run funs of this module on them.
+%%% The cases of a group share a pair of nodes, and run funs of this module on them.
 -module(~s).", [Name]), "-compile(export_all)." | Functions]).
 
 compiled(Lines) ->
@@ -549,7 +566,7 @@ compiled(Lines) ->
     Binary.
 
 output_goes_to_a_remote_group_leader(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     cluster:run(A, fun() ->
         Self = self(),
         Leader = spawn_link(fun() -> group_leader_loop(Self, []) end),
@@ -590,7 +607,7 @@ group_leader_loop(Owner, Output) ->
     end.
 
 processes_are_inspected_remotely(Config) ->
-    {A, B} = pair(Config),
+    {A, B} = ?config(nodes, Config),
     cluster:run(A, fun() ->
         Echo = spawn(B, traffic_helpers, echo, []),
         runs = ask(Echo, {echo, runs}),

@@ -300,7 +300,7 @@ a_failed_join_reports_its_cause(Config) ->
 
 a_partition_affects_only_the_listed_nodes(Config) ->
     Dir = filename:join(?config(priv_dir, Config), "cut"),
-    {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{dir => Dir, env => short_timeouts()}),
+    {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{dir => Dir, env => settings(Config)}),
     [A, B, C] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
     Call = fun(Node, F, Args) -> barrel_p2p_test_cluster:call(Cluster, Node, F, Args) end,
     ok = barrel_p2p_test_cluster:partition(Cluster, [[A], [B]]),
@@ -324,7 +324,7 @@ a_partition_affects_only_the_listed_nodes(Config) ->
 %% The new node gets the next name, even if an earlier node is stopped, and can be restarted.
 a_node_is_added_to_a_cluster(Config) ->
     Dir = filename:join(?config(priv_dir, Config), "added"),
-    {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{dir => Dir, env => short_timeouts()}),
+    {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{dir => Dir, env => settings(Config)}),
     [A, B] = barrel_p2p_test_cluster:nodes(Cluster),
     ok = barrel_p2p_test_cluster:stop_node(Cluster, B),
     {ok, 'node03@127.0.0.1' = C} = barrel_p2p_test_cluster:add_node(Cluster),
@@ -354,7 +354,7 @@ a_cluster_ends_with_its_owner(_Config) ->
 everything_works_beside_tcp_distribution(Config) ->
     Dir = filename:join(?config(priv_dir, Config), "tcp"),
     Ports = ["-kernel" | lists:append([[atom_to_list(Key), integer_to_list(Port)] || {Key, Port} <- cluster:tcp_ports()])],
-    {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{dir => Dir, carrier => inet_tcp, args => Ports, env => short_timeouts()}),
+    {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{dir => Dir, carrier => inet_tcp, args => Ports, env => settings(Config)}),
     [A, B, C] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
     Call = fun(Node, F, Args) -> barrel_p2p_test_cluster:call(Cluster, Node, F, Args) end,
     ?assertEqual(pong, Call(A, fun net_adm:ping/1, [B])),
@@ -370,8 +370,11 @@ everything_works_beside_tcp_distribution(Config) ->
 %%% Steps
 %%%===================================================================
 
-short_timeouts() ->
-    [{probe_period_ms, 500}, {suspect_timeout_ms, 500}, {shuffle_period, 500}].
+settings(Config) ->
+    short_periods() ++ cluster:failure_timeouts(Config).
+
+short_periods() ->
+    [{probe_period_ms, 500}, {shuffle_period, 500}].
 
 has_neighbours(Count) ->
     length(barrel_p2p:active_view()) =:= Count.
@@ -386,7 +389,7 @@ pair(Config, Env) ->
     {A, B}.
 
 start(Nodes, Name, Env) ->
-    Node = cluster:start(Nodes, Name, #{longnames => true, env => Env ++ [{listen_ip, {127, 0, 0, 1}} | short_timeouts()]}),
+    Node = cluster:start(Nodes, Name, #{longnames => true, env => Env ++ [{listen_ip, {127, 0, 0, 1}} | short_periods()]}),
     true = cluster:call(Node, ?MODULE, recorder, []),
     {ok, _} = cluster:call(Node, application, ensure_all_started, [barrel_p2p]),
     true = cluster:await(Node, {?MODULE, is_subscribed, []}, ?WAIT_MS),

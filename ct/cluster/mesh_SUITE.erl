@@ -75,7 +75,7 @@ init_per_group(Group, Config) ->
     Cluster = cluster:new(Config),
     Opts = #{
         start_app => true,
-        env => short_timeouts(),
+        env => settings(),
         kernel => [{connect_all, true}, {prevent_overlapping_partitions, Group =:= prevent_overlapping_partitions}]
     },
     [A | Others] = Nodes = cluster:parallel([fun() -> cluster:start(Cluster, Name, Opts) end || Name <- [a, b, c]]),
@@ -279,7 +279,7 @@ a_node_that_left_stays_out_until_it_joins(Config) ->
 
 nodes_that_disagree_on_connect_all_are_reported(Config) ->
     [A | _] = ?config(nodes, Config),
-    Other = cluster:start(?config(cluster, Config), o, #{start_app => true, env => short_timeouts()}),
+    Other = cluster:start(?config(cluster, Config), o, #{start_app => true, env => settings()}),
     ok = cluster:call(Other, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     Found = [
         Node
@@ -306,8 +306,8 @@ names_are_free_again_when_a_node_dies(Config) ->
 %%% Internal
 %%%===================================================================
 
-short_timeouts() ->
-    [{listen_ip, {127, 0, 0, 1}}, {probe_period_ms, 500}, {suspect_timeout_ms, 500}, {shuffle_period, 500}].
+settings() ->
+    [{listen_ip, {127, 0, 0, 1}}, {probe_period_ms, 500}, {shuffle_period, 500}].
 
 %% Waits until each node is connected to exactly the others.
 await_mesh(Nodes) ->

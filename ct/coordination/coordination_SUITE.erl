@@ -45,7 +45,7 @@ groups() ->
 init_per_group(six, Before) ->
     Journal = filename:join(?config(priv_dir, Before), "journal"),
     ok = file:write_file(Journal, <<>>),
-    Config = [{journal, Journal} | six_nodes:start(Before)],
+    Config = [{journal, Journal} | six_nodes:start(Before, six_nodes:timing())],
     _ = [ok = run(Config, Node, fun() -> coordination_node:start_candidate(Journal, plain, #{}) end) || Node <- ?config(nodes, Config)],
     Config.
 

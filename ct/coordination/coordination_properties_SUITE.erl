@@ -5,7 +5,7 @@
 %%%
 %%% The seed is printed, and `BARREL_P2P_SEED' sets it. The cases with a defect have a fixed seed.
 -module(coordination_properties_SUITE).
--tier(fast).
+-tier(slow).
 
 -include_lib("stdlib/include/assert.hrl").
 

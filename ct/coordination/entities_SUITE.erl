@@ -43,11 +43,8 @@ groups() ->
         ]}
     ].
 
-init_per_group(deploys, Config) -> start_cluster([], Config);
-init_per_group(faults, Config) -> start_cluster(six_nodes:timing(), Config).
-
-start_cluster(Env, Config) ->
-    Cluster = cluster:start_joined(Config, 3, Env),
+init_per_group(_Group, Config) ->
+    Cluster = cluster:start_joined(Config, 3, []),
     [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)} | Config].
 
 end_per_group(_Group, _Config) ->
@@ -264,7 +261,7 @@ start(Config, Node, Options) ->
 cut_off_first(Config) ->
     [A, B, C] = ?config(nodes, Config),
     ok = ?CLUSTER:partition(?config(cluster, Config), [[A], [B, C]]),
-    await_equal(Config, A, fun barrel_p2p:members/0, [A]),
+    six_nodes:await_cut_off(Config, A),
     await_equal(Config, B, fun barrel_p2p:members/0, [B, C]).
 
 heal(Config) ->

@@ -39,7 +39,7 @@ groups() ->
     ].
 
 init_per_group(three, Before) ->
-    Cluster = cluster:start_joined(Before, 3, [{ring_size, ?PARTITIONS}, {replicated_maps, [{stops, #{}}]} | six_nodes:timing()]),
+    Cluster = cluster:start_joined(Before, 3, [{ring_size, ?PARTITIONS}, {replicated_maps, [{stops, #{}}]}]),
     Config = [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)}, {journal, filename:join(?config(priv_dir, Before), "journal")} | Before],
     _ = [start_application(Config, Node) || Node <- ?config(nodes, Config)],
     _ = await_settled(Config, ?config(nodes, Config)),

@@ -36,7 +36,7 @@ groups() ->
     [{three, [sequence], Cases ++ [a_stop_waits_longer_than_for_a_subscribed_worker || prove:is_full()]}].
 
 init_per_group(three, Before) ->
-    Cluster = cluster:start_joined(Before, 3, six_nodes:timing()),
+    Cluster = cluster:start_joined(Before, 3, []),
     [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)} | Before].
 
 end_per_group(_Group, _Config) ->

@@ -5,7 +5,7 @@
 %%%
 %%% Each case but the last leaves the cluster whole, and without reminders and receivers.
 -module(reminders_SUITE).
--tier(slow).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
@@ -43,7 +43,7 @@ groups() ->
     ].
 
 init_per_group(three, Before) ->
-    Cluster = cluster:start_joined(Before, 3, six_nodes:timing()),
+    Cluster = cluster:start_joined(Before, 3, []),
     [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)} | Before].
 
 end_per_group(_Group, _Config) ->

@@ -75,7 +75,7 @@ groups() ->
     ].
 
 init_per_group(six, Before) ->
-    Config = six_nodes:start(Before),
+    Config = six_nodes:start(Before, [{probe_period_ms, 1000}]),
     _ = [{ok, _} = run(Config, Node, fun() -> ?PG:start(pg) end) || Node <- ?config(nodes, Config)],
     Config.
 

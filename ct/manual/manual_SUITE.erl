@@ -28,7 +28,8 @@ every_example_works(Config) ->
     Dir = ?config(priv_dir, Config),
     Pages = pages(),
     ?assertNotEqual([], Pages),
-    {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{dir => filename:join(Dir, "cluster")}),
+    Options = #{dir => filename:join(Dir, "cluster"), env => cluster:failure_timeouts(Config)},
+    {ok, Cluster} = barrel_p2p_test_cluster:start(2, Options),
     Failures = lists:append([run_page(Cluster, Dir, Page) || Page <- Pages]),
     ok = barrel_p2p_test_cluster:stop(Cluster),
     [ct:pal("~ts:~w: ~tP", [Page, Line, Reason, 60]) || {Page, Line, Reason} <- Failures],
@@ -93,7 +94,7 @@ call(Cluster, Node, Function, Arguments) ->
 %%%===================================================================
 
 a_backup_restores_what_its_page_says(Config) ->
-    Env = [{replicated_maps, [{prices, #{persist => true}}]}],
+    Env = [{replicated_maps, [{prices, #{persist => true}}]} | cluster:failure_timeouts(Config)],
     {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{dir => filename:join(?config(priv_dir, Config), "backup"), env => Env}),
     [A, B] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
     Write = fun(Node, Function, Arguments) ->

@@ -43,8 +43,7 @@ a_late_node_gets_a_large_snapshot(Config) ->
     ?assert(on(Cluster, Late, size, []) > ?MIB),
     %% later changes arrive too
     ok = on(Cluster, B, set, [new, {1, value}]),
-    await(Cluster, Late, Initial#{new => {1, value}}),
-    ok = barrel_p2p_test_cluster:stop(Cluster).
+    await(Cluster, Late, Initial#{new => {1, value}}).
 
 %% Both sides write the same keys. For each key the greatest value wins.
 a_custom_merge_converges_after_a_partition(Config) ->
@@ -62,8 +61,7 @@ a_custom_merge_converges_after_a_partition(Config) ->
     [await(Cluster, Node, #{common => 7, left => 1}) || Node <- [A, B]],
     [await(Cluster, Node, #{common => 5, right => 2}) || Node <- [C, D]],
     ok = barrel_p2p_test_cluster:heal(Cluster),
-    [await(Cluster, Node, #{common => 7, left => 1, right => 2}) || Node <- Nodes],
-    ok = barrel_p2p_test_cluster:stop(Cluster).
+    [await(Cluster, Node, #{common => 7, left => 1, right => 2}) || Node <- Nodes].
 
 a_departed_node_is_removed_once(Config) ->
     Cluster = cluster(4, Config),
@@ -76,8 +74,7 @@ a_departed_node_is_removed_once(Config) ->
     %% a second removal would have arrived before this write
     ok = on(Cluster, A, set, [mark, 1]),
     [await(Cluster, Node, #{mark => 1}) || Node <- [A, B]],
-    [?assertEqual(Once, lists:sort(on(Cluster, Node, removed, []))) || Node <- [A, B]],
-    ok = barrel_p2p_test_cluster:stop(Cluster).
+    [?assertEqual(Once, lists:sort(on(Cluster, Node, removed, []))) || Node <- [A, B]].
 
 %%%===================================================================
 %%% Internal
@@ -85,16 +82,8 @@ a_departed_node_is_removed_once(Config) ->
 
 %% The anti-entropy period is longer than the case, so the results cannot depend on it.
 cluster(N, Config) ->
-    Dir = filename:join(?config(priv_dir, Config), integer_to_list(erlang:unique_integer([positive]))),
-    Env = [
-        {replica_anti_entropy_ms, 600000},
-        {shuffle_period, 1000},
-        {probe_period_ms, 1000},
-        {keep_alive_ms, 500},
-        {idle_timeout_ms, 6000}
-    ],
-    {ok, Cluster} = barrel_p2p_test_cluster:start(N, #{dir => Dir, env => Env}),
-    Cluster.
+    Env = [{replica_anti_entropy_ms, 600000}, {shuffle_period, 1000}, {probe_period_ms, 1000}],
+    cluster:start_joined(Config, N, Env).
 
 on(Cluster, Node, Function, Args) ->
     barrel_p2p_test_cluster:call(Cluster, Node, replica_example, Function, [state | Args]).

@@ -4,7 +4,7 @@
 %%% @doc The package, and an application outside the tree that depends on the library by git or in `_checkouts'. Two
 %%% nodes of its release boot in embedded mode and connect. `make foreign' tests start scripts, shells and Elixir.
 %%%
-%%% `make prove' builds the native library of the releases from its sources. `make test' gives them the one of this run.
+%%% `make prove' builds the native library of the releases from its sources. `make test-slow' gives them the one of this run.
 -module(packaging_SUITE).
 -tier(slow).
 

@@ -9,6 +9,9 @@
 %%%
 %%% {@link suite_hook} gives each case a cluster, and stops every cluster when the case, group or suite that made it ends.
 %%%
+%%% In a suite of the fast tier, nodes have long {@link failure_timeouts/1}. A case whose subject is
+%%% the detection of failures sets its own in `env'.
+%%%
 %%% {@link barrel_p2p_test_node} starts the nodes. The control channel is their standard input and output, so
 %%% {@link call/4} works whatever happens to the distribution, and the test node itself may be `nonode@nohost'.
 %%%
@@ -25,6 +28,7 @@
 
 %% Clusters
 -export([new/1, new/2, start_joined/3, other_machine/2, stop/1, dir/1, discovery_dir/1]).
+-export([failure_timeouts/1]).
 %% Nodes
 -export([start/3, stop/2, kill/1, restart/2, restart/3, boot_fails/3, os_pid/1, peer/1, signal/2, await_exit/2]).
 %% Calls and events
@@ -64,6 +68,7 @@
     discovery := file:filename() | default,
     data := file:filename(),
     cookie := string(),
+    timeouts := [{atom(), pos_integer()}],
     controller := port | process
 }.
 -type node_ref() :: node() | pid().
@@ -133,6 +138,7 @@ new(Config, Prefix) ->
         discovery => Discovery,
         data => Data,
         controller => controller(Config),
+        timeouts => failure_timeouts(Config),
         cookie => binary_to_list(binary:encode_hex(crypto:strong_rand_bytes(16)))
     },
     ok = suite_hook:on_exit(Config, fun() -> stop(Cluster) end),
@@ -142,9 +148,20 @@ new(Config, Prefix) ->
 -spec start_joined(Config :: list(), N :: pos_integer(), Env :: [{atom(), term()}]) -> barrel_p2p_test_cluster:cluster().
 start_joined(Config, N, Env) ->
     Dir = filename:join(?config(priv_dir, Config), "j" ++ integer_to_list(erlang:unique_integer([positive]))),
-    {ok, Cluster} = barrel_p2p_test_cluster:start(N, #{owner => ?config(owner, Config), dir => Dir, env => Env}),
+    Merged = lists:ukeysort(1, Env ++ failure_timeouts(Config)),
+    Options = #{owner => ?config(owner, Config), dir => Dir, env => Merged},
+    {ok, Cluster} = barrel_p2p_test_cluster:start(N, Options),
     ok = suite_hook:on_exit(Config, fun() -> barrel_p2p_test_cluster:stop(Cluster) end),
     Cluster.
+
+%% @doc Returns the settings with which the nodes of a fast suite outlast the pauses of a busy
+%% machine. The nodes of a slow suite keep the defaults of the library.
+-spec failure_timeouts(Config :: list()) -> [{atom(), pos_integer()}].
+failure_timeouts(Config) ->
+    case proplists:get_value(tier, Config) of
+        fast -> [{idle_timeout_ms, 20000}, {suspect_timeout_ms, 10000}];
+        _ -> []
+    end.
 
 %% @doc Returns the cluster as another machine has it. A node that is started in the result has the default
 %% configuration and the working directory `Name', and stops with `Cluster'.
@@ -153,7 +170,7 @@ other_machine(#{data := Data} = Cluster, Name) ->
     Dir = filename:join(Data, Name),
     ok = filelib:ensure_path(Dir),
     ok = file:change_mode(Dir, 8#700),
-    Cluster#{data := Dir, discovery := default}.
+    Cluster#{data := Dir, discovery := default, timeouts := []}.
 
 %% Cases in a group named `process_controller' use the process controller.
 controller(Config) ->
@@ -587,7 +604,7 @@ plain_arguments(#{cookie := Cookie} = Cluster, Name, Opts) ->
             false -> ["-dist_listen", "false"]
         end,
         flags("-kernel", [{connect_all, false}], maps:get(kernel, Opts, [])),
-        flags("-barrel_p2p", environment(Cluster), maps:get(env, Opts, [])),
+        flags("-barrel_p2p", environment(Cluster) ++ timeouts(Cluster, Opts), maps:get(env, Opts, [])),
         maps:get(args, Opts, [])
     ]),
     barrel_p2p_test_node:flags(maps:get(cookie, Opts, Cookie), barrel_p2p, Args).
@@ -599,6 +616,13 @@ environment(#{discovery := default}) ->
     [];
 environment(#{discovery := Discovery}) ->
     [{admin_socket, false}, {discovery_dir, Discovery}, {listen_port, 0}].
+
+timeouts(#{timeouts := Timeouts}, Opts) ->
+    %% the idle timeout follows `net_ticktime' only while it is not set itself
+    case lists:keymember(net_ticktime, 1, maps:get(kernel, Opts, [])) of
+        true -> lists:keydelete(idle_timeout_ms, 1, Timeouts);
+        false -> Timeouts
+    end.
 
 name(_Name, #{nameless := true}) ->
     [];
@@ -641,8 +665,8 @@ tls_options(#{dir := Dir}) ->
     File.
 
 write_tls_options(Dir, File) ->
-    Key = {namedCurve, secp256r1},
-    Chain = #{root => [{key, Key}], intermediates => [], peer => [{key, Key}]},
+    Options = [{key, {namedCurve, secp256r1}}, {digest, sha256}],
+    Chain = #{root => Options, intermediates => [], peer => Options},
     #{server_config := Config} = public_key:pkix_test_data(#{server_chain => Chain, client_chain => Chain}),
     {KeyType, KeyDer} = proplists:get_value(key, Config),
     Pem = public_key:pem_encode([

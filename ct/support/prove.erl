@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Selects the number of rounds of a case: reduced in `make test', full in `make prove'.
+%%% @doc Selects the number of rounds of a case: reduced in both tiers, full in `make prove'.
 %%%
 %%% Only this module reads `BARREL_P2P_PROVE' (`full', or unset). A case passes both numbers to {@link rounds/2} and
 %%% counts its failures with {@link check/3}, which also writes a row for the table of `tools/prove.sh'. `make prove'

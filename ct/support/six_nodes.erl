@@ -1,20 +1,20 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A cluster that is larger than its active views and detects failures in seconds, shared by the cases of a suite.
+%%% @doc A cluster that is larger than its active views, shared by the cases of a suite.
 -module(six_nodes).
 
 -include_lib("common_test/include/ct.hrl").
 
--export([start/1, timing/0, run/3, await_equal/4]).
+-export([start/2, timing/0, run/3, await_equal/4, await_cut_off/2]).
 
 %% Deadline for a change, including the detection of a failure on a loaded machine.
 -define(WAIT_MS, 120000).
 
 %% @doc Starts the cluster, and adds `cluster' and `nodes' to the configuration.
-start(Config) ->
+start(Config, Env) ->
     Overlay = [{active_size, 3}, {small_cluster_size, 0}, {shuffle_period, 1000}],
-    Cluster = cluster:start_joined(Config, 6, Overlay ++ timing()),
+    Cluster = cluster:start_joined(Config, 6, Overlay ++ Env),
     [{cluster, Cluster}, {nodes, barrel_p2p_test_cluster:nodes(Cluster)} | Config].
 
 %% @doc Returns the settings with which a cluster detects failures in seconds.
@@ -23,6 +23,15 @@ timing() ->
 
 run(Config, Node, Fun) ->
     barrel_p2p_test_cluster:call(?config(cluster, Config), Node, Fun, []).
+
+%% @doc Waits until a node that runs children has recorded that it is alone. It samples its side
+%% once a second, so after an earlier heal its children could win against the larger side.
+await_cut_off(Config, Node) ->
+    Smallest = fun() ->
+        Side = test_state:get(barrel_p2p_ownership, side),
+        {barrel_p2p:members(), barrel_p2p_side:smallest(os:system_time(millisecond), Side)}
+    end,
+    await_equal(Config, Node, Smallest, {[Node], 1}).
 
 %% @doc Waits until `Fun' returns `Expected' on the node.
 await_equal(Config, Node, Fun, Expected) ->

@@ -3,11 +3,13 @@
 %%%
 %%% @doc The Common Test hook of all suites: gives each case a cluster, and cleans up after suites, groups and cases.
 %%%
-%%% The hook adds two keys to the configuration before the suite's own `init_per_*' function runs:
+%%% The hook adds these keys to the configuration before the suite's own `init_per_*' function runs:
 %%%
 %%% <ul>
 %%% <li>`cluster': an empty {@link cluster} for each case, unless its group or suite has set this key.</li>
 %%% <li>`owner': a process that lives as long as the case, group or suite. The configuration functions do not.</li>
+%%% <li>`tier': `fast' or `slow', from the suite's attribute `-tier'. It selects the failure timeouts
+%%% of clusters.</li>
 %%% </ul>
 %%%
 %%% It also sets `data_dir' to the directory beside the source of the suite. Common Test looks beside
@@ -90,9 +92,15 @@ skip_unless_supported(Suite, Case, Config) ->
 open(Suite, Scope, Config, Owners) when is_list(Config) ->
     Owner = spawn(timer, sleep, [infinity]),
     WithData = lists:keystore(data_dir, 1, Config, {data_dir, data_dir(Suite)}),
-    {[{owner, Owner} | lists:keydelete(owner, 1, WithData)], Owners#{Scope => Owner}};
+    WithTier = lists:keystore(tier, 1, WithData, {tier, tier(Suite)}),
+    {[{owner, Owner} | lists:keydelete(owner, 1, WithTier)], Owners#{Scope => Owner}};
 open(_Suite, _Scope, SkippedOrFailed, Owners) ->
     {SkippedOrFailed, Owners}.
+
+%% The lint reports a missing attribute.
+tier(Suite) ->
+    [Tier] = proplists:get_value(tier, Suite:module_info(attributes), [slow]),
+    Tier.
 
 data_dir(Suite) ->
     Source = proplists:get_value(source, Suite:module_info(compile)),

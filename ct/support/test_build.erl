@@ -41,7 +41,7 @@ env(Variables, Config) ->
     [{"BARREL_P2P_NIF", ?config(library, Config)} | Variables].
 
 %% @doc Gives the calling case or configuration function the time for a clean build with cargo.
-%% `make test' builds the programs before the suites start, but other runners do not.
+%% `make test' and `make test-slow' build the programs first, but other runners do not.
 -spec extend_timetrap() -> ok.
 extend_timetrap() ->
     _ = ct:timetrap({minutes, 60}),

@@ -4,7 +4,7 @@
 %%% @doc Builds the library as a user does: from a package, in another directory, without the variables of the test run.
 %%%
 %%% All builds share the cargo directory `target/packaging', so that they do not undo the build of the checkout. Only
-%%% dependencies are optimised, so that `make test' can start the directory as a copy of its own build.
+%%% dependencies are optimised, so that `make test-slow' can start the directory as a copy of its own build.
 %%%
 %%% No build downloads a library unless its case says from where.
 %%%

@@ -3,7 +3,7 @@
 %%%
 %%% Clusters with names, and machines that get the token of another cluster.
 -module(cluster_name_SUITE).
--tier(fast).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -6,7 +6,7 @@
 %%% `data-otp28.tgz' is the data of a node of version 0.1.0 on OTP 28. The keys of its map `nested' contain maps whose
 %%% keys are maps, encoded in the atom order of that VM.
 -module(keys_SUITE).
--tier(fast).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

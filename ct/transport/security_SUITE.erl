@@ -3,7 +3,7 @@
 %%%
 %%% @doc What an operator has restricted stays restricted: allowed nodes, the secret, the bound address, and key files.
 -module(security_SUITE).
--tier(fast).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

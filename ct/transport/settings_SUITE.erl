@@ -4,7 +4,7 @@
 %%% Settings that are made after the VM has booted, as by `iex -S mix', `config/runtime.exs' and `rebar3 shell
 %%% --config': the distribution is up, then `application:set_env' is called, then the application starts.
 -module(settings_SUITE).
--tier(fast).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").

@@ -334,7 +334,7 @@ a_hanging_start_or_terminate_is_ended() ->
     ?assertEqual({7, []}, {call(a, get), barrel_p2p_losses:list()}).
 
 a_forced_stop_keeps_the_state_and_casts_of_a_hanging_key() ->
-    start(#{shutdown => 10}),
+    start(#{shutdown => 2000}),
     [1, 1] = [call(Key, add) || Key <- [a, b]],
     Hanging = request(a, {run, blocker()}),
     _ = next(blocked),

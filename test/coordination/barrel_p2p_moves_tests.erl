@@ -246,7 +246,7 @@ a_process_without_otp_gets_no_system_message() ->
         receive {'$gen_call', From, ping} -> gen_server:reply(From, pong) end,
         receive Message -> Test ! {message, Message} end
     end,
-    _ = start({erlang, apply, [fun() -> {ok, proc_lib:spawn_link(Run)} end, []]}, #{shutdown => 100}),
+    _ = start({erlang, apply, [fun() -> {ok, proc_lib:spawn_link(Run)} end, []]}, #{shutdown => 2000}),
     pong = call(ping),
     ok = barrel_p2p:resign(name),
     ?assertMatch({'EXIT', _, shutdown}, next(message)).
