@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build lint eunit ct check test prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
+.PHONY: help setup toolchain build lint eunit ct check test test-slow prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
 
 help: ## this list
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-11s %s\n", $$1, $$2 }'
@@ -16,8 +16,8 @@ build: ## compile Rust and Erlang, and make the command-line tool
 	@rebar3 compile
 	@escript tools/cli.escript _build/default/lib/barrel_p2p/ebin _build/default/bin/barrel_p2p
 
-lint: ## rustfmt, clippy, rustdoc, compiler warnings, xref, dialyzer, edoc, sh -n
-	@sh tools/quick.sh sh tools/lint.sh
+lint: ## rustfmt, clippy, rustdoc, compiler warnings, xref, dialyzer, edoc, sh -n, tiers of suites
+	@sh tools/quick.sh bash tools/test_all.sh lint
 
 eunit: ## unit tests of Erlang: T=FOLDER, T=MODULE or T=MODULE:TEST for some
 	@sh tools/quick.sh bash tools/eunit.sh $(T)
@@ -28,8 +28,12 @@ ct: ## suites on real nodes: T=SUITE or T=SUITE:CASE for some
 check: setup toolchain ## after a small change: lint, unit tests and one real cluster
 	@sh tools/quick.sh bash tools/test_all.sh check
 
-test: setup toolchain ## everything: setup, toolchain, lint, cargo, eunit, ct
-	@sh tools/quick.sh bash tools/test_all.sh
+test: setup toolchain ## the fast tier: deterministic Rust tests, EUnit, and each feature once on real nodes
+	@sh tools/quick.sh bash tools/test_all.sh fast
+
+test-slow: setup toolchain ## the slow tier: network faults, timing, packaging, Rust tests with sockets, the simulator
+	@sh tools/setup.sh elixir
+	@sh tools/quick.sh bash tools/test_all.sh slow
 
 prove: setup toolchain build ## the long runs: order, races, restarts, growth, fuzzing
 	@sh tools/setup.sh haproxy
@@ -65,7 +69,7 @@ foreign: setup toolchain build ## RabbitMQ, Erlang and Elixir releases, the tuto
 ports: setup ## the other platforms: compiles or links for each, and runs ARM nodes under qemu; TARGETS="TRIPLE..." for some
 	@bash tools/ports.sh $(TARGETS)
 
-otp: ## OTP=28: eunit and ct on that release, from OTP_DIR or else from conda-forge
+otp: ## OTP=28: eunit and both tiers of suites on that release, from OTP_DIR or else from conda-forge
 	@bash tools/otp_root.sh '$(OTP)' --root >/dev/null
 	@$(MAKE) --no-print-directory setup toolchain
 	@bash tools/otp_root.sh $(OTP)

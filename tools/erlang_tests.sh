@@ -13,6 +13,7 @@
 # Needs $root, the checkout, as the working directory.
 
 unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS BARREL_P2P_TOKEN BARREL_P2P_TOKEN_FILE BARREL_P2P_REVOKED
+unset BARREL_P2P_NODE_DIR
 
 processors=$(getconf _NPROCESSORS_ONLN)
 build=$root/_build/ct/otp$(erl -noinput -eval 'io:put_chars(erlang:system_info(otp_release)), halt().')

@@ -80,7 +80,8 @@ build=${REBAR_BASE_DIR:-_build}
 examples() {
     rm -rf "$build/examples"
     mkdir -p "$build/examples/src" "$build/examples/test"
-    erlc -Werror +debug_info +warn_missing_spec -o "$build/examples/src" examples/chat/src/*.erl examples/quickstart/src/*.erl &&
+    erlc -Werror +debug_info +warn_missing_spec -I "$build/default/lib" -o "$build/examples/src" \
+        examples/chat/src/*.erl examples/quickstart/src/*.erl &&
         erlc -Werror -o "$build/examples/test" examples/chat/test/*.erl examples/quickstart/test/*.erl
 }
 
@@ -141,6 +142,7 @@ if [ "$part" != rust ]; then
     otp_step "dialyzer" types
     otp_step "edoc" edoc
     step "shell scripts" shell_scripts
+    step "tiers of suites" sh tools/suites.sh
 fi
 
 [ "$failures" -eq 0 ]

@@ -3,7 +3,7 @@
 #
 # Runs a command on another release of OTP. Needs no root.
 #
-#   bash tools/otp_root.sh 28              EUnit and Common Test
+#   bash tools/otp_root.sh 28              EUnit and the suites of both tiers
 #   bash tools/otp_root.sh 28 COMMAND...   that command, with this OTP first in PATH; rebar3 builds in _build/otp28
 #   bash tools/otp_root.sh 28 --root       print the root directory of this OTP
 #

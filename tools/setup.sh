@@ -21,6 +21,8 @@ installed() {
 provided() {
     case "$1" in
         rebar3 | gcc | make | git | curl) command -v "$1" >/dev/null 2>&1 ;;
+        # Debian's Elixir would bring a second OTP to a system whose own is not Debian's.
+        elixir) command -v mix >/dev/null 2>&1 || ! installed erlang-base ;;
         iproute2) command -v ip >/dev/null 2>&1 || [ -x /sbin/ip ] ;;
         nftables) command -v nft >/dev/null 2>&1 || [ -x /usr/sbin/nft ] ;;
         procps) command -v ps >/dev/null 2>&1 ;;

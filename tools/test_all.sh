@@ -3,9 +3,11 @@
 #
 # The test runs of the Makefile, which starts them through tools/quick.sh:
 #
-#   bash tools/test_all.sh          lint, cargo, the simulator, EUnit, Common Test
+#   bash tools/test_all.sh fast     the fast tier of Rust tests and of suites, and EUnit
+#   bash tools/test_all.sh slow     the slow tier of Rust tests and of suites, and the simulator
+#   bash tools/test_all.sh lint     the static checks
 #   bash tools/test_all.sh check    lint, the unit tests of Rust and Erlang, one suite
-#   bash tools/test_all.sh erlang   EUnit and Common Test
+#   bash tools/test_all.sh erlang   EUnit and the suites of both tiers
 #
 # Continues after a failure, repeats the failures at the end (so that a truncated log still shows them),
 # prints a table, and as its last line
@@ -29,6 +31,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 touch "$work/rows" "$work/failures" "$work/briefs"
 niceness=0
+compiled=""
 
 # row NAME PASSED FAILED SKIPPED EXIT_CODE SECONDS
 row() {
@@ -61,13 +64,6 @@ beside() {
         touch "$work/$name.ended"
     } >"$work/$name.output" 2>&1 &
     echo $! >"$work/$name.pid"
-}
-
-# after NAME FUNCTION...: runs the function when that one has ended. Only its parent could `wait' for it.
-after() {
-    while [ ! -f "$work/$1.ended" ] && kill -0 "$(cat "$work/$1.pid")" 2>/dev/null; do sleep 1; done
-    shift
-    "$@"
 }
 
 # finish NAME: waits for that function and prints its output.
@@ -116,30 +112,26 @@ lint() {
     row "lint of $1" "$(grep -c '^passed' "$log.steps")" "$(grep -c '^failed' "$log.steps")" 0 $code $((SECONDS - from))
 }
 
-# cargo_tests TARGETS...
-cargo_tests() {
-    local from=$SECONDS code log=$work/cargo
+# rust_tests TIER
+rust_tests() {
+    local from=$SECONDS code passed failed skipped log=$work/cargo
     local names='^ +(FAIL|TIMEOUT|SIG[A-Z]+|ABORT|LEAK-FAIL) \\[|^test .* FAILED$|^ *thread .* panicked at '
     local rest='^ *$|^ *std(out|err) |^ *stack backtrace:|^ *note: '
-    # The tests with sockets mostly wait.
-    local threads=$((4 * $(getconf _NPROCESSORS_ONLN)))
-    if cargo nextest --version >/dev/null 2>&1; then
-        run "$log" cargo nextest run --workspace --all-features --locked --no-fail-fast --test-threads $threads "$@"
-        code=$?
-        [ $code -eq 0 ] || save_failures "cargo nextest" "$log" "$names" "$rest"
-        row "cargo nextest" \
-            "$(sum "$log" '^ *Summary .* ([0-9]+) passed.*')" \
-            "$(($(sum "$log" '^ *Summary .* ([0-9]+) failed.*') + $(sum "$log" '^ *Summary .* ([0-9]+) timed out.*')))" \
-            "$(sum "$log" '^ *Summary .* ([0-9]+) skipped.*')" $code $((SECONDS - from))
+    run "$log" bash tools/rust_tests.sh "$1"
+    code=$?
+    [ $code -eq 0 ] || save_failures cargo "$log" "$names" "$rest"
+    if grep -q '^ *Summary ' "$log"; then
+        passed=$(sum "$log" '^ *Summary .* ([0-9]+) passed.*')
+        failed=$(sum "$log" '^ *Summary .* ([0-9]+) failed.*')
+        failed=$((failed + $(sum "$log" '^ *Summary .* ([0-9]+) timed out.*')))
+        # The figure of nextest includes the other tier.
+        skipped=$(($(bash tools/rust_tests.sh "$1" --list | wc -l) - passed - failed))
     else
-        run "$log" cargo test --workspace --all-features --locked --no-fail-fast "$@" -- --test-threads $threads
-        code=$?
-        [ $code -eq 0 ] || save_failures "cargo test" "$log" "$names" "$rest"
-        row "cargo test" \
-            "$(sum "$log" '^test result: .* ([0-9]+) passed;.*')" \
-            "$(sum "$log" '^test result: .* ([0-9]+) failed;.*')" \
-            "$(sum "$log" '^test result: .* ([0-9]+) ignored;.*')" $code $((SECONDS - from))
+        passed=$(sum "$log" '^test result: .* ([0-9]+) passed;.*')
+        failed=$(sum "$log" '^test result: .* ([0-9]+) failed;.*')
+        skipped=$(sum "$log" '^test result: .* ([0-9]+) ignored;.*')
     fi
+    row cargo "$passed" "$failed" "$skipped" $code $((SECONDS - from))
 }
 
 # build NAME COMMAND...: counts one.
@@ -161,28 +153,40 @@ build_library() {
     finish beams
 }
 
-# The programs that suites need. A suite that ran cargo itself would wait for the builds in the background.
+# The programs that suites need.
 # With the example, cargo selects the features of dependencies that the Rust tests have, and shares their build.
 build_programs() {
     build "programs of the tests" cargo build --workspace --all-features --locked --lib --bins --example attack
 }
 
-use_programs() {
+build_programs_and_rust_tests() {
+    build_programs
+    build "Rust tests" bash tools/rust_tests.sh fast --build
+}
+
+# build_all FUNCTION: that function builds the programs, beside the library. All builds end before
+# the first node starts, because a compiler would take its processor time.
+build_all() {
+    beside programs 0 "$1"
+    build_library
     finish programs
-    # ct/support/user_build.erl compiles the library again, with the same dependencies.
-    if [ ! -d target/packaging ] && [ "$library_target" != "$target" ]; then
-        mkdir -p target && cp -Rp "$library_target" target/packaging
-    fi
+    compiled=$SECONDS
     export BARREL_P2P_SIM=$target/debug/barrel_sim BARREL_P2P_IMPAIR=$target/debug/barrel_impair
     export BARREL_P2P_PAST=$target/debug/barrel_past
     export BARREL_P2P_NIF_FAULTS=$target/debug/libbarrel_p2p_nif.so BARREL_P2P_ATTACKER=$target/debug/examples/attack
 }
 
-# prepare_rust TARGETS...: the commands share a lock of cargo, so they run in turn. The build is last, because it can use
-# all processors that the suites leave at their end. cargo_tests reports a failed build.
-prepare_rust() {
+# ct/support/user_build.erl compiles the library again, with the same dependencies.
+copy_build_for_packaging() {
+    if [ ! -d target/packaging ] && [ "$library_target" != "$target" ]; then
+        mkdir -p target && cp -Rp "$library_target" target/packaging
+    fi
+}
+
+# The commands share a lock of cargo, so they run in turn. rust_tests reports a failed build.
+lint_rust_and_build_units() {
     lint rust
-    run "$work/cargo.build" cargo test --workspace --all-features --locked --quiet --no-run "$@"
+    run "$work/cargo.build" bash tools/rust_tests.sh units --build
 }
 
 lint_erlang() {
@@ -190,7 +194,7 @@ lint_erlang() {
     BARREL_P2P_PREBUILT=$root/priv/barrel_p2p_nif.so lint erlang
 }
 
-# erlang_tests SCRIPT NAME...: `eunit' or `ct'; all tests without a name.
+# erlang_tests SCRIPT ARGUMENT...: `eunit' or `ct'.
 erlang_tests() {
     local from=$SECONDS script=$1 code log=$work/$1
     shift
@@ -216,46 +220,49 @@ simulator() {
     row simulator $(($(sum "$log" '^([0-9]+) figures, .*') - bad)) "$bad" 0 $code $((SECONDS - from))
 }
 
+# Most runs are the first of their checkout, and an incremental build takes longer than a whole one.
+case ${1:-} in fast | slow | lint) export CARGO_INCREMENTAL=0 ;; esac
+
 # Tests with real nodes wait much and depend on timing, so they run in the foreground. The parts that only compute take
 # the rest of the processors, with the lowest priority.
-case ${1:-all} in
-    all)
-        # Most runs are the first of their checkout, and an incremental build takes longer than a whole one.
-        export CARGO_INCREMENTAL=0
-        beside programs 10 build_programs
-        build_library
-        beside rust 19 after programs prepare_rust
-        beside erlang 19 lint_erlang
+case ${1:-} in
+    fast)
+        build_all build_programs_and_rust_tests
         erlang_tests eunit
-        use_programs
-        erlang_tests ct
+        erlang_tests ct --tier fast
+        rust_tests fast
+        ;;
+    slow)
+        build_all build_programs_and_rust_tests
+        copy_build_for_packaging
         beside simulator 19 simulator
-        finish rust
-        cargo_tests
+        erlang_tests ct --tier slow
         finish simulator
-        finish erlang
+        rust_tests slow
+        ;;
+    lint)
+        beside rust 0 lint rust
+        lint erlang
+        finish rust
         ;;
     check)
-        # The NIF crate has no tests of its own, and links only in a VM.
-        units=(--lib --bins --exclude barrel_nif)
-        beside rust 19 prepare_rust "${units[@]}"
+        beside rust 19 lint_rust_and_build_units
         build_library
         beside erlang 19 lint_erlang
         erlang_tests eunit
         erlang_tests ct services
         finish rust
-        cargo_tests "${units[@]}"
+        rust_tests units
         finish erlang
         ;;
     erlang)
-        beside programs 10 build_programs
-        build_library
+        build_all build_programs
+        copy_build_for_packaging
         erlang_tests eunit
-        use_programs
         erlang_tests ct
         ;;
     *)
-        echo "usage: $0 [check | erlang]" >&2
+        echo "usage: $0 fast | slow | lint | check | erlang" >&2
         exit 2
         ;;
 esac
@@ -263,9 +270,5 @@ esac
 cat "$work/failures"
 echo
 cat "$work/briefs"
-awk '
-    { print; passed += $(NF - 7); failed += $(NF - 5); skipped += $(NF - 3) }
-    END {
-        printf "\n%d passed, %d failed%s\n", passed, failed, skipped ? ", " skipped " skipped" : ""
-        exit failed > 0
-    }' "$work/rows"
+[ -z "$compiled" ] || echo "$compiled s of compiling, $((SECONDS - compiled)) s after compiling"
+awk -f tools/total.awk "$work/rows"

@@ -14,7 +14,7 @@ if cargo=$(sh "$root/native/build.sh" --find-cargo 2>/dev/null); then
     PATH=$(dirname -- "$cargo"):$PATH
     if ! { "$cargo" fmt --version && "$cargo" clippy --version; } >/dev/null 2>&1; then
         rustup component add rustfmt clippy ||
-            echo "toolchain: rustfmt or clippy is missing, which \`make test' needs: install them with this Rust" >&2
+            echo "toolchain: rustfmt or clippy is missing, which \`make lint' needs: install them with this Rust" >&2
     fi
     exit 0
 fi

@@ -48,7 +48,8 @@ jobs:
         with:
           otp-version: ${{ matrix.beam.otp }}
           rebar3-version: ${{ matrix.beam.rebar3 }}
-      - run: bash .ci/run
+      - name: Run make test, make lint and make test-slow
+        run: bash .ci/run
       - if: failure()
         uses: actions/upload-artifact@v7
         with:
