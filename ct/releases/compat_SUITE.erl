@@ -31,6 +31,8 @@
     a_rolling_upgrade_has_no_second_child_and_loses_no_reminder/1,
     a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job/1,
     a_downgrade_keeps_the_key_maps_and_reminders/1,
+    a_node_dir_takes_in_released_data_and_allows_a_rollback/1,
+    a_node_dir_takes_in_another_name_only_after_its_stop/1,
     a_late_key_directory_is_accepted_by_a_released_node/1,
     each_tool_version_works_with_each_node_version/1
 ]).
@@ -62,6 +64,8 @@ groups() ->
         public_functions_return_the_same_as_in_the_release,
         a_node_is_upgraded_in_place,
         a_downgrade_keeps_the_key_maps_and_reminders,
+        a_node_dir_takes_in_released_data_and_allows_a_rollback,
+        a_node_dir_takes_in_another_name_only_after_its_stop,
         each_tool_version_works_with_each_node_version
     ],
     [
@@ -500,6 +504,78 @@ a_downgrade_keeps_the_key_maps_and_reminders(Config) ->
     A = cluster:start(Cluster, a, maps:merge(compat_nodes:new(), Env)),
     ?assertEqual([{added, between}, {written, before}], lists:sort(cluster:call(A, barrel_p2p, map_to_list, [kept]))),
     ok = cluster:run(A, fun() -> barrel_p2p:subscribe_reminders(), receive {barrel_p2p_reminder, key, payload, _} -> ok end end).
+
+%% The peer has pinned the key of the node. It does not keep the map, so it cannot supply entries.
+a_node_dir_takes_in_released_data_and_allows_a_rollback(Config) ->
+    Cluster = ?config(cluster, Config),
+    Peer = cluster:start(Cluster, peer, compat_nodes:old(Config)),
+    Node = cluster:start(Cluster, a, compat_nodes:old(Config)),
+    ok = cluster:call(Node, barrel_p2p, join, [Peer, #{await => ?WAIT_MS}]),
+    Keys = fun() -> {barrel_p2p_dist_auth:get_public_key(), barrel_p2p_dist_keys:lookup_pin(Peer)} end,
+    {{ok, _}, {pinned, _}} = ReleasedKeys = cluster:run(Node, Keys),
+    Restart = fun(Options, Entries) ->
+        ok = cluster:stop(Node, init_stop),
+        Node = cluster:start(Cluster, a, Options),
+        ?assertEqual(ReleasedKeys, cluster:run(Node, Keys)),
+        ?assertEqual(pong, cluster:ping(Node, Peer)),
+        check_and_change_map(Node, Entries)
+    end,
+    Upgraded = Restart(with_node_dir(Config, "volume"), check_and_change_map(Node, [])),
+    ?assertEqual("volume", link_target(Config, Node)),
+    RolledBack = Restart(compat_nodes:old(Config), Upgraded),
+    _ = Restart(with_node_dir(Config, "volume"), RolledBack).
+
+%% The running node has at first no file of maps that it could lock.
+a_node_dir_takes_in_another_name_only_after_its_stop(Config) ->
+    Cluster = ?config(cluster, Config),
+    Old = cluster:start(Cluster, old, compat_nodes:old(Config)),
+    StartBeside = fun(Name) ->
+        Node = cluster:start(Cluster, Name, with_node_dir(Config, Name)),
+        ?assertEqual(no_link, link_target(Config, Old)),
+        _ = check_and_change_map(Node, []),
+        cluster:kill(Node)
+    end,
+    ok = StartBeside(first),
+    Early = check_and_change_map(Old, []),
+    ok = StartBeside(second),
+    {1, Refusal} = cluster:boot_fails(Cluster, old, with_node_dir(Config, "same_name")),
+    ?assertMatch({match, _}, re:run(Refusal, "in use"), Refusal),
+    ?assertEqual(no_link, link_target(Config, Old)),
+    Late = check_and_change_map(Old, Early),
+    ok = cluster:kill(Old),
+    Renamed = cluster:start(Cluster, renamed, with_node_dir(Config, "volume")),
+    ?assertEqual("volume", link_target(Config, Old)),
+    Upgraded = check_and_change_map(Renamed, Late),
+    {ok, Key} = cluster:call(Renamed, barrel_p2p_dist_auth, get_public_key, []),
+    ok = cluster:stop(Renamed, init_stop),
+    %% the new name has no link, so its rollback names the directories
+    Volume = filename:join(cluster:dir(Cluster), "volume"),
+    Leaves = [{auth_key_dir, "keys"}, {quic_cert_dir, "quic"}, {barrel_p2p_map_data_dir, "maps"}],
+    Env = [{Setting, filename:join(Volume, Leaf)} || {Setting, Leaf} <- Leaves],
+    Renamed = cluster:start(Cluster, renamed, (compat_nodes:old(Config))#{env => Env}),
+    ?assertEqual({ok, Key}, cluster:call(Renamed, barrel_p2p_dist_auth, get_public_key, [])),
+    _ = check_and_change_map(Renamed, Upgraded).
+
+with_node_dir(Config, Name) ->
+    Dir = filename:join(cluster:dir(?config(cluster, Config)), Name),
+    (compat_nodes:new())#{env => [{node_dir, Dir}]}.
+
+%% Returns the name of the directory to which `data/<node>' leads.
+link_target(Config, Node) ->
+    case file:read_link(filename:join([cluster:dir(?config(cluster, Config)), "data", Node])) of
+        {ok, Target} -> filename:basename(Target);
+        {error, einval} -> no_link
+    end.
+
+%% Expects these entries in a persistent map. Adds ten, removes the oldest, and returns the result.
+check_and_change_map(Node, Entries) ->
+    {ok, _} = cluster:call(Node, barrel_p2p, new_map, [kept, #{persist => true}]),
+    ?assertEqual(Entries, lists:sort(cluster:call(Node, barrel_p2p, map_to_list, [kept]))),
+    Added = [{{length(Entries), I}, I * I} || I <- lists:seq(1, 10)],
+    _ = [ok = cluster:call(Node, barrel_p2p, map_put, [kept, Key, Value]) || {Key, Value} <- Added],
+    [{Oldest, _} | Kept] = Entries ++ Added,
+    ok = cluster:call(Node, barrel_p2p, map_remove, [kept, Oldest]),
+    Kept.
 
 %% `config/runtime.exs' sets a new key directory, which gives the node a new identity. The released node refuses it,
 %% and the command that its log suggests works.
