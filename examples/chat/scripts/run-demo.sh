@@ -97,7 +97,7 @@ library=$(cd ../.. && pwd)
 start_script=$PWD/_build/default/rel/chat/bin/chat
 # Flags for the user's own nodes must not reach these nodes.
 unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS REBAR_BASE_DIR REBAR_PROFILE
-unset BARREL_P2P_TOKEN BARREL_P2P_TOKEN_FILE BARREL_P2P_REVOKED
+unset BARREL_P2P_TOKEN BARREL_P2P_TOKEN_FILE BARREL_P2P_REVOKED BARREL_P2P_NODE_DIR
 
 case $1 in
     build) build; exit ;;
