@@ -35,6 +35,7 @@ begin_erlang() {
     trap 'exit 143' TERM
     # Flags for the user's own nodes must not reach these nodes.
     unset ERL_AFLAGS ERL_FLAGS ERL_ZFLAGS ERL_LIBS BARREL_P2P_TOKEN BARREL_P2P_TOKEN_FILE BARREL_P2P_REVOKED
+    unset BARREL_P2P_NODE_DIR
     mkdir -m 700 "$tmp/run"
     mkdir "$tmp/ebin"
     cd "$tmp"

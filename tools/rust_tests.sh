@@ -64,13 +64,17 @@ esac
 cargo test "${targets[@]}" --quiet --no-run
 [ "${2:-}" != --build ] || exit 0
 
+# nextest gets a filterset, because version 0.9.143 skips nothing for `--exact --skip NAME' alone.
 filter=(--exact)
+filterset='all()'
 if [ "$tier" != units ]; then
     names=$(slow_names)
     for name in $names; do
         if [ "$tier" = fast ]; then filter+=(--skip); fi
         filter+=("$name")
     done
+    filterset="test(/^($(paste -s -d '|' - <<<"$names"))\$/)"
+    if [ "$tier" = fast ]; then filterset="not $filterset"; fi
 fi
 
 threads=$(getconf _NPROCESSORS_ONLN)
@@ -80,7 +84,7 @@ if [ "$tier" != fast ]; then threads=$((4 * threads)); fi
 if [ "${2:-}" = --list ]; then
     list_tests "${filter[@]}"
 elif cargo nextest --version >/dev/null 2>&1; then
-    cargo nextest run "${targets[@]}" --no-fail-fast --test-threads "$threads" -- "${filter[@]}"
+    cargo nextest run "${targets[@]}" --no-fail-fast --test-threads "$threads" -E "$filterset"
 else
     cargo test "${targets[@]}" --no-fail-fast -- --test-threads "$threads" "${filter[@]}"
 fi
