@@ -94,6 +94,7 @@ follow_readme(Config) ->
     Nodes = [{Host, start(Config, Host, Start)} || Host <- ?HOSTS],
     [await_output(Config, Host, Members, "(?s)(my_app@web\\d +up.*){3}") || Host <- ?HOSTS],
     [await_output(Config, Host, "bin/barrel_p2p ready", "ready +true") || Host <- ?HOSTS],
+    [run(Config, Host, "test -f ~/my_app.data/keys/node.key; test ! -e data") || Host <- ?HOSTS],
     Nodes.
 
 %% Every call must succeed. They continue with new keys until one is not on web3 itself.
