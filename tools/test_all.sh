@@ -228,9 +228,10 @@ case ${1:-} in fast | slow | lint) export CARGO_INCREMENTAL=0 ;; esac
 case ${1:-} in
     fast)
         build_all build_programs_and_rust_tests
+        beside rust 19 rust_tests fast
         erlang_tests eunit
+        finish rust
         erlang_tests ct --tier fast
-        rust_tests fast
         ;;
     slow)
         build_all build_programs_and_rust_tests

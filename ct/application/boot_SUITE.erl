@@ -4,7 +4,7 @@
 %%% Booting a node: configuration, port, name, native library, discovery directory, start-up check and log. A node that
 %%% cannot boot prints file, cause and remedy and exits. It neither hangs nor writes a crash dump.
 -module(boot_SUITE).
--tier(fast).
+-tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
