@@ -103,7 +103,7 @@ a_backup_restores_what_its_page_says(Config) ->
     Write(A, map_put, [tea, 1]),
     Write(B, map_put, [rum, 2]),
     await_prices(Cluster, [{rum, 2}, {tea, 1}]),
-    [while_stopped(Cluster, [Node], "tar -C data -czf") || Node <- Nodes],
+    [while_stopped(Cluster, [Node], "(umask") || Node <- Nodes],
     %% the loss of one node: its peer has pinned its key, and has its later writes
     Write(A, map_put, [milk, 3]),
     Write(B, map_remove, [tea]),
@@ -120,12 +120,16 @@ a_backup_restores_what_its_page_says(Config) ->
 %% Stops the nodes, runs for each the command of the page that begins with `Prefix', and starts them again.
 while_stopped(Cluster, Nodes, Prefix) ->
     {ok, Page} = file:read_file(filename:join(test_os:source_root(), "docs/how-to/backup.md")),
-    {match, [Line]} = re:run(Page, ["^", Prefix, ".*$"], [multiline, {capture, first, list}]),
+    {match, [Line]} = re:run(Page, ["^\\Q", Prefix, "\\E.*$"], [multiline, {capture, first, list}]),
     ok = barrel_p2p_test_cluster:stop_node(Cluster, Nodes),
     lists:foreach(
         fun(Node) ->
             Name = atom_to_list(Node),
-            Command = string:replace(string:replace(Line, "a@host1", Name), "a.tgz", Name ++ ".tgz"),
+            InCluster = string:replace(Line, "/var/lib/my_app", "data", all),
+            %% no command may leave the directory of the cluster
+            nomatch = string:find(InCluster, " /"),
+            OfNode = string:replace(InCluster, "node", Name),
+            Command = string:replace(OfNode, "a.tgz", Name ++ ".tgz"),
             Script = lists:flatten(["cd \"$0\" && ", Command]),
             ?assertMatch({0, _}, test_os:command(["sh", "-c", Script, barrel_p2p_test_cluster:dir(Cluster)], []))
         end,
