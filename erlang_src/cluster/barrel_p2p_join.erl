@@ -302,7 +302,8 @@ refused_by_peer(_Node, wrong_name) ->
     {"another node answers at this address", "correct the address"};
 refused_by_peer(_Node, conflict) ->
     {"another node that runs has the name or the key of this one",
-        "give each node a name and a key directory of its own, or end the other one"};
+        "give each node a name and a key directory of its own, or end the other one; "
+        "if that was just killed, a later attempt succeeds"};
 refused_by_peer(_Node, version) ->
     {"it speaks no version of the protocol that this node speaks", "upgrade the older one"};
 refused_by_peer(_Node, Code) ->

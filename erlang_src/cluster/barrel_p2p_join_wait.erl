@@ -289,7 +289,8 @@ dns_refusals() ->
     [Failure || {_, {auth, {refused, Code}}} = Failure <- Failed, is_about_this_node(Code)].
 
 is_about_this_node(Code) ->
-    lists:member(Code, [changed_key, unknown_key, distrusted]) orelse barrel_p2p_token:is_refusal(Code).
+    lists:member(Code, [changed_key, unknown_key, distrusted, conflict]) orelse
+        barrel_p2p_token:is_refusal(Code).
 
 read() ->
     hd(ets:lookup(?TABLE, state)).

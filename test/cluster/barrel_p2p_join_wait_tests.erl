@@ -63,6 +63,7 @@ a_refusal_from_dns_counts_only_if_it_is_about_the_key() ->
     start([{dns, "cluster.test"}]),
     ?assertEqual([], dns_failure(?CHANGED_KEY) ++ timeout(expired)),
     ?assertEqual([{refused_by, [{?ADDRESS, ?CHANGED_KEY}]}], reasons()),
+    ?assertEqual([], dns_failure({auth, {refused, conflict}}) ++ timeout(expired)),
     ?assertEqual([changed], dns_failure({auth, {refused, refused}})).
 
 the_first_contact_that_is_joined_may_be_new_too() ->

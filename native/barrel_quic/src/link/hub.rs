@@ -248,7 +248,8 @@ impl Table {
     /// Closes and returns the links that hold the name of a trusted peer under another key, if they
     /// are dead: the peer has rotated that key, or they are silent. With a token the key changes at
     /// each restart without a disk, so a link is also dead if the peer has started later and has
-    /// completed its handshake from the address of that link.
+    /// completed its handshake from the address of that link. The same goes for the links that
+    /// hold the key of the peer under a former name.
     fn close_replaced_links(
         &mut self,
         peer: &Peer,
@@ -267,10 +268,20 @@ impl Table {
             previous_keys.contains(holder)
                 || *holder != peer.key && self.links.links_of(holder).iter().all(is_dead)
         };
-        let Some(old) = holder.filter(is_replaced) else {
-            return Vec::new();
+        let has_former_name = |id| {
+            let earlier = self.live.get(id).map(|link| &link.peer);
+            earlier.is_some_and(|earlier| {
+                earlier.name != peer.name && earlier.incarnation < peer.incarnation
+            })
         };
-        let ids = self.links.links_of(&old).to_vec();
+        let mut ids = Vec::new();
+        if let Some(old) = holder.filter(is_replaced) {
+            ids.extend_from_slice(self.links.links_of(&old));
+        }
+        let of_key = self.links.links_of(&peer.key);
+        if !peer.name.is_client() && of_key.iter().all(|id| has_former_name(id) && is_dead(id)) {
+            ids.extend_from_slice(of_key);
+        }
         for id in &ids {
             self.links.remove(*id);
         }
