@@ -18,6 +18,7 @@
     a_second_node_is_refused_and_tools_leave_the_directory_alone/1,
     a_node_that_begins_beside_unused_data_reports_it_until_the_remedy_is_applied/1,
     fences_and_running_nodes_are_no_unused_data/1,
+    a_changed_node_dir_is_reported_and_that_of_another_node_is_not/1,
     data_moves_to_another_disk_only_if_it_fits/1
 ]).
 
@@ -34,6 +35,7 @@ all() ->
         a_second_node_is_refused_and_tools_leave_the_directory_alone,
         a_node_that_begins_beside_unused_data_reports_it_until_the_remedy_is_applied,
         fences_and_running_nodes_are_no_unused_data,
+        a_changed_node_dir_is_reported_and_that_of_another_node_is_not,
         data_moves_to_another_disk_only_if_it_fits
     ].
 
@@ -50,8 +52,9 @@ a_killed_cluster_returns_under_new_names_with_its_data_and_its_majority(Config) 
     Token = {"BARREL_P2P_TOKEN", token_cluster:create(Config, [])},
     Volume = fun(Index) -> path(Config, "volume" ++ integer_to_list(Index)) end,
     Start = fun(Name, Index, Variables) ->
-        Options = #{env => [{data_dir, Volume(Index)}]},
-        token_cluster:start(Config, Name, Index, [Token | Variables], Options)
+        %% Without ICMP, the link to a killed node outlives the case.
+        Env = [{data_dir, Volume(Index)}, {icmp_hints, false}, {idle_timeout_ms, 600000}],
+        token_cluster:start(Config, Name, Index, [Token | Variables], #{env => Env})
     end,
     Return = fun(Name, Index) -> Start(Name, Index, [{?VARIABLE, Volume(Index) ++ "/node"}]) end,
     [A, B] = [Start(a, 1, []), Start(b, 2, [])],
@@ -72,7 +75,7 @@ a_killed_cluster_returns_under_new_names_with_its_data_and_its_majority(Config) 
 
     %% A member that keeps running drops the former name too.
     ok = cluster:kill(D),
-    E = Return(e, 2),
+    E = Start(e, 4, [{?VARIABLE, Volume(2) ++ "/node"}]),
     ok = token_cluster:await_members([C, E]),
     _ = cluster:await_equal(C, {barrel_p2p_remembered, all, []}, [E], ?WAIT_MS),
     ?assertEqual(pong, cluster:call(C, net_adm, ping, [E])).
@@ -85,7 +88,7 @@ without_a_token_each_name_has_its_own_key(Config) ->
         ok = Check(Node),
         Key = key(Node),
         ?assertEqual({pinned, Key}, cluster:call(Seed, barrel_p2p_dist_keys, lookup_pin, [Node])),
-        ok = cluster:stop(Node, halt),
+        ok = cluster:stop(Node, init_stop),
         Key
     end,
     First = Visit(a, fun write_data/1),
@@ -113,15 +116,18 @@ a_second_node_is_refused_and_tools_leave_the_directory_alone(Config) ->
 a_node_that_begins_beside_unused_data_reports_it_until_the_remedy_is_applied(Config) ->
     Token = {"BARREL_P2P_TOKEN", token_cluster:create(Config, [])},
     Release = #{args => ["-boot_var", "RELEASE_LIB", "lib"]},
-    Start = fun(Name, Dir) ->
-        token_cluster:start(Config, Name, 1, [Token, {?VARIABLE, Dir}], Release)
+    Start = fun(Name, Variables) ->
+        token_cluster:start(Config, Name, 1, [Token | Variables], Release)
     end,
-    A = Start(a, ""),
+    A = Start(a, []),
+    %% The environment of a port cannot have an empty variable.
+    true = cluster:call(A, os, putenv, [?VARIABLE, ""]),
+    _ = token_cluster:expect(Config, ["doctor"], 1, "error: " ?VARIABLE " is empty"),
     ok = write_data(A),
     Revoked = revoke_token(Config, A),
     ok = cluster:kill(A),
 
-    B = Start(b, ""),
+    B = Start(b, []),
     ?assertEqual([Revoked], revoked(B)),
     IsReport = cluster:has_text(["began with no data", atom_to_list(A)]),
     ?assertMatch(#{level := error}, cluster:await_log(B, IsReport, ?WAIT_MS)),
@@ -133,7 +139,7 @@ a_node_that_begins_beside_unused_data_reports_it_until_the_remedy_is_applied(Con
 
     Empty = #{os_env => [{?VARIABLE, path(Config, "node")}]},
     assert_refused(Config, c, Empty, ["is empty", atom_to_list(A), atom_to_list(B)]),
-    C = Start(c, Remedy),
+    C = Start(c, [{?VARIABLE, Remedy}]),
     ok = assert_data(C),
     ?assertEqual([], unused(C)).
 
@@ -153,6 +159,18 @@ fences_and_running_nodes_are_no_unused_data(Config) ->
     ok = file:del_dir_r(filename:join(path(Config, "volume"), B)),
     ?assertEqual([], unused(D)).
 
+a_changed_node_dir_is_reported_and_that_of_another_node_is_not(Config) ->
+    Run = fun(Name, Dir, Fun) ->
+        Node = start(Config, Name, [{node_dir, path(Config, Dir)}]),
+        Result = Fun(Node),
+        ok = cluster:kill(Node),
+        Result
+    end,
+    ok = Run(a, "volume/node", fun write_data/1),
+    ?assertEqual([], Run(b, "volume/other", fun unused/1)),
+    Changes = [{a, "volume/misspelt"}, {c, "volume"}, {d, "volume/node/below"}],
+    [?assertEqual([node], Run(Name, Dir, fun unused/1), Dir) || {Name, Dir} <- Changes].
+
 data_moves_to_another_disk_only_if_it_fits(Config) ->
     {Cluster, Disk} = {?config(cluster, Config), ?config(disk, Config)},
     A = start(Config, a, []),
@@ -163,6 +181,13 @@ data_moves_to_another_disk_only_if_it_fits(Config) ->
     ok = file:write_file(Filler, <<0:(16 * 1024 * 1024 - 16384)/unit:8>>),
     assert_refused(Config, a, #{env => [{node_dir, Disk}]}, ["the data stays in", "free some space"]),
     ok = file:delete(Filler),
+    Maps = filename:join([cluster:dir(Cluster), "data", A, "maps"]),
+    "" = test_os:command(["mount", "--bind", Maps, Maps]),
+    try
+        assert_refused(Config, a, #{env => [{node_dir, Disk}]}, ["is a mount point"])
+    after
+        test_os:command(["umount", Maps])
+    end,
 
     %% As from `runtime.exs', the setting comes after the boot.
     A = cluster:start(Cluster, a, #{}),
@@ -197,6 +222,7 @@ write_data(Node) ->
     ok = cluster:call(Node, barrel_p2p_queue, add, [mail, ada, receipt, #{delay => 86400000}]).
 
 assert_data(Node) ->
+    _ = cluster:await_equal(Node, {barrel_p2p, ready, []}, ok, ?WAIT_MS),
     {ok, _} = cluster:call(Node, barrel_p2p, new_map, [carts, #{persist => true}]),
     ?assertEqual({ok, tea}, cluster:call(Node, barrel_p2p, map_get, [carts, ada])),
     ?assertMatch({ok, _}, cluster:call(Node, barrel_p2p_reminder, get, [mail, ada])).
@@ -215,7 +241,7 @@ key(Node) ->
     {ok, Key} = cluster:call(Node, barrel_p2p_endpoint, key, []),
     Key.
 
-%% The nodes whose directories are reported.
+%% The last parts of the reported directories.
 unused(Node) ->
     Found = cluster:call(Node, barrel_p2p_unused_data, facts, []),
     [binary_to_atom(filename:basename(Dir)) || {Dir, _Times} <- Found].

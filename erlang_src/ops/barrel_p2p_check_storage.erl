@@ -13,6 +13,8 @@
 
 -type facts() :: #{
     trust => barrel_p2p_nif:trust_mode(),
+    %% Whether `BARREL_P2P_NODE_DIR' is empty, and no key takes its place.
+    has_empty_variable => boolean(),
     %% Whether a key is in `auth_key_file' or in the key directory.
     has_key => boolean(),
     %% The directories that this node may not write.
@@ -36,6 +38,8 @@ member_facts() ->
     MapDir = barrel_p2p_config:get(barrel_p2p_map_data_dir),
     #{
         trust => barrel_p2p_settings:trust_mode(),
+        has_empty_variable =>
+            os:getenv("BARREL_P2P_NODE_DIR") =:= "" andalso not barrel_p2p_config:configured(node_dir),
         has_key => KeyFile =/= undefined orelse identify(KeyDir, "node.key") =/= none,
         denied => maps:filter(fun(_, Dir) -> is_denied(Dir) end, #{keys => KeyDir, maps => MapDir}),
         key_file => with_mode(KeyFile),
@@ -92,7 +96,10 @@ identify(Dir, Name) ->
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(Facts) ->
-    lists:append([Check(Facts) || Check <- [fun key_not_kept/1, fun not_writable/1, fun unused_data/1, fun key_file/1]]).
+    Checks = [
+        fun empty_variable/1, fun key_not_kept/1, fun not_writable/1, fun unused_data/1, fun key_file/1
+    ],
+    lists:append([Check(Facts) || Check <- Checks]).
 
 key_not_kept(#{has_key := false, denied := #{keys := Dir}, trust := Trust}) when Trust =/= off ->
     [
@@ -133,11 +140,25 @@ unused_data(Facts) ->
             unused_data,
             warning,
             ["this node has stored data in ", Old, ", and does not use it because node_dir or data_dir is set"],
-            ["stop the node, and put that directory in the place of ", InUse, "; or delete it"],
+            unused_remedy(filename:basename(Old), InUse),
             #{directory => Old}
         )
      || {Old, InUse} <- maps:get(unused, Facts, [])
     ].
+
+%% Both directories may have entries that the other lacks, so neither may replace the other.
+unused_remedy(<<"maps">>, _InUse) ->
+    "if the cluster lacks its entries, run one more node of your application with that directory as "
+    "barrel_p2p_map_data_dir, and drain it when it is ready. Then delete the directory";
+unused_remedy(_Keys, InUse) ->
+    ["stop the node, and put that directory in the place of ", InUse, "; or delete it"].
+
+empty_variable(#{has_empty_variable := true}) ->
+    What = "BARREL_P2P_NODE_DIR is empty, so this node does not use the data in its node_dir",
+    Remedy = "set it to the directory of this node and restart, or unset it if the node has none",
+    [barrel_p2p_finding:new(empty_node_dir, error, What, Remedy, #{})];
+empty_variable(_) ->
+    [].
 
 key_file(#{key_file := {File, Mode}}) when Mode band 8#004 =/= 0 ->
     [

@@ -94,8 +94,8 @@ finding(Found) ->
     ],
     Remedy = [
         "if that was this node under another name, restart it with BARREL_P2P_NODE_DIR=", hd(Dirs),
-        " or the key node_dir, one node at a time. Otherwise start the other node, or remove its "
-        "directory"
+        " or the key node_dir. If all nodes began empty, stop them all first, or their new values "
+        "replace the stored ones. If it is another node, start that one or remove its directory"
     ],
     barrel_p2p_finding:new(began_empty, error, What, Remedy, #{count => length(Found)}).
 
@@ -106,13 +106,21 @@ is_deployed() ->
     (HasPlace orelse IsRelease) andalso not barrel_p2p_vm:is_tool().
 
 %% Without the setting, a `node_dir' counts too, because the variable may have been forgotten. With
-%% it, the parent counts too, because that may have been `data_dir'.
+%% it, the parent counts too, because that may have been `data_dir'. A `node_dir' beside the own one
+%% is normally that of another node.
 find_unused(Name, #{node_dir := undefined, data_dir := DataDir}) ->
     Unused = list_unused([DataDir], filename:join(DataDir, Name)),
     [{Dir, HasEntries} || {Dir, _IsNodeDir, HasEntries} <- Unused];
-find_unused(_Name, #{node_dir := Own, data_dir := DataDir}) ->
-    Unused = list_unused([DataDir, Own, filename:dirname(Own)], Own),
-    [{Dir, HasEntries} || {Dir, IsNodeDir, HasEntries} <- Unused, not IsNodeDir].
+find_unused(Name, #{node_dir := Own, data_dir := DataDir}) ->
+    Inside = list_unused([Own], Own),
+    MayBeOwn = fun({Dir, IsNodeDir, _HasEntries}) ->
+        not IsNodeDir orelse Dir =:= filename:dirname(Own) orelse has_name(Dir, Name)
+    end,
+    Outside = lists:filter(MayBeOwn, list_unused([DataDir, filename:dirname(Own)], Own)),
+    [{Dir, HasEntries} || {Dir, _IsNodeDir, HasEntries} <- lists:uniq(Inside ++ Outside)].
+
+has_name(Dir, Name) ->
+    prim_file:read_file(filename:join(Dir, "node.name")) =:= {ok, <<Name/binary, "\n">>}.
 
 %% Fences follow the clock, so a node loses nothing with them.
 list_unused(Parents, Own) ->

@@ -111,6 +111,9 @@ impl Move {
         if is_inside {
             return Err(NodeDirError::Nested(self.dir.clone()));
         }
+        if let Some(mount) = find_mount(&self.source) {
+            return Err(NodeDirError::Mounted(mount));
+        }
         self.copy_tree(&self.source, &self.staged)?;
         fsutil::remove(&self.staged, LOCK_FILE)?;
         fsutil::remove(&self.staged, NAME_FILE)?;
@@ -225,6 +228,16 @@ fn remove_tree(dir: &Path) -> Result<(), FileFault> {
         return Ok(());
     }
     fs::remove_dir_all(dir).map_err(FileFault::io("remove", dir))
+}
+
+/// A bind mount has the device of its parent, so only the table of Linux shows it.
+fn find_mount(dir: &Path) -> Option<PathBuf> {
+    let table = fs::read("/proc/self/mounts").ok()?;
+    let table = String::from_utf8_lossy(&table);
+    let points = table.lines().filter_map(|line| line.split(' ').nth(1));
+    points
+        .map(|point| PathBuf::from(point.replace("\\040", " ")))
+        .find(|point| point.starts_with(dir))
 }
 
 fn device(dir: &Path) -> Result<u64, FileFault> {
