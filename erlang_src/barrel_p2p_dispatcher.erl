@@ -173,10 +173,14 @@ read_batch(#state{gossip = Gossip} = State) ->
             State;
         Events ->
             Handled = handle_events(Events, [], update_token({batch, Events}, State)),
+            ok = maybe_sample_side(lists:keyfind(node_down, 1, Events)),
             %% after the other events: `restarted' is the first of its batch, and must be handled first
             HasEntries = barrel_p2p_entries:notify(Events),
             schedule_batch(Events, HasEntries, Handled)
     end.
+
+maybe_sample_side(false) -> ok;
+maybe_sample_side(_NodeDown) -> barrel_p2p_ownership:sample_side().
 
 %% The changes of consecutive service events reach the registry in one message. `Changes' has the newest first.
 handle_events([Event | Events], Changes, State) when element(1, Event) =:= service_up; element(1, Event) =:= service_down; Event =:= services_reset ->

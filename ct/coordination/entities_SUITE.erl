@@ -261,7 +261,7 @@ start(Config, Node, Options) ->
 cut_off_first(Config) ->
     [A, B, C] = ?config(nodes, Config),
     ok = ?CLUSTER:partition(?config(cluster, Config), [[A], [B, C]]),
-    six_nodes:await_cut_off(Config, A),
+    await_equal(Config, A, fun barrel_p2p:members/0, [A]),
     await_equal(Config, B, fun barrel_p2p:members/0, [B, C]).
 
 heal(Config) ->

@@ -6,7 +6,7 @@
 
 -include_lib("common_test/include/ct.hrl").
 
--export([start/2, timing/0, run/3, await_equal/4, await_cut_off/2]).
+-export([start/2, timing/0, run/3, await_equal/4]).
 
 %% Deadline for a change, including the detection of a failure on a loaded machine.
 -define(WAIT_MS, 120000).
@@ -23,15 +23,6 @@ timing() ->
 
 run(Config, Node, Fun) ->
     barrel_p2p_test_cluster:call(?config(cluster, Config), Node, Fun, []).
-
-%% @doc Waits until a node that runs children has recorded that it is alone. It samples its side
-%% once a second, so after an earlier heal its children could win against the larger side.
-await_cut_off(Config, Node) ->
-    Smallest = fun() ->
-        Side = test_state:get(barrel_p2p_ownership, side),
-        {barrel_p2p:members(), barrel_p2p_side:smallest(os:system_time(millisecond), Side)}
-    end,
-    await_equal(Config, Node, Smallest, {[Node], 1}).
 
 %% @doc Waits until `Fun' returns `Expected' on the node.
 await_equal(Config, Node, Fun, Expected) ->

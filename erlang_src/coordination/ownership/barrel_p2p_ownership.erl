@@ -10,7 +10,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, read_report/1, run_elsewhere/2, nodes_with_tenures/0, stop_ms/0]).
+-export([start_link/0, read_report/1, sample_side/0, run_elsewhere/2, nodes_with_tenures/0, stop_ms/0]).
 %% Internal: also called by other nodes
 -export([discard/2, is_sole_holder/2]).
 %% gen_server
@@ -55,6 +55,12 @@ start_link() ->
 -spec read_report(slot()) -> ok.
 read_report(Slot) ->
     gen_server:cast(?MODULE, {report, Slot}).
+
+%% @doc Records how many members this node reaches now. A netsplit can heal between two periodic
+%% samples, and the children of a lone node would then win against the larger side. Asynchronous.
+-spec sample_side() -> ok.
+sample_side() ->
+    gen_server:cast(?MODULE, {side, length(barrel_p2p_directory:members()) + 1}).
 
 %% @doc Returns those of the partitions whose child has started on another node.
 -spec run_elsewhere(barrel_p2p_slots:set(), [Index]) -> [Index] when Index :: non_neg_integer().
@@ -142,6 +148,8 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({report, Slot}, State) ->
     {noreply, apply_report(Slot, State)};
+handle_cast({side, Count}, #state{active = Active, side = Side} = State) when Active =/= #{} ->
+    {noreply, State#state{side = barrel_p2p_side:sample(os:system_time(millisecond), Count, Side)}};
 handle_cast(refresh, State) ->
     {noreply, apply_events([{Slot, tick} || {Slot, _} <- barrel_p2p_slots:list(life)], begin_batch(State))};
 handle_cast(connected, State) ->
