@@ -195,10 +195,8 @@ request_time(_Name, Timeout) -> Timeout.
 handle_reply(Reply, Socket, Wait, Shape, Options) ->
     case Reply of
         {ok, {ok, Data}} when Shape =:= shell ->
-            case barrel_p2p_cli_shell:run(Data, with_via(Options)) of
-                {ok, Code} -> Code;
-                {error, _} = Error -> handle_answer(Error, Shape, Options)
-            end;
+            {ok, Code} = barrel_p2p_cli_shell:run(Data, with_via(Options)),
+            Code;
         {ok, {event, Data}} ->
             show({event, Shape}, Data, Options),
             case barrel_p2p_cli_stdio:status() of

@@ -23,7 +23,7 @@
 ).
 
 %% @doc Runs the shell and returns its exit code.
--spec run(map(), barrel_p2p_cli:options()) -> {ok, ExitCode :: non_neg_integer()} | {error, unicode:chardata()}.
+-spec run(map(), barrel_p2p_cli:options()) -> {ok, ExitCode :: non_neg_integer()}.
 run(Target, #{via := Via} = Options) ->
     Through = with_own_ebin(Target#{flags => ["-barrel_p2p", "via", lists:flatten(io_lib:format("~0tp", [Via]))]}),
     case barrel_p2p_cli_client:has_token() andalso is_map_key(token, Target) of
