@@ -58,7 +58,7 @@
     F(lease_release,          1) \
     F(lease_lookup,           2) \
     F(lease_list,             1) \
-    F(node_dir_open,          4) \
+    F(node_dir_open,          5) \
     F(node_dir_unused,        3) \
     /* the endpoint */           \
     F(node_open,              1) \

@@ -22,10 +22,8 @@ unset COOKIE
 # the arguments is probably on another volume, and its data must stay there.
 case " $* " in
     *" data_dir "* | *" node_dir "*) ;;
-    *) export BARREL_P2P_NODE_DIR="${BARREL_P2P_NODE_DIR-/home/node/data/node}" ;;
+    *) export BARREL_P2P_NODE_DIR="${BARREL_P2P_NODE_DIR:-/home/node/data/node}" ;;
 esac
-# An empty variable selects the directory that is named after the node.
-[ -n "${BARREL_P2P_NODE_DIR:-}" ] || unset BARREL_P2P_NODE_DIR
 
 exec erl +Q 65536 -noinput -name "${NODE:-node}@$address" -pa /opt/barrel_p2p/ebin \
     -args_file /opt/barrel_p2p/priv/barrel_p2p.args "$@" \

@@ -14,6 +14,7 @@
 %% Cases
 -export([
     a_killed_cluster_returns_under_new_names_with_its_data_and_its_majority/1,
+    a_key_of_the_operator_leaves_nothing_under_its_former_name/1,
     without_a_token_each_name_has_its_own_key/1,
     a_second_node_is_refused_and_tools_leave_the_directory_alone/1,
     a_node_that_begins_beside_unused_data_reports_it_until_the_remedy_is_applied/1,
@@ -31,6 +32,7 @@ suite() ->
 all() ->
     [
         a_killed_cluster_returns_under_new_names_with_its_data_and_its_majority,
+        a_key_of_the_operator_leaves_nothing_under_its_former_name,
         without_a_token_each_name_has_its_own_key,
         a_second_node_is_refused_and_tools_leave_the_directory_alone,
         a_node_that_begins_beside_unused_data_reports_it_until_the_remedy_is_applied,
@@ -52,8 +54,7 @@ a_killed_cluster_returns_under_new_names_with_its_data_and_its_majority(Config) 
     Token = {"BARREL_P2P_TOKEN", token_cluster:create(Config, [])},
     Volume = fun(Index) -> path(Config, "volume" ++ integer_to_list(Index)) end,
     Start = fun(Name, Index, Variables) ->
-        %% Without ICMP, the link to a killed node outlives the case.
-        Env = [{data_dir, Volume(Index)}, {icmp_hints, false}, {idle_timeout_ms, 600000}],
+        Env = [{data_dir, Volume(Index)}],
         token_cluster:start(Config, Name, Index, [Token | Variables], #{env => Env})
     end,
     Return = fun(Name, Index) -> Start(Name, Index, [{?VARIABLE, Volume(Index) ++ "/node"}]) end,
@@ -69,7 +70,9 @@ a_killed_cluster_returns_under_new_names_with_its_data_and_its_majority(Config) 
     [C, D] = [Return(c, 1), Return(d, 2)],
     ok = token_cluster:await_members([C, D]),
     ok = assert_data(C),
-    ?assertEqual({Key, [Revoked], []}, {key(C), revoked(C), unused(C)}),
+    ?assertNotEqual(Key, key(C)),
+    ?assertEqual({[Revoked], []}, {revoked(C), unused(C)}),
+    _ = cluster:start_candidate(C, office, #{quorum => majority}),
     ?assertEqual({ok, "./node"}, file:read_link(filename:join(Volume(1), A))),
     _ = cluster:await_equal(C, {barrel_p2p_remembered, all, []}, [D], ?WAIT_MS),
 
@@ -79,6 +82,23 @@ a_killed_cluster_returns_under_new_names_with_its_data_and_its_majority(Config) 
     ok = token_cluster:await_members([C, E]),
     _ = cluster:await_equal(C, {barrel_p2p_remembered, all, []}, [E], ?WAIT_MS),
     ?assertEqual(pong, cluster:call(C, net_adm, ping, [E])).
+
+a_key_of_the_operator_leaves_nothing_under_its_former_name(Config) ->
+    Token = [{"BARREL_P2P_TOKEN", token_cluster:create(Config, [])}],
+    %% Neither the link to a killed node nor its membership ends during the case.
+    Patient = [{icmp_hints, false}, {idle_timeout_ms, 600000}, {suspect_timeout_ms, 600000}],
+    A = token_cluster:start(Config, a, 1, Token, #{env => Patient}),
+    Env = [{node_dir, path(Config, "node")}, {auth_key_dir, path(Config, "keys")}],
+    Visit = fun(Name, Index) ->
+        Node = token_cluster:start(Config, Name, Index, Token, #{env => Env}),
+        {ok, _} = cluster:call(Node, gen_event, start, [{via, barrel_p2p, Name}]),
+        ok = token_cluster:await_members([A, Node]),
+        _ = cluster:await_equal(A, {barrel_p2p, list_services, []}, [Name], ?WAIT_MS),
+        Key = key(Node),
+        ok = cluster:kill(Node),
+        Key
+    end,
+    ?assertEqual(Visit(b, 4), Visit(c, 5)).
 
 without_a_token_each_name_has_its_own_key(Config) ->
     Seed = start(Config, seed, []),
@@ -119,10 +139,8 @@ a_node_that_begins_beside_unused_data_reports_it_until_the_remedy_is_applied(Con
     Start = fun(Name, Variables) ->
         token_cluster:start(Config, Name, 1, [Token | Variables], Release)
     end,
+    assert_refused(Config, a, #{args => ["-env", ?VARIABLE, ""], start_app => true}, ["is empty"]),
     A = Start(a, []),
-    %% The environment of a port cannot have an empty variable.
-    true = cluster:call(A, os, putenv, [?VARIABLE, ""]),
-    _ = token_cluster:expect(Config, ["doctor"], 1, "error: " ?VARIABLE " is empty"),
     ok = write_data(A),
     Revoked = revoke_token(Config, A),
     ok = cluster:kill(A),

@@ -92,7 +92,7 @@
 -export([token_show/1, token_open/1, token_cookie/1, token_status/1, token_revoke/2]).
 -export([token_check_disk/2, token_use_disk/2]).
 %% Endpoint files
--export([node_dir_open/4, node_dir_unused/3]).
+-export([node_dir_open/5, node_dir_unused/3]).
 -export([lease_publish/4, lease_renew/1, lease_release/1, lease_lookup/2, lease_list/1]).
 %% The endpoint
 -export([
@@ -629,11 +629,14 @@ token_revoke(_Tokens, _Statement) -> not_loaded().
 %%%===================================================================
 
 %% @doc Locks `Dir' until the VM ends or opens another one. An empty `Dir' takes in a directory of
-%% `DataDir'. With `IsPinned', a change of the name also changes the key.
--spec node_dir_open(Dir :: binary(), DataDir :: binary(), Name :: binary(), IsPinned :: boolean()) ->
+%% `DataDir'. With `OwnsKey', a change of the name also changes the key. With `IsPinned', the
+%% directory of `Name' is preferred even if it has only keys.
+-spec node_dir_open(
+    Dir :: binary(), DataDir :: binary(), Name :: binary(), OwnsKey :: boolean(), IsPinned :: boolean()
+) ->
     {ok, MovedFrom :: binary() | undefined, FormerName :: binary() | undefined}
     | {error, {Code :: atom(), Text :: binary()}}.
-node_dir_open(_Dir, _DataDir, _Name, _IsPinned) -> not_loaded().
+node_dir_open(_Dir, _DataDir, _Name, _OwnsKey, _IsPinned) -> not_loaded().
 
 %% @doc Returns the directories of stopped nodes in `Parents', newest first and without `Own'.
 -spec node_dir_unused(Parents :: [binary()], Own :: binary(), IgnoredMap :: non_neg_integer()) ->

@@ -148,15 +148,16 @@ unused_data(Facts) ->
 
 %% Both directories may have entries that the other lacks, so neither may replace the other.
 unused_remedy(<<"maps">>, _InUse) ->
-    "if the cluster lacks its entries, run one more node of your application with that directory as "
-    "barrel_p2p_map_data_dir, and drain it when it is ready. Then delete the directory";
+    "if that is the data you need, stop all nodes, and set node_dir of each to the parent of its "
+    "directory. Otherwise move it to an archive. Do not let nodes with the old and the new data "
+    "meet: of each key, only the later value would remain";
 unused_remedy(_Keys, InUse) ->
     ["stop the node, and put that directory in the place of ", InUse, "; or delete it"].
 
 empty_variable(#{has_empty_variable := true}) ->
-    What = "BARREL_P2P_NODE_DIR is empty, so this node does not use the data in its node_dir",
-    Remedy = "set it to the directory of this node and restart, or unset it if the node has none",
-    [barrel_p2p_finding:new(empty_node_dir, error, What, Remedy, #{})];
+    What = "BARREL_P2P_NODE_DIR is empty, so this node would run without the data in its node_dir",
+    Remedy = "set it to the directory of this node, or unset it if the node has none",
+    [barrel_p2p_finding:new(empty_node_dir, fatal, What, Remedy, #{})];
 empty_variable(_) ->
     [].
 

@@ -8,7 +8,9 @@
 -module(barrel_p2p_node_dir).
 
 %% API
--export([open/2, is_copying/0]).
+-export([open/2, is_copying/0, former_key/0, forget_former_key/0]).
+
+-define(FORMER_KEY, {?MODULE, former_key}).
 
 %% @doc Opens the directory if the settings have one. Calling it again has no effect.
 -spec open(Name :: binary(), barrel_p2p_settings:settings()) ->
@@ -16,14 +18,24 @@
 open(_Name, #{node_dir := undefined}) ->
     ok;
 open(Name, #{node_dir := Dir, data_dir := DataDir} = Settings) ->
-    Key = key_policy(Settings),
-    case barrel_p2p_nif:node_dir_open(Dir, DataDir, Name, Key =:= one_for_each_name) of
+    IsPinned = not barrel_p2p_token:is_required(),
+    case barrel_p2p_nif:node_dir_open(Dir, DataDir, Name, owns_key(Settings), IsPinned) of
         {ok, MovedFrom, FormerName} ->
             ok = report_move(MovedFrom, Dir),
-            report_name(FormerName, Name, Key);
+            note_former_name(FormerName, Name, Dir);
         {error, _} = Error ->
             Error
     end.
+
+%% @doc Returns the key that this node has given up with its former name, at this start.
+-spec former_key() -> barrel_p2p_nif:public_key() | undefined.
+former_key() ->
+    persistent_term:get(?FORMER_KEY, undefined).
+
+%% @doc Makes {@link former_key/0} return `undefined'.
+-spec forget_former_key() -> ok.
+forget_former_key() ->
+    persistent_term:put(?FORMER_KEY, undefined).
 
 %% @doc Whether {@link open/2} is copying files. From another disk that can take minutes.
 -spec is_copying() -> boolean().
@@ -38,12 +50,8 @@ is_copying() ->
 %%%===================================================================
 
 %% A key outside the directory belongs to the operator.
-key_policy(#{node_dir := Dir, auth_key_dir := KeyDir, auth_key_file := KeyFile}) ->
-    IsInside = KeyFile =:= undefined andalso KeyDir =:= filename:join(Dir, "keys"),
-    case IsInside andalso not barrel_p2p_token:is_required() of
-        true -> one_for_each_name;
-        false -> kept
-    end.
+owns_key(#{node_dir := Dir, auth_key_dir := KeyDir, auth_key_file := KeyFile}) ->
+    KeyFile =:= undefined andalso KeyDir =:= filename:join(Dir, "keys").
 
 report_move(undefined, _Dir) ->
     ok;
@@ -51,12 +59,12 @@ report_move(From, Dir) ->
     What = "the data of this node has moved to node_dir, and a symbolic link is in its place",
     barrel_p2p_log:report(notice, What, #{from => From, node_dir => Dir}).
 
-report_name(undefined, _Name, _Key) ->
+note_former_name(undefined, _Name, _Dir) ->
     ok;
-report_name(Former, Name, Key) ->
-    What =
-        case Key of
-            kept -> "this node has another name, and keeps its data and its key";
-            one_for_each_name -> "this node has another name: it keeps its data, with another key"
-        end,
-    barrel_p2p_log:report(notice, What, #{name => Name, former_name => Former}).
+note_former_name(Former, Name, Dir) ->
+    What = "this node has another name, and keeps its data",
+    ok = barrel_p2p_log:report(notice, What, #{name => Name, former_name => Former}),
+    case prim_file:read_file(filename:join([Dir, "keys", "former", Former, "node.pub"])) of
+        {ok, <<_:256>> = Key} -> persistent_term:put(?FORMER_KEY, Key);
+        _ -> ok
+    end.

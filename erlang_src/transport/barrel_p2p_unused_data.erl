@@ -75,7 +75,7 @@ report() ->
 %% @doc The directories beside which this node began and that are still unused, newest first.
 -spec facts() -> [found()].
 facts() ->
-    [Found || {Dir, Times} = Found <- recall(), times(Dir) =:= Times].
+    [Found || {Dir, Times} = Found <- recall(), times(Dir) =:= Times orelse is_own(Dir)].
 
 %% @doc Evaluates the facts.
 -spec findings([found()]) -> [barrel_p2p_finding:finding()].
@@ -118,6 +118,10 @@ find_unused(Name, #{node_dir := Own, data_dir := DataDir}) ->
     end,
     Outside = lists:filter(MayBeOwn, list_unused([DataDir, filename:dirname(Own)], Own)),
     [{Dir, HasEntries} || {Dir, _IsNodeDir, HasEntries} <- lists:uniq(Inside ++ Outside)].
+
+%% This node has used the directory in between, and has lost the setting again.
+is_own(Dir) ->
+    has_name(Dir, atom_to_binary(node())).
 
 has_name(Dir, Name) ->
     prim_file:read_file(filename:join(Dir, "node.name")) =:= {ok, <<Name/binary, "\n">>}.

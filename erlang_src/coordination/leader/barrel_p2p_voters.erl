@@ -28,7 +28,7 @@
     %% since when each absent member is absent, in monotonic milliseconds without downtime
     absent_since = #{} :: #{barrel_p2p_remembered:absence() => integer()},
     revoked = barrel_p2p_revoked_voters:new() :: barrel_p2p_revoked_voters:pending(),
-    %% the last known key of each voter
+    %% the last known key of each voter, for barrel_p2p_succession
     keys = #{} :: barrel_p2p_lease_files:keys(),
     %% when the ages on disk are next brought up to date
     save_at :: integer()
@@ -121,6 +121,7 @@ start_link() ->
 init([]) ->
     _ = process_flag(trap_exit, true),
     self() ! changed,
+    ok = barrel_p2p_succession:start(),
     {ok, read_file(#state{save_at = barrel_p2p_time:now_ms()})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
@@ -130,6 +131,10 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({broadcast, <<"forget ", Name/binary>>}, State) ->
     _ = [barrel_p2p_remembered:delete(Node) || Node <- barrel_p2p_remembered:absent(), atom_to_binary(Node) =:= Name],
+    {noreply, State};
+handle_cast({broadcast, <<"replaced ", Former/binary>>}, #state{keys = Keys} = State) ->
+    Replaced = [Node || {Node, Key} <- maps:to_list(Keys), Key =:= Former],
+    lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Replaced),
     {noreply, State};
 handle_cast({broadcast, <<"unrenewed">>}, State) ->
     ok = barrel_p2p_gossip:report_unrenewed(),
@@ -149,7 +154,7 @@ handle_cast(_Message, State) ->
 handle_info(changed, #state{write = idle} = State) ->
     _ = erlang:send_after(?WRITE_MS, self(), resume),
     Read = read_file(State#state{write = pausing}),
-    Written = write_file(remove_former_names(Read)),
+    Written = write_file(update_keys(Read)),
     {noreply, schedule_check(Written)};
 handle_info(changed, State) ->
     {noreply, read_file(State#state{write = pending})};
@@ -157,7 +162,7 @@ handle_info(resume, #state{write = pending} = State) ->
     handle_info(changed, State#state{write = idle});
 handle_info(resume, State) ->
     %% `changed' can arrive before the directory has the key of the new member.
-    case remove_former_names(State) of
+    case update_keys(State) of
         State -> {noreply, State#state{write = idle}};
         Changed -> handle_info(changed, Changed#state{write = idle})
     end;
@@ -168,6 +173,9 @@ handle_info(check, #state{check = Before} = State) when is_list(Before) ->
             false -> remove_absent(lists:filter(fun barrel_p2p_directory:is_member/1, Before), State)
         end,
     {noreply, schedule_check(maybe_save_ages(Checked#state{check = undefined}))};
+handle_info({succession, Round}, State) ->
+    ok = barrel_p2p_succession:run_round(Round),
+    {noreply, State};
 handle_info({has_revoked, Node, Ids}, #state{revoked = Pending} = State) ->
     Confirmed = barrel_p2p_revoked_voters:confirm(Node, Ids, Pending),
     {noreply, State#state{revoked = barrel_p2p_revoked_voters:advance(barrel_p2p_time:now_ms(), Confirmed)}};
@@ -176,7 +184,7 @@ handle_info(_Message, State) ->
 
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, State) ->
-    _ = write_file(remove_former_names(State)),
+    _ = write_file(update_keys(State)),
     ok.
 
 %%%===================================================================
@@ -201,14 +209,8 @@ remove_absent(Synced, #state{revoked = Before} = State) ->
             State#state{revoked = Pending}
     end.
 
-%% A voter that returns with its key under another name must not count twice. If all nodes have
-%% restarted, no witness knows that the former name is gone.
-remove_former_names(#state{keys = Known} = State) ->
+update_keys(#state{keys = Known} = State) ->
     Present = maps:from_list([{Node, Key} || {Node, #{key := Key}} <- barrel_p2p_directory:rows()]),
-    InUse = sets:from_list(maps:values(Present), [{version, 2}]),
-    Absent = maps:with(barrel_p2p_remembered:absent(), Known),
-    Former = [Node || {Node, Key} <- maps:to_list(Absent), sets:is_element(Key, InUse)],
-    lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Former),
     State#state{keys = maps:with(barrel_p2p_remembered:all(), maps:merge(Known, Present))}.
 
 kept_by_minority() ->

@@ -46,7 +46,9 @@ pub struct Settings<'a> {
     pub data_dir: &'a Path,
     /// The present name of the node.
     pub name: &'a NodeName,
-    /// Peers bind the key in the directory to one name, so each name needs its own key.
+    /// The node uses the key in the directory, and none of the operator.
+    pub owns_key: bool,
+    /// Peers may have pinned the key of this node.
     pub is_pinned: bool,
 }
 

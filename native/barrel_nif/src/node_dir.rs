@@ -14,12 +14,14 @@ fn node_dir_open<'a>(
     dir: Term<'a>,
     data_dir: Term<'a>,
     name: Binary<'a>,
+    owns_key: bool,
     is_pinned: bool,
 ) -> NifResult<Term<'a>> {
     let settings = Settings {
         dir: &path(dir)?,
         data_dir: &path(data_dir)?,
         name: &NodeName::parse(name.as_slice()).map_err(|_| Error::BadArg)?,
+        owns_key,
         is_pinned,
     };
     let opened = match node_dir::open(settings) {

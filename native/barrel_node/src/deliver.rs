@@ -306,7 +306,8 @@ impl Node {
         self.recheck_holder(now, &name, id);
         self.members.check_keys(self.keys.are_checked());
         let accepted = self.members.handle_record(now.mono, id, record_summary);
-        if let Some(name) = former_name.filter(|former| self.members.by_name(former).is_none()) {
+        let former_name = former_name.filter(|former| self.members.by_name(former).is_none());
+        if let Some(name) = former_name.clone() {
             self.emit(Event::Member { node: id, name });
         }
         match accepted {
@@ -331,6 +332,10 @@ impl Node {
             }
             // `members` emits its own events for the other refusals.
             Err(_) => {}
+        }
+        if former_name.is_some() {
+            // The layer above keeps entries by name, and would get their removals under the new one.
+            self.stores.registry.report_all();
         }
         self.overlay
             .handle_cluster_size(now.mono, self.members.up());

@@ -304,6 +304,11 @@ impl Registry {
             return;
         }
         self.counters.resets += 1;
+        self.report_all();
+    }
+
+    /// Replaces the queued changes with a reset and all visible entries.
+    pub fn report_all(&mut self) {
         self.changes.clear();
         self.changes.push(Change::Reset);
         for slot in self.slots.iter() {

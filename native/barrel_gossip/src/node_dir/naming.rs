@@ -1,7 +1,10 @@
 //! Notices that a node has another name than at its last start, and gives each name its own key.
 //!
-//! A peer refuses a pinned key under another name, and a pinned name with another key. So the key
-//! of a former name waits in `keys/former/<name>` until the node has that name again.
+//! A peer refuses a pinned key under another name. With tokens, a peer of version 0.3.0 or older
+//! would keep the services and tenures of the former name, and wait for it.
+//!
+//! A peer also refuses a pinned name with another key. So the key of a former name waits in
+//! `keys/former/<name>` until the node has that name again.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +32,7 @@ pub(super) fn apply_name(settings: Settings<'_>) -> Result<Option<NodeName>, Nod
     let _lock = lock.transpose()?;
 
     let former = stored_name(dir)?.filter(|stored| stored != name);
-    let retired = former.as_ref().filter(|_| settings.is_pinned);
+    let retired = former.as_ref().filter(|_| settings.owns_key);
     if let Some(retired) = retired {
         move_key(&keys, &kept_for(retired))?;
     }

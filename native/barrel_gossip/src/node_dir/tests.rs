@@ -39,12 +39,13 @@ impl Volume {
         dir
     }
 
-    fn open(&self, name: &str, is_pinned: bool) -> Result<Opened, NodeDirError> {
+    fn open(&self, name: &str, owns_key: bool) -> Result<Opened, NodeDirError> {
         open(Settings {
             dir: &self.dir,
             data_dir: &self.data,
             name: &NodeName::parse(name).unwrap(),
-            is_pinned,
+            owns_key,
+            is_pinned: false,
         })
     }
 
@@ -228,11 +229,11 @@ fn links_in_the_source_keep_their_targets() {
 }
 
 #[test]
-fn each_name_has_its_own_key_only_where_keys_are_pinned() {
+fn each_name_has_its_own_key_unless_the_operator_supplies_one() {
     let volume = Volume::new("node");
     let first = key(&volume.add("a@h", CARTS));
-    let start = |name, is_pinned| {
-        volume.open(name, is_pinned).unwrap();
+    let start = |name, owns_key| {
+        volume.open(name, owns_key).unwrap();
         key(&volume.dir)
     };
     let second = start("b@h", true);
