@@ -204,8 +204,11 @@ fn outages_do_not_add_links_until_the_oldest_is_closed() {
         open_at(b.address(), None),
         Err(OpenError::Unreachable(_))
     ));
-    for (is_open, (near, far)) in &links {
+    // A silent link may have moved to the path of a later one, before that was cut too.
+    for (is_open, _) in &links {
         is_open.store(true, SeqCst);
+    }
+    for (_, (near, far)) in &links {
         far.send(b"kept");
         assert_eq!(near.recv().unwrap(), b"kept");
     }
