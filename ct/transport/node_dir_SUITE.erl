@@ -67,6 +67,8 @@ a_killed_cluster_returns_under_new_names_with_its_data_and_its_majority(Config) 
     true = cluster:await(A, fun() -> has_stored_voter(B) end, ?WAIT_MS),
     lists:foreach(fun cluster:kill/1, [A, B]),
 
+    %% As in a crash loop, one name meets no other node.
+    ok = cluster:kill(Return(brief, 2)),
     [C, D] = [Return(c, 1), Return(d, 2)],
     ok = token_cluster:await_members([C, D]),
     ok = assert_data(C),

@@ -8,9 +8,10 @@
 -module(barrel_p2p_node_dir).
 
 %% API
--export([open/2, is_copying/0, former_key/0, forget_former_key/0]).
+-export([open/2, is_copying/0, former_keys/0, mark_ended/1]).
 
--define(FORMER_KEY, {?MODULE, former_key}).
+%% An empty file beside a former key: the members no longer need to learn of its end.
+-define(ENDED, "ended").
 
 %% @doc Opens the directory if the settings have one. Calling it again has no effect.
 -spec open(Name :: binary(), barrel_p2p_settings:settings()) ->
@@ -27,22 +28,28 @@ open(Name, #{node_dir := Dir, data_dir := DataDir} = Settings) ->
             Error
     end.
 
-%% @doc Returns the key that this node has given up with its former name, at this start.
--spec former_key() -> barrel_p2p_nif:public_key() | undefined.
-former_key() ->
-    persistent_term:get(?FORMER_KEY, undefined).
+%% @doc Returns the keys of former names with their directories, apart from those that have ended.
+-spec former_keys() -> #{barrel_p2p_nif:public_key() => Dir :: binary()}.
+former_keys() ->
+    case barrel_p2p_endpoint_table:lookup(open) of
+        #{settings := #{node_dir := Dir}} when Dir =/= undefined ->
+            maps:from_list(lists:filtermap(fun read_former_key/1, list_dir(former_dir(Dir))));
+        _ ->
+            #{}
+    end.
 
-%% @doc Makes {@link former_key/0} return `undefined'.
--spec forget_former_key() -> ok.
-forget_former_key() ->
-    persistent_term:put(?FORMER_KEY, undefined).
+%% @doc Removes a key from {@link former_keys/0}. After a failure, the next start has it again.
+-spec mark_ended(Dir :: binary()) -> ok.
+mark_ended(Dir) ->
+    _ = prim_file:write_file(filename:join(Dir, ?ENDED), <<>>),
+    ok.
 
 %% @doc Whether {@link open/2} is copying files. From another disk that can take minutes.
 -spec is_copying() -> boolean().
 is_copying() ->
     case barrel_p2p_config:get(node_dir) of
         undefined -> false;
-        Dir -> element(1, prim_file:read_link_info(filename:join(Dir, ".incoming"))) =:= ok
+        Dir -> has_file(Dir, ".incoming")
     end.
 
 %%%===================================================================
@@ -62,9 +69,25 @@ report_move(From, Dir) ->
 note_former_name(undefined, _Name, _Dir) ->
     ok;
 note_former_name(Former, Name, Dir) ->
+    %% The node may have had that name twice.
+    _ = prim_file:delete(filename:join([former_dir(Dir), Former, ?ENDED])),
     What = "this node has another name, and keeps its data",
-    ok = barrel_p2p_log:report(notice, What, #{name => Name, former_name => Former}),
-    case prim_file:read_file(filename:join([Dir, "keys", "former", Former, "node.pub"])) of
-        {ok, <<_:256>> = Key} -> persistent_term:put(?FORMER_KEY, Key);
-        _ -> ok
+    barrel_p2p_log:report(notice, What, #{name => Name, former_name => Former}).
+
+former_dir(NodeDir) ->
+    filename:join(NodeDir, "keys/former").
+
+read_former_key(Dir) ->
+    case {has_file(Dir, ?ENDED), prim_file:read_file(filename:join(Dir, "node.pub"))} of
+        {false, {ok, <<_:256>> = Key}} -> {true, {Key, Dir}};
+        _ -> false
     end.
+
+list_dir(Dir) ->
+    case prim_file:list_dir(Dir) of
+        {ok, Names} -> [filename:join(Dir, Name) || Name <- Names];
+        {error, _} -> []
+    end.
+
+has_file(Dir, Name) ->
+    element(1, prim_file:read_link_info(filename:join(Dir, Name))) =:= ok.

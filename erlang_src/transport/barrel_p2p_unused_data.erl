@@ -95,7 +95,8 @@ finding(Found) ->
     Remedy = [
         "if that was this node under another name, restart it with BARREL_P2P_NODE_DIR=", hd(Dirs),
         " or the key node_dir. If all nodes began empty, stop them all first, or their new values "
-        "replace the stored ones. If it is another node, start that one or remove its directory"
+        "replace the stored ones. If it is another node, start that one. If you do not need that "
+        "data, move the directory to an archive"
     ],
     barrel_p2p_finding:new(began_empty, error, What, Remedy, #{count => length(Found)}).
 

@@ -121,7 +121,6 @@ start_link() ->
 init([]) ->
     _ = process_flag(trap_exit, true),
     self() ! changed,
-    ok = barrel_p2p_succession:start(),
     {ok, read_file(#state{save_at = barrel_p2p_time:now_ms()})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
@@ -132,8 +131,9 @@ handle_call(_Request, _From, State) ->
 handle_cast({broadcast, <<"forget ", Name/binary>>}, State) ->
     _ = [barrel_p2p_remembered:delete(Node) || Node <- barrel_p2p_remembered:absent(), atom_to_binary(Node) =:= Name],
     {noreply, State};
-handle_cast({broadcast, <<"replaced ", Former/binary>>}, #state{keys = Keys} = State) ->
-    Replaced = [Node || {Node, Key} <- maps:to_list(Keys), Key =:= Former],
+handle_cast({broadcast, <<"replaced ", Bytes/binary>>}, #state{keys = Keys} = State) ->
+    Former = sets:from_list([Key || <<Key:32/binary>> <= Bytes], [{version, 2}]),
+    Replaced = [Node || {Node, Key} <- maps:to_list(Keys), sets:is_element(Key, Former)],
     lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Replaced),
     {noreply, State};
 handle_cast({broadcast, <<"unrenewed">>}, State) ->
@@ -273,8 +273,11 @@ maybe_save_ages(#state{save_at = At} = State) ->
 %% A VM can get its name, and with it its directory, after the application has started.
 read_file(#state{dir = Before} = State) ->
     case barrel_p2p_coordination_map:dir() of
-        Dir when Dir =:= Before; Dir =:= undefined -> State;
-        Dir -> import(barrel_p2p_lease_files:read_members(Dir), State#state{dir = Dir})
+        Dir when Dir =:= Before; Dir =:= undefined ->
+            State;
+        Dir ->
+            ok = barrel_p2p_succession:start(),
+            import(barrel_p2p_lease_files:read_members(Dir), State#state{dir = Dir})
     end.
 
 %% A stored age applies only to its stored row: a member that this run has seen starts anew.
