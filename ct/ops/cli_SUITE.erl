@@ -263,7 +263,7 @@ a_shell_opens_on_another_node_and_shows_no_cookie(Config) ->
     #{cookie := Cookie} = ?config(cluster, Config),
     _ = start(Config, a, #{}),
     B = start(Config, b, #{}),
-    Command = lists:join(" ", [?config(tool, Config), "--node a remsh", atom_to_list(B)]),
+    Command = lists:join(" ", ["env TERM=dumb", ?config(tool, Config), "--node a remsh", atom_to_list(B)]),
     Port = open(Config, os:find_executable("script"), ["-qec", lists:flatten(Command), "/dev/null"]),
     _ = await_output(Port, "1> "),
     true = port_command(Port, "{shell, node(), 6 * 7}.\r"),

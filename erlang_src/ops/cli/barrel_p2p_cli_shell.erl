@@ -17,6 +17,8 @@
 %% Disables terminal signals, so that Ctrl-C goes to the remote shell and does not kill the tool.
 -define(SCRIPT,
     "[ -t 0 ] || { echo 'barrel_p2p: remsh needs a terminal; rpc does not' >&2; exit 2; }; "
+    %% with such a terminal, OTP 25 ignores -remsh and opens a local shell
+    "[ \"${TERM:-dumb}\" != dumb ] || export TERM=vt100; "
     %% if the terminal is closed, only this trap can remove the secrets
     "trap 'rm -rf -- \"$BARREL_P2P_SHELL\"' EXIT; trap 'exit 129' HUP; trap 'exit 143' TERM; "
     "saved=$(stty -g); stty -isig; \"$@\"; code=$?; stty \"$saved\"; exit $code"
