@@ -180,5 +180,8 @@ log_failure(Reason) ->
     barrel_p2p_log:report(warning, "the fence of a leader cannot be kept on disk", #{
         reason => Reason,
         effect => <<"this node takes no part in elections with a quorum; without one, fences rely on the clock after a restart">>,
-        remedy => <<"set node_dir (or barrel_p2p_map_data_dir, if you use it) to a directory that this node alone writes">>
+        remedy => <<
+            "set node_dir (or barrel_p2p_map_data_dir, if you use it) "
+            "to a directory that this node alone writes"
+        >>
     }).

@@ -328,5 +328,8 @@ log_failure(Reason, Dir) ->
         reason => Reason,
         directory => Dir,
         effect => <<"after a restart, a majority on this node counts only the members that it hears of">>,
-        remedy => <<"make the directory readable and writable for this node, or set node_dir to another; a damaged file is replaced">>
+        remedy => <<
+            "make the directory readable and writable for this node, or set node_dir to another; "
+            "a damaged file is replaced"
+        >>
     }).
