@@ -350,6 +350,10 @@ impl Driver {
             let now = self.now();
             self.events.extend(self.limits.check(&mut self.node, now));
         }
+        let expired = shared.watchdog.lock().take_if(|at| *at <= Instant::now());
+        if expired.is_some() {
+            self.node.handle_stall(self.clock.now());
+        }
         let unread_for = shared.inbox.unread_for(Instant::now());
         if unread_for >= self.unread_timeout && self.suspended.is_none() {
             self.suspend(shared);

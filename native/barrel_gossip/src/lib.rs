@@ -294,6 +294,8 @@ struct Shared {
     members: Mutex<Members>,
     /// Guards the latest announcement of this node.
     announced: Mutex<Announcement>,
+    /// Guards the deadline of [`Gossip::set_watchdog`].
+    watchdog: Mutex<Option<Instant>>,
     endpoint: Weak<Endpoint>,
     hooks: Arc<dyn GossipHooks>,
 }
@@ -349,6 +351,7 @@ impl Gossip {
             peers: Mutex::new(PeerStreams::new(settings.identity.public())),
             members: Mutex::default(),
             announced: Mutex::default(),
+            watchdog: Mutex::default(),
             endpoint: Weak::clone(&endpoint),
             hooks: Arc::clone(&hooks),
         });
@@ -384,6 +387,11 @@ impl Gossip {
             endpoint.recheck_relays();
         }
         self.call(move |node, now| node.set_addresses(now, texts))
+    }
+
+    /// Has [`Node::handle_stall`] called once, unless the next call comes within this time.
+    pub fn set_watchdog(&self, time: Option<Duration>) {
+        *self.0.watchdog.lock() = time.map(|time| Instant::now() + time);
     }
 
     /// For [`Upper::directory`](barrel_quic::link::Upper::directory).

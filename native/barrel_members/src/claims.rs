@@ -30,6 +30,12 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         outcome
     }
 
+    /// Returns a member about which there is a new claim, or this node after a refutation. Each claim
+    /// shows that some node has doubted the member, even if only the refutation arrives here.
+    pub fn poll_questioned(&mut self) -> Option<P> {
+        self.questioned.pop_first()
+    }
+
     /// Whether the claim is already known or superseded. The broadcast uses this as its seen-set.
     pub fn covers(&self, claim: &Claim<P>) -> bool {
         let gone = self.departed.get(claim.member);
@@ -137,6 +143,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         } else {
             self.record_refutation_delay(now, &was, &claim);
             self.exceptions.set(now, claim, source);
+            self.questioned.insert(claim.member);
             self.report_transition(now, was_up, &claim);
         }
         self.forward_to_subject(claim);

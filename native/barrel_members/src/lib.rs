@@ -21,7 +21,7 @@
 //! ```
 //!
 //! Driver contract: `now` is the monotonic time since a fixed start. After each input the driver
-//! empties `poll_output` and then calls `poll_timeout`. It answers each [`Output::Probe`] with
+//! empties `poll_output` and `poll_questioned`, and then calls `poll_timeout`. It answers each [`Output::Probe`] with
 //! [`Members::handle_link_up`], [`Members::handle_dial_answered`] or
 //! [`Members::handle_dial_failed`].
 //!

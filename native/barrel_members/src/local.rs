@@ -81,6 +81,17 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.debug_check();
     }
 
+    /// Broadcasts a refutation without a suspicion, so that all members find this node in
+    /// [`poll_questioned`](Self::poll_questioned). Its status does not change.
+    pub fn question_self(&mut self, now: Duration) {
+        self.start_timers(now);
+        if !self.own.left {
+            self.own.to_refute = self.own.to_refute.max(Some(self.own.refutation_seq));
+            self.handle_local_timeout(now);
+        }
+        self.debug_check();
+    }
+
     /// Handles a claim that supersedes this node's own state.
     pub(crate) fn handle_claim_about_self(
         &mut self,
@@ -165,6 +176,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
         self.own.refutation_seq = refutation_seq + 1;
         self.stats.refutations += 1;
+        self.questioned.insert(self.me);
         let claim = self.own_claim();
         self.exceptions.set(now, claim, ClaimSource::Local);
         self.push(Output::Broadcast(claim));

@@ -54,6 +54,8 @@ pub struct Members<P> {
     pub(crate) linked: BTreeSet<P>,
     pub(crate) probes: Probes<P>,
     pub(crate) closed_ports: BTreeMap<P, Evidence<P>>,
+    /// See [`poll_questioned`](Self::poll_questioned).
+    pub(crate) questioned: BTreeSet<P>,
     pub(crate) partition: Partition,
     /// The decaying maximum of the time from a suspicion to its refutation.
     pub(crate) refutation_delay: Duration,
@@ -109,6 +111,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             linked: BTreeSet::new(),
             probes: Probes::default(),
             closed_ports: BTreeMap::new(),
+            questioned: BTreeSet::new(),
             partition: Partition::default(),
             refutation_delay: Duration::ZERO,
             contenders: Contenders::new(),

@@ -223,6 +223,8 @@ pub enum Event {
     InternalBroadcast(Bytes),
     /// All batches up to this token are durable.
     Durable(u64),
+    /// Some node has doubted that this member is alive. It may be the local node.
+    Questioned(NodeId),
     /// Another member has lost its link to this member because of a closed port.
     ClosedPort {
         /// The member whose port is closed.

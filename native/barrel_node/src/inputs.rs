@@ -167,6 +167,12 @@ impl Node {
         self.members.handle_pause(now.mono, pause);
     }
 
+    /// Reports that the layer above does not run. All members get [`Event::Questioned`](crate::Event::Questioned).
+    pub fn handle_stall(&mut self, now: Now) {
+        self.members.question_self(now.mono);
+        self.pump(now);
+    }
+
     /// Runs the expired timers.
     pub fn handle_timeout(&mut self, now: Now) {
         let is_due = |at: Option<Duration>| at.is_some_and(|at| at <= now.mono);

@@ -47,6 +47,8 @@ impl Node {
                 self.on_members(now, output);
             } else if let Some(output) = self.stores.poll_output() {
                 self.on_stores(now, output);
+            } else if let Some(member) = self.members.poll_questioned() {
+                self.emit(Event::Questioned(member));
             } else {
                 break;
             }

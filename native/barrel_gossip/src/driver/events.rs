@@ -15,7 +15,10 @@ impl Driver {
         match event {
             // The writer gets `Notification::Written` instead.
             Event::Durable(_) => return,
-            Event::ClosedPort { node, incarnation } => return self.report_death(node, incarnation),
+            Event::ClosedPort { node, incarnation } => {
+                self.report_death(node, incarnation);
+                return self.emit_event(Event::Questioned(node));
+            }
             // The layer above knows the services of this node.
             Event::ServiceUp { origin, .. } | Event::ServiceDown { origin, .. }
                 if origin == self.node.id() =>
@@ -37,6 +40,7 @@ impl Driver {
             Event::PeerUp(peer)
             | Event::JoinFailed(Contact::Peer(peer))
             | Event::ContactLeft(peer)
+            | Event::Questioned(peer)
             | Event::Misbehaved { peer, .. }
             | Event::Incompatible { peer, .. } => Some(*peer),
             Event::ServiceUp { origin, .. }
