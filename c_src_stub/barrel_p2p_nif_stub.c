@@ -82,6 +82,7 @@
     F(gossip_start,           2) \
     F(gossip_dial_info,             4) \
     F(gossip_join,            2) \
+    F(gossip_watchdog,        2) \
     F(gossip_leave,           1) \
     F(gossip_addresses,       4) \
     F(gossip_forget,          3) \
@@ -114,6 +115,10 @@
     F(map_stats,              2) \
     /* one dist channel */       \
     F(dist_open,              3) \
+    F(dist_reopen,            3) \
+    F(dist_backlog,           3) \
+    F(dist_move,              2) \
+    F(node_port_closed,       2) \
     F(dist_owner,             3) \
     F(dist_peer,              1) \
     F(dist_port_token,        1) \

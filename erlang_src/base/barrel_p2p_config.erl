@@ -187,6 +187,7 @@ table() ->
         {epmd, {one_of, [auto, true, false]}, auto, #{read => [live]},
             "this node is registered with the epmd daemon; auto: where the epmd module is OTP's"},
         %% Dist channels
+        {dist_sleep_ms, {or_infinity, ?MS}, 60000, #{read => [live]}, "silence after which a channel sleeps"},
         {dist_gc_sweep_period_ms, ?MS, 60000, #{read => [live]}, "milliseconds between sweeps"},
         {dist_gc_min_age_ms, {or_infinity, ?MS}, 300000, #{read => [live]}, "silence after which a dist channel may be closed"},
         %% Services

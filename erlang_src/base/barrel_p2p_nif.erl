@@ -15,6 +15,7 @@
 %%% Handle   Signal                     receiver      meaning
 %%% node     {secret, Id, Name}         secrets pid   a handshake needs the accepted secrets; reply with node_secret/3
 %%% node     {incoming, Stream, Peer}   acceptor pid  a peer opened a dist stream; claim it with dist_owner/3
+%%% node     {wake, Stream, Peer}       acceptor pid  the same for a stream of dist_reopen/3
 %%% node     {down, Reason}             owner         the endpoint failed; the handle is unusable
 %%% node     events                     gossip owner  events are queued; call gossip_take/2 until it returns []
 %%% node     addresses                  gossip owner  interfaces or links changed; recompute this node's addresses
@@ -120,6 +121,7 @@
     gossip_dial_info/4,
     gossip_join/2,
     gossip_leave/1,
+    gossip_watchdog/2,
     gossip_addresses/4,
     gossip_forget/3,
     gossip_remembered/2,
@@ -140,6 +142,10 @@
 %% One distribution channel
 -export([
     dist_open/3,
+    dist_reopen/3,
+    dist_backlog/3,
+    dist_move/2,
+    node_port_closed/2,
     dist_owner/3,
     dist_peer/1,
     dist_port_token/1,
@@ -344,6 +350,7 @@
     }}
     | {member_gone, Name :: binary()}
     | {partitioned, boolean()}
+    | {questioned, Name :: binary()}
     | {service_up, Name :: binary(), Key :: binary(), Value :: binary()}
     %% `Name' is empty if the node is already forgotten.
     | {service_down, Name :: binary(), Key :: binary(), Value :: binary(),
@@ -800,6 +807,10 @@ gossip_join(_Node, _Name) -> not_loaded().
 -spec gossip_leave(node_handle()) -> ok | {error, busy | closed}.
 gossip_leave(_Node) -> not_loaded().
 
+%% @doc Unless the next call comes within `Ms', all members get the event `questioned' about this node.
+-spec gossip_watchdog(node_handle(), Ms :: pos_integer() | infinity) -> ok | {error, closed}.
+gossip_watchdog(_Node, _Ms) -> not_loaded().
+
 %% @doc Announces the addresses of this node, best first, and its outside address, if any. A member record has four slots
 %% for all of them. The hidden flag occupies one.
 -spec gossip_addresses(node_handle(), [Address], Outside :: [Address], IsHidden :: boolean()) -> ok | {error, busy | closed} when
@@ -959,6 +970,25 @@ map_stats(_Node, _Tag) -> not_loaded().
 -spec dist_open(node_handle(), Name :: binary(), dial()) -> stream() | {error, closed}.
 dist_open(_Node, _Name, _Opts) -> not_loaded().
 
+%% @doc Like {@link dist_open/3}, for a channel that sleeps.
+-spec dist_reopen(node_handle(), Name :: binary(), dial()) -> stream() | {error, closed}.
+dist_reopen(_Node, _Name, _Opts) -> not_loaded().
+
+%% @doc Returns a backlog for the channel on this stream, or `none' if its link or its path is a reason
+%% to stay awake. A backlog only queues what is sent to it. While it is referenced, the peer can link
+%% again with the secret of the present link.
+-spec dist_backlog(node_handle(), stream(), if_useful | forced) ->
+    {ok, Backlog :: stream(), {inet:ip_address(), inet:port_number()}} | none.
+dist_backlog(_Node, _Stream, _Rule) -> not_loaded().
+
+%% @doc Moves the packets of a backlog to a stream. Does nothing if `From' is not a backlog.
+-spec dist_move(From :: stream(), To :: stream()) -> ok.
+dist_move(_From, _To) -> not_loaded().
+
+%% @doc Whether the dials to this address prove that no process listens there.
+-spec node_port_closed(node_handle(), {inet:ip_address(), inet:port_number()}) -> boolean().
+node_port_closed(_Node, _Address) -> not_loaded().
+
 %% @doc Transfers a direction to another process. The stream closes when that process exits.
 -spec dist_owner(stream(), input | output | both, pid()) -> ok | {error, closed}.
 dist_owner(_Stream, _Direction, _Pid) -> not_loaded().
@@ -966,7 +996,7 @@ dist_owner(_Stream, _Direction, _Pid) -> not_loaded().
 -spec dist_peer(stream()) -> peer() | {error, closed}.
 dist_peer(_Stream) -> not_loaded().
 
-%% @doc Returns a single-use token for opening a driver port on this stream.
+%% @doc Returns a single-use token for passing this stream to a driver port.
 -spec dist_port_token(stream()) -> pos_integer().
 dist_port_token(_Stream) -> not_loaded().
 

@@ -11,7 +11,7 @@
 %%% </pre>
 %%%
 %%% The *owner* is started by {@link setup/5} or {@link accept_connection/5}. It opens an authenticated stream to the
-%%% peer ({@link barrel_p2p_dial}) or receives one, starts the controller ({@link barrel_p2p_dist_ctrl}), runs the
+%%% peer ({@link barrel_p2p_dial}) or receives one, starts the output ({@link barrel_p2p_dist_output}), runs the
 %%% handshake, and then runs the tick loop of `dist_util'. The owner must not trap exits and may block only in
 %%% `receive': on a simultaneous connect `net_kernel' kills it and waits for its exit without a timeout.
 %%%
@@ -46,7 +46,7 @@
     is_node_name/1
 ]).
 %% Funs of the handshake and of the tick loop, called by dist_util in the owner
--export([tick/1, getstat/1, setopts_connected/2, getopts_connected/2]).
+-export([getstat/1, setopts_connected/2, getopts_connected/2]).
 %% Process entry points
 -export([accept_loop/2, hand_over/3, do_accept/6, do_setup/6]).
 
@@ -217,6 +217,9 @@ accept_next(Kernel, Listen) ->
             %% Not linked, so that a failed hand-over does not affect other connections.
             _ = spawn_opt(?MODULE, hand_over, [Kernel, Stream, Peer], [{priority, max}]),
             accept_next(Kernel, Listen);
+        {barrel_p2p, _Endpoint, {wake, Stream, Peer}} ->
+            _ = spawn_opt(barrel_p2p_dist_wake, accept, [Stream, Peer], [{priority, high}]),
+            accept_next(Kernel, Listen);
         {barrel_p2p, _Stream, _Signal} ->
             %% From a stream that is not handed over yet. Its next owner polls it.
             accept_next(Kernel, Listen);
@@ -233,7 +236,7 @@ hand_over(Kernel, Stream, #{client := Client, name := Name} = Peer) ->
     %% Exempt are clients (operator tools) and a full mesh, where a new channel does not imply new work.
     case not Client andalso barrel_p2p_drain_flag:refuses_channels() andalso barrel_p2p_dist_gc:closes_idle() of
         true ->
-            barrel_p2p_log:report(info, "a new distribution channel was refused, because this node drains", #{peer => Name}),
+            ok = barrel_p2p_dist_log:report_refusal(binary_to_atom(Name)),
             barrel_p2p_nif:dist_close(Stream);
         false ->
             offer(Kernel, Stream, Peer)
@@ -269,7 +272,7 @@ do_accept(Kernel, AcceptPid, {Stream, Peer}, MyNode, Allowed, SetupTime) ->
     HSData = handshake_data(Kernel, MyNode, Stream, Peer, Timer),
     dist_util:handshake_other_started(HSData#hs_data{
         allowed = allowed(Peer, Allowed),
-        f_recv = recv_name_fun(Peer)
+        f_recv = recv_name_fun(Stream, Peer)
     }).
 
 %% The names that the peer may use. Never `[]', which dist_util treats as "allow all".
@@ -296,11 +299,11 @@ allowed_name(Name, Allowed) ->
     end.
 
 %% A client has proven only its host, so check that the name it claims does not belong to another node.
-recv_name_fun(#{client := false}) ->
-    fun recv/3;
-recv_name_fun(#{client := true} = Peer) ->
-    fun(Stream, Length, Timeout) ->
-        Received = recv(Stream, Length, Timeout),
+recv_name_fun(Stream, #{client := false}) ->
+    recv_fun(Stream);
+recv_name_fun(Stream, #{client := true} = Peer) ->
+    fun(_Output, 0, infinity) ->
+        Received = recv(Stream),
         case Received of
             {ok, [$N | Rest]} -> check_client_name(claimed_name(Rest), Peer);
             %% The send_name message of releases before OTP 23, which cannot run this carrier.
@@ -370,7 +373,7 @@ do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
         other_node = Node,
         other_version = 6,
         request_type = Type,
-        f_recv = fun recv/3
+        f_recv = recv_fun(Stream)
     }).
 
 %% Same rule and same message as in OTP's carriers.
@@ -405,30 +408,31 @@ endpoint(Node, MyNode) ->
 handshake_data(Kernel, MyNode, Stream, Peer, Timer) ->
     ok = barrel_p2p_ticktime:follow(),
     ok = barrel_p2p_token:restore_cookie(),
-    {Output, Controller} = barrel_p2p_dist_ctrl:start(Stream),
+    {Output, Controller} = barrel_p2p_dist_output:start(Stream),
     #hs_data{
         kernel_pid = Kernel,
         this_node = MyNode,
-        socket = Stream,
+        %% Not the stream, which changes at each wake.
+        socket = Output,
         timer = Timer,
         this_flags = 0,
-        f_send = fun send/2,
+        f_send = fun(_, Data) -> send(Stream, Data) end,
         f_setopts_pre_nodeup = fun(_) -> ok end,
         f_setopts_post_nodeup = fun(_) -> ok end,
         f_getll = fun(_) -> {ok, Controller} end,
         f_address = address_fun(Peer),
         f_handshake_complete = fun(_, Node, DHandle) ->
-            barrel_p2p_dist_ctrl:handshake_complete(Output, Node, DHandle)
+            barrel_p2p_dist_output:handshake_complete(Output, Node, DHandle)
         end,
         require_flags = ?DFLAG_FRAGMENTS,
-        mf_tick = fun ?MODULE:tick/1,
+        mf_tick = fun barrel_p2p_dist_ctrl:tick/1,
         mf_getstat = fun ?MODULE:getstat/1,
         mf_setopts = fun ?MODULE:setopts_connected/2,
         mf_getopts = fun ?MODULE:getopts_connected/2
     }.
 
 address_fun(#{address := Address}) ->
-    fun(_Stream, Node) ->
+    fun(_Output, Node) ->
         [_, Host] = string:split(atom_to_list(Node), "@"),
         #net_address{address = Address, host = Host, protocol = ?PROTOCOL, family = ?FAMILY}
     end.
@@ -441,16 +445,19 @@ send(Stream, Data) ->
         _ -> ok
     end.
 
+recv_fun(Stream) ->
+    fun(_Output, 0, infinity) -> recv(Stream) end.
+
 %% Returns the next packet as a list, skipping ticks.
-recv(Stream, 0, infinity) ->
+recv(Stream) ->
     case barrel_p2p_nif:dist_recv(Stream, 1) of
         [<<>>] ->
-            recv(Stream, 0, infinity);
+            recv(Stream);
         [Packet] ->
             {ok, binary_to_list(Packet)};
         [] ->
             receive
-                {barrel_p2p, Stream, readable} -> recv(Stream, 0, infinity)
+                {barrel_p2p, Stream, readable} -> recv(Stream)
             end;
         {error, _} ->
             {error, closed}
@@ -461,19 +468,14 @@ recv(Stream, 0, infinity) ->
 %%%===================================================================
 
 %% @private
--spec tick(barrel_p2p_nif:stream()) -> ok.
-tick(Stream) ->
-    barrel_p2p_nif:dist_tick(Stream).
-
-%% @private
--spec getstat(barrel_p2p_nif:stream()) -> {ok, non_neg_integer(), non_neg_integer(), non_neg_integer()}.
-getstat(Stream) ->
+-spec getstat(Output :: pid()) -> {ok, non_neg_integer(), non_neg_integer(), non_neg_integer()}.
+getstat(Output) ->
     ok = barrel_p2p_ticktime:follow(),
-    barrel_p2p_nif:dist_stat(Stream).
+    barrel_p2p_dist_ctrl:getstat(Output).
 
 %% @private
--spec setopts_connected(barrel_p2p_nif:stream(), [{atom(), term()}]) -> ok | {error, {badopts, list()}}.
-setopts_connected(_Stream, Opts) ->
+-spec setopts_connected(Output :: pid(), [{atom(), term()}]) -> ok | {error, {badopts, list()}}.
+setopts_connected(_Output, Opts) ->
     case bad_options(Opts) of
         [] ->
             _ = put({?MODULE, options}, merge_options(Opts, connected_options())),
@@ -483,8 +485,8 @@ setopts_connected(_Stream, Opts) ->
     end.
 
 %% @private
--spec getopts_connected(barrel_p2p_nif:stream(), [atom()]) -> {ok, [{atom(), term()}]}.
-getopts_connected(_Stream, Names) ->
+-spec getopts_connected(Output :: pid(), [atom()]) -> {ok, [{atom(), term()}]}.
+getopts_connected(_Output, Names) ->
     {ok, pick_options(Names, connected_options())}.
 
 %%%===================================================================

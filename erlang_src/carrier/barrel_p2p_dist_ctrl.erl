@@ -1,52 +1,106 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The common interface of the two kinds of distribution controller.
+%%% @doc The channels of this node, as other processes see them. The functions run in the caller.
 %%%
-%%% The setting `dist_controller' chooses between a driver port ({@link barrel_p2p_dist_port}) and two processes
-%%% ({@link barrel_p2p_dist_proc}). Both have one *output* process for each channel. It is linked to the owner of the
-%%% channel and traps no exits, and its exit reason is the `nodedown_reason': `connection_closed', `idle' or
-%%% `net_kernel_terminated'. These functions run in the calling process.
+%%% Each output process ({@link barrel_p2p_dist_output}) keeps a *row* in its dictionary.
 -module(barrel_p2p_dist_ctrl).
 
 %% API
--export([start/1, handshake_complete/3, net_kernel_terminated/0, outputs/0, channels/0, queues/0]).
-%% For output processes
--export([publish/3, has_pending/1]).
+-export([outputs/0, channels/0, states/0, queues/0, find/1]).
+-export([wake/1, wake_all/0, net_kernel_terminated/0]).
+%% For the owner of a channel
+-export([tick/1, getstat/1]).
+%% For its other processes
+-export([new_row/3, set_state/2, count_sleep/2, publish/1, has_pending/1, await_exit_signal/0]).
 
--export_type([channel/0, counts/0, stats/0]).
+-export_type([channel/0, counts/0, stats/0, row/0]).
 
 %% Messages received and sent; ticks do not count.
 -type counts() :: {non_neg_integer(), non_neg_integer()}.
 -type stats() :: #{counts := counts(), silent_ms := non_neg_integer()}.
 -type channel() :: #{output := pid(), node := node(), counts := counts(), silent_ms := non_neg_integer()}.
+-type row() :: #{
+    output := pid(),
+    node := node(),
+    peer := barrel_p2p_nif:peer(),
+    state := barrel_p2p_dist_sleep:state(),
+    sleeps := non_neg_integer(),
+    %% the backlog while the channel is asleep or waking
+    stream := barrel_p2p_nif:stream(),
+    %% the packets of former streams, with ticks
+    received := non_neg_integer(),
+    sent := non_neg_integer(),
+    stats := {module(), Source :: term()}
+}.
 
 %% How long a terminating net_kernel waits for its channels to exit. Slower channels end with the endpoint and get a
 %% different `nodedown_reason'.
 -define(EXIT_WAIT_MS, 500).
+%% How long a process of a closed channel waits for the exit signal that carries the real reason.
+-define(EXIT_GRACE_MS, 5000).
+%% In the owner's dictionary: the ticks at which the channel was asleep.
+-define(SLEPT_TICKS, {?MODULE, slept_ticks}).
 
-%% @doc Starts the controller of a stream, linked to the calling owner. Until {@link handshake_complete/3} the owner
-%% reads the stream itself.
--spec start(barrel_p2p_nif:stream()) -> {Output :: pid(), Controller :: pid() | port()}.
-start(Stream) ->
-    {Output, _} =
-        Started =
-        case barrel_p2p_config:get(dist_controller) =:= port andalso barrel_p2p_native:has_driver() of
-            true -> barrel_p2p_dist_port:start(Stream);
-            false -> barrel_p2p_dist_proc:start(Stream)
-        end,
-    case barrel_p2p_nif:dist_owner(Stream, output, Output) of
-        ok -> Started;
-        {error, closed} -> exit(connection_closed)
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc The output process of each channel of this carrier.
+-spec outputs() -> [{node(), pid()}].
+outputs() ->
+    [{Node, Output} || #{node := Node, output := Output} <- rows()].
+
+%% @doc Returns the channels whose peer supports the idle close protocol.
+-spec channels() -> [channel()].
+channels() ->
+    lists:filtermap(fun to_channel/1, rows()).
+
+to_channel(#{output := Output, node := Node, peer := Peer, stats := {Module, Source}}) ->
+    case barrel_p2p_dist_idle:is_supported(Peer) andalso Module:stats(Source) of
+        #{} = Stats -> {true, Stats#{output => Output, node => Node}};
+        _ -> false
     end.
 
-%% @doc Starts the flow of data after the handshake. Returns when the output process is ready.
--spec handshake_complete(Output :: pid(), node(), erlang:dist_handle()) -> ok.
-handshake_complete(Output, Node, DHandle) ->
-    Output ! {handshake_complete, self(), Node, DHandle},
-    receive
-        {Output, started} -> ok
+%% @doc Returns the state of each channel, and how often it has fallen asleep.
+-spec states() ->
+    [#{node := node(), state := barrel_p2p_dist_sleep:state(), sleeps := non_neg_integer()}].
+states() ->
+    [maps:with([node, state, sleeps], Row) || Row <- rows()].
+
+%% @doc Bytes that wait to be sent on each channel of this node.
+-spec queues() -> [{node(), non_neg_integer()}].
+queues() ->
+    [{Node, queued(Stream)} || #{node := Node, stream := Stream} <- rows()].
+
+queued(Stream) ->
+    {ok, _Received, _Sent, Queued} = barrel_p2p_nif:dist_stat(Stream),
+    Queued.
+
+%% @doc Returns the row of the channel to a node.
+-spec find(node()) -> {ok, row()} | error.
+find(Node) ->
+    case lists:keyfind(Node, 1, erlang:system_info(dist_ctrl)) of
+        {Node, Controller} -> read_row(Controller);
+        false -> error
     end.
+
+%% @doc Wakes the channel to a node, if there is one. The channel ends if the wake fails.
+-spec wake(node()) -> ok.
+wake(Node) ->
+    case find(Node) of
+        {ok, Row} -> request_wake(Row);
+        error -> ok
+    end.
+
+-spec wake_all() -> ok.
+wake_all() ->
+    lists:foreach(fun request_wake/1, rows()).
+
+%% Also for a row that says `awake', because the channel may have begun to fall asleep.
+request_wake(#{output := Output}) ->
+    Output ! needed,
+    ok.
 
 %% @doc Ends all channels of this node after they have fetched the packets queued in ERTS. Must be called before the
 %% endpoint closes, so that `nodedown_reason' is the same as with OTP's carriers.
@@ -57,35 +111,87 @@ net_kernel_terminated() ->
     lists:foreach(fun(Pid) -> Pid ! net_kernel_terminated end, Outputs),
     await_down(Monitors, erlang:monotonic_time(millisecond) + ?EXIT_WAIT_MS).
 
-%% @doc The output process of each channel of this carrier.
--spec outputs() -> [{node(), pid()}].
-outputs() ->
-    [{Node, Output} || {Output, {Node, _, _}} <- published()].
+await_down([], _Deadline) ->
+    ok;
+await_down([Monitor | Monitors], Deadline) ->
+    receive
+        {'DOWN', Monitor, process, _, _} -> await_down(Monitors, Deadline)
+    after max(0, Deadline - erlang:monotonic_time(millisecond)) ->
+        ok
+    end.
 
-%% @doc Returns the channels whose peer supports the idle close protocol.
--spec channels() -> [channel()].
-channels() ->
-    [
-        Stats#{output => Output, node => Node}
-     || {Output, {Node, Stream, {Module, Source}}} <- published(),
-        barrel_p2p_dist_idle:is_supported(Stream),
-        #{} = Stats <- [Module:stats(Source)]
-    ].
+%%%===================================================================
+%%% Ticks
+%%%===================================================================
 
-%% @doc Bytes that wait to be sent on each channel of this node.
--spec queues() -> [{node(), non_neg_integer()}].
-queues() ->
-    [
-        {Node, Queued}
-     || {_Output, {Node, Stream, _}} <- published(),
-        {ok, _Received, _Sent, Queued} <- [barrel_p2p_nif:dist_stat(Stream)]
-    ].
+%% @doc Sends a tick, if the channel has a stream.
+-spec tick(Output :: pid()) -> ok.
+tick(Output) ->
+    case read_row(Output) of
+        {ok, #{state := State, stream := Stream}} when State =:= awake; State =:= falling_asleep ->
+            barrel_p2p_nif:dist_tick(Stream);
+        _ ->
+            ok
+    end.
 
-%% @doc Registers the calling output process for {@link outputs/0}, {@link channels/0} and {@link queues/0}.
-%% `Module:stats(Source)' must return {@type stats()} or `closed'.
--spec publish(node(), barrel_p2p_nif:stream(), {module(), Source :: term()}) -> ok.
-publish(Node, Stream, Stats) ->
-    _ = put(?MODULE, {Node, Stream, Stats}),
+%% @doc Returns the packets received and sent, and the queued bytes. OTP ends a channel whose first
+%% count stands still, so that count rises at each call while the channel is asleep.
+-spec getstat(Output :: pid()) -> {ok, non_neg_integer(), non_neg_integer(), non_neg_integer()}.
+getstat(Output) ->
+    case read_row(Output) of
+        {ok, #{state := State, stream := Stream, received := Received, sent := Sent}} ->
+            {ok, MoreReceived, MoreSent, Queued} = barrel_p2p_nif:dist_stat(Stream),
+            Slept = count_slept_ticks(State, get(?SLEPT_TICKS)),
+            _ = put(?SLEPT_TICKS, Slept),
+            {ok, Received + MoreReceived + Slept, Sent + MoreSent, Queued};
+        error ->
+            await_exit_signal()
+    end.
+
+count_slept_ticks(State, undefined) -> count_slept_ticks(State, 0);
+count_slept_ticks(asleep, Ticks) -> Ticks + 1;
+count_slept_ticks(_State, Ticks) -> Ticks.
+
+%%%===================================================================
+%%% For the processes of a channel
+%%%===================================================================
+
+%% @doc Returns the first row of the calling output process.
+-spec new_row(node(), barrel_p2p_nif:stream(), {module(), Source :: term()}) -> row().
+new_row(Node, Stream, Stats) ->
+    #{
+        output => self(),
+        node => Node,
+        peer => barrel_p2p_nif:dist_peer(Stream),
+        state => awake,
+        sleeps => 0,
+        stream => Stream,
+        received => 0,
+        sent => 0,
+        stats => Stats
+    }.
+
+%% @doc The start of a wake counts as a received packet, so that the peer gets a whole `net_ticktime'.
+-spec set_state(barrel_p2p_dist_sleep:state(), row()) -> row().
+set_state(waking, #{state := asleep, received := Received} = Row) ->
+    Row#{state := waking, received := Received + 1};
+set_state(State, Row) ->
+    Row#{state := State}.
+
+%% @doc Replaces the stream of a row by the backlog, and keeps its counts.
+-spec count_sleep(Backlog :: barrel_p2p_nif:stream(), row()) -> row().
+count_sleep(Backlog, #{stream := Stream, received := Received, sent := Sent, sleeps := Sleeps} = Row) ->
+    {ok, MoreReceived, MoreSent, _Queued} = barrel_p2p_nif:dist_stat(Stream),
+    Row#{
+        stream := Backlog,
+        received := Received + MoreReceived,
+        sent := Sent + MoreSent,
+        sleeps := Sleeps + 1
+    }.
+
+-spec publish(row()) -> ok.
+publish(Row) ->
+    _ = put(?MODULE, Row),
     ok.
 
 %% @doc Returns whether ERTS has queued packets that the controller has not fetched. `false' for a closed channel.
@@ -98,27 +204,28 @@ has_pending(DHandle) ->
         error:badarg -> false
     end.
 
+%% @doc For a process whose channel is gone. A linked process is about to exit with the real reason.
+-spec await_exit_signal() -> no_return().
+await_exit_signal() ->
+    receive
+    after ?EXIT_GRACE_MS -> exit(connection_closed)
+    end.
+
 %%%===================================================================
 %%% Internal
 %%%===================================================================
 
-published() ->
-    [
-        {Output, Value}
-     || {_, Controller} <- erlang:system_info(dist_ctrl),
-        Output <- process_of(Controller),
-        {dictionary, Dictionary} <- [erlang:process_info(Output, dictionary)],
-        {?MODULE, Value} <- Dictionary
-    ].
+rows() ->
+    Found = [read_row(Controller) || {_Node, Controller} <- erlang:system_info(dist_ctrl)],
+    [Row || {ok, Row} <- Found].
 
-process_of(Pid) when is_pid(Pid) -> [Pid];
-process_of(Port) -> [Pid || {connected, Pid} <- [erlang:port_info(Port, connected)]].
-
-await_down([], _Deadline) ->
-    ok;
-await_down([Monitor | Monitors], Deadline) ->
-    receive
-        {'DOWN', Monitor, process, _, _} -> await_down(Monitors, Deadline)
-    after max(0, Deadline - erlang:monotonic_time(millisecond)) ->
-        ok
+read_row(Port) when is_port(Port) ->
+    case erlang:port_info(Port, connected) of
+        {connected, Output} -> read_row(Output);
+        undefined -> error
+    end;
+read_row(Output) ->
+    case erlang:process_info(Output, dictionary) of
+        {dictionary, Dictionary} -> maps:find(?MODULE, maps:from_list(Dictionary));
+        undefined -> error
     end.

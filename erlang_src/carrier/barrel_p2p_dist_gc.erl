@@ -3,8 +3,9 @@
 %%%
 %%% @doc Closes idle distribution channels.
 %%%
-%%% Channels open on demand, so without this server each node would eventually have one to every member. A channel
-%%% closes in these steps:
+%%% A close can lose a message, so idle channels normally sleep instead ({@link barrel_p2p_dist_sleep}).
+%%% They close only if `dist_gc_min_age_ms' is set, in a sweep of {@link sweep_now/0}, or if the peer's
+%%% version cannot sleep. A channel closes in these steps:
 %%%
 %%% <ol>
 %%% <li>Every `dist_gc_sweep_period_ms' this server sweeps. It selects the channels that have carried no message in
@@ -42,7 +43,7 @@
     worker :: {pid(), reference()} | undefined,
     %% Close requests of peers for the next worker, one per channel.
     requests = #{} :: #{Output :: pid() => {node(), N :: non_neg_integer()}},
-    sweep = false :: boolean(),
+    sweep = none :: none | periodic | requested,
     %% Callers of sweep_now/0 that wait for the next worker, and for the running one.
     next_callers = [] :: [gen_server:from()],
     current_callers = [] :: [gen_server:from()]
@@ -67,12 +68,12 @@ sweep_now() ->
 closes_idle() ->
     is_allowed(settings()).
 
-%% @private Handles close request number `N' of a peer. `Output' receives `{checked, N, unused | in_use}'.
+%% @private Handles close request number `N' of a peer. `Output' receives `{idle, {checked, N, unused | in_use}}'.
 -spec request_check(Output :: pid(), node(), N :: non_neg_integer()) -> ok.
 request_check(Output, Node, N) ->
     case whereis(?MODULE) of
         undefined ->
-            Output ! {checked, N, in_use},
+            Output ! {idle, {checked, N, in_use}},
             ok;
         Pid ->
             gen_server:cast(Pid, {asked, Output, Node, N})
@@ -89,7 +90,7 @@ init([]) ->
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {noreply, #state{}} | {reply, {error, unknown_call}, #state{}}.
 handle_call(sweep, From, #state{next_callers = Callers} = State) ->
-    {noreply, maybe_start_worker(State#state{sweep = true, next_callers = [From | Callers]})};
+    {noreply, maybe_start_worker(State#state{sweep = requested, next_callers = [From | Callers]})};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -100,9 +101,12 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info(sweep, #state{sweep = requested} = State) ->
+    ok = schedule_sweep(),
+    {noreply, State};
 handle_info(sweep, State) ->
     ok = schedule_sweep(),
-    {noreply, maybe_start_worker(State#state{sweep = true})};
+    {noreply, maybe_start_worker(State#state{sweep = periodic})};
 handle_info({'DOWN', Monitor, process, Pid, _Reason}, #state{worker = {Pid, Monitor}, current_callers = Current} = State) ->
     lists:foreach(fun(From) -> gen_server:reply(From, ok) end, Current),
     {noreply, maybe_start_worker(State#state{worker = undefined, current_callers = []})};
@@ -115,37 +119,51 @@ handle_info(_Message, State) ->
 
 maybe_start_worker(#state{worker = {_, _}} = State) ->
     State;
-maybe_start_worker(#state{sweep = false, requests = Requests} = State) when map_size(Requests) =:= 0 ->
+maybe_start_worker(#state{sweep = none, requests = Requests} = State) when map_size(Requests) =:= 0 ->
     State;
 maybe_start_worker(#state{sweep = Sweep, requests = Requests, next_callers = Callers} = State) ->
     Worker = spawn_opt(fun() -> check_channels(Sweep, Requests) end, [monitor, {priority, low}]),
-    State#state{worker = Worker, requests = #{}, sweep = false, next_callers = [], current_callers = Callers}.
+    State#state{worker = Worker, requests = #{}, sweep = none, next_callers = [], current_callers = Callers}.
 
 check_channels(Sweep, Requests) ->
-    Idle = [Channel || closes_idle(), Channel <- idle_channels()],
-    PeerRequests = maps:to_list(Requests),
-    Swept = [Channel || Sweep, Channel <- Idle],
-    Nodes = [Node || #{node := Node} <- Swept] ++ [Node || {_, {Node, _}} <- PeerRequests],
+    Idle = idle_channels(),
+    Swept = [Channel || Channel <- Idle, is_swept(Sweep, Channel)],
+    Nodes = [Node || #{node := Node} <- Swept] ++ [Node || {Node, _N} <- maps:values(Requests)],
     InUse = barrel_p2p_dist_usage:nodes_in_use(lists:usort(Nodes)),
+    IsUnused = fun(#{node := Node}) -> not lists:member(Node, InUse) end,
     %% A peer's request succeeds only if the channel is idle by this node's `dist_gc_min_age_ms' too.
-    Closable = [Output || #{output := Output, node := Node} <- Idle, not lists:member(Node, InUse)],
-    lists:foreach(
-        fun({Output, {_Node, N}}) -> Output ! {checked, N, usage(lists:member(Output, Closable))} end,
-        PeerRequests
+    Closable = [Output || #{output := Output} <- lists:filter(IsUnused, Idle)],
+    maps:foreach(
+        fun(Output, {_Node, N}) -> Output ! {idle, {checked, N, usage(lists:member(Output, Closable))}} end,
+        Requests
     ),
     lists:foreach(
-        fun(#{output := Output, counts := Counts}) ->
-            _ = lists:member(Output, Closable) andalso (Output ! {collect, Counts})
-        end,
-        Swept
+        fun(#{output := Output, counts := Counts}) -> Output ! {idle, {collect, Counts}} end,
+        lists:filter(IsUnused, Swept)
     ).
+
+is_swept(none, _Channel) ->
+    false;
+is_swept(requested, _Channel) ->
+    true;
+is_swept(periodic, #{node := Node}) ->
+    barrel_p2p_config:configured(dist_gc_min_age_ms) orelse has_older_peer(Node).
+
+has_older_peer(Node) ->
+    case barrel_p2p_dist_ctrl:find(Node) of
+        {ok, #{peer := Peer}} -> not barrel_p2p_dist_sleep_rule:is_supported(Peer);
+        error -> false
+    end.
 
 usage(true) -> unused;
 usage(false) -> in_use.
 
 idle_channels() ->
     MinAge = barrel_p2p_config:get(dist_gc_min_age_ms),
-    [Channel || #{silent_ms := Silent} = Channel <- barrel_p2p_dist_ctrl:channels(), MinAge =/= infinity, Silent >= MinAge].
+    case MinAge =/= infinity andalso closes_idle() of
+        true -> [Channel || #{silent_ms := Ms} = Channel <- barrel_p2p_dist_ctrl:channels(), Ms >= MinAge];
+        false -> []
+    end.
 
 settings() ->
     #{

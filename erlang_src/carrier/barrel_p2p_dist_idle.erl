@@ -4,8 +4,8 @@
 %%% @doc The protocol by which both ends agree to close an idle channel. {@link barrel_p2p_dist_gc} decides which
 %%% channels are idle, and starts it.
 %%%
-%%% It runs in the channel's output process, which controls the channel for ERTS. The ends exchange *words*: control
-%%% packets that ERTS never sees.
+%%% It runs in the channel's output process, which controls the channel for ERTS. The ends exchange words
+%%% ({@link barrel_p2p_dist_word}).
 %%%
 %%% <pre>
 %%% the closing end                                  its peer
@@ -17,7 +17,7 @@
 %%%   exits ◄──────────────────────────────── FIN    exits
 %%% </pre>
 %%%
-%%% A word is `<<0, Word:8, N:32>>': 1 `ask', 2 `ready', 3 `no', 4 `commit'. The last three carry the number of their `ask'.
+%%% The words `ready', `no' and `commit' carry the number of their `ask'.
 %%% With any other number, `no' is ignored and the others get the reply `no'. After `commit' an end sends nothing until it
 %%% receives `no'. If both ends ask at the same time, only the node with the smaller name counts. Unknown words are ignored.
 %%%
@@ -27,14 +27,10 @@
 -module(barrel_p2p_dist_idle).
 
 %% API
--export([is_supported/1, new/3, handle_event/3, report_loss/1]).
+-export([is_supported/1, new/3, set_stream/2, handle_event/3, is_committed/1, report_loss/1]).
 
 -export_type([state/0, event/0]).
 
--define(ASK, 1).
--define(READY, 2).
--define(NO, 3).
--define(COMMIT, 4).
 %% The feature bit of peers that support this protocol.
 -define(FEATURE, 1).
 %% How long to wait for the reply to `commit'. A slower peer is stuck, and the tick timeout will end the channel.
@@ -54,33 +50,35 @@
 -opaque state() :: #state{}.
 %% A word from the peer, a message from `barrel_p2p_dist_gc', or the timeout of a commit.
 -type event() ::
-    {word, Word :: byte(), N :: non_neg_integer()}
+    {word, barrel_p2p_dist_word:word() | unknown, N :: non_neg_integer()}
     | {collect, barrel_p2p_dist_ctrl:counts()}
     | {checked, N :: non_neg_integer(), unused | in_use}
     | {commit_timeout, N :: non_neg_integer()}.
 
-%% @doc Returns whether the peer of a stream supports this protocol.
--spec is_supported(barrel_p2p_nif:stream()) -> boolean().
-is_supported(Stream) ->
-    case barrel_p2p_nif:dist_peer(Stream) of
-        #{features := Features, client := false} -> Features band ?FEATURE =/= 0;
-        _ -> false
-    end.
+%% @doc Returns whether a peer supports this protocol.
+-spec is_supported(barrel_p2p_nif:peer()) -> boolean().
+is_supported(#{features := Features, client := IsClient}) ->
+    Features band ?FEATURE =/= 0 andalso not IsClient.
 
 -spec new(node(), barrel_p2p_nif:stream(), erlang:dist_handle()) -> state().
 new(Node, Stream, DHandle) ->
     #state{node = Node, stream = Stream, handle = DHandle}.
 
-%% @doc Handles an event. The caller must not fetch packets from ERTS between reading `Counts' and the return, nor after
-%% `committed' until a later call returns `open'. If the stream finishes while committed, the exit reason is `idle'.
-%%
-%% Exits with `idle' when this end accepts a commit, and with `{unexpected_message, Event}' for an unknown event.
--spec handle_event(event(), barrel_p2p_dist_ctrl:counts(), state()) -> {open | committed, state()}.
+%% @doc Sets the stream or backlog that takes the words.
+-spec set_stream(barrel_p2p_nif:stream(), state()) -> state().
+set_stream(Stream, State) ->
+    State#state{stream = Stream}.
+
+%% @doc Handles an event. The caller must not fetch packets from ERTS between reading `Counts' and the
+%% return. Exits with `idle' when this end accepts a commit.
+-spec handle_event(event(), barrel_p2p_dist_ctrl:counts(), state()) -> state().
 handle_event(Event, Counts, State) ->
-    case step(Event, Counts, cancel_if_used(Counts, State)) of
-        #state{phase = {committed, _}} = Next -> {committed, Next};
-        Next -> {open, Next}
-    end.
+    step(Event, Counts, cancel_if_used(Counts, State)).
+
+%% @doc While this holds, the caller must not fetch packets. If the stream finishes, it exits with `idle'.
+-spec is_committed(state()) -> boolean().
+is_committed(#state{phase = {committed, _}}) -> true;
+is_committed(#state{}) -> false.
 
 %% @doc Logs a warning if ERTS holds packets, which the exit of the caller will discard. The closing end calls it after FIN.
 -spec report_loss(state()) -> ok.
@@ -103,40 +101,38 @@ cancel_if_used(_Counts, State) -> State#state{phase = none}.
 step({collect, Counts}, Counts, #state{phase = Phase, asked = Asked} = State) when
     Phase =:= none; element(1, Phase) =:= asked
 ->
-    send_word(?ASK, Asked + 1, State#state{phase = {asked, Asked + 1}, asked = Asked + 1, counts = Counts});
+    send_word(ask, Asked + 1, State#state{phase = {asked, Asked + 1}, asked = Asked + 1, counts = Counts});
 step({collect, _}, _Counts, State) ->
     State;
 step({checked, N, unused}, _Counts, #state{phase = {checking, N}} = State) ->
-    send_word(?READY, N, State#state{phase = {ready, N}});
+    send_word(ready, N, State#state{phase = {ready, N}});
 step({checked, N, in_use}, _Counts, #state{phase = {checking, N}} = State) ->
     refuse(N, State);
 step({checked, N, _}, _Counts, State) ->
-    send_word(?NO, N, State);
+    send_word(no, N, State);
 step({commit_timeout, N}, _Counts, #state{phase = {committed, N}} = State) ->
     State#state{phase = none};
 step({commit_timeout, _}, _Counts, State) ->
     State;
 step({word, Word, N}, Counts, State) ->
-    handle_word(Word, N, Counts, State);
-step(Unexpected, _Counts, _State) ->
-    exit({unexpected_message, Unexpected}).
+    handle_word(Word, N, Counts, State).
 
-handle_word(?NO, N, _Counts, #state{phase = {Phase, N}} = State) when Phase =:= asked; Phase =:= committed ->
+handle_word(no, N, _Counts, #state{phase = {Phase, N}} = State) when Phase =:= asked; Phase =:= committed ->
     State#state{phase = none};
 handle_word(_Word, _N, _Counts, #state{phase = {committed, _}} = State) ->
     State;
 %% Both ends asked at once: the request of the node with the smaller name wins.
-handle_word(?ASK, _N, _Counts, #state{phase = {asked, _}, node = Node} = State) when node() < Node ->
+handle_word(ask, _N, _Counts, #state{phase = {asked, _}, node = Node} = State) when node() < Node ->
     State;
-handle_word(?ASK, N, Counts, #state{node = Node} = State) ->
+handle_word(ask, N, Counts, #state{node = Node} = State) ->
     ok = barrel_p2p_dist_gc:request_check(self(), Node, N),
     State#state{phase = {checking, N}, counts = Counts};
-handle_word(Word, N, _Counts, #state{phase = Phase} = State) when Word =:= ?READY; Word =:= ?COMMIT ->
+handle_word(Word, N, _Counts, #state{phase = Phase} = State) when Word =:= ready; Word =:= commit ->
     case {Word, Phase, barrel_p2p_dist_ctrl:has_pending(State#state.handle)} of
-        {?READY, {asked, N}, false} ->
-            _ = erlang:send_after(?COMMIT_TIMEOUT_MS, self(), {commit_timeout, N}),
-            send_word(?COMMIT, N, State#state{phase = {committed, N}});
-        {?COMMIT, {ready, N}, false} ->
+        {ready, {asked, N}, false} ->
+            _ = erlang:send_after(?COMMIT_TIMEOUT_MS, self(), {idle, {commit_timeout, N}}),
+            send_word(commit, N, State#state{phase = {committed, N}});
+        {commit, {ready, N}, false} ->
             ok = barrel_p2p_nif:dist_close(State#state.stream),
             exit(idle);
         _ ->
@@ -147,10 +143,8 @@ handle_word(_Word, _N, _Counts, State) ->
     State.
 
 refuse(N, State) ->
-    send_word(?NO, N, State#state{phase = none}).
+    send_word(no, N, State#state{phase = none}).
 
-%% The result is ignored, because a message reports the end of the stream.
 send_word(Word, N, #state{stream = Stream} = State) ->
-    Packet = <<0, Word, N:32>>,
-    _ = barrel_p2p_nif:dist_send(Stream, [{byte_size(Packet), [Packet]}]),
+    ok = barrel_p2p_dist_word:send(Stream, Word, N),
     State.

@@ -1,18 +1,18 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Logs why the dial for a channel did not reach its peer. OTP itself only answers `pang'.
+%%% @doc Logs why a channel was not opened. OTP itself only answers `pang'.
 %%%
 %%% A node that also has another carrier is moving from TCP, and OTP does not try that carrier after a
 %%% failure. There each unreached peer is a warning. Other nodes log a notice, and only for what looks
 %%% like a firewall before a node that is no member, because calls to stopped nodes are common.
 %%%
-%%% A peer is logged once for each cause, until a dial reaches it. Refusals are logged by the transport.
+%%% A peer is logged once for each cause, until a dial reaches it. The transport logs refused links.
 %%% A temporary process watches each dial, because OTP's setup timer kills the dialling process.
 -module(barrel_p2p_dist_log).
 
 %% API
--export([watch_dial/2]).
+-export([watch_dial/2, report_refusal/1]).
 %% Internal
 -export([create_table/0]).
 
@@ -32,6 +32,20 @@ watch_dial(Node, Dial) ->
     Result = Dial(),
     Watcher ! outcome(Result),
     Result.
+
+%% @doc Logs that this node has refused a channel because it drains.
+-spec report_refusal(node()) -> ok.
+report_refusal(Node) ->
+    case lists:member({Node, draining}, ets:lookup(?TABLE, Node)) of
+        true ->
+            ok;
+        false ->
+            ok = remember(Node, draining),
+            barrel_p2p_log:report(warning, "a new distribution channel was refused, because this node drains", #{
+                peer => Node,
+                remedy => "the peer's messages are dropped; if they are needed, connect to it from this node"
+            })
+    end.
 
 %% @private
 -spec create_table() -> ok.
@@ -93,14 +107,18 @@ report(Node, Cause, Addresses, [Carrier | _]) ->
     log(warning, Node, Cause, Addresses, Remedy).
 
 log(Level, Node, Cause, Addresses, Remedy) ->
-    ok = make_room(ets:info(?TABLE, size)),
-    true = ets:insert(?TABLE, {Node, Cause}),
+    ok = remember(Node, Cause),
     Where = [[" at ", barrel_p2p_host:format_address(Address)] || Address <- Addresses],
     barrel_p2p_log:report(Level, "a node was not reached over UDP", #{
         peer => Node,
         cause => unicode:characters_to_binary([describe(Cause) | lists:join(" and", Where)]),
         remedy => unicode:characters_to_binary(Remedy)
     }).
+
+remember(Node, Cause) ->
+    ok = make_room(ets:info(?TABLE, size)),
+    true = ets:insert(?TABLE, {Node, Cause}),
+    ok.
 
 make_room(Rows) when Rows < ?MAX_ROWS ->
     ok;

@@ -1,19 +1,22 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A driver port as distribution controller, and the output process that owns it.
+%%% @doc A driver port as distribution controller.
 %%%
-%%% Packets pass between ERTS and the link in `barrel_nif/src/port.rs', without a process. The output process wakes the
-%%% port when another thread has work for it, runs {@link barrel_p2p_dist_idle}, and gives the port its exit reason.
+%%% Packets pass between ERTS and the link in `barrel_nif/src/port.rs', without a process. The output
+%%% process ({@link barrel_p2p_dist_output}) owns the port, and runs it when another thread has work for it.
 %%%
-%%% The port sends that process `wake', `{word, Word, N}' for an idle message, and `finished' or `failed' after the last packet.
+%%% Besides words, the port sends that process `wake' for such work, `queued' for the first packet of a
+%%% backlog, and `{source_ended, Generation, IsFinished}' after the last packet of a stream.
 %%% A port without a channel only lets the library detect a crash dump.
 -module(barrel_p2p_dist_port).
+-behaviour(barrel_p2p_dist_output).
 
 %% API
--export([start/1, stats/1, set_reading/2]).
-%% Process entry point
--export([init/2]).
+-export([set_reading/2]).
+%% barrel_p2p_dist_output
+-export([open/1, start/3, handle_message/2, write_to/2, read_from/2, set_fetching/2, flush/1]).
+-export([stats_source/1, stats/1]).
 
 %% Commands of the port.
 %% Deliver received packets, and fetch from ERTS if there is room.
@@ -30,36 +33,23 @@
 -define(FLUSH, 6).
 %% Give a new port its channel. The data are a token, `busy_poll_us' and the two windows, with 64 bits each.
 -define(ATTACH, 7).
+%% Change the stream or backlog that the port writes, and the one that it reads. The data is a token.
+-define(WRITE_TO, 8).
+-define(READ_FROM, 9).
 
 %% How often a terminating channel yields while its port empties the ERTS queue. Senders may never stop.
 -define(MAX_FLUSH_YIELDS, 100000).
 
 -record(state, {
     port :: port(),
-    stream :: barrel_p2p_nif:stream(),
     handle :: erlang:dist_handle(),
-    idle :: barrel_p2p_dist_idle:state(),
-    phase = open :: open | committed
+    %% counts the commands ?READ_FROM in 32 bits, as the port does
+    generation = 0 :: non_neg_integer()
 }).
 
 %%%===================================================================
 %%% API
 %%%===================================================================
-
-%% @doc See {@link barrel_p2p_dist_ctrl:start/1}.
--spec start(barrel_p2p_nif:stream()) -> {pid(), port()}.
-start(Stream) ->
-    Output = spawn_opt(?MODULE, init, [self(), Stream], [link, {priority, high}]),
-    receive
-        {Output, Port} when is_port(Port) -> {Output, Port}
-    end.
-
--spec stats(port()) -> barrel_p2p_dist_ctrl:stats() | closed.
-stats(Port) ->
-    case control(Port, ?STATS) of
-        <<Received:64, Sent:64, Silent:64, _Busy:64>> -> #{counts => {Received, Sent}, silent_ms => Silent};
-        closed -> closed
-    end.
 
 %% @doc Starts or stops the delivery of packets to ERTS.
 -spec set_reading(port(), boolean()) -> ok.
@@ -67,30 +57,13 @@ set_reading(Port, true) -> command(Port, ?READ);
 set_reading(Port, false) -> command(Port, ?PAUSE).
 
 %%%===================================================================
-%%% The output process
+%%% barrel_p2p_dist_output
 %%%===================================================================
 
-%% @private
-%% The end of the stream is not handled until the handshake is over, because the owner must read a final `nok' itself.
--spec init(Owner :: pid(), barrel_p2p_nif:stream()) -> no_return().
-init(Owner, Stream) ->
-    Port = open(Stream),
-    _ = erlang:monitor(port, Port),
-    Owner ! {self(), Port},
-    receive
-        {handshake_complete, Owner, Node, DHandle} ->
-            ok = barrel_p2p_dist_ctrl:publish(Node, Stream, {?MODULE, Port}),
-            %% Fails if the stream is closed, but the port still reads it to the end.
-            _ = barrel_p2p_nif:dist_owner(Stream, input, self()),
-            ok = set_reading(Port, true),
-            Owner ! {self(), started},
-            Idle = barrel_p2p_dist_idle:new(Node, Stream, DHandle),
-            loop(#state{port = Port, stream = Stream, handle = DHandle, idle = Idle})
-    end.
-
+-spec open(barrel_p2p_nif:stream()) -> port().
 open(Stream) ->
     Token = barrel_p2p_nif:dist_port_token(Stream),
-    Settings = [barrel_p2p_config:get(busy_poll_us), barrel_p2p_config:get(send_window), barrel_p2p_config:get(receive_window)],
+    Settings = lists:map(fun barrel_p2p_config:get/1, [busy_poll_us, send_window, receive_window]),
     try
         Port = barrel_p2p_native:open_driver([binary]),
         [] = erlang:port_control(Port, ?ATTACH, [<<Number:64>> || Number <- [Token | Settings]]),
@@ -101,38 +74,75 @@ open(Stream) ->
             exit({no_port, Reason})
     end.
 
-loop(#state{port = Port, stream = Stream, phase = Phase} = State) ->
-    receive
-        wake ->
-            ok = command(Port, ?WAKE),
-            loop(State);
-        {barrel_p2p, Stream, _Signal} ->
-            ok = command(Port, ?WAKE),
-            loop(State);
-        finished when Phase =:= committed ->
-            ok = barrel_p2p_dist_idle:report_loss(State#state.idle),
-            exit(idle);
-        End when End =:= finished; End =:= failed ->
-            exit(connection_closed);
-        {'DOWN', _, port, Port, _Reason} ->
-            exit(connection_closed);
-        net_kernel_terminated ->
-            ok = command(Port, ?FLUSH),
-            ok = await_flushed(State, ?MAX_FLUSH_YIELDS),
-            exit(net_kernel_terminated);
-        Event ->
-            loop(handle_idle_event(Event, State))
+-spec start(port(), barrel_p2p_nif:stream(), erlang:dist_handle()) -> #state{}.
+start(Port, _Stream, DHandle) ->
+    _ = erlang:monitor(port, Port),
+    #state{port = Port, handle = DHandle}.
+
+-spec handle_message(term(), #state{}) -> barrel_p2p_dist_output:outcome(#state{}).
+handle_message(wake, #state{port = Port} = State) ->
+    {command(Port, ?WAKE), State};
+handle_message({barrel_p2p, _Stream, _Signal}, #state{port = Port} = State) ->
+    {command(Port, ?WAKE), State};
+handle_message(queued, State) ->
+    {queued, State};
+handle_message({source_ended, Generation, 1}, #state{generation = Generation} = State) ->
+    {{ended, finished}, State};
+handle_message({source_ended, Generation, 0}, #state{generation = Generation} = State) ->
+    {{ended, failed}, State};
+handle_message({source_ended, _Former, _IsFinished}, State) ->
+    {ok, State};
+handle_message({'DOWN', _, port, Port, _Reason}, #state{port = Port}) ->
+    exit(connection_closed);
+handle_message(Unexpected, _State) ->
+    exit({unexpected_message, Unexpected}).
+
+-spec write_to(barrel_p2p_nif:stream(), #state{}) -> #state{}.
+write_to(Stream, #state{port = Port} = State) ->
+    ok = pass_stream(Port, ?WRITE_TO, Stream),
+    State.
+
+-spec read_from(barrel_p2p_nif:stream(), #state{}) -> #state{}.
+read_from(Stream, #state{port = Port, generation = Generation} = State) ->
+    %% Fails if the stream is closed, but the port still reads it to the end.
+    _ = barrel_p2p_nif:dist_owner(Stream, input, self()),
+    ok = pass_stream(Port, ?READ_FROM, Stream),
+    State#state{generation = (Generation + 1) rem (1 bsl 32)}.
+
+-spec set_fetching(held | open, #state{}) -> #state{}.
+set_fetching(held, #state{port = Port} = State) ->
+    ok = command(Port, ?HOLD),
+    State;
+set_fetching(open, #state{port = Port} = State) ->
+    ok = command(Port, ?RELEASE),
+    State.
+
+-spec flush(#state{}) -> ok.
+flush(#state{port = Port} = State) ->
+    ok = command(Port, ?FLUSH),
+    await_flushed(State, ?MAX_FLUSH_YIELDS).
+
+-spec stats_source(#state{}) -> port().
+stats_source(#state{port = Port}) ->
+    Port.
+
+-spec stats(port()) -> barrel_p2p_dist_ctrl:stats() | closed.
+stats(Port) ->
+    case control(Port, ?STATS) of
+        <<Received:64, Sent:64, Silent:64, _Busy:64>> -> #{counts => {Received, Sent}, silent_ms => Silent};
+        closed -> closed
     end.
 
-handle_idle_event(Event, #state{port = Port, idle = Idle} = State) ->
-    ok = command(Port, ?HOLD),
-    case stats(Port) of
-        #{counts := Counts} ->
-            {Phase, Next} = barrel_p2p_dist_idle:handle_event(Event, Counts, Idle),
-            _ = Phase =:= open andalso command(Port, ?RELEASE),
-            State#state{idle = Next, phase = Phase};
-        closed ->
-            State
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+pass_stream(Port, Command, Stream) ->
+    Token = barrel_p2p_nif:dist_port_token(Stream),
+    try erlang:port_control(Port, Command, <<Token:64>>) of
+        [] -> ok
+    catch
+        error:badarg -> barrel_p2p_dist_ctrl:await_exit_signal()
     end.
 
 %% Polls, because ERTS sends no message when its queue becomes empty.

@@ -3,18 +3,18 @@
 %%%
 %%% @doc Two processes as distribution controller: the alternative to {@link barrel_p2p_dist_port}.
 %%%
-%%% The *output* process fetches packets from ERTS and passes them to Rust in batches. It stops when Rust returns `busy',
-%%% so the ERTS queue reaches `+zdbbl' and the senders are suspended. The *input* process passes packets from Rust to
-%%% ERTS. Both are linked to each other and to the owner, and exit on an unknown message.
-%%%
-%%% The output process has priority `high'. At normal priority the busiest sender would refill the ERTS queue between two
-%%% of its time slices, and other senders would starve.
+%%% The output process ({@link barrel_p2p_dist_output}) fetches packets from ERTS and passes them to
+%%% Rust in batches. It stops when Rust returns `busy', so the ERTS queue reaches `+zdbbl' and the
+%%% senders are suspended. The *input* process passes packets from Rust to ERTS. The two are linked,
+%%% and exit on an unknown message.
 -module(barrel_p2p_dist_proc).
+-behaviour(barrel_p2p_dist_output).
 
-%% API
--export([start/1, stats/1]).
-%% Process entry points
--export([output_init/2, input_init/1]).
+%% barrel_p2p_dist_output
+-export([open/1, start/3, handle_message/2, write_to/2, read_from/2, set_fetching/2, flush/1]).
+-export([stats_source/1, stats/1]).
+%% Process entry point
+-export([input_init/1]).
 
 %% Bytes per call of dist_send/2. Copying that much takes well under 1 ms.
 -define(SEND_BATCH_BYTES, 262144).
@@ -23,152 +23,133 @@
 -define(PACKET_OVERHEAD, 1024).
 %% Bytes per call of dist_recv/2, which copies each packet once.
 -define(RECV_BATCH_BYTES, 262144).
-%% How long a process of a closed channel waits for the exit signal that carries the real reason.
--define(EXIT_GRACE_MS, 5000).
+%% How long the input process may take for the rest of a closed stream.
+-define(INPUT_END_MS, 5000).
+%% The most batches of a terminating channel. Senders may never stop.
+-define(MAX_FLUSH_BATCHES, 1000).
 %% Positions in the atomics array: messages received, messages sent, time of the last message.
 -define(RECEIVED, 1).
 -define(SENT, 2).
 -define(LAST_ACTIVE, 3).
 
 -record(output, {
-    stream :: barrel_p2p_nif:stream(),
     handle :: erlang:dist_handle(),
     stats :: atomics:atomics_ref(),
-    idle :: barrel_p2p_dist_idle:state()
+    input :: pid(),
+    %% what is written, and what is read
+    sink :: barrel_p2p_nif:stream(),
+    source :: barrel_p2p_nif:stream(),
+    fetching = open :: open | held,
+    %% the sink is busy or closed
+    is_blocked = false :: boolean()
 }).
 
-%%%===================================================================
-%%% API
-%%%===================================================================
-
-%% @doc See {@link barrel_p2p_dist_ctrl:start/1}.
--spec start(barrel_p2p_nif:stream()) -> {pid(), pid()}.
-start(Stream) ->
-    Output = spawn_opt(?MODULE, output_init, [self(), Stream], [link, {priority, high} | queue_options()]),
-    {Output, Output}.
-
--spec stats(atomics:atomics_ref()) -> barrel_p2p_dist_ctrl:stats().
-stats(Stats) ->
-    #{counts => counts(Stats), silent_ms => max(0, now_ms() - atomics:get(Stats, ?LAST_ACTIVE))}.
+-record(input, {
+    output :: pid(),
+    handle :: erlang:dist_handle(),
+    stats :: atomics:atomics_ref()
+}).
 
 %%%===================================================================
 %%% Output
 %%%===================================================================
 
-%% @private
--spec output_init(Owner :: pid(), barrel_p2p_nif:stream()) -> no_return().
-output_init(Owner, Stream) ->
-    receive
-        {handshake_complete, Owner, Node, DHandle} ->
-            output_pull(output_up(Node, DHandle, Owner, Stream));
-        {barrel_p2p, Stream, {closed, _Reason}} ->
-            output_closed(Owner, Stream);
-        Unexpected ->
-            exit({unexpected_message, Unexpected})
-    end.
+-spec open(barrel_p2p_nif:stream()) -> pid().
+open(_Stream) ->
+    self().
 
-%% The stream closed during the handshake. Exiting now would kill the owner, which must read the stream to its end:
-%% - On a simultaneous connect the peer sends `nok' and closes. The owner then waits for net_kernel to replace it with
-%%   the other connection. An earlier exit would fail the whole attempt.
-%% - The peer may have completed the handshake first, sent its messages and closed.
--spec output_closed(Owner :: pid(), barrel_p2p_nif:stream()) -> no_return().
-output_closed(Owner, Stream) ->
-    receive
-        {handshake_complete, Owner, Node, DHandle} ->
-            _ = output_up(Node, DHandle, Owner, Stream),
-            output_ended()
-    end.
-
-output_up(Node, DHandle, Owner, Stream) ->
+-spec start(pid(), barrel_p2p_nif:stream(), erlang:dist_handle()) -> #output{}.
+start(Output, Stream, DHandle) ->
     false = erlang:dist_ctrl_set_opt(DHandle, get_size, true),
     Stats = atomics:new(3, [{signed, true}]),
     ok = atomics:put(Stats, ?LAST_ACTIVE, now_ms()),
-    ok = barrel_p2p_dist_ctrl:publish(Node, Stream, {?MODULE, Stats}),
-    _ = start_input(Owner, Stream, DHandle, Stats),
-    Owner ! {self(), started},
-    Idle = barrel_p2p_dist_idle:new(Node, Stream, DHandle),
-    #output{stream = Stream, handle = DHandle, stats = Stats, idle = Idle}.
+    %% Packets reference parts of large binaries, which full sweeps release early.
+    Options = [link, {message_queue_data, off_heap}, {fullsweep_after, 0}],
+    State = #input{output = Output, handle = DHandle, stats = Stats},
+    Input = spawn_opt(?MODULE, input_init, [State], Options),
+    ok = erlang:dist_ctrl_input_handler(DHandle, Input),
+    request_data(#output{handle = DHandle, stats = Stats, input = Input, sink = Stream, source = Stream}).
 
-output_idle(#output{stream = Stream} = Output) ->
-    receive
-        dist_data ->
-            output_pull(Output);
-        {barrel_p2p, Stream, {closed, _Reason}} ->
-            output_ended();
-        {barrel_p2p, Stream, writable} ->
-            output_idle(Output);
-        net_kernel_terminated ->
-            exit(net_kernel_terminated);
-        {input_ended, _Reason} ->
-            exit(connection_closed);
-        Event ->
-            output_idle_event(Event, Output)
+-spec handle_message(term(), #output{}) -> barrel_p2p_dist_output:outcome(#output{}).
+handle_message(dist_data, #output{fetching = open, is_blocked = false} = Output) ->
+    case send_batch(Output) of
+        blocked -> {queued, Output#output{is_blocked = true}};
+        _EmptyOrSent -> {queued, request_data(Output)}
+    end;
+handle_message(dist_data, Output) ->
+    {ok, Output};
+handle_message({barrel_p2p, Sink, writable}, #output{sink = Sink} = Output) ->
+    handle_message(dist_data, Output#output{is_blocked = false});
+%% Packets that the peer sent before closing may still be queued in Rust.
+handle_message({barrel_p2p, Source, {closed, _Reason}}, #output{source = Source} = Output) ->
+    _ = erlang:send_after(?INPUT_END_MS, self(), {source_ended, Source, failed}),
+    {ok, Output};
+handle_message({source_ended, Source, How}, #output{source = Source} = Output) ->
+    {{ended, How}, Output};
+handle_message({Tag, _OtherStream, _}, Output) when Tag =:= barrel_p2p; Tag =:= source_ended ->
+    {ok, Output};
+handle_message(Unexpected, _Output) ->
+    exit({unexpected_message, Unexpected}).
+
+-spec write_to(barrel_p2p_nif:stream(), #output{}) -> #output{}.
+write_to(Stream, #output{sink = Former} = Output) ->
+    ok = barrel_p2p_nif:dist_move(Former, Stream),
+    request_data(Output#output{sink = Stream, is_blocked = false}).
+
+-spec read_from(barrel_p2p_nif:stream(), #output{}) -> #output{}.
+read_from(Stream, #output{input = Input} = Output) ->
+    %% Fails if the stream is closed, but the input process still reads it to the end.
+    _ = barrel_p2p_nif:dist_owner(Stream, input, Input),
+    Input ! {read_from, Stream},
+    Output#output{source = Stream}.
+
+-spec set_fetching(held | open, #output{}) -> #output{}.
+set_fetching(held, Output) -> Output#output{fetching = held};
+set_fetching(open, Output) -> request_data(Output#output{fetching = open}).
+
+-spec flush(#output{}) -> ok.
+flush(#output{fetching = held}) -> ok;
+flush(Output) -> flush(Output, ?MAX_FLUSH_BATCHES).
+
+flush(Output, Batches) ->
+    case send_batch(Output) of
+        sent when Batches > 1 -> flush(Output, Batches - 1);
+        _ -> ok
     end.
 
-output_pull(#output{stream = Stream, handle = DHandle} = Output) ->
+-spec stats_source(#output{}) -> atomics:atomics_ref().
+stats_source(#output{stats = Stats}) ->
+    Stats.
+
+-spec stats(atomics:atomics_ref()) -> barrel_p2p_dist_ctrl:stats().
+stats(Stats) ->
+    #{
+        counts => {atomics:get(Stats, ?RECEIVED), atomics:get(Stats, ?SENT)},
+        silent_ms => max(0, now_ms() - atomics:get(Stats, ?LAST_ACTIVE))
+    }.
+
+%% ERTS sends `dist_data' once, as soon as it has a packet.
+request_data(#output{handle = DHandle} = Output) ->
+    ok = erlang:dist_ctrl_get_data_notification(DHandle),
+    Output.
+
+send_batch(#output{sink = Sink, handle = DHandle, stats = Stats}) ->
     case gather(DHandle, [], 0) of
-        {none, []} ->
-            ok = erlang:dist_ctrl_get_data_notification(DHandle),
-            output_idle(Output);
-        {_, Packets} ->
-            ok = record_traffic(Output#output.stats, ?SENT, length(Packets)),
-            case barrel_p2p_nif:dist_send(Stream, Packets) of
-                ok -> output_pull(Output);
-                busy -> output_blocked(Output);
-                {error, closed} -> output_ended()
+        [] ->
+            empty;
+        Packets ->
+            ok = record_traffic(Stats, ?SENT, length(Packets)),
+            case barrel_p2p_nif:dist_send(Sink, Packets) of
+                ok -> sent;
+                _BusyOrClosed -> blocked
             end
     end.
 
-%% No data notification is requested while blocked. ERTS sends `dist_data' after the next request.
-output_blocked(#output{stream = Stream} = Output) ->
-    receive
-        {barrel_p2p, Stream, writable} ->
-            output_pull(Output);
-        {barrel_p2p, Stream, {closed, _Reason}} ->
-            output_ended();
-        net_kernel_terminated ->
-            exit(net_kernel_terminated)
-    end.
-
--spec output_ended() -> no_return().
-output_ended() ->
-    _ = await_input_end(),
-    exit(connection_closed).
-
-%% Packets that the peer sent before closing may still be queued in Rust.
-await_input_end() ->
-    receive
-        {input_ended, Reason} -> Reason
-    after ?EXIT_GRACE_MS -> timeout
-    end.
-
-output_idle_event(Event, #output{stats = Stats, idle = Idle} = Output) ->
-    case barrel_p2p_dist_idle:handle_event(Event, counts(Stats), Idle) of
-        {open, Next} -> output_pull(Output#output{idle = Next});
-        {committed, Next} -> output_committed(Output#output{idle = Next})
-    end.
-
-%% Packets stay in ERTS until the peer has decided.
-output_committed(#output{stream = Stream} = Output) ->
-    receive
-        {barrel_p2p, Stream, {closed, _Reason}} -> exit(committed_reason(await_input_end(), Output));
-        {input_ended, Reason} -> exit(committed_reason(Reason, Output));
-        net_kernel_terminated -> exit(net_kernel_terminated);
-        {word, _, _} = Event -> output_idle_event(Event, Output);
-        {commit_timeout, _} = Event -> output_idle_event(Event, Output)
-    end.
-
-committed_reason(finished, #output{idle = Idle}) ->
-    ok = barrel_p2p_dist_idle:report_loss(Idle),
-    idle;
-committed_reason(_Reason, _Output) ->
-    connection_closed.
-
 gather(_DHandle, Packets, Size) when Size >= ?SEND_BATCH_BYTES ->
-    {more, lists:reverse(Packets)};
+    lists:reverse(Packets);
 gather(DHandle, Packets, Size) ->
     case erlang:dist_ctrl_get_data(DHandle) of
-        none -> {none, lists:reverse(Packets)};
+        none -> lists:reverse(Packets);
         {PacketSize, _} = Packet -> gather(DHandle, [Packet | Packets], Size + PacketSize + ?PACKET_OVERHEAD)
     end.
 
@@ -176,84 +157,67 @@ gather(DHandle, Packets, Size) ->
 %%% Input
 %%%===================================================================
 
-start_input(Owner, Stream, DHandle, Stats) ->
-    Channel = {self(), Stream, DHandle, Stats},
-    Input = spawn_opt(?MODULE, input_init, [Channel], [link | queue_options()]),
-    ok = erlang:dist_ctrl_input_handler(DHandle, Input),
-    %% Fails if the stream is closed, but the input process still reads it to the end.
-    _ = barrel_p2p_nif:dist_owner(Stream, input, Input),
-    Input ! {self(), Owner},
-    Input.
-
 %% @private
--spec input_init({Output :: pid(), barrel_p2p_nif:stream(), erlang:dist_handle(), atomics:atomics_ref()}) ->
-    no_return().
-input_init({Output, _Stream, _DHandle, _Figures} = Channel) ->
-    receive
-        {Output, Owner} ->
-            true = link(Owner),
-            input_deliver(Channel)
-    end.
+-spec input_init(#input{}) -> no_return().
+input_init(Input) ->
+    input_idle(none, Input).
 
-input_idle({_Output, Stream, _DHandle, _Figures} = Channel) ->
+input_idle(Stream, Input) ->
     receive
         {barrel_p2p, Stream, readable} ->
-            input_deliver(Channel);
+            input_deliver(Stream, Input);
+        {barrel_p2p, _OtherStream, readable} ->
+            input_collect(Stream, Input);
+        {read_from, Next} ->
+            self() ! {barrel_p2p, Next, readable},
+            input_collect(Next, Input);
         Unexpected ->
             exit({unexpected_message, Unexpected})
     end.
 
-input_deliver({Output, Stream, DHandle, Stats} = Channel) ->
+%% Frees a former stream.
+input_collect(Stream, Input) ->
+    true = erlang:garbage_collect(),
+    input_idle(Stream, Input).
+
+input_deliver(Stream, #input{output = Output} = Input) ->
     case barrel_p2p_nif:dist_recv(Stream, ?RECV_BATCH_BYTES) of
         [] ->
-            input_idle(Channel);
+            input_idle(Stream, Input);
         {error, Reason} ->
-            Output ! {input_ended, Reason},
-            await_exit_signal();
+            Output ! {source_ended, Stream, classify_end(Reason)},
+            input_idle(none, Input);
         Packets ->
-            case put_packets(Packets, Output, DHandle, 0) of
-                0 -> ok;
-                Count -> ok = record_traffic(Stats, ?RECEIVED, Count)
-            end,
-            input_deliver(Channel)
+            ok = put_packets(Packets, Input, 0),
+            input_deliver(Stream, Input)
     end.
 
-%% Returns the number of messages and fragments delivered. Ticks do not count.
-put_packets([<<0, Word, N:32>> | Packets], Output, DHandle, Count) ->
-    %% A control packet of barrel_p2p_dist_idle.
-    Output ! {word, Word, N},
-    put_packets(Packets, Output, DHandle, Count);
-put_packets([Packet | Packets], Output, DHandle, Count) ->
+classify_end(finished) -> finished;
+classify_end(_Reason) -> failed.
+
+%% `Count' is the number of messages and fragments that are not recorded yet. Ticks do not count.
+put_packets([<<0, Code, N:32>> | Packets], #input{output = Output, stats = Stats} = Input, Count) ->
+    ok = record_traffic(Stats, ?RECEIVED, Count),
+    Output ! {word, Code, N},
+    put_packets(Packets, Input, 0);
+put_packets([Packet | Packets], #input{handle = DHandle} = Input, Count) ->
     try erlang:dist_ctrl_put_data(DHandle, Packet) of
-        ok -> put_packets(Packets, Output, DHandle, Count + min(1, byte_size(Packet)))
+        ok -> put_packets(Packets, Input, Count + min(1, byte_size(Packet)))
     catch
-        error:_ -> await_exit_signal()
+        error:_ -> barrel_p2p_dist_ctrl:await_exit_signal()
     end;
-put_packets([], _Output, _DHandle, Count) ->
-    Count.
-
-%% The channel is gone. A linked process is about to exit with the real reason.
--spec await_exit_signal() -> no_return().
-await_exit_signal() ->
-    receive
-    after ?EXIT_GRACE_MS -> exit(connection_closed)
-    end.
+put_packets([], #input{stats = Stats}, Count) ->
+    record_traffic(Stats, ?RECEIVED, Count).
 
 %%%===================================================================
 %%% Internal
 %%%===================================================================
 
+record_traffic(_Stats, _Index, 0) ->
+    ok;
 record_traffic(Stats, Index, Count) ->
     ok = atomics:add(Stats, Index, Count),
     atomics:put(Stats, ?LAST_ACTIVE, now_ms()).
 
-counts(Stats) ->
-    {atomics:get(Stats, ?RECEIVED), atomics:get(Stats, ?SENT)}.
-
 now_ms() ->
     erlang:monotonic_time(millisecond).
-
-%% Messages reference parts of large binaries. Off the heap they do not slow down garbage collection, and full sweeps
-%% release them early.
-queue_options() ->
-    [{message_queue_data, off_heap}, {fullsweep_after, 0}].

@@ -19,6 +19,8 @@
 
 %% @doc Returns those of `Nodes' that a local process has a link or monitor to.
 -spec nodes_in_use([node()]) -> [node()].
+nodes_in_use([]) ->
+    [];
 nodes_in_use(Nodes) ->
     scan(erlang:processes(), ?BATCH, maps:from_keys(Nodes, free), []).
 

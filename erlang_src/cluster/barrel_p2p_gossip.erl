@@ -302,9 +302,11 @@ handle_cast({endpoint, closed}, #state{standalone = true, handle = Handle} = Sta
     ok = barrel_p2p_nif:node_close(Handle, 0),
     handle_cast({endpoint, closed}, State#state{handle = undefined});
 handle_cast({endpoint, closed}, State) ->
+    ok = barrel_p2p_dist_ctrl:wake_all(),
     %% node() changes only when net_kernel has exited
     update_status(closed, State#state{handle = undefined, net_kernel = erlang:monitor(process, net_kernel)});
 handle_cast({endpoint, failed}, State) ->
+    ok = barrel_p2p_dist_ctrl:wake_all(),
     reply_to_writers({error, not_listening}, State);
 handle_cast(unrenewed_reported, State) ->
     update_wait(unrenewed_reported, State);
@@ -392,6 +394,7 @@ set_handle(Handle, State) ->
 
 %% Handles the loss of the gossip node's state. Pending writes may be lost and get `{error, closed}', in order.
 handle_restart(#state{present = Present} = State) ->
+    ok = barrel_p2p_dist_ctrl:wake_all(),
     LastSeen =
         case lists:keymember(node_up, 1, maps:keys(Present)) of
             true -> erlang:monotonic_time(millisecond);
@@ -448,6 +451,7 @@ join_all(Contacts, #state{handle = Handle, standalone = Standalone} = State) ->
 remove_member(Node, Fate, #state{former = Former} = State) ->
     Record = barrel_p2p_directory:lookup(Node),
     ok = barrel_p2p_directory:delete(Node, Fate),
+    ok = barrel_p2p_dist_ctrl:wake(Node),
     case Record of
         {ok, #{addresses := [Address | _]}} when Fate =/= gone ->
             Others = lists:keydelete(Node, 1, Former),
@@ -539,19 +543,28 @@ handle_event({member, Name, #{reachable := Reachable} = Known}, State) ->
             false -> unreachable
         end,
     Record = maps:with([key, addresses, incarnation, hidden, token], Known),
-    ok = barrel_p2p_directory:put(node_of(Name), Record#{status => Status}),
+    ok = put_member(node_of(Name), Record#{status => Status}),
+    State;
+handle_event({questioned, Name}, State) ->
+    case node_of(Name) of
+        Node when Node =:= node() -> ok = barrel_p2p_dist_ctrl:wake_all();
+        Node -> ok = barrel_p2p_dist_ctrl:wake(Node)
+    end,
     State;
 handle_event({node_up, Name}, State) ->
     Up = {node_up, node_of(Name)},
     notify_up(Up, update_status(Up, State));
 handle_event({peer_up, Name}, State) ->
+    ok = barrel_p2p_dist_ctrl:wake(node_of(Name)),
     notify_up({peer_up, node_of(Name)}, State);
 handle_event({node_down, Name, Reason}, State) ->
     %% a node that leaves loses all its contacts on purpose
     _ = has_left() orelse log_lost_contact(node_of(Name), Reason),
     notify_down({node_up, node_of(Name)}, Reason, State);
 handle_event({peer_down, Name, Reason}, State) ->
-    notify_down({peer_up, node_of(Name)}, Reason, State);
+    Next = notify_down({peer_up, node_of(Name)}, Reason, State),
+    ok = wake_if_isolated(Next),
+    Next;
 handle_event({contact_joined, Name}, #state{joiners = Joiners, connected = Connected} = State) ->
     _ = [Pid ! {contact_joined, node_of(Name)} || Pid <- maps:get(Name, Joiners, [])],
     Joined = State#state{joiners = maps:remove(Name, Joiners), connected = maps:remove(Name, Connected)},
@@ -585,11 +598,28 @@ handle_event({info, Text}, State) ->
 handle_event(joined, State) ->
     notify(joined, update_status(joined, State));
 handle_event(left, State) ->
+    ok = barrel_p2p_dist_ctrl:wake_all(),
     notify(left, update_wait(left, State));
 handle_event({partitioned, _} = Event, State) ->
     notify(Event, State);
 handle_event(_Other, State) ->
     State.
+
+%% A record that is only renewed lets the channel sleep.
+put_member(Node, Member) ->
+    Before = barrel_p2p_directory:lookup(Node),
+    ok = barrel_p2p_directory:put(Node, Member),
+    case Before of
+        {ok, Member} -> ok;
+        _ -> barrel_p2p_dist_ctrl:wake(Node)
+    end.
+
+%% A node without neighbours gets no suspicions.
+wake_if_isolated(#state{present = Present}) ->
+    case lists:keymember(peer_up, 1, maps:keys(Present)) of
+        true -> ok;
+        false -> barrel_p2p_dist_ctrl:wake_all()
+    end.
 
 %% Contacts are retried indefinitely, so a repeated reason is not logged.
 log_join_failure({join_failed, Node, Reason}) ->

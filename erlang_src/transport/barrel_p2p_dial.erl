@@ -12,7 +12,7 @@
 -module(barrel_p2p_dial).
 
 %% API
--export([open/3, via_failure/0, reply_to_gossip/4]).
+-export([open/3, reopen/4, via_failure/0, reply_to_gossip/4]).
 
 %% Time limit for DNS when other addresses are already known.
 -define(NAME_MS, 1000).
@@ -39,6 +39,24 @@ open(Node, Open, Time) ->
         {ok, Secret} -> dial(barrel_p2p_settings:value(via), #target{node = Node, open = Open, time = Time, secret = Secret});
         {error, no_secret} -> {error, no_secret}
     end.
+
+%% @doc Starts to open the stream of a wake, at the peer's former address and those of its record. The
+%% caller receives `up' or `failed'. As for an open link, `net_kernel:allow/1' does not apply.
+-spec reopen(barrel_p2p_nif:node_handle(), node(), barrel_p2p_discovery:address(), Ms :: pos_integer()) ->
+    barrel_p2p_nif:stream() | {error, closed}.
+reopen(Endpoint, Node, Former, Ms) ->
+    Addresses =
+        case barrel_p2p_directory:lookup(Node) of
+            {ok, #{addresses := Announced}} -> [Former | lists:delete(Former, Announced)];
+            {error, not_found} -> [Former]
+        end,
+    Secret =
+        case barrel_p2p_secret:find_secret(Node) of
+            {ok, Found} -> Found;
+            {error, no_secret} -> <<>>
+        end,
+    Open = fun(Dial) -> barrel_p2p_nif:dist_reopen(Endpoint, atom_to_binary(Node), Dial) end,
+    open_redacted(Open, #{addresses => Addresses, key => expected_key(Node), secret => Secret, timeout_ms => Ms}).
 
 %% @doc Returns why the last dial through `via' failed, unless one has succeeded since.
 -spec via_failure() -> Reason :: term() | undefined.

@@ -9,7 +9,7 @@
 -module(barrel_p2p_ticktime).
 
 %% API
--export([follow/0, idle_timeout_ms/0]).
+-export([follow/0, idle_timeout_ms/0, applied_timeout_ms/0, seconds/0]).
 %% Process entry points
 -export([update_endpoint/0]).
 
@@ -18,6 +18,7 @@
 %% Ticks end a silent connection after at most 1.25 times `net_ticktime'. A link lasts that long, so that ticks decide.
 -define(MS_PER_SECOND_OF_TICKTIME, 1250).
 -define(IS_SET, {?MODULE, is_set}).
+-define(APPLIED_MS, {?MODULE, applied_ms}).
 
 %% @doc Applies {@link idle_timeout_ms/0} to the open endpoint and its links. Returns at once, because `net_kernel' may
 %% be waiting for the caller.
@@ -35,12 +36,34 @@ idle_timeout_ms() ->
         _ -> Opened
     end.
 
+%% @doc Returns the idle timeout that links have now, without a call to `net_kernel'.
+-spec applied_timeout_ms() -> pos_integer().
+applied_timeout_ms() ->
+    Opened = barrel_p2p_settings:value(idle_timeout_ms),
+    case barrel_p2p_config:configured(idle_timeout_ms) of
+        true -> Opened;
+        false -> persistent_term:get(?APPLIED_MS, Opened)
+    end.
+
+%% @doc Returns `net_ticktime', or its default without distribution. Calls `net_kernel'.
+-spec seconds() -> pos_integer().
+seconds() ->
+    try ticktime() of
+        not_set -> ?DEFAULT_TICKTIME;
+        Seconds -> Seconds
+    catch
+        exit:_ -> ?DEFAULT_TICKTIME
+    end.
+
 %% @private
 -spec update_endpoint() -> ok | {error, closed}.
 update_endpoint() ->
     try {idle_timeout_ms(), barrel_p2p_endpoint:handle()} of
-        {Ms, {ok, Handle}} -> barrel_p2p_nif:node_idle_timeout(Handle, Ms);
-        {_, {error, closed}} -> {error, closed}
+        {Ms, {ok, Handle}} ->
+            ok = persistent_term:put(?APPLIED_MS, Ms),
+            barrel_p2p_nif:node_idle_timeout(Handle, Ms);
+        {_, {error, closed}} ->
+            {error, closed}
     catch
         %% The distribution or the VM is stopping.
         exit:_ -> {error, closed}

@@ -28,5 +28,5 @@ a_sweep_returns_and_an_unknown_channel_is_in_use_test() ->
 
 await_checked(N) ->
     receive
-        {checked, N, Usage} -> Usage
+        {idle, {checked, N, Usage}} -> Usage
     end.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use barrel_quic::endpoint::{SleepRule, Sleeper};
 use barrel_quic::identity::PublicKey;
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::seam::{OpenRequest, Peer, StreamEnd, StreamEvents};
@@ -16,7 +17,7 @@ use rustler::{
 };
 
 use crate::args::{Addresses, field, millis};
-use crate::node_handle::{DIST_TAG, NodeHandle};
+use crate::node_handle::{DIST_TAG, NodeHandle, WAKE_TAG};
 use crate::port;
 use crate::raw::{self, driver::Process};
 use crate::signal::{self, atoms, build};
@@ -28,9 +29,11 @@ const PACKETS_PER_CALL: usize = 1024;
 /// them in less than a millisecond.
 const MAX_INBOX_BYTES: usize = 512 << 10;
 
-/// Handle of a distribution channel.
+/// Handle of one stream of a distribution channel, or of the backlog of a channel that sleeps.
 pub(crate) struct ChannelHandle {
     channel: Arc<Channel<ChannelNotifier>>,
+    /// Set for a backlog.
+    _sleeper: Option<Arc<Sleeper>>,
 }
 
 /// Notifies the owner processes of one channel.
@@ -90,9 +93,23 @@ impl Owners {
 }
 
 impl ChannelNotifier {
-    /// Returns `None` if the channel already has a port.
+    fn new(owner: LocalPid) -> Self {
+        let owners = Owners {
+            input: owner,
+            output: owner,
+            monitors: Vec::new(),
+            handle: None,
+            peer: None,
+        };
+        Self {
+            owners: Mutex::new(owners),
+            port_owner: OnceLock::new(),
+        }
+    }
+
+    /// Returns `None` if the channel has the port of another process.
     pub(crate) fn set_port_owner(&self, owner: Process) -> Option<()> {
-        self.port_owner.set(owner).ok()
+        (*self.port_owner.get_or_init(|| owner) == owner).then_some(())
     }
 
     /// Whether this end is the initiator of the link. `None` before the channel has a stream.
@@ -148,18 +165,8 @@ impl ChannelHandle {
         owner: LocalPid,
         limits: Limits,
     ) -> Option<(ResourceArc<Self>, Arc<Channel<ChannelNotifier>>)> {
-        let owners = Owners {
-            input: owner,
-            output: owner,
-            monitors: Vec::new(),
-            handle: None,
-            peer: None,
-        };
         let channel = Arc::new(Channel::new(
-            ChannelNotifier {
-                owners: Mutex::new(owners),
-                port_owner: OnceLock::new(),
-            },
+            ChannelNotifier::new(owner),
             Limits {
                 inbox: limits.inbox.min(MAX_INBOX_BYTES),
                 ..limits
@@ -167,6 +174,7 @@ impl ChannelHandle {
         ));
         let handle = ResourceArc::new(Self {
             channel: Arc::clone(&channel),
+            _sleeper: None,
         });
         let monitor = handle.monitor(env, &owner)?;
         {
@@ -223,14 +231,27 @@ fn dist_open<'a>(
     name: Binary<'a>,
     opts: Term<'a>,
 ) -> NifResult<Term<'a>> {
-    let target = OpenTarget::decode(&name, opts)?;
+    Ok(open(env, &node, OpenTarget::decode(&name, opts)?, DIST_TAG))
+}
+
+#[rustler::nif]
+fn dist_reopen<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    name: Binary<'a>,
+    opts: Term<'a>,
+) -> NifResult<Term<'a>> {
+    Ok(open(env, &node, OpenTarget::decode(&name, opts)?, WAKE_TAG))
+}
+
+fn open<'a>(env: Env<'a>, node: &NodeHandle, target: OpenTarget, tag: &[u8]) -> Term<'a> {
     let Some(endpoint) = node.endpoint() else {
-        return Ok((atoms::error(), atoms::closed()).encode(env));
+        return (atoms::error(), atoms::closed()).encode(env);
     };
     let Some((handle, channel)) = ChannelHandle::create(Some(env), env.pid(), node.limits()) else {
-        return Ok((atoms::error(), atoms::closed()).encode(env));
+        return (atoms::error(), atoms::closed()).encode(env);
     };
-    let request = target.into_request(DIST_TAG, Arc::clone(&channel) as _);
+    let request = target.into_request(tag, Arc::clone(&channel) as _);
     let failing = Arc::clone(&channel);
     endpoint.open(
         request,
@@ -246,7 +267,50 @@ fn dist_open<'a>(
             failing.notifier().notify_final(failed);
         },
     );
-    Ok(handle.encode(env))
+    handle.encode(env)
+}
+
+/// A backlog is a channel that never gets a stream. It has no owner to monitor or to notify.
+#[rustler::nif]
+fn dist_backlog<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    handle: ResourceArc<ChannelHandle>,
+    rule: Atom,
+) -> Term<'a> {
+    let rule = if rule == atoms::forced() {
+        SleepRule::Forced
+    } else {
+        SleepRule::IfUseful
+    };
+    let prepare = || {
+        let peer = handle.channel.notifier().owners.lock().peer.clone()?;
+        node.endpoint()?
+            .prepare_sleep(&peer, handle.channel.stream()?, rule)
+    };
+    let Some(sleeper) = prepare() else {
+        return atoms::none().encode(env);
+    };
+    let address = signal::socket_address(env, sleeper.address);
+    let channel = Channel::new(ChannelNotifier::new(env.pid()), node.limits());
+    let backlog = ResourceArc::new(ChannelHandle {
+        channel: Arc::new(channel),
+        _sleeper: Some(sleeper),
+    });
+    (atoms::ok(), backlog, address).encode(env)
+}
+
+#[rustler::nif]
+fn dist_move(backlog: ResourceArc<ChannelHandle>, to: ResourceArc<ChannelHandle>) -> Atom {
+    if backlog.channel.stream().is_none() {
+        backlog.channel.move_queued(&to.channel);
+    }
+    atoms::ok()
+}
+
+#[rustler::nif]
+fn node_port_closed(_node: ResourceArc<NodeHandle>, _address: Term<'_>) -> bool {
+    false
 }
 
 /// A public key, or `undefined`.

@@ -183,6 +183,7 @@ fn event<'a>(
             (atoms::join_failed(), contact, reason).encode(env)
         }
         Event::ContactLeft(_) => (atoms::join_failed(), name, atoms::left()).encode(env),
+        Event::Questioned(_) => (atoms::questioned(), name).encode(env),
         Event::PeerUp(_) => (atoms::peer_up(), name).encode(env),
         Event::PeerDown { reason, .. } => {
             (atoms::peer_down(), name, down_reason(env, *reason)).encode(env)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use barrel_gossip::persist::StoreFile;
 use barrel_gossip::{
@@ -220,6 +221,16 @@ fn gossip_join<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, name: Binary<'a>
 fn gossip_leave<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
     with_gossip(env, &node, |running| {
         running.gossip.call(|node, now| node.leave(now))?;
+        Ok(atoms::ok().encode(env))
+    })
+}
+
+#[rustler::nif]
+fn gossip_watchdog<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, ms: Term<'a>) -> Term<'a> {
+    let ms = ms.decode::<u32>().ok();
+    let time = ms.map(|ms| Duration::from_millis(ms.into()));
+    with_gossip(env, &node, |running| {
+        running.gossip.set_watchdog(time);
         Ok(atoms::ok().encode(env))
     })
 }

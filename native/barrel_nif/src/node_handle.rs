@@ -28,6 +28,9 @@ use crate::stream::StreamTable;
 /// Tag of the stream of a distribution channel.
 pub(crate) const DIST_TAG: &[u8] = b"barrel_p2p:dist";
 
+/// Tag of a stream that continues a sleeping channel.
+pub(crate) const WAKE_TAG: &[u8] = b"barrel_p2p:wake";
+
 /// Maximum number of incoming channels that wait for an acceptor while the node boots.
 const MAX_WAITING_CHANNELS: usize = 64;
 
@@ -155,6 +158,17 @@ impl Shared {
         self.claim.lock().take();
     }
 
+    fn accept_wake(&self, peer: &Peer, stream: Stream) -> Option<Arc<dyn StreamEvents>> {
+        let acceptor = self.acceptor.lock().pid?;
+        let (handle, channel) = ChannelHandle::create(None, acceptor, self.limits)?;
+        ChannelHandle::set_peer(&channel, peer);
+        channel.attach(stream);
+        let wake =
+            build(|env| (atoms::wake(), handle.clone(), signal::peer(env, peer)).encode(env));
+        self.send_signal(&acceptor, wake);
+        Some(channel)
+    }
+
     fn running_gossip(&self) -> Option<barrel_gossip::Gossip> {
         Some(self.gossip.lock().as_ref()?.gossip.clone())
     }
@@ -187,6 +201,9 @@ impl Upper for Shared {
     fn incoming(&self, peer: &Peer, tag: &[u8], stream: Stream) -> Option<Arc<dyn StreamEvents>> {
         if tag == barrel_gossip::TAG {
             return self.running_gossip()?.incoming(peer, stream);
+        }
+        if tag == WAKE_TAG {
+            return self.accept_wake(peer, stream);
         }
         if tag != DIST_TAG {
             return self.streams.incoming(self, peer, tag, stream);

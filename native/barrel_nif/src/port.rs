@@ -8,11 +8,14 @@
 //! At most one port of a node polls the socket. Only ERTS may run a port. So a thread that has
 //! packets or queue space for another port sends a message to that port's owner
 //! (`barrel_p2p_dist_port`), which then issues the command [`WAKE`].
+//!
+//! The port outlives its streams. While its channel sleeps, it writes to a backlog.
 
 mod inet;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -37,6 +40,8 @@ const RELEASE: u32 = 4;
 const STATS: u32 = 5;
 const TAKE_ALL: u32 = 6;
 pub(crate) const ATTACH: u32 = 7;
+const WRITE_TO: u32 = 8;
+const READ_FROM: u32 = 9;
 
 /// Limits on what one task delivers to ERTS. The bytes take about 0.1 ms. A packet takes up to
 /// 5 us if ERTS wakes another scheduler for it.
@@ -45,7 +50,7 @@ const TASK_PACKETS: usize = 64;
 
 type DistChannel = Channel<ChannelNotifier>;
 
-/// Guards the latest token, and the channels whose port is being opened.
+/// Guards the latest token, and the channels that are being passed to a port.
 static TOKENS: Mutex<(u64, BTreeMap<u64, Weak<DistChannel>>)> = Mutex::new((0, BTreeMap::new()));
 
 thread_local! {
@@ -53,7 +58,7 @@ thread_local! {
     static TO_WAKE: RefCell<Vec<Process>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Returns a single-use token for opening the port of a channel.
+/// Returns a single-use token for passing a channel to a port.
 pub(crate) fn issue_token(channel: &Arc<DistChannel>) -> u64 {
     let (latest, channels) = &mut *TOKENS.lock();
     channels.retain(|_, channel| channel.strong_count() > 0);
@@ -62,13 +67,30 @@ pub(crate) fn issue_token(channel: &Arc<DistChannel>) -> u64 {
     *latest
 }
 
+/// Returns `None` for a token that was not issued or was used.
+fn redeem_token(port: &Port, token: &[u8]) -> Option<Arc<DistChannel>> {
+    let token = u64::from_be_bytes(token.try_into().ok()?);
+    let channel = TOKENS.lock().1.remove(&token)?.upgrade()?;
+    channel.notifier().set_port_owner(port.owner())?;
+    Some(channel)
+}
+
 /// Wakes a port when the callback that is running on this scheduler ends.
 pub(crate) fn wake_later(owner: Process) {
     TO_WAKE.with_borrow_mut(|owners| owners.push(owner));
 }
 
 pub(crate) struct Controller {
+    /// Takes the packets of ERTS.
     channel: Arc<DistChannel>,
+    /// Has the packets for ERTS. It differs from `channel` while the channel falls asleep.
+    source: Arc<DistChannel>,
+    /// Counts the changes of `source`, so that the owner can ignore the end of a former one.
+    generation: u32,
+    /// `channel` is a backlog, and the owner must learn of its first packet.
+    is_backlog_empty: bool,
+    /// The local and the remote address of the previous source.
+    last_addresses: Option<(SocketAddr, SocketAddr)>,
     owner: Process,
     /// The descriptor is closed before the watch is dropped.
     watch: Option<(Selected, Watch)>,
@@ -110,11 +132,13 @@ impl Controller {
         let poll_us = Some(u64::from_be_bytes(poll_us)).filter(|us| *us <= 1000)?;
         // `inet` reads a size as a signed number of 32 bits.
         let to_size = |bytes| u64::from_be_bytes(bytes).min(i32::MAX as u64) as u32;
-        let token = u64::from_be_bytes(token);
-        let channel = TOKENS.lock().1.remove(&token)?.upgrade()?;
-        channel.notifier().set_port_owner(port.owner())?;
+        let channel = redeem_token(port, &token)?;
         Some(Self {
+            source: Arc::clone(&channel),
             channel,
+            generation: 0,
+            is_backlog_empty: false,
+            last_addresses: None,
             owner: port.owner(),
             watch: None,
             demand: Demand::default(),
@@ -138,6 +162,7 @@ impl Controller {
     pub(crate) fn stop(mut self, port: &Port) {
         self.release_watch(port);
         self.channel.close();
+        self.source.close();
     }
 
     /// Packets wait for a task that runs after ERTS has handed over all it has.
@@ -145,6 +170,9 @@ impl Controller {
         #[cfg(feature = "faults")]
         barrel_quic::util::faults::inject(barrel_quic::util::faults::Fault::Port);
         let sent = self.channel.enqueue(|outbox| packet.append_to(outbox));
+        if std::mem::take(&mut self.is_backlog_empty) {
+            port.send(self.owner, c"queued", None);
+        }
         self.sent.count(packet.len());
         self.input.mix.count(packet.len());
         self.batching.handle_output(packet.len());
@@ -229,10 +257,9 @@ impl Controller {
     ) -> Option<Vec<u8>> {
         match command {
             WAKE => {}
-            READ => {
-                self.is_reading = true;
-                self.channel.stream()?.set_direct();
-            }
+            READ => self.start_reading(),
+            WRITE_TO => self.write_to(redeem_token(port, data)?),
+            READ_FROM => self.read_from(port, redeem_token(port, data)?),
             PAUSE => self.is_reading = false,
             HOLD => {
                 self.is_held = true;
@@ -260,17 +287,38 @@ impl Controller {
         Some(Vec::new())
     }
 
+    fn start_reading(&mut self) {
+        self.is_reading = true;
+        if let Some(stream) = self.source.stream() {
+            stream.set_direct();
+        }
+    }
+
+    /// The packets of a backlog move to its successor. Those of a stream are still sent on it.
+    fn write_to(&mut self, channel: Arc<DistChannel>) {
+        match self.channel.stream() {
+            Some(stream) => stream.request_write(),
+            None => _ = self.channel.move_queued(&channel),
+        }
+        self.is_backlog_empty = channel.stream().is_none();
+        self.channel = channel;
+    }
+
+    fn read_from(&mut self, port: &Port, source: Arc<DistChannel>) {
+        self.release_watch(port);
+        self.last_addresses = addresses(&self.source).or(self.last_addresses);
+        self.source = source;
+        self.generation = self.generation.wrapping_add(1);
+        self.input.partial = None;
+        self.start_reading();
+    }
+
     fn answer_inet(&mut self, command: u32, data: &[u8]) -> Option<Vec<u8>> {
-        let channel = &self.channel;
         let facts = Facts {
             received: &self.input.received,
             sent: &self.sent,
-            queued: channel.stat().queued,
-            addresses: &|| {
-                channel
-                    .stream()?
-                    .addresses(channel.notifier().has_dialled()?)
-            },
+            queued: self.channel.stat().queued,
+            addresses: &|| addresses(&self.source).or(self.last_addresses),
         };
         self.options.answer(command, data, &facts)
     }
@@ -337,7 +385,7 @@ impl Controller {
 
     fn deliver(&mut self, port: &Port) {
         let result = self
-            .channel
+            .source
             .drain(|reader| self.input.deliver(port, self.owner, reader));
         match result {
             Ok(true) => {}
@@ -347,25 +395,25 @@ impl Controller {
             }
             Err(end) => {
                 self.is_reading = false;
-                let tag = if end == StreamEnd::Finished {
-                    c"finished"
-                } else {
-                    c"failed"
-                };
-                port.send(self.owner, tag, None);
+                let is_finished = u32::from(end == StreamEnd::Finished);
+                port.send(
+                    self.owner,
+                    c"source_ended",
+                    Some((self.generation, is_finished)),
+                );
             }
         }
     }
 
     fn request_watch(&mut self, port: &Port) -> Option<(Selected, Watch)> {
-        let channel = Arc::downgrade(&self.channel);
+        let channel = Arc::downgrade(&self.source);
         let wake = move || {
             if let Some(channel) = channel.upgrade() {
                 channel.notifier().readable();
             }
         };
         let (watch, descriptor) = self
-            .channel
+            .source
             .stream()?
             .request_watch(&mut self.demand, wake)?;
         Some((port.select(descriptor)?, watch))
@@ -376,6 +424,11 @@ impl Controller {
             port.deselect(selected);
         }
     }
+}
+
+fn addresses(channel: &DistChannel) -> Option<(SocketAddr, SocketAddr)> {
+    let has_dialled = channel.notifier().has_dialled()?;
+    channel.stream()?.addresses(has_dialled)
 }
 
 impl Input {
@@ -409,7 +462,7 @@ impl Input {
     }
 
     fn deliver_small(&mut self, port: &Port, owner: Process, packet: &[u8]) {
-        // A control packet of `barrel_p2p_dist_idle`. No ERTS packet begins with a zero byte.
+        // A packet of `barrel_p2p_dist_word`. No ERTS packet begins with a zero byte.
         if let [0, word, a, b, c, d] = *packet {
             let number = u32::from_be_bytes([a, b, c, d]);
             return port.send(owner, c"word", Some((word.into(), number)));

@@ -13,7 +13,7 @@ pub(crate) mod atoms {
     rustler::atoms! {
         ok, error, undefined, any, barrel_p2p, log,
         // signals
-        identified, migrated, ready, readable, writable, closed, failed, down, up, incoming, secret,
+        identified, migrated, ready, readable, writable, closed, failed, down, up, incoming, wake, secret,
         // return values
         busy, not_found, no_secret, stale, duplicate_name, intact, restored, released, no_address, no_acceptor, timeout, connect, auth,
         refused, link, handshake, unreachable_ = "unreachable", endpoint,
@@ -30,13 +30,13 @@ pub(crate) mod atoms {
         tcp, tcp_port, relay, relays, relay_rate, via, path, direct, circuits, relayed_bytes, relay_drops, tcp_refused,
         udp, unreached, narrow, sticky, balancer, age_ms, failures,
         addresses, timeout_ms, small_buffer, links, fingerprint, added_at,
-        input, output, both, tofu, strict, strict_vouched, off, new, replace,
+        input, output, both, forced, tofu, strict, strict_vouched, off, new, replace,
         // application streams
         barrel_p2p_stream, data, fin, passive, normal, wait, full, once, held, einval, not_owner, opened, tag, active, priority,
         opened_here, queued, waiting, stream,
         // gossip
         dial_info, events, restarted, views, tree, sync_lags, members, services, maps, written, joined, left, contact_joined, join_failed, peer_up, peer_down, node_up, node_down,
-        member, member_gone, reachable, hidden,
+        member, member_gone, questioned, reachable, hidden,
         partitioned, service_up, service_down, services_reset, services_complete, broadcast,
         accepted, entry_up, entry_down, internal_broadcast,
         map_put, map_removed, map_ready, map_unread, map_read, sorted, text, file, remedy,

@@ -35,6 +35,7 @@ use crate::identity::keydir::KeyDirError;
 use crate::identity::name::{NodeName, PeerName};
 use crate::link::Upper;
 use crate::link::hub::{CLOSE_REPEATED, Hub};
+pub use crate::link::hub::{SleepRule, Sleeper};
 pub use crate::link::losses::{Cause, LossCounts};
 use crate::seam::{
     LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, PathReport, Peer, Protocol,
@@ -185,6 +186,18 @@ impl Endpoint {
         if let Some(hub) = &*self.hub.lock() {
             hub.engine.set_idle_timeout(timeout);
         }
+    }
+
+    /// Prepares for the end of the stream of a channel that falls asleep. Returns `None` if the
+    /// channel must stay awake.
+    pub fn prepare_sleep(
+        &self,
+        peer: &Peer,
+        stream: &Stream,
+        rule: SleepRule,
+    ) -> Option<Arc<Sleeper>> {
+        let hub = self.hub.lock().clone()?;
+        hub.prepare_sleep(&peer.key, stream, rule)
     }
 
     /// Opens a tagged stream. `started` gets the stream before its first event,

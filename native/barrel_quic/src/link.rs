@@ -34,6 +34,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
+use crate::identity::hello::Secret;
 pub use crate::link::circuit::RELAY_TAG;
 use crate::link::control::{Control, FEATURE_BALANCED, FEATURE_KEEP_ALIVE};
 pub use crate::link::directory::{Directory, Member};
@@ -68,6 +69,13 @@ const MAX_STREAMS: u32 = 16_384;
 /// Feature bit: links may migrate to another path.
 pub(crate) const FEATURE_MIGRATION: u64 = 2;
 
+/// What the hello of a peer has proven besides its key. [`Link`] describes the fields.
+struct Credentials {
+    previous_keys: Vec<PublicKey>,
+    token: Option<LinkToken>,
+    secret: Secret,
+}
+
 /// One live link.
 pub(crate) struct Link {
     pub(crate) id: LinkId,
@@ -76,6 +84,8 @@ pub(crate) struct Link {
     previous_keys: Vec<PublicKey>,
     /// Set if a token has admitted the peer.
     token: Option<LinkToken>,
+    /// The secret that both ends have proven, unless they have tokens.
+    secret: Secret,
     conn: Connection,
     /// Guards the stream counts and the phase of the link.
     counts: Mutex<Counts>,
@@ -160,8 +170,7 @@ impl Link {
     fn new(
         id: LinkId,
         peer: Peer,
-        previous_keys: Vec<PublicKey>,
-        token: Option<LinkToken>,
+        credentials: Credentials,
         conn: Connection,
         paths: Arc<Paths>,
         losses: Arc<Losses>,
@@ -176,8 +185,9 @@ impl Link {
         Arc::new(Self {
             id,
             peer,
-            previous_keys,
-            token,
+            previous_keys: credentials.previous_keys,
+            token: credentials.token,
+            secret: credentials.secret,
             conn,
             counts: Mutex::default(),
             changed: Notify::new(),
@@ -310,6 +320,17 @@ impl Link {
     pub(crate) fn has_lasting_streams(&self) -> bool {
         let counts = self.counts.lock();
         (counts.active.values().flatten()).any(|stream| !stream.is_transient())
+    }
+
+    fn carries(&self, stream: &Stream) -> bool {
+        let counts = self.counts.lock();
+        (counts.active.values().flatten()).any(|other| other.is(stream))
+    }
+
+    /// The streams of all kinds that keep the link open.
+    fn stream_count(&self) -> usize {
+        let counts = self.counts.lock();
+        counts.active.len() + counts.held
     }
 
     /// Whether the link is a hop of a circuit, or leads to a kept relay.

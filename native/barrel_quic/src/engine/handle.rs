@@ -210,6 +210,11 @@ impl Stream {
         self.0.postponed.swap(false, Ordering::SeqCst);
     }
 
+    /// Whether both handles belong to one stream.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     pub(crate) fn is_own(&self) -> bool {
         self.0.own
     }

@@ -231,19 +231,9 @@ impl Verified {
     /// Checks the proof against several secrets and returns the one that matches. All are
     /// compared in constant time, so that timing does not reveal which one matched.
     pub fn prove_any(self, secrets: &[Secret]) -> Result<(Proven, &Secret), Reject> {
-        let UnverifiedHello {
-            hello,
-            signed,
-            credential: Credential::Proof(proof),
-            ..
-        } = &self.0
-        else {
-            return Err(Reject::Secret);
-        };
-        let input = proof_input(hello.role, &hello.exporter, signed).concat();
         let mut matching = None;
         for secret in secrets {
-            if hmac::verify(&secret.mac_key(), &input, proof).is_ok() {
+            if self.proves(secret) {
                 matching = Some(secret);
             }
         }
@@ -251,6 +241,25 @@ impl Verified {
             Some(secret) => Ok((Proven(self.0, None), secret)),
             None => Err(Reject::Secret),
         }
+    }
+
+    /// Whether the hello has a proof of this secret. The comparison takes constant time.
+    pub(crate) fn proves(&self, secret: &Secret) -> bool {
+        let Credential::Proof(proof) = &self.0.credential else {
+            return false;
+        };
+        let hello = &self.0.hello;
+        let input = proof_input(hello.role, &hello.exporter, &self.0.signed).concat();
+        hmac::verify(&secret.mac_key(), &input, proof).is_ok()
+    }
+
+    /// Whether the hello has a token, which is not checked yet.
+    pub(crate) fn has_token(&self) -> bool {
+        matches!(self.0.credential, Credential::Token(_))
+    }
+
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.0.hello.incarnation
     }
 
     /// Checks that the chain admits the sender at `now` seconds since 1970.

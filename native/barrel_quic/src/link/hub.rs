@@ -1,8 +1,8 @@
 //! The hub: the state that all tasks of an endpoint share, above all the table of its links.
 //!
 //! Each file in `hub/` adds one job to [`Hub`]: dialling, admission, key pinning, tokens,
-//! migration, tunnels, entrances, relaying, deaths behind tunnels, reports and shutdown. The choice of
-//! a path is not among them: `steering` and `tunnel_dial` only drive the [policy](super::policy).
+//! migration, tunnels, entrances, relaying, deaths behind tunnels, sleepers, reports and shutdown.
+//! The choice of a path is not among them: `steering` and `tunnel_dial` only drive the [policy](super::policy).
 
 mod admission;
 mod attempts;
@@ -21,6 +21,7 @@ mod race;
 mod relay;
 mod reports;
 mod shutdown;
+mod sleepers;
 mod steering;
 mod tokens;
 mod tunnel_dial;
@@ -38,6 +39,7 @@ use tokio::task::JoinSet;
 
 use self::dial::{Dial, MAX_UNCHECKED_DIALS};
 pub(crate) use self::shutdown::CLOSE_REPEATED;
+pub use self::sleepers::{SleepRule, Sleeper};
 pub(crate) use self::tokens::maintain_token_files;
 use crate::config::{Config, TunnelConfig};
 use crate::engine::{Connection, Engine};
@@ -68,7 +70,8 @@ const FEATURES: u64 = 1
     | FEATURE_SEEN
     | FEATURE_TUNNELS
     | FEATURE_KEEP_ALIVE
-    | FEATURE_BALANCED;
+    | FEATURE_BALANCED
+    | sleepers::FEATURE_SLEEP;
 
 /// Feature bit: the node does not write the key of a new peer at once. See [`TrustStore::admit_peer`].
 const FEATURE_DEFERRED_PIN: u64 = 4;
@@ -118,6 +121,7 @@ pub(crate) struct Hub {
     /// Guards the failed dials and the narrow paths.
     path_log: Mutex<path_log::PathLog>,
     own_dials: own_dials::OwnDials,
+    sleepers: sleepers::Sleepers,
     tcp_refused: AtomicU64,
 }
 
@@ -168,6 +172,7 @@ impl Hub {
             entrances: entrances::Entrances::new(),
             path_log: Mutex::default(),
             own_dials: own_dials::OwnDials::default(),
+            sleepers: sleepers::Sleepers::default(),
             tcp_refused: AtomicU64::new(0),
         })
     }

@@ -226,6 +226,17 @@ impl<B: StreamNotifier> Channel<B> {
         answer
     }
 
+    /// Moves the queued packets of a channel without a stream behind those of `to`.
+    pub fn move_queued(&self, to: &Self) -> Sent {
+        let mut moved = std::mem::take(&mut *self.out.lock()).outbox;
+        to.send(|outbox| {
+            while let Some(chunk) = moved.pop() {
+                outbox.refer(chunk);
+            }
+            self.sent.swap(0, Ordering::Relaxed)
+        })
+    }
+
     /// Queues an empty packet, unless something is queued anyway.
     pub fn tick(&self) {
         {

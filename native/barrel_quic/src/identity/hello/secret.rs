@@ -32,6 +32,11 @@ impl Secret {
         candidates.filter_map(Self::new).collect()
     }
 
+    /// Compares two secrets of this node. It is not for a peer's input, because its time varies.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+
     pub(super) fn mac_key(&self) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, &self.0)
     }

@@ -13,13 +13,13 @@ use super::pins::pin_when_due;
 use super::{FEATURE_EPHEMERAL_KEY, FEATURE_NOT_JOINED, Hub};
 use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
-use crate::identity::hello::{Proven, Reject, Role, Secret, TokenClaim};
+use crate::identity::hello::{Proven, Reject, Role, Secret, TokenClaim, Verified};
 use crate::identity::name::{NodeName, PeerName};
 use crate::identity::token::TokenRefusal;
 use crate::identity::trust::{PeerContext, PendingPinGuard};
-use crate::link::Link;
 use crate::link::handshake;
 use crate::link::refusal::HandshakeFailure;
+use crate::link::{Credentials, Link};
 use crate::seam::{Code, LinkEnd, Peer, SecretRequest};
 use crate::socket::routes::canonical;
 use crate::util::panics::{catch_panic, catch_panic_async};
@@ -67,19 +67,31 @@ impl Hub {
             let reject = Reject::Token(TokenRefusal::NoToken);
             return Err(HandshakeFailure::Rejected(reject, Some(claimed)));
         }
-        // With a token the answer only says that the name is not excluded.
-        let secrets = self.request_secrets(verified.name()).await?;
+        let secrets = self.accepted_secrets(&verified).await?;
         let (hello, secret) = match tokens {
             Some(tokens) => (handshake::prove_token(verified, tokens)?, &secrets[0]),
             None => handshake::prove(verified, &secrets)?,
         };
         self.write_key_before_pin(&hello).await;
-        let admitted = self.admit(conn, local.claim.clone(), hello, false).await?;
+        let admitted = self
+            .admit(conn, local.claim.clone(), hello, secret, false)
+            .await?;
         // Answer with the secret that the peer has used: it may not know the others yet.
         let answer = local.seal(Role::Acceptor, exporter, None, secret);
         handshake::write_hello(&mut send, &answer).await?;
         self.start_link(admitted, (send, recv));
         Ok(())
+    }
+
+    /// Returns at least one secret. With a token that only says that the name is not excluded.
+    async fn accepted_secrets(&self, hello: &Verified) -> Result<Vec<Secret>, HandshakeFailure> {
+        if let Some(sleeper) = self.sleepers.find(hello.name().member())
+            && sleeper.is(hello.key(), hello.incarnation())
+            && (hello.has_token() || hello.proves(&sleeper.secret))
+        {
+            return Ok(vec![sleeper.secret.clone()]);
+        }
+        self.request_secrets(hello.name()).await
     }
 
     /// Asks the layer above, which may also exclude the name. Returns at least one secret.
@@ -110,6 +122,7 @@ impl Hub {
         conn: &Connection,
         own_claim: Option<TokenClaim>,
         hello: Proven,
+        secret: &Secret,
         dialled: bool,
     ) -> Result<Admitted, HandshakeFailure> {
         self.check_cluster(&hello)?;
@@ -139,11 +152,15 @@ impl Hub {
                 .links
                 .admit(&peer)
                 .map_err(|refusal| HandshakeFailure::Table(refusal, peer.name.clone(), peer.key))?;
+            let credentials = Credentials {
+                previous_keys,
+                token: self.link_token(own_claim, &hello),
+                secret: secret.clone(),
+            };
             let link = Link::new(
                 admission.id,
                 peer,
-                previous_keys,
-                self.link_token(own_claim, &hello),
+                credentials,
                 conn.clone(),
                 Arc::clone(&self.paths),
                 Arc::clone(&self.losses),

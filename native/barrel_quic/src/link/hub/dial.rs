@@ -87,6 +87,10 @@ pub(super) struct Target {
 }
 
 impl Target {
+    fn has_secret(&self, secret: &Secret) -> bool {
+        self.secrets.iter().any(|own| own.is_same(secret))
+    }
+
     /// Whichever member is at the address.
     pub(super) fn any(secrets: Vec<Secret>) -> Self {
         Self {
@@ -501,7 +505,13 @@ impl Hub {
         (mut conn, mut socket): Connected,
         target: &Target,
     ) -> Result<Arc<Link>, OpenError> {
-        let mut secrets = target.secrets.iter().peekable();
+        let mut secrets = target.secrets.clone();
+        if let Some(sleeper) = self.sleepers.find(target.name.as_ref())
+            && !target.has_secret(&sleeper.secret)
+        {
+            secrets.push(sleeper.secret.clone());
+        }
+        let mut secrets = secrets.iter().peekable();
         while let Some(secret) = secrets.next() {
             let session = handshake::exporter(&conn).ok();
             let dial = session.map(|exporter| self.own_dials.register(exporter));
@@ -570,7 +580,10 @@ impl Hub {
             Some(tokens) => handshake::prove_token(verified, tokens)?,
             None => handshake::prove(verified, std::slice::from_ref(secret))?.0,
         };
+        let sleeper = self.sleepers.find(target.name.as_ref());
+        let is_sleeper = sleeper.is_some_and(|one| one.is(hello.key(), hello.incarnation()));
         let is_dialled = match &target.name {
+            _ if !target.has_secret(secret) && !is_sleeper => Err(Reject::Secret),
             Some(name) => hello.check_dialled(name),
             None if hello.name().is_client() => Err(Reject::NotDialled),
             None => Ok(()),
@@ -595,7 +608,7 @@ impl Hub {
             });
         }
         self.write_key_before_pin(&hello).await;
-        let admitted = self.admit(conn, local.claim, hello, true).await?;
+        let admitted = self.admit(conn, local.claim, hello, secret, true).await?;
         Ok(self.start_link(admitted, (send, recv)))
     }
 }

@@ -1,0 +1,235 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Sleeping channels between healthy nodes, with both controllers.
+-module(sleep_SUITE).
+-tier(fast).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+-export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2]).
+%% Cases on two members whose channel is forced to sleep
+-export([
+    messages_cross_sleeps_in_order/1,
+    links_and_monitors_outlast_a_sleep/1,
+    senders_are_suspended_while_a_channel_wakes/1,
+    a_disconnect_reaches_the_peer_after_the_last_message/1,
+    a_sleeping_channel_closes_on_request/1,
+    a_sleeping_port_answers_like_a_socket/1,
+    a_draining_node_gets_its_answers/1
+]).
+%% Cases with their own nodes
+-export([
+    the_last_message_of_a_stopping_distribution_arrives/1,
+    only_channels_between_members_that_are_no_neighbours_sleep/1
+]).
+
+-define(SOON, 60000).
+
+suite() ->
+    [prove:timetrap(5, 30)].
+
+all() ->
+    [
+        {group, port_controller},
+        {group, process_controller},
+        the_last_message_of_a_stopping_distribution_arrives,
+        only_channels_between_members_that_are_no_neighbours_sleep
+    ].
+
+groups() ->
+    Both = [
+        messages_cross_sleeps_in_order,
+        links_and_monitors_outlast_a_sleep,
+        senders_are_suspended_while_a_channel_wakes,
+        a_disconnect_reaches_the_peer_after_the_last_message,
+        a_sleeping_channel_closes_on_request
+    ],
+    [
+        {port_controller, [], Both ++ [a_sleeping_port_answers_like_a_socket, a_draining_node_gets_its_answers]},
+        {process_controller, [], Both}
+    ].
+
+init_per_group(_Group, Config) ->
+    [{nodes, start_pair(cluster:new(Config))} | Config].
+
+end_per_group(_Group, _Config) ->
+    ok.
+
+%%%===================================================================
+%%% Two members
+%%%===================================================================
+
+messages_cross_sleeps_in_order(Config) ->
+    [A, B] = sleeping_pair(Config),
+    Options = #{sleeps => prove:rounds(200, 5000), span_ms => 6, seed => rand:uniform(1 bsl 30)},
+    ct:pal("~p", [Options]),
+    ct:pal("~p", [sleeping:exchange(A, B, Options)]),
+    ?assertEqual([[], []], [nodedowns(Node) || Node <- [A, B]]).
+
+links_and_monitors_outlast_a_sleep(Config) ->
+    [A, B] = sleeping_pair(Config),
+    Signals = cluster:run(A, fun() ->
+        process_flag(trap_exit, true),
+        {Pid, Monitor} = spawn_opt(B, fun() -> exit(await_asleep(A)) end, [link, monitor]),
+        [
+            receive {'EXIT', Pid, Exit} -> Exit end,
+            receive {'DOWN', Monitor, process, Pid, Down} -> Down end
+        ]
+    end),
+    ?assertEqual([asleep, asleep], Signals).
+
+senders_are_suspended_while_a_channel_wakes(Config) ->
+    [A, B] = sleeping_pair(Config),
+    Inbox = start_inbox(B),
+    Holder = cluster:run(B, fun() -> suspend_output(A) end),
+    Sent = cluster:run(A, fun() -> fill(Inbox, 0) end),
+    ?assertEqual(waking, cluster:call(A, sleeping, state, [B])),
+    ?assert(Sent < 100, Sent),
+    true = cluster:call(B, erlang, exit, [Holder, kill]),
+    ?assertEqual(lists:seq(1, Sent), [N || {N, _} <- await_messages(Inbox, Sent)]).
+
+a_disconnect_reaches_the_peer_after_the_last_message(Config) ->
+    [A, B] = sleeping_pair(Config),
+    true = cluster:call(B, erlang, disconnect_node, [A]),
+    ?assertEqual(disconnect, cluster:await_nodedown(B, A, ?SOON)),
+    ?assertEqual(connection_closed, cluster:await_nodedown(A, B, ?SOON)),
+    [A, B] = sleeping_pair(Config),
+    Inbox = start_inbox(B),
+    true = cluster:run(A, fun() -> disconnect_with_backlog(Inbox) end),
+    ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?SOON)),
+    ?assertEqual([last], await_messages(Inbox, 1)).
+
+a_sleeping_channel_closes_on_request(Config) ->
+    [A, B] = Nodes = sleeping_pair(Config),
+    [ok = cluster:call(Node, application, set_env, [barrel_p2p, dist_gc_min_age_ms, 1]) || Node <- Nodes],
+    ok = cluster:call(A, barrel_p2p_dist_gc, sweep_now, []),
+    ?assertEqual(idle, cluster:await_nodedown(A, B, ?SOON)),
+    ?assertEqual(idle, cluster:await_nodedown(B, A, ?SOON)),
+    [ok = cluster:call(Node, application, unset_env, [barrel_p2p, dist_gc_min_age_ms]) || Node <- Nodes].
+
+a_sleeping_port_answers_like_a_socket(Config) ->
+    [A, B] = sleeping_pair(Config),
+    {ok, Listening} = cluster:call(B, barrel_p2p_dist, listen_port, []),
+    [{B, Port}] = cluster:call(A, erlang, system_info, [dist_ctrl]),
+    ?assertMatch({ok, {_, Listening}}, cluster:call(A, inet, peername, [Port])),
+    ?assertEqual({ok, [{send_pend, 0}]}, cluster:call(A, inet, getstat, [Port, [send_pend]])),
+    ?assertMatch({ok, [{B, _}]}, cluster:call(A, net_kernel, nodes_info, [])).
+
+a_draining_node_gets_its_answers(Config) ->
+    [A, B] = sleeping_pair(Config),
+    {ok, _} = cluster:call(A, barrel_p2p, drain, []),
+    true = cluster:await(A, fun barrel_p2p_drain_flag:refuses_channels/0, ?SOON),
+    ok = sleeping:await_state(asleep, A, B),
+    ?assertEqual(pong, cluster:ping(B, A)),
+    true = cluster:call(B, erlang, disconnect_node, [A]),
+    ?assertEqual(pang, cluster:ping(B, A)),
+    IsRefusal = cluster:has_text(["channel was refused", atom_to_list(B)]),
+    ?assertMatch(#{level := warning}, cluster:await_log(A, IsRefusal, ?SOON)).
+
+%%%===================================================================
+%%% Other nodes
+%%%===================================================================
+
+the_last_message_of_a_stopping_distribution_arrives(Config) ->
+    [A, B] = sleeping_pair([{nodes, start_pair(?config(cluster, Config))}]),
+    Inbox = start_inbox(B),
+    ok = cluster:run(A, fun() ->
+        Inbox ! last,
+        barrel_p2p_dist_ctrl:net_kernel_terminated()
+    end),
+    ?assertEqual(net_kernel_terminated, cluster:await_nodedown(A, B, ?SOON)),
+    ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?SOON)),
+    ?assertEqual([last], await_messages(Inbox, 1)).
+
+only_channels_between_members_that_are_no_neighbours_sleep(Config) ->
+    Cluster = ?config(cluster, Config),
+    Env = [{dist_sleep_ms, 100}, {active_size, 3}, {small_cluster_size, 0}, {join_connected, false}],
+    [A | Others] = start_members(Cluster, [a, b, c, d, e, f], #{env => Env, kernel => [{connect_all, true}]}),
+    Stranger = cluster:start(Cluster, stranger, #{env => Env, start_app => true, hidden => true}),
+    ok = cluster:connect(A, Stranger),
+    IsSettled = fun() ->
+        Asleep = [Node || Node <- Others, sleeping:state(Node) =:= asleep],
+        Asleep =:= Others -- barrel_p2p:active_view()
+    end,
+    true = cluster:await(A, IsSettled, ?SOON),
+    ?assertEqual(0, cluster:call(A, sleeping, sleeps, [Stranger])),
+    Inbox = start_inbox(A),
+    ?assertEqual(yes, cluster:call(A, global, register_name, [inbox, Inbox])),
+    [?assertEqual(Inbox, cluster:call(Node, global, whereis_name, [inbox])) || Node <- Others],
+    true = cluster:await(A, IsSettled, ?SOON),
+    ok = cluster:call(A, barrel_p2p, leave, []),
+    [ok = sleeping:await_state(awake, A, Node) || Node <- Others],
+    ?assertEqual([], nodedowns(A)).
+
+%%%===================================================================
+%%% Helpers
+%%%===================================================================
+
+start_pair(Cluster) ->
+    start_members(Cluster, [a, b], #{os_env => sleeping:forced(2)}).
+
+start_members(Cluster, Names, Options) ->
+    Starts = [fun() -> cluster:start(Cluster, Name, Options#{start_app => true}) end || Name <- Names],
+    [First | Others] = Nodes = cluster:parallel(Starts),
+    [ok = cluster:call(Node, barrel_p2p, join, [First, #{await => ?SOON}]) || Node <- Others],
+    [true = cluster:await(Node, fun() -> barrel_p2p:members() =:= Nodes end, ?SOON) || Node <- Nodes],
+    Nodes.
+
+sleeping_pair(Config) ->
+    [A, B] = Nodes = ?config(nodes, Config),
+    ok = cluster:connect(A, B),
+    ok = cluster:await_rpc_hello(A, B),
+    ok = sleeping:await_state(asleep, A, B),
+    lists:foreach(fun cluster:forget_events/1, Nodes),
+    Nodes.
+
+nodedowns(Node) ->
+    [Event || {nodedown, _, _} = Event <- cluster:events(Node)].
+
+start_inbox(Node) ->
+    cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]).
+
+await_messages(Inbox, Count) ->
+    HasAll = fun() -> process_info(Inbox, message_queue_len) =:= {message_queue_len, Count} end,
+    true = cluster:await(node(Inbox), HasAll, ?SOON),
+    {messages, Messages} = cluster:call(node(Inbox), erlang, process_info, [Inbox, messages]),
+    Messages.
+
+await_asleep(Peer) ->
+    true = cluster:poll(fun() -> sleeping:state(Peer) =:= asleep end, ?SOON, 1),
+    asleep.
+
+%% The output process stays suspended until the returned process exits.
+suspend_output(Peer) ->
+    {ok, #{output := Output}} = barrel_p2p_dist_ctrl:find(Peer),
+    Caller = self(),
+    Holder = spawn(fun() ->
+        Caller ! {self(), erlang:suspend_process(Output)},
+        timer:sleep(infinity)
+    end),
+    receive
+        {Holder, true} -> Holder
+    end.
+
+%% Returns how many messages of 64 KiB the channel takes.
+fill(To, Sent) ->
+    true = erlang:yield(),
+    case erlang:send(To, {Sent + 1, <<0:(8 bsl 16)>>}, [nosuspend]) of
+        ok when Sent < 1000 -> fill(To, Sent + 1);
+        _ -> Sent
+    end.
+
+%% Over TCP, too, a message must have left ERTS before the disconnect.
+disconnect_with_backlog(To) ->
+    [#{counts := Before}] = barrel_p2p_dist_ctrl:channels(),
+    To ! last,
+    ok = await_fetched(Before),
+    erlang:disconnect_node(node(To)).
+
+await_fetched(Before) ->
+    case barrel_p2p_dist_ctrl:channels() of
+        [#{counts := Before}] -> await_fetched(Before);
+        _ -> ok
+    end.

@@ -1,0 +1,82 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Closes the peer's end of a channel that has ended while it was not awake.
+%%%
+%%% Such a channel has no stream whose end the peer could see, and `disconnect_node/1' kills its
+%%% processes. So each sleep has a *closer*, which monitors the output process. After an exit it
+%%% wakes the peer's end, sends the backlog, and closes the stream.
+%%%
+%%% It tries for as long as the peer is a reachable member. An unreachable peer checks all its
+%%% channels when it returns.
+-module(barrel_p2p_dist_closer).
+
+%% API
+-export([start/2]).
+%% Process entry point
+-export([init/3]).
+
+%% The backlog gets as long as the rest of a closed stream does. Its senders have seen `nodedown'.
+-define(BACKLOG_MS, 5000).
+%% The pause between two attempts doubles within these limits.
+-define(MIN_PAUSE_MS, 100).
+-define(MAX_PAUSE_MS, 10000).
+
+%% @doc Starts the closer of the calling output process, which kills it when the channel is awake.
+-spec start(barrel_p2p_dist_wake:sleeper(), barrel_p2p_dist_sleep:ticket()) -> pid().
+start(Sleeper, Ticket) ->
+    spawn_opt(?MODULE, init, [self(), Sleeper, Ticket], [{priority, high}]).
+
+%% @private
+-spec init(pid(), barrel_p2p_dist_wake:sleeper(), barrel_p2p_dist_sleep:ticket()) -> ok.
+init(Output, Sleeper, Ticket) ->
+    Monitor = erlang:monitor(process, Output),
+    receive
+        {'DOWN', Monitor, process, Output, _Reason} ->
+            close(Sleeper, Ticket, barrel_p2p_time:deadline(?BACKLOG_MS), ?MIN_PAUSE_MS)
+    end.
+
+close(Sleeper, Ticket, Deadline, PauseMs) ->
+    case resume(Sleeper, Ticket) of
+        {ok, Stream} ->
+            ok = send_backlog(Sleeper, Stream, barrel_p2p_time:time_left(Deadline)),
+            barrel_p2p_nif:dist_close(Stream);
+        gone ->
+            ok;
+        unanswered ->
+            ok = pause(PauseMs),
+            case is_needed(Sleeper) of
+                true -> close(Sleeper, Ticket, Deadline, min(2 * PauseMs, ?MAX_PAUSE_MS));
+                false -> ok
+            end
+    end.
+
+resume(Sleeper, Ticket) ->
+    case barrel_p2p_dist_wake:dial(Sleeper) of
+        {ok, Stream} ->
+            ok = barrel_p2p_dist_word:send(Stream, resume, Ticket),
+            case barrel_p2p_dist_word:await(Stream) of
+                {ok, resumed, Ticket} -> {ok, Stream};
+                {ok, _Word, _N} -> gone;
+                {error, _} -> unanswered
+            end;
+        %% A firewall of the peer can look like a closed port.
+        {error, Failure} when Failure =:= timeout; Failure =:= closed_port ->
+            unanswered;
+        {error, _} ->
+            gone
+    end.
+
+send_backlog(_Sleeper, _Stream, 0) -> ok;
+send_backlog(#{backlog := Backlog}, Stream, _LeftMs) -> barrel_p2p_nif:dist_move(Backlog, Stream).
+
+%% Also drops the signals of abandoned streams.
+pause(Ms) ->
+    receive
+        {barrel_p2p, _Stream, _Signal} -> pause(Ms)
+    after Ms -> ok
+    end.
+
+%% The handshake of a new channel has replaced the peer's end.
+is_needed(#{node := Node}) ->
+    barrel_p2p_directory:is_member(Node) andalso not lists:member(Node, nodes(connected)).

@@ -1,0 +1,368 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The *output* process of a channel. It drives {@link barrel_p2p_dist_sleep} and
+%%% {@link barrel_p2p_dist_idle}, and leaves the packets to its controller.
+%%%
+%%% The setting `dist_controller' chooses between a driver port ({@link barrel_p2p_dist_port}) and
+%%% processes ({@link barrel_p2p_dist_proc}), which implement the callbacks of this module. Either
+%%% sends this process `{word, Code, N}' for each word that it reads.
+%%%
+%%% The process is linked to the owner of the channel, and traps no exits. Its exit reason is the
+%%% `nodedown_reason': `connection_closed', `idle' or `net_kernel_terminated'. It has priority `high'.
+%%% At normal priority the busiest sender would refill the ERTS queue between two of its time slices,
+%%% and other senders would starve.
+-module(barrel_p2p_dist_output).
+
+%% API
+-export([start/1, handshake_complete/3]).
+%% Process entry point
+-export([init/3]).
+
+-export_type([outcome/1]).
+
+-type stream() :: barrel_p2p_nif:stream().
+%% `queued': a packet may have gone to the backlog. `ended': the last packet of the stream is delivered.
+-type outcome(Controller) :: {ok | queued | {ended, finished | failed}, Controller}.
+
+%% Returns what ERTS knows as the controller. Until `read_from/2' the owner reads the stream.
+-callback open(stream()) -> pid() | port().
+-callback start(pid() | port(), stream(), erlang:dist_handle()) -> Controller :: term().
+-callback handle_message(Message :: term(), Controller) -> outcome(Controller).
+%% Packets that were written to a backlog move along.
+-callback write_to(stream(), Controller) -> Controller.
+-callback read_from(stream(), Controller) -> Controller.
+%% While it is `held', the controller leaves the packets in ERTS.
+-callback set_fetching(held | open, Controller) -> Controller.
+%% Fetches the last packets from ERTS.
+-callback flush(Controller :: term()) -> ok.
+%% Returns the argument of `stats/1', which any process may call.
+-callback stats_source(Controller :: term()) -> Source :: term().
+-callback stats(Source :: term()) -> barrel_p2p_dist_ctrl:stats() | closed.
+
+%% What a channel has while it is not awake.
+-record(sleep, {
+    sleeper :: barrel_p2p_dist_wake:sleeper(),
+    %% the monitor of barrel_p2p_dist_watch
+    watch :: reference(),
+    closer :: pid() | undefined,
+    attempt = none :: none | {dialling, pid()} | {offered, stream()}
+}).
+
+-record(state, {
+    owner :: pid(),
+    module :: module(),
+    controller :: term(),
+    row :: barrel_p2p_dist_ctrl:row(),
+    machine :: barrel_p2p_dist_sleep:machine(),
+    sleep :: #sleep{} | undefined,
+    idle :: barrel_p2p_dist_idle:state(),
+    %% the next check whether the channel may sleep
+    timer :: reference() | undefined,
+    %% when the channel got its stream, in monotonic milliseconds
+    attached_at :: integer(),
+    %% net_kernel has terminated, and the channel ends as soon as it is awake
+    is_ending = false :: boolean()
+}).
+
+%% The pause before another RESUME. The peer's own one usually arrives meanwhile.
+-define(REDIAL_MS, 20).
+%% How long the last wake may take. A terminating net_kernel waits slightly longer.
+-define(LAST_WAKE_MS, 450).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Starts the output process of a stream, linked to the calling owner.
+-spec start(stream()) -> {Output :: pid(), Controller :: pid() | port()}.
+start(Stream) ->
+    Options = [link, {priority, high}, {message_queue_data, off_heap}, {fullsweep_after, 0}],
+    Output = spawn_opt(?MODULE, init, [self(), controller_module(), Stream], Options),
+    receive
+        {Output, opened, Controller} -> ok
+    end,
+    case barrel_p2p_nif:dist_owner(Stream, output, Output) of
+        ok -> {Output, Controller};
+        {error, closed} -> exit(connection_closed)
+    end.
+
+controller_module() ->
+    case barrel_p2p_config:get(dist_controller) =:= port andalso barrel_p2p_native:has_driver() of
+        true -> barrel_p2p_dist_port;
+        false -> barrel_p2p_dist_proc
+    end.
+
+%% @doc Starts the flow of data after the handshake. Returns when the output process is ready.
+-spec handshake_complete(Output :: pid(), node(), erlang:dist_handle()) -> ok.
+handshake_complete(Output, Node, DHandle) ->
+    Output ! {handshake_complete, Node, DHandle},
+    receive
+        {Output, started} -> drop_signals()
+    end.
+
+%% A signal in the owner's mailbox would keep the memory of the first stream.
+drop_signals() ->
+    receive
+        {barrel_p2p, _Stream, _Signal} -> drop_signals()
+    after 0 -> ok
+    end.
+
+%%%===================================================================
+%%% The process
+%%%===================================================================
+
+%% @private
+%% The end of the stream is not handled until the handshake is over, because an exit would kill the
+%% owner. On a simultaneous connect that must read a final `nok'. The peer may also have completed
+%% the handshake first, sent its messages and closed.
+-spec init(Owner :: pid(), module(), stream()) -> no_return().
+init(Owner, Module, Stream) ->
+    Opened = Module:open(Stream),
+    Owner ! {self(), opened, Opened},
+    receive
+        {handshake_complete, Node, DHandle} -> ok
+    end,
+    Controller = Module:start(Opened, Stream, DHandle),
+    Row = barrel_p2p_dist_ctrl:new_row(Node, Stream, {Module, Module:stats_source(Controller)}),
+    ok = barrel_p2p_dist_ctrl:publish(Row),
+    State = #state{
+        owner = Owner,
+        module = Module,
+        controller = Module:read_from(Stream, Controller),
+        row = Row,
+        machine = barrel_p2p_dist_sleep:new(side(Node)),
+        idle = barrel_p2p_dist_idle:new(Node, Stream, DHandle),
+        attached_at = barrel_p2p_time:now_ms()
+    },
+    Owner ! {self(), started},
+    case barrel_p2p_dist_sleep_rule:is_supported(maps:get(peer, Row)) of
+        true -> loop(schedule_check(0, State));
+        false -> loop(State)
+    end.
+
+side(Node) when node() < Node -> smaller;
+side(_Node) -> greater.
+
+loop(#state{is_ending = true, sleep = undefined, module = Module, controller = Controller}) ->
+    ok = Module:flush(Controller),
+    exit(net_kernel_terminated);
+loop(#state{row = #{state := asleep}, owner = Owner} = State) ->
+    %% Frees the closed stream, which these idle processes would otherwise keep.
+    _ = erlang:garbage_collect(Owner),
+    true = erlang:garbage_collect(),
+    await_message(State);
+loop(State) ->
+    await_message(State).
+
+await_message(State) ->
+    receive
+        Message -> loop(handle_message(Message, State))
+    end.
+
+handle_message({word, Code, N}, State) ->
+    handle_word(barrel_p2p_dist_word:name(Code), N, State);
+handle_message({timeout, Timer, check}, #state{timer = Timer, sleep = undefined} = State) ->
+    case check_rule(State) of
+        {ok, Sleeper} -> step({silent, new_ticket(State)}, begin_sleep(Sleeper, State));
+        {wait, Ms} -> schedule_check(Ms, State)
+    end;
+handle_message({timeout, _Timer, check}, State) ->
+    State;
+handle_message(needed, State) ->
+    step(needed, State);
+handle_message({'DOWN', Watch, process, _, _}, #state{sleep = #sleep{watch = Watch}} = State) ->
+    step(needed, State);
+handle_message({resume, _Ticket, _Stream} = Event, State) ->
+    step(Event, State);
+handle_message({dialled, Pid, Result}, #state{sleep = #sleep{attempt = {dialling, Pid}}} = State) ->
+    case Result of
+        {ok, Stream} -> read_answer(Stream, step({dialled, Stream}, State));
+        {error, Failure} -> step({dial_failed, Failure}, State)
+    end;
+handle_message({dialled, _Withdrawn, _Result}, State) ->
+    State;
+handle_message({barrel_p2p, Stream, _}, #state{sleep = #sleep{attempt = {offered, Stream}}} = State) ->
+    read_answer(Stream, State);
+handle_message({idle, Event}, State) ->
+    handle_idle_event(Event, State);
+handle_message(net_kernel_terminated, State) ->
+    _ = erlang:send_after(?LAST_WAKE_MS, self(), last_wake_timeout),
+    step(needed, State#state{is_ending = true});
+handle_message(last_wake_timeout, _State) ->
+    exit(net_kernel_terminated);
+handle_message(Message, #state{module = Module, controller = Controller} = State) ->
+    {Outcome, Next} = Module:handle_message(Message, Controller),
+    handle_outcome(Outcome, State#state{controller = Next}).
+
+handle_outcome(ok, State) ->
+    State;
+handle_outcome(queued, State) ->
+    wake_for_backlog(State);
+handle_outcome({ended, How}, #state{idle = Idle} = State) ->
+    case How =:= finished andalso barrel_p2p_dist_idle:is_committed(Idle) of
+        true ->
+            ok = barrel_p2p_dist_idle:report_loss(Idle),
+            exit(idle);
+        false ->
+            step(stream_ended, State)
+    end.
+
+handle_word(sleep, Ticket, #state{sleep = undefined} = State) ->
+    case check_rule(State) of
+        {ok, Sleeper} -> step({sleep, Ticket, willing}, begin_sleep(Sleeper, State));
+        {wait, _Ms} -> step({sleep, Ticket, unwilling}, State)
+    end;
+handle_word(sleep, Ticket, State) ->
+    step({sleep, Ticket, willing}, State);
+handle_word(Word, Ticket, State) when Word =:= agreed; Word =:= declined; Word =:= asleep ->
+    step({Word, Ticket}, State);
+handle_word(Word, N, State) ->
+    handle_idle_event({word, Word, N}, State).
+
+%% The words of an idle close take the way of other packets, so they wake a sleeping channel.
+handle_idle_event(Event, #state{module = Module, controller = Controller, idle = Idle} = State) ->
+    Held = Module:set_fetching(held, Controller),
+    #{counts := Counts} = stats(State),
+    Next = barrel_p2p_dist_idle:handle_event(Event, Counts, Idle),
+    Fetching =
+        case barrel_p2p_dist_idle:is_committed(Next) of
+            true -> Held;
+            false -> Module:set_fetching(open, Held)
+        end,
+    wake_for_backlog(State#state{idle = Next, controller = Fetching}).
+
+stats(#state{row = #{stats := {Module, Source}}}) ->
+    case Module:stats(Source) of
+        #{} = Stats -> Stats;
+        closed -> barrel_p2p_dist_ctrl:await_exit_signal()
+    end.
+
+%%%===================================================================
+%%% Events of the machine
+%%%===================================================================
+
+check_rule(#state{row = #{node := Node, stream := Stream}, idle = Idle} = State) ->
+    SilentMs = silent_ms(State),
+    case barrel_p2p_dist_idle:is_committed(Idle) of
+        true -> {wait, barrel_p2p_dist_sleep_rule:retry_ms(SilentMs)};
+        false -> barrel_p2p_dist_sleep_rule:check(Node, Stream, SilentMs)
+    end.
+
+silent_ms(#state{attached_at = AttachedAt} = State) ->
+    #{silent_ms := SilentMs} = stats(State),
+    min(SilentMs, barrel_p2p_time:now_ms() - AttachedAt).
+
+schedule_check(Ms, State) ->
+    State#state{timer = erlang:start_timer(Ms, self(), check)}.
+
+%% The two nodes take their tickets from different halves, so none repeats between two starts.
+new_ticket(#state{row = #{node := Node}}) ->
+    Number = erlang:unique_integer([monotonic, positive]) rem (1 bsl 31),
+    case side(Node) of
+        smaller -> Number;
+        greater -> Number + (1 bsl 31)
+    end.
+
+begin_sleep(#{node := Node} = Sleeper, #state{row = Row} = State) ->
+    %% The watch must not find all channels awake after this report.
+    ok = barrel_p2p_dist_ctrl:publish(barrel_p2p_dist_ctrl:set_state(falling_asleep, Row)),
+    Watch = barrel_p2p_dist_watch:watch(Node),
+    State#state{sleep = #sleep{sleeper = Sleeper, watch = Watch}}.
+
+wake_for_backlog(#state{sleep = undefined} = State) ->
+    State;
+wake_for_backlog(#state{sleep = #sleep{sleeper = #{backlog := Backlog}}} = State) ->
+    case barrel_p2p_nif:dist_stat(Backlog) of
+        {ok, _Received, _Sent, 0} -> State;
+        {ok, _Received, _Sent, _Queued} -> step(needed, State)
+    end.
+
+read_answer(Stream, State) ->
+    case barrel_p2p_dist_word:read(Stream) of
+        none -> State;
+        {ok, resumed, _Ticket} -> step({answer, resumed}, State);
+        {ok, _Word, _Ticket} -> step({answer, gone}, State);
+        {error, {link, _Reason}} -> step({answer, failed}, State);
+        {error, _Reason} -> step({answer, closed}, State)
+    end.
+
+step(Event, #state{machine = Machine} = State) ->
+    {Effects, Next} = barrel_p2p_dist_sleep:handle_event(Event, Machine),
+    Performed = lists:foldl(fun perform/2, State#state{machine = Next}, Effects),
+    Row = barrel_p2p_dist_ctrl:set_state(barrel_p2p_dist_sleep:state(Next), Performed#state.row),
+    ok = barrel_p2p_dist_ctrl:publish(Row),
+    Performed#state{row = Row}.
+
+%%%===================================================================
+%%% Effects of the machine
+%%%===================================================================
+
+perform({divert, Ticket}, #state{sleep = #sleep{sleeper = Sleeper, closer = undefined} = Sleep} = State) ->
+    Closer = barrel_p2p_dist_closer:start(Sleeper, Ticket),
+    write_to(maps:get(backlog, Sleeper), State#state{sleep = Sleep#sleep{closer = Closer}});
+perform({divert, Ticket}, #state{sleep = #sleep{sleeper = Sleeper, closer = Former} = Sleep} = State) ->
+    ok = kill(Former),
+    State#state{sleep = Sleep#sleep{closer = barrel_p2p_dist_closer:start(Sleeper, Ticket)}};
+perform(undivert, #state{row = #{stream := Stream}, sleep = Sleep} = State) ->
+    Awake = write_to(Stream, State#state{sleep = undefined}),
+    ok = kill(Sleep#sleep.closer),
+    true = erlang:demonitor(Sleep#sleep.watch, [flush]),
+    schedule_check(barrel_p2p_dist_sleep_rule:retry_ms(silent_ms(Awake)), Awake);
+perform({send, Word, Ticket}, #state{row = #{stream := Stream}} = State) ->
+    ok = barrel_p2p_dist_word:send(Stream, Word, Ticket),
+    State;
+perform(release, #state{row = #{stream := Stream} = Row, sleep = #sleep{sleeper = Sleeper}} = State) ->
+    #{backlog := Backlog} = Sleeper,
+    Released = read_from(Backlog, State),
+    ok = barrel_p2p_nif:dist_close(Stream),
+    Released#state{row = barrel_p2p_dist_ctrl:count_sleep(Backlog, Row)};
+perform(dial, State) ->
+    start_dial(0, State);
+perform(redial, State) ->
+    start_dial(?REDIAL_MS, State);
+perform({offer, Stream, Ticket}, #state{sleep = #sleep{attempt = {dialling, Dialler}}} = State) ->
+    _ = barrel_p2p_nif:dist_owner(Stream, both, self()),
+    ok = kill(Dialler),
+    ok = barrel_p2p_dist_word:send(Stream, resume, Ticket),
+    set_attempt({offered, Stream}, State);
+perform(withdraw, #state{sleep = #sleep{attempt = {dialling, Dialler}}} = State) ->
+    ok = kill(Dialler),
+    set_attempt(none, State);
+perform(withdraw, #state{sleep = #sleep{attempt = {offered, Stream}}} = State) ->
+    ok = barrel_p2p_nif:dist_close(Stream),
+    set_attempt(none, State);
+perform({reply, Stream, Word, Ticket}, State) ->
+    ok = barrel_p2p_dist_word:send(Stream, Word, Ticket),
+    State;
+perform({close, Stream}, State) ->
+    ok = barrel_p2p_nif:dist_close(Stream),
+    State;
+perform({attach, Stream}, #state{row = Row} = State) ->
+    Attached = State#state{row = Row#{stream := Stream}, attached_at = barrel_p2p_time:now_ms()},
+    read_from(Stream, Attached);
+perform({exit, stream_ended}, _State) ->
+    exit(connection_closed);
+perform({exit, Cause}, #state{row = #{node := Node}}) ->
+    ok = barrel_p2p_dist_wake:report_failure(Node, Cause),
+    exit(connection_closed).
+
+write_to(Stream, #state{module = Module, controller = Controller, idle = Idle} = State) ->
+    State#state{
+        controller = Module:write_to(Stream, Controller),
+        idle = barrel_p2p_dist_idle:set_stream(Stream, Idle)
+    }.
+
+read_from(Stream, #state{module = Module, controller = Controller} = State) ->
+    State#state{controller = Module:read_from(Stream, Controller)}.
+
+start_dial(DelayMs, #state{sleep = #sleep{sleeper = Sleeper}} = State) ->
+    set_attempt({dialling, barrel_p2p_dist_wake:start_dial(Sleeper, DelayMs)}, State).
+
+set_attempt(Attempt, #state{sleep = Sleep} = State) ->
+    State#state{sleep = Sleep#sleep{attempt = Attempt}}.
+
+kill(Pid) ->
+    true = unlink(Pid),
+    true = exit(Pid, kill),
+    ok.

@@ -1,0 +1,185 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Opens and accepts the streams that continue sleeping channels.
+%%%
+%%% A dial gives its peer the time that a link would give it. It fails earlier only on proof that the
+%%% channel is gone. It never calls `net_kernel', which may itself wait for room in the channel.
+-module(barrel_p2p_dist_wake).
+
+%% API
+-export([prepare/3, dial/1, start_dial/2, report_failure/2]).
+%% Process entry points
+-export([accept/2, run_dial/3]).
+
+-export_type([sleeper/0, failure/0]).
+
+%% The peer of a sleeping channel, and the packets that wait for it.
+-type sleeper() :: #{
+    node := node(),
+    peer := barrel_p2p_nif:peer(),
+    address := barrel_p2p_discovery:address(),
+    endpoint := barrel_p2p_nif:node_handle(),
+    backlog := barrel_p2p_nif:stream()
+}.
+-type failure() :: timeout | restarted | closed_port | endpoint_closed | {auth, term()}.
+
+%% The pause after a failed attempt, and between two looks at the evidence. Time is counted in these
+%% steps, so that a pause of this node does not count against the peer.
+-define(STEP_MS, 100).
+%% Refusals that come from the peer itself, and that also end a link.
+-define(VERDICTS, [changed_key, unknown_key, distrusted, token_expired, token_revoked]).
+
+%% @doc Returns `none' if the link of the stream is a reason to stay awake.
+-spec prepare(node(), barrel_p2p_nif:stream(), if_useful | forced) -> {ok, sleeper()} | none.
+prepare(Node, Stream, Rule) ->
+    case barrel_p2p_endpoint:handle() of
+        {ok, Endpoint} -> prepare(Node, Stream, Rule, Endpoint);
+        {error, closed} -> none
+    end.
+
+prepare(Node, Stream, Rule, Endpoint) ->
+    case barrel_p2p_nif:dist_backlog(Endpoint, Stream, Rule) of
+        {ok, Backlog, Address} ->
+            {ok, #{
+                node => Node,
+                peer => barrel_p2p_nif:dist_peer(Stream),
+                address => Address,
+                endpoint => Endpoint,
+                backlog => Backlog
+            }};
+        none ->
+            none
+    end.
+
+%%%===================================================================
+%%% Dialling
+%%%===================================================================
+
+%% @doc Runs {@link dial/1} in a linked process, which sends `{dialled, Pid, Result}'. The stream
+%% belongs to that process, so the caller takes it over before it kills the process.
+-spec start_dial(sleeper(), DelayMs :: non_neg_integer()) -> pid().
+start_dial(Sleeper, DelayMs) ->
+    spawn_opt(?MODULE, run_dial, [self(), Sleeper, DelayMs], [link, {priority, high}]).
+
+%% @private
+-spec run_dial(pid(), sleeper(), non_neg_integer()) -> ok.
+run_dial(Caller, Sleeper, DelayMs) ->
+    timer:sleep(DelayMs),
+    Caller ! {dialled, self(), dial(Sleeper)},
+    timer:sleep(infinity).
+
+%% @doc Opens a stream to the same start of the same peer.
+-spec dial(sleeper()) -> {ok, barrel_p2p_nif:stream()} | {error, failure()}.
+dial(Sleeper) ->
+    %% An outage may last for the idle timeout. One attempt of the transport must fit behind it.
+    AttemptMs = barrel_p2p_settings:value(auth_handshake_timeout) * 2 div 5,
+    attempt(Sleeper, barrel_p2p_ticktime:applied_timeout_ms() + AttemptMs).
+
+attempt(#{endpoint := Endpoint, node := Node, address := Address} = Sleeper, LeftMs) ->
+    case barrel_p2p_dial:reopen(Endpoint, Node, Address, LeftMs) of
+        {error, closed} -> {error, endpoint_closed};
+        Stream -> await_up(Stream, Sleeper, LeftMs)
+    end.
+
+await_up(Stream, Sleeper, LeftMs) ->
+    receive
+        {barrel_p2p, Stream, {up, Peer}} -> check_peer(Stream, Peer, Sleeper);
+        {barrel_p2p, Stream, {failed, Reason}} -> handle_failure(Reason, Sleeper, LeftMs)
+    after ?STEP_MS ->
+        case find_failure(Sleeper, LeftMs - ?STEP_MS) of
+            none -> await_up(Stream, Sleeper, LeftMs - ?STEP_MS);
+            Failure -> abandon(Stream, Failure)
+        end
+    end.
+
+handle_failure(Reason, Sleeper, LeftMs) ->
+    case is_verdict(Reason) of
+        true -> {error, Reason};
+        false -> retry(Sleeper, LeftMs - ?STEP_MS)
+    end.
+
+is_verdict({auth, {refused, Code}}) -> lists:member(Code, ?VERDICTS);
+is_verdict({auth, Code}) -> lists:member(Code, ?VERDICTS);
+is_verdict(_Reason) -> false.
+
+retry(Sleeper, LeftMs) ->
+    timer:sleep(?STEP_MS),
+    case find_failure(Sleeper, LeftMs) of
+        none -> attempt(Sleeper, LeftMs);
+        Failure -> {error, Failure}
+    end.
+
+find_failure(#{endpoint := Endpoint, address := Address}, LeftMs) ->
+    case barrel_p2p_nif:node_port_closed(Endpoint, Address) of
+        true -> closed_port;
+        false when LeftMs =< 0 -> timeout;
+        false -> none
+    end.
+
+check_peer(Stream, Peer, #{peer := Known}) ->
+    case is_same_start(Peer, Known) of
+        true -> {ok, Stream};
+        false -> abandon(Stream, restarted)
+    end.
+
+abandon(Stream, Failure) ->
+    ok = barrel_p2p_nif:dist_close(Stream),
+    {error, Failure}.
+
+is_same_start(Peer, Known) ->
+    maps:with([key, incarnation], Peer) =:= maps:with([key, incarnation], Known).
+
+%% @doc Logs why a channel ends instead of waking. Another process logs, because a handler may
+%% write to this very channel.
+-spec report_failure(node(), Cause :: term()) -> ok.
+report_failure(Node, Cause) ->
+    {Level, Fields} = describe(Cause),
+    Report = [Level, "a sleeping channel was lost", Fields#{peer => Node}],
+    _ = spawn(barrel_p2p_log, report, Report),
+    ok.
+
+describe(timeout) ->
+    {warning, #{
+        cause => "no link came up within the idle timeout",
+        remedy => "check the peer and the network; if they may pause for so long, raise idle_timeout_ms"
+    }};
+describe({unexpected, _Event} = Cause) ->
+    {warning, #{cause => Cause, remedy => "report this; dist_sleep_ms infinity keeps channels awake"}};
+%% The peer has stopped or disconnected, or the transport has logged its refusal.
+describe(Cause) ->
+    {info, #{cause => Cause}}.
+
+%%%===================================================================
+%%% Accepting
+%%%===================================================================
+
+%% @doc Reads the RESUME of an incoming stream, and passes the stream to its channel.
+-spec accept(barrel_p2p_nif:stream(), barrel_p2p_nif:peer()) -> ok.
+accept(Stream, Peer) ->
+    _ = barrel_p2p_nif:dist_owner(Stream, both, self()),
+    case barrel_p2p_dist_word:await(Stream) of
+        {ok, resume, Ticket} -> hand_over(Stream, Ticket, find_output(Peer));
+        _ -> barrel_p2p_nif:dist_close(Stream)
+    end.
+
+hand_over(Stream, Ticket, {ok, Output}) ->
+    _ = barrel_p2p_nif:dist_owner(Stream, both, Output),
+    Output ! {resume, Ticket, Stream},
+    ok;
+hand_over(Stream, Ticket, error) ->
+    ok = barrel_p2p_dist_word:send(Stream, gone, Ticket),
+    barrel_p2p_nif:dist_close(Stream).
+
+find_output(#{name := Name} = Peer) ->
+    try barrel_p2p_dist_ctrl:find(binary_to_existing_atom(Name)) of
+        {ok, #{output := Output, peer := Known}} ->
+            case is_same_start(Peer, Known) of
+                true -> {ok, Output};
+                false -> error
+            end;
+        error ->
+            error
+    catch
+        error:badarg -> error
+    end.

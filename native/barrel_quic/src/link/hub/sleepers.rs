@@ -1,0 +1,150 @@
+//! Lets a channel give up its link, and get another one on the terms of the first.
+//!
+//! A link outlives a change of the secret and a pause of the layer above. So while a channel sleeps,
+//! the same start of its peer may prove the secret of the former link, and the layer above is not
+//! asked. Tokens and the trust store are checked as for any link.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use super::Hub;
+use crate::identity::PublicKey;
+use crate::identity::hello::Secret;
+use crate::identity::name::NodeName;
+use crate::link::{Link, Member};
+use crate::socket::routes::PathKind;
+use crate::stream::Stream;
+
+/// Feature bit: the node's channels can sleep.
+pub(super) const FEATURE_SLEEP: u64 = 512;
+
+/// The peer of a sleeping channel. It is admitted again for as long as this value lives.
+#[derive(Debug)]
+pub struct Sleeper {
+    /// Where the peer listens, on the path of the former link.
+    pub address: SocketAddr,
+    key: PublicKey,
+    incarnation: u64,
+    pub(super) secret: Secret,
+}
+
+impl Sleeper {
+    pub(super) fn is(&self, key: &PublicKey, incarnation: u64) -> bool {
+        self.key == *key && self.incarnation == incarnation
+    }
+}
+
+/// Which channels may sleep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SleepRule {
+    /// Those whose link would then close, and whose peer is a member that can be dialled.
+    IfUseful,
+    /// All on a direct path, for tests.
+    Forced,
+}
+
+/// Guards the sleepers. There is at most one for each channel.
+#[derive(Default)]
+pub(super) struct Sleepers(Mutex<BTreeMap<NodeName, Weak<Sleeper>>>);
+
+impl Sleepers {
+    pub(super) fn find(&self, name: Option<&NodeName>) -> Option<Arc<Sleeper>> {
+        self.0.lock().get(name?)?.upgrade()
+    }
+
+    fn insert(&self, name: &NodeName, sleeper: &Arc<Sleeper>) {
+        let mut all = self.0.lock();
+        all.retain(|_, other| other.strong_count() > 0);
+        all.insert(name.clone(), Arc::downgrade(sleeper));
+    }
+}
+
+impl Hub {
+    /// Returns `None` if the channel on this stream must stay awake.
+    pub(crate) fn prepare_sleep(
+        &self,
+        key: &PublicKey,
+        stream: &Stream,
+        rule: SleepRule,
+    ) -> Option<Arc<Sleeper>> {
+        let mut links = self.links();
+        links.retain(|link| link.peer.key == *key);
+        let link = links.iter().find(|link| link.carries(stream))?;
+        let name = link.peer.name.member()?;
+        let users: usize = links.iter().map(|link| link.stream_count()).sum();
+        let address = match rule {
+            _ if self.name.is_client() || !is_direct(link) => return None,
+            SleepRule::Forced => link.remote(),
+            SleepRule::IfUseful if users > 1 => return None,
+            SleepRule::IfUseful => self.listening_address(name, link)?,
+        };
+        let sleeper = Arc::new(Sleeper {
+            address,
+            key: *key,
+            incarnation: link.peer.incarnation,
+            secret: link.secret.clone(),
+        });
+        self.sleepers.insert(name, &sleeper);
+        Some(sleeper)
+    }
+
+    fn listening_address(&self, name: &NodeName, link: &Link) -> Option<SocketAddr> {
+        let member = self.member(name)?;
+        if !member.is_up || member.key != link.peer.key {
+            return None;
+        }
+        let remote = link.remote();
+        let own = own_addresses(&member, remote);
+        if own.contains(&remote) {
+            Some(remote)
+        } else if link.peer.dialled {
+            None
+        } else {
+            // An initiator may send from another port than that at which it listens.
+            own.last().copied()
+        }
+    }
+}
+
+fn is_direct(link: &Link) -> bool {
+    link.path().kind() == PathKind::Direct && !link.is_balanced.load(Ordering::Relaxed)
+}
+
+/// The interface and `advertise` addresses of a member on the host `seen`. A record rarely has the
+/// loopback address, at which a member of this machine listens too.
+fn own_addresses(member: &Member, seen: SocketAddr) -> Vec<SocketAddr> {
+    let all = member.addresses.iter();
+    all.filter(|address| member.outside != Some(**address))
+        .filter(|address| address.ip() == seen.ip() || seen.ip().is_loopback())
+        .map(|address| SocketAddr::new(seen.ip(), address.port()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_of_a_router_is_not_that_of_the_member() {
+        let parse = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let (own, router) = (parse("10.0.0.1:9100"), parse("192.0.2.1:40000"));
+        let member = Member {
+            key: PublicKey([0; 32]),
+            addresses: vec![own, router],
+            outside: Some(router),
+            is_up: true,
+            tcp_port: None,
+            relays: Vec::new(),
+            is_open_relay: false,
+        };
+        assert_eq!(own_addresses(&member, parse("10.0.0.1:5")), [own]);
+        assert_eq!(own_addresses(&member, router), []);
+        assert_eq!(own_addresses(&member, parse("192.0.2.2:9100")), []);
+        let local = own_addresses(&member, parse("127.0.0.1:5"));
+        assert_eq!(local, [parse("127.0.0.1:9100")]);
+    }
+}
