@@ -18,6 +18,7 @@
 %% Cases
 -export([
     both_versions_form_one_cluster/1,
+    a_channel_to_a_released_node_closes_and_never_sleeps/1,
     a_link_has_the_best_key_exchange_of_both_versions/1,
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
     both_versions_admit_a_token_and_apply_its_revocation/1,
@@ -62,6 +63,7 @@ all() ->
 groups() ->
     Common = [
         both_versions_form_one_cluster,
+        a_channel_to_a_released_node_closes_and_never_sleeps,
         a_link_has_the_best_key_exchange_of_both_versions,
         released_nodes_stay_members_while_the_cluster_moves_to_tokens,
         a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
@@ -273,6 +275,26 @@ create_authority(Config) ->
         Env = [{"BARREL_P2P_TOKEN", binary_to_list(Token)}],
         cluster:start(Cluster, Name, Options#{os_env => Env})
     end.
+
+a_channel_to_a_released_node_closes_and_never_sleeps(Config) ->
+    Cluster = ?config(cluster, Config),
+    Idle = #{env => [{dist_gc_min_age_ms, 500}, {dist_gc_sweep_period_ms, 3600000}], os_env => sleeping:forced(2)},
+    Old = cluster:start(Cluster, old, maps:merge(compat_nodes:old(Config), Idle)),
+    New = cluster:start(Cluster, new, maps:merge(compat_nodes:new(), Idle)),
+    ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
+    IsSilent = fun() -> [Ms || #{silent_ms := Ms} <- barrel_p2p_dist_ctrl:channels(), Ms > 500] =/= [] end,
+    IsClosed = fun() -> barrel_p2p_dist_gc:sweep_now() =:= ok andalso nodes() =:= [] end,
+    lists:foreach(
+        fun(Sweeper) ->
+            ok = cluster:connect(New, Old),
+            true = cluster:await(New, IsSilent, ?WAIT_MS),
+            ?assertEqual(0, cluster:call(New, sleeping, sleeps, [Old])),
+            true = cluster:await(Sweeper, IsClosed, ?WAIT_MS),
+            ?assertEqual(idle, cluster:await_nodedown(New, Old, ?WAIT_MS)),
+            ?assertEqual(idle, cluster:await_nodedown(Old, New, ?WAIT_MS))
+        end,
+        [Old, New]
+    ).
 
 both_versions_form_one_cluster(Config) ->
     Cluster = ?config(cluster, Config),
