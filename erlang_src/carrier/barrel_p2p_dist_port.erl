@@ -63,7 +63,11 @@ set_reading(Port, false) -> command(Port, ?PAUSE).
 -spec open(barrel_p2p_nif:stream()) -> port().
 open(Stream) ->
     Token = barrel_p2p_nif:dist_port_token(Stream),
-    Settings = lists:map(fun barrel_p2p_config:get/1, [busy_poll_us, send_window, receive_window]),
+    Settings = [
+        barrel_p2p_config:get(busy_poll_us),
+        barrel_p2p_config:get(send_window),
+        barrel_p2p_config:get(receive_window)
+    ],
     try
         Port = barrel_p2p_native:open_driver([binary]),
         [] = erlang:port_control(Port, ?ATTACH, [<<Number:64>> || Number <- [Token | Settings]]),

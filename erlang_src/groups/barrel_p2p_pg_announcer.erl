@@ -7,8 +7,8 @@
 %%% Code for OTP's `pg' often joins a group, and then asks another node to send to it. Gossip takes
 %%% longer than that request. An <em>announcement</em> precedes the request on the same channel.
 %%%
-%%% Gossip carries every change too, so an announcement can be omitted. A node that closes idle
-%%% channels sends none, because they would keep its channels open.
+%%% Gossip carries every change too, so an announcement can be omitted. A node in a partial mesh
+%%% normally sends none, because they would keep its channels awake.
 -module(barrel_p2p_pg_announcer).
 
 %% API
