@@ -12,7 +12,8 @@
 -export([
     a_clock_an_hour_ahead_does_no_harm_and_is_logged/1,
     a_clock_an_hour_behind_does_no_harm/1,
-    fences_grow_after_a_leader_whose_clock_is_ahead/1
+    fences_grow_after_a_leader_whose_clock_is_ahead/1,
+    a_quick_restart_does_not_put_the_clock_ahead/1
 ]).
 %% on the nodes
 -export([serve/1]).
@@ -27,7 +28,8 @@ all() ->
     [
         a_clock_an_hour_ahead_does_no_harm_and_is_logged,
         a_clock_an_hour_behind_does_no_harm,
-        fences_grow_after_a_leader_whose_clock_is_ahead
+        fences_grow_after_a_leader_whose_clock_is_ahead,
+        a_quick_restart_does_not_put_the_clock_ahead
     ].
 
 init_per_suite(Config) ->
@@ -92,6 +94,24 @@ fences_grow_after_a_leader_whose_clock_is_ahead(Config) ->
     {_, {leader, Third}} = cluster:start_candidate(A, name, #{}),
     ?assertEqual([First + 1, First + 2], [Second, Third]).
 
+%% Each start finds a clock floor on the disk that is up to a second ahead.
+a_quick_restart_does_not_put_the_clock_ahead(Config) ->
+    Cluster = ?config(cluster, Config),
+    Env = [{max_clock_drift_ms, 20}, {replicated_maps, [{colours, #{persist => true}}]}],
+    A = cluster:start(Cluster, a, #{start_app => true, env => Env}),
+    B = cluster:start(Cluster, b, #{start_app => true, env => [{contact_nodes, [A]} | Env]}),
+    IsAboutClocks = cluster:has_text(["timestamp from the future"]),
+    lists:foreach(
+        fun({Round, How}) ->
+            restart(Cluster, B, How),
+            cluster:await_equal(B, fun barrel_p2p:members/0, [A, B], ?WAIT_MS),
+            ok = call(B, map_put, [colours, sky, Round]),
+            await_value(A, sky, Round),
+            ?assertEqual({How, []}, {How, lists:filter(IsAboutClocks, cluster:logs(A))})
+        end,
+        lists:enumerate([application, application, init_stop, halt, kill, kill])
+    ).
+
 %%%===================================================================
 %%% On the nodes
 %%%===================================================================
@@ -116,6 +136,16 @@ start_three_nodes(Pose, Config) ->
     Knows = {barrel_p2p_test_node, knows, [Nodes]},
     _ = [?assertEqual(ok, cluster:call(Node, barrel_p2p_test_node, await, [Knows, ?WAIT_MS])) || Node <- Nodes],
     Nodes.
+
+restart(_Cluster, Node, application) ->
+    ok = cluster:call(Node, application, stop, [barrel_p2p]),
+    ok = cluster:call(Node, application, start, [barrel_p2p]);
+restart(Cluster, Node, kill) ->
+    cluster:kill(Node),
+    Node = cluster:restart(Cluster, Node);
+restart(Cluster, Node, How) ->
+    ok = cluster:stop(Node, How),
+    Node = cluster:restart(Cluster, Node).
 
 call(Node, Function, Arguments) ->
     cluster:call(Node, barrel_p2p, Function, Arguments).

@@ -12,7 +12,7 @@
 //!
 //! Stamps must not go back when the wall clock does. A running clock remembers its latest stamp.
 //! After a restart it starts at a *floor* that was persisted ahead of the stamps; see
-//! [`Clock::poll_floor`].
+//! [`Clock::poll_floor`] and [`start_delay`].
 
 use std::fmt;
 use std::time::Duration;
@@ -108,6 +108,15 @@ pub struct Drift {
     pub stamp: Hlc,
     /// How many milliseconds it is ahead of our wall clock.
     pub ahead_ms: u64,
+}
+
+/// How long a node must wait before it starts a clock at a persisted floor. Without the wait, each
+/// quick restart would put its stamps further ahead of the wall clock, and peers would refuse them.
+///
+/// The wait covers only the lead of the floor over the stamps. A greater lead is that of a wrong
+/// clock, which the peers report.
+pub fn start_delay(floor_ms: u64, wall_ms: u64) -> Duration {
+    Duration::from_millis(floor_ms.saturating_sub(wall_ms).min(AHEAD_MS))
 }
 
 /// The clock of one node.
@@ -316,6 +325,45 @@ mod tests {
             let _ = clock.poll_floor();
         }
         clock.check();
+    }
+
+    /// Restarts a node ten times, and returns how many first stamps a peer has refused.
+    fn count_refused_starts(
+        downtime_ms: u64,
+        drift_ms: u64,
+        delay: fn(u64, u64) -> Duration,
+    ) -> u64 {
+        let mut peer = Clock::new(drift_ms, 0);
+        let (mut wall, mut floor, mut latest) = (START, 0, Hlc::ZERO);
+        for _ in 0..=10 {
+            wall += delay(floor, wall).as_millis() as u64;
+            let mut clock = Clock::new(drift_ms, floor);
+            let stamp = clock.now(wall);
+            assert!(stamp > latest);
+            let _ = peer.receive(wall, stamp);
+            (floor, latest) = (clock.poll_floor().unwrap(), stamp);
+            wall += downtime_ms;
+        }
+        peer.rejected()
+    }
+
+    #[test]
+    fn peers_accept_the_stamps_after_quick_restarts_only_with_the_delay() {
+        assert_eq!(
+            count_refused_starts(491, MAX_DRIFT_MS, |_, _| Duration::ZERO),
+            10
+        );
+        for downtime_ms in [0, 1, 491, 999, 1_000, 5_000] {
+            for drift_ms in [1, MAX_DRIFT_MS] {
+                assert_eq!(count_refused_starts(downtime_ms, drift_ms, start_delay), 0);
+            }
+        }
+    }
+
+    #[test]
+    fn a_start_does_not_wait_for_a_past_floor_or_until_that_of_a_wrong_clock() {
+        assert_eq!(start_delay(START - 1, START), Duration::ZERO);
+        assert_eq!(start_delay(START + HOUR, START), Duration::from_secs(1));
     }
 
     /// Random schedules per property.

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use barrel_node::hlc;
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::seam::Code;
 use tokio::sync::mpsc;
@@ -80,6 +81,8 @@ async fn run_with_restarts(
     let mut incarnation = settings
         .incarnation
         .max(saved.incarnation.saturating_add(1));
+    // Nothing else runs on this thread yet. The inputs wait in their queue.
+    std::thread::sleep(hlc::start_delay(saved.clock_floor_ms, clock::wall_ms()));
     let mut first_events = Vec::new();
     loop {
         settings.saved = Some(saved.clone());

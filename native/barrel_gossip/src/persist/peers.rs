@@ -31,7 +31,7 @@ pub(crate) fn incarnation_row(incarnation: u64) -> Write {
 }
 
 /// The row that records the clock at an orderly shutdown. Without it, the next incarnation would
-/// start ahead of the wall clock, and other nodes would delay its writes.
+/// wait for the wall clock to reach the floor.
 pub(crate) fn clock_row(saved: &Saved) -> Write {
     let behind = saved.clock_floor_ms.saturating_add(1);
     row(Table::Node, CLOCK_FLOOR, &behind.to_be_bytes())
