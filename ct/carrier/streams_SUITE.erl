@@ -22,6 +22,11 @@
     a_reset_delivers_its_code/1,
     a_reset_that_overtakes_the_answer_delivers_its_code/1,
     a_stream_ends_with_its_owner/1,
+    a_crash_of_the_owner_is_a_reset_after_the_data/1,
+    an_orderly_end_is_fin_after_the_data/1,
+    only_the_exit_of_the_current_owner_counts/1,
+    a_watcher_ends_with_its_stream/1,
+    the_exit_reason_counts_without_the_application/1,
     unread_data_is_not_reported_as_delivered/1,
     a_thousand_streams_at_once/1,
     busy_streams_all_make_progress/1,
@@ -36,6 +41,7 @@
 %% Deadline for an expected event. The tests do not measure how long it takes.
 -define(SOON, 60000).
 -define(TAG, <<"test">>).
+-define(CRASHED, {reset, 16#ffffffff}).
 
 suite() ->
     [{timetrap, {minutes, 5}}].
@@ -56,6 +62,11 @@ groups() ->
             a_reset_delivers_its_code,
             a_reset_that_overtakes_the_answer_delivers_its_code,
             a_stream_ends_with_its_owner,
+            a_crash_of_the_owner_is_a_reset_after_the_data,
+            an_orderly_end_is_fin_after_the_data,
+            only_the_exit_of_the_current_owner_counts,
+            a_watcher_ends_with_its_stream,
+            the_exit_reason_counts_without_the_application,
             unread_data_is_not_reported_as_delivered,
             a_thousand_streams_at_once,
             busy_streams_all_make_progress,
@@ -254,15 +265,86 @@ a_stream_ends_with_its_owner(Config) ->
     Stream = open(Opener, B),
     {_, {opened, _, A}} = next_event(Acceptor),
     ok = in(Opener, fun() -> barrel_p2p_streams:send(Stream, <<"last words">>) end),
-    true = cluster:call(A, erlang, exit, [Pid, kill]),
+    true = cluster:call(A, erlang, exit, [Pid, shutdown]),
     ?assertEqual([{data, <<"last words">>}, fin, {closed, normal}], [element(2, next_event(Acceptor)) || _ <- [1, 2, 3]]).
+
+%% The reader begins after the exit, when most of a large write still waits for its window.
+a_crash_of_the_owner_is_a_reset_after_the_data(Config) ->
+    Exits = [fun(_) -> exit(disk_error) end, fun(_) -> exit(self(), kill) end],
+    [
+        ?assertEqual({Bytes, ?CRASHED}, write_and_exit(connect(Config, Side), Bytes, Exit))
+     || Side <- [opener, acceptor], Bytes <- [0, 10, 3_000_000], Exit <- Exits
+    ].
+
+an_orderly_end_is_fin_after_the_data(Config) ->
+    Exits = [
+        fun(_) -> exit(normal) end,
+        fun(_) -> exit(shutdown) end,
+        fun(_) -> exit({shutdown, done}) end,
+        fun(Stream) -> exit({crash, barrel_p2p_streams:close(Stream)}) end,
+        fun(Stream) -> exit({crash, barrel_p2p_streams:send(Stream, [], fin)}) end
+    ],
+    [
+        ?assertEqual({100_000, fin}, write_and_exit(connect(Config, Side), 100_000, Exit))
+     || Side <- [opener, acceptor], Exit <- Exits
+    ].
+
+only_the_exit_of_the_current_owner_counts(Config) ->
+    lists:foreach(
+        fun({First, Second, End}) ->
+            {{{A, _} = Former, Stream}, Reader} = connect(Config, opener),
+            {A, Pid} = Next = actor(A),
+            exit_in(Former, fun() ->
+                ok = barrel_p2p_streams:controlling_process(Stream, Pid),
+                exit(First)
+            end),
+            Exit = fun(_) -> exit(Second) end,
+            ?assertEqual({10, End}, write_and_exit({{Next, Stream}, Reader}, 10, Exit))
+        end,
+        [{normal, crash, ?CRASHED}, {crash, normal, fin}]
+    ),
+    PassToDead = fun(Stream) ->
+        {Pid, Monitor} = spawn_monitor(fun() -> ok end),
+        receive
+            {'DOWN', Monitor, _, _, _} -> ok = barrel_p2p_streams:controlling_process(Stream, Pid)
+        end,
+        exit(normal)
+    end,
+    ?assertEqual({10, ?CRASHED}, write_and_exit(connect(Config, opener), 10, PassToDead)).
+
+%% The data of an ended stream stays readable, also after a transfer.
+a_watcher_ends_with_its_stream(Config) ->
+    {{{A, _} = Writer, Out}, {{B, _} = Reader, In}} = connect(Config, opener),
+    Count = fun() ->
+        Call = {initial_call, {barrel_p2p_stream_watcher, init, 3}},
+        length([Pid || Pid <- processes(), process_info(Pid, initial_call) =:= Call])
+    end,
+    Transfer = fun() -> barrel_p2p_streams:controlling_process(In, self()) end,
+    ok = in(Reader, Transfer),
+    cluster:await_equal(B, Count, 1, ?SOON),
+    ok = in(Writer, fun() -> barrel_p2p_streams:send(Out, <<"kept">>) end),
+    ok = in(Writer, fun() -> barrel_p2p_streams:close(Out) end),
+    await_no_streams(B),
+    ok = in(Reader, Transfer),
+    [cluster:await_equal(Node, Count, 0, ?SOON) || Node <- [A, B]],
+    ?assertEqual({4, fin}, in(Reader, fun() -> count_bytes(In, 0) end)).
+
+the_exit_reason_counts_without_the_application(Config) ->
+    {_, B} = ?config(nodes, Config),
+    Plain = cluster:start(?config(cluster, Config), plain, #{}),
+    Pair = [{nodes, {Plain, B}} | Config],
+    [
+        ?assertEqual({10, End}, write_and_exit(connect(Pair, opener), 10, fun(_) -> exit(Why) end))
+     || {Why, End} <- [{normal, fin}, {crash, ?CRASHED}]
+    ],
+    ok = cluster:stop(Plain, halt).
 
 unread_data_is_not_reported_as_delivered(Config) ->
     {{_, Writer}, {B, {_, Pid} = Reader}} = pair(Config, #{active => false}),
     Stream = open(Writer, B),
     _ = next_event(Reader),
     ok = in(Writer, fun() -> barrel_p2p_streams:send(Stream, binary:copy(<<7>>, 3_000_000), fin) end),
-    true = cluster:call(B, erlang, exit, [Pid, kill]),
+    true = cluster:call(B, erlang, exit, [Pid, shutdown]),
     ?assertEqual([fin, {closed, unread}], [element(2, next_event(Writer)) || _ <- [1, 2]]).
 
 a_thousand_streams_at_once(Config) ->
@@ -412,6 +494,27 @@ pair(Config, Options) ->
     ok = cluster:call(B, barrel_p2p_streams, register_acceptor, [?TAG, Pid, Options]),
     {{A, actor(A)}, {B, Acceptor}}.
 
+%% Returns the actors of a passive stream with their handles, the given side first.
+connect(Config, Side) ->
+    {{_, Opener}, {B, Acceptor}} = pair(Config, #{active => false}),
+    {ok, Opened} = in(Opener, fun() -> barrel_p2p_streams:open(?TAG, B, #{active => false}) end),
+    {Accepted, _} = next_event(Acceptor),
+    case Side of
+        opener -> {{Opener, Opened}, {Acceptor, Accepted}};
+        acceptor -> {{Acceptor, Accepted}, {Opener, Opened}}
+    end.
+
+%% Returns how many bytes the reader gets, and what follows them.
+write_and_exit({{Writer, Out}, {Reader, In}}, Bytes, Exit) ->
+    exit_in(Writer, fun() ->
+        ok = barrel_p2p_streams:send(Out, binary:copy(<<7>>, Bytes)),
+        Exit(Out)
+    end),
+    in(Reader, fun() -> count_bytes(In, 0) end).
+
+exit_in({Node, Pid}, Fun) ->
+    cluster:run(Node, fun() -> ?assertError(_, ask(Pid, Fun)) end).
+
 actor(Node) ->
     {Node, cluster:call(Node, ?MODULE, start_actor, [])}.
 
@@ -487,6 +590,12 @@ read_all(Stream, Read) ->
     case next(?SOON) of
         {Stream, {data, Data}} -> read_all(Stream, [Read, Data]);
         {Stream, fin} -> iolist_to_binary(Read)
+    end.
+
+count_bytes(Stream, Count) ->
+    case barrel_p2p_streams:recv(Stream, 0, ?SOON) of
+        {ok, Data} -> count_bytes(Stream, Count + byte_size(Data));
+        {error, End} -> {Count, End}
     end.
 
 drain() ->

@@ -30,6 +30,7 @@
     a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender/1,
     a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender/1,
     a_blocked_receiver_loses_no_bulk_of_a_released_sender/1,
+    a_released_reader_gets_the_data_of_a_crashed_writer_without_fin/1,
     a_released_receiver_gets_bulk_and_mixed_messages_in_order/1,
     both_versions_share_groups_leaders_partitions_and_reminders/1,
     a_node_without_queues_stores_their_reminders/1,
@@ -69,6 +70,7 @@ groups() ->
         a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
         a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
         a_blocked_receiver_loses_no_bulk_of_a_released_sender,
+        a_released_reader_gets_the_data_of_a_crashed_writer_without_fin,
         a_released_receiver_gets_bulk_and_mixed_messages_in_order
     ],
     [
@@ -384,6 +386,27 @@ a_released_receiver_gets_bulk_and_mixed_messages_in_order(Config) ->
         end,
         [{bulk, 1000}, {mixed, 20000}, {tiny, 20000}]
     ).
+
+a_released_reader_gets_the_data_of_a_crashed_writer_without_fin(Config) ->
+    [Old, New] = start_pair(Config),
+    Write = fun() ->
+        {ok, Out} = barrel_p2p_streams:open(<<"file">>, Old),
+        ok = barrel_p2p_streams:send(Out, binary:copy(<<7>>, 3_000_000)),
+        exit(disk_error)
+    end,
+    Read = fun Read(Bytes) ->
+        receive
+            {barrel_p2p_stream, _, {opened, _, _}} -> Read(Bytes);
+            {barrel_p2p_stream, _, {data, Data}} -> Read(Bytes + byte_size(Data));
+            {barrel_p2p_stream, _, End} -> {Bytes, End}
+        end
+    end,
+    Result = cluster:run(Old, fun() ->
+        ok = barrel_p2p_streams:register_acceptor(<<"file">>, self()),
+        _ = spawn(New, Write),
+        Read(0)
+    end),
+    ?assertMatch({3_000_000, {closed, {protocol, _}}}, Result).
 
 %% Each part runs in both directions.
 both_versions_share_groups_leaders_partitions_and_reminders(Config) ->

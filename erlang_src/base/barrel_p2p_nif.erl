@@ -37,6 +37,7 @@
 %%% pipe     {failed, Reason}           opener        stream_open/4 failed
 %%% pipe     readable                   waiter        call stream_recv/2 again
 %%% pipe     writable                   waiter        call stream_send/3 again
+%%% pipe     released                   watcher       the stream has ended, or has another watcher
 %%% log      ready                      log pid       call log_drain/0 until it returns []
 %%% </pre>
 %%%
@@ -1038,10 +1039,11 @@ stream_tag(_Node, _Tag, _Pid) -> not_loaded().
 -spec stream_open(node_handle(), Name :: binary(), Tag :: binary(), dial()) -> pipe() | {error, closed}.
 stream_open(_Node, _Name, _Tag, _Dial) -> not_loaded().
 
-%% @doc Transfers a stream to another process. The stream closes when that process exits. The new owner receives the
-%% events in `First', and then messages according to the active mode.
--spec stream_owner(pipe(), pid(), First :: [term()], active()) -> ok | {error, not_owner}.
-stream_owner(_Pipe, _Pid, _First, _Active) -> not_loaded().
+%% @doc Transfers a stream to `Owner', which receives the events in `First', and then messages according
+%% to the active mode. If `Watcher' exits before it gets `released', the stream is reset after its data.
+-spec stream_owner(pipe(), {Owner :: pid(), Watcher :: pid()}, First :: [term()], active()) ->
+    ok | {error, not_owner}.
+stream_owner(_Pipe, _Pids, _First, _Active) -> not_loaded().
 
 %% @doc Sets the active mode and returns the previous one. `held' suppresses all messages until stream_owner/4 has
 %% transferred the stream.

@@ -37,12 +37,14 @@
 %%% {barrel_p2p_stream, Stream, {data, Binary}}
 %%% {barrel_p2p_stream, Stream, fin}                   the other side sends no more data
 %%% {barrel_p2p_stream, Stream, passive}               the count of {active, N} has reached zero
-%%% {barrel_p2p_stream, Stream, {reset, Code}}         ended: the other side called reset/2
+%%% {barrel_p2p_stream, Stream, {reset, Code}}         ended: the other side called reset/2, or crashed
 %%% {barrel_p2p_stream, Stream, {closed, Reason}}      ended: normal, or the cause of the failure
 %%% </pre>
 %%%
 %%% Each side ends its own direction by passing `fin' to {@link send/3}. {@link close/1} or the exit of the owner ends both
 %%% directions, and data already sent is still delivered. The side that closes receives no further messages.
+%%% If the owner exits before its direction has ended, with a reason other than `normal', `shutdown' or
+%%% `{shutdown, _}', the other side gets the data and then `{reset, 16#ffffffff}' in place of `fin'.
 %%%
 %%% The server of this module tracks the acceptors and hands incoming streams to them. No data passes through it.
 -module(barrel_p2p_streams).
@@ -193,7 +195,7 @@ open(Endpoint, Tag, Node, Options) ->
     case barrel_p2p_dial:open(Node, Open, fun() -> max(1, remaining_ms(Deadline)) end) of
         {ok, Stream, _Peer} ->
             ok = barrel_p2p_nif:stream_priority(Stream, Priority),
-            {ok, _} = barrel_p2p_nif:stream_active(Stream, Active),
+            ok = set_owner(Stream, self(), [], Active),
             {ok, Stream};
         {error, no_secret} ->
             {error, {auth, no_secret}};
@@ -286,8 +288,12 @@ controlling_process(Stream, Pid) when is_pid(Pid), node(Pid) =:= node() ->
             {error, not_owner};
         _ ->
             {ok, Active} = barrel_p2p_nif:stream_active(Stream, held),
-            barrel_p2p_nif:stream_owner(Stream, Pid, flush_events(Stream), Active)
+            set_owner(Stream, Pid, flush_events(Stream), Active)
     end.
+
+set_owner(Stream, Owner, Events, Active) ->
+    Watcher = barrel_p2p_stream_watcher:start(Stream, Owner),
+    barrel_p2p_nif:stream_owner(Stream, {Owner, Watcher}, Events, Active).
 
 flush_events(Stream) ->
     receive
@@ -393,7 +399,7 @@ handle_info({barrel_p2p, _Endpoint, {opened, Stream, Tag, #{name := Name}}}, Sta
             [{Tag, Pid, Active}] ->
                 %% Safe to create the atom: the peer has proven the cluster secret.
                 Opened = {opened, Tag, binary_to_atom(Name)},
-                barrel_p2p_nif:stream_owner(Stream, Pid, [Opened], Active);
+                set_owner(Stream, Pid, [Opened], Active);
             [] ->
                 barrel_p2p_nif:stream_close(Stream)
         end,

@@ -98,30 +98,31 @@ fn stream_open<'a>(
     Ok(handle.encode(env))
 }
 
-/// Hands a stream over to `pid`, which receives the events in `first` before any others.
+/// Hands a stream over to an owner and its watcher. The owner receives the events in `first` before
+/// any others.
 #[rustler::nif]
 fn stream_owner<'a>(
     env: Env<'a>,
     stream: ResourceArc<StreamHandle>,
-    pid: LocalPid,
+    pids: (LocalPid, LocalPid),
     first: Vec<Term<'a>>,
     active: Active,
 ) -> Term<'a> {
     if stream.context().state.lock().owner != env.pid() {
         return (atoms::error(), atoms::not_owner()).encode(env);
     }
-    if StreamHandle::set_owner(&stream, Some(env), pid) {
-        {
-            let mut state = stream.context().state.lock();
-            state.initial_events.extend(first.into_iter().map(|event| {
-                let saved_env = OwnedEnv::new();
-                let event = saved_env.save(event);
-                (saved_env, event)
-            }));
-            state.active = active;
-        }
-        StreamHandle::schedule_delivery(&stream);
+    let (owner, watcher) = pids;
+    StreamHandle::set_owner(&stream, env, owner, watcher);
+    {
+        let mut state = stream.context().state.lock();
+        state.initial_events.extend(first.into_iter().map(|event| {
+            let saved_env = OwnedEnv::new();
+            let event = saved_env.save(event);
+            (saved_env, event)
+        }));
+        state.active = active;
     }
+    StreamHandle::schedule_delivery(&stream);
     atoms::ok().encode(env)
 }
 

@@ -41,6 +41,9 @@ pub(crate) struct StreamContext {
 
 pub(super) struct OwnerState {
     pub(super) owner: LocalPid,
+    /// The process that learns the owner's exit reason, which a native monitor does not give. It closes
+    /// the stream after an orderly exit, and exits after any. It is monitored in place of the owner.
+    pub(super) watcher: Option<LocalPid>,
     pub(super) monitor: Option<Monitor>,
     pub(super) active: Active,
     /// Events to deliver to a new owner before anything else.
@@ -185,6 +188,9 @@ impl StreamNotifier for StreamContext {
             let mut state = self.state.lock();
             state.deliver(handle);
             state.wake_all(handle);
+            if let Some(watcher) = state.watcher.take() {
+                signal::send(&watcher, handle.clone(), atoms::released());
+            }
         }
     }
 }
@@ -192,18 +198,23 @@ impl StreamNotifier for StreamContext {
 #[rustler::resource_impl]
 impl Resource for StreamHandle {
     fn down<'a>(&'a self, _env: Env<'a>, pid: LocalPid, _monitor: Monitor) {
-        let handle = {
-            let state = self.context().state.lock();
-            (state.owner == pid).then(|| state.handle.clone())
-        };
-        if let Some(handle) = handle {
-            self.app_stream.close();
-            handle.iter().for_each(Self::schedule_delivery);
-        }
+        self.handle_exit(pid);
     }
 }
 
 impl StreamHandle {
+    /// Aborts the stream if it still depends on this process.
+    fn handle_exit(&self, pid: LocalPid) {
+        let handle = {
+            let state = self.context().state.lock();
+            (state.watcher.unwrap_or(state.owner) == pid).then(|| state.handle.clone())
+        };
+        if let Some(handle) = handle {
+            self.app_stream.abort();
+            handle.iter().for_each(Self::schedule_delivery);
+        }
+    }
+
     pub(super) fn context(&self) -> &StreamContext {
         self.app_stream.notifier()
     }
@@ -227,22 +238,47 @@ impl StreamHandle {
         }
     }
 
-    /// Makes a process the owner. If it is dead, closes the stream and returns false.
+    /// Makes a process the owner, and releases the watcher that is no longer needed.
     pub(super) fn set_owner(
         handle: &ResourceArc<Self>,
-        env: Option<Env<'_>>,
+        env: Env<'_>,
         owner: LocalPid,
+        watcher: LocalPid,
+    ) {
+        let (unneeded, monitored) = {
+            let mut state = handle.context().state.lock();
+            state.owner = owner;
+            match state.handle {
+                Some(_) => (state.watcher.replace(watcher), watcher),
+                // The stream has ended, so the exit reason does not matter.
+                None => (Some(watcher), owner),
+            }
+        };
+        // Monitor after the change, so that `down` knows the process.
+        Self::replace_monitor(handle, Some(env), monitored);
+        if let Some(unneeded) = unneeded {
+            // Fails if the watcher has exited.
+            let _ = env.send(
+                &unneeded,
+                (atoms::barrel_p2p(), handle.clone(), atoms::released()),
+            );
+        }
+    }
+
+    /// Monitors the owner or its watcher. If it is dead, aborts the stream and returns false.
+    pub(super) fn replace_monitor(
+        handle: &ResourceArc<Self>,
+        env: Option<Env<'_>>,
+        pid: LocalPid,
     ) -> bool {
-        handle.context().state.lock().owner = owner;
-        // Monitor after the change of owner, so that `down` sees the process as the owner.
-        let monitor = handle.monitor(env, &owner);
+        let monitor = handle.monitor(env, &pid);
         let alive = monitor.is_some();
         let former = std::mem::replace(&mut handle.context().state.lock().monitor, monitor);
         if let Some(former) = former {
             handle.demonitor(env, &former);
         }
         if !alive {
-            handle.app_stream.close();
+            handle.handle_exit(pid);
         }
         alive
     }

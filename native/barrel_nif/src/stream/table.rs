@@ -47,6 +47,7 @@ impl StreamTable {
             table_entry: (Arc::downgrade(self), number),
             state: Mutex::new(OwnerState {
                 owner,
+                watcher: None,
                 monitor: None,
                 active: Active::Off,
                 initial_events: Vec::new(),
@@ -66,7 +67,7 @@ impl StreamTable {
         let app_stream = Arc::new(Pipe::new(context, limits));
         self.open.lock().insert(number, Arc::downgrade(&app_stream));
         let handle = ResourceArc::new(StreamHandle { app_stream });
-        if !StreamHandle::set_owner(&handle, env, owner) {
+        if !StreamHandle::replace_monitor(&handle, env, owner) {
             self.open.lock().remove(&number);
             return None;
         }

@@ -11,7 +11,7 @@
 //! 0 DATA      value bytes follow, at least one
 //! 1 WINDOW    the other side may send value more bytes, at least one
 //! 2 BLOCKED   the sender has data but no credit; value 0
-//! 3 END       no more data; value 0
+//! 3 END       no more data; value 0, or 1 if the data is incomplete
 //! ```
 //!
 //! Each side starts with [`FIRST_WINDOW`] bytes of credit. The reader returns credit for the bytes
@@ -19,14 +19,17 @@
 //! blocked, and the reader has taken everything.
 //!
 //! A pipe ends normally when both sides have sent END, or when one side closes it after its END.
-//! A stream that ends without END was aborted.
+//! A stream that ends without END was truncated.
+//!
+//! END with value 1 is a reset that follows the data, whereas QUIC's reset drops data in flight. A
+//! node that does not know the value also keeps the data, and then reports an invalid frame.
 
 use std::sync::OnceLock;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 
-use crate::seam::{Code, Offer, StreamEnd, StreamEvents};
+use crate::seam::{APPLICATION_CODE_BASE, Code, Offer, StreamEnd, StreamEvents};
 use crate::stream::Stream;
 use crate::stream::channel::StreamNotifier;
 use crate::stream::frame::{COPY_BELOW, Chunks, Outbox};
@@ -42,6 +45,13 @@ const DATA: u32 = 0;
 const WINDOW: u32 = 1;
 const BLOCKED: u32 = 2;
 const END: u32 = 3;
+
+/// The values of END.
+const COMPLETE: usize = 0;
+const INCOMPLETE: usize = 1;
+
+/// The reset code that the other side sees after [`Pipe::abort`]: the highest of an application.
+const ABORTED: u64 = APPLICATION_CODE_BASE + 0xffff_ffff;
 
 /// Sizes of the queues of one pipe, bytes.
 #[derive(Clone, Copy, Debug)]
@@ -146,8 +156,8 @@ struct State {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OwnEnd {
     Open,
-    /// END follows what is queued.
-    Queued,
+    /// END with this value follows what is queued.
+    Queued(usize),
     Sent,
 }
 
@@ -215,7 +225,7 @@ impl<B: StreamNotifier> Pipe<B> {
             }
             fill(&mut state.out);
             if end {
-                state.own_end = OwnEnd::Queued;
+                state.own_end = OwnEnd::Queued(COMPLETE);
             }
         }
         self.request_write();
@@ -237,11 +247,21 @@ impl<B: StreamNotifier> Pipe<B> {
 
     /// Sends what is queued, then ends the pipe. What arrives is dropped from now on.
     pub fn close(&self) {
+        self.close_with(COMPLETE);
+    }
+
+    /// Like [`close`](Self::close), but the other side sees a reset after the data, unless the
+    /// sending direction has already ended.
+    pub fn abort(&self) {
+        self.close_with(INCOMPLETE);
+    }
+
+    fn close_with(&self, value: usize) {
         {
             let mut state = self.state.lock();
             state.closed = true;
             if state.own_end == OwnEnd::Open {
-                state.own_end = OwnEnd::Queued;
+                state.own_end = OwnEnd::Queued(value);
             }
             let dropped = std::mem::take(&mut state.inbox).queued();
             state.grant(dropped);
@@ -307,7 +327,7 @@ impl State {
 
     /// Parses the next bytes of the stream.
     fn parse(&mut self, mut bytes: Bytes) -> Result<(), &'static str> {
-        while !bytes.is_empty() {
+        while !bytes.is_empty() && self.end.is_none() {
             if self.missing > 0 {
                 let part = bytes.split_to(bytes.len().min(self.missing));
                 self.missing -= part.len();
@@ -338,7 +358,11 @@ impl State {
                 self.sent_blocked = false;
             }
             (BLOCKED, 0) => self.peer_blocked = true,
-            (END, 0) if !self.peer_end => {
+            (END, INCOMPLETE) if !self.peer_end => {
+                self.end = Some(StreamEnd::Reset(ABORTED));
+                self.has_news = true;
+            }
+            (END, COMPLETE) if !self.peer_end => {
                 self.peer_end = true;
                 self.has_news = true;
             }
@@ -459,9 +483,9 @@ impl State {
             }
         }
         if self.out.queued() == 0 {
-            if self.own_end == OwnEnd::Queued {
+            if let OwnEnd::Queued(value) = self.own_end {
                 self.own_end = OwnEnd::Sent;
-                offer.put(header(END, 0));
+                offer.put(header(END, value));
             }
         } else if self.credit == 0 && !self.sent_blocked {
             self.sent_blocked = true;

@@ -87,6 +87,25 @@ fn a_reader_that_takes_nothing_stops_the_writer_at_the_first_window() {
 }
 
 #[test]
+fn an_abort_is_a_reset_after_all_data() {
+    for length in [0, 1, FIRST_WINDOW, 1_000_000] {
+        let (writer, reader) = (pipe(), pipe());
+        writer.send(false, |out| out.copy(&vec![7; length]));
+        writer.abort();
+        writer.close();
+        transfer_all(&writer, &reader);
+        let mut read = 0;
+        while let Some(bytes) = taken(&reader, 1, 5_000) {
+            read += bytes.len();
+            transfer_all(&writer, &reader);
+        }
+        assert_eq!(read, length);
+        assert_eq!(reader.end(), Some(StreamEnd::Reset(ABORTED)));
+        assert!(!is_over(&reader));
+    }
+}
+
+#[test]
 fn a_window_that_is_the_bottleneck_doubles_up_to_its_limit() {
     let (writer, reader) = (pipe(), pipe());
     assert_eq!(put(&writer, &[7; 2_000_000]), SendResult::Queued);

@@ -1,0 +1,53 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The process that waits for the exit of a stream's owner, because a NIF gets no exit reason.
+%%%
+%%% After an orderly exit the watcher closes the stream. The NIF monitors the watcher, and aborts a
+%%% stream that is still open when the watcher exits. Streams also work without the application, so
+%%% the watcher has no supervisor.
+-module(barrel_p2p_stream_watcher).
+
+%% API
+-export([start/2]).
+%% Internal
+-export([init/3, handle_message/2]).
+
+%% @doc Starts a watcher for `barrel_p2p_nif:stream_owner/4'. Returns when it monitors `Owner'.
+-spec start(barrel_p2p_nif:pipe(), Owner :: pid()) -> pid().
+start(Stream, Owner) ->
+    Ref = make_ref(),
+    %% With a high priority, the close precedes what others do about the exit, such as a halt.
+    Watcher = spawn_opt(?MODULE, init, [{self(), Ref}, Stream, Owner], [{priority, high}]),
+    Monitor = erlang:monitor(process, Watcher, [{tag, Ref}]),
+    receive
+        {Ref, watching} -> erlang:demonitor(Monitor, [flush]);
+        {Ref, Monitor, process, Watcher, _} -> true
+    end,
+    Watcher.
+
+-spec init({pid(), reference()}, barrel_p2p_nif:pipe(), Owner :: pid()) -> no_return().
+init({Caller, Ref}, Stream, Owner) ->
+    %% An application that stops kills the processes of its group leader.
+    true = group_leader(whereis(init), self()),
+    _ = erlang:monitor(process, Owner),
+    Caller ! {Ref, watching},
+    %% A hibernating process is small, and survives a purge of this module.
+    erlang:hibernate(?MODULE, handle_message, [Stream, Owner]).
+
+-spec handle_message(barrel_p2p_nif:pipe(), Owner :: pid()) -> ok.
+handle_message(Stream, Owner) ->
+    receive
+        {'DOWN', _, process, Owner, normal} -> close_if_owned(Stream, Owner);
+        {'DOWN', _, process, Owner, shutdown} -> close_if_owned(Stream, Owner);
+        {'DOWN', _, process, Owner, {shutdown, _}} -> close_if_owned(Stream, Owner);
+        {'DOWN', _, process, Owner, _Crash} -> ok;
+        {barrel_p2p, Stream, released} -> ok;
+        _Other -> erlang:hibernate(?MODULE, handle_message, [Stream, Owner])
+    end.
+
+close_if_owned(Stream, Owner) ->
+    case barrel_p2p_nif:stream_info(Stream) of
+        #{owner := Owner} -> barrel_p2p_nif:stream_close(Stream);
+        #{} -> ok
+    end.
