@@ -17,6 +17,8 @@
     a_local_packet_filter_ends_no_link/1,
     a_node_that_moves_to_another_network_keeps_its_channel/1,
     a_killed_node_is_noticed_by_icmp_from_its_host/1,
+    calls_to_a_stopped_node_fail_at_once_until_it_is_back/1,
+    only_lasting_reports_of_the_host_show_a_death/1,
     a_machine_behind_a_translated_address_can_be_replaced/1,
     the_record_of_a_node_follows_its_network/1
 ]).
@@ -35,6 +37,8 @@ all() ->
         a_local_packet_filter_ends_no_link,
         a_node_that_moves_to_another_network_keeps_its_channel,
         a_killed_node_is_noticed_by_icmp_from_its_host,
+        calls_to_a_stopped_node_fail_at_once_until_it_is_back,
+        only_lasting_reports_of_the_host_show_a_death,
         a_machine_behind_a_translated_address_can_be_replaced,
         the_record_of_a_node_follows_its_network
     ].
@@ -119,6 +123,49 @@ a_killed_node_is_noticed_by_icmp_from_its_host(Config) ->
     ct:pal("noticed after ~b ms", [Ms]),
     %% the idle timeout is a minute
     ?assert(Ms < 10000).
+
+%% After a burst, the host reports its closed port only once a second.
+calls_to_a_stopped_node_fail_at_once_until_it_is_back(Config) ->
+    {A, B} = start_pair(Config),
+    ok = cluster:stop(B, halt),
+    Call = fun() ->
+        {Us, {badrpc, nodedown}} = timer:tc(rpc, call, [B, erlang, node, []]),
+        Us div 1000
+    end,
+    Times = [cluster:run(A, Call) || _ <- lists:seq(1, 40)],
+    ct:pal("milliseconds until a call fails: ~w", [Times]),
+    ?assert(lists:nth(30, lists:sort(Times)) < 200),
+    B = netns:start_node(Config, ?config(machines, Config), b, atom_to_list(B), []),
+    ?assertEqual(pong, cluster:ping(A, B)).
+
+only_lasting_reports_of_the_host_show_a_death(Config) ->
+    Machines = ?config(machines, Config),
+    {A, B} = start_pair(Config),
+    Watch = fun(Ms) -> cluster:run(A, fun() -> watch_port(B, {{10, 91, 2, 2}, 9100}, Ms) end) end,
+    Reject = fun(Machine, Hook, Time) ->
+        ok = install_reject_rule(Machines, Machine, Hook),
+        Rule = "add element inet filter rejected { 17 timeout " ++ Time ++ " }",
+        ok = netns:rules(Machines, Machine, Rule)
+    end,
+    %% a paused node gives no answer that would end a series of reports
+    ok = cluster:signal(B, "STOP"),
+    Reject(router, "forward", "1h"),
+    ?assertEqual(false, Watch(4000)),
+    ok = netns:rules(Machines, router, "flush set inet filter rejected"),
+    Reject(b, "input", "1s"),
+    ?assertEqual(false, Watch(3000)),
+    ok = cluster:signal(B, "KILL"),
+    {Us, IsClosed} = timer:tc(Watch, [?WAIT_MS]),
+    ct:pal("the reports show the death after ~b ms", [Us div 1000]),
+    ?assert(IsClosed).
+
+%% Keeps dialling. Returns whether the port counts as closed within `Ms'.
+watch_port(Node, Address, Ms) ->
+    {ok, Handle} = barrel_p2p_endpoint:handle(),
+    Dialler = spawn(fun() -> cluster:poll(fun() -> net_adm:ping(Node) =:= pong end, Ms, 100) end),
+    Result = cluster:poll(fun() -> barrel_p2p_nif:node_port_closed(Handle, Address) end, Ms, 100),
+    exit(Dialler, kill),
+    Result =:= true.
 
 %%%===================================================================
 %%% Translated addresses

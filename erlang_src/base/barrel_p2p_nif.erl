@@ -986,7 +986,8 @@ dist_backlog(_Node, _Stream, _Rule) -> not_loaded().
 -spec dist_move(From :: stream(), To :: stream()) -> ok.
 dist_move(_From, _To) -> not_loaded().
 
-%% @doc Whether the dials to this address prove that no process listens there.
+%% @doc Whether the dials to this address prove that no process listens there. Poll it several
+%% times a second: once a dial was refused, each call also probes the port.
 -spec node_port_closed(node_handle(), {inet:ip_address(), inet:port_number()}) -> boolean().
 node_port_closed(_Node, _Address) -> not_loaded().
 

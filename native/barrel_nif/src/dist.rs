@@ -309,8 +309,10 @@ fn dist_move(backlog: ResourceArc<ChannelHandle>, to: ResourceArc<ChannelHandle>
 }
 
 #[rustler::nif]
-fn node_port_closed(_node: ResourceArc<NodeHandle>, _address: Term<'_>) -> bool {
-    false
+fn node_port_closed(node: ResourceArc<NodeHandle>, address: Term<'_>) -> NifResult<bool> {
+    let address = signal::parse_socket_address(address)?;
+    let endpoint = node.endpoint();
+    Ok(endpoint.is_some_and(|endpoint| endpoint.check_closed_port(address)))
 }
 
 /// A public key, or `undefined`.

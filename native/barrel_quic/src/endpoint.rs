@@ -146,6 +146,13 @@ impl Endpoint {
         }
     }
 
+    /// Whether the host of a dialled address keeps reporting its port as closed, for longer than a
+    /// firewall reload. Call it several times a second: each call also probes the port. Never blocks.
+    pub fn check_closed_port(&self, address: SocketAddr) -> bool {
+        let hub = self.hub.lock().clone();
+        hub.is_some_and(|hub| hub.check_closed_port(address))
+    }
+
     /// The port at which TCP is accepted.
     pub fn tcp_port(&self) -> Option<u16> {
         self.tcp_port

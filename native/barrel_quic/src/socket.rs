@@ -1,9 +1,10 @@
 //! The UDP sockets under the engine. An endpoint has one main socket for both IP versions, and more
 //! while links have migrated (`paths`, `routes`, `challenge`). This file binds sockets and counts their
-//! traffic. `errqueue`, `quotes` and `probe` handle ICMP errors. `tunnels`, `tcp` and `forwarding`
-//! carry datagrams where direct UDP does not.
+//! traffic. `errqueue`, `quotes`, `probe` and `closed_ports` handle ICMP errors. `tunnels`, `tcp` and
+//! `forwarding` carry datagrams where direct UDP does not.
 
 pub(crate) mod challenge;
+pub(crate) mod closed_ports;
 pub(crate) mod cut;
 pub(crate) mod errqueue;
 pub(crate) mod forwarding;
@@ -324,6 +325,7 @@ impl EndpointSocket {
         meta: &mut [RecvMeta],
     ) {
         self.count_received(meta.iter().map(|one| one.len).sum());
+        self.paths.main().note_answers(meta);
         self.paths.cut().discard(meta);
         self.paths.demultiplex(number, bufs, meta);
     }

@@ -175,7 +175,7 @@ fn start_tasks(
         tokio::spawn(catch_panic_async("token files", upkeep));
     }
     let shared = (tcp_port, Arc::clone(socket.counters()), certificate);
-    if let Some(icmp) = paths.icmp() {
+    if let Some(icmp) = paths.icmp().cloned() {
         // A panic is logged; a dead peer is noticed by the idle timeout then.
         tokio::spawn(catch_panic_async(
             "hints",

@@ -7,6 +7,7 @@
 mod admission;
 mod attempts;
 mod candidates;
+mod closed_ports;
 mod deaths;
 mod dial;
 mod entrance_dial;

@@ -9,7 +9,10 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// PINGs in a row that must stay unanswered.
+use crate::socket::closed_ports::SERIES_TIME;
+
+/// PINGs in a row that must stay unanswered. They take [`SERIES_TIME`] and two round trips. With a
+/// keep-alive every second, a killed peer is detected within 2.5 s.
 const MAX_UNANSWERED: u32 = 12;
 
 /// A report stays valid for this number of PINGs. Linux limits reports to one a second after a
@@ -19,10 +22,6 @@ const REPORT_LIFETIME: u32 = 6;
 /// Most PINGs of one check. After them the peer counts as alive, and the next report starts a new
 /// check.
 const MAX_PINGS: u32 = 3 * MAX_UNANSWERED;
-
-/// Duration of a series of PINGs, plus two round trips. Longer than a firewall reload, which takes a
-/// second. With a keep-alive every second, a killed peer is detected within 2.5 s.
-const SERIES_TIME: Duration = Duration::from_millis(1200);
 
 /// Upper limit for the round trip used here. A longer one is caused by a queue, not by the path.
 const MAX_RTT: Duration = Duration::from_secs(2);

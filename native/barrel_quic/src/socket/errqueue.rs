@@ -17,8 +17,10 @@ pub(crate) enum Report {
     /// The host at this address reports its port as closed, and quotes the start of a datagram. ICMP is
     /// not authenticated, so the report may be forged.
     PortClosed(SocketAddr, [u8; QUOTE]),
-    /// Any other report: a datagram too large for the path, a quote that is too short, or a closed port
-    /// reported by another host. A router or firewall knows nothing about the process behind the port.
+    /// The same with a quote of only this many bytes, as for a probe.
+    ShortQuote(usize),
+    /// Any other report: a datagram too large for the path, or a closed port reported by another
+    /// host. A router or firewall knows nothing about the process behind the port.
     Other,
 }
 
@@ -89,12 +91,13 @@ mod linux {
             }
             _ => None,
         });
-        let quoted = message.bytes == QUOTE;
+        let quoted = message.bytes;
         // The address of a report is the destination of the quoted datagram.
         Ok(match message.address.as_ref().and_then(address) {
-            Some(address) if quoted && reporter == Some(address.ip().to_canonical()) => {
-                Report::PortClosed(address, quote)
-            }
+            Some(address) if reporter == Some(address.ip().to_canonical()) => match quoted {
+                QUOTE => Report::PortClosed(address, quote),
+                _ => Report::ShortQuote(quoted),
+            },
             _ => Report::Other,
         })
     }

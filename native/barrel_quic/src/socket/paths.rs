@@ -231,8 +231,8 @@ impl Paths {
     }
 
     /// The closed-port reports, if `icmp_hints` is on.
-    pub(crate) fn icmp(&self) -> Option<Arc<Icmp>> {
-        self.icmp.clone()
+    pub(crate) fn icmp(&self) -> Option<&Arc<Icmp>> {
+        self.icmp.as_ref()
     }
 
     /// The addresses that a test has cut off.

@@ -2,26 +2,28 @@
 //!
 //! TCP reports both to the caller of `connect`. For UDP there are ICMP messages, but the kernel
 //! reports them only to a *connected* socket, and the endpoint's socket is not connected. So each dial
-//! also sends single bytes from a separate socket and waits for a report. QUIC drops such a byte as
-//! too short for a packet.
+//! also sends a few bytes from a separate socket and waits for a report. QUIC drops them as too
+//! short for a packet. The reports of the host itself are [recorded](super::closed_ports).
 //!
 //! The probe also shows whether datagrams leave this machine. Those for a switched-off host of the
 //! local network wait seconds for ARP, and fill the buffer of their socket meanwhile. See [`await_departure`].
 //!
-//! ICMP is not authenticated. A forged report must guess the port of the probe. It fails one dial to
-//! one address, and cannot affect a link.
+//! ICMP is not authenticated. A forged report must guess the port of the probe. It fails dials to
+//! one address until that address answers, and cannot affect a link.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
+use ring::rand::{SecureRandom, SystemRandom};
 use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
-use crate::socket::{errqueue, udp};
+use crate::socket::errqueue::{self, Report};
+use crate::socket::udp::{self, Icmp};
 
 /// When the probe is repeated, in milliseconds. A network may lose one, and a node that is stopping
 /// ignores dials for a while before its port closes.
@@ -73,6 +75,19 @@ impl Refusal {
 pub(crate) struct Local<'a> {
     pub(crate) ip: IpAddr,
     pub(crate) device: Option<&'a str>,
+    /// Records the reports. `None` if `icmp_hints` is off.
+    pub(crate) icmp: Option<&'a Icmp>,
+}
+
+/// A packet of a reserved QUIC version (RFC 9000 section 6.3), which a node answers without keeping
+/// any state. Its connection ids are random, so that a report about it cannot be guessed.
+pub(crate) fn version_request() -> Option<[u8; 1200]> {
+    let mut packet = [0; 1200];
+    SystemRandom::new().fill(&mut packet[6..23]).ok()?;
+    // The long header, the version, and the length of each connection id.
+    packet[..5].copy_from_slice(&[0xc0, 0x1a, 0x1a, 0x1a, 0x1a]);
+    (packet[5], packet[14]) = (8, 8);
+    Some(packet)
 }
 
 /// Ends when `address` is reported to refuse datagrams from `local`; never ends otherwise.
@@ -108,6 +123,13 @@ async fn send_fillers(local: Local<'_>, address: SocketAddr) -> io::Result<()> {
     };
     // The system raises this to its minimum.
     SockRef::from(&socket).set_send_buffer_size(1)?;
+    let start = Instant::now();
+    let result = send_until_departed(&socket).await;
+    record_report(local, &socket, address, &[start]);
+    result
+}
+
+async fn send_until_departed(socket: &std::net::UdpSocket) -> io::Result<()> {
     // A single quick departure proves nothing: the system may have dropped the datagram together
     // with earlier ones for that host.
     let mut departed = 0;
@@ -160,16 +182,39 @@ async fn probe(local: Local<'_>, address: SocketAddr) -> io::Result<()> {
         return Ok(());
     };
     let socket = UdpSocket::from_std(socket)?;
-    socket.send(&[0]).await?;
-    let start = Instant::now();
-    for ms in REPEATS_MS {
+    let mut sent = Vec::new();
+    let result = send_until_error(&socket, &mut sent).await;
+    record_report(local, &socket, address, &sent);
+    result
+}
+
+/// Adds the time of each probe to `sent`. The nth probe has n bytes, which identifies it in a report.
+async fn send_until_error(socket: &UdpSocket, sent: &mut Vec<Instant>) -> io::Result<()> {
+    let (start, mut repeats) = (Instant::now(), REPEATS_MS.into_iter());
+    loop {
+        sent.push(Instant::now());
+        socket.send(&FILLER[..sent.len()]).await?;
+        let Some(ms) = repeats.next() else {
+            return Err(next_error(socket).await);
+        };
         let due = start + Duration::from_millis(ms);
-        if let Ok(error) = timeout_at(due, next_error(&socket)).await {
+        if let Ok(error) = timeout_at(due, next_error(socket)).await {
             return Err(error);
         }
-        socket.send(&[0]).await?;
     }
-    Err(next_error(&socket).await)
+}
+
+/// Records the socket's report if the host itself has sent it. If the report identifies no probe, it
+/// counts as one about the first datagram.
+fn record_report(local: Local<'_>, socket: &impl AsRawFd, address: SocketAddr, sent: &[Instant]) {
+    let identified = match errqueue::next(socket) {
+        Ok(Report::ShortQuote(length)) => sent.get(length.saturating_sub(1)),
+        Ok(Report::PortClosed(..)) => None,
+        Ok(Report::Other) | Err(_) => return,
+    };
+    if let (Some(icmp), Some(sent_at)) = (local.icmp, identified.or(sent.first())) {
+        icmp.record(address, sent_at.into_std()..sent_at.into_std());
+    }
 }
 
 async fn next_error(socket: &UdpSocket) -> io::Error {
@@ -187,6 +232,7 @@ mod tests {
     const ANY: Local<'_> = Local {
         ip: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         device: None,
+        icmp: None,
     };
 
     #[tokio::test]

@@ -4,6 +4,9 @@
 //! that fits into 576 bytes (RFC 1812 section 4.3.2.3). An off-path attacker can guess the ports, but
 //! not the encrypted bytes after them.
 
+use std::ops::Range;
+use std::time::Instant;
+
 use parking_lot::Mutex;
 
 /// Bytes compared: the connection id of a QUIC packet and some of its ciphertext.
@@ -13,10 +16,13 @@ pub(crate) const QUOTE: usize = 24;
 /// datagram causes another.
 const REMEMBERED: usize = 1024;
 
+/// The beginning of a datagram, and when it was sent.
+type Sent = ([u8; QUOTE], Instant);
+
 /// The beginnings of the latest datagrams.
 pub(crate) struct Quotes {
     /// Guards a ring buffer, and the index of its next slot.
-    ring: Mutex<(Vec<[u8; QUOTE]>, usize)>,
+    ring: Mutex<(Vec<Sent>, usize)>,
 }
 
 impl Quotes {
@@ -28,6 +34,7 @@ impl Quotes {
 
     /// Remembers datagrams sent with one call, each of `segment` bytes but the last.
     pub(crate) fn sent(&self, contents: &[u8], segment: Option<usize>) {
+        let now = Instant::now();
         let mut guard = self.ring.lock();
         let (ring, next) = &mut *guard;
         for datagram in contents.chunks(segment.unwrap_or(contents.len()).max(1)) {
@@ -36,17 +43,21 @@ impl Quotes {
                 continue;
             };
             if ring.len() < REMEMBERED {
-                ring.push(*quote);
+                ring.push((*quote, now));
             } else {
-                ring[*next] = *quote;
+                ring[*next] = (*quote, now);
             }
             *next = (*next + 1) % REMEMBERED;
         }
     }
 
-    /// Whether a recently sent datagram starts with `quote`.
-    pub(crate) fn knows(&self, quote: &[u8; QUOTE]) -> bool {
-        self.ring.lock().0.contains(quote)
+    /// The first and the last time that a recent datagram started with `quote`. They differ if
+    /// packets of a handshake start alike.
+    pub(crate) fn sent_at(&self, quote: &[u8; QUOTE]) -> Option<Range<Instant>> {
+        let guard = self.ring.lock();
+        let matching = guard.0.iter().filter(|(start, _)| start == quote);
+        let times = matching.map(|(_, at)| *at);
+        Some(times.clone().min()?..times.max()?)
     }
 }
 
@@ -61,7 +72,7 @@ mod tests {
     }
 
     fn knows(quotes: &Quotes, n: usize) -> bool {
-        quotes.knows(datagram(n).first_chunk().unwrap())
+        quotes.sent_at(datagram(n).first_chunk().unwrap()).is_some()
     }
 
     #[test]
@@ -90,6 +101,6 @@ mod tests {
         let quotes = Quotes::new();
         quotes.sent(&[0; QUOTE - 1], None);
         quotes.sent(&[], None);
-        assert!(!quotes.knows(&[0; QUOTE]));
+        assert_eq!(quotes.sent_at(&[0; QUOTE]), None);
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
+use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::socket::Bound;
+use crate::socket::closed_ports::ClosedPorts;
 use crate::socket::errqueue::{self, Report};
 use crate::socket::quotes::Quotes;
 
@@ -53,6 +55,10 @@ pub(crate) struct Icmp {
     closed: Mutex<VecDeque<SocketAddr>>,
     /// The queue has a new entry.
     reported: Notify,
+    /// Guards the record of the reports, including those to probes.
+    pub(crate) ports: Mutex<ClosedPorts>,
+    /// The record has a new report.
+    recorded: Notify,
 }
 
 impl Icmp {
@@ -61,6 +67,37 @@ impl Icmp {
             quotes: Quotes::new(),
             closed: Mutex::default(),
             reported: Notify::new(),
+            ports: Mutex::default(),
+            recorded: Notify::new(),
+        }
+    }
+
+    /// Records that the host of `address` has refused a datagram that was sent within `sent_at`.
+    pub(crate) fn record(&self, address: SocketAddr, sent_at: Range<Instant>) {
+        self.ports
+            .lock()
+            .note_report(Instant::now(), address, sent_at);
+        self.recorded.notify_waiters();
+    }
+
+    /// Ends when the record lets a dial that begins now count as refused.
+    ///
+    /// # Cancel safety
+    /// Holds no state.
+    pub(crate) async fn await_presumed_refusal(&self, address: SocketAddr) {
+        let start = Instant::now();
+        loop {
+            let recorded = self.recorded.notified();
+            let due = self.ports.lock().refusal_time(start, address);
+            match due.map(|at| at.checked_duration_since(Instant::now())) {
+                None => recorded.await,
+                Some(None) => return,
+                Some(Some(rest)) => {
+                    sleep(rest).await;
+                    // If this thread was held up, the answer may still be in the socket.
+                    tokio::task::yield_now().await;
+                }
+            }
         }
     }
 
@@ -166,8 +203,9 @@ impl UdpIo {
     pub(crate) fn take_report(&self) -> io::Result<()> {
         if let Report::PortClosed(address, quote) = errqueue::next(&self.io)?
             && let Some(icmp) = &self.icmp
-            && icmp.quotes.knows(&quote)
+            && let Some(sent_at) = icmp.quotes.sent_at(&quote)
         {
+            icmp.record(address, sent_at);
             let mut closed = icmp.closed.lock();
             // Each address is queued once, so that repeated reports do not displace others.
             if closed.len() < MAX_REPORTS && !closed.contains(&address) {
@@ -176,6 +214,15 @@ impl UdpIo {
             }
         }
         Ok(())
+    }
+
+    /// Takes the sources of these datagrams out of the endpoint's record of closed ports.
+    pub(crate) fn note_answers(&self, received: &[RecvMeta]) {
+        if let Some(icmp) = &self.icmp {
+            for meta in received {
+                icmp.ports.lock().note_answer(meta.addr);
+            }
+        }
     }
 
     /// Empties the error queue, so that no later call fails for a report. Returns whether there were any.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::{Node, PacketStream, Plan, poll_until};
-use barrel_quic::seam::{Code, LinkEnd, StreamEnd};
+use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
@@ -99,6 +99,55 @@ fn reports_about_a_dead_peer_cause_no_loss_on_other_links() {
     assert_eq!(lost, [0]);
     to_living.close();
     assert!(echo.join().is_ok());
+}
+
+/// Dials a closed port once.
+fn dial_in_vain(from: &Node, address: SocketAddr) {
+    let (request, handle) = from.request(&crate::common::node("b@127.0.0.1"), &[address]);
+    let error = from.opening(request, handle).wait().err();
+    assert_eq!(error, Some(OpenError::ClosedPort(address)));
+}
+
+#[test]
+fn a_port_that_stays_closed_shows_a_death_only_with_hints() {
+    let a = Node::start("a@127.0.0.1");
+    let without_hints = Plan {
+        icmp_hints: false,
+        ..Plan::member("c@127.0.0.1")
+    }
+    .start();
+    let (_held, closed) = crate::common::closed_port();
+    dial_in_vain(&without_hints, closed);
+    let start = Instant::now();
+    dial_in_vain(&a, closed);
+    poll_until("the reports show a death", || {
+        assert!(!without_hints.endpoint.check_closed_port(closed));
+        a.endpoint.check_closed_port(closed).then_some(())
+    });
+    assert!(start.elapsed() >= Duration::from_millis(1200));
+}
+
+#[test]
+fn a_node_answers_the_check_of_a_port() {
+    let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
+    let (socket, address) = crate::common::closed_port();
+    socket
+        .set_read_timeout(Some(crate::common::DEADLINE))
+        .unwrap();
+    dial_in_vain(&a, address);
+    socket.connect(a.address()).unwrap();
+    assert!(!a.endpoint.check_closed_port(address));
+    // Packets of the dial may come first. They have version 1.
+    let mut packet = [0; 1200];
+    while packet[1] == 0 {
+        socket.recv(&mut packet).unwrap();
+    }
+    let asking = UdpSocket::bind("127.0.0.1:0").unwrap();
+    asking
+        .set_read_timeout(Some(crate::common::DEADLINE))
+        .unwrap();
+    asking.send_to(&packet, b.address()).unwrap();
+    assert_eq!(asking.recv_from(&mut packet).unwrap().1, b.address());
 }
 
 /// Sends *port unreachable* as the host of `peer` would about a datagram from

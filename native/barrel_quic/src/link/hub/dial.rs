@@ -384,7 +384,7 @@ impl Hub {
             return self.connect_from(false, address).await;
         }
         let unchecked = self.unchecked_dials.try_acquire();
-        if unchecked.is_err() {
+        if unchecked.is_err() && !self.is_host_reporting(address) {
             let departure = timeout(
                 self.attempt_time(),
                 probe::await_departure(self.probe_source(), address),
@@ -398,6 +398,7 @@ impl Hub {
             biased;
             connected = self.connect_from(own_port, address) => connected,
             error = self.await_refusal(address) => Err(error),
+            error = self.await_presumed_refusal(address) => Err(error),
         };
         match &connected {
             Ok(_) => self.unanswered.lock().note_answer(address),
@@ -417,6 +418,7 @@ impl Hub {
         probe::Local {
             ip: main.address().ip(),
             device: main.device(),
+            icmp: self.paths.icmp().map(Arc::as_ref),
         }
     }
 
