@@ -14,6 +14,7 @@
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering, idle cost and memory
+#   bash bench/apps.sh mesh N         an idle full mesh of N nodes: links, global, pg, Mnesia, a kill; about 5 minutes
 #
 # The library must be built (rebar3 compile). ERL names another erl. docs/performance.md
 # explains the figures. Nothing is left behind, even after Ctrl-C. For `history' cargo builds
@@ -70,10 +71,10 @@ case "$part" in
                 ;;
         esac
         ;;
-    cluster)
+    cluster | mesh)
         case "${2:-8}" in
             *[!0-9]* | 0 | 1)
-                echo "bench: the number of nodes must be 2 or more: make cluster N=50" >&2
+                echo "bench: the number of nodes must be 2 or more: bash bench/apps.sh $part 30" >&2
                 exit 2
                 ;;
         esac
@@ -83,6 +84,6 @@ case "$part" in
 esac
 
 begin_erlang bench "${ERL:-erl}"
-compile_erl "$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,entities,counter,reminders,streams,cluster,table,usage}.erl
+compile_erl "$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,entities,counter,reminders,streams,cluster,mesh,table,usage}.erl
 # The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main ${arguments[@]+"${arguments[@]}"}

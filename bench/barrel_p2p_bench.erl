@@ -14,6 +14,7 @@
 %%%   _tunnels                  starts pairs whose link passes a relay or TCP
 %%%   _pair                     the measurements of a pair with traffic
 %%%   _idle                     processor time of idle pairs, and memory of idle links
+%%%   _sleep                    the time of a wake, and memory of sleeping channels
 %%%   _peers                    the measurements of one node with many peers
 %%%   _node, _calls             code that runs inside the nodes
 %%%   _bare                     QUIC without the BEAM
@@ -75,7 +76,7 @@ run() ->
     {Started, Begin} = {calendar:universal_time(), erlang:monotonic_time(second)},
     {Veth, NoVeth} = veth(Plan),
     {Loopback, Datagram} = loopback(Plan),
-    Links = links(Plan),
+    Links = links(Plan) ++ wakes(Plan) ++ asleep(Plan),
     {OnPaths, Skipped} = paths(Plan),
     {Stuck, Paths} = lists:partition(fun({_, _, Metric, _}) -> Metric =:= stuck end, OnPaths),
     Samples = Veth ++ Loopback ++ Links ++ Paths,
@@ -360,12 +361,24 @@ links(Plan) ->
         false -> []
     end.
 
+wakes(Plan) ->
+    case wanted(wake, Plan) of
+        true -> barrel_p2p_bench_sleep:sample_wakes(loopback, loopback_places(), Plan);
+        false -> []
+    end.
+
+asleep(Plan) ->
+    case wanted(asleep, Plan) of
+        true -> barrel_p2p_bench_sleep:sample_memory(Plan);
+        false -> []
+    end.
+
 %%%===================================================================
 %%% On a path of 20 ms
 %%%===================================================================
 
 paths(Plan) ->
-    case [Kind || Kind <- [lossy, path, fairness], wanted(Kind, Plan)] of
+    case [Kind || Kind <- [lossy, path, path_wake, fairness], wanted(Kind, Plan)] of
         [] ->
             {[], []};
         Kinds ->
@@ -389,6 +402,11 @@ on_paths(lossy, #plan{path_warm_ms = Warm, path_run_ms = Run} = Plan) ->
     end);
 on_paths(path, Plan) ->
     lists:append([on_path(Loss, Plan) || Loss <- Plan#plan.losses]);
+on_paths(path_wake, Plan) ->
+    OnPath = Plan#plan{carriers = path_carriers(Plan)},
+    barrel_p2p_bench_place:with_path(path_settings(0), fun(Places) ->
+        barrel_p2p_bench_sleep:sample_wakes({path, 0}, Places, OnPath)
+    end);
 on_paths(fairness, Plan) ->
     print("beside one TCP flow: "),
     Samples = beside_tcp(Plan),

@@ -9,11 +9,9 @@
 -module(barrel_p2p_bench_cluster).
 
 %% API
--export([main/0]).
+-export([main/0, run/2, percentile/2, at_once/1, print/2]).
 %% On the nodes
 -export([watch/0, seen/2, bytes/0, work/0]).
-%% For tests
--export([percentile/2]).
 
 -define(WAIT_MS, 300000).
 %% The number of registrations. They are made in sequence, each by another node.
@@ -23,13 +21,18 @@
 %% @doc The number of nodes is the value of `-nodes'.
 -spec main() -> no_return().
 main() ->
+    run([], fun report/1).
+
+%% @doc Starts the nodes with these further arguments and without joining them, runs `Report', and halts.
+-spec run(Args :: [string()], Report :: fun((barrel_p2p_test_cluster:cluster()) -> term())) -> no_return().
+run(Args, Report) ->
     {ok, [[Text]]} = init:get_argument(nodes),
     N = list_to_integer(Text),
-    case timer:tc(fun() -> barrel_p2p_test_cluster:start(N, options()) end) of
+    case timer:tc(fun() -> barrel_p2p_test_cluster:start(N, options(Args)) end) of
         {Micros, {ok, Cluster}} ->
             print("~b nodes on ~b processors, OTP ~s", [N, erlang:system_info(logical_processors), erlang:system_info(otp_release)]),
             print("started within ~.1f s", [Micros / 1.0e6]),
-            report(Cluster),
+            _ = Report(Cluster),
             ok = barrel_p2p_test_cluster:stop(Cluster),
             halt(0);
         {_, {error, Reason}} ->
@@ -37,15 +40,14 @@ main() ->
             halt(1)
     end.
 
-options() ->
+options(MoreArgs) ->
     %% small VMs
     Args = ["+S", "1:1", "+SDcpu", "1:1", "+SDio", "1", "+A", "1", "+P", "4096", "+Q", "1024", "-boot", "no_dot_erlang"],
     #{
         join => false,
         dir => filename:absname("nodes"),
         timeout => ?WAIT_MS,
-        args => Args,
-        env => [{active_size, 5}]
+        args => Args ++ MoreArgs
     }.
 
 %%%===================================================================
@@ -178,7 +180,7 @@ bytes() ->
 %%% Internal
 %%%===================================================================
 
-%% @private The percentile by nearest rank.
+%% @doc The percentile by nearest rank.
 -spec percentile(1..100, [number(), ...]) -> number().
 percentile(Percent, Values) ->
     Sorted = lists:sort(Values),
@@ -191,6 +193,8 @@ milliseconds(Micros) -> [percentile(P, Micros) / 1.0e3 || P <- [50, 99, 100]].
 call(Cluster, Node, Module, Function, Arguments) ->
     barrel_p2p_test_cluster:call(Cluster, Node, Module, Function, Arguments).
 
+%% @doc Runs the functions in parallel, and returns their results in order.
+-spec at_once([fun(() -> Result)]) -> [Result].
 at_once(Funs) ->
     Running = [spawn_monitor(fun() -> exit({done, Fun()}) end) || Fun <- Funs],
     [
@@ -201,5 +205,7 @@ at_once(Funs) ->
      || {Pid, Monitor} <- Running
     ].
 
+%% @doc Prints one line of a report.
+-spec print(io:format(), [term()]) -> ok.
 print(Format, Args) ->
     io:format("    " ++ Format ++ "~n", Args).

@@ -94,11 +94,19 @@ message_rows() ->
             (time(turn_max, "longest turn on a scheduler", "ms", 1000, 2))#{figure := max},
             cost(turns_long, "turns over 1 ms", "per million", "1/1000000"),
             time(first_contact, "first contact", "ms", 1000, 1),
+            time(warm_contact, "first contact, code loaded", "ms", 1000, 1),
+            time(wake, "wake without a link", "ms", 1000, 1),
+            cost(wake_ratio, "wake / first contact, code loaded", "times", "1"),
             cost(idle_cpu, "idle pair, connected", "ms/min", "ms/min"),
             cost(idle_cpu_alone, "idle pair, not connected", "ms/min", "ms/min"),
             cost(link_memory, "idle link, all memory", "KiB", "KiB"),
             cost(link_vm, "idle link, memory of the VM", "KiB", "KiB"),
             cost(link_native, "idle link, native memory", "KiB", "KiB"),
+            cost(awake_memory, "awake channel and link, all memory", "KiB", "KiB"),
+            cost(awake_vm, "awake channel and link, memory of the VM", "KiB", "KiB"),
+            cost(asleep_memory, "sleeping channel, all memory", "KiB", "KiB"),
+            cost(asleep_vm, "sleeping channel, memory of the VM", "KiB", "KiB"),
+            cost(asleep_ratio, "sleeping / awake, all memory", "times", "1"),
             rate(share, "share beside one TCP flow", "%", 1, "%")
         ].
 

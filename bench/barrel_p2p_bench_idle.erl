@@ -8,7 +8,7 @@
 -include("barrel_p2p_bench.hrl").
 
 %% API
--export([sample_cpu/3, sample_links/1]).
+-export([sample_cpu/3, sample_links/1, memory/1]).
 
 %% Delay between the last connect and the reading of memory.
 -define(SETTLE_MS, 2000).
@@ -84,7 +84,9 @@ carrier_links(Carrier, #plan{links = Count}) ->
             exit({cannot_measure, "links", Carrier, {connected, Few, of_these, length(Peers)}})
     end.
 
-%% Collects twice, because memory that the first collection frees returns to the system with a delay.
+%% @doc Returns the anonymous memory of a node in KiB, and that of its VM in bytes. Collects twice,
+%% because memory that the first collection frees returns to the system with a delay.
+-spec memory(barrel_p2p_bench_place:vm()) -> {pos_integer() | unknown, pos_integer()}.
 memory(Hub) ->
     timer:sleep(?SETTLE_MS),
     _ = vm_memory(Hub),

@@ -5,8 +5,8 @@
 # BEAM, in one run, on one Erlang/OTP and one machine, and says which targets are
 # met. bench/README.md says what each figure means.
 #
-#   bash bench/run.sh                 about 25 minutes
-#   bash bench/run.sh --quick         about 6 minutes: does everything work?
+#   bash bench/run.sh                 about 35 minutes
+#   bash bench/run.sh --quick         about 12 minutes: does everything work?
 #   bash bench/run.sh --only calls256,pinned --rounds 2     one row in 20 s (needs root)
 #   bash bench/run.sh --join          instead, 3 minutes: a node joins over a slow line (needs root)
 #   bash bench/run.sh --paths         instead, 5 minutes: difficult paths beside inet_tcp (needs root)
@@ -22,7 +22,8 @@
 #   --only A,B         ONLY=A,B       some of calls1,calls16,calls256,erpc,paced,veth_bulk,fan_out,spread,serial,
 #                                     or veth for these nine,
 #                                     which pinned or unpinned limits to one scene; lossy,rtt,messages,bulk,
-#                                     rtt_under_bulk,first_contact,rtt_links,rtt_computing,turns,idle,links,path,fairness;
+#                                     rtt_under_bulk,first_contact,rtt_links,rtt_computing,turns,idle,links,path,fairness,
+#                                     wake,path_wake,asleep;
 #                                     with --paths some of reordering,longer_lossy,longer,deep_queue,short_queue,bbr,many_senders
 #   --flags FLAGS      VM_FLAGS=FLAGS further flags of erl for all nodes, such as "+sbwt none"
 #   --out DIR          OUT=DIR        where the results go, else bench/out
