@@ -82,6 +82,8 @@ the_samples_match_the_state_of_the_node(Config) ->
     ?assertEqual(1, Value(barrel_p2p_group_memberships, [chat, local])),
     ?assertEqual(1, Value(barrel_p2p_events_total, [node_up])),
     ?assertEqual(3, Value(erlang_vm_dist_node_state, [B])),
+    ?assertEqual(1, Value(barrel_p2p_channels, [awake])),
+    ?assertEqual(0, Value(barrel_p2p_channel_asleep, [B])),
     ?assert(Value(barrel_p2p_handshakes_total, [accepted]) >= 1),
     _ = os:type() =:= {unix, linux} andalso ?assert(is_integer(Value(barrel_p2p_udp_dropped_total, []))),
     OfLink = [rtt_seconds, window_bytes, sent_bytes_total, received_bytes_total, sent_packets_total, streams],

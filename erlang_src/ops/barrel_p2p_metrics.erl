@@ -121,6 +121,9 @@ catalogue() ->
         {barrel_p2p_remote_atoms, gauge, [], "atoms created for terms from other nodes, limited by max_remote_atoms"},
         {barrel_p2p_streams, gauge, [], "open streams of applications"},
         {barrel_p2p_stream_waiting_bytes, gauge, [direction], "bytes of application streams that wait to be sent or read"},
+        {barrel_p2p_channels, gauge, [state], "channels: awake, falling_asleep, asleep or waking"},
+        {barrel_p2p_channel_asleep, gauge, [peer], "1 if the channel to a peer is asleep, else 0"},
+        {barrel_p2p_channel_sleeps_total, counter, [peer], "times that the channel to a peer has fallen asleep"},
         {erlang_vm_dist_node_state, gauge, [peer], "state of a distribution channel: pending 1, up_pending 2, up 3"},
         {erlang_vm_dist_recv_cnt, gauge, [peer], "packets received on a distribution channel"},
         {erlang_vm_dist_send_cnt, gauge, [peer], "packets sent on a distribution channel"},
@@ -148,7 +151,7 @@ text() ->
 samples() ->
     lists:foldl(fun maps:merge/2, #{}, [
         endpoint(), links(), trust(), tokens(barrel_p2p_node_state:tokens()), members(), tree(), stores(), groups(), leaders(), partitions(),
-        entities(), reminders(), streams(), channels()
+        entities(), reminders(), streams(), channel_states(), channels()
     ]).
 
 %%%===================================================================
@@ -367,6 +370,22 @@ streams() ->
             {[recv], lists:sum([Waiting || #{waiting := Waiting} <- Streams])}
         ]
     }.
+
+channel_states() ->
+    Channels = barrel_p2p_dist_ctrl:states(),
+    #{
+        barrel_p2p_channels => [
+            {[State], length([1 || #{state := Actual} <- Channels, Actual =:= State])}
+         || State <- [awake, falling_asleep, asleep, waking]
+        ],
+        barrel_p2p_channel_asleep =>
+            [{[Node], asleep(State)} || #{node := Node, state := State} <- Channels],
+        barrel_p2p_channel_sleeps_total =>
+            [{[Node], Sleeps} || #{node := Node, sleeps := Sleeps} <- Channels]
+    }.
+
+asleep(asleep) -> 1;
+asleep(_State) -> 0.
 
 %% `node_info' calls net_kernel, so it is used only for existing channels: the node may not be distributed.
 channels() ->

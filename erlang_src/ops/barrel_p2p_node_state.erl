@@ -7,14 +7,16 @@
 -module(barrel_p2p_node_state).
 
 %% API
--export([links/0, connections/0, members/1, count_members/0, tokens/0]).
--export([scopes/1, maps/0, maps_with_stats/0, leaders/0, leaders/1, with_name/1]).
+-export([links/0, channels/0, count_asleep/1, connections/0, members/1, count_members/0]).
+-export([tokens/0, scopes/1, maps/0, maps_with_stats/0, leaders/0, leaders/1, with_name/1]).
 
--export_type([connections/0, member/0, tokens/0, scope/0, replicated_map/0, leader/0]).
+-export_type([channels/0, connections/0, member/0, tokens/0, scope/0, replicated_map/0, leader/0]).
 
+%% `undefined' for a channel of another carrier.
+-type channels() :: #{node() => barrel_p2p_dist_sleep:state() | undefined}.
 -type connections() :: #{
     neighbours := #{node() => true},
-    channels := #{node() => true},
+    channels := channels(),
     links := #{Name :: binary() => map()},
     %% the shortest round trip to each peer, also over a link that is being replaced
     rtts := #{Name :: binary() => Microseconds :: non_neg_integer()}
@@ -27,6 +29,7 @@
     addresses := [barrel_p2p_discovery:address()],
     neighbour := boolean(),
     channel := boolean(),
+    channel_state := barrel_p2p_dist_sleep:state() | undefined,
     link := map() | undefined,
     rtt_us := non_neg_integer() | undefined
 }.
@@ -72,10 +75,21 @@ connections() ->
     Links = barrel_p2p_endpoint:links(),
     #{
         neighbours => maps:from_keys(Active, true),
-        channels => maps:from_keys(nodes(connected), true),
+        channels => channels(),
         links => staying(Links),
         rtts => maps:from_list(lists:reverse(lists:sort([{Name, Rtt} || #{name := Name, client := false, rtt_us := Rtt} <- Links])))
     }.
+
+%% @doc Returns the state of the channel to each connected node.
+-spec channels() -> channels().
+channels() ->
+    States = [{Node, State} || #{node := Node, state := State} <- barrel_p2p_dist_ctrl:states()],
+    maps:merge(maps:from_keys(nodes(connected), undefined), maps:from_list(States)).
+
+%% @doc Returns how many of these channels are asleep.
+-spec count_asleep(channels()) -> non_neg_integer().
+count_asleep(Channels) ->
+    length([Node || {Node, asleep} <- maps:to_list(Channels)]).
 
 %% @doc Returns this node, and then the other members in no order.
 -spec members(connections()) -> [member(), ...].
@@ -85,6 +99,7 @@ members(#{neighbours := Neighbours, channels := Channels, links := Links, rtts :
             node => Node,
             neighbour => is_map_key(Node, Neighbours),
             channel => is_map_key(Node, Channels),
+            channel_state => maps:get(Node, Channels, undefined),
             link => maps:get(atom_to_binary(Node), Links, undefined),
             rtt_us => maps:get(atom_to_binary(Node), Rtts, undefined)
         }

@@ -145,10 +145,10 @@ function placeLabel(label, style, angle, size, layout) {
 }
 
 function drawEdge(figure, rate, layout) {
-  const {neighbour, channel, path, rtt_us: rtt} = figure.member;
+  const {neighbour, channel, channel_state: state, path, rtt_us: rtt} = figure.member;
   const bytes = rate ? rate.sent + rate.received : 0;
   const classes = {edge: true, neighbour, open: channel, linked: rtt !== null, tunnelled: path === 'relay' || path === 'tcp',
-    busy: bytes > BUSY_RATE, inbound: rate?.received > rate?.sent};
+    asleep: state === 'asleep' || state === 'waking', busy: bytes > BUSY_RATE, inbound: rate?.received > rate?.sent};
   setAttributes(figure.edge, {class: Object.keys(classes).filter(name => classes[name]).join(' ')});
   const hasRoom = neighbour || (layout.labels === 'level' && (channel || !layout.narrow));
   setAttributes(figure.rtt, {visibility: rtt !== null && hasRoom ? 'visible' : 'hidden'});

@@ -42,6 +42,7 @@ function drawTotals(frame) {
   const totals = {members: members.total - members.unreachable, neighbours, channels, services: services.total, groups: groups.total, maps: maps.total};
   for (const [name, total] of Object.entries(totals)) setText(byId(`total-${name}`), formatCount(total));
   setText(byId('total-unreachable'), members.unreachable ? `${formatCount(members.unreachable)} down` : '');
+  setText(byId('total-asleep'), frame.channels_asleep ? `${formatCount(frame.channels_asleep)} asleep` : '');
   const traffic = rates.get(frame.node);
   setText(byId('total-traffic'), traffic ? formatRate(traffic.sent + traffic.received) : '–');
   byId('traffic-history').replaceChildren(sparkline(traffic?.history ?? [], HISTORY));

@@ -109,7 +109,8 @@ function drawFindings(findings) {
 function memberBadges(member, own) {
   if (member.name === own) return [badge('own', 'this node')];
   if (member.status !== 'up') return [badge('unreachable')];
-  const kinds = [member.neighbour ? 'neighbour' : member.rtt_us !== null && 'link', member.channel && 'channel'].filter(Boolean);
+  const channel = ['asleep', 'waking'].includes(member.channel_state) ? member.channel_state : 'channel';
+  const kinds = [member.neighbour ? 'neighbour' : member.rtt_us !== null && 'link', member.channel && channel].filter(Boolean);
   return kinds.length ? kinds.map(kind => badge(kind)) : [dash()];
 }
 

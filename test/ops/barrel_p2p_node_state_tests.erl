@@ -33,6 +33,7 @@ the_command_members_agrees_with_member_info() ->
             rtt_us => Rtt,
             path => undefined,
             relay => undefined,
+            channel_state => undefined,
             tags => maps:get(tags, Info),
             address => [<<"127.0.0.1:9100">>],
             fingerprint => barrel_p2p_dist_keys:fingerprint_text(Key)
@@ -50,11 +51,12 @@ a_member_has_its_own_connections() ->
     Link = #{rtt_us => 70},
     [Own | Others] = barrel_p2p_node_state:members(#{
         neighbours => #{A => true},
-        channels => #{B => true},
+        channels => #{B => asleep},
         links => #{atom_to_binary(A) => Link},
         rtts => #{atom_to_binary(A) => 70, atom_to_binary(B) => 90}
     }),
     ?assertMatch(#{node := Node, status := up, key := undefined} when Node =:= node(), Own),
+    ?assertEqual([B], [N || #{node := N, channel_state := asleep} <- Others]),
     ?assertEqual(
         [{A, true, false, Link, 70}, {B, false, true, undefined, 90}, {C, false, false, undefined, undefined}],
         lists:sort([{N, Near, Open, L, Rtt} || #{node := N, neighbour := Near, channel := Open, link := L, rtt_us := Rtt} <- Others])

@@ -17,10 +17,17 @@ ping([Name], Timeout) ->
         [_, {Microseconds, Node}] -> {ok, maps:merge(#{node => Node, rtt_us => Microseconds}, path(Node))}
     catch
         error:{erpc, Reason} ->
-            case Reason =:= timeout andalso lists:member(Node, nodes(connected)) of
+            case Reason =:= timeout andalso is_reached(Node) of
                 true -> {error, io_lib:format("~ts is connected, and did not answer within ~b ms", [Name, Timeout])};
                 false -> {error, explain_unreachable(Node, Start)}
             end
+    end.
+
+%% A channel that cannot wake is in `nodes()', although no packet reaches its peer.
+is_reached(Node) ->
+    case barrel_p2p_node_state:channels() of
+        #{Node := waking} -> barrel_p2p_path_stats:summary(Node) =/= {error, not_connected};
+        Channels -> is_map_key(Node, Channels)
     end.
 
 %% A channel of another carrier does not use the link.

@@ -20,6 +20,7 @@ status([], _) ->
     {ok, Version} = application:get_key(barrel_p2p, vsn),
     {Uptime, _} = erlang:statistics(wall_clock),
     #{links := Links, endpoint := Endpoint} = barrel_p2p:info(),
+    Channels = barrel_p2p_node_state:channels(),
     Admission = maps:merge(trust(), cluster()),
     {ok, maps:merge(maps:merge(endpoint(Endpoint), Admission), #{
         node => node(),
@@ -32,7 +33,8 @@ status([], _) ->
         members => length(barrel_p2p:members()),
         neighbours => length(barrel_p2p:active_view()),
         links => length(Links),
-        channels => length(nodes(connected)),
+        channels => map_size(Channels),
+        channels_asleep => barrel_p2p_node_state:count_asleep(Channels),
         services => length(barrel_p2p:list_services()),
         maps => length(barrel_p2p_node_state:maps())
     })}.
@@ -71,7 +73,8 @@ members([], _) ->
     {ok, [member(Member) || {_, Member} <- lists:ukeysort(1, [{Node, M} || #{node := Node, key := <<_/binary>>} = M <- Members])]}.
 
 member(#{node := Node, key := Key, addresses := Addresses, rtt_us := Rtt, link := Link} = Member) ->
-    (maps:merge(maps:with([node, status, neighbour, channel, rtt_us], Member), path(Link)))#{
+    Shown = maps:with([node, status, neighbour, channel, channel_state, rtt_us], Member),
+    (maps:merge(Shown, path(Link)))#{
         link => Rtt =/= undefined,
         tags => barrel_p2p_member_tags:lookup(Node),
         address => [barrel_p2p_admin_text:address(A) || A <- Addresses],

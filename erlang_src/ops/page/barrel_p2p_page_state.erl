@@ -41,6 +41,7 @@ read() ->
         traffic => traffic(),
         neighbours => map_size(Neighbours),
         channels => map_size(Channels),
+        channels_asleep => barrel_p2p_node_state:count_asleep(Channels),
         members => members(barrel_p2p_node_state:members(Connections)),
         links => links(Links),
         tokens => tokens(barrel_p2p_doctor_token:facts()),
@@ -103,7 +104,7 @@ rank(#{status := unreachable, node := Node}) -> Node;
 rank(#{neighbour := Neighbour, channel := Channel, link := Link, node := Node}) -> {not Neighbour, not Channel, Link =:= undefined, Node}.
 
 member_row(#{node := Node, addresses := Addresses, link := Link} = Member) ->
-    (maps:with([status, neighbour, channel], Member))#{
+    (maps:with([status, neighbour, channel, channel_state], Member))#{
         name => label(Node),
         address => first_address(Addresses),
         rtt_us => rtt(Link),

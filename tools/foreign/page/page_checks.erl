@@ -37,6 +37,7 @@ main([Program, Address, Results]) ->
         {"services, groups, maps, leaders, entities and throughput appear", fun shows_contents/1},
         {"names that look like HTML stay text", fun keeps_text/1},
         {"looking opens no channel, and an idle one closes", fun shows_channels/1},
+        {"a channel falls asleep while the page shows it", fun shows_sleeping_channel/1},
         {"a killed node disappears without a reload", fun drops_killed_node/1},
         {"nothing is wider than a window of 380 pixels", fun fits_narrow_window/1},
         {"the browser loads nothing else, and refuses to parse strings as HTML", fun enforces_policy/1},
@@ -98,6 +99,13 @@ shows_channels(#{browser := Browser, nodes := [First, Second | _] = Nodes} = Con
     await(Browser, ["document.querySelector('#graph .edge.open') && ", has_text(events, "Channel to node02 opened")]),
     true = call(Context, First, erlang, exit, [Caller, kill]),
     await(Browser, ["!document.querySelector('#graph .edge.open') && ", has_text(events, "Channel to node02 closed")]).
+
+%% All nodes are neighbours here, so the channel sleeps only if it is forced to.
+shows_sleeping_channel(#{browser := Browser, nodes := [First, _, Third, _]} = Context) ->
+    [true = call(Context, Node, os, putenv, ["BARREL_P2P_FORCE_SLEEP_MS", "1500"]) || Node <- [First, Third]],
+    _ = call(Context, First, erlang, spawn, [erpc, call, [Third, timer, sleep, [infinity]]]),
+    await(Browser, "document.querySelectorAll('#graph .edge.asleep, #members .badge.asleep').length === 2"),
+    await(Browser, has_text('total-asleep', "1 asleep")).
 
 drops_killed_node(#{browser := Browser, cluster := Cluster, nodes := Nodes}) ->
     Victim = lists:last(Nodes),
