@@ -7,7 +7,7 @@
 -module(barrel_p2p_dist_ctrl).
 
 %% API
--export([outputs/0, channels/0, states/0, queues/0, find/1]).
+-export([outputs/0, channels/0, states/0, queues/0, received/0, find/1]).
 -export([wake/1, wake_all/0, net_kernel_terminated/0]).
 %% For the owner of a channel
 -export([tick/1, getstat/1]).
@@ -76,6 +76,16 @@ queues() ->
 queued(Stream) ->
     {ok, _Received, _Sent, Queued} = barrel_p2p_nif:dist_stat(Stream),
     Queued.
+
+%% @doc The packets that each channel has received. Unlike the count of {@link getstat/1}, this one
+%% stands still while the channel is asleep.
+-spec received() -> [{node(), non_neg_integer()}].
+received() ->
+    [{Node, received(Row)} || #{node := Node} = Row <- rows()].
+
+received(#{stream := Stream, received := Former}) ->
+    {ok, Received, _Sent, _Queued} = barrel_p2p_nif:dist_stat(Stream),
+    Former + Received.
 
 %% @doc Returns the row of the channel to a node.
 -spec find(node()) -> {ok, row()} | error.

@@ -394,10 +394,11 @@ channels() ->
     ),
     Infos = [{Node, Info} || {Node, _} <- Controllers, {ok, Info} <- [net_kernel:node_info(Node)]],
     Collect = fun(Key) -> [{[Node], Value} || {Node, Info} <- Infos, {K, Value} <- Info, K =:= Key, is_integer(Value)] end,
+    Received = maps:from_list(barrel_p2p_dist_ctrl:received()),
     Process = fun(Key) -> [{[Node], Value} || {Node, Pid} <- Controllers, {_, Value} <- [process_info(Pid, Key)]] end,
     #{
         erlang_vm_dist_node_state => [{[Node], state(proplists:get_value(state, Info))} || {Node, Info} <- Infos],
-        erlang_vm_dist_recv_cnt => Collect(in),
+        erlang_vm_dist_recv_cnt => [{[Node], maps:get(Node, Received, In)} || {[Node], In} <- Collect(in)],
         erlang_vm_dist_send_cnt => Collect(out),
         erlang_vm_dist_send_pend_bytes => [{[Node], Queued} || {Node, Queued} <- barrel_p2p_dist_ctrl:queues()],
         erlang_vm_dist_proc_memory_bytes => Process(memory),
