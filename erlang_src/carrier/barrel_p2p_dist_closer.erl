@@ -43,6 +43,8 @@ close(Sleeper, Ticket, Deadline, PauseMs) ->
             barrel_p2p_nif:dist_close(Stream);
         gone ->
             ok;
+        distrusted ->
+            notify_distrusted(Sleeper);
         unanswered ->
             ok = pause(PauseMs),
             case is_needed(Sleeper) of
@@ -63,8 +65,18 @@ resume(Sleeper, Ticket) ->
         %% A firewall of the peer can look like a closed port.
         {error, Failure} when Failure =:= timeout; Failure =:= closed_port ->
             unanswered;
+        {error, {auth, Code}} when Code =:= unknown_key; Code =:= changed_key; Code =:= distrusted ->
+            distrusted;
         {error, _} ->
             gone
+    end.
+
+%% No stream reaches a peer whose pin was removed. If it is still in the directory, the refused key
+%% is that of another node at its address.
+notify_distrusted(#{node := Node}) ->
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, _Member} -> ok;
+        {error, not_found} -> barrel_p2p_dist_watch:alert_members()
     end.
 
 send_backlog(_Sleeper, _Stream, 0) -> ok;

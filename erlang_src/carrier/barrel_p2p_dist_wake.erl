@@ -18,6 +18,8 @@
 -type sleeper() :: #{
     node := node(),
     peer := barrel_p2p_nif:peer(),
+    %% that of the member's record, which also rises when only its application restarts
+    incarnation := non_neg_integer() | undefined,
     address := barrel_p2p_discovery:address(),
     endpoint := barrel_p2p_nif:node_handle(),
     backlog := barrel_p2p_nif:stream()
@@ -27,6 +29,8 @@
 %% The pause after a failed attempt, and between two looks at the evidence. Time is counted in these
 %% steps, so that a pause of this node does not count against the peer.
 -define(STEP_MS, 100).
+%% The pause after a refusal, which has cost both ends a handshake.
+-define(REFUSED_MS, 1000).
 %% Refusals that come from the peer itself, and that also end a link.
 -define(VERDICTS, [changed_key, unknown_key, distrusted, token_expired, token_revoked]).
 
@@ -44,6 +48,7 @@ prepare(Node, Stream, Rule, Endpoint) ->
             {ok, #{
                 node => Node,
                 peer => barrel_p2p_nif:dist_peer(Stream),
+                incarnation => record_incarnation(Node),
                 address => Address,
                 endpoint => Endpoint,
                 backlog => Backlog
@@ -93,18 +98,34 @@ await_up(Stream, Sleeper, LeftMs) ->
         end
     end.
 
-handle_failure(Reason, Sleeper, LeftMs) ->
-    case is_verdict(Reason) of
+%% A conflict passes when the other link has ended.
+handle_failure({auth, Code}, Sleeper, LeftMs) when Code =:= conflict; Code =:= {refused, conflict} ->
+    retry(Sleeper, ?REFUSED_MS, LeftMs - ?REFUSED_MS);
+%% A refusal without a verdict may come from a stranger at one of the addresses. It counts only
+%% after a new incarnation, or if it lasts.
+handle_failure({auth, _} = Reason, #{node := Node, incarnation := Known} = Sleeper, LeftMs) ->
+    IsLast = LeftMs =< 2 * ?REFUSED_MS,
+    case is_verdict(Reason) orelse IsLast orelse has_new_incarnation(Node, Known) of
         true -> {error, Reason};
-        false -> retry(Sleeper, LeftMs - ?STEP_MS)
-    end.
+        false -> retry(Sleeper, ?REFUSED_MS, LeftMs - ?REFUSED_MS)
+    end;
+handle_failure(_Reason, Sleeper, LeftMs) ->
+    retry(Sleeper, ?STEP_MS, LeftMs - ?STEP_MS).
 
 is_verdict({auth, {refused, Code}}) -> lists:member(Code, ?VERDICTS);
-is_verdict({auth, Code}) -> lists:member(Code, ?VERDICTS);
-is_verdict(_Reason) -> false.
+is_verdict({auth, Code}) -> lists:member(Code, ?VERDICTS).
 
-retry(Sleeper, LeftMs) ->
-    timer:sleep(?STEP_MS),
+has_new_incarnation(Node, Known) ->
+    not lists:member(record_incarnation(Node), [Known, undefined]).
+
+record_incarnation(Node) ->
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, #{incarnation := Incarnation}} -> Incarnation;
+        {error, not_found} -> undefined
+    end.
+
+retry(Sleeper, PauseMs, LeftMs) ->
+    timer:sleep(PauseMs),
     case find_failure(Sleeper, LeftMs) of
         none -> attempt(Sleeper, LeftMs);
         Failure -> {error, Failure}

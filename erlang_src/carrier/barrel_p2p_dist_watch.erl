@@ -12,14 +12,16 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, can_watch/1, watch/1]).
+-export([start_link/0, can_watch/1, watch/1, alert_members/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
--type state() :: idle | watching.
+-type state() :: idle | {watching, Timer :: reference()}.
 
 %% The watchdog expires after this part of `net_ticktime', and is postponed twice as often.
 -define(PARTS, 8).
+%% Long enough for Rust to find an expired watchdog.
+-define(ALERT_MS, 3000).
 
 %%%===================================================================
 %%% API
@@ -41,6 +43,11 @@ watch(Node) ->
     ok = gen_server:cast(?MODULE, {watch, Node}),
     Monitor.
 
+%% @doc Lets the watchdog expire, so that all members wake their channels to this node.
+-spec alert_members() -> ok.
+alert_members() ->
+    gen_server:cast(?MODULE, alert_members).
+
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
@@ -58,17 +65,20 @@ handle_cast({watch, Node}, State) ->
     case {can_watch(Node), State} of
         {true, idle} ->
             {noreply, postpone()};
-        {true, watching} ->
-            {noreply, watching};
+        {true, {watching, _Timer}} ->
+            {noreply, State};
         {false, _} ->
             ok = barrel_p2p_dist_ctrl:wake(Node),
             {noreply, State}
     end;
+handle_cast(alert_members, _State) ->
+    _ = set_watchdog(1),
+    {noreply, {watching, erlang:start_timer(?ALERT_MS, self(), postpone)}};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
-handle_info(postpone, watching) ->
+handle_info({timeout, Timer, postpone}, {watching, Timer}) ->
     case lists:all(fun(#{state := State}) -> State =:= awake end, barrel_p2p_dist_ctrl:states()) of
         true ->
             _ = set_watchdog(infinity),
@@ -82,8 +92,7 @@ handle_info(_Message, State) ->
 postpone() ->
     Ms = barrel_p2p_ticktime:seconds() * 1000 div ?PARTS,
     _ = set_watchdog(Ms),
-    _ = erlang:send_after(Ms div 2, self(), postpone),
-    watching.
+    {watching, erlang:start_timer(Ms div 2, self(), postpone)}.
 
 set_watchdog(Ms) ->
     case barrel_p2p_endpoint:handle() of
