@@ -67,6 +67,7 @@
     F(node_acceptor,          2) \
     F(node_secret,            3) \
     F(node_info,              1) \
+    F(node_last_links,        1) \
     F(node_links,             1) \
     F(node_path_report,       1) \
     F(node_sources,           2) \

@@ -155,10 +155,13 @@ only_channels_between_members_that_are_no_neighbours_sleep(Config) ->
     end,
     true = cluster:await(A, IsSettled, ?SOON),
     ?assertEqual(0, cluster:call(A, sleeping, sleeps, [Stranger])),
+    {ok, Unlinked} = cluster:await(A, fun() -> find_unlinked(Others) end, ?SOON),
+    ?assertMatch({ok, #{path := direct}}, cluster:call(A, barrel_p2p_path_stats, summary, [Unlinked])),
     Inbox = start_inbox(A),
     ?assertEqual(yes, cluster:call(A, global, register_name, [inbox, Inbox])),
     [?assertEqual(Inbox, cluster:call(Node, global, whereis_name, [inbox])) || Node <- Others],
     true = cluster:await(A, IsSettled, ?SOON),
+    ?assertEqual(ok, cluster:call(A, barrel_p2p, migrate_peer, [Unlinked])),
     ok = cluster:call(A, barrel_p2p, leave, []),
     [ok = sleeping:await_state(awake, A, Node) || Node <- Others],
     ?assertEqual([], nodedowns(A)).
@@ -184,6 +187,12 @@ sleeping_pair(Config) ->
     ok = sleeping:await_state(asleep, A, B),
     lists:foreach(fun cluster:forget_events/1, Nodes),
     Nodes.
+
+find_unlinked(Nodes) ->
+    case Nodes -- [binary_to_atom(Name) || #{name := Name} <- barrel_p2p_endpoint:links()] of
+        [Node | _] -> {ok, Node};
+        [] -> false
+    end.
 
 nodedowns(Node) ->
     [Event || {nodedown, _, _} = Event <- cluster:events(Node)].

@@ -105,6 +105,7 @@
     node_secret/3,
     node_info/1,
     node_links/1,
+    node_last_links/1,
     node_path_report/1,
     node_sources/2,
     node_identify/4,
@@ -729,6 +730,10 @@ node_info(_Node) -> not_loaded().
 %% `path' is `direct', `tcp' or `relay'. With the last, `relay' is the relay's name, and `address' is as the relay sees it.
 -spec node_links(node_handle()) -> [map()].
 node_links(_Node) -> not_loaded().
+
+%% @doc For the peer of each backlog, returns the latest link that has ended.
+-spec node_last_links(node_handle()) -> [map()].
+node_last_links(_Node) -> not_loaded().
 
 %% @doc Returns the paths that do not work. All lists are empty if the endpoint is closed.
 -spec node_path_report(node_handle()) -> path_report().

@@ -226,7 +226,8 @@ find_contacts(Nodes) ->
 %% The list of channels is no substitute: ERTS reports `nodeup' before the channel appears there.
 has_link(Node) ->
     Name = atom_to_binary(Node),
-    lists:any(fun(#{name := Other, client := IsClient}) -> Other =:= Name andalso not IsClient end, barrel_p2p_endpoint:links()).
+    IsToNode = fun(#{name := Other, client := IsClient}) -> Other =:= Name andalso not IsClient end,
+    lists:any(IsToNode, barrel_p2p_endpoint:links_with_sleepers()).
 
 is_visible_member() ->
     barrel_p2p_dist:is_active() andalso barrel_p2p_endpoint:name(undefined) =/= undefined andalso

@@ -296,7 +296,8 @@ choose(_, [Pid | _]) when node(Pid) =:= node() ->
 choose(local_first, Pids) ->
     choose(random, Pids);
 choose(nearest, Pids) ->
-    Rtts = maps:from_list([{Name, Rtt} || #{name := Name, rtt_us := Rtt} <- barrel_p2p_endpoint:links()]),
+    Links = barrel_p2p_endpoint:links_with_sleepers(),
+    Rtts = maps:from_list([{Name, Rtt} || #{name := Name, rtt_us := Rtt} <- Links]),
     %% atoms sort after numbers, so a node without a link ranks last
     Ranked = [{maps:get(atom_to_binary(node(Pid), utf8), Rtts, unknown), Pid} || Pid <- Pids],
     {Best, _} = lists:min(Ranked),

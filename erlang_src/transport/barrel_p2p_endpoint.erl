@@ -35,6 +35,7 @@
     opened_with/0,
     info/0,
     links/0,
+    links_with_sleepers/0,
     path_report/0,
     request/2
 ]).
@@ -223,6 +224,20 @@ links() ->
     case handle() of
         {ok, Handle} -> barrel_p2p_nif:node_links(Handle);
         {error, closed} -> []
+    end.
+
+%% @doc Like {@link links/0}, followed by the last link of each connected node whose channel sleeps.
+-spec links_with_sleepers() -> [map()].
+links_with_sleepers() ->
+    case handle() of
+        {ok, Handle} ->
+            Live = barrel_p2p_nif:node_links(Handle),
+            Connected = [atom_to_binary(Node) || Node <- nodes(connected)],
+            Unlinked = maps:from_keys(Connected -- [Name || #{name := Name} <- Live], []),
+            Last = barrel_p2p_nif:node_last_links(Handle),
+            Live ++ [Link || #{name := Name} = Link <- Last, is_map_key(Name, Unlinked)];
+        {error, closed} ->
+            []
     end.
 
 %% @doc Returns the paths that do not work.

@@ -9,7 +9,7 @@
 %%% '''
 %%%
 %%% Times are in microseconds and sizes in bytes. The counters cover all traffic of the link: distribution, gossip and
-%%% application streams.
+%%% application streams. While a channel sleeps, you get the final statistics of its last link.
 -module(barrel_p2p_path_stats).
 
 %% API
@@ -49,7 +49,8 @@
 -spec summary(node()) -> {ok, summary()} | {error, not_connected}.
 summary(Node) ->
     Name = atom_to_binary(Node),
-    Links = [Link || #{name := N, client := false} = Link <- barrel_p2p_endpoint:links(), N =:= Name],
+    All = barrel_p2p_endpoint:links_with_sleepers(),
+    Links = [Link || #{name := N, client := false} = Link <- All, N =:= Name],
     case [Link || #{draining := false} = Link <- Links] ++ Links of
         [Link | _] -> {ok, to_summary(Link)};
         [] -> {error, not_connected}

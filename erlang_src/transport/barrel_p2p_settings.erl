@@ -316,7 +316,7 @@ is_connected(#{handle := Handle, trust := Trust, spec := Spec}) ->
             fun(#{name := Name, key := Key, client := IsClient}) ->
                 IsClient orelse barrel_p2p_nif:trust_check(Trust, Name, Key)
             end,
-            barrel_p2p_nif:node_links(Handle)
+            barrel_p2p_nif:node_links(Handle) ++ barrel_p2p_nif:node_last_links(Handle)
         ).
 
 %% @doc Returns whether existing links must close: the identity or bound address has changed, or their peers may have

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use barrel_quic::seam::LinkPath;
+use barrel_quic::seam::{LinkPath, LinkStats};
 use rustler::{Atom, Encoder, Env, ResourceArc, Term};
 
 use crate::node_handle::NodeHandle;
@@ -76,11 +76,20 @@ fn micros(time: Duration) -> u64 {
 /// Dirty, because it waits for the lock of each link.
 #[rustler::nif(schedule = "DirtyIo")]
 fn node_links<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Vec<Term<'a>> {
-    let Some(endpoint) = node.endpoint() else {
-        return Vec::new();
-    };
+    let links = node.endpoint().map(|endpoint| endpoint.links());
+    encode_links(env, links.unwrap_or_default())
+}
+
+/// Dirty, because there may be thousands.
+#[rustler::nif(schedule = "DirtyIo")]
+fn node_last_links<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Vec<Term<'a>> {
+    let links = node.endpoint().map(|endpoint| endpoint.last_links());
+    encode_links(env, links.unwrap_or_default())
+}
+
+fn encode_links<'a>(env: Env<'a>, links: Vec<LinkStats>) -> Vec<Term<'a>> {
     let put = |map: Term<'a>, key: Atom, value: Term<'a>| map.map_put(key, value).unwrap_or(map);
-    let links = endpoint.links().into_iter().map(|link| {
+    let links = links.into_iter().map(|link| {
         let relay = match &link.path {
             LinkPath::Relay(Some(relay)) => Some(signal::text(env, relay.as_str())),
             _ => None,

@@ -383,6 +383,12 @@ impl Endpoint {
         hub.map(|hub| hub.stats()).unwrap_or_default()
     }
 
+    /// For each [`Sleeper`], the statistics of the latest link that has ended.
+    pub fn last_links(&self) -> Vec<LinkStats> {
+        let hub = self.hub.lock().clone();
+        hub.map(|hub| hub.last_links()).unwrap_or_default()
+    }
+
     /// The local addresses used by links to other machines, the most used first. They are followed by
     /// the source addresses of the routes to `others`. Sends nothing.
     pub fn source_addresses(&self, others: &[SocketAddr]) -> Vec<IpAddr> {

@@ -106,6 +106,8 @@ pub(crate) struct Link {
     is_balanced: AtomicBool,
     /// The peer must learn that. Awaited only by `write_control`.
     report_balancer: Notify,
+    /// The layer above has moved this end.
+    is_moved_on_request: AtomicBool,
     paths: Arc<Paths>,
     losses: Arc<Losses>,
     /// `None` if either end has disabled migration.
@@ -199,6 +201,7 @@ impl Link {
             seen: Mutex::default(),
             is_balanced: AtomicBool::new(false),
             report_balancer: Notify::new(),
+            is_moved_on_request: AtomicBool::new(false),
             paths,
             losses,
             migrator,

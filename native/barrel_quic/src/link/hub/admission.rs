@@ -348,6 +348,7 @@ impl LinkDownGuard {
 impl Drop for LinkDownGuard {
     fn drop(&mut self) {
         let Self { hub, link, end } = self;
+        hub.sleepers.record_end(link);
         hub.remove_link(link);
         hub.entrances.recheck();
         link.mark_ended();

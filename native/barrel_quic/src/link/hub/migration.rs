@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -55,7 +56,11 @@ impl Hub {
                     Arc::clone(&sockets[sockets.len() - 1])
                 }
             };
-            moving.spawn(async move { link.migrate(&to, limit).await });
+            moving.spawn(async move {
+                link.migrate(&to, limit).await?;
+                link.is_moved_on_request.store(true, Ordering::Relaxed);
+                Ok(())
+            });
         }
         let mut result = Err(MigrateError::NotConnected);
         while let Some(moved) = moving.join_next().await {

@@ -16,6 +16,7 @@ use crate::identity::PublicKey;
 use crate::identity::hello::Secret;
 use crate::identity::name::NodeName;
 use crate::link::{Link, Member};
+use crate::seam::LinkStats;
 use crate::socket::routes::PathKind;
 use crate::stream::Stream;
 
@@ -30,6 +31,8 @@ pub struct Sleeper {
     key: PublicKey,
     incarnation: u64,
     pub(super) secret: Secret,
+    /// Guards the statistics of the latest link that has ended.
+    last_link: Mutex<Option<LinkStats>>,
 }
 
 impl Sleeper {
@@ -56,6 +59,13 @@ impl Sleepers {
         self.0.lock().get(name?)?.upgrade()
     }
 
+    /// Keeps the statistics of a link that ends, if its peer is a sleeper.
+    pub(super) fn record_end(&self, link: &Link) {
+        if let Some(sleeper) = self.find(link.peer.name.member()) {
+            *sleeper.last_link.lock() = Some(link.stats());
+        }
+    }
+
     fn insert(&self, name: &NodeName, sleeper: &Arc<Sleeper>) {
         let mut all = self.0.lock();
         all.retain(|_, other| other.strong_count() > 0);
@@ -78,6 +88,8 @@ impl Hub {
         let users: usize = links.iter().map(|link| link.stream_count()).sum();
         let address = match rule {
             _ if self.name.is_client() || !is_direct(link) => return None,
+            // A new link would not take the path that the application has chosen.
+            _ if link.is_moved_on_request.load(Ordering::Relaxed) => return None,
             SleepRule::Forced => link.remote(),
             SleepRule::IfUseful if users > 1 => return None,
             SleepRule::IfUseful => self.listening_address(name, link)?,
@@ -87,9 +99,18 @@ impl Hub {
             key: *key,
             incarnation: link.peer.incarnation,
             secret: link.secret.clone(),
+            last_link: Mutex::default(),
         });
         self.sleepers.insert(name, &sleeper);
         Some(sleeper)
+    }
+
+    pub(crate) fn last_links(&self) -> Vec<LinkStats> {
+        let all = self.sleepers.0.lock();
+        let sleepers = all.values().filter_map(Weak::upgrade);
+        sleepers
+            .filter_map(|one| one.last_link.lock().clone())
+            .collect()
     }
 
     fn listening_address(&self, name: &NodeName, link: &Link) -> Option<SocketAddr> {

@@ -25,6 +25,23 @@
 -spec migrate_peer(node(), options()) -> ok | {error, error()}.
 migrate_peer(Node, Options) ->
     #{timeout := Timeout, local := Local} = validate_options(Node, Options),
+    case await_awake(barrel_p2p_dist_ctrl:find(Node), Timeout) of
+        ok -> migrate(Node, Local, Timeout);
+        {error, _} = Error -> Error
+    end.
+
+%% A sleeping channel has no link to move.
+await_awake({ok, #{node := Node, state := State}}, Timeout) when State =/= awake ->
+    try erpc:call(Node, erlang, node, [], Timeout) of
+        _ -> ok
+    catch
+        error:{erpc, timeout} -> {error, timeout};
+        error:{erpc, _} -> {error, not_connected}
+    end;
+await_awake(_Channel, _Timeout) ->
+    ok.
+
+migrate(Node, Local, Timeout) ->
     Migrate = fun(Handle, Tag) ->
         barrel_p2p_nif:node_migrate(Handle, Tag, atom_to_binary(Node), Local, Timeout)
     end,
