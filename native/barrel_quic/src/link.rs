@@ -54,7 +54,7 @@ use crate::util::panics::catch_panic_async;
 /// that its keep-alives do not matter. The value is an estimate.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// [`LINGER`] for a link that has carried only [transient](Stream::set_transient) streams. The gossip
+/// [`LINGER`] after a [transient](Stream::set_transient) stream. The gossip
 /// node has already kept its stream open for a while, and it syncs with other members next.
 /// Keep-alives of unused links would be half of the work of an idle node.
 const TRANSIENT_LINGER: Duration = Duration::from_millis(500);
@@ -131,8 +131,8 @@ struct Counts {
     has_held: bool,
     /// Streams that the peer may have open.
     allowed: u32,
-    /// `None` before the first stream.
-    is_transient_only: Option<bool>,
+    /// Until then the link is kept for the streams that have ended. `None` before the first end.
+    kept_until: Option<Instant>,
     /// This side opens no more streams.
     draining: bool,
     /// The endpoint is closing: neither side may open a stream.
@@ -145,10 +145,19 @@ struct Counts {
 impl Counts {
     /// How long the link is kept without a stream.
     fn linger(&self) -> Duration {
-        match self.is_transient_only {
-            Some(true) => TRANSIENT_LINGER,
-            _ => LINGER,
+        match self.kept_until {
+            Some(until) => (until - Instant::now()).max(TRANSIENT_LINGER),
+            None => LINGER,
         }
+    }
+
+    fn note_stream_end(&mut self, stream: &Stream) {
+        let linger = if stream.is_transient() {
+            TRANSIENT_LINGER
+        } else {
+            LINGER
+        };
+        self.kept_until = self.kept_until.max(Some(Instant::now() + linger));
     }
 
     fn is_unused(&self) -> bool {

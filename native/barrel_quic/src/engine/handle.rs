@@ -73,8 +73,8 @@ impl Stream {
     }
 
     /// Declares that the stream is cheap to replace, so that its link need not stay for it. The stream
-    /// ends when the link falls silent, and its end is no loss. A link that has carried only such
-    /// streams closes soon after the last one. Call this in the callback that passes the stream.
+    /// ends when the link falls silent, and its end is no loss. An unused link closes soon
+    /// after such a stream. Call this in the callback that passes the stream.
     pub fn set_transient(&self) {
         self.0.transient.store(true, Ordering::Relaxed);
     }

@@ -257,7 +257,6 @@ async fn serve_stream(
 ) {
     let events = Arc::clone(&ending.events);
     let (link, is_transient) = (&active.link, stream.is_transient());
-    *link.counts.lock().is_transient_only.get_or_insert(true) &= is_transient;
     let served = catch_panic_async("stream", async {
         let mut serving = pin!(engine::serve(&stream, send, recv, events));
         tokio::select! {
@@ -272,6 +271,7 @@ async fn serve_stream(
         }
     });
     ending.end = served.await.unwrap_or(StreamEnd::Panicked);
+    link.counts.lock().note_stream_end(&stream);
     if stream.is_own() && !is_transient {
         (link.losses).report_channel(&link.peer, &ending.end, stream.is_reset());
     }

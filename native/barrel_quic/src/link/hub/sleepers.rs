@@ -62,7 +62,8 @@ impl Sleepers {
     /// Keeps the statistics of a link that ends, if its peer is a sleeper.
     pub(super) fn record_end(&self, link: &Link) {
         if let Some(sleeper) = self.find(link.peer.name.member()) {
-            *sleeper.last_link.lock() = Some(link.stats());
+            let stats = link.stats();
+            *sleeper.last_link.lock() = Some(stats);
         }
     }
 
