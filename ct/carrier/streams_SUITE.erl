@@ -281,6 +281,7 @@ an_orderly_end_is_fin_after_the_data(Config) ->
         fun(_) -> exit(normal) end,
         fun(_) -> exit(shutdown) end,
         fun(_) -> exit({shutdown, done}) end,
+        fun(_) -> erpc:execute_call(make_ref(), erlang, node, []) end,
         fun(Stream) -> exit({crash, barrel_p2p_streams:close(Stream)}) end,
         fun(Stream) -> exit({crash, barrel_p2p_streams:send(Stream, [], fin)}) end
     ],

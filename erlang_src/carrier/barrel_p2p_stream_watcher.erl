@@ -41,6 +41,8 @@ handle_message(Stream, Owner) ->
         {'DOWN', _, process, Owner, normal} -> close_if_owned(Stream, Owner);
         {'DOWN', _, process, Owner, shutdown} -> close_if_owned(Stream, Owner);
         {'DOWN', _, process, Owner, {shutdown, _}} -> close_if_owned(Stream, Owner);
+        %% A function that `erpc' or `rpc' has run exits with its result.
+        {'DOWN', _, process, Owner, {Ref, return, _}} when is_reference(Ref) -> close_if_owned(Stream, Owner);
         {'DOWN', _, process, Owner, _Crash} -> ok;
         {barrel_p2p, Stream, released} -> ok;
         _Other -> erlang:hibernate(?MODULE, handle_message, [Stream, Owner])
