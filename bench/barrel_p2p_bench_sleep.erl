@@ -180,7 +180,7 @@ call(Vm, Module, Function, Args) ->
 %% @private
 -spec has_no_link(node()) -> boolean().
 has_no_link(Node) ->
-    barrel_p2p_path_stats:summary(Node) =:= {error, not_connected}.
+    not is_map_key(atom_to_binary(Node), barrel_p2p_node_state:links()).
 
 %% @private Whether the channel to a node is asleep, and its link has closed.
 -spec is_released(node()) -> boolean().

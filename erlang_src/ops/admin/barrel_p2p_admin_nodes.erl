@@ -26,7 +26,7 @@ ping([Name], Timeout) ->
 %% A channel that cannot wake is in `nodes()', although no packet reaches its peer.
 is_reached(Node) ->
     case barrel_p2p_node_state:channels() of
-        #{Node := waking} -> barrel_p2p_path_stats:summary(Node) =/= {error, not_connected};
+        #{Node := waking} -> is_map_key(atom_to_binary(Node), barrel_p2p_node_state:links());
         Channels -> is_map_key(Node, Channels)
     end.
 
