@@ -21,6 +21,8 @@
 %% How long the start waits for the gossip node, the admin socket and the files of configured maps. A full map of a
 %% million entries takes about 20 seconds, and service managers allow 90 seconds for a start.
 -define(START_MS, 60000).
+%% How long the stop waits for sleeping channels. The VM may stop next, which drops their backlogs.
+-define(WAKE_MS, 3000).
 
 -type state() :: #{started := boolean()}.
 
@@ -55,6 +57,7 @@ prep_stop(State) ->
     ok = barrel_p2p_departure:prepare_stop(),
     ok = barrel_p2p_sup:stop_coordination(),
     _ = barrel_p2p_join:leave(),
+    ok = barrel_p2p_dist_ctrl:await_awake(?WAKE_MS),
     State.
 
 -spec stop(state()) -> ok.

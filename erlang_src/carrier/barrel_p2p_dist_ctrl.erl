@@ -8,7 +8,7 @@
 
 %% API
 -export([outputs/0, channels/0, states/0, queues/0, received/0, find/1]).
--export([wake/1, wake_all/0, net_kernel_terminated/0]).
+-export([wake/1, wake_all/0, await_awake/1, net_kernel_terminated/0]).
 %% For the owner of a channel
 -export([tick/1, getstat/1]).
 %% For its other processes
@@ -39,6 +39,7 @@
 -define(EXIT_WAIT_MS, 500).
 %% How long a process of a closed channel waits for the exit signal that carries the real reason.
 -define(EXIT_GRACE_MS, 5000).
+-define(POLL_MS, 5).
 %% In the owner's dictionary: the ticks at which the channel was asleep.
 -define(SLEPT_TICKS, {?MODULE, slept_ticks}).
 
@@ -106,6 +107,30 @@ wake(Node) ->
 -spec wake_all() -> ok.
 wake_all() ->
     lists:foreach(fun request_wake/1, rows()).
+
+%% @doc Wakes all channels, and waits for at most `Ms' until each has been awake or has ended.
+-spec await_awake(Ms :: non_neg_integer()) -> ok.
+await_awake(Ms) ->
+    Deadline = barrel_p2p_time:deadline(Ms),
+    Rows = rows(),
+    lists:foreach(fun request_wake/1, Rows),
+    lists:foreach(fun(Row) -> await_awake(Row, Deadline) end, Rows).
+
+await_awake(#{output := Output} = Before, Deadline) ->
+    case has_woken(Before, read_row(Output)) orelse barrel_p2p_time:time_left(Deadline) =:= 0 of
+        true ->
+            ok;
+        false ->
+            timer:sleep(?POLL_MS),
+            await_awake(Before, Deadline)
+    end.
+
+%% The channel may be asleep again. A sleep is counted when `falling_asleep' ends.
+has_woken(_Before, error) -> true;
+has_woken(#{state := awake}, _Now) -> true;
+has_woken(_Before, {ok, #{state := awake}}) -> true;
+has_woken(#{state := falling_asleep, sleeps := Was}, {ok, #{sleeps := Is}}) -> Is > Was + 1;
+has_woken(#{sleeps := Was}, {ok, #{sleeps := Is}}) -> Is > Was.
 
 %% Also for a row that says `awake', because the channel may have begun to fall asleep.
 request_wake(#{output := Output}) ->

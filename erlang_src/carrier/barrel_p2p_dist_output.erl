@@ -189,7 +189,11 @@ handle_message({idle, Event}, State) ->
 handle_message(net_kernel_terminated, State) ->
     _ = erlang:send_after(?LAST_WAKE_MS, self(), last_wake_timeout),
     step(needed, State#state{is_ending = true});
-handle_message(last_wake_timeout, _State) ->
+handle_message(last_wake_timeout, #state{row = #{node := Node}} = State) ->
+    case backlog_bytes(State) of
+        0 -> ok;
+        Bytes -> ok = barrel_p2p_dist_wake:report_failure(Node, {stopped, Bytes})
+    end,
     exit(net_kernel_terminated);
 handle_message(Message, #state{module = Module, controller = Controller} = State) ->
     {Outcome, Next} = Module:handle_message(Message, Controller),
@@ -270,13 +274,17 @@ begin_sleep(#{node := Node} = Sleeper, #state{row = Row} = State) ->
     Watch = barrel_p2p_dist_watch:watch(Node),
     State#state{sleep = #sleep{sleeper = Sleeper, watch = Watch}}.
 
-wake_for_backlog(#state{sleep = undefined} = State) ->
-    State;
-wake_for_backlog(#state{sleep = #sleep{sleeper = #{backlog := Backlog}}} = State) ->
-    case barrel_p2p_nif:dist_stat(Backlog) of
-        {ok, _Received, _Sent, 0} -> State;
-        {ok, _Received, _Sent, _Queued} -> step(needed, State)
+wake_for_backlog(State) ->
+    case backlog_bytes(State) of
+        0 -> State;
+        _Bytes -> step(needed, State)
     end.
+
+backlog_bytes(#state{sleep = undefined}) ->
+    0;
+backlog_bytes(#state{sleep = #sleep{sleeper = #{backlog := Backlog}}}) ->
+    {ok, _Received, _Sent, Queued} = barrel_p2p_nif:dist_stat(Backlog),
+    Queued.
 
 read_answer(Stream, State) ->
     case barrel_p2p_dist_word:read(Stream) of

@@ -88,9 +88,13 @@ attempt(#{endpoint := Endpoint, node := Node, address := Address} = Sleeper, Lef
     end.
 
 await_up(Stream, Sleeper, LeftMs) ->
+    Start = barrel_p2p_time:now_ms(),
     receive
-        {barrel_p2p, Stream, {up, Peer}} -> check_peer(Stream, Peer, Sleeper);
-        {barrel_p2p, Stream, {failed, Reason}} -> handle_failure(Reason, Sleeper, LeftMs)
+        {barrel_p2p, Stream, {up, Peer}} ->
+            check_peer(Stream, Peer, Sleeper);
+        {barrel_p2p, Stream, {failed, Reason}} ->
+            WaitedMs = min(barrel_p2p_time:now_ms() - Start, ?STEP_MS),
+            handle_failure(Reason, Sleeper, LeftMs - WaitedMs)
     after ?STEP_MS ->
         case find_failure(Sleeper, LeftMs - ?STEP_MS) of
             none -> await_up(Stream, Sleeper, LeftMs - ?STEP_MS);
@@ -164,6 +168,12 @@ describe(timeout) ->
     {warning, #{
         cause => "no link came up within the idle timeout",
         remedy => "check the peer and the network; if they may pause for so long, raise idle_timeout_ms"
+    }};
+describe({stopped, Bytes}) ->
+    {warning, #{
+        cause => "the distribution stopped before the channel was awake, and messages were dropped",
+        bytes => Bytes,
+        remedy => "check the peer and the network; wait for a reply to messages that must arrive"
     }};
 describe({unexpected, _Event} = Cause) ->
     {warning, #{cause => Cause, remedy => "report this; dist_sleep_ms infinity keeps channels awake"}};
