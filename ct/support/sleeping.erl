@@ -9,7 +9,7 @@
 -export([await_state/3, await_unlinked/1, await_pair/1, assert_stays_awake/2, exchange/3]).
 -export([watch/2, send/2, assert_delivered/2, assert_survived/2, await_down/3, await_closers/1]).
 %% On the nodes
--export([state/1, sleeps/1, start_receiver/0, send_rounds/2]).
+-export([state/1, sleeps/1, inbox/1, start_receiver/0, send_rounds/2]).
 
 -define(SOON, 60000).
 %% Messages of one round.
@@ -73,7 +73,8 @@ assert_stays_awake(Node, Peers) ->
 await_pair(Nodes) ->
     ok = await_members(Nodes),
     Pairs = [{A, B} || A <- Nodes, B <- Nodes, A < B],
-    _ = [{watch(A, B), watch(B, A)} || {A, B} <- Pairs],
+    %% Twice, because a new channel can end one that the other node still had.
+    _ = [{watch(A, B), watch(B, A)} || {A, B} <- Pairs ++ Pairs],
     Pair = await_unlinked(Pairs),
     lists:foreach(fun cluster:forget_events/1, Nodes),
     Pair.
@@ -126,6 +127,8 @@ stop_watcher(Watcher) ->
         {'DOWN', Monitor, process, Watcher, _} -> ok
     end.
 
+%% @doc The messages of the process that watches `Peer'.
+-spec inbox(node()) -> [term()].
 inbox(Peer) ->
     {messages, Messages} = process_info(whereis(Peer), messages),
     Messages.

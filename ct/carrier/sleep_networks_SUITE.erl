@@ -1,0 +1,257 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Sleeping channels and faults of the network. Needs root and nftables.
+%%%
+%%% The cases of a group share six members on a LAN, and take a pair whose link has closed.
+-module(sleep_networks_SUITE).
+-tier(slow).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+-export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, end_per_testcase/2]).
+%% Cases
+-export([
+    a_short_outage_is_survived_in_each_state/1,
+    a_rejection_for_a_second_is_survived/1,
+    a_wake_takes_a_relay_and_stays_awake/1,
+    a_netsplit_ends_the_channels_on_both_sides/1,
+    channels_through_a_nat_stay_awake/1,
+    channels_to_an_advertised_address_sleep/1,
+    channels_over_tcp_stay_awake/1,
+    a_long_outage_is_survived_in_each_state/1,
+    a_wake_passes_a_firewall_that_admits_only_replies/1,
+    a_rejected_wake_ends_after_the_idle_timeout/1,
+    a_cut_between_two_is_noticed_at_the_next_packet/1
+]).
+
+-define(SOON, 60000).
+-define(MEMBERS, [a, b, c, d, e, f]).
+
+suite() ->
+    [{timetrap, {minutes, 5}}].
+
+all() ->
+    [
+        {group, defaults},
+        {group, long_idle_timeout_without_tunnels}
+    ].
+
+groups() ->
+    [
+        {defaults, [], [
+            a_short_outage_is_survived_in_each_state,
+            a_rejection_for_a_second_is_survived,
+            a_wake_takes_a_relay_and_stays_awake,
+            a_netsplit_ends_the_channels_on_both_sides,
+            channels_through_a_nat_stay_awake,
+            channels_to_an_advertised_address_sleep,
+            channels_over_tcp_stay_awake
+        ]},
+        {long_idle_timeout_without_tunnels, [], [
+            a_long_outage_is_survived_in_each_state,
+            a_wake_passes_a_firewall_that_admits_only_replies,
+            a_rejected_wake_ends_after_the_idle_timeout,
+            a_cut_between_two_is_noticed_at_the_next_packet
+        ]}
+    ].
+
+init_per_group(Group, Config) ->
+    case netns:has_rules() andalso netns:create_lan(Config, ?MEMBERS ++ [home, office, no_udp]) of
+        {ok, Machines} ->
+            Lan = [{cluster, cluster:new(Config)}, {machines, Machines} | Config],
+            Nodes = [
+                start(Lan, Machine, "10.91.0." ++ integer_to_list(N), env(Group))
+             || {N, Machine} <- lists:enumerate(?MEMBERS)
+            ],
+            ok = sleeping:join(Nodes),
+            [{nodes, Nodes} | Lan];
+        false ->
+            {skip, "needs nft"};
+        {error, Output} ->
+            {skip, Output}
+    end.
+
+end_per_group(_Group, _Config) ->
+    ok.
+
+end_per_testcase(_Case, Config) ->
+    heal(Config, ?config(nodes, Config)).
+
+env(defaults) -> [{tcp_port, 9100}];
+env(long_idle_timeout_without_tunnels) -> [{relay, false}, {idle_timeout_ms, 15000}].
+
+%%%===================================================================
+%%% Faults that a channel survives
+%%%===================================================================
+
+a_short_outage_is_survived_in_each_state(Config) ->
+    [ok = survive_outage(Config, State, 4000) || State <- [asleep, falling_asleep, waking]].
+
+a_long_outage_is_survived_in_each_state(Config) ->
+    [ok = survive_outage(Config, State, 13000) || State <- [asleep, falling_asleep, waking]].
+
+survive_outage(Config, asleep, Ms) ->
+    {A, B} = await_pair(Config),
+    ok = with_outage(Config, B, Ms, fun() -> ok end),
+    sleeping:assert_survived(A, B);
+survive_outage(Config, falling_asleep, Ms) ->
+    {A, B} = await_pair(Config),
+    [ok = cluster:call(Node, application, set_env, [barrel_p2p, dist_sleep_ms, 1000]) || Node <- [A, B]],
+    pong = cluster:ping(A, B),
+    ok = with_outage(Config, B, Ms, fun() ->
+        true = cluster:await_equal(A, {sleeping, state, [B]}, falling_asleep, Ms),
+        sleeping:send(A, B)
+    end),
+    sleeping:assert_delivered(A, B);
+survive_outage(Config, waking, Ms) ->
+    {A, B} = await_pair(Config),
+    ok = with_outage(Config, B, Ms, fun() -> sleeping:send(A, B) end),
+    sleeping:assert_delivered(A, B).
+
+a_rejection_for_a_second_is_survived(Config) ->
+    {A, B} = await_pair(Config),
+    ok = netns:sysctl(?config(machines, Config), machine(B), "icmp_ratelimit", "0"),
+    ok = filter(Config, B, input, "meta l4proto { udp, tcp } counter reject"),
+    ok = sleeping:send(A, B),
+    timer:sleep(1000),
+    ?assert(netns:count_packets(?config(machines, Config), machine(B)) > 0),
+    ok = heal(Config, [B]),
+    ok = sleeping:assert_delivered(A, B).
+
+a_wake_takes_a_relay_and_stays_awake(Config) ->
+    {A, B} = await_pair(Config),
+    ok = cut(Config, [A], [B]),
+    ok = sleeping:assert_survived(A, B),
+    ?assertMatch({relay, _}, cluster:call(A, netns, path, [B])),
+    ok = sleeping:assert_stays_awake(A, [B]).
+
+a_wake_passes_a_firewall_that_admits_only_replies(Config) ->
+    {A, B} = await_pair(Config),
+    ok = filter(Config, B, input, "meta l4proto udp ct state new drop"),
+    ok = sleeping:assert_survived(A, B).
+
+%%%===================================================================
+%%% Faults that end it
+%%%===================================================================
+
+a_netsplit_ends_the_channels_on_both_sides(Config) ->
+    {A, B} = await_pair(Config),
+    [C, D, E, F] = ?config(nodes, Config) -- [A, B],
+    {Left, Right} = {[A, C, D], [B, E, F]},
+    ok = cut(Config, Left, Right),
+    Ends = lists:append([[{L, R}, {R, L}] || L <- Left, R <- Right]),
+    Reasons = cluster:parallel([fun() -> sleeping:await_down(X, Y, ?SOON) end || {X, Y} <- Ends]),
+    ?assertEqual([connection_closed], lists:usort(Reasons)),
+    [ok = sleeping:assert_survived(X, Y) || Side <- [Left, Right], X <- Side, Y <- Side, X < Y].
+
+a_rejected_wake_ends_after_the_idle_timeout(Config) ->
+    {A, B} = await_pair(Config),
+    Reject = " reject with icmp type host-unreachable",
+    [ok = filter(Config, X, input, ["ip saddr ", host(Y), Reject]) || {X, Y} <- [{A, B}, {B, A}]],
+    [ok = sleeping:send(X, Y) || {X, Y} <- [{B, A}, {A, B}]],
+    {Us, connection_closed} = timer:tc(sleeping, await_down, [A, B, 23000]),
+    ?assert(Us > 15000000, Us),
+    ?assertEqual(connection_closed, sleeping:await_down(B, A, ?SOON)).
+
+a_cut_between_two_is_noticed_at_the_next_packet(Config) ->
+    {A, B} = await_pair(Config),
+    ok = cut(Config, [A], [B]),
+    ok = sleeping:send(A, B),
+    ?assertEqual(connection_closed, sleeping:await_down(A, B, ?SOON)),
+    ok = heal(Config, [A, B]),
+    ?assertEqual(connection_closed, sleeping:await_down(B, A, ?SOON)),
+    lists:foreach(fun sleeping:await_closers/1, [A, B]).
+
+%%%===================================================================
+%%% Paths
+%%%===================================================================
+
+channels_through_a_nat_stay_awake(Config) ->
+    Node = start(add_machine(Config, hidden, home), hidden, "192.168.1.2", []),
+    Members = connect_all(Config, Node, hd(?config(nodes, Config))),
+    ok = sleeping:assert_stays_awake(Node, Members),
+    ok = cluster:stop(Node, init_stop).
+
+channels_to_an_advertised_address_sleep(Config) ->
+    Office = add_machine(Config, forwarded, office),
+    Forward =
+        "table ip nat { chain arriving { type nat hook prerouting priority -100; "
+        "iifname to_switch udp dport 9200 dnat to 192.168.1.2:9100; }; }",
+    ok = netns:rules(?config(machines, Config), office, Forward),
+    Node = start(Office, forwarded, "192.168.1.2", [{advertise, {"10.91.0.8", 9200}}]),
+    Members = connect_all(Config, Node, hd(?config(nodes, Config))),
+    {Member, Node} = sleeping:await_unlinked([{Other, Node} || Other <- Members]),
+    ok = sleeping:assert_survived(Member, Node),
+    ok = cluster:stop(Node, init_stop).
+
+channels_over_tcp_stay_awake(Config) ->
+    Node = start(Config, no_udp, "10.91.0.9", []),
+    [ok = filter(Config, Node, Hook, "meta l4proto udp drop") || Hook <- [input, output]],
+    Members = connect_all(Config, Node, {tcp, {"10.91.0.1", 9100}}),
+    ok = sleeping:assert_stays_awake(Node, Members),
+    Distant = Members -- cluster:call(Node, barrel_p2p, active_view, []),
+    ?assert(lists:member(tcp, [cluster:call(Node, netns, path, [Member]) || Member <- Distant])).
+
+%%%===================================================================
+%%% Helpers
+%%%===================================================================
+
+await_pair(Config) ->
+    sleeping:await_pair(?config(nodes, Config)).
+
+start(Config, Machine, Host, Env) ->
+    Node = list_to_atom(lists:concat([Machine, "@", Host])),
+    All = Env ++ [{listen_ip, "0.0.0.0"} | sleeping:sparse_env()],
+    netns:start_member(Config, ?config(machines, Config), Machine, Node, All).
+
+machine(Node) ->
+    list_to_atom(hd(string:split(atom_to_list(Node), "@"))).
+
+host(Node) ->
+    lists:last(string:split(atom_to_list(Node), "@")).
+
+%% Puts a machine with the address 192.168.1.2 behind a router that translates it.
+add_machine(Config, Machine, Router) ->
+    {ok, New} = netns:create(Config, [Machine]),
+    Machines = maps:merge(maps:with([Router], ?config(machines, Config)), New),
+    ok = netns:connect(Machines, {Machine, "192.168.1.2/24"}, {Router, "192.168.1.1/24"}),
+    ok = netns:route(Machines, [{Machine, "192.168.1.1"}]),
+    ok = netns:masquerade(Machines, Router, switch, keep_ports),
+    [{machines, Machines} | Config].
+
+connect_all(Config, Node, Contact) ->
+    Members = ?config(nodes, Config),
+    ok = sleeping:await_members(Members),
+    ok = netns:join(Node, Contact),
+    ok = sleeping:await_members([Node | Members]),
+    [ok = sleeping:watch(X, Y) || Member <- Members, {X, Y} <- [{Node, Member}, {Member, Node}]],
+    Members.
+
+filter(Config, Node, Hook, Rule) ->
+    Format = "table inet wall { chain on_~s { type filter hook ~s priority 0; ~s; }; }",
+    Command = lists:flatten(io_lib:format(Format, [Hook, Hook, Rule])),
+    netns:rules(?config(machines, Config), machine(Node), Command).
+
+cut(Config, Left, Right) ->
+    Drop = fun(Nodes) -> ["ip saddr {", lists:join(",", lists:map(fun host/1, Nodes)), "} drop"] end,
+    [ok = filter(Config, Node, input, Drop(Right)) || Node <- Left],
+    [ok = filter(Config, Node, input, Drop(Left)) || Node <- Right],
+    ok.
+
+heal(Config, Nodes) ->
+    Flush = fun(Node) -> netns:rules(?config(machines, Config), machine(Node), "flush ruleset") end,
+    lists:foreach(Flush, Nodes).
+
+%% The switch drops the packets, so the machine sees no change of its interface.
+with_outage(Config, Node, Ms, During) ->
+    Port = ["link", "set", netns:interface(machine(Node))],
+    Deadline = barrel_p2p_time:deadline(Ms),
+    "" = netns:ip(?config(machines, Config), switch, Port ++ ["nomaster"]),
+    try
+        ok = During(),
+        timer:sleep(barrel_p2p_time:time_left(Deadline))
+    after
+        "" = netns:ip(?config(machines, Config), switch, Port ++ ["master", "lan"])
+    end.
