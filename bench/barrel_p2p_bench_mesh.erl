@@ -164,7 +164,8 @@ on_all(Cluster, Fun) ->
 
 await_all(Cluster, Condition) ->
     Await = fun(Node) -> ok = barrel_p2p_test_cluster:await(Cluster, Node, Condition, ?WAIT_MS) end,
-    lists:foreach(Await, barrel_p2p_test_cluster:running(Cluster)).
+    _ = at_once([fun() -> Await(Node) end || Node <- barrel_p2p_test_cluster:running(Cluster)]),
+    ok.
 
 time(Title, Fun) ->
     {Micros, _} = timer:tc(Fun),
