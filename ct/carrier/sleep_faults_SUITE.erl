@@ -3,7 +3,7 @@
 %%%
 %%% @doc Nodes that stop, pause or hang while their channels sleep.
 %%%
-%%% The cases of a group share six members. Each case takes a pair whose link has closed, and sends
+%%% The cases of a group share five members. Each case takes a pair whose link has closed, and sends
 %%% no packet unless it says so.
 -module(sleep_faults_SUITE).
 -tier(slow).
@@ -87,7 +87,7 @@ groups() ->
 
 init_per_group(Group, Config) ->
     Cluster = cluster:new(Config),
-    Nodes = sleeping:start_members(Cluster, [a, b, c, d, e, f], options(Group)),
+    Nodes = sleeping:start_members(Cluster, [a, b, c, d, e], options(Group)),
     [{cluster, Cluster}, {nodes, Nodes} | Config].
 
 end_per_group(_Group, _Config) ->

@@ -24,7 +24,7 @@
 ]).
 
 -define(SOON, 30000).
--define(NAMES, [a, b, c, d, e, f]).
+-define(NAMES, [a, b, c, d, e]).
 -define(SECRET, "the first secret of the cluster").
 
 suite() ->

@@ -23,6 +23,7 @@ forced(Ms) ->
     [{"BARREL_P2P_FORCE_SLEEP_MS", integer_to_list(Ms)}].
 
 %% @doc The `env' with which five or more members have channels that soon sleep and lose their links.
+%% Five are best: of six, four can fill their views with each other and leave the rest apart.
 -spec sparse_env() -> [{atom(), term()}].
 sparse_env() ->
     [{dist_sleep_ms, 200}, {active_size, 3}, {small_cluster_size, 0}].
