@@ -58,7 +58,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// The suspicion that holds, or would be raised next, for a member that is up.
-    fn next_suspicion(&self, member: P) -> Option<Claim<P>> {
+    pub fn next_suspicion(&self, member: P) -> Option<Claim<P>> {
         let state = self.state(member).filter(|_| member != self.me)?;
         (state.status <= Status::Suspect && !self.own.left).then_some(Claim {
             status: Status::Suspect,

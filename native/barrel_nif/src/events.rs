@@ -184,6 +184,9 @@ fn event<'a>(
         }
         Event::ContactLeft(_) => (atoms::join_failed(), name, atoms::left()).encode(env),
         Event::Questioned(_) => (atoms::questioned(), name).encode(env),
+        Event::ClosedPort { incarnation, .. } => {
+            (atoms::reported_dead(), name, incarnation).encode(env)
+        }
         Event::PeerUp(_) => (atoms::peer_up(), name).encode(env),
         Event::PeerDown { reason, .. } => {
             (atoms::peer_down(), name, down_reason(env, *reason)).encode(env)

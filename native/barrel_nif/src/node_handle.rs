@@ -247,6 +247,16 @@ impl Upper for Shared {
 
     fn down(&self, _link: LinkId, _peer: &Peer, _end: &LinkEnd) {}
 
+    fn peer_shut_down(&self, peer: &Peer) {
+        if !peer.name.is_client()
+            && let Some(gossip) = self.running_gossip()
+        {
+            let member = barrel_gossip::Gossip::id(&peer.key);
+            // If the gossip node is busy, the other peers still report it.
+            let _ = gossip.call(move |node, now| node.handle_peer_shutdown(now, member));
+        }
+    }
+
     fn failed(&self, reason: &str) {
         self.send_signal(
             &self.owner,

@@ -36,7 +36,7 @@ pub(crate) mod atoms {
         opened_here, queued, waiting, stream,
         // gossip
         dial_info, events, restarted, views, tree, sync_lags, members, services, maps, written, joined, left, contact_joined, join_failed, peer_up, peer_down, node_up, node_down,
-        member, member_gone, questioned, reachable, hidden,
+        member, member_gone, questioned, reported_dead, reachable, hidden,
         partitioned, service_up, service_down, services_reset, services_complete, broadcast,
         accepted, entry_up, entry_down, internal_broadcast,
         map_put, map_removed, map_ready, map_unread, map_read, sorted, text, file, remedy,

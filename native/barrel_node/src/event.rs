@@ -225,7 +225,7 @@ pub enum Event {
     Durable(u64),
     /// Some node has doubted that this member is alive. It may be the local node.
     Questioned(NodeId),
-    /// Another member has lost its link to this member because of a closed port.
+    /// Another member has lost its link to this member because of a closed port or a shutdown.
     ClosedPort {
         /// The member whose port is closed.
         node: NodeId,

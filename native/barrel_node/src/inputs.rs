@@ -88,6 +88,14 @@ impl Node {
         }
     }
 
+    /// Reports that a peer has shut down its endpoint. Unless it has left, all members learn that its
+    /// port is closed, which no ICMP shows if its address ends with it. This node is no witness.
+    pub fn handle_peer_shutdown(&mut self, now: Now, peer: NodeId) {
+        if let Some(suspicion) = self.members.next_suspicion(peer) {
+            self.start_broadcast(now, Topic::CLOSED_PORT, wire::encode_claim(&suspicion));
+        }
+    }
+
     /// Reports that an [`Output::Dial`] has failed.
     pub fn handle_dial_failed(&mut self, now: Now, contact: Contact) {
         match contact {

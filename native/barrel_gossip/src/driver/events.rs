@@ -15,10 +15,7 @@ impl Driver {
         match event {
             // The writer gets `Notification::Written` instead.
             Event::Durable(_) => return,
-            Event::ClosedPort { node, incarnation } => {
-                self.report_death(node, incarnation);
-                return self.emit_event(Event::Questioned(node));
-            }
+            Event::ClosedPort { node, incarnation } => self.report_death(node, incarnation),
             // The layer above knows the services of this node.
             Event::ServiceUp { origin, .. } | Event::ServiceDown { origin, .. }
                 if origin == self.node.id() =>
@@ -41,6 +38,7 @@ impl Driver {
             | Event::JoinFailed(Contact::Peer(peer))
             | Event::ContactLeft(peer)
             | Event::Questioned(peer)
+            | Event::ClosedPort { node: peer, .. }
             | Event::Misbehaved { peer, .. }
             | Event::Incompatible { peer, .. } => Some(*peer),
             Event::ServiceUp { origin, .. }

@@ -66,3 +66,20 @@ fn a_closed_port_is_no_evidence_if_either_end_is_behind_a_nat() {
 fn a_closed_port_is_no_evidence_about_a_member_that_reports_no_addresses() {
     assert!(!is_down_early(DIRECT, None));
 }
+
+#[test]
+fn the_shutdown_of_a_peer_is_reported_and_ends_no_member() {
+    let mut net = Net::default();
+    let ids = net.cluster(3, &Config::default());
+    net.run(Duration::from_secs(5));
+    let now = net.now;
+    net.act(ids[1], |node| node.handle_peer_shutdown(now, ids[0]));
+    net.run(Duration::from_secs(10));
+    let is_report =
+        |event: &Event| matches!(event, Event::ClosedPort { node, .. } if *node == ids[0]);
+    assert_eq!(net.count(ids[2], is_report), 1);
+    assert_eq!(
+        net.count(ids[2], |event| matches!(event, Event::NodeDown { .. })),
+        0
+    );
+}

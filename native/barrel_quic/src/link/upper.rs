@@ -20,6 +20,8 @@ pub trait Upper: Send + Sync + 'static {
     fn up(&self, link: LinkId, peer: &Peer);
     /// The link has ended. Exactly once per `up`.
     fn down(&self, link: LinkId, peer: &Peer, end: &LinkEnd);
+    /// The end of a link has shown that its peer has closed its endpoint.
+    fn peer_shut_down(&self, _peer: &Peer) {}
     /// The endpoint has failed. No further event follows.
     fn failed(&self, reason: &str);
     /// The token of this node or the revocations have changed, or tokens may have expired. Returns

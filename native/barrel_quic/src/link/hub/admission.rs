@@ -363,6 +363,11 @@ impl Drop for LinkDownGuard {
         if !is_explained {
             hub.losses.report_link(&link.peer, end);
         }
+        // An initiator that abandons its handshake closes with the same code.
+        let was_admitted = link.peer.dialled || link.counts.lock().accepted > 0;
+        if *end == LinkEnd::PeerShutdown && was_admitted {
+            let _ = catch_panic("peer shutdown", || hub.upper.peer_shut_down(&link.peer));
+        }
         // A panic in `down` is logged; there is nothing left to close.
         let _ = catch_panic("link down", || hub.upper.down(link.id, &link.peer, end));
     }

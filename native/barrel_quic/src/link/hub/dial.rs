@@ -261,7 +261,13 @@ impl Hub {
             Ok(Err(error)) if untried && error.is_address_error() => Ok(None),
             // The failed dial was another request's, and expected another key.
             Ok(Err(OpenError::RefusedHere(Code::ChangedKey))) if expects_other_key => Ok(None),
-            Ok(Err(error)) => Err(error),
+            Ok(Err(error)) => {
+                // A sleeper has had a link, so its firewall may only reject new flows.
+                if error.is_address_error() && self.sleepers.find(Some(request.name)).is_some() {
+                    self.upper.request_dial_back(request.name, request.tag);
+                }
+                Err(error)
+            }
             Err(_) => Err(OpenError::Closed),
         }
     }
