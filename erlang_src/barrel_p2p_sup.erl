@@ -15,6 +15,7 @@
 %%%   barrel_p2p_gossip        applies the events of the gossip node, in barrel_p2p_dispatcher
 %%%   barrel_p2p_dist_watch    stands in for the ticks of sleeping channels
 %%%   barrel_p2p_addresses     chooses the addresses that this node announces
+%%%   barrel_p2p_dist_global   ends sleeping channels together with awake ones
 %%%   barrel_p2p_dist_gc       closes idle channels
 %%%   barrel_p2p_streams       hands incoming streams to their acceptors
 %%%   barrel_p2p_mesh          connects all members of a full mesh
@@ -97,6 +98,7 @@ init([]) ->
         #{id => barrel_p2p_gossip, start => {barrel_p2p_dispatcher, start_link, []}},
         worker(barrel_p2p_dist_watch),
         worker(barrel_p2p_addresses),
+        worker(barrel_p2p_dist_global),
         worker(barrel_p2p_dist_gc),
         worker(barrel_p2p_streams),
         worker(barrel_p2p_mesh),

@@ -145,8 +145,9 @@ the_last_message_of_a_stopping_distribution_arrives(Config) ->
 
 only_channels_between_members_that_are_no_neighbours_sleep(Config) ->
     Cluster = ?config(cluster, Config),
-    Env = [{dist_sleep_ms, 100}, {active_size, 3}, {small_cluster_size, 0}, {join_connected, false}],
-    [A | Others] = start_members(Cluster, [a, b, c, d, e, f], #{env => Env, kernel => [{connect_all, true}]}),
+    Env = [{join_connected, false} | sleeping:sparse_env()],
+    Options = #{env => Env, kernel => [{connect_all, true}]},
+    [A | Others] = sleeping:start_members(Cluster, [a, b, c, d, e], Options),
     Stranger = cluster:start(Cluster, stranger, #{env => Env, start_app => true, hidden => true}),
     ok = cluster:connect(A, Stranger),
     IsSettled = fun() ->
@@ -171,14 +172,7 @@ only_channels_between_members_that_are_no_neighbours_sleep(Config) ->
 %%%===================================================================
 
 start_pair(Cluster) ->
-    start_members(Cluster, [a, b], #{os_env => sleeping:forced(2)}).
-
-start_members(Cluster, Names, Options) ->
-    Starts = [fun() -> cluster:start(Cluster, Name, Options#{start_app => true}) end || Name <- Names],
-    [First | Others] = Nodes = cluster:parallel(Starts),
-    [ok = cluster:call(Node, barrel_p2p, join, [First, #{await => ?SOON}]) || Node <- Others],
-    [true = cluster:await(Node, fun() -> barrel_p2p:members() =:= Nodes end, ?SOON) || Node <- Nodes],
-    Nodes.
+    sleeping:start_members(Cluster, [a, b], #{os_env => sleeping:forced(2)}).
 
 sleeping_pair(Config) ->
     [A, B] = Nodes = ?config(nodes, Config),

@@ -37,6 +37,8 @@
     a_long_pause_ends_both_ends/1,
     a_sleep_outlasts_the_ticktime/1,
     a_stuck_vm_gets_a_tick_timeout/1,
+    a_halt_is_noticed_without_icmp/1,
+    a_full_mesh_loses_only_the_paused_node/1,
     small_clusters_and_clients_stay_awake/1,
     the_periodic_sweep_closes_and_scans_nothing/1
 ]).
@@ -54,6 +56,8 @@ all() ->
         {group, long_idle_timeout},
         {group, default_timeouts},
         {group, short_ticktime},
+        a_halt_is_noticed_without_icmp,
+        a_full_mesh_loses_only_the_paused_node,
         small_clusters_and_clients_stay_awake,
         the_periodic_sweep_closes_and_scans_nothing
     ].
@@ -250,6 +254,25 @@ a_stuck_vm_gets_a_tick_timeout(Config) ->
 %%%===================================================================
 %%% Other nodes
 %%%===================================================================
+
+%% As when the address of a container ends with its VM.
+a_halt_is_noticed_without_icmp(Config) ->
+    Env = [{icmp_hints, false}, {idle_timeout_ms, 55000} | sleeping:sparse_env()],
+    Nodes = sleeping:start_members(?config(cluster, Config), [a, b, c, d, e], #{env => Env}),
+    {A, B} = sleeping:await_pair(Nodes),
+    ok = cluster:stop(B, halt),
+    ?assertEqual(connection_closed, sleeping:await_down(A, B, ?SOON)).
+
+%% With the long handshake timeout, a wake alone would outlast the wait.
+a_full_mesh_loses_only_the_paused_node(Config) ->
+    Env = [{auth_handshake_timeout, 100000} | sleeping:sparse_env()],
+    Options = #{env => Env, kernel => [{connect_all, true}]},
+    Nodes = sleeping:start_members(?config(cluster, Config), [a, b, c, d, e], Options),
+    {_, Paused} = sleeping:await_pair(Nodes),
+    Healthy = Nodes -- [Paused],
+    ok = cluster:signal(Paused, "STOP"),
+    [_ = sleeping:await_down(Node, Paused, ?SOON) || Node <- Healthy],
+    [ok = sleeping:assert_survived(A, B) || A <- Healthy, B <- Healthy, A < B].
 
 %% A has a member that is no neighbour, and keeps the link only because the cluster is small.
 small_clusters_and_clients_stay_awake(Config) ->

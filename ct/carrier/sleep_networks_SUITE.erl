@@ -23,7 +23,8 @@
     a_long_outage_is_survived_in_each_state/1,
     a_wake_passes_a_firewall_that_admits_only_replies/1,
     a_rejected_wake_ends_after_the_idle_timeout/1,
-    a_cut_between_two_is_noticed_at_the_next_packet/1
+    a_cut_between_two_is_noticed_at_the_next_packet/1,
+    an_outage_disconnects_no_healthy_nodes/1
 ]).
 
 -define(SOON, 60000).
@@ -35,6 +36,7 @@ suite() ->
 all() ->
     [
         {group, defaults},
+        {group, full_mesh},
         {group, long_idle_timeout_without_tunnels}
     ].
 
@@ -49,6 +51,7 @@ groups() ->
             channels_to_an_advertised_address_sleep,
             channels_over_tcp_stay_awake
         ]},
+        {full_mesh, [], [an_outage_disconnects_no_healthy_nodes]},
         {long_idle_timeout_without_tunnels, [], [
             a_long_outage_is_survived_in_each_state,
             a_wake_passes_a_firewall_that_admits_only_replies,
@@ -60,7 +63,7 @@ groups() ->
 init_per_group(Group, Config) ->
     case netns:has_rules() andalso netns:create_lan(Config, ?MEMBERS ++ [home, office, no_udp]) of
         {ok, Machines} ->
-            Lan = [{cluster, cluster:new(Config)}, {machines, Machines} | Config],
+            Lan = [{cluster, cluster:new(Config)}, {machines, Machines}, {group, Group} | Config],
             Nodes = [
                 start(Lan, Machine, "10.91.0." ++ integer_to_list(N), env(Group))
              || {N, Machine} <- lists:enumerate(?MEMBERS)
@@ -80,6 +83,7 @@ end_per_testcase(_Case, Config) ->
     heal(Config, ?config(nodes, Config)).
 
 env(defaults) -> [{tcp_port, 9100}];
+env(full_mesh) -> [];
 env(long_idle_timeout_without_tunnels) -> [{relay, false}, {idle_timeout_ms, 15000}].
 
 %%%===================================================================
@@ -128,9 +132,13 @@ a_wake_takes_a_relay_and_stays_awake(Config) ->
     ok = sleeping:assert_stays_awake(A, [B]).
 
 a_wake_passes_a_firewall_that_admits_only_replies(Config) ->
+    lists:foreach(fun(Verdict) -> pass_firewall(Config, Verdict) end, ["drop", "reject"]).
+
+pass_firewall(Config, Verdict) ->
     {A, B} = await_pair(Config),
-    ok = filter(Config, B, input, "meta l4proto udp ct state new drop"),
-    ok = sleeping:assert_survived(A, B).
+    ok = filter(Config, B, input, ["ip saddr ", host(A), " meta l4proto udp ct state new ", Verdict]),
+    ok = sleeping:assert_survived(A, B),
+    heal(Config, [B]).
 
 %%%===================================================================
 %%% Faults that end it
@@ -145,6 +153,15 @@ a_netsplit_ends_the_channels_on_both_sides(Config) ->
     Reasons = cluster:parallel([fun() -> sleeping:await_down(X, Y, ?SOON) end || {X, Y} <- Ends]),
     ?assertEqual([connection_closed], lists:usort(Reasons)),
     [ok = sleeping:assert_survived(X, Y) || Side <- [Left, Right], X <- Side, Y <- Side, X < Y].
+
+%% Awake channels end within this outage, and a wake alone would outlast it.
+an_outage_disconnects_no_healthy_nodes(Config) ->
+    {_, Offline} = await_pair(Config),
+    Healthy = ?config(nodes, Config) -- [Offline],
+    ok = with_outage(Config, Offline, 10000, fun() -> ok end),
+    [ok = cluster:await_nodeup(Offline, Node, ?SOON) || Node <- Healthy],
+    ok = cluster:call(Offline, global, sync, []),
+    [ok = sleeping:assert_survived(A, B) || A <- Healthy, B <- Healthy, A < B].
 
 a_rejected_wake_ends_after_the_idle_timeout(Config) ->
     {A, B} = await_pair(Config),
@@ -204,7 +221,8 @@ await_pair(Config) ->
 start(Config, Machine, Host, Env) ->
     Node = list_to_atom(lists:concat([Machine, "@", Host])),
     All = Env ++ [{listen_ip, "0.0.0.0"} | sleeping:sparse_env()],
-    netns:start_member(Config, ?config(machines, Config), Machine, Node, All).
+    Options = #{env => All, start_app => true, kernel => [{connect_all, ?config(group, Config) =:= full_mesh}]},
+    netns:start(Config, maps:get(Machine, ?config(machines, Config)), atom_to_list(Node), Options).
 
 machine(Node) ->
     list_to_atom(hd(string:split(atom_to_list(Node), "@"))).

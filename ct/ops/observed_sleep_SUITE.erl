@@ -48,14 +48,19 @@ init_per_suite(Config) ->
     ],
     Start = fun(Name, Own) -> cluster:start(Cluster, Name, #{start_app => true, env => Own ++ Env}) end,
     Node = Start(a, [{metrics_port, Port}, {live_page, true}]),
-    Others = cluster:parallel([fun() -> Start(Name, []) end || Name <- [b, c, d, e, f]]),
+    Others = cluster:parallel([fun() -> Start(Name, []) end || Name <- [b, c, d, e]]),
     [ok = cluster:call(Other, barrel_p2p, join, [Node, #{await => ?SOON}]) || Other <- Others],
     Nodes = [Node | Others],
     [cluster:await_equal(Each, {barrel_p2p, members, []}, Nodes, ?SOON) || Each <- Nodes],
     %% the views have settled when the links of the joins have closed
     Unlinked = fun() -> [N || N <- Others, barrel_p2p_path_stats:srtt(N) =:= {error, not_connected}] end,
-    true = cluster:await(Node, fun() -> length(Unlinked()) >= 2 end, ?SOON),
-    [Peer | _] = cluster:run(Node, Unlinked),
+    First = fun() ->
+        case Unlinked() of
+            [Other | _] -> {ok, Other};
+            [] -> false
+        end
+    end,
+    {ok, Peer} = cluster:await(Node, First, ?SOON),
     [{cluster, Cluster}, {nodes, {Node, Peer}}, {port, Port} | Config].
 
 end_per_suite(_Config) ->

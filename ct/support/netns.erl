@@ -17,7 +17,7 @@
 -include_lib("common_test/include/ct.hrl").
 
 -export([create/2, create_lan/2, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, filter_input/3, start_node/5]).
--export([masquerade/4, count_packets/2, start_member/5, join/2, await/2, await_members/1, path/1]).
+-export([masquerade/4, count_packets/2, start/4, start_member/5, join/2, await/2, await_members/1, path/1]).
 
 -export_type([machines/0]).
 
@@ -167,6 +167,8 @@ start_node(Config, Machines, Machine, Name, Args) ->
 start_member(Config, Machines, Machine, Name, Env) ->
     start(Config, maps:get(Machine, Machines), atom_to_list(Name), #{env => Env, start_app => true}).
 
+%% @doc Starts a node with any options in a namespace.
+-spec start(Config :: list(), Ns :: string(), Name :: string(), cluster:options()) -> node().
 start(Config, Ns, Name, Opts) ->
     [Alive, Host] = string:split(Name, "@"),
     Cluster = cluster:other_machine(?config(cluster, Config), Name),

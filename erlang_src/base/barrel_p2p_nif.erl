@@ -352,6 +352,7 @@
     }}
     | {member_gone, Name :: binary()}
     | {partitioned, boolean()}
+    | {reported_dead, Name :: binary(), Incarnation :: non_neg_integer()}
     | {questioned, Name :: binary()}
     | {service_up, Name :: binary(), Key :: binary(), Value :: binary()}
     %% `Name' is empty if the node is already forgotten.

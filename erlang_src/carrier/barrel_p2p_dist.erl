@@ -406,6 +406,7 @@ endpoint(Node, MyNode) ->
 %%%===================================================================
 
 handshake_data(Kernel, MyNode, Stream, Peer, Timer) ->
+    ok = barrel_p2p_dist_global:await_wakes(Peer),
     ok = barrel_p2p_ticktime:follow(),
     ok = barrel_p2p_token:restore_cookie(),
     {Output, Controller} = barrel_p2p_dist_output:start(Stream),

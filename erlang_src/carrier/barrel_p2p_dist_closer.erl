@@ -5,16 +5,16 @@
 %%%
 %%% Such a channel has no stream whose end the peer could see, and `disconnect_node/1' kills its
 %%% processes. So each sleep has a *closer*, which monitors the output process. After an exit it
-%%% wakes the peer's end, sends the backlog, and closes the stream.
+%%% wakes the peer's end and closes the stream. After a disconnect it sends the backlog first.
 %%%
 %%% It tries for as long as the peer is a reachable member. An unreachable peer checks all its
 %%% channels when it returns.
 -module(barrel_p2p_dist_closer).
 
 %% API
--export([start/2]).
-%% Process entry point
--export([init/3]).
+-export([start/2, drop_backlog/1]).
+%% Process entry points
+-export([init/3, await_exit/3]).
 
 %% The backlog gets as long as the rest of a closed stream does. Its senders have seen `nodedown'.
 -define(BACKLOG_MS, 5000).
@@ -27,13 +27,28 @@
 start(Sleeper, Ticket) ->
     spawn_opt(?MODULE, init, [self(), Sleeper, Ticket], [{priority, high}]).
 
+%% @doc Reports that the channel is about to fail, so that its packets must not arrive later.
+-spec drop_backlog(Closer :: pid()) -> ok.
+drop_backlog(Closer) ->
+    Closer ! drop_backlog,
+    ok.
+
 %% @private
--spec init(pid(), barrel_p2p_dist_wake:sleeper(), barrel_p2p_dist_sleep:ticket()) -> ok.
+-spec init(pid(), barrel_p2p_dist_wake:sleeper(), barrel_p2p_dist_sleep:ticket()) -> no_return().
 init(Output, Sleeper, Ticket) ->
-    Monitor = erlang:monitor(process, Output),
+    _ = erlang:monitor(process, Output),
+    erlang:hibernate(?MODULE, await_exit, [Sleeper, Ticket, ?BACKLOG_MS]).
+
+%% @private
+-spec await_exit(barrel_p2p_dist_wake:sleeper(), barrel_p2p_dist_sleep:ticket(), non_neg_integer()) -> ok.
+await_exit(Sleeper, Ticket, BacklogMs) ->
     receive
-        {'DOWN', Monitor, process, Output, _Reason} ->
-            close(Sleeper, Ticket, barrel_p2p_time:deadline(?BACKLOG_MS), ?MIN_PAUSE_MS)
+        drop_backlog ->
+            await_exit(Sleeper, Ticket, 0);
+        {'DOWN', _, process, _, Why} when Why =:= net_tick_timeout; Why =:= {shutdown, net_tick_timeout} ->
+            close(Sleeper, Ticket, barrel_p2p_time:deadline(0), ?MIN_PAUSE_MS);
+        {'DOWN', _, process, _, _Why} ->
+            close(Sleeper, Ticket, barrel_p2p_time:deadline(BacklogMs), ?MIN_PAUSE_MS)
     end.
 
 close(Sleeper, Ticket, Deadline, PauseMs) ->

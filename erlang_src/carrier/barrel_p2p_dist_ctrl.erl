@@ -8,7 +8,7 @@
 
 %% API
 -export([outputs/0, channels/0, states/0, queues/0, received/0, find/1]).
--export([wake/1, wake_all/0, await_awake/1, net_kernel_terminated/0]).
+-export([wake/1, wake_within/3, wake_all/0, await_awake/1, await_wakes/1, net_kernel_terminated/0]).
 %% For the owner of a channel
 -export([tick/1, getstat/1]).
 %% For its other processes
@@ -104,6 +104,17 @@ wake(Node) ->
         error -> ok
     end.
 
+%% @doc Like {@link wake/1}, but the wake fails with `Cause' unless it has a link within `Ms'.
+-spec wake_within(node(), Ms :: pos_integer(), Cause :: atom()) -> ok.
+wake_within(Node, Ms, Cause) ->
+    case find(Node) of
+        {ok, #{output := Output}} ->
+            Output ! {needed, Ms, Cause},
+            ok;
+        error ->
+            ok
+    end.
+
 -spec wake_all() -> ok.
 wake_all() ->
     lists:foreach(fun request_wake/1, rows()).
@@ -115,6 +126,13 @@ await_awake(Ms) ->
     Rows = rows(),
     lists:foreach(fun request_wake/1, Rows),
     lists:foreach(fun(Row) -> await_awake(Row, Deadline) end, Rows).
+
+%% @doc Like {@link await_awake/1}, but only for the channels that are waking already.
+-spec await_wakes(Ms :: non_neg_integer()) -> ok.
+await_wakes(Ms) ->
+    Deadline = barrel_p2p_time:deadline(Ms),
+    Waking = [Row || #{state := waking} = Row <- rows()],
+    lists:foreach(fun(Row) -> await_awake(Row, Deadline) end, Waking).
 
 await_awake(#{output := Output} = Before, Deadline) ->
     case has_woken(Before, read_row(Output)) orelse barrel_p2p_time:time_left(Deadline) =:= 0 of

@@ -16,8 +16,8 @@
 
 %% API
 -export([start/1, handshake_complete/3]).
-%% Process entry point
--export([init/3]).
+%% Process entry points
+-export([init/3, await_message/1]).
 
 -export_type([outcome/1]).
 
@@ -43,7 +43,7 @@
 %% What a channel has while it is not awake.
 -record(sleep, {
     sleeper :: barrel_p2p_dist_wake:sleeper(),
-    %% the monitor of barrel_p2p_dist_watch
+    %% the monitor of barrel_p2p_dist_watch, which also identifies this sleep
     watch :: reference(),
     closer :: pid() | undefined,
     attempt = none :: none | {dialling, pid()} | {offered, stream()}
@@ -150,11 +150,12 @@ loop(#state{is_ending = true, sleep = undefined, module = Module, controller = C
 loop(#state{row = #{state := asleep}, owner = Owner} = State) ->
     %% Frees the closed stream, which these idle processes would otherwise keep.
     _ = erlang:garbage_collect(Owner),
-    true = erlang:garbage_collect(),
-    await_message(State);
+    erlang:hibernate(?MODULE, await_message, [State]);
 loop(State) ->
     await_message(State).
 
+%% @private
+-spec await_message(#state{}) -> no_return().
 await_message(State) ->
     receive
         Message -> loop(handle_message(Message, State))
@@ -171,6 +172,16 @@ handle_message({timeout, _Timer, check}, State) ->
     State;
 handle_message(needed, State) ->
     step(needed, State);
+handle_message({needed, _Ms, _Cause}, #state{sleep = undefined} = State) ->
+    State;
+handle_message({needed, Ms, Cause}, #state{sleep = #sleep{watch = Watch}} = State) ->
+    _ = erlang:send_after(Ms, self(), {dial_limit, Watch, Cause}),
+    step(needed, State);
+handle_message({dial_limit, Watch, Cause}, #state{sleep = Sleep} = State) ->
+    case Sleep of
+        #sleep{watch = Watch, attempt = {dialling, _}} -> step({dial_failed, Cause}, State);
+        _LinkedOrLater -> State
+    end;
 handle_message({'DOWN', Watch, process, _, _}, #state{sleep = #sleep{watch = Watch}} = State) ->
     step(needed, State);
 handle_message({resume, _Ticket, _Stream} = Event, State) ->
@@ -209,7 +220,7 @@ handle_outcome({ended, How}, #state{idle = Idle} = State) ->
             ok = barrel_p2p_dist_idle:report_loss(Idle),
             exit(idle);
         false ->
-            step(stream_ended, State)
+            step({stream_ended, How}, State)
     end.
 
 handle_word(sleep, Ticket, #state{sleep = undefined} = State) ->
@@ -349,11 +360,14 @@ perform({close, Stream}, State) ->
 perform({attach, Stream}, #state{row = Row} = State) ->
     Attached = State#state{row = Row#{stream := Stream}, attached_at = barrel_p2p_time:now_ms()},
     read_from(Stream, Attached);
-perform({exit, stream_ended}, _State) ->
-    exit(connection_closed);
-perform({exit, Cause}, #state{row = #{node := Node}}) ->
+perform({exit, Cause}, #state{row = #{node := Node}, sleep = Sleep}) ->
+    ok = drop_backlog(Sleep),
+    ok = barrel_p2p_dist_global:handle_end(Node, Cause),
     ok = barrel_p2p_dist_wake:report_failure(Node, Cause),
     exit(connection_closed).
+
+drop_backlog(undefined) -> ok;
+drop_backlog(#sleep{closer = Closer}) -> barrel_p2p_dist_closer:drop_backlog(Closer).
 
 write_to(Stream, #state{module = Module, controller = Controller, idle = Idle} = State) ->
     State#state{

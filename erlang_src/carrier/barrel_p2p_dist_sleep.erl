@@ -55,7 +55,7 @@
     %% Words on the channel's stream, and the end of that stream.
     | {sleep, ticket(), willing | unwilling}
     | {agreed | declined | asleep, ticket()}
-    | stream_ended
+    | {stream_ended, finished | failed}
     %% The backlog has a packet, or the peer must be checked.
     | needed
     %% The outcome of the effect `dial'.
@@ -107,8 +107,8 @@ step(awake, {sleep, Ticket, willing}, _Side) ->
     agree(Ticket, rest);
 step(awake, {sleep, Ticket, unwilling}, _Side) ->
     {[{send, declined, Ticket}], awake};
-step(awake, stream_ended, _Side) ->
-    {[{exit, stream_ended}], awake};
+step(awake, {stream_ended, How}, _Side) ->
+    {[{exit, How}], awake};
 %% Falling asleep
 step({falling_asleep, Ticket, Role, _Then}, needed, _Side) ->
     {[], {falling_asleep, Ticket, Role, wake}};
@@ -122,12 +122,12 @@ step({falling_asleep, _Own, asked, _Then} = Phase, {sleep, _Ticket, _}, smaller)
     {[], Phase};
 step({falling_asleep, Ticket, asked, _Then} = Phase, {resume, Ticket, Stream}, _Side) ->
     {[{close, Stream}], Phase};
-step({falling_asleep, _Ticket, asked, _Then} = Phase, stream_ended, _Side) ->
-    {[{exit, stream_ended}], Phase};
+step({falling_asleep, _Ticket, asked, _Then} = Phase, {stream_ended, How}, _Side) ->
+    {[{exit, How}], Phase};
 step({falling_asleep, Ticket, agreed, Then}, {asleep, Ticket}, _Side) ->
     fall_asleep([release], Ticket, Then);
 %% Only the peer knows whether AGREED has arrived.
-step({falling_asleep, Ticket, agreed, _Then}, stream_ended, _Side) ->
+step({falling_asleep, Ticket, agreed, _Then}, {stream_ended, _How}, _Side) ->
     fall_asleep([release], Ticket, wake);
 step({falling_asleep, Ticket, agreed, _Then}, {resume, Ticket, Stream}, _Side) ->
     {[release | accept(Stream, Ticket)], awake};
@@ -148,7 +148,7 @@ step({waking, Ticket, {offered, _Stream}}, {answer, closed}, _Side) ->
 step({waking, _Ticket, {offered, _Stream}} = Phase, {answer, gone}, _Side) ->
     {[{exit, gone}], Phase};
 step({waking, _Ticket, {offered, _Stream}} = Phase, {answer, failed}, _Side) ->
-    {[{exit, stream_ended}], Phase};
+    {[{exit, failed}], Phase};
 step({waking, Ticket, {offered, _Own}} = Phase, {resume, Ticket, Stream}, smaller) ->
     {[{close, Stream}], Phase};
 step({waking, Ticket, _Attempt}, {resume, Ticket, Stream}, _Side) ->

@@ -158,6 +158,8 @@ is_same_start(Peer, Known) ->
 %% @doc Logs why a channel ends instead of waking. Another process logs, because a handler may
 %% write to this very channel.
 -spec report_failure(node(), Cause :: term()) -> ok.
+report_failure(_Node, StreamEnd) when StreamEnd =:= finished; StreamEnd =:= failed ->
+    ok;
 report_failure(Node, Cause) ->
     {Level, Fields} = describe(Cause),
     Report = [Level, "a sleeping channel was lost", Fields#{peer => Node}],
@@ -169,6 +171,11 @@ describe(timeout) ->
         cause => "no link came up within the idle timeout",
         remedy => "check the peer and the network; if they may pause for so long, raise idle_timeout_ms"
     }};
+describe(closed_port) ->
+    {warning, #{
+        cause => "the port of the peer is closed",
+        remedy => "check whether the peer was killed; if its firewall rejects packets, set icmp_hints to false"
+    }};
 describe({stopped, Bytes}) ->
     {warning, #{
         cause => "the distribution stopped before the channel was awake, and messages were dropped",
@@ -177,7 +184,7 @@ describe({stopped, Bytes}) ->
     }};
 describe({unexpected, _Event} = Cause) ->
     {warning, #{cause => Cause, remedy => "report this; dist_sleep_ms infinity keeps channels awake"}};
-%% The peer has stopped or disconnected, or the transport has logged its refusal.
+%% The peer has stopped or disconnected, or another node or the transport has logged the cause.
 describe(Cause) ->
     {info, #{cause => Cause}}.
 

@@ -12,7 +12,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, can_watch/1, watch/1, alert_members/0]).
+-export([start_link/0, can_watch/1, watch/1, alert_members/0, handle_death_report/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -22,6 +22,8 @@
 -define(PARTS, 8).
 %% Long enough for Rust to find an expired watchdog.
 -define(ALERT_MS, 3000).
+%% The time for a link to a member that is reported as dead. A link gives its peer a little less.
+-define(REPORTED_DEAD_MS, 2000).
 
 %%%===================================================================
 %%% API
@@ -47,6 +49,16 @@ watch(Node) ->
 -spec alert_members() -> ok.
 alert_members() ->
     gen_server:cast(?MODULE, alert_members).
+
+%% @doc Handles a member's report that this start of a node has shut down, or has a closed port.
+-spec handle_death_report(node(), Incarnation :: non_neg_integer()) -> ok.
+handle_death_report(Node, Incarnation) ->
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, #{incarnation := Incarnation}} ->
+            barrel_p2p_dist_ctrl:wake_within(Node, ?REPORTED_DEAD_MS, reported_dead);
+        _ ->
+            ok
+    end.
 
 %%%===================================================================
 %%% gen_server

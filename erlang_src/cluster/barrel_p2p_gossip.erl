@@ -545,6 +545,9 @@ handle_event({member, Name, #{reachable := Reachable} = Known}, State) ->
     Record = maps:with([key, addresses, incarnation, hidden, token], Known),
     ok = put_member(node_of(Name), Record#{status => Status}),
     State;
+handle_event({reported_dead, Name, Incarnation}, State) ->
+    ok = barrel_p2p_dist_watch:handle_death_report(node_of(Name), Incarnation),
+    State;
 handle_event({questioned, Name}, State) ->
     case node_of(Name) of
         Node when Node =:= node() -> ok = barrel_p2p_dist_ctrl:wake_all();

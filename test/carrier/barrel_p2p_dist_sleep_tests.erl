@@ -164,7 +164,7 @@ read(Item, Id, Who, World) ->
             ?assertEqual(Received + 1, N),
             World#{Who := Side#side{received = N}};
         {#side{stream = Id}, {ended, _}} ->
-            step(stream_ended, Who, World);
+            step({stream_ended, pick([finished, failed])}, Who, World);
         {#side{stream = Id}, {sleep, Ticket}} ->
             step({sleep, Ticket, pick([willing, willing, unwilling])}, Who, World);
         {#side{stream = Id}, Word} ->

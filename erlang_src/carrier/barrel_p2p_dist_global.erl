@@ -1,0 +1,104 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Keeps `global' from disconnecting healthy nodes because of sleeping channels.
+%%%
+%%% In a full mesh, `global' reports each lost node to all others, which then disconnect it too. A
+%%% node with an outage loses healthy nodes, so it must have no channel that could carry its reports.
+%%% Awake channels end at about the same time. Two rules do that for sleeping ones:
+%%%
+%%% <ul>
+%%% <li>A node whose channel has failed tells this server on the others, which cut their wakes short.</li>
+%%% <li>A new channel waits for the outcome of the wakes under way.</li>
+%%% </ul>
+-module(barrel_p2p_dist_global).
+-behaviour(gen_server).
+
+%% API
+-export([start_link/0, handle_end/2, await_wakes/1]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+%% The time for a link to a node that `global' is about to disconnect.
+-define(LOST_MS, 300).
+%% Longer than the pause between two packets of a dial, and shorter than the default `net_setuptime'.
+-define(WAKES_MS, 3000).
+%% `global' may itself be waiting for the new channel.
+-define(GLOBAL_MS, 500).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+
+%% @doc Reports why the calling channel is about to end.
+-spec handle_end(node(), Cause :: term()) -> ok.
+handle_end(Node, Cause) ->
+    case lists:member(Cause, [failed, timeout]) andalso lists:member(Node, nodes()) of
+        true -> gen_server:cast(?MODULE, {failed, Node});
+        false -> ok
+    end.
+
+%% @doc Returns when the handshake of a new channel to this peer may begin.
+-spec await_wakes(barrel_p2p_nif:peer()) -> ok.
+await_wakes(#{client := IsClient}) ->
+    case not IsClient andalso prevents_overlapping_partitions() of
+        true ->
+            ok = barrel_p2p_dist_ctrl:await_wakes(?WAKES_MS),
+            await_global();
+        false ->
+            ok
+    end.
+
+%% A handshake has a higher priority than `global', which may not have read the last `nodedown'.
+await_global() ->
+    try sys:statistics(global_name_server, get, ?GLOBAL_MS) of
+        _ -> ok
+    catch
+        exit:_ -> ok
+    end.
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+-spec init([]) -> {ok, nothing}.
+init([]) ->
+    ok = net_kernel:monitor_nodes(true, [nodedown_reason]),
+    {ok, nothing}.
+
+-spec handle_call(term(), gen_server:from(), State) -> {reply, {error, unknown_call}, State}.
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), State) -> {noreply, State}.
+handle_cast({failed, Node}, State) ->
+    ok = announce_loss(Node),
+    {noreply, State};
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), State) -> {noreply, State}.
+handle_info({nodedown, Node, [{nodedown_reason, net_tick_timeout}]}, State) ->
+    ok = announce_loss(Node),
+    {noreply, State};
+handle_info({lost, Node}, State) ->
+    ok = barrel_p2p_dist_ctrl:wake_within(Node, ?LOST_MS, reported_lost),
+    {noreply, State};
+handle_info(_Message, State) ->
+    {noreply, State}.
+
+announce_loss(Node) ->
+    Send = fun(Other) -> erlang:send({?MODULE, Other}, {lost, Node}, [noconnect, nosuspend]) end,
+    case prevents_overlapping_partitions() of
+        true -> lists:foreach(Send, lists:delete(Node, nodes()));
+        false -> ok
+    end.
+
+prevents_overlapping_partitions() ->
+    barrel_p2p_flags:connect_all() andalso
+        application:get_env(kernel, prevent_overlapping_partitions, true) =:= true andalso
+        application:get_env(kernel, global_groups, []) =:= [].
