@@ -22,6 +22,7 @@
     channels_over_tcp_stay_awake/1,
     a_long_outage_is_survived_in_each_state/1,
     a_wake_passes_a_firewall_that_admits_only_replies/1,
+    a_wake_between_two_sides_of_a_netsplit_is_refused/1,
     a_rejected_wake_ends_after_the_idle_timeout/1,
     a_cut_between_two_is_noticed_at_the_next_packet/1,
     an_outage_disconnects_no_healthy_nodes/1
@@ -55,6 +56,7 @@ groups() ->
         {long_idle_timeout_without_tunnels, [], [
             a_long_outage_is_survived_in_each_state,
             a_wake_passes_a_firewall_that_admits_only_replies,
+            a_wake_between_two_sides_of_a_netsplit_is_refused,
             a_rejected_wake_ends_after_the_idle_timeout,
             a_cut_between_two_is_noticed_at_the_next_packet
         ]}
@@ -162,6 +164,21 @@ an_outage_disconnects_no_healthy_nodes(Config) ->
     [ok = cluster:await_nodeup(Offline, Node, ?SOON) || Node <- Healthy],
     ok = cluster:call(Offline, global, sync, []),
     [ok = sleeping:assert_survived(A, B) || A <- Healthy, B <- Healthy, A < B].
+
+%% Whether a real split spares a channel depends on the views, so the reports are sent by hand.
+a_wake_between_two_sides_of_a_netsplit_is_refused(Config) ->
+    {A, B} = await_pair(Config),
+    [C, D | _] = ?config(nodes, Config) -- [A, B],
+    Report = fun(Peer, Lost) ->
+        {ok, #{output := Output}} = barrel_p2p_dist_ctrl:find(Peer),
+        Output ! {lost, Lost},
+        ok
+    end,
+    ok = with_outage(Config, B, 2500, fun() ->
+        ok = cluster:run(A, Report, [B, C]),
+        cluster:run(B, Report, [A, D])
+    end),
+    [?assertEqual(connection_closed, sleeping:await_down(X, Y, ?SOON)) || {X, Y} <- [{A, B}, {B, A}]].
 
 a_rejected_wake_ends_after_the_idle_timeout(Config) ->
     {A, B} = await_pair(Config),

@@ -5,7 +5,8 @@
 %%%
 %%% Such a channel has no stream whose end the peer could see, and `disconnect_node/1' kills its
 %%% processes. So each sleep has a *closer*, which monitors the output process. After an exit it
-%%% wakes the peer's end and closes the stream. After a disconnect it sends the backlog first.
+%%% sends GONE. If a disconnect has left a backlog, it wakes the peer's end instead, sends the backlog,
+%%% and closes the stream.
 %%%
 %%% It tries for as long as the peer is a reachable member. An unreachable peer checks all its
 %%% channels when it returns.
@@ -52,7 +53,7 @@ await_exit(Sleeper, Ticket, BacklogMs) ->
     end.
 
 close(Sleeper, Ticket, Deadline, PauseMs) ->
-    case resume(Sleeper, Ticket) of
+    case notify(Sleeper, Ticket, Deadline) of
         {ok, Stream} ->
             ok = send_backlog(Sleeper, Stream, barrel_p2p_time:time_left(Deadline)),
             barrel_p2p_nif:dist_close(Stream);
@@ -68,10 +69,10 @@ close(Sleeper, Ticket, Deadline, PauseMs) ->
             end
     end.
 
-resume(Sleeper, Ticket) ->
+notify(Sleeper, Ticket, Deadline) ->
     case barrel_p2p_dist_wake:dial(Sleeper) of
         {ok, Stream} ->
-            ok = barrel_p2p_dist_word:send(Stream, resume, Ticket),
+            ok = barrel_p2p_dist_word:send(Stream, first_word(Sleeper, Deadline), Ticket),
             case barrel_p2p_dist_word:await(Stream) of
                 {ok, resumed, Ticket} -> {ok, Stream};
                 {ok, _Word, _N} -> gone;
@@ -92,6 +93,13 @@ notify_distrusted(#{node := Node}) ->
     case barrel_p2p_directory:lookup(Node) of
         {ok, _Member} -> ok;
         {error, not_found} -> barrel_p2p_dist_watch:alert_members()
+    end.
+
+first_word(#{backlog := Backlog}, Deadline) ->
+    {ok, _Received, _Sent, Queued} = barrel_p2p_nif:dist_stat(Backlog),
+    case Queued > 0 andalso barrel_p2p_time:time_left(Deadline) > 0 of
+        true -> resume;
+        false -> gone
     end.
 
 send_backlog(_Sleeper, _Stream, 0) -> ok;

@@ -46,6 +46,7 @@
     %% the monitor of barrel_p2p_dist_watch, which also identifies this sleep
     watch :: reference(),
     closer :: pid() | undefined,
+    losses = #{} :: barrel_p2p_dist_global:losses(),
     attempt = none :: none | {dialling, pid()} | {offered, stream()}
 }).
 
@@ -184,8 +185,16 @@ handle_message({dial_limit, Watch, Cause}, #state{sleep = Sleep} = State) ->
     end;
 handle_message({'DOWN', Watch, process, _, _}, #state{sleep = #sleep{watch = Watch}} = State) ->
     step(needed, State);
-handle_message({resume, _Ticket, _Stream} = Event, State) ->
-    step(Event, State);
+handle_message({lost, _Node}, #state{sleep = undefined} = State) ->
+    State;
+handle_message({lost, Node}, #state{sleep = Sleep} = State) ->
+    Losses = barrel_p2p_dist_global:add_loss(Node, barrel_p2p_time:now_ms(), Sleep#sleep.losses),
+    step(needed, State#state{sleep = Sleep#sleep{losses = Losses}});
+handle_message({request, Word, Ticket, Stream, Lost}, State) ->
+    case Word =:= gone orelse is_split(Lost, State) of
+        true -> step({abort, Ticket, Stream}, State);
+        false -> step({resume, Ticket, Stream}, State)
+    end;
 handle_message({dialled, Pid, Result}, #state{sleep = #sleep{attempt = {dialling, Pid}}} = State) ->
     case Result of
         {ok, Stream} -> read_answer(Stream, step({dialled, Stream}, State));
@@ -297,6 +306,11 @@ backlog_bytes(#state{sleep = #sleep{sleeper = #{backlog := Backlog}}}) ->
     {ok, _Received, _Sent, Queued} = barrel_p2p_nif:dist_stat(Backlog),
     Queued.
 
+is_split(_Lost, #state{sleep = undefined}) ->
+    false;
+is_split(Lost, #state{sleep = #sleep{losses = Losses}}) ->
+    barrel_p2p_dist_global:is_split(Lost, Losses, [node() | nodes()], barrel_p2p_time:now_ms()).
+
 read_answer(Stream, State) ->
     case barrel_p2p_dist_word:read(Stream) of
         none -> State;
@@ -343,6 +357,7 @@ perform(redial, State) ->
 perform({offer, Stream, Ticket}, #state{sleep = #sleep{attempt = {dialling, Dialler}}} = State) ->
     _ = barrel_p2p_nif:dist_owner(Stream, both, self()),
     ok = kill(Dialler),
+    ok = send_loss(Stream, State#state.sleep),
     ok = barrel_p2p_dist_word:send(Stream, resume, Ticket),
     set_attempt({offered, Stream}, State);
 perform(withdraw, #state{sleep = #sleep{attempt = {dialling, Dialler}}} = State) ->
@@ -365,6 +380,12 @@ perform({exit, Cause}, #state{row = #{node := Node}, sleep = Sleep}) ->
     ok = barrel_p2p_dist_global:handle_end(Node, Cause),
     ok = barrel_p2p_dist_wake:report_failure(Node, Cause),
     exit(connection_closed).
+
+send_loss(Stream, #sleep{losses = Losses}) ->
+    case barrel_p2p_dist_global:loss_to_name(Losses, barrel_p2p_time:now_ms()) of
+        {ok, Lost} -> barrel_p2p_dist_word:send(Stream, lost, Lost);
+        none -> ok
+    end.
 
 drop_backlog(undefined) -> ok;
 drop_backlog(#sleep{closer = Closer}) -> barrel_p2p_dist_closer:drop_backlog(Closer).

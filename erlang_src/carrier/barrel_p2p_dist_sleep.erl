@@ -24,6 +24,7 @@
 %%% No packet is skipped, because an end reads a new stream only if it has read the peer's SLEEP or
 %%% AGREED on the old one, and only one stream for each ticket. A stream that fails before that word
 %%% ends the channel. So do a failed wake, and GONE, the answer of an end that lacks the ticket.
+%%% An end that has exited also sends GONE in place of RESUME.
 %%%
 %%% The end that has agreed leaves the stream open until ASLEEP, because a closed stream gets only
 %%% seconds to deliver the rest. If two SLEEPs or two RESUMEs cross, that of the smaller name counts.
@@ -63,8 +64,8 @@
     | {dial_failed, Cause :: term()}
     %% The outcome of the effect `offer'.
     | {answer, resumed | gone | closed | failed}
-    %% The peer has opened a stream.
-    | {resume, ticket(), stream()}.
+    %% The peer has opened a stream. With `abort' the channel must not continue.
+    | {resume | abort, ticket(), stream()}.
 
 -type effect() ::
     %% Write further packets to a backlog. A repeat only changes the ticket.
@@ -120,7 +121,9 @@ step({falling_asleep, _Own, asked, Then}, {sleep, Ticket, _}, greater) ->
     agree(Ticket, Then);
 step({falling_asleep, _Own, asked, _Then} = Phase, {sleep, _Ticket, _}, smaller) ->
     {[], Phase};
-step({falling_asleep, Ticket, asked, _Then} = Phase, {resume, Ticket, Stream}, _Side) ->
+step({falling_asleep, Ticket, asked, _Then} = Phase, {Request, Ticket, Stream}, _Side) when
+    Request =:= resume; Request =:= abort
+->
     {[{close, Stream}], Phase};
 step({falling_asleep, _Ticket, asked, _Then} = Phase, {stream_ended, How}, _Side) ->
     {[{exit, How}], Phase};
@@ -154,7 +157,9 @@ step({waking, Ticket, {offered, _Own}} = Phase, {resume, Ticket, Stream}, smalle
 step({waking, Ticket, _Attempt}, {resume, Ticket, Stream}, _Side) ->
     {[withdraw | accept(Stream, Ticket)], awake};
 %% Any state
-step(Phase, {resume, Ticket, Stream}, _Side) ->
+step(Phase, {abort, Ticket, Stream}, _Side) when element(2, Phase) =:= Ticket ->
+    {[{reply, Stream, gone, Ticket}, {close, Stream}, {exit, gone}], Phase};
+step(Phase, {Request, Ticket, Stream}, _Side) when Request =:= resume; Request =:= abort ->
     {[{reply, Stream, gone, Ticket}, {close, Stream}], Phase};
 step(Phase, needed, _Side) ->
     {[], Phase};

@@ -192,20 +192,27 @@ describe(Cause) ->
 %%% Accepting
 %%%===================================================================
 
-%% @doc Reads the RESUME of an incoming stream, and passes the stream to its channel.
+%% @doc Reads the first words of an incoming stream, and passes the stream to its channel.
 -spec accept(barrel_p2p_nif:stream(), barrel_p2p_nif:peer()) -> ok.
 accept(Stream, Peer) ->
     _ = barrel_p2p_nif:dist_owner(Stream, both, self()),
+    read_request(Stream, Peer, none).
+
+read_request(Stream, Peer, Lost) ->
     case barrel_p2p_dist_word:await(Stream) of
-        {ok, resume, Ticket} -> hand_over(Stream, Ticket, find_output(Peer));
-        _ -> barrel_p2p_nif:dist_close(Stream)
+        {ok, lost, Number} when Lost =:= none ->
+            read_request(Stream, Peer, Number);
+        {ok, Word, Ticket} when Word =:= resume; Word =:= gone ->
+            hand_over({request, Word, Ticket, Stream, Lost}, find_output(Peer));
+        _ ->
+            barrel_p2p_nif:dist_close(Stream)
     end.
 
-hand_over(Stream, Ticket, {ok, Output}) ->
+hand_over({request, _Word, _Ticket, Stream, _Lost} = Request, {ok, Output}) ->
     _ = barrel_p2p_nif:dist_owner(Stream, both, Output),
-    Output ! {resume, Ticket, Stream},
+    Output ! Request,
     ok;
-hand_over(Stream, Ticket, error) ->
+hand_over({request, _Word, Ticket, Stream, _Lost}, error) ->
     ok = barrel_p2p_dist_word:send(Stream, gone, Ticket),
     barrel_p2p_nif:dist_close(Stream).
 

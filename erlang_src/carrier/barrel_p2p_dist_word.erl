@@ -4,7 +4,8 @@
 %%% @doc *Words* are the control packets of a channel, which ERTS never sees.
 %%%
 %%% A word is `<<0, Code:8, N:32>>'. No packet of ERTS begins with a zero byte. Codes 1 to 4 belong
-%%% to {@link barrel_p2p_dist_idle}, and the others to {@link barrel_p2p_dist_sleep}.
+%%% to {@link barrel_p2p_dist_idle}, 5 to 11 to {@link barrel_p2p_dist_sleep}, and 12 to
+%%% {@link barrel_p2p_dist_global}.
 -module(barrel_p2p_dist_word).
 
 %% API
@@ -13,7 +14,7 @@
 -export_type([word/0]).
 
 -type word() ::
-    ask | ready | no | commit | sleep | agreed | declined | asleep | resume | resumed | gone.
+    ask | ready | no | commit | sleep | agreed | declined | asleep | resume | resumed | gone | lost.
 
 -define(CODES, [
     {1, ask},
@@ -26,7 +27,8 @@
     {8, asleep},
     {9, resume},
     {10, resumed},
-    {11, gone}
+    {11, gone},
+    {12, lost}
 ]).
 
 %% @doc Queues a word. It reports no error, because the reader of the stream finds its end.

@@ -47,7 +47,7 @@ after_a_fault_both_ends_are_down_or_nothing_is_lost_test_() ->
         {timeout, 300, ?_assertEqual([], Expected -- run_seeds(Faults, Check))}
      || {Faults, Expected} <- [
             {[break], [{awake, stream_ended}, {falling_asleep, stream_ended}]},
-            {[disconnect], [{falling_asleep, stream_ended}]},
+            {[disconnect], [{falling_asleep, abort}, {asleep, abort}, {waking, abort}]},
             {[break, disconnect, fail_dial], [{waking, dial_failed}]}
         ]
     ].
@@ -173,8 +173,8 @@ read(Item, Id, Who, World) ->
             step({answer, How}, Who, World);
         {#side{attempt = {offered, Id}}, {Word, _Ticket}} ->
             step({answer, Word}, Who, World);
-        {#side{incoming = Incoming} = Side, {resume, Ticket}} ->
-            step({resume, Ticket, Id}, Who, World#{Who := Side#side{incoming = Incoming -- [Id]}});
+        {#side{incoming = Incoming} = Side, {Request, Ticket}} when Request =/= ended ->
+            step({Request, Ticket, Id}, Who, World#{Who := Side#side{incoming = Incoming -- [Id]}});
         {#side{incoming = Incoming} = Side, {ended, _}} ->
             World#{Who := Side#side{incoming = Incoming -- [Id]}}
     end.
@@ -189,7 +189,7 @@ step(Event, Who, #{seen := Seen} = World) ->
             perform_all(after_exit(Event, Side), Who, World)
     end.
 
-after_exit({resume, Ticket, Id}, _Side) -> [{reply, Id, gone, Ticket}, {close, Id}];
+after_exit({_Request, Ticket, Id}, _Side) -> [{reply, Id, gone, Ticket}, {close, Id}];
 after_exit({dialled, Id}, #side{ticket = Ticket}) -> [{offer, Id, Ticket}];
 after_exit({answer, resumed}, #side{attempt = {offered, Id}}) -> [{attach, Id}, undivert, {exit, done}];
 after_exit({answer, gone}, _Side) -> [{exit, done}];
@@ -210,6 +210,8 @@ perform(release, Who, #side{stream = Id} = Side, World) ->
     close(Id, Who, World#{Who := Side#side{stream = none}});
 perform(Dial, Who, #side{attempt = none} = Side, World) when Dial =:= dial; Dial =:= redial ->
     World#{Who := Side#side{attempt = dialling}};
+perform({offer, Id, Ticket}, Who, #side{status = closing, backlog = []} = Side, World) ->
+    write(Id, Who, [{abort, Ticket}], World#{Who := Side#side{attempt = {offered, Id}}});
 perform({offer, Id, Ticket}, Who, #side{attempt = dialling} = Side, World) ->
     write(Id, Who, [{resume, Ticket}], World#{Who := Side#side{attempt = {offered, Id}}});
 perform(withdraw, Who, #side{attempt = {offered, Id}} = Side, World) ->
