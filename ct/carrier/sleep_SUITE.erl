@@ -22,6 +22,7 @@
 %% Cases with their own nodes
 -export([
     the_last_message_of_a_stopping_distribution_arrives/1,
+    a_halt_reports_a_dropped_backlog/1,
     only_channels_between_members_that_are_no_neighbours_sleep/1
 ]).
 
@@ -35,6 +36,7 @@ all() ->
         {group, port_controller},
         {group, process_controller},
         the_last_message_of_a_stopping_distribution_arrives,
+        a_halt_reports_a_dropped_backlog,
         only_channels_between_members_that_are_no_neighbours_sleep
     ].
 
@@ -142,6 +144,20 @@ the_last_message_of_a_stopping_distribution_arrives(Config) ->
     ?assertEqual(net_kernel_terminated, cluster:await_nodedown(A, B, ?SOON)),
     ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?SOON)),
     ?assertEqual([last], await_messages(Inbox, 1)).
+
+a_halt_reports_a_dropped_backlog(Config) ->
+    Cluster = ?config(cluster, Config),
+    Erl = filename:join(cluster:dir(Cluster), "erl"),
+    ok = file:write_file(Erl, ["#!/bin/sh\nexec '", cluster:erl(#{}), "' \"$@\" 2>>\"$0.stderr\"\n"]),
+    ok = file:change_mode(Erl, 8#755),
+    Nodes = sleeping:start_members(Cluster, [a, b], #{os_env => sleeping:forced(2), erl => Erl}),
+    [A, B] = sleeping_pair([{nodes, Nodes}]),
+    _Holder = cluster:run(B, fun() -> suspend_output(A) end),
+    ok = sleeping:send(A, B),
+    true = cluster:await(A, fun() -> barrel_p2p_dist_ctrl:queues() =/= [{B, 0}] end, ?SOON),
+    ok = cluster:stop(A, halt),
+    {ok, Text} = file:read_file(Erl ++ ".stderr"),
+    ?assertMatch({match, _}, re:run(Text, ["messages were dropped.*", atom_to_list(B)])).
 
 only_channels_between_members_that_are_no_neighbours_sleep(Config) ->
     Cluster = ?config(cluster, Config),

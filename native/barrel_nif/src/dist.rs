@@ -18,9 +18,9 @@ use rustler::{
 
 use crate::args::{Addresses, field, millis};
 use crate::node_handle::{DIST_TAG, NodeHandle, WAKE_TAG};
-use crate::port;
 use crate::raw::{self, driver::Process};
 use crate::signal::{self, atoms, build};
+use crate::{halt, port};
 
 /// Maximum number of packets that one `dist_recv` returns: keeps it well under a millisecond.
 const PACKETS_PER_CALL: usize = 1024;
@@ -285,10 +285,11 @@ fn dist_backlog<'a>(
     };
     let prepare = || {
         let peer = handle.channel.notifier().owners.lock().peer.clone()?;
-        node.endpoint()?
-            .prepare_sleep(&peer, handle.channel.stream()?, rule)
+        let endpoint = node.endpoint()?;
+        let sleeper = endpoint.prepare_sleep(&peer, handle.channel.stream()?, rule)?;
+        Some((peer.name, sleeper))
     };
-    let Some(sleeper) = prepare() else {
+    let Some((name, sleeper)) = prepare() else {
         return atoms::none().encode(env);
     };
     let address = signal::socket_address(env, sleeper.address);
@@ -297,6 +298,7 @@ fn dist_backlog<'a>(
         channel: Arc::new(channel),
         _sleeper: Some(sleeper),
     });
+    halt::register_backlog(name, &backlog.channel);
     (atoms::ok(), backlog, address).encode(env)
 }
 
