@@ -78,6 +78,7 @@ reason(file_changed) -> "the file changed during the transfer. Send it again.";
 reason(eacces) -> "permission denied.";
 reason(enospc) -> "the disk is full.";
 reason(Reason) when Reason =:= closed; Reason =:= timeout; Reason =:= fin -> "the transfer was interrupted.";
+reason({reset, _Code}) -> reason(closed);
 reason({connect, _}) -> "the node is unreachable.";
 reason(Reason) -> barrel_p2p_text:term(Reason).
 
