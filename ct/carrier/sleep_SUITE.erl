@@ -87,7 +87,7 @@ senders_are_suspended_while_a_channel_wakes(Config) ->
     Inbox = start_inbox(B),
     Holder = cluster:run(B, fun() -> suspend_output(A) end),
     Sent = cluster:run(A, fun() -> fill(Inbox, 0) end),
-    ?assertEqual(waking, cluster:call(A, sleeping, state, [B])),
+    true = cluster:await_equal(A, {sleeping, state, [B]}, waking, ?SOON),
     ?assert(Sent < 100, Sent),
     true = cluster:call(B, erlang, exit, [Holder, kill]),
     ?assertEqual(lists:seq(1, Sent), [N || {N, _} <- await_messages(Inbox, Sent)]).
@@ -220,16 +220,28 @@ await_asleep(Peer) ->
     true = cluster:poll(fun() -> sleeping:state(Peer) =:= asleep end, ?SOON, 1),
     asleep.
 
-%% The output process stays suspended until the returned process exits.
+%% The output process stays suspended and asleep until the returned process exits.
 suspend_output(Peer) ->
     {ok, #{output := Output}} = barrel_p2p_dist_ctrl:find(Peer),
     Caller = self(),
     Holder = spawn(fun() ->
-        Caller ! {self(), erlang:suspend_process(Output)},
+        Caller ! {self(), suspend_asleep(Output, Peer)},
         timer:sleep(infinity)
     end),
     receive
         {Holder, true} -> Holder
+    end.
+
+%% An event of membership may wake the channel at any time.
+suspend_asleep(Output, Peer) ->
+    asleep = await_asleep(Peer),
+    true = erlang:suspend_process(Output),
+    case sleeping:state(Peer) of
+        asleep ->
+            true;
+        _ ->
+            true = erlang:resume_process(Output),
+            suspend_asleep(Output, Peer)
     end.
 
 %% Returns how many messages of 64 KiB the channel takes.
