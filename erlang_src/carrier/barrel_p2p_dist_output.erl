@@ -78,8 +78,7 @@
 %% @doc Starts the output process of a stream, linked to the calling owner.
 -spec start(stream()) -> {Output :: pid(), Controller :: pid() | port()}.
 start(Stream) ->
-    Options = [link, {priority, high}, {message_queue_data, off_heap}, {fullsweep_after, 0}],
-    Output = spawn_opt(?MODULE, init, [self(), controller_module(), Stream], Options),
+    Output = spawn_opt(?MODULE, init, [self(), controller_module(), Stream], [link, {priority, high}]),
     receive
         {Output, opened, Controller} -> ok
     end,

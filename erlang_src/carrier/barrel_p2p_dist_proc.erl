@@ -27,6 +27,8 @@
 -define(INPUT_END_MS, 5000).
 %% The most batches of a terminating channel. Senders may never stop.
 -define(MAX_FLUSH_BATCHES, 1000).
+%% Packets reference parts of large binaries, which full sweeps release early.
+-define(HEAP_FLAGS, [{message_queue_data, off_heap}, {fullsweep_after, 0}]).
 %% Positions in the atomics array: messages received, messages sent, time of the last message.
 -define(RECEIVED, 1).
 -define(SENT, 2).
@@ -56,6 +58,7 @@
 
 -spec open(barrel_p2p_nif:stream()) -> pid().
 open(_Stream) ->
+    _ = [process_flag(Flag, Value) || {Flag, Value} <- ?HEAP_FLAGS],
     self().
 
 -spec start(pid(), barrel_p2p_nif:stream(), erlang:dist_handle()) -> #output{}.
@@ -63,10 +66,8 @@ start(Output, Stream, DHandle) ->
     false = erlang:dist_ctrl_set_opt(DHandle, get_size, true),
     Stats = atomics:new(3, [{signed, true}]),
     ok = atomics:put(Stats, ?LAST_ACTIVE, now_ms()),
-    %% Packets reference parts of large binaries, which full sweeps release early.
-    Options = [link, {message_queue_data, off_heap}, {fullsweep_after, 0}],
     State = #input{output = Output, handle = DHandle, stats = Stats},
-    Input = spawn_opt(?MODULE, input_init, [State], Options),
+    Input = spawn_opt(?MODULE, input_init, [State], [link | ?HEAP_FLAGS]),
     ok = erlang:dist_ctrl_input_handler(DHandle, Input),
     request_data(#output{handle = DHandle, stats = Stats, input = Input, sink = Stream, source = Stream}).
 
