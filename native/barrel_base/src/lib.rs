@@ -4,7 +4,9 @@
 #![forbid(unsafe_code)]
 
 mod mutant;
+mod pace;
 mod rate;
 
 pub use mutant::Mutant;
+pub use pace::Pace;
 pub use rate::{Rate, RateLimiter};
