@@ -109,6 +109,9 @@ run_vm() {
     report=$(
         [ $code -eq 0 ] || tail -n 40 console.txt
         cat report.txt
+        if [ $code -ne 0 ] && ! grep -aq '^%%% in brief: ' report.txt; then
+            echo "%%% in brief: $name status $code, $(head -n 8 report.txt | tr -s ' \n' ' ')"
+        fi
         [ $code -eq 0 ] || echo "%%% $name: failed with status $code; the logs are in $dir"
         echo "%%% $name: $SECONDS s"
     )

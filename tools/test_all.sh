@@ -82,7 +82,7 @@ sum() {
 # line that matches FROM to one that matches TO. Reports share 40 lines, at most 20 each. If
 # there is no report, the last lines of the log are saved.
 save_failures() {
-    local output
+    local output briefs
     output=$(awk -v from="$3" -v to="$4" '
         $0 ~ from { if ($0 in known) { n = 0; next } known[$0] = 1; lines[n = ++all] = 0 }
         n && $0 ~ to && $0 !~ from { n = 0 }
@@ -96,10 +96,13 @@ save_failures() {
     if [ -z "$output" ]; then output=$(tail -n 20 "$2" | cut -c 1-200 | sed 's/^/    /'); fi
     printf '\n==> failed in %s:\n%s\n' "$1" "$output" >>"$work/failures"
     # One line for each report, which even the last screen of a log shows.
-    printf '%s\n' "$output" | sed 's/^    //' | awk -v from="$3" '
-        NR > 1 && $0 ~ from { print "" }
-        { gsub(/ +/, " "); printf "%s ", $0 }
-        END { print "" }' | cut -c 1-500 >>"$work/briefs"
+    briefs=$(sed -n 's/^%%% in brief: //p' "$2")
+    if [ -z "$briefs" ]; then
+        briefs=$(printf '%s\n' "$output" | sed 's/^    //' | awk -v from="$3" '
+            NR > 1 && $0 ~ from { print "" }
+            { gsub(/ +/, " "); printf "%s ", $0 }')
+    fi
+    printf '%s\n' "$briefs" | cut -c 1-500 | sed 's/^/FAILED: /' >>"$work/briefs"
 }
 
 # lint PART: `rust' or `erlang'.
@@ -200,9 +203,8 @@ erlang_tests() {
     shift
     run "$log" bash "tools/$script.sh" "$@"
     code=$?
-    # includes cases that were skipped because their setup failed
     grep -v ' ==> *$' "$log" >"$log.failures"
-    [ $code -eq 0 ] || save_failures "$script" "$log.failures" ' ==> .*: (FAILED|SKIPPED AFTER A FAILURE)$' '^[.]*$|^%%% [^ ]*: '
+    [ $code -eq 0 ] || save_failures "$script" "$log.failures" ' ==> .*: FAILED$' '^[.]*$|^%%% [^ ]*: '
     row "$script" \
         "$(sum "$log" '.*Passed ([0-9]+) tests.*')" \
         "$(sum "$log" '.*Failed ([0-9]+) tests.*')" \

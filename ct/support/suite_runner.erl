@@ -83,6 +83,9 @@ on_tc_fail(Suite, Case, Reason, State) ->
     ok = persistent_term:put(?MODULE, 1),
     State.
 
+on_tc_skip(Suite, Case, {tc_auto_skip, {failed, {_, init_per_testcase, Reason}}}, State) ->
+    print_reason(Suite, Case, "FAILED", Reason),
+    State;
 on_tc_skip(Suite, Case, {tc_auto_skip, Reason}, State) ->
     print_reason(Suite, Case, "SKIPPED AFTER A FAILURE", Reason),
     State;

@@ -32,15 +32,33 @@ ci_counts_a_target_that_ends_badly_as_one_failure_test() ->
     ?assertEqual({1, "111 passed, 1 failed"}, ci("echo 1 passed, 0 failed; false")),
     ?assertEqual({1, "110 passed, 1 failed"}, ci("echo no total")).
 
+ci_ends_with_the_failures_of_an_early_target_test() ->
+    Failures = [["echo FAILED: ", Name, lists:duplicate(500, $x), "; "] || Name <- "abcd"],
+    {1, Lines} = run_ci([Failures, "seq 100; echo 1 passed, 4 failed; false"]),
+    End = lists:nthtail(length(Lines) - 8, Lines),
+    ?assertEqual("abcd", [Name || "FAILED: " ++ [Name | _] <- End]),
+    ?assert(iolist_size(End) < 1500).
+
+a_failure_is_described_in_one_line_test() ->
+    Stack = [{cluster, await, 3, [{line, 7}]}, {a_SUITE, a_case, 1, [{file, "a"}, {line, 12}]}],
+    Brief = fun(Reason) -> test_report:format_brief(a_SUITE, a_case, Reason) end,
+    ?assertEqual("a_SUITE:12 a_case {badmatch,1}", Brief({{badmatch, 1}, Stack})),
+    Assertion = {assert, [{module, a_SUITE}, {expression, "long"}, {value, false}]},
+    ?assertEqual("a_SUITE:12 a_case {assert,[{value,false}]}", Brief({error, {error, Assertion, Stack}})),
+    ?assertEqual("a_SUITE a_case timetrap_timeout", Brief(timetrap_timeout)).
+
 %% Returns the exit code and the last line, given the recipe of `make test'.
 ci(Recipe) ->
+    {Code, Lines} = run_ci(Recipe),
+    {Code, lists:last(Lines)}.
+
+run_ci(Recipe) ->
     Makefile = [
         ["test:; @", Recipe, "\n"],
         "lint:; @echo 10 passed, 0 failed\n",
         "test-slow:; @echo 100 passed, 0 failed\n"
     ],
-    {Code, Lines} = run("bash .ci/run", [{"Makefile", Makefile}]),
-    {Code, lists:last(Lines)}.
+    run("bash .ci/run", [{"Makefile", Makefile}]).
 
 run(Command, Files) ->
     Root = string:trim(test_os:command(["mktemp", "-d"])),
