@@ -193,7 +193,10 @@ after_a_netsplit_each_key_has_the_state_of_the_side_that_changed_it(Config) ->
     ok = run(Config, A, fun test_entity:unhook/0),
     start(Config, B, #{partitions => 1}),
     _ = run(Config, A, fun() -> [cast(busy, Cast) || Cast <- [fun(_) -> timer:sleep(infinity) end, {follow, 0}, {follow, 1}]] end),
+    %% the first call still finds the lost node as the holder, with a channel that has not timed out
+    ok = run(Config, B, fun() -> sys:suspend(barrel_p2p_entries) end),
     cut_off_first(Config),
+    {ok, _} = run(Config, B, fun() -> timer:apply_after(500, sys, resume, [barrel_p2p_entries]) end),
     Use = fun() -> [call(read, get), look_up(looked_up), call(changed, {set, new}), barrel_p2p_entity:delete(name(), deleted)] end,
     ?assertEqual([0, ok, ok, ok], run(Config, B, Use)),
     heal(Config),

@@ -172,7 +172,8 @@ send_remote(Node, Set, Index, Request, Deadline, Mode) ->
 %% Without the first step, a channel that never opened would look like one that closed with the
 %% request in it.
 call_node(Node, Arguments, Deadline, Further) ->
-    case barrel_p2p_connector:await(Node, min(?CONNECT_MS, barrel_p2p_time:time_left(Deadline))) of
+    ConnectMs = min(?CONNECT_MS, barrel_p2p_time:time_left(Deadline)),
+    case not is_lost(Node) andalso barrel_p2p_connector:await(Node, ConnectMs) of
         true ->
             Timeout = barrel_p2p_time:time_left(Deadline),
             try
@@ -183,4 +184,12 @@ call_node(Node, Arguments, Deadline, Further) ->
             end;
         false ->
             refused
+    end.
+
+%% Holders and rings follow the directory with a delay, and the channel of a lost node may stay open
+%% until its idle timeout.
+is_lost(Node) ->
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, #{status := unreachable}} -> true;
+        _ -> false
     end.
