@@ -29,6 +29,7 @@
 ]).
 
 -define(SOON, 60000).
+-define(HOUR_MS, 3600000).
 -define(MEMBERS, [a, b, c, d, e, f]).
 
 suite() ->
@@ -82,6 +83,7 @@ end_per_group(_Group, _Config) ->
     ok.
 
 end_per_testcase(_Case, Config) ->
+    ok = end_forced_sleeps(?config(nodes, Config)),
     heal(Config, ?config(nodes, Config)).
 
 env(defaults) -> [{tcp_port, 9100}];
@@ -102,15 +104,22 @@ survive_outage(Config, asleep, Ms) ->
     {A, B} = await_pair(Config),
     ok = with_outage(Config, B, Ms, fun() -> ok end),
     sleeping:assert_survived(A, B);
+%% B declines until the outage. The sleep is forced, because gossip may use the link at any time,
+%% and its stream would keep the channel awake.
 survive_outage(Config, falling_asleep, Ms) ->
     {A, B} = await_pair(Config),
-    [ok = cluster:call(Node, application, set_env, [barrel_p2p, dist_sleep_ms, 1000]) || Node <- [A, B]],
+    ok = sleeping:force(A, 200),
+    ok = sleeping:force(B, ?HOUR_MS),
+    pong = cluster:ping(A, B),
+    true = cluster:await_equal(A, {netns, path, [B]}, direct, ?SOON),
     pong = cluster:ping(A, B),
     ok = with_outage(Config, B, Ms, fun() ->
         true = cluster:await_equal(A, {sleeping, state, [B]}, falling_asleep, Ms),
+        ok = sleeping:force(B, 200),
         sleeping:send(A, B)
     end),
-    sleeping:assert_delivered(A, B);
+    ok = sleeping:assert_delivered(A, B),
+    end_forced_sleeps([A, B]);
 survive_outage(Config, waking, Ms) ->
     {A, B} = await_pair(Config),
     ok = with_outage(Config, B, Ms, fun() -> sleeping:send(A, B) end),
@@ -119,12 +128,13 @@ survive_outage(Config, waking, Ms) ->
 a_rejection_for_a_second_is_survived(Config) ->
     {A, B} = await_pair(Config),
     ok = netns:sysctl(?config(machines, Config), machine(B), "icmp_ratelimit", "0"),
-    ok = filter(Config, B, input, "meta l4proto { udp, tcp } counter reject"),
-    ok = sleeping:send(A, B),
-    timer:sleep(1000),
-    ?assert(netns:count_packets(?config(machines, Config), machine(B)) > 0),
-    ok = heal(Config, [B]),
-    ok = sleeping:assert_delivered(A, B).
+    %% the kernel ends the rejection on time, and a slightly longer one would show a death
+    Rules =
+        "table inet wall { set rejected { type inet_proto; timeout 1s; elements = { 6, 17 }; }; "
+        "chain on_input { type filter hook input priority 0; meta l4proto @rejected counter reject; }; }",
+    ok = netns:rules(?config(machines, Config), machine(B), Rules),
+    ok = sleeping:assert_survived(A, B),
+    ?assert(netns:count_packets(?config(machines, Config), machine(B)) > 0).
 
 a_wake_takes_a_relay_and_stays_awake(Config) ->
     {A, B} = await_pair(Config),
@@ -234,6 +244,9 @@ channels_over_tcp_stay_awake(Config) ->
 
 await_pair(Config) ->
     sleeping:await_pair(?config(nodes, Config)).
+
+end_forced_sleeps(Nodes) ->
+    lists:foreach(fun(Node) -> sleeping:force(Node, none) end, Nodes).
 
 start(Config, Machine, Host, Env) ->
     Node = list_to_atom(lists:concat([Machine, "@", Host])),

@@ -5,7 +5,7 @@
 -module(sleeping).
 
 %% In the test
--export([forced/1, sparse_env/0, start_members/3, join/1, await_members/1, restart_unseen/4]).
+-export([forced/1, force/2, sparse_env/0, start_members/3, join/1, await_members/1, restart_unseen/4]).
 -export([await_state/3, await_unlinked/1, await_pair/1, assert_stays_awake/2, exchange/3]).
 -export([watch/2, send/2, assert_delivered/2, assert_survived/2, await_down/3, await_closers/1]).
 %% On the nodes
@@ -21,6 +21,12 @@
 -spec forced(Ms :: pos_integer()) -> [{string(), string()}].
 forced(Ms) ->
     [{"BARREL_P2P_FORCE_SLEEP_MS", integer_to_list(Ms)}].
+
+%% @doc Like {@link forced/1}, on a running node.
+-spec force(node(), Ms :: pos_integer() | none) -> ok.
+force(Node, Ms) ->
+    true = cluster:call(Node, os, putenv, ["BARREL_P2P_FORCE_SLEEP_MS", lists:concat([Ms])]),
+    ok.
 
 %% @doc The `env' with which five or more members have channels that soon sleep and lose their links.
 %% Five are best: of six, four can fill their views with each other and leave the rest apart.
