@@ -45,7 +45,7 @@ sim: toolchain ## the gossip core at 10,000 nodes: the acceptance table, 40 minu
 bench: setup toolchain build ## 35 minutes of measurements beside inet_tcp, inet_tls and bare QUIC
 	@bash bench/run.sh
 
-cluster: setup toolchain build ## N=50 small nodes on this machine: joining, registering, idle cost, memory
+cluster: setup toolchain build ## N=50 small nodes on this machine: joining, registering, memory
 	@bash bench/apps.sh cluster $(or $(N),50)
 
 fuzz: toolchain ## the decoders of what strangers and peers send, and a whole node: 42 minutes (FUZZ_SECONDS=5 for a smoke run)

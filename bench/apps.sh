@@ -13,8 +13,17 @@
 #   bash bench/apps.sh entities [PART]  the targets of entities: calls, growth, memory; about 5 minutes
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
-#   bash bench/apps.sh cluster N      N small nodes: joining, registering, idle cost and memory
+#   bash bench/apps.sh cluster N      N small nodes: joining, registering and memory
 #   bash bench/apps.sh mesh N         an idle full mesh of N nodes: links, global, pg, Mnesia, a kill; about 5 minutes
+#   bash bench/apps.sh quiet [OPTION...]  the cost of an idle node, then repair; about 11 minutes, needs root
+#       --clusters A,B   default: partial,maps,drop_in,large,inet_tcp,inet_tls,released;
+#                        also token,work,drop_in_work, or none
+#       --faults A,B     default: kill,vanish,split; or none
+#       --metered        also the devices on a metered line; needs nft
+#       --nodes N        the size of a cluster (12); `large' has 2.5 times as many
+#       --settle S       seconds from the last join to the window (300)
+#       --window S       seconds of the window (180)
+#       --released HASH  the release to compare with (a35b11c), as tools/compat.sh has built it
 #
 # The library must be built (rebar3 compile). ERL names another erl. docs/performance.md
 # explains the figures. Nothing is left behind, even after Ctrl-C. For `history' cargo builds
@@ -27,7 +36,7 @@ root=$(CDPATH='' cd -- "$here/.." && pwd -P)
 . "$root/tools/run_erlang.sh"
 
 usage() {
-    sed -n '/^#   bash/s/^# //p' "$here/apps.sh" >&2
+    sed -n '/^#   /s/^# //p' "$here/apps.sh" >&2
     exit 2
 }
 
@@ -42,6 +51,7 @@ build_past() {
 
 part=${1:-}
 arguments=()
+sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,entities,counter,reminders,streams,cluster,mesh,table,usage}.erl)
 case "$part" in
     services | groups | leaders | moves | children | streams) ;;
     history)
@@ -71,6 +81,21 @@ case "$part" in
                 ;;
         esac
         ;;
+    quiet)
+        cache=${BARREL_P2P_RELEASE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/released}
+        environment=(
+            "BARREL_P2P_RELEASE_CACHE=$(realpath -m -- "$cache")"
+            "BARREL_P2P_BENCH_COOKIE=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')"
+        )
+        # Each version loads its own native library.
+        unset BARREL_P2P_NIF
+        sources=(
+            "$here"/barrel_p2p_bench{,_quiet,_quiet_plan,_fleet,_member,_repair,_network,_place}.erl
+            "$here"/barrel_p2p_bench_{cluster,counter,table,usage}.erl
+            "$root/test/support/test_vm.erl" "$root/ct/support/test_os.erl"
+        )
+        arguments=(-extra "${@:2}")
+        ;;
     cluster | mesh)
         case "${2:-8}" in
             *[!0-9]* | 0 | 1)
@@ -84,6 +109,6 @@ case "$part" in
 esac
 
 begin_erlang bench "${ERL:-erl}"
-compile_erl "$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,entities,counter,reminders,streams,cluster,mesh,table,usage}.erl
+compile_erl "${sources[@]}"
 # The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main ${arguments[@]+"${arguments[@]}"}

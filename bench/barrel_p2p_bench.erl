@@ -31,7 +31,7 @@
 -include("barrel_p2p_bench.hrl").
 
 %% API
--export([main/0]).
+-export([main/0, run_and_halt/1]).
 
 %% The loss, in per cent, of the path on which bulk is measured in rounds.
 -define(LOSSY, 1).
@@ -43,7 +43,12 @@
 %% @doc Measures, reports, and halts this node.
 -spec main() -> no_return().
 main() ->
-    {Pid, Monitor} = spawn_monitor(fun run/0),
+    run_and_halt(fun run/0).
+
+%% @doc Runs a benchmark and halts this node. After a failure it prints the logs of the nodes.
+-spec run_and_halt(fun(() -> term())) -> no_return().
+run_and_halt(Run) ->
+    {Pid, Monitor} = spawn_monitor(Run),
     receive
         {'DOWN', Monitor, process, Pid, normal} -> halt(0);
         {'DOWN', Monitor, process, Pid, Reason} -> failed(Reason)

@@ -4,7 +4,7 @@
 %%% @doc `make cluster': measures a cluster of many small nodes on one machine.
 %%%
 %%% Prints the time until all nodes have joined, the time until all see a registration, and for
-%%% each node its idle traffic, its memory and its number of channels. All nodes share the
+%%% each node its memory and its number of channels. All nodes share the
 %%% processors of this machine, so the times show processor load and not network delay.
 -module(barrel_p2p_bench_cluster).
 
@@ -16,7 +16,8 @@
 -define(WAIT_MS, 300000).
 %% The number of registrations. They are made in sequence, each by another node.
 -define(SERVICES, 40).
--define(IDLE_MS, 20000).
+%% The time for the nodes to return the memory of joining.
+-define(IDLE_MS, 40000).
 
 %% @doc The number of nodes is the value of `-nodes'.
 -spec main() -> no_return().
@@ -58,8 +59,7 @@ report(Cluster) ->
     Nodes = barrel_p2p_test_cluster:nodes(Cluster),
     measure_join(Cluster, Nodes),
     measure_registration(Cluster, Nodes),
-    idle(Cluster, Nodes, "at first"),
-    idle(Cluster, Nodes, "later"),
+    timer:sleep(?IDLE_MS),
     Memory = [memory(barrel_p2p_test_cluster:os_pid(Cluster, Node)) || Node <- Nodes],
     print("memory per node                 p50 ~.1f MiB, max ~.1f MiB, of which its own p50 ~.1f MiB", [
         percentile(50, [Rss || {Rss, _} <- Memory]) / 1024,
@@ -100,23 +100,6 @@ measure_registration(Cluster, Name, {By, Service}, Watchers) ->
 
 nth(Number, List) ->
     lists:nth((Number - 1) rem length(List) + 1, List).
-
-%% Only gossip flows. In the first period new links still probe the datagram size, and nodes
-%% still replace neighbours.
-idle(Cluster, Nodes, When) ->
-    Before = [call(Cluster, Node, ?MODULE, bytes, []) || Node <- Nodes],
-    receive
-    after ?IDLE_MS -> ok
-    end,
-    After = [call(Cluster, Node, ?MODULE, bytes, []) || Node <- Nodes],
-    Rates = [
-        {(SentB - SentA) * 1000 div (AtB - AtA), (ReceivedB - ReceivedA) * 1000 div (AtB - AtA)}
-     || {{AtA, SentA, ReceivedA}, {AtB, SentB, ReceivedB}} <- lists:zip(Before, After)
-    ],
-    {Sent, Received} = lists:unzip(Rates),
-    print("bytes per second, idle ~-9s   p50 ~b sent and ~b received, max ~b sent and ~b received", [
-        When, percentile(50, Sent), percentile(50, Received), percentile(100, Sent), percentile(100, Received)
-    ]).
 
 %% Resident memory and its private part, in KiB.
 memory(OsPid) ->

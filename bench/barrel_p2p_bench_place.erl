@@ -1,13 +1,14 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Starts the measured nodes at a *place*: on loopback, or in one of two network
-%%% namespaces with a veth or an impaired path between them.
+%%% @doc Starts the measured nodes at a *place*: on loopback, or in a network namespace.
+%%% Also joins two namespaces by a veth or an impaired path.
 -module(barrel_p2p_bench_place).
 
 -export([loopback/0, host/1, command/2, unavailable/0, with_path/2, change_path/2, tcp_has/1]).
--export([veth_unavailable/0, with_veth/1, pin/1]).
--export([boot/4, stop/1, kill/1, call/5, name/1, os_pid/1]).
+-export([veth_unavailable/0, with_veth/1, pin/1, open_namespace/0, in_namespace/2]).
+-export([boot/4, start_vm/3, carrier_flags/1, token_file/0]).
+-export([stop/1, kill/1, is_running/1, call/5, name/1, os_pid/1]).
 
 -export_type([place/0, vm/0]).
 
@@ -23,6 +24,7 @@
 }.
 -opaque vm() :: #{peer := pid(), name := node(), os_pid := string()}.
 
+-define(BOOT_MS, 120000).
 %% Linux's values.
 -define(IPPROTO_TCP, 6).
 -define(TCP_CONGESTION, 13).
@@ -52,36 +54,49 @@ command(#{enter := [Enter | Words]}, Program) ->
 
 %% @doc Starts a node of a carrier.
 -spec boot(place(), Carrier :: atom(), Role :: string(), Flags :: [string()]) -> vm().
-boot(#{host := Host, tag := Tag} = Place, Carrier, Role, Flags) ->
-    Short = Role ++ "_" ++ atom_to_list(Carrier),
-    Log = io_lib:format("[{handler,default,logger_std_h,#{config=>#{file=>\"~s_~s.log\"}}}]", [Short, Tag]),
+boot(#{tag := Tag} = Place, Carrier, Role, Flags) ->
+    Common = [
+        "-epmd_module", "barrel_p2p_epmd",
+        "-start_epmd", "false",
+        "-kernel", "connect_all", "false",
+        "-barrel_p2p", "listen_port", "0",
+        "-pa", os:getenv("BARREL_P2P_BENCH_EBIN")
+    ],
+    OfCarrier = carrier_flags(Carrier) ++ tcp_flags(Tag, Carrier),
+    OfUser = string:lexemes(os:getenv("BARREL_P2P_BENCH_FLAGS", ""), " "),
+    All = OfCarrier ++ maps:get(flags, Place, []) ++ Flags ++ OfUser ++ Common,
+    Vm = start_vm(Place, Role ++ "_" ++ atom_to_list(Carrier), All),
+    {module, _} = call(Vm, code, ensure_loaded, [barrel_p2p_bench_node], ?BOOT_MS),
+    Vm.
+
+%% @doc Starts a node with the cookie of the run and a log file. `Flags' select its carrier and library.
+-spec start_vm(place(), Short :: string(), Flags :: [string()]) -> vm().
+start_vm(#{host := Host, tag := Tag} = Place, Short, Flags) ->
+    %% The periodic sync would wake an idle node.
+    Config = #{file => Short ++ "_" ++ Tag ++ ".log", filesync_repeat_interval => no_repeat},
+    Log = io_lib:format("~w", [[{handler, default, logger_std_h, #{config => Config}}]]),
+    Common = [
+        "-kernel", "logger", lists:flatten(Log),
+        "-setcookie", os:getenv("BARREL_P2P_BENCH_COOKIE"),
+        "-boot", "no_dot_erlang",
+        "+Bi",
+        "-pa", filename:absname("ebin")
+    ],
     {ok, Peer, Name} = peer:start(test_vm:options(#{
-        wait_boot => 120000,
+        wait_boot => ?BOOT_MS,
         name => Short,
         host => Host,
         longnames => true,
         exec => exec(command(Place, os:getenv("BARREL_P2P_BENCH_ERL"))),
-        args =>
-            carrier_flags(Carrier) ++ tcp_flags(Tag, Carrier) ++ maps:get(flags, Place, []) ++ Flags ++
-            string:lexemes(os:getenv("BARREL_P2P_BENCH_FLAGS", ""), " ") ++
-            [
-                "-epmd_module", "barrel_p2p_epmd",
-                "-start_epmd", "false",
-                "-kernel", "connect_all", "false", "logger", lists:flatten(Log),
-                "-barrel_p2p", "listen_port", "0",
-                "-setcookie", os:getenv("BARREL_P2P_BENCH_COOKIE"),
-                "-boot", "no_dot_erlang",
-                "+Bi",
-                "-pa", os:getenv("BARREL_P2P_BENCH_EBIN"), filename:absname("ebin")
-            ]
+        args => Flags ++ Common
     })),
-    {module, _} = peer:call(Peer, code, ensure_loaded, [barrel_p2p_bench_node]),
-    #{peer => Peer, name => Name, os_pid => peer:call(Peer, os, getpid, [])}.
+    #{peer => Peer, name => Name, os_pid => peer:call(Peer, os, getpid, [], ?BOOT_MS)}.
 
 exec({Program, []}) -> Program;
 exec(Command) -> Command.
 
-%% `barrel_p2p_1452': datagrams of the size that Ethernet carries.
+%% @doc The flags that select a carrier. `barrel_p2p_1452' has datagrams of the size that Ethernet carries.
+-spec carrier_flags(Carrier :: atom()) -> [string()].
 carrier_flags(inet_tls) -> ["-proto_dist", "inet_tls", "-ssl_dist_optfile", tls_options()];
 carrier_flags(barrel_p2p_1452) -> ["-proto_dist", "barrel_p2p", "-barrel_p2p", "max_datagram", "1452"];
 carrier_flags(barrel_p2p_process) -> ["-proto_dist", "barrel_p2p", "-barrel_p2p", "dist_controller", "process"];
@@ -117,6 +132,10 @@ kill(#{peer := Peer, os_pid := OsPid}) ->
         {'DOWN', Monitor, process, Peer, _} -> ok
     end.
 
+-spec is_running(vm()) -> boolean().
+is_running(#{peer := Peer}) ->
+    is_process_alive(Peer).
+
 -spec call(vm(), module(), Function :: atom(), Args :: [term()], timeout()) -> term().
 call(#{peer := Peer}, Module, Function, Args, Timeout) ->
     peer:call(Peer, Module, Function, Args, Timeout).
@@ -129,7 +148,8 @@ name(#{name := Name}) ->
 os_pid(#{os_pid := OsPid}) ->
     OsPid.
 
-%% A token that is made once for each run.
+%% @doc A token that is made once for each run.
+-spec token_file() -> file:filename().
 token_file() ->
     File = filename:absname("token"),
     case filelib:is_regular(File) of
@@ -190,6 +210,8 @@ with_veth(Fun) ->
         [port_close(Port) || {Port, _} <- Holders]
     end.
 
+%% @doc Makes a network namespace. The program that holds it ends when the port closes.
+-spec open_namespace() -> {port(), OsPid :: string()}.
 open_namespace() ->
     Arguments = ["--net", "sh", "-c", "echo $$; exec cat"],
     Port = open_port({spawn_executable, test_os:executable("unshare")}, [{args, Arguments}, {line, 80}, exit_status]),
@@ -198,11 +220,17 @@ open_namespace() ->
         {Port, {exit_status, _}} -> error(no_namespace)
     end.
 
-set_up_veth(OsPid, Host) ->
+%% @doc The place with this address in the namespace of a process.
+-spec in_namespace(OsPid :: string(), Host :: string()) -> place().
+in_namespace(OsPid, Host) ->
     Enter = [test_os:executable("nsenter"), "--net=/proc/" ++ OsPid ++ "/ns/net"],
+    #{host => Host, enter => Enter, tag => "veth"}.
+
+set_up_veth(OsPid, Host) ->
+    #{enter := Enter} = Place = in_namespace(OsPid, Host),
     Commands = [["link", "set", "lo", "up"], ["addr", "add", Host ++ "/24", "dev", "eth0"], ["link", "set", "eth0", "mtu", "1500", "up"]],
     _ = [test_os:command(Enter ++ [test_os:executable("ip") | Words]) || Words <- Commands],
-    #{host => Host, enter => Enter, tag => "veth"}.
+    Place.
 
 %% @doc Gives the nodes of each place one scheduler, on a processor that the other place does not use.
 -spec pin({place(), place()}) -> {place(), place()}.

@@ -22,6 +22,7 @@ print_row(Cells) ->
 format(Text) when is_list(Text) -> Text;
 format(N) when is_integer(N), N >= 1000 -> io_lib:format("~s,~3..0b", [format(N div 1000), N rem 1000]);
 format(N) when is_integer(N) -> integer_to_list(N);
+format(X) when X == 0 -> "0";
 format(X) when X >= 100 -> format(round(X));
 format(X) when X >= 10 -> float_to_list(X, [{decimals, 1}]);
 format(X) when X >= 0.1 -> float_to_list(X, [{decimals, 2}]);

@@ -4,9 +4,12 @@
 %%% @doc Reads the resource usage of OS processes, and facts about the machine, from Linux's /proc.
 -module(barrel_p2p_bench_usage).
 
--export([cpu_micros/1, cpu_nanos/1, thread_nanos/2, private_kib/1, packets/1, allowed_processors/0, processor/0, kernel/0, load/0]).
+-export([cpu_micros/1, cpu_nanos/1, thread_nanos/2, private_kib/1, packets/1, ip_bytes/1]).
+-export([allowed_processors/0, processor/0, kernel/0, load/0]).
 %% Internal, exported for tests
 -export([stat_micros/1, status_kib/1, status_processors/1]).
+
+-define(ETHERNET_HEADER, 14).
 
 %% @doc Processor time of these processes so far, user and system, with their threads. Linux counts
 %% in hundredths of a second here.
@@ -78,10 +81,21 @@ status_kib(Status) ->
 %% kernel has not segmented counts once.
 -spec packets(OsPid :: string()) -> non_neg_integer().
 packets(OsPid) ->
+    {Packets, _Bytes} = read_interface(OsPid),
+    Packets.
+
+%% @doc The bytes of those packets, from their IP headers on.
+-spec ip_bytes(OsPid :: string()) -> integer().
+ip_bytes(OsPid) ->
+    {Packets, Bytes} = read_interface(OsPid),
+    Bytes - ?ETHERNET_HEADER * Packets.
+
+read_interface(OsPid) ->
     {ok, Text} = file:read_file(proc(OsPid, "net/dev")),
     [_, Line] = string:split(Text, "eth0:"),
-    [_, Received, _, _, _, _, _, _, _, Sent | _] = string:lexemes(Line, " \n"),
-    binary_to_integer(Received) + binary_to_integer(Sent).
+    Fields = lists:sublist(string:lexemes(Line, " \n"), 10),
+    [BytesIn, PacketsIn, _, _, _, _, _, _, BytesOut, PacketsOut] = [binary_to_integer(F) || F <- Fields],
+    {PacketsIn + PacketsOut, BytesIn + BytesOut}.
 
 %% @doc The numbers of the processors on which this node may run.
 -spec allowed_processors() -> [non_neg_integer()].
