@@ -82,7 +82,7 @@ marker() ->
 %% @private
 -spec init([]) -> {ok, nothing}.
 init([]) ->
-    _ = erlang:send_after(?PERIOD_MS, self(), check),
+    _ = barrel_p2p_routine:send_within(?PERIOD_MS, check),
     {ok, nothing}.
 
 %% @private
@@ -103,7 +103,7 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), State) -> {noreply, State}.
 handle_info(check, State) ->
     ok = check(),
-    _ = erlang:send_after(?PERIOD_MS, self(), check),
+    _ = barrel_p2p_routine:send_within(?PERIOD_MS, check),
     {noreply, State};
 handle_info(_Message, State) ->
     {noreply, State}.

@@ -7,7 +7,7 @@
 -module(barrel_p2p_dist_ctrl).
 
 %% API
--export([outputs/0, channels/0, states/0, queues/0, received/0, find/1]).
+-export([outputs/0, channels/0, states/0, all_awake/0, queues/0, received/0, find/1]).
 -export([wake/1, wake_within/3, wake_all/0, await_awake/1, await_wakes/1, net_kernel_terminated/0]).
 %% For the owner of a channel
 -export([tick/1, getstat/1]).
@@ -68,6 +68,17 @@ to_channel(#{output := Output, node := Node, peer := Peer, stats := {Module, Sou
     [#{node := node(), state := barrel_p2p_dist_sleep:state(), sleeps := non_neg_integer()}].
 states() ->
     [maps:with([node, state, sleeps], Row) || Row <- rows()].
+
+%% @doc Whether all channels are awake. Stops at the first other one, because each look wakes a process.
+-spec all_awake() -> boolean().
+all_awake() ->
+    lists:all(fun is_awake/1, erlang:system_info(dist_ctrl)).
+
+is_awake({_Node, Controller}) ->
+    case read_row(Controller) of
+        {ok, #{state := State}} -> State =:= awake;
+        error -> true
+    end.
 
 %% @doc Bytes that wait to be sent on each channel of this node.
 -spec queues() -> [{node(), non_neg_integer()}].

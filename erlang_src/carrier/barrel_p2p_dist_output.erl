@@ -277,7 +277,7 @@ silent_ms(#state{attached_at = AttachedAt} = State) ->
     min(SilentMs, barrel_p2p_time:now_ms() - AttachedAt).
 
 schedule_check(Ms, State) ->
-    State#state{timer = erlang:start_timer(Ms, self(), check)}.
+    State#state{timer = barrel_p2p_routine:start_timer(Ms, check)}.
 
 %% The two nodes take their tickets from different halves, so none repeats between two starts.
 new_ticket(#state{row = #{node := Node}}) ->

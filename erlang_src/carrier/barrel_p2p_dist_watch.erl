@@ -18,7 +18,7 @@
 
 -type state() :: idle | {watching, Timer :: reference()}.
 
-%% The watchdog expires after this part of `net_ticktime', and is postponed twice as often.
+%% The watchdog expires after this part of `net_ticktime', and is postponed at least twice as often.
 -define(PARTS, 8).
 %% Long enough for Rust to find an expired watchdog.
 -define(ALERT_MS, 3000).
@@ -91,7 +91,7 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
 handle_info({timeout, Timer, postpone}, {watching, Timer}) ->
-    case lists:all(fun(#{state := State}) -> State =:= awake end, barrel_p2p_dist_ctrl:states()) of
+    case barrel_p2p_dist_ctrl:all_awake() of
         true ->
             _ = set_watchdog(infinity),
             {noreply, idle};
@@ -104,7 +104,7 @@ handle_info(_Message, State) ->
 postpone() ->
     Ms = barrel_p2p_ticktime:seconds() * 1000 div ?PARTS,
     _ = set_watchdog(Ms),
-    {watching, erlang:start_timer(Ms div 2, self(), postpone)}.
+    {watching, barrel_p2p_routine:start_timer(Ms div 2, postpone)}.
 
 set_watchdog(Ms) ->
     case barrel_p2p_endpoint:handle() of

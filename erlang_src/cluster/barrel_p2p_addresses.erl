@@ -142,7 +142,7 @@ current() ->
 %% The gossip node updates the record only if the addresses have changed.
 refresh(#state{choice = Before, timer = Timer} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
-    Next = State#state{timer = erlang:start_timer(?PERIOD_MS, self(), refresh), soon = false},
+    Next = State#state{timer = barrel_p2p_routine:start_timer(?PERIOD_MS, refresh), soon = false},
     case compute_choice(Before, fun resolve/1) of
         {ok, Choice} ->
             ok = barrel_p2p_gossip:announce(Choice),

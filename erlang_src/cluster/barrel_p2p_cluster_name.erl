@@ -67,5 +67,5 @@ handle_info(_Message, Subscription) ->
 publish(#{cluster := Name}, Subscription) when is_binary(Name) ->
     barrel_p2p_entries:set(Subscription, [{0, #{<<"name">> => Name}}]);
 publish(_Status, _Subscription) ->
-    _ = erlang:send_after(?CHECK_MS, self(), publish),
+    _ = barrel_p2p_routine:send_within(?CHECK_MS, publish),
     ok.

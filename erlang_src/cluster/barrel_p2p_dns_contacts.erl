@@ -118,7 +118,10 @@ handle_cast(_Message, State) ->
 handle_info(start_round, State) ->
     case barrel_p2p_contacts:unnamed() of
         [] ->
-            {noreply, finish_round(#state{})};
+            %% A new token or a changed setting may add names.
+            ok = barrel_p2p_join_status:set_dns(?NO_STATUS),
+            Timer = barrel_p2p_routine:send_within(barrel_p2p_config:get(contact_retry_ms), start_round),
+            {noreply, #state{timer = Timer}};
         Names ->
             _ = proc_lib:spawn_link(fun() -> gen_server:cast(?MODULE, {round_ended, try_round(Names, State)}) end),
             {noreply, State}

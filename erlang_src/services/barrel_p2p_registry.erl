@@ -322,7 +322,7 @@ init([]) ->
         conflict_broadcasts = barrel_p2p_conflict_resolver:subscribe(),
         withdrawn = barrel_p2p_drain_flag:is_set()
     },
-    _ = erlang:send_after(?HIDDEN_RETRY_MS, self(), retry_hidden),
+    _ = barrel_p2p_routine:send_within(?HIDDEN_RETRY_MS, retry_hidden),
     ok = barrel_p2p_conflict_resolver:create_counters(),
     {ok, lists:foldl(fun({Name, Pid}, S) -> restore_via(Name, Pid, add_name(Name, Pid, S)) end, State, Own)}.
 
@@ -409,7 +409,7 @@ handle_other_info({timeout, Timer, {expire_exit_note, Name}}, State) ->
     change({expire, Name, Timer}, State);
 handle_other_info(retry_hidden, State) ->
     retry_hidden(),
-    _ = erlang:send_after(?HIDDEN_RETRY_MS, self(), retry_hidden),
+    _ = barrel_p2p_routine:send_within(?HIDDEN_RETRY_MS, retry_hidden),
     State;
 handle_other_info({barrel_p2p_entries, Update}, #state{conflict_broadcasts = Subscription} = State) ->
     lists:foldl(fun notify_change/2, State, barrel_p2p_conflict_resolver:handle_update(Update, Subscription));

@@ -69,7 +69,7 @@ excluded(Peers, Allowed) ->
 %% @private
 -spec init([]) -> {ok, state()}.
 init([]) ->
-    _ = erlang:send_after(?PERIOD_MS, self(), check),
+    _ = barrel_p2p_routine:send_within(?PERIOD_MS, check),
     {ok, []}.
 
 %% @private
@@ -87,7 +87,7 @@ handle_cast(_Message, Logged) ->
 handle_info(check, Logged) ->
     Members = check(allowed(), barrel_p2p_endpoint:handle()),
     ok = log_members(Members -- Logged),
-    _ = erlang:send_after(?PERIOD_MS, self(), check),
+    _ = barrel_p2p_routine:send_within(?PERIOD_MS, check),
     {noreply, Members};
 handle_info(_Message, Logged) ->
     {noreply, Logged}.

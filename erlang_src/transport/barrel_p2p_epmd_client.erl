@@ -115,7 +115,7 @@ handle_info(_Message, State) ->
     {noreply, State}.
 
 schedule_check(State) ->
-    _ = erlang:send_after(?PERIOD_MS, self(), look),
+    _ = barrel_p2p_routine:send_within(?PERIOD_MS, look),
     State.
 
 %%%===================================================================

@@ -76,7 +76,7 @@ handle_info(_Message, State) ->
     {noreply, State}.
 
 schedule_check() ->
-    erlang:send_after(?PERIOD_MS, self(), look).
+    barrel_p2p_routine:send_within(?PERIOD_MS, look).
 
 %% A write failure is minor as long as another file publishes this node.
 report({File, {ok, restored}}, _IsPublished) ->

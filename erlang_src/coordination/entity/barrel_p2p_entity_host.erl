@@ -61,7 +61,7 @@ start_link(Options) ->
 -spec init(barrel_p2p_entity_options:options()) -> {ok, #state{}} | {stop, term()}.
 init(#{name := Name, store := Store} = Options) ->
     _ = process_flag(trap_exit, true),
-    _ = erlang:send_after(?COUNTS_MS, self(), emit_counts),
+    _ = barrel_p2p_routine:send_within(?COUNTS_MS, emit_counts),
     Spec = Options#{
         pid => self(),
         started_at => os:system_time(millisecond),
@@ -90,7 +90,7 @@ handle_info({barrel_p2p_entity_map_index, prepared}, #state{spec = Spec, ring = 
         {stop, Reason} -> {stop, Reason, State}
     end;
 handle_info(emit_counts, #state{spec = Spec} = State) ->
-    _ = erlang:send_after(?COUNTS_MS, self(), emit_counts),
+    _ = barrel_p2p_routine:send_within(?COUNTS_MS, emit_counts),
     ok = barrel_p2p_entity_stats:emit_counts(Spec),
     {noreply, State};
 handle_info({'EXIT', _RingOrIndex, Reason}, State) ->

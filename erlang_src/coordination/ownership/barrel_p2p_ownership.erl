@@ -417,7 +417,7 @@ schedule_sample(#state{active = Active} = State) when Active =:= #{} ->
     ok = barrel_p2p_pause:stop(),
     State#state{side = barrel_p2p_side:new()};
 schedule_sample(#state{sample_timer = undefined} = State) ->
-    State#state{sample_timer = erlang:start_timer(?SAMPLE_MS, self(), sample)};
+    State#state{sample_timer = barrel_p2p_routine:start_timer(?SAMPLE_MS, sample)};
 schedule_sample(State) ->
     State.
 

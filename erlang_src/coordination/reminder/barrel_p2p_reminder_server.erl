@@ -406,8 +406,11 @@ step(Before) ->
         _ -> sleep(min(Ms, ?MAX_SLEEP_MS), Next#state{stepped = read_clocks()})
     end.
 
-sleep(0, State) -> wake(State#state{wake = none});
-sleep(Ms, State) -> State#state{wake = {erlang:start_timer(Ms, self(), step), os:system_time(millisecond) + Ms}}.
+sleep(0, State) ->
+    wake(State#state{wake = none});
+sleep(Ms, State) ->
+    Timer = barrel_p2p_routine:start_timer(Ms, step),
+    State#state{wake = {Timer, os:system_time(millisecond) + Ms}}.
 
 may_fire(#state{map = {open, _}, catching_up = undefined}) ->
     barrel_p2p_lifecycle:can_start() andalso barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map());
