@@ -74,11 +74,15 @@ start_fleet(#{name := Name, size := Size} = Spec) ->
 %%%===================================================================
 
 measure_idle(#{spec := #{device := _} = Spec, vms := Vms}, Window) ->
-    measure_node(Spec, lists:last(Vms), Window);
+    measure_nodes(Spec, [lists:last(Vms)], Window);
 measure_idle(#{spec := Spec, vms := Vms}, Window) ->
+    measure_nodes(Spec, Vms, Window).
+
+measure_nodes(Spec, Vms, Window) ->
     Samples = at_once([fun() -> measure_node(Spec, Vm, Window) end || Vm <- Vms]),
     Mean = fun(Key, _) -> lists:sum([maps:get(Key, Sample) || Sample <- Samples]) / length(Samples) end,
-    maps:map(Mean, hd(Samples)).
+    Means = maps:map(Mean, hd(Samples)),
+    Means#{most_mb => lists:max([Mb || #{mb := Mb} <- Samples])}.
 
 measure_node(Spec, Vm, Window) ->
     #{handshakes := Handshakes0, links := Links0} = barrel_p2p_bench_fleet:read_counters(Spec, Vm),
@@ -113,11 +117,11 @@ measure_repair({Fault, Current, Released}, Fleets) ->
 %%%===================================================================
 
 print_idle(Rows) ->
-    Figures = ["MB a day", "handshakes a minute", "links", "processor, ms a second"],
+    Figures = ["MB a day", "the busiest node", "handshakes a minute", "links", "processor, ms a second"],
     print_table(["an idle node", "nodes" | Figures], lists:map(fun idle_row/1, Rows)).
 
 idle_row({#{title := Title, size := Size}, Figures}) ->
-    [Title, Size | [maps:get(Key, Figures) || Key <- [mb, handshakes, links, cpu]]].
+    [Title, Size | [maps:get(Key, Figures) || Key <- [mb, most_mb, handshakes, links, cpu]]].
 
 print_targets(Rows) ->
     ByName = maps:from_list([{Name, Figures} || {#{name := Name}, Figures} <- Rows]),
