@@ -27,6 +27,7 @@
     a_contact_is_given_with_its_address/1,
     an_impossible_join_is_refused_at_once/1,
     a_failed_join_reports_its_cause/1,
+    an_awaited_join_outlives_an_older_dial/1,
     a_partition_affects_only_the_listed_nodes/1,
     a_full_directory_is_a_finding/1,
     a_node_is_added_to_a_cluster/1,
@@ -58,6 +59,7 @@ all() ->
         a_contact_is_given_with_its_address,
         an_impossible_join_is_refused_at_once,
         a_failed_join_reports_its_cause,
+        an_awaited_join_outlives_an_older_dial,
         a_partition_affects_only_the_listed_nodes,
         a_full_directory_is_a_finding,
         a_node_is_added_to_a_cluster,
@@ -296,6 +298,19 @@ a_failed_join_reports_its_cause(Config) ->
     %% a join with another address does not inherit the failure of that dial
     receive {udp, Silent, _, _, _} -> ok after ?WAIT_MS -> error(not_dialled) end,
     ?assertEqual({error, {connect, {econnrefused, Closed}}}, Join({'slow@127.0.0.1', Closed})),
+    ok = gen_udp:close(Silent).
+
+%% The older dial gets no answer, as in a netsplit that has healed since.
+an_awaited_join_outlives_an_older_dial(Config) ->
+    {A, B} = pair(Config, [{contact_retry_ms, 60000}]),
+    {ok, Silent} = gen_udp:open(0, [{ip, {127, 0, 0, 1}}, {active, false}]),
+    {ok, Address} = inet:sockname(Silent),
+    Backends = [{barrel_p2p_discovery_static, #{nodes => [{B, Address}]}}],
+    ok = cluster:call(A, application, set_env, [barrel_p2p, discovery_backends, Backends]),
+    ok = cluster:call(A, barrel_p2p, join, [B]),
+    {ok, _} = gen_udp:recv(Silent, 0, ?WAIT_MS),
+    ok = cluster:call(A, application, unset_env, [barrel_p2p, discovery_backends]),
+    ?assertEqual(ok, cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}])),
     ok = gen_udp:close(Silent).
 
 a_partition_affects_only_the_listed_nodes(Config) ->

@@ -179,8 +179,7 @@ the_age_of_an_absent_member_outlives_a_restart(Config) ->
     end,
     await_equal(Config, D, Older, [B]),
     ok = ?CLUSTER:heal(Cluster),
-    %% not awaited, because a dial from before the healing may still fail
-    ok = run(Config, D, fun() -> barrel_p2p:join(A) end),
+    ok = run(Config, D, fun() -> barrel_p2p:join(A, #{await => ?WAIT_MS}) end),
     ok = ?CLUSTER:await_members(Cluster, ?WAIT_MS).
 
 a_member_that_left_during_a_restart_stops_counting(Config) ->

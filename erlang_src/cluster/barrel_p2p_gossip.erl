@@ -48,13 +48,13 @@
     %% the callers of writes in flight, by write id
     writes = #{} :: #{non_neg_integer() => gen_server:from()},
     last_id = 0 :: non_neg_integer(),
-    %% processes that are notified when a contact was joined
+    %% processes that are notified of the outcome of a join
     joiners = #{} :: #{Name :: binary() => [pid()]},
     %% pending joins from `join_connected/1'
     connected = #{} :: #{Name :: binary() => []},
     %% the addresses of contacts that were given with one
     contacts = #{} :: #{binary() => {inet:hostname() | inet:ip_address(), inet:port_number()}},
-    %% the contacts whose address no dial has read since a join gave it
+    %% the contacts for which no dial has begun since a join gave a new address, or began to wait
     untried = #{} :: #{Name :: binary() => []},
     %% the up events sent to subscribers, and whether the current gossip node has confirmed each
     present = #{} :: #{{node_up | peer_up, node()} => boolean()},
@@ -89,7 +89,8 @@ join(Contact) ->
     gen_server:call(?MODULE, {join, Contact, []}).
 
 %% @doc Like {@link join/1}. If the join succeeds, the caller gets `{contact_joined, Node}' once the
-%% contact's members and services are in the tables.
+%% contact's members and services are in the tables. It gets `{join_failed, Node, Reason}' for each
+%% failure, except that of a dial which began earlier and was not answered.
 -spec join_and_notify(contact()) -> ok | {error, not_listening | busy}.
 join_and_notify(Contact) ->
     gen_server:call(?MODULE, {join, Contact, [self()]}).
@@ -490,10 +491,16 @@ remember_contact(Node, State) ->
 %% Also drops joiners that have exited.
 add_joiners(_Name, [], State) ->
     State;
-add_joiners(Name, Joiners, #state{joiners = Old} = State) ->
+add_joiners(Name, Joiners, #state{joiners = Old, untried = Untried} = State) ->
     Waiting = maps:map(fun(_, Pids) -> lists:filter(fun is_process_alive/1, Pids) end, Old),
     All = Waiting#{Name => Joiners ++ maps:get(Name, Waiting, [])},
-    State#state{joiners = maps:filter(fun(_, Pids) -> Pids =/= [] end, All)}.
+    State#state{
+        joiners = maps:filter(fun(_, Pids) -> Pids =/= [] end, All),
+        untried = Untried#{Name => []}
+    }.
+
+notify_joiners(Name, Message, #state{joiners = Joiners}) ->
+    lists:foreach(fun(Pid) -> Pid ! Message end, maps:get(Name, Joiners, [])).
 
 own_name() ->
     atom_to_binary(node(), utf8).
@@ -569,12 +576,18 @@ handle_event({peer_down, Name, Reason}, State) ->
     ok = wake_if_isolated(Next),
     Next;
 handle_event({contact_joined, Name}, #state{joiners = Joiners, connected = Connected} = State) ->
-    _ = [Pid ! {contact_joined, node_of(Name)} || Pid <- maps:get(Name, Joiners, [])],
-    Joined = State#state{joiners = maps:remove(Name, Joiners), connected = maps:remove(Name, Connected)},
+    ok = notify_joiners(Name, {contact_joined, node_of(Name)}, State),
+    Joined = State#state{
+        joiners = maps:remove(Name, Joiners),
+        connected = maps:remove(Name, Connected),
+        untried = maps:remove(Name, State#state.untried)
+    },
     update_wait({contact_joined, node_of(Name)}, update_status(contact_joined, Joined));
-%% The join has shared a dial that was under way, and lacked its address.
+%% The join has shared a dial that was under way. That dial lacked its address, or may have sent its
+%% last packet before the contact became reachable.
 handle_event({join_failed, Name, Failure}, #state{untried = Untried} = State) when
-    is_map_key(Name, Untried), Failure =:= no_address orelse element(1, Failure) =:= connect
+    is_map_key(Name, Untried),
+    Failure =:= no_address orelse Failure =:= timeout orelse element(1, Failure) =:= connect
 ->
     Tried = State#state{untried = maps:remove(Name, Untried)},
     case has_left() orelse with_handle(State, fun(Handle) -> barrel_p2p_nif:gossip_join(Handle, Name) end) of
@@ -584,14 +597,17 @@ handle_event({join_failed, Name, Failure}, #state{untried = Untried} = State) wh
 handle_event({join_failed, Name, Failure}, #state{connected = Connected} = State) ->
     Reason = barrel_p2p_allow:refine_failure(Name, Failure),
     Known = State#state{connected = maps:remove(Name, Connected)},
-    case is_map_key(Name, Connected) andalso lists:member(Reason, [no_acceptor, left]) of
-        true ->
-            update_wait({join_failed, node_of(Name), Reason}, Known);
-        false ->
-            Failed = {join_failed, node_of(Name), Reason},
-            ok = log_join_failure(Failed),
-            notify(Failed, update_status(Failed, Known))
-    end;
+    Failed = {join_failed, node_of(Name), Reason},
+    Next =
+        case is_map_key(Name, Connected) andalso lists:member(Reason, [no_acceptor, left]) of
+            true ->
+                update_wait(Failed, Known);
+            false ->
+                ok = log_join_failure(Failed),
+                notify(Failed, update_status(Failed, Known))
+        end,
+    ok = notify_joiners(Name, Failed, Next),
+    Next;
 handle_event(name_lost, State) ->
     %% only join/1 rejoins from now on
     update_status(name_lost, State);

@@ -32,8 +32,11 @@ join(Given) ->
     _ = is_contact(Contact) orelse error(badarg, [Given]),
     join(Contact, fun start_join/1).
 
-start_join({tcp, _} = Contact) -> start_identify(Contact, fun join/1);
+start_join({tcp, _} = Contact) -> start_identify(Contact, fun join_identified/1);
 start_join(Contact) -> barrel_p2p_gossip:join(Contact).
+
+join_identified({identified, _Contact, Node}) -> join(Node);
+join_identified({join_failed, _Contact, _Reason}) -> ok.
 
 %% @doc Like {@link barrel_p2p_gossip:join_connected/1}, also just after this node has got its name.
 -spec join_connected(barrel_p2p_gossip:contact()) -> ok | {error, left | refusal()}.
@@ -89,7 +92,7 @@ await(Contacts, Timeout) ->
 
 join_and_notify({tcp, _} = Contact) ->
     Caller = self(),
-    start_identify(Contact, fun(Node) -> Caller ! {identified, Contact, Node} end);
+    start_identify(Contact, fun(Outcome) -> Caller ! Outcome end);
 join_and_notify(Contact) ->
     barrel_p2p_gossip:join_and_notify(Contact).
 
@@ -233,7 +236,7 @@ identify(Address) ->
         {error, _} = Error -> Error
     end.
 
-%% A new process calls `Then' with the name of the node, or reports a failed join.
+%% A new process calls `Then' with the outcome, and reports a failed join.
 start_identify(Contact, Then) ->
     case barrel_p2p_endpoint:info() of
         #{mode := member} ->
@@ -249,11 +252,12 @@ start_identify(Contact, Then) ->
 
 finish_identify({ok, Node}, Contact, Then) when Node =:= node() ->
     finish_identify({error, cannot_join_self}, Contact, Then);
-finish_identify({ok, Node}, _Contact, Then) ->
-    Then(Node);
-finish_identify({error, Reason}, Contact, _Then) ->
+finish_identify({ok, Node}, Contact, Then) ->
+    Then({identified, Contact, Node});
+finish_identify({error, Reason}, Contact, Then) ->
     ok = report(Contact, Reason),
-    barrel_p2p_events:notify({join_failed, Contact, Reason}).
+    ok = barrel_p2p_events:notify({join_failed, Contact, Reason}),
+    Then({join_failed, Contact, Reason}).
 
 identify_host({tcp, {Host, Port}}) ->
     #{groups := Groups} = barrel_p2p_discovery:resolve_dns(barrel_p2p_host:text(Host), Port, ?LOOKUP_MS),
@@ -362,7 +366,6 @@ run_isolated(Fun) ->
     end.
 
 join_and_wait(Contacts, Join, Timeout) ->
-    ok = barrel_p2p_events:subscribe(self()),
     Monitor = erlang:monitor(process, barrel_p2p_gossip),
     Results = [{event_name(Contact), join(Contact, Join)} || Contact <- Contacts],
     case [Node || {Node, ok} <- Results] of
@@ -380,10 +383,8 @@ await_joined(Pending, Monitor, Deadline) ->
                 ok -> await_joined(lists:usort([Node | lists:delete(Contact, Pending)]), Monitor, Deadline);
                 {error, Reason} -> await_others(lists:delete(Contact, Pending), Reason, Monitor, Deadline)
             end;
-        {barrel_p2p_event, {join_failed, Contact, Reason}} ->
+        {join_failed, Contact, Reason} ->
             await_others(lists:delete(Contact, Pending), Reason, Monitor, Deadline);
-        {barrel_p2p_event, _} ->
-            await_joined(Pending, Monitor, Deadline);
         {'DOWN', Monitor, process, _, Reason} ->
             {error, Reason}
     after barrel_p2p_time:time_left(Deadline) -> {error, timeout}
