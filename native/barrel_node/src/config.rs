@@ -7,7 +7,13 @@ use std::time::Duration;
 use barrel_plumtree::CacheConfig;
 use bytes::Bytes;
 
-use crate::{room, wire};
+use crate::wire;
+
+/// The default of [`Config::max_names`].
+const DEFAULT_NAMES: usize = 1 << 20;
+
+/// The default of [`Config::version_1_entries`].
+const V1_ENTRIES: usize = 65_536;
 
 /// The wire format versions and features that a node announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +89,7 @@ impl Default for Config {
                 ..barrel_members::Config::default()
             },
             registry: barrel_ormap::Config::default(),
-            max_names: room::DEFAULT_NAMES,
+            max_names: DEFAULT_NAMES,
             cache: CacheConfig::default(),
             directory: true,
             carry_records: true,
@@ -94,7 +100,7 @@ impl Default for Config {
             max_drift_ms: 500,
             busy_above: 8 << 20,
             dialect: Dialect::default(),
-            version_1_entries: room::V1_ENTRIES,
+            version_1_entries: V1_ENTRIES,
         }
     }
 }

@@ -22,17 +22,11 @@ mod waits;
 
 use barrel_ormap::Hlc;
 
-use crate::node::Node;
+use crate::NodeId;
+use crate::event::Event;
 use crate::queue::Class;
 use crate::topic::Topic;
-use crate::wire::{self, Frame};
-use crate::{NodeId, Now};
-
-pub use waits::CopiesError;
-
-/// The most writes that wait for copies on one node. A replica holds as many requests for each link
-/// and map, at about 100 bytes and the key.
-pub(crate) const MAX_WAITS: usize = 16_384;
+use crate::wire::{CopiesMessage, CopyRequest};
 
 /// The most bytes of their keys.
 const MAX_KEY_BYTES: usize = 4 << 20;
@@ -40,64 +34,44 @@ const MAX_KEY_BYTES: usize = 4 << 20;
 /// The stamp of a key without an entry. A request for it waits only for the disk.
 const NO_STAMP: (Hlc, NodeId) = (Hlc::ZERO, NodeId([0; 16]));
 
-/// Asks whether the entry of a key has at least this stamp.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CopyRequest {
-    pub(crate) id: u64,
-    pub(crate) key: Box<[u8]>,
-    pub(crate) stamp: (Hlc, NodeId),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CopiesMessage {
-    Requests(Topic, Vec<CopyRequest>),
-    Confirmations(Vec<u64>),
-}
-
 /// The state of this node as a writer and as a replica.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Copies {
-    pub(crate) waits: waits::Waits,
+    waits: waits::Waits,
     requests: requests::Requests,
+    outputs: Vec<CopiesOutput>,
 }
 
-impl Node {
-    pub(crate) fn on_copies_message(&mut self, now: Now, peer: NodeId, msg: CopiesMessage) {
-        match msg {
-            _ if self.members.has_left() => {}
-            CopiesMessage::Requests(map, requests) => {
-                self.on_copy_requests(now, peer, map, requests);
-            }
-            CopiesMessage::Confirmations(ids) => {
-                self.partners.on_confirmations(peer, &ids);
-                self.on_confirmations(peer, &ids);
-            }
-        }
-    }
+/// What [`Copies`] needs from the node.
+#[derive(Clone, Debug)]
+pub(crate) enum CopiesOutput {
+    /// Send a message, if the peer has a link with room for it.
+    Send(NodeId, Class, CopiesMessage),
+    /// Dial this many further replicas of a map.
+    Dial { map: Topic, count: usize },
+    /// Sync a map with a writer whose entry has not arrived.
+    Sync(NodeId, Topic),
+    /// A wait has ended.
+    Event(Event),
+}
 
-    /// Whether a node is linked, and of a version that confirms nothing.
-    pub(crate) fn lacks_confirmations(&self, peer: NodeId) -> bool {
-        self.links.is_up(peer) && !self.links.has_version_3(peer)
+impl Copies {
+    /// Returns the outputs since the last call, in order.
+    pub(crate) fn take_outputs(&mut self) -> Vec<CopiesOutput> {
+        std::mem::take(&mut self.outputs)
     }
 
     /// Asks a replica to confirm `id` when all that it has now of a map is durable.
-    pub(crate) fn request_flush(&mut self, now: Now, peer: NodeId, map: Topic, id: u64) {
+    pub(crate) fn request_flush(&mut self, peer: NodeId, map: Topic, id: u64) {
         let (key, stamp) = (Box::default(), NO_STAMP);
         let msg = CopiesMessage::Requests(map, vec![CopyRequest { id, key, stamp }]);
-        self.send_copies_message(now, peer, Class::Repair, msg);
+        self.outputs
+            .push(CopiesOutput::Send(peer, Class::Repair, msg));
     }
 
     /// Ends the waits and drops the requests of a map that is closed.
-    pub(crate) fn drop_copies(&mut self, map: Topic) {
-        self.copies.requests.drop_map(map);
+    pub(crate) fn drop_map(&mut self, map: Topic) {
+        self.requests.drop_map(map);
         self.cancel_waits(map);
-    }
-
-    /// Sends a message if the peer has a link with room for it.
-    fn send_copies_message(&mut self, now: Now, peer: NodeId, class: Class, msg: CopiesMessage) {
-        let frame = wire::encode(&Frame::Copies(msg));
-        if self.links.is_up(peer) && self.links.has_room(peer, class, frame.len()) {
-            self.send_bytes(now, peer, class, frame);
-        }
     }
 }

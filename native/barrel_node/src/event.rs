@@ -210,7 +210,7 @@ pub enum Event {
         /// The id of the wait.
         id: u64,
         /// Whether enough replicas have the write.
-        result: Result<(), crate::CopiesError>,
+        result: Result<(), CopiesError>,
     },
     /// A broadcast of an application.
     Broadcast {
@@ -240,7 +240,7 @@ pub enum Event {
         what: Violation,
     },
     /// A limit has refused or dropped data. Repeated at most every ten minutes.
-    Refused(crate::Refusal),
+    Refused(Refusal),
     /// A node of version 1 has become a member, and cannot hold the log of this node.
     RegistryTooLarge(NodeId),
     /// A peer has no wire format version in common with this node.
@@ -302,4 +302,32 @@ pub enum Violation {
     /// A sync chunk that this node did not request.
     #[error("an answer that was not requested")]
     Unasked,
+}
+
+/// What a limit has refused or dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Refusal {
+    /// The full directory refused or evicted a member.
+    Member,
+    /// A record whose name is taken, because there are too many of those.
+    Contender,
+    /// A service of this node.
+    OwnName,
+    /// Entries of another node, which the registry has no room for.
+    RemoteNames,
+    /// A broadcast that belongs to no store did not reach this node or a neighbour.
+    Broadcast,
+}
+
+/// Why a write was not confirmed. The write itself stays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopiesError {
+    /// Too few replicas have confirmed it in time.
+    Timeout,
+    /// Too many writes are waiting.
+    Busy,
+    /// The map is not open.
+    NoSuchMap,
+    /// The key's removal has been collected.
+    NoEntry,
 }

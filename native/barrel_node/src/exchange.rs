@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::event::{Contact, Event, Output};
-use crate::node::Node;
+use crate::event::{Contact, Event};
+use crate::links::Links;
+use crate::sync::Syncs;
 use crate::topic::Topic;
 use crate::{NodeId, Now};
 
@@ -28,6 +29,19 @@ const MAX_RESTARTS: u8 = 3;
 
 /// The most concurrent exchanges. Beyond it the oldest is not reported, but its sync goes on.
 const MAX_OPEN: usize = 64;
+
+/// What an exchange needs from the node.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ExchangeOutput {
+    /// Start a sync of this store with the contact.
+    Sync(NodeId, Topic),
+    /// Restart the idle timer of the link to the contact.
+    KeepLink(NodeId),
+    /// Dial the contact of this name again.
+    Dial(Bytes),
+    /// The exchange has ended.
+    Event(Event),
+}
 
 /// The exchanges that have not ended.
 #[derive(Clone, Debug, Default)]
@@ -65,8 +79,8 @@ impl Exchanges {
         self.take(contact);
     }
 
-    /// When [`Node::check_exchanges`] is to be called next.
-    pub(crate) fn check_at(&self) -> Option<Duration> {
+    /// When [`Self::handle_timeout`] is to be called next.
+    pub(crate) fn poll_timeout(&self) -> Option<Duration> {
         self.0.iter().map(|exchange| exchange.check_at).min()
     }
 
@@ -77,39 +91,36 @@ impl Exchanges {
     pub(crate) fn clear(&mut self) {
         self.0.clear();
     }
-}
 
-impl Node {
     /// Starts an exchange with a contact that has answered the dial.
-    pub(crate) fn begin_exchange(&mut self, now: Now, contact: Bytes, peer: NodeId) {
-        let before = self.exchanges.take(&contact);
+    /// `has_members`: this node keeps no directory, and needs only the services.
+    pub(crate) fn begin(&mut self, now: Now, contact: Bytes, peer: NodeId, has_members: bool) {
+        let before = self.take(&contact);
         let (was_lost, restarts) = before.map_or((false, 0), |old| (old.was_lost, old.restarts));
-        if self.exchanges.0.len() >= MAX_OPEN {
-            self.exchanges.0.remove(0);
+        if self.0.len() >= MAX_OPEN {
+            self.0.remove(0);
         }
-        self.exchanges.0.push(Exchange {
+        self.0.push(Exchange {
             contact,
             peer,
-            has_members: !self.config.directory,
+            has_members,
             has_services: false,
             rounds: 0,
             was_lost,
             restarts,
             check_at: now.mono + CHECK,
         });
-        if self.overlay.is_active(peer) {
-            self.sync_all(now, peer);
-        }
     }
 
     /// Continues the exchanges whose timer has expired.
-    pub(crate) fn check_exchanges(&mut self, now: Now) {
-        while let Some(exchange) = self
-            .exchanges
-            .0
-            .iter_mut()
-            .find(|one| one.check_at <= now.mono)
-        {
+    pub(crate) fn handle_timeout(
+        &mut self,
+        now: Now,
+        links: &Links,
+        syncs: &Syncs,
+    ) -> Vec<ExchangeOutput> {
+        let mut outputs = Vec::new();
+        while let Some(exchange) = self.0.iter_mut().find(|one| one.check_at <= now.mono) {
             exchange.check_at = now.mono + CHECK;
             let peer = exchange.peer;
             let topic = if exchange.has_members {
@@ -117,81 +128,81 @@ impl Node {
             } else {
                 Topic::DIRECTORY
             };
-            self.links.touch(now.mono, peer);
+            outputs.push(ExchangeOutput::KeepLink(peer));
+            let restart = ExchangeOutput::Sync(peer, topic);
             // Without a link, the contact is being dialled again.
-            if !self.links.is_up(peer) || self.rounds.runs_until(peer, topic) > Some(now.mono) {
+            if !links.is_up(peer)
+                || syncs.is_running(now, peer, topic)
+                || outputs.contains(&restart)
+            {
                 continue;
             }
             if exchange.restarts < MAX_RESTARTS {
                 exchange.restarts += 1;
-                self.start_sync(now, peer, topic);
+                outputs.push(restart);
             } else {
                 let contact = exchange.contact.clone();
-                self.fail_exchange(contact);
+                outputs.push(self.fail(contact));
             }
         }
+        outputs
     }
 
-    fn fail_exchange(&mut self, contact: Bytes) {
-        self.exchanges.remove(&contact);
-        self.emit(Event::JoinFailed(Contact::Seed(contact)));
+    fn fail(&mut self, contact: Bytes) -> ExchangeOutput {
+        self.remove(&contact);
+        ExchangeOutput::Event(Event::JoinFailed(Contact::Seed(contact)))
     }
 
-    /// Starts the sync with a contact that has refused to become a neighbour.
-    pub(crate) fn on_contact_refused(&mut self, now: Now, peer: NodeId) {
-        if self.exchanges.find(peer).is_some() && !self.overlay.is_active(peer) {
-            self.sync_all(now, peer);
-        }
+    pub(crate) fn has_peer(&self, peer: NodeId) -> bool {
+        self.0.iter().any(|exchange| exchange.peer == peer)
     }
 
     /// Advances an exchange after a sync round. `is_new`: the round brought new data, so another
     /// one follows.
-    pub(crate) fn on_sync_finished(&mut self, now: Now, peer: NodeId, topic: Topic, is_new: bool) {
-        let Some(exchange) = self.exchanges.find(peer) else {
-            return;
-        };
+    pub(crate) fn handle_round_end(
+        &mut self,
+        peer: NodeId,
+        topic: Topic,
+        is_new: bool,
+    ) -> Option<ExchangeOutput> {
+        let exchange = self.find(peer)?;
         let is_current = match topic {
             Topic::DIRECTORY => !exchange.has_members,
             Topic::REGISTRY => true,
             _ => false,
         };
         if !is_current {
-            return;
+            return None;
         }
         exchange.restarts = 0;
         if is_new && exchange.rounds + 1 < MAX_ROUNDS {
             exchange.rounds += 1;
-            return;
+            return None;
         }
         exchange.rounds = 0;
         if topic == Topic::DIRECTORY {
             exchange.has_members = true;
             // The registry sync skipped the services of members that were unknown then.
-            if std::mem::take(&mut exchange.has_services) {
-                self.start_sync(now, peer, Topic::REGISTRY);
-            }
+            let has_skipped = std::mem::take(&mut exchange.has_services);
+            has_skipped.then_some(ExchangeOutput::Sync(peer, Topic::REGISTRY))
         } else if exchange.has_members {
             let contact = exchange.contact.clone();
-            self.exchanges.remove(&contact);
-            self.emit(Event::ContactJoined(contact));
+            self.remove(&contact);
+            Some(ExchangeOutput::Event(Event::ContactJoined(contact)))
         } else {
             exchange.has_services = true;
+            None
         }
     }
 
     /// Dials the contact again, once, after its link is lost: the link may only have been replaced.
-    pub(crate) fn on_exchange_lost(&mut self, now: Now, peer: NodeId) {
-        let Some(exchange) = self.exchanges.find(peer) else {
-            return;
-        };
+    pub(crate) fn handle_link_down(&mut self, peer: NodeId) -> Option<ExchangeOutput> {
+        let exchange = self.find(peer)?;
         let contact = exchange.contact.clone();
         if std::mem::replace(&mut exchange.was_lost, true) {
-            self.fail_exchange(contact);
-        } else if self.contacts.add(now.mono, contact.clone()) {
-            self.outputs.push_back(Output::Dial {
-                contact: Contact::Seed(contact),
-                record: None,
-            });
+            Some(self.fail(contact))
+        } else {
+            Some(ExchangeOutput::Dial(contact))
         }
     }
 }

@@ -5,13 +5,7 @@
 use bytes::Bytes;
 
 use crate::NodeId;
-use crate::record::RecordClaims;
-
-/// An Ed25519 public key.
-pub type PublicKey = [u8; 32];
-
-/// An Ed25519 signature.
-pub type Signature = [u8; 64];
+use crate::wire::{PublicKey, RecordClaims, Signature};
 
 /// Cryptography and trust, supplied by the driver, which holds the private key.
 pub trait Keys: Send + Sync {

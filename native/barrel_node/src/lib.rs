@@ -12,8 +12,21 @@
 //!   node repairs what the broadcasts missed.
 //! - **Membership** ([`barrel_members`]) tracks the liveness of the nodes in the directory.
 //!
-//! The four parts do not depend on each other. `pump.rs` connects them, and `wire.rs` encodes
-//! their messages. `services.rs` describes the path of a registration from node to node.
+//! The four parts do not depend on each other. `node/pump.rs` connects them, and `wire.rs` encodes
+//! their messages. `node/services.rs` describes the path of a registration from node to node.
+//!
+//! # Order of the modules
+//!
+//! A module imports only those that this table names before it. `tests/node/layers.rs` checks that.
+//!
+//! | modules | subject |
+//! |---|---|
+//! | `topic`, `registry_keys`, `wire` | names, messages and their encoding |
+//! | `keys`, `record`, `config`, `event`, `saved` | the types that the driver sees |
+//! | `group`, `record_cache`, `contacts`, `queue`, `links` | peers, and the links to them |
+//! | `refusals`, `room`, `stores` | the replicated state and its limits |
+//! | `sync`, `copies`, `exchange` | protocols that own their state, borrow the rest and return outputs |
+//! | `node`, `fuzzing` | [`Node`], which owns all parts and executes their outputs, and its fuzz targets |
 //!
 //! # Driving a node
 //!
@@ -46,67 +59,49 @@
 
 #![forbid(unsafe_code)]
 
-mod admission;
-mod ages;
-mod batch;
 mod config;
 mod contacts;
 mod copies;
-mod deliver;
-mod dial_back;
-mod early_writes;
-mod entries;
 mod event;
 mod exchange;
-mod frames;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod group;
-mod inputs;
 mod keys;
 mod links;
-mod map_history;
-mod maps;
 mod node;
-mod pump;
 mod queue;
 mod record;
 mod record_cache;
 mod refusals;
+mod registry_keys;
 mod room;
 mod saved;
-mod services;
-mod simulated;
 mod stores;
 mod sync;
 mod topic;
-mod trust;
-mod unread;
-mod usage;
 mod wire;
 
 pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved as SavedPeers};
 pub use barrel_members::Status;
 pub use barrel_ormap::map::{Config as MapConfig, Limit, Mark};
 pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
-pub use batch::{BatchOutcome, Request};
 pub use config::{Config, Dialect};
-pub use copies::CopiesError;
-pub use dial_back::{DIAL_BACK_REPEAT, DialPurpose};
-pub use event::{CloseReason, Contact, Event, Output, Table, Violation, Write};
-pub use keys::{KeyTrust, Keys, PublicKey, Signature};
-pub use map_history::MapHistory;
-pub use maps::CorruptMap;
-pub use node::{BroadcastError, ForgetError, Identity, Node};
-pub use record::{
-    BadRecord, MAX_ADDRESS, MAX_ADDRESSES, MAX_NAME, MAX_VOUCHERS, Record, RecordClaims,
+pub use event::{
+    CloseReason, Contact, CopiesError, Event, Output, Refusal, Table, Violation, Write,
 };
-pub use refusals::Refusal;
+pub use keys::{KeyTrust, Keys};
+pub use node::{
+    BatchOutcome, BroadcastError, CorruptMap, DIAL_BACK_REPEAT, DialPurpose, ForgetError, Identity,
+    MapHistory, Node, Request, Usage,
+};
+pub use record::{BadRecord, Record};
 pub use saved::Saved;
-pub use simulated::Pool;
-pub use stores::WriteError;
+pub use stores::{Pool, WriteError};
 pub use sync::{Goal, Progress};
 pub use topic::{MessageId, Topic};
-pub use usage::Usage;
-pub use wire::{FEATURES, MAX_BODY, MAX_FRAME, VERSIONS, is_age_key, is_entry_key};
+pub use wire::{
+    FEATURES, MAX_ADDRESS, MAX_ADDRESSES, MAX_BODY, MAX_FRAME, MAX_NAME, MAX_VOUCHERS, PublicKey,
+    RecordClaims, Signature, VERSIONS, is_age_key, is_entry_key,
+};

@@ -97,8 +97,6 @@ pub(crate) struct LinkState {
     pub(crate) clock_reported: bool,
     /// The peer has reported this node's clock as wrong.
     pub(crate) clock_report_received: bool,
-    /// This node has sent wants on this link.
-    pub(crate) asked: bool,
     /// Limits the peer's claims above its share.
     pub(crate) claims: RateLimiter,
     /// Limits the peer's unanswerable grafts.
@@ -137,6 +135,11 @@ impl Links {
     pub(crate) fn has_version_3(&self, peer: NodeId) -> bool {
         self.up(peer)
             .is_some_and(|up| up.version >= crate::wire::VERSION_3)
+    }
+
+    /// Whether `peer` has greeted this node with version 1.
+    pub(crate) fn has_version_1(&self, peer: NodeId) -> bool {
+        self.up(peer).is_some_and(|up| up.version == 1)
     }
 
     /// Queues a frame on the peer's link, or for a dial if there is no link.
@@ -210,7 +213,6 @@ impl Links {
                 violations: Violations::default(),
                 clock_reported: false,
                 clock_report_received: false,
-                asked: false,
                 claims: RateLimiter::default(),
                 grafts: RateLimiter::default(),
                 introduced: RateLimiter::default(),

@@ -1,10 +1,33 @@
 // SPDX-License-Identifier: Apache-2.0
 
 //! The state of a [`Node`], and the application requests that concern membership and broadcasts.
+//!
+//! The files in `node/` have the other requests and the inputs of the driver, and connect the parts.
+//! No other module can reach the fields of a node.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod admission;
+mod ages;
+mod batch;
+mod copying;
+mod deliver;
+mod dial_back;
+mod early_writes;
+mod entries;
+mod frames;
+mod inputs;
+mod joining;
+mod map_history;
+mod maps;
+mod pump;
+mod services;
+mod simulated;
+mod syncing;
+mod trust;
+mod unread;
+mod usage;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use barrel_base::RateLimiter;
 use barrel_hyparview::HyParView;
@@ -18,22 +41,28 @@ use rand_chacha::ChaCha8Rng;
 use crate::config::Config;
 use crate::contacts::Contacts;
 use crate::copies::Copies;
-use crate::dial_back::DialBacks;
-use crate::event::{Contact, Event, Output, Write};
+use crate::event::{Contact, Event, Output, Refusal, Write};
 use crate::exchange::Exchanges;
-use crate::keys::{Keys, PublicKey};
+use crate::keys::Keys;
 use crate::links::Links;
 use crate::queue::Class;
-use crate::record::{Record, RecordClaims};
+use crate::record::Record;
 use crate::record_cache::{Newcomers, RecordCache};
 use crate::refusals::Refusals;
-use crate::room;
+use crate::room::{self, Room};
 use crate::saved::Saved;
 use crate::stores::Stores;
-use crate::sync::{Divergences, Partners, Rounds, Sources};
+use crate::sync::Syncs;
 use crate::topic::{MessageId, Topic};
-use crate::wire;
+use crate::wire::{self, Frame, PublicKey, RecordClaims, SyncMessage};
 use crate::{NodeId, Now};
+use dial_back::DialBacks;
+
+pub use batch::{BatchOutcome, Request};
+pub use dial_back::{DIAL_BACK_REPEAT, DialPurpose};
+pub use map_history::MapHistory;
+pub use maps::CorruptMap;
+pub use usage::Usage;
 
 /// The identity of this node.
 #[derive(Clone, Debug)]
@@ -52,56 +81,41 @@ pub struct Identity {
 /// The gossip node. The crate documentation describes how to drive it.
 #[derive(Clone)]
 pub struct Node {
-    pub(crate) config: Config,
-    pub(crate) keys: Arc<dyn Keys>,
-    pub(crate) identity: Identity,
-    pub(crate) record: Record,
-    pub(crate) overlay: HyParView<NodeId>,
-    pub(crate) tree: Plumtree<NodeId, MessageId>,
-    pub(crate) members: Members<NodeId>,
-    pub(crate) stores: Stores,
-    pub(crate) clock: Clock,
-    pub(crate) links: Links,
-    pub(crate) record_cache: RecordCache,
-    pub(crate) newcomers: Newcomers,
+    config: Config,
+    keys: Arc<dyn Keys>,
+    identity: Identity,
+    record: Record,
+    overlay: HyParView<NodeId>,
+    tree: Plumtree<NodeId, MessageId>,
+    members: Members<NodeId>,
+    stores: Stores,
+    clock: Clock,
+    links: Links,
+    record_cache: RecordCache,
+    newcomers: Newcomers,
     /// The members, and some former ones, that know only version 1 of the wire format.
-    pub(crate) version_1: BTreeSet<NodeId>,
-    pub(crate) refusals: Refusals,
-    pub(crate) contacts: Contacts,
+    version_1: BTreeSet<NodeId>,
+    refusals: Refusals,
+    contacts: Contacts,
     /// The first exchanges with contacts that are in progress.
-    pub(crate) exchanges: Exchanges,
-    pub(crate) copies: Copies,
-    pub(crate) dial_backs: DialBacks,
-    pub(crate) rounds: Rounds,
-    pub(crate) divergences: Divergences,
-    pub(crate) partners: Partners,
-    pub(crate) sources: BTreeMap<Topic, Sources>,
-    pub(crate) rng: ChaCha8Rng,
-    /// The time of the next periodic sync.
-    pub(crate) sync_at: Duration,
-    /// The time of the next sync that repairs missing operations.
-    pub(crate) repair_at: Option<Duration>,
-    /// Repair syncs since the logs last had no holes.
-    pub(crate) repair_attempts: u32,
+    exchanges: Exchanges,
+    copies: Copies,
+    dial_backs: DialBacks,
+    syncs: Syncs,
+    rng: ChaCha8Rng,
     /// The sequence number of the last broadcast that belongs to no store.
-    pub(crate) broadcast_seq: u64,
+    broadcast_seq: u64,
     /// Limits the commits that a second change of a service causes.
-    pub(crate) early_commits: RateLimiter,
+    early_commits: RateLimiter,
     /// [`Event::Joined`] has been emitted.
-    pub(crate) joined: bool,
-    /// When each store was last found equal to a peer's.
-    pub(crate) synced_at: BTreeMap<Topic, Duration>,
-    /// A sync of the directory (or, without one, of the registry) has completed since the join.
-    pub(crate) initial_sync_done: bool,
-    /// A sync of the registry has completed since the join, and `ServicesComplete` was emitted.
-    pub(crate) services_complete: bool,
+    joined: bool,
     /// The node that has won this node's name. This node leaves at the end of `pump`.
-    pub(crate) yields_to: Option<NodeId>,
+    yields_to: Option<NodeId>,
     /// Writes for the next [`Output::Persist`].
-    pub(crate) unsaved: Vec<Write>,
+    unsaved: Vec<Write>,
     /// The token of the last [`Output::Persist`].
-    pub(crate) persist_token: u64,
-    pub(crate) outputs: VecDeque<Output>,
+    persist_token: u64,
+    outputs: VecDeque<Output>,
 }
 
 /// Why a broadcast was refused. Nothing was sent.
@@ -165,7 +179,7 @@ impl Node {
             .for_each(|record| record_cache.insert(record));
         let mut node = Self {
             stores: Stores::new(me, identity.incarnation, &config),
-            sync_at: now.mono,
+            syncs: Syncs::new(now, &config, &mut rng),
             contacts: Contacts::new(config.contact_retry, config.configured_contacts.clone()),
             exchanges: Exchanges::default(),
             copies: Copies::default(),
@@ -173,19 +187,10 @@ impl Node {
             newcomers: Newcomers::default(),
             version_1: BTreeSet::new(),
             refusals: Refusals::default(),
-            repair_at: None,
-            repair_attempts: 0,
             links: Links::default(),
-            rounds: Rounds::default(),
-            divergences: Divergences::default(),
-            partners: Partners::default(),
-            sources: BTreeMap::new(),
-            synced_at: BTreeMap::new(),
             broadcast_seq: 0,
             early_commits: RateLimiter::default(),
             joined: false,
-            initial_sync_done: false,
-            services_complete: false,
             yields_to: None,
             unsaved: Vec::new(),
             persist_token: 0,
@@ -201,7 +206,6 @@ impl Node {
             record_cache,
             rng,
         };
-        node.sync_at = node.next_sync_at(now.mono);
         node.stores.publish(&node.record, stamp);
         node.commit(now);
         node
@@ -219,14 +223,7 @@ impl Node {
         }
         match contact {
             Contact::Peer(peer) => self.overlay.join(now.mono, peer),
-            Contact::Seed(seed) => {
-                if self.contacts.add(now.mono, seed.clone()) {
-                    self.outputs.push_back(Output::Dial {
-                        contact: Contact::Seed(seed),
-                        record: None,
-                    });
-                }
-            }
+            Contact::Seed(seed) => self.dial_contact(now, seed),
         }
         self.pump(now);
     }
@@ -246,11 +243,23 @@ impl Node {
         self.announce_leave(now);
         self.overlay.leave(now.mono);
         self.joined = false;
-        self.initial_sync_done = false;
-        self.services_complete = false;
         self.pump(now);
         self.forget_all(now);
         self.outputs.push_back(Output::Event(Event::Left));
+    }
+
+    /// Sends the leave claim directly to every linked peer. The tree would send some of them only
+    /// an announcement, and this node would be gone before they request the claim.
+    fn announce_leave(&mut self, now: Now) {
+        let me = self.id();
+        let own = self.members.exceptions().filter(|claim| claim.member == me);
+        let leave_claim = Frame::Sync(SyncMessage::Claims {
+            answer: true,
+            claims: own.collect(),
+        });
+        for peer in self.links.peers().collect::<Vec<_>>() {
+            self.send(now, peer, Class::Control, &leave_claim);
+        }
     }
 
     /// Forgets all other members, whose state would go stale. A later join fetches them again.
@@ -261,10 +270,7 @@ impl Node {
         for member in others {
             self.forget_member(now, member);
         }
-        self.rounds = Rounds::default();
-        self.divergences = Divergences::default();
-        self.partners = Partners::default();
-        self.sources.clear();
+        self.syncs.handle_leave();
         self.pump(now);
     }
 
@@ -284,7 +290,7 @@ impl Node {
     }
 
     /// Drops all local state of a member. Receiving its record again makes it a member again.
-    pub(crate) fn forget_member(&mut self, now: Now, member: NodeId) {
+    fn forget_member(&mut self, now: Now, member: NodeId) {
         let name = self.name(member);
         self.members.handle_record_gone(now.mono, member);
         self.pump(now);
@@ -308,7 +314,7 @@ impl Node {
     }
 
     /// Whether the links have room for a broadcast of this length.
-    pub(crate) fn can_broadcast(&self, len: usize) -> bool {
+    fn can_broadcast(&self, len: usize) -> bool {
         // Refuse only if no eager peer has room. The tree routes around a single full link.
         let len = len + wire::MAX_FRAME - wire::MAX_BODY;
         let takes = |peer| self.links.has_room(peer, Class::Payload, len);
@@ -317,7 +323,7 @@ impl Node {
     }
 
     /// Broadcasts a message that belongs to no store.
-    pub(crate) fn start_broadcast(&mut self, now: Now, topic: Topic, body: Bytes) -> MessageId {
+    fn start_broadcast(&mut self, now: Now, topic: Topic, body: Bytes) -> MessageId {
         self.broadcast_seq += 1;
         let id = MessageId {
             topic,
@@ -330,25 +336,6 @@ impl Node {
         self.tree.broadcast(now.mono, id, body);
         self.pump(now);
         id
-    }
-
-    /// Adopts the members of `other` and shares their memory, for simulations that start from a
-    /// converged cluster. Both nodes must use the same clock, and this node must be among the
-    /// members.
-    pub fn adopt_members_of(&mut self, other: &Self) {
-        let (me, incarnation) = (self.id(), self.members.incarnation());
-        if let Some(directory) = &other.stores.directory {
-            self.stores.directory = Some(directory.clone_for(me, incarnation));
-        }
-        self.members = Members::with_directory(
-            me,
-            self.identity.name.clone(),
-            incarnation,
-            self.config.members.clone(),
-            rand::Rng::next_u64(&mut self.rng),
-            other.members.directory(),
-        );
-        self.initial_sync_done = true;
     }
 
     /// The id of this node.
@@ -433,7 +420,7 @@ impl Node {
     }
 
     /// The newest known record of a node.
-    pub(crate) fn find_record(&self, id: NodeId) -> Option<Record> {
+    fn find_record(&self, id: NodeId) -> Option<Record> {
         if id == self.id() {
             return Some(self.record.clone());
         }
@@ -462,7 +449,7 @@ impl Node {
     }
 
     /// Signs and publishes a new record, because its content has changed or it expires soon.
-    pub(crate) fn renew_record(&mut self, now: Now) {
+    fn renew_record(&mut self, now: Now) {
         let seq = self.record.claims().seq + 1;
         self.identity.incarnation = self.members.incarnation();
         self.record = sign(&self.identity, seq, &self.config, &*self.keys);
@@ -471,7 +458,34 @@ impl Node {
         self.commit(now);
     }
 
-    pub(crate) fn emit(&mut self, event: Event) {
+    /// The refusals of the last minute.
+    pub fn refusals(&self, now: Now) -> impl Iterator<Item = Refusal> {
+        self.refusals.current(now)
+    }
+
+    fn report_refusal(&mut self, now: Now, refusal: Refusal) {
+        if self.refusals.add(now, refusal) {
+            self.emit(Event::Refused(refusal));
+        }
+    }
+
+    fn room(&self) -> Room<'_> {
+        Room {
+            me: self.id(),
+            config: &self.config,
+            registry: &self.stores.registry,
+            members: &self.members,
+            version_1: &self.version_1,
+        }
+    }
+
+    /// The stores, for checks of their invariants.
+    #[cfg(feature = "fuzzing")]
+    pub(crate) fn stores(&self) -> &Stores {
+        &self.stores
+    }
+
+    fn emit(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
     }
 }

@@ -31,7 +31,7 @@ const LIMITS: [usize; 3] = [256 << 10, 1 << 20, 4 << 20];
 pub(crate) const QUEUE_BYTES: usize = LIMITS[0] + LIMITS[1] + LIMITS[2];
 
 /// Bytes charged per frame in addition to its length, so that empty frames are bounded too.
-const FRAME_OVERHEAD: usize = 48;
+pub(crate) const FRAME_OVERHEAD: usize = 48;
 
 /// The queue of one link.
 #[derive(Clone, Debug, Default)]

@@ -4,46 +4,12 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::NodeId;
-use crate::keys::{KeyTrust, Keys, PublicKey};
-use crate::wire;
-
-/// The longest node name, as in OTP's distribution.
-pub const MAX_NAME: usize = 255;
-
-/// The most addresses in a record. The limits keep a record at about the size of a datagram.
-pub const MAX_ADDRESSES: usize = 4;
-/// The longest address: `host:port` with a DNS name of 253 bytes, rounded up.
-pub const MAX_ADDRESS: usize = 260;
-
-/// The most bytes of [`RecordClaims::vouchers`].
-pub const MAX_VOUCHERS: usize = 312;
-
-/// The content of a record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecordClaims {
-    /// The Ed25519 key that signs the record.
-    pub key: PublicKey,
-    /// The node's name, `name@host`.
-    pub name: Arc<str>,
-    /// The node's addresses, most useful first, in a text format that the driver defines.
-    pub addresses: Vec<Bytes>,
-    /// Increases with every start of the node.
-    pub incarnation: u64,
-    /// Increases with every record of one incarnation.
-    pub seq: u64,
-    /// How long the record is valid, from the moment a node first sees it.
-    pub ttl: Duration,
-    /// Oldest and newest version of the wire format that the node speaks.
-    pub versions: (u16, u16),
-    /// Vouchers of the node's earlier keys for this key, or the chain of its token, in a format that
-    /// [`Keys`] defines.
-    pub vouchers: Bytes,
-}
+use crate::keys::{KeyTrust, Keys};
+use crate::wire::{self, RecordClaims};
 
 /// A signed record, both encoded and decoded.
 ///

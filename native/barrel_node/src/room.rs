@@ -12,18 +12,14 @@
 //! node is a member. If it joins a registry that is already larger, no name is removed, and
 //! `sync/oversized.rs` applies.
 
-use barrel_ormap::Size;
+use std::collections::BTreeSet;
 
-use crate::admission::max_records;
+use barrel_members::Members;
+use barrel_ormap::{Registry, Size};
+
+use crate::NodeId;
 use crate::config::Config;
-use crate::entries::is_name;
-use crate::event::Event;
-use crate::node::Node;
-use crate::topic::Topic;
-use crate::{NodeId, Now};
-
-/// The default of [`Config::max_names`](crate::Config).
-pub(crate) const DEFAULT_NAMES: usize = 1 << 20;
+use crate::registry_keys::is_name;
 
 /// The average size of a name that the limits allow.
 const NAME_BYTES: usize = 512;
@@ -31,8 +27,14 @@ const NAME_BYTES: usize = 512;
 /// Entries that no name can take.
 const LIBRARY_ENTRIES: usize = 65_536;
 
-/// The default of [`Config::version_1_entries`].
-pub(crate) const V1_ENTRIES: usize = 65_536;
+/// The most records of non-members; more than a cluster has honest name conflicts.
+pub(crate) const MAX_NON_MEMBERS: usize = 1024;
+
+/// The capacity of the directory. Non-members with placed keys have a quota of their own, so that
+/// the others cannot crowd them out.
+pub(crate) fn max_records(config: &Config) -> usize {
+    config.members.max_members.max(1) + 2 * MAX_NON_MEMBERS
+}
 
 const fn size(entries: usize) -> Size {
     Size {
@@ -66,41 +68,38 @@ pub(crate) fn set_limits(config: &mut Config) {
     (limits.max_bytes, limits.max_origin_bytes) = (total.bytes, log.bytes);
 }
 
-impl Node {
+/// Gives up hidden logs that could take the room of visible names.
+pub(crate) fn limit_hidden_names(registry: &mut Registry, max: usize) {
+    if !size(max).holds(registry.size()) {
+        // After a partition, more than `max` names may be visible.
+        let excess = registry.shown_size().without(size(max));
+        registry.shrink_hidden(size(max).without(excess));
+    }
+}
+
+/// A view of all that decides about room in the registry.
+pub(crate) struct Room<'a> {
+    pub(crate) me: NodeId,
+    pub(crate) config: &'a Config,
+    pub(crate) registry: &'a Registry,
+    pub(crate) members: &'a Members<NodeId>,
+    /// The members, and some former ones, that know only version 1 of the wire format.
+    pub(crate) version_1: &'a BTreeSet<NodeId>,
+}
+
+impl Room<'_> {
     /// Whether names of this size can be added.
     pub(crate) fn has_room_for_names(&self, growth: Size) -> bool {
-        let (registry, max) = (&self.stores.registry, self.config.max_names);
+        let (registry, max) = (self.registry, self.config.max_names);
         let fits = |limit, used| size(limit).without(used).holds(growth);
         let is_allowed = fits(max, registry.size()) || fits(max, registry.shown_size());
         is_allowed && self.fits_version_1(growth)
     }
 
-    /// Gives up hidden logs that could take the room of visible names.
-    pub(crate) fn limit_hidden_names(&mut self) {
-        let (registry, max) = (&mut self.stores.registry, self.config.max_names);
-        if !size(max).holds(registry.size()) {
-            // After a partition, more than `max` names may be visible.
-            let excess = registry.shown_size().without(size(max));
-            registry.shrink_hidden(size(max).without(excess));
-        }
-    }
-
-    pub(crate) fn hide_member(&mut self, member: NodeId) {
-        self.stores.hide(member);
-        self.limit_hidden_names();
-    }
-
-    pub(crate) fn show_member(&mut self, now: Now, member: NodeId) {
-        if self.stores.registry.is_given_up(member) {
-            self.start_sync(now, member, Topic::REGISTRY);
-        }
-        self.stores.show(member);
-    }
-
     /// Whether a write is allowed. The registry checks its own limits as well.
     pub(crate) fn has_room_for(&self, key: &[u8], value: &[u8]) -> bool {
-        let growth = self.stores.registry.growth(key, value);
-        if self.exceeds_version_1(self.id()) && (growth.entries == 0 || !is_name(key)) {
+        let growth = self.registry.growth(key, value);
+        if self.exceeds_version_1(self.me) && (growth.entries == 0 || !is_name(key)) {
             // A refusal would not help a node of version 1.
             return !is_name(key) || self.has_room_to_change(growth);
         }
@@ -112,14 +111,14 @@ impl Node {
 
     fn has_room_to_change(&self, growth: Size) -> bool {
         let stored = size(stored_names(self.config.max_names));
-        stored.without(self.stores.registry.size()).holds(growth)
+        stored.without(self.registry.size()).holds(growth)
     }
 
     fn fits_version_1(&self, growth: Size) -> bool {
-        let registry = &self.stores.registry;
-        let (log, total) = version_1_limits(&self.config);
+        let registry = self.registry;
+        let (log, total) = version_1_limits(self.config);
         !self.has_version_1_member()
-            || log.without(registry.size_of(self.id())).holds(growth)
+            || log.without(registry.size_of(self.me)).holds(growth)
                 && total.without(registry.size()).holds(growth)
     }
 
@@ -137,25 +136,9 @@ impl Node {
     /// Whether a node of version 1 cannot hold the log of `origin`. The logs of such nodes always
     /// fit, because their writes keep the limits.
     pub(crate) fn is_oversized(&self, origin: NodeId) -> bool {
-        let registry = &self.stores.registry;
-        let (log, total) = version_1_limits(&self.config);
+        let registry = self.registry;
+        let (log, total) = version_1_limits(self.config);
         let fits = log.holds(registry.size_of(origin)) && total.holds(registry.size());
         !fits && !self.version_1.contains(&origin)
-    }
-
-    /// Records the newest version in the record of a member.
-    pub(crate) fn note_version(&mut self, member: NodeId, newest: u16, is_new: bool) {
-        if newest > 1 || member == self.id() {
-            self.version_1.remove(&member);
-            return;
-        }
-        if self.version_1.insert(member) {
-            let members = &self.members;
-            self.version_1
-                .retain(|known| members.record_summary(*known).is_some());
-        }
-        if is_new && self.exceeds_version_1(self.id()) {
-            self.emit(Event::RegistryTooLarge(member));
-        }
     }
 }

@@ -5,6 +5,8 @@
 //! `stores/output.rs` reports their changes. `stores/seen.rs` answers the tree's queries.
 
 mod output;
+mod pool;
+mod replicas;
 mod seen;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,25 +16,28 @@ use std::time::Duration;
 use barrel_ormap::delta::{MAX_CHUNK, MAX_SEQ};
 use barrel_ormap::digest::MAX_HAVE;
 use barrel_ormap::map::{LogName, WholeBuckets};
-use barrel_ormap::{Clock, Delta, Hlc, LwwMap, MapDelta, Pair, Registry, Removes, Summary, Want};
+use barrel_ormap::{Clock, Delta, Hlc, LwwMap, Pair, Registry, Removes, Summary, Want};
 use barrel_plumtree::IdCache;
 use bytes::Bytes;
 
 use crate::config::Config;
-use crate::entries::is_name;
 use crate::keys::Keys;
-use crate::maps::Replicas;
 use crate::record::Record;
-use crate::simulated::Pool;
+use crate::registry_keys::is_name;
 use crate::topic::{MessageId, Topic};
-use crate::unread::Unread;
+use crate::wire::Piece;
 use crate::{NodeId, Now};
 
 pub(crate) use output::StoreOutput;
+pub use pool::Pool;
+pub(crate) use replicas::{Replicas, Sources};
 
 /// Removals that the directory remembers per log. Such a log has one live entry, and listing it
 /// costs as much as one removal. The few removals cover records that arrive out of order.
 const DIRECTORY_LOG: usize = 4;
+
+/// For each unread map, the removed keys that may have a value on the disk.
+pub(crate) type Unread = BTreeMap<Topic, BTreeSet<Box<[u8]>>>;
 
 /// All replicated state.
 #[derive(Clone, Debug)]
@@ -58,13 +63,6 @@ pub(crate) struct Stores {
     pub(crate) may_be_reused: bool,
     /// Only in simulations: shares equal entries between nodes.
     pub(crate) pool: Option<Arc<Pool>>,
-}
-
-/// A delta (a range of one origin's log) for either kind of store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Piece {
-    Log(Delta),
-    Map(MapDelta),
 }
 
 /// Why a piece was not applied.
@@ -151,6 +149,11 @@ impl Stores {
 
     pub(crate) fn is_replicated(&self, topic: Topic) -> bool {
         self.log(topic).is_some() || self.maps.contains_key(&topic)
+    }
+
+    /// Whether both this node and the peer have the store.
+    pub(crate) fn is_shared_with(&self, topic: Topic, peer: NodeId) -> bool {
+        self.is_replicated(topic) && (!topic.is_map() || self.replicas.contains(topic, peer))
     }
 
     pub(crate) fn root(&self, topic: Topic) -> Option<u128> {
@@ -479,15 +482,6 @@ impl Stores {
         let holes = self.maps.iter().filter(|(_, map)| self.has_new_hole(map));
         incomplete.extend(holes.map(|(topic, _)| *topic));
         incomplete
-    }
-}
-
-impl Piece {
-    pub(crate) fn delta(&self) -> &Delta {
-        match self {
-            Self::Log(delta) => delta,
-            Self::Map(delta) => &delta.delta,
-        }
     }
 }
 

@@ -24,8 +24,9 @@
 //! the initiator then wants nothing, it has applied all operations of the responder. If their entries
 //! still differ, it fetches those that it has lost.
 //!
-//! This file has the messages and the state of the rounds. `sync/handler.rs` schedules syncs and
-//! handles the messages. `sync/backlog.rs` catches up peers whose send queue was full.
+//! [`Syncs`] owns the state of all syncs, borrows the rest as a [`Context`], and returns
+//! [`SyncOutput`]s. `sync/schedule.rs` starts rounds, `sync/handler.rs` handles their messages, and
+//! `sync/rounds.rs` has their state. `sync/backlog.rs` catches up peers whose send queue was full.
 //! `sync/divergence.rs` handles replicas of a map that a sync has left different.
 //! `sync/goal.rs` syncs a map on request, and `sync/sources.rs` decides when a first sync has ended.
 
@@ -35,443 +36,222 @@ mod divergence;
 mod goal;
 mod handler;
 mod oversized;
+mod rounds;
+mod schedule;
 mod sources;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use barrel_members::Claim;
-use barrel_ormap::delta::MAX_SEQ;
-use barrel_ormap::map::{Comparison, Page, Question};
-use barrel_ormap::{Summary, Want};
+use barrel_hyparview::HyParView;
+use barrel_members::{Claim, Members};
+use barrel_ormap::{Clock, LwwMap};
+use bytes::Bytes;
+use rand_chacha::ChaCha8Rng;
 
-use crate::NodeId;
-use crate::stores::Piece;
+use crate::config::Config;
+use crate::event::{Refusal, Violation};
+use crate::links::Links;
+use crate::queue::Class;
+use crate::refusals::Refusals;
+use crate::room::Room;
+use crate::stores::{Sources, Stores};
 use crate::topic::Topic;
+use crate::wire::Piece;
+use crate::{NodeId, Now};
+use divergence::Divergences;
+use goal::Partners;
+use rounds::Rounds;
+use schedule::Schedule;
 
 pub(crate) use backlog::Backlog;
-pub(crate) use divergence::Divergences;
-pub(crate) use goal::Partners;
 pub use goal::{Goal, Progress};
-pub(crate) use sources::Sources;
+pub(crate) use rounds::{MAX_SERVED, MAX_SERVED_RANGES};
 
-/// Summaries in one message: 48 to 64 bytes each, so that a message is at most 64 KiB.
-pub(crate) const MAX_SUMMARIES: usize = 1000;
+/// The syncs of one node with all its peers.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Syncs {
+    schedule: Schedule,
+    rounds: Rounds,
+    backlog: Backlog,
+    divergences: Divergences,
+    partners: Partners,
+    sources: BTreeMap<Topic, Sources>,
+    /// The peers to which this node has sent wants on their current link.
+    asked: BTreeSet<NodeId>,
+    /// When each store was last found equal to a peer's.
+    synced_at: BTreeMap<Topic, Duration>,
+    /// A sync of the directory (or, without one, of the registry) has completed since the join.
+    initial_sync_done: bool,
+    /// A sync of the registry has completed since the join, and `ServicesComplete` was emitted.
+    services_complete: bool,
+    outputs: Vec<SyncOutput>,
+}
 
-/// Wants in one message. Each is small, but may carry a thousand ranges; see
-/// [`MAX_WANT_RANGES`].
-pub(crate) const MAX_WANTS: usize = 1000;
+/// What [`Syncs`] borrows for one call.
+pub(crate) struct Context<'a> {
+    pub(crate) now: Now,
+    pub(crate) me: NodeId,
+    pub(crate) stores: &'a mut Stores,
+    pub(crate) clock: &'a mut Clock,
+    pub(crate) rng: &'a mut ChaCha8Rng,
+    pub(crate) config: &'a Config,
+    pub(crate) links: &'a Links,
+    pub(crate) overlay: &'a HyParView<NodeId>,
+    pub(crate) members: &'a Members<NodeId>,
+    pub(crate) version_1: &'a BTreeSet<NodeId>,
+    pub(crate) refusals: &'a Refusals,
+}
 
-/// Claims in one message: about 30 bytes each.
-pub(crate) const MAX_CLAIMS: usize = 1000;
-
-/// Ranges of all wants of one message together: 20 bytes each, 40 KiB.
-pub(crate) const MAX_WANT_RANGES: usize = 2000;
-
-/// The most pending wants of one peer: enough for all logs of a large cluster. Further wants are
-/// dropped, and the peer requests them again.
-pub(crate) const MAX_SERVED: usize = 16 * MAX_WANTS;
-
-/// The most ranges in the pending wants of one peer.
-pub(crate) const MAX_SERVED_RANGES: usize = 16 * MAX_WANT_RANGES;
-
-/// This many logs are part of a bulk transfer, which one peer at a time should make.
-const BULK_LOGS: usize = 500;
-
-/// A round expires after this time without a message from the peer. An estimate: longer than any
-/// round trip.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The messages of a sync.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum SyncMessage {
-    Root {
-        topic: Topic,
-        root: u128,
-    },
-    Equal {
-        topic: Topic,
-    },
-    Buckets {
-        topic: Topic,
-        buckets: Box<[u64; 256]>,
-    },
-    Summaries {
-        topic: Topic,
-        answer: bool,
-        last: bool,
-        buckets: Vec<u8>,
-        summaries: Vec<Summary>,
-    },
-    Questions {
-        topic: Topic,
-        request: u64,
-        questions: Vec<Question>,
-    },
-    Page {
-        topic: Topic,
-        request: u64,
-        page: Page,
-    },
-    Wants {
-        topic: Topic,
-        wants: Vec<Want>,
-    },
-    Chunk {
-        topic: Topic,
-        piece: Piece,
-    },
-    Done {
-        topic: Topic,
-    },
-    /// For [`Topic::CLAIMS`]: all claims that differ from the default, alive.
+/// What [`Syncs`] needs from the node.
+#[derive(Clone, Debug)]
+pub(crate) enum SyncOutput {
+    /// Queue a frame, and dial the peer if there is no link.
+    Send(NodeId, Class, Bytes),
+    /// [`Syncs::next_chunk`] has frames for this peer.
+    ChunksReady(NodeId),
+    /// Verify and apply a requested piece, then call [`Syncs::handle_applied`].
+    Apply(NodeId, Topic, Piece),
+    /// Apply a peer's claims, then call [`Syncs::finish_claims`].
     Claims {
+        peer: NodeId,
         answer: bool,
         claims: Vec<Claim<NodeId>>,
     },
-}
-
-impl SyncMessage {
-    pub(crate) fn topic(&self) -> Topic {
-        match self {
-            Self::Root { topic, .. }
-            | Self::Equal { topic }
-            | Self::Buckets { topic, .. }
-            | Self::Summaries { topic, .. }
-            | Self::Questions { topic, .. }
-            | Self::Page { topic, .. }
-            | Self::Wants { topic, .. }
-            | Self::Chunk { topic, .. }
-            | Self::Done { topic } => *topic,
-            Self::Claims { .. } => Topic::CLAIMS,
-        }
-    }
-
-    /// Whether the initiator of the sync sends this message.
-    pub(crate) fn is_from_initiator(&self) -> bool {
-        match self {
-            Self::Root { .. } | Self::Questions { .. } | Self::Wants { .. } => true,
-            Self::Summaries { answer, .. } | Self::Claims { answer, .. } => !answer,
-            Self::Equal { .. }
-            | Self::Buckets { .. }
-            | Self::Page { .. }
-            | Self::Chunk { .. }
-            | Self::Done { .. } => false,
-        }
-    }
-}
-
-/// The running sync rounds, and the wants that peers have pending.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Rounds {
-    running: BTreeMap<(NodeId, Topic), Round>,
-    comparisons: comparison::Comparisons,
-    served: BTreeMap<NodeId, Served>,
-    /// Syncs and announcements that wait for room on a link.
-    pub(crate) backlog: Backlog,
-}
-
-/// Identifies a want: store, whether it requests operations, origin and incarnation. A want for
-/// the live set (`false`) sorts first, because operations may be refused without the live set.
-type WantKey = (Topic, bool, NodeId, u64);
-
-/// The pending wants of one peer. A want is `None` from its last piece until it is removed.
-type Served = BTreeMap<WantKey, Option<Want>>;
-
-fn want_key(topic: Topic, want: &Want) -> WantKey {
-    (topic, want.base < MAX_SEQ, want.origin, want.inc)
-}
-
-/// One running sync, on either side.
-#[derive(Clone, Debug, Default)]
-struct Round {
-    /// Wants have been sent.
-    wanting: bool,
-    /// For a map, the keys of these wants; at most [`MAX_SERVED`].
-    requested: BTreeSet<WantKey>,
-    /// Batches of these wants that follow the peer's next `Done`. The peer sends that whenever it has
-    /// answered all wants, so it could end the round between two batches that are sent at once.
-    postponed: VecDeque<Vec<Want>>,
-    /// The round continues a bulk transfer. Another peer would first have to confirm all logs again.
-    is_continued: bool,
-    /// A chunk has changed the local store.
-    has_new_data: bool,
-    until: Duration,
-    /// For a map, the comparison once it is finished.
-    found: Option<Comparison>,
-}
-
-impl Rounds {
-    /// Starts a round. Returns `false` if one is running with this peer for this topic.
-    pub(crate) fn begin(&mut self, now: Duration, peer: NodeId, topic: Topic) -> bool {
-        if self.runs_until(peer, topic) > Some(now) {
-            return false;
-        }
-        let round = Round {
-            until: now + ROUND_TIMEOUT,
-            ..Round::default()
-        };
-        self.running.insert((peer, topic), round);
-        true
-    }
-
-    /// Extends the timeout of a round. Returns `false` if there is no such round.
-    pub(crate) fn extend_timeout(&mut self, now: Duration, peer: NodeId, topic: Topic) -> bool {
-        match self.running.get_mut(&(peer, topic)) {
-            Some(round) => {
-                round.until = now + ROUND_TIMEOUT;
-                true
-            }
-            None => false,
-        }
-    }
-
-    /// Keeps a finished comparison until the end of the round.
-    fn store_comparison(&mut self, now: Duration, map: Topic, found: Comparison) {
-        let round = self.running.entry((found.peer(), map)).or_default();
-        round.has_new_data |= found.has_new_rows();
-        round.until = now + ROUND_TIMEOUT;
-        round.found = Some(found);
-    }
-
-    fn comparison(&self, peer: NodeId, map: Topic) -> Option<&Comparison> {
-        self.running.get(&(peer, map))?.found.as_ref()
-    }
-
-    /// Records that wants are sent to this peer.
-    pub(crate) fn start_fetch(&mut self, now: Duration, peer: NodeId, topic: Topic) {
-        let round = self.running.entry((peer, topic)).or_default();
-        round.wanting = true;
-        round.until = now + ROUND_TIMEOUT;
-    }
-
-    /// Removes the wants that the peer is answering already, and notes the others. Two nodes that
-    /// begin a sync at the same time each receive the other's summaries twice.
-    pub(crate) fn drop_repeated(
-        &mut self,
-        now: Duration,
+    /// A round has ended. If it has brought new data, another one follows.
+    RoundEnded {
         peer: NodeId,
         topic: Topic,
-        wants: &mut Vec<Want>,
-    ) {
-        let round = self.running.entry((peer, topic)).or_default();
-        if round.until <= now {
-            round.requested.clear();
-            round.postponed.clear();
-        }
-        wants.retain(|want| !round.requested.contains(&want_key(topic, want)));
-        let room = MAX_SERVED - round.requested.len();
-        round
-            .requested
-            .extend(wants.iter().take(room).map(|want| want_key(topic, want)));
-    }
+        is_new: bool,
+    },
+    /// Write these sources into this node's announcement of a map.
+    Sources(Topic, Sources),
+    /// Ask a replica to confirm `id` when its copy of a map is durable.
+    Flush {
+        peer: NodeId,
+        map: Topic,
+        id: u64,
+    },
+    /// A map need no longer wait for its first sync.
+    MapReady(Topic),
+    /// The first sync of the registry has completed.
+    ServicesComplete,
+    Violation(NodeId, Violation),
+    Refused(Refusal),
+}
 
-    /// Keeps batches for later. The next round requests those that have no room.
-    fn postpone(&mut self, peer: NodeId, map: Topic, batches: Vec<Vec<Want>>) {
-        if let Some(round) = self.running.get_mut(&(peer, map)) {
-            round.postponed.extend(batches);
-            round.postponed.truncate(MAX_SERVED / MAX_WANTS);
-        }
-    }
+/// The sizes of the containers that peers can grow. [`Usage`](crate::Usage) describes them.
+pub(crate) struct Sizes {
+    pub(crate) rounds: usize,
+    pub(crate) summaries: usize,
+    pub(crate) backlog: usize,
+    pub(crate) wants: usize,
+    pub(crate) want_ranges: usize,
+}
 
-    fn take_postponed(&mut self, now: Duration, peer: NodeId, map: Topic) -> Option<Vec<Want>> {
-        let round = self.running.get_mut(&(peer, map))?;
-        round.until = now + ROUND_TIMEOUT;
-        round.postponed.pop_front()
-    }
-
-    /// Whether a round has requested many logs, or has left some for the next.
-    fn is_bulk(&self, peer: NodeId, map: Topic) -> bool {
-        self.running.get(&(peer, map)).is_some_and(|round| {
-            round.requested.len() >= BULK_LOGS
-                || round.found.as_ref().is_some_and(Comparison::is_cut)
-        })
-    }
-
-    fn mark_continued(&mut self, peer: NodeId, map: Topic) {
-        if let Some(round) = self.running.get_mut(&(peer, map)) {
-            round.is_continued = true;
+impl Syncs {
+    pub(crate) fn new(now: Now, config: &Config, rng: &mut ChaCha8Rng) -> Self {
+        Self {
+            schedule: Schedule::new(now, config, rng),
+            ..Self::default()
         }
     }
 
-    /// Whether chunks are expected from this peer.
-    pub(crate) fn is_wanting(&self, peer: NodeId, topic: Topic) -> bool {
-        self.running
-            .get(&(peer, topic))
-            .is_some_and(|round| round.wanting)
-    }
-
-    /// Records the arrival of a requested chunk.
-    pub(crate) fn on_chunk(&mut self, now: Duration, peer: NodeId, topic: Topic, is_new: bool) {
-        if let Some(round) = self.running.get_mut(&(peer, topic)) {
-            round.has_new_data |= is_new;
-            round.until = now + ROUND_TIMEOUT;
-        }
-    }
-
-    /// Whether a chunk of this round has changed the local store.
-    pub(crate) fn has_new_data(&self, peer: NodeId, topic: Topic) -> bool {
-        self.running
-            .get(&(peer, topic))
-            .is_some_and(|round| round.has_new_data)
-    }
-
-    /// Ends a round. Returns whether it brought new data, in which case another should follow.
-    pub(crate) fn end(&mut self, peer: NodeId, topic: Topic) -> bool {
-        self.running
-            .remove(&(peer, topic))
-            .is_some_and(|round| round.has_new_data)
-    }
-
-    /// The deadline of the round with this peer, if one is running.
-    pub(crate) fn runs_until(&self, peer: NodeId, topic: Topic) -> Option<Duration> {
-        let until = self.running.get(&(peer, topic)).map(|round| round.until);
-        until.max(self.comparisons.runs_until(peer, topic))
-    }
-
-    /// The latest deadline of a fetch of this map from a node other than `peer`. That fetch may
-    /// bring everything that `peer` has.
-    pub(crate) fn fetched_until(&self, peer: NodeId, topic: Topic) -> Option<Duration> {
-        let others = self.sources(topic).filter(|(other, _)| *other != peer);
-        others.map(|(_, until)| until).max()
-    }
-
-    /// The peers from which a map is being fetched, each with its deadline.
-    fn sources(&self, topic: Topic) -> impl Iterator<Item = (NodeId, Duration)> {
-        let wanting = self.running.iter().filter(move |((_, of_topic), round)| {
-            topic.is_map() && *of_topic == topic && (round.wanting || round.is_continued)
-        });
-        let sending = wanting.map(|((peer, _), round)| (*peer, round.until));
-        sending.chain(self.comparisons.sources(topic))
+    /// Returns the outputs since the last call, in order.
+    pub(crate) fn take_outputs(&mut self) -> Vec<SyncOutput> {
+        std::mem::take(&mut self.outputs)
     }
 
     /// Forgets a peer whose link is gone.
     pub(crate) fn drop_peer(&mut self, peer: NodeId) {
-        self.running.retain(|(other, _), _| *other != peer);
-        self.comparisons.retain(|other, _, _| other != peer);
-        self.served.remove(&peer);
+        self.rounds.drop_peer(peer);
         self.backlog.drop_peer(peer);
+        self.asked.remove(&peer);
     }
 
-    /// Forgets a store that is gone.
-    pub(crate) fn drop_topic(&mut self, topic: Topic) {
-        self.running.retain(|(_, of_topic), _| *of_topic != topic);
-        self.comparisons.retain(|_, map, _| map != topic);
-        for queue in self.served.values_mut() {
-            queue.retain(|(of_topic, ..), _| *of_topic != topic);
+    /// Forgets a map that is closed.
+    pub(crate) fn drop_map(&mut self, map: Topic) {
+        self.rounds.drop_topic(map);
+        self.backlog.drop_topic(map);
+        self.divergences.drop_map(map);
+        self.sources.remove(&map);
+        self.synced_at.remove(&map);
+    }
+
+    /// Ends all syncs, because this node has left its cluster.
+    pub(crate) fn handle_leave(&mut self) {
+        self.rounds = Rounds::default();
+        self.backlog = Backlog::default();
+        self.divergences = Divergences::default();
+        self.partners = Partners::default();
+        self.sources.clear();
+        self.initial_sync_done = false;
+        self.services_complete = false;
+    }
+
+    /// Handles the answers to [`SyncOutput::Flush`]. Other ids are ignored.
+    pub(crate) fn handle_confirmations(&mut self, peer: NodeId, ids: &[u64]) {
+        self.partners.on_confirmations(peer, ids);
+    }
+
+    /// Records that this node has got the members without a sync.
+    pub(crate) fn skip_initial_sync(&mut self) {
+        self.initial_sync_done = true;
+    }
+
+    pub(crate) fn is_initial_sync_done(&self) -> bool {
+        self.initial_sync_done
+    }
+
+    pub(crate) fn is_running(&self, now: Now, peer: NodeId, topic: Topic) -> bool {
+        self.rounds.runs_until(peer, topic) > Some(now.mono)
+    }
+
+    /// When each store was last found equal to a peer's.
+    pub(crate) fn synced_at(&self) -> &BTreeMap<Topic, Duration> {
+        &self.synced_at
+    }
+
+    pub(crate) fn sizes(&self) -> Sizes {
+        Sizes {
+            rounds: self.rounds.len(),
+            summaries: self.rounds.collected_summaries(),
+            backlog: self.backlog.len(),
+            wants: self.rounds.served_wants(),
+            want_ranges: self.rounds.served_ranges(),
         }
-        self.backlog.drop_topic(topic);
-    }
-
-    /// Drops the rounds that have timed out.
-    pub(crate) fn expire(&mut self, now: Duration) {
-        self.running.retain(|_, round| round.until > now);
-        self.comparisons.retain(|_, _, until| until > now);
-    }
-
-    /// Queues a peer's wants. A want replaces an earlier one for the same log.
-    pub(crate) fn serve(&mut self, peer: NodeId, topic: Topic, wants: Vec<Want>) {
-        let open = self.served.entry(peer).or_default();
-        let mut ranges = ranges_of(open);
-        for want in wants {
-            let key = want_key(topic, &want);
-            let (known, replaced) = open.get(&key).map_or((0, 0), |old| (1, ranges_in(old)));
-            let after = ranges - replaced + want.have.len();
-            if open.len() - known < MAX_SERVED && after <= MAX_SERVED_RANGES {
-                ranges = after;
-                open.insert(key, Some(want));
-            }
-        }
-        if open.is_empty() {
-            self.served.remove(&peer);
-        }
-    }
-
-    /// The next want of this peer to answer.
-    pub(crate) fn next_served(&mut self, peer: NodeId) -> Option<(Topic, &mut Option<Want>)> {
-        let ((topic, ..), want) = self.served.get_mut(&peer)?.iter_mut().next()?;
-        Some((*topic, want))
-    }
-
-    /// Removes the first want, which is fully answered. Returns its topic if it was the last want
-    /// for that topic.
-    pub(crate) fn finish_served(&mut self, peer: NodeId) -> Option<Topic> {
-        let open = self.served.get_mut(&peer)?;
-        let ((topic, ..), _) = open.pop_first()?;
-        let next = open.first_key_value().map(|((topic, ..), _)| *topic);
-        if open.is_empty() {
-            self.served.remove(&peer);
-        }
-        (next != Some(topic)).then_some(topic)
-    }
-
-    /// Whether the peer waits for an answer about this store.
-    pub(crate) fn serves(&self, peer: NodeId, topic: Topic) -> bool {
-        let first = (topic, false, NodeId::default(), 0);
-        let open = self.served.get(&peer);
-        let next = open.and_then(|open| open.range(first..).next());
-        next.is_some_and(|((of_topic, ..), _)| *of_topic == topic)
-    }
-
-    /// The number of pending wants of all peers.
-    pub(crate) fn served_wants(&self) -> usize {
-        self.served.values().map(BTreeMap::len).sum()
-    }
-
-    /// The number of ranges in these wants.
-    pub(crate) fn served_ranges(&self) -> usize {
-        self.served.values().map(ranges_of).sum()
-    }
-
-    /// The number of collected summaries in all rounds.
-    pub(crate) fn collected_summaries(&self) -> usize {
-        let finished = self
-            .running
-            .values()
-            .filter_map(|round| round.found.as_ref());
-        finished
-            .chain(self.comparisons.iter())
-            .map(Comparison::size)
-            .sum()
-    }
-
-    /// The number of running rounds for a topic.
-    pub(crate) fn count_for(&self, topic: Topic) -> usize {
-        self.running
-            .keys()
-            .filter(|(_, of_topic)| *of_topic == topic)
-            .count()
-    }
-
-    /// The number of running rounds.
-    pub(crate) fn len(&self) -> usize {
-        self.running.len()
     }
 }
 
-fn ranges_of(open: &Served) -> usize {
-    open.values().map(ranges_in).sum()
-}
-
-fn ranges_in(want: &Option<Want>) -> usize {
-    want.as_ref().map_or(0, |want| want.have.len())
-}
-
-/// Splits wants into batches that each fit into a message.
-pub(crate) fn batch_wants(wants: Vec<Want>) -> Vec<Vec<Want>> {
-    let mut batches: Vec<Vec<Want>> = Vec::new();
-    let mut ranges = 0;
-    for want in wants {
-        let full = batches.last().is_none_or(|last| last.len() >= MAX_WANTS)
-            || ranges + want.have.len() > MAX_WANT_RANGES;
-        if full {
-            batches.push(Vec::new());
-            ranges = 0;
-        }
-        ranges += want.have.len();
-        if let Some(last) = batches.last_mut() {
-            last.push(want);
+impl Context<'_> {
+    fn room(&self) -> Room<'_> {
+        Room {
+            me: self.me,
+            config: self.config,
+            registry: &self.stores.registry,
+            members: self.members,
+            version_1: self.version_1,
         }
     }
-    batches
+
+    fn map(&self, map: Topic) -> Option<&LwwMap> {
+        self.stores.maps.get(&map)
+    }
+
+    fn root(&self, topic: Topic) -> Option<u128> {
+        if topic == Topic::CLAIMS {
+            Some(self.members.digest())
+        } else {
+            self.stores.root(topic)
+        }
+    }
+
+    fn incarnation_of(&self, member: NodeId) -> Option<u64> {
+        Some(self.members.record_summary(member)?.incarnation)
+    }
+
+    fn other_replicas(&self, map: Topic) -> Vec<NodeId> {
+        let is_other = |replica: &NodeId| *replica != self.me && self.members.is_up(*replica);
+        self.stores.replicas.of(map).filter(is_other).collect()
+    }
 }

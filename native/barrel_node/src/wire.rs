@@ -34,8 +34,14 @@
 use barrel_ormap::Hlc;
 use bytes::Bytes;
 
+use crate::NodeId;
+use crate::topic::MessageId;
+use reader::{Malformed, Read, Reader};
+use writer::Writer;
+
 mod bundle;
 mod copies;
+mod ids;
 mod members;
 mod overlay;
 mod page;
@@ -46,24 +52,22 @@ mod record;
 mod samples;
 mod store;
 mod sync;
+mod sync_message;
 mod tree;
 mod writer;
 
-use crate::NodeId;
-use crate::copies::CopiesMessage;
-use crate::keys::{PublicKey, Signature};
-use crate::record::{MAX_VOUCHERS, RecordClaims};
-use crate::sync::SyncMessage;
-use crate::topic::MessageId;
-use reader::{Malformed, Read, Reader};
-use writer::Writer;
-
 pub(crate) use bundle::{bundle_len, decode_bundle, encode_bundle};
+pub(crate) use copies::{CopiesMessage, CopyRequest, MAX_WAITS};
+pub(crate) use ids::{claim_id, claim_of, piece_id};
 pub(crate) use members::{MAX_AGES, decode_claim, encode_claim};
 pub(crate) use overlay::MAX_RECORDS;
 pub(crate) use persisted::{decode_persisted, encode_persisted};
 pub use persisted::{is_age_key, is_entry_key};
-pub(crate) use store::{decode_piece, encode_piece};
+pub use record::{
+    MAX_ADDRESS, MAX_ADDRESSES, MAX_NAME, MAX_VOUCHERS, PublicKey, RecordClaims, Signature,
+};
+pub(crate) use store::{Piece, decode_piece, encode_piece};
+pub(crate) use sync_message::{MAX_CLAIMS, MAX_SUMMARIES, MAX_WANT_RANGES, MAX_WANTS, SyncMessage};
 
 /// Oldest and newest version of this format that this code speaks. A node of version 2 holds a larger
 /// registry (`room.rs`), and reads bundles of broadcasts.
@@ -81,7 +85,7 @@ pub const MAX_BODY: usize = 1 << 20;
 /// The largest frame: the largest body and its message id.
 pub const MAX_FRAME: usize = MAX_BODY + 128;
 
-/// The largest record: all fields of [`crate::record::RecordClaims`] at their limits.
+/// The largest record: all fields of [`RecordClaims`] at their limits.
 pub(crate) const MAX_RECORD: usize =
     32 + 3 * 10 + 4 + 2 + 255 + 1 + 4 * 262 + 64 + 2 + MAX_VOUCHERS;
 

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use barrel_ormap::LwwMap;
 
-use super::{CopiesMessage, CopyRequest, MAX_KEY_BYTES, MAX_WAITS, NO_STAMP};
-use crate::node::Node;
+use super::{Copies, CopiesOutput, MAX_KEY_BYTES, NO_STAMP};
+use crate::links::Links;
 use crate::queue::Class;
+use crate::stores::Stores;
 use crate::topic::Topic;
+use crate::wire::{CopiesMessage, CopyRequest, MAX_WAITS};
 use crate::{Link, NodeId, Now};
 
 /// The interval between checks of all missing entries. In between only the oldest is checked,
@@ -104,53 +106,62 @@ impl Pending {
     }
 }
 
-impl Node {
-    pub(super) fn on_copy_requests(
+impl Copies {
+    pub(crate) fn handle_requests(
         &mut self,
         now: Now,
+        stores: &Stores,
+        links: &Links,
         peer: NodeId,
         map: Topic,
         requests: Vec<CopyRequest>,
     ) {
         if let [flush] = &requests[..]
             && flush.stamp == NO_STAMP
-            && self.is_map_unread(map)
+            && stores.unread.contains_key(&map)
         {
             // This node has run without its file since its start, as read-only containers do.
             let msg = CopiesMessage::Confirmations(vec![flush.id]);
-            return self.send_copies_message(now, peer, Class::Repair, msg);
+            return self
+                .outputs
+                .push(CopiesOutput::Send(peer, Class::Repair, msg));
         }
-        if let Some(up) = self.links.up(peer)
-            && self.stores.maps.contains_key(&map)
+        if let Some(up) = links.up(peer)
+            && stores.maps.contains_key(&map)
         {
-            let pending = self.copies.requests.0.entry((up.link, map)).or_default();
+            let pending = self.requests.0.entry((up.link, map)).or_default();
             for request in requests {
                 pending.add(now.mono, request);
             }
         }
     }
 
-    /// Confirms the writes of other nodes that this node has. Call it after the outputs of each
-    /// input have been executed. `is_durable` says whether the disk has a map as it was at the
-    /// [`Output::Persist`](crate::Output::Persist) with this token, or need not have it.
-    pub fn confirm_copies(&mut self, now: Now, is_durable: impl Fn(Topic, u64) -> bool) {
-        let mut requests = std::mem::take(&mut self.copies.requests);
-        requests.0.retain(|(link, map), pending| {
-            let (Some(peer), Some(store)) = (self.links.peer(*link), self.map(*map)) else {
+    /// Confirms the requests whose entries are durable. `last_token` is that of the last batch for
+    /// the disk.
+    pub(crate) fn confirm_durable(
+        &mut self,
+        now: Now,
+        stores: &Stores,
+        links: &Links,
+        last_token: u64,
+        is_durable: impl Fn(Topic, u64) -> bool,
+    ) {
+        self.requests.0.retain(|(link, map), pending| {
+            let (Some(peer), Some(store)) = (links.peer(*link), stores.maps.get(map)) else {
                 return false;
             };
-            pending.check_missing(now.mono, store, self.persist_token);
+            pending.check_missing(now.mono, store, last_token);
             let ids = pending.take_durable(|token| is_durable(*map, token));
             if !ids.is_empty() {
                 let msg = CopiesMessage::Confirmations(ids);
-                self.send_copies_message(now, peer, Class::Repair, msg);
+                self.outputs
+                    .push(CopiesOutput::Send(peer, Class::Repair, msg));
             }
             if pending.take_sync(now.mono) {
-                self.defer_sync(peer, *map);
+                self.outputs.push(CopiesOutput::Sync(peer, *map));
             }
             pending.len() > 0
         });
-        self.copies.requests = requests;
     }
 }
 

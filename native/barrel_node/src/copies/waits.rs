@@ -5,16 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use barrel_members::Members;
 use barrel_ormap::delta::MAX_CHUNK;
-use rand::seq::SliceRandom;
 
-use super::{CopiesMessage, CopyRequest, MAX_KEY_BYTES, MAX_WAITS};
-use crate::event::Event;
-use crate::links::MAX_DIALS;
-use crate::node::Node;
+use super::{Copies, CopiesOutput, MAX_KEY_BYTES};
+use crate::event::{CopiesError, Event};
+use crate::links::Links;
 use crate::queue::Class;
+use crate::stores::Stores;
 use crate::topic::Topic;
-use crate::wire::VERSION_3;
+use crate::wire::{CopiesMessage, CopyRequest, MAX_WAITS, VERSION_3};
 use crate::{NodeId, Now};
 
 /// Replicas that are asked beyond those needed, so that a slow or failed one delays no write.
@@ -30,22 +30,9 @@ const DIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// The most bytes of an encoded request without its key.
 const REQUEST_BYTES: usize = 40;
 
-/// Why a write was not confirmed. The write itself stays.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopiesError {
-    /// Too few replicas have confirmed it in time.
-    Timeout,
-    /// Too many writes are waiting.
-    Busy,
-    /// The map is not open.
-    NoSuchMap,
-    /// The key's removal has been collected.
-    NoEntry,
-}
-
 /// The writes that wait for copies, by id.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Waits {
+pub(super) struct Waits {
     all: BTreeMap<u64, Wait>,
     key_bytes: usize,
     /// The waits for which the next commit sends the first request.
@@ -70,22 +57,13 @@ struct Wait {
 }
 
 impl Waits {
-    pub(crate) fn poll_timeout(&self) -> Option<Duration> {
+    fn next_due(&self) -> Option<Duration> {
         self.timers.first().map(|(due, _)| *due)
-    }
-
-    /// Makes the waits due that a new link may help.
-    pub(crate) fn on_greeting(&mut self, now: Duration) {
-        for (id, wait) in self.all.iter_mut().filter(|(_, wait)| wait.lacks_links) {
-            self.timers.remove(&(wait.due, *id));
-            self.timers.insert((now, *id));
-            wait.due = now;
-        }
     }
 
     fn take_due(&mut self, now: Duration) -> BTreeSet<u64> {
         let mut due = std::mem::take(&mut self.unsent);
-        while self.poll_timeout().is_some_and(|at| at <= now) {
+        while self.next_due().is_some_and(|at| at <= now) {
             due.extend(self.timers.pop_first().map(|(_, id)| id));
         }
         due
@@ -112,19 +90,35 @@ impl Wait {
     }
 }
 
-impl Node {
-    /// Waits until `others` other replicas have the current entry of a key, or a later one.
-    /// [`Event::Copied`] reports the result under `id`, which must be higher than all earlier ones.
-    /// The requests leave with the next [`Node::commit`].
-    pub fn await_copies(
+impl Copies {
+    pub(crate) fn poll_timeout(&self) -> Option<Duration> {
+        self.waits.next_due()
+    }
+
+    /// Makes the waits due that a new link may help.
+    pub(crate) fn handle_greeting(&mut self, now: Duration) {
+        for (id, wait) in self
+            .waits
+            .all
+            .iter_mut()
+            .filter(|(_, wait)| wait.lacks_links)
+        {
+            self.waits.timers.remove(&(wait.due, *id));
+            self.waits.timers.insert((now, *id));
+            wait.due = now;
+        }
+    }
+
+    /// Begins to wait until `others` other replicas have the current entry of a key.
+    pub(crate) fn add_wait(
         &mut self,
-        now: Now,
+        stores: &Stores,
         id: u64,
         (map, key): (Topic, &[u8]),
         others: usize,
-        timeout: Duration,
+        deadline: Duration,
     ) {
-        let Some(store) = self.map(map) else {
+        let Some(store) = stores.maps.get(&map) else {
             return self.finish_wait(id, Err(CopiesError::NoSuchMap));
         };
         let Some(stamp) = store.stamp(key) else {
@@ -133,7 +127,7 @@ impl Node {
         if others == 0 {
             return self.finish_wait(id, Ok(()));
         }
-        let waits = &mut self.copies.waits;
+        let waits = &mut self.waits;
         if waits.all.len() >= MAX_WAITS || waits.key_bytes + key.len() > MAX_KEY_BYTES {
             return self.finish_wait(id, Err(CopiesError::Busy));
         }
@@ -148,8 +142,8 @@ impl Node {
             holders: BTreeMap::new(),
             attempts: 0,
             lacks_links: false,
-            due: now.mono,
-            deadline: now.mono.saturating_add(timeout),
+            due: Duration::ZERO,
+            deadline,
         };
         waits.key_bytes += key.len();
         waits.all.insert(id, wait);
@@ -157,10 +151,10 @@ impl Node {
     }
 
     /// Sends the requests that are new or due again, and ends the waits whose time is over.
-    pub(crate) fn request_copies(&mut self, now: Now) {
+    pub(crate) fn send_requests(&mut self, now: Now, stores: &Stores, links: &Links) {
         let mut by_map: BTreeMap<Topic, Vec<u64>> = BTreeMap::new();
-        for id in self.copies.waits.take_due(now.mono) {
-            match self.copies.waits.all.get(&id) {
+        for id in self.waits.take_due(now.mono) {
+            match self.waits.all.get(&id) {
                 Some(wait) if now.mono < wait.deadline => {
                     by_map.entry(wait.map).or_default().push(id)
                 }
@@ -168,15 +162,14 @@ impl Node {
             }
         }
         for (map, ids) in by_map {
-            self.request_from_replicas(now, map, &ids);
+            self.request_from_replicas(now, map, &ids, &linked_replicas(stores, links, map));
         }
     }
 
-    fn request_from_replicas(&mut self, now: Now, map: Topic, ids: &[u64]) {
-        let linked = self.linked_replicas(map);
+    fn request_from_replicas(&mut self, now: Now, map: Topic, ids: &[u64], linked: &[NodeId]) {
         let mut requests: BTreeMap<NodeId, Vec<CopyRequest>> = BTreeMap::new();
         let mut wanted_links = 0;
-        let waits = &mut self.copies.waits;
+        let waits = &mut self.waits;
         for id in ids {
             let Some(wait) = waits.all.get_mut(id) else {
                 continue;
@@ -199,51 +192,31 @@ impl Node {
             for batch in batch_requests(requests) {
                 // As payload, a request does not overtake its write.
                 let msg = CopiesMessage::Requests(map, batch);
-                self.send_copies_message(now, peer, Class::Payload, msg);
+                self.outputs
+                    .push(CopiesOutput::Send(peer, Class::Payload, msg));
             }
         }
-        if wanted_links > linked.len() && self.copies.waits.dial_at <= now.mono {
-            self.copies.waits.dial_at = now.mono + DIAL_INTERVAL;
-            self.dial_replicas(now, map, wanted_links - linked.len());
+        if wanted_links > linked.len() && self.waits.dial_at <= now.mono {
+            self.waits.dial_at = now.mono + DIAL_INTERVAL;
+            let count = wanted_links - linked.len();
+            self.outputs.push(CopiesOutput::Dial { map, count });
         }
     }
 
-    /// The replicas that can be asked now. Neighbours are first, so that other links become idle.
-    fn linked_replicas(&self, map: Topic) -> Vec<NodeId> {
-        let ranked = self.replicas(map).filter_map(|peer| {
-            let up = self.links.up(peer)?;
-            let rtt = up.rtt.unwrap_or(Duration::MAX);
-            (up.version >= VERSION_3).then_some((!up.neighbor, rtt, peer))
-        });
-        let ranked: BTreeSet<_> = ranked.collect();
-        ranked.into_iter().map(|(.., peer)| peer).collect()
-    }
-
-    /// Dials random replicas that can confirm. Half of the dials stay free for the membership.
-    fn dial_replicas(&mut self, now: Now, map: Topic, count: usize) {
-        let is_unlinked = |peer: &NodeId| !self.links.is_up(*peer) && !self.links.is_dialled(*peer);
-        let mut peers: Vec<NodeId> = self.replicas(map).filter(is_unlinked).collect();
-        peers.shuffle(&mut self.rng);
-        let can_confirm = |peer: &NodeId| {
-            self.member(*peer)
-                .is_some_and(|(claims, _)| claims.versions.1 >= VERSION_3)
-        };
-        let room = (MAX_DIALS / 2).saturating_sub(self.links.dialled().count());
-        let chosen = peers.into_iter().filter(can_confirm).take(count.min(room));
-        for peer in chosen.collect::<Vec<_>>() {
-            self.probe(now, peer);
-        }
-        self.pump(now);
-    }
-
-    pub(super) fn on_confirmations(&mut self, peer: NodeId, ids: &[u64]) {
+    pub(crate) fn handle_confirmations(
+        &mut self,
+        stores: &Stores,
+        members: &Members<NodeId>,
+        peer: NodeId,
+        ids: &[u64],
+    ) {
         for id in ids {
-            let Some(wait) = self.copies.waits.all.get_mut(id) else {
+            let Some(wait) = self.waits.all.get_mut(id) else {
                 continue;
             };
             let incarnation = |holder: NodeId| {
-                let record = self.members.record_summary(holder)?;
-                let is_replica = self.stores.replicas.contains(wait.map, holder);
+                let record = members.record_summary(holder)?;
+                let is_replica = stores.replicas.contains(wait.map, holder);
                 is_replica.then_some(record.incarnation)
             };
             wait.holders
@@ -258,20 +231,16 @@ impl Node {
     }
 
     pub(super) fn cancel_waits(&mut self, map: Topic) {
-        let waits = self
-            .copies
-            .waits
-            .all
-            .values()
-            .filter(|wait| wait.map == map);
+        let waits = self.waits.all.values().filter(|wait| wait.map == map);
         for id in waits.map(|wait| wait.request.id).collect::<Vec<_>>() {
             self.finish_wait(id, Err(CopiesError::NoSuchMap));
         }
     }
 
     fn finish_wait(&mut self, id: u64, result: Result<(), CopiesError>) {
-        self.copies.waits.remove(id);
-        self.emit(Event::Copied { id, result });
+        self.waits.remove(id);
+        self.outputs
+            .push(CopiesOutput::Event(Event::Copied { id, result }));
     }
 }
 
@@ -291,4 +260,15 @@ fn batch_requests(requests: Vec<CopyRequest>) -> Vec<Vec<CopyRequest>> {
         }
     }
     batches
+}
+
+/// The replicas that can be asked now. Neighbours are first, so that other links become idle.
+fn linked_replicas(stores: &Stores, links: &Links, map: Topic) -> Vec<NodeId> {
+    let ranked = stores.replicas.of(map).filter_map(|peer| {
+        let up = links.up(peer)?;
+        let rtt = up.rtt.unwrap_or(Duration::MAX);
+        (up.version >= VERSION_3).then_some((!up.neighbor, rtt, peer))
+    });
+    let ranked: BTreeSet<_> = ranked.collect();
+    ranked.into_iter().map(|(.., peer)| peer).collect()
 }

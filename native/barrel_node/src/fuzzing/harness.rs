@@ -9,11 +9,11 @@ use bytes::Bytes;
 
 use super::MAP;
 use crate::event::{Contact, Output};
-use crate::keys::{KeyTrust, Keys, PublicKey, Signature};
+use crate::keys::{KeyTrust, Keys};
 use crate::node::{Identity, Node};
-use crate::record::{Record, RecordClaims};
+use crate::record::Record;
 use crate::topic::Topic;
-use crate::wire::{self, Frame, Greeting};
+use crate::wire::{self, Frame, Greeting, PublicKey, RecordClaims, Signature};
 use crate::{Config, Link, LinkDown, NodeId, Now};
 
 /// The most frames that one input may make the node send: a full queue, plus the chunks that are
@@ -263,17 +263,17 @@ impl Harness {
     fn check(&self) {
         let (usage, limit) = (self.node.usage(), self.node.max_usage(2));
         assert_eq!(usage.exceeds(&limit), None, "{usage:?}");
-        assert_eq!(self.node.overlay.check(), Ok(()));
-        assert_eq!(self.node.tree.check(), Ok(()));
-        self.node.members.check();
-        self.node.stores.registry.check();
-        if let Some(directory) = &self.node.stores.directory {
+        assert_eq!(self.node.overlay().check(), Ok(()));
+        assert_eq!(self.node.tree().check(), Ok(()));
+        self.node.members().check();
+        self.node.stores().registry.check();
+        if let Some(directory) = &self.node.stores().directory {
             directory.check();
         }
-        for map in self.node.stores.maps.values() {
+        for map in self.node.stores().maps.values() {
             map.check();
         }
-        assert_eq!(self.node.stores.cache.check(), Ok(()));
+        assert_eq!(self.node.stores().cache.check(), Ok(()));
     }
 }
 

@@ -18,12 +18,10 @@ use bytes::Bytes;
 use super::MAP;
 use super::harness::{Peer, record_of};
 use crate::NodeId;
-use crate::copies::{CopiesMessage, CopyRequest};
-use crate::pump::{claim_id, piece_id};
-use crate::stores::Piece;
-use crate::sync::SyncMessage;
 use crate::topic::{MessageId, Topic};
-use crate::wire::{self, Frame, Greeting};
+use crate::wire::{
+    self, CopiesMessage, CopyRequest, Frame, Greeting, Piece, SyncMessage, claim_id, piece_id,
+};
 
 /// Well-formed input of every decoder.
 pub struct Samples {

@@ -5,10 +5,10 @@
 use barrel_ormap::{Hlc, LwwMap, Pair};
 
 use super::Stores;
+use super::replicas::RegistryChange;
 use crate::NodeId;
-use crate::entries::is_internal;
 use crate::event::Event;
-use crate::maps::RegistryChange;
+use crate::registry_keys::is_internal;
 use crate::topic::Topic;
 
 /// A change of a store.

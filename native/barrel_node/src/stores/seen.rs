@@ -6,10 +6,10 @@ use barrel_members::{Members, Status};
 use barrel_plumtree::Seen;
 use bytes::Bytes;
 
-use super::{Piece, Stores};
-use crate::pump::claim_of;
+use super::Stores;
+use crate::NodeId;
 use crate::topic::{MessageId, Topic};
-use crate::{NodeId, wire};
+use crate::wire::{self, Piece, claim_of};
 
 impl Stores {
     pub(crate) fn seen_index<'a>(&'a self, members: &'a Members<NodeId>) -> SeenIndex<'a> {

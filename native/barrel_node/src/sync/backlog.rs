@@ -17,12 +17,13 @@ use std::time::Duration;
 use barrel_plumtree::Message as TreeMessage;
 use bytes::Bytes;
 
-use crate::node::Node;
-use crate::queue::Class;
-use crate::sync::SyncMessage;
+use super::{Context, SyncOutput, Syncs};
+use crate::NodeId;
+use crate::event::Refusal;
+use crate::links::Links;
+use crate::queue::{Class, FRAME_OVERHEAD};
 use crate::topic::{MessageId, Topic};
-use crate::wire::{self, Frame};
-use crate::{NodeId, Now, Refusal};
+use crate::wire::{self, Frame, SyncMessage};
 
 /// The most pending announcements per peer, 25 KB in all. One message can hold 1024.
 const MAX_UNANNOUNCED: usize = 512;
@@ -63,26 +64,26 @@ impl Backlog {
     }
 }
 
-impl Node {
+impl Syncs {
     /// Queues a broadcast payload for a peer, or adds it to the backlog.
     pub(crate) fn send_payload(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         to: NodeId,
         (id, round): (MessageId, u16),
         body: Bytes,
     ) {
         let len = body.len() + wire::MAX_FRAME - wire::MAX_BODY;
-        let has_room = self.links.has_room(to, Class::Payload, len);
-        let sent = self.links.up(to).map_or(0, |up| up.queue.payloads());
-        let is_shared = self.is_shared_with(id.topic, to);
-        let backlog = &mut self.rounds.backlog;
+        let has_room = cx.links.has_room(to, Class::Payload, len);
+        let sent = cx.links.up(to).map_or(0, |up| up.queue.payloads());
+        let is_shared = cx.stores.is_shared_with(id.topic, to);
+        let backlog = &mut self.backlog;
         if is_shared {
             let waits = backlog.stores.contains_key(&(to, id.topic));
             // The peer is fetching this map, and the sync will include this write.
             let is_served = id.topic.is_map() && self.rounds.serves(to, id.topic);
             if !has_room || is_served {
-                self.defer_sync(to, id.topic);
+                self.defer_sync(cx.links, to, id.topic);
             }
             if waits || !has_room || is_served {
                 return;
@@ -92,75 +93,75 @@ impl Node {
             let (_, ids) = messages.or_insert_with(|| (sent, Vec::new()));
             if ids.len() < MAX_UNANNOUNCED {
                 ids.push((id, round));
-            } else if self.stores.is_replicated(id.topic) {
-                self.stores.incomplete.insert(id.topic);
-                self.repair_soon(now);
+            } else if cx.stores.is_replicated(id.topic) {
+                cx.stores.incomplete.insert(id.topic);
+                self.repair_soon(cx);
             } else if id.topic.is_broadcast() {
-                self.report_refusal(now, Refusal::Broadcast);
+                self.outputs.push(SyncOutput::Refused(Refusal::Broadcast));
             }
             return;
         }
         let message = TreeMessage::Gossip { id, round, body };
-        self.send(now, to, Class::Payload, &Frame::Tree(message));
+        let frame = wire::encode(&Frame::Tree(message));
+        self.outputs
+            .push(SyncOutput::Send(to, Class::Payload, frame));
     }
 
     /// Syncs a store with a peer once the payload that is queued now has been sent.
-    pub(crate) fn defer_sync(&mut self, peer: NodeId, topic: Topic) {
-        if let Some(up) = self.links.up(peer) {
+    pub(crate) fn defer_sync(&mut self, links: &Links, peer: NodeId, topic: Topic) {
+        if let Some(up) = links.up(peer) {
             let due = up.queue.payloads();
-            self.rounds
-                .backlog
-                .stores
-                .entry((peer, topic))
-                .or_insert(due);
+            self.backlog.stores.entry((peer, topic)).or_insert(due);
         }
     }
 
     /// Starts the deferred syncs and sends the announcements of links that have room again.
-    pub(crate) fn catch_up(&mut self, now: Now) {
-        let stores = self.rounds.backlog.stores.keys().copied();
-        let at = |(peer, topic)| self.sync_due_at(peer, topic);
+    pub(super) fn catch_up(&mut self, cx: &mut Context) {
+        let stores = self.backlog.stores.keys().copied();
+        let at = |(peer, topic)| self.sync_due_at(cx.links, peer, topic);
         let due: Vec<_> = stores
-            .filter(|key| at(*key).is_some_and(|at| at <= now.mono))
+            .filter(|key| at(*key).is_some_and(|at| at <= cx.now.mono))
             .collect();
         for (peer, topic) in due {
             // A sync that this loop has started may defer this one.
             if self
-                .sync_due_at(peer, topic)
-                .is_some_and(|at| at <= now.mono)
+                .sync_due_at(cx.links, peer, topic)
+                .is_some_and(|at| at <= cx.now.mono)
             {
-                self.rounds.backlog.stores.remove(&(peer, topic));
-                self.start_sync(now, peer, topic);
+                self.backlog.stores.remove(&(peer, topic));
+                self.start_sync(cx, peer, topic);
             }
         }
-        let peers = self.rounds.backlog.messages.keys().copied();
+        let peers = self.backlog.messages.keys().copied();
         let due: Vec<_> = peers
-            .filter(|peer| self.is_announcement_due(*peer))
+            .filter(|peer| self.is_announcement_due(cx.links, *peer))
             .collect();
         for peer in due {
-            if let Some((_, ids)) = self.rounds.backlog.messages.remove(&peer)
-                && self.overlay.is_active(peer)
+            if let Some((_, ids)) = self.backlog.messages.remove(&peer)
+                && cx.overlay.is_active(peer)
             {
                 let message = TreeMessage::IHave { ids };
-                self.send(now, peer, Class::Control, &Frame::Tree(message));
+                let frame = wire::encode(&Frame::Tree(message));
+                self.outputs
+                    .push(SyncOutput::Send(peer, Class::Control, frame));
             }
         }
     }
 
-    /// When [`Node::catch_up`] is due.
-    pub(crate) fn catch_up_at(&self) -> Option<Duration> {
-        let stores = self.rounds.backlog.stores.keys();
-        let stores = stores.filter_map(|(peer, topic)| self.sync_due_at(*peer, *topic));
-        let mut peers = self.rounds.backlog.messages.keys();
-        let messages = peers.any(|peer| self.is_announcement_due(*peer));
+    /// When [`Self::catch_up`] is due.
+    pub(super) fn catch_up_at(&self, links: &Links) -> Option<Duration> {
+        let stores = self.backlog.stores.keys();
+        let stores = stores.filter_map(|(peer, topic)| self.sync_due_at(links, *peer, *topic));
+        let mut peers = self.backlog.messages.keys();
+        let messages = peers.any(|peer| self.is_announcement_due(links, *peer));
         stores.chain(messages.then_some(Duration::ZERO)).min()
     }
 
     /// When a deferred sync can start; zero means immediately. `None` if it waits for the link
     /// rather than for a deadline.
-    fn sync_due_at(&self, peer: NodeId, topic: Topic) -> Option<Duration> {
-        let due = *self.rounds.backlog.stores.get(&(peer, topic))?;
-        let queue = &self.links.up(peer)?.queue;
+    fn sync_due_at(&self, links: &Links, peer: NodeId, topic: Topic) -> Option<Duration> {
+        let due = *self.backlog.stores.get(&(peer, topic))?;
+        let queue = &links.up(peer)?.queue;
         let has_room = queue.has_sent(due) && queue.has_room(Class::Repair, SYNC_ROOM);
         if !has_room || self.rounds.serves(peer, topic) {
             return None;
@@ -170,31 +171,39 @@ impl Node {
         Some(runs_until.max(fetched_until).unwrap_or_default())
     }
 
-    fn is_announcement_due(&self, peer: NodeId) -> bool {
-        let messages = self.rounds.backlog.messages.get(&peer);
-        let queue = self.links.up(peer).map(|up| &up.queue);
+    fn is_announcement_due(&self, links: &Links, peer: NodeId) -> bool {
+        let messages = self.backlog.messages.get(&peer);
+        let queue = links.up(peer).map(|up| &up.queue);
         messages
             .zip(queue)
             .is_some_and(|((due, _), queue)| queue.has_sent(*due))
     }
 
-    /// Whether both this node and the peer have the store.
-    pub(crate) fn is_shared_with(&self, topic: Topic, peer: NodeId) -> bool {
-        self.stores.is_replicated(topic)
-            && (!topic.is_map() || self.stores.replicas.contains(topic, peer))
-    }
-
     /// Queues a sync message. If the queue is full, the sync is restarted later.
-    pub(crate) fn send_sync(&mut self, now: Now, peer: NodeId, msg: SyncMessage) {
+    pub(super) fn send_sync(&mut self, cx: &mut Context, peer: NodeId, msg: SyncMessage) {
         let (topic, is_initiator) = (msg.topic(), msg.is_from_initiator());
         let frame = wire::encode(&Frame::Sync(msg));
-        if self.links.has_room(peer, Class::Repair, frame.len()) {
-            return self.send_bytes(now, peer, Class::Repair, frame);
+        let len = self.pending_bytes(peer) + frame.len();
+        if cx.links.has_room(peer, Class::Repair, len) {
+            return self
+                .outputs
+                .push(SyncOutput::Send(peer, Class::Repair, frame));
         }
         if is_initiator {
             self.rounds.end(peer, topic);
             self.abort_comparison(peer, topic);
         }
-        self.defer_sync(peer, topic);
+        self.defer_sync(cx.links, peer, topic);
+    }
+
+    /// The room that the sync messages among the outputs will take in a peer's queue.
+    fn pending_bytes(&self, peer: NodeId) -> usize {
+        let size = |output: &SyncOutput| match output {
+            SyncOutput::Send(to, Class::Repair, frame) if *to == peer => {
+                frame.len() + FRAME_OVERHEAD
+            }
+            _ => 0,
+        };
+        self.outputs.iter().map(size).sum()
     }
 }

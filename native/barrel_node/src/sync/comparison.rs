@@ -19,9 +19,10 @@ use std::time::Duration;
 use barrel_ormap::Summary;
 use barrel_ormap::map::{Comparison, Page, Part, Question};
 
-use crate::node::Node;
-use crate::sync::{BULK_LOGS, ROUND_TIMEOUT, SyncMessage};
+use super::rounds::{BULK_LOGS, ROUND_TIMEOUT};
+use super::{Context, Syncs};
 use crate::topic::Topic;
+use crate::wire::SyncMessage;
 use crate::{NodeId, Now};
 
 /// The comparisons that wait for a peer.
@@ -85,39 +86,39 @@ impl Comparisons {
     }
 }
 
-impl Node {
+impl Syncs {
     pub(super) fn on_map_buckets(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         peer: NodeId,
         map: Topic,
         theirs: &[u64; 256],
     ) {
-        let Some(store) = self.stores.maps.get(&map) else {
+        let Some(store) = cx.stores.maps.get(&map) else {
             return;
         };
-        if self.rounds.comparisons.runs_until(peer, map) > Some(now.mono) {
+        if self.rounds.comparisons.runs_until(peer, map) > Some(cx.now.mono) {
             return;
         }
         let found = store.begin_comparison(peer, theirs);
         if found.is_finished() {
             // A write in transit made the roots differ.
-            self.on_sync(now, peer, SyncMessage::Equal { topic: map });
-        } else if self.links.has_version_3(peer) {
-            self.request_page(now, map, found);
+            self.handle_message(cx, peer, SyncMessage::Equal { topic: map });
+        } else if cx.links.has_version_3(peer) {
+            self.request_page(cx, map, found);
         } else {
             let buckets = found.pending_buckets();
-            self.rounds.comparisons.insert(now, map, found);
-            self.send_summaries(now, peer, map, false, &buckets);
+            self.rounds.comparisons.insert(cx.now, map, found);
+            self.send_summaries(cx, peer, map, false, &buckets);
         }
     }
 
-    fn request_page(&mut self, now: Now, topic: Topic, found: Comparison) {
-        if let Some(store) = self.stores.maps.get(&topic) {
+    fn request_page(&mut self, cx: &mut Context, topic: Topic, found: Comparison) {
+        if let Some(store) = cx.stores.maps.get(&topic) {
             let (peer, questions) = (found.peer(), store.questions(&found));
-            let request = self.rounds.comparisons.insert(now, topic, found);
+            let request = self.rounds.comparisons.insert(cx.now, topic, found);
             self.send_sync(
-                now,
+                cx,
                 peer,
                 SyncMessage::Questions {
                     topic,
@@ -130,24 +131,24 @@ impl Node {
 
     pub(super) fn on_questions(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         peer: NodeId,
         topic: Topic,
         request: u64,
         questions: &[Question],
     ) {
         // An empty page cuts the comparison.
-        let store = self.stores.maps.get(&topic);
+        let store = cx.stores.maps.get(&topic);
         let mut page = store.map_or_else(Page::default, |store| store.page(questions));
-        let is_joining = self.stores.unsynced.contains(&topic)
-            && self.rounds.fetched_until(peer, topic) > Some(now.mono);
+        let is_joining = cx.stores.unsynced.contains(&topic)
+            && self.rounds.fetched_until(peer, topic) > Some(cx.now.mono);
         if is_joining && count_logs(&page) >= BULK_LOGS {
             // Each replica would read the whole history from this node, only to find it behind.
             page = Page::default();
-            self.defer_sync(peer, topic);
+            self.defer_sync(cx.links, peer, topic);
         }
         self.send_sync(
-            now,
+            cx,
             peer,
             SyncMessage::Page {
                 topic,
@@ -157,42 +158,49 @@ impl Node {
         );
     }
 
-    pub(super) fn on_page(&mut self, now: Now, peer: NodeId, map: Topic, request: u64, page: Page) {
+    pub(super) fn on_page(
+        &mut self,
+        cx: &mut Context,
+        peer: NodeId,
+        map: Topic,
+        request: u64,
+        page: Page,
+    ) {
         let Some(mut found) = self.rounds.comparisons.remove_answered(peer, map, request) else {
             return;
         };
-        self.rounds.extend_timeout(now.mono, peer, map);
-        if count_logs(&page) >= BULK_LOGS && self.defer_to_other_fetch(now, peer, map) {
+        self.rounds.extend_timeout(cx.now.mono, peer, map);
+        if count_logs(&page) >= BULK_LOGS && self.defer_to_other_fetch(cx, peer, map) {
             return;
         }
-        if let Some(store) = self.stores.maps.get_mut(&map) {
-            store.compare_page(now, &mut self.clock, &mut found, &page);
+        if let Some(store) = cx.stores.maps.get_mut(&map) {
+            store.compare_page(cx.now, cx.clock, &mut found, &page);
         }
         if found.is_finished() {
-            self.finish_comparison(now, map, found);
+            self.finish_comparison(cx, map, found);
         } else {
-            self.request_page(now, map, found);
+            self.request_page(cx, map, found);
         }
     }
 
     /// Handles one message of the answer of a peer before version 3.
     pub(super) fn on_map_answer(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         peer: NodeId,
         map: Topic,
         summaries: &[Summary],
         is_last: bool,
     ) {
         let found = self.rounds.comparisons.remove(peer, map);
-        let (Some(mut found), Some(store)) = (found, self.stores.maps.get_mut(&map)) else {
+        let (Some(mut found), Some(store)) = (found, cx.stores.maps.get_mut(&map)) else {
             return;
         };
         store.compare_buckets(&mut found, summaries, is_last);
         if found.is_finished() {
-            self.finish_comparison(now, map, found);
+            self.finish_comparison(cx, map, found);
         } else {
-            self.rounds.comparisons.insert(now, map, found);
+            self.rounds.comparisons.insert(cx.now, map, found);
         }
     }
 
@@ -201,8 +209,8 @@ impl Node {
         self.rounds.comparisons.remove(peer, map);
     }
 
-    fn finish_comparison(&mut self, now: Now, map: Topic, found: Comparison) {
-        let Some(store) = self.stores.maps.get_mut(&map) else {
+    fn finish_comparison(&mut self, cx: &mut Context, map: Topic, found: Comparison) {
+        let Some(store) = cx.stores.maps.get_mut(&map) else {
             return;
         };
         let peer = found.peer();
@@ -213,8 +221,8 @@ impl Node {
         if wants.is_empty() && !is_wanting {
             wants = store.repairs(&found);
         }
-        self.rounds.store_comparison(now.mono, map, found);
-        if !offers.is_empty() && self.links.has_version_3(peer) {
+        self.rounds.store_comparison(cx.now.mono, map, found);
+        if !offers.is_empty() && cx.links.has_version_3(peer) {
             let offer = SyncMessage::Summaries {
                 topic: map,
                 answer: false,
@@ -222,12 +230,12 @@ impl Node {
                 buckets: Vec::new(),
                 summaries: offers,
             };
-            self.send_sync(now, peer, offer);
+            self.send_sync(cx, peer, offer);
         }
         if !wants.is_empty() {
-            self.send_wants(now, peer, map, wants);
+            self.send_wants(cx, peer, map, wants);
         } else if !is_wanting {
-            self.finish_round(now, peer, map);
+            self.finish_round(cx, peer, map);
         }
     }
 }

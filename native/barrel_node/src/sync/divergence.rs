@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use barrel_ormap::map::Difference;
 
-use crate::maps::Replicas;
-use crate::node::Node;
+use super::{Context, Syncs};
+use crate::NodeId;
+use crate::stores::Replicas;
 use crate::topic::Topic;
-use crate::{NodeId, Now};
 
 /// The most tracked replicas of one map. A replica that differs from more is itself the cause.
 const MAX_REPLICAS: usize = 16;
@@ -158,19 +158,19 @@ impl Divergences {
         }
     }
 
-    /// When [`Node::retry_divergent`] is due.
+    /// When [`Syncs::retry_divergent`] is due.
     pub(crate) fn retry_at(&self) -> Option<Duration> {
         let all = self.0.values().flat_map(BTreeMap::values);
         all.filter_map(|divergence| divergence.retry_at).min()
     }
 }
 
-impl Node {
+impl Syncs {
     /// Compares a map with the peer's summaries at the end of a round. Returns `false` if the round
     /// has none.
-    pub(super) fn check_divergence(&mut self, now: Now, peer: NodeId, map: Topic) -> bool {
+    pub(super) fn check_divergence(&mut self, cx: &mut Context, peer: NodeId, map: Topic) -> bool {
         let remote = self.rounds.comparison(peer, map);
-        let (Some(remote), Some(store)) = (remote, self.stores.maps.get_mut(&map)) else {
+        let (Some(remote), Some(store)) = (remote, cx.stores.maps.get_mut(&map)) else {
             return false;
         };
         let found = store.differences(remote);
@@ -178,7 +178,7 @@ impl Node {
         let is_behind = remote.is_cut() || found.iter().any(is_behind);
         // A reset of many logs takes many rounds, during which the same operations are refused.
         let advances = self.rounds.has_new_data(peer, map) && store.limit().is_none();
-        let is_stuck = !advances && self.divergences.is_stuck(now.mono, (map, peer), &found);
+        let is_stuck = !advances && self.divergences.is_stuck(cx.now.mono, (map, peer), &found);
         if !is_behind {
             self.partners.on_fetched(map, peer);
         } else if is_stuck {
@@ -190,47 +190,53 @@ impl Node {
         }
         if found.is_empty() {
             self.divergences.remove(map, peer);
-            self.finish_source(map, peer);
-            self.mark_synced(now, map);
+            self.finish_source(cx, map, peer);
+            self.mark_synced(cx, map);
             return true;
         }
-        let divergence = self.divergences.add_round(now.mono, (map, peer), &found);
+        let divergence = self.divergences.add_round(cx.now.mono, (map, peer), &found);
         let is_first = divergence.comparisons == 0;
-        if !self.rounds.has_new_data(peer, map) && divergence.take_comparison(now.mono) {
+        if !self.rounds.has_new_data(peer, map) && divergence.take_comparison(cx.now.mono) {
             store.begin_full_comparison(peer);
-            divergence.retry_at = is_first.then_some(now.mono);
+            divergence.retry_at = is_first.then_some(cx.now.mono);
         } else {
-            divergence.retry_at = (is_behind && is_first).then_some(now.mono + RETRY);
+            divergence.retry_at = (is_behind && is_first).then_some(cx.now.mono + RETRY);
         }
         // In a map that is being written, each round leaves differences, but other ones.
         if !is_behind && divergence.rounds == 1 {
-            self.finish_source(map, peer);
-            self.mark_synced(now, map);
+            self.finish_source(cx, map, peer);
+            self.mark_synced(cx, map);
         }
         true
     }
 
     /// Starts the rounds that follow up on a difference.
-    pub(super) fn retry_divergent(&mut self, now: Now) {
+    pub(super) fn retry_divergent(&mut self, cx: &mut Context) {
         let mut due = Vec::new();
         for (map, replicas) in &mut self.divergences.0 {
             for (peer, divergence) in replicas {
-                if divergence.retry_at.take_if(|at| *at <= now.mono).is_some() {
+                if divergence
+                    .retry_at
+                    .take_if(|at| *at <= cx.now.mono)
+                    .is_some()
+                {
                     due.push((*peer, *map));
                 }
             }
         }
         for (peer, map) in due {
-            self.start_sync(now, peer, map);
+            self.start_sync(cx, peer, map);
         }
     }
 
-    /// The replicas of a map that have stayed different from this one in spite of a full comparison,
-    /// each with the time for which syncs have found the same difference.
-    pub fn divergent_replicas(&self, map: Topic) -> impl Iterator<Item = (NodeId, Duration)> {
+    /// The peers whose divergence is to be reported, each with its duration.
+    pub(crate) fn divergent_replicas(
+        &self,
+        map: Topic,
+    ) -> impl Iterator<Item = (NodeId, Duration)> {
         let replicas = self.divergences.0.get(&map).into_iter().flatten();
         replicas
-            .filter(move |(peer, one)| one.is_reported() && self.is_shared_with(map, **peer))
+            .filter(|(_, one)| one.is_reported())
             .map(|(peer, one)| (*peer, one.checked_at.saturating_sub(one.since)))
     }
 }

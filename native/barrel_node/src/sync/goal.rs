@@ -2,7 +2,7 @@
 
 //! Syncs of a map on request, until a [`Goal`] is reached.
 //!
-//! The caller repeats [`Node::pursue_goal`] with one *ticket*, a number that is higher than those of
+//! The caller repeats [`Syncs::pursue_goal`] with one *ticket*, a number that is higher than those of
 //! all earlier goals. Only rounds that began after the ticket was issued count for it. The rounds
 //! are those of an ordinary sync, so the peer needs no support for goals.
 
@@ -13,9 +13,9 @@ use barrel_members::Members;
 use barrel_ormap::map::{Comparison, Limit, LogName, Mark};
 use barrel_ormap::{LwwMap, Summary};
 
-use crate::node::Node;
+use super::{Context, SyncOutput, Syncs};
+use crate::NodeId;
 use crate::topic::Topic;
-use crate::{NodeId, Now};
 
 /// The most replicas that one goal syncs with. One would be enough, but that replica may not answer,
 /// or may itself be new.
@@ -182,36 +182,7 @@ fn flush_id(map: Topic, ticket: u64) -> u64 {
     map.0.wrapping_add(ticket) | 1 << 63
 }
 
-impl Node {
-    /// Returns the state of a goal, and starts the syncs that it still needs. `ticket` is positive. A
-    /// map that is not open has reached every goal.
-    pub fn pursue_goal(&mut self, now: Now, map: Topic, ticket: u64, goal: &Goal) -> Progress {
-        let progress = match (self.stores.maps.get(&map), goal) {
-            (None, _) => Progress::Reached,
-            (Some(store), Goal::Fetch(_, mark)) if store.covers_mark(mark) => Progress::Reached,
-            (_, Goal::Fetch(name, _)) => self.fetch_from(now, map, ticket, name),
-            (_, Goal::CatchUp) => self.catch_up_with(now, map, ticket, self.oldest_replicas(map)),
-            (_, Goal::FirstSync) => self.pursue_first_sync(now, map, ticket),
-            (_, Goal::ForgetSources) => self.forget_sources(map),
-            (_, Goal::Copy(excluded)) => self.copy_to_any(now, map, ticket, excluded),
-        };
-        self.pump(now);
-        progress
-    }
-
-    fn fetch_from(&mut self, now: Now, map: Topic, ticket: u64, name: &str) -> Progress {
-        let (holder, replicas) = (self.members.by_name(name), self.other_replicas(map));
-        match holder.filter(|holder| replicas.contains(holder)) {
-            // The mark does not list all logs, or the peer has closed one since.
-            Some(peer) if self.partner_state(map, peer).fetched >= ticket => Progress::Reached,
-            Some(peer) => self.sync_for_goal(now, map, ticket, &[peer]),
-            None => {
-                self.catch_up_with(now, map, ticket, self.oldest_replicas(map));
-                Progress::NoReplica
-            }
-        }
-    }
-
+impl Context<'_> {
     /// An incarnation is the time of a start. New nodes are equal to each other without any entry.
     pub(super) fn oldest_replicas(&self, map: Topic) -> Vec<NodeId> {
         let mut peers = self.other_replicas(map);
@@ -222,68 +193,111 @@ impl Node {
         peers.extend(first.filter(|first| !peers.contains(first)));
         peers
     }
+}
 
-    pub(super) fn has_caught_up(&mut self, map: Topic, peer: NodeId, ticket: u64) -> bool {
-        self.partner_state(map, peer).caught_up >= ticket
+impl Syncs {
+    /// Returns the state of a goal, and starts the syncs that it still needs.
+    pub(crate) fn pursue_goal(
+        &mut self,
+        cx: &mut Context,
+        map: Topic,
+        ticket: u64,
+        goal: &Goal,
+    ) -> Progress {
+        match (cx.stores.maps.get(&map), goal) {
+            (None, _) => Progress::Reached,
+            (Some(store), Goal::Fetch(_, mark)) if store.covers_mark(mark) => Progress::Reached,
+            (_, Goal::Fetch(name, _)) => self.fetch_from(cx, map, ticket, name),
+            (_, Goal::CatchUp) => self.catch_up_with(cx, map, ticket, cx.oldest_replicas(map)),
+            (_, Goal::FirstSync) => self.pursue_first_sync(cx, map, ticket),
+            (_, Goal::ForgetSources) => self.forget_sources(map),
+            (_, Goal::Copy(excluded)) => self.copy_to_any(cx, map, ticket, excluded),
+        }
+    }
+
+    fn fetch_from(&mut self, cx: &mut Context, map: Topic, ticket: u64, name: &str) -> Progress {
+        let (holder, replicas) = (cx.members.by_name(name), cx.other_replicas(map));
+        match holder.filter(|holder| replicas.contains(holder)) {
+            // The mark does not list all logs, or the peer has closed one since.
+            Some(peer) if self.partner_state(cx, map, peer).fetched >= ticket => Progress::Reached,
+            Some(peer) => self.sync_for_goal(cx, map, ticket, &[peer]),
+            None => {
+                self.catch_up_with(cx, map, ticket, cx.oldest_replicas(map));
+                Progress::NoReplica
+            }
+        }
+    }
+
+    pub(super) fn has_caught_up(
+        &mut self,
+        cx: &Context,
+        map: Topic,
+        peer: NodeId,
+        ticket: u64,
+    ) -> bool {
+        self.partner_state(cx, map, peer).caught_up >= ticket
     }
 
     pub(super) fn catch_up_with(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         map: Topic,
         ticket: u64,
         mut peers: Vec<NodeId>,
     ) -> Progress {
-        if peers.is_empty() && self.may_lack_replicas(now) {
+        if peers.is_empty() && cx.refusals.may_lack_replicas(cx.now) {
             return Progress::Refused(Limit::Full);
         }
-        peers.retain(|peer| !self.has_caught_up(map, *peer, ticket));
+        peers.retain(|peer| !self.has_caught_up(cx, map, *peer, ticket));
         if peers.is_empty() {
             // The replica whose operations were refused may be unreachable only for a moment.
-            return self
-                .map_limit(map)
+            return cx
+                .map(map)
+                .and_then(LwwMap::limit)
                 .map_or(Progress::Reached, Progress::Refused);
         }
-        if let Some(limit) = self.map_limit(map)
+        if let Some(limit) = cx.map(map).and_then(LwwMap::limit)
             && peers
                 .iter()
-                .any(|peer| self.partner_state(map, *peer).is_refused)
+                .any(|peer| self.partner_state(cx, map, *peer).is_refused)
         {
             return Progress::Refused(limit);
         }
-        self.sync_for_goal(now, map, ticket, &peers)
+        self.sync_for_goal(cx, map, ticket, &peers)
     }
 
     fn copy_to_any(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         map: Topic,
         ticket: u64,
         excluded: &[Arc<str>],
     ) -> Progress {
-        if self.map(map).is_none_or(|store| store.stats().logs == 0) {
+        if cx.map(map).is_none_or(|store| store.stats().logs == 0) {
             return Progress::Reached;
         }
-        let excluded = excluded.iter().map(|name| self.members.by_name(name));
+        let excluded = excluded.iter().map(|name| cx.members.by_name(name));
         let excluded: Vec<NodeId> = excluded.flatten().collect();
-        let mut peers = self.other_replicas(map);
+        let mut peers = cx.other_replicas(map);
         peers.retain(|peer| !excluded.contains(peer));
-        peers.sort_by_key(|peer| !self.links.is_up(*peer));
+        peers.sort_by_key(|peer| !cx.links.is_up(*peer));
         if peers.is_empty() {
             return Progress::NoReplica;
         }
-        let is_on_disk =
-            self.map(map).is_some_and(|store| store.config().persist) && !self.is_map_unread(map);
+        let is_on_disk = cx.map(map).is_some_and(|store| store.config().persist)
+            && !cx.stores.unread.contains_key(&map);
         let mut behind = Vec::new();
         for peer in peers {
             let Partner {
                 copied, flushed, ..
-            } = *self.partner_state(map, peer);
-            let needs_flush = is_on_disk && flushed < ticket && !self.lacks_confirmations(peer);
+            } = *self.partner_state(cx, map, peer);
+            let lacks_confirmations = cx.links.is_up(peer) && !cx.links.has_version_3(peer);
+            let needs_flush = is_on_disk && flushed < ticket && !lacks_confirmations;
             if copied >= ticket && !needs_flush {
                 return Progress::Reached;
-            } else if copied >= ticket && self.links.is_up(peer) {
-                self.request_flush(now, peer, map, flush_id(map, copied));
+            } else if copied >= ticket && cx.links.is_up(peer) {
+                let id = flush_id(map, copied);
+                self.outputs.push(SyncOutput::Flush { peer, map, id });
             } else if behind.len() < MAX_PARTNERS {
                 // A replica whose disk confirms nothing leaves its place to the next one.
                 behind.push(peer);
@@ -291,17 +305,23 @@ impl Node {
                 break;
             }
         }
-        self.sync_for_goal(now, map, ticket, &behind)
+        self.sync_for_goal(cx, map, ticket, &behind)
     }
 
     /// Begins no round while entries are in transit, because it would request them again.
-    fn sync_for_goal(&mut self, now: Now, map: Topic, ticket: u64, peers: &[NodeId]) -> Progress {
-        let is_fetching = self.rounds.fetched_until(self.id(), map) > Some(now.mono);
+    fn sync_for_goal(
+        &mut self,
+        cx: &mut Context,
+        map: Topic,
+        ticket: u64,
+        peers: &[NodeId],
+    ) -> Progress {
+        let is_fetching = self.rounds.fetched_until(cx.me, map) > Some(cx.now.mono);
         for peer in peers {
-            let partner = self.partner_state(map, *peer);
+            let partner = self.partner_state(cx, map, *peer);
             partner.issued = partner.issued.max(ticket);
             if !is_fetching && !self.rounds.serves(*peer, map) {
-                self.start_sync(now, *peer, map);
+                self.start_sync(cx, *peer, map);
             }
         }
         if is_fetching {
@@ -311,14 +331,9 @@ impl Node {
         }
     }
 
-    pub(super) fn other_replicas(&self, map: Topic) -> Vec<NodeId> {
-        let is_other = |replica: &NodeId| *replica != self.id() && self.members.is_up(*replica);
-        self.replicas(map).filter(is_other).collect()
-    }
-
-    fn partner_state(&mut self, map: Topic, peer: NodeId) -> &mut Partner {
+    fn partner_state(&mut self, cx: &Context, map: Topic, peer: NodeId) -> &mut Partner {
         let partner = self.partners.0.entry((map, peer)).or_default();
-        if let Some(store) = self.stores.maps.get(&map) {
+        if let Some(store) = cx.stores.maps.get(&map) {
             partner.settle(store);
         }
         partner

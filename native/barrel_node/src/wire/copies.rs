@@ -15,13 +15,31 @@ use barrel_ormap::delta::MAX_PAIR;
 
 use super::reader::{Read, Reader};
 use super::writer::Writer;
-use crate::copies::{CopiesMessage, CopyRequest, MAX_WAITS};
+use crate::NodeId;
 use crate::topic::Topic;
 
 const REQUESTS: u8 = 80;
 const CONFIRMATIONS: u8 = 81;
 
 pub(super) const KINDS: RangeInclusive<u8> = REQUESTS..=CONFIRMATIONS;
+
+/// The most writes that wait for copies on one node. A replica holds as many requests for each link
+/// and map, at about 100 bytes and the key.
+pub(crate) const MAX_WAITS: usize = 16_384;
+
+/// Asks whether the entry of a key has at least this stamp.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CopyRequest {
+    pub(crate) id: u64,
+    pub(crate) key: Box<[u8]>,
+    pub(crate) stamp: (Hlc, NodeId),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum CopiesMessage {
+    Requests(Topic, Vec<CopyRequest>),
+    Confirmations(Vec<u64>),
+}
 
 pub(super) fn write(out: &mut Writer, msg: &CopiesMessage) {
     match msg {

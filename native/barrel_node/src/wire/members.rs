@@ -124,7 +124,7 @@ mod tests {
     use super::super::samples::*;
     use super::super::{Frame, MAX_FRAME, encode};
     use super::*;
-    use crate::sync::{MAX_CLAIMS, SyncMessage};
+    use crate::wire::{MAX_CLAIMS, SyncMessage};
 
     fn claim() -> impl Strategy<Value = Claim<NodeId>> {
         let status = select(vec![

@@ -26,8 +26,23 @@ use super::id;
 use super::persisted::{read_birth, write_birth};
 use super::reader::{Malformed, Read, Reader};
 use super::writer::Writer;
-use crate::stores::Piece;
 use crate::topic::Topic;
+
+/// A delta (a range of one origin's log) for either kind of store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Piece {
+    Log(Delta),
+    Map(MapDelta),
+}
+
+impl Piece {
+    pub(crate) fn delta(&self) -> &Delta {
+        match self {
+            Self::Log(delta) => delta,
+            Self::Map(delta) => &delta.delta,
+        }
+    }
+}
 
 /// An upper bound for the length of any list in a piece.
 const MAX_ITEMS: usize = MAX_CHUNK;
@@ -222,7 +237,7 @@ mod tests {
     use super::super::{Frame, MAX_FRAME, encode};
     use super::*;
     use crate::NodeId;
-    use crate::sync::SyncMessage;
+    use crate::wire::SyncMessage;
 
     const MAP: Topic = Topic(Topic::RESERVED);
 

@@ -30,12 +30,12 @@ use barrel_ormap::delta::MAX_CHUNK;
 use barrel_ormap::map::Ages;
 use barrel_ormap::{MapDelta, Summary, Sweep, Want};
 
-use super::id;
 use super::reader::{Malformed, Read, Reader};
 use super::writer::Writer;
-use super::{members, page, store};
-use crate::stores::Piece;
-use crate::sync::{MAX_CLAIMS, MAX_SUMMARIES, MAX_WANT_RANGES, MAX_WANTS, SyncMessage};
+use super::{
+    MAX_CLAIMS, MAX_SUMMARIES, MAX_WANT_RANGES, MAX_WANTS, Piece, SyncMessage, id, members, page,
+    store,
+};
 use crate::topic::Topic;
 
 /// Kinds of this protocol.
@@ -275,7 +275,6 @@ mod tests {
     use super::super::{Frame, MAX_FRAME, decode, encode};
     use super::*;
     use crate::NodeId;
-    use crate::sync::MAX_WANT_RANGES;
 
     fn summary() -> impl Strategy<Value = Summary> {
         (

@@ -16,6 +16,7 @@ mod goals;
 mod history;
 mod hostile;
 mod idle;
+mod layers;
 mod limits;
 mod maps;
 mod names;

@@ -32,14 +32,13 @@
 use barrel_ormap::digest::MAX_HAVE;
 use barrel_ormap::map::Comparison;
 
-use crate::admission::max_records;
+use super::Node;
 use crate::config::Config;
 use crate::links::{MAX_DIALS, MAX_WAITING_BYTES};
-use crate::node::Node;
 use crate::queue::QUEUE_BYTES;
 use crate::record_cache::SLACK;
-use crate::sync::Backlog;
-use crate::sync::{MAX_SERVED, MAX_SERVED_RANGES};
+use crate::room::max_records;
+use crate::sync::{Backlog, MAX_SERVED, MAX_SERVED_RANGES};
 use crate::wire::MAX_RECORDS;
 
 /// The most rounds per topic that this node starts by itself before the first times out: one per
@@ -135,16 +134,17 @@ impl Node {
         let logs = [self.stores.directory.as_ref(), Some(&self.stores.registry)];
         let logs: Vec<_> = logs.into_iter().flatten().map(|log| log.stats()).collect();
         let tree = self.tree.stats();
+        let syncs = self.syncs.sizes();
         Usage {
             links: self.links.peers().count(),
             queued: self.links.queued(),
             dials: self.links.dialled().count(),
             dial_bytes: self.links.waiting(),
-            rounds: self.rounds.len(),
-            summaries: self.rounds.collected_summaries(),
-            backlog: self.rounds.backlog.len(),
-            wants: self.rounds.served_wants(),
-            want_ranges: self.rounds.served_ranges(),
+            rounds: syncs.rounds,
+            summaries: syncs.summaries,
+            backlog: syncs.backlog,
+            wants: syncs.wants,
+            want_ranges: syncs.want_ranges,
             records: self.record_cache.len(),
             missing: tree.pending,
             recent: tree.cached,

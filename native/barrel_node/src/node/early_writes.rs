@@ -8,12 +8,11 @@
 
 use barrel_ormap::Hlc;
 
-use crate::node::Node;
+use super::Node;
 use crate::queue::Class;
 use crate::stores::WriteError;
-use crate::sync::SyncMessage;
 use crate::topic::Topic;
-use crate::wire::Frame;
+use crate::wire::{Frame, SyncMessage};
 use crate::{NodeId, Now};
 
 impl Node {
@@ -32,7 +31,7 @@ impl Node {
     }
 
     /// Sends the clock to a peer whose message shows that it may lack entries of a map.
-    pub(crate) fn share_clock(&mut self, now: Now, peer: NodeId, msg: &SyncMessage) {
+    pub(super) fn share_clock(&mut self, now: Now, peer: NodeId, msg: &SyncMessage) {
         let may_lack_entries = match (self.map(msg.topic()), msg) {
             (Some(store), SyncMessage::Root { root, .. }) => store.root() != *root,
             (Some(_), SyncMessage::Wants { .. }) => true,
@@ -48,7 +47,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_latest_stamp(&mut self, now: Now, stamp: Hlc) {
+    pub(super) fn on_latest_stamp(&mut self, now: Now, stamp: Hlc) {
         if stamp > self.clock.latest() {
             // A clock that is too far ahead is not followed. Its writes cause the report.
             let _ = self.clock.receive(now.wall_ms, stamp);

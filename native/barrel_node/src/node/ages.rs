@@ -10,7 +10,7 @@ use barrel_members::RecordAge;
 use barrel_ormap::Want;
 use rand::seq::{IteratorRandom, SliceRandom};
 
-use crate::node::Node;
+use super::Node;
 use crate::queue::Class;
 use crate::wire::{Frame, MAX_AGES};
 use crate::{NodeId, Now};
@@ -18,7 +18,7 @@ use crate::{NodeId, Now};
 impl Node {
     /// Sends the ages of the records that a peer has requested. A peer that lacks the record of
     /// this node is new or was away, and also gets the departures.
-    pub(crate) fn send_wanted_ages(&mut self, now: Now, peer: NodeId, wants: &[Want]) {
+    pub(super) fn send_wanted_ages(&mut self, now: Now, peer: NodeId, wants: &[Want]) {
         let age = |want: &Want| self.members.record_age(now.mono, want.origin);
         let mut ages: Vec<_> = wants.iter().filter_map(age).collect();
         if wants
@@ -31,12 +31,12 @@ impl Node {
     }
 
     /// Sends the age of a record that the tree is about to send.
-    pub(crate) fn send_age(&mut self, now: Now, peer: NodeId, member: NodeId) {
+    pub(super) fn send_age(&mut self, now: Now, peer: NodeId, member: NodeId) {
         let age = self.members.record_age(now.mono, member);
         self.send_ages(now, peer, age.as_slice());
     }
 
-    pub(crate) fn repeat_ages(&mut self, now: Now) {
+    pub(super) fn repeat_ages(&mut self, now: Now) {
         let mut ages: Vec<_> = self.members.record_ages(now.mono).collect();
         if ages.is_empty() {
             return;

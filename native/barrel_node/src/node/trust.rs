@@ -4,8 +4,8 @@
 
 use barrel_members::RecordSummary;
 
+use super::Node;
 use crate::keys::KeyTrust;
-use crate::node::Node;
 use crate::{NodeId, Now};
 
 impl Node {
@@ -25,7 +25,7 @@ impl Node {
 
     /// Checks the pin of the member that has the name in a record of `claimant`. The pin may have
     /// changed without a report, or before it, and a record that loses to a pin is not tried again.
-    pub(crate) fn recheck_holder(&mut self, now: Now, name: &str, claimant: NodeId) {
+    pub(super) fn recheck_holder(&mut self, now: Now, name: &str, claimant: NodeId) {
         let Some(holder) = self.members.by_name(name).filter(|id| *id != claimant) else {
             return;
         };

@@ -3,36 +3,22 @@
 //! Internal entries and internal broadcasts, which carry features of the library such as groups.
 //!
 //! An internal entry is a registry entry that is not a service. It travels and is hidden like a
-//! service. Its key begins with [`RESERVED`] and a kind byte, and does not have the length of a key
+//! service. Its key begins with a zero byte and a kind byte, and does not have the length of a key
 //! that announces a map. This crate reads the kind only to decide how much room an entry has.
 
 use barrel_ormap::delta::MAX_CHUNK;
 use barrel_plumtree::DeliveryOutcome;
 use bytes::Bytes;
 
-use crate::Now;
+use super::Node;
 use crate::event::Event;
-use crate::maps::{REPLICA_KEY_LEN, RESERVED};
-use crate::node::Node;
+use crate::registry_keys::is_internal;
 use crate::stores::WriteError;
 use crate::topic::{MessageId, Topic};
-use crate::wire;
+use crate::{Now, wire};
 
 /// The largest internal broadcast. A node that does not know the topic rejects a larger one.
 const MAX_INTERNAL_BODY: usize = MAX_CHUNK;
-
-/// The kind of a membership of a group.
-const MEMBERSHIP: u8 = 1;
-
-/// Whether a registry key is that of a service or of a membership of a group.
-pub(crate) fn is_name(key: &[u8]) -> bool {
-    key.first() != Some(&RESERVED) || is_internal(key) && key[1] == MEMBERSHIP
-}
-
-/// Whether a registry key is that of an internal entry.
-pub(crate) fn is_internal(key: &[u8]) -> bool {
-    matches!(key, [RESERVED, _kind, ..]) && key.len() != REPLICA_KEY_LEN
-}
 
 impl Node {
     /// Writes an internal entry of this node, or removes it if `value` is `None`. The change is
@@ -62,7 +48,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn deliver_internal(
+    pub(super) fn deliver_internal(
         &mut self,
         now: Now,
         id: MessageId,

@@ -5,55 +5,24 @@
 //! Only nodes that have opened a map replicate it. Each replica announces itself in the registry
 //! under a reserved key. So every node knows its sync partners for a map.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use barrel_ormap::LwwMap;
 use barrel_ormap::hlc::Clock;
 use barrel_ormap::map::{self, PutError};
-use barrel_ormap::{Hlc, LwwMap, Pair};
 use bytes::Bytes;
-use rand::Rng;
-use rand::seq::IteratorRandom;
 
+use super::Node;
+use super::pump::MAX_JUMP;
 use crate::event::{Event, Output, Table, Write};
-use crate::node::Node;
-use crate::pump::MAX_JUMP;
+use crate::registry_keys::replica_key;
 use crate::stores::WriteError;
-use crate::sync::Sources;
 use crate::topic::Topic;
-use crate::wire;
-use crate::{NodeId, Now};
-
-/// The first byte of the registry keys that are not services.
-pub(crate) const RESERVED: u8 = 0;
-
-/// The length of a key that announces a map: [`RESERVED`] and the map's topic.
-pub(crate) const REPLICA_KEY_LEN: usize = 9;
+use crate::{NodeId, Now, wire};
 
 /// How long an opened map waits for its first sync. A restarted node should recover its earlier
 /// writes before it acknowledges new ones. An estimate: a dial and a few round trips.
 const SYNC_WAIT: Duration = Duration::from_secs(2);
-
-/// Concurrent first syncs of a map. One would be enough, but that replica may not answer.
-const MAX_FIRST_SYNCS: usize = 3;
-
-/// The nodes that replicate each map. Bounded by the registry, which has an entry for each pair.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Replicas {
-    /// Each with the stamp and the content of its announcement.
-    by_map: BTreeMap<Topic, BTreeMap<NodeId, (Hlc, Sources)>>,
-}
-
-/// The meaning of a registry change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RegistryChange {
-    /// It concerns services.
-    Service,
-    /// A node has announced that it replicates a map.
-    NewReplica { map: Topic, replica: NodeId },
-    /// It concerns a reserved key and needs no further action.
-    Nothing,
-}
 
 /// The persisted records of a map are invalid. The caller should set the file aside and open the
 /// map empty; the other replicas have its entries.
@@ -111,7 +80,8 @@ impl Node {
             self.start_sync(now, *peer, map);
         }
         // There is no other replica, and no first sync is pending that could reveal one.
-        if others.is_empty() && (self.initial_sync_done || !self.joined && self.contacts.is_empty())
+        if others.is_empty()
+            && (self.syncs.is_initial_sync_done() || !self.joined && self.contacts.is_empty())
         {
             self.mark_map_ready(map);
         }
@@ -127,43 +97,33 @@ impl Node {
             return true;
         }
         let stamp = self.clock.now(now.wall_ms);
-        let is_announced =
-            self.has_room_for(&key, &[]) && self.stores.registry.insert(&key, &[], stamp).is_ok();
+        let is_announced = self.room().has_room_for(&key, &[])
+            && self.stores.registry.insert(&key, &[], stamp).is_ok();
         self.pump(now);
         is_announced
     }
 
     /// Changes the value of this node's announcement, and keeps its stamp.
-    pub(crate) fn announce_sources(&mut self, map: Topic, sources: &[u8]) {
+    pub(super) fn announce_sources(&mut self, map: Topic, sources: &[u8]) {
         let key = replica_key(map);
         if let Some(stamp) = self.stores.replicas.opened_at(map, self.id())
             && self.stores.registry.own_value(&key) != Some(sources)
-            && self.has_room_for(&key, sources)
+            && self.room().has_room_for(&key, sources)
         {
             // If the registry is full, the next request of the first sync tries again.
             let _ = self.stores.registry.insert(&key, sources, stamp);
         }
     }
 
-    /// Syncs with a newly announced replica if the map has not been synced yet, as happens when
-    /// it was opened before the join.
-    pub(crate) fn on_new_replica(&mut self, now: Now, map: Topic, replica: NodeId) {
-        let should_sync =
-            self.stores.unsynced.contains(&map) && self.rounds.count_for(map) < MAX_FIRST_SYNCS;
-        if should_sync && replica != self.id() {
-            self.start_sync(now, replica, map);
-        }
-    }
-
     /// Emits [`Event::MapReady`] if the map was waiting for its first sync.
-    pub(crate) fn mark_map_ready(&mut self, map: Topic) {
+    pub(super) fn mark_map_ready(&mut self, map: Topic) {
         if self.stores.opening.remove(&map).is_some() {
             self.emit(Event::MapReady(map));
         }
     }
 
     /// Marks maps as ready whose first sync has not finished within [`SYNC_WAIT`].
-    pub(crate) fn expire_opening_maps(&mut self, now: Now) {
+    pub(super) fn expire_opening_maps(&mut self, now: Now) {
         let late = self
             .stores
             .opening
@@ -176,9 +136,9 @@ impl Node {
 
     /// Closes a map. Its entries stay on the other replicas.
     pub fn close_map(&mut self, now: Now, map: Topic) {
-        self.drop_copies(map);
-        self.synced_at.remove(&map);
-        self.sources.remove(&map);
+        self.copies.drop_map(map);
+        self.pump_copies(now);
+        self.syncs.drop_map(map);
         self.stores.unread.remove(&map);
         if let Some(store) = self.stores.maps.remove(&map) {
             let written = (store.me().inc, store.written());
@@ -186,8 +146,6 @@ impl Node {
             self.stores.registry.remove(&replica_key(map));
             self.stores.opening.remove(&map);
             self.stores.unsynced.remove(&map);
-            self.rounds.drop_topic(map);
-            self.divergences.drop_map(map);
         }
         self.pump(now);
     }
@@ -305,7 +263,7 @@ impl Node {
     }
 
     /// Emits the pending changes of the persistent state as one [`Output::Persist`].
-    pub(crate) fn emit_persist_batch(&mut self) {
+    pub(super) fn emit_persist_batch(&mut self) {
         let mut batch = std::mem::take(&mut self.unsaved);
         for (topic, map) in &mut self.stores.maps {
             while let Some((id, record)) = map.poll_record() {
@@ -332,82 +290,6 @@ impl Node {
             });
         }
     }
-}
-
-impl Replicas {
-    /// Classifies a registry event, and updates the replicas if it concerns a map.
-    pub(crate) fn on_event(&mut self, event: &Event, stamp: Hlc) -> RegistryChange {
-        match event {
-            Event::ServiceUp { origin, pair } => self.update(*origin, pair, Some(stamp)),
-            Event::ServiceDown { origin, pair, .. } => self.update(*origin, pair, None),
-            Event::ServicesReset => {
-                *self = Self::default();
-                RegistryChange::Service
-            }
-            _ => RegistryChange::Service,
-        }
-    }
-
-    fn update(&mut self, origin: NodeId, pair: &Pair, opened_at: Option<Hlc>) -> RegistryChange {
-        let Some((&RESERVED, name)) = pair.key().split_first() else {
-            return RegistryChange::Service;
-        };
-        let Ok(name) = name.try_into() else {
-            return RegistryChange::Nothing;
-        };
-        let map = Topic(u64::from_be_bytes(name));
-        let replicas = self.by_map.entry(map).or_default();
-        if let Some(stamp) = opened_at
-            && replicas
-                .insert(origin, (stamp, Sources::decode(pair.value())))
-                .is_none()
-        {
-            return RegistryChange::NewReplica {
-                map,
-                replica: origin,
-            };
-        }
-        if opened_at.is_none() {
-            replicas.remove(&origin);
-        }
-        if replicas.is_empty() {
-            self.by_map.remove(&map);
-        }
-        RegistryChange::Nothing
-    }
-
-    /// The replicas of a map, ordered by id.
-    pub(crate) fn of(&self, map: Topic) -> impl Iterator<Item = NodeId> {
-        self.by_map
-            .get(&map)
-            .into_iter()
-            .flat_map(BTreeMap::keys)
-            .copied()
-    }
-
-    pub(crate) fn contains(&self, map: Topic, node: NodeId) -> bool {
-        self.opened_at(map, node).is_some()
-    }
-
-    pub(crate) fn opened_at(&self, map: Topic, node: NodeId) -> Option<Hlc> {
-        Some(self.by_map.get(&map)?.get(&node)?.0)
-    }
-
-    pub(crate) fn sources(&self, map: Topic, node: NodeId) -> Sources {
-        let announced = self.by_map.get(&map).and_then(|all| all.get(&node));
-        announced.map_or_else(Sources::default, |(_, sources)| sources.clone())
-    }
-
-    /// Chooses a random sync partner for a map.
-    pub(crate) fn partner(&self, map: Topic, me: NodeId, rng: &mut impl Rng) -> Option<NodeId> {
-        self.of(map).filter(|replica| *replica != me).choose(rng)
-    }
-}
-
-fn replica_key(map: Topic) -> [u8; REPLICA_KEY_LEN] {
-    let mut key = [RESERVED; REPLICA_KEY_LEN];
-    key[1..].copy_from_slice(&map.0.to_be_bytes());
-    key
 }
 
 /// The incarnation under which to restore a map. Its records may have a log of the next one, if the

@@ -3,21 +3,22 @@
 //! Validates and applies the broadcasts and sync chunks that a node receives.
 
 use barrel_members::{Claim, ClaimOutcome, MAX_REFUTATION_SEQ, RecordSummary};
+use barrel_ormap::Removes;
 use barrel_ormap::delta::{Add, Delta, MAX_CHUNK};
 use barrel_plumtree::DeliveryOutcome;
 use bytes::Bytes;
 
-use crate::event::{Event, Violation};
+use super::Node;
+use crate::event::{Event, Refusal, Violation};
 use crate::keys::KeyTrust;
 use crate::links::per_second;
-use crate::node::Node;
-use crate::pump::claim_id;
 use crate::queue::Class;
 use crate::record::BadRecord;
-use crate::stores::{Arrival, Piece, PieceError};
+use crate::stores::{Arrival, PieceError};
+use crate::sync::Syncs;
 use crate::topic::{MessageId, Topic};
-use crate::wire::{self, Frame};
-use crate::{NodeId, Now, Refusal};
+use crate::wire::{self, Frame, Piece, claim_id};
+use crate::{NodeId, Now, room};
 
 /// A peer is reported only above this multiple of the per-peer claim rate, because it forwards
 /// the claims of its own neighbours. An estimate: nodes rarely have more neighbours.
@@ -25,7 +26,7 @@ const RELAY_FACTOR: u32 = 8;
 
 impl Node {
     /// Applies a broadcast. The result tells the tree whether to forward it.
-    pub(crate) fn deliver(
+    pub(super) fn deliver(
         &mut self,
         now: Now,
         from: NodeId,
@@ -116,7 +117,7 @@ impl Node {
 
     /// Handles a claim above the per-peer rate. That is a violation only if the peer sends more
     /// than all its neighbours together could make it forward.
-    pub(crate) fn on_refused_claim(&mut self, now: Now, from: NodeId) {
+    pub(super) fn on_refused_claim(&mut self, now: Now, from: NodeId) {
         let rate = self
             .config
             .members
@@ -145,14 +146,14 @@ impl Node {
         match self.apply_piece(now, from, id.topic, piece, Arrival::Broadcast) {
             Ok(true) => {
                 if self.stores.has_hole(id.topic, id.origin) {
-                    self.repair_later(now);
+                    self.with_syncs(now, Syncs::repair_later);
                 }
                 DeliveryOutcome::New
             }
             Ok(false) => DeliveryOutcome::Duplicate,
             Err(PieceError::NotNow | PieceError::NeedsReset) => {
                 // The missing record or the earlier operations may still arrive.
-                self.repair_later(now);
+                self.with_syncs(now, Syncs::repair_later);
                 DeliveryOutcome::Unwanted
             }
             Err(PieceError::Forged) => {
@@ -168,7 +169,7 @@ impl Node {
 
     /// Applies a piece and returns whether it contained anything new. Records are verified before
     /// they are stored or forwarded. Pieces of other stores need a known incarnation.
-    pub(crate) fn apply_piece(
+    pub(super) fn apply_piece(
         &mut self,
         now: Now,
         from: NodeId,
@@ -205,7 +206,7 @@ impl Node {
             .stores
             .apply(now, &mut self.clock, from, topic, piece, arrival);
         if topic == Topic::REGISTRY {
-            self.limit_hidden_names();
+            room::limit_hidden_names(&mut self.stores.registry, self.config.max_names);
         }
         if self.stores.registry.refused_deltas() > refused {
             self.report_refusal(now, Refusal::RemoteNames);
@@ -269,7 +270,7 @@ impl Node {
     }
 
     /// Handles a record that is new in the directory.
-    pub(crate) fn on_record(&mut self, now: Now, bytes: &[u8]) {
+    pub(super) fn on_record(&mut self, now: Now, bytes: &[u8]) {
         let Some((claims, _)) = wire::decode_record(&Bytes::copy_from_slice(bytes)) else {
             return;
         };
@@ -339,6 +340,30 @@ impl Node {
         }
         self.overlay
             .handle_cluster_size(now.mono, self.members.up());
+    }
+
+    /// Records the newest version in the record of a member.
+    fn note_version(&mut self, member: NodeId, newest: u16, is_new: bool) {
+        if newest > 1 || member == self.id() {
+            self.version_1.remove(&member);
+            return;
+        }
+        if self.version_1.insert(member) {
+            let members = &self.members;
+            self.version_1
+                .retain(|known| members.record_summary(*known).is_some());
+        }
+        if is_new && self.room().exceeds_version_1(self.id()) {
+            self.emit(Event::RegistryTooLarge(member));
+        }
+    }
+
+    /// Whether a delta may be the live set of a copy without names. The tree forwards the one with
+    /// which a node has answered a graft.
+    fn may_lack_names(&self, from: NodeId, delta: &Delta, arrival: Arrival) -> bool {
+        matches!(delta.removes, Removes::LiveSet(_))
+            && (self.links.has_version_1(from) && self.room().is_oversized(delta.origin)
+                || arrival == Arrival::Broadcast && self.room().exceeds_version_1(delta.origin))
     }
 }
 

@@ -12,8 +12,8 @@ use barrel_base::{Rate, RateLimiter};
 use barrel_plumtree::DeliveryOutcome;
 use bytes::Bytes;
 
+use super::Node;
 use crate::links::per_second;
-use crate::node::Node;
 use crate::topic::{MessageId, Topic};
 use crate::{NodeId, Now};
 
@@ -50,7 +50,7 @@ pub enum DialPurpose {
 
 /// The limits on requests.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DialBacks {
+pub(super) struct DialBacks {
     sent: LastRequests,
     followed: LastRequests,
     gossip: RateLimiter,
@@ -114,7 +114,7 @@ impl Node {
     }
 
     /// Dials the origin of a request if it is for this node.
-    pub(crate) fn deliver_dial_back(
+    pub(super) fn deliver_dial_back(
         &mut self,
         now: Now,
         id: MessageId,

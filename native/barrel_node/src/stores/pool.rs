@@ -1,19 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Shortcuts for simulations: start from a converged cluster, and fit a thousand nodes into the
-//! memory of one machine.
+//! Shares entries between the nodes of a simulation.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
-use barrel_ormap::delta::MAX_CHUNK;
-use barrel_ormap::{Delta, Pair, Want};
+use barrel_ormap::{Delta, Pair};
 
-use crate::node::Node;
-use crate::stores::{Arrival, Piece};
-use crate::topic::Topic;
-use crate::wire;
-use crate::{NodeId, Now};
+use crate::NodeId;
 
 /// The entries of one incarnation of a node, by sequence number.
 type Log = BTreeMap<u64, Pair>;
@@ -37,31 +31,6 @@ impl Pool {
                 add.pair = known.clone();
             }
         }
-    }
-}
-
-impl Node {
-    /// Stores the entries from other nodes in `pool` from now on.
-    pub fn share_entries(&mut self, pool: Arc<Pool>) {
-        self.stores.pool = Some(pool);
-    }
-
-    /// Verifies and stores a copy of another node's record, as if it had arrived over a link. Does
-    /// nothing if either node has no directory.
-    pub fn import_record(&mut self, now: Now, other: &Self) {
-        let Some(directory) = &other.stores.directory else {
-            return;
-        };
-        let want = Want::after(other.id(), directory.incarnation(), 0);
-        for delta in directory.answer(&want, MAX_CHUNK) {
-            let bytes = wire::encode_piece(&Piece::Log(delta));
-            if let Ok(piece) = wire::decode_piece(Topic::DIRECTORY, bytes) {
-                let applied =
-                    self.apply_piece(now, other.id(), Topic::DIRECTORY, piece, Arrival::Answer);
-                debug_assert!(applied.is_ok(), "an honest record: {applied:?}");
-            }
-        }
-        self.pump(now);
     }
 }
 

@@ -7,10 +7,11 @@ use std::time::Duration;
 use barrel_hyparview::LinkDown;
 use bytes::Bytes;
 
+use super::Node;
 use crate::event::{CloseReason, Contact, Event, Output, Violation};
 use crate::links::Sent;
-use crate::node::Node;
 use crate::queue::Class;
+use crate::sync::Syncs;
 use crate::topic::Topic;
 use crate::wire::{self, Frame, Greeting};
 use crate::{Link, NodeId, Now};
@@ -199,8 +200,10 @@ impl Node {
         }
         self.expire_opening_maps(now);
         self.stores.handle_timeout(now, &mut self.clock);
-        self.sync_when_due(now);
-        self.check_exchanges(now);
+        self.with_syncs(now, Syncs::handle_timeout);
+        for output in self.exchanges.handle_timeout(now, &self.links, &self.syncs) {
+            self.on_exchange(now, output);
+        }
         for link in self.links.stalled(now.mono) {
             self.close(now, link, CloseReason::TooSlow);
         }
@@ -222,20 +225,6 @@ impl Node {
             .map(|(_, link, last_use)| (link, last_use + self.config.linger))
     }
 
-    fn dial_contacts(&mut self, now: Now) {
-        let (alone, members) = (self.is_alone(), &self.members);
-        let is_member = |name: &Bytes| {
-            let holder = std::str::from_utf8(name).map(|name| members.by_name(name));
-            holder.is_ok_and(|holder| holder.is_some_and(|holder| members.is_up(holder)))
-        };
-        let due = self.contacts.due(now.mono, alone, is_member, &mut self.rng);
-        self.outputs
-            .extend(due.into_iter().map(|seed| Output::Dial {
-                contact: Contact::Seed(seed),
-                record: None,
-            }));
-    }
-
     /// The time at which to call [`Node::handle_timeout`] next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
@@ -245,12 +234,9 @@ impl Node {
             self.members.poll_timeout(),
             self.stores.poll_timeout(),
             self.unneeded_links().map(|(_, at)| at).min(),
-            Some(self.sync_at),
-            self.repair_at,
-            self.catch_up_at(),
-            self.divergences.retry_at(),
-            self.exchanges.check_at(),
-            self.copies.waits.poll_timeout(),
+            Some(self.syncs.poll_timeout(&self.links)),
+            self.exchanges.poll_timeout(),
+            self.copies.poll_timeout(),
             self.contacts.due_at(self.is_alone()),
         ]
         .into_iter()
@@ -268,11 +254,11 @@ impl Node {
     }
 
     /// Queues a frame for a peer, and dials the peer if there is no link.
-    pub(crate) fn send(&mut self, now: Now, to: NodeId, class: Class, frame: &Frame) {
+    pub(super) fn send(&mut self, now: Now, to: NodeId, class: Class, frame: &Frame) {
         self.send_bytes(now, to, class, wire::encode(frame));
     }
 
-    pub(crate) fn send_bytes(&mut self, now: Now, to: NodeId, class: Class, frame: Bytes) {
+    pub(super) fn send_bytes(&mut self, now: Now, to: NodeId, class: Class, frame: Bytes) {
         match self.links.send(now.mono, to, class, frame) {
             Sent::Queued => {}
             Sent::Notify(link) => self.outputs.push_back(Output::Ready(link)),
@@ -288,7 +274,7 @@ impl Node {
     }
 
     /// Asks the driver to dial a peer. Fails at once if the peer is banned or has no record.
-    pub(crate) fn dial(&mut self, now: Now, peer: NodeId) {
+    pub(super) fn dial(&mut self, now: Now, peer: NodeId) {
         let banned = self.links.is_banned(now.mono, peer);
         let record = self.find_record(peer);
         if banned || (record.is_none() && self.config.carry_records) {
@@ -318,21 +304,23 @@ impl Node {
 
     fn on_link_gone(&mut self, now: Now, link: Link, reason: LinkDown) {
         if let Some(peer) = self.links.on_down(link) {
-            self.rounds.drop_peer(peer);
+            self.syncs.drop_peer(peer);
             self.overlay.handle_link_down(now.mono, peer, link, reason);
             self.members
                 .handle_link_lost(now.mono, peer, reason == LinkDown::Failed);
-            self.on_exchange_lost(now, peer);
+            if let Some(output) = self.exchanges.handle_link_down(peer) {
+                self.on_exchange(now, output);
+            }
         }
     }
 
-    pub(crate) fn close(&mut self, now: Now, link: Link, reason: CloseReason) {
+    pub(super) fn close(&mut self, now: Now, link: Link, reason: CloseReason) {
         self.on_link_gone(now, link, LinkDown::Local);
         self.outputs.push_back(Output::Close { link, reason });
     }
 
     /// Reports a protocol violation, and bans the peer after too many.
-    pub(crate) fn report_violation(&mut self, now: Now, peer: NodeId, what: Violation) {
+    pub(super) fn report_violation(&mut self, now: Now, peer: NodeId, what: Violation) {
         self.emit(Event::Misbehaved { peer, what });
         let Some(up) = self.links.up_mut(peer) else {
             return;
@@ -344,12 +332,8 @@ impl Node {
     }
 
     /// Closes a peer's link and refuses new links from and to it for a while.
-    pub(crate) fn ban_peer(&mut self, now: Now, peer: NodeId, link: Link) {
+    pub(super) fn ban_peer(&mut self, now: Now, peer: NodeId, link: Link) {
         self.links.ban(now.mono, peer);
         self.close(now, link, CloseReason::Misbehaved);
-    }
-
-    fn is_alone(&self) -> bool {
-        self.overlay.active().next().is_none()
     }
 }

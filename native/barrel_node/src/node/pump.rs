@@ -18,26 +18,26 @@
 use std::sync::Arc;
 
 use barrel_hyparview::{Event as OverlayEvent, Output as OverlayOutput};
-use barrel_members::{Claim, DownReason, Event as MembersEvent, Output as MembersOutput, Status};
+use barrel_members::{DownReason, Event as MembersEvent, Output as MembersOutput};
 use barrel_plumtree::{Event as TreeEvent, Message as TreeMessage, Output as TreeOutput};
-
-use crate::event::{Event, Table, Violation, Write};
 use bytes::Bytes;
 use rand::seq::IteratorRandom;
 
-use crate::node::Node;
+use super::Node;
+use crate::event::{Event, Refusal, Table, Violation, Write};
 use crate::queue::Class;
-use crate::stores::{Piece, StoreOutput};
+use crate::stores::StoreOutput;
+use crate::sync::Syncs;
 use crate::topic::{MessageId, Topic};
-use crate::wire::{self, Frame};
-use crate::{NodeId, Now, Refusal};
+use crate::wire::{self, Frame, claim_id};
+use crate::{NodeId, Now, room};
 
 /// How far an incarnation without a signature may be above this node's, so that a peer
 /// cannot exhaust the number space. 70 years in milliseconds: the error of a clock set to 1970.
-pub(crate) const MAX_JUMP: u64 = 1 << 41;
+pub(super) const MAX_JUMP: u64 = 1 << 41;
 
 impl Node {
-    pub(crate) fn pump(&mut self, now: Now) {
+    pub(super) fn pump(&mut self, now: Now) {
         loop {
             if let Some(output) = self.tree.poll_output() {
                 self.on_tree(now, output);
@@ -80,7 +80,7 @@ impl Node {
                 if !std::mem::replace(&mut self.joined, true) {
                     self.emit(Event::Joined);
                 }
-                self.sync_with_neighbor(now, peer);
+                self.with_syncs(now, |syncs, cx| syncs.sync_with_neighbor(cx, peer));
             }
             OverlayOutput::Down { peer, reason } => {
                 self.links.release(now.mono, peer);
@@ -127,7 +127,9 @@ impl Node {
                 if id.topic == Topic::DIRECTORY {
                     self.send_age(now, to, id.origin);
                 }
-                self.send_payload(now, to, (id, round), body);
+                self.with_syncs(now, |syncs, cx| {
+                    syncs.send_payload(cx, to, (id, round), body)
+                });
             }
             // Claims are sent as control too: a leave claim must not arrive after the disconnect.
             TreeOutput::Send { to, msg } => self.send(now, to, Class::Control, &Frame::Tree(msg)),
@@ -144,7 +146,7 @@ impl Node {
                 if self.stores.maps.contains_key(&id.topic) {
                     self.stores.incomplete.insert(id.topic);
                 }
-                self.repair_soon(now);
+                self.with_syncs(now, Syncs::repair_soon);
             }
             TreeOutput::Event(TreeEvent::Flooding { peer }) => {
                 self.report_violation(now, peer, Violation::Tree)
@@ -210,6 +212,18 @@ impl Node {
         }
     }
 
+    pub(super) fn hide_member(&mut self, member: NodeId) {
+        self.stores.hide(member);
+        room::limit_hidden_names(&mut self.stores.registry, self.config.max_names);
+    }
+
+    pub(super) fn show_member(&mut self, now: Now, member: NodeId) {
+        if self.stores.registry.is_given_up(member) {
+            self.start_sync(now, member, Topic::REGISTRY);
+        }
+        self.stores.show(member);
+    }
+
     fn on_members_event(&mut self, now: Now, event: MembersEvent<NodeId>) {
         match event {
             MembersEvent::NodeUp { member, name, .. } => {
@@ -258,7 +272,7 @@ impl Node {
             }
             MembersEvent::IdentityClash { theirs } => {
                 // After a sync, the stores would have found the operations of another start.
-                self.stores.may_be_reused |= !self.synced_at.contains_key(&Topic::REGISTRY);
+                self.stores.may_be_reused |= !self.syncs.synced_at().contains_key(&Topic::REGISTRY);
                 self.emit(Event::Clash {
                     incarnation: theirs,
                 });
@@ -270,7 +284,7 @@ impl Node {
 
     /// Emits [`Event::Member`] for a removed member, unless a new incarnation or another key has
     /// replaced it. The driver keeps members by name, and would delete the successor.
-    pub(crate) fn emit_member_removed(&mut self, member: NodeId, name: Option<Arc<str>>) {
+    pub(super) fn emit_member_removed(&mut self, member: NodeId, name: Option<Arc<str>>) {
         if let Some(name) = name
             && self.members.record_summary(member).is_none()
             && self.members.by_name(&name).is_none()
@@ -285,7 +299,9 @@ impl Node {
                 if origin == self.id() => {}
             StoreOutput::Event(event) => self.emit(event),
             StoreOutput::Record(pair) => self.on_record(now, pair.value()),
-            StoreOutput::NewReplica { map, replica } => self.on_new_replica(now, map, replica),
+            StoreOutput::NewReplica { map, replica } => {
+                self.with_syncs(now, |syncs, cx| syncs.handle_new_replica(cx, map, replica))
+            }
             StoreOutput::Clash(theirs) => {
                 // No signature covers this incarnation, so it is bounded like one in a claim.
                 if theirs.saturating_sub(self.members.incarnation()) <= MAX_JUMP {
@@ -295,7 +311,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn probe(&mut self, now: Now, peer: NodeId) {
+    pub(super) fn probe(&mut self, now: Now, peer: NodeId) {
         if self.links.is_up(peer) {
             self.members.handle_link_up(now.mono, peer);
         } else if self.links.is_dialled(peer) {
@@ -306,57 +322,4 @@ impl Node {
             self.members.handle_dial_failed(now.mono, peer);
         }
     }
-}
-
-/// The message id of a claim's broadcast. It encodes the whole claim.
-pub(crate) fn claim_id(claim: &Claim<NodeId>) -> MessageId {
-    MessageId {
-        topic: Topic::CLAIMS,
-        origin: claim.member,
-        incarnation: claim.incarnation,
-        seq: u64::from(claim.refutation_seq) << 2 | status_number(claim.status),
-        span: 0,
-    }
-}
-
-/// The message id of a piece's broadcast. `None` if the piece covers no operations, or more than
-/// `span` can hold.
-pub(crate) fn piece_id(topic: Topic, piece: &Piece) -> Option<MessageId> {
-    let delta = piece.delta();
-    let span = u16::try_from(delta.to - delta.from)
-        .ok()
-        .filter(|span| *span > 0)?;
-    Some(MessageId {
-        topic,
-        origin: delta.origin,
-        incarnation: delta.inc,
-        seq: delta.to,
-        span,
-    })
-}
-
-fn status_number(status: Status) -> u64 {
-    match status {
-        Status::Alive => 0,
-        Status::Suspect => 1,
-        Status::Unreachable => 2,
-        Status::Left => 3,
-    }
-}
-
-/// The inverse of [`claim_id`].
-pub(crate) fn claim_of(id: &MessageId) -> Option<Claim<NodeId>> {
-    let status = match id.seq & 3 {
-        0 => Status::Alive,
-        1 => Status::Suspect,
-        2 => Status::Unreachable,
-        _ => Status::Left,
-    };
-    let refutation_seq = u32::try_from(id.seq >> 2).ok()?;
-    Some(Claim {
-        member: id.origin,
-        incarnation: id.incarnation,
-        refutation_seq,
-        status,
-    })
 }

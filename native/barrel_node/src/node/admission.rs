@@ -17,29 +17,20 @@ use barrel_base::Rate;
 use barrel_ormap::Delta;
 use bytes::Bytes;
 
-use crate::config::Config;
+use super::Node;
+use crate::event::Refusal;
 use crate::keys::KeyTrust;
-use crate::node::Node;
-use crate::wire;
-use crate::{NodeId, Now, Refusal};
+use crate::room::MAX_NON_MEMBERS;
+use crate::{NodeId, Now, wire};
 
 /// Per window, and in one burst, a peer may introduce half of `max_unpinned` nodes, so that no
 /// single peer fills all slots. A new node learns most members from its contact and the rest from
 /// its other neighbours, or in later syncs. The length is an estimate.
 const INTRODUCTION_WINDOW: Duration = Duration::from_secs(60 * 60);
 
-/// The most records of non-members; more than a cluster has honest name conflicts.
-const MAX_NON_MEMBERS: usize = 1024;
-
-/// The capacity of the directory. Non-members with placed keys have a quota of their own, so that
-/// the others cannot crowd them out.
-pub(crate) fn max_records(config: &Config) -> usize {
-    config.members.max_members.max(1) + 2 * MAX_NON_MEMBERS
-}
-
 impl Node {
     /// Whether the limits admit the record in `delta`, which has been verified.
-    pub(crate) fn admits_record(&mut self, now: Now, from: NodeId, delta: &Delta) -> bool {
+    pub(super) fn admits_record(&mut self, now: Now, from: NodeId, delta: &Delta) -> bool {
         if self.stores.knows(delta.origin) {
             return true;
         }

@@ -11,18 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use barrel_ormap::map;
 use bytes::Bytes;
 
+use super::Node;
+use super::maps::CorruptMap;
 use crate::event::{Table, Write};
-use crate::maps::CorruptMap;
-use crate::node::Node;
 use crate::stores::WriteError;
 use crate::topic::Topic;
 use crate::{NodeId, Now, wire};
 
 /// The most removals of keys without a value that an unread map remembers.
 const MAX_REMOVED: usize = 100_000;
-
-/// For each unread map, the removed keys that may have a value on the disk.
-pub(crate) type Unread = BTreeMap<Topic, BTreeSet<Box<[u8]>>>;
 
 impl Node {
     /// Opens a map whose persisted records cannot be read now. Until [`Node::merge_map`], removals
@@ -42,7 +39,7 @@ impl Node {
     }
 
     /// Remembers the removal of a key without a value, if the map is unread.
-    pub(crate) fn note_removed(&mut self, map: Topic, key: &[u8]) -> Result<(), WriteError> {
+    pub(super) fn note_removed(&mut self, map: Topic, key: &[u8]) -> Result<(), WriteError> {
         match self.stores.unread.get_mut(&map) {
             Some(removed) if removed.len() >= MAX_REMOVED => Err(WriteError::Full),
             Some(removed) => {

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::node::Node;
+use super::Node;
 use crate::topic::Topic;
 use crate::wire::VERSION_3;
 

@@ -32,12 +32,12 @@ use barrel_base::Rate;
 use barrel_ormap::delta::MAX_PAIR;
 use barrel_ormap::{Registry, RegistryError};
 
-use crate::maps::RESERVED;
-use crate::node::Node;
-use crate::pump::piece_id;
+use super::Node;
+use crate::Now;
+use crate::event::Refusal;
+use crate::registry_keys::RESERVED;
 use crate::stores::WriteError;
-use crate::wire;
-use crate::{Now, Refusal};
+use crate::wire::{self, piece_id};
 
 /// Commits per second, and in a burst, that keep two changes of one service apart. As many as the
 /// driver makes, so they at most double the messages. Beyond it, peers see only the later change.
@@ -72,13 +72,13 @@ impl Node {
     }
 
     /// Inserts a service or an internal entry into this node's log.
-    pub(crate) fn insert_own(
+    pub(super) fn insert_own(
         &mut self,
         now: Now,
         key: &[u8],
         value: &[u8],
     ) -> Result<(), WriteError> {
-        if key.len() + value.len() <= MAX_PAIR && !self.has_room_for(key, value) {
+        if key.len() + value.len() <= MAX_PAIR && !self.room().has_room_for(key, value) {
             return Err(WriteError::Full);
         }
         let stamp = self.clock.now(now.wall_ms);
@@ -106,10 +106,11 @@ impl Node {
     pub fn commit(&mut self, now: Now) {
         self.broadcast_deltas(now);
         self.pump(now);
-        self.request_copies(now);
+        self.copies.send_requests(now, &self.stores, &self.links);
+        self.pump_copies(now);
     }
 
-    pub(crate) fn broadcast_deltas(&mut self, now: Now) {
+    pub(super) fn broadcast_deltas(&mut self, now: Now) {
         while let Some((topic, piece)) = self.stores.poll_delta() {
             if let Some(id) = piece_id(topic, &piece) {
                 self.tree

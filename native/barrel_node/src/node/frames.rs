@@ -5,10 +5,10 @@
 use barrel_hyparview::{DisconnectReason, Message as Overlay};
 use bytes::Bytes;
 
+use super::Node;
 use crate::event::{CloseReason, Event, Violation};
 use crate::group::group_of;
 use crate::links::per_second;
-use crate::node::Node;
 use crate::queue::Class;
 use crate::record::{BadRecord, Record};
 use crate::topic::MessageId;
@@ -20,7 +20,7 @@ use crate::{Link, NodeId, Now};
 const MAX_UNANSWERED: u32 = 4000;
 
 impl Node {
-    pub(crate) fn on_frame(&mut self, now: Now, peer: NodeId, link: Link, frame: Frame) {
+    pub(super) fn on_frame(&mut self, now: Now, peer: NodeId, link: Link, frame: Frame) {
         let greeted = self.links.up(peer).is_some_and(|up| up.greeted);
         match frame {
             Frame::Greeting(greeting) if !greeted => self.on_greeting(now, peer, link, &greeting),
@@ -60,10 +60,7 @@ impl Node {
                     self.report_violation(now, peer, Violation::Claims);
                 }
             }
-            Frame::Sync(msg) => {
-                self.share_clock(now, peer, &msg);
-                self.on_sync(now, peer, msg);
-            }
+            Frame::Sync(msg) => self.on_sync_message(now, peer, msg),
             Frame::Copies(msg) => self.on_copies_message(now, peer, msg),
             Frame::Latest(stamp) => self.on_latest_stamp(now, stamp),
             Frame::Clock { ahead_ms } => self.on_wrong_clock(peer, ahead_ms),
@@ -125,7 +122,7 @@ impl Node {
             up.version = ours.1.min(theirs.1);
             up.features = greeting.features & self.config.dialect.features;
         }
-        self.copies.waits.on_greeting(now.mono);
+        self.copies.handle_greeting(now.mono);
     }
 
     /// Reports at most once per link, because the peer's clock may be the wrong one.
@@ -201,7 +198,7 @@ impl Node {
 
     /// Checks a record that should belong to `id`. The same record arrives with random walks, each
     /// link and the directory, so its signature is verified only the first time.
-    pub(crate) fn check_record(&self, id: NodeId, bytes: Bytes) -> Result<Record, BadRecord> {
+    pub(super) fn check_record(&self, id: NodeId, bytes: Bytes) -> Result<Record, BadRecord> {
         if self.holds_record(id, &bytes) {
             Record::reread(bytes, &*self.keys)
         } else {
@@ -233,7 +230,7 @@ impl Node {
 
     /// The known records of the nodes that `msg` names, if the receiver may lack them. A record
     /// that has been in the directory for a while has reached all nodes by broadcast or sync.
-    pub(crate) fn records_to_attach(&self, now: Now, msg: &Overlay<NodeId>) -> Vec<Bytes> {
+    pub(super) fn records_to_attach(&self, now: Now, msg: &Overlay<NodeId>) -> Vec<Bytes> {
         if !self.config.carry_records {
             return Vec::new();
         }

@@ -10,13 +10,12 @@ use barrel_ormap::Size;
 use barrel_ormap::delta::{MAX_BATCH, MAX_CHUNK};
 use bytes::Bytes;
 
-use crate::Now;
-use crate::entries::{is_internal, is_name};
-use crate::node::Node;
+use super::Node;
 use crate::queue::Class;
+use crate::registry_keys::{is_internal, is_name};
 use crate::stores::WriteError;
 use crate::topic::Topic;
-use crate::wire;
+use crate::{Now, wire};
 
 /// At least the names that the queue accepts in advance.
 const AMPLE_NAMES: Size = Size {
@@ -79,7 +78,7 @@ impl Node {
         let has_room = |peer| self.links.has_room(peer, Class::Payload, AMPLE_BROADCASTS);
         BatchOutcome {
             refused,
-            has_room_for_names: self.has_room_for_names(AMPLE_NAMES),
+            has_room_for_names: self.room().has_room_for_names(AMPLE_NAMES),
             // Single messages at the rate of batches would exceed the rate limits of the tree.
             has_room_for_broadcasts: self.can_bundle()
                 && self.can_broadcast(0)
@@ -101,8 +100,8 @@ impl Node {
             // writes them again while room is scarce.
             Err(WriteError::Full)
                 if is_name(key)
-                    && self.has_version_1_member()
-                    && !self.exceeds_version_1(self.id())
+                    && self.room().has_version_1_member()
+                    && !self.room().exceeds_version_1(self.id())
                     && self.stores.registry.remove(TAGS) =>
             {
                 self.pump(now);
@@ -114,9 +113,9 @@ impl Node {
 
     /// Whether all members read bundles. A node that is joining does not know the members yet.
     fn can_bundle(&self) -> bool {
-        let is_old = |peer| self.has_version_1_link(peer);
-        (self.initial_sync_done || !self.joined)
-            && !self.has_version_1_member()
+        let is_old = |peer| self.links.has_version_1(peer);
+        (self.syncs.is_initial_sync_done() || !self.joined)
+            && !self.room().has_version_1_member()
             && !self.overlay.active().any(is_old)
     }
 
