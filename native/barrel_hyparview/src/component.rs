@@ -70,6 +70,12 @@ impl<P: Copy + Ord> ComponentTracker<P> {
         }
     }
 
+    /// Whether the epoch has stood still for so long that a node which still reaches the owner
+    /// counts as another component.
+    pub(crate) fn is_overdue(&self) -> bool {
+        u64::from(self.stale_periods) > EPOCH_TOLERANCE
+    }
+
     /// Makes this node the owner of its component.
     pub(crate) fn restart(&mut self) {
         self.component = Component {

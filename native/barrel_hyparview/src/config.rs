@@ -39,6 +39,10 @@ pub struct Config {
     /// Time between two shuffles: the paper's cycle, for which it gives no duration. Default 10 s.
     /// Each period costs a node eight small messages.
     pub shuffle_period: Duration,
+    /// While nothing changes, shuffles and other work that needs a dial become up to this many
+    /// times rarer. 1 keeps the period. With the default of 30, their handshakes cost a tenth as
+    /// much as the keep-alives of the neighbours.
+    pub slowdown: u32,
     /// Time after which an unanswered request has failed. The default of 3 s allows for a
     /// handshake on a slow path that loses its first packet.
     pub neighbor_timeout: Duration,
@@ -87,6 +91,7 @@ impl Config {
             shuffle_passive: 4,
             shuffle_ttl: 6,
             shuffle_period: Duration::from_secs(10),
+            slowdown: 1,
             neighbor_timeout: Duration::from_secs(3),
             dials_at_once: 4,
             lost_peers: None,
@@ -107,6 +112,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             active_size: None,
+            slowdown: 30,
             lost_peers: Some(LostPeersConfig::default()),
             switch: Some(Switch::default()),
             introducer_share: Some(25),
@@ -154,7 +160,7 @@ impl Default for LostPeersConfig {
 /// Settings for link switches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Switch {
-    /// Probability in percent that a node starts a switch in a shuffle period. Default 5: in a
+    /// Probability in percent that a node starts a switch with a shuffle. Default 5: in a
     /// simulation of 1,000 nodes, two halves were mixed after 100 periods.
     pub percent: u8,
     /// Time after which a switch is abandoned. It must cover four consecutive requests.

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use barrel_base::RateLimiter;
+use barrel_base::{Pace, RateLimiter};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -22,6 +22,7 @@ use crate::output::{DownReason, Event, Link, LinkDown, Output};
 use crate::passive::PassiveView;
 use crate::rate_limit::RateLimiters;
 use crate::request::{Purpose, Requests};
+use crate::routine::Period;
 use crate::sampler::Sampler;
 use crate::seekers::Seekers;
 use crate::shuffle::PendingShuffle;
@@ -71,6 +72,8 @@ pub struct HyParView<P> {
 
     /// The time of the next shuffle; `None` until the first input.
     pub(crate) shuffle_at: Option<Duration>,
+    pub(crate) pace: Pace,
+    pub(crate) period: Period,
     pub(crate) pending_shuffle: Option<PendingShuffle<P>>,
     /// Probed peers, with the deadline for their reply.
     pub(crate) probing: BTreeMap<P, Duration>,
@@ -145,6 +148,8 @@ impl<P: Peer> HyParView<P> {
             seekers: Seekers::new(seekers.min(MAX_PEERS)),
             ended: EndedLinks::new(),
             shuffle_at: None,
+            pace: Pace::default(),
+            period: Period::Full,
             pending_shuffle: None,
             probing: BTreeMap::new(),
             merge_pause: 0,
@@ -209,6 +214,7 @@ impl<P: Peer> HyParView<P> {
             return;
         }
         self.left = false;
+        self.restore_pace(now);
         self.lost.insert_seed(contact);
         // A pending JOIN is not repeated, because each one starts random walks.
         let request = self.requests.find(contact);
@@ -309,6 +315,7 @@ impl<P: Peer> HyParView<P> {
             mass_join.extend(now);
         }
         if members != self.members {
+            self.restore_pace(now);
             self.pass_extensions = 0;
         }
         self.members = members;
@@ -464,6 +471,7 @@ impl<P: Peer> HyParView<P> {
     /// together do not shuffle together.
     pub(crate) fn start_timers(&mut self, now: Duration) {
         if self.shuffle_at.is_none() {
+            self.pace.restart(now);
             let period = self.config.shuffle_period.as_micros();
             let period = u64::try_from(period).unwrap_or(u64::MAX);
             let phase = self.rng.random_range(0..=period);
@@ -480,21 +488,6 @@ impl<P: Peer> HyParView<P> {
         } else {
             now.saturating_add(period)
         });
-    }
-
-    /// Runs the maintenance of one shuffle period.
-    fn tick(&mut self, now: Duration) {
-        if let Some(lost_config) = &self.config.lost_peers {
-            self.component_tracker.tick(lost_config.stale_after);
-            self.lost.expire(now, lost_config.keep);
-        }
-        self.merge_pause = self.merge_pause.saturating_sub(1);
-        self.extend_or_restart_pass();
-        self.shrink(now);
-        self.shuffle();
-        self.maybe_probe(now);
-        self.search_missing_members(now);
-        self.maybe_switch(now);
     }
 
     /// Ends the requests, switch and probes that have timed out.

@@ -54,7 +54,8 @@
 //!   [`Component`], the node links to that peer. For a while after many members have gone, it
 //!   also probes other peers.
 //! - `switch`: four nodes swap two links, as in X-BOT (Leitao et al., SRDS 2009) but at random.
-//!   This mixes two sides that merged over only a few links.
+//!   This mixes two sides that merged over only a few links. A lost peer that answers again is
+//!   offered a switch at once.
 //! - `introducer_share`, `sampler`: no single peer can fill the passive view, and a reserve of
 //!   peers is sampled by min-wise hashing, as in Brahms (Bortnikov et al., 2009).
 //! - `eviction_cap`, `rate_limit`: limits on what peers can force.
@@ -67,6 +68,7 @@
 //! - `mass_join_quiet`: a joiner that its contact refused takes only two neighbours until the
 //!   cluster stops growing.
 //! - `anti_hub`: a contact that many nodes join through redirects them.
+//! - `slowdown`: work that needs a dial becomes rare while nothing changes.
 //! - `small_cluster_size`: a small cluster is fully meshed.
 
 #![forbid(unsafe_code)]
@@ -90,6 +92,7 @@ mod rate_limit;
 mod receive;
 mod repair;
 mod request;
+mod routine;
 mod sampler;
 mod seekers;
 mod shuffle;

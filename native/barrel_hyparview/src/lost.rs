@@ -2,7 +2,7 @@
 
 //! The table of peers lost to failures, and of the contacts (seeds) to join through.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The time of a loss. `before` is the age that it already had at `at`, after a restart.
@@ -25,6 +25,8 @@ pub(crate) struct LostPeers<P> {
     losses: BTreeMap<P, Loss>,
     /// Most recent last.
     seeds: Vec<P>,
+    /// The seeds that have been found in this component since their last probe.
+    found_seeds: BTreeSet<P>,
 }
 
 impl<P: Copy + Ord> LostPeers<P> {
@@ -34,6 +36,7 @@ impl<P: Copy + Ord> LostPeers<P> {
             max_seeds,
             losses: BTreeMap::new(),
             seeds: Vec::new(),
+            found_seeds: BTreeSet::new(),
         }
     }
 
@@ -66,8 +69,25 @@ impl<P: Copy + Ord> LostPeers<P> {
         self.seeds.retain(|seed| *seed != peer);
         self.seeds.push(peer);
         if self.seeds.len() > self.max_seeds {
-            self.seeds.remove(0);
+            let oldest = self.seeds.remove(0);
+            self.found_seeds.remove(&oldest);
         }
+    }
+
+    /// Records that the peer is in this component, which ends its loss.
+    pub(crate) fn mark_found(&mut self, peer: P) {
+        self.remove(peer);
+        if self.seeds.contains(&peer) {
+            self.found_seeds.insert(peer);
+        }
+    }
+
+    pub(crate) fn mark_probed(&mut self, peer: P) {
+        self.found_seeds.remove(&peer);
+    }
+
+    pub(crate) fn is_found(&self, seed: P) -> bool {
+        self.found_seeds.contains(&seed)
     }
 
     /// Removes the loss, but keeps the peer as a seed.
@@ -78,6 +98,7 @@ impl<P: Copy + Ord> LostPeers<P> {
     /// Removes the peer both as a loss and as a seed.
     pub(crate) fn forget(&mut self, peer: P) {
         self.remove(peer);
+        self.found_seeds.remove(&peer);
         self.seeds.retain(|seed| *seed != peer);
     }
 

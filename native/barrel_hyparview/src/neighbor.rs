@@ -76,7 +76,13 @@ impl<P: Peer> HyParView<P> {
 
     /// Handles a refusal. If the peer is a neighbour it is dropped, because it may have dropped
     /// this node between two requests.
-    pub(crate) fn handle_refused(&mut self, now: Duration, from: P, peers: &[P]) {
+    pub(crate) fn handle_refused(
+        &mut self,
+        now: Duration,
+        from: P,
+        peers: &[P],
+        component: Option<Component<P>>,
+    ) {
         let request = self.requests.take(from);
         let is_neighbor = self.active.contains(from);
         mutant!(RefusalIgnored: is_neighbor = false);
@@ -96,6 +102,9 @@ impl<P: Peer> HyParView<P> {
             _ => {}
         }
         self.end_switch(request);
+        if request.purpose == Purpose::Repair && self.is_shut_out(now, component) {
+            self.merge(now, from);
+        }
         self.merge_into_passive(now, from, peers, Vec::new());
         self.release(from);
         self.fill_active_view(now);
@@ -154,7 +163,7 @@ impl<P: Peer> HyParView<P> {
             }
         }
         self.passive.remove(peer);
-        self.lost.remove(peer);
+        self.lost.mark_found(peer);
         self.refused.remove(&peer);
         self.seekers.remove(peer);
         self.backoff.reset();
@@ -173,6 +182,9 @@ impl<P: Peer> HyParView<P> {
     ) {
         if !self.active.remove(peer) {
             return;
+        }
+        if reason != DownReason::Switched {
+            self.restore_pace(now);
         }
         self.pass_extensions = 0;
         self.outputs.push_back(Output::Down { peer, reason });

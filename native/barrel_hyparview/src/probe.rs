@@ -10,6 +10,7 @@ use crate::active::{pick, sample};
 use crate::message::{Component, Message};
 use crate::output::Event;
 use crate::request::Purpose;
+use crate::routine::Period;
 use crate::{HyParView, Peer};
 
 /// Probability of a probe per period while the cluster size is unknown: that for 1,000 nodes.
@@ -17,6 +18,9 @@ const DEFAULT_PROBABILITY: (u32, u32) = (5, 100);
 
 /// Maximum probability of a probe per period, reached in small clusters.
 const MAX_PROBABILITY: (u32, u32) = (1, 4);
+
+/// Shuffle periods in which a component's id reaches all its nodes.
+const SPREAD_PERIODS: u32 = 3;
 
 /// Shuffle periods for which missing members are searched. Two components differ after five.
 const SEARCH_PERIODS: u32 = 30;
@@ -47,22 +51,20 @@ impl<P: Peer> HyParView<P> {
         }
     }
 
-    /// Probes peers that have not failed, after the cluster has shrunk by more than a quarter.
+    /// Probes peers that have not failed, if the overlay may have split without a lost peer.
     ///
-    /// If a gateway loses its last neighbour in one of two sites, only a link to the gateway can
-    /// merge them again. No dial to it has failed, so it is not a lost peer of any node.
-    pub(crate) fn search_missing_members(&mut self, now: Duration) {
+    /// - If a gateway loses its last neighbour in one of two sites, only a link to the gateway can
+    ///   merge them again. The sign is that many members are missing.
+    /// - Evictions and switches can remove the last links between two groups. The sign is that the
+    ///   epoch stands still in one of them.
+    pub(crate) fn search_other_components(&mut self, now: Duration) {
+        let misses_members = self.track_missing_members();
         let Some(config) = &self.config.lost_peers else {
             return;
         };
-        if self.search_periods == SEARCH_PERIODS {
-            self.most_members = self.members;
-        }
-        if self.members >= self.most_members - self.most_members / 4 {
-            self.search_periods = 0;
+        if !misses_members && !self.component_tracker.is_overdue() {
             return;
         }
-        self.search_periods += 1;
         let members = u32::try_from(self.members).unwrap_or(u32::MAX).max(1);
         let probes = config.probes_per_period.min(members);
         if self.rng.random_ratio(probes, members) {
@@ -71,6 +73,19 @@ impl<P: Peer> HyParView<P> {
             let peer = pick(&mut self.rng, candidates.into_iter());
             peer.into_iter().for_each(|peer| self.probe(now, peer));
         }
+    }
+
+    /// Counts a period, and returns whether the cluster has recently shrunk by more than a quarter.
+    fn track_missing_members(&mut self) -> bool {
+        if self.search_periods == SEARCH_PERIODS {
+            self.most_members = self.members;
+        }
+        if self.members >= self.most_members - self.most_members / 4 {
+            self.search_periods = 0;
+            return false;
+        }
+        self.search_periods += 1;
+        true
     }
 
     /// Probes up to `dials_at_once` peers.
@@ -85,6 +100,7 @@ impl<P: Peer> HyParView<P> {
     fn probe_candidates(&self) -> Vec<P> {
         let seeds = self.lost.seeds().filter(|seed| !self.lost.contains(*seed));
         seeds
+            .filter(|seed| self.period == Period::Full || !self.lost.is_found(*seed))
             .chain(self.lost.peers())
             .filter(|peer| !self.active.contains(*peer))
             .filter(|peer| !self.requests.contains(*peer) && !self.probing.contains_key(peer))
@@ -93,6 +109,7 @@ impl<P: Peer> HyParView<P> {
 
     fn probe(&mut self, now: Duration, peer: P) {
         self.stats.probes += 1;
+        self.lost.mark_probed(peer);
         let until = now.saturating_add(self.config.neighbor_timeout);
         self.probing.insert(peer, until);
         let component = self.component();
@@ -105,9 +122,7 @@ impl<P: Peer> HyParView<P> {
         self.release(from);
     }
 
-    /// A peer in the same component is no longer lost. A peer in another component gets a forced
-    /// request. Further merges then pause until the component id has spread through both sides,
-    /// because many forced requests at once would break up both.
+    /// Merges with a peer in another component. A peer in the same component is no longer lost.
     pub(crate) fn handle_probe_reply(
         &mut self,
         now: Duration,
@@ -122,27 +137,48 @@ impl<P: Peer> HyParView<P> {
         if self.active.contains(from) || self.requests.contains(from) {
             return;
         }
-        if other_component && (self.merge_pause == 0 || self.active.is_empty()) {
-            if self.request(now, from, Purpose::Merge) {
-                let pause = self
-                    .config
-                    .lost_peers
-                    .as_ref()
-                    .map(|config| config.stale_after);
-                self.merge_pause = pause.unwrap_or(0);
-                self.stats.merges += 1;
-                self.emit(Event::Merging { with: from });
-            }
-            return;
-        }
-        if !other_component {
-            // Not for seeds: all nodes probe them, so they would end up in all passive views.
-            if self.lost.contains(from) {
-                self.lost.remove(from);
-                self.add_to_passive(from, from);
-            }
+        if other_component {
+            self.merge(now, from);
+        } else {
+            self.handle_found(now, from);
         }
         self.release(from);
         self.fill_active_view(now);
+    }
+
+    fn handle_found(&mut self, now: Duration, peer: P) {
+        let was_lost = self.lost.contains(peer);
+        self.lost.mark_found(peer);
+        // Not for seeds: all nodes probe them, so they would end up in all passive views.
+        if was_lost {
+            self.add_to_passive(peer, peer);
+            // After a partition, this restores links between its sides.
+            self.start_switch(now, peer);
+        }
+    }
+
+    /// Whether a refusal comes from another component. All views there may be full, so that no
+    /// ordinary request can succeed. While nodes join, their component ids differ anyway.
+    pub(crate) fn is_shut_out(&self, now: Duration, theirs: Option<Component<P>>) -> bool {
+        let (Some(since), Some(theirs)) = (self.under_filled_since, theirs) else {
+            return false;
+        };
+        let spread_time = self.config.shuffle_period.saturating_mul(SPREAD_PERIODS);
+        now.saturating_sub(since) >= spread_time && self.component_tracker.differs(theirs)
+    }
+
+    /// Sends a forced request to a peer in another component. Further merges then pause until the
+    /// component id has spread through both sides, because many at once would break up both.
+    pub(crate) fn merge(&mut self, now: Duration, peer: P) {
+        let Some(config) = &self.config.lost_peers else {
+            return;
+        };
+        let pause = config.stale_after;
+        let may_merge = self.merge_pause == 0 || self.active.is_empty();
+        if may_merge && self.request(now, peer, Purpose::Merge) {
+            self.merge_pause = pause;
+            self.stats.merges += 1;
+            self.emit(Event::Merging { with: peer });
+        }
     }
 }

@@ -131,7 +131,9 @@ impl<P: Peer> HyParView<P> {
                 component,
                 ..
             } => self.handle_accepted(now, from, link, component),
-            Message::NeighborReply { peers, .. } => self.handle_refused(now, from, &peers),
+            Message::NeighborReply {
+                peers, component, ..
+            } => self.handle_refused(now, from, &peers, component),
             Message::Disconnect { disconnect_reason } => {
                 self.handle_disconnect(now, from, disconnect_reason)
             }

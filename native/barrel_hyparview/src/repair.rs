@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use crate::active::pick;
-use crate::config::MAX_VIEW;
+use crate::config::{ACTIVE_SIZE, MAX_VIEW};
 use crate::mass_join::MassJoin;
 use crate::message::{DisconnectReason, Message, Priority};
 use crate::output::{DownReason, Event};
 use crate::request::{Purpose, Request};
+use crate::routine::Period;
 use crate::switch::Role;
 use crate::{HyParView, Peer};
 
@@ -22,7 +23,7 @@ impl<P: Peer> HyParView<P> {
     /// to random peers of the passive view. The random ones wait for the pause after a refusal. A
     /// peer that refused is not asked again until the next pass.
     pub(crate) fn fill_active_view(&mut self, now: Duration) {
-        if self.left {
+        if self.left || self.defers_repair() {
             return;
         }
         let occupied = self.active.len() + self.reserved_slots();
@@ -57,11 +58,21 @@ impl<P: Peer> HyParView<P> {
             self.pass_extensions -= 1;
             return;
         }
+        self.restart_pass();
+    }
+
+    pub(crate) fn restart_pass(&mut self) {
         self.pass_extensions = MAX_PASS_EXTENSIONS;
         self.refused.clear();
         self.backoff.reset();
         self.hints.clear();
         self.exhausted = false;
+    }
+
+    /// Whether free slots wait for the next full period. If the number of slots in a cluster is
+    /// odd, one stays free for ever. A node with few neighbours does not wait.
+    pub(crate) fn defers_repair(&self) -> bool {
+        self.period == Period::Quiet && 2 * self.active.len() > self.target().min(ACTIVE_SIZE)
     }
 
     /// A node without a neighbour never waits.

@@ -53,6 +53,21 @@ impl<P: Peer> HyParView<P> {
         self.send(to, msg);
     }
 
+    /// Passes the component's epoch to the neighbours in a period without a shuffle. The message
+    /// is a walk that ends at its origin, which nodes of all versions read and do not answer.
+    pub(crate) fn send_component(&mut self) {
+        let neighbors: Vec<P> = self.active.peers().collect();
+        for peer in neighbors {
+            let msg = Message::Shuffle {
+                origin: peer,
+                ttl: 1,
+                peers: Vec::new(),
+                component: self.component(),
+            };
+            self.send(peer, msg);
+        }
+    }
+
     /// Forwards a shuffle while its TTL lasts and there is more than one neighbour. Otherwise
     /// replies directly to the origin with a sample of the same size.
     pub(crate) fn handle_shuffle(

@@ -65,27 +65,29 @@ impl<P> Role<P> {
 }
 
 impl<P: Peer> HyParView<P> {
-    /// Step 1, with the configured probability, if the view is full and no switch is in progress.
+    /// Starts a switch with a peer of the passive view, with the configured probability.
     pub(crate) fn maybe_switch(&mut self, now: Duration) {
-        let Some(switch) = self.config.switch.clone() else {
+        let Some(switch) = &self.config.switch else {
             return;
         };
-        let idle = self.role.is_none() && self.active.len() == self.target();
-        if !idle
-            || !self
-                .rng
-                .random_ratio(u32::from(switch.percent.min(100)), 100)
+        let percent = u32::from(switch.percent.min(100));
+        if self.rng.random_ratio(percent, 100)
+            && let Some(candidate) = self.passive.sample(&mut self.rng, 1).pop()
         {
+            self.start_switch(now, candidate);
+        }
+    }
+
+    /// Step 1, if the view is full and no switch is in progress.
+    pub(crate) fn start_switch(&mut self, now: Duration, candidate: P) {
+        let idle = self.role.is_none() && self.active.len() == self.target();
+        if !idle || self.requests.contains(candidate) {
             return;
         }
-        let candidate = self.passive.sample(&mut self.rng, 1).pop();
         let old = self.active.pick(&mut self.rng, &[]);
-        let (Some(candidate), Some(old)) = (candidate, old) else {
+        let (Some(switch), Some(old)) = (&self.config.switch, old) else {
             return;
         };
-        if self.requests.contains(candidate) {
-            return;
-        }
         let until = now.saturating_add(switch.timeout);
         self.role = Some(Role::Initiator {
             old,

@@ -4,6 +4,7 @@
 
 mod net;
 mod overlay;
+mod quiet;
 mod rules;
 mod schedules;
 mod world;

@@ -466,7 +466,10 @@ fn a_configured_size_is_a_bound_even_in_a_small_cluster() {
 
 /// A node with the neighbours 1 to 4, which the full node 5 has evicted.
 fn evicted_among(members: usize) -> Harness {
-    let mut harness = Harness::new(Config::default());
+    let mut harness = Harness::new(Config {
+        slowdown: 1,
+        ..Config::default()
+    });
     harness.node.handle_cluster_size(harness.now, members);
     harness.fill(1..=5);
     harness.receive(5, disconnect(DisconnectReason::Evicted));

@@ -1,0 +1,71 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! The work of one shuffle period.
+//!
+//! A shuffle, a switch, a probe of a seed and a request for a last free slot each cost a dial.
+//! While nothing changes they gain little, so ever more periods are quiet and omit them. Lost peers
+//! are probed in all periods, because nothing else reports the end of a partition.
+
+use std::time::Duration;
+
+use rand::RngExt;
+
+use crate::{HyParView, Peer};
+
+/// The kind of a shuffle period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Period {
+    /// All routine work runs.
+    Full,
+    /// Routine work uses only the links to neighbours.
+    Quiet,
+}
+
+impl<P: Peer> HyParView<P> {
+    /// Begins the next period.
+    pub(crate) fn tick(&mut self, now: Duration) {
+        if let Some(lost_config) = &self.config.lost_peers {
+            self.component_tracker.tick(lost_config.stale_after);
+            self.lost.expire(now, lost_config.keep);
+        }
+        self.merge_pause = self.merge_pause.saturating_sub(1);
+        if self.active.is_empty() || self.component_tracker.is_overdue() {
+            self.restore_pace(now);
+        }
+        self.period = self.choose_period(now);
+        if !self.defers_repair() {
+            self.extend_or_restart_pass();
+        }
+        self.shrink(now);
+        match self.period {
+            Period::Full => self.shuffle(),
+            Period::Quiet => self.send_component(),
+        }
+        self.maybe_probe(now);
+        self.search_other_components(now);
+        if self.period == Period::Full {
+            self.maybe_switch(now);
+        }
+    }
+
+    /// Handles a change of the cluster or of the neighbours.
+    pub(crate) fn restore_pace(&mut self, now: Duration) {
+        self.pace.restart(now);
+        if self.period == Period::Quiet {
+            self.period = Period::Full;
+            // The refusals may be many periods old.
+            self.restart_pass();
+        }
+    }
+
+    /// Chooses at random, so that nodes that saw the same change do not dial at the same time.
+    fn choose_period(&mut self, now: Duration) -> Period {
+        let period = self.config.shuffle_period;
+        let interval = self.pace.interval(now, period, self.config.slowdown);
+        if interval == period || self.rng.random_range(Duration::ZERO..interval) < period {
+            Period::Full
+        } else {
+            Period::Quiet
+        }
+    }
+}
