@@ -274,7 +274,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
 
     /// When a record of this age is dropped.
     fn end_of(&self, now: Duration, age: &RecordAge<P>) -> Duration {
-        let lifetime = self.config.record_ttl + self.config.drop_after;
+        let lifetime = self.config.ttl_for(self.len()) + self.config.drop_after;
         now + lifetime.saturating_sub(Duration::from_secs(age.seconds.into()))
     }
 

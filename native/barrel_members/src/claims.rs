@@ -138,6 +138,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         } else {
             ClaimSource::Remote
         };
+        if claim.status == Status::Suspect {
+            self.resume_probing(now);
+        }
+        self.probes.pace.restart(now);
         if claim.status == Status::Left {
             self.depart(now, claim);
         } else {
@@ -244,6 +248,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.exceptions.clear(member);
         self.early.remove(member);
         self.probes.remove(member);
+        self.probes.first.remove(&member);
         if let Some(summary) = summary {
             self.free_name(&summary.name);
         }

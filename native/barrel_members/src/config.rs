@@ -4,6 +4,13 @@
 
 use std::time::Duration;
 
+/// The record TTL grows by its base value for each this many members. By default a cluster then
+/// renews at most one record in six seconds, which costs less than half as much as the keep-alives.
+const MEMBERS_PER_TTL: usize = 200;
+
+/// The limit of that growth, so that the record of a dead member expires within a day by default.
+const MAX_TTL_FACTOR: usize = 24;
+
 /// The settings of one node. All nodes of a cluster should use the same.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -23,6 +30,10 @@ pub struct Config {
     /// Time between two probes by this node. Default 10 s. Each node adds one dial per period,
     /// whatever the cluster size.
     pub probe_period: Duration,
+    /// While no member changes, probes of members that are up become up to this many times rarer.
+    /// 1 keeps the period. With the default of 30, their handshakes cost a tenth as much as the
+    /// keep-alives of five neighbours.
+    pub slowdown: u32,
     /// Minimum time that the helpers of an indirect probe get to dial and answer. The default of
     /// 5 s is an estimate.
     pub answer_wait: Duration,
@@ -39,7 +50,7 @@ pub struct Config {
     /// missed refutation. Default 30 s: the longest sync interval.
     pub remote_suspicion_wait: Duration,
     /// Time to live of this node's record, which is renewed after a third of it. The default of
-    /// one hour is an estimate: 10,000 members then renew eight records per second.
+    /// one hour is an estimate. Large clusters use a multiple, see [`Config::ttl_for`].
     pub record_ttl: Duration,
     /// The TTL of a received record is clamped to this range. The defaults of a minute and a
     /// week are estimates.
@@ -72,6 +83,7 @@ impl Default for Config {
             link_timeout: seconds(10),
             redial_wait: Duration::from_millis(300),
             probe_period: seconds(10),
+            slowdown: 30,
             answer_wait: seconds(5),
             suspect_base: seconds(3),
             suspect_per_doubling: Duration::from_millis(500),
@@ -95,6 +107,13 @@ impl Config {
         let default = Self::default();
         self.max_members = max_members;
         self.max_unpinned = default.max_unpinned + max_members.saturating_sub(default.max_members);
+    }
+
+    /// The TTL of a renewed record in a cluster of `members` nodes. Every node receives every
+    /// renewal, so with a fixed TTL its traffic would grow with the cluster.
+    pub fn ttl_for(&self, members: usize) -> Duration {
+        let factor = members.div_ceil(MEMBERS_PER_TTL).clamp(1, MAX_TTL_FACTOR);
+        self.record_ttl.saturating_mul(factor as u32)
     }
 
     /// The suspect timeout for a cluster of `members` nodes, where recent refutations took at

@@ -61,7 +61,8 @@
 //! 4. Probing finds a member that failed together with all its neighbours. Once per
 //!    `probe_period`, a node dials the next member to which it has no link. If the dial fails,
 //!    two helpers repeat it before the member is suspected. Probing speeds up after each failure,
-//!    because failures are correlated.
+//!    because failures are correlated. While no member changes it slows down: any group of members
+//!    has a link to the others, whose failure restores the pace on all nodes.
 //! 5. A member that returns from a partition receives `unreachable(i, r)` about itself,
 //!    broadcasts `alive(i, r + 1)`, and is shown again everywhere.
 //!
@@ -115,6 +116,7 @@ mod message;
 mod name_conflicts;
 mod partition;
 mod probe_order;
+mod probe_slots;
 mod probe_table;
 mod probing;
 mod queries;

@@ -31,10 +31,12 @@ pub(crate) struct LocalState {
     clash: Option<u64>,
     next_signature_at: Duration,
     renew_at: Duration,
+    /// The TTL of this node's records. It changes only together with `renew_at`.
+    ttl: Duration,
 }
 
 impl LocalState {
-    pub(crate) fn new(incarnation: u64) -> Self {
+    pub(crate) fn new(incarnation: u64, ttl: Duration) -> Self {
         Self {
             incarnation,
             refutation_seq: 0,
@@ -44,6 +46,7 @@ impl LocalState {
             clash: None,
             next_signature_at: Duration::ZERO,
             renew_at: Duration::MAX,
+            ttl,
         }
     }
 
@@ -70,6 +73,11 @@ impl LocalState {
 }
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
+    /// The TTL that the driver must put into each record that it signs.
+    pub fn record_ttl(&self) -> Duration {
+        self.own.ttl
+    }
+
     /// Handles proof, such as a signed record or a log entry, that this node's key was used with
     /// incarnation `theirs`. Unless that is below the current one, starts a higher incarnation.
     /// This recovers from a lost incarnation and reveals a stolen key.
@@ -157,6 +165,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
         if now >= self.own.renew_at {
             self.own.next_signature_at = now + self.config.signature_interval;
+            self.own.ttl = self.config.ttl_for(self.len());
             self.renew_later(now);
             self.push(Output::Refresh);
         }
@@ -218,7 +227,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
 
     /// Schedules the next renewal after a third of the TTL, so that two renewals can be lost.
     pub(crate) fn renew_later(&mut self, now: Duration) {
-        let third = self.jitter(self.config.record_ttl / 3);
+        let third = self.jitter(self.own.ttl / 3);
         self.own.renew_at = now + third;
     }
 }

@@ -101,7 +101,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let mut members = Self {
             me,
             rng: ChaCha8Rng::seed_from_u64(seed),
-            own: LocalState::new(incarnation),
+            own: LocalState::new(incarnation, config.record_ttl),
             directory,
             exceptions: Exceptions::new(),
             departed: Departed::new(),
@@ -146,7 +146,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             name,
             incarnation,
             seq: 0,
-            ttl: self.config.record_ttl,
+            ttl: self.record_ttl(),
             pinned: true,
         };
         self.directory.insert(Entry {

@@ -2,10 +2,11 @@
 
 //! The table of probes in progress: this node's own and those that peers requested.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
+use barrel_base::Pace;
 use rand::{Rng, RngExt};
 
 use crate::config::Config;
@@ -59,6 +60,9 @@ pub(crate) struct Probes<P> {
     pub(crate) slots: u64,
     /// Number of upcoming slots with a shortened period.
     pub(crate) fast_slots: u32,
+    /// Members that are probed before all others, whatever the pace.
+    pub(crate) first: BTreeSet<P>,
+    pub(crate) pace: Pace,
     probe_at: Option<Duration>,
     expire_at: Option<Duration>,
 }
@@ -71,6 +75,8 @@ impl<P> Default for Probes<P> {
             round: Round::default(),
             slots: 0,
             fast_slots: 0,
+            first: BTreeSet::new(),
+            pace: Pace::default(),
             probe_at: None,
             expire_at: None,
         }
@@ -80,6 +86,7 @@ impl<P> Default for Probes<P> {
 impl<P: Copy + Ord + Debug> Probes<P> {
     /// Schedules the first slot at a random time in the period, so that nodes do not synchronise.
     pub(crate) fn start(&mut self, now: Duration, config: &Config, rng: &mut impl Rng) {
+        self.pace.restart(now);
         let part = rng.random_range(0..1_000u32);
         self.probe_at = Some(now + config.probe_period * part / 1_000);
     }

@@ -11,7 +11,6 @@ use rand::RngExt;
 
 use crate::members::Members;
 use crate::message::{ClaimOutcome, Message, Misbehaved, Output, Violation};
-use crate::probe_order::Round;
 use crate::status::{Claim, Status};
 
 /// Number of helpers in an indirect probe (SWIM's k).
@@ -19,17 +18,7 @@ const HELPERS: usize = 2;
 
 /// Maximum number of candidates examined in one search for a member. If none is suitable for a
 /// periodic probe, the next slot continues the search.
-const MAX_CANDIDATES: usize = 64;
-
-/// Every this many slots an unreachable member is also dialled, to rediscover members that the
-/// overlay has forgotten. The value is an estimate.
-const UNREACHABLE_PROBE_INTERVAL: u64 = 4;
-
-/// After a failure, this many slots take a quarter of the period, because failures are correlated.
-/// A member that failed with all its neighbours is then almost surely found within two periods.
-/// At the normal rate, each member is probed once per period on average, and one in twenty is not
-/// probed for three periods.
-const FAST_SLOTS: u32 = 8;
+pub(crate) const MAX_CANDIDATES: usize = 64;
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Reports a working link to `peer`, which also completes any probe of it.
@@ -72,7 +61,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// Whether this node may raise a suspicion of the member.
-    fn can_suspect(&self, member: P) -> bool {
+    pub(crate) fn can_suspect(&self, member: P) -> bool {
         let state = self.state(member);
         let alive = state.is_some_and(|claim| claim.status == Status::Alive);
         alive && member != self.me && !self.own.left
@@ -196,7 +185,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
     }
 
-    fn start_indirect_probe(&mut self, now: Duration, member: P) {
+    pub(crate) fn start_indirect_probe(&mut self, now: Duration, member: P) {
         if !self.can_suspect(member) {
             self.probes.remove(member);
             return;
@@ -243,7 +232,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// A random number below `end`, independent of the platform's word size.
-    fn random_below(&mut self, end: usize) -> usize {
+    pub(crate) fn random_below(&mut self, end: usize) -> usize {
         let end = u32::try_from(end).unwrap_or(u32::MAX).max(1);
         self.rng.random_range(0..end) as usize
     }
@@ -255,81 +244,5 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
                 self.suspect(now, member);
             }
         }
-    }
-
-    /// Runs the next periodic probe if it is due.
-    pub(crate) fn run_probe_slot(&mut self, now: Duration) {
-        if self.own.left || self.probes.probe_at().is_none_or(|at| now < at) {
-            return;
-        }
-        self.probes.slots += 1;
-        if let Some(member) = self.next_probe_target()
-            && self.probes.start_dial(now, member)
-        {
-            self.stats.probes += 1;
-            self.push(Output::Probe(member));
-        }
-        if self.probes.slots.is_multiple_of(UNREACHABLE_PROBE_INTERVAL)
-            && let Some(member) = self.random_unreachable()
-        {
-            self.push(Output::Probe(member));
-        }
-        self.schedule_next_slot(now);
-    }
-
-    fn schedule_next_slot(&mut self, now: Duration) {
-        let mut period = self.config.probe_period;
-        if self.probes.fast_slots > 0 {
-            self.probes.fast_slots -= 1;
-            period /= 4;
-        }
-        let period = self.jitter(period);
-        self.probes.probe_by(now + period);
-    }
-
-    /// Speeds up probing after a failure, because other members may have failed too.
-    pub(crate) fn speed_up_probing(&mut self, now: Duration) {
-        if self.own.left {
-            return;
-        }
-        let idle = self.probes.fast_slots == 0;
-        self.probes.fast_slots = FAST_SLOTS;
-        if idle {
-            let part = self.rng.random_range(0..1_000u32);
-            let soon = now + self.config.probe_period / 4 * part / 1_000;
-            let at = self.probes.probe_at().map_or(soon, |at| at.min(soon));
-            self.probes.probe_by(at);
-        }
-    }
-
-    /// The next member in probe order that is up and has no link. A link makes a probe needless.
-    fn next_probe_target(&mut self) -> Option<P> {
-        let members = self.len();
-        for _ in 0..MAX_CANDIDATES {
-            let Some(index) = self.probes.round.next(members) else {
-                self.probes.round = Round::new(members, self.rng.random());
-                continue;
-            };
-            let member = self.directory.nth(index)?.member;
-            let unlinked = member != self.me && !self.linked.contains(&member);
-            if unlinked && self.is_up(member) {
-                return Some(member);
-            }
-        }
-        None
-    }
-
-    fn random_unreachable(&mut self) -> Option<P> {
-        if self.exceptions.unreachable() == 0 {
-            return None;
-        }
-        for _ in 0..MAX_CANDIDATES {
-            let at = self.random_below(self.exceptions.len());
-            let claim = self.exceptions.nth(at)?;
-            if claim.status == Status::Unreachable && !self.linked.contains(&claim.member) {
-                return Some(claim.member);
-            }
-        }
-        None
     }
 }

@@ -28,6 +28,7 @@ mod usage;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use barrel_base::RateLimiter;
 use barrel_hyparview::HyParView;
@@ -152,7 +153,7 @@ impl Node {
         saved: Option<Saved>,
     ) -> Self {
         room::set_limits(&mut config);
-        let record = sign(&identity, 0, &config, &*keys);
+        let record = sign(&identity, 0, config.members.record_ttl, &config, &*keys);
         let me = record.id();
         let saved = saved.unwrap_or_default();
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -452,7 +453,8 @@ impl Node {
     fn renew_record(&mut self, now: Now) {
         let seq = self.record.claims().seq + 1;
         self.identity.incarnation = self.members.incarnation();
-        self.record = sign(&self.identity, seq, &self.config, &*self.keys);
+        let ttl = self.members.record_ttl();
+        self.record = sign(&self.identity, seq, ttl, &self.config, &*self.keys);
         let stamp = self.clock.now(now.wall_ms);
         self.stores.publish(&self.record, stamp);
         self.commit(now);
@@ -490,14 +492,14 @@ impl Node {
     }
 }
 
-fn sign(identity: &Identity, seq: u64, config: &Config, keys: &dyn Keys) -> Record {
+fn sign(identity: &Identity, seq: u64, ttl: Duration, config: &Config, keys: &dyn Keys) -> Record {
     let claims = RecordClaims {
         key: identity.key,
         name: identity.name.clone(),
         addresses: identity.addresses.clone(),
         incarnation: identity.incarnation,
         seq,
-        ttl: config.members.record_ttl,
+        ttl,
         versions: config.dialect.versions,
         vouchers: keys.vouchers(),
     };

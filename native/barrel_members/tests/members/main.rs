@@ -10,4 +10,5 @@ mod liveness;
 mod names;
 mod net;
 mod node;
+mod quiet;
 mod schedules;

@@ -85,6 +85,9 @@ impl Node {
             OverlayOutput::Down { peer, reason } => {
                 self.links.release(now.mono, peer);
                 self.tree.handle_neighbor_down(now.mono, peer);
+                if reason == barrel_hyparview::DownReason::LinkClosed {
+                    self.members.probe_next(peer);
+                }
                 let name = self.name(peer);
                 self.emit(Event::PeerDown { peer, name, reason });
             }

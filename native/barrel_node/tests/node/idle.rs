@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::net::Net;
-use barrel_node::{Config, NodeId};
+use barrel_node::{Config, LinkDown, NodeId};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -87,4 +87,24 @@ fn a_node_that_has_left_keeps_no_link() {
     net.act(ids[4], |node| node.leave(now));
     net.run(MINUTE);
     assert_eq!(net.links_of(ids[4]), 0);
+}
+
+/// No link fails, so only a probe can find such a node.
+#[test]
+fn a_node_that_closes_its_links_and_stops_is_found_in_a_quiet_cluster() {
+    let mut net = Net::default();
+    let mut ids = net.cluster(40, &Config::default());
+    for _ in 0..3 {
+        net.run(10 * MINUTE);
+        let (stopped, now) = (ids.remove(1), net.now);
+        let link_from = |id: &NodeId| Some((*id, net.link_between(*id, stopped)?));
+        let links: Vec<_> = ids.iter().filter_map(link_from).collect();
+        for (peer, link) in links {
+            let node = net.nodes.get_mut(&peer).expect("a node of this net");
+            node.handle_link_down(now, link, LinkDown::Closed);
+        }
+        net.kill(stopped);
+        net.run(Duration::from_secs(21));
+        assert!(ids.iter().all(|id| !net.nodes[id].members().is_up(stopped)));
+    }
 }

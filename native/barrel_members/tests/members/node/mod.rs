@@ -80,8 +80,15 @@ impl TestNode {
         events(self.outputs())
     }
 
-    /// Advances by `time`, handling each timeout. Returns the outputs, except probes.
+    /// Like [`Self::advance`], without the probes.
     pub(crate) fn wait(&mut self, time: Duration) -> Vec<Output<u32>> {
+        let mut emitted = self.advance(time);
+        emitted.retain(|output| !matches!(output, Output::Probe(_)));
+        emitted
+    }
+
+    /// Advances by `time`, handling each timeout. Returns the outputs.
+    pub(crate) fn advance(&mut self, time: Duration) -> Vec<Output<u32>> {
         let end = self.now + time;
         let mut emitted = self.outputs();
         while let Some(at) = self.members.poll_timeout().filter(|&at| at <= end) {
@@ -91,7 +98,6 @@ impl TestNode {
             emitted.extend(self.outputs());
         }
         self.now = end;
-        emitted.retain(|output| !matches!(output, Output::Probe(_)));
         emitted
     }
 
