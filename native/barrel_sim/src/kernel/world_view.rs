@@ -58,6 +58,12 @@ impl<M: Machine> World<M> {
         &self.nodes[node as usize].counts
     }
 
+    /// The links of a node that are opening or up.
+    #[must_use]
+    pub fn open_links(&self, node: NodeNo) -> usize {
+        self.nodes[node as usize].links.len()
+    }
+
     /// Sets the counts of all nodes to zero.
     pub fn reset_counts(&mut self) {
         for slot in &mut self.nodes {

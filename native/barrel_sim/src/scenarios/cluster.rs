@@ -29,6 +29,13 @@ pub(super) fn grown(nodes: u32, seed: u64) -> World<SimNode> {
 /// Like [`grown`], in a network in which node 0 is open. A node joins through node 0 if it can
 /// dial no other one.
 pub(super) fn grown_in(reach: Reach, nodes: u32, seed: u64) -> World<SimNode> {
+    let mut world = joined_in(reach, nodes, seed);
+    run(&mut world, SETTLE);
+    world
+}
+
+/// Like [`grown_in`], right after the last join.
+pub(super) fn joined_in(reach: Reach, nodes: u32, seed: u64) -> World<SimNode> {
     let mut world = World::new(Config {
         reach: reach.clone(),
         idle_timeout: config(Profile::Shipped).members.link_timeout,
@@ -44,7 +51,6 @@ pub(super) fn grown_in(reach: Reach, nodes: u32, seed: u64) -> World<SimNode> {
         }
         run(&mut world, BETWEEN_JOINS);
     }
-    run(&mut world, SETTLE);
     world
 }
 

@@ -57,6 +57,30 @@ pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
             }],
         });
     }
+    findings.append(after_quiet_hour(plan, worlds));
+    findings
+}
+
+/// The same limits hold after shuffles have been rare for an hour.
+fn after_quiet_hour<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
+    let mut findings = Findings::default();
+    let mut world = worlds.settled(plan, Profile::Shipped);
+    base::run(&mut world, Duration::from_secs(3600));
+    for number in 0..WARM_UP {
+        broadcast(&mut world, 0, number, WATCH);
+    }
+    for percent in FEWER_PERCENTS {
+        kill(
+            world.clone(),
+            plan,
+            Profile::Shipped,
+            percent,
+            &mut findings,
+        );
+    }
+    for figure in &mut findings.figures {
+        figure.what.insert_str(0, "after a quiet hour, ");
+    }
     findings
 }
 

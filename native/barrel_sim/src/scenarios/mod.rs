@@ -14,11 +14,13 @@ mod detection;
 mod determinism;
 mod failures;
 mod history;
+mod idle;
 mod limits;
 mod members;
 mod memory;
 mod overlay;
 mod partition;
+mod quiet_faults;
 mod reach;
 mod registry;
 mod resets;
@@ -156,6 +158,26 @@ pub const ALL: &[Scenario] = &[
         besides: 500,
         whole: failures::run::<SimNode>,
         bare: Some(failures::run::<Overlay>),
+    },
+    Scenario {
+        name: "idle",
+        rows: &["Q1", "Q2"],
+        nodes: 1000,
+        further: 200,
+        reduced: 30,
+        besides: 0,
+        whole: |plan, _| idle::run(plan),
+        bare: None,
+    },
+    Scenario {
+        name: "quiet-faults",
+        rows: &["Q3"],
+        nodes: 30,
+        further: 12,
+        reduced: 12,
+        besides: 0,
+        whole: |plan, _| quiet_faults::run(plan),
+        bare: None,
     },
     Scenario {
         name: "overlay",
