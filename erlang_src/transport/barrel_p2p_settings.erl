@@ -128,9 +128,13 @@ needs(Key) ->
         false -> application
     end.
 
-%% Setting `active_size' has an effect even if the value is the default.
 snapshot(Keys) ->
-    maps:map(fun(Key, Value) -> {Value, Key =:= active_size andalso barrel_p2p_config:configured(Key)} end, values(Keys)).
+    maps:map(fun(Key, Value) -> {Value, is_fixed(Key)} end, values(Keys)).
+
+%% Setting one of these keys has an effect even if the value is the default: it no longer adapts.
+is_fixed(Key) ->
+    Adaptive = [active_size, shuffle_period, probe_period_ms],
+    lists:member(Key, Adaptive) andalso barrel_p2p_config:configured(Key).
 
 values(Keys) ->
     maps:from_list([{Key, barrel_p2p_config:get(Key)} || Key <- Keys]).
@@ -151,6 +155,8 @@ gossip_options(Kind) ->
     with_rust_names(maps:map(fun(Key, Value) -> gossip_value(Key, Value, Kind) end, values(barrel_p2p_config:keys(gossip)))).
 
 gossip_value(active_size, Size, _Kind) -> if_configured(active_size, max(?MIN_ACTIVE_SIZE, Size));
+gossip_value(shuffle_period, Ms, _Kind) -> if_configured(shuffle_period, Ms);
+gossip_value(probe_period_ms, Ms, _Kind) -> if_configured(probe_period_ms, Ms);
 gossip_value(barrel_p2p_map_data_dir, _Dir, standalone) -> barrel_p2p_config:standalone_map_dir();
 gossip_value(_Key, Value, _Kind) -> Value.
 

@@ -39,6 +39,20 @@ rust_decodes_every_option_test() ->
     ?assertEqual([], maps:values(barrel_p2p_config:column(rust)) -- (maps:keys(Endpoint) ++ maps:keys(Gossip))),
     ?assertEqual([], barrel_p2p_config:keys(gossip) -- maps:keys(barrel_p2p_config:column(rust))).
 
+only_a_period_that_is_set_reaches_rust_test_() ->
+    [
+        fun() ->
+            ?assertMatch(#{Option := undefined}, barrel_p2p_settings:gossip_options(member)),
+            ok = application:set_env(barrel_p2p, Key, 10000),
+            try
+                ?assertMatch(#{Option := 10000}, barrel_p2p_settings:gossip_options(member))
+            after
+                application:unset_env(barrel_p2p, Key)
+            end
+        end
+     || {Key, Option} <- [{shuffle_period, shuffle_period_ms}, {probe_period_ms, probe_period_ms}]
+    ].
+
 the_rate_and_the_address_of_via_are_converted_for_rust_test() ->
     Settings = barrel_p2p_settings:read(#{name => m, host => "localhost", mode => member}),
     ?assertMatch(#{tcp_port := undefined, relay := true, relay_rate := undefined, via := undefined}, barrel_p2p_settings:options(Settings)),

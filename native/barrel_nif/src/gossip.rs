@@ -73,6 +73,14 @@ impl GossipHooks for GossipBridge {
     }
 }
 
+/// A period that the user has set, which keeps its pace in a quiet cluster.
+fn fixed_period(opts: Term<'_>, key: Atom) -> NifResult<Option<Duration>> {
+    if atoms::undefined() == opts.map_get(key)? {
+        return Ok(None);
+    }
+    millis(opts, key).map(Some)
+}
+
 /// Decodes the gossip node's settings from the options of `gossip_start/2`.
 fn decode_config(opts: Term<'_>) -> NifResult<barrel_node::Config> {
     let mut config = barrel_node::Config::default();
@@ -82,12 +90,18 @@ fn decode_config(opts: Term<'_>) -> NifResult<barrel_node::Config> {
     config.overlay.passive_size = field(opts, atoms::passive_size())?;
     config.overlay.arwl = field(opts, atoms::arwl())?;
     config.overlay.prwl = field(opts, atoms::prwl())?;
-    config.overlay.shuffle_period = millis(opts, atoms::shuffle_period_ms())?;
+    if let Some(period) = fixed_period(opts, atoms::shuffle_period_ms())? {
+        config.overlay.shuffle_period = period;
+        config.overlay.slowdown = 1;
+    }
     // A shuffle holds the sender, up to three neighbours, and the rest from the passive view.
     let shuffle: usize = field(opts, atoms::shuffle_length())?;
     config.overlay.shuffle_active = shuffle.saturating_sub(1).min(3);
     config.overlay.shuffle_passive = shuffle.saturating_sub(4);
-    config.members.probe_period = millis(opts, atoms::probe_period_ms())?;
+    if let Some(period) = fixed_period(opts, atoms::probe_period_ms())? {
+        config.members.probe_period = period;
+        config.members.slowdown = 1;
+    }
     config.members.suspect_base = millis(opts, atoms::suspect_timeout_ms())?;
     config.members.link_timeout = millis(opts, atoms::idle_timeout_ms())?;
     config
