@@ -27,6 +27,10 @@ const CHECK: Duration = Duration::from_secs(1);
 /// Consecutive syncs without a result before the join fails. Each waits 10 s for an answer.
 const MAX_RESTARTS: u8 = 3;
 
+/// Lost links before the join fails. A healthy contact replaces its link when dials cross, and with
+/// each dial to a former key of this node. A dead contact fails the next dial.
+const MAX_LOSSES: u8 = 8;
+
 /// The most concurrent exchanges. Beyond it the oldest is not reported, but its sync goes on.
 const MAX_OPEN: usize = 64;
 
@@ -58,8 +62,8 @@ struct Exchange {
     has_services: bool,
     /// Sync rounds of the current store.
     rounds: u8,
-    /// The link was lost once, and the contact was dialled again.
-    was_lost: bool,
+    /// How often the link was lost.
+    losses: u8,
     /// Syncs that the timer has started since the last result.
     restarts: u8,
     check_at: Duration,
@@ -96,7 +100,7 @@ impl Exchanges {
     /// `has_members`: this node keeps no directory, and needs only the services.
     pub(crate) fn begin(&mut self, now: Now, contact: Bytes, peer: NodeId, has_members: bool) {
         let before = self.take(&contact);
-        let (was_lost, restarts) = before.map_or((false, 0), |old| (old.was_lost, old.restarts));
+        let (losses, restarts) = before.map_or((0, 0), |old| (old.losses, old.restarts));
         if self.0.len() >= MAX_OPEN {
             self.0.remove(0);
         }
@@ -106,7 +110,7 @@ impl Exchanges {
             has_members,
             has_services: false,
             rounds: 0,
-            was_lost,
+            losses,
             restarts,
             check_at: now.mono + CHECK,
         });
@@ -195,11 +199,12 @@ impl Exchanges {
         }
     }
 
-    /// Dials the contact again, once, after its link is lost: the link may only have been replaced.
+    /// Dials the contact again after its link is lost: the link may only have been replaced.
     pub(crate) fn handle_link_down(&mut self, peer: NodeId) -> Option<ExchangeOutput> {
         let exchange = self.find(peer)?;
         let contact = exchange.contact.clone();
-        if std::mem::replace(&mut exchange.was_lost, true) {
+        exchange.losses += 1;
+        if exchange.losses >= MAX_LOSSES {
             Some(self.fail(contact))
         } else {
             Some(ExchangeOutput::Dial(contact))

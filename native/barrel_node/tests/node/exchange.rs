@@ -127,3 +127,24 @@ fn a_join_fails_when_the_contact_keeps_its_link_and_never_answers() {
     net.run(seconds(40));
     assert!(net.count(node, |event| matches!(event, Event::JoinFailed(_))) > 0);
 }
+
+#[test]
+fn a_join_survives_a_few_lost_links_and_fails_after_many() {
+    for (losses, failures) in [(3, 0), (7, 0), (8, 1)] {
+        let mut net = Net::default();
+        let [contact, late] = [1, 2].map(|number| net.start(number, Config::default()));
+        net.not_reading.insert(contact);
+        net.join(late, contact);
+        for _ in 0..losses {
+            net.fail_links(|_, _| true);
+        }
+        net.resume_reading(contact);
+        net.run(seconds(3));
+        let failed = net.count(late, |event| matches!(event, Event::JoinFailed(_)));
+        assert_eq!(failed, failures, "{losses} losses");
+        assert_eq!(
+            known_when_joined(&net, late, contact).is_some(),
+            failures == 0
+        );
+    }
+}
