@@ -27,18 +27,23 @@
 //! [`Syncs`] owns the state of all syncs, borrows the rest as a [`Context`], and returns
 //! [`SyncOutput`]s. `sync/schedule.rs` starts rounds, `sync/handler.rs` handles their messages, and
 //! `sync/rounds.rs` has their state. `sync/backlog.rs` catches up peers whose send queue was full.
+//! `sync/periodic.rs` chooses the partners of each period, and `sync/digest.rs` saves their rounds
+//! while all stores are equal.
 //! `sync/divergence.rs` handles replicas of a map that a sync has left different.
 //! `sync/goal.rs` syncs a map on request, and `sync/sources.rs` decides when a first sync has ended.
 
 mod backlog;
 mod comparison;
+mod digest;
 mod divergence;
 mod goal;
 mod handler;
 mod oversized;
+mod periodic;
 mod rounds;
 mod schedule;
 mod sources;
+mod sparse;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -61,8 +66,10 @@ use crate::wire::Piece;
 use crate::{NodeId, Now};
 use divergence::Divergences;
 use goal::Partners;
+use periodic::RandomMembers;
 use rounds::Rounds;
 use schedule::Schedule;
+use sparse::SparseMaps;
 
 pub(crate) use backlog::Backlog;
 pub use goal::{Goal, Progress};
@@ -72,6 +79,10 @@ pub(crate) use rounds::{MAX_SERVED, MAX_SERVED_RANGES};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Syncs {
     schedule: Schedule,
+    sparse: SparseMaps,
+    random_members: RandomMembers,
+    /// The peers whose stores are compared when their greeting has arrived.
+    ungreeted: BTreeSet<NodeId>,
     rounds: Rounds,
     backlog: Backlog,
     divergences: Divergences,
@@ -108,6 +119,8 @@ pub(crate) struct Context<'a> {
 pub(crate) enum SyncOutput {
     /// Queue a frame, and dial the peer if there is no link.
     Send(NodeId, Class, Bytes),
+    /// Open a link to a peer.
+    Dial(NodeId),
     /// [`Syncs::next_chunk`] has frames for this peer.
     ChunksReady(NodeId),
     /// Verify and apply a requested piece, then call [`Syncs::handle_applied`].
@@ -175,6 +188,7 @@ impl Syncs {
         self.backlog.drop_topic(map);
         self.divergences.drop_map(map);
         self.sources.remove(&map);
+        self.sparse.drop_map(map);
         self.synced_at.remove(&map);
     }
 
@@ -185,6 +199,8 @@ impl Syncs {
         self.divergences = Divergences::default();
         self.partners = Partners::default();
         self.sources.clear();
+        self.sparse = SparseMaps::default();
+        self.ungreeted.clear();
         self.initial_sync_done = false;
         self.services_complete = false;
     }
@@ -236,6 +252,12 @@ impl Context<'_> {
 
     fn map(&self, map: Topic) -> Option<&LwwMap> {
         self.stores.maps.get(&map)
+    }
+
+    fn set_time(&mut self, topic: Topic) {
+        if let Some(store) = self.stores.maps.get_mut(&topic) {
+            store.set_time(self.now, self.clock);
+        }
     }
 
     fn root(&self, topic: Topic) -> Option<u128> {

@@ -15,6 +15,7 @@
 //! kind 64..=74  sync           wire/sync.rs
 //! kind 80..=81  copies         wire/copies.rs
 //! kind 82       latest: the greatest timestamp of the sender's clock, hlc u64
+//! kind 83       digest of all shared stores, with FEATURE_DIGEST: answer u8, digest u128
 //! kind 128..    optional: ignored if unknown
 //!
 //! 128 clock     the receiver's clock is ahead of the sender's, by ms varint
@@ -76,8 +77,11 @@ pub const VERSIONS: (u16, u16) = (1, VERSION_3);
 /// The first version with pages of logs, ages, confirmed copies and [`Frame::Latest`].
 pub(crate) const VERSION_3: u16 = 3;
 
-/// Features this code knows; none yet.
-pub const FEATURES: u64 = 0;
+/// The feature bit of [`Frame::Digest`].
+pub(crate) const FEATURE_DIGEST: u64 = 1;
+
+/// The features that this code knows.
+pub const FEATURES: u64 = FEATURE_DIGEST;
 
 /// The largest body of a broadcast.
 pub const MAX_BODY: usize = 1 << 20;
@@ -115,6 +119,11 @@ pub(crate) enum Frame {
     Members(barrel_members::Message<NodeId>),
     Ages(Vec<barrel_members::RecordAge<NodeId>>),
     Sync(SyncMessage),
+    /// A hash of the roots of all stores that both ends keep.
+    Digest {
+        answer: bool,
+        digest: u128,
+    },
     Copies(CopiesMessage),
     /// The greatest timestamp that the sender has issued or accepted.
     Latest(Hlc),
@@ -146,6 +155,9 @@ pub(crate) fn encode(frame: &Frame) -> Bytes {
         Frame::Ages(ages) => members::write_ages(&mut out, ages),
         Frame::Sync(msg) => sync::write(&mut out, msg),
         Frame::Copies(msg) => copies::write(&mut out, msg),
+        Frame::Digest { answer, digest } => {
+            out.u8(83).bool(*answer).u128(*digest);
+        }
         Frame::Latest(stamp) => {
             out.u8(82).u64(stamp.to_u64());
         }
@@ -183,6 +195,10 @@ pub(crate) fn decode(bytes: Bytes) -> Read<Frame> {
         kind if sync::KINDS.contains(&kind) => Frame::Sync(sync::read(kind, &mut from)?),
         kind if copies::KINDS.contains(&kind) => Frame::Copies(copies::read(kind, &mut from)?),
         82 => Frame::Latest(Hlc::from_u64(from.u64()?)),
+        83 => Frame::Digest {
+            answer: from.bool()?,
+            digest: from.u128()?,
+        },
         128 => Frame::Clock {
             ahead_ms: from.varint()?,
         },
@@ -314,6 +330,11 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_digest_round_trips(answer: bool, digest: u128) {
+            assert_frame_round_trips(&Frame::Digest { answer, digest });
+        }
+
         #[test]
         fn a_clock_frame_round_trips(ahead_ms in any::<u64>()) {
             assert_frame_round_trips(&Frame::Clock { ahead_ms });

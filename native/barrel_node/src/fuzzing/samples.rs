@@ -76,6 +76,7 @@ fn frames() -> Vec<Frame> {
     };
     let ends = Frame::Ends("192.0.2.1:9100".into(), "192.0.2.2:9100".into());
     let mut frames = vec![Frame::Greeting(greeting), clock, ends, Frame::Optional];
+    frames.extend([false, true].map(|answer| Frame::Digest { answer, digest: 7 }));
     frames.extend(overlay().into_iter().map(|msg| {
         let records = vec![record_of(Peer::Outsider).bytes().clone()];
         Frame::Overlay { msg, records }

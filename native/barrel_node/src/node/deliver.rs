@@ -208,6 +208,9 @@ impl Node {
         if topic == Topic::REGISTRY {
             room::limit_hidden_names(&mut self.stores.registry, self.config.max_names);
         }
+        if applied == Ok(true) {
+            self.with_syncs(now, |syncs, cx| syncs.handle_write(cx, topic));
+        }
         if self.stores.registry.refused_deltas() > refused {
             self.report_refusal(now, Refusal::RemoteNames);
         }

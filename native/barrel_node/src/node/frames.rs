@@ -30,7 +30,8 @@ impl Node {
                 self.on_overlay_message(now, peer, link, msg, records)
             }
             // The frame was in flight when this node left.
-            Frame::Tree(_) | Frame::Members(_) | Frame::Sync(_) if self.members.has_left() => {}
+            Frame::Tree(_) | Frame::Members(_) | Frame::Sync(_) | Frame::Digest { .. }
+                if self.members.has_left() => {}
             Frame::Tree(msg) => {
                 // The sender is not a neighbour, or has not seen this node's disconnect yet.
                 if !self.overlay.is_active(peer) {
@@ -61,6 +62,11 @@ impl Node {
                 }
             }
             Frame::Sync(msg) => self.on_sync_message(now, peer, msg),
+            Frame::Digest { answer, digest } => {
+                self.with_syncs(now, |syncs, cx| {
+                    syncs.handle_digest(cx, peer, answer, digest)
+                });
+            }
             Frame::Copies(msg) => self.on_copies_message(now, peer, msg),
             Frame::Latest(stamp) => self.on_latest_stamp(now, stamp),
             Frame::Clock { ahead_ms } => self.on_wrong_clock(peer, ahead_ms),
@@ -123,6 +129,7 @@ impl Node {
             up.features = greeting.features & self.config.dialect.features;
         }
         self.copies.handle_greeting(now.mono);
+        self.with_syncs(now, |syncs, cx| syncs.handle_greeting(cx, peer));
     }
 
     /// Reports at most once per link, because the peer's clock may be the wrong one.

@@ -112,6 +112,7 @@ impl Node {
 
     pub(super) fn broadcast_deltas(&mut self, now: Now) {
         while let Some((topic, piece)) = self.stores.poll_delta() {
+            self.with_syncs(now, |syncs, cx| syncs.handle_write(cx, topic));
             if let Some(id) = piece_id(topic, &piece) {
                 self.tree
                     .broadcast(now.mono, id, wire::encode_piece(&piece));

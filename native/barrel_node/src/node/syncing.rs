@@ -25,7 +25,8 @@ impl Node {
         progress
     }
 
-    /// For each store, the time since it was last found equal to a peer's.
+    /// For each store, the time since it was last found equal to a peer's. For a map that only
+    /// some members keep, the time in which no sync was due does not count.
     pub fn sync_lags(&self, now: Now) -> impl Iterator<Item = (Topic, Duration)> {
         let synced_at = self.syncs.synced_at().iter();
         synced_at.map(move |(topic, at)| (*topic, now.mono.saturating_sub(*at)))
@@ -93,6 +94,7 @@ impl Node {
     fn on_syncs(&mut self, now: Now, output: SyncOutput) {
         match output {
             SyncOutput::Send(peer, class, frame) => self.send_bytes(now, peer, class, frame),
+            SyncOutput::Dial(peer) => self.probe(now, peer),
             SyncOutput::ChunksReady(peer) => {
                 if let Some(link) = self.links.mark_ready(peer) {
                     self.outputs.push_back(Output::Ready(link));

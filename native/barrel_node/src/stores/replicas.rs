@@ -5,8 +5,6 @@
 use std::collections::BTreeMap;
 
 use barrel_ormap::{Hlc, Pair};
-use rand::Rng;
-use rand::seq::IteratorRandom;
 
 use crate::NodeId;
 use crate::event::Event;
@@ -99,11 +97,6 @@ impl Replicas {
     pub(crate) fn sources(&self, map: Topic, node: NodeId) -> Sources {
         let announced = self.by_map.get(&map).and_then(|all| all.get(&node));
         announced.map_or_else(Sources::default, |(_, sources)| sources.clone())
-    }
-
-    /// Chooses a random sync partner for a map.
-    pub(crate) fn partner(&self, map: Topic, me: NodeId, rng: &mut impl Rng) -> Option<NodeId> {
-        self.of(map).filter(|replica| *replica != me).choose(rng)
     }
 }
 

@@ -146,6 +146,14 @@ impl Divergences {
         }
     }
 
+    /// The replicas in which successive rounds have found the same difference.
+    pub(super) fn repeated(&self, map: Topic) -> impl Iterator<Item = NodeId> {
+        let replicas = self.0.get(&map).into_iter().flatten();
+        replicas
+            .filter(|(_, one)| one.rounds > 1)
+            .map(|(peer, _)| *peer)
+    }
+
     /// Forgets a map that is closed.
     pub(crate) fn drop_map(&mut self, map: Topic) {
         self.0.remove(&map);

@@ -19,9 +19,7 @@ use crate::wire::{self, Frame, MAX_CLAIMS, MAX_SUMMARIES, Piece, SyncMessage};
 
 impl Syncs {
     pub(crate) fn handle_message(&mut self, cx: &mut Context, peer: NodeId, msg: SyncMessage) {
-        if let Some(store) = cx.stores.maps.get_mut(&msg.topic()) {
-            store.set_time(cx.now, cx.clock);
-        }
+        cx.set_time(msg.topic());
         match msg {
             SyncMessage::Root { topic, root } => {
                 self.on_root(cx, peer, topic, root);
@@ -118,7 +116,13 @@ impl Syncs {
         let is_compared = self.check_divergence(cx, peer, topic);
         let is_bulk = self.rounds.is_bulk(peer, topic);
         let is_new = self.rounds.end(peer, topic);
+        self.sparse.handle_synced(topic, peer);
         if is_new {
+            self.sparse.handle_write(cx, topic);
+            if topic == Topic::DIRECTORY && !cx.overlay.is_active(peer) {
+                // No neighbour has brought these records, so the overlay may be split.
+                self.random_members.restart();
+            }
             self.start_sync(cx, peer, topic);
             if is_bulk {
                 self.rounds.mark_continued(peer, topic);
@@ -132,7 +136,8 @@ impl Syncs {
         self.report_round_end(peer, topic, is_new);
     }
 
-    fn on_equal_root(&mut self, cx: &mut Context, peer: NodeId, topic: Topic) {
+    pub(super) fn on_equal_root(&mut self, cx: &mut Context, peer: NodeId, topic: Topic) {
+        self.sparse.handle_synced(topic, peer);
         cx.stores.on_equal_root(topic, peer);
         self.divergences.remove(topic, peer);
         self.finish_source(cx, topic, peer);

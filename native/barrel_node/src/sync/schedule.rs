@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Decides when to sync, and with which peer.
+//! Starts syncs: with new neighbours and replicas, after a loss, and when the period ends.
 
 use std::time::Duration;
 
-use barrel_ormap::LwwMap;
 use rand::seq::IteratorRandom;
 use rand::{Rng, RngExt};
 
@@ -18,10 +17,6 @@ use crate::{NodeId, Now};
 /// The delay before a hole in a log is repaired by a sync. Longer than the tree's own repair,
 /// whose first timeout is at most a second.
 const REPAIR_DELAY: Duration = Duration::from_secs(2);
-
-/// One periodic sync in this many uses a random member instead of a neighbour, so that distant
-/// parts of the overlay converge without many hops.
-const RANDOM_PARTNER_ODDS: u32 = 4;
 
 /// Concurrent first syncs of a map. One would be enough, but that replica may not answer.
 const MAX_FIRST_SYNCS: usize = 3;
@@ -61,6 +56,7 @@ impl Syncs {
             self.schedule.repair_at,
             self.catch_up_at(links),
             self.divergences.retry_at(),
+            self.sparse.poll_timeout(),
         ];
         others
             .into_iter()
@@ -71,6 +67,7 @@ impl Syncs {
     /// Syncs with a newly announced replica if the map has not been synced yet, as happens when
     /// it was opened before the join.
     pub(crate) fn handle_new_replica(&mut self, cx: &mut Context, map: Topic, replica: NodeId) {
+        self.sparse.handle_new_replica(cx.now.mono, map);
         let should_sync =
             cx.stores.unsynced.contains(&map) && self.rounds.count_for(map) < MAX_FIRST_SYNCS;
         if should_sync && replica != cx.me {
@@ -127,12 +124,12 @@ impl Syncs {
             self.rounds.expire(cx.now.mono);
             self.divergences.retain_replicas(&cx.stores.replicas);
             self.partners.retain_members(cx.members);
-            if let Some(peer) = Self::partner(cx) {
-                self.sync_all(cx, peer);
-            }
-            for map in cx.stores.maps.keys().copied().collect::<Vec<_>>() {
-                self.sync_with_replica(cx, map);
-            }
+            self.ungreeted
+                .retain(|peer| cx.links.is_up(*peer) || cx.links.is_dialled(*peer));
+            self.start_periodic_syncs(cx);
+        }
+        for peer in self.sparse.take_checks(cx) {
+            self.compare_stores(cx, peer);
         }
         if self.schedule.repair_at.is_some_and(|at| at <= cx.now.mono) {
             self.schedule.repair_at = None;
@@ -140,7 +137,7 @@ impl Syncs {
                 self.sync_all(cx, peer);
             }
             for map in cx.stores.take_incomplete() {
-                self.sync_with_replica(cx, map);
+                self.repair_map(cx, map);
             }
             if cx.stores.has_holes() {
                 // Back off, because the hole may be permanent.
@@ -152,34 +149,15 @@ impl Syncs {
         }
     }
 
-    /// Syncs a map with a random replica, and with one that it has only partly caught up with.
-    fn sync_with_replica(&mut self, cx: &mut Context, map: Topic) {
-        let me = cx.me;
-        if let Some(replica) = cx.stores.replicas.partner(map, me, cx.rng) {
-            self.start_sync(cx, replica, map);
+    /// Syncs a map that lacks operations with a random replica, and with an unfinished one.
+    fn repair_map(&mut self, cx: &mut Context, map: Topic) {
+        let may_dial = cx.is_sparse(map);
+        let mut replicas: Vec<_> = cx.stores.replicas.of(map).collect();
+        replicas.retain(|peer| *peer != cx.me && (may_dial || cx.has_lasting_link(*peer)));
+        let replica = replicas.into_iter().choose(cx.rng);
+        for peer in replica.into_iter().chain(self.choose_unfinished(cx, map)) {
+            self.start_sync(cx, peer, map);
         }
-        let store = cx.stores.maps.get(&map).into_iter();
-        let unfinished = store.flat_map(LwwMap::unfinished_peers);
-        let unfinished: Vec<_> = unfinished
-            .filter(|peer| cx.stores.is_shared_with(map, *peer))
-            .collect();
-        if let Some(replica) = unfinished.into_iter().choose(cx.rng) {
-            self.start_sync(cx, replica, map);
-        }
-    }
-
-    fn partner(cx: &mut Context) -> Option<NodeId> {
-        if cx.rng.random_range(0..RANDOM_PARTNER_ODDS) == 0 {
-            let others = cx
-                .members
-                .iter()
-                .map(|(id, _)| id)
-                .filter(|id| *id != cx.me);
-            if let Some(member) = others.choose(cx.rng) {
-                return Some(member);
-            }
-        }
-        cx.overlay.active().choose(cx.rng)
     }
 
     pub(crate) fn sync_all(&mut self, cx: &mut Context, peer: NodeId) {

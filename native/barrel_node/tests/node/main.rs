@@ -22,6 +22,7 @@ mod maps;
 mod names;
 mod net;
 mod oversized;
+mod periodic;
 mod relays;
 mod room;
 mod schedules;

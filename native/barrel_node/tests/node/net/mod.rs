@@ -79,6 +79,7 @@ pub fn key_of(number: u8) -> PublicKey {
 }
 
 /// The nodes, the links between them, and their events.
+#[derive(Clone)]
 pub struct Net {
     pub nodes: BTreeMap<NodeId, Node>,
     pub events: BTreeMap<NodeId, Vec<Event>>,
@@ -106,6 +107,8 @@ pub struct Net {
     pub saved: BTreeMap<NodeId, Saved>,
     /// Selects frames that are dropped.
     pub drops: fn(&[u8]) -> bool,
+    /// Nodes that receive no frames of the tree.
+    pub missing_broadcasts: BTreeSet<NodeId>,
     /// Frames in flight, ordered by arrival time.
     in_flight: VecDeque<(Duration, NodeId, Link, Bytes)>,
 }
@@ -132,6 +135,7 @@ impl Default for Net {
             window: usize::MAX,
             saved: BTreeMap::new(),
             drops: |_| false,
+            missing_broadcasts: BTreeSet::new(),
             in_flight: VecDeque::new(),
         }
     }
@@ -341,7 +345,8 @@ impl Net {
             let Some((to, theirs)) = self.ends.get(&(from, link)).copied() else {
                 continue;
             };
-            if (self.drops)(&frame) {
+            let is_missed = self.missing_broadcasts.contains(&to) && (32..=35).contains(&frame[0]);
+            if is_missed || (self.drops)(&frame) {
                 continue;
             }
             self.frames.push((from, to, frame.clone()));
