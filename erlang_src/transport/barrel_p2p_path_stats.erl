@@ -40,7 +40,8 @@
 %% and its mean deviation (RFC 9002 section 5).</li>
 %% <li>`cwnd': the congestion window.</li>
 %% <li>`bytes_in_flight': the unacknowledged bytes as of the last acknowledgement.</li>
-%% <li>`mtu': the current maximum size of a datagram.</li>
+%% <li>`mtu': the current maximum size of a datagram. It grows only when this node sends large
+%% data.</li>
 %% <li>`relay': the name of the relay. `remote' is then the address at which the relay sees the
 %% peer.</li>
 %% </ul>

@@ -26,7 +26,9 @@ mod handle;
 mod ids;
 #[cfg(test)]
 mod line_tests;
+mod pending;
 mod pump;
+mod quic;
 mod reassembly;
 mod receive_window;
 mod router;

@@ -69,6 +69,9 @@ const MAX_STREAMS: u32 = 16_384;
 /// Feature bit: links may migrate to another path.
 pub(crate) const FEATURE_MIGRATION: u64 = 2;
 
+/// Feature bit: the node's keep-alive is one packet, and it alternates with its peer in sending it.
+const FEATURE_ALTERNATING: u64 = 1024;
+
 /// What the hello of a peer has proven besides its key. [`Link`] describes the fields.
 struct Credentials {
     previous_keys: Vec<PublicKey>,
@@ -243,6 +246,8 @@ impl Link {
     /// unauthenticated peer to the configured ones.
     pub(crate) fn start(&self) {
         self.conn.admit();
+        let is_alternating = self.peer.features & FEATURE_ALTERNATING != 0;
+        self.conn.set_alternating(is_alternating);
         self.allow_streams(FIRST_STREAMS);
         self.counts.lock().started = true;
         self.phase_changed.notify_waiters();

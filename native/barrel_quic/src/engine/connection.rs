@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quinn::crypto::rustls::HandshakeData;
-use quinn_proto::{ConnectionStats, Dir, VarInt};
+use quinn_proto::{ConnectionStats, Dir, Side, VarInt};
 
 use super::halves::{self, RecvStream, SendStream};
 use super::receive_window::ReceiveWindow;
-use super::silence::Silence;
+use super::silence::{Role, Silence};
 use super::state::State;
 use super::turn::Core;
 use crate::congestion;
@@ -153,6 +153,19 @@ impl Connection {
                 (state.quic).set_max_concurrent_streams(Dir::Uni, VarInt::from_u32(1));
             });
         }
+    }
+
+    /// Sets whether the peer alternates with this end in sending keep-alives of one packet.
+    pub(crate) fn set_alternating(&self, is_alternating: bool) {
+        self.update(|state| {
+            // Otherwise both packets of the peer's keep-alive would be acknowledged.
+            state.quic.answers_pings_at_once = is_alternating;
+            state.silence.role = match state.quic.side() {
+                _ if !is_alternating => Role::Sole,
+                Side::Client => Role::Initiator,
+                Side::Server => Role::Acceptor,
+            };
+        });
     }
 
     /// See [`Silence::keep_alive_to_announce`].

@@ -18,7 +18,9 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
-use quinn_proto::{Connection, Dir, StreamId, VarInt};
+use quinn_proto::{Dir, StreamId, VarInt};
+
+use super::quic::Quic;
 
 const CREDIT_LEN: usize = 16;
 
@@ -45,13 +47,13 @@ impl Credits {
     }
 
     /// Whether the peer takes credits, as all versions but 0.1.0 do.
-    pub(super) fn are_known(&mut self, quic: &mut Connection) -> bool {
+    pub(super) fn are_known(&mut self, quic: &mut Quic) -> bool {
         self.outgoing = self.outgoing.or_else(|| quic.streams().open(Dir::Uni));
         self.outgoing.is_some()
     }
 
     /// Passes the granted credits to quinn. Returns whether it has accepted any bytes.
-    pub(super) fn send(&mut self, quic: &mut Connection) -> bool {
+    pub(super) fn send(&mut self, quic: &mut Quic) -> bool {
         if self.due.is_empty() && self.unsent.is_empty() {
             return false;
         }
@@ -79,7 +81,7 @@ impl Credits {
     }
 
     /// Calls `apply` for each credit that has arrived.
-    pub(super) fn receive(&mut self, quic: &mut Connection, mut apply: impl FnMut(StreamId, u64)) {
+    pub(super) fn receive(&mut self, quic: &mut Quic, mut apply: impl FnMut(StreamId, u64)) {
         self.incoming = self.incoming.or_else(|| quic.streams().accept(Dir::Uni));
         let Some(mut stream) = self.incoming.map(|id| quic.recv_stream(id)) else {
             return;

@@ -11,6 +11,7 @@ use quinn_proto::{FinishError, ReadError, StreamEvent, StreamId, WriteError};
 use tokio::sync::oneshot;
 
 use super::credit::Granted;
+use super::quic::Quic;
 use super::reassembly::Reassembly;
 use super::state::{State, varint};
 use super::{Connection, Stream};
@@ -50,11 +51,7 @@ pub(super) struct Waiters {
 
 impl Waiters {
     /// Returns whether a write has continued.
-    pub(super) fn handle_event(
-        &mut self,
-        quic: &mut quinn_proto::Connection,
-        event: &StreamEvent,
-    ) -> bool {
+    pub(super) fn handle_event(&mut self, quic: &mut Quic, event: &StreamEvent) -> bool {
         match *event {
             StreamEvent::Readable { id } => {
                 if let Some(reader) = self.readers.remove(&id) {
@@ -72,13 +69,7 @@ impl Waiters {
         false
     }
 
-    fn write(
-        &mut self,
-        quic: &mut quinn_proto::Connection,
-        id: StreamId,
-        mut rest: Bytes,
-        done: WriteDone,
-    ) {
+    fn write(&mut self, quic: &mut Quic, id: StreamId, mut rest: Bytes, done: WriteDone) {
         let mut stream = quic.send_stream(id);
         let result = loop {
             if let Ok(Some(code)) = stream.stopped() {

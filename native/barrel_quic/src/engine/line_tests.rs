@@ -5,6 +5,7 @@ mod flow;
 mod grid;
 mod handshake;
 mod line;
+mod search;
 
 use std::fmt::Debug;
 use std::ops::RangeBounds;
@@ -160,14 +161,4 @@ fn the_window_does_not_grow_beyond_what_is_used() {
         line.run(0.5);
         assert_within(line.flows[0].stats().cwnd as f64, 1e6..2.5e6);
     }
-}
-
-#[test]
-fn a_link_starts_with_a_remembered_datagram_size_and_later_finds_a_wider_path() {
-    let mut path = Path::new(100.0, 20.0, 50.0);
-    path.mtu = 9000;
-    let mut line = Line::idle(path, &[PATIENT], Some(1452), 1);
-    assert_eq!(line.flows[0].stats().current_mtu, 1452);
-    line.run(610.0);
-    assert!(line.flows[0].stats().current_mtu > 8800);
 }

@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use quinn_proto::{Connection, StreamEvent, StreamId, WriteError};
+use quinn_proto::{StreamEvent, StreamId, WriteError};
 use tokio::sync::oneshot;
 
 use super::credit::{Credits, Granted};
+use super::quic::Quic;
 use super::reassembly::{Held, Reassembly};
 use super::receive_window::STALL;
 use super::turn::Runner;
@@ -160,7 +161,7 @@ impl Pump {
         }
     }
 
-    pub(super) fn receive_credits(&mut self, quic: &mut Connection) {
+    pub(super) fn receive_credits(&mut self, quic: &mut Quic) {
         let mut credits = std::mem::take(&mut self.credits);
         credits.receive(quic, |id, limit| {
             if let Some(served) = self.streams.get_mut(&id) {
@@ -196,7 +197,7 @@ impl Pump {
     }
 
     /// Takes what has arrived from quinn. Returns whether the peer waits for a frame that is queued now.
-    pub(super) fn collect(&mut self, quic: &mut Connection) -> bool {
+    pub(super) fn collect(&mut self, quic: &mut Quic) -> bool {
         let (mut must_transmit, mut refused) = (false, Vec::new());
         for &id in &self.readable {
             if let Some(served) = self.streams.get_mut(&id) {
@@ -217,7 +218,7 @@ impl Pump {
     /// Delivers what has arrived, on the streams that `runner` may serve.
     pub(super) fn read(
         &mut self,
-        quic: &mut Connection,
+        quic: &mut Quic,
         now: Instant,
         runner: Runner,
         link_end: Option<&LinkEnd>,
@@ -272,7 +273,7 @@ impl Pump {
     }
 
     /// Lets the [next writer](Self::next_writer) write about `slice` bytes. Returns how many.
-    pub(super) fn write(&mut self, quic: &mut Connection, slice: usize) -> usize {
+    pub(super) fn write(&mut self, quic: &mut Quic, slice: usize) -> usize {
         let next = self.writable.pop_first();
         let Some(served) = next.and_then(|(_, _, id)| self.streams.get_mut(&id)) else {
             return 0;
@@ -302,7 +303,7 @@ enum Reading {
 impl ServedStream {
     fn read(
         &mut self,
-        quic: &mut Connection,
+        quic: &mut Quic,
         link_end: Option<&LinkEnd>,
         delivery: &mut Delivery,
     ) -> Result<Reading, StreamEnd> {
@@ -358,7 +359,7 @@ impl ServedStream {
 
     fn write(
         &mut self,
-        quic: &mut Connection,
+        quic: &mut Quic,
         slice: usize,
         written: &mut usize,
     ) -> Result<Writing, WriteError> {
@@ -396,7 +397,7 @@ impl ServedStream {
         }
     }
 
-    fn flush(&mut self, quic: &mut Connection, written: &mut usize) -> Result<(), WriteError> {
+    fn flush(&mut self, quic: &mut Quic, written: &mut usize) -> Result<(), WriteError> {
         while !self.offer.is_empty() {
             let accepted = quic
                 .send_stream(self.id)

@@ -4,10 +4,11 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn_proto::{Connection, Transmit};
+use quinn_proto::Transmit;
 
 use super::close_repeat::CloseRepeater;
 use super::pump::Pump;
+use super::quic::Quic;
 use super::turn::{BULK, Runner};
 use crate::congestion::Meter;
 use crate::socket::EndpointSocket;
@@ -44,8 +45,6 @@ pub(super) struct Sender {
     is_held_back: bool,
     /// The PING frames that had arrived by the latest turn.
     pings: u64,
-    /// See [`Search::probe_limit`](super::sizes::Search::probe_limit).
-    probe_limit: Option<(u16, Instant)>,
     pub(super) close_repeat: Option<Box<CloseRepeater>>,
 }
 
@@ -62,7 +61,7 @@ pub(super) enum Stop {
 }
 
 impl Sender {
-    pub(super) fn new(meter: Arc<Meter>, probe_limit: Option<(u16, Instant)>) -> Self {
+    pub(super) fn new(meter: Arc<Meter>) -> Self {
         Self {
             meter,
             unsent: 0,
@@ -71,7 +70,6 @@ impl Sender {
             refused: None,
             is_held_back: false,
             pings: 0,
-            probe_limit,
             close_repeat: None,
         }
     }
@@ -95,7 +93,7 @@ impl Sender {
 
     pub(super) fn send(
         &mut self,
-        quic: &mut Connection,
+        quic: &mut Quic,
         pump: &mut Pump,
         socket: &EndpointSocket,
         now: Instant,
@@ -144,7 +142,7 @@ impl Sender {
     /// Writes the next datagrams to `buffer`.
     pub(super) fn poll_transmit(
         &mut self,
-        quic: &mut Connection,
+        quic: &mut Quic,
         now: Instant,
         segments: usize,
         buffer: &mut Vec<u8>,
@@ -154,16 +152,13 @@ impl Sender {
         self.meter.take_consulted();
         let Some(transmit) = quic.poll_transmit(now, segments, buffer) else {
             self.is_held_back = self.meter.take_consulted();
+            if self.is_held_back {
+                quic.expect_packet();
+            }
             return None;
         };
-        if transmit.segment_size.is_none() && transmit.size > quic.current_mtu().into() {
+        if quic.is_probe(&transmit) {
             self.meter.note_probe(transmit.size);
-            let is_beyond = |(size, until): (u16, _)| transmit.size > size.into() && now < until;
-            if self.probe_limit.is_some_and(is_beyond) {
-                // quinn makes a probe only if it can send nothing else.
-                self.is_held_back = self.meter.take_consulted();
-                return None;
-            }
         }
         self.count_sent(&transmit);
         Some(transmit)
@@ -201,7 +196,7 @@ impl Sender {
     ///
     /// That limit is not a congestion window, because quinn holds acknowledgements back behind data
     /// that waits for the window.
-    pub(super) fn next_slice(&mut self, quic: &Connection, is_own: bool) -> Option<usize> {
+    pub(super) fn next_slice(&mut self, quic: &Quic, is_own: bool) -> Option<usize> {
         self.count_lost();
         let slice = (self.window(quic) / 4).clamp(MIN_SLICE, MAX_SLICE);
         // Applications leave room for distribution and gossip.
@@ -210,12 +205,12 @@ impl Sender {
         (has_room && !self.meter.is_draining()).then_some(slice as usize)
     }
 
-    fn window(&self, quic: &Connection) -> u64 {
+    fn window(&self, quic: &Quic) -> u64 {
         let window = quic.congestion_state().window();
         window.min(self.meter.flight_limit())
     }
 
-    fn fill(&mut self, quic: &mut Connection, pump: &mut Pump, runner: Runner) -> Stop {
+    fn fill(&mut self, quic: &mut Quic, pump: &mut Pump, runner: Runner) -> Stop {
         while let Some(stream) = pump.next_writer() {
             let per_queue_time = QUEUE_TIME.div_duration_f64(quic.rtt().max(QUEUE_TIME));
             stream.set_queue_target((self.window(quic) as f64 * per_queue_time) as usize);

@@ -12,6 +12,10 @@
 //! An outage begins at most a round trip after the first unanswered packet was sent. So one that is
 //! shorter than the idle timeout ends before the last probes do.
 //!
+//! One PING and its acknowledgement serve both ends. The end that has answered sends the next PING
+//! slightly early, so that it arrives before the peer's is due. So the ends alternate, and both measure
+//! the round trip.
+//!
 //! A keep-alive costs both ends traffic. So an end with a longer interval than the default announces
 //! it, and its peer then waits as long.
 
@@ -30,6 +34,10 @@ const DEFAULT_KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// The longest interval that a peer can ask for. This end may be behind a NAT, and many of those
 /// forget a flow after 30 s.
 const MAX_PEER_KEEP_ALIVE: Duration = Duration::from_secs(25);
+
+/// How early a keep-alive is sent, to allow for jitter and late timers. It is kept between a fiftieth
+/// and a tenth of the interval.
+const LEAD: Duration = Duration::from_millis(20);
 
 /// The longest time between two probes, and so the longest delay after an outage.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,10 +68,23 @@ pub(super) struct Timeouts {
     pub(super) idle: Duration,
 }
 
+/// How an end shares the keep-alives with its peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The ends alternate. After two keep-alives have crossed, this end sends the next.
+    Initiator,
+    Acceptor,
+    /// The peer does not alternate, and its keep-alive has two packets. This end sends all of them.
+    Sole,
+}
+
 /// Frame counts of a connection. Only authenticated packets change them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Frames {
     received: u64,
+    received_pings: u64,
+    /// STREAM frames in both directions.
+    data: u64,
     /// Sent frames that the peer must acknowledge. MTU probes do not count: a healthy path drops them.
     sent: u64,
 }
@@ -73,6 +94,8 @@ impl From<&ConnectionStats> for Frames {
         let (rx, tx) = (&stats.frame_rx, &stats.frame_tx);
         Self {
             received: rx.acks + rx.stream + rx.ping + rx.crypto,
+            received_pings: rx.ping,
+            data: rx.stream + tx.stream,
             sent: (tx.stream + tx.ping + tx.crypto).saturating_sub(stats.path.sent_plpmtud_probes),
         }
     }
@@ -90,6 +113,9 @@ pub(super) struct Silence {
     pub(super) timeouts: Timeouts,
     /// The accepted interval of the peer, or zero.
     peer_keep_alive: Duration,
+    pub(super) role: Role,
+    /// The time of the latest keep-alive, if this end is to send the next one.
+    leads_since: Option<Instant>,
     frames: Frames,
     received_at: Instant,
     /// See [`note_progress`](Self::note_progress).
@@ -113,6 +139,8 @@ impl Silence {
         Self {
             timeouts,
             peer_keep_alive: Duration::ZERO,
+            role: Role::Acceptor,
+            leads_since: None,
             frames: Frames::default(),
             received_at: now,
             progress_at: now,
@@ -136,6 +164,12 @@ impl Silence {
     /// Takes the frame counts after a turn.
     pub(super) fn observe(&mut self, now: Instant, frames: Frames) {
         let old = std::mem::replace(&mut self.frames, frames);
+        if frames.data != old.data {
+            self.leads_since = None;
+        } else if frames.received_pings != old.received_pings {
+            let must_yield = self.is_waiting() && self.role == Role::Acceptor;
+            self.leads_since = (!must_yield).then_some(now);
+        }
         if frames.received != old.received {
             (self.received_at, self.wait) = (now, None);
         }
@@ -146,7 +180,11 @@ impl Silence {
 
     /// When to call [`handle_timeout`](Self::handle_timeout).
     pub(super) fn deadline(&self) -> Instant {
-        let keep_alive = self.received_at + self.keep_alive();
+        let interval = self.keep_alive();
+        let keep_alive = match self.leads_since {
+            Some(since) => since + (interval - LEAD.clamp(interval / 50, interval / 10)),
+            None => self.received_at + interval,
+        };
         let keep_alive = keep_alive.max(self.progress_at + self.probe_interval());
         self.wait.as_ref().map_or(keep_alive, |wait| wait.due)
     }
@@ -157,8 +195,10 @@ impl Silence {
         }
         let Some(mut wait) = self.wait.take() else {
             self.start_wait(now);
+            self.leads_since = (self.role == Role::Sole).then_some(now);
             return Some(Action::KeepAlive);
         };
+        self.leads_since = None;
         // After a pause, an answer may wait in the socket, or the peer may have paused as well.
         let has_paused = is_late(now, wait.due, wait.interval);
         if !has_paused {
@@ -267,5 +307,7 @@ fn is_late(now: Instant, due: Instant, interval: Duration) -> bool {
     now > due + LATE.max(interval / 2)
 }
 
+#[cfg(test)]
+mod pair_tests;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
-//! Remembers the datagram size of paths, so that a new link need not search for it.
+//! Decides when a link searches for its datagram size, and remembers the result for new links.
 //!
-//! A search costs about ten padded probes in each direction, far more than a short gossip link carries.
-//! A link that lives long searches upwards every ten minutes (RFC 8899, section 5.2).
+//! A search costs up to thirty padded probes, far more than gossip or small calls gain from it. A link
+//! with large data searches upwards again after ten minutes (RFC 8899, section 5.2).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,9 +23,44 @@ pub(super) const PRECISION: u16 = 64;
 /// A search is over when it has sent no probe for this time, while the peer acknowledged packets.
 const SEARCH_PAUSE: Duration = Duration::from_secs(3);
 
-/// quinn starts a search with every connection. For this time its probes beyond a remembered size are
-/// not sent, which ends that search.
-const TRUST_TIME: Duration = Duration::from_mins(1);
+/// A link searches when it has sent this many bytes of full datagrams within [`DEMAND_TIME`]. That is
+/// about the cost of a search, and less than the first congestion window.
+const DEMAND_BYTES: usize = 16 << 10;
+
+/// The demand also lasts this long after the latest probe, so a search that has begun is completed.
+/// Longer than [`SEARCH_PAUSE`], and than the pause after a black hole.
+const DEMAND_TIME: Duration = Duration::from_secs(10);
+
+/// Whether a connection has data that gains from larger datagrams.
+#[derive(Default)]
+pub(super) struct SizeDemand {
+    /// The bytes of full datagrams in the current period, and its end.
+    counted: Option<(usize, Instant)>,
+    until: Option<Instant>,
+}
+
+impl SizeDemand {
+    pub(super) fn is_present(&self) -> bool {
+        self.until.is_some()
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.until.take_if(|until| *until <= now);
+    }
+
+    pub(super) fn count_full(&mut self, now: Instant, bytes: usize) {
+        self.counted.take_if(|(_, end)| *end <= now);
+        let (sum, _) = self.counted.get_or_insert((0, now + DEMAND_TIME));
+        *sum += bytes;
+        if *sum >= DEMAND_BYTES {
+            (self.counted, self.until) = (None, Some(now + DEMAND_TIME));
+        }
+    }
+
+    pub(super) fn note_probe(&mut self, now: Instant) {
+        self.until = self.until.map(|_| now + DEMAND_TIME);
+    }
+}
 
 pub(super) struct Sizes {
     /// A size of at least this applies to every port of a host. A smaller one may be the limit of one
@@ -51,9 +86,9 @@ impl Search {
         self.known
     }
 
-    /// The largest probe that a new connection may send, and until when that holds.
-    pub(super) fn probe_limit(&self) -> Option<(u16, Instant)> {
-        self.known.map(|size| (size, self.progress.1 + TRUST_TIME))
+    /// The connection may not probe now, so the time without a probe does not show the end of a search.
+    pub(super) fn note_pause(&mut self, now: Instant) {
+        self.progress.1 = now;
     }
 
     pub(super) fn is_for(&self, remote: SocketAddr) -> bool {
@@ -167,13 +202,34 @@ mod tests {
     }
 
     #[test]
+    fn the_size_of_a_paused_search_is_not_remembered() {
+        let (start, mut sizes) = (Instant::now(), Sizes::new(8900));
+        let mut search = sizes.plan_search(start, address(1));
+        for acks in 0..5 {
+            let now = start + acks * SEARCH_PAUSE;
+            search.note_pause(now);
+            sizes.observe(now, &mut search, &path(1200, 0), acks.into());
+            assert_eq!(sizes.plan_search(now, address(1)).known(), None);
+        }
+    }
+
+    #[test]
+    fn rare_full_datagrams_are_no_demand() {
+        let (start, mut demand) = (Instant::now(), SizeDemand::default());
+        for period in 0..100 {
+            demand.count_full(start + period * DEMAND_TIME, DEMAND_BYTES / 2);
+            demand.note_probe(start + period * DEMAND_TIME);
+            assert!(!demand.is_present());
+        }
+    }
+
+    #[test]
     fn a_wider_path_that_a_link_has_found_is_remembered() {
         let (now, mut sizes) = (Instant::now(), Sizes::new(8900));
         sizes
             .known
             .insert(canonical(address(1)), (1452, now + LIFETIME));
         let mut search = sizes.plan_search(now, address(1));
-        assert_eq!(search.probe_limit(), Some((1452, now + TRUST_TIME)));
         sizes.observe(now, &mut search, &path(8900, 0), 9);
         assert_eq!(sizes.plan_search(now, address(2)).known(), Some(8900));
     }

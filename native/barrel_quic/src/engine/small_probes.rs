@@ -8,9 +8,6 @@ use std::time::{Duration, Instant};
 
 use super::state::State;
 
-/// The size of the packets of a probe timeout. Every path carries it.
-const SMALL: u16 = 1200;
-
 /// The timers for pacing and for a delayed acknowledgement are due within this time.
 const SHORT_TIMERS: Duration = Duration::from_millis(50);
 
@@ -18,7 +15,7 @@ const SHORT_TIMERS: Duration = Duration::from_millis(50);
 pub(super) fn send_small_probes(state: &mut State, now: Instant) {
     let quic = &mut state.quic;
     // Version 0.1.0 announces an idle timeout, whose timer may be the next one.
-    if quic.current_mtu() <= SMALL || quic.is_closed() || !state.pump.credits.are_known(quic) {
+    if quic.is_closed() || !state.pump.credits.are_known(quic) {
         return;
     }
     // quinn names only the time of its next timer.

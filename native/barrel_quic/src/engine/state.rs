@@ -11,6 +11,7 @@ use super::close_repeat::CloseRepeater;
 use super::delayed_ack::DelayedAck;
 use super::halves::Waiters;
 use super::pump::Pump;
+use super::quic::Quic;
 use super::receive_window::{ReceiveWindow, Usage};
 use super::sender::{Sender, Stop};
 use super::silence::Silence;
@@ -25,7 +26,7 @@ use crate::seam::{Code, LinkEnd};
 const COLLECT_AFTER: usize = 16 << 10;
 
 pub(super) struct State {
-    pub(super) quic: quinn_proto::Connection,
+    pub(super) quic: Quic,
     pub(super) pump: Pump,
     pub(super) sender: Sender,
     pub(super) waiters: Waiters,
@@ -62,9 +63,9 @@ impl State {
         silence: Silence,
     ) -> Self {
         Self {
-            quic,
+            quic: Quic::new(quic),
             pump: Pump::default(),
-            sender: Sender::new(meter, search.probe_limit()),
+            sender: Sender::new(meter),
             waiters: Waiters::default(),
             search,
             on_worker_until: None,

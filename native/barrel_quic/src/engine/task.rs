@@ -101,6 +101,9 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
     state.timer.update(now, deadline);
     core.set_idle(state.timer.is_idle());
     let search = &mut state.search;
+    if !state.quic.may_search() {
+        search.note_pause(now);
+    }
     let is_observed = has_expired || search.known().is_none() || state.end.is_some();
     if is_observed && state.window.is_some() && search.is_for(state.quic.remote_address()) {
         let stats = state.quic.stats();
@@ -121,8 +124,8 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
     }
 }
 
-/// Sends a keep-alive or a probe, or closes the connection, if that is due. Returns why the last
-/// turn stopped, if it took any.
+/// Sends a keep-alive or a probe, or closes the connection, if that is due. Returns why its
+/// turn stopped, if it took one.
 fn handle_silence(engine: &Engine, core: &Core, state: &mut State, now: Instant) -> Option<Stop> {
     state.silence.timeouts = *engine.settings.timeouts.lock();
     let is_admitted = state.window.is_some();
@@ -137,7 +140,7 @@ fn handle_silence(engine: &Engine, core: &Core, state: &mut State, now: Instant)
     if action == Action::Probe {
         send_small_probes(state, now);
     }
-    let pings = match action {
+    match action {
         Action::Close => {
             state.close(if is_admitted {
                 Code::IdleTimeout
@@ -146,23 +149,16 @@ fn handle_silence(engine: &Engine, core: &Core, state: &mut State, now: Instant)
             });
             // One close is enough for a peer that has not answered any probe.
             (state.end, state.sender.close_repeat) = (Some(LinkEnd::Timeout), None);
-            return Some(core.turn(state, engine, now, Runner::Task));
         }
         // quinn repeats the packets of a handshake.
-        _ if !state.is_connected => 0,
-        // QUIC acknowledges two packets at once, and a single one after 25 ms. That delay would
-        // wake both nodes a second time, which costs more than the packet.
-        Action::KeepAlive if is_admitted && state.timer.is_idle() => 2,
-        Action::KeepAlive | Action::Probe => 1,
-    };
-    let mut stop = None;
-    for _ in 0..pings {
-        state.quic.ping();
-        // Unacknowledged data may fill the window.
-        state.sender.meter.allow_one_transmit();
-        stop = Some(core.turn(state, engine, now, Runner::Task));
+        _ if !state.is_connected => return None,
+        Action::KeepAlive | Action::Probe => {
+            state.quic.ping();
+            // Unacknowledged data may fill the window.
+            state.sender.meter.allow_one_transmit();
+        }
     }
-    stop
+    Some(core.turn(state, engine, now, Runner::Task))
 }
 
 /// Returns whether the router still knows the connection.

@@ -45,7 +45,8 @@ impl Timer {
     /// Whether the task must call [`update`](Self::update) before the timer expires.
     pub(super) fn must_move(&self, now: Instant, deadline: Option<Instant>) -> bool {
         let is_sooner = deadline.is_some_and(|deadline| self.at.is_none_or(|at| deadline < at));
-        is_sooner || self.phase == Phase::KeepAlive && is_far(now, deadline)
+        let is_needless = !is_far(now, self.at) && is_far(now, deadline);
+        is_sooner || self.phase != Phase::Busy && is_needless
     }
 
     pub(super) fn update(&mut self, now: Instant, deadline: Option<Instant>) {
@@ -80,6 +81,11 @@ mod tests {
     fn the_timer_of_a_busy_link_stays_until_it_expires_or_a_deadline_is_sooner() {
         let turns = [(0, 25), (1, 1000), (2, 27), (3, 10), (10, 1000)];
         assert_eq!(timers(turns), [25, 25, 25, 10, 1000]);
+    }
+
+    #[test]
+    fn a_keep_alive_of_the_peer_leaves_no_early_timer() {
+        assert_eq!(timers([(0, 1000), (980, 1960)]), [1000, 1960]);
     }
 
     #[test]

@@ -57,7 +57,7 @@ use crate::link::handshake::LocalNode;
 use crate::link::losses::Losses;
 use crate::link::policy::Trouble;
 use crate::link::table::LinkTable;
-use crate::link::{FEATURE_MIGRATION, Link};
+use crate::link::{FEATURE_ALTERNATING, FEATURE_MIGRATION, Link};
 use crate::seam::{Code, LinkId, Peer};
 use crate::socket::paths::Paths;
 use crate::socket::routes::{PathKind, canonical};
@@ -72,6 +72,7 @@ const FEATURES: u64 = 1
     | FEATURE_TUNNELS
     | FEATURE_KEEP_ALIVE
     | FEATURE_BALANCED
+    | FEATURE_ALTERNATING
     | sleepers::FEATURE_SLEEP;
 
 /// Feature bit: the node does not write the key of a new peer at once. See [`TrustStore::admit_peer`].

@@ -4,7 +4,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::common::{DEADLINE, Event, Node, PacketStream, Plan, Watched, is_probe, poll_until};
 use crate::tunnels::{pair_at, proxy};
@@ -75,7 +75,10 @@ impl Router {
     }
 }
 
-fn await_full_size(node: &Node) {
+/// Sends enough from `node` to start its search.
+fn reach_full_size(node: &Node, from: &PacketStream, to: &PacketStream) {
+    from.send(&[0; 30_000]);
+    to.recv().unwrap();
     poll_until("the search has ended", || {
         (node.endpoint.links()[0].mtu > 8800).then_some(())
     });
@@ -85,7 +88,6 @@ fn await_full_size(node: &Node) {
 fn a_connection_close_is_repeated_until_it_arrives() {
     let (a, b) = (quiet("a@127.0.0.1").start(), quiet("b@127.0.0.1").start());
     let (router, near, far) = Router::connect(&a, &b);
-    [&a, &b].into_iter().for_each(await_full_size);
     near.close();
     let _ = (near.ended(), far.ended());
     router.to_drop.store(4, SeqCst);
@@ -128,7 +130,7 @@ fn a_new_port_of_a_router_keeps_the_datagram_size() {
     };
     let (a, b) = (quiet("a@127.0.0.1").start(), b.start());
     let (router, near, far) = Router::connect(&a, &b);
-    await_full_size(&b);
+    reach_full_size(&b, &far, &near);
     let before = b.endpoint.links()[0].remote;
     // A new search could not succeed.
     router.limit.store(1300, SeqCst);
@@ -163,8 +165,8 @@ fn a_link_follows_an_acceptor_whose_router_gives_it_a_new_port() {
 pub(crate) fn with_known_path(name: &str) -> Node {
     let a = Node::start(&format!("{name}@127.0.0.1"));
     let b = Node::start("first@127.0.0.1");
-    let _pair = a.pair(&b);
-    await_full_size(&a);
+    let (near, far) = a.pair(&b);
+    reach_full_size(&a, &near, &far);
     b.endpoint.shut_down(DEADLINE);
     a.wait_links(0);
     a
@@ -173,8 +175,8 @@ pub(crate) fn with_known_path(name: &str) -> Node {
 #[test]
 fn a_link_over_a_known_path_sends_no_probes() {
     let (a, b) = (with_known_path("a"), Node::start("b@127.0.0.1"));
-    let _pair = a.pair(&b);
-    await_full_size(&b);
+    let (near, far) = a.pair(&b);
+    reach_full_size(&b, &far, &near);
     let link = &a.endpoint.links()[0];
     assert!(link.mtu > 8800 && link.sent_bytes < 20_000, "{link:?}");
 }
@@ -231,7 +233,8 @@ fn a_path_that_becomes_narrow_under_bulk_in_both_directions_keeps_its_link() {
         plan.start()
     });
     let (router, near, far) = Router::connect(&a, &b);
-    [&a, &b].into_iter().for_each(await_full_size);
+    reach_full_size(&a, &near, &far);
+    reach_full_size(&b, &far, &near);
     let packet = crate::common::noise(1, 1_000_000);
     // The first round opens the congestion windows.
     for limit in [0, 1400] {
@@ -284,20 +287,38 @@ fn small_messages_in_one_direction_share_their_acknowledgements() {
     });
 }
 
-/// With a single packet both ends would send the same number: a keep-alive and its late answer.
+/// A busy machine delays some answers, which are then asked for again.
 #[test]
-fn a_keep_alive_has_two_packets_and_one_answer() {
-    let a = Plan {
-        keep_alive: Duration::from_millis(250),
-        ..quiet("a@127.0.0.1")
-    };
-    let (a, b) = (a.start(), quiet("b@127.0.0.1").start());
-    let _handles = a.pair(&b);
-    let sent = |node: &Node| i128::from(node.endpoint.links()[0].sent_packets);
-    let before = sent(&a) - sent(&b);
-    poll_until("the sender of keep-alives is ten packets ahead", || {
-        (sent(&a) - sent(&b) >= before + 10).then_some(())
-    });
+fn an_idle_link_has_two_packets_in_each_interval() {
+    const INTERVAL: Duration = Duration::from_millis(250);
+    for factors in [[1, 1], [1, 3], [3, 1]] {
+        let [a, b] = [0, 1].map(|index| {
+            let plan = Plan {
+                keep_alive: factors[index] * INTERVAL,
+                ..quiet(["a@127.0.0.1", "b@127.0.0.1"][index])
+            };
+            plan.start()
+        });
+        let _handles = a.pair(&b);
+        let sent = || a.endpoint.links()[0].sent_packets + b.endpoint.links()[0].sent_packets;
+        poll_until("twelve packets take five intervals", || {
+            let (began, before) = (Instant::now(), sent());
+            poll_until("twelve packets", || (sent() >= before + 12).then_some(()));
+            (began.elapsed() > 5 * INTERVAL).then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_link_with_small_messages_does_not_search_for_its_size() {
+    let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
+    let (near, far) = a.pair(&b);
+    let _echo = far.echo();
+    for _ in 0..200 {
+        near.send(&[1; 500]);
+        near.recv().unwrap();
+    }
+    assert_eq!([a, b].map(|node| node.endpoint.links()[0].mtu), [1200; 2]);
 }
 
 /// The keep-alives of a link between two nodes with the default interval serve as the clock.
@@ -310,7 +331,6 @@ fn a_node_sends_fewer_keep_alives_only_to_the_peers_that_ask_for_it() {
         server.pair(&devices[1]),
         server.pair(&usual),
     ];
-    devices.iter().chain([&usual]).for_each(await_full_size);
     let sent = |node: &Node| node.endpoint.links()[0].sent_packets;
     let mut last_change = (devices.each_ref().map(sent), sent(&usual));
     poll_until("several keep-alives on the usual link alone", || {
@@ -318,7 +338,7 @@ fn a_node_sends_fewer_keep_alives_only_to_the_peers_that_ask_for_it() {
         if now.0 != last_change.0 {
             last_change = now;
         }
-        (now.1 >= last_change.1 + 7).then_some(())
+        (now.1 >= last_change.1 + 4).then_some(())
     });
 }
 

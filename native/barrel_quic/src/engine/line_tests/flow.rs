@@ -12,6 +12,7 @@ use quinn_proto::{
 };
 
 use crate::congestion::{Congestion, Meter};
+use crate::engine::quic::Quic;
 use crate::engine::reassembly::Reassembly;
 use crate::engine::receive_window::{ReceiveWindow, Usage};
 use crate::engine::sender::Sender;
@@ -38,7 +39,7 @@ pub(super) enum Kind {
 /// One end of a connection.
 pub(super) struct End {
     endpoint: Endpoint,
-    quic: Option<Connection>,
+    quic: Option<Quic>,
     sender: Sender,
     /// Datagrams on their way to this end, by time of arrival and number.
     pub(super) inbox: BTreeMap<(Instant, u64), Vec<u8>>,
@@ -64,7 +65,7 @@ impl End {
     /// When this end has something to do. `origin` is the start of the timers.
     pub(super) fn next_event(&mut self, origin: Instant) -> Option<Instant> {
         let arrival = self.inbox.first_key_value().map(|((at, _), _)| *at);
-        let timeout = self.quic.as_mut().and_then(Connection::poll_timeout);
+        let timeout = self.quic.as_mut().and_then(|quic| quic.poll_timeout());
         let ticks = timeout.map(|at| (at - origin).as_nanos().div_ceil(TIMER_NANOS));
         let timeout = ticks.map(|ticks| origin + Duration::from_millis(ticks as u64));
         let next = arrival.into_iter().chain(timeout).min();
@@ -84,7 +85,7 @@ impl End {
                 }
                 (Some(DatagramEvent::NewConnection(incoming)), None) => {
                     let accepted = self.endpoint.accept(incoming, now, buffer, None);
-                    self.quic = Some(accepted.expect("a connection").1);
+                    self.quic = Some(Quic::new(accepted.expect("a connection").1));
                 }
                 _ => {}
             }
@@ -168,11 +169,10 @@ impl Flow {
         config.max_udp_payload_size(8900).expect("a valid size");
         let config = Arc::new(config);
         let endpoint = |server| Endpoint::new(Arc::clone(&config), server, true, Some([seed; 32]));
-        let probe_limit = known.map(|size| (size, now + Duration::from_mins(1)));
-        let new_sender = |meter| Sender::new(Arc::clone(meter), probe_limit);
+        let new_sender = |meter| Sender::new(Arc::clone(meter));
         let mut sender = End::new(endpoint(None), new_sender(&meters[0]), now);
         let connected = (sender.endpoint).connect(now, client, ADDRESS, tls::SERVER_NAME);
-        sender.quic = Some(connected.expect("a connection").1);
+        sender.quic = Some(Quic::new(connected.expect("a connection").1));
         let acceptor = endpoint(Some(Arc::new(server)));
         Self {
             kind,
@@ -190,6 +190,25 @@ impl Flow {
         let quic = self.sender.quic.as_mut().expect("a connection");
         self.stream = self.stream.or_else(|| quic.streams().open(Dir::Bi));
         self.is_sending = true;
+    }
+
+    /// Writes one message, without starting the endless data.
+    pub(super) fn send_message(&mut self, bytes: usize) {
+        let quic = self.sender.quic.as_mut().expect("a connection");
+        self.stream = self.stream.or_else(|| quic.streams().open(Dir::Bi));
+        let mut stream = quic.send_stream(self.stream.expect("a stream"));
+        assert_eq!(stream.write(&DATA[..bytes]), Ok(bytes));
+    }
+
+    pub(super) fn reset_path(&mut self, now: Instant) {
+        let quic = self.sender.quic.as_mut().expect("a connection");
+        quic.path_changed(now);
+    }
+
+    /// The MTU probes of both ends.
+    pub(super) fn probes(&self) -> u64 {
+        let ends = self.sender.quic.iter().chain(&self.receiver.quic);
+        ends.map(|quic| quic.stats().path.sent_plpmtud_probes).sum()
     }
 
     /// Bytes that the reader has received in order.
