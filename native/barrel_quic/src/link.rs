@@ -136,7 +136,7 @@ struct Counts {
     allowed: u32,
     /// Until then the link is kept for the streams that have ended. `None` before the first end.
     kept_until: Option<Instant>,
-    /// This side opens no more streams.
+    /// The link closes with its last stream.
     draining: bool,
     /// The endpoint is closing: neither side may open a stream.
     closing: bool,
@@ -225,7 +225,7 @@ impl Link {
         self.peer.key == *key || self.previous_keys.contains(key)
     }
 
-    /// Opens no more streams. The link closes when its streams have ended.
+    /// Ends the preference for this link. It closes when its streams have ended.
     pub(crate) fn drain(&self) {
         self.counts.lock().draining = true;
         self.changed.notify_one();
@@ -460,7 +460,7 @@ impl Link {
                 () = watch_token => self.conn.closed().await,
                 () = watch_path => self.conn.closed().await,
                 () = self.watch_death_reports() => self.conn.closed().await,
-                () = self.watch_address() => self.conn.closed().await,
+                () = self.watch_address(hub) => self.conn.closed().await,
                 () = self.announce_moves() => self.conn.closed().await,
             }
         })

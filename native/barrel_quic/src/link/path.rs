@@ -8,7 +8,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Link;
 use crate::link::circuit::FEATURE_TUNNELS;
 use crate::link::control::FEATURE_SEEN;
+use crate::link::hub::Hub;
 use crate::link::migration::Migrator;
+use crate::link::policy::traffic::SAMPLE_INTERVAL;
 use crate::seam::{Candidate, LinkPath, MigrateError};
 use crate::socket::interfaces;
 use crate::socket::paths::{CandidateSocket, MigrationGroup};
@@ -19,7 +21,8 @@ use crate::socket::tunnels::{Hop, Tunnel, TunnelIo};
 const MIGRATION_GRACE: Duration = Duration::from_secs(1);
 
 /// How often an acceptor checks whether its peer has another address, as after a restart of its router.
-const ADDRESS_CHECK: Duration = Duration::from_secs(5);
+/// The checks fall on the traffic samples, so they need no wake-up of their own.
+const ADDRESS_CHECK_SECS: u64 = 2 * SAMPLE_INTERVAL.as_secs();
 
 impl Link {
     /// The address by which quinn knows the peer now.
@@ -115,7 +118,7 @@ impl Link {
     }
 
     /// On the acceptor, reports each new address of a non-loopback initiator to it. Never ends.
-    pub(super) async fn watch_address(&self) {
+    pub(super) async fn watch_address(&self, hub: &Hub) {
         if self.peer.dialled
             || self.peer.features & FEATURE_SEEN == 0
             || self.remote().ip().is_loopback()
@@ -128,7 +131,8 @@ impl Link {
                 self.report_address.notify_one();
             }
             while self.path() == reported {
-                sleep(ADDRESS_CHECK).await;
+                let next = (hub.now().as_secs() + 1).next_multiple_of(ADDRESS_CHECK_SECS);
+                sleep(Duration::from_secs(next).saturating_sub(hub.now())).await;
             }
         }
     }

@@ -23,6 +23,15 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most circuits of one link. It limits what one member can ask of a relay.
 const MAX_RELAY_STREAMS: usize = 1024;
 
+/// Whether a stream may be opened on a draining link.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfDraining {
+    Refuse,
+    /// DRAIN does not announce such a stream, so the peer may close the link before it arrives. The
+    /// open then fails, and no data was sent.
+    Share,
+}
+
 impl Link {
     /// Waits until the link has started, opens a tagged stream and starts to serve it.
     ///
@@ -34,11 +43,12 @@ impl Link {
     pub(crate) async fn open(
         self: &Arc<Self>,
         tag: &[u8],
+        if_draining: IfDraining,
         events: Arc<dyn StreamEvents>,
         started: impl FnOnce(Stream),
     ) -> Result<(), OpenError> {
         self.wait_for(|counts| counts.started || counts.ended).await;
-        let opening = PendingOpen::new(self)?;
+        let opening = PendingOpen::new(self, if_draining)?;
         let (mut send, mut recv) = self.conn.open_bi().await.map_err(OpenError::Link)?;
         let active = opening.opened();
         match stream::open(&mut send, &mut recv, tag).await {
@@ -71,7 +81,7 @@ impl Link {
         request: &CircuitMessage,
     ) -> Option<RelayStream> {
         self.wait_for(|counts| counts.started || counts.ended).await;
-        let opening = PendingOpen::new(self).ok()?;
+        let opening = PendingOpen::new(self, IfDraining::Refuse).ok()?;
         let (mut send, mut recv) = self.conn.open_bi().await.ok()?;
         let held = opening.opened().into_held()?;
         let first = [stream::preamble(RELAY_TAG), request.encode()].concat();
@@ -111,12 +121,12 @@ impl Link {
 struct PendingOpen(Option<Arc<Link>>);
 
 impl PendingOpen {
-    fn new(link: &Arc<Link>) -> Result<Self, OpenError> {
+    fn new(link: &Arc<Link>, if_draining: IfDraining) -> Result<Self, OpenError> {
         let mut counts = link.counts.lock();
         if counts.closing {
             return Err(OpenError::Closed);
         }
-        if counts.draining {
+        if counts.draining && if_draining == IfDraining::Refuse {
             return Err(OpenError::Link(LinkEnd::Local(Code::Drained)));
         }
         counts.opening += 1;

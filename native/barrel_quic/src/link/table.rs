@@ -5,8 +5,8 @@
 //! * A restarted peer has a **newer incarnation**. Its link displaces the links of the older
 //!   incarnation at once: they are dead, even if no close has arrived. An older one is refused.
 //! * Both ends may dial **at the same time**. With equal incarnations, the link whose initiator has
-//!   the smaller key, compared as bytes, wins. The loser is *drained*: it gets no new streams, and
-//!   its streams finish.
+//!   the smaller key, compared as bytes, wins. The loser is *drained*: it closes with its last
+//!   stream. Until then the hub may use it for new streams, if the winner has none.
 //! * A peer may dial **again** because it has dropped its first link. Of two links with the same
 //!   initiator, the newer wins.
 //!

@@ -19,6 +19,7 @@ mod migration;
 mod outages;
 mod rotation;
 mod stalls;
+mod ties;
 mod tokens;
 mod tunnel_deaths;
 mod tunnel_strangers;

@@ -22,12 +22,13 @@ use crate::identity::token::TokenRefusal;
 use crate::link::Link;
 use crate::link::handshake;
 use crate::link::refusal::HandshakeFailure;
+use crate::link::streams::IfDraining;
 use crate::link::table::MAX_PER_PEER;
 use crate::seam::{Code, LinkEnd, OpenError, OpenRequest, Peer};
 use crate::socket::interfaces;
 use crate::socket::paths::CandidateSocket;
 use crate::socket::probe::{self, Refusal};
-use crate::socket::routes::{canonical, is_tunnel, unrouted_address};
+use crate::socket::routes::{PathKind, canonical, is_tunnel, unrouted_address};
 use crate::stream::Stream;
 use crate::util::panics::catch_panic_async;
 
@@ -140,14 +141,23 @@ impl Hub {
                 Scope::Known
             },
         };
+        let mut may_share = true;
         loop {
-            let Some((link, known)) = self.link_to(&wanted).await? else {
+            let shared = may_share.then(|| self.link_to_share(&wanted)).flatten();
+            let (link, known, if_draining) = if let Some(link) = shared {
+                // A link that has failed may still be in the table at the next try.
+                may_share = false;
+                (link, true, IfDraining::Share)
+            } else if let Some((link, known)) = self.link_to(&wanted).await? {
+                (link, known, IfDraining::Refuse)
+            } else {
                 continue;
             };
             if let Some(key) = request.key.filter(|key| !link.matches_key(key)) {
                 return Err(self.refuse_unexpected_key(&link.peer, key));
             }
-            let opening = link.open(&request.tag, Arc::clone(&request.events), |stream| {
+            let events = Arc::clone(&request.events);
+            let opening = link.open(&request.tag, if_draining, events, |stream| {
                 started(stream, &link.peer)
             });
             let opened = tokio::select! {
@@ -165,6 +175,28 @@ impl Hub {
                 result => return result,
             }
         }
+    }
+
+    /// A draining link that other streams keep open, if its use saves a dial or lets the preferred
+    /// link close. A channel can stay on the loser of a tie for as long as both nodes run.
+    fn link_to_share(&self, request: &LinkRequest<'_>) -> Option<Arc<Link>> {
+        let (preferred, siblings) = {
+            let mut table = self.table.lock();
+            let ids = table.links.links_of(&table.links.holder(request.name)?);
+            let live = ids.iter().filter_map(|id| table.live.get(id));
+            let siblings: Vec<_> = live.filter(|link| link.is_draining()).cloned().collect();
+            (table.preferred(request.name), siblings)
+        };
+        let may_replace_preferred = |link: &Link| match &preferred {
+            Some(other) => other.stream_count() == 0 && link.path().kind() == PathKind::Direct,
+            None => true,
+        };
+        siblings.into_iter().rfind(|link| {
+            link.stream_count() > 0
+                && may_replace_preferred(link)
+                && request.key.is_none_or(|key| link.matches_key(&key))
+                && link.is_answering()
+        })
     }
 
     /// Records and logs that the peer has the requested name but not the expected key.
