@@ -211,11 +211,11 @@ erlang_tests() {
         "$(sum "$log" '.*Skipped ([0-9]+) tests.*')" $code $((SECONDS - from))
 }
 
-# Each figure of the simulator's table counts as one. Runs mass joins and deploys in small clusters.
+# Each figure of the simulator's table counts as one. Runs mass joins, deploys and idle nodes in small clusters.
 # `make prove' runs the other families, and `make sim' the large clusters.
 simulator() {
     local from=$SECONDS code bad log=$work/sim
-    run "$log" "$BARREL_P2P_SIM" --table --reduced --seeds 1 --rows H14,Y1
+    run "$log" "$BARREL_P2P_SIM" --table --reduced --seeds 1 --rows H14,Y1,Q1
     code=$?
     bad=$(sum "$log" '^[0-9]+ figures, ([0-9]+) fail.*')
     [ $code -eq 0 ] || save_failures simulator "$log" 'FAIL|fails; again: |panicked at' '^'
