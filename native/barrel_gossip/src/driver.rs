@@ -281,7 +281,7 @@ impl Driver {
                 address,
                 channel,
             } => {
-                self.on_up(link, name, peer, channel);
+                self.on_up(shared, link, name, peer, channel);
                 self.report_ends(link, address);
             }
             Input::Readable(link) => self.unread.push_back(link),

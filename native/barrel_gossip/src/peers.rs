@@ -111,6 +111,11 @@ impl PeerStreams {
         }
     }
 
+    /// Whether this node has opened the stream that is in use for a peer.
+    pub(super) fn has_opened(&self, name: &NodeName) -> bool {
+        self.active.get(name).is_some_and(|active| active.ours)
+    }
+
     /// Returns the link in use for a peer.
     pub(super) fn link_of(&self, name: &NodeName) -> Option<Link> {
         self.active.get(name).map(|active| active.link)

@@ -49,10 +49,15 @@ impl Upper for StreamRouter {
 struct Hooks {
     directory: Addresses,
     notified: Watched<bool>,
+    /// If set, lookups wait here.
+    held: Mutex<Option<Vec<DialInfoRequest>>>,
 }
 
 impl GossipHooks for Hooks {
     fn resolve(&self, request: DialInfoRequest) {
+        if let Some(held) = &mut *self.held.lock() {
+            return held.push(request);
+        }
         let addresses = self.directory.lock().get(&request.name).copied();
         let _ = request.answer.send(DialInfo {
             addresses: addresses.into_iter().collect(),
@@ -86,6 +91,7 @@ impl Member {
         let hooks = Arc::new(Hooks {
             directory: Arc::clone(directory),
             notified: Watched::new(false),
+            held: Mutex::default(),
         });
         let mut config = barrel_node::Config::default();
         config.overlay.active_size = Some(3);
@@ -345,6 +351,29 @@ fn two_that_dial_each_other_at_once_have_one_link() {
             ((neighbours(&one), neighbours(&other)) == (1, 1)).then_some(())
         });
     }
+}
+
+#[test]
+fn a_stream_that_opens_after_the_peers_own_has_ended_is_closed() {
+    let directory = Addresses::default();
+    // Unread events would also close the links.
+    let patient = |settings: &mut Settings| settings.unread_timeout = Duration::from_secs(3600);
+    let mut pair = [1, 2].map(|number| Member::start(number, &directory, patient));
+    // The node with the larger key accepts a stream while its own open is pending.
+    pair.sort_by_key(|member| member.call_node(|node, _| node.record().claims().key));
+    let [quick, mut slow] = pair;
+    *slow.hooks.held.lock() = Some(Vec::new());
+    slow.join(&quick);
+    let lookup = poll_until("the lookup", || slow.hooks.held.lock().as_mut()?.pop());
+    *slow.hooks.held.lock() = None;
+    quick.join(&slow);
+    slow.until_knows(1);
+    slow.call_node(Node::leave);
+    let has_links = |count| (slow.call_node(|node, _| node.usage().links) == count).then_some(());
+    poll_until("the first stream has ended", || has_links(0));
+    slow.hooks.resolve(lookup);
+    poll_until("the late stream is open", || has_links(1));
+    poll_until("the late stream has ended", || has_links(0));
 }
 
 fn is_down(event: &Event, gone: &NodeName) -> bool {

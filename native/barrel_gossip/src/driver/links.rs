@@ -49,12 +49,18 @@ impl Driver {
 
     pub(super) fn on_up(
         &mut self,
+        shared: &Shared,
         link: Link,
         name: NodeName,
         peer: NodeId,
         channel: Arc<GossipChannel>,
     ) {
-        let contacts = self.dials.finish(&name);
+        let mut contacts = self.dials.finish(&name);
+        // A stream of the peer may have answered the dial while this open was slow. The link must
+        // still count as dialled, because only its initiator closes an idle link.
+        if shared.peers.lock().has_opened(&name) && !contacts.contains(&Contact::Peer(peer)) {
+            contacts.push(Contact::Peer(peer));
+        }
         self.links.insert(
             link,
             PeerLink {
