@@ -15,6 +15,14 @@ node_state_test_() ->
     ],
     {foreach, fun test_groups:start/0, fun test_groups:stop/1, [{spawn, {timeout, 60, Case}} || Case <- Cases]}.
 
+a_draining_link_counts_if_its_peer_has_no_other_test() ->
+    Preferred = #{name => <<"a@h">>, client => false, draining => false},
+    Draining = Preferred#{draining := true},
+    Chosen = fun(Links) -> maps:values(barrel_p2p_node_state:by_peer(Links)) end,
+    ?assertEqual([Draining], Chosen([Draining])),
+    ?assertEqual([Preferred], Chosen([Preferred, Draining])),
+    ?assertEqual([Preferred], Chosen([Draining, Preferred])).
+
 members_reads_links_and_views_once() ->
     _ = put_members(50),
     Sources = [{barrel_p2p_endpoint, links, 0}, {barrel_p2p_gossip, views, 0}],
