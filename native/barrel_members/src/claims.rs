@@ -161,7 +161,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     fn report_transition(&mut self, now: Duration, was_up: bool, is: &Claim<P>) {
         match (was_up, self.is_up(is.member)) {
             (true, false) => self.report_down(now, is.member, is.incarnation),
-            (false, true) => self.report_up(is.member, is.incarnation),
+            (false, true) => {
+                self.returned_at = Some(now);
+                self.report_up(is.member, is.incarnation);
+            }
             _ => {}
         }
     }

@@ -57,6 +57,8 @@ pub struct Members<P> {
     /// See [`poll_questioned`](Self::poll_questioned).
     pub(crate) questioned: BTreeSet<P>,
     pub(crate) partition: Partition,
+    /// When an unreachable member has last returned.
+    pub(crate) returned_at: Option<Duration>,
     /// The decaying maximum of the time from a suspicion to its refutation.
     pub(crate) refutation_delay: Duration,
     /// Nodes whose record was refused because of its name.
@@ -113,6 +115,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             closed_ports: BTreeMap::new(),
             questioned: BTreeSet::new(),
             partition: Partition::default(),
+            returned_at: None,
             refutation_delay: Duration::ZERO,
             contenders: Contenders::new(),
             clashes: BTreeMap::new(),

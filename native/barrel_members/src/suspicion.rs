@@ -13,6 +13,10 @@ use crate::status::{Claim, Status};
 /// Suspicion times are rounded down to 100 ms. Adding this keeps a suspicion from ending early.
 pub(crate) const ROUNDING: Duration = Duration::from_millis(100);
 
+/// Added to the wait for a refutation after a partition. Its many claims break up the broadcast tree,
+/// so that each hop to the member and back can take a second.
+const HEALING_WAIT: Duration = Duration::from_secs(8);
+
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Broadcasts a suspicion of a member that is alive, so at most once per refutation number.
     pub(crate) fn suspect(&mut self, now: Duration, member: P) {
@@ -90,9 +94,15 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
         let extra = match source {
             ClaimSource::Remote => self.config.remote_suspicion_wait,
+            ClaimSource::Deferred if self.is_healing(now) => HEALING_WAIT,
             ClaimSource::Local | ClaimSource::Deferred => Duration::ZERO,
         };
         self.suspect_timeout() + extra
+    }
+
+    fn is_healing(&self, now: Duration) -> bool {
+        let span = self.suspect_timeout() + HEALING_WAIT;
+        self.returned_at.is_some_and(|at| now < at + span)
     }
 
     /// If `claim` refutes a suspicion, updates the decaying maximum of the refutation delay. The

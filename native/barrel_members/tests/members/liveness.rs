@@ -548,3 +548,30 @@ fn equal_digests_mean_equal_exceptions() {
     assert_eq!(a.members.digest(), b.members.digest());
     assert!(a.members.exceptions().eq(b.members.exceptions()));
 }
+
+#[test]
+fn the_claims_of_a_returning_member_wait_longer_for_their_refutation() {
+    for returns_first in [true, false] {
+        let mut node = TestNode::with_members(4);
+        assert!(
+            node.receive_claim(2, claim(1, 0, Status::Unreachable))
+                .is_new()
+        );
+        node.wait(secs(60));
+        let mut claims = [
+            claim(1, 1, Status::Alive),
+            claim(2, 0, Status::Unreachable),
+            claim(3, 0, Status::Unreachable),
+        ];
+        if !returns_first {
+            claims.reverse();
+        }
+        for one in claims {
+            assert!(node.receive_claim(1, one).is_new());
+        }
+        node.outputs();
+        assert_eq!(events(node.wait(secs(8))), []);
+        assert!(node.receive_claim(2, claim(2, 1, Status::Alive)).is_new());
+        assert_eq!(events(node.wait(secs(4))), [down(3)]);
+    }
+}

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use barrel_node::Event;
+
 use super::Plan;
 use super::cluster;
 use crate::adapter::{SimNode, StartParams};
@@ -46,6 +48,7 @@ enum Periods {
 
 pub(super) fn run(plan: Plan) -> Findings {
     let mut findings = Findings::default();
+    let mut false_reports = 0;
     let [quiet, fixed] = [Periods::Default, Periods::Fixed].map(|periods| {
         let mut means = [0.0; FAULTS.len()];
         for run in 0..RUNS {
@@ -54,9 +57,12 @@ pub(super) fn run(plan: Plan) -> Findings {
                 *mean += fault(world.clone()) / RUNS as f64;
             }
             findings.add_history(world.hash().value(), world.steps());
+            false_reports += count_false_reports(world);
         }
         means
     });
+    let what = "a lone node returns: living nodes reported dead";
+    findings.note("Q3", what, false_reports as f64, Limit::AtMost(0.0));
     for (at, (name, _)) in FAULTS.into_iter().enumerate() {
         let what = |what| format!("{name}: {what}, s");
         findings.note("-", what("all know after"), quiet[at], Limit::Shown);
@@ -128,6 +134,19 @@ fn heal_after(mut world: World<SimNode>, count: usize, apart: Duration) -> f64 {
     world.heal();
     let all = world.len();
     await_sizes(&mut world, |_| all)
+}
+
+/// A node that was cut off returns with the claim that all others are unreachable.
+fn count_false_reports(mut world: World<SimNode>) -> usize {
+    const MINUTE: Duration = Duration::from_secs(60);
+    split(&mut world, 1);
+    cluster::run(&mut world, MINUTE);
+    world.heal();
+    world.run_until(world.now().after(MINUTE));
+    let events = world.take_events().into_iter();
+    events
+        .filter(|one| matches!(one.event, Event::NodeDown { .. }))
+        .count()
 }
 
 /// The seconds until each running node has the expected number of members, or NaN.
