@@ -32,7 +32,7 @@ use super::{Announcement, GossipChannel, GossipHooks, Notification, Settings, Sh
 use crate::persist::{Disk, DiskError, Report, Rows};
 
 /// Inputs handled per loop iteration, beyond the first, before outputs are executed.
-const MAX_INPUTS: usize = 64;
+pub(crate) const MAX_INPUTS: usize = 64;
 
 /// Interval for updating round-trip times and checking that events are being read.
 const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(1);

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::common::{DEADLINE, Plan, SECRET, Watched, poll_until, secrets};
+use crate::driver::MAX_INPUTS;
 use crate::{DialInfo, DialInfoRequest, Gossip, GossipHooks, Notification, Settings, TAG};
 
 /// The addresses of all nodes, in place of discovery.
@@ -353,21 +354,57 @@ fn two_that_dial_each_other_at_once_have_one_link() {
     }
 }
 
-#[test]
-fn a_stream_that_opens_after_the_peers_own_has_ended_is_closed() {
+/// Two nodes without a link, the one with the smaller key first.
+fn ordered_pair() -> [Member; 2] {
     let directory = Addresses::default();
     // Unread events would also close the links.
     let patient = |settings: &mut Settings| settings.unread_timeout = Duration::from_secs(3600);
     let mut pair = [1, 2].map(|number| Member::start(number, &directory, patient));
-    // The node with the larger key accepts a stream while its own open is pending.
     pair.sort_by_key(|member| member.call_node(|node, _| node.record().claims().key));
-    let [quick, mut slow] = pair;
+    pair
+}
+
+#[test]
+fn a_stream_that_another_one_replaces_is_closed() {
+    let [mut busy, other] = ordered_pair();
+    let seed = Bytes::from(other.name.to_string());
+    let (resume, resumed) = sync_channel(1);
+    // The gossip node dials before it has seen the stream that its endpoint has accepted.
+    let join_late = move |node: &mut Node, now| {
+        resumed.recv().unwrap();
+        node.join(now, Contact::Seed(seed));
+    };
+    busy.gossip().call(join_late).unwrap();
+    for _ in 0..MAX_INPUTS {
+        busy.gossip().call(|_, _| ()).unwrap();
+    }
+    other.join(&busy);
+    let stream =
+        |member: &Member, peer: &Member| member.gossip().0.peers.lock().link_of(&peer.name);
+    poll_until("the first stream", || stream(&other, &busy));
+    let first = stream(&busy, &other);
+    resume.send(()).unwrap();
+    poll_until("the second stream", || {
+        stream(&busy, &other).filter(|link| Some(*link) != first)
+    });
+    busy.until_knows(1);
+    poll_until("one stream is left", || {
+        let links = busy.endpoint.links();
+        matches!(&links[..], [link] if link.streams == 1).then_some(())
+    });
+}
+
+#[test]
+fn a_stream_that_opens_after_the_peers_own_has_ended_is_closed() {
+    // The node with the larger key accepts a stream while its own open is pending.
+    let [quick, mut slow] = ordered_pair();
     *slow.hooks.held.lock() = Some(Vec::new());
     slow.join(&quick);
     let lookup = poll_until("the lookup", || slow.hooks.held.lock().as_mut()?.pop());
     *slow.hooks.held.lock() = None;
     quick.join(&slow);
     slow.until_knows(1);
+    quick.call_node(Node::leave);
     slow.call_node(Node::leave);
     let has_links = |count| (slow.call_node(|node, _| node.usage().links) == count).then_some(());
     poll_until("the first stream has ended", || has_links(0));

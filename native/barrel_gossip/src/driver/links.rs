@@ -56,10 +56,13 @@ impl Driver {
         channel: Arc<GossipChannel>,
     ) {
         let mut contacts = self.dials.finish(&name);
-        // A stream of the peer may have answered the dial while this open was slow. The link must
-        // still count as dialled, because only its initiator closes an idle link.
-        if shared.peers.lock().has_opened(&name) && !contacts.contains(&Contact::Peer(peer)) {
-            contacts.push(Contact::Peer(peer));
+        if shared.peers.lock().has_opened(&name) {
+            self.close_replaced(peer);
+            // A stream of the peer may have answered the dial while this open was slow. The link
+            // must still count as dialled, because only its initiator closes an idle link.
+            if !contacts.contains(&Contact::Peer(peer)) {
+                contacts.push(Contact::Peer(peer));
+            }
         }
         self.links.insert(
             link,
@@ -81,6 +84,16 @@ impl Driver {
         self.node.handle_link_up(now, peer, link, contacts.next());
         for contact in contacts {
             self.node.handle_link_up(now, peer, link, Some(contact));
+        }
+    }
+
+    /// Closes the earlier streams of a peer, which would keep their link open. The opener of the
+    /// new stream does that, because only it knows that both ends have the new one.
+    fn close_replaced(&mut self, peer: NodeId) {
+        let of_peer = self.links.iter().filter(|(_, entry)| entry.peer == peer);
+        let replaced: Vec<Link> = of_peer.map(|(link, _)| *link).collect();
+        for link in replaced {
+            self.close(link, CloseReason::Unneeded);
         }
     }
 
