@@ -59,6 +59,8 @@ pub struct Members<P> {
     pub(crate) partition: Partition,
     /// When an unreachable member has last returned.
     pub(crate) returned_at: Option<Duration>,
+    /// When the first record of an incarnation has last arrived.
+    pub(crate) learned_at: Duration,
     /// The decaying maximum of the time from a suspicion to its refutation.
     pub(crate) refutation_delay: Duration,
     /// Nodes whose record was refused because of its name.
@@ -116,6 +118,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             questioned: BTreeSet::new(),
             partition: Partition::default(),
             returned_at: None,
+            learned_at: Duration::ZERO,
             refutation_delay: Duration::ZERO,
             contenders: Contenders::new(),
             clashes: BTreeMap::new(),

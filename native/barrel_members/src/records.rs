@@ -252,6 +252,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         old: Option<u64>,
         sent: Option<Claim<P>>,
     ) {
+        self.learned_at = now;
         self.probes.pace.restart(now);
         self.exceptions.clear(member);
         self.probes.remove(member);

@@ -75,10 +75,12 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// refutes immediately, so it is not hidden until it has had time to. This does not apply to
     /// a member that this node has only just learned of.
     pub(crate) fn is_unexpected(&self, now: Duration, was: &Claim<P>, claim: &Claim<P>) -> bool {
-        let known = self.known_for(now, claim.member);
-        claim.status == Status::Unreachable
-            && was.status == Status::Alive
-            && known.is_some_and(|known| known > self.suspect_timeout())
+        // A young record alone does not show a new member: a live member renews its record on such a
+        // claim, and that record can arrive first.
+        let record_age = self.known_for(now, claim.member).unwrap_or_default();
+        let known_for = record_age.max(now.saturating_sub(self.learned_at));
+        let is_established = known_for > self.suspect_timeout() || self.is_healing(now);
+        claim.status == Status::Unreachable && was.status == Status::Alive && is_established
     }
 
     /// Time until a suspicion is confirmed. Nodes that did not raise it wait longer, so that

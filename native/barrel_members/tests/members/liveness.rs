@@ -2,7 +2,7 @@
 
 //! Suspicion, refutation and probing.
 
-use crate::node::{TestNode, claim, direct_claim, events, millis, secs};
+use crate::node::{TestNode, claim, direct_claim, events, millis, secs, summary};
 use barrel_members::{
     Claim, ClaimOutcome, DownReason, Event, MAX_REFUTATION_SEQ, Message, Output, Status, Violation,
 };
@@ -574,4 +574,19 @@ fn the_claims_of_a_returning_member_wait_longer_for_their_refutation() {
         assert!(node.receive_claim(2, claim(2, 1, Status::Alive)).is_new());
         assert_eq!(events(node.wait(secs(4))), [down(3)]);
     }
+}
+
+#[test]
+fn a_stale_claim_behind_the_renewed_record_waits_for_its_refutation() {
+    let mut node = TestNode::with_members(3);
+    node.wait(secs(60));
+    let renewed = summary("n2", 1, 5);
+    assert_eq!(node.members.handle_record(node.now, 2, renewed), Ok(()));
+    assert!(
+        node.receive_claim(1, claim(2, 0, Status::Unreachable))
+            .is_new()
+    );
+    assert_eq!(events(node.wait(secs(2))), []);
+    assert!(node.receive_claim(1, claim(2, 1, Status::Alive)).is_new());
+    assert_eq!(events(node.wait(secs(60))), []);
 }
