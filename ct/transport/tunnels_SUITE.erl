@@ -84,7 +84,7 @@ a_relay_does_not_heal_a_partition(Config) ->
     [A, B, _] = barrel_p2p_test_cluster:nodes(Cluster),
     ok = barrel_p2p_test_cluster:cut_direct(Cluster, [[A], [B]]),
     ?assertEqual(B, call(Cluster, A, erpc, call, [B, erlang, node, []])),
-    ?assertMatch({ok, #{path := relay}}, call(Cluster, A, barrel_p2p_path_stats, summary, [B])),
+    await(Cluster, A, fun() -> has_path(B, relay) end),
     ok = barrel_p2p_test_cluster:partition(Cluster, [[A], [B]]),
     ?assertEqual({badrpc, nodedown}, call(Cluster, A, rpc, call, [B, erlang, node, []])),
     ?assertEqual({badrpc, timeout}, call(Cluster, A, rpc, call, [B, erlang, node, [], 2500])),
@@ -106,7 +106,7 @@ a_node_with_relay_false_forwards_nothing(Config) ->
 %% Waits for the path, and finds it in the tool, the metrics, the data of the live page and the findings.
 assert_path(Cluster, From, To, Path, Relay) ->
     await(Cluster, From, fun() -> has_path(To, Path) end),
-    ?assertMatch({ok, #{relay := Relay}}, call(Cluster, From, barrel_p2p_path_stats, summary, [To])),
+    ?assertMatch({ok, #{path := Path, relay := Relay}}, call(Cluster, From, barrel_p2p_path_stats, summary, [To])),
     Ping = call(Cluster, From, barrel_p2p_admin_commands, run, ["ping", [atom_to_binary(To)], ?WAIT_MS]),
     ?assertMatch({ok, #{path := Path, relay := Relay}}, Ping),
     {ok, Members} = call(Cluster, From, barrel_p2p_admin_commands, run, ["members", [], ?WAIT_MS]),
@@ -121,9 +121,11 @@ assert_path(Cluster, From, To, Path, Relay) ->
 await(Cluster, Node, Condition) ->
     ?assertEqual(ok, barrel_p2p_test_cluster:await(Cluster, Node, Condition, ?WAIT_MS)).
 
+%% After a simultaneous dial a peer can have two links, and each moves by itself.
 has_path(Node, Path) ->
-    case barrel_p2p_path_stats:summary(Node) of
-        {ok, #{path := Path}} -> true;
+    Name = atom_to_binary(Node),
+    case lists:usort([Kind || #{name := N, path := Kind} <- barrel_p2p_endpoint:links(), N =:= Name]) of
+        [Path] -> true;
         Other -> Other
     end.
 

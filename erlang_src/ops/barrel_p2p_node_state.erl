@@ -69,7 +69,9 @@ links() ->
 -spec by_peer([map()]) -> #{Name :: binary() => map()}.
 by_peer(Links) ->
     {Draining, Preferred} = lists:partition(fun(#{draining := Drains}) -> Drains end, Links),
-    maps:from_list([{Name, Link} || #{name := Name, client := false} = Link <- Draining ++ Preferred]).
+    %% Of equal links the first counts, as in barrel_p2p_path_stats.
+    BestLast = lists:reverse(Preferred ++ Draining),
+    maps:from_list([{Name, Link} || #{name := Name, client := false} = Link <- BestLast]).
 
 %% @doc Returns the neighbours, channels and links. There are no neighbours if the gossip node does not reply.
 -spec connections() -> connections().

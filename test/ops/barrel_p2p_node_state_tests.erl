@@ -20,6 +20,7 @@ a_draining_link_counts_if_its_peer_has_no_other_test() ->
     Draining = Preferred#{draining := true},
     Chosen = fun(Links) -> maps:values(barrel_p2p_node_state:by_peer(Links)) end,
     ?assertEqual([Draining], Chosen([Draining])),
+    ?assertEqual([Draining], Chosen([Draining, Draining#{path => relay}])),
     ?assertEqual([Preferred], Chosen([Preferred, Draining])),
     ?assertEqual([Preferred], Chosen([Draining, Preferred])).
 
