@@ -7,7 +7,7 @@
 -module(barrel_p2p_node_state).
 
 %% API
--export([links/0, by_peer/1, channels/0, count_asleep/1, connections/0, members/1, count_members/0]).
+-export([links/0, channels/0, count_asleep/1, connections/0, members/1, count_members/0]).
 -export([tokens/0, scopes/1, maps/0, maps_with_stats/0, leaders/0, leaders/1, with_name/1]).
 
 -export_type([channels/0, connections/0, member/0, tokens/0, scope/0, replicated_map/0, leader/0]).
@@ -59,19 +59,10 @@
     own := leading | waiting | stopping | undefined
 }.
 
-%% @doc Returns the link to each peer that is not a client. After a simultaneous dial a peer can have
-%% two links. The one that drains counts only if it is the last, which its streams can keep for good.
+%% @doc Returns the link to each peer that is not a client.
 -spec links() -> #{Name :: binary() => map()}.
 links() ->
-    by_peer(barrel_p2p_endpoint:links()).
-
-%% @doc Like {@link links/0}, for the given links.
--spec by_peer([map()]) -> #{Name :: binary() => map()}.
-by_peer(Links) ->
-    {Draining, Preferred} = lists:partition(fun(#{draining := Drains}) -> Drains end, Links),
-    %% Of equal links the first counts, as in barrel_p2p_path_stats.
-    BestLast = lists:reverse(Preferred ++ Draining),
-    maps:from_list([{Name, Link} || #{name := Name, client := false} = Link <- BestLast]).
+    barrel_p2p_endpoint:index_links(barrel_p2p_endpoint:links()).
 
 %% @doc Returns the neighbours, channels and links. There are no neighbours if the gossip node does not reply.
 -spec connections() -> connections().
@@ -81,7 +72,7 @@ connections() ->
     #{
         neighbours => maps:from_keys(Active, true),
         channels => channels(),
-        links => by_peer(Links),
+        links => barrel_p2p_endpoint:index_links(Links),
         rtts => maps:from_list(lists:reverse(lists:sort([{Name, Rtt} || #{name := Name, client := false, rtt_us := Rtt} <- Links])))
     }.
 

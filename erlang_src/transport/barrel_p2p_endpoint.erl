@@ -39,6 +39,7 @@
     path_report/0,
     request/2
 ]).
+-export([index_links/1]).
 %% gen_server
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 %% Internal
@@ -239,6 +240,14 @@ links_with_sleepers() ->
         {error, closed} ->
             []
     end.
+
+%% @doc Chooses one of these links for each peer that is not a client. After a simultaneous dial a
+%% peer can have several. The first that does not drain counts, or else the first of all.
+-spec index_links([map()]) -> #{Name :: binary() => map()}.
+index_links(Links) ->
+    {Draining, Preferred} = lists:partition(fun(#{draining := Drains}) -> Drains end, Links),
+    BestLast = lists:reverse(Preferred ++ Draining),
+    maps:from_list([{Name, Link} || #{name := Name, client := false} = Link <- BestLast]).
 
 %% @doc Returns the paths that do not work.
 -spec path_report() -> barrel_p2p_nif:path_report().

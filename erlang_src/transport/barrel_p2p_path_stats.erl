@@ -51,10 +51,10 @@
 summary(Node) ->
     Name = atom_to_binary(Node),
     All = barrel_p2p_endpoint:links_with_sleepers(),
-    Links = [Link || #{name := N, client := false} = Link <- All, N =:= Name],
-    case [Link || #{draining := false} = Link <- Links] ++ Links of
-        [Link | _] -> {ok, to_summary(Link)};
-        [] -> {error, not_connected}
+    Links = [Link || #{name := N} = Link <- All, N =:= Name],
+    case barrel_p2p_endpoint:index_links(Links) of
+        #{Name := Link} -> {ok, to_summary(Link)};
+        #{} -> {error, not_connected}
     end.
 
 %% @doc Returns the smoothed round-trip time to `Node' in microseconds, or `{error, not_connected}' if there is no link.

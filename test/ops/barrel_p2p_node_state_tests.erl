@@ -18,7 +18,7 @@ node_state_test_() ->
 a_draining_link_counts_if_its_peer_has_no_other_test() ->
     Preferred = #{name => <<"a@h">>, client => false, draining => false},
     Draining = Preferred#{draining := true},
-    Chosen = fun(Links) -> maps:values(barrel_p2p_node_state:by_peer(Links)) end,
+    Chosen = fun(Links) -> maps:values(barrel_p2p_endpoint:index_links(Links)) end,
     ?assertEqual([Draining], Chosen([Draining])),
     ?assertEqual([Draining], Chosen([Draining, Draining#{path => relay}])),
     ?assertEqual([Preferred], Chosen([Preferred, Draining])),
