@@ -5,10 +5,12 @@
 %%%
 %%% <pre>
 %%% barrel_p2p_sup (rest_for_one, owns the tables)
-%%%   barrel_p2p_candidacy_sup  one barrel_p2p_candidacy for each local candidate
+%%%   candidacies              a restarter
+%%%     barrel_p2p_candidacy_sup  one barrel_p2p_candidacy for each local candidate
 %%%   barrel_p2p_map_sup       supervises one server per map
 %%%   barrel_p2p_entries       writes internal entries, and passes those of other nodes to their owners
-%%%   barrel_p2p_coordination_sup  leadership, placement and reminders
+%%%   coordination             a restarter
+%%%     barrel_p2p_coordination_sup  leadership, placement and reminders
 %%%   barrel_p2p_events        sends neighbour and member events to subscribers
 %%%   barrel_p2p_plumtree      sends broadcasts to subscribers
 %%%   barrel_p2p_registry      monitors local services and sends service events
@@ -30,7 +32,10 @@
 %%%   barrel_p2p_metrics_http  serves metrics and readiness over HTTP
 %%% </pre>
 %%%
-%%% The candidacies come first, so that no other child's crash ends them. Their supervisor restarts nothing, so it never gives up.
+%%% A <em>restarter</em> is a supervisor with one child, so that the exit of this child does not
+%%% restart the later children here. If a restarter gives up, the application stops.
+%%%
+%%% The candidacies come first, so that no other child's crash ends them.
 %%% The maps are next, so that no other child's crash restarts them.
 %%%
 %%% The endpoint is under {@link barrel_p2p_dist_sup}, because with this library's carrier it starts before the
@@ -42,11 +47,12 @@
 -export([start_link/0, stop_coordination/0]).
 %% supervisor
 -export([init/1]).
-%% Internal, runs in this supervisor
--export([start_supervisor/1]).
+%% Internal, runs in a supervisor
+-export([start_supervisor/2]).
 
 %% The time that a worker gets to stop, as under its supervisor.
 -define(ORPHAN_MS, 5000).
+-define(RESTART_LIMIT, #{intensity => 5, period => 10}).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
 start_link() ->
@@ -55,14 +61,17 @@ start_link() ->
 %% @doc Ends the candidacies and releases the partitions of this node, for good, and saves the leases that it has granted.
 -spec stop_coordination() -> ok.
 stop_coordination() ->
-    try [supervisor:terminate_child(?MODULE, Id) || Id <- [barrel_p2p_candidacy_sup, barrel_p2p_coordination_sup]] of
+    try [supervisor:terminate_child(?MODULE, Id) || Id <- [candidacies, coordination]] of
         _ -> barrel_p2p_grantor:save()
     catch
         %% the application stops because this supervisor has exited
         exit:{_, {gen_server, call, _}} -> ok
     end.
 
--spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
+-spec init([] | {restarter, supervisor:child_spec()}) ->
+    {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
+init({restarter, Child}) ->
+    {ok, {?RESTART_LIMIT, [Child]}};
 init([]) ->
     ok = barrel_p2p_term:create_counters(),
     ok = barrel_p2p_subscribers:create_table(),
@@ -88,10 +97,13 @@ init([]) ->
     ok = barrel_p2p_candidates:create_table(),
     ok = barrel_p2p_grantor:create_table(),
     Children = [
-        #{id => barrel_p2p_candidacy_sup, start => {barrel_p2p_coordination_sup, start_candidacies, []}, type => supervisor},
+        restarter(
+            candidacies,
+            supervisor(barrel_p2p_candidacy_sup, {barrel_p2p_coordination_sup, start_candidacies})
+        ),
         supervisor(barrel_p2p_map_sup),
         worker(barrel_p2p_entries),
-        supervisor(barrel_p2p_coordination_sup),
+        restarter(coordination, supervisor(barrel_p2p_coordination_sup)),
         worker(barrel_p2p_events),
         worker(barrel_p2p_plumtree),
         worker(barrel_p2p_registry),
@@ -112,31 +124,54 @@ init([]) ->
         worker(barrel_p2p_admin),
         worker(barrel_p2p_metrics_http)
     ],
-    {ok, {#{strategy => rest_for_one, intensity => 5, period => 10}, Children}}.
+    Flags = #{strategy => rest_for_one, auto_shutdown => any_significant},
+    {ok, {maps:merge(?RESTART_LIMIT, Flags), Children}}.
 
 worker(Module) ->
     #{id => Module, start => {Module, start_link, []}}.
 
 supervisor(Module) ->
-    #{id => Module, start => {?MODULE, start_supervisor, [Module]}, type => supervisor, modules => [Module]}.
+    supervisor(Module, {Module, start_link}).
 
-%% @private The children of a killed supervisor keep their names until they have stopped. Starts that fail meanwhile
-%% would reach the restart limit at once, so this waits for them.
--spec start_supervisor(module()) -> supervisor:startlink_ret().
-start_supervisor(Module) ->
-    Orphans = [
-        Pid
-     || Name <- registered(),
-        lists:prefix("barrel_p2p_", atom_to_list(Name)),
-        Pid <- [whereis(Name)],
-        is_pid(Pid),
-        {dictionary, Dictionary} <- [process_info(Pid, dictionary)],
-        {'$ancestors', [Parent | _]} <- Dictionary,
-        Parent =:= Module
-    ],
-    lists:foreach(fun await_exit/1, Orphans),
-    Module:start_link().
+supervisor(Name, {Module, _Function} = Start) ->
+    #{
+        id => Name,
+        start => {?MODULE, start_supervisor, [Name, Start]},
+        type => supervisor,
+        modules => [Module]
+    }.
 
+%% A supervisor that gives up exits with `shutdown', after which a transient child is not restarted.
+restarter(Id, Child) ->
+    #{
+        id => Id,
+        start => {supervisor, start_link, [?MODULE, {restarter, Child}]},
+        restart => transient,
+        significant => true,
+        type => supervisor,
+        modules => [?MODULE]
+    }.
+
+%% @private The children of a killed supervisor keep their names until they have stopped. Starts that
+%% fail meanwhile would reach the restart limit at once, so this waits for them.
+-spec start_supervisor(Name :: atom(), {module(), Function :: atom()}) -> supervisor:startlink_ret().
+start_supervisor(Name, {Module, Function}) ->
+    Names = [Own || Own <- registered(), lists:prefix("barrel_p2p_", atom_to_list(Own))],
+    Pids = lists:map(fun erlang:whereis/1, Names),
+    Children = [Pid || Pid <- Pids, is_pid(Pid), is_child(Pid, Name)],
+    lists:foreach(fun await_exit/1, [whereis(Name) | Children]),
+    Module:Function().
+
+is_child(Pid, Parent) ->
+    case process_info(Pid, dictionary) of
+        {dictionary, Dictionary} ->
+            lists:prefix([Parent], proplists:get_value('$ancestors', Dictionary, []));
+        undefined ->
+            false
+    end.
+
+await_exit(undefined) ->
+    ok;
 await_exit(Pid) ->
     Monitor = erlang:monitor(process, Pid),
     receive

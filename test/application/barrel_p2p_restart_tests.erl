@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Kills each process of the supervision tree in turn, on a node without an endpoint. What an application has
-%%% opened, joined or subscribed to before must keep working.
+%%% opened, joined or subscribed to before must keep working, and the independent processes must continue.
 -module(barrel_p2p_restart_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -30,16 +30,54 @@ kill_each(Paths) ->
     {foreach, fun test_groups:start/0, fun stop/1, Cases}.
 
 a_killed_supervisor_restarts_when_its_children_have_stopped_test_() ->
-    {spawn, {timeout, 60, fun() ->
-        Sup = test_groups:start(),
+    with_tree(fun() ->
         Orphan = whereis(barrel_p2p_shard_server),
+        Restarter = find([coordination]),
         true = erlang:suspend_process(Orphan),
         ok = test_groups:kill(whereis(barrel_p2p_coordination_sup)),
-        test_groups:await(fun() -> lists:member(Sup, element(2, process_info(Orphan, monitored_by))) end),
+        test_groups:await(fun() -> lists:member(Restarter, element(2, process_info(Orphan, monitored_by))) end),
         true = erlang:resume_process(Orphan),
-        ?assert(is_pid(child(barrel_p2p_shard_server, child(barrel_p2p_coordination_sup, Sup)))),
-        ok = test_groups:stop(Sup)
-    end}}.
+        ?assert(is_pid(find([coordination, barrel_p2p_coordination_sup, barrel_p2p_shard_server])))
+    end).
+
+only_coordination_restarts_when_its_supervisor_gives_up_test_() ->
+    Workers = fun() -> [Path || [coordination, _, _] = Path <- find_paths()] end,
+    {setup, Workers, fun(Paths) -> [with_tree(fun() -> check_giving_up(Path) end) || Path <- Paths] end}.
+
+check_giving_up(Path) ->
+    {ok, {leader, Fence}} = barrel_p2p:lead(name),
+    Before = processes_of_tree(),
+    Sup = lists:droplast(Path),
+    Old = find(Sup),
+    ok = kill_until_parent_exits(Path),
+    test_groups:await(fun() -> find(Sup) =/= Old end),
+    ?assertEqual([Own || {[coordination, _ | _] = Own, _} <- Before], restarted(Before)),
+    ?assertEqual({ok, Fence}, barrel_p2p:fence(name)).
+
+the_application_stops_when_coordination_keeps_failing_test_() ->
+    with_tree(fun() ->
+        Monitor = erlang:monitor(process, barrel_p2p_sup),
+        ok = kill_until_parent_exits([coordination, barrel_p2p_coordination_sup]),
+        ?assertMatch({'DOWN', Monitor, process, _, shutdown}, next_message())
+    end).
+
+an_orderly_stop_ends_the_candidacies_and_then_coordination_test_() ->
+    with_tree(fun() ->
+        Names = [barrel_p2p_candidacy_sup, barrel_p2p_coordination_sup],
+        [Candidacies, Coordination] = lists:map(fun erlang:whereis/1, Names),
+        Before = processes_of_tree(),
+        true = erlang:suspend_process(Candidacies),
+        {_, Stop} = spawn_monitor(fun barrel_p2p_sup:stop_coordination/0),
+        test_groups:await(fun() -> process_info(Candidacies, messages) =/= {messages, []} end),
+        ?assert(is_process_alive(Coordination)),
+        true = erlang:resume_process(Candidacies),
+        ?assertMatch({'DOWN', Stop, process, _, normal}, next_message()),
+        ?assertEqual([candidacies, coordination], lists:usort([Id || [Id | _] <- restarted(Before)])),
+        ?assertEqual([undefined, undefined], lists:map(fun erlang:whereis/1, Names))
+    end).
+
+with_tree(Test) ->
+    {setup, fun test_groups:start/0, fun stop/1, {spawn, {timeout, 120, Test}}}.
 
 stop(Sup) ->
     _ = [test_groups:kill(Replica) || Replica <- [whereis(replica)], is_pid(Replica)],
@@ -64,8 +102,13 @@ check_kill(Path) ->
     Former = spawn_link(timer, sleep, [infinity]),
     subscribe(Former),
     unsubscribe(Former),
+    {ok, {leader, Fence}} = barrel_p2p:lead(name),
+    Before = processes_of_tree(),
 
     kill(Path),
+
+    ?assertEqual([], [Other || Other <- restarted(Before), not may_restart(Path, Other)]),
+    check_leader(Path, Fence),
 
     ok = barrel_p2p_events:notify({node_up, a@h}),
     ?assertEqual({barrel_p2p_event, {node_up, a@h}}, next_message()),
@@ -97,6 +140,20 @@ check_kill(Path) ->
     ?assertEqual([{messages, []}, {messages, []}], [process_info(Pid, messages) || Pid <- [Self, Former]]),
     test_groups:kill(Former).
 
+%% Whether the kill of the first process may restart the second.
+may_restart([Id, _ | _], [Other | _]) -> Other =:= Id;
+may_restart([Id], [candidacies | _]) -> Id =:= candidacies;
+may_restart([Id], [coordination | _]) ->
+    lists:member(Id, [candidacies, barrel_p2p_map_sup, barrel_p2p_entries, coordination]);
+may_restart([_], _) -> true.
+
+check_leader([candidacies | _], _Fence) ->
+    ?assertEqual({barrel_p2p_leader, name, revoked}, next_message()),
+    test_groups:await(fun() -> barrel_p2p_leader:list() =:= [] end),
+    ?assertMatch({ok, {leader, _}}, barrel_p2p:lead(name));
+check_leader(_Path, Fence) ->
+    ?assertEqual({ok, Fence}, barrel_p2p:fence(name)).
+
 subscribe(Pid) ->
     ok = barrel_p2p:subscribe(Pid),
     ok = barrel_p2p_plumtree:subscribe(Pid, wanted),
@@ -120,12 +177,31 @@ paths(Sup) ->
 
 %% A supervisor replies only when it has restarted all children.
 kill(Path) ->
-    Parent = lists:foldl(fun child/2, barrel_p2p_sup, lists:droplast(Path)),
+    Parent = find(lists:droplast(Path)),
     Old = child(lists:last(Path), Parent),
     ok = test_groups:kill(Old),
     test_groups:await(fun() -> child(lists:last(Path), Parent) =/= Old end),
     _ = [sys:get_state(Name) || Name <- [barrel_p2p_gossip, barrel_p2p_entries]],
     ok.
+
+kill_until_parent_exits(Path) ->
+    Parent = find(lists:droplast(Path)),
+    try kill(Path) of
+        ok -> kill_until_parent_exits(Path)
+    catch
+        exit:{_, {gen_server, call, [Parent | _]}} -> ok
+    end.
+
+processes_of_tree() ->
+    [{Path, find(Path)} || Path <- paths(barrel_p2p_sup)].
+
+%% The call returns when the supervisor has handled the exits that it has received.
+restarted(Before) ->
+    _ = supervisor:count_children(barrel_p2p_sup),
+    [Path || {Path, Pid} <- Before, not is_process_alive(Pid)].
+
+find(Path) ->
+    lists:foldl(fun child/2, barrel_p2p_sup, Path).
 
 child(Id, Sup) ->
     element(2, lists:keyfind(Id, 1, supervisor:which_children(Sup))).
