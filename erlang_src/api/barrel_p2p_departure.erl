@@ -49,7 +49,7 @@ prepare_stop() ->
 %% so another process does the work.
 -spec leave() -> ok | {error, not_listening | busy}.
 leave() ->
-    case {whereis(barrel_p2p_sup), barrel_p2p_endpoint:name(undefined)} of
+    case {whereis(barrel_p2p_vm:supervisor()), barrel_p2p_endpoint:name(undefined)} of
         {Sup, Name} when Sup =:= undefined; Name =:= undefined ->
             barrel_p2p_gossip:leave();
         {Sup, _} ->

@@ -22,7 +22,7 @@
 
 -type key() :: open | wanted | acceptor | via_failure.
 
--define(TABLE, barrel_p2p_endpoint).
+-define(TABLE, ?MODULE).
 
 %% @doc Creates the table, owned by the calling process.
 -spec create() -> ok.

@@ -5,7 +5,7 @@
 -module(barrel_p2p_vm).
 
 %% API
--export([is_release/0, is_tool/0, mark_application_start/0]).
+-export([is_release/0, is_tool/0, mark_application_start/0, supervisor/0]).
 
 -define(STARTED, {?MODULE, application_started}).
 
@@ -29,6 +29,15 @@ is_tool() ->
 -spec mark_application_start() -> ok.
 mark_application_start() ->
     persistent_term:put(?STARTED, true).
+
+%% @doc Returns the name of the application's top supervisor, which may have stopped, or `undefined'
+%% before its first start. It is the listener of this module, and gets no messages.
+-spec supervisor() -> atom().
+supervisor() ->
+    case barrel_p2p_listeners:names(?MODULE) of
+        [Name] -> Name;
+        [] -> undefined
+    end.
 
 %%%===================================================================
 %%% Internal

@@ -7,7 +7,7 @@
 %%% neither synced nor failed. One sync is not enough, because that contact may be a new node too.
 %%%
 %%% The functions run in the caller, and use a table that the supervisor of the application owns.
-%%% The process `barrel_p2p_registry' gets `first_join_changed' when the wait may have ended.
+%%% The {@link barrel_p2p_listeners} get `first_join_changed' when the wait may have ended.
 -module(barrel_p2p_first_join).
 
 %% API
@@ -22,7 +22,6 @@
 -define(TABLE, ?MODULE).
 %% A join takes a few round trips. The wait must end well before the 5 s of a `gen_server:call'.
 -define(PERIOD_MS, 2000).
--define(LISTENER, barrel_p2p_registry).
 
 %% @doc Returns the milliseconds for which a lookup that misses should wait at most.
 -spec time_left() -> non_neg_integer().
@@ -74,7 +73,7 @@ update(Change) ->
     try Change() of
         _ -> ok
     catch
-        %% the application or the listener is not running, so no lookup waits
+        %% the application is not running, so no lookup waits
         error:badarg -> ok
     end.
 
@@ -87,17 +86,14 @@ insert_contact(Contact) ->
 
 maybe_start_period() ->
     case ets:insert_new(?TABLE, {deadline, barrel_p2p_time:deadline(?PERIOD_MS)}) of
-        true ->
-            _ = erlang:send_after(?PERIOD_MS, ?LISTENER, first_join_changed),
-            ok;
-        false ->
-            ok
+        true -> barrel_p2p_listeners:send_after(?PERIOD_MS, ?MODULE, first_join_changed);
+        false -> ok
     end.
 
 notify_listener() ->
     case period_left() of
         0 -> ok;
-        _ -> ?LISTENER ! first_join_changed
+        _ -> barrel_p2p_listeners:send(?MODULE, first_join_changed)
     end.
 
 period_left() ->

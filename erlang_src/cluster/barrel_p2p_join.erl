@@ -69,12 +69,16 @@ join(Contact, Join) ->
 event_name({tcp, _} = Contact) -> Contact;
 event_name(Contact) -> barrel_p2p_contacts:name(Contact).
 
-%% A node that has just got its name may still be opening its endpoint.
+%% A node that has just got its name may still be opening its endpoint. The listener that opens it
+%% answers `sync' afterwards.
 await_endpoint({ok, _}) ->
     ok;
 await_endpoint({error, closed}) ->
+    lists:foreach(fun await_listener/1, barrel_p2p_listeners:find(?MODULE)).
+
+await_listener(Pid) ->
     try
-        gen_server:call(barrel_p2p_naming, sync, ?CONNECT_MS)
+        gen_server:call(Pid, sync, ?CONNECT_MS)
     catch
         exit:{_, {gen_server, call, _}} -> ok
     end.

@@ -50,6 +50,7 @@ close_endpoint() ->
 %% The state is the name that was handled last. `net_kernel' reports this node itself as up and down.
 -spec init([]) -> {ok, node()}.
 init([]) ->
+    ok = barrel_p2p_listeners:add(barrel_p2p_join, ?MODULE),
     ok = net_kernel:monitor_nodes(true, [{node_type, all}]),
     %% the name may have come since the application began to start
     _ = is_alive() andalso barrel_p2p_endpoint_table:exists() andalso barrel_p2p_endpoint_table:lookup(wanted) =:= undefined andalso

@@ -313,6 +313,7 @@ compile(all) -> all.
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
+    ok = barrel_p2p_listeners:add(barrel_p2p_first_join, ?MODULE),
     %% registrations and subscriptions survive a restart of this process
     Own = [{Name, Pid} || {Name, Pid, _} <- barrel_p2p_services:own()],
     %% a million exits may arrive at once, and a long mailbox on the heap would slow every garbage collection

@@ -231,7 +231,7 @@ handle_info(_Message, State) ->
 %% processes are back, and must not reach its restart limit. The subscriptions and the registration last as long as
 %% the library's supervisor.
 attach(Tag, Deadline) ->
-    Monitor = erlang:monitor(process, barrel_p2p_sup),
+    Monitor = erlang:monitor(process, barrel_p2p_vm:supervisor()),
     try
         ok = barrel_p2p_events:subscribe(self()),
         ok = barrel_p2p_plumtree:subscribe(self(), Tag),

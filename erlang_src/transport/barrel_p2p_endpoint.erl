@@ -98,8 +98,6 @@
 -define(SAME_PORT_ATTEMPTS, 6).
 %% Limit of `refused'. Further peers are logged on every attempt.
 -define(MAX_REFUSED, 100).
-%% A persistent term, because the table ends with the distribution, and the listeners outlive it.
--define(LISTENERS, {?MODULE, listeners}).
 
 %%%===================================================================
 %%% API
@@ -141,7 +139,7 @@ acceptor(Pid) ->
 %% it will not be reopened. Adding a name again has no effect. Two calls must not run at the same time.
 -spec add_listener(Name :: atom()) -> ok.
 add_listener(Name) ->
-    persistent_term:put(?LISTENERS, lists:uniq(persistent_term:get(?LISTENERS, []) ++ [Name])).
+    barrel_p2p_listeners:add(?MODULE, Name).
 
 %% @doc Closes the endpoint and its links, and does not reopen it. Unpublishes the node name unless another carrier
 %% uses it.
@@ -458,7 +456,7 @@ forget_wanted(State) ->
 %% @private See {@link add_listener/1}.
 -spec notify_listeners(opened | failed | closed) -> ok.
 notify_listeners(Event) ->
-    lists:foreach(fun(Name) -> gen_server:cast(Name, {endpoint, Event}) end, persistent_term:get(?LISTENERS, [])).
+    barrel_p2p_listeners:cast(?MODULE, {endpoint, Event}).
 
 %% @private Opens a port without a channel, for as long as the calling process lives. ERTS notifies the drivers of open
 %% ports before it writes a crash dump, and this driver then closes all links.

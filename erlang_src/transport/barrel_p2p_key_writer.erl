@@ -80,7 +80,8 @@ handle_cast(_Message, State) ->
 handle_info(key, State) ->
     schedule(key, ?KEY_MS),
     %% Without the application there is no start-up check. A hidden node, or one with a token, is not pinned.
-    case whereis(barrel_p2p_sup) =/= undefined orelse barrel_p2p_flags:is_hidden() orelse barrel_p2p_token:is_required() of
+    HasApplication = is_pid(whereis(barrel_p2p_vm:supervisor())),
+    case HasApplication orelse barrel_p2p_flags:is_hidden() orelse barrel_p2p_token:is_required() of
         true -> {noreply, report(write_key_if_allowed(), State)};
         false -> {noreply, report(write_key(), State)}
     end;

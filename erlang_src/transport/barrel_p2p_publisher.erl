@@ -6,6 +6,8 @@
 %%% They are in temporary directories, which may be cleaned or removed at logout. This server checks them every 30
 %%% seconds and recreates missing ones. It also serializes all changes of endpoint files. While it is not running, as
 %%% during the boot, the caller makes the change itself.
+%%%
+%%% After each check the {@link barrel_p2p_listeners} get `look', and check their own files.
 -module(barrel_p2p_publisher).
 -behaviour(gen_server).
 
@@ -70,7 +72,7 @@ handle_info(look, #state{errors = Known, timer = Timer} = State) ->
     Renewals = barrel_p2p_discovery_file:renew(),
     IsPublished = lists:any(fun({_, {Outcome, _}}) -> Outcome =:= ok end, Renewals),
     lists:foreach(fun(Renewal) -> report(Renewal, IsPublished) end, Renewals -- Known),
-    _ = is_pid(whereis(barrel_p2p_admin)) andalso (barrel_p2p_admin ! look),
+    ok = barrel_p2p_listeners:send(?MODULE, look),
     {noreply, State#state{errors = [Renewal || {_, {error, _}} = Renewal <- Renewals], timer = schedule_check()}};
 handle_info(_Message, State) ->
     {noreply, State}.

@@ -8,7 +8,7 @@
 %%% not been reported since. It may be cut off, or it may have left meanwhile. A <em>witness</em> knows which: a member
 %%% that has run since before the loss.
 %%%
-%%% The functions run in the caller. The process `barrel_p2p_voters' gets the message `changed' after each change.
+%%% The functions run in the caller. The {@link barrel_p2p_listeners} get `changed' after each change.
 -module(barrel_p2p_remembered).
 
 %% Reading
@@ -107,8 +107,8 @@ delete_absent(Node) ->
     Deleted = ets:select_delete(?TABLE, [{{Node, '_', '_', '$1'}, [{is_integer, '$1'}], [true]}]),
     notify(Deleted > 0).
 
-%% @doc Reports that a member is no longer in the directory. For a revoked voter, `barrel_p2p_voters'
-%% gets `{revoked, Id, Node}'.
+%% @doc Reports that a member is no longer in the directory. For a revoked voter, the listeners
+%% get the cast `{revoked, Id, Node}'.
 -spec handle_removal(node(), fate()) -> ok.
 handle_removal(Node, gone) ->
     delete(Node);
@@ -117,7 +117,7 @@ handle_removal(Node, unknown) ->
     notify(true);
 handle_removal(Node, {revoked, Id}) ->
     IsVoter = ets:update_element(?TABLE, Node, {4, ?REVOKED}),
-    ok = gen_server:cast(barrel_p2p_voters, {revoked, Id, Node}),
+    ok = barrel_p2p_listeners:cast(?MODULE, {revoked, Id, Node}),
     notify(IsVoter).
 
 %% @doc Counts a revoked voter, unless the directory has it.
@@ -184,8 +184,7 @@ compile_pattern(Pattern) ->
 notify(false) ->
     ok;
 notify(true) ->
-    _ = [Pid ! changed || Pid <- [whereis(barrel_p2p_voters)], is_pid(Pid)],
-    ok.
+    barrel_p2p_listeners:send(?MODULE, changed).
 
 stamp() ->
     erlang:unique_integer([positive, monotonic]).

@@ -15,7 +15,7 @@
 -spec check(barrel_p2p_endpoint:spec(), Name :: binary(), barrel_p2p_nif:tokens() | undefined) ->
     ok | barrel_p2p_token:error().
 check(#{mode := member}, Name, Tokens) when Tokens =/= undefined ->
-    case whereis(barrel_p2p_sup) of
+    case whereis(barrel_p2p_vm:supervisor()) of
         undefined -> barrel_p2p_nif:token_check_disk(Tokens, dir(Name));
         _ -> barrel_p2p_nif:token_use_disk(Tokens, dir(Name))
     end;

@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Checks the direction of the calls between the folders of `erlang_src', with xref.
+%%% @doc Checks the direction of the calls between the folders of `erlang_src', with xref, and that of
+%%% the names of processes, in the abstract code.
 -module(barrel_p2p_layers_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -30,6 +31,32 @@ calls_go_down_and_no_cycle_leaves_a_folder_test_() ->
             Violations -> ?debugFmt("~n~ts", [[format(V, Folders) || V <- Violations]]), error({layers, Violations})
         end
     end}.
+
+no_folder_names_a_process_of_a_higher_one_test_() ->
+    {timeout, 300, fun() ->
+        Folders = folders(),
+        Code = maps:map(fun(Module, _Folder) -> read_code(Module) end, Folders),
+        Owners = owners(Code),
+        ?assertMatch(#{barrel_p2p_candidacy_sup := barrel_p2p_coordination_sup}, Owners),
+        ?assertMatch(#{barrel_p2p_sup := _, barrel_p2p_voters := _, barrel_p2p_gossip := _}, Owners),
+        ?assertEqual([], wrong_names(Folders, Owners, Code))
+    end}.
+
+each_way_to_name_a_process_is_reported_test_() ->
+    Folders = #{low => "base", high => "maps", beside => "groups"},
+    Check = fun(Module, Text) ->
+        {ok, Tokens, _} = erl_scan:string("f(X) -> " ++ Text ++ "."),
+        {ok, Form} = erl_parse:parse_form(Tokens),
+        wrong_names(Folders, #{high => high}, #{Module => [Form]})
+    end,
+    Wrong = ["high ! X", "whereis(high)", "gen_server:call({high, X}, a)", "[a, high]", "#{a => high}"],
+    Right = ["high:f()", "fun high:f/0", "{high, 1, X}", "[low, high]"],
+    [
+        [?_assertEqual([{low, high, upward}], Check(low, Text)) || Text <- Wrong],
+        [?_assertEqual([], Check(low, Text)) || Text <- Right],
+        ?_assertEqual([{beside, high, sideways}], Check(beside, "high ! X")),
+        ?_assertEqual([], Check(high, "high ! X"))
+    ].
 
 %% A release has only the applications that barrel_p2p.app names. `doctor' calls Mnesia only while that runs.
 no_module_calls_another_application_of_otp_test() ->
@@ -73,6 +100,27 @@ violations(Folders, Calls) ->
     Cycles = cycles(Calls -- [{Caller, Callee} || {Caller, Callee, _} <- Wrong]),
     lists:sort(Wrong ++ [{Caller, Callee, cycle} || {Caller, Callee} <- Cycles, map_get(Caller, Folders) =/= map_get(Callee, Folders)]).
 
+wrong_names(Folders, Owners, Code) ->
+    Plain = maps:without(maps:keys(Owners), Folders),
+    Layer = fun(Module) -> layer(map_get(Module, Folders)) end,
+    [
+        {Module, Name, Rule}
+     || {Module, Forms} <- maps:to_list(Code),
+        Name <- lists:usort(names(Forms, Plain)),
+        is_map_key(Name, Owners),
+        Rule <- broken_rule(Module, Layer(Module), Layer(map_get(Name, Owners)))
+    ].
+
+%% The atoms that can stand for a process. The module of a call cannot, nor the tag of a tuple that
+%% is longer than `{Name, Node}', nor a list that begins with a `Plain' module, which has no process.
+names({atom, _, Name}, _Plain) -> [Name];
+names({remote, _, {atom, _, _}, _Function}, _Plain) -> [];
+names({function, {atom, _, _}, _Function, _Arity}, _Plain) -> [];
+names({typed_record_field, Field, _Type}, Plain) -> names(Field, Plain);
+names({tuple, _, [{atom, _, _} | [_, _ | _] = Fields]}, Plain) -> names(Fields, Plain);
+names({cons, _, {atom, _, Module}, _}, Plain) when is_map_key(Module, Plain) -> [];
+names(Code, Plain) -> lists:flatmap(fun(Part) -> names(Part, Plain) end, parts(Code)).
+
 broken_rule(_Caller, Same, Same) -> [];
 broken_rule(_Caller, {From, _}, {To, _}) when From > To -> [upward];
 broken_rule(_Caller, {Row, _}, {Row, _}) -> [sideways];
@@ -109,6 +157,27 @@ rule(cycle) -> "no cycle of modules leaves a folder".
 folders() ->
     Files = filelib:wildcard("**/*.erl", filename:join(test_os:source_root(), "erlang_src")),
     maps:from_list([{list_to_atom(filename:basename(File, ".erl")), filename:dirname(File)} || File <- Files]).
+
+read_code(Module) ->
+    {ok, {_, [{abstract_code, {_, Forms}}]}} = beam_lib:chunks(code:which(Module), [abstract_code]),
+    [Form || {function, _, _, _, _} = Form <- Forms] ++ [Form || {attribute, _, record, _} = Form <- Forms].
+
+%% A registered name belongs to the module of that name, or else to the module that registers it.
+owners(Code) ->
+    Owner = fun
+        (Name, _Module) when is_map_key(Name, Code) -> Name;
+        (_Name, Module) -> Module
+    end,
+    Pairs = [{Name, Module} || {Module, Forms} <- maps:to_list(Code), Name <- registered_names(Forms)],
+    maps:map(Owner, maps:from_list(Pairs)).
+
+registered_names({call, _, _, [{tuple, _, [{atom, _, local}, {atom, _, Name}]} | _]}) -> [Name];
+registered_names({call, _, {atom, _, register}, [{atom, _, Name}, _]}) -> [Name];
+registered_names(Code) -> lists:flatmap(fun registered_names/1, parts(Code)).
+
+parts(Code) when is_tuple(Code) -> tuple_to_list(Code);
+parts(Code) when is_list(Code) -> Code;
+parts(_Leaf) -> [].
 
 calls(Folders) ->
     %% The imports of a module omit `fun Module:Function/Arity', so the mode `modules' would miss calls.

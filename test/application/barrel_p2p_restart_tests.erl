@@ -184,18 +184,18 @@ kill(Path) ->
     _ = [sys:get_state(Name) || Name <- [barrel_p2p_gossip, barrel_p2p_entries]],
     ok.
 
+%% Each supervisor of coordination allows five restarts.
 kill_until_parent_exits(Path) ->
-    Parent = find(lists:droplast(Path)),
-    try kill(Path) of
-        ok -> kill_until_parent_exits(Path)
-    catch
-        exit:{_, {gen_server, call, [Parent | _]}} -> ok
+    Monitor = erlang:monitor(process, find(lists:droplast(Path))),
+    lists:foreach(fun kill/1, lists:duplicate(5, Path)),
+    ok = test_groups:kill(find(Path)),
+    receive
+        {'DOWN', Monitor, process, _, shutdown} -> ok
     end.
 
 processes_of_tree() ->
     [{Path, find(Path)} || Path <- paths(barrel_p2p_sup)].
 
-%% The call returns when the supervisor has handled the exits that it has received.
 restarted(Before) ->
     _ = supervisor:count_children(barrel_p2p_sup),
     [Path || {Path, Pid} <- Before, not is_process_alive(Pid)].

@@ -119,6 +119,7 @@ start_link() ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
+    ok = barrel_p2p_listeners:add(barrel_p2p_remembered, ?MODULE),
     _ = process_flag(trap_exit, true),
     self() ! changed,
     {ok, read_file(#state{save_at = barrel_p2p_time:now_ms()})}.

@@ -267,11 +267,14 @@ handle_event(_Other, State) ->
 attach(#state{ring = Ring, spec = #{on_failure := OnFailure} = Spec} = State) ->
     case enter(Ring, Spec) of
         {ok, Set} ->
-            _ = erlang:monitor(process, maps:get(OnFailure, #{exit => barrel_p2p_shard_server}, barrel_p2p_sup), [{tag, library_down}]),
+            _ = erlang:monitor(process, find_library(OnFailure), [{tag, library_down}]),
             {ok, State#state{children = barrel_p2p_children:new(Set, Spec), declined = barrel_p2p_declined:new(Set, Spec)}};
         {error, _} = Error ->
             Error
     end.
+
+find_library(exit) -> barrel_p2p_shard_server;
+find_library(_OnFailure) -> barrel_p2p_vm:supervisor().
 
 enter({named, Name, Size}, _Spec) ->
     case barrel_p2p_rings:enter(Name, Size) of

@@ -33,7 +33,7 @@
 %% @doc Starts a worker with valid and complete options.
 -spec start_link(barrel_p2p_queue:options()) -> {ok, pid()} | {error, term()}.
 start_link(Options) ->
-    case whereis(barrel_p2p_sup) of
+    case whereis(barrel_p2p_vm:supervisor()) of
         undefined -> {error, not_started};
         _ -> gen_server:start_link(?MODULE, Options, [])
     end.

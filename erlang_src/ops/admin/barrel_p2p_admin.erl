@@ -45,7 +45,7 @@ serve_client(Tool) ->
     case lists:keymember(barrel_p2p, 1, application:which_applications()) of
         true ->
             %% Output and log entries of the command stay on this node.
-            {group_leader, Leader} = process_info(whereis(barrel_p2p_sup), group_leader),
+            {group_leader, Leader} = process_info(whereis(barrel_p2p_vm:supervisor()), group_leader),
             true = group_leader(Leader, self()),
             _ = erlang:monitor(process, Tool),
             serve({process, Tool}, fun run/3);
@@ -59,6 +59,7 @@ serve_client(Tool) ->
 
 -spec init([]) -> {ok, state(), {continue, open}}.
 init([]) ->
+    ok = barrel_p2p_listeners:add(barrel_p2p_publisher, ?MODULE),
     %% so that terminate/2 removes the file
     process_flag(trap_exit, true),
     {ok, {closed, <<>>}, {continue, open}}.
