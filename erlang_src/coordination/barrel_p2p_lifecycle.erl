@@ -26,6 +26,7 @@
 
 %% API
 -export([state/0, can_work/0, can_start/0, is_refused/0, is_outside/0, reasons/0]).
+-export([has_silent_contacts/0]).
 %% Internal
 -export([create_table/0, handle_event/1, count_leaving/1, next/2]).
 
@@ -106,6 +107,20 @@ reasons() ->
 
 rejoining([]) -> [];
 rejoining(Unrenewed) -> [{rejoining, Unrenewed}].
+
+%% @doc Whether a contact is no reachable member now, so that it may belong to a cluster which this
+%% node does not know.
+-spec has_silent_contacts() -> boolean().
+has_silent_contacts() ->
+    Named = barrel_p2p_contacts:names() -- [node()],
+    not lists:all(fun barrel_p2p_directory:is_member/1, Named) orelse has_silent_addresses().
+
+has_silent_addresses() ->
+    case {barrel_p2p_contacts:unnamed(), barrel_p2p_join_status:dns()} of
+        {[], _} -> false;
+        {_, #{pending := false, incomplete := false, failed := []}} -> barrel_p2p_directory:size() =:= 0;
+        _ -> true
+    end.
 
 %%%===================================================================
 %%% Internal
