@@ -12,6 +12,8 @@
 
 -define(NODES, [a, b, c, d]).
 -define(ACTIONS, 80).
+%% Below and above the times for which the machine waits for an entry.
+-define(MAX_DELAYS_MS, [200, 3000, 5000]).
 %% Longer than any wait of the machine for an entry.
 -define(SETTLE_MS, 100000).
 
@@ -31,7 +33,8 @@ one_child_remains_after_pauses_cuts_and_kills(_Config) ->
 %% Returns the states that the machines have been in.
 run_seeds(Check) ->
     Run = fun(Seed, Seen) -> lists:usort(slot_world:states_seen(Check(Seed)) ++ Seen) end,
-    lists:foldl(Run, [], lists:seq(1, prove:rounds(400, 20000))).
+    Numbers = lists:seq(1, prove:rounds(400, 20000)),
+    lists:foldl(Run, [], [{Number, Ms} || Ms <- ?MAX_DELAYS_MS, Number <- Numbers]).
 
 check_orderly(Seed) ->
     AtMostOne = fun(World) -> ?assertNotMatch({_, [_, _ | _]}, {{seed, Seed}, slot_world:children(World)}) end,
@@ -50,9 +53,9 @@ assert_child_answers(Seed, World) ->
     ?assertMatch({_, [_]}, {{seed, Seed}, slot_world:acknowledged(Updated) -- slot_world:acknowledged(World)}),
     Updated.
 
-run_schedule(Seed, Choose, Check) ->
-    _ = rand:seed(exsss, Seed),
-    Joined = act([heal], 1000, Check, slot_world:new(?NODES)),
+run_schedule({Number, MaxDelayMs}, Choose, Check) ->
+    _ = rand:seed(exsss, Number),
+    Joined = act([heal], 1000 + MaxDelayMs, Check, slot_world:new(?NODES, MaxDelayMs)),
     Step = fun(_, World) -> act([Choose() | updates()], choose([0, 5, 20, 100, 300, 1500]), Check, World) end,
     Shaken = lists:foldl(Step, Joined, lists:seq(1, ?ACTIONS)),
     Mend = lists:append([[{broken, Node, false}, {status, Node, active}] || Node <- ?NODES]),

@@ -7,7 +7,7 @@
 %%% of a child is the set of updates that it has acknowledged. Delays come from the caller's `rand' state.
 -module(slot_world).
 
--export([new/1, act/2, run/3, children/1, acknowledged/1, losses/1, states_seen/1]).
+-export([new/2, act/2, run/3, children/1, acknowledged/1, losses/1, states_seen/1]).
 
 -record(node, {
     life = barrel_p2p_slot_life:new(),
@@ -26,6 +26,7 @@
 -record(world, {
     now = 1,
     nodes,
+    max_delay,
     %% by `{Time, Number}'; the time of the last message of each pair keeps them in order
     queue = gb_trees:empty(),
     last = #{},
@@ -37,12 +38,12 @@
     seen = #{}
 }).
 
-%% Two delays are shorter than the wait of nodes that start together.
--define(MAX_DELAY_MS, 200).
+%% As in barrel_p2p_ownership.
+-define(DROP_COPIES_MS, 1000).
 -define(MAX_BYTES, 1000).
 
-new(Names) ->
-    #world{nodes = maps:from_keys(Names, #node{})}.
+new(Names, MaxDelayMs) ->
+    #world{nodes = maps:from_keys(Names, #node{}), max_delay = MaxDelayMs}.
 
 children(#world{nodes = Nodes}) ->
     [{Name, Updates} || {Name, #node{child = {_, Updates}}} <- maps:to_list(Nodes)].
@@ -132,6 +133,11 @@ deliver({event, Event}, _From, Name, World) ->
     event(Name, Event, World);
 deliver(channel_down, From, Name, World) ->
     event(Name, {take_ended, error}, event(Name, {give_ended, From, error}, World));
+deliver({question, Round}, From, Name, World) ->
+    Next = event(Name, {question, From}, World),
+    #node{life = Life} = Node = get(Name, Next),
+    Answer = barrel_p2p_slot_life:answer(env(Name, Node, Next), Life),
+    send(Name, From, {event, {answer, Name, Round, Answer}}, Next);
 deliver({give, Fence}, From, Name, World) ->
     Next = event(Name, {give, Fence, From}, World),
     #node{life = Life, kept = Kept} = get(Name, Next),
@@ -163,6 +169,9 @@ deliver(crash, _From, Name, World) ->
 %%% The runner
 %%%===================================================================
 
+%% A real runner without a child has exited by now.
+handle_runner(Message, _Name, #node{runner = #{order := release}, child = none}, World) when Message =/= step ->
+    World;
 handle_runner({order, Order, _Fence}, Name, #node{runner = Runner} = Node, World) ->
     send_runner(Name, step, put(Name, Node#node{runner = Runner#{order := Order}}, World));
 handle_runner({outbid, _, _, _}, Name, _Node, World) ->
@@ -250,7 +259,7 @@ event(Name, Event, #world{seen = Seen, number = Number} = World) ->
     Stored = set(Name, #node.life, Life, World#world{seen = Seen#{State => []}, number = Number + 1}),
     Next = lists:foldl(fun(Effect, Acc) -> run_effect(Effect, Name, Acc) end, Stored, Effects),
     case State of
-        queued -> post(timer, Name, delay(), {event, may_stop}, Next);
+        queued -> post(timer, Name, delay(World), {event, may_stop}, Next);
         _ -> Next
     end.
 
@@ -261,6 +270,8 @@ env(Name, #node{entries = Entries, runner = Runner} = Node, #world{now = Now, nu
         now => Now,
         others => others(Node),
         members => Members,
+        %% only one, so that the other nodes must be found as in a large cluster
+        referees => fun() -> [lists:max([Name | Members])] end,
         can_start => true,
         destination => fun(_Set) -> destination(Name, owner(Name, Node)) end,
         drain => Node#node.drain,
@@ -283,14 +294,16 @@ run_effect({to_runner, Message}, Name, World) ->
 run_effect({access, Access}, Name, World) ->
     #node{runner = Runner} = get(Name, World),
     set(Name, #node.runner, Runner#{access := Access}, World);
+run_effect({ask, To, Round}, Name, World) ->
+    send(Name, To, {question, Round}, World);
 run_effect({take, From, Fence, _Bytes}, Name, World) ->
     case is_reachable(Name, From, World) of
         true -> send(Name, From, {give, Fence}, World);
-        false -> post(timer, Name, delay(), {event, {take_ended, error}}, World)
+        false -> post(timer, Name, delay(World), {event, {take_ended, error}}, World)
     end;
 run_effect({drop_copies, Holders, Fence}, Name, World) ->
     Notify = fun(Holder, Acc) -> send(Name, Holder, {event, {successor_works, Name, Fence}}, Acc) end,
-    post(timer, Name, ?MAX_DELAY_MS, {event, copies_dropped}, lists:foldl(Notify, World, Holders));
+    post(timer, Name, min(World#world.max_delay, ?DROP_COPIES_MS), {event, copies_dropped}, lists:foldl(Notify, World, Holders));
 run_effect({keep_state, Kept}, Name, World) ->
     set(Name, #node.kept, Kept, World);
 run_effect(drop_state, Name, World) ->
@@ -317,7 +330,7 @@ state(Name, World) ->
 
 send_runner(Name, Message, World) ->
     case get(Name, World) of
-        #node{runner = #{pid := Pid}} when Message =:= step -> post(timer, Name, 1 + delay(), {runner, Pid, step}, World);
+        #node{runner = #{pid := Pid}} when Message =:= step -> post(timer, Name, 1 + delay(World), {runner, Pid, step}, World);
         #node{runner = #{pid := Pid}} -> post(server, Name, rand:uniform(3), {runner, Pid, Message}, World);
         _ -> World
     end.
@@ -327,7 +340,7 @@ send_all(From, Message, #world{nodes = Nodes} = World) ->
 
 send(From, To, Message, World) ->
     case is_reachable(From, To, World) of
-        true -> post(From, To, delay(), Message, World);
+        true -> post(From, To, delay(World), Message, World);
         false -> World
     end.
 
@@ -344,8 +357,8 @@ post(From, To, Delay, Message, #world{now = Now, queue = Queue, last = Last, num
         end,
     World#world{queue = gb_trees:insert({Time, Number}, {To, From, Message}, Queue), last = Last#{Path => Time}, number = Number + 1}.
 
-delay() ->
-    round(?MAX_DELAY_MS * math:pow(rand:uniform(), 4)).
+delay(#world{max_delay = Max}) ->
+    round(Max * math:pow(rand:uniform(), 4)).
 
 get(Name, #world{nodes = Nodes}) -> map_get(Name, Nodes).
 

@@ -232,8 +232,8 @@ handle_info({check_tenure, Fence} = Check, #state{name = Name} = State) ->
     {ok, Key} = barrel_p2p_candidates:key(Name),
     IsWaiting = barrel_p2p_leader:fence(Name) =:= {ok, Fence} andalso not barrel_p2p_slots:is_held(slot(Name)),
     case IsWaiting andalso barrel_p2p_election:leader(barrel_p2p_candidates:others(Key)) of
-        {ok, _} -> {noreply, yield(State)};
-        error -> _ = erlang:send_after(?CHECK_MS, self(), Check), {noreply, State};
+        {ok, #{pid := Rival}} -> {noreply, maybe_yield(node(Rival), Check, State)};
+        error -> {noreply, repeat_check(Check, State)};
         false -> {noreply, State}
     end;
 %% The election raises the fence if it has seen the other term. Otherwise a new term is needed.
@@ -293,6 +293,17 @@ handle_event({child_failed, _} = Reason, State) ->
     {stop, Reason, State};
 handle_event(_Other, State) ->
     {noreply, State}.
+
+%% While neither leader has the tenure, the lower name continues, as in `barrel_p2p_inquiry'.
+maybe_yield(Rival, Check, #state{name = Name} = State) ->
+    case Rival < node() orelse barrel_p2p_tenure_entries:holders(slot(Name)) =/= [] of
+        true -> yield(State);
+        false -> repeat_check(Check, State)
+    end.
+
+repeat_check(Check, State) ->
+    _ = erlang:send_after(?CHECK_MS, self(), Check),
+    State.
 
 %% The next candidacy of this node is the youngest, so another node takes over if there is one.
 yield(#state{candidacy = undefined} = State) ->

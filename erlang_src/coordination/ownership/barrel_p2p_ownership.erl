@@ -28,6 +28,8 @@
     pace = barrel_p2p_pace:new() :: barrel_p2p_pace:pace(),
     %% for each predecessor, the running transfers and the waiting slots
     takes = #{} :: #{node() => {non_neg_integer(), queue:queue(barrel_p2p_transfer:request())}},
+    %% the questions of this batch
+    questions = #{} :: #{node() => [{slot(), barrel_p2p_inquiry:round()}]},
     %% the slots that have a tenure or are getting one
     active = #{} :: #{slot() => []},
     %% the garbage of this process may keep large states in memory
@@ -120,6 +122,10 @@ handle_call({give, Wanted, Taker}, _From, State) ->
     {reply, [{Slot, find_tenure(Slot), barrel_p2p_kept_state:find(Slot)} || Slot <- Slots], Next};
 handle_call({release, {_, _} = Slot, Fence, Taker}, _From, State) ->
     {reply, ok, apply_event(Slot, {successor_works, Taker, Fence}, State)};
+handle_call({inquire, Slots}, {Asker, _}, State) when length(Slots) >= 0 ->
+    Answer = fun(Slot, Acc) -> answer_question(Slot, node(Asker), Acc) end,
+    {Answers, Next} = lists:mapfoldl(Answer, State, [Slot || {_, _} = Slot <- Slots]),
+    {reply, Answers, Next};
 handle_call({taken, Parcels}, _From, State) ->
     Events = [{Slot, {taken, Tenure, Bytes}} || {{_, _} = Slot, Tenure, Bytes} <- Parcels],
     {reply, ok, apply_events(Events, State)};
@@ -183,6 +189,9 @@ handle_info({{took, Node, Wanted}, _Monitor, process, _Taker, Reason}, #state{ta
     {noreply, Next#state{has_garbage = true}};
 handle_info({{copies_dropped, Slot}, _Monitor, process, _Pid, _Reason}, State) ->
     {noreply, apply_event(Slot, copies_dropped, State)};
+handle_info({answers, Node, Answers}, State) ->
+    Events = [{Slot, {answer, Node, Round, Answer}} || {{Slot, Round}, Answer} <- Answers],
+    {noreply, apply_events(Events, State)};
 handle_info({remove_context, Runner}, State) ->
     ok = barrel_p2p_context:remove(Runner),
     {noreply, State};
@@ -264,6 +273,11 @@ discard_state(Slot, State) ->
         false -> apply_event(Slot, discard, remove_runner(Slot, map_get(pid, Runner), State))
     end.
 
+answer_question(Slot, Asker, Before) ->
+    State = apply_event(Slot, {question, Asker}, Before),
+    Life = find_life(Slot),
+    {barrel_p2p_slot_life:answer(read_env(Slot, Life, State), Life), State}.
+
 apply_events(Events, State) ->
     lists:foldl(fun({Slot, Event}, Acc) -> apply_event(Slot, Event, Acc) end, State, Events).
 
@@ -295,6 +309,7 @@ read_env({_, Index} = Slot, Life, #state{highest = Highest, side = Side} = State
         now => barrel_p2p_time:now_ms(),
         others => others(Slot, State),
         members => State#state.members,
+        referees => fun barrel_p2p_referees:choose/0,
         can_start => barrel_p2p_lifecycle:can_start(),
         destination => fun(Set) -> barrel_p2p_assignment:destination(Set, Index) end,
         drain => barrel_p2p_pending:current_drain(),
@@ -317,6 +332,8 @@ read_history(Fence, Side) ->
 run_effect({take, Node, Fence, Bytes}, Slot, _Life, #state{takes = Takes} = State) ->
     {Running, Queue} = maps:get(Node, Takes, {0, queue:new()}),
     State#state{takes = Takes#{Node => {Running, queue:in({{Slot, Fence}, Bytes}, Queue)}}};
+run_effect({ask, Node, Round}, Slot, _Life, #state{questions = Questions} = State) ->
+    State#state{questions = Questions#{Node => [{Slot, Round} | maps:get(Node, Questions, [])]}};
 run_effect(Effect, Slot, Life, State) ->
     _ = run_effect(Effect, Slot, Life),
     State.
@@ -398,7 +415,15 @@ end_batch(#state{pace = Before} = State) ->
     ok = barrel_p2p_drain_flag:need_channels(handovers, Next#state.active =/= #{}),
     ok = barrel_p2p_tenure_entries:publish(Next#state.changed, fun find_tenure/1, Next#state.entries),
     Takes = maps:filtermap(fun start_transfers/2, Next#state.takes),
-    schedule_sample(Next#state{changed = undefined, takes = Takes}).
+    maps:foreach(fun send_questions/2, Next#state.questions),
+    schedule_sample(Next#state{changed = undefined, takes = Takes, questions = #{}}).
+
+send_questions(Node, Questions) ->
+    Server = self(),
+    spawn(fun() ->
+        Answers = barrel_p2p_referees:ask(Node, [Slot || {Slot, _Round} <- Questions]),
+        Server ! {answers, Node, lists:zip(Questions, Answers)}
+    end).
 
 start_transfers(Node, {Running, Queue}) ->
     case queue:is_empty(Queue) orelse Running >= ?MAX_TRANSFERS of

@@ -23,13 +23,15 @@
 %%%   lost -----> vacant
 %%% </pre>
 %%%
+%%% In `vacant' and `given', a {@link barrel_p2p_inquiry} confirms that no tenure exists.
+%%%
 %%% Each state has one {@type order()} for the {@link barrel_p2p_runner} of the slot, which answers
 %%% with a {@type report()}. Both describe a condition and not a change, so they can be repeated
 %%% after a restart of the driver.
 -module(barrel_p2p_slot_life).
 
 %% API
--export([new/0, handle/3, is_idle/1, state/1, tenure/1, runner/1, set/1, info/1]).
+-export([new/0, handle/3, answer/2, is_idle/1, state/1, tenure/1, runner/1, set/1, info/1]).
 
 -export_type([life/0, state/0, event/0, env/0, effect/0, order/0, report/0, wish/0]).
 -export_type([destination/0, info/0]).
@@ -75,6 +77,8 @@
     %% the environment may have changed; the driver has restarted
     | tick | restarted
     | copies_dropped | may_stop | discard
+    | {question, Asker :: node()}
+    | {answer, node(), barrel_p2p_inquiry:round(), barrel_p2p_inquiry:answer()}
     %% on the successor
     | {taken, tenure(), Bytes :: term()} | {take_ended, ok | error}
     %% on the predecessor
@@ -86,6 +90,7 @@
     others := barrel_p2p_tenure:others(),
     %% the other reachable members
     members := [node()],
+    referees := fun(() -> [node()]),
     can_start := boolean(),
     destination := fun((barrel_p2p_slots:set()) -> destination()),
     %% identifies the last drain of this node, or `undefined' if it does not drain
@@ -105,6 +110,7 @@
 -type effect() ::
     {to_runner, message()}
     | {access, barrel_p2p_context:access()}
+    | {ask, node(), barrel_p2p_inquiry:round()}
     | {take, node(), fence(), Bytes :: term()}
     | {drop_copies, [node()], fence()}
     | {connect, node()}
@@ -141,6 +147,7 @@
     awaited :: {Since :: integer(), Taker :: node() | undefined} | undefined,
     %% the last tenure has vanished
     vanished :: {At :: integer(), HadState :: boolean()} | undefined,
+    inquiry = barrel_p2p_inquiry:new() :: barrel_p2p_inquiry:inquiry(),
     %% in `taking' and `giving'
     transfer :: keep | discard | {taker, term()} | undefined,
     %% the earliest time of the next transfer, and since when transfers have failed
@@ -162,7 +169,7 @@
 
 %% A condition that no event reports is checked at this interval.
 -define(TICK_MS, 1000).
-%% Nodes that start a ring together see each other's entries within this time.
+%% Nodes that start a ring together usually see each other within this time, which saves moves.
 -define(TOGETHER_MS, 500).
 %% The entry of a successor, or that of a restarted driver, may arrive this much after the removal
 %% of the previous one.
@@ -191,13 +198,20 @@ handle(Event, Env, Life) ->
     Located = locate_successors(Env, Applied),
     Compared = compare_tenures(Env, Located),
     Advanced = advance(Env, Compared),
-    #life{effects = Effects} = Ordered = send_order(Advanced),
+    #life{effects = Effects} = Ordered = send_order(expire_leads(Env, Advanced)),
     {Ordered#life{effects = []}, lists:reverse(Effects)}.
+
+%% @doc Returns the answer to the event `question', which the driver has just applied.
+-spec answer(env(), life()) -> barrel_p2p_inquiry:answer().
+answer(_Env, #life{state = State}) when State =:= taking; State =:= giving ->
+    busy;
+answer(Env, #life{tenure = Tenure, inquiry = Inquiry}) ->
+    barrel_p2p_inquiry:answer(Tenure, Env, Inquiry).
 
 %% @doc Whether the driver may forget the slot.
 -spec is_idle(life()) -> boolean().
-is_idle(#life{state = vacant, runner = undefined, awaited = undefined, vanished = undefined}) ->
-    true;
+is_idle(#life{state = vacant, runner = undefined, awaited = undefined, vanished = undefined} = Life) ->
+    barrel_p2p_inquiry:is_idle(Life#life.inquiry);
 is_idle(#life{}) ->
     false.
 
@@ -253,7 +267,11 @@ apply_event({others_changed, Before}, #{others := Others} = Env, Life) ->
         _ -> end_waits(Before, Others, Life)
     end;
 apply_event(restarted, Env, Life) ->
-    repeat_requests(Env, Life#life{order = undefined, tick_at = undefined});
+    repeat_requests(Env, cancel_inquiry(Life#life{order = undefined, tick_at = undefined}));
+apply_event({question, Asker}, Env, #life{inquiry = Inquiry} = Life) ->
+    Life#life{inquiry = barrel_p2p_inquiry:handle_question(Asker, Env, Inquiry)};
+apply_event({answer, Node, Round, Answer}, Env, #life{inquiry = Inquiry} = Life) ->
+    Life#life{inquiry = barrel_p2p_inquiry:handle_answer(Node, Round, Answer, Env, Inquiry)};
 apply_event(copies_dropped, Env, #life{state = confirming} = Life) ->
     enter(running, Env, Life);
 apply_event(may_stop, Env, #life{state = queued} = Life) ->
@@ -395,23 +413,43 @@ is_wanted(#{can_start := true}, #life{runner = #{wish := stay}, order = Order}) 
 is_wanted(_Env, _Life) ->
     false.
 
-claim_tenure(#{node := Self} = Env, Life) ->
+claim_tenure(#{node := Self, others := Others} = Env, #life{awaited = Awaited} = Life) ->
     case is_wanted(Env, Life) andalso barrel_p2p_tenure:claim(all_tenures(Env, Life)) of
-        {take, Node, Fence} when Node =/= Self -> take_tenure(Node, Fence, Env, Life);
-        {take, Self, _} when Life#life.awaited =:= undefined -> hold_tenure(Env, Life);
-        create when Life#life.awaited =:= undefined -> create_tenure(Env, Life);
-        _ -> Life
+        {take, Node, Fence} when map_get(phase, map_get(Node, Others)) =:= parked ->
+            take_tenure(Node, Fence, Env, cancel_inquiry(Life));
+        {take, Node, _} = Copy when Node =/= Self; Awaited =:= undefined ->
+            confirm_claim(Copy, Env, Life);
+        create when Awaited =:= undefined ->
+            create_tenure(Env, Life);
+        _ ->
+            cancel_inquiry(Life)
     end.
 
-%% The election of a singleton has already waited for nodes that start together.
 create_tenure(#{now := Now, members := [_ | _]} = Env, #life{vanished = undefined} = Life) when
     element(1, Life#life.set) =/= singleton, Now < Life#life.since + ?TOGETHER_MS
 ->
-    tick_at(Life#life.since + ?TOGETHER_MS, Env, Life);
-create_tenure(Env, #life{vanished = {_, true}} = Life) ->
-    hold_tenure(Env, emit({state_lost, node_gone}, Life));
+    tick_at(Life#life.since + ?TOGETHER_MS, Env, cancel_inquiry(Life));
 create_tenure(Env, Life) ->
+    confirm_claim(create, Env, Life).
+
+confirm_claim(Claim, Env, #life{inquiry = Before} = Life) ->
+    case barrel_p2p_inquiry:confirm(Claim, all_tenures(Env, Life), Env, Before) of
+        {confirmed, Inquiry} ->
+            apply_claim(Claim, Env, Life#life{inquiry = Inquiry});
+        {{wait, Questions}, Inquiry} ->
+            Ask = fun({Node, Round}, Acc) -> emit({ask, Node, Round}, Acc) end,
+            tick_later(Env, lists:foldl(Ask, Life#life{inquiry = Inquiry}, Questions))
+    end.
+
+apply_claim({take, Node, Fence}, #{node := Self} = Env, Life) when Node =/= Self ->
+    take_tenure(Node, Fence, Env, Life);
+apply_claim(create, Env, #life{vanished = {_, true}} = Life) ->
+    hold_tenure(Env, emit({state_lost, node_gone}, Life));
+apply_claim(_CreateOrOwnCopy, Env, Life) ->
     hold_tenure(Env, Life).
+
+cancel_inquiry(#life{inquiry = Inquiry} = Life) ->
+    Life#life{inquiry = barrel_p2p_inquiry:cancel(Inquiry)}.
 
 take_tenure(_Node, _Fence, #{now := Now} = Env, #life{retry = {At, _}} = Life) when Now < At ->
     tick_at(At, Env, Life);
@@ -559,8 +597,9 @@ expire_tenure(#{now := Now, destination := Destination} = Env, #life{tenure = Te
 
 drop_tenure(_Env, #life{state = taking} = Life) ->
     emit(drop_state, Life#life{tenure = undefined});
-drop_tenure(Env, Life) ->
-    end_transfer(Env, emit(drop_state, Life#life{tenure = undefined})).
+drop_tenure(#{node := Self, now := Now} = Env, Life) ->
+    Dropped = add_leads([Self], Now, Life#life{tenure = undefined}),
+    end_transfer(Env, emit(drop_state, Dropped)).
 
 %%%===================================================================
 %%% Late entries
@@ -580,7 +619,7 @@ handle_vanished(Gone, #{now := Now, members := Members}, #life{awaited = Awaited
         ({_Node, #{phase := Phase}}) -> Phase =/= lost
     end,
     HadState = lists:any(fun({_, Tenure}) -> maps:get(stateful, Tenure, false) =:= true end, Gone),
-    Vanished = Life#life{vanished = {Now, HadState}},
+    Vanished = add_leads([Node || {Node, _} <- Gone], Now, Life#life{vanished = {Now, HadState}}),
     case Awaited of
         {_, Taker} when Taker =/= undefined ->
             Vanished;
@@ -605,7 +644,16 @@ await_taker(Taker, #{others := Others, now := Now}, #life{tenure = #{fence := Gi
     Tenures = maps:values(barrel_p2p_tenure:without_copies(Others)),
     case lists:any(fun(#{fence := Fence}) -> Fence > Given end, Tenures) of
         true -> Life;
-        false -> Life#life{awaited = {Now, Taker}}
+        false -> add_leads([Taker], Now, Life#life{awaited = {Now, Taker}})
+    end.
+
+add_leads(Nodes, Now, #life{inquiry = Inquiry} = Life) ->
+    Life#life{inquiry = barrel_p2p_inquiry:add_leads(Nodes, Now, Inquiry)}.
+
+expire_leads(#{now := Now} = Env, #life{inquiry = Before} = Life) ->
+    case barrel_p2p_inquiry:expire_leads(Now, Before) of
+        {never, Inquiry} -> Life#life{inquiry = Inquiry};
+        {At, Inquiry} -> tick_at(At, Env, Life#life{inquiry = Inquiry})
     end.
 
 expire_waits(#{now := Now, members := Members} = Env, #life{awaited = {Since, Taker}} = Life) ->
@@ -697,7 +745,7 @@ set_access(Access, Life) -> emit({access, Access}, Life#life{access = Access}).
 %%%===================================================================
 
 enter(State, #{now := Now}, Life) ->
-    Life#life{state = State, since = Now, obstacle = undefined}.
+    cancel_inquiry(Life#life{state = State, since = Now, obstacle = undefined}).
 
 emit(Effect, #life{effects = Effects} = Life) ->
     Life#life{effects = [Effect | Effects]}.
