@@ -111,6 +111,8 @@
     F(map_show,               4) \
     F(map_sort,               4) \
     F(map_marks,              2) \
+    F(map_load,               3) \
+    F(map_flush,              3) \
     F(map_histories,          2) \
     F(map_pursue,             5) \
     F(map_stats,              2) \

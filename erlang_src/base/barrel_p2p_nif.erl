@@ -139,7 +139,7 @@
 -export([hlc_now/0, hlc_update/2]).
 %% Replicated maps
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
--export([map_erase/4, map_await_copies/6, map_histories/2]).
+-export([map_erase/4, map_await_copies/6, map_histories/2, map_load/3, map_flush/3]).
 -export([map_sort/4, map_marks/2, map_pursue/5, map_stats/2]).
 %% One distribution channel
 -export([
@@ -321,6 +321,7 @@
     data_dir := binary() | undefined
 }.
 -type map_opts() :: #{
+    awaits_keepers := boolean(),
     persist := boolean(),
     prune_on_peer_down := boolean(),
     tombstone_ttl_ms := pos_integer()
@@ -396,10 +397,12 @@
 %% `catch_up': this node has what the oldest replicas had. `fetch': it has a mark of that node. `copy': a replica other
 %% than these has what this node had. `first_sync' is `catch_up', and also waits for each transfer
 %% that was cut short, until `forget_sources'.
+%% `collect': see {@link barrel_p2p_map_stored:fetch/2}; a member is its name and its incarnation.
 -type map_goal() ::
     catch_up | first_sync | forget_sources
+    | {collect, Preferred :: [{binary(), non_neg_integer()}], Others :: [{binary(), non_neg_integer()}]}
     | {fetch, Name :: binary(), Mark :: binary()} | {copy, Excluded :: [binary()]}.
--type map_progress() :: reached | fetching | waiting | no_replica | source_lost | refused.
+-type map_progress() :: reached | fetching | waiting | no_replica | source_lost | cut_off | refused.
 %% `older' has the members with a wire format before version 3 that keep the map.
 -type map_history() :: #{
     older := [{Name :: binary(), Version :: non_neg_integer()}],
@@ -892,6 +895,17 @@ map_id(_Name) -> not_loaded().
 -spec map_open(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), map_opts()) ->
     ok | {error, busy | closed}.
 map_open(_Node, _Id, _Map, _Opts) -> not_loaded().
+
+%% @doc Makes a replica of each map in the file that is neither open nor skipped. The event
+%% `{written, Id, Result}' follows, with `busy' if the registry has no room to announce them.
+-spec map_load(node_handle(), Id :: non_neg_integer(), Skipped :: [non_neg_integer()]) ->
+    ok | {error, busy | closed}.
+map_load(_Node, _Id, _Skipped) -> not_loaded().
+
+%% @doc The event `{written, Id, Result}' follows when all entries of a persistent map are durable.
+-spec map_flush(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer()) ->
+    ok | {error, busy | closed}.
+map_flush(_Node, _Id, _Map) -> not_loaded().
 
 %% @doc Drops this node's copy of a map, in memory and on disk. The event `{written, Id, ok}' follows.
 -spec map_close(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer()) -> ok | {error, busy | closed}.

@@ -357,11 +357,13 @@ run_validator(Fun, Value) -> Fun(Value).
 %% @private Sends an event of the gossip node to its map's process. `map_behind' means that later events are dropped.
 -spec forward_event(barrel_p2p_nif:gossip_event() | {map_behind, Map :: non_neg_integer()}) -> ok.
 forward_event(Event) ->
-    case barrel_p2p_map_sup:find_pid(element(2, Event)) of
-        {ok, Pid} ->
+    case {barrel_p2p_map_sup:find_pid(element(2, Event)), Event} of
+        {{ok, Pid}, _} ->
             Pid ! {gossip_event, Event},
             ok;
-        error ->
+        {error, {map_limits, Loaded, Limits}} ->
+            barrel_p2p_map_limits:update(Loaded, Limits);
+        {error, _} ->
             ok
     end.
 
@@ -370,6 +372,7 @@ forward_event(Event) ->
 -spec gossip_started(LastSeen :: integer() | undefined) -> ok.
 gossip_started(LastSeen) ->
     ok = barrel_p2p_map_sup:renew_replicas(),
+    ok = barrel_p2p_map_stored:reload(),
     lists:foreach(fun(Pid) -> Pid ! {gossip_started, LastSeen} end, barrel_p2p_map_sup:pids()).
 
 %% @private Notifies all maps that {@link barrel_p2p_join_wait} may have begun an epoch.

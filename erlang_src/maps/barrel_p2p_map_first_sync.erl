@@ -9,7 +9,7 @@
 -module(barrel_p2p_map_first_sync).
 
 %% API
--export([run/3, tolerate_silence/1, await/2]).
+-export([run/3, awaits_keepers/1, tolerate_silence/1, await/2]).
 
 %% Each attempt at a limit transfers entries that are then refused.
 -define(REFUSED_PAUSE_MS, 3000).
@@ -32,6 +32,12 @@ run(Name, #{persist := true}, Epoch) ->
 run(Name, #{}, Epoch) ->
     catch_up(Name, Epoch).
 
+%% @doc Whether a map that opens without entries must wait for unreachable members that keep it.
+-spec awaits_keepers(barrel_p2p_map:name()) -> boolean().
+awaits_keepers(Name) ->
+    barrel_p2p_config:get(min_members) =:= majority andalso
+        barrel_p2p_map_sup:find_synced(Name) =:= error.
+
 %% @doc Lets the first sync of a map end, after a warning, if its replicas stay silent.
 -spec tolerate_silence(barrel_p2p_map:name()) -> ok.
 tolerate_silence(Name) ->
@@ -46,6 +52,11 @@ catch_up(Name, Epoch, Ticket, GraceMs) ->
         {refused, Epoch} ->
             ok = pause_after_refusal(Name),
             catch_up(Name, Epoch);
+        {cut_off, Epoch} ->
+            case barrel_p2p_map_goal:await_keeper(barrel_p2p_map_sup:id(Name)) of
+                ok -> catch_up(Name, Epoch);
+                silent -> keep_waiting(silent, Name, Epoch, barrel_p2p_map_goal:new_ticket())
+            end;
         {source_lost, Epoch} when GraceMs =:= ?GIVE_UP_AFTER_MS ->
             ok = barrel_p2p_map_limits:report(Name, source_lost),
             forget_sources(Name, Ticket);

@@ -8,7 +8,7 @@
 -module(barrel_p2p_map_goal).
 
 %% API
--export([new_ticket/0, pursue/4, await/4, await_replica/1, first_sync/3]).
+-export([new_ticket/0, pursue/4, await/4, await_replica/1, first_sync/3, await_keeper/1]).
 -export([fetch_from_all/1, has_other_replica/1]).
 
 -export_type([ticket/0]).
@@ -71,14 +71,31 @@ await_replica(Map) ->
 
 %% @doc Waits until the table has the entries of the oldest replicas. `refused': a limit keeps some out.
 %% `source_lost': a replica has gone in the transfer, and has not returned within `GraceMs'.
+%% `cut_off': only unreachable members keep the map.
 -spec first_sync(Map :: non_neg_integer(), ticket(), GraceMs :: non_neg_integer()) ->
-    ok | refused | silent | source_lost.
+    ok | refused | silent | source_lost | cut_off.
 first_sync(Map, Ticket, GraceMs) ->
     Pursue = fun() -> pursue(Map, Ticket, first_sync, infinity) end,
-    case poll(Pursue, #{waiting => ?SILENT_MS, source_lost => GraceMs, no_replica => 0}, infinity) of
+    Limits = #{waiting => ?SILENT_MS, source_lost => GraceMs, no_replica => 0, cut_off => 0},
+    case poll(Pursue, Limits, infinity) of
+        cut_off -> cut_off;
         waiting -> silent;
         refused -> refused;
         source_lost -> source_lost;
+        _ -> ok
+    end.
+
+%% @doc Waits until a first sync is no longer `cut_off'.
+-spec await_keeper(Map :: non_neg_integer()) -> ok | silent.
+await_keeper(Map) ->
+    Pursue = fun() ->
+        case pursue(Map, new_ticket(), first_sync, infinity) of
+            cut_off -> cut_off;
+            _ -> reached
+        end
+    end,
+    case poll(Pursue, #{cut_off => ?SILENT_MS}, infinity) of
+        cut_off -> silent;
         _ -> ok
     end.
 

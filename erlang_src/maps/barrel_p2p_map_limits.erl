@@ -20,13 +20,13 @@
 -define(RECENT_MS, 300000).
 
 %% @doc Applies a report of the gossip node, and logs what is new.
--spec update(barrel_p2p_map:name(), [barrel_p2p_map:limit() | removals]) -> ok.
+-spec update(barrel_p2p_map_sup:label(), [barrel_p2p_map:limit() | removals]) -> ok.
 update(Name, Reported) ->
     lists:foreach(fun(Subject) -> report(Name, Subject) end, Reported -- current(Name)),
     barrel_p2p_map_sup:set_note(Name, limits, lists:delete(removals, Reported)).
 
 %% @doc Returns the limits that a map is at.
--spec current(barrel_p2p_map:name()) -> [barrel_p2p_map:limit()].
+-spec current(barrel_p2p_map_sup:label()) -> [barrel_p2p_map:limit()].
 current(Name) ->
     case barrel_p2p_map_sup:find_note(Name, limits) of
         {ok, Limits} -> Limits;
@@ -34,7 +34,7 @@ current(Name) ->
     end.
 
 %% @doc Logs a limit or an incident, at most once a minute.
--spec report(barrel_p2p_map:name(), barrel_p2p_map:limit() | incident()) -> ok.
+-spec report(barrel_p2p_map_sup:label(), barrel_p2p_map:limit() | incident()) -> ok.
 report(Name, Subject) ->
     case was_logged(Name, Subject, ?LOG_INTERVAL_MS) of
         true ->
@@ -46,7 +46,7 @@ report(Name, Subject) ->
     end.
 
 %% @doc Returns the incidents of the last five minutes.
--spec recent(barrel_p2p_map:name()) -> [incident()].
+-spec recent(barrel_p2p_map_sup:label()) -> [incident()].
 recent(Name) ->
     IsRecent = fun(Incident) -> was_logged(Name, Incident, ?RECENT_MS) end,
     lists:filter(IsRecent, [removals, writes_full, writes_busy, silent, source_lost]).

@@ -1,23 +1,132 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Fetches the maps of a starting node from chosen members. The functions run in the caller.
+%%% @doc Offers the maps in this node's file to the cluster before the application opens them, and
+%%% fetches what chosen members have. The functions run in the caller, which may be killed.
+%%%
+%%% A <em>loaded</em> map exists only in the gossip node. The file has its id, but neither its name nor
+%%% its options. It forgets no removal until {@link barrel_p2p_map:new/2} supplies them.
 -module(barrel_p2p_map_stored).
 
 %% API
 -export([load/0, fetch/2]).
+%% Internal
+-export([reload/0]).
 
-%% @doc Waits until the open maps are announced.
+%% The first and the longest interval between two requests.
+-define(FIRST_PAUSE_MS, 1).
+-define(MAX_PAUSE_MS, 50).
+%% Delay before a request is repeated that found the gossip node busy or absent.
+-define(RETRY_MS, 100).
+%% No write has this id, so the reply is dropped.
+-define(NO_CALLER, (1 bsl 63)).
+
+%% @doc Waits until each map in the file is an announced replica. After an error, the maps that could
+%% be read are loaded. A missing file is no error, nor is a disk that cannot be written.
 -spec load() -> ok | {error, Text :: binary()}.
 load() ->
-    lists:foreach(fun barrel_p2p_map_server:await_open/1, barrel_p2p_map_sup:pids()).
-
-%% @doc Waits until the open maps have the entries of the given members.
--spec fetch(Preferred :: [node()], Others :: [node()]) -> ok | {error, term()}.
-fetch(Preferred, Others) ->
-    Maps = lists:map(fun barrel_p2p_map_sup:id/1, barrel_p2p_map_sup:names()),
-    lists:foreach(fun barrel_p2p_map_goal:fetch_from_all/1, Maps),
-    case lists:all(fun barrel_p2p_directory:is_member/1, Preferred ++ Others) of
-        true -> ok;
-        false -> {error, source_lost}
+    Load = fun(Node, Id) ->
+        ok = barrel_p2p_map_sup:set_loaded(),
+        request_load(Node, Id)
+    end,
+    case request(Load) of
+        ok -> ok;
+        {error, {disk, Text}} -> {error, Text}
     end.
+
+%% @private Repeats an earlier {@link load/0} in a gossip node that has restarted. Does not block.
+-spec reload() -> ok.
+reload() ->
+    case barrel_p2p_map_sup:is_loaded() of
+        true -> barrel_p2p_gossip:run_async(fun(Node) -> request_load(Node, ?NO_CALLER) end);
+        false -> ok
+    end.
+
+request_load(Node, Id) ->
+    InMemory = lists:filter(fun is_in_memory/1, barrel_p2p_map_sup:names()),
+    barrel_p2p_nif:map_load(Node, Id, lists:map(fun barrel_p2p_map_sup:id/1, InMemory)).
+
+is_in_memory(Name) ->
+    case barrel_p2p_map_sup:find(Name) of
+        {ok, #{options := #{persist := false}}} -> true;
+        _ -> false
+    end.
+
+%% @doc Waits until each loaded or open map has what one of `Preferred' had, or, if none of them keeps
+%% it, what each of `Others' had. The entries of persistent maps are then on the disk, unless that
+%% fails. The wait goes on while a limit keeps entries out.
+%%
+%% `source_lost': a member that is needed is unreachable, has restarted or has deleted the map.
+%% `restarted': the gossip node of this node has restarted.
+-spec fetch(Preferred :: [node()], Others :: [node()]) -> ok | {error, source_lost | restarted}.
+fetch(Preferred, Others) ->
+    GossipNode = barrel_p2p_map_sup:find_gossip_node(),
+    Goal = {collect, to_sources(Preferred), to_sources(Others)},
+    Result = collect(list_maps(), barrel_p2p_map_goal:new_ticket(), Goal, ?FIRST_PAUSE_MS),
+    case barrel_p2p_map_sup:find_gossip_node() of
+        GossipNode -> Result;
+        _ -> {error, restarted}
+    end.
+
+to_sources(Nodes) ->
+    [{atom_to_binary(Node, utf8), incarnation(Node)} || Node <- Nodes, Node =/= node()].
+
+%% No member has the incarnation 0.
+incarnation(Node) ->
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, #{incarnation := Incarnation}} -> Incarnation;
+        {error, not_found} -> 0
+    end.
+
+list_maps() ->
+    ok = await_reload(barrel_p2p_map_sup:is_loaded()),
+    {ok, Marks} = request(fun barrel_p2p_nif:map_marks/2),
+    Open = lists:map(fun barrel_p2p_map_sup:id/1, barrel_p2p_map_sup:names()),
+    lists:usort(Open ++ [Map || {Map, _} <- Marks]).
+
+await_reload(true) ->
+    _ = load(),
+    ok;
+await_reload(false) ->
+    ok.
+
+collect([], _Ticket, _Goal, _Pause) ->
+    ok;
+collect(Maps, Ticket, Goal, Pause) ->
+    States = [{Map, pursue(Map, Ticket, Goal)} || Map <- Maps],
+    case lists:keymember(source_lost, 2, States) of
+        true ->
+            {error, source_lost};
+        false ->
+            Done = [Map || {Map, reached} <- States],
+            lists:foreach(fun flush/1, Done),
+            timer:sleep(Pause),
+            collect(Maps -- Done, Ticket, Goal, min(2 * Pause, ?MAX_PAUSE_MS))
+    end.
+
+pursue(Map, Ticket, Goal) ->
+    case barrel_p2p_map_sup:find_pid(Map) of
+        {ok, _} ->
+            barrel_p2p_map_goal:pursue(Map, Ticket, Goal, infinity);
+        error ->
+            Pursue = fun(Node, Id) -> barrel_p2p_nif:map_pursue(Node, Id, Map, Ticket, Goal) end,
+            {ok, Progress} = request(Pursue),
+            Progress
+    end.
+
+%% The gossip node logs an error of the disk, and repeats the write.
+flush(Map) ->
+    _ = request(fun(Node, Id) -> barrel_p2p_nif:map_flush(Node, Id, Map) end),
+    ok.
+
+request(Fun) ->
+    Requests = barrel_p2p_gossip:request_write(Fun, stored, gen_server:reqids_new()),
+    case gen_server:receive_response(Requests, infinity, true) of
+        {{reply, {error, Reason}}, _, _} when is_atom(Reason) -> repeat_request(Fun);
+        {{reply, Result}, _, _} -> Result;
+        {{error, _NoProcess}, _, _} -> repeat_request(Fun)
+    end.
+
+repeat_request(Fun) ->
+    timer:sleep(?RETRY_MS),
+    request(Fun).

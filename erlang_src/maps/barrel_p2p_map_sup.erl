@@ -23,6 +23,7 @@
 -export([subscribers/1, add_subscriber/2, remove_subscriber/2, set_pid/3]).
 -export([set_file/2, find_unreadable/1, set_disk/1, disk/0, set_hidden/2, hidden/0, count_hidden/1]).
 -export([id/1, set_synced/2, find_synced/1, set_note/3, find_note/2, renew_replicas/0, find_replica/1]).
+-export([find_gossip_node/0, set_loaded/0, is_loaded/0, unnamed/0]).
 %% supervisor
 -export([init/1]).
 %% Internal, run in a supervisor
@@ -40,9 +41,13 @@
 -type file() :: read | reading | {unreadable, Cause :: binary()}.
 -export_type([file/0]).
 
+%% The name of a map, or the id of one that only {@link barrel_p2p_map_stored} has loaded.
+-type label() :: barrel_p2p_map:name() | non_neg_integer().
+-export_type([label/0]).
+
 %% {{map, Name}, entry()}, {{table, Name}, ets:table(), file()}, {{id, Id}, pid()}, {{subscriber, Name, pid()}},
 %% {disk, disk()}, {{hidden, Name}, barrel_p2p_hidden:table()}, {{synced, Name}, Epoch},
-%% {{note, Name, Subject}, term()}, {gossip_node, reference()}
+%% {{note, label(), Subject}, term()}, {gossip_node, reference()}, {loaded, true}
 -define(MAPS, barrel_p2p_maps).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
@@ -115,7 +120,9 @@ stop_map(Name) ->
                     Error
             end;
         error when is_atom(Name) ->
-            delete_from_disk(id(Name));
+            Result = delete_from_disk(id(Name)),
+            ok = delete_notes(id(Name)),
+            Result;
         _ ->
             ok
     end.
@@ -137,7 +144,7 @@ remove(Name) ->
             true = ets:delete(?MAPS, {id, Id}),
             true = ets:delete(?MAPS, {hidden, Name}),
             true = ets:delete(?MAPS, {synced, Name}),
-            true = ets:match_delete(?MAPS, {{note, Name, '_'}, '_'}),
+            lists:foreach(fun delete_notes/1, [Name, Id]),
             true = ets:match_delete(?MAPS, {{subscriber, Name, '_'}}),
             %% the table is public, so a process other than its owner can delete it
             true = ets:delete(Table),
@@ -222,20 +229,45 @@ find_synced(Name) ->
     lookup({synced, Name}).
 
 %% @doc Stores a fact about the limits of a map, until the map is deleted.
--spec set_note(barrel_p2p_map:name(), Subject :: atom(), term()) -> ok.
+-spec set_note(label(), Subject :: atom(), term()) -> ok.
 set_note(Name, Subject, Note) ->
     true = ets:insert(?MAPS, {{note, Name, Subject}, Note}),
     ok.
 
--spec find_note(barrel_p2p_map:name(), Subject :: atom()) -> {ok, term()} | error.
+-spec find_note(label(), Subject :: atom()) -> {ok, term()} | error.
 find_note(Name, Subject) ->
     lookup({note, Name, Subject}).
+
+delete_notes(Label) ->
+    true = ets:match_delete(?MAPS, {{note, Label, '_'}, '_'}),
+    ok.
+
+%% @doc Returns the ids of the maps that have been at a limit, and are not open.
+-spec unnamed() -> [non_neg_integer()].
+unnamed() ->
+    Ids = barrel_p2p_ets:select(?MAPS, [{{{note, '$1', limits}, '_'}, [{is_integer, '$1'}], ['$1']}]),
+    [Id || Id <- Ids, find_pid(Id) =:= error].
 
 %% @doc Records that the gossip node has restarted, and has lost its replicas.
 -spec renew_replicas() -> ok.
 renew_replicas() ->
     true = ets:insert(?MAPS, {gossip_node, make_ref()}),
+    lists:foreach(fun delete_notes/1, unnamed()).
+
+%% @doc Returns a term that changes when the gossip node restarts.
+-spec find_gossip_node() -> {ok, reference()} | error.
+find_gossip_node() ->
+    lookup(gossip_node).
+
+%% @doc Records that each gossip node is to load all maps of the file.
+-spec set_loaded() -> ok.
+set_loaded() ->
+    true = ets:insert(?MAPS, {loaded, true}),
     ok.
+
+-spec is_loaded() -> boolean().
+is_loaded() ->
+    lookup(loaded) =:= {ok, true}.
 
 %% @doc Returns a term that changes when the gossip node restarts, or the map is deleted and opened again.
 -spec find_replica(barrel_p2p_map:name()) -> {ok, term()} | error.

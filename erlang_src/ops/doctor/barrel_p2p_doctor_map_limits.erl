@@ -9,15 +9,17 @@
 %% Callbacks
 -export([facts/0, findings/1]).
 
--type fact() :: {barrel_p2p_map:name(), barrel_p2p_map:limit() | barrel_p2p_map_limits:incident()}.
+-type fact() :: {barrel_p2p_map_sup:label(), barrel_p2p_map:limit() | barrel_p2p_map_limits:incident()}.
 
-%% @doc Collects the limits and the recent incidents of the open maps.
+%% @doc Collects the limits and the recent incidents of the open and the loaded maps.
 -spec facts() -> [fact()].
 facts() ->
-    case barrel_p2p_map_sup:pids() of
-        [] -> [];
-        _ -> [{Name, Subject} || Name <- barrel_p2p_map_sup:names(), Subject <- subjects(Name)]
-    end.
+    Open =
+        case barrel_p2p_map_sup:pids() of
+            [] -> [];
+            _ -> barrel_p2p_map_sup:names()
+        end,
+    [{Map, Subject} || Map <- Open ++ barrel_p2p_map_sup:unnamed(), Subject <- subjects(Map)].
 
 subjects(Name) ->
     Incidents = [One || One <- barrel_p2p_map_limits:recent(Name), needs_finding(Name, One)],

@@ -29,7 +29,7 @@ use super::keys::NodeKeys;
 use super::map_limits::LimitWatch;
 use super::maps::{MapRequest, Opening, Persistence};
 use super::{Announcement, GossipChannel, GossipHooks, Notification, Settings, Shared};
-use crate::persist::{Disk, DiskError, Report, Rows};
+use crate::persist::{Disk, DiskError, Report, Rows, StoredMaps};
 
 /// Inputs handled per loop iteration, beyond the first, before outputs are executed.
 pub(crate) const MAX_INPUTS: usize = 64;
@@ -70,6 +70,8 @@ pub(super) enum Input {
     Loaded(Opening, Result<Rows, DiskError>, OwnedSemaphorePermit),
     /// The disk has read an open map.
     Read(Topic, Result<Rows, DiskError>),
+    /// The disk has read all maps, for the gossip node that has started at this time.
+    Stored(Instant, StoredMaps),
     /// A report from the disk thread.
     Disk(Report),
     /// The layer above has read events.
@@ -203,7 +205,8 @@ impl Driver {
             let more = std::iter::from_fn(|| inputs.try_recv().ok()).take(MAX_INPUTS);
             let mut has_request = false;
             for input in input.into_iter().chain(more) {
-                has_request |= matches!(input, Input::Call(..) | Input::Map(..));
+                has_request |=
+                    matches!(input, Input::Call(..) | Input::Map(..) | Input::Stored(..));
                 self.on_input(&shared, input);
             }
             self.uncommitted |= has_request;
@@ -226,6 +229,10 @@ impl Driver {
 
     pub(super) fn now(&self) -> Now {
         self.clock.now()
+    }
+
+    pub(super) fn started_at(&self) -> Instant {
+        self.clock.started_at
     }
 
     fn can_read(&self) -> bool {
@@ -305,6 +312,8 @@ impl Driver {
             Input::Map(request, permit) => self.on_map_request(shared, request, permit),
             Input::Loaded(opening, rows, _permit) => self.on_loaded(opening, rows),
             Input::Read(map, rows) => self.on_read(map, rows),
+            Input::Stored(at, stored) if at == self.started_at() => self.on_stored(shared, stored),
+            Input::Stored(..) => {}
             Input::Disk(Report::Written(number, result)) => self.on_persisted(number, &result),
             Input::Disk(Report::State(state)) => self.on_disk_state(shared, state),
             Input::Disk(Report::Unknown) => self.on_disk_unknown(shared),

@@ -483,6 +483,15 @@ impl Gossip {
         self.submit_map(MapRequest::Open { id, map, config })
     }
 
+    /// Opens the maps of the file that are neither open nor `skipped`, with provisional settings.
+    /// [`Notification::Written`] follows when they are announced.
+    ///
+    /// # Errors
+    /// The request was not queued.
+    pub fn load_stored_maps(&self, id: u64, skipped: Vec<Topic>) -> Result<(), Busy> {
+        self.submit_map(MapRequest::LoadStored { id, skipped })
+    }
+
     /// Closes a map and deletes its entries from the local disk.
     ///
     /// # Errors

@@ -7,6 +7,8 @@
 //! readable, and whenever it may have lost data, the map is merged with the rows on disk and the
 //! missing rows are written.
 
+mod stored;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,6 +43,10 @@ pub(super) enum MapRequest {
         id: u64,
         map: Topic,
         write: WriteMap,
+    },
+    LoadStored {
+        id: u64,
+        skipped: Vec<Topic>,
     },
     ReadPage {
         id: u64,
@@ -84,6 +90,7 @@ pub(super) struct Persistence {
     persistent: BTreeMap<Topic, DiskCopy>,
     /// Maps that are being loaded before they open, with the id of the latest open request.
     loading: BTreeMap<Topic, u64>,
+    stored: stored::Load,
     /// Sequence numbers of disk jobs: the last one submitted, the last one that is durable, and
     /// the last one reported as written or failed.
     submitted: u64,
@@ -117,6 +124,7 @@ impl Persistence {
             failure,
             persistent: BTreeMap::new(),
             loading: BTreeMap::new(),
+            stored: stored::Load::default(),
             submitted: 0,
             durable: 0,
             reported: 0,
@@ -209,6 +217,7 @@ impl Driver {
             MapRequest::Open { id, map, config } => {
                 self.open_map(shared, Opening { id, map, config }, permit);
             }
+            MapRequest::LoadStored { id, skipped } => self.load_stored(shared, id, skipped),
             MapRequest::Close { id, map } => self.close_map(id, map),
             MapRequest::Write { id, map, write } => self.write_map(id, map, write),
             MapRequest::ReadPage { id, map, after } => self.read_map_page(id, map, &after),
@@ -218,6 +227,9 @@ impl Driver {
 
     fn open_map(&mut self, shared: &Arc<Shared>, opening: Opening, permit: OwnedSemaphorePermit) {
         let map = opening.map;
+        if self.is_provisional(map) {
+            return self.open_provisional(opening);
+        }
         if self.node.map(map).is_some() {
             self.reply(opening.id, Ok(()));
             if self.node.is_map_ready(map) {
@@ -259,6 +271,7 @@ impl Driver {
             _ if self.persistence.loading.get(&opening.map) != Some(&opening.id) => {
                 self.reply(opening.id, Err(WriteError::NoSuchMap.into()));
             }
+            _ if self.is_provisional(opening.map) => self.open_provisional(opening),
             Ok(rows) => self.open(opening, rows),
             Err(_) => {
                 let id = opening.id;
@@ -413,6 +426,7 @@ impl Driver {
         self.process_outputs();
         self.persistence.persistent.remove(&map);
         self.persistence.loading.remove(&map);
+        self.persistence.stored.skip(map);
         self.reply_awaiting_read(map, &Err(WriteError::NoSuchMap.into()));
         match &self.persistence.disk {
             Ok(disk) => {

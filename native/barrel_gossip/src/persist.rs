@@ -18,6 +18,7 @@ mod file;
 pub(crate) mod inspect;
 mod peers;
 mod storage;
+mod stored;
 mod worker;
 
 use std::sync::Arc;
@@ -29,12 +30,16 @@ use parking_lot::{Condvar, Mutex};
 pub use self::error::{Denial, DiskError};
 pub use self::file::{FILE, StoreFile};
 pub(crate) use self::peers::{clock_row, incarnation_row, peers_row};
+pub(crate) use self::stored::{Skipped, StoredMaps};
 
 use self::worker::{Backlog, Worker};
 
 /// Above this number of queued bytes, writes are refused and the network is not read
 /// ([`Disk::is_full`]). A disk that writes 10 MiB/s clears it in about 1.5 s.
 const MAX_QUEUED_BYTES: usize = 16 << 20;
+
+/// Why a node has no file, if it has no directory for one.
+pub const NO_DIRECTORY: &str = "this node has no barrel_p2p_map_data_dir";
 
 /// Rows of a table.
 pub(crate) type Rows = Vec<(Bytes, Bytes)>;
@@ -83,6 +88,7 @@ enum Job {
     Write(u64, Vec<Write>),
     Forget(u64, Topic),
     Load(Topic, Loaded),
+    LoadAll(Skipped, Box<dyn FnOnce(StoredMaps) + Send>),
     SetAside(Topic),
 }
 
@@ -120,6 +126,15 @@ impl Disk {
     /// Reads the table of a map after all earlier jobs.
     pub(crate) fn load(&self, map: Topic, loaded: Loaded) {
         self.submit(0, |_| Job::Load(map, loaded));
+    }
+
+    /// Reads the tables of all maps after all earlier jobs. `loaded` must not block.
+    pub(crate) fn load_all(
+        &self,
+        skipped: Skipped,
+        loaded: impl FnOnce(StoredMaps) + Send + 'static,
+    ) {
+        self.submit(0, |_| Job::LoadAll(skipped, Box::new(loaded)));
     }
 
     /// Handles a map with invalid rows: saves a copy of the file and deletes the map's table.

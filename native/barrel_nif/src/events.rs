@@ -72,6 +72,7 @@ fn answer<'a>(env: Env<'a>, answer: &Answer) -> Term<'a> {
         Answer::Progress(Progress::Refused(_)) => atom(env, "refused").encode(env),
         Answer::Progress(Progress::NoReplica) => atom(env, "no_replica").encode(env),
         Answer::Progress(Progress::SourceLost) => atom(env, "source_lost").encode(env),
+        Answer::Progress(Progress::CutOff) => atom(env, "cut_off").encode(env),
         Answer::Histories(all) => {
             let all = all.iter().map(|(map, one)| (map.0, map_history(env, one)));
             all.collect::<Vec<_>>().encode(env)

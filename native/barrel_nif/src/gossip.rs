@@ -173,7 +173,7 @@ fn gossip_start<'a>(
 
 /// Opens the store file. If the disk fails, the node runs without the file until it is usable.
 fn open_store_file(dir: Option<PathBuf>) -> Result<StoreFile, Arc<str>> {
-    let dir = dir.ok_or("this node has no barrel_p2p_map_data_dir")?;
+    let dir = dir.ok_or(barrel_gossip::persist::NO_DIRECTORY)?;
     StoreFile::open_now_or_later(&dir).map_err(|error| {
         tracing::error!(cause = %error, remedy = error.remedy(), "stores have no file until the node starts again");
         error.to_string().into()

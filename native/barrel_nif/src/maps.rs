@@ -49,10 +49,40 @@ fn map_open<'a>(
         persist: field(opts, atoms::persist())?,
         prune_on_peer_down: field(opts, atoms::prune_on_peer_down())?,
         horizon: millis(opts, atoms::tombstone_ttl_ms())?,
+        awaits_keepers: field(opts, signal::atom(env, "awaits_keepers"))?,
         ..MapConfig::default()
     };
     Ok(with_gossip(env, &node, |running| {
         running.gossip.open_map(id, map, config)?;
+        Ok(atoms::ok().encode(env))
+    }))
+}
+
+#[rustler::nif]
+fn map_load<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    id: u64,
+    skipped: Vec<u64>,
+) -> Term<'a> {
+    let skipped = skipped.into_iter().map(Topic).collect();
+    with_gossip(env, &node, |running| {
+        running.gossip.load_stored_maps(id, skipped)?;
+        Ok(atoms::ok().encode(env))
+    })
+}
+
+/// Reports when all that the map has is durable.
+#[rustler::nif]
+fn map_flush<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    id: u64,
+    map: u64,
+) -> NifResult<Term<'a>> {
+    let map = topic(map)?;
+    Ok(with_gossip(env, &node, |running| {
+        running.gossip.write_map(id, map, |_, _| Ok(()))?;
         Ok(atoms::ok().encode(env))
     }))
 }
@@ -277,6 +307,8 @@ fn decode_goal<'a>(env: Env<'a>, goal: Term<'a>) -> Option<Goal> {
     if let Ok((tag, name, mark)) = goal.decode::<(Atom, &str, Binary<'a>)>() {
         let mark = Mark::decode(mark.as_slice())?;
         is(tag, "fetch").then(|| Goal::Fetch(name.into(), mark))
+    } else if let Ok((tag, preferred, others)) = goal.decode() {
+        is(tag, "collect").then_some(Goal::Collect { preferred, others })
     } else if let Ok((tag, names)) = goal.decode::<(Atom, Vec<&str>)>() {
         is(tag, "copy").then(|| Goal::Copy(names.into_iter().map(Arc::from).collect()))
     } else {

@@ -30,7 +30,7 @@ use crate::{NodeId, Now};
 
 pub(crate) use output::StoreOutput;
 pub use pool::Pool;
-pub(crate) use replicas::{Replicas, Sources};
+pub(crate) use replicas::{Replicas, Sources, announces_blank};
 
 /// Removals that the directory remembers per log. Such a log has one live entry, and listing it
 /// costs as much as one removal. The few removals cover records that arrive out of order.
@@ -54,6 +54,9 @@ pub(crate) struct Stores {
     pub(crate) opening: BTreeMap<Topic, Duration>,
     /// Open maps that have not completed a sync with another replica.
     pub(crate) unsynced: BTreeSet<Topic>,
+    /// The blank replicas of this node (`sync/keepers.rs`), each with the keepers for which it has
+    /// waited and the time when they were last unreachable.
+    pub(crate) blank: BTreeMap<Topic, BTreeMap<NodeId, Duration>>,
     /// Open maps that have missed a delta. The next repair syncs them.
     pub(crate) incomplete: BTreeSet<Topic>,
     /// For each closed map, the incarnation that wrote last and its number of operations.
@@ -115,6 +118,7 @@ impl Stores {
             cache: IdCache::new(config.cache.clone()),
             opening: BTreeMap::new(),
             unsynced: BTreeSet::new(),
+            blank: BTreeMap::new(),
             incomplete: BTreeSet::new(),
             closed: BTreeMap::new(),
             may_be_reused: false,
@@ -154,6 +158,15 @@ impl Stores {
     /// Whether both this node and the peer have the store.
     pub(crate) fn is_shared_with(&self, topic: Topic, peer: NodeId) -> bool {
         self.is_replicated(topic) && (!topic.is_map() || self.replicas.contains(topic, peer))
+    }
+
+    /// The value of this node's announcement of a map, given its encoded sources.
+    pub(crate) fn announcement(&self, map: Topic, sources: &[u8]) -> Vec<u8> {
+        let mut value = sources.to_vec();
+        if self.blank.contains_key(&map) {
+            value.push(0);
+        }
+        value
     }
 
     pub(crate) fn root(&self, topic: Topic) -> Option<u128> {

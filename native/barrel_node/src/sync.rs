@@ -31,6 +31,7 @@
 //! while all stores are equal.
 //! `sync/divergence.rs` handles replicas of a map that a sync has left different.
 //! `sync/goal.rs` syncs a map on request, and `sync/sources.rs` decides when a first sync has ended.
+//! `sync/keepers.rs` finds the members whose entries a starting node needs.
 
 mod backlog;
 mod comparison;
@@ -38,6 +39,7 @@ mod digest;
 mod divergence;
 mod goal;
 mod handler;
+mod keepers;
 mod oversized;
 mod periodic;
 mod rounds;

@@ -52,6 +52,11 @@ impl Topic {
         })
     }
 
+    /// A node announces this map while it reads the maps of its file. No real map has an empty name.
+    pub(crate) fn loading() -> Self {
+        Self::of_map(&[])
+    }
+
     /// Whether this is the topic of a map.
     #[must_use]
     pub fn is_map(self) -> bool {

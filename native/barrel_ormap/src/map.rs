@@ -78,6 +78,7 @@ mod mark;
 mod older;
 mod own;
 mod page;
+mod provisional;
 mod record;
 mod rejoin;
 mod removals;
@@ -214,8 +215,8 @@ impl LwwMap {
             own: own::OwnLog::new(LogName::new(me, inc), written),
             logs: logs::Logs::new(config.audit_key),
             index: index::Index::default(),
-            removals: removals::Removals::new(config.horizon),
-            epoch: epoch::Epoch::new(config.horizon, 0),
+            removals: removals::Removals::new(config.retention()),
+            epoch: epoch::Epoch::new(config.retention(), 0),
             resets: reset::Resets::default(),
             repairs: sync::Repairs::default(),
             refusal: None,

@@ -15,6 +15,11 @@ impl Driver {
         match event {
             // The writer gets `Notification::Written` instead.
             Event::Durable(_) => return,
+            Event::MapPut { map, .. } | Event::MapRemoved { map, .. } | Event::MapReady(map)
+                if self.is_provisional(map) =>
+            {
+                return;
+            }
             Event::ClosedPort { node, incarnation } => self.report_death(node, incarnation),
             // The layer above knows the services of this node.
             Event::ServiceUp { origin, .. } | Event::ServiceDown { origin, .. }

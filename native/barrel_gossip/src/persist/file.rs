@@ -15,7 +15,7 @@ use super::error::{DiskError, FORMAT};
 use super::storage::{
     FileMonitor, FileStamp, FileStatus, file_stamp, foreign_format, is_mount_point,
 };
-use super::{Backlog, Rows, peers};
+use super::{Backlog, Rows, peers, stored};
 
 /// The name of the file.
 pub const FILE: &str = "stores.redb";
@@ -26,7 +26,7 @@ const CACHE: usize = 4 << 20;
 
 /// Rows are read into shared blocks of this size. Small allocations that the gossip thread frees would
 /// stay in the heap of the disk thread.
-const READ_BLOCK: usize = 1 << 20;
+pub(super) const READ_BLOCK: usize = 1 << 20;
 
 /// How long to wait for a file that is in use. An endpoint that has just closed may still be
 /// writing its last rows.
@@ -54,6 +54,8 @@ pub struct StoreFile {
     /// Why it could not be opened at first.
     failure: Option<DiskError>,
     kept_aside: usize,
+    /// Why entries were last set aside.
+    damage: Option<DiskError>,
 }
 
 #[derive(Debug)]
@@ -121,6 +123,7 @@ impl StoreFile {
             volume: None,
             failure: None,
             kept_aside: 0,
+            damage: None,
         }
     }
 
@@ -196,6 +199,19 @@ impl StoreFile {
         read.map_err(|error| self.cause_of(DiskError::from_redb(&self.path, &error)))
     }
 
+    /// The rows of all maps but the skipped ones.
+    pub(super) fn maps(
+        &mut self,
+        skipped: &BTreeSet<Topic>,
+    ) -> Result<Vec<(Topic, Rows)>, DiskError> {
+        let read = stored::read_maps(&self.opened()?.database, skipped);
+        read.map_err(|error| self.cause_of(DiskError::from_redb(&self.path, &error)))
+    }
+
+    pub(super) fn damage(&self) -> Option<&DiskError> {
+        self.damage.as_ref()
+    }
+
     /// Applies [`cause_of`] to a failure in the open file.
     pub(super) fn cause_of(&self, error: DiskError) -> DiskError {
         match &self.open {
@@ -219,7 +235,8 @@ impl StoreFile {
     }
 
     /// Saves a copy of the file next to it, and logs the outcome. No transaction may be in progress.
-    pub(super) fn copy_aside(&self, why: &str) {
+    pub(super) fn copy_aside(&mut self, why: &str) {
+        self.damage = Some(DiskError::Corrupt(self.path.clone(), why.into()));
         let copied = set_aside(&self.path, why, |from, to| fs::copy(from, to).map(|_| ()));
         if let Err(error) = copied {
             tracing::error!(
@@ -252,6 +269,7 @@ impl StoreFile {
             Ok(None) => create(&self.path, |_| Ok(()))?,
             Err(DiskError::Corrupt(path, why)) if self.kept_aside < MAX_ASIDE => {
                 self.kept_aside += 1;
+                self.damage = Some(DiskError::Corrupt(path.clone(), why.clone()));
                 set_aside(&path, &why, |from, to| fs::rename(from, to))
                     .map_err(|error| DiskError::io(&path, &error))?;
                 self.closed = None;
@@ -348,7 +366,7 @@ impl Open {
 const STOP_FIRST: &str = "none for this node; stop a node before its data is moved, removed or \
                           restored from a backup";
 
-fn builder() -> Builder {
+pub(super) fn builder() -> Builder {
     let mut builder = Builder::new();
     builder.set_cache_size(CACHE);
     builder.set_check_integrity_on_open(true);
@@ -475,7 +493,7 @@ fn copy(from: &Database, to: &Database, wanted: impl Fn(&str) -> bool) -> Result
     Ok(())
 }
 
-fn read_with_ages(database: &Database, table: Table) -> Result<Rows, redb::Error> {
+pub(super) fn read_with_ages(database: &Database, table: Table) -> Result<Rows, redb::Error> {
     let mut rows = read(database, &name(table))?;
     rows.extend(read(database, &ages_name(table))?);
     Ok(rows)

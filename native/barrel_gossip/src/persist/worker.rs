@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::error::DiskError;
 use super::file::{Content, StoreFile};
+use super::stored::{Skipped, StoredMaps, read_copy};
 use super::{Job, Report, Reporter, Rows, Shared, size};
 
 /// Interval for checking the file while idle. If it was removed, acknowledged writes are in a new
@@ -156,6 +157,10 @@ impl Worker {
                 self.flush();
                 loaded(self.read(map));
             }
+            Job::LoadAll(skipped, loaded) => {
+                self.flush();
+                loaded(self.read_all(skipped));
+            }
             Job::SetAside(map) => {
                 self.flush();
                 // The map cannot use these rows, so it is reset even without a copy.
@@ -179,6 +184,31 @@ impl Worker {
             self.update_state(&rows);
         }
         rows
+    }
+
+    fn read_all(&mut self, skipped: Skipped) -> StoredMaps {
+        let Skipped {
+            mut always,
+            loading,
+        } = skipped;
+        always.extend(&self.backlog.forgotten);
+        let read = match &self.failure {
+            None => self.guard(|worker| worker.file.maps(&(&always | &loading))),
+            Some((_, DiskError::Io { .. } | DiskError::Denied { .. })) => {
+                read_copy(self.file.path(), &always)
+            }
+            Some((_, error)) => Err(error.clone()),
+        };
+        let error = read.as_ref().err().or(self.file.damage()).cloned();
+        let (maps, is_writable) = (read.unwrap_or_default(), self.failure.is_none());
+        if is_writable {
+            self.known.extend(maps.iter().map(|(map, _)| *map));
+        }
+        StoredMaps {
+            maps,
+            is_writable,
+            error,
+        }
     }
 
     /// Commits the backlog in one transaction. If it is empty, only checks the file.

@@ -5,6 +5,7 @@
 //! Only nodes that have opened a map replicate it. Each replica announces itself in the registry
 //! under a reserved key. So every node knows its sync partners for a map.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use barrel_ormap::LwwMap;
@@ -51,6 +52,9 @@ impl Node {
             .into_iter()
             .map(|(key, value)| wire::decode_persisted(key, value));
         let records = records.collect::<Option<Vec<_>>>().ok_or(CorruptMap)?;
+        if config.awaits_keepers && records.is_empty() {
+            self.stores.blank.insert(map, BTreeMap::new());
+        }
         let closed = self.stores.closed.remove(&map);
         let mut store = if records.is_empty() {
             let (inc, written) = closed.unwrap_or((incarnation, 0));
@@ -60,6 +64,22 @@ impl Node {
             LwwMap::restore(me, inc, config, now, records).map_err(|_| CorruptMap)?
         };
         store.start_log(incarnation);
+        self.stores.unsynced.insert(map);
+        self.start_replica(now, map, store);
+        Ok(())
+    }
+
+    /// Gives a map that was opened with [`map::Config::provisional`] its settings, which must have
+    /// `persist`. [`Event::MapReady`] follows as after [`Node::open_map`].
+    pub fn configure_map(&mut self, now: Now, map: Topic, config: map::Config) {
+        if let Some(mut store) = self.stores.maps.remove(&map) {
+            store.configure(config);
+            self.start_replica(now, map, store);
+        }
+    }
+
+    fn start_replica(&mut self, now: Now, map: Topic, mut store: LwwMap) {
+        let me = self.id();
         for (member, _) in self.members.iter() {
             if self.members.is_up(member) {
                 store.show(member);
@@ -67,7 +87,6 @@ impl Node {
         }
         self.stores.maps.insert(map, store);
         self.stores.opening.insert(map, now.mono + SYNC_WAIT);
-        self.stores.unsynced.insert(map);
         self.announce_map(now, map);
         self.pump(now);
         let others: Vec<NodeId> = self
@@ -86,7 +105,23 @@ impl Node {
             self.mark_map_ready(map);
         }
         self.pump(now);
-        Ok(())
+    }
+
+    /// Announces that this node may have further maps, until [`Node::finish_loading`].
+    pub fn begin_loading(&mut self, now: Now) {
+        self.announce_map(now, Topic::loading());
+    }
+
+    /// Withdraws the announcement of [`Node::begin_loading`]. Returns `false`, and must be called
+    /// again, while the registry has no room to announce all open maps.
+    pub fn finish_loading(&mut self, now: Now) -> bool {
+        let maps: Vec<Topic> = self.stores.maps.keys().copied().collect();
+        let are_announced = maps.into_iter().all(|map| self.announce_map(now, map));
+        if are_announced {
+            self.stores.registry.remove(&replica_key(Topic::loading()));
+            self.pump(now);
+        }
+        are_announced
     }
 
     /// Announces that this node replicates an open map. Returns `false` while the registry has no
@@ -97,8 +132,9 @@ impl Node {
             return true;
         }
         let stamp = self.clock.now(now.wall_ms);
-        let is_announced = self.room().has_room_for(&key, &[])
-            && self.stores.registry.insert(&key, &[], stamp).is_ok();
+        let value = self.stores.announcement(map, &[]);
+        let is_announced = self.room().has_room_for(&key, &value)
+            && self.stores.registry.insert(&key, &value, stamp).is_ok();
         self.pump(now);
         is_announced
     }
@@ -106,12 +142,13 @@ impl Node {
     /// Changes the value of this node's announcement, and keeps its stamp.
     pub(super) fn announce_sources(&mut self, map: Topic, sources: &[u8]) {
         let key = replica_key(map);
+        let value = self.stores.announcement(map, sources);
         if let Some(stamp) = self.stores.replicas.opened_at(map, self.id())
-            && self.stores.registry.own_value(&key) != Some(sources)
-            && self.room().has_room_for(&key, sources)
+            && self.stores.registry.own_value(&key) != Some(&value)
+            && self.room().has_room_for(&key, &value)
         {
             // If the registry is full, the next request of the first sync tries again.
-            let _ = self.stores.registry.insert(&key, sources, stamp);
+            let _ = self.stores.registry.insert(&key, &value, stamp);
         }
     }
 
@@ -140,6 +177,7 @@ impl Node {
         self.pump_copies(now);
         self.syncs.drop_map(map);
         self.stores.unread.remove(&map);
+        self.stores.blank.remove(&map);
         if let Some(store) = self.stores.maps.remove(&map) {
             let written = (store.me().inc, store.written());
             self.stores.closed.insert(map, written);

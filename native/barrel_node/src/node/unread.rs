@@ -73,6 +73,7 @@ impl Node {
         if !records.is_empty() {
             let joined = store.rejoin(now, &mut self.clock, records, &removed);
             joined.map_err(|_| CorruptMap)?;
+            self.stores.blank.remove(&map);
         }
         let batch = self.missing_records(map, persisted);
         self.pump(now);

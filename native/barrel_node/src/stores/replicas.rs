@@ -21,7 +21,7 @@ const SOURCE_BYTES: usize = 24;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replicas {
     /// Each with the stamp and the content of its announcement.
-    by_map: BTreeMap<Topic, BTreeMap<NodeId, (Hlc, Sources)>>,
+    by_map: BTreeMap<Topic, BTreeMap<NodeId, (Hlc, Pair)>>,
 }
 
 /// The meaning of a registry change.
@@ -59,9 +59,7 @@ impl Replicas {
         let map = Topic(u64::from_be_bytes(name));
         let replicas = self.by_map.entry(map).or_default();
         if let Some(stamp) = opened_at
-            && replicas
-                .insert(origin, (stamp, Sources::decode(pair.value())))
-                .is_none()
+            && replicas.insert(origin, (stamp, pair.clone())).is_none()
         {
             return RegistryChange::NewReplica {
                 map,
@@ -96,8 +94,19 @@ impl Replicas {
 
     pub(crate) fn sources(&self, map: Topic, node: NodeId) -> Sources {
         let announced = self.by_map.get(&map).and_then(|all| all.get(&node));
-        announced.map_or_else(Sources::default, |(_, sources)| sources.clone())
+        announced.map_or_else(Sources::default, |(_, pair)| Sources::decode(pair.value()))
     }
+
+    /// Whether a node has a replica that is not blank.
+    pub(crate) fn is_keeper(&self, map: Topic, node: NodeId) -> bool {
+        let announced = self.by_map.get(&map).and_then(|all| all.get(&node));
+        announced.is_some_and(|(_, pair)| !announces_blank(pair.value()))
+    }
+}
+
+/// The announcement of a blank replica has one byte after its sources, which older versions ignore.
+pub(crate) fn announces_blank(value: &[u8]) -> bool {
+    value.len() % SOURCE_BYTES == 1
 }
 
 /// The sources of one map (`sync/sources.rs`), each with the incarnation that had the entries.

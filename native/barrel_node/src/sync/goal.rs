@@ -19,7 +19,7 @@ use crate::topic::Topic;
 
 /// The most replicas that one goal syncs with. One would be enough, but that replica may not answer,
 /// or may itself be new.
-const MAX_PARTNERS: usize = 3;
+pub(super) const MAX_PARTNERS: usize = 3;
 
 /// What the syncs of a map are to achieve.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +35,14 @@ pub enum Goal {
     Fetch(Arc<str>, Mark),
     /// One replica other than the named nodes has what this node had, on its disk if both persist it.
     Copy(Vec<Arc<str>>),
+    /// This node has what one of `preferred` had. If none of them keeps the map, it has what each
+    /// replica in both lists had.
+    Collect {
+        /// Members by name and incarnation.
+        preferred: Vec<(String, u64)>,
+        /// Likewise.
+        others: Vec<(String, u64)>,
+    },
 }
 
 /// The state of a [`Goal`].
@@ -50,6 +58,8 @@ pub enum Progress {
     NoReplica,
     /// A replica has left, closed the map or lost its entries, before it had sent them all.
     SourceLost,
+    /// The members that keep the map are unreachable. The goal must be repeated with a new ticket.
+    CutOff,
     /// This node cannot catch up, because it refuses entries. The periodic syncs go on.
     Refused(Limit),
 }
@@ -123,6 +133,12 @@ impl Partner {
 }
 
 impl Partners {
+    /// Whether a goal with this ticket, or a later one, has needed a sync with the peer.
+    pub(super) fn was_asked(&self, map: Topic, peer: NodeId, ticket: u64) -> bool {
+        let partner = self.0.get(&(map, peer));
+        partner.is_some_and(|partner| partner.issued >= ticket)
+    }
+
     /// Records that this node has begun a round.
     pub(crate) fn on_round_begun(&mut self, map: Topic, peer: NodeId) {
         if let Some(partner) = self.0.get_mut(&(map, peer)) {
@@ -210,8 +226,11 @@ impl Syncs {
             (_, Goal::Fetch(name, _)) => self.fetch_from(cx, map, ticket, name),
             (_, Goal::CatchUp) => self.catch_up_with(cx, map, ticket, cx.oldest_replicas(map)),
             (_, Goal::FirstSync) => self.pursue_first_sync(cx, map, ticket),
-            (_, Goal::ForgetSources) => self.forget_sources(map),
+            (_, Goal::ForgetSources) => self.forget_sources(cx, map),
             (_, Goal::Copy(excluded)) => self.copy_to_any(cx, map, ticket, excluded),
+            (_, Goal::Collect { preferred, others }) => {
+                self.collect_from(cx, map, ticket, preferred, others)
+            }
         }
     }
 
@@ -309,7 +328,7 @@ impl Syncs {
     }
 
     /// Begins no round while entries are in transit, because it would request them again.
-    fn sync_for_goal(
+    pub(super) fn sync_for_goal(
         &mut self,
         cx: &mut Context,
         map: Topic,

@@ -301,6 +301,9 @@ impl Syncs {
     }
 
     fn report_round_end(&mut self, peer: NodeId, topic: Topic, is_new: bool) {
+        if topic == Topic::REGISTRY {
+            self.partners.on_fetched(topic, peer);
+        }
         self.outputs.push(SyncOutput::RoundEnded {
             peer,
             topic,

@@ -19,8 +19,13 @@ impl Syncs {
         ticket: u64,
     ) -> Progress {
         let mut peers = cx.oldest_replicas(map);
+        peers.extend(cx.missing_keeper(map, &peers));
         self.update_sources(cx, map, ticket, &peers);
         let sources = self.sources.get(&map).cloned().unwrap_or_default();
+        if cx.await_keepers(map) {
+            self.outputs.push(SyncOutput::Sources(map, sources));
+            return Progress::CutOff;
+        }
         for replica in cx.other_replicas(map) {
             if sources.0.contains_key(&replica) && !peers.contains(&replica) {
                 peers.push(replica);
@@ -31,7 +36,7 @@ impl Syncs {
             sources.0.is_empty() || peers.iter().any(|peer| cx.version_1.contains(peer));
         let progress = self.catch_up_with(cx, map, ticket, peers);
         if progress == Progress::Reached && is_complete {
-            return self.forget_sources(map);
+            return self.forget_sources(cx, map);
         }
         self.outputs.push(SyncOutput::Sources(map, sources.clone()));
         let may_return =
@@ -43,7 +48,8 @@ impl Syncs {
         }
     }
 
-    pub(super) fn forget_sources(&mut self, map: Topic) -> Progress {
+    pub(super) fn forget_sources(&mut self, cx: &mut Context, map: Topic) -> Progress {
+        cx.stores.blank.remove(&map);
         self.sources.remove(&map);
         self.outputs
             .push(SyncOutput::Sources(map, Sources::default()));

@@ -16,6 +16,7 @@ mod goals;
 mod history;
 mod hostile;
 mod idle;
+mod keepers;
 mod layers;
 mod limits;
 mod maps;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::audit::AuditKey;
 
 /// The settings of one map. They must be equal on all nodes, except for `prune_on_peer_down`,
-/// `persist` and the budgets. The defaults are estimates.
+/// the other flags and the budgets. The defaults are estimates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// How long a removal is remembered. The default of an hour outlasts a restart or a failed
@@ -17,6 +17,10 @@ pub struct Config {
     pub prune_on_peer_down: bool,
     /// Whether to track changed records for [`LwwMap::poll_record`](super::LwwMap::poll_record).
     pub persist: bool,
+    /// The real settings are not known yet, see [`Config::provisional`].
+    pub is_provisional: bool,
+    /// For the layer that syncs: a replica that begins empty also waits for unreachable replicas.
+    pub awaits_keepers: bool,
     /// Maximum number of values, including parked ones. The default is 300 MB at 300 bytes each.
     pub max_entries: usize,
     /// Maximum bytes of keys and values.
@@ -43,6 +47,8 @@ impl Default for Config {
             horizon: Duration::from_secs(60 * 60),
             prune_on_peer_down: false,
             persist: false,
+            is_provisional: false,
+            awaits_keepers: false,
             max_entries: 1_000_000,
             max_bytes: 256 * 1024 * 1024,
             max_removals: 1_000_000,

@@ -51,6 +51,13 @@ impl Epoch {
         }
     }
 
+    pub(super) fn set_horizon(&mut self, horizon: Duration) {
+        for until in self.unsure.values_mut() {
+            *until = until.saturating_add(horizon).saturating_sub(self.horizon);
+        }
+        self.horizon = horizon;
+    }
+
     pub(super) fn is_unset(&self) -> bool {
         self.number == 0
     }

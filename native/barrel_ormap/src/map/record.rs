@@ -238,7 +238,7 @@ impl LwwMap {
             }
             (RecordId::Floor(origin), Record::Floor(inc)) => self.floors.restore(origin, inc),
             (RecordId::Map, Record::Map { epoch }) => {
-                self.epoch = Epoch::new(self.config.horizon, epoch);
+                self.epoch = Epoch::new(self.config.retention(), epoch);
             }
             (RecordId::Uptime, Record::Uptime(uptime)) => self.ages.restore(self.now, uptime),
             _ => return Err(Corrupt::Record(id)),

@@ -54,6 +54,13 @@ impl Removals {
         }
     }
 
+    pub(super) fn set_horizon(&mut self, horizon: Duration) {
+        let before = std::mem::replace(self, Self::new(horizon));
+        for removal in before.queued.iter().chain(&before.waiting) {
+            self.insert(&removal.0);
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.queued.len() + self.waiting.len()
     }

@@ -68,13 +68,23 @@ pub(super) struct StoredAges {
 
 impl StoredAges {
     pub(super) fn new(config: &Config) -> Self {
+        // The short horizon of a provisional replica would cause a write every few seconds.
+        let horizon = if config.is_provisional {
+            Config::default().horizon
+        } else {
+            config.horizon
+        };
         Self {
             is_persistent: config.persist,
-            step_length: config.horizon / STEPS_PER_HORIZON,
+            step_length: horizon / STEPS_PER_HORIZON,
             offset_ms: 0,
             steps: BTreeMap::new(),
             saved: None,
         }
+    }
+
+    pub(super) fn set_horizon(&mut self, horizon: Duration) {
+        self.step_length = horizon / STEPS_PER_HORIZON;
     }
 
     /// Continues the uptime of an earlier incarnation.
