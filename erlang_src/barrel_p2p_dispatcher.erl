@@ -7,6 +7,8 @@
 %%% Service events, which concern only other nodes, update the tables of {@link barrel_p2p_services}. Map
 %%% events, internal entries and broadcasts are forwarded to their processes. All other events and messages go to
 %%% {@link barrel_p2p_gossip}, which also says why this process must not block.
+%%%
+%%% The process is also the driver of {@link barrel_p2p_lifecycle}.
 -module(barrel_p2p_dispatcher).
 -behaviour(gen_server).
 
@@ -82,8 +84,13 @@ handle_cast(Message, #state{gossip = Gossip} = State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({next_batch, CaughtUp}, #state{unread = Unread} = State) ->
     {noreply, read_batch(State#state{unread = maps:without(CaughtUp, Unread)})};
-handle_info({timeout, Timer, renewal_wait}, State) ->
-    handle_info({barrel_p2p_join_status, {renewal_tick, Timer, barrel_p2p_roster:working()}}, State);
+handle_info({barrel_p2p_lifecycle, Effects}, State) ->
+    {noreply, perform_all(Effects, State)};
+handle_info(lifecycle_timeout, State) ->
+    {noreply, update_lifecycle(timeout, State)};
+handle_info({applied, _Request} = Applied, State) ->
+    Checked = update_lifecycle({renewal, barrel_p2p_unrenewed:at_start()}, State),
+    {noreply, update_lifecycle(Applied, Checked)};
 handle_info({timeout, Timer, recheck}, #state{recheck = Timer} = State) ->
     {noreply, update_coordination(State)};
 handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) ->
@@ -97,15 +104,21 @@ handle_info(Message, #state{gossip = Gossip} = State) ->
     end.
 
 %%%===================================================================
-%%% Outputs of the client
+%%% Outputs of the client, and effects of the lifecycle
 %%%===================================================================
 
 set_gossip(Gossip, State) ->
     {Outputs, Next} = barrel_p2p_gossip:take_outputs(Gossip),
-    lists:foldl(fun handle_output/2, State#state{gossip = Next}, Outputs).
+    perform_all(Outputs, State#state{gossip = Next}).
+
+update_lifecycle(Event, State) ->
+    perform_all(barrel_p2p_lifecycle:handle_event(Event), State).
+
+perform_all(Effects, State) ->
+    lists:foldl(fun perform/2, State, Effects).
 
 %% Services of other nodes stay visible until they are confirmed or ?UNCONFIRMED_MS has passed.
-handle_output({restarted, LastSeen}, #state{unconfirmed = Old} = State) ->
+perform({restarted, LastSeen}, #state{unconfirmed = Old} = State) ->
     ok = barrel_p2p_services:mark_stale(),
     %% first the write queue, which cancels the services that it holds
     ok = barrel_p2p_entries:gossip_started(),
@@ -115,27 +128,45 @@ handle_output({restarted, LastSeen}, #state{unconfirmed = Old} = State) ->
     ok = cancel_timer(Old),
     Timer = erlang:start_timer(?UNCONFIRMED_MS, self(), unconfirmed),
     report_name(barrel_p2p_endpoint:name(undefined), State#state{unconfirmed = Timer});
-handle_output(changed, State) ->
+perform(changed, State) ->
     ok = barrel_p2p_map:begin_first_syncs(),
     update_coordination(State);
-handle_output({synced, Attempt}, State) ->
+perform({set_timer, At}, State) ->
+    _ = erlang:send_after(At, self(), lifecycle_timeout, [{abs, true}]),
+    State;
+perform({apply_entries, Request}, State) ->
     Server = self(),
     _ = spawn_link(fun() ->
         %% any reply shows that this process has passed on the entries of its batch
         _ = gen_server:call(Server, read, infinity),
         ok = barrel_p2p_coordination:await_entries(),
-        Server ! {barrel_p2p_join_status, {applied, Attempt}}
+        Server ! {applied, Request}
     end),
+    State;
+%% A node that had its data after its boot was ready, whether or not it was asked.
+perform(interrupted, State) ->
+    case init:get_status() of
+        {_, started} -> update_lifecycle({ready, data}, State);
+        _ -> State
+    end;
+perform(search_cluster, Before) ->
+    #state{gossip = Gossip} = State = update_lifecycle({renewal, barrel_p2p_unrenewed:at_return()}, Before),
+    set_gossip(barrel_p2p_gossip:search_cluster(Gossip), State);
+perform(join_contacts, #state{gossip = Gossip} = State) ->
+    set_gossip(barrel_p2p_gossip:join_contacts(Gossip), State);
+perform({dial, Nodes}, #state{gossip = Gossip} = State) ->
+    set_gossip(barrel_p2p_gossip:join_all(Nodes, Gossip), State);
+perform(check_renewals, State) ->
+    update_lifecycle({renewal, barrel_p2p_unrenewed:check()}, State);
+perform(report_unrenewed, State) ->
+    ok = barrel_p2p_unrenewed:broadcast(),
     State.
 
 %% A node that has waited for its name now waits for its cluster, as after a start.
 report_name(undefined, State) ->
     State;
-report_name(_Name, #state{gossip = Gossip} = State) ->
-    case barrel_p2p_lifecycle:handle_event(named) of
-        {unnamed, _} -> set_gossip(barrel_p2p_gossip:restart_waits(Gossip), State);
-        _ -> State
-    end.
+report_name(_Name, State) ->
+    update_lifecycle({named, barrel_p2p_lifecycle:configured_contacts()}, State).
 
 cancel_timer(undefined) ->
     ok;
@@ -145,23 +176,24 @@ cancel_timer(Timer) ->
 
 update_coordination(#state{recheck = Old} = State) ->
     ok = cancel_timer(Old),
-    case barrel_p2p_coordination:update() of
-        [{syncing, _Maps}] -> State#state{recheck = erlang:start_timer(?RECHECK_MS, self(), recheck)};
-        _ -> State#state{recheck = undefined}
+    Checked = check_maps(barrel_p2p_lifecycle:epoch(), State#state{recheck = undefined}),
+    ok = barrel_p2p_coordination:refresh(),
+    Checked.
+
+check_maps(waiting, State) ->
+    State;
+check_maps({ok, Epoch}, State) ->
+    case barrel_p2p_coordination:unsynced_maps() of
+        [] ->
+            update_lifecycle({maps, Epoch, synced}, State);
+        _ ->
+            Timer = erlang:start_timer(?RECHECK_MS, self(), recheck),
+            update_lifecycle({maps, Epoch, unsynced}, State#state{recheck = Timer})
     end.
 
 update_token(Event, #state{token = Token} = State) ->
     {Actions, Next} = barrel_p2p_token_events:handle_event(Event, Token),
-    lists:foldl(fun perform/2, State#state{token = Next}, Actions).
-
-perform(search_cluster, #state{gossip = Gossip} = State) ->
-    Searching = barrel_p2p_gossip:search_cluster(Gossip),
-    ok = barrel_p2p_coordination:reset_readiness(),
-    set_gossip(Searching, State);
-perform(join_contacts, #state{gossip = Gossip} = State) ->
-    set_gossip(barrel_p2p_gossip:join_contacts(Gossip), State);
-perform(update_coordination, State) ->
-    update_coordination(State).
+    perform_all(Actions, State#state{token = Next}).
 
 %%%===================================================================
 %%% Events

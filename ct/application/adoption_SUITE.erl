@@ -96,8 +96,7 @@ a_test_without_a_name_works_alone(Config) ->
 
 %% Any other node would work once its search has ended.
 assert_no_work(Vm) ->
-    cluster:await_equal(Vm, {barrel_p2p_join_wait, reasons, []}, [], ?WAIT_MS),
-    cluster:await_equal(Vm, {barrel_p2p_join_status, status, []}, joined, ?WAIT_MS),
+    cluster:await_equal(Vm, {barrel_p2p_lifecycle, waits_for, []}, [], ?WAIT_MS),
     _ = cluster:call(Vm, sys, get_state, [barrel_p2p_gossip, infinity]),
     ?assertNot(cluster:call(Vm, barrel_p2p_lifecycle, can_work, [])),
     ?assertMatch({_, follower}, cluster:start_candidate(Vm, scheduler, #{})).

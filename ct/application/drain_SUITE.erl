@@ -49,7 +49,7 @@ a_drained_node_finishes_its_work_and_gets_no_more(Config) ->
     {Server, Caller, Stream} = start_work(A, B),
     ?assertEqual(ok, cluster:call(A, barrel_p2p, ready, [])),
     Drainer = start_drain(A, ?SOON),
-    cluster:await(A, {barrel_p2p_drain_flag, is_set, []}, ?SOON),
+    cluster:await(A, {barrel_p2p_lifecycle, is_draining, []}, ?SOON),
     ?assertEqual({error, [draining]}, cluster:call(A, barrel_p2p, ready, [])),
     %% its services, including new ones, are visible only locally
     await_service_visible(B, server, false),
@@ -105,7 +105,7 @@ a_drain_that_times_out_lists_the_unfinished_work(Config) ->
     ok = cluster:call(A, application, stop, [barrel_p2p]),
     ?assertEqual({error, not_started}, cluster:call(A, barrel_p2p, drain, [])),
     ok = cluster:call(A, application, start, [barrel_p2p]),
-    ?assertEqual(false, cluster:call(A, barrel_p2p_drain_flag, is_set, [])).
+    ?assertEqual(false, cluster:call(A, barrel_p2p_lifecycle, is_draining, [])).
 
 a_drained_node_accepts_no_new_channels(Config) ->
     {A, B} = pair(Config),

@@ -137,7 +137,7 @@ a_stale_node_waits_for_the_members_that_it_remembers(Config) ->
 a_member_that_opens_a_persistent_map_late_is_awaited(Config) ->
     A = start(Config, a, []),
     B = start(Config, b, [{replicated_maps, [{?MAP, #{persist => true}}]}, {contact_nodes, [A]}]),
-    cluster:await_equal(B, {barrel_p2p_join_wait, reasons, []}, [], ?SOON),
+    cluster:await_equal(B, {barrel_p2p_lifecycle, waits_for, []}, [], ?SOON),
     ?assertEqual([{syncing, [?MAP]}], cluster:call(B, barrel_p2p_coordination, waits_for, [])),
     {ok, _} = cluster:call(A, barrel_p2p_map, new, [?MAP, #{persist => true}]),
     await_work(B).

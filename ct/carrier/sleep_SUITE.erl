@@ -122,7 +122,7 @@ a_sleeping_port_answers_like_a_socket(Config) ->
 a_draining_node_gets_its_answers(Config) ->
     [A, B] = sleeping_pair(Config),
     {ok, _} = cluster:call(A, barrel_p2p, drain, []),
-    true = cluster:await(A, fun barrel_p2p_drain_flag:refuses_channels/0, ?SOON),
+    true = cluster:await(A, fun barrel_p2p_dist_drain:refuses_channels/0, ?SOON),
     ok = sleeping:await_state(asleep, A, B),
     ?assertEqual(pong, cluster:ping(B, A)),
     true = cluster:call(B, erlang, disconnect_node, [A]),

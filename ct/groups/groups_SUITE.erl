@@ -472,9 +472,9 @@ change_and_ask(Verb, Pid, Other) ->
     lists:sort(erpc:call(Other, ?PG, get_members, [group])).
 
 leave_unannounced(Pid) ->
-    ok = barrel_p2p_drain_flag:set(request),
+    ok = barrel_p2p_lifecycle:report({drain, request}),
     ok = ?PG:leave(group, Pid),
-    barrel_p2p_drain_flag:clear().
+    barrel_p2p_lifecycle:report({drain, none}).
 
 await_members(Config, Nodes, Group, Members) ->
     _ = [await_equal(Config, Node, fun() -> lists:sort(?PG:get_members(Group)) end, lists:sort(Members)) || Node <- Nodes],

@@ -209,7 +209,7 @@ a_node_is_not_ready_while_a_limit_hides_the_reminders(Config) ->
     A = start(Config, a, []),
     ok = cluster:call(A, barrel_p2p, remind_after, [key, 3600000, payload]),
     B = start(Config, b, [{max_members, 1}, {contact_nodes, [A]}]),
-    cluster:await(B, fun() -> barrel_p2p_join_wait:epoch() =/= waiting end, ?WAIT_MS),
+    cluster:await(B, fun() -> barrel_p2p_lifecycle:epoch() =/= waiting end, ?WAIT_MS),
     ?assertEqual([{syncing, [barrel_p2p_reminders]}], cluster:call(B, barrel_p2p_coordination, waits_for, [])),
     ?assertMatch({error, _}, cluster:call(B, barrel_p2p, ready, [])).
 

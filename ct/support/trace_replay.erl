@@ -29,7 +29,7 @@
     now := integer(),
     wall := non_neg_integer(),
     clock := clock(),
-    %% as in barrel_p2p_join_status
+    %% as in barrel_p2p_lifecycle_machine
     joining := boolean(),
     others := #{node() => Entry :: term()},
     disk := term(),

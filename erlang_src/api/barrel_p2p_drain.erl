@@ -9,7 +9,7 @@
 %%% stays a member, and open channels stay open. Other nodes take over its partitions and the names that it leads,
 %%% and copy its maps ({@link barrel_p2p_departure}).
 %%%
-%%% This module has no process: {@link drain/1} waits in the caller, and the state is {@link barrel_p2p_drain_flag}.
+%%% This module has no process: {@link drain/1} waits in the caller, and the state is {@link barrel_p2p_lifecycle}.
 -module(barrel_p2p_drain).
 
 %% API
@@ -59,7 +59,7 @@ drain_until(Deadline, States) ->
 -spec start(request | expiry, keep_states | discard_states, barrel_p2p_time:deadline()) -> ok.
 start(Cause, States, Deadline) ->
     ok = barrel_p2p_pending:begin_drain(States),
-    ok = barrel_p2p_drain_flag:set(Cause),
+    ok = barrel_p2p_lifecycle:report({drain, Cause}),
     ok = barrel_p2p_coordination:refresh(),
     ok = barrel_p2p_streams:publish_tags(),
     ok = barrel_p2p_registry:withdraw(barrel_p2p_time:time_left(Deadline)),
@@ -68,11 +68,11 @@ start(Cause, States, Deadline) ->
 %% @doc Ends draining: other nodes find the services and the group members of this node again.
 -spec cancel() -> ok.
 cancel() ->
-    case barrel_p2p_drain_flag:is_set() of
+    case barrel_p2p_lifecycle:is_draining() of
         true ->
             ok = barrel_p2p_registry:announce(),
             ok = barrel_p2p_entries:announce(),
-            ok = barrel_p2p_drain_flag:clear(),
+            ok = barrel_p2p_lifecycle:report({drain, none}),
             ok = barrel_p2p_pending:end_drain(),
             ok = barrel_p2p_coordination:refresh(),
             barrel_p2p_streams:publish_tags();
@@ -87,7 +87,7 @@ cancel() ->
 wait(Deadline, Pause) ->
     All = barrel_p2p_departure:open_work(),
     Work = maps:without([last_states, lost_states], All),
-    case {barrel_p2p_drain_flag:is_set(), barrel_p2p_time:time_left(Deadline)} of
+    case {barrel_p2p_lifecycle:is_draining(), barrel_p2p_time:time_left(Deadline)} of
         {false, _} ->
             {error, cancelled};
         %% looking for calls is expensive, so it begins when the handovers have ended
@@ -109,8 +109,8 @@ wait(Deadline, Pause) ->
 
 %% The other work may write maps, so they come last.
 copy_maps(Open, Deadline) ->
-    Copies = barrel_p2p_departure:copy_maps(Deadline, fun() -> not barrel_p2p_drain_flag:is_set() end),
-    case barrel_p2p_drain_flag:is_set() of
+    Copies = barrel_p2p_departure:copy_maps(Deadline, fun() -> not barrel_p2p_lifecycle:is_draining() end),
+    case barrel_p2p_lifecycle:is_draining() of
         true -> {ok, maps:merge(Open, Copies)};
         false -> {error, cancelled}
     end.

@@ -4,7 +4,7 @@
 %%% @doc Readiness: whether a load balancer should send work to this node, and a deploy may replace the next one.
 %%%
 %%% A starting node is not ready until it has joined one of its `contact_nodes', or none is reachable
-%%% ({@link barrel_p2p_join_status}). It must also have its data and be able to grant leases, but these two never make a
+%%% ({@link barrel_p2p_lifecycle}). It must also have its data and be able to grant leases, but these two never make a
 %%% ready node unready, unless its token had ended. The functions run in the caller.
 -module(barrel_p2p_ready).
 
@@ -20,7 +20,8 @@
 %% @doc Returns `ok' if this node is ready, or all reasons why it is not.
 -spec ready() -> ok | {error, [reason(), ...]}.
 ready() ->
-    Joining = barrel_p2p_join_status:reasons() ++ barrel_p2p_lifecycle:reasons(),
+    Contacts = barrel_p2p_lifecycle_contacts:reasons(barrel_p2p_lifecycle:contacts()),
+    Joining = Contacts ++ barrel_p2p_lifecycle:reasons(),
     Starting = first_readiness(boot(init:get_status()) ++ endpoint() ++ Joining),
     case Starting ++ cookie() ++ children() ++ drain() of
         [] -> ok;
@@ -66,7 +67,7 @@ describe_map(Name) ->
     end.
 
 refusal_text(Text, Nodes) ->
-    Reasons = maps:values(maps:with(Nodes, barrel_p2p_join_status:failures())),
+    Reasons = maps:values(maps:with(Nodes, barrel_p2p_lifecycle:failures())),
     case [Reason || Reason <- Reasons, Reason =:= {auth, {refused, refused}} orelse Reason =:= {auth, refused}] of
         [] -> Text;
         _ -> <<Text/binary, ", most likely for ", (likely_cause())/binary>>
@@ -80,13 +81,25 @@ likely_cause() ->
 
 %% Data and leases are checked last, because a node that is still starting may not have opened its maps.
 first_readiness([]) ->
-    try [Reason || {Subject, Check} <- [{data, fun data/0}, {leases, fun leases/0}], not barrel_p2p_coordination:was_ready(Subject), Reason <- Check()] of
-        [] -> lists:foreach(fun barrel_p2p_coordination:set_ready/1, [data, leases]), [];
-        Reasons -> Reasons
+    try
+        record_readiness(unless_was_ready(data, fun data/0) ++ unless_was_ready(leases, fun leases/0))
     catch
         error:badarg -> [not_started]
     end;
 first_readiness(Reasons) ->
+    Reasons.
+
+unless_was_ready(Subject, Check) ->
+    case barrel_p2p_lifecycle:was_ready(Subject) of
+        true -> [];
+        false -> Check()
+    end.
+
+record_readiness([]) ->
+    ok = barrel_p2p_lifecycle:report({ready, data}),
+    ok = barrel_p2p_lifecycle:report({ready, leases}),
+    [];
+record_readiness(Reasons) ->
     Reasons.
 
 %% A node without maps has no data to wait for while its contacts do not answer.
@@ -116,9 +129,15 @@ endpoint() ->
 %% barrel_p2p_token_watch opens the channel.
 cookie() ->
     try
-        [{no_channel, Nodes} || not barrel_p2p_coordination:was_ready(cookie), [_ | _] = Nodes <- [barrel_p2p_token:members_without_token()]]
+        unless_was_ready(cookie, fun members_without_channel/0)
     catch
         error:badarg -> []
+    end.
+
+members_without_channel() ->
+    case barrel_p2p_token:members_without_token() of
+        [] -> [];
+        Nodes -> [{no_channel, Nodes}]
     end.
 
 %% A deploy must not replace the nodes on which they do start.
@@ -129,4 +148,7 @@ children() ->
     end.
 
 drain() ->
-    [draining || barrel_p2p_drain_flag:is_set()].
+    case barrel_p2p_lifecycle:is_draining() of
+        true -> [draining];
+        false -> []
+    end.

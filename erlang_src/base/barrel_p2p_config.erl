@@ -126,7 +126,7 @@ table() ->
             "TCP port for peers that UDP does not reach; 0 is any"},
         {relay, boolean, true, #{read => [endpoint], rust => relay, weaker => {to, true}},
             "this node forwards datagrams between members that have no direct path"},
-        {relay_rate, {or_infinity, {integer, 1, 1 bsl 40}}, infinity, #{read => [endpoint], rust => relay_rate},
+        {relay_rate, {or_atom, infinity, {integer, 1, 1 bsl 40}}, infinity, #{read => [endpoint], rust => relay_rate},
             "most bytes per second that this node forwards"},
         {via, optional_tcp, undefined, #{read => [endpoint], rust => via}, "TCP address through which all nodes are dialled"},
         %% Membership
@@ -187,13 +187,14 @@ table() ->
         {epmd, {one_of, [auto, true, false]}, auto, #{read => [live]},
             "this node is registered with the epmd daemon; auto: where the epmd module is OTP's"},
         %% Dist channels
-        {dist_sleep_ms, {or_infinity, ?MS}, 60000, #{read => [live]}, "silence after which a channel sleeps"},
+        {dist_sleep_ms, {or_atom, infinity, ?MS}, 60000, #{read => [live]}, "silence after which a channel sleeps"},
         {dist_gc_sweep_period_ms, ?MS, 60000, #{read => [live]}, "milliseconds between sweeps"},
-        {dist_gc_min_age_ms, {or_infinity, ?MS}, 300000, #{read => [live]}, "silence after which a dist channel may be closed"},
+        {dist_gc_min_age_ms, {or_atom, infinity, ?MS}, 300000, #{read => [live]}, "silence after which a dist channel may be closed"},
         %% Services
         {name_conflict, conflict_mode, keep, #{read => [live]}, "which process keeps a via name that two nodes hold"},
         %% Placement. The partitions of a node must fit one entry of the registry.
-        {min_members, {integer, 1, 100000}, 1, #{read => [application]}, "members to see before any office, partition or reminder"},
+        {min_members, {or_atom, majority, {integer, 1, 100000}}, 1, #{read => [application]},
+            "members to see before any office, partition or reminder"},
         {voters, name_pattern, <<"*@*">>, #{read => [application]}, "the names of the nodes that count for a quorum"},
         {ring_size, {integer, 1, 8192}, 64, #{read => [application]}, "partitions of placement and reminders"},
         {placement, boolean, true, #{read => [application]}, "whether this node owns partitions of the default ring"},

@@ -17,7 +17,7 @@
 -type type() ::
     boolean
     | {integer, Min :: integer(), Max :: integer()}
-    | {or_infinity, type()}
+    | {or_atom, atom(), type()}
     | {one_of, [atom()]}
     | listen_port
     | listen_ip
@@ -47,12 +47,12 @@ check({integer, Min, Max}, Value) when is_integer(Value), Value >= Min, Value =<
     {ok, Value};
 check({integer, Min, Max}, _) ->
     {error, io_lib:format("an integer from ~w to ~w", [Min, Max])};
-check({or_infinity, _Type}, infinity) ->
-    {ok, infinity};
-check({or_infinity, Type}, Value) ->
+check({or_atom, Atom, _Type}, Atom) ->
+    {ok, Atom};
+check({or_atom, Atom, Type}, Value) ->
     case check(Type, Value) of
         {ok, _} = Ok -> Ok;
-        {error, Allowed} -> {error, [Allowed, ", or infinity"]}
+        {error, Allowed} -> {error, [Allowed, ", or ", atom_to_list(Atom)]}
     end;
 check({one_of, Allowed}, Value) ->
     case lists:member(Value, Allowed) of

@@ -234,7 +234,7 @@ accept_next(Kernel, Listen) ->
 -spec hand_over(Kernel :: pid(), barrel_p2p_nif:stream(), barrel_p2p_nif:peer()) -> ok.
 hand_over(Kernel, Stream, #{client := Client, name := Name} = Peer) ->
     %% Exempt are clients (operator tools) and a full mesh, where a new channel does not imply new work.
-    case not Client andalso barrel_p2p_drain_flag:refuses_channels() andalso barrel_p2p_dist_gc:closes_idle() of
+    case not Client andalso barrel_p2p_dist_drain:refuses_channels() andalso barrel_p2p_dist_gc:closes_idle() of
         true ->
             ok = barrel_p2p_dist_log:report_refusal(binary_to_atom(Name)),
             barrel_p2p_nif:dist_close(Stream);

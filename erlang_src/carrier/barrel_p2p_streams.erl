@@ -174,7 +174,7 @@ open(Tag, Node, Given) when is_atom(Node) ->
         {true, {error, closed}} -> {error, {connect, no_endpoint}};
         {true, {ok, _}} when Node =:= node() -> {error, {connect, self}};
         {true, {ok, Endpoint}} ->
-            case {barrel_p2p_dist:is_node_name(Node), barrel_p2p_drain_flag:is_set()} of
+            case {barrel_p2p_dist:is_node_name(Node), barrel_p2p_lifecycle:is_draining()} of
                 {true, false} -> open(Endpoint, Tag, Node, Options);
                 {true, true} -> {error, draining};
                 {false, _} -> {error, {connect, bad_name}}
@@ -432,7 +432,7 @@ publish_all_tags() ->
 %% Does nothing without an endpoint. All tags are registered when one opens.
 set_tag_receiver(Tag, Server) ->
     Pid =
-        case barrel_p2p_drain_flag:is_set() of
+        case barrel_p2p_lifecycle:is_draining() of
             true -> undefined;
             false -> Server
         end,

@@ -40,9 +40,9 @@ may_be_stopped(Reason) -> lists:member(Reason, [no_address, no_acceptor, left, c
 
 is_alone() ->
     whereis(barrel_p2p_gossip) =/= undefined andalso
-        barrel_p2p_join_status:left() =:= false andalso
+        barrel_p2p_lifecycle:left() =:= false andalso
         barrel_p2p_directory:members() =:= [].
 
 failures() ->
-    Unnamed = maps:get(failed, barrel_p2p_join_status:dns(), []),
-    maps:to_list(barrel_p2p_join_status:failures()) ++ Unnamed.
+    Unnamed = maps:get(failed, barrel_p2p_lifecycle:dns(), []),
+    maps:to_list(barrel_p2p_lifecycle:failures()) ++ Unnamed.

@@ -91,7 +91,7 @@ init([]) ->
     ok = barrel_p2p_endpoint:add_listener(?MODULE),
     self() ! start_round,
     Status = maps:put(pending, barrel_p2p_contacts:unnamed() =/= [], ?NO_STATUS),
-    ok = barrel_p2p_join_status:set_dns(Status),
+    ok = barrel_p2p_lifecycle:report({dns, Status}),
     ok = maybe_begin_join(Status),
     {ok, #state{status = Status}}.
 
@@ -119,7 +119,7 @@ handle_info(start_round, State) ->
     case barrel_p2p_contacts:unnamed() of
         [] ->
             %% A new token or a changed setting may add names.
-            ok = barrel_p2p_join_status:set_dns(?NO_STATUS),
+            ok = barrel_p2p_lifecycle:report({dns, ?NO_STATUS}),
             Timer = barrel_p2p_routine:send_within(barrel_p2p_config:get(contact_retry_ms), start_round),
             {noreply, #state{timer = Timer}};
         Names ->
@@ -138,7 +138,7 @@ handle_info(_Message, State) ->
     {noreply, State}.
 
 finish_round(#state{status = Status} = State) ->
-    ok = barrel_p2p_join_status:set_dns(Status),
+    ok = barrel_p2p_lifecycle:report({dns, Status}),
     Timer = erlang:send_after(barrel_p2p_config:get(contact_retry_ms), self(), start_round),
     case map_size(State#state.found) > 0 andalso uses_balancer() of
         true -> ok = check_balancer_later(Timer);
@@ -165,7 +165,7 @@ start_round_early(#state{timer = Timer} = State) ->
 %%%===================================================================
 
 try_round(Names, State) ->
-    case {barrel_p2p_endpoint:info(), barrel_p2p_join_status:left()} of
+    case {barrel_p2p_endpoint:info(), barrel_p2p_lifecycle:left()} of
         {#{mode := member}, false} -> run_round(Names, State);
         _ -> #state{}
     end.

@@ -153,7 +153,7 @@ put(Subscription, Tag, Entries) ->
 offer({Server, Space} = Subscription, Tag, Entries) ->
     Count = length(Entries),
     %% a draining node must accept channels before the join returns, and the writer arranges that
-    case barrel_p2p_drain_flag:is_set() orelse take_credit(Server, names, Count, Count * byte_size(Space) + erlang:external_size(Entries)) of
+    case barrel_p2p_lifecycle:is_draining() orelse take_credit(Server, names, Count, Count * byte_size(Space) + erlang:external_size(Entries)) of
         {ok, Cost} ->
             cast_as_owner(Subscription, {accepted, Cost, Entries});
         _ ->
@@ -312,7 +312,7 @@ init([]) ->
     _ = process_flag(message_queue_data, off_heap),
     Credit = barrel_p2p_write_credit:new(),
     ok = persistent_term:put(?CREDIT, {self(), Credit}),
-    Writer = barrel_p2p_entries_writer:new(barrel_p2p_drain_flag:is_set(), Credit),
+    Writer = barrel_p2p_entries_writer:new(barrel_p2p_lifecycle:is_draining(), Credit),
     {ok, #state{writer = Writer, epoch = barrel_p2p_entries_table:new_epoch()}}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.

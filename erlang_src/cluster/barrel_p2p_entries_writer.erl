@@ -69,7 +69,7 @@
 %% @doc Returns a writer without entries.
 -spec new(Withdrawn :: boolean(), barrel_p2p_write_credit:credit()) -> writer().
 new(Withdrawn, Credit) ->
-    ok = barrel_p2p_drain_flag:need_channels(groups, false),
+    ok = barrel_p2p_dist_drain:need_channels(groups, false),
     #writer{requests = gen_server:reqids_new(), credit = Credit, withdrawn = Withdrawn}.
 
 %% @doc Adds entries. A caller is answered as {@link barrel_p2p_entries:put/3} describes. Without a caller, entries
@@ -103,7 +103,7 @@ set_entries(Space, Own, #writer{entries = Old} = Writer) ->
         end,
     %% a publisher may have no channel to this node when it drains
     _ = map_size(New) =:= map_size(Old) orelse
-        barrel_p2p_drain_flag:need_channels(groups, lists:any(fun barrel_p2p_entries:is_of_groups/1, maps:keys(New))),
+        barrel_p2p_dist_drain:need_channels(groups, lists:any(fun barrel_p2p_entries:is_of_groups/1, maps:keys(New))),
     Writer#writer{entries = New}.
 
 %% @doc Writes services. The waiter applies to each of them.

@@ -23,16 +23,16 @@
 -export([leave/0, forget/1]).
 -export([members/0, views/0, find_views/0, sync_lags/0, refusals/0]).
 -export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, follow/1, map_synced/0]).
--export([check_token/1, end_refusal/0, report_unrenewed/0]).
+-export([check_token/1, end_refusal/0]).
 %% Internal: run in the process
--export([remove_member/3, join_contacts/1, search_cluster/1, restart_waits/1]).
+-export([remove_member/3, join_contacts/1, join_all/2, search_cluster/1]).
 -export([new/0, start/1, handle_call/3, handle_cast/2, handle_info/2]).
 -export([take_events/1, handle_event/2, expire_unconfirmed/1, take_outputs/1]).
 
 -type contact() :: node() | {node(), {inet:hostname() | inet:ip_address(), inet:port_number()}}.
 %% `restarted': the gossip node is new or absent, and has no services, entries or open maps. `LastSeen' is when
 %% another member was last up, in monotonic milliseconds.
--type output() :: {restarted, LastSeen :: integer() | undefined} | barrel_p2p_join_status:output().
+-type output() :: {restarted, LastSeen :: integer() | undefined} | barrel_p2p_lifecycle_machine:effect().
 -export_type([refusal/0, contact/0, state/0, output/0]).
 
 -type refusal() :: member | contender | own_name | remote_names | broadcast.
@@ -195,11 +195,6 @@ map_synced() ->
 check_token(Clock) ->
     gen_server:cast(?MODULE, {check_token, Clock}).
 
-%% @doc Reports that a node with an ended token still answers another member.
--spec report_unrenewed() -> ok.
-report_unrenewed() ->
-    gen_server:cast(?MODULE, unrenewed_reported).
-
 %% @doc Reports that no member is left that could admit this node.
 -spec end_refusal() -> ok.
 end_refusal() ->
@@ -222,7 +217,9 @@ new() ->
     Present = maps:from_keys([{node_up, Node} || Node <- barrel_p2p_directory:members()], false),
     %% the start of the application may return before these contacts are dialled
     lists:foreach(fun barrel_p2p_first_join:add_contact/1, barrel_p2p_contacts:names() -- [node()]),
-    update_status(started, #state{present = Present}).
+    ok = barrel_p2p_lifecycle:set_driver(self()),
+    Started = update_lifecycle(started, update_contacts(#state{present = Present})),
+    lists:foldl(fun update_lifecycle/2, Started, maps:keys(Present)).
 
 %% @private Starts the gossip node of the open endpoint, or a standalone one.
 -spec start(state()) -> state().
@@ -237,28 +234,34 @@ take_outputs(#state{outputs = Outputs} = State) ->
 output(Output, #state{outputs = Outputs} = State) ->
     State#state{outputs = [Output | Outputs]}.
 
-update_status(Event, State) ->
-    update_wait(Event, lists:foldl(fun output/2, State, barrel_p2p_join_status:handle_event(Event))).
-
-update_wait(Event, State) ->
+update_lifecycle(Event, State) ->
     ok = update_first_join(Event),
-    Apply = fun
-        ({redial, Nodes}, Acc) -> join_all(Nodes, Acc);
-        (Output, Acc) -> output(Output, Acc)
-    end,
-    lists:foldl(Apply, State, barrel_p2p_join_wait:handle_event(Event)).
+    lists:foldl(fun output/2, State, barrel_p2p_lifecycle:handle_event(Event)).
 
-update_first_join({dialling, Node}) -> barrel_p2p_first_join:add_contact(Node);
-update_first_join({contact_joined, Node}) -> barrel_p2p_first_join:remove_contact(Node);
+update_contacts(State) ->
+    update_lifecycle({configured, barrel_p2p_lifecycle:configured_contacts()}, State).
+
+update_first_join({dialling, Node, _}) -> barrel_p2p_first_join:add_contact(Node);
+update_first_join({contact_joined, Node, _}) -> barrel_p2p_first_join:remove_contact(Node);
 update_first_join({join_failed, Node, _Reason}) -> barrel_p2p_first_join:remove_contact(Node);
+update_first_join({join_ended, Node}) -> barrel_p2p_first_join:remove_contact(Node);
 update_first_join(Event) when Event =:= leave; Event =:= name_lost -> barrel_p2p_first_join:remove_contacts();
 update_first_join(_Event) -> ok.
 
-note_dial(Name, ok, State) -> update_wait({dialling, node_of(Name)}, State);
+note_dial(Name, ok, State) -> update_lifecycle({dialling, node_of(Name), standing(Name)}, State);
 note_dial(_Name, {error, _}, State) -> State.
 
+note_request(ok, State) -> update_lifecycle({join, accepted}, State);
+note_request({error, _}, State) -> update_lifecycle({join, refused}, State).
+
+standing(Name) ->
+    case barrel_p2p_directory:is_member(node_of(Name)) of
+        true -> member;
+        false -> stranger
+    end.
+
 has_left() ->
-    barrel_p2p_join_status:left() =/= false.
+    barrel_p2p_lifecycle:left() =/= false.
 
 %% @private
 -spec handle_call(term(), gen_server:from(), state()) -> {reply, term(), state()} | {noreply, state()}.
@@ -267,7 +270,8 @@ handle_call({join, _Contact, _Joiners}, _From, #state{standalone = true} = State
 handle_call({join, Contact, Joiners}, _From, State) ->
     {Name, Known} = remember_contact(Contact, State),
     Answer = with_handle(State, fun(Handle) -> barrel_p2p_nif:gossip_join(Handle, Name) end),
-    {reply, Answer, add_joiners(Name, Joiners, update_status({join, Answer =:= ok}, note_dial(Name, Answer, Known)))};
+    Noted = note_request(Answer, note_dial(Name, Answer, Known)),
+    {reply, Answer, add_joiners(Name, Joiners, Noted)};
 handle_call({Join, Contact}, {Caller, _} = From, #state{connected = Connected} = State) when
     Join =:= join_found; Join =:= join_connected
 ->
@@ -282,7 +286,7 @@ handle_call({Join, Contact}, {Caller, _} = From, #state{connected = Connected} =
     end;
 handle_call(leave, _From, #state{standalone = Standalone} = State) ->
     case with_handle(State, fun barrel_p2p_nif:gossip_leave/1) of
-        ok when not Standalone -> {reply, ok, update_status(leave, State)};
+        ok when not Standalone -> {reply, ok, update_lifecycle(leave, State)};
         Answer -> {reply, Answer, State}
     end;
 handle_call({write, Fun}, From, #state{writes = Writes, last_id = LastId} = State) ->
@@ -305,12 +309,10 @@ handle_cast({endpoint, closed}, #state{standalone = true, handle = Handle} = Sta
 handle_cast({endpoint, closed}, State) ->
     ok = barrel_p2p_dist_ctrl:wake_all(),
     %% node() changes only when net_kernel has exited
-    update_status(closed, State#state{handle = undefined, net_kernel = erlang:monitor(process, net_kernel)});
+    update_lifecycle(closed, State#state{handle = undefined, net_kernel = erlang:monitor(process, net_kernel)});
 handle_cast({endpoint, failed}, State) ->
     ok = barrel_p2p_dist_ctrl:wake_all(),
     reply_to_writers({error, not_listening}, State);
-handle_cast(unrenewed_reported, State) ->
-    update_wait(unrenewed_reported, State);
 handle_cast({run_async, Fun}, State) ->
     _ = with_handle(State, Fun),
     State;
@@ -341,8 +343,6 @@ handle_info({barrel_p2p, Handle, {dial_info, Id, Name}}, #state{handle = Handle,
 handle_info({barrel_p2p, Handle, addresses}, #state{handle = Handle} = State) ->
     ok = barrel_p2p_addresses:request_refresh(),
     {ok, State};
-handle_info({barrel_p2p_join_status, Event}, State) ->
-    {ok, update_status(Event, State)};
 handle_info(_Message, State) ->
     {ok, State}.
 
@@ -388,7 +388,8 @@ start_standalone(State) ->
     ok = barrel_p2p_directory:clear(),
     {ok, Handle} = barrel_p2p_nif:node_alone(own_name(), self()),
     ok = barrel_p2p_nif:gossip_start(Handle, gossip_options(standalone)),
-    update_wait({remembered, []}, expire_unconfirmed((set_handle(Handle, State))#state{standalone = true})).
+    Started = set_handle(Handle, State),
+    update_lifecycle({remembered, []}, expire_unconfirmed(Started#state{standalone = true})).
 
 set_handle(Handle, State) ->
     handle_restart(State#state{handle = Handle, standalone = false}).
@@ -422,18 +423,13 @@ rejoin(#state{handle = Handle, joiners = Joiners} = State) ->
             lists:foldl(fun join_contact/2, State, barrel_p2p_contacts:named() ++ nodes_of(maps:keys(Joiners)) ++ Known)
     end.
 
-%% @private Begins the waits of a start again, and dials the members that this node has known.
+%% @private Dials the contacts, and the members that this node has known.
 -spec search_cluster(state()) -> state().
 search_cluster(#state{former = Former} = State) ->
     Known = lists:sublist(barrel_p2p_directory:contacts(?MAX_REJOINS) ++ Former, ?MAX_REJOINS),
     Names = lists:map(fun barrel_p2p_contacts:name/1, Known),
-    Searching = update_status({returning, Names}, State),
-    join_all(Known ++ barrel_p2p_contacts:named(), Searching).
-
-%% @private Begins the waits of a start again, for a node that has just got its name.
--spec restart_waits(state()) -> state().
-restart_waits(State) ->
-    output(changed, update_status(named, State)).
+    Dialling = join_all(Known ++ barrel_p2p_contacts:named(), update_contacts(State)),
+    update_lifecycle({remembered, Names}, Dialling).
 
 %% @private Dials the named contacts that are no members.
 -spec join_contacts(state()) -> state().
@@ -441,6 +437,8 @@ join_contacts(State) ->
     IsMissing = fun(Contact) -> not barrel_p2p_directory:is_member(barrel_p2p_contacts:name(Contact)) end,
     join_all(lists:filter(IsMissing, barrel_p2p_contacts:named()), State).
 
+%% @private Dials these contacts, unless this node has left.
+-spec join_all([contact()], state()) -> state().
 join_all(Contacts, #state{handle = Handle, standalone = Standalone} = State) ->
     case Handle =:= undefined orelse Standalone orelse has_left() of
         true -> State;
@@ -530,11 +528,11 @@ take_events(#state{handle = Handle}) ->
 %% @private Applies an event about members, joins or writes, and ignores all others.
 -spec handle_event(barrel_p2p_nif:gossip_event(), state()) -> state().
 handle_event(restarted, State) ->
-    rejoin(update_wait(restarted, handle_restart(State)));
+    rejoin(update_lifecycle(restarted, handle_restart(State)));
 handle_event({written, ?REMEMBERED_ID, {ok, Names}}, State) ->
-    update_wait({remembered, nodes_of(Names)}, State);
+    update_lifecycle({remembered, nodes_of(Names)}, State);
 handle_event(services_complete, State) ->
-    update_wait(services_complete, State);
+    update_lifecycle(services_complete, State);
 handle_event({written, Id, Result}, #state{writes = Writes} = State) ->
     case maps:take(Id, Writes) of
         {From, Rest} ->
@@ -563,14 +561,14 @@ handle_event({questioned, Name}, State) ->
     State;
 handle_event({node_up, Name}, State) ->
     Up = {node_up, node_of(Name)},
-    notify_up(Up, update_status(Up, State));
+    notify_up(Up, update_lifecycle(Up, State));
 handle_event({peer_up, Name}, State) ->
     ok = barrel_p2p_dist_ctrl:wake(node_of(Name)),
     notify_up({peer_up, node_of(Name)}, State);
 handle_event({node_down, Name, Reason}, State) ->
-    %% a node that leaves loses all its contacts on purpose
-    _ = has_left() orelse log_lost_contact(node_of(Name), Reason),
-    notify_down({node_up, node_of(Name)}, Reason, State);
+    Node = node_of(Name),
+    ok = log_lost_contact(Node, Reason),
+    notify_down({node_up, Node}, Reason, update_lifecycle({node_down, Node}, State));
 handle_event({peer_down, Name, Reason}, State) ->
     Next = notify_down({peer_up, node_of(Name)}, Reason, State),
     ok = wake_if_isolated(Next),
@@ -582,7 +580,7 @@ handle_event({contact_joined, Name}, #state{joiners = Joiners, connected = Conne
         connected = maps:remove(Name, Connected),
         untried = maps:remove(Name, State#state.untried)
     },
-    update_wait({contact_joined, node_of(Name)}, update_status(contact_joined, Joined));
+    update_lifecycle({contact_joined, node_of(Name), standing(Name)}, Joined);
 %% The join has shared a dial that was under way. That dial lacked its address, or may have sent its
 %% last packet before the contact became reachable.
 handle_event({join_failed, Name, Failure}, #state{untried = Untried} = State) when
@@ -601,24 +599,24 @@ handle_event({join_failed, Name, Failure}, #state{connected = Connected} = State
     Next =
         case is_map_key(Name, Connected) andalso lists:member(Reason, [no_acceptor, left]) of
             true ->
-                update_wait(Failed, Known);
+                update_lifecycle({join_ended, node_of(Name)}, Known);
             false ->
                 ok = log_join_failure(Failed),
-                notify(Failed, update_status(Failed, Known))
+                notify(Failed, update_lifecycle(Failed, Known))
         end,
     ok = notify_joiners(Name, Failed, Next),
     Next;
 handle_event(name_lost, State) ->
     %% only join/1 rejoins from now on
-    update_status(name_lost, State);
+    update_lifecycle(name_lost, State);
 handle_event({info, Text}, State) ->
     barrel_p2p_log:report(debug, "gossip", #{event => Text}),
     State;
 handle_event(joined, State) ->
-    notify(joined, update_status(joined, State));
+    notify(joined, update_lifecycle(joined, State));
 handle_event(left, State) ->
     ok = barrel_p2p_dist_ctrl:wake_all(),
-    notify(left, update_wait(left, State));
+    notify(left, update_lifecycle(left, State));
 handle_event({partitioned, _} = Event, State) ->
     notify(Event, State);
 handle_event(_Other, State) ->
@@ -642,13 +640,19 @@ wake_if_isolated(#state{present = Present}) ->
 
 %% Contacts are retried indefinitely, so a repeated reason is not logged.
 log_join_failure({join_failed, Node, Reason}) ->
-    %% the report may read the trust store from disk
-    _ = maps:find(Node, barrel_p2p_join_status:failures()) =:= {ok, Reason} orelse spawn(fun() -> barrel_p2p_join:report(Node, Reason) end),
-    ok.
+    case barrel_p2p_lifecycle:failures() of
+        #{Node := Reason} ->
+            ok;
+        #{} ->
+            %% the report may read the trust store from disk
+            _ = spawn(fun() -> barrel_p2p_join:report(Node, Reason) end),
+            ok
+    end.
 
 %% A contact that restarts without its data does not know this cluster, so this node keeps trying to join it.
 log_lost_contact(Node, unreachable) ->
-    case lists:member(Node, barrel_p2p_contacts:names()) of
+    %% a node that leaves loses all its contacts on purpose
+    case not has_left() andalso lists:member(Node, barrel_p2p_contacts:names()) of
         true ->
             barrel_p2p_log:report(notice, "a configured contact is no longer a member", #{
                 contact => Node,

@@ -210,7 +210,7 @@ joins_connected(Node) ->
     end.
 
 is_left_out(Node) ->
-    barrel_p2p_config:get(join_connected) =:= auto andalso barrel_p2p_join_status:status() =:= joined andalso
+    barrel_p2p_config:get(join_connected) =:= auto andalso barrel_p2p_lifecycle:has_joined() andalso
         can_join(Node) andalso not joins_connected(Node).
 
 %% Leaves out the nodes that have no endpoint, or lack the library.

@@ -89,7 +89,7 @@ create_table() ->
 %% @private Returns the keys that the roster adds to the entry of this node.
 -spec own_facts() -> #{draining := boolean(), binary() => true}.
 own_facts() ->
-    #{draining => barrel_p2p_drain_flag:is_set(), ?FOLLOWS_HOLDERS => true}.
+    #{draining => barrel_p2p_lifecycle:is_draining(), ?FOLLOWS_HOLDERS => true}.
 
 %% @private Replaces the roster, given the entries of all other nodes.
 -spec update([{node(), barrel_p2p_shard_entries:entry()}]) -> ok.

@@ -25,7 +25,7 @@
     | {up | unreachable, node()}
     | refused_as_expired
     | end_refusal.
--type action() :: search_cluster | join_contacts | update_coordination.
+-type action() :: join_contacts | barrel_p2p_lifecycle_machine:effect().
 
 %% @doc Returns the state before the first check.
 -spec new() -> state().
@@ -40,12 +40,8 @@ unseen(#state{unseen = Unseen}) ->
 %% @doc Applies an event.
 -spec handle_event(event(), state()) -> {[action()], state()}.
 handle_event({check, Clock}, Before) ->
-    {Actions, State} = check_token(Before#state{clock = Clock}),
-    case barrel_p2p_join_wait:epoch() of
-        %% a contact may have refused the token meanwhile
-        waiting -> {Actions ++ [update_coordination], State};
-        {ok, _} -> {Actions, State}
-    end;
+    Checked = check_token(Before#state{clock = Clock}),
+    update_lifecycle({renewal, barrel_p2p_unrenewed:at_start()}, Checked);
 handle_event({batch, Events}, #state{token = Token} = State) ->
     %% A node that loses its members with its token must not take over their work.
     case Token =/= undefined andalso has_losses(Events) of
@@ -87,12 +83,8 @@ handle_new_token(Checked) ->
     {Actions ++ [join_contacts], State}.
 
 update_lifecycle(Event, {Actions, State}) ->
-    case barrel_p2p_lifecycle:handle_event(Event) of
-        {Same, Same} ->
-            {Actions, State};
-        {_, Back} when Back =:= returning; Back =:= resyncing ->
-            Unseen = barrel_p2p_voters:unreachable(),
-            {Actions ++ [search_cluster, update_coordination], State#state{unseen = Unseen}};
-        {_, _Outside} ->
-            {Actions ++ [update_coordination], State}
+    Effects = barrel_p2p_lifecycle:handle_event(Event),
+    case lists:member(search_cluster, Effects) of
+        true -> {Actions ++ Effects, State#state{unseen = barrel_p2p_voters:unreachable()}};
+        false -> {Actions ++ Effects, State}
     end.

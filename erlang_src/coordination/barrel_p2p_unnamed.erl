@@ -9,12 +9,20 @@
 -module(barrel_p2p_unnamed).
 
 %% API
--export([lacks_name/0, finding/0]).
+-export([lacks_name/0, status/0, finding/0]).
 
 %% @doc Whether this VM must not work until it has a name.
 -spec lacks_name() -> boolean().
 lacks_name() ->
     not is_alive() andalso has_cluster() andalso is_deployed().
+
+%% @doc Returns the same for the lifecycle.
+-spec status() -> named | unnamed.
+status() ->
+    case lacks_name() of
+        true -> unnamed;
+        false -> named
+    end.
 
 %% @doc Describes that state, for the log and for `doctor'.
 -spec finding() -> barrel_p2p_finding:finding().

@@ -44,7 +44,7 @@ announce(Changes, Announcer) ->
     #announcer{name = Name, left = Left} = Current = renew(Announcer),
     StillLeft = Left - length(Changes),
     %% other nodes must not show the members of a draining node
-    case StillLeft >= 0 andalso not barrel_p2p_drain_flag:is_set() of
+    case StillLeft >= 0 andalso not barrel_p2p_lifecycle:is_draining() of
         true -> send(Name, Changes);
         false -> ok
     end,

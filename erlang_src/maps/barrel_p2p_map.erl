@@ -375,7 +375,7 @@ gossip_started(LastSeen) ->
     ok = barrel_p2p_map_stored:reload(),
     lists:foreach(fun(Pid) -> Pid ! {gossip_started, LastSeen} end, barrel_p2p_map_sup:pids()).
 
-%% @private Notifies all maps that {@link barrel_p2p_join_wait} may have begun an epoch.
+%% @private Notifies all maps that {@link barrel_p2p_lifecycle} may have begun an epoch.
 -spec begin_first_syncs() -> ok.
 begin_first_syncs() ->
     lists:foreach(fun(Pid) -> Pid ! begin_first_sync end, barrel_p2p_map_sup:pids()).

@@ -24,7 +24,7 @@
 -define(MAX_PAUSE_MS, 50).
 
 %% @doc Returns when the table has the entries of the cluster, or no other member keeps the map. It may
-%% also return when the epoch of {@link barrel_p2p_join_wait} has ended.
+%% also return when the epoch of {@link barrel_p2p_lifecycle} has ended.
 -spec run(barrel_p2p_map:name(), barrel_p2p_map:options(), Epoch :: {ok, pos_integer()}) -> ok.
 run(Name, #{persist := true}, Epoch) ->
     ok = barrel_p2p_map_goal:await_replica(barrel_p2p_map_sup:id(Name)),
@@ -48,7 +48,7 @@ catch_up(Name, Epoch) ->
 
 catch_up(Name, Epoch, Ticket, GraceMs) ->
     Result = barrel_p2p_map_goal:first_sync(barrel_p2p_map_sup:id(Name), Ticket, GraceMs),
-    case {Result, barrel_p2p_join_wait:epoch()} of
+    case {Result, barrel_p2p_lifecycle:epoch()} of
         {refused, Epoch} ->
             ok = pause_after_refusal(Name),
             catch_up(Name, Epoch);

@@ -55,7 +55,7 @@ catch_up(Name, Timeout) ->
 %% result is `false' again while a node that was alone joins a cluster. Reads only tables.
 -spec is_synced(barrel_p2p_map:name()) -> boolean().
 is_synced(Name) ->
-    case barrel_p2p_join_wait:epoch() of
+    case barrel_p2p_lifecycle:epoch() of
         {ok, _} = Epoch -> barrel_p2p_map_sup:find_synced(Name) =:= Epoch;
         waiting -> false
     end.

@@ -18,7 +18,7 @@
 %%% that the write caused, so the table is up to date when the caller gets its result.
 %%%
 %%% <b>First sync.</b> `map_ready' comes after 2 s at the latest. A linked process waits until the entries have
-%%% really arrived, once in each epoch of {@link barrel_p2p_join_wait}.
+%%% really arrived, once in each epoch of {@link barrel_p2p_lifecycle}.
 %%%
 %%% <b>Unreadable file.</b> A map with `persist' keeps working while its file cannot be read, with the
 %%% entries of other nodes and new local writes. `map_unread' reports this state. `map_read' follows
@@ -82,7 +82,7 @@
     isolated = false :: boolean(),
     %% successful writes of an earlier epoch, which the table may lack; replied to after the replay
     deferred = [] :: [{gen_server:from(), write()}],
-    %% the epoch of `barrel_p2p_join_wait' in which the last first sync has begun
+    %% the epoch of `barrel_p2p_lifecycle' in which the last first sync has begun
     first_sync = waiting :: {ok, pos_integer()} | waiting,
     %% the map is being closed and must not be opened again
     closing = false :: boolean(),
@@ -262,7 +262,7 @@ open(#state{map = #map{name = Name, id = Map, options = Options}, epoch = Last} 
     ).
 
 begin_first_sync(#state{map = #map{name = Name, options = Options}, first_sync = Last} = State) ->
-    case barrel_p2p_join_wait:epoch() of
+    case barrel_p2p_lifecycle:epoch() of
         Epoch when Epoch =:= Last; Epoch =:= waiting ->
             State;
         Epoch ->

@@ -217,7 +217,7 @@ find_unreadable(Name) ->
         _ -> error
     end.
 
-%% @doc Records that a map has had its first sync in an epoch of {@link barrel_p2p_join_wait}.
+%% @doc Records that a map has had its first sync in an epoch of {@link barrel_p2p_lifecycle}.
 -spec set_synced(barrel_p2p_map:name(), Epoch :: pos_integer()) -> ok.
 set_synced(Name, Epoch) ->
     true = ets:insert(?MAPS, {{synced, Name}, Epoch}),

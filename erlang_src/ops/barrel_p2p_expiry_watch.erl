@@ -47,17 +47,17 @@ check(#{grant := Own, state := Validity}, Clocks) when Validity =:= valid; Valid
     case barrel_p2p_token:has_clock_outrun_members(agrees) of
         %% the clock has jumped, and links notice that within a minute
         true ->
-            follow(barrel_p2p_drain_flag:cause(), true);
+            follow(barrel_p2p_lifecycle:drain_cause(), true);
         false ->
             %% a draining node may refuse a new channel
             Refusing = barrel_p2p_roster:departing() -- nodes(connected),
             Wanted = barrel_p2p_expiry:to_compare(View) -- Refusing,
             lists:foreach(fun compare_clocks/1, [N || N <- Wanted, lists:member(N, Neighbours)]),
-            follow(barrel_p2p_drain_flag:cause(), barrel_p2p_expiry:will_lose_links(View))
+            follow(barrel_p2p_lifecycle:drain_cause(), barrel_p2p_expiry:will_lose_links(View))
     end;
 check(_EndedOrClosed, _Clocks) ->
     ok = barrel_p2p_gossip:check_token(agrees),
-    follow(barrel_p2p_drain_flag:cause(), false).
+    follow(barrel_p2p_lifecycle:drain_cause(), false).
 
 %% @doc Applies a message.
 -spec handle_message(message(), clocks()) -> clocks().

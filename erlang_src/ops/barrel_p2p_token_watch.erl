@@ -80,7 +80,7 @@ maybe_end_refusal() ->
     end.
 
 maybe_try_cookie() ->
-    case barrel_p2p_coordination:was_ready(cookie) of
+    case barrel_p2p_lifecycle:was_ready(cookie) of
         true -> ok;
         false -> try_cookie(barrel_p2p_token:members_without_token())
     end.
@@ -97,7 +97,7 @@ note_cookie(Connected) when Connected =/= true ->
     ok;
 note_cookie(true) ->
     try
-        barrel_p2p_coordination:set_ready(cookie)
+        barrel_p2p_lifecycle:report({ready, cookie})
     catch
         %% the application has stopped
         error:badarg -> ok

@@ -85,7 +85,7 @@ create_counters() ->
 -spec is_current(name(), holder()) -> boolean().
 is_current(Name, {_, Pid} = Holder) ->
     lists:member(Holder, barrel_p2p_services:holders(Name)) andalso is_process_alive(Pid) andalso
-        not barrel_p2p_drain_flag:is_set().
+        not barrel_p2p_lifecycle:is_draining().
 
 %% @private Takes the name from a process of this node, if the winner still has it.
 -spec evict(name(), Loser :: holder(), Winner :: holder()) -> ok | outdated | {no_answer, node(), Reason :: term()}.

@@ -321,7 +321,7 @@ init([]) ->
     State = #state{
         subscribers = barrel_p2p_subscribers:restore(?MODULE),
         conflict_broadcasts = barrel_p2p_conflict_resolver:subscribe(),
-        withdrawn = barrel_p2p_drain_flag:is_set()
+        withdrawn = barrel_p2p_lifecycle:is_draining()
     },
     _ = barrel_p2p_routine:send_within(?HIDDEN_RETRY_MS, retry_hidden),
     ok = barrel_p2p_conflict_resolver:create_counters(),

@@ -24,7 +24,7 @@ an_invalid_timeout_does_not_begin_a_drain() ->
     [
         begin
             ?assertEqual({error, {invalid_option, {timeout, Timeout}}}, barrel_p2p:drain(#{timeout => Timeout})),
-            ?assertNot(barrel_p2p_drain_flag:is_set())
+            ?assertNot(barrel_p2p_lifecycle:is_draining())
         end
      || Timeout <- [1 bsl 63, 1 bsl 32, -1, 1.5, never]
     ],

@@ -17,6 +17,7 @@
     ["services", "maps", "groups"],
     ["cluster"],
     ["carrier"],
+    ["lifecycle"],
     ["transport"],
     ["base"]
 ]).

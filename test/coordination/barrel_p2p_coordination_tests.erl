@@ -11,9 +11,12 @@ table_test_() ->
 
 %% The checks for leaks count rows, and a node can set a flag long after its start.
 setting_a_flag_adds_no_row() ->
-    Rows = ets:info(barrel_p2p_coordination, size),
+    Rows = count_rows(),
     Subjects = [data, leases, cookie],
-    lists:foreach(fun barrel_p2p_coordination:set_ready/1, Subjects),
+    lists:foreach(fun(Subject) -> barrel_p2p_lifecycle:report({ready, Subject}) end, Subjects),
     ok = barrel_p2p_coordination:note_limit(),
-    ?assertEqual(Subjects, lists:filter(fun barrel_p2p_coordination:was_ready/1, Subjects)),
-    ?assertEqual(Rows, ets:info(barrel_p2p_coordination, size)).
+    ?assertEqual(Subjects, lists:filter(fun barrel_p2p_lifecycle:was_ready/1, Subjects)),
+    ?assertEqual(Rows, count_rows()).
+
+count_rows() ->
+    [ets:info(Table, size) || Table <- [barrel_p2p_coordination, barrel_p2p_lifecycle]].

@@ -310,11 +310,11 @@ a_node_is_not_ready_until_its_resumed_leases_are_renewed() ->
     await(fun barrel_p2p_grantor:is_ready/0).
 
 a_draining_node_accepts_channels_while_leases_need_them() ->
-    ok = barrel_p2p_drain_flag:set(request),
+    ok = barrel_p2p_lifecycle:report({drain, request}),
     publish(#{quorum => 2}),
-    ?assertNot(barrel_p2p_drain_flag:refuses_channels()),
+    ?assertNot(barrel_p2p_dist_drain:refuses_channels()),
     report([test_groups:entry_down(?SPACE, b@h, 1)]),
-    await(fun barrel_p2p_drain_flag:refuses_channels/0).
+    await(fun barrel_p2p_dist_drain:refuses_channels/0).
 
 a_candidate_without_a_quorum_yields_until_no_other_stands() ->
     end_silent_start(),

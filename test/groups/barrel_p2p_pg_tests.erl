@@ -289,11 +289,11 @@ a_member_that_joined_during_a_drain_is_shown_when_it_ends() ->
 
 a_draining_node_accepts_channels_while_it_has_members() ->
     {ok, _} = barrel_p2p:drain(),
-    ?assert(barrel_p2p_drain_flag:refuses_channels()),
+    ?assert(barrel_p2p_dist_drain:refuses_channels()),
     ok = ?PG:join(s, g, self()),
-    ?assertNot(barrel_p2p_drain_flag:refuses_channels()),
+    ?assertNot(barrel_p2p_dist_drain:refuses_channels()),
     ok = ?PG:leave(s, g, self()),
-    await(fun barrel_p2p_drain_flag:refuses_channels/0).
+    await(fun barrel_p2p_dist_drain:refuses_channels/0).
 
 forged_and_unreadable_entries_are_refused() ->
     {Ref, _} = ?PG:monitor_scope(s),

@@ -63,8 +63,7 @@ an_election_is_awaited_and_a_stuck_one_is_reported() ->
     ?assertEqual([], ids(barrel_p2p_doctor_leaders, receive {facts, Facts} -> Facts end)).
 
 a_node_that_has_left_is_the_cause() ->
-    [changed] = barrel_p2p_join_status:handle_event(leave),
-    _ = barrel_p2p_coordination:update(),
+    ok = barrel_p2p_lifecycle:report(leave),
     {ok, follower} = barrel_p2p:lead(job),
     ?assertEqual([leader_left], ids(barrel_p2p_doctor_leaders, barrel_p2p_doctor_leaders:facts())).
 

@@ -23,7 +23,6 @@ start() ->
 -spec stop(pid()) -> ok.
 stop(Sup) ->
     _ = [kill(whereis(Name)) || {_, #{table := Name}} <- barrel_p2p_pg_scope:running()],
-    ok = barrel_p2p_drain_flag:clear(),
     ok = application:unset_env(barrel_p2p, max_names),
     exit_and_wait(Sup, shutdown).
 

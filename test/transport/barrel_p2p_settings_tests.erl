@@ -223,8 +223,8 @@ other_value(Key) ->
 other_value(boolean, Value) -> not Value;
 other_value({integer, _Min, Max}, Max) -> Max - 1;
 other_value({integer, _Min, _Max}, Value) -> Value + 1;
-other_value({or_infinity, {integer, Min, _}}, infinity) -> Min;
-other_value({or_infinity, _}, _) -> infinity;
+other_value({or_atom, Atom, {integer, Min, _}}, Atom) -> Min;
+other_value({or_atom, Atom, _}, _) -> Atom;
 other_value({one_of, Values}, Value) -> lists:last(Values -- [Value]);
 other_value(directory, Dir) -> <<Dir/binary, "-other">>;
 other_value(optional_file, _) -> <<"/a/key">>;

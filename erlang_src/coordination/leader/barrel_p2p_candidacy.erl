@@ -240,7 +240,7 @@ rank(#state{args = Args, resting = undefined}) -> #{draining => is_unwilling(Arg
 rank(#state{args = Args}) -> #{draining => true, priority => ?MIN_PRIORITY, failing => not is_unwilling(Args)}.
 
 is_unwilling(Args) ->
-    barrel_p2p_drain_flag:is_set() orelse lists:member(node_status(Args), [left | [joining || is_map_key(tenured, Args)]]).
+    barrel_p2p_lifecycle:is_draining() orelse lists:member(node_status(Args), [left | [joining || is_map_key(tenured, Args)]]).
 
 node_status(Args) ->
     case {barrel_p2p_coordination:status(), is_map_key(tenured, Args) andalso not barrel_p2p_lifecycle:can_work()} of

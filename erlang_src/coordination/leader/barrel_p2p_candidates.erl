@@ -131,7 +131,7 @@ set_own(Key, Candidate, Expiry) ->
 -spec create_table() -> ok.
 create_table() ->
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-    barrel_p2p_drain_flag:need_channels(leases, false).
+    barrel_p2p_dist_drain:need_channels(leases, false).
 
 %% @private
 -spec start_link() -> {ok, pid()} | {error, term()}.
@@ -247,7 +247,7 @@ has_quorum(Key) ->
 set_uses_leases(When) ->
     true = ets:insert(?TABLE, {uses_leases, When}),
     _ = [Pid ! changed || Pid <- [whereis(barrel_p2p_voters)], is_pid(Pid)],
-    barrel_p2p_drain_flag:need_channels(leases, When =:= now).
+    barrel_p2p_dist_drain:need_channels(leases, When =:= now).
 
 %%%===================================================================
 %%% Other nodes

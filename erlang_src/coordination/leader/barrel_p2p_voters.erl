@@ -53,7 +53,10 @@ count() ->
 %% @doc Returns how many grants a majority needs now.
 -spec majority() -> pos_integer().
 majority() ->
-    max(count() div 2 + 1, barrel_p2p_config:get(min_members)).
+    case barrel_p2p_config:get(min_members) of
+        majority -> count() div 2 + 1;
+        Least -> max(count() div 2 + 1, Least)
+    end.
 
 %% @doc Returns the members that cannot be reached, sorted; also those that are no voters.
 -spec unreachable() -> [node()].
@@ -138,7 +141,7 @@ handle_cast({broadcast, <<"replaced ", Bytes/binary>>}, #state{keys = Keys} = St
     lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Replaced),
     {noreply, State};
 handle_cast({broadcast, <<"unrenewed">>}, State) ->
-    ok = barrel_p2p_gossip:report_unrenewed(),
+    ok = barrel_p2p_lifecycle:report({renewal, reported}),
     {noreply, State};
 handle_cast({have_left, Nodes}, State) ->
     Returned = Nodes -- barrel_p2p_remembered:absent(),

@@ -84,7 +84,7 @@ is_resized({ring, Name, Size}) ->
 check_successor(_Set, {failing, _}) ->
     here;
 check_successor(_Set, Node) when Node =:= node(); Node =:= undefined ->
-    case barrel_p2p_drain_flag:is_set() andalso barrel_p2p_directory:size() > 0 of
+    case barrel_p2p_lifecycle:is_draining() andalso barrel_p2p_directory:size() > 0 of
         true -> nowhere;
         false -> here
     end;

@@ -412,7 +412,7 @@ maybe_record_first_member(_Members, Now) ->
 end_batch(#state{pace = Before} = State) ->
     {Slots, Pace} = barrel_p2p_pace:admit(barrel_p2p_time:now_ms(), Before),
     Next = apply_events([{Slot, may_stop} || Slot <- Slots], State#state{pace = Pace}),
-    ok = barrel_p2p_drain_flag:need_channels(handovers, Next#state.active =/= #{}),
+    ok = barrel_p2p_dist_drain:need_channels(handovers, Next#state.active =/= #{}),
     ok = barrel_p2p_tenure_entries:publish(Next#state.changed, fun find_tenure/1, Next#state.entries),
     Takes = maps:filtermap(fun start_transfers/2, Next#state.takes),
     maps:foreach(fun send_questions/2, Next#state.questions),

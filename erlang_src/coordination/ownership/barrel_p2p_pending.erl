@@ -45,7 +45,7 @@ current_drain() ->
     end.
 
 read_drain() ->
-    case barrel_p2p_drain_flag:is_set() of
+    case barrel_p2p_lifecycle:is_draining() of
         true -> barrel_p2p_slots:get({node, drain});
         false -> undefined
     end.

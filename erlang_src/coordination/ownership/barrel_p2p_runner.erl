@@ -455,7 +455,7 @@ handle_exit(Reason, Child, #state{args = #{spec := Spec}} = State) ->
 handle_stop(#state{slot = Slot, released_at = ReleasedAt} = State) ->
     ok = barrel_p2p_failures:forget(Slot),
     ok = emit_handover(released, ReleasedAt, State),
-    IsStateless = barrel_p2p_drain_flag:is_set() andalso barrel_p2p_kept_state:find(Slot) =:= undefined,
+    IsStateless = barrel_p2p_lifecycle:is_draining() andalso barrel_p2p_kept_state:find(Slot) =:= undefined,
     remove_child(State#state{is_stateless = IsStateless}).
 
 end_child(State) ->

@@ -91,7 +91,7 @@ advance(Phase, _Busy, _Move, _Now, Firing) ->
 
 %% An operator waits for a drain, so there a partition opens only once.
 may_open(Queue, ClosedMs, Firing) ->
-    (ClosedMs =:= ?FIRST_CLOSED_MS orelse not barrel_p2p_drain_flag:is_set()) andalso
+    (ClosedMs =:= ?FIRST_CLOSED_MS orelse not barrel_p2p_lifecycle:is_draining()) andalso
         barrel_p2p_reminder_firing:has_spare(Queue, Firing).
 
 still_open(Awaited, {ok, Runs}) -> [Id || Id <- Awaited, lists:member(Id, Runs)];

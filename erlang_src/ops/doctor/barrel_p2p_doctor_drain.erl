@@ -12,7 +12,7 @@
 %% @doc Why this node is draining.
 -spec facts() -> none | request | expiry.
 facts() ->
-    barrel_p2p_drain_flag:cause().
+    barrel_p2p_lifecycle:drain_cause().
 
 %% @doc Evaluates the fact.
 -spec findings(none | request | expiry) -> [barrel_p2p_finding:finding()].

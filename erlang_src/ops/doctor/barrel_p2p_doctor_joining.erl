@@ -11,7 +11,7 @@
 
 -type fact() ::
     barrel_p2p_coordination:wait()
-    | barrel_p2p_lifecycle:reason()
+    | barrel_p2p_lifecycle_machine:reason()
     | {min_members, Wanted :: pos_integer(), Missing :: pos_integer()}.
 
 -define(WAITS, "singletons, shard children and reminders wait, because ").
@@ -30,7 +30,7 @@ facts() ->
     end.
 
 missing_members() ->
-    case barrel_p2p_join_wait:missing_members() of
+    case barrel_p2p_lifecycle:missing_members() of
         0 -> [];
         Missing -> [{min_members, barrel_p2p_config:get(min_members), Missing}]
     end.

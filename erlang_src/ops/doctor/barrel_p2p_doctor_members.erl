@@ -42,7 +42,7 @@
 -spec facts() -> facts().
 facts() ->
     Contacts = barrel_p2p_contacts:names(),
-    {Left, Failed} = {barrel_p2p_join_status:left(), barrel_p2p_join_status:failures()},
+    {Left, Failed} = {barrel_p2p_lifecycle:left(), barrel_p2p_lifecycle:failures()},
     Missing = [Node || Left =:= false, Node <- Contacts, Node =/= node(), not barrel_p2p_directory:is_member(Node)],
     Requests = [{Node, erpc:send_request(node(), ?MODULE, query_contact, [Node, maps:find(Node, Failed)])} || Node <- Missing],
     #{

@@ -41,8 +41,16 @@ facts() ->
 
 %% A shell without the application, and a node that is joining or has left, are no finding.
 unjoined(Nodes) ->
-    Answers = erpc:multicall(Nodes, barrel_p2p_join_status, status, [], ?CALL_TIMEOUT_MS),
-    [Node || {Node, {ok, joined}} <- lists:zip(Nodes, Answers), not barrel_p2p_directory:is_member(Node)].
+    Answers = ask(Nodes, barrel_p2p_lifecycle, has_joined),
+    %% nodes before 0.4.0 have another function
+    Older = [Node || {Node, {error, {exception, undef, _}}} <- Answers],
+    Joined =
+        [Node || {Node, {ok, true}} <- Answers] ++
+            [Node || {Node, {ok, joined}} <- ask(Older, barrel_p2p_join_status, status)],
+    [Node || Node <- Joined, not barrel_p2p_directory:is_member(Node)].
+
+ask(Nodes, Module, Function) ->
+    lists:zip(Nodes, erpc:multicall(Nodes, Module, Function, [], ?CALL_TIMEOUT_MS)).
 
 missing(false) ->
     [];

@@ -24,7 +24,7 @@
 %% @doc Collects the names. Those of a draining node conflict with none.
 -spec facts() -> facts().
 facts() ->
-    Withdrawn = [node() || barrel_p2p_drain_flag:is_set()],
+    Withdrawn = [node() || barrel_p2p_lifecycle:is_draining()],
     Duplicates = [
         {Name, lists:sort(Nodes)}
      || Name <- barrel_p2p_services:shared_names(),

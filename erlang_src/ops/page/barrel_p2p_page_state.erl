@@ -37,7 +37,7 @@ read() ->
         clock_ms => erlang:monotonic_time(millisecond),
         uptime_s => erlang:convert_time_unit(erlang:monotonic_time() - erlang:system_info(start_time), native, second),
         otp => list_to_binary(erlang:system_info(otp_release)),
-        draining => barrel_p2p_drain_flag:is_set(),
+        draining => barrel_p2p_lifecycle:is_draining(),
         traffic => traffic(),
         neighbours => map_size(Neighbours),
         channels => map_size(Channels),

@@ -1,42 +1,14 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The phases of a node, and the voters that it keeps when tokens end.
--module(barrel_p2p_lifecycle_tests).
+%%% @doc The voters that a node keeps when tokens end.
+-module(barrel_p2p_voters_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
--import(barrel_p2p_lifecycle, [next/2]).
 -import(barrel_p2p_revoked_voters, [advance/2, confirm/3, counted/1]).
 
 -define(ID, <<"0123456789abcdef">>).
-
-events() ->
-    [refused, admitted, named] ++
-        [{progress, Progress} || Progress <- [left, joining, searching, lacks_data, has_data]] ++
-        [{token, State} || State <- [valid, expiring, expired, revoked]].
-
-reachable(Phases, Events) ->
-    case lists:usort(Phases ++ [next(Phase, Event) || Phase <- Phases, Event <- Events]) of
-        Phases -> Phases;
-        More -> reachable(More, Events)
-    end.
-
-no_way_back_leads_to_work_without_data_test() ->
-    Phases = reachable([left, {shut_out, expired}], events() -- [{progress, has_data}]),
-    ?assertEqual(Phases, Phases -- [working, resyncing, {refused, with_work}]).
-
-only_a_token_shuts_a_node_out_and_lets_it_return_test() ->
-    Others = events() -- [Event || {token, _} = Event <- events()],
-    ?assertNot(lists:keymember(shut_out, 1, reachable([joining], Others))),
-    ?assertEqual([{shut_out, revoked}], reachable([{shut_out, revoked}], Others)).
-
-only_a_name_lets_an_unnamed_node_join_test() ->
-    ?assertEqual([unnamed], reachable([unnamed], events() -- [named])),
-    ?assertEqual(joining, next(unnamed, named)).
-
-every_phase_can_reach_work_test() ->
-    [?assert(lists:member(working, reachable([Phase], events()))) || Phase <- reachable([joining], events())].
 
 voters_test_() ->
     {foreach, fun test_groups:start/0, fun test_groups:stop/1, [
@@ -73,7 +45,7 @@ a_node_that_is_shut_out_removes_no_voter() ->
     ok = barrel_p2p_directory:delete(b@h, unknown),
     ok = barrel_p2p_remembered:import([{c@h, 1, 0, erlang:unique_integer([positive, monotonic])}]),
     ?assertEqual([b@h, c@h], absent_after_a_check()),
-    [barrel_p2p_lifecycle:handle_event(Event) || Event <- [{token, valid}, {progress, has_data}]],
+    [barrel_p2p_lifecycle:handle_event(Event) || Event <- [{token, valid}, {remembered, []}]],
     %% the witness may have been shut out too
     ?assertEqual([b@h], absent_after_a_check()).
 
