@@ -242,6 +242,7 @@
     | {joining | refused, [node()]}
     | {dns, joining | refused | unresolved}
     | {searching, [node() | string()]}
+    | {no_majority, {Subject :: atom(), Names :: [binary()]}}
     | syncing | {syncing, [barrel_p2p_map:name()]}
     | no_leases
     | {no_channel, [node()]}
@@ -257,6 +258,8 @@
 %% succeeded once.</li>
 %% <li>`searching': these contacts and remembered members may have the entries of this node's
 %% maps.</li>
+%% <li>`no_majority': with `{min_members, majority}', the node waits for these nodes. The subject is
+%% `voters', `contacts', `unresolved', `refusing', `remembered_by', `unused_data' or `fetching'.</li>
 %% <li>`syncing': the node fetches the members and services, or the entries of the listed maps.</li>
 %% <li>`no_leases': the cluster has a candidate with a quorum, and this node cannot grant a lease
 %% yet.</li>

@@ -21,7 +21,7 @@
 -spec ready() -> ok | {error, [reason(), ...]}.
 ready() ->
     Contacts = barrel_p2p_lifecycle_contacts:reasons(barrel_p2p_lifecycle:contacts()),
-    Joining = Contacts ++ barrel_p2p_lifecycle:reasons(),
+    Joining = Contacts ++ barrel_p2p_lifecycle:reasons() ++ majority(),
     Starting = first_readiness(boot(init:get_status()) ++ endpoint() ++ Joining),
     case Starting ++ cookie() ++ children() ++ drain() of
         [] -> ok;
@@ -49,6 +49,11 @@ format_reason({searching, Names}) -> names("the node looks for its cluster at ",
 format_reason(syncing) -> <<"the node fetches the members and services of its cluster">>;
 format_reason({syncing, Maps}) ->
     names("the node lacks the first sync of the maps ", lists:map(fun describe_map/1, Maps));
+format_reason({no_majority, {Subject, _Names} = Wait}) ->
+    case barrel_p2p_majority_text:explain(Wait) of
+        {What, _None} when Subject =:= fetching -> unicode:characters_to_binary(What);
+        {What, Remedy} -> unicode:characters_to_binary([What, "; ", Remedy])
+    end;
 format_reason(no_leases) -> <<"the node cannot grant leases yet">>;
 format_reason({no_channel, Nodes}) ->
     Text = names("no channel has opened to the members without a token: ", Nodes),
@@ -107,6 +112,12 @@ data() ->
     Waits = barrel_p2p_coordination:waits_for(),
     HasMaps = lists:keymember(syncing, 1, Waits),
     [Wait || Wait <- Waits, Wait =:= syncing orelse HasMaps andalso element(1, Wait) =/= refused_by].
+
+majority() ->
+    case barrel_p2p_majority:holds_up() of
+        none -> [];
+        Wait -> [{no_majority, Wait}]
+    end.
 
 leases() ->
     [no_leases || not barrel_p2p_grantor:is_ready()].

@@ -8,7 +8,7 @@
 -module(barrel_p2p_subscribers).
 
 %% API
--export([new/0, restore/1, put/3, get/3, remove/2, count/1, to_list/1, send/2, send/3]).
+-export([new/0, restore/1, has_any/1, put/3, get/3, remove/2, count/1, to_list/1, send/2, send/3]).
 
 %% Internal
 -export([create_table/0]).
@@ -31,6 +31,11 @@ new() ->
 restore(Name) ->
     Rows = ets:select(?TABLE, [{{{Name, '$1'}, '$2'}, [], [{{'$1', '$2'}}]}]),
     lists:foldl(fun({Pid, Value}, Subscribers) -> put(Pid, Value, Subscribers) end, {Name, #{}}, Rows).
+
+%% @doc Whether there are subscribers under this name. Any process may call this.
+-spec has_any(Name :: atom()) -> boolean().
+has_any(Name) ->
+    barrel_p2p_ets:select(?TABLE, [{{{Name, '_'}, '_'}, [], [true]}], 1) =/= [].
 
 %% @private The supervisor of the application calls this and owns the table.
 -spec create_table() -> ok.

@@ -29,7 +29,9 @@
     %% one of those names has never been looked up without a failure, so it may stand for a cluster that is not known yet
     incomplete := boolean(),
     %% addresses that belong to no member, and why the last attempt failed
-    failed := [{address(), Reason :: term()}]
+    failed := [{address(), Reason :: term()}],
+    %% while the node waits for a majority: what each name stands for, if its lookup has succeeded
+    contacts => #{name() => [node() | address()]}
 }.
 -type outcome() :: {ok, node()} | {error, Reason :: term()}.
 -type name() :: barrel_p2p_contacts:unnamed().
@@ -190,7 +192,24 @@ run_round(Names, #state{round = Last, attempts = Before, status = Logged} = Stat
         failed => [{Address, Reason} || Address <- Open, #{Address := {_, {error, Reason}}} <- [Attempts]]
     },
     ok = log_changes(Logged, Status),
-    #state{round = Last + 1, attempts = Attempts, found = Found, resolved = Resolved, status = Status}.
+    Answered = maps:with([Name || {Name, #{failures := []}} <- Lookups], Found),
+    Counted = maybe_add_contacts(barrel_p2p_lifecycle:majority_wait(), Answered, Attempts, Status),
+    #state{round = Last + 1, attempts = Attempts, found = Found, resolved = Resolved, status = Counted}.
+
+maybe_add_contacts(none, _Found, _Attempts, Status) ->
+    Status;
+maybe_add_contacts(_Wait, Found, Attempts, Status) ->
+    Members = members_by_address(Attempts),
+    Status#{contacts => maps:map(fun(_Name, Groups) -> to_contacts(lists:append(Groups), Members) end, Found)}.
+
+%% A name may list each node in both address families, of which only one works.
+to_contacts(Addresses, Members) ->
+    Families = tuple_to_list(lists:partition(fun is_ipv4/1, Addresses)),
+    {_, _, Best} = lists:max([{map_size(maps:with(Family, Members)), length(Family), Family} || Family <- Families]),
+    lists:usort((Best -- maps:keys(Members)) ++ maps:values(maps:with(Addresses, Members))).
+
+is_ipv4({tcp, Address}) -> is_ipv4(Address);
+is_ipv4({Ip, _Port}) -> inet:is_ipv4_address(Ip).
 
 look_up({dns, Host, Port}) ->
     barrel_p2p_discovery:resolve_dns(Host, Port, ?LOOKUP_MS);
@@ -203,14 +222,22 @@ ranks(GroupsOfNames) ->
     Ranked = [{Address, Rank} || Groups <- GroupsOfNames, {Rank, Group} <- lists:enumerate(Groups), Address <- Group],
     maps:from_list(lists:reverse(lists:sort(Ranked))).
 
-%% DNS may list a member under an address that it does not announce, so earlier attempts count too.
 not_members(Addresses, Attempts) ->
-    Announced = [Address || {_, #{status := up, addresses := Own}} <- barrel_p2p_directory:rows(), Address <- Own],
-    Proven = [
-        Address
-     || {Address, {_, {ok, Node}}} <- maps:to_list(Attempts), Node =:= node() orelse barrel_p2p_directory:is_member(Node)
+    Addresses -- maps:keys(members_by_address(Attempts)).
+
+%% DNS may list a member under an address that it does not announce, so earlier attempts count too.
+members_by_address(Attempts) ->
+    Own = [{Address, node()} || Address <- barrel_p2p_addresses:announced()],
+    Announced = [
+        {Address, Node}
+     || {Node, #{status := up, addresses := Addresses}} <- barrel_p2p_directory:rows(), Address <- Addresses
     ],
-    Addresses -- (barrel_p2p_addresses:announced() ++ Announced ++ Proven).
+    Proven = [
+        {Address, Node}
+     || {Address, {_, {ok, Node}}} <- maps:to_list(Attempts),
+        Node =:= node() orelse barrel_p2p_directory:is_member(Node)
+    ],
+    maps:from_list(Announced ++ Own ++ Proven).
 
 recently_left(Round, Attempts) ->
     RoundMs = barrel_p2p_config:get(contact_retry_ms),

@@ -10,7 +10,7 @@
 -module(barrel_p2p_coordination).
 
 %% API
--export([status/0, waits_for/0, count/1, counts/0]).
+-export([status/0, is_used/0, waits_for/0, count/1, counts/0]).
 %% Internal
 -export([create_table/0, refresh/0, unsynced_maps/0, await_entries/0, count_leaving/1, note_limit/0]).
 
@@ -38,6 +38,15 @@ status() ->
         working -> active;
         State -> State
     end.
+
+%% @doc Whether the application on this node has a map, reminders, a candidate, a ring or entities.
+-spec is_used() -> boolean().
+is_used() ->
+    HasCandidate = fun(Key) -> barrel_p2p_candidates:find_own(Key) =/= error end,
+    barrel_p2p_map_sup:pids() =/= [] orelse
+        barrel_p2p_slots:list(member) =/= [] orelse
+        barrel_p2p_subscribers:has_any(barrel_p2p_shard_server) orelse
+        lists:any(HasCandidate, barrel_p2p_candidates:keys()).
 
 %% @doc Returns why this node lacks the data for its work. Raises `badarg' if the application is not running.
 -spec waits_for() -> [wait()].
@@ -109,7 +118,10 @@ create_table() ->
 %% @private Makes the servers of coordination read the status and the name of this node again.
 -spec refresh() -> ok.
 refresh() ->
-    Servers = [barrel_p2p_candidates, barrel_p2p_shard_server, barrel_p2p_rings, barrel_p2p_ownership, barrel_p2p_reminder_server],
+    Servers = [
+        barrel_p2p_majority, barrel_p2p_candidates, barrel_p2p_shard_server, barrel_p2p_rings,
+        barrel_p2p_ownership, barrel_p2p_reminder_server
+    ],
     lists:foreach(fun(Server) -> gen_server:cast(Server, refresh) end, Servers).
 
 %% @private Counts the callers that are stopping this node or leaving. The status is `left' while there are any.

@@ -12,12 +12,12 @@
 
 %% API
 -export([participants/0, grantors/0, departing/0, draining/0, working/0]).
--export([lacks_tenures/1, follows_holders/1]).
+-export([lacks_tenures/1, follows_holders/1, announcements/0]).
 %% Internal
--export([create_table/0, own_facts/0, update/1]).
+-export([create_table/0, announce/1, own_facts/0, update/1]).
 
-%% {participants | grantors | departing | draining | working, [node()]}, and
-%% {{version, node()}, version()} for each other participant
+%% {participants | grantors | departing | draining | working, [node()]}, the `announcements' of the
+%% others, the `announcement' of this node, and {{version, node()}, version()} for each other participant
 -define(TABLE, ?MODULE).
 %% Not an atom, because an older node that has reached `max_remote_atoms' would refuse the entry.
 -define(FOLLOWS_HOLDERS, <<"follows_holders">>).
@@ -67,6 +67,11 @@ follows_holders(Node) when Node =:= node() ->
 follows_holders(Node) ->
     read({version, Node}, unknown) =:= follows_holders.
 
+%% @doc Returns what the other participants announce for `{min_members, majority}'.
+-spec announcements() -> #{node() => barrel_p2p_majority_entry:announcement()}.
+announcements() ->
+    read(announcements, #{}).
+
 read(Key, Default) ->
     try ets:lookup(?TABLE, Key) of
         [{_, Value}] -> Value;
@@ -84,12 +89,19 @@ read(Key, Default) ->
 -spec create_table() -> ok.
 create_table() ->
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
+    true = ets:insert(?TABLE, {announcement, #{phase => joining}}),
     ok.
 
+%% @private Sets the announcement of this node.
+-spec announce(barrel_p2p_majority_entry:announcement()) -> ok.
+announce(Announcement) ->
+    replace(announcement, Announcement, barrel_p2p_shard_server, refresh).
+
 %% @private Returns the keys that the roster adds to the entry of this node.
--spec own_facts() -> #{draining := boolean(), binary() => true}.
+-spec own_facts() -> #{draining := boolean(), binary() => term()}.
 own_facts() ->
-    #{draining => barrel_p2p_lifecycle:is_draining(), ?FOLLOWS_HOLDERS => true}.
+    Announcement = barrel_p2p_majority_entry:encode(ets:lookup_element(?TABLE, announcement, 2)),
+    Announcement#{draining => barrel_p2p_lifecycle:is_draining(), ?FOLLOWS_HOLDERS => true}.
 
 %% @private Replaces the roster, given the entries of all other nodes.
 -spec update([{node(), barrel_p2p_shard_entries:entry()}]) -> ok.
@@ -105,7 +117,19 @@ update(Entries) ->
         {draining, [Node || {Node, #{draining := true, working := true}} <- Entries]}
         | Versions
     ]),
-    lists:foreach(fun(Node) -> ets:delete(?TABLE, {version, Node}) end, Gone).
+    lists:foreach(fun(Node) -> ets:delete(?TABLE, {version, Node}) end, Gone),
+    Announcements = [{Node, barrel_p2p_majority_entry:decode(Node, Entry)} || {Node, Entry} <- Entries],
+    replace(announcements, maps:from_list(Announcements), barrel_p2p_majority, roster_changed).
+
+%% Writes a row, and notifies a server if that changes it.
+replace(Key, Value, Server, Request) ->
+    case ets:lookup(?TABLE, Key) of
+        [{Key, Value}] ->
+            ok;
+        _ ->
+            true = ets:insert(?TABLE, {Key, Value}),
+            gen_server:cast(Server, Request)
+    end.
 
 -spec version(barrel_p2p_shard_entries:entry()) -> version().
 version(#{?FOLLOWS_HOLDERS := true}) -> follows_holders;

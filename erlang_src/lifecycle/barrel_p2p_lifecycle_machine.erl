@@ -46,7 +46,7 @@
 -type timer() :: search | redial | other_contacts | sync | renewal.
 -type round() :: pos_integer().
 -type majority_wait() ::
-    {voters | contacts | fetching | refusing | unused_data | unresolved, [node() | binary()]}.
+    {voters | contacts | unresolved | refusing | remembered_by | unused_data | fetching, [binary()]}.
 
 -type event() ::
     barrel_p2p_lifecycle_contacts:event()

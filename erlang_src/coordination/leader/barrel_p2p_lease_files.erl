@@ -23,7 +23,6 @@
 
 -define(LEASES, "leases").
 -define(MEMBERS, "members").
--define(VERSION, 1).
 %% The snapshot of a volume restores a file with its inode and its times, so only its age shows that it may be a copy.
 -define(MAX_AGE_S, 60).
 
@@ -44,7 +43,8 @@ write_leases(Open) ->
 
 %% The record holds the stamp that its file has after the write, so it is written until the two agree.
 write_stamped(File, Record, Stamp, Attempts) ->
-    case file:write_file(File, encode(Record#{stamp => Stamp}), [raw]) =:= ok andalso stamp(File) of
+    Bytes = barrel_p2p_term_file:encode(Record#{stamp => Stamp}),
+    case file:write_file(File, Bytes, [raw]) =:= ok andalso stamp(File) of
         {_, _} = New when New =/= Stamp, Attempts > 1 -> write_stamped(File, Record, New, Attempts - 1);
         _ -> ok
     end.
@@ -65,9 +65,10 @@ stamp(File) ->
 take_leases() ->
     case barrel_p2p_endpoint:opened_with() of
         {ok, #{mode := member} = Endpoint} ->
-            File = filename:join(barrel_p2p_coordination_map:dir(), ?LEASES),
-            {Stamp, Read} = {stamp(File), read(File)},
-            case {Read, file:delete(File, [raw]) =:= ok andalso sync_dir(barrel_p2p_coordination_map:dir())} of
+            Dir = barrel_p2p_coordination_map:dir(),
+            File = filename:join(Dir, ?LEASES),
+            {Stamp, Read} = {stamp(File), barrel_p2p_term_file:read(File)},
+            case {Read, file:delete(File, [raw]) =:= ok andalso barrel_p2p_term_file:sync_dir(Dir)} of
                 {{ok, #{stamp := Stamp} = Record}, ok} -> check_leases(Record, Endpoint, os:system_time(second));
                 {{ok, #{stamp := Stamp, time := Time}}, _} -> undeleted(os:system_time(second) - Time);
                 _ -> error
@@ -93,50 +94,9 @@ check_leases(_Record, _Endpoint, _Now) ->
 %% @doc Replaces the members on disk, atomically and durably.
 -spec write_members(Dir :: binary(), members()) -> ok | {error, term()}.
 write_members(Dir, Rows) ->
-    File = filename:join(Dir, ?MEMBERS),
-    Temporary = <<File/binary, ".new">>,
-    case file:write_file(Temporary, encode(Rows), [raw, sync]) of
-        ok ->
-            case file:rename(Temporary, File) of
-                ok -> sync_dir(Dir);
-                {error, _} = Error -> Error
-            end;
-        {error, _} = Error ->
-            Error
-    end.
+    barrel_p2p_term_file:replace(filename:join(Dir, ?MEMBERS), Rows).
 
 %% @doc Returns what {@link write_members/2} has written.
 -spec read_members(Dir :: binary()) -> {ok, members()} | {error, enoent | damaged | term()}.
 read_members(Dir) ->
-    read(filename:join(Dir, ?MEMBERS)).
-
-%%%===================================================================
-%%% Internal
-%%%===================================================================
-
-encode(Term) ->
-    Bytes = term_to_binary(Term),
-    <<?VERSION, (erlang:crc32(Bytes)):32, Bytes/binary>>.
-
-read(File) ->
-    case prim_file:read_file(File) of
-        {ok, <<?VERSION, Checksum:32, Bytes/binary>>} when Bytes =/= <<>> ->
-            case erlang:crc32(Bytes) of
-                Checksum -> {ok, binary_to_term(Bytes)};
-                _ -> {error, damaged}
-            end;
-        {ok, _} ->
-            {error, damaged};
-        {error, _} = Error ->
-            Error
-    end.
-
-sync_dir(Dir) ->
-    case file:open(Dir, [read, raw, directory]) of
-        {ok, Handle} ->
-            Result = file:sync(Handle),
-            _ = file:close(Handle),
-            Result;
-        {error, _} = Error ->
-            Error
-    end.
+    barrel_p2p_term_file:read(filename:join(Dir, ?MEMBERS)).

@@ -71,16 +71,34 @@ has_majority_without(Nodes) ->
 %% @doc Like {@link barrel_p2p_join:forget/1}, and also for a member that nodes only remember.
 -spec forget(node()) -> ok | {error, not_found | up | not_listening | busy}.
 forget(Node) ->
-    case {barrel_p2p_join:forget(Node), lists:member(Node, barrel_p2p_remembered:absent())} of
-        {Result, IsAbsent} when Result =:= ok; IsAbsent, Result =:= {error, not_found} ->
-            _ = IsAbsent andalso barrel_p2p_remembered:delete(Node),
-            case barrel_p2p_entries:broadcast(barrel_p2p_entries:space(leaders, <<>>), ["forget ", atom_to_binary(Node)]) of
-                {error, busy} when IsAbsent -> {error, busy};
-                _ -> ok
-            end;
+    Result = barrel_p2p_join:forget(Node),
+    Name = atom_to_binary(Node),
+    IsAbsent = lists:member(Node, barrel_p2p_remembered:absent()),
+    {_, AbsentDisks} = barrel_p2p_majority:absent(),
+    case {Result, lists:member(Name, AbsentDisks)} of
+        {ok, _} when not IsAbsent ->
+            _ = forget_absent(Name),
+            ok;
+        {_, _} when IsAbsent, Result =:= ok orelse Result =:= {error, not_found} ->
+            forget_absent(Name);
+        %% a node with another disk may have the name by now
+        {{error, Reason}, true} when Reason =:= not_found; Reason =:= up ->
+            forget_absent(Name);
         {Error, _} ->
             Error
     end.
+
+forget_absent(Name) ->
+    ok = remove_name(Name),
+    case barrel_p2p_entries:broadcast(barrel_p2p_entries:space(leaders, <<>>), ["forget ", Name]) of
+        {error, busy} -> {error, busy};
+        _ -> ok
+    end.
+
+remove_name(Name) ->
+    Nodes = [Node || Node <- barrel_p2p_remembered:absent(), atom_to_binary(Node) =:= Name],
+    lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes),
+    barrel_p2p_majority:remove(Name).
 
 %% @private Returns the fate of a member that the gossip node has removed. It may report that twice.
 %% `Unseen' are the members that have not been up since this node was outside its cluster.
@@ -133,7 +151,7 @@ handle_call(_Request, _From, State) ->
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({broadcast, <<"forget ", Name/binary>>}, State) ->
-    _ = [barrel_p2p_remembered:delete(Node) || Node <- barrel_p2p_remembered:absent(), atom_to_binary(Node) =:= Name],
+    ok = remove_name(Name),
     {noreply, State};
 handle_cast({broadcast, <<"replaced ", Bytes/binary>>}, #state{keys = Keys} = State) ->
     Former = sets:from_list([Key || <<Key:32/binary>> <= Bytes], [{version, 2}]),

@@ -5,7 +5,9 @@
 -module(barrel_p2p_admin_cluster).
 
 %% Commands
--export([join/2, leave/2, forget/2, ready/2, drain/2, undrain/2]).
+-export([join/2, leave/2, forget/2, force_start/2, ready/2, drain/2, undrain/2]).
+
+-define(POLL_MS, 20).
 
 -spec join([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 join([<<"tcp:", _/binary>> = Text | Others], Timeout) ->
@@ -43,8 +45,10 @@ leave([], _) ->
 -spec forget([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 forget([#{unreachable := true} = Options], _) ->
     Nodes = barrel_p2p_voters:unreachable(),
-    Names = lists:map(fun erlang:atom_to_binary/1, Nodes),
-    case barrel_p2p_voters:has_majority_without(Nodes) orelse is_map_key(force, Options) of
+    {Need, AbsentDisks} = barrel_p2p_majority:absent(),
+    Names = lists:usort(lists:map(fun erlang:atom_to_binary/1, Nodes) ++ AbsentDisks),
+    HasMajority = Need =:= spare andalso barrel_p2p_voters:has_majority_without(Nodes),
+    case HasMajority orelse is_map_key(force, Options) of
         true ->
             forget_each(Names, []);
         false ->
@@ -82,6 +86,26 @@ forget_member(Name) ->
             {error, [Name, " is not a member: the command members lists them"]};
         {error, Reason} ->
             {error, io_lib:format("~ts was not forgotten: ~0tp", [Name, Reason])}
+    end.
+
+-spec force_start([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
+force_start([], Timeout) ->
+    case barrel_p2p_majority:force() of
+        {ok, Without} -> await_start(Without, barrel_p2p_time:deadline(Timeout));
+        {error, not_waiting} -> {error, "this node does not wait for a majority; doctor says what else it waits for"};
+        {error, busy} -> {error, "this node is still reading its disk; try again"}
+    end.
+
+await_start(Without, Deadline) ->
+    case {barrel_p2p_lifecycle:majority_wait(), barrel_p2p_time:time_left(Deadline)} of
+        {none, _} ->
+            {ok, #{started => node(), without => Without}};
+        {Wait, 0} ->
+            {What, _Remedy} = barrel_p2p_majority_text:explain(Wait),
+            {error, ["this node will start when it has what it can reach: ", What]};
+        {_, Left} ->
+            timer:sleep(min(?POLL_MS, Left)),
+            await_start(Without, Deadline)
     end.
 
 -spec ready([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().

@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Reports why singletons, shard children and reminders do not start on this node yet.
+%%% @doc Reports why singletons, shard children and reminders do not start on this node yet, or would not
+%%% after a restart.
 -module(barrel_p2p_doctor_joining).
 
 -behaviour(barrel_p2p_finding).
@@ -12,21 +13,39 @@
 -type fact() ::
     barrel_p2p_coordination:wait()
     | barrel_p2p_lifecycle_machine:reason()
+    | {no_majority, barrel_p2p_majority_rule:wait(), used | unused}
+    | {absent_voters, [binary()]}
     | {min_members, Wanted :: pos_integer(), Missing :: pos_integer()}.
 
 -define(WAITS, "singletons, shard children and reminders wait, because ").
 
-%% @doc What this node waits for. A node that has left or already works waits for nothing.
+%% @doc What this node waits for. A node that has left waits for nothing.
 -spec facts() -> [fact()].
 facts() ->
     try {barrel_p2p_lifecycle:state(), barrel_p2p_lifecycle:reasons(), barrel_p2p_lifecycle:can_work()} of
         {Out, _, _} when Out =:= left; Out =:= shut_out -> [];
-        {_, [_ | _] = Reasons, _} -> Reasons;
-        {_, [], true} -> [];
-        {_, [], false} -> lists:sublist(barrel_p2p_coordination:waits_for(), 1) ++ missing_members()
+        {_, [_ | _] = Reasons, _} -> Reasons ++ majority();
+        {_, [], true} -> absent_voters();
+        {_, [], false} -> waits(majority(), barrel_p2p_coordination:waits_for())
     catch
         %% the application is not running
         error:badarg -> []
+    end.
+
+waits([], Waits) -> lists:sublist(Waits, 1) ++ missing_members();
+waits(Majority, Waits) -> [Wait || {refused_by, _} = Wait <- Waits] ++ Majority.
+
+majority() ->
+    case {barrel_p2p_lifecycle:majority_wait(), barrel_p2p_majority:holds_up()} of
+        {none, _} -> [];
+        {Wait, none} -> [{no_majority, Wait, unused}];
+        {_, Wait} -> [{no_majority, Wait, used}]
+    end.
+
+absent_voters() ->
+    case barrel_p2p_majority:absent() of
+        {awaited, Names} -> [{absent_voters, Names}];
+        {spare, _} -> []
     end.
 
 missing_members() ->
@@ -61,6 +80,19 @@ finding({rejoining, strangers} = Reason) ->
     What = [?WAITS, barrel_p2p_ready:format_reason(Reason)],
     Remedy = "the log names them; renew their tokens, because they may hold states, or stop them",
     barrel_p2p_finding:new(work_awaits_renewal, warning, What, Remedy, #{nodes => []});
+finding({no_majority, Wait, used}) ->
+    barrel_p2p_majority_text:finding(Wait);
+finding({no_majority, Wait, unused}) ->
+    {What, Remedy} = barrel_p2p_majority_text:explain(Wait),
+    Text = ["maps, rings, leaders and jobs would wait, but this node has none: ", What],
+    barrel_p2p_finding:new(work_waits, notice, Text, ["none, unless you use those. Then ", Remedy], #{});
+finding({absent_voters, Names}) ->
+    What = [
+        "if all running nodes restart, they will wait for these absent voters: ",
+        barrel_p2p_majority_text:list(Names)
+    ],
+    Remedy = "start them; if they have stopped for good, run barrel_p2p forget --unreachable --force",
+    barrel_p2p_finding:new(restart_needs_absent, warning, What, Remedy, #{count => length(Names)});
 finding({min_members, Wanted, Missing}) ->
     barrel_p2p_finding:new(
         too_few_members,

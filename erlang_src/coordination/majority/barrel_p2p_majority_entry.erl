@@ -1,0 +1,96 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The <em>announcement</em> of a node: what other nodes need for `{min_members, majority}'. Pure.
+%%%
+%%% It travels in the node's entry of the roster. It has no atoms there, because an older node that has
+%%% reached `max_remote_atoms' would refuse the entry. docs/reference/wire.md has the format.
+-module(barrel_p2p_majority_entry).
+
+%% API
+-export([encode/1, decode/2]).
+
+-export_type([announcement/0, phase/0]).
+
+%% `joining': the node has yet to load its maps, or starts by another rule.
+-type phase() :: joining | waiting | working | leaving.
+-type announcement() :: #{
+    phase := phase(),
+    disk => barrel_p2p_majority_memory:disk(),
+    kind => barrel_p2p_majority_memory:kind(),
+    %% of a working node, see barrel_p2p_majority_machine
+    stored => barrel_p2p_majority_memory:disks(),
+    %% of a waiting node, see barrel_p2p_majority_rule
+    voters => non_neg_integer(),
+    has_unused_data => boolean(),
+    missing => [barrel_p2p_majority_memory:name()],
+    consent => binary()
+}.
+
+-define(KEY, <<"start">>).
+%% A node name has at most 255 characters.
+-define(MAX_BYTES, 1020).
+%% More than any version announces.
+-define(MAX_ITEMS, 256).
+
+%% @doc Returns the key and the value for the entry of this node.
+-spec encode(announcement()) -> #{binary() => list()}.
+encode(Announcement) ->
+    #{?KEY => to_list(Announcement)}.
+
+to_list(#{phase := joining}) ->
+    [<<"joining">>];
+to_list(#{phase := leaving, disk := Disk}) ->
+    [<<"leaving">>, Disk];
+to_list(#{phase := working, disk := Disk, kind := Kind, stored := Stored}) ->
+    [<<"working">>, Disk, atom_to_binary(Kind), Stored];
+to_list(#{phase := waiting, disk := Disk, kind := Kind, voters := Voters} = Announcement) ->
+    #{has_unused_data := HasUnusedData, missing := Missing, consent := Consent} = Announcement,
+    [<<"waiting">>, Disk, atom_to_binary(Kind), Voters, HasUnusedData, Missing, Consent].
+
+%% @doc Reads the entry of another node. One with an invalid announcement counts as `joining'.
+-spec decode(node(), barrel_p2p_shard_entries:entry()) -> announcement().
+decode(_Node, #{?KEY := List}) ->
+    try
+        from_list(List)
+    catch
+        error:_Invalid -> #{phase => joining}
+    end;
+decode(Node, Released) ->
+    case released_phase(Released) of
+        joining -> #{phase => joining};
+        Phase -> #{phase => Phase, disk => atom_to_binary(Node)}
+    end.
+
+released_phase(#{status := left}) -> leaving;
+released_phase(#{working := true}) -> working;
+released_phase(#{working := false}) -> joining;
+released_phase(#{status := Status}) when Status =:= active; Status =:= draining -> working;
+released_phase(#{}) -> joining.
+
+from_list([<<"joining">> | _]) ->
+    #{phase => joining};
+from_list([<<"leaving">>, Disk | _]) ->
+    #{phase => leaving, disk => text(Disk)};
+from_list([<<"working">>, Disk, Kind, Stored | _]) when map_size(Stored) =< ?MAX_ITEMS ->
+    Checked = maps:from_list([{text(Id), text(Name)} || {Id, Name} <- maps:to_list(Stored)]),
+    #{phase => working, disk => text(Disk), kind => kind(Kind), stored => Checked};
+from_list([<<"waiting">>, Disk, Kind, Voters, HasUnusedData, Missing, Consent | _]) when
+    is_integer(Voters), Voters >= 0, is_boolean(HasUnusedData), length(Missing) =< ?MAX_ITEMS, is_binary(Consent)
+->
+    #{
+        phase => waiting,
+        disk => text(Disk),
+        kind => kind(Kind),
+        voters => Voters,
+        has_unused_data => HasUnusedData,
+        missing => lists:map(fun text/1, Missing),
+        consent => Consent
+    }.
+
+kind(<<"empty">>) -> empty;
+kind(<<"last">>) -> last;
+kind(<<"succeeded">>) -> succeeded.
+
+text(Text) when is_binary(Text), byte_size(Text) =< ?MAX_BYTES ->
+    Text = unicode:characters_to_binary(Text).

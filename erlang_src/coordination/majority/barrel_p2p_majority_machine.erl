@@ -1,0 +1,218 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Takes a node through the wait of `{min_members, majority}', and keeps its memory of the voters
+%%% up to date while it works. Pure; times are monotonic milliseconds.
+%%%
+%%% <pre>
+%%%             must wait           maps loaded           the rule holds
+%%%   joining -----------> loading ------------> waiting &lt;--------------> fetching
+%%%      |                                                                   | has the data
+%%%      | the lifecycle lets it work                                        v
+%%%      +--------------------------------------------------------------> working ---> leaving
+%%% </pre>
+%%%
+%%% The status of the lifecycle leads from any phase to `joining', `loading', `working' or `leaving'.
+%%% The memory changes only in `working', and in the step from there to `leaving'.
+-module(barrel_p2p_majority_machine).
+
+%% API
+-export([new/1, handle_event/4, absent/2, has_majority/2]).
+
+-export_type([machine/0, event/0, effect/0]).
+
+-type name() :: barrel_p2p_majority_memory:name().
+-type view() :: barrel_p2p_majority_rule:view().
+-type plan() :: barrel_p2p_majority_rule:plan().
+-type event() ::
+    %% the view has changed, or time has passed
+    check
+    %% the outcomes of `load'. A disk that has lost its maps goes on under a new id.
+    | loaded | {unreadable, barrel_p2p_majority_memory:disk()}
+    | {fetched | fetch_failed, plan()}
+    %% an operator starts the node without the missing ones
+    | force
+    %% a member has left, or is forgotten
+    | {gone, name()}.
+%% In the order in which they must take effect.
+-type effect() ::
+    {store, barrel_p2p_majority_memory:memory()}
+    | {report, Round :: pos_integer(), reached | barrel_p2p_majority_rule:wait()}
+    %% each of these cancels an earlier one
+    | load | {fetch, plan()}
+    | {announce, barrel_p2p_majority_entry:announcement()}.
+
+-record(machine, {
+    phase = new :: new | joining | loading | waiting | {fetching, plan()} | working | leaving,
+    memory :: barrel_p2p_majority_memory:memory(),
+    rule = applies :: applies | overridden,
+    absent_since = #{} :: #{barrel_p2p_majority_memory:disk() => integer()}
+}).
+
+-opaque machine() :: #machine{}.
+
+%% A majority may drop an absent voter at any time, because that voter cannot restart without one of
+%% them. Until it does, the voter can stand in for one that a power cut destroys.
+-define(ABSENT_MS, 600000).
+%% The disks that a sponsor announces. They must fit into one entry.
+-define(MAX_STORED, 50).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Returns the machine of a process that starts.
+-spec new(barrel_p2p_majority_memory:memory()) -> machine().
+new(Memory) ->
+    #machine{memory = Memory}.
+
+%% @doc Applies an event.
+-spec handle_event(Now :: integer(), event(), view(), machine()) -> {[effect()], machine()}.
+handle_event(Now, Event, #{status := Status} = View, #machine{phase = Phase} = Before) ->
+    {Effects, Moved} = transition(Status, Phase, Event, View, Before),
+    After = update_voters(Now, Event, View, Moved),
+    {store(Event, Before, After) ++ Effects ++ [{announce, announcement(View, After)}], After}.
+
+%% @doc Returns the names of the voters that a working node does not reach.
+-spec absent(view(), machine()) -> [name()].
+absent(View, #machine{phase = working, memory = Memory}) ->
+    lists:usort(maps:values(barrel_p2p_majority_memory:absent(reached(View, Memory), Memory)));
+absent(_View, #machine{}) ->
+    [].
+
+%% @doc Whether the node reaches more than half of its voters.
+-spec has_majority(view(), machine()) -> boolean().
+has_majority(View, #machine{memory = Memory}) ->
+    barrel_p2p_majority_memory:reaches_majority(reached(View, Memory), Memory).
+
+%%%===================================================================
+%%% Transitions
+%%%===================================================================
+
+transition(joining, _Phase, _Event, _View, Machine) ->
+    {[], Machine#machine{phase = joining}};
+transition(leaving, working, _Event, #{peers := Peers}, #machine{memory = Memory} = Machine) ->
+    {[], Machine#machine{phase = leaving, memory = Memory#{successors := staying(Peers)}}};
+transition(leaving, _Phase, _Event, _View, Machine) ->
+    {[], Machine#machine{phase = leaving}};
+transition(working, working, _Event, _View, Machine) ->
+    {[], Machine};
+transition(working, joining, _Event, #{peers := Peers}, Machine) ->
+    case barrel_p2p_majority_rule:sponsors(Peers) of
+        [] -> {[], begin_work(first, Peers, Machine)};
+        _ -> {[], begin_work(sponsored, Peers, Machine)}
+    end;
+transition(working, _Phase, _Event, #{peers := Peers}, Machine) ->
+    {[], begin_work(first, Peers, Machine)};
+transition({waiting, _, _} = Status, Phase, force, View, Machine) ->
+    transition(Status, Phase, check, View, Machine#machine{rule = overridden});
+transition({waiting, _, _}, loading, loaded, View, Machine) ->
+    apply_rule(check, View, Machine#machine{phase = waiting});
+transition({waiting, _, _}, loading, {unreadable, Disk}, View, #machine{memory = Memory} = Machine) ->
+    apply_rule(check, View, Machine#machine{phase = waiting, memory = Memory#{disk := Disk}});
+transition({waiting, _, _}, loading, _Event, _View, Machine) ->
+    {[], Machine};
+transition({waiting, _, _}, {fetching, Plan}, {fetch_failed, Plan}, _View, Machine) ->
+    {[], Machine#machine{phase = waiting}};
+transition({waiting, _, _}, {fetching, _}, Event, View, Machine) ->
+    apply_rule(Event, View, Machine);
+transition({waiting, _, _}, waiting, Event, View, Machine) ->
+    apply_rule(Event, View, Machine);
+transition({waiting, _, _}, _Phase, _Event, _View, Machine) ->
+    {[load], Machine#machine{phase = loading}}.
+
+%% The rule must still hold, with the same sources, when the fetch has ended.
+apply_rule(Event, #{status := {waiting, Round, _}, peers := Peers} = View, Machine) ->
+    case {decide(View, Machine), Machine#machine.phase} of
+        {{fetch, {How, _} = Plan}, {fetching, Plan}} when Event =:= {fetched, Plan} ->
+            {[{report, Round, reached}], begin_work(How, Peers, Machine)};
+        {{fetch, Plan}, {fetching, Plan}} ->
+            {[], Machine};
+        {{fetch, {_, Sources} = Plan}, _} ->
+            Wait = {fetching, lists:sort(maps:keys(Sources))},
+            {[{report, Round, Wait}, {fetch, Plan}], Machine#machine{phase = {fetching, Plan}}};
+        {{wait, Wait}, _} ->
+            {[{report, Round, Wait}], Machine#machine{phase = waiting}}
+    end.
+
+decide(#{peers := Peers}, #machine{rule = overridden}) ->
+    Sources = barrel_p2p_majority_rule:voters([waiting, working], Peers),
+    {fetch, {forced, barrel_p2p_majority_rule:to_sources(Sources)}};
+decide(View, #machine{memory = Memory}) ->
+    barrel_p2p_majority_rule:decide(barrel_p2p_majority_rule:announce(View, Memory), View).
+
+begin_work(How, Peers, #machine{memory = Memory}) ->
+    #machine{phase = working, memory = Memory#{voters := first_voters(How, Peers, Memory), successors := #{}}}.
+
+%% `update_voters/4' adds the reachable ones.
+first_voters(first, _Peers, #{voters := Voters}) ->
+    Voters;
+first_voters(_SponsoredOrForced, Peers, _Memory) ->
+    Sponsors = maps:with(barrel_p2p_majority_rule:sponsors(Peers), Peers),
+    lists:foldl(fun maps:merge/2, #{}, [Stored || #{stored := Stored} <- maps:values(Sponsors)]).
+
+%%%===================================================================
+%%% The voters of a working node
+%%%===================================================================
+
+update_voters(Now, Event, #{peers := Peers} = View, #machine{phase = working, memory = Before} = Machine) ->
+    Members = with_own(View, Before),
+    #{voters := Voters} = Grown = barrel_p2p_majority_memory:add(staying(Members), Before),
+    Reached = reached(View, Grown),
+    Absent = barrel_p2p_majority_memory:absent(Reached, Grown),
+    Since = maps:map(fun(Disk, _Name) -> maps:get(Disk, Machine#machine.absent_since, Now) end, Absent),
+    HasMajority = barrel_p2p_majority_memory:reaches_majority(Reached, Grown),
+    IsDropped = fun(Disk, Name) ->
+        IsReplaced = is_map_key(disk, maps:get(Name, Members, #{})),
+        IsOverdue = Now - map_get(Disk, Since) >= ?ABSENT_MS,
+        Event =:= {gone, Name} orelse (HasMajority andalso (IsReplaced orelse IsOverdue))
+    end,
+    NoVoters = [Disk || #{is_voter := false, disk := Disk} <- maps:values(Peers)],
+    Dropped = maps:keys(maps:filter(IsDropped, Absent)) ++ NoVoters,
+    Machine#machine{memory = Grown#{voters := maps:without(Dropped, Voters)}, absent_since = Since};
+update_voters(_Now, _Event, _View, Machine) ->
+    Machine.
+
+with_own(#{name := Name, is_voter := IsVoter, peers := Peers}, #{disk := Disk}) ->
+    Peers#{Name => #{phase => working, disk => Disk, is_voter => IsVoter, incarnation => 0}}.
+
+staying(Peers) ->
+    barrel_p2p_majority_rule:to_disks(barrel_p2p_majority_rule:voters([waiting, working], Peers)).
+
+reached(View, Memory) ->
+    maps:keys(barrel_p2p_majority_rule:to_disks(with_own(View, Memory))).
+
+%%%===================================================================
+%%% Effects
+%%%===================================================================
+
+%% Other nodes may store the id of a new disk as soon as it is announced.
+store(loaded, _Before, #machine{memory = Memory}) -> [{store, Memory}];
+%% The next start may be able to read the maps.
+store({unreadable, _}, _Before, _After) -> [];
+store(_Event, #machine{memory = Same}, #machine{memory = Same}) -> [];
+store(_Event, _Before, #machine{memory = Memory}) -> [{store, Memory}].
+
+announcement(View, #machine{phase = working, memory = #{disk := Disk} = Memory}) ->
+    Kind = barrel_p2p_majority_memory:kind(Memory),
+    #{phase => working, disk => Disk, kind => Kind, stored => stored(View, Memory)};
+announcement(_View, #machine{phase = leaving, memory = #{disk := Disk}}) ->
+    #{phase => leaving, disk => Disk};
+announcement(_View, #machine{phase = Phase}) when Phase =:= joining; Phase =:= loading ->
+    #{phase => joining};
+announcement(View, #machine{memory = Memory}) ->
+    barrel_p2p_majority_rule:announce(View, Memory).
+
+%% A starting node needs to find its own disk, and the voters that it cannot see.
+stored(#{name := Name, peers := Peers} = View, Memory) ->
+    Waiting = barrel_p2p_majority_rule:to_disks(barrel_p2p_majority_rule:voters([waiting], Peers)),
+    IsSponsor = lists:member(Name, barrel_p2p_majority_rule:sponsors(with_own(View, Memory))),
+    case IsSponsor andalso map_size(Waiting) > 0 of
+        true ->
+            Absent = barrel_p2p_majority_memory:absent(reached(View, Memory), Memory),
+            %% sorted, so that all sponsors confirm the same nodes first
+            All = lists:sort(maps:to_list(Waiting)) ++ maps:to_list(Absent),
+            maps:from_list(lists:sublist(All, ?MAX_STORED));
+        false ->
+            #{}
+    end.

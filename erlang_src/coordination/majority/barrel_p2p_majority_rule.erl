@@ -1,0 +1,181 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Decides whether a node with `{min_members, majority}' may begin its work. Pure.
+%%%
+%%% If voters work, a few of them are the <em>sponsors</em> of a starting node. They store its disk
+%%% before it begins, so that they will not restart without it.
+%%%
+%%% Otherwise one node begins first, and then sponsors the others. It needs the <em>consent</em> of each
+%%% voter that remembers a cluster. A consent names the disks that its node reaches, because the first
+%%% node must fetch from all of those. If no node remembers a cluster, one that reaches most of its
+%%% contacts founds it.
+-module(barrel_p2p_majority_rule).
+
+%% API
+-export([announce/2, decide/2, sponsors/1, voters/2, to_disks/1, to_sources/1]).
+
+-export_type([view/0, peers/0, peer/0, plan/0, wait/0]).
+
+-type name() :: barrel_p2p_majority_memory:name().
+-type wait() :: barrel_p2p_lifecycle_machine:majority_wait().
+%% An announcement with two further keys. A restart changes the incarnation.
+-type peer() :: #{is_voter := boolean(), incarnation := non_neg_integer(), atom() => term()}.
+-type peers() :: #{name() => peer()}.
+-type view() :: #{
+    name := name(),
+    is_voter := boolean(),
+    status := barrel_p2p_lifecycle_machine:start_status(),
+    %% the other reachable members
+    peers := peers(),
+    %% only while the node waits: why its contacts allow no new cluster, and whether it began empty
+    %% beside the data of another name
+    contacts => enough | wait(),
+    has_unused_data => boolean()
+}.
+%% The node fetches from one of its sponsors, or else from all sources.
+-type plan() :: {sponsored | first | forced, Sources :: #{name() => Incarnation :: non_neg_integer()}}.
+
+%% All voters store each disk. Only these confirm it, so that a start in a large cluster stays cheap.
+-define(MAX_SPONSORS, 5).
+%% The missing nodes that an announcement names.
+-define(MAX_NAMES, 10).
+
+%% @doc Returns the announcement of a node that waits.
+-spec announce(view(), barrel_p2p_majority_memory:memory()) -> barrel_p2p_majority_entry:announcement().
+announce(#{peers := Peers, has_unused_data := HasUnusedData} = View, Memory) ->
+    Own = #{
+        phase => waiting,
+        disk => map_get(disk, Memory),
+        kind => barrel_p2p_majority_memory:kind(Memory),
+        voters => map_size(map_get(voters, Memory)),
+        has_unused_data => HasUnusedData,
+        missing => [],
+        consent => <<>>
+    },
+    case sponsors(Peers) of
+        [] -> add_consent(Own, View, Memory);
+        _ -> Own
+    end.
+
+add_consent(Own, #{peers := Peers} = View, Memory) ->
+    Reached = reached(Own, Peers),
+    Identified = barrel_p2p_majority_memory:identify(to_disks(voters([waiting], Peers)), Memory),
+    Missing = lists:usort(maps:values(barrel_p2p_majority_memory:missing(Reached, Identified))),
+    case Missing =:= [] andalso check_contacts(Own, View) =:= enough of
+        true -> Own#{consent := digest(Reached)};
+        false -> Own#{missing := lists:sublist(Missing, ?MAX_NAMES)}
+    end.
+
+reached(Own, Peers) ->
+    Waiting = [Own | maps:values(voters([waiting], Peers))],
+    maps:from_list([{Disk, Kind} || #{disk := Disk, kind := Kind} <- Waiting]).
+
+digest(Reached) ->
+    erlang:md5([[Disk, atom_to_binary(Kind)] || {Disk, Kind} <- lists:sort(maps:to_list(Reached))]).
+
+%% A contact that has yet to answer, or that refuses this node, may belong to a working cluster.
+check_contacts(#{kind := empty}, #{contacts := {_, _} = Wait}) -> Wait;
+check_contacts(_Own, #{contacts := {refusing, _} = Wait, peers := Peers}) when map_size(Peers) =:= 0 -> Wait;
+check_contacts(_Own, #{status := {waiting, _, dialling}}) -> {fetching, []};
+check_contacts(_Own, _View) -> enough.
+
+%% @doc Returns how the node gets its data, or what it waits for. `Own' is from {@link announce/2}.
+-spec decide(Own :: barrel_p2p_majority_entry:announcement(), view()) -> {fetch, plan()} | {wait, wait()}.
+decide(Own, #{is_voter := IsVoter, peers := Peers} = View) ->
+    case sponsors(Peers) of
+        [] when IsVoter -> decide_first(Own, View);
+        [] -> {wait, {voters, []}};
+        Names -> decide_sponsored(Own, IsVoter, maps:with(Names, Peers))
+    end.
+
+decide_sponsored(#{disk := Disk}, IsVoter, Sponsors) ->
+    %% a node before 0.4.0 announces no `stored'
+    case [Name || {Name, #{stored := Stored}} <- maps:to_list(Sponsors), not is_map_key(Disk, Stored)] of
+        [_ | _] = Unconfirmed when IsVoter -> {wait, {fetching, Unconfirmed}};
+        _ -> {fetch, {sponsored, to_sources(Sponsors)}}
+    end.
+
+decide_first(Own, #{name := Name, peers := Peers} = View) ->
+    Waiting = voters([waiting], Peers),
+    All = Waiting#{Name => Own#{is_voter => true, incarnation => 0}},
+    Digest = digest(reached(Own, Peers)),
+    Waits =
+        case maps:filter(fun(_, #{kind := Kind}) -> Kind =/= empty end, All) of
+            None when map_size(None) =:= 0 -> waits_to_found(Own, All, Digest, View);
+            Remembering -> waits_to_restart(Own, Remembering, Digest, View)
+        end,
+    case Waits ++ wait_for(fetching, maps:keys(voters([joining, leaving], Peers))) of
+        [] -> {fetch, {first, to_sources(Waiting)}};
+        [Wait | _] -> {wait, Wait}
+    end.
+
+waits_to_restart(Own, Remembering, Digest, #{name := Name} = View) ->
+    Missing = lists:append([Names || #{missing := Names} <- maps:values(Remembering)]),
+    Dissenting = maps:keys(Remembering) -- maps:keys(consenting(Digest, Remembering)),
+    OwnWaits =
+        case Remembering of
+            #{Name := _} -> contact_waits(Own, View);
+            #{} -> []
+        end,
+    wait_for(voters, Missing) ++ OwnWaits ++ wait_for(fetching, Dissenting) ++ wait_for_first(Name, Remembering).
+
+waits_to_found(Own, All, Digest, #{name := Name, peers := Peers} = View) ->
+    Members = maps:to_list(maps:merge(Peers, All)),
+    Remembering = [Member || {Member, #{kind := Kind}} <- Members, Kind =/= empty],
+    Undecided = [Member || {Member, #{phase := joining}} <- Members],
+    lists:append([
+        wait_for(unused_data, [Member || {Member, #{has_unused_data := true}} <- Members]),
+        contact_waits(Own, View),
+        wait_for(remembered_by, Remembering),
+        wait_for(fetching, Undecided),
+        wait_for_first(Name, consenting(Digest, All))
+    ]).
+
+contact_waits(Own, View) ->
+    case check_contacts(Own, View) of
+        enough -> [];
+        Wait -> [Wait]
+    end.
+
+consenting(Digest, Peers) ->
+    maps:filter(fun(_Name, #{consent := Consent}) -> Consent =:= Digest end, Peers).
+
+%% The node with the fewest voters could most easily restart without the others. So it goes first, and
+%% stores their disks before they work.
+wait_for_first(Own, Candidates) ->
+    Ranked = [
+        {Kind =/= last, Voters, Name}
+     || {Name, #{kind := Kind, voters := Voters}} <- maps:to_list(Candidates)
+    ],
+    case lists:sort(Ranked) of
+        [{_, _, First} | _] when First =/= Own -> [{fetching, [First]}];
+        _ -> []
+    end.
+
+wait_for(_Subject, []) -> [];
+wait_for(Subject, Names) -> [{Subject, lists:usort(Names)}].
+
+%% @doc Returns the sponsors among these nodes.
+-spec sponsors(peers()) -> [name()].
+sponsors(Peers) ->
+    Working = lists:sort(maps:keys(voters([working], Peers))),
+    lists:sublist(Working, ?MAX_SPONSORS).
+
+%% @doc Returns the voters that are in one of these phases.
+-spec voters([barrel_p2p_majority_entry:phase()], peers()) -> peers().
+voters(Phases, Peers) ->
+    IsWanted = fun(_Name, #{is_voter := IsVoter, phase := Phase}) ->
+        IsVoter andalso lists:member(Phase, Phases)
+    end,
+    maps:filter(IsWanted, Peers).
+
+%% @doc Returns the disks of the nodes that announce one.
+-spec to_disks(peers()) -> barrel_p2p_majority_memory:disks().
+to_disks(Peers) ->
+    maps:from_list([{Disk, Name} || {Name, #{disk := Disk}} <- maps:to_list(Peers)]).
+
+%% @doc Returns these nodes as the sources of a plan.
+-spec to_sources(peers()) -> #{name() => Incarnation :: non_neg_integer()}.
+to_sources(Peers) ->
+    maps:map(fun(_Name, #{incarnation := Incarnation}) -> Incarnation end, Peers).

@@ -1,0 +1,57 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Explains the wait of `{min_members, majority}' for `ready', `doctor' and the log. Pure.
+-module(barrel_p2p_majority_text).
+
+%% API
+-export([explain/1, finding/1, list/1]).
+
+-define(MAX_NAMES, 10).
+-define(FORCE, "run barrel_p2p force-start on one node").
+
+%% @doc Returns what the node waits for, and what an operator can do.
+-spec explain(barrel_p2p_majority_rule:wait()) -> {What :: unicode:chardata(), Remedy :: unicode:chardata()}.
+explain({voters, []}) ->
+    {"the node is no voter, and waits for a voter that works",
+        "start the voters, and check the key voters. To work without them, run barrel_p2p force-start"};
+explain({voters, Names}) ->
+    {["the node waits for these nodes, whose disks may have newer data: ", list(Names)],
+        "start them with their disks, under any names. If those are lost, " ?FORCE
+        ", which gives up what only they have"};
+explain({contacts, Names}) ->
+    {["the node has no data, and waits for more than half of its contacts. It does not reach ", list(Names)],
+        "start them, or repair the network. To found a new, empty cluster without them, " ?FORCE};
+explain({unresolved, Names}) ->
+    {["the node has no data, and waits for an answer of the name server about ", list(Names)],
+        "repair the name server. To found a new, empty cluster without it, " ?FORCE};
+explain({refusing, Names}) ->
+    {["the node waits for these contacts, which run and do not admit it: ", list(Names)],
+        "the log has the cause of each refusal. To work without them, " ?FORCE};
+explain({remembered_by, Names}) ->
+    {["the node has no data, and waits for the voters of the cluster that these nodes remember: ", list(Names)],
+        "start those voters with their disks. To found a new cluster without them, " ?FORCE};
+explain({unused_data, Names}) ->
+    {["the node founds no cluster, because these nodes began empty beside unused data: ", list(Names)],
+        "barrel_p2p doctor there says how to use that data. To found a new, empty cluster, " ?FORCE};
+explain({fetching, []}) ->
+    {"the node reads its disk and dials its contacts", "none"};
+explain({fetching, Names}) ->
+    {["the node waits for the data of ", list(Names)],
+        "none while they start or send. If this lasts, run barrel_p2p doctor there, or stop them"}.
+
+%% @doc Returns the same as a finding.
+-spec finding(barrel_p2p_majority_rule:wait()) -> barrel_p2p_finding:finding().
+finding({Subject, Names} = Wait) ->
+    {What, Remedy} = explain(Wait),
+    case Subject of
+        fetching -> barrel_p2p_finding:new(work_waits, notice, What, Remedy, #{});
+        _ -> barrel_p2p_finding:new(start_awaits_majority, warning, What, Remedy, #{count => length(Names)})
+    end.
+
+%% @doc Lists some of these names, which may come from other nodes.
+-spec list([binary()]) -> unicode:chardata().
+list(Names) when length(Names) > ?MAX_NAMES ->
+    [list(lists:sublist(Names, ?MAX_NAMES)), " and ", integer_to_list(length(Names) - ?MAX_NAMES), " more"];
+list(Names) ->
+    lists:join(", ", lists:map(fun barrel_p2p_text:line/1, Names)).
