@@ -20,6 +20,7 @@
     a_long_history_causes_no_storm_of_syncs_with_a_released_node/1,
     a_key_with_more_logs_than_a_released_node_keeps_loses_no_value/1,
     a_file_with_removals_opens_whole_on_the_released_version/1,
+    a_released_file_is_loaded_and_a_released_node_is_a_source/1,
     a_long_history_passes_through_a_released_node/1,
     each_version_confirms_the_copies_of_the_other/1
 ]).
@@ -42,6 +43,7 @@ all() ->
 
 groups() ->
     Cases = [
+        a_released_file_is_loaded_and_a_released_node_is_a_source,
         current_nodes_follow_released_nodes_that_close_logs,
         a_partial_replica_becomes_whole_after_its_upgrade,
         a_long_history_causes_no_storm_of_syncs_with_a_released_node,
@@ -53,6 +55,7 @@ groups() ->
         {release_84335d5, [], Cases},
         {release_c2d19ad, [], Cases},
         {release_a35b11c, [], [
+            a_released_file_is_loaded_and_a_released_node_is_a_source,
             a_file_with_removals_opens_whole_on_the_released_version,
             a_long_history_passes_through_a_released_node,
             each_version_confirms_the_copies_of_the_other
@@ -100,6 +103,20 @@ current_nodes_follow_released_nodes_that_close_logs(Config) ->
     await_content(Nodes, Final),
     await_equal_files(Config, Nodes),
     assert_content(Nodes, Final).
+
+a_released_file_is_loaded_and_a_released_node_is_a_source(Config) ->
+    [Old, Upgraded] = [start(Config, Name, released, []) || Name <- [old, upgraded]],
+    Model = put(Old, [{old, 1}], put(Upgraded, [{upgraded, 2}], #{})),
+    ok = cluster:stop(Upgraded, init_stop),
+    Env = [map_history:env(Config, upgraded), {contact_nodes, [Old]}],
+    Upgraded = cluster:start(?config(cluster, Config), upgraded, (compat_nodes:new())#{env => Env}),
+    {ok, _} = cluster:call(Upgraded, barrel_p2p_map, new, [only_here]),
+    ok = cluster:call(Upgraded, barrel_p2p_map_stored, load, []),
+    ok = compat_nodes:await_members([Old, Upgraded]),
+    ok = cluster:call(Upgraded, barrel_p2p_map_stored, fetch, [[Old], []], ?WAIT_MS),
+    await_content([Old], Model),
+    lists:foreach(fun cluster:kill/1, [Upgraded, Old]),
+    assert_content([start(Config, upgraded, current, [])], Model).
 
 a_partial_replica_becomes_whole_after_its_upgrade(Config) ->
     Past = write_past(Config, whole, #{writers => 8000}),
