@@ -67,10 +67,9 @@ impl Dials {
         };
         let pending = self.pending.entry(name.clone()).or_default();
         pending.contacts.push(contact);
-        if pending.contacts.len() > 1 {
+        if pending.contacts.len() > 1 || !shared.peers.lock().start_open(&name) {
             return Some(());
         }
-        shared.peers.lock().start_open(&name);
         let dial = Arc::new(Dial {
             name,
             addresses: record
@@ -108,7 +107,7 @@ impl Dials {
     }
 
     /// Retries once if the peer's stream did not arrive: the peer probably refused because of an
-    /// old stream whose end it had not noticed yet. Returns whether a retry was started.
+    /// old stream whose end it had not noticed yet. Returns whether the open is still pending.
     pub(super) fn retry(&mut self, shared: &Arc<Shared>, name: &NodeName) -> bool {
         let Some(pending) = self
             .pending
@@ -121,8 +120,9 @@ impl Dials {
             return false;
         };
         (pending.retried, pending.incoming_deadline) = (true, None);
-        shared.peers.lock().start_open(name);
-        Arc::clone(dial).open_stream();
+        if shared.peers.lock().start_open(name) {
+            Arc::clone(dial).open_stream();
+        }
         true
     }
 

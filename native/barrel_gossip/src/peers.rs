@@ -3,6 +3,7 @@
 //! If two nodes open a stream to each other at once, each might keep a different one. To prevent
 //! that, the stream of the node with the *smaller* key wins: that node refuses an incoming stream
 //! while its own open is pending. The other node gets the refusal and then the winning stream.
+//! A node that has already accepted a stream opens none, since a replaced stream ends a neighbourhood.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -32,6 +33,8 @@ struct ActiveStream {
     /// This side opened it.
     ours: bool,
     since: Instant,
+    /// The stream still waits in the queue of the node thread.
+    queued: bool,
 }
 
 impl PeerStreams {
@@ -50,9 +53,28 @@ impl PeerStreams {
         self.closed = closed;
     }
 
-    /// Records that this node is opening a stream to the peer.
-    pub(super) fn start_open(&mut self, name: &NodeName) {
+    /// Records that this node is opening a stream to the peer. Returns `false` instead if a
+    /// queued stream will answer the dial.
+    pub(super) fn start_open(&mut self, name: &NodeName) -> bool {
+        if self.is_queued(name) {
+            return false;
+        }
         self.opening.insert(name.clone());
+        true
+    }
+
+    /// Whether the peer has a stream that the node thread has not received yet.
+    pub(super) fn is_queued(&self, name: &NodeName) -> bool {
+        self.active.get(name).is_some_and(|active| active.queued)
+    }
+
+    /// Records that the node thread has received a stream.
+    pub(super) fn mark_received(&mut self, name: &NodeName, link: Link) {
+        if let Some(active) = self.active.get_mut(name)
+            && active.link == link
+        {
+            active.queued = false;
+        }
     }
 
     /// Records that the open has failed.
@@ -95,8 +117,13 @@ impl PeerStreams {
     fn insert_stream(&mut self, name: &NodeName, ours: bool, since: Instant) -> Link {
         self.last_link += 1;
         let link = Link(self.last_link);
-        self.active
-            .insert(name.clone(), ActiveStream { link, ours, since });
+        let stream = ActiveStream {
+            link,
+            ours,
+            since,
+            queued: true,
+        };
+        self.active.insert(name.clone(), stream);
         link
     }
 

@@ -9,7 +9,7 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use barrel_node::{Contact, Event, Node, NodeId, Now};
+use barrel_node::{Contact, Event, Link, LinkDown, Node, NodeId, Now};
 use barrel_quic::endpoint::{CutPaths, Endpoint};
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::link::Upper;
@@ -364,26 +364,68 @@ fn ordered_pair() -> [Member; 2] {
     pair
 }
 
+fn stream(member: &Member, peer: &Member) -> Option<Link> {
+    member.gossip().0.peers.lock().link_of(&peer.name)
+}
+
+#[test]
+fn a_dial_uses_the_stream_that_the_endpoint_has_already_accepted() {
+    // The stream reaches the node thread in the same batch of inputs as the join, or in the next.
+    for inputs_between in [0, MAX_INPUTS] {
+        for by_name in [true, false] {
+            let [mut busy, mut other] = ordered_pair();
+            other.join(&busy);
+            busy.until_knows(1);
+            other.until_event("the join", |event| matches!(event, Event::ContactJoined(_)));
+            let lost_here = stream(&busy, &other).unwrap();
+            let lost_there = stream(&other, &busy).unwrap();
+            let busy_id = busy.view().0;
+            let contact = if by_name {
+                Contact::Seed(Bytes::from(other.name.to_string()))
+            } else {
+                Contact::Peer(other.view().0)
+            };
+            let (resume, resumed) = sync_channel(1);
+            let join_late = move |node: &mut Node, now| {
+                resumed.recv().unwrap();
+                node.handle_link_down(now, lost_here, LinkDown::Failed);
+                node.join(now, contact);
+            };
+            busy.gossip().call(join_late).unwrap();
+            for _ in 0..inputs_between {
+                busy.gossip().call(|_, _| ()).unwrap();
+            }
+            other.call_node(move |node, now| {
+                node.handle_link_down(now, lost_there, LinkDown::Failed);
+                node.join(now, Contact::Peer(busy_id));
+            });
+            poll_until("the new stream", || {
+                stream(&other, &busy).filter(|link| *link != lost_there)
+            });
+            let accepted = stream(&busy, &other);
+            resume.send(()).unwrap();
+            // A second open would be complete after this exchange.
+            other.seen.clear();
+            other.join(&busy);
+            other.until_event("the join", |event| matches!(event, Event::ContactJoined(_)));
+            assert_eq!(stream(&busy, &other), accepted);
+        }
+    }
+}
+
 #[test]
 fn a_stream_that_another_one_replaces_is_closed() {
     let [mut busy, other] = ordered_pair();
-    let seed = Bytes::from(other.name.to_string());
-    let (resume, resumed) = sync_channel(1);
-    // The gossip node dials before it has seen the stream that its endpoint has accepted.
-    let join_late = move |node: &mut Node, now| {
-        resumed.recv().unwrap();
-        node.join(now, Contact::Seed(seed));
-    };
-    busy.gossip().call(join_late).unwrap();
-    for _ in 0..MAX_INPUTS {
-        busy.gossip().call(|_, _| ()).unwrap();
-    }
+    *busy.hooks.held.lock() = Some(Vec::new());
+    busy.join(&other);
+    let lookup = poll_until("the lookup", || busy.hooks.held.lock().as_mut()?.pop());
+    *busy.hooks.held.lock() = None;
+    // As after the late failure of an earlier open, the node accepts a stream during its own open.
+    busy.gossip().0.peers.lock().cancel_open(&other.name);
     other.join(&busy);
-    let stream =
-        |member: &Member, peer: &Member| member.gossip().0.peers.lock().link_of(&peer.name);
     poll_until("the first stream", || stream(&other, &busy));
     let first = stream(&busy, &other);
-    resume.send(()).unwrap();
+    busy.hooks.resolve(lookup);
     poll_until("the second stream", || {
         stream(&busy, &other).filter(|link| Some(*link) != first)
     });

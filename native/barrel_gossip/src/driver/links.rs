@@ -24,6 +24,11 @@ impl Driver {
         if let Some((peer, link)) = self.existing_link(&contact) {
             return self.node.handle_link_up(now, peer, link, Some(contact));
         }
+        if let Contact::Peer(peer) = contact
+            && self.node.has_link(peer)
+        {
+            return; // the gossip node got this link after it had asked for the dial
+        }
         let known = self.suspended.is_none().then_some(());
         let dialling = known.and_then(|()| {
             let shared = self.shared.upgrade()?;
@@ -55,6 +60,7 @@ impl Driver {
         peer: NodeId,
         channel: Arc<GossipChannel>,
     ) {
+        shared.peers.lock().mark_received(&name, link);
         let mut contacts = self.dials.finish(&name);
         if shared.peers.lock().has_opened(&name) {
             self.close_replaced(peer);
@@ -109,6 +115,9 @@ impl Driver {
 
     /// Completes our open with the stream that the peer opened.
     pub(super) fn on_superseded(&mut self, shared: &Arc<Shared>, name: &NodeName) {
+        if shared.peers.lock().is_queued(name) {
+            return; // `on_up` completes it
+        }
         let current = shared.peers.lock().link_of(name);
         let Some((link, entry)) = current.and_then(|link| self.links.get_key_value(&link)) else {
             // That stream has ended in the meantime.

@@ -59,6 +59,11 @@ impl Node {
         self.pump(now);
     }
 
+    /// Whether a link to `peer` is up. An earlier [`Output::Dial`] then needs no answer.
+    pub fn has_link(&self, peer: NodeId) -> bool {
+        self.links.is_up(peer)
+    }
+
     /// Reports that a link is down. Optional for links that this node closed.
     pub fn handle_link_down(&mut self, now: Now, link: Link, reason: LinkDown) {
         self.on_link_gone(now, link, reason);
