@@ -34,6 +34,7 @@ groups() ->
             a_version_that_hangs_or_has_another_database_gives_its_partitions_back,
             an_init_that_calls_an_idle_key_passes_a_drain,
             a_node_with_another_store_takes_no_partition,
+            entities_with_a_new_name_get_their_map_when_the_old_ones_have_stopped,
             entities_continue_after_a_restart_of_the_application
         ]},
         {faults, [sequence], [
@@ -107,8 +108,7 @@ a_slow_callback_holds_up_its_move_and_no_other_key(Config) ->
     start(Config, B, #{partitions => 1}),
     _ = drain(Config, A, #{timeout => 0}),
     await_equal(Config, A, fun() -> read(blocking_keys) end, [slow]),
-    Findings = fun() -> barrel_p2p_doctor_entities:findings(barrel_p2p_doctor_entities:facts()) end,
-    ?assertMatch([#{id := entities_stuck}], run(Config, A, Findings)),
+    ?assertMatch([#{id := entities_stuck}], run(Config, A, fun findings/0)),
     ?assertEqual(A, run(Config, C, fun() -> node(call(other, pid)) end)),
     continue = run(Config, A, fun() -> Slow ! continue end),
     ?assertEqual(#{}, drain(Config, A, #{})),
@@ -183,6 +183,20 @@ a_node_with_another_store_takes_no_partition(Config) ->
     start(Config, B, #{store => open_map(Config, B)}),
     await_equal(Config, B, fun is_rejected/0, true),
     ?assertEqual([2], run(Config, C, fun() -> lists:usort(each(add)) end)).
+
+entities_with_a_new_name_get_their_map_when_the_old_ones_have_stopped(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    start(Config, A, #{store => open_map(Config, A)}),
+    _ = run(Config, B, fun() -> each(add) end),
+    start(Config, B, #{name => renamed, store => open_map(Config, B)}),
+    await_equal(Config, B, fun barrel_p2p:ready/0, {error, [{failing, [renamed]}]}),
+    ?assertMatch([#{id := entity_map_in_use}], run(Config, B, fun findings/0)),
+    run(Config, B, fun() -> ?assertExit({noproc, _}, barrel_p2p_entity:call(renamed, 1, add, 200)) end),
+    _ = run(Config, A, fun() -> each(add), stop() end),
+    Read = fun() -> lists:usort([barrel_p2p_entity:call(renamed, Key, get, ?WAIT_MS) || Key <- keys()]) end,
+    ?assertEqual([2], run(Config, B, Read)),
+    ?assertEqual(ok, run(Config, B, fun barrel_p2p:ready/0)),
+    ok = run(Config, B, fun() -> stop(), barrel_p2p_shard_children:discard_state(renamed, all) end).
 
 after_a_netsplit_each_key_has_the_state_of_the_side_that_changed_it(Config) ->
     [A, B, _] = ?config(nodes, Config),
@@ -303,6 +317,8 @@ put_to_sleep(Key, State) ->
     barrel_p2p_candidacy:await_exit(call(Key, fun(_, _) -> {stop, {shutdown, tired}, self(), State} end)).
 
 look_up(Key) -> call(Key, {run, fun() -> barrel_p2p_entity:delete(name(), Key) end}).
+
+findings() -> barrel_p2p_doctor_entities:findings(barrel_p2p_doctor_entities:facts()).
 
 is_rejected() -> barrel_p2p:ready() =:= {error, [{failing, [name()]}]}.
 

@@ -123,6 +123,7 @@ every_command_has_text_and_json_output(Config) ->
         {["leaders", "absent"], ?NO, "^barrel_p2p: leaders absent: none found\n$", "\\[\\]"},
         {["rings"], ?DONE, "default +64 +2 +\\d+ +0\n", "\"partitions\":64"},
         {["entities"], ?DONE, "^barrel_p2p: entities: none found\n$", "\\[\\]"},
+        {["losses"], ?DONE, "^barrel_p2p: losses: none found\n$", "\\[\\]"},
         {["failing"], ?DONE, "^barrel_p2p: failing: none found\n$", "\\[\\]"},
         {["reminders"], ?DONE, "{invoice,7} +2100-01-01T00:00:00.000Z +[ab]@\\S+ +overdue +- +- +0\n\ntotal +1\n", "\"at_ms\":4102444800000.*\"total\":1}"},
         {["queues"], ?DONE, "^barrel_p2p: queues: none found\n$", "\\[\\]"},

@@ -38,6 +38,9 @@
     a_released_worker_gets_a_run_that_is_set_aside/1,
     each_version_retries_a_job_that_the_other_has_set_aside/1,
     entities_of_a_killed_node_continue_on_the_other_version/1,
+    a_newcomer_yields_to_a_released_node/1,
+    a_founder_keeps_its_states_when_a_stale_released_node_arrives/1,
+    entities_do_not_take_the_map_of_released_ones_with_another_name/1,
     the_roster_has_the_version_of_each_node/1,
     the_released_limits_hold_while_a_released_node_is_a_member/1,
     a_released_node_joins_a_node_with_more_names_than_it_holds/1,
@@ -112,6 +115,9 @@ groups() ->
             jobs_share_a_queue_with_a_released_worker,
             each_version_retries_a_job_that_the_other_has_set_aside,
             entities_of_a_killed_node_continue_on_the_other_version,
+            a_newcomer_yields_to_a_released_node,
+            a_founder_keeps_its_states_when_a_stale_released_node_arrives,
+            entities_do_not_take_the_map_of_released_ones_with_another_name,
             a_released_node_loses_the_names_of_a_killed_node_early
         ]}
     ].
@@ -552,6 +558,34 @@ fail_and_retry_job(Queue, Failing, Other) ->
     cluster:await_equal(Failing, {barrel_p2p_reminder, get, [Queue, bad]}, not_found, ?WAIT_MS).
 
 %% `compat_SUITE' moves entities between the versions with orderly stops.
+a_founder_keeps_its_states_when_a_stale_released_node_arrives(Config) ->
+    Old = histories_SUITE:start(Config, a, [], compat_nodes:old(Config)),
+    ok = histories_SUITE:write_old(Old),
+    ok = cluster:stop(Old, sigkill),
+    New = histories_SUITE:start(Config, c, [Old]),
+    _ = histories_SUITE:write_new(New),
+    Old = histories_SUITE:start(Config, a, [New], compat_nodes:old(Config)),
+    _ = cluster:call(New, barrel_p2p, drain, [#{timeout => 0}]),
+    IsMoved = fun() ->
+        {Node, new} = histories_SUITE:call(map, both, fun(_, State) -> {reply, {node(), State}, State} end),
+        Node =:= Old
+    end,
+    cluster:await(New, IsMoved, ?WAIT_MS).
+
+a_newcomer_yields_to_a_released_node(Config) ->
+    Old = histories_SUITE:start(Config, a, [], compat_nodes:old(Config)),
+    New = histories_SUITE:meet_newcomer(Config, Old),
+    cluster:await_log(New, cluster:has_text(["is lost"]), ?WAIT_MS).
+
+entities_do_not_take_the_map_of_released_ones_with_another_name(Config) ->
+    [Old, New] = start_pair(Config),
+    ok = compat_callbacks:start_entities(Old, carts, {map, cart_states}),
+    _ = cluster:call(New, barrel_p2p_entity, call, [carts, 1, {add, tea}, ?WAIT_MS]),
+    ok = compat_callbacks:start_entities(New, renamed, {map, cart_states}),
+    cluster:await_equal(New, fun barrel_p2p:ready/0, {error, [{failing, [renamed]}]}, ?WAIT_MS),
+    ok = cluster:stop(Old, sigkill),
+    ?assertEqual([tea], cluster:call(New, barrel_p2p_entity, call, [renamed, 1, items, ?WAIT_MS])).
+
 entities_of_a_killed_node_continue_on_the_other_version(Config) ->
     [Old, New] = start_pair(Config),
     Start = fun(Node) -> compat_callbacks:start_entities(Node, carts, {map, cart_states}) end,

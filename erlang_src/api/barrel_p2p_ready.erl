@@ -87,7 +87,8 @@ likely_cause() ->
 %% Data and leases are checked last, because a node that is still starting may not have opened its maps.
 first_readiness([]) ->
     try
-        record_readiness(unless_was_ready(data, fun data/0) ++ unless_was_ready(leases, fun leases/0))
+        Data = unless_was_ready(data, fun data/0),
+        record_readiness(Data ++ unless_was_ready(leases, fun() -> leases() ++ entity_maps() end))
     catch
         error:badarg -> [not_started]
     end;
@@ -117,6 +118,13 @@ majority() ->
     case barrel_p2p_majority:holds_up() of
         none -> [];
         Wait -> [{no_majority, Wait}]
+    end.
+
+%% Like the leases, and unlike the data, these can be missing while the node works.
+entity_maps() ->
+    case barrel_p2p_entity_map_claim:undecided_maps() of
+        [] -> [];
+        Maps -> [{syncing, Maps}]
     end.
 
 leases() ->

@@ -9,7 +9,7 @@
 
 %% API
 -export([new_ticket/0, pursue/4, await/4, await_replica/1, first_sync/3, await_keeper/1]).
--export([fetch_from_all/1, has_other_replica/1]).
+-export([fetch_from_all/1, replicas/1, has_other_replica/1]).
 
 -export_type([ticket/0]).
 
@@ -112,6 +112,11 @@ fetch_from(Nodes, Map, Ticket, Pause) ->
             timer:sleep(Pause),
             fetch_from(Pending, Map, Ticket, min(2 * Pause, ?MAX_PAUSE_MS))
     end.
+
+%% @doc Returns the other reachable members that have announced a map.
+-spec replicas(Map :: non_neg_integer()) -> [node()].
+replicas(Map) ->
+    [Node || Node <- barrel_p2p_directory:members(), is_pending(Node, Map, new_ticket())].
 
 is_pending(Node, Map, Ticket) ->
     Goal = {fetch, atom_to_binary(Node, utf8), ?PROBE},

@@ -48,6 +48,7 @@ entities_test_() ->
         fun a_failed_load_does_not_look_new/0,
         fun a_failed_deletion_keeps_the_earlier_casts/0,
         fun the_map_store_reads_the_highest_fence_and_removes_the_others/0,
+        fun an_entry_from_which_its_key_has_continued_is_no_loss/0,
         fun a_map_that_hides_or_mixes_entries_is_refused/0
     ],
     Stop = fun(Context) ->
@@ -427,6 +428,7 @@ the_map_store_reads_the_highest_fence_and_removes_the_others() ->
     ?assertMatch([{{a, Fence}, 21}] when Fence > 2, barrel_p2p_map:to_list(states)),
     ok = barrel_p2p_map:put(states, {a, 2}, late_write),
     ?assertFails({save_failed, too_large}, call(a, {set, <<0:500000>>})),
+    await(fun() -> barrel_p2p_losses:list() =/= [] end),
     ?assertMatch({21, [#{cause := unread_write}]}, {call(a, get), barrel_p2p_losses:list()}),
     Overtaken = fun(_, _) -> {reply, barrel_p2p_map:put(states, {a, Future - 1}, 25), stale} end,
     ?assertFails({save_failed, conflict}, call(a, Overtaken)),
@@ -436,6 +438,21 @@ the_map_store_reads_the_highest_fence_and_removes_the_others() ->
     ?assertEqual({31, [{{a, Future}, 31}]}, {call(a, add), barrel_p2p_map:to_list(states)}),
     ok = barrel_p2p_entity:delete(name, a),
     ?assertEqual([], barrel_p2p_map:to_list(states)).
+
+an_entry_from_which_its_key_has_continued_is_no_loss() ->
+    {ok, _} = barrel_p2p_map:new(states),
+    start(#{store => {map, states}}),
+    _ = [1 = call(Key, add) || Key <- [read, unread]],
+    [{{_, Fence}, 1} | _] = barrel_p2p_map:to_list(states),
+    RaiseFence = fun() ->
+        {ok, Context} = barrel_p2p_context:find(),
+        barrel_p2p_context:publish(Context#{fence := Fence + 1})
+    end,
+    ok = call(read, {run, RaiseFence}),
+    _ = [2 = call(Key, add) || Key <- [read, unread]],
+    _ = [ok = barrel_p2p_map:put(states, {Key, Fence}, State) || {Key, State} <- [{read, 1}, {unread, 7}]],
+    await(fun() -> barrel_p2p_entity_losses:list() =/= [] end),
+    ?assertMatch({ok, [#{key := <<"unread">>}]}, barrel_p2p_admin_commands:run("losses", [], 1)).
 
 a_map_that_hides_or_mixes_entries_is_refused() ->
     Start = fun(Map) -> barrel_p2p_entity:start_link(#{name => second, module => test_entity, store => {map, Map}}) end,

@@ -45,6 +45,19 @@ of_three_rivals_exactly_the_greatest_rank_continues_test() ->
 tiebreak({_, _, true}, Fence) -> Fence;
 tiebreak({_, _, false}, Fence) -> -Fence.
 
+a_newcomer_loses_to_an_older_state_of_a_node_that_it_had_not_met_test() ->
+    FindWinner = fun(Use, Origin, Met) ->
+        Pasts = #{a => {1, false, []}, c => {2, true, Met}},
+        Meet = fun(Node, All) ->
+            {Own, Others} = maps:take(Node, All),
+            All#{Node := barrel_p2p_tenure:meet(Node, Own, Others, fun(_) -> map_get(Node, Pasts) end)}
+        end,
+        Tenures = #{a => (barrel_p2p_tenure:new(Origin))#{use := Use}, c => (barrel_p2p_tenure:new(6))#{use := used}},
+        barrel_p2p_tenure:nodes_in([held], lists:foldl(Meet, Tenures, [a, c, a, c]))
+    end,
+    ?assertEqual([[a], [a], [c]], [FindWinner(Use, 5, [d]) || Use <- [used, inherited, unused]]),
+    ?assertEqual([[c], [c]], [FindWinner(used, 7, [d]), FindWinner(used, 5, [a, d])]).
+
 use_does_not_count_beside_a_rival_without_a_rank_test() ->
     Used = (barrel_p2p_tenure:new(5))#{use := used},
     ?assertEqual({lost, held}, meet({Used, 1}, {tenure(held, 6, 6), 2})),

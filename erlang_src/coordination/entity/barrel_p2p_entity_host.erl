@@ -2,11 +2,16 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The process that a user supervises for one kind of entities. It is the parent of their ring, and
-%%% of the index of their map.
+%%% of the processes for their map. With a map, the ring starts after the first sync, when the map is
+%%% granted to this name and has a history.
 %%%
 %%% <pre>
 %%% barrel_p2p_entity_host
-%%%   barrel_p2p_entity_map_index         with the map store
+%%%   barrel_p2p_entity_losses
+%%%   barrel_p2p_entity_map_audit         these four with the map store
+%%%   barrel_p2p_entity_map_history
+%%%   barrel_p2p_entity_map_index
+%%%   barrel_p2p_entity_map_claim
 %%%   barrel_p2p_shard_children
 %%%     barrel_p2p_runner                 one for each local partition
 %%%       barrel_p2p_entity_partition
@@ -16,11 +21,11 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1]).
+-export([start_link/1, fetch/2, publish/3]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
--export_type([spec/0]).
+-export_type([spec/0, shared/0]).
 
 %% The options, and what all local partitions share. `backend' is `store' with the map store as a module.
 -type spec() :: #{
@@ -36,12 +41,19 @@
     backend := memory | {module(), Arg :: term()},
     %% for `barrel_p2p_losses'
     handle_loss := fun(),
-    counters := barrel_p2p_entity_stats:counters()
+    counters := barrel_p2p_entity_stats:counters(),
+    table := ets:table()
 }.
+%% At least the part of a spec that each key has.
+-type shared() :: #{store := barrel_p2p_entity:store(), table := ets:table(), _ => _}.
+%% A module stands for its process.
+-type item() :: claim | histories | is_merging | serves | served | module().
 
 -record(state, {
     spec :: spec(),
-    %% `undefined' until the map has its entries
+    is_granted = false :: boolean(),
+    helpers = [] :: [pid()],
+    %% `undefined' while the map cannot be served
     ring :: pid() | undefined
 }).
 
@@ -58,22 +70,43 @@ start_link(Options) ->
         false -> {error, not_started}
     end.
 
+%% @doc Reads the table that the processes of these entities share.
+-spec fetch(item(), shared()) -> term().
+fetch(Item, #{table := Table}) ->
+    ets:lookup_element(Table, Item, 2).
+
+%% @doc Writes that table.
+-spec publish(item(), term(), shared()) -> ok.
+publish(Item, Value, #{table := Table}) ->
+    true = ets:insert(Table, {Item, Value}),
+    ok.
+
 -spec init(barrel_p2p_entity_options:options()) -> {ok, #state{}} | {stop, term()}.
 init(#{name := Name, store := Store} = Options) ->
     _ = process_flag(trap_exit, true),
     _ = barrel_p2p_routine:send_within(?COUNTS_MS, emit_counts),
+    Table = ets:new(?MODULE, [public, {read_concurrency, true}]),
     Spec = Options#{
         pid => self(),
         started_at => os:system_time(millisecond),
-        backend => Store,
+        backend => prepare_backend(Store, Table),
+        table => Table,
         handle_loss => fun barrel_p2p_entity_salvage:handle_loss/3,
         counters => barrel_p2p_entity_stats:new_counters()
     },
     case {barrel_p2p_slots:register({entities, Name}, Spec), Store} of
         {ok, {map, Map}} -> open_map(Map, Spec);
-        {ok, _} -> start_ring(Spec);
+        {ok, _} -> start_ring(start_helper(barrel_p2p_entity_losses, #state{spec = Spec}));
         {{error, Reason}, _} -> {stop, Reason}
     end.
+
+prepare_backend({map, Map} = Store, Table) ->
+    Served = barrel_p2p_entity_map_stamp:read(Map),
+    Rows = [{claim, waiting}, {histories, []}, {is_merging, false}, {serves, none}, {served, Served}],
+    true = ets:insert(Table, Rows),
+    {barrel_p2p_entity_map_store, #{store => Store, table => Table}};
+prepare_backend(Store, _Table) ->
+    Store.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
 handle_call(_Request, _From, State) ->
@@ -84,8 +117,16 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
-handle_info({barrel_p2p_entity_map_index, prepared}, #state{spec = Spec, ring = undefined} = State) ->
-    case start_ring(Spec) of
+handle_info({barrel_p2p_entity_map_index, prepared}, State) ->
+    {noreply, start_helper(barrel_p2p_entity_map_claim, State)};
+handle_info({barrel_p2p_entity_map_claim, granted}, #state{spec = Spec} = State) ->
+    ok = barrel_p2p_entity_map_history:begin_serving(Spec),
+    {noreply, State#state{is_granted = true}};
+handle_info({barrel_p2p_entity_map_claim, revoked}, State) ->
+    ok = stop_ring(State),
+    {noreply, State#state{is_granted = false, ring = undefined}};
+handle_info({barrel_p2p_entity_map_history, serving}, #state{is_granted = true, ring = undefined} = State) ->
+    case start_ring(State) of
         {ok, Started} -> {noreply, Started};
         {stop, Reason} -> {stop, Reason, State}
     end;
@@ -93,20 +134,43 @@ handle_info(emit_counts, #state{spec = Spec} = State) ->
     _ = barrel_p2p_routine:send_within(?COUNTS_MS, emit_counts),
     ok = barrel_p2p_entity_stats:emit_counts(Spec),
     {noreply, State};
-handle_info({'EXIT', _RingOrIndex, Reason}, State) ->
+handle_info({'EXIT', _RingOrHelper, Reason}, State) ->
     {stop, Reason, State};
 handle_info(_Message, State) ->
     {noreply, State}.
 
 %% The row of the entities stays, because their kept states outlast this process.
 -spec terminate(term(), #state{}) -> ok.
-terminate(_Reason, #state{ring = undefined}) ->
-    ok;
-terminate(_Reason, #state{spec = #{name := Name, shutdown := Shutdown} = Spec, ring = Ring}) ->
+terminate(_Reason, #state{ring = undefined, helpers = Helpers}) ->
+    lists:foreach(fun stop_child/1, Helpers);
+terminate(Reason, #state{spec = #{shutdown := Shutdown} = Spec} = State) ->
     ok = await_casts(Spec, infinity, barrel_p2p_time:deadline(Shutdown)),
-    true = exit(Ring, shutdown),
-    ok = barrel_p2p_candidacy:await_exit(Ring),
+    ok = stop_ring(State),
+    ok = barrel_p2p_entity_map_history:write_stamp(Spec),
+    terminate(Reason, State#state{ring = undefined}).
+
+stop_ring(#state{ring = undefined}) ->
+    ok;
+stop_ring(#state{spec = #{name := Name}, ring = Ring}) ->
+    ok = stop_child(Ring),
     barrel_p2p_entity_trials:reset(Name).
+
+stop_child(Pid) ->
+    true = exit(Pid, shutdown),
+    ok = barrel_p2p_candidacy:await_exit(Pid),
+    true = unlink(Pid),
+    receive
+        {'EXIT', Pid, _} -> ok
+    after 0 -> ok
+    end.
+
+start_helper(Module, #state{spec = Spec} = State) ->
+    {ok, Pid} = Module:start_link(Spec),
+    add_helper(Module, Pid, State).
+
+add_helper(Module, Pid, #state{spec = Spec, helpers = Helpers} = State) ->
+    ok = publish(Module, Pid, Spec),
+    State#state{helpers = [Pid | Helpers]}.
 
 %% A partition that moved here before the first sync would not serve until its end.
 open_map(Map, #{name := Name} = Spec) ->
@@ -117,16 +181,18 @@ open_map(Map, #{name := Name} = Spec) ->
     end.
 
 start_index(Map, Spec) ->
+    Helpers = [barrel_p2p_entity_losses, barrel_p2p_entity_map_audit, barrel_p2p_entity_map_history],
+    State = lists:foldl(fun start_helper/2, #state{spec = Spec}, Helpers),
     case barrel_p2p_entity_map_index:start_link(Spec) of
         {ok, Index} ->
-            ok = barrel_p2p_entity_map_index:prepare(Index),
-            Arg = #{map => Map, index => Index},
-            {ok, #state{spec = Spec#{backend := {barrel_p2p_entity_map_store, Arg}}}};
+            Started = add_helper(barrel_p2p_entity_map_index, Index, State),
+            ok = barrel_p2p_entity_map_index:prepare(Spec),
+            {ok, Started};
         {error, Cause} ->
             {stop, {unusable_map, Map, Cause}}
     end.
 
-start_ring(#{name := Name, partitions := Size, shutdown := Shutdown} = Spec) ->
+start_ring(#state{spec = #{name := Name, partitions := Size, shutdown := Shutdown} = Spec} = State) ->
     ok = barrel_p2p_entity_trials:reset(Name),
     Options = #{
         ring => Name,
@@ -137,7 +203,7 @@ start_ring(#{name := Name, partitions := Size, shutdown := Shutdown} = Spec) ->
         cooperative => true
     },
     case barrel_p2p_shard_children:start_link(Options) of
-        {ok, Ring} -> {ok, #state{spec = Spec, ring = Ring}};
+        {ok, Ring} -> {ok, State#state{ring = Ring}};
         {error, Reason} -> {stop, Reason}
     end.
 

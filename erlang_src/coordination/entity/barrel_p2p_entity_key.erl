@@ -198,7 +198,7 @@ advance({serve, _} = Order, Spec, #life{phase = down} = Before) ->
     Life = drop_abandoned(Before),
     case queue:peek(Life#life.queue) of
         {value, {delete, _} = Request} -> start_process({deleting, Request}, Spec, drop_first(Life));
-        {value, {adopt, Saved}} -> advance(Order, Spec, adopt(Saved, drop_first(Life)));
+        {value, {adopt, Saved}} -> advance(Order, Spec, adopt(Saved, Spec, drop_first(Life)));
         {value, _} -> start_process(starting, Spec, Life);
         empty -> advance(start, Spec, Life)
     end;
@@ -211,9 +211,12 @@ advance(stop, _Spec, #life{phase = Phase} = Life) when Phase =:= ready; Phase =:
 advance(_Order, _Spec, Life) ->
     Life.
 
-adopt(_Saved, #life{saved = {changed, _}} = Life) -> Life;
-adopt({initial, _}, #life{saved = {initial, _}} = Life) -> Life;
-adopt(Saved, Life) -> Life#life{saved = Saved}.
+adopt({changed, Lost}, Spec, #life{key = Key, saved = {changed, Kept}} = Life) when Lost =/= Kept ->
+    ok = barrel_p2p_entity_losses:report(Spec, [{Key, erlang:phash2(Lost)}]),
+    Life;
+adopt(_Saved, _Spec, #life{saved = {changed, _}} = Life) -> Life;
+adopt({initial, _}, _Spec, #life{saved = {initial, _}} = Life) -> Life;
+adopt(Saved, _Spec, Life) -> Life#life{saved = Saved}.
 
 command(Command, Phase, #life{pid = Pid} = Life) ->
     ok = barrel_p2p_entity_server:send(Pid, Command),
@@ -450,7 +453,7 @@ handle_exit({ended, Request}, Reason, Spec, Life) ->
     ok = reply(caller(Request), {error, Reason}),
     plan_restart(Reason, Spec, count_failure(element(1, Request), Reason, Spec, Life));
 handle_exit(Phase, Reason, Spec, #life{key = Key} = Life) ->
-    ok = barrel_p2p_entity_stats:record_loss(Spec, Key, entity_killed),
+    ok = barrel_p2p_entity_stats:record_kill(Spec, Key),
     handle_exit({ended, current_request(Life#life{phase = Phase})}, Reason, Spec, Life).
 
 %% The calls fail. The casts wait for a start that succeeds, unless a deletion follows them.

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Opens the map of a kind of entities, syncs it for starting partitions, and knows the fences
-%%% under which each key has entries.
+%%% under which each key has entries, and the histories of the map.
 %%%
 %%% The process of the map sends its events before it confirms a write or a sync. So a call to this
 %%% process sees all that the caller has waited for.
@@ -10,7 +10,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, prepare/1, fences/2]).
+-export([start_link/1, prepare/1, fences/2, flush/1, announce/4]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -36,16 +36,34 @@ start_link(Spec) ->
 
 %% @doc Sends the caller `{barrel_p2p_entity_map_index, prepared}' when this node has what each
 %% reachable replica has now.
--spec prepare(Index :: pid()) -> ok.
-prepare(Index) ->
-    gen_server:cast(Index, {prepare, self()}).
+-spec prepare(barrel_p2p_entity_host:shared()) -> ok.
+prepare(Spec) ->
+    gen_server:cast(barrel_p2p_entity_host:fetch(?MODULE, Spec), {prepare, self()}).
 
-%% @doc Returns the fences of a key, the highest first. Exits with `no_such_map' if the map was closed.
--spec fences(Index :: pid(), barrel_p2p_entity:key()) -> [barrel_p2p_fences:fence()].
-fences(Index, Key) ->
-    case gen_server:call(Index, {fences, Key}, infinity) of
-        {ok, Fences} -> lists:reverse(lists:sort(Fences));
+%% @doc Returns the fences of a key, the one that counts first. Exits with `no_such_map' if the map was closed.
+-spec fences(barrel_p2p_entity_host:shared(), barrel_p2p_entity:key()) -> [barrel_p2p_entity_history:fence()].
+fences(Spec, Key) ->
+    case gen_server:call(barrel_p2p_entity_host:fetch(?MODULE, Spec), {fences, Key}, infinity) of
+        {ok, Fences} -> barrel_p2p_entity_map_history:sort(Fences, Spec);
         {error, Reason} -> exit(Reason)
+    end.
+
+%% @doc Waits until the published histories include the writes so far. Exits like {@link fences/2}.
+-spec flush(barrel_p2p_entity_host:shared()) -> ok.
+flush(Spec) ->
+    _ = fences(Spec, any),
+    ok.
+
+%% @doc Notifies the partition of a key, if it is local, that the entry with `Fence' counts now.
+-spec announce(barrel_p2p_entity_host:spec(), barrel_p2p_entity:key(), Fence, Before :: Fence) -> ok when
+    Fence :: barrel_p2p_entity_history:fence().
+announce(Spec, Key, Fence, Before) ->
+    case find_gate(Key, Spec) of
+        {ok, Gate} ->
+            barrel_p2p_admission:child(Gate) ! {?MODULE, {written, Key, Fence, Before}},
+            ok;
+        error ->
+            ok
     end.
 
 -spec init(barrel_p2p_entity_host:spec()) -> {ok, #state{}} | {stop, term()}.
@@ -74,9 +92,11 @@ handle_info({barrel_p2p_map, _, {put, Entry, _Value}}, #state{index = Index} = S
     Entries = select_entries([Entry]),
     lists:foreach(fun(New) -> check_order(New, State) end, Entries),
     true = ets:insert(Index, Entries),
+    ok = note_history(Entry, State),
     {noreply, State};
-handle_info({barrel_p2p_map, _, {remove, {_, _} = Entry}}, #state{index = Index} = State) ->
+handle_info({barrel_p2p_map, _, {remove, {Key, _} = Entry}}, #state{spec = Spec, index = Index} = State) ->
     true = ets:delete_object(Index, Entry),
+    ok = barrel_p2p_entity_map_audit:note_change(Spec, Key),
     {noreply, State};
 handle_info({'EXIT', Sync, normal}, #state{sync = {Sync, Served}} = State) ->
     lists:foreach(fun(Pid) -> Pid ! {?MODULE, prepared} end, Served),
@@ -91,28 +111,52 @@ handle_info(_Message, State) ->
 
 %% A serving partition has the writes of its predecessors. So an entry that arrives only now is either
 %% its own, or one that it has not read.
-check_order({_Key, 0}, _State) ->
+check_order({_Key, Initial}, _State) when Initial =< 0 ->
     ok;
 check_order({Key, Fence}, #state{spec = Spec, index = Index}) ->
-    Highest = lists:max([0 | [Other || {_, Other} <- ets:lookup(Index, Key)]]),
-    case find_gate(Key, Spec) of
-        {ok, Gate} when Fence >= Highest ->
-            barrel_p2p_admission:child(Gate) ! {?MODULE, {written, Key, Fence, Highest}},
-            ok;
-        {ok, Gate} ->
-            report_if_serving(Gate, Key, Spec);
-        error ->
-            ok
+    ok = barrel_p2p_entity_map_audit:note_change(Spec, Key),
+    Others = [Other || {_, Other} <- ets:lookup(Index, Key)],
+    [Highest | _] = barrel_p2p_entity_map_history:sort([0 | Others], Spec),
+    case barrel_p2p_entity_map_history:sort([Fence, Highest], Spec) of
+        [Fence | _] ->
+            announce(Spec, Key, Fence, Highest);
+        _ when Fence > Highest ->
+            ok = barrel_p2p_entity_map_audit:check_hidden(Spec, Key, Fence),
+            barrel_p2p_entity_map_history:merge_again(barrel_p2p_entity_history:of_fence(Highest), Spec);
+        Both ->
+            check_if_serving(Key, Both, Spec)
     end.
 
 find_gate(Key, #{name := Name, partitions := Size}) ->
     barrel_p2p_admission:find({ring, Name, Size}, erlang:phash2(Key, Size)).
 
-report_if_serving(Gate, Key, Spec) ->
-    case barrel_p2p_admission:is_open(Gate) of
-        true -> barrel_p2p_entity_stats:record_loss(Spec, Key, unread_write);
+%% A disputed key is checked when its history ends.
+check_if_serving(Key, [_Highest, Fence] = Both, Spec) ->
+    case is_serving(find_gate(Key, Spec)) andalso not barrel_p2p_entity_map_history:is_disputed(Both, Spec) of
+        true -> barrel_p2p_entity_map_audit:check_hidden(Spec, Key, Fence);
         false -> ok
     end.
+
+is_serving({ok, Gate}) -> barrel_p2p_admission:is_open(Gate);
+is_serving(error) -> false.
+
+%% A provisional history counts from its first fate on, because a real fence of a wrong clock looks the same.
+note_history({_Key, Fence}, #state{spec = Spec}) when is_integer(Fence) ->
+    IsKnown = lists:member(established, barrel_p2p_entity_host:fetch(histories, Spec)),
+    case barrel_p2p_entity_history:of_fence(Fence) of
+        established when not IsKnown -> add_history(established, Spec);
+        _ -> ok
+    end;
+note_history(Entry, #state{spec = Spec}) ->
+    case barrel_p2p_entity_map_history:of_entry(Entry) of
+        {ok, History} -> add_history(History, Spec);
+        error -> ok
+    end.
+
+add_history(History, Spec) ->
+    Histories = lists:usort([History | barrel_p2p_entity_host:fetch(histories, Spec)]),
+    ok = barrel_p2p_entity_host:publish(histories, Histories, Spec),
+    barrel_p2p_entity_map_history:notify(Spec).
 
 start_sync(#state{map = Map, sync = undefined, waiting = [_ | _] = Waiting} = State) ->
     Opened = reopen(State),
@@ -156,10 +200,13 @@ follow({ok, #{options := #{prune_on_peer_down := true}}}, _State) ->
 follow({ok, #{options := Options, table := Table}}, #state{map = Map, index = Index} = State) ->
     ok = barrel_p2p_map:subscribe(Map),
     true = ets:delete_all_objects(Index),
-    true = ets:insert(Index, select_entries(barrel_p2p_map:keys(Map))),
+    MapKeys = barrel_p2p_map:keys(Map),
+    true = ets:insert(Index, select_entries(MapKeys)),
+    ok = barrel_p2p_entity_host:publish(histories, [], State#state.spec),
+    lists:foreach(fun(Entry) -> note_history(Entry, State) end, MapKeys),
     {ok, State#state{options = Options, source = Table}};
 follow(error, _State) ->
     {error, no_such_map}.
 
 select_entries(MapKeys) ->
-    [Entry || {_Key, Fence} = Entry <- MapKeys, barrel_p2p_fences:is_fence(Fence)].
+    [Entry || {_Key, Fence} = Entry <- MapKeys, is_integer(Fence), barrel_p2p_fences:is_fence(abs(Fence))].

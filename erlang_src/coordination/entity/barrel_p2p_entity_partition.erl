@@ -146,7 +146,7 @@ handle_info({barrel_p2p_child, Message}, State) ->
 handle_info({barrel_p2p_entity_map_index, prepared}, #state{mode = syncing} = State) ->
     {noreply, begin_trial(State)};
 handle_info({barrel_p2p_entity_map_index, {written, Key, Fence, Before}}, State) ->
-    case is_map_key(Key, State#state.keys) andalso not is_own_write(Fence, Before) of
+    case is_map_key(Key, State#state.keys) andalso not is_own_write(Fence, Before, State#state.spec) of
         true -> {noreply, adopt(Key, undefined, State)};
         false -> {noreply, State}
     end;
@@ -231,17 +231,20 @@ store_stopped(Key, Life, #state{keys = Keys, asleep = Asleep} = State) ->
 absorb_rival(States, #state{spec = #{backend := memory}} = State) ->
     maps:fold(fun adopt/3, State, States);
 %% The index reports the keys that the sync changes.
-absorb_rival(_States, #state{spec = #{backend := {barrel_p2p_entity_map_store, #{index := Index}}}} = State) ->
-    ok = barrel_p2p_entity_map_index:prepare(Index),
+absorb_rival(_States, #state{spec = #{store := {map, _}} = Spec} = State) ->
+    ok = barrel_p2p_entity_map_index:prepare(Spec),
     State;
 absorb_rival(_States, #state{keys = Keys} = State) ->
     maps:fold(fun(Key, _Life, Acc) -> adopt(Key, undefined, Acc) end, State, Keys).
 
 %% An entity writes with the fence of its tenure, or with a higher one that the key already has.
-is_own_write(Fence, Before) ->
+is_own_write(Fence, Before, Spec) ->
     case barrel_p2p_context:find() of
-        {ok, #{fence := Own}} -> Fence =:= max(Own, Before) orelse Fence =:= Own;
-        error -> false
+        {ok, #{fence := Own}} ->
+            Fence =:= barrel_p2p_entity_map_store:choose_fence(Spec, Own, []) orelse
+                Fence =:= barrel_p2p_entity_map_store:choose_fence(Spec, Own, [Before]);
+        error ->
+            false
     end.
 
 adopt(Key, Saved, #state{deleted = Deleted} = State) ->
@@ -277,13 +280,13 @@ restore(#{states := States, keys := Exported, sample := Sample, candidates := Ca
     }.
 
 %% A handover includes the map writes of a predecessor that lives. Otherwise any replica may have the only copy.
-sync(From, #state{spec = #{backend := {barrel_p2p_entity_map_store, #{map := Map, index := Index}}}} = State) ->
+sync(From, #state{spec = #{store := {map, Map}} = Spec} = State) ->
     IsHandedOver = From =/= node() andalso barrel_p2p_directory:is_member(From),
     case IsHandedOver andalso barrel_p2p_map_mark:is_synced(Map) of
         true ->
             begin_trial(State);
         false ->
-            ok = barrel_p2p_entity_map_index:prepare(Index),
+            ok = barrel_p2p_entity_map_index:prepare(Spec),
             State
     end;
 sync(_From, State) ->
@@ -347,6 +350,9 @@ handle_runner({finish, _Kind, Runner}, #state{mode = stopped} = State) ->
 handle_runner({finish, Kind, Runner}, #state{spec = #{shutdown := Shutdown}} = State) ->
     tick(State#state{mode = {moving, barrel_p2p_entity_move:new(Kind, Shutdown)}, runner = Runner}).
 
+answer_runner(#state{spec = Spec, mode = stopped, runner = {Pid, Tag}} = State) ->
+    ok = barrel_p2p_entity_map_history:send_when_merged(Pid, {Tag, ok}, Spec),
+    State#state{runner = undefined};
 answer_runner(#state{runner = {Pid, Tag}} = State) ->
     Pid ! {Tag, ok},
     State#state{runner = undefined};

@@ -15,7 +15,7 @@
 -spec handle_loss(barrel_p2p_entity_host:spec(), barrel_p2p_losses:cause(), barrel_p2p_kept_state:kept()) -> boolean().
 handle_loss(#{name := Name, store := Store}, rival, Kept) ->
     _ = spawn(fun() -> send_to_winner(Name, barrel_p2p_entity_parcel:decode(Kept)) end),
-    is_database(Store);
+    Store =/= memory;
 handle_loss(#{store := memory}, _Cause, _Kept) ->
     false;
 handle_loss(_Spec, Cause, Kept) when Cause =:= node_stops; Cause =:= resized ->
@@ -25,9 +25,6 @@ handle_loss(_Spec, Cause, Kept) when Cause =:= node_stops; Cause =:= resized ->
     end;
 handle_loss(_Spec, Cause, _Kept) ->
     Cause =:= node_gone.
-
-is_database({Module, _Arg}) -> Module =/= map;
-is_database(memory) -> false.
 
 list_casts(#{keys := Keys}) ->
     [{Key, Cast} || {Key, {_Status, Requests}} <- maps:to_list(Keys), {cast, _} = Cast <- Requests].

@@ -8,7 +8,8 @@
 %% Reading
 -export([list/0, specs/0, read/1, count_in_cluster/1, to_text/1]).
 %% Writing
--export([new_counters/0, record_start/1, record_failure/2, record_refusal/3, record_loss/3, emit_counts/1]).
+-export([new_counters/0, record_start/1, record_failure/2, record_refusal/3, emit_counts/1]).
+-export([record_kill/2, log_loss/3, count_loss/3]).
 %% Internal: in a partition, and called by other nodes
 -export([summarize/3, count/1]).
 
@@ -203,14 +204,24 @@ record_refusal(#{name := Name} = Spec, Key, Limit) ->
     Fields = #{entities => Name, key => to_text(Key), limit => Limit, remedy => find_remedy(Limit)},
     warn_each_second(refusal_logged_at, "an entity is overloaded, and refuses requests", Fields, Spec).
 
-%% @doc Reports that a key has lost its state, or updates of it.
--spec record_loss(spec(), key(), entity_killed | unread_write) -> ok.
-record_loss(#{store := {_, _}}, _Key, entity_killed) ->
-    ok;
-record_loss(#{name := Name, partitions := Size}, Key, Cause) ->
+%% @doc Reports that the process of a key was killed, which loses a state in memory.
+-spec record_kill(spec(), key()) -> ok.
+record_kill(#{store := memory} = Spec, Key) ->
+    ok = log_loss(Spec, Key, entity_killed),
+    count_loss(Spec, Key, entity_killed);
+record_kill(_Spec, _Key) ->
+    ok.
+
+%% @doc Logs that a key has lost its state, or updates of it.
+-spec log_loss(spec(), key(), entity_killed | unread_write) -> ok.
+log_loss(#{name := Name}, Key, Cause) ->
     {_Text, Remedy} = barrel_p2p_losses:explain(Cause),
     Fields = #{entities => Name, key => to_text(Key), cause => Cause, remedy => Remedy},
-    ok = barrel_p2p_log:report(error, "a state of an entity is lost", Fields),
+    barrel_p2p_log:report(error, "a state of an entity is lost", Fields).
+
+%% @doc Records such a loss for the metrics and a drain.
+-spec count_loss(spec(), key(), entity_killed | unread_write) -> ok.
+count_loss(#{name := Name, partitions := Size}, Key, Cause) ->
     barrel_p2p_losses:record({ring, Name, Size}, erlang:phash2(Key, Size), Cause).
 
 %% @doc Passes the counts to `telemetry', if the node has it.

@@ -64,7 +64,9 @@ broken_rings() ->
     Broken = [element(2, barrel_p2p_slots:name(Set)) || Set <- Repeated, works_only_elsewhere(Set)],
     %% empty partitions of entities start with any version, see `barrel_p2p_entity_trials'
     Rejected = [Name || {ring, Name, _} <- Repeated, barrel_p2p_slots:get({verdict, Name}) =:= failed],
-    lists:usort(Broken ++ Rejected).
+    %% see `barrel_p2p_entity_map_claim'
+    Refused = [Name || {Name, {Host, _}} <- barrel_p2p_slots:list(refusal), is_process_alive(Host)],
+    lists:usort(Broken ++ Rejected ++ Refused).
 
 works_only_elsewhere({_, _, Size} = Set) ->
     Working = [Of || {_, #{set := Of, child := working}} <- barrel_p2p_slots:list(runner)],

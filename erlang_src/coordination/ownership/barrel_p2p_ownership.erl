@@ -323,7 +323,11 @@ read_env({_, Index} = Slot, Life, #state{highest = Highest, side = Side} = State
 read_history(Fence, Side) ->
     Time = Fence bsr 16,
     FirstMember = barrel_p2p_slots:get({node, first_member}),
-    {barrel_p2p_side:smallest(Time, Side), is_integer(FirstMember) andalso FirstMember =< Time}.
+    HadMember = is_integer(FirstMember) andalso FirstMember =< Time,
+    case barrel_p2p_newcomer:met_by(Time) of
+        {ok, Met} -> {barrel_p2p_side:smallest(Time, Side), HadMember, Met};
+        error -> {barrel_p2p_side:smallest(Time, Side), HadMember}
+    end.
 
 %%%===================================================================
 %%% Effects
@@ -398,6 +402,7 @@ begin_batch(#state{changed = undefined, side = Side} = State) ->
     Now = os:system_time(millisecond),
     Members = barrel_p2p_directory:members(),
     ok = maybe_record_first_member(Members, Now),
+    ok = barrel_p2p_newcomer:sample(Now, Members),
     ok = barrel_p2p_pause:sample(),
     State#state{changed = [], members = Members, side = barrel_p2p_side:sample(Now, length(Members) + 1, Side)};
 begin_batch(State) ->

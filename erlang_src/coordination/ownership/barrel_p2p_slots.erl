@@ -28,7 +28,9 @@
     %% by runner, ring, node and cause
     | context | member | default | connector | logged
     %% by the name of entities
-    | entities | trials | verdict
+    | entities | trials | verdict | refusal
+    %% by the name of entities and a key
+    | lost_key
     %% single facts of this node
     | node.
 

@@ -38,9 +38,11 @@
     bytes => non_neg_integer(),
     _ => _
 }.
--type rank() :: {Use :: 0..2, Side :: pos_integer(), HadMember :: boolean(), Tiebreak :: integer()}.
+-type rank() :: {Use :: 0..2, Side :: non_neg_integer(), HadMember :: boolean(), Tiebreak :: integer()}.
 %% For the time of a fence: the fewest members that this node has reached since, and whether it had met one by then.
--type history() :: fun((fence()) -> {Side :: pos_integer(), HadMember :: boolean()}).
+%% If a contact was silent then, also the nodes that it had met.
+-type history() :: fun((fence()) -> past()).
+-type past() :: {Side :: pos_integer(), HadMember :: boolean()} | {pos_integer(), boolean(), Met :: [node()]}.
 %% The tenures of one slot on other reachable nodes.
 -type others() :: #{node() => tenure()}.
 
@@ -144,18 +146,34 @@ copy_phase(#{started := Own}, Others) ->
 compete(_Self, Own, [], _History) ->
     end_contest(Own);
 compete(Self, #{origin := Origin, fence := Fence, sides := Stated} = Own, Rivals, History) ->
-    Pasts = maps:from_list([{{Node, Other}, History(max(Origin, Other))} || {Node, #{origin := Other}} <- Rivals]),
-    Sides = maps:map(fun(Rival, {Side, _}) -> maps:get(Rival, Stated, {Side, Fence}) end, Pasts),
+    Pasts = maps:from_list([
+        {{Node, Other}, read_past(History(max(Origin, Other)), Own, Rival)}
+     || {Node, #{origin := Other}} = Rival <- Rivals
+    ]),
+    Sides = maps:map(fun(Rival, {Side, _}) -> maps:get(Rival, Stated, state_side(Side, Fence)) end, Pasts),
     Met = Own#{sides := Sides, rank => rank(Own, lists:min(maps:values(Pasts)))},
     Loses =
         case lists:all(fun is_ranked/1, [{Self, Own} | Rivals]) of
             true -> fun(Rival) -> loses_by_rank(Self, Met, Rival) end;
-            false -> fun(Rival) -> loses_by_side(Self, Met, Rival) end
+            false -> fun(Rival) -> not awaits_side(Self, Met, Rival, Pasts) andalso loses_by_side(Self, Met, Rival) end
         end,
     case lists:any(Loses, Rivals) of
         true -> Met#{phase := lost};
         false -> Met
     end.
+
+%% A newcomer has the side 0: it has created its tenure only because it had not found the older one.
+%% With a quorum of several nodes, it is the rightful successor.
+read_past({Side, HadMember, Met}, #{origin := Origin, ranked := IsRanked}, {Node, #{origin := Other}}) ->
+    case (IsRanked orelse not HadMember) andalso Other < Origin andalso not lists:member(Node, Met) of
+        true -> {0, false};
+        false -> {Side, HadMember}
+    end;
+read_past(Past, _Own, _Rival) ->
+    Past.
+
+state_side(0, _Fence) -> {1, 0};
+state_side(Side, Fence) -> {Side, Fence}.
 
 end_contest(Tenure) ->
     maps:remove(rank, Tenure#{sides := #{}}).
@@ -165,6 +183,7 @@ is_ranked({_Node, Tenure}) ->
 
 %% Of two nodes that have always been alone, neither has replaced the other, and the older has more to lose.
 rank(#{rank := Fixed}, _Past) -> Fixed;
+rank(#{use := Use, origin := Origin}, {0, _}) -> {min(rank_use(Use), rank_use(inherited)), 0, false, -Origin};
 rank(#{use := Use, fence := Fence}, {Side, true}) -> {rank_use(Use), Side, true, Fence};
 rank(#{use := Use, origin := Origin}, {Side, false}) -> {rank_use(Use), Side, false, -Origin}.
 
@@ -177,6 +196,10 @@ loses_by_rank(Self, #{origin := Origin, rank := Rank}, {Node, #{rank := Theirs, 
     is_map_key({Self, Origin}, Seen) andalso {Rank, Self} < {Theirs, Node};
 loses_by_rank(_Self, _Own, _RivalWithoutRank) ->
     false.
+
+%% The younger rival of a node that has always been alone may be a newcomer.
+awaits_side(Self, #{origin := Origin}, {Node, #{origin := Other, sides := Theirs}}, Pasts) ->
+    map_get({Node, Other}, Pasts) =:= {1, false} andalso Origin < Other andalso not is_map_key({Self, Origin}, Theirs).
 
 loses_by_side(Self, #{origin := Origin, sides := Sides}, {Node, #{origin := Other, fence := Fence, sides := Theirs}}) ->
     %% A rival that has not answered yet has a side of at least one.

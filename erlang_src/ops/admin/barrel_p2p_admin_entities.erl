@@ -5,7 +5,7 @@
 -module(barrel_p2p_admin_entities).
 
 %% Commands
--export([entities/2]).
+-export([entities/2, losses/2]).
 %% API
 -export([list/0, list_failing/0]).
 
@@ -13,6 +13,15 @@
 -spec entities([], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 entities([], _Timeout) ->
     {ok, list()}.
+
+%% @doc Lists the keys that have lost updates in the last hour.
+-spec losses([], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
+losses([], _Timeout) ->
+    {ok, lists:map(fun describe_loss/1, barrel_p2p_entity_losses:list())}.
+
+describe_loss(#{entities := Name, key := Key, at := At}) ->
+    Time = calendar:system_time_to_rfc3339(At, [{offset, "Z"}]),
+    #{entities => to_text(Name), key => barrel_p2p_entity_stats:to_text(Key), time => list_to_binary(Time)}.
 
 %% @doc Returns the rows of {@link entities/2}.
 -spec list() -> [map()].

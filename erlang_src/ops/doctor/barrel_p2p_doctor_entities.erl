@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about entities: a failing store, keys that keep failing, and callbacks that do not end.
+%%% @doc Findings about entities: a failing store, keys that keep failing, callbacks that do not end, lost
+%%% updates, and a map that another name uses.
 -module(barrel_p2p_doctor_entities).
 
 -behaviour(barrel_p2p_finding).
@@ -11,17 +12,43 @@
 
 -export_type([facts/0]).
 
--type facts() :: #{entities := [barrel_p2p_entity_stats:stats()]}.
+-type facts() :: #{
+    entities := [barrel_p2p_entity_stats:stats()],
+    lost_keys := [barrel_p2p_entity_losses:loss()],
+    refused_maps := [barrel_p2p_entity_map_claim:refusal()]
+}.
+
+-define(MAX_NAMED, 5).
 
 %% @doc Collects the data.
 -spec facts() -> facts().
 facts() ->
-    #{entities => barrel_p2p_entity_stats:list()}.
+    #{
+        entities => barrel_p2p_entity_stats:list(),
+        lost_keys => barrel_p2p_entity_losses:list(),
+        refused_maps => barrel_p2p_entity_map_claim:refusals()
+    }.
 
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
-findings(#{entities := All}) ->
-    lists:append([store(Stats) ++ failing(Stats) ++ blocking(Stats) || Stats <- All]).
+findings(#{entities := All, lost_keys := Lost, refused_maps := Refusals}) ->
+    ByName = maps:groups_from_list(fun(#{entities := Name}) -> Name end, Lost),
+    lists:append([store(Stats) ++ failing(Stats) ++ blocking(Stats) || Stats <- All]) ++
+        lists:map(fun lost/1, maps:to_list(ByName)) ++ lists:map(fun refused/1, Refusals).
+
+lost({Name, Losses}) ->
+    {Cause, Prevention} = barrel_p2p_losses:explain(unread_write),
+    Keys = [Key || #{key := Key} <- lists:sublist(Losses, ?MAX_NAMED)],
+    What = io_lib:format("states were lost in the last hour: ~b keys of the entities ~ts, such as ~ts; for each, ~ts", [
+        length(Losses), format_terms([Name]), format_terms(Keys), Cause
+    ]),
+    Remedy = ["barrel_p2p losses lists the keys; ", Prevention],
+    barrel_p2p_finding:new(states_lost, warning, What, Remedy, #{count => length(Losses)}).
+
+refused(#{entities := Name, map := Map, used_by := User, peer := Node}) ->
+    Texts = [format_terms([Term]) || Term <- [Name, User, Node, Map]],
+    What = io_lib:format("the entities ~ts do not run, because the entities ~ts on ~ts use their map ~ts", Texts),
+    barrel_p2p_finding:new(entity_map_in_use, error, What, barrel_p2p_entity_map_claim:remedy(), #{}).
 
 store(#{has_store_failed := false}) ->
     [];

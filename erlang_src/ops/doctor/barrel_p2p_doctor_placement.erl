@@ -97,7 +97,9 @@ explain_step(no_channel) ->
 
 lost_states(#{losses := Losses}) ->
     ByCause = maps:groups_from_list(fun(#{cause := Cause}) -> Cause end, Losses),
-    [lost_states(Cause, Children) || {Cause, Children} <- lists:sort(maps:to_list(ByCause))].
+    %% `barrel_p2p_doctor_entities' reports these by key
+    OfChildren = maps:remove(unread_write, ByCause),
+    [lost_states(Cause, Children) || {Cause, Children} <- lists:sort(maps:to_list(OfChildren))].
 
 lost_states(Cause, Children) ->
     {Text, Remedy} = barrel_p2p_losses:explain(Cause),

@@ -1,0 +1,134 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Entities in a map: the report after a netsplit or a pause, and two names for one map.
+-module(entity_reports_SUITE).
+-tier(slow).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+-compile([export_all, nowarn_export_all]).
+
+-import(six_nodes, [run/3, await_equal/4]).
+-import(entities_SUITE, [start/3, open_map/2, cut_off_first/1, heal/1, call/2, each/1, name/0]).
+
+-define(CLUSTER, barrel_p2p_test_cluster).
+
+suite() ->
+    [{timetrap, {minutes, 5}}].
+
+all() ->
+    [{group, faults}].
+
+groups() ->
+    [
+        {faults, [sequence], [
+            a_pause_reports_no_loss,
+            a_netsplit_has_one_report_of_exactly_the_keys_that_both_sides_changed,
+            of_two_names_that_meet_after_a_netsplit_the_younger_stops,
+            of_two_names_that_start_together_one_gets_the_map
+        ]}
+    ].
+
+init_per_group(Group, Config) -> entities_SUITE:init_per_group(Group, Config).
+
+end_per_group(_Group, _Config) -> ok.
+
+init_per_testcase(Case, Config) -> entities_SUITE:init_per_testcase(Case, Config).
+
+end_per_testcase(Case, Config) -> entities_SUITE:end_per_testcase(Case, Config).
+
+%% A node reports its findings in order, so one real loss shows that it has checked the earlier writes.
+a_pause_reports_no_loss(Config) ->
+    [A, B, C] = start_everywhere(Config),
+    _ = run(Config, A, fun() -> each(add) end),
+    ok = ?CLUSTER:suspend_node(?config(cluster, Config), A),
+    await_equal(Config, B, fun barrel_p2p:members/0, [B, C]),
+    await_equal(Config, B, fun() -> catch lists:usort(each({set, 2})) end, [ok]),
+    ok = ?CLUSTER:resume_node(?config(cluster, Config), A),
+    heal(Config),
+    await_equal(Config, A, fun() -> catch lists:usort(each(get)) end, [2]),
+    ok = run(Config, A, fun() ->
+        {value, Spec} = barrel_p2p_entity_map_survey:find_spec(name()),
+        ok = barrel_p2p_map:put(name(), {real, 1}, unread),
+        barrel_p2p_entity_map_audit:check_hidden(Spec, real, 1)
+    end),
+    await_equal(Config, A, fun list_lost/0, [real]),
+    await_equal(Config, A, fun count_lost/0, 1),
+    ?assertEqual([0, 0], [run(Config, Node, fun count_lost/0) || Node <- [B, C]]).
+
+%% The keys are more than a handler of OTP takes in a second.
+a_netsplit_has_one_report_of_exactly_the_keys_that_both_sides_changed(Config) ->
+    [A, B, _] = Nodes = start_everywhere(Config),
+    Keys = fun(Tag) -> [{Tag, Number} || Number <- lists:seq(1, 20)] end,
+    Many = lists:seq(1, 600),
+    Set = fun(Node, Some, State) ->
+        Calls = [fun() -> call(Key, {set, State}) end || Key <- Some],
+        await_equal(Config, Node, fun() -> catch lists:usort(moves_SUITE:in_parallel(Calls)) end, [ok])
+    end,
+    Set(A, Many ++ lists:flatmap(Keys, [left, right, deleted, gone]), old),
+    Sync = fun() -> barrel_p2p_map_goal:fetch_from_all(barrel_p2p_map_sup:id(name())) end,
+    _ = [ok = run(Config, Node, Sync) || Node <- Nodes],
+    Log = filename:join(?config(priv_dir, Config), "report.log"),
+    Handler = #{config => #{file => Log, filesync_repeat_interval => 100}},
+    ok = run(Config, A, fun() -> logger:add_handler(report, logger_std_h, Handler) end),
+    Before = run(Config, A, fun count_lost/0),
+    cut_off_first(Config),
+    Set(A, Many ++ lists:flatmap(Keys, [left, deleted, new]), minority),
+    Set(B, Many ++ lists:flatmap(Keys, [right, new]), majority),
+    _ = run(Config, B, fun() -> [barrel_p2p_entity:delete(name(), Key) || Key <- Keys(deleted) ++ Keys(gone)] end),
+    heal(Config),
+    Lost = Many ++ Keys(deleted) ++ Keys(new),
+    _ = [await_equal(Config, Node, fun list_lost/0, Lost) || Node <- Nodes],
+    Totals = fun() -> [binary_to_integer(Count) || Count <- search_log(Log, "have lost updates.*count: (\\d+)")] end,
+    await_equal(Config, A, fun() -> lists:sum(Totals()) end, length(Lost)),
+    Named = search_log(Log, "a state of an entity is lost.*a_netsplit.*key: (.*), remedy"),
+    ?assertEqual(lists:sort(lists:map(fun barrel_p2p_entity_stats:to_text/1, Lost)), lists:sort(Named)),
+    ?assertEqual([Before + length(Lost), 0, 0], [run(Config, Node, fun count_lost/0) || Node <- Nodes]),
+    {ok, Rows} = run(Config, B, fun() -> barrel_p2p_admin_commands:run("losses", [], 1) end),
+    ?assertEqual([], Named -- [Key || #{key := Key} <- Rows]),
+    ?assertMatch([_], [What || #{id := states_lost, what := What} <- run(Config, B, fun entities_SUITE:findings/0),
+        string:find(What, "640 keys") =/= nomatch]).
+
+of_two_names_that_meet_after_a_netsplit_the_younger_stops(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    start(Config, A, #{store => open_map(Config, A)}),
+    1 = run(Config, A, fun() -> call(first, add) end),
+    cut_off_first(Config),
+    start(Config, B, #{name => renamed, store => open_map(Config, B)}),
+    1 = run(Config, B, fun() -> barrel_p2p_entity:call(renamed, second, add, 60000) end),
+    heal(Config),
+    await_equal(Config, B, fun barrel_p2p:ready/0, {error, [{failing, [renamed]}]}),
+    await_equal(Config, B, fun() -> barrel_p2p_rings:find(renamed) end, error),
+    await_equal(Config, A, fun() -> [call(Key, get) || Key <- [first, second]] end, [1, 1]).
+
+of_two_names_that_start_together_one_gets_the_map(Config) ->
+    [A | _] = Nodes = ?config(nodes, Config),
+    _ = moves_SUITE:in_parallel([
+        fun() -> start(Config, Node, #{name => Node, store => {map, together}}) end || Node <- Nodes
+    ]),
+    Count = fun() ->
+        Refusals = [erpc:call(Node, barrel_p2p_entity_map_claim, refusals, []) || Node <- Nodes],
+        {length(lists:append(Refusals)), length(barrel_p2p_rings:list())}
+    end,
+    await_equal(Config, A, Count, {2, 1}).
+
+start_everywhere(Config) ->
+    [A | _] = Nodes = ?config(nodes, Config),
+    _ = [start(Config, Node, #{store => open_map(Config, Node), partitions => 6}) || Node <- Nodes],
+    await_equal(Config, A, fun() -> lists:usort([node(Pid) || Pid <- each(pid)]) end, Nodes),
+    Nodes.
+
+search_log(File, Pattern) ->
+    {ok, Text} = file:read_file(File),
+    case re:run(Text, Pattern, [global, {capture, [1], binary}]) of
+        {match, Matches} -> lists:append(Matches);
+        nomatch -> []
+    end.
+
+list_lost() ->
+    [Key || #{entities := Name, key := Key} <- barrel_p2p_entity_losses:list(), Name =:= name()].
+
+count_lost() ->
+    map_get(lost_states, barrel_p2p_coordination:counts()).
