@@ -115,6 +115,7 @@ a_drained_node_accepts_no_new_channels(Config) ->
     %% pending work may need other nodes, so outgoing channels are allowed, and work in both directions
     ?assertEqual(pong, cluster:ping(A, B)),
     ?assertEqual(pong, cluster:ping(B, A)),
+    ok = cluster:await_rpc_hello(A, B),
     true = cluster:call(A, erlang, disconnect_node, [B]),
     cluster:await(B, {erlang, '=:=', [[], {erlang, nodes, []}]}, ?SOON),
     ?assertEqual(pang, cluster:ping(B, A)),

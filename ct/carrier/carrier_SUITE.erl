@@ -420,7 +420,6 @@ automatic_connections_can_be_made_once(Config) ->
     A = cluster:start(C, a, #{kernel => [{dist_auto_connect, once}]}),
     B = cluster:start(C, b, #{}),
     ?assertEqual(B, cluster:call(A, rpc, call, [B, erlang, node, []])),
-    ok = cluster:await_rpc_hello(A, B),
     ok = disconnect(B, A),
     ?assertEqual({badrpc, nodedown}, cluster:call(A, rpc, call, [B, erlang, node, []])),
     ok = cluster:connect(A, B),
@@ -566,6 +565,7 @@ port_of(Node) ->
 disconnect(A, B) ->
     ok = cluster:await_nodeup(A, B, ?SOON),
     ok = cluster:await_nodeup(B, A, ?SOON),
+    ok = cluster:await_rpc_hello(A, B),
     true = cluster:call(A, erlang, disconnect_node, [B]),
     disconnect = cluster:await_nodedown(A, B, ?SOON),
     connection_closed = cluster:await_nodedown(B, A, ?SOON),

@@ -192,7 +192,7 @@ the_directory_recovers_after_the_gossip_process_is_killed(Config) ->
     true = cluster:await(A, {?MODULE, gossip_restarted, [Killed]}, ?SOON),
     true = cluster:await(A, {?MODULE, has_members, [Members]}, ?SOON),
     ?assertEqual(Before, lists:sort(cluster:call(A, barrel_p2p_directory, rows, []))),
-    ?assertMatch([_ | _], cluster:call(A, barrel_p2p, active_view, [])),
+    true = cluster:await(A, fun() -> barrel_p2p:active_view() =/= [] end, ?SOON),
     [true = cluster:await(Node, {?MODULE, has_members, [Members]}, ?SOON) || Node <- Others],
     %% the new process receives later events
     [G] = start_members(?config(cluster, Config), [g], A),
@@ -217,7 +217,7 @@ a_member_restarted_on_another_port_is_found(Config) ->
     ?assertNotEqual(Old, New),
     true = cluster:await(A, {?MODULE, is_at, [B, New]}, ?SOON),
     ?assertEqual({B, again}, cluster:call(A, gen_server, call, [{echo, B}, again], ?SOON)),
-    {ok, #{incarnation := Still}} = cluster:call(B, barrel_p2p, member_info, [A]),
+    {ok, #{incarnation := Still}} = cluster:await(B, {barrel_p2p, member_info, [A]}, ?SOON),
     ?assertEqual(First, Still).
 
 %% One node's directory is stale: one old address is closed and the other does not answer. The node then falls back to

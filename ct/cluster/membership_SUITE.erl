@@ -126,13 +126,13 @@ a_subscriber_is_notified_once_and_removed_when_it_dies(Config) ->
     Twice = cluster:call(A, ?MODULE, subscribe_twice, []),
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
     await_event(A, {node_up, B}),
-    %% `left' is ordered after all earlier events
+    await_event(A, joined),
     ok = cluster:call(A, barrel_p2p, leave, []),
     await_event(A, left),
+    ok = cluster:call(A, barrel_p2p, unsubscribe, [Twice]),
+    ok = cluster:call(A, barrel_p2p, unsubscribe, [Twice]),
     {messages, Messages} = cluster:call(A, erlang, process_info, [Twice, messages]),
     ?assertEqual([{barrel_p2p_event, joined}], [M || {_, joined} = M <- Messages]),
-    ok = cluster:call(A, barrel_p2p, unsubscribe, [Twice]),
-    ok = cluster:call(A, barrel_p2p, unsubscribe, [Twice]),
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
     await_event(A, joined),
     ?assertEqual({messages, Messages}, cluster:call(A, erlang, process_info, [Twice, messages])).
@@ -142,6 +142,7 @@ a_restarted_gossip_node_reports_only_changes(Config) ->
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
     await_event(A, {node_up, B}),
     await_event(A, {peer_up, B}),
+    await_event(A, joined),
     Subscriber = cluster:run(A, fun() ->
         Listening = spawn(fun() -> receive after infinity -> ok end end),
         ok = barrel_p2p:subscribe(Listening),
@@ -150,7 +151,7 @@ a_restarted_gossip_node_reports_only_changes(Config) ->
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     %% the node rejoins and finds the same members, so `joined' is the only event
     Mailbox = {erlang, process_info, [Subscriber, messages]},
-    cluster:await(A, {erlang, '=:=', [{messages, [{barrel_p2p_event, joined}]}, Mailbox]}, ?WAIT_MS),
+    cluster:await_equal(A, Mailbox, {messages, [{barrel_p2p_event, joined}]}, ?WAIT_MS),
     await_members([A, B]),
     ?assertEqual({messages, [{barrel_p2p_event, joined}]}, cluster:call(A, erlang, process_info, [Subscriber, messages])),
     ok = cluster:signal(B, "STOP"),

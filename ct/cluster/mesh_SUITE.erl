@@ -95,7 +95,8 @@ init_per_testcase(_Case, Config) ->
 
 members_are_connected_when_they_come_up(Config) ->
     Nodes = ?config(nodes, Config),
-    [?assertEqual(Nodes, lists:sort(cluster:call(Node, barrel_p2p, members, []))) || Node <- Nodes],
+    %% `global' may connect two nodes before the gossip has introduced them
+    [cluster:await_equal(Node, {barrel_p2p, members, []}, Nodes, ?WAIT_MS) || Node <- Nodes],
     %% idle channels stay
     [ok = cluster:call(Node, barrel_p2p_dist_gc, sweep_now, []) || Node <- Nodes ++ Nodes],
     await_mesh(Nodes).
@@ -281,6 +282,7 @@ nodes_that_disagree_on_connect_all_are_reported(Config) ->
     [A | _] = ?config(nodes, Config),
     Other = cluster:start(?config(cluster, Config), o, #{start_app => true, env => settings()}),
     ok = cluster:call(Other, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+    true = cluster:await(A, {barrel_p2p_directory, is_member, [Other]}, ?WAIT_MS),
     Found = [
         Node
      || Node <- [A, Other],

@@ -689,7 +689,8 @@ poll(Condition, Ms, Period) ->
     poll_until(Condition, erlang:monotonic_time(millisecond) + Ms, Period).
 
 poll_until(Condition, Deadline, Period) ->
-    case evaluate(Condition) of
+    Call = evaluate_arguments(Condition),
+    case apply_condition(Call) of
         true ->
             true;
         {ok, _} = Ok ->
@@ -697,7 +698,7 @@ poll_until(Condition, Deadline, Period) ->
         Other ->
             case erlang:monotonic_time(millisecond) >= Deadline of
                 true ->
-                    {late, Other};
+                    {late, describe_result(Condition, Call, Other)};
                 false ->
                     receive
                     after Period -> poll_until(Condition, Deadline, Period)
@@ -705,11 +706,20 @@ poll_until(Condition, Deadline, Period) ->
             end
     end.
 
-evaluate({M, F, A}) when is_atom(M), is_atom(F), is_list(A) -> apply(M, F, [evaluate_argument(X) || X <- A]);
-evaluate(Fun) -> Fun().
+%% A comparison returns only `false', so a failure also shows the values that were compared.
+describe_result(Condition, Condition, Result) -> Result;
+describe_result(_Condition, {_M, _F, Arguments}, Result) -> {Result, for, Arguments}.
 
-evaluate_argument({M, F, A} = MFA) when is_atom(M), is_atom(F), is_list(A) -> evaluate(MFA);
-evaluate_argument(Argument) -> Argument.
+apply_condition({M, F, A}) -> apply(M, F, A);
+apply_condition(Fun) -> Fun().
+
+evaluate_arguments({M, F, A}) -> {M, F, lists:map(fun evaluate_argument/1, A)};
+evaluate_arguments(Fun) -> Fun.
+
+evaluate_argument({M, F, A} = MFA) when is_atom(M), is_atom(F), is_list(A) ->
+    apply_condition(evaluate_arguments(MFA));
+evaluate_argument(Argument) ->
+    Argument.
 
 %%%===================================================================
 %%% The node table

@@ -72,6 +72,7 @@ a_removed_address_ends_its_links_until_it_returns(Config) ->
     ?assertEqual([pang, pang, pang], cluster:parallel(Pings)),
     %% a node that is bound to all addresses dials from another one
     ?assertEqual(pong, cluster:ping(C, A)),
+    ok = cluster:await_rpc_hello(A, C),
     true = cluster:call(C, erlang, disconnect_node, [A]),
     connection_closed = cluster:await_nodedown(A, C, ?WAIT_MS),
     %% the same ports work when the addresses return

@@ -114,7 +114,9 @@ strict_trust_follows_a_rotation_only_if_configured(Config) ->
     [B, C] = [cluster:start(Cluster, Name, Strict(Follows)) || {Name, Follows} <- [{b, false}, {c, true}]],
     [ok = cluster:call(Node, barrel_p2p_dist_keys, store_key, [A, key(A)]) || Node <- [B, C]],
     ?assertEqual([pong, pong], [cluster:ping(A, B), cluster:ping(A, C)]),
+    [ok = cluster:await_rpc_hello(A, Node) || Node <- [B, C]],
     {ok, _} = cluster:call(A, barrel_p2p_rotate, rotate_identity, []),
+    [cluster:await_nodedown(A, Node, ?WAIT_MS) || Node <- [B, C]],
     ?assertEqual([pang, pong], [cluster:ping(A, B), cluster:ping(A, C)]),
     _ = refusal(B, <<"changed_key">>),
     ?assertEqual(strict, cluster:call(C, barrel_p2p_dist_keys, get_trust_mode, [])).
@@ -127,6 +129,7 @@ a_key_that_is_deleted_or_replaced_loses_its_links(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B, C] = [cluster:start(Cluster, Name, #{}) || Name <- [a, b, c]],
     [ok = cluster:connect(A, Node) || Node <- [B, C]],
+    ok = cluster:await_rpc_hello(A, B),
     ok = cluster:call(A, barrel_p2p_dist_keys, delete_key, [B]),
     connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
     connection_closed = cluster:await_nodedown(B, A, ?WAIT_MS),
