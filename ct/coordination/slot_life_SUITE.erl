@@ -14,6 +14,8 @@
 -define(ACTIONS, 80).
 %% Below and above the times for which the machine waits for an entry.
 -define(MAX_DELAYS_MS, [200, 3000, 5000]).
+%% A node asks for a parked tenure, and gets the copy that is left of it.
+-define(RARE_SEEDS, [{10058, 5000}, {16132, 5000}]).
 %% Longer than any wait of the machine for an entry.
 -define(SETTLE_MS, 100000).
 
@@ -34,7 +36,7 @@ one_child_remains_after_pauses_cuts_and_kills(_Config) ->
 run_seeds(Check) ->
     Run = fun(Seed, Seen) -> lists:usort(slot_world:states_seen(Check(Seed)) ++ Seen) end,
     Numbers = lists:seq(1, prove:rounds(400, 20000)),
-    lists:foldl(Run, [], [{Number, Ms} || Ms <- ?MAX_DELAYS_MS, Number <- Numbers]).
+    lists:foldl(Run, [], ?RARE_SEEDS ++ [{Number, Ms} || Ms <- ?MAX_DELAYS_MS, Number <- Numbers]).
 
 check_orderly(Seed) ->
     AtMostOne = fun(World) -> ?assertNotMatch({_, [_, _ | _]}, {{seed, Seed}, slot_world:children(World)}) end,

@@ -146,7 +146,13 @@ deliver({give, Fence}, From, Name, World) ->
         false -> send(Name, From, {event, {take_ended, ok}}, Next)
     end;
 deliver({parcel, Tenure, Kept}, From, Name, World) ->
-    send(Name, From, {event, {give_ended, Name, {ok, Name}}}, event(Name, {taken, Tenure, Kept}, World));
+    Taken = event(Name, {taken, Tenure, Kept}, World),
+    Ended =
+        case state(Name, Taken) of
+            taking -> event(Name, {take_ended, ok}, Taken);
+            _ -> Taken
+        end,
+    send(Name, From, {event, {give_ended, Name, {ok, Name}}}, Ended);
 deliver({runner, Pid, Message}, _From, Name, World) ->
     case get(Name, World) of
         #node{runner = #{pid := Pid}} = Node -> handle_runner(Message, Name, Node, World);

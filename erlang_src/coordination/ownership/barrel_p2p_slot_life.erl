@@ -150,6 +150,8 @@
     inquiry = barrel_p2p_inquiry:new() :: barrel_p2p_inquiry:inquiry(),
     %% in `taking' and `giving'
     transfer :: keep | discard | {taker, term()} | undefined,
+    %% in `taking': the phase in the entry of the predecessor
+    expected = parked :: parked | given,
     %% the earliest time of the next transfer, and since when transfers have failed
     retry :: {At :: integer(), FailingSince :: integer() | undefined} | undefined,
     %% why the child does not move, and the size of the state that could not follow
@@ -280,6 +282,9 @@ apply_event(discard, _Env, #life{state = taking} = Life) ->
     discard_state(Life#life{transfer = discard});
 apply_event(discard, _Env, Life) ->
     discard_state(Life);
+%% Another node has taken the tenure first. Only an inquiry can show that the copy is all that is left.
+apply_event({taken, #{phase := given}, _Bytes}, _Env, #life{expected = parked} = Life) ->
+    Life;
 apply_event({taken, Tenure, Bytes}, Env, #life{state = taking} = Life) ->
     accept_tenure(Tenure, Bytes, Env, Life);
 apply_event({take_ended, Result}, #{now := Now} = Env, #life{state = taking} = Life) ->
@@ -464,8 +469,9 @@ take_tenure(Node, Fence, #{now := Now} = Env, #life{retry = {_, Since}} = Life) 
             take_tenure(Node, Fence, Env, Reported)
     end;
 take_tenure(Node, Fence, #{others := Others} = Env, Life) ->
-    Bytes = maps:get(bytes, map_get(Node, Others), unknown),
-    enter(taking, Env, emit({take, Node, Fence, Bytes}, Life#life{transfer = keep})).
+    #{Node := #{phase := Phase} = Tenure} = Others,
+    Take = {take, Node, Fence, maps:get(bytes, Tenure, unknown)},
+    enter(taking, Env, emit(Take, Life#life{transfer = keep, expected = Phase})).
 
 %% The tenure is parked here first, because the runner that wanted it may have exited.
 accept_tenure(Taken, Bytes, Env, #life{transfer = discard} = Life) when Bytes =/= undefined ->
