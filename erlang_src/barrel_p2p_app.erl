@@ -140,7 +140,7 @@ use_disk() ->
 
 %% Other nodes may pin the key from now on, so it must be on disk first.
 start_supervisor() ->
-    case barrel_p2p_key_writer:write_key_if_allowed() of
+    case barrel_p2p_key_writer:write_key_at_start() of
         ok ->
             barrel_p2p_sup:start_link();
         {error, {_, Text} = Reason} when is_binary(Text) ->

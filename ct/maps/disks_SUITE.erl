@@ -17,7 +17,7 @@
     a_full_disk_blocks_no_peer/1,
     a_read_only_disk_blocks_no_peer/1,
     on_a_full_disk_a_node_leads_and_its_reminders_fire/1,
-    a_node_does_not_start_on_a_full_disk_and_keeps_its_identity/1,
+    a_node_starts_on_a_full_disk_and_keeps_its_identity/1,
     losing_the_key_directory_loses_the_identity/1,
     a_discovery_directory_on_a_full_disk_leaves_the_node_working/1
 ]).
@@ -32,7 +32,7 @@ all() ->
         a_full_disk_blocks_no_peer,
         a_read_only_disk_blocks_no_peer,
         on_a_full_disk_a_node_leads_and_its_reminders_fire,
-        a_node_does_not_start_on_a_full_disk_and_keeps_its_identity,
+        a_node_starts_on_a_full_disk_and_keeps_its_identity,
         losing_the_key_directory_loses_the_identity,
         a_discovery_directory_on_a_full_disk_leaves_the_node_working
     ].
@@ -95,7 +95,7 @@ assert_peers_connect(Config, Break, Repair, Words) ->
 %%% A booting node
 %%%===================================================================
 
-a_node_does_not_start_on_a_full_disk_and_keeps_its_identity(Config) ->
+a_node_starts_on_a_full_disk_and_keeps_its_identity(Config) ->
     {Cluster, Disk} = {?config(cluster, Config), ?config(disk, Config)},
     Opts = #{env => keys_on(Disk)},
     A = cluster:start(Cluster, a, Opts),
@@ -105,9 +105,9 @@ a_node_does_not_start_on_a_full_disk_and_keeps_its_identity(Config) ->
     ok = cluster:stop(A, halt),
     Files = files(Disk),
     ok = fill(Disk),
-    {Status, Output} = cluster:boot_fails(Cluster, a, Opts),
-    ?assertNotEqual({0, Output}, {Status, Output}),
-    [?assert(string:find(Output, Part) =/= nomatch, {Output, lacks, Part}) || Part <- [Disk, "No space left"]],
+    A = cluster:start(Cluster, a, Opts),
+    ?assertEqual({Key, pong}, {key(A), cluster:ping(A, B)}),
+    ok = cluster:stop(A, halt),
     ok = make_room(Disk),
     ?assertEqual(Files, files(Disk)),
     A = cluster:start(Cluster, a, Opts),

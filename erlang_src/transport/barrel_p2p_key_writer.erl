@@ -12,12 +12,14 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, write_key/0, write_key_if_allowed/0]).
+-export([start_link/0, write_key/0, write_key_at_start/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 %% Longer than a short-lived tool runs.
 -define(KEY_MS, 60000).
+%% An operator who has made room may restart the node soon afterwards.
+-define(RETRY_MS, 1000).
 %% Last-seen times identify nodes that have been absent for 30 days, so hourly is precise enough.
 -define(SEEN_MS, 3600000).
 %% The first write comes early, for nodes that restart often.
@@ -48,9 +50,16 @@ write_key() ->
             ok
     end.
 
-%% @doc Like {@link write_key/0}, but the key stays in memory without an error if the file system is read-only or denies
-%% access. The start-up check reports that.
--spec write_key_if_allowed() -> ok | {error, term()}.
+%% @doc Like {@link write_key/0}, but the key stays in memory without an error if the disk is full or
+%% denies writes. The server writes it when there is room.
+-spec write_key_at_start() -> ok | {error, term()}.
+write_key_at_start() ->
+    case write_key_if_allowed() of
+        {error, {disk_full, _}} -> gen_server:cast(?MODULE, write_key);
+        Result -> Result
+    end.
+
+%% The start-up check reports a directory that denies writes.
 write_key_if_allowed() ->
     case write_key() of
         {error, {Code, _}} when Code =:= read_only; Code =:= permission_denied -> ok;
@@ -73,6 +82,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(write_key, State) ->
+    handle_info(retry, State);
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -85,6 +96,13 @@ handle_info(key, State) ->
         true -> {noreply, report(write_key_if_allowed(), State)};
         false -> {noreply, report(write_key(), State)}
     end;
+handle_info(retry, State) ->
+    Result = write_key_if_allowed(),
+    case Result of
+        {error, {disk_full, _}} -> schedule(retry, ?RETRY_MS);
+        _ -> ok
+    end,
+    {noreply, report(Result, State)};
 handle_info(seen, State) ->
     schedule(seen, ?SEEN_MS),
     _ = write_seen(),
@@ -103,6 +121,9 @@ schedule(What, Ms) ->
 report(ok, State) ->
     State#state{reported = undefined};
 report({error, Reason}, #state{reported = Reason} = State) ->
+    State;
+%% The text names another temporary file each time.
+report({error, {disk_full, _}}, #state{reported = {disk_full, _}} = State) ->
     State;
 report({error, Reason}, State) ->
     barrel_p2p_log:report(error, "the key of this node cannot be written: after a restart it is a new node to its peers", #{

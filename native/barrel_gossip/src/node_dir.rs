@@ -4,6 +4,7 @@
 //! <dir>/keys, quic, maps   as in data/<node>
 //! <dir>/node.name          the name under which the directory was last opened, as one line
 //! <dir>/node.lock          locked by the process that has opened the directory
+//! <dir>/node.reserve-<n>   room for a change of the name on a full disk
 //! ```
 //!
 //! `survey` finds the directories of other names, `intake` moves one of them here, and `naming`
@@ -12,6 +13,7 @@
 mod error;
 mod intake;
 mod naming;
+mod reserve;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -83,7 +85,7 @@ pub fn open(settings: Settings<'_>) -> Result<Opened, NodeDirError> {
         intake::take_in(&source, settings.dir)?;
         moved_from = Some(source);
     }
-    let former_name = naming::apply_name(settings)?;
+    let former_name = reserve::with_room(settings.dir, || naming::apply_name(settings))?;
     Ok(Opened {
         moved_from,
         former_name,

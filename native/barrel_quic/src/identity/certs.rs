@@ -81,7 +81,7 @@ pub struct TlsMaterial {
 
 /// Loads the certificate in `dir`. Generates one if there is none, and renews a generated one
 /// that is due. Nodes that start concurrently in one directory get the same certificate. If the
-/// directory denies writes, a new certificate stays in memory.
+/// directory is full or denies writes, a new certificate stays in memory.
 pub fn load_or_generate(dir: &Path, now: SystemTime) -> Result<TlsMaterial, CertError> {
     // Without the lock first: the directory may be mounted read-only.
     let due = match read_dir_content(dir, now)? {
@@ -97,7 +97,7 @@ pub fn load_or_generate(dir: &Path, now: SystemTime) -> Result<TlsMaterial, Cert
             });
             Ok(old)
         }
-        (Err(CertError::File(fault)), None) if fault.is_denied() => ephemeral(now),
+        (Err(CertError::File(fault)), None) if fault.is_unwritable() => ephemeral(now),
         (Err(error), None) => Err(error),
     }
 }

@@ -224,7 +224,7 @@ fn read_pair(dir: &Path) -> Result<Option<Identity>, KeyDirError> {
                     return Err(KeyDirError::KeyMismatch { dir: dir.into() });
                 }
                 match fsutil::write_atomic(dir, PUBLIC_FILE, &key.0, 0o644) {
-                    Err(fault) if !fault.is_denied() => return Err(fault.into()),
+                    Err(fault) if !fault.is_unwritable() => return Err(fault.into()),
                     _ => {}
                 }
             }

@@ -1,8 +1,8 @@
 //! Chooses the key and the incarnation with which an endpoint opens.
 //!
 //! The key comes from a [`keyfile`], from the [`keydir`], or is a [`NewKey`] in memory. A directory
-//! that denies writes is no error, because containers often have a read-only root. A key that exists
-//! and cannot be read is an error.
+//! that denies writes is no error, because containers often have a read-only root. Neither is a full
+//! disk. A key that exists and cannot be read is an error.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl OwnKey {
                     return Ok(Self::in_memory(new, wall_ms));
                 }
                 match keydir::load_or_generate(dir) {
-                    Err(error) if may_defer && error.is_denied() && has_no_key(dir) => {
+                    Err(error) if may_defer && error.is_unwritable() && has_no_key(dir) => {
                         return Ok(Self::in_memory(NewKey::unwritten(dir)?, wall_ms));
                     }
                     loaded => loaded?,
@@ -85,11 +85,11 @@ fn has_no_key(dir: &Path) -> bool {
     matches!(keydir::load(dir), Err(KeyDirError::NotFound { .. }))
 }
 
-/// Creates and locks the directory. Returns `None` if it is missing and may not be created.
+/// Creates and locks the directory. Returns `None` if it is missing and cannot be created.
 fn claim_dir(dir: &Path) -> Result<Option<Arc<IdentityLock>>, KeyDirError> {
     match fsutil::ensure_key_dir(dir) {
         Ok(()) => keydir::lock_identity(dir).map(Some),
-        Err(fault) if fault.is_denied() => Ok(None),
+        Err(fault) if fault.is_unwritable() => Ok(None),
         Err(fault) => Err(fault.into()),
     }
 }
@@ -97,7 +97,7 @@ fn claim_dir(dir: &Path) -> Result<Option<Arc<IdentityLock>>, KeyDirError> {
 /// If the incarnation cannot be stored, only the clock orders two starts of the node.
 fn next_incarnation(dir: Option<&Path>, wall_ms: u64) -> Result<u64, KeyDirError> {
     match (keydir::next_incarnation(dir, wall_ms), dir) {
-        (Err(error), Some(dir)) if error.is_denied() => {
+        (Err(error), Some(dir)) if error.is_unwritable() => {
             let next = keydir::incarnation_after_stored(dir, wall_ms)?;
             let mut last = UNSTORED.lock();
             *last = next.max(last.saturating_add(1));

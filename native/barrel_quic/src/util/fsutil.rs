@@ -135,6 +135,17 @@ impl FileFault {
         matches!(self, Self::Io { source, .. } if matches!(source.kind(), PermissionDenied | ReadOnlyFilesystem))
     }
 
+    /// Whether the disk or the quota has no block or no inode left.
+    pub fn is_full(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self, Self::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
+    }
+
+    /// Whether the disk is full or denies writes. A node starts on such a disk.
+    pub fn is_unwritable(&self) -> bool {
+        self.is_denied() || self.is_full()
+    }
+
     /// The error code for Erlang.
     pub fn code(&self) -> &'static str {
         match self {
@@ -467,6 +478,15 @@ fn random_u64() -> Result<u64, FileFault> {
 mod tests {
     use super::*;
     use std::os::unix::fs::{PermissionsExt, symlink};
+
+    #[test]
+    fn a_full_disk_and_a_used_quota_are_unwritable_and_a_broken_disk_is_not() {
+        let fault = |kind: io::ErrorKind| FileFault::io("write", Path::new("f"))(kind.into());
+        for kind in [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded] {
+            assert!(fault(kind).is_unwritable() && !fault(kind).is_denied());
+        }
+        assert!(!fault(io::ErrorKind::Other).is_unwritable());
+    }
 
     #[test]
     fn a_backup_is_named_by_its_time() {

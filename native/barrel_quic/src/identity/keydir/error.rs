@@ -111,9 +111,9 @@ pub enum KeyDirError {
 }
 
 impl KeyDirError {
-    /// See [`FileFault::is_denied`].
-    pub fn is_denied(&self) -> bool {
-        matches!(self, Self::File(fault) if fault.is_denied())
+    /// See [`FileFault::is_unwritable`].
+    pub fn is_unwritable(&self) -> bool {
+        matches!(self, Self::File(fault) if fault.is_unwritable())
     }
 
     /// The error code for Erlang.
