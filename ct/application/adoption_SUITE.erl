@@ -14,6 +14,7 @@
     features_that_the_settings_defeat_are_reported/1,
     nodes_on_another_carrier_join_if_asked_to/1,
     a_release_without_a_name_works_only_after_it_has_joined/1,
+    an_eval_without_contacts_refuses_jobs/1,
     a_test_without_a_name_works_alone/1
 ]).
 
@@ -27,6 +28,7 @@ all() ->
         features_that_the_settings_defeat_are_reported,
         nodes_on_another_carrier_join_if_asked_to,
         a_release_without_a_name_works_only_after_it_has_joined,
+        an_eval_without_contacts_refuses_jobs,
         a_test_without_a_name_works_alone
     ].
 
@@ -80,8 +82,10 @@ a_release_without_a_name_works_only_after_it_has_joined(Config) ->
     restart_application(Task, [{contact_nodes, [A]}]),
     await_text(Task, ["no node name", "stay local"]),
     assert_no_work(Task),
+    assert_job_results(Task, {error, not_distributed}),
     {ok, _} = cluster:call(Task, net_kernel, start, [[b, shortnames]]),
     await_work(Task),
+    assert_job_results(Task, ok),
     cluster:await_equal(Task, {barrel_p2p_directory, members, []}, [A], ?WAIT_MS).
 
 a_test_without_a_name_works_alone(Config) ->
@@ -92,7 +96,20 @@ a_test_without_a_name_works_alone(Config) ->
     {ok, Mix, Beam} = compile:forms([{attribute, erl_anno:new(1), module, 'Elixir.Mix.CLI'}]),
     {module, Mix} = cluster:call(Vm, code, load_binary, [Mix, "mix", Beam]),
     restart_application(Vm, []),
-    await_work(Vm).
+    await_work(Vm),
+    assert_job_results(Vm, ok).
+
+an_eval_without_contacts_refuses_jobs(Config) ->
+    Options = #{nameless => true, start_app => true, args => ["-boot_var", "RELEASE_LIB", "lib"]},
+    Vm = cluster:start(?config(cluster, Config), a, Options),
+    assert_job_results(Vm, ok),
+    true = cluster:call(Vm, os, putenv, ["RELEASE_COMMAND", "eval"]),
+    assert_job_results(Vm, {error, not_distributed}).
+
+assert_job_results(Vm, Expected) ->
+    ?assertEqual(Expected, cluster:call(Vm, barrel_p2p_queue, add, [mail, ada, receipt])),
+    ?assertEqual(Expected, cluster:call(Vm, barrel_p2p_queue, cancel, [mail, ada])),
+    ?assertEqual(Expected, cluster:call(Vm, barrel_p2p, remind_after, [ada, 0, receipt])).
 
 %% Any other node would work once its search has ended.
 assert_no_work(Vm) ->

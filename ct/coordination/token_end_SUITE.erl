@@ -81,9 +81,11 @@ states_and_voters_outlast_the_end_of_all_tokens(Config) ->
         give(Fleet, Nodes, #{}),
         revoke(Fleet, A, A)
     end,
-    EndAndRenew = fun({Count, End}) ->
+    EndAndRenew = fun({Count, Cause, End}) ->
         End(),
         await_state(Fleet, Nodes, shut_out),
+        AddJob = fun() -> barrel_p2p_queue:add(mail, ada, receipt) end,
+        ?assertEqual({error, {token, Cause}}, call(Fleet, A, AddJob)),
         await(Fleet, Nodes, fun() -> {length(barrel_p2p:members()), barrel_p2p_voters:count()} end, {1, 3}),
         Drain = fun() ->
             {ok, Open} = barrel_p2p:drain(#{timeout => 0}),
@@ -98,7 +100,7 @@ states_and_voters_outlast_the_end_of_all_tokens(Config) ->
         await_whole(Fleet, Nodes),
         ?assertEqual(Count, call(Fleet, A, fun add/0))
     end,
-    lists:foreach(EndAndRenew, [{2, Expire}, {3, Revoke}]).
+    lists:foreach(EndAndRenew, [{2, expired, Expire}, {3, revoked, Revoke}]).
 
 revoked_members_count_until_a_majority_has_the_revocation(Config) ->
     {Fleet, [A, B, C, New]} = start(Config, 4),

@@ -9,7 +9,7 @@
 -module(barrel_p2p_unnamed).
 
 %% API
--export([lacks_name/0, status/0, finding/0]).
+-export([lacks_name/0, status/0, is_task/0, finding/0]).
 
 %% @doc Whether this VM must not work until it has a name.
 -spec lacks_name() -> boolean().
@@ -24,12 +24,21 @@ status() ->
         false -> named
     end.
 
-%% @doc Describes that state, for the log and for `doctor'.
+%% @doc Whether the writes of this VM reach no node. An Elixir release names its command, so its `eval'
+%% is recognised also without a token or contacts.
+-spec is_task() -> boolean().
+is_task() ->
+    not is_alive() andalso (lacks_name() orelse is_eval()).
+
+is_eval() ->
+    barrel_p2p_vm:is_release() andalso os:getenv("RELEASE_COMMAND") =:= "eval".
+
+%% @doc Describes a VM that lacks its name, for the log and for `doctor'.
 -spec finding() -> barrel_p2p_finding:finding().
 finding() ->
     What =
         "this VM has a token or contacts but no node name, so it is not in the cluster: it runs no "
-        "singletons, shard children or reminders, and its writes to maps and queues stay local",
+        "singletons, shard children or reminders, it refuses jobs, and its writes to maps stay local",
     Remedy =
         "run tasks that need the cluster on a running node, for example with rpc instead of eval; "
         "or give this VM a node name",

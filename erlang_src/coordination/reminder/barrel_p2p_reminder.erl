@@ -42,8 +42,11 @@
 -type fence() :: barrel_p2p:fence().
 -type event() :: {barrel_p2p_reminder, Key :: term(), Payload :: term(), fence()}.
 
--type error() :: too_large | too_deep | full | busy | not_listening | not_started | {disk, Text :: binary()}.
-%% After `disk' the change is made, but it is not durable on this node.
+-type error() ::
+    too_large | too_deep | full | busy | not_listening | not_started
+    | not_distributed | {token, expired | revoked} | {disk, Text :: binary()}.
+%% After `disk' the change is made, but it is not durable on this node. After `not_distributed' (as in
+%% `bin/my_app eval') and `token' nothing has changed, because the change would reach no working node.
 
 -type queue() :: atom() | binary().
 %% The name of a queue. A binary has at most 255 bytes.
@@ -183,12 +186,12 @@ get(Queue, Key) ->
 %% During the first sync of this node the call waits at most 15 s, and then returns `{error, busy}'.
 -spec cancel(Key :: term()) -> ok | {error, error()}.
 cancel(Key) ->
-    remove({[], Key}).
+    in_cluster(fun() -> remove({[], Key}) end).
 
 %% @doc Like {@link cancel/1}, in a queue.
 -spec cancel(queue(), Key :: term()) -> ok | {error, option_error() | error()}.
 cancel(Queue, Key) ->
-    with_queue(Queue, fun() -> remove({Queue, Key}) end).
+    change_queue(Queue, fun() -> remove({Queue, Key}) end).
 
 %% @doc Sends `Pid' an {@link event()} for each reminder without a queue that fires on this node. Subscribing again has no effect.
 -spec subscribe(pid()) -> ok.
@@ -240,7 +243,7 @@ list_set_aside(Queue, Max) when is_integer(Max), Max >= 0 ->
 %% its fence and its recurrence. Waits for the first sync like {@link cancel/1}.
 -spec retry(queue(), Key :: term()) -> ok | not_found | {error, option_error() | error()}.
 retry(Queue, Key) ->
-    with_queue(Queue, fun() -> remove_attempts({Queue, Key}) end).
+    change_queue(Queue, fun() -> remove_attempts({Queue, Key}) end).
 
 %% @doc Returns the counts of this node. They are 0 until a node of the cluster uses reminders.
 -spec stats() -> stats().
@@ -342,7 +345,23 @@ to_repeat(Options) ->
 %%% The map
 %%%===================================================================
 
+change_queue(Queue, Change) ->
+    with_queue(Queue, fun() -> in_cluster(Change) end).
+
+in_cluster(Change) ->
+    case barrel_p2p_unnamed:is_task() of
+        true -> {error, not_distributed};
+        false -> Change()
+    end.
+
+%% A node that members only refuse may be admitted at any moment, so it accepts reminders.
 put(Name, At, Payload, Repeat, IfAbsent) ->
+    case lists:keyfind(token, 1, barrel_p2p_lifecycle:reasons()) of
+        {token, Ended} when Ended =:= expired; Ended =:= revoked -> {error, {token, Ended}};
+        _ -> in_cluster(fun() -> store(Name, At, Payload, Repeat, IfAbsent) end)
+    end.
+
+store(Name, At, Payload, Repeat, IfAbsent) ->
     case find_replaced(Name, IfAbsent) of
         {ok, _Fences, true} when IfAbsent -> {error, exists};
         {ok, Older, _IsPending} -> replace(Name, Older, At, Payload, Repeat);
