@@ -27,6 +27,8 @@
 -define(WAITING_EXTENSIONS, 1).
 %% Replicas that are equal need a round trip to confirm it, so they get this time also after the deadline.
 -define(CONFIRM_MS, 250).
+%% How long a stop waits for the copy of a map that has entries with a time in the future.
+-define(FUTURE_MS, 5000).
 %% A wait that has not ended this long after its deadline is held up by a process of the library.
 -define(OVERDUE_MS, 1000).
 %% The first and the maximum interval between polls.
@@ -66,13 +68,16 @@ open_work() ->
 %% also ends when `IsCancelled' returns `true'.
 -spec copy_maps(barrel_p2p_time:deadline(), IsCancelled :: fun(() -> boolean())) -> copies().
 copy_maps(Deadline, IsCancelled) ->
+    await_copies(Deadline, fun(_Open) -> IsCancelled() end).
+
+await_copies(Deadline, MayGiveUp) ->
     Until = max(Deadline, barrel_p2p_time:now_ms() + ?CONFIRM_MS),
     Ticket = barrel_p2p_map_goal:new_ticket(),
     Poll = fun(#{maps := Names, last_copies := Last}) ->
         Goal = {copy, [atom_to_binary(Node, utf8) || Node <- barrel_p2p_roster:departing()]},
         States = [{Name, barrel_p2p_map_goal:pursue(barrel_p2p_map_sup:id(Name), Ticket, Goal, barrel_p2p_time:time_left(Until))} || Name <- Names],
         Open = [Name || {Name, State} <- States, State =:= waiting orelse State =:= fetching],
-        {Open =:= [] orelse IsCancelled(), #{maps => Open, last_copies => Last ++ [Name || {Name, no_replica} <- States, has_entries(Name)]}}
+        {Open =:= [] orelse MayGiveUp(Open), #{maps => Open, last_copies => Last ++ [Name || {Name, no_replica} <- States, has_entries(Name)]}}
     end,
     without_empty(poll(Poll, #{maps => barrel_p2p_map_sup:names(), last_copies => []}, Until, ?FIRST_PAUSE_MS)).
 
@@ -123,7 +128,19 @@ await_all(Members, Deadline) ->
         {Open =:= #{}, Open}
     end,
     Work = poll(Poll, #{}, Deadline, ?FIRST_PAUSE_MS),
-    maps:merge(Work, maps:with([maps], copy_maps(Deadline, fun() -> false end))).
+    Patience = barrel_p2p_time:deadline(?FUTURE_MS),
+    MayGiveUp = fun(Names) ->
+        barrel_p2p_time:time_left(Patience) =:= 0 andalso Names -- list_future_maps() =:= []
+    end,
+    maps:merge(Work, maps:with([maps], await_copies(Deadline, MayGiveUp))).
+
+%% Other replicas may refuse entries of these maps for longer than a stop can wait.
+list_future_maps() ->
+    [
+        Name
+     || {Name, #{clock_lead_ms := LeadMs, far_ahead := Writers}} <- maps:to_list(barrel_p2p_map_stats:all()),
+        LeadMs > ?EXTRA_MS orelse Writers =/= []
+    ].
 
 log_unfinished(Open) when Open =:= #{} ->
     ok;
@@ -132,7 +149,8 @@ log_unfinished(Open) ->
         handovers => length(maps:get(handovers, Open, [])),
         unread_reminders => maps:get(reminders, Open, 0),
         maps => maps:get(maps, Open, []),
-        remedy => <<"run barrel_p2p drain with a longer timeout before a stop">>
+        remedy => <<"run barrel_p2p drain with a longer timeout before a stop; if that does not "
+            "end, doctor names the cause, such as a wrong clock">>
     }).
 
 has_entries(Name) ->

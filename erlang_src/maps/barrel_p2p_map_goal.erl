@@ -54,12 +54,11 @@ pursue(Map, Ticket, Goal, Timeout) ->
 
 %% @doc Waits until a goal is reached, until `Deadline' in monotonic milliseconds, or until nothing has arrived for a minute.
 -spec await(Map :: non_neg_integer(), ticket(), barrel_p2p_nif:map_goal(), Deadline :: integer() | infinity) ->
-    reached | no_replica | bad_goal | timeout.
+    reached | no_replica | refused | bad_goal | timeout.
 await(Map, Ticket, Goal, Deadline) ->
     Pursue = fun() -> pursue(Map, Ticket, Goal, barrel_p2p_time:time_left(Deadline)) end,
     case poll(Pursue, #{no_replica => ?NO_REPLICA_MS, waiting => ?STALLED_MS}, Deadline) of
         waiting -> timeout;
-        refused -> timeout;
         Progress -> Progress
     end.
 

@@ -36,7 +36,9 @@ new() ->
 
 %% @doc Waits until the maps that are open on both nodes show everything in a mark of `Node'. What is missing is fetched
 %% at once. `unreachable': `Node' has left or died, and the other replicas did not supply the rest within a second.
--spec await(node(), Mark :: mark() | term(), timeout()) -> ok | {error, timeout | unreachable | bad_mark}.
+%% `clock_ahead': the rest is in logs that are blocked by entries far in the future.
+-spec await(node(), Mark :: mark() | term(), timeout()) ->
+    ok | {error, timeout | unreachable | clock_ahead | bad_mark}.
 await(Node, Mark, infinity) ->
     await_maps(Node, Mark, barrel_p2p_map_goal:new_ticket(), infinity, ok);
 await(Node, Mark, Timeout) ->
@@ -47,7 +49,7 @@ await(Node, Mark, Timeout) ->
 catch_up(Name, Timeout) ->
     Map = barrel_p2p_map_sup:id(Name),
     case barrel_p2p_map_goal:await(Map, barrel_p2p_map_goal:new_ticket(), catch_up, erlang:monotonic_time(millisecond) + Timeout) of
-        timeout -> {error, timeout};
+        Open when Open =:= timeout; Open =:= refused -> {error, timeout};
         _ -> ok
     end.
 
@@ -72,6 +74,8 @@ await_maps(Node, [{Map, Ranges} | Rest], Ticket, Deadline, Result) when is_integ
                 true -> await_maps(Node, Rest, Ticket, Deadline, Result);
                 false -> await_maps(Node, Rest, Ticket, Deadline, {error, unreachable})
             end;
+        refused ->
+            await_maps(Node, Rest, Ticket, Deadline, {error, clock_ahead});
         bad_goal ->
             {error, bad_mark};
         timeout ->

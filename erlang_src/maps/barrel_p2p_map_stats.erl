@@ -24,6 +24,10 @@
     forgotten := non_neg_integer(),
     %% entries that wait for the clock of this node
     parked := non_neg_integer(),
+    %% the writers of those that wait for more than a minute, with the time left; a name may be empty
+    far_ahead := [{Node :: binary(), Ms :: pos_integer()}],
+    %% how far the stamps of this node are ahead of a wall clock that has gone back, or 0
+    clock_lead_ms := non_neg_integer(),
     full_comparisons := non_neg_integer(),
     divergent := [{Node :: binary(), Ms :: non_neg_integer()}]
 }.

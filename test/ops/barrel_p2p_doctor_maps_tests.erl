@@ -31,6 +31,14 @@ replicas_that_stay_different_are_named_test() ->
         barrel_p2p_doctor_maps:findings(#{m => stats(#{divergent => Divergent})}),
     ?assertMatch({match, _}, re:run(What, "the map m has differed from its replica on b[^\e]+@host, c@host for 95 s")).
 
+a_clock_that_was_ahead_is_named_on_its_node_and_on_the_others_test() ->
+    ?assertEqual([], findings(#{clock_lead_ms => 0, far_ahead => []})),
+    ?assertEqual([{map_clock_ahead, warning}], findings(#{clock_lead_ms => 3600000})),
+    Writers = [{<<"c\e@host">>, 3600000}, {<<>>, 70000}],
+    [#{id := map_future_entries, what := What}] =
+        barrel_p2p_doctor_maps:findings(#{m => stats(#{far_ahead => Writers})}),
+    ?assertMatch({match, _}, re:run(What, "3600 s, .* a former member, c[^\e]+@host was ahead")).
+
 older_members_are_named_before_a_map_reaches_their_limits_test() ->
     Older = [{<<"one@host">>, 1}, {<<"two@host">>, 2}],
     Named = fun(Maps, Counts) ->

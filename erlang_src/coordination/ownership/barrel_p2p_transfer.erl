@@ -107,9 +107,12 @@ await_maps(Node, Mark) ->
             barrel_p2p_log:report(warning, "children start without the last map writes of their predecessors", #{
                 peer => Node,
                 reason => Reason,
-                remedy => <<"let a drain of that node return before the node is killed">>
+                remedy => remedy(Reason)
             })
     end.
+
+remedy(clock_ahead) -> <<"a clock is or was wrong; barrel_p2p doctor names it">>;
+remedy(_Reason) -> <<"let a drain of that node return before the node is killed">>.
 
 %%%===================================================================
 %%% On the predecessor

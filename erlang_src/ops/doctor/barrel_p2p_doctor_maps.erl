@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about replicated maps that are at or near their limits, or whose replicas stay different.
+%%% @doc Findings about replicated maps that are at or near their limits, whose replicas stay
+%%% different, or whose entries have a time in the future.
 -module(barrel_p2p_doctor_maps).
 
 -behaviour(barrel_p2p_finding).
@@ -24,7 +25,43 @@ facts() ->
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(Stats) ->
-    lists:append([values(Name, Map) ++ removals(Name, Map) ++ divergence(Name, Map) || {Name, Map} <- lists:sort(maps:to_list(Stats))]).
+    Maps = lists:sort(maps:to_list(Stats)),
+    Checks = [fun values/2, fun removals/2, fun divergence/2, fun future_entries/2],
+    own_clock(Maps) ++ lists:append([Check(Name, Map) || {Name, Map} <- Maps, Check <- Checks]).
+
+%% All maps have the same clock.
+own_clock([{_Name, #{clock_lead_ms := Ms}} | _]) when Ms > 0 ->
+    What = io_lib:format(
+        "the clock of this node has gone back, and its maps are ~b s ahead of it. If the clock was "
+        "ahead, other nodes do not see the keys that this node wrote meanwhile for that long",
+        [Ms div 1000]
+    ),
+    Remedy =
+        "correct the clock if it is wrong now. Otherwise wait; or, if other nodes report "
+        "map_incomplete and keep all its maps, stop this node, move its stores.redb away and start "
+        "it, which drops the writes that they lack",
+    [barrel_p2p_finding:new(map_clock_ahead, warning, What, Remedy, #{ahead_ms => Ms})];
+own_clock(_Maps) ->
+    [].
+
+future_entries(Name, #{far_ahead := [_ | _] = Writers}) ->
+    {Names, Times} = lists:unzip(Writers),
+    Nodes = lists:usort(Names),
+    What = io_lib:format(
+        "entries of the map ~tw take effect only in up to ~b s, because the clock of ~ts was ahead "
+        "of this node's when it wrote them",
+        [Name, lists:max(Times) div 1000, lists:join(", ", lists:map(fun describe_writer/1, Nodes))]
+    ),
+    Remedy =
+        "run NTP on both machines, and doctor on the writer. When their time has come, write those "
+        "keys again that you have changed since",
+    Details = #{map => Name, nodes => lists:delete(<<>>, Nodes)},
+    [barrel_p2p_finding:new(map_future_entries, warning, What, Remedy, Details)];
+future_entries(_Name, _Stats) ->
+    [].
+
+describe_writer(<<>>) -> "a former member";
+describe_writer(Node) -> barrel_p2p_text:line(Node).
 
 divergence(_Name, #{divergent := []}) ->
     [];

@@ -37,7 +37,7 @@ impl LimitWatch {
         let mut notifications = Vec::new();
         for (map, shed) in maps.collect::<Vec<_>>() {
             let last = self.0.entry(map).or_default();
-            let mut limits = Vec::from_iter(node.map_limit(map).map(MapLimit::Refused));
+            let mut limits = Vec::from_iter(node.map_limit(now, map).map(MapLimit::Refused));
             if !node.announce_map(now, map) {
                 limits.push(MapLimit::Registry);
             }

@@ -17,7 +17,7 @@ mod stat_atoms {
     rustler::atoms! {
         map_stats, values, max_values, value_bytes, max_value_bytes,
         removals, max_removals, removal_bytes, max_removal_bytes, forgotten,
-        parked, full_comparisons, divergent,
+        parked, full_comparisons, divergent, clock_lead_ms, far_ahead,
     }
 }
 
@@ -326,20 +326,31 @@ fn decode_goal<'a>(env: Env<'a>, goal: Term<'a>) -> Option<Goal> {
 fn map_stats<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<'a> {
     let (caller, handle) = (env.pid(), node.clone());
     with_gossip(env, &node, |running| {
-        running.gossip.call(move |node, _| {
+        running.gossip.call(move |node, now| {
+            let lead_ms = node.clock().lead_ms(now.wall_ms).unwrap_or(0);
             let maps: Vec<_> = node
                 .maps()
-                .map(|(topic, map)| (topic.0, stats_of(map), divergent_replicas(node, topic)))
+                .map(|(topic, map)| {
+                    let ahead = writers_far_ahead(node, map, now.wall_ms);
+                    (
+                        topic.0,
+                        stats_of(map),
+                        divergent_replicas(node, topic),
+                        ahead,
+                    )
+                })
                 .collect();
             signal::send(
                 &caller,
                 handle,
                 build(|env| {
-                    let maps = maps.iter().map(|(map, stats, divergent)| {
+                    let maps = maps.iter().map(|(map, stats, divergent, ahead)| {
                         let mut stats = stats
                             .map(|(name, value)| (name, value.encode(env)))
                             .to_vec();
                         stats.push((stat_atoms::divergent(), divergent.encode(env)));
+                        stats.push((stat_atoms::far_ahead(), ahead.encode(env)));
+                        stats.push((stat_atoms::clock_lead_ms(), lead_ms.encode(env)));
                         (*map, signal::map(env, &stats))
                     });
                     let maps: Vec<_> = maps.collect();
@@ -357,6 +368,15 @@ fn divergent_replicas(node: &Node, map: Topic) -> Vec<(String, u64)> {
     let replicas = node.divergent_replicas(map);
     replicas
         .filter_map(|(peer, time)| Some((node.name(peer)?.to_string(), time.as_millis() as u64)))
+        .collect()
+}
+
+/// The writers of [`LwwMap::far_ahead`], each with the milliseconds until its entries are due. The
+/// name of a writer that is no longer known is empty.
+fn writers_far_ahead(node: &Node, map: &LwwMap, wall_ms: u64) -> Vec<(String, u64)> {
+    let name = |writer| node.name(writer).map(|name| name.to_string());
+    let logs = map.far_ahead(wall_ms).into_iter();
+    logs.map(|(log, (_, ms))| (name(log.origin).unwrap_or_default(), ms))
         .collect()
 }
 

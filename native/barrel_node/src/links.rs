@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use barrel_base::{Rate, RateLimiter};
+use barrel_ormap::Hlc;
 use bytes::Bytes;
 
 use crate::queue::{Class, Full, SendQueue};
@@ -97,6 +98,8 @@ pub(crate) struct LinkState {
     pub(crate) clock_reported: bool,
     /// The peer has reported this node's clock as wrong.
     pub(crate) clock_report_received: bool,
+    /// The latest stamp of the peer's clock, as of its last sync of a map that differed.
+    pub(crate) latest: Option<Hlc>,
     /// Limits the peer's claims above its share.
     pub(crate) claims: RateLimiter,
     /// Limits the peer's unanswerable grafts.
@@ -213,6 +216,7 @@ impl Links {
                 violations: Violations::default(),
                 clock_reported: false,
                 clock_report_received: false,
+                latest: None,
                 claims: RateLimiter::default(),
                 grafts: RateLimiter::default(),
                 introduced: RateLimiter::default(),

@@ -40,6 +40,7 @@ mod divergence;
 mod goal;
 mod handler;
 mod keepers;
+pub(crate) mod limit;
 mod oversized;
 mod periodic;
 mod rounds;

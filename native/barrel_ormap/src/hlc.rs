@@ -13,6 +13,10 @@
 //! Stamps must not go back when the wall clock does. A running clock remembers its latest stamp.
 //! After a restart it starts at a *floor* that was persisted ahead of the stamps; see
 //! [`Clock::poll_floor`] and [`start_delay`].
+//!
+//! There is one exception. After a wall clock was ahead and has been corrected, peers would defer
+//! every further write of its node. So the writes of maps then return to the wall clock; see
+//! [`Clock::now_after`].
 
 use std::fmt;
 use std::time::Duration;
@@ -129,6 +133,10 @@ pub struct Clock {
     /// The floor has risen since the last `poll_floor`.
     floor_rose: bool,
     rejected: u64,
+    /// A peer has reported that the stamps of this clock are ahead.
+    is_reported: bool,
+    /// The latest stamp that was accepted, or issued below `last`. No jump of the wall clock raises it.
+    shared: Hlc,
 }
 
 impl Clock {
@@ -142,6 +150,8 @@ impl Clock {
             floor_ms,
             floor_rose: false,
             rejected: 0,
+            is_reported: false,
+            shared: Hlc::ZERO,
         }
     }
 
@@ -167,15 +177,51 @@ impl Clock {
             let ahead_ms = stamp.wall_time().saturating_sub(wall_ms);
             return Err(Drift { stamp, ahead_ms });
         }
+        self.shared = self.shared.max(stamp);
         Ok(self.advance(next))
+    }
+
+    /// Makes later stamps exceed the latest stamp of a peer, unless that is too far ahead.
+    pub fn follow(&mut self, wall_ms: u64, stamp: Hlc) {
+        if stamp > self.last {
+            // The writes of that peer cause the report.
+            let _ = self.receive(wall_ms, stamp);
+        } else {
+            self.shared = self.shared.max(stamp);
+        }
+    }
+
+    /// Records that a peer finds the stamps of this clock too far ahead.
+    pub fn handle_report(&mut self) {
+        self.is_reported = true;
+    }
+
+    /// How far the latest stamp is ahead of the wall clock, if neither a peer nor a restart can have
+    /// caused that. The wall clock has then gone back.
+    pub fn lead_ms(&self, wall_ms: u64) -> Option<u64> {
+        let lead_ms = self.last.wall_time().saturating_sub(wall_ms);
+        (lead_ms > self.max_drift_ms + AHEAD_MS).then_some(lead_ms)
     }
 
     /// Returns a stamp for a local write that replaces the value with `stamp`.
     ///
     /// There is no drift check, because a write with a lower stamp would be lost. Use it only for
     /// the stamp of a visible value, which passed the check when it was applied.
+    ///
+    /// The result always exceeds `stamp` and all accepted stamps. It may be below this node's own
+    /// earlier stamps if the wall clock has gone back, and a [report](Clock::handle_report) shows
+    /// that those were the wrong ones.
     #[must_use]
     pub fn now_after(&mut self, wall_ms: u64, stamp: Hlc) -> Hlc {
+        if self.is_reported && self.lead_ms(wall_ms).is_some() {
+            let next = Hlc::new(wall_ms, 0)
+                .max(self.shared.next())
+                .max(stamp.next());
+            if next.wall_time() <= wall_ms.saturating_add(self.max_drift_ms) {
+                self.shared = next;
+                return next;
+            }
+        }
         self.advance(Hlc::new(wall_ms, 0).max(self.last.next()).max(stamp.next()))
     }
 
@@ -256,6 +302,28 @@ mod tests {
         assert_eq!(Hlc::from_bytes(stamp.to_bytes()), stamp);
         assert!(Hlc::new(START, u16::MAX) < Hlc::new(START + 1, 0));
         assert_eq!(Hlc::new(u64::MAX, 1).wall_time(), LAST_MS);
+    }
+
+    #[test]
+    fn writes_return_to_a_corrected_wall_clock_only_after_a_report() {
+        let mut clock = Clock::default();
+        let future = clock.now(START + HOUR);
+        assert!(clock.now_after(START, Hlc::ZERO) > future);
+        clock.handle_report();
+        assert_eq!(clock.now_after(START, Hlc::ZERO), Hlc::new(START, 0));
+        assert!(clock.now_after(START, future) > future);
+        assert_eq!(clock.now_after(START, Hlc::ZERO), Hlc::new(START, 1));
+        clock.follow(START, Hlc::new(START + 400, 0));
+        assert_eq!(clock.now_after(START, Hlc::ZERO), Hlc::new(START + 400, 1));
+        clock.check();
+    }
+
+    #[test]
+    fn writes_do_not_follow_a_wall_clock_that_falls_behind_the_peers() {
+        let mut clock = Clock::default();
+        clock.handle_report();
+        let latest = clock.receive(START, Hlc::new(START, 0)).unwrap();
+        assert!(clock.now_after(START - HOUR, Hlc::ZERO) > latest);
     }
 
     #[test]

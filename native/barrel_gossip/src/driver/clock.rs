@@ -1,7 +1,7 @@
 //! The time that the gossip node is given.
 //!
-//! The stamps of maps never go back, so a wall clock that was ahead for a moment delays the node's
-//! writes for as long as it was wrong. A jump beyond the end of the own token shuts the node out until
+//! The stamps of a key never go back, so a wall clock that was ahead for a moment delays the keys that
+//! the node wrote meanwhile. A jump beyond the end of the own token shuts the node out until
 //! an operator corrects the clock or renews the token. It is followed only in the second case.
 
 use std::cell::Cell;

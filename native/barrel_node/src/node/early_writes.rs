@@ -47,10 +47,10 @@ impl Node {
         }
     }
 
-    pub(super) fn on_latest_stamp(&mut self, now: Now, stamp: Hlc) {
-        if stamp > self.clock.latest() {
-            // A clock that is too far ahead is not followed. Its writes cause the report.
-            let _ = self.clock.receive(now.wall_ms, stamp);
+    pub(super) fn on_latest_stamp(&mut self, now: Now, peer: NodeId, stamp: Hlc) {
+        self.clock.follow(now.wall_ms, stamp);
+        if let Some(up) = self.links.up_mut(peer) {
+            up.latest = Some(stamp);
         }
     }
 }

@@ -68,7 +68,7 @@ impl Node {
                 });
             }
             Frame::Copies(msg) => self.on_copies_message(now, peer, msg),
-            Frame::Latest(stamp) => self.on_latest_stamp(now, stamp),
+            Frame::Latest(stamp) => self.on_latest_stamp(now, peer, stamp),
             Frame::Clock { ahead_ms } => self.on_wrong_clock(peer, ahead_ms),
             Frame::Ends(theirs, ours) => {
                 if let Some(up) = self.links.up_mut(peer) {
@@ -134,6 +134,7 @@ impl Node {
 
     /// Reports at most once per link, because the peer's clock may be the wrong one.
     fn on_wrong_clock(&mut self, peer: NodeId, ahead_ms: u64) {
+        self.clock.handle_report();
         let was_received = self
             .links
             .up_mut(peer)

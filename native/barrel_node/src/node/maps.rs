@@ -18,6 +18,7 @@ use super::pump::MAX_JUMP;
 use crate::event::{Event, Output, Table, Write};
 use crate::registry_keys::replica_key;
 use crate::stores::WriteError;
+use crate::sync::limit::find_limit;
 use crate::topic::Topic;
 use crate::{NodeId, Now, wire};
 
@@ -280,8 +281,8 @@ impl Node {
 
     /// The limit because of which this node lacks operations of a map, if there is one.
     #[must_use]
-    pub fn map_limit(&self, map: Topic) -> Option<map::Limit> {
-        self.map(map)?.limit()
+    pub fn map_limit(&self, now: Now, map: Topic) -> Option<map::Limit> {
+        find_limit(now, self.map(map)?, &self.clock, &self.links)
     }
 
     /// All open maps.

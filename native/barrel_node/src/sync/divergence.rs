@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use barrel_ormap::map::Difference;
 
+use super::limit::find_limit;
 use super::{Context, Syncs};
 use crate::NodeId;
 use crate::stores::Replicas;
@@ -184,13 +185,14 @@ impl Syncs {
         let found = store.differences(remote);
         let is_behind = |one: &Difference| matches!(one, Difference::Behind(..));
         let is_behind = remote.is_cut() || found.iter().any(is_behind);
+        let limit = find_limit(cx.now, store, cx.clock, cx.links);
         // A reset of many logs takes many rounds, during which the same operations are refused.
-        let advances = self.rounds.has_new_data(peer, map) && store.limit().is_none();
+        let advances = self.rounds.has_new_data(peer, map) && limit.is_none();
         let is_stuck = !advances && self.divergences.is_stuck(cx.now.mono, (map, peer), &found);
         if !is_behind {
             self.partners.on_fetched(map, peer);
         } else if is_stuck {
-            self.partners.on_stuck(map, peer, store.limit());
+            self.partners.on_stuck(map, peer, limit);
         }
         if found.is_empty() && is_behind {
             // The next round compares the remaining logs.

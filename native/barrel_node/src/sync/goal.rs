@@ -13,6 +13,7 @@ use barrel_members::Members;
 use barrel_ormap::map::{Comparison, Limit, LogName, Mark};
 use barrel_ormap::{LwwMap, Summary};
 
+use super::limit::find_limit;
 use super::{Context, SyncOutput, Syncs};
 use crate::NodeId;
 use crate::topic::Topic;
@@ -198,6 +199,11 @@ fn flush_id(map: Topic, ticket: u64) -> u64 {
     map.0.wrapping_add(ticket) | 1 << 63
 }
 
+fn lacks_only_blocked_logs(cx: &Context, store: &LwwMap, mark: &Mark) -> bool {
+    let blocked = store.blocked_logs(cx.now.wall_ms);
+    !blocked.is_empty() && store.covers_mark_except(mark, &blocked)
+}
+
 impl Context<'_> {
     /// An incarnation is the time of a start. New nodes are equal to each other without any entry.
     pub(super) fn oldest_replicas(&self, map: Topic) -> Vec<NodeId> {
@@ -223,6 +229,9 @@ impl Syncs {
         match (cx.stores.maps.get(&map), goal) {
             (None, _) => Progress::Reached,
             (Some(store), Goal::Fetch(_, mark)) if store.covers_mark(mark) => Progress::Reached,
+            (Some(store), Goal::Fetch(_, mark)) if lacks_only_blocked_logs(cx, store, mark) => {
+                Progress::Refused(Limit::ClockAhead)
+            }
             (_, Goal::Fetch(name, _)) => self.fetch_from(cx, map, ticket, name),
             (_, Goal::CatchUp) => self.catch_up_with(cx, map, ticket, cx.oldest_replicas(map)),
             (_, Goal::FirstSync) => self.pursue_first_sync(cx, map, ticket),
@@ -268,14 +277,13 @@ impl Syncs {
             return Progress::Refused(Limit::Full);
         }
         peers.retain(|peer| !self.has_caught_up(cx, map, *peer, ticket));
+        let store = cx.map(map);
+        let limit = store.and_then(|store| find_limit(cx.now, store, cx.clock, cx.links));
         if peers.is_empty() {
             // The replica whose operations were refused may be unreachable only for a moment.
-            return cx
-                .map(map)
-                .and_then(LwwMap::limit)
-                .map_or(Progress::Reached, Progress::Refused);
+            return limit.map_or(Progress::Reached, Progress::Refused);
         }
-        if let Some(limit) = cx.map(map).and_then(LwwMap::limit)
+        if let Some(limit) = limit
             && peers
                 .iter()
                 .any(|peer| self.partner_state(cx, map, *peer).is_refused)

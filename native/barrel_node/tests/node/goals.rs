@@ -326,3 +326,66 @@ fn a_replica_that_never_had_its_file_takes_a_copy_in_memory() {
         replicas.act(0, |node, now| node.pursue_goal(now, topic(), 1, &goal)) == Progress::Reached
     }));
 }
+
+/// Writes keys while the wall clock of the node is an hour ahead.
+fn put_ahead(replicas: &mut Replicas, node: usize, keys: std::ops::Range<u8>) {
+    replicas.act(node, |node, mut now| {
+        now.wall_ms += 3_600_000;
+        for key in keys {
+            assert_eq!(node.map_put(now, topic(), &[key], b"future"), Ok(()));
+        }
+    });
+    replicas.pass(Duration::from_secs(5));
+}
+
+#[test]
+fn a_clock_that_was_far_ahead_holds_up_neither_later_writes_nor_a_mark() {
+    for (count, expected) in [
+        (10, Progress::Reached),
+        (100, Progress::Refused(Limit::ClockAhead)),
+    ] {
+        let mut replicas = slow_cluster(3, MapConfig::default());
+        put_ahead(&mut replicas, 2, 0..count);
+        replicas.put(2, "later", "v");
+        replicas.pass(Duration::from_secs(5));
+        assert_eq!(replicas.contents(0), [("later".into(), "v".into())].into());
+        let goal = Goal::Fetch(name(2).into(), replicas.map(2).mark());
+        assert_eq!(pursue(&mut replicas, 0, &goal, |_| ()), expected);
+        replicas.stop(2);
+        replicas.pass(Duration::from_secs(1));
+        let limit = replicas.act(0, |node, now| node.map_limit(now, topic()));
+        assert_eq!(limit, None);
+    }
+}
+
+#[test]
+fn a_first_sync_ends_although_the_replicas_have_parked_different_entries() {
+    let mut replicas = slow_cluster(3, MapConfig::default());
+    replicas.put(0, "earlier", "v");
+    replicas.stop(1);
+    put_ahead(&mut replicas, 2, 0..100);
+    put_ahead(&mut replicas, 2, 0..30);
+    replicas.stop(0);
+    replicas.start(1);
+    let refused = Progress::Refused(Limit::ClockAhead);
+    replicas.pass(Duration::from_secs(20));
+    assert_eq!(pursue(&mut replicas, 1, &Goal::FirstSync, |_| ()), refused);
+    replicas.net.kill(crate::net::replicas::id(2));
+    replicas.start(0);
+    restart_without_disk(&mut replicas, &[2]);
+    assert_eq!(
+        pursue(&mut replicas, 2, &Goal::FirstSync, |_| ()),
+        Progress::Reached
+    );
+    assert_eq!(
+        replicas.contents(2),
+        [("earlier".into(), "v".into())].into()
+    );
+    assert_eq!(replicas.map(2).limit(), Some(Limit::ClockAhead));
+    for node in 0..3 {
+        assert_eq!(
+            replicas.act(node, |node, now| node.map_limit(now, topic())),
+            None
+        );
+    }
+}

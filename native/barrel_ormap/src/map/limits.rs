@@ -2,8 +2,10 @@
 
 //! Enforces the limits on entries and logs, and reports which one has refused a peer's operations.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use crate::hlc::DRIFT_CAP_MS;
 
 use super::entry::LogName;
 use super::{ApplyError, LwwMap};
@@ -45,6 +47,29 @@ impl LwwMap {
         (is_missing && self.now.mono < refusal.at + REFUSAL_LIFETIME).then_some(refusal.limit)
     }
 
+    /// Returns the logs with entries that stay parked for more than a minute. Each has their number,
+    /// and the milliseconds until the last of them is due.
+    pub fn far_ahead(&self, wall_ms: u64) -> BTreeMap<LogName, (usize, u64)> {
+        let mut logs = BTreeMap::new();
+        for entry in self.index.parked() {
+            let ahead_ms = entry.hlc.wall_time().saturating_sub(wall_ms);
+            if ahead_ms > DRIFT_CAP_MS {
+                let (count, last_ms) = logs.entry(*entry.log).or_default();
+                *count += 1;
+                *last_ms = ahead_ms;
+            }
+        }
+        logs
+    }
+
+    /// Returns the logs of [`LwwMap::far_ahead`] that can park no more. No sync completes them soon.
+    pub fn blocked_logs(&self, wall_ms: u64) -> BTreeSet<LogName> {
+        let is_full = self.index.parked().len() >= self.config.max_parked;
+        let mut logs = self.far_ahead(wall_ms);
+        logs.retain(|_, (count, _)| is_full || *count >= self.config.max_parked_per_log);
+        logs.into_keys().collect()
+    }
+
     pub(super) fn note_refusal(&mut self, log: LogName, range: (u64, u64), error: ApplyError) {
         let limit = match error {
             ApplyError::Full => Limit::Full,
@@ -53,6 +78,10 @@ impl LwwMap {
             ApplyError::ResetTooSlow => Limit::SlowReset,
             _ => return,
         };
+        // A caller may disregard this limit, so it must not hide another.
+        if limit == Limit::ClockAhead && self.limit().is_some_and(|known| known != limit) {
+            return;
+        }
         let at = self.now.mono;
         self.refusal = Some(Refusal {
             limit,

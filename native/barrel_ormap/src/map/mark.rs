@@ -84,12 +84,17 @@ impl LwwMap {
 
     /// Whether each operation of the mark is certainly applied here, or its log is closed.
     pub fn covers_mark(&self, mark: &Mark) -> bool {
+        self.covers_mark_except(mark, &BTreeSet::new())
+    }
+
+    /// Like [`LwwMap::covers_mark`], without the ranges of some logs.
+    pub fn covers_mark_except(&self, mark: &Mark, skipped: &BTreeSet<LogName>) -> bool {
         let (ranges, hash) = match mark.0.split_last() {
             Some(((log, ..), ranges)) if log.inc == UNLISTED => (ranges, Some(log.origin)),
             _ => (&mark.0[..], None),
         };
         let is_covered = |(log, from, to): &(LogName, u64, u64)| {
-            self.covers_all(log.origin, log.inc, *from, *to)
+            skipped.contains(log) || self.covers_all(log.origin, log.inc, *from, *to)
         };
         let listed = ranges.iter().map(|(log, ..)| *log);
         ranges.iter().all(is_covered)
