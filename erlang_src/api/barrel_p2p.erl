@@ -245,6 +245,7 @@
     | {no_majority, {Subject :: atom(), Names :: [binary()]}}
     | syncing | {syncing, [barrel_p2p_map:name()]}
     | no_leases
+    | disk
     | {no_channel, [node()]}
     | {failing, Rings :: [term()]}
     | draining.
@@ -261,6 +262,7 @@
 %% <li>`no_majority': with `{min_members, majority}', the node waits for these nodes. The subject is
 %% `voters', `contacts', `unresolved', `refusing', `remembered_by', `unused_data' or `fetching'.</li>
 %% <li>`syncing': the node fetches the members and services, or the entries of the listed maps.</li>
+%% <li>`disk': this node cannot save, or could not a moment ago, and other nodes take its work.</li>
 %% <li>`no_leases': the cluster has a candidate with a quorum, and this node cannot grant a lease
 %% yet.</li>
 %% <li>`no_channel': during a move to tokens, no channel has opened to these members, which have no

@@ -23,7 +23,7 @@ ready() ->
     Contacts = barrel_p2p_lifecycle_contacts:reasons(barrel_p2p_lifecycle:contacts()),
     Joining = Contacts ++ barrel_p2p_lifecycle:reasons() ++ majority(),
     Starting = first_readiness(boot(init:get_status()) ++ endpoint() ++ Joining),
-    case Starting ++ cookie() ++ children() ++ drain() of
+    case Starting ++ cookie() ++ children() ++ disk() ++ drain() of
         [] -> ok;
         Reasons -> {error, Reasons}
     end.
@@ -54,6 +54,7 @@ format_reason({no_majority, {Subject, _Names} = Wait}) ->
         {What, _None} when Subject =:= fetching -> unicode:characters_to_binary(What);
         {What, Remedy} -> unicode:characters_to_binary([What, "; ", Remedy])
     end;
+format_reason(disk) -> <<"the disk of the node has failed, and other nodes take its work">>;
 format_reason(no_leases) -> <<"the node cannot grant leases yet">>;
 format_reason({no_channel, Nodes}) ->
     Text = names("no channel has opened to the members without a token: ", Nodes),
@@ -158,6 +159,9 @@ members_without_channel() ->
         [] -> [];
         Nodes -> [{no_channel, Nodes}]
     end.
+
+disk() ->
+    [disk || barrel_p2p_disk_health:has_yielded()].
 
 %% A deploy must not replace the nodes on which they do start.
 children() ->

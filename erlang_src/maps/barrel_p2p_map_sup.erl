@@ -22,6 +22,7 @@
 -export([start_link/0, await_files/1, start_map/2, keep_map/2, stop_map/1, find/1, find_table/1, find_pid/1, pids/0, names/0]).
 -export([subscribers/1, add_subscriber/2, remove_subscriber/2, set_pid/3]).
 -export([set_file/2, find_unreadable/1, set_disk/1, disk/0, set_hidden/2, hidden/0, count_hidden/1]).
+-export([is_persistent/1]).
 -export([id/1, set_synced/2, find_synced/1, set_note/3, find_note/2, renew_replicas/0, find_replica/1]).
 -export([find_gossip_node/0, set_loaded/0, is_loaded/0, unnamed/0]).
 %% supervisor
@@ -277,11 +278,19 @@ find_replica(Name) ->
         error -> error
     end.
 
-%% @doc Records the state of the stores' file.
+%% @doc Whether a map is open with `persist'.
+-spec is_persistent(barrel_p2p_map:name()) -> boolean().
+is_persistent(Name) ->
+    case find(Name) of
+        {ok, #{options := #{persist := true}}} -> true;
+        _ -> false
+    end.
+
+%% @doc Records the state of the stores' file, and casts `disk_changed' to the listeners.
 -spec set_disk(disk()) -> ok.
 set_disk(Disk) ->
     true = ets:insert(?MAPS, {disk, Disk}),
-    ok.
+    barrel_p2p_listeners:cast(?MODULE, disk_changed).
 
 %% @doc Whether the stores' file is usable.
 -spec disk() -> disk().

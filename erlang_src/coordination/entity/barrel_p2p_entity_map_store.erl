@@ -111,5 +111,5 @@ remove(Map, Key, [Fence | Higher]) ->
     end.
 
 write_options(Map) ->
-    NeedsCopies = fun() -> barrel_p2p_map_goal:has_other_replica(barrel_p2p_map_sup:id(Map)) end,
+    NeedsCopies = fun() -> barrel_p2p_disk_health:can_copy(Map) end,
     #{copies => 2, timeout => ?WRITE_MS, needs_copies => NeedsCopies}.

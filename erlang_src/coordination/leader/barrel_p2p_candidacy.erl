@@ -236,7 +236,8 @@ since(Key) ->
 
 %% A candidate that cannot take office must rank last, or it would keep the others from it. One that rests must also rank
 %% below the draining ones, by keys that nodes of 0.1.0 know.
-rank(#state{args = Args, resting = undefined}) -> #{draining => is_unwilling(Args)};
+rank(#state{args = Args, resting = undefined}) ->
+    #{draining => is_unwilling(Args) orelse barrel_p2p_disk_health:is_yielding()};
 rank(#state{args = Args}) -> #{draining => true, priority => ?MIN_PRIORITY, failing => not is_unwilling(Args)}.
 
 is_unwilling(Args) ->

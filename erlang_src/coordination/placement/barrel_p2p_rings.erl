@@ -204,13 +204,15 @@ own_member(Key, #{} = Row, Others) ->
         true ->
             Since = maps:get(since, Row, barrel_p2p_election:since(os:system_time(microsecond), maps:values(Others))),
             _ = is_map_key(since, Row) orelse barrel_p2p_slots:replace({member, Key}, Row, Row#{since => Since}),
-            Status = hd([stopping || is_map_key(stopping, Row)] ++ [barrel_p2p_coordination:status()]),
-            (maps:with([size, declined], Row))#{status => Status, since => Since};
+            (maps:with([size, declined], Row))#{status => own_status(Row), since => Since};
         false ->
             undefined
     end;
 own_member(_Key, undefined, _Others) ->
     undefined.
+
+own_status(#{stopping := _}) -> stopping;
+own_status(#{}) -> barrel_p2p_disk_health:adjust_status(barrel_p2p_coordination:status()).
 
 publish(Key, undefined, _Own, #state{subscription = Subscription, own = Own} = State) ->
     _ = [barrel_p2p_entries:remove(Subscription, [Id]) || #{Key := {_, Id, _}} <- [Own]],

@@ -68,6 +68,7 @@ confirm(Partition) ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     _ = process_flag(trap_exit, true),
+    ok = barrel_p2p_listeners:add(barrel_p2p_map_sup, ?MODULE),
     Size = barrel_p2p_shard:size(),
     State = #state{
         entries = barrel_p2p_shard_entries:subscribe(),
@@ -97,7 +98,7 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(refresh, State) ->
+handle_cast(Event, State) when Event =:= refresh; Event =:= disk_changed ->
     {noreply, rebalance(State)};
 handle_cast({confirm, Pid, Partition}, #state{unconfirmed = Unconfirmed} = State) ->
     {noreply, publish_soon(State#state{unconfirmed = lists:delete({Pid, Partition}, Unconfirmed)})};
@@ -139,6 +140,7 @@ rebalance(#state{size = Size, entries = Entries, acquisition = Before} = State) 
     Remote = barrel_p2p_shard_entries:list(Entries),
     %% first, so that a caller that finds an owner also finds its version
     ok = barrel_p2p_roster:update(Remote),
+    ok = barrel_p2p_disk_health:update(Remote),
     {Own, {Established, Nodes}} = settle(own_entry(Remote, State), Remote),
     #state{ring = Ring} = Placed = set_nodes(Established, Nodes, State#state{own = Own}),
     Assigned = assigned(Ring, Before),
@@ -180,13 +182,14 @@ own_entry(Remote, #state{size = Size, is_placed = IsPlaced, subscribers = Subscr
     CanWork = barrel_p2p_lifecycle:can_work(),
     IsNeeded = CanWork orelse [Node || {Node, #{status := active} = Entry} <- Remote, maps:get(working, Entry, true) =:= true] =:= [],
     Status =
-        case barrel_p2p_coordination:status() of
+        case barrel_p2p_disk_health:adjust_status(barrel_p2p_coordination:status()) of
             Acting when Acting =:= active orelse Acting =:= draining, not (IsPlaced andalso IsNeeded) -> joining;
             Other -> Other
         end,
     Stops = [min(Ms, ?MAX_STOP_MS) || {_, {children, Ms}} <- barrel_p2p_subscribers:to_list(Subscribers)],
     Entry = #{ring_size => Size, status => Status, working => CanWork, children => Stops =/= [], stop_ms => lists:max([0 | Stops])},
-    maps:merge(Entry, barrel_p2p_roster:own_facts()).
+    Facts = maps:merge(barrel_p2p_roster:own_facts(), barrel_p2p_disk_health:own_facts()),
+    maps:merge(Entry, Facts).
 
 %% Adds the age to the own entry. A node whose size is not the established one owns nothing.
 settle(#{ring_size := Size, status := Status} = Own, Remote) ->
@@ -240,11 +243,14 @@ notify(Change, #state{subscribers = Subscribers} = State) ->
     State.
 
 restart_timer(#state{timer = Timer, acquisition = Acquisition} = State) ->
-    _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
-    case barrel_p2p_acquisition:deadline(Acquisition) of
+    ok = cancel_timer(Timer),
+    case min(barrel_p2p_acquisition:deadline(Acquisition), barrel_p2p_disk_health:deadline()) of
         infinity -> State#state{timer = undefined};
         Deadline -> State#state{timer = erlang:start_timer(Deadline, self(), rebalance, [{abs, true}])}
     end.
+
+cancel_timer(undefined) -> ok;
+cancel_timer(Timer) -> erlang:cancel_timer(Timer, [{info, false}]).
 
 publish(#state{entries = Entries, own = Own, acquisition = Acquisition, unconfirmed = Unconfirmed} = State) ->
     Held = lists:usort(barrel_p2p_acquisition:held(Acquisition) ++ [Partition || {_, Partition} <- Unconfirmed]),

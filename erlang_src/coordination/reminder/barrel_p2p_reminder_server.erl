@@ -152,6 +152,7 @@ call(Request) ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     _ = process_flag(trap_exit, true),
+    ok = barrel_p2p_listeners:add(barrel_p2p_map_sup, ?MODULE),
     %% a sync can deliver a million events, and a long mailbox on the heap would slow every garbage collection
     _ = process_flag(message_queue_data, off_heap),
     ?COUNTS = ets:new(?COUNTS, [named_table, protected]),
@@ -225,6 +226,10 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(refresh, State) ->
     {noreply, wake(State)};
+%% The mark may not have fit on the disk.
+handle_cast(disk_changed, #state{map = {open, _}} = State) ->
+    ok = barrel_p2p_coordination_map:mark_used(barrel_p2p_reminder_store:map()),
+    {noreply, State};
 handle_cast({end_job, Worker, Job, Result}, #state{firing = Firing} = State) ->
     {noreply, set_firing(barrel_p2p_reminder_firing:end_job(Worker, Job, Result, Firing), State)};
 handle_cast(_Message, State) ->

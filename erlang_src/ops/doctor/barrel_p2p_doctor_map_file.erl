@@ -14,6 +14,7 @@
 -type facts() :: #{
     %% the file of the stores
     disk := barrel_p2p_map_sup:disk(),
+    is_yielding => boolean(),
     %% maps with `persist'
     persistent := [barrel_p2p_map:name()],
     %% those of the library, which a node also opens when only other nodes use them
@@ -25,9 +26,10 @@
 %% @doc Collects the state of the file and of the maps.
 -spec facts() -> facts().
 facts() ->
-    Persistent = [Name || Name <- names(), {ok, #{options := #{persist := true}}} <- [barrel_p2p_map_sup:find(Name)]],
+    Persistent = lists:filter(fun barrel_p2p_map_sup:is_persistent/1, names()),
     #{
         disk => barrel_p2p_map_sup:disk(),
+        is_yielding => barrel_p2p_disk_health:is_yielding(),
         persistent => Persistent,
         internal => [Name || Name <- Persistent, {ok, #{options := #{internal := true}}} <- [barrel_p2p_map_sup:find(Name)]],
         unread => [{Name, Cause} || Name <- Persistent, {ok, Cause} <- [barrel_p2p_map_sup:find_unreadable(Name)]]
@@ -35,6 +37,8 @@ facts() ->
 
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
+findings(#{is_yielding := true, disk := Disk} = Facts) ->
+    findings(Facts#{is_yielding := false}) ++ [yielding(Disk)];
 findings(#{disk := ok, unread := []}) ->
     [];
 findings(#{disk := ok, unread := [{_, Cause} | _] = Unread}) ->
@@ -71,6 +75,14 @@ findings(#{disk := {error, #{text := Text, file := File, remedy := Remedy}}, per
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+yielding(ok) ->
+    What = "the disk of this node works again, but other nodes still have its work",
+    Remedy = "wait: the work returns after 10 s, or up to 5 minutes if the disk has failed repeatedly",
+    barrel_p2p_finding:new(work_yielded, notice, What, Remedy, #{});
+yielding({error, #{remedy := Remedy}}) ->
+    What = "this node cannot save, so it keeps only the work that no node with a working disk runs",
+    barrel_p2p_finding:new(work_yielded, warning, What, [Remedy, "; the work then returns"], #{}).
 
 %% Returns [] if the application is not running.
 names() ->
