@@ -95,6 +95,8 @@ follow_readme(Config) ->
     [await_output(Config, Host, Members, "(?s)(my_app@web\\d +up.*){3}") || Host <- ?HOSTS],
     [await_output(Config, Host, "bin/barrel_p2p ready", "ready +true") || Host <- ?HOSTS],
     [run(Config, Host, "test -f ~/my_app.data/keys/node.key; test ! -e data") || Host <- ?HOSTS],
+    Setting = "bin/barrel_p2p rpc my_app --erlang application get_env '[barrel_p2p, min_members]'",
+    ?assertEqual("{ok,majority}\n", run(Config, web3, Setting)),
     Nodes.
 
 %% Every call must succeed. They continue with new keys until one is not on web3 itself.
@@ -150,7 +152,11 @@ follow_unit(Config, Command) ->
     AsService = [AsUser, [[Variable, " "] || Variable <- unit_values("Environment", Unit)]],
     Start = string:replace(unit_values("ExecStart", Unit), "foreground", Command),
     Port = start(Config, web3, [AsService, Start]),
-    await_output(Config, web3, [AsUser, Root, "/srv/my_app/bin/barrel_p2p ready"], "ready +true"),
+    Tool = [AsUser, Root, "/srv/my_app/bin/barrel_p2p "],
+    %% The directory is empty, and the contacts have stopped.
+    await_output(Config, web3, ["(", Tool, "ready) || true"], "half of its contacts.*force-start"),
+    run(Config, web3, [Tool, "force-start"]),
+    await_output(Config, web3, [Tool, "ready"], "ready +true"),
     PrintPid = ["LANG=C.UTF-8 TMPDIR=", Root, " ", Root, "/srv/my_app/bin/my_app pid"],
     {os_pid, MainPid} = erlang:port_info(Port, os_pid),
     ?assertEqual({MainPid, "\n"}, string:to_integer(run(Config, web3, [AsUser, PrintPid]))),

@@ -111,7 +111,7 @@ a_file_that_is_unsafe_to_edit_stays_and_its_lines_are_shown_test_() ->
 
 another_directory_of_templates_is_left_to_the_user_test() ->
     {failed, Report, Changed} = mix(#{"mix.exs" => "[rel_templates_path: path()]"}),
-    ?assertEqual(#{}, Changed),
+    ?assertEqual(["config/config.exs"], maps:keys(Changed)),
     assert_contains(Report, "-dist_listen false").
 
 a_file_that_cannot_be_read_is_reported_test() ->
@@ -174,7 +174,7 @@ each_profile_keeps_the_settings_of_its_own_configuration_test() ->
 a_vm_args_with_a_computed_path_is_not_created_test() ->
     Overlay = "{overlay, [{copy, \"{{site}}/vm.args\", \"releases/1/vm.args\"}]}",
     {failed, Report, Changed} = rebar("{relx, [" ?RELEASE ", " ++ Overlay ++ "]}.", #{}),
-    ?assertEqual(["rebar.config", "src/shop.app.src"], lists:sort(maps:keys(Changed))),
+    ?assertEqual(["config/sys.config", "rebar.config", "src/shop.app.src"], lists:sort(maps:keys(Changed))),
     assert_contains(Report, "TO DO {{site}}/vm.args").
 
 the_start_script_of_the_project_is_not_replaced_test_() ->
@@ -214,6 +214,91 @@ a_wrong_directory_or_a_broken_file_is_an_error_test_() ->
             {#{"rebar.config" => "{deps, [}."}, ".", "rebar.config: 1: syntax error"},
             {#{"mix.exs" => "apps_path: 1", "apps/a/mix.exs" => "build_path: 1"}, "apps/a", "umbrella"}
         ]
+    ].
+
+%%%===================================================================
+%%% min_members
+%%%===================================================================
+
+a_new_mix_project_gets_majority_before_its_own_configuration_test_() ->
+    File = "config/config.exs",
+    Line = "import Config\n\nconfig :barrel_p2p, min_members: :majority\n",
+    [
+        ?_assertEqual(Line, changed(File, mix(#{}))),
+        ?_assertEqual(
+            "# min_members\n" ++ Line ++ "import_config \"a.exs\"\n",
+            changed(File, mix(#{File => "# min_members\nimport Config\nimport_config \"a.exs\"\n"}))
+        )
+    ].
+
+a_new_rebar3_project_gets_majority_in_its_configuration_test_() ->
+    Setting = "{min_members, majority}",
+    Section = "{barrel_p2p, [" ++ Setting ++ "]}",
+    [
+        ?_assertEqual(lists:flatten(New), changed(File, rebar("", #{File => Old})))
+     || File <- ["config/sys.config", "config/sys.config.src"],
+        {Old, New} <- [
+            {"", ["[\n    ", Section, "\n].\n"]},
+            {"[ % none\n].", ["[", Section, " % none\n]."]},
+            {"[\n  {shop, [{a, ${A}}]}\n].", ["[\n  ", Section, ",\n  {shop, [{a, ${A}}]}\n]."]},
+            {"% [{barrel_p2p, []}]\n[\"a\"].", ["% [{barrel_p2p, []}]\n[", Section, ", \"a\"]."]},
+            {"[{a, []}, {barrel_p2p, []}].", ["[{a, []}, ", Section, "]."]},
+            {"[{barrel_p2p,\n [{a, 1}]}].", ["[{barrel_p2p,\n [", Setting, ", {a, 1}]}]."]}
+        ]
+    ].
+
+each_profile_gets_majority_test() ->
+    Config = "{relx, [" ?RELEASE "]}.\n{profiles, [{prod, [{relx, [{sys_config, \"./p.config\"}]}]}]}.",
+    Result = rebar(Config, #{"p.config" => "[].\n"}),
+    [
+        ?assertEqual([[{barrel_p2p, [{min_members, majority}]}]], terms(changed(File, Result)))
+     || File <- ["config/sys.config", "p.config"]
+    ].
+
+a_project_with_the_carrier_or_min_members_does_not_get_majority_test_() ->
+    [
+        ?_test(begin
+            {_, Report, _} = Install(#{File => Text}),
+            ?assertEqual(nomatch, string:find(Report, "min_members"))
+        end)
+     || Install <- [
+            fun(Files) -> mix(Files#{"mix.exs" => "{:libcluster, \"~> 3.0\"}"}) end,
+            fun(Files) -> rebar("", Files) end,
+            fun(Files) -> install(Files, ".") end
+        ],
+        {File, Text} <- [
+            {?VM_ARGS, ?PROFILE},
+            {"config/vm.args", "-args_file priv/barrel_p2p_drop_in.args\n"},
+            {"config/vm.args", "-barrel_p2p min_members 2\n"},
+            {"config/runtime.exs", "config :barrel_p2p, min_members: 2"},
+            {"config/sys.config", "[{barrel_p2p, [{min_members, 1}]}]."}
+        ]
+    ].
+
+majority_is_shown_where_it_cannot_be_written_test_() ->
+    Relx = fun(Option) -> #{"rebar.config" => "{relx, [" ?RELEASE ", " ++ Option ++ "]}."} end,
+    [
+        ?_test(begin
+            {failed, _, Report, Changed} = install_twice(Files, "."),
+            assert_contains(Report, "min_members[ ,:]+majority"),
+            ?assertEqual(nomatch, string:find(maps:values(Changed), "min_members"))
+        end)
+     || Files <- [
+            #{"gleam.toml" => ""},
+            #{"mix.exs" => "config_path: path()"},
+            Relx("{sys_config, false}"),
+            Relx("{sys_config, \"generated.config\"}"),
+            (Relx("{mode, prod}"))#{"config/sys.config.src" => "[{barrel_p2p, ${SETTINGS}}]."}
+        ]
+    ].
+
+a_library_that_joins_nodes_is_reported_at_the_first_run_test_() ->
+    [
+        ?_test(begin
+            {failed, ok, Report, _} = install_twice(#{"mix.exs" => Dependency}, "."),
+            assert_contains(Report, "TO DO mix.exs: .*min_members to a number")
+        end)
+     || Dependency <- ["{:libcluster, \"~> 3.0\"}", "{:dns_cluster, \"~> 0.2\"}"]
     ].
 
 %%%===================================================================
@@ -324,6 +409,10 @@ rebar(Config, Files) ->
 
 %% Returns the files that have changed. Asserts that a dry run and a second run change none.
 install(Files, Subdir) ->
+    {Status, Status, Report, Changed} = install_twice(Files, Subdir),
+    {Status, Report, Changed}.
+
+install_twice(Files, Subdir) ->
     Name = lists:concat([?MODULE, "_", os:getpid(), "_", erlang:unique_integer([positive])]),
     Root = filename:join(os:getenv("TMPDIR", "/tmp"), Name),
     Dir = filename:join(Root, Subdir),
@@ -333,9 +422,9 @@ install(Files, Subdir) ->
         ?assertEqual(Files, read_all(Root)),
         {Status, Report} = barrel_p2p_install:run(Dir, #{}),
         Installed = read_all(Root),
-        {Status, _} = barrel_p2p_install:run(Dir, #{}),
+        {Second, _} = barrel_p2p_install:run(Dir, #{}),
         ?assertEqual(Installed, read_all(Root)),
-        {Status, Report, maps:from_list(maps:to_list(Installed) -- maps:to_list(Files))}
+        {Status, Second, Report, maps:from_list(maps:to_list(Installed) -- maps:to_list(Files))}
     after
         ok = file:del_dir_r(Root)
     end.

@@ -109,6 +109,7 @@ runs_two_nodes() {
     until [ "$(call b erlang nodes)" = "['a@$address']" ]; do [ $SECONDS -lt $end ]; done
     prints "{ok,9100}" call a barrel_p2p_dist listen_port
     prints "{ok,60}" call a application get_env '[kernel, net_ticktime]'
+    prints "{ok,majority}" call a application get_env '[barrel_p2p, min_members]'
     prints 65536 call a erlang system_info '[process_limit]'
     prints "$(call a os getpid | tr -d '"')" env RELEASE_NODE="a@$address" release/bin/my_app pid
     for name in b a; do RELEASE_NODE=$name@$address release/bin/my_app stop; done

@@ -74,7 +74,8 @@ explain_other_project(Dir) ->
     Libs = filename:dirname(filename:dirname(filename:absname(barrel_p2p_native:priv_dir()))),
     Quoted = unicode:characters_to_binary(["'", string:replace(Libs, "'", "'\\''", all), "'"]),
     Start = "-eval '{ok,_}=application:ensure_all_started(barrel_p2p)'",
-    Flags = barrel_p2p_install_flags:node_flags(Dir, []) ++ ["-sname my_app -nocookie", Start],
+    Settings = barrel_p2p_install_flags:node_flags(Dir, []) ++ barrel_p2p_install_majority:flags(Dir),
+    Flags = Settings ++ ["-sname my_app -nocookie", Start],
     Lines = [
         ["export ERL_LIBS=", Quoted]
         | [["export ERL_AFLAGS=\"$ERL_AFLAGS ", Flag, "\""] || Flag <- Flags]

@@ -75,6 +75,7 @@ manual_steps(Dir, Obstacle) ->
         {manual, "rebar.config", [Obstacle, "; add these overlays to it"], Overlays},
         manual_application_step(),
         {manual, "vm.args", "remove every -proto_dist and -setcookie, and add these lines", [Cookie | Flags]}
+        | barrel_p2p_install_majority:steps(Dir, [{erlang, unknown}])
     ].
 
 manual_application_step() ->
@@ -88,6 +89,7 @@ steps(Dir, Config, Apps) ->
     [append_step("rebar.config", Additions)] ++
         application_steps(Sections, Apps) ++
         vm_args_steps(Dir, Sections) ++
+        majority_steps(Dir, Config, Sections) ++
         runner_steps(Dir, Config, Sections).
 
 append_step(File, Additions) ->
@@ -228,6 +230,27 @@ vm_args_step(Dir, Name, File, ConfigFiles) ->
     case File =:= ?DEFAULT_VM_ARGS orelse filelib:is_regular(filename:join(Dir, File)) of
         true -> {edit, File, Edit};
         false -> {manual, File, "there is no such file; add these lines to its source", Flags}
+    end.
+
+majority_steps(Dir, Config, Sections) ->
+    Files =
+        case lacks_cuttlefish_flags(Dir, Config) of
+            true -> [unknown];
+            false -> [find_sys_config(Dir, Section) || Section <- Sections, releases([Section]) =/= []]
+        end,
+    barrel_p2p_install_majority:steps(Dir, [{erlang, File} || File <- Files]).
+
+%% relx finds the default files without an option, and prefers the template.
+find_sys_config(Dir, #section{options = Options} = Section) ->
+    Candidates = sys_config_files(Section),
+    Existing = [File || File <- Candidates, filelib:is_regular(filename:join(Dir, File))],
+    IsDisabled = proplists:get_value(sys_config, Options) =:= false,
+    case {Candidates, lists:reverse(Existing)} of
+        {?DEFAULT_SYS_CONFIGS, _} when IsDisabled -> unknown;
+        {?DEFAULT_SYS_CONFIGS, []} -> "config/sys.config";
+        {_, []} -> unknown;
+        {_, ["./" ++ File | _]} -> File;
+        {_, [File | _]} -> File
     end.
 
 runner_steps(Dir, Config, Sections) ->
