@@ -152,6 +152,7 @@ every_command_has_text_and_json_output(Config) ->
         {["rpc", NameB, "erlang", "hd", "[[]]"], ?NO, "bad argument", "bad argument"},
         {["rpc", NameB, "timer", "sleep", "[60000]", "--timeout", "1"], ?NO, "no answer within", "no answer within"},
         {["doctor"], ?DONE, "nothing is wrong", "\\[\\]"},
+        {["force-start"], ?NO, "does not wait for a majority", "does not wait for a majority"},
         {["ready"], ?DONE, "ready +true", "{\"ready\":true}"},
         {["drain", "--timeout", "1"], ?NO, "stream +" ++ NameB ++ " .*files", "\"open\":\"stream\""},
         {["doctor"], ?DONE, "notice: this node is draining.*undrain", "\"id\":\"draining\""},

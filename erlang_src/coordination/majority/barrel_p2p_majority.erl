@@ -230,8 +230,12 @@ load_maps() ->
                 cause => Text,
                 remedy => <<"repair the file and restart the node, or start other nodes that have the data">>
             }),
-            {unreadable, barrel_p2p_majority_file:new_disk()}
+            {to_fault(barrel_p2p_map_sup:disk()), barrel_p2p_majority_file:new_disk()}
     end.
+
+%% A damaged file has been replaced by now.
+to_fault(ok) -> damaged;
+to_fault({error, _}) -> unreadable.
 
 fetch_maps({How, Sources} = Plan) ->
     Nodes = lists:map(fun erlang:binary_to_existing_atom/1, maps:keys(Sources)),

@@ -23,6 +23,7 @@
     %% of a waiting node, see barrel_p2p_majority_rule
     voters => non_neg_integer(),
     has_unused_data => boolean(),
+    founders => barrel_p2p_majority_memory:disks(),
     missing => [barrel_p2p_majority_memory:name()],
     consent => binary()
 }.
@@ -45,8 +46,8 @@ to_list(#{phase := leaving, disk := Disk}) ->
 to_list(#{phase := working, disk := Disk, kind := Kind, stored := Stored}) ->
     [<<"working">>, Disk, atom_to_binary(Kind), Stored];
 to_list(#{phase := waiting, disk := Disk, kind := Kind, voters := Voters} = Announcement) ->
-    #{has_unused_data := HasUnusedData, missing := Missing, consent := Consent} = Announcement,
-    [<<"waiting">>, Disk, atom_to_binary(Kind), Voters, HasUnusedData, Missing, Consent].
+    #{has_unused_data := HasUnusedData, founders := Founders, missing := Missing, consent := Consent} = Announcement,
+    [<<"waiting">>, Disk, atom_to_binary(Kind), Voters, HasUnusedData, Founders, Missing, Consent].
 
 %% @doc Reads the entry of another node. One with an invalid announcement counts as `joining'.
 -spec decode(node(), barrel_p2p_shard_entries:entry()) -> announcement().
@@ -72,10 +73,9 @@ from_list([<<"joining">> | _]) ->
     #{phase => joining};
 from_list([<<"leaving">>, Disk | _]) ->
     #{phase => leaving, disk => text(Disk)};
-from_list([<<"working">>, Disk, Kind, Stored | _]) when map_size(Stored) =< ?MAX_ITEMS ->
-    Checked = maps:from_list([{text(Id), text(Name)} || {Id, Name} <- maps:to_list(Stored)]),
-    #{phase => working, disk => text(Disk), kind => kind(Kind), stored => Checked};
-from_list([<<"waiting">>, Disk, Kind, Voters, HasUnusedData, Missing, Consent | _]) when
+from_list([<<"working">>, Disk, Kind, Stored | _]) ->
+    #{phase => working, disk => text(Disk), kind => kind(Kind), stored => disks(Stored)};
+from_list([<<"waiting">>, Disk, Kind, Voters, HasUnusedData, Founders, Missing, Consent | _]) when
     is_integer(Voters), Voters >= 0, is_boolean(HasUnusedData), length(Missing) =< ?MAX_ITEMS, is_binary(Consent)
 ->
     #{
@@ -84,9 +84,13 @@ from_list([<<"waiting">>, Disk, Kind, Voters, HasUnusedData, Missing, Consent | 
         kind => kind(Kind),
         voters => Voters,
         has_unused_data => HasUnusedData,
+        founders => disks(Founders),
         missing => lists:map(fun text/1, Missing),
         consent => Consent
     }.
+
+disks(Disks) when map_size(Disks) =< ?MAX_ITEMS ->
+    maps:from_list([{text(Disk), text(Name)} || {Disk, Name} <- maps:to_list(Disks)]).
 
 kind(<<"empty">>) -> empty;
 kind(<<"last">>) -> last;

@@ -10,7 +10,7 @@
 
 -define(FILE_NAME, "voters").
 
-%% @doc Returns the memory of this node. `not_yet': the node is no member, or has no such file and has
+%% @doc Returns the memory of this node. `not_yet': the node is no member, or has
 %% not read the names of its former peers.
 -spec read() -> {ok, barrel_p2p_majority_memory:memory()} | not_yet.
 read() ->
@@ -46,11 +46,11 @@ write(File, Memory) ->
         Result -> Result
     end.
 
-%% @doc Returns a new id. It has no `@', so it is no node name.
+%% @doc Returns a new id.
 -spec new_disk() -> barrel_p2p_majority_memory:disk().
 new_disk() ->
     Unique = {node(), barrel_p2p_endpoint:key(), os:system_time(), rand:bytes(8)},
-    binary:encode_hex(binary:part(erlang:md5(term_to_binary(Unique)), 0, 8)).
+    barrel_p2p_majority_memory:to_disk(Unique).
 
 %% @doc Logs that the file cannot be used, if the next start depends on it.
 -spec report_failure(Reason :: term()) -> ok.

@@ -13,7 +13,7 @@
 %%% </pre>
 %%%
 %%% The status of the lifecycle leads from any phase to `joining', `loading', `working' or `leaving'.
-%%% The memory changes only in `working', and in the step from there to `leaving'.
+%%% The stored voters change only in `working'.
 -module(barrel_p2p_majority_machine).
 
 %% API
@@ -27,8 +27,8 @@
 -type event() ::
     %% the view has changed, or time has passed
     check
-    %% the outcomes of `load'. A disk that has lost its maps goes on under a new id.
-    | loaded | {unreadable, barrel_p2p_majority_memory:disk()}
+    %% the outcomes of `load'. Without its maps, a disk goes on under a new id.
+    | loaded | {unreadable | damaged, barrel_p2p_majority_memory:disk()}
     | {fetched | fetch_failed, plan()}
     %% an operator starts the node without the missing ones
     | force
@@ -108,7 +108,9 @@ transition({waiting, _, _} = Status, Phase, force, View, Machine) ->
     transition(Status, Phase, check, View, Machine#machine{rule = overridden});
 transition({waiting, _, _}, loading, loaded, View, Machine) ->
     apply_rule(check, View, Machine#machine{phase = waiting});
-transition({waiting, _, _}, loading, {unreadable, Disk}, View, #machine{memory = Memory} = Machine) ->
+transition({waiting, _, _}, loading, {Fault, Disk}, View, #machine{memory = Memory} = Machine) when
+    Fault =:= unreadable; Fault =:= damaged
+->
     apply_rule(check, View, Machine#machine{phase = waiting, memory = Memory#{disk := Disk}});
 transition({waiting, _, _}, loading, _Event, _View, Machine) ->
     {[], Machine};
@@ -131,6 +133,10 @@ apply_rule(Event, #{status := {waiting, Round, _}, peers := Peers} = View, Machi
         {{fetch, {_, Sources} = Plan}, _} ->
             Wait = {fetching, lists:sort(maps:keys(Sources))},
             {[{report, Round, Wait}, {fetch, Plan}], Machine#machine{phase = {fetching, Plan}}};
+        {{store_founder, Founder}, _} ->
+            #{successors := Earlier} = Memory = Machine#machine.memory,
+            Stored = Machine#machine{phase = waiting, memory = Memory#{successors := maps:merge(Earlier, Founder)}},
+            {[{report, Round, {fetching, maps:values(Founder)}}], Stored};
         {{wait, Wait}, _} ->
             {[{report, Round, Wait}], Machine#machine{phase = waiting}}
     end.
@@ -155,7 +161,8 @@ first_voters(_SponsoredOrForced, Peers, _Memory) ->
 %%% The voters of a working node
 %%%===================================================================
 
-update_voters(Now, Event, #{peers := Peers} = View, #machine{phase = working, memory = Before} = Machine) ->
+update_voters(Now, Event, #{peers := Peers} = View, #machine{phase = working, memory = Stored} = Machine) ->
+    Before = separate_from_copy(View, Stored),
     Members = with_own(View, Before),
     #{voters := Voters} = Grown = barrel_p2p_majority_memory:add(staying(Members), Before),
     Reached = reached(View, Grown),
@@ -172,6 +179,20 @@ update_voters(Now, Event, #{peers := Peers} = View, #machine{phase = working, me
     Machine#machine{memory = Grown#{voters := maps:without(Dropped, Voters)}, absent_since = Since};
 update_voters(_Now, _Event, _View, Machine) ->
     Machine.
+
+%% Two nodes that run on copies of one disk must count as two. The older one takes another id, because
+%% the younger one cannot tell a copy from its own last run under another name.
+separate_from_copy(#{name := Name, incarnation := Own, peers := Peers}, #{disk := Disk} = Memory) ->
+    Younger = [
+        Other
+     || {Other, #{phase := working, disk := Same, incarnation := Theirs}} <- maps:to_list(Peers),
+        Same =:= Disk,
+        {Theirs, Other} > {Own, Name}
+    ],
+    case Younger of
+        [] -> Memory;
+        _ -> Memory#{disk := barrel_p2p_majority_memory:to_disk({Disk, Name, Own})}
+    end.
 
 with_own(#{name := Name, is_voter := IsVoter, peers := Peers}, #{disk := Disk}) ->
     Peers#{Name => #{phase => working, disk => Disk, is_voter => IsVoter, incarnation => 0}}.
@@ -203,15 +224,16 @@ announcement(_View, #machine{phase = Phase}) when Phase =:= joining; Phase =:= l
 announcement(View, #machine{memory = Memory}) ->
     barrel_p2p_majority_rule:announce(View, Memory).
 
-%% A starting node needs to find its own disk, and the voters that it cannot see.
+%% A starting node needs to find its own disk, and the voters that it cannot see or has not seen yet.
 stored(#{name := Name, peers := Peers} = View, Memory) ->
     Waiting = barrel_p2p_majority_rule:to_disks(barrel_p2p_majority_rule:voters([waiting], Peers)),
     IsSponsor = lists:member(Name, barrel_p2p_majority_rule:sponsors(with_own(View, Memory))),
     case IsSponsor andalso map_size(Waiting) > 0 of
         true ->
             Absent = barrel_p2p_majority_memory:absent(reached(View, Memory), Memory),
+            Working = barrel_p2p_majority_rule:to_disks(barrel_p2p_majority_rule:voters([working], Peers)),
             %% sorted, so that all sponsors confirm the same nodes first
-            All = lists:sort(maps:to_list(Waiting)) ++ maps:to_list(Absent),
+            All = lists:sort(maps:to_list(Waiting)) ++ maps:to_list(Absent) ++ maps:to_list(Working),
             maps:from_list(lists:sublist(All, ?MAX_STORED));
         false ->
             #{}

@@ -7,11 +7,12 @@
 %%% before 0.4.0 has no id, and its name stands for its disk.
 %%%
 %%% A node that stops in good order also stores its <em>successors</em>: the voters that go on. They
-%%% drop it from their voters, so its disk is outdated from then on.
+%%% drop it from their voters, so its disk is outdated from then on. The successors of an empty disk are
+%%% the nodes that it has allowed to found a cluster.
 -module(barrel_p2p_majority_memory).
 
 %% API
--export([new/1, from_names/3, kind/1, add/2, identify/2, absent/2, reaches_majority/2, missing/2]).
+-export([to_disk/1, new/1, from_names/3, kind/1, add/2, identify/2, absent/2, reaches_majority/2, missing/2]).
 
 -export_type([memory/0, disk/0, name/0, disks/0, kind/0]).
 
@@ -22,6 +23,12 @@
 -type memory() :: #{disk := disk(), voters := disks(), successors := disks()}.
 %% `last': the node was killed, or no voter went on after it.
 -type kind() :: empty | last | succeeded.
+
+%% @doc Returns the id for a unique term. It has no `@', so it is no node name.
+-spec to_disk(Unique :: term()) -> disk().
+to_disk(Unique) ->
+    <<Bytes:8/binary, _/binary>> = erlang:md5(term_to_binary(Unique)),
+    binary:encode_hex(Bytes).
 
 %% @doc Returns the memory of an empty disk.
 -spec new(disk()) -> memory().

@@ -9,7 +9,8 @@
 %%% Otherwise one node begins first, and then sponsors the others. It needs the <em>consent</em> of each
 %%% voter that remembers a cluster. A consent names the disks that its node reaches, because the first
 %%% node must fetch from all of those. If no node remembers a cluster, one that reaches most of its
-%%% contacts founds it.
+%%% contacts founds it. The others first store the disk of that <em>founder</em>, so that they will not
+%%% found a second cluster without it.
 -module(barrel_p2p_majority_rule).
 
 %% API
@@ -24,6 +25,7 @@
 -type peers() :: #{name() => peer()}.
 -type view() :: #{
     name := name(),
+    incarnation := non_neg_integer(),
     is_voter := boolean(),
     status := barrel_p2p_lifecycle_machine:start_status(),
     %% the other reachable members
@@ -50,6 +52,7 @@ announce(#{peers := Peers, has_unused_data := HasUnusedData} = View, Memory) ->
         kind => barrel_p2p_majority_memory:kind(Memory),
         voters => map_size(map_get(voters, Memory)),
         has_unused_data => HasUnusedData,
+        founders => founders(Memory),
         missing => [],
         consent => <<>>
     },
@@ -57,6 +60,9 @@ announce(#{peers := Peers, has_unused_data := HasUnusedData} = View, Memory) ->
         [] -> add_consent(Own, View, Memory);
         _ -> Own
     end.
+
+founders(#{voters := Voters, successors := Founders}) when map_size(Voters) =:= 0 -> Founders;
+founders(_Memory) -> #{}.
 
 add_consent(Own, #{peers := Peers} = View, Memory) ->
     Reached = reached(Own, Peers),
@@ -81,7 +87,8 @@ check_contacts(_Own, #{status := {waiting, _, dialling}}) -> {fetching, []};
 check_contacts(_Own, _View) -> enough.
 
 %% @doc Returns how the node gets its data, or what it waits for. `Own' is from {@link announce/2}.
--spec decide(Own :: barrel_p2p_majority_entry:announcement(), view()) -> {fetch, plan()} | {wait, wait()}.
+-spec decide(Own :: barrel_p2p_majority_entry:announcement(), view()) ->
+    {fetch, plan()} | {wait, wait()} | {store_founder, barrel_p2p_majority_memory:disks()}.
 decide(Own, #{is_voter := IsVoter, peers := Peers} = View) ->
     case sponsors(Peers) of
         [] when IsVoter -> decide_first(Own, View);
@@ -100,13 +107,15 @@ decide_first(Own, #{name := Name, peers := Peers} = View) ->
     Waiting = voters([waiting], Peers),
     All = Waiting#{Name => Own#{is_voter => true, incarnation => 0}},
     Digest = digest(reached(Own, Peers)),
-    Waits =
-        case maps:filter(fun(_, #{kind := Kind}) -> Kind =/= empty end, All) of
-            None when map_size(None) =:= 0 -> waits_to_found(Own, All, Digest, View);
-            Remembering -> waits_to_restart(Own, Remembering, Digest, View)
-        end,
+    Remembering = maps:filter(fun(_, #{kind := Kind}) -> Kind =/= empty end, All),
+    case map_size(Remembering) of
+        0 -> decide_founding(Own, All, find_first(consenting(Digest, All)), View);
+        _ -> begin_unless(waits_to_restart(Own, Remembering, Digest, View), Peers)
+    end.
+
+begin_unless(Waits, Peers) ->
     case Waits ++ wait_for(fetching, maps:keys(voters([joining, leaving], Peers))) of
-        [] -> {fetch, {first, to_sources(Waiting)}};
+        [] -> {fetch, {first, to_sources(voters([waiting], Peers))}};
         [Wait | _] -> {wait, Wait}
     end.
 
@@ -118,18 +127,32 @@ waits_to_restart(Own, Remembering, Digest, #{name := Name} = View) ->
             #{Name := _} -> contact_waits(Own, View);
             #{} -> []
         end,
-    wait_for(voters, Missing) ++ OwnWaits ++ wait_for(fetching, Dissenting) ++ wait_for_first(Name, Remembering).
+    Ahead = Dissenting ++ lists:delete(Name, find_first(Remembering)),
+    wait_for(voters, Missing) ++ OwnWaits ++ wait_for(fetching, Ahead).
 
-waits_to_found(Own, All, Digest, #{name := Name, peers := Peers} = View) ->
+decide_founding(#{disk := Disk} = Own, All, First, #{name := Name, peers := Peers} = View) ->
+    case {signs_of_a_cluster(All, Peers), First} of
+        {[Wait | _], _} ->
+            {wait, Wait};
+        {[], []} ->
+            {wait, hd(contact_waits(Own, View))};
+        {[], [Name]} ->
+            Others = maps:to_list(maps:remove(Name, All)),
+            Unconfirmed = [Other || {Other, #{founders := Stored}} <- Others, not is_map_key(Disk, Stored)],
+            begin_unless(wait_for(fetching, Unconfirmed), Peers);
+        {[], [_Other]} ->
+            {store_founder, to_disks(maps:with(First, All))}
+    end.
+
+%% Members that are no voters count here too.
+signs_of_a_cluster(All, Peers) ->
     Members = maps:to_list(maps:merge(Peers, All)),
-    Remembering = [Member || {Member, #{kind := Kind}} <- Members, Kind =/= empty],
-    Undecided = [Member || {Member, #{phase := joining}} <- Members],
+    Founders = lists:foldl(fun maps:merge/2, #{}, [Stored || #{founders := Stored} <- maps:values(All)]),
     lists:append([
         wait_for(unused_data, [Member || {Member, #{has_unused_data := true}} <- Members]),
-        contact_waits(Own, View),
-        wait_for(remembered_by, Remembering),
-        wait_for(fetching, Undecided),
-        wait_for_first(Name, consenting(Digest, All))
+        wait_for(voters, maps:values(maps:without(maps:keys(to_disks(All)), Founders))),
+        wait_for(remembered_by, [Member || {Member, #{kind := Kind}} <- Members, Kind =/= empty]),
+        wait_for(fetching, [Member || {Member, #{phase := joining}} <- Members])
     ]).
 
 contact_waits(Own, View) ->
@@ -143,14 +166,14 @@ consenting(Digest, Peers) ->
 
 %% The node with the fewest voters could most easily restart without the others. So it goes first, and
 %% stores their disks before they work.
-wait_for_first(Own, Candidates) ->
+find_first(Candidates) ->
     Ranked = [
         {Kind =/= last, Voters, Name}
      || {Name, #{kind := Kind, voters := Voters}} <- maps:to_list(Candidates)
     ],
     case lists:sort(Ranked) of
-        [{_, _, First} | _] when First =/= Own -> [{fetching, [First]}];
-        _ -> []
+        [{_, _, First} | _] -> [First];
+        [] -> []
     end.
 
 wait_for(_Subject, []) -> [];

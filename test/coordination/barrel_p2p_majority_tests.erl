@@ -1,0 +1,187 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc `{min_members, majority}' on the pure machines, in the virtual time of {@link start_world}.
+-module(barrel_p2p_majority_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+-import(start_world, [act/2, run/2, working/1]).
+
+%% Longer than any chain of delays in a start.
+-define(SETTLE_MS, 300000).
+-define(ACTIONS, 60).
+
+%%%===================================================================
+%%% Scenes
+%%%===================================================================
+
+a_new_cluster_needs_most_of_its_contacts_test() ->
+    ?assertEqual([1], working(cluster(1))),
+    Two = play([{start, 1}, {start, 2}], new(4)),
+    ?assertMatch({[], {contacts, _}}, {working(Two), start_world:wait(1, Two)}),
+    ?assertEqual([1, 2, 3], working(play([{start, 3}], Two))).
+
+after_stops_in_turn_all_wait_for_the_last_test_() ->
+    {timeout, 120, fun after_stops_in_turn_all_wait_for_the_last/0}.
+
+after_stops_in_turn_all_wait_for_the_last() ->
+    Stopped = play(each(stop, [1, 2, 3, 4, 5]), cluster(5)),
+    [?assertEqual({Ids, []}, {Ids, working(play(each(start, Ids), Stopped))}) || Ids <- subsets([1, 2, 3, 4])],
+    Waiting = run(86400000, play(each(start, [1, 2, 3, 4]), Stopped)),
+    ?assertEqual({voters, [<<"n0@host5">>]}, start_world:wait(1, Waiting)),
+    ?assertEqual([1, 2, 3, 4, 5], working(play([{rename, 5}, {start, 5}], Waiting))),
+    ?assertEqual([5], working(play([{start, 5}], Stopped))).
+
+a_killed_node_and_an_early_leaver_are_no_majority_test() ->
+    Waiting = play([{kill, 3}, {stop, 1}, {stop, 2}, {start, 1}, {start, 3}], cluster(3)),
+    ?assertEqual({voters, [<<"n0@host2">>]}, start_world:wait(3, Waiting)).
+
+nodes_that_stopped_together_wait_for_the_one_that_went_on_test() ->
+    Shrunk = run(?SETTLE_MS, lists:foldl(fun start_world:act/2, cluster(4), each(stop, [1, 2, 3]))),
+    ?assertEqual([], working(play([{stop, 4} | each(start, [1, 2, 3])], Shrunk))).
+
+after_a_power_cut_a_majority_of_the_disks_is_enough_test() ->
+    Dark = lists:foldl(fun start_world:act/2, cluster(3), each(kill, [1, 2, 3])),
+    ?assertEqual([1, 2], working(play([{rename, 1}, {start, 1}, {start, 2}], Dark))),
+    ?assertEqual([], working(play([{wipe, 2}, {start, 1}, {start, 2}], Dark))).
+
+a_forced_start_gives_up_the_missing_disks_for_good_test() ->
+    Waiting = play(each(stop, [1, 2, 3]) ++ each(start, [1, 2]), cluster(3)),
+    Forced = play([{force, 1}], Waiting),
+    ?assertEqual([1, 2], working(Forced)),
+    ?assertEqual([2], working(play([{stop, 1}, {stop, 2}, {start, 2}], Forced))).
+
+replaced_disks_do_not_accumulate_test() ->
+    Deploy = [{Action, Id} || Id <- [1, 2, 3], Action <- [kill, wipe, rename, start]],
+    World = run(600000, play(lists:append(lists:duplicate(20, Deploy)), cluster(3))),
+    ?assertEqual([3, 3, 3], [map_size(map_get(voters, start_world:memory(Id, World))) || Id <- [1, 2, 3]]).
+
+copies_of_one_disk_count_as_several_test() ->
+    Copied = play([{start, 1}, {force, 1}, {copy_disk, 1, 2}, {copy_disk, 1, 3} | each(start, [2, 3])], new(3)),
+    ?assertEqual([1, 2, 3], working(Copied)),
+    Dark = lists:foldl(fun start_world:act/2, Copied, each(kill, [1, 2, 3])),
+    ?assertEqual([[], [], []], [working(play([{start, Id}], Dark)) || Id <- [1, 2, 3]]).
+
+a_minority_drops_no_voter_test() ->
+    CutOff = run(3600000, act({side, 3, 2}, cluster(3))),
+    ?assertEqual([1, 2], working(play([{stop, 3}, {start, 3}], CutOff))).
+
+an_invalid_announcement_counts_as_joining_test() ->
+    Invalid = [
+        1, [], [<<"later">>], [<<"leaving">>, <<255>>], [<<"working">>, <<"d">>, <<"last">>, #{1 => 2}],
+        [<<"waiting">>, <<"d">>, <<"last">>, 1, false, #{}, [<<"a">> | b], <<>>]
+    ],
+    Decoded = [barrel_p2p_majority_entry:decode(a@h, #{<<"start">> => Value}) || Value <- Invalid],
+    ?assertEqual([#{phase => joining}], lists:usort(Decoded)).
+
+%%%===================================================================
+%%% Random schedules
+%%%===================================================================
+
+%% Without cuts and with few kills, most stops are in good order. The count shows that the check applies.
+no_node_begins_without_the_data_of_the_last_orderly_stop_test_() ->
+    Mixes = [
+        [start, start, stop, stop, rename],
+        [start, start, start, stop, stop, kill, rename, power_cut],
+        [start, start, start, start, stop, stop, kill, rename, cut, heal, power_cut]
+    ],
+    Run = fun(Mix) ->
+        Counts = [check_kept_disks(Seed, Mix) || Seed <- seeds()],
+        ?assert(lists:sum(Counts) > 2 * length(Counts))
+    end,
+    [{timeout, 3600, fun() -> Run(Mix) end} || Mix <- Mixes].
+
+with_wiped_disks_all_work_or_one_command_starts_them_test_() ->
+    Mix = [start, start, start, start, stop, stop, kill, rename, wipe, cut, heal, power_cut],
+    {timeout, 3600, fun() -> lists:foreach(fun(Seed) -> check_wiped_disks(Seed, Mix) end, seeds()) end}.
+
+seeds() ->
+    lists:seq(1, prove:rounds(200, 10000)).
+
+%% Returns the number of starts that had data to keep.
+check_kept_disks(Seed, Mix) ->
+    {World, Starts} = run_schedule(Seed, Mix),
+    ?assertEqual({{seed, Seed}, start_world:hosts(World)}, {{seed, Seed}, working(World)}),
+    Checked = [Start || {_Id, Needed, _Data} = Start <- Starts, Needed =/= []],
+    Lacking = [{Id, Needed -- Data} || {Id, Needed, Data} <- Checked, Needed -- Data =/= []],
+    ?assertEqual({{seed, Seed}, []}, {{seed, Seed}, Lacking}),
+    length(Checked).
+
+check_wiped_disks(Seed, Mix) ->
+    {World, _Starts} = run_schedule(Seed, Mix),
+    Started =
+        case working(World) of
+            [] ->
+                ?assertMatch({_, {voters, [_ | _]}}, {{seed, Seed}, start_world:wait(1, World)}),
+                play([{force, 1}], World);
+            _ ->
+                World
+        end,
+    ?assertEqual({{seed, Seed}, start_world:hosts(World)}, {{seed, Seed}, working(Started)}).
+
+%% Ends with all hosts running and connected.
+run_schedule(Seed, Mix) ->
+    _ = rand:seed(exsss, Seed),
+    World = start_world:new(1 + Seed rem 5),
+    Ids = start_world:hosts(World),
+    Pauses = [0, 5, 100, 3000, 60000, 60000, 700000],
+    Random = [{choose(Mix), choose(Ids), choose(Pauses)} || _ <- lists:seq(1, ?ACTIONS)],
+    Mend = [{heal, 1, ?SETTLE_MS} | [{start, Id, 0} || Id <- Ids]] ++ [{heal, 1, ?SETTLE_MS}],
+    Schedule = [{start, Id, choose(Pauses)} || Id <- Ids] ++ Random ++ Mend,
+    {Ended, _Needed, Starts} = lists:foldl(fun step/2, {World, [], []}, lists:enumerate(Schedule)),
+    {Ended, Starts}.
+
+step({Number, {Action, Id, Pause}}, {Before, Earlier, Starts}) ->
+    Written = lists:foldl(fun start_world:act/2, Before, [{write, W, {W, Number}} || W <- working(Before)]),
+    Acted = lists:foldl(fun start_world:act/2, Written, to_actions(Action, Id, Written)),
+    Needed =
+        case Action =:= stop andalso is_in_good_order(Id, Written) of
+            true -> start_world:data(Id, Written);
+            false -> Earlier
+        end,
+    {Begun, After} = start_world:take_begun(run(Pause, Acted)),
+    {After, Needed, Starts ++ [{Starter, Needed, Data} || {Starter, Data} <- Begun]}.
+
+%% No rule can protect the stop of a minority. To the others it looks like a power cut that has destroyed
+%% the node, after which they must start. So no other node may work beyond a cut, and the killed and cut
+%% off disks must not be a majority of those that have not left.
+is_in_good_order(Id, World) ->
+    {Near, Far} = lists:partition(fun(Other) -> start_world:is_connected(Id, Other, World) end, working(World)),
+    Memories = [start_world:memory(Other, World) || Other <- start_world:hosts(World) -- Near],
+    Unclean = [Memory || #{successors := Successors} = Memory <- Memories, Successors =:= #{}],
+    Disks = [Disk || #{disk := Disk, voters := Voters} <- Unclean, Voters =/= #{}],
+    Out = [Disk || #{disk := Disk} <- Memories] -- Disks,
+    IsMajority = fun(#{voters := Voters}) ->
+        2 * map_size(maps:with(Disks, Voters)) > map_size(maps:without(Out, Voters))
+    end,
+    lists:member(Id, Near) andalso Far =:= [] andalso not lists:any(IsMajority, Unclean).
+
+to_actions(cut, Id, _World) -> [{side, Id, choose([2, 2, 3])}];
+to_actions(heal, _Id, World) -> [{side, Id, 1} || Id <- start_world:hosts(World)];
+to_actions(power_cut, 1, World) -> each(kill, start_world:hosts(World));
+to_actions(power_cut, _Id, _World) -> [];
+to_actions(Action, Id, _World) -> [{Action, Id}].
+
+%%%===================================================================
+%%% Helpers
+%%%===================================================================
+
+new(Count) ->
+    _ = rand:seed(exsss, Count),
+    start_world:new(Count).
+
+cluster(Count) ->
+    play(each(start, lists:seq(1, Count)), new(Count)).
+
+play(Actions, World) ->
+    lists:foldl(fun(Action, Acc) -> run(?SETTLE_MS, act(Action, Acc)) end, World, Actions).
+
+each(Action, Ids) ->
+    [{Action, Id} || Id <- Ids].
+
+subsets([]) -> [[]];
+subsets([First | Rest]) -> subsets(Rest) ++ [[First | Subset] || Subset <- subsets(Rest)].
+
+choose(List) ->
+    lists:nth(rand:uniform(length(List)), List).
