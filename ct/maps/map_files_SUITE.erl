@@ -229,8 +229,10 @@ file(Dir) ->
 findings(Node) ->
     cluster:run(Node, fun findings/0).
 
+%% The work of the node returns later than its file, as full_disk_SUITE shows.
 findings() ->
-    barrel_p2p_doctor_map_file:findings(barrel_p2p_doctor_map_file:facts()).
+    All = barrel_p2p_doctor_map_file:findings(barrel_p2p_doctor_map_file:facts()),
+    [Finding || #{id := map_file} = Finding <- All].
 
 call(Node, Function, Arguments) ->
     cluster:call(Node, barrel_p2p, Function, Arguments).

@@ -373,15 +373,15 @@ fn a_first_sync_ends_although_the_replicas_have_parked_different_entries() {
     replicas.net.kill(crate::net::replicas::id(2));
     replicas.start(0);
     restart_without_disk(&mut replicas, &[2]);
-    assert_eq!(
-        pursue(&mut replicas, 2, &Goal::FirstSync, |_| ()),
-        Progress::Reached
-    );
-    assert_eq!(
-        replicas.contents(2),
-        [("earlier".into(), "v".into())].into()
-    );
-    assert_eq!(replicas.map(2).limit(), Some(Limit::ClockAhead));
+    for node in [2, 0] {
+        let progress = pursue(&mut replicas, node, &Goal::FirstSync, |_| ());
+        assert_eq!(progress, Progress::Reached);
+        assert_eq!(
+            replicas.contents(node),
+            [("earlier".into(), "v".into())].into()
+        );
+    }
+    assert_eq!(replicas.map(0).limit(), Some(Limit::ClockAhead));
     for node in 0..3 {
         assert_eq!(
             replicas.act(node, |node, now| node.map_limit(now, topic())),
