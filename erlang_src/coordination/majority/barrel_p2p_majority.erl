@@ -9,7 +9,7 @@
 -behaviour(gen_server).
 
 %% API
--export([holds_up/0, force/0, absent/0, remove/1]).
+-export([holds_up/0, await/1, force/0, absent/0, remove/1]).
 %% Internal
 -export([start_link/0]).
 %% gen_server
@@ -39,6 +39,7 @@
 -define(EXAMINE_MS, 5000).
 -define(REPEAT_LOG_MS, 60000).
 -define(CALL_MS, 5000).
+-define(POLL_MS, 50).
 
 %%%===================================================================
 %%% API
@@ -51,6 +52,20 @@ holds_up() ->
     case Wait =/= none andalso is_alive() andalso barrel_p2p_coordination:is_used() of
         true -> Wait;
         false -> none
+    end.
+
+%% @doc Returns when this node does not wait for a majority, also because it stops, or at the deadline.
+-spec await(barrel_p2p_time:deadline()) -> ok.
+await(Deadline) ->
+    try {barrel_p2p_lifecycle:start_status(), barrel_p2p_time:time_left(Deadline)} of
+        {{waiting, _, _}, Left} when Left =/= 0 ->
+            timer:sleep(min(?POLL_MS, Left)),
+            await(Deadline);
+        _ ->
+            ok
+    catch
+        %% the application has stopped
+        error:badarg -> ok
     end.
 
 %% @doc Lets this node begin with the data that it can reach. Returns what it does not reach.

@@ -372,9 +372,17 @@ find_replaced({_Queue, Key} = Name, IfAbsent) ->
     case {barrel_p2p_canonical:is_too_deep(Key), barrel_p2p_map_mark:is_synced(map())} of
         {true, _} -> {error, too_deep};
         {false, true} -> find(Name);
-        {false, false} when IfAbsent -> find_synced(Name);
+        {false, false} when IfAbsent -> find_after_start(Name);
         {false, false} -> add_unfetched(Name, find(Name))
     end.
+
+%% Applications add their recurring jobs while they boot. An error would end the node, and with it the
+%% wait of the others for its disk.
+find_after_start(Name) ->
+    %% opens the map, so that the node reports its wait
+    _ = find(Name),
+    ok = barrel_p2p_majority:await(infinity),
+    find_synced(Name).
 
 %% The new fence must also exceed those that the first sync has yet to bring.
 add_unfetched({Queue, Key} = Name, {ok, Local, IsPending}) ->

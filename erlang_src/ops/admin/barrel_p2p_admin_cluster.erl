@@ -7,8 +7,6 @@
 %% Commands
 -export([join/2, leave/2, forget/2, force_start/2, ready/2, drain/2, undrain/2]).
 
--define(POLL_MS, 20).
-
 -spec join([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 join([<<"tcp:", _/binary>> = Text | Others], Timeout) ->
     case {barrel_p2p_config_types:check(optional_tcp, Text), Others} of
@@ -97,15 +95,13 @@ force_start([], Timeout) ->
     end.
 
 await_start(Without, Deadline) ->
-    case {barrel_p2p_lifecycle:majority_wait(), barrel_p2p_time:time_left(Deadline)} of
-        {none, _} ->
+    ok = barrel_p2p_majority:await(Deadline),
+    case barrel_p2p_lifecycle:majority_wait() of
+        none ->
             {ok, #{started => node(), without => Without}};
-        {Wait, 0} ->
+        Wait ->
             {What, _Remedy} = barrel_p2p_majority_text:explain(Wait),
-            {error, ["this node will start when it has what it can reach: ", What]};
-        {_, Left} ->
-            timer:sleep(min(?POLL_MS, Left)),
-            await_start(Without, Deadline)
+            {error, ["this node will start when it has what it can reach: ", What]}
     end.
 
 -spec ready([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
