@@ -285,7 +285,12 @@ a_copy_is_removed_when_a_successor_has_started() ->
 a_stale_child_stops_and_its_state_is_discarded() ->
     _ = start_ring(fun ignore/2, #{}),
     {1, Child} = {call(0, add), call(0, pid)},
-    publish_tenure(barrel_p2p_tenure:new(call(0, fence) + 1)),
+    Fence = call(0, fence),
+    Rival = barrel_p2p_tenure:new(Fence + 1),
+    %% until the rival states its side, it may be a newcomer
+    publish_tenure(Rival),
+    ?assertEqual(held, phase()),
+    publish_tenure(Rival#{sides := #{{node(), Fence} => {1, Fence + 1}}}),
     await(fun() -> not is_process_alive(Child) end),
     remove_tenure(),
     ?assertEqual(1, call(0, add)).
