@@ -28,6 +28,8 @@
     released_functions_keys_metrics_and_commands_exist/1,
     public_functions_return_the_same_as_in_the_release/1,
     a_node_is_upgraded_in_place/1,
+    majority_begins_beside_a_released_node/1,
+    majority_waits_for_the_members_of_released_data/1,
     a_rolling_upgrade_has_no_second_child_and_loses_no_reminder/1,
     a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job/1,
     a_downgrade_keeps_the_key_maps_and_reminders/1,
@@ -63,6 +65,8 @@ groups() ->
         released_functions_keys_metrics_and_commands_exist,
         public_functions_return_the_same_as_in_the_release,
         a_node_is_upgraded_in_place,
+        majority_begins_beside_a_released_node,
+        majority_waits_for_the_members_of_released_data,
         a_downgrade_keeps_the_key_maps_and_reminders,
         a_node_dir_takes_in_released_data_and_allows_a_rollback,
         a_node_dir_takes_in_another_name_only_after_its_stop,
@@ -333,6 +337,41 @@ option_name(Word) ->
 %%%===================================================================
 %%% Cases with nodes of the release
 %%%===================================================================
+
+%% One of three contacts is no majority, so only the released node lets the new one begin.
+majority_begins_beside_a_released_node(Config) ->
+    Cluster = ?config(cluster, Config),
+    Maps = {replicated_maps, [{prices, #{persist => true}}]},
+    Old = cluster:start(Cluster, old, (compat_nodes:old(Config))#{env => [Maps]}),
+    ok = cluster:call(Old, barrel_p2p, map_put, [prices, tea, 450]),
+    Absent = [lists:concat(["dns:127.0.0.1:", Port]) || Port <- cluster:free_ports(2)],
+    Env = [Maps, {min_members, majority}, {contact_nodes, [Old | Absent]}],
+    New = cluster:start(Cluster, new, (compat_nodes:new())#{env => Env}),
+    cluster:await_equal(New, {barrel_p2p, ready, []}, ok, ?WAIT_MS),
+    ?assertEqual({ok, 450}, cluster:call(New, barrel_p2p, map_get, [prices, tea])),
+    %% the released node has left, so a restart does not wait for it
+    ok = cluster:stop(Old, init_stop),
+    compat_nodes:await_members([New]),
+    ok = cluster:stop(New, init_stop),
+    majority_nodes:await_working([cluster:restart(Cluster, New)]).
+
+majority_waits_for_the_members_of_released_data(Config) ->
+    Cluster = ?config(cluster, Config),
+    Maps = {replicated_maps, [{prices, #{persist => true}}]},
+    A = cluster:start(Cluster, a, (compat_nodes:old(Config))#{env => [Maps]}),
+    B = cluster:start(Cluster, b, (compat_nodes:old(Config))#{env => [Maps]}),
+    ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
+    compat_nodes:await_members([A, B]),
+    ok = cluster:stop(A, init_stop),
+    ok = cluster:call(B, barrel_p2p, map_put, [prices, tea, 450]),
+    ok = cluster:stop(B, init_stop),
+    Env = [Maps, {min_members, majority}, {contact_nodes, [A, B]}],
+    A = cluster:start(Cluster, a, (compat_nodes:new())#{env => Env}),
+    Wait = {voters, [atom_to_binary(B)]},
+    cluster:await_equal(A, {barrel_p2p_lifecycle, majority_wait, []}, Wait, ?WAIT_MS),
+    B = cluster:start(Cluster, b, (compat_nodes:new())#{env => Env}),
+    majority_nodes:await_working([A, B]),
+    ?assertEqual({ok, 450}, cluster:call(A, barrel_p2p, map_get, [prices, tea])).
 
 public_functions_return_the_same_as_in_the_release(Config) ->
     #{functions := Modules} = ?config(api, Config),
