@@ -22,6 +22,7 @@
     after_stops_in_turn_all_wait_for_the_last_node/1,
     force_start_takes_the_newest_data_that_is_reachable/1,
     a_wait_outlasts_crashes/1,
+    an_application_that_adds_a_job_in_its_start_waits/1,
     a_silent_name_server_is_not_an_empty_answer/1,
     each_address_of_a_name_is_a_contact/1,
     no_cluster_is_founded_beside_the_data_of_another_name/1,
@@ -29,8 +30,12 @@
     a_forgotten_disk_is_not_awaited/1,
     a_node_that_leaves_and_rejoins_counts_again/1
 ]).
+%% Callbacks of the application `shop'
+-export([start/2]).
 
 -define(WAIT_MS, 60000).
+%% Longer than the 15 s after which a call that waits for the reminders otherwise returns `busy'.
+-define(BLOCKED_MS, 16000).
 
 suite() ->
     [{timetrap, {minutes, 4}}].
@@ -44,6 +49,7 @@ all() ->
         after_stops_in_turn_all_wait_for_the_last_node,
         force_start_takes_the_newest_data_that_is_reachable,
         a_wait_outlasts_crashes,
+        an_application_that_adds_a_job_in_its_start_waits,
         a_silent_name_server_is_not_an_empty_answer,
         each_address_of_a_name_is_a_contact,
         no_cluster_is_founded_beside_the_data_of_another_name,
@@ -146,6 +152,20 @@ a_wait_outlasts_crashes(Config) ->
     await_working([A, start(Config, b, 2)]),
     assert_carts(A, [A, B]).
 
+an_application_that_adds_a_job_in_its_start_waits(Config) ->
+    [A, B] = start_all(Config, [a, b]),
+    ok = cluster:call(B, barrel_p2p_queue, add, [mail, report, stored, #{delay => timer:hours(1)}]),
+    stop_in_turn([A, B]),
+    A = start(Config, a, 1),
+    ?assertEqual(blocked, start_shop(A, 500)),
+    stop(A),
+    A = start(Config, a, 1),
+    ?assertEqual(blocked, start_shop(A, ?BLOCKED_MS)),
+    tool(Config, A, ["ready"], 1, "newer data: b@127.0.0.1"),
+    ?assertEqual(ok, start_shop(start(Config, b, 2), ?WAIT_MS)),
+    cluster:await(A, fun() -> lists:keymember(shop, 1, application:which_applications()) end, ?WAIT_MS),
+    ?assertMatch({ok, #{payload := stored}}, cluster:call(A, barrel_p2p_reminder, get, [mail, report])).
+
 a_silent_name_server_is_not_an_empty_answer(Config) ->
     {Dns, Env} = start_dns(Config, silence),
     A = start(Config, a, 1, Env),
@@ -222,6 +242,22 @@ stop_in_turn([Node | Others] = Nodes) ->
     add(Node, Node),
     stop(Node),
     [Node | stop_in_turn(Others)].
+
+start_shop(Node, Timeout) ->
+    cluster:run(Node, fun() ->
+        ok = application:load({application, shop, [{mod, {?MODULE, []}}]}),
+        Caller = self(),
+        Starter = spawn(fun() -> Caller ! {self(), application:start(shop)} end),
+        receive
+            {Starter, Result} -> Result
+        after Timeout -> blocked
+        end
+    end).
+
+start(normal, []) ->
+    Nightly = #{delay => timer:hours(1), every => timer:hours(24), if_absent => true},
+    {error, exists} = barrel_p2p_queue:add(mail, report, new, Nightly),
+    gen_event:start_link().
 
 %% Returns when the supervisors have replaced the process.
 kill_process(Node, Name) ->

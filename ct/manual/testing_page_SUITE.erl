@@ -12,6 +12,7 @@
 -export([the_erlang_sample_passes_in_rebar3/1, the_elixir_samples_pass_in_mix/1]).
 
 -define(PAGE, "docs/how-to/test-your-application.md").
+-define(INSTALLED, "config :barrel_p2p, min_members: :majority\n").
 
 suite() ->
     [{timetrap, {minutes, 5}}].
@@ -48,12 +49,13 @@ the_elixir_samples_pass_in_mix(Config) ->
         "  {:ok, cluster} = Cluster.start(1, profile: :drop_in, applications: [:my_app])\n"
         "  [node] = Cluster.nodes(cluster)\n"
         "  assert Cluster.call(cluster, node, Application, :get_env, [:my_app, :size]) == 3\n"
+        "  assert Cluster.call(cluster, node, Application, :get_env, [:barrel_p2p, :min_members]) == :majority\n"
         "  Cluster.stop(cluster)\n"
         "end",
     Files = [
         {"mix.exs", Project},
         {"config/config.exs", ["import Config\n", sample(?PAGE, "config :barrel_p2p")]},
-        {"config/runtime.exs", "import Config\nconfig :my_app, size: 3\n"},
+        {"config/runtime.exs", "import Config\nconfig :my_app, size: 3\n" ?INSTALLED},
         {"lib/cart.ex", extend(sample("README.md", "defmodule Cart do"), Items)},
         {"test/test_helper.exs", "ExUnit.start()\n"},
         {"test/cluster_test.exs", extend(sample(?PAGE, "defmodule MyApp.ClusterTest"), HasConfiguration)},
