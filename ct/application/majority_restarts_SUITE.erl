@@ -25,6 +25,7 @@
     an_application_that_adds_a_job_in_its_start_waits/1,
     a_silent_name_server_is_not_an_empty_answer/1,
     each_address_of_a_name_is_a_contact/1,
+    a_name_without_an_address_is_a_missing_contact_beside_others/1,
     no_cluster_is_founded_beside_the_data_of_another_name/1,
     a_node_that_is_no_voter_waits_and_is_not_awaited/1,
     a_forgotten_disk_is_not_awaited/1,
@@ -52,6 +53,7 @@ all() ->
         an_application_that_adds_a_job_in_its_start_waits,
         a_silent_name_server_is_not_an_empty_answer,
         each_address_of_a_name_is_a_contact,
+        a_name_without_an_address_is_a_missing_contact_beside_others,
         no_cluster_is_founded_beside_the_data_of_another_name,
         a_node_that_is_no_voter_waits_and_is_not_awaited,
         a_forgotten_disk_is_not_awaited,
@@ -184,6 +186,19 @@ each_address_of_a_name_is_a_contact(Config) ->
     A = start(Config, a, 1, Env),
     Addresses = [lists:concat(["127.0.0.1:", majority_nodes:port(Config, Machine)]) || Machine <- [2, 3]],
     assert_waits(A, contacts, Addresses),
+    await_working([A, start(Config, b, 2, Env)]),
+    assert_carts(A, []).
+
+%% As the names of the pods of a StatefulSet.
+a_name_without_an_address_is_a_missing_contact_beside_others(Config) ->
+    {Dns, Defaults} = start_dns(Config, []),
+    Pods = [lists:concat(["dns:pod", N, ".test:", majority_nodes:port(Config, N)]) || N <- [1, 2, 3]],
+    Env = [{contact_nodes, Pods} | Defaults],
+    Zone = #{{"pod1.test", a} => [{127, 0, 0, 1}]},
+    ok = test_dns:set_zone(Dns, Zone),
+    A = start(Config, a, 1, Env),
+    assert_waits(A, contacts, ["pod2.test", "pod3.test"]),
+    ok = test_dns:set_zone(Dns, Zone#{{"pod2.test", a} => [{127, 0, 0, 1}]}),
     await_working([A, start(Config, b, 2, Env)]),
     assert_carts(A, []).
 
