@@ -152,11 +152,11 @@ a_full_disk_is_reported(Config) ->
                 Filler = filename:join(Disk, "filler"),
                 _ = test_os:command(["dd", "if=/dev/zero", "of=" ++ Filler, "bs=4096"], []),
                 Dir = filename:join(Disk, "keys"),
-                %% a new node needs the disk when its application starts
-                refuses_to_boot(Cluster, a, #{start_app => true, env => [{auth_key_dir, Dir}]}, [Disk, "space"]),
+                A = cluster:start(Cluster, a, #{start_app => true, env => [{auth_key_dir, Dir}]}),
+                {error, {disk_full, Text}} = cluster:call(A, barrel_p2p_key_writer, write_key, []),
+                ?assertNotEqual(nomatch, string:find(Text, Disk)),
                 ok = file:delete(Filler),
-                %% no partial file was left
-                A = cluster:start(Cluster, a, #{env => [{auth_key_dir, Dir}]}),
+                cluster:await(A, {filelib, is_regular, [filename:join(Dir, "node.key")]}, 30000),
                 cluster:stop(A, halt)
             after
                 test_os:command(["umount", Disk])

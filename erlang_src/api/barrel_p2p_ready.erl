@@ -89,7 +89,7 @@ likely_cause() ->
 first_readiness([]) ->
     try
         Data = unless_was_ready(data, fun data/0),
-        record_readiness(Data ++ unless_was_ready(leases, fun() -> leases() ++ entity_maps() end))
+        record_readiness(Data ++ unless_was_ready(leases, fun() -> leases() ++ late_maps(Data) end))
     catch
         error:badarg -> [not_started]
     end;
@@ -122,8 +122,9 @@ majority() ->
     end.
 
 %% Like the leases, and unlike the data, these can be missing while the node works.
-entity_maps() ->
-    case barrel_p2p_entity_map_claim:undecided_maps() of
+late_maps(Data) ->
+    Unfetched = barrel_p2p_map_first_sync:unfetched() -- lists:append([Maps || {syncing, Maps} <- Data]),
+    case lists:usort(barrel_p2p_entity_map_claim:undecided_maps() ++ Unfetched) of
         [] -> [];
         Maps -> [{syncing, Maps}]
     end.

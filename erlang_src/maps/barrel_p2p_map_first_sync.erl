@@ -6,10 +6,14 @@
 %%% A first sync does not end while a member that is up has entries that this node lacks, nor when a
 %%% member becomes unreachable in the transfer. Any member that has had its own first sync can replace
 %%% a replica that does not answer.
+%%%
+%%% With `{min_members, majority}', a node fetches the maps that it has before it begins its work. A
+%%% persistent map that it opens later is <em>unfetched</em> until its first sync. If that takes long,
+%%% the map is <em>partial</em>, and the listeners of this module get the cast `refresh'.
 -module(barrel_p2p_map_first_sync).
 
 %% API
--export([run/3, awaits_keepers/1, tolerate_silence/1, await/2]).
+-export([run/3, awaits_keepers/1, tolerate_silence/1, await/2, unfetched/0, partial/0]).
 
 %% Each attempt at a limit transfers entries that are then refused.
 -define(REFUSED_PAUSE_MS, 3000).
@@ -19,6 +23,8 @@
 -define(REPLACE_AFTER_MS, 500).
 %% A source that has restarted announces the map only when it has read its file.
 -define(GIVE_UP_AFTER_MS, 5000).
+%% A first sync without a transfer ends within this time.
+-define(PARTIAL_MS, 1000).
 -define(REPLY_MS, 5000).
 %% The longest interval between two checks of `await/2'.
 -define(MAX_PAUSE_MS, 50).
@@ -28,6 +34,7 @@
 -spec run(barrel_p2p_map:name(), barrel_p2p_map:options(), Epoch :: {ok, pos_integer()}) -> ok.
 run(Name, #{persist := true}, Epoch) ->
     ok = barrel_p2p_map_goal:await_replica(barrel_p2p_map_sup:id(Name)),
+    _ = spawn_link(fun() -> mark_if_slow(Name) end),
     catch_up(Name, Epoch);
 run(Name, #{}, Epoch) ->
     catch_up(Name, Epoch).
@@ -38,7 +45,30 @@ awaits_keepers(Name) ->
     barrel_p2p_config:get(min_members) =:= majority andalso
         barrel_p2p_map_sup:find_synced(Name) =:= error.
 
-%% @doc Lets the first sync of a map end, after a warning, if its replicas stay silent.
+%% @doc Returns the unfetched maps.
+-spec unfetched() -> [barrel_p2p_map:name()].
+unfetched() ->
+    lists:filter(fun is_unfetched/1, barrel_p2p_map_sup:names()).
+
+%% @doc Returns the partial maps.
+-spec partial() -> [barrel_p2p_map:name()].
+partial() ->
+    [Name || Name <- unfetched(), barrel_p2p_map_sup:find_note(Name, is_slow) =/= error].
+
+is_unfetched(Name) ->
+    awaits_keepers(Name) andalso barrel_p2p_map_sup:is_persistent(Name) andalso
+        not barrel_p2p_map_stored:was_fetched(Name).
+
+mark_if_slow(Name) ->
+    case is_unfetched(Name) andalso await(Name, barrel_p2p_time:deadline(?PARTIAL_MS)) of
+        {error, Reason} when Reason =/= no_such_map ->
+            ok = barrel_p2p_map_sup:set_note(Name, is_slow, true),
+            barrel_p2p_listeners:cast(?MODULE, refresh);
+        _ ->
+            ok
+    end.
+
+%% @doc Lets the first sync of a map end, after a warning, if its replicas stay silent or have gone.
 -spec tolerate_silence(barrel_p2p_map:name()) -> ok.
 tolerate_silence(Name) ->
     barrel_p2p_map_sup:set_note(Name, tolerates_silence, true).
@@ -58,8 +88,7 @@ catch_up(Name, Epoch, Ticket, GraceMs) ->
                 silent -> keep_waiting(silent, Name, Epoch, barrel_p2p_map_goal:new_ticket())
             end;
         {source_lost, Epoch} when GraceMs =:= ?GIVE_UP_AFTER_MS ->
-            ok = barrel_p2p_map_limits:report(Name, source_lost),
-            forget_sources(Name, Ticket);
+            handle_lost_source(Name, Epoch, Ticket);
         {Cause, Epoch} when Cause =/= ok ->
             case lists:any(fun(Node) -> fetch_from(Node, Name) end, synced_members(Name)) of
                 true -> forget_sources(Name, Ticket);
@@ -67,6 +96,17 @@ catch_up(Name, Epoch, Ticket, GraceMs) ->
             end;
         _ ->
             ok
+    end.
+
+%% Writes that build on a part of the entries would replace the others when their disk returns.
+handle_lost_source(Name, Epoch, Ticket) ->
+    case is_unfetched(Name) andalso barrel_p2p_map_sup:find_note(Name, tolerates_silence) =:= error of
+        true ->
+            ok = barrel_p2p_map_limits:report(Name, source_awaited),
+            catch_up(Name, Epoch, Ticket, ?REPLACE_AFTER_MS);
+        false ->
+            ok = barrel_p2p_map_limits:report(Name, source_lost),
+            forget_sources(Name, Ticket)
     end.
 
 keep_waiting(source_lost, Name, Epoch, Ticket) ->

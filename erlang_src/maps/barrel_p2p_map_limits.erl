@@ -12,7 +12,7 @@
 
 -export_type([incident/0]).
 
--type incident() :: removals | writes_full | writes_busy | silent | source_lost.
+-type incident() :: removals | writes_full | writes_busy | silent | source_awaited | source_lost.
 
 %% The least interval between two log entries about the same subject.
 -define(LOG_INTERVAL_MS, 60000).
@@ -49,7 +49,7 @@ report(Name, Subject) ->
 -spec recent(barrel_p2p_map_sup:label()) -> [incident()].
 recent(Name) ->
     IsRecent = fun(Incident) -> was_logged(Name, Incident, ?RECENT_MS) end,
-    lists:filter(IsRecent, [removals, writes_full, writes_busy, silent, source_lost]).
+    lists:filter(IsRecent, [removals, writes_full, writes_busy, silent, source_awaited, source_lost]).
 
 was_logged(Name, Subject, WithinMs) ->
     case barrel_p2p_map_sup:find_note(Name, Subject) of
@@ -88,6 +88,10 @@ explain(writes_full) ->
 explain(writes_busy) ->
     {notice, "has had more writes at once than this node or its disk can queue",
         "repeat a write after {error, busy}, as barrel_p2p_map:put/4 does until its timeout"};
+explain(source_awaited) ->
+    {error, "waits for the rest of its entries, because the last member that kept it has gone",
+        "start that member again with its disk; if that is lost, barrel_p2p force-start goes on with"
+        " the entries that have arrived"};
 explain(source_lost) ->
     {error, "may lack entries, because the last member that kept it has gone during the first sync",
         "start that member again if it has the map on its disk, or restore a backup; stop a node"

@@ -9,7 +9,7 @@
 -module(barrel_p2p_map_stored).
 
 %% API
--export([load/0, fetch/2]).
+-export([load/0, fetch/2, was_fetched/1]).
 %% Internal
 -export([reload/0]).
 
@@ -68,6 +68,11 @@ fetch(Preferred, Others) ->
         _ -> {error, restarted}
     end.
 
+%% @doc Whether {@link fetch/2} has completed a map since the application started.
+-spec was_fetched(barrel_p2p_map:name()) -> boolean().
+was_fetched(Name) ->
+    barrel_p2p_map_sup:find_note(barrel_p2p_map_sup:id(Name), was_fetched) =/= error.
+
 to_sources(Nodes) ->
     [{atom_to_binary(Node, utf8), incarnation(Node)} || Node <- Nodes, Node =/= node()].
 
@@ -100,6 +105,7 @@ collect(Maps, Ticket, Goal, Pause) ->
         false ->
             Done = [Map || {Map, reached} <- States],
             lists:foreach(fun flush/1, Done),
+            lists:foreach(fun(Map) -> barrel_p2p_map_sup:set_note(Map, was_fetched, true) end, Done),
             timer:sleep(Pause),
             collect(Maps -- Done, Ticket, Goal, min(2 * Pause, ?MAX_PAUSE_MS))
     end.

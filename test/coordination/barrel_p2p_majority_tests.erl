@@ -63,6 +63,27 @@ copies_of_one_disk_count_as_several_test() ->
     Dark = lists:foldl(fun start_world:act/2, Copied, each(kill, [1, 2, 3])),
     ?assertEqual([[], [], []], [working(play([{start, Id}], Dark)) || Id <- [1, 2, 3]]).
 
+a_node_that_could_not_save_waits_although_it_stopped_last_test() ->
+    Stopped = play([{can_save, 1, false} | each(stop, [3, 2, 1])], cluster(3)),
+    Waiting = play([{can_save, 1, true}, {start, 1}, {start, 3}], Stopped),
+    ?assertEqual({voters, [<<"n0@host2">>]}, start_world:wait(1, Waiting)),
+    ?assertEqual([1, 2, 3], working(play([{start, 2}], Waiting))).
+
+an_interrupted_fetch_founds_no_cluster_and_holds_up_no_restart_test() ->
+    Single = play([{start, 1}, {force, 1}], new(3)),
+    Fetching = run_until_wait(2, {fetching, [<<"n0@host1">>]}, act({start, 2}, Single)),
+    Dark = play([{kill, 1}], act({kill, 2}, Fetching)),
+    ?assertEqual([], working(play(each(start, [2, 3]), Dark))),
+    ?assertEqual([1], working(play([{start, 1}], Dark))).
+
+a_disk_that_was_retired_long_ago_holds_up_no_restart_test() ->
+    Stopped = play([{start, 1}, {start, 2}, {stop, 2}, {start, 3}, {stop, 1}, {stop, 3}], new(3)),
+    ?assertEqual([2, 3], working(play(each(start, [2, 3]), Stopped))).
+
+a_majority_that_stops_in_turn_does_not_wait_for_a_dead_node_test() ->
+    Two = run(60000, act({kill, 3}, cluster(3))),
+    ?assertEqual([1, 2], working(play([{stop, 2}, {stop, 1}, {start, 2}, {start, 1}], Two))).
+
 a_minority_drops_no_voter_test() ->
     CutOff = run(3600000, act({side, 3, 2}, cluster(3))),
     ?assertEqual([1, 2], working(play([{stop, 3}, {start, 3}], CutOff))).
@@ -70,7 +91,7 @@ a_minority_drops_no_voter_test() ->
 an_invalid_announcement_counts_as_joining_test() ->
     Invalid = [
         1, [], [<<"later">>], [<<"leaving">>, <<255>>], [<<"working">>, <<"d">>, <<"last">>, #{1 => 2}],
-        [<<"waiting">>, <<"d">>, <<"last">>, 1, false, #{}, [<<"a">> | b], <<>>]
+        [<<"waiting">>, <<"d">>, <<"last">>, 1, false, false, 0, #{}, [<<"a">> | b], <<>>]
     ],
     Decoded = [barrel_p2p_majority_entry:decode(a@h, #{<<"start">> => Value}) || Value <- Invalid],
     ?assertEqual([#{phase => joining}], lists:usort(Decoded)).
@@ -176,6 +197,12 @@ cluster(Count) ->
 
 play(Actions, World) ->
     lists:foldl(fun(Action, Acc) -> run(?SETTLE_MS, act(Action, Acc)) end, World, Actions).
+
+run_until_wait(Id, Wait, World) ->
+    case start_world:wait(Id, World) of
+        Wait -> World;
+        {_, _} -> run_until_wait(Id, Wait, run(1, World))
+    end.
 
 each(Action, Ids) ->
     [{Action, Id} || Id <- Ids].

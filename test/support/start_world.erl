@@ -22,7 +22,7 @@
     task
 }).
 
--record(host, {name, side = 1, memory, data = [], vm}).
+-record(host, {name, side = 1, memory, data = [], can_save = true, vm}).
 
 -record(world, {
     hosts,
@@ -65,6 +65,8 @@ act({side, Id, Side}, World) ->
     reconnect(Id, World, set_host(Id, #host.side, Side, World));
 act({write, Id, Write}, World) ->
     share([Write | data(Id, World)], Id, World);
+act({can_save, Id, CanSave}, World) ->
+    set_host(Id, #host.can_save, CanSave, World);
 act({copy_disk, From, To}, World) ->
     set_host(To, #host.memory, memory(From, World), World);
 act({Action, Id}, World) ->
@@ -202,6 +204,8 @@ view(Id, #vm{name = Own, run = OwnRun, peers = Peers}, World) ->
     #{
         name => Own,
         incarnation => OwnRun,
+        time => World#world.now,
+        is_current => (host(Id, World))#host.can_save,
         is_voter => true,
         status => read(start_status, Id, World),
         peers => maps:from_list(Named),

@@ -107,6 +107,8 @@ call(Request, Default) ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     _ = process_flag(trap_exit, true),
+    ok = barrel_p2p_listeners:add(barrel_p2p_map_sup, ?MODULE),
+    ok = barrel_p2p_listeners:add(barrel_p2p_map_first_sync, ?MODULE),
     {ok, check_within(0, #state{})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
@@ -138,7 +140,7 @@ unreached({Subject, _Reached}) when Subject =:= fetching; Subject =:= remembered
 unreached({_Subject, Names}) -> Names.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(refresh, State) ->
+handle_cast(Change, State) when Change =:= refresh; Change =:= disk_changed ->
     {noreply, handle_event(check, State)};
 %% A check reads all members, so a large cluster collects its changes.
 handle_cast(roster_changed, State) ->

@@ -24,6 +24,8 @@
     voters => non_neg_integer(),
     has_unused_data => boolean(),
     founders => barrel_p2p_majority_memory:disks(),
+    has_fetched => boolean(),
+    supersedes_until => integer(),
     missing => [barrel_p2p_majority_memory:name()],
     consent => binary()
 }.
@@ -45,9 +47,9 @@ to_list(#{phase := leaving, disk := Disk}) ->
     [<<"leaving">>, Disk];
 to_list(#{phase := working, disk := Disk, kind := Kind, stored := Stored}) ->
     [<<"working">>, Disk, atom_to_binary(Kind), Stored];
-to_list(#{phase := waiting, disk := Disk, kind := Kind, voters := Voters} = Announcement) ->
-    #{has_unused_data := HasUnusedData, founders := Founders, missing := Missing, consent := Consent} = Announcement,
-    [<<"waiting">>, Disk, atom_to_binary(Kind), Voters, HasUnusedData, Founders, Missing, Consent].
+to_list(#{phase := waiting, disk := Disk, kind := Kind} = Announcement) ->
+    Keys = [voters, has_unused_data, has_fetched, supersedes_until, founders, missing, consent],
+    [<<"waiting">>, Disk, atom_to_binary(Kind) | [map_get(Key, Announcement) || Key <- Keys]].
 
 %% @doc Reads the entry of another node. One with an invalid announcement counts as `joining'.
 -spec decode(node(), barrel_p2p_shard_entries:entry()) -> announcement().
@@ -75,8 +77,9 @@ from_list([<<"leaving">>, Disk | _]) ->
     #{phase => leaving, disk => text(Disk)};
 from_list([<<"working">>, Disk, Kind, Stored | _]) ->
     #{phase => working, disk => text(Disk), kind => kind(Kind), stored => disks(Stored)};
-from_list([<<"waiting">>, Disk, Kind, Voters, HasUnusedData, Founders, Missing, Consent | _]) when
-    is_integer(Voters), Voters >= 0, is_boolean(HasUnusedData), length(Missing) =< ?MAX_ITEMS, is_binary(Consent)
+from_list([<<"waiting">>, Disk, Kind, Voters, HasUnusedData, HasFetched, Until, Founders, Missing, Consent | _]) when
+    is_integer(Voters), Voters >= 0, is_boolean(HasUnusedData), is_boolean(HasFetched), is_integer(Until),
+    length(Missing) =< ?MAX_ITEMS, is_binary(Consent)
 ->
     #{
         phase => waiting,
@@ -84,6 +87,8 @@ from_list([<<"waiting">>, Disk, Kind, Voters, HasUnusedData, Founders, Missing, 
         kind => kind(Kind),
         voters => Voters,
         has_unused_data => HasUnusedData,
+        has_fetched => HasFetched,
+        supersedes_until => Until,
         founders => disks(Founders),
         missing => lists:map(fun text/1, Missing),
         consent => Consent

@@ -20,8 +20,8 @@ read() ->
         Dir -> {ok, to_memory(barrel_p2p_term_file:read(filename:join(Dir, ?FILE_NAME)), Remembered)}
     end.
 
-to_memory({ok, #{disk := _, voters := _, successors := _} = Stored}, _Remembered) ->
-    maps:with([disk, voters, successors], Stored);
+to_memory({ok, #{disk := _, voters := _, successors := _, changed_at := _} = Stored}, _Remembered) ->
+    maps:with([disk, voters, successors, changed_at], Stored);
 to_memory({ok, _Other}, Remembered) ->
     to_memory({error, damaged}, Remembered);
 to_memory({error, Reason}, Remembered) when Reason =:= enoent; Reason =:= enotdir ->

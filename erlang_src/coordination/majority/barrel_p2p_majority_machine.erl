@@ -7,12 +7,19 @@
 %%% <pre>
 %%%             must wait           maps loaded           the rule holds
 %%%   joining -----------> loading ------------> waiting &lt;--------------> fetching
-%%%      |                                                                   | has the data
+%%%      |                                          ^                        | has the data
+%%%      |                                          |                        v
+%%%      |                                          +-------------------- fetched
+%%%      |                                          |                        | its sponsors store its disk
+%%%      |                                          |                        v
+%%%      |                                          +------------------- confirmed
+%%%      |                                                                   | has their later writes
 %%%      | the lifecycle lets it work                                        v
 %%%      +--------------------------------------------------------------> working ---> leaving
 %%% </pre>
 %%%
 %%% The status of the lifecycle leads from any phase to `joining', `loading', `working' or `leaving'.
+%%% A node without sponsors goes from `fetching' to `working'.
 %%% The stored voters change only in `working'.
 -module(barrel_p2p_majority_machine).
 
@@ -43,7 +50,7 @@
     | {announce, barrel_p2p_majority_entry:announcement()}.
 
 -record(machine, {
-    phase = new :: new | joining | loading | waiting | {fetching, plan()} | working | leaving,
+    phase = new :: new | joining | loading | waiting | {fetching | fetched | confirmed, plan()} | working | leaving,
     memory :: barrel_p2p_majority_memory:memory(),
     rule = applies :: applies | overridden,
     absent_since = #{} :: #{barrel_p2p_majority_memory:disk() => integer()}
@@ -70,7 +77,8 @@ new(Memory) ->
 -spec handle_event(Now :: integer(), event(), view(), machine()) -> {[effect()], machine()}.
 handle_event(Now, Event, #{status := Status} = View, #machine{phase = Phase} = Before) ->
     {Effects, Moved} = transition(Status, Phase, Event, View, Before),
-    After = update_voters(Now, Event, View, Moved),
+    Updated = update_successors(View, update_voters(Now, Event, View, Moved)),
+    After = stamp_change(View, Before, Updated),
     {store(Event, Before, After) ++ Effects ++ [{announce, announcement(View, After)}], After}.
 
 %% @doc Returns the names of the voters that a working node does not reach.
@@ -91,8 +99,8 @@ has_majority(View, #machine{memory = Memory}) ->
 
 transition(joining, _Phase, _Event, _View, Machine) ->
     {[], Machine#machine{phase = joining}};
-transition(leaving, working, _Event, #{peers := Peers}, #machine{memory = Memory} = Machine) ->
-    {[], Machine#machine{phase = leaving, memory = Memory#{successors := staying(Peers)}}};
+transition(leaving, working, _Event, #{peers := Peers}, Machine) ->
+    {[], set_successors(saving(Peers), Machine#machine{phase = leaving})};
 transition(leaving, _Phase, _Event, _View, Machine) ->
     {[], Machine#machine{phase = leaving}};
 transition(working, working, _Event, _View, Machine) ->
@@ -114,9 +122,9 @@ transition({waiting, _, _}, loading, {Fault, Disk}, View, #machine{memory = Memo
     apply_rule(check, View, Machine#machine{phase = waiting, memory = Memory#{disk := Disk}});
 transition({waiting, _, _}, loading, _Event, _View, Machine) ->
     {[], Machine};
-transition({waiting, _, _}, {fetching, Plan}, {fetch_failed, Plan}, _View, Machine) ->
+transition({waiting, _, _}, {_Step, Plan}, {fetch_failed, Plan}, _View, Machine) ->
     {[], Machine#machine{phase = waiting}};
-transition({waiting, _, _}, {fetching, _}, Event, View, Machine) ->
+transition({waiting, _, _}, {_Step, _Plan}, Event, View, Machine) ->
     apply_rule(Event, View, Machine);
 transition({waiting, _, _}, waiting, Event, View, Machine) ->
     apply_rule(Event, View, Machine);
@@ -124,22 +132,31 @@ transition({waiting, _, _}, _Phase, _Event, _View, Machine) ->
     {[load], Machine#machine{phase = loading}}.
 
 %% The rule must still hold, with the same sources, when the fetch has ended.
-apply_rule(Event, #{status := {waiting, Round, _}, peers := Peers} = View, Machine) ->
+apply_rule(Event, #{status := {waiting, Round, _}} = View, Machine) ->
     case {decide(View, Machine), Machine#machine.phase} of
-        {{fetch, {How, _} = Plan}, {fetching, Plan}} when Event =:= {fetched, Plan} ->
-            {[{report, Round, reached}], begin_work(How, Peers, Machine)};
-        {{fetch, Plan}, {fetching, Plan}} ->
-            {[], Machine};
+        {{fetch, Plan}, {Step, Plan}} ->
+            follow_plan(Step, Event, Plan, View, Machine);
         {{fetch, {_, Sources} = Plan}, _} ->
             Wait = {fetching, lists:sort(maps:keys(Sources))},
             {[{report, Round, Wait}, {fetch, Plan}], Machine#machine{phase = {fetching, Plan}}};
         {{store_founder, Founder}, _} ->
-            #{successors := Earlier} = Memory = Machine#machine.memory,
-            Stored = Machine#machine{phase = waiting, memory = Memory#{successors := maps:merge(Earlier, Founder)}},
+            Stored = add_successors(Founder, Machine#machine{phase = waiting}),
             {[{report, Round, {fetching, maps:values(Founder)}}], Stored};
         {{wait, Wait}, _} ->
             {[{report, Round, Wait}], Machine#machine{phase = waiting}}
     end.
+
+follow_plan(fetching, {fetched, Plan}, {sponsored, _} = Plan, View, Machine) ->
+    follow_plan(fetched, check, Plan, View, Machine#machine{phase = {fetched, Plan}});
+follow_plan(fetched, _Event, Plan, #{status := {waiting, Round, _}} = View, Machine) ->
+    case barrel_p2p_majority_rule:unconfirmed(map_get(disk, Machine#machine.memory), View) of
+        [] -> {[{fetch, Plan}], Machine#machine{phase = {confirmed, Plan}}};
+        Sponsors -> {[{report, Round, {fetching, Sponsors}}], Machine}
+    end;
+follow_plan(_Step, {fetched, Plan}, {How, _} = Plan, #{status := {waiting, Round, _}} = View, Machine) ->
+    {[{report, Round, reached}], begin_work(How, map_get(peers, View), Machine)};
+follow_plan(_Step, _Event, _Plan, _View, Machine) ->
+    {[], Machine}.
 
 decide(#{peers := Peers}, #machine{rule = overridden}) ->
     Sources = barrel_p2p_majority_rule:voters([waiting, working], Peers),
@@ -169,10 +186,13 @@ update_voters(Now, Event, #{peers := Peers} = View, #machine{phase = working, me
     Absent = barrel_p2p_majority_memory:absent(Reached, Grown),
     Since = maps:map(fun(Disk, _Name) -> maps:get(Disk, Machine#machine.absent_since, Now) end, Absent),
     HasMajority = barrel_p2p_majority_memory:reaches_majority(Reached, Grown),
+    %% after a leave, the remaining voters may be too few to drop any
+    Remaining = Grown#{voters := maps:without(leaving(Peers), Voters)},
+    IsLastChance = not barrel_p2p_majority_memory:reaches_majority(Reached, Remaining),
     IsDropped = fun(Disk, Name) ->
         IsReplaced = is_map_key(disk, maps:get(Name, Members, #{})),
         IsOverdue = Now - map_get(Disk, Since) >= ?ABSENT_MS,
-        Event =:= {gone, Name} orelse (HasMajority andalso (IsReplaced orelse IsOverdue))
+        Event =:= {gone, Name} orelse (HasMajority andalso (IsReplaced orelse IsOverdue orelse IsLastChance))
     end,
     NoVoters = [Disk || #{is_voter := false, disk := Disk} <- maps:values(Peers)],
     Dropped = maps:keys(maps:filter(IsDropped, Absent)) ++ NoVoters,
@@ -198,14 +218,67 @@ with_own(#{name := Name, is_voter := IsVoter, peers := Peers}, #{disk := Disk}) 
     Peers#{Name => #{phase => working, disk => Disk, is_voter => IsVoter, incarnation => 0}}.
 
 staying(Peers) ->
-    barrel_p2p_majority_rule:to_disks(barrel_p2p_majority_rule:voters([waiting, working], Peers)).
+    maps:merge(fetched(Peers), working(Peers)).
+
+working(Peers) ->
+    barrel_p2p_majority_rule:to_disks(barrel_p2p_majority_rule:voters([working], Peers)).
+
+leaving(Peers) ->
+    [Disk || #{phase := leaving, disk := Disk} <- maps:values(Peers)].
+
+fetched(Peers) ->
+    Waiting = barrel_p2p_majority_rule:voters([waiting], Peers),
+    barrel_p2p_majority_rule:to_disks(maps:filter(fun(_, #{has_fetched := Has}) -> Has end, Waiting)).
 
 reached(View, Memory) ->
     maps:keys(barrel_p2p_majority_rule:to_disks(with_own(View, Memory))).
 
 %%%===================================================================
+%%% Successors
+%%%===================================================================
+
+update_successors(#{is_current := true}, #machine{phase = working, memory = Memory} = Machine) ->
+    Machine#machine{memory = Memory#{successors := #{}}};
+update_successors(#{peers := Peers}, #machine{phase = working} = Machine) ->
+    set_successors(saving(Peers), Machine);
+%% A node that loses its cluster before it has all data must not begin with the part that it has.
+update_successors(#{peers := Peers}, #machine{phase = {fetching, {sponsored, Sponsors}}} = Machine) ->
+    set_successors(working(maps:with(maps:keys(Sponsors), Peers)), Machine);
+update_successors(#{peers := Peers}, #machine{phase = waiting, memory = #{voters := Voters}} = Machine) when
+    map_size(Voters) =:= 0
+->
+    Waiting = barrel_p2p_majority_rule:voters([waiting], Peers),
+    Remembering = maps:filter(fun(_, #{kind := Kind}) -> Kind =/= empty end, Waiting),
+    add_successors(barrel_p2p_majority_rule:to_disks(Remembering), Machine);
+update_successors(_View, Machine) ->
+    Machine.
+
+%% A working node has successors only while its disk is not current.
+saving(Peers) ->
+    Failing = [Name || {Name, #{phase := working, kind := succeeded}} <- maps:to_list(Peers)],
+    staying(maps:without(Failing, Peers)).
+
+%% Successors that have gone still have the newer data. The own disk may be announced under a former name.
+set_successors(Disks, #machine{memory = #{disk := Own} = Memory} = Machine) ->
+    case maps:remove(Own, Disks) of
+        None when map_size(None) =:= 0 -> Machine;
+        Others -> Machine#machine{memory = Memory#{successors := Others}}
+    end.
+
+%% An empty node announces all its successors.
+add_successors(Disks, #machine{memory = #{successors := Earlier}} = Machine) ->
+    All = maps:to_list(Disks) ++ maps:to_list(maps:without(maps:keys(Disks), Earlier)),
+    set_successors(maps:from_list(lists:sublist(All, ?MAX_STORED)), Machine).
+
+%%%===================================================================
 %%% Effects
 %%%===================================================================
+
+stamp_change(#{time := Time}, #machine{memory = Before}, #machine{memory = After} = Machine) ->
+    case maps:remove(disk, Before) =:= maps:remove(disk, After) of
+        true -> Machine;
+        false -> Machine#machine{memory = After#{changed_at := Time}}
+    end.
 
 %% Other nodes may store the id of a new disk as soon as it is announced.
 store(loaded, _Before, #machine{memory = Memory}) -> [{store, Memory}];
@@ -221,19 +294,22 @@ announcement(_View, #machine{phase = leaving, memory = #{disk := Disk}}) ->
     #{phase => leaving, disk => Disk};
 announcement(_View, #machine{phase = Phase}) when Phase =:= joining; Phase =:= loading ->
     #{phase => joining};
+announcement(View, #machine{phase = {Step, _}, memory = Memory}) when Step =/= fetching ->
+    (barrel_p2p_majority_rule:announce(View, Memory))#{has_fetched := true};
 announcement(View, #machine{memory = Memory}) ->
     barrel_p2p_majority_rule:announce(View, Memory).
 
 %% A starting node needs to find its own disk, and the voters that it cannot see or has not seen yet.
 stored(#{name := Name, peers := Peers} = View, Memory) ->
-    Waiting = barrel_p2p_majority_rule:to_disks(barrel_p2p_majority_rule:voters([waiting], Peers)),
+    Waiting = fetched(Peers),
     IsSponsor = lists:member(Name, barrel_p2p_majority_rule:sponsors(with_own(View, Memory))),
     case IsSponsor andalso map_size(Waiting) > 0 of
         true ->
-            Absent = barrel_p2p_majority_memory:absent(reached(View, Memory), Memory),
-            Working = barrel_p2p_majority_rule:to_disks(barrel_p2p_majority_rule:voters([working], Peers)),
+            Working = working(with_own(View, Memory)),
+            Seen = maps:keys(Waiting) ++ maps:keys(Working) ++ leaving(Peers),
+            Others = barrel_p2p_majority_memory:absent(Seen, Memory),
             %% sorted, so that all sponsors confirm the same nodes first
-            All = lists:sort(maps:to_list(Waiting)) ++ maps:to_list(Absent) ++ maps:to_list(Working),
+            All = lists:sort(maps:to_list(Waiting)) ++ maps:to_list(Others) ++ maps:to_list(Working),
             maps:from_list(lists:sublist(All, ?MAX_STORED));
         false ->
             #{}

@@ -6,13 +6,14 @@
 %%% A disk has a random id, so it counts under any node name, and a wiped one does not count. A node
 %%% before 0.4.0 has no id, and its name stands for its disk.
 %%%
-%%% A node that stops in good order also stores its <em>successors</em>: the voters that go on. They
-%%% drop it from their voters, so its disk is outdated from then on. The successors of an empty disk are
-%%% the nodes that it has allowed to found a cluster.
+%%% The <em>successors</em> of a disk are voters that are known to have newer data. A node stores them
+%%% when it stops in good order, while its disk is full or has only a part of a map, and when it finds
+%%% a cluster at its start.
 -module(barrel_p2p_majority_memory).
 
 %% API
 -export([to_disk/1, new/1, from_names/3, kind/1, add/2, identify/2, absent/2, reaches_majority/2, missing/2]).
+-export([supersedes_until/2]).
 
 -export_type([memory/0, disk/0, name/0, disks/0, kind/0]).
 
@@ -20,7 +21,7 @@
 -type name() :: binary().
 %% Each disk with the name that its node had last.
 -type disks() :: #{disk() => name()}.
--type memory() :: #{disk := disk(), voters := disks(), successors := disks()}.
+-type memory() :: #{disk := disk(), voters := disks(), successors := disks(), changed_at := WallMs :: integer()}.
 %% `last': the node was killed, or no voter went on after it.
 -type kind() :: empty | last | succeeded.
 
@@ -33,7 +34,7 @@ to_disk(Unique) ->
 %% @doc Returns the memory of an empty disk.
 -spec new(disk()) -> memory().
 new(Disk) ->
-    #{disk => Disk, voters => #{}, successors => #{}}.
+    #{disk => Disk, voters => #{}, successors => #{}, changed_at => 0}.
 
 %% @doc Returns the memory of a disk that has only the names of other voters, as before 0.4.0.
 -spec from_names(disk(), Own :: name(), Others :: [name()]) -> memory().
@@ -41,7 +42,7 @@ from_names(Disk, _Own, []) ->
     new(Disk);
 from_names(Disk, Own, Others) ->
     Voters = maps:from_list([{Disk, Own} | [{Name, Name} || Name <- Others]]),
-    #{disk => Disk, voters => Voters, successors => #{}}.
+    (new(Disk))#{voters := Voters}.
 
 %% @doc Returns whether the disk may have the newest data of a cluster.
 -spec kind(memory()) -> kind().
@@ -106,4 +107,14 @@ missing_for_majority(Reached, Memory) ->
     case reaches_majority(maps:keys(Reached), Memory) of
         true -> #{};
         false -> absent(maps:keys(Reached), Memory)
+    end.
+
+%% @doc Returns the time up to which this disk makes the successors of the reached disks needless, or 0.
+%% The successors of a disk that was retired long ago may have been retired too.
+-spec supersedes_until(Reached :: #{disk() => kind()}, memory()) -> WallMs :: integer().
+supersedes_until(Reached, #{voters := Voters, changed_at := At} = Memory) ->
+    Counted = maps:values(maps:with(maps:keys(Voters), Reached)),
+    case kind(Memory) =:= last andalso not lists:member(succeeded, Counted) of
+        true -> At;
+        false -> 0
     end.

@@ -3,8 +3,8 @@
 %%%
 %%% @doc Decides whether a node with `{min_members, majority}' may begin its work. Pure.
 %%%
-%%% If voters work, a few of them are the <em>sponsors</em> of a starting node. They store its disk
-%%% before it begins, so that they will not restart without it.
+%%% If voters work, a few of them are the <em>sponsors</em> of a starting node. When it has their data,
+%%% they store its disk, so that they will not restart without it. Only then does it begin.
 %%%
 %%% Otherwise one node begins first, and then sponsors the others. It needs the <em>consent</em> of each
 %%% voter that remembers a cluster. A consent names the disks that its node reaches, because the first
@@ -14,7 +14,7 @@
 -module(barrel_p2p_majority_rule).
 
 %% API
--export([announce/2, decide/2, sponsors/1, voters/2, to_disks/1, to_sources/1]).
+-export([announce/2, decide/2, unconfirmed/2, sponsors/1, voters/2, to_disks/1, to_sources/1]).
 
 -export_type([view/0, peers/0, peer/0, plan/0, wait/0]).
 
@@ -27,6 +27,9 @@
     name := name(),
     incarnation := non_neg_integer(),
     is_voter := boolean(),
+    time := WallMs :: integer(),
+    %% the disk takes writes, and has no map only in part
+    is_current := boolean(),
     status := barrel_p2p_lifecycle_machine:start_status(),
     %% the other reachable members
     peers := peers(),
@@ -53,6 +56,8 @@ announce(#{peers := Peers, has_unused_data := HasUnusedData} = View, Memory) ->
         voters => map_size(map_get(voters, Memory)),
         has_unused_data => HasUnusedData,
         founders => founders(Memory),
+        has_fetched => false,
+        supersedes_until => 0,
         missing => [],
         consent => <<>>
     },
@@ -67,10 +72,18 @@ founders(_Memory) -> #{}.
 add_consent(Own, #{peers := Peers} = View, Memory) ->
     Reached = reached(Own, Peers),
     Identified = barrel_p2p_majority_memory:identify(to_disks(voters([waiting], Peers)), Memory),
-    Missing = lists:usort(maps:values(barrel_p2p_majority_memory:missing(Reached, Identified))),
+    Missing = find_missing(Reached, Identified, Peers),
+    Dated = Own#{supersedes_until := barrel_p2p_majority_memory:supersedes_until(Reached, Identified)},
     case Missing =:= [] andalso check_contacts(Own, View) =:= enough of
-        true -> Own#{consent := digest(Reached)};
-        false -> Own#{missing := lists:sublist(Missing, ?MAX_NAMES)}
+        true -> Dated#{consent := digest(Reached)};
+        false -> Dated#{missing := lists:sublist(Missing, ?MAX_NAMES)}
+    end.
+
+find_missing(Reached, #{changed_at := At} = Memory, Peers) ->
+    Later = [Until || #{supersedes_until := Until} <- maps:values(voters([waiting], Peers)), Until > At],
+    case {barrel_p2p_majority_memory:kind(Memory), Later} of
+        {succeeded, [_ | _]} -> [];
+        _ -> lists:usort(maps:values(barrel_p2p_majority_memory:missing(Reached, Memory)))
     end.
 
 reached(Own, Peers) ->
@@ -81,6 +94,7 @@ digest(Reached) ->
     erlang:md5([[Disk, atom_to_binary(Kind)] || {Disk, Kind} <- lists:sort(maps:to_list(Reached))]).
 
 %% A contact that has yet to answer, or that refuses this node, may belong to a working cluster.
+check_contacts(_Own, #{contacts := {unresolved, _}, status := {waiting, _, dialling}}) -> {fetching, []};
 check_contacts(#{kind := empty}, #{contacts := {_, _} = Wait}) -> Wait;
 check_contacts(_Own, #{contacts := {refusing, _} = Wait, peers := Peers}) when map_size(Peers) =:= 0 -> Wait;
 check_contacts(_Own, #{status := {waiting, _, dialling}}) -> {fetching, []};
@@ -93,15 +107,17 @@ decide(Own, #{is_voter := IsVoter, peers := Peers} = View) ->
     case sponsors(Peers) of
         [] when IsVoter -> decide_first(Own, View);
         [] -> {wait, {voters, []}};
-        Names -> decide_sponsored(Own, IsVoter, maps:with(Names, Peers))
+        Names -> {fetch, {sponsored, to_sources(maps:with(Names, Peers))}}
     end.
 
-decide_sponsored(#{disk := Disk}, IsVoter, Sponsors) ->
+%% @doc Returns the sponsors that have yet to store the disk of this node.
+-spec unconfirmed(barrel_p2p_majority_memory:disk(), view()) -> [name()].
+unconfirmed(_Disk, #{is_voter := false}) ->
+    [];
+unconfirmed(Disk, #{peers := Peers}) ->
+    Sponsors = maps:with(sponsors(Peers), Peers),
     %% a node before 0.4.0 announces no `stored'
-    case [Name || {Name, #{stored := Stored}} <- maps:to_list(Sponsors), not is_map_key(Disk, Stored)] of
-        [_ | _] = Unconfirmed when IsVoter -> {wait, {fetching, Unconfirmed}};
-        _ -> {fetch, {sponsored, to_sources(Sponsors)}}
-    end.
+    [Name || {Name, #{stored := Stored}} <- maps:to_list(Sponsors), not is_map_key(Disk, Stored)].
 
 decide_first(Own, #{name := Name, peers := Peers} = View) ->
     Waiting = voters([waiting], Peers),

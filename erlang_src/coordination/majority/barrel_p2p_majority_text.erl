@@ -17,7 +17,8 @@ explain({voters, []}) ->
         "start the voters, and check the key voters. To work without them, run barrel_p2p force-start"};
 explain({voters, Names}) ->
     {["the node waits for these nodes, whose disks may have newer data: ", list(Names)],
-        "start them with their disks, under any names. If those are lost, " ?FORCE
+        "start them with their disks, under any names. If one of them runs, its disk was replaced or is "
+        "damaged, as its log says. If those disks are lost, " ?FORCE
         ", which gives up what only they have"};
 explain({contacts, Names}) ->
     {["the node has no data, and waits for more than half of its contacts. It does not reach ", list(Names)],

@@ -26,6 +26,8 @@ read(WithoutRoster) ->
         name => atom_to_binary(node()),
         is_voter => barrel_p2p_remembered:is_voter(node()),
         incarnation => own_incarnation(),
+        time => os:system_time(millisecond),
+        is_current => barrel_p2p_map_sup:disk() =:= ok andalso barrel_p2p_map_first_sync:partial() =:= [],
         status => Status,
         peers => maps:from_list(Peers)
     },

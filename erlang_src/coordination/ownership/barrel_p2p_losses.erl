@@ -119,7 +119,10 @@ explain(entity_killed) ->
         <<"end an entity with another reason than kill, or give the entities a store">>};
 explain(unread_write) ->
     {<<"an entity has continued without a state that only an unreachable node had; the log names the key">>,
-        <<"set min_members so that a cold start waits for all disks, and use a database where netsplits occur">>};
+        <<
+            "use {min_members, majority} with contacts that name most nodes, so that a start waits for "
+            "their disks, and use a database where netsplits occur"
+        >>};
 explain(crashed) ->
     {<<"the child has crashed without hand_over/1">>,
         <<"see the child's crash report; call hand_over/1 first in terminate, for every reason">>};

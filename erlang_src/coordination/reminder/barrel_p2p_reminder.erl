@@ -373,8 +373,12 @@ find_replaced({_Queue, Key} = Name, IfAbsent) ->
         {true, _} -> {error, too_deep};
         {false, true} -> find(Name);
         {false, false} when IfAbsent -> find_after_start(Name);
-        {false, false} -> add_unfetched(Name, find(Name))
+        {false, false} -> find_unsynced(barrel_p2p_lifecycle:majority_wait(), Name)
     end.
+
+%% A node that waits for a majority may never reach a worker.
+find_unsynced(none, Name) -> add_unfetched(Name, find(Name));
+find_unsynced(_Wait, Name) -> find_after_start(Name).
 
 %% Applications add their recurring jobs while they boot. An error would end the node, and with it the
 %% wait of the others for its disk.

@@ -90,9 +90,15 @@ forget_member(Name) ->
 force_start([], Timeout) ->
     case barrel_p2p_majority:force() of
         {ok, Without} -> await_start(Without, barrel_p2p_time:deadline(Timeout));
-        {error, not_waiting} -> {error, "this node does not wait for a majority; doctor says what else it waits for"};
+        {error, not_waiting} -> accept_partial(barrel_p2p_map_first_sync:partial());
         {error, busy} -> {error, "this node is still reading its disk; try again"}
     end.
+
+accept_partial([]) ->
+    {error, "this node does not wait for a majority; doctor says what else it waits for"};
+accept_partial(Maps) ->
+    lists:foreach(fun barrel_p2p_map_first_sync:tolerate_silence/1, Maps),
+    {ok, #{started => node(), without => [], partial_maps => Maps}}.
 
 await_start(Without, Deadline) ->
     ok = barrel_p2p_majority:await(Deadline),

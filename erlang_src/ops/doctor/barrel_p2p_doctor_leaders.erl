@@ -52,12 +52,13 @@ read_facts() ->
         members => barrel_p2p_voters:count(),
         granting => length(barrel_p2p_roster:grantors()),
         majority => barrel_p2p_candidacy:quorum_size(majority),
-        names => read_names(barrel_p2p_lifecycle:reasons())
+        names => read_names(barrel_p2p_lifecycle:reasons(), barrel_p2p_lifecycle:majority_wait())
     }.
 
-%% No candidate takes office during the wait for renewals, which has its own finding.
-read_names([{rejoining, _}]) -> [];
-read_names(_Reasons) -> barrel_p2p_leader:list().
+%% No candidate takes office during the wait for renewals or for a majority, which have their own findings.
+read_names([{rejoining, _}], _MajorityWait) -> [];
+read_names(_Reasons, none) -> barrel_p2p_leader:list();
+read_names(_Reasons, _MajorityWait) -> [].
 
 read_status() ->
     try

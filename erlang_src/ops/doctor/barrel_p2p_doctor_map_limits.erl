@@ -26,6 +26,7 @@ subjects(Name) ->
     barrel_p2p_map_limits:current(Name) ++ Incidents.
 
 needs_finding(Name, silent) -> not barrel_p2p_map_mark:is_synced(Name);
+needs_finding(Name, source_awaited) -> not barrel_p2p_map_mark:is_synced(Name);
 %% `map_nearly_full' and `map_file' report the cause for as long as it lasts.
 needs_finding(_Name, writes_full) -> false;
 needs_finding(_Name, _Incident) -> true.
