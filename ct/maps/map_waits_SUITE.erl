@@ -20,6 +20,7 @@
     a_node_at_a_limit_becomes_ready_when_the_cause_is_gone/1,
     a_node_is_not_ready_while_a_limit_hides_the_reminders/1,
     new_nodes_do_not_take_the_part_of_a_lost_source_for_the_whole/1,
+    with_a_majority_a_part_of_a_map_needs_force_start/1,
     a_full_directory_is_an_error_of_the_first_sync/1
 ]).
 
@@ -40,6 +41,7 @@ all() ->
         a_node_at_a_limit_becomes_ready_when_the_cause_is_gone,
         a_node_is_not_ready_while_a_limit_hides_the_reminders,
         new_nodes_do_not_take_the_part_of_a_lost_source_for_the_whole,
+        with_a_majority_a_part_of_a_map_needs_force_start,
         a_full_directory_is_an_error_of_the_first_sync
     ].
 
@@ -231,6 +233,31 @@ new_nodes_do_not_take_the_part_of_a_lost_source_for_the_whole(Config) ->
     ok = cluster:call(B, barrel_p2p, forget, [A]),
     [cluster:await_equal(Node, Causes, [source_lost], ?WAIT_MS) || Node <- [B, C]],
     cluster:await_equal(C, {barrel_p2p, ready, []}, ok, ?WAIT_MS).
+
+with_a_majority_a_part_of_a_map_needs_force_start(Config) ->
+    [A, B] = [start(Config, Name, [{min_members, majority}]) || Name <- [a, b]],
+    [cluster:await(Node, {barrel_p2p_lifecycle, can_start, []}, ?WAIT_MS) || Node <- [A, B]],
+    {ok, _} = call(A, new, [m, #{persist => true}]),
+    _ = cluster:run(A, fun() -> [ok = barrel_p2p_map:put(m, N, <<N:400000>>) || N <- lists:seq(1, 200)] end),
+    _ = impaired:between(A, B, #{settings => [{both, rate, 2000000}]}),
+    ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+    {ok, _} = call(B, new, [m, #{persist => true}]),
+    cluster:await(B, fun() -> barrel_p2p_map:size(m) > 0 end, ?WAIT_MS),
+    %% a restart would wait for these
+    Successors = fun() ->
+        {ok, #{successors := Disks}} = barrel_p2p_majority_file:read(),
+        maps:values(Disks)
+    end,
+    cluster:await_equal(B, Successors, [atom_to_binary(A)], ?WAIT_MS),
+    cluster:kill(A),
+    cluster:await_equal(B, {barrel_p2p, members, []}, [B], ?WAIT_MS),
+    ok = cluster:call(B, barrel_p2p, forget, [A]),
+    HasCause = fun() -> lists:member({m, source_awaited}, barrel_p2p_doctor_map_limits:facts()) end,
+    cluster:await(B, HasCause, ?WAIT_MS),
+    ?assertEqual({error, [{syncing, [m]}]}, cluster:call(B, barrel_p2p, ready, [])),
+    {ok, #{partial_maps := [m]}} = cluster:call(B, barrel_p2p_admin_cluster, force_start, [[], ?WAIT_MS]),
+    ?assertEqual(ok, call(B, await, [m, ?WAIT_MS])),
+    cluster:await_equal(B, Successors, [], ?WAIT_MS).
 
 findings() ->
     barrel_p2p_doctor_map_limits:findings(barrel_p2p_doctor_map_limits:facts()).
