@@ -120,6 +120,7 @@ handle_call(force, _From, #state{machine = Machine} = State) ->
             {What, _Remedy} = barrel_p2p_majority_text:explain(Wait),
             Fields = #{cause => unicode:characters_to_binary(What)},
             barrel_p2p_log:report(warning, "force-start has ended the wait for a majority", Fields),
+            lists:foreach(fun barrel_p2p_map_first_sync:tolerate_silence/1, barrel_p2p_map_sup:names()),
             {reply, {ok, unreached(Wait)}, handle_event(force, State)};
         _ ->
             {reply, {error, not_waiting}, State}

@@ -23,6 +23,9 @@
 %%% The stored voters change only in `working'.
 -module(barrel_p2p_majority_machine).
 
+-import(barrel_p2p_majority_peers, [voters/2, sponsors/1, remembering/1, to_disks/1, to_sources/1]).
+-import(barrel_p2p_majority_peers, [working/1, fetched/1, staying/1, current/1, leaving/1]).
+
 %% API
 -export([new/1, handle_event/4, absent/2, has_majority/2]).
 
@@ -100,14 +103,14 @@ has_majority(View, #machine{memory = Memory}) ->
 transition(joining, _Phase, _Event, _View, Machine) ->
     {[], Machine#machine{phase = joining}};
 transition(leaving, working, _Event, #{peers := Peers}, Machine) ->
-    {[], set_successors(saving(Peers), Machine#machine{phase = leaving})};
+    {[], set_successors(current(Peers), Machine#machine{phase = leaving})};
 transition(leaving, _Phase, _Event, _View, Machine) ->
     {[], Machine#machine{phase = leaving}};
 transition(working, working, _Event, _View, Machine) ->
     {[], Machine};
 transition(working, joining, _Event, #{peers := Peers}, Machine) ->
-    case barrel_p2p_majority_rule:sponsors(Peers) of
-        [] -> {[], begin_work(first, Peers, Machine)};
+    case map_size(sponsors(Peers)) of
+        0 -> {[], begin_work(first, Peers, Machine)};
         _ -> {[], begin_work(sponsored, Peers, Machine)}
     end;
 transition(working, _Phase, _Event, #{peers := Peers}, Machine) ->
@@ -159,8 +162,8 @@ follow_plan(_Step, _Event, _Plan, _View, Machine) ->
     {[], Machine}.
 
 decide(#{peers := Peers}, #machine{rule = overridden}) ->
-    Sources = barrel_p2p_majority_rule:voters([waiting, working], Peers),
-    {fetch, {forced, barrel_p2p_majority_rule:to_sources(Sources)}};
+    Sources = voters([waiting, working], Peers),
+    {fetch, {forced, to_sources(Sources)}};
 decide(View, #machine{memory = Memory}) ->
     barrel_p2p_majority_rule:decide(barrel_p2p_majority_rule:announce(View, Memory), View).
 
@@ -171,8 +174,7 @@ begin_work(How, Peers, #machine{memory = Memory}) ->
 first_voters(first, _Peers, #{voters := Voters}) ->
     Voters;
 first_voters(_SponsoredOrForced, Peers, _Memory) ->
-    Sponsors = maps:with(barrel_p2p_majority_rule:sponsors(Peers), Peers),
-    lists:foldl(fun maps:merge/2, #{}, [Stored || #{stored := Stored} <- maps:values(Sponsors)]).
+    lists:foldl(fun maps:merge/2, #{}, [Stored || #{stored := Stored} <- maps:values(sponsors(Peers))]).
 
 %%%===================================================================
 %%% The voters of a working node
@@ -217,21 +219,8 @@ separate_from_copy(#{name := Name, incarnation := Own, peers := Peers}, #{disk :
 with_own(#{name := Name, is_voter := IsVoter, peers := Peers}, #{disk := Disk}) ->
     Peers#{Name => #{phase => working, disk => Disk, is_voter => IsVoter, incarnation => 0}}.
 
-staying(Peers) ->
-    maps:merge(fetched(Peers), working(Peers)).
-
-working(Peers) ->
-    barrel_p2p_majority_rule:to_disks(barrel_p2p_majority_rule:voters([working], Peers)).
-
-leaving(Peers) ->
-    [Disk || #{phase := leaving, disk := Disk} <- maps:values(Peers)].
-
-fetched(Peers) ->
-    Waiting = barrel_p2p_majority_rule:voters([waiting], Peers),
-    barrel_p2p_majority_rule:to_disks(maps:filter(fun(_, #{has_fetched := Has}) -> Has end, Waiting)).
-
 reached(View, Memory) ->
-    maps:keys(barrel_p2p_majority_rule:to_disks(with_own(View, Memory))).
+    maps:keys(to_disks(with_own(View, Memory))).
 
 %%%===================================================================
 %%% Successors
@@ -240,23 +229,17 @@ reached(View, Memory) ->
 update_successors(#{is_current := true}, #machine{phase = working, memory = Memory} = Machine) ->
     Machine#machine{memory = Memory#{successors := #{}}};
 update_successors(#{peers := Peers}, #machine{phase = working} = Machine) ->
-    set_successors(saving(Peers), Machine);
+    set_successors(current(Peers), Machine);
 %% A node that loses its cluster before it has all data must not begin with the part that it has.
-update_successors(#{peers := Peers}, #machine{phase = {fetching, {sponsored, Sponsors}}} = Machine) ->
-    set_successors(working(maps:with(maps:keys(Sponsors), Peers)), Machine);
+update_successors(#{peers := Peers}, #machine{phase = {fetching, {sponsored, _}}} = Machine) ->
+    set_successors(to_disks(sponsors(Peers)), Machine);
 update_successors(#{peers := Peers}, #machine{phase = waiting, memory = #{voters := Voters}} = Machine) when
     map_size(Voters) =:= 0
 ->
-    Waiting = barrel_p2p_majority_rule:voters([waiting], Peers),
-    Remembering = maps:filter(fun(_, #{kind := Kind}) -> Kind =/= empty end, Waiting),
-    add_successors(barrel_p2p_majority_rule:to_disks(Remembering), Machine);
+    Remembering = remembering(voters([waiting], Peers)),
+    add_successors(to_disks(Remembering), Machine);
 update_successors(_View, Machine) ->
     Machine.
-
-%% A working node has successors only while its disk is not current.
-saving(Peers) ->
-    Failing = [Name || {Name, #{phase := working, kind := succeeded}} <- maps:to_list(Peers)],
-    staying(maps:without(Failing, Peers)).
 
 %% Successors that have gone still have the newer data. The own disk may be announced under a former name.
 set_successors(Disks, #machine{memory = #{disk := Own} = Memory} = Machine) ->
@@ -302,7 +285,7 @@ announcement(View, #machine{memory = Memory}) ->
 %% A starting node needs to find its own disk, and the voters that it cannot see or has not seen yet.
 stored(#{name := Name, peers := Peers} = View, Memory) ->
     Waiting = fetched(Peers),
-    IsSponsor = lists:member(Name, barrel_p2p_majority_rule:sponsors(with_own(View, Memory))),
+    IsSponsor = is_map_key(Name, sponsors(with_own(View, Memory))),
     case IsSponsor andalso map_size(Waiting) > 0 of
         true ->
             Working = working(with_own(View, Memory)),

@@ -13,16 +13,15 @@
 %%% found a second cluster without it.
 -module(barrel_p2p_majority_rule).
 
-%% API
--export([announce/2, decide/2, unconfirmed/2, sponsors/1, voters/2, to_disks/1, to_sources/1]).
+-import(barrel_p2p_majority_peers, [voters/2, sponsors/1, remembering/1, to_disks/1, to_sources/1]).
 
--export_type([view/0, peers/0, peer/0, plan/0, wait/0]).
+%% API
+-export([announce/2, decide/2, unconfirmed/2]).
+
+-export_type([view/0, plan/0, wait/0]).
 
 -type name() :: barrel_p2p_majority_memory:name().
 -type wait() :: barrel_p2p_lifecycle_machine:majority_wait().
-%% An announcement with two further keys. A restart changes the incarnation.
--type peer() :: #{is_voter := boolean(), incarnation := non_neg_integer(), atom() => term()}.
--type peers() :: #{name() => peer()}.
 -type view() :: #{
     name := name(),
     incarnation := non_neg_integer(),
@@ -32,7 +31,7 @@
     is_current := boolean(),
     status := barrel_p2p_lifecycle_machine:start_status(),
     %% the other reachable members
-    peers := peers(),
+    peers := barrel_p2p_majority_peers:peers(),
     %% only while the node waits: why its contacts allow no new cluster, and whether it began empty
     %% beside the data of another name
     contacts => enough | wait(),
@@ -41,8 +40,6 @@
 %% The node fetches from one of its sponsors, or else from all sources.
 -type plan() :: {sponsored | first | forced, Sources :: #{name() => Incarnation :: non_neg_integer()}}.
 
-%% All voters store each disk. Only these confirm it, so that a start in a large cluster stays cheap.
--define(MAX_SPONSORS, 5).
 %% The missing nodes that an announcement names.
 -define(MAX_NAMES, 10).
 
@@ -61,8 +58,8 @@ announce(#{peers := Peers, has_unused_data := HasUnusedData} = View, Memory) ->
         missing => [],
         consent => <<>>
     },
-    case sponsors(Peers) of
-        [] -> add_consent(Own, View, Memory);
+    case map_size(sponsors(Peers)) of
+        0 -> add_consent(Own, View, Memory);
         _ -> Own
     end.
 
@@ -104,10 +101,11 @@ check_contacts(_Own, _View) -> enough.
 -spec decide(Own :: barrel_p2p_majority_entry:announcement(), view()) ->
     {fetch, plan()} | {wait, wait()} | {store_founder, barrel_p2p_majority_memory:disks()}.
 decide(Own, #{is_voter := IsVoter, peers := Peers} = View) ->
-    case sponsors(Peers) of
-        [] when IsVoter -> decide_first(Own, View);
-        [] -> {wait, {voters, []}};
-        Names -> {fetch, {sponsored, to_sources(maps:with(Names, Peers))}}
+    Sponsors = sponsors(Peers),
+    case map_size(Sponsors) of
+        0 when IsVoter -> decide_first(Own, View);
+        0 -> {wait, {voters, []}};
+        _ -> {fetch, {sponsored, to_sources(Sponsors)}}
     end.
 
 %% @doc Returns the sponsors that have yet to store the disk of this node.
@@ -115,7 +113,7 @@ decide(Own, #{is_voter := IsVoter, peers := Peers} = View) ->
 unconfirmed(_Disk, #{is_voter := false}) ->
     [];
 unconfirmed(Disk, #{peers := Peers}) ->
-    Sponsors = maps:with(sponsors(Peers), Peers),
+    Sponsors = sponsors(Peers),
     %% a node before 0.4.0 announces no `stored'
     [Name || {Name, #{stored := Stored}} <- maps:to_list(Sponsors), not is_map_key(Disk, Stored)].
 
@@ -123,7 +121,7 @@ decide_first(Own, #{name := Name, peers := Peers} = View) ->
     Waiting = voters([waiting], Peers),
     All = Waiting#{Name => Own#{is_voter => true, incarnation => 0}},
     Digest = digest(reached(Own, Peers)),
-    Remembering = maps:filter(fun(_, #{kind := Kind}) -> Kind =/= empty end, All),
+    Remembering = remembering(All),
     case map_size(Remembering) of
         0 -> decide_founding(Own, All, find_first(consenting(Digest, All)), View);
         _ -> begin_unless(waits_to_restart(Own, Remembering, Digest, View), Peers)
@@ -167,7 +165,7 @@ signs_of_a_cluster(All, Peers) ->
     lists:append([
         wait_for(unused_data, [Member || {Member, #{has_unused_data := true}} <- Members]),
         wait_for(voters, maps:values(maps:without(maps:keys(to_disks(All)), Founders))),
-        wait_for(remembered_by, [Member || {Member, #{kind := Kind}} <- Members, Kind =/= empty]),
+        wait_for(remembered_by, maps:keys(remembering(Peers))),
         wait_for(fetching, [Member || {Member, #{phase := joining}} <- Members])
     ]).
 
@@ -194,27 +192,3 @@ find_first(Candidates) ->
 
 wait_for(_Subject, []) -> [];
 wait_for(Subject, Names) -> [{Subject, lists:usort(Names)}].
-
-%% @doc Returns the sponsors among these nodes.
--spec sponsors(peers()) -> [name()].
-sponsors(Peers) ->
-    Working = lists:sort(maps:keys(voters([working], Peers))),
-    lists:sublist(Working, ?MAX_SPONSORS).
-
-%% @doc Returns the voters that are in one of these phases.
--spec voters([barrel_p2p_majority_entry:phase()], peers()) -> peers().
-voters(Phases, Peers) ->
-    IsWanted = fun(_Name, #{is_voter := IsVoter, phase := Phase}) ->
-        IsVoter andalso lists:member(Phase, Phases)
-    end,
-    maps:filter(IsWanted, Peers).
-
-%% @doc Returns the disks of the nodes that announce one.
--spec to_disks(peers()) -> barrel_p2p_majority_memory:disks().
-to_disks(Peers) ->
-    maps:from_list([{Disk, Name} || {Name, #{disk := Disk}} <- maps:to_list(Peers)]).
-
-%% @doc Returns these nodes as the sources of a plan.
--spec to_sources(peers()) -> #{name() => Incarnation :: non_neg_integer()}.
-to_sources(Peers) ->
-    maps:map(fun(_Name, #{incarnation := Incarnation}) -> Incarnation end, Peers).
