@@ -75,9 +75,13 @@ await_copies(Deadline, MayGiveUp) ->
     Ticket = barrel_p2p_map_goal:new_ticket(),
     Poll = fun(#{maps := Names, last_copies := Last}) ->
         Goal = {copy, [atom_to_binary(Node, utf8) || Node <- barrel_p2p_roster:departing()]},
-        States = [{Name, barrel_p2p_map_goal:pursue(barrel_p2p_map_sup:id(Name), Ticket, Goal, barrel_p2p_time:time_left(Until))} || Name <- Names],
+        Pursue = fun(Name) ->
+            barrel_p2p_map_goal:pursue(barrel_p2p_map_sup:id(Name), Ticket, Goal, barrel_p2p_time:time_left(Until))
+        end,
+        States = [{Name, Pursue(Name)} || Name <- Names],
         Open = [Name || {Name, State} <- States, State =:= waiting orelse State =:= fetching],
-        {Open =:= [] orelse MayGiveUp(Open), #{maps => Open, last_copies => Last ++ [Name || {Name, no_replica} <- States, has_entries(Name)]}}
+        Uncopied = [Name || {Name, no_replica} <- States, has_entries(Name)],
+        {Open =:= [] orelse MayGiveUp(Open), #{maps => Open, last_copies => Last ++ Uncopied}}
     end,
     without_empty(poll(Poll, #{maps => barrel_p2p_map_sup:names(), last_copies => []}, Until, ?FIRST_PAUSE_MS)).
 

@@ -189,7 +189,8 @@ table() ->
         %% Dist channels
         {dist_sleep_ms, {or_atom, infinity, ?MS}, 60000, #{read => [live]}, "silence after which a channel sleeps"},
         {dist_gc_sweep_period_ms, ?MS, 60000, #{read => [live]}, "milliseconds between sweeps"},
-        {dist_gc_min_age_ms, {or_atom, infinity, ?MS}, 300000, #{read => [live]}, "silence after which a dist channel may be closed"},
+        {dist_gc_min_age_ms, {or_atom, infinity, ?MS}, 300000, #{read => [live]},
+            "silence after which a dist channel may be closed"},
         %% Services
         {name_conflict, conflict_mode, keep, #{read => [live]}, "which process keeps a via name that two nodes hold"},
         %% Placement. The partitions of a node must fit one entry of the registry.

@@ -152,8 +152,9 @@ put(Subscription, Tag, Entries) ->
 -spec offer(subscription(), Tag :: term(), [{id(), term()}]) -> ok | wait.
 offer({Server, Space} = Subscription, Tag, Entries) ->
     Count = length(Entries),
+    Bytes = Count * byte_size(Space) + erlang:external_size(Entries),
     %% a draining node must accept channels before the join returns, and the writer arranges that
-    case barrel_p2p_lifecycle:is_draining() orelse take_credit(Server, names, Count, Count * byte_size(Space) + erlang:external_size(Entries)) of
+    case barrel_p2p_lifecycle:is_draining() orelse take_credit(Server, names, Count, Bytes) of
         {ok, Cost} ->
             cast_as_owner(Subscription, {accepted, Cost, Entries});
         _ ->

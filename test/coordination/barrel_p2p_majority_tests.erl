@@ -170,13 +170,18 @@ step({Number, {Action, Id, Pause}}, {Before, Earlier, Starts}) ->
 is_in_good_order(Id, World) ->
     {Near, Far} = lists:partition(fun(Other) -> start_world:is_connected(Id, Other, World) end, working(World)),
     Memories = [start_world:memory(Other, World) || Other <- start_world:hosts(World) -- Near],
-    Unclean = [Memory || #{successors := Successors} = Memory <- Memories, Successors =:= #{}],
+    Unclean = [Memory || #{} = Memory <- Memories, was_last(Memory, Memories)],
     Disks = [Disk || #{disk := Disk, voters := Voters} <- Unclean, Voters =/= #{}],
     Out = [Disk || #{disk := Disk} <- Memories] -- Disks,
     IsMajority = fun(#{voters := Voters}) ->
         2 * map_size(maps:with(Disks, Voters)) > map_size(maps:without(Out, Voters))
     end,
     lists:member(Id, Near) andalso Far =:= [] andalso not lists:any(IsMajority, Unclean).
+
+%% Nodes that stop together on one side of a cut have only each other as successors.
+was_last(#{disk := Own, successors := Successors}, Memories) ->
+    Mutual = [Disk || #{disk := Disk, successors := #{Own := _}} <- Memories],
+    maps:keys(Successors) -- Mutual =:= [].
 
 to_actions(cut, Id, _World) -> [{side, Id, choose([2, 2, 3])}];
 to_actions(heal, _Id, World) -> [{side, Id, 1} || Id <- start_world:hosts(World)];

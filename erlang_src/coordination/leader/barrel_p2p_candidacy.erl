@@ -241,7 +241,11 @@ rank(#state{args = Args, resting = undefined}) ->
 rank(#state{args = Args}) -> #{draining => true, priority => ?MIN_PRIORITY, failing => not is_unwilling(Args)}.
 
 is_unwilling(Args) ->
-    barrel_p2p_lifecycle:is_draining() orelse lists:member(node_status(Args), [left | [joining || is_map_key(tenured, Args)]]).
+    case node_status(Args) of
+        left -> true;
+        joining when is_map_key(tenured, Args) -> true;
+        _ -> barrel_p2p_lifecycle:is_draining()
+    end.
 
 node_status(Args) ->
     case {barrel_p2p_coordination:status(), is_map_key(tenured, Args) andalso not barrel_p2p_lifecycle:can_work()} of
