@@ -16,6 +16,7 @@
 %% Cases
 -export([
     a_single_instance_is_replaced_without_its_disk/1,
+    a_map_that_opens_after_its_last_keeper_has_stopped_waits/1,
     a_rolling_deploy_needs_no_disks/1,
     two_of_three_begin_after_a_power_cut/1,
     all_nodes_restart_under_new_names/1,
@@ -44,6 +45,7 @@ suite() ->
 all() ->
     [
         a_single_instance_is_replaced_without_its_disk,
+        a_map_that_opens_after_its_last_keeper_has_stopped_waits,
         a_rolling_deploy_needs_no_disks,
         two_of_three_begin_after_a_power_cut,
         all_nodes_restart_under_new_names,
@@ -80,6 +82,23 @@ a_single_instance_is_replaced_without_its_disk(Config) ->
     stop(New),
     await_working([start(Config, new, 2, Env)]),
     assert_carts(New, [tea, milk]).
+
+a_map_that_opens_after_its_last_keeper_has_stopped_waits(Config) ->
+    Env = [contacts(Config, [1])],
+    [A] = start_all(Config, [a], Env),
+    add(A, tea),
+    B = boot(Config, b, 2, Env),
+    cluster:await(B, {barrel_p2p_lifecycle, can_start, []}, ?WAIT_MS),
+    stop(A),
+    start_carts(B),
+    Facts = {barrel_p2p_doctor_map_limits, facts, []},
+    cluster:await_equal(B, Facts, [{cart_states, source_awaited}], ?WAIT_MS),
+    stop(B),
+    B = start(Config, b, 2, Env),
+    ?assertEqual({error, timeout}, cluster:call(B, barrel_p2p_map, await, [cart_states, 2000])),
+    ?assertMatch({error, _}, cluster:call(B, barrel_p2p, ready, [])),
+    await_working([start(Config, a, 1, [contacts(Config, [2])]), B]),
+    assert_carts(B, [tea]).
 
 a_rolling_deploy_needs_no_disks(Config) ->
     [A, B, C] = Nodes = start_all(Config, [a, b, c]),

@@ -67,7 +67,10 @@ names(Text, Names) ->
     unicode:characters_to_binary([Text | lists:join(", ", [io_lib:format("~ts", [Name]) || Name <- Names])]).
 
 describe_map(Name) ->
+    Incidents = barrel_p2p_map_limits:recent(Name),
+    LacksSource = lists:member(source_awaited, Incidents) orelse lists:member(silent, Incidents),
     case barrel_p2p_map_limits:current(Name) of
+        [] when LacksSource -> io_lib:format("~ts (no member sends it; see barrel_p2p doctor)", [Name]);
         [] -> Name;
         [Limit | _] -> io_lib:format("~ts (at the limit ~ts; see barrel_p2p doctor)", [Name, Limit])
     end.

@@ -25,6 +25,8 @@
 -define(GIVE_UP_AFTER_MS, 5000).
 %% A first sync without a transfer ends within this time.
 -define(PARTIAL_MS, 1000).
+%% The longest interval between two searches for the source of an expected map.
+-define(EXPECTED_PAUSE_MS, 1000).
 -define(REPLY_MS, 5000).
 %% The longest interval between two checks of `await/2'.
 -define(MAX_PAUSE_MS, 50).
@@ -32,12 +34,44 @@
 %% @doc Returns when the table has the entries of the cluster, or no other member keeps the map. It may
 %% also return when the epoch of {@link barrel_p2p_lifecycle} has ended.
 -spec run(barrel_p2p_map:name(), barrel_p2p_map:options(), Epoch :: {ok, pos_integer()}) -> ok.
-run(Name, #{persist := true}, Epoch) ->
+run(Name, Options, Epoch) ->
+    ok = await_sources(Name, Options, Epoch),
+    ok = catch_up(Name, Epoch),
+    case barrel_p2p_lifecycle:epoch() of
+        Epoch -> barrel_p2p_map_expected:remove(barrel_p2p_map_sup:id(Name));
+        _ -> ok
+    end.
+
+await_sources(Name, #{persist := true} = Options, Epoch) ->
     ok = barrel_p2p_map_goal:await_replica(barrel_p2p_map_sup:id(Name)),
     _ = spawn_link(fun() -> mark_if_slow(Name) end),
-    catch_up(Name, Epoch);
-run(Name, #{}, Epoch) ->
-    catch_up(Name, Epoch).
+    case Options of
+        %% fences follow the clock, and every member opens the reminders by itself
+        #{internal := true} -> ok;
+        #{} -> await_expected(Name, Epoch, barrel_p2p_time:deadline(?GIVE_UP_AFTER_MS), ?MAX_PAUSE_MS)
+    end;
+await_sources(_Name, #{}, _Epoch) ->
+    ok.
+
+await_expected(Name, Epoch, ReportAt, Pause) ->
+    case barrel_p2p_lifecycle:epoch() =:= Epoch andalso lacks_source(Name) of
+        true ->
+            timer:sleep(Pause),
+            ok = maybe_report_wait(barrel_p2p_time:time_left(ReportAt), Name),
+            await_expected(Name, Epoch, ReportAt, min(2 * Pause, ?EXPECTED_PAUSE_MS));
+        false ->
+            ok
+    end.
+
+lacks_source(Name) ->
+    awaits_keepers(Name) andalso
+        barrel_p2p_map_expected:is_expected(barrel_p2p_map_sup:id(Name)) andalso
+        barrel_p2p_map_sup:find_note(Name, tolerates_silence) =:= error andalso
+        barrel_p2p_map:size(Name) =:= 0 andalso
+        synced_members(Name) =:= [].
+
+maybe_report_wait(0, Name) -> barrel_p2p_map_limits:report(Name, source_awaited);
+maybe_report_wait(_MsLeft, _Name) -> ok.
 
 %% @doc Whether a map that opens without entries must wait for unreachable members that keep it.
 -spec awaits_keepers(barrel_p2p_map:name()) -> boolean().
@@ -56,8 +90,9 @@ partial() ->
     [Name || Name <- unfetched(), barrel_p2p_map_sup:find_note(Name, is_slow) =/= error].
 
 is_unfetched(Name) ->
+    Map = barrel_p2p_map_sup:id(Name),
     awaits_keepers(Name) andalso barrel_p2p_map_sup:is_persistent(Name) andalso
-        not barrel_p2p_map_stored:was_fetched(Name).
+        (not barrel_p2p_map_stored:was_fetched(Map) orelse barrel_p2p_map_expected:is_expected(Map)).
 
 mark_if_slow(Name) ->
     case is_unfetched(Name) andalso await(Name, barrel_p2p_time:deadline(?PARTIAL_MS)) of

@@ -89,7 +89,7 @@ explain(writes_busy) ->
     {notice, "has had more writes at once than this node or its disk can queue",
         "repeat a write after {error, busy}, as barrel_p2p_map:put/4 does until its timeout"};
 explain(source_awaited) ->
-    {error, "waits for the rest of its entries, because the last member that kept it has gone",
+    {error, "waits for its entries, because the last member that kept it has gone",
         "start that member again with its disk; if that is lost, barrel_p2p force-start goes on with"
         " the entries that have arrived"};
 explain(source_lost) ->

@@ -69,9 +69,9 @@ fetch(Preferred, Others) ->
     end.
 
 %% @doc Whether {@link fetch/2} has completed a map since the application started.
--spec was_fetched(barrel_p2p_map:name()) -> boolean().
-was_fetched(Name) ->
-    barrel_p2p_map_sup:find_note(barrel_p2p_map_sup:id(Name), was_fetched) =/= error.
+-spec was_fetched(Map :: non_neg_integer()) -> boolean().
+was_fetched(Map) ->
+    barrel_p2p_map_sup:find_note(Map, was_fetched) =/= error.
 
 to_sources(Nodes) ->
     [{atom_to_binary(Node, utf8), incarnation(Node)} || Node <- Nodes, Node =/= node()].

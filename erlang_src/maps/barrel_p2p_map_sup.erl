@@ -129,6 +129,7 @@ stop_map(Name) ->
     end.
 
 delete_from_disk(Map) ->
+    ok = barrel_p2p_map_expected:remove(Map),
     case barrel_p2p_gossip:write(fun(Node, Id) -> barrel_p2p_nif:map_close(Node, Id, Map) end) of
         {error, closed} -> {error, not_listening};
         Result -> Result

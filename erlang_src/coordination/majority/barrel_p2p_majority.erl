@@ -263,9 +263,15 @@ fetch_maps({How, Sources} = Plan) ->
             _ -> barrel_p2p_map_stored:fetch([], Nodes)
         end,
     case Result of
-        ok -> {fetched, Plan};
-        {error, _} -> {fetch_failed, Plan}
+        ok ->
+            ok = learn_maps(How, Nodes),
+            {fetched, Plan};
+        {error, _} ->
+            {fetch_failed, Plan}
     end.
+
+learn_maps(sponsored, Sponsors) -> barrel_p2p_map_expected:learn(Sponsors);
+learn_maps(_FirstOrForced, _Nodes) -> ok.
 
 %%%===================================================================
 %%% A wait that lasts

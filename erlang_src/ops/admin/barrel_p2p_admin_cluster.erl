@@ -98,7 +98,9 @@ accept_partial([]) ->
     {error, "this node does not wait for a majority; doctor says what else it waits for"};
 accept_partial(Maps) ->
     lists:foreach(fun barrel_p2p_map_first_sync:tolerate_silence/1, Maps),
-    {ok, #{started => node(), without => [], partial_maps => Maps}}.
+    lists:foreach(fun(Map) -> barrel_p2p_map_limits:report(Map, source_lost) end, Maps),
+    {_, Absent} = barrel_p2p_majority:absent(),
+    {ok, #{started => node(), without => Absent, partial_maps => Maps}}.
 
 await_start(Without, Deadline) ->
     ok = barrel_p2p_majority:await(Deadline),
