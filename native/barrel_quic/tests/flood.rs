@@ -110,6 +110,11 @@ fn hundreds_of_half_open_handshakes_from_as_many_addresses_do_not_keep_an_honest
     let raw = Raw::crowd(b.address(), false);
     let distant = Raw::new();
     let slow = distant.connect(b.address()).unwrap();
+    // The warning names the busiest address. The honest peers share one, which must not be that.
+    let busiest = [(); 6].map(|()| dial(&raw, 1, |_, conn| async { conn }));
+    for held in &busiest {
+        held.until("it got through TLS", |held| (held.len() == 1).then_some(()));
+    }
     // Complete TLS from a validated address, but send no hello.
     let held = dial(&raw, HALF_OPEN, |_, conn| async { conn });
     held.until("the gate is full, and more", |held| {

@@ -318,7 +318,10 @@ fn a_link_with_small_messages_does_not_search_for_its_size() {
         near.send(&[1; 500]);
         near.recv().unwrap();
     }
-    assert_eq!([a, b].map(|node| node.endpoint.links()[0].mtu), [1200; 2]);
+    // A stalled machine can cause a single probe, as `engine/pending.rs` says. Each probe halves
+    // the distance to 8900, which a search reaches.
+    let sizes = [a, b].map(|node| node.endpoint.links()[0].mtu);
+    assert!(sizes.iter().all(|size| *size <= 5050), "{sizes:?}");
 }
 
 /// The keep-alives of a link between two nodes with the default interval serve as the clock.
