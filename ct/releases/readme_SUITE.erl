@@ -114,7 +114,8 @@ call_remote_entity(Config, Name) ->
     end.
 
 use_shell(Config, Command, Input, Answer) ->
-    Terminal = start(Config, web3, ["exec script -qec ", quote(Command), " /dev/null"]),
+    %% the shell must end with its terminal, also under nohup
+    Terminal = start(Config, web3, ["exec env --default-signal=HUP script -qec ", quote(Command), " /dev/null"]),
     await_text(Terminal, "(my_app@web3)1>", <<>>),
     true = port_command(Terminal, [Input, "\n"]),
     await_text(Terminal, Answer, <<>>),
