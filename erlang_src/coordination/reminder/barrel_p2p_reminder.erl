@@ -237,7 +237,10 @@ list(Max) ->
 %% @doc Returns the earliest `Max' reminders of a queue that have reached `max_attempts'. Scans the queue.
 -spec list_set_aside(queue(), Max :: non_neg_integer()) -> [reminder()] | {error, option_error()}.
 list_set_aside(Queue, Max) when is_integer(Max), Max >= 0 ->
-    with_queue(Queue, fun() -> list({queue, Queue}, set_aside, Max) end).
+    with_queue(Queue, fun() ->
+        %% the index has the last attempt before the map has it
+        [Reminder || #{set_aside := true} = Reminder <- list({queue, Queue}, set_aside, Max)]
+    end).
 
 %% @doc Forgets the attempts of a run, so that it is due again if it was delayed or set aside. It keeps
 %% its fence and its recurrence. Waits for the first sync like {@link cancel/1}.
