@@ -66,7 +66,7 @@ await_expected(Name, Epoch, ReportAt, Pause) ->
 lacks_source(Name) ->
     awaits_keepers(Name) andalso
         barrel_p2p_map_expected:is_expected(barrel_p2p_map_sup:id(Name)) andalso
-        barrel_p2p_map_sup:find_note(Name, tolerates_silence) =:= error andalso
+        not tolerates_silence(Name) andalso
         barrel_p2p_map:size(Name) =:= 0 andalso
         synced_members(Name) =:= [].
 
@@ -108,6 +108,9 @@ mark_if_slow(Name) ->
 tolerate_silence(Name) ->
     barrel_p2p_map_sup:set_note(Name, tolerates_silence, true).
 
+tolerates_silence(Name) ->
+    barrel_p2p_map_sup:find_note(Name, tolerates_silence) =:= {ok, true}.
+
 catch_up(Name, Epoch) ->
     catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket(), ?REPLACE_AFTER_MS).
 
@@ -135,7 +138,7 @@ catch_up(Name, Epoch, Ticket, GraceMs) ->
 
 %% Writes that build on a part of the entries would replace the others when their disk returns.
 handle_lost_source(Name, Epoch, Ticket) ->
-    case is_unfetched(Name) andalso barrel_p2p_map_sup:find_note(Name, tolerates_silence) =:= error of
+    case is_unfetched(Name) andalso not tolerates_silence(Name) of
         true ->
             ok = barrel_p2p_map_limits:report(Name, source_awaited),
             catch_up(Name, Epoch, Ticket, ?REPLACE_AFTER_MS);
@@ -148,9 +151,9 @@ keep_waiting(source_lost, Name, Epoch, Ticket) ->
     catch_up(Name, Epoch, Ticket, ?GIVE_UP_AFTER_MS);
 keep_waiting(silent, Name, Epoch, Ticket) ->
     ok = barrel_p2p_map_limits:report(Name, silent),
-    case barrel_p2p_map_sup:find_note(Name, tolerates_silence) of
-        {ok, true} -> forget_sources(Name, Ticket);
-        error -> catch_up(Name, Epoch, Ticket, ?REPLACE_AFTER_MS)
+    case tolerates_silence(Name) of
+        true -> forget_sources(Name, Ticket);
+        false -> catch_up(Name, Epoch, Ticket, ?REPLACE_AFTER_MS)
     end.
 
 forget_sources(Name, Ticket) ->

@@ -11,8 +11,8 @@
 %% @doc Records the present time, if the map has `persist'.
 -spec write(barrel_p2p_map:name(), barrel_p2p_entity_history:history()) -> ok.
 write(Map, History) ->
-    case {barrel_p2p_map_sup:find(Map), find_path(Map)} of
-        {{ok, #{options := #{persist := true}}}, {ok, Path}} -> overwrite(Path, encode(History));
+    case {barrel_p2p_map_sup:is_persistent(Map), find_path(Map)} of
+        {true, {ok, Path}} -> overwrite(Path, encode(History));
         _ -> ok
     end.
 

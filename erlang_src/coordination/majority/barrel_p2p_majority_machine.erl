@@ -285,10 +285,10 @@ announcement(View, #machine{memory = Memory}) ->
 %% A starting node needs to find its own disk, and the voters that it cannot see or has not seen yet.
 stored(#{name := Name, peers := Peers} = View, Memory) ->
     Waiting = fetched(Peers),
-    IsSponsor = is_map_key(Name, sponsors(with_own(View, Memory))),
-    case IsSponsor andalso map_size(Waiting) > 0 of
+    Members = with_own(View, Memory),
+    case map_size(Waiting) > 0 andalso is_map_key(Name, sponsors(Members)) of
         true ->
-            Working = working(with_own(View, Memory)),
+            Working = working(Members),
             Seen = maps:keys(Waiting) ++ maps:keys(Working) ++ leaving(Peers),
             Others = barrel_p2p_majority_memory:absent(Seen, Memory),
             %% sorted, so that all sponsors confirm the same nodes first
