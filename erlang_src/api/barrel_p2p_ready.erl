@@ -126,7 +126,7 @@ majority() ->
 
 %% Like the leases, and unlike the data, these can be missing while the node works.
 late_maps(Data) ->
-    Unfetched = barrel_p2p_map_first_sync:unfetched() -- lists:append([Maps || {syncing, Maps} <- Data]),
+    Unfetched = barrel_p2p_map_unfetched:all() -- lists:append([Maps || {syncing, Maps} <- Data]),
     case lists:usort(barrel_p2p_entity_map_claim:undecided_maps() ++ Unfetched) of
         [] -> [];
         Maps -> [{syncing, Maps}]

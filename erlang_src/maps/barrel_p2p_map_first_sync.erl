@@ -6,14 +6,10 @@
 %%% A first sync does not end while a member that is up has entries that this node lacks, nor when a
 %%% member becomes unreachable in the transfer. Any member that has had its own first sync can replace
 %%% a replica that does not answer.
-%%%
-%%% With `{min_members, majority}', a node fetches the maps that it has before it begins its work. A
-%%% persistent map that it opens later is <em>unfetched</em> until its first sync. If that takes long,
-%%% the map is <em>partial</em>, and the listeners of this module get the cast `refresh'.
 -module(barrel_p2p_map_first_sync).
 
 %% API
--export([run/3, awaits_keepers/1, tolerate_silence/1, await/2, unfetched/0, partial/0]).
+-export([run/3, tolerate_silence/1, await/2]).
 
 %% Each attempt at a limit transfers entries that are then refused.
 -define(REFUSED_PAUSE_MS, 3000).
@@ -64,7 +60,7 @@ await_expected(Name, Epoch, ReportAt, Pause) ->
     end.
 
 lacks_source(Name) ->
-    awaits_keepers(Name) andalso
+    barrel_p2p_map_unfetched:awaits_keepers(Name) andalso
         barrel_p2p_map_expected:is_expected(barrel_p2p_map_sup:id(Name)) andalso
         not tolerates_silence(Name) andalso
         barrel_p2p_map:size(Name) =:= 0 andalso
@@ -73,34 +69,11 @@ lacks_source(Name) ->
 maybe_report_wait(0, Name) -> barrel_p2p_map_limits:report(Name, source_awaited);
 maybe_report_wait(_MsLeft, _Name) -> ok.
 
-%% @doc Whether a map that opens without entries must wait for unreachable members that keep it.
--spec awaits_keepers(barrel_p2p_map:name()) -> boolean().
-awaits_keepers(Name) ->
-    barrel_p2p_config:get(min_members) =:= majority andalso
-        barrel_p2p_map_sup:find_synced(Name) =:= error.
-
-%% @doc Returns the unfetched maps.
--spec unfetched() -> [barrel_p2p_map:name()].
-unfetched() ->
-    lists:filter(fun is_unfetched/1, barrel_p2p_map_sup:names()).
-
-%% @doc Returns the partial maps.
--spec partial() -> [barrel_p2p_map:name()].
-partial() ->
-    [Name || Name <- unfetched(), barrel_p2p_map_sup:find_note(Name, is_slow) =/= error].
-
-is_unfetched(Name) ->
-    Map = barrel_p2p_map_sup:id(Name),
-    awaits_keepers(Name) andalso barrel_p2p_map_sup:is_persistent(Name) andalso
-        (not barrel_p2p_map_stored:was_fetched(Map) orelse barrel_p2p_map_expected:is_expected(Map)).
-
 mark_if_slow(Name) ->
-    case is_unfetched(Name) andalso await(Name, barrel_p2p_time:deadline(?PARTIAL_MS)) of
-        {error, Reason} when Reason =/= no_such_map ->
-            ok = barrel_p2p_map_sup:set_note(Name, is_slow, true),
-            barrel_p2p_listeners:cast(?MODULE, refresh);
-        _ ->
-            ok
+    Deadline = barrel_p2p_time:deadline(?PARTIAL_MS),
+    case barrel_p2p_map_unfetched:is_unfetched(Name) andalso await(Name, Deadline) of
+        {error, Reason} when Reason =/= no_such_map -> barrel_p2p_map_unfetched:mark_partial(Name);
+        _ -> ok
     end.
 
 %% @doc Lets the first sync of a map end, after a warning, if its replicas stay silent or have gone.
@@ -138,7 +111,7 @@ catch_up(Name, Epoch, Ticket, GraceMs) ->
 
 %% Writes that build on a part of the entries would replace the others when their disk returns.
 handle_lost_source(Name, Epoch, Ticket) ->
-    case is_unfetched(Name) andalso not tolerates_silence(Name) of
+    case barrel_p2p_map_unfetched:is_unfetched(Name) andalso not tolerates_silence(Name) of
         true ->
             ok = barrel_p2p_map_limits:report(Name, source_awaited),
             catch_up(Name, Epoch, Ticket, ?REPLACE_AFTER_MS);

@@ -244,7 +244,7 @@ open(#state{closing = true} = State) ->
     State;
 open(#state{map = #map{name = Name, id = Map, options = Options}, epoch = Last} = State) ->
     Given = maps:with([persist, prune_on_peer_down, tombstone_ttl_ms], Options),
-    Native = Given#{awaits_keepers => barrel_p2p_map_first_sync:awaits_keepers(Name)},
+    Native = Given#{awaits_keepers => barrel_p2p_map_unfetched:awaits_keepers(Name)},
     Epoch = Last + 1,
     ok = barrel_p2p_gossip:follow(Map),
     request(

@@ -108,7 +108,7 @@ call(Request, Default) ->
 init([]) ->
     _ = process_flag(trap_exit, true),
     ok = barrel_p2p_listeners:add(barrel_p2p_map_sup, ?MODULE),
-    ok = barrel_p2p_listeners:add(barrel_p2p_map_first_sync, ?MODULE),
+    ok = barrel_p2p_listeners:add(barrel_p2p_map_unfetched, ?MODULE),
     {ok, check_within(0, #state{})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.

@@ -27,7 +27,7 @@ read(WithoutRoster) ->
         is_voter => barrel_p2p_remembered:is_voter(node()),
         incarnation => own_incarnation(),
         time => os:system_time(millisecond),
-        is_current => barrel_p2p_map_sup:disk() =:= ok andalso barrel_p2p_map_first_sync:partial() =:= [],
+        is_current => barrel_p2p_map_sup:disk() =:= ok andalso barrel_p2p_map_unfetched:partial() =:= [],
         status => Status,
         peers => maps:from_list(Peers)
     },

@@ -90,7 +90,7 @@ forget_member(Name) ->
 force_start([], Timeout) ->
     case barrel_p2p_majority:force() of
         {ok, Without} -> await_start(Without, barrel_p2p_time:deadline(Timeout));
-        {error, not_waiting} -> accept_partial(barrel_p2p_map_first_sync:partial());
+        {error, not_waiting} -> accept_partial(barrel_p2p_map_unfetched:partial());
         {error, busy} -> {error, "this node is still reading its disk; try again"}
     end.
 
