@@ -69,6 +69,17 @@ a_node_that_could_not_save_waits_although_it_stopped_last_test() ->
     ?assertEqual({voters, [<<"n0@host2">>]}, start_world:wait(1, Waiting)),
     ?assertEqual([1, 2, 3], working(play([{start, 2}], Waiting))).
 
+a_node_that_cannot_save_keeps_its_stopped_successors_in_a_crash_test() ->
+    Alone = play([{can_save, 1, false}, {stop, 3}, {stop, 2}, {crash_majority, 1}], cluster(3)),
+    Waiting = play([{stop, 1}, {can_save, 1, true}, {start, 1}], Alone),
+    ?assertEqual({voters, [<<"n0@host2">>]}, start_world:wait(1, Waiting)),
+    ?assertEqual([1], working(play([{can_save, 1, true}, {stop, 1}, {start, 1}], Alone))).
+
+a_forced_start_gives_up_the_successors_of_a_full_disk_test() ->
+    Waiting = play([{can_save, 1, false}, {stop, 2}, {stop, 1}, {start, 1}], cluster(2)),
+    ?assertEqual([], working(Waiting)),
+    ?assertEqual([1], working(play([{force, 1}, {stop, 1}, {start, 1}], Waiting))).
+
 an_interrupted_fetch_founds_no_cluster_and_holds_up_no_restart_test() ->
     Single = play([{start, 1}, {force, 1}], new(3)),
     Fetching = run_until_wait(2, {fetching, [<<"n0@host1">>]}, act({start, 2}, Single)),

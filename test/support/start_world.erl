@@ -96,6 +96,9 @@ act(stop, Id, #vm{}, World) ->
     local(Id, delay(), leave, lifecycle(Id, {leaving, 1}, World));
 act(kill, Id, #vm{}, World) ->
     reconnect(Id, World, set_host(Id, #host.vm, undefined, World));
+act(crash_majority, Id, #vm{}, World) ->
+    Machine = barrel_p2p_majority_machine:new(memory(Id, World)),
+    majority(Id, check, set_vm(Id, #vm.majority, Machine, World));
 act(force, Id, #vm{}, World) ->
     majority(Id, force, World);
 act(_Action, _Id, _Vm, World) ->

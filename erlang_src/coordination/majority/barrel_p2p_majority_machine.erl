@@ -157,7 +157,8 @@ follow_plan(fetched, _Event, Plan, #{status := {waiting, Round, _}} = View, Mach
         Sponsors -> {[{report, Round, {fetching, Sponsors}}], Machine}
     end;
 follow_plan(_Step, {fetched, Plan}, {How, _} = Plan, #{status := {waiting, Round, _}} = View, Machine) ->
-    {[{report, Round, reached}], begin_work(How, map_get(peers, View), Machine)};
+    Working = begin_work(How, map_get(peers, View), Machine),
+    {[{report, Round, reached}], clear_successors(Working)};
 follow_plan(_Step, _Event, _Plan, _View, Machine) ->
     {[], Machine}.
 
@@ -167,8 +168,9 @@ decide(#{peers := Peers}, #machine{rule = overridden}) ->
 decide(View, #machine{memory = Memory}) ->
     barrel_p2p_majority_rule:decide(barrel_p2p_majority_rule:announce(View, Memory), View).
 
+%% The successors stay, because a process that restarts on a working node has fetched nothing.
 begin_work(How, Peers, #machine{memory = Memory}) ->
-    #machine{phase = working, memory = Memory#{voters := first_voters(How, Peers, Memory), successors := #{}}}.
+    #machine{phase = working, memory = Memory#{voters := first_voters(How, Peers, Memory)}}.
 
 %% `update_voters/4' adds the reachable ones.
 first_voters(first, _Peers, #{voters := Voters}) ->
@@ -226,8 +228,8 @@ reached(View, Memory) ->
 %%% Successors
 %%%===================================================================
 
-update_successors(#{is_current := true}, #machine{phase = working, memory = Memory} = Machine) ->
-    Machine#machine{memory = Memory#{successors := #{}}};
+update_successors(#{is_current := true}, #machine{phase = working} = Machine) ->
+    clear_successors(Machine);
 update_successors(#{peers := Peers}, #machine{phase = working} = Machine) ->
     set_successors(current(Peers), Machine);
 %% A node that loses its cluster before it has all data must not begin with the part that it has.
@@ -240,6 +242,9 @@ update_successors(#{peers := Peers}, #machine{phase = waiting, memory = #{voters
     add_successors(to_disks(Remembering), Machine);
 update_successors(_View, Machine) ->
     Machine.
+
+clear_successors(#machine{memory = Memory} = Machine) ->
+    Machine#machine{memory = Memory#{successors := #{}}}.
 
 %% Successors that have gone still have the newer data. The own disk may be announced under a former name.
 set_successors(Disks, #machine{memory = #{disk := Own} = Memory} = Machine) ->
