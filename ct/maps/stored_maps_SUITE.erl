@@ -136,7 +136,16 @@ a_damaged_file_is_an_error(Config) ->
     ok = file:write_file(File, binary:copy(<<"damage">>, 10000)),
     A = cluster:restart(?config(cluster, Config), A),
     {error, Text} = load(A),
-    ?assertNotEqual(nomatch, string:find(Text, "stores.redb is corrupted")).
+    ?assertNotEqual(nomatch, string:find(Text, "stores.redb is corrupted")),
+    [Kept] = filelib:wildcard(File ++ ".corrupt-*"),
+    Examine = fun() ->
+        Findings = barrel_p2p_doctor:findings(barrel_p2p_doctor:facts()),
+        [What || #{id := map_file_damaged, what := What} <- Findings]
+    end,
+    [Finding] = cluster:run(A, Examine),
+    ?assertNotEqual(nomatch, string:find(Finding, Kept)),
+    ok = file:delete(Kept),
+    ?assertEqual([], cluster:run(A, Examine)).
 
 a_full_or_read_only_disk_offers_its_entries(Config) ->
     Disk = filename:join(cluster:dir(?config(cluster, Config)), "disk"),

@@ -15,6 +15,8 @@
     %% the file of the stores
     disk := barrel_p2p_map_sup:disk(),
     is_yielding => boolean(),
+    %% damaged files that the node has set aside, oldest first
+    damaged => [file:filename_all()],
     %% maps with `persist'
     persistent := [barrel_p2p_map:name()],
     %% those of the library, which a node also opens when only other nodes use them
@@ -30,6 +32,7 @@ facts() ->
     #{
         disk => barrel_p2p_map_sup:disk(),
         is_yielding => barrel_p2p_disk_health:is_yielding(),
+        damaged => find_damaged(barrel_p2p_coordination_map:dir()),
         persistent => Persistent,
         internal => [Name || Name <- Persistent, {ok, #{options := #{internal := true}}} <- [barrel_p2p_map_sup:find(Name)]],
         unread => [{Name, Cause} || Name <- Persistent, {ok, Cause} <- [barrel_p2p_map_sup:find_unreadable(Name)]]
@@ -37,6 +40,8 @@ facts() ->
 
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
+findings(#{damaged := [_ | _] = Files} = Facts) ->
+    [damaged(Files) | findings(Facts#{damaged := []})];
 findings(#{is_yielding := true, disk := Disk} = Facts) ->
     findings(Facts#{is_yielding := false}) ++ [yielding(Disk)];
 findings(#{disk := ok, unread := []}) ->
@@ -75,6 +80,26 @@ findings(#{disk := {error, #{text := Text, file := File, remedy := Remedy}}, per
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+find_damaged(undefined) ->
+    [];
+find_damaged(Dir) ->
+    case prim_file:list_dir(Dir) of
+        {ok, Names} ->
+            [filename:join(Dir, Name) || "stores.redb.corrupt-" ++ _ = Name <- lists:sort(Names)];
+        {error, _} ->
+            []
+    end.
+
+damaged(Files) ->
+    What = io_lib:format(
+        "the file of the maps was damaged, so this node has lost stored entries; it is kept as ~ts",
+        [lists:last(Files)]
+    ),
+    Remedy =
+        "start the other nodes that keep these maps, or restore a backup if there are none; "
+        "then delete the files stores.redb.corrupt-*, or move them to another directory",
+    barrel_p2p_finding:new(map_file_damaged, warning, What, Remedy, #{files => Files}).
 
 yielding(ok) ->
     What = "the disk of this node works again, but other nodes still have its work",
