@@ -20,7 +20,10 @@
     a_damaged_file_is_an_error/1,
     a_full_or_read_only_disk_offers_its_entries/1,
     a_limit_of_a_loaded_map_is_reported/1,
-    a_new_replica_waits_for_its_unreachable_keeper/1
+    a_new_replica_waits_for_its_unreachable_keeper/1,
+    a_write_does_not_end_the_wait_for_a_stopped_keeper/1,
+    a_node_waits_for_the_map_that_its_sponsor_waits_for/1,
+    a_deleted_map_is_no_longer_expected/1
 ]).
 
 -define(WAIT_MS, 60000).
@@ -39,7 +42,10 @@ all() ->
         a_damaged_file_is_an_error,
         a_full_or_read_only_disk_offers_its_entries,
         a_limit_of_a_loaded_map_is_reported,
-        a_new_replica_waits_for_its_unreachable_keeper
+        a_new_replica_waits_for_its_unreachable_keeper,
+        a_write_does_not_end_the_wait_for_a_stopped_keeper,
+        a_node_waits_for_the_map_that_its_sponsor_waits_for,
+        a_deleted_map_is_no_longer_expected
     ].
 
 maps_that_no_node_has_opened_are_fetched_and_stored(Config) ->
@@ -211,9 +217,10 @@ fetch_with_a_slow_clock(Config, Library) ->
 
 a_new_replica_waits_for_its_unreachable_keeper(Config) ->
     A = start(Config, a, []),
-    [store(A, Map, [{k, v}]) || Map <- [returns, forgotten]],
-    New = [start(Config, Name, [{min_members, majority}, {contact_nodes, [A]}]) || Name <- [b, c]],
+    New = [start_voter(Config, Name, [{contact_nodes, [A]}]) || Name <- [b, c]],
     [cluster:await_equal(Node, {barrel_p2p, ready, []}, ok, ?WAIT_MS) || Node <- New],
+    %% a map from before the joins would be expected, and would wait also after `forget'
+    [store(A, Map, [{k, v}]) || Map <- [returns, forgotten]],
     OpenWithoutKeeper = fun(Map) ->
         %% the name follows the announcements of the maps in the log of the keeper
         yes = cluster:run(A, fun() -> barrel_p2p:register_name(Map, whereis(kernel_sup)) end),
@@ -234,6 +241,67 @@ a_new_replica_waits_for_its_unreachable_keeper(Config) ->
     OpenWithoutKeeper(forgotten),
     ok = cluster:call(hd(New), barrel_p2p, forget, [A]),
     [?assertEqual(ok, call(Node, await, [forgotten, ?WAIT_MS])) || Node <- New].
+
+a_write_does_not_end_the_wait_for_a_stopped_keeper(Config) ->
+    {A, B} = replace_keeper(Config),
+    store(B, m, [{early, 1}]),
+    assert_awaits_source(B),
+    restart(Config, B),
+    ?assertEqual([{early, 1}], open(B, m, ?PERSIST)),
+    assert_awaits_source(B),
+    return_keeper(Config, A, [B]).
+
+a_node_waits_for_the_map_that_its_sponsor_waits_for(Config) ->
+    {A, B} = replace_keeper(Config),
+    store(B, m, [{early, 1}]),
+    C = start_voter(Config, c, [{contact_nodes, [B]}, {replicated_maps, [{m, ?PERSIST}]}]),
+    assert_awaits_source(C),
+    restart(Config, C),
+    lists:foreach(fun assert_awaits_source/1, [C, B]),
+    return_keeper(Config, A, [B, C]).
+
+a_deleted_map_is_no_longer_expected(Config) ->
+    {_A, B} = replace_keeper(Config),
+    store(B, m, []),
+    ok = call(B, delete_map, [m]),
+    store(B, m, []),
+    ?assertEqual(ok, await_outcome(B)).
+
+%% The only keeper of `m' stops before the other node has opened that map.
+replace_keeper(Config) ->
+    A = start_voter(Config, a, []),
+    store(A, m, [{k, old}]),
+    B = start_voter(Config, b, [{contact_nodes, [A]}]),
+    store(A, m, [{k, v}]),
+    ok = cluster:stop(A, sigterm),
+    cluster:await_equal(B, {barrel_p2p, members, []}, [B], ?WAIT_MS),
+    {A, B}.
+
+%% The others get the entries before the application of the keeper opens the map.
+return_keeper(Config, Keeper, Others) ->
+    Keeper = cluster:restart(?config(cluster, Config), Keeper),
+    join(Keeper, hd(Others)),
+    AssertComplete = fun(Node) ->
+        store(Node, m, []),
+        ?assertEqual(ok, call(Node, await, [m, ?WAIT_MS])),
+        ?assertEqual([{early, 1}, {k, v}], lists:sort(call(Node, to_list, [m])))
+    end,
+    lists:foreach(AssertComplete, Others ++ [Keeper]).
+
+assert_awaits_source(Node) ->
+    ?assertEqual({error, timeout}, await_outcome(Node)),
+    ?assertMatch({error, _}, cluster:call(Node, barrel_p2p, ready, [])).
+
+%% Waits until the first sync of `m' has ended, or has reported its wait.
+await_outcome(Node) ->
+    HasOutcome = fun() -> barrel_p2p_map_mark:is_synced(m) orelse causes() =:= [source_awaited] end,
+    cluster:await(Node, HasOutcome, ?WAIT_MS),
+    call(Node, await, [m, 0]).
+
+start_voter(Config, Name, Env) ->
+    Node = start(Config, Name, [{min_members, majority} | Env]),
+    cluster:await(Node, fun() -> barrel_p2p_lifecycle:epoch() =/= waiting end, ?WAIT_MS),
+    Node.
 
 causes() ->
     Findings = barrel_p2p_doctor_map_limits:findings(barrel_p2p_doctor_map_limits:facts()),

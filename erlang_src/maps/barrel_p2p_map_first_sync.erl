@@ -52,22 +52,30 @@ await_sources(_Name, #{}, _Epoch) ->
 await_expected(Name, Epoch, ReportAt, Pause) ->
     case barrel_p2p_lifecycle:epoch() =:= Epoch andalso lacks_source(Name) of
         true ->
-            timer:sleep(Pause),
             ok = maybe_report_wait(barrel_p2p_time:time_left(ReportAt), Name),
+            timer:sleep(Pause),
             await_expected(Name, Epoch, ReportAt, min(2 * Pause, ?EXPECTED_PAUSE_MS));
         false ->
             ok
     end.
 
+%% A keeper that has only loaded the map sends its entries, but is no synced member.
 lacks_source(Name) ->
+    Map = barrel_p2p_map_sup:id(Name),
     barrel_p2p_map_unfetched:awaits_keepers(Name) andalso
-        barrel_p2p_map_expected:is_expected(barrel_p2p_map_sup:id(Name)) andalso
+        barrel_p2p_map_expected:is_expected(Map) andalso
         not tolerates_silence(Name) andalso
-        barrel_p2p_map:size(Name) =:= 0 andalso
-        synced_members(Name) =:= [].
+        synced_members(Name) =:= [] andalso
+        not barrel_p2p_map_expected:has_arrived(Map).
 
-maybe_report_wait(0, Name) -> barrel_p2p_map_limits:report(Name, source_awaited);
-maybe_report_wait(_MsLeft, _Name) -> ok.
+maybe_report_wait(0, Name) ->
+    Map = barrel_p2p_map_sup:id(Name),
+    case barrel_p2p_map_goal:pursue(Map, barrel_p2p_map_goal:new_ticket(), catch_up, infinity) of
+        HasSource when HasSource =:= fetching; HasSource =:= refused -> ok;
+        _ -> barrel_p2p_map_limits:report(Name, source_awaited)
+    end;
+maybe_report_wait(_MsLeft, _Name) ->
+    ok.
 
 mark_if_slow(Name) ->
     Deadline = barrel_p2p_time:deadline(?PARTIAL_MS),

@@ -8,7 +8,7 @@
 -module(barrel_p2p_map_mark).
 
 %% API
--export([new/0, await/3, catch_up/2, is_synced/1]).
+-export([new/0, await/3, catch_up/2, is_synced/1, listed_ranges/1]).
 
 -export_type([mark/0]).
 
@@ -17,6 +17,8 @@
 
 %% Delay before a request is repeated that the gossip node refused with `busy'.
 -define(BUSY_RETRY_MS, 10).
+%% The incarnation of the range that is a hash of all logs that a mark does not list.
+-define(UNLISTED, 16#FFFFFFFFFFFFFFFF).
 
 %% @doc Returns the mark of this node. It covers each write that has returned, and those received from other nodes.
 -spec new() -> mark().
@@ -61,6 +63,14 @@ is_synced(Name) ->
         {ok, _} = Epoch -> barrel_p2p_map_sup:find_synced(Name) =:= Epoch;
         waiting -> false
     end.
+
+%% @doc Returns the ranges of a map without the hash of its older logs, which later writes change.
+-spec listed_ranges(Ranges :: binary()) -> binary().
+listed_ranges(Ranges) ->
+    <<
+        <<Origin/binary, Incarnation:64, Span/binary>>
+     || <<Origin:16/binary, Incarnation:64, Span:16/binary>> <= Ranges, Incarnation =/= ?UNLISTED
+    >>.
 
 await_maps(_Node, [], _Ticket, _Deadline, Result) ->
     Result;

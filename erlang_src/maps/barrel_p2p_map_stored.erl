@@ -9,7 +9,7 @@
 -module(barrel_p2p_map_stored).
 
 %% API
--export([load/0, fetch/2, was_fetched/1]).
+-export([load/0, fetch/2, was_fetched/1, covers/2]).
 %% Internal
 -export([reload/0]).
 
@@ -72,6 +72,14 @@ fetch(Preferred, Others) ->
 -spec was_fetched(Map :: non_neg_integer()) -> boolean().
 was_fetched(Map) ->
     barrel_p2p_map_sup:find_note(Map, was_fetched) =/= error.
+
+%% @doc Whether a loaded or open map has the writes in the ranges of a mark. If not, it begins a
+%% sync with the oldest replicas.
+-spec covers(Map :: non_neg_integer(), Ranges :: binary()) -> boolean().
+covers(Map, Ranges) ->
+    %% with another node as the source, any sync with that node would reach the goal
+    Goal = {fetch, atom_to_binary(node()), Ranges},
+    pursue(Map, barrel_p2p_map_goal:new_ticket(), Goal) =:= reached.
 
 to_sources(Nodes) ->
     [{atom_to_binary(Node, utf8), incarnation(Node)} || Node <- Nodes, Node =/= node()].

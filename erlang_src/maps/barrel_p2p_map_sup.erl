@@ -112,10 +112,10 @@ stop_map(Name) ->
         {ok, #{pid := Pid}} when is_pid(Pid) ->
             case barrel_p2p_map_server:close(Pid) of
                 ok ->
-                    remove(Name);
+                    remove_deleted(Name);
                 {error, {disk, _}} = Error ->
                     %% the gossip node has closed the map, and deletes it from the file when the disk works again
-                    ok = remove(Name),
+                    ok = remove_deleted(Name),
                     Error;
                 {error, _} = Error ->
                     Error
@@ -134,6 +134,10 @@ delete_from_disk(Map) ->
         {error, closed} -> {error, not_listening};
         Result -> Result
     end.
+
+remove_deleted(Name) ->
+    ok = remove(Name),
+    barrel_p2p_map_expected:remove(id(Name)).
 
 remove(Name) ->
     _ = supervisor:terminate_child(?MODULE, Name),

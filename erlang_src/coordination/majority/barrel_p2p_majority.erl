@@ -270,6 +270,8 @@ fetch_maps({How, Sources} = Plan) ->
             {fetch_failed, Plan}
     end.
 
+%% After the first fetch, because this node may then succeed its sponsors without a second one.
+%% After the second, for the maps that were first written meanwhile.
 learn_maps(sponsored, Sponsors) -> barrel_p2p_map_expected:learn(Sponsors);
 learn_maps(_FirstOrForced, _Nodes) -> ok.
 
