@@ -69,6 +69,7 @@
     data := file:filename(),
     cookie := string(),
     timeouts := [{atom(), pos_integer()}],
+    ordinary_buffers := file:filename() | none,
     controller := port | process
 }.
 -type node_ref() :: node() | pid().
@@ -139,6 +140,7 @@ new(Config, Prefix) ->
         data => Data,
         controller => controller(Config),
         timeouts => failure_timeouts(Config),
+        ordinary_buffers => proplists:get_value(ordinary_buffers, Config, none),
         cookie => binary_to_list(binary:encode_hex(crypto:strong_rand_bytes(16)))
     },
     ok = suite_hook:on_exit(Config, fun() -> stop(Cluster) end),
@@ -222,12 +224,12 @@ discovery_dir(#{discovery := Dir}) ->
 
 %% @doc Starts a node. Returns its name, or the `peer' process if the node has no name after boot.
 -spec start(cluster(), Name :: atom(), options()) -> node_ref().
-start(#{data := Data} = Cluster, Name, Opts) ->
+start(#{data := Data, ordinary_buffers := Buffers} = Cluster, Name, Opts) ->
     Keeper = barrel_p2p_test_node:start(#{
         dir => Data,
         command => command(Opts),
         args => arguments(Cluster, Name, Opts),
-        os_env => maps:get(os_env, Opts, []),
+        os_env => ordinary_buffers:preload(Buffers, maps:get(os_env, Opts, [])),
         boot_ms => ?BOOT_MS
     }),
     {ok, #{peer := Peer, node := Node, os_pid := OsPid}} = barrel_p2p_test_node:await_up(Keeper),

@@ -10,6 +10,7 @@
 %%% <li>`owner': a process that lives as long as the case, group or suite. The configuration functions do not.</li>
 %%% <li>`tier': `fast' or `slow', from the suite's attribute `-tier'. It selects the failure timeouts
 %%% of clusters.</li>
+%%% <li>`ordinary_buffers': the library of {@link ordinary_buffers} for the nodes, or `none'.</li>
 %%% </ul>
 %%%
 %%% It also sets `data_dir' to the directory beside the source of the suite. Common Test looks beside
@@ -48,7 +49,8 @@ terminate(Owners) ->
     lists:foreach(fun clean_up/1, maps:values(Owners)).
 
 pre_init_per_suite(Suite, Config, Owners) ->
-    open(Suite, {suite, Suite}, skip_unless_supported(Suite, all, Config), Owners).
+    Supported = skip_unless_supported(Suite, all, Config),
+    open(Suite, {suite, Suite}, add_buffers(Suite, Supported), Owners).
 
 post_init_per_suite(Suite, _Config, Result, Owners) ->
     close_unless_started({suite, Suite}, Result, Owners).
@@ -88,6 +90,12 @@ skip_unless_supported(Suite, Case, Config) ->
         true -> {skip, "needs Linux"};
         false -> Config
     end.
+
+add_buffers(Suite, Config) when is_list(Config) ->
+    Library = ordinary_buffers:build(Suite, proplists:get_value(priv_dir, Config)),
+    [{ordinary_buffers, Library} | Config];
+add_buffers(_Suite, SkippedOrFailed) ->
+    SkippedOrFailed.
 
 open(Suite, Scope, Config, Owners) when is_list(Config) ->
     Owner = spawn(timer, sleep, [infinity]),

@@ -16,6 +16,7 @@
 -export([all/0, suite/0, init_per_suite/1, end_per_suite/1]).
 %% Cases
 -export([
+    a_node_reports_the_small_buffers_of_an_ordinary_kernel/1,
     links_open_and_carry_bulk_without_a_new_thread/1,
     the_gossip_and_the_endpoint_return_when_threads_are_available_again/1,
     a_started_application_accepts_joins/1,
@@ -30,6 +31,7 @@ suite() ->
 
 all() ->
     [
+        a_node_reports_the_small_buffers_of_an_ordinary_kernel,
         links_open_and_carry_bulk_without_a_new_thread,
         the_gossip_and_the_endpoint_return_when_threads_are_available_again,
         a_started_application_accepts_joins,
@@ -45,6 +47,13 @@ init_per_suite(Config) ->
 
 end_per_suite(_Config) ->
     ok.
+
+%% All nodes of the network suites have these buffers, also beside another preloaded library.
+a_node_reports_the_small_buffers_of_an_ordinary_kernel(Config) ->
+    Options = #{os_env => [{"LD_PRELOAD", ?config(preload, Config)}]},
+    Node = cluster:start(?config(cluster, Config), a, Options),
+    #{small_buffer := Bytes} = cluster:call(Node, barrel_p2p_endpoint, info, []),
+    ?assert(is_integer(Bytes) andalso Bytes =< 212992).
 
 %%%===================================================================
 %%% Cases
