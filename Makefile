@@ -42,7 +42,7 @@ prove: setup toolchain build ## the long runs: order, races, restarts, growth, f
 sim: toolchain ## the gossip core at 10,000 nodes: the acceptance table, 40 minutes of processor time
 	@bash tools/sim.sh --table
 
-bench: setup toolchain build ## 35 minutes of measurements beside inet_tcp, inet_tls and bare QUIC
+bench: setup toolchain build ## 45 minutes of measurements beside inet_tcp, inet_tls and bare QUIC
 	@bash bench/run.sh
 
 cluster: setup toolchain build ## N=50 small nodes on this machine: joining, registering, memory

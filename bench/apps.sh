@@ -27,13 +27,16 @@
 #
 # The library must be built (rebar3 compile). ERL names another erl. docs/performance.md
 # explains the figures. Nothing is left behind, even after Ctrl-C. For `history' cargo builds
-# barrel_past, unless BARREL_P2P_PAST is its absolute path.
+# barrel_past, unless BARREL_P2P_PAST is its absolute path. The nodes have the socket buffers of an
+# ordinary Linux, or with BUFFERS=large those that this machine allows.
 set -euo pipefail
 
 here=$(CDPATH='' cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd -P)
 root=$(CDPATH='' cd -- "$here/.." && pwd -P)
 # shellcheck source=../tools/run_erlang.sh
 . "$root/tools/run_erlang.sh"
+# shellcheck source=buffers.sh
+. "$here/buffers.sh"
 
 usage() {
     sed -n '/^#   /s/^# //p' "$here/apps.sh" >&2
@@ -110,5 +113,6 @@ esac
 
 begin_erlang bench "${ERL:-erl}"
 compile_erl "${sources[@]}"
+select_buffers "${BUFFERS:-ordinary}"
 # The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main ${arguments[@]+"${arguments[@]}"}

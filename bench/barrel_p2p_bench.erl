@@ -16,6 +16,8 @@
 %%%   _idle                     processor time of idle pairs, and memory of idle links
 %%%   _sleep                    the time of a wake, and memory of sleeping channels
 %%%   _peers                    the measurements of one node with many peers
+%%%   _busy                     what the load of some links costs the others
+%%%   _serial, _profile         the time of a node that more processors cannot share
 %%%   _node, _calls             code that runs inside the nodes
 %%%   _bare                     QUIC without the BEAM
 %%%   _usage                    processor time and memory of OS processes
@@ -80,11 +82,13 @@ run() ->
     Plan = plan(),
     {Started, Begin} = {calendar:universal_time(), erlang:monotonic_time(second)},
     {Veth, NoVeth} = veth(Plan),
+    {Busy, NoBusy} = busy(Plan),
+    {Serial, NoSerial} = serial(Plan),
     {Loopback, Datagram} = loopback(Plan),
     Links = links(Plan) ++ wakes(Plan) ++ asleep(Plan),
     {OnPaths, Skipped} = paths(Plan),
     {Stuck, Paths} = lists:partition(fun({_, _, Metric, _}) -> Metric =:= stuck end, OnPaths),
-    Samples = Veth ++ Loopback ++ Links ++ Paths,
+    Samples = Veth ++ Busy ++ Serial ++ Loopback ++ Links ++ Paths,
     Run = #{
         started => Started,
         took_s => erlang:monotonic_time(second) - Begin,
@@ -92,6 +96,7 @@ run() ->
         otp => erlang:system_info(otp_release),
         flags => os:getenv("BARREL_P2P_BENCH_FLAGS"),
         kernel => barrel_p2p_bench_usage:kernel(),
+        buffers => os:getenv("BARREL_P2P_BENCH_BUFFERS"),
         processor => barrel_p2p_bench_usage:processor(),
         processors => erlang:system_info(logical_processors_available),
         load => barrel_p2p_bench_usage:load(),
@@ -99,7 +104,7 @@ run() ->
         run_ms => Plan#plan.run_ms,
         datagram => Datagram,
         skipped =>
-            NoVeth ++ Skipped ++ skipped_bare(Loopback, Plan) ++
+            NoVeth ++ NoBusy ++ NoSerial ++ Skipped ++ skipped_bare(Loopback, Plan) ++
                 [barrel_p2p_bench_report:scene_title(Scene) ++ ": " ++ What || {Scene, _, _, What} <- Stuck],
         scenes => scenes(Samples)
     },
@@ -159,7 +164,7 @@ wanted(Name, #plan{only = Only}) -> lists:member(atom_to_list(Name), Only).
 
 %% The scenes that have samples, each with its carriers. barrel_p2p comes first: ratios divide it by the others.
 scenes(Samples) ->
-    Order = [pinned, unpinned, loopback, {path, 0}, {path, 1}, {path, 3}, fair],
+    Order = [pinned, unpinned, busy, loopback, {path, 0}, {path, 1}, {path, 3}, fair],
     [
         {Scene, Carriers}
      || Scene <- Order,
@@ -222,6 +227,10 @@ measure(Kind, Number, Subject, Plan) ->
 
 sample({peers, Kind}, _Number, #star{hub = Hub, peers = Peers}, Plan) ->
     barrel_p2p_bench_peers:sample(Kind, Hub, Peers, {Plan#plan.warm_ms, Plan#plan.run_ms});
+sample({busy, Kind}, _Number, Subject, Plan) ->
+    barrel_p2p_bench_busy:sample(Kind, Subject, Plan);
+sample({serial, Kind}, _Number, Star, Plan) ->
+    barrel_p2p_bench_serial:sample(Kind, Star, Plan);
 sample(Kind, Number, Pair, Plan) ->
     barrel_p2p_bench_pair:sample(Kind, Number, Pair, Plan).
 
@@ -246,7 +255,7 @@ veth_scenes(Plan) ->
     end.
 
 veth_kinds() ->
-    [{calls, 1}, {calls, 16}, {calls, 256}, erpc, paced, {bulk, ?MIB, 1}, {peers, fan_out}, {peers, spread}, {peers, serial}].
+    [{calls, 1}, {calls, 16}, {calls, 256}, erpc, paced, {bulk, ?MIB, 1}, {peers, fan_out}, {peers, spread}].
 
 veth_name({calls, Callers}) -> list_to_atom("calls" ++ integer_to_list(Callers));
 veth_name(erpc) -> erpc;
@@ -273,7 +282,7 @@ alternate_stars(Kinds, Carriers, Places, Plan) ->
         [] ->
             [];
         Measured ->
-            Stars = [barrel_p2p_bench_subject:start_star(Carrier, Places) || Carrier <- Measured],
+            Stars = [barrel_p2p_bench_subject:start_star(Carrier, Places, ?PEERS) || Carrier <- Measured],
             alternate(pinned, Stars, fun(Rotated) -> star_steps(Rotated, Kinds) end, Plan)
     end.
 
@@ -282,6 +291,51 @@ star_steps(Stars, Kinds) ->
 
 star_kinds(Carrier, Kinds) ->
     [{peers, Kind} || Kind <- barrel_p2p_bench_peers:kinds(Carrier), lists:member({peers, Kind}, Kinds)].
+
+%%%===================================================================
+%%% With busy peers
+%%%===================================================================
+
+busy(#plan{carriers = All} = Plan) ->
+    Carriers = [C || C <- All, lists:member(C, [barrel_p2p, inet_tcp, inet_tls])],
+    case wanted_of(busy, barrel_p2p_bench_busy:kinds(), Plan) of
+        [_ | _] = Kinds when Carriers =/= [] ->
+            with_veth_or_skip("busy peers", false, fun(Places) ->
+                lists:append([alternate_busy(Kind, Carriers, Places, Plan) || Kind <- Kinds])
+            end);
+        _ ->
+            {[], []}
+    end.
+
+alternate_busy(Kind, Carriers, Places, Plan) ->
+    print("~s~n", [Kind]),
+    Subjects = [barrel_p2p_bench_busy:start(Kind, Carrier, Places) || Carrier <- Carriers],
+    alternate(busy, Subjects, fun(Rotated) -> [{{busy, Kind}, One} || One <- Rotated] end, Plan).
+
+serial(Plan) ->
+    Kinds = wanted_of(serial, barrel_p2p_bench_serial:kinds(), Plan),
+    case Kinds =/= [] andalso lists:member(barrel_p2p, Plan#plan.carriers) of
+        true ->
+            with_veth_or_skip("serial time", barrel_p2p_bench_profile:unavailable(), fun(Places) ->
+                print("serial time~n"),
+                Steps = fun([Star]) -> [{{serial, Kind}, Star} || Kind <- Kinds] end,
+                alternate(busy, [barrel_p2p_bench_serial:start(Places)], Steps, Plan)
+            end);
+        false ->
+            {[], []}
+    end.
+
+wanted_of(Group, Kinds, Plan) ->
+    [Kind || Kind <- Kinds, wanted(Group, Plan) orelse wanted(Kind, Plan)].
+
+%% Returns the samples, and what was skipped.
+with_veth_or_skip(Title, {true, Why}, _Measure) ->
+    {[], [Title ++ ": " ++ Why]};
+with_veth_or_skip(Title, false, Measure) ->
+    case barrel_p2p_bench_place:veth_unavailable() of
+        false -> {barrel_p2p_bench_place:with_veth(Measure), []};
+        Unavailable -> with_veth_or_skip(Title, Unavailable, Measure)
+    end.
 
 %%%===================================================================
 %%% On loopback

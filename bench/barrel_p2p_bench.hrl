@@ -9,6 +9,10 @@
 -define(MIB, 1048576).
 %% The carriers whose link is in a tunnel, with the path that it must have.
 -define(TUNNELS, #{barrel_p2p_relay => relay, barrel_p2p_tcp => tcp}).
+%% Peers of the hub in the measurements with many peers.
+-define(PEERS, 12).
+%% Flags for nodes that share their processors with many others.
+-define(NO_SPINNING, ["+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none"]).
 
 -record(plan, {
     carriers :: [atom()],
@@ -44,6 +48,8 @@
     hub :: barrel_p2p_bench_place:vm(),
     peers :: [barrel_p2p_bench_place:vm(), ...]
 }).
+%% A carrier whose measurements start their own nodes.
+-record(fresh, {carrier :: atom()}).
 %% A pair of QUIC endpoints without the BEAM.
 -record(bare, {
     command :: barrel_p2p_bench_bare:command(),

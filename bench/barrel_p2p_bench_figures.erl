@@ -13,10 +13,14 @@
 -export_type([scene/0, carrier/0, metric/0, samples/0, row/0, sample/0]).
 
 %% The network of a measurement: a veth with one core for each node or with default schedulers, loopback, a path of
-%% 20 ms with loss, or a line shared with one TCP flow.
--type scene() :: pinned | unpinned | loopback | {path, LossPercent :: non_neg_integer()} | fair.
+%% 20 ms with loss, or a line shared with one TCP flow. `busy' is a veth between a hub and busy peers.
+-type scene() :: pinned | unpinned | busy | loopback | {path, LossPercent :: non_neg_integer()} | fair.
 -type carrier() :: atom().
--type metric() :: atom() | {atom(), Callers :: pos_integer()} | {atom(), Size :: pos_integer(), Senders :: pos_integer()}.
+-type metric() ::
+    atom()
+    | {barrel_p2p_bench_serial:kind(), share | time | cpu}
+    | {atom(), Callers :: pos_integer()}
+    | {atom(), Size :: pos_integer(), Senders :: pos_integer()}.
 -type sample() :: {scene(), carrier(), metric(), number() | unknown}.
 -type samples() :: #{{scene(), carrier(), metric()} => [number(), ...]}.
 -type row() :: #{
@@ -48,6 +52,7 @@ rows() ->
         [cost({packets_per_call, N}, ["packets for a call, ", callers(N)], "both ways", "1") || N <- ?CALLERS] ++
         [cost(paced_cpu, "processor time of a paced call", "us", "us"), time(paced_p50, "round trip of a paced call, p50", "us", 1, 0)] ++
         peer_rows() ++
+        busy_rows() ++
         message_rows().
 
 peer_rows() ->
@@ -56,10 +61,35 @@ peer_rows() ->
         cost(erpc_cpu, "processor time of an erpc call, 32 callers", "us", "us"),
         rate(spread_calls, "calls, 64 callers over 12 peers", "/s", 1, "1/s"),
         cost(spread_cpu, "processor time of the hub, 64 callers over 12 peers", "us/call", "us"),
-        cost(fan_out_cpu, "processor time of the hub, fan-out to 12 peers", "us/message", "us"),
-        cost(serial_single, "serial time, single messages", "us/message", "us"),
-        cost(serial_batched, "serial time, batched messages", "us/message", "us"),
-        cost(serial_bulk, "serial time, bulk", "s/GiB", "s/GiB")
+        cost(fan_out_cpu, "processor time of the hub, fan-out to 12 peers", "us/message", "us")
+    ].
+
+busy_rows() ->
+    Fairness = rate(shared_fairness, "shared interface, smallest / largest share", "times", 1, "1"),
+    [
+        time(slow_p99, "slow interface, round trip on another, p99", "ms", 1000, 2),
+        rate(slow_rate, "slow interface, bulk to four peers", "Mbit/s", 1, "Mbit/s"),
+        time(shared_p99, "shared interface, round trip, p99", "ms", 1000, 2),
+        Fairness#{decimals := 2},
+        rate(shared_rate, "shared interface, bulk to four peers", "Mbit/s", 1, "Mbit/s"),
+        time(quiet_p50, "quiet peer, round trip, p50", "ms", 1000, 2),
+        time(quiet_p99, "quiet peer, round trip, p99", "ms", 1000, 2),
+        rate(quiet_rate, "quiet peer, bulk of four others", "Mbit/s", 1, "Mbit/s"),
+        cost(quiet_drops, "quiet peer, drops at the hub's sockets", "/s", "1/s"),
+        time(multicall_p50, "multicall, 8 answers of 200 kB, p50", "ms", 1000, 2),
+        time(multicall_p90, "multicall, 8 answers of 200 kB, p90", "ms", 1000, 2),
+        cost(multicall_drops, "multicall, drops at the hub's sockets", "/call", "1")
+    ] ++
+        serial_rows(serial_bulk, "bulk", "s/GiB") ++
+        serial_rows(serial_calls, "calls", "us") ++
+        serial_rows(serial_batched, "batched messages", "us") ++
+        serial_rows(serial_single, "single messages", "us").
+
+serial_rows(Kind, Load, Unit) ->
+    [
+        cost({Kind, share}, [Load, " of 12 peers, serial share"], "%", "%"),
+        cost({Kind, time}, [Load, " of 12 peers, serial time"], Unit, Unit),
+        cost({Kind, cpu}, [Load, " of 12 peers, processor time of the hub"], Unit, Unit)
     ].
 
 message_rows() ->

@@ -10,11 +10,12 @@
 -module(barrel_p2p_bench_node).
 
 %% Node B
--export([start_echo/0, start_sinks/1, window/3, memory/0]).
+-export([start_echo/0, start_sinks/1, window/3, memory/0, store_answer/1]).
 %% Both
 -export([compute/1]).
 %% Node A
 -export([first_contact/1, round_trips/3, start_senders/2, stop_senders/1, send_to_all/4]).
+-export([paced_round_trips/3, paced_multicalls/3]).
 
 %% A round trip that takes longer means that the channel is stuck.
 -define(STALL_MS, 120000).
@@ -120,6 +121,11 @@ memory() ->
     lists:foreach(fun erlang:garbage_collect/1, processes()),
     erlang:memory(total).
 
+%% @doc Stores the binary with which this node answers {@link paced_multicalls/3}.
+-spec store_answer(Size :: pos_integer()) -> ok.
+store_answer(Size) ->
+    persistent_term:put(bench_answer, binary:copy(<<"b">>, Size)).
+
 %%%===================================================================
 %%% Node A
 %%%===================================================================
@@ -148,6 +154,31 @@ round_trips_until([Echo | Others], End, Times) ->
                 false -> [Now - Begin | Times]
             end
     after ?STALL_MS -> exit({no_round_trip_within_ms, ?STALL_MS})
+    end.
+
+%% @doc Like {@link round_trips/3}, with a pause before each round trip.
+-spec paced_round_trips(Echo :: pid(), PauseMs :: pos_integer(), RunMs :: pos_integer()) ->
+    [integer(), ...].
+paced_round_trips(Echo, PauseMs, RunMs) ->
+    time_until(fun() -> round_trips([Echo], 0, 0) end, PauseMs, now_ns() + RunMs * 1000000, []).
+
+%% @doc Like {@link paced_round_trips/3}, for multicalls that fetch the answers of these nodes.
+-spec paced_multicalls([node()], PauseMs :: pos_integer(), RunMs :: pos_integer()) ->
+    [integer(), ...].
+paced_multicalls(Nodes, PauseMs, RunMs) ->
+    Fetch = fun() ->
+        Answers = erpc:multicall(Nodes, persistent_term, get, [bench_answer], ?STALL_MS),
+        lists:foreach(fun({ok, _}) -> ok end, Answers)
+    end,
+    time_until(Fetch, PauseMs, now_ns() + RunMs * 1000000, []).
+
+time_until(Fun, PauseMs, End, Times) ->
+    timer:sleep(PauseMs),
+    Begin = now_ns(),
+    _ = Fun(),
+    case now_ns() of
+        Now when Now < End -> time_until(Fun, PauseMs, End, [Now - Begin | Times]);
+        Now -> lists:sort([Now - Begin | Times])
     end.
 
 now_ns() ->

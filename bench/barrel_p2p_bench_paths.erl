@@ -15,13 +15,11 @@
 -define(MESSAGE_BYTES, 16384).
 %% The least part of the rate that a link is compared with.
 -define(ENOUGH, 0.8).
-%% Six VMs share the processors, so none may spin.
--define(SMALL_VM, ["+S", "1:1", "+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none"]).
 
 %% @doc Measures the parts that `--only' names, or all, and prints one table.
 -spec main() -> no_return().
 main() ->
-    Known = [reordering, longer_lossy, longer, deep_queue, short_queue, bbr, many_senders],
+    Known = [reordering, longer_lossy, longer, deep_queue, short_queue, bbr],
     Only = [list_to_atom(Name) || Name <- string:lexemes(os:getenv("BARREL_P2P_BENCH_ONLY", ""), ",")],
     case {Only -- Known, ?PLACE:unavailable()} of
         {[], false} ->
@@ -68,13 +66,7 @@ rows(short_queue) ->
     {"20 Mbit/s, 40 ms, a queue of 10 ms", [alone_row(Path), Share]};
 rows(bbr) ->
     Share = share(line(50, 20, 262144), barrel_p2p_bbr, {2000, 6000}),
-    {"50 Mbit/s, 20 ms, a queue of 40 ms", [["% beside a TCP flow, with `bbr`", Share, "", "", "", ""]]};
-rows(many_senders) ->
-    [{Ours, Dropped}, {Tcp, _}] = [many_senders(Carrier) || Carrier <- [barrel_p2p_1452, inet_tcp]],
-    Figures = ["round trip of a fifth peer, p50, ms", "the same, p99, ms", "Mbit/s of all four"],
-    {"loopback, four peers send bulk to one node",
-        [[Figure, A, B, ratio(A, B), "", ""] || {Figure, A, B} <- lists:zip3(Figures, Ours, Tcp)] ++
-            [["datagrams dropped at the socket", Dropped, "", "", "", ""]]}.
+    {"50 Mbit/s, 20 ms, a queue of 40 ms", [["% beside a TCP flow, with `bbr`", Share, "", "", "", ""]]}.
 
 line(Mbit, RttMs, QueueBytes) ->
     [{both, rate, Mbit * 1000000}, {both, delay, RttMs / 2}, {both, queue, QueueBytes}].
@@ -110,7 +102,7 @@ verdict(false) -> "**no**".
 alone(Path, Carrier, Changes, Times) ->
     ?PLACE:with_path(Path, fun({Near, _} = Places) ->
         {_, Receiver} = Pair = connect(Carrier, Places),
-        start_bulk([Pair], ?MESSAGE_BYTES),
+        start_bulk(Pair),
         _ = Changes =/= [] andalso mbit(Receiver, {0, 1500}),
         lists:foreach(fun(Change) -> ok = ?PLACE:change_path(Near, Change) end, Changes),
         Rate = mbit(Receiver, Times),
@@ -126,70 +118,32 @@ share(Path, Carrier, Times) ->
 beside_tcp(Path, Carrier, LeadMs, Times) ->
     ?PLACE:with_path(Path, fun(Places) ->
         [Pair, {_, TcpReceiver} = Tcp] = Pairs = [connect(One, Places) || One <- [Carrier, inet_tcp]],
-        start_bulk([Tcp], ?MESSAGE_BYTES),
+        start_bulk(Tcp),
         _ = LeadMs > 0 andalso mbit(TcpReceiver, {0, LeadMs}),
-        start_bulk([Pair], ?MESSAGE_BYTES),
+        start_bulk(Pair),
         Requests = [erpc:send_request(node(), fun() -> mbit(Receiver, Times) end) || {_, Receiver} <- Pairs],
         Rates = [erpc:receive_response(Request) || Request <- Requests],
         kill(Pairs),
         Rates
     end).
 
-%% Returns the median and the p99 of the round trip and the rate, and the drops at the receiver's socket.
-many_senders(Carrier) ->
-    [Receiver | Peers] = Vms = [boot(?PLACE:loopback(), Carrier, ?SMALL_VM) || _ <- lists:seq(1, 6)],
-    [{Caller, _} | Pairs] = [ping(Peer, Receiver) || Peer <- Peers],
-    Echo = call(Receiver, start_echo, []),
-    start_bulk(Pairs, 65536),
-    Times = {1000, 5000},
-    Rate = erpc:send_request(node(), fun() -> mbit(Receiver, Times) end),
-    %% Calls back to back would mostly sample the moments in which the queue is short.
-    Call = fun() -> timer:sleep(5), hd(?NODE:round_trips([Echo], 0, 0)) / 1.0e6 end,
-    Sorted = lists:sort(?PLACE:call(Caller, erlang, apply, [fun() -> repeat(Call, Times) end, []], ?TIMEOUT_MS)),
-    Percentiles = [lists:nth(length(Sorted) * Percent div 100 + 1, Sorted) || Percent <- [50, 99]],
-    Result = {Percentiles ++ [erpc:receive_response(Rate)], dropped(Receiver)},
-    lists:foreach(fun ?PLACE:kill/1, Vms),
-    Result.
-
-repeat(Fun, {WarmMs, RunMs}) ->
-    timer:sleep(WarmMs),
-    repeat_until(Fun, erlang:monotonic_time(millisecond) + RunMs).
-
-repeat_until(Fun, End) ->
-    Result = Fun(),
-    case erlang:monotonic_time(millisecond) < End of
-        true -> [Result | repeat_until(Fun, End)];
-        false -> [Result]
-    end.
-
-dropped(Vm) ->
-    case ?PLACE:call(Vm, barrel_p2p_endpoint, info, [], ?TIMEOUT_MS) of
-        #{address := Address} ->
-            {ok, Count} = ?PLACE:call(Vm, barrel_p2p_socket_drops, count, [Address], ?TIMEOUT_MS),
-            Count;
-        {error, closed} ->
-            ""
-    end.
-
 %%%===================================================================
 %%% Nodes
 %%%===================================================================
 
 connect(Carrier, {Near, Far}) ->
-    ping(boot(Near, Carrier, []), boot(Far, Carrier, [])).
+    ping(boot(Near, Carrier), boot(Far, Carrier)).
 
 %% A killed node leaves its endpoint file, so no name is used twice.
-boot(Place, Carrier, Flags) ->
-    ?PLACE:boot(Place, Carrier, "n" ++ integer_to_list(erlang:unique_integer([positive])), Flags).
+boot(Place, Carrier) ->
+    ?PLACE:boot(Place, Carrier, "n" ++ integer_to_list(erlang:unique_integer([positive])), []).
 
 ping(Sender, Receiver) ->
     {_, pong} = call(Sender, first_contact, [?PLACE:name(Receiver)]),
     {Sender, Receiver}.
 
-%% All pairs have the same receiver.
-start_bulk([{_, Receiver} | _] = Pairs, Bytes) ->
-    Sinks = call(Receiver, start_sinks, [length(Pairs)]),
-    lists:foreach(fun({{Sender, _}, Sink}) -> ok = call(Sender, start_senders, [[Sink], Bytes]) end, lists:zip(Pairs, Sinks)).
+start_bulk({Sender, Receiver}) ->
+    barrel_p2p_bench_subject:start_fan_in(Receiver, [Sender], ?MESSAGE_BYTES).
 
 mbit(Receiver, {WarmMs, RunMs}) ->
     #{bytes := Bytes, micros := Micros} = call(Receiver, window, [WarmMs, RunMs, []]),

@@ -7,6 +7,7 @@
 
 -export([loopback/0, host/1, command/2, unavailable/0, with_path/2, change_path/2, tcp_has/1]).
 -export([veth_unavailable/0, with_veth/1, pin/1, open_namespace/0, in_namespace/2]).
+-export([with_two_veths/1, limit_rate/2, add_flags/2]).
 -export([boot/4, start_vm/3, carrier_flags/1, token_file/0]).
 -export([stop/1, kill/1, is_running/1, call/5, name/1, os_pid/1]).
 
@@ -40,6 +41,11 @@ loopback() ->
 -spec host(place()) -> string().
 host(#{host := Host}) ->
     Host.
+
+%% @doc Gives all nodes of a place further flags of erl.
+-spec add_flags(place(), [string()]) -> place().
+add_flags(Place, Flags) ->
+    Place#{flags => maps:get(flags, Place, []) ++ Flags}.
 
 %% @doc Returns the executable and the leading arguments that run a program at this place.
 -spec command(place(), file:filename()) -> barrel_p2p_bench_bare:command().
@@ -202,12 +208,29 @@ veth_unavailable() ->
 %% ends with its port, so none outlives this node.
 -spec with_veth(fun(({place(), place()}) -> Result)) -> Result.
 with_veth(Fun) ->
-    [{_, PidA}, {_, PidB}] = Holders = [open_namespace(), open_namespace()],
+    with_namespaces(2, fun([A, B]) -> Fun(add_veth(A, "eth0", B, "10.91.0")) end).
+
+%% @doc Like {@link with_veth/1}, with a third place behind a second interface of the first.
+-spec with_two_veths(fun(({place(), place(), place()}) -> Result)) -> Result.
+with_two_veths(Fun) ->
+    with_namespaces(3, fun([A, B, C]) ->
+        {First, Second} = add_veth(A, "eth0", B, "10.91.0"),
+        {_, Third} = add_veth(A, "eth1", C, "10.91.1"),
+        Fun({First, Second, Third})
+    end).
+
+%% @doc Limits what a place sends on its first interface, whose queue then holds 1,000 full packets.
+-spec limit_rate(place(), Mbit :: pos_integer()) -> ok.
+limit_rate(Place, Mbit) ->
+    Bucket = ["rate", integer_to_list(Mbit) ++ "mbit", "burst", "70000", "limit", "1500000"],
+    run(Place, "tc", ["qdisc", "add", "dev", "eth0", "root", "tbf" | Bucket]).
+
+with_namespaces(Count, Fun) ->
+    {Ports, OsPids} = lists:unzip([open_namespace() || _ <- lists:seq(1, Count)]),
     try
-        "" = test_os:command(["ip", "link", "add", "eth0", "netns", PidA, "type", "veth", "peer", "name", "eth0", "netns", PidB]),
-        Fun({set_up_veth(PidA, "10.91.0.1"), set_up_veth(PidB, "10.91.0.2")})
+        Fun(OsPids)
     after
-        [port_close(Port) || {Port, _} <- Holders]
+        lists:foreach(fun erlang:port_close/1, Ports)
     end.
 
 %% @doc Makes a network namespace. The program that holds it ends when the port closes.
@@ -226,11 +249,21 @@ in_namespace(OsPid, Host) ->
     Enter = [test_os:executable("nsenter"), "--net=/proc/" ++ OsPid ++ "/ns/net"],
     #{host => Host, enter => Enter, tag => "veth"}.
 
-set_up_veth(OsPid, Host) ->
-    #{enter := Enter} = Place = in_namespace(OsPid, Host),
-    Commands = [["link", "set", "lo", "up"], ["addr", "add", Host ++ "/24", "dev", "eth0"], ["link", "set", "eth0", "mtu", "1500", "up"]],
-    _ = [test_os:command(Enter ++ [test_os:executable("ip") | Words]) || Words <- Commands],
+add_veth(PidA, Interface, PidB, Subnet) ->
+    Peer = ["peer", "name", "eth0", "netns", PidB],
+    "" = test_os:command(["ip", "link", "add", Interface, "netns", PidA, "type", "veth" | Peer]),
+    {set_up_veth(PidA, Interface, Subnet ++ ".1"), set_up_veth(PidB, "eth0", Subnet ++ ".2")}.
+
+set_up_veth(OsPid, Interface, Host) ->
+    Place = in_namespace(OsPid, Host),
+    ok = run(Place, "ip", ["link", "set", "lo", "up"]),
+    ok = run(Place, "ip", ["addr", "add", Host ++ "/24", "dev", Interface]),
+    ok = run(Place, "ip", ["link", "set", Interface, "mtu", "1500", "up"]),
     Place.
+
+run(#{enter := Enter}, Program, Words) ->
+    _ = test_os:command(Enter ++ [test_os:executable(Program) | Words]),
+    ok.
 
 %% @doc Gives the nodes of each place one scheduler, on a processor that the other place does not use.
 -spec pin({place(), place()}) -> {place(), place()}.

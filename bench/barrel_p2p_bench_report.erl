@@ -20,6 +20,7 @@
     %% extra flags of erl
     flags := string(),
     kernel := string(),
+    buffers := string(),
     processor := string(),
     processors := pos_integer() | unknown,
     load := string(),
@@ -77,6 +78,7 @@ heading(Run) ->
                 {"commit", Commit},
                 {"processor", io_lib:format("~ts, ~p of them", [Processor, Count])},
                 {"kernel", Kernel},
+                {"socket buffers", maps:get(buffers, Run)},
                 {"load at the end", Load},
                 {"rounds", io_lib:format("~b, measurements of ~.1f s", [Rounds, RunMs / 1000])},
                 {"took", io_lib:format("~b s", [Took])}
@@ -95,6 +97,8 @@ scene_title(pinned) ->
     "A veth of MTU 1500, one core for each node";
 scene_title(unpinned) ->
     "A veth of MTU 1500, default schedulers";
+scene_title(busy) ->
+    "A veth of MTU 1500, one node with busy peers";
 scene_title(loopback) ->
     "Loopback";
 scene_title({path, Loss}) ->
@@ -230,6 +234,7 @@ document(Run, Samples) ->
         {"otp", text(Otp)},
         {"flags", text(maps:get(flags, Run))},
         {"kernel", text(maps:get(kernel, Run))},
+        {"buffers", text(maps:get(buffers, Run))},
         {"processor", text(maps:get(processor, Run))},
         {"processors", Processors},
         {"load", text(maps:get(load, Run))},
@@ -279,6 +284,7 @@ scene_key({path, Loss}) -> "20ms_loss" ++ integer_to_list(Loss);
 scene_key(Scene) -> atom_to_list(Scene).
 
 name({Metric, Size, Senders}) -> lists:flatten(io_lib:format("~s_~b_x~b", [Metric, Size, Senders]));
+name({Kind, Part}) when is_atom(Part) -> lists:concat([Kind, "_", Part]);
 name({Metric, Callers}) -> lists:flatten(io_lib:format("~s_x~b", [Metric, Callers]));
 name(Metric) -> atom_to_list(Metric).
 

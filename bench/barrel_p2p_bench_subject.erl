@@ -10,21 +10,19 @@
 -include("barrel_p2p_bench.hrl").
 
 %% API
--export([start_pair/2, start_connected/3, connect/1, start_star/2, start_bare/2, stop/1, kill/1]).
--export([carrier/1, check_path/1, os_pids/1, cpu_nanos/1, run_bare/3]).
+-export([start_pair/2, start_connected/3, connect/1, start_star/3, start_bare/2, stop/1, kill/1]).
+-export([carrier/1, check_path/1, os_pids/1, cpu_nanos/1, run_bare/3, start_fan_in/3, stop_fan_in/1]).
 -export([boot_nodes/4, connect_to/2, call/4]).
 
 -export_type([subject/0]).
 
--type subject() :: #pair{} | #star{} | #bare{}.
+-type subject() :: #pair{} | #star{} | #fresh{} | #bare{}.
 -type carrier() :: barrel_p2p_bench_figures:carrier().
 -type place() :: barrel_p2p_bench_place:place().
 -type vm() :: barrel_p2p_bench_place:vm().
 
 %% Replaces ?TIMEOUT_MS on a path of 20 ms. At 3 % loss TCP needs seconds to empty its queues.
 -define(PATH_TIMEOUT_MS, 60000).
-%% Peers of the hub in the measurements of `barrel_p2p_bench_peers'.
--define(PEERS, 12).
 %% Nodes that boot at the same time.
 -define(BOOTS, 4).
 
@@ -67,10 +65,10 @@ connect(#pair{carrier = Carrier, a = A, b = B, timeout_ms = Ms}) ->
     end.
 
 %% @doc Starts a hub at the first place and its peers at the second, and connects each to the hub.
--spec start_star(carrier(), {place(), place()}) -> #star{}.
-start_star(Carrier, {HubPlace, PeerPlace}) ->
+-spec start_star(carrier(), {place(), place()}, Peers :: pos_integer()) -> #star{}.
+start_star(Carrier, {HubPlace, PeerPlace}, Count) ->
     Hub = barrel_p2p_bench_place:boot(HubPlace, Carrier, "hub", []),
-    Peers = boot_nodes(PeerPlace, Carrier, [], lists:seq(1, ?PEERS)),
+    Peers = boot_nodes(PeerPlace, Carrier, [], lists:seq(1, Count)),
     lists:foreach(fun(Peer) -> connect_to(Peer, Hub) end, Peers),
     #star{carrier = Carrier, hub = Hub, peers = Peers}.
 
@@ -94,6 +92,8 @@ stop(#pair{a = A, b = B, relays = Relays}) ->
     lists:foreach(fun barrel_p2p_bench_place:stop/1, [A, B | Relays]);
 stop(#star{hub = Hub, peers = Peers}) ->
     lists:foreach(fun barrel_p2p_bench_place:stop/1, [Hub | Peers]);
+stop(#fresh{}) ->
+    ok;
 stop(#bare{listener = Listener}) ->
     barrel_p2p_bench_bare:stop(Listener).
 
@@ -111,6 +111,7 @@ kill(#pair{a = A, b = B}) ->
 -spec carrier(subject()) -> carrier().
 carrier(#pair{carrier = Carrier}) -> Carrier;
 carrier(#star{carrier = Carrier}) -> Carrier;
+carrier(#fresh{carrier = Carrier}) -> Carrier;
 carrier(#bare{}) -> bare.
 
 %% @doc Raises if the carrier has a tunnel and the link of the pair does not use it.
@@ -136,6 +137,18 @@ cpu_nanos(Pair) ->
 run_bare(Arguments, #bare{command = Command, listener = Listener}, Plan) ->
     Times = ["--warm-ms", integer_to_list(Plan#plan.warm_ms), "--run-ms", integer_to_list(Plan#plan.run_ms)],
     barrel_p2p_bench_bare:measure(Command, Arguments ++ Times, Listener).
+
+%% @doc Makes each peer send binaries of this size to the hub, without a pause.
+-spec start_fan_in(Hub :: vm(), Peers :: [vm(), ...], Size :: pos_integer()) -> ok.
+start_fan_in(Hub, Peers, Size) ->
+    Sinks = call(Hub, start_sinks, [length(Peers)], ?TIMEOUT_MS),
+    Start = fun({Peer, Sink}) -> ok = call(Peer, start_senders, [[Sink], Size], ?TIMEOUT_MS) end,
+    lists:foreach(Start, lists:zip(Peers, Sinks)).
+
+%% @doc Stops the senders of these peers. Raises unless all their messages arrive.
+-spec stop_fan_in(Peers :: [vm()]) -> ok.
+stop_fan_in(Peers) ->
+    barrel_p2p_bench_fleet:call_all(Peers, barrel_p2p_bench_node, stop_senders, [?TIMEOUT_MS]).
 
 %%%===================================================================
 %%% Single nodes

@@ -4,7 +4,7 @@
 %%% @doc Reads the resource usage of OS processes, and facts about the machine, from Linux's /proc.
 -module(barrel_p2p_bench_usage).
 
--export([cpu_micros/1, cpu_nanos/1, thread_nanos/2, private_kib/1, packets/1, ip_bytes/1]).
+-export([cpu_micros/1, cpu_nanos/1, private_kib/1, packets/1, ip_bytes/1, udp_drops/1]).
 -export([allowed_processors/0, processor/0, kernel/0, load/0]).
 %% Internal, exported for tests
 -export([stat_micros/1, status_kib/1, status_processors/1]).
@@ -39,13 +39,6 @@ cpu_nanos(OsPids) ->
         nanos_of(File)
      || OsPid <- OsPids, File <- filelib:wildcard(proc(OsPid, "task/*/schedstat"))
     ]).
-
-%% @doc Like {@link cpu_nanos/1}, for the threads of one process that have this name.
--spec thread_nanos(OsPid :: string(), Name :: binary()) -> non_neg_integer() | unknown.
-thread_nanos(OsPid, Name) ->
-    Tasks = filelib:wildcard(proc(OsPid, "task/*")),
-    Named = [Dir || Dir <- Tasks, file:read_file(filename:join(Dir, "comm")) =:= {ok, <<Name/binary, "\n">>}],
-    sum([nanos_of(filename:join(Dir, "schedstat")) || Dir <- Named]).
 
 nanos_of(File) ->
     case file:read_file(File) of
@@ -96,6 +89,16 @@ read_interface(OsPid) ->
     Fields = lists:sublist(string:lexemes(Line, " \n"), 10),
     [BytesIn, PacketsIn, _, _, _, _, _, _, BytesOut, PacketsOut] = [binary_to_integer(F) || F <- Fields],
     {PacketsIn + PacketsOut, BytesIn + BytesOut}.
+
+%% @doc The IPv4 datagrams that full sockets have dropped in the namespace of a process. Datagrams
+%% that the kernel had joined count as one.
+-spec udp_drops(OsPid :: string()) -> non_neg_integer().
+udp_drops(OsPid) ->
+    {ok, Text} = file:read_file(proc(OsPid, "net/snmp")),
+    Lines = string:lexemes(Text, "\n"),
+    [Names, Values] = [string:lexemes(Line, " ") || <<"Udp: ", Line/binary>> <- Lines],
+    {_, Drops} = lists:keyfind(<<"RcvbufErrors">>, 1, lists:zip(Names, Values)),
+    binary_to_integer(Drops).
 
 %% @doc The numbers of the processors on which this node may run.
 -spec allowed_processors() -> [non_neg_integer()].

@@ -5,9 +5,10 @@
 # BEAM, in one run, on one Erlang/OTP and one machine, and says which targets are
 # met. bench/README.md says what each figure means.
 #
-#   bash bench/run.sh                 about 35 minutes
-#   bash bench/run.sh --quick         about 12 minutes: does everything work?
+#   bash bench/run.sh                 about 45 minutes
+#   bash bench/run.sh --quick         about 15 minutes: does everything work?
 #   bash bench/run.sh --only calls256,pinned --rounds 2     one row in 20 s (needs root)
+#   bash bench/run.sh --only busy,serial    one node with busy peers, 8 minutes (needs root and perf)
 #   bash bench/run.sh --join          instead, 3 minutes: a node joins over a slow line (needs root)
 #   bash bench/run.sh --paths         instead, 5 minutes: difficult paths beside inet_tcp (needs root)
 #
@@ -19,12 +20,15 @@
 #   --carriers A,B     CARRIERS=A,B   some of barrel_p2p,inet_tcp,inet_tls,barrel_p2p_1452,
 #                                     barrel_p2p_cubic,barrel_p2p_bbr,barrel_p2p_process,barrel_p2p_nopoll,barrel_p2p_token,
 #                                     barrel_p2p_relay,barrel_p2p_tcp
-#   --only A,B         ONLY=A,B       some of calls1,calls16,calls256,erpc,paced,veth_bulk,fan_out,spread,serial,
-#                                     or veth for these nine,
+#   --only A,B         ONLY=A,B       some of calls1,calls16,calls256,erpc,paced,veth_bulk,fan_out,spread,
+#                                     or veth for these eight,
 #                                     which pinned or unpinned limits to one scene; lossy,rtt,messages,bulk,
 #                                     rtt_under_bulk,first_contact,rtt_links,rtt_computing,turns,idle,links,path,fairness,
 #                                     wake,path_wake,asleep;
-#                                     with --paths some of reordering,longer_lossy,longer,deep_queue,short_queue,bbr,many_senders
+#                                     slow_interface,shared_interface,quiet_peer,multicall, or busy for these four;
+#                                     serial_bulk,serial_calls,serial_batched,serial_single, or serial for these four;
+#                                     with --paths some of reordering,longer_lossy,longer,deep_queue,short_queue,bbr
+#   --buffers large    BUFFERS=large  the socket buffers that this machine allows, else those of an ordinary Linux
 #   --flags FLAGS      VM_FLAGS=FLAGS further flags of erl for all nodes, such as "+sbwt none"
 #   --out DIR          OUT=DIR        where the results go, else bench/out
 #   --name NAME        NAME=NAME      the name of the result files, else the time
@@ -40,13 +44,16 @@
 # not be measured; a missed target is no failure. Only the results are left behind.
 #
 # Environment: BARREL_P2P_BARE and BARREL_P2P_IMPAIR name those programs, else
-# cargo builds them; "none" leaves out what needs them.
+# cargo builds them; "none" leaves out what needs them. BARREL_P2P_NIF names another
+# native library. BARREL_P2P_PROFILE, an absolute path, keeps the last profile of `serial'.
 set -euo pipefail
 
 here=$(CDPATH='' cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd -P)
 root=$(CDPATH='' cd -- "$here/.." && pwd -P)
 # shellcheck source=../tools/run_erlang.sh
 . "$root/tools/run_erlang.sh"
+# shellcheck source=buffers.sh
+. "$here/buffers.sh"
 
 usage() {
     sed -n '/^#   bash/,/^#   --name/s/^# \{0,1\}//p' "$here/run.sh" >&2
@@ -55,13 +62,13 @@ usage() {
 
 quick=${QUICK:-} rounds=${ROUNDS:-} erl=${ERL:-erl} only=${ONLY:-} out=${OUT:-$here/out} name=${NAME:-} flags=${VM_FLAGS:-}
 carriers=${CARRIERS:-barrel_p2p,inet_tcp,inet_tls,barrel_p2p_1452,barrel_p2p_cubic,barrel_p2p_bbr,barrel_p2p_process,barrel_p2p_nopoll,barrel_p2p_token,barrel_p2p_relay,barrel_p2p_tcp} otp=""
-main=barrel_p2p_bench
+main=barrel_p2p_bench buffers=${BUFFERS:-ordinary}
 while [ $# -gt 0 ]; do
     case "$1" in
         --quick) quick=1 ;;
         --join) main=barrel_p2p_bench_join BARREL_P2P_BARE=none ;;
         --paths) main=barrel_p2p_bench_paths BARREL_P2P_BARE=none ;;
-        --rounds | --otp | --otp-erl | --carriers | --only | --flags | --out | --name)
+        --rounds | --otp | --otp-erl | --carriers | --only | --buffers | --flags | --out | --name)
             [ $# -ge 2 ] || usage
             case "$1" in
                 --rounds) rounds=$2 ;;
@@ -69,6 +76,7 @@ while [ $# -gt 0 ]; do
                 --otp-erl) erl=$2 ;;
                 --carriers) carriers=$2 ;;
                 --only) only=$2 ;;
+                --buffers) buffers=$2 ;;
                 --flags) flags=$2 ;;
                 --out) out=$2 ;;
                 --name) name=$2 ;;
@@ -109,7 +117,7 @@ fi
 
 # For another OTP, compile with it and run this script again.
 if [ -n "$otp" ]; then
-    exec bash "$root/tools/otp_root.sh" "$otp" env QUICK="$quick" ROUNDS="$rounds" ONLY="$only" VM_FLAGS="$flags" \
+    exec bash "$root/tools/otp_root.sh" "$otp" env QUICK="$quick" ROUNDS="$rounds" ONLY="$only" VM_FLAGS="$flags" BUFFERS="$buffers" \
         CARRIERS="$carriers" NAME="$name" OUT="$out" BARREL_P2P_BARE="${bare:-none}" BARREL_P2P_IMPAIR="${impair:-none}" \
         sh -c 'rebar3 compile && bash bench/run.sh'
 fi
@@ -129,4 +137,5 @@ environment=(
     "BARREL_P2P_IMPAIR=$impair"
 )
 compile_erl "$here"/*.erl "$root/ct/support/impaired.erl" "$root/test/support/test_vm.erl" "$root/ct/support/test_os.erl"
+select_buffers "$buffers"
 run_erl -s "$main" main

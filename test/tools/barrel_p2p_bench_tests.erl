@@ -213,7 +213,7 @@ a_run() ->
     #{
         started => {{2026, 1, 2}, {3, 4, 5}}, took_s => 6, commit => "abc", otp => "25", kernel => "Linux",
         processor => "one", processors => 2, load => "0.1", rounds => 3, run_ms => 1500, datagram => 8900,
-        flags => "+sbwt none", skipped => ["something: why"],
+        flags => "+sbwt none", buffers => "ordinary", skipped => ["something: why"],
         scenes => [{loopback, [barrel_p2p, inet_tcp]}, {{path, 1}, [barrel_p2p, inet_tcp]}]
     }.
 
@@ -245,6 +245,31 @@ tables([_ | Lines]) ->
 processor_time_is_parsed_with_any_process_name_test() ->
     Stat = <<"17 (a ) b) S 1 17 17 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 3 0">>,
     ?assertEqual(3000000, barrel_p2p_bench_usage:stat_micros(Stat)).
+
+a_stack_is_serial_on_the_io_thread_and_under_the_routers_lock_test_() ->
+    Route = "barrel_quic::engine::router::Router::route (/lib/nif.so)",
+    Turn = "barrel_quic::engine::turn::Core::turn (/lib/nif.so)",
+    Send = "barrel_quic::engine::sender::Sender::send (/lib/nif.so)",
+    Copy = "memcpy (/lib/libc.so.6)",
+    [
+        ?_assertEqual(
+            #{all => 1, serial => Serial, receiving => Receiving, receiving_serial => Serial * Receiving},
+            barrel_p2p_bench_profile:count_stacks(
+                iolist_to_binary([Thread, " \n", [["\t 1f ", F, "\n"] || F <- Frames], "\n"]), "priv/nif.so"
+            )
+        )
+     || {Thread, Frames, Serial, Receiving} <- [
+            {"barrel io", [Copy], 1, 1},
+            {"barrel io", [Send, Turn], 1, 0},
+            {"barrel link", [Copy], 0, 1},
+            {"barrel link", [Copy, Route], 1, 1},
+            {"erts_sched_1", [Route], 1, 1},
+            {"erts_sched_1", [Copy, Turn], 0, 1},
+            {"erts_sched_1", [Send, Turn], 0, 0},
+            {"erts_sched_1", ["erts_net_message (/bin/beam.smp)", Turn], 0, 0},
+            {"erts_sched_1", [Copy], 0, 0}
+        ]
+    ].
 
 private_memory_is_rss_anon_test() ->
     ?assertEqual(812, barrel_p2p_bench_usage:status_kib(<<"Name:\tx\nVmRSS:\t  900 kB\nRssAnon:\t  812 kB\n">>)),
