@@ -95,9 +95,11 @@ a_map_on_a_full_disk_is_read_when_there_is_room(Config) ->
                 [#{remedy := Remedy}] = findings(A),
                 ?assertMatch({match, _}, re:run(Remedy, "make room")),
                 Partial = filename:join(Dir, "partial"),
-                ok = file:delete(Filler),
-                {ok, _} = file:copy(Away, Partial),
-                ok = file:rename(Partial, file(Dir)),
+                ok = while_paused(A, fun() ->
+                    ok = file:delete(Filler),
+                    {ok, _} = file:copy(Away, Partial),
+                    file:rename(Partial, file(Dir))
+                end),
                 assert_recovered(Cluster, A)
             after
                 cluster:stop(Cluster),
@@ -119,8 +121,8 @@ a_file_of_another_format_is_kept_and_its_version_reported(Config) ->
     ?assertMatch({error, {disk, _}}, call(A, map_put, [own, changed, later])),
     ?assertMatch({error, {disk, _}}, call(A, map_remove, [own, removed])),
     ?assertEqual({ok, Foreign}, file:read_file(file(Dir))),
-    ?assertEqual(["stores.redb"], filelib:wildcard("*", Dir)),
-    ok = file:write_file(file(Dir), Ours),
+    ?assertEqual(["stores.redb"], filelib:wildcard("*stores*", Dir)),
+    ok = while_paused(A, fun() -> file:write_file(file(Dir), Ours) end),
     assert_recovered(Cluster, A).
 
 %% Checks that the file's entries are loaded, newer writes are kept and removed keys stay removed, also after a
@@ -222,6 +224,15 @@ start_with_entries(Cluster, Dir) ->
     [ok = call(A, map_put, [Map, Key, 1]) || Map <- [shared, own], Key <- [kept, changed, removed]],
     await_all(B, shared, [{Key, 1} || Key <- [changed, kept, removed]]),
     {A, B}.
+
+%% A node that retried in the middle of a repair would begin a new file.
+while_paused(Node, Repair) ->
+    ok = cluster:signal(Node, "STOP"),
+    try
+        Repair()
+    after
+        cluster:signal(Node, "CONT")
+    end.
 
 file(Dir) ->
     filename:join(Dir, "stores.redb").

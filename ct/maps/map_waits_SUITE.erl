@@ -79,6 +79,7 @@ a_wait_for_copies_ends_with_a_new_replica_or_with_the_local_one(Config) ->
     ?assertEqual(ok, PutDuring(1, 2, fun() -> erpc:call(B, barrel_p2p_map, new, [m]) end)),
     ?assertEqual(ok, call(A, remove, [m, never_written, ?TWO])),
     ?assertEqual({error, not_listening}, PutDuring(2, 3, fun barrel_p2p_endpoint:renew/0)),
+    cluster:await_equal(A, {barrel_p2p_map, put, [m, reopened, true]}, ok, ?WAIT_MS),
     ?assertEqual({error, no_such_map}, PutDuring(3, 3, fun() -> barrel_p2p_map:delete_map(m) end)).
 
 a_removal_before_the_first_sync_removes_the_value_of_the_cluster(Config) ->
@@ -230,6 +231,7 @@ new_nodes_do_not_take_the_part_of_a_lost_source_for_the_whole(Config) ->
     Causes = fun() -> [Cause || #{details := #{cause := Cause}} <- findings()] end,
     [cluster:await_equal(Node, Causes, [silent], ?WAIT_MS) || Node <- [B, C]],
     ?assertEqual({error, [{syncing, [m]}]}, cluster:call(C, barrel_p2p, ready, [])),
+    cluster:await_equal(B, {barrel_p2p, members, []}, [B, C], ?WAIT_MS),
     ok = cluster:call(B, barrel_p2p, forget, [A]),
     [cluster:await_equal(Node, Causes, [source_lost], ?WAIT_MS) || Node <- [B, C]],
     cluster:await_equal(C, {barrel_p2p, ready, []}, ok, ?WAIT_MS).
