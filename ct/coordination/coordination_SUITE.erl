@@ -268,7 +268,8 @@ a_node_waits_for_its_contacts(Config) ->
         ok = cluster:call(A, application, stop, [barrel_p2p]),
         cluster:await_equal(B, {barrel_p2p, is_leader, [name]}, true, ?WAIT_MS),
         ?assertEqual(follower, cluster:call(A, coordination_node, role, [name])),
-        ?assertMatch(#{elections := 1}, cluster:call(B, barrel_p2p_coordination, counts, []))
+        Elections = fun() -> map_get(elections, barrel_p2p_coordination:counts()) end,
+        cluster:await_equal(B, Elections, 1, ?WAIT_MS)
     end).
 
 with_cluster(Config, Fun) ->

@@ -97,11 +97,12 @@ call_all(Node, Request) ->
 for_all_keys(Fun) ->
     lists:usort(lists:map(Fun, lists:seq(1, 40))).
 
-%% The file of the stores has free pages, so the first writes succeed.
+%% The file of the stores has free pages, so the first writes succeed. A retry reopens the file and
+%% may find further ones, so the unwritten values must be more than these hold.
 break_disk(Config, Nodes) ->
     fill(Config, blocks),
     Fails = fun() -> barrel_p2p:map_put(notes, rand:bytes(8), rand:bytes(60000)) =/= ok end,
-    [cluster:await(Node, Fails, ?WAIT_MS) || Node <- Nodes].
+    [cluster:await(Node, Fails, ?WAIT_MS) || Node <- Nodes, _ <- lists:seq(1, 20)].
 
 findings(Node) ->
     Facts = cluster:call(Node, barrel_p2p_doctor_map_file, facts, []),

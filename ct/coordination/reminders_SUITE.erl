@@ -253,7 +253,9 @@ journal_runs(Journal) ->
             ok = coordination_node:append(Journal, {Key, Fence, node()});
         {barrel_p2p_reminder, Key, _, Fence} ->
             ok = coordination_node:append(Journal, {Key, Fence, node()}),
-            ok = barrel_p2p:ack_reminder(Key, Fence)
+            ok = barrel_p2p:ack_reminder(Key, Fence);
+        stop ->
+            exit(shutdown)
     end,
     journal_runs(Journal).
 
@@ -283,8 +285,11 @@ finish_drain(Config, Node) ->
         ok = test_groups:await(fun() -> lists:sum([N || #{owned := N} <- [barrel_p2p_reminder:stats() | barrel_p2p_reminder:queues(1)]]) =:= 0 end),
         receiver ! read,
         Drained = barrel_p2p:drain(#{timeout => 50000}),
-        {message_queue_len, 0} = process_info(whereis(receiver), message_queue_len),
-        ok = test_groups:kill(whereis(receiver)),
+        Receiver = whereis(receiver),
+        {message_queue_len, 0} = process_info(Receiver, message_queue_len),
+        %% the last reminder that it has read may not be in the journal yet
+        Receiver ! stop,
+        ok = barrel_p2p_candidacy:await_exit(Receiver),
         Drained
     end),
     ?assertEqual(0, maps:get(reminders, Open, 0)),
