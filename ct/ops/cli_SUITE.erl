@@ -511,7 +511,10 @@ is_accepting(Former) ->
 
 start(Config, Name, Options) ->
     Defaults = #{env => [{admin_socket, true}], longnames => true, start_app => true, os_env => environment(Config)},
-    cluster:start(?config(cluster, Config), Name, maps:merge(Defaults, Options)).
+    Node = cluster:start(?config(cluster, Config), Name, maps:merge(Defaults, Options)),
+    %% the server opens its socket after its start
+    _ = cluster:call(Node, sys, get_state, [barrel_p2p_admin, ?WAIT_MS]),
+    Node.
 
 %% Sends the `monitor' command without starting the tool.
 monitor_events(File) ->

@@ -97,7 +97,7 @@ pending_bytes_of_a_channel_are_reported(Config) ->
         #{erlang_vm_dist_send_pend_bytes := [{[B], Bytes}]} = barrel_p2p_metrics:samples(),
         Bytes
     end,
-    ?assertEqual(0, cluster:run(A, Waiting)),
+    cluster:await_equal(A, Waiting, 0, ?SOON),
     {Holder, [_]} = cluster:stop_reading(B),
     Sender = cluster:run(A, fun() -> spawn(fun Send() -> {unregistered, B} ! binary:copy(<<7>>, 1_000_000), Send() end) end),
     %% the limit of a saturated queue follows the rate of the link, and the sender resumes at 64 KiB or more

@@ -161,7 +161,8 @@ tags_reach_all_members_and_steer_lookups(Config) ->
     true = cluster:run(A, fun() -> exit(whereis(barrel_p2p_entries), kill) end),
     SetZone(A, <<"two">>),
     AwaitZone(<<"two">>, [A, C]),
-    ?assertEqual([{ok, C, OnC}], cluster:run(A, Chosen)).
+    %% the first node may have shown the members of its former gossip node
+    cluster:await_equal(A, Chosen, [{ok, C, OnC}], ?WAIT_MS).
 
 via_names_work_across_nodes(Config) ->
     [A, B] = Nodes = start(Config, [a, b]),
