@@ -33,14 +33,14 @@ the_endpoint_restarts_with_the_secret_server_test() ->
         Endpoint = whereis(barrel_p2p_endpoint),
         Log = whereis(barrel_p2p_log),
         %% Only the log process and its successors restart.
-        exit_and_wait(Log),
+        kill_child(Log, Sup),
         #{barrel_p2p_secret := Secret, barrel_p2p_endpoint := Endpoint} = children(Sup),
         %% The secret server does not restart with the endpoint.
-        exit_and_wait(Endpoint),
+        kill_child(Endpoint, Sup),
         #{barrel_p2p_secret := Secret, barrel_p2p_endpoint := NewEndpoint} = children(Sup),
         ?assertNotEqual(Endpoint, NewEndpoint),
         %% The endpoint restarts with the secret server, because it needs the new pid.
-        exit_and_wait(Secret),
+        kill_child(Secret, Sup),
         #{barrel_p2p_secret := NewSecret, barrel_p2p_endpoint := LastEndpoint} = children(Sup),
         ?assertNotEqual(Secret, NewSecret),
         ?assertNotEqual(NewEndpoint, LastEndpoint)
@@ -59,12 +59,13 @@ with_sup(Fun) ->
         exit_and_wait(Sup, shutdown)
     end.
 
-%% The supervisor handles this call after the restarts.
 children(Sup) ->
     maps:from_list([{Id, Pid} || {Id, Pid, _, _} <- supervisor:which_children(Sup)]).
 
-exit_and_wait(Pid) ->
-    exit_and_wait(Pid, kill).
+%% A monitor may report the exit before the supervisor has its signal.
+kill_child(Pid, Sup) ->
+    exit(Pid, kill),
+    test_groups:await(fun() -> not lists:member(Pid, maps:values(children(Sup))) end).
 
 exit_and_wait(Pid, Reason) ->
     Monitor = erlang:monitor(process, Pid),

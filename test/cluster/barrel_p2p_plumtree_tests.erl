@@ -49,8 +49,10 @@ a_dead_subscriber_is_forgotten() ->
     receive
         {'DOWN', Monitor, process, Pid, Reason} -> ?assertEqual(normal, Reason)
     end,
-    _ = messages(),
-    ?assertNot(lists:keymember(Pid, 1, barrel_p2p_subscribers:to_list(test_state:get(barrel_p2p_plumtree, subscribers)))).
+    test_groups:await(fun() ->
+        Subscribers = test_state:get(barrel_p2p_plumtree, subscribers),
+        not lists:keymember(Pid, 1, barrel_p2p_subscribers:to_list(Subscribers))
+    end).
 
 more_than_a_mebibyte_is_refused() ->
     ok = barrel_p2p_plumtree:subscribe(self(), size),

@@ -9,6 +9,8 @@
 -define(WAIT_MS, 30000).
 %% A timeout of the server that no test reaches.
 -define(NEVER_MS, 600000).
+%% A client must send its first bytes within this time, also on a machine that stalls.
+-define(SHORT_MS, 2500).
 -define(LOOPBACK, {127, 0, 0, 1}).
 -define(LARGE_BYTES, (1 bsl 20)).
 -define(GET(Path), ["GET ", Path, " HTTP/1.1\r\nHost: x\r\n"]).
@@ -23,8 +25,8 @@ server_test_() ->
         {?NEVER_MS, fun content_is_never_taken_for_a_request/1},
         {?NEVER_MS, fun a_client_that_has_closed_its_side_gets_the_whole_response/1},
         {?NEVER_MS, fun a_new_client_displaces_the_oldest_and_memory_stays_bounded/1},
-        {100, fun idle_and_slow_clients_are_disconnected/1},
-        {100, fun a_client_that_does_not_read_is_disconnected/1}
+        {?SHORT_MS, fun idle_and_slow_clients_are_disconnected/1},
+        {?SHORT_MS, fun a_client_that_does_not_read_is_disconnected/1}
     ],
     [
         {atom_to_list(element(2, erlang:fun_info(Test, name))), {timeout, 120, {spawn, fun() -> with_server(Ms, Test) end}}}

@@ -284,9 +284,7 @@ an_httpd_of_the_application_can_serve_metrics_and_readiness_test() ->
 
 %% The test runs in its own process, whose exit closes its sockets and ends its registrations.
 with_node(Env, Test) ->
-    {ok, Probe} = gen_tcp:listen(0, [{ip, ?LOOPBACK}]),
-    {ok, Port} = inet:port(Probe),
-    ok = gen_tcp:close(Probe),
+    Port = cluster:free_port(),
     with_env([{metrics_port, Port} | Env], fun() ->
         Sup = test_groups:start(),
         try

@@ -215,7 +215,10 @@ the_name_of_a_dead_process_can_be_registered_at_once() ->
     %% queue a request ahead of the 'DOWN' message
     Next = spawn_idle(),
     Register(Next),
-    await(fun() -> {message_queue_len, 1} =:= process_info(whereis(barrel_p2p_registry), message_queue_len) end),
+    await(fun() ->
+        {messages, Messages} = process_info(whereis(barrel_p2p_registry), messages),
+        lists:keymember('$gen_call', 1, Messages)
+    end),
     Monitor = erlang:monitor(process, Pid),
     exit(Pid, kill),
     receive

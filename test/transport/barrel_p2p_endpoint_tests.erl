@@ -147,6 +147,7 @@ a_crash_of_the_owner_opens_the_same_port_again_test() ->
         {ok, Old} = barrel_p2p_endpoint:handle(),
         exit(whereis(barrel_p2p_endpoint), kill),
         await(fun() -> barrel_p2p_endpoint:handle() =/= {ok, Old} andalso barrel_p2p_endpoint:port() =:= {ok, Port} end),
+        _ = sys:get_state(barrel_p2p_endpoint),
         ?assertEqual({ok, Key}, barrel_p2p_endpoint:key()),
         ?assertEqual({ok, {<<"localhost">>, Port}}, barrel_p2p_discovery_file:lookup('m@localhost', "localhost"))
     end).

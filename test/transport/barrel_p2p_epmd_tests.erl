@@ -75,7 +75,7 @@ another_carrier_is_published_and_found_test() ->
 
 a_second_carrier_is_offered_the_port_of_the_first_test() ->
     with_dir(fun() ->
-        Port = free_port(),
+        Port = cluster:free_port(),
         ok = barrel_p2p_discovery:register(a, "localhost", Port, any),
         ?assertEqual({ok, Port}, barrel_p2p_epmd:listen_port_please("a", "localhost")),
         ?assertEqual({ok, -1}, barrel_p2p_epmd:register_node("a", Port, inet_tcp)),
@@ -147,12 +147,6 @@ with_dir(Fun) ->
         application:unset_env(barrel_p2p, discovery_dir),
         _ = file:del_dir_r(Dir)
     end.
-
-free_port() ->
-    {ok, Socket} = gen_tcp:listen(0, []),
-    {ok, Port} = inet:port(Socket),
-    ok = gen_tcp:close(Socket),
-    Port.
 
 start_vm(Prefix) ->
     Path = filename:absname(filename:dirname(code:which(barrel_p2p_nif))),
