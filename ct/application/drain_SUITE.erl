@@ -131,6 +131,8 @@ draining_survives_a_restart_of_the_gossip_node(Config) ->
     {ok, _} = cluster:call(A, barrel_p2p, drain, []),
     await_service_visible(B, server, false),
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
+    %% A lists the former members until this process has started the new gossip node
+    _ = cluster:call(A, sys, get_state, [barrel_p2p_gossip, infinity]),
     cluster:await(B, {erlang, '=:=', [[A, B], {barrel_p2p, members, []}]}, ?SOON),
     cluster:await(A, {erlang, '=:=', [[A, B], {barrel_p2p, members, []}]}, ?SOON),
     %% this write is ordered after the repeated registrations

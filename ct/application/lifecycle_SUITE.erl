@@ -357,7 +357,8 @@ messages_sent_before_a_stop_arrive(Config) ->
                 []
             ]),
             connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
-            ?assertEqual({Name, all_in_order}, {Name, cluster:run(A, fun() -> outcome(Collector) end)})
+            ?assertEqual({Name, all_in_order}, {Name, cluster:run(A, fun() -> outcome(Collector) end)}),
+            ok = cluster:await_exit(B, ?WAIT_MS)
         end
      || {Name, Stop} <- [{halt, fun halt_when_taken/2}, {init_stop, fun(_, _) -> init:stop() end}]
     ].
@@ -408,8 +409,7 @@ a_crash_of_the_owner_reopens_the_endpoint(Config) ->
             cluster:forget_events(A),
             cluster:forget_events(B),
             Process = lists:nth(1 + Round div 2 rem 2, [barrel_p2p_endpoint, barrel_p2p_secret]),
-            Old = cluster:call(A, erlang, whereis, [Process]),
-            true = cluster:call(A, erlang, exit, [Old, kill]),
+            ok = cluster:kill_process(A, Process),
             ?assertEqual({Round, connection_closed}, {Round, cluster:await_nodedown(A, B, ?WAIT_MS)}),
             ?assertEqual({Round, connection_closed}, {Round, cluster:await_nodedown(B, A, ?WAIT_MS)}),
             cluster:await(A, fun() -> barrel_p2p_endpoint:port() end, ?WAIT_MS),

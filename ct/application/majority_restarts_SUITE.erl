@@ -166,7 +166,7 @@ a_wait_outlasts_crashes(Config) ->
     A = start(Config, a, 1),
     assert_waits(A, voters, [B]),
     Crash = fun(Name) ->
-        kill_process(A, Name),
+        cluster:kill_process(A, Name),
         assert_waits(A, voters, [B])
     end,
     lists:foreach(Crash, [barrel_p2p_majority, barrel_p2p_gossip]),
@@ -292,15 +292,6 @@ start(normal, []) ->
     Nightly = #{delay => timer:hours(1), every => timer:hours(24), if_absent => true},
     {error, exists} = barrel_p2p_queue:add(mail, report, new, Nightly),
     gen_event:start_link().
-
-%% Returns when the supervisors have replaced the process.
-kill_process(Node, Name) ->
-    cluster:run(Node, fun() ->
-        Old = whereis(Name),
-        exit(Old, kill),
-        true = cluster:poll(fun() -> not lists:member(whereis(Name), [Old, undefined]) end, ?WAIT_MS, 10),
-        supervisor:count_children(barrel_p2p_sup)
-    end).
 
 %% Returns a name server that lists these machines, and the settings of nodes that ask it.
 start_dns(Config, Answer) ->

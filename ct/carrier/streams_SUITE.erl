@@ -461,14 +461,11 @@ an_acceptor_outlives_the_process_and_the_endpoint(Config) ->
         end))
     end,
     Serves = fun() -> await(Opens, ?SOON) end,
-    Restart = fun(Name) ->
-        Old = cluster:call(B, erlang, whereis, [Name]),
-        true = cluster:call(B, erlang, exit, [Old, kill]),
-        cluster:await(B, fun() -> is_pid(whereis(Name)) andalso whereis(Name) =/= Old end, ?SOON)
-    end,
-    Restart(barrel_p2p_streams),
+    ok = cluster:kill_process(B, barrel_p2p_streams),
     Serves(),
-    Restart(barrel_p2p_endpoint),
+    ok = cluster:kill_process(B, barrel_p2p_endpoint),
+    %% the old endpoint accepts streams until it has released its port
+    {ok, _} = cluster:await(B, {barrel_p2p_endpoint, port, []}, ?SOON),
     Serves(),
     ?assertEqual([{?TAG, Pid}], cluster:call(B, barrel_p2p_streams, list_acceptors, [])).
 

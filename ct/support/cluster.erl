@@ -31,6 +31,7 @@
 -export([failure_timeouts/1]).
 %% Nodes
 -export([start/3, stop/2, kill/1, restart/2, restart/3, boot_fails/3, os_pid/1, peer/1, signal/2, await_exit/2]).
+-export([kill_process/2]).
 %% Calls and events
 -export([
     call/4,
@@ -284,6 +285,19 @@ stop(Ref, How) ->
 -spec kill(node_ref()) -> ok.
 kill(Ref) ->
     stop(Ref, sigkill).
+
+%% @doc Kills a registered process. Returns when its supervisors have restarted it, and the processes
+%% that restart with it. Until then, tables can still have the rows of the old process.
+-spec kill_process(node_ref(), atom()) -> ok.
+kill_process(Ref, Name) ->
+    run(Ref, fun() ->
+        Old = whereis(Name),
+        {dictionary, Dictionary} = process_info(Old, dictionary),
+        Supervisors = lists:filter(fun is_atom/1, proplists:get_value('$ancestors', Dictionary)),
+        true = exit(Old, kill),
+        true = poll(fun() -> not lists:member(whereis(Name), [Old, undefined]) end, ?END_MS, 10),
+        lists:foreach(fun supervisor:count_children/1, Supervisors)
+    end).
 
 %% @doc Waits until a node exits by itself.
 -spec await_exit(node_ref(), timeout()) -> ok.

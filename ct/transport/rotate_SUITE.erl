@@ -184,6 +184,7 @@ a_new_certificate_ends_no_link(Config) ->
     ?assertEqual([pong, pong], [cluster:ping(C, A), cluster:ping(A, B)]),
     ?assertEqual([], [Event || Node <- [A, B], {nodedown, _, _} = Event <- cluster:events(Node)]),
     A = cluster:restart(Cluster, A),
+    connection_closed = cluster:await_nodedown(C, A, ?WAIT_MS),
     ?assertEqual(pong, cluster:ping(C, A)),
     ?assertMatch({error, {not_found, _}}, cluster:call(A, barrel_p2p_rotate, rotate_cert, [#{cert_dir => "nowhere"}])).
 

@@ -146,6 +146,7 @@ a_late_secret_closes_links_that_the_cookie_has_proven(Config) ->
     ok = configure(A, Secret),
     ok = start_app(A),
     _ = cluster:await_nodedown(A, B, ?WAIT_MS),
+    _ = cluster:await_nodedown(B, A, ?WAIT_MS),
     ?assertEqual({error, not_found}, cluster:call(A, barrel_p2p_dist_keys, lookup_key, [B])),
     ?assertEqual(pang, cluster:ping(B, A)),
     ok = configure(B, Secret),
@@ -190,6 +191,7 @@ while_a_node_is_connected_other_settings_wait(Config) ->
     ?assertEqual({ok, Port}, cluster:call(A, barrel_p2p_dist, listen_port, [])),
     ?assertEqual([], findings(A)),
     _ = cluster:await_nodedown(A, B, ?WAIT_MS),
+    _ = cluster:await_nodedown(B, A, ?WAIT_MS),
     ?assertEqual(pong, cluster:ping(B, A)).
 
 a_late_port_that_is_taken_is_a_warning(Config) ->

@@ -184,6 +184,8 @@ a_node_without_udp_joins_through_a_tcp_contact(Config) ->
     {ok, Own} = cluster:call(Outer, barrel_p2p_test_node, address, []),
     _ = [ok = cluster:call(Node, barrel_p2p_test_node, cut, [{direct, [Own]}]) || Node <- [Gate, Inner]],
     ok = cluster:call(Outer, barrel_p2p_endpoint, renew, []),
+    %% the former members are listed until this process has started the new gossip node
+    _ = cluster:call(Outer, sys, get_state, [barrel_p2p_gossip, infinity]),
     cluster:await(Outer, fun() -> has_path(Gate, tcp) =:= true end, ?WAIT_MS),
     _ = cluster:await_equal(Outer, {barrel_p2p, members, []}, [Gate, Inner, Outer], ?WAIT_MS),
     %% on request
