@@ -295,7 +295,7 @@ a_node_with_another_carrier_keeps_its_name(Config) ->
     Opts = #{carrier => inet_tcp, kernel => cluster:tcp_ports()},
     [A, B] = [cluster:start(Cluster, Name, Opts) || Name <- [a, b]],
     Found = fun() ->
-        pong = cluster:ping(B, A),
+        ok = cluster:connect(B, A),
         true = cluster:call(B, erlang, disconnect_node, [A]),
         {ok, Names} = cluster:call(B, barrel_p2p_epmd, names, []),
         proplists:get_value("a", Names)
@@ -344,7 +344,6 @@ messages_sent_before_a_stop_arrive(Config) ->
         begin
             B = cluster:start(Cluster, b, #{env => ?NEVER_IDLE}),
             ok = cluster:connect(A, B),
-            ok = cluster:await_rpc_hello(A, B),
             Count = 2000,
             Collector = cluster:run(A, fun() -> spawn(fun() -> collect(Count, Count) end) end),
             %% the sending process itself stops the node
@@ -434,6 +433,9 @@ restarts_of_distribution_leak_nothing(Config) ->
             true = test_vm:call(Peer, erlang, set_cookie, [list_to_atom(maps:get(cookie, Cluster))]),
             Node = test_vm:call(Peer, erlang, node, []),
             ?assertEqual({Number, pong}, {Number, test_vm:call(Peer, net_adm, ping, [B])}),
+            %% `rpc' also queries its own node, and keeps a row for an answer that follows the stop
+            Answered = {ets, member, [{persistent_term, get, [rex_nodes_observer]}, Node]},
+            true = test_vm:call(Peer, cluster, poll, [Answered, ?WAIT_MS, 10]),
             ok = test_vm:call(Peer, net_kernel, stop, []),
             connection_closed = cluster:await_nodedown(B, Node, ?WAIT_MS)
         end,

@@ -171,7 +171,6 @@ a_message_just_before_a_halt_arrives(Config) ->
         begin
             Node = cluster:start(?config(cluster, Config), Name, #{}),
             ok = cluster:connect(A, Node),
-            ok = cluster:await_rpc_hello(A, Node),
             Halt = fun() -> Receiver ! Name, erlang:port_info(controller(A), output), halt() end,
             ok = cluster:stop(Node, {mfa, erlang, apply, [Halt, []]}),
             connection_closed = cluster:await_nodedown(A, Node, ?WAIT_MS)
@@ -393,7 +392,7 @@ the_driver_refuses_wrong_arguments(Config) ->
 start(Config, Names, Options) ->
     Cluster = ?config(cluster, Config),
     [First | Others] = Nodes = cluster:parallel([fun() -> cluster:start(Cluster, Name, Options) end || Name <- Names]),
-    _ = [{ok, ok} = {cluster:connect(First, Other), cluster:await_rpc_hello(First, Other)} || Other <- Others],
+    _ = [ok = cluster:connect(First, Other) || Other <- Others],
     Nodes.
 
 %% On the nodes

@@ -365,8 +365,7 @@ last_messages_arrive_before_the_end(Config) ->
             ?assertEqual(connection_closed, cluster:await_nodedown(A, B, ?SOON)),
             ?assertEqual({How, Slow, Count}, {How, Slow, cluster:run(A, fun() -> ask(Receiver, count) end)}),
             B = cluster:restart(C, B),
-            ok = cluster:connect(A, B),
-            ok = cluster:await_rpc_hello(A, B)
+            ok = cluster:connect(A, B)
         end
      || How <- [halt, init_stop, sigterm],
         Slow <- [slow] ++ [fast || How =:= halt orelse prove:is_full()] ++ [slow || prove:is_full()]

@@ -193,7 +193,6 @@ start_pair(Cluster) ->
 sleeping_pair(Config) ->
     [A, B] = Nodes = ?config(nodes, Config),
     ok = cluster:connect(A, B),
-    ok = cluster:await_rpc_hello(A, B),
     ok = sleeping:await_state(asleep, A, B),
     lists:foreach(fun cluster:forget_events/1, Nodes),
     Nodes.

@@ -288,7 +288,6 @@ the_periodic_sweep_closes_and_scans_nothing(Config) ->
     Env = [{dist_controller, process}, {dist_gc_sweep_period_ms, 20}],
     [A, B] = Nodes = sleeping:start_members(?config(cluster, Config), [a, b], #{env => Env}),
     ok = cluster:connect(A, B),
-    ok = cluster:await_rpc_hello(A, B),
     [Sweep, Scan] = [{barrel_p2p_dist_usage, nodes_in_use, 1}, {barrel_p2p_dist_usage, scan, 4}],
     {module, _} = cluster:call(A, code, ensure_loaded, [barrel_p2p_dist_usage]),
     [1 = cluster:call(A, erlang, trace_pattern, [MFA, true, [call_count]]) || MFA <- [Sweep, Scan]],

@@ -97,7 +97,6 @@ sleep_and_disconnect(A, B, Sleeps) ->
 
 disconnect(From, To) ->
     ok = cluster:connect(From, To),
-    ok = cluster:await_rpc_hello(From, To),
     ok = sleeping:await_state(asleep, From, To),
     true = cluster:call(From, erlang, disconnect_node, [To]),
     ?assertEqual(disconnect, cluster:await_nodedown(From, To, ?SOON)),

@@ -420,16 +420,24 @@ stop_reading(Ref) ->
         receive {Holder, Readers} -> {Holder, Readers} end
     end).
 
-%% @doc Connects two nodes. If both were started with a name, waits until `To' sees the connection too.
+%% @doc Connects two nodes. If both were started with a name, waits until `To' sees the connection too,
+%% and for {@link await_rpc_hello/2}.
 -spec connect(node_ref(), node()) -> ok.
 connect(From, To) ->
     %% not net_adm:ping/1: a node with a dynamic name only connects explicitly
     true = call(From, net_kernel, connect_node, [To]),
     case is_atom(From) andalso ets:member(?MODULE, To) of
-        true -> true = await(To, {lists, member, [From, {erlang, nodes, [connected]}]}, ?END_MS);
-        false -> true
-    end,
-    ok.
+        true -> await_connection(From, To);
+        false -> ok
+    end.
+
+await_connection(From, To) ->
+    true = await(To, {lists, member, [From, {erlang, nodes, [connected]}]}, ?END_MS),
+    %% `rpc' does not query hidden nodes
+    case lists:member(From, call(To, erlang, nodes, [visible])) of
+        true -> await_rpc_hello(From, To);
+        false -> ok
+    end.
 
 %% @doc Calls `net_adm:ping(To)' on `From'.
 -spec ping(node_ref(), node()) -> pong | pang.

@@ -22,7 +22,6 @@ pair(Config, Opts) ->
     C = ?config(cluster, Config),
     [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
     ok = cluster:connect(A, B),
-    ok = cluster:await_rpc_hello(A, B),
     {A, B}.
 
 %% @doc A process that replies to {@link ask/2} and discards bulk data.

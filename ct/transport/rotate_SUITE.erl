@@ -129,7 +129,6 @@ a_key_that_is_deleted_or_replaced_loses_its_links(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B, C] = [cluster:start(Cluster, Name, #{}) || Name <- [a, b, c]],
     [ok = cluster:connect(A, Node) || Node <- [B, C]],
-    ok = cluster:await_rpc_hello(A, B),
     ok = cluster:call(A, barrel_p2p_dist_keys, delete_key, [B]),
     connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
     connection_closed = cluster:await_nodedown(B, A, ?WAIT_MS),

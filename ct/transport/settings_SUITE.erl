@@ -305,7 +305,13 @@ ping_with_secrets(One, OneSecrets, Other, OtherSecrets) ->
      || {Node, {Secret, Accepted}} <- [{One, OneSecrets}, {Other, OtherSecrets}]
     ],
     _ = [true = cluster:await(Node, {erlang, '=:=', [{erlang, nodes, []}, []]}, ?WAIT_MS) || Node <- [One, Other]],
-    cluster:ping(One, Other).
+    case cluster:ping(One, Other) of
+        pong ->
+            ok = cluster:await_rpc_hello(One, Other),
+            pong;
+        pang ->
+            pang
+    end.
 
 %%%===================================================================
 %%% Internal
