@@ -156,6 +156,7 @@ released_data_opens_with_its_contents(Config) ->
     %% removing an entry of the old file works and survives a restart
     ok = cluster:call(Other, barrel_p2p, map_remove, [prices, {n, 51}]),
     cluster:await(Keeper, fun() -> barrel_p2p:map_get(prices, {n, 51}) =:= not_found end, ?WAIT_MS),
+    ok = cluster:await_disk(Keeper),
     Again = cluster:restart(Cluster, Keeper),
     ?assertEqual(length(prices()) - 1, length(cluster:call(Again, barrel_p2p, map_keys, [prices]))).
 

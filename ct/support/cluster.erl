@@ -31,7 +31,7 @@
 -export([failure_timeouts/1]).
 %% Nodes
 -export([start/3, stop/2, kill/1, restart/2, restart/3, boot_fails/3, os_pid/1, peer/1, signal/2, await_exit/2]).
--export([kill_process/2]).
+-export([kill_process/2, await_disk/1]).
 %% Calls and events
 -export([
     call/4,
@@ -298,6 +298,13 @@ kill_process(Ref, Name) ->
         true = poll(fun() -> not lists:member(whereis(Name), [Old, undefined]) end, ?END_MS, 10),
         lists:foreach(fun supervisor:count_children/1, Supervisors)
     end).
+
+%% @doc Waits until the node has stored the changes of maps that it shows. A halt does not wait for
+%% those of other nodes. Writes to the disk are ordered, so one more write suffices.
+-spec await_disk(node_ref()) -> ok.
+await_disk(Ref) ->
+    {ok, _} = call(Ref, barrel_p2p, new_map, [await_disk, #{persist => true}]),
+    ok = call(Ref, barrel_p2p, map_put, [await_disk, key, value]).
 
 %% @doc Waits until a node exits by itself.
 -spec await_exit(node_ref(), timeout()) -> ok.

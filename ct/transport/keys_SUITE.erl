@@ -57,6 +57,7 @@ differently_encoded_keys_are_found_replaced_and_removed(Config) ->
     ok = cluster:call(Other, barrel_p2p, map_remove, [nested, One]),
     await(Keeper, One, not_found),
     %% the old entries do not return after a restart
+    ok = cluster:await_disk(Keeper),
     Again = [cluster:restart(Cluster, Node) || Node <- [Keeper, Other]],
     Left = lists:sort([{Two, changed}, {Three, three}]),
     [?assertEqual(Left, lists:sort(cluster:call(Node, barrel_p2p, map_to_list, [nested]))) || Node <- Again].

@@ -63,9 +63,8 @@ a_node_killed_right_after_a_join_returns_from_another_machine(Config) ->
     [Killed, Other] = [start(Config, a, 1, []), start(Config, b, 2, [])],
     netns:join(Other, contact(Killed)),
     netns:await_members([Killed, Other]),
-    %% disk writes are ordered, so after this one the neighbour is stored too
-    {ok, _} = cluster:call(Killed, barrel_p2p, new_map, [m, #{persist => true}]),
-    ok = cluster:call(Killed, barrel_p2p, map_put, [m, key, value]),
+    %% the neighbour is stored in the file of the maps
+    ok = cluster:await_disk(Killed),
     ok = cluster:kill(Killed),
     netns:await_members([start(Config, c, 1, []), Other]),
     ?assertEqual(pong, cluster:call(Other, net_adm, ping, [Killed])).
