@@ -33,7 +33,7 @@
     with_dist_auto_connect_nothing_is_closed/1
 ]).
 %% On the nodes
--export([hold/2, is_old/1, was_asked/0, is_connected_to/1, sink/0, race/2, has_members/1]).
+-export([hold/2, counts_if_old/1, was_asked/0, is_connected_to/1, sink/0, race/2, has_members/1]).
 
 -define(SOON, 60000).
 %% An hour: only sweep_now/0 sweeps.
@@ -357,9 +357,14 @@ link_or_monitor(monitor_by_name, Node) ->
     _ = erlang:monitor(process, {init, Node}),
     ok.
 
--spec is_old(node()) -> boolean().
-is_old(Node) ->
-    [] =/= [C || #{node := N, silent_ms := Silent} = C <- barrel_p2p_dist_ctrl:channels(), N =:= Node, Silent >= ?OLD].
+-spec counts_if_old(node()) -> [barrel_p2p_dist_ctrl:counts()].
+counts_if_old(Node) ->
+    [
+        Counts
+     || #{node := N, silent_ms := Silent, counts := Counts} <- barrel_p2p_dist_ctrl:channels(),
+        N =:= Node,
+        Silent >= ?OLD
+    ].
 
 -spec is_connected_to([node()]) -> boolean().
 is_connected_to(Nodes) ->
@@ -505,9 +510,14 @@ start(Cluster, [First | Names], Env, Kernel) ->
     _ = [true = cluster:await(Node, {?MODULE, has_members, [Members]}, ?SOON) || Node <- Nodes],
     Nodes.
 
-%% Waits until both ends count the channel as idle.
+%% Waits until both ends count the channel as idle, and no message is on its way.
 await_both_old(A, B) ->
     ok = cluster:await_rpc_hello(A, B),
-    true = cluster:await(A, {?MODULE, is_old, [B]}, ?SOON),
-    true = cluster:await(B, {?MODULE, is_old, [A]}, ?SOON),
+    AreOld = fun() ->
+        case [cluster:call(On, ?MODULE, counts_if_old, [Of]) || {On, Of} <- [{A, B}, {B, A}]] of
+            [[{ToA, ToB}], [{ToB, ToA}]] -> true;
+            Counts -> Counts
+        end
+    end,
+    true = cluster:poll(AreOld, ?SOON, 10),
     ok.

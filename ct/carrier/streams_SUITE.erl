@@ -475,7 +475,7 @@ a_node_that_dies_ends_its_streams(Config) ->
     cluster:kill(B),
     ?assertMatch({Stream, {closed, {link, _}}}, next_event(Opener)),
     ?assertEqual({error, closed}, in(Opener, fun() -> barrel_p2p_streams:send(Stream, <<"x">>) end)),
-    ?assertEqual([], cluster:call(A, barrel_p2p_streams, list, [])).
+    await_no_streams(A).
 
 %%%===================================================================
 %%% Actors

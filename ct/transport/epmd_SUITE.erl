@@ -53,7 +53,8 @@ a_node_with_the_epmd_module_of_otp_is_registered(Config) ->
     %% the name is unregistered when the node dies
     B = start(Config, b, #{epmd_module => erl_epmd}),
     ok = cluster:kill(A),
-    true = cluster:await(B, fun() -> {ok, [{"b", _}]} = erl_epmd:names("127.0.0.1"), true end, ?WAIT_MS),
+    {ok, PortB} = cluster:call(B, barrel_p2p_dist, listen_port, []),
+    cluster:await_equal(B, {erl_epmd, names, ["127.0.0.1"]}, {ok, [{"b", PortB}]}, ?WAIT_MS),
     stop_daemon(Daemon).
 
 %% Follows docs/how-to/migrate.md. Step 0 is TCP alone. The reduced form has the restarts that give a known name a new key.

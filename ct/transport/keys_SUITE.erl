@@ -112,7 +112,7 @@ entries_that_wait_for_atoms_appear_when_the_bound_is_raised(Config) ->
     {match, [Limit]} = re:run(Remedy, "set_env\\(barrel_p2p, max_remote_atoms, ([0-9]+)\\)", [{capture, all_but_first, list}]),
     ok = cluster:call(Reader, application, set_env, [barrel_p2p, max_remote_atoms, list_to_integer(Limit)]),
     true = cluster:await(Reader, fun() -> length(barrel_p2p:map_keys(nested)) =:= 50 end, ?WAIT_MS),
-    ?assertEqual([{nested, 0}], cluster:call(Reader, barrel_p2p_map_sup, hidden, [])).
+    cluster:await_equal(Reader, {barrel_p2p_map_sup, hidden, []}, [{nested, 0}], ?WAIT_MS).
 
 %%%===================================================================
 %%% On the nodes

@@ -46,8 +46,7 @@ a_hundred_migrations_under_load_disturb_nothing(Config) ->
         begin
             {Before, _} = link_addresses(From, To),
             ok = cluster:call(From, barrel_p2p, migrate_peer, [To, #{timeout => ?SOON}]),
-            %% the link may briefly return to the old address
-            true = cluster:await(From, fun() -> Before =/= maps:get(local, summary(To)) end, ?SOON)
+            await_other_port(From, To, Before)
         end
      || _ <- lists:seq(1, 50), {From, To} <- [{A, B}, {B, A}]
     ],
@@ -64,18 +63,19 @@ a_link_moves_to_a_given_address(Config) ->
     [A, B] = pair(Config),
     [
         begin
+            {Before, _} = link_addresses(From, To),
             %% first any port; later that same port, once it is free again
             ok = cluster:call(From, barrel_p2p, migrate_peer, [To, #{local => {{127, 0, 0, 1}, 0}, timeout => ?SOON}]),
-            {{{127, 0, 0, 1}, Port} = Local, _} = link_addresses(From, To),
+            {{127, 0, 0, 1}, _} = Local = await_other_port(From, To, Before),
             ?assertMatch({error, {bind, _}}, cluster:call(From, barrel_p2p, migrate_peer, [To, #{local => Local}])),
             ok = cluster:call(From, barrel_p2p, migrate_peer, [To, #{timeout => ?SOON}]),
-            ?assertNotMatch({{_, Port}, _}, link_addresses(From, To)),
+            _ = await_other_port(From, To, Local),
             true = cluster:await(
                 From,
                 fun() -> ok =:= barrel_p2p:migrate_peer(To, #{local => Local}) end,
                 ?SOON
             ),
-            ?assertMatch({Local, _}, link_addresses(From, To)),
+            cluster:await_equal(From, fun() -> maps:get(local, summary(To)) end, Local, ?SOON),
             %% the peer sees the new address
             true = cluster:await(
                 To,
@@ -233,6 +233,17 @@ pair(Config) ->
 link_addresses(Node, Other) ->
     #{local := Local, remote := Remote} = cluster:run(Node, fun() -> summary(Other) end),
     {Local, Remote}.
+
+%% Returns the new local address. After a migration the link may briefly return to the old one.
+await_other_port(Node, Other, {_, OldPort}) ->
+    HasMoved = fun() ->
+        case summary(Other) of
+            #{local := {_, OldPort}} -> false;
+            #{local := New} -> {ok, New}
+        end
+    end,
+    {ok, Local} = cluster:await(Node, HasMoved, ?SOON),
+    Local.
 
 summary(Other) ->
     {ok, Summary} = barrel_p2p_path_stats:summary(Other),
