@@ -25,6 +25,7 @@
     "--event", "cpu-clock", "--freq", "997", "--call-graph", "dwarf,16384", "--mmap-pages", "32M"
 ]).
 -define(LOCKED, [<<"::Router::">>, <<"::Router>::">>, <<"quinn_proto::endpoint::Endpoint::">>]).
+-define(MANGLED_ROUTE, <<"6Router5route">>).
 -define(SENDING, [<<"::Sender::send">>, <<"::poll_transmit">>, <<"driver::outputv">>, <<"sendmsg">>]).
 %% The VM decodes a message inside this call of the driver.
 -define(DELIVERING, [<<" driver_output">>, <<" erts_net_message">>]).
@@ -56,13 +57,14 @@ record(OsPid, Fun) ->
     {exit_status, 0} = await(Port),
     {Result, File}.
 
-%% @doc Counts the stacks of a profile. Raises if none has the router, because the serial time
-%% would be too low then.
+%% @doc Counts the stacks of a profile. Raises if the library has no symbol for `Router::route',
+%% because the serial time would be too low then.
 -spec count(Profile :: file:filename(), Library :: file:filename()) -> counts().
 count(Profile, Library) ->
     Script = ["perf", "script", "--input", Profile, "--no-inline", "--fields", "comm,ip,sym,dso"],
     Text = unicode:characters_to_binary(test_os:command(Script)),
-    case has(Text, ?LOCKED) of
+    {ok, Code} = file:read_file(Library),
+    case has(Code, [?MANGLED_ROUTE]) of
         true -> count_stacks(Text, Library);
         false -> error({no_symbol_of_the_router_in, Library})
     end.

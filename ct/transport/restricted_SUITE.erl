@@ -48,7 +48,7 @@ init_per_suite(Config) ->
 end_per_suite(_Config) ->
     ok.
 
-%% All nodes of the network suites have these buffers, also beside another preloaded library.
+%% The nodes of the network suites get these buffers, also beside another preloaded library.
 a_node_reports_the_small_buffers_of_an_ordinary_kernel(Config) ->
     Options = #{os_env => [{"LD_PRELOAD", ?config(preload, Config)}]},
     Node = cluster:start(?config(cluster, Config), a, Options),
