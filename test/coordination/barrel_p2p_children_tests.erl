@@ -92,7 +92,12 @@ children_start_and_stop_in_parallel() ->
 
 an_admitted_call_finishes_and_a_later_one_waits_for_the_successor() ->
     Test = self(),
-    _ = start_singleton(fun ignore/2, #{shutdown => infinity}),
+    IsHeld = switch(),
+    Hook = fun
+        (terminate, _) -> Test ! {stopping, self()}, await(fun() -> not is_on(IsHeld) end);
+        (init, _) -> ok
+    end,
+    _ = start_singleton(Hook, #{shutdown => infinity}),
     Slow = {run, fun() -> Test ! {running, self()}, receive continue -> done end end},
     spawn_link(fun() -> Test ! {slow, barrel_p2p_singleton:call(name, Slow, ?WAIT_MS)} end),
     Child = next(running),
@@ -100,11 +105,24 @@ an_admitted_call_finishes_and_a_later_one_waits_for_the_successor() ->
     {parent, Runner} = process_info(Child, parent),
     ok = sys:suspend(Runner),
     ok = barrel_p2p:resign(name),
-    spawn_link(fun() -> Test ! {later, barrel_p2p_singleton:call(name, pid, ?WAIT_MS)} end),
+    Early = call_at_closed_gate(Runner),
     Child ! continue,
     ?assertEqual(done, next(slow)),
     ok = sys:resume(Runner),
-    ?assertNotEqual(Child, next(later)).
+    %% until the child stops, the gate also opens if the permission for that is late
+    Child = next(stopping),
+    ok = sys:suspend(Runner),
+    Later = call_at_closed_gate(Runner),
+    ok = sys:resume(Runner),
+    turn_off(IsHeld),
+    ?assert(is_pid(erpc:receive_response(Early))),
+    ?assertNotEqual(Child, erpc:receive_response(Later)).
+
+%% Returns the request when it waits for the suspended runner.
+call_at_closed_gate(Runner) ->
+    Request = erpc:send_request(node(), barrel_p2p_singleton, call, [name, pid, ?WAIT_MS]),
+    await(fun() -> lists:keymember(await_gate, 3, element(2, process_info(Runner, messages))) end),
+    Request.
 
 a_call_waits_for_a_ring_and_fails_like_that_of_a_gen_server() ->
     Test = self(),
@@ -175,7 +193,9 @@ a_resigned_singleton_is_a_candidate_again() ->
             Count = barrel_p2p_singleton:call(name, add, ?WAIT_MS),
             {ok, Fence} = barrel_p2p:fence(name),
             ?assertEqual(Fence, barrel_p2p_singleton:call(name, fence, ?WAIT_MS)),
+            Child = barrel_p2p_singleton:call(name, pid, ?WAIT_MS),
             ok = barrel_p2p:resign(name),
+            ok = barrel_p2p_candidacy:await_exit(Child),
             {Fence, Count}
         end
      || _ <- lists:seq(1, 10)
