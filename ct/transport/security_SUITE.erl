@@ -136,9 +136,10 @@ git_ignores_the_keys_of_a_new_node(Config) ->
             {ok, Dir} = cluster:call(A, file, get_cwd, []),
             ?assertMatch([_, _, _, _], filelib:wildcard("data/**/node.key", Dir)),
             ok = file:write_file(filename:join(Dir, "source.erl"), ""),
-            Git = "git init -q && git add . && git ls-files",
-            Staged = string:lexemes(cluster:call(A, os, cmd, [Git]), "\n"),
-            ?assertEqual(["source.erl"], [File || File <- Staged, re:run(File, "/keys/|/quic/|source") =/= nomatch])
+            %% lists what `git add .' takes, which itself fails on a file that the node is writing
+            Git = "git init -q && git ls-files --others --exclude-standard",
+            Listed = string:lexemes(cluster:call(A, os, cmd, [Git]), "\n"),
+            ?assertEqual(["source.erl"], [File || File <- Listed, re:run(File, "/keys/|/quic/|source") =/= nomatch])
     end.
 
 %%%===================================================================
