@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};
 
-use barrel_quic::endpoint::{Config, Endpoint};
+use barrel_quic::endpoint::{Config, Endpoint, OwnSocketRule};
 use barrel_quic::identity::Identity;
 use barrel_quic::identity::certs;
 use barrel_quic::identity::name::{NodeName, PeerName};
@@ -68,6 +68,7 @@ impl Node {
             handshake_timeout: HANDSHAKE_TIMEOUT,
             keep_alive: KEEP_ALIVE,
             idle_timeout: IDLE_TIMEOUT,
+            own_sockets: OwnSocketRule::from_environment(),
             icmp_hints: true,
             migration: true,
             path_watchdog: None,

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use barrel_quic::endpoint::{Config, Congestion, CutPaths, Endpoint, StartError, TunnelConfig};
+use barrel_quic::endpoint::{
+    Config, Congestion, CutPaths, Endpoint, OwnSocketRule, StartError, TunnelConfig,
+};
 use barrel_quic::identity::certs::{self, TlsMaterial};
 use barrel_quic::identity::keydir::KeyDirError;
 use barrel_quic::identity::name::{HostName, NodeName, PeerName};
@@ -163,6 +165,7 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
         handshake_timeout: millis(opts, atoms::handshake_timeout_ms())?,
         keep_alive: millis(opts, atoms::keep_alive_ms())?,
         idle_timeout: millis(opts, atoms::idle_timeout_ms())?,
+        own_sockets: OwnSocketRule::from_environment(),
         icmp_hints: field(opts, atoms::icmp_hints())?,
         migration: field(opts, atoms::migration())?,
         path_watchdog: Some(millis(opts, atoms::path_watchdog_ms())?)

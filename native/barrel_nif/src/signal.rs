@@ -29,7 +29,7 @@ pub(crate) mod atoms {
         device, token, tokens,
         tcp, tcp_port, relay, relays, relay_rate, via, path, direct, circuits, relayed_bytes, relay_drops, tcp_refused,
         udp, unreached, narrow, sticky, balancer, age_ms, failures,
-        addresses, timeout_ms, small_buffer, links, fingerprint, added_at,
+        addresses, timeout_ms, small_buffer, own_sockets, links, fingerprint, added_at,
         input, output, both, forced, tofu, strict, strict_vouched, off, new, replace,
         // application streams
         barrel_p2p_stream, data, fin, passive, normal, wait, full, once, held, einval, not_owner, opened, tag, active, priority,

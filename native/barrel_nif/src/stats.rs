@@ -45,6 +45,7 @@ fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
                 signal::socket_address(env, endpoint.address()),
             ),
             (atoms::links(), endpoint.link_count().encode(env)),
+            (atoms::own_sockets(), endpoint.own_sockets().encode(env)),
             (atoms::small_buffer(), small_buffer),
             (atoms::tcp_port(), or_undefined(env, endpoint.tcp_port())),
             (atoms::relays(), relays.collect::<Vec<_>>().encode(env)),

@@ -13,6 +13,7 @@ use crate::identity::newkey::NewKey;
 use crate::identity::token::TokenTrust;
 use crate::identity::trust::TrustStore;
 use crate::socket;
+use crate::socket::own::OwnSocketRule;
 
 /// Most handshakes under way.
 pub const MAX_HANDSHAKES: usize = 256;
@@ -54,6 +55,8 @@ pub struct Config {
     pub idle_timeout: Duration,
     /// Start a liveness check when ICMP reports a peer's port as closed.
     pub icmp_hints: bool,
+    /// The paths that get a socket of their own.
+    pub own_sockets: OwnSocketRule,
     /// Either end of a link may migrate to another address.
     pub migration: bool,
     /// Silence after which this end of a link is moved to another port; `None`: never.

@@ -43,6 +43,7 @@ use crate::seam::{
 };
 use crate::socket;
 pub use crate::socket::cut::CutPaths;
+pub use crate::socket::own::OwnSocketRule;
 use crate::stream::Stream;
 use crate::util::panics::catch_panic_async;
 use crate::util::pool::BACKGROUND;
@@ -353,6 +354,12 @@ impl Endpoint {
     pub fn link_count(&self) -> usize {
         let hub = self.hub.lock().clone();
         hub.map_or(0, |hub| hub.link_count())
+    }
+
+    /// How many paths have a socket of their own.
+    pub fn own_sockets(&self) -> usize {
+        let hub = self.hub.lock().clone();
+        hub.map_or(0, |hub| hub.paths.own().count())
     }
 
     /// Sends CONNECTION_CLOSE on every link from the calling thread. This is for a crashing process,

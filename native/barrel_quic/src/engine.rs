@@ -2,8 +2,9 @@
 //! layer above by plain function calls, without a future in between.
 //!
 //! ```text
-//! socket ─► router ─► mailbox of a connection ─► turn ─► pump ◄─► StreamEvents
-//!                                                  └───► socket
+//! socket ─► reader ─┐
+//! socket ─► reader ─┴► router ─► mailbox of a connection ─► turn ─► pump ◄─► StreamEvents
+//!                                                             └───► socket
 //! ```
 //!
 //! A *turn* does all pending work of a connection: it handles datagrams, delivers data and sends. Each
@@ -17,6 +18,7 @@
 //! The lock of the router and that of a connection are never held together.
 
 mod addresses;
+mod bulk_links;
 mod close_repeat;
 mod connection;
 mod credit;
@@ -26,9 +28,12 @@ mod handle;
 mod ids;
 #[cfg(test)]
 mod line_tests;
+mod outlet;
 mod pending;
 mod pump;
 mod quic;
+mod reader;
+mod readers;
 mod reassembly;
 mod receive_window;
 mod router;
@@ -37,6 +42,7 @@ mod settings;
 mod silence;
 mod sizes;
 mod small_probes;
+mod socket_task;
 mod state;
 mod task;
 mod timer;
@@ -48,18 +54,20 @@ mod workers;
 use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quinn_proto::{ConnectError, ConnectionHandle, Incoming};
 use tokio::sync::Notify;
 
+use self::bulk_links::BulkLinks;
 pub(crate) use self::close_repeat::MAX_CLOSE_TIME;
 pub(crate) use self::connection::Connection;
 pub(crate) use self::halves::{RecvStream, SendStream, Source};
 pub(crate) use self::handle::serve;
 pub use self::handle::{OWN_TAGS, Stream};
+use self::readers::Readers;
 use self::router::Router;
 use self::settings::Settings;
 pub(crate) use self::settings::Start;
@@ -68,9 +76,10 @@ use self::silence::Silence;
 use self::sizes::{Search, Sizes};
 use self::state::State;
 pub(crate) use self::turn::Core;
-use self::watcher::Watcher;
+use self::watcher::Watches;
 pub use self::watcher::{Demand, Watch};
 use self::workers::Workers;
+pub(crate) use self::workers::configure_runtime;
 use crate::config::{Config, StartError};
 use crate::congestion::Meter;
 use crate::identity::certs::TlsMaterial;
@@ -83,11 +92,14 @@ use crate::util::panics::catch_panic_async;
 pub(crate) struct Engine {
     socket: Arc<EndpointSocket>,
     settings: Settings,
-    /// Guards the routing of datagrams, and with it their order.
+    readers: Arc<Readers>,
+    /// Guards the connection ids and the attempts.
     router: Mutex<Router>,
     /// Guards the datagram sizes of known paths.
     sizes: Mutex<Sizes>,
-    watcher: Watcher,
+    watches: Watches,
+    /// Guards the latest bulk turns.
+    bulk_links: Mutex<BulkLinks>,
     workers: Workers,
     /// A connection attempt has arrived, or the endpoint has failed.
     attempted: Notify,
@@ -112,27 +124,18 @@ impl Engine {
             None,
         );
         let engine = Arc::new(Self {
+            readers: Readers::new(Arc::clone(socket.paths().main())),
             socket,
             settings,
             router: Mutex::new(Router::new(endpoint, config.listen)),
             sizes: Mutex::new(Sizes::new(config.max_datagram)),
-            watcher: Watcher::new(),
+            watches: Watches::new(),
+            bulk_links: Mutex::default(),
             workers: Workers::new(),
             attempted: Notify::new(),
             settled: Notify::new(),
         });
-        let weak = Arc::downgrade(&engine);
-        engine.socket.paths().set_reader(move |number, udp| {
-            let engine = Weak::upgrade(&weak)?;
-            // If this socket fails, its links time out or migrate.
-            let reading = async move { engine.read_until_failure(number, &udp).await };
-            Some(tokio::spawn(catch_panic_async("socket", reading)).abort_handle())
-        });
-        let reader = Arc::clone(&engine);
-        tokio::spawn(async move {
-            let _ = catch_panic_async("socket", reader.watch_main_socket()).await;
-            reader.fail();
-        });
+        socket_task::start(&engine);
         Ok(engine)
     }
 
@@ -261,12 +264,12 @@ impl Engine {
     }
 
     /// Closes every connection, and waits until the peers have answered and the VM has released the
-    /// socket.
+    /// sockets.
     ///
     /// # Cancel safety
     /// The connections stay closed.
     pub(crate) async fn close(&self) {
-        self.watcher.close();
+        self.close_watches();
         let cores = self.router.lock().close();
         for core in &cores {
             core.close(Code::Shutdown);
@@ -274,7 +277,7 @@ impl Engine {
         loop {
             let mut settled = pin!(self.settled.notified());
             settled.as_mut().enable();
-            if cores.iter().all(|core| core.is_settled()) && self.watcher.is_released() {
+            if cores.iter().all(|core| core.is_settled()) && self.watches.are_released() {
                 return;
             }
             settled.await;
@@ -285,11 +288,11 @@ impl Engine {
     /// threads may be suspended while they hold a lock, so no wait goes beyond `deadline`. Then calls
     /// `close` for each socket.
     pub(crate) fn abort(&self, deadline: Instant, close: impl Fn(BorrowedFd<'_>)) {
-        self.watcher.close();
+        self.watches.close();
         let router = self.router.try_lock_until(deadline);
         for core in router.map(|mut router| router.close()).unwrap_or_default() {
             core.abort(self, deadline);
         }
-        self.socket.paths().for_each_socket(deadline, close);
+        self.readers.for_each_socket(deadline, close);
     }
 }

@@ -1,24 +1,30 @@
-//! The UDP sockets under the engine. An endpoint has one main socket for both IP versions, and more
-//! while links have migrated (`paths`, `routes`, `challenge`). This file binds sockets and counts their
-//! traffic. `errqueue`, `quotes`, `probe` and `closed_ports` handle ICMP errors. `tunnels`, `tcp` and
-//! `forwarding` carry datagrams where direct UDP does not.
+//! The UDP sockets under the engine. An endpoint has one main socket for both IP versions. It has
+//! more while paths are busy (`used_paths`, `load`, `own`), and while links have migrated (`paths`,
+//! `routes`, `challenge`). This file binds sockets and counts their traffic, and `room` shares a send
+//! buffer. `icmp`, `errqueue`, `quotes`, `probe` and `closed_ports` handle ICMP errors. `tunnels`, `tcp`
+//! and `forwarding` carry datagrams where direct UDP does not.
 
 pub(crate) mod challenge;
 pub(crate) mod closed_ports;
 pub(crate) mod cut;
 pub(crate) mod errqueue;
 pub(crate) mod forwarding;
+pub(crate) mod icmp;
 pub(crate) mod interfaces;
 #[cfg(any(target_os = "macos", all(test, target_os = "linux")))]
 mod ipv4_source;
+pub(crate) mod load;
+pub(crate) mod own;
 pub(crate) mod paths;
 pub(crate) mod probe;
 pub(crate) mod quotes;
+pub(crate) mod room;
 pub(crate) mod routes;
 pub(crate) mod tcp;
 pub(crate) mod tunnels;
 pub(crate) mod udp;
 pub(crate) mod unanswered;
+pub(crate) mod used_paths;
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -30,8 +36,10 @@ use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 pub use self::interfaces::InterfaceChanges;
+use crate::socket::icmp::Icmp;
+use crate::socket::own::OwnSocketRule;
 use crate::socket::paths::Paths;
-use crate::socket::udp::{Icmp, UdpIo};
+use crate::socket::udp::UdpIo;
 
 /// Largest UDP payload of one send call: 65535 less the IPv4 and UDP headers.
 const MAX_SEND: usize = 65_507;
@@ -171,7 +179,8 @@ fn check_ipv4_port(port: u16) -> io::Result<()> {
     }
 }
 
-fn open(device: Option<&str>, address: SocketAddr, dual: bool) -> io::Result<Bound> {
+/// An unbound socket for the IP version of `address`.
+fn new_socket(device: Option<&str>, address: SocketAddr, dual: bool) -> io::Result<Socket> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::DGRAM,
@@ -189,6 +198,11 @@ fn open(device: Option<&str>, address: SocketAddr, dual: bool) -> io::Result<Bou
             )
         })?;
     }
+    Ok(socket)
+}
+
+fn open(device: Option<&str>, address: SocketAddr, dual: bool) -> io::Result<Bound> {
+    let socket = new_socket(device, address, dual)?;
     if !cfg!(target_os = "linux") && dual && address.is_ipv6() {
         check_ipv4_port(address.port())?;
     }
@@ -255,11 +269,12 @@ pub struct Counters {
 impl EndpointSocket {
     /// # Errors
     /// The system refused a socket option.
-    pub(crate) fn new(bound: Bound, hints: bool) -> io::Result<Self> {
-        let icmp = hints.then(|| Arc::new(Icmp::new()));
+    pub(crate) fn new(bound: Bound, hints: bool, rule: OwnSocketRule) -> io::Result<Self> {
+        let used = Arc::default();
+        let icmp = hints.then(|| Arc::new(Icmp::new(Arc::clone(&used))));
         let main = Arc::new(UdpIo::new(bound, icmp.clone())?);
         Ok(Self {
-            paths: Arc::new(Paths::new(main, icmp)),
+            paths: Arc::new(Paths::new(main, icmp, used, rule)),
             counters: Arc::default(),
         })
     }
@@ -325,7 +340,9 @@ impl EndpointSocket {
         meta: &mut [RecvMeta],
     ) {
         self.count_received(meta.iter().map(|one| one.len).sum());
-        self.paths.main().note_answers(meta);
+        if let Some(icmp) = self.paths.icmp() {
+            icmp.note_answers(meta);
+        }
         self.paths.cut().discard(meta);
         self.paths.demultiplex(number, bufs, meta);
     }
@@ -427,7 +444,7 @@ mod tests {
     #[tokio::test]
     async fn a_datagram_from_port_zero_is_dropped() {
         let bound = bind(Some(Ipv4Addr::LOCALHOST.into()), &[0]).unwrap();
-        let socket = EndpointSocket::new(bound, true).unwrap();
+        let socket = EndpointSocket::new(bound, true, OwnSocketRule::Busy).unwrap();
         let mut received = [7; 1200];
         let mut lengths = |port| {
             let mut meta = [RecvMeta::default()];
@@ -449,7 +466,7 @@ mod tests {
         receiver
             .set_read_timeout(Some(Duration::from_secs(5)))
             .unwrap();
-        let socket = EndpointSocket::new(localhost(), true).unwrap();
+        let socket = EndpointSocket::new(localhost(), true, OwnSocketRule::Busy).unwrap();
         for size in [1200u16, 1452, 8900] {
             let (count, size) = (socket.segments(size), usize::from(size));
             let contents: Vec<u8> = (0..count * size).map(|n| (n / size) as u8).collect();

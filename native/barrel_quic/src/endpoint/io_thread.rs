@@ -13,11 +13,11 @@ use super::accept::accept_loop;
 use super::accept_tcp::accept_tcp;
 use super::certificate::{Certificate, renew_periodically};
 use super::{Config, StartError};
-use crate::engine::Engine;
+use crate::engine::{Engine, configure_runtime};
 use crate::link::Upper;
 use crate::link::hub::{Hub, maintain_token_files};
+use crate::socket::icmp::Icmp;
 use crate::socket::paths::Paths;
-use crate::socket::udp::Icmp;
 use crate::socket::{self, EndpointSocket, tcp};
 use crate::util::panics::{catch_panic, catch_panic_async};
 
@@ -33,14 +33,6 @@ const RUNTIME_SHUTDOWN: Duration = Duration::from_millis(50);
 
 /// A thread of a new runtime that has not run within this time was refused by the system.
 const THREAD_START: Duration = Duration::from_secs(10);
-
-/// Tasks that run between two polls of the socket. This bounds the wait of an incoming datagram on a
-/// busy link: each task may take 50 us, and tokio's default is 61.
-const TASKS_PER_POLL: u32 = 4;
-
-/// Tasks that run between two checks for tasks woken by other threads, such as a sending scheduler.
-/// tokio's default is 31.
-const TASKS_PER_REMOTE_CHECK: u32 = 2;
 
 /// What the I/O thread returns to [`Endpoint::start`](super::Endpoint::start).
 pub(super) type Started = (
@@ -113,12 +105,8 @@ fn build_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
     } else {
         tokio::runtime::Builder::new_current_thread()
     };
-    builder
-        .enable_io()
-        .enable_time()
+    configure_runtime(&mut builder)
         .thread_name("barrel io")
-        .event_interval(TASKS_PER_POLL)
-        .global_queue_interval(TASKS_PER_REMOTE_CHECK)
         .max_blocking_threads(4)
         .thread_keep_alive(Duration::MAX)
         .build()
@@ -133,7 +121,8 @@ fn start_tasks(
     let bound = socket::bind_on(config.device.as_deref(), config.ip, &config.ports)
         .map_err(StartError::Bind)?;
     let (address, small_buffer) = (bound.address, bound.small_buffer);
-    let socket = EndpointSocket::new(bound, config.icmp_hints).map_err(StartError::System)?;
+    let socket = EndpointSocket::new(bound, config.icmp_hints, config.own_sockets)
+        .map_err(StartError::System)?;
     let socket = Arc::new(socket);
     let paths = Arc::clone(socket.paths());
     let listen = |port| {

@@ -4,16 +4,20 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn_proto::Transmit;
+use quinn_proto::{ConnectionStats, Transmit};
 
 use super::close_repeat::CloseRepeater;
+use super::outlet::Outlet;
 use super::pump::Pump;
 use super::quic::Quic;
 use super::turn::{BULK, Runner};
 use crate::congestion::Meter;
 use crate::socket::EndpointSocket;
+use crate::socket::paths::Paths;
+use crate::socket::room::Permit;
+use crate::socket::udp::UdpIo;
 
-/// Bytes that the I/O thread sends for one link before it serves the socket and other links.
+/// Bytes that a task sends for one link before it serves the socket and other links.
 const IO_BUDGET: usize = 256 << 10;
 
 /// A slice is a quarter of the congestion window within these limits. The upper one fills a system call.
@@ -26,6 +30,10 @@ const OVERHEAD: usize = 64;
 /// The layer above should queue what the link sends in this time.
 const QUEUE_TIME: Duration = Duration::from_micros(400);
 
+/// A link with fewer bytes in flight sends without waiting for room. That covers small calls, and
+/// the data whose acknowledgement the peer delays.
+const SMALL_FLIGHT: u64 = 4 << 10;
+
 thread_local! {
     /// Datagrams are assembled here, so that an idle link has no buffer.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -33,6 +41,11 @@ thread_local! {
 
 pub(super) struct Sender {
     pub(super) meter: Arc<Meter>,
+    pub(super) outlet: Outlet,
+    /// Set by the task for the turn after a wait for room.
+    pub(super) permit: Option<Permit>,
+    /// The ACK frames that were sent, and [`to_acknowledge`] at the latest of them.
+    acknowledged: (u64, u64),
     /// Estimate of the bytes that quinn has accepted and must still send.
     unsent: u64,
     /// Bytes of all datagrams.
@@ -57,13 +70,30 @@ pub(super) enum Stop {
     Budget,
     /// The next stream is not direct, so a scheduler may not serve it.
     NotDirect,
+    /// The rest must wait for [room](crate::socket::room).
     SocketFull,
+}
+
+enum Transmitted {
+    Bytes(usize),
+    /// quinn has no datagram now.
+    Nothing,
+    /// The socket is full.
+    Refused,
+}
+
+/// The received frames whose acknowledgement the peer needs in time.
+fn to_acknowledge(stats: &ConnectionStats) -> u64 {
+    stats.frame_rx.stream + stats.frame_rx.ping
 }
 
 impl Sender {
     pub(super) fn new(meter: Arc<Meter>) -> Self {
         Self {
             meter,
+            outlet: Outlet::default(),
+            permit: None,
+            acknowledged: (0, 0),
             unsent: 0,
             sent: 0,
             bulk: BULK,
@@ -88,7 +118,31 @@ impl Sender {
 
     /// Whether there is no unsent, held-back or lost data.
     pub(super) fn is_idle(&self) -> bool {
-        !self.is_held_back && self.unsent == 0 && !self.meter.has_lost()
+        self.refused.is_none() && !self.is_held_back && self.unsent == 0 && !self.meter.has_lost()
+    }
+
+    /// Takes the counts after a turn.
+    pub(super) fn note_acknowledgements(&mut self, stats: &ConnectionStats) {
+        if stats.frame_tx.acks != self.acknowledged.0 {
+            self.acknowledged = (stats.frame_tx.acks, to_acknowledge(stats));
+        }
+    }
+
+    /// Passes the result of an admitted link's turn to its [`Outlet`].
+    pub(super) fn report_load(
+        &mut self,
+        paths: &Paths,
+        now: Instant,
+        stats: &ConnectionStats,
+        stop: Stop,
+    ) {
+        self.outlet.report_traffic(paths, now, stats);
+        if stop == Stop::SocketFull {
+            self.outlet.report_wait(paths, now);
+        }
+        let window = stats.path.cwnd.min(self.meter.flight_limit());
+        let rate = || window as f64 / stats.path.rtt.max(QUEUE_TIME).as_secs_f64();
+        self.outlet.resize(paths, now, rate);
     }
 
     pub(super) fn send(
@@ -110,32 +164,100 @@ impl Sender {
         } else {
             IO_BUDGET
         };
-        let segments = socket.segments(quic.current_mtu());
-        BUFFER.with_borrow_mut(|buffer| {
-            while budget > 0 {
-                let stop = self.fill(quic, pump, runner);
-                // A probe or its answer must not add a whole burst to a full path.
-                let segments = if self.meter.allows_one_transmit() {
-                    1
-                } else {
-                    segments
-                };
-                let Some(transmit) = self.poll_transmit(quic, now, segments, buffer) else {
-                    if self.correct_unsent() && pump.has_writes() {
-                        continue;
-                    }
-                    return stop;
-                };
-                budget = budget.saturating_sub(transmit.size);
-                if socket.send(&transmit, buffer).is_err() {
-                    self.refused = Some((transmit, buffer.clone()));
+        let udp = self.outlet.socket(socket.paths());
+        let mut segments = socket.segments(quic.current_mtu());
+        let mut permitted = 0;
+        if let Some(udp) = &udp {
+            let size = usize::from(quic.current_mtu());
+            segments = segments.min(udp.share() / size).max(1);
+            if self.permit.is_some() {
+                permitted = (udp.share() / size).max(1) * size;
+            }
+        }
+        while budget > 0 {
+            if permitted == 0 && !udp.as_deref().is_none_or(UdpIo::has_room) {
+                return self.send_urgent(quic, pump, socket, now, runner);
+            }
+            let stop = self.fill(quic, pump, runner, usize::MAX);
+            // A probe or its answer must not add a whole burst to a full path.
+            let segments = if self.meter.allows_one_transmit() {
+                1
+            } else {
+                segments
+            };
+            match self.transmit(quic, socket, now, segments) {
+                Transmitted::Bytes(bytes) => {
+                    budget = budget.saturating_sub(bytes);
+                    permitted = permitted.saturating_sub(bytes);
+                }
+                Transmitted::Nothing if self.correct_unsent() && pump.has_writes() => {}
+                Transmitted::Nothing => return stop,
+                Transmitted::Refused => return Stop::SocketFull,
+            }
+        }
+        Stop::Budget
+    }
+
+    /// Sends what must not wait for room: acknowledgements, keep-alives, handshakes, and the data of
+    /// a link that has little in flight.
+    fn send_urgent(
+        &mut self,
+        quic: &mut Quic,
+        pump: &mut Pump,
+        socket: &EndpointSocket,
+        now: Instant,
+        runner: Runner,
+    ) -> Stop {
+        // quinn fills the packet of such a frame with waiting data, so only one passes.
+        let mut has_urgent_frame = self.meter.allows_one_transmit()
+            || to_acknowledge(&quic.stats()) != self.acknowledged.1;
+        loop {
+            self.count_lost();
+            let allowance = SMALL_FLIGHT.saturating_sub(self.meter.in_flight());
+            let stop = self.fill(
+                quic,
+                pump,
+                runner,
+                allowance.saturating_sub(self.unsent) as usize,
+            );
+            let is_bulk = allowance == 0 && self.unsent > 0 && !quic.is_closed();
+            if is_bulk && !has_urgent_frame {
+                return Stop::SocketFull;
+            }
+            has_urgent_frame = false;
+            match self.transmit(quic, socket, now, 1) {
+                Transmitted::Bytes(_) => {}
+                Transmitted::Nothing if self.correct_unsent() && pump.has_writes() => {}
+                Transmitted::Nothing if stop == Stop::Done && pump.has_writes() => {
                     return Stop::SocketFull;
                 }
-                if let Some(close_repeat) = &mut self.close_repeat {
-                    close_repeat.remember(transmit, buffer);
-                }
+                Transmitted::Nothing => return stop,
+                Transmitted::Refused => return Stop::SocketFull,
             }
-            Stop::Budget
+        }
+    }
+
+    /// Sends the next datagrams with one system call.
+    fn transmit(
+        &mut self,
+        quic: &mut Quic,
+        socket: &EndpointSocket,
+        now: Instant,
+        segments: usize,
+    ) -> Transmitted {
+        BUFFER.with_borrow_mut(|buffer| {
+            let Some(transmit) = self.poll_transmit(quic, now, segments, buffer) else {
+                return Transmitted::Nothing;
+            };
+            if socket.send(&transmit, buffer).is_err() {
+                self.refused = Some((transmit, buffer.clone()));
+                return Transmitted::Refused;
+            }
+            let bytes = transmit.size;
+            if let Some(close_repeat) = &mut self.close_repeat {
+                close_repeat.remember(transmit, buffer);
+            }
+            Transmitted::Bytes(bytes)
         })
     }
 
@@ -210,8 +332,11 @@ impl Sender {
         window.min(self.meter.flight_limit())
     }
 
-    fn fill(&mut self, quic: &mut Quic, pump: &mut Pump, runner: Runner) -> Stop {
-        while let Some(stream) = pump.next_writer() {
+    /// Passes slices to quinn, of about `limit` bytes in all at most.
+    fn fill(&mut self, quic: &mut Quic, pump: &mut Pump, runner: Runner, mut limit: usize) -> Stop {
+        while limit > 0
+            && let Some(stream) = pump.next_writer()
+        {
             let per_queue_time = QUEUE_TIME.div_duration_f64(quic.rtt().max(QUEUE_TIME));
             stream.set_queue_target((self.window(quic) as f64 * per_queue_time) as usize);
             let Some(slice) = self.next_slice(quic, stream.is_own()) else {
@@ -220,7 +345,9 @@ impl Sender {
             if !runner.may_serve(stream) {
                 return Stop::NotDirect;
             }
-            self.count_written(pump.write(quic, slice));
+            let written = pump.write(quic, slice.min(limit));
+            limit = limit.saturating_sub(written);
+            self.count_written(written);
         }
         Stop::Done
     }

@@ -31,7 +31,7 @@ pub(super) struct State {
     pub(super) sender: Sender,
     pub(super) waiters: Waiters,
     pub(super) search: Search,
-    /// Until when turns run on a worker thread.
+    /// Until when the task should run on a worker.
     pub(super) on_worker_until: Option<Instant>,
     /// `None` until the peer is admitted.
     pub(super) window: Option<ReceiveWindow>,
@@ -106,6 +106,7 @@ impl State {
             self.delayed_ack.note_loss(now);
         }
         let is_request = runner != Runner::Task && delivery.bytes > 0;
+        (self.sender.outlet).follow(engine.socket.paths(), &self.quic);
         let may_defer = is_request && !is_pending && self.sender.is_idle();
         let may_await_timer = may_defer && self.delayed_ack.add(now, datagrams, delivery.bytes);
         let stop = if may_await_timer || may_defer && self.may_hold {
@@ -209,6 +210,7 @@ impl State {
         let stalls = self.pump.stall_times().filter(|at| *at > now);
         stalls
             .chain(self.quic.poll_timeout())
+            .chain(self.on_worker_until)
             .chain(self.delayed_ack.deadline())
             .chain(self.window.as_ref().and_then(ReceiveWindow::deadline))
             .chain(self.end.is_none().then(|| self.silence.deadline()))

@@ -1,15 +1,14 @@
-//! Routes the datagrams of [tunnels](crate::socket::tunnels), and reads TCP connections.
+//! Unpacks the datagrams of [tunnels](crate::socket::tunnels), and reads TCP connections.
 
-use std::net::Ipv6Addr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
-use quinn::udp::RecvMeta;
 
 use super::Engine;
-use super::router::{Batch, MIN_COST, Router};
+use super::router::{Batch, Datagram, MIN_COST};
 use super::state::State;
-use super::turn::{BULK, Purpose, Runner};
+use super::turn::{Purpose, Runner};
 use crate::socket::paths::OpenTunnel;
 use crate::socket::routes::{Path, PathKind};
 use crate::socket::tcp::{self, Malformed, TcpIo};
@@ -18,64 +17,46 @@ use crate::socket::tunnels::{self, HEADER, SLOW_HOP, Ticket, TunnelIo};
 /// A slow tunnel reports its progress at least this often.
 const PROGRESS_LIFETIME: Duration = Duration::from_secs(1);
 
-impl Router {
-    /// Routes or forwards datagrams of `stride` bytes that have the header of one circuit.
-    pub(super) fn route_wrapped(
-        &mut self,
-        (engine, now): (&Engine, Instant),
-        arrival: (Path, Ticket),
-        (mut run, stride): (BytesMut, usize),
-        batch: &mut Batch,
-    ) {
-        let paths = engine.socket.paths();
-        let Some(path) = paths.receive_wrapped(arrival, &run, stride) else {
-            batch.cost += run.len().max(MIN_COST);
-            return;
-        };
-        let meta = tunnel_meta(engine, path);
-        while !run.is_empty() {
-            let mut datagram = run.split_to(stride.min(run.len()));
-            datagram.advance(HEADER);
-            if datagram == SLOW_HOP
-                && let Some(tunnel) = paths.tunnel(path)
-            {
-                tunnel.note_slow(now);
-            }
-            paths.handle_challenge(path, &datagram);
-            self.route(engine, now, &meta, datagram, batch);
-        }
-    }
-
-    /// Routes complete frames of a TCP connection.
-    fn route_frames(&mut self, engine: &Engine, path: Path, mut frames: BytesMut) -> Batch {
-        let (now, meta) = (Instant::now(), tunnel_meta(engine, path));
-        let mut batch = Batch::default();
-        while let Some(length) = tcp::first_length(&frames) {
-            frames.advance(tcp::PREFIX);
-            let datagram = frames.split_to(length);
-            if let Some((ticket, _)) = tunnels::leading_run(&datagram, length) {
-                let run = (datagram, length);
-                self.route_wrapped((engine, now), (path, ticket), run, &mut batch);
-            } else {
-                engine.socket.paths().handle_challenge(path, &datagram);
-                self.route(engine, now, &meta, datagram, &mut batch);
-            }
-        }
-        batch
-    }
-}
-
-fn tunnel_meta(engine: &Engine, path: Path) -> RecvMeta {
-    RecvMeta {
-        addr: engine.socket.paths().quinn_address(path),
+fn tunnelled_datagram(from: SocketAddr, contents: BytesMut) -> Datagram {
+    Datagram {
+        from,
         // A local address marks the transmits of accepted connections. If such a link moves to UDP,
         // the system chooses the real one.
-        dst_ip: Some(Ipv6Addr::UNSPECIFIED.into()),
-        ..RecvMeta::default()
+        to: Some(Ipv6Addr::UNSPECIFIED.into()),
+        ecn: None,
+        contents,
     }
 }
 
 impl Engine {
+    /// Takes datagrams of `stride` bytes that have the header of one circuit. If the circuit ends
+    /// here, adds them to `datagrams`. Otherwise forwards or drops them, and returns their cost.
+    pub(super) fn unwrap_circuit(
+        &self,
+        arrival: (Path, Ticket),
+        mut run: BytesMut,
+        stride: usize,
+        datagrams: &mut Vec<Datagram>,
+    ) -> usize {
+        let paths = self.socket.paths();
+        let Some(path) = paths.receive_wrapped(arrival, &run, stride) else {
+            return run.len().max(MIN_COST);
+        };
+        let from = paths.quinn_address(path);
+        while !run.is_empty() {
+            let mut contents = run.split_to(stride.min(run.len()));
+            contents.advance(HEADER);
+            if contents == SLOW_HOP
+                && let Some(tunnel) = paths.tunnel(path)
+            {
+                tunnel.note_slow(Instant::now());
+            }
+            paths.handle_challenge(path, &contents);
+            datagrams.push(tunnelled_datagram(from, contents));
+        }
+        0
+    }
+
     /// Serves a TCP tunnel until it ends. `admit` gets the bytes of each read's complete frames.
     ///
     /// # Errors
@@ -146,11 +127,24 @@ impl Engine {
         Ok(())
     }
 
+    /// Routes complete frames of a TCP connection.
     fn handle_frames(&self, path: Path, frames: &[u8]) {
-        let batch = self.router.lock().route_frames(self, path, frames.into());
-        if batch.cost >= BULK {
-            self.watcher.note_bulk();
+        let paths = self.socket.paths();
+        let from = paths.quinn_address(path);
+        let mut frames = BytesMut::from(frames);
+        let mut datagrams = Vec::new();
+        while let Some(length) = tcp::first_length(&frames) {
+            frames.advance(tcp::PREFIX);
+            let contents = frames.split_to(length);
+            if let Some((ticket, _)) = tunnels::leading_run(&contents, length) {
+                self.unwrap_circuit((path, ticket), contents, length, &mut datagrams);
+            } else {
+                paths.handle_challenge(path, &contents);
+                datagrams.push(tunnelled_datagram(from, contents));
+            }
         }
+        let mut batch = Batch::default();
+        self.route_all(self.router.lock(), &mut datagrams, &mut batch);
         for core in &batch.cores {
             core.try_turn(self, Runner::Reader, Purpose::Read);
         }

@@ -13,12 +13,13 @@ use super::Engine;
 use super::sender::Stop;
 use super::small_probes::send_small_probes;
 use super::state::State;
-use super::workers::OVERLAP;
+use super::workers::Assignment;
 use crate::engine::Stream;
 use crate::seam::{Code, LinkEnd};
+use crate::socket::routes::Path;
 use crate::util::panics::catch_panic;
 
-/// From this many bytes at once, traffic is *bulk* and is left to the I/O thread. It is a little less
+/// From this many bytes at once, traffic is *bulk* and is not for a scheduler. It is a little less
 /// than one full system call carries, and takes about 0.1 ms.
 pub(super) const BULK: usize = 56 << 10;
 
@@ -30,6 +31,9 @@ pub(super) const CALLS_BULK: usize = 3 * BULK;
 /// How long a report of many small messages holds. Afterwards the link may carry the bulk of other streams.
 const CALLS_TIME: Duration = Duration::from_millis(20);
 
+/// A link stays on its worker for this long after its bulk has met that of another link.
+const WORKER_TIME: Duration = Duration::from_secs(2);
+
 /// Bytes of datagrams in a mailbox; more are dropped, as by a full socket.
 const MAX_MAIL: usize = 4 << 20;
 
@@ -38,7 +42,7 @@ const MAX_MAIL: usize = 4 << 20;
 pub(super) enum Runner {
     /// The task of the connection. Only it handles timers.
     Task,
-    /// The I/O thread, after it has read a socket.
+    /// The task of a socket or of a tunnel.
     Reader,
     Scheduler,
 }
@@ -78,6 +82,10 @@ pub(crate) struct Core {
     /// Guards a copy of the peer's address, for callers that must not wait for a turn.
     pub(super) remote: Mutex<SocketAddr>,
     pub(super) local_ip: Option<IpAddr>,
+    /// Guards a copy of [`Outlet::path`](super::outlet::Outlet::path).
+    direct_path: Mutex<Option<Path>>,
+    /// Guards the worker on which the task runs.
+    worker: Mutex<Option<Assignment>>,
     /// The task must take a turn. A thread that did not get the lock leaves a permit here.
     pub(super) work: Notify,
     /// See [`State::has_news`].
@@ -104,6 +112,8 @@ impl Core {
             local_ip: state.quic.local_ip(),
             state: Mutex::new(Some(state)),
             mail: Mutex::default(),
+            direct_path: Mutex::default(),
+            worker: Mutex::default(),
             work: Notify::new(),
             news: Notify::new(),
             is_dropped: AtomicBool::new(false),
@@ -121,6 +131,27 @@ impl Core {
 
     pub(super) fn wake_task(&self) {
         self.work.notify_one();
+    }
+
+    pub(super) fn direct_path(&self) -> Option<Path> {
+        *self.direct_path.lock()
+    }
+
+    pub(super) fn worker(&self) -> Option<Assignment> {
+        self.worker.lock().clone()
+    }
+
+    pub(super) fn set_worker(&self, worker: Option<Assignment>) {
+        *self.worker.lock() = worker;
+    }
+
+    /// Whether a thread other than the task may take a turn.
+    fn allows(&self, runner: Runner) -> bool {
+        if runner == Runner::Scheduler {
+            return self.has_direct.load(Ordering::Relaxed);
+        }
+        let worker = self.worker.lock();
+        worker.as_ref().is_none_or(Assignment::is_current_thread)
     }
 
     pub(super) fn is_settled(&self) -> bool {
@@ -235,25 +266,28 @@ impl Core {
         };
         {
             let mut mail = self.mail.lock();
-            let is_for_worker = runner != Runner::Task && state.on_worker_until.is_some();
-            if is_for_worker || runner == Runner::Scheduler && mail.bytes >= bulk {
+            if runner == Runner::Scheduler && mail.bytes >= bulk {
                 return Stop::Budget;
             }
             std::mem::swap(&mut *mail, &mut state.mail);
         }
         let (remote, sent) = (state.quic.remote_address(), state.sender.sent);
-        let mut stop = state.turn(engine, now, runner);
+        let direct_path = state.sender.outlet.path();
+        let stop = state.turn(engine, now, runner);
         let stats = state.quic.stats();
         state.silence.observe(now, (&stats).into());
+        state.sender.note_acknowledgements(&stats);
+        if state.window.is_some() && state.end.is_none() {
+            let paths = engine.socket.paths();
+            state.sender.report_load(paths, now, &stats, stop);
+        }
         if state.sender.must_answer_pings(stats.frame_rx.ping) {
             // The previous answer may have been too large. ACK frames do not show that, because
             // each PING repeats the old ones.
             if !state.sender.meter.take_acknowledged() {
                 send_small_probes(state, now);
             }
-            if stop == Stop::Done {
-                stop = Stop::Budget;
-            }
+            self.wake_task();
         }
         if state.silence.is_silent() != self.is_silent.load(Ordering::Relaxed) {
             self.is_silent.fetch_not(Ordering::Relaxed);
@@ -269,20 +303,33 @@ impl Core {
         if state.quic.remote_address() != remote {
             *self.remote.lock() = state.quic.remote_address();
         }
+        if state.sender.outlet.path() != direct_path {
+            *self.direct_path.lock() = state.sender.outlet.path();
+        }
         let moved = std::mem::take(&mut state.mail.bytes) as u64 + state.sender.sent - sent;
-        // Unread streams are not direct, so their bulk belongs on the I/O thread in any case.
+        // Unread streams are not direct, so their bulk belongs to the task in any case.
         let bulk = if state.pump.has_reads() { BULK } else { bulk };
         if moved >= bulk as u64 {
-            engine.watcher.note_bulk();
-            let links = (engine.workers).note_bulk(std::ptr::from_ref(self).addr(), now);
-            state.on_worker_until = (links > 1).then(|| now + OVERLAP);
-            if let Some(window) = &mut state.window {
-                window.share_floor(links);
-            }
-        } else {
-            state.on_worker_until.take_if(|until| now > *until);
+            self.note_bulk(state, engine, now);
         }
+        state.on_worker_until.take_if(|until| now >= *until);
         stop
+    }
+
+    fn note_bulk(&self, state: &mut State, engine: &Engine, now: Instant) {
+        if let Some(path) = state.sender.outlet.path() {
+            engine.readers.of_path(path).watcher.note_bulk();
+        }
+        // A peer that is not admitted gets no thread.
+        let Some(window) = &mut state.window else {
+            return;
+        };
+        let link = std::ptr::from_ref(self).addr();
+        let links = engine.bulk_links.lock().note_turn(link, now);
+        window.share_floor(links);
+        if links > 1 {
+            state.on_worker_until = Some(now + WORKER_TIME);
+        }
     }
 
     /// Frees the mailbox capacity that a burst has allocated.
@@ -299,7 +346,7 @@ impl Core {
         runner: Runner,
         purpose: Purpose,
     ) -> Option<bool> {
-        let is_allowed = runner != Runner::Scheduler || self.has_direct.load(Ordering::Relaxed);
+        let is_allowed = self.allows(runner);
         let Some(slot) = is_allowed.then(|| self.state.try_lock()).flatten() else {
             self.wake_task();
             return None;
@@ -310,6 +357,7 @@ impl Core {
                 state.pump.mark_writable(id);
             }
             let now = Instant::now();
+            let wanted_worker = state.on_worker_until.is_some();
             state.may_hold = purpose == Purpose::ReadAndHold;
             let stop = self.turn(state, engine, now, runner);
             state.may_hold = false;
@@ -318,6 +366,7 @@ impl Core {
             state.timer.must_move(now, deadline)
                 || stop != Stop::Done
                 || state.pump.has_reads()
+                || state.on_worker_until.is_some() != wanted_worker
                 || state.end.is_some()
                 || !state.for_router.is_empty()
         });

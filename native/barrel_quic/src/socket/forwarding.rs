@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use barrel_base::{Rate, RateLimiter};
 use parking_lot::Mutex;
 
+use crate::socket::load::Traffic;
 use crate::socket::paths::Paths;
 use crate::socket::routes::Path;
 use crate::socket::tunnels::{Hop, SLOW_HOP, Ticket, wrap};
@@ -98,7 +99,7 @@ impl Forwarding {
         table.hops.iter().map(|(hop, _)| hop.socket_id).collect()
     }
 
-    pub(super) fn has_hop(&self, path: Path) -> bool {
+    pub(crate) fn has_hop(&self, path: Path) -> bool {
         let tickets = (path, [u8::MIN; 8])..=(path, [u8::MAX; 8]);
         self.table.lock().hops.range(tickets).next().is_some()
     }
@@ -141,19 +142,50 @@ impl Forwarding {
             let count = circuits.len();
             circuits.get_mut(ticket).and_then(|hops| {
                 let hop = hops.next(from)?;
+                let both = [hops.requester, hops.target];
                 let share = (&mut hops.share, count);
                 let take = |limit: &mut Limit| {
                     limit.take(self.started.elapsed(), share, run.len(), stride)
                 };
-                Some((hop, limit.as_mut().map_or(run.len(), take)))
+                Some((hop, both, limit.as_mut().map_or(run.len(), take)))
             })
         };
-        let sent = next.filter(|(hop, length)| hop.send(paths, &run[..*length], stride).is_ok());
-        let sent = sent.map_or(0, |(_, length)| length);
+        let mut sent = 0;
+        if let Some((hop, both, length)) = next {
+            note_traffic(paths, both, length, stride);
+            if has_room(paths, hop, length) && hop.send(paths, &run[..length], stride).is_ok() {
+                sent = length;
+            }
+        }
         let dropped = (run.len() - sent).div_ceil(stride);
         (self.forwarded_bytes).fetch_add(sent as u64, Ordering::Relaxed);
         self.drops.fetch_add(dropped as u64, Ordering::Relaxed);
     }
+}
+
+/// Counts forwarded datagrams, so that busy hops get own sockets.
+fn note_traffic(paths: &Paths, hops: [Hop; 2], bytes: usize, stride: usize) {
+    let now = Instant::now();
+    let traffic = Traffic {
+        datagrams: bytes.div_ceil(stride) as u64,
+        bytes: bytes as u64,
+    };
+    for hop in hops {
+        if let Some(used) = paths.used().get(hop.path) {
+            paths.own().note_traffic(now, &used, hop.local_ip, traffic);
+        }
+    }
+}
+
+/// A relay has no queue. So it drops large datagrams that would fill the
+/// [free half](super::room) of a shared buffer.
+fn has_room(paths: &Paths, hop: Hop, bytes: usize) -> bool {
+    if bytes <= SMALL {
+        return true;
+    }
+    let used = paths.used().get(hop.path);
+    let udp = used.and_then(|used| paths.socket_of(&used, hop.local_ip));
+    udp.is_none_or(|udp| udp.is_own() || !udp.is_half_full())
 }
 
 impl Hops {

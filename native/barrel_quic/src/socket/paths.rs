@@ -22,10 +22,8 @@ mod tunnelled;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
@@ -37,12 +35,15 @@ use crate::socket;
 use crate::socket::challenge::{self, Token};
 use crate::socket::cut::Cut;
 use crate::socket::forwarding::Forwarding;
+use crate::socket::icmp::Icmp;
+use crate::socket::own::{OwnSocketRule, OwnSockets};
 use crate::socket::routes::{
     KIND_SHIFT, MAIN, Path, PathKind, Routes, canonical, for_socket, survives_sweep,
     unrouted_address,
 };
 use crate::socket::tunnels::{Ticket, Tunnel, TunnelIo};
-use crate::socket::udp::{Icmp, UdpIo};
+use crate::socket::udp::UdpIo;
+use crate::socket::used_paths::{UsedPath, UsedPaths};
 
 /// Starts the task that reads a new socket.
 type Reader = Box<dyn Fn(u32, Arc<UdpIo>) -> Option<AbortHandle> + Send + Sync>;
@@ -57,6 +58,8 @@ pub(crate) trait ChallengeHandler: Send + Sync {
 pub(crate) struct Paths {
     main: Arc<UdpIo>,
     icmp: Option<Arc<Icmp>>,
+    used: Arc<UsedPaths>,
+    own: OwnSockets,
     /// There are additional sockets or routes. If not, datagrams need no table lookup.
     moved: AtomicBool,
     /// Guards the additional sockets and the routes.
@@ -107,10 +110,6 @@ impl Table {
         };
         self.extra_sockets.insert(number, extra);
         number
-    }
-
-    fn udp_sockets(&self) -> impl Iterator<Item = &Arc<UdpIo>> {
-        self.extra_sockets.values().filter_map(ExtraSocket::udp)
     }
 }
 
@@ -193,10 +192,17 @@ impl Drop for CandidateSocket {
 }
 
 impl Paths {
-    pub(crate) fn new(main: Arc<UdpIo>, icmp: Option<Arc<Icmp>>) -> Self {
+    pub(crate) fn new(
+        main: Arc<UdpIo>,
+        icmp: Option<Arc<Icmp>>,
+        used: Arc<UsedPaths>,
+        rule: OwnSocketRule,
+    ) -> Self {
         Self {
             main,
             icmp,
+            used,
+            own: OwnSockets::new(rule),
             moved: AtomicBool::new(false),
             table: Mutex::default(),
             added: Notify::new(),
@@ -222,11 +228,28 @@ impl Paths {
         &self.main
     }
 
-    /// Calls `visit` for each socket. Skips the additional ones if their lock is held until `deadline`.
-    pub(crate) fn for_each_socket(&self, deadline: Instant, visit: impl Fn(BorrowedFd<'_>)) {
-        visit(self.main.descriptor());
-        if let Some(table) = self.table.try_lock_until(deadline) {
-            table.udp_sockets().for_each(|udp| visit(udp.descriptor()));
+    pub(crate) fn used(&self) -> &UsedPaths {
+        &self.used
+    }
+
+    pub(crate) fn own(&self) -> &OwnSockets {
+        &self.own
+    }
+
+    /// The socket that sends on a path, for a connection that was accepted at `local_ip`.
+    pub(crate) fn socket_of(
+        &self,
+        used: &UsedPath,
+        local_ip: Option<IpAddr>,
+    ) -> Option<Arc<UdpIo>> {
+        let own = used.own_socket(used.path.source(local_ip));
+        own.or_else(|| self.numbered_socket(used.path.socket_id))
+    }
+
+    fn numbered_socket(&self, socket_id: u32) -> Option<Arc<UdpIo>> {
+        match socket_id {
+            MAIN => Some(Arc::clone(&self.main)),
+            _ => self.extra_socket(socket_id),
         }
     }
 
@@ -426,34 +449,38 @@ impl Paths {
     // Datagrams
 
     /// Sends over a path. If its socket is closed, the datagrams are dropped.
+    ///
+    /// # Errors
+    /// The socket is full.
     pub(crate) fn send(&self, path: Path, transmit: &Transmit<'_>) -> io::Result<()> {
         if path.kind() != PathKind::Direct {
             let (contents, tunnel) = (transmit.contents, self.tunnel(path));
             let stride = transmit.segment_size.unwrap_or(contents.len()).max(1);
             return tunnel.map_or(Ok(()), |tunnel| tunnel.send(self, contents, stride));
         }
-        let extra = match path.socket_id {
-            _ if self.cut.is_off(path.remote) => return Ok(()),
-            MAIN => None,
-            number => match self.extra_socket(number) {
-                Some(extra) => Some(extra),
-                None => return Ok(()),
-            },
-        };
-        let udp = extra.as_ref().unwrap_or(&self.main);
-        let Some(destination) = for_socket(path.remote, udp.address().is_ipv6()) else {
+        if self.cut.is_off(path.remote) {
             return Ok(());
-        };
-        // quinn's source address is that of the original path, and may no longer exist.
-        let source = transmit.src_ip.filter(|ip| path.may_send_from(*ip));
-        udp.send(&Transmit {
-            destination,
-            ecn: transmit.ecn,
-            contents: transmit.contents,
-            segment_size: transmit.segment_size,
-            // Only Linux accepts an IPv4 source in the mapped form.
-            src_ip: source.map(|ip| ip.to_canonical()),
-        })
+        }
+        let used = self.used.get(path);
+        if self.icmp.is_some() {
+            // Record before sending: the report may arrive during the call.
+            self.used.note_sent(used.as_deref(), transmit);
+        }
+        if let Some(used) = used
+            && let Some(own) = used.own_socket(path.source(transmit.src_ip))
+        {
+            match send_direct(&own, path, transmit) {
+                Err(cause) if cause.kind() != io::ErrorKind::WouldBlock => {
+                    tracing::debug!(%cause, remote = %path.remote, "a link returns to the main socket");
+                    used.close_own_socket();
+                }
+                sent => return sent,
+            }
+        }
+        match self.numbered_socket(path.socket_id) {
+            Some(udp) => send_direct(&udp, path, transmit),
+            None => Ok(()),
+        }
     }
 
     /// Sends a challenge, response or invitation. Errors are only logged, because the protocol retries.
@@ -467,18 +494,6 @@ impl Paths {
         };
         if let Err(cause) = self.send(path, &transmit) {
             tracing::debug!(%cause, remote = %path.remote, "a challenge was not sent");
-        }
-    }
-
-    /// Waits until the sockets that were full take a datagram again.
-    pub(crate) async fn writable(&self) {
-        let full: Vec<Arc<UdpIo>> = {
-            let table = self.table.lock();
-            let sockets = table.udp_sockets().chain([&self.main]);
-            sockets.filter(|udp| udp.is_full()).cloned().collect()
-        };
-        for udp in full {
-            udp.writable().await;
         }
     }
 
@@ -543,4 +558,15 @@ impl Paths {
     fn migrator(&self, token: Token) -> Option<Arc<dyn ChallengeHandler>> {
         self.migrators.lock().get(&token)?.upgrade()
     }
+}
+
+fn send_direct(udp: &UdpIo, path: Path, transmit: &Transmit<'_>) -> io::Result<()> {
+    let Some(destination) = for_socket(path.remote, udp.address().is_ipv6()) else {
+        return Ok(());
+    };
+    udp.send(&Transmit {
+        destination,
+        src_ip: path.source(transmit.src_ip),
+        ..*transmit
+    })
 }

@@ -23,7 +23,8 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
 use crate::socket::errqueue::{self, Report};
-use crate::socket::udp::{self, Icmp};
+use crate::socket::icmp::Icmp;
+use crate::socket::udp;
 
 /// When the probe is repeated, in milliseconds. A network may lose one, and a node that is stopping
 /// ignores dials for a while before its port closes.

@@ -4,10 +4,9 @@
 //! that fits into 576 bytes (RFC 1812 section 4.3.2.3). An off-path attacker can guess the ports, but
 //! not the encrypted bytes after them.
 
+use std::collections::VecDeque;
 use std::ops::Range;
-use std::time::Instant;
-
-use parking_lot::Mutex;
+use std::time::{Duration, Instant};
 
 /// Bytes compared: the connection id of a QUIC packet and some of its ciphertext.
 pub(crate) const QUOTE: usize = 24;
@@ -16,46 +15,39 @@ pub(crate) const QUOTE: usize = 24;
 /// datagram causes another.
 const REMEMBERED: usize = 1024;
 
-/// The beginning of a datagram, and when it was sent.
-type Sent = ([u8; QUOTE], Instant);
+/// Older datagrams are forgotten at the next send, so that a quiet path needs little memory.
+const LIFETIME: Duration = Duration::from_secs(5);
 
-/// The beginnings of the latest datagrams.
-pub(crate) struct Quotes {
-    /// Guards a ring buffer, and the index of its next slot.
-    ring: Mutex<(Vec<Sent>, usize)>,
-}
+/// The beginnings of the latest datagrams of a path, and when each was sent; the oldest first.
+#[derive(Default)]
+pub(crate) struct Quotes(VecDeque<([u8; QUOTE], Instant)>);
 
 impl Quotes {
-    pub(crate) fn new() -> Self {
-        Self {
-            ring: Mutex::new((Vec::with_capacity(REMEMBERED), 0)),
-        }
-    }
-
     /// Remembers datagrams sent with one call, each of `segment` bytes but the last.
-    pub(crate) fn sent(&self, contents: &[u8], segment: Option<usize>) {
-        let now = Instant::now();
-        let mut guard = self.ring.lock();
-        let (ring, next) = &mut *guard;
+    pub(crate) fn add(&mut self, now: Instant, contents: &[u8], segment: Option<usize>) {
+        let Self(sent) = self;
+        while sent.front().is_some_and(|(_, at)| *at + LIFETIME < now) {
+            sent.pop_front();
+        }
         for datagram in contents.chunks(segment.unwrap_or(contents.len()).max(1)) {
             // No QUIC packet that expects an answer is shorter.
             let Some(quote) = datagram.first_chunk() else {
                 continue;
             };
-            if ring.len() < REMEMBERED {
-                ring.push((*quote, now));
-            } else {
-                ring[*next] = (*quote, now);
+            if sent.len() == REMEMBERED {
+                sent.pop_front();
             }
-            *next = (*next + 1) % REMEMBERED;
+            sent.push_back((*quote, now));
+        }
+        if sent.len() < sent.capacity() / 4 {
+            sent.shrink_to(2 * sent.len());
         }
     }
 
     /// The first and the last time that a recent datagram started with `quote`. They differ if
     /// packets of a handshake start alike.
     pub(crate) fn sent_at(&self, quote: &[u8; QUOTE]) -> Option<Range<Instant>> {
-        let guard = self.ring.lock();
-        let matching = guard.0.iter().filter(|(start, _)| start == quote);
+        let matching = self.0.iter().filter(|(start, _)| start == quote);
         let times = matching.map(|(_, at)| *at);
         Some(times.clone().min()?..times.max()?)
     }
@@ -77,20 +69,20 @@ mod tests {
 
     #[test]
     fn each_datagram_of_a_send_is_known() {
-        let quotes = Quotes::new();
+        let (mut quotes, now) = (Quotes::default(), Instant::now());
         let mut contents: Vec<u8> = (0..10).flat_map(datagram).collect();
         contents.truncate(950);
-        quotes.sent(&contents, Some(100));
-        quotes.sent(&datagram(10), None);
+        quotes.add(now, &contents, Some(100));
+        quotes.add(now, &datagram(10), None);
         assert!((0..=10).all(|n| knows(&quotes, n)));
         assert!(!knows(&quotes, 11));
     }
 
     #[test]
     fn the_oldest_are_forgotten() {
-        let quotes = Quotes::new();
+        let (mut quotes, now) = (Quotes::default(), Instant::now());
         for n in 0..REMEMBERED + 3 {
-            quotes.sent(&datagram(n), None);
+            quotes.add(now, &datagram(n), None);
         }
         assert!((0..3).all(|n| !knows(&quotes, n)));
         assert!((3..REMEMBERED + 3).all(|n| knows(&quotes, n)));
@@ -98,9 +90,18 @@ mod tests {
 
     #[test]
     fn a_datagram_shorter_than_a_quote_is_not_remembered() {
-        let quotes = Quotes::new();
-        quotes.sent(&[0; QUOTE - 1], None);
-        quotes.sent(&[], None);
+        let (mut quotes, now) = (Quotes::default(), Instant::now());
+        quotes.add(now, &[0; QUOTE - 1], None);
+        quotes.add(now, &[], None);
         assert_eq!(quotes.sent_at(&[0; QUOTE]), None);
+    }
+
+    #[test]
+    fn the_memory_of_a_burst_is_freed_by_a_later_keep_alive() {
+        let (mut quotes, now) = (Quotes::default(), Instant::now());
+        quotes.add(now, &datagram(0).repeat(REMEMBERED), Some(100));
+        quotes.add(now + 2 * LIFETIME, &datagram(1), None);
+        assert_eq!([0, 1].map(|n| knows(&quotes, n)), [false, true]);
+        assert!(quotes.0.capacity() < 10);
     }
 }

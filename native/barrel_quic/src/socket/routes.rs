@@ -54,6 +54,14 @@ impl Path {
         let is_same_version = ip.to_canonical().is_ipv4() == self.remote.is_ipv4();
         self.socket_id == MAIN && !ip.is_unspecified() && is_same_version
     }
+
+    /// The source address of a datagram, for a connection that was accepted at `local_ip`. That is an
+    /// address of the original path, and may no longer exist. `None`: the system chooses.
+    pub(crate) fn source(&self, local_ip: Option<IpAddr>) -> Option<IpAddr> {
+        let source = local_ip.filter(|ip| self.may_send_from(*ip));
+        // Only Linux accepts an IPv4 source in the mapped form.
+        source.map(|ip| ip.to_canonical())
+    }
 }
 
 /// Whether a quinn address is that of a tunnel.

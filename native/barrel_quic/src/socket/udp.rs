@@ -1,31 +1,27 @@
 //! One UDP socket of an endpoint.
 //!
-//! All links share the main one, except those that have [migrated](crate::socket::paths).
+//! All links share the main one, except those that are [busy](super::own) or have
+//! [migrated](super::paths).
 
-use std::collections::VecDeque;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
-use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
+use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::socket::Bound;
-use crate::socket::closed_ports::ClosedPorts;
 use crate::socket::errqueue::{self, Report};
-use crate::socket::quotes::Quotes;
-
-/// Most queued closed-port reports. Further ones are dropped.
-const MAX_REPORTS: usize = 64;
+use crate::socket::icmp::Icmp;
+use crate::socket::room::{Permit, Room};
+use crate::socket::{BUFFER, Bound};
 
 /// Most consecutive failed receive calls. After them the socket counts as failed, or, if ICMP reports
 /// caused the failures, the caller yields to other work.
@@ -47,74 +43,8 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 /// The largest UDP payload of an Ethernet frame with IPv4.
 const ETHERNET_PAYLOAD: usize = 1472;
 
-/// The closed-port reports of all sockets of an endpoint.
-pub(crate) struct Icmp {
-    /// A report is accepted only if it quotes one of these datagrams.
-    quotes: Quotes,
-    /// Guards the queue of reported addresses.
-    closed: Mutex<VecDeque<SocketAddr>>,
-    /// The queue has a new entry.
-    reported: Notify,
-    /// Guards the record of the reports, including those to probes.
-    pub(crate) ports: Mutex<ClosedPorts>,
-    /// The record has a new report.
-    recorded: Notify,
-}
-
-impl Icmp {
-    pub(crate) fn new() -> Self {
-        Self {
-            quotes: Quotes::new(),
-            closed: Mutex::default(),
-            reported: Notify::new(),
-            ports: Mutex::default(),
-            recorded: Notify::new(),
-        }
-    }
-
-    /// Records that the host of `address` has refused a datagram that was sent within `sent_at`.
-    pub(crate) fn record(&self, address: SocketAddr, sent_at: Range<Instant>) {
-        self.ports
-            .lock()
-            .note_report(Instant::now(), address, sent_at);
-        self.recorded.notify_waiters();
-    }
-
-    /// Ends when the record lets a dial that begins now count as refused.
-    ///
-    /// # Cancel safety
-    /// Holds no state.
-    pub(crate) async fn await_presumed_refusal(&self, address: SocketAddr) {
-        let start = Instant::now();
-        loop {
-            let recorded = self.recorded.notified();
-            let due = self.ports.lock().refusal_time(start, address);
-            match due.map(|at| at.checked_duration_since(Instant::now())) {
-                None => recorded.await,
-                Some(None) => return,
-                Some(Some(rest)) => {
-                    sleep(rest).await;
-                    // If this thread was held up, the answer may still be in the socket.
-                    tokio::task::yield_now().await;
-                }
-            }
-        }
-    }
-
-    /// Waits for the next address whose port was reported as closed, oldest first. Only one task may
-    /// call this at a time.
-    ///
-    /// # Cancel safety
-    /// Nothing is lost.
-    pub(crate) async fn port_closed(&self) -> SocketAddr {
-        loop {
-            if let Some(address) = self.closed.lock().pop_front() {
-                return address;
-            }
-            self.reported.notified().await;
-        }
-    }
-}
+/// The send buffer of an own socket until the rate of its link is known, in bytes.
+pub(crate) const OWN_SEND_BUFFER: usize = 256 << 10;
 
 /// A non-blocking socket that any thread may use.
 pub(crate) struct UdpIo {
@@ -125,8 +55,9 @@ pub(crate) struct UdpIo {
     detected_at: Mutex<Instant>,
     address: SocketAddr,
     device: Option<String>,
-    /// The latest send found the socket full.
-    full: AtomicBool,
+    room: Room,
+    /// It is the [own socket](super::own) of a path.
+    is_own: bool,
     /// `None` if `icmp_hints` is off.
     icmp: Option<Arc<Icmp>>,
 }
@@ -140,15 +71,50 @@ impl UdpIo {
         {
             tracing::info!(%cause, "the system does not report closed ports");
         }
+        let room = Room::new();
+        room.set_buffer(SockRef::from(&bound.socket).send_buffer_size()?);
         Ok(Self {
             state: RwLock::new(UdpSocketState::new((&bound.socket).into())?),
             detected_at: Mutex::new(Instant::now()),
             address: bound.address,
             device: bound.device,
             io: bound.socket,
-            full: AtomicBool::new(false),
+            room,
+            is_own: false,
             icmp,
         })
+    }
+
+    /// Makes an own socket beside this main one.
+    ///
+    /// # Errors
+    /// The system refused a socket option.
+    pub(super) fn new_own(&self, bound: Bound) -> io::Result<Self> {
+        // ICMP errors fail the calls of a connected socket also without `icmp_hints`. Only the error
+        // queue tells them from a failure of the socket.
+        errqueue::enable(&bound.socket, bound.address)?;
+        let own = Self {
+            icmp: self.icmp.clone(),
+            is_own: true,
+            ..Self::new(bound, None)?
+        };
+        own.set_send_buffer(OWN_SEND_BUFFER);
+        Ok(own)
+    }
+
+    pub(crate) fn is_own(&self) -> bool {
+        self.is_own
+    }
+
+    /// Makes room for this many bytes of bulk. Linux doubles the size, which leaves the
+    /// [other half](super::room) free. If the system refuses, the size stays.
+    pub(crate) fn set_send_buffer(&self, bytes: usize) {
+        let socket = SockRef::from(&self.io);
+        if socket.set_send_buffer_size(bytes.min(BUFFER)).is_ok()
+            && let Ok(granted) = socket.send_buffer_size()
+        {
+            self.room.set_buffer(granted);
+        }
     }
 
     /// The network interface to which the socket is bound.
@@ -203,26 +169,10 @@ impl UdpIo {
     pub(crate) fn take_report(&self) -> io::Result<()> {
         if let Report::PortClosed(address, quote) = errqueue::next(&self.io)?
             && let Some(icmp) = &self.icmp
-            && let Some(sent_at) = icmp.quotes.sent_at(&quote)
         {
-            icmp.record(address, sent_at);
-            let mut closed = icmp.closed.lock();
-            // Each address is queued once, so that repeated reports do not displace others.
-            if closed.len() < MAX_REPORTS && !closed.contains(&address) {
-                closed.push_back(address);
-                icmp.reported.notify_one();
-            }
+            icmp.handle_report(address, &quote);
         }
         Ok(())
-    }
-
-    /// Takes the sources of these datagrams out of the endpoint's record of closed ports.
-    pub(crate) fn note_answers(&self, received: &[RecvMeta]) {
-        if let Some(icmp) = &self.icmp {
-            for meta in received {
-                icmp.ports.lock().note_answer(meta.addr);
-            }
-        }
     }
 
     /// Empties the error queue, so that no later call fails for a report. Returns whether there were any.
@@ -234,15 +184,18 @@ impl UdpIo {
     }
 
     /// Sends the datagrams in one call, or one by one without GSO.
+    ///
+    /// # Errors
+    /// The socket is full, or it is an own socket and has failed.
     pub(crate) fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let Some(segment) = transmit.segment_size else {
             return self.send_batch(transmit);
         };
         // quinn uses the GSO limit of the main socket. This socket may have none.
         if self.segments() > 1 {
-            self.send_batch(transmit)?;
+            let sent = self.send_batch(transmit);
             if self.state().max_gso_segments() > 1 {
-                return Ok(());
+                return sent;
             }
             // This send has just disabled GSO, so repeat it one by one.
         }
@@ -262,18 +215,12 @@ impl UdpIo {
         if !cfg!(target_os = "linux") && would_fragment(transmit) {
             return Ok(());
         }
-        if let Some(icmp) = &self.icmp {
-            // Record before sending: the report may arrive during the call.
-            icmp.quotes.sent(transmit.contents, transmit.segment_size);
-        }
-        let sent = self.send_with_retries(transmit);
-        let full = matches!(&sent, Err(error) if error.kind() == io::ErrorKind::WouldBlock);
-        self.full.store(full, Ordering::Relaxed);
-        sent
+        self.room.count_sent(transmit.contents.len());
+        self.send_with_retries(transmit)
     }
 
     /// Retries a send that failed because of an ICMP report about an earlier datagram, to any peer.
-    /// Other errors are logged, and QUIC retransmits the lost data.
+    /// Other errors of a shared socket are logged, and QUIC retransmits the lost data.
     fn send_with_retries(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         // macOS has no GSO, so this is one datagram. After a failure quinn-udp tries, and reports its error.
         #[cfg(target_os = "macos")]
@@ -285,9 +232,13 @@ impl UdpIo {
         for _ in 1..MAX_TRIES {
             match self.state().try_send((&self.io).into(), transmit) {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                    if !self.take_reports() {
-                        break;
+                    if self.take_reports() {
+                        continue;
                     }
+                    if self.is_own && !concerns_one_datagram(&error) {
+                        return Err(error);
+                    }
+                    break;
                 }
                 sent => return sent,
             }
@@ -295,9 +246,22 @@ impl UdpIo {
         self.state().send((&self.io).into(), transmit)
     }
 
-    /// The latest send found the socket full.
-    pub(crate) fn is_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed)
+    /// Whether bulk may be sent now, see [`room`](super::room).
+    pub(crate) fn has_room(&self) -> bool {
+        self.room.is_free(|| self.is_half_full())
+    }
+
+    /// See [`Room::share`].
+    pub(crate) fn share(&self) -> usize {
+        self.room.share()
+    }
+
+    /// Waits until it is the caller's turn, and the socket has room.
+    ///
+    /// # Cancel safety
+    /// The caller loses its place.
+    pub(crate) async fn await_permit(self: Arc<Self>) -> Permit {
+        self.room.await_permit(self.writable()).await
     }
 
     /// Whether half of the send buffer is in use. The system then no longer reports the socket as
@@ -312,7 +276,7 @@ impl UdpIo {
     /// Waits until the socket takes a datagram again, or for [`FULL_PAUSE`] if that cannot be observed.
     ///
     /// The socket is registered only for this wait. Otherwise each send would wake the I/O thread.
-    pub(crate) async fn writable(&self) {
+    async fn writable(&self) {
         if let Ok(descriptor) = self.duplicate()
             && let Ok(registered) = register(descriptor.as_fd(), Interest::WRITABLE)
             && let Ok(ready) = registered.writable().await
@@ -370,6 +334,16 @@ impl UdpIo {
             }
         }
     }
+}
+
+/// Whether a send has failed for a probe that is too large, for the full queue of an interface, or for
+/// an ICMP report that another thread has taken.
+fn concerns_one_datagram(error: &io::Error) -> bool {
+    let code = error.raw_os_error().map(Errno::from_raw);
+    matches!(
+        code,
+        Some(Errno::EMSGSIZE | Errno::ENOBUFS | Errno::ECONNREFUSED)
+    )
 }
 
 /// Whether a datagram must be dropped on macOS and BSD, where a dual-stack socket cannot forbid

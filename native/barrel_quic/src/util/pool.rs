@@ -15,7 +15,7 @@ use super::panics::catch_panic;
 const KEEP_IDLE: Duration = Duration::from_secs(10);
 
 /// Time between two attempts to start a thread while the system refuses them.
-const RETRY: Duration = Duration::from_secs(1);
+pub(crate) const RETRY: Duration = Duration::from_secs(1);
 
 /// Runs the jobs that neither a scheduler nor the I/O thread may run. The second thread keeps
 /// notifications going while the first one closes an endpoint.
@@ -86,15 +86,6 @@ impl Pool {
 
     /// Queues a job. If the pool has no thread, the job waits until a later call has started one.
     pub fn submit(&self, job: impl FnOnce() + Send + 'static) {
-        self.enqueue(Box::new(job), true);
-    }
-
-    /// Like [`submit`](Self::submit), but drops the job if the pool has no thread.
-    pub(crate) fn submit_or_drop(&self, job: impl FnOnce() + Send + 'static) {
-        self.enqueue(Box::new(job), false);
-    }
-
-    fn enqueue(&self, job: Job, may_wait: bool) {
         let mut state = self.0.state.lock();
         let is_needed = state.busy + state.jobs.len() >= state.threads;
         let is_allowed = state.threads < self.0.max_threads
@@ -107,19 +98,12 @@ impl Pool {
         {
             first_refusal = Some(cause);
         }
-        if may_wait || state.threads > 0 {
-            state.jobs.push_back(job);
-        }
+        state.jobs.push_back(Box::new(job));
         // A log entry may submit a job itself.
         drop(state);
         self.0.queued.notify_one();
         if let Some(cause) = first_refusal {
-            tracing::warn!(
-                thread = self.0.name,
-                %cause,
-                remedy = "raise pids.max of the container, TasksMax of the service, or `ulimit -u`",
-                "the system refused a thread, so less work runs in parallel"
-            );
+            log_refusal(self.0.name, &cause);
         }
     }
 
@@ -129,6 +113,21 @@ impl Pool {
         state.threads += 1;
         Ok(())
     }
+}
+
+/// Logs that the system has refused a thread with this name, or the descriptors that it needs.
+pub(crate) fn log_refusal(thread: &str, cause: &io::Error) {
+    let remedy = if cause.raw_os_error() == Some(nix::libc::EMFILE) {
+        "raise LimitNOFILE of the service, or `ulimit -n`"
+    } else {
+        "raise pids.max of the container, TasksMax of the service, or `ulimit -u`"
+    };
+    tracing::warn!(
+        thread,
+        %cause,
+        remedy,
+        "the system refused a thread, so less work runs in parallel"
+    );
 }
 
 impl Shared {
@@ -166,7 +165,7 @@ impl Drop for Pool {
 #[cfg(test)]
 mod tests {
     use std::sync::Barrier;
-    use std::sync::mpsc::{RecvTimeoutError, channel};
+    use std::sync::mpsc::channel;
 
     use super::*;
 
@@ -206,7 +205,7 @@ mod tests {
         pool.submit(|| panic!("on purpose"));
         for number in 0..100 {
             let done = done.clone();
-            pool.submit_or_drop(move || done.send(number).unwrap());
+            pool.submit(move || done.send(number).unwrap());
         }
         for number in 0..100 {
             assert_eq!(results.recv_timeout(WAIT), Ok(number));
@@ -214,13 +213,11 @@ mod tests {
     }
 
     #[test]
-    fn without_a_thread_a_job_waits_or_is_dropped_as_its_caller_asks() {
+    fn without_a_thread_a_job_waits() {
         let (pool, left) = pool_with_limit(0);
         assert!(pool.reserve().is_err());
-        let ((waiting, ran), (dropped, gone)) = (channel(), channel());
+        let (waiting, ran) = channel();
         pool.submit(move || waiting.send(()).unwrap());
-        pool.submit_or_drop(move || dropped.send(()).unwrap());
-        assert_eq!(gone.recv_timeout(WAIT), Err(RecvTimeoutError::Disconnected));
         *left.lock() = 1;
         pool.reserve().unwrap();
         assert_eq!(ran.recv_timeout(WAIT), Ok(()));

@@ -14,7 +14,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use barrel_quic::endpoint::{Config, Congestion, Endpoint, StartError, TunnelConfig};
+use barrel_quic::endpoint::{
+    Config, Congestion, Endpoint, OwnSocketRule, StartError, TunnelConfig,
+};
 use barrel_quic::identity::certs;
 use barrel_quic::identity::hello::Secret;
 use barrel_quic::identity::name::{HostName, NodeName, PeerName};
@@ -377,6 +379,7 @@ pub(crate) struct Plan {
     pub(crate) keep_alive: Duration,
     pub(crate) idle_timeout: Duration,
     pub(crate) icmp_hints: bool,
+    pub(crate) own_sockets: OwnSocketRule,
     pub(crate) migration: bool,
     pub(crate) path_watchdog: Option<Duration>,
     pub(crate) shutdown_stall_timeout: Duration,
@@ -407,6 +410,7 @@ impl Plan {
             // Longer than any pause of a busy machine.
             idle_timeout: Duration::from_secs(30),
             icmp_hints: true,
+            own_sockets: OwnSocketRule::from_environment(),
             migration: true,
             path_watchdog: None,
             shutdown_stall_timeout: DEADLINE,
@@ -465,6 +469,7 @@ impl Plan {
             keep_alive: self.keep_alive,
             idle_timeout: self.idle_timeout,
             icmp_hints: self.icmp_hints,
+            own_sockets: self.own_sockets,
             migration: self.migration,
             path_watchdog: self.path_watchdog,
             shutdown_stall_timeout: self.shutdown_stall_timeout,

@@ -17,6 +17,8 @@ mod loopback;
 #[cfg(target_os = "linux")]
 mod migration;
 mod outages;
+#[cfg(target_os = "linux")]
+mod own_sockets;
 mod rotation;
 mod stalls;
 mod ties;

@@ -1,12 +1,12 @@
 //! Enters [tunnels](crate::socket::tunnels) into the table of sockets, and finds the one of a datagram.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::{CandidateSocket, Paths, SocketIo};
 use crate::socket::forwarding::Forwarding;
 use crate::socket::routes::{MAIN, Path, PathKind, canonical, is_tunnel, unrouted_address};
-use crate::socket::tunnels::{Ticket, Tunnel, TunnelIo};
+use crate::socket::tunnels::{Hop, Ticket, Tunnel, TunnelIo};
 
 /// A tunnel for the task that serves it. Dropping this closes the tunnel.
 pub(crate) struct OpenTunnel {
@@ -70,6 +70,16 @@ impl Paths {
             SocketIo::Tunnel(tunnel) => Some(Arc::clone(tunnel)),
             SocketIo::Udp(..) => None,
         }
+    }
+
+    /// The direct path that carries the datagrams of a connection: its own, or the hop of its circuit.
+    /// `None` over TCP.
+    pub(crate) fn direct_below(&self, path: Path, local_ip: Option<IpAddr>) -> Option<Hop> {
+        let hop = match path.kind() {
+            PathKind::Circuit => self.tunnel(path)?.circuit()?.hop,
+            PathKind::Direct | PathKind::Tcp => Hop { path, local_ip },
+        };
+        (hop.path.kind() == PathKind::Direct).then_some(hop)
     }
 
     /// Waits until the tunnel of a path has ended. Never returns for a direct path.

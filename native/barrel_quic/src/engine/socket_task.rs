@@ -1,0 +1,142 @@
+//! The task of a UDP socket. It reads whenever no channel has the [watch](super::watcher).
+//!
+//! The task of the main socket stays on the I/O thread. That of another socket follows its link to a
+//! [worker](super::workers), so that one thread receives, decrypts and acknowledges.
+
+use std::io;
+use std::sync::Arc;
+
+use tokio::io::Interest;
+
+use super::Engine;
+use super::reader::Reader;
+use super::readers::SocketKey;
+use super::workers::Assignment;
+use crate::socket::own::OwnSocket;
+use crate::util::panics::catch_panic_async;
+
+/// What a task does when it has read a datagram for a link that is on a worker.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnWorkerLink {
+    Stay,
+    Follow,
+}
+
+/// Starts the task of the main socket, and those of all later sockets, on the current runtime.
+pub(super) fn start(engine: &Arc<Engine>) {
+    let weak = Arc::downgrade(engine);
+    engine.socket.paths().set_reader(move |number, udp| {
+        let engine = weak.upgrade()?;
+        let registered = engine.readers.register(SocketKey::Extra(number), udp);
+        // If this socket fails, its links time out or migrate.
+        let task = async move { serve_with_link(&engine, &registered.reader).await };
+        Some(tokio::spawn(catch_panic_async("socket", task)).abort_handle())
+    });
+    // A panic is logged. Links then stay on the main socket.
+    let opening = open_own_sockets(Arc::clone(engine));
+    tokio::spawn(catch_panic_async("own sockets", opening));
+    let engine = Arc::clone(engine);
+    tokio::spawn(async move {
+        let task = serve(&engine, &engine.readers.main, OnWorkerLink::Stay);
+        let _ = catch_panic_async("socket", task).await;
+        engine.fail();
+    });
+}
+
+async fn open_own_sockets(engine: Arc<Engine>) {
+    let paths = engine.socket.paths();
+    loop {
+        let socket = paths.own().next(paths.main()).await;
+        let engine = Arc::clone(&engine);
+        tokio::spawn(async move {
+            // Turns catch their own panics, so this one comes from the router.
+            let task = serve_own_socket(&engine, socket);
+            if catch_panic_async("socket", task).await.is_err() {
+                engine.fail();
+            }
+        });
+    }
+}
+
+async fn serve_own_socket(engine: &Arc<Engine>, mut socket: OwnSocket) {
+    let main = &engine.readers.main;
+    main.read_queued(engine);
+    let key = SocketKey::Own(socket.path.remote);
+    let registered = engine.readers.register(key, Arc::clone(&socket.udp));
+    tokio::select! {
+        () = socket.await_end(&main.udp) => {}
+        () = serve_with_link(engine, &registered.reader) => {}
+    }
+    socket.disconnect();
+    registered.reader.read_queued(engine);
+}
+
+/// Serves a socket on the thread of its link. Ends when the socket fails.
+async fn serve_with_link(engine: &Arc<Engine>, reader: &Arc<Reader>) {
+    while let Ok(worker) = serve(engine, reader, OnWorkerLink::Follow).await {
+        let (engine, reader) = (Arc::clone(engine), Arc::clone(reader));
+        let on_worker = async move {
+            let task = serve(&engine, &reader, OnWorkerLink::Stay);
+            if catch_panic_async("socket", task).await.is_err() {
+                engine.fail();
+            }
+        };
+        if worker.run(on_worker).await.is_some() {
+            return;
+        }
+    }
+}
+
+/// Serves a socket on this thread. Returns the worker to which the task should move.
+///
+/// # Errors
+/// The socket has failed.
+///
+/// # Cancel safety
+/// No datagram is lost.
+async fn serve(engine: &Engine, reader: &Reader, rule: OnWorkerLink) -> io::Result<Assignment> {
+    let watcher = &reader.watcher;
+    loop {
+        watcher.notify_revoked();
+        if reader.has_unrouted() {
+            reader.read(engine)?;
+        }
+        if watcher.is_granted() {
+            reader.supervise_holder(engine).await?;
+            continue;
+        }
+        tokio::select! {
+            biased;
+            () = watcher.changed() => {}
+            result = read_when_ready(engine, reader, rule) => return result,
+        }
+    }
+}
+
+/// # Cancel safety
+/// No datagram is lost. The socket leaves the runtime's poll set with the future.
+async fn read_when_ready(
+    engine: &Engine,
+    reader: &Reader,
+    rule: OnWorkerLink,
+) -> io::Result<Assignment> {
+    let registered = reader.udp.register()?;
+    loop {
+        let interest = Interest::READABLE | Interest::ERROR;
+        let mut ready = registered.ready(interest).await?;
+        if ready.ready().is_error() {
+            reader.udp.take_reports();
+        }
+        let batch = reader.read(engine)?;
+        if rule == OnWorkerLink::Follow
+            && let Some(worker) = batch.cores.iter().find_map(|core| core.worker())
+        {
+            return Ok(worker);
+        }
+        if batch.is_full {
+            tokio::task::yield_now().await;
+        } else {
+            ready.clear_ready();
+        }
+    }
+}
