@@ -70,6 +70,7 @@
     F(node_last_links,        1) \
     F(node_links,             1) \
     F(node_path_report,       1) \
+    F(node_socket_drops,      1) \
     F(node_sources,           2) \
     F(node_identify,          4) \
     F(node_migrate,           5) \

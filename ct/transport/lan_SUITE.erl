@@ -98,8 +98,8 @@ dials_to_switched_off_hosts_do_not_fill_the_socket(Config) ->
 %% Returns the result of a request, and the most bytes that the socket of the endpoint has held until then.
 watch_send_queue(Request, Most) ->
     {ok, Sockets} = file:read_file("/proc/net/udp6"),
-    %% 238C is the default port
-    {match, [Hex]} = re:run(Sockets, ":238C \\S+ \\S+ ([0-9A-F]+):", [{capture, all_but_first, list}]),
+    %% 238C is the default port, and only the main socket has no peer
+    {match, [Hex]} = re:run(Sockets, ":238C 0+:0000 \\S+ ([0-9A-F]+):", [{capture, all_but_first, list}]),
     Queued = max(Most, list_to_integer(Hex, 16)),
     case erpc:wait_response(Request, 20) of
         {response, Result} -> {Result, Queued};

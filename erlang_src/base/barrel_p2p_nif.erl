@@ -107,6 +107,7 @@
     node_links/1,
     node_last_links/1,
     node_path_report/1,
+    node_socket_drops/1,
     node_sources/2,
     node_identify/4,
     node_migrate/5,
@@ -718,7 +719,8 @@ node_acceptor(_Node, _Pid) -> not_loaded().
 -spec node_secret(node_handle(), Id :: non_neg_integer(), Secrets :: [binary()]) -> ok.
 node_secret(_Node, _Id, _Secrets) -> not_loaded().
 
-%% @doc Returns `address', `links' (a count), `small_buffer', `handshakes' and `migrations' (counts by outcome), and the
+%% @doc Returns `address', `links' and `own_sockets' (counts), `small_buffer',
+%% `handshakes' and `migrations' (counts by outcome), and the
 %% socket's `sent_bytes' and `received_bytes'. `losses' counts by cause the links and channels that ended without an orderly
 %% close, and `recent_losses' has `{Peer, Cause, Count, Remedy}' for those of the last hour.
 %%
@@ -742,6 +744,11 @@ node_last_links(_Node) -> not_loaded().
 %% @doc Returns the paths that do not work. All lists are empty if the endpoint is closed.
 -spec node_path_report(node_handle()) -> path_report().
 node_path_report(_Node) -> not_loaded().
+
+%% @doc Returns how many datagrams Linux has dropped at the sockets on the port of the endpoint.
+%% It is `undefined' on other systems, and if the endpoint is closed.
+-spec node_socket_drops(node_handle()) -> non_neg_integer() | undefined.
+node_socket_drops(_Node) -> not_loaded().
 
 %% @doc `Used' lists the local addresses of links to other machines, most used first, and then the source addresses for
 %% `Others'. `Seen' lists the addresses at which peers see this endpoint, newest link first. Sends no packet.

@@ -38,7 +38,8 @@ catalogue() ->
     [
         {barrel_p2p_udp_sent_bytes_total, counter, [], "UDP payload sent"},
         {barrel_p2p_udp_received_bytes_total, counter, [], "UDP payload received"},
-        {barrel_p2p_udp_dropped_total, counter, [], "datagrams that the kernel dropped at the socket, mostly because its buffer was full; on Linux"},
+        {barrel_p2p_udp_dropped_total, counter, [], "datagrams that the kernel dropped at the UDP port, mostly because a buffer was full; on Linux"},
+        {barrel_p2p_udp_own_sockets, gauge, [], "busy paths that have a UDP socket of their own, at most 64; on Linux"},
         {barrel_p2p_handshakes_total, counter, [outcome], "handshakes by outcome: accepted, or the refusal code"},
         {barrel_p2p_links_lost_total, counter, [cause], "links and channels that ended without an orderly close"},
         {barrel_p2p_migrations_total, counter, [outcome], "migrations of the local end of a link to another address: moved or failed"},
@@ -164,7 +165,8 @@ endpoint() ->
             #{
                 barrel_p2p_udp_sent_bytes_total => [{[], Sent}],
                 barrel_p2p_udp_received_bytes_total => [{[], Received}],
-                barrel_p2p_udp_dropped_total => [{[], Count} || {ok, Count} <- [barrel_p2p_socket_drops:count(maps:get(address, Info))]],
+                barrel_p2p_udp_dropped_total => socket_drops(),
+                barrel_p2p_udp_own_sockets => [{[], maps:get(own_sockets, Info)}],
                 barrel_p2p_handshakes_total => [{[Outcome], Count} || {Outcome, Count} <- Handshakes],
                 barrel_p2p_links_lost_total => [{[Cause], Count} || {Cause, Count} <- Losses],
                 barrel_p2p_migrations_total => [{[Outcome], Count} || {Outcome, Count} <- Migrations],
@@ -175,6 +177,12 @@ endpoint() ->
             };
         {error, closed} ->
             #{}
+    end.
+
+socket_drops() ->
+    case barrel_p2p_endpoint:socket_drops() of
+        undefined -> [];
+        Count -> [{[], Count}]
     end.
 
 links() ->

@@ -37,6 +37,7 @@
     links/0,
     links_with_sleepers/0,
     path_report/0,
+    socket_drops/0,
     request/2
 ]).
 -export([index_links/1]).
@@ -253,6 +254,14 @@ path_report() ->
     case handle() of
         {ok, Handle} -> barrel_p2p_nif:node_path_report(Handle);
         {error, closed} -> #{unreached => [], narrow => [], sticky => [], balancer => unused}
+    end.
+
+%% @doc See {@link barrel_p2p_nif:node_socket_drops/1}.
+-spec socket_drops() -> non_neg_integer() | undefined.
+socket_drops() ->
+    case handle() of
+        {ok, Handle} -> barrel_p2p_nif:node_socket_drops(Handle);
+        {error, closed} -> undefined
     end.
 
 %% @doc Calls an asynchronous NIF and waits up to `Ms' milliseconds for its reply. `Request(Handle, Tag)' must call a NIF

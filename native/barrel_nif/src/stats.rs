@@ -1,4 +1,4 @@
-//! Statistics of the endpoint and its links: `node_info` and `node_links`.
+//! Statistics of the endpoint and its links: `node_info`, `node_socket_drops` and `node_links`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,6 +8,12 @@ use rustler::{Atom, Encoder, Env, ResourceArc, Term};
 
 use crate::node_handle::NodeHandle;
 use crate::signal::{self, atoms};
+
+#[rustler::nif(schedule = "DirtyIo")]
+fn node_socket_drops<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
+    let drops = node.endpoint().and_then(|endpoint| endpoint.socket_drops());
+    or_undefined(env, drops)
+}
 
 #[rustler::nif]
 fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {

@@ -1,8 +1,8 @@
 //! The endpoint of a node: opens and closes the transport.
 //!
 //! A thread named `barrel io` runs all network code of this crate on its own tokio runtime. Only
-//! small messages of direct streams bypass it. Other threads use [`Endpoint`], whose asynchronous
-//! operations spawn a task on that runtime and return.
+//! small messages of direct streams and the bulk of several links bypass it. Other threads use
+//! [`Endpoint`], whose asynchronous operations spawn a task on that runtime and return.
 
 mod accept;
 mod accept_tcp;
@@ -360,6 +360,12 @@ impl Endpoint {
     pub fn own_sockets(&self) -> usize {
         let hub = self.hub.lock().clone();
         hub.map_or(0, |hub| hub.paths.own().count())
+    }
+
+    /// The datagrams that Linux has dropped at the port of this endpoint. Reads a file.
+    pub fn socket_drops(&self) -> Option<u64> {
+        let drops = Arc::clone(self.hub.lock().as_ref()?.paths.drops());
+        drops.read()
     }
 
     /// Sends CONNECTION_CLOSE on every link from the calling thread. This is for a crashing process,

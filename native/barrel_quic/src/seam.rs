@@ -444,7 +444,7 @@ impl Offer {
     }
 }
 
-/// What the layer above does for one stream. Called under the lock of the link, on the I/O thread
+/// What the layer above does for one stream. Called under the lock of the link, on the I/O thread, a worker
 /// or, for a [direct](crate::stream::Stream::set_direct) stream, on a scheduler. No call may block or take longer
 /// than some microseconds.
 pub trait StreamEvents: Send + Sync + 'static {

@@ -1,12 +1,15 @@
 //! The UDP sockets under the engine. An endpoint has one main socket for both IP versions. It has
 //! more while paths are busy (`used_paths`, `load`, `own`), and while links have migrated (`paths`,
-//! `routes`, `challenge`). This file binds sockets and counts their traffic, and `room` shares a send
-//! buffer. `icmp`, `errqueue`, `quotes`, `probe` and `closed_ports` handle ICMP errors. `tunnels`, `tcp`
+//! `routes`, `challenge`). This file binds sockets and counts their traffic. `drops` counts their
+//! overflows, and `room` shares a send buffer.
+//!
+//! `icmp`, `errqueue`, `quotes`, `probe` and `closed_ports` handle ICMP errors. `tunnels`, `tcp`
 //! and `forwarding` carry datagrams where direct UDP does not.
 
 pub(crate) mod challenge;
 pub(crate) mod closed_ports;
 pub(crate) mod cut;
+pub(crate) mod drops;
 pub(crate) mod errqueue;
 pub(crate) mod forwarding;
 pub(crate) mod icmp;

@@ -143,8 +143,8 @@ impl Stream {
     }
 
     /// Counts a delivery that another thread had to signal. If they are frequent and the socket is
-    /// free, returns a watch and a descriptor to wait for. The I/O thread calls `on_revoke` when the
-    /// watch is no longer valid.
+    /// free, returns a watch and a descriptor to wait for. The task of the socket calls `on_revoke`
+    /// when the watch is no longer valid.
     pub fn request_watch(
         &self,
         demand: &mut Demand,

@@ -10,7 +10,7 @@ const FLOOR: u64 = 1 << 20;
 
 /// The bulk of all links waits in one socket, in front of the calls of other peers. So up to this
 /// many links divide the floor. A smaller part makes the sender wait for every update of the window.
-const MAX_SHARING: u64 = 4;
+const MAX_SHARING: u64 = super::bulk_links::MAX_COUNT as u64;
 
 /// Round trips of data that fit: one in flight, and the rest behind a packet that is lost twice.
 const ROUND_TRIPS: f64 = 4.0;

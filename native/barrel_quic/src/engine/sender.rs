@@ -165,17 +165,17 @@ impl Sender {
             IO_BUDGET
         };
         let udp = self.outlet.socket(socket.paths());
-        let mut segments = socket.segments(quic.current_mtu());
-        let mut permitted = 0;
-        if let Some(udp) = &udp {
-            let size = usize::from(quic.current_mtu());
-            segments = segments.min(udp.share() / size).max(1);
-            if self.permit.is_some() {
-                permitted = (udp.share() / size).max(1) * size;
-            }
-        }
+        let size = usize::from(quic.current_mtu());
+        let share = udp.as_deref().map_or(usize::MAX, UdpIo::share).max(size);
+        let segments = socket.segments(quic.current_mtu());
+        // What is left of the share of a permit. No transmit is larger than a share.
+        let mut permitted = share;
         while budget > 0 {
-            if permitted == 0 && !udp.as_deref().is_none_or(UdpIo::has_room) {
+            if self.permit.is_none() || permitted < size {
+                self.permit = None;
+                permitted = share;
+            }
+            if self.permit.is_none() && !udp.as_deref().is_none_or(UdpIo::has_room) {
                 return self.send_urgent(quic, pump, socket, now, runner);
             }
             let stop = self.fill(quic, pump, runner, usize::MAX);
@@ -183,7 +183,7 @@ impl Sender {
             let segments = if self.meter.allows_one_transmit() {
                 1
             } else {
-                segments
+                segments.min(permitted / size)
             };
             match self.transmit(quic, socket, now, segments) {
                 Transmitted::Bytes(bytes) => {

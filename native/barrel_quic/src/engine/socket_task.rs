@@ -59,6 +59,8 @@ async fn open_own_sockets(engine: Arc<Engine>) {
 }
 
 async fn serve_own_socket(engine: &Arc<Engine>, mut socket: OwnSocket) {
+    let drops = engine.socket.paths().drops();
+    drops.add(&socket.udp);
     let main = &engine.readers.main;
     main.read_queued(engine);
     let key = SocketKey::Own(socket.path.remote);
@@ -69,6 +71,10 @@ async fn serve_own_socket(engine: &Arc<Engine>, mut socket: OwnSocket) {
     }
     socket.disconnect();
     registered.reader.read_queued(engine);
+    // The count of the socket disappears with it.
+    let counting = Arc::clone(drops);
+    let _ = tokio::task::spawn_blocking(move || counting.read()).await;
+    drops.remove(&socket.udp);
 }
 
 /// Serves a socket on the thread of its link. Ends when the socket fails.

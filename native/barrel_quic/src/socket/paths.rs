@@ -34,6 +34,7 @@ pub(crate) use self::tunnelled::{HeldTunnel, OpenTunnel};
 use crate::socket;
 use crate::socket::challenge::{self, Token};
 use crate::socket::cut::Cut;
+use crate::socket::drops::Drops;
 use crate::socket::forwarding::Forwarding;
 use crate::socket::icmp::Icmp;
 use crate::socket::own::{OwnSocketRule, OwnSockets};
@@ -60,6 +61,7 @@ pub(crate) struct Paths {
     icmp: Option<Arc<Icmp>>,
     used: Arc<UsedPaths>,
     own: OwnSockets,
+    drops: Arc<Drops>,
     /// There are additional sockets or routes. If not, datagrams need no table lookup.
     moved: AtomicBool,
     /// Guards the additional sockets and the routes.
@@ -199,6 +201,7 @@ impl Paths {
         rule: OwnSocketRule,
     ) -> Self {
         Self {
+            drops: Arc::new(Drops::new(&main)),
             main,
             icmp,
             used,
@@ -234,6 +237,10 @@ impl Paths {
 
     pub(crate) fn own(&self) -> &OwnSockets {
         &self.own
+    }
+
+    pub(crate) fn drops(&self) -> &Arc<Drops> {
+        &self.drops
     }
 
     /// The socket that sends on a path, for a connection that was accepted at `local_ip`.

@@ -24,13 +24,14 @@ pub(crate) struct Room {
     share: AtomicUsize,
     /// Held by the link whose turn it is. It is granted in the order of the requests.
     first: Arc<Mutex<()>>,
-    /// Each waiting link holds a clone.
+    /// Each link that waits or has a [`Permit`] holds a clone.
     waiting: Arc<()>,
 }
 
-/// Lets a link send one share. The next link waits until this is dropped.
+/// Lets a link send one share. All other bulk waits until this is dropped.
 pub(crate) struct Permit {
     _first: OwnedMutexGuard<()>,
+    _waiting: Arc<()>,
 }
 
 impl Room {
@@ -79,10 +80,13 @@ impl Room {
     /// # Cancel safety
     /// The link loses its place.
     pub(super) async fn await_permit(&self, writable: impl Future<Output = ()>) -> Permit {
-        let _waiting = Arc::clone(&self.waiting);
+        let waiting = Arc::clone(&self.waiting);
         let first = Arc::clone(&self.first).lock_owned().await;
         writable.await;
-        Permit { _first: first }
+        Permit {
+            _first: first,
+            _waiting: waiting,
+        }
     }
 }
 
