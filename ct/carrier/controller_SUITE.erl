@@ -101,6 +101,12 @@ a_crash_dump_that_never_ends_is_noticed(Config) ->
     ok = cluster:run(B, fun() -> barrel_p2p:register_service(doomed, whereis(init), #{}) end),
     true = cluster:await(A, fun() -> barrel_p2p:list_services() =/= [] end, ?WAIT_MS),
     {ok, Port} = cluster:call(B, barrel_p2p_dist, listen_port, []),
+    %% an own socket is bound to the same port
+    HasOwnSocket = fun() ->
+        _ = erpc:call(A, erlang, byte_size, [rand:bytes(100000)]),
+        own_sockets() =:= 1
+    end,
+    true = cluster:await(B, HasOwnSocket, ?WAIT_MS),
     %% a port that polls has its own descriptor of the socket
     Crash = fun() -> _ = is_port(controller(A)) andalso call_until_polling(A), calls(A, 30), halt("on purpose") end,
     ok = peer:cast(cluster:peer(B), erlang, apply, [Crash, []]),
@@ -212,7 +218,8 @@ a_stuck_vm_loses_the_socket_and_keeps_its_link(Config) ->
 
 channels_that_end_while_they_poll_leave_no_descriptor(Config) ->
     [A, B] = start(Config, [a, b], #{}),
-    Count = fun() -> {length(sockets()), length(erlang:ports())} end,
+    %% the link may become busy, and then keeps its own socket for a while
+    Count = fun() -> {length(sockets()) - own_sockets(), length(erlang:ports())} end,
     true = cluster:await(A, fun() -> not is_polling() end, ?WAIT_MS),
     Before = cluster:run(A, Count),
     Ends = [
@@ -411,6 +418,9 @@ call_until_polling(Node) ->
 is_polling() ->
     Sockets = sockets(),
     Sockets -- lists:usort(Sockets) =/= [].
+
+own_sockets() ->
+    maps:get(own_sockets, barrel_p2p_endpoint:info()).
 
 sockets() ->
     {ok, Numbers} = prim_file:list_dir("/proc/self/fd"),

@@ -280,7 +280,9 @@ assert_unharmed(Node, #{processes := Processes, links := Links} = Before, Lines)
     Grown = fun(Key) -> maps:get(Key, After) - maps:get(Key, Before) end,
     ?assert(Grown(atoms) =< ?SLACK_ATOMS, {atoms, Grown(atoms)}),
     ?assert(Grown(rss) =< ?SLACK_MIB, {mib, Grown(rss)}),
-    ?assert(Grown(files) =< 4, {files, Grown(files)}),
+    %% own sockets and workers outlast the traffic of their links
+    Allowed = #{files => maps:get(files, Before) + 4},
+    ?assertEqual([], growth:since(Allowed, fun() -> resource_usage(Node) end)),
     Warnings = [Event || #{level := Level} = Event <- cluster:logs(Node), logger:compare_levels(Level, warning) =/= lt],
     ct:pal("~b lines at warning and above", [length(Warnings)]),
     Times = 1 + Grown(at) div ?REPORTS_S,
