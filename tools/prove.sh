@@ -3,12 +3,13 @@
 #
 # The long runs: every suite of ct/ that takes its number of rounds from prove.erl, with
 # all rounds; a thousand forged ICMP messages; simulated lines and clusters; the schedules of the gossip core; `make fuzz'.
+# The tests of paths and strangers run once more with an own socket for every link.
 # Continues after a failure, prints a table, and as its last line
 #
 #   N kinds proven, N failed
 #
 #   bash tools/prove.sh              all
-#   bash tools/prove.sh order races  these suites alone; elections, hints, lines, schedules, simulator and fuzz, too
+#   bash tools/prove.sh order races  these suites alone; elections, hints, lines, schedules, sockets, simulator and fuzz, too
 set -u
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
@@ -58,6 +59,22 @@ hints() {
     row "hints, forged reports about live peers" 1000 $failed $((SECONDS - from))
 }
 
+# Most links of these tests are too idle to get an own socket by the default rule.
+sockets() {
+    local from=$SECONDS failed=0 cargo
+    local -x BARREL_P2P_OWN_SOCKETS=always BARREL_P2P_PROVE=
+    echo
+    echo "==> paths and strangers, with an own socket for every link"
+    cargo=$(sh native/build.sh --find-cargo) || failed=1
+    [ $failed -eq 1 ] || "$cargo" test --locked --no-fail-fast -p barrel_quic \
+        --test links --test attacks --test flood || failed=1
+    # The rounds of these suites have their rows already.
+    env -u BARREL_P2P_PROVE_TABLE bash tools/ct.sh \
+        migration addresses path nat routers relay networks tunnels attacks || failed=1
+    env -u BARREL_P2P_PROVE_TABLE BARREL_P2P_PROVE=full bash tools/ct.sh balancers || failed=1
+    row "an own socket for every link" 1 $failed $((SECONDS - from))
+}
+
 # A hundred thousand random schedules of each property of the gossip core; ten thousand of whole
 # nodes, for the convergence of maps and of the registry.
 schedules() {
@@ -102,7 +119,7 @@ fuzz() {
 if [ $# -gt 0 ]; then
     for name in "$@"; do
         case $name in
-            elections | hints | lines | schedules | simulator | fuzz) "$name" ;;
+            elections | hints | lines | schedules | sockets | simulator | fuzz) "$name" ;;
             *) suite "$name" ;;
         esac
     done
@@ -112,6 +129,7 @@ else
         suite "$name"
     done
     if [ "$(id -u)" -eq 0 ]; then hints; fi
+    sockets
     elections
     lines
     schedules
