@@ -2,6 +2,7 @@
 //!
 //! quinn gets only what it can send soon, so the order is decided here: distribution and gossip
 //! first, then applications by priority. Streams of equal rank take one slice each in rotation.
+//! Applications keep a small part of a link that distribution fills.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,9 @@ use crate::engine::Stream;
 use crate::seam::{LinkEnd, Offer, StreamEnd, StreamEvents};
 use crate::util::panics::catch_panic;
 
+/// Full slices of distribution and gossip after which a waiting application stream gets one.
+const OWN_SLICES: u32 = 15;
+
 /// The streams of one connection that the layer above serves.
 #[derive(Default)]
 pub(super) struct Pump {
@@ -29,6 +33,8 @@ pub(super) struct Pump {
     /// Streams that may have something to write, by rank and ticket.
     writable: BTreeSet<(Reverse<u16>, u64, StreamId)>,
     latest_ticket: u64,
+    /// Counts up to [`OWN_SLICES`].
+    own_slices: u32,
     /// When each paused stream was paused, that is, when `want` returned 0.
     paused: BTreeMap<StreamId, Instant>,
     /// What the reassemblies of all streams hold.
@@ -284,6 +290,11 @@ impl Pump {
             self.latest_ticket += 1;
             served.ticket = self.latest_ticket;
         }
+        if !served.stream.is_own() {
+            self.own_slices = 0;
+        } else if written >= slice {
+            self.own_slices += 1;
+        }
         match outcome {
             Ok(Ok(Writing::Queued)) => self.enqueue(id, Writing::Queued),
             Ok(Ok(writing)) => served.writing = writing,
@@ -291,7 +302,21 @@ impl Pump {
             Ok(Err(_)) => self.end_writing(id),
             Err(_) => self.remove(id, StreamEnd::Panicked),
         }
+        if self.own_slices >= OWN_SLICES {
+            self.own_slices = 0;
+            self.promote_application();
+        }
         written
+    }
+
+    /// Makes the first waiting application stream the next writer, for one slice.
+    fn promote_application(&mut self) {
+        let own_rank = Reverse(u16::MAX);
+        let first = self.writable.iter().find(|(rank, ..)| *rank != own_rank);
+        if let Some(&(rank, ticket, id)) = first {
+            self.writable.remove(&(rank, ticket, id));
+            self.writable.insert((own_rank, 0, id));
+        }
     }
 }
 
