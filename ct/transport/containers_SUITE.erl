@@ -9,7 +9,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2]).
+-export([suite/0, all/0, init_per_testcase/2]).
 %% Cases
 -export([
     nodes_with_nothing_writable_join_and_say_what_they_cannot_keep/1,
@@ -30,13 +30,6 @@ all() ->
         a_key_and_placed_keys_are_read_from_mounted_secrets,
         all_state_follows_a_data_dir_that_is_set_after_the_boot
     ].
-
-%% A case needs the exit status 0 of `doctor', which warns about ordinary socket buffers.
-init_per_suite(Config) ->
-    lists:keystore(ordinary_buffers, 1, Config, {ordinary_buffers, none}).
-
-end_per_suite(_Config) ->
-    ok.
 
 init_per_testcase(a_read_only_node_is_healthy_until_it_needs_a_store, Config) ->
     token_cluster:add_read_only(token_cluster:init(Config));

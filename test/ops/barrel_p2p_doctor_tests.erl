@@ -87,9 +87,9 @@ the_findings_of_each_subject_are_included_test() ->
 
 the_most_severe_findings_come_first_test() ->
     Files = [{<<"a">>, {ok, restored}}, {<<"b">>, {error, duplicate_name}}],
-    Machine = maps:merge(healthy_machine(), #{small_buffer => 212992}),
+    Machine = maps:merge(healthy_machine(), #{other_sources => true}),
     Facts = (healthy())#{subjects := [{barrel_p2p_doctor_files, Files}, {barrel_p2p_doctor_machine, Machine}]},
-    ?assertEqual([name_taken, small_buffer, endpoint_file_gone], ids(Facts)).
+    ?assertEqual([name_taken, library_differs, endpoint_file_gone], ids(Facts)).
 
 a_cause_precedes_its_consequences_at_any_level_test() ->
     Dns = #{empty => [], unresolved => [], failed => []},
@@ -99,13 +99,13 @@ a_cause_precedes_its_consequences_at_any_level_test() ->
     Facts = Healthy#{
         check := Check#{storage => #{trust => tofu, has_key => false, denied => #{keys => <<"keys">>, maps => <<"maps">>}}},
         subjects := [
-            {barrel_p2p_doctor_machine, maps:merge(healthy_machine(), #{small_buffer => 212992})},
+            {barrel_p2p_doctor_machine, maps:merge(healthy_machine(), #{other_sources => true})},
             {barrel_p2p_doctor_joining, [{min_members, 3, 2}]},
             {barrel_p2p_doctor_members, Members},
             {barrel_p2p_doctor_map_file, #{disk => Disk, persistent => [m], unread => []}}
         ]
     },
-    ?assertEqual([not_writable, map_file, key_not_kept, small_buffer, contact_refused, alone, too_few_members], ids(Facts)).
+    ?assertEqual([not_writable, map_file, key_not_kept, library_differs, contact_refused, alone, too_few_members], ids(Facts)).
 
 faults_of_endpoint_files_are_found_test_() ->
     Full = {error, {disk_full, <<"cannot write d/a@h.endpoint: no space; free some space">>}},

@@ -76,8 +76,8 @@ small_buffer(#{small_buffer := Bytes, architecture := Architecture}) ->
     [
         barrel_p2p_finding:new(
             small_buffer,
-            warning,
-            io_lib:format("the system gives sockets ~b bytes of buffer, so bulk transfers are slower", [Bytes]),
+            notice,
+            io_lib:format("the system gives sockets ~b bytes of buffer, so bulk transfers can be slower", [Bytes]),
             ["sysctl -w ", Limits, ", and start the node again"],
             #{bytes => Bytes}
         )
