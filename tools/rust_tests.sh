@@ -77,6 +77,13 @@ if [ "$tier" != units ]; then
     if [ "$tier" = fast ]; then filterset="not $filterset"; fi
 fi
 
+# Sockets get the buffers of an ordinary Linux, whatever this machine allows.
+if [ "$tier" = slow ] && [ "$(uname -s)" = Linux ]; then
+    mkdir -p _build
+    cc -shared -fPIC -o _build/ordinary_buffers.so ct/support/ordinary_buffers.c
+    export LD_PRELOAD=$PWD/_build/ordinary_buffers.so
+fi
+
 threads=$(getconf _NPROCESSORS_ONLN)
 # The tests with sockets mostly wait.
 if [ "$tier" != fast ]; then threads=$((4 * threads)); fi

@@ -14,7 +14,7 @@ use crate::socket::used_paths::UsedPath;
 
 /// An own socket holds what its link sends in this time. The buffers of all sockets add up in the
 /// queue of the interface, where the datagrams of other links wait behind them.
-const BUFFER_TIME: Duration = Duration::from_millis(2);
+const BUFFER_TIME: Duration = Duration::from_millis(4);
 
 /// The smallest send buffer. Its share has room for the largest datagram.
 const MIN_BUFFER: usize = 32 << 10;
@@ -30,8 +30,9 @@ pub(super) struct Outlet {
     source: Option<IpAddr>,
     /// The totals of the connection at the latest report.
     reported: Traffic,
-    /// The time of the latest change of the size, and the total bytes then.
-    resized: Option<(Instant, u64)>,
+    resized_at: Option<Instant>,
+    /// The most bytes in flight since then.
+    peak_flight: u64,
 }
 
 impl Outlet {
@@ -83,14 +84,16 @@ impl Outlet {
         }
     }
 
-    /// Sizes an own socket by the link's `rate`, in bytes a second. A link with little traffic
-    /// leaves the size to the other links of its path.
-    pub(super) fn resize(&mut self, paths: &Paths, now: Instant, rate: impl FnOnce() -> f64) {
-        let (resized_at, bytes) = *self.resized.get_or_insert((now, 0));
-        if self.reported.bytes < bytes + MIN_BUFFER as u64 || now < resized_at + RESIZE_PAUSE {
+    /// Sizes an own socket by the rate of the link. A link with little in flight leaves the size as
+    /// it is, for its next burst and for the other links of its path.
+    pub(super) fn resize(&mut self, paths: &Paths, now: Instant, in_flight: u64, rtt: Duration) {
+        self.peak_flight = self.peak_flight.max(in_flight);
+        let is_early = self.resized_at.is_some_and(|at| now < at + RESIZE_PAUSE);
+        if is_early || self.peak_flight < MIN_BUFFER as u64 / 2 {
             return;
         }
-        self.resized = Some((now, self.reported.bytes));
+        self.resized_at = Some(now);
+        let flight = std::mem::take(&mut self.peak_flight);
         let (Some(path), Some(udp)) = (self.path(), self.socket(paths)) else {
             return;
         };
@@ -103,7 +106,7 @@ impl Outlet {
         } else {
             MIN_BUFFER
         };
-        let needed = (rate() * BUFFER_TIME.as_secs_f64()) as usize;
+        let needed = (flight as f64 * BUFFER_TIME.div_duration_f64(rtt)) as usize;
         udp.set_send_buffer(needed.max(least));
     }
 }

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 /// The smallest window of a single busy link: enough for full speed within a machine or a rack.
 const FLOOR: u64 = 1 << 20;
 
-/// The bulk of all links waits in one socket, in front of the calls of other peers. So up to this
-/// many links divide the floor. A smaller part makes the sender wait for every update of the window.
+/// The bulk of all links competes for the processors, and on the main socket for one buffer. So up
+/// to this many links divide the floor. A smaller part
+/// makes the sender wait for every update of the window.
 const MAX_SHARING: u64 = super::bulk_links::MAX_COUNT as u64;
 
 /// Round trips of data that fit: one in flight, and the rest behind a packet that is lost twice.

@@ -34,6 +34,9 @@ const QUEUE_TIME: Duration = Duration::from_micros(400);
 /// the data whose acknowledgement the peer delays.
 const SMALL_FLIGHT: u64 = 4 << 10;
 
+/// If more links wait for room, they get no [`SMALL_FLIGHT`]. Together they would fill the socket.
+const MAX_SMALL_FLIGHTS: usize = 8;
+
 thread_local! {
     /// Datagrams are assembled here, so that an idle link has no buffer.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -44,6 +47,8 @@ pub(super) struct Sender {
     pub(super) outlet: Outlet,
     /// Set by the task for the turn after a wait for room.
     pub(super) permit: Option<Permit>,
+    /// The latest turn has found no room.
+    is_waiting: bool,
     /// The ACK frames that were sent, and [`to_acknowledge`] at the latest of them.
     acknowledged: (u64, u64),
     /// Estimate of the bytes that quinn has accepted and must still send.
@@ -93,6 +98,7 @@ impl Sender {
             meter,
             outlet: Outlet::default(),
             permit: None,
+            is_waiting: false,
             acknowledged: (0, 0),
             unsent: 0,
             sent: 0,
@@ -121,28 +127,27 @@ impl Sender {
         self.refused.is_none() && !self.is_held_back && self.unsent == 0 && !self.meter.has_lost()
     }
 
-    /// Takes the counts after a turn.
-    pub(super) fn note_acknowledgements(&mut self, stats: &ConnectionStats) {
+    pub(super) fn end_turn(&mut self, stats: &ConnectionStats, stop: Stop) {
+        self.is_waiting = stop == Stop::SocketFull;
         if stats.frame_tx.acks != self.acknowledged.0 {
             self.acknowledged = (stats.frame_tx.acks, to_acknowledge(stats));
         }
     }
 
-    /// Passes the result of an admitted link's turn to its [`Outlet`].
-    pub(super) fn report_load(
-        &mut self,
-        paths: &Paths,
-        now: Instant,
-        stats: &ConnectionStats,
-        stop: Stop,
-    ) {
-        self.outlet.report_traffic(paths, now, stats);
-        if stop == Stop::SocketFull {
-            self.outlet.report_wait(paths, now);
-        }
-        let window = stats.path.cwnd.min(self.meter.flight_limit());
-        let rate = || window as f64 / stats.path.rtt.max(QUEUE_TIME).as_secs_f64();
-        self.outlet.resize(paths, now, rate);
+    /// Follows a change of path. Call it before [`send`](Self::send).
+    pub(super) fn follow(&mut self, paths: &Paths, quic: &Quic) {
+        let before = self.outlet.path();
+        self.outlet.follow(paths, quic);
+        // The link waits only for its current socket, so a transmit for another path counts as lost.
+        let has_moved = self.outlet.path() != before;
+        (self.refused)
+            .take_if(|(transmit, _)| has_moved || transmit.destination != quic.remote_address());
+    }
+
+    /// Whether the link shares a half-full socket, and has no permit.
+    pub(super) fn lacks_shared_room(&self, paths: &Paths) -> bool {
+        let udp = self.outlet.socket(paths).filter(|udp| !udp.is_own());
+        self.permit.is_none() && udp.is_some_and(|udp| udp.is_half_full())
     }
 
     pub(super) fn send(
@@ -166,7 +171,10 @@ impl Sender {
         };
         let udp = self.outlet.socket(socket.paths());
         let size = usize::from(quic.current_mtu());
-        let share = udp.as_deref().map_or(usize::MAX, UdpIo::share).max(size);
+        let share = udp
+            .as_deref()
+            .map_or(usize::MAX, |udp| udp.room().share())
+            .max(size);
         let segments = socket.segments(quic.current_mtu());
         // What is left of the share of a permit. No transmit is larger than a share.
         let mut permitted = share;
@@ -178,7 +186,12 @@ impl Sender {
             if self.permit.is_none() && !udp.as_deref().is_none_or(UdpIo::has_room) {
                 return self.send_urgent(quic, pump, socket, now, runner);
             }
-            let stop = self.fill(quic, pump, runner, usize::MAX);
+            // Data beyond the share would leave in the packets of acknowledgements.
+            let limit = match self.permit {
+                Some(_) => permitted.saturating_sub(self.unsent as usize),
+                None => usize::MAX,
+            };
+            let stop = self.fill(quic, pump, runner, limit);
             // A probe or its answer must not add a whole burst to a full path.
             let segments = if self.meter.allows_one_transmit() {
                 1
@@ -208,12 +221,19 @@ impl Sender {
         now: Instant,
         runner: Runner,
     ) -> Stop {
+        let udp = self.outlet.socket(socket.paths());
+        let is_crowded = udp.is_some_and(|udp| udp.room().waiting() > MAX_SMALL_FLIGHTS);
+        let small_flight = if self.is_waiting && is_crowded {
+            0
+        } else {
+            SMALL_FLIGHT
+        };
         // quinn fills the packet of such a frame with waiting data, so only one passes.
         let mut has_urgent_frame = self.meter.allows_one_transmit()
             || to_acknowledge(&quic.stats()) != self.acknowledged.1;
         loop {
             self.count_lost();
-            let allowance = SMALL_FLIGHT.saturating_sub(self.meter.in_flight());
+            let allowance = small_flight.saturating_sub(self.meter.in_flight());
             let stop = self.fill(
                 quic,
                 pump,

@@ -11,15 +11,19 @@ use tokio::io::Interest;
 use super::Engine;
 use super::reader::Reader;
 use super::readers::SocketKey;
-use super::workers::Assignment;
+use super::turn::BULK;
+use super::workers::{self, Assignment};
 use crate::socket::own::OwnSocket;
 use crate::util::panics::catch_panic_async;
 
-/// What a task does when it has read a datagram for a link that is on a worker.
+/// Where a task runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum OnWorkerLink {
-    Stay,
-    Follow,
+enum Place {
+    /// On the I/O thread, which it never leaves.
+    Fixed,
+    /// On the I/O thread, until it reads a datagram for a link that is on a worker.
+    Following,
+    Worker,
 }
 
 /// Starts the task of the main socket, and those of all later sockets, on the current runtime.
@@ -37,7 +41,7 @@ pub(super) fn start(engine: &Arc<Engine>) {
     tokio::spawn(catch_panic_async("own sockets", opening));
     let engine = Arc::clone(engine);
     tokio::spawn(async move {
-        let task = serve(&engine, &engine.readers.main, OnWorkerLink::Stay);
+        let task = serve(&engine, &engine.readers.main, Place::Fixed);
         let _ = catch_panic_async("socket", task).await;
         engine.fail();
     });
@@ -79,10 +83,10 @@ async fn serve_own_socket(engine: &Arc<Engine>, mut socket: OwnSocket) {
 
 /// Serves a socket on the thread of its link. Ends when the socket fails.
 async fn serve_with_link(engine: &Arc<Engine>, reader: &Arc<Reader>) {
-    while let Ok(worker) = serve(engine, reader, OnWorkerLink::Follow).await {
+    while let Ok(worker) = serve(engine, reader, Place::Following).await {
         let (engine, reader) = (Arc::clone(engine), Arc::clone(reader));
         let on_worker = async move {
-            let task = serve(&engine, &reader, OnWorkerLink::Stay);
+            let task = serve(&engine, &reader, Place::Worker);
             if catch_panic_async("socket", task).await.is_err() {
                 engine.fail();
             }
@@ -100,7 +104,7 @@ async fn serve_with_link(engine: &Arc<Engine>, reader: &Arc<Reader>) {
 ///
 /// # Cancel safety
 /// No datagram is lost.
-async fn serve(engine: &Engine, reader: &Reader, rule: OnWorkerLink) -> io::Result<Assignment> {
+async fn serve(engine: &Engine, reader: &Reader, place: Place) -> io::Result<Assignment> {
     let watcher = &reader.watcher;
     loop {
         watcher.notify_revoked();
@@ -114,18 +118,14 @@ async fn serve(engine: &Engine, reader: &Reader, rule: OnWorkerLink) -> io::Resu
         tokio::select! {
             biased;
             () = watcher.changed() => {}
-            result = read_when_ready(engine, reader, rule) => return result,
+            result = read_when_ready(engine, reader, place) => return result,
         }
     }
 }
 
 /// # Cancel safety
 /// No datagram is lost. The socket leaves the runtime's poll set with the future.
-async fn read_when_ready(
-    engine: &Engine,
-    reader: &Reader,
-    rule: OnWorkerLink,
-) -> io::Result<Assignment> {
+async fn read_when_ready(engine: &Engine, reader: &Reader, place: Place) -> io::Result<Assignment> {
     let registered = reader.udp.register()?;
     loop {
         let interest = Interest::READABLE | Interest::ERROR;
@@ -134,10 +134,13 @@ async fn read_when_ready(
             reader.udp.take_reports();
         }
         let batch = reader.read(engine)?;
-        if rule == OnWorkerLink::Follow
+        if place == Place::Following
             && let Some(worker) = batch.cores.iter().find_map(|core| core.worker())
         {
             return Ok(worker);
+        }
+        if place == Place::Worker && batch.cost >= BULK && !engine.watches.are_released() {
+            workers::yield_processor();
         }
         if batch.is_full {
             tokio::task::yield_now().await;

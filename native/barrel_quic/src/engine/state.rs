@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quinn_proto::{ConnectionError, Dir, EndpointEvent, Event, StreamEvent, VarInt};
+use quinn_proto::{
+    ConnectionError, ConnectionStats, Dir, EndpointEvent, Event, StreamEvent, VarInt,
+};
 
 use super::Engine;
 use super::close_repeat::CloseRepeater;
@@ -106,18 +108,21 @@ impl State {
             self.delayed_ack.note_loss(now);
         }
         let is_request = runner != Runner::Task && delivery.bytes > 0;
-        (self.sender.outlet).follow(engine.socket.paths(), &self.quic);
+        self.sender.follow(engine.socket.paths(), &self.quic);
         let may_defer = is_request && !is_pending && self.sender.is_idle();
         let may_await_timer = may_defer && self.delayed_ack.add(now, datagrams, delivery.bytes);
         let stop = if may_await_timer || may_defer && self.may_hold {
             self.has_held = !may_await_timer;
             Stop::Done
         } else if self.silence.may_wait_for_neighbour()
-            && engine.socket.paths().main().is_half_full()
+            && self.sender.lacks_shared_room(engine.socket.paths())
         {
-            // The other half is for links whose peers answer. The next probe tries again.
+            // The other half is for links whose peers answer. A close does not wait.
             self.delayed_ack.clear();
-            Stop::Done
+            match self.end {
+                None => Stop::SocketFull,
+                Some(_) => Stop::Done,
+            }
         } else {
             self.delayed_ack.clear();
             (self.sender).send(&mut self.quic, &mut self.pump, &engine.socket, now, runner)
@@ -126,6 +131,26 @@ impl State {
             self.for_router.push(event);
         }
         stop
+    }
+
+    /// Passes the result of an admitted link's turn to its path.
+    pub(super) fn report_load(
+        &mut self,
+        engine: &Engine,
+        now: Instant,
+        stats: &ConnectionStats,
+        stop: Stop,
+    ) {
+        if self.window.is_none() || self.end.is_some() {
+            return;
+        }
+        let paths = engine.socket.paths();
+        let Sender { outlet, meter, .. } = &mut self.sender;
+        outlet.report_traffic(paths, now, stats);
+        if stop == Stop::SocketFull && !self.silence.is_silent() {
+            outlet.report_wait(paths, now);
+        }
+        outlet.resize(paths, now, meter.in_flight(), stats.path.rtt);
     }
 
     /// Returns whether there is something to send.

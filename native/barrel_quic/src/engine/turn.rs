@@ -276,11 +276,8 @@ impl Core {
         let stop = state.turn(engine, now, runner);
         let stats = state.quic.stats();
         state.silence.observe(now, (&stats).into());
-        state.sender.note_acknowledgements(&stats);
-        if state.window.is_some() && state.end.is_none() {
-            let paths = engine.socket.paths();
-            state.sender.report_load(paths, now, &stats, stop);
-        }
+        state.sender.end_turn(&stats, stop);
+        state.report_load(engine, now, &stats, stop);
         if state.sender.must_answer_pings(stats.frame_rx.ping) {
             // The previous answer may have been too large. ACK frames do not show that, because
             // each PING repeats the old ones.

@@ -4,6 +4,7 @@
 //! has the fewest links, and the task of its own socket follows. A worker has its own runtime, so the
 //! I/O thread has no part in that traffic. A worker starts with its first link, and ends with its last.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle, ThreadId};
@@ -35,6 +36,23 @@ pub(crate) fn configure_runtime(builder: &mut Builder) -> &mut Builder {
         .enable_time()
         .event_interval(TASKS_PER_POLL)
         .global_queue_interval(TASKS_PER_REMOTE_CHECK)
+}
+
+thread_local! {
+    /// The earliest time for the next [`yield_processor`].
+    static NEXT_YIELD: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Lets a scheduler that was woken for a small message run now. If all processors are busy, it would
+/// otherwise wait for the worker's timeslice of some milliseconds.
+///
+/// The worker then runs for as long as it has waited, so threads that only compute cannot starve it.
+pub(super) fn yield_processor() {
+    let start = Instant::now();
+    if NEXT_YIELD.get().is_none_or(|at| start >= at) {
+        thread::yield_now();
+        NEXT_YIELD.set(Some(start + 2 * start.elapsed()));
+    }
 }
 
 pub(super) struct Workers {

@@ -185,7 +185,7 @@ fn has_room(paths: &Paths, hop: Hop, bytes: usize) -> bool {
     }
     let used = paths.used().get(hop.path);
     let udp = used.and_then(|used| paths.socket_of(&used, hop.local_ip));
-    udp.is_none_or(|udp| udp.is_own() || !udp.is_half_full())
+    udp.is_none_or(|udp| udp.is_own() || !udp.is_half_full() || udp.room().take_for_circuit(bytes))
 }
 
 impl Hops {

@@ -289,11 +289,13 @@ fn connect(main: &UdpIo, source: IpAddr, remote: SocketAddr) -> io::Result<UdpIo
     };
     // All options are set first, because datagrams arrive from the bind on.
     let udp = main.new_own(unbound)?;
-    // The main socket was bound without this option, so a second node cannot bind the port.
-    SockRef::from(&main.descriptor()).set_reuse_port(true)?;
-    let descriptor = udp.descriptor();
-    let socket = SockRef::from(&descriptor);
-    socket.bind(&local.into())?;
+    let (descriptor, main) = (udp.descriptor(), main.descriptor());
+    let (socket, main) = (SockRef::from(&descriptor), SockRef::from(&main));
+    // The main socket has the option only for this bind, so that no other program shares the port.
+    main.set_reuse_port(true)?;
+    let bound = socket.bind(&local.into());
+    main.set_reuse_port(false)?;
+    bound?;
     socket.connect(&remote.into())?;
     Ok(udp)
 }

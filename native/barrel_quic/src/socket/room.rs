@@ -22,6 +22,8 @@ pub(crate) struct Room {
     /// Bytes that were sent since a check last found room.
     unchecked: AtomicUsize,
     share: AtomicUsize,
+    /// What is left of the share that forwarded datagrams get with each permit.
+    for_circuits: AtomicUsize,
     /// Held by the link whose turn it is. It is granted in the order of the requests.
     first: Arc<Mutex<()>>,
     /// Each link that waits or has a [`Permit`] holds a clone.
@@ -39,6 +41,7 @@ impl Room {
         Self {
             unchecked: AtomicUsize::new(0),
             share: AtomicUsize::new(MAX_SHARE),
+            for_circuits: AtomicUsize::new(0),
             first: Arc::default(),
             waiting: Arc::default(),
         }
@@ -60,9 +63,24 @@ impl Room {
         self.unchecked.fetch_add(cost, Ordering::Relaxed);
     }
 
+    /// The number of links that wait or have a [`Permit`].
+    pub(crate) fn waiting(&self) -> usize {
+        Arc::strong_count(&self.waiting) - 1
+    }
+
+    /// Whether a relay may forward `bytes` into a half-full buffer. It cannot wait, and waiting links
+    /// would take all room.
+    pub(super) fn take_for_circuit(&self, bytes: usize) -> bool {
+        let take = |left: usize| left.checked_sub(bytes);
+        let taken = self
+            .for_circuits
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        taken.is_ok()
+    }
+
     /// Whether bulk may be sent without a [`Permit`].
     pub(super) fn is_free(&self, is_half_full: impl FnOnce() -> bool) -> bool {
-        if Arc::strong_count(&self.waiting) > 1 {
+        if self.waiting() > 0 {
             return false;
         }
         if self.unchecked.load(Ordering::Relaxed) < CHECK_AFTER {
@@ -83,6 +101,7 @@ impl Room {
         let waiting = Arc::clone(&self.waiting);
         let first = Arc::clone(&self.first).lock_owned().await;
         writable.await;
+        self.for_circuits.store(self.share(), Ordering::Relaxed);
         Permit {
             _first: first,
             _waiting: waiting,
@@ -132,6 +151,16 @@ mod tests {
         assert!(!room.is_free(|| false));
         drop(link);
         assert!(room.is_free(|| false));
+    }
+
+    #[test]
+    fn circuits_get_one_share_with_each_permit() {
+        let room = Room::new();
+        for _ in 0..2 {
+            assert!(!room.take_for_circuit(1));
+            poll(&mut Box::pin(room.await_permit(ready(())))).unwrap();
+            assert!(room.take_for_circuit(room.share()));
+        }
     }
 
     #[test]

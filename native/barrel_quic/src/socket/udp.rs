@@ -251,9 +251,8 @@ impl UdpIo {
         self.room.is_free(|| self.is_half_full())
     }
 
-    /// See [`Room::share`].
-    pub(crate) fn share(&self) -> usize {
-        self.room.share()
+    pub(crate) fn room(&self) -> &Room {
+        &self.room
     }
 
     /// Waits until it is the caller's turn, and the socket has room.
@@ -273,7 +272,8 @@ impl UdpIo {
             && !socket[0].revents().is_some_and(is_writable)
     }
 
-    /// Waits until the socket takes a datagram again, or for [`FULL_PAUSE`] if that cannot be observed.
+    /// Waits until the socket is less than half full. Without a free descriptor, it checks that after
+    /// each [`FULL_PAUSE`].
     ///
     /// The socket is registered only for this wait. Otherwise each send would wake the I/O thread.
     async fn writable(&self) {
@@ -285,6 +285,9 @@ impl UdpIo {
             return;
         }
         sleep(FULL_PAUSE).await;
+        while self.is_half_full() {
+            sleep(FULL_PAUSE).await;
+        }
     }
 
     /// Receives with system calls of at most `per_call` buffers, which is one on macOS.

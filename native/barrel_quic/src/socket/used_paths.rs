@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -43,6 +44,8 @@ impl UsedPath {
 pub(crate) struct UsedPaths {
     /// Guards the paths, by the peer's address and the number of the socket.
     paths: RwLock<BTreeMap<(SocketAddr, u32), Weak<UsedPath>>>,
+    /// The number of paths after the latest sweep of dropped ones.
+    after_sweep: AtomicUsize,
     /// Guards the latest datagrams on all other paths: probes, challenges and answers to strangers.
     other_quotes: Mutex<Quotes>,
 }
@@ -61,7 +64,11 @@ impl UsedPaths {
             load: Mutex::new(Load::new(Instant::now())),
             own: Mutex::default(),
         });
-        paths.retain(|_, other| other.strong_count() > 0);
+        // All senders wait for this lock, so a sweep must be rare.
+        if paths.len() >= 2 * self.after_sweep.load(Ordering::Relaxed) {
+            paths.retain(|_, other| other.strong_count() > 0);
+            self.after_sweep.store(paths.len(), Ordering::Relaxed);
+        }
         paths.insert(key, Arc::downgrade(&used));
         used
     }

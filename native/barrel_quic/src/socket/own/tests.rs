@@ -117,7 +117,7 @@ fn an_own_socket_gets_only_its_peer_and_loses_nothing_at_its_end() {
 }
 
 #[test]
-fn a_second_node_cannot_bind_a_port_that_has_own_sockets() {
+fn neither_a_second_node_nor_another_program_can_bind_a_port_that_has_own_sockets() {
     for first in [None, Some(LOCALHOST)] {
         let paths = endpoint(first, true);
         let peer = Peer::new(&paths, LOCALHOST);
@@ -128,6 +128,11 @@ fn a_second_node_cannot_bind_a_port_that_has_own_sockets() {
                 .unwrap();
             assert_eq!(error.cause.kind(), io::ErrorKind::AddrInUse);
         }
+        let address = peer.endpoint_address();
+        let sharing = new_socket(None, address, false).unwrap();
+        sharing.set_reuse_port(true).unwrap();
+        let error = sharing.bind(&address.into()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 }
 
@@ -154,6 +159,12 @@ fn the_sockets_are_limited_and_small_messages_leave_some_to_bulk() {
     assert_eq!((small.len(), bulk.len()), (48, 16));
     let last = peers.last().unwrap();
     assert_eq!(last.seen_source(None), last.endpoint_address());
+    for (peer, own) in peers.iter().zip(small.iter().chain(&bulk)) {
+        peer.send_to_endpoint(b"own");
+        assert_eq!(receive(&own.udp).0, b"own");
+    }
+    last.send_to_endpoint(b"shared");
+    assert_eq!(receive(paths.main()).0, b"shared");
     bulk.pop();
     assert!(last.open(None, Busy::Bulk).is_some());
 }
