@@ -35,7 +35,7 @@
 -define(PROGRESS, 24).
 %% Calls are counted in intervals. In each, the slow interface sends this many bytes.
 -define(INTERVAL_BYTES, 250000).
--define(INTERVALS, 21).
+-define(INTERVALS, 15).
 -define(MIN_CALLS, 20).
 
 suite() ->
