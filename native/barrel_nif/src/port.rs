@@ -362,6 +362,7 @@ impl Controller {
         let delivered = self.input.received.packets > before;
         if delivered {
             self.used_at = Instant::now();
+            self.polling.handle_delivery(self.used_at);
             self.report_mix();
             self.batching
                 .handle_delivery(self.input.received.packets - before);

@@ -13,12 +13,18 @@ const MAX_BACKOFF: u32 = 1024;
 /// Reads before a miss. A busy scheduler makes one read between two timeslices, which wastes no time.
 const MIN_READS: u32 = 8;
 
+/// An answer that has come in time without polling counts as this many skipped sends. It does not end
+/// the pause, because polling may have taken the processor from a peer on the same machine.
+const PROMPT_ANSWER: u32 = 32;
+
 /// The polling of one port.
 #[derive(Default)]
 pub struct Polling {
     limit: Duration,
     until: Option<Instant>,
     reads: u32,
+    /// The time of the latest skipped send, until its answer.
+    skipped_at: Option<Instant>,
     /// Sends to skip now, and after the next miss.
     skip: u32,
     backoff: u32,
@@ -42,8 +48,20 @@ impl Polling {
     pub fn handle_send(&mut self, now: Instant) {
         if self.skip > 0 {
             self.skip -= 1;
+            self.skipped_at = Some(now);
         } else if !self.limit.is_zero() && !self.is_active() {
             (self.until, self.reads) = (Some(now + self.limit), 0);
+        }
+    }
+
+    /// Shortens the pause after a miss, if the peer has become fast again.
+    pub fn handle_delivery(&mut self, now: Instant) {
+        if self
+            .skipped_at
+            .take()
+            .is_some_and(|at| now < at + self.limit)
+        {
+            self.skip = self.skip.saturating_sub(PROMPT_ANSWER);
         }
     }
 
@@ -75,6 +93,7 @@ mod tests {
                 us += 2;
                 polling.handle_read(start + Duration::from_micros(us), us >= answer_us);
             }
+            polling.handle_delivery(start + Duration::from_micros(answer_us));
             us > 0
         };
         (0..10_000).filter(polls).count()
@@ -85,7 +104,7 @@ mod tests {
         let mut polling = Polling::new(Duration::from_micros(100));
         assert_eq!(polled(&mut polling, 30), 10_000);
         assert!(polled(&mut polling, 500) < 25);
-        assert!(polled(&mut polling, 30) >= 10_000 - MAX_BACKOFF as usize);
+        assert!(polled(&mut polling, 30) >= 10_000 - (MAX_BACKOFF / PROMPT_ANSWER) as usize);
     }
 
     #[test]
