@@ -61,13 +61,11 @@ hints() {
 
 # Most links of these tests are too idle to get an own socket by the default rule.
 sockets() {
-    local from=$SECONDS failed=0 cargo
+    local from=$SECONDS failed=0
     local -x BARREL_P2P_OWN_SOCKETS=always BARREL_P2P_PROVE=
     echo
     echo "==> paths and strangers, with an own socket for every link"
-    cargo=$(sh native/build.sh --find-cargo) || failed=1
-    [ $failed -eq 1 ] || "$cargo" test --locked --no-fail-fast -p barrel_quic \
-        --test links --test attacks --test flood || failed=1
+    bash tools/rust_tests.sh slow || failed=1
     # The rounds of these suites have their rows already.
     env -u BARREL_P2P_PROVE_TABLE bash tools/ct.sh \
         migration addresses path nat routers relay networks tunnels attacks || failed=1

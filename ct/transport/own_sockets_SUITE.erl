@@ -19,6 +19,8 @@
     calls_pass_slow_bulk_on_own_sockets/1,
     calls_pass_slow_bulk_on_the_main_socket/1,
     calls_pass_slow_bulk_at_the_descriptor_limit/1,
+    busy_links_leave_the_last_descriptors_to_the_application/1,
+    a_stream_passes_messages_that_fill_its_link/1,
     a_busy_link_survives_a_new_ipv4_address/1,
     a_busy_link_survives_a_new_ipv6_address/1,
     a_killed_busy_peer_is_detected_beside_bulk/1,
@@ -46,6 +48,8 @@ all() ->
         calls_pass_slow_bulk_on_own_sockets,
         calls_pass_slow_bulk_on_the_main_socket,
         calls_pass_slow_bulk_at_the_descriptor_limit,
+        busy_links_leave_the_last_descriptors_to_the_application,
+        a_stream_passes_messages_that_fill_its_link,
         a_busy_link_survives_a_new_ipv4_address,
         a_busy_link_survives_a_new_ipv6_address,
         a_killed_busy_peer_is_detected_beside_bulk,
@@ -90,6 +94,38 @@ calls_pass_slow_bulk_at_the_descriptor_limit(Config) ->
     limit_descriptors(Hub, "1024"),
     [await_socket(Config, host(hub), host(Machine)) || Machine <- [b, c, d]],
     await_progress(Peers).
+
+%% A VM has more than two descriptors open, so fewer than 128 are left.
+busy_links_leave_the_last_descriptors_to_the_application(Config) ->
+    [Hub | Peers] = start_connected(Config, [hub, b, c], #{}),
+    limit_descriptors(Hub, "130"),
+    limit_rate(Config, "100mbit"),
+    start_bulk(Hub, Peers),
+    [await_own_sockets(Peer, 1) || Peer <- Peers],
+    await_progress(Peers),
+    ?assertEqual({0, 0}, cluster:run(Hub, fun() -> {own_sockets(), threads(<<"barrel link">>)} end)).
+
+a_stream_passes_messages_that_fill_its_link(Config) ->
+    [Hub, Peer] = start_connected(Config, [hub, b], #{start_app => true}),
+    netns:join(Hub, Peer),
+    netns:await_members([Hub, Peer]),
+    limit_rate(Config, "50mbit"),
+    start_bulk(Hub, [Peer]),
+    await_progress([Peer]),
+    Data = rand:bytes(500000),
+    Send = fun() ->
+        {ok, Out} = barrel_p2p_streams:open(<<"files">>, Peer),
+        ok = barrel_p2p_streams:send(Out, Data, fin)
+    end,
+    Receive = fun() ->
+        ok = barrel_p2p_streams:register_acceptor(<<"files">>, self(), #{active => false}),
+        spawn(Hub, Send),
+        receive
+            {barrel_p2p_stream, In, {opened, _, _}} ->
+                barrel_p2p_streams:recv(In, byte_size(Data), ?WAIT_MS)
+        end
+    end,
+    ?assert(cluster:run(Peer, Receive) =:= {ok, Data}).
 
 a_busy_link_survives_a_new_ipv4_address(Config) ->
     change_address_under_bulk(Config, {"10.91.0.1", "10.91.0.9", "/24", []}, "10.91.0.2").

@@ -1,6 +1,7 @@
 //! Helpers that the other folders share: atomic files, a limit on log entries, panic
 //! reporting, pools of threads, and faults for tests.
 
+pub(crate) mod descriptors;
 #[cfg(feature = "faults")]
 pub mod faults;
 pub mod fsutil;

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn_proto::{Connection, ConnectionStats};
+use quinn_proto::{Connection, ConnectionStats, PathStats};
 
 use crate::socket::load::Traffic;
 use crate::socket::paths::Paths;
@@ -16,8 +16,9 @@ use crate::socket::used_paths::UsedPath;
 /// queue of the interface, where the datagrams of other links wait behind them.
 const BUFFER_TIME: Duration = Duration::from_millis(4);
 
-/// The smallest send buffer. Its share has room for the largest datagram.
-const MIN_BUFFER: usize = 32 << 10;
+/// Datagrams that an own socket holds in addition. They give a slow link more than its rate does, so
+/// the links of one interface converge on equal shares.
+const BASE_DATAGRAMS: usize = 6;
 
 /// The least time between two changes of the size.
 const RESIZE_PAUSE: Duration = Duration::from_millis(20);
@@ -86,10 +87,17 @@ impl Outlet {
 
     /// Sizes an own socket by the rate of the link. A link with little in flight leaves the size as
     /// it is, for its next burst and for the other links of its path.
-    pub(super) fn resize(&mut self, paths: &Paths, now: Instant, in_flight: u64, rtt: Duration) {
+    pub(super) fn resize(
+        &mut self,
+        paths: &Paths,
+        now: Instant,
+        in_flight: u64,
+        stats: &PathStats,
+    ) {
+        let base = BASE_DATAGRAMS * usize::from(stats.current_mtu);
         self.peak_flight = self.peak_flight.max(in_flight);
         let is_early = self.resized_at.is_some_and(|at| now < at + RESIZE_PAUSE);
-        if is_early || self.peak_flight < MIN_BUFFER as u64 / 2 {
+        if is_early || self.peak_flight < base as u64 / 2 {
             return;
         }
         self.resized_at = Some(now);
@@ -101,12 +109,12 @@ impl Outlet {
             return;
         }
         // A relay does not know the rates of the links that it forwards.
-        let least = if paths.forwarding().has_hop(path) {
+        let base = if paths.forwarding().has_hop(path) {
             OWN_SEND_BUFFER
         } else {
-            MIN_BUFFER
+            base
         };
-        let needed = (flight as f64 * BUFFER_TIME.div_duration_f64(rtt)) as usize;
-        udp.set_send_buffer(needed.max(least));
+        let needed = (flight as f64 * BUFFER_TIME.div_duration_f64(stats.rtt)) as usize;
+        udp.set_send_buffer(base.saturating_add(needed));
     }
 }

@@ -150,7 +150,7 @@ impl State {
         if stop == Stop::SocketFull && !self.silence.is_silent() {
             outlet.report_wait(paths, now);
         }
-        outlet.resize(paths, now, meter.in_flight(), stats.path.rtt);
+        outlet.resize(paths, now, meter.in_flight(), &stats.path);
     }
 
     /// Returns whether there is something to send.

@@ -8,16 +8,20 @@ use std::cell::Cell;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle, ThreadId};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
 
+use crate::util::descriptors;
 use crate::util::pool::{RETRY, log_refusal};
 
 /// With more threads, the router would be the limit.
 const MAX_THREADS: usize = 16;
+
+/// A longer yield has gone to a thread that uses its whole timeslice.
+const LONG_YIELD: Duration = Duration::from_millis(1);
 
 const NAME: &str = "barrel link";
 
@@ -46,12 +50,15 @@ thread_local! {
 /// Lets a scheduler that was woken for a small message run now. If all processors are busy, it would
 /// otherwise wait for the worker's timeslice of some milliseconds.
 ///
-/// The worker then runs for as long as it has waited, so threads that only compute cannot starve it.
+/// After a long wait the worker runs for as long, so threads that only compute cannot starve it.
 pub(super) fn yield_processor() {
     let start = Instant::now();
     if NEXT_YIELD.get().is_none_or(|at| start >= at) {
         thread::yield_now();
-        NEXT_YIELD.set(Some(start + 2 * start.elapsed()));
+        let waited = start.elapsed();
+        if waited > LONG_YIELD {
+            NEXT_YIELD.set(Some(start + 2 * waited));
+        }
     }
 }
 
@@ -143,6 +150,7 @@ impl Workers {
 
 impl Worker {
     fn start() -> io::Result<Arc<Self>> {
+        descriptors::check_reserve()?;
         // The thread starts first, because tokio forbids the calling task to drop a runtime.
         let (pass, passed) = oneshot::channel::<tokio::runtime::Runtime>();
         let (stop, stopped) = oneshot::channel();

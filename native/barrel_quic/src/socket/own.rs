@@ -27,6 +27,7 @@ use super::routes::{MAIN, Path, for_socket};
 use super::udp::UdpIo;
 use super::used_paths::UsedPath;
 use super::{Bound, enlarge_buffers, new_socket};
+use crate::util::descriptors;
 
 /// The most own sockets of an endpoint. Before 6.13, Linux compares each datagram with all of them.
 const MAX_SOCKETS: usize = 64;
@@ -205,6 +206,7 @@ impl OwnSockets {
         used: &Arc<UsedPath>,
         source: Option<IpAddr>,
     ) -> io::Result<OwnSocket> {
+        descriptors::check_reserve()?;
         let route_source = route_source(main, used.path.remote)?;
         let source = source.unwrap_or(route_source);
         let udp = Arc::new(connect(main, source, used.path.remote)?);

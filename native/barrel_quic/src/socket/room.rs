@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-/// The buffer is checked after this many bytes, because a check is a system call.
+/// The buffer is checked after this many bytes or one share, because a check is a system call.
 const CHECK_AFTER: usize = 16 << 10;
 
 /// About what Linux charges for one send call beside its bytes.
@@ -83,7 +83,7 @@ impl Room {
         if self.waiting() > 0 {
             return false;
         }
-        if self.unchecked.load(Ordering::Relaxed) < CHECK_AFTER {
+        if self.unchecked.load(Ordering::Relaxed) < CHECK_AFTER.min(self.share()) {
             return true;
         }
         if is_half_full() {

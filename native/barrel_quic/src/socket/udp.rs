@@ -231,6 +231,8 @@ impl UdpIo {
         }
         for _ in 1..MAX_TRIES {
             match self.state().try_send((&self.io).into(), transmit) {
+                // A full queue of the interface is ordinary loss.
+                Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => return Ok(()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
                     if self.take_reports() {
                         continue;
@@ -339,14 +341,11 @@ impl UdpIo {
     }
 }
 
-/// Whether a send has failed for a probe that is too large, for the full queue of an interface, or for
-/// an ICMP report that another thread has taken.
+/// Whether a send has failed for a probe that is too large, or for an ICMP report that another
+/// thread has taken.
 fn concerns_one_datagram(error: &io::Error) -> bool {
     let code = error.raw_os_error().map(Errno::from_raw);
-    matches!(
-        code,
-        Some(Errno::EMSGSIZE | Errno::ENOBUFS | Errno::ECONNREFUSED)
-    )
+    matches!(code, Some(Errno::EMSGSIZE | Errno::ECONNREFUSED))
 }
 
 /// Whether a datagram must be dropped on macOS and BSD, where a dual-stack socket cannot forbid
