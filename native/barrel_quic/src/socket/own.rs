@@ -293,7 +293,8 @@ fn connect(main: &UdpIo, source: IpAddr, remote: SocketAddr) -> io::Result<UdpIo
     let udp = main.new_own(unbound)?;
     let (descriptor, main) = (udp.descriptor(), main.descriptor());
     let (socket, main) = (SockRef::from(&descriptor), SockRef::from(&main));
-    // The main socket has the option only for this bind, so that no other program shares the port.
+    // The main socket has the option only for this bind, so the port is exclusive again when the last
+    // own socket has closed. A second node binds without the option, and is always refused.
     main.set_reuse_port(true)?;
     let bound = socket.bind(&local.into());
     main.set_reuse_port(false)?;

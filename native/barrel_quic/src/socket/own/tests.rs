@@ -117,17 +117,18 @@ fn an_own_socket_gets_only_its_peer_and_loses_nothing_at_its_end() {
 }
 
 #[test]
-fn neither_a_second_node_nor_another_program_can_bind_a_port_that_has_own_sockets() {
+fn own_sockets_admit_no_second_node_and_leave_the_port_exclusive() {
     for first in [None, Some(LOCALHOST)] {
         let paths = endpoint(first, true);
         let peer = Peer::new(&paths, LOCALHOST);
-        let _own = peer.open(None, Busy::Bulk).unwrap();
+        let own = peer.open(None, Busy::Bulk).unwrap();
         for second in [None, Some(LOCALHOST)] {
             let error = bind(second, &[paths.main().address().port()])
                 .err()
                 .unwrap();
             assert_eq!(error.cause.kind(), io::ErrorKind::AddrInUse);
         }
+        drop(own);
         let address = peer.endpoint_address();
         let sharing = new_socket(None, address, false).unwrap();
         sharing.set_reuse_port(true).unwrap();
