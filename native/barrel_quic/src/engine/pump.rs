@@ -21,8 +21,14 @@ use crate::engine::Stream;
 use crate::seam::{LinkEnd, Offer, StreamEnd, StreamEvents};
 use crate::util::panics::catch_panic;
 
-/// Full slices of distribution and gossip after which a waiting application stream gets one.
-const OWN_SLICES: u32 = 15;
+/// For this many bytes of distribution and gossip, waiting application streams may send one.
+const OWN_BYTES: isize = 15;
+
+/// They get their part when it has reached this size.
+const MIN_OWED: isize = 4 << 10;
+
+/// A slice may be larger than their part. At most this much of the excess counts against the next.
+const MAX_ADVANCE: isize = 64 << 10;
 
 /// The streams of one connection that the layer above serves.
 #[derive(Default)]
@@ -33,8 +39,8 @@ pub(super) struct Pump {
     /// Streams that may have something to write, by rank and ticket.
     writable: BTreeSet<(Reverse<u16>, u64, StreamId)>,
     latest_ticket: u64,
-    /// Counts up to [`OWN_SLICES`].
-    own_slices: u32,
+    /// Bytes that waiting application streams may send before distribution and gossip.
+    owed: isize,
     /// When each paused stream was paused, that is, when `want` returned 0.
     paused: BTreeMap<StreamId, Instant>,
     /// What the reassemblies of all streams hold.
@@ -290,10 +296,10 @@ impl Pump {
             self.latest_ticket += 1;
             served.ticket = self.latest_ticket;
         }
-        if !served.stream.is_own() {
-            self.own_slices = 0;
-        } else if written >= slice {
-            self.own_slices += 1;
+        if served.stream.is_own() {
+            self.owed += written as isize / OWN_BYTES;
+        } else {
+            self.owed = (self.owed - written as isize).max(-MAX_ADVANCE);
         }
         match outcome {
             Ok(Ok(Writing::Queued)) => self.enqueue(id, Writing::Queued),
@@ -302,8 +308,7 @@ impl Pump {
             Ok(Err(_)) => self.end_writing(id),
             Err(_) => self.remove(id, StreamEnd::Panicked),
         }
-        if self.own_slices >= OWN_SLICES {
-            self.own_slices = 0;
+        if self.owed >= MIN_OWED {
             self.promote_application();
         }
         written
@@ -316,6 +321,8 @@ impl Pump {
         if let Some(&(rank, ticket, id)) = first {
             self.writable.remove(&(rank, ticket, id));
             self.writable.insert((own_rank, 0, id));
+        } else {
+            self.owed = 0;
         }
     }
 }
