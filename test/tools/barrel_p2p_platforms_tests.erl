@@ -14,7 +14,8 @@
 %% The names in paths of the crate nix that every platform has. Run `make ports' before you add one.
 -define(PORTABLE,
     "errno Errno ENOBUFS ENOLCK poll PollFd PollFlags PollTimeout time ClockId libc close dup2 atexit "
-    "Dl_info dladdr dlopen dlsym RTLD_DEFAULT RTLD_LAZY RTLD_NODELETE RTLD_NOLOAD"
+    "Dl_info dladdr dlopen dlsym RTLD_DEFAULT RTLD_LAZY RTLD_NODELETE RTLD_NOLOAD "
+    "EMFILE sys resource Resource getrlimit rlim_t"
 ).
 
 only_code_for_linux_uses_what_only_linux_has_test_() ->
