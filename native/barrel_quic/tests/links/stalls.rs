@@ -60,7 +60,8 @@ fn a_stalled_stream_takes_one_window_and_leaves_the_link_to_the_others() {
     let ((near, far), (other_near, other_far)) = (a.pair(&b), a.pair(&b));
     let (packet, count) = (noise(1, 32 << 10), 1000);
     (0..count).for_each(|_| near.send(&packet));
-    let taken = || count * packet.len() - near.channel().stat().queued.min(count * packet.len());
+    // The queue and the window both count the four bytes of each length.
+    let taken = || (count * (4 + packet.len())).saturating_sub(near.channel().stat().queued);
     poll_until("the window is full", || (taken() >= WINDOW).then_some(()));
     // The two streams have the same rank, so the stalled one could send as much.
     for _ in 0..count {
