@@ -17,6 +17,9 @@ use crate::seam::{StreamEnd, StreamEvents};
 /// The prefix of the tags that barrel_p2p itself uses, such as those of distribution and gossip.
 pub const OWN_TAGS: &[u8] = b"barrel_p2p:";
 
+/// The [rank](Stream::rank) of distribution and gossip, above every priority of an application.
+pub(super) const OWN_RANK: u16 = u16::MAX;
+
 /// A locally closed application stream is reset when the peer reads nothing for this long. The
 /// peer's reader may be busy with earlier data, so the time is generous.
 const ABANDONED_TIMEOUT: Duration = Duration::from_mins(15);
@@ -222,7 +225,7 @@ impl Stream {
     /// The stream with the higher rank writes first.
     pub(crate) fn rank(&self) -> u16 {
         if self.0.own {
-            u16::MAX
+            OWN_RANK
         } else {
             self.0.priority.load(Ordering::Relaxed).into()
         }

@@ -13,6 +13,7 @@ use quinn_proto::{StreamEvent, StreamId, WriteError};
 use tokio::sync::oneshot;
 
 use super::credit::{Credits, Granted};
+use super::handle::OWN_RANK;
 use super::quic::Quic;
 use super::reassembly::{Held, Reassembly};
 use super::receive_window::STALL;
@@ -316,7 +317,7 @@ impl Pump {
 
     /// Makes the first waiting application stream the next writer, for one slice.
     fn promote_application(&mut self) {
-        let own_rank = Reverse(u16::MAX);
+        let own_rank = Reverse(OWN_RANK);
         let first = self.writable.iter().find(|(rank, ..)| *rank != own_rank);
         if let Some(&(rank, ticket, id)) = first {
             self.writable.remove(&(rank, ticket, id));

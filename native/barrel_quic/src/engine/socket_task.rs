@@ -47,17 +47,20 @@ pub(super) fn start(engine: &Arc<Engine>) {
     });
 }
 
+/// Turns catch their own panics, so one in the task of a socket comes from the router.
+async fn fail_on_panic(engine: &Engine, task: impl Future) {
+    if catch_panic_async("socket", task).await.is_err() {
+        engine.fail();
+    }
+}
+
 async fn open_own_sockets(engine: Arc<Engine>) {
     let paths = engine.socket.paths();
     loop {
         let socket = paths.own().next(paths.main()).await;
         let engine = Arc::clone(&engine);
         tokio::spawn(async move {
-            // Turns catch their own panics, so this one comes from the router.
-            let task = serve_own_socket(&engine, socket);
-            if catch_panic_async("socket", task).await.is_err() {
-                engine.fail();
-            }
+            fail_on_panic(&engine, serve_own_socket(&engine, socket)).await;
         });
     }
 }
@@ -86,10 +89,7 @@ async fn serve_with_link(engine: &Arc<Engine>, reader: &Arc<Reader>) {
     while let Ok(worker) = serve(engine, reader, Place::Following).await {
         let (engine, reader) = (Arc::clone(engine), Arc::clone(reader));
         let on_worker = async move {
-            let task = serve(&engine, &reader, Place::Worker);
-            if catch_panic_async("socket", task).await.is_err() {
-                engine.fail();
-            }
+            fail_on_panic(&engine, serve(&engine, &reader, Place::Worker)).await;
         };
         if worker.run(on_worker).await.is_some() {
             return;
