@@ -38,8 +38,10 @@ catalogue() ->
     [
         {barrel_p2p_udp_sent_bytes_total, counter, [], "UDP payload sent"},
         {barrel_p2p_udp_received_bytes_total, counter, [], "UDP payload received"},
-        {barrel_p2p_udp_dropped_total, counter, [], "datagrams that the kernel dropped at the UDP port, mostly because a buffer was full; on Linux"},
-        {barrel_p2p_udp_own_sockets, gauge, [], "busy paths that have a UDP socket of their own, at most 64; on Linux"},
+        {barrel_p2p_udp_dropped_total, counter, [],
+            "datagrams that the kernel dropped at the UDP port, mostly because a buffer was full; on Linux"},
+        {barrel_p2p_udp_own_sockets, gauge, [],
+            "busy paths that have a UDP socket of their own, at most 64; on Linux"},
         {barrel_p2p_handshakes_total, counter, [outcome], "handshakes by outcome: accepted, or the refusal code"},
         {barrel_p2p_links_lost_total, counter, [cause], "links and channels that ended without an orderly close"},
         {barrel_p2p_migrations_total, counter, [outcome], "migrations of the local end of a link to another address: moved or failed"},
