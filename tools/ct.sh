@@ -4,9 +4,11 @@
 # Runs Common Test suites side by side, each in a VM of its own. Prints the failures and one summary for each suite.
 #
 #   bash tools/ct.sh                 all suites of ct/
-#   bash tools/ct.sh --tier fast     the suites of a tier: `fast' or `slow'
+#   bash tools/ct.sh --tier fast     the suites of a tier: `fast', `slow' or `ra'
 #   bash tools/ct.sh carrier maps    these suites
 #   bash tools/ct.sh maps:CASE       one case, in each group that has it
+#
+# The suites of the tier `ra' are skipped, unless tools/with_ra.sh runs this script.
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
@@ -16,7 +18,7 @@ cd "$root"
 if [ "${1:-}" = --tier ]; then
     suites=$(sh tools/suites.sh "${2:-}")
     if [ -z "$suites" ]; then
-        echo "ct: no suite has the tier '${2:-}': name fast or slow" >&2
+        echo "ct: no suite has the tier '${2:-}': name fast, slow or ra" >&2
         exit 2
     fi
     # shellcheck disable=SC2086 # plain names

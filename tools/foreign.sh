@@ -3,7 +3,7 @@
 #
 # Runs other projects' software over this library. Each part is a script in tools/foreign:
 #
-#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [install] [examples] [page] [download]
+#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [install] [examples] [page] [download] [raft]
 #
 # Debian's packages are unpacked into a temporary directory and not installed, so no service starts. Each part has a network
 # namespace with loopback only, and a process namespace that ends its daemons. The last line is `N passed, N failed'.
@@ -41,7 +41,7 @@ download_libraries() {
         find archives -name '*.deb' -exec mv -t . {} +
 }
 
-[ $# -gt 0 ] || set -- rabbitmq erlang elixir install examples page download
+[ $# -gt 0 ] || set -- rabbitmq erlang elixir install examples page download raft
 packages=()
 with_libraries=()
 for part; do
@@ -49,8 +49,10 @@ for part; do
         rabbitmq) packages+=(rabbitmq-server erlang-os-mon erlang-eldap) ;;
         elixir | install | download) [ -n "${FOREIGN_ELIXIR:-}" ] || packages+=(elixir) ;;
         page) packages+=(chromium-headless-shell chromium-common fonts-dejavu-core) with_libraries+=(chromium-headless-shell) ;;
+        # The part has no network, so its package is installed now.
+        raft) bash "$root/tools/with_ra.sh" true || fail "there is no ra for the part raft" ;;
         erlang | examples) ;;
-        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, install, examples, page and download" ;;
+        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, install, examples, page, download and raft" ;;
     esac
 done
 [ -f "$BARREL_P2P_LIBS/barrel_p2p/priv/barrel_p2p_nif.so" ] || fail "the library is not built: make build"

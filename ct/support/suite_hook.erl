@@ -8,8 +8,8 @@
 %%% <ul>
 %%% <li>`cluster': an empty {@link cluster} for each case, unless its group or suite has set this key.</li>
 %%% <li>`owner': a process that lives as long as the case, group or suite. The configuration functions do not.</li>
-%%% <li>`tier': `fast' or `slow', from the suite's attribute `-tier'. It selects the failure timeouts
-%%% of clusters.</li>
+%%% <li>`tier': `fast', `slow' or `ra', from the suite's attribute `-tier'. It selects the failure
+%%% timeouts of clusters.</li>
 %%% <li>`ordinary_buffers': the library of {@link ordinary_buffers} for the nodes, or `none'.</li>
 %%% </ul>
 %%%
@@ -17,6 +17,7 @@
 %%% the compiled module, which is not in the folder of its subject.
 %%%
 %%% On other systems than Linux it skips the cases that a suite names with `-linux_only([Case])', or `-linux_only(all)'.
+%%% It skips the suites of the tier `ra' if that library is not in the code path.
 %%%
 %%% `rebar.config' and {@link suite_runner} install the hook.
 -module(suite_hook).
@@ -50,7 +51,8 @@ terminate(Owners) ->
 
 pre_init_per_suite(Suite, Config, Owners) ->
     Supported = skip_unless_supported(Suite, all, Config),
-    open(Suite, {suite, Suite}, add_buffers(Suite, Supported), Owners).
+    Runnable = skip_without_ra(Suite, Supported),
+    open(Suite, {suite, Suite}, add_buffers(Suite, Runnable), Owners).
 
 post_init_per_suite(Suite, _Config, Result, Owners) ->
     close_unless_started({suite, Suite}, Result, Owners).
@@ -89,6 +91,12 @@ skip_unless_supported(Suite, Case, Config) ->
     case os:type() =/= {unix, linux} andalso lists:member(Case, proplists:get_value(linux_only, Suite:module_info(attributes), [])) of
         true -> {skip, "needs Linux"};
         false -> Config
+    end.
+
+skip_without_ra(Suite, Config) ->
+    case {tier(Suite), code:which(ra)} of
+        {ra, non_existing} -> {skip, "needs ra: put `bash tools/with_ra.sh' before the command"};
+        _ -> Config
     end.
 
 add_buffers(Suite, Config) when is_list(Config) ->

@@ -7,10 +7,15 @@
 -include_lib("eunit/include/eunit.hrl").
 
 each_suite_is_listed_in_its_tier_test() ->
-    Files = [{"ct/a/a_SUITE.erl", "-tier(fast).\n"}, {"ct/b/b_SUITE.erl", "-tier(slow).\n"}],
+    Files = [
+        {"ct/a/a_SUITE.erl", "-tier(fast).\n"},
+        {"ct/b/b_SUITE.erl", "-tier(slow).\n"},
+        {"ct/c/c_SUITE.erl", "-tier(ra).\n"}
+    ],
     ?assertEqual({0, []}, run("sh tools/suites.sh", Files)),
     ?assertEqual({0, ["a_SUITE"]}, run("sh tools/suites.sh fast", Files)),
-    ?assertEqual({0, ["b_SUITE"]}, run("sh tools/suites.sh slow", Files)).
+    ?assertEqual({0, ["b_SUITE"]}, run("sh tools/suites.sh slow", Files)),
+    ?assertEqual({0, ["c_SUITE"]}, run("sh tools/suites.sh ra", Files)).
 
 a_suite_without_exactly_one_tier_fails_the_lint_test_() ->
     [

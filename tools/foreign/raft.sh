@@ -1,0 +1,18 @@
+#!/usr/bin/env bash
+# SPDX-License-Identifier: Apache-2.0
+#
+# The suites of the tier `ra': the Raft store on real nodes. Each suite is one check.
+
+# common.sh changes HOME, and with it the default of this directory.
+export BARREL_P2P_OTP_CACHE=${BARREL_P2P_OTP_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p}
+. "$(dirname -- "$0")/common.sh"
+
+# passed SUITE: reads the report of the run.
+passed() {
+    grep -aq "^%%% $1: [0-9]* s\$" report && ! grep -a "^%%% $1: failed" report
+}
+
+bash "$root/tools/with_ra.sh" bash tools/ct.sh --tier ra 2>&1 | tee report || true
+for suite in $(cd "$root" && sh tools/suites.sh ra); do
+    check "$suite" passed "$suite"
+done
