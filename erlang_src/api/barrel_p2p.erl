@@ -248,10 +248,12 @@
     | disk
     | {no_channel, [node()]}
     | {failing, Rings :: [term()]}
+    | {raft, barrel_p2p_raft:name(), Why :: term()}
     | draining.
 %% Why a node is not ready.
 %% <ul>
 %% <li>`starting': other applications have not started yet.</li>
+%% <li>`raft': the node is a server of this group, and has failed or has not caught up.</li>
 %% <li>`joining': these contacts have not answered yet.</li>
 %% <li>`refused': authentication with these contacts has failed, and no other contact was
 %% joined.</li>
@@ -278,7 +280,8 @@
     lost_states => [lost_state(), ...],
     reminders => Unread :: pos_integer(),
     maps => [barrel_p2p_map:name(), ...],
-    last_copies => [barrel_p2p_map:name(), ...]
+    last_copies => [barrel_p2p_map:name(), ...],
+    raft => [{barrel_p2p_raft:name(), barrel_p2p_raft:reason()}, ...]
 }.
 %% The work that was still open when {@link drain/1} returned. An optional key is present only if it
 %% has something to report.

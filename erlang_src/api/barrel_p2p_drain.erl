@@ -7,7 +7,7 @@
 %%% members of groups. It neither opens nor accepts streams, and in a partial mesh it accepts no new distribution
 %%% channels. Its services and groups stay visible locally, because the remaining work may need them. The node
 %%% stays a member, and open channels stay open. Other nodes take over its partitions and the names that it leads,
-%%% and copy its maps ({@link barrel_p2p_departure}).
+%%% and copy its maps ({@link barrel_p2p_departure}). A server of a Raft group waits until the others have a majority.
 %%%
 %%% This module has no process: {@link drain/1} waits in the caller, and the state is {@link barrel_p2p_lifecycle}.
 -module(barrel_p2p_drain).
@@ -74,6 +74,7 @@ cancel() ->
             ok = barrel_p2p_entries:announce(),
             ok = barrel_p2p_lifecycle:report({drain, none}),
             ok = barrel_p2p_pending:end_drain(),
+            ok = barrel_p2p_raft_health:end_drain(),
             ok = barrel_p2p_coordination:refresh(),
             barrel_p2p_streams:publish_tags();
         false ->
@@ -107,12 +108,17 @@ wait(Deadline, Pause) ->
             end
     end.
 
-%% The other work may write maps, so they come last.
+%% The other work may write maps, so they come after it.
 copy_maps(Open, Deadline) ->
     Copies = barrel_p2p_departure:copy_maps(Deadline, fun() -> not barrel_p2p_lifecycle:is_draining() end),
-    case barrel_p2p_lifecycle:is_draining() of
-        true -> {ok, maps:merge(Open, Copies)};
-        false -> {error, cancelled}
+    await_raft(maps:merge(Open, Copies), Deadline).
+
+await_raft(Open, Deadline) ->
+    Needing = barrel_p2p_raft_health:await_release(Deadline),
+    case {barrel_p2p_lifecycle:is_draining(), Needing} of
+        {true, []} -> {ok, Open};
+        {true, _} -> {ok, Open#{raft => Needing}};
+        {false, _} -> {error, cancelled}
     end.
 
 %%%===================================================================

@@ -23,7 +23,7 @@ ready() ->
     Contacts = barrel_p2p_lifecycle_contacts:reasons(barrel_p2p_lifecycle:contacts()),
     Joining = Contacts ++ barrel_p2p_lifecycle:reasons() ++ majority(),
     Starting = first_readiness(boot(init:get_status()) ++ endpoint() ++ Joining),
-    case Starting ++ cookie() ++ children() ++ disk() ++ drain() of
+    case Starting ++ cookie() ++ children() ++ barrel_p2p_raft_health:unready() ++ disk() ++ drain() of
         [] -> ok;
         Reasons -> {error, Reasons}
     end.
@@ -61,6 +61,9 @@ format_reason({no_channel, Nodes}) ->
     <<Text/binary, "; if that lasts, make the authority with --cookie-file, from their cookie">>;
 format_reason({failing, Rings}) ->
     names("the node cannot start the children of the rings ", [barrel_p2p_text:term(Ring, 160) || Ring <- Rings]);
+format_reason({raft, Group, Wait}) ->
+    {What, Remedy} = barrel_p2p_raft_text:explain(Wait),
+    unicode:characters_to_binary(["Raft group ", barrel_p2p_text:name(Group), ": ", What, "; ", Remedy]);
 format_reason(draining) -> <<"the node is draining">>.
 
 names(Text, Names) ->

@@ -41,7 +41,9 @@
 
 -type key() :: term().
 
--type store() :: memory | {map, barrel_p2p_map:name()} | {module(), Arg :: term()}.
+-type store() ::
+    memory | {map, barrel_p2p_map:name()} | {raft, barrel_p2p_raft:name()} | {module(), Arg :: term()}.
+%% A Raft group needs the child of {@link barrel_p2p_raft}.
 %% A module has the behaviour {@link barrel_p2p_entity_store}.
 
 -type options() :: #{
@@ -108,6 +110,7 @@ child_spec(Options) ->
         {invalid_option, term()}
         | {missing_option, name | module}
         | {missing_callback, mfa()}
+        | {missing_dependency, ra, Remedy :: binary()}
         | {unusable_map, barrel_p2p_map:name(), Cause :: term()}
         | {already_started, pid()}
         | not_started.

@@ -27,7 +27,7 @@
 
 -export_type([spec/0, shared/0]).
 
-%% The options, and what all local partitions share. `backend' is `store' with the map store as a module.
+%% The options, and what all local partitions share. `backend' is `store' with a module for a map or Raft.
 -type spec() :: #{
     name := barrel_p2p_entity:name(),
     module := module(),
@@ -89,7 +89,7 @@ init(#{name := Name, store := Store} = Options) ->
     Spec = Options#{
         pid => self(),
         started_at => os:system_time(millisecond),
-        backend => prepare_backend(Store, Table),
+        backend => prepare_backend(Options, Table),
         table => Table,
         handle_loss => fun barrel_p2p_entity_salvage:handle_loss/3,
         counters => barrel_p2p_entity_stats:new_counters()
@@ -100,13 +100,16 @@ init(#{name := Name, store := Store} = Options) ->
         {{error, Reason}, _} -> {stop, Reason}
     end.
 
-prepare_backend({map, Map} = Store, Table) ->
+prepare_backend(#{store := {map, Map} = Store}, Table) ->
     Served = barrel_p2p_entity_map_stamp:read(Map),
     Rows = [{claim, waiting}, {histories, []}, {is_merging, false}, {serves, none}, {served, Served}],
     true = ets:insert(Table, Rows),
     {barrel_p2p_entity_map_store, #{store => Store, table => Table}};
-prepare_backend(Store, _Table) ->
-    Store.
+prepare_backend(#{store := Store, name := Name}, _Table) ->
+    case {barrel_p2p_entity_options:is_raft(Store), Store} of
+        {true, {raft, Group}} -> {barrel_p2p_raft_store, {Group, Name}};
+        {false, _} -> Store
+    end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
 handle_call(_Request, _From, State) ->

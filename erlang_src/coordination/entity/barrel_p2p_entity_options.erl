@@ -5,7 +5,7 @@
 -module(barrel_p2p_entity_options).
 
 %% API
--export([parse/1]).
+-export([parse/1, is_raft/1]).
 
 -export_type([options/0]).
 
@@ -31,7 +31,11 @@
 
 %% @doc Takes a map or a keyword list, and adds the defaults.
 -spec parse(term()) -> {ok, options()} | {error, Reason} when
-    Reason :: {invalid_option, term()} | {missing_option, name | module} | {missing_callback, mfa()}.
+    Reason ::
+        {invalid_option, term()}
+        | {missing_option, name | module}
+        | {missing_callback, mfa()}
+        | {missing_dependency, ra, Remedy :: binary()}.
 parse(Given) ->
     case barrel_p2p_options:to_map(Given) of
         #{name := _, module := _} = Options -> check_values(maps:merge(?DEFAULTS, Options));
@@ -39,6 +43,11 @@ parse(Given) ->
         #{} -> {error, {missing_option, name}};
         Invalid -> {error, {invalid_option, Invalid}}
     end.
+
+%% @doc Whether a store is a Raft group. A user's own store may be a module with the name `raft'.
+-spec is_raft(barrel_p2p_entity:store()) -> boolean().
+is_raft({raft, _Name}) -> not is_exported({raft, save, 4});
+is_raft(_Other) -> false.
 
 check_values(Options) ->
     case lists:dropwhile(fun is_option/1, maps:to_list(Options)) of
@@ -50,6 +59,7 @@ is_option({name, Name}) -> Name =/= default andalso barrel_p2p_rings:is_name(Nam
 is_option({module, Module}) -> is_atom(Module);
 is_option({store, memory}) -> true;
 is_option({store, {map, Map}}) -> barrel_p2p_map_options:check(Map, #{}) =:= ok;
+is_option({store, {raft, Name} = Store}) -> barrel_p2p_raft_options:is_name(Name) orelse not is_raft(Store);
 is_option({store, {Module, _Arg}}) -> is_atom(Module);
 is_option({idle, Ms}) -> Ms =:= infinity orelse is_up_to(Ms, 1 bsl 32 - 1);
 is_option({start_timeout, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);
@@ -63,12 +73,24 @@ is_up_to(Number, Max) ->
 check_callbacks(#{module := Module, store := Store} = Options) ->
     Required = [{Module, init, 2}, {Module, handle_call, 3} | store_callbacks(Store)],
     case lists:dropwhile(fun is_exported/1, Required) of
-        [] -> {ok, Options};
+        [] -> check_dependency(Options);
         [Missing | _] -> {error, {missing_callback, Missing}}
+    end.
+
+check_dependency(#{store := Store} = Options) ->
+    Result =
+        case is_raft(Store) of
+            true -> barrel_p2p_raft_ra:check_dependency();
+            false -> ok
+        end,
+    case Result of
+        ok -> {ok, Options};
+        {error, _} = Error -> Error
     end.
 
 store_callbacks(memory) -> [];
 store_callbacks({map, _}) -> [];
+store_callbacks({raft, _}) -> [];
 store_callbacks({Module, _}) -> [{Module, load, 2}, {Module, save, 4}, {Module, delete, 3}].
 
 is_exported({Module, Function, Arity}) ->

@@ -15,7 +15,7 @@
 -type states() :: #{key() => barrel_p2p_entity_server:saved()}.
 -type parcel() :: #{
     origin := barrel_p2p_entity_trials:origin(),
-    store := memory | {map, barrel_p2p_map:name()} | module,
+    store := memory | {map, barrel_p2p_map:name()} | {raft, barrel_p2p_raft:name()} | module,
     states := states(),
     keys := #{key() => barrel_p2p_entity_key:exported()},
     sample := [key()],
@@ -76,6 +76,7 @@ decode(undefined) ->
 %% The name and the argument of a module may change while its database stays.
 identify_store(#{store := memory}) -> memory;
 identify_store(#{store := {map, _} = Map}) -> Map;
+identify_store(#{backend := {barrel_p2p_raft_store, {Group, _}}}) -> {raft, Group};
 identify_store(#{store := {_Module, _Arg}}) -> module.
 
 choose_candidates(#{origin := Origin, sample := Sample} = Parcel, Spec) ->

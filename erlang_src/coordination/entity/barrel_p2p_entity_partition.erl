@@ -326,6 +326,15 @@ note_start(_Key, start_waits, #state{mode = on_trial} = State) ->
 note_start(_Key, _Event, State) ->
     {noreply, State}.
 
+%% A Raft group that is unavailable says nothing about this node, and must not make it unready.
+drop_candidate(_Key, {load_failed, {Cause, _}}, #state{mode = on_trial, spec = #{store := {raft, _}}} = State) when
+    Cause =:= not_founded; Cause =:= no_majority; Cause =:= servers_differ; Cause =:= disks_lost
+->
+    {noreply, end_trial(State)};
+drop_candidate(_Key, {load_failed, Cause}, #state{mode = on_trial, spec = #{store := {raft, _}}} = State) when
+    Cause =:= no_leader; Cause =:= timeout
+->
+    {noreply, end_trial(State)};
 %% A key is killed at `start_timeout'. So is this process, which unlike a failure is not tried three times.
 drop_candidate(Key, Reason, #state{mode = on_trial, candidates = Candidates} = State) when Reason =/= killed ->
     case maps:remove(Key, Candidates) of

@@ -155,7 +155,8 @@ record_failure(#{name := Name} = Spec, #{key := Key, step := Step, reason := Rea
     ok = note_store_failure(Reason, Spec),
     Metadata = #{name => Name, key => Key, step => Step, reason => Text},
     ok = barrel_p2p_telemetry:emit([entity, failure], #{failures => Failures}, Metadata),
-    Fields = Facts#{entities => Name, key := to_text(Key), reason := Text, remedy => find_remedy(Step, Reason)},
+    Remedy = find_remedy(Step, Reason, Spec),
+    Fields = Facts#{entities => Name, key := to_text(Key), reason := Text, remedy => Remedy},
     case Step of
         %% no caller learns of this failure
         cast ->
@@ -170,6 +171,15 @@ note_store_failure({Kind, _}, #{counters := Counters}) when Kind =:= save_failed
     atomics:put(Counters, index(store_failed_at), erlang:system_time(second));
 note_store_failure(_Reason, _Spec) ->
     ok.
+
+find_remedy(_Step, {_, too_large}, #{backend := {barrel_p2p_raft_store, _}}) ->
+    <<"a Raft group holds 1 MiB for a key; save less with dump/1, or use a database">>;
+find_remedy(_Step, {Kind, Cause}, #{backend := {barrel_p2p_raft_store, _}}) when
+    Kind =:= save_failed orelse Kind =:= load_failed, Cause =/= conflict
+->
+    barrel_p2p_raft:format_error(Cause);
+find_remedy(Step, Reason, _Spec) ->
+    find_remedy(Step, Reason).
 
 find_remedy(_Step, {save_failed, conflict}) ->
     <<"another node has written the key, as in a netsplit; the entity loads it again">>;

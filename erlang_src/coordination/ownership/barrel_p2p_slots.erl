@@ -31,6 +31,8 @@
     | entities | trials | verdict | refusal
     %% by the name of entities and a key
     | lost_key
+    %% by the name of a Raft group and an item
+    | raft
     %% single facts of this node
     | node.
 

@@ -1,0 +1,198 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The changes that an operator makes to a Raft group. See {@link barrel_p2p_raft}. The functions
+%%% run in the caller, on any node of the group.
+-module(barrel_p2p_raft_admin).
+
+%% API
+-export([add/3, remove/3, backup/2, restore/2, recover/1, drop/2]).
+
+-type name() :: barrel_p2p_raft:name().
+-type error() :: {error, barrel_p2p_raft:reason()}.
+
+-define(POLL_MS, 100).
+%% A steward may first finish a survey, and then begin another.
+-define(STEWARD_MS, 15000).
+%% The wait of a backup for the local server, and that of a restore for each other server.
+-define(CATCH_UP_MS, 30000).
+
+%% @doc Adds a node, and waits until it votes.
+-spec add(name(), node(), barrel_p2p_time:deadline()) -> ok | error().
+add(Name, Node, Deadline) ->
+    repeat(Name, Deadline, fun(View) -> advance_addition(Name, Node, View) end).
+
+advance_addition(Name, Node, #{group := Group} = View) ->
+    case list_healths(Node, View) of
+        [ok] ->
+            ok;
+        [Health] when Health =:= behind; Health =:= starting ->
+            {again, {catching_up, Node}};
+        _ ->
+            case call_steward(Node, offer_disk, [Name, Group]) of
+                {ok, Id} -> propose(Name, {add, Id}, View);
+                {error, {unreachable, _}} = Error -> Error;
+                {error, Reason} -> {error, {on_node, Node, Reason}}
+            end
+    end.
+
+%% @doc Removes all ids of a node, and waits until that is committed.
+-spec remove(name(), node(), barrel_p2p_time:deadline()) -> ok | error().
+remove(Name, Node, Deadline) ->
+    case repeat(Name, Deadline, fun(View) -> {ok, list_healths(Node, View)} end) of
+        {ok, []} -> {error, {not_a_server, Node}};
+        {ok, _} -> repeat(Name, Deadline, fun(View) -> advance_removal(Name, Node, View) end);
+        {error, _} = Error -> Error
+    end.
+
+advance_removal(Name, Node, #{log := #{is_settled := IsSettled}} = View) ->
+    case list_healths(Node, View) of
+        [] when IsSettled -> refresh(Name, [Node]);
+        _ -> propose(Name, {remove, Node}, View)
+    end.
+
+%% @doc Writes the rows of the local server, when it has every update from before this call.
+-spec backup(name(), file:filename_all()) -> {ok, non_neg_integer()} | error().
+backup(Name, File) ->
+    case barrel_p2p_raft_local:find(Name) of
+        {ok, #{failure := Failure}} when Failure =/= undefined ->
+            {error, Failure};
+        {ok, #{disk := #{phase := member, id := Id, group := Group}}} ->
+            case read_current_tables(Name, Id, Group) of
+                {ok, Tables} -> write_backup(File, #{group => Group, tables => Tables});
+                {error, _} = Error -> Error
+            end;
+        _ ->
+            {error, {not_a_server, node()}}
+    end.
+
+read_current_tables(Name, Id, Group) ->
+    case barrel_p2p_raft_client:request(Name, barrier) of
+        {ok, {ok, Index}} ->
+            Read = fun
+                (#{group := Current}) when Current =:= Group -> read_tables_from(Index, Id);
+                (#{}) -> {error, {not_a_server, node()}}
+            end,
+            repeat(Name, barrel_p2p_time:deadline(?CATCH_UP_MS), Read);
+        {error, _} = Error ->
+            Error
+    end.
+
+read_tables_from(Index, Id) ->
+    Result =
+        case barrel_p2p_raft_ra:read_log(Id) of
+            {ok, #{applied := Applied}} when Applied >= Index -> barrel_p2p_raft_ra:read_tables(Id, applied);
+            _ -> error
+        end,
+    case Result of
+        {ok, Tables} -> {ok, Tables};
+        error -> {again, {catching_up, node()}}
+    end.
+
+write_backup(File, #{tables := Tables} = Content) ->
+    case barrel_p2p_raft_backup:write(File, Content) of
+        ok -> {ok, barrel_p2p_raft_machine:count_keys(Tables)};
+        {error, _} = Error -> Error
+    end.
+
+%% @doc Founds a successor from a file, and adds the servers of the present group.
+-spec restore(name(), file:filename_all()) -> {ok, non_neg_integer()} | error().
+restore(Name, File) ->
+    case barrel_p2p_raft_backup:read(File) of
+        {ok, Content} ->
+            Servers = barrel_p2p_raft_view:servers(barrel_p2p_raft_survey:run(Name, cluster)),
+            Present = [Node || #{node := Node, health := Health} <- Servers, Health =/= unreachable],
+            replace_group(Name, Content, lists:usort(Present));
+        {error, _} = Error ->
+            Error
+    end.
+
+%% @doc Founds a successor from the local log.
+-spec recover(name()) -> {ok, non_neg_integer()} | error().
+recover(Name) ->
+    replace_group(Name, own_log, []).
+
+%% The old servers must have retired on return, or they would still acknowledge updates.
+replace_group(Name, Source, Servers) ->
+    case barrel_p2p_raft_steward:replace_group(Name, Source) of
+        {ok, Keys} ->
+            ok = refresh(Name, lists:usort([node() | nodes()] ++ Servers)),
+            lists:foreach(fun(Node) -> add_again(Name, Node) end, Servers),
+            {ok, Keys};
+        {error, _} = Error ->
+            Error
+    end.
+
+add_again(Name, Node) ->
+    case add(Name, Node, barrel_p2p_time:deadline(?CATCH_UP_MS)) of
+        ok ->
+            ok;
+        {error, Reason} ->
+            {Cause, Remedy} = barrel_p2p_raft_text:explain(Reason),
+            Fields = #{group => Name, server => Node, cause => Cause, remedy => Remedy},
+            barrel_p2p_log:report(warning, "a server does not vote in the restored Raft group", Fields)
+    end.
+
+%% @doc Deletes the table of entities that have no ring.
+-spec drop(name(), barrel_p2p_entity:name()) -> ok | error().
+drop(Name, Entities) ->
+    Deadline = barrel_p2p_time:deadline(?STEWARD_MS),
+    case barrel_p2p_rings:find(Entities) of
+        {ok, _Size, [_ | _]} -> {error, {in_use, Entities}};
+        _ -> repeat(Name, Deadline, fun(View) -> drop_table(Name, Entities, View) end)
+    end.
+
+drop_table(Name, Entities, #{log := #{entities := Stored}}) when is_map_key(Entities, Stored) ->
+    case barrel_p2p_raft_client:request(Name, {drop, Entities}) of
+        {ok, Reply} -> Reply;
+        {error, _} = Error -> Error
+    end;
+drop_table(_Name, Entities, _View) ->
+    {error, {no_states, Entities}}.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+%% Calls `Advance' with views that have a leader, while it returns `{again, ErrorAtTheDeadline}'.
+repeat(Name, Deadline, Advance) ->
+    View = barrel_p2p_raft_survey:run(Name, servers),
+    Outcome =
+        case barrel_p2p_raft_view:status(View) of
+            ok -> Advance(View);
+            {error, no_leader} -> {again, no_leader};
+            {error, _} = Error -> Error
+        end,
+    case {Outcome, barrel_p2p_time:time_left(Deadline)} of
+        {{again, Reason}, 0} ->
+            {error, Reason};
+        {{again, _}, Left} ->
+            timer:sleep(min(Left, ?POLL_MS)),
+            repeat(Name, Deadline, Advance);
+        {Result, _} ->
+            Result
+    end.
+
+propose(Name, Change, #{leader := {_, Leader}}) ->
+    case call_steward(Leader, change_members, [Name, Change]) of
+        ok -> {again, timeout};
+        {error, {Gone, _}} when Gone =:= unreachable; Gone =:= not_started -> {again, no_leader};
+        {error, _} = Error -> Error
+    end.
+
+list_healths(Node, View) ->
+    [Health || #{node := Of, health := Health} <- barrel_p2p_raft_view:servers(View), Of =:= Node].
+
+%% A node that is down learns of the change at its start.
+refresh(Name, Nodes) ->
+    Connected = [Node || Node <- Nodes, lists:member(Node, [node() | nodes()])],
+    _ = erpc:multicall(Connected, barrel_p2p_raft_steward, refresh, [Name], ?STEWARD_MS),
+    ok.
+
+call_steward(Node, Function, [Name | _] = Arguments) ->
+    try
+        erpc:call(Node, barrel_p2p_raft_steward, Function, Arguments, ?STEWARD_MS)
+    catch
+        error:{exception, undef, _} -> {error, {not_started, Name}};
+        error:{erpc, _} -> {error, {unreachable, Node}}
+    end.

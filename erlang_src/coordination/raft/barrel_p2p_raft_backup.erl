@@ -1,0 +1,98 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The file of a backup of a Raft group. The functions run in the caller, and wait for the disk.
+%%%
+%%% The file is the line `barrel_p2p raft backup 1', followed by frames. A frame is 32 bits of length,
+%%% a CRC-32 and a term in the external format. Each term is `{rows, Entities, Rows}', except that the
+%%% last one is `{complete, Group, Keys}'.
+-module(barrel_p2p_raft_backup).
+
+%% API
+-export([write/2, read/1, to_batches/1]).
+
+-export_type([content/0]).
+
+-type content() :: #{
+    group := barrel_p2p_raft_disk:group(),
+    tables := barrel_p2p_raft_machine:tables()
+}.
+-type error() :: {error, {file, file:filename_all(), Cause :: term()}}.
+
+-define(HEADER, "barrel_p2p raft backup 1\n").
+%% A batch is also one entry of the log in a restore.
+-define(BATCH_BYTES, (256 bsl 10)).
+
+%% @doc Creates a file that only this user can read, durably. It never replaces a file.
+-spec write(file:filename_all(), content()) -> ok | error().
+write(File, Content) ->
+    case barrel_p2p_private:write_file(File, <<>>) of
+        ok ->
+            case fill(File, Content) of
+                ok ->
+                    ok;
+                {error, Cause} ->
+                    _ = file:delete(File),
+                    {error, {file, File, Cause}}
+            end;
+        {error, Text} ->
+            {error, {file, File, unicode:characters_to_binary(Text)}}
+    end.
+
+%% @doc Reads a file, and refuses one that is not whole.
+-spec read(file:filename_all()) -> {ok, content()} | error().
+read(File) ->
+    Result =
+        case prim_file:read_file(File) of
+            {ok, <<?HEADER, Frames/binary>>} -> read_frames(Frames, #{});
+            {ok, _Other} -> {error, not_a_backup};
+            {error, _} = Error -> Error
+        end,
+    case Result of
+        {ok, Content} -> {ok, Content};
+        {error, Cause} -> {error, {file, File, Cause}}
+    end.
+
+%% @doc Divides the rows into batches of a limited size.
+-spec to_batches(barrel_p2p_raft_machine:tables()) ->
+    [{barrel_p2p_entity:name(), [{Key :: binary(), barrel_p2p_raft_machine:row()}]}].
+to_batches(Tables) ->
+    [{Table, Batch} || {Table, Rows} <- maps:to_list(Tables), Batch <- split(maps:to_list(Rows), 0, [])].
+
+split([], _Bytes, Batch) ->
+    [Batch];
+split(Rows, Bytes, Batch) when Bytes >= ?BATCH_BYTES ->
+    [Batch | split(Rows, 0, [])];
+split([Row | Rows], Bytes, Batch) ->
+    split(Rows, Bytes + erlang:external_size(Row), [Row | Batch]).
+
+fill(File, #{group := Group, tables := Tables}) ->
+    Frames = [to_frame({rows, Table, Rows}) || {Table, Rows} <- to_batches(Tables)],
+    Last = to_frame({complete, Group, barrel_p2p_raft_machine:count_keys(Tables)}),
+    case file:write_file(File, [?HEADER, Frames, Last], [raw, sync]) of
+        ok -> barrel_p2p_term_file:sync_dir(filename:dirname(File));
+        {error, _} = Error -> Error
+    end.
+
+to_frame(Term) ->
+    Bytes = term_to_binary(Term),
+    [<<(byte_size(Bytes)):32, (erlang:crc32(Bytes)):32>>, Bytes].
+
+read_frames(<<Size:32, Checksum:32, Bytes:Size/binary, Rest/binary>>, Tables) when Size > 0 ->
+    case erlang:crc32(Bytes) of
+        Checksum -> read_term(binary_to_term(Bytes), Rest, Tables);
+        _ -> {error, damaged}
+    end;
+read_frames(_Cut, _Tables) ->
+    {error, damaged}.
+
+read_term({rows, Table, Rows}, Rest, Tables) ->
+    All = maps:merge(maps:get(Table, Tables, #{}), maps:from_list(Rows)),
+    read_frames(Rest, Tables#{Table => All});
+read_term({complete, Group, Keys}, <<>>, Tables) ->
+    case barrel_p2p_raft_machine:count_keys(Tables) of
+        Keys -> {ok, #{group => Group, tables => Tables}};
+        _ -> {error, damaged}
+    end;
+read_term(_Other, _Rest, _Tables) ->
+    {error, damaged}.

@@ -1,0 +1,99 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Has a command applied by a Raft group, through changes of its leader. Runs in the caller, and
+%%% leaves no message behind.
+%%%
+%%% A slow command is not sent to the same leader again, which would add to an overload.
+-module(barrel_p2p_raft_client).
+
+%% API
+-export([request/2]).
+
+-record(request, {
+    name :: barrel_p2p_raft:name(),
+    command :: barrel_p2p_raft_machine:command(),
+    deadline :: barrel_p2p_time:deadline(),
+    %% the error to return at the deadline
+    reason = timeout :: barrel_p2p_raft:reason()
+}).
+
+%% Covers an election, and ends before the default `start_timeout' of entities.
+-define(REQUEST_MS, 8000).
+%% Covers servers that start together, and ends before a call's usual timeout of 5 s.
+-define(FOUNDING_MS, 2000).
+%% A command without a reply has the leader confirmed this often.
+-define(CONFIRM_MS, 300).
+
+%% @doc Returns the reply of the machine. After an error the command may have taken effect.
+-spec request(barrel_p2p_raft:name(), barrel_p2p_raft_machine:command()) ->
+    {ok, Reply :: term()} | {error, barrel_p2p_raft:reason()}.
+request(Name, Command) ->
+    Request = #request{name = Name, command = Command, deadline = barrel_p2p_time:deadline(?REQUEST_MS)},
+    case barrel_p2p_raft_local:get(Name, route) of
+        undefined -> find_leader(Request);
+        Route -> send(Route, Request)
+    end.
+
+find_leader(Request) ->
+    case locate(Request) of
+        {ok, Route} -> send(Route, Request);
+        {wait, Reason} -> find_leader(Request#request{reason = Reason});
+        {error, _} = Error -> Error
+    end.
+
+send({Leader, Term} = Route, #request{command = Command, deadline = Deadline} = Request) ->
+    Alias = alias(),
+    Timeout = barrel_p2p_time:time_left(Deadline),
+    Sender = spawn(fun() ->
+        Alias ! {Alias, barrel_p2p_raft_ra:command(Leader, Term, Command, Timeout)}
+    end),
+    Outcome = await_reply(Alias, Route, Request#request{reason = timeout}),
+    true = exit(Sender, kill),
+    true = unalias(Alias),
+    receive
+        {Alias, {ok, _LateReply} = Result} -> Result;
+        {Alias, {error, _}} -> continue(Outcome, Route)
+    after 0 -> continue(Outcome, Route)
+    end.
+
+continue({done, Result}, _Route) ->
+    Result;
+continue({moved, Next, Request}, _Route) ->
+    send(Next, Request);
+continue({failed, #request{name = Name} = Request}, Route) ->
+    ok = barrel_p2p_raft_local:remove(Name, route, Route),
+    find_leader(Request).
+
+await_reply(Alias, Route, Request) ->
+    receive
+        {Alias, {ok, _} = Result} -> {done, Result};
+        {Alias, {error, _}} -> {failed, Request}
+    after ?CONFIRM_MS ->
+        case locate(Request) of
+            {ok, Route} -> await_reply(Alias, Route, Request);
+            {ok, Next} -> {moved, Next, Request};
+            {wait, Reason} -> await_reply(Alias, Route, Request#request{reason = Reason});
+            {error, _} = Error -> {done, Error}
+        end
+    end.
+
+locate(#request{name = Name, deadline = Deadline, reason = Last}) ->
+    case barrel_p2p_raft_locator:locate(Name, barrel_p2p_time:time_left(Deadline)) of
+        {ok, Route} ->
+            {ok, Route};
+        {error, Reason, OutageMs} ->
+            case may_end_soon(Reason, OutageMs) of
+                true -> {wait, Reason};
+                false -> {error, Reason}
+            end;
+        timeout ->
+            {error, Last}
+    end.
+
+%% In a long outage the callers get the cause at once, and their requests do not queue.
+may_end_soon(no_leader, _OutageMs) -> true;
+may_end_soon({not_founded, Missing}, _OutageMs) when Missing =:= []; Missing =:= [node()] -> true;
+may_end_soon({not_founded, _}, OutageMs) -> OutageMs < ?FOUNDING_MS;
+may_end_soon({no_majority, _}, OutageMs) -> OutageMs < ?REQUEST_MS;
+may_end_soon(_NeedsAnOperator, _OutageMs) -> false.

@@ -1,0 +1,129 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The Raft groups of this node, as `ready', `drain', `doctor' and the metrics see them. The
+%%% functions run in the caller.
+-module(barrel_p2p_raft_health).
+
+%% API
+-export([info/1, unready/0, spares/0, await_release/1, end_drain/0]).
+%% By the steward
+-export([record/2]).
+
+-export_type([wait/0]).
+
+-type name() :: barrel_p2p_raft:name().
+%% Why a server is not ready.
+-type wait() :: starting | catching_up | barrel_p2p_raft:unavailable() | {failed, barrel_p2p_raft:reason()}.
+
+%% Two servers that drain together try again after a random part of this time.
+-define(RETRY_MS, 400).
+
+%% @doc See {@link barrel_p2p_raft:info/1}.
+-spec info(name()) -> barrel_p2p_raft:info().
+info(Name) ->
+    #{listed := Listed, rivals := Rivals, log := Log} = View = barrel_p2p_raft_survey:run(Name, cluster),
+    OfGroup = #{
+        name => Name,
+        status => barrel_p2p_raft_view:status(View),
+        listed => Listed,
+        servers => barrel_p2p_raft_view:servers(View),
+        spare => barrel_p2p_raft_view:spare(View),
+        rivals => Rivals
+    },
+    OfNode = describe_local(barrel_p2p_raft_local:find(Name)),
+    maps:merge(maps:merge(OfGroup, OfNode), describe_states(Log)).
+
+describe_states(undefined) -> #{entities => #{}, bytes => 0};
+describe_states(Log) -> maps:with([entities, bytes], Log).
+
+describe_local({ok, #{dir := Dir} = Row}) -> #{local => find_part(Row), directory => Dir};
+describe_local(error) -> #{local => client, directory => undefined}.
+
+find_part(#{failure := Failure}) when Failure =/= undefined -> {failed, Failure};
+find_part(#{disk := #{phase := Phase}}) when Phase =:= entering; Phase =:= member -> server;
+find_part(#{}) -> client.
+
+%% @doc Returns the reasons for `ready'.
+-spec unready() -> [{raft, name(), wait()}].
+unready() ->
+    [{raft, Name, Wait} || {Name, Row} <- list_rows(), Wait <- list_waits(Row)].
+
+list_waits(#{disk := #{phase := unreadable}, failure := Failure}) -> [{failed, Failure}];
+list_waits(#{failure := {renamed, _} = Failure}) -> [{failed, Failure}];
+list_waits(#{readiness := unaffected}) -> [];
+list_waits(#{failure := Failure}) when Failure =/= undefined -> [{failed, Failure}];
+list_waits(#{readiness := {waits, Wait}}) -> [Wait];
+list_waits(#{readiness := ready}) -> [].
+
+%% @doc Returns the voters of each group of which this node is a server, and how many may fail.
+-spec spares() -> [{name(), Voters :: non_neg_integer(), Spare :: integer()}].
+spares() ->
+    Recorded = [
+        {Name, barrel_p2p_raft_local:get(Name, spare)}
+     || {Name, #{disk := #{phase := member}}} <- list_rows()
+    ],
+    [{Name, Voters, Spare} || {Name, {Voters, Spare}} <- Recorded].
+
+%% @doc Keeps the result of a survey for {@link spares/0}.
+-spec record(name(), barrel_p2p_raft_view:view()) -> ok.
+record(Name, View) ->
+    Voters = length(barrel_p2p_raft_view:voters(View)),
+    barrel_p2p_raft_local:put(Name, spare, {Voters, barrel_p2p_raft_view:spare(View)}).
+
+%% @doc On a draining node: waits until its groups can do without it, and returns those that cannot.
+%%
+%% A server announces that it may stop before it asks the others, and counts on none that has announced
+%% the same. So of two that drain together, at least one sees the other.
+-spec await_release(barrel_p2p_time:deadline()) -> [{name(), barrel_p2p_raft:reason()}].
+await_release(Deadline) ->
+    Servers = [{Name, Id} || {Name, #{disk := #{phase := member, id := Id}, failure := undefined}} <- list_rows()],
+    Refusals = claim_stops(Servers),
+    case {Refusals, barrel_p2p_time:time_left(Deadline), barrel_p2p_lifecycle:is_draining()} of
+        {[_ | _], Left, true} when Left > 0 ->
+            timer:sleep(min(Left, erlang:phash2(make_ref(), ?RETRY_MS))),
+            await_release(Deadline);
+        _ ->
+            Refusals
+    end.
+
+%% @doc Withdraws the announcements of {@link await_release/1}.
+-spec end_drain() -> ok.
+end_drain() ->
+    Withdraw = fun(Name) -> barrel_p2p_raft_local:put(Name, may_stop, undefined) end,
+    lists:foreach(Withdraw, barrel_p2p_raft_local:names()).
+
+%% A node claims all its groups or none. Otherwise two nodes could each hold one for ever.
+claim_stops([]) ->
+    [];
+claim_stops(Servers) ->
+    %% two callers on this node must not withdraw each other's claims
+    global:trans({?MODULE, self()}, fun() -> claim_all(Servers) end, [node()]).
+
+claim_all(Servers) ->
+    New = [Name || {Name, _Id} <- Servers, barrel_p2p_raft_local:get(Name, may_stop) =/= granted],
+    ok = announce(New, claimed),
+    Results = [{Name, check_stop(Name, Id)} || {Name, Id} <- Servers],
+    case [{Name, Reason} || {Name, {error, Reason}} <- Results] of
+        [] ->
+            ok = announce(New, granted),
+            [];
+        Refusals ->
+            ok = announce(New, undefined),
+            Refusals
+    end.
+
+announce(Names, Claim) ->
+    lists:foreach(fun(Name) -> barrel_p2p_raft_local:put(Name, may_stop, Claim) end, Names).
+
+%% A drained node may be killed, so it passes on the leadership now.
+check_stop(Name, Id) ->
+    View = barrel_p2p_raft_survey:run(Name, servers),
+    case barrel_p2p_raft_rule:check_stop(Id, View) of
+        ok -> barrel_p2p_raft_server:pass_leadership(Id, View);
+        {error, _} = Error -> Error
+    end.
+
+list_rows() ->
+    Found = [{Name, barrel_p2p_raft_local:find(Name)} || Name <- barrel_p2p_raft_local:names()],
+    [{Name, Row} || {Name, {ok, Row}} <- Found].

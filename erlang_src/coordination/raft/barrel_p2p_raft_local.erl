@@ -1,0 +1,116 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc What this node knows of its Raft groups, as rows of {@link barrel_p2p_slots}. The functions
+%%% run in the caller, so a busy steward delays no survey.
+-module(barrel_p2p_raft_local).
+
+%% API
+-export([names/0, find/1, publish/2, get/2, put/3, remove/3, reset/1, known/1]).
+%% Called by other nodes, also of other versions
+-export([status/1]).
+
+-export_type([row/0, status/0]).
+
+-type name() :: barrel_p2p_raft:name().
+%% Written by the steward. Without a readable record, `disk' has only a phase.
+-type row() :: #{
+    supervisor := pid(),
+    steward := pid(),
+    listed := [node()],
+    dir := binary() | undefined,
+    disk := barrel_p2p_raft_disk:disk() | #{phase := client | unreadable},
+    is_running := boolean(),
+    failure := barrel_p2p_raft:reason() | undefined,
+    readiness := barrel_p2p_raft_rule:readiness()
+}.
+%% `group' is that of the disk, and `known' the one that the node last saw at work.
+-type status() :: #{
+    phase := barrel_p2p_raft_disk:phase() | client | unreadable,
+    id => barrel_p2p_raft_disk:id(),
+    group => barrel_p2p_raft_disk:group() | undefined,
+    listed := [node()],
+    known := barrel_p2p_raft_view:known(),
+    failure := barrel_p2p_raft:reason() | undefined,
+    is_draining := boolean(),
+    may_stop := boolean(),
+    log => barrel_p2p_raft_ra:log()
+}.
+-type item() :: known | route | locator | may_stop | spare.
+
+%% @doc Returns the groups whose child runs.
+-spec names() -> [name()].
+names() ->
+    [Name || {{Name, row}, _} <- barrel_p2p_slots:list(raft), find(Name) =/= error].
+
+%% @doc Returns the row of a group whose child runs.
+-spec find(name()) -> {ok, row()} | error.
+find(Name) ->
+    case barrel_p2p_slots:get({raft, {Name, row}}) of
+        #{supervisor := Supervisor} = Row ->
+            case is_process_alive(Supervisor) of
+                true -> {ok, Row};
+                false -> error
+            end;
+        undefined ->
+            error
+    end.
+
+%% @doc Writes that row.
+-spec publish(name(), row()) -> ok.
+publish(Name, Row) ->
+    barrel_p2p_slots:put({raft, {Name, row}}, Row).
+
+%% @doc Reads an item.
+-spec get(name(), item()) -> term() | undefined.
+get(Name, Item) ->
+    barrel_p2p_slots:get({raft, {Name, Item}}).
+
+%% @doc Writes an item.
+-spec put(name(), item(), term()) -> ok.
+put(Name, Item, Value) ->
+    barrel_p2p_slots:put({raft, {Name, Item}}, Value).
+
+%% @doc Removes an item if it still has this value.
+-spec remove(name(), item(), term()) -> ok.
+remove(Name, Item, Value) ->
+    barrel_p2p_slots:remove({raft, {Name, Item}}, Value).
+
+%% @doc Forgets the group, for a new child or a new name of the node.
+-spec reset(name()) -> ok.
+reset(Name) ->
+    lists:foreach(fun(Item) -> put(Name, Item, undefined) end, [known, route, spare]).
+
+%% @doc Returns the group that this node last saw at work.
+-spec known(name()) -> barrel_p2p_raft_view:known().
+known(Name) ->
+    case get(Name, known) of
+        undefined -> #{group => undefined, servers => []};
+        Known -> Known
+    end.
+
+%% @doc Answers a survey.
+-spec status(name()) -> status() | not_started.
+status(Name) ->
+    case find(Name) of
+        {ok, #{disk := Disk, listed := Listed, failure := Failure} = Row} ->
+            IsDraining = barrel_p2p_lifecycle:is_draining(),
+            Status = (maps:with([phase, id, group], Disk))#{
+                listed => Listed,
+                known => known(Name),
+                failure => Failure,
+                is_draining => IsDraining,
+                may_stop => IsDraining andalso get(Name, may_stop) =/= undefined
+            },
+            add_log(Row, Status);
+        error ->
+            not_started
+    end.
+
+add_log(#{is_running := true, disk := #{id := Id}}, Status) ->
+    case barrel_p2p_raft_ra:read_log(Id) of
+        {ok, Log} -> Status#{log => Log};
+        error -> Status
+    end;
+add_log(#{}, Status) ->
+    Status.

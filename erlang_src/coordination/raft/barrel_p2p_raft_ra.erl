@@ -1,0 +1,151 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The requests to a server of `ra' 2.17 or 3. The functions run in the caller.
+-module(barrel_p2p_raft_ra).
+
+%% API
+-export([check_dependency/0, command/4, add_learner/2, remove/2, transfer/2, start_election/1]).
+-export([read_log/1, read_tables/2, call/3]).
+
+-export_type([log/0, members/0]).
+
+-type id() :: barrel_p2p_raft_disk:id().
+%% Only a leader knows the `lag', in entries.
+-type members() :: #{id() => #{votes := boolean(), lag := integer()}}.
+%% What one server knows. `is_settled': the last change of its members is committed.
+-type log() :: #{
+    role := leader | follower | Other :: atom(),
+    term := non_neg_integer(),
+    leader := id() | undefined,
+    last := {Term :: non_neg_integer(), Index :: non_neg_integer()},
+    applied := non_neg_integer(),
+    members := members(),
+    is_settled := boolean(),
+    entities := #{barrel_p2p_entity:name() => pos_integer()},
+    bytes := non_neg_integer()
+}.
+
+%% Less than a survey waits, so that a busy server differs from a silent node.
+-define(REPLY_MS, 1500).
+-define(REMEDY, <<
+    "add {ra, \"~> 3.1\"} to the deps in rebar.config, or {:ra, \"~> 3.1\", runtime: false} to "
+    "those in mix.exs; a release must load it too, see docs/how-to/entities-in-raft.md"
+>>).
+
+%% @doc Checks that the user has added `ra'.
+-spec check_dependency() -> ok | {error, barrel_p2p_raft:reason()}.
+check_dependency() ->
+    case code:ensure_loaded(ra) of
+        {module, _} -> ok;
+        {error, _} -> {error, {missing_dependency, ra, ?REMEDY}}
+    end.
+
+%% @doc Has a command applied in this term. After an error it may still take effect.
+-spec command(id(), Term :: pos_integer(), barrel_p2p_raft_machine:command(), timeout()) ->
+    {ok, Reply :: term()} | {error, term()}.
+command(Leader, Term, Command, Timeout) ->
+    case call(ra, process_command, [Leader, {Term, Command}, Timeout]) of
+        {ok, other_term, _Leader} -> {error, other_term};
+        {ok, Reply, _Leader} -> {ok, Reply};
+        {timeout, _Server} -> {error, timeout};
+        {error, _} = Error -> Error
+    end.
+
+%% @doc Proposes a member that votes once it has caught up. Like that of the next three functions,
+%% the outcome shows only in later logs.
+-spec add_learner(Leader :: id(), id()) -> ok.
+add_learner(Leader, Id) ->
+    Learner = #{id => Id, uid => barrel_p2p_raft_disk:uid(Id), membership => promotable},
+    propose(add_member, [Leader, Learner, ?REPLY_MS]).
+
+%% @doc Proposes to remove a member.
+-spec remove(Leader :: id(), id()) -> ok.
+remove(Leader, Id) ->
+    propose(remove_member, [Leader, Id, ?REPLY_MS]).
+
+%% @doc Asks another member to take the leadership.
+-spec transfer(Leader :: id(), id()) -> ok.
+transfer(Leader, Successor) ->
+    propose(transfer_leadership, [Leader, Successor]).
+
+%% @doc Makes a server a candidate.
+-spec start_election(id()) -> ok.
+start_election(Id) ->
+    propose(trigger_election, [Id, ?REPLY_MS]).
+
+%% @doc Reads the state of a local server.
+-spec read_log(id()) -> {ok, log()} | error.
+read_log(Id) ->
+    inspect(Id, fun(Role, Server) -> {to_log(Role, Server), Server} end, ?REPLY_MS).
+
+%% @doc Copies the rows of a local server. `all' includes the entries of which it does not know
+%% whether they are committed.
+-spec read_tables(id(), applied | all) -> {ok, barrel_p2p_raft_machine:tables()} | error.
+read_tables(Id, Entries) ->
+    Read = fun(_Role, Server) ->
+        Applied = call(ra_aux, machine_state, [Server]),
+        {State, Next} = lists:foldl(fun replay/2, {Applied, Server}, list_further(Entries, Server)),
+        {barrel_p2p_raft_machine:tables(State), Next}
+    end,
+    inspect(Id, Read, infinity).
+
+%% @doc Calls a function of `ra'. xref and dialyzer run without it, also those of users, and would
+%% report a direct call.
+-spec call(module(), atom(), list()) -> term().
+call(Module, Function, Arguments) ->
+    apply(Module, Function, Arguments).
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+propose(Function, Arguments) ->
+    try call(ra, Function, Arguments) of
+        _Result -> ok
+    catch
+        exit:_ServerIsDownOrBusy -> ok
+    end.
+
+inspect({Process, _Node}, Inspect, Timeout) ->
+    try call(ra, aux_command, [{Process, node()}, {inspect, Inspect}, Timeout]) of
+        #{} = Result -> {ok, Result};
+        _Refusal -> error
+    catch
+        exit:_ServerIsDownOrBusy -> error
+    end.
+
+to_log(Role, Server) ->
+    Overview = call(ra_aux, overview, [Server]),
+    #{commit_index := Committed, cluster := Peers, cluster_index_term := {ChangedAt, _}} = Overview,
+    {LastIndex, LastTerm} = call(ra_aux, log_last_index_term, [Server]),
+    (map_get(machine, Overview))#{
+        role => Role,
+        term => map_get(current_term, Overview),
+        leader => maps:get(leader_id, Overview, undefined),
+        last => {LastTerm, LastIndex},
+        applied => map_get(last_applied, Overview),
+        members => maps:map(fun(_Id, Peer) -> to_member(Peer, Committed) end, Peers),
+        is_settled => ChangedAt =< Committed
+    }.
+
+to_member(#{match_index := Matched} = Peer, Committed) ->
+    Status = maps:get(voter_status, Peer, #{}),
+    #{votes => maps:get(membership, Status, voter) =:= voter, lag => Committed - Matched}.
+
+list_further(applied, _Server) ->
+    [];
+list_further(all, Server) ->
+    Applied = call(ra_aux, last_applied, [Server]),
+    {Last, _Term} = call(ra_aux, log_last_index_term, [Server]),
+    lists:seq(Applied + 1, max(Applied, Last)).
+
+replay(Index, {State, Server}) ->
+    case call(ra_aux, log_fetch, [Index, Server]) of
+        {{Term, _Meta, Command}, Next} ->
+            Meta = #{index => Index, term => Term},
+            {Changed, _Reply, _Effects} = barrel_p2p_raft_machine:apply(Meta, Command, State),
+            {Changed, Next};
+        {undefined, Next} ->
+            {State, Next}
+    end.

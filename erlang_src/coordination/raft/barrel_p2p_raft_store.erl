@@ -1,0 +1,91 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The store behind `store => {raft, Group}'. Its argument is `{Group, Entities}'. The functions
+%%% run in the process of a key.
+%%%
+%%% A load is an entry of the log too. The consistent queries of `ra' wait for ever while a single
+%%% voter has a learner that is down.
+-module(barrel_p2p_raft_store).
+-behaviour(barrel_p2p_entity_store).
+
+%% barrel_p2p_entity_store
+-export([load/2, save/4, delete/3]).
+
+-type arg() :: {barrel_p2p_raft:name(), barrel_p2p_entity:name()}.
+-type key() :: barrel_p2p_entity:key().
+-type version() :: barrel_p2p_raft_machine:version().
+-type error() :: {error, conflict | too_large | barrel_p2p_raft:reason()}.
+
+%% A binary of 1 MiB, in the external format. A larger entry would delay all other keys.
+-define(MAX_BYTES, ((1 bsl 20) + 6)).
+
+-spec load(arg(), key()) -> {ok, term(), version()} | not_found | error().
+load({Group, Entities}, Key) ->
+    case request(Group, {load, Entities, barrel_p2p_canonical:encode(Key)}) of
+        {ok, Bytes, Version} -> {ok, binary_to_term(Bytes), Version};
+        Other -> Other
+    end.
+
+%% @doc If the process repeats a save that has failed, it still takes effect once.
+-spec save(arg(), key(), Saved :: term(), version() | undefined) -> {ok, version()} | error().
+save({Group, Entities} = Arg, Key, Saved, Expected) ->
+    Encoded = barrel_p2p_canonical:encode(Key),
+    Bytes = term_to_binary(Saved),
+    Write = {Arg, Encoded, Bytes, Expected},
+    Version = choose_version(erase(?MODULE), Write),
+    case request(Group, {save, Entities, Encoded, Expected, Version, Bytes}) of
+        ok ->
+            {ok, Version};
+        {new_table, Others} ->
+            ok = report_absent(Arg, [Other || Other <- Others, not is_local(Other)]),
+            {ok, Version};
+        {error, _} = Error ->
+            _ = put(?MODULE, {digest(Write), Version}),
+            Error
+    end.
+
+-spec delete(arg(), key(), version()) -> ok | error().
+delete({Group, Entities}, Key, Expected) ->
+    _ = erase(?MODULE),
+    request(Group, {delete, Entities, barrel_p2p_canonical:encode(Key), Expected}).
+
+request(_Group, {load, _, Key}) when byte_size(Key) > ?MAX_BYTES ->
+    {error, too_large};
+request(_Group, {save, _, _, _, _, Bytes}) when byte_size(Bytes) > ?MAX_BYTES ->
+    {error, too_large};
+request(Group, Command) ->
+    case barrel_p2p_raft_client:request(Group, Command) of
+        {ok, Reply} -> Reply;
+        {error, _} = Error -> Error
+    end.
+
+choose_version({Failed, Version}, Write) ->
+    case digest(Write) of
+        Failed -> Version;
+        _ -> new_version()
+    end;
+choose_version(undefined, _Write) ->
+    new_version().
+
+%% Random, so that it is not used again after a restore either. It fits one word of the VM.
+new_version() ->
+    <<Version:59, _/bitstring>> = digest({make_ref(), os:system_time()}),
+    Version.
+
+digest(Term) ->
+    erlang:md5(term_to_binary(Term)).
+
+is_local(Entities) ->
+    barrel_p2p_slots:get({entities, Entities}) =/= undefined.
+
+report_absent(_Arg, []) ->
+    ok;
+report_absent({Group, Entities}, Absent) ->
+    What = "entities begin without states, and their Raft group has those of entities that this node lacks",
+    barrel_p2p_log:report(warning, What, #{
+        group => Group,
+        entities => Entities,
+        stored => Absent,
+        remedy => <<"if you have renamed the entities or their Elixir module, set their old name again">>
+    }).

@@ -1,0 +1,131 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Founds a group of one that replaces a Raft group, for a recovery or a restore. Runs in the
+%%% steward.
+%%%
+%%% The successor has a new id and a new log, so a returning server of the old group cannot overwrite
+%%% it. It gets all rows before the record of the disk names it. Until then the old group is unchanged.
+-module(barrel_p2p_raft_successor).
+
+%% API
+-export([found/2]).
+
+-export_type([source/0]).
+
+-type source() :: own_log | barrel_p2p_raft_backup:content().
+
+-define(IMPORT_MS, 60000).
+
+%% @doc Returns the new disk, which is written, and its running server, which the caller monitors.
+-spec found(barrel_p2p_raft:name(), source()) ->
+    {ok, #{disk := barrel_p2p_raft_disk:disk(), server := pid(), keys := non_neg_integer()}}
+    | {error, barrel_p2p_raft:reason()}.
+found(Name, Source) ->
+    {ok, #{dir := Dir} = Row} = barrel_p2p_raft_local:find(Name),
+    #{answers := Answers} = View = barrel_p2p_raft_survey:run(Name, cluster),
+    case read_source(Source, Name, Row, View) of
+        {ok, #{group := Origin, tables := Tables}} ->
+            create(Name, Dir, new_disk(list_replaced(Source, Origin, Answers)), Tables);
+        {error, _} = Error ->
+            Error
+    end.
+
+%% The recovery of a forgotten disk must not retire an unrelated group that works.
+list_replaced(own_log, Origin, _Answers) ->
+    Origin;
+list_replaced(_Backup, Origin, Answers) ->
+    lists:usort(lists:append([Origin | barrel_p2p_raft_view:list_groups(Answers)])).
+
+new_disk(Replaced) ->
+    #{id := Id} = Blank = barrel_p2p_raft_disk:new(#{group => undefined, servers => [node()]}),
+    Blank#{phase := entering, group := [[Id] | Replaced]}.
+
+read_source(#{tables := _} = Backup, _Name, _Row, _View) ->
+    {ok, Backup};
+read_source(own_log, _Name, _Row, #{leader := {_, _}}) ->
+    {error, has_majority};
+read_source(own_log, _Name, #{is_running := true, disk := Disk}, View) ->
+    read_own_log(Disk, View);
+read_source(own_log, Name, #{failure := {renamed, _}, dir := Dir, disk := #{id := Id} = Disk}, View) ->
+    case start_server(Name, Dir, Disk) of
+        {ok, _Pid} ->
+            Result = read_own_log(Disk, View),
+            ok = barrel_p2p_raft_server:stop(Id),
+            Result;
+        {error, _} = Error ->
+            Error
+    end;
+read_source(own_log, _Name, #{failure := undefined}, _View) ->
+    {error, {not_a_server, node()}};
+read_source(own_log, _Name, #{failure := Failure}, _View) ->
+    {error, Failure}.
+
+read_own_log(#{id := Id, group := Group}, View) ->
+    case {barrel_p2p_raft_ra:read_log(Id), barrel_p2p_raft_ra:read_tables(Id, all)} of
+        {{ok, Log}, {ok, Tables}} ->
+            case barrel_p2p_raft_rule:check_recovery(Log, View) of
+                ok -> {ok, #{group => Group, tables => Tables}};
+                {error, _} = Error -> Error
+            end;
+        _ ->
+            {error, timeout}
+    end.
+
+create(Name, Dir, #{id := Id} = Disk, Tables) ->
+    case start_server(Name, Dir, Disk) of
+        {ok, Pid} ->
+            ok = barrel_p2p_raft_ra:start_election(Id),
+            Batches = barrel_p2p_raft_backup:to_batches(Tables),
+            Commands = [{import, Table, Rows} || {Table, Rows} <- Batches],
+            Keys = barrel_p2p_raft_machine:count_keys(Tables),
+            Successor = #{disk => Disk#{phase := member}, server => Pid, keys => Keys},
+            case import(Id, [barrier | Commands]) of
+                ok -> commit(Name, Dir, Successor);
+                {error, Reason} -> discard(Dir, Id, Reason)
+            end;
+        {error, Reason} ->
+            discard(Dir, Id, Reason)
+    end.
+
+start_server(Name, Dir, Disk) ->
+    case barrel_p2p_raft_server:start(Name, Dir, Disk) of
+        {ok, Pid} ->
+            case barrel_p2p_raft_server:await(Pid) of
+                ok -> {ok, Pid};
+                {error, _} = Error -> Error
+            end;
+        {error, _} = Error ->
+            Error
+    end.
+
+%% A single server wins the first term.
+import(_Id, []) ->
+    ok;
+import(Id, [Command | Commands]) ->
+    case barrel_p2p_raft_ra:command(Id, 1, Command, ?IMPORT_MS) of
+        {ok, _Reply} -> import(Id, Commands);
+        {error, Cause} -> {error, barrel_p2p_raft_server:explain_exit(Cause)}
+    end.
+
+%% After a failed write the record may name either log, so both stay.
+commit(Name, Dir, #{disk := #{id := Id} = Disk, keys := Keys} = Successor) ->
+    case barrel_p2p_raft_disk:write(Dir, Disk) of
+        ok ->
+            What = "an operator has replaced a Raft group with the states of a server or a backup",
+            ok = barrel_p2p_log:report(warning, What, #{group => Name, keys => Keys}),
+            {ok, Successor};
+        {error, _} = Error ->
+            ok = barrel_p2p_raft_server:stop(Id),
+            Error
+    end.
+
+discard(Dir, Id, Reason) ->
+    LogDir = barrel_p2p_raft_disk:log_dir(Dir, Id),
+    ok = barrel_p2p_raft_server:stop(Id),
+    Room = barrel_p2p_raft_disk:check_room(LogDir),
+    _ = file:del_dir_r(LogDir),
+    case Room of
+        ok -> {error, Reason};
+        {error, _} = FullDisk -> FullDisk
+    end.

@@ -1,0 +1,129 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Asks the servers of a Raft group for their state, and the nodes that those name. Runs in the
+%%% caller, and leaves no message behind.
+%%%
+%%% `ra' never connects to a node again by itself. The surveys of the servers do that.
+-module(barrel_p2p_raft_survey).
+
+%% API
+-export([run/2]).
+
+-export_type([scope/0]).
+
+%% `leader' ends as soon as the known group has one. `cluster' also asks the connected nodes.
+-type scope() :: leader | servers | cluster.
+
+-record(survey, {
+    name :: barrel_p2p_raft:name(),
+    scope :: scope(),
+    listed :: [node()],
+    known :: barrel_p2p_raft_view:known(),
+    alias :: reference(),
+    %% a node is `unreachable' until it has answered
+    answers = #{} :: barrel_p2p_raft_view:answers(),
+    pending = [] :: [node()],
+    deadline = infinity :: barrel_p2p_time:deadline()
+}).
+
+-define(ANSWER_MS, 2000).
+%% All nodes of a full mesh, and a sample of a larger cluster.
+-define(MAX_BYSTANDERS, 64).
+
+%% @doc Returns the state of a group, and updates what this node knows of it.
+-spec run(barrel_p2p_raft:name(), scope()) -> barrel_p2p_raft_view:view().
+run(Name, Scope) ->
+    Listed = read_listed(Name),
+    #{servers := Servers} = Known = barrel_p2p_raft_local:known(Name),
+    New = #survey{name = Name, scope = Scope, listed = Listed, known = Known, alias = alias()},
+    OfServers = collect(ask([node() | Listed] ++ Servers ++ list_further(Scope), New)),
+    Bystanders = lists:sublist(list_bystanders(to_view(OfServers)), ?MAX_BYSTANDERS),
+    View = to_view(collect(ask(Bystanders, OfServers))),
+    true = unalias(New#survey.alias),
+    ok = flush(New#survey.alias),
+    ok = remember(Name, Known, barrel_p2p_raft_view:known(View)),
+    View.
+
+read_listed(Name) ->
+    case barrel_p2p_raft_local:find(Name) of
+        {ok, #{listed := Listed}} -> Listed;
+        error -> []
+    end.
+
+list_further(cluster) -> lists:sublist(nodes(), ?MAX_BYSTANDERS);
+list_further(_Scope) -> [].
+
+%% The list may name none of the present servers. A group that was founded then would look empty.
+list_bystanders(View) ->
+    case {barrel_p2p_raft_view:status(View), barrel_p2p_raft_view:holders(View)} of
+        {{error, {not_founded, []}}, _} -> lists:uniq(nodes() ++ barrel_p2p_directory:members());
+        {_, []} -> nodes();
+        {_, [_ | _]} -> []
+    end.
+
+ask(Nodes, Survey) ->
+    lists:foldl(fun ask_node/2, Survey, Nodes).
+
+ask_node(Node, #survey{answers = Answers} = Survey) when is_map_key(Node, Answers) ->
+    Survey;
+ask_node(Node, #survey{name = Name, alias = Alias, answers = Answers, pending = Pending} = Survey) ->
+    %% a send blocks while its channel is full
+    _ = spawn(fun() -> Alias ! {Alias, Node, fetch_status(Node, Name)} end),
+    Survey#survey{
+        answers = Answers#{Node => unreachable},
+        pending = [Node | Pending],
+        deadline = barrel_p2p_time:deadline(?ANSWER_MS)
+    }.
+
+fetch_status(Node, Name) ->
+    try
+        erpc:call(Node, barrel_p2p_raft_local, status, [Name], ?ANSWER_MS)
+    catch
+        error:{exception, undef, _} -> not_started;
+        _:_ -> unreachable
+    end.
+
+collect(#survey{alias = Alias, answers = Answers, pending = Pending} = Survey) ->
+    case is_complete(Survey) of
+        true ->
+            Survey;
+        false ->
+            receive
+                {Alias, Node, Answer} ->
+                    Next = Survey#survey{answers = Answers#{Node := Answer}, pending = Pending -- [Node]},
+                    collect(ask(list_named(Answer), Next))
+            after barrel_p2p_time:time_left(Survey#survey.deadline) ->
+                Survey#survey{pending = []}
+            end
+    end.
+
+is_complete(#survey{pending = []}) ->
+    true;
+is_complete(#survey{scope = leader, known = #{group := [_ | _]}} = Survey) ->
+    barrel_p2p_raft_view:status(to_view(Survey)) =:= ok;
+is_complete(#survey{}) ->
+    false.
+
+list_named(#{log := #{members := Members}}) -> [Node || {_, Node} <- maps:keys(Members)];
+list_named(#{known := #{servers := Servers}}) -> Servers;
+list_named(_Silent) -> [].
+
+to_view(#survey{answers = Answers, listed = Listed, known = Known}) ->
+    barrel_p2p_raft_view:new(Answers, Listed, Known).
+
+flush(Alias) ->
+    receive
+        {Alias, _Node, _Answer} -> flush(Alias)
+    after 0 -> ok
+    end.
+
+%% Another process may have learned more meanwhile.
+remember(Name, Before, After) ->
+    case After =/= Before andalso barrel_p2p_raft_local:known(Name) =:= Before of
+        true ->
+            ok = barrel_p2p_raft_local:put(Name, known, After),
+            barrel_p2p_raft_local:put(Name, route, undefined);
+        false ->
+            ok
+    end.
