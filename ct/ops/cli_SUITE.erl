@@ -109,6 +109,7 @@ every_command_has_text_and_json_output(Config) ->
     cluster:await(A, fun() -> barrel_p2p:is_leader(billing) end, ?WAIT_MS),
     assert_command(Config, ["reminders", "--node", "a"], ?DONE, "note +no reachable node uses reminders.*total +-"),
     ok = cluster:call(A, barrel_p2p, remind, [{invoice, 7}, 4102444800000, overdue]),
+    NoGroup = "this node has no Raft group shop; it has none",
     Rows = [
         %% arguments, exit code, pattern for the text output, pattern for the JSON output
         {["join", NameB], ?DONE, "joined +" ++ NameB, "{\"joined\":\"" ++ NameB ++ "\"}"},
@@ -152,6 +153,13 @@ every_command_has_text_and_json_output(Config) ->
         {["rpc", NameB, "erlang", "hd", "[[]]"], ?NO, "bad argument", "bad argument"},
         {["rpc", NameB, "timer", "sleep", "[60000]", "--timeout", "1"], ?NO, "no answer within", "no answer within"},
         {["doctor"], ?DONE, "nothing is wrong", "\\[\\]"},
+        {["raft"], ?DONE, "^barrel_p2p: raft: none found\n$", "\\[\\]"},
+        {["raft", "add", "shop", NameB], ?NO, NoGroup, NoGroup},
+        {["raft", "remove", "shop", NameB], ?NO, NoGroup, NoGroup},
+        {["raft", "backup", "shop", "file"], ?NO, NoGroup, NoGroup},
+        {["raft", "restore", "shop", "file", "--force"], ?NO, NoGroup, NoGroup},
+        {["raft", "recover", "shop"], ?NO, NoGroup, NoGroup},
+        {["raft", "drop", "shop", "carts"], ?NO, NoGroup, NoGroup},
         {["force-start"], ?NO, "does not wait for a majority", "does not wait for a majority"},
         {["ready"], ?DONE, "ready +true", "{\"ready\":true}"},
         {["drain", "--timeout", "1"], ?NO, "stream +" ++ NameB ++ " .*files", "\"open\":\"stream\""},

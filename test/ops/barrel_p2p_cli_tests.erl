@@ -25,6 +25,30 @@ a_name_is_matched_without_new_atoms_test() ->
     Names = [{<<"sales">>, sales}, {<<":sales">>, sales}, {<<"'sales'">>, sales}, {<<"A.B">>, 'Elixir.A.B'}, {<<"{a, 1}">>, {a, 1}}],
     ?assertEqual([], [Text || {Text, Name} <- Names, not (barrel_p2p_admin_text:matcher(Text))(Name)]).
 
+one_name_is_found_without_new_atoms_test() ->
+    Names = [carts, <<"carts">>, <<"rooms">>, 'Elixir.A.B', 'C', <<"C">>],
+    Find = fun(Text) -> barrel_p2p_admin_text:find_name(Text, Names) end,
+    ?assertEqual({ok, carts}, Find(<<"carts">>)),
+    ?assertEqual({ok, <<"rooms">>}, Find(<<"rooms">>)),
+    ?assertEqual({ok, 'Elixir.A.B'}, Find(<<"A.B">>)),
+    ?assertEqual(error, Find(<<"C">>)),
+    ?assertEqual(error, Find(<<"{another_word_of_the_cli_tests,1}">>)),
+    ?assertError(badarg, binary_to_existing_atom(<<"another_word_of_the_cli_tests">>)).
+
+a_name_in_a_remedy_passes_through_a_shell_test() ->
+    Names = [carts, <<"carts">>, 'Elixir.A.B', {cart, 1}, 'it\'s $HOME', <<"a\nb">>, "a b"],
+    Words = [[" ", barrel_p2p_admin_text:shell_word(Name)] || Name <- Names],
+    Script = unicode:characters_to_list(["printf '%s\\n'" | Words]),
+    Lines = string:lexemes(list_to_binary(test_os:command(["sh", "-c", Script])), "\n"),
+    Found = [barrel_p2p_admin_text:find_name(Line, Names) || Line <- Lines],
+    ?assertEqual([{ok, Name} || Name <- Names], Found).
+
+a_node_is_found_by_its_full_or_short_name_test() ->
+    Find = fun(Text) -> barrel_p2p_admin_text:find_node(Text, [a@x, a@y, b@x]) end,
+    ?assertEqual([{ok, a@y}, {ok, b@x}, none], lists:map(Find, [<<"a@y">>, <<"b">>, <<"b@y">>])),
+    {error, Why} = Find(<<"a">>),
+    ?assertEqual(<<"several nodes are called a, give one of: a@x, a@y">>, iolist_to_binary(Why)).
+
 a_command_may_have_two_words_test() ->
     ?assertMatch({"trust remove", [<<"b@host">>], _}, parsed("trust remove b@host")).
 
@@ -60,6 +84,11 @@ usage_errors_name_the_wrong_argument_test_() ->
             {"join b@host host", "not an address"},
             {"join b@host host:0", "0 is not a port"},
             {"trust add b@host short", "short is no key"},
+            {"raft ad shop a", "too many: ad"},
+            {"raft add shop", "NODE is missing"},
+            {"raft backup shop -", "FILE must be the name of a file"},
+            {"raft backup shop file --force", "has no option --force"},
+            {"raft drop shop --force", "ENTITIES is missing"},
             {"token create", "token create needs --authority DIR"},
             {"token create --authority d --ttl 90", "--ttl needs a number with one of the units"},
             {"token create --authority d --ttl 0d", "--ttl needs"},
@@ -85,9 +114,15 @@ every_command_has_help_test_() ->
      || {Name, _, _, _, Help} <- barrel_p2p_admin_commands:table()
     ].
 
-no_command_is_a_prefix_of_another_test() ->
-    Names = [string:lexemes(Name, " ") || {Name, _, _, _, _} <- barrel_p2p_admin_commands:table()],
-    ?assertEqual([], [{A, B} || A <- Names, B <- Names, A =/= B, lists:prefix(A, B)]).
+a_command_that_is_a_prefix_of_another_has_no_arguments_test() ->
+    Table = barrel_p2p_admin_commands:table(),
+    ?assertEqual([], [
+        {Short, Long}
+     || {Short, [_ | _], _, _, _} <- Table, {Long, _, _, _, _} <- Table,
+        lists:prefix(Short ++ " ", Long)
+    ]),
+    ?assertMatch({"raft", [], _}, parsed("raft")),
+    ?assertMatch({"raft add", [<<"raft">>, <<"add">>], _}, parsed("raft add raft add")).
 
 a_key_is_accepted_in_each_form_test() ->
     Key = crypto:strong_rand_bytes(32),

@@ -30,6 +30,8 @@
 -define(REQUEST_TIMEOUT_MS, 5000).
 %% Pause after an accept error, such as running out of file descriptors.
 -define(ACCEPT_RETRY_MS, 1000).
+%% The interval of the reports during slow work. The tool waits at least 30 s for each.
+-define(WORKING_MS, 2000).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
 start_link() ->
@@ -178,6 +180,9 @@ serve_request(Socket, Run) ->
                 events ->
                     ok = setopts(Socket, [{active, true}]),
                     forward_events(Socket);
+                {slow, Work} ->
+                    _ = barrel_p2p_admin_socket:send(Socket, run_slow(Socket, Work)),
+                    close(Socket);
                 Answer ->
                     _ = barrel_p2p_admin_socket:send(Socket, Answer),
                     close(Socket)
@@ -220,8 +225,29 @@ refuse_command(_Command, _Arguments, _Timeout) ->
     {error, io_lib:format("~b commands run already, such as monitor: end one of them", [?MAX_COMMANDS])}.
 
 run(Command, Arguments, Timeout) ->
+    catch_errors(fun() -> barrel_p2p_admin_commands:run(Command, Arguments, Timeout) end).
+
+%% The work continues if the tool exits, so that Ctrl-C leaves no change half done.
+run_slow(Socket, Work) ->
+    Syntax = barrel_p2p_text:syntax(),
+    Request = erpc:send_request(node(), fun() ->
+        ok = barrel_p2p_text:set_syntax(Syntax),
+        catch_errors(Work)
+    end),
+    await_slow(Socket, Request).
+
+await_slow(Socket, Request) ->
+    case erpc:wait_response(Request, ?WORKING_MS) of
+        {response, Answer} ->
+            Answer;
+        no_response ->
+            _ = barrel_p2p_admin_socket:send(Socket, working),
+            await_slow(Socket, Request)
+    end.
+
+catch_errors(Work) ->
     try
-        barrel_p2p_admin_commands:run(Command, Arguments, Timeout)
+        Work()
     catch
         Class:Reason:Stack -> {error, erl_error:format_exception(Class, Reason, Stack)}
     end.

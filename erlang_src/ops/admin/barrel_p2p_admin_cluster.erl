@@ -128,7 +128,8 @@ drain([Options], Timeout) ->
             LastCopies = [local_row(last_copy, Map) || Map <- maps:get(last_copies, Open, [])],
             LastStates = [state_row(last_state, Child) || Child <- maps:get(last_states, Open, [])],
             LostStates = [state_row(lost_state, Loss) || Loss <- maps:get(lost_states, Open, [])],
-            case open_rows(Open) ++ LostStates of
+            Groups = lists:map(fun raft_row/1, maps:get(raft, Open, [])),
+            case open_rows(Open) ++ Groups ++ LostStates of
                 [] -> {ok, LastCopies ++ LastStates};
                 Rows -> {failed, Rows ++ LastCopies ++ LastStates}
             end;
@@ -147,6 +148,11 @@ open_rows(#{calls := Calls, streams := Streams} = Open) ->
         ] ++
         [local_row(reminders, Unread) || #{reminders := Unread} <- [Open]] ++
         [local_row(map, Map) || Map <- maps:get(maps, Open, [])].
+
+raft_row({Group, Reason}) ->
+    Text = [barrel_p2p_text:term(Group), ": ", barrel_p2p_raft:format_error(Reason)],
+    Row = local_row(raft, unicode:characters_to_binary(Text)),
+    Row#{group => Group}.
 
 state_row(Kind, #{set := Set, index := Index} = Child) ->
     Row = local_row(Kind, barrel_p2p_slots:describe(Set, Index)),

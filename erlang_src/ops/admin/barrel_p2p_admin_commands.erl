@@ -24,11 +24,18 @@
 %% to the command as a map in an extra last argument. A `time' is passed in seconds, and `contacts' may be repeated.
 -type option() :: {flag | number | time | contacts | dir | file | name | pattern | text, Key :: atom()}.
 %% How the tool parses an argument, see barrel_p2p_cli:argument/2.
--type argument() :: node | name | endpoint | key | module | function | arguments | dir | id | statement.
+-type argument() ::
+    node | name | endpoint | key | module | function | arguments | dir | id | statement
+    | group | entities | file.
 %% How the tool prints a result: a map or list of maps with these keys first, a binary verbatim, any term,
 %% or a special format. `table' is a map with a list of rows under `Key', which is printed before the other keys.
+%% `sections' is a list of maps, each of which is printed with its `Tables' last.
 %% The `notes' of a map are printed on standard error.
--type shape() :: [atom()] | {table, Key :: atom(), Columns :: [atom()]} | text | term | findings | shell.
+-type shape() ::
+    [atom()]
+    | {table, Key :: atom(), Columns :: [atom()]}
+    | {sections, Keys :: [atom()], Tables :: [{Key :: atom(), Columns :: [atom()]}]}
+    | text | term | findings | shell.
 -type answer() ::
     {ok, Data :: term()}
     %% the command ran, and the result is negative
@@ -36,6 +43,8 @@
     | {error, unicode:chardata()}
     %% a possibly long list of maps, produced in parts
     | {rows, rows()}
+    %% work that may outlast the timeout; the tool waits as long as the node reports that it works
+    | {slow, fun(() -> answer())}
     %% the command's process has subscribed to events, which are now forwarded to the tool
     | events.
 
@@ -166,6 +175,30 @@ table() ->
         {"undrain", [], [ready, reasons],
             fun barrel_p2p_admin_cluster:undrain/2,
             "end draining"},
+        {"raft", [],
+            {sections, [group, status, cause, remedy, spare, bytes, listed, rivals, local], [
+                {servers, [node, role, health, draining, disk, cause]}, {states, [entities, keys]}
+            ]},
+            fun barrel_p2p_admin_raft:show/2,
+            "the Raft groups of this node, with their servers and stored states"},
+        {"raft add", [group, node], [group, added],
+            fun barrel_p2p_admin_raft:add/2,
+            "make a client of a Raft group a server, and wait until it votes"},
+        {"raft remove", [group, node], [group, removed],
+            fun barrel_p2p_admin_raft:remove/2,
+            "make a server a client, also one that is down"},
+        {"raft backup", [group, file], [group, node, file, keys],
+            fun barrel_p2p_admin_raft:backup/2,
+            "on a server: write all states to a new file on its machine"},
+        {"raft restore", [group, file, {flag, force}], [group, node, file, keys],
+            fun barrel_p2p_admin_raft:restore/2,
+            "replace all states with those of a backup; later updates are lost"},
+        {"raft recover", [group, {flag, force}], [group, node, keys],
+            fun barrel_p2p_admin_raft:recover/2,
+            "make this server the only one, when the majority is lost for good"},
+        {"raft drop", [group, entities, {flag, force}], [group, dropped, keys],
+            fun barrel_p2p_admin_raft:drop/2,
+            "delete the states of entities that no member runs any more"},
         {"rpc", [node, module, function, {optional, arguments}], term,
             fun barrel_p2p_admin_nodes:rpc/2,
             "call a function on NODE; ARGUMENTS is an Erlang list: '[1, two]'"},

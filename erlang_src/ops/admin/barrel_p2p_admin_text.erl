@@ -5,7 +5,8 @@
 -module(barrel_p2p_admin_text).
 
 %% API
--export([node_of/1, full_name/1, matcher/1, fingerprint/1, address/1, date/1, short_term/1]).
+-export([node_of/1, full_name/1, known_nodes/0, find_node/2, matcher/1, find_name/2]).
+-export([fingerprint/1, address/1, date/1, short_term/1, shell_word/1, count/2]).
 
 %% Enough to recognize a term, and two of them fit a wide terminal.
 -define(MAX_TERM_CHARS, 80).
@@ -29,26 +30,59 @@ has_room_for_atoms(Text) ->
 full_name(<<"tcp:", _/binary>> = Contact) ->
     {ok, Contact};
 full_name(Name) ->
-    Known = lists:usort([node() | nodes(connected)] ++ [Node || {Node, _} <- barrel_p2p_directory:rows()]),
-    case binary:match(Name, <<"@">>) =:= nomatch andalso [Full || Full <- lists:map(fun atom_to_binary/1, Known), is_called(Name, Full)] of
+    case binary:match(Name, <<"@">>) =:= nomatch andalso find_node(Name, known_nodes()) of
         false -> {ok, Name};
-        [] -> {ok, unicode:characters_to_binary([Name, "@", barrel_p2p_host:host_of(node())])};
-        [Full] -> {ok, Full};
-        Several -> {error, ["several nodes are called ", Name, ", give one of: ", lists:join(", ", Several)]}
+        none -> {ok, unicode:characters_to_binary([Name, "@", barrel_p2p_host:host_of(node())])};
+        {ok, Node} -> {ok, atom_to_binary(Node)};
+        {error, _} = Error -> Error
+    end.
+
+%% @doc Returns this node, the members and the connected nodes.
+-spec known_nodes() -> [node()].
+known_nodes() ->
+    lists:usort([node() | nodes(connected)] ++ [Node || {Node, _} <- barrel_p2p_directory:rows()]).
+
+%% @doc Finds a node by its full name, or by the part before the `@'.
+-spec find_node(Name :: binary(), [node()]) -> {ok, node()} | none | {error, unicode:chardata()}.
+find_node(Name, Nodes) ->
+    case [Node || Node <- Nodes, is_called(Name, atom_to_binary(Node))] of
+        [] ->
+            none;
+        [Node] ->
+            {ok, Node};
+        Several ->
+            Choices = lists:join(", ", lists:map(fun erlang:atom_to_binary/1, Several)),
+            {error, ["several nodes are called ", Name, ", give one of: ", Choices]}
     end.
 
 is_called(Name, Full) ->
-    hd(binary:split(Full, <<"@">>)) =:= Name.
+    Full =:= Name orelse hd(binary:split(Full, <<"@">>)) =:= Name.
 
 %% @doc Returns a test of whether a term is the name that an operator has typed: as plain text, as an Erlang term, or on
 %% a node with Elixir as Elixir writes it.
 -spec matcher(Text :: binary()) -> fun((term()) -> boolean()).
 matcher(Text) ->
-    {Parsed, Packed} = {parse_term(Text), without_spaces(Text)},
+    Parsed = parse_term(Text),
+    MatchesText = text_matcher(Text),
+    fun(Name) -> {ok, Name} =:= Parsed orelse MatchesText(Name) end.
+
+%% @doc Returns the one of `Names' that an operator has typed, without creating atoms. If the text
+%% fits several, such as an atom and a binary, it means the one that is printed in that way.
+-spec find_name(Text :: binary(), [Name]) -> {ok, Name} | error.
+find_name(Text, Names) ->
+    Printed = [{unicode:characters_to_binary(barrel_p2p_text:term(Name)), Name} || Name <- Names],
+    case {lists:keyfind(Text, 1, Printed), lists:filter(text_matcher(Text), Names)} of
+        {{_, Name}, _} -> {ok, Name};
+        {false, [Name]} -> {ok, Name};
+        {false, _} -> error
+    end.
+
+text_matcher(Text) ->
+    Packed = without_spaces(Text),
     HasElixir = barrel_p2p_text:node_syntax() =:= elixir,
     Atoms = [Text, <<"Elixir.", Text/binary>> | [Word || <<":", Word/binary>> <- [Text]]],
     fun(Name) ->
-        Name =:= Text orelse {ok, Name} =:= Parsed orelse
+        Name =:= Text orelse
             is_atom(Name) andalso lists:member(atom_to_binary(Name), Atoms) orelse
             unicode:characters_to_binary(io_lib:format("~0tp", [Name])) =:= Text orelse
             HasElixir andalso without_spaces(in_elixir(Name, 2 * byte_size(Text) + 1)) =:= Packed
@@ -92,3 +126,17 @@ short_term(Term) ->
         true -> unicode:characters_to_binary([lists:sublist(Line, ?MAX_TERM_CHARS - 3), "..."]);
         false -> unicode:characters_to_binary(Line)
     end.
+
+%% @doc Formats a name as an argument for {@link find_name/2}, quoted for a shell if necessary.
+-spec shell_word(term()) -> unicode:chardata().
+shell_word(Name) ->
+    Text = unicode:characters_to_binary(barrel_p2p_text:term(Name)),
+    case re:run(Text, "\\A[A-Za-z0-9_.:@]+\\z", [{capture, none}]) of
+        match -> Text;
+        nomatch -> ["'", binary:replace(Text, <<"'">>, <<"'\\''">>, [global]), "'"]
+    end.
+
+%% @doc Formats a number with a noun whose plural ends in s.
+-spec count(non_neg_integer(), Noun :: string()) -> unicode:chardata().
+count(1, Noun) -> ["1 ", Noun];
+count(Number, Noun) -> [integer_to_list(Number), " ", Noun, "s"].

@@ -41,7 +41,7 @@
 %% which the user must choose.
 -define(FOR_ANY_MEMBER, [
     "status", "members", "services", "groups", "leaders", "rings", "entities", "reminders", "queues", "maps",
-    "ping", "rpc", "monitor", "token list"
+    "ping", "rpc", "monitor", "token list", "raft"
 ]).
 %% The commands whose first argument may name the node that runs them.
 -define(FOR_OWN_NODE, ["rpc", "remsh", "ping", "reachability"]).
@@ -145,24 +145,46 @@ run(Name, Arguments, Shape, Options) ->
 has_only_token() ->
     barrel_p2p_cli_client:has_token() andalso element(1, barrel_p2p_admin_socket:find(undefined)) =:= error.
 
-request(Name, Arguments, Shape, #{node := Node, timeout := Timeout} = Options) ->
+request(Name, Arguments, Shape, #{node := Node} = Options) ->
     %% JSON and the metrics are read by programs, and are the same for every node.
     case connect(Node, Options, not maps:get(json, Options) andalso not is_map_key(erlang, Options) andalso Shape =/= text) of
         {ok, Socket, Reached} ->
             Completed = complete_target(Name, Arguments, {Socket, Reached}, Options),
-            _ = barrel_p2p_admin_socket:send(Socket, {Name, Completed, request_time(Name, Timeout)}),
-            Reply = barrel_p2p_admin_socket:recv(Socket, Timeout + ?REPLY_MARGIN_MS),
             WithNode = Options#{node := atom_to_list(Reached)},
-            Code = handle_reply(Reply, Socket, Timeout + ?REPLY_MARGIN_MS, Shape, WithNode),
-            case is_empty_table(Reply, Shape, Options) of
-                true -> print_error(explain_empty(Name, Arguments));
-                false -> ok
-            end,
-            Code;
+            case resolve_file(Completed, Socket) of
+                {ok, Resolved} ->
+                    send_request(Socket, Name, Resolved, Shape, WithNode);
+                {error, Why} ->
+                    print_error(Why),
+                    ?EXIT_USAGE
+            end;
         {error, Why} ->
             print_error(Why),
             ?EXIT_NO_NODE
     end.
+
+%% The node opens the file. It has another working directory, and may be on another machine.
+resolve_file(Arguments, Socket) ->
+    case {lists:keyfind(file, 1, Arguments), Socket} of
+        {false, _} ->
+            {ok, Arguments};
+        {{file, <<"/", _/binary>>}, _} ->
+            {ok, Arguments};
+        {{file, _}, {process, _}} ->
+            {error, "FILE is on the machine of the node: over the network, give its absolute path"};
+        {{file, File}, _} ->
+            {ok, lists:keyreplace(file, 1, Arguments, {file, filename:absname(File)})}
+    end.
+
+send_request(Socket, Name, Arguments, Shape, #{timeout := Timeout} = Options) ->
+    _ = barrel_p2p_admin_socket:send(Socket, {Name, Arguments, request_time(Name, Timeout)}),
+    Reply = barrel_p2p_admin_socket:recv(Socket, Timeout + ?REPLY_MARGIN_MS),
+    Code = handle_reply(Reply, Socket, Timeout + ?REPLY_MARGIN_MS, Shape, Options),
+    case is_empty_table(Reply, Shape, Options) of
+        true -> print_error(explain_empty(Name, Arguments));
+        false -> ok
+    end,
+    Code.
 
 connect(Name, Options, AsksSyntax) ->
     case barrel_p2p_cli_client:connect(Name, Options) of
@@ -181,6 +203,7 @@ connect(Name, Options, AsksSyntax) ->
             Found
     end.
 
+is_empty_table({ok, {_, []}}, {sections, _, _}, #{json := false}) -> true;
 is_empty_table({ok, {_, []}}, Shape, #{json := false}) -> is_list(Shape);
 is_empty_table(_Reply, _Shape, _Options) -> false.
 
@@ -208,6 +231,8 @@ handle_reply(Reply, Socket, Wait, Shape, Options) ->
             end;
         {ok, {part, Rows}} ->
             receive_parts(Socket, Wait, Shape, Options, first_part(Rows, Shape, Options));
+        {ok, working} ->
+            handle_reply(barrel_p2p_admin_socket:recv(Socket, Wait), Socket, Wait, Shape, Options);
         {ok, Answer} ->
             handle_answer(Answer, Shape, Options);
         {error, Reason} ->
@@ -386,13 +411,13 @@ number(Text, Min, Max) ->
 
 command(Words, Own, Options) ->
     Matching = [
-        {Command, lists:nthtail(length(Name), Words)}
-     || Command <- barrel_p2p_admin_commands:table(),
-        Name <- [string:lexemes(element(1, Command), " ")],
-        lists:prefix(Name, Words)
+        Command
+     || Command <- barrel_p2p_admin_commands:table(), lists:prefix(split_name(Command), Words)
     ],
-    case Matching of
-        [{{Name, Specs, _, _, _} = Command, Rest}] ->
+    %% The longest name wins: `raft add' begins with the command `raft'.
+    case lists:reverse(lists:keysort(1, Matching)) of
+        [{Name, Specs, _, _, _} = Command | _] ->
+            Rest = Words -- split_name(Command),
             Allowed = [Key || {_, Key} <- options(Specs)],
             Missing = [Spec || {required, {_, Key}} = Spec <- Specs, not is_map_key(Key, Own)],
             case {arguments(Specs, Rest), maps:keys(Own) -- Allowed, Missing} of
@@ -404,6 +429,9 @@ command(Words, Own, Options) ->
         [] ->
             {usage_error, ["there is no command ", lists:join(" ", Words)]}
     end.
+
+split_name({Name, _, _, _, _}) ->
+    string:lexemes(Name, " ").
 
 %% A key must not be placed under a guessed host.
 check_trusted_name({run, {"trust " ++ _, _, _, _, _}, [<<Name/binary>> | _], _} = Run) ->
@@ -454,6 +482,10 @@ argument(endpoint, Word) ->
         _ ->
             {error, [Word, " is not an address: host:port"]}
     end;
+argument(file, Word) when Word =:= ""; Word =:= "-" ->
+    {error, "FILE must be the name of a file"};
+argument(file, Word) ->
+    {ok, {file, unicode:characters_to_binary(Word)}};
 argument(key, Word) ->
     barrel_p2p_cli_key:read(Word);
 argument(arguments, Word) ->

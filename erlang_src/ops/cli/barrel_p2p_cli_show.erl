@@ -35,6 +35,8 @@ text(findings, Findings) ->
     ];
 text({table, Key, Columns}, Map) ->
     [[[text(Columns, Rows), "\n"] || [_ | _] = Rows <- [maps:get(Key, Map)]], text([], maps:remove(Key, Map))];
+text({sections, Keys, Tables}, Maps) ->
+    lists:join("\n", [format_section(Keys, Tables, Map) || Map <- Maps]);
 text({event, Columns}, Event) ->
     [lists:join("  ", [cell(Column, maps:get(Column, Event)) || Column <- Columns, is_map_key(Column, Event)]), "\n"];
 text(Columns, Map) when is_map(Map) ->
@@ -44,6 +46,11 @@ text(_Columns, []) ->
     [];
 text(Columns, Rows) ->
     aligned(head(Columns) ++ cells(Columns, Rows)).
+
+format_section(Keys, Tables, Map) ->
+    Summary = text(Keys, maps:without(proplists:get_keys(Tables), Map)),
+    Texts = [text(Columns, maps:get(Key, Map, [])) || {Key, Columns} <- Tables],
+    lists:join("\n", [Summary | [Text || Text <- Texts, Text =/= []]]).
 
 %% @doc Returns the header row of a table.
 -spec head([atom()]) -> [[unicode:chardata()]].
