@@ -6,7 +6,7 @@
 -module(barrel_p2p_raft_health).
 
 %% API
--export([info/1, unready/0, spares/0, await_release/1, end_drain/0]).
+-export([info/1, local_part/1, unready/0, spares/0, await_release/1, end_drain/0]).
 %% By the steward
 -export([record/2]).
 
@@ -43,6 +43,11 @@ describe_local(error) -> #{local => client, directory => undefined}.
 find_part(#{failure := Failure}) when Failure =/= undefined -> {failed, Failure};
 find_part(#{disk := #{phase := Phase}}) when Phase =:= entering; Phase =:= member -> server;
 find_part(#{}) -> client.
+
+%% @doc Returns the key `local' of {@link info/1}, without asking other nodes.
+-spec local_part(name()) -> client | server | {failed, barrel_p2p_raft:reason()}.
+local_part(Name) ->
+    map_get(local, describe_local(barrel_p2p_raft_local:find(Name))).
 
 %% @doc Returns the reasons for `ready'.
 -spec unready() -> [{raft, name(), wait()}].
