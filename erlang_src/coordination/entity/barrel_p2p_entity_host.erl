@@ -133,6 +133,9 @@ handle_info({barrel_p2p_entity_map_history, serving}, #state{is_granted = true, 
         {ok, Started} -> {noreply, Started};
         {stop, Reason} -> {stop, Reason, State}
     end;
+handle_info({barrel_p2p_raft, replaced}, #state{spec = Spec} = State) ->
+    ok = barrel_p2p_entity_partition:reload_keys(Spec),
+    {noreply, State};
 handle_info(emit_counts, #state{spec = Spec} = State) ->
     _ = barrel_p2p_routine:send_within(?COUNTS_MS, emit_counts),
     ok = barrel_p2p_entity_stats:emit_counts(Spec),

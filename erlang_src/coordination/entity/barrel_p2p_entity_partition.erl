@@ -23,7 +23,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/2, request/4]).
+-export([start_link/2, request/4, reload_keys/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2, format_status/1]).
 
@@ -94,6 +94,13 @@ request(Name, Key, Request, Deadline) ->
         error:Limit when Limit =:= system_limit; Limit =:= {erpc, system_limit} -> {error, overloaded}
     end.
 
+%% @doc Makes the running keys of this node start again, from their store. Runs in the caller.
+-spec reload_keys(barrel_p2p_entity_host:spec()) -> ok.
+reload_keys(#{name := Name, partitions := Size}) ->
+    Gates = [barrel_p2p_admission:find({ring, Name, Size}, Index) || Index <- lists:seq(0, Size - 1)],
+    Partitions = [barrel_p2p_admission:child(Gate) || {ok, Gate} <- Gates],
+    lists:foreach(fun(Partition) -> gen_server:cast(Partition, restart_keys) end, Partitions).
+
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
@@ -125,6 +132,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(restart_keys, State) ->
+    {noreply, restart_keys(State)};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -234,7 +243,10 @@ absorb_rival(States, #state{spec = #{backend := memory}} = State) ->
 absorb_rival(_States, #state{spec = #{store := {map, _}} = Spec} = State) ->
     ok = barrel_p2p_entity_map_index:prepare(Spec),
     State;
-absorb_rival(_States, #state{keys = Keys} = State) ->
+absorb_rival(_States, State) ->
+    restart_keys(State).
+
+restart_keys(#state{keys = Keys} = State) ->
     maps:fold(fun(Key, _Life, Acc) -> adopt(Key, undefined, Acc) end, State, Keys).
 
 %% An entity writes with the fence of its tenure, or with a higher one that the key already has.

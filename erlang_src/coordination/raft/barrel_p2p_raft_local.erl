@@ -6,7 +6,7 @@
 -module(barrel_p2p_raft_local).
 
 %% API
--export([names/0, find/1, publish/2, get/2, put/3, remove/3, reset/1, known/1]).
+-export([names/0, find/1, publish/2, get/2, put/3, remove/3, reset/1, known/1, learn/2]).
 %% Called by other nodes, also of other versions
 -export([status/1]).
 
@@ -88,6 +88,24 @@ known(Name) ->
         undefined -> #{group => undefined, servers => []};
         Known -> Known
     end.
+
+%% @doc Replaces that knowledge. A successor has other states, so the hosts of its entities then get
+%% `{barrel_p2p_raft, replaced}'.
+-spec learn(name(), barrel_p2p_raft_view:known()) -> ok.
+learn(Name, #{group := Group} = Known) ->
+    #{group := Before} = known(Name),
+    ok = put(Name, known, Known),
+    case Before of
+        undefined -> ok;
+        Group -> ok;
+        _Replaced -> announce_successor(Name)
+    end.
+
+announce_successor(Name) ->
+    ok = put(Name, route, undefined),
+    Specs = barrel_p2p_slots:list(entities),
+    Hosts = [Host || {_Entities, #{store := {raft, Of}, pid := Host}} <- Specs, Of =:= Name],
+    lists:foreach(fun(Host) -> Host ! {barrel_p2p_raft, replaced} end, Hosts).
 
 %% @doc Answers a survey.
 -spec status(name()) -> status() | not_started.

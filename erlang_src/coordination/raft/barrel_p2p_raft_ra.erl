@@ -29,8 +29,9 @@
 %% Less than a survey waits, so that a busy server differs from a silent node.
 -define(REPLY_MS, 1500).
 -define(REMEDY, <<
-    "add {ra, \"~> 3.1\"} to the deps in rebar.config, or {:ra, \"~> 3.1\", runtime: false} to "
-    "those in mix.exs; a release must load it too, see docs/how-to/entities-in-raft.md"
+    "add {ra, \"2.17.2\"} to the deps in rebar.config, or {:ra, \"~> 2.17\", runtime: false} to "
+    "those in mix.exs; a release also needs {ra, load}, {aten, load} among its applications, or "
+    "with Mix applications: [ra: :load]"
 >>).
 
 %% @doc Checks that the user has added `ra'.

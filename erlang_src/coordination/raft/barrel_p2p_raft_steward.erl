@@ -153,7 +153,7 @@ terminate(_Reason, #state{name = Name} = State) ->
     barrel_p2p_raft_local:put(Name, route, undefined).
 
 %% The source of a restore has the states of the user.
--spec format_status(map()) -> map().
+-spec format_status(Status) -> Status when Status :: #{state | message | reason => term(), log => list()}.
 format_status(#{message := {replace_group, _}} = Status) -> Status#{message := replace_group};
 format_status(Status) -> Status.
 
@@ -314,7 +314,7 @@ write_disk(Disk, #state{name = Name, dir = Dir} = State) ->
 adopt_disk(#{group := undefined} = Disk, State) ->
     set_failure(undefined, State#state{disk = Disk});
 adopt_disk(Disk, #state{name = Name} = State) ->
-    ok = barrel_p2p_raft_local:put(Name, known, maps:with([group, servers], Disk)),
+    ok = barrel_p2p_raft_local:learn(Name, maps:with([group, servers], Disk)),
     set_failure(undefined, State#state{disk = Disk}).
 
 set_failure(Failure, #state{name = Name, failure = Before} = State) ->
@@ -423,7 +423,6 @@ found_successor(Source, #state{name = Name} = State) ->
     case barrel_p2p_raft_successor:found(Name, Source) of
         {ok, #{disk := Disk, server := Pid, keys := Keys}} ->
             Adopted = adopt_disk(Disk, stop_server(Prepared)),
-            ok = barrel_p2p_raft_local:put(Name, route, undefined),
             {{ok, Keys}, Adopted#state{server = {running, Pid}}};
         {error, _} = Error ->
             {Error, Prepared}

@@ -121,9 +121,6 @@ flush(Alias) ->
 %% Another process may have learned more meanwhile.
 remember(Name, Before, After) ->
     case After =/= Before andalso barrel_p2p_raft_local:known(Name) =:= Before of
-        true ->
-            ok = barrel_p2p_raft_local:put(Name, known, After),
-            barrel_p2p_raft_local:put(Name, route, undefined);
-        false ->
-            ok
+        true -> barrel_p2p_raft_local:learn(Name, After);
+        false -> ok
     end.
