@@ -56,6 +56,7 @@ subjects() ->
         barrel_p2p_doctor_refusals,
         barrel_p2p_doctor_leaders,
         barrel_p2p_doctor_placement,
+        barrel_p2p_doctor_raft,
         barrel_p2p_doctor_entities,
         barrel_p2p_doctor_reminders,
         barrel_p2p_doctor_queues,
@@ -137,6 +138,10 @@ causes(Id) when Id =:= leader_no_quorum; Id =:= leader_not_elected; Id =:= leade
 causes(Id) when Id =:= partitions_without_child; Id =:= queue_no_worker; Id =:= reminders_stalled; Id =:= reminders_overdue ->
     [too_few_members, work_refused, work_awaits_renewal, work_waits,
         ring_size_differs, partitions_differ, children_failing, reminders_no_subscriber];
+causes(Id) when Id =:= entity_store_fails; Id =:= entities_failing ->
+    [raft_unavailable, raft_not_started];
+causes(Id) when Id =:= raft_unavailable; Id =:= raft_no_spare -> [raft_server_unhealthy];
+causes(raft_server_unhealthy) -> [raft_local_failed, contact_refused];
 causes(queue_behind) -> [queue_no_worker];
 causes(leader_left) -> [left, name_lost, token_revoked, token_expired];
 causes(work_waits) -> [alone, map_incomplete];
