@@ -59,6 +59,7 @@ drain_until(Deadline, States) ->
 -spec start(request | expiry, keep_states | discard_states, barrel_p2p_time:deadline()) -> ok.
 start(Cause, States, Deadline) ->
     ok = barrel_p2p_pending:begin_drain(States),
+    ok = barrel_p2p_raft_health:begin_drain(),
     ok = barrel_p2p_lifecycle:report({drain, Cause}),
     ok = barrel_p2p_coordination:refresh(),
     ok = barrel_p2p_streams:publish_tags(),

@@ -7,13 +7,14 @@
 %% API
 -export([refuses_channels/0, need_channels/2]).
 
-%% @doc Whether this node drains, and no leases, handovers or members of groups need new channels to it.
+%% @doc Whether this node drains, and no leases, handovers, members of groups or Raft servers need new
+%% channels to it.
 -spec refuses_channels() -> boolean().
 refuses_channels() ->
     NeedsChannels = fun(User) -> persistent_term:get({?MODULE, User}, false) end,
-    barrel_p2p_lifecycle:is_draining() andalso not lists:any(NeedsChannels, [leases, handovers, groups]).
+    barrel_p2p_lifecycle:is_draining() andalso not lists:any(NeedsChannels, [leases, handovers, groups, raft]).
 
 %% @doc Says whether other nodes must be able to open channels to this node while it drains.
--spec need_channels(leases | handovers | groups, boolean()) -> ok.
+-spec need_channels(leases | handovers | groups | raft, boolean()) -> ok.
 need_channels(User, IsNeeded) ->
     persistent_term:put({?MODULE, User}, IsNeeded).

@@ -80,7 +80,7 @@ check_callbacks(#{module := Module, store := Store} = Options) ->
 check_dependency(#{store := Store} = Options) ->
     Result =
         case is_raft(Store) of
-            true -> barrel_p2p_raft_ra:check_dependency();
+            true -> barrel_p2p_raft_dependency:check();
             false -> ok
         end,
     case Result of

@@ -145,7 +145,7 @@ handle_info({barrel_p2p_entity_server, Pid, Event}, #state{pids = Pids} = State)
 handle_info({'EXIT', Pid, Reason}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
     {Key, Others} = maps:take(Pid, Pids),
     Exited = apply_event(Key, {exit, Reason}, update_sample(Key, State#state{pids = Others})),
-    drop_candidate(Key, Reason, Exited);
+    note_exit(Key, Reason, Exited);
 handle_info({timeout, Timer, {barrel_p2p_entity_key, Key}}, State) ->
     {noreply, apply_event(Key, {timeout, Timer}, State)};
 handle_info({{barrel_p2p_entity_key, Key, From}, _Monitor, process, _, _}, State) ->
@@ -339,14 +339,14 @@ note_start(_Key, _Event, State) ->
     {noreply, State}.
 
 %% A Raft group that is unavailable says nothing about this node, and must not make it unready.
-drop_candidate(_Key, {load_failed, {Cause, _}}, #state{mode = on_trial, spec = #{store := {raft, _}}} = State) when
-    Cause =:= not_founded; Cause =:= no_majority; Cause =:= servers_differ; Cause =:= disks_lost
-->
-    {noreply, end_trial(State)};
-drop_candidate(_Key, {load_failed, Cause}, #state{mode = on_trial, spec = #{store := {raft, _}}} = State) when
-    Cause =:= no_leader; Cause =:= timeout
-->
-    {noreply, end_trial(State)};
+note_exit(Key, {load_failed, Cause} = Reason, #state{mode = on_trial, spec = #{store := {raft, _}}} = State) ->
+    case barrel_p2p_raft_store:is_outage(Cause) of
+        true -> {noreply, end_trial(State)};
+        false -> drop_candidate(Key, Reason, State)
+    end;
+note_exit(Key, Reason, State) ->
+    drop_candidate(Key, Reason, State).
+
 %% A key is killed at `start_timeout'. So is this process, which unlike a failure is not tried three times.
 drop_candidate(Key, Reason, #state{mode = on_trial, candidates = Candidates} = State) when Reason =/= killed ->
     case maps:remove(Key, Candidates) of

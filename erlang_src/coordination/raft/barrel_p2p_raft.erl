@@ -60,6 +60,7 @@
     {not_founded, Missing :: [node()]}
     | {servers_differ, [node()]}
     | {no_majority, Missing :: [node()]}
+    | {not_voting, [node()]}
     | no_leader
     | {disks_lost, Witnesses :: [node()]}
     | {two_groups, [node()]}
@@ -76,6 +77,7 @@
     | {renamed, Before :: node()}
     | {crashed, Cause :: term()}
     | {unreachable | not_a_server | catching_up | newer_log, node()}
+    | {restored_without, [node()]}
     | {on_node, node(), reason()}
     | {needed_for_majority, Missing :: [node()]}
     | {file, file:filename_all(), Cause :: term()}
@@ -132,7 +134,8 @@ backup(Name, File) ->
     with_group(Name, fun() -> barrel_p2p_raft_admin:backup(Name, File) end).
 
 %% @doc Replaces all states with those of a backup. This node becomes a server, and adds the other
-%% servers that it can reach. <b>Every update since the backup is lost.</b>
+%% servers that it can reach. <b>Every update since the backup is lost.</b> After `restored_without'
+%% the states are restored too.
 -spec restore(name(), file:filename_all()) -> {ok, Keys :: non_neg_integer()} | {error, reason()}.
 restore(Name, File) ->
     with_group(Name, fun() -> barrel_p2p_raft_admin:restore(Name, File) end).

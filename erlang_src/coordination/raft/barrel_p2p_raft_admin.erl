@@ -27,6 +27,7 @@ advance_addition(Name, Node, #{group := Group} = View) ->
         [ok] ->
             ok;
         [Health] when Health =:= behind; Health =:= starting ->
+            ok = erpc:cast(Node, barrel_p2p_raft_steward, wake, [Name]),
             {again, {catching_up, Node}};
         _ ->
             case call_steward(Node, offer_disk, [Name, Group]) of
@@ -117,20 +118,13 @@ replace_group(Name, Source, Servers) ->
     case barrel_p2p_raft_steward:replace_group(Name, Source) of
         {ok, Keys} ->
             ok = refresh(Name, lists:usort([node() | nodes()] ++ Servers)),
-            lists:foreach(fun(Node) -> add_again(Name, Node) end, Servers),
-            {ok, Keys};
+            IsAdded = fun(Node) -> add(Name, Node, barrel_p2p_time:deadline(?CATCH_UP_MS)) =:= ok end,
+            case lists:partition(IsAdded, Servers) of
+                {_Added, []} -> {ok, Keys};
+                {_Added, Missing} -> {error, {restored_without, Missing}}
+            end;
         {error, _} = Error ->
             Error
-    end.
-
-add_again(Name, Node) ->
-    case add(Name, Node, barrel_p2p_time:deadline(?CATCH_UP_MS)) of
-        ok ->
-            ok;
-        {error, Reason} ->
-            {Cause, Remedy} = barrel_p2p_raft_text:explain(Reason),
-            Fields = #{group => Name, server => Node, cause => Cause, remedy => Remedy},
-            barrel_p2p_log:report(warning, "a server does not vote in the restored Raft group", Fields)
     end.
 
 %% @doc Deletes the table of entities that have no ring.

@@ -48,13 +48,36 @@ send({Leader, Term} = Route, #request{command = Command, deadline = Deadline} = 
     Sender = spawn(fun() ->
         Alias ! {Alias, barrel_p2p_raft_ra:command(Leader, Term, Command, Timeout)}
     end),
-    Outcome = await_reply(Alias, Route, Request#request{reason = timeout}),
+    Outcome = await_reply(Alias, Route, ?CONFIRM_MS, Request#request{reason = timeout}),
     true = exit(Sender, kill),
     true = unalias(Alias),
+    continue(flush(Alias, Outcome), Route).
+
+await_reply(Alias, Route, ConfirmMs, Request) ->
     receive
-        {Alias, {ok, _LateReply} = Result} -> Result;
-        {Alias, {error, _}} -> continue(Outcome, Route)
-    after 0 -> continue(Outcome, Route)
+        {Alias, {ok, _} = Result} ->
+            {done, Result};
+        {Alias, {error, _}} ->
+            {failed, Request};
+        {Alias, {located, {ok, Route}}} ->
+            await_reply(Alias, Route, ?CONFIRM_MS, Request);
+        {Alias, {located, {ok, Next}}} ->
+            {moved, Next, Request};
+        {Alias, {located, {wait, Reason}}} ->
+            await_reply(Alias, Route, ?CONFIRM_MS, Request#request{reason = Reason});
+        {Alias, {located, {error, _} = Error}} ->
+            {done, Error}
+    after ConfirmMs ->
+        %% the reply may arrive during the survey, which ends by the deadline
+        _ = spawn(fun() -> Alias ! {Alias, {located, locate(Request)}} end),
+        await_reply(Alias, Route, infinity, Request)
+    end.
+
+flush(Alias, Outcome) ->
+    receive
+        {Alias, {ok, _LateReply} = Result} -> flush(Alias, {done, Result});
+        {Alias, _} -> flush(Alias, Outcome)
+    after 0 -> Outcome
     end.
 
 continue({done, Result}, _Route) ->
@@ -64,19 +87,6 @@ continue({moved, Next, Request}, _Route) ->
 continue({failed, #request{name = Name} = Request}, Route) ->
     ok = barrel_p2p_raft_local:remove(Name, route, Route),
     find_leader(Request).
-
-await_reply(Alias, Route, Request) ->
-    receive
-        {Alias, {ok, _} = Result} -> {done, Result};
-        {Alias, {error, _}} -> {failed, Request}
-    after ?CONFIRM_MS ->
-        case locate(Request) of
-            {ok, Route} -> await_reply(Alias, Route, Request);
-            {ok, Next} -> {moved, Next, Request};
-            {wait, Reason} -> await_reply(Alias, Route, Request#request{reason = Reason});
-            {error, _} = Error -> {done, Error}
-        end
-    end.
 
 locate(#request{name = Name, deadline = Deadline, reason = Last}) ->
     case barrel_p2p_raft_locator:locate(Name, barrel_p2p_time:time_left(Deadline)) of
@@ -96,4 +106,5 @@ may_end_soon(no_leader, _OutageMs) -> true;
 may_end_soon({not_founded, Missing}, _OutageMs) when Missing =:= []; Missing =:= [node()] -> true;
 may_end_soon({not_founded, _}, OutageMs) -> OutageMs < ?FOUNDING_MS;
 may_end_soon({no_majority, _}, OutageMs) -> OutageMs < ?REQUEST_MS;
+may_end_soon({not_voting, _}, OutageMs) -> OutageMs < ?REQUEST_MS;
 may_end_soon(_NeedsAnOperator, _OutageMs) -> false.

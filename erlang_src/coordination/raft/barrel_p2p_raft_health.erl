@@ -6,7 +6,7 @@
 -module(barrel_p2p_raft_health).
 
 %% API
--export([info/1, local_part/1, unready/0, spares/0, await_release/1, end_drain/0]).
+-export([info/1, local_part/1, unready/0, spares/0, await_release/1, begin_drain/0, end_drain/0]).
 %% By the steward
 -export([record/2]).
 
@@ -18,6 +18,9 @@
 
 %% Two servers that drain together try again after a random part of this time.
 -define(RETRY_MS, 400).
+%% The time for the leader to commit an entry, and for the other servers to write it too.
+-define(WRITE_MS, 3000).
+-define(POLL_MS, 20).
 
 %% @doc See {@link barrel_p2p_raft:info/1}.
 -spec info(name()) -> barrel_p2p_raft:info().
@@ -70,11 +73,18 @@ spares() ->
     ],
     [{Name, Voters, Spare} || {Name, {Voters, Spare}} <- Recorded].
 
-%% @doc Keeps the result of a survey for {@link spares/0}.
+%% @doc Keeps the result of a survey for {@link spares/0}, and for the other servers.
 -spec record(name(), barrel_p2p_raft_view:view()) -> ok.
 record(Name, View) ->
     Voters = length(barrel_p2p_raft_view:voters(View)),
+    ok = barrel_p2p_raft_local:put(Name, sees_leader, barrel_p2p_raft_view:status(View) =:= ok),
     barrel_p2p_raft_local:put(Name, spare, {Voters, barrel_p2p_raft_view:spare(View)}).
+
+%% @doc Keeps a draining server reachable. Its clients must confirm the leader with it.
+-spec begin_drain() -> ok.
+begin_drain() ->
+    IsServer = lists:any(fun({_Name, Row}) -> find_part(Row) =/= client end, list_rows()),
+    barrel_p2p_dist_drain:need_channels(raft, IsServer).
 
 %% @doc On a draining node: waits until its groups can do without it, and returns those that cannot.
 %%
@@ -82,7 +92,7 @@ record(Name, View) ->
 %% the same. So of two that drain together, at least one sees the other.
 -spec await_release(barrel_p2p_time:deadline()) -> [{name(), barrel_p2p_raft:reason()}].
 await_release(Deadline) ->
-    Servers = [{Name, Id} || {Name, #{disk := #{phase := member, id := Id}, failure := undefined}} <- list_rows()],
+    Servers = [{Name, Id} || {Name, #{disk := #{id := Id}} = Row} <- list_rows(), find_part(Row) =:= server],
     Refusals = claim_stops(Servers),
     case {Refusals, barrel_p2p_time:time_left(Deadline), barrel_p2p_lifecycle:is_draining()} of
         {[_ | _], Left, true} when Left > 0 ->
@@ -124,9 +134,32 @@ announce(Names, Claim) ->
 %% A drained node may be killed, so it passes on the leadership now.
 check_stop(Name, Id) ->
     View = barrel_p2p_raft_survey:run(Name, servers),
-    case barrel_p2p_raft_rule:check_stop(Id, View) of
-        ok -> barrel_p2p_raft_server:pass_leadership(Id, View);
-        {error, _} = Error -> Error
+    case {barrel_p2p_raft_rule:check_stop(Id, View), barrel_p2p_raft_view:voters(View)} of
+        {ok, [Id]} ->
+            ok;
+        {ok, _Voters} ->
+            Result = check_disks(Name, Id, View),
+            ok = barrel_p2p_raft_server:pass_leadership(Id, View),
+            Result;
+        {{error, _} = Error, _Voters} ->
+            Error
+    end.
+
+%% A server whose disk hangs looks healthy in an idle group.
+check_disks(Name, Id, #{leader := Leader, log := #{term := Term}}) ->
+    case barrel_p2p_raft_ra:command(Leader, Term, barrier, ?WRITE_MS) of
+        {ok, {ok, Index}} -> await_writes(Name, Id, Index, barrel_p2p_time:deadline(?WRITE_MS));
+        {error, _} -> {error, timeout}
+    end.
+
+await_writes(Name, Id, Index, Deadline) ->
+    View = barrel_p2p_raft_view:require_index(Index, barrel_p2p_raft_survey:run(Name, servers)),
+    case {barrel_p2p_raft_rule:check_stop(Id, View), barrel_p2p_time:time_left(Deadline)} of
+        {{error, _}, Left} when Left > 0 ->
+            timer:sleep(?POLL_MS),
+            await_writes(Name, Id, Index, Deadline);
+        {Result, _} ->
+            Result
     end.
 
 list_rows() ->

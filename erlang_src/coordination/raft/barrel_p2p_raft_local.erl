@@ -34,9 +34,10 @@
     failure := barrel_p2p_raft:reason() | undefined,
     is_draining := boolean(),
     may_stop := boolean(),
+    sees_leader := boolean(),
     log => barrel_p2p_raft_ra:log()
 }.
--type item() :: known | route | locator | may_stop | spare.
+-type item() :: known | route | locator | may_stop | spare | sees_leader.
 
 %% @doc Returns the groups whose child runs.
 -spec names() -> [name()].
@@ -79,7 +80,7 @@ remove(Name, Item, Value) ->
 %% @doc Forgets the group, for a new child or a new name of the node.
 -spec reset(name()) -> ok.
 reset(Name) ->
-    lists:foreach(fun(Item) -> put(Name, Item, undefined) end, [known, route, spare]).
+    lists:foreach(fun(Item) -> put(Name, Item, undefined) end, [known, route, spare, sees_leader]).
 
 %% @doc Returns the group that this node last saw at work.
 -spec known(name()) -> barrel_p2p_raft_view:known().
@@ -117,6 +118,7 @@ status(Name) ->
                 listed => Listed,
                 known => known(Name),
                 failure => Failure,
+                sees_leader => get(Name, sees_leader) =:= true,
                 is_draining => IsDraining,
                 may_stop => IsDraining andalso get(Name, may_stop) =/= undefined
             },

@@ -6,10 +6,10 @@
 %%% Its state and its commands are stored data, and all servers must get the same results. A change of
 %%% {@link apply/3} needs a new {@link version/0}, which `ra' activates when all servers have it.
 %%%
-%%% Three rules make a repeated save take effect once:
+%%% Three rules make a repeated write take effect once:
 %%% <ul>
 %%% <li>The client chooses the new version, so a row shows that it has this save already.</li>
-%%% <li>The save that created a row is remembered, for a while also after the deletion of the row.</li>
+%%% <li>The save that created a row is remembered. So is a deletion, with that save, for a while.</li>
 %%% <li>A command holds only in the term for which it was sent. A server can keep an abandoned one
 %%% until it leads again.</li>
 %%% </ul>
@@ -31,14 +31,14 @@
 -type command() ::
     {load, table(), Key :: binary()}
     | {save, table(), Key :: binary(), Expected :: version() | undefined, version(), binary()}
-    | {delete, table(), Key :: binary(), Expected :: version()}
+    | {delete, table(), Key :: binary(), Expected :: version(), version()}
     | {import, table(), [{Key :: binary(), row()}]}
     | {drop, table()}
     %% returns its index in the log
     | barrier.
 -type state() :: #{
     tables := tables(),
-    %% the creators of deleted rows, in two generations
+    %% the versions of deletions and of the creators of their rows, in two generations
     deleted := {Newer :: #{version() => []}, Older :: #{version() => []}},
     %% the size of all rows, and that of the log since the last snapshot
     bytes := non_neg_integer(),
@@ -51,7 +51,7 @@
 %% A snapshot is due when the log is as large as the rows, but not before it has this size.
 -define(MIN_LOG_BYTES, (4 bsl 20)).
 %% A save is repeated for at most 40 s. This covers 500 deletions a second.
--define(REMEMBERED_DELETIONS, 20000).
+-define(REMEMBERED_VERSIONS, 40000).
 
 %% @doc Returns all rows.
 -spec tables(state()) -> tables().
@@ -130,11 +130,15 @@ execute({save, Table, Key, Expected, Version, Saved}, _Index, State) ->
         {Expected, Creator, _} -> {ok, put_row(Table, Key, {Version, Creator, Saved}, State)};
         _ -> {{error, conflict}, State}
     end;
-execute({delete, Table, Key, Expected}, _Index, State) ->
-    case find_row(Table, Key, State) of
-        {Expected, Creator, _} -> {ok, remove_row(Table, Key, remember_deletion(Creator, State))};
-        undefined -> {ok, State};
-        _ -> {{error, conflict}, State}
+execute({delete, Table, Key, Expected, Version}, _Index, State) ->
+    case {find_row(Table, Key, State), was_deleted(Version, State)} of
+        {_, true} ->
+            {ok, State};
+        {{Expected, Creator, _}, false} ->
+            Removed = remove_row(Table, Key, State),
+            {ok, lists:foldl(fun remember_deletion/2, Removed, [Creator, Version])};
+        {_OtherOrNone, false} ->
+            {{error, conflict}, State}
     end;
 execute({import, Table, Rows}, _Index, State) ->
     {ok, lists:foldl(fun({Key, Row}, Acc) -> put_row(Table, Key, Row, Acc) end, State, Rows)};
@@ -158,7 +162,7 @@ finish_entry(Index, Size, Reply, #{logged := Before, bytes := Bytes} = State) ->
 
 measure({load, _Table, Key}) -> byte_size(Key);
 measure({save, _Table, Key, _Expected, _Version, Saved}) -> byte_size(Key) + byte_size(Saved);
-measure({delete, _Table, Key, _Expected}) -> byte_size(Key);
+measure({delete, _Table, Key, _Expected, _Version}) -> byte_size(Key);
 measure({import, _Table, Rows}) -> measure_rows(Rows);
 measure(_Other) -> 0.
 
@@ -197,11 +201,11 @@ measure_rows(Rows) ->
 measure_row(_Key, undefined) -> 0;
 measure_row(Key, {_Version, _Creator, Saved}) -> ?ROW_BYTES + byte_size(Key) + byte_size(Saved).
 
-remember_deletion(Creator, #{deleted := {Newer, Older}} = State) ->
-    case map_size(Newer) < ?REMEMBERED_DELETIONS of
-        true -> State#{deleted := {Newer#{Creator => []}, Older}};
-        false -> State#{deleted := {#{Creator => []}, Newer}}
+remember_deletion(Version, #{deleted := {Newer, Older}} = State) ->
+    case map_size(Newer) < ?REMEMBERED_VERSIONS of
+        true -> State#{deleted := {Newer#{Version => []}, Older}};
+        false -> State#{deleted := {#{Version => []}, Newer}}
     end.
 
-was_deleted(Creator, #{deleted := {Newer, Older}}) ->
-    is_map_key(Creator, Newer) orelse is_map_key(Creator, Older).
+was_deleted(Version, #{deleted := {Newer, Older}}) ->
+    is_map_key(Version, Newer) orelse is_map_key(Version, Older).

@@ -5,8 +5,8 @@
 -module(barrel_p2p_raft_ra).
 
 %% API
--export([check_dependency/0, command/4, add_learner/2, remove/2, transfer/2, start_election/1]).
--export([read_log/1, read_tables/2, call/3]).
+-export([command/4, add_learner/2, remove/2, transfer/2, start_election/1]).
+-export([read_log/1, await_log/1, read_tables/2, call/3]).
 
 -export_type([log/0, members/0]).
 
@@ -20,6 +20,7 @@
     leader := id() | undefined,
     last := {Term :: non_neg_integer(), Index :: non_neg_integer()},
     applied := non_neg_integer(),
+    written := non_neg_integer(),
     members := members(),
     is_settled := boolean(),
     entities := #{barrel_p2p_entity:name() => pos_integer()},
@@ -28,19 +29,6 @@
 
 %% Less than a survey waits, so that a busy server differs from a silent node.
 -define(REPLY_MS, 1500).
--define(REMEDY, <<
-    "add {ra, \"2.17.2\"} to the deps in rebar.config, or {:ra, \"~> 2.17\", runtime: false} to "
-    "those in mix.exs; a release also needs {ra, load}, {aten, load} among its applications, or "
-    "with Mix applications: [ra: :load]"
->>).
-
-%% @doc Checks that the user has added `ra'.
--spec check_dependency() -> ok | {error, barrel_p2p_raft:reason()}.
-check_dependency() ->
-    case code:ensure_loaded(ra) of
-        {module, _} -> ok;
-        {error, _} -> {error, {missing_dependency, ra, ?REMEDY}}
-    end.
 
 %% @doc Has a command applied in this term. After an error it may still take effect.
 -spec command(id(), Term :: pos_integer(), barrel_p2p_raft_machine:command(), timeout()) ->
@@ -78,7 +66,15 @@ start_election(Id) ->
 %% @doc Reads the state of a local server.
 -spec read_log(id()) -> {ok, log()} | error.
 read_log(Id) ->
-    inspect(Id, fun(Role, Server) -> {to_log(Role, Server), Server} end, ?REPLY_MS).
+    read_log(Id, ?REPLY_MS).
+
+%% @doc Like {@link read_log/1}, but waits until a starting server has read its files.
+-spec await_log(id()) -> {ok, log()} | error.
+await_log(Id) ->
+    read_log(Id, infinity).
+
+read_log(Id, Timeout) ->
+    inspect(Id, fun(Role, Server) -> {to_log(Role, Server), Server} end, Timeout).
 
 %% @doc Copies the rows of a local server. `all' includes the entries of which it does not know
 %% whether they are committed.
@@ -119,6 +115,7 @@ inspect({Process, _Node}, Inspect, Timeout) ->
 to_log(Role, Server) ->
     Overview = call(ra_aux, overview, [Server]),
     #{commit_index := Committed, cluster := Peers, cluster_index_term := {ChangedAt, _}} = Overview,
+    #{log := #{last_written_index_term := {Written, _}}} = Overview,
     {LastIndex, LastTerm} = call(ra_aux, log_last_index_term, [Server]),
     (map_get(machine, Overview))#{
         role => Role,
@@ -126,6 +123,7 @@ to_log(Role, Server) ->
         leader => maps:get(leader_id, Overview, undefined),
         last => {LastTerm, LastIndex},
         applied => map_get(last_applied, Overview),
+        written => Written,
         members => maps:map(fun(_Id, Peer) -> to_member(Peer, Committed) end, Peers),
         is_settled => ChangedAt =< Committed
     }.

@@ -108,9 +108,11 @@ next_duty(Id, #{leader := Id, members := Members} = View) ->
         {error, []} when HasLearner -> write;
         {error, []} -> none
     end;
-next_duty(_Id, View) ->
-    case barrel_p2p_raft_view:status(View) of
-        {error, no_leader} -> elect;
+%% Two servers that only lack their link would otherwise take the leadership from each other in turn.
+next_duty({_, Node}, #{answers := Answers} = View) ->
+    Others = maps:values(maps:remove(Node, Answers)),
+    case {barrel_p2p_raft_view:status(View), [Log || #{sees_leader := true, log := Log} <- Others]} of
+        {{error, no_leader}, []} -> elect;
         _ -> none
     end.
 
@@ -149,10 +151,12 @@ check_removal(Node, #{leader := Leader} = View) ->
 -spec check_stop(id(), view()) -> ok | {error, barrel_p2p_raft:reason()}.
 check_stop(Id, #{leader := Leader} = View) ->
     Voters = barrel_p2p_raft_view:voters(View),
+    %% a learner may get its vote before it stops
+    Needed = barrel_p2p_raft_view:majority(lists:usort([Id | Voters])),
     {Reliable, Others} = barrel_p2p_raft_view:split_voters(View),
-    HasMajority = length(Reliable -- [Id]) >= barrel_p2p_raft_view:majority(Voters),
+    HasMajority = length(Reliable -- [Id]) >= Needed,
     case Voters of
-        [_Single] -> ok;
+        [Id] -> ok;
         _ when Leader =:= undefined -> barrel_p2p_raft_view:status(View);
         _ when not HasMajority -> {error, {needed_for_majority, to_nodes(Others -- [Id])}};
         _ -> ok
@@ -162,7 +166,7 @@ check_stop(Id, #{leader := Leader} = View) ->
 -spec check_recovery(barrel_p2p_raft_ra:log(), view()) -> ok | {error, barrel_p2p_raft:reason()}.
 check_recovery(#{last := Own}, #{answers := Answers} = View) ->
     Voters = barrel_p2p_raft_view:voters(View),
-    Healths = [barrel_p2p_raft_view:health(Id, View) || Id <- Voters],
+    Healths = [barrel_p2p_raft_view:health(Id, View) || Id <- Voters -- barrel_p2p_raft_view:list_unaware(View)],
     Present = [Health || Health <- Healths, lists:member(Health, [ok, behind, starting])],
     Holders = maps:with(barrel_p2p_raft_view:holders(View), Answers),
     Newer = [{Last, Node} || {Node, #{log := #{last := Last}}} <- maps:to_list(Holders), Last > Own],

@@ -10,7 +10,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_application/0, start/3, await/1, stop/1, pass_leadership/2, explain_exit/1]).
+-export([start/4, await/1, stop/1, pass_leadership/2, explain_exit/1]).
 %% Internal
 -export([start_link/1]).
 %% gen_server
@@ -20,6 +20,7 @@
     name :: barrel_p2p_raft:name(),
     dir :: binary(),
     disk :: barrel_p2p_raft_disk:disk(),
+    purpose :: barrel_p2p_raft_files:purpose(),
     steward :: pid(),
     system :: pid() | undefined
 }).
@@ -35,33 +36,20 @@
 -define(POLL_MS, 5).
 -define(SHUTDOWN_MS, 40000).
 
-%% @doc Starts the application `ra'.
--spec start_application() -> ok | {error, reason()}.
-start_application() ->
-    case whereis(ra_systems_sup) of
-        undefined ->
-            case application:ensure_all_started(ra) of
-                {ok, _Started} -> ok;
-                {error, Cause} -> {error, explain_exit(Cause)}
-            end;
-        _ ->
-            ok
-    end.
-
 %% @doc Starts the server of a disk and monitors it. Only a disk that is `entering' gets a new log.
--spec start(barrel_p2p_raft:name(), Dir :: binary(), barrel_p2p_raft_disk:disk()) ->
+-spec start(barrel_p2p_raft:name(), Dir :: binary(), barrel_p2p_raft_disk:disk(), barrel_p2p_raft_files:purpose()) ->
     {ok, pid()} | {error, reason()}.
-start(Name, Dir, #{id := {System, _} = Id} = Disk) ->
+start(Name, Dir, #{id := {System, _} = Id} = Disk, Purpose) ->
     LogDir = barrel_p2p_raft_disk:log_dir(Dir, Id),
-    State = #state{name = Name, dir = LogDir, disk = Disk, steward = self()},
+    State = #state{name = Name, dir = LogDir, disk = Disk, purpose = Purpose, steward = self()},
     Start = {?MODULE, start_link, [State]},
-    case start_application() of
+    case barrel_p2p_raft_dependency:start() of
         ok ->
             %% that of a killed steward may still be stopping
             ok = stop(Id),
             start_child(#{id => System, start => Start, restart => temporary, shutdown => ?SHUTDOWN_MS});
-        {error, _} = Error ->
-            Error
+        {error, Cause} ->
+            {error, explain_exit(Cause)}
     end.
 
 start_child(Spec) ->
@@ -98,7 +86,8 @@ stop({System, _Node}) ->
 explain_exit({shutdown, {failed, Reason}}) ->
     Reason;
 explain_exit(Exit) ->
-    {crashed, unicode:characters_to_binary(barrel_p2p_text:term(Exit, 300))}.
+    Text = barrel_p2p_text:term(barrel_p2p_raft_log_filter:redact(Exit), 600),
+    {crashed, unicode:characters_to_binary(Text)}.
 
 %% @private
 -spec start_link(#state{}) -> gen_server:start_ret().
@@ -110,7 +99,8 @@ start_link(State) ->
 %%%===================================================================
 
 -spec init(#state{}) -> {ok, #state{}}.
-init(#state{steward = Steward} = State) ->
+init(#state{steward = Steward, disk = #{id := {System, _}}} = State) ->
+    ok = barrel_p2p_raft_log_filter:install(System),
     _ = process_flag(trap_exit, true),
     _ = monitor(process, Steward),
     {ok, State}.
@@ -122,15 +112,21 @@ handle_continue(start_system, State) ->
     ok = barrel_p2p_raft_ra:call(ra_system, store, [Config]),
     case barrel_p2p_raft_ra:call(ra_system_sup, start_link, [Config]) of
         {ok, System} -> {noreply, State#state{system = System}, {continue, start_server}};
-        {error, Cause} -> fail(explain_exit(Cause), State)
+        {error, Cause} -> fail_with_exit(Cause, State)
     end;
-handle_continue(start_server, #state{steward = Steward} = State) ->
+handle_continue(start_server, #state{dir = Dir, steward = Steward} = State) ->
+    Noted = read_noted_index(State),
     case start_server(State) of
-        ok ->
-            Steward ! {?MODULE, self(), started},
-            {noreply, State};
+        {ok, LastIndex} ->
+            case barrel_p2p_raft_files:check_length(Dir, LastIndex, Noted) of
+                ok ->
+                    Steward ! {?MODULE, self(), started},
+                    {noreply, State};
+                {error, Reason} ->
+                    fail(Reason, State)
+            end;
         {error, Cause} ->
-            fail(explain_exit(Cause), State)
+            fail_with_exit(Cause, State)
     end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
@@ -143,31 +139,31 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), #state{}) ->
     {noreply, #state{}} | {noreply, #state{}, {continue, start_system}} | {stop, term(), #state{}}.
-handle_info(monitored, State) ->
-    case prepare_files(State) of
+handle_info(monitored, #state{dir = Dir, disk = Disk, purpose = Purpose} = State) ->
+    case barrel_p2p_raft_files:prepare(Dir, Disk, Purpose) of
         ok -> {noreply, State, {continue, start_system}};
         {error, Reason} -> fail(Reason, State)
     end;
 handle_info({'DOWN', _, process, Steward, _}, #state{steward = Steward} = State) ->
     {stop, shutdown, State};
 handle_info({'DOWN', _, process, _Part, Cause}, State) ->
-    fail(explain_exit(Cause), State);
+    fail_with_exit(Cause, State);
+handle_info({barrel_p2p_raft_log_filter, Cause}, State) ->
+    fail_with_cause(Cause, State);
 handle_info({'EXIT', System, Cause}, #state{system = System} = State) ->
-    fail(explain_exit(Cause), State);
+    fail_with_exit(Cause, State);
 handle_info(_Message, State) ->
     {noreply, State}.
 
 -spec terminate(term(), #state{}) -> ok.
-terminate(_Reason, #state{system = undefined}) ->
-    ok;
-terminate(shutdown, #state{name = Name, disk = #{id := Id}, system = System}) ->
+terminate(shutdown, #state{name = Name, disk = #{id := Id}} = State) ->
     case barrel_p2p_raft_ra:read_log(Id) of
         {ok, #{role := leader}} -> pass_leadership(Id, barrel_p2p_raft_survey:run(Name, servers));
         _ -> ok
     end,
-    stop_system(System);
-terminate(_Failure, #state{system = System}) ->
-    stop_system(System).
+    stop_system(State);
+terminate(_Failure, State) ->
+    stop_system(State).
 
 %%%===================================================================
 %%% The start
@@ -176,19 +172,14 @@ terminate(_Failure, #state{system = System}) ->
 fail(Reason, State) ->
     {stop, {shutdown, {failed, Reason}}, State}.
 
-%% `ra' would replace a missing file with an empty one, and vote as if it had promised nothing.
-prepare_files(#state{dir = Dir, disk = #{id := Id, phase := Phase}}) ->
-    Names = ["meta.dets", "names.dets", filename:join(barrel_p2p_raft_disk:uid(Id), "config")],
-    Files = [filename:join(Dir, Name) || Name <- Names],
-    case {[File || File <- Files, filelib:file_size(File) =:= 0], Phase} of
-        {[], _} ->
-            barrel_p2p_raft_disk:check_room(Dir);
-        {[Missing | _], member} ->
-            {error, {disk, Missing, missing}};
-        %% an interrupted creation, before any vote
-        {_, entering} ->
-            _ = file:del_dir_r(Dir),
-            barrel_p2p_raft_disk:check_room(Dir)
+fail_with_exit(Exit, State) ->
+    fail_with_cause(barrel_p2p_raft_log_filter:take_cause(Exit), State).
+
+%% A full disk is the usual cause of a crash, and has a better remedy.
+fail_with_cause(Cause, #state{dir = Dir} = State) ->
+    case barrel_p2p_raft_disk:check_room(Dir) of
+        ok -> fail(explain_exit(Cause), State);
+        {error, Reason} -> fail(Reason, State)
     end.
 
 %% The user's settings for other systems of `ra' must neither move nor weaken this log.
@@ -247,14 +238,19 @@ finish_start(#state{dir = Dir, disk = #{id := {System, _} = Id}}) ->
     Results = [
         dets:sync(map_get(directory_rev, Names)),
         barrel_p2p_term_file:sync_dir(filename:join(Dir, barrel_p2p_raft_disk:uid(Id))),
-        barrel_p2p_term_file:sync_dir(Dir),
-        %% answers when the log has been read
-        barrel_p2p_raft_ra:call(ra, member_overview, [{System, node()}, infinity])
+        barrel_p2p_term_file:sync_dir(Dir)
     ],
-    case lists:keyfind(error, 1, Results) of
-        false -> ok;
-        Error -> Error
+    case {lists:keyfind(error, 1, Results), barrel_p2p_raft_ra:await_log(Id)} of
+        {false, {ok, #{last := {_Term, Index}}}} -> {ok, Index};
+        {false, error} -> {error, noproc};
+        {Error, _} -> Error
     end.
+
+read_noted_index(#state{purpose = recover}) ->
+    0;
+read_noted_index(#state{disk = #{id := {System, _} = Id}}) ->
+    #{log_meta := Meta} = barrel_p2p_raft_ra:call(ra_system, derive_names, [System]),
+    barrel_p2p_raft_ra:call(ra_log_meta, fetch, [Meta, barrel_p2p_raft_disk:uid(Id), last_applied, 0]).
 
 %%%===================================================================
 %%% The stop
@@ -264,27 +260,33 @@ finish_start(#state{dir = Dir, disk = #{id := {System, _} = Id}}) ->
 -spec pass_leadership(barrel_p2p_raft_disk:id(), barrel_p2p_raft_view:view()) -> ok.
 pass_leadership(Id, #{leader := Id} = View) ->
     case barrel_p2p_raft_view:find_successor(View) of
-        {ok, Successor} ->
-            ok = barrel_p2p_raft_ra:transfer(Id, Successor),
-            await_successor(Id, barrel_p2p_time:deadline(?TRANSFER_MS));
-        error ->
-            ok
+        {ok, Successor} -> await_successor(Id, Successor, barrel_p2p_time:deadline(?TRANSFER_MS));
+        error -> ok
     end;
 pass_leadership(_Id, _View) ->
     ok.
 
-await_successor(Id, Deadline) ->
+%% `ra' 3 refuses the transfer while the successor lacks an entry.
+await_successor(Id, Successor, Deadline) ->
     case {barrel_p2p_raft_ra:read_log(Id), barrel_p2p_time:time_left(Deadline)} of
-        {{ok, #{leader := Leader}}, Left} when Left > 0, Leader =:= Id orelse Leader =:= undefined ->
+        {_, 0} ->
+            ok;
+        {{ok, #{role := leader}}, _} ->
+            ok = barrel_p2p_raft_ra:transfer(Id, Successor),
             timer:sleep(?POLL_MS),
-            await_successor(Id, Deadline);
+            await_successor(Id, Successor, Deadline);
+        {{ok, #{leader := Leader}}, _} when Leader =:= Id; Leader =:= undefined ->
+            timer:sleep(?POLL_MS),
+            await_successor(Id, Successor, Deadline);
         _ ->
             ok
     end.
 
-stop_system(System) ->
+stop_system(#state{system = undefined, disk = #{id := {Filter, _}}}) ->
+    barrel_p2p_raft_log_filter:uninstall(Filter);
+stop_system(#state{system = System} = State) ->
     Monitor = monitor(process, System),
     true = exit(System, shutdown),
     receive
-        {'DOWN', Monitor, process, _, _} -> ok
+        {'DOWN', Monitor, process, _, _} -> stop_system(State#state{system = undefined})
     end.

@@ -45,6 +45,8 @@
 %% One survey of this many looks for another group with the same name.
 -define(WIDE_ROUNDS, 15).
 -define(RETRY_MS, 2000).
+%% A start that crashes has read the whole log.
+-define(CRASH_LOOP_MS, 10000).
 -define(WRITE_MS, 1000).
 
 %% @doc Runs in the supervisor of the group.
@@ -106,7 +108,7 @@ init({#{name := Name} = Options, Supervisor}) ->
     case may_be_server(State) of
         true ->
             %% the start of the server reports a failure
-            _ = barrel_p2p_raft_server:start_application(),
+            _ = barrel_p2p_raft_dependency:start(),
             {ok, note_change(State#state{readiness = {waits, starting}})};
         false ->
             {ok, note_change(State)}
@@ -195,7 +197,7 @@ schedule_survey(View, #state{rounds = Before, readiness = Readiness, disk = Disk
     case {barrel_p2p_raft_view:status(View), Readiness, Disk} of
         {ok, unaffected, #{phase := client}} when State#state.failure =:= undefined ->
             Counted;
-        {_, unaffected, #{phase := client}} ->
+        {Status, unaffected, #{phase := Phase}} when Status =:= ok; Phase =:= client ->
             schedule(barrel_p2p_runner:backoff(Rounds, ?CLIENT_PAUSES), Counted);
         _ ->
             schedule(barrel_p2p_runner:backoff(Rounds, ?SERVER_PAUSES), Counted)
@@ -268,8 +270,14 @@ take_step({enter, [Founders | _] = Group}, View, #state{disk = Disk, readiness =
         unaffected -> write_disk(Entering, State#state{readiness = ready});
         _ -> write_disk(Entering, State)
     end;
-take_step({retire, Cause}, _View, State) ->
-    retire(Cause, State);
+take_step({retire, Cause}, #{members := Members}, State) ->
+    Retired = retire(Cause, State),
+    %% in the other cases the node is usually added again
+    case Cause =:= removed andalso not lists:keymember(node(), 2, maps:keys(Members)) of
+        true -> ok = barrel_p2p_raft_dependency:stop_if_unused();
+        false -> ok
+    end,
+    Retired;
 take_step(run, View, State) ->
     run_server(View, State).
 
@@ -333,7 +341,7 @@ run_server(View, #state{server = {failed, RetryAt}} = State) ->
         _ -> State
     end;
 run_server(_View, #state{server = stopped, name = Name, dir = Dir, disk = Disk} = State) ->
-    case barrel_p2p_raft_server:start(Name, Dir, Disk) of
+    case barrel_p2p_raft_server:start(Name, Dir, Disk, serve) of
         {ok, Pid} -> State#state{server = {starting, Pid}};
         {error, Reason} -> fail_server(Reason, State)
     end;
@@ -356,8 +364,11 @@ finish_start(State) ->
     set_failure(undefined, State).
 
 fail_server(Reason, State) ->
-    Failed = {failed, barrel_p2p_time:deadline(?RETRY_MS)},
+    Failed = {failed, barrel_p2p_time:deadline(choose_delay(State#state.failure, Reason))},
     publish(set_failure(Reason, State#state{server = Failed, readiness = {waits, starting}})).
+
+choose_delay({crashed, _}, {crashed, _}) -> ?CRASH_LOOP_MS;
+choose_delay(_Before, _Reason) -> ?RETRY_MS.
 
 stop_server(#state{server = {_, Pid}, disk = #{id := Id}} = State) when is_pid(Pid) ->
     ok = barrel_p2p_raft_server:stop(Id),
@@ -418,6 +429,8 @@ found_successor(Source, #state{server = {starting, Pid}} = State) ->
         ok -> found_successor(Source, publish(finish_start(State#state{server = {running, Pid}})));
         {error, Reason} -> found_successor(Source, fail_server(Reason, State))
     end;
+found_successor(own_log, #state{disk = #{phase := client}} = State) ->
+    {{error, {not_a_server, node()}}, State};
 found_successor(Source, #state{name = Name} = State) ->
     Prepared = publish(prepare_offer(State)),
     case barrel_p2p_raft_successor:found(Name, Source) of

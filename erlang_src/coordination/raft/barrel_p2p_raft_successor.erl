@@ -47,19 +47,24 @@ read_source(own_log, _Name, _Row, #{leader := {_, _}}) ->
     {error, has_majority};
 read_source(own_log, _Name, #{is_running := true, disk := Disk}, View) ->
     read_own_log(Disk, View);
-read_source(own_log, Name, #{failure := {renamed, _}, dir := Dir, disk := #{id := Id} = Disk}, View) ->
-    case start_server(Name, Dir, Disk) of
+read_source(own_log, Name, #{failure := {renamed, _}} = Row, View) ->
+    read_stopped_log(Name, Row, View);
+read_source(own_log, Name, #{failure := {disk, _, incomplete}} = Row, View) ->
+    read_stopped_log(Name, Row, View);
+read_source(own_log, _Name, #{failure := undefined}, _View) ->
+    {error, {not_a_server, node()}};
+read_source(own_log, _Name, #{failure := Failure}, _View) ->
+    {error, Failure}.
+
+read_stopped_log(Name, #{dir := Dir, disk := #{id := Id} = Disk}, View) ->
+    case start_server(Name, Dir, Disk, recover) of
         {ok, _Pid} ->
             Result = read_own_log(Disk, View),
             ok = barrel_p2p_raft_server:stop(Id),
             Result;
         {error, _} = Error ->
             Error
-    end;
-read_source(own_log, _Name, #{failure := undefined}, _View) ->
-    {error, {not_a_server, node()}};
-read_source(own_log, _Name, #{failure := Failure}, _View) ->
-    {error, Failure}.
+    end.
 
 read_own_log(#{id := Id, group := Group}, View) ->
     case {barrel_p2p_raft_ra:read_log(Id), barrel_p2p_raft_ra:read_tables(Id, all)} of
@@ -73,7 +78,7 @@ read_own_log(#{id := Id, group := Group}, View) ->
     end.
 
 create(Name, Dir, #{id := Id} = Disk, Tables) ->
-    case start_server(Name, Dir, Disk) of
+    case start_server(Name, Dir, Disk, serve) of
         {ok, Pid} ->
             ok = barrel_p2p_raft_ra:start_election(Id),
             Batches = barrel_p2p_raft_backup:to_batches(Tables),
@@ -88,8 +93,8 @@ create(Name, Dir, #{id := Id} = Disk, Tables) ->
             discard(Dir, Id, Reason)
     end.
 
-start_server(Name, Dir, Disk) ->
-    case barrel_p2p_raft_server:start(Name, Dir, Disk) of
+start_server(Name, Dir, Disk, Purpose) ->
+    case barrel_p2p_raft_server:start(Name, Dir, Disk, Purpose) of
         {ok, Pid} ->
             case barrel_p2p_raft_server:await(Pid) of
                 ok -> {ok, Pid};

@@ -22,7 +22,7 @@
 %% @doc See {@link barrel_p2p_raft:start_link/1}.
 -spec start_link(barrel_p2p_raft_options:options()) -> {ok, pid()} | {error, term()}.
 start_link(#{name := Name} = Options) ->
-    Dependency = barrel_p2p_raft_ra:check_dependency(),
+    Dependency = barrel_p2p_raft_dependency:check(),
     case {Dependency, barrel_p2p_slots:exists(), barrel_p2p_raft_local:find(Name)} of
         {{error, _} = Error, _, _} -> Error;
         {ok, false, _} -> {error, not_started};

@@ -28,6 +28,12 @@ describe({no_majority, Missing}) ->
     {["the group has no majority without ", names(Missing)],
         "start those nodes with their disks, or repair the network; if the disks are lost for good, "
         "run barrel_p2p raft recover on a server that has its disk, or restore a backup"};
+describe({not_voting, Nodes}) ->
+    {["the leader stopped while it added ", names(Nodes), ", and no election can succeed"],
+        "run barrel_p2p raft recover, which loses nothing while all servers run, and add the others again"};
+describe({restored_without, Nodes}) ->
+    {["the states are restored, but these servers do not vote yet: ", names(Nodes)],
+        "run barrel_p2p raft add for each of them"};
 describe(no_leader) ->
     {"the servers are electing a leader", "if that lasts, check that they can reach each other"};
 describe({disks_lost, Witnesses}) ->
@@ -63,6 +69,10 @@ describe({missing_option, Option}) ->
 describe({disk, Path, Cause}) when Cause =:= missing; Cause =:= damaged ->
     {[Path, " is ", atom_to_list(Cause)],
         "if the other servers have a majority, " ?WIPE "; otherwise restore a backup"};
+describe({disk, Path, incomplete}) ->
+    {["the log in ", Path, " has lost entries"],
+        "if the other servers have a majority, " ?WIPE "; otherwise restore a backup, or accept the "
+        "loss with barrel_p2p raft recover"};
 describe({disk, Path, Cause}) ->
     {[Path, " cannot be used: ", describe_cause(Cause)],
         "free space on that disk, or give this node access; the server then starts by itself"};
@@ -72,7 +82,8 @@ describe({renamed, Before}) ->
         "for this one; without a majority, run barrel_p2p raft recover"};
 describe({crashed, Cause}) ->
     {["the server has crashed: ", describe_cause(Cause)],
-        "it starts again by itself; if it keeps failing and the others have a majority, " ?WIPE};
+        "it starts again by itself; if it keeps failing and the others have a majority, " ?WIPE
+        "; otherwise restore a backup"};
 describe({unreachable, Node}) ->
     {[names([Node]), " does not answer"], "check its name with barrel_p2p members"};
 describe({not_a_server, Node}) ->

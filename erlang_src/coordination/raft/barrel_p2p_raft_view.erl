@@ -10,7 +10,7 @@
 
 %% API
 -export([new/3, status/1, known/1, holders/1, servers/1, health/2, voters/1, split_voters/1]).
--export([spare/1, majority/1, find_successor/1, list_groups/1]).
+-export([spare/1, majority/1, find_successor/1, list_groups/1, require_index/2, list_unaware/1]).
 
 -export_type([view/0, answers/0, known/0]).
 
@@ -60,9 +60,11 @@ status(#{leader := {_, _}}) ->
 status(#{log := #{}} = View) ->
     Voters = voters(View),
     Missing = [Node || {_, Node} = Id <- Voters, not is_running(Id, View)],
-    case length(Voters) - length(Missing) >= majority(Voters) of
-        true -> {error, no_leader};
-        false -> {error, {no_majority, Missing}}
+    Unaware = [Node || {_, Node} <- list_unaware(View)],
+    case length(Voters) - length(Missing) - majority(Voters) of
+        Spare when Spare >= length(Unaware) -> {error, no_leader};
+        _ when Missing =:= [] -> {error, {not_voting, Unaware}};
+        _ -> {error, {no_majority, Missing}}
     end;
 status(#{rivals := [_ | _] = Rivals}) ->
     {error, {two_groups, Rivals}};
@@ -71,7 +73,7 @@ status(#{answers := Answers, listed := Listed} = View) ->
     Witnesses = [Node || {Node, #{} = Status} <- sort(Answers), read_groups(Status) =/= []],
     Differing = [Node || {Node, Status} <- sort(Answers), differs(Node, Status, Listed)],
     case {Witnesses, Missing, Differing} of
-        {[], _, []} -> {error, {not_founded, Missing}};
+        {[], _, []} -> {error, {not_founded, lists:usort(Missing ++ list_silent_witnesses(View))}};
         {[], _, _} -> {error, {servers_differ, Differing}};
         {_, [], _} -> {error, {disks_lost, Witnesses}};
         {_, _, _} -> {error, {no_majority, Missing}}
@@ -124,6 +126,21 @@ split_voters(View) ->
         health(Id, View) =:= ok andalso not has_flag(may_stop, Node, View)
     end,
     lists:partition(IsReliable, voters(View)).
+
+%% @doc Returns the voters that have not got their promotion. Until then `ra' lets them cast no vote.
+-spec list_unaware(view()) -> [id()].
+list_unaware(#{group := Group, answers := Answers} = View) ->
+    Logs = collect_logs(Group, Answers),
+    [Id || {Id, Log} <- Logs, lists:member(Id, voters(View) -- voters(Log))].
+
+%% @doc Returns a view in which a server is healthy only if it has written the log up to an index.
+-spec require_index(pos_integer(), view()) -> view().
+require_index(Index, #{answers := Answers} = View) ->
+    HideShortLog = fun
+        (_Node, #{log := #{written := Written}} = Status) when Written < Index -> maps:remove(log, Status);
+        (_Node, Answer) -> Answer
+    end,
+    View#{answers := maps:map(HideShortLog, Answers)}.
 
 %% @doc Returns how many voters may fail.
 -spec spare(view()) -> integer().
@@ -217,6 +234,12 @@ list_expected(#{answers := Answers, listed := Listed} = View) ->
         [] -> Listed;
         Servers -> Servers
     end.
+
+%% Only the other members can tell a single server that it has lost its disk.
+list_silent_witnesses(#{listed := [_Single], answers := Answers}) ->
+    [Node || {Node, unreachable} <- sort(Answers)];
+list_silent_witnesses(#{}) ->
+    [].
 
 is_empty(#{phase := blank, failure := undefined}) -> true;
 is_empty(#{phase := {agreed, _}, failure := undefined}) -> true;
