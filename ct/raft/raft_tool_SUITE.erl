@@ -17,6 +17,8 @@
     a_drain_fails_while_the_group_needs_the_node/1,
     a_survivor_recovers_only_when_forced/1,
     a_backup_is_restored_only_when_forced/1,
+    a_restore_unites_two_groups/1,
+    a_node_without_a_name_has_no_finding/1,
     a_file_needs_an_absolute_path_over_the_network/1,
     slow_work_outlasts_the_timeout/1,
     the_states_of_renamed_entities_are_reported/1,
@@ -39,6 +41,8 @@ all() ->
         a_drain_fails_while_the_group_needs_the_node,
         a_survivor_recovers_only_when_forced,
         a_backup_is_restored_only_when_forced,
+        a_restore_unites_two_groups,
+        a_node_without_a_name_has_no_finding,
         a_file_needs_an_absolute_path_over_the_network,
         slow_work_outlasts_the_timeout,
         the_states_of_renamed_entities_are_reported,
@@ -64,6 +68,7 @@ a_founding_names_the_missing_servers(Config) ->
     ?assertEqual([1], raft_nodes:call_all(C, add)),
     await_findings(C, []),
     await_findings(C, local_facts, []),
+    tool(Config, C, ["doctor"], 0, "^(?!.*Raft)"),
     tool(Config, C, ["raft"], 0, "status +ok\nspare +1\n.* leader +ok .*\ncarts +20\n$"),
     tool(Config, C, ["raft", "--json"], 0, "{\"entities\":\"carts\",\"keys\":20}").
 
@@ -119,7 +124,12 @@ a_survivor_recovers_only_when_forced(Config) ->
     tool(Config, Survivor, Recover ++ ["--force"], 0, "keys +20\n.*raft add shop NODE"),
     tool(Config, Survivor, ["raft"], 0, "status +ok"),
     raft_nodes:await_ready(Survivor, ok),
-    ?assertEqual([2], raft_nodes:call_all(Survivor, add)).
+    ?assertEqual([2], raft_nodes:call_all(Survivor, add)),
+    [raft_nodes:restart(Config, Node, ?SERVERS) || Node <- Lost],
+    token_cluster:await_members([A, B, C]),
+    [shell(Config, Survivor, ["raft add shop --timeout 60 ", atom_to_list(N)], 0, "") || N <- Lost],
+    await_findings(Survivor, []),
+    ?assertEqual([3], raft_nodes:call_all(hd(Lost), add)).
 
 a_failed_server_names_its_cause(Config) ->
     [A] = found(Config, [a]),
@@ -159,6 +169,26 @@ a_backup_is_restored_only_when_forced(Config) ->
     shell(Config, B, "raft restore shop 'my backup' --force --json", 0, Restored),
     [await_findings(Node, []) || Node <- [B, A]],
     ?assertEqual([2], raft_nodes:call_all(A, add)).
+
+a_restore_unites_two_groups(Config) ->
+    [[A], [B]] = [found(Config, [Name]) || Name <- [a, b]],
+    ?assertEqual([1], raft_nodes:call_all(A, add)),
+    ?assertEqual([ok], raft_nodes:call_all(B, {set, 100})),
+    tool(Config, A, ["join", atom_to_list(B), "--timeout", "60"], 0, "joined"),
+    [await_findings(Node, [raft_rivals]) || Node <- [A, B]],
+    tool(Config, A, ["doctor"], 1, "exists twice: [^\n]*b@127.0.0.1.*restore"),
+    tool(Config, A, ["raft"], 1, "rivals +b@127.0.0.1"),
+    [shell(Config, Node, ["raft backup shop ", atom_to_list(Node)], 0, "") || Node <- [A, B]],
+    shell(Config, A, ["raft restore shop ", atom_to_list(A), " --force"], 0, "keys +20\n"),
+    await_findings(A, []),
+    ?assertEqual([2], raft_nodes:call_all(B, add)),
+    raft_nodes:restart(Config, B, [a]),
+    await_findings(B, []).
+
+a_node_without_a_name_has_no_finding(Config) ->
+    Node = raft_nodes:boot(Config, a, #{nameless => true}),
+    raft_nodes:start_group(Node, ?SERVERS),
+    await_findings(Node, []).
 
 a_file_needs_an_absolute_path_over_the_network(Config) ->
     Port = hd(token_cluster:ports(Config)),

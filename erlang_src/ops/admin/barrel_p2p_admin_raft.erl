@@ -18,14 +18,18 @@
 %%% Showing
 %%%===================================================================
 
-%% @doc Describes the groups of this node. The result is negative if one serves no requests.
+%% @doc Describes the groups of this node. The result is negative if one serves no requests, or
+%% exists twice.
 -spec show([], Timeout :: pos_integer()) -> answer().
 show([], _Timeout) ->
     Groups = lists:map(fun describe_group/1, read_groups()),
-    case lists:all(fun(#{status := Status}) -> Status =:= ok end, Groups) of
+    case lists:all(fun is_working/1, Groups) of
         true -> {ok, Groups};
         false -> {failed, Groups}
     end.
+
+is_working(#{status := Status, rivals := Rivals}) ->
+    Status =:= ok andalso Rivals =:= [].
 
 %% @doc Reads all groups at the same time, because each waits for its silent servers.
 -spec read_groups() -> [barrel_p2p_raft:info()].
