@@ -11,6 +11,7 @@
 #   bash bench/apps.sh moves          the wait of a call while its child moves, and the handover of a ring; about 100 s
 #   bash bench/apps.sh children       the processor time of a call to a ring, beside gen_server:call
 #   bash bench/apps.sh entities [PART]  the targets of entities: calls, growth, memory; about 5 minutes
+#   bash bench/apps.sh stores [PART]  the Raft store beside the map store: writes, growth, idle; about 5 minutes, needs ra
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering and memory
@@ -54,7 +55,7 @@ build_past() {
 
 part=${1:-}
 arguments=()
-sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,entities,counter,reminders,streams,cluster,mesh,table,usage}.erl)
+sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,entities,stores,counter,reminders,streams,cluster,mesh,table,usage}.erl)
 case "$part" in
     services | groups | leaders | moves | children | streams) ;;
     history)
@@ -74,6 +75,18 @@ case "$part" in
             calls | growth | memory) arguments=(-parts "$2") ;;
             *) usage ;;
         esac
+        ;;
+    stores)
+        case "${2:-}" in
+            '') arguments=(-parts writes growth idle) ;;
+            writes | growth | idle) arguments=(-parts "$2") ;;
+            *) usage ;;
+        esac
+        if [ -z "${RA_LIBS:-}" ]; then
+            echo "bench: the Raft store needs ra; run: bash tools/with_ra.sh sh -c 'rebar3 compile && bash bench/apps.sh $*'" >&2
+            exit 2
+        fi
+        environment=("ERL_LIBS=$(realpath -- "$RA_LIBS")")
         ;;
     reminders)
         case "${2:-100000}" in

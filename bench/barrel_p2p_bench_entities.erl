@@ -73,15 +73,10 @@ run("memory") ->
 print_sizes(Rounds, Rows) ->
     Format = fun({Title, Figure, Target}) ->
         Pairs = [{map_get(Figure, Many), map_get(Figure, Few)} || {Few, Many} <- Rounds],
-        [OfMany, OfFew, Ratio] = summarize(Pairs),
+        [OfMany, OfFew, Ratio] = barrel_p2p_bench_figures:summarize(Pairs),
         [Title, OfFew, OfMany, Ratio, Target]
     end,
     barrel_p2p_bench_table:print(["entities", ?FEW, ?MANY, "ratio", "target"], lists:map(Format, Rows)).
-
-summarize(Pairs) ->
-    {Firsts, Seconds} = lists:unzip(Pairs),
-    Ratios = [First / Second || {First, Second} <- Pairs],
-    [barrel_p2p_bench_figures:median(Samples) || Samples <- [Firsts, Seconds, Ratios]].
 
 %% The second node is drained, so it gets no partition. It keeps the second copy of a map.
 start_cluster(Store) ->
@@ -121,7 +116,7 @@ compare_calls(Cluster, Servers, Calls, {Title, Where, Keys, Request, Target}) ->
         1.0e6 * Seconds / Calls
     end,
     [_ | Rounds] = [{Measure(Keys), Measure(Pids)} || _ <- lists:seq(0, ?CALL_ROUNDS)],
-    [Title | summarize(Rounds)] ++ [Target].
+    [Title | barrel_p2p_bench_figures:summarize(Rounds)] ++ [Target].
 
 %%%===================================================================
 %%% The number of entities

@@ -8,7 +8,7 @@
 %%% the same run.
 -module(barrel_p2p_bench_figures).
 
--export([rows/0, row/1, samples/1, figure/4, ratio/5, ratio_range/5, quantile/2, median/1, per/2]).
+-export([rows/0, row/1, samples/1, figure/4, ratio/5, ratio_range/5, quantile/2, median/1, summarize/1, per/2]).
 
 -export_type([scene/0, carrier/0, metric/0, samples/0, row/0, sample/0]).
 
@@ -235,6 +235,13 @@ median(Values) ->
         1 -> lists:nth(Half + 1, Sorted);
         0 -> (lists:nth(Half, Sorted) + lists:nth(Half + 1, Sorted)) / 2
     end.
+
+%% @doc The medians of the first values, of the second values, and of their ratios.
+-spec summarize([{number(), number()}, ...]) -> [number(), ...].
+summarize(Pairs) ->
+    {Firsts, Seconds} = lists:unzip(Pairs),
+    Ratios = [First / Second || {First, Second} <- Pairs],
+    [median(Samples) || Samples <- [Firsts, Seconds, Ratios]].
 
 %% @doc Divides an amount by a count. Returns `unknown' if the count is 0 or the amount is unknown.
 -spec per(number() | unknown, number()) -> float() | unknown.
