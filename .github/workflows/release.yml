@@ -15,7 +15,11 @@ defaults:
     shell: bash
 
 jobs:
+  audit:
+    uses: ./.github/workflows/audit.yml
+
   release:
+    needs: audit
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
