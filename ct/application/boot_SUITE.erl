@@ -216,7 +216,7 @@ without_logger([Argument | Arguments]) -> [Argument | without_logger(Arguments)]
 findings_of_the_start_up_check_are_logged_once(Config) ->
     Cluster = ?config(cluster, Config),
     Cases = [
-        {a, #{kernel => [{connect_all, true}]}, full_mesh},
+        {a, #{kernel => [{dist_auto_connect, never}]}, auto_connect},
         {b, #{cookie => "short"}, cookie_trivial},
         {c, #{cookie => "ABCDEFGHIJKLMNOPQRST"}, cookie_generated},
         {d, #{env => [{auth_enabled, false}]}, auth_disabled}

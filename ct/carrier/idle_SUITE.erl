@@ -308,8 +308,8 @@ with_connect_all_nothing_is_closed_and_global_and_pg_work(Config) ->
         end
      || Node <- Nodes
     ],
-    %% the finding is logged once
-    [_] = [E || #{msg := {report, #{finding := full_mesh}}} = E <- cluster:logs(A)].
+    %% a flag has chosen the full mesh
+    [] = [E || #{msg := {report, #{finding := full_mesh}}} = E <- cluster:logs(A)].
 
 with_dist_auto_connect_nothing_is_closed(Config) ->
     Cluster = ?config(cluster, Config),

@@ -79,7 +79,7 @@ service_records_name_the_ports(Config) ->
     }),
     A = start(Config, Dns, a, [{listen_port, 5001}]),
     await_ready(A, ok),
-    await_findings(A, [{alone, notice}]),
+    await_findings(A, []),
     B = start(Config, Dns, b, []),
     await_ready(B, ok),
     ?assertEqual([A, B], cluster:call(B, barrel_p2p, members, [])).

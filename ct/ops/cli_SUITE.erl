@@ -289,11 +289,11 @@ a_shell_opens_on_another_node_and_shows_no_cookie(Config) ->
     assert_command(Config, ["--node", "a", "remsh", atom_to_list(B)], ?USAGE, "needs a terminal").
 
 the_doctor_names_what_is_wrong_and_its_remedy(Config) ->
-    A = start(Config, a, #{kernel => [{connect_all, true}]}),
+    A = start(Config, a, #{kernel => [{dist_auto_connect, never}]}),
     {ok, #{key_dir := Dir}} = cluster:call(A, barrel_p2p_admin_commands, run, ["identity show", [], 1]),
     ok = file:change_mode(filename:join(Dir, "node.key"), 8#644),
     ok = file:change_mode(Dir, 8#777),
-    assert_command(Config, ["doctor"], ?NO, "connect_all is true.*connect_all false"),
+    assert_command(Config, ["doctor"], ?NO, "dist_auto_connect is never.*remove dist_auto_connect"),
     assert_command(Config, ["doctor"], ?NO, "secret key can be read.*chmod 600 "),
     assert_command(Config, ["doctor", "--json"], ?NO, "\"id\":\"directory_writable\"").
 

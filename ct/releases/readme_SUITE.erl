@@ -94,6 +94,7 @@ follow_readme(Config) ->
     Nodes = [{Host, start(Config, Host, Start)} || Host <- ?HOSTS],
     [await_output(Config, Host, Members, "(?s)(my_app@web\\d +up.*){3}") || Host <- ?HOSTS],
     [await_output(Config, Host, "bin/barrel_p2p ready", "ready +true") || Host <- ?HOSTS],
+    [await_output(Config, Host, "bin/barrel_p2p doctor", "^nothing is wrong") || Host <- ?HOSTS],
     [run(Config, Host, "test -f ~/my_app.data/keys/node.key; test ! -e data") || Host <- ?HOSTS],
     Setting = "bin/barrel_p2p rpc my_app --erlang application get_env '[barrel_p2p, min_members]'",
     ?assertEqual("{ok,majority}\n", run(Config, web3, Setting)),

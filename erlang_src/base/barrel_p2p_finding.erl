@@ -26,8 +26,12 @@
 
 %% Collects the data to evaluate. May take seconds.
 -callback facts() -> Facts :: term().
+%% The part of the data that this node has without asking others, if `facts/0' asks them.
+-callback local_facts() -> Facts :: term().
 %% Evaluates the data. Must be pure.
 -callback findings(Facts :: term()) -> [finding()].
+
+-optional_callbacks([local_facts/0]).
 
 %% @doc Creates a finding. `fatal' is an error that also prevents the application from starting.
 -spec new(atom(), fatal | level(), What :: iodata(), Remedy :: iodata(), Details :: map()) -> finding().

@@ -25,6 +25,9 @@
     alive := boolean(),
     lacks_name => boolean(),
     connect_all := boolean(),
+    %% Whether a flag sets `connect_all', as those of the installer do.
+    has_mesh_flag => boolean(),
+    connected_nodes => non_neg_integer(),
     prevent_overlapping_partitions := boolean(),
     %% The kernel parameter. `undefined' is OTP's default: connect on demand.
     dist_auto_connect := undefined | never | once | term(),
@@ -57,6 +60,8 @@
 }.
 %% Shorter cookies can be found by brute force, because a proof can be checked offline.
 -define(MIN_COOKIE, 16).
+%% The size up to which the manual recommends a full mesh.
+-define(MAX_FULL_MESH, 50).
 
 %% @doc Runs the check and logs its findings. The error contains the first fatal finding and its remedy, because a VM
 %% that halts prints the reason but may lose pending log entries.
@@ -79,6 +84,8 @@ facts() ->
         alive => node() =/= 'nonode@nohost',
         lacks_name => barrel_p2p_unnamed:lacks_name(),
         connect_all => barrel_p2p_flags:connect_all(),
+        has_mesh_flag => has_mesh_flag(),
+        connected_nodes => length(nodes()),
         prevent_overlapping_partitions => application:get_env(kernel, prevent_overlapping_partitions, true),
         dist_auto_connect => application:get_env(kernel, dist_auto_connect, undefined),
         epmd_module => epmd_module(),
@@ -288,14 +295,21 @@ is_generated(Text) ->
 %%% The mesh
 %%%===================================================================
 
+%% The kernel parameter does not show a choice, because `global' writes its default there.
+has_mesh_flag() ->
+    lists:member("connect_all", lists:append(proplists:get_all_values(kernel, init:get_arguments()))).
+
 %% Reported because it is OTP's default, which the user may not have chosen.
+full_mesh(#{has_mesh_flag := true, connected_nodes := Count}) when Count < ?MAX_FULL_MESH ->
+    [];
 full_mesh(#{alive := true, carrier_active := true, connect_all := true}) ->
     [
         barrel_p2p_finding:new(
             full_mesh,
             notice,
             "connect_all is true: this node is connected with every member",
-            "nothing, for up to about 50 nodes; for more, start every node with -kernel connect_all false (see priv/barrel_p2p.args)",
+            "for up to about 50 nodes, confirm that with the flag -kernel connect_all true; "
+            "for more, start every node with -kernel connect_all false (see priv/barrel_p2p.args)",
             #{connect_all => true}
         )
     ];

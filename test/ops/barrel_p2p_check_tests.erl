@@ -56,6 +56,11 @@ a_full_mesh_is_a_notice_that_names_its_limit_test() ->
     ?assertNotEqual(nomatch, binary:match(maps:get(remedy, Finding), <<"-kernel connect_all false">>)),
     ?assertEqual([], ids((good())#{connect_all := true, proto_dist := {ok, [["inet_tcp"]]}, carrier_active := false})).
 
+a_chosen_full_mesh_is_reported_only_when_it_is_large_test() ->
+    Chosen = (good())#{connect_all := true, has_mesh_flag => true},
+    ?assertEqual([], ids(Chosen#{connected_nodes => 49})),
+    ?assertEqual([full_mesh], ids(Chosen#{connected_nodes => 50})).
+
 partitions_matter_only_together_with_connect_all_test() ->
     What = fun(ConnectAll) ->
         Findings = barrel_p2p_check:findings((good())#{net_ticktime := 5, connect_all := ConnectAll}),
@@ -177,6 +182,8 @@ good() ->
         carrier_active => true,
         alive => true,
         connect_all => false,
+        has_mesh_flag => false,
+        connected_nodes => 0,
         prevent_overlapping_partitions => true,
         dist_auto_connect => undefined,
         epmd_module => barrel_p2p_epmd,

@@ -19,6 +19,12 @@ leaving_is_a_notice_and_a_lost_name_is_an_error_test() ->
     ?assertEqual([{left, notice}], ids(#{left => left, others => 0})),
     ?assertEqual([{name_lost, error}], ids(#{left => name_lost, others => 0})).
 
+a_node_that_is_its_only_contact_has_no_findings_test() ->
+    ?assertEqual([], ids(#{others => 0, configured => false, has_contacts => true})).
+
+a_missing_contact_is_reported_without_asking_it_test() ->
+    ?assertEqual([{contact_unreachable, notice}], ids(#{missing => [{b@h, not_asked}]})).
+
 being_alone_is_a_warning_only_with_contacts_test() ->
     ?assertEqual([{alone, notice}], ids(#{others => 0, configured => false})),
     Silent = #{others => 0, missing => [{b@h, silent}]},

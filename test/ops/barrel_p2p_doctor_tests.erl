@@ -57,6 +57,11 @@ faults_between_neighbours_are_found_test_() ->
         ]
     ].
 
+a_small_buffer_is_a_finding_only_after_it_has_overflowed_test() ->
+    Small = (healthy_machine())#{small_buffer := 212992},
+    ?assertEqual([], barrel_p2p_doctor_machine:findings(Small#{drops => 0})),
+    ?assertMatch([#{id := small_buffer}], barrel_p2p_doctor_machine:findings(Small#{drops => 1})).
+
 the_remedy_for_a_small_buffer_names_the_limit_of_the_system_test_() ->
     [
         ?_assertMatch(

@@ -10,10 +10,13 @@
 %%% Its `facts/0' reads the node, and its pure `findings/1' turns those facts into a list of
 %%% `barrel_p2p_finding:new(Id, Level, What, Remedy, Details)', as `endpoint/1' below does. An `error' or a `warning'
 %%% makes the command `doctor' fail, and a `notice' does not.
+%%%
+%%% The live page shows findings too. A subject that asks other nodes must also have `local_facts/0', and
+%%% a text that quotes data of the application needs a summary in {@link barrel_p2p_page_health}.
 -module(barrel_p2p_doctor).
 
 %% API
--export([facts/0, findings/1, subjects/0]).
+-export([facts/0, local_facts/0, findings/1, subjects/0]).
 %% Internal, exported for tests
 -export([collect/2]).
 
@@ -70,6 +73,23 @@ subjects() ->
 %% election or with a busy channel.
 -spec facts() -> facts().
 facts() ->
+    add_node_facts(collect(subjects(), ?SUBJECTS_MS)).
+
+%% @doc Like {@link facts/0}, but suits polling: it sends nothing to other nodes, rewrites no file and
+%% scans no map.
+-spec local_facts() -> facts().
+local_facts() ->
+    Skipped = [barrel_p2p_doctor_neighbours, barrel_p2p_doctor_files, barrel_p2p_doctor_map_history],
+    Readers = [{Subject, local_reader(Subject)} || Subject <- subjects() -- Skipped],
+    add_node_facts(run_readers(Readers, ?SUBJECTS_MS)).
+
+local_reader(Subject) ->
+    case lists:member({local_facts, 0}, Subject:module_info(exports)) of
+        true -> local_facts;
+        false -> facts
+    end.
+
+add_node_facts(Subjects) ->
     #{
         check => barrel_p2p_check:facts(),
         endpoint =>
@@ -77,14 +97,17 @@ facts() ->
                 #{} -> open;
                 {error, closed} -> closed
             end,
-        subjects => collect(subjects(), ?SUBJECTS_MS)
+        subjects => Subjects
     }.
 
 %% @private Reads all subjects at the same time.
 -spec collect([module()], Ms :: non_neg_integer()) -> [{module(), Facts :: term()} | {late, module()}].
 collect(Subjects, Ms) ->
+    run_readers([{Subject, facts} || Subject <- Subjects], Ms).
+
+run_readers(Readers, Ms) ->
     Deadline = barrel_p2p_time:deadline(Ms),
-    Requests = [{Subject, erpc:send_request(node(), Subject, facts, [])} || Subject <- Subjects],
+    Requests = [{Subject, erpc:send_request(node(), Subject, Read, [])} || {Subject, Read} <- Readers],
     [
         try
             {Subject, erpc:receive_response(Request, barrel_p2p_time:time_left(Deadline))}

@@ -18,6 +18,8 @@
     directories := [{file:name_all(), Mode :: non_neg_integer()}],
     %% the size of the socket buffer in bytes, if the system granted less than requested
     small_buffer := undefined | pos_integer(),
+    %% datagrams that the kernel has dropped, if it counts them
+    drops => undefined | non_neg_integer(),
     version := string(),
     %% version of the native library
     library := string(),
@@ -40,6 +42,7 @@ facts() ->
                 #{small_buffer := Bytes} -> Bytes;
                 _ -> undefined
             end,
+        drops => barrel_p2p_endpoint:socket_drops(),
         version => Version,
         library => barrel_p2p_native:version(),
         other_sources => barrel_p2p_native:has_other_sources(),
@@ -66,6 +69,9 @@ directories(#{directories := Directories}) ->
     ].
 
 small_buffer(#{small_buffer := undefined}) ->
+    [];
+%% The default buffers of Linux are small, and are enough for most nodes.
+small_buffer(#{drops := 0}) ->
     [];
 small_buffer(#{small_buffer := Bytes, architecture := Architecture}) ->
     Limits =

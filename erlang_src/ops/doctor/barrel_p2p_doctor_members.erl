@@ -8,7 +8,7 @@
 -behaviour(barrel_p2p_finding).
 
 %% Callbacks
--export([facts/0, findings/1]).
+-export([facts/0, local_facts/0, findings/1]).
 %% Internal: runs in one process per contact
 -export([query_contact/2]).
 
@@ -24,7 +24,10 @@
     %% the configured contacts that are not members, with their state
     missing := [{node(), contact_state()}],
     dns := barrel_p2p_dns_contacts:status(),
-    configured := boolean()
+    %% a contact names another node
+    configured := boolean(),
+    %% there are contacts of any kind, perhaps only this node
+    has_contacts => boolean()
 }.
 -type contact_state() ::
     %% the last attempt to join it failed
@@ -34,17 +37,27 @@
     %% it lists this node as a member, so the local directory will have it shortly
     | joined
     %% it does not answer over distribution either
-    | silent.
+    | silent
+    | not_asked.
 
 -define(CALL_TIMEOUT_MS, 5000).
 
 %% @doc Queries the contacts that are not members. Takes a few seconds if one does not answer.
 -spec facts() -> facts().
 facts() ->
+    #{missing := Missing} = Facts = local_facts(),
+    Requests = [
+        {Node, erpc:send_request(node(), ?MODULE, query_contact, [Node, State])}
+     || {Node, State} <- Missing
+    ],
+    Facts#{missing := [{Node, erpc:receive_response(Request)} || {Node, Request} <- Requests]}.
+
+%% @doc Queries no contact.
+-spec local_facts() -> facts().
+local_facts() ->
     Contacts = barrel_p2p_contacts:names(),
     {Left, Failed} = {barrel_p2p_lifecycle:left(), barrel_p2p_lifecycle:failures()},
     Missing = [Node || Left =:= false, Node <- Contacts, Node =/= node(), not barrel_p2p_directory:is_member(Node)],
-    Requests = [{Node, erpc:send_request(node(), ?MODULE, query_contact, [Node, maps:find(Node, Failed)])} || Node <- Missing],
     #{
         member =>
             case barrel_p2p_endpoint:info() of
@@ -53,16 +66,23 @@ facts() ->
             end,
         left => Left,
         others => length(barrel_p2p_directory:members()),
-        missing => [{Node, erpc:receive_response(Request)} || {Node, Request} <- Requests],
+        missing => [{Node, known_state(Node, Failed)} || Node <- Missing],
         dns => barrel_p2p_dns_contacts:status(),
-        configured => Contacts -- [node()] =/= []
+        configured => Contacts -- [node()] =/= [],
+        has_contacts => barrel_p2p_contacts:all() =/= []
     }.
 
+known_state(Node, Failed) ->
+    case Failed of
+        #{Node := Reason} -> {failed, Reason};
+        #{} -> not_asked
+    end.
+
 %% @private Returns the state of a contact that is not a member. Only the contact knows which cluster it is in.
--spec query_contact(node(), {ok, Reason :: term()} | error) -> contact_state().
-query_contact(_Node, {ok, Reason}) ->
+-spec query_contact(node(), {failed, Reason :: term()} | not_asked) -> contact_state().
+query_contact(_Node, {failed, Reason}) ->
     {failed, Reason};
-query_contact(Node, error) ->
+query_contact(Node, not_asked) ->
     try erpc:call(Node, barrel_p2p, members, [], ?CALL_TIMEOUT_MS) of
         Members ->
             case lists:member(node(), Members) of
@@ -100,6 +120,9 @@ findings(#{left := left}) ->
 findings(#{others := Others, missing := Missing} = Facts) ->
     alone(Facts) ++ lists:append([contact(Node, State, Others) || {Node, State} <- Missing]) ++ dns(Facts).
 
+%% Contacts that lead only to this node describe a cluster of one.
+alone(#{configured := false, has_contacts := true, dns := #{empty := [], unresolved := [], failed := []}}) ->
+    [];
 alone(#{others := 0, configured := false}) ->
     [
         barrel_p2p_finding:new(
@@ -177,6 +200,10 @@ contact(Node, {apart, Members}, _Others) ->
             #{contact => Node, members => Members}
         )
     ];
+contact(Node, not_asked, Others) ->
+    What = ["the contact ", atom_to_list(Node), " is not a member"],
+    Remedy = "run barrel_p2p doctor, which asks it for the cause",
+    [barrel_p2p_finding:new(contact_unreachable, level(Others), What, Remedy, #{contact => Node})];
 contact(Node, silent, Others) ->
     [
         barrel_p2p_finding:new(

@@ -8,7 +8,7 @@
 -behaviour(barrel_p2p_finding).
 
 %% Callbacks
--export([facts/0, findings/1]).
+-export([facts/0, local_facts/0, findings/1]).
 %% Internal: runs in one process per neighbour
 -export([query_neighbour/1]).
 
@@ -38,6 +38,12 @@ facts() ->
         missing => missing(barrel_p2p_mesh:is_full()),
         unjoined => unjoined(barrel_p2p_mesh:unjoined())
     }.
+
+%% @doc Finds only the members that are not connected.
+-spec local_facts() -> facts().
+local_facts() ->
+    Missing = missing(barrel_p2p_mesh:is_full()),
+    #{connect_all => barrel_p2p_flags:connect_all(), theirs => [], missing => Missing}.
 
 %% A shell without the application, and a node that is joining or has left, are no finding.
 unjoined(Nodes) ->

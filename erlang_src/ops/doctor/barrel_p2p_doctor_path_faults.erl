@@ -8,7 +8,7 @@
 -behaviour(barrel_p2p_finding).
 
 %% Callbacks
--export([facts/0, findings/1]).
+-export([facts/0, local_facts/0, findings/1]).
 
 -export_type([facts/0]).
 
@@ -46,6 +46,12 @@ facts() ->
         narrow => Narrow,
         sticky => Sticky
     }.
+
+%% @doc Dials no member.
+-spec local_facts() -> facts().
+local_facts() ->
+    #{narrow := Narrow, sticky := Sticky} = barrel_p2p_endpoint:path_report(),
+    #{without_path => [], narrow => Narrow, sticky => Sticky}.
 
 dial_again(Node) ->
     Start = erlang:monotonic_time(millisecond),
