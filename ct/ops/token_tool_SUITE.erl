@@ -163,7 +163,7 @@ an_expiring_token_is_reported_and_replaced_in_its_file(Config) ->
     ?assertEqual([], findings(A)),
     Metrics = expect(Config, ["metrics", "--node", "b"], 0, ["barrel_p2p_token_members{token=\"", Id, "\",state=\"valid\"} 1\n"]),
     ?assertMatch({match, _}, re:run(Metrics, ["remaining_seconds{token=\"", Id, "\"} 3[3-6]\\d\\d\n.*optional 0\n.*{state=\"kept\"} 0\n"], [dotall])),
-    #{tokens := #{total := 2, rows := Rows, findings := []}} = cluster:call(B, barrel_p2p_page_state, read, []),
+    #{tokens := #{total := 2, rows := Rows}} = cluster:call(B, barrel_p2p_page_state, read, []),
     ?assertMatch([#{label := <<"<b>web</b>">>, nodes := [<<"a@127.0.0.1">>], state := valid}], [Row || #{id := In} = Row <- Rows, In =:= Id]),
 
     %% A token that does expire. It is in its last fifth or beyond when it is examined.
@@ -198,7 +198,8 @@ a_statement_revokes_and_a_refusal_names_its_remedy(Config) ->
     await_finding(C, token_revoked),
     _ = cluster:await_log(A, cluster:has_text(["c@127.0.0.1", "revoked", "barrel_p2p token create"]), ?WAIT_MS),
     _ = expect(Config, ["metrics", "--node", "a"], 0, "handshakes_total{outcome=\"token_revoked\"} [1-9].*token_revocations{state=\"kept\"} 1\n"),
-    ?assertMatch(#{tokens := #{findings := [#{level := notice}]}}, cluster:call(A, barrel_p2p_page_state, read, [])),
+    #{rows := Shown} = cluster:run(A, fun() -> barrel_p2p_page_health:describe(barrel_p2p_doctor:local_facts()) end),
+    ?assertMatch([#{level := notice}], [Row || #{table := tokens} = Row <- Shown]),
     ok = cluster:stop(C, halt),
     B = start(Config, b, 2, ?TOKEN(create(Config, [])), #{}),
     await_members([A, B]),

@@ -3,6 +3,7 @@
 // Reads the frames of the node from /live, one JSON document per line, and draws each.
 
 import {drawGraph} from './graph.js';
+import {drawHealth} from './health.js';
 import {HISTORY, drawEvents, drawTables} from './tables.js';
 import {formatCount, formatRate, formatUptime, nameShortener, setText, sparkline} from './text.js';
 
@@ -58,6 +59,7 @@ function draw(frame) {
   drawTotals(frame);
   drawGraph(frame, rates, shorten);
   drawTables(frame, rates, shorten);
+  drawHealth(frame);
   drawEvents(frame.events, shorten);
 }
 
@@ -66,6 +68,7 @@ function showStatus(status, problem = '') {
   setText(byId('status'), status);
   setText(byId('problem'), problem);
   byId('problem').hidden = !problem;
+  byId('health').hidden = ['offline', 'paused'].includes(status);
 }
 
 const isPaused = () => document.hidden && performance.now() - hiddenAt > HIDDEN_MS;

@@ -11,6 +11,7 @@ const MAX_EVENTS = 200;
 const name = text => html('bdi', 'name', text);
 const badge = (kind, text = kind) => html('span', `badge ${kind}`, text);
 const dash = () => html('span', 'faint', '–');
+const alarm = count => count ? badge('warning', formatCount(count)) : '0';
 
 export function drawTables(frame, rates, shorten) {
   const {members, links, tokens, services, groups, maps, rings, entities, queues, leaders} = frame;
@@ -44,7 +45,6 @@ export function drawTables(frame, rates, shorten) {
       ['Expires', 'faint', token => token.expires ?? '–'],
       ['Members', '', someNodes]
     ]);
-    drawFindings(tokens.findings);
   }
   drawTable('services', services, sortByName(services.rows), 'No service is registered.', [
     ['Name', '', service => name(service.name)],
@@ -67,7 +67,7 @@ export function drawTables(frame, rates, shorten) {
     ['Nodes', 'number', ring => formatCount(ring.nodes)],
     ['Partitions', 'number optional', ring => formatCount(ring.partitions)],
     ['Held here', 'number', ring => formatCount(ring.held)],
-    ['Failing here', 'number', ring => formatCount(ring.failing)]
+    ['Failing here', 'number', ring => alarm(ring.failing)]
   ]);
   drawTable('entities', entities, entities.rows, 'This node runs no entities.', [
     ['Name', '', kind => name(kind.name)],
@@ -75,14 +75,14 @@ export function drawTables(frame, rates, shorten) {
     ['Running here', 'number', kind => formatCount(kind.running)],
     ['Idle', 'number optional', kind => formatCount(kind.idle)],
     ['Queued', 'number optional', kind => formatCount(kind.queued)],
-    ['Failing', 'number', kind => formatCount(kind.failing)],
+    ['Failing', 'number', kind => alarm(kind.failing)],
     ['Failures', 'number optional', kind => formatCount(kind.failures)]
   ]);
   drawTable('queues', queues, queues.rows, 'No queue has a reminder or a worker here.', [
     ['Name', '', queue => name(queue.name)],
     ['Reminders', 'number', queue => formatCount(queue.stored)],
     ['Retrying', 'number optional', queue => formatCount(queue.retrying)],
-    ['Set aside', 'number optional', queue => formatCount(queue.set_aside)],
+    ['Set aside', 'number optional', queue => alarm(queue.set_aside)],
     ['Nodes', 'number', queue => queue.nodes ? formatCount(queue.nodes) : badge('unreachable', 'none')],
     ['Workers here', 'number optional', queue => formatCount(queue.workers)],
     ['Running here', 'number', queue => formatCount(queue.unacknowledged)],
@@ -95,15 +95,6 @@ export function drawTables(frame, rates, shorten) {
     ['Leader', '', leader => leader.node === null ? badge('unreachable', 'none') : node(leader.node)],
     ['Candidates', 'number', leader => formatCount(leader.candidates)]
   ]);
-}
-
-function drawFindings(findings) {
-  const items = findings.map(({level, what, remedy}) =>
-    html('li', '', badge(level === 'notice' ? 'link' : 'unreachable', level), ' ', html('bdi', '', what), html('div', 'faint', html('bdi', '', remedy))));
-  const list = Object.assign(html('ul', '', ...items), {id: 'findings'});
-  const shown = document.getElementById('findings');
-  if (!shown) document.getElementById('tokens').append(list);
-  else if (!list.isEqualNode(shown)) shown.replaceWith(list);
 }
 
 function memberBadges(member, own) {

@@ -89,6 +89,9 @@ server_test_() ->
         fun nothing_runs_without_viewers/1,
         fun hostile_names_stay_inside_json_strings/1,
         fun values_metadata_and_exit_reasons_are_not_shown/1,
+        fun readiness_and_findings_are_shown/1,
+        fun viewers_share_one_check/1,
+        fun findings_link_to_tables_and_quote_no_key_or_reason/1,
         fun groups_maps_and_leaders_are_shown/1,
         fun large_tables_give_totals_and_the_first_rows/1,
         fun a_flood_of_events_is_skipped_and_later_events_are_shown/1,
@@ -196,6 +199,43 @@ values_metadata_and_exit_reasons_are_not_shown(Port) ->
     Pid ! stop,
     After = await_frame(Viewer, [<<"\"reason\":\"badmatch\"">>]),
     ?assertEqual(nomatch, re:run([Before, After], "private")).
+
+readiness_and_findings_are_shown(Port) ->
+    await_frame(view(Port), [<<"\"unready\":[\"the node">>, <<"\"what\":\"this node has no name">>]).
+
+%% With the only process that checks suspended, a further viewer still gets the findings.
+viewers_share_one_check(Port) ->
+    await_frame(view(Port), [<<"\"remedy\"">>]),
+    [Checker] = lists:filter(fun is_checker/1, processes()),
+    true = erlang:suspend_process(Checker),
+    await_frame(view(Port), [<<"\"remedy\"">>]),
+    ?assertEqual([Checker], lists:filter(fun is_checker/1, processes())).
+
+is_checker(Pid) ->
+    case process_info(Pid, backtrace) of
+        {backtrace, Text} -> Pid =/= self() andalso re:run(Text, "page_health:repeat_check/1") =/= nomatch;
+        undefined -> false
+    end.
+
+findings_link_to_tables_and_quote_no_key_or_reason(_Port) ->
+    Secret = <<"confidential">>,
+    Run = #{key => Secret, attempts => 3, last_error => Secret},
+    Carts = #{
+        name => carts, has_store_failed => false, failing => 1, blocking_keys => [Secret],
+        failing_keys => [#{key => Secret, step => init, reason => Secret}]
+    },
+    Lost = #{entities => carts, key => Secret},
+    Subjects = [
+        {barrel_p2p_doctor_entities, #{entities => [Carts], lost_keys => [Lost], refused_maps => []}},
+        {barrel_p2p_doctor_reminders, #{now => 0, subscribers => 1, overdue => [{other, 0, b@h, Secret}]}},
+        {barrel_p2p_doctor_queues, [
+            {retrying, mail, 1, Run}, {set_aside, mail, 1, Run}, {next_failed, mail, 1, Secret, Secret}
+        ]}
+    ],
+    #{rows := Rows} = barrel_p2p_page_health:describe((barrel_p2p_doctor:local_facts())#{subjects := Subjects}),
+    Tables = [Table || #{table := Table} <- Rows, Table =/= undefined],
+    ?assertEqual([entities, entities, entities, queues, queues, queues, queues], Tables),
+    ?assertEqual(nomatch, binary:match(term_to_binary(Rows), Secret)).
 
 groups_maps_and_leaders_are_shown(_Port) ->
     {ok, _} = barrel_p2p_pg:start(chat),

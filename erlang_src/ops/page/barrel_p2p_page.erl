@@ -21,6 +21,7 @@
     <<"/icon.svg">> => {"icon.svg", "image/svg+xml"},
     <<"/page.js">> => {"page.js", ?SCRIPT},
     <<"/graph.js">> => {"graph.js", ?SCRIPT},
+    <<"/health.js">> => {"health.js", ?SCRIPT},
     <<"/tables.js">> => {"tables.js", ?SCRIPT},
     <<"/text.js">> => {"text.js", ?SCRIPT}
 }).

@@ -7,7 +7,7 @@
 %%% last one, so a page without viewers has no process, timer or subscription. It needs no supervisor: the viewers are
 %%% supervised, they end when it exits, and browsers connect again.
 %%%
-%%% Linked processes do everything that can block: they receive the events and build each frame.
+%%% Linked processes do everything that can block: they receive the events, check the node, and build each frame.
 -module(barrel_p2p_page_feed).
 -behaviour(gen_server).
 
@@ -22,7 +22,9 @@
     frame :: binary() | undefined,
     %% the newest first
     events = [] :: [barrel_p2p_page_events:event()],
-    %% whether an event arrived after the last build began
+    %% `undefined' until the first check has ended
+    findings :: barrel_p2p_page_health:findings() | undefined,
+    %% whether an event or a check arrived after the last build began
     has_news = false :: boolean(),
     listeners = #{} :: #{pid() => barrel_p2p_page_events:source()},
     %% monotonic milliseconds at which the last build began
@@ -72,6 +74,7 @@ request_frame(Feed) ->
 -spec init(FirstViewer :: pid()) -> {ok, #state{}}.
 init(Viewer) ->
     process_flag(trap_exit, true),
+    _ = barrel_p2p_page_health:start_link(),
     {ok, start_build(add_viewer(Viewer, #state{began = barrel_p2p_time:now_ms()}))}.
 
 %% @private
@@ -95,6 +98,8 @@ handle_cast({request_frame, Viewer}, #state{viewers = Viewers, frame = Frame} = 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
 handle_info({event, Event}, #state{events = Events} = State) ->
     {noreply, State#state{events = lists:sublist([Event | Events], ?MAX_EVENTS), has_news = true}};
+handle_info({findings, Findings}, State) ->
+    {noreply, State#state{findings = Findings, has_news = true}};
 handle_info(tick, #state{began = Began, has_news = HasNews} = State) ->
     case HasNews orelse barrel_p2p_time:now_ms() - Began >= ?PERIOD_MS of
         true ->
@@ -136,14 +141,15 @@ offer_frame(_Viewer, _Status, _Frame) ->
     behind.
 
 %% Also replaces the listeners that have exited because of too many events.
-start_build(#state{listeners = Listeners, events = Events} = State) ->
+start_build(#state{listeners = Listeners, events = Events, findings = Findings} = State) ->
     Missing = barrel_p2p_page_events:sources() -- maps:values(Listeners),
     Started = maps:from_list([{barrel_p2p_page_events:start_link(Source), Source} || Source <- Missing]),
     Feed = self(),
-    _ = spawn_link(fun() -> Feed ! {frame, build_frame(Events)} end),
+    _ = spawn_link(fun() -> Feed ! {frame, build_frame(Events, Findings)} end),
     State#state{listeners = maps:merge(Listeners, Started), has_news = false, began = barrel_p2p_time:now_ms()}.
 
-build_frame(Events) ->
+build_frame(Events, Findings) ->
     ok = barrel_p2p_text:set_syntax(barrel_p2p_text:node_syntax()),
     State = barrel_p2p_page_state:read(),
-    unicode:characters_to_binary([barrel_p2p_cli_show:json(State#{events => Events}), "\n"]).
+    Json = barrel_p2p_cli_show:json(State#{events => Events, findings => Findings}),
+    unicode:characters_to_binary([Json, "\n"]).

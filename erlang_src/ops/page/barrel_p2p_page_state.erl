@@ -38,13 +38,14 @@ read() ->
         uptime_s => erlang:convert_time_unit(erlang:monotonic_time() - erlang:system_info(start_time), native, second),
         otp => list_to_binary(erlang:system_info(otp_release)),
         draining => barrel_p2p_lifecycle:is_draining(),
+        unready => unready(barrel_p2p:ready()),
         traffic => traffic(),
         neighbours => map_size(Neighbours),
         channels => map_size(Channels),
         channels_asleep => barrel_p2p_node_state:count_asleep(Channels),
         members => members(barrel_p2p_node_state:members(Connections)),
         links => links(Links),
-        tokens => tokens(barrel_p2p_doctor_token:facts()),
+        tokens => tokens(barrel_p2p_node_state:tokens()),
         services => services(),
         groups => groups(),
         maps => maps(),
@@ -80,8 +81,11 @@ format(Term) ->
     end.
 
 %%%===================================================================
-%%% Members, links and tokens
+%%% Readiness, members, links and tokens
 %%%===================================================================
+
+unready(ok) -> [];
+unready({error, Reasons}) -> lists:map(fun barrel_p2p_ready:format_reason/1, Reasons).
 
 traffic() ->
     case barrel_p2p_endpoint:info() of
@@ -134,12 +138,11 @@ link_row(#{name := Name, relay := Relay, sent_bytes := Sent, received_bytes := R
 relay_label(undefined) -> undefined;
 relay_label(Name) -> label(Name).
 
-tokens(#{used := Used, without := Without} = Facts) ->
+tokens(#{used := Used, without := Without}) ->
     Tokens = lists:map(fun barrel_p2p_admin_token:row/1, Used) ++ [#{id => none, label => <<>>, members => Without} || Without =/= []],
     #{
         total => length(Tokens),
-        rows => [token_row(Token) || Token <- lists:sublist(Tokens, ?MAX_ROWS)],
-        findings => [maps:with([level, what, remedy], F) || F <- lists:sublist(barrel_p2p_doctor_token:findings(Facts), ?MAX_ROWS)]
+        rows => [token_row(Token) || Token <- lists:sublist(Tokens, ?MAX_ROWS)]
     };
 tokens(none) ->
     undefined.

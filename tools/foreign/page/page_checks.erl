@@ -34,14 +34,17 @@ main([Program, Address, Results]) ->
     [ok = call(Context, Node, barrel_p2p, join, [First]) || Node <- Others],
     Checks = [
         {"the graph shows all members, with round-trip times", fun shows_members/1},
+        {"a healthy node is ready, and has no finding", fun shows_health/1},
+        {"looking opens no channel, and an idle one closes", fun shows_channels/1},
         {"services, groups, maps, leaders, entities and throughput appear", fun shows_contents/1},
         {"names that look like HTML stay text", fun keeps_text/1},
-        {"looking opens no channel, and an idle one closes", fun shows_channels/1},
+        {"a failing key is on the first screen, with a link to its table", fun shows_finding/1},
         {"a channel falls asleep while the page shows it", fun shows_sleeping_channel/1},
         {"a killed node disappears without a reload", fun drops_killed_node/1},
         {"nothing is wider than a window of 380 pixels", fun fits_narrow_window/1},
         {"the browser loads nothing else, and refuses to parse strings as HTML", fun enforces_policy/1},
         {"a client outside loopback gets the metrics, but not the page", fun refuses_other_addresses/1},
+        {"a draining node is not ready, and says why", fun shows_unready/1},
         {"the page reports a stopped application, and resumes after its start", fun reconnects/1}
     ],
     [run_check(Name, Check, Context, Results) || {Name, Check} <- Checks],
@@ -69,6 +72,27 @@ shows_members(#{browser := Browser, nodes := Nodes}) ->
     await(Browser, "document.querySelectorAll('#graph .node.neighbour').length === 3"),
     await(Browser, "[...document.querySelectorAll('#graph .rtt')].filter(e => /^[0-9.]+ .?s$/.test(e.textContent)).length === 3"),
     evaluate(Browser, "window.loadedOnce = true").
+
+shows_health(#{browser := Browser}) ->
+    await(Browser, has_text(summary, "no findings")),
+    ?assertEqual(<<"good,Ready">>, evaluate(Browser, "[health.className, readiness.textContent]")).
+
+shows_finding(#{browser := Browser, nodes := [First | _]} = Context) ->
+    ok = call(Context, First, logger, set_primary_config, [level, none]),
+    Request = [carts, confidential, crash, 30000],
+    [?assertExit(_, call(Context, First, barrel_p2p_entity, call, Request)) || _ <- [1, 2, 3]],
+    await(Browser, has_text(findings, "keep failing")),
+    ?assertEqual(<<"warning,true">>, evaluate(Browser, ["[health.className, ", in_window("#findings a"), "]"])),
+    ?assertEqual(<<"false">>, evaluate(Browser, "document.body.textContent.includes('confidential')")),
+    evaluate(Browser, "document.querySelector('#findings a').click()"),
+    await(Browser, in_window("#entities:target")).
+
+shows_unready(#{browser := Browser, nodes := [First | _]} = Context) ->
+    _ = call(Context, First, barrel_p2p, drain, [#{timeout => 1000}]),
+    await(Browser, [has_text(readiness, "Not ready"), " && ", has_text(findings, "the node is draining")]),
+    await(Browser, "document.querySelector('#findings .notice')?.offsetHeight === 0"),
+    evaluate(Browser, "notices.click()"),
+    await(Browser, "document.querySelector('#findings .notice').offsetHeight > 0").
 
 shows_contents(#{browser := Browser, nodes := [First, Second, _, Last]} = Context) ->
     ok = call(Context, Last, ?MODULE, start_service, [greeter]),
@@ -102,6 +126,7 @@ shows_channels(#{browser := Browser, nodes := [First, Second | _] = Nodes} = Con
 
 %% All nodes are neighbours here, so the channel sleeps only if it is forced to.
 shows_sleeping_channel(#{browser := Browser, nodes := [First, _, Third, _]} = Context) ->
+    await(Browser, "!document.querySelector('#graph .edge.open')"),
     [true = call(Context, Node, os, putenv, ["BARREL_P2P_FORCE_SLEEP_MS", "1500"]) || Node <- [First, Third]],
     _ = call(Context, First, erlang, spawn, [erpc, call, [Third, timer, sleep, [infinity]]]),
     await(Browser, "document.querySelectorAll('#graph .edge.asleep, #members .badge.asleep').length === 2"),
@@ -156,6 +181,9 @@ start_application(Context, Node) ->
 in_graph(Node) ->
     ["document.querySelector('#graph [data-node=\"", atom_to_list(Node), "\"]')"].
 
+in_window(Selector) ->
+    ["document.querySelector('", Selector, "')?.getBoundingClientRect().bottom < innerHeight"].
+
 has_text(Id, Text) ->
     ["document.getElementById('", atom_to_list(Id), "')?.textContent.includes('", Text, "')"].
 
@@ -191,4 +219,5 @@ start_entities(Name) ->
 
 init(_Key, _Saved) -> {ok, []}.
 
-handle_call(ping, _From, State) -> {reply, ok, State}.
+handle_call(ping, _From, State) -> {reply, ok, State};
+handle_call(crash, _From, _State) -> exit(confidential).
