@@ -3,11 +3,12 @@
 #
 # Runs other projects' software over this library. Each part is a script in tools/foreign:
 #
-#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [install] [examples] [page] [download] [raft]
+#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [install] [examples] [page] [download] [raft] [alerts] [openssl]
 #
 # Debian's packages are unpacked into a temporary directory and not installed, so no service starts. Each part has a network
 # namespace with loopback only, and a process namespace that ends its daemons. The last line is `N passed, N failed'.
 # FOREIGN_ELIXIR names a directory with the programs of another Elixir, and perhaps of its Erlang, in place of Debian's.
+# FOREIGN_OPENSSL names the prefix of OpenSSL 3.5 or newer, in place of conda-forge's.
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
@@ -41,7 +42,15 @@ download_libraries() {
         find archives -name '*.deb' -exec mv -t . {} +
 }
 
-[ $# -gt 0 ] || set -- rabbitmq erlang elixir install examples page download raft
+# Debian 12 has no OpenSSL with QUIC.
+install_openssl() {
+    export FOREIGN_OPENSSL=${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/openssl
+    [ ! -x "$FOREIGN_OPENSSL/bin/openssl" ] || return 0
+    micromamba create --quiet --yes --prefix "$FOREIGN_OPENSSL" --override-channels --channel conda-forge 'openssl>=3.5,<4' ||
+        fail "there is no OpenSSL 3.5: install micromamba, or set FOREIGN_OPENSSL"
+}
+
+[ $# -gt 0 ] || set -- rabbitmq erlang elixir install examples page download raft alerts openssl
 packages=()
 with_libraries=()
 for part; do
@@ -51,8 +60,10 @@ for part; do
         page) packages+=(chromium-headless-shell chromium-common fonts-dejavu-core) with_libraries+=(chromium-headless-shell) ;;
         # The part has no network, so its package is installed now.
         raft) bash "$root/tools/with_ra.sh" true || fail "there is no ra for the part raft" ;;
+        alerts) command -v promtool >/dev/null || packages+=(prometheus) ;;
+        openssl) [ -n "${FOREIGN_OPENSSL:-}" ] || install_openssl ;;
         erlang | examples) ;;
-        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, install, examples, page, download and raft" ;;
+        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, install, examples, page, download, raft, alerts and openssl" ;;
     esac
 done
 [ -f "$BARREL_P2P_LIBS/barrel_p2p/priv/barrel_p2p_nif.so" ] || fail "the library is not built: make build"
