@@ -67,13 +67,17 @@ every_metric_has_a_sample(Config) ->
     Catalogue = cluster:call(A, barrel_p2p_metrics, catalogue, []),
     %% token_tool_SUITE has a node with a token.
     OfTokens = [Name || {Name, _, _, _} <- Catalogue, lists:prefix("barrel_p2p_token_", atom_to_list(Name))],
-    ?assertEqual(OfTokens, [Name || {Name, _, _, _} <- Catalogue, maps:get(Name, Samples, []) =:= []]),
+    %% leases_SUITE has an election with a majority, and raft_metrics_SUITE a Raft group.
+    Absent = OfTokens ++ [barrel_p2p_leader_majority_spare, barrel_p2p_raft_voters, barrel_p2p_raft_majority_spare],
+    ?assertEqual(Absent, [Name || {Name, _, _, _} <- Catalogue, maps:get(Name, Samples, []) =:= []]),
     ?assertEqual([], maps:keys(Samples) -- [Name || {Name, _, _, _} <- Catalogue]).
 
 the_samples_match_the_state_of_the_node(Config) ->
     {A, B} = ?config(nodes, Config),
     Samples = cluster:call(A, barrel_p2p_metrics, samples, []),
     Value = fun(Name, Labels) -> proplists:get_value(Labels, maps:get(Name, Samples)) end,
+    Ready = fun() -> maps:get(barrel_p2p_ready, barrel_p2p_metrics:samples()) end,
+    cluster:await_equal(A, Ready, [{[], 1}], ?SOON),
     ?assertEqual(1, Value(barrel_p2p_members, [up])),
     ?assertEqual(1, Value(barrel_p2p_map_entries, [users])),
     ?assertEqual(1, Value(barrel_p2p_services, [shown])),

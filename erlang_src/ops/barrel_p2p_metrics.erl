@@ -36,6 +36,7 @@
 -spec catalogue() -> [metric(), ...].
 catalogue() ->
     [
+        {barrel_p2p_ready, gauge, [], "1 if the node is ready, else 0"},
         {barrel_p2p_udp_sent_bytes_total, counter, [], "UDP payload sent"},
         {barrel_p2p_udp_received_bytes_total, counter, [], "UDP payload received"},
         {barrel_p2p_udp_dropped_total, counter, [],
@@ -79,6 +80,7 @@ catalogue() ->
         {barrel_p2p_name_conflicts_total, counter, [outcome], "conflicts of via names that this node has decided"},
         {barrel_p2p_leader_names, gauge, [state], "names that have a candidate on a reachable node: led or leaderless"},
         {barrel_p2p_leader_candidacies, gauge, [status], "candidates of this node: leading, waiting or stopping"},
+        {barrel_p2p_leader_voters, gauge, [], "nodes that count towards a majority, reachable or not"},
         {barrel_p2p_leader_majority_spare, gauge, [], "reachable nodes beyond those that a majority needs; at 0 the next loss ends it"},
         {barrel_p2p_leader_elections_total, counter, [], "terms that candidates of this node have begun"},
         {barrel_p2p_leader_forced_elections_total, counter, [], "times that a candidate of this node stopped waiting for the former leader"},
@@ -101,6 +103,8 @@ catalogue() ->
         {barrel_p2p_entity_failures_total, counter, [name], "failed starts, callbacks, saves and deletions"},
         {barrel_p2p_entity_failed_casts_total, counter, [name], "casts that have failed, and are not repeated"},
         {barrel_p2p_entity_refusals_total, counter, [name], "requests that were refused with overloaded"},
+        {barrel_p2p_raft_voters, gauge, [group], "voting servers of a Raft group, healthy or not"},
+        {barrel_p2p_raft_majority_spare, gauge, [group], "healthy voters beyond those that a majority needs"},
         {barrel_p2p_reminders, gauge, [state], "pending reminders: stored are those of the cluster, owned those that this node has to fire"},
         {barrel_p2p_reminder_subscribers, gauge, [], "subscribers to reminders on this node"},
         {barrel_p2p_reminder_overdue_seconds, gauge, [], "how long the earliest owned reminder has been due, or 0"},
@@ -154,12 +158,18 @@ text() ->
 samples() ->
     lists:foldl(fun maps:merge/2, #{}, [
         endpoint(), links(), trust(), tokens(barrel_p2p_node_state:tokens()), members(), tree(), stores(), groups(), leaders(), partitions(),
-        entities(), reminders(), streams(), channel_states(), channels()
+        entities(), raft(), reminders(), streams(), channel_states(), channels(), readiness()
     ]).
 
 %%%===================================================================
 %%% Sources
 %%%===================================================================
+
+readiness() ->
+    case barrel_p2p:ready() of
+        ok -> #{barrel_p2p_ready => [{[], 1}]};
+        {error, _} -> #{barrel_p2p_ready => [{[], 0}]}
+    end.
 
 endpoint() ->
     case barrel_p2p_endpoint:info() of
@@ -298,11 +308,18 @@ leaders() ->
     #{
         barrel_p2p_leader_names => [{[led], Led}, {[leaderless], length(Names) - Led}],
         barrel_p2p_leader_candidacies => [{[S], length([1 || #{own := Own} <- Names, Own =:= S])} || S <- [leading, waiting, stopping]],
-        barrel_p2p_leader_majority_spare => [{[], length(barrel_p2p_roster:grantors()) - barrel_p2p_voters:majority()}],
+        barrel_p2p_leader_voters => [{[], barrel_p2p_voters:count()}],
+        barrel_p2p_leader_majority_spare => majority_spare(Names),
         barrel_p2p_leader_elections_total => [{[], Elections}],
         barrel_p2p_leader_forced_elections_total => [{[], Forced}],
         barrel_p2p_leader_expired_leases_total => [{[], Expired}]
     }.
+
+majority_spare(Names) ->
+    case lists:any(fun(#{quorum := Quorum}) -> Quorum =:= majority end, Names) of
+        true -> [{[], length(barrel_p2p_roster:grantors()) - barrel_p2p_voters:majority()}];
+        false -> []
+    end.
 
 partitions() ->
     #{held := Held, nodes := Nodes, other_sizes := OtherSizes} = barrel_p2p_shard:info(),
@@ -335,6 +352,13 @@ entities() ->
         barrel_p2p_entity_failures_total => OfKinds(failures),
         barrel_p2p_entity_failed_casts_total => OfKinds(failed_casts),
         barrel_p2p_entity_refusals_total => OfKinds(refusals)
+    }.
+
+raft() ->
+    Groups = barrel_p2p_raft_health:spares(),
+    #{
+        barrel_p2p_raft_voters => [{[Group], Voters} || {Group, Voters, _} <- Groups],
+        barrel_p2p_raft_majority_spare => [{[Group], Spare} || {Group, _, Spare} <- Groups]
     }.
 
 reminders() ->
