@@ -131,6 +131,7 @@ table(barrel_p2p_doctor_groups) -> groups;
 table(barrel_p2p_doctor_leaders) -> leaders;
 table(barrel_p2p_doctor_placement) -> rings;
 table(barrel_p2p_doctor_entities) -> entities;
+table(barrel_p2p_doctor_raft) -> entities;
 table(barrel_p2p_doctor_reminders) -> queues;
 table(barrel_p2p_doctor_queues) -> queues;
 table(_AboutTheNode) -> undefined.
