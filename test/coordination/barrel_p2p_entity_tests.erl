@@ -48,6 +48,7 @@ entities_test_() ->
         fun a_failed_load_does_not_look_new/0,
         fun a_failed_deletion_keeps_the_earlier_casts/0,
         fun the_map_store_reads_the_highest_fence_and_removes_the_others/0,
+        fun each_key_of_a_map_is_listed_once/0,
         fun an_entry_from_which_its_key_has_continued_is_no_loss/0,
         fun a_map_that_hides_or_mixes_entries_is_refused/0
     ],
@@ -438,6 +439,19 @@ the_map_store_reads_the_highest_fence_and_removes_the_others() ->
     ?assertEqual({31, [{{a, Future}, 31}]}, {call(a, add), barrel_p2p_map:to_list(states)}),
     ok = barrel_p2p_entity:delete(name, a),
     ?assertEqual([], barrel_p2p_map:to_list(states)).
+
+each_key_of_a_map_is_listed_once() ->
+    ?assertEqual({error, not_running}, barrel_p2p_entity:stored_keys(name)),
+    start(#{}),
+    ?assertEqual({error, not_a_map}, barrel_p2p_entity:stored_keys(name)),
+    stop(),
+    {ok, _} = barrel_p2p_map:new(states),
+    _ = [ok = barrel_p2p_map:put(states, {idle, Fence}, 1) || Fence <- [1, 2]],
+    start(#{store => {map, states}}),
+    ?assertEqual([0, 1, 1, 1], [call(read, get) | [call(Key, add) || Key <- [1, 1.0, deleted]]]),
+    ok = barrel_p2p_entity:delete(name, deleted),
+    {ok, Keys} = barrel_p2p_entity:stored_keys(name),
+    ?assertEqual({4, []}, {length(Keys), Keys -- [1, 1.0, idle, read]}).
 
 an_entry_from_which_its_key_has_continued_is_no_loss() ->
     {ok, _} = barrel_p2p_map:new(states),

@@ -32,7 +32,7 @@
 -module(barrel_p2p_entity).
 
 %% API
--export([child_spec/1, start_link/1, call/4, cast/3, delete/2, count/1, whereis/2]).
+-export([child_spec/1, start_link/1, call/4, cast/3, delete/2, count/1, whereis/2, stored_keys/1]).
 
 -export_type([name/0, key/0, options/0, store/0, action/0, result/0]).
 
@@ -174,6 +174,17 @@ whereis(Name, Key) ->
 -spec count(name()) -> non_neg_integer().
 count(Name) ->
     barrel_p2p_entity_stats:count_in_cluster(Name).
+
+%% @doc Returns the keys of entities whose store is a map, unordered, for a change of the store. It
+%% first fetches the writes of each reachable replica. The entities must run on this node.
+-spec stored_keys(name()) -> {ok, [key()]} | {error, Reason} when
+    Reason :: not_running | not_a_map | {limit, max_remote_atoms} | barrel_p2p_map:await_error().
+stored_keys(Name) ->
+    case [Store || #{name := Own, store := Store} <- barrel_p2p_entity_stats:specs(), Own =:= Name] of
+        [{map, Map}] -> barrel_p2p_entity_map_index:fetch_keys(Map, ?TIMEOUT_MS);
+        [_] -> {error, not_a_map};
+        [] -> {error, not_running}
+    end.
 
 request(Name, Key, Request, Timeout) ->
     Normal = barrel_p2p_canonical:normalize(Key),

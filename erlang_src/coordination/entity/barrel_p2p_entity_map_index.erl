@@ -10,7 +10,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, prepare/1, fences/2, flush/1, announce/4]).
+-export([start_link/1, prepare/1, fences/2, flush/1, announce/4, fetch_keys/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -64,6 +64,27 @@ announce(Spec, Key, Fence, Before) ->
             ok;
         error ->
             ok
+    end.
+
+%% @doc Returns each key that a reachable replica has now, or an error if some may be missing. Runs in
+%% the caller. `Timeout' limits the wait for the first sync.
+-spec fetch_keys(barrel_p2p_map:name(), timeout()) ->
+    {ok, [barrel_p2p_entity:key()]} | {error, {limit, max_remote_atoms} | barrel_p2p_map:await_error()}.
+fetch_keys(Map, Timeout) ->
+    case barrel_p2p_map:await(Map, Timeout) of
+        ok ->
+            ok = barrel_p2p_map_goal:fetch_from_all(barrel_p2p_map_sup:id(Map)),
+            list_keys(Map);
+        {error, _} = Error ->
+            Error
+    end.
+
+list_keys(Map) ->
+    Fences = maps:from_list(select_entries(barrel_p2p_map:keys(Map))),
+    case {barrel_p2p_map:await(Map, 0), barrel_p2p_map_sup:count_hidden(Map)} of
+        {ok, 0} -> {ok, maps:keys(Fences)};
+        {ok, _} -> {error, {limit, max_remote_atoms}};
+        {{error, _} = Error, _} -> Error
     end.
 
 -spec init(barrel_p2p_entity_host:spec()) -> {ok, #state{}} | {stop, term()}.
