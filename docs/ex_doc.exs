@@ -131,6 +131,7 @@ module_groups = [
   Coordination: [
     :barrel_p2p_entity,
     :barrel_p2p_entity_store,
+    :barrel_p2p_raft,
     :barrel_p2p_singleton,
     :barrel_p2p_shard_children,
     :barrel_p2p_queue,

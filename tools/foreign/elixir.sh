@@ -215,7 +215,8 @@ require "the projects are copied" prepare_projects
 check "the scripts are formatted" mix format --check-formatted "$root"/tools/foreign/*.exs
 require "the modules of the integration pass their tests" passes_its_tests integration
 check "the integration compiles as a git dependency, without Phoenix" integration_is_a_dependency
-pages=$(cd "$root" && grep -rlE --include '*.md' '^ *```(elixir|eex)' README.md docs | sort)
+# raft_release.sh runs the page that needs ra.
+pages=$(cd "$root" && grep -rlE --include '*.md' --exclude entities-in-raft.md '^ *```(elixir|eex)' README.md docs | sort)
 for page in $pages; do check "the Elixir blocks of $page" page_is_right "$page"; done
 
 check "the example passes its tests, with test clusters" passes_its_tests my_app

@@ -8,6 +8,13 @@
 %%% its clients. The consensus is that of the library `ra', which you add to your dependencies. See
 %%% <a href="how-to-entities-in-raft.md">docs/how-to/entities-in-raft.md</a>.
 %%%
+%%% ```
+%%% Children = [
+%%%     barrel_p2p_raft:child_spec(#{name => shop, servers => [shop@a, shop@b, shop@c]}),
+%%%     barrel_p2p_entity:child_spec(#{name => carts, module => cart, store => {raft, shop}})
+%%% ].
+%%% '''
+%%%
 %%% The other functions are those of the command `barrel_p2p raft'. They run in the caller.
 -module(barrel_p2p_raft).
 
