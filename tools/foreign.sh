@@ -3,7 +3,7 @@
 #
 # Runs other projects' software over this library. Each part is a script in tools/foreign:
 #
-#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [install] [examples] [page] [download] [raft] [alerts] [openssl]
+#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [install] [examples] [page] [download] [raft] [raft_release] [alerts] [openssl]
 #
 # Debian's packages are unpacked into a temporary directory and not installed, so no service starts. Each part has a network
 # namespace with loopback only, and a process namespace that ends its daemons. The last line is `N passed, N failed'.
@@ -50,7 +50,7 @@ install_openssl() {
         fail "there is no OpenSSL 3.5: install micromamba, or set FOREIGN_OPENSSL"
 }
 
-[ $# -gt 0 ] || set -- rabbitmq erlang elixir install examples page download raft alerts openssl
+[ $# -gt 0 ] || set -- rabbitmq erlang elixir install examples page download raft raft_release alerts openssl
 packages=()
 with_libraries=()
 for part; do
@@ -60,10 +60,14 @@ for part; do
         page) packages+=(chromium-headless-shell chromium-common fonts-dejavu-core) with_libraries+=(chromium-headless-shell) ;;
         # The part has no network, so its package is installed now.
         raft) bash "$root/tools/with_ra.sh" true || fail "there is no ra for the part raft" ;;
+        raft_release)
+            bash "$root/tools/with_ra.sh" true || fail "there is no ra for the part raft_release"
+            [ -n "${FOREIGN_ELIXIR:-}" ] || packages+=(elixir)
+            ;;
         alerts) command -v promtool >/dev/null || packages+=(prometheus) ;;
         openssl) [ -n "${FOREIGN_OPENSSL:-}" ] || install_openssl ;;
         erlang | examples) ;;
-        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, install, examples, page, download, raft, alerts and openssl" ;;
+        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, install, examples, page, download, raft, raft_release, alerts and openssl" ;;
     esac
 done
 [ -f "$BARREL_P2P_LIBS/barrel_p2p/priv/barrel_p2p_nif.so" ] || fail "the library is not built: make build"
