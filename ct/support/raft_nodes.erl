@@ -28,6 +28,8 @@
 -export([start_group/2, start_group/3, stop_group/1, start_entities/3, stop_entities/2]).
 %% Requests and the state of the group
 -export([call/3, call_all/2, info/1, leader/1, await_voters/2, await_info/3, await_ready/2]).
+-export([raft/3, store/3, increment/1, stored/1]).
+-export([server/2, local_id/1, log_writer/1, runs_ra/1, settle/1]).
 %% Callbacks
 -export([init/1]).
 
@@ -174,8 +176,80 @@ call(Node, Key, Request) ->
 %% @doc Calls the carts 1 to 20 at once. Returns the distinct results of {@link call/3}.
 -spec call_all(cluster:node_ref(), Request :: term()) -> [term()].
 call_all(Node, Request) ->
-    Calls = [fun() -> call(Node, Key, Request) end || Key <- lists:seq(1, ?KEYS)],
-    lists:usort(cluster:parallel(Calls)).
+    for_all_keys(fun(Key) -> call(Node, Key, Request) end).
+
+%% @doc Calls a function of {@link barrel_p2p_raft} for `shop'.
+-spec raft(cluster:node_ref(), Function :: atom(), Arguments :: list()) -> term().
+raft(Node, Function, Arguments) ->
+    cluster:call(Node, barrel_p2p_raft, Function, [shop | Arguments]).
+
+%% @doc Calls a function of the store of `carts'.
+-spec store(cluster:node_ref(), load | save | delete, Arguments :: list()) -> term().
+store(Node, Function, Arguments) ->
+    cluster:call(Node, barrel_p2p_raft_store, Function, [{shop, carts} | Arguments]).
+
+%% @doc Like `call_all(Node, get)', but asks the store. A running entity would hide a lost state.
+-spec stored(cluster:node_ref()) -> [term()].
+stored(Node) ->
+    for_all_keys(fun(Key) ->
+        case store(Node, load, [Key]) of
+            {ok, State, _Version} -> State;
+            Other -> Other
+        end
+    end).
+
+%% @doc Like `call_all(Node, add)', but in the store, so it does not wait for a failover of entities.
+-spec increment(cluster:node_ref()) -> [pos_integer() | {error, term()}].
+increment(Node) ->
+    for_all_keys(fun(Key) ->
+        case store(Node, load, [Key]) of
+            {ok, Count, Version} -> save_count(Node, Key, Count + 1, Version);
+            not_found -> save_count(Node, Key, 1, undefined);
+            {error, _} = Error -> Error
+        end
+    end).
+
+save_count(Node, Key, Count, Version) ->
+    case store(Node, save, [Key, Count, Version]) of
+        {ok, _Next} -> Count;
+        {error, _} = Error -> Error
+    end.
+
+for_all_keys(Fun) ->
+    lists:usort(cluster:parallel([fun() -> Fun(Key) end || Key <- lists:seq(1, ?KEYS)])).
+
+%% @doc Returns what one node shows of a server.
+-spec server(cluster:node_ref(), node()) -> map().
+server(Node, Wanted) ->
+    #{servers := Servers} = info(Node),
+    [Found] = [Server || #{node := Of} = Server <- Servers, Of =:= Wanted],
+    Found.
+
+%% @doc Returns the id of a node's disk, which is also that of its server in `ra'.
+-spec local_id(cluster:node_ref()) -> {atom(), node()}.
+local_id(Node) ->
+    #{id := Id} = cluster:call(Node, barrel_p2p_raft_local, status, [shop]),
+    Id.
+
+%% @doc Returns the process of a server's write-ahead log. Suspend it for a disk that hangs.
+-spec log_writer(node()) -> pid().
+log_writer(Node) ->
+    {System, Node} = local_id(Node),
+    #{wal := Name} = cluster:call(Node, ra_system, derive_names, [System]),
+    cluster:call(Node, erlang, whereis, [Name]).
+
+%% @doc Whether a node has started `ra' or its failure detector.
+-spec runs_ra(cluster:node_ref()) -> boolean().
+runs_ra(Node) ->
+    Running = cluster:call(Node, application, which_applications, []),
+    lists:keymember(ra, 1, Running) orelse lists:keymember(aten, 1, Running).
+
+%% @doc Has each node take more steps than any entry into a group needs. Call it before you assert
+%% that a node stays out.
+-spec settle([node()]) -> ok.
+settle(Nodes) ->
+    Step = fun(Node) -> ok = cluster:call(Node, barrel_p2p_raft_steward, refresh, [shop]) end,
+    lists:foreach(Step, lists:append(lists:duplicate(5, Nodes))).
 
 -spec info(cluster:node_ref()) -> map().
 info(Node) ->

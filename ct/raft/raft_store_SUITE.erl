@@ -1,0 +1,202 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% Entities in a Raft group of three servers and one client, which all cases share.
+-module(raft_store_SUITE).
+-tier(ra).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+-export([suite/0, all/0, init_per_suite/1, end_per_suite/1]).
+-export([
+    a_client_runs_entities_without_ra_or_files/1,
+    a_state_outlasts_a_crash_until_it_is_deleted/1,
+    one_of_several_writers_wins/1,
+    a_state_may_have_one_mebibyte/1,
+    a_save_that_is_repeated_after_a_timeout_takes_effect_once/1,
+    two_kinds_share_a_group_and_one_is_dropped/1,
+    two_groups_keep_their_states_apart/1,
+    a_second_child_of_a_group_is_refused/1,
+    a_named_node_needs_the_servers/1,
+    ra_runs_the_version_of_the_machine/1,
+    killed_processes_of_the_leader_start_again/1
+]).
+
+-define(THREE, [a, b, c]).
+-define(WAIT_MS, 60000).
+
+suite() ->
+    [{timetrap, {minutes, 5}}].
+
+all() ->
+    [
+        a_client_runs_entities_without_ra_or_files,
+        a_state_outlasts_a_crash_until_it_is_deleted,
+        one_of_several_writers_wins,
+        a_state_may_have_one_mebibyte,
+        a_save_that_is_repeated_after_a_timeout_takes_effect_once,
+        two_kinds_share_a_group_and_one_is_dropped,
+        two_groups_keep_their_states_apart,
+        a_second_child_of_a_group_is_refused,
+        a_named_node_needs_the_servers,
+        ra_runs_the_version_of_the_machine,
+        killed_processes_of_the_leader_start_again
+    ].
+
+init_per_suite(Before) ->
+    Config = [{cluster, cluster:new(Before)} | Before],
+    Servers = raft_nodes:found(Config, ?THREE),
+    Client = raft_nodes:start(Config, d, ?THREE),
+    ok = raft_nodes:await_ready(Client, ok),
+    [{servers, Servers}, {client, Client} | Config].
+
+end_per_suite(_Config) ->
+    ok.
+
+%%%===================================================================
+%%% States
+%%%===================================================================
+
+a_client_runs_entities_without_ra_or_files(Config) ->
+    Client = ?config(client, Config),
+    ?assertEqual([1], raft_nodes:call_all(Client, add)),
+    [?assertEqual([1], raft_nodes:stored(Node)) || Node <- all_nodes(Config)],
+    ?assertMatch(#{name := shop, status := ok, local := client, spare := 1}, raft_nodes:info(Client)),
+    ?assertEqual(?config(servers, Config), lists:filter(fun raft_nodes:runs_ra/1, all_nodes(Config))),
+    ?assertNot(filelib:is_dir(raft_nodes:directory(Config, Client))).
+
+a_state_outlasts_a_crash_until_it_is_deleted(Config) ->
+    Client = ?config(client, Config),
+    Key = #{customer => {<<"ada">>, 1.5}},
+    Results = [raft_nodes:call(Client, Key, Request) || Request <- [add, crash, add]],
+    ?assertEqual([1, {exit, on_purpose}, 2], Results),
+    ok = cluster:call(Client, barrel_p2p_entity, delete, [carts, Key]),
+    ?assertEqual(not_found, raft_nodes:store(Client, load, [Key])),
+    ?assertEqual(1, raft_nodes:call(Client, Key, add)).
+
+one_of_several_writers_wins(Config) ->
+    [Client | _] = Nodes = all_nodes(Config),
+    Race = fun(Version) ->
+        Saves = [fun() -> raft_nodes:store(Node, save, [raced, same, Version]) end || Node <- Nodes],
+        [{ok, Next}] = cluster:parallel(Saves) -- lists:duplicate(3, {error, conflict}),
+        Next
+    end,
+    First = Race(undefined),
+    Second = Race(First),
+    ?assertEqual({error, conflict}, raft_nodes:store(Client, delete, [raced, First])),
+    ?assertEqual(ok, raft_nodes:store(Client, delete, [raced, Second])),
+    ?assertEqual({error, conflict}, raft_nodes:store(Client, delete, [raced, Second])),
+    ?assertNot(lists:member(Race(undefined), [First, Second])).
+
+a_state_may_have_one_mebibyte(Config) ->
+    Client = ?config(client, Config),
+    Largest = rand:bytes(1 bsl 20),
+    ?assertEqual(ok, raft_nodes:call(Client, large, {set, Largest})),
+    Refused = raft_nodes:call(Client, large, {set, <<Largest/binary, 0>>}),
+    ?assertEqual({exit, {save_failed, too_large}}, Refused),
+    ?assert(Largest =:= raft_nodes:call(Client, large, get)).
+
+%% The first save is in the log of the leader, and no disk confirms it until the caller has given up.
+a_save_that_is_repeated_after_a_timeout_takes_effect_once(Config) ->
+    Client = ?config(client, Config),
+    Logs = lists:map(fun raft_nodes:log_writer/1, ?config(servers, Config)),
+    {ok, Before} = raft_nodes:store(Client, save, [repeated, 1, undefined]),
+    ?assertEqual(1, raft_nodes:call(Client, by_cast, add)),
+    cluster:run(Client, fun() ->
+        Save = fun() -> barrel_p2p_raft_store:save({shop, carts}, repeated, 2, Before) end,
+        Load = fun() -> barrel_p2p_raft_store:load({shop, carts}, repeated) end,
+        lists:foreach(fun sys:suspend/1, Logs),
+        ok = barrel_p2p_entity:cast(carts, by_cast, add),
+        Failures = [Save(), Save()],
+        lists:foreach(fun sys:resume/1, Logs),
+        ?assertEqual([{error, timeout}, {error, timeout}], Failures),
+        {ok, 2, After} = Load(),
+        ?assertEqual({ok, After}, Save()),
+        ?assertEqual({ok, 2, After}, Load()),
+        ?assertEqual({messages, []}, process_info(self(), messages))
+    end),
+    ?assertEqual(3, raft_nodes:call(Client, by_cast, add)).
+
+%%%===================================================================
+%%% Kinds and groups
+%%%===================================================================
+
+two_kinds_share_a_group_and_one_is_dropped(Config) ->
+    [Client, A | _] = all_nodes(Config),
+    ok = raft_nodes:start_entities(A, rooms, shop),
+    ok = raft_nodes:call(Client, shared, {set, cart}),
+    ?assertEqual(1, add(A, rooms, shared)),
+    ?assertMatch(#{entities := #{rooms := 1, carts := _}}, raft_nodes:info(Client)),
+    ?assertEqual({error, {in_use, rooms}}, raft_nodes:raft(A, drop, [rooms])),
+    ok = raft_nodes:stop_entities(A, rooms),
+    ?assertEqual(ok, raft_nodes:raft(A, drop, [rooms])),
+    ?assertEqual({error, {no_states, rooms}}, raft_nodes:raft(A, drop, [rooms])),
+    ?assertMatch({ok, cart, _}, raft_nodes:store(Client, load, [shared])).
+
+two_groups_keep_their_states_apart(Config) ->
+    [Client, A | _] = all_nodes(Config),
+    Group = 'Elixir.Shop/Bank',
+    [ok = raft_nodes:start_group(Node, Group, [A]) || Node <- [A, Client]],
+    ?assertEqual([Group, shop], lists:sort(cluster:call(A, barrel_p2p_raft, groups, []))),
+    ok = raft_nodes:start_entities(Client, accounts, Group),
+    ?assertEqual(1, add(Client, accounts, key)),
+    Load = fun(In) -> cluster:call(A, barrel_p2p_raft_store, load, [{In, accounts}, key]) end,
+    ?assertEqual(not_found, Load(shop)),
+    ok = raft_nodes:stop_group(A),
+    ?assertMatch({ok, 1, _}, Load(Group)),
+    ?assertEqual({error, {not_started, shop}}, Load(shop)),
+    ok = raft_nodes:start_group(A, ?THREE),
+    ok = raft_nodes:await_voters(A, ?THREE).
+
+%%%===================================================================
+%%% The child
+%%%===================================================================
+
+a_second_child_of_a_group_is_refused(Config) ->
+    Options = [{name, shop}, {servers, ?config(servers, Config)}],
+    Result = cluster:call(?config(client, Config), barrel_p2p_raft, start_link, [Options]),
+    ?assertMatch({error, {already_started, _}}, Result).
+
+a_named_node_needs_the_servers(Config) ->
+    Client = ?config(client, Config),
+    Start = fun(Options) -> cluster:call(Client, barrel_p2p_raft, start_link, [Options]) end,
+    ?assertEqual({error, {missing_option, servers}}, Start(#{name => other})),
+    ?assertEqual({error, {invalid_option, {servers, []}}}, Start(#{name => other, servers => []})).
+
+ra_runs_the_version_of_the_machine(Config) ->
+    Leader = raft_nodes:leader(?config(client, Config)),
+    {ok, Overview, _} = cluster:call(Leader, ra, member_overview, [raft_nodes:local_id(Leader)]),
+    ?assertEqual(barrel_p2p_raft_machine:version(), maps:get(effective_machine_version, Overview)).
+
+killed_processes_of_the_leader_start_again(Config) ->
+    Client = ?config(client, Config),
+    Kill = fun(Part, Version) ->
+        Leader = raft_nodes:leader(Client),
+        true = cluster:call(Leader, erlang, exit, [find_process(Part, Leader), kill]),
+        {ok, Next} = raft_nodes:store(Client, save, [killed, Part, Version]),
+        ok = raft_nodes:await_voters(Client, ?THREE),
+        ok = raft_nodes:await_ready(Leader, ok),
+        ?assertEqual({ok, Part, Next}, raft_nodes:store(Leader, load, [killed])),
+        Next
+    end,
+    lists:foldl(Kill, undefined, [locator, steward, server, log_writer]).
+
+find_process(server, Node) ->
+    cluster:call(Node, erlang, whereis, [element(1, raft_nodes:local_id(Node))]);
+find_process(log_writer, Node) ->
+    raft_nodes:log_writer(Node);
+find_process(Child, Node) ->
+    {ok, #{supervisor := Supervisor}} = cluster:call(Node, barrel_p2p_raft_local, find, [shop]),
+    Children = cluster:call(Node, supervisor, which_children, [Supervisor]),
+    element(2, lists:keyfind(Child, 1, Children)).
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+all_nodes(Config) ->
+    [?config(client, Config) | ?config(servers, Config)].
+
+add(Node, Entities, Key) ->
+    cluster:call(Node, barrel_p2p_entity, call, [Entities, Key, add, ?WAIT_MS]).
