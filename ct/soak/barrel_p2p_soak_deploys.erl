@@ -8,7 +8,12 @@
 %%% allows it. The nodes have the default configuration. {@link barrel_p2p_soak_judge} judges the records.
 -module(barrel_p2p_soak_deploys).
 
+%% API
 -export([main/0, run/1]).
+%% For the drivers of other kinds
+-export([announce/1, measure/3, print_counts/1, choose/1, shuffle/1]).
+
+-export_type([options/0]).
 
 -define(CLUSTER, barrel_p2p_test_cluster).
 -define(RECORDS, barrel_p2p_soak_records).
@@ -24,7 +29,7 @@
 -define(FAULT_MS, 16000).
 
 -type options() :: #{
-    kind := barrel_p2p_soak_judge:kind() | tokens,
+    kind := barrel_p2p_soak_judge:kind() | tokens | raft | raft_control,
     load := ?APP:load(),
     seed := integer(),
     ms := pos_integer(),
@@ -66,6 +71,8 @@ main() ->
 -spec run(options()) -> [barrel_p2p_soak_check:verdict()].
 run(#{kind := tokens} = Options) ->
     barrel_p2p_soak_tokens:run(Options);
+run(#{kind := Kind} = Options) when Kind =:= raft; Kind =:= raft_control ->
+    barrel_p2p_soak_raft:run(Options);
 run(#{kind := Kind, seed := Seed, dir := Dir} = Options) ->
     _ = rand:seed(exsss, Seed),
     {ok, Cluster} = ?CLUSTER:start(?MIN_BACKENDS, #{dir => Dir}),
@@ -89,6 +96,7 @@ judge_entities(#{load := #{entities := true}, kind := Kind}) ->
 judge_entities(#{load := #{entities := false}}) ->
     [].
 
+-spec print_counts({Label :: string(), [{term(), integer()}]}) -> ok.
 print_counts({Label, Counts}) ->
     Texts = [io_lib:format("~0p ~b", [What, N]) || {What, N} <- Counts],
     io:format("~-22s ~s~n", [Label, lists:join(", ", Texts)]).
@@ -369,6 +377,7 @@ while_busy(Loads, Node, Step, Run) ->
 choose_stop() ->
     choose([drain_and_stop, drain_and_kill, stop]).
 
+-spec announce(tuple()) -> ok.
 announce(Event) ->
     {_, {Hour, Minute, Second}} = calendar:local_time(),
     io:format("[~2..0b:~2..0b:~2..0b]  ~0p~n", [Hour, Minute, Second, Event]),
@@ -530,6 +539,7 @@ remove_disk(Node, #run{options = #{dir := Dir}}) ->
     Keys = [filename:join([Dir, "data", Node, "keys", Name]) || Name <- ["node.key", "node.pub"]],
     [_ | _] = [ok = file:delete(File) || File <- Files -- Keys, filelib:is_regular(File)].
 
+-spec measure(Step :: atom(), node(), fun(() -> Result)) -> Result.
 measure(Step, Node, Fun) ->
     {Us, Result} = timer:tc(Fun),
     ok = ?RECORDS:write({took, Step, Node, Us div 1000}),
@@ -547,9 +557,11 @@ nodes_of(#run{nodes = Nodes}) ->
 nodes_of(Role, #run{nodes = Nodes}) ->
     [Node || {Node, Of} <- Nodes, Of =:= Role].
 
+-spec choose([Element, ...]) -> Element.
 choose(List) ->
     hd(shuffle(List)).
 
+-spec shuffle([Element]) -> [Element].
 shuffle(List) ->
     [Element || {_, Element} <- lists:sort([{rand:uniform(), Element} || Element <- List])].
 

@@ -33,6 +33,11 @@
     | {held, Fence :: integer(), boolean()}
     | {cancelled, Keys :: [term()], node(), CutOff :: [node()]}
     | {fired, Key :: term(), Members :: [node()]}
+    %% of the Raft soak
+    | {appending, barrel_p2p_soak_raft_entity:key(), Number :: pos_integer()}
+    | {appended, barrel_p2p_soak_raft_entity:key(), Number :: pos_integer(), Answer :: term()}
+    | {numbers, barrel_p2p_soak_raft_entity:key(), {ok, [pos_integer()]} | {failed, term()}}
+    | {must_serve, #{event := atom(), nodes := [node()], began | from | to := Ms :: integer()}}
     %% of the driver
     | {launched, barrel_p2p_soak_app:version()}
     | {drained, node(), barrel_p2p_drain:open()}

@@ -1,0 +1,314 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The Raft soak: takes {@link barrel_p2p_soak_raft_app} through faults and deploys.
+%%%
+%%% The events come in rounds, each kind once in a round, and the first round always ends. After each
+%%% event the cluster must recover without an operator. At the end all nodes are killed and started, so
+%%% that the lists come from the disks. {@link barrel_p2p_soak_raft_judge} judges the records.
+%%%
+%%% The control has the map store and only netsplits. It shows that the judge finds losses.
+-module(barrel_p2p_soak_raft).
+
+-export([run/1]).
+
+-import(barrel_p2p_soak_deploys, [announce/1, choose/1, measure/3, shuffle/1]).
+
+-define(APP, barrel_p2p_soak_raft_app).
+-define(ENTITY, barrel_p2p_soak_raft_entity).
+-define(JUDGE, barrel_p2p_soak_raft_judge).
+-define(MACHINES, barrel_p2p_soak_machines).
+-define(RECORDS, barrel_p2p_soak_records).
+
+%% Calls that begin on the majority this long after a fault must succeed.
+-define(FAILOVER_MS, 15000).
+-define(FAULT_MS, 20000).
+%% In the installer's profile, channels outlast a cut of up to 75 s.
+-define(LONG_FAULT_MS, 80000).
+%% These faults end before, during or soon after an election.
+-define(SHORT_FAULT_MS, 7000).
+-define(SHORT_FAULTS, 4).
+-define(START_GAP_MS, 3000).
+%% The limit of each step. Most of it is a margin for a loaded machine.
+-define(WAIT_MS, 100000).
+-define(POLL_MS, 250).
+
+-record(run, {
+    store :: ?APP:store(),
+    dir :: file:filename(),
+    machines :: ?MACHINES:machines(),
+    nodes :: [node()],
+    servers :: [node()],
+    netsplit_ms :: pos_integer()
+}).
+
+%% @doc Runs one seed and prints its counts. Leaves the logs and `journal.txt' in `dir'. The flag
+%% `-disks' names a directory for mount points.
+-spec run(barrel_p2p_soak_deploys:options()) -> [barrel_p2p_soak_check:verdict()].
+run(#{kind := Kind, seed := Seed, ms := Ms, dir := Dir}) ->
+    _ = rand:seed(exsss, Seed),
+    Setup = maps:merge(#{servers => 3, profile => drop_in, netsplit_ms => ?FAULT_MS}, variant(Seed)),
+    io:format("soak: ~0p~n", [Setup]),
+    #run{store = Store, machines = Machines} = Run = create(store(Kind), Setup, Dir),
+    ok = ?RECORDS:open(Dir),
+    try
+        run_application(now_ms() + Ms, Run)
+    catch
+        Class:Reason:Stack -> ok = ?RECORDS:write({failed, {Class, Reason, Stack}})
+    after
+        ok = ?RECORDS:write_text(filename:join(Dir, "journal.txt")),
+        ok = ?MACHINES:stop(Machines)
+    end,
+    Records = ?RECORDS:read(),
+    lists:foreach(fun barrel_p2p_soak_deploys:print_counts/1, ?JUDGE:counts(Records)),
+    case Store of
+        raft -> ?JUDGE:verdicts(?ENTITY:keys(), Records);
+        map -> ?JUDGE:control_verdicts(?ENTITY:keys(), Records)
+    end.
+
+store(raft) -> raft;
+store(raft_control) -> map.
+
+%% Any five consecutive seeds have all variants.
+variant(Seed) when Seed rem 5 =:= 3 -> #{netsplit_ms => ?LONG_FAULT_MS};
+variant(Seed) when Seed rem 5 =:= 4 -> #{servers => 5};
+variant(Seed) when Seed rem 5 =:= 0 -> #{profile => default};
+variant(_Seed) -> #{}.
+
+create(Store, #{servers := Count, profile := Profile, netsplit_ms := NetsplitMs}, Dir) ->
+    {ok, [[Disks]]} = init:get_argument(disks),
+    Names = lists:sublist([s1, s2, s3, s4, s5], Count) ++ [c1, c2],
+    Options = #{names => Names, contacts => Count, profile => Profile, dir => Dir, disks => Disks},
+    Machines = ?MACHINES:create(Options),
+    Nodes = ?MACHINES:nodes(Machines),
+    #run{
+        store = Store,
+        dir = Dir,
+        machines = Machines,
+        nodes = Nodes,
+        servers = lists:sublist(Nodes, Count),
+        netsplit_ms = NetsplitMs
+    }.
+
+run_application(Deadline, #run{store = Store, nodes = Nodes} = Run) ->
+    Required = [start | shuffle(events(Store))],
+    lists:foreach(fun(Event) -> run_and_recover(Event, Run) end, Required),
+    run_until(Deadline, [], Run),
+    run_and_recover(restart_together, Run),
+    for_all(Nodes, fun(Node) -> ok = cluster:call(Node, ?APP, stop_client, []) end),
+    Read = fun(Key) -> ?RECORDS:write({numbers, Key, cluster:call(hd(Nodes), ?ENTITY, read, [Key])}) end,
+    for_all(?ENTITY:keys(), Read).
+
+run_until(Deadline, Round, #run{store = Store} = Run) ->
+    case {now_ms() < Deadline, Round} of
+        {false, _} ->
+            ok;
+        {true, []} ->
+            run_until(Deadline, shuffle(events(Store)), Run);
+        {true, [Event | Rest]} ->
+            run_and_recover(Event, Run),
+            run_until(Deadline, Rest, Run)
+    end.
+
+events(raft) ->
+    [netsplit, one_way_cut, pause, kill, short_faults, kill_all, stop_all, wipe, full_disk, deploy];
+events(map) ->
+    [netsplit].
+
+run_and_recover(Event, #run{nodes = Nodes} = Run) ->
+    run_event(Event, Run),
+    for_all(Nodes, fun(Node) -> await(Node, members, {barrel_p2p_test_node, knows, [Nodes]}) end),
+    for_all(Nodes, fun await_ready/1),
+    _ = await_leader(Run),
+    await_open_calls(Nodes).
+
+%%%===================================================================
+%%% Events
+%%%===================================================================
+
+run_event(start, #run{nodes = Nodes} = Run) ->
+    Order = shuffle(Nodes),
+    announce({start, Order}),
+    with_gaps(Order, fun(Node) -> start(Node, Run) end);
+run_event(kill_all, #run{nodes = Nodes} = Run) ->
+    announce({kill_all}),
+    for_all(Nodes, fun cluster:kill/1),
+    run_event(start, Run);
+run_event(stop_all, #run{nodes = Nodes} = Run) ->
+    Order = shuffle(Nodes),
+    announce({stop_all, Order}),
+    with_gaps(Order, fun stop/1),
+    run_event(start, Run);
+run_event(restart_together, #run{nodes = Nodes} = Run) ->
+    announce({restart_together}),
+    for_all(Nodes, fun cluster:kill/1),
+    for_all(Nodes, fun(Node) -> start(Node, Run) end);
+run_event(netsplit, #run{netsplit_ms = Ms} = Run) ->
+    run_long_fault(netsplit, Ms, Run);
+run_event(one_way_cut, Run) ->
+    run_long_fault(choose([cut_inbound, cut_outbound]), ?FAULT_MS, Run);
+run_event(Fault, Run) when Fault =:= pause; Fault =:= kill ->
+    run_long_fault(Fault, ?FAULT_MS, Run);
+run_event(short_faults, #run{servers = Servers} = Run) ->
+    %% each fault meets the recovery from the previous one
+    Others = [choose(Servers) || _ <- lists:seq(2, ?SHORT_FAULTS)],
+    lists:foreach(fun(Node) -> run_short_fault(Node, Run) end, [await_leader(Run) | Others]);
+run_event(wipe, #run{machines = Machines, servers = Servers} = Run) ->
+    for_all(Servers, fun(Server) -> await(Server, snapshot, {?APP, has_snapshot, []}) end),
+    {Role, [Node | _]} = choose_servers(Run),
+    announce({wipe, Role, Node}),
+    ok = cluster:kill(Node),
+    ok = ?MACHINES:wipe_disk(Machines, Node),
+    start(Node, Run),
+    _ = await_leader(Run),
+    await(Node, installed_snapshot, fun() -> ?APP:count_installed_snapshots() > 0 end);
+run_event(full_disk, #run{machines = Machines, nodes = Nodes} = Run) ->
+    {Role, [Node | _]} = choose_servers(Run),
+    announce({full_disk, Role, Node}),
+    ok = ?MACHINES:fill_disk(Machines, Node),
+    Began = now_ms(),
+    await(Node, failed_server, fun() -> not is_healthy(Node, ?APP:servers()) end),
+    expect_failover(full_disk, Nodes, Began, ?FAULT_MS),
+    ok = ?MACHINES:free_disk(Machines, Node);
+run_event(deploy, #run{nodes = Nodes} = Run) ->
+    Order = shuffle(Nodes),
+    announce({deploy, Order}),
+    Began = now_ms(),
+    lists:foreach(fun(Node) -> redeploy(Node, Run) end, Order),
+    close_window(#{event => deploy, nodes => Nodes, began => Began, from => Began}).
+
+%% The fault hits as many servers as may fail, and perhaps clients.
+run_long_fault(Fault, Ms, #run{nodes = Nodes, servers = Servers} = Run) ->
+    {Role, Minority} = choose_servers(Run),
+    Victims = Minority ++ lists:sublist(shuffle(Nodes -- Servers), count_clients(Fault)),
+    announce({Fault, Role, Victims}),
+    begin_fault(Fault, Victims, Run),
+    expect_failover(Fault, Nodes -- Victims, now_ms(), Ms),
+    end_fault(Fault, Victims, Run).
+
+%% With both clients, the majority of three servers is a minority of the members.
+count_clients(netsplit) -> choose([0, 1, 2]);
+count_clients(kill) -> 0;
+count_clients(_Fault) -> choose([0, 1]).
+
+run_short_fault(Node, Run) ->
+    Fault = choose([netsplit, cut_inbound, cut_outbound, cut_pair, pause, kill]),
+    Ms = rand:uniform(?SHORT_FAULT_MS),
+    announce({short_fault, Fault, Node, Ms}),
+    begin_fault(Fault, [Node], Run),
+    timer:sleep(Ms),
+    end_fault(Fault, [Node], Run).
+
+begin_fault(pause, Victims, _Run) ->
+    for_all(Victims, fun(Node) -> cluster:signal(Node, "STOP") end);
+begin_fault(kill, Victims, _Run) ->
+    for_all(Victims, fun cluster:kill/1);
+begin_fault(cut_pair, Victims, #run{machines = Machines, servers = Servers}) ->
+    ?MACHINES:cut(Machines, directions(netsplit, Victims, [choose(Servers -- Victims)]));
+begin_fault(Cut, Victims, #run{machines = Machines, nodes = Nodes}) ->
+    ?MACHINES:cut(Machines, directions(Cut, Victims, Nodes -- Victims)).
+
+end_fault(pause, Victims, _Run) -> for_all(Victims, fun(Node) -> cluster:signal(Node, "CONT") end);
+end_fault(kill, Victims, Run) -> for_all(Victims, fun(Node) -> start(Node, Run) end);
+end_fault(_Cut, _Victims, #run{machines = Machines}) -> ?MACHINES:heal(Machines).
+
+directions(cut_outbound, Victims, Others) ->
+    [{From, To} || From <- Victims, To <- Others];
+directions(cut_inbound, Victims, Others) ->
+    [{From, To} || From <- Others, To <- Victims];
+directions(netsplit, Victims, Others) ->
+    directions(cut_outbound, Victims, Others) ++ directions(cut_inbound, Victims, Others).
+
+%% Returns a largest minority of the servers, and the role of its first one.
+choose_servers(#run{servers = Servers} = Run) ->
+    Leader = await_leader(Run),
+    Followers = shuffle(Servers -- [Leader]),
+    Count = length(Servers) div 2,
+    case choose([leader, leader, follower]) of
+        leader -> {leader, lists:sublist([Leader | Followers], Count)};
+        follower -> {follower, lists:sublist(Followers, Count)}
+    end.
+
+expect_failover(Event, Nodes, Began, Ms) ->
+    timer:sleep(max(0, Began + Ms - now_ms())),
+    close_window(#{event => Event, nodes => Nodes, began => Began, from => Began + ?FAILOVER_MS}).
+
+%% The calls of a window end before its fault does, so the repair cannot help them.
+close_window(#{nodes := Nodes} = Window) ->
+    ok = ?RECORDS:write({must_serve, Window#{to => now_ms()}}),
+    await_open_calls(Nodes).
+
+%%%===================================================================
+%%% Steps
+%%%===================================================================
+
+start(Node, #run{store = Store, dir = Dir, machines = Machines, servers = Servers}) ->
+    ok = ?MACHINES:boot(Machines, Node),
+    ok = cluster:call(Node, ?APP, launch, [Store, Servers, Dir]).
+
+stop(Node) ->
+    measure(stop, Node, fun() -> cluster:stop(Node, sigterm) end).
+
+%% Only `drain' and `ready' pace a deploy.
+redeploy(Node, Run) ->
+    Drain = fun() -> cluster:call(Node, barrel_p2p, drain, [#{timeout => ?WAIT_MS}]) end,
+    {ok, Open} = measure(drain, Node, Drain),
+    ok = ?RECORDS:write({drained, Node, Open}),
+    stop(Node),
+    start(Node, Run),
+    await_ready(Node).
+
+await_ready(Node) ->
+    await(Node, ready, fun() ->
+        case barrel_p2p:ready() of
+            ok -> true;
+            {error, Reasons} -> Reasons
+        end
+    end).
+
+%% Returns the leader once all servers vote and have caught up. In the control any node will do.
+await_leader(#run{store = map, servers = Servers}) ->
+    hd(Servers);
+await_leader(#run{store = raft, servers = Servers}) ->
+    {ok, Leader} = await(hd(Servers), whole_group, fun() -> find_leader(Servers, ?APP:servers()) end),
+    Leader.
+
+find_leader(Nodes, Servers) ->
+    IsWhole = lists:all(fun(Node) -> is_healthy(Node, Servers) end, Nodes),
+    case [Node || #{node := Node, role := leader} <- Servers] of
+        [Leader] when IsWhole -> {ok, Leader};
+        _ -> Servers
+    end.
+
+is_healthy(Node, Servers) ->
+    case [Server || #{node := Name} = Server <- Servers, Name =:= Node] of
+        [#{role := Role, health := ok}] -> Role =:= leader orelse Role =:= follower;
+        _ -> false
+    end.
+
+await_open_calls(Nodes) ->
+    for_all(Nodes, fun(Node) -> cluster:call(Node, barrel_p2p_soak_raft_client, await_open_calls, []) end).
+
+await(Node, What, Condition) ->
+    Poll = fun() -> cluster:call(Node, cluster, poll, [Condition, ?WAIT_MS, ?POLL_MS]) end,
+    case measure(What, Node, Poll) of
+        {late, Last} -> error({timeout, What, Node, Last});
+        Result -> Result
+    end.
+
+%% Begins the steps in order, with random gaps. A step does not wait for the previous one.
+with_gaps(Nodes, Step) ->
+    Schedule = fun(Node, Ms) -> {{Node, Ms}, Ms + rand:uniform(?START_GAP_MS)} end,
+    {Delays, _} = lists:mapfoldl(Schedule, 0, Nodes),
+    for_all(Delays, fun({Node, Ms}) ->
+        timer:sleep(Ms),
+        Step(Node)
+    end).
+
+for_all(Elements, Step) ->
+    _ = cluster:parallel([fun() -> Step(Element) end || Element <- Elements]),
+    ok.
+
+%% The clock of the records.
+now_ms() ->
+    os:system_time(millisecond).
