@@ -56,6 +56,8 @@ append() ->
     Key = lists:nth(rand:uniform(length(Keys)), Keys),
     Number = binary:decode_unsigned(crypto:strong_rand_bytes(7)) + 1,
     ok = barrel_p2p_soak_records:write({appending, Key, Number}),
+    %% the judge ignores this, which tells a late detection from a late answer in the journal
+    ok = barrel_p2p_soak_records:write({members, barrel_p2p:members()}),
     Answer = barrel_p2p_soak_raft_entity:append(Key, Number),
     ok = barrel_p2p_soak_records:write({appended, Key, Number, Answer}).
 
