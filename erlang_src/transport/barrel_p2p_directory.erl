@@ -12,7 +12,7 @@
 -module(barrel_p2p_directory).
 
 %% Reading
--export([lookup/1, members/0, is_member/1, contacts/1, rows/0, size/0]).
+-export([lookup/1, members/0, is_member/1, is_unreachable/1, contacts/1, rows/0, size/0]).
 %% Writing
 -export([put/2, delete/2, clear/0]).
 %% Internal
@@ -58,6 +58,14 @@ members() ->
 is_member(Node) ->
     case lookup(Node) of
         {ok, #{status := up}} -> true;
+        _ -> false
+    end.
+
+%% @doc Whether the cluster has given a member up. Its channel may stay open until the idle timeout.
+-spec is_unreachable(node()) -> boolean().
+is_unreachable(Node) ->
+    case lookup(Node) of
+        {ok, #{status := unreachable}} -> true;
         _ -> false
     end.
 

@@ -266,7 +266,7 @@ a_node_that_has_given_a_tenure_away_waits_for_the_entry_of_the_taker() ->
     ok = sys:suspend(Server),
     HasMessage = fun(Matches) -> fun() -> lists:any(Matches, element(2, process_info(Server, messages))) end end,
     true = exit(Taker, {shutdown, taken}),
-    await(HasMessage(fun({{given, _}, _, _, _, _}) -> true; (_) -> false end)),
+    await(HasMessage(fun({given, _, _, _, _}) -> true; (_) -> false end)),
     Entry = term_to_binary({element(1, slot()), [{0, barrel_p2p_tenure:new(1)}]}),
     report([test_groups:entry_up(barrel_p2p_entries:space(tenures, <<>>), b@h, 1, Entry)]),
     ok = sys:resume(Server),

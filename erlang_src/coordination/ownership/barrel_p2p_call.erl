@@ -173,7 +173,9 @@ send_remote(Node, Set, Index, Request, Deadline, Mode) ->
 %% request in it.
 call_node(Node, Arguments, Deadline, Further) ->
     ConnectMs = min(?CONNECT_MS, barrel_p2p_time:time_left(Deadline)),
-    case not is_lost(Node) andalso barrel_p2p_connector:await(Node, ConnectMs) of
+    %% holders and rings follow the directory with a delay
+    IsLost = barrel_p2p_directory:is_unreachable(Node),
+    case not IsLost andalso barrel_p2p_connector:await(Node, ConnectMs) of
         true ->
             Timeout = barrel_p2p_time:time_left(Deadline),
             try
@@ -184,12 +186,4 @@ call_node(Node, Arguments, Deadline, Further) ->
             end;
         false ->
             refused
-    end.
-
-%% Holders and rings follow the directory with a delay, and the channel of a lost node may stay open
-%% until its idle timeout.
-is_lost(Node) ->
-    case barrel_p2p_directory:lookup(Node) of
-        {ok, #{status := unreachable}} -> true;
-        _ -> false
     end.

@@ -28,6 +28,8 @@
     pace = barrel_p2p_pace:new() :: barrel_p2p_pace:pace(),
     %% for each predecessor, the running transfers and the waiting slots
     takes = #{} :: #{node() => {non_neg_integer(), queue:queue(barrel_p2p_transfer:request())}},
+    %% the running transfers to successors, by the monitor of the taking process
+    gives = #{} :: #{reference() => {Taker :: pid(), [slot()]}},
     %% the questions of this batch
     questions = #{} :: #{node() => [{slot(), barrel_p2p_inquiry:round()}]},
     %% the slots that have a tenure or are getting one
@@ -118,8 +120,9 @@ handle_call({give, Wanted, Taker}, _From, State) ->
     Free = [Request || {Slot, _} = Request <- Wanted, lists:member(find_state(Slot), [parked, given])],
     Next = apply_events([{Slot, {give, Fence, Taker}} || {Slot, Fence} <- Free], State),
     Slots = [Slot || {Slot, _} <- Free, find_state(Slot) =:= giving],
-    _ = erlang:monitor(process, Taker, [{tag, {given, Slots}}]),
-    {reply, [{Slot, find_tenure(Slot), barrel_p2p_kept_state:find(Slot)} || Slot <- Slots], Next};
+    Monitor = erlang:monitor(process, Taker, [{tag, given}]),
+    Parcels = [{Slot, find_tenure(Slot), barrel_p2p_kept_state:find(Slot)} || Slot <- Slots],
+    {reply, Parcels, Next#state{gives = maps:put(Monitor, {Taker, Slots}, Next#state.gives)}};
 handle_call({release, {_, _} = Slot, Fence, Taker}, _From, State) ->
     {reply, ok, apply_event(Slot, {successor_works, Taker, Fence}, State)};
 handle_call({inquire, Slots}, {Asker, _}, State) when length(Slots) >= 0 ->
@@ -169,14 +172,10 @@ handle_info({barrel_p2p_entries, Update}, State) ->
     {noreply, apply_events([{Slot, {others_changed, Before}} || {Slot, Before} <- Changes], Applied)};
 handle_info({{runner_down, Slot}, _Monitor, process, Pid, _Reason}, State) ->
     {noreply, remove_runner(Slot, Pid, State)};
-handle_info({{given, Slots}, _Monitor, process, Taker, Reason}, State) ->
-    Result =
-        case Reason of
-            {shutdown, taken} -> {ok, node(Taker)};
-            _ -> error
-        end,
-    Next = apply_events([{Slot, {give_ended, Taker, Result}} || Slot <- Slots], State),
-    {noreply, Next#state{has_garbage = true}};
+handle_info({given, Monitor, process, Taker, {shutdown, taken}}, State) ->
+    {noreply, end_give(Monitor, {ok, node(Taker)}, State)};
+handle_info({given, Monitor, process, _Taker, _Reason}, State) ->
+    {noreply, end_give(Monitor, error, State)};
 handle_info({{took, Node, Wanted}, _Monitor, process, _Taker, Reason}, #state{takes = Takes} = State) ->
     Result =
         case Reason of
@@ -203,7 +202,7 @@ handle_info({timeout, _, sample} = Timeout, #state{has_garbage = true} = State) 
 handle_info({timeout, Timer, sample}, #state{sample_timer = Timer} = State) ->
     {noreply, begin_batch(State#state{sample_timer = undefined})};
 handle_info(flush, State) ->
-    {noreply, end_batch(State)};
+    {noreply, end_batch(end_unreachable_gives(State))};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -272,6 +271,20 @@ discard_state(Slot, State) ->
         true -> apply_event(Slot, discard, State);
         false -> apply_event(Slot, discard, remove_runner(Slot, map_get(pid, Runner), State))
     end.
+
+%% The monitor of a taker fires only when its channel ends.
+end_unreachable_gives(#state{gives = Gives} = State) ->
+    IsLost = fun(_Monitor, {Taker, _Slots}) -> barrel_p2p_directory:is_unreachable(node(Taker)) end,
+    End = fun(Monitor, _Give, Acc) ->
+        true = erlang:demonitor(Monitor, [flush]),
+        end_give(Monitor, error, Acc)
+    end,
+    maps:fold(End, State, maps:filter(IsLost, Gives)).
+
+end_give(Monitor, Result, #state{gives = Before} = State) ->
+    {{Taker, Slots}, Gives} = maps:take(Monitor, Before),
+    Events = [{Slot, {give_ended, Taker, Result}} || Slot <- Slots],
+    apply_events(Events, State#state{gives = Gives, has_garbage = true}).
 
 answer_question(Slot, Asker, Before) ->
     State = apply_event(Slot, {question, Asker}, Before),

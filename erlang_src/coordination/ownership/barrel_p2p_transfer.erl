@@ -5,6 +5,7 @@
 %%%
 %%% {@link take/3} runs in a process of the successor, and {@link give/2} in one of the predecessor, so that neither
 %%% server waits for the network. The predecessor monitors the taking process: its exit reason is the acknowledgement.
+%%% Each end gives a transfer up when the other is unreachable, because their channel can last much longer.
 %%%
 %%% Small states travel together. A large one travels alone and in pieces, one at a time, so that other
 %%% messages of the channel wait for at most one piece.
@@ -34,6 +35,8 @@
 -define(BATCH_BYTES, (64 bsl 10)).
 -define(SLOT_BYTES, 1024).
 -define(STALLED_MS, 10000).
+%% A successor that waits checks at this interval whether its predecessor is still reachable.
+-define(CHECK_MS, 250).
 
 %%%===================================================================
 %%% On the successor
@@ -77,9 +80,9 @@ is_parcel(_) ->
     false.
 
 fetch(Node, {whole, Wanted}) ->
-    erpc:call(Node, ?MODULE, give, [Wanted, self()]);
+    call_predecessor(Node, give, [Wanted, self()]);
 fetch(Node, {pieces, Wanted}) ->
-    {Us, {Offers, Mark}} = timer:tc(erpc, call, [Node, ?MODULE, offer, [Wanted, self()]]),
+    {Us, {Offers, Mark}} = timer:tc(fun call_predecessor/3, [Node, offer, [Wanted, self()]]),
     %% the round trip may include the pieces of other transfers
     TargetMs = ?PIECE_MS + min(2 * Us div 1000, 4 * ?PIECE_MS),
     {[{Slot, Tenure, fetch_state(Node, Slot, State, TargetMs)} || {Slot, Tenure, State} <- Offers], Mark}.
@@ -87,7 +90,7 @@ fetch(Node, {pieces, Wanted}) ->
 fetch_state(_Node, _Slot, undefined, _TargetMs) ->
     undefined;
 fetch_state(Node, Slot, {Ref, Total}, TargetMs) ->
-    Read = fun(Offset, Size) -> erpc:call(Node, ?MODULE, read_piece, [Slot, Ref, Offset, Size]) end,
+    Read = fun(Offset, Size) -> call_predecessor(Node, read_piece, [Slot, Ref, Offset, Size]) end,
     iolist_to_binary(fetch_pieces(Read, 0, Total, ?MIN_PIECE, TargetMs)).
 
 fetch_pieces(_Read, Total, Total, _Size, _TargetMs) ->
@@ -98,6 +101,30 @@ fetch_pieces(Read, Offset, Total, Size, TargetMs) ->
     Fitting = Size * TargetMs * 1000 div max(1, Us),
     Next = max(?MIN_PIECE, lists:min([Fitting, 4 * Size, ?MAX_PIECE])),
     [Piece | fetch_pieces(Read, Offset + Length, Total, Next, TargetMs)].
+
+call_predecessor(Node, Function, Arguments) ->
+    ok = ensure_reachable(Node),
+    await_response(Node, erpc:send_request(Node, ?MODULE, Function, Arguments)).
+
+await_response(Node, Request) ->
+    {Us, Response} = timer:tc(erpc, wait_response, [Request, ?CHECK_MS]),
+    WasPaused = Us div 1000 > barrel_p2p_side:pause_ms(),
+    case Response of
+        %% the predecessor may have given this node up, and have changed the state since its response
+        _ when WasPaused ->
+            error(paused);
+        {response, Result} ->
+            Result;
+        no_response ->
+            ok = ensure_reachable(Node),
+            await_response(Node, Request)
+    end.
+
+ensure_reachable(Node) ->
+    case barrel_p2p_directory:is_unreachable(Node) of
+        true -> error({unreachable, Node});
+        false -> ok
+    end.
 
 await_maps(Node, Mark) ->
     case barrel_p2p_map_mark:await(Node, Mark, ?MAPS_MS) of
