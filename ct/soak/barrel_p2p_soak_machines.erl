@@ -29,7 +29,9 @@
     options :: options(),
     cluster :: cluster:cluster(),
     network :: netns:machines(),
-    nodes :: [node()]
+    nodes :: [node()],
+    %% the file for the standard output of all VMs
+    console :: pid()
 }).
 
 -opaque machines() :: #machines{}.
@@ -43,11 +45,13 @@ create(#{names := Names, contacts := Contacts, dir := Dir} = Options) ->
     Cluster = cluster:new(Config),
     {ok, Network} = netns:create_lan(Config, Names),
     Nodes = [list_to_atom(lists:concat([Name, "@10.91.0.", N])) || {N, Name} <- lists:enumerate(Names)],
+    {ok, Console} = file:open(filename:join(Dir, "console.log"), [append, {encoding, utf8}]),
     Machines = #machines{
         options = Options,
         cluster = Cluster#{data := Dir, discovery := default},
         network = Network,
-        nodes = Nodes
+        nodes = Nodes,
+        console = Console
     },
     ok = write_token(Dir, lists:sublist(Nodes, Contacts)),
     lists:foreach(fun(Node) -> mount_disk(Machines, Node) end, Nodes),
@@ -72,12 +76,20 @@ nodes(#machines{nodes = Nodes}) ->
 
 %% @doc Starts the VM of a node with the code of this VM. The functions of {@link cluster} control it.
 -spec boot(machines(), node()) -> ok.
-boot(#machines{options = Options, cluster = Cluster, network = Network} = Machines, Node) ->
+boot(#machines{console = Console} = Machines, Node) ->
+    Start = fun() ->
+        true = group_leader(Console, self()),
+        start_vm(Machines, Node)
+    end,
+    [Node] = cluster:parallel([Start]),
+    ok.
+
+start_vm(#machines{options = Options, cluster = Cluster, network = Network} = Machines, Node) ->
     #{dir := Dir, profile := Profile} = Options,
     #{kernel := Kernel, barrel_p2p := Env, flags := Flags} = barrel_p2p_test_profile:read(Profile, []),
     Temporary = cluster:dir(cluster:other_machine(Cluster, atom_to_list(name(Node)))),
     Code = [Path || Path <- code:get_path(), not lists:prefix(code:lib_dir(), Path)],
-    Node = cluster:start(Cluster, name(Node), #{
+    cluster:start(Cluster, name(Node), #{
         namespace => map_get(name(Node), Network),
         host => address(Node),
         longnames => true,
@@ -90,8 +102,7 @@ boot(#machines{options = Options, cluster = Cluster, network = Network} = Machin
             {"XDG_RUNTIME_DIR", Temporary},
             {"TMPDIR", Temporary}
         ]
-    }),
-    ok.
+    }).
 
 %% @doc Halts all VMs. Raises if one has written a crash dump.
 -spec stop(machines()) -> ok.
