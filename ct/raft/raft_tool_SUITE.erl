@@ -23,7 +23,8 @@
     slow_work_outlasts_the_timeout/1,
     the_states_of_renamed_entities_are_reported/1,
     a_client_reports_its_wrong_setup/1,
-    a_failed_server_names_its_cause/1
+    a_failed_server_names_its_cause/1,
+    an_incomplete_log_is_recovered_only_when_forced/1
 ]).
 
 -import(majority_nodes, [tool/5]).
@@ -47,7 +48,8 @@ all() ->
         slow_work_outlasts_the_timeout,
         the_states_of_renamed_entities_are_reported,
         a_client_reports_its_wrong_setup,
-        a_failed_server_names_its_cause
+        a_failed_server_names_its_cause,
+        an_incomplete_log_is_recovered_only_when_forced
     ].
 
 init_per_testcase(_Case, Config) ->
@@ -130,6 +132,21 @@ a_survivor_recovers_only_when_forced(Config) ->
     [shell(Config, Survivor, ["raft add shop --timeout 60 ", atom_to_list(N)], 0, "") || N <- Lost],
     await_findings(Survivor, []),
     ?assertEqual([3], raft_nodes:call_all(hd(Lost), add)).
+
+an_incomplete_log_is_recovered_only_when_forced(Config) ->
+    [A] = found(Config, [a]),
+    ?assertEqual([1], raft_nodes:call_all(A, add)),
+    raft_nodes:stop_entities(A, carts),
+    raft_nodes:stop_group(A),
+    cluster:stop(A, halt),
+    [_ | _] = Files = filelib:wildcard(raft_nodes:directory(Config, A) ++ "/**/*.{wal,segment}"),
+    [ok = file:delete(File) || File <- Files],
+    raft_nodes:restart(Config, A, [a]),
+    await_findings(A, [raft_local_failed, raft_unavailable]),
+    tool(Config, A, ["doctor"], 1, "has lost entries.*raft recover"),
+    shell(Config, A, "raft recover shop", 1, "lose every update that its log lacks.*add --force"),
+    shell(Config, A, "raft recover shop --force", 0, "keys +0\n"),
+    await_findings(A, []).
 
 a_failed_server_names_its_cause(Config) ->
     [A] = found(Config, [a]),

@@ -46,7 +46,7 @@ no_removal_is_suggested_without_a_majority_test() ->
     ?assertMatch(#{remedy := <<"start the node, or repair its network">>}, Second).
 
 every_cause_of_an_outage_is_explained_test_() ->
-    WithNodes = [not_founded, servers_differ, no_majority, disks_lost, two_groups],
+    WithNodes = [not_founded, servers_differ, no_majority, not_voting, disks_lost, two_groups],
     [
         ?_assertEqual([raft_unavailable], ids((group([]))#{status := {error, Reason}}))
      || Reason <- [no_leader, unnamed | [{Tag, [b@h]} || Tag <- WithNodes]]

@@ -101,15 +101,15 @@ preview_recovery(#{status := ok}) ->
     to_error(has_majority);
 preview_recovery(#{local := client}) ->
     to_error({not_a_server, node()});
-preview_recovery(#{local := {failed, {disk, _, _} = Reason}}) ->
+preview_recovery(#{local := {failed, {disk, _, Cause} = Reason}}) when Cause =/= incomplete ->
     to_error(Reason);
 preview_recovery(#{name := Group, servers := Servers}) ->
     Others = list_nodes(Servers) -- [node()],
     require_force([
         "this would make ", atom_to_binary(node()), " the only server of ", to_text(Group),
-        ", and lose every update that has reached only the others (",
+        ", and lose every update that its log lacks. Make sure that each other server (",
         join_texts(lists:map(fun erlang:atom_to_binary/1, Others)),
-        "). Make sure that the missing servers have stopped for good, and are not only cut off"
+        ") is reachable or has stopped, and is not only cut off"
     ]).
 
 %%%===================================================================

@@ -97,6 +97,8 @@ summarize(entities_failing, #{count := Count}) ->
     {"~b keys of entities keep failing on this node", [Count]};
 summarize(entities_stuck, _) ->
     {"callbacks of entities hold up requests or a move", []};
+summarize(raft_local_failed, #{group := Group}) ->
+    {"the Raft group ~0tp has failed on this node", [Group]};
 summarize(states_lost, #{count := Count}) ->
     {"~b states were lost in the last hour", [Count]};
 summarize(children_failing, #{count := Count}) ->
