@@ -111,8 +111,6 @@ summarize(queue_set_aside, #{queue := Queue, reminders := Count}) ->
     {"~b runs of the queue ~ts have reached max_attempts, and are set aside", [Count, Queue]};
 summarize(reminders_overdue, #{owner := Owner, overdue_s := Seconds}) ->
     {"a reminder has been due on ~ts for ~b s", [Owner, Seconds]};
-summarize(raft_local_failed, #{group := Group}) ->
-    {"the Raft group ~0tp has failed on this node", [Group]};
 summarize(configuration_invalid, #{keys := Keys}) ->
     {"the configuration is invalid: ~0tp", [Keys]};
 summarize(_Id, _Details) ->
