@@ -14,7 +14,7 @@
 -module(barrel_p2p_raft_disk).
 
 %% API
--export([find_dir/1, read/1, write/2, new/1, uid/1, log_dir/2, check_room/1]).
+-export([find_dir/1, read/1, write/2, new/1, uid/1, log_dir/2, list_files/2, check_room/1]).
 
 -export_type([disk/0, id/0, group/0, phase/0]).
 
@@ -96,11 +96,16 @@ uid({Process, _Node}) ->
 log_dir(Dir, Id) ->
     filename:join(Dir, uid(Id)).
 
-%% @doc Creates that directory, and checks that it has room for a start. At a start `ra' copies its
+%% @doc Returns the sorted paths of the files with an extension.
+-spec list_files(Dir :: binary(), Extension :: binary()) -> [binary()].
+list_files(Dir, Extension) ->
+    lists:sort([File || File <- list_files(Dir), filename:extension(File) =:= Extension]).
+
+%% @doc Creates the directory for `ra', and checks that it has room for a start. At a start `ra' copies its
 %% write-ahead log, and each failed attempt would leave further files.
 -spec check_room(LogDir :: binary()) -> ok | error().
 check_room(LogDir) ->
-    Logs = [File || File <- list_files(LogDir), filename:extension(File) =:= <<".wal">>],
+    Logs = list_files(LogDir, <<".wal">>),
     Needed = 1 + lists:sum(lists:map(fun filelib:file_size/1, Logs)) div ?MIB,
     Probe = filename:join(LogDir, "probe"),
     Result =

@@ -22,21 +22,14 @@
 
 %% @doc Runs before `ra' opens the directory.
 -spec prepare(LogDir :: binary(), barrel_p2p_raft_disk:disk(), purpose()) -> result().
-prepare(Dir, #{id := Id, phase := entering}, _Purpose) ->
-    ok = remove_unfinished(Dir, list_missing(Dir, Id)),
-    barrel_p2p_raft_disk:check_room(Dir);
-prepare(Dir, #{id := Id}, Purpose) ->
-    case {list_missing(Dir, Id), filelib:is_file(filename:join(Dir, ?MARK)), Purpose} of
-        {[Missing | _], _, _} ->
-            {error, {disk, Missing, missing}};
-        {[], true, serve} ->
-            {error, {disk, Dir, incomplete}};
-        {[], _, _} ->
-            case barrel_p2p_raft_disk:check_room(Dir) of
-                ok -> check_name(filename:join(Dir, "names.dets"), Id);
-                {error, _} = Error -> Error
-            end
-    end.
+prepare(Dir, Disk, Purpose) ->
+    run([
+        fun() -> check_presence(Dir, Disk, Purpose) end,
+        fun() -> barrel_p2p_raft_wal_guard:restore(Dir) end,
+        fun() -> barrel_p2p_raft_disk:check_room(Dir) end,
+        fun() -> check_name(filename:join(Dir, "names.dets"), Disk) end,
+        fun() -> barrel_p2p_raft_wal_guard:keep(Dir) end
+    ]).
 
 %% @doc Compares the last index of the log with one that `ra' has noted as applied and written.
 -spec check_length(LogDir :: binary(), Last :: integer(), Noted :: integer()) -> result().
@@ -45,6 +38,23 @@ check_length(_Dir, Last, Noted) when Last >= Noted ->
 check_length(Dir, _Last, _Noted) ->
     _ = file:write_file(filename:join(Dir, ?MARK), <<>>, [raw, sync]),
     {error, {disk, Dir, incomplete}}.
+
+run([]) ->
+    ok;
+run([Step | Steps]) ->
+    case Step() of
+        ok -> run(Steps);
+        {error, _} = Error -> Error
+    end.
+
+check_presence(Dir, #{id := Id, phase := entering}, _Purpose) ->
+    remove_unfinished(Dir, list_missing(Dir, Id));
+check_presence(Dir, #{id := Id}, Purpose) ->
+    case {list_missing(Dir, Id), filelib:is_file(filename:join(Dir, ?MARK)), Purpose} of
+        {[Missing | _], _, _} -> {error, {disk, Missing, missing}};
+        {[], true, serve} -> {error, {disk, Dir, incomplete}};
+        {[], _, _} -> ok
+    end.
 
 list_missing(Dir, Id) ->
     Names = ["meta.dets", "names.dets", filename:join(barrel_p2p_raft_disk:uid(Id), "config")],
@@ -59,7 +69,9 @@ remove_unfinished(Dir, [_ | _]) ->
     ok.
 
 %% `ra' deletes the write-ahead log of a server that this file lacks.
-check_name(File, {Process, _Node}) ->
+check_name(_File, #{phase := entering}) ->
+    ok;
+check_name(File, #{id := {Process, _Node}}) ->
     Path = unicode:characters_to_list(File, file:native_name_encoding()),
     case dets:open_file(make_ref(), [{file, Path}]) of
         {ok, Table} ->

@@ -82,11 +82,11 @@ which_module(_Version) ->
 %% @doc Applies `{Term, command()}'.
 -spec apply(#{index := pos_integer(), term := pos_integer(), _ => _}, term(), state()) ->
     {state(), Reply :: term(), Effects :: list()}.
-apply(#{index := Index, term := Term}, {Term, Command}, State) ->
+apply(#{index := Index, term := Term} = Meta, {Term, Command}, State) ->
     {Reply, Next} = execute(Command, Index, State),
-    finish_entry(Index, measure(Command), Reply, Next);
-apply(#{index := Index}, {_OtherTerm, Command}, State) ->
-    finish_entry(Index, measure(Command), other_term, State);
+    finish_entry(Index, measure(Command), choose_reply(Meta, Reply), Next);
+apply(#{index := Index} = Meta, {_OtherTerm, Command}, State) ->
+    finish_entry(Index, measure(Command), choose_reply(Meta, other_term), State);
 apply(_Meta, _EventOfRa, State) ->
     {State, ok, []}.
 
@@ -149,6 +149,15 @@ execute(barrier, Index, State) ->
     {{ok, Index}, State};
 execute(_OfLaterVersion, _Index, State) ->
     {{error, unknown_command}, State}.
+
+%% After a restart `ra' replies to the callers of the former VM, and ERTS would log each reply whole.
+choose_reply(#{from := {Caller, _Tag}}, Reply) when node(Caller) =:= node() ->
+    case is_process_alive(Caller) of
+        true -> Reply;
+        false -> '$ra_no_reply'
+    end;
+choose_reply(#{}, Reply) ->
+    Reply.
 
 finish_entry(Index, Size, Reply, #{logged := Before, bytes := Bytes} = State) ->
     Logged = Before + ?ENTRY_BYTES + Size,

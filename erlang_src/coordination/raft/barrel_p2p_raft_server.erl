@@ -105,14 +105,22 @@ init(#state{steward = Steward, disk = #{id := {System, _}}} = State) ->
     _ = monitor(process, Steward),
     {ok, State}.
 
--spec handle_continue(start_system | start_server, #state{}) ->
-    {noreply, #state{}} | {noreply, #state{}, {continue, start_server}} | {stop, term(), #state{}}.
-handle_continue(start_system, State) ->
-    Config = configure_system(State),
+-spec handle_continue(start_system | {attach, barrel_p2p_raft_wal_guard:guard()} | start_server, #state{}) ->
+    {noreply, #state{}} | {noreply, #state{}, {continue, term()}} | {stop, term(), #state{}}.
+handle_continue(start_system, #state{dir = Dir, disk = #{id := Id}} = State) ->
+    #{names := #{segment_writer := Writer}} = Config = configure_system(State),
+    Guard = barrel_p2p_raft_wal_guard:new(Writer, Dir, Id),
     ok = barrel_p2p_raft_ra:call(ra_system, store, [Config]),
     case barrel_p2p_raft_ra:call(ra_system_sup, start_link, [Config]) of
-        {ok, System} -> {noreply, State#state{system = System}, {continue, start_server}};
+        {ok, System} -> {noreply, State#state{system = System}, {continue, {attach, Guard}}};
         {error, Cause} -> fail_with_exit(Cause, State)
+    end;
+handle_continue({attach, Guard}, State) ->
+    try barrel_p2p_raft_wal_guard:attach(Guard) of
+        ok -> {noreply, State, {continue, start_server}};
+        {error, Reason} -> fail(Reason, State)
+    catch
+        exit:Cause -> fail_with_exit(Cause, State)
     end;
 handle_continue(start_server, #state{dir = Dir, steward = Steward} = State) ->
     Noted = read_noted_index(State),
@@ -150,6 +158,8 @@ handle_info({'DOWN', _, process, _Part, Cause}, State) ->
     fail_with_exit(Cause, State);
 handle_info({barrel_p2p_raft_log_filter, Cause}, State) ->
     fail_with_cause(Cause, State);
+handle_info({barrel_p2p_raft_wal_guard, Reason}, State) ->
+    fail(Reason, State);
 handle_info({'EXIT', System, Cause}, #state{system = System} = State) ->
     fail_with_exit(Cause, State);
 handle_info(_Message, State) ->
@@ -175,8 +185,9 @@ fail(Reason, State) ->
 fail_with_exit(Exit, State) ->
     fail_with_cause(barrel_p2p_raft_log_filter:take_cause(Exit), State).
 
-%% A full disk is the usual cause of a crash, and has a better remedy.
+%% A full disk is the usual cause of a crash, and has a better remedy. The check itself takes room.
 fail_with_cause(Cause, #state{dir = Dir} = State) ->
+    ok = stop_system(State),
     case barrel_p2p_raft_disk:check_room(Dir) of
         ok -> fail(explain_exit(Cause), State);
         {error, Reason} -> fail(Reason, State)
