@@ -47,7 +47,7 @@
 %% <li>`listed' is the option `servers' of this node, and `servers' are those that the group has.</li>
 %% <li>`spare' is the number of voters that may still fail. It is negative without a majority.</li>
 %% <li>`entities' and `bytes' describe the stored states.</li>
-%% <li>`rivals' are the servers of another group with the same name.</li>
+%% <li>`rivals' are the nodes of another group with the same name.</li>
 %% <li>`local' and `directory' describe this node.</li>
 %% </ul>
 

@@ -132,8 +132,8 @@ replace_group(Name, Source, Servers) ->
 drop(Name, Entities) ->
     Deadline = barrel_p2p_time:deadline(?STEWARD_MS),
     case barrel_p2p_rings:find(Entities) of
-        {ok, _Size, [_ | _]} -> {error, {in_use, Entities}};
-        _ -> repeat(Name, Deadline, fun(View) -> drop_table(Name, Entities, View) end)
+        {ok, _Size, _Nodes} -> {error, {in_use, Entities}};
+        error -> repeat(Name, Deadline, fun(View) -> drop_table(Name, Entities, View) end)
     end.
 
 drop_table(Name, Entities, #{log := #{entities := Stored}}) when is_map_key(Entities, Stored) ->

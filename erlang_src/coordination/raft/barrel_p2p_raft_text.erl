@@ -41,9 +41,9 @@ describe({disks_lost, Witnesses}) ->
         "start the servers with their volumes, or run barrel_p2p raft restore; to begin without "
         "states, restart those nodes without a directory of the group"};
 describe({two_groups, Nodes}) ->
-    {["another group with the same name, and with other states, is on ", names(Nodes)],
-        "make a backup of each, and restore the one to keep, which ends both; give all nodes the same "
-        "option servers"};
+    {["another group with the same name, and with other states, is known to ", names(Nodes)],
+        "if a server has started without its volume, give that back; otherwise make a backup of each "
+        "group that runs, and restore the one to keep, which ends both; give all nodes the same servers"};
 describe(unnamed) ->
     {"this VM has no node name, so it is not in the cluster", "run the task on a node, as with rpc"};
 describe(starting) ->

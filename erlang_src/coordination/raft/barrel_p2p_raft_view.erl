@@ -18,7 +18,7 @@
 -type group() :: barrel_p2p_raft_disk:group().
 -type answers() :: #{node() => barrel_p2p_raft_local:status() | not_started | unreachable}.
 -type known() :: #{group := group() | undefined, servers := [node()]}.
-%% `log' is that of the leader, or else the newest one. `rivals' have the disks of unrelated groups.
+%% `log' is that of the leader, or else the newest one. `rivals' belong to unrelated groups.
 -type view() :: #{
     answers := answers(),
     listed := [node()],
@@ -50,7 +50,7 @@ new(Answers, Listed, #{group := Before} = Known) ->
         leader => Leader,
         log => Log,
         members => read_members(Log),
-        rivals => [Node || Other <- Current -- [Chosen], Node <- list_holders(Other, Answers)]
+        rivals => list_rivals(Current -- [Chosen], Log, Answers)
     }.
 
 %% @doc Returns whether the group can serve requests.
@@ -192,6 +192,13 @@ choose_only(Groups, Answers) ->
         [Working] -> Working;
         _ -> undefined
     end.
+
+%% A single server that has lost its disk founds a new group if it is alone. Only the memory of its
+%% clients shows that later.
+list_rivals(Groups, undefined, Answers) ->
+    [Node || Group <- Groups, Node <- list_holders(Group, Answers)];
+list_rivals(Groups, _Log, Answers) ->
+    [Node || {Node, #{} = Status} <- sort(Answers), Groups -- read_groups(Status) =/= Groups].
 
 list_holders(Group, Answers) ->
     [
