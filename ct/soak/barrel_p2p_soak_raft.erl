@@ -51,19 +51,23 @@ run(#{kind := Kind, seed := Seed, ms := Ms, dir := Dir}) ->
     io:format("soak: ~0p~n", [Setup]),
     #run{store = Store, machines = Machines} = Run = create(store(Kind), Setup, Dir),
     ok = ?RECORDS:open(Dir),
-    try
-        run_application(now_ms() + Ms, Run)
-    catch
-        Class:Reason:Stack -> ok = ?RECORDS:write({failed, {Class, Reason, Stack}})
-    after
-        ok = ?RECORDS:write_text(filename:join(Dir, "journal.txt")),
-        ok = ?MACHINES:stop(Machines)
-    end,
+    record_failure(fun() -> run_events(now_ms() + Ms, Run) end),
+    record_failure(fun() -> read_lists(Run) end),
+    record_failure(fun() -> ?MACHINES:stop(Machines) end),
+    ok = ?RECORDS:write_text(filename:join(Dir, "journal.txt")),
     Records = ?RECORDS:read(),
     lists:foreach(fun barrel_p2p_soak_deploys:print_counts/1, ?JUDGE:counts(Records)),
     case Store of
         raft -> ?JUDGE:verdicts(?ENTITY:keys(), Records);
         map -> ?JUDGE:control_verdicts(?ENTITY:keys(), Records)
+    end.
+
+%% The records are judged also after a failed step.
+record_failure(Step) ->
+    try
+        Step()
+    catch
+        Class:Reason:Stack -> ?RECORDS:write({failed, {Class, Reason, Stack}})
     end.
 
 store(raft) -> raft;
@@ -90,13 +94,18 @@ create(Store, #{servers := Count, profile := Profile, netsplit_ms := NetsplitMs}
         netsplit_ms = NetsplitMs
     }.
 
-run_application(Deadline, #run{store = Store, nodes = Nodes} = Run) ->
+run_events(Deadline, #run{store = Store} = Run) ->
     Required = [start | shuffle(events(Store))],
     lists:foreach(fun(Event) -> run_and_recover(Event, Run) end, Required),
     run_until(Deadline, [], Run),
-    run_and_recover(restart_together, Run),
+    run_and_recover(restart_together, Run).
+
+read_lists(#run{nodes = Nodes}) ->
     for_all(Nodes, fun(Node) -> ok = cluster:call(Node, ?APP, stop_client, []) end),
-    Read = fun(Key) -> ?RECORDS:write({numbers, Key, cluster:call(hd(Nodes), ?ENTITY, read, [Key])}) end,
+    Read = fun(Key) ->
+        Answer = cluster:call(hd(Nodes), ?ENTITY, read, [Key]),
+        ?RECORDS:write({numbers, Key, Answer})
+    end,
     for_all(?ENTITY:keys(), Read).
 
 run_until(Deadline, Round, #run{store = Store} = Run) ->
@@ -287,7 +296,8 @@ is_healthy(Node, Servers) ->
     end.
 
 await_open_calls(Nodes) ->
-    for_all(Nodes, fun(Node) -> cluster:call(Node, barrel_p2p_soak_raft_client, await_open_calls, []) end).
+    Await = fun(Node) -> cluster:call(Node, barrel_p2p_soak_raft_client, await_open_calls, []) end,
+    for_all(Nodes, Await).
 
 await(Node, What, Condition) ->
     Poll = fun() -> cluster:call(Node, cluster, poll, [Condition, ?WAIT_MS, ?POLL_MS]) end,
