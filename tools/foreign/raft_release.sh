@@ -53,6 +53,8 @@ build_with_mix() {
     mix new . --app my_app --sup
     sed -i -e "s|# {:dep_from_hexpm.*|$ra, $(sample README.md '{:barrel_p2p,')|" \
         -e "s|deps: deps()|&, $(sample $page releases:)|" -e 's|:logger|&, :ssl|' mix.exs
+    # A copy of conda's `crypto' does not find its OpenSSL.
+    sed -i 's|my_app: \[|&include_erts: false, |' mix.exs
     sample $page 'defmodule MyApp.Application' >lib/my_app/application.ex
     sample $page 'defmodule MyApp.CartTest' >test/my_app_test.exs
     mix deps.get
@@ -170,6 +172,7 @@ survives_a_lost_disk() {
 restores_after_the_loss_of_all_disks() {
     lose 10 11 12 13
     start 10 11 12 13
+    prints '[]' cart 13 items
     follow 10 'raft restore'
     prints '[tea]' cart 13 items
     await has_spare 13 1
@@ -192,6 +195,7 @@ recovers_from_one_server() {
 # check_release BUILD_TOOL START_COMMAND: leaves the nodes running.
 check_release() {
     start_command=$2
+    rm -f "$work"/*.output
     mkdir "$work/$1"
     cd "$work/$1"
     require "$1: a release with ra is built" "build_with_$1"
