@@ -17,6 +17,8 @@
     requests_use_another_server_while_the_leader_is_full/1,
     a_full_disk_does_not_end_a_permanent_ra/1,
     the_last_save_before_a_full_disk_is_kept/1,
+    a_rollover_without_room_loses_nothing/1,
+    servers_that_all_fill_their_disks_lose_nothing/1,
     a_founding_and_a_restart_wait_for_room/1,
     a_backup_or_a_restore_without_room_changes_nothing/1
 ]).
@@ -37,6 +39,8 @@ all() ->
         requests_use_another_server_while_the_leader_is_full,
         a_full_disk_does_not_end_a_permanent_ra,
         the_last_save_before_a_full_disk_is_kept,
+        a_rollover_without_room_loses_nothing,
+        servers_that_all_fill_their_disks_lose_nothing,
         a_founding_and_a_restart_wait_for_room,
         a_backup_or_a_restore_without_room_changes_nothing
     ].
@@ -44,7 +48,7 @@ all() ->
 init_per_testcase(snapshots_bound_the_disk, Config) -> Config;
 init_per_testcase(a_server_with_damaged_files_does_not_vote, Config) -> Config;
 init_per_testcase(a_single_server_with_a_cut_log_waits_for_a_recovery, Config) -> Config;
-init_per_testcase(_NeedsVolume, Config) -> test_os:add_disk(Config, "48m").
+init_per_testcase(_NeedsVolume, Config) -> test_os:add_disk(Config, "200m").
 
 %%%===================================================================
 %%% Files
@@ -182,6 +186,42 @@ the_last_save_before_a_full_disk_is_kept(Config) ->
     ok = raft_nodes:await_ready(A, ok),
     ?assertMatch({ok, State, Version}, raft_nodes:store(A, load, [last])).
 
+%% The next write-ahead log has room, and the copy of the old one has not.
+a_rollover_without_room_loses_nothing(Config) ->
+    [A] = raft_nodes:found(Config, [a], on_volume(Config)),
+    State = rand:bytes(?MIB),
+    {ok, Version} = raft_nodes:store(A, save, [last, State, undefined]),
+    leave_room(Config, ?MIB div 2),
+    ok = cluster:call(A, ra_log_wal, force_roll_over, [raft_nodes:log_writer(A)]),
+    await_full(A),
+    ok = cluster:kill(A),
+    make_room(Config),
+    ok = raft_nodes:await_ready(raft_nodes:restart(Config, A, [a]), ok),
+    ?assertMatch({ok, State, Version}, raft_nodes:store(A, load, [last])).
+
+%% The servers share the volume. With more room they get as far as snapshots and segments.
+servers_that_all_fill_their_disks_lose_nothing(Config) ->
+    [A | _] = Nodes = raft_nodes:found(Config, ?THREE, #{env => [{data_dir, ?config(disk, Config)}]}),
+    FillUp = fun(Room, Before) ->
+        leave_room(Config, Room * ?MIB),
+        [_ | _] = New = save_until_refused(A),
+        make_room(Config),
+        ok = raft_nodes:await_voters(A, ?THREE),
+        New ++ Before
+    end,
+    Saved = lists:foldl(FillUp, [], [2, 14, 24]),
+    [ok = cluster:kill(Node) || Node <- Nodes],
+    [raft_nodes:restart(Config, Node, ?THREE) || Node <- Nodes],
+    ok = raft_nodes:await_voters(A, ?THREE),
+    [?assertMatch({ok, _, Version}, raft_nodes:store(A, load, [Key])) || {Key, Version} <- Saved].
+
+save_until_refused(Node) ->
+    Key = rand:bytes(8),
+    case raft_nodes:store(Node, save, [Key, <<0:(?MIB div 8)/unit:8>>, undefined]) of
+        {ok, Version} -> [{Key, Version} | save_until_refused(Node)];
+        {error, _} -> []
+    end.
+
 a_founding_and_a_restart_wait_for_room(Config) ->
     A = raft_nodes:boot(Config, a, on_volume(Config)),
     fill(Config),
@@ -251,7 +291,13 @@ on_volume(Config) ->
     #{env => [{node_dir, filename:join(?config(disk, Config), "node")}]}.
 
 fill(Config) ->
-    {error, enospc} = file:write_file(filler(Config), lists:duplicate(48, <<0:?MIB/unit:8>>)).
+    {error, enospc} = file:write_file(filler(Config), lists:duplicate(200, <<0:?MIB/unit:8>>)).
+
+leave_room(Config, Bytes) ->
+    Reserve = filename:join(?config(disk, Config), "reserve"),
+    ok = file:write_file(Reserve, <<0:Bytes/unit:8>>),
+    fill(Config),
+    ok = file:delete(Reserve).
 
 make_room(Config) ->
     ok = file:delete(filler(Config)).

@@ -10,7 +10,9 @@
 -import(barrel_p2p_raft_backup, [read/1, write/2]).
 
 a_backup_is_read_as_it_was_written_test() ->
-    Check = fun(Content) -> with_backup(Content, fun(File) -> ?assert({ok, Content} =:= read(File)) end) end,
+    Check = fun(Content) ->
+        with_backup(Content, fun(File) -> ?assert({ok, Content} =:= read(File)) end)
+    end,
     lists:foreach(Check, [content(#{}), small(), large()]).
 
 a_backup_is_private_and_replaces_no_file_test() ->

@@ -43,7 +43,9 @@ a_late_copy_of_any_write_changes_nothing_test() ->
     [?assertEqual(tables(Done), tables(Done ++ [Late]), Late) || Done <- Histories, Late <- Done].
 
 the_memory_of_deletions_is_long_and_bounded_test() ->
-    Cycles = fun(Count) -> lists:append([[save(undefined, N), delete(N)] || N <- lists:seq(1, Count)]) end,
+    Cycles = fun(Count) ->
+        lists:append([[save(undefined, N), delete(N)] || N <- lists:seq(1, Count)])
+    end,
     ?assertEqual(#{}, tables(Cycles(40000) ++ [save(undefined, 20000)])),
     ?assert(erlang:external_size(run(Cycles(100000))) < 600000).
 
