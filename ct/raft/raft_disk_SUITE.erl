@@ -104,7 +104,7 @@ a_server_with_damaged_files_does_not_vote(Config) ->
         {"*/meta.dets", Garble},
         {"*/*/config", Garble},
         {"*/names.dets", fun cut/1},
-        {"*/*.wal", fun file:delete/1},
+        {"*/*.{wal,kept}", fun file:delete/1},
         {"*/*.wal", fun cut/1}
     ]).
 
