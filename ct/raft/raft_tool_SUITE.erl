@@ -139,7 +139,7 @@ an_incomplete_log_is_recovered_only_when_forced(Config) ->
     raft_nodes:stop_entities(A, carts),
     raft_nodes:stop_group(A),
     cluster:stop(A, halt),
-    [_ | _] = Files = filelib:wildcard(raft_nodes:directory(Config, A) ++ "/**/*.{wal,segment}"),
+    [_ | _] = Files = filelib:wildcard(raft_nodes:directory(Config, A) ++ "/**/*.{wal,kept,segment}"),
     [ok = file:delete(File) || File <- Files],
     raft_nodes:restart(Config, A, [a]),
     await_findings(A, [raft_local_failed, raft_unavailable]),
