@@ -253,7 +253,8 @@
 %% Why a node is not ready.
 %% <ul>
 %% <li>`starting': other applications have not started yet.</li>
-%% <li>`raft': the node is a server of this group, and has failed or has not caught up.</li>
+%% <li>`raft': the node is a server of this group, and has failed or has not caught up. Or its
+%% entities were renamed.</li>
 %% <li>`joining': these contacts have not answered yet.</li>
 %% <li>`refused': authentication with these contacts has failed, and no other contact was
 %% joined.</li>

@@ -15,7 +15,7 @@ a_write_needs_the_current_version_test() ->
     expect([
         {?LOAD, not_found},
         {save(7, 1), ?CONFLICT},
-        {save(undefined, 1), {new_table, []}},
+        {save(undefined, 1), ok},
         {save(undefined, 2), ?CONFLICT},
         {save(1, 3), ok},
         {save(1, 4), ?CONFLICT},
@@ -29,7 +29,7 @@ a_write_needs_the_current_version_test() ->
 
 a_repeated_write_succeeds_test() ->
     expect([
-        {save(undefined, 1), {new_table, []}},
+        {save(undefined, 1), ok},
         {save(undefined, 1), ok},
         {save(1, 2), ok},
         {save(1, 2), ok},
@@ -56,8 +56,8 @@ a_command_of_another_term_is_not_applied_test() ->
 
 kinds_are_kept_apart_test() ->
     expect([
-        {save(undefined, 1), {new_table, []}},
-        {{save, rooms, ?KEY, undefined, 2, <<"room">>}, {new_table, [carts]}},
+        {save(undefined, 1), ok},
+        {{save, rooms, ?KEY, undefined, 2, <<"room">>}, ok},
         {{drop, carts}, ok},
         {?LOAD, not_found},
         {{load, rooms, ?KEY}, {ok, <<"room">>, 2}}

@@ -111,6 +111,7 @@ child_spec(Options) ->
         | {missing_option, name | module}
         | {missing_callback, mfa()}
         | {missing_dependency, ra, Remedy :: binary()}
+        | {store_changed, From :: store(), Remedy :: binary()}
         | {unusable_map, barrel_p2p_map:name(), Cause :: term()}
         | {already_started, pid()}
         | not_started.

@@ -12,6 +12,7 @@
 %%%   barrel_p2p_entity_map_history
 %%%   barrel_p2p_entity_map_index
 %%%   barrel_p2p_entity_map_claim
+%%%   barrel_p2p_raft_claim               with the Raft store
 %%%   barrel_p2p_shard_children
 %%%     barrel_p2p_runner                 one for each local partition
 %%%       barrel_p2p_entity_partition
@@ -65,8 +66,9 @@
 %% @doc See {@link barrel_p2p_entity:start_link/1}.
 -spec start_link(barrel_p2p_entity_options:options()) -> gen_server:start_ret().
 start_link(Options) ->
-    case barrel_p2p_slots:exists() of
-        true -> gen_server:start_link(?MODULE, Options, []);
+    case barrel_p2p_slots:exists() andalso barrel_p2p_entity_store_file:check(Options) of
+        ok -> gen_server:start_link(?MODULE, Options, []);
+        {error, _} = Error -> Error;
         false -> {error, not_started}
     end.
 
@@ -96,9 +98,14 @@ init(#{name := Name, store := Store} = Options) ->
     },
     case {barrel_p2p_slots:register({entities, Name}, Spec), Store} of
         {ok, {map, Map}} -> open_map(Map, Spec);
-        {ok, _} -> start_ring(start_helper(barrel_p2p_entity_losses, #state{spec = Spec}));
+        {ok, _} -> start_ring(lists:foldl(fun start_helper/2, #state{spec = Spec}, list_helpers(Spec)));
         {{error, Reason}, _} -> {stop, Reason}
     end.
+
+list_helpers(#{backend := {barrel_p2p_raft_store, _}, store := {raft, _}}) ->
+    [barrel_p2p_entity_losses, barrel_p2p_raft_claim];
+list_helpers(#{}) ->
+    [barrel_p2p_entity_losses].
 
 prepare_backend(#{store := {map, Map} = Store}, Table) ->
     Served = barrel_p2p_entity_map_stamp:read(Map),
@@ -129,11 +136,16 @@ handle_info({barrel_p2p_entity_map_claim, revoked}, State) ->
     ok = stop_ring(State),
     {noreply, State#state{is_granted = false, ring = undefined}};
 handle_info({barrel_p2p_entity_map_history, serving}, #state{is_granted = true, ring = undefined} = State) ->
+    ok = barrel_p2p_entity_store_file:write(State#state.spec),
     case start_ring(State) of
         {ok, Started} -> {noreply, Started};
         {stop, Reason} -> {stop, Reason, State}
     end;
+handle_info({barrel_p2p_raft_claim, granted}, #state{spec = Spec} = State) ->
+    ok = barrel_p2p_entity_store_file:write(Spec),
+    {noreply, State};
 handle_info({barrel_p2p_raft, replaced}, #state{spec = Spec} = State) ->
+    ok = barrel_p2p_raft_claim:renew(fetch(barrel_p2p_raft_claim, Spec)),
     ok = barrel_p2p_entity_partition:reload_keys(Spec),
     {noreply, State};
 handle_info(emit_counts, #state{spec = Spec} = State) ->

@@ -89,6 +89,7 @@
     | {needed_for_majority, Missing :: [node()]}
     | {file, file:filename_all(), Cause :: term()}
     | {in_use | no_states, barrel_p2p_entity:name()}
+    | {entities_renamed, From :: barrel_p2p_entity:name(), To :: barrel_p2p_entity:name()}
     | last_server
     | has_majority
     | no_disk

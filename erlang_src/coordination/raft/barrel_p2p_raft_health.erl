@@ -13,7 +13,7 @@
 -export_type([wait/0]).
 
 -type name() :: barrel_p2p_raft:name().
-%% Why a server is not ready.
+%% Why a node is not ready.
 -type wait() :: starting | catching_up | barrel_p2p_raft:unavailable() | {failed, barrel_p2p_raft:reason()}.
 
 %% Two servers that drain together try again after a random part of this time.
@@ -55,7 +55,10 @@ local_part(Name) ->
 %% @doc Returns the reasons for `ready'.
 -spec unready() -> [{raft, name(), wait()}].
 unready() ->
-    [{raft, Name, Wait} || {Name, Row} <- list_rows(), Wait <- list_waits(Row)].
+    [{raft, Name, Wait} || {Name, Row} <- list_rows(), Wait <- list_waits(Row) ++ list_refusals(Name)].
+
+list_refusals(Name) ->
+    [{failed, Reason} || Reason <- barrel_p2p_raft_claim:refusals(Name)].
 
 list_waits(#{disk := #{phase := unreadable}, failure := Failure}) -> [{failed, Failure}];
 list_waits(#{failure := {renamed, _} = Failure}) -> [{failed, Failure}];

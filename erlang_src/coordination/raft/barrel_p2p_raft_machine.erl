@@ -34,10 +34,13 @@
     | {delete, table(), Key :: binary(), Expected :: version(), version()}
     | {import, table(), [{Key :: binary(), row()}]}
     | {drop, table()}
+    %% if the table has no rows, returns the owners of those that have
+    | {claim, table(), barrel_p2p_raft_claim:owner()}
     %% returns its index in the log
     | barrier.
 -type state() :: #{
     tables := tables(),
+    owners := #{table() => barrel_p2p_raft_claim:owner()},
     %% the versions of deletions and of the creators of their rows, in two generations
     deleted := {Newer :: #{version() => []}, Older :: #{version() => []}},
     %% the size of all rows, and that of the log since the last snapshot
@@ -69,7 +72,7 @@ count_keys(Tables) ->
 
 -spec init(map()) -> state().
 init(_Config) ->
-    #{tables => #{}, deleted => {#{}, #{}}, bytes => 0, logged => 0}.
+    #{tables => #{}, owners => #{}, deleted => {#{}, #{}}, bytes => 0, logged => 0}.
 
 -spec version() -> pos_integer().
 version() ->
@@ -121,7 +124,7 @@ execute({save, Table, Key, undefined, Version, Saved}, _Index, State) ->
     case {find_row(Table, Key, State), was_deleted(Version, State)} of
         {_, true} -> {ok, State};
         {{_, Version, _}, false} -> {ok, State};
-        {undefined, false} -> create_row(Table, Key, {Version, Version, Saved}, State);
+        {undefined, false} -> {ok, put_row(Table, Key, {Version, Version, Saved}, State)};
         {_OtherRow, false} -> {{error, conflict}, State}
     end;
 execute({save, Table, Key, Expected, Version, Saved}, _Index, State) ->
@@ -145,6 +148,13 @@ execute({import, Table, Rows}, _Index, State) ->
 execute({drop, Table}, _Index, #{tables := Tables, bytes := Bytes} = State) ->
     Rows = maps:to_list(maps:get(Table, Tables, #{})),
     {ok, State#{tables := maps:remove(Table, Tables), bytes := Bytes - measure_rows(Rows)}};
+execute({claim, Table, Owner}, _Index, #{tables := Tables, owners := Owners} = State) ->
+    Others =
+        case is_map_key(Table, Tables) of
+            true -> [];
+            false -> maps:to_list(maps:with(maps:keys(Tables), Owners))
+        end,
+    {{ok, Others}, State#{owners := Owners#{Table => Owner}}};
 execute(barrier, Index, State) ->
     {{ok, Index}, State};
 execute(_OfLaterVersion, _Index, State) ->
@@ -184,11 +194,6 @@ find_row(Table, Key, #{tables := Tables}) ->
         #{Table := #{Key := Row}} -> Row;
         _ -> undefined
     end.
-
-create_row(Table, Key, Row, #{tables := Tables} = State) when is_map_key(Table, Tables) ->
-    {ok, put_row(Table, Key, Row, State)};
-create_row(Table, Key, Row, #{tables := Tables} = State) ->
-    {{new_table, maps:keys(Tables)}, put_row(Table, Key, Row, State)}.
 
 put_row(Table, Key, Row, #{tables := Tables, bytes := Bytes} = State) ->
     Rows = maps:get(Table, Tables, #{}),

@@ -30,7 +30,13 @@ is_outage(Cause) ->
     Cause =:= no_leader orelse Cause =:= timeout.
 
 -spec load(arg(), key()) -> {ok, term(), version()} | not_found | error().
-load({Group, Entities}, Key) ->
+load({_Group, Entities} = Arg, Key) ->
+    case barrel_p2p_raft_claim:ensure(Entities) of
+        ok -> load_row(Arg, Key);
+        {error, _} = Error -> Error
+    end.
+
+load_row({Group, Entities}, Key) ->
     case request(Group, {load, Entities, barrel_p2p_canonical:encode(Key)}) of
         {ok, Bytes, Version} -> {ok, binary_to_term(Bytes), Version};
         Other -> Other
@@ -45,9 +51,6 @@ save({Group, Entities} = Arg, Key, Saved, Expected) ->
     Version = choose_version(erase(?MODULE), Write),
     case request(Group, {save, Entities, Encoded, Expected, Version, Bytes}) of
         ok ->
-            {ok, Version};
-        {new_table, Others} ->
-            ok = report_absent(Arg, [Other || Other <- Others, not is_local(Other)]),
             {ok, Version};
         {error, _} = Error ->
             _ = put(?MODULE, {digest(Write), Version}),
@@ -84,17 +87,3 @@ new_version() ->
 
 digest(Term) ->
     erlang:md5(term_to_binary(Term)).
-
-is_local(Entities) ->
-    barrel_p2p_slots:get({entities, Entities}) =/= undefined.
-
-report_absent(_Arg, []) ->
-    ok;
-report_absent({Group, Entities}, Absent) ->
-    What = "entities begin without states, and their Raft group has those of entities that this node lacks",
-    barrel_p2p_log:report(warning, What, #{
-        group => Group,
-        entities => Entities,
-        stored => Absent,
-        remedy => <<"if you have renamed the entities or their Elixir module, set their old name again">>
-    }).

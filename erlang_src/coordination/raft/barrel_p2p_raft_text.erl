@@ -106,6 +106,10 @@ describe({in_use, Entities}) ->
     {["a member still runs the entities ", term(Entities)], "first remove them from all nodes"};
 describe({no_states, Entities}) ->
     {["the group has no states of ", term(Entities)], "barrel_p2p raft lists the stored entities"};
+describe({entities_renamed, From, To}) ->
+    {["the entities ", term(To), " have no states, and seem to be the former ", term(From)],
+        "set the option name to the former name; if they are other entities, run both on this node, "
+        "or delete the old states with barrel_p2p raft drop"};
 describe(last_server) ->
     {"that is the only server of the group", "first add another one"};
 describe(has_majority) ->

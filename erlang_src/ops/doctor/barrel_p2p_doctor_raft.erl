@@ -18,6 +18,7 @@
     users := [{barrel_p2p_entity:name(), barrel_p2p_raft:name()}],
     %% the entities with stored states that no member runs
     unused := [barrel_p2p_entity:name()],
+    refusals => [barrel_p2p_raft:reason()],
     running := [ra | aten]
 }.
 %% A server has the counts of its last survey.
@@ -53,6 +54,7 @@ add_node_facts(Groups) ->
         groups => Groups,
         users => [{Name, Group} || #{backend := {barrel_p2p_raft_store, {Group, Name}}} <- Specs],
         unused => [Name || Name <- Stored, not barrel_p2p_admin_entities:is_in_use(Name)],
+        refusals => lists:flatmap(fun barrel_p2p_raft_claim:refusals/1, barrel_p2p_raft:groups()),
         running => [App || {App, _, _} <- application:which_applications(), is_of_ra(App)]
     }.
 
@@ -63,7 +65,12 @@ is_of_ra(Application) ->
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(#{groups := Groups} = Facts) ->
     OfGroups = [Finding || Info <- Groups, Finding <- check_group(Info, Facts)],
-    check_children(Facts) ++ OfGroups ++ check_client(Facts).
+    Refusals = lists:map(fun describe_refusal/1, maps:get(refusals, Facts, [])),
+    check_children(Facts) ++ Refusals ++ OfGroups ++ check_client(Facts).
+
+describe_refusal(Reason) ->
+    {Cause, Remedy} = barrel_p2p_raft_text:explain(Reason),
+    barrel_p2p_finding:new(raft_entities_renamed, error, Cause, Remedy, #{}).
 
 check_group(#{status := _} = Info, #{node := Node, unused := Unused}) ->
     lists:append([
