@@ -103,7 +103,12 @@ old_servers_that_were_paused_retire(Config) ->
     ?assertEqual([2], raft_nodes:increment(Survivor)),
     [ok = cluster:signal(Node, "CONT") || Node <- [Leader, Follower]],
     [ok = raft_nodes:await_info(Node, local, client) || Node <- [Leader, Follower]],
-    [?assertEqual([2], raft_nodes:stored(Node)) || Node <- Nodes].
+    [?assertEqual([2], raft_nodes:stored(Node)) || Node <- Nodes],
+    #{kept := [File]} = Facts = cluster:call(Leader, barrel_p2p_doctor_raft, facts, []),
+    ?assertMatch([#{id := raft_replaced, level := error} | _], barrel_p2p_doctor_raft:findings(Facts)),
+    ?assertEqual({ok, 20}, raft_nodes:raft(Leader, restore, [File])),
+    ?assertEqual([1], raft_nodes:stored(Survivor)),
+    ?assertEqual([], cluster:call(Survivor, barrel_p2p_raft_successor, list_kept, [shop])).
 
 a_recovery_names_a_survivor_with_more_updates(Config) ->
     [A, B, C, Current, Stale] = Nodes = raft_nodes:found(Config, [a, b, c, d, e]),

@@ -7,7 +7,7 @@
 -include_lib("eunit/include/eunit.hrl").
 -include_lib("kernel/include/file.hrl").
 
--import(barrel_p2p_raft_backup, [read/1, write/2]).
+-import(barrel_p2p_raft_backup, [write/2]).
 
 a_backup_is_read_as_it_was_written_test() ->
     Check = fun(Content) ->
@@ -21,6 +21,11 @@ a_backup_is_private_and_replaces_no_file_test() ->
         ?assertEqual(8#600, Mode band 8#777),
         ?assertMatch({error, {file, File, _}}, write(File, content(#{}))),
         ?assertEqual({ok, small()}, read(File))
+    end).
+
+the_backup_of_another_group_is_refused_test() ->
+    with_backup(small(), fun(File) ->
+        ?assertEqual({error, {file, File, {other_group, shop}}}, barrel_p2p_raft_backup:read(bank, File))
     end).
 
 every_cut_and_every_changed_byte_is_refused_test() ->
@@ -47,7 +52,7 @@ a_missing_or_zeroed_frame_is_refused_test() ->
 the_first_format_stays_readable_test() ->
     Rows = [{<<"key">>, {2, 1, <<"state">>}}],
     #{group := Group} = Content = content(#{carts => maps:from_list(Rows)}),
-    Terms = [term_to_binary({rows, carts, Rows}), term_to_binary({complete, Group, 1})],
+    Terms = [term_to_binary({rows, carts, Rows}), term_to_binary({complete, shop, Group, 1})],
     Frames = [[<<(byte_size(Term)):32, (erlang:crc32(Term)):32>>, Term] || Term <- Terms],
     with_backup(small(), fun(File) ->
         ok = file:write_file(File, ["barrel_p2p raft backup 1\n", Frames]),
@@ -63,6 +68,9 @@ a_batch_fits_an_entry_of_the_log_test() ->
 %%% Internal
 %%%===================================================================
 
+read(File) ->
+    barrel_p2p_raft_backup:read(shop, File).
+
 small() ->
     content(#{carts => rows(2, 3), {rooms, <<"eu">>} => rows(1, 0)}).
 
@@ -73,7 +81,7 @@ rows(Count, Bytes) ->
     maps:from_list([{<<N>>, {N + 1, N, binary:copy(<<N>>, Bytes)}} || N <- lists:seq(1, Count)]).
 
 content(Tables) ->
-    #{group => [[{barrel_p2p_raft_1, a@host}]], tables => Tables}.
+    #{name => shop, group => [[{barrel_p2p_raft_1, a@host}]], tables => Tables}.
 
 refusal(File, Bytes) ->
     ok = file:delete(File),

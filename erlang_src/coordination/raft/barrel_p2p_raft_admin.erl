@@ -60,7 +60,7 @@ backup(Name, File) ->
             {error, Failure};
         {ok, #{disk := #{phase := member, id := Id, group := Group}}} ->
             case read_current_tables(Name, Id, Group) of
-                {ok, Tables} -> write_backup(File, #{group => Group, tables => Tables});
+                {ok, Tables} -> write_backup(File, #{name => Name, group => Group, tables => Tables});
                 {error, _} = Error -> Error
             end;
         _ ->
@@ -99,7 +99,7 @@ write_backup(File, #{tables := Tables} = Content) ->
 %% @doc Founds a successor from a file, and adds the servers of the present group.
 -spec restore(name(), file:filename_all()) -> {ok, non_neg_integer()} | error().
 restore(Name, File) ->
-    case barrel_p2p_raft_backup:read(File) of
+    case barrel_p2p_raft_backup:read(Name, File) of
         {ok, Content} ->
             Servers = barrel_p2p_raft_view:servers(barrel_p2p_raft_survey:run(Name, cluster)),
             Present = [Node || #{node := Node, health := Health} <- Servers, Health =/= unreachable],
@@ -113,8 +113,17 @@ restore(Name, File) ->
 recover(Name) ->
     replace_group(Name, own_log, []).
 
-%% The old servers must have retired on return, or they would still acknowledge updates.
+%% Old servers that retire during this call need not keep their states.
 replace_group(Name, Source, Servers) ->
+    ok = barrel_p2p_raft_local:put(Name, operator, self()),
+    try
+        found_and_add(Name, Source, Servers)
+    after
+        barrel_p2p_raft_local:remove(Name, operator, self())
+    end.
+
+%% The old servers must have retired on return, or they would still acknowledge updates.
+found_and_add(Name, Source, Servers) ->
     case barrel_p2p_raft_steward:replace_group(Name, Source) of
         {ok, Keys} ->
             ok = refresh(Name, lists:usort([node() | nodes()] ++ Servers)),

@@ -5,15 +5,16 @@
 %%%
 %%% The file is the line `barrel_p2p raft backup 1', followed by frames. A frame is 32 bits of length,
 %%% a CRC-32 and a term in the external format. Each term is `{rows, Entities, Rows}', except that the
-%%% last one is `{complete, Group, Keys}'.
+%%% last one is `{complete, Name, Group, Keys}'.
 -module(barrel_p2p_raft_backup).
 
 %% API
--export([write/2, read/1, to_batches/1]).
+-export([write/2, read/2, to_batches/1]).
 
 -export_type([content/0]).
 
 -type content() :: #{
+    name := barrel_p2p_raft:name(),
     group := barrel_p2p_raft_disk:group(),
     tables := barrel_p2p_raft_machine:tables()
 }.
@@ -39,9 +40,9 @@ write(File, Content) ->
             {error, {file, File, unicode:characters_to_binary(Text)}}
     end.
 
-%% @doc Reads a file, and refuses one that is not whole.
--spec read(file:filename_all()) -> {ok, content()} | error().
-read(File) ->
+%% @doc Reads a file, and refuses one that is not whole or is of another group.
+-spec read(barrel_p2p_raft:name(), file:filename_all()) -> {ok, content()} | error().
+read(Name, File) ->
     Result =
         case prim_file:read_file(File) of
             {ok, <<?HEADER, Frames/binary>>} -> read_frames(Frames, #{});
@@ -49,7 +50,8 @@ read(File) ->
             {error, _} = Error -> Error
         end,
     case Result of
-        {ok, Content} -> {ok, Content};
+        {ok, #{name := Name} = Content} -> {ok, Content};
+        {ok, #{name := Other}} -> {error, {file, File, {other_group, Other}}};
         {error, Cause} -> {error, {file, File, Cause}}
     end.
 
@@ -66,9 +68,9 @@ split(Rows, Bytes, Batch) when Bytes >= ?BATCH_BYTES ->
 split([Row | Rows], Bytes, Batch) ->
     split(Rows, Bytes + erlang:external_size(Row), [Row | Batch]).
 
-fill(File, #{group := Group, tables := Tables}) ->
+fill(File, #{name := Name, group := Group, tables := Tables}) ->
     Frames = [to_frame({rows, Table, Rows}) || {Table, Rows} <- to_batches(Tables)],
-    Last = to_frame({complete, Group, barrel_p2p_raft_machine:count_keys(Tables)}),
+    Last = to_frame({complete, Name, Group, barrel_p2p_raft_machine:count_keys(Tables)}),
     case file:write_file(File, [?HEADER, Frames, Last], [raw, sync]) of
         ok -> barrel_p2p_term_file:sync_dir(filename:dirname(File));
         {error, _} = Error -> Error
@@ -89,9 +91,9 @@ read_frames(_Cut, _Tables) ->
 read_term({rows, Table, Rows}, Rest, Tables) ->
     All = maps:merge(maps:get(Table, Tables, #{}), maps:from_list(Rows)),
     read_frames(Rest, Tables#{Table => All});
-read_term({complete, Group, Keys}, <<>>, Tables) ->
+read_term({complete, Name, Group, Keys}, <<>>, Tables) ->
     case barrel_p2p_raft_machine:count_keys(Tables) of
-        Keys -> {ok, #{group => Group, tables => Tables}};
+        Keys -> {ok, #{name => Name, group => Group, tables => Tables}};
         _ -> {error, damaged}
     end;
 read_term(_Other, _Rest, _Tables) ->

@@ -35,9 +35,10 @@
     is_draining := boolean(),
     may_stop := boolean(),
     sees_leader := boolean(),
+    is_replacing := boolean(),
     log => barrel_p2p_raft_ra:log()
 }.
--type item() :: known | route | locator | may_stop | spare | sees_leader.
+-type item() :: known | route | locator | may_stop | spare | sees_leader | operator.
 
 %% @doc Returns the groups whose child runs.
 -spec names() -> [name()].
@@ -114,11 +115,13 @@ status(Name) ->
     case find(Name) of
         {ok, #{disk := Disk, listed := Listed, failure := Failure} = Row} ->
             IsDraining = barrel_p2p_lifecycle:is_draining(),
+            Operator = get(Name, operator),
             Status = (maps:with([phase, id, group], Disk))#{
                 listed => Listed,
                 known => known(Name),
                 failure => Failure,
                 sees_leader => get(Name, sees_leader) =:= true,
+                is_replacing => is_pid(Operator) andalso is_process_alive(Operator),
                 is_draining => IsDraining,
                 may_stop => IsDraining andalso get(Name, may_stop) =/= undefined
             },

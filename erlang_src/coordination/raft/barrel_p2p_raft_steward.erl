@@ -270,7 +270,8 @@ take_step({enter, [Founders | _] = Group}, View, #state{disk = Disk, readiness =
         unaffected -> write_disk(Entering, State#state{readiness = ready});
         _ -> write_disk(Entering, State)
     end;
-take_step({retire, Cause}, #{members := Members}, State) ->
+take_step({retire, Cause}, #{members := Members} = View, State) ->
+    ok = keep_states(Cause, View, State),
     Retired = retire(Cause, State),
     %% in the other cases the node is usually added again
     case Cause =:= removed andalso not lists:keymember(node(), 2, maps:keys(Members)) of
@@ -280,6 +281,11 @@ take_step({retire, Cause}, #{members := Members}, State) ->
     Retired;
 take_step(run, View, State) ->
     run_server(View, State).
+
+keep_states(replaced, View, #state{server = {running, _}, name = Name, dir = Dir, disk = Disk}) ->
+    barrel_p2p_raft_successor:keep_replaced(Name, Dir, Disk, View);
+keep_states(_Cause, _View, _State) ->
+    ok.
 
 choose_ids([], Founders) -> Founders;
 choose_ids(Members, _Founders) -> Members.

@@ -9,7 +9,7 @@
 -module(barrel_p2p_raft_successor).
 
 %% API
--export([found/2]).
+-export([found/2, keep_replaced/4, list_kept/1]).
 
 -export_type([source/0]).
 
@@ -29,6 +29,38 @@ found(Name, Source) ->
             create(Name, Dir, new_disk(list_replaced(Source, Origin, Answers)), Tables);
         {error, _} = Error ->
             Error
+    end.
+
+%% @doc On a running server of a replaced group: writes its states to a backup, unless the command is
+%% still running. Behind a netsplit, the old group may have acknowledged updates.
+-spec keep_replaced(barrel_p2p_raft:name(), Dir :: binary(), barrel_p2p_raft_disk:disk(), View) -> ok when
+    View :: barrel_p2p_raft_view:view().
+keep_replaced(Name, Dir, #{id := Id} = Disk, #{answers := Answers}) ->
+    File = filename:join(Dir, <<"replaced-", (barrel_p2p_raft_disk:uid(Id))/binary, ".backup">>),
+    case [Node || {Node, #{is_replacing := true}} <- maps:to_list(Answers)] of
+        [] ->
+            {What, Remedy} = barrel_p2p_raft_text:explain({replaced_while_running, File}),
+            Result = write_states(File, Name, Disk),
+            barrel_p2p_log:report(error, What, #{group => Name, backup => Result, remedy => Remedy});
+        [_ | _] ->
+            ok
+    end.
+
+write_states(File, Name, #{id := Id, group := Group}) ->
+    case barrel_p2p_raft_ra:read_tables(Id, all) of
+        {ok, Tables} -> barrel_p2p_raft_backup:write(File, #{name => Name, group => Group, tables => Tables});
+        error -> {error, server_down}
+    end.
+
+%% @doc Returns the files of {@link keep_replaced/4}. Runs in the caller.
+-spec list_kept(barrel_p2p_raft:name()) -> [binary()].
+list_kept(Name) ->
+    case barrel_p2p_raft_local:find(Name) of
+        {ok, #{dir := Dir}} when Dir =/= undefined ->
+            Backups = barrel_p2p_raft_disk:list_files(Dir, <<".backup">>),
+            [File || File <- Backups, string:prefix(filename:basename(File), "replaced-") =/= nomatch];
+        _ ->
+            []
     end.
 
 %% The recovery of a forgotten disk must not retire an unrelated group that works.

@@ -135,7 +135,7 @@ restore([GroupText, {file, File}], _Timeout) ->
     with_group(GroupText, fun(Info) -> preview_restore(File, Info) end).
 
 preview_restore(File, #{name := Group} = Info) ->
-    case barrel_p2p_raft_backup:read(File) of
+    case barrel_p2p_raft_backup:read(Group, File) of
         {ok, #{tables := Tables}} ->
             Keys = barrel_p2p_admin_text:count(barrel_p2p_raft_machine:count_keys(Tables), "key"),
             require_force([

@@ -19,6 +19,8 @@
     %% the entities with stored states that no member runs
     unused := [barrel_p2p_entity:name()],
     refusals => [barrel_p2p_raft:reason()],
+    %% the backups that servers of replaced groups have written
+    kept => [binary()],
     running := [ra | aten]
 }.
 %% A server has the counts of its last survey.
@@ -55,6 +57,7 @@ add_node_facts(Groups) ->
         users => [{Name, Group} || #{backend := {barrel_p2p_raft_store, {Group, Name}}} <- Specs],
         unused => [Name || Name <- Stored, not barrel_p2p_admin_entities:is_in_use(Name)],
         refusals => lists:flatmap(fun barrel_p2p_raft_claim:refusals/1, barrel_p2p_raft:groups()),
+        kept => lists:flatmap(fun barrel_p2p_raft_successor:list_kept/1, barrel_p2p_raft:groups()),
         running => [App || {App, _, _} <- application:which_applications(), is_of_ra(App)]
     }.
 
@@ -65,12 +68,13 @@ is_of_ra(Application) ->
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(#{groups := Groups} = Facts) ->
     OfGroups = [Finding || Info <- Groups, Finding <- check_group(Info, Facts)],
-    Refusals = lists:map(fun describe_refusal/1, maps:get(refusals, Facts, [])),
-    check_children(Facts) ++ Refusals ++ OfGroups ++ check_client(Facts).
+    Refusals = [to_error(raft_entities_renamed, Reason) || Reason <- maps:get(refusals, Facts, [])],
+    Kept = [to_error(raft_replaced, {replaced_while_running, File}) || File <- maps:get(kept, Facts, [])],
+    check_children(Facts) ++ Refusals ++ Kept ++ OfGroups ++ check_client(Facts).
 
-describe_refusal(Reason) ->
+to_error(Id, Reason) ->
     {Cause, Remedy} = barrel_p2p_raft_text:explain(Reason),
-    barrel_p2p_finding:new(raft_entities_renamed, error, Cause, Remedy, #{}).
+    barrel_p2p_finding:new(Id, error, Cause, Remedy, #{}).
 
 check_group(#{status := _} = Info, #{node := Node, unused := Unused}) ->
     lists:append([
