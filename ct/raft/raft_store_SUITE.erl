@@ -95,6 +95,8 @@ a_state_may_have_one_mebibyte(Config) ->
     ?assertEqual(ok, raft_nodes:call(Client, large, {set, Largest})),
     Refused = raft_nodes:call(Client, large, {set, <<Largest/binary, 0>>}),
     ?assertEqual({exit, {save_failed, too_large}}, Refused),
+    Logs = lists:flatmap(fun cluster:logs/1, all_nodes(Config)),
+    ?assertEqual([], [Label || #{msg := {report, #{label := Label, reason := {{save_failed, _}, _}}}} <- Logs]),
     ?assert(Largest =:= raft_nodes:call(Client, large, get)).
 
 %% The first save is in the log of the leader, and no disk confirms it until the caller has given up.

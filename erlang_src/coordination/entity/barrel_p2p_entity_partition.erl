@@ -142,7 +142,8 @@ handle_info({barrel_p2p_entity_server, Pid, Event}, #state{pids = Pids} = State)
     Key = map_get(Pid, Pids),
     Applied = apply_event(Key, Event, State),
     note_start(Key, Event, note_deletion(Key, Event, Applied));
-handle_info({'EXIT', Pid, Reason}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
+handle_info({'EXIT', Pid, Exit}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
+    Reason = barrel_p2p_entity_store:unwrap_exit(Exit),
     {Key, Others} = maps:take(Pid, Pids),
     Exited = apply_event(Key, {exit, Reason}, update_sample(Key, State#state{pids = Others})),
     note_exit(Key, Reason, Exited);

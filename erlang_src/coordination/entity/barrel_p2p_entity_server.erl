@@ -254,7 +254,7 @@ terminate(Reason, State) ->
     %% these are of a callback that has crashed
     _ = take_replies(),
     case barrel_p2p_callback:exists(Module, terminate, 2) of
-        true -> Module:terminate(Reason, State);
+        true -> Module:terminate(barrel_p2p_entity_store:unwrap_exit(Reason), State);
         false -> ok
     end,
     forward_replies(Entity).

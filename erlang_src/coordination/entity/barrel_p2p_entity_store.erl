@@ -41,6 +41,8 @@
 
 %% Internal: run in the process of a key, and exit on a failure
 -export([load/2, save/5, delete/3]).
+%% Internal
+-export([unwrap_exit/1]).
 
 -export_type([version/0]).
 
@@ -67,7 +69,7 @@ load({Module, Arg}, Key) ->
     case run(Module, load, [Arg, Key]) of
         {ok, Saved, Version} when Version =/= undefined -> {{saved, Saved}, Version};
         not_found -> {new, undefined};
-        Other -> exit({load_failed, find_cause({Module, load}, Other)})
+        Other -> fail(Module, {load_failed, find_cause({Module, load}, Other)})
     end.
 
 %% @private With `repeated' a failed save is tried again. The version makes that safe.
@@ -86,7 +88,7 @@ attempt_save(Module, Arguments, Deadline, Number) ->
             timer:sleep(barrel_p2p_runner:backoff(Number, ?BACKOFF)),
             attempt_save(Module, Arguments, Deadline, Number + 1);
         {Other, _} ->
-            exit({save_failed, find_cause({Module, save}, Other)})
+            fail(Module, {save_failed, find_cause({Module, save}, Other)})
     end.
 
 %% @private
@@ -98,6 +100,17 @@ delete({Module, Arg}, Key, Version) ->
         ok -> ok;
         Other -> exit(find_cause({Module, delete}, Other))
     end.
+
+%% @private Returns the reason for callers, from that with which the process of a key has exited.
+-spec unwrap_exit(term()) -> term().
+unwrap_exit({shutdown, {?MODULE, Reason}}) -> Reason;
+unwrap_exit(Reason) -> Reason.
+
+%% The errors of a Raft group explain themselves, and hit all keys at once. Crash reports with their
+%% states would take the processor from its servers.
+-spec fail(module(), Reason :: term()) -> no_return().
+fail(barrel_p2p_raft_store, Reason) -> exit({shutdown, {?MODULE, Reason}});
+fail(_Module, Reason) -> exit(Reason).
 
 run(Module, Callback, Arguments) ->
     try

@@ -31,6 +31,8 @@
 -define(WAL_BYTES, (8 bsl 20)).
 %% A message to a follower has this many entries, each of up to 1 MiB.
 -define(BATCH_ENTRIES, 16).
+%% Surveys and requests wait behind one chunk of a snapshot. This takes 1 s at 1 Mbit/s.
+-define(CHUNK_BYTES, (128 bsl 10)).
 %% A leader serves nothing while it waits for its successor.
 -define(TRANSFER_MS, 2000).
 -define(POLL_MS, 5).
@@ -206,6 +208,7 @@ configure_system(#state{dir = Dir, disk = #{id := {System, _}}}) ->
         wal_pre_allocate => false,
         wal_max_size_bytes => ?WAL_BYTES,
         segment_max_size_bytes => ?WAL_BYTES,
+        snapshot_chunk_size => ?CHUNK_BYTES,
         machine_upgrade_strategy => all,
         default_max_append_entries_rpc_batch_size => ?BATCH_ENTRIES
     }.

@@ -35,7 +35,8 @@ describe({restored_without, Nodes}) ->
     {["the states are restored, but these servers do not vote yet: ", names(Nodes)],
         "run barrel_p2p raft add for each of them"};
 describe(no_leader) ->
-    {"the servers are electing a leader", "if that lasts, check that they can reach each other"};
+    {"the servers are starting, or electing a leader",
+        "if that lasts, check their load, and that they can reach each other"};
 describe({disks_lost, Witnesses}) ->
     {["all servers have empty disks, but the group has existed according to ", names(Witnesses)],
         "start the servers with their volumes, or run barrel_p2p raft restore; to begin without "

@@ -59,7 +59,7 @@ status(#{leader := {_, _}}) ->
     ok;
 status(#{log := #{}} = View) ->
     Voters = voters(View),
-    Missing = [Node || {_, Node} = Id <- Voters, not is_running(Id, View)],
+    Missing = [Node || {_, Node} = Id <- Voters, not is_present(Id, View)],
     Unaware = [Node || {_, Node} <- list_unaware(View)],
     case length(Voters) - length(Missing) - majority(Voters) of
         Spare when Spare >= length(Unaware) -> {error, no_leader};
@@ -76,7 +76,7 @@ status(#{answers := Answers, listed := Listed} = View) ->
         {[], _, []} -> {error, {not_founded, lists:usort(Missing ++ list_silent_witnesses(View))}};
         {[], _, _} -> {error, {servers_differ, Differing}};
         {_, [], _} -> {error, {disks_lost, Witnesses}};
-        {_, _, _} -> {error, {no_majority, Missing}}
+        {_, _, _} -> {error, explain_absence(Missing, View)}
     end.
 
 %% @doc Returns what the node knows after this survey. It does not adopt a group without a leader,
@@ -257,8 +257,16 @@ differs(Node, #{listed := Theirs}, Listed) ->
 differs(_Node, _Silent, _Listed) ->
     false.
 
-is_running(Id, View) ->
-    lists:member(health(Id, View), [ok, behind]).
+is_present(Id, View) ->
+    lists:member(health(Id, View), [ok, behind, starting]).
+
+%% No server has read its log yet.
+explain_absence(Missing, View) ->
+    Healths = [Health || #{health := Health} <- servers(View)],
+    case lists:usort(Healths) of
+        [starting] -> no_leader;
+        _ -> {no_majority, Missing}
+    end.
 
 compare_log(Id, _Log, #{leader := Leader}) when Leader =:= Id; Leader =:= undefined ->
     ok;

@@ -26,6 +26,8 @@
 -define(QUIET_MS, 5000).
 %% `ra' holds its own election within this time, unless it still gets heartbeats of the leader's node.
 -define(ELECTION_MS, 2000).
+%% A server that is too busy to show its log may be the leader, and an election would add to the load.
+-define(BUSY_MS, 6000).
 
 %% @doc Records the result of a survey.
 -spec observe(name(), barrel_p2p_raft_view:view(), watch() | undefined) -> watch().
@@ -44,8 +46,13 @@ observe(Name, #{rivals := Rivals} = View, #watch{status = Before} = Watch) ->
 -spec is_election_due(barrel_p2p_raft_disk:id(), barrel_p2p_raft_view:view(), watch()) -> boolean().
 is_election_due(Id, #{group := [[Id | _] | _], log := #{term := 0}}, _Watch) ->
     true;
-is_election_due(_Id, _View, #watch{since = Since}) ->
-    barrel_p2p_time:now_ms() - Since > ?ELECTION_MS andalso rand:uniform(2) =:= 1.
+is_election_due(_Id, View, #watch{since = Since}) ->
+    WaitMs =
+        case [Node || #{node := Node, health := starting} <- barrel_p2p_raft_view:servers(View)] of
+            [] -> ?ELECTION_MS;
+            [_ | _] -> ?BUSY_MS
+        end,
+    barrel_p2p_time:now_ms() - Since > WaitMs andalso rand:uniform(2) =:= 1.
 
 %% @doc Logs a change of the failure of the local server.
 -spec report_failure(name(), Before :: Failure, After :: Failure) -> ok when

@@ -59,14 +59,16 @@ store(#{name := Name}) ->
 
 failing(#{failing_keys := []}) ->
     [];
-failing(#{name := Name, failing := Count, failing_keys := [#{step := Step, reason := Reason} | _] = Failures}) ->
+failing(#{name := Name, failing := Count, failing_keys := Failures} = Stats) ->
+    [#{step := Step, reason := Reason} | _] = Failures,
     What = io_lib:format("~b keys of the entities ~ts keep failing on this node: ~ts; the first in ~s with ~ts", [
         Count, format_terms([Name]), format_terms([Key || #{key := Key} <- Failures]), Step, Reason
     ]),
-    Remedy =
-        "remove the cause, which the log shows; the keys then continue by themselves. "
-        "If the state of a key is the cause, drop it with barrel_p2p_entity:delete(Name, Key)",
+    Remedy = ["remove the cause, which the log shows; the keys then continue by themselves", offer_deletion(Stats)],
     [barrel_p2p_finding:new(entities_failing, warning, What, Remedy, #{count => Count})].
+
+offer_deletion(#{has_store_failed := true}) -> "";
+offer_deletion(#{}) -> ". If the state of a key is the cause, drop it with barrel_p2p_entity:delete(Name, Key)".
 
 blocking(#{blocking_keys := []}) ->
     [];
