@@ -22,12 +22,12 @@
 -define(CALLERS, 50).
 -define(WRITE_KEYS, 500).
 %% A multiple of the nodes, because the callers move to the next node in each round.
--define(WRITE_ROUNDS, 15).
+-define(WRITE_ROUNDS, 9).
 -define(SIZES, [10000, 100000]).
 -define(BATCHES, 5).
 %% Entities that stop soon leave only the memory of the store.
 -define(SHORT_IDLE_MS, 200).
--define(SETTLE_MS, 60000).
+-define(SETTLE_MS, 30000).
 -define(WINDOW_MS, 30000).
 -define(WAIT_MS, 120000).
 
@@ -46,7 +46,7 @@ main() ->
 run("writes") ->
     with_subjects(infinity, fun(Subjects) ->
         Alone = compare_writes(Subjects, "1 caller", 1, 2),
-        Together = compare_writes(Subjects, "50 callers", ?CALLERS, 20),
+        Together = compare_writes(Subjects, "50 callers", ?CALLERS, 10),
         print("writes (target: no fewer a second)", Alone ++ Together)
     end);
 run("growth") ->
