@@ -59,7 +59,7 @@ drain_until(Deadline, States) ->
 -spec start(request | expiry, keep_states | discard_states, barrel_p2p_time:deadline()) -> ok.
 start(Cause, States, Deadline) ->
     ok = barrel_p2p_pending:begin_drain(States),
-    ok = barrel_p2p_raft_health:begin_drain(),
+    ok = barrel_p2p_raft_health:update_channels(),
     ok = barrel_p2p_lifecycle:report({drain, Cause}),
     ok = barrel_p2p_coordination:refresh(),
     ok = barrel_p2p_streams:publish_tags(),
@@ -127,11 +127,15 @@ await_raft(Open, Deadline) ->
 %%%===================================================================
 
 %% A pending call is visible only in the calling process, so the processes of the other nodes are inspected. Calls to
-%% the process that runs this function are excluded.
+%% the process that runs this function are excluded. So are those to a Raft server, which its clients repeat.
 calls() ->
     Requests = [erpc:send_request(node(), ?MODULE, calls_from, [Node]) || Node <- nodes(connected)],
     Calls = lists:append([erpc:receive_response(Request) || Request <- Requests]),
-    [Call || #{process := Process} = Call <- Calls, Process =/= self(), not (is_atom(Process) andalso whereis(Process) =:= self())].
+    Excluded = [self() | lists:map(fun erlang:whereis/1, barrel_p2p_raft_health:list_processes())],
+    [Call || #{process := Process} = Call <- Calls, not is_among(Process, Excluded)].
+
+is_among(Pid, Pids) when is_pid(Pid) -> lists:member(Pid, Pids);
+is_among(Name, Pids) -> lists:member(whereis(Name), Pids).
 
 %% @private Returns the pending calls from one node. Calls only OTP functions there, so it works with any
 %% version of this library.

@@ -6,7 +6,7 @@
 -module(barrel_p2p_raft_health).
 
 %% API
--export([info/1, local_part/1, unready/0, spares/0, await_release/1, begin_drain/0, end_drain/0]).
+-export([info/1, local_part/1, unready/0, spares/0, await_release/1, update_channels/0, list_processes/0, end_drain/0]).
 %% By the steward
 -export([record/2]).
 
@@ -84,10 +84,15 @@ record(Name, View) ->
     barrel_p2p_raft_local:put(Name, spare, {Voters, barrel_p2p_raft_view:spare(View)}).
 
 %% @doc Keeps a draining server reachable. Its clients must confirm the leader with it.
--spec begin_drain() -> ok.
-begin_drain() ->
+-spec update_channels() -> ok.
+update_channels() ->
     IsServer = lists:any(fun({_Name, Row}) -> find_part(Row) =/= client end, list_rows()),
     barrel_p2p_dist_drain:need_channels(raft, IsServer).
+
+%% @doc Returns the registered names of the local servers.
+-spec list_processes() -> [atom()].
+list_processes() ->
+    [Process || {_Name, #{disk := #{id := {Process, _}}}} <- list_rows()].
 
 %% @doc On a draining node: waits until its groups can do without it, and returns those that cannot.
 %%

@@ -318,6 +318,7 @@ write_disk(Disk, #state{name = Name, dir = Dir} = State) ->
     case barrel_p2p_raft_disk:write(Dir, Disk) of
         ok ->
             Written = note_change(adopt_disk(Disk, State)),
+            ok = barrel_p2p_raft_health:update_channels(),
             Others = list_servers(State) -- [node()],
             _ = spawn(fun() -> erpc:multicast(Others, ?MODULE, wake, [Name]) end),
             Written;
