@@ -479,7 +479,7 @@ plan_restart(_Reason, _Spec, Life) ->
 back_off(#life{length = 0, idle = expired} = Life) ->
     set_timer(?FORGET_MS, Life#life{phase = backoff});
 back_off(#life{failure = #{failures := Failures}} = Life) ->
-    set_timer(barrel_p2p_runner:backoff(Failures, ?BACKOFF), Life#life{phase = backoff}).
+    set_timer(barrel_p2p_backoff:delay(Failures, ?BACKOFF), Life#life{phase = backoff}).
 
 count_failure(Step, Reason, Spec, #life{key = Key} = Life) ->
     Failures =

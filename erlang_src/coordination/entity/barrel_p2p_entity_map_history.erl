@@ -239,7 +239,7 @@ decide_if_due(#state{surveys = Surveys} = State) ->
     case barrel_p2p_time:time_left(State#state.survey_at) =:= 0 andalso may_change(State) of
         true ->
             ok = apply_decision(decide(State), State),
-            Pause = barrel_p2p_runner:backoff(Surveys + 1, ?BACKOFF),
+            Pause = barrel_p2p_backoff:delay(Surveys + 1, ?BACKOFF),
             State#state{surveys = Surveys + 1, survey_at = barrel_p2p_time:deadline(Pause)};
         false ->
             State

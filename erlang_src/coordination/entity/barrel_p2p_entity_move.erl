@@ -154,7 +154,7 @@ begin_holding(Now, Keys, #move{period = Period, since = Since} = Move) ->
         step = holding,
         since = Now,
         busy = maps:filtermap(fun find_depth/2, Keys),
-        period = min(lists:max([First, 2 * Period, Expected]), ?MAX_PERIOD_MS),
+        period = lists:max([First, barrel_p2p_backoff:double(Period, ?MAX_PERIOD_MS), Expected]),
         patience = choose_patience(Now, Keys, Move)
     }.
 

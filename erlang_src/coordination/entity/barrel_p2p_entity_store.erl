@@ -83,7 +83,7 @@ attempt_save(Module, Arguments, Deadline, Number) ->
         {{ok, Next}, _} when Next =/= undefined ->
             Next;
         {{error, Reason}, Left} when Left > 0, not ?IS_FINAL(Reason) ->
-            timer:sleep(barrel_p2p_runner:backoff(Number, ?BACKOFF)),
+            timer:sleep(barrel_p2p_backoff:delay(Number, ?BACKOFF)),
             attempt_save(Module, Arguments, Deadline, Number + 1);
         {Other, _} ->
             exit({save_failed, find_cause({Module, save}, Other)})

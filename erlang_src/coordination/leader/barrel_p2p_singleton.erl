@@ -279,7 +279,7 @@ handle_event({stopped, _}, State) ->
 handle_event({exited, _, {shutdown, {failing, Failures, Streak}}}, #state{spec = #{backoff := Backoff}} = State) ->
     case State#state.candidacy of
         undefined -> ok;
-        Candidacy -> barrel_p2p_candidacy:rest(Candidacy, barrel_p2p_runner:backoff(Streak, Backoff))
+        Candidacy -> barrel_p2p_candidacy:rest(Candidacy, barrel_p2p_backoff:delay(Streak, Backoff))
     end,
     {noreply, State#state{failures = Failures, streak = Streak}};
 handle_event({exited, _, _Reason}, State) ->

@@ -71,7 +71,7 @@ repeat(Find, Request, Deadline, Number) ->
                 _ -> {failed, timeout}
             end;
         {true, Left} ->
-            timer:sleep(min(Left, barrel_p2p_runner:backoff(Number, ?BACKOFF))),
+            timer:sleep(min(Left, barrel_p2p_backoff:delay(Number, ?BACKOFF))),
             attempt(Find, Request, Deadline, return, Number + 1)
     end.
 

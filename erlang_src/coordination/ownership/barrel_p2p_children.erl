@@ -190,7 +190,7 @@ handle_exit(#runner{status = timed_out} = Runner, _Reason, Index, #children{want
 ->
     #children{set = Set, spec = #{backoff := Backoff}} = Children,
     Failures = barrel_p2p_failures:as_failing(maps:get(failures, map_get(Index, Wanted), 0) + 1),
-    Ms = barrel_p2p_runner:backoff(Failures, Backoff),
+    Ms = barrel_p2p_backoff:delay(Failures, Backoff),
     Failure = #{step => start, reason => start_timeout, failures => Failures, delay_ms => Ms},
     ok = barrel_p2p_failures:record(Set, Index, Failure),
     %% the slot could go to a predecessor whose drain has returned, and which may be killed at any moment

@@ -85,7 +85,8 @@ step(reopened, Now, _Facts, #closing{read_at = ReadAt, since = Since} = Closing)
 step(reopened, Now, #{unanswered := 0}, #closing{read_at = ReadAt, period = Period} = Closing) ->
     %% the next calls will probably take as long as these
     Expected = min(2 * (Now - ReadAt), last_period(Closing)),
-    close(Now, Closing#closing{period = min(max(2 * Period, Expected), ?MAX_PERIOD_MS)});
+    Doubled = barrel_p2p_backoff:double(Period, ?MAX_PERIOD_MS),
+    close(Now, Closing#closing{period = max(Doubled, min(Expected, ?MAX_PERIOD_MS))});
 step(reopened, Now, _Facts, #closing{read_at = ReadAt, shutdown = Shutdown} = Closing) ->
     case Now - ReadAt >= Shutdown of
         true -> close(Now, Closing#closing{has_overdue = true, period = last_period(Closing)});

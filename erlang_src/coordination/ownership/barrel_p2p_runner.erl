@@ -11,7 +11,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, set_wish/2, set_fence/2, refresh/1, end_drain/1, await_gate/2, backoff/2]).
+-export([start_link/1, set_wish/2, set_fence/2, refresh/1, end_drain/1, await_gate/2]).
 %% Internal
 -export([run/2]).
 %% gen_server
@@ -132,11 +132,6 @@ await_gate(Slot, Timeout) ->
         undefined ->
             refused
     end.
-
-%% @doc Returns the delay after a number of failures in a row.
--spec backoff(Failures :: pos_integer(), {Min :: non_neg_integer(), Max :: non_neg_integer()}) -> non_neg_integer().
-backoff(Failures, {Min, Max}) ->
-    min(Max, Min bsl min(Failures - 1, 32)).
 
 %%%===================================================================
 %%% gen_server
@@ -479,7 +474,8 @@ wait_for_name(Holder, #state{args = #{set := Set, index := Index}, name_waits = 
         _ ->
             ok
     end,
-    start_timer(start, backoff(Waits + 1, ?NAME_BACKOFF), State#state{name_waits = Waits + 1}).
+    Ms = barrel_p2p_backoff:delay(Waits + 1, ?NAME_BACKOFF),
+    start_timer(start, Ms, State#state{name_waits = Waits + 1}).
 
 %% The parent counts the failures of all children. After a failed start it exits.
 handle_failure(Step, Reason, #state{args = #{spec := #{on_failure := exit}}} = State) ->
@@ -497,7 +493,7 @@ handle_failure(Step, Reason, #state{flags = Flags} = State) ->
 count_failure(Step, Reason, #state{args = #{set := Set, index := Index, spec := Spec}} = State) ->
     Failures = State#state.failures + 1,
     Streak = State#state.streak + 1,
-    Ms = backoff(Streak, map_get(backoff, Spec)),
+    Ms = barrel_p2p_backoff:delay(Streak, map_get(backoff, Spec)),
     ok = barrel_p2p_failures:record(Set, Index, #{
         step => Step, reason => Reason, failures => Failures, delay_ms => Ms
     }),

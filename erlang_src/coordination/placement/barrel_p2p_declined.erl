@@ -99,7 +99,7 @@ set_partitions(Partitions, Declined) ->
 start_timer(#declined{failures = Failures} = Declined) when map_size(Failures) =:= 0 ->
     Declined#declined{rounds = 0};
 start_timer(#declined{set = Set, backoff = Backoff, failures = Failures, timer = undefined, rounds = Rounds} = Declined) ->
-    Ms = barrel_p2p_runner:backoff(lists:min(maps:values(Failures)) + Rounds, Backoff),
+    Ms = barrel_p2p_backoff:delay(lists:min(maps:values(Failures)) + Rounds, Backoff),
     _ = [barrel_p2p_failures:extend(barrel_p2p_slots:slot(Set, Partition), Ms) || Partition <- maps:keys(Failures)],
     Declined#declined{timer = erlang:send_after(Ms, self(), {?MODULE, retry}), rounds = Rounds + 1};
 start_timer(Declined) ->

@@ -181,7 +181,7 @@ follow_disk(works, _Now, Health) ->
     Health;
 follow_disk(_Failed, Now, #health{phase = {sound, Since}, hold_ms = Ms} = Health) ->
     case Since =/= always andalso Now - Since < ?RELAPSE_MS of
-        true -> Health#health{phase = failing, hold_ms = min(2 * Ms, ?MAX_HOLD_MS)};
+        true -> Health#health{phase = failing, hold_ms = barrel_p2p_backoff:double(Ms, ?MAX_HOLD_MS)};
         false -> Health#health{phase = failing, hold_ms = ?FIRST_HOLD_MS}
     end;
 follow_disk(_Failed, _Now, Health) ->

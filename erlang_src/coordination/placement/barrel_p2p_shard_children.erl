@@ -247,7 +247,7 @@ handle_event({stopped, Partition}, State) ->
     {noreply, answer(confirm(Partition, State))};
 %% The start has timed out. The delay lets the ring give the partition to another node before the next one hangs.
 handle_event({exited, Partition, {shutdown, {failing, Failures, _}}}, #state{spec = #{backoff := Backoff}} = State) ->
-    Args = #{failures => Failures, delay_ms => max(?DECLINE_MS, barrel_p2p_runner:backoff(Failures, Backoff))},
+    Args = #{failures => Failures, delay_ms => max(?DECLINE_MS, barrel_p2p_backoff:delay(Failures, Backoff))},
     Children = barrel_p2p_children:start(Partition, Args, State#state.children),
     handle_event({failing, Partition, Failures}, State#state{children = Children});
 %% The partition is still assigned to this node, so a new runner waits for its tenure.

@@ -198,9 +198,9 @@ schedule_survey(View, #state{rounds = Before, readiness = Readiness, disk = Disk
         {ok, unaffected, #{phase := client}} when State#state.failure =:= undefined ->
             Counted;
         {Status, unaffected, #{phase := Phase}} when Status =:= ok; Phase =:= client ->
-            schedule(barrel_p2p_runner:backoff(Rounds, ?CLIENT_PAUSES), Counted);
+            schedule(barrel_p2p_backoff:delay(Rounds, ?CLIENT_PAUSES), Counted);
         _ ->
-            schedule(barrel_p2p_runner:backoff(Rounds, ?SERVER_PAUSES), Counted)
+            schedule(barrel_p2p_backoff:delay(Rounds, ?SERVER_PAUSES), Counted)
     end.
 
 %% A founder may be ready already, and all founders would become unready together.
