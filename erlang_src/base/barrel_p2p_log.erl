@@ -20,7 +20,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, set_level/1, report/2, report/3, format_report/1]).
+-export([start_link/0, set_level/1, report/2, report/3, report/4, format_report/1]).
 %% gen_server
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -55,7 +55,12 @@ report(Level, What) ->
 %% @doc Logs what happened, with fields. The field `remedy' says what the operator should do.
 -spec report(logger:level(), binary() | string(), map()) -> ok.
 report(Level, What, Fields) ->
-    log(Level, Fields#{what => unicode:characters_to_binary(What)}, [barrel_p2p]).
+    report(Level, What, Fields, #{}).
+
+%% @doc Like {@link report/3}, with metadata for handlers, which is not part of the text.
+-spec report(logger:level(), binary() | string(), map(), logger:metadata()) -> ok.
+report(Level, What, Fields, Metadata) ->
+    log(Level, Fields#{what => unicode:characters_to_binary(What)}, Metadata#{domain => [barrel_p2p]}).
 
 %% @private One line for a report, the remedy last. Texts may come from other nodes, so control characters are escaped.
 -spec format_report(map()) -> {io:format(), [term()]}.
@@ -131,8 +136,8 @@ log_native({NativeLevel, Target, Message, Fields}) ->
     Level = adjust_level(NativeLevel),
     Report = #{what => Message, fields => maps:from_list(lists:delete({<<"suppressed">>, 0}, Fields))},
     case Target of
-        <<"barrel_", _/binary>> -> log(Level, Report, [barrel_p2p, native]);
-        _ -> log(Level, Report#{target => Target}, [barrel_p2p, native])
+        <<"barrel_", _/binary>> -> log(Level, Report, #{domain => [barrel_p2p, native]});
+        _ -> log(Level, Report#{target => Target}, #{domain => [barrel_p2p, native]})
     end.
 
 %% Rust's notices record admitted peers. A client logs to its standard output, where they would
@@ -145,13 +150,13 @@ adjust_level(notice) ->
 adjust_level(Level) ->
     Level.
 
-log(Level, Report, Domain) ->
+log(Level, Report, Metadata) ->
     case prepare_handler() of
         simple ->
             {Format, Args} = format_report(Report),
             log_early(Level, unicode:characters_to_list(io_lib:format(Format, Args)));
         final ->
-            emit(Level, Report, #{domain => Domain, report_cb => fun ?MODULE:format_report/1})
+            emit(Level, Report, Metadata#{report_cb => fun ?MODULE:format_report/1})
     end.
 
 log_early(error, Text) ->

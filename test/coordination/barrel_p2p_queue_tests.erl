@@ -20,6 +20,9 @@ queue_test_() ->
         fun a_cancelled_job_keeps_its_place_until_it_ends/0,
         fun a_replacement_waits_for_the_running_job_of_its_key/0,
         fun every_kind_of_failure_is_logged_and_counted/0,
+        fun an_ok_tuple_or_a_cancel_ends_the_job/0,
+        fun a_snooze_delays_the_job_and_uses_no_attempt/0,
+        fun a_schedule_continues_after_a_run_has_failed_or_cancelled/0,
         fun a_failed_attempt_ends_its_linked_processes/0,
         fun the_timeout_kills_a_job_that_traps_exits/0,
         fun attempts_count_up_until_the_job_is_set_aside/0,
@@ -79,7 +82,7 @@ every_kind_of_failure_is_logged_and_counted() ->
     Good = begin_job(good),
     Failures = [
         {<<"{error,busy}">>, fun() -> {error, busy} end},
-        {<<"{bad_result,{ok,1}}">>, fun() -> {ok, 1} end},
+        {<<"{bad_result,{snooze,-1}}">>, fun() -> {snooze, -1} end},
         {<<"{throw,ok}">>, fun() -> throw(ok) end},
         {<<"{exit,normal}">>, fun() -> exit(normal) end},
         {<<"{exit,killed}">>, fun() -> exit(self(), kill) end},
@@ -106,6 +109,34 @@ every_kind_of_failure_is_logged_and_counted() ->
     ?assertMatch(#{queues := #{rows := Rows}}, barrel_p2p_page_state:read()),
     Facts = barrel_p2p_doctor_queues:facts(),
     ?assertMatch([#{id := queue_set_aside}], barrel_p2p_doctor_queues:findings(Facts)).
+
+an_ok_tuple_or_a_cancel_ends_the_job() ->
+    start_worker(#{backoff => {1, 1}}),
+    return(begin_job(sent), {ok, receipt}),
+    return(begin_job(useless), {cancel, no_such_user}),
+    await_counts(#{stored => 0, running => 0, done => 1, failures => 0}),
+    assert_no_start().
+
+a_snooze_delays_the_job_and_uses_no_attempt() ->
+    start_worker(#{max_attempts => 2, backoff => {1, 1}}),
+    return(begin_job(key), {snooze, ?HOUR_MS}),
+    #{at := At, retry_at := Until, fence := Fence} = Snoozed = await_stored(key, retry_at),
+    ?assert(Until >= At + ?HOUR_MS),
+    ?assertEqual(#{}, maps:with([attempts, last_error], Snoozed)),
+    await_counts(#{retrying => 0, running => 0, failures => 0, next_at => Until}),
+    ok = barrel_p2p_reminder:retry(q, key),
+    Infos = [end_next(key, Result) || Result <- [{snooze, 0}, error, {snooze, 1}, {snooze, 0}, ok]],
+    ?assertEqual([#{fence => Fence, attempt => Attempt} || Attempt <- [1, 1, 2, 2, 2]], Infos),
+    await(fun() -> barrel_p2p:map_keys(barrel_p2p_reminders) =:= [] end).
+
+a_schedule_continues_after_a_run_has_failed_or_cancelled() ->
+    start_worker(#{max_attempts => 2, backoff => {1, 1}}),
+    ok = barrel_p2p_queue:add(q, key, self(), #{every => 10}),
+    Infos = [end_next(key, Result) || Result <- [error, error, {cancel, holiday}, ok]],
+    ?assertMatch(
+        [{First, 1}, {First, 2}, {Second, 1}, {Third, 1}] when First < Second andalso Second < Third,
+        [{Fence, Attempt} || #{fence := Fence, attempt := Attempt} <- Infos]
+    ).
 
 a_failed_attempt_ends_its_linked_processes() ->
     _ = start_worker(#{max_attempts => 1}),

@@ -154,10 +154,6 @@ a_reminder_that_reaches_a_dying_subscriber_is_repeated_test() ->
     Crashed = barrel_p2p_reminder_mailboxes:handle_exit(self(), badarg, 3, Second),
     ?assertMatch({Id, _}, barrel_p2p_reminder_mailboxes:take_again(6003, Crashed)).
 
-the_delay_doubles_up_to_an_hour_test() ->
-    Delays = lists:map(fun barrel_p2p_reminder_attempts:delay_ms/1, [1, 2, 10, 11, 1 bsl 31]),
-    ?assertEqual([6000, 12000, 3072000, ?HOUR_MS, ?HOUR_MS], Delays).
-
 %%%===================================================================
 %%% Internal
 %%%===================================================================

@@ -22,8 +22,8 @@
 %%% ok = barrel_p2p_queue:add(receipts, 7, <<"ada@example.com">>).
 %%% '''
 %%%
-%%% The result `ok' ends the job. Any other result, a crash or the timeout is a failed attempt, and
-%%% the job is repeated later. It is also repeated if its node is killed, so make it idempotent.
+%%% The function returns a {@link result()}. A crash or the timeout is a failed attempt, and the job is
+%%% repeated later. It is also repeated if its node is killed, so make it idempotent.
 %%%
 %%% A job is stored as a reminder, which {@link barrel_p2p_reminder} can look up and list. See
 %%% <a href="concepts-jobs.md">docs/concepts/jobs.md</a>.
@@ -32,7 +32,7 @@
 %% API
 -export([child_spec/1, start_link/1, add/3, add/4, cancel/2]).
 
--export_type([options/0, job_options/0, info/0, start_error/0]).
+-export_type([options/0, job_options/0, info/0, result/0, start_error/0]).
 
 -type options() :: #{
     queue := barrel_p2p_reminder:queue(),
@@ -65,6 +65,11 @@
 
 -type info() :: #{fence := barrel_p2p:fence(), attempt := pos_integer()}.
 %% The third argument of a job. The first `attempt' is 1. A repetition has the same `fence'.
+
+-type result() ::
+    ok | {ok, term()} | {error, term()} | {cancel, Reason :: term()} | {snooze, Ms :: non_neg_integer()}.
+%% The result of a job. `cancel' ends it without a further attempt, and `snooze' delays it without
+%% using one. `error' and any other term are a failed attempt.
 
 -type start_error() ::
     {invalid_option, term()}

@@ -19,13 +19,10 @@
 -export_type([result/0, outcome/0]).
 
 -type job() :: barrel_p2p_reminder_pools:job().
--type failure() :: #{reason := binary(), remedy := binary(), stacktrace => binary()}.
--type result() :: ok | {failed, failure()}.
-%% `obsolete': the job has failed, and was cancelled or replaced while it ran.
--type outcome() :: done | retrying | set_aside | obsolete.
-
-%% Terms of any size become text of about this length, before they reach a process of the library.
--define(MAX_CHARS, 1500).
+-type result() :: barrel_p2p_queue_result:result().
+%% `skipped': a run of a recurring job has failed its last attempt. `obsolete': the job was cancelled
+%% or replaced while it ran.
+-type outcome() :: done | cancelled | snoozed | retrying | set_aside | skipped | obsolete.
 
 %%%===================================================================
 %%% Processes
@@ -40,7 +37,7 @@ start_link(#{id := {_, Key, _}} = Job, Payload, #{run := Run, timeout := Timeout
 %% @doc Returns the result for the exit reason of a guard.
 -spec to_result(Reason :: term()) -> result().
 to_result({shutdown, {?MODULE, Result}}) -> Result;
-to_result(Reason) -> {failed, describe({exit, Reason})}.
+to_result(Reason) -> barrel_p2p_queue_result:from_exit(Reason).
 
 %% @private
 -spec guard(Worker :: pid(), {module(), atom()}, [term()], Timeout :: pos_integer()) -> no_return().
@@ -57,9 +54,12 @@ guard(Worker, Run, Arguments, Timeout) ->
     Result =
         receive
             {?MODULE, Pid, Returned} -> Returned
-        after 0 -> {failed, describe(Cause)}
+        after 0 -> describe(Cause)
         end,
     exit({shutdown, {?MODULE, Result}}).
+
+describe({exit, Reason}) -> barrel_p2p_queue_result:from_exit(Reason);
+describe({timeout, Ms}) -> barrel_p2p_queue_result:from_timeout(Ms).
 
 kill(Pid, Monitor, Cause) ->
     true = exit(Pid, kill),
@@ -69,61 +69,53 @@ kill(Pid, Monitor, Cause) ->
 
 %% @private
 -spec run(Guard :: pid(), {module(), atom()}, [term()]) -> ok.
-run(Guard, {Module, Function}, Arguments) ->
-    try apply(Module, Function, Arguments) of
-        ok -> send_result(Guard, ok);
-        {error, _} = Error -> fail(Guard, describe(Error));
-        Other -> fail(Guard, describe({bad_result, Other}))
-    catch
-        Class:Reason:Stacktrace ->
-            Failure = describe({Class, Reason}),
-            Frames = lists:takewhile(fun(Frame) -> element(1, Frame) =/= ?MODULE end, Stacktrace),
-            fail(Guard, Failure#{stacktrace => format(Frames)})
-    end.
-
-%% The exit reason ends the linked processes, without a second log entry.
--spec fail(Guard :: pid(), failure()) -> no_return().
-fail(Guard, Failure) ->
-    ok = send_result(Guard, {failed, Failure}),
-    exit(shutdown).
-
-send_result(Guard, Result) ->
+run(Guard, Run, Arguments) ->
+    Result = barrel_p2p_queue_result:call(Run, Arguments),
     Guard ! {?MODULE, self(), Result},
-    ok.
-
-describe({Kind, _} = Reason) ->
-    #{reason => format(Reason), remedy => remedy(Kind)}.
-
-remedy(bad_result) -> <<"return ok from the function when the job is done, or {error, Reason}">>;
-remedy(timeout) -> <<"shorten the job, or raise the option timeout of its worker">>;
-remedy(_) -> <<"remove the cause, or cancel the job">>.
-
-format(Term) ->
-    Chars = lists:flatten(io_lib:format("~0tp", [Term], [{chars_limit, ?MAX_CHARS}])),
-    <<<<Char/utf8>> || Char <- lists:sublist(Chars, 2 * ?MAX_CHARS)>>.
+    case Result of
+        ok -> ok;
+        %% This reason ends the linked processes, without a second log entry.
+        _ -> exit(shutdown)
+    end.
 
 %%%===================================================================
 %%% Reports
 %%%===================================================================
 
-%% @doc Emits the end of an attempt, and logs a failure. Runs in {@link barrel_p2p_reminder_server}.
+%% @doc Emits the end of an attempt, and logs a failure.
 -spec report(job(), result(), outcome()) -> ok.
-report(#{id := {Queue, Key, _}, fence := Fence, attempt := Attempt, started := Started}, Result, Outcome) ->
-    Measurements = #{duration => erlang:monotonic_time() - Started},
-    Fields = #{queue => Queue, key => Key, attempt => Attempt},
-    case Result of
-        ok ->
-            barrel_p2p_telemetry:emit([job, done], Measurements, Fields#{fence => Fence});
-        {failed, #{reason := Reason} = Failure} ->
-            Metadata = Fields#{fence => Fence, reason => Reason, set_aside => Outcome =:= set_aside},
-            ok = barrel_p2p_telemetry:emit([job, failed], Measurements, Metadata),
-            log_failure(Outcome, maps:merge(Fields, Failure))
-    end.
+report(Job, ok, _Outcome) ->
+    emit(done, Job, #{});
+report(Job, {snooze, Ms}, _Outcome) ->
+    emit(snoozed, Job, #{delay => Ms});
+report(Job, {cancel, Reason}, _Outcome) ->
+    ok = emit(cancelled, Job, #{reason => Reason}),
+    barrel_p2p_log:report(notice, "a job has cancelled itself", add_job(Job, #{reason => Reason}));
+report(Job, {failed, #{reason := Reason} = Failure}, Outcome) ->
+    {Exception, Texts} = maps:take(exception, Failure),
+    Metadata = Exception#{reason => Reason, set_aside => Outcome =:= set_aside, outcome => Outcome},
+    ok = emit(failed, Job, Metadata),
+    {Level, What} = describe_outcome(Outcome),
+    Fields = add_job(Job, extend_remedy(Outcome, Texts)),
+    barrel_p2p_log:report(Level, What, Fields, #{crash_reason => to_crash_reason(Exception)}).
 
-log_failure(retrying, Fields) ->
-    barrel_p2p_log:report(warning, "a job has failed, and is repeated later", Fields);
-log_failure(set_aside, #{remedy := Remedy} = Fields) ->
-    Extended = <<Remedy/binary, "; barrel_p2p_reminder:retry/2 runs it again">>,
-    barrel_p2p_log:report(error, "a job has failed, and is set aside", Fields#{remedy := Extended});
-log_failure(obsolete, Fields) ->
-    barrel_p2p_log:report(warning, "a job has failed", Fields).
+emit(Event, #{id := {Queue, Key, _}, fence := Fence, attempt := Attempt, started := Started}, Details) ->
+    Metadata = Details#{queue => Queue, key => Key, attempt => Attempt, fence => Fence},
+    barrel_p2p_telemetry:emit([job, Event], #{duration => erlang:monotonic_time() - Started}, Metadata).
+
+add_job(#{id := {Queue, Key, _}, attempt := Attempt}, Fields) ->
+    Fields#{queue => Queue, key => barrel_p2p_redact:term(Key), attempt => Attempt}.
+
+describe_outcome(retrying) -> {warning, "a job has failed, and is repeated later"};
+describe_outcome(set_aside) -> {error, "a job has failed, and is set aside"};
+describe_outcome(skipped) -> {error, "a job has failed its last attempt, and its schedule continues"};
+describe_outcome(obsolete) -> {warning, "a job has failed"}.
+
+extend_remedy(set_aside, #{remedy := Remedy} = Texts) ->
+    Texts#{remedy := <<Remedy/binary, "; barrel_p2p_reminder:retry/2 runs it again">>};
+extend_remedy(_Outcome, Texts) ->
+    Texts.
+
+%% The form that Elixir's Logger defines.
+to_crash_reason(#{kind := throw, error := Value, stacktrace := Frames}) -> {{nocatch, Value}, Frames};
+to_crash_reason(#{error := Error, stacktrace := Frames}) -> {Error, Frames}.

@@ -106,7 +106,7 @@
 %% <li>`failed': the `next' function has failed for this reason, and is called again at the time
 %% `at'.</li>
 %% <li>Only a job that has failed or crashed its worker has `attempts', `last_error', and either
-%% `retry_at' or `set_aside'.</li>
+%% `retry_at' or `set_aside'. A job that has snoozed has `retry_at' too.</li>
 %% </ul>
 
 -type stats() :: #{
@@ -121,7 +121,7 @@
 -type queue_info() :: #{
     name := queue(),
     nodes := [node()],
-    jobs := #{running | done | failures => non_neg_integer()},
+    jobs := #{running | done | failures | recent | recent_failures => non_neg_integer()},
     next_at := integer() | undefined,
     stored | failed | retrying | set_aside | attempts | owned | workers | unacknowledged => non_neg_integer()
 }.
@@ -486,6 +486,8 @@ add_field(run, Fence, Fields) -> Fields#{fence := Fence};
 add_field(repeat, none, Fields) -> Fields;
 add_field(repeat, {{Kind, Rule}, Missed}, Fields) -> Fields#{Kind => Rule, missed => Missed};
 add_field(attempts, {Count, set_aside}, Fields) -> Fields#{attempts => Count, set_aside => true};
+add_field(attempts, {0, SnoozedUntil}, Fields) -> Fields#{retry_at => SnoozedUntil};
+add_field(last_error, <<>>, Fields) -> Fields;
 add_field(attempts, {Count, RetryAt}, Fields) -> Fields#{attempts => Count, retry_at => RetryAt};
 add_field(Name, Value, Fields) -> Fields#{Name => Value}.
 

@@ -1,87 +1,122 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Counts a crash or a failed job against its run, and delays that run or sets it aside.
-%%% Runs in {@link barrel_p2p_reminder_server}.
+%%% @doc Decides what follows an attempt: the end of its run, a delay, or that it is set aside.
+%%% The functions that take writes run in {@link barrel_p2p_reminder_server}.
 -module(barrel_p2p_reminder_attempts).
 
 %% API
--export([add/4, add_failure/4, count/1]).
-%% Internal, exported for tests
--export([delay_ms/1]).
+-export([apply_result/4, add/4, decide/3, count/1]).
+
+-export_type([change/0]).
 
 -type id() :: barrel_p2p_reminder_store:id().
 -type writes() :: barrel_p2p_reminder_writes:writes().
+-type result() :: barrel_p2p_queue_result:result().
+%% `finish' removes the reminder, or moves a recurring one to its next time.
+-type change() :: finish | {barrel_p2p_reminder_store:attempts(), LastError :: binary()}.
 
 -define(MAX_DELAY_MS, 3600000).
 %% With a key of 60 KiB, an entry of the map has room for this many characters of four bytes.
 -define(MAX_REASON_CHARS, 200).
 
-%% @doc Adds an attempt to a delivered run. The index has it at once, so it holds on this node also
-%% if the map refuses the write.
--spec add(id(), Reason :: term(), Max :: pos_integer() | infinity, writes()) -> writes().
-add(Id, Reason, Max, Writes) ->
-    case barrel_p2p_reminder_index:find_taken(Id) of
-        {ok, Run, Before} ->
-            Attempts = plan_next(count(Before) + 1, Max, fun delay_ms/1),
-            Text = format_reason(Reason),
-            ok = barrel_p2p_reminder_index:set_attempts(Id, Attempts),
-            ok = report(Id, Attempts, Text),
-            barrel_p2p_reminder_writes:put_attempts(Id, Run, Attempts, Text, Writes);
-        error ->
+%% @doc Stores and reports the result of a job. The caller then gives back the run if it is still taken.
+-spec apply_result(barrel_p2p_reminder_pools:job(), result(), barrel_p2p_queue:options(), writes()) ->
+    writes().
+apply_result(#{id := Id, fence := Run, sent_at := SentAt} = Job, Result, Options, Writes) ->
+    case read_open_run(Id) of
+        {ok, #{run := Run} = Reminder} ->
+            {Outcome, Change} = decide(Result, Reminder, Options),
+            ok = barrel_p2p_queue_job:report(Job, Result, Outcome),
+            write(Change, Id, Reminder, SentAt, Writes);
+        _ ->
+            ok = barrel_p2p_queue_job:report(Job, Result, obsolete),
             Writes
     end.
 
-%% @doc Like {@link add/4}, for a job of {@link barrel_p2p_queue}. The caller reports the outcome.
--spec add_failure(barrel_p2p_reminder_pools:job(), Reason :: binary(), barrel_p2p_queue:options(), writes()) ->
-    {barrel_p2p_queue_job:outcome(), writes()}.
-add_failure(#{id := Id, fence := Run}, Reason, #{max_attempts := Max, backoff := Backoff}, Writes) ->
-    case barrel_p2p_reminder_index:find_taken(Id) of
-        {ok, Run, Before} ->
-            Attempts = plan_next(count(Before) + 1, Max, fun(Count) -> delay_ms(Count, Backoff) end),
-            Text = shorten([Char || <<Char/utf8>> <= Reason]),
-            ok = barrel_p2p_reminder_index:set_attempts(Id, Attempts),
-            {to_outcome(Attempts), barrel_p2p_reminder_writes:put_attempts(Id, Run, Attempts, Text, Writes)};
+%% @doc Counts the crash of a subscribed worker against a delivered run.
+-spec add(id(), Reason :: term(), Max :: pos_integer() | infinity, writes()) -> writes().
+add(Id, Reason, Max, Writes) ->
+    case {barrel_p2p_reminder_index:find_taken(Id), read_open_run(Id)} of
+        {{ok, _Run, Before}, {ok, Reminder}} ->
+            Text = format_reason(Reason),
+            Backoff = {barrel_p2p_reminder_pause:duration_ms(), ?MAX_DELAY_MS},
+            {Outcome, Change} = decide_failure(Text, Reminder, Max, Backoff),
+            ok = report_crash(Outcome, Id, count(Before) + 1, Text),
+            write(Change, Id, Reminder, undefined, Writes);
         _ ->
-            {obsolete, Writes}
+            Writes
     end.
 
-to_outcome({_, set_aside}) -> set_aside;
-to_outcome({_, _RetryAt}) -> retrying.
+%% @doc Returns what a result means for the current run of a reminder.
+-spec decide(result(), barrel_p2p_reminder_store:reminder(), barrel_p2p_queue:options()) ->
+    {barrel_p2p_queue_job:outcome(), change()}.
+decide(ok, _Reminder, _Options) ->
+    {done, finish};
+decide({cancel, _Reason}, _Reminder, _Options) ->
+    {cancelled, finish};
+decide({snooze, Ms}, Reminder, _Options) ->
+    Count = count(maps:get(attempts, Reminder, none)),
+    {snoozed, {{Count, os:system_time(millisecond) + Ms}, maps:get(last_error, Reminder, <<>>)}};
+decide({failed, #{reason := Reason}}, Reminder, #{max_attempts := Max, backoff := Backoff}) ->
+    decide_failure(shorten([Char || <<Char/utf8>> <= Reason]), Reminder, Max, Backoff).
+
+decide_failure(Text, #{repeat := Repeat} = Reminder, Max, Backoff) ->
+    case count(maps:get(attempts, Reminder, none)) + 1 of
+        Count when Max =:= infinity; Count < Max ->
+            RetryAt = os:system_time(millisecond) + barrel_p2p_backoff:delay(Count, Backoff),
+            {retrying, {{Count, RetryAt}, Text}};
+        Count when Repeat =:= none ->
+            {set_aside, {{Count, set_aside}, Text}};
+        _ ->
+            {skipped, finish}
+    end.
 
 %% @doc Returns the number of failed attempts.
 -spec count(barrel_p2p_reminder_store:attempts() | none) -> non_neg_integer().
 count(none) -> 0;
 count({Count, _}) -> Count.
 
-plan_next(Count, Max, _Delay) when is_integer(Max), Count >= Max -> {Count, set_aside};
-plan_next(Count, _Max, Delay) -> {Count, os:system_time(millisecond) + Delay(Count)}.
+%% The attempts are those of the index, so they hold on this node also if the map has refused them.
+read_open_run({Queue, Key, Fence} = Id) ->
+    Indexed = lists:keyfind(Fence, 1, barrel_p2p_reminder_index:find(Queue, Key)),
+    case {Indexed, barrel_p2p_reminder_store:read(Id)} of
+        {{_, Run, State}, {ok, #{run := Run} = Reminder}} when State =/= done ->
+            {ok, with_attempts(barrel_p2p_reminder_index:attempts(Id), Reminder)};
+        _ ->
+            error
+    end.
 
-%% @private Returns the delay after an attempt.
--spec delay_ms(Count :: pos_integer()) -> pos_integer().
-delay_ms(Count) ->
-    delay_ms(Count, {barrel_p2p_reminder_pause:duration_ms(), ?MAX_DELAY_MS}).
+with_attempts(none, Reminder) -> maps:remove(attempts, Reminder);
+with_attempts(Attempts, Reminder) -> Reminder#{attempts => Attempts}.
 
-delay_ms(Count, {MinMs, MaxMs}) ->
-    min(MinMs bsl min(Count - 1, 32), MaxMs).
+write(finish, Id, Reminder, SentAt, Writes) ->
+    barrel_p2p_reminder_writes:finish(Id, Reminder, SentAt, Writes);
+write({Attempts, Text}, Id, #{run := Run}, _SentAt, Writes) ->
+    ok = barrel_p2p_reminder_index:set_attempts(Id, Attempts),
+    barrel_p2p_reminder_writes:put_attempts(Id, Run, Attempts, Text, Writes).
 
 format_reason(Reason) ->
-    shorten(lists:flatten(io_lib:format("~0tP", [Reason, 12], [{chars_limit, ?MAX_REASON_CHARS}]))).
+    Redacted = barrel_p2p_redact:term(Reason),
+    shorten(lists:flatten(io_lib:format("~0tP", [Redacted, 12], [{chars_limit, ?MAX_REASON_CHARS}]))).
 
 shorten(Chars) ->
     <<<<Char/utf8>> || Char <- lists:sublist(Chars, ?MAX_REASON_CHARS)>>.
 
-report({Queue, Key, _}, {Count, Next}, Text) ->
+report_crash(Outcome, {Queue, Key, _}, Count, Text) ->
     Fields = #{
         queue => Queue,
-        key => Key,
+        key => barrel_p2p_redact:term(Key),
         attempts => Count,
         reason => Text,
         remedy => <<"correct the worker and call barrel_p2p_reminder:retry/2, or cancel the reminder">>
     },
-    case Next of
+    case Outcome of
+        retrying ->
+            barrel_p2p_log:report(warning, "a run has crashed its worker, and is repeated later", Fields);
         set_aside ->
             barrel_p2p_log:report(error, "a run has crashed its worker, and is set aside", Fields);
-        _ ->
-            barrel_p2p_log:report(warning, "a run has crashed its worker, and is repeated later", Fields)
+        skipped ->
+            What = "a run has crashed its worker in its last attempt, and its schedule continues",
+            barrel_p2p_log:report(error, What, Fields#{remedy := <<"correct the worker">>})
     end.

@@ -178,21 +178,11 @@ close_pool(Worker, Queue, #firing{pools = Pools} = Firing) ->
 end_job(Worker, #{id := Id} = Job, Result, #firing{pools = Pools} = Firing) ->
     case barrel_p2p_reminder_pools:end_job(Worker, Job, Result, Pools) of
         {Options, Rest} ->
-            {Outcome, Ended} = apply_result(Job, Result, Options, Firing#firing{pools = Rest}),
-            ok = barrel_p2p_queue_job:report(Job, Result, Outcome),
-            give_back_key(Id, Ended);
+            Writes = barrel_p2p_reminder_attempts:apply_result(Job, Result, Options, Firing#firing.writes),
+            give_back_key(Id, Firing#firing{pools = Rest, writes = Writes});
         error ->
             Firing
     end.
-
-apply_result(#{id := {Queue, Key, _} = Id, fence := Run, sent_at := SentAt}, ok, _Options, Firing) ->
-    case lists:member(Id, find_run(Key, Run, [Queue])) of
-        true -> {done, finish(Id, SentAt, Run, Firing)};
-        false -> {done, Firing}
-    end;
-apply_result(Job, {failed, #{reason := Reason}}, Options, #firing{writes = Writes} = Firing) ->
-    {Outcome, Counted} = barrel_p2p_reminder_attempts:add_failure(Job, Reason, Options, Writes),
-    {Outcome, Firing#firing{writes = Counted}}.
 
 %% Includes a replacement that has waited for the job.
 give_back_key({Queue, Key, _}, Firing) ->

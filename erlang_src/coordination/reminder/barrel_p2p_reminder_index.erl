@@ -103,8 +103,8 @@ earliest(Queues, Filter, Max) ->
     end.
 
 to_guard(any, _Attempts) -> true;
-to_guard(pending, Attempts) -> {'orelse', {'=:=', Attempts, none}, to_guard(retrying, Attempts)};
-to_guard(retrying, Attempts) -> {is_integer, {element, 2, Attempts}};
+to_guard(pending, Attempts) -> {'orelse', {'=:=', Attempts, none}, {is_integer, {element, 2, Attempts}}};
+to_guard(retrying, Attempts) -> {'andalso', to_guard(pending, Attempts), {'>', {element, 1, Attempts}, 0}};
 to_guard(set_aside, Attempts) -> {'=:=', {element, 2, Attempts}, set_aside}.
 
 fold_chunks(_Fun, Acc, '$end_of_table') -> Acc;
@@ -223,10 +223,13 @@ give_back(Id, IsActive) ->
 set_done(Id) ->
     update(Id, fun(Entry) -> with_state(Entry, done) end).
 
-%% @doc Sets the attempts of a delivered run.
+%% @doc Sets the attempts of a run.
 -spec set_attempts(id(), attempts()) -> ok.
 set_attempts(Id, Attempts) ->
-    update(Id, fun({Row, At, Run, taken, _}) -> {Row, At, Run, taken, Attempts} end).
+    update(Id, fun
+        ({Row, At, Run, Time, _}) when is_integer(Time) -> {Row, At, Run, waiting(true, At, Attempts), Attempts};
+        ({Row, At, Run, State, _}) -> {Row, At, Run, State, Attempts}
+    end).
 
 with_state({Row, At, Run, _, Attempts}, State) ->
     {Row, At, Run, State, Attempts}.
@@ -255,6 +258,7 @@ replace(Queue, Old, New) ->
     end.
 
 due_keys({Row, _, _, Time, none}) when is_integer(Time) -> [{element(1, Row), regular, Time, Row}];
+due_keys({Row, _, _, Time, {0, _}}) when is_integer(Time) -> [{element(1, Row), regular, Time, Row}];
 due_keys({Row, _, _, Time, _}) when is_integer(Time) -> [{element(1, Row), retry, Time, Row}];
 due_keys(_Entry) -> [].
 
@@ -266,6 +270,7 @@ to_counts({_, _, Run, State, Attempts}) ->
 
 count_attempts(none) -> [0, 0, 0];
 count_attempts({Count, set_aside}) -> [0, 1, Count];
+count_attempts({0, _SnoozedUntil}) -> [0, 0, 0];
 count_attempts({Count, _RetryAt}) -> [1, 0, Count].
 
 count_if(true) -> 1;

@@ -26,7 +26,7 @@
     sent_at := integer(),
     started := integer()
 }.
--type counts() :: #{running | done | failures => non_neg_integer()}.
+-type counts() :: #{running | done | failures | recent | recent_failures => non_neg_integer()}.
 
 -record(pool, {
     worker :: pid(),
@@ -36,8 +36,7 @@
     jobs = #{} :: #{Key :: term() => id()},
     %% the running jobs that have failed before
     retries = 0 :: non_neg_integer(),
-    done = 0 :: non_neg_integer(),
-    failures = 0 :: non_neg_integer()
+    tally = barrel_p2p_queue_tally:new() :: barrel_p2p_queue_tally:tally()
 }).
 
 -opaque pools() :: #{queue() => #pool{}}.
@@ -115,7 +114,7 @@ end_job(Worker, #{id := {Queue, Key, _}} = Job, Result, Pools) ->
     case Pools of
         #{Queue := #pool{worker = Worker, options = Options, jobs = Jobs, retries = Retries} = Pool} ->
             Freed = Pool#pool{jobs = maps:remove(Key, Jobs), retries = Retries - count_retry(Job)},
-            {Options, Pools#{Queue := count_result(Result, Freed)}};
+            {Options, Pools#{Queue := count_result(Job, Result, Freed)}};
         _ ->
             error
     end.
@@ -126,8 +125,8 @@ add_job(#{id := {_, Key, _} = Id} = Job, #pool{jobs = Jobs, retries = Retries} =
 count_retry(#{attempt := 1}) -> 0;
 count_retry(#{}) -> 1.
 
-count_result(ok, #pool{done = Done} = Pool) -> Pool#pool{done = Done + 1};
-count_result({failed, _}, #pool{failures = Failures} = Pool) -> Pool#pool{failures = Failures + 1}.
+count_result(Job, Result, #pool{tally = Tally} = Pool) ->
+    Pool#pool{tally = barrel_p2p_queue_tally:add(Job, Result, Tally)}.
 
 %%%===================================================================
 %%% Reading
@@ -178,7 +177,7 @@ ids(Pools) ->
 %% @doc Counts the running jobs of each pool, and the results since it was opened.
 -spec counts(pools()) -> #{queue() => counts()}.
 counts(Pools) ->
-    Count = fun(_Queue, #pool{jobs = Jobs, done = Done, failures = Failures}) ->
-        #{running => map_size(Jobs), done => Done, failures => Failures}
+    Count = fun(_Queue, #pool{jobs = Jobs, tally = Tally}) ->
+        (barrel_p2p_queue_tally:counts(Tally))#{running => map_size(Jobs)}
     end,
     maps:map(Count, Pools).

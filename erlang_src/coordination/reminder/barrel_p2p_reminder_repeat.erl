@@ -37,7 +37,7 @@ is_missed(_Id, _Reminder, _OwnedSince) ->
 
 %% @doc Writes the run that follows the current one. `stop' means that there is none.
 -spec advance(id(), barrel_p2p_reminder_store:reminder(), SentAt :: integer() | undefined) -> ok | stop | {error, term()}.
-advance({Queue, Key, Fence} = Id, #{at := At, run := Run, repeat := {Rule, Missed}}, SentAt) ->
+advance({Queue, _, Fence} = Id, #{at := At, run := Run, repeat := {Rule, Missed}}, SentAt) ->
     {Due, After} =
         case Run of
             {failed, Done, Earlier, _} -> {Done, Earlier};
@@ -51,16 +51,25 @@ advance({Queue, Key, Fence} = Id, #{at := At, run := Run, repeat := {Rule, Misse
         stop ->
             stop;
         {error, Reason} ->
-            Text = unicode:characters_to_binary(io_lib:format("~0tP", [Reason, 12], [{chars_limit, 200}])),
-            _ = is_integer(Run) andalso
-                barrel_p2p_log:report(error, "the next function of a recurring reminder has failed, so it has no further run", #{
-                    queue => Queue,
-                    key => Key,
-                    reason => Text,
-                    remedy => <<"correct the function on the nodes of the queue's workers, or set the reminder again; it is called every 10 s">>
-                }),
+            Redacted = barrel_p2p_redact:term(Reason),
+            Text = unicode:characters_to_binary(io_lib:format("~0tP", [Redacted, 12], [{chars_limit, 200}])),
+            ok = report_first_failure(Run, Id, Text),
             write(Id, os:system_time(millisecond) + ?RETRY_MS, {failed, Due, After, binary:part(Text, 0, min(byte_size(Text), 300))})
     end.
+
+report_first_failure({failed, _, _, _}, _Id, _Text) ->
+    ok;
+report_first_failure(_Run, {Queue, Key, _}, Text) ->
+    What = "the next function of a recurring reminder has failed, so it has no further run",
+    barrel_p2p_log:report(error, What, #{
+        queue => Queue,
+        key => barrel_p2p_redact:term(Key),
+        reason => Text,
+        remedy => <<
+            "correct the function on the nodes of the queue's workers, or set the reminder again; "
+            "it is called every 10 s"
+        >>
+    }).
 
 write(Id, At, Run) ->
     case barrel_p2p_reminder_store:read(Id) =:= error orelse barrel_p2p_reminder_store:put_progress(Id, At, Run) of

@@ -25,8 +25,8 @@
 -type repeat() :: none | {{every, Ms :: pos_integer()} | {next, {module(), atom(), [term()]}}, Missed :: once | skip}.
 %% `failed': the run at `Due' is done, and the `next' function has not yet returned a time after `After'.
 -type run() :: fence() | {failed, Due :: integer(), After :: integer(), Reason :: binary()}.
-%% How often a run has crashed its worker, and the earliest time of its next delivery.
--type attempts() :: {Count :: pos_integer(), RetryAt :: integer() | set_aside}.
+%% How often a run has failed, and the earliest time of its next delivery. A snooze keeps the count.
+-type attempts() :: {Count :: non_neg_integer(), RetryAt :: integer() | set_aside}.
 -type reminder() :: #{
     at := integer(),
     run := run(),
@@ -143,7 +143,7 @@ add_attempts(Id, #{run := Run} = Reminder) ->
             Reminder
     end.
 
-is_attempts({Count, _}) when not is_integer(Count); Count < 1; Count >= 1 bsl 32 -> false;
+is_attempts({Count, _}) when not is_integer(Count); Count < 0; Count >= 1 bsl 32 -> false;
 is_attempts({_, set_aside}) -> true;
 is_attempts({_, RetryAt}) when ?IS_TIME(RetryAt) -> true;
 is_attempts(_) -> false.

@@ -49,8 +49,9 @@ list_queues(Max) ->
 
 queue_row(#{name := Name, nodes := Nodes, jobs := Jobs} = Queue) ->
     Counts = [stored, failed, workers, unacknowledged, retrying, set_aside, attempts],
+    Local = maps:with([running, done, failures], Jobs),
     Row = maps:merge(maps:with(Counts, Queue), maps:from_keys([running, done, failures], undefined)),
-    maps:merge(Row#{name => barrel_p2p_admin_text:short_term(Name), nodes => length(Nodes)}, Jobs).
+    maps:merge(Row#{name => barrel_p2p_admin_text:short_term(Name), nodes => length(Nodes)}, Local).
 
 row(#{key := Key, at := At, payload := Payload, fence := Fence} = Reminder) ->
     #{
