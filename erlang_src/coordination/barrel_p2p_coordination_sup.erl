@@ -14,6 +14,7 @@
 %%%   barrel_p2p_candidates       holds the candidates of all nodes
 %%%   barrel_p2p_reminder_server  fires the reminders of the owned partitions
 %%%   barrel_p2p_majority         decides when a start has reached a majority
+%%%   barrel_p2p_reminder_claims  orders concurrent writers of one reminder
 %%% </pre>
 -module(barrel_p2p_coordination_sup).
 -behaviour(supervisor).
@@ -50,7 +51,8 @@ init(top) ->
         worker(barrel_p2p_ownership),
         worker(barrel_p2p_candidates),
         worker(barrel_p2p_reminder_server),
-        worker(barrel_p2p_majority)
+        worker(barrel_p2p_majority),
+        worker(barrel_p2p_reminder_claims)
     ],
     {ok, {#{strategy => rest_for_one, intensity => 5, period => 10}, Children}};
 init(candidacies) ->

@@ -56,6 +56,8 @@
     delay => Ms :: non_neg_integer(),
     at => Ms :: integer(),
     if_absent => boolean(),
+    copies => pos_integer(),
+    timeout => timeout(),
     every => Ms :: pos_integer(),
     next => {module(), Function :: atom(), Arguments :: [term()]},
     missed => once | skip
@@ -149,9 +151,12 @@ check_function(Module, Function) ->
 add(Queue, Key, Payload) ->
     add(Queue, Key, Payload, #{}).
 
-%% @doc Like {@link add/3}, for a job that is due later or recurs.
+%% @doc Like {@link add/3}, for a job that is due later, recurs or needs copies. The job may still run
+%% after the errors `unconfirmed', `disk', `not_listening' and `not_started', and after no other.
 -spec add(barrel_p2p_reminder:queue(), Key :: term(), Payload :: term(), barrel_p2p:or_list(job_options())) ->
-    ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+    ok
+    | {error, exists | barrel_p2p_reminder:copies_error()}
+    | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 add(Queue, Key, Payload, Given) ->
     case barrel_p2p_options:to_map(Given) of
         #{queue := Other} ->

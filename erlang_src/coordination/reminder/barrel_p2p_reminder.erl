@@ -37,7 +37,8 @@
 %% Internal
 -export([map/0, unread/0, list/3, queues/1, failed/1, owner/1]).
 
--export_type([event/0, error/0, option_error/0, queue/0, options/0, worker_options/0, reminder/0, stats/0, queue_info/0]).
+-export_type([event/0, error/0, copies_error/0, option_error/0]).
+-export_type([queue/0, options/0, worker_options/0, reminder/0, stats/0, queue_info/0]).
 
 -type fence() :: barrel_p2p:fence().
 -type event() :: {barrel_p2p_reminder, Key :: term(), Payload :: term(), fence()}.
@@ -48,19 +49,28 @@
 %% After `disk' the change is made, but it is not durable on this node. After `not_distributed' (as in
 %% `bin/my_app eval') and `token' nothing has changed, because the change would reach no working node.
 
+-type copies_error() :: too_few_nodes | {unconfirmed, timeout | not_listening | not_started}.
+%% After `too_few_nodes' nothing has changed. After `unconfirmed' the reminder is set on this node and
+%% may fire, but too few other nodes have confirmed it.
+
 -type queue() :: atom() | binary().
 %% The name of a queue. A binary has at most 255 bytes.
 
 -type options() :: #{
     queue => queue(),
     if_absent => boolean(),
+    copies => pos_integer(),
+    timeout => timeout(),
     every => Ms :: pos_integer(),
     next => {module(), Function :: atom(), Arguments :: [term()]},
     missed => once | skip
 }.
 %% The options of a reminder. `every', `next' and `missed' need a `queue'.
 %% <ul>
-%% <li>`if_absent': an existing reminder stays, and the result is `{error, exists}'.</li>
+%% <li>`if_absent': an existing reminder stays, and the result is `{error, exists}'. Of
+%% concurrent calls one succeeds, while the nodes reach each other.</li>
+%% <li>`copies': the call waits until this many nodes have the reminder on disk, this one included. It
+%% waits for `timeout' milliseconds. The defaults are 1 and 5000.</li>
 %% <li>`every': the reminder recurs at this interval.</li>
 %% <li>`next': a function that gets the due time as its last argument, and returns a later time or
 %% `stop'.</li>
@@ -133,6 +143,9 @@
 %% A key of this size cannot fit an entry of the map.
 -define(MAX_KEY_BYTES, 62464).
 -define(FIRST_SYNC_MS, 15000).
+-define(COPIES_MS, 5000).
+%% The options that need no queue.
+-define(WRITE_OPTIONS, [if_absent, copies, timeout]).
 -define(WORKER_DEFAULTS, #{window => 32, retry_ms => 30000, max_attempts => infinity}).
 
 %%%===================================================================
@@ -148,16 +161,16 @@
 %% before it is done.
 -spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, error()}.
 remind(Key, FireAtMs, Payload) when ?IS_TIME(FireAtMs) ->
-    put({[], Key}, FireAtMs, Payload, none, false).
+    put({[], Key}, FireAtMs, Payload, #{}).
 
 %% @doc Like {@link remind/3}, with options. Each queue has its own keys. With `if_absent' the call waits for the first
 %% sync like {@link cancel/1}.
 -spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), barrel_p2p:or_list(options())) ->
-    ok | {error, exists | option_error() | error()}.
+    ok | {error, exists | copies_error() | option_error() | error()}.
 remind(Key, FireAtMs, Payload, Given) when ?IS_TIME(FireAtMs) ->
     Options = barrel_p2p_options:to_map(Given),
-    case check_options([queue, if_absent, every, next, missed], Options) of
-        ok -> put({maps:get(queue, Options, []), Key}, FireAtMs, Payload, to_repeat(Options), maps:get(if_absent, Options, false));
+    case check_options([queue, every, next, missed | ?WRITE_OPTIONS], Options) of
+        ok -> put({maps:get(queue, Options, []), Key}, FireAtMs, Payload, Options);
         {error, _} = Error -> Error
     end.
 
@@ -168,7 +181,7 @@ remind_after(Key, DelayMs, Payload) when is_integer(DelayMs), DelayMs >= 0 ->
 
 %% @doc Like {@link remind/4}, for `DelayMs' after the current time of this node.
 -spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), barrel_p2p:or_list(options())) ->
-    ok | {error, exists | option_error() | error()}.
+    ok | {error, exists | copies_error() | option_error() | error()}.
 remind_after(Key, DelayMs, Payload, Options) when is_integer(DelayMs), DelayMs >= 0 ->
     remind(Key, os:system_time(millisecond) + DelayMs, Payload, Options).
 
@@ -310,13 +323,13 @@ failed(Queue) ->
 %%%===================================================================
 
 check_options(Keys, Options) when is_map(Options) ->
-    case {[Option || {Key, _} = Option <- maps:to_list(Options), not (lists:member(Key, Keys) andalso is_option(Option))], Options} of
+    IsValid = fun({Key, _} = Option) -> lists:member(Key, Keys) andalso is_option(Option) end,
+    case {lists:dropwhile(IsValid, maps:to_list(Options)), maps:without(?WRITE_OPTIONS, Options)} of
         {[Invalid | _], _} -> {error, {invalid_option, Invalid}};
         {[], #{every := _, next := Next}} -> {error, {invalid_option, {next, Next}}};
         {[], #{missed := _}} when not is_map_key(every, Options), not is_map_key(next, Options) -> {error, {missing_option, every}};
         {[], #{queue := _}} -> ok;
-        {[], #{if_absent := _}} when map_size(Options) =:= 1 -> ok;
-        {[], _} when map_size(Options) =:= 0 -> ok;
+        {[], Others} when map_size(Others) =:= 0 -> ok;
         {[], _} -> {error, {missing_option, queue}}
     end;
 check_options(_Keys, Options) ->
@@ -324,6 +337,9 @@ check_options(_Keys, Options) ->
 
 is_option({queue, Name}) -> barrel_p2p_reminder_store:is_queue(Name);
 is_option({if_absent, Flag}) -> is_boolean(Flag);
+is_option({copies, Copies}) when is_integer(Copies) -> Copies >= 1 andalso Copies < 1 bsl 32;
+is_option({timeout, Ms}) when is_integer(Ms) -> Ms >= 0 andalso Ms < 1 bsl 32;
+is_option({timeout, infinity}) -> true;
 is_option({every, Ms}) when ?IS_TIME(Ms) -> Ms > 0;
 is_option({next, {Module, Function, Arguments}}) when is_atom(Module), is_atom(Function), length(Arguments) >= 0 -> true;
 is_option({missed, Missed}) -> Missed =:= once orelse Missed =:= skip;
@@ -358,16 +374,76 @@ in_cluster(Change) ->
     end.
 
 %% A node that members only refuse may be admitted at any moment, so it accepts reminders.
-put(Name, At, Payload, Repeat, IfAbsent) ->
+put(Name, At, Payload, Options) ->
+    Write = fun(Older) -> replace(Name, Older, At, Payload, to_repeat(Options)) end,
     case lists:keyfind(token, 1, barrel_p2p_lifecycle:reasons()) of
         {token, Ended} when Ended =:= expired; Ended =:= revoked -> {error, {token, Ended}};
-        _ -> in_cluster(fun() -> store(Name, At, Payload, Repeat, IfAbsent) end)
+        _ -> in_cluster(fun() -> store_copies(Name, Write, Options) end)
     end.
 
-store(Name, At, Payload, Repeat, IfAbsent) ->
+store_copies(Name, Write, Options) ->
+    Copies = maps:get(copies, Options, 1),
+    Deadline = barrel_p2p_time:deadline(maps:get(timeout, Options, ?COPIES_MS)),
+    case barrel_p2p_reminder_peers:await_members(Copies, Deadline) of
+        ok ->
+            %% the waits for a sync or a claim have their own limits
+            Left = barrel_p2p_time:time_left(Deadline),
+            Stored = store(Name, Write, maps:get(if_absent, Options, false)),
+            confirm(Name, Stored, Copies, barrel_p2p_time:deadline(Left));
+        {error, _} = Error ->
+            Error
+    end.
+
+%% An existing reminder needs its copies too, because the call may repeat one that was unconfirmed.
+confirm({Queue, Key}, {Stored, Fence}, Copies, Deadline) when Stored =:= written; Stored =:= exists ->
+    case api_result(barrel_p2p_reminder_peers:await_copies({Queue, Key, Fence}, Copies, Deadline)) of
+        ok when Stored =:= written -> ok;
+        ok -> {error, exists};
+        {error, Reason} -> {error, {unconfirmed, Reason}}
+    end;
+confirm(_Name, {error, _} = Error, _Copies, _Deadline) ->
+    Error.
+
+store(Name, Write, IfAbsent) ->
     case find_replaced(Name, IfAbsent) of
-        {ok, _Fences, true} when IfAbsent -> {error, exists};
-        {ok, Older, _IsPending} -> replace(Name, Older, At, Payload, Repeat);
+        {ok, Older, _IsPending} when not IfAbsent ->
+            Write(Older);
+        {ok, Fences, true} ->
+            {exists, lists:last(Fences)};
+        {ok, _Older, false} ->
+            Nodes = [node() | barrel_p2p_directory:members()],
+            Store = fun(Claim) -> add_outcome(store_claimed(Claim, Name, Write)) end,
+            barrel_p2p_reminder_claims:hold(Name, Nodes, Store);
+        {error, _} = Error ->
+            Error
+    end.
+
+add_outcome({written, _} = Stored) -> {written, Stored};
+add_outcome({error, {disk, _}} = Stored) -> {written, Stored};
+add_outcome(Stored) -> {unchanged, Stored}.
+
+%% The owner may have a reminder that was set without a claim, as older versions do.
+store_claimed({granted, Writers}, {Queue, Key} = Name, Write) ->
+    Found = barrel_p2p_reminder_peers:find_fences(Queue, barrel_p2p_canonical:normalize(Key)),
+    Reachable = lists:filter(fun barrel_p2p_directory:is_member/1, Writers),
+    _ = barrel_p2p_reminder_peers:fetch(Reachable ++ [Node || {Node, [_ | _]} <- Found]),
+    unless_pending(Name, Write);
+%% The reminder of the concurrent call counts also if it has fired already.
+store_claimed({overtaken, Writer}, Name, _Write) ->
+    Fetch = fun(_Older) ->
+        case barrel_p2p_reminder_peers:fetch([Writer]) of
+            ok -> unless_pending(Name, fun(_) -> {error, exists} end);
+            incomplete -> {error, busy}
+        end
+    end,
+    unless_pending(Name, Fetch);
+store_claimed(busy, _Name, _Write) ->
+    {error, busy}.
+
+unless_pending(Name, Fun) ->
+    case find(Name) of
+        {ok, Fences, true} -> {exists, lists:last(Fences)};
+        {ok, Older, false} -> Fun(Older);
         {error, _} = Error -> Error
     end.
 
@@ -408,7 +484,10 @@ replace({Queue, Key} = Name, Older, At, Payload, Repeat) ->
         Written ->
             %% If a removal fails, the owner removes that entry.
             _ = remove_all(map_keys(Name, Older)),
-            api_result(Written)
+            case api_result(Written) of
+                ok -> {written, Fence};
+                {error, _} = Error -> Error
+            end
     end.
 
 lookup(Name) ->

@@ -6,6 +6,7 @@
 
 %% API
 -export([await_first_sync/1, find_fences/2, find_unfetched/2, remove/2, catch_up/0]).
+-export([fetch/1, await_members/2, await_copies/3]).
 
 -type fence() :: barrel_p2p_fences:fence().
 
@@ -74,6 +75,50 @@ has_parked_entries() ->
 remove(Nodes, MapKeys) ->
     _ = [erpc:multicall(Nodes, barrel_p2p_map, remove, [barrel_p2p_reminder_store:map(), MapKey], ?REPLY_MS) || MapKey <- MapKeys],
     ok.
+
+%% @doc Returns when this node has the reminders that `Nodes' have, or after 3 s.
+-spec fetch(Nodes :: [node()]) -> ok | incomplete.
+fetch(Nodes) ->
+    Others = lists:usort(Nodes) -- [node()],
+    Deadline = barrel_p2p_time:deadline(?REPLY_MS),
+    Replies = erpc:multicall(Others, barrel_p2p_map_mark, new, [], ?REPLY_MS),
+    Await = fun(Node, Reply) -> await_mark(Node, drop_other_maps(Reply), Deadline) end,
+    case lists:usort([ok | lists:zipwith(Await, Others, Replies)]) of
+        [ok] -> ok;
+        _ -> incomplete
+    end.
+
+drop_other_maps({ok, Mark}) when length(Mark) >= 0 ->
+    Id = barrel_p2p_map_sup:id(barrel_p2p_reminder_store:map()),
+    {ok, [Part || {Map, _} = Part <- Mark, Map =:= Id]};
+drop_other_maps(Failure) ->
+    Failure.
+
+%% @doc Waits until `Count' members are reachable, this node included.
+-spec await_members(Count :: pos_integer(), barrel_p2p_time:deadline()) -> ok | {error, too_few_nodes}.
+await_members(1, _Deadline) ->
+    ok;
+await_members(Count, Deadline) ->
+    case {1 + length(barrel_p2p_directory:members()) >= Count, barrel_p2p_time:time_left(Deadline)} of
+        {true, _} ->
+            ok;
+        {false, 0} ->
+            {error, too_few_nodes};
+        {false, Ms} ->
+            timer:sleep(min(Ms, ?RETRY_MS)),
+            await_members(Count, Deadline)
+    end.
+
+%% @doc Waits until `Copies' nodes have a reminder of this node, or its removal, on their disks.
+-spec await_copies(barrel_p2p_reminder_store:id(), Copies :: pos_integer(), barrel_p2p_time:deadline()) ->
+    ok | {error, barrel_p2p_map:copies_error()}.
+await_copies(_Id, 1, _Deadline) ->
+    ok;
+await_copies(Id, Copies, Deadline) ->
+    [MapKey | _] = barrel_p2p_reminder_store:map_keys(Id),
+    Encoded = barrel_p2p_canonical:encode(MapKey),
+    Options = #{copies => Copies, timeout => barrel_p2p_time:time_left(Deadline)},
+    barrel_p2p_map_copies:write(barrel_p2p_reminder_store:map(), Encoded, fun(_) -> ok end, Options).
 
 %% @doc Returns when this node has the writes of other members, or none of them has answered for 15 s.
 -spec catch_up() -> ok.
