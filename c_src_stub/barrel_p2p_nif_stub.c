@@ -99,6 +99,7 @@
     /* the clock */              \
     F(hlc_now,                0) \
     F(hlc_update,             2) \
+    F(cron_times,             3) \
     /* maps */                   \
     F(map_id,                 1) \
     F(map_open,               4) \

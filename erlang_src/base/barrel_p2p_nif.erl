@@ -137,7 +137,7 @@
     gossip_take/2
 ]).
 %% The clock
--export([hlc_now/0, hlc_update/2]).
+-export([hlc_now/0, hlc_update/2, cron_times/3]).
 %% Replicated maps
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
 -export([map_erase/4, map_await_copies/6, map_histories/2, map_load/3, map_flush/3]).
@@ -888,6 +888,12 @@ hlc_now() -> not_loaded().
 -spec hlc_update(Stamp :: non_neg_integer(), MaxDriftMs :: non_neg_integer()) ->
     {ok, non_neg_integer()} | {error, AheadMs :: non_neg_integer()}.
 hlc_update(_Stamp, _MaxDriftMs) -> not_loaded().
+
+%% @doc Returns the last time of a cron expression up to `Now', and the first after it, in milliseconds
+%% since 1970. The texts are UTF-8.
+-spec cron_times(Expression :: binary(), Zone :: binary(), Now :: integer()) ->
+    {ok, {Last :: integer(), Next :: integer()}} | {error, Text :: binary()}.
+cron_times(_Expression, _Zone, _Now) -> not_loaded().
 
 %%%===================================================================
 %%% Replicated maps

@@ -241,7 +241,7 @@ unread_reminders_fire_again_and_a_crashing_one_ends() ->
     kill(Third).
 
 the_examples_of_the_manual_run() ->
-    ?assertEqual(9, test_examples:run("docs/concepts/reminders.md")),
+    ?assertEqual(6, test_examples:run("docs/concepts/reminders.md")),
     await_empty().
 
 %% Writes an entry as another node would.

@@ -32,11 +32,12 @@
 %% API
 -export([child_spec/1, start_link/1, add/3, add/4, cancel/2]).
 
--export_type([options/0, job_options/0, info/0, result/0, start_error/0]).
+-export_type([options/0, cron_entry/0, job_options/0, info/0, result/0, start_error/0]).
 
 -type options() :: #{
     queue := barrel_p2p_reminder:queue(),
     run := {module(), Function :: atom()},
+    cron => [barrel_p2p:or_list(cron_entry())],
     concurrency => 1..10000,
     timeout => Ms :: pos_integer(),
     max_attempts => pos_integer() | infinity,
@@ -45,12 +46,22 @@
 %% The options of a worker. A time is at most 24 days.
 %% <ul>
 %% <li>`run': the function that gets the key, the payload and an {@link info()}.</li>
+%% <li>`cron': the jobs that are added on a schedule while this worker runs.</li>
 %% <li>`concurrency': the most jobs that run on this node at once. The default is 10.</li>
 %% <li>`timeout': a job is killed after this time. The default is 60000.</li>
 %% <li>`max_attempts': a job that has failed this often is set aside. The default is 20.</li>
 %% <li>`backoff': the delay after the first failure, and the limit up to which it doubles. The
 %% default is 6 s and an hour.</li>
 %% </ul>
+
+-type cron_entry() :: #{
+    key := term(),
+    schedule := unicode:chardata(),
+    timezone => unicode:chardata(),
+    payload => term()
+}.
+%% A job for each time of a cron expression such as `"0 2 * * *"'. `timezone' is a name such as
+%% `"Europe/Paris"'. The defaults are UTC and the payload `undefined'.
 
 -type job_options() :: #{
     delay => Ms :: non_neg_integer(),
@@ -76,6 +87,7 @@
 -type start_error() ::
     {invalid_option, term()}
     | {missing_option, queue | run}
+    | {invalid_cron, Entry :: term(), Cause :: binary()}
     | {undefined_function, mfa()}
     | {already_started, pid()}
     | not_started.
@@ -128,6 +140,7 @@ check_options(Options) ->
 
 is_option({queue, Name}) -> barrel_p2p_reminder_store:is_queue(Name);
 is_option({run, {Module, Function}}) -> is_atom(Module) andalso is_atom(Function);
+is_option({cron, Entries}) when length(Entries) >= 0 -> true;
 is_option({concurrency, Max}) when is_integer(Max) -> Max >= 1 andalso Max =< 10000;
 is_option({timeout, Ms}) when ?IS_MS(Ms) -> true;
 is_option({max_attempts, Max}) -> Max =:= infinity orelse (is_integer(Max) andalso Max >= 1);

@@ -23,6 +23,8 @@
 -record(state, {
     %% with all defaults
     options :: barrel_p2p_queue:options(),
+    %% one for each cron entry
+    timers = [] :: [pid()],
     server = {detached, []} ::
         {attached, pid()} | {detached, Unreported :: [{job(), barrel_p2p_queue_job:result()}]},
     running = #{} :: #{Guard :: pid() => job()}
@@ -30,22 +32,32 @@
 
 -define(ATTACH_MS, 100).
 
-%% @doc Starts a worker with valid and complete options.
+%% @doc Starts a worker with complete options, which are valid except for the entries of `cron'.
 -spec start_link(barrel_p2p_queue:options()) -> {ok, pid()} | {error, term()}.
 start_link(Options) ->
     case whereis(barrel_p2p_vm:supervisor()) of
         undefined -> {error, not_started};
-        _ -> gen_server:start_link(?MODULE, Options, [])
+        _ -> start_link(maps:remove(cron, Options), maps:get(cron, Options, []))
+    end.
+
+start_link(#{queue := Queue} = Options, Cron) ->
+    case barrel_p2p_cron_entry:parse(Queue, Cron) of
+        {ok, Entries} -> gen_server:start_link(?MODULE, {Options, Entries}, []);
+        {error, _} = Error -> Error
     end.
 
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
 
--spec init(barrel_p2p_queue:options()) -> {ok, #state{}} | {stop, {already_started, pid()}}.
-init(Options) ->
+-spec init({barrel_p2p_queue:options(), [barrel_p2p_cron_entry:entry()]}) ->
+    {ok, #state{}} | {stop, {already_started, pid()}}.
+init({#{queue := Queue} = Options, Entries}) ->
     _ = process_flag(trap_exit, true),
-    attach(#state{options = Options}).
+    case attach(#state{options = Options}) of
+        {ok, State} -> {ok, State#state{timers = [start_timer(Queue, Entry) || Entry <- Entries]}};
+        {stop, _} = Stop -> Stop
+    end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
 handle_call(_Request, _From, State) ->
@@ -61,6 +73,11 @@ handle_info({barrel_p2p_reminder_pools, Job, Payload}, #state{running = Running}
     {noreply, State#state{running = Running#{Guard => Job}}};
 handle_info({'EXIT', Guard, Reason}, #state{running = Running} = State) when is_map_key(Guard, Running) ->
     {noreply, end_job(Guard, Reason, State)};
+handle_info({'EXIT', Pid, Reason}, #state{timers = Timers} = State) ->
+    case lists:member(Pid, Timers) of
+        true -> {stop, Reason, State};
+        false -> {noreply, State}
+    end;
 handle_info({'DOWN', _Monitor, process, Server, _Reason}, #state{server = {attached, Server}} = State) ->
     handle_info(attach, State#state{server = {detached, []}});
 handle_info(attach, #state{server = {detached, _}} = State) ->
@@ -74,6 +91,7 @@ handle_info(_Message, State) ->
 %% The jobs in the mailbox have not begun. They are due again when this process has exited.
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, #state{options = #{queue := Queue}} = State) ->
+    lists:foreach(fun(Timer) -> exit(Timer, shutdown) end, State#state.timers),
     ok = barrel_p2p_reminder_server:close_pool(Queue),
     await_jobs(State).
 
@@ -96,6 +114,10 @@ attach(#state{options = Options, server = {detached, Unreported}, running = Runn
                 false -> attach_later(State)
             end
     end.
+
+start_timer(Queue, Entry) ->
+    {ok, Timer} = barrel_p2p_cron_timer:start_link(Queue, Entry),
+    Timer.
 
 attach_later(State) ->
     _ = erlang:send_after(?ATTACH_MS, self(), attach),

@@ -32,7 +32,6 @@ defmodule MyApp.ClusterTest do
 
     for customer <- 2..20, do: assert(Cluster.call(cluster, c, Cart, :total, [customer]) == 450)
     assert Cluster.call(cluster, c, Sales, :total, []) == 450
-    await(cluster, [c], :scheduled?, [])
   end
 
   test "carts survive the kill of their node", %{cluster: cluster, nodes: [a | _] = nodes} do

@@ -12,6 +12,7 @@
 
 mod addresses;
 mod args;
+mod cron;
 mod dist;
 mod endpoint;
 mod endpoint_file;

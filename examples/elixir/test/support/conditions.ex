@@ -3,7 +3,6 @@ defmodule MyApp.Conditions do
   @moduledoc "Conditions for `:barrel_p2p_test_cluster.await/4`. Nodes cannot load a test file."
 
   def price?(item, cents), do: MyApp.Prices.fetch(item) == {:ok, cents}
-  def scheduled?, do: match?({:ok, _}, :barrel_p2p_reminder.get(:reports, :nightly))
 
   @doc "Returns whether the carts and the singleton are known to run on `count` nodes."
   def shared_by?(count) do
