@@ -27,6 +27,8 @@ all() ->
 groups() ->
     Cases = [
         another_node_cancels_a_due_job_until_it_begins,
+        doctor_names_a_failing_node_and_its_remedy_works,
+        callers_on_several_nodes_share_no_job,
         a_drain_waits_for_a_running_job,
         other_nodes_take_over_while_a_stop_waits_for_a_job,
         a_worker_continues_after_a_restart_of_the_application,
@@ -64,6 +66,40 @@ another_node_cancels_a_due_job_until_it_begins(Config) ->
     ok = run(Config, Web, fun() -> barrel_p2p_queue:cancel(jobs, cancelled) end),
     end_held_job(Config, A),
     ?assertMatch([{Held, _, A}, {kept, _, A}], await_journal(Config)).
+
+doctor_names_a_failing_node_and_its_remedy_works(Config) ->
+    [Broken, B, Web] = Nodes = ?config(nodes, Config),
+    Child = barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, job}, max_attempts => 1}),
+    Start = fun() -> supervisor:start_child(kernel_safe_sup, Child#{restart => temporary}) end,
+    _ = [{ok, _} = run(Config, Node, Start) || Node <- [Broken, B]],
+    await_ring(Config, [Broken, B]),
+    Keys = [lists:sublist(run(Config, Node, fun owned_keys/0), 6) || Node <- [Broken, B]],
+    add(Config, Web, lists:append(Keys), {fail_on, Broken}),
+    Named = fun() ->
+        Findings = barrel_p2p_doctor_workers:findings(barrel_p2p_doctor_workers:facts()),
+        [Node || #{id := queue_node_failing, details := #{node := Node}} <- Findings]
+    end,
+    _ = [await_equal(Config, Node, Named, [Broken]) || Node <- Nodes],
+    await_equal(Config, Web, fun() -> length(barrel_p2p_queue:list(jobs, #{state => set_aside})) end, 6),
+    {ok, _} = run(Config, Broken, fun() -> barrel_p2p:drain(#{timeout => 50000}) end),
+    _ = [await_equal(Config, Node, Named, []) || Node <- Nodes],
+    Retry = fun() ->
+        {slow, Run} = barrel_p2p_admin_commands:run("jobs retry", [<<"jobs">>, #{set_aside => true}], 1000),
+        Run()
+    end,
+    ?assertEqual({ok, #{retried => 6}}, run(Config, Web, Retry)),
+    await_stored(Config, 0),
+    ok = run(Config, Broken, fun barrel_p2p:undrain/0).
+
+callers_on_several_nodes_share_no_job(Config) ->
+    [A, _, Web] = Nodes = ?config(nodes, Config),
+    RunNow = fun() -> barrel_p2p_queue:run_now(#{queue => jobs, run => {?MODULE, job}}) end,
+    start_workers(Config, [A], 1),
+    ?assertEqual({error, {has_worker, A}}, run(Config, Web, RunNow)),
+    ok = run(Config, A, fun stop_worker/0),
+    add(Config, Web, lists:seq(1, 20), 0),
+    [{ok, _}, {ok, _}, {ok, _}] = cluster:parallel([fun() -> run(Config, Node, RunNow) end || Node <- Nodes]),
+    ?assertEqual(lists:seq(1, 20), lists:sort([Key || {Key, _, _} <- await_journal(Config)])).
 
 a_drain_waits_for_a_running_job(Config) ->
     [A, B, _] = ?config(nodes, Config),
@@ -152,6 +188,10 @@ work(held) ->
     receive
         return -> ok
     end;
+work({fail_on, Node}) when Node =:= node() ->
+    {error, no_database};
+work({fail_on, _}) ->
+    ok;
 work(Ms) ->
     timer:sleep(Ms).
 

@@ -72,10 +72,20 @@ each_attempt_of_a_job_is_reported() ->
     ok = barrel_p2p_queue:add(q, key, payload),
     {_, #{fence := Fence} = Failed} = event([job, failed]),
     Job = #{queue => q, key => key, fence => Fence, attempt => 2},
-    ?assertEqual(Job#{attempt := 1, reason => <<"{error,busy}">>, set_aside => false}, Failed),
+    First = Job#{attempt := 1, reason => <<"{error,busy}">>, set_aside => false, outcome => retrying},
+    ?assertEqual(First#{kind => error, error => busy, stacktrace => []}, Failed),
     ?assertMatch({#{duration := Time}, Job} when Time > 0, event([job, done])),
+    ok = barrel_p2p_queue:add(q, key, {snooze, 3600000}),
+    ?assertMatch({_, #{key := key, delay := 3600000}}, event([job, snoozed])),
+    ok = barrel_p2p_queue:add(q, key, {cancel, gone}),
+    ?assertMatch({_, #{key := key, reason := <<"gone">>}}, event([job, cancelled])),
+    ok = barrel_p2p_queue:add(q, key, throw),
+    {_, Thrown} = event([job, failed]),
+    ?assertMatch(#{kind := throw, error := up, stacktrace := [{?MODULE, fail_once, 3, _}]}, Thrown),
     ok = gen_server:stop(Worker).
 
+fail_once(_Key, {_, _} = Result, _Info) -> Result;
+fail_once(_Key, throw, #{attempt := 1}) -> throw(up);
 fail_once(_Key, _Payload, #{attempt := 1}) -> {error, busy};
 fail_once(_Key, _Payload, _Info) -> ok.
 

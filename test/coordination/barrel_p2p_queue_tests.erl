@@ -34,6 +34,12 @@ queue_test_() ->
         fun the_jobs_of_a_killed_worker_end_and_are_repeated/0,
         fun a_restart_of_the_server_repeats_no_running_job/0,
         fun the_runs_that_a_subscribed_worker_leaves_become_jobs/0,
+        fun jobs_are_listed_by_state/0,
+        fun commands_retry_and_cancel_jobs_with_any_key/0,
+        fun the_caller_runs_each_due_job_once_and_in_order/0,
+        fun the_caller_selects_jobs_and_runs_them_early/0,
+        fun the_caller_and_a_worker_exclude_each_other/0,
+        fun concurrent_callers_share_no_job/0,
         fun wrong_options_are_refused/0
     ],
     Tests = [{spawn, {timeout, 90, Case}} || Case <- Cases],
@@ -236,6 +242,88 @@ the_runs_that_a_subscribed_worker_leaves_become_jobs() ->
     end_next(key, ok),
     await_counts(#{stored => 0}).
 
+jobs_are_listed_by_state() ->
+    start_worker(#{concurrency => 1, backoff => {?HOUR_MS, ?HOUR_MS}}),
+    return(begin_job(bad), {error, busy}),
+    return(begin_job(snoozed), {snooze, ?HOUR_MS}),
+    _ = begin_job(long),
+    add(waiting),
+    ok = barrel_p2p_queue:add(q, later, self(), #{delay => ?HOUR_MS}),
+    Expected = [[snoozed, later], [long, waiting], [], [bad], []],
+    await(fun() -> [list_keys([{state, State}]) || State <- barrel_p2p_queue_list:states()] =:= Expected end),
+    ?assertMatch(
+        [#{key := bad, attempts := 1, last_error := <<"{error,busy}">>, node := Node}] when Node =:= node(),
+        barrel_p2p_queue:list(q, #{limit => 1})
+    ),
+    ?assertEqual({error, {invalid_option, {state, done}}}, barrel_p2p_queue:list(q, #{state => done})),
+    ?assertEqual({error, {invalid_option, {queue, []}}}, barrel_p2p_queue:list([])).
+
+commands_retry_and_cancel_jobs_with_any_key() ->
+    Keys = [make_ref(), binary:copy(<<0>>, 9000), same, <<"same">>, {order, 7}, 1, 1.0],
+    _ = [ok = barrel_p2p_queue:add(q, Key, {return, error}, #{at => At}) || {At, Key} <- lists:enumerate(Keys)],
+    {ok, _} = barrel_p2p_queue:run_now(maps:put(max_attempts, 1, ?OPTIONS)),
+    ?assertEqual(Keys, list_keys(#{state => set_aside})),
+    {ok, #{jobs := Rows, more := true}} = command("jobs", [#{state => <<"set-aside">>, limit => 2}]),
+    Change = fun(Verb, Job) -> command("jobs " ++ Verb, [<<"q">>, Job]) end,
+    ?assertEqual([{ok, #{cancelled => 1}} || _ <- [1, 2]], [Change("cancel", Id) || #{id := Id} <- Rows]),
+    ?assertMatch({error, ["several keys" ++ _ | _]}, Change("cancel", <<"same">>)),
+    ?assertMatch({error, ["the queue has no job" ++ _ | _]}, Change("cancel", <<"{order,">>)),
+    ?assertMatch({error, "give either" ++ _}, command("jobs cancel", [<<"q">>])),
+    _ = [{ok, #{retried := 1}} = Change("retry", Text) || Text <- [<<"{order, 7}">>, <<"1.0">>]],
+    ?assertMatch({error, "the job has not failed" ++ _}, Change("retry", <<"1.0">>)),
+    ?assertEqual([{order, 7}, 1.0], list_keys(#{state => due})),
+    ?assertEqual({ok, #{cancelled => 3}}, Change("cancel", #{set_aside => true})),
+    ?assertEqual([{order, 7}, 1.0], list_keys(#{})).
+
+the_caller_runs_each_due_job_once_and_in_order() ->
+    Results = [{d, {ok, 1}}, {c, {error, busy}}, {b, {snooze, 0}}, {a, {cancel, why}}],
+    _ = [ok = barrel_p2p_queue:add(q, Key, {return, Result}) || {Key, Result} <- Results],
+    lists:foreach(fun add/1, [again, removed]),
+    self() ! fun() -> add(again), barrel_p2p_queue:cancel(q, removed) end,
+    ?assertEqual(
+        {ok, [{d, done}, {c, {failed, <<"{error,busy}">>}}, {b, snoozed}, {a, cancelled}, {again, done}]},
+        barrel_p2p_queue:run_now(?OPTIONS)
+    ),
+    ?assertMatch({Pid, #{attempt := 1}} when Pid =:= self(), await_start(again)),
+    ?assertEqual([again, b, c], lists:sort(list_keys(#{}))).
+
+the_caller_selects_jobs_and_runs_them_early() ->
+    At = os:system_time(millisecond) + ?HOUR_MS,
+    _ = [ok = barrel_p2p_queue:add(q, Key, {return, ok}, #{at => At, every => 5}) || Key <- [own, other]],
+    ?assertEqual({ok, []}, barrel_p2p_queue:run_now(?OPTIONS)),
+    ?assertEqual({ok, [{own, done}]}, barrel_p2p_queue:run_now(?OPTIONS, #{scheduled => true, keys => [own]})),
+    ?assertEqual([At, At + 5], [Time || #{at := Time} <- barrel_p2p_queue:list(q)]),
+    ?assertEqual({error, {invalid_option, {keys, own}}}, barrel_p2p_queue:run_now(?OPTIONS, #{keys => own})).
+
+the_caller_and_a_worker_exclude_each_other() ->
+    Worker = start_worker(#{}),
+    return(begin_job(first), ok),
+    ?assertEqual({error, {has_worker, node()}}, barrel_p2p_queue:run_now(?OPTIONS)),
+    ok = gen_server:stop(Worker),
+    add(key),
+    Caller = spawn(barrel_p2p_queue, run_now, [?OPTIONS]),
+    {Caller, _} = await_start(key),
+    start_worker(#{}),
+    %% The worker of another queue starts later, and gets its job.
+    {ok, Other} = barrel_p2p_queue:start_link(maps:put(queue, other, ?OPTIONS)),
+    ok = barrel_p2p_queue:add(other, key, {return, ok}),
+    await(fun() -> barrel_p2p_queue:list(other) =:= [] end),
+    ok = gen_server:stop(Other),
+    ?assertMatch([#{state := due, node := undefined}], barrel_p2p_queue:list(q)),
+    assert_no_start(),
+    true = exit(Caller, kill),
+    end_next(key, ok).
+
+concurrent_callers_share_no_job() ->
+    Keys = lists:seq(1, 100),
+    _ = [ok = barrel_p2p_queue:add(q, Key, {return, ok}) || Key <- Keys],
+    Replies = erpc:multicall(lists:duplicate(4, node()), barrel_p2p_queue, run_now, [?OPTIONS], 60000),
+    Outcomes = lists:flatmap(fun({ok, {ok, Own}}) -> Own end, Replies),
+    ?assertEqual([{Key, done} || Key <- Keys], lists:sort(Outcomes)),
+    add(outer),
+    self() ! fun() -> barrel_p2p_queue:run_now(?OPTIONS) end,
+    ?assertEqual({ok, [{outer, {failed, <<"{error,nested}">>}}]}, barrel_p2p_queue:run_now(?OPTIONS)).
+
 wrong_options_are_refused() ->
     Start = fun(Option) -> barrel_p2p_queue:start_link([Option | maps:to_list(?OPTIONS)]) end,
     OfWorker = [
@@ -275,7 +363,7 @@ run(Key, Test, Info) ->
     Test ! {started, Key, self(), Info},
     receive
         {'DOWN', Monitor, process, _, _} -> ok;
-        Fun -> Fun()
+        Fun when is_function(Fun) -> Fun()
     end.
 
 log(#{msg := Message}, #{config := Test}) ->
@@ -301,6 +389,13 @@ start_worker(Options) ->
 
 add(Key) ->
     ok = barrel_p2p_queue:add(q, Key, self()).
+
+list_keys(Filter) ->
+    [Key || #{key := Key} <- barrel_p2p_queue:list(q, Filter)].
+
+command(Name, Arguments) ->
+    {slow, Run} = barrel_p2p_admin_commands:run(Name, Arguments, 1000),
+    Run().
 
 begin_job(Key) ->
     add(Key),

@@ -116,9 +116,12 @@ every_command_has_help_test_() ->
 
 a_command_that_is_a_prefix_of_another_has_no_arguments_test() ->
     Table = barrel_p2p_admin_commands:table(),
+    %% An option begins with dashes, so it is never taken for the name of a command.
+    IsArgument = fun(Spec) -> is_atom(Spec) orelse element(1, Spec) =:= optional end,
     ?assertEqual([], [
         {Short, Long}
-     || {Short, [_ | _], _, _, _} <- Table, {Long, _, _, _, _} <- Table,
+     || {Short, Specs, _, _, _} <- Table, lists:any(IsArgument, Specs),
+        {Long, _, _, _, _} <- Table,
         lists:prefix(Short ++ " ", Long)
     ]),
     ?assertMatch({"raft", [], _}, parsed("raft")),

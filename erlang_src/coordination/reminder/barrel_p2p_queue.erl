@@ -30,9 +30,10 @@
 -module(barrel_p2p_queue).
 
 %% API
--export([child_spec/1, start_link/1, add/3, add/4, cancel/2]).
+-export([child_spec/1, start_link/1, add/3, add/4, cancel/2, list/1, list/2, run_now/1, run_now/2]).
 
 -export_type([options/0, cron_entry/0, job_options/0, info/0, result/0, start_error/0]).
+-export_type([state/0, job/0, outcome/0, run_error/0]).
 
 -type options() :: #{
     queue := barrel_p2p_reminder:queue(),
@@ -94,6 +95,39 @@
 %% `already_started': this node has a worker of the queue. `not_started': the application
 %% `barrel_p2p' is not running.
 
+-type state() :: scheduled | due | running | retrying | set_aside.
+%% A job that has failed is `retrying' until its next attempt begins.
+
+-type job() :: #{
+    queue := barrel_p2p_reminder:queue(),
+    key := term(),
+    payload := term(),
+    fence := barrel_p2p:fence(),
+    state := state(),
+    at := Ms :: integer(),
+    node := node() | undefined,
+    attempts := non_neg_integer(),
+    last_error => binary(),
+    deaths => non_neg_integer(),
+    every => Ms :: pos_integer(),
+    next => {module(), atom(), [term()]}
+}.
+%% A stored job. If it is `running', it began `at' this time on this `node'. Otherwise these are the
+%% time at which it is due, and the node that would run it. `attempts' counts its failures.
+
+-type outcome() :: done | cancelled | snoozed | {failed, Reason :: binary()}.
+%% How an attempt of {@link run_now/2} has ended.
+
+-type run_error() ::
+    {has_worker | unreachable, node()}
+    | nested
+    | start_error()
+    | barrel_p2p_reminder:option_error()
+    | barrel_p2p_reminder:error().
+%% `has_worker': stop the queue's worker on that node first. `unreachable': that member may have one.
+%% `nested': the caller is a job of this queue.
+
+-define(DEFAULT_LIMIT, 1000).
 -define(DEFAULTS, #{concurrency => 10, timeout => 60000, max_attempts => 20, backoff => {6000, 3600000}}).
 %% A stop may wait twice the timeout, and that must fit the 32 bits of a timer.
 -define(IS_MS(Ms), is_integer(Ms), Ms >= 1, Ms =< 24 * 86400000).
@@ -195,3 +229,67 @@ take_time(Options) ->
     ok | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 cancel(Queue, Key) ->
     barrel_p2p_reminder:cancel(Queue, Key).
+
+%%%===================================================================
+%%% Tests and incidents
+%%%===================================================================
+
+%% @doc Returns the earliest 1000 jobs of a queue.
+-spec list(barrel_p2p_reminder:queue()) ->
+    [job()] | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+list(Queue) ->
+    list(Queue, #{}).
+
+%% @doc Like {@link list/1}, for one `state' or with another `limit'. It scans this node's copy of
+%% the queue, and waits for the first sync like {@link cancel/2}.
+-spec list(barrel_p2p_reminder:queue(), barrel_p2p:or_list(#{state => state(), limit => non_neg_integer()})) ->
+    [job()] | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+list(Queue, Given) ->
+    Filter = barrel_p2p_options:to_map(Given),
+    case {check_each(fun is_filter/1, Filter), barrel_p2p_queue_list:await_index(Queue)} of
+        {ok, ok} ->
+            Limit = maps:get(limit, Filter, ?DEFAULT_LIMIT),
+            barrel_p2p_queue_list:list({queue, Queue}, maps:get(state, Filter, any), Limit);
+        {ok, Error} ->
+            Error;
+        {Error, _} ->
+            Error
+    end.
+
+is_filter({state, State}) -> lists:member(State, barrel_p2p_queue_list:states());
+is_filter({limit, Max}) -> is_integer(Max) andalso Max >= 0;
+is_filter(_) -> false.
+
+%% @doc Gives each due job of a queue one attempt in the calling process, the earliest first.
+%%
+%% It takes the options of the worker, and uses `queue', `run', `max_attempts' and `backoff'. No node
+%% may have a worker of the queue. Concurrent callers take turns. A job that is added meanwhile waits
+%% for the next call.
+-spec run_now(barrel_p2p:or_list(options())) -> {ok, [{Key :: term(), outcome()}]} | {error, run_error()}.
+run_now(Options) ->
+    run_now(Options, #{}).
+
+%% @doc Like {@link run_now/1}. With `keys' it runs only those jobs. With `scheduled' it also runs the
+%% jobs that wait for their time or their backoff.
+-spec run_now(barrel_p2p:or_list(options()), barrel_p2p:or_list(#{keys => [term()], scheduled => boolean()})) ->
+    {ok, [{Key :: term(), outcome()}]} | {error, run_error()}.
+run_now(GivenOptions, GivenSelection) ->
+    Options = barrel_p2p_options:to_map(GivenOptions),
+    Selection = barrel_p2p_options:to_map(GivenSelection),
+    case {check_options(Options), check_each(fun is_selection/1, Selection)} of
+        {ok, ok} -> barrel_p2p_queue_inline:run(maps:merge(?DEFAULTS, Options), Selection);
+        {ok, Error} -> Error;
+        {Error, _} -> Error
+    end.
+
+is_selection({keys, Keys}) when length(Keys) >= 0 -> true;
+is_selection({scheduled, Flag}) -> is_boolean(Flag);
+is_selection(_) -> false.
+
+check_each(IsValid, Options) when is_map(Options) ->
+    case lists:dropwhile(IsValid, maps:to_list(Options)) of
+        [] -> ok;
+        [Invalid | _] -> {error, {invalid_option, Invalid}}
+    end;
+check_each(_IsValid, Options) ->
+    {error, {invalid_option, Options}}.

@@ -35,7 +35,7 @@
 -export([remind/3, remind/4, remind_after/3, remind_after/4, get/1, get/2, cancel/1, cancel/2]).
 -export([subscribe/1, subscribe/2, unsubscribe/1, ack/2, list/1, list_set_aside/2, retry/2, stats/0]).
 %% Internal
--export([map/0, unread/0, list/3, queues/1, failed/1, owner/1]).
+-export([map/0, unread/0, list/3, queues/1, failed/1, owner/1, read/1]).
 
 -export_type([event/0, error/0, copies_error/0, option_error/0]).
 -export_type([queue/0, options/0, worker_options/0, reminder/0, stats/0, queue_info/0]).
@@ -553,6 +553,8 @@ map_keys({Queue, Key}, Fences) ->
 remove_all(MapKeys) ->
     [barrel_p2p_map:remove(map(), MapKey) || MapKey <- MapKeys].
 
+%% @private Returns a stored reminder, if it exists.
+-spec read(barrel_p2p_reminder_store:id()) -> [reminder()].
 read({Queue, Key, Fence} = Id) ->
     case barrel_p2p_reminder_store:read(Id) of
         {ok, Stored} -> [maps:fold(fun add_field/3, #{key => Key, fence => Fence}, Stored#{queue => Queue})];

@@ -9,7 +9,7 @@
 -module(barrel_p2p_reminder_index).
 
 %% Reading
--export([find/2, find_taken/1, attempts/1, next_at/1, next_at/2, earliest/3, failed/1]).
+-export([find/2, find_taken/1, attempts/1, next_at/1, next_at/2, earliest/3, earliest/4, failed/1]).
 -export([size/0, counts/1, queues/1, fold/2]).
 %% Writing
 -export([create/0, put/3, remove/1, activate/2, deactivate/2]).
@@ -88,6 +88,11 @@ first_due(Queue, Lane) ->
 %% @doc Returns the earliest `Max' entries in all partitions of a queue, or of all queues. Scans them.
 -spec earliest({queue, queue()} | all, filter(), Max :: non_neg_integer()) -> [id()].
 earliest(Queues, Filter, Max) ->
+    earliest(Queues, Filter, fun(_Id) -> true end, Max).
+
+%% @doc Like {@link earliest/3}, for the entries that a function accepts.
+-spec earliest({queue, queue()} | all, filter(), fun((id()) -> boolean()), non_neg_integer()) -> [id()].
+earliest(Queues, Filter, Accepts, Max) ->
     Pattern =
         case Queues of
             {queue, Queue} -> {encode(Queue), '_', '_', '_'};
@@ -95,11 +100,21 @@ earliest(Queues, Filter, Max) ->
         end,
     Guards = [{'=/=', '$2', done}, to_guard(Filter, '$3')],
     Spec = [{{Pattern, '$1', '_', '$2', '$3'}, Guards, [{{'$1', {element, 1, '$_'}}}]}],
-    Keep = fun(Rows, Kept) -> lists:sublist(lists:merge(lists:sort(Rows), Kept), Max) end,
+    Keep = fun(Rows, Kept) -> merge_accepted(lists:sort(Rows), Kept, Accepts, Max) end,
     try fold_chunks(Keep, [], ets:select(?ALL, Spec, 1000)) of
         Earliest -> [to_id(Row) || {_At, Row} <- Earliest]
     catch
         error:badarg -> []
+    end.
+
+merge_accepted(Rows, Kept, _Accepts, Max) when Rows =:= []; Max =:= 0 ->
+    lists:sublist(Kept, Max);
+merge_accepted([New | _] = Rows, [Old | Kept], Accepts, Max) when Old < New ->
+    [Old | merge_accepted(Rows, Kept, Accepts, Max - 1)];
+merge_accepted([{_At, Row} = New | Rows], Kept, Accepts, Max) ->
+    case Accepts(to_id(Row)) of
+        true -> [New | merge_accepted(Rows, Kept, Accepts, Max - 1)];
+        false -> merge_accepted(Rows, Kept, Accepts, Max)
     end.
 
 to_guard(any, _Attempts) -> true;

@@ -16,6 +16,7 @@
 %% API
 -export([start_link/0, find/2, subscribe/3, unsubscribe/1, ack/2, counts/0]).
 -export([open_pool/2, close_pool/1, end_job/3]).
+-export([reserve/2, end_reservation/2]).
 %% Internal: other nodes call these
 -export([find_fences/1, find_fences/2]).
 %% gen_server
@@ -47,6 +48,8 @@
     settling = #{} :: #{partition() => Timer :: reference()},
     %% a ring that has failed is started again by a timer
     rings = #{} :: #{queue() => {running | stopping, pid()} | failed},
+    %% the queues whose jobs a process runs itself; they get no ring meanwhile
+    reserved = #{} :: #{queue() => {pid(), Monitor :: reference()}},
     children = #{} :: #{{queue(), partition()} => pid()},
     moves = barrel_p2p_reminder_moves:new() :: barrel_p2p_reminder_moves:moves(),
     %% the released partitions that are not confirmed yet
@@ -129,6 +132,22 @@ close_pool(Queue) ->
 -spec end_job(Server :: pid(), barrel_p2p_reminder_pools:job(), barrel_p2p_queue_job:result()) -> ok.
 end_job(Server, Job, Result) ->
     gen_server:cast(Server, {end_job, self(), Job, Result}).
+
+%% @doc Keeps a node from delivering the jobs of a queue, until the caller ends that or exits.
+%% A node of an earlier version returns `unknown_call'.
+-spec reserve(node(), queue()) ->
+    ok | {error, has_worker | stopping | {reserved, pid()} | unknown_call | unreachable}.
+reserve(Node, Queue) ->
+    try
+        gen_server:call({?MODULE, Node}, {reserve, self(), Queue}, infinity)
+    catch
+        exit:{_, {gen_server, call, _}} -> {error, unreachable}
+    end.
+
+%% @doc Undoes {@link reserve/2}.
+-spec end_reservation(node(), queue()) -> ok.
+end_reservation(Node, Queue) ->
+    gen_server:cast({?MODULE, Node}, {end_reservation, self(), Queue}).
 
 %% @doc Returns the counts of the last step.
 -spec counts() -> counts().
@@ -220,6 +239,14 @@ handle_call({open_pool, Worker, #{queue := Queue} = Options, Jobs}, From, Before
     end;
 handle_call({close_pool, Worker, Queue}, _From, #state{firing = Firing} = State) ->
     {reply, ok, set_firing(barrel_p2p_reminder_firing:close_pool(Worker, Queue, Firing), State)};
+handle_call({reserve, Pid, Queue}, _From, #state{reserved = Reserved} = State) ->
+    case check_unserved(Queue, State) of
+        ok ->
+            Monitor = erlang:monitor(process, Pid, [{tag, {reserver_down, Queue}}]),
+            {reply, ok, State#state{reserved = Reserved#{Queue => {Pid, Monitor}}}};
+        {error, _} = Error ->
+            {reply, Error, State}
+    end;
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -232,6 +259,8 @@ handle_cast(disk_changed, #state{map = {open, _}} = State) ->
     {noreply, State};
 handle_cast({end_job, Worker, Job, Result}, #state{firing = Firing} = State) ->
     {noreply, set_firing(barrel_p2p_reminder_firing:end_job(Worker, Job, Result, Firing), State)};
+handle_cast({end_reservation, Pid, Queue}, State) ->
+    {noreply, remove_reservation(Pid, Queue, State)};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -289,6 +318,8 @@ handle_info({forget_former, Monitor}, #state{former = Former} = State) ->
     {noreply, State#state{former = maps:remove(Monitor, Former)}};
 handle_info({map_down, _Monitor, process, Map, _Reason}, #state{map = {open, Map}} = State) ->
     {noreply, open_map(State#state{map = closed})};
+handle_info({{reserver_down, Queue}, _Monitor, process, Pid, _Reason}, State) ->
+    {noreply, remove_reservation(Pid, Queue, State)};
 handle_info(use_map, State) ->
     {noreply, open_map(announce(State))};
 handle_info(open_map, #state{map = failed} = State) ->
@@ -508,7 +539,8 @@ update_rings(#state{map = {open, _}, rings = Rings, firing = Firing} = State) ->
         (Queue, {running, Ring}) when not is_map_key(Queue, Wanted) -> true = exit(Ring, shutdown), {stopping, Ring};
         (_Queue, Ring) -> Ring
     end,
-    Started = maps:map(fun(Queue, []) -> start_ring(Queue, Firing) end, maps:without(maps:keys(Rings), Wanted)),
+    Missing = maps:without(maps:keys(Rings) ++ maps:keys(State#state.reserved), Wanted),
+    Started = maps:map(fun(Queue, []) -> start_ring(Queue, Firing) end, Missing),
     State#state{rings = maps:merge(maps:map(Stop, Rings), Started)};
 update_rings(State) ->
     State.
@@ -517,6 +549,25 @@ start_ring(Queue, Firing) ->
     case barrel_p2p_reminder_partition:start_ring(Queue, barrel_p2p_reminder_firing:job_ms(Queue, Firing)) of
         {ok, Ring} -> {running, Ring};
         {error, Reason} -> fail_ring(Queue, Reason)
+    end.
+
+check_unserved(Queue, #state{reserved = Reserved, rings = Rings, firing = Firing} = State) ->
+    #{queues := Served} = barrel_p2p_reminder_firing:counts(Firing),
+    IsWanted = lists:member(Queue, barrel_p2p_reminder_firing:wanted_queues(active_ms(State), Firing)),
+    case Reserved of
+        #{Queue := {Pid, _}} -> {error, {reserved, Pid}};
+        _ when IsWanted -> {error, has_worker};
+        _ when is_map_key(Queue, Rings); is_map_key(Queue, Served) -> {error, stopping};
+        _ -> ok
+    end.
+
+remove_reservation(Pid, Queue, #state{reserved = Reserved} = State) ->
+    case maps:take(Queue, Reserved) of
+        {{Pid, Monitor}, Rest} ->
+            true = erlang:demonitor(Monitor, [flush]),
+            wake(State#state{reserved = Rest});
+        _ ->
+            State
     end.
 
 fail_ring(Queue, Reason) ->

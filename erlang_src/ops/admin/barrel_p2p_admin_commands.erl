@@ -26,7 +26,7 @@
 %% How the tool parses an argument, see barrel_p2p_cli:argument/2.
 -type argument() ::
     node | name | endpoint | key | module | function | arguments | dir | id | statement
-    | group | entities | file.
+    | group | entities | file | queue | job.
 %% How the tool prints a result: a map or list of maps with these keys first, a binary verbatim, any term,
 %% or a special format. `table' is a map with a list of rows under `Key', which is printed before the other keys.
 %% `sections' is a list of maps, each of which is printed with its `Tables' last.
@@ -95,6 +95,16 @@ table() ->
                 running, done, failures],
             fun barrel_p2p_admin_reminders:queues/2,
             "the queues, with the workers and the jobs of this node"},
+        {"jobs", [{name, queue}, {name, state}, {number, limit}],
+            {table, jobs, [queue, id, key, state, time, node, attempts, last_error]},
+            fun barrel_p2p_admin_jobs:list/2,
+            "the first N jobs (default 20): scheduled, due, running, retrying or set_aside"},
+        {"jobs retry", [queue, {optional, job}, {flag, set_aside}], [retried],
+            fun barrel_p2p_admin_jobs:retry/2,
+            "run a failed job again now, or all that are set aside; JOB is its id or key"},
+        {"jobs cancel", [queue, {optional, job}, {flag, set_aside}], [cancelled],
+            fun barrel_p2p_admin_jobs:cancel/2,
+            "remove a job, or all that are set aside"},
         {"maps", [], [name, entries, persist, removals],
             fun barrel_p2p_admin_state:maps/2,
             "the replicated maps of this node"},

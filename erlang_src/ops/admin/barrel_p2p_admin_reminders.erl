@@ -7,7 +7,7 @@
 %% Commands
 -export([reminders/2, queues/2]).
 %% API
--export([list_queues/1]).
+-export([list_queues/1, format_time/1]).
 
 -define(DEFAULT_LIMIT, 20).
 %% The rows are sent in one reply.
@@ -55,11 +55,11 @@ queue_row(#{name := Name, nodes := Nodes, jobs := Jobs} = Queue) ->
 
 row(#{key := Key, at := At, payload := Payload, fence := Fence} = Reminder) ->
     #{
-        key => barrel_p2p_admin_text:short_term(Key),
+        key => barrel_p2p_admin_text:redacted_term(Key),
         time => format_time(At),
         at_ms => At,
         owner => barrel_p2p_reminder:owner(Reminder),
-        payload => barrel_p2p_admin_text:short_term(Payload),
+        payload => barrel_p2p_admin_text:redacted_term(Payload),
         fence => Fence,
         queue => format_queue(Reminder),
         repeat => format_repeat(Reminder),
@@ -72,9 +72,11 @@ format_queue(_) -> undefined.
 
 format_repeat(#{failed := _}) -> <<"failed">>;
 format_repeat(#{every := Ms}) -> <<"every ", (integer_to_binary(Ms))/binary, " ms">>;
-format_repeat(#{next := Function}) -> barrel_p2p_admin_text:short_term(Function);
+format_repeat(#{next := Function}) -> barrel_p2p_admin_text:redacted_term(Function);
 format_repeat(_) -> undefined.
 
+%% @doc Formats milliseconds since 1970 as in RFC 3339.
+-spec format_time(integer()) -> binary().
 format_time(Ms) when Ms >= 0, Ms =< ?MAX_DATE_MS ->
     list_to_binary(calendar:system_time_to_rfc3339(Ms, [{unit, millisecond}, {offset, "Z"}]));
 format_time(Ms) ->

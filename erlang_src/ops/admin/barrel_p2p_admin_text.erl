@@ -6,7 +6,7 @@
 
 %% API
 -export([node_of/1, full_name/1, known_nodes/0, find_node/2, matcher/1, find_name/2]).
--export([fingerprint/1, address/1, date/1, short_term/1, shell_word/1, count/2]).
+-export([fingerprint/1, address/1, date/1, short_term/1, redacted_term/1, shell_word/1, count/2]).
 
 %% Enough to recognize a term, and two of them fit a wide terminal.
 -define(MAX_TERM_CHARS, 80).
@@ -126,6 +126,11 @@ short_term(Term) ->
         true -> unicode:characters_to_binary([lists:sublist(Line, ?MAX_TERM_CHARS - 3), "..."]);
         false -> unicode:characters_to_binary(Line)
     end.
+
+%% @doc Like {@link short_term/1}, without the fields that an Elixir struct may hide.
+-spec redacted_term(term()) -> binary().
+redacted_term(Term) ->
+    short_term(barrel_p2p_redact:term(Term)).
 
 %% @doc Formats a name as an argument for {@link find_name/2}, quoted for a shell if necessary.
 -spec shell_word(term()) -> unicode:chardata().

@@ -41,7 +41,7 @@
 %% which the user must choose.
 -define(FOR_ANY_MEMBER, [
     "status", "members", "services", "groups", "leaders", "rings", "entities", "reminders", "queues", "maps",
-    "ping", "rpc", "monitor", "token list", "raft"
+    "ping", "rpc", "monitor", "token list", "raft", "jobs", "jobs retry", "jobs cancel"
 ]).
 %% The commands whose first argument may name the node that runs them.
 -define(FOR_OWN_NODE, ["rpc", "remsh", "ping", "reachability"]).
@@ -297,7 +297,8 @@ show([_ | _] = Keys, #{notes := Notes} = Data, Options) ->
     show(Keys, maps:remove(notes, Data), Options),
     lists:foreach(fun print_error/1, Notes);
 show(Shape, Data, #{json := false}) ->
-    print(barrel_p2p_cli_show:text(Shape, Data)).
+    print(barrel_p2p_cli_show:text(Shape, Data)),
+    lists:foreach(fun print_error/1, barrel_p2p_cli_show:notes(Shape, Data)).
 
 print(Text) ->
     barrel_p2p_cli_stdio:print(Text).

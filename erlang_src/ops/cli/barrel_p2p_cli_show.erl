@@ -9,7 +9,7 @@
 -module(barrel_p2p_cli_show).
 
 %% API
--export([text/2, json/1]).
+-export([text/2, notes/2, json/1]).
 %% Building a long table in parts
 -export([head/1, cells/2, aligned/1, json_rows/1]).
 
@@ -46,6 +46,21 @@ text(_Columns, []) ->
     [];
 text(Columns, Rows) ->
     aligned(head(Columns) ++ cells(Columns, Rows)).
+
+%% @doc Explains a table that is easy to misread. Scripts read its columns, so this goes to standard error.
+-spec notes(barrel_p2p_admin_commands:shape() | {event, [atom()]}, term()) -> [string()].
+notes([name, stored, failed | _], Queues) ->
+    case lists:sum([Retrying + SetAside || #{retrying := Retrying, set_aside := SetAside} <- Queues]) of
+        0 ->
+            [];
+        _ ->
+            [
+                "RETRYING and SET_ASIDE count the failed jobs, and barrel_p2p jobs shows their errors",
+                "FAILED counts only schedules whose next function fails"
+            ]
+    end;
+notes(_Shape, _Data) ->
+    [].
 
 format_section(Keys, Tables, Map) ->
     Summary = text(Keys, maps:without(proplists:get_keys(Tables), Map)),

@@ -62,6 +62,7 @@ subjects() ->
         barrel_p2p_doctor_raft,
         barrel_p2p_doctor_entities,
         barrel_p2p_doctor_reminders,
+        barrel_p2p_doctor_workers,
         barrel_p2p_doctor_queues,
         barrel_p2p_doctor_neighbours,
         barrel_p2p_doctor_mesh,

@@ -83,7 +83,7 @@ finding({next_failed, _, Count, Key, Reason}, Queue) ->
         queue_next_failed,
         warning,
         io_lib:format("~b recurring reminders of the queue ~ts have no further run, because their next function fails; for ~ts with ~ts", [
-            Count, Queue, barrel_p2p_admin_text:short_term(Key), barrel_p2p_text:line(Reason)
+            Count, Queue, barrel_p2p_admin_text:redacted_term(Key), barrel_p2p_text:line(Reason)
         ]),
         "correct the function on the nodes of the queue's workers, or set the reminders again",
         #{queue => Queue, reminders => Count}
@@ -113,5 +113,5 @@ finding({set_aside, _, Count, #{attempts := Attempts} = Example}, Queue) ->
 
 format_example(#{key := Key, attempts := Attempts, last_error := Reason}) ->
     io_lib:format("attempt ~b for the key ~ts ended with ~ts", [
-        Attempts, barrel_p2p_admin_text:short_term(Key), barrel_p2p_text:line(Reason)
+        Attempts, barrel_p2p_admin_text:redacted_term(Key), barrel_p2p_text:line(Reason)
     ]).

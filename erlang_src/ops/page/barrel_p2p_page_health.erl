@@ -136,4 +136,5 @@ table(barrel_p2p_doctor_entities) -> entities;
 table(barrel_p2p_doctor_raft) -> entities;
 table(barrel_p2p_doctor_reminders) -> queues;
 table(barrel_p2p_doctor_queues) -> queues;
+table(barrel_p2p_doctor_workers) -> queues;
 table(_AboutTheNode) -> undefined.
