@@ -22,6 +22,7 @@ all() ->
     [
         a_rolling_deploy_runs_no_time_twice,
         the_owner_needs_neither_the_entry_nor_schedules,
+        a_paused_owner_repeats_no_time,
         a_kill_between_the_two_writes_loses_no_run,
         a_schedule_continues_after_a_clock_was_ahead
     ].
@@ -72,6 +73,16 @@ the_owner_needs_neither_the_entry_nor_schedules(Config) ->
     {module, _} = run(Config, Owner, fun() -> code:load_binary(Module, "", Empty) end),
     await_runs(Config, Owner),
     Begin = await_runs(Config, Owner),
+    ?assertEqual([], doubled_since(Begin, Config)).
+
+a_paused_owner_repeats_no_time(Config) ->
+    {Owner, [Other, _]} = start_workers(Config, #{}),
+    await_runs(Config, Other),
+    ok = ?CLUSTER:suspend_node(?config(cluster, Config), Owner),
+    Begin = await_runs(Config, Other),
+    ok = ?CLUSTER:resume_node(?config(cluster, Config), Owner),
+    queue_nodes:await_ring(Config, ?config(nodes, Config)),
+    await_runs(Config, Owner),
     ?assertEqual([], doubled_since(Begin, Config)).
 
 a_kill_between_the_two_writes_loses_no_run(Config) ->
@@ -125,7 +136,7 @@ compile_fatal_times() ->
     Forms = merl:quote([
         "-module(barrel_p2p_cron_times).",
         "-export([read/3, write/3]).",
-        "read(_, _, _) -> #{last => 0, next => infinity, early => [], slot => 0}.",
+        "read(_, _, _) -> #{last => 0, next => infinity, written_at => 0, early => [], slot => 0}.",
         "write(_, _, _) -> erlang:halt(1, [{flush, false}])."
     ]),
     {ok, _, Beam} = merl:compile(Forms),

@@ -76,15 +76,21 @@ read_settled(#{due := Due} = Offer, Read) ->
         {ok, #stored{job = #{repeat := {_, _}, at := At}, now = Now}} when At =< Now ->
             timer:sleep(?START_MS),
             Read();
-        {ok, #stored{now = Now} = Stored} when Now - Due > ?LATE_MS ->
-            ok = maybe_catch_up(decide(Offer, Stored)),
-            Read();
-        Result ->
-            Result
+        {ok, Stored} ->
+            case is_late(Due, Stored) andalso decide(Offer, Stored) =:= create of
+                true ->
+                    ok = barrel_p2p_reminder_peers:catch_up(),
+                    Read();
+                false ->
+                    {ok, Stored}
+            end;
+        {error, _} = Error ->
+            Error
     end.
 
-maybe_catch_up(create) -> barrel_p2p_reminder_peers:catch_up();
-maybe_catch_up(_Decision) -> ok.
+%% A time that passed during the last catch-up is no reason for another one.
+is_late(Due, #stored{now = Now, times = #{next := Expected, written_at := WrittenAt}}) ->
+    Now - min(Due, max(Expected, WrittenAt)) > ?LATE_MS.
 
 read_key(Role, Queue, Key, #{due := Due}) ->
     Now = os:system_time(millisecond),

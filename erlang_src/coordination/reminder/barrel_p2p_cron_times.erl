@@ -17,6 +17,7 @@
     last := integer(),
     %% the time at which the last offer expected the next job
     next := integer() | infinity,
+    written_at := integer(),
     %% the last times of clocks that were ahead
     early := [integer()],
     slot := non_neg_integer()
@@ -31,15 +32,16 @@ read(Queue, Key, Now) ->
     Horizon = Now + barrel_p2p_config:get(max_clock_drift_ms),
     Rows = lists:flatmap(fun(Slot) -> read_slot(Queue, Key, Slot) end, ?SLOTS),
     {Past, Future} = lists:partition(fun({_, WrittenAt, _, _}) -> WrittenAt =< Horizon end, Rows),
-    Empty = #{last => 0, next => infinity, early => [Time || {Time, _, _, _} <- Future], slot => 0},
+    Early = [Time || {Time, _, _, _} <- Future],
+    Empty = #{last => 0, next => infinity, written_at => 0, early => Early, slot => 0},
     case {Past, ?SLOTS -- [Used || {_, _, _, Used} <- Future]} of
         {[], []} ->
             Empty;
         {[], [Free | _]} ->
             Empty#{slot := Free};
         _ ->
-            {Last, _, Next, Latest} = lists:max(Past),
-            Empty#{last := Last, next := Next, slot := Latest}
+            {Last, At, Next, Latest} = lists:max(Past),
+            Empty#{last := Last, next := Next, written_at := At, slot := Latest}
     end.
 
 read_slot(Queue, Key, Slot) ->
