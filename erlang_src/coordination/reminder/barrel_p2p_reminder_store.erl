@@ -144,7 +144,7 @@ add_attempts(Id, #{run := Run} = Reminder) ->
     end.
 
 is_attempts({Count, _}) when not is_integer(Count); Count < 0; Count >= 1 bsl 32 -> false;
-is_attempts({_, set_aside}) -> true;
+is_attempts({Count, set_aside}) -> Count > 0;
 is_attempts({_, RetryAt}) when ?IS_TIME(RetryAt) -> true;
 is_attempts(_) -> false.
 
