@@ -132,7 +132,7 @@ attempts_that_are_malformed_or_orphaned_have_no_effect() ->
     %% a node of 0.2.0 removes a reminder without its attempts
     _ = barrel_p2p_reminder_store:put_attempts(Id, Fence, {1, set_aside}, <<>>),
     ?assertEqual([], barrel_p2p_reminder:list_set_aside(q, 1)),
-    barrel_p2p_reminder_server ! {orphan, Id},
+    barrel_p2p_reminder_server ! {barrel_p2p_reminder_leftovers, {orphan, Id}},
     await(fun() -> barrel_p2p:map_keys(?MAP) =:= [] end).
 
 a_subscriber_that_crashes_loses_only_the_bad_reminders() ->

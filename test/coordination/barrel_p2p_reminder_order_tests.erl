@@ -8,7 +8,7 @@
 -include_lib("eunit/include/eunit.hrl").
 
 -define(QUEUES, barrel_p2p_reminder_queues).
--define(RUNS, barrel_p2p_reminder_runs).
+-define(WINDOWS, barrel_p2p_reminder_windows).
 -define(OPTIONS, #{window => 32, retry_ms => 1, max_attempts => infinity}).
 -define(BOTH, [regular, retry]).
 
@@ -84,18 +84,18 @@ a_retry_does_not_wait_long_for_a_busy_worker() ->
 a_timer_starts_when_the_earlier_runs_of_all_queues_have_ended() ->
     [A, B, C, D] = Ids = [{q, a, 1}, {q, b, 1}, {other, c, 1}, {q, d, 1}],
     Runs = open_runs(Ids),
-    {ok, Expired} = receive {timeout, Timer, {retry, A}} -> ?RUNS:expire(A, Timer, Runs) end,
-    {_, Acknowledged} = ?RUNS:take(B, acknowledged, Expired),
-    {_, Cancelled} = ?RUNS:take(C, obsolete, Acknowledged),
-    Timed = lists:map(fun ?RUNS:timed/1, [Runs, Expired, Acknowledged, Cancelled]),
+    {ok, Expired} = receive {timeout, Timer, {retry, A}} -> ?WINDOWS:expire(A, Timer, Runs) end,
+    Acknowledged = ?WINDOWS:take(B, acknowledged, Expired),
+    Cancelled = ?WINDOWS:take(C, obsolete, Acknowledged),
+    Timed = lists:map(fun ?WINDOWS:timed/1, [Runs, Expired, Acknowledged, Cancelled]),
     ?assertEqual([[A], [B], [C], [D]], Timed).
 
 a_timer_starts_when_a_later_run_is_read_and_acknowledged() ->
     [A, B, C, D, _] = Ids = [{q, Key, 1} || Key <- [a, b, c, d, e]],
     Runs = open_runs(Ids),
     TimedAfter = fun(Why) ->
-        {_, Rest} = ?RUNS:take(D, Why, Runs),
-        lists:sort(?RUNS:timed(Rest))
+        Rest = ?WINDOWS:take(D, Why, Runs),
+        lists:sort(?WINDOWS:timed(Rest))
     end,
     ?assertEqual([A], TimedAfter(acknowledged)),
     _ = [receive {barrel_p2p_reminder, Key, x, 1} -> ok end || Key <- [a, b, c, d]],
@@ -117,7 +117,7 @@ deliver(Id, Mode, Queues) ->
     ?QUEUES:deliver({self(), ?OPTIONS, Mode}, Id, {1, x, regular}, 0, Queues).
 
 end_run(Key, Why, Queues) ->
-    element(2, ?QUEUES:end_run({q, Key, 1}, Why, Queues)).
+    ?QUEUES:end_run({q, Key, 1}, Why, Queues).
 
 expire(Key, Queues) ->
     receive
@@ -127,5 +127,5 @@ expire(Key, Queues) ->
     end.
 
 open_runs(Ids) ->
-    Deliver = fun(Id, Runs) -> ?RUNS:deliver({self(), ?OPTIONS, shared}, Id, 1, x, Runs) end,
-    lists:foldl(Deliver, ?RUNS:new(), Ids).
+    Deliver = fun(Id, Runs) -> ?WINDOWS:deliver({self(), ?OPTIONS, shared}, Id, 1, x, Runs) end,
+    lists:foldl(Deliver, ?WINDOWS:new(), Ids).

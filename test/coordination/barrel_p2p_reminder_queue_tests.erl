@@ -155,7 +155,7 @@ an_acknowledgement_does_not_revive_a_cancelled_or_replaced_job() ->
     Id = {q, key, Cancelled},
     _ = barrel_p2p_reminder_store:put_progress(Id, 0, Cancelled + 1),
     ?assertEqual({not_found, []}, {barrel_p2p_reminder:get(q, key), barrel_p2p_reminder:list(1)}),
-    barrel_p2p_reminder_server ! {orphan, Id},
+    barrel_p2p_reminder_server ! {barrel_p2p_reminder_leftovers, {orphan, Id}},
     await_empty().
 
 a_failing_next_function_harms_only_its_reminder() ->

@@ -10,14 +10,21 @@
 %%% After an exit it is unknown what the subscriber has read since the last look, and one of those reminders may have
 %%% crashed it. They are therefore repeated after a delay and one at a time, so that such a reminder is alone the next time.
 -module(barrel_p2p_reminder_mailboxes).
+-behaviour(barrel_p2p_reminder_delivery).
 
+%% barrel_p2p_reminder_delivery
+-export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2, has_spare/2]).
 %% API
--export([new/0, deliver/5, look/2, handle_exit/4, unsubscribe/2, take_read/1, take_again/2, drop_again/2]).
--export([has_room/1, is_read/2, ids/1, deadline/1, reminders_in/1, is_crash/3]).
+-export([is_read/2, count_subscribers/1, reminders_in/1]).
+%% Internal, exported for tests
+-export([deliver/5, look/2, handle_exit/4, take_read/1, take_again/2, has_room/1]).
 
 -export_type([mailboxes/0]).
 
 -type id() :: barrel_p2p_reminder_store:id().
+-type queue() :: barrel_p2p_reminder_store:queue().
+-type lane() :: barrel_p2p_reminder_index:lane().
+-type outcome() :: barrel_p2p_reminder_delivery:outcome().
 
 -record(unread, {
     id :: id(),
@@ -29,6 +36,8 @@
 }).
 
 -record(mailboxes, {
+    subscribers = [] :: [pid()],
+    pause = none :: barrel_p2p_reminder_pause:pause(),
     %% the subscribers with unread reminders, the newest first, and the time of their last read
     boxes = #{} :: #{pid() => {ReadAt :: integer(), [#unread{}]}},
     %% the subscribers that have read nothing for ?STALL_MS
@@ -57,10 +66,120 @@
 %% A process that has crashed on one reminder may log and clean up for this long, and get the next.
 -define(DYING_MS, 1000).
 
-%% @doc Returns the state without deliveries.
+%%%===================================================================
+%%% barrel_p2p_reminder_delivery
+%%%===================================================================
+
+%% @private
 -spec new() -> mailboxes().
 new() ->
     #mailboxes{}.
+
+%% @private
+-spec choose(queue(), Due :: [lane()], Now :: integer(), mailboxes()) ->
+    {barrel_p2p_reminder_delivery:source(), [pid()], mailboxes()} | {none, mailboxes()}.
+choose([], Due, Now, Mailboxes) ->
+    case take_again(Now, Mailboxes) of
+        none when Due =/= [] -> offer(regular, Mailboxes, Now, Mailboxes);
+        {Id, Taken} -> offer(Id, Taken, Now, Mailboxes);
+        _ -> {none, Mailboxes}
+    end;
+choose(_Queue, _Due, _Now, Mailboxes) ->
+    {none, Mailboxes}.
+
+%% A subscriber's exit may still be in the mailbox, and may start a pause. So it is awaited.
+offer(Source, Taken, Now, #mailboxes{subscribers = Subscribers, pause = Pause} = Mailboxes) ->
+    IsReady =
+        Subscribers =/= [] andalso has_room(Mailboxes) andalso
+            barrel_p2p_reminder_pause:time_left(Now, Pause) =:= 0 andalso
+            lists:all(fun(Pid) -> node(Pid) =/= node() orelse is_process_alive(Pid) end, Subscribers),
+    case IsReady of
+        true -> {Source, Subscribers, Taken};
+        false -> {none, Mailboxes}
+    end.
+
+%% @private
+-spec send([pid()], barrel_p2p_reminder_delivery:run(), term(), integer(), mailboxes()) ->
+    {[outcome()], mailboxes()}.
+send(Subscribers, #{id := Id}, Payload, Now, Mailboxes) ->
+    case deliver(Id, Payload, Subscribers, Now, Mailboxes) of
+        %% without a mailbox to follow, only the writes limit the deliveries
+        #mailboxes{boxes = Boxes} = Sent when map_size(Boxes) =:= 0 -> add_read([], Sent);
+        Sent -> {[], Sent}
+    end.
+
+%% @private
+-spec handle_event(barrel_p2p_reminder_delivery:event(), Now :: integer(), mailboxes()) ->
+    {[outcome()], mailboxes()}.
+handle_event({subscribe, Pid, [], []}, Now, #mailboxes{pause = Pause} = Mailboxes) ->
+    {[], Mailboxes#mailboxes{
+        subscribers = ordsets:add_element(Pid, Mailboxes#mailboxes.subscribers),
+        pause = barrel_p2p_reminder_pause:handle_subscribe(Now, Pause)
+    }};
+handle_event({unsubscribe, Pid}, _Now, Mailboxes) ->
+    {Unread, Removed} = remove_subscriber(Pid, Mailboxes),
+    add_read([], mark_read(Pid, Unread, Removed));
+handle_event({crash, Pid, Reason}, Now, #mailboxes{subscribers = Subscribers} = Mailboxes) ->
+    case ordsets:is_element(Pid, Subscribers) of
+        true -> handle_event({stop, Pid, Reason}, Now, pause(Now, Mailboxes));
+        false -> {[], Mailboxes}
+    end;
+handle_event({stop, Pid, Reason}, Now, Mailboxes) ->
+    #mailboxes{again = Again} = Handled = handle_exit(Pid, Reason, Now, Mailboxes),
+    add_read([{Id, closed} || Id <- Again], Handled);
+handle_event({pause, []}, Now, Mailboxes) ->
+    {[], pause(Now, Mailboxes)};
+handle_event(look, Now, Mailboxes) ->
+    add_read([], look({now, Now}, Mailboxes));
+handle_event({step, IsLeft}, Now, Mailboxes) ->
+    {Dropped, Rest} = drop_again(IsLeft, look(Now, Mailboxes)),
+    add_read([{Id, returned} || Id <- Dropped], Rest);
+handle_event(_Event, _Now, Mailboxes) ->
+    {[], Mailboxes}.
+
+pause(Now, Mailboxes) ->
+    Mailboxes#mailboxes{pause = barrel_p2p_reminder_pause:start(Now)}.
+
+add_read(Outcomes, Mailboxes) ->
+    {Read, Rest} = take_read(Mailboxes),
+    {[{Id, read} || Id <- Read] ++ Outcomes, Rest}.
+
+%% @private
+-spec is_crash(pid(), Reason :: term(), Now :: integer(), mailboxes()) -> boolean().
+is_crash(Pid, Reason, _Now, #mailboxes{boxes = Boxes, sent_at = SentAt}) ->
+    case barrel_p2p_reminder_pause:classify_exit(Reason) of
+        crashed -> is_map_key(Pid, SentAt);
+        aborted when Reason =:= killed -> is_map_key(Pid, SentAt);
+        aborted -> is_map_key(Pid, Boxes);
+        _ -> false
+    end.
+
+%% @private
+-spec wanted(Now :: integer(), mailboxes()) -> [queue()].
+wanted(_Now, _Mailboxes) ->
+    [].
+
+%% @private
+-spec timeouts(Now :: integer(), mailboxes()) -> [non_neg_integer()].
+timeouts(Now, #mailboxes{boxes = Boxes, look_at = At}) when map_size(Boxes) > 0 ->
+    [max(0, At - Now)];
+%% a repetition was chosen, and its reminder was gone
+timeouts(_Now, #mailboxes{readers = Readers, again = Again}) when map_size(Readers) > length(Again) ->
+    [0];
+timeouts(Now, #mailboxes{pause = Pause}) ->
+    case barrel_p2p_reminder_pause:time_left(Now, Pause) of
+        0 -> [];
+        Ms -> [Ms]
+    end.
+
+%% @private
+-spec has_spare(queue(), mailboxes()) -> boolean().
+has_spare(_Queue, _Mailboxes) ->
+    false.
+
+%%%===================================================================
+%%% Mailboxes
+%%%===================================================================
 
 %% @doc Sends a reminder to those of the subscribers that have not read it.
 -spec deliver(id(), Payload :: term(), [pid()], Now :: integer(), mailboxes()) -> mailboxes().
@@ -84,7 +203,7 @@ add_unread(Pid, #unread{sent_at = Now} = Unread, #mailboxes{boxes = Boxes, stall
             Mailboxes#mailboxes{boxes = Boxes#{Pid => {ReadAt, [Unread | Older]}}, stalled = maps:remove(Pid, Stalled)}
     end.
 
-%% @doc Inspects the mailboxes if the {@link deadline/1} has passed, or with `now' in any case.
+%% @doc Inspects the mailboxes if that is due, or with `now' in any case.
 -spec look(Now :: integer() | {now, integer()}, mailboxes()) -> mailboxes().
 look({now, Now}, Mailboxes) ->
     look(Now, Mailboxes#mailboxes{look_at = Now});
@@ -94,7 +213,7 @@ look(Now, #mailboxes{boxes = Boxes, look_ms = Ms} = Mailboxes) ->
     {Us, Looked} = timer:tc(fun() -> maps:fold(fun(Pid, Box, Acc) -> look(Pid, Box, Now, Acc) end, Mailboxes, Boxes) end),
     %% A look copies the mailbox, so a long one is inspected less often.
     Delay = max(Ms, min(Us div 1000 * 4, 1000)),
-    Looked#mailboxes{look_at = Now + Delay, look_ms = min(2 * Ms + 1, ?MAX_LOOK_MS)}.
+    Looked#mailboxes{look_at = Now + Delay, look_ms = barrel_p2p_backoff:double(Ms, ?MAX_LOOK_MS)}.
 
 look(Pid, {ReadAt, Unread}, Now, #mailboxes{boxes = Boxes, stalled = Stalled} = Mailboxes) ->
     IsBlocked = lists:member(process_info(Pid, status), [{status, waiting}, {status, suspended}]),
@@ -152,15 +271,10 @@ has_read([#unread{follows_another = false}], crashed, _Repeated) -> true;
 has_read([#unread{follows_another = false, id = Repeated}], aborted, Repeated) -> true;
 has_read(_Unread, _Exit, _Repeated) -> false.
 
-%% @doc Counts the reminders in the mailbox of a subscriber as read.
--spec unsubscribe(pid(), mailboxes()) -> mailboxes().
-unsubscribe(Pid, Mailboxes) ->
-    {Unread, Removed} = remove_subscriber(Pid, Mailboxes),
-    mark_read(Pid, Unread, Removed).
-
 remove_subscriber(Pid, #mailboxes{boxes = Boxes, stalled = Stalled, sent_at = SentAt} = Mailboxes) ->
     {_, Unread} = maps:get(Pid, Boxes, {0, []}),
     {Unread, Mailboxes#mailboxes{
+        subscribers = ordsets:del_element(Pid, Mailboxes#mailboxes.subscribers),
         boxes = maps:remove(Pid, Boxes),
         stalled = maps:remove(Pid, Stalled),
         sent_at = maps:remove(Pid, SentAt)
@@ -183,8 +297,7 @@ take_again(_Now, #mailboxes{boxes = Boxes}) when map_size(Boxes) > 0 ->
 take_again(_Now, #mailboxes{again = [Id | Again]} = Mailboxes) ->
     {Id, Mailboxes#mailboxes{again = Again, repeated = Id}}.
 
-%% @doc Takes the reminders that wait for their repetition and that match.
--spec drop_again(fun((id()) -> boolean()), mailboxes()) -> {[id()], mailboxes()}.
+%% Takes the reminders that wait for their repetition and that match.
 drop_again(Matches, #mailboxes{again = Again, readers = Readers} = Mailboxes) ->
     {Dropped, Kept} = lists:partition(Matches, Again),
     {Dropped, Mailboxes#mailboxes{again = Kept, readers = maps:without(Dropped, Readers)}}.
@@ -199,15 +312,10 @@ has_room(#mailboxes{boxes = Boxes}) ->
 is_read(Id, #mailboxes{readers = Readers}) ->
     maps:get(Id, Readers, []) =/= [].
 
-%% @doc Returns the delivered reminders, without those that wait for their repetition.
--spec ids(mailboxes()) -> [id()].
-ids(#mailboxes{readers = Readers, again = Again}) ->
-    maps:keys(maps:without(Again, Readers)).
-
-%% @doc Returns the time of the next look.
--spec deadline(mailboxes()) -> integer() | infinity.
-deadline(#mailboxes{boxes = Boxes}) when map_size(Boxes) =:= 0 -> infinity;
-deadline(#mailboxes{look_at = At}) -> At.
+%% @doc Counts the subscribers.
+-spec count_subscribers(mailboxes()) -> non_neg_integer().
+count_subscribers(#mailboxes{subscribers = Subscribers}) ->
+    length(Subscribers).
 
 %% @doc Returns the reminders in the mailbox of a local process.
 -spec reminders_in(pid()) -> [{Key :: term(), Fence :: term()}] | exited.
@@ -215,14 +323,4 @@ reminders_in(Pid) ->
     case process_info(Pid, messages) of
         {messages, Messages} -> [{Key, Fence} || {barrel_p2p_reminder, Key, _, Fence} <- Messages];
         undefined -> exited
-    end.
-
-%% @doc Whether a reminder may have caused the exit of a process.
--spec is_crash(pid(), Reason :: term(), mailboxes()) -> boolean().
-is_crash(Pid, Reason, #mailboxes{boxes = Boxes, sent_at = SentAt}) ->
-    case barrel_p2p_reminder_pause:classify_exit(Reason) of
-        crashed -> is_map_key(Pid, SentAt);
-        aborted when Reason =:= killed -> is_map_key(Pid, SentAt);
-        aborted -> is_map_key(Pid, Boxes);
-        _ -> false
     end.

@@ -92,7 +92,7 @@ advance(Phase, _Busy, _Move, _Now, Firing) ->
 %% An operator waits for a drain, so there a partition opens only once.
 may_open(Queue, ClosedMs, Firing) ->
     (ClosedMs =:= ?FIRST_CLOSED_MS orelse not barrel_p2p_lifecycle:is_draining()) andalso
-        barrel_p2p_reminder_firing:has_spare(Queue, Firing).
+        barrel_p2p_reminder_delivery:has_spare(Queue, barrel_p2p_reminder_firing:delivery(Firing)).
 
 still_open(Awaited, {ok, Runs}) -> [Id || Id <- Awaited, lists:member(Id, Runs)];
 still_open(_Awaited, error) -> [].

@@ -8,24 +8,20 @@
 %%% A worker reports the end of each job. So a job needs no timer and no isolation here, and it keeps
 %%% its place and its partition also when its reminder is cancelled.
 -module(barrel_p2p_reminder_pools).
+-behaviour(barrel_p2p_reminder_delivery).
 
+%% barrel_p2p_reminder_delivery
+-export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2, has_spare/2]).
 %% API
--export([new/0, open/4, close/3, remove/3, next_lane/3, deliver/4, end_job/4]).
--export([find_worker/2, wanted/1, timeout_ms/2, has_room/2, is_running/2, ids/1, counts/1]).
+-export([find_worker/2, timeout_ms/2, is_running/2, counts/1]).
 
 -export_type([pools/0, job/0, counts/0]).
 
 -type id() :: barrel_p2p_reminder_store:id().
 -type queue() :: barrel_p2p_reminder_store:queue().
 -type lane() :: barrel_p2p_reminder_index:lane().
-%% `sent_at' is in milliseconds since 1970, and `started' in native monotonic time.
--type job() :: #{
-    id := id(),
-    fence := barrel_p2p_fences:fence(),
-    attempt := pos_integer(),
-    sent_at := integer(),
-    started := integer()
-}.
+-type outcome() :: barrel_p2p_reminder_delivery:outcome().
+-type job() :: barrel_p2p_reminder_delivery:run().
 -type counts() :: #{running | done | failures | recent | recent_failures => non_neg_integer()}.
 
 -record(pool, {
@@ -42,7 +38,7 @@
 -opaque pools() :: #{queue() => #pool{}}.
 
 %%%===================================================================
-%%% Changes
+%%% barrel_p2p_reminder_delivery
 %%%===================================================================
 
 %% @doc Returns the state without pools.
@@ -50,33 +46,18 @@
 new() ->
     #{}.
 
-%% @doc Adds the pool of a queue that has none, with the jobs that an earlier server has sent.
--spec open(Worker :: pid(), barrel_p2p_queue:options(), [job()], pools()) -> pools().
-open(Worker, #{queue := Queue} = Options, Jobs, Pools) ->
-    _ = erlang:monitor(process, Worker, [{tag, {pool_down, Queue}}]),
-    Pools#{Queue => lists:foldl(fun add_job/2, #pool{worker = Worker, options = Options}, Jobs)}.
-
-%% @doc Ends the deliveries to a worker.
--spec close(Worker :: pid(), queue(), pools()) -> pools().
-close(Worker, Queue, Pools) ->
-    case Pools of
-        #{Queue := #pool{worker = Worker} = Pool} -> Pools#{Queue := Pool#pool{phase = closed}};
-        _ -> Pools
+%% @private
+-spec choose(queue(), Due :: [lane()], Now :: integer(), pools()) ->
+    {barrel_p2p_reminder_delivery:source(), queue(), pools()} | {none, pools()}.
+choose(Queue, Due, _Now, Pools) ->
+    case next_lane(Queue, Due, Pools) of
+        none -> {none, Pools};
+        Lane -> {Lane, Queue, Pools}
     end.
 
-%% @doc Forgets a worker, and returns the jobs whose end it has not reported.
--spec remove(Worker :: pid(), queue(), pools()) -> {[id()], pools()}.
-remove(Worker, Queue, Pools) ->
-    case maps:take(Queue, Pools) of
-        {#pool{worker = Worker, jobs = Jobs}, Rest} -> {maps:values(Jobs), Rest};
-        _ -> {[], Pools}
-    end.
-
-%% @doc Returns the lane of the job that can begin now. Jobs that have failed get at most half of the
-%% places, because each may hang until its timeout again.
--spec next_lane(queue(), Due :: [lane()], pools()) -> lane() | none.
+%% Jobs that have failed get at most half of the places, because each may hang until its timeout again.
 next_lane(Queue, Due, Pools) ->
-    case has_room(Queue, Pools) andalso map_get(Queue, Pools) of
+    case has_spare(Queue, Pools) andalso map_get(Queue, Pools) of
         false ->
             none;
         #pool{retries = Retries, options = #{concurrency := Max}} when Retries > 0, Retries >= Max div 2 ->
@@ -93,31 +74,49 @@ earliest_lane(Queue, Lanes) ->
     {_, Earliest} = lists:min([{barrel_p2p_reminder_index:next_at(Queue, Lane), Lane} || Lane <- Lanes]),
     Earliest.
 
-%% @doc Sends a job to the worker of its queue.
--spec deliver(id(), barrel_p2p_fences:fence(), Payload :: term(), pools()) -> pools().
-deliver({Queue, _, _} = Id, Fence, Payload, Pools) ->
+%% @private
+-spec send(queue(), barrel_p2p_reminder_delivery:run(), term(), integer(), pools()) ->
+    {[outcome()], pools()}.
+send(Queue, Job, Payload, _Now, Pools) ->
     #pool{worker = Worker} = Pool = map_get(Queue, Pools),
-    Job = #{
-        id => Id,
-        fence => Fence,
-        attempt => barrel_p2p_reminder_attempts:count(barrel_p2p_reminder_index:attempts(Id)) + 1,
-        sent_at => os:system_time(millisecond),
-        started => erlang:monotonic_time()
-    },
     Worker ! {?MODULE, Job, Payload},
-    Pools#{Queue := add_job(Job, Pool)}.
+    {[], Pools#{Queue := add_job(Job, Pool)}}.
 
-%% @doc Frees the place of a job. Returns `error' if its worker has been removed.
--spec end_job(Worker :: pid(), job(), barrel_p2p_queue_job:result(), pools()) ->
-    {barrel_p2p_queue:options(), pools()} | error.
-end_job(Worker, #{id := {Queue, Key, _}} = Job, Result, Pools) ->
+%% @private
+-spec handle_event(barrel_p2p_reminder_delivery:event(), Now :: integer(), pools()) ->
+    {[outcome()], pools()}.
+handle_event({open_pool, Worker, #{queue := Queue} = Options, Jobs}, _Now, Pools) ->
+    _ = erlang:monitor(process, Worker, [{tag, {pool_down, Queue}}]),
+    Pool = lists:foldl(fun add_job/2, #pool{worker = Worker, options = Options}, Jobs),
+    {[{Id, {adopted, Job}} || #{id := Id} = Job <- Jobs], Pools#{Queue => Pool}};
+handle_event({close_pool, Worker, Queue}, _Now, Pools) ->
+    case Pools of
+        #{Queue := #pool{worker = Worker} = Pool} -> {[], Pools#{Queue := Pool#pool{phase = closed}}};
+        _ -> {[], Pools}
+    end;
+handle_event({end_job, Worker, #{id := {Queue, Key, _} = Id} = Job, Result}, _Now, Pools) ->
     case Pools of
         #{Queue := #pool{worker = Worker, options = Options, jobs = Jobs, retries = Retries} = Pool} ->
             Freed = Pool#pool{jobs = maps:remove(Key, Jobs), retries = Retries - count_retry(Job)},
-            {Options, Pools#{Queue := count_result(Job, Result, Freed)}};
+            {[{Id, {result, Job, Result, Options}}], Pools#{Queue := count_result(Job, Result, Freed)}};
         _ ->
-            error
-    end.
+            {[], Pools}
+    end;
+handle_event({info, {{pool_down, Queue}, _Monitor, process, _Worker, _Reason}}, _Now, Pools) ->
+    {#pool{jobs = Jobs}, Rest} = maps:take(Queue, Pools),
+    {[{Id, lost} || Id <- maps:values(Jobs)], Rest};
+handle_event(_Event, _Now, Pools) ->
+    {[], Pools}.
+
+%% @private
+-spec is_crash(pid(), Reason :: term(), Now :: integer(), pools()) -> boolean().
+is_crash(_Pid, _Reason, _Now, _Pools) ->
+    false.
+
+%% @private
+-spec timeouts(Now :: integer(), pools()) -> [non_neg_integer()].
+timeouts(_Now, _Pools) ->
+    [].
 
 add_job(#{id := {_, Key, _} = Id} = Job, #pool{jobs = Jobs, retries = Retries} = Pool) ->
     Pool#pool{jobs = Jobs#{Key => Id}, retries = Retries + count_retry(Job)}.
@@ -141,8 +140,8 @@ find_worker(Queue, Pools) ->
     end.
 
 %% @doc Returns the queues whose worker accepts jobs.
--spec wanted(pools()) -> [queue()].
-wanted(Pools) ->
+-spec wanted(Now :: integer(), pools()) -> [queue()].
+wanted(_Now, Pools) ->
     [Queue || {Queue, #pool{phase = open}} <- maps:to_list(Pools)].
 
 %% @doc Returns the longest time of a job, or 0 for a queue without a pool.
@@ -154,8 +153,8 @@ timeout_ms(Queue, Pools) ->
     end.
 
 %% @doc Whether a further job of a queue can begin.
--spec has_room(queue(), pools()) -> boolean().
-has_room(Queue, Pools) ->
+-spec has_spare(queue(), pools()) -> boolean().
+has_spare(Queue, Pools) ->
     case Pools of
         #{Queue := #pool{phase = open, jobs = Jobs, options = #{concurrency := Max}}} -> map_size(Jobs) < Max;
         _ -> false
@@ -168,11 +167,6 @@ is_running({Queue, Key, _}, Pools) ->
         #{Queue := #pool{jobs = Jobs}} -> is_map_key(Key, Jobs);
         _ -> false
     end.
-
-%% @doc Returns the reminders of the running jobs.
--spec ids(pools()) -> [id()].
-ids(Pools) ->
-    lists:append([maps:values(Jobs) || #pool{jobs = Jobs} <- maps:values(Pools)]).
 
 %% @doc Counts the running jobs of each pool, and the results since it was opened.
 -spec counts(pools()) -> #{queue() => counts()}.

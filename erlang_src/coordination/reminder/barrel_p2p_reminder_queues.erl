@@ -1,28 +1,33 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The queues of this node. Applies each event to the open runs
-%%% ({@link barrel_p2p_reminder_runs}) and to the queues that it concerns
+%%% @doc Delivers to subscribed workers. Applies each event to their windows
+%%% ({@link barrel_p2p_reminder_windows}) and to the queues that it concerns
 %%% ({@link barrel_p2p_reminder_workers}). Runs in {@link barrel_p2p_reminder_server}; times are
 %%% monotonic milliseconds.
 -module(barrel_p2p_reminder_queues).
+-behaviour(barrel_p2p_reminder_delivery).
 
+%% barrel_p2p_reminder_delivery
+-export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2, has_spare/2]).
 %% API
--export([new/0, subscribe/5, unsubscribe/2, is_crash/4, handle_crash/4, handle_stop/3, pause/3]).
--export([next/4, deliver/5, end_run/3, expire/4, prune/3]).
--export([names/1, wanted/2, pauses/2, has_runs/2, has_spare/2, ids/1, counts/1]).
+-export([has_runs/2, count_workers/1]).
+%% Internal, exported for tests
+-export([subscribe/5, handle_crash/4, handle_stop/3, next/4, deliver/5, end_run/3, expire/4]).
 
 -export_type([queues/0]).
 
 -type id() :: barrel_p2p_reminder_store:id().
 -type queue() :: barrel_p2p_reminder_store:queue().
 -type lane() :: barrel_p2p_reminder_index:lane().
--type receiver() :: barrel_p2p_reminder_runs:receiver().
+-type receiver() :: barrel_p2p_reminder_windows:receiver().
+-type outcome() :: barrel_p2p_reminder_delivery:outcome().
+-type choice() :: {receiver(), barrel_p2p_reminder_delivery:source()}.
 -type options() :: barrel_p2p_reminder_workers:options().
 
 -record(queues, {
     by_name = #{} :: #{queue() => barrel_p2p_reminder_workers:workers()},
-    runs = barrel_p2p_reminder_runs:new() :: barrel_p2p_reminder_runs:runs(),
+    windows = barrel_p2p_reminder_windows:new() :: barrel_p2p_reminder_windows:windows(),
     %% the reserved workers at the last prune/3
     reserved = [] :: [{queue(), pid()}]
 }).
@@ -30,7 +35,7 @@
 -opaque queues() :: #queues{}.
 
 %%%===================================================================
-%%% Workers
+%%% barrel_p2p_reminder_delivery
 %%%===================================================================
 
 %% @doc Returns the state without workers.
@@ -38,19 +43,88 @@
 new() ->
     #queues{}.
 
+%% @private
+-spec choose(queue(), Due :: [lane()], Now :: integer(), queues()) ->
+    {barrel_p2p_reminder_delivery:source(), choice(), queues()} | {none, queues()}.
+choose(Name, Due, Now, #queues{by_name = ByName} = Queues) when is_map_key(Name, ByName) ->
+    case next(Name, Due, Now, Queues) of
+        {Source, Receiver, Rest} -> {Source, {Receiver, Source}, Rest};
+        {none, Rest} -> {none, Rest}
+    end;
+choose(_Name, _Due, _Now, Queues) ->
+    {none, Queues}.
+
+%% @private
+-spec send(choice(), barrel_p2p_reminder_delivery:run(), term(), integer(), queues()) ->
+    {[outcome()], queues()}.
+send({Receiver, Source}, #{id := Id, fence := Fence}, Payload, Now, Queues) ->
+    ok = count_repetition(Source),
+    {[], deliver(Receiver, Id, {Fence, Payload, to_lane(Source)}, Now, Queues)}.
+
+count_repetition(regular) -> ok;
+count_repetition(_Source) -> barrel_p2p_coordination:count(retried_reminders).
+
+to_lane(retry) -> retry;
+to_lane(_Source) -> regular.
+
+%% @private
+-spec handle_event(barrel_p2p_reminder_delivery:event(), Now :: integer(), queues()) ->
+    {[outcome()], queues()}.
+handle_event({subscribe, Pid, Name, #{} = Options}, Now, Queues) ->
+    {[], subscribe(Pid, Name, Options, Now, Queues)};
+handle_event({unsubscribe, Pid}, _Now, Queues) ->
+    {[], unsubscribe(Pid, Queues)};
+handle_event({crash, Pid, Reason}, Now, Queues) ->
+    case handle_crash(Pid, Reason, Now, Queues) of
+        {{Id, #{max_attempts := Max}}, Paused} -> {[{Id, {crashed, Reason, Max}}], Paused};
+        {none, Paused} -> {close_runs(Pid, Queues), Paused}
+    end;
+handle_event({stop, Pid, _Reason}, Now, Queues) ->
+    {Ids, Rest} = handle_stop(Pid, Now, Queues),
+    {close_runs(Pid, Queues) ++ return_runs(Ids), Rest};
+handle_event({pause, Name}, Now, Queues) when Name =/= [] ->
+    {[], store(Name, barrel_p2p_reminder_workers:handle_crash([], Now, find(Name, Queues)), Queues)};
+handle_event({end_run, Id, Why}, _Now, Queues) ->
+    {[{Id, closed}], end_run(Id, Why, Queues)};
+handle_event({abandon, Ids}, _Now, #queues{windows = Windows} = Queues) ->
+    Own = [Id || Id <- Ids, barrel_p2p_reminder_windows:has_run(Id, Windows)],
+    {return_runs(Own), lists:foldl(fun(Id, Acc) -> end_run(Id, obsolete, Acc) end, Queues, Own)};
+handle_event({info, {timeout, Timer, {retry, Id}}}, Now, Queues) ->
+    case expire(Id, Timer, Now, Queues) of
+        {ok, Rest} ->
+            ok = barrel_p2p_coordination:count(retried_reminders),
+            {return_runs([Id]), Rest};
+        error ->
+            {[], Queues}
+    end;
+handle_event({step, IsLeft}, Now, Queues) ->
+    {Ids, Rest} = prune(IsLeft, Now, Queues),
+    {return_runs(Ids), Rest};
+handle_event(_Event, _Now, Queues) ->
+    {[], Queues}.
+
+close_runs(Pid, #queues{windows = Windows}) ->
+    [{Id, closed} || Id <- barrel_p2p_reminder_windows:ids(Pid, Windows)].
+
+return_runs(Ids) ->
+    [{Id, returned} || Id <- Ids].
+
+%%%===================================================================
+%%% Workers
+%%%===================================================================
+
 %% @doc Adds a worker, or changes its options.
 -spec subscribe(pid(), queue(), options(), Now :: integer(), queues()) -> queues().
 subscribe(Pid, Name, Options, Now, Queues) ->
     store(Name, barrel_p2p_reminder_workers:put(Pid, Options, Now, find(Name, Queues)), Queues).
 
-%% @doc Ends the deliveries to a process. It may still acknowledge its runs.
--spec unsubscribe(pid(), queues()) -> queues().
-unsubscribe(Pid, #queues{by_name = ByName, runs = Runs} = Queues) ->
+%% Ends the deliveries to a process. It may still acknowledge its runs.
+unsubscribe(Pid, #queues{by_name = ByName, windows = Windows} = Queues) ->
     Rest = maps:map(fun(_, Workers) -> barrel_p2p_reminder_workers:remove(Pid, Workers) end, ByName),
-    case barrel_p2p_reminder_runs:count(Pid, Runs) of
+    case barrel_p2p_reminder_windows:count(Pid, Windows) of
         0 ->
-            {[], none, Others} = barrel_p2p_reminder_runs:remove_worker(Pid, Runs),
-            Queues#queues{by_name = Rest, runs = Others};
+            {[], none, Others} = barrel_p2p_reminder_windows:remove_worker(Pid, Windows),
+            Queues#queues{by_name = Rest, windows = Others};
         _ ->
             Queues#queues{by_name = Rest}
     end.
@@ -58,12 +132,12 @@ unsubscribe(Pid, #queues{by_name = ByName, runs = Runs} = Queues) ->
 %% @doc Whether a run may have caused an exit. A supervisor also restarts a worker that returns or
 %% exits with `shutdown', so that counts when it happens again with the same run.
 -spec is_crash(pid(), Reason :: term(), Now :: integer(), queues()) -> boolean().
-is_crash(Pid, Reason, Now, #queues{runs = Runs} = Queues) ->
-    Oldest = barrel_p2p_reminder_runs:oldest(Pid, Runs),
+is_crash(Pid, Reason, Now, #queues{windows = Windows} = Queues) ->
+    Oldest = barrel_p2p_reminder_windows:oldest(Pid, Windows),
     case {barrel_p2p_reminder_pause:classify_exit(Reason), Oldest} of
-        {crashed, _} -> barrel_p2p_reminder_runs:is_known(Pid, Runs);
+        {crashed, _} -> barrel_p2p_reminder_windows:is_known(Pid, Windows);
         {_, {_, isolated}} -> true;
-        {aborted, none} when Reason =/= killed -> barrel_p2p_reminder_runs:is_known(Pid, Runs);
+        {aborted, none} when Reason =/= killed -> barrel_p2p_reminder_windows:is_known(Pid, Windows);
         {_, none} -> false;
         {aborted, _} -> true;
         {_ReturnedOrStopped, {{Name, _, _} = Id, shared}} ->
@@ -82,16 +156,10 @@ handle_crash(Pid, Reason, Now, Queues) ->
     case {Sole, barrel_p2p_reminder_pause:classify_exit(Reason)} of
         %% A supervisor kills a worker that is slow to stop, so a kill counts only against a suspect.
         {{Id, Mode, Options}, Exit} when Exit =:= crashed; Mode =:= isolated ->
-            {_, Ended} = end_run(Id, obsolete, Paused),
-            {{Id, Options}, Ended};
+            {{Id, Options}, end_run(Id, obsolete, Paused)};
         _ ->
             {none, Paused}
     end.
-
-%% @doc Pauses a queue.
--spec pause(queue(), Now :: integer(), queues()) -> queues().
-pause(Name, Now, Queues) ->
-    store(Name, barrel_p2p_reminder_workers:handle_crash([], Now, find(Name, Queues)), Queues).
 
 %% @doc Removes a worker that has not crashed. Returns the runs that go back to the index.
 -spec handle_stop(pid(), Now :: integer(), queues()) -> {[id()], queues()}.
@@ -104,15 +172,15 @@ handle_stop(Pid, Now, Queues) ->
     maps:fold(Keep, {[], Removed}, Lost).
 
 %% Returns the runs of the process for each of its queues.
-remove_worker(Pid, #queues{by_name = ByName, runs = Runs} = Queues) ->
-    {Ids, Sole, Rest} = barrel_p2p_reminder_runs:remove_worker(Pid, Runs),
+remove_worker(Pid, #queues{by_name = ByName, windows = Windows} = Queues) ->
+    {Ids, Sole, Rest} = barrel_p2p_reminder_windows:remove_worker(Pid, Windows),
     Subscribed = [
         Name
      || {Name, Workers} <- maps:to_list(ByName),
         lists:member(Pid, barrel_p2p_reminder_workers:pids(Workers))
     ],
     Lost = maps:groups_from_list(fun({Name, _, _}) -> Name end, Ids),
-    Removed = unsubscribe(Pid, Queues#queues{runs = Rest}),
+    Removed = unsubscribe(Pid, Queues#queues{windows = Rest}),
     {maps:merge(maps:from_keys(Subscribed, []), Lost), Sole, Removed}.
 
 %%%===================================================================
@@ -122,8 +190,8 @@ remove_worker(Pid, #queues{by_name = ByName, runs = Runs} = Queues) ->
 %% @doc Returns the next run of a queue, or the lane from which the caller takes it, and its worker.
 -spec next(queue(), Due :: [lane()], Now :: integer(), queues()) ->
     {id() | lane(), receiver(), queues()} | {none, queues()}.
-next(Name, Due, Now, #queues{runs = Runs, reserved = Reserved} = Queues) ->
-    Context = #{due => Due, runs => Runs, reserved => [Pid || {By, Pid} <- Reserved, By =/= Name]},
+next(Name, Due, Now, #queues{windows = Windows, reserved = Reserved} = Queues) ->
+    Context = #{due => Due, windows => Windows, reserved => [Pid || {By, Pid} <- Reserved, By =/= Name]},
     case barrel_p2p_reminder_workers:next(Now, Context, find(Name, Queues)) of
         {Next, Receiver, Workers} -> {Next, Receiver, store(Name, Workers, Queues)};
         {none, Workers} -> {none, store(Name, Workers, Queues)}
@@ -132,37 +200,33 @@ next(Name, Due, Now, #queues{runs = Runs, reserved = Reserved} = Queues) ->
 %% @doc Sends a run to the worker that {@link next/4} has returned.
 -spec deliver(receiver(), id(), {barrel_p2p_fences:fence(), Payload :: term(), lane()}, integer(), queues()) ->
     queues().
-deliver(Receiver, Id, {Fence, Payload, regular}, _Now, #queues{runs = Runs} = Queues) ->
-    Queues#queues{runs = barrel_p2p_reminder_runs:deliver(Receiver, Id, Fence, Payload, Runs)};
+deliver(Receiver, Id, {Fence, Payload, regular}, _Now, #queues{windows = Windows} = Queues) ->
+    Queues#queues{windows = barrel_p2p_reminder_windows:deliver(Receiver, Id, Fence, Payload, Windows)};
 deliver(Receiver, {Name, _, _} = Id, {Fence, Payload, retry}, Now, Queues) ->
     Workers = barrel_p2p_reminder_workers:start_retry(Id, Now, find(Name, Queues)),
     deliver(Receiver, Id, {Fence, Payload, regular}, Now, store(Name, Workers, Queues)).
 
-%% @doc Ends a run. Returns the time of its delivery if a worker has it.
--spec end_run(id(), acknowledged | obsolete, queues()) -> {SentAt :: integer() | undefined, queues()}.
-end_run({Name, _, _} = Id, Why, #queues{by_name = ByName, runs = Runs} = Queues) ->
-    {SentAt, Rest} = barrel_p2p_reminder_runs:take(Id, Why, Runs),
-    Taken = Queues#queues{runs = Rest},
+%% @doc Ends a run.
+-spec end_run(id(), acknowledged | obsolete, queues()) -> queues().
+end_run({Name, _, _} = Id, Why, #queues{by_name = ByName, windows = Windows} = Queues) ->
+    Taken = Queues#queues{windows = barrel_p2p_reminder_windows:take(Id, Why, Windows)},
     case ByName of
-        #{Name := Workers} ->
-            {SentAt, store(Name, barrel_p2p_reminder_workers:end_run(Id, Workers), Taken)};
-        _ ->
-            {SentAt, Taken}
+        #{Name := Workers} -> store(Name, barrel_p2p_reminder_workers:end_run(Id, Workers), Taken);
+        _ -> Taken
     end.
 
 %% @doc Ends the run of a timer. Returns `error' if it has ended already.
 -spec expire(id(), Timer :: reference(), Now :: integer(), queues()) -> {ok, queues()} | error.
-expire({Name, _, _} = Id, Timer, Now, #queues{runs = Runs} = Queues) ->
-    case barrel_p2p_reminder_runs:expire(Id, Timer, Runs) of
+expire({Name, _, _} = Id, Timer, Now, #queues{windows = Windows} = Queues) ->
+    case barrel_p2p_reminder_windows:expire(Id, Timer, Windows) of
         {ok, Rest} ->
             Workers = barrel_p2p_reminder_workers:handle_expiry(Id, Now, find(Name, Queues)),
-            {ok, store(Name, Workers, Queues#queues{runs = Rest})};
+            {ok, store(Name, Workers, Queues#queues{windows = Rest})};
         error ->
             error
     end.
 
-%% @doc Takes the runs that wait for their repetition and that match, and forgets unused queues.
--spec prune(fun((id()) -> boolean()), Now :: integer(), queues()) -> {[id()], queues()}.
+%% Takes the runs that wait for their repetition and that match, and forgets unused queues.
 prune(Matches, Now, #queues{by_name = ByName} = Queues) ->
     Prune = fun(Name, Workers, {Dropped, #queues{reserved = Reserved} = Acc}) ->
         {More, Rest} = barrel_p2p_reminder_workers:drop(Matches, Workers),
@@ -178,48 +242,31 @@ prune(Matches, Now, #queues{by_name = ByName} = Queues) ->
 %%% Reading
 %%%===================================================================
 
-%% @doc Returns the queues that have a state on this node.
--spec names(queues()) -> [queue()].
-names(#queues{by_name = ByName}) ->
-    maps:keys(ByName).
-
-%% @doc Returns the queues in whose rings this node belongs.
+%% @private
 -spec wanted(Now :: integer(), queues()) -> [queue()].
-wanted(Now, Queues) ->
-    [Name || Name <- names(Queues), barrel_p2p_reminder_workers:is_wanted(Now, find(Name, Queues))].
+wanted(Now, #queues{by_name = ByName}) ->
+    [Name || {Name, Workers} <- maps:to_list(ByName), barrel_p2p_reminder_workers:is_wanted(Now, Workers)].
 
-%% @doc Returns for each queue the rest of its pause, or 0.
--spec pauses(Now :: integer(), queues()) -> [non_neg_integer()].
-pauses(Now, #queues{by_name = ByName}) ->
-    [barrel_p2p_reminder_workers:pause_left(Now, Workers) || Workers <- maps:values(ByName)].
+%% @private
+-spec timeouts(Now :: integer(), queues()) -> [non_neg_integer()].
+timeouts(Now, #queues{by_name = ByName}) ->
+    Pauses = [barrel_p2p_reminder_workers:pause_left(Now, Workers) || Workers <- maps:values(ByName)],
+    [Ms || Ms <- Pauses, Ms > 0].
 
 %% @doc Whether a process has unacknowledged runs.
 -spec has_runs(pid(), queues()) -> boolean().
-has_runs(Pid, #queues{runs = Runs}) ->
-    barrel_p2p_reminder_runs:count(Pid, Runs) > 0.
+has_runs(Pid, #queues{windows = Windows}) ->
+    barrel_p2p_reminder_windows:count(Pid, Windows) > 0.
 
 %% @doc Whether a worker of a queue has room for a run, and nothing waits in its mailbox.
 -spec has_spare(queue(), queues()) -> boolean().
-has_spare(Name, #queues{runs = Runs} = Queues) ->
-    barrel_p2p_reminder_workers:has_spare(Runs, find(Name, Queues)).
+has_spare(Name, #queues{windows = Windows} = Queues) ->
+    barrel_p2p_reminder_workers:has_spare(Windows, find(Name, Queues)).
 
-%% @doc Returns the reminders that workers have.
--spec ids(queues()) -> [id()].
-ids(#queues{runs = Runs}) ->
-    barrel_p2p_reminder_runs:ids(Runs).
-
-%% @doc Counts the workers and the runs of each queue that has either.
--spec counts(queues()) -> #{queue() => {Workers :: non_neg_integer(), Runs :: non_neg_integer()}}.
-counts(#queues{by_name = ByName, runs = Runs} = Queues) ->
-    Open = barrel_p2p_reminder_runs:count_by_queue(Runs),
-    Count = fun(Name, _) ->
-        Pids = barrel_p2p_reminder_workers:pids(find(Name, Queues)),
-        case {length(Pids), maps:get(Name, Open, 0)} of
-            {0, 0} -> false;
-            Counts -> {true, Counts}
-        end
-    end,
-    maps:filtermap(Count, maps:merge(ByName, Open)).
+%% @doc Counts the workers of each queue.
+-spec count_workers(queues()) -> #{queue() => non_neg_integer()}.
+count_workers(#queues{by_name = ByName}) ->
+    maps:map(fun(_Name, Workers) -> length(barrel_p2p_reminder_workers:pids(Workers)) end, ByName).
 
 find(Name, #queues{by_name = ByName}) ->
     maps:get(Name, ByName, barrel_p2p_reminder_workers:new(Name)).

@@ -184,7 +184,7 @@ init([]) ->
     ],
     Now = erlang:monotonic_time(millisecond),
     Subscribe = fun({Pid, Queue, Options}, Acc) ->
-        barrel_p2p_reminder_firing:subscribe(Pid, Queue, Options, Now, Acc)
+        barrel_p2p_reminder_firing:handle_event({subscribe, Pid, Queue, Options}, Now, Acc)
     end,
     Firing = lists:foldl(Subscribe, barrel_p2p_reminder_firing:new(), Restored),
     State = publish(#state{subscription = Subscription, subscribers = Subscribers, firing = Firing}),
@@ -208,37 +208,35 @@ handle_call({find, Queue, Key}, _From, State) ->
             {reply, {error, not_listening}, Failed}
     end;
 handle_call({ack, Key, Fence}, _From, #state{firing = Firing} = State) ->
-    {reply, ok, set_firing(barrel_p2p_reminder_firing:ack(Key, Fence, Firing), State)};
+    {reply, ok, set_firing(barrel_p2p_reminder_firing:ack(Key, Fence, active_ms(State), Firing), State)};
 handle_call({subscribe, Pid, Queue, Options}, From, Before) ->
-    #state{subscribers = Subscribers, firing = Firing} = State = notice_pause(await_exits(Queue, Before)),
+    #state{subscribers = Subscribers} = State = notice_pause(await_exits(Queue, Before)),
     Queues = barrel_p2p_subscribers:get(Pid, Subscribers, #{}),
     Added = State#state{subscribers = barrel_p2p_subscribers:put(Pid, Queues#{Queue => Options}, Subscribers)},
-    Changed = barrel_p2p_reminder_firing:subscribe(Pid, Queue, Options, active_ms(State), Firing),
-    Subscribed = publish(set_firing(Changed, Added)),
+    Subscribed = publish(handle_event({subscribe, Pid, Queue, Options}, Added)),
     gen_server:reply(From, ok),
     {noreply, open_map(announce(Subscribed))};
-handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers, firing = Firing} = Before) ->
+handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers} = Before) ->
     State = watch_former(Pid, Before),
     Rest =
-        case barrel_p2p_reminder_firing:has_runs(Pid, Firing) of
+        case barrel_p2p_reminder_queues:has_runs(Pid, receivers(barrel_p2p_reminder_queues, State)) of
             %% it stays monitored
             true -> barrel_p2p_subscribers:put(Pid, #{}, Subscribers);
             false -> barrel_p2p_subscribers:remove(Pid, Subscribers)
         end,
-    {reply, ok, publish(set_firing(barrel_p2p_reminder_firing:unsubscribe(Pid, Firing), State#state{subscribers = Rest}))};
+    {reply, ok, publish(handle_event({unsubscribe, Pid}, State#state{subscribers = Rest}))};
 handle_call({open_pool, Worker, #{queue := Queue} = Options, Jobs}, From, Before) ->
-    #state{firing = Firing} = State = notice_pause(Before),
-    case barrel_p2p_reminder_firing:find_pool(Queue, Firing) of
+    State = notice_pause(Before),
+    case barrel_p2p_reminder_pools:find_worker(Queue, receivers(barrel_p2p_reminder_pools, State)) of
         error ->
-            Added = barrel_p2p_reminder_firing:open_pool(Worker, Options, Jobs, Firing),
-            Opened = publish(set_firing(Added, State)),
+            Opened = publish(handle_event({open_pool, Worker, Options, Jobs}, State)),
             gen_server:reply(From, {ok, self()}),
             {noreply, open_map(announce(Opened))};
         {ok, Other} ->
             {reply, {error, {already_started, Other}}, State}
     end;
-handle_call({close_pool, Worker, Queue}, _From, #state{firing = Firing} = State) ->
-    {reply, ok, set_firing(barrel_p2p_reminder_firing:close_pool(Worker, Queue, Firing), State)};
+handle_call({close_pool, _Worker, _Queue} = Event, _From, State) ->
+    {reply, ok, handle_event(Event, State)};
 handle_call({reserve, Pid, Queue}, _From, #state{reserved = Reserved} = State) ->
     case check_unserved(Queue, State) of
         ok ->
@@ -257,8 +255,8 @@ handle_cast(refresh, State) ->
 handle_cast(disk_changed, #state{map = {open, _}} = State) ->
     ok = barrel_p2p_coordination_map:mark_used(barrel_p2p_reminder_store:map()),
     {noreply, State};
-handle_cast({end_job, Worker, Job, Result}, #state{firing = Firing} = State) ->
-    {noreply, set_firing(barrel_p2p_reminder_firing:end_job(Worker, Job, Result, Firing), State)};
+handle_cast({end_job, _Worker, _Job, _Result} = Event, State) ->
+    {noreply, handle_event(Event, State)};
 handle_cast({end_reservation, Pid, Queue}, State) ->
     {noreply, remove_reservation(Pid, Queue, State)};
 handle_cast(_Message, State) ->
@@ -294,7 +292,8 @@ handle_info({{child_down, Queue, Partition}, _Monitor, process, Child, _Reason},
 ->
     Slot = {Queue, Partition},
     Removed = remove_move(Slot, State#state{children = maps:remove(Slot, Children)}),
-    {noreply, set_firing(barrel_p2p_reminder_firing:abandon(Queue, Partition, Firing), Removed)};
+    Abandoned = barrel_p2p_reminder_firing:abandon(Queue, Partition, active_ms(State), Firing),
+    {noreply, set_firing(Abandoned, Removed)};
 handle_info({barrel_p2p_entries, Update}, #state{subscription = Subscription} = State) ->
     ok = barrel_p2p_entries:ack(Subscription),
     case lists:keymember(put, 1, barrel_p2p_entries:to_events(Update, fun() -> [] end)) of
@@ -307,10 +306,10 @@ handle_info({subscriber_down, _Monitor, process, Pid, Reason}, Before) ->
     {noreply, set_firing(barrel_p2p_reminder_firing:handle_exit(Pid, Reason, active_ms(State), Firing), Removed)};
 handle_info({former_down, Monitor, process, _Pid, Reason}, #state{former = Former} = Before) ->
     {{_, Queues}, Rest} = maps:take(Monitor, Former),
-    #state{firing = Firing} = State = notice_pause(Before#state{former = Rest}),
-    Pause = fun(Queue, Acc) -> barrel_p2p_reminder_firing:pause(Queue, active_ms(State), Acc) end,
+    State = notice_pause(Before#state{former = Rest}),
+    Pause = fun(Queue, Acc) -> handle_event({pause, Queue}, Acc) end,
     case barrel_p2p_reminder_pause:classify_exit(Reason) of
-        crashed -> {noreply, set_firing(lists:foldl(Pause, Firing, Queues), State)};
+        crashed -> {noreply, lists:foldl(Pause, State, Queues)};
         _ -> {noreply, State}
     end;
 handle_info({forget_former, Monitor}, #state{former = Former} = State) ->
@@ -387,7 +386,7 @@ refresh_key(MapKey, State) ->
     end.
 
 refresh({Queue, _, _} = Id, #state{firing = Before, wake = Wake} = State) ->
-    case {barrel_p2p_reminder_firing:refresh(Id, Before), Wake} of
+    case {barrel_p2p_reminder_firing:refresh(Id, active_ms(State), Before), Wake} of
         {{infinity, Firing}, _} when Queue =:= [] -> State#state{firing = Firing};
         {{At, Firing}, {_, Planned}} when Queue =:= [], Planned =< At -> State#state{firing = Firing};
         %% in a queue the change may also have ended a run
@@ -397,6 +396,15 @@ refresh({Queue, _, _} = Id, #state{firing = Before, wake = Wake} = State) ->
 %%%===================================================================
 %%% Steps
 %%%===================================================================
+
+handle_event(Event, #state{firing = Firing} = State) ->
+    set_firing(barrel_p2p_reminder_firing:handle_event(Event, active_ms(State), Firing), State).
+
+delivery(#state{firing = Firing}) ->
+    barrel_p2p_reminder_firing:delivery(Firing).
+
+receivers(Module, State) ->
+    barrel_p2p_reminder_delivery:state(Module, delivery(State)).
 
 set_firing(Firing, State) ->
     wake(State#state{firing = Firing}).
@@ -478,8 +486,23 @@ active_ms(#state{paused_ms = PausedMs}) ->
     erlang:monotonic_time(millisecond) - PausedMs.
 
 publish(#state{firing = Firing} = State) ->
-    true = ets:insert(?COUNTS, {counts, barrel_p2p_reminder_firing:counts(Firing)}),
+    Runs = barrel_p2p_reminder_delivery:count_runs(delivery(State)),
+    Pools = barrel_p2p_reminder_pools:counts(receivers(barrel_p2p_reminder_pools, State)),
+    Workers = barrel_p2p_reminder_queues:count_workers(receivers(barrel_p2p_reminder_queues, State)),
+    Mailboxes = receivers(barrel_p2p_reminder_mailboxes, State),
+    Counts = #{
+        subscribers => barrel_p2p_reminder_mailboxes:count_subscribers(Mailboxes),
+        unread => lists:sum(maps:values(Runs)) + barrel_p2p_reminder_firing:count_writes(Firing),
+        queues => count_queues(Workers, maps:keys(Pools), maps:remove([], Runs)),
+        pools => Pools
+    },
+    true = ets:insert(?COUNTS, {counts, Counts}),
     State.
+
+count_queues(Subscribed, Pooled, Runs) ->
+    Workers = maps:merge_with(fun(_, A, B) -> A + B end, Subscribed, maps:from_keys(Pooled, 1)),
+    Count = fun(Queue, _) -> {maps:get(Queue, Workers, 0), maps:get(Queue, Runs, 0)} end,
+    maps:filter(fun(_, Counts) -> Counts =/= {0, 0} end, maps:map(Count, maps:merge(Workers, Runs))).
 
 %%%===================================================================
 %%% Partitions
@@ -533,27 +556,28 @@ confirm({{[], Partition}, default}) -> barrel_p2p_shard_server:confirm(Partition
 confirm({_Slot, Child}) -> barrel_p2p_reminder_partition:confirm(Child).
 
 %% A successor sees the writes of its predecessor only in maps that it has open, so rings start after the map.
-update_rings(#state{map = {open, _}, rings = Rings, firing = Firing} = State) ->
-    Wanted = maps:from_keys(barrel_p2p_reminder_firing:wanted_queues(active_ms(State), Firing), []),
+update_rings(#state{map = {open, _}, rings = Rings} = State) ->
+    Wanted = maps:from_keys(barrel_p2p_reminder_delivery:wanted(active_ms(State), delivery(State)), []),
     Stop = fun
         (Queue, {running, Ring}) when not is_map_key(Queue, Wanted) -> true = exit(Ring, shutdown), {stopping, Ring};
         (_Queue, Ring) -> Ring
     end,
     Missing = maps:without(maps:keys(Rings) ++ maps:keys(State#state.reserved), Wanted),
-    Started = maps:map(fun(Queue, []) -> start_ring(Queue, Firing) end, Missing),
+    Started = maps:map(fun(Queue, []) -> start_ring(Queue, State) end, Missing),
     State#state{rings = maps:merge(maps:map(Stop, Rings), Started)};
 update_rings(State) ->
     State.
 
-start_ring(Queue, Firing) ->
-    case barrel_p2p_reminder_partition:start_ring(Queue, barrel_p2p_reminder_firing:job_ms(Queue, Firing)) of
+start_ring(Queue, State) ->
+    JobMs = barrel_p2p_reminder_pools:timeout_ms(Queue, receivers(barrel_p2p_reminder_pools, State)),
+    case barrel_p2p_reminder_partition:start_ring(Queue, JobMs) of
         {ok, Ring} -> {running, Ring};
         {error, Reason} -> fail_ring(Queue, Reason)
     end.
 
-check_unserved(Queue, #state{reserved = Reserved, rings = Rings, firing = Firing} = State) ->
-    #{queues := Served} = barrel_p2p_reminder_firing:counts(Firing),
-    IsWanted = lists:member(Queue, barrel_p2p_reminder_firing:wanted_queues(active_ms(State), Firing)),
+check_unserved(Queue, #state{reserved = Reserved, rings = Rings} = State) ->
+    Served = barrel_p2p_reminder_delivery:count_runs(delivery(State)),
+    IsWanted = lists:member(Queue, barrel_p2p_reminder_delivery:wanted(active_ms(State), delivery(State))),
     case Reserved of
         #{Queue := {Pid, _}} -> {error, {reserved, Pid}};
         _ when IsWanted -> {error, has_worker};

@@ -25,7 +25,7 @@
 -export_type([workers/0, options/0, context/0]).
 
 -type id() :: barrel_p2p_reminder_store:id().
--type runs() :: barrel_p2p_reminder_runs:runs().
+-type windows() :: barrel_p2p_reminder_windows:windows().
 -type lane() :: barrel_p2p_reminder_index:lane().
 -type options() :: #{
     window := pos_integer(),
@@ -33,7 +33,7 @@
     max_attempts := pos_integer() | infinity
 }.
 %% `due' are the lanes that have a due run, and `reserved' the workers that other queues wait for.
--type context() :: #{due := [lane()], reserved := [pid()], runs := runs()}.
+-type context() :: #{due := [lane()], reserved := [pid()], windows := windows()}.
 
 -record(workers, {
     name :: barrel_p2p_reminder_store:queue(),
@@ -121,7 +121,7 @@ handle_expiry(_Id, _End, Queue) ->
 
 %% @doc Returns the next run, or the lane from which the caller takes it, and its worker.
 -spec next(Now :: integer(), context(), workers()) ->
-    {id() | lane(), barrel_p2p_reminder_runs:receiver(), workers()} | {none, workers()}.
+    {id() | lane(), barrel_p2p_reminder_windows:receiver(), workers()} | {none, workers()}.
 next(Now, #{due := Due} = Context, #workers{suspects = Suspects, retry = Retry} = Queue) ->
     HasRetry = lists:member(retry, Due) andalso may_retry(Now, Retry),
     case pause_left(Now, Queue) of
@@ -134,10 +134,10 @@ may_retry(_Now, allowed) -> true;
 may_retry(_Now, {running, _, _}) -> false;
 may_retry(Now, {barred, Until}) -> Now >= Until.
 
-next_isolated(Now, #{runs := Runs} = Context, #workers{reservation = Reservation} = Queue) ->
-    Ranked = rank(Runs, Queue),
-    Idle = [Pid || Pid <- Ranked, barrel_p2p_reminder_runs:count(Pid, Runs) =:= 0],
-    case {choose(Idle, Runs, Queue), Queue#workers.suspects} of
+next_isolated(Now, #{windows := Windows} = Context, #workers{reservation = Reservation} = Queue) ->
+    Ranked = rank(Windows, Queue),
+    Idle = [Pid || Pid <- Ranked, barrel_p2p_reminder_windows:count(Pid, Windows) =:= 0],
+    case {choose(Idle, Windows, Queue), Queue#workers.suspects} of
         {{Pid, Options}, [Id | Rest]} ->
             {Id, {Pid, Options, isolated}, Queue#workers{suspects = Rest, reservation = none}};
         {{Pid, Options}, []} ->
@@ -148,31 +148,32 @@ next_isolated(Now, #{runs := Runs} = Context, #workers{reservation = Reservation
 
 reserve([], _Now, _Reservation) -> none;
 reserve([Pid | _], Now, none) -> {held, Pid, Now + ?FIRST_RESERVATION_MS, ?FIRST_RESERVATION_MS};
-reserve(_Ranked, Now, {held, _, Until, Ms}) when Now >= Until -> {barred, Now + ?SHARE * Ms, 2 * Ms};
+reserve(_Ranked, Now, {held, _, Until, Ms}) when Now >= Until ->
+    {barred, Now + ?SHARE * Ms, barrel_p2p_backoff:double(Ms, infinity)};
 reserve([Pid | _], Now, {barred, Until, Ms}) when Now >= Until -> {held, Pid, Now + Ms, Ms};
 reserve(_Ranked, _Now, Reservation) -> Reservation.
 
 next_shared(#{due := Due}, #workers{again = []} = Queue) when Due =:= []; Due =:= [retry] ->
     {none, Queue};
-next_shared(#{runs := Runs, reserved := Reserved}, #workers{again = Again} = Queue) ->
-    Free = rank(Runs, Queue) -- (reserved(Queue) ++ Reserved),
-    case {choose(Free, Runs, Queue), Again} of
+next_shared(#{windows := Windows, reserved := Reserved}, #workers{again = Again} = Queue) ->
+    Free = rank(Windows, Queue) -- (reserved(Queue) ++ Reserved),
+    case {choose(Free, Windows, Queue), Again} of
         {{Pid, Options}, [Id | Rest]} -> {Id, {Pid, Options, shared}, Queue#workers{again = Rest}};
         {{Pid, Options}, []} -> {regular, {Pid, Options, shared}, Queue};
         {none, _} -> {none, Queue}
     end.
 
-rank(Runs, Queue) ->
-    Loads = [{barrel_p2p_reminder_runs:load(Pid, Runs), Pid} || Pid <- pids(Queue)],
+rank(Windows, Queue) ->
+    Loads = [{barrel_p2p_reminder_windows:load(Pid, Windows), Pid} || Pid <- pids(Queue)],
     [Pid || {_, Pid} <- lists:sort(Loads)].
 
 choose([], _Runs, _Queue) ->
     none;
-choose([Pid | Pids], Runs, #workers{name = Name, workers = Workers} = Queue) ->
+choose([Pid | Pids], Windows, #workers{name = Name, workers = Workers} = Queue) ->
     #{window := Window} = Options = map_get(Pid, Workers),
-    case barrel_p2p_reminder_runs:has_room(Pid, Name, Window, Runs) of
+    case barrel_p2p_reminder_windows:has_room(Pid, Name, Window, Windows) of
         true -> {Pid, Options};
-        false -> choose(Pids, Runs, Queue)
+        false -> choose(Pids, Windows, Queue)
     end.
 
 %% @doc Notes the delivery of a run that has attempts.
@@ -208,10 +209,10 @@ reserved(#workers{reservation = {held, Pid, _, _}}) -> [Pid];
 reserved(_Queue) -> [].
 
 %% @doc Whether a worker has room for a run, and nothing waits in its mailbox.
--spec has_spare(runs(), workers()) -> boolean().
-has_spare(Runs, Queue) ->
+-spec has_spare(windows(), workers()) -> boolean().
+has_spare(Windows, Queue) ->
     IsEmpty = fun(Pid) -> process_info(Pid, message_queue_len) =:= {message_queue_len, 0} end,
-    choose(lists:filter(IsEmpty, pids(Queue)), Runs, Queue) =/= none.
+    choose(lists:filter(IsEmpty, pids(Queue)), Windows, Queue) =/= none.
 
 %% @doc Whether another worker has just ended, without a crash, with this as its oldest run.
 -spec was_left(id(), Now :: integer(), workers()) -> boolean().
