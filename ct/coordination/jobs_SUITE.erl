@@ -33,6 +33,9 @@ groups() ->
         other_nodes_take_over_while_a_stop_waits_for_a_job,
         a_worker_continues_after_a_restart_of_the_application,
         a_rolling_deploy_runs_each_job_once,
+        a_stopping_node_gives_up_all_its_queues_and_its_kill_is_no_death,
+        a_job_that_ends_three_vms_is_set_aside,
+        a_cut_off_worker_with_a_quorum_begins_no_job,
         the_job_of_a_killed_node_is_repeated
     ],
     [{three, [sequence], Cases ++ [a_stop_waits_longer_than_for_a_subscribed_worker || prove:is_full()]}].
@@ -164,6 +167,62 @@ a_rolling_deploy_runs_each_job_once(Config) ->
     Started = [Key || {Key, _, _} <- await_journal(Config)],
     ?assertEqual(#{lost => [], doubled => []}, #{lost => Added -- Started, doubled => Started -- Added}).
 
+%% The VM stays in its stop, and neither the worker nor the library is stopped yet.
+a_stopping_node_gives_up_all_its_queues_and_its_kill_is_no_death(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    start_workers(Config, [A, B], 2),
+    Held = begin_held_job(Config, A),
+    ok = run(Config, A, fun() ->
+        ok = application:load({application, slow_stop, [{mod, {?MODULE, []}}]}),
+        ok = application:start(slow_stop),
+        init:stop()
+    end),
+    await_other_partitions(Config, B, Held),
+    Phases = fun() -> [Phase || {#{phase := Phase}, _} <- barrel_p2p_reminder_starts:entries()] end,
+    await_equal(Config, B, Phases, [stopping]),
+    kill_and_restart(Config, A),
+    await_held_job(Config, B),
+    ?assertEqual(#{}, run(Config, B, fun() -> read_fields(Held, [deaths]) end)),
+    end_held_job(Config, B),
+    ?assertMatch([{Held, _, A}, {Held, _, B}], await_journal(Config)).
+
+a_job_that_ends_three_vms_is_set_aside(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    add(Config, A, [killer], held),
+    Die = fun(Node) ->
+        start_worker(Config, Node, 2),
+        await_held_job(Config, Node),
+        kill_and_restart(Config, Node)
+    end,
+    lists:foreach(Die, [A, B, A]),
+    start_workers(Config, [B], 2),
+    Fields = fun() -> read_fields(killer, [deaths, set_aside]) end,
+    await_equal(Config, A, Fields, #{deaths => 3, set_aside => true}),
+    ok = run(Config, A, fun() -> barrel_p2p_reminder:retry(jobs, killer) end),
+    await_held_job(Config, B),
+    end_held_job(Config, B),
+    ?assertEqual([1, 1, 1, 1], [Attempt || {_, #{attempt := Attempt}, _} <- await_journal(Config)]).
+
+a_cut_off_worker_with_a_quorum_begins_no_job(Config) ->
+    [A, B, C] = Nodes = ?config(nodes, Config),
+    start_workers(Config, [A], #{quorum => majority, concurrency => 1}),
+    Held = begin_held_job(Config, A),
+    Keys = [{waiting, N} || N <- lists:seq(1, 50)],
+    add(Config, A, Keys, 0),
+    await_stored(Config, 51),
+    ok = ?CLUSTER:partition(?config(cluster, Config), [[A], [B, C]]),
+    end_held_job(Config, A),
+    Quorum = fun() -> [State || #{jobs := #{quorum := State}} <- barrel_p2p_reminder:queues(10)] end,
+    await_equal(Config, A, Quorum, [missing]),
+    ok = run(Config, B, fun() -> barrel_p2p_queue:cancel(jobs, Held) end),
+    await_stored([{nodes, [B, C]} | Config], 50),
+    _ = [start_worker(Config, Node, #{quorum => majority}) || Node <- [B, C]],
+    await_stored([{nodes, [B, C]} | Config], 0),
+    ok = ?CLUSTER:heal(?config(cluster, Config)),
+    await_ring(Config, Nodes),
+    await_equal(Config, A, Quorum, []),
+    ?assertEqual(Keys, lists:sort([Key || {{waiting, _} = Key, _, _} <- await_journal(Config)])).
+
 the_job_of_a_killed_node_is_repeated(Config) ->
     [A, B, _] = ?config(nodes, Config),
     start_workers(Config, [A, B], 1),
@@ -195,6 +254,17 @@ work({fail_on, _}) ->
 work(Ms) ->
     timer:sleep(Ms).
 
+read_fields(Key, Fields) ->
+    {ok, Job} = barrel_p2p_reminder:get(jobs, Key),
+    maps:with(Fields, Job).
+
+%% The callbacks of an application whose stop never ends.
+start(_Type, []) ->
+    gen_event:start_link().
+
+prep_stop(_State) ->
+    timer:sleep(infinity).
+
 stop_worker() ->
     supervisor:terminate_child(kernel_safe_sup, {barrel_p2p_queue, jobs}).
 
@@ -214,8 +284,10 @@ start_workers(Config, Nodes, Concurrency) ->
     await_ring(Config, Nodes).
 
 %% The worker is temporary, so that a restart cannot hide its crash.
-start_worker(Config, Node, Concurrency) ->
-    Options = #{queue => jobs, run => {?MODULE, job}, concurrency => Concurrency, timeout => 240000},
+start_worker(Config, Node, Concurrency) when is_integer(Concurrency) ->
+    start_worker(Config, Node, #{concurrency => Concurrency});
+start_worker(Config, Node, Given) ->
+    Options = Given#{queue => jobs, run => {?MODULE, job}, timeout => 240000},
     Child = (barrel_p2p_queue:child_spec(Options))#{restart => temporary},
     {ok, _} = run(Config, Node, fun() -> supervisor:start_child(kernel_safe_sup, Child) end).
 
@@ -223,6 +295,10 @@ add(Config, Node, Keys, Work) ->
     Payload = {?config(journal, Config), Work},
     Adds = [fun() -> barrel_p2p_queue:add(jobs, Key, Payload) end || Key <- Keys],
     [ok] = lists:usort(run(Config, Node, fun() -> cluster:parallel(Adds) end)).
+
+kill_and_restart(Config, Node) ->
+    ok = ?CLUSTER:kill_node(?config(cluster, Config), Node),
+    ok = ?CLUSTER:restart_node(?config(cluster, Config), Node).
 
 begin_held_job(Config, Node) ->
     [Key | _] = run(Config, Node, fun owned_keys/0),

@@ -40,6 +40,11 @@ queue_test_() ->
         fun the_caller_selects_jobs_and_runs_them_early/0,
         fun the_caller_and_a_worker_exclude_each_other/0,
         fun concurrent_callers_share_no_job/0,
+        fun a_start_is_recorded_until_the_job_ends/0,
+        fun a_job_runs_alone_after_a_death/0,
+        fun a_job_has_the_node_to_itself_after_two_deaths/0,
+        fun three_deaths_set_a_job_aside_until_its_retry/0,
+        fun a_stop_or_an_unreachable_node_is_no_death/0,
         fun wrong_options_are_refused/0
     ],
     Tests = [{spawn, {timeout, 90, Case}} || Case <- Cases],
@@ -249,7 +254,7 @@ jobs_are_listed_by_state() ->
     _ = begin_job(long),
     add(waiting),
     ok = barrel_p2p_queue:add(q, later, self(), #{delay => ?HOUR_MS}),
-    Expected = [[snoozed, later], [long, waiting], [], [bad], []],
+    Expected = [[snoozed, later], [waiting], [long], [bad], []],
     await(fun() -> [list_keys([{state, State}]) || State <- barrel_p2p_queue_list:states()] =:= Expected end),
     ?assertMatch(
         [#{key := bad, attempts := 1, last_error := <<"{error,busy}">>, node := Node}] when Node =:= node(),
@@ -323,6 +328,73 @@ concurrent_callers_share_no_job() ->
     add(outer),
     self() ! fun() -> barrel_p2p_queue:run_now(?OPTIONS) end,
     ?assertEqual({ok, [{outer, {failed, <<"{error,nested}">>}}]}, barrel_p2p_queue:run_now(?OPTIONS)).
+
+a_start_is_recorded_until_the_job_ends() ->
+    start_worker(#{quorum => 2}),
+    Job = begin_job(key),
+    ?assertMatch({ok, #{started := #{node := Node}}} when Node =:= node(), barrel_p2p_reminder:get(q, key)),
+    return(Job, ok),
+    await(fun() -> barrel_p2p_map:keys(barrel_p2p_reminder:map()) =:= [] end).
+
+a_job_runs_alone_after_a_death() ->
+    add_started(suspect, [{node(), running}]),
+    start_worker(#{}),
+    {Suspect, #{attempt := 1}} = await_start(suspect),
+    add(other),
+    await_counts(#{owned => 1, running => 1}),
+    assert_no_start(),
+    return(Suspect, ok),
+    end_next(other, ok),
+    await(fun() -> barrel_p2p_map:keys(barrel_p2p_reminder:map()) =:= [] end).
+
+a_job_has_the_node_to_itself_after_two_deaths() ->
+    {ok, Second} = barrel_p2p_queue:start_link(maps:put(queue, second, ?OPTIONS)),
+    ok = barrel_p2p_queue:add(second, earlier, self()),
+    {Earlier, _} = await_start(earlier),
+    add_started(suspect, [{node(), running}, {gone@host, running}]),
+    start_worker(#{}),
+    await_counts(#{owned => 1, running => 0}),
+    assert_no_start(),
+    return(Earlier, ok),
+    {Suspect, _} = await_start(suspect),
+    ok = barrel_p2p_queue:add(second, later, self()),
+    await(fun() -> map_get(owned, barrel_p2p_reminder_index:counts(second)) =:= 1 end),
+    assert_no_start(),
+    return(Suspect, ok),
+    end_next(later, ok),
+    ok = gen_server:stop(Second).
+
+three_deaths_set_a_job_aside_until_its_retry() ->
+    add_started(key, lists:duplicate(3, {node(), running})),
+    start_worker(#{}),
+    ?assertMatch(#{deaths := 3, last_error := _}, await_stored(key, set_aside)),
+    assert_no_start(),
+    ok = barrel_p2p_reminder:retry(q, key),
+    ?assertMatch(#{attempt := 1}, end_next(key, ok)),
+    await(fun() -> barrel_p2p_map:keys(barrel_p2p_reminder:map()) =:= [] end).
+
+a_stop_or_an_unreachable_node_is_no_death() ->
+    ok = barrel_p2p_remembered:put(cut@host, 1),
+    add_started(stopped, lists:duplicate(3, {node(), stopping})),
+    add_started(once, [{cut@host, running}]),
+    add_started(thrice, lists:duplicate(3, {cut@host, running})),
+    ok = barrel_p2p_queue:add(q, later, self()),
+    start_worker(#{}),
+    Jobs = [await_start(Key) || Key <- [stopped, once, later]],
+    ?assertEqual(#{}, maps:with([deaths, set_aside], await_stored(thrice, retry_at))),
+    _ = [return(Pid, ok) || {Pid, _} <- Jobs],
+    ok = barrel_p2p_remembered:delete(cut@host),
+    ?assertMatch(#{deaths := 3}, await_stored(thrice, set_aside)).
+
+%% Adds a job that other VMs have begun.
+add_started(Key, Starts) ->
+    ok = barrel_p2p_queue:add(q, Key, self(), #{at => 0}),
+    {ok, #{fence := Fence}} = barrel_p2p_reminder:get(q, Key),
+    Put = fun({Node, Phase}) ->
+        MapKey = {starts, q, Node, erlang:unique_integer(), 1},
+        barrel_p2p_map:put(barrel_p2p_reminder:map(), MapKey, {2, 1, 0, Phase, [{Key, Fence, Fence, 0}]})
+    end,
+    lists:foreach(Put, Starts).
 
 wrong_options_are_refused() ->
     Start = fun(Option) -> barrel_p2p_queue:start_link([Option | maps:to_list(?OPTIONS)]) end,

@@ -124,7 +124,7 @@ a_run_that_is_set_aside_can_be_retried_replaced_or_cancelled() ->
     ?assertEqual({messages, []}, process_info(self(), messages)).
 
 attempts_that_are_malformed_or_orphaned_have_no_effect() ->
-    Malformed = lists:sort([none, {0, set_aside}, {1 bsl 70, set_aside}, {1, never}, {1, 1 bsl 70}]),
+    Malformed = lists:sort([none, {-1, set_aside}, {1 bsl 70, set_aside}, {1, never}, {1, 1 bsl 70}]),
     [{_, _, Fence} = Id | _] = [put_job(Attempts, Attempts) || Attempts <- Malformed],
     start_worker(?Q),
     ?assertEqual(Malformed, lists:sort([await_done() || _ <- Malformed])),

@@ -40,6 +40,7 @@
     run := {module(), Function :: atom()},
     cron => [barrel_p2p:or_list(cron_entry())],
     concurrency => 1..10000,
+    quorum => barrel_p2p_leader:quorum(),
     timeout => Ms :: pos_integer(),
     max_attempts => pos_integer() | infinity,
     backoff => {MinMs :: pos_integer(), MaxMs :: pos_integer()}
@@ -49,6 +50,8 @@
 %% <li>`run': the function that gets the key, the payload and an {@link info()}.</li>
 %% <li>`cron': the jobs that are added on a schedule while this worker runs.</li>
 %% <li>`concurrency': the most jobs that run on this node at once. The default is 10.</li>
+%% <li>`quorum': the number of nodes that must confirm the start of a job. The default is `none', with
+%% which both sides of a netsplit run it.</li>
 %% <li>`timeout': a job is killed after this time. The default is 60000.</li>
 %% <li>`max_attempts': a job that has failed this often is set aside. The default is 20.</li>
 %% <li>`backoff': the delay after the first failure, and the limit up to which it doubles. The
@@ -176,6 +179,8 @@ is_option({queue, Name}) -> barrel_p2p_reminder_store:is_queue(Name);
 is_option({run, {Module, Function}}) -> is_atom(Module) andalso is_atom(Function);
 is_option({cron, Entries}) when length(Entries) >= 0 -> true;
 is_option({concurrency, Max}) when is_integer(Max) -> Max >= 1 andalso Max =< 10000;
+is_option({quorum, Size}) when is_integer(Size) -> Size >= 1 andalso Size < 1 bsl 32;
+is_option({quorum, Quorum}) -> Quorum =:= none orelse Quorum =:= majority;
 is_option({timeout, Ms}) when ?IS_MS(Ms) -> true;
 is_option({max_attempts, Max}) -> Max =:= infinity orelse (is_integer(Max) andalso Max >= 1);
 is_option({backoff, {Min, Max}}) when ?IS_MS(Min), ?IS_MS(Max) -> Min =< Max;

@@ -108,7 +108,9 @@
     attempts => pos_integer(),
     last_error => binary(),
     retry_at => integer(),
-    set_aside => true
+    set_aside => true,
+    started => #{node := node(), at := integer()},
+    deaths => pos_integer()
 }.
 %% A stored reminder.
 %% <ul>
@@ -117,6 +119,7 @@
 %% `at'.</li>
 %% <li>Only a job that has failed or crashed its worker has `attempts', `last_error', and either
 %% `retry_at' or `set_aside'. A job that has snoozed has `retry_at' too.</li>
+%% <li>A running job has `started'. `deaths' counts the VMs that have died during this attempt.</li>
 %% </ul>
 
 -type stats() :: #{
@@ -255,7 +258,7 @@ list_set_aside(Queue, Max) when is_integer(Max), Max >= 0 ->
         [Reminder || #{set_aside := true} = Reminder <- list({queue, Queue}, set_aside, Max)]
     end).
 
-%% @doc Forgets the attempts of a run, so that it is due again if it was delayed or set aside. It keeps
+%% @doc Forgets the attempts and deaths of a run, so that it is due again if it was delayed or set aside. It keeps
 %% its fence and its recurrence. Waits for the first sync like {@link cancel/1}.
 -spec retry(queue(), Key :: term()) -> ok | not_found | {error, option_error() | error()}.
 retry(Queue, Key) ->

@@ -48,6 +48,8 @@
     %% precedes the deliveries; a run that waits for its repetition is returned if `IsLeft'
     | {step, IsLeft :: fun((id()) -> boolean())}
     | look
+    | starts_changed
+    | {sweep_starts, Timer :: reference(), Unwritten :: [id()]}
     | {info, Message :: term()}.
 %% `adopted' opens a run of an earlier server, and all others close one. A `returned' run is due
 %% again, and a `lost' one with its replacement. After `closed' there is nothing to record.

@@ -130,6 +130,8 @@ deliver({Queue, Key, Fence} = Id, Receiver, Now, #firing{active = Active} = Firi
             reindex(Id, Now, Firing)
     end.
 
+send(Id, Reminder, {_Module, {withhold, Reason}}, _Now, #firing{writes = Writes} = Firing) ->
+    give_back(Id, Firing#firing{writes = barrel_p2p_reminder_deaths:withhold(Id, Reminder, Reason, Writes)});
 send(Id, #{at := At, run := Fence, payload := Payload}, Receiver, Now, Firing) ->
     Run = #{
         id => Id,
@@ -183,6 +185,8 @@ report_crash(_Attempted, _Pid, _Reason) ->
 -spec handle_info(term(), Now :: integer(), firing()) -> firing().
 handle_info({give_back, Id}, _Now, Firing) ->
     give_back(Id, Firing);
+handle_info({timeout, Timer, sweep_starts}, Now, #firing{writes = Writes} = Firing) ->
+    handle_event({sweep_starts, Timer, barrel_p2p_reminder_writes:ids(Writes)}, Now, Firing);
 handle_info({barrel_p2p_reminder_leftovers, {_, Id} = Leftover}, _Now, #firing{writes = Writes} = Firing) ->
     Firing#firing{writes = barrel_p2p_reminder_leftovers:remove(Leftover, is_active(Id, Firing), Writes)};
 handle_info(Message, Now, #firing{writes = Writes} = Firing) ->

@@ -10,10 +10,10 @@
 
 %% Reading
 -export([find/2, find_taken/1, attempts/1, next_at/1, next_at/2, earliest/3, earliest/4, failed/1]).
--export([size/0, counts/1, queues/1, fold/2]).
+-export([list_due/3, size/0, counts/1, queues/1, fold/2]).
 %% Writing
 -export([create/0, put/3, remove/1, activate/2, deactivate/2]).
--export([take_next/2, give_back/2, set_done/1, set_attempts/2]).
+-export([take_next/2, take_due/2, defer/2, give_back/2, set_done/1, set_attempts/2]).
 
 -export_type([state/0, run/0, lane/0, filter/0]).
 
@@ -84,6 +84,26 @@ first_due(Queue, Lane) ->
         {Queue, Lane, At, Row} -> {At, Row};
         _ -> none
     end.
+
+%% @doc Returns the first `Max' due runs of a lane, with their places in the order of firing.
+-spec list_due(queue(), lane(), Max :: non_neg_integer()) ->
+    [{integer(), barrel_p2p_reminder_starts:claim()}].
+list_due(Queue, Lane, Max) ->
+    list_after({encode(Queue), Lane, -(1 bsl 63), 0}, os:system_time(millisecond), Max).
+
+list_after(_Previous, _Now, 0) ->
+    [];
+list_after({Queue, Lane, _, _} = Previous, Now, Max) ->
+    case ets:next(?DUE, Previous) of
+        {Queue, Lane, Time, Row} = Next when Time =< Now ->
+            [Entry] = ets:lookup(?ALL, Row),
+            [{Time, {to_id(Row), to_attempt(Entry)}} | list_after(Next, Now, Max - 1)];
+        _ ->
+            []
+    end.
+
+to_attempt({_, _, Run, _, none}) -> {Run, 0};
+to_attempt({_, _, Run, _, {Failed, _}}) -> {Run, Failed}.
 
 %% @doc Returns the earliest `Max' entries in all partitions of a queue, or of all queues. Scans them.
 -spec earliest({queue, queue()} | all, filter(), Max :: non_neg_integer()) -> [id()].
@@ -222,6 +242,27 @@ take_next(Queue, Lane) ->
     [Entry] = ets:lookup(?ALL, Row),
     ok = replace(Queue, Entry, with_state(Entry, taken)),
     to_id(Row).
+
+%% @doc Takes an entry of {@link list_due/3}, if that attempt is still due on this node.
+-spec take_due(id(), Attempt :: {run(), non_neg_integer()}) -> boolean().
+take_due({Queue, _, _} = Id, Attempt) ->
+    Now = os:system_time(millisecond),
+    case [Entry || Entry <- ets:lookup(?ALL, row_key(Id)), to_attempt(Entry) =:= Attempt] of
+        [{_, _, _, Time, _} = Due] when is_integer(Time), Time =< Now ->
+            ok = replace(Queue, Due, with_state(Due, taken)),
+            true;
+        _ ->
+            false
+    end.
+
+%% @doc Delays a waiting entry on this node.
+-spec defer(id(), Ms :: pos_integer()) -> ok.
+defer(Id, Ms) ->
+    Until = os:system_time(millisecond) + Ms,
+    update(Id, fun
+        ({_, _, _, Time, _} = Entry) when is_integer(Time) -> with_state(Entry, max(Time, Until));
+        (Entry) -> Entry
+    end).
 
 %% @doc Undoes {@link take_next/2}. The run goes behind those that are due, so that runs which always
 %% fail cannot fill the windows for good.

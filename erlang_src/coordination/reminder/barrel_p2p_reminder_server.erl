@@ -176,6 +176,7 @@ init([]) ->
     _ = process_flag(message_queue_data, off_heap),
     ?COUNTS = ets:new(?COUNTS, [named_table, protected]),
     ok = barrel_p2p_reminder_index:create(),
+    ok = barrel_p2p_reminder_starts:create(),
     {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(reminders, <<>>), []),
     Subscribers = barrel_p2p_subscribers:restore(?MODULE),
     Restored = [
@@ -368,6 +369,7 @@ open_map(#state{map = closed} = State) ->
             ok = barrel_p2p_coordination_map:mark_used(Map),
             _ = erlang:monitor(process, Pid, [{tag, map_down}]),
             _ = barrel_p2p_map:subscribe(Map),
+            _ = [barrel_p2p_reminder_starts:refresh(Key) || {#{entry := Key}, _} <- barrel_p2p_reminder_starts:entries()],
             Checked = barrel_p2p_reminder_index:fold(fun refresh/2, wake(State#state{map = {open, Pid}})),
             Loaded = barrel_p2p_map:fold(Map, fun(MapKey, _Value, Acc) -> refresh_key(MapKey, Acc) end, Checked),
             ok = barrel_p2p_shard_server:subscribe(self(), confirming),
@@ -382,7 +384,16 @@ open_map(State) ->
 refresh_key(MapKey, State) ->
     case barrel_p2p_reminder_store:to_id(MapKey) of
         {ok, Id} -> refresh(Id, State);
-        error -> State
+        error -> refresh_starts(MapKey, State)
+    end.
+
+refresh_starts(MapKey, State) ->
+    case barrel_p2p_reminder_starts:is_key(MapKey) of
+        true ->
+            ok = barrel_p2p_reminder_starts:refresh(MapKey),
+            handle_event(starts_changed, State);
+        false ->
+            State
     end.
 
 refresh({Queue, _, _} = Id, #state{firing = Before, wake = Wake} = State) ->

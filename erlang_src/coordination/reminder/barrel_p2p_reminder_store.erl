@@ -14,7 +14,7 @@
 %% API
 -export([map/0, is_queue/1, ring/1, partitions/0, partition/1, place/2, new_fence/2]).
 -export([to_id/1, read/1, is_orphan/1, map_keys/1, extra_keys/1]).
--export([put/4, put_progress/3, put_attempts/4, remove_attempts/1]).
+-export([put/4, put_progress/3, put_attempts/4, remove_attempts/1, read_forgotten/1, put_forgotten/2]).
 
 -export_type([queue/0, id/0, repeat/0, run/0, attempts/0, reminder/0]).
 
@@ -25,7 +25,8 @@
 -type repeat() :: none | {{every, Ms :: pos_integer()} | {next, {module(), atom(), [term()]}}, Missed :: once | skip}.
 %% `failed': the run at `Due' is done, and the `next' function has not yet returned a time after `After'.
 -type run() :: fence() | {failed, Due :: integer(), After :: integer(), Reason :: binary()}.
-%% How often a run has failed, and the earliest time of its next delivery. A snooze keeps the count.
+%% How often a run has failed, and the earliest time of its next delivery. Snoozes and deaths
+%% keep the count.
 -type attempts() :: {Count :: non_neg_integer(), RetryAt :: integer() | set_aside}.
 -type reminder() :: #{
     at := integer(),
@@ -33,7 +34,9 @@
     payload := term(),
     repeat := repeat(),
     attempts => attempts(),
-    last_error => binary()
+    last_error => binary(),
+    started => #{node := node(), at := integer()},
+    deaths => pos_integer()
 }.
 
 -define(MAP, barrel_p2p_reminders).
@@ -88,6 +91,7 @@ to_id({Key, Fence}) -> to_id(true, {[], Key, Fence});
 to_id({Queue, _, _} = Id) -> to_id(is_queue(Queue), Id);
 to_id({Queue, Key, Fence, progress}) -> to_id({Queue, Key, Fence});
 to_id({Queue, Key, Fence, attempts}) -> to_id({Queue, Key, Fence});
+to_id({Queue, Key, Fence, forgotten}) -> to_id({Queue, Key, Fence});
 to_id(_) -> error.
 
 to_id(IsQueue, {_, _, Fence} = Id) ->
@@ -107,7 +111,7 @@ read({Queue, _, Fence} = Id) ->
                 true ->
                     First = #{at => At, run => Fence, payload => Payload, repeat => Repeat},
                     Current = maps:merge(First, read_progress(Repeat, Id)),
-                    {ok, add_attempts(Id, Current)};
+                    {ok, barrel_p2p_reminder_deaths:describe(Id, add_attempts(Id, Current))};
                 false ->
                     error
             end;
@@ -144,7 +148,7 @@ add_attempts(Id, #{run := Run} = Reminder) ->
     end.
 
 is_attempts({Count, _}) when not is_integer(Count); Count < 0; Count >= 1 bsl 32 -> false;
-is_attempts({Count, set_aside}) -> Count > 0;
+is_attempts({_, set_aside}) -> true;
 is_attempts({_, RetryAt}) when ?IS_TIME(RetryAt) -> true;
 is_attempts(_) -> false.
 
@@ -157,10 +161,10 @@ is_orphan(Id) ->
         Found -> Found =:= not_found
     end.
 
-%% @doc Returns the keys of the progress and the attempts of a reminder, as far as the map has them.
+%% @doc Returns the keys of the further entries of a reminder, as far as the map has them.
 -spec extra_keys(id()) -> [barrel_p2p_map:key()].
 extra_keys({[], _, _}) -> [];
-extra_keys(Id) -> lists:filter(fun is_stored/1, [progress_key(Id), attempts_key(Id)]).
+extra_keys(Id) -> lists:filter(fun is_stored/1, [progress_key(Id), attempts_key(Id), forgotten_key(Id)]).
 
 is_stored(MapKey) ->
     case barrel_p2p_map:get(?MAP, MapKey) of
@@ -193,10 +197,26 @@ put_progress(Id, At, Run) ->
 put_attempts(Id, Run, Attempts, Reason) ->
     barrel_p2p_map:put(?MAP, attempts_key(Id), {?QUEUE_FORMAT, Run, Attempts, Reason}).
 
-%% @doc Removes the attempts of a reminder.
+%% @doc Removes the attempts and the deaths of a reminder.
 -spec remove_attempts(id()) -> ok | {error, term()}.
 remove_attempts(Id) ->
-    barrel_p2p_map:remove(?MAP, attempts_key(Id)).
+    case barrel_p2p_reminder_deaths:forget(Id) of
+        {error, Reason} when is_atom(Reason) -> {error, Reason};
+        _Written -> barrel_p2p_map:remove(?MAP, attempts_key(Id))
+    end.
+
+%% @doc Returns the VMs whose deaths no longer count against a reminder.
+-spec read_forgotten(id()) -> [term()].
+read_forgotten(Id) ->
+    case barrel_p2p_map:get(?MAP, forgotten_key(Id)) of
+        {ok, {?QUEUE_FORMAT, Vms}} when length(Vms) >= 0 -> Vms;
+        _ -> []
+    end.
+
+%% @doc Writes these VMs.
+-spec put_forgotten(id(), Vms :: [integer()]) -> ok | {error, term()}.
+put_forgotten(Id, Vms) ->
+    barrel_p2p_map:put(?MAP, forgotten_key(Id), {?QUEUE_FORMAT, Vms}).
 
 entry_key({[], Key, Fence}) -> {Key, Fence};
 entry_key(Id) -> Id.
@@ -206,3 +226,6 @@ progress_key({Queue, Key, Fence}) ->
 
 attempts_key({Queue, Key, Fence}) ->
     {Queue, Key, Fence, attempts}.
+
+forgotten_key({Queue, Key, Fence}) ->
+    {Queue, Key, Fence, forgotten}.

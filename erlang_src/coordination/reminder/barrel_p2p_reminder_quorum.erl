@@ -1,0 +1,94 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Exchanges the writes to the map of reminders with a quorum of the voters. Runs in the caller.
+%%%
+%%% A node records a start, calls {@link confirm/1}, and then looks for the starts of other nodes.
+%%% Two majorities share a voter, which gets the writes of a node before it reports its own. So of
+%%% two nodes that want to begin a job, at least one sees the start or the result of the other.
+%%%
+%%% The remote functions exist since 0.2.0, so older nodes count too.
+-module(barrel_p2p_reminder_quorum).
+
+%% API
+-export([is_reachable/1, confirm/1]).
+
+-type quorum() :: barrel_p2p_leader:quorum().
+
+-define(CONFIRM_MS, 5000).
+
+%% @doc Whether enough voters are reachable members. A netsplit shows here only after some seconds.
+-spec is_reachable(quorum()) -> boolean().
+is_reachable(Quorum) ->
+    Needed = count_others(Quorum),
+    Needed =:= 0 orelse length(voters()) >= Needed.
+
+%% @doc Waits up to 5 s until a quorum has the writes of this node, and this node has theirs. Returns
+%% the members that these voters reach.
+-spec confirm(quorum()) -> {ok, barrel_p2p_reminder_deaths:reachable()} | {error, no_quorum}.
+confirm(Quorum) ->
+    case count_others(Quorum) of
+        0 ->
+            {ok, []};
+        Needed ->
+            Deadline = barrel_p2p_time:deadline(?CONFIRM_MS),
+            Mark = select_reminders(barrel_p2p_map_mark:new()),
+            Alias = alias(),
+            Pids = [spawn(fun() -> Alias ! {Alias, exchange(Node, Mark, Deadline)} end) || Node <- voters()],
+            Result = collect(Alias, {Needed, length(Pids)}, Deadline, []),
+            true = unalias(Alias),
+            lists:foreach(fun(Pid) -> exit(Pid, kill) end, Pids),
+            ok = flush(Alias),
+            Result
+    end.
+
+%% Unit tests share the options of a cluster, and run on a node without a name.
+count_others(none) ->
+    0;
+count_others(Quorum) ->
+    case {barrel_p2p_endpoint:name(undefined), barrel_p2p_remembered:is_voter(node())} of
+        {undefined, _} -> 0;
+        {_, true} -> barrel_p2p_candidacy:quorum_size(Quorum) - 1;
+        {_, false} -> barrel_p2p_candidacy:quorum_size(Quorum)
+    end.
+
+voters() ->
+    lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_directory:members()).
+
+collect(_Alias, {0, _Open}, _Deadline, Reachable) ->
+    {ok, lists:usort(Reachable)};
+collect(_Alias, {Needed, Open}, _Deadline, _Reachable) when Needed > Open ->
+    {error, no_quorum};
+collect(Alias, {Needed, Open}, Deadline, Reachable) ->
+    receive
+        {Alias, {ok, More}} -> collect(Alias, {Needed - 1, Open - 1}, Deadline, More ++ Reachable);
+        {Alias, error} -> collect(Alias, {Needed, Open - 1}, Deadline, Reachable)
+    after barrel_p2p_time:time_left(Deadline) -> {error, no_quorum}
+    end.
+
+flush(Alias) ->
+    receive
+        {Alias, _} -> flush(Alias)
+    after 0 -> ok
+    end.
+
+%% A call comes last, so that a node which is cut off during the exchange gets no confirmation.
+exchange(Node, Mark, Deadline) ->
+    Left = fun() -> barrel_p2p_time:time_left(Deadline) end,
+    try
+        true = has_fetched(erpc:call(Node, barrel_p2p_map_mark, await, [node(), Mark, Left()], Left())),
+        [_] = Theirs = select_reminders(erpc:call(Node, barrel_p2p_map_mark, new, [], Left())),
+        true = has_fetched(barrel_p2p_map_mark:await(Node, Theirs, Left())),
+        Rows = erpc:call(Node, barrel_p2p_directory, rows, [], Left()),
+        {ok, [{Member, Incarnation} || {Member, #{status := up, incarnation := Incarnation}} <- Rows]}
+    catch
+        _:_ -> error
+    end.
+
+%% One write with a wrong time would otherwise stop all jobs until that time.
+has_fetched(Result) ->
+    Result =:= ok orelse Result =:= {error, clock_ahead}.
+
+select_reminders(Mark) ->
+    Reminders = barrel_p2p_map_sup:id(barrel_p2p_reminder_store:map()),
+    [Part || {Map, _} = Part <- Mark, Map =:= Reminders].
