@@ -34,6 +34,7 @@ queue_test_() ->
         fun the_jobs_of_a_killed_worker_end_and_are_repeated/0,
         fun a_restart_of_the_server_repeats_no_running_job/0,
         fun the_runs_that_a_subscribed_worker_leaves_become_jobs/0,
+        fun doctor_separates_deaths_from_failures/0,
         fun jobs_are_listed_by_state/0,
         fun commands_retry_and_cancel_jobs_with_any_key/0,
         fun the_caller_runs_each_due_job_once_and_in_order/0,
@@ -246,6 +247,19 @@ the_runs_that_a_subscribed_worker_leaves_become_jobs() ->
     true = exit(Subscriber, shutdown),
     end_next(key, ok),
     await_counts(#{stored => 0}).
+
+doctor_separates_deaths_from_failures() ->
+    SetAside = fun(Key, Failures) ->
+        add(Key),
+        {ok, #{fence := Fence}} = barrel_p2p_reminder:get(q, Key),
+        barrel_p2p_reminder_store:put_attempts({q, Key, Fence}, Fence, {Failures, set_aside}, <<"why">>)
+    end,
+    maps:foreach(SetAside, #{bad => 20, worse => 20, huge => 0}),
+    await_counts(#{set_aside => 3}),
+    [Deaths, Failures] = barrel_p2p_doctor_queues:findings(barrel_p2p_doctor_queues:facts()),
+    ?assertMatch(#{id := queue_job_deaths, details := #{reminders := 1}}, Deaths),
+    ?assertNotEqual(nomatch, string:find(map_get(what, Deaths), "the key huge")),
+    ?assertMatch(#{id := queue_set_aside, details := #{reminders := 2}}, Failures).
 
 jobs_are_listed_by_state() ->
     start_worker(#{concurrency => 1, backoff => {?HOUR_MS, ?HOUR_MS}}),

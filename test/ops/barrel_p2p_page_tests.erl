@@ -229,12 +229,13 @@ findings_link_to_tables_and_quote_no_key_or_reason(_Port) ->
         {barrel_p2p_doctor_entities, #{entities => [Carts], lost_keys => [Lost], refused_maps => []}},
         {barrel_p2p_doctor_reminders, #{now => 0, subscribers => 1, overdue => [{other, 0, b@h, Secret}]}},
         {barrel_p2p_doctor_queues, [
+            {deaths, mail, 1, Run},
             {retrying, mail, 1, Run}, {set_aside, mail, 1, Run}, {next_failed, mail, 1, Secret, Secret}
         ]}
     ],
     #{rows := Rows} = barrel_p2p_page_health:describe((barrel_p2p_doctor:local_facts())#{subjects := Subjects}),
     Tables = [Table || #{table := Table} <- Rows, Table =/= undefined],
-    ?assertEqual([entities, entities, entities, queues, queues, queues, queues], Tables),
+    ?assertEqual([entities, entities, entities, queues, queues, queues, queues, queues], Tables),
     ?assertEqual(nomatch, binary:match(term_to_binary(Rows), Secret)).
 
 groups_maps_and_leaders_are_shown(_Port) ->

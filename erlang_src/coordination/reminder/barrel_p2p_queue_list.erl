@@ -68,12 +68,8 @@ to_job(#{at := At} = Reminder) ->
 
 add_state(#{set_aside := true}, Job) ->
     Job#{state => set_aside};
-add_state(#{started := #{node := Node, at := At}} = Reminder, Job) ->
-    %% The start on a node that has died stays recorded until another node takes the job.
-    case Node =:= node() orelse barrel_p2p_directory:is_member(Node) of
-        true -> Job#{state => running, node := Node, at := At};
-        false -> add_state(maps:remove(started, Reminder), Job)
-    end;
+add_state(#{started := #{node := Node, at := At}}, Job) ->
+    Job#{state => running, node := Node, at := At};
 add_state(#{attempts := Count}, Job) when Count > 0 ->
     Job#{state => retrying};
 add_state(#{failed := Reason}, Job) ->

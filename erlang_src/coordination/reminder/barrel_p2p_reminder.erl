@@ -105,7 +105,7 @@
     next => {module(), atom(), [term()]},
     missed => once | skip,
     failed => binary(),
-    attempts => pos_integer(),
+    attempts => non_neg_integer(),
     last_error => binary(),
     retry_at => integer(),
     set_aside => true,

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Findings about queues of reminders: one without a worker, workers that fall behind, runs that
-%%% fail or crash their worker, and a failing `next' function.
+%%% fail, crash their worker or end their VM, and a failing `next' function.
 -module(barrel_p2p_doctor_queues).
 
 -behaviour(barrel_p2p_finding).
@@ -16,10 +16,12 @@
 -type facts() :: [
     {no_worker | behind, queue(), OverdueMs :: integer()}
     | {next_failed, queue(), Count :: pos_integer(), Key :: term(), Reason :: binary()}
-    | {retrying | set_aside, queue(), Count :: pos_integer(), Example :: barrel_p2p_reminder:reminder()}
+    | {retrying | set_aside | deaths, queue(), Count :: pos_integer(), Example :: barrel_p2p_reminder:reminder()}
 ].
 
 -define(MAX_QUEUES, 100).
+%% Of the jobs that are set aside, this many are examined for deaths.
+-define(MAX_EXAMINED, 1000).
 %% A worker may take this long to restart.
 -define(NO_WORKER_MS, 10000).
 %% Twice the default of `retry_ms'.
@@ -30,7 +32,7 @@
 facts() ->
     Now = os:system_time(millisecond),
     Collect = fun(Queue) ->
-        overdue(Queue, Now) ++ failed(Queue) ++ crashing(retrying, Queue) ++ crashing(set_aside, Queue)
+        overdue(Queue, Now) ++ failed(Queue) ++ retrying(Queue) ++ set_aside(Queue)
     end,
     lists:flatmap(Collect, barrel_p2p_reminder:queues(?MAX_QUEUES)).
 
@@ -44,13 +46,25 @@ overdue(#{name := Name, next_at := At}, Now) when is_integer(At), Now - At > ?BE
 overdue(_Queue, _Now) ->
     [].
 
-crashing(State, Queue) when map_get(State, Queue) =:= 0 ->
+retrying(#{retrying := 0}) ->
     [];
-crashing(State, #{name := Name} = Queue) ->
-    case barrel_p2p_reminder:list({queue, Name}, State, 1) of
-        [#{attempts := _} = Example] -> [{State, Name, map_get(State, Queue), Example}];
-        _ -> []
-    end.
+retrying(#{name := Name, retrying := Count}) ->
+    with_example(retrying, Name, Count, barrel_p2p_reminder:list({queue, Name}, retrying, 1)).
+
+set_aside(#{set_aside := 0}) ->
+    [];
+set_aside(#{name := Name, set_aside := Count}) ->
+    Examined = barrel_p2p_reminder:list_set_aside(Name, ?MAX_EXAMINED),
+    {Died, Failed} = lists:partition(fun has_died/1, Examined),
+    with_example(deaths, Name, length(Died), Died) ++
+        with_example(set_aside, Name, Count - length(Died), Failed).
+
+%% Only deaths set a job aside that has no failed attempt.
+has_died(#{attempts := Attempts} = Job) ->
+    Attempts =:= 0 orelse is_map_key(deaths, Job).
+
+with_example(Kind, Name, Count, [#{attempts := _} = Example | _]) -> [{Kind, Name, Count, Example}];
+with_example(_Kind, _Name, _Count, _Jobs) -> [].
 
 failed(#{name := Name, failed := Count}) ->
     [{next_failed, Name, Count, Key, Reason} || Count > 0, #{key := Key, failed := Reason} <- barrel_p2p_reminder:failed(Name)].
@@ -95,9 +109,22 @@ finding({retrying, _, Count, #{attempts := Attempts} = Example}, Queue) ->
         io_lib:format("~b runs of the queue ~ts have failed, and are repeated; ~ts", [
             Count, Queue, format_example(Example)
         ]),
-        "remove the cause, or call barrel_p2p_reminder:cancel/2; barrel_p2p reminders shows the "
+        "remove the cause, or run barrel_p2p jobs cancel; barrel_p2p jobs shows the "
         "attempts, and the worker's option max_attempts limits them",
         #{queue => Queue, reminders => Count, attempts => Attempts}
+    );
+finding({deaths, Name, Count, #{key := Key}}, Queue) ->
+    barrel_p2p_finding:new(
+        queue_job_deaths,
+        warning,
+        io_lib:format("~b jobs of the queue ~ts are set aside, because VMs died while they ran; one has the key ~ts", [
+            Count, Queue, barrel_p2p_admin_text:redacted_term(Key)
+        ]),
+        [
+            "check whether the job exhausts the memory, crashes a NIF or halts the VM; then run ",
+            ["barrel_p2p jobs retry ", barrel_p2p_admin_text:shell_word(Name), " KEY, or jobs cancel"]
+        ],
+        #{queue => Queue, reminders => Count}
     );
 finding({set_aside, _, Count, #{attempts := Attempts} = Example}, Queue) ->
     barrel_p2p_finding:new(
@@ -106,8 +133,7 @@ finding({set_aside, _, Count, #{attempts := Attempts} = Example}, Queue) ->
         io_lib:format("~b runs of the queue ~ts have reached max_attempts, and are set aside; ~ts", [
             Count, Queue, format_example(Example)
         ]),
-        "list them with barrel_p2p reminders --set-aside, and call barrel_p2p_reminder:retry/2 or "
-        "cancel/2 for each",
+        "list them with barrel_p2p jobs --state set_aside; then run barrel_p2p jobs retry, or jobs cancel",
         #{queue => Queue, reminders => Count, attempts => Attempts}
     ).
 

@@ -109,6 +109,8 @@ summarize(queue_runs_crash, #{queue := Queue, reminders := Count}) ->
     {"~b runs of the queue ~ts have failed, and are repeated", [Count, Queue]};
 summarize(queue_set_aside, #{queue := Queue, reminders := Count}) ->
     {"~b runs of the queue ~ts have reached max_attempts, and are set aside", [Count, Queue]};
+summarize(queue_job_deaths, #{queue := Queue, reminders := Count}) ->
+    {"~b jobs of the queue ~ts are set aside, because VMs died while they ran", [Count, Queue]};
 summarize(reminders_overdue, #{owner := Owner, overdue_s := Seconds}) ->
     {"a reminder has been due on ~ts for ~b s", [Owner, Seconds]};
 summarize(configuration_invalid, #{keys := Keys}) ->
