@@ -259,7 +259,19 @@ doctor_separates_deaths_from_failures() ->
     [Deaths, Failures] = barrel_p2p_doctor_queues:findings(barrel_p2p_doctor_queues:facts()),
     ?assertMatch(#{id := queue_job_deaths, details := #{reminders := 1}}, Deaths),
     ?assertNotEqual(nomatch, string:find(map_get(what, Deaths), "the key huge")),
-    ?assertMatch(#{id := queue_set_aside, details := #{reminders := 2}}, Failures).
+    ?assertMatch(#{id := queue_set_aside, details := #{reminders := 2}}, Failures),
+    add(lost),
+    {ok, #{fence := Run}} = barrel_p2p_reminder:get(q, lost),
+    Withhold = fun(State) ->
+        Writes = barrel_p2p_reminder_writes:new(),
+        _ = barrel_p2p_reminder_deaths:withhold({q, lost, Run}, #{run => Run}, {unreachable, [a@h]}, Writes),
+        State
+    end,
+    _ = sys:replace_state(barrel_p2p_reminder_server, Withhold),
+    await(fun() -> lists:member({withheld, q, lost}, barrel_p2p_doctor_queues:facts()) end),
+    ?assertMatch([#{id := queue_job_withheld}], barrel_p2p_doctor_queues:findings([{withheld, q, lost}])),
+    ?assertEqual({ok, #{retried => 1}}, command("jobs retry", [<<"q">>, <<"lost">>])),
+    ?assertNot(lists:keymember(withheld, 1, barrel_p2p_doctor_queues:facts())).
 
 jobs_are_listed_by_state() ->
     start_worker(#{concurrency => 1, backoff => {?HOUR_MS, ?HOUR_MS}}),

@@ -72,7 +72,12 @@ retry(Reason, #state{queue = Queue, entry = #{key := Key}, phase = {offering, Wa
     case barrel_p2p_time:time_left(WarnAt) of
         0 ->
             What = "a cron schedule is delayed, and this node keeps trying",
-            Fields = #{queue => Queue, key => Key, reason => Reason, remedy => <<"run barrel_p2p doctor">>},
+            Fields = #{
+                queue => Queue,
+                key => barrel_p2p_redact:term(Key),
+                reason => Reason,
+                remedy => <<"run barrel_p2p doctor">>
+            },
             ok = barrel_p2p_log:report(warning, What, Fields),
             sleep(?RETRY_MS, State#state{phase = {offering, infinity}});
         _ ->

@@ -9,7 +9,7 @@
 -module(barrel_p2p_reminder_deaths).
 
 %% API
--export([fate/2, judge/2, describe/2, forget/1, withhold/4, report_alone/1]).
+-export([fate/2, judge/2, describe/2, forget/1, withhold/4, is_waiting/1, report_alone/1]).
 
 -export_type([scope/0, reason/0, reachable/0]).
 
@@ -125,6 +125,15 @@ withhold(Id, #{run := Run} = Reminder, {Fate, Nodes}, Writes) ->
     Attempts = {barrel_p2p_reminder_attempts:count(barrel_p2p_reminder_index:attempts(Id)), Next},
     ok = barrel_p2p_reminder_index:set_attempts(Id, Attempts),
     barrel_p2p_reminder_writes:put_attempts(Id, Run, Attempts, Text, Writes).
+
+%% @doc Whether a job is withheld for unreachable nodes.
+-spec is_waiting(id()) -> boolean().
+is_waiting(Id) ->
+    {_Next, Text, _Remedy} = explain(unreachable),
+    case barrel_p2p_reminder_store:read(Id) of
+        {ok, #{last_error := Text} = Reminder} -> not is_map_key(started, Reminder);
+        _ -> false
+    end.
 
 explain(dead) ->
     {set_aside, <<"three VMs have died while they ran it, so it is set aside">>, <<

@@ -177,7 +177,7 @@ handle_exit(Pid, Reason, Now, #firing{delivery = Delivery} = Firing) ->
 %% An attempt has its own report.
 report_crash([], Pid, Reason) ->
     What = "a receiver of reminders has crashed, so their delivery pauses for 6 s",
-    barrel_p2p_log:report(warning, What, #{process => Pid, reason => Reason});
+    barrel_p2p_log:report(warning, What, #{process => Pid, reason => barrel_p2p_redact:term(Reason)});
 report_crash(_Attempted, _Pid, _Reason) ->
     ok.
 

@@ -27,8 +27,8 @@
 -type state() :: integer() | idle | taken | done.
 %% The runs with attempts have their own order, so that the others can pass them.
 -type lane() :: regular | retry.
-%% `pending' is all that is not set aside.
--type filter() :: any | pending | retrying | set_aside.
+%% `pending' is all that is not set aside. `delayed' is `retrying', or postponed without a failure.
+-type filter() :: any | pending | delayed | retrying | set_aside.
 -type counts() :: #{stored | owned | failed | retrying | set_aside | attempts => non_neg_integer()}.
 
 %% {{EncodedQueue, partition(), EncodedKey, Fence}, FireAtMs, run(), state(), attempts()}
@@ -138,8 +138,9 @@ merge_accepted([{_At, Row} = New | Rows], Kept, Accepts, Max) ->
     end.
 
 to_guard(any, _Attempts) -> true;
-to_guard(pending, Attempts) -> {'orelse', {'=:=', Attempts, none}, {is_integer, {element, 2, Attempts}}};
-to_guard(retrying, Attempts) -> {'andalso', to_guard(pending, Attempts), {'>', {element, 1, Attempts}, 0}};
+to_guard(pending, Attempts) -> {'orelse', {'=:=', Attempts, none}, to_guard(delayed, Attempts)};
+to_guard(delayed, Attempts) -> {is_integer, {element, 2, Attempts}};
+to_guard(retrying, Attempts) -> {'andalso', to_guard(delayed, Attempts), {'>', {element, 1, Attempts}, 0}};
 to_guard(set_aside, Attempts) -> {'=:=', {element, 2, Attempts}, set_aside}.
 
 fold_chunks(_Fun, Acc, '$end_of_table') -> Acc;

@@ -8,13 +8,14 @@
 -behaviour(barrel_p2p_finding).
 
 %% Callbacks
--export([facts/0, findings/1]).
+-export([facts/0, local_facts/0, findings/1]).
 
 -export_type([facts/0]).
 
 -type queue() :: barrel_p2p_reminder:queue().
 -type facts() :: [
     {no_worker | behind, queue(), OverdueMs :: integer()}
+    | {withheld, queue(), Key :: term()}
     | {next_failed, queue(), Count :: pos_integer(), Key :: term(), Reason :: binary()}
     | {retrying | set_aside | deaths, queue(), Count :: pos_integer(), Example :: barrel_p2p_reminder:reminder()}
 ].
@@ -22,6 +23,8 @@
 -define(MAX_QUEUES, 100).
 %% Of the jobs that are set aside, this many are examined for deaths.
 -define(MAX_EXAMINED, 1000).
+%% Each gets a finding of its own.
+-define(MAX_WITHHELD, 5).
 %% A worker may take this long to restart.
 -define(NO_WORKER_MS, 10000).
 %% Twice the default of `retry_ms'.
@@ -30,6 +33,13 @@
 %% @doc Collects the data.
 -spec facts() -> facts().
 facts() ->
+    IsWaiting = fun barrel_p2p_reminder_deaths:is_waiting/1,
+    Waiting = barrel_p2p_reminder_index:earliest(all, delayed, IsWaiting, ?MAX_WITHHELD),
+    local_facts() ++ [{withheld, Queue, Key} || {Queue, Key, _} <- Waiting].
+
+%% @doc Like {@link facts/0}, without a scan of all reminders.
+-spec local_facts() -> facts().
+local_facts() ->
     Now = os:system_time(millisecond),
     Collect = fun(Queue) ->
         overdue(Queue, Now) ++ failed(Queue) ++ retrying(Queue) ++ set_aside(Queue)
@@ -125,6 +135,19 @@ finding({deaths, Name, Count, #{key := Key}}, Queue) ->
             ["barrel_p2p jobs retry ", barrel_p2p_admin_text:shell_word(Name), " KEY, or jobs cancel"]
         ],
         #{queue => Queue, reminders => Count}
+    );
+finding({withheld, Name, Key}, Queue) ->
+    barrel_p2p_finding:new(
+        queue_job_withheld,
+        warning,
+        io_lib:format("the job ~ts of the queue ~ts waits, because three VMs that ran it are dead or unreachable", [
+            barrel_p2p_admin_text:redacted_term(Key), Queue
+        ]),
+        [
+            "reconnect those nodes; if they have died, check whether the job exhausts the memory, and run ",
+            ["barrel_p2p jobs retry ", barrel_p2p_admin_text:shell_word(Name), " KEY, or jobs cancel"]
+        ],
+        #{queue => Queue}
     );
 finding({set_aside, _, Count, #{attempts := Attempts} = Example}, Queue) ->
     barrel_p2p_finding:new(

@@ -91,5 +91,5 @@ no_quorum(Queue, Node) ->
     ]),
     Remedy =
         "start or reconnect the missing nodes, which barrel_p2p members shows; if they are gone for good, "
-        "run barrel_p2p forget for a majority, or lower a quorum that is a number",
+        "run barrel_p2p forget --unreachable --force, or lower a quorum that is a number",
     barrel_p2p_finding:new(queue_no_quorum, warning, What, Remedy, #{queue => Name, node => Node}).
