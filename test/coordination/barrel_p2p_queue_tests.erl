@@ -403,13 +403,16 @@ a_stop_or_an_unreachable_node_is_no_death() ->
     ok = barrel_p2p_remembered:put(cut@host, 1),
     add_started(stopped, lists:duplicate(3, {node(), stopping})),
     add_started(once, [{cut@host, running}]),
+    add_started(twice, lists:duplicate(2, {cut@host, running})),
     add_started(thrice, lists:duplicate(3, {cut@host, running})),
     ok = barrel_p2p_queue:add(q, later, self()),
     start_worker(#{}),
     Jobs = [await_start(Key) || Key <- [stopped, once, later]],
     ?assertEqual(#{}, maps:with([deaths, set_aside], await_stored(thrice, retry_at))),
+    _ = await_stored(twice, retry_at),
     _ = [return(Pid, ok) || {Pid, _} <- Jobs],
     ok = barrel_p2p_remembered:delete(cut@host),
+    end_next(twice, ok),
     ?assertMatch(#{deaths := 3}, await_stored(thrice, set_aside)).
 
 %% Adds a job that other VMs have begun.

@@ -7,7 +7,7 @@
 %%% ```
 %%%          jobs are due               written, and confirmed
 %%%  idle -----------------> recording -----------------------> ready --> idle
-%%%   |                       ^    |                              |    all have begun, or after 100 ms
+%%%   |                       ^    |                              |    all have begun, or jobs take long
 %%%   +------> waiting -------+    +--> resting --> idle          +--> alone --> idle
 %%%   one must      the others      no quorum                          until it has ended
 %%%   run alone     have ended
@@ -53,9 +53,10 @@
 -opaque batch() :: #batch{}.
 
 %% Jobs that take less would spend much of their time waiting for the disk. So a write also covers
-%% those that are expected to begin within ?READY_MS.
+%% later jobs. Each ?READY_MS, only those stay that are expected to begin within ?PERIODS of them.
 -define(SHORT_MS, 20).
 -define(READY_MS, 100).
+-define(PERIODS, 10).
 -define(MAX_JOBS, 512).
 -define(REST_MS, 250).
 %% How long the start of a job that may end the VM waits for a second node.
@@ -106,7 +107,7 @@ list_due(#{room := Room, retry_room := RetryRoom}, #batch{queue = Queue} = Batch
     [Claim || {_Time, Claim} <- lists:sublist(lists:keymerge(1, Regular, Retries), Max)].
 
 %% With a quorum, a job must begin right after its confirmation.
-count_ahead(#batch{quorum = none, short = Short}) -> 2 * Short;
+count_ahead(#batch{quorum = none, short = Short}) -> 4 * Short;
 count_ahead(_Batch) -> 0.
 
 prepare([], _Context, Batch) ->
@@ -173,9 +174,14 @@ handle_event({Ref, {ok, Reachable}}, #batch{state = {recording, Scope, Claims, R
     set_quorum(true, Batch#batch{state = {ready, Scope, Claims, Timer, Reachable}});
 handle_event({Ref, {error, _}}, #batch{state = {recording, _, _, Ref}} = Batch) ->
     rest(Batch);
-handle_event({Ref, timeout}, #batch{state = {ready, _, _, Ref, _}, short = Short} = Batch) ->
-    Batch#batch{state = idle, short = Short div 2};
-handle_event({Ref, timeout}, #batch{state = {resting, Ref}} = Batch) ->
+handle_event({Ref, {timeout, Before}}, #batch{state = {ready, shared, Claims, Ref, []}} = Batch) when
+    Batch#batch.quorum =:= none, Batch#batch.short > Before
+->
+    Expected = lists:sublist(Claims, ?PERIODS * (Batch#batch.short - Before)),
+    Batch#batch{state = {ready, shared, Expected, start_timer(?READY_MS, Batch), []}};
+handle_event({Ref, {timeout, _}}, #batch{state = {ready, _, _, Ref, _}} = Batch) ->
+    Batch#batch{state = idle};
+handle_event({Ref, {timeout, _}}, #batch{state = {resting, Ref}} = Batch) ->
     Batch#batch{state = idle};
 handle_event(_Outdated, Batch) ->
     Batch.
@@ -183,9 +189,9 @@ handle_event(_Outdated, Batch) ->
 rest(#batch{quorum = Quorum} = Batch) ->
     set_quorum(Quorum =:= none, Batch#batch{state = {resting, start_timer(?REST_MS, Batch)}}).
 
-start_timer(Ms, #batch{queue = Queue}) ->
+start_timer(Ms, #batch{queue = Queue, short = Short}) ->
     Ref = make_ref(),
-    _ = erlang:send_after(Ms, self(), {{?MODULE, Queue}, {Ref, timeout}}),
+    _ = erlang:send_after(Ms, self(), {{?MODULE, Queue}, {Ref, {timeout, Short}}}),
     Ref.
 
 set_quorum(Same, #batch{has_quorum = Same} = Batch) ->

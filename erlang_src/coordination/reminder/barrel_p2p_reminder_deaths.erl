@@ -67,9 +67,17 @@ decide(Fates) ->
         {true, _, _} -> elsewhere;
         {_, Dead, _} when length(Dead) >= ?MAX_DEATHS -> {withhold, {dead, Dead}};
         {_, Dead, Open} when length(Dead) + length(Open) >= ?MAX_DEATHS -> {withhold, {unreachable, Open}};
-        {_, Dead, Open} when length(Dead) + length(Open) =:= ?MAX_DEATHS - 1 -> node;
+        {_, Dead, Open} when length(Dead) + length(Open) =:= ?MAX_DEATHS - 1 -> judge_last_run(Open);
         {_, [], _} -> shared;
         {_, _, _} -> queue
+    end.
+
+%% On the only node that is left, the job could end the whole cluster, and no other node would
+%% learn of its start.
+judge_last_run(Unreachable) ->
+    case {Unreachable, barrel_p2p_directory:members()} of
+        {[_ | _], []} -> {withhold, {unreachable, Unreachable}};
+        _ -> node
     end.
 
 %% Returns one name for each VM.
@@ -142,7 +150,7 @@ explain(dead) ->
     >>};
 explain(unreachable) ->
     {os:system_time(millisecond) + ?JUDGE_MS,
-        <<"three VMs have died or become unreachable while they ran it, so it waits for them">>, <<
+        <<"several VMs have died or become unreachable while they ran it, so it waits for them">>, <<
             "if these nodes have died, check whether the job exhausts the memory or crashes a NIF; "
             "then call barrel_p2p_reminder:retry/2, or cancel it"
         >>}.

@@ -140,7 +140,7 @@ finding({withheld, Name, Key}, Queue) ->
     barrel_p2p_finding:new(
         queue_job_withheld,
         warning,
-        io_lib:format("the job ~ts of the queue ~ts waits, because three VMs that ran it are dead or unreachable", [
+        io_lib:format("the job ~ts of the queue ~ts waits, because several VMs that ran it are dead or unreachable", [
             barrel_p2p_admin_text:redacted_term(Key), Queue
         ]),
         [
