@@ -23,6 +23,7 @@ all() ->
         a_rolling_deploy_runs_no_time_twice,
         the_owner_needs_neither_the_entry_nor_schedules,
         a_paused_owner_repeats_no_time,
+        a_netsplit_with_a_quorum_runs_no_time_twice,
         a_kill_between_the_two_writes_loses_no_run,
         a_schedule_continues_after_a_clock_was_ahead
     ].
@@ -85,9 +86,22 @@ a_paused_owner_repeats_no_time(Config) ->
     await_runs(Config, Owner),
     ?assertEqual([], doubled_since(Begin, Config)).
 
+a_netsplit_with_a_quorum_runs_no_time_twice(Config) ->
+    {Owner, [Other, _] = Others} = start_workers(Config, #{quorum => majority}),
+    await_runs(Config, Other),
+    ok = ?CLUSTER:partition(?config(cluster, Config), [[Owner], Others]),
+    Begin = os:system_time(millisecond),
+    await_equal(Config, Other, fun() -> barrel_p2p_shard:place(?RING, tick) =/= Owner end, true),
+    await_runs(Config, Other),
+    ?assert(run(Config, Owner, fun last_time/0) =< Begin),
+    ok = ?CLUSTER:heal(?config(cluster, Config)),
+    queue_nodes:await_ring(Config, ?config(nodes, Config)),
+    await_runs(Config, Owner),
+    ?assertEqual([], doubled_since(Begin, Config)).
+
 a_kill_between_the_two_writes_loses_no_run(Config) ->
     {Owner, [Other, _]} = start_workers(Config, #{cron => []}),
-    Offer = #{due => 2000, next => 3000, since => 1000, payload => ?config(journal, Config)},
+    Offer = #{due => 2000, next => 3000, since => 1000, quorum => none, payload => ?config(journal, Config)},
     Send = fun() -> barrel_p2p_cron_owner:offer(jobs, tick, Offer) end,
     Beam = compile_fatal_times(),
     {module, _} = run(Config, Owner, fun() -> code:load_binary(barrel_p2p_cron_times, "", Beam) end),
@@ -103,8 +117,7 @@ a_schedule_continues_after_a_clock_was_ahead(Config) ->
     await_equal(Config, Other, fun() -> lists:max(times(Config)) > Ahead end, true),
     ok = token_fleet:set_clock(?config(fleet, Config), Owner, "+0"),
     Begin = await_runs(Config, Other),
-    Last = fun() -> map_get(last, barrel_p2p_cron_times:read(jobs, tick, os:system_time(millisecond))) end,
-    await_equal(Config, Other, fun() -> Last() > Begin end, true),
+    await_equal(Config, Other, fun() -> last_time() > Begin end, true),
     ok = run(Config, Owner, fun stop_worker/0),
     await_runs(Config, Other).
 
@@ -127,6 +140,9 @@ start_worker(Config, Node, Given) ->
     Options = maps:merge(#{queue => jobs, run => {?MODULE, job}, cron => [Entry]}, Given),
     Child = (barrel_p2p_queue:child_spec(Options))#{restart => temporary},
     {ok, _} = run(Config, Node, fun() -> supervisor:start_child(kernel_safe_sup, Child) end).
+
+last_time() ->
+    map_get(last, barrel_p2p_cron_times:read(jobs, tick, os:system_time(millisecond))).
 
 stop_worker() ->
     supervisor:terminate_child(kernel_safe_sup, {barrel_p2p_queue, jobs}).

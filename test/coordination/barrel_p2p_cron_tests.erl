@@ -32,6 +32,7 @@ cron_test_() ->
         fun a_job_that_is_set_aside_is_replaced/0,
         fun a_stored_recurring_job_is_replaced/0,
         fun a_due_run_of_a_recurring_job_is_kept/0,
+        fun a_running_recurring_job_counts_for_the_time/0,
         fun a_time_that_a_recurring_job_has_run_is_not_repeated/0,
         fun a_worker_with_a_wrong_clock_changes_nothing/0,
         fun a_schedule_continues_after_a_clock_was_ahead/0,
@@ -145,6 +146,14 @@ a_due_run_of_a_recurring_job_is_kept() ->
     Blocker ! ok,
     assert_one_run().
 
+a_running_recurring_job_counts_for_the_time() ->
+    start_worker(#{}),
+    ok = barrel_p2p_queue:add(q, key, self(), #{every => ?DAY_MS}),
+    {Job, _} = await_run(),
+    lists:foreach(fun tick/1, [2, 2]),
+    assert_no_job(),
+    Job ! ok.
+
 a_time_that_a_recurring_job_has_run_is_not_repeated() ->
     start_worker(#{}),
     ok = barrel_p2p_queue:add(q, key, self(), #{every => ?DAY_MS}),
@@ -242,7 +251,7 @@ hour(Hour) ->
     10000 * ?DAY_MS + timer:hours(Hour).
 
 offer(Due, Since) ->
-    #{due => hour(Due), next => hour(Due + 24), since => hour(Since), payload => self()}.
+    #{due => hour(Due), next => hour(Due + 24), since => hour(Since), payload => self(), quorum => none}.
 
 %% A worker starts at `Now' with a daily entry.
 deploy(Due, Now) ->

@@ -17,7 +17,13 @@
 
 -type queue() :: barrel_p2p_reminder:queue().
 %% `due' and `next' are the times around the worker's clock. It has watched the entry from `since' on.
--type offer() :: #{due := integer(), next := integer(), since := integer(), payload := term()}.
+-type offer() :: #{
+    due := integer(),
+    next := integer(),
+    since := integer(),
+    payload := term(),
+    quorum := barrel_p2p_leader:quorum()
+}.
 %% A substitute acts for an owner whose version has no schedules.
 -type role() :: owner | substitute.
 
@@ -60,7 +66,7 @@ offer([Node | Successors], Role, Queue, Key, Offer) ->
 %% @private
 -spec accept(role(), queue(), Key :: term(), offer()) -> ok | {error, Reason :: term()}.
 accept(Role, Queue, Key, Offer) ->
-    Read = fun() -> read_key(Role, Queue, Key, Offer) end,
+    Read = fun() -> read_confirmed(Role, Queue, Key, Offer) end,
     Accept = fun
         ({granted, _}) -> {unchanged, apply_offer(Offer, read_settled(Offer, Read))};
         (_Refused) -> {unchanged, {error, busy}}
@@ -71,12 +77,12 @@ accept(Role, Queue, Key, Offer) ->
 %%% Reading
 %%%===================================================================
 
-read_settled(#{due := Due} = Offer, Read) ->
+read_settled(#{due := Due, quorum := Quorum} = Offer, Read) ->
     case Read() of
         {ok, #stored{job = #{repeat := {_, _}, at := At}, now = Now}} when At =< Now ->
             timer:sleep(?START_MS),
             Read();
-        {ok, Stored} ->
+        {ok, Stored} when Quorum =:= none ->
             case is_late(Due, Stored) andalso decide(Offer, Stored) =:= create of
                 true ->
                     ok = barrel_p2p_reminder_peers:catch_up(),
@@ -84,13 +90,21 @@ read_settled(#{due := Due} = Offer, Read) ->
                 false ->
                     {ok, Stored}
             end;
-        {error, _} = Error ->
-            Error
+        Result ->
+            Result
     end.
 
 %% A time that passed during the last catch-up is no reason for another one.
 is_late(Due, #stored{now = Now, times = #{next := Expected, written_at := WrittenAt}}) ->
     Now - min(Due, max(Expected, WrittenAt)) > ?LATE_MS.
+
+%% A job that a minority has created would run after the netsplit, as a second run of its time. The
+%% confirmation also fetches the writes of the quorum.
+read_confirmed(Role, Queue, Key, #{quorum := Quorum} = Offer) ->
+    case barrel_p2p_reminder_quorum:confirm(Quorum) of
+        {ok, _} -> read_key(Role, Queue, Key, Offer);
+        {error, _} = Error -> Error
+    end.
 
 read_key(Role, Queue, Key, #{due := Due}) ->
     Now = os:system_time(millisecond),

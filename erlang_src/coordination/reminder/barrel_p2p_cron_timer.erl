@@ -13,6 +13,7 @@
 
 -record(state, {
     queue :: barrel_p2p_reminder:queue(),
+    quorum :: barrel_p2p_leader:quorum(),
     entry :: barrel_p2p_cron_entry:entry(),
     %% the wall clock at the start, or at the last accepted offer
     since :: integer(),
@@ -25,14 +26,15 @@
 %% A start or a failover takes less time.
 -define(WARN_MS, 60000).
 
--spec start_link(barrel_p2p_reminder:queue(), barrel_p2p_cron_entry:entry()) -> {ok, pid()} | {error, term()}.
-start_link(Queue, Entry) ->
-    gen_server:start_link(?MODULE, {Queue, Entry}, []).
+-spec start_link(barrel_p2p_queue:options(), barrel_p2p_cron_entry:entry()) -> {ok, pid()} | {error, term()}.
+start_link(Options, Entry) ->
+    gen_server:start_link(?MODULE, {Options, Entry}, []).
 
--spec init({barrel_p2p_reminder:queue(), barrel_p2p_cron_entry:entry()}) -> {ok, #state{}}.
-init({Queue, Entry}) ->
+-spec init({barrel_p2p_queue:options(), barrel_p2p_cron_entry:entry()}) -> {ok, #state{}}.
+init({#{queue := Queue} = Options, Entry}) ->
     Now = os:system_time(millisecond),
-    {ok, sleep(0, #state{queue = Queue, entry = Entry, since = Now, phase = {waiting, Now}})}.
+    Quorum = maps:get(quorum, Options, none),
+    {ok, sleep(0, #state{queue = Queue, quorum = Quorum, entry = Entry, since = Now, phase = {waiting, Now}})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
 handle_call(_Request, _From, State) ->
@@ -62,7 +64,8 @@ step(Now, #state{entry = Entry, phase = {offering, _}} = State) ->
     end.
 
 offer(Due, Next, Now, #state{queue = Queue, entry = #{key := Key, payload := Payload}} = State) ->
-    Offer = #{due => Due, next => Next, since => State#state.since, payload => Payload},
+    #state{since = Since, quorum = Quorum} = State,
+    Offer = #{due => Due, next => Next, since => Since, payload => Payload, quorum => Quorum},
     case barrel_p2p_cron_owner:offer(Queue, Key, Offer) of
         ok -> sleep(0, State#state{since = Now, phase = {waiting, Next}});
         {error, Reason} -> retry(Reason, State)

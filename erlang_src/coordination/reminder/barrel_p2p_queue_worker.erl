@@ -52,10 +52,10 @@ start_link(#{queue := Queue} = Options, Cron) ->
 
 -spec init({barrel_p2p_queue:options(), [barrel_p2p_cron_entry:entry()]}) ->
     {ok, #state{}} | {stop, {already_started, pid()}}.
-init({#{queue := Queue} = Options, Entries}) ->
+init({Options, Entries}) ->
     _ = process_flag(trap_exit, true),
     case attach(#state{options = Options}) of
-        {ok, State} -> {ok, State#state{timers = [start_timer(Queue, Entry) || Entry <- Entries]}};
+        {ok, State} -> {ok, State#state{timers = [start_timer(Options, Entry) || Entry <- Entries]}};
         {stop, _} = Stop -> Stop
     end.
 
@@ -115,8 +115,8 @@ attach(#state{options = Options, server = {detached, Unreported}, running = Runn
             end
     end.
 
-start_timer(Queue, Entry) ->
-    {ok, Timer} = barrel_p2p_cron_timer:start_link(Queue, Entry),
+start_timer(Options, Entry) ->
+    {ok, Timer} = barrel_p2p_cron_timer:start_link(Options, Entry),
     Timer.
 
 attach_later(State) ->

@@ -77,7 +77,9 @@ exchange(Node, Mark, Deadline) ->
     Left = fun() -> barrel_p2p_time:time_left(Deadline) end,
     try
         true = has_fetched(erpc:call(Node, barrel_p2p_map_mark, await, [node(), Mark, Left()], Left())),
-        [_] = Theirs = select_reminders(erpc:call(Node, barrel_p2p_map_mark, new, [], Left())),
+        Theirs = select_reminders(erpc:call(Node, barrel_p2p_map_mark, new, [], Left())),
+        %% the voter must have the map open, but a map without any write has no mark
+        true = Theirs =/= [] orelse Mark =:= [],
         true = has_fetched(barrel_p2p_map_mark:await(Node, Theirs, Left())),
         Rows = erpc:call(Node, barrel_p2p_directory, rows, [], Left()),
         {ok, [{Member, Incarnation} || {Member, #{status := up, incarnation := Incarnation}} <- Rows]}
