@@ -27,10 +27,15 @@ all() ->
 groups() ->
     Cases = [
         another_node_cancels_a_due_job_until_it_begins,
+        doctor_names_a_failing_node_and_its_remedy_works,
+        callers_on_several_nodes_share_no_job,
         a_drain_waits_for_a_running_job,
         other_nodes_take_over_while_a_stop_waits_for_a_job,
         a_worker_continues_after_a_restart_of_the_application,
         a_rolling_deploy_runs_each_job_once,
+        a_stopping_node_gives_up_all_its_queues_and_its_kill_is_no_death,
+        a_job_that_ends_three_vms_is_set_aside,
+        a_cut_off_worker_with_a_quorum_begins_no_job,
         the_job_of_a_killed_node_is_repeated
     ],
     [{three, [sequence], Cases ++ [a_stop_waits_longer_than_for_a_subscribed_worker || prove:is_full()]}].
@@ -64,6 +69,40 @@ another_node_cancels_a_due_job_until_it_begins(Config) ->
     ok = run(Config, Web, fun() -> barrel_p2p_queue:cancel(jobs, cancelled) end),
     end_held_job(Config, A),
     ?assertMatch([{Held, _, A}, {kept, _, A}], await_journal(Config)).
+
+doctor_names_a_failing_node_and_its_remedy_works(Config) ->
+    [Broken, B, Web] = Nodes = ?config(nodes, Config),
+    Child = barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, job}, max_attempts => 1}),
+    Start = fun() -> supervisor:start_child(kernel_safe_sup, Child#{restart => temporary}) end,
+    _ = [{ok, _} = run(Config, Node, Start) || Node <- [Broken, B]],
+    await_ring(Config, [Broken, B]),
+    Keys = [lists:sublist(run(Config, Node, fun owned_keys/0), 6) || Node <- [Broken, B]],
+    add(Config, Web, lists:append(Keys), {fail_on, Broken}),
+    Named = fun() ->
+        Findings = barrel_p2p_doctor_workers:findings(barrel_p2p_doctor_workers:facts()),
+        [Node || #{id := queue_node_failing, details := #{node := Node}} <- Findings]
+    end,
+    _ = [await_equal(Config, Node, Named, [Broken]) || Node <- Nodes],
+    await_equal(Config, Web, fun() -> length(barrel_p2p_queue:list(jobs, #{state => set_aside})) end, 6),
+    {ok, _} = run(Config, Broken, fun() -> barrel_p2p:drain(#{timeout => 50000}) end),
+    _ = [await_equal(Config, Node, Named, []) || Node <- Nodes],
+    Retry = fun() ->
+        {slow, Run} = barrel_p2p_admin_commands:run("jobs retry", [<<"jobs">>, #{set_aside => true}], 1000),
+        Run()
+    end,
+    ?assertEqual({ok, #{retried => 6}}, run(Config, Web, Retry)),
+    await_stored(Config, 0),
+    ok = run(Config, Broken, fun barrel_p2p:undrain/0).
+
+callers_on_several_nodes_share_no_job(Config) ->
+    [A, _, Web] = Nodes = ?config(nodes, Config),
+    RunNow = fun() -> barrel_p2p_queue:run_now(#{queue => jobs, run => {?MODULE, job}}) end,
+    start_workers(Config, [A], 1),
+    ?assertEqual({error, {has_worker, A}}, run(Config, Web, RunNow)),
+    ok = run(Config, A, fun stop_worker/0),
+    add(Config, Web, lists:seq(1, 20), 0),
+    [{ok, _}, {ok, _}, {ok, _}] = cluster:parallel([fun() -> run(Config, Node, RunNow) end || Node <- Nodes]),
+    ?assertEqual(lists:seq(1, 20), lists:sort([Key || {Key, _, _} <- await_journal(Config)])).
 
 a_drain_waits_for_a_running_job(Config) ->
     [A, B, _] = ?config(nodes, Config),
@@ -128,6 +167,64 @@ a_rolling_deploy_runs_each_job_once(Config) ->
     Started = [Key || {Key, _, _} <- await_journal(Config)],
     ?assertEqual(#{lost => [], doubled => []}, #{lost => Added -- Started, doubled => Started -- Added}).
 
+%% The VM stays in its stop, and neither the worker nor the library is stopped yet.
+a_stopping_node_gives_up_all_its_queues_and_its_kill_is_no_death(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    start_workers(Config, [A, B], 2),
+    Held = begin_held_job(Config, A),
+    ok = run(Config, A, fun() ->
+        ok = application:load({application, slow_stop, [{mod, {?MODULE, []}}]}),
+        ok = application:start(slow_stop),
+        init:stop()
+    end),
+    await_other_partitions(Config, B, Held),
+    Phases = fun() -> [Phase || {#{phase := Phase}, _} <- barrel_p2p_reminder_starts:entries()] end,
+    await_equal(Config, B, Phases, [stopping]),
+    kill_and_restart(Config, A),
+    await_held_job(Config, B),
+    ?assertEqual(#{}, run(Config, B, fun() -> read_fields(Held, [deaths]) end)),
+    end_held_job(Config, B),
+    ?assertMatch([{Held, _, A}, {Held, _, B}], await_journal(Config)).
+
+a_job_that_ends_three_vms_is_set_aside(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    add(Config, A, [killer], held),
+    Die = fun(Node) ->
+        start_worker(Config, Node, 2),
+        await_held_job(Config, Node),
+        kill_and_restart(Config, Node)
+    end,
+    lists:foreach(Die, [A, B, A]),
+    start_workers(Config, [B], 2),
+    Fields = fun() -> read_fields(killer, [deaths, set_aside]) end,
+    await_equal(Config, A, Fields, #{deaths => 3, set_aside => true}),
+    ok = run(Config, A, fun() -> barrel_p2p_reminder:retry(jobs, killer) end),
+    await_held_job(Config, B),
+    end_held_job(Config, B),
+    ?assertEqual([1, 1, 1, 1], [Attempt || {_, #{attempt := Attempt}, _} <- await_journal(Config)]).
+
+a_cut_off_worker_with_a_quorum_begins_no_job(Config) ->
+    [A, B, C] = Nodes = ?config(nodes, Config),
+    start_workers(Config, [A], #{quorum => majority, concurrency => 1}),
+    Held = begin_held_job(Config, A),
+    Keys = [{waiting, N} || N <- lists:seq(1, 50)],
+    add(Config, A, Keys, 0),
+    await_stored(Config, 51),
+    ok = ?CLUSTER:partition(?config(cluster, Config), [[A], [B, C]]),
+    end_held_job(Config, A),
+    Quorum = fun() -> [State || #{jobs := #{quorum := State}} <- barrel_p2p_reminder:queues(10)] end,
+    await_equal(Config, A, Quorum, [missing]),
+    Facts = run(Config, A, fun barrel_p2p_doctor_workers:facts/0),
+    ?assertMatch([#{id := queue_no_quorum}], barrel_p2p_doctor_workers:findings(Facts)),
+    ok = run(Config, B, fun() -> barrel_p2p_queue:cancel(jobs, Held) end),
+    await_stored([{nodes, [B, C]} | Config], 50),
+    _ = [start_worker(Config, Node, #{quorum => majority}) || Node <- [B, C]],
+    await_stored([{nodes, [B, C]} | Config], 0),
+    ok = ?CLUSTER:heal(?config(cluster, Config)),
+    await_ring(Config, Nodes),
+    await_equal(Config, A, Quorum, []),
+    ?assertEqual(Keys, lists:sort([Key || {{waiting, _} = Key, _, _} <- await_journal(Config)])).
+
 the_job_of_a_killed_node_is_repeated(Config) ->
     [A, B, _] = ?config(nodes, Config),
     start_workers(Config, [A, B], 1),
@@ -152,8 +249,23 @@ work(held) ->
     receive
         return -> ok
     end;
+work({fail_on, Node}) when Node =:= node() ->
+    {error, no_database};
+work({fail_on, _}) ->
+    ok;
 work(Ms) ->
     timer:sleep(Ms).
+
+read_fields(Key, Fields) ->
+    {ok, Job} = barrel_p2p_reminder:get(jobs, Key),
+    maps:with(Fields, Job).
+
+%% The callbacks of an application whose stop never ends.
+start(_Type, []) ->
+    gen_event:start_link().
+
+prep_stop(_State) ->
+    timer:sleep(infinity).
 
 stop_worker() ->
     supervisor:terminate_child(kernel_safe_sup, {barrel_p2p_queue, jobs}).
@@ -174,8 +286,10 @@ start_workers(Config, Nodes, Concurrency) ->
     await_ring(Config, Nodes).
 
 %% The worker is temporary, so that a restart cannot hide its crash.
-start_worker(Config, Node, Concurrency) ->
-    Options = #{queue => jobs, run => {?MODULE, job}, concurrency => Concurrency, timeout => 240000},
+start_worker(Config, Node, Concurrency) when is_integer(Concurrency) ->
+    start_worker(Config, Node, #{concurrency => Concurrency});
+start_worker(Config, Node, Given) ->
+    Options = Given#{queue => jobs, run => {?MODULE, job}, timeout => 240000},
     Child = (barrel_p2p_queue:child_spec(Options))#{restart => temporary},
     {ok, _} = run(Config, Node, fun() -> supervisor:start_child(kernel_safe_sup, Child) end).
 
@@ -183,6 +297,10 @@ add(Config, Node, Keys, Work) ->
     Payload = {?config(journal, Config), Work},
     Adds = [fun() -> barrel_p2p_queue:add(jobs, Key, Payload) end || Key <- Keys],
     [ok] = lists:usort(run(Config, Node, fun() -> cluster:parallel(Adds) end)).
+
+kill_and_restart(Config, Node) ->
+    ok = ?CLUSTER:kill_node(?config(cluster, Config), Node),
+    ok = ?CLUSTER:restart_node(?config(cluster, Config), Node).
 
 begin_held_job(Config, Node) ->
     [Key | _] = run(Config, Node, fun owned_keys/0),

@@ -20,6 +20,9 @@ queue_test_() ->
         fun a_cancelled_job_keeps_its_place_until_it_ends/0,
         fun a_replacement_waits_for_the_running_job_of_its_key/0,
         fun every_kind_of_failure_is_logged_and_counted/0,
+        fun an_ok_tuple_or_a_cancel_ends_the_job/0,
+        fun a_snooze_delays_the_job_and_uses_no_attempt/0,
+        fun a_schedule_continues_after_a_run_has_failed_or_cancelled/0,
         fun a_failed_attempt_ends_its_linked_processes/0,
         fun the_timeout_kills_a_job_that_traps_exits/0,
         fun attempts_count_up_until_the_job_is_set_aside/0,
@@ -31,6 +34,18 @@ queue_test_() ->
         fun the_jobs_of_a_killed_worker_end_and_are_repeated/0,
         fun a_restart_of_the_server_repeats_no_running_job/0,
         fun the_runs_that_a_subscribed_worker_leaves_become_jobs/0,
+        fun doctor_separates_deaths_from_failures/0,
+        fun jobs_are_listed_by_state/0,
+        fun commands_retry_and_cancel_jobs_with_any_key/0,
+        fun the_caller_runs_each_due_job_once_and_in_order/0,
+        fun the_caller_selects_jobs_and_runs_them_early/0,
+        fun the_caller_and_a_worker_exclude_each_other/0,
+        fun concurrent_callers_share_no_job/0,
+        fun a_start_is_recorded_until_the_job_ends/0,
+        fun a_job_runs_alone_after_a_death/0,
+        fun a_job_has_the_node_to_itself_after_two_deaths/0,
+        fun three_deaths_set_a_job_aside_until_its_retry/0,
+        fun a_stop_or_an_unreachable_node_is_no_death/0,
         fun wrong_options_are_refused/0
     ],
     Tests = [{spawn, {timeout, 90, Case}} || Case <- Cases],
@@ -79,7 +94,7 @@ every_kind_of_failure_is_logged_and_counted() ->
     Good = begin_job(good),
     Failures = [
         {<<"{error,busy}">>, fun() -> {error, busy} end},
-        {<<"{bad_result,{ok,1}}">>, fun() -> {ok, 1} end},
+        {<<"{bad_result,{snooze,-1}}">>, fun() -> {snooze, -1} end},
         {<<"{throw,ok}">>, fun() -> throw(ok) end},
         {<<"{exit,normal}">>, fun() -> exit(normal) end},
         {<<"{exit,killed}">>, fun() -> exit(self(), kill) end},
@@ -106,6 +121,34 @@ every_kind_of_failure_is_logged_and_counted() ->
     ?assertMatch(#{queues := #{rows := Rows}}, barrel_p2p_page_state:read()),
     Facts = barrel_p2p_doctor_queues:facts(),
     ?assertMatch([#{id := queue_set_aside}], barrel_p2p_doctor_queues:findings(Facts)).
+
+an_ok_tuple_or_a_cancel_ends_the_job() ->
+    start_worker(#{backoff => {1, 1}}),
+    return(begin_job(sent), {ok, receipt}),
+    return(begin_job(useless), {cancel, no_such_user}),
+    await_counts(#{stored => 0, running => 0, done => 1, failures => 0}),
+    assert_no_start().
+
+a_snooze_delays_the_job_and_uses_no_attempt() ->
+    start_worker(#{max_attempts => 2, backoff => {1, 1}}),
+    return(begin_job(key), {snooze, ?HOUR_MS}),
+    #{at := At, retry_at := Until, fence := Fence} = Snoozed = await_stored(key, retry_at),
+    ?assert(Until >= At + ?HOUR_MS),
+    ?assertEqual(#{}, maps:with([attempts, last_error], Snoozed)),
+    await_counts(#{retrying => 0, running => 0, failures => 0, next_at => Until}),
+    ok = barrel_p2p_reminder:retry(q, key),
+    Infos = [end_next(key, Result) || Result <- [{snooze, 0}, error, {snooze, 1}, {snooze, 0}, ok]],
+    ?assertEqual([#{fence => Fence, attempt => Attempt} || Attempt <- [1, 1, 2, 2, 2]], Infos),
+    await(fun() -> barrel_p2p:map_keys(barrel_p2p_reminders) =:= [] end).
+
+a_schedule_continues_after_a_run_has_failed_or_cancelled() ->
+    start_worker(#{max_attempts => 2, backoff => {1, 1}}),
+    ok = barrel_p2p_queue:add(q, key, self(), #{every => 10}),
+    Infos = [end_next(key, Result) || Result <- [error, error, {cancel, holiday}, ok]],
+    ?assertMatch(
+        [{First, 1}, {First, 2}, {Second, 1}, {Third, 1}] when First < Second andalso Second < Third,
+        [{Fence, Attempt} || #{fence := Fence, attempt := Attempt} <- Infos]
+    ).
 
 a_failed_attempt_ends_its_linked_processes() ->
     _ = start_worker(#{max_attempts => 1}),
@@ -205,6 +248,183 @@ the_runs_that_a_subscribed_worker_leaves_become_jobs() ->
     end_next(key, ok),
     await_counts(#{stored => 0}).
 
+doctor_separates_deaths_from_failures() ->
+    SetAside = fun(Key, Failures) ->
+        add(Key),
+        {ok, #{fence := Fence}} = barrel_p2p_reminder:get(q, Key),
+        barrel_p2p_reminder_store:put_attempts({q, Key, Fence}, Fence, {Failures, set_aside}, <<"why">>)
+    end,
+    maps:foreach(SetAside, #{bad => 20, worse => 20, huge => 0}),
+    await_counts(#{set_aside => 3}),
+    [Deaths, Failures] = barrel_p2p_doctor_queues:findings(barrel_p2p_doctor_queues:facts()),
+    ?assertMatch(#{id := queue_job_deaths, details := #{reminders := 1}}, Deaths),
+    ?assertNotEqual(nomatch, string:find(map_get(what, Deaths), "the key huge")),
+    ?assertMatch(#{id := queue_set_aside, details := #{reminders := 2}}, Failures),
+    add(lost),
+    {ok, #{fence := Run}} = barrel_p2p_reminder:get(q, lost),
+    Withhold = fun(State) ->
+        Writes = barrel_p2p_reminder_writes:new(),
+        _ = barrel_p2p_reminder_deaths:withhold({q, lost, Run}, #{run => Run}, {unreachable, [a@h]}, Writes),
+        State
+    end,
+    _ = sys:replace_state(barrel_p2p_reminder_server, Withhold),
+    await(fun() -> lists:member({withheld, q, lost}, barrel_p2p_doctor_queues:facts()) end),
+    ?assertMatch([#{id := queue_job_withheld}], barrel_p2p_doctor_queues:findings([{withheld, q, lost}])),
+    ?assertEqual({ok, #{retried => 1}}, command("jobs retry", [<<"q">>, <<"lost">>])),
+    ?assertNot(lists:keymember(withheld, 1, barrel_p2p_doctor_queues:facts())).
+
+jobs_are_listed_by_state() ->
+    start_worker(#{concurrency => 1, backoff => {?HOUR_MS, ?HOUR_MS}}),
+    return(begin_job(bad), {error, busy}),
+    return(begin_job(snoozed), {snooze, ?HOUR_MS}),
+    _ = begin_job(long),
+    add(waiting),
+    ok = barrel_p2p_queue:add(q, later, self(), #{delay => ?HOUR_MS}),
+    Expected = [[snoozed, later], [waiting], [long], [bad], []],
+    await(fun() -> [list_keys([{state, State}]) || State <- barrel_p2p_queue_list:states()] =:= Expected end),
+    ?assertMatch(
+        [#{key := bad, attempts := 1, last_error := <<"{error,busy}">>, node := Node}] when Node =:= node(),
+        barrel_p2p_queue:list(q, #{limit => 1})
+    ),
+    ?assertEqual({error, {invalid_option, {state, done}}}, barrel_p2p_queue:list(q, #{state => done})),
+    ?assertEqual({error, {invalid_option, {queue, []}}}, barrel_p2p_queue:list([])).
+
+commands_retry_and_cancel_jobs_with_any_key() ->
+    Keys = [make_ref(), binary:copy(<<0>>, 9000), same, <<"same">>, {order, 7}, 1, 1.0],
+    _ = [ok = barrel_p2p_queue:add(q, Key, {return, error}, #{at => At}) || {At, Key} <- lists:enumerate(Keys)],
+    {ok, _} = barrel_p2p_queue:run_now(maps:put(max_attempts, 1, ?OPTIONS)),
+    ?assertEqual(Keys, list_keys(#{state => set_aside})),
+    {ok, #{jobs := Rows, more := true}} = command("jobs", [#{state => <<"set-aside">>, limit => 2}]),
+    Change = fun(Verb, Job) -> command("jobs " ++ Verb, [<<"q">>, Job]) end,
+    ?assertEqual([{ok, #{cancelled => 1}} || _ <- [1, 2]], [Change("cancel", Id) || #{id := Id} <- Rows]),
+    ?assertMatch({error, ["several keys" ++ _ | _]}, Change("cancel", <<"same">>)),
+    ?assertMatch({error, ["the queue has no job" ++ _ | _]}, Change("cancel", <<"{order,">>)),
+    ?assertMatch({error, "give either" ++ _}, command("jobs cancel", [<<"q">>])),
+    _ = [{ok, #{retried := 1}} = Change("retry", Text) || Text <- [<<"{order, 7}">>, <<"1.0">>]],
+    ?assertMatch({error, "the job has not failed" ++ _}, Change("retry", <<"1.0">>)),
+    ?assertEqual([{order, 7}, 1.0], list_keys(#{state => due})),
+    ?assertEqual({ok, #{cancelled => 3}}, Change("cancel", #{set_aside => true})),
+    ?assertEqual([{order, 7}, 1.0], list_keys(#{})).
+
+the_caller_runs_each_due_job_once_and_in_order() ->
+    Results = [{d, {ok, 1}}, {c, {error, busy}}, {b, {snooze, 0}}, {a, {cancel, why}}],
+    _ = [ok = barrel_p2p_queue:add(q, Key, {return, Result}) || {Key, Result} <- Results],
+    lists:foreach(fun add/1, [again, removed]),
+    self() ! fun() -> add(again), barrel_p2p_queue:cancel(q, removed) end,
+    ?assertEqual(
+        {ok, [{d, done}, {c, {failed, <<"{error,busy}">>}}, {b, snoozed}, {a, cancelled}, {again, done}]},
+        barrel_p2p_queue:run_now(?OPTIONS)
+    ),
+    ?assertMatch({Pid, #{attempt := 1}} when Pid =:= self(), await_start(again)),
+    ?assertEqual([again, b, c], lists:sort(list_keys(#{}))).
+
+the_caller_selects_jobs_and_runs_them_early() ->
+    At = os:system_time(millisecond) + ?HOUR_MS,
+    _ = [ok = barrel_p2p_queue:add(q, Key, {return, ok}, #{at => At, every => 5}) || Key <- [own, other]],
+    ?assertEqual({ok, []}, barrel_p2p_queue:run_now(?OPTIONS)),
+    ?assertEqual({ok, [{own, done}]}, barrel_p2p_queue:run_now(?OPTIONS, #{scheduled => true, keys => [own]})),
+    ?assertEqual([At, At + 5], [Time || #{at := Time} <- barrel_p2p_queue:list(q)]),
+    ?assertEqual({error, {invalid_option, {keys, own}}}, barrel_p2p_queue:run_now(?OPTIONS, #{keys => own})).
+
+the_caller_and_a_worker_exclude_each_other() ->
+    Worker = start_worker(#{}),
+    return(begin_job(first), ok),
+    ?assertEqual({error, {has_worker, node()}}, barrel_p2p_queue:run_now(?OPTIONS)),
+    ok = gen_server:stop(Worker),
+    add(key),
+    Caller = spawn(barrel_p2p_queue, run_now, [?OPTIONS]),
+    {Caller, _} = await_start(key),
+    start_worker(#{}),
+    %% The worker of another queue starts later, and gets its job.
+    {ok, Other} = barrel_p2p_queue:start_link(maps:put(queue, other, ?OPTIONS)),
+    ok = barrel_p2p_queue:add(other, key, {return, ok}),
+    await(fun() -> barrel_p2p_queue:list(other) =:= [] end),
+    ok = gen_server:stop(Other),
+    ?assertMatch([#{state := due, node := undefined}], barrel_p2p_queue:list(q)),
+    assert_no_start(),
+    true = exit(Caller, kill),
+    end_next(key, ok).
+
+concurrent_callers_share_no_job() ->
+    Keys = lists:seq(1, 100),
+    _ = [ok = barrel_p2p_queue:add(q, Key, {return, ok}) || Key <- Keys],
+    Replies = erpc:multicall(lists:duplicate(4, node()), barrel_p2p_queue, run_now, [?OPTIONS], 60000),
+    Outcomes = lists:flatmap(fun({ok, {ok, Own}}) -> Own end, Replies),
+    ?assertEqual([{Key, done} || Key <- Keys], lists:sort(Outcomes)),
+    add(outer),
+    self() ! fun() -> barrel_p2p_queue:run_now(?OPTIONS) end,
+    ?assertEqual({ok, [{outer, {failed, <<"{error,nested}">>}}]}, barrel_p2p_queue:run_now(?OPTIONS)).
+
+a_start_is_recorded_until_the_job_ends() ->
+    start_worker(#{quorum => 2}),
+    Job = begin_job(key),
+    ?assertMatch({ok, #{started := #{node := Node}}} when Node =:= node(), barrel_p2p_reminder:get(q, key)),
+    return(Job, ok),
+    await(fun() -> barrel_p2p_map:keys(barrel_p2p_reminder:map()) =:= [] end).
+
+a_job_runs_alone_after_a_death() ->
+    add_started(suspect, [{node(), running}]),
+    start_worker(#{}),
+    {Suspect, #{attempt := 1}} = await_start(suspect),
+    add(other),
+    await_counts(#{owned => 1, running => 1}),
+    assert_no_start(),
+    return(Suspect, ok),
+    end_next(other, ok),
+    await(fun() -> barrel_p2p_map:keys(barrel_p2p_reminder:map()) =:= [] end).
+
+a_job_has_the_node_to_itself_after_two_deaths() ->
+    {ok, Second} = barrel_p2p_queue:start_link(maps:put(queue, second, ?OPTIONS)),
+    ok = barrel_p2p_queue:add(second, earlier, self()),
+    {Earlier, _} = await_start(earlier),
+    add_started(suspect, [{node(), running}, {gone@host, running}]),
+    start_worker(#{}),
+    await_counts(#{owned => 1, running => 0}),
+    assert_no_start(),
+    return(Earlier, ok),
+    {Suspect, _} = await_start(suspect),
+    ok = barrel_p2p_queue:add(second, later, self()),
+    await(fun() -> map_get(owned, barrel_p2p_reminder_index:counts(second)) =:= 1 end),
+    assert_no_start(),
+    return(Suspect, ok),
+    end_next(later, ok),
+    ok = gen_server:stop(Second).
+
+three_deaths_set_a_job_aside_until_its_retry() ->
+    add_started(key, lists:duplicate(3, {node(), running})),
+    start_worker(#{}),
+    ?assertMatch(#{deaths := 3, last_error := _}, await_stored(key, set_aside)),
+    assert_no_start(),
+    ok = barrel_p2p_reminder:retry(q, key),
+    ?assertMatch(#{attempt := 1}, end_next(key, ok)),
+    await(fun() -> barrel_p2p_map:keys(barrel_p2p_reminder:map()) =:= [] end).
+
+a_stop_or_an_unreachable_node_is_no_death() ->
+    ok = barrel_p2p_remembered:put(cut@host, 1),
+    add_started(stopped, lists:duplicate(3, {node(), stopping})),
+    add_started(once, [{cut@host, running}]),
+    add_started(twice, lists:duplicate(2, {cut@host, running})),
+    add_started(thrice, lists:duplicate(3, {cut@host, running})),
+    ok = barrel_p2p_queue:add(q, later, self()),
+    start_worker(#{}),
+    Jobs = [await_start(Key) || Key <- [stopped, once, later]],
+    ?assertEqual(#{}, maps:with([deaths, set_aside], await_stored(thrice, retry_at))),
+    _ = await_stored(twice, retry_at),
+    _ = [return(Pid, ok) || {Pid, _} <- Jobs],
+    ok = barrel_p2p_remembered:delete(cut@host),
+    end_next(twice, ok),
+    ?assertMatch(#{deaths := 3}, await_stored(thrice, set_aside)).
+
+%% Adds a job that other VMs have begun.
+add_started(Key, Starts) ->
+    ok = barrel_p2p_queue:add(q, Key, self(), #{at => 0}),
+    {ok, #{fence := Fence}} = barrel_p2p_reminder:get(q, Key),
+    Put = fun({Node, Phase}) ->
+        MapKey = {starts, q, Node, erlang:unique_integer(), 1},
+        barrel_p2p_map:put(barrel_p2p_reminder:map(), MapKey, {2, 1, 0, Phase, [{Key, Fence, Fence, 0}]})
+    end,
+    lists:foreach(Put, Starts).
+
 wrong_options_are_refused() ->
     Start = fun(Option) -> barrel_p2p_queue:start_link([Option | maps:to_list(?OPTIONS)]) end,
     OfWorker = [
@@ -244,7 +464,7 @@ run(Key, Test, Info) ->
     Test ! {started, Key, self(), Info},
     receive
         {'DOWN', Monitor, process, _, _} -> ok;
-        Fun -> Fun()
+        Fun when is_function(Fun) -> Fun()
     end.
 
 log(#{msg := Message}, #{config := Test}) ->
@@ -270,6 +490,13 @@ start_worker(Options) ->
 
 add(Key) ->
     ok = barrel_p2p_queue:add(q, Key, self()).
+
+list_keys(Filter) ->
+    [Key || #{key := Key} <- barrel_p2p_queue:list(q, Filter)].
+
+command(Name, Arguments) ->
+    {slow, Run} = barrel_p2p_admin_commands:run(Name, Arguments, 1000),
+    Run().
 
 begin_job(Key) ->
     add(Key),

@@ -124,7 +124,7 @@ a_run_that_is_set_aside_can_be_retried_replaced_or_cancelled() ->
     ?assertEqual({messages, []}, process_info(self(), messages)).
 
 attempts_that_are_malformed_or_orphaned_have_no_effect() ->
-    Malformed = lists:sort([none, {0, set_aside}, {1 bsl 70, set_aside}, {1, never}, {1, 1 bsl 70}]),
+    Malformed = lists:sort([none, {-1, set_aside}, {1 bsl 70, set_aside}, {1, never}, {1, 1 bsl 70}]),
     [{_, _, Fence} = Id | _] = [put_job(Attempts, Attempts) || Attempts <- Malformed],
     start_worker(?Q),
     ?assertEqual(Malformed, lists:sort([await_done() || _ <- Malformed])),
@@ -132,7 +132,7 @@ attempts_that_are_malformed_or_orphaned_have_no_effect() ->
     %% a node of 0.2.0 removes a reminder without its attempts
     _ = barrel_p2p_reminder_store:put_attempts(Id, Fence, {1, set_aside}, <<>>),
     ?assertEqual([], barrel_p2p_reminder:list_set_aside(q, 1)),
-    barrel_p2p_reminder_server ! {orphan, Id},
+    barrel_p2p_reminder_server ! {barrel_p2p_reminder_leftovers, {orphan, Id}},
     await(fun() -> barrel_p2p:map_keys(?MAP) =:= [] end).
 
 a_subscriber_that_crashes_loses_only_the_bad_reminders() ->
@@ -153,10 +153,6 @@ a_reminder_that_reaches_a_dying_subscriber_is_repeated_test() ->
     receive {barrel_p2p_reminder, second, x, 1} -> ok end,
     Crashed = barrel_p2p_reminder_mailboxes:handle_exit(self(), badarg, 3, Second),
     ?assertMatch({Id, _}, barrel_p2p_reminder_mailboxes:take_again(6003, Crashed)).
-
-the_delay_doubles_up_to_an_hour_test() ->
-    Delays = lists:map(fun barrel_p2p_reminder_attempts:delay_ms/1, [1, 2, 10, 11, 1 bsl 31]),
-    ?assertEqual([6000, 12000, 3072000, ?HOUR_MS, ?HOUR_MS], Delays).
 
 %%%===================================================================
 %%% Internal

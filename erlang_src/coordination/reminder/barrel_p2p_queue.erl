@@ -22,22 +22,25 @@
 %%% ok = barrel_p2p_queue:add(receipts, 7, <<"ada@example.com">>).
 %%% '''
 %%%
-%%% The result `ok' ends the job. Any other result, a crash or the timeout is a failed attempt, and
-%%% the job is repeated later. It is also repeated if its node is killed, so make it idempotent.
+%%% The function returns a {@link result()}. A crash or the timeout is a failed attempt, and the job is
+%%% repeated later. It is also repeated if its node is killed, so make it idempotent.
 %%%
 %%% A job is stored as a reminder, which {@link barrel_p2p_reminder} can look up and list. See
 %%% <a href="concepts-jobs.md">docs/concepts/jobs.md</a>.
 -module(barrel_p2p_queue).
 
 %% API
--export([child_spec/1, start_link/1, add/3, add/4, cancel/2]).
+-export([child_spec/1, start_link/1, add/3, add/4, cancel/2, list/1, list/2, run_now/1, run_now/2]).
 
--export_type([options/0, job_options/0, info/0, start_error/0]).
+-export_type([options/0, cron_entry/0, job_options/0, info/0, result/0, start_error/0]).
+-export_type([state/0, job/0, outcome/0, run_error/0]).
 
 -type options() :: #{
     queue := barrel_p2p_reminder:queue(),
     run := {module(), Function :: atom()},
+    cron => [barrel_p2p:or_list(cron_entry())],
     concurrency => 1..10000,
+    quorum => barrel_p2p_leader:quorum(),
     timeout => Ms :: pos_integer(),
     max_attempts => pos_integer() | infinity,
     backoff => {MinMs :: pos_integer(), MaxMs :: pos_integer()}
@@ -45,17 +48,31 @@
 %% The options of a worker. A time is at most 24 days.
 %% <ul>
 %% <li>`run': the function that gets the key, the payload and an {@link info()}.</li>
+%% <li>`cron': the jobs that are added on a schedule while this worker runs.</li>
 %% <li>`concurrency': the most jobs that run on this node at once. The default is 10.</li>
+%% <li>`quorum': the number of nodes that must confirm the start of a job. The default is `none', with
+%% which both sides of a netsplit run it.</li>
 %% <li>`timeout': a job is killed after this time. The default is 60000.</li>
 %% <li>`max_attempts': a job that has failed this often is set aside. The default is 20.</li>
 %% <li>`backoff': the delay after the first failure, and the limit up to which it doubles. The
 %% default is 6 s and an hour.</li>
 %% </ul>
 
+-type cron_entry() :: #{
+    key := term(),
+    schedule := unicode:chardata(),
+    timezone => unicode:chardata(),
+    payload => term()
+}.
+%% A job for each time of a cron expression such as `"0 2 * * *"'. `timezone' is a name such as
+%% `"Europe/Paris"'. The defaults are UTC and the payload `undefined'.
+
 -type job_options() :: #{
     delay => Ms :: non_neg_integer(),
     at => Ms :: integer(),
     if_absent => boolean(),
+    copies => pos_integer(),
+    timeout => timeout(),
     every => Ms :: pos_integer(),
     next => {module(), Function :: atom(), Arguments :: [term()]},
     missed => once | skip
@@ -66,15 +83,54 @@
 -type info() :: #{fence := barrel_p2p:fence(), attempt := pos_integer()}.
 %% The third argument of a job. The first `attempt' is 1. A repetition has the same `fence'.
 
+-type result() ::
+    ok | {ok, term()} | {error, term()} | {cancel, Reason :: term()} | {snooze, Ms :: non_neg_integer()}.
+%% The result of a job. `cancel' ends it without a further attempt, and `snooze' delays it without
+%% using one. `error' and any other term are a failed attempt.
+
 -type start_error() ::
     {invalid_option, term()}
     | {missing_option, queue | run}
+    | {invalid_cron, Entry :: term(), Cause :: binary()}
     | {undefined_function, mfa()}
     | {already_started, pid()}
     | not_started.
 %% `already_started': this node has a worker of the queue. `not_started': the application
 %% `barrel_p2p' is not running.
 
+-type state() :: scheduled | due | running | retrying | set_aside.
+%% A job that has failed is `retrying' until its next attempt begins.
+
+-type job() :: #{
+    queue := barrel_p2p_reminder:queue(),
+    key := term(),
+    payload := term(),
+    fence := barrel_p2p:fence(),
+    state := state(),
+    at := Ms :: integer(),
+    node := node() | undefined,
+    attempts := non_neg_integer(),
+    last_error => binary(),
+    deaths => non_neg_integer(),
+    every => Ms :: pos_integer(),
+    next => {module(), atom(), [term()]}
+}.
+%% A stored job. If it is `running', it began `at' this time on this `node'. Otherwise these are the
+%% time at which it is due, and the node that would run it. `attempts' counts its failures.
+
+-type outcome() :: done | cancelled | snoozed | {failed, Reason :: binary()}.
+%% How an attempt of {@link run_now/2} has ended.
+
+-type run_error() ::
+    {has_worker | unreachable, node()}
+    | nested
+    | start_error()
+    | barrel_p2p_reminder:option_error()
+    | barrel_p2p_reminder:error().
+%% `has_worker': stop the queue's worker on that node first. `unreachable': that member may have one.
+%% `nested': the caller is a job of this queue.
+
+-define(DEFAULT_LIMIT, 1000).
 -define(DEFAULTS, #{concurrency => 10, timeout => 60000, max_attempts => 20, backoff => {6000, 3600000}}).
 %% A stop may wait twice the timeout, and that must fit the 32 bits of a timer.
 -define(IS_MS(Ms), is_integer(Ms), Ms >= 1, Ms =< 24 * 86400000).
@@ -121,7 +177,10 @@ check_options(Options) ->
 
 is_option({queue, Name}) -> barrel_p2p_reminder_store:is_queue(Name);
 is_option({run, {Module, Function}}) -> is_atom(Module) andalso is_atom(Function);
+is_option({cron, Entries}) when length(Entries) >= 0 -> true;
 is_option({concurrency, Max}) when is_integer(Max) -> Max >= 1 andalso Max =< 10000;
+is_option({quorum, Size}) when is_integer(Size) -> Size >= 1 andalso Size < 1 bsl 32;
+is_option({quorum, Quorum}) -> Quorum =:= none orelse Quorum =:= majority;
 is_option({timeout, Ms}) when ?IS_MS(Ms) -> true;
 is_option({max_attempts, Max}) -> Max =:= infinity orelse (is_integer(Max) andalso Max >= 1);
 is_option({backoff, {Min, Max}}) when ?IS_MS(Min), ?IS_MS(Max) -> Min =< Max;
@@ -144,9 +203,12 @@ check_function(Module, Function) ->
 add(Queue, Key, Payload) ->
     add(Queue, Key, Payload, #{}).
 
-%% @doc Like {@link add/3}, for a job that is due later or recurs.
+%% @doc Like {@link add/3}, for a job that is due later, recurs or needs copies. The job may still run
+%% after the errors `unconfirmed', `disk', `not_listening' and `not_started', and after no other.
 -spec add(barrel_p2p_reminder:queue(), Key :: term(), Payload :: term(), barrel_p2p:or_list(job_options())) ->
-    ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+    ok
+    | {error, exists | barrel_p2p_reminder:copies_error()}
+    | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 add(Queue, Key, Payload, Given) ->
     case barrel_p2p_options:to_map(Given) of
         #{queue := Other} ->
@@ -172,3 +234,67 @@ take_time(Options) ->
     ok | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 cancel(Queue, Key) ->
     barrel_p2p_reminder:cancel(Queue, Key).
+
+%%%===================================================================
+%%% Tests and incidents
+%%%===================================================================
+
+%% @doc Returns the earliest 1000 jobs of a queue.
+-spec list(barrel_p2p_reminder:queue()) ->
+    [job()] | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+list(Queue) ->
+    list(Queue, #{}).
+
+%% @doc Like {@link list/1}, for one `state' or with another `limit'. It scans this node's copy of
+%% the queue, and waits for the first sync like {@link cancel/2}.
+-spec list(barrel_p2p_reminder:queue(), barrel_p2p:or_list(#{state => state(), limit => non_neg_integer()})) ->
+    [job()] | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+list(Queue, Given) ->
+    Filter = barrel_p2p_options:to_map(Given),
+    case {check_each(fun is_filter/1, Filter), barrel_p2p_queue_list:await_index(Queue)} of
+        {ok, ok} ->
+            Limit = maps:get(limit, Filter, ?DEFAULT_LIMIT),
+            barrel_p2p_queue_list:list({queue, Queue}, maps:get(state, Filter, any), Limit);
+        {ok, Error} ->
+            Error;
+        {Error, _} ->
+            Error
+    end.
+
+is_filter({state, State}) -> lists:member(State, barrel_p2p_queue_list:states());
+is_filter({limit, Max}) -> is_integer(Max) andalso Max >= 0;
+is_filter(_) -> false.
+
+%% @doc Gives each due job of a queue one attempt in the calling process, the earliest first.
+%%
+%% It takes the options of the worker, and uses `queue', `run', `max_attempts' and `backoff'. No node
+%% may have a worker of the queue. Concurrent callers take turns. A job that is added meanwhile waits
+%% for the next call.
+-spec run_now(barrel_p2p:or_list(options())) -> {ok, [{Key :: term(), outcome()}]} | {error, run_error()}.
+run_now(Options) ->
+    run_now(Options, #{}).
+
+%% @doc Like {@link run_now/1}. With `keys' it runs only those jobs. With `scheduled' it also runs the
+%% jobs that wait for their time or their backoff.
+-spec run_now(barrel_p2p:or_list(options()), barrel_p2p:or_list(#{keys => [term()], scheduled => boolean()})) ->
+    {ok, [{Key :: term(), outcome()}]} | {error, run_error()}.
+run_now(GivenOptions, GivenSelection) ->
+    Options = barrel_p2p_options:to_map(GivenOptions),
+    Selection = barrel_p2p_options:to_map(GivenSelection),
+    case {check_options(Options), check_each(fun is_selection/1, Selection)} of
+        {ok, ok} -> barrel_p2p_queue_inline:run(maps:merge(?DEFAULTS, Options), Selection);
+        {ok, Error} -> Error;
+        {Error, _} -> Error
+    end.
+
+is_selection({keys, Keys}) when length(Keys) >= 0 -> true;
+is_selection({scheduled, Flag}) -> is_boolean(Flag);
+is_selection(_) -> false.
+
+check_each(IsValid, Options) when is_map(Options) ->
+    case lists:dropwhile(IsValid, maps:to_list(Options)) of
+        [] -> ok;
+        [Invalid | _] -> {error, {invalid_option, Invalid}}
+    end;
+check_each(_IsValid, Options) ->
+    {error, {invalid_option, Options}}.

@@ -9,11 +9,11 @@
 -module(barrel_p2p_reminder_index).
 
 %% Reading
--export([find/2, find_taken/1, attempts/1, next_at/1, next_at/2, earliest/3, failed/1]).
--export([size/0, counts/1, queues/1, fold/2]).
+-export([find/2, find_taken/1, attempts/1, next_at/1, next_at/2, earliest/3, earliest/4, failed/1]).
+-export([list_due/3, size/0, counts/1, queues/1, fold/2]).
 %% Writing
 -export([create/0, put/3, remove/1, activate/2, deactivate/2]).
--export([take_next/2, give_back/2, set_done/1, set_attempts/2]).
+-export([take_next/2, take_due/2, defer/2, give_back/2, set_done/1, set_attempts/2]).
 
 -export_type([state/0, run/0, lane/0, filter/0]).
 
@@ -27,8 +27,8 @@
 -type state() :: integer() | idle | taken | done.
 %% The runs with attempts have their own order, so that the others can pass them.
 -type lane() :: regular | retry.
-%% `pending' is all that is not set aside.
--type filter() :: any | pending | retrying | set_aside.
+%% `pending' is all that is not set aside. `delayed' is `retrying', or postponed without a failure.
+-type filter() :: any | pending | delayed | retrying | set_aside.
 -type counts() :: #{stored | owned | failed | retrying | set_aside | attempts => non_neg_integer()}.
 
 %% {{EncodedQueue, partition(), EncodedKey, Fence}, FireAtMs, run(), state(), attempts()}
@@ -85,9 +85,34 @@ first_due(Queue, Lane) ->
         _ -> none
     end.
 
+%% @doc Returns the first `Max' due runs of a lane, with their places in the order of firing.
+-spec list_due(queue(), lane(), Max :: non_neg_integer()) ->
+    [{integer(), barrel_p2p_reminder_starts:claim()}].
+list_due(Queue, Lane, Max) ->
+    list_after({encode(Queue), Lane, -(1 bsl 63), 0}, os:system_time(millisecond), Max).
+
+list_after(_Previous, _Now, 0) ->
+    [];
+list_after({Queue, Lane, _, _} = Previous, Now, Max) ->
+    case ets:next(?DUE, Previous) of
+        {Queue, Lane, Time, Row} = Next when Time =< Now ->
+            [Entry] = ets:lookup(?ALL, Row),
+            [{Time, {to_id(Row), to_attempt(Entry)}} | list_after(Next, Now, Max - 1)];
+        _ ->
+            []
+    end.
+
+to_attempt({_, _, Run, _, none}) -> {Run, 0};
+to_attempt({_, _, Run, _, {Failed, _}}) -> {Run, Failed}.
+
 %% @doc Returns the earliest `Max' entries in all partitions of a queue, or of all queues. Scans them.
 -spec earliest({queue, queue()} | all, filter(), Max :: non_neg_integer()) -> [id()].
 earliest(Queues, Filter, Max) ->
+    earliest(Queues, Filter, fun(_Id) -> true end, Max).
+
+%% @doc Like {@link earliest/3}, for the entries that a function accepts.
+-spec earliest({queue, queue()} | all, filter(), fun((id()) -> boolean()), non_neg_integer()) -> [id()].
+earliest(Queues, Filter, Accepts, Max) ->
     Pattern =
         case Queues of
             {queue, Queue} -> {encode(Queue), '_', '_', '_'};
@@ -95,16 +120,27 @@ earliest(Queues, Filter, Max) ->
         end,
     Guards = [{'=/=', '$2', done}, to_guard(Filter, '$3')],
     Spec = [{{Pattern, '$1', '_', '$2', '$3'}, Guards, [{{'$1', {element, 1, '$_'}}}]}],
-    Keep = fun(Rows, Kept) -> lists:sublist(lists:merge(lists:sort(Rows), Kept), Max) end,
+    Keep = fun(Rows, Kept) -> merge_accepted(lists:sort(Rows), Kept, Accepts, Max) end,
     try fold_chunks(Keep, [], ets:select(?ALL, Spec, 1000)) of
         Earliest -> [to_id(Row) || {_At, Row} <- Earliest]
     catch
         error:badarg -> []
     end.
 
+merge_accepted(Rows, Kept, _Accepts, Max) when Rows =:= []; Max =:= 0 ->
+    lists:sublist(Kept, Max);
+merge_accepted([New | _] = Rows, [Old | Kept], Accepts, Max) when Old < New ->
+    [Old | merge_accepted(Rows, Kept, Accepts, Max - 1)];
+merge_accepted([{_At, Row} = New | Rows], Kept, Accepts, Max) ->
+    case Accepts(to_id(Row)) of
+        true -> [New | merge_accepted(Rows, Kept, Accepts, Max - 1)];
+        false -> merge_accepted(Rows, Kept, Accepts, Max)
+    end.
+
 to_guard(any, _Attempts) -> true;
-to_guard(pending, Attempts) -> {'orelse', {'=:=', Attempts, none}, to_guard(retrying, Attempts)};
-to_guard(retrying, Attempts) -> {is_integer, {element, 2, Attempts}};
+to_guard(pending, Attempts) -> {'orelse', {'=:=', Attempts, none}, to_guard(delayed, Attempts)};
+to_guard(delayed, Attempts) -> {is_integer, {element, 2, Attempts}};
+to_guard(retrying, Attempts) -> {'andalso', to_guard(delayed, Attempts), {'>', {element, 1, Attempts}, 0}};
 to_guard(set_aside, Attempts) -> {'=:=', {element, 2, Attempts}, set_aside}.
 
 fold_chunks(_Fun, Acc, '$end_of_table') -> Acc;
@@ -208,6 +244,27 @@ take_next(Queue, Lane) ->
     ok = replace(Queue, Entry, with_state(Entry, taken)),
     to_id(Row).
 
+%% @doc Takes an entry of {@link list_due/3}, if that attempt is still due on this node.
+-spec take_due(id(), Attempt :: {run(), non_neg_integer()}) -> boolean().
+take_due({Queue, _, _} = Id, Attempt) ->
+    Now = os:system_time(millisecond),
+    case [Entry || Entry <- ets:lookup(?ALL, row_key(Id)), to_attempt(Entry) =:= Attempt] of
+        [{_, _, _, Time, _} = Due] when is_integer(Time), Time =< Now ->
+            ok = replace(Queue, Due, with_state(Due, taken)),
+            true;
+        _ ->
+            false
+    end.
+
+%% @doc Delays a waiting entry on this node.
+-spec defer(id(), Ms :: pos_integer()) -> ok.
+defer(Id, Ms) ->
+    Until = os:system_time(millisecond) + Ms,
+    update(Id, fun
+        ({_, _, _, Time, _} = Entry) when is_integer(Time) -> with_state(Entry, max(Time, Until));
+        (Entry) -> Entry
+    end).
+
 %% @doc Undoes {@link take_next/2}. The run goes behind those that are due, so that runs which always
 %% fail cannot fill the windows for good.
 -spec give_back(id(), IsActive :: boolean()) -> ok.
@@ -223,10 +280,13 @@ give_back(Id, IsActive) ->
 set_done(Id) ->
     update(Id, fun(Entry) -> with_state(Entry, done) end).
 
-%% @doc Sets the attempts of a delivered run.
+%% @doc Sets the attempts of a run.
 -spec set_attempts(id(), attempts()) -> ok.
 set_attempts(Id, Attempts) ->
-    update(Id, fun({Row, At, Run, taken, _}) -> {Row, At, Run, taken, Attempts} end).
+    update(Id, fun
+        ({Row, At, Run, Time, _}) when is_integer(Time) -> {Row, At, Run, waiting(true, At, Attempts), Attempts};
+        ({Row, At, Run, State, _}) -> {Row, At, Run, State, Attempts}
+    end).
 
 with_state({Row, At, Run, _, Attempts}, State) ->
     {Row, At, Run, State, Attempts}.
@@ -255,6 +315,7 @@ replace(Queue, Old, New) ->
     end.
 
 due_keys({Row, _, _, Time, none}) when is_integer(Time) -> [{element(1, Row), regular, Time, Row}];
+due_keys({Row, _, _, Time, {0, _}}) when is_integer(Time) -> [{element(1, Row), regular, Time, Row}];
 due_keys({Row, _, _, Time, _}) when is_integer(Time) -> [{element(1, Row), retry, Time, Row}];
 due_keys(_Entry) -> [].
 
@@ -266,6 +327,7 @@ to_counts({_, _, Run, State, Attempts}) ->
 
 count_attempts(none) -> [0, 0, 0];
 count_attempts({Count, set_aside}) -> [0, 1, Count];
+count_attempts({0, _SnoozedUntil}) -> [0, 0, 0];
 count_attempts({Count, _RetryAt}) -> [1, 0, Count].
 
 count_if(true) -> 1;

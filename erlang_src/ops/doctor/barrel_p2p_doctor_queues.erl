@@ -2,24 +2,29 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Findings about queues of reminders: one without a worker, workers that fall behind, runs that
-%%% fail or crash their worker, and a failing `next' function.
+%%% fail, crash their worker or end their VM, and a failing `next' function.
 -module(barrel_p2p_doctor_queues).
 
 -behaviour(barrel_p2p_finding).
 
 %% Callbacks
--export([facts/0, findings/1]).
+-export([facts/0, local_facts/0, findings/1]).
 
 -export_type([facts/0]).
 
 -type queue() :: barrel_p2p_reminder:queue().
 -type facts() :: [
     {no_worker | behind, queue(), OverdueMs :: integer()}
+    | {withheld, queue(), Key :: term()}
     | {next_failed, queue(), Count :: pos_integer(), Key :: term(), Reason :: binary()}
-    | {retrying | set_aside, queue(), Count :: pos_integer(), Example :: barrel_p2p_reminder:reminder()}
+    | {retrying | set_aside | deaths, queue(), Count :: pos_integer(), Example :: barrel_p2p_reminder:reminder()}
 ].
 
 -define(MAX_QUEUES, 100).
+%% Of the jobs that are set aside, this many are examined for deaths.
+-define(MAX_EXAMINED, 1000).
+%% Each gets a finding of its own.
+-define(MAX_WITHHELD, 5).
 %% A worker may take this long to restart.
 -define(NO_WORKER_MS, 10000).
 %% Twice the default of `retry_ms'.
@@ -28,9 +33,16 @@
 %% @doc Collects the data.
 -spec facts() -> facts().
 facts() ->
+    IsWaiting = fun barrel_p2p_reminder_deaths:is_waiting/1,
+    Waiting = barrel_p2p_reminder_index:earliest(all, delayed, IsWaiting, ?MAX_WITHHELD),
+    local_facts() ++ [{withheld, Queue, Key} || {Queue, Key, _} <- Waiting].
+
+%% @doc Like {@link facts/0}, without a scan of all reminders.
+-spec local_facts() -> facts().
+local_facts() ->
     Now = os:system_time(millisecond),
     Collect = fun(Queue) ->
-        overdue(Queue, Now) ++ failed(Queue) ++ crashing(retrying, Queue) ++ crashing(set_aside, Queue)
+        overdue(Queue, Now) ++ failed(Queue) ++ retrying(Queue) ++ set_aside(Queue)
     end,
     lists:flatmap(Collect, barrel_p2p_reminder:queues(?MAX_QUEUES)).
 
@@ -44,13 +56,25 @@ overdue(#{name := Name, next_at := At}, Now) when is_integer(At), Now - At > ?BE
 overdue(_Queue, _Now) ->
     [].
 
-crashing(State, Queue) when map_get(State, Queue) =:= 0 ->
+retrying(#{retrying := 0}) ->
     [];
-crashing(State, #{name := Name} = Queue) ->
-    case barrel_p2p_reminder:list({queue, Name}, State, 1) of
-        [#{attempts := _} = Example] -> [{State, Name, map_get(State, Queue), Example}];
-        _ -> []
-    end.
+retrying(#{name := Name, retrying := Count}) ->
+    with_example(retrying, Name, Count, barrel_p2p_reminder:list({queue, Name}, retrying, 1)).
+
+set_aside(#{set_aside := 0}) ->
+    [];
+set_aside(#{name := Name, set_aside := Count}) ->
+    Examined = barrel_p2p_reminder:list_set_aside(Name, ?MAX_EXAMINED),
+    {Died, Failed} = lists:partition(fun has_died/1, Examined),
+    with_example(deaths, Name, length(Died), Died) ++
+        with_example(set_aside, Name, Count - length(Died), Failed).
+
+%% Only deaths set a job aside that has no failed attempt.
+has_died(#{attempts := Attempts} = Job) ->
+    Attempts =:= 0 orelse is_map_key(deaths, Job).
+
+with_example(Kind, Name, Count, [#{attempts := _} = Example | _]) -> [{Kind, Name, Count, Example}];
+with_example(_Kind, _Name, _Count, _Jobs) -> [].
 
 failed(#{name := Name, failed := Count}) ->
     [{next_failed, Name, Count, Key, Reason} || Count > 0, #{key := Key, failed := Reason} <- barrel_p2p_reminder:failed(Name)].
@@ -83,7 +107,7 @@ finding({next_failed, _, Count, Key, Reason}, Queue) ->
         queue_next_failed,
         warning,
         io_lib:format("~b recurring reminders of the queue ~ts have no further run, because their next function fails; for ~ts with ~ts", [
-            Count, Queue, barrel_p2p_admin_text:short_term(Key), barrel_p2p_text:line(Reason)
+            Count, Queue, barrel_p2p_admin_text:redacted_term(Key), barrel_p2p_text:line(Reason)
         ]),
         "correct the function on the nodes of the queue's workers, or set the reminders again",
         #{queue => Queue, reminders => Count}
@@ -95,9 +119,35 @@ finding({retrying, _, Count, #{attempts := Attempts} = Example}, Queue) ->
         io_lib:format("~b runs of the queue ~ts have failed, and are repeated; ~ts", [
             Count, Queue, format_example(Example)
         ]),
-        "remove the cause, or call barrel_p2p_reminder:cancel/2; barrel_p2p reminders shows the "
+        "remove the cause, or run barrel_p2p jobs cancel; barrel_p2p jobs shows the "
         "attempts, and the worker's option max_attempts limits them",
         #{queue => Queue, reminders => Count, attempts => Attempts}
+    );
+finding({deaths, Name, Count, #{key := Key}}, Queue) ->
+    barrel_p2p_finding:new(
+        queue_job_deaths,
+        warning,
+        io_lib:format("~b jobs of the queue ~ts are set aside, because VMs died while they ran; one has the key ~ts", [
+            Count, Queue, barrel_p2p_admin_text:redacted_term(Key)
+        ]),
+        [
+            "check whether the job exhausts the memory, crashes a NIF or halts the VM; then run ",
+            ["barrel_p2p jobs retry ", barrel_p2p_admin_text:shell_word(Name), " KEY, or jobs cancel"]
+        ],
+        #{queue => Queue, reminders => Count}
+    );
+finding({withheld, Name, Key}, Queue) ->
+    barrel_p2p_finding:new(
+        queue_job_withheld,
+        warning,
+        io_lib:format("the job ~ts of the queue ~ts waits, because several VMs that ran it are dead or unreachable", [
+            barrel_p2p_admin_text:redacted_term(Key), Queue
+        ]),
+        [
+            "reconnect those nodes; if they have died, check whether the job exhausts the memory, and run ",
+            ["barrel_p2p jobs retry ", barrel_p2p_admin_text:shell_word(Name), " KEY, or jobs cancel"]
+        ],
+        #{queue => Queue}
     );
 finding({set_aside, _, Count, #{attempts := Attempts} = Example}, Queue) ->
     barrel_p2p_finding:new(
@@ -106,12 +156,11 @@ finding({set_aside, _, Count, #{attempts := Attempts} = Example}, Queue) ->
         io_lib:format("~b runs of the queue ~ts have reached max_attempts, and are set aside; ~ts", [
             Count, Queue, format_example(Example)
         ]),
-        "list them with barrel_p2p reminders --set-aside, and call barrel_p2p_reminder:retry/2 or "
-        "cancel/2 for each",
+        "list them with barrel_p2p jobs --state set_aside; then run barrel_p2p jobs retry, or jobs cancel",
         #{queue => Queue, reminders => Count, attempts => Attempts}
     ).
 
 format_example(#{key := Key, attempts := Attempts, last_error := Reason}) ->
     io_lib:format("attempt ~b for the key ~ts ended with ~ts", [
-        Attempts, barrel_p2p_admin_text:short_term(Key), barrel_p2p_text:line(Reason)
+        Attempts, barrel_p2p_admin_text:redacted_term(Key), barrel_p2p_text:line(Reason)
     ]).
