@@ -77,7 +77,7 @@ the_owner_needs_neither_the_entry_nor_schedules(Config) ->
     ?assertEqual([], doubled_since(Begin, Config)).
 
 a_paused_owner_repeats_no_time(Config) ->
-    {Owner, [Other, _]} = start_workers(Config, #{}),
+    {Owner, [Other, _]} = start_workers(Config, #{quorum => majority}),
     await_runs(Config, Other),
     ok = ?CLUSTER:suspend_node(?config(cluster, Config), Owner),
     Begin = await_runs(Config, Other),

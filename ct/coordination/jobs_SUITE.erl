@@ -195,9 +195,14 @@ a_job_that_ends_three_vms_is_set_aside(Config) ->
         kill_and_restart(Config, Node)
     end,
     lists:foreach(Die, [A, B, A]),
+    await_equal(Config, B, fun() -> read_fields(killer, [deaths]) end, #{deaths => 3}),
     start_workers(Config, [B], 2),
     Fields = fun() -> read_fields(killer, [deaths, set_aside]) end,
     await_equal(Config, A, Fields, #{deaths => 3, set_aside => true}),
+    %% a time of a cron schedule does not replace it with a job without deaths
+    Time = #{due => 2, next => 3, since => 1, payload => held, quorum => none},
+    Offer = fun() -> barrel_p2p_cron_owner:offer(jobs, killer, Time) end,
+    await_equal(Config, B, Offer, {error, last_job_has_lost_its_vm}),
     ok = run(Config, A, fun() -> barrel_p2p_reminder:retry(jobs, killer) end),
     await_held_job(Config, B),
     end_held_job(Config, B),

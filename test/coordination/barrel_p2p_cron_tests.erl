@@ -149,10 +149,12 @@ a_due_run_of_a_recurring_job_is_kept() ->
 a_running_recurring_job_counts_for_the_time() ->
     start_worker(#{}),
     ok = barrel_p2p_queue:add(q, key, self(), #{every => ?DAY_MS}),
-    {Job, _} = await_run(),
+    {Job, Fence} = await_run(),
+    ?assertEqual({error, recurring_job_runs}, barrel_p2p_cron_owner:offer(q, key, offer(2, 1))),
+    Job ! ok,
+    await(fun() -> map_get(fence, element(2, barrel_p2p_reminder:get(q, key))) > Fence end),
     lists:foreach(fun tick/1, [2, 2]),
-    assert_no_job(),
-    Job ! ok.
+    assert_no_job().
 
 a_time_that_a_recurring_job_has_run_is_not_repeated() ->
     start_worker(#{}),

@@ -71,7 +71,17 @@ accept(Role, Queue, Key, Offer) ->
         ({granted, _}) -> {unchanged, apply_offer(Offer, read_settled(Offer, Read))};
         (_Refused) -> {unchanged, {error, busy}}
     end,
-    barrel_p2p_reminder_claims:hold({cron, Queue, Key}, [node()], Accept).
+    case barrel_p2p_reminder_claims:hold({cron, Queue, Key}, [node()], Accept) of
+        ok -> confirm_writes(Offer);
+        {error, _} = Error -> Error
+    end.
+
+%% After `ok' the worker does not offer the time again, so its job must outlast the disk of this node.
+confirm_writes(#{quorum := Quorum}) ->
+    case barrel_p2p_reminder_quorum:confirm(Quorum) of
+        {ok, _Reachable} -> ok;
+        {error, _} = Error -> Error
+    end.
 
 %%%===================================================================
 %%% Reading
@@ -150,8 +160,6 @@ decide(#{due := Due} = Offer, Stored) ->
         {false, false} -> skip
     end.
 
-has_run(_Due, #stored{job = #{repeat := {_, _}, started := _}}) ->
-    true;
 %% A recurring job gets the fence of its next run when a run ends.
 has_run(Due, #stored{job = #{repeat := {_, _}, run := Run, at := At}, fences = Fences, now = Now}) ->
     At > Now andalso is_integer(Run) andalso Run > lists:last(Fences) andalso Run >= Due bsl 16;
@@ -172,9 +180,12 @@ to_fence(Queue, Due) ->
 %%% Writing
 %%%===================================================================
 
+%% If this run failed after the removal of its job, nothing would repeat it.
+apply_offer(_Offer, {ok, #stored{job = #{repeat := {_, _}, started := _}}}) ->
+    {error, recurring_job_runs};
 apply_offer(#{due := Due, next := Next} = Offer, {ok, #stored{times = Times} = Stored}) ->
     case {decide(Offer, Stored), Times} of
-        {create, _} -> create_job(Offer, Stored);
+        {create, _} -> replace_job(Offer, Stored);
         {covered, _} -> update_times(Times#{last := Due, next := Next}, Stored);
         %% the clock of the worker is behind
         {skip, #{last := Last}} when Next =< Last -> update_times(Times, Stored);
@@ -187,6 +198,15 @@ update_times(Times, #stored{job = Job} = Stored) ->
     case {write_times(Times, Stored), Job} of
         {ok, #{repeat := {_, _}}} -> remove_jobs(Stored);
         {Result, _} -> Result
+    end.
+
+%% A new job has no deaths, so one that kills its VM would never be set aside.
+replace_job(Offer, #stored{job = none} = Stored) ->
+    create_job(Offer, Stored);
+replace_job(Offer, #stored{queue = Queue, key = Key, fences = Fences, job = Job} = Stored) ->
+    case barrel_p2p_reminder_deaths:has_lost_vm({Queue, Key, lists:max(Fences)}, Job) of
+        true -> {error, last_job_has_lost_its_vm};
+        false -> create_job(Offer, Stored)
     end.
 
 create_job(#{due := Due, next := Next, payload := Payload}, #stored{queue = Queue, key = Key} = Stored) ->

@@ -117,8 +117,10 @@ prepare([{Id, Attempt} = First | Others], #{scopes := Scopes} = Context, Batch) 
         shared ->
             Shared = lists:takewhile(fun(Claim) -> judge(Claim, []) =:= shared end, Others),
             {none, record(shared, barrel_p2p_reminder_starts:fit([First | Shared]), Context, Batch)};
+        %% Deferred jobs can come due as fast as they are judged, so the server first reads its mailbox.
         elsewhere ->
-            next(Context, Batch);
+            lists:foreach(fun(Claim) -> judge(Claim, []) end, Others),
+            {none, Batch#batch{state = {resting, start_timer(0, Batch)}}};
         {withhold, _} = Action ->
             case barrel_p2p_reminder_index:take_due(Id, Attempt) of
                 true -> {Id, Action, Batch};

@@ -9,7 +9,7 @@
 -module(barrel_p2p_reminder_deaths).
 
 %% API
--export([fate/2, judge/2, describe/2, forget/1, withhold/4, is_waiting/1, report_alone/1]).
+-export([fate/2, judge/2, describe/2, forget/1, withhold/4, is_waiting/1, has_lost_vm/2, report_alone/1]).
 
 -export_type([scope/0, reason/0, reachable/0]).
 
@@ -112,6 +112,13 @@ add_start({Fate, #{node := Node, at := At}}, Reminder) when Fate =:= own; Fate =
     Reminder#{started => #{node => Node, at => At}};
 add_start(_Lost, Reminder) ->
     Reminder.
+
+%% @doc Whether the current attempt of a reminder has a death, or a start that may become one.
+-spec has_lost_vm(id(), barrel_p2p_reminder_store:reminder()) -> boolean().
+has_lost_vm(Id, #{run := Run} = Reminder) ->
+    Failed = barrel_p2p_reminder_attempts:count(maps:get(attempts, Reminder, none)),
+    Fates = fates(Id, {Run, Failed}, []),
+    nodes_with(dead, Fates) ++ nodes_with(unreachable, Fates) =/= [].
 
 %% @doc Clears the deaths of a reminder, and the starts that may become deaths. Blocks.
 -spec forget(id()) -> ok | {error, term()}.
