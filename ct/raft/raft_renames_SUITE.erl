@@ -12,6 +12,7 @@
 -export([
     renamed_entities_are_refused_until_the_old_states_are_dropped/1,
     a_renamed_module_is_refused_and_another_application_is_not/1,
+    entities_that_ran_together_are_no_rename/1,
     another_store_is_refused_after_a_stop_of_all_nodes/1
 ]).
 
@@ -24,6 +25,7 @@ all() ->
     [
         renamed_entities_are_refused_until_the_old_states_are_dropped,
         a_renamed_module_is_refused_and_another_application_is_not,
+        entities_that_ran_together_are_no_rename,
         another_store_is_refused_after_a_stop_of_all_nodes
     ].
 
@@ -50,7 +52,7 @@ a_renamed_module_is_refused_and_another_application_is_not(Config) ->
     {A, B} = start_with_carts(Config),
     ok = raft_nodes:stop_entities(A, carts),
     SetOwner = fun(Application) ->
-        Claim = {claim, carts, {module_of_the_old_version, Application}},
+        Claim = {claim, carts, {module_of_the_old_version, Application}, []},
         {ok, _} = cluster:call(A, barrel_p2p_raft_client, request, [shop, Claim])
     end,
     SetOwner(cluster:call(B, application, get_application, [test_entity])),
@@ -59,6 +61,15 @@ a_renamed_module_is_refused_and_another_application_is_not(Config) ->
     SetOwner({ok, another_service}),
     ok = raft_nodes:await_ready(B, ok),
     ?assertEqual(1, add(B, baskets)).
+
+%% As in the rollback of a version that has added the carts.
+entities_that_ran_together_are_no_rename(Config) ->
+    {A, B} = start_with_carts(Config),
+    ok = raft_nodes:start_entities(A, rooms, shop),
+    ok = cluster:call(A, barrel_p2p_raft_claim, ensure, [rooms]),
+    ok = raft_nodes:stop_entities(A, rooms),
+    ok = raft_nodes:start_entities(B, rooms, shop),
+    ?assertEqual(1, add(B, rooms)).
 
 another_store_is_refused_after_a_stop_of_all_nodes(Config) ->
     [A] = raft_nodes:found(Config, [a]),
@@ -72,6 +83,7 @@ another_store_is_refused_after_a_stop_of_all_nodes(Config) ->
         ?assertMatch({error, {store_changed, {raft, shop}, _}}, start_entities(A, carts, Store))
      || Store <- [{raft, bank}, {map, cart_states}, memory]
     ],
+    ?assertMatch({error, {store_changed, _, _}}, start_entities(A, halls, {raft, bank})),
     {error, {store_changed, {map, room_states}, Remedy}} = start_entities(A, rooms, {raft, shop}),
     [_, File] = string:split(Remedy, "delete "),
     ok = file:delete(File),

@@ -11,44 +11,68 @@
 %% API
 -export([check/1, write/1]).
 
--type options() :: #{name := barrel_p2p_entity:name(), store := barrel_p2p_entity:store(), _ => _}.
+-type options() :: #{
+    name := barrel_p2p_entity:name(), module := module(), store := barrel_p2p_entity:store(), _ => _
+}.
 
 %% @doc Checks that entities may start with their store. A test may change it within one VM.
 -spec check(options()) -> ok | {error, {store_changed, From :: term(), Remedy :: binary()}}.
-check(#{name := Name, store := Store}) ->
-    File = find_file(Name),
-    case {read(File), barrel_p2p_slots:get({entities, Name})} of
-        {{ok, Before}, undefined} when Before =/= Store ->
-            case lists:any(fun barrel_p2p_entity_options:is_raft/1, [Before, Store]) of
-                true -> refuse(Name, Before, File);
-                false -> ok
-            end;
-        _ ->
-            ok
+check(#{store := Store} = Options) ->
+    case lists:filter(fun({_File, Note}) -> is_abandoned(Note, Store) end, list_former(Options)) of
+        [] -> ok;
+        [{File, Former} | _] -> refuse(Former, File)
     end.
 
 %% @doc Notes a store that has begun to serve. A disk that refuses this is reported elsewhere.
 -spec write(options()) -> ok.
-write(#{name := Name, store := Store}) ->
+write(#{name := Name} = Options) ->
     File = find_file(Name),
+    Note = maps:with([name, module, store], Options),
     case read(File) of
         no_directory ->
             ok;
-        {ok, Store} ->
+        {ok, Note} ->
             ok;
         _ ->
-            _ = barrel_p2p_term_file:replace(File, Store),
+            _ = barrel_p2p_term_file:replace(File, Note),
             ok
     end.
 
-refuse(Name, Before, File) ->
+%% Entities with a new name may be the former ones of their module.
+list_former(#{name := Name, module := Module, store := Store}) ->
+    Own = find_file(Name),
+    case read(Own) of
+        no_directory ->
+            [];
+        {ok, Note} ->
+            [{Own, Note}];
+        %% other stores get no file, so their entities are new at each start
+        {error, _} when element(1, Store) =:= raft; element(1, Store) =:= map ->
+            Notes = [{File, read(File)} || File <- list_files(filename:dirname(Own))],
+            [{File, Note} || {File, {ok, #{module := Same} = Note}} <- Notes, Same =:= Module];
+        {error, _} ->
+            []
+    end.
+
+is_abandoned(#{name := Name, store := Before}, Store) ->
+    Before =/= Store andalso
+        lists:any(fun barrel_p2p_entity_options:is_raft/1, [Before, Store]) andalso
+        barrel_p2p_slots:get({entities, Name}) =:= undefined.
+
+refuse(#{name := Name, store := Before}, File) ->
     Remedy = <<
-        "set the former store again, and copy the keys to entities with another name; to begin "
-        "without their states, delete ", File/binary
+        "start the former entities first, with their name and store, and move their keys to entities "
+        "with another name; to begin without their states, delete ", File/binary
     >>,
     What = "entities do not start, because their store has changed and their keys would look new",
-    ok = barrel_p2p_log:report(error, What, #{entities => Name, former_store => Before, remedy => Remedy}),
+    ok = barrel_p2p_log:report(error, What, #{former_name => Name, former_store => Before, remedy => Remedy}),
     {error, {store_changed, Before, Remedy}}.
+
+list_files(Dir) ->
+    case file:list_dir(Dir) of
+        {ok, Names} -> [filename:join(Dir, Name) || "store-" ++ _ = Name <- Names];
+        {error, _} -> []
+    end.
 
 read(undefined) -> no_directory;
 read(File) -> barrel_p2p_term_file:read(File).

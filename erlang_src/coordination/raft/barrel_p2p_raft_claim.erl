@@ -4,7 +4,7 @@
 %%% @doc Refuses entities that were renamed, because all their keys would look new.
 %%%
 %%% A Raft group notes the module and the application of each kind of entities. A kind without states
-%%% counts as renamed if the group has states of another one that this node does not run, and that had
+%%% counts as renamed if the group has states of another one that no node has run beside it, and that had
 %%% the same module, or a module that has left the same application.
 %%%
 %%% The first load checks that. So does a helper of the entities' host, in order that the node is unready
@@ -106,10 +106,11 @@ report_refusal(_Earlier, _Reason) ->
 
 claim(#{name := Name, module := Module, store := {raft, Group}, pid := Host}) ->
     Owner = {Module, application:get_application(Module)},
-    case barrel_p2p_raft_client:request(Group, {claim, Name, Owner}) of
+    Beside = [Local || {Local, _Spec} <- barrel_p2p_slots:list(entities), Local =/= Name],
+    case barrel_p2p_raft_client:request(Group, {claim, Name, Owner, Beside}) of
         {ok, {ok, Others}} ->
             Result =
-                case [Other || {Other, Theirs} <- Others, is_former_name(Other, Theirs, Owner)] of
+                case [Other || {Other, Theirs} <- Others, is_same_code(Theirs, Owner)] of
                     [] -> ok;
                     [Former | _] -> {error, {entities_renamed, Former, Name}}
                 end,
@@ -118,9 +119,6 @@ claim(#{name := Name, module := Module, store := {raft, Group}, pid := Host}) ->
         {error, _} = Error ->
             Error
     end.
-
-is_former_name(Name, Theirs, Own) ->
-    barrel_p2p_slots:get({entities, Name}) =:= undefined andalso is_same_code(Theirs, Own).
 
 is_same_code({Module, _}, {Module, _}) -> true;
 is_same_code({Module, Application}, {_, Application}) -> not barrel_p2p_callback:exists(Module, init, 2);

@@ -34,13 +34,15 @@
     | {delete, table(), Key :: binary(), Expected :: version(), version()}
     | {import, table(), [{Key :: binary(), row()}]}
     | {drop, table()}
-    %% if the table has no rows, returns the owners of those that have
-    | {claim, table(), barrel_p2p_raft_claim:owner()}
+    %% if the table has no rows, returns the owners of those that have, and that never ran beside it
+    | {claim, table(), barrel_p2p_raft_claim:owner(), Beside :: [table()]}
     %% returns its index in the log
     | barrier.
 -type state() :: #{
     tables := tables(),
     owners := #{table() => barrel_p2p_raft_claim:owner()},
+    %% the pairs of entities that one node has run together, in both orders
+    distinct := #{{table(), table()} => []},
     %% the versions of deletions and of the creators of their rows, in two generations
     deleted := {Newer :: #{version() => []}, Older :: #{version() => []}},
     %% the size of all rows, and that of the log since the last snapshot
@@ -72,7 +74,7 @@ count_keys(Tables) ->
 
 -spec init(map()) -> state().
 init(_Config) ->
-    #{tables => #{}, owners => #{}, deleted => {#{}, #{}}, bytes => 0, logged => 0}.
+    #{tables => #{}, owners => #{}, distinct => #{}, deleted => {#{}, #{}}, bytes => 0, logged => 0}.
 
 -spec version() -> pos_integer().
 version() ->
@@ -148,13 +150,16 @@ execute({import, Table, Rows}, _Index, State) ->
 execute({drop, Table}, _Index, #{tables := Tables, bytes := Bytes} = State) ->
     Rows = maps:to_list(maps:get(Table, Tables, #{})),
     {ok, State#{tables := maps:remove(Table, Tables), bytes := Bytes - measure_rows(Rows)}};
-execute({claim, Table, Owner}, _Index, #{tables := Tables, owners := Owners} = State) ->
+execute({claim, Table, Owner, Beside}, _Index, #{tables := Tables, owners := Owners} = State) ->
+    Pairs = [Pair || Other <- Beside, Pair <- [{Table, Other}, {Other, Table}]],
+    Distinct = maps:merge(map_get(distinct, State), maps:from_keys(Pairs, [])),
     Others =
         case is_map_key(Table, Tables) of
             true -> [];
-            false -> maps:to_list(maps:with(maps:keys(Tables), Owners))
+            false -> [Other || Other <- maps:keys(Tables), not is_map_key({Table, Other}, Distinct)]
         end,
-    {{ok, Others}, State#{owners := Owners#{Table => Owner}}};
+    Reply = {ok, maps:to_list(maps:with(Others, Owners))},
+    {Reply, State#{owners := Owners#{Table => Owner}, distinct := Distinct}};
 execute(barrier, Index, State) ->
     {{ok, Index}, State};
 execute(_OfLaterVersion, _Index, State) ->
