@@ -219,6 +219,8 @@ a_cut_off_worker_with_a_quorum_begins_no_job(Config) ->
     end_held_job(Config, A),
     Quorum = fun() -> [State || #{jobs := #{quorum := State}} <- barrel_p2p_reminder:queues(10)] end,
     await_equal(Config, A, Quorum, [missing]),
+    Cancelled = run(Config, A, fun() -> barrel_p2p_queue:cancel(jobs, Held) end),
+    ?assertEqual({error, {unconfirmed, no_quorum}}, Cancelled),
     Facts = run(Config, A, fun barrel_p2p_doctor_workers:facts/0),
     ?assertMatch([#{id := queue_no_quorum}], barrel_p2p_doctor_workers:findings(Facts)),
     ok = run(Config, B, fun() -> barrel_p2p_queue:cancel(jobs, Held) end),

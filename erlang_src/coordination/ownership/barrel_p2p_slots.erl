@@ -33,6 +33,8 @@
     | lost_key
     %% by the name of a Raft group and an item
     | raft
+    %% by the name of a queue
+    | quorum
     %% single facts of this node
     | node.
 

@@ -39,6 +39,7 @@
 
 %% Covers the wait for a claim and a catch-up.
 -define(REPLY_MS, 45000).
+-define(CHECK_MS, 250).
 %% After this time another node may have created the job, while this one was paused.
 -define(LATE_MS, 2500).
 %% A due job for which a worker has room is recorded as started within this time.
@@ -55,12 +56,26 @@ offer([], _Role, _Queue, _Key, _Offer) ->
     {error, no_owner};
 offer([Node | Successors], Role, Queue, Key, Offer) ->
     try
-        erpc:call(Node, ?MODULE, accept, [Role, Queue, Key, Offer], ?REPLY_MS)
+        Request = erpc:send_request(Node, ?MODULE, accept, [Role, Queue, Key, Offer]),
+        await_owner(Node, Request, barrel_p2p_time:deadline(?REPLY_MS))
     catch
         error:{exception, undef, _} -> offer(Successors, substitute, Queue, Key, Offer);
         %% the stack may have the payload
         error:{exception, Reason, _Stack} -> {error, {Node, Reason}};
         _:Reason -> {error, {Node, Reason}}
+    end.
+
+%% The key of an unreachable owner moves long before the channel ends.
+await_owner(Node, Request, Deadline) ->
+    case erpc:wait_response(Request, ?CHECK_MS) of
+        {response, Result} ->
+            Result;
+        no_response ->
+            IsReachable = lists:member(Node, [node() | barrel_p2p_directory:members()]),
+            case IsReachable andalso barrel_p2p_time:time_left(Deadline) > 0 of
+                true -> await_owner(Node, Request, Deadline);
+                false -> erpc:receive_response(Request, 0)
+            end
     end.
 
 %% @private

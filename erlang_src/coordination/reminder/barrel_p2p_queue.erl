@@ -230,10 +230,16 @@ take_time(Options) ->
 
 %% @doc Removes a job, if it exists. A job that has begun runs to its end, and is not repeated.
 %% Waits like {@link barrel_p2p_reminder:cancel/1}.
+%%
+%% If the worker of this node has a `quorum', the call waits up to 5 s for it. After `unconfirmed' the
+%% job is removed here, but the other side of a netsplit may still run it.
 -spec cancel(barrel_p2p_reminder:queue(), Key :: term()) ->
-    ok | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+    ok | {error, {unconfirmed, no_quorum} | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 cancel(Queue, Key) ->
-    barrel_p2p_reminder:cancel(Queue, Key).
+    case barrel_p2p_reminder:cancel(Queue, Key) of
+        ok -> barrel_p2p_reminder_quorum:confirm_for_queue(Queue);
+        {error, _} = Error -> Error
+    end.
 
 %%%===================================================================
 %%% Tests and incidents

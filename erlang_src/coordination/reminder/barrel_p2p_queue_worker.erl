@@ -104,6 +104,7 @@ attach(#state{options = Options, server = {detached, Unreported}, running = Runn
     case barrel_p2p_reminder_server:open_pool(Options, Open) of
         {ok, Server} ->
             _ = erlang:monitor(process, Server),
+            ok = barrel_p2p_reminder_quorum:note_worker(Options),
             {ok, lists:foldl(fun report/2, State#state{server = {attached, Server}}, Unreported)};
         {error, not_started} ->
             attach_later(State);

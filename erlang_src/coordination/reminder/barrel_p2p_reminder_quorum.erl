@@ -11,7 +11,7 @@
 -module(barrel_p2p_reminder_quorum).
 
 %% API
--export([is_reachable/1, confirm/1]).
+-export([is_reachable/1, confirm/1, note_worker/1, confirm_for_queue/1]).
 
 -type quorum() :: barrel_p2p_leader:quorum().
 
@@ -40,6 +40,27 @@ confirm(Quorum) ->
             lists:foreach(fun(Pid) -> exit(Pid, kill) end, Pids),
             ok = flush(Alias),
             Result
+    end.
+
+%% @doc Records the quorum of the calling worker, until it exits.
+-spec note_worker(barrel_p2p_queue:options()) -> ok.
+note_worker(#{queue := Queue} = Options) ->
+    barrel_p2p_slots:put({quorum, Queue}, {self(), maps:get(quorum, Options, none)}).
+
+%% @doc Like {@link confirm/1}, with the quorum of the local worker of a queue if there is one.
+-spec confirm_for_queue(barrel_p2p_reminder:queue()) -> ok | {error, {unconfirmed, no_quorum}}.
+confirm_for_queue(Queue) ->
+    case confirm(read_quorum(barrel_p2p_slots:get({quorum, Queue}))) of
+        {ok, _Reachable} -> ok;
+        {error, Reason} -> {error, {unconfirmed, Reason}}
+    end.
+
+read_quorum(undefined) ->
+    none;
+read_quorum({Worker, Quorum}) ->
+    case is_process_alive(Worker) of
+        true -> Quorum;
+        false -> none
     end.
 
 %% Unit tests share the options of a cluster, and run on a node without a name.
