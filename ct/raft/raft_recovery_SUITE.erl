@@ -88,6 +88,8 @@ old_servers_that_return_retire_and_keep_their_files(Config) ->
     [ok = raft_nodes:await_info(Node, local, client) || Node <- [A, B]],
     cluster:await_log(A, cluster:has_text(["has replaced the Raft group", Uid]), ?WAIT_MS),
     ?assert(filelib:is_dir(filename:join(raft_nodes:directory(Config, A), Uid))),
+    [Kept] = cluster:call(A, barrel_p2p_raft_successor, list_kept, [shop]),
+    ?assertMatch({ok, #{tables := #{carts := _}}}, barrel_p2p_raft_backup:read(shop, Kept)),
     ok = raft_nodes:await_voters(B, [c]),
     ?assertEqual([3], raft_nodes:stored(Client)).
 

@@ -44,6 +44,9 @@ renamed_entities_are_refused_until_the_old_states_are_dropped(Config) ->
     ?assertMatch([#{id := raft_entities_renamed}], barrel_p2p_doctor_raft:findings(Facts)),
     ?assertEqual(2, add(A, carts)),
     ok = raft_nodes:stop_entities(A, carts),
+    File = filename:join(?config(priv_dir, Config), "backup"),
+    [{ok, 1} = raft_nodes:raft(A, Step, [File]) || Step <- [backup, restore]],
+    ?assertMatch({start_failed, {load_failed, {entities_renamed, _, _}}}, add(B, baskets)),
     ok = raft_nodes:raft(A, drop, [carts]),
     ok = raft_nodes:await_ready(B, ok),
     ?assertEqual(1, add(B, baskets)).

@@ -120,6 +120,8 @@ claim(#{name := Name, module := Module, store := {raft, Group}, pid := Host}) ->
             Error
     end.
 
+%% A restored table has no owner until its entities have run.
+is_same_code(unknown, _Own) -> true;
 is_same_code({Module, _}, {Module, _}) -> true;
 is_same_code({Module, Application}, {_, Application}) -> not barrel_p2p_callback:exists(Module, init, 2);
 is_same_code(_Theirs, _Own) -> false.

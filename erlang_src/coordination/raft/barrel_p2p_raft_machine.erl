@@ -158,7 +158,7 @@ execute({claim, Table, Owner, Beside}, _Index, #{tables := Tables, owners := Own
             true -> [];
             false -> [Other || Other <- maps:keys(Tables), not is_map_key({Table, Other}, Distinct)]
         end,
-    Reply = {ok, maps:to_list(maps:with(Others, Owners))},
+    Reply = {ok, [{Other, maps:get(Other, Owners, unknown)} || Other <- Others]},
     {Reply, State#{owners := Owners#{Table => Owner}, distinct := Distinct}};
 execute(barrier, Index, State) ->
     {{ok, Index}, State};

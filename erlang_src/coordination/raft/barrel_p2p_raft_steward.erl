@@ -282,7 +282,7 @@ take_step({retire, Cause}, #{members := Members} = View, State) ->
 take_step(run, View, State) ->
     run_server(View, State).
 
-keep_states(replaced, View, #state{server = {running, _}, name = Name, dir = Dir, disk = Disk}) ->
+keep_states(replaced, View, #state{name = Name, dir = Dir, disk = #{phase := member} = Disk}) ->
     barrel_p2p_raft_successor:keep_replaced(Name, Dir, Disk, View);
 keep_states(_Cause, _View, _State) ->
     ok.

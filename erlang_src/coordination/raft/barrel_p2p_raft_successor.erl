@@ -31,7 +31,7 @@ found(Name, Source) ->
             Error
     end.
 
-%% @doc On a running server of a replaced group: writes its states to a backup, unless the command is
+%% @doc On a server of a replaced group: writes its states to a backup, unless the command is
 %% still running. Behind a netsplit, the old group may have acknowledged updates.
 -spec keep_replaced(barrel_p2p_raft:name(), Dir :: binary(), barrel_p2p_raft_disk:disk(), View) -> ok when
     View :: barrel_p2p_raft_view:view().
@@ -39,8 +39,8 @@ keep_replaced(Name, Dir, #{id := Id} = Disk, #{answers := Answers}) ->
     File = filename:join(Dir, <<"replaced-", (barrel_p2p_raft_disk:uid(Id))/binary, ".backup">>),
     case [Node || {Node, #{is_replacing := true}} <- maps:to_list(Answers)] of
         [] ->
-            {What, Remedy} = barrel_p2p_raft_text:explain({replaced_while_running, File}),
-            Result = write_states(File, Name, Disk),
+            {What, Remedy} = barrel_p2p_raft_text:explain({replaced, File}),
+            Result = with_server(Name, Dir, Disk, fun() -> write_states(File, Name, Disk) end),
             barrel_p2p_log:report(error, What, #{group => Name, backup => Result, remedy => Remedy});
         [_ | _] ->
             ok
@@ -88,15 +88,22 @@ read_source(own_log, _Name, #{failure := undefined}, _View) ->
 read_source(own_log, _Name, #{failure := Failure}, _View) ->
     {error, Failure}.
 
-read_stopped_log(Name, #{dir := Dir, disk := #{id := Id} = Disk}, View) ->
-    case start_server(Name, Dir, Disk, recover) of
-        {ok, _Pid} ->
-            Result = read_own_log(Disk, View),
-            ok = barrel_p2p_raft_server:stop(Id),
-            Result;
-        {error, _} = Error ->
-            Error
+read_stopped_log(Name, #{dir := Dir, disk := Disk}, View) ->
+    with_server(Name, Dir, Disk, fun() -> read_own_log(Disk, View) end).
+
+%% A server that runs only for `Read' is in no survey, so it gets no request.
+with_server(Name, Dir, Disk, Read) ->
+    case barrel_p2p_raft_local:find(Name) of
+        {ok, #{is_running := true}} -> Read();
+        _ -> read_and_stop(start_server(Name, Dir, Disk, recover), Disk, Read)
     end.
+
+read_and_stop({ok, _Pid}, #{id := Id}, Read) ->
+    Result = Read(),
+    ok = barrel_p2p_raft_server:stop(Id),
+    Result;
+read_and_stop({error, _} = Error, _Disk, _Read) ->
+    Error.
 
 read_own_log(#{id := Id, group := Group}, View) ->
     case {barrel_p2p_raft_ra:read_log(Id), barrel_p2p_raft_ra:read_tables(Id, all)} of

@@ -100,8 +100,8 @@ describe({file, File, not_a_backup}) ->
     {[File, " is no backup"], "name a file that barrel_p2p raft backup has written"};
 describe({file, File, {other_group, Name}}) ->
     {[File, " is a backup of the group ", term(Name)], "name that group, or another file"};
-describe({replaced_while_running, File}) ->
-    {"a recovery or a restore has replaced the group while this server ran out of its reach, so "
+describe({replaced, File}) ->
+    {"a recovery or a restore has replaced the group while this server was out of its reach, so "
         "acknowledged updates may be lost",
         ["the states of this server are in ", File, "; to go back to them, make a backup and restore "
         "that file; then move it away"]};

@@ -69,7 +69,7 @@ is_of_ra(Application) ->
 findings(#{groups := Groups} = Facts) ->
     OfGroups = [Finding || Info <- Groups, Finding <- check_group(Info, Facts)],
     Refusals = [to_error(raft_entities_renamed, Reason) || Reason <- maps:get(refusals, Facts, [])],
-    Kept = [to_error(raft_replaced, {replaced_while_running, File}) || File <- maps:get(kept, Facts, [])],
+    Kept = [to_error(raft_replaced, {replaced, File}) || File <- maps:get(kept, Facts, [])],
     check_children(Facts) ++ Refusals ++ Kept ++ OfGroups ++ check_client(Facts).
 
 to_error(Id, Reason) ->
