@@ -5,6 +5,7 @@
 %%% as the installer does it: with a token, a `node_dir' and `{min_members, majority}'.
 %%%
 %%% The VM must run in a mount namespace of its own, whose end removes the networks and the disks.
+%%% Its flag `-disks' names a directory for the mount points.
 -module(barrel_p2p_soak_machines).
 
 -export([create/1, nodes/1, boot/2, stop/1]).
@@ -21,8 +22,8 @@
     profile := drop_in | default,
     %% for the logs and the token
     dir := file:filename(),
-    %% for the mount points
-    disks := file:filename()
+    %% runs on a node after each boot, with the list of all nodes
+    launch := fun(([node()]) -> ok)
 }.
 
 -record(machines, {
@@ -30,6 +31,7 @@
     cluster :: cluster:cluster(),
     network :: netns:machines(),
     nodes :: [node()],
+    disks :: file:filename(),
     %% the file for the standard output of all VMs
     console :: pid()
 }).
@@ -46,11 +48,13 @@ create(#{names := Names, contacts := Contacts, dir := Dir} = Options) ->
     {ok, Network} = netns:create_lan(Config, Names),
     Nodes = [list_to_atom(lists:concat([Name, "@10.91.0.", N])) || {N, Name} <- lists:enumerate(Names)],
     {ok, Console} = file:open(filename:join(Dir, "console.log"), [append, {encoding, utf8}]),
+    {ok, [[Disks]]} = init:get_argument(disks),
     Machines = #machines{
         options = Options,
         cluster = Cluster#{data := Dir, discovery := default},
         network = Network,
         nodes = Nodes,
+        disks = Disks,
         console = Console
     },
     ok = write_token(Dir, lists:sublist(Nodes, Contacts)),
@@ -74,15 +78,16 @@ mount_disk(Machines, Node) ->
 nodes(#machines{nodes = Nodes}) ->
     Nodes.
 
-%% @doc Starts the VM of a node with the code of this VM. The functions of {@link cluster} control it.
+%% @doc Starts a node with the code of this VM, and launches its application.
+%% The functions of {@link cluster} control it.
 -spec boot(machines(), node()) -> ok.
-boot(#machines{console = Console} = Machines, Node) ->
+boot(#machines{options = #{launch := Launch}, nodes = Nodes, console = Console} = Machines, Node) ->
     Start = fun() ->
         true = group_leader(Console, self()),
         start_vm(Machines, Node)
     end,
     [Node] = cluster:parallel([Start]),
-    ok.
+    ok = cluster:call(Node, erlang, apply, [Launch, [Nodes]]).
 
 start_vm(#machines{options = Options, cluster = Cluster, network = Network} = Machines, Node) ->
     #{dir := Dir, profile := Profile} = Options,
@@ -148,7 +153,7 @@ write_until_full(File, Bytes) ->
 free_disk(Machines, Node) ->
     ok = file:delete(on_disk(Machines, Node, "filler")).
 
-on_disk(#machines{options = #{disks := Disks}}, Node, File) ->
+on_disk(#machines{disks = Disks}, Node, File) ->
     filename:join([Disks, name(Node), File]).
 
 name(Node) ->

@@ -12,13 +12,15 @@
 
 -export([run/1]).
 
--import(barrel_p2p_soak_deploys, [announce/1, choose/1, measure/3, shuffle/1]).
+-import(barrel_p2p_soak_deploys, [announce/1, choose/1, shuffle/1]).
+-import(barrel_p2p_soak_steps, [await/3, for_all/2, now_ms/0]).
 
 -define(APP, barrel_p2p_soak_raft_app).
 -define(ENTITY, barrel_p2p_soak_raft_entity).
 -define(JUDGE, barrel_p2p_soak_raft_judge).
 -define(MACHINES, barrel_p2p_soak_machines).
 -define(RECORDS, barrel_p2p_soak_records).
+-define(STEPS, barrel_p2p_soak_steps).
 
 %% Calls that begin on the majority this long after a fault must succeed.
 -define(FAILOVER_MS, 15000).
@@ -28,46 +30,28 @@
 %% These faults end before, during or soon after an election.
 -define(SHORT_FAULT_MS, 7000).
 -define(SHORT_FAULTS, 4).
--define(START_GAP_MS, 3000).
-%% The limit of each step. Most of it is a margin for a loaded machine.
--define(WAIT_MS, 100000).
--define(POLL_MS, 250).
 
 -record(run, {
     store :: ?APP:store(),
-    dir :: file:filename(),
     machines :: ?MACHINES:machines(),
     nodes :: [node()],
     servers :: [node()],
     netsplit_ms :: pos_integer()
 }).
 
-%% @doc Runs one seed and prints its counts. Leaves the logs and `journal.txt' in `dir'. The flag
-%% `-disks' names a directory for mount points.
+%% @doc Runs one seed and prints its counts. Leaves the logs and `journal.txt' in `dir'.
 -spec run(barrel_p2p_soak_deploys:options()) -> [barrel_p2p_soak_check:verdict()].
 run(#{kind := Kind, seed := Seed, ms := Ms, dir := Dir}) ->
     _ = rand:seed(exsss, Seed),
     Setup = maps:merge(#{servers => 3, profile => drop_in, netsplit_ms => ?FAULT_MS}, variant(Seed)),
     io:format("soak: ~0p~n", [Setup]),
     #run{store = Store, machines = Machines} = Run = create(store(Kind), Setup, Dir),
-    ok = ?RECORDS:open(Dir),
-    record_failure(fun() -> run_events(now_ms() + Ms, Run) end),
-    record_failure(fun() -> read_lists(Run) end),
-    record_failure(fun() -> ?MACHINES:stop(Machines) end),
-    ok = ?RECORDS:write_text(filename:join(Dir, "journal.txt")),
-    Records = ?RECORDS:read(),
+    Phases = [fun() -> run_events(Ms, Run) end, fun() -> read_lists(Run) end],
+    Records = ?STEPS:record(Phases, Machines, Dir),
     lists:foreach(fun barrel_p2p_soak_deploys:print_counts/1, ?JUDGE:counts(Records)),
     case Store of
         raft -> ?JUDGE:verdicts(?ENTITY:keys(), Records);
         map -> ?JUDGE:control_verdicts(?ENTITY:keys(), Records)
-    end.
-
-%% The records are judged also after a failed step.
-record_failure(Step) ->
-    try
-        Step()
-    catch
-        Class:Reason:Stack -> ?RECORDS:write({failed, {Class, Reason, Stack}})
     end.
 
 store(raft) -> raft;
@@ -80,24 +64,21 @@ variant(Seed) when Seed rem 5 =:= 0 -> #{profile => default};
 variant(_Seed) -> #{}.
 
 create(Store, #{servers := Count, profile := Profile, netsplit_ms := NetsplitMs}, Dir) ->
-    {ok, [[Disks]]} = init:get_argument(disks),
     Names = lists:sublist([s1, s2, s3, s4, s5], Count) ++ [c1, c2],
-    Options = #{names => Names, contacts => Count, profile => Profile, dir => Dir, disks => Disks},
+    Launch = fun(All) -> ?APP:launch(Store, lists:sublist(All, Count), Dir) end,
+    Options = #{names => Names, contacts => Count, profile => Profile, dir => Dir, launch => Launch},
     Machines = ?MACHINES:create(Options),
     Nodes = ?MACHINES:nodes(Machines),
     #run{
         store = Store,
-        dir = Dir,
         machines = Machines,
         nodes = Nodes,
         servers = lists:sublist(Nodes, Count),
         netsplit_ms = NetsplitMs
     }.
 
-run_events(Deadline, #run{store = Store} = Run) ->
-    Required = [start | shuffle(events(Store))],
-    lists:foreach(fun(Event) -> run_and_recover(Event, Run) end, Required),
-    run_until(Deadline, [], Run),
+run_events(Ms, #run{store = Store} = Run) ->
+    ?STEPS:run_rounds(events(Store), Ms, fun(Event) -> run_and_recover(Event, Run) end),
     run_and_recover(restart_together, Run).
 
 read_lists(#run{nodes = Nodes}) ->
@@ -108,17 +89,6 @@ read_lists(#run{nodes = Nodes}) ->
     end,
     for_all(?ENTITY:keys(), Read).
 
-run_until(Deadline, Round, #run{store = Store} = Run) ->
-    case {now_ms() < Deadline, Round} of
-        {false, _} ->
-            ok;
-        {true, []} ->
-            run_until(Deadline, shuffle(events(Store)), Run);
-        {true, [Event | Rest]} ->
-            run_and_recover(Event, Run),
-            run_until(Deadline, Rest, Run)
-    end.
-
 events(raft) ->
     [netsplit, one_way_cut, pause, kill, short_faults, kill_all, stop_all, wipe, full_disk, deploy];
 events(map) ->
@@ -126,8 +96,7 @@ events(map) ->
 
 run_and_recover(Event, #run{nodes = Nodes} = Run) ->
     run_event(Event, Run),
-    for_all(Nodes, fun(Node) -> await(Node, members, {barrel_p2p_test_node, knows, [Nodes]}) end),
-    for_all(Nodes, fun await_ready/1),
+    ?STEPS:await_cluster(Nodes),
     _ = await_leader(Run),
     await_open_calls(Nodes).
 
@@ -135,23 +104,6 @@ run_and_recover(Event, #run{nodes = Nodes} = Run) ->
 %%% Events
 %%%===================================================================
 
-run_event(start, #run{nodes = Nodes} = Run) ->
-    Order = shuffle(Nodes),
-    announce({start, Order}),
-    with_gaps(Order, fun(Node) -> start(Node, Run) end);
-run_event(kill_all, #run{nodes = Nodes} = Run) ->
-    announce({kill_all}),
-    for_all(Nodes, fun cluster:kill/1),
-    run_event(start, Run);
-run_event(stop_all, #run{nodes = Nodes} = Run) ->
-    Order = shuffle(Nodes),
-    announce({stop_all, Order}),
-    with_gaps(Order, fun stop/1),
-    run_event(start, Run);
-run_event(restart_together, #run{nodes = Nodes} = Run) ->
-    announce({restart_together}),
-    for_all(Nodes, fun cluster:kill/1),
-    for_all(Nodes, fun(Node) -> start(Node, Run) end);
 run_event(netsplit, #run{netsplit_ms = Ms} = Run) ->
     run_long_fault(netsplit, Ms, Run);
 run_event(one_way_cut, Run) ->
@@ -168,7 +120,7 @@ run_event(wipe, #run{machines = Machines, servers = Servers} = Run) ->
     announce({wipe, Role, Node}),
     ok = cluster:kill(Node),
     ok = ?MACHINES:wipe_disk(Machines, Node),
-    start(Node, Run),
+    ok = ?MACHINES:boot(Machines, Node),
     _ = await_leader(Run),
     await(Node, installed_snapshot, fun() -> ?APP:count_installed_snapshots() > 0 end);
 run_event(full_disk, #run{machines = Machines, nodes = Nodes} = Run) ->
@@ -179,12 +131,12 @@ run_event(full_disk, #run{machines = Machines, nodes = Nodes} = Run) ->
     await(Node, failed_server, fun() -> not is_healthy(Node, ?APP:servers()) end),
     expect_failover(full_disk, Nodes, Began, ?FAULT_MS),
     ok = ?MACHINES:free_disk(Machines, Node);
-run_event(deploy, #run{nodes = Nodes} = Run) ->
-    Order = shuffle(Nodes),
-    announce({deploy, Order}),
+run_event(deploy, #run{machines = Machines, nodes = Nodes}) ->
     Began = now_ms(),
-    lists:foreach(fun(Node) -> redeploy(Node, Run) end, Order),
-    close_window(#{event => deploy, nodes => Nodes, began => Began, from => Began}).
+    ?STEPS:run_event(deploy, Machines),
+    close_window(#{event => deploy, nodes => Nodes, began => Began, from => Began});
+run_event(Event, #run{machines = Machines}) ->
+    ?STEPS:run_event(Event, Machines).
 
 %% The fault hits as many servers as may fail, and perhaps clients.
 run_long_fault(Fault, Ms, #run{nodes = Nodes, servers = Servers} = Run) ->
@@ -208,25 +160,14 @@ run_short_fault(Node, Run) ->
     timer:sleep(Ms),
     end_fault(Fault, [Node], Run).
 
-begin_fault(pause, Victims, _Run) ->
-    for_all(Victims, fun(Node) -> cluster:signal(Node, "STOP") end);
-begin_fault(kill, Victims, _Run) ->
-    for_all(Victims, fun cluster:kill/1);
-begin_fault(cut_pair, Victims, #run{machines = Machines, servers = Servers}) ->
-    ?MACHINES:cut(Machines, directions(netsplit, Victims, [choose(Servers -- Victims)]));
-begin_fault(Cut, Victims, #run{machines = Machines, nodes = Nodes}) ->
-    ?MACHINES:cut(Machines, directions(Cut, Victims, Nodes -- Victims)).
+begin_fault(cut_pair, [Node], #run{machines = Machines, servers = Servers}) ->
+    Other = choose(Servers -- [Node]),
+    ?MACHINES:cut(Machines, [{Node, Other}, {Other, Node}]);
+begin_fault(Fault, Victims, #run{machines = Machines}) ->
+    ?STEPS:begin_fault(Fault, Victims, Machines).
 
-end_fault(pause, Victims, _Run) -> for_all(Victims, fun(Node) -> cluster:signal(Node, "CONT") end);
-end_fault(kill, Victims, Run) -> for_all(Victims, fun(Node) -> start(Node, Run) end);
-end_fault(_Cut, _Victims, #run{machines = Machines}) -> ?MACHINES:heal(Machines).
-
-directions(cut_outbound, Victims, Others) ->
-    [{From, To} || From <- Victims, To <- Others];
-directions(cut_inbound, Victims, Others) ->
-    [{From, To} || From <- Others, To <- Victims];
-directions(netsplit, Victims, Others) ->
-    directions(cut_outbound, Victims, Others) ++ directions(cut_inbound, Victims, Others).
+end_fault(cut_pair, _Victims, #run{machines = Machines}) -> ?MACHINES:heal(Machines);
+end_fault(Fault, Victims, #run{machines = Machines}) -> ?STEPS:end_fault(Fault, Victims, Machines).
 
 %% Returns a largest minority of the servers, and the role of its first one.
 choose_servers(#run{servers = Servers} = Run) ->
@@ -251,30 +192,6 @@ close_window(#{nodes := Nodes} = Window) ->
 %%% Steps
 %%%===================================================================
 
-start(Node, #run{store = Store, dir = Dir, machines = Machines, servers = Servers}) ->
-    ok = ?MACHINES:boot(Machines, Node),
-    ok = cluster:call(Node, ?APP, launch, [Store, Servers, Dir]).
-
-stop(Node) ->
-    measure(stop, Node, fun() -> cluster:stop(Node, sigterm) end).
-
-%% Only `drain' and `ready' pace a deploy.
-redeploy(Node, Run) ->
-    Drain = fun() -> cluster:call(Node, barrel_p2p, drain, [#{timeout => ?WAIT_MS}]) end,
-    {ok, Open} = measure(drain, Node, Drain),
-    ok = ?RECORDS:write({drained, Node, Open}),
-    stop(Node),
-    start(Node, Run),
-    await_ready(Node).
-
-await_ready(Node) ->
-    await(Node, ready, fun() ->
-        case barrel_p2p:ready() of
-            ok -> true;
-            {error, Reasons} -> Reasons
-        end
-    end).
-
 %% Returns the leader once all servers vote and have caught up. In the control any node will do.
 await_leader(#run{store = map, servers = Servers}) ->
     hd(Servers);
@@ -296,29 +213,5 @@ is_healthy(Node, Servers) ->
     end.
 
 await_open_calls(Nodes) ->
-    Await = fun(Node) -> cluster:call(Node, barrel_p2p_soak_raft_client, await_open_calls, []) end,
+    Await = fun(Node) -> cluster:call(Node, barrel_p2p_soak_load, await_open_calls, []) end,
     for_all(Nodes, Await).
-
-await(Node, What, Condition) ->
-    Poll = fun() -> cluster:call(Node, cluster, poll, [Condition, ?WAIT_MS, ?POLL_MS]) end,
-    case measure(What, Node, Poll) of
-        {late, Last} -> error({timeout, What, Node, Last});
-        Result -> Result
-    end.
-
-%% Begins the steps in order, with random gaps. A step does not wait for the previous one.
-with_gaps(Nodes, Step) ->
-    Schedule = fun(Node, Ms) -> {{Node, Ms}, Ms + rand:uniform(?START_GAP_MS)} end,
-    {Delays, _} = lists:mapfoldl(Schedule, 0, Nodes),
-    for_all(Delays, fun({Node, Ms}) ->
-        timer:sleep(Ms),
-        Step(Node)
-    end).
-
-for_all(Elements, Step) ->
-    _ = cluster:parallel([fun() -> Step(Element) end || Element <- Elements]),
-    ok.
-
-%% The clock of the records.
-now_ms() ->
-    os:system_time(millisecond).

@@ -61,9 +61,19 @@ stop(_State) ->
 -spec init({store(), [node()]}) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init({Store, Servers}) ->
     Entities = barrel_p2p_soak_raft_entity:child_spec({Store, ?GROUP}),
-    Start = {barrel_p2p_soak_raft_client, start_link, []},
-    Client = #{id => client, start => Start, shutdown => infinity},
+    Client = barrel_p2p_soak_load:child_spec(fun append/0),
     {ok, {#{intensity => 0}, store_children(Store, Servers) ++ [Entities, Client]}}.
 
 store_children(raft, Servers) -> [barrel_p2p_raft:child_spec(#{name => ?GROUP, servers => Servers})];
 store_children(map, _Servers) -> [].
+
+%% Appends a unique number to a random entity. No call is repeated.
+append() ->
+    Keys = barrel_p2p_soak_raft_entity:keys(),
+    Key = lists:nth(rand:uniform(length(Keys)), Keys),
+    Number = binary:decode_unsigned(crypto:strong_rand_bytes(7)) + 1,
+    ok = barrel_p2p_soak_records:write({appending, Key, Number}),
+    %% the judge ignores this, which tells a late detection from a late answer in the journal
+    ok = barrel_p2p_soak_records:write({members, barrel_p2p:members()}),
+    Answer = barrel_p2p_soak_raft_entity:append(Key, Number),
+    ok = barrel_p2p_soak_records:write({appended, Key, Number, Answer}).

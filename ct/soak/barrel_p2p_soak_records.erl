@@ -39,6 +39,7 @@
     | {numbers, barrel_p2p_soak_raft_entity:key(), {ok, [pos_integer()]} | {failed, term()}}
     | {must_serve, #{event := atom(), nodes := [node()], began | from | to := Ms :: integer()}}
     %% of the driver
+    | {fault, barrel_p2p_soak_steps:fault(), Victims :: [node()], Began :: integer()}
     | {launched, barrel_p2p_soak_app:version()}
     | {drained, node(), barrel_p2p_drain:open()}
     | {running, [node()]}
