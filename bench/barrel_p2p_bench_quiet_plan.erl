@@ -5,7 +5,7 @@
 -module(barrel_p2p_bench_quiet_plan).
 
 %% API
--export([parse/1]).
+-export([parse/1, find_release/1]).
 
 -export_type([plan/0]).
 
@@ -100,6 +100,8 @@ properties(drop_in_work, _) -> #{title => "drop-in profile, idle work", profile 
 properties(released, #{released := Commit}) ->
     #{title => "partial mesh, " ++ Commit, library => find_release(Commit)}.
 
+%% @doc Returns the library directory of a built release. Throws `{Format, Arguments}' without one.
+-spec find_release(Commit :: string()) -> file:filename().
 find_release(Commit) ->
     Cache = os:getenv("BARREL_P2P_RELEASE_CACHE"),
     case filelib:wildcard(Commit ++ "*/complete", Cache) of
