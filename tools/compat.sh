@@ -73,4 +73,8 @@ code=0
 for suite in compat_SUITE mixed_cluster_SUITE mixed_maps_SUITE; do
     rebar3 ct --suite "ct/releases/$suite" --group "${groups#,}" || code=$?
 done
+# Earlier releases have no jobs.
+if [[ $groups == *a35b11c* ]]; then
+    rebar3 ct --suite ct/releases/mixed_jobs_SUITE || code=$?
+fi
 exit $code

@@ -16,10 +16,10 @@
 start_entities(Node, Name, Store) ->
     start_child(Node, barrel_p2p_entity, #{name => Name, module => ?MODULE, store => Store}).
 
-%% @doc Makes a node run the jobs of a queue with {@link run_job/3}.
+%% @doc Makes a node run the jobs of a queue, by default with {@link run_job/3}.
 -spec start_worker(node(), barrel_p2p_reminder:queue(), Options :: map()) -> ok.
 start_worker(Node, Queue, Options) ->
-    start_child(Node, barrel_p2p_queue, Options#{queue => Queue, run => {?MODULE, run_job}}).
+    start_child(Node, barrel_p2p_queue, maps:merge(#{queue => Queue, run => {?MODULE, run_job}}, Options)).
 
 start_child(Node, Module, Options) ->
     Child = cluster:call(Node, Module, child_spec, [Options]),
