@@ -51,8 +51,8 @@ cluster: setup toolchain build ## N=50 small nodes on this machine: joining, reg
 fuzz: toolchain ## the decoders of what strangers and peers send, and a whole node: 42 minutes (FUZZ_SECONDS=5 for a smoke run)
 	@bash tools/fuzz.sh
 
-soak: setup toolchain build ## 50 minutes of faults, deploys and work on real nodes; KIND=library, orderly, entities, kills, all, tokens, raft or raft_control for one part, MINUTES=N, SEED=N
-	@for kind in $(or $(KIND),library orderly entities kills all tokens raft raft_control); do bash tools/soak.sh "$(MINUTES)" "$(SEED)" $$kind || exit; done
+soak: setup toolchain build ## 55 minutes of faults, deploys and work on real nodes; KIND=library, orderly, entities, kills, all, tokens, raft, raft_control, jobs or jobs_control for one part, MINUTES=N, SEED=N
+	@for kind in $(or $(KIND),library orderly entities kills all tokens raft raft_control jobs jobs_control); do bash tools/soak.sh "$(MINUTES)" "$(SEED)" $$kind || exit; done
 
 demo: setup toolchain build ## eight nodes on this machine, narrated
 	@bash examples/demo/run.sh

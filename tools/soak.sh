@@ -11,7 +11,9 @@
 # are judged. The kinds `entities' (deploys) and `kills' (one kill at a time) run it without the slow counters.
 # The kind `tokens' ends and renews the tokens of a leader's and a queue's nodes, and sets their clocks wrong.
 # The kind `raft' takes entities with the Raft store through faults and deploys, on the OTP of with_ra.sh.
-# `raft_control' must find losses with the map store. Both need `unshare -rnm', ip and nft.
+# `raft_control' must find losses with the map store.
+# The kind `jobs' does the same to a queue with `quorum' and `copies'. `jobs_control' must find lost and
+# repeated jobs without them. These four need `unshare -rnm', ip and nft.
 #
 #   bash tools/soak.sh [MINUTES [SEED [KIND]]]      in a built checkout; `make soak' builds it first
 #
@@ -30,7 +32,8 @@ root=$(CDPATH='' cd -- "$here/.." && pwd -P)
 kind=${3:-library}
 case "$kind" in
     library) minutes=${1:-10} ;;
-    raft_control) minutes=${1:-1} ;;
+    jobs) minutes=${1:-3} ;;
+    raft_control | jobs_control) minutes=${1:-1} ;;
     *) minutes=${1:-5} ;;
 esac
 seed=${2:-$((RANDOM * 32768 + RANDOM))}
@@ -47,8 +50,10 @@ esac
 
 case "$kind" in
     library) driver=(-s barrel_p2p_soak main) ;;
-    orderly | entities | kills | all | tokens | raft | raft_control) driver=(-s barrel_p2p_soak_deploys main -kind "$kind") ;;
-    *) wrong "KIND is not library, orderly, entities, kills, all, tokens, raft or raft_control: $kind" ;;
+    orderly | entities | kills | all | tokens | raft | raft_control | jobs | jobs_control)
+        driver=(-s barrel_p2p_soak_deploys main -kind "$kind")
+        ;;
+    *) wrong "KIND is not library, orderly, entities, kills, all, tokens, raft, raft_control, jobs or jobs_control: $kind" ;;
 esac
 
 again=(bash "$here/soak.sh" "$minutes" "$seed" "$kind")
@@ -62,7 +67,7 @@ if [ "$kind" = raft ]; then
     driver+=(-pz "$RA_LIBS"/*/ebin)
 fi
 
-if [ "$kind" = raft ] || [ "$kind" = raft_control ]; then
+if [[ $kind == raft* || $kind == jobs* ]]; then
     # The networks and the disks of the nodes are mounts in a private /run, so they end with the run.
     if [ -n "${BARREL_P2P_SOAK_MOUNTS:-}" ] && [ "$BARREL_P2P_SOAK_MOUNTS" = "$(readlink /proc/self/ns/mnt)" ]; then
         driver+=(-disks /run/disks)

@@ -29,7 +29,7 @@
 -define(FAULT_MS, 16000).
 
 -type options() :: #{
-    kind := barrel_p2p_soak_judge:kind() | tokens | raft | raft_control,
+    kind := barrel_p2p_soak_judge:kind() | tokens | raft | raft_control | jobs | jobs_control,
     load := ?APP:load(),
     seed := integer(),
     ms := pos_integer(),
@@ -73,6 +73,8 @@ run(#{kind := tokens} = Options) ->
     barrel_p2p_soak_tokens:run(Options);
 run(#{kind := Kind} = Options) when Kind =:= raft; Kind =:= raft_control ->
     barrel_p2p_soak_raft:run(Options);
+run(#{kind := Kind} = Options) when Kind =:= jobs; Kind =:= jobs_control ->
+    barrel_p2p_soak_jobs:run(Options);
 run(#{kind := Kind, seed := Seed, dir := Dir} = Options) ->
     _ = rand:seed(exsss, Seed),
     {ok, Cluster} = ?CLUSTER:start(?MIN_BACKENDS, #{dir => Dir}),

@@ -38,6 +38,12 @@
     | {appended, barrel_p2p_soak_raft_entity:key(), Number :: pos_integer(), Answer :: term()}
     | {numbers, barrel_p2p_soak_raft_entity:key(), {ok, [pos_integer()]} | {failed, term()}}
     | {must_serve, #{event := atom(), nodes := [node()], began | from | to := Ms :: integer()}}
+    %% of the soak of jobs
+    | {adding, barrel_p2p_soak_jobs_app:key()}
+    | {added, barrel_p2p_soak_jobs_app:key(), Answer :: term()}
+    | {job_began, RunId :: integer(), barrel_p2p_soak_jobs_app:run()}
+    | {job_ended, RunId :: integer(), ok | {error, planned}}
+    | {set_aside, [barrel_p2p_soak_jobs_app:key()]}
     %% of the driver
     | {fault, barrel_p2p_soak_steps:fault(), Victims :: [node()], Began :: integer()}
     | {launched, barrel_p2p_soak_app:version()}
