@@ -62,8 +62,8 @@ variant(0) -> #{size => 5, profile => default};
 variant(4) -> #{size => 5, profile => drop_in};
 variant(_) -> #{size => 3, profile => drop_in}.
 
-options(jobs, Size) -> #{quorum => majority, copies => Size div 2 + 1};
-options(jobs_control, _Size) -> #{}.
+options(jobs, Size) -> #{size => Size, quorum => majority, copies => Size div 2 + 1};
+options(jobs_control, Size) -> #{size => Size}.
 
 events(jobs) -> [netsplit, one_way_cut, replace, kill, short_faults, kill_all, fatal_job, deploy];
 events(jobs_control) -> [netsplit, replace].

@@ -15,7 +15,7 @@
 
 -import(barrel_p2p_soak_deploys, [choose/1]).
 
--type options() :: #{quorum => majority, copies => pos_integer()}.
+-type options() :: #{size := pos_integer(), quorum => majority, copies => pos_integer()}.
 -type key() :: {job | fatal | cron, non_neg_integer()}.
 %% A run of a schedule has its cron `time'.
 -type run() :: #{key := key(), fence := integer(), attempt := pos_integer(), time => integer()}.
@@ -23,6 +23,8 @@
 
 -define(RECORDS, barrel_p2p_soak_records).
 -define(QUEUE, work).
+%% Of all nodes together.
+-define(ADDS_PER_SECOND, 8).
 %% Long enough that most faults interrupt a job.
 -define(MAX_WORK_MS, 800).
 %% Long enough that both sides of a netsplit have jobs that become due in it.
@@ -91,7 +93,7 @@ stop(_State) ->
 
 %% A job fails at most once. So it is set aside if a fault counts as its second attempt.
 -spec init(options()) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
-init(Options) ->
+init(#{size := Size} = Options) ->
     Quorum = maps:with([quorum], Options),
     Worker = barrel_p2p_queue:child_spec(Quorum#{
         queue => ?QUEUE,
@@ -101,7 +103,10 @@ init(Options) ->
         backoff => {500, 500},
         cron => lists:map(fun cron_entry/1, schedules())
     }),
-    Client = barrel_p2p_soak_load:child_spec(fun() -> add_job(maps:with([copies], Options)) end),
+    Client = barrel_p2p_soak_load:child_spec(#{
+        call => fun() -> add_job(maps:with([copies], Options)) end,
+        mean_pause_ms => Size * 1000 div ?ADDS_PER_SECOND
+    }),
     {ok, {#{intensity => 0}, [Worker, Client]}}.
 
 -spec run_job(key(), succeed | fail_once | halt, barrel_p2p_queue:info()) -> ok | {error, planned}.

@@ -61,7 +61,7 @@ stop(_State) ->
 -spec init({store(), [node()]}) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init({Store, Servers}) ->
     Entities = barrel_p2p_soak_raft_entity:child_spec({Store, ?GROUP}),
-    Client = barrel_p2p_soak_load:child_spec(fun append/0),
+    Client = barrel_p2p_soak_load:child_spec(#{call => fun append/0, mean_pause_ms => 200}),
     {ok, {#{intensity => 0}, store_children(Store, Servers) ++ [Entities, Client]}}.
 
 store_children(raft, Servers) -> [barrel_p2p_raft:child_spec(#{name => ?GROUP, servers => Servers})];
