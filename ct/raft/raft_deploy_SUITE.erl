@@ -16,6 +16,7 @@
     a_drain_waits_while_the_group_needs_the_node/1,
     a_drain_does_not_count_on_a_server_whose_disk_hangs/1,
     a_client_opens_a_channel_to_a_drained_server/1,
+    the_full_channel_of_a_client_does_not_block_the_leader/1,
     one_of_two_drains_at_once_ends/1,
     a_group_of_one_may_drain_and_one_of_two_may_not/1,
     three_deploys_at_once_fail_no_call/1
@@ -36,6 +37,7 @@ all() ->
         a_drain_waits_while_the_group_needs_the_node,
         a_drain_does_not_count_on_a_server_whose_disk_hangs,
         a_client_opens_a_channel_to_a_drained_server,
+        the_full_channel_of_a_client_does_not_block_the_leader,
         one_of_two_drains_at_once_ends,
         a_group_of_one_may_drain_and_one_of_two_may_not,
         three_deploys_at_once_fail_no_call
@@ -144,6 +146,24 @@ a_client_opens_a_channel_to_a_drained_server(Config) ->
     ok = raft_nodes:start_group(Client, [a]),
     ok = raft_nodes:await_voters(Client, [a]),
     ?assertEqual([1], raft_nodes:increment(Client)).
+
+the_full_channel_of_a_client_does_not_block_the_leader(Config) ->
+    [A] = raft_nodes:found(Config, [a]),
+    Client = raft_nodes:start(Config, d, [a]),
+    {ok, _} = raft_nodes:store(Client, save, [large, rand:bytes(1 bsl 20), undefined]),
+    {Leader, Term} = cluster:call(Client, barrel_p2p_raft_local, get, [shop, route]),
+    ReadLast = fun() -> element(2, map_get(last, element(2, barrel_p2p_raft_ra:await_log(Leader)))) end,
+    Writer = raft_nodes:log_writer(A),
+    ok = cluster:call(A, sys, suspend, [Writer]),
+    Before = cluster:run(A, ReadLast),
+    Load = [Leader, Term, {load, carts, barrel_p2p_canonical:encode(large)}, infinity],
+    [cluster:call(Client, erlang, spawn, [barrel_p2p_raft_ra, command, Load]) || _ <- lists:seq(1, 100)],
+    true = cluster:await(A, fun() -> ReadLast() >= Before + 100 end, ?WAIT_MS),
+    ok = cluster:signal(Client, "STOP"),
+    ok = cluster:call(A, sys, resume, [Writer]),
+    Result = raft_nodes:store(A, save, [other, 1, undefined]),
+    ok = cluster:signal(Client, "CONT"),
+    ?assertMatch({ok, _}, Result).
 
 one_of_two_drains_at_once_ends(Config) ->
     [A, B, _] = raft_nodes:found(Config, ?THREE),

@@ -89,9 +89,9 @@ which_module(_Version) ->
     {state(), Reply :: term(), Effects :: list()}.
 apply(#{index := Index, term := Term} = Meta, {Term, Command}, State) ->
     {Reply, Next} = execute(Command, Index, State),
-    finish_entry(Index, measure(Command), choose_reply(Meta, Reply), Next);
+    route_reply(Meta, finish_entry(Index, measure(Command), Reply, Next));
 apply(#{index := Index} = Meta, {_OtherTerm, Command}, State) ->
-    finish_entry(Index, measure(Command), choose_reply(Meta, other_term), State);
+    route_reply(Meta, finish_entry(Index, measure(Command), other_term, State));
 apply(_Meta, _EventOfRa, State) ->
     {State, ok, []}.
 
@@ -166,13 +166,18 @@ execute(_OfLaterVersion, _Index, State) ->
     {{error, unknown_command}, State}.
 
 %% After a restart `ra' replies to the callers of the former VM, and ERTS would log each reply whole.
-choose_reply(#{from := {Caller, _Tag}}, Reply) when node(Caller) =:= node() ->
+route_reply(#{from := {Caller, _Tag}}, {State, Reply, Effects}) when node(Caller) =:= node() ->
     case is_process_alive(Caller) of
-        true -> Reply;
-        false -> '$ra_no_reply'
+        true -> {State, Reply, Effects};
+        false -> {State, '$ra_no_reply', Effects}
     end;
-choose_reply(#{}, Reply) ->
-    Reply.
+%% The full channel of one slow client would block the leader. So another process sends its reply, in
+%% the form that `ra' has kept for its own rolling upgrades.
+route_reply(#{from := From}, {State, Reply, Effects}) ->
+    Send = {mod_call, erlang, spawn, [gen_statem, reply, [From, {wrap_reply, Reply}]]},
+    {State, '$ra_no_reply', [Send | Effects]};
+route_reply(#{}, Result) ->
+    Result.
 
 finish_entry(Index, Size, Reply, #{logged := Before, bytes := Bytes} = State) ->
     Logged = Before + ?ENTRY_BYTES + Size,
