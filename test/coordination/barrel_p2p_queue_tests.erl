@@ -43,6 +43,7 @@ queue_test_() ->
         fun concurrent_callers_share_no_job/0,
         fun a_start_is_recorded_until_the_job_ends/0,
         fun a_job_runs_alone_after_a_death/0,
+        fun due_jobs_get_a_turn_between_those_that_run_alone/0,
         fun a_job_has_the_node_to_itself_after_two_deaths/0,
         fun three_deaths_set_a_job_aside_until_its_retry/0,
         fun a_stop_or_an_unreachable_node_is_no_death/0,
@@ -372,6 +373,21 @@ a_job_runs_alone_after_a_death() ->
     return(Suspect, ok),
     end_next(other, ok),
     await(fun() -> barrel_p2p_map:keys(barrel_p2p_reminder:map()) =:= [] end).
+
+due_jobs_get_a_turn_between_those_that_run_alone() ->
+    [add_started(Key, [{node(), running}]) || Key <- [first, second]],
+    start_worker(#{}),
+    {Running, Suspect} =
+        receive
+            {started, Started, Job, _Info} -> {Started, Job}
+        after 30000 -> error(not_started)
+        end,
+    await_counts(#{owned => 1, running => 1}),
+    add(other),
+    await_counts(#{owned => 2, running => 1}),
+    return(Suspect, ok),
+    [end_next(Key, ok) || Key <- [other, first, second] -- [Running]],
+    await_counts(#{stored => 0}).
 
 a_job_has_the_node_to_itself_after_two_deaths() ->
     {ok, Second} = barrel_p2p_queue:start_link(maps:put(queue, second, ?OPTIONS)),

@@ -68,4 +68,4 @@ check_times(Entry) ->
 %% @doc Returns the last time up to `Now' and the first after it, in milliseconds since 1970.
 -spec times(entry(), Now :: integer()) -> {ok, {Due :: integer(), Next :: integer()}} | {error, binary()}.
 times(#{schedule := Schedule, timezone := Zone}, Now) ->
-    barrel_p2p_nif:cron_times(Schedule, Zone, Now).
+    barrel_p2p_calendar:cron_times(Schedule, Zone, Now).

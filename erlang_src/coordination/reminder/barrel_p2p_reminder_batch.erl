@@ -47,6 +47,8 @@
         | {resting, reference()},
     %% the short jobs that have ended since the last write began
     short = 0 :: non_neg_integer(),
+    %% the jobs that must run alone, and have let others pass since the last such run
+    yielded = no_run_yet :: #{id() => []} | no_run_yet,
     has_quorum = true :: boolean()
 }).
 
@@ -112,7 +114,7 @@ count_ahead(_Batch) -> 0.
 
 prepare([], _Context, Batch) ->
     {none, set_quorum(true, Batch#batch{short = 0})};
-prepare([{Id, Attempt} = First | Others], #{scopes := Scopes} = Context, Batch) ->
+prepare([{Id, Attempt} = First | Others], Context, Batch) ->
     case judge(First, []) of
         shared ->
             Shared = lists:takewhile(fun(Claim) -> judge(Claim, []) =:= shared end, Others),
@@ -127,13 +129,22 @@ prepare([{Id, Attempt} = First | Others], #{scopes := Scopes} = Context, Batch) 
                 false -> {none, Batch}
             end;
         Scope ->
-            case lists:member(Scope, Scopes) of
-                true ->
-                    ok = barrel_p2p_reminder_deaths:report_alone(First),
-                    {none, record(Scope, [First], Context, Batch)};
-                false ->
-                    {none, Batch#batch{state = {waiting, Scope}}}
-            end
+            {none, prepare_alone(Scope, First, Context, Batch)}
+    end.
+
+%% After a kill many jobs must run alone. The jobs that are due get a turn between them.
+prepare_alone(_Scope, {Id, _}, _Context, #batch{yielded = #{} = Yielded} = Batch) when
+    not is_map_key(Id, Yielded)
+->
+    ok = barrel_p2p_reminder_index:defer(Id, 1),
+    Batch#batch{state = {resting, start_timer(0, Batch)}, yielded = Yielded#{Id => []}};
+prepare_alone(Scope, Claim, #{scopes := Scopes} = Context, Batch) ->
+    case lists:member(Scope, Scopes) of
+        true ->
+            ok = barrel_p2p_reminder_deaths:report_alone(Claim),
+            record(Scope, [Claim], Context, Batch#batch{yielded = #{}});
+        false ->
+            Batch#batch{state = {waiting, Scope}}
     end.
 
 %% Two nodes may see each other's start. Both drop theirs, and return at different times.

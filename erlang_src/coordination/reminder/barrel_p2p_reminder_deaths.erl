@@ -72,12 +72,15 @@ decide(Fates) ->
         {_, _, _} -> queue
     end.
 
-%% On the only node that is left, the job could end the whole cluster, and no other node would
-%% learn of its start.
+%% The last death must end neither the cluster nor its majority. The job would stop all others, and
+%% no node could set it aside.
+judge_last_run([]) ->
+    node;
 judge_last_run(Unreachable) ->
-    case {Unreachable, barrel_p2p_directory:members()} of
-        {[_ | _], []} -> {withhold, {unreachable, Unreachable}};
-        _ -> node
+    Lost = [node() | barrel_p2p_voters:unreachable()],
+    case barrel_p2p_directory:members() =/= [] andalso barrel_p2p_voters:has_majority_without(Lost) of
+        true -> node;
+        false -> {withhold, {unreachable, Unreachable}}
     end.
 
 %% Returns one name for each VM.
