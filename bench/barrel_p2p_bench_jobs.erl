@@ -16,6 +16,7 @@
 -define(CLUSTER, barrel_p2p_test_cluster).
 -define(RELEASE, "a35b11c").
 -define(QUEUE, bench).
+-define(ROUNDS, 3).
 -define(CALLERS, 100).
 -define(WAIT_MS, 600000).
 
@@ -47,7 +48,9 @@ compare(Released, Size, Jobs) ->
     Subjects = [{released, Released, #{}} | [{Label, Current, Options} || {Label, Options} <- Variants]],
     Rates = [
         {Label, measure_version(Ebin, [Size, Jobs, Options])}
-     || _ <- lists:seq(1, rounds(Jobs)), {Label, Ebin, Options} <- Subjects
+     || Round <- lists:seq(1, ?ROUNDS),
+        {Label, Ebin, Options} <- Subjects,
+        Round =:= 1 orelse is_short(Jobs, Options)
     ],
     io:format("~b jobs: ~0p~n", [Jobs, Rates]),
     Old = median(released, Rates),
@@ -57,8 +60,8 @@ variants(1, _Jobs) -> [{"1 node", #{}}];
 variants(3, 10000) -> [{"3 nodes", #{}}, {"3 nodes, `quorum`", #{quorum => majority}}];
 variants(3, _Jobs) -> [{"3 nodes", #{}}].
 
-rounds(10000) -> 3;
-rounds(_Jobs) -> 1.
+is_short(Jobs, Options) ->
+    Jobs =< 10000 andalso not is_map_key(quorum, Options).
 
 median(Label, Rates) ->
     Sorted = lists:sort(proplists:get_all_values(Label, Rates)),
