@@ -13,7 +13,7 @@
 #   bash bench/apps.sh entities [PART]  the targets of entities: calls, growth, memory; about 5 minutes
 #   bash bench/apps.sh stores [PART]  the Raft store beside the map store: writes, growth, idle; about 5 minutes, needs ra
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
-#   bash bench/apps.sh jobs [N]       backlogs of 10000 and 100000 jobs, beside a35b11c as tools/compat.sh has built it; about 4 minutes
+#   bash bench/apps.sh jobs [N]       backlogs of 10000 and 100000 jobs, beside a35b11c as tools/compat.sh has built it; about 2 minutes
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering and memory
 #   bash bench/apps.sh mesh N         an idle full mesh of N nodes: links, global, pg, Mnesia, a kill; about 5 minutes
