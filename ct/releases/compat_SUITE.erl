@@ -671,7 +671,8 @@ each_tool_version_works_with_each_node_version(Config) ->
     Commands = [Command || Command <- Reading, lists:keymember(Command, 1, Offered)],
     Fields = fun(Tool, Node, Command) ->
         Words = string:lexemes(Command, " ") ++ ["--json", "--node", atom_to_list(Node)],
-        {0, Output} = test_os:command(["escript", Tool | Words], [{"XDG_RUNTIME_DIR", Runtime}]),
+        Env = [{"XDG_RUNTIME_DIR", Runtime}, {"TMPDIR", Runtime}],
+        {0, Output} = test_os:command(["escript", Tool | Words], Env),
         case re:run(Output, "\"([a-z_]+)\":", [global, {capture, all_but_first, list}]) of
             {match, Found} -> lists:usort(lists:append(Found));
             nomatch -> []

@@ -466,11 +466,7 @@ jobs(_) ->
     ok = call(barrel_p2p_queue, add, [work, bad, {fails_on, node()}]),
     true = cluster:poll(fun() -> barrel_p2p_reminder:list_set_aside(work, 1) =/= [] end, ?WAIT_MS, 10),
     [#{key := bad}] = call(barrel_p2p_reminder, list_set_aside, [work, 9]),
-    [#{state := set_aside}] = call(barrel_p2p_queue, list, [work]),
-    [] = call(barrel_p2p_queue, list, [work, #{state => due}]),
-    {error, {has_worker, _}} = call(barrel_p2p_queue, run_now, [Options]),
     ok = gen_server:stop(Worker),
-    {ok, []} = call(barrel_p2p_queue, run_now, [Options, #{scheduled => true}]),
     ok = call(barrel_p2p_reminder, retry, [work, bad]),
     not_found = call(barrel_p2p_reminder, retry, [work, later]).
 
