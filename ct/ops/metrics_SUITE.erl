@@ -67,8 +67,8 @@ every_metric_has_a_sample(Config) ->
     Catalogue = cluster:call(A, barrel_p2p_metrics, catalogue, []),
     %% token_tool_SUITE has a node with a token.
     OfTokens = [Name || {Name, _, _, _} <- Catalogue, lists:prefix("barrel_p2p_token_", atom_to_list(Name))],
-    %% leases_SUITE has an election with a majority, and raft_metrics_SUITE a Raft group.
-    Absent = OfTokens ++ [barrel_p2p_leader_majority_spare, barrel_p2p_raft_voters, barrel_p2p_raft_majority_spare],
+    %% The scenes of the alerts have an election with a majority, and raft_metrics_SUITE a Raft group.
+    Absent = OfTokens ++ [barrel_p2p_leader_voters, barrel_p2p_raft_voters, barrel_p2p_raft_majority_spare],
     ?assertEqual(Absent, [Name || {Name, _, _, _} <- Catalogue, maps:get(Name, Samples, []) =:= []]),
     ?assertEqual([], maps:keys(Samples) -- [Name || {Name, _, _, _} <- Catalogue]).
 

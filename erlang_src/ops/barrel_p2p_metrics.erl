@@ -308,16 +308,18 @@ leaders() ->
     #{
         barrel_p2p_leader_names => [{[led], Led}, {[leaderless], length(Names) - Led}],
         barrel_p2p_leader_candidacies => [{[S], length([1 || #{own := Own} <- Names, Own =:= S])} || S <- [leading, waiting, stopping]],
-        barrel_p2p_leader_voters => [{[], barrel_p2p_voters:count()}],
-        barrel_p2p_leader_majority_spare => majority_spare(Names),
+        barrel_p2p_leader_voters => count_voters(Names),
+        barrel_p2p_leader_majority_spare => [{[], length(barrel_p2p_roster:grantors()) - barrel_p2p_voters:majority()}],
         barrel_p2p_leader_elections_total => [{[], Elections}],
         barrel_p2p_leader_forced_elections_total => [{[], Forced}],
         barrel_p2p_leader_expired_leases_total => [{[], Expired}]
     }.
 
-majority_spare(Names) ->
-    case lists:any(fun(#{quorum := Quorum}) -> Quorum =:= majority end, Names) of
-        true -> [{[], length(barrel_p2p_roster:grantors()) - barrel_p2p_voters:majority()}];
+%% An alert needs to know whether anything depends on the majority.
+count_voters(Elections) ->
+    Quorums = [Quorum || #{quorum := Quorum} <- Elections] ++ barrel_p2p_reminder_quorum:list_local(),
+    case lists:member(majority, Quorums) of
+        true -> [{[], barrel_p2p_voters:count()}];
         false -> []
     end.
 

@@ -63,7 +63,7 @@ groups:
 
       - alert: BarrelP2PMajorityAtRisk
         expr: >-
-          barrel_p2p_leader_majority_spare < 0
+          (barrel_p2p_leader_majority_spare < 0 and barrel_p2p_leader_voters)
           or (barrel_p2p_leader_majority_spare == 0 and barrel_p2p_leader_voters > 2)
         for: 10m
         labels: {severity: warning}

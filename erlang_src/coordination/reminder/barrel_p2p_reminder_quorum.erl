@@ -11,7 +11,7 @@
 -module(barrel_p2p_reminder_quorum).
 
 %% API
--export([is_reachable/1, confirm/1, note_worker/1, confirm_for_queue/1]).
+-export([is_reachable/1, confirm/1, note_worker/1, confirm_for_queue/1, list_local/0]).
 
 -type quorum() :: barrel_p2p_leader:quorum().
 
@@ -54,6 +54,11 @@ confirm_for_queue(Queue) ->
         {ok, _Reachable} -> ok;
         {error, Reason} -> {error, {unconfirmed, Reason}}
     end.
+
+%% @doc Returns the quorums of the local workers.
+-spec list_local() -> [quorum()].
+list_local() ->
+    [read_quorum(Noted) || {_Queue, Noted} <- barrel_p2p_slots:list(quorum)].
 
 read_quorum(undefined) ->
     none;
