@@ -135,7 +135,7 @@ the_stub_library_stays_out_of_the_sources(Config) ->
     ok = rebar3(Config, Sources, "as stub compile", Environment),
     {ok, InPriv} = file:list_dir(filename:join(Sources, "priv")),
     ?assertEqual(
-        [".gitignore", "barrel_p2p.args", "barrel_p2p_drop_in.args", "bin", "page", "relx"],
+        [".gitignore", "barrel_p2p.args", "barrel_p2p_drop_in.args", "bin", "page", "prometheus", "relx"],
         lists:sort(InPriv)
     ),
     Private = filename:join([Sources, "_build", "stub", "lib", "barrel_p2p", "priv"]),
