@@ -133,7 +133,8 @@ version() ->
 -spec has_other_sources() -> boolean().
 has_other_sources() ->
     ok = ensure_loaded(),
-    case {barrel_p2p_nif:build_info(), read_start(filename:join(priv_dir(), "barrel_p2p_nif.sources"))} of
+    File = filename:join(priv_dir(), "barrel_p2p_nif.sources"),
+    case {barrel_p2p_nif:build_info(), barrel_p2p_file:read_start(File, 64)} of
         {#{sources := <<Loaded:64/binary>>}, <<Installed:64/binary>>} -> Loaded =/= Installed;
         _ -> false
     end.
@@ -153,7 +154,7 @@ format_error({incomplete, File, Missing}) ->
 format_error({stub, File}) ->
     message(File, "it is the C stub, which does nothing", remedy(rebuild));
 format_error({load_failed, File, Text} = Reason) ->
-    message(File, [describe_header(read_start(File)), Text], remedy(Reason));
+    message(File, [describe_header(barrel_p2p_file:read_start(File, 64)), Text], remedy(Reason));
 format_error({_Kind, File, Text} = Reason) ->
     message(File, Text, remedy(Reason)).
 
@@ -207,20 +208,6 @@ other_platforms(Base) ->
             ];
         error ->
             []
-    end.
-
-%% Returns the first 64 bytes of a file, or none if it cannot be read.
-read_start(File) ->
-    case file:open(File, [read, raw, binary]) of
-        {ok, Fd} ->
-            Read = file:read(Fd, 64),
-            _ = file:close(Fd),
-            case Read of
-                {ok, Bytes} -> Bytes;
-                _ -> <<>>
-            end;
-        {error, _} ->
-            <<>>
     end.
 
 %% For a library of another processor, the loader of glibc reports that there is no such file.

@@ -29,7 +29,7 @@ read(File) ->
 -spec replace(File :: binary(), term()) -> ok | {error, term()}.
 replace(File, Term) ->
     Temporary = <<File/binary, ".new">>,
-    run([
+    barrel_p2p_file:run_steps([
         fun() -> file:write_file(Temporary, encode(Term), [raw, sync]) end,
         fun() -> file:rename(Temporary, File) end,
         fun() -> sync_dir(filename:dirname(File)) end
@@ -40,7 +40,7 @@ replace(File, Term) ->
 -spec overwrite(File :: binary(), term()) -> ok | {error, term()}.
 overwrite(File, Term) ->
     with_file(File, [read, write], fun(Handle) ->
-        run([
+        barrel_p2p_file:run_steps([
             fun() -> file:write(Handle, encode(Term)) end,
             fun() -> file:truncate(Handle) end,
             fun() -> file:sync(Handle) end
@@ -66,12 +66,4 @@ with_file(File, Modes, Use) ->
             Result;
         {error, _} = Error ->
             Error
-    end.
-
-run([]) ->
-    ok;
-run([Step | Steps]) ->
-    case Step() of
-        ok -> run(Steps);
-        {error, _} = Error -> Error
     end.

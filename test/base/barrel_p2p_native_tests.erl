@@ -90,7 +90,10 @@ a_library_of_other_sources_is_noticed(Dir) ->
     Ebin = filename:join([Dir, "sources", "ebin"]),
     File = filename:join([Dir, "sources", "priv", "barrel_p2p_nif.sources"]),
     [ok = filelib:ensure_path(Path) || Path <- [Ebin, filename:dirname(File)]],
-    [{ok, _} = file:copy(code:which(M), filename:join(Ebin, atom_to_list(M) ++ ".beam")) || M <- [barrel_p2p_nif, barrel_p2p_native]],
+    [
+        {ok, _} = file:copy(code:which(M), filename:join(Ebin, atom_to_list(M) ++ ".beam"))
+     || M <- [barrel_p2p_nif, barrel_p2p_native, barrel_p2p_file]
+    ],
     with_vm([{"BARREL_P2P_NIF", test_os:library()}], Ebin, fun(Vm) ->
         ?assertNot(test_vm:call(Vm, barrel_p2p_native, has_other_sources, [])),
         Sum = maps:get(sources, test_vm:call(Vm, barrel_p2p_nif, build_info, []), <<>>),
@@ -160,7 +163,7 @@ priv_is_found_beside_any_ebin(Dir) ->
     ok = filelib:ensure_dir(filename:join(Ebin, "x")),
     [
         {ok, _} = file:copy(code:which(M), filename:join(Ebin, atom_to_list(M) ++ ".beam"))
-     || M <- [barrel_p2p_nif, barrel_p2p_native]
+     || M <- [barrel_p2p_nif, barrel_p2p_native, barrel_p2p_file]
     ],
     with_vm([], Ebin, fun(Vm) ->
         ?assertEqual(

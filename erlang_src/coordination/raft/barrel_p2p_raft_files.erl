@@ -23,7 +23,7 @@
 %% @doc Runs before `ra' opens the directory.
 -spec prepare(LogDir :: binary(), barrel_p2p_raft_disk:disk(), purpose()) -> result().
 prepare(Dir, Disk, Purpose) ->
-    run([
+    barrel_p2p_file:run_steps([
         fun() -> check_presence(Dir, Disk, Purpose) end,
         fun() -> barrel_p2p_raft_wal_guard:restore(Dir) end,
         fun() -> barrel_p2p_raft_disk:check_room(Dir) end,
@@ -38,14 +38,6 @@ check_length(_Dir, Last, Noted) when Last >= Noted ->
 check_length(Dir, _Last, _Noted) ->
     _ = file:write_file(filename:join(Dir, ?MARK), <<>>, [raw, sync]),
     {error, {disk, Dir, incomplete}}.
-
-run([]) ->
-    ok;
-run([Step | Steps]) ->
-    case Step() of
-        ok -> run(Steps);
-        {error, _} = Error -> Error
-    end.
 
 check_presence(Dir, #{id := Id, phase := entering}, _Purpose) ->
     remove_unfinished(Dir, list_missing(Dir, Id));

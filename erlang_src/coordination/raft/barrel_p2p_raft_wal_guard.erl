@@ -128,9 +128,9 @@ read_growth(#guard{segment_dir = Dir, newest = {Newest, Before}} = Guard) ->
     end.
 
 count_entries(File) ->
-    case read_start(File, ?HEADER_BYTES) of
+    case barrel_p2p_file:read_start(File, ?HEADER_BYTES) of
         <<"RASG", _Version:16, MaxCount:16>> ->
-            Start = read_start(File, ?HEADER_BYTES + MaxCount * ?RECORD_BYTES),
+            Start = barrel_p2p_file:read_start(File, ?HEADER_BYTES + MaxCount * ?RECORD_BYTES),
             count_records(Start);
         _Unwritten ->
             0
@@ -140,19 +140,6 @@ count_records(<<_Header:?HEADER_BYTES/binary, Index/binary>>) ->
     length([Size || <<_Index:64, _Term:64, _Offset:64, Size:32, _Checksum:32>> <= Index, Size > 0]);
 count_records(_Unreadable) ->
     0.
-
-read_start(File, Size) ->
-    case file:open(File, [read, raw, binary]) of
-        {ok, Handle} ->
-            Result = file:read(Handle, Size),
-            _ = file:close(Handle),
-            case Result of
-                {ok, Bytes} -> Bytes;
-                _ -> <<>>
-            end;
-        {error, _} ->
-            <<>>
-    end.
 
 link_file(File) ->
     case prim_file:make_link(File, <<File/binary, ".kept">>) of

@@ -88,6 +88,10 @@ nodes_with(Fate, Fates) ->
     Vms = [{Node, Vm} || {Of, #{phase := running, node := Node, vm := Vm}} <- Fates, Of =:= Fate],
     [Node || {Node, _} <- lists:usort(Vms)].
 
+current_fates(Id, #{run := Run} = Reminder) ->
+    Failed = barrel_p2p_reminder_attempts:count(maps:get(attempts, Reminder, none)),
+    fates(Id, {Run, Failed}, []).
+
 fates(Id, Attempt, Reachable) ->
     case barrel_p2p_reminder_starts:find(Id, Attempt) of
         [] ->
@@ -102,9 +106,8 @@ is_forgotten(Id, {_, #{vm := Vm}}) -> lists:member(Vm, barrel_p2p_reminder_store
 
 %% @doc Adds the keys `started' and `deaths' to a reminder, where they apply.
 -spec describe(id(), barrel_p2p_reminder_store:reminder()) -> barrel_p2p_reminder_store:reminder().
-describe(Id, #{run := Run} = Reminder) ->
-    Failed = barrel_p2p_reminder_attempts:count(maps:get(attempts, Reminder, none)),
-    Fates = fates(Id, {Run, Failed}, []),
+describe(Id, Reminder) ->
+    Fates = current_fates(Id, Reminder),
     Started = lists:foldl(fun add_start/2, Reminder, Fates),
     case nodes_with(dead, Fates) of
         [] -> Started;
@@ -118,9 +121,8 @@ add_start(_Lost, Reminder) ->
 
 %% @doc Whether the current attempt of a reminder has a death, or a start that may become one.
 -spec has_lost_vm(id(), barrel_p2p_reminder_store:reminder()) -> boolean().
-has_lost_vm(Id, #{run := Run} = Reminder) ->
-    Failed = barrel_p2p_reminder_attempts:count(maps:get(attempts, Reminder, none)),
-    Fates = fates(Id, {Run, Failed}, []),
+has_lost_vm(Id, Reminder) ->
+    Fates = current_fates(Id, Reminder),
     nodes_with(dead, Fates) ++ nodes_with(unreachable, Fates) =/= [].
 
 %% @doc Clears the deaths of a reminder, and the starts that may become deaths. Blocks.
