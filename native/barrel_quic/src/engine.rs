@@ -59,6 +59,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quinn_proto::{ConnectError, ConnectionHandle, Incoming};
+use rustls::NamedGroup;
 use tokio::sync::Notify;
 
 use self::bulk_links::BulkLinks;
@@ -83,6 +84,7 @@ pub(crate) use self::workers::configure_runtime;
 use crate::config::{Config, StartError};
 use crate::congestion::Meter;
 use crate::identity::certs::TlsMaterial;
+use crate::identity::chosen_group;
 use crate::identity::tls::{self, TlsSetupError};
 use crate::seam::Code;
 use crate::socket::EndpointSocket;
@@ -177,7 +179,7 @@ impl Engine {
             return Err(ConnectError::EndpointStopping);
         }
         let created = (router.endpoint).connect(now, config, remote, tls::SERVER_NAME)?;
-        Ok(self.register(&mut router, created, meter, search))
+        Ok(self.register(&mut router, created, None, meter, search))
     }
 
     /// Waits for a connection attempt, which the caller must accept, retry or ignore. `None`: the
@@ -212,8 +214,11 @@ impl Engine {
             router.endpoint.ignore(attempt);
             return None;
         }
-        match (router.endpoint).accept(attempt, now, &mut buffer, Some(Arc::new(config))) {
-            Ok(created) => Some(self.register(&mut router, created, meter, search)),
+        let config = Some(Arc::new(config));
+        let (accepted, group) =
+            chosen_group::observe(|| router.endpoint.accept(attempt, now, &mut buffer, config));
+        match accepted {
+            Ok(created) => Some(self.register(&mut router, created, group, meter, search)),
             Err(error) => {
                 self.socket.send_or_drop(&error.response?, &buffer);
                 None
@@ -239,11 +244,12 @@ impl Engine {
         self: &Arc<Self>,
         router: &mut Router,
         (handle, quic): (ConnectionHandle, quinn_proto::Connection),
+        key_exchange: Option<NamedGroup>,
         meter: Arc<Meter>,
         search: Search,
     ) -> Connection {
         let silence = Silence::new(Instant::now(), *self.settings.timeouts.lock());
-        let core = Core::new(self, State::new(quic, meter, search, silence));
+        let core = Core::new(self, State::new(quic, key_exchange, meter, search, silence));
         router.connections.insert(handle, Arc::clone(&core));
         let task = task::run(Arc::clone(self), handle, Arc::clone(&core));
         let engine = Arc::clone(self);

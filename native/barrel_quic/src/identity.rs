@@ -4,6 +4,7 @@
 //! Between two nodes with a [`token`], a chain of signatures replaces the secret and the store.
 
 pub mod certs;
+pub(crate) mod chosen_group;
 pub mod hello;
 mod key_exchange;
 pub mod keydir;

@@ -17,7 +17,8 @@ use super::silence::{Role, Silence};
 use super::state::State;
 use super::turn::Core;
 use crate::congestion;
-use crate::identity::tls::{KeyingMaterial, NoExporter, key_exchange_name};
+use crate::identity::chosen_group;
+use crate::identity::tls::{KeyingMaterial, NoExporter};
 use crate::seam::{Code, LinkEnd, RttStats};
 
 /// The connection closes when its last handle is dropped.
@@ -213,27 +214,13 @@ impl Connection {
 
     /// The application protocol that the TLS handshake has chosen.
     pub(crate) fn protocol(&self) -> Option<Vec<u8>> {
-        self.handshake_data()?.protocol
+        let data = self.inspect(|state| state.quic.crypto_session().handshake_data())?;
+        data.downcast::<HandshakeData>().ok()?.protocol
     }
 
     /// The name of the key exchange that the TLS handshake has chosen.
     pub(crate) fn key_exchange(&self) -> Option<&'static str> {
-        key_exchange_name(self.handshake_data()?.negotiated_key_exchange_group)
-    }
-
-    fn handshake_data(&self) -> Option<Box<HandshakeData>> {
-        self.inspect(|state| {
-            // quinn panics if the key exchange is incomplete.
-            if !state.is_connected {
-                return None;
-            }
-            state
-                .quic
-                .crypto_session()
-                .handshake_data()?
-                .downcast()
-                .ok()
-        })
+        chosen_group::name(self.inspect(|state| state.key_exchange)?)
     }
 
     pub(crate) fn rtt(&self) -> Duration {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quinn_proto::{
     ConnectionError, ConnectionStats, Dir, EndpointEvent, Event, StreamEvent, VarInt,
 };
+use rustls::NamedGroup;
 
 use super::Engine;
 use super::close_repeat::CloseRepeater;
@@ -21,6 +22,7 @@ use super::sizes::Search;
 use super::timer::Timer;
 use super::turn::{Mail, Runner};
 use crate::congestion::Meter;
+use crate::identity::chosen_group;
 use crate::seam::{Code, LinkEnd};
 
 /// After this many bytes of datagrams their stream data is taken from quinn, which allows a stream
@@ -37,6 +39,8 @@ pub(super) struct State {
     pub(super) on_worker_until: Option<Instant>,
     /// `None` until the peer is admitted.
     pub(super) window: Option<ReceiveWindow>,
+    /// `None` until the handshake has completed it.
+    pub(super) key_exchange: Option<NamedGroup>,
     pub(super) is_connected: bool,
     pub(super) end: Option<LinkEnd>,
     /// The reason phrase with which the peer has closed.
@@ -60,6 +64,7 @@ pub(super) struct State {
 impl State {
     pub(super) fn new(
         quic: quinn_proto::Connection,
+        key_exchange: Option<NamedGroup>,
         meter: Arc<Meter>,
         search: Search,
         silence: Silence,
@@ -72,6 +77,7 @@ impl State {
             search,
             on_worker_until: None,
             window: None,
+            key_exchange,
             is_connected: false,
             end: None,
             peer_reason: Bytes::new(),
@@ -162,7 +168,11 @@ impl State {
                 has_written |= self.dispatch_events() | self.pump.collect(&mut self.quic);
                 uncollected = 0;
             }
-            self.quic.handle_event(event);
+            if self.key_exchange.is_some() {
+                self.quic.handle_event(event);
+            } else {
+                ((), self.key_exchange) = chosen_group::observe(|| self.quic.handle_event(event));
+            }
             uncollected += cost;
         }
         self.mail.events = events;

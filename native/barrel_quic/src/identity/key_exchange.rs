@@ -9,7 +9,7 @@
 //! | share of the acceptor | ciphertext, 1088 bytes | public key, 32 bytes |
 //! | secret | 32 bytes | 32 bytes |
 
-// The portable code is formally verified, and the same on every platform.
+// The portable code is the same on every platform.
 use libcrux_ml_kem::mlkem768::portable as ml_kem;
 use libcrux_ml_kem::mlkem768::{MlKem768Ciphertext, MlKem768PrivateKey, MlKem768PublicKey};
 use ring::rand::{SecureRandom, SystemRandom};

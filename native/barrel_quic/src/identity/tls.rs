@@ -18,11 +18,11 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, NamedGroup, ServerConfig,
-    SignatureScheme,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
 };
 
 use crate::identity::certs::TlsMaterial;
+use crate::identity::chosen_group::Reported;
 use crate::identity::hello::EXPORTER_SIZE;
 use crate::identity::key_exchange::X25519MlKem768;
 
@@ -132,26 +132,19 @@ pub(crate) fn export<const N: usize>(
     Ok(value)
 }
 
-/// The name of a key exchange for Erlang, as OTP's `ssl` writes it.
-pub(crate) fn key_exchange_name(group: NamedGroup) -> Option<&'static str> {
-    match group {
-        NamedGroup::X25519MLKEM768 => Some("x25519mlkem768"),
-        NamedGroup::X25519 => Some("x25519"),
-        NamedGroup::secp256r1 => Some("secp256r1"),
-        _ => None,
-    }
-}
-
 #[allow(
     deprecated,
     reason = "the provider is deprecated for its lack of the key exchange that is added here"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     use rustls::crypto::ring::{default_provider, kx_group};
+    static HYBRID: Reported = Reported(&X25519MlKem768);
+    static X25519: Reported = Reported(kx_group::X25519);
+    static P256: Reported = Reported(kx_group::SECP256R1);
     Arc::new(CryptoProvider {
         // Without P-384: rustls prefers it to X25519 in any position, and it costs more than all other
         // cryptography of a handshake together.
-        kx_groups: vec![&X25519MlKem768, kx_group::X25519, kx_group::SECP256R1],
+        kx_groups: vec![&HYBRID, &X25519, &P256],
         ..default_provider()
     })
 }
@@ -275,6 +268,7 @@ mod tests {
     use super::*;
     use crate::identity::certs;
     use quinn::{Connection, ConnectionError, Endpoint};
+    use rustls::NamedGroup;
     use rustls::client::ResolvesClientCert;
     use rustls::server::{ClientHello, ResolvesServerCert};
     use rustls::sign::CertifiedKey;
