@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # The tag native-VERSION builds the native libraries, boots two nodes with each, and publishes them with their SHA256SUMS.
-# It precedes the tag vVERSION, whose commit must contain those sums. See docs/how-to/release.md.
+# It precedes the tag vVERSION, whose commit must contain those sums. See docs/contributing/release.md.
 # A run that is started by hand publishes nothing, and keeps the libraries as its artifacts.
 name: libraries
 

@@ -282,7 +282,7 @@ counts(Receiver) ->
 %%% Memory
 %%%===================================================================
 
-%% The sum of all buffers between a sender and a frozen receiver; see docs/reference/internals.md.
+%% The sum of all buffers between a sender and a frozen receiver; see docs/contributing/internals.md.
 in_flight(Node) ->
     Get = fun(Key) -> cluster:call(Node, barrel_p2p_config, get, [Key]) end,
     lists:sum([

@@ -145,7 +145,7 @@ the_ignored_keys_are_those_of_the_code_test() ->
     ?assertMatch({error, [#{problem := refused}]}, barrel_p2p_config:validate([{cookie_only_nodes, [a@b]}])).
 
 %%%===================================================================
-%%% docs/reference/boundary.md
+%%% docs/contributing/boundary.md
 %%%===================================================================
 
 every_function_of_the_boundary_is_listed_once_test() ->
@@ -166,7 +166,7 @@ every_signal_of_the_boundary_module_is_in_the_document_test() ->
     Table = matches_pairs("erlang_src/base/barrel_p2p_nif.erl", "^%%% (node|stream|pipe|log) +\\{?(\\w+)"),
     Documented = [
         [Handle, Signal]
-     || [Handle, Signals] <- matches_pairs("docs/reference/boundary.md", "^\\| (node|stream|pipe|log) \\| (.+) \\|$"),
+     || [Handle, Signals] <- matches_pairs("docs/contributing/boundary.md", "^\\| (node|stream|pipe|log) \\| (.+) \\|$"),
         Signal <- string:lexemes(Signals, "`, ")
     ],
     ?assertEqual(lists:sort(Table), lists:sort(Documented)).
@@ -179,7 +179,7 @@ boundary_functions() ->
          || [Function] <- captures(Cell, "`(\\w+/\\d)`"), [Name, Arity] <- [string:split(Function, "/")]
         ]
     end,
-    Rows = matches_pairs("docs/reference/boundary.md", "^\\|[^|\\n]+\\|([^|\\n]*)\\|([^|\\n]*)\\|$"),
+    Rows = matches_pairs("docs/contributing/boundary.md", "^\\|[^|\\n]+\\|([^|\\n]*)\\|([^|\\n]*)\\|$"),
     [{Functions(Short), Functions(Dirty)} || [Short, Dirty] <- Rows].
 
 %%%===================================================================
