@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 #
-# The long runs, once a week and on request. See docs/how-to/run-the-tests.md.
+# The long runs, once a week and on request. See docs/contributing/long-tests.md.
 name: prove
 
 on:

@@ -51,7 +51,7 @@ every_make_target_exists_test() ->
         [Words] <- captures(Code, "^(?:\\$ )?make((?: [a-z][a-z0-9-]*)+)"),
         Target <- string:lexemes(Words, " ")
     ],
-    ?assert(lists:member({"docs/how-to/run-the-tests.md", "soak"}, Named)),
+    ?assert(lists:member({"docs/contributing/long-tests.md", "soak"}, Named)),
     ?assertEqual([], [Use || {_, Target} = Use <- Named, not lists:member(Target, Targets)]).
 
 %% In a quotation, `...' stands for a variable part.
