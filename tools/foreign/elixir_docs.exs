@@ -12,6 +12,8 @@
 #   anything else               the block is run. The blocks of a page share a process and their variables
 #
 # Blocks in the language `eex` must be files. A block that is no file must be formatted.
+#
+# A block below the line `<!-- tested by: FILE -->` is left to that file, which must name the page.
 defmodule Page do
   # Ends a block that waits for a message which does not come.
   @deadline 60_000
@@ -23,10 +25,13 @@ defmodule Page do
     blocks =
       for [_, {language, size}, {start, length}] <-
             Regex.scan(~r/^ *```(elixir|eex)\b[^\n]*\n(.*?)^ *```/ms, text, return: :index) do
+        lines_above = text |> binary_part(0, start) |> String.split("\n")
+
         %{
           page: page,
           language: binary_part(text, language, size),
-          line: text |> binary_part(0, start) |> String.split("\n") |> length(),
+          line: length(lines_above),
+          mark: lines_above |> Enum.at(-3, "") |> String.trim(),
           code: text |> binary_part(start, length) |> remove_indentation()
         }
       end
@@ -34,6 +39,13 @@ defmodule Page do
     if blocks == [], do: raise("#{page} has no Elixir block")
     task = Task.async(fn -> Enum.reduce(blocks, [], &check_block(&1, &2, project)) end)
     Task.await(task, @deadline)
+  end
+
+  defp check_block(%{mark: "<!-- tested by: " <> rest} = block, binding, _project) do
+    file = String.trim_trailing(rest, " -->")
+    test = File.read!(Path.join([__DIR__, "../..", file]))
+    if not (test =~ Path.basename(block.page)), do: raise("#{file} does not name #{block.page}")
+    binding
   end
 
   defp check_block(block, binding, project) do
