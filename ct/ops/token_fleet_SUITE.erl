@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% The life of a cluster with tokens: nodes that may write nothing are replaced and revoked, and running clusters move
-%%% to tokens by the steps of docs/how-to/tokens.md.
+%%% to tokens by the steps of docs/how-to/authentication.md.
 -module(token_fleet_SUITE).
 -tier(slow).
 

@@ -88,7 +88,7 @@ EOF
     MIX_ENV=prod mix compile --warnings-as-errors
     MIX_ENV=prod mix release --path "$release"
     { cat rel/remote.vm.args.eex && echo "-config $work/remote"; } >"$work/remote.args"
-    sample docs/how-to/production.md '[{barrel_p2p, [{cluster_secret' >"$work/remote.config"
+    sample docs/how-to/authentication.md '[{barrel_p2p, [{cluster_secret' >"$work/remote.config"
 }
 
 # start_node COMMAND TRUST_MODE: returns when the applications of the release have started.
@@ -165,8 +165,8 @@ strict_refuses_a_client() {
 
 strict_admits_a_placed_key() {
     cd "$release"
-    sample docs/how-to/production.md 'barrel_p2p_gen_cert /etc/my_app' | sh -e
-    sample docs/how-to/production.md '{auth_key_dir, "/etc/my_app' >"$work/remote.config"
+    sample docs/how-to/authentication.md 'barrel_p2p_gen_cert /etc/my_app' | sh -e
+    sample docs/how-to/authentication.md '{auth_key_dir, "/etc/my_app' >"$work/remote.config"
     evaluates ':barrel_p2p_dist_keys.get_trust_mode()' :strict
 }
 

@@ -27,7 +27,7 @@ build_release() {
 }
 
 configure_secret() {
-    sample docs/how-to/production.md '[{barrel_p2p, [{cluster_secret' | tee "$release/releases/0.1.0/sys.config" >"$work/remote.config"
+    sample docs/how-to/authentication.md '[{barrel_p2p, [{cluster_secret' | tee "$release/releases/0.1.0/sys.config" >"$work/remote.config"
     sed -i "/^-epmd_module/s|\$| -config $work/remote|" "$release/releases/0.1.0/vm.args"
 }
 
