@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% Runs the Erlang examples of README.md, of docs/ except the tutorials, and of the headers of the
-%%% public modules, on a cluster of two nodes.
+%%% public modules, on two nodes with the flags and the settings that the installer writes.
 %%% test/support/test_examples.erl describes how a block is handled. `BARREL_P2P_PAGES' selects pages by wildcards.
 %%% Another case follows docs/how-to/backup.md.
 -module(manual_SUITE).
@@ -28,12 +28,19 @@ every_example_works(Config) ->
     Dir = ?config(priv_dir, Config),
     Pages = pages(),
     ?assertNotEqual([], Pages),
-    Options = #{dir => filename:join(Dir, "cluster"), env => cluster:failure_timeouts(Config)},
-    {ok, Cluster} = barrel_p2p_test_cluster:start(2, Options),
+    Cluster = start_cluster("cluster", [], Config),
     Failures = lists:append([run_page(Cluster, Dir, Page) || Page <- Pages]),
     ok = barrel_p2p_test_cluster:stop(Cluster),
     [ct:pal("~ts:~w: ~tP", [Page, Line, Reason, 60]) || {Page, Line, Reason} <- Failures],
     ?assertEqual([], [{Page, Line} || {Page, Line, _} <- Failures]).
+
+start_cluster(Name, Env, Config) ->
+    {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{
+        profile => drop_in,
+        dir => filename:join(?config(priv_dir, Config), Name),
+        env => [{min_members, majority} | Env] ++ cluster:failure_timeouts(Config)
+    }),
+    Cluster.
 
 pages() ->
     Wildcards =
@@ -94,8 +101,7 @@ call(Cluster, Node, Function, Arguments) ->
 %%%===================================================================
 
 a_backup_restores_what_its_page_says(Config) ->
-    Env = [{replicated_maps, [{prices, #{persist => true}}]} | cluster:failure_timeouts(Config)],
-    {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{dir => filename:join(?config(priv_dir, Config), "backup"), env => Env}),
+    Cluster = start_cluster("backup", [{replicated_maps, [{prices, #{persist => true}}]}], Config),
     [A, B] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
     Write = fun(Node, Function, Arguments) ->
         ok = barrel_p2p_test_cluster:call(Cluster, Node, barrel_p2p, Function, [prices | Arguments])
