@@ -187,7 +187,16 @@
     | {service_conflict, Name :: term(), node(),
         #{older := pid(), younger := pid(), winner := pid() | none}}.
 %% A change of a service. <a href="concepts-services.md">docs/concepts/services.md</a> describes
-%% each event.
+%% each event. The `winner' of a conflict is `none' if both processes keep the name.
+%%
+%% For a local process, the reason of `service_down' is its exit reason. For a remote one it is:
+%% <ul>
+%% <li>`normal', `shutdown', `killed', `noproc': the process has exited with that reason.</li>
+%% <li>`died': the process has exited with any other reason.</li>
+%% <li>`noconnection', `left', `restarted': its node is unreachable, has left or has restarted.</li>
+%% <li>`replaced': another process has the name, and `service_registered' follows.</li>
+%% <li>`hidden': its new metadata needs more atoms than `max_remote_atoms' allows.</li>
+%% </ul>
 
 -type service_filter() :: all | {name, term()} | {match, ets:match_pattern() | term()}.
 %% The names that a subscriber gets events for. See {@link subscribe_services/2}.
@@ -448,6 +457,7 @@ set_member_tags(Tags) ->
     barrel_p2p_member_tags:set(Tags).
 
 %% @doc Returns a member's signed record, its status, its tags and its connections with this node.
+%% An unreachable member has no tags. The key of a tag is a binary if its atom does not exist here.
 -spec member_info(node()) -> {ok, member_info()} | {error, not_found}.
 member_info(Node) when Node =:= node() ->
     case barrel_p2p_endpoint:info() of
@@ -509,7 +519,8 @@ register_service(Name, Meta) ->
 %% @doc Registers a local process under `Name' until it exits or is unregistered. All nodes can read `Meta'.
 %%
 %% The name is visible on this node on return, and on other nodes shortly after. A name is unique per node, but
-%% several nodes may register the same one.
+%% several nodes may register the same one. Names are compared with `=:=', except that -0.0 becomes
+%% 0.0. On a client, and on a node without distribution, services are local to that node.
 %%
 %% Errors: `already_registered' if this node has the name, `not_local' if `Pid' is remote, `too_large' if name and
 %% metadata exceed 60 KiB encoded, `reserved_key' if `Meta' has the key `<<"$barrel_p2p_via">>', `full' if the
@@ -776,8 +787,7 @@ fence(Name) -> barrel_p2p_leader:fence(Name).
 %% @doc Returns the node that a key is assigned to. Returns `undefined' if the application is not running, or while
 %% this node is joining or has left and sees no other node.
 %%
-%% To keep state by key, prefer a named ring of {@link barrel_p2p_shard_children}, which moves the
-%% state with the key.
+%% To keep state by key, prefer {@link barrel_p2p_entity}, which moves the state with the key.
 -spec place(Key :: term()) -> node() | undefined.
 place(Key) -> barrel_p2p_shard:place(Key).
 

@@ -80,8 +80,12 @@
     | {disk, Text :: binary()}.
 %% The errors of a write.
 %% <ul>
+%% <li>`no_such_map': the map is not open, or was deleted or restarted during the call.</li>
+%% <li>`not_listening': the gossip node was restarting. The write may have been made.</li>
+%% <li>`too_large': key and value exceed 61 KiB encoded.</li>
 %% <li>`too_deep': more than 128 maps are nested in the key.</li>
-%% <li>`full': the map has a million entries, or 256 MiB.</li>
+%% <li>`full': the map has a million entries, or 256 MiB. While its file is unreadable, it also
+%% takes only 100,000 removals of keys without a value.</li>
 %% <li>`busy': too many writes are in flight, or the disk cannot keep up.</li>
 %% <li>`superseded': the caller belongs to a child of a singleton or a ring that has been replaced
 %% on another node.</li>
@@ -147,6 +151,7 @@ await(Name, Timeout) when Timeout =:= infinity; is_integer(Timeout), Timeout >= 
 
 %% @doc Writes a value, which supersedes every value of the key that this node has seen. Returns
 %% `invalid_value' if the validator rejects it, and `too_large' if key and value exceed 61 KiB encoded.
+%% Keys are compared with `=:=', except that -0.0 becomes 0.0.
 -spec put(name(), key(), value()) -> ok | {error, invalid_value | error()}.
 put(Name, Key, Value) ->
     case prepare_put(Name, Key, Value) of
@@ -286,6 +291,7 @@ subscribe(Name) ->
     subscribe(Name, self()).
 
 %% @doc Sends `Pid' an {@link event()} for each change of the entries that are visible on this node.
+%% Replacing a value with an equal one is no change.
 -spec subscribe(name(), pid()) -> ok | {error, no_such_map}.
 subscribe(Name, Pid) when is_pid(Pid) ->
     call(Name, {subscribe, Pid}, infinity).

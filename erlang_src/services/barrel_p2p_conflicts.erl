@@ -7,6 +7,9 @@
 %%% A <em>conflict</em> is a pair of a local holder and the oldest holder of the same name on another node. Only
 %%% the node of the younger holder acts on it, so one node decides each conflict and reports it once. The decision
 %%% needs other nodes and user code, and runs in a process of {@link barrel_p2p_conflict_resolver}.
+%%%
+%%% After a `keep', a holder is not compared again while one of its rivals from that time has the name.
+%%% The names of a draining node do not conflict until the drain is undone.
 -module(barrel_p2p_conflicts).
 
 %% API

@@ -5,6 +5,17 @@
 %%%
 %%% Each candidate publishes its state and applies {@link decide/2} to the states that it sees. Candidates that see the
 %%% same states choose the same winner, so no votes are exchanged.
+%%%
+%%% The first of these rules that tells two candidates apart decides:
+%%% <ol>
+%%% <li>A candidate that has yielded, because it reaches no quorum, loses.</li>
+%%% <li>A candidate on a draining node loses.</li>
+%%% <li>The higher priority wins.</li>
+%%% <li>The current leader wins, so that a node that joins does not take the leadership away.</li>
+%%% <li>The older candidacy wins.</li>
+%%% </ol>
+%%% The winner takes office when the former leader has stepped down or is unreachable, or after a time
+%%% limit. For a singleton, that limit includes the time that the old child may take to stop.
 -module(barrel_p2p_election).
 
 %% API

@@ -6,6 +6,9 @@
 %%% A fence is a key of the map, and not a value, because a later write of a lower value would replace a higher one.
 %%% This process waits for the disk, so a caller that must not block uses {@link request/3}. One write covers
 %%% all requests that have arrived during the previous one.
+%%%
+%%% A new fence is the clock of its node, or the highest known fence plus one if that is greater. The
+%%% node stores it before it leads.
 -module(barrel_p2p_fences).
 -behaviour(gen_server).
 

@@ -5,6 +5,13 @@
 %%%
 %%% This process keeps {@link barrel_p2p_remembered} on disk once the cluster has used leases, and removes the absent members
 %%% that have left. It waits for the disk. The other functions run in the caller.
+%%%
+%%% After a restart or a key rotation, the remembered members that have not been seen again count as
+%%% unreachable. That ends at a sync with a member that has kept running, or when this node has run
+%%% for `departed_ttl_ms', added up over its restarts.
+%%%
+%%% A member with an expired token counts like an unreachable one, because a clock may be wrong. A node
+%%% that reaches no majority counts it without a time limit. A node that is shut out keeps all voters.
 -module(barrel_p2p_voters).
 -behaviour(gen_server).
 

@@ -5,6 +5,9 @@
 %%%
 %%% An OTP process answers a system message after all earlier messages, and after `handle_continue'.
 %%% A supervisor has neither, so a temporary process asks those of its workers that have the state.
+%%%
+%%% A process without an OTP behaviour is not asked. It counts as working when it has lived for a
+%%% moment, and so does a server that has neither a state nor a `start_timeout'.
 -module(barrel_p2p_probe).
 
 %% API

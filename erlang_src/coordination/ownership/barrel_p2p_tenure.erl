@@ -8,6 +8,20 @@
 %%% The predecessor keeps a <em>copy</em> of both until a child works with that state, in case the successor is killed.
 %%% A node creates a tenure only if it sees none, so two exist only after the nodes were separated. Each of the
 %%% nodes then publishes a rank, and all compare the same numbers.
+%%%
+%%% The first of these rules that tells two ranks apart decides:
+%%% <ol>
+%%% <li>A used child wins, and then one that has inherited a state.</li>
+%%% <li>The side with more members wins.</li>
+%%% <li>A node that had met a member wins against one that was always alone.</li>
+%%% <li>The higher fence wins. If both nodes were always alone, the older tenure wins instead.</li>
+%%% </ol>
+%%% A newcomer has started its child only because its contacts were silent. It wins only if its child
+%%% was used, and the older one was neither used nor started with a state. For a singleton with a
+%%% quorum, only the side and the fence count.
+%%%
+%%% The winner restarts with its state, to get a higher fence, if it has won only by use. It also does
+%%% if the loser had the higher fence, and the winner is a singleton or has called `take_over/0'.
 -module(barrel_p2p_tenure).
 
 %% API

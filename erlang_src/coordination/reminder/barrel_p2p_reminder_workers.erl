@@ -15,6 +15,10 @@
 %%%
 %%% To deliver a run alone, a busy worker is reserved: it gets nothing until its runs have ended. One
 %%% of them may take hours, so a reservation ends, and the next one lasts twice as long.
+%%%
+%%% A job can also make its worker exit with `normal' or `shutdown'. Such an exit therefore counts as a
+%%% crash if the worker had a run alone, or if it is the second exit with the same run. It also does if
+%%% the only worker of the node had open runs, and is then restarted.
 -module(barrel_p2p_reminder_workers).
 
 %% API
