@@ -930,6 +930,10 @@ info() ->
 %% @doc Whether a load balancer should send work to this node. A node is ready if it has finished booting, its
 %% endpoint is open, it has joined one of its `contact_nodes' (if any is reachable), it has its data and can grant
 %% leases, and it is not draining. Otherwise the reasons are returned, see {@link unready_reason()}.
+%%
+%% With `{min_members, majority}', a node that has maps or work is also unready while it waits for
+%% its cluster. Without that setting, contacts that do not answer are ignored. A contact that refuses
+%% the node is never ignored, and neither is a DNS name until one lookup of it has succeeded.
 -spec ready() -> ok | {error, [unready_reason(), ...]}.
 ready() ->
     barrel_p2p_ready:ready().
@@ -949,6 +953,10 @@ drain() ->
 %%
 %% A state of a child that no other member can take is an unfinished handover. With `discard_state => true', or without
 %% other members, it is listed in `last_states' instead. `lost_states' lists those that were lost during the drain.
+%%
+%% The `calls' are those of `gen_server', `gen_statem', `rpc' and `erpc'. If both nodes persist a
+%% map, its entries must be on the disk of the remaining node. `raft' lists the groups that would
+%% have no majority without this server.
 %%
 %% Errors: `not_started' if the application is not running, `cancelled' if {@link undrain/0} was called meanwhile,
 %% `invalid_option' if `timeout' is neither `infinity' nor 0 to 4294967295. The node then does not begin to drain.

@@ -34,7 +34,7 @@ every_command_of_the_tool_parses_test() ->
         {"docs/how-to/authentication.md", ["identity", "rotate"]},
         {"docs/how-to/observe.md", ["monitor"]},
         {"docs/how-to/production.md", ["drain", "--timeout", "30", "--node", "my_app"]},
-        {"docs/how-to/production.md", ["drain", "--timeout", "30"]},
+        {"docs/how-to/deploy.md", ["drain", "--timeout", "90"]},
         {"docs/how-to/containers.md", ["ready"]}
     ] -- Commands),
     ?assertEqual([], [
