@@ -59,9 +59,8 @@ for part; do
         elixir | install | download) [ -n "${FOREIGN_ELIXIR:-}" ] || packages+=(elixir) ;;
         page) packages+=(chromium-headless-shell chromium-common fonts-dejavu-core) with_libraries+=(chromium-headless-shell) ;;
         # The part has no network, so its package is installed now.
-        raft) bash "$root/tools/with_ra.sh" true || fail "there is no ra for the part raft" ;;
-        raft_release)
-            bash "$root/tools/with_ra.sh" true || fail "there is no ra for the part raft_release"
+        raft | raft_release)
+            bash "$root/tools/with_ra.sh" true || fail "there is no ra for the part $part"
             [ -n "${FOREIGN_ELIXIR:-}" ] || packages+=(elixir)
             ;;
         alerts) command -v promtool >/dev/null || packages+=(prometheus) ;;

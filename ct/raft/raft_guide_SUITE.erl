@@ -16,6 +16,7 @@
 -export([serve/3]).
 
 -define(PAGE, "docs/how-to/entities-in-raft.md").
+-define(ENTITIES, "docs/concepts/entities.md").
 -define(SERVERS, [a, b, c]).
 -define(WAIT_MS, 60000).
 -define(CALLERS, 4).
@@ -141,10 +142,10 @@ configuration(_) -> [].
 
 supervisor() ->
     Servers = io_lib:format("Servers = ~w,", [lists:map(fun raft_nodes:name/1, ?SERVERS)]),
-    replace(sample("-module(my_app_sup)"), "Servers = .*", Servers).
+    replace(sample(?ENTITIES, "-module(my_app_sup)"), "Servers = .*", Servers).
 
 cart() ->
-    sample("docs/concepts/entities.md", "-module(shopping_cart)").
+    sample(?ENTITIES, "-module(shopping_cart)").
 
 old_entities() ->
     sample("barrel_p2p_entity:child_spec") ++ ".".

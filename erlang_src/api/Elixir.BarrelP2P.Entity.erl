@@ -6,6 +6,9 @@
 %%% It takes the options of that module, where `name' and `module' default to your module. It defines
 %%% `child_spec(options)', `call(key, request)', `call(key, request, timeout)', `cast(key, request)'
 %%% and `delete(key)'. You can override each of them.
+%%%
+%%% The options of `use' are evaluated at compile time, and those in the supervisor override them. The
+%%% functions always use the `name' of `use'. The default timeout of `call' is 30 s.
 %%% @end
 %%%
 %%% This module is in Erlang, so that a mix project needs no second dependency. Its tests are in

@@ -14,15 +14,19 @@
 %%% '''
 %%%
 %%% Each node is a separate VM with its own keys, certificate and port, and with the code path of the test VM. OTP's
-%%% `peer' controls it over standard input and output. So the test VM needs no node name, calls work during a partition,
+%%% `peer' controls it over standard input and output. So the test VM needs no node name, calls work during a netsplit,
 %%% and root is not needed. Clusters are isolated from each other.
 %%%
-%%% A partition silently drops every datagram between its groups, so links between them end after `idle_timeout_ms'. It
-%%% also applies to nodes that restart meanwhile. It does not affect distribution over another carrier.
+%%% {@link partition/2} causes a netsplit: it silently drops every datagram between its groups, also for
+%%% nodes that restart meanwhile. It does not affect another carrier, or your own sockets. The nodes notice
+%%% it after about 5 s, or with the profile `drop_in' after about `net_ticktime'. These keys in `env' make
+%%% them detect failures sooner: `{idle_timeout_ms, 2000}', `{keep_alive_ms, 500}',
+%%% `{probe_period_ms, 1000}', `{suspect_timeout_ms, 1000}' and `{shuffle_period, 1000}'.
 %%%
-%%% A cluster has an owner, by default the process that starts it. When the owner exits, all nodes are killed and the
-%%% temporary directory is removed. If the test VM dies, the nodes end and the directory stays. In Common Test, `init_per_suite' and `init_per_testcase' may run in processes that
-%%% exit before the case ends, so start the cluster in the case or set `owner'.
+%%% A cluster has an owner, by default the process that starts it. When the owner exits, all nodes are
+%%% killed and the temporary directory is removed. If the test VM dies, the nodes end and the directory
+%%% stays. In Common Test, `init_per_suite' and `init_per_testcase' may run in processes that exit before
+%%% the case ends, so start the cluster in the case or set `owner'.
 %%%
 %%% In an ExUnit module, write `@after_compile :barrel_p2p_test_cluster' so that its functions can run on the nodes.
 %%%
@@ -90,13 +94,16 @@
 %% The options of a cluster.
 %% <ul>
 %% <li>`profile': `drop_in' gives the nodes the flags of the installer, and so a full mesh. They also get
-%% the configuration of the applications in this VM, except directories, addresses, contacts and
-%% credentials of `barrel_p2p'. The default is a partial mesh without that configuration.</li>
+%% the configuration of the applications in this VM, except `kernel', and except the directories,
+%% addresses, contacts, credentials and `voters' of `barrel_p2p'. They do get `min_members', so a test that
+%% stops all nodes must restart enough of them. Your `vm.args' is not read. The default is a partial mesh
+%% without that configuration, in which `global' is local to each node.</li>
 %% <li>`name': the prefix of the node names. The default gives `node01@127.0.0.1' and so on.</li>
 %% <li>`dir': the directory for all files. The default is a temporary one, which is removed when the
 %% cluster stops.</li>
 %% <li>`env': the application environment of `barrel_p2p'. It overrides the profile.</li>
-%% <li>`args': further arguments of `erl'. They override those of the cluster.</li>
+%% <li>`args': further arguments of `erl'. They override all other settings. In Elixir they are
+%% charlists.</li>
 %% <li>`applications': the applications to start on each node after `barrel_p2p'.</li>
 %% <li>`join': whether the nodes join each other before {@link start/2} returns. The default is
 %% `true'.</li>
@@ -255,7 +262,7 @@ suspend_node({Server, _} = Cluster, Node) ->
     _ = up(Cluster, Node),
     gen_server:call(Server, {suspend, Node, true}, infinity).
 
-%% @doc Resumes a suspended node, and applies the current partition to it.
+%% @doc Resumes a suspended node, and applies the current netsplit to it.
 -spec resume_node(cluster(), node()) -> ok.
 resume_node({Server, _} = Cluster, Node) ->
     _ = up(Cluster, Node),
@@ -273,7 +280,7 @@ restart_node({Server, _}, Nodes, Options) ->
     #{} = More = barrel_p2p_options:to_map(Options),
     gen_server:call(Server, {restart, to_list(Nodes), More}, infinity).
 
-%% @doc Cuts the network between groups of nodes, replacing an earlier partition. A node in no group reaches all nodes,
+%% @doc Cuts the network between groups of nodes, replacing an earlier netsplit. A node in no group reaches all nodes,
 %% but does not relay between the groups.
 -spec partition(cluster(), Groups :: [[node()]]) -> ok.
 partition({Server, _}, Groups) ->
@@ -285,7 +292,7 @@ partition({Server, _}, Groups) ->
 cut_direct({Server, _}, Groups) ->
     gen_server:call(Server, {cut_direct, Groups}, infinity).
 
-%% @doc Removes the partition, and restores the direct paths.
+%% @doc Ends the netsplit, and restores the direct paths.
 -spec heal(cluster()) -> ok.
 heal({Server, _}) ->
     gen_server:call(Server, heal, infinity).

@@ -1,12 +1,18 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Follows docs/how-to/entities-in-raft.md, with its code and its commands, on releases of rebar3 and mix.
-# A node is called by the last number of its address. The page lists 10, 11 and 12 as the servers.
+# Sets up the Raft store and operates it, with the code and the commands of the manual, on releases of
+# rebar3 and mix. A node is called by the last number of its address: 10 to 13 stand for web1 to web4.
 [ "${1:-}" = with_ra ] || exec bash "$(dirname -- "$0")/../with_ra.sh" bash "$0" with_ra
 . "$(dirname -- "$0")/common.sh"
 
+setup=docs/concepts/entities.md
 page=docs/how-to/entities-in-raft.md
+
+replace_hosts() {
+    sed -E -e 's/:(my_app@web.)/:"\1"/g' \
+        -e 's/web1/192.0.2.10/; s/web2/192.0.2.11/; s/web3/192.0.2.12/; s/web4/192.0.2.13/'
+}
 
 # Git repositories with the compiled applications stand in for the packages on Hex.
 make_ra_repositories() {
@@ -34,11 +40,12 @@ git_source() {
 build_with_rebar3() {
     rebar3 new app my_app
     mv my_app/* .
-    sample $page '{deps,' |
+    sample $setup '{deps,' |
         sed "s|{ra, \"[^\"]*\"}|{ra, $(git_source ra)}, {barrel_p2p, $(git_source repository)}|" >rebar.config
-    sample $page '-module(my_app_sup)' >src/my_app_sup.erl
-    sample docs/concepts/entities.md '-module(shopping_cart)' >src/shopping_cart.erl
+    sample $setup '-module(my_app_sup)' >src/my_app_sup.erl
+    sample $setup '-module(shopping_cart)' >src/shopping_cart.erl
     mkdir config
+    sample $setup '[{my_app,' | replace_hosts >config/sys.config
     printf '%s\n' "-name \${RELEASE_NODE}" "-setcookie $cookie" >config/vm.args
     rebar3 compile
     _build/default/lib/barrel_p2p/priv/bin/barrel_p2p install
@@ -49,16 +56,19 @@ build_with_rebar3() {
 # With `ssl', the release must start `crypto', which it would only load for ra.
 build_with_mix() {
     local ra
-    ra=$(sample $page '{:ra,' | sed "s|\"~>[^\"]*\"|git: \"file://$work/ra\"|")
+    ra=$(sample $setup '{:ra,' | sed "s|\"~>[^\"]*\"|git: \"file://$work/ra\"|")
     mix new . --app my_app --sup
     sed -i -e "s|# {:dep_from_hexpm.*|$ra, $(sample README.md '{:barrel_p2p,')|" \
-        -e "s|deps: deps()|&, $(sample $page releases:)|" -e 's|:logger|&, :ssl|' mix.exs
+        -e "s|deps: deps()|&, $(sample $setup releases:)|" -e 's|:logger|&, :ssl|' mix.exs
     # A copy of conda's `crypto' does not find its OpenSSL.
     sed -i 's|my_app: \[|&include_erts: false, |' mix.exs
-    sample $page 'defmodule MyApp.Application' >lib/my_app/application.ex
-    sample $page 'defmodule MyApp.CartTest' >test/my_app_test.exs
+    sample $setup 'defmodule MyApp.Application' >lib/my_app/application.ex
+    sample $setup 'defmodule MyApp.Cart' >lib/my_app/cart.ex
+    sample docs/concepts/jobs.md 'defmodule MyApp.Report' >lib/my_app/report.ex
+    sample docs/how-to/test-your-application.md 'defmodule MyApp.ShopTest' >test/my_app_test.exs
     mix deps.get
     mix barrel_p2p.install
+    sample $setup 'config :my_app' | replace_hosts >>config/config.exs
     mix release --path release
 }
 
@@ -87,7 +97,7 @@ cart() {
 # follow NODE TEXT: runs the command of the page that begins with the text.
 follow() {
     local words
-    read -ra words < <(grep "^barrel_p2p $2" "$root/$page" | sed "s|/var/backups|$PWD|")
+    read -ra words < <(grep "^barrel_p2p $2" "$root/$page" | replace_hosts | sed "s|/var/backups|$PWD|")
     tool "$1" "${words[@]:1}"
 }
 
@@ -221,4 +231,5 @@ export MIX_REBAR3=$FOREIGN_REBAR3 PATH=${FOREIGN_ELIXIR:-$debian/usr/lib/elixir/
 # One environment compiles the dependencies only once.
 export RELEASE_DISTRIBUTION=name MIX_ENV=test
 check_release mix start
+sample docs/how-to/test-your-application.md 'if config_env()' >>config/config.exs
 check "mix test runs its own server" mix test

@@ -29,6 +29,64 @@
 %%% A key starts at its first request, and stops when it is idle. Its state outlasts that stop, a
 %%% crash and a move to another node. With a `store' it also outlasts the kill of its node. See
 %%% <a href="concepts-entities.md">docs/concepts/entities.md</a>.
+%%%
+%%% == Callbacks ==
+%%%
+%%% <ul>
+%%% <li>`init(Key, new | {saved, Term})' runs at every start of the process. Start timers and
+%%% subscriptions here. Unless it sets `trap_exit', the crash of a linked process crashes the entity.</li>
+%%% <li>`handle_call/3' is as in `gen_server', and so are the optional `handle_cast/2', `handle_info/2',
+%%% `handle_continue/2' and `format_status/1'. A reply that you send with `gen_server:reply/2' leaves
+%%% when the running callback has returned and its state is saved.</li>
+%%% <li>`dump(State)' is optional, and returns the `Term' to save after each change.</li>
+%%% <li>`terminate(Reason, State)' is optional, and runs when the state is already safe. `Reason' is
+%%% `{shutdown, idle}', `{shutdown, deleted}', `shutdown' in a move, or that of a crash. Reach other
+%%% entities with `cast' here, because a call to a key that moves at the same time blocks.</li>
+%%% </ul>
+%%%
+%%% A callback that changes nothing writes nothing, except that the first request of a key saves what
+%%% `init' has created. If your users can ask for keys that do not exist, let such an entity delete itself.
+%%%
+%%% Only requests by key keep an entity from going idle. An idle stop or a move waits at most 2 s for
+%%% an empty mailbox, so do long work in steps by casting to the entity's own key. After a kill, a key
+%%% starts only at its next request. If it must always run, call it from a recurring job.
+%%%
+%%% == Moves ==
+%%%
+%%% The keys of a partition move together, when none of them is in a callback. If slow callbacks
+%%% always overlap, all these keys pause for as long as one takes. Their states can have 256 MiB.
+%%%
+%%% A drain interrupts no callback, but waits only `shutdown' milliseconds for a deferred reply. That
+%%% call then fails with `shutdown', unless `terminate' answers it, as it should for a long poll.
+%%% Beside long polls, a move waits only one second for other deferred replies. A stop without a drain
+%%% interrupts a callback after `shutdown', and the key continues from the state before that callback.
+%%%
+%%% If a new version can start none of the keys that it gets, or finds none in its store, it gives them
+%%% back. Its node is then not ready, and the drain of the old node does not finish.
+%%%
+%%% == Changing the store or the name ==
+%%%
+%%% A node refuses the keys of a node with another store, because they would look new. It is then not
+%%% ready, and `barrel_p2p failing' shows `store_changed'. A change to or from Raft is also refused after
+%%% a stop of all nodes. That error names a file, which you delete to begin without states.
+%%%
+%%% With Raft the `name' must stay. With a map you can change it, but not in a rolling deploy, because
+%%% two names would run each key twice. The new entities wait, and `doctor' reports `entity_map_in_use',
+%%% until you have stopped the old ones on all nodes. If both have started in a netsplit, the younger stop.
+%%%
+%%% == A node that starts alone ==
+%%%
+%%% This concerns `memory' and maps, on nodes without `min_members'. A node that starts alone with an old
+%%% disk serves old states, and can overwrite newer ones. On a new node that cannot reach its contacts
+%%% every key looks new, so the states that it creates are <em>provisional</em>.
+%%%
+%%% When the new node meets members with older states, a key that both have changed keeps the older state
+%%% if those members have worked meanwhile, and otherwise the provisional one. The other state is
+%%% reported as lost. A member has worked if it has served the entities for 10 s since the new node
+%%% began, or for two minutes if the provisional states are over an hour old. Wall clocks decide the ages.
+%%%
+%%% States in a map stop being provisional when all contacts have answered, or after a week. A later
+%%% meeting is the end of an ordinary netsplit. So is that of a node without contacts, as with libcluster.
 -module(barrel_p2p_entity).
 
 %% API
@@ -43,8 +101,17 @@
 
 -type store() ::
     memory | {map, barrel_p2p_map:name()} | {raft, barrel_p2p_raft:name()} | {module(), Arg :: term()}.
-%% A Raft group needs the child of {@link barrel_p2p_raft}.
-%% A module has the behaviour {@link barrel_p2p_entity_store}.
+%% Where the states are kept.
+%% <ul>
+%% <li>`memory': an idle key keeps its state on its node. While that node is paused or cut off, the key
+%% looks new on the others, and if they change it, one of the two states is lost. A partition remembers
+%% its last 1,000 deletions, so a key that was deleted before those can return after a netsplit.</li>
+%% <li>`{map, Name}': a save waits for a second node, if a reachable member keeps the map. The library
+%% opens the map, with `persist' if the node has a name. List it in `replicated_maps' to choose `persist'
+%% yourself, and to make readiness wait for its entries.</li>
+%% <li>`{raft, Group}' needs the child of {@link barrel_p2p_raft}.</li>
+%% <li>`{Module, Arg}': the module has the behaviour {@link barrel_p2p_entity_store}.</li>
+%% </ul>
 
 -type options() :: #{
     name := name(),
@@ -59,10 +126,12 @@
 %% <ul>
 %% <li>`store' is `memory' by default.</li>
 %% <li>`idle' (120000): a key stops when it has had no request for this long.</li>
-%% <li>`start_timeout' (10000): a start that takes longer fails.</li>
+%% <li>`start_timeout' (10000): the time for the load, `init' and `handle_continue' of a key. Keep it
+%% below the timeout of your calls.</li>
 %% <li>`shutdown' (5000): the time for `terminate', and for a deferred reply in a move. A stop
 %% without a drain also waits this long for queued casts, and again for running callbacks.</li>
-%% <li>`partitions' (256): the keys of a partition move together. Use the same number on all nodes.</li>
+%% <li>`partitions' (256): the keys of a partition move together. Use the same number on all nodes.
+%% A change loses the states in `memory'.</li>
 %% </ul>
 
 -type action() :: timeout() | hibernate | {continue, term()}.
@@ -124,9 +193,24 @@ start_link(Options) ->
 %% @doc Calls `handle_call' of a key. The call waits while the key starts or moves, and the request
 %% runs at most once.
 %%
-%% Exits with `{Reason, Location}', as `gen_server:call/3' does. The request has not run after
-%% `overloaded', `noproc', `calling_self' and `{start_failed, Cause}'. It may have taken effect after
-%% `timeout', `{nodedown, Node}' and `{save_failed, Cause}'. Any other reason is that of the entity's exit.
+%% Exits with `{Reason, {barrel_p2p_entity, call, Arguments}}'. The request has not run after:
+%% <ul>
+%% <li>`noproc': no member has run entities of this name until the timeout.</li>
+%% <li>`overloaded': the key has 10,000 queued requests, or its node uses 90 % of the processes that
+%% the flag `+P' allows.</li>
+%% <li>`calling_self': an entity has called its own key.</li>
+%% <li>`{start_failed, Cause}': `init' has failed or timed out, or `Cause' is `{load_failed, Why}'. The
+%% saved state and the queued casts are kept.</li>
+%% </ul>
+%% It may have taken effect after:
+%% <ul>
+%% <li>`{save_failed, Cause}': the store has failed, or has found a `conflict'. The entity loads its
+%% state again.</li>
+%% <li>`timeout' and `{nodedown, Node}'. A request is dropped if its timeout passes in the queue of the
+%% key, but can run later if a netsplit or a pause delays it on its way.</li>
+%% </ul>
+%% Any other reason is that of the entity's exit. A crash leaves the state unchanged, and also fails the
+%% replies that the key has deferred. Its queued requests continue.
 -spec call(name(), key(), Request :: term(), timeout()) -> Reply :: term().
 call(Name, Key, Request, Timeout) when
     Timeout =:= infinity; is_integer(Timeout), Timeout >= 0, Timeout < 1 bsl 32
@@ -140,13 +224,15 @@ call(Name, Key, Request, Timeout) when
 
 %% @doc Queues a request for `handle_cast' on the node of the key. Exits like {@link call/4} if that
 %% is not possible within 30 s. A queued cast follows a move, and is lost if its node is killed.
+%% One that crashes, or cannot be saved for 30 s, is logged as an error and is not repeated.
 -spec cast(name(), key(), Request :: term()) -> ok.
 cast(Name, Key, Request) ->
     _ = barrel_p2p_entity_server:begin_request(Name, Key),
     unwrap(request(Name, Key, {cast, Request}, ?TIMEOUT_MS), cast, [Name, Key, Request]).
 
 %% @doc Stops a key after its earlier requests, and removes its state. This also works for a key whose
-%% `init' fails. Exits like {@link cast/3}, or with `{delete_failed, Cause}'.
+%% `init' fails, and interrupts a callback that has run for over a minute.
+%% Exits like {@link cast/3}, or with `{delete_failed, Cause}'.
 %%
 %% An entity may delete itself. That takes effect when its callback has returned, before its reply and
 %% its next request. During its start the function exits with `calling_self'.

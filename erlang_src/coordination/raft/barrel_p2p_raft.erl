@@ -6,7 +6,8 @@
 %%% Supervise {@link child_spec/1} on every node, before the entities that have
 %%% `store => {raft, Name}'. One, three or five nodes are the servers of the group, and all others are
 %%% its clients. The consensus is that of the library `ra', which you add to your dependencies. See
-%%% <a href="how-to-entities-in-raft.md">docs/how-to/entities-in-raft.md</a>.
+%%% <a href="how-to-entities-in-raft.md">docs/how-to/entities-in-raft.md</a> for operating a group, and
+%%% <a href="concepts-entities.md">docs/concepts/entities.md</a> for the set-up.
 %%%
 %%% ```
 %%% Children = [

@@ -27,6 +27,37 @@
 %%%
 %%% A job is stored as a reminder, which {@link barrel_p2p_reminder} can look up and list. See
 %%% <a href="concepts-jobs.md">docs/concepts/jobs.md</a>.
+%%%
+%%% == Failures ==
+%%%
+%%% A failed attempt is logged as a warning, and the last one as an error. The entry has the exception and
+%%% its stack in the metadata `crash_reason', as that of an Elixir `Task' does. An exception of more than
+%%% 128 KiB is replaced by its shortened text. Fields that an Elixir struct hides from `Inspect' are left
+%%% out of the log's text, the stored error and the output of commands.
+%%%
+%%% Jobs that have failed before use at most half of a `concurrency' above 1, which leaves room for new jobs.
+%%%
+%%% == A job that kills its node ==
+%%%
+%%% When a VM ends, other than during a stop or a drain, that is a <em>death</em> for each job that it was
+%%% running. After one death, the job runs alone in its worker. After two, it runs alone on its node.
+%%% After three it is set aside, even if it recurs. Deaths are not attempts, and
+%%% {@link barrel_p2p_reminder:retry/2} clears them.
+%%%
+%%% A death counts when the node has restarted or is no longer a member, because an unreachable node may
+%%% only be cut off. As a precaution, a job that has lost two VMs in any way runs alone on its node. It
+%%% waits after three, or if the loss of that node would end the majority. Its `last_error' says so. The
+%%% wait ends when those nodes return or are forgotten, or when you retry the job.
+%%%
+%%% A death can go unnoticed if the disk or the map of jobs is full, or if a node without a volume dies
+%%% within milliseconds of the job's start. While jobs take less than 20 ms, their starts are recorded
+%%% about a second ahead, so a job can be listed as running, or get a first death, before it begins.
+%%%
+%%% == Workers of your own ==
+%%%
+%%% Other nodes may serve the queue with the workers of {@link barrel_p2p_reminder}, so you can change over
+%%% in a rolling deploy. If one node has both kinds, drain it before a stop. Otherwise a job that needs
+%%% more than another 30 s can start on a second node.
 -module(barrel_p2p_queue).
 
 %% API
@@ -50,8 +81,10 @@
 %% <li>`run': the function that gets the key, the payload and an {@link info()}.</li>
 %% <li>`cron': the jobs that are added on a schedule while this worker runs.</li>
 %% <li>`concurrency': the most jobs that run on this node at once. The default is 10.</li>
-%% <li>`quorum': the number of nodes that must confirm the start of a job. The default is `none', with
-%% which both sides of a netsplit run it.</li>
+%% <li>`quorum': `majority', or the number of nodes that must confirm the start of a job. The default is
+%% `none', with which both sides of a netsplit run it. Use one value for all workers of a queue. Nodes
+%% without a worker count too, `drain' does not check the quorum, and a node without a name ignores it.
+%% A node whose clock is far ahead can still run a job twice.</li>
 %% <li>`timeout': a job is killed after this time. The default is 60000.</li>
 %% <li>`max_attempts': a job that has failed this often is set aside. The default is 20.</li>
 %% <li>`backoff': the delay after the first failure, and the limit up to which it doubles. The
@@ -66,6 +99,27 @@
 }.
 %% A job for each time of a cron expression such as `"0 2 * * *"'. `timezone' is a name such as
 %% `"Europe/Paris"'. The defaults are UTC and the payload `undefined'.
+%% <ul>
+%% <li>`30 8 * * MON-FRI': at 08:30 on workdays. The fields are minute, hour, day, month and weekday.</li>
+%% <li>`*/15 * * * *': every quarter of an hour.</li>
+%% <li>`0 0 L * *': on the last day of each month.</li>
+%% <li>`0 0 1 * MON': on the first day of each month, and also on Mondays.</li>
+%% <li>`@hourly', `@daily', `@weekly', `@monthly', `@yearly': at the start of that period.</li>
+%% <li>`*/10 * * * * *': every 10 s. With six fields, the first is the second.</li>
+%% </ul>
+%%
+%% A new or changed entry begins at its next time. If times pass while no worker has the entry, one run
+%% makes up for them. If workers have different entries, the times of all count. A time that ran early
+%% because a clock was ahead is not repeated.
+%%
+%% The new job waits for the last one if that is running or has lost its VM, and replaces it if it has
+%% failed. It also replaces a job of that key with `every' or `next'. {@link cancel/2} removes one job,
+%% and later times still run.
+%%
+%% A time that daylight saving skips runs when the clocks change. A time that it repeats runs only at
+%% its first occurrence, unless the expression matches every hour. The rules of a zone come from `TZDIR',
+%% from `/usr/share/zoneinfo', or else from a copy in the library. Update all nodes when a country changes
+%% its rules, because nodes that disagree about a time run the job at both.
 
 -type job_options() :: #{
     delay => Ms :: non_neg_integer(),
@@ -79,6 +133,16 @@
 }.
 %% A job is due either after `delay', or `at' a time in milliseconds since 1970. The other options
 %% are those of {@link barrel_p2p_reminder:options()}.
+%% <ul>
+%% <li>`if_absent': an existing job stays, and the result is `{error, exists}'. Of several concurrent
+%% calls only one adds the job. The call continues without a node that is silent for 3 s, so both sides
+%% of a netsplit can add it. The key is free again when its job has ended.</li>
+%% <li>`copies': the number of nodes, this one included, that must have the job on disk. The call waits
+%% for them for `timeout', by default 5000 ms. With `if_absent' it also waits for those of an existing job.</li>
+%% <li>`every', `next', `missed': the job recurs, beginning at `at' or at once. After its last attempt, or
+%% the result `cancel', it continues with its next time. Later times wait while it is retrying, so give
+%% its worker a low `max_attempts'.</li>
+%% </ul>
 
 -type info() :: #{fence := barrel_p2p:fence(), attempt := pos_integer()}.
 %% The third argument of a job. The first `attempt' is 1. A repetition has the same `fence'.
@@ -198,6 +262,8 @@ check_function(Module, Function) ->
 
 %% @doc Adds a job that is due now, and replaces any other with this key in the queue. Returns when
 %% the job is on the disk of this node, which needs no worker.
+%%
+%% A job that has begun runs to its end, and its replacement waits for that. So a job may add its own key.
 -spec add(barrel_p2p_reminder:queue(), Key :: term(), Payload :: term()) ->
     ok | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 add(Queue, Key, Payload) ->
@@ -232,7 +298,8 @@ take_time(Options) ->
 %% Waits like {@link barrel_p2p_reminder:cancel/1}.
 %%
 %% If the worker of this node has a `quorum', the call waits up to 5 s for it. After `unconfirmed' the
-%% job is removed here, but the other side of a netsplit may still run it.
+%% job is removed here, but the other side of a netsplit may still run it. On a node without a worker,
+%% the call does not notice a netsplit.
 -spec cancel(barrel_p2p_reminder:queue(), Key :: term()) ->
     ok | {error, {unconfirmed, no_quorum} | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 cancel(Queue, Key) ->
