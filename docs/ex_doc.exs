@@ -3,7 +3,8 @@
 # The configuration of `rebar3 ex_doc`. ExDoc evaluates it with its own copy of Elixir.
 #
 # Every Markdown file in the root and below docs/ is a page. Its folder is its section in the
-# sidebar, and the links of that folder's README.md give the order.
+# sidebar, and the links of that folder's README.md give the order. The pages in the numbered list
+# of docs/README.md come first instead, as the section "Start here".
 #
 # The pages are written for GitHub. ExDoc finds the target of a link by its base name alone, and
 # spells anchors differently. So it reads copies that have unique names and translated links.
@@ -16,37 +17,55 @@ defmodule Manual do
   def section(folder) do
     hub = Path.join(folder, "README.md")
     pages = Path.wildcard("#{folder}/**/*.md")
-    linked = if hub in pages, do: linked_files(hub), else: []
+    linked = if hub in pages, do: linked_files(File.read!(hub), hub), else: []
     ([hub | linked] ++ pages) |> Enum.uniq() |> Enum.filter(&(&1 in pages))
+  end
+
+  @doc "Returns the page of each item in the numbered list of a hub."
+  @spec numbered(Path.t()) :: [Path.t()]
+  def numbered(hub) do
+    for [item] <- Regex.scan(~r/^\d+\. .*/m, File.read!(hub)), do: hd(linked_files(item, hub))
   end
 
   @doc "Returns the path of a page's copy. docs/how-to/tokens.md becomes how-to-tokens.md."
   @spec copy_path(Path.t()) :: Path.t()
   def copy_path(page), do: Path.join(@copies, copy_name(page))
 
-  @doc "Writes the copy of a page. Links to files that are not among `pages` lead to `source_url`."
-  @spec write_copy(Path.t(), [Path.t()], String.t()) :: :ok
-  def write_copy(page, pages, source_url) do
+  @doc """
+  Writes the copy of a page. A link to the source of one of the `modules` leads to its
+  documentation. Links to other files that are not among the `pages` lead to `source_url`.
+  """
+  @spec write_copy(Path.t(), %{pages: [Path.t()], modules: [module], source_url: String.t()}) :: :ok
+  def write_copy(page, site) do
     text =
       Regex.replace(code_or_link(), File.read!(page), fn
         code, "" -> code
-        _, link -> "](#{translate(URI.parse(link), page, pages, source_url)})"
+        _, link -> "](#{translate(URI.parse(link), page, site)})"
       end)
 
     File.mkdir_p!(@copies)
-    File.write!(copy_path(page), text)
+    File.write!(copy_path(page), add_tabs(text))
+  end
+
+  # An Erlang block and the Elixir block directly after it become two tabs.
+  defp add_tabs(text) do
+    pair = ~r/^(?>(```erlang\n.*?^```\n))(?:\n|<!--[^\n]*-->\n)*(```elixir\n.*?^```\n)/ms
+    tabs = "\n<!-- tabs-open -->\n\n### Erlang\n\n\\1\n### Elixir\n\n\\2\n<!-- tabs-close -->\n"
+    Regex.replace(pair, text, tabs)
   end
 
   # Code is matched too, so that text in it is not taken for a link.
   defp code_or_link, do: ~r/```.*?```|`[^`]*`|\]\(([^)\s]+)\)/s
 
-  defp linked_files(page) do
-    for [_, link] <- Regex.scan(code_or_link(), File.read!(page)) do
+  defp linked_files(text, page) do
+    for [_, link] <- Regex.scan(code_or_link(), text) do
       target(URI.parse(link), page)
     end
   end
 
   defp copy_name("docs/README.md"), do: "manual.md"
+  # CONTRIBUTING.md has the name that this hub would get.
+  defp copy_name("docs/contributing/README.md"), do: "contributors.md"
 
   defp copy_name(page) do
     page
@@ -59,26 +78,30 @@ defmodule Manual do
   defp target(%URI{path: nil}, page), do: page
   defp target(link, page), do: Path.relative_to_cwd(Path.expand(link.path, Path.dirname(page)))
 
-  defp translate(%URI{scheme: nil} = link, page, pages, source_url) do
+  defp translate(%URI{scheme: nil} = link, page, site) do
     file = target(link, page)
+    module = Enum.find(site.modules, &(Path.basename(file) == "#{&1}.erl"))
 
     cond do
       not File.exists?(file) ->
         IO.warn("#{page} links to #{link}, which does not exist", [])
         link
 
-      file in pages ->
+      module ->
+        "`m:#{module}`"
+
+      file in site.pages ->
         %{link | path: copy_name(file), fragment: anchor(file, link.fragment)}
 
       String.starts_with?(file, "docs/images/") ->
         Path.relative_to(file, "docs")
 
       true ->
-        %{URI.parse("#{source_url}/#{file}") | fragment: link.fragment}
+        %{URI.parse("#{site.source_url}/#{file}") | fragment: link.fragment}
     end
   end
 
-  defp translate(external_link, _page, _pages, _source_url), do: external_link
+  defp translate(external_link, _page, _site), do: external_link
 
   defp anchor(_page, nil), do: nil
 
@@ -104,28 +127,6 @@ end
 {:ok, [{:application, :barrel_p2p, app}]} = :file.consult("erlang_src/barrel_p2p.app.src")
 {_, repository} = List.keyfind(app[:links], ~c"GitHub", 0)
 
-front_pages = ["README.md", "docs/README.md", "docs/features.md"]
-
-sections = [
-  Overview: Manual.section("docs/overview"),
-  Tutorials: Manual.section("docs/tutorials"),
-  Concepts: Manual.section("docs/concepts"),
-  "How-to": Manual.section("docs/how-to"),
-  Reference: Manual.section("docs/reference")
-]
-
-placed = front_pages ++ Enum.concat(Keyword.values(sections))
-others = (Path.wildcard("docs/**/*.md") ++ Path.wildcard("*.md")) -- placed
-pages = placed ++ others
-
-source_url = "#{repository}/blob/v#{app[:vsn]}"
-Enum.each(pages, &Manual.write_copy(&1, pages, source_url))
-
-# "View source" leads to the original. The option `source` of a page would do that too, but
-# ExDoc 0.40 then resolves links by the base name of the original.
-originals = Map.new(pages, &{Manual.copy_path(&1), &1})
-source_link = fn path, line -> "#{source_url}/#{Map.get(originals, path, path)}#L#{line}" end
-
 module_groups = [
   "Main API": [:barrel_p2p],
   Coordination: [
@@ -148,6 +149,35 @@ module_groups = [
 
 public = Enum.concat(Keyword.values(module_groups))
 
+# ExDoc shows the pages without a section above all sections.
+front_pages = ["README.md", "docs/README.md"]
+
+# A page belongs to the first section that lists it.
+for_users = [
+  "Start here": Manual.numbered("docs/README.md"),
+  Overview: Manual.section("docs/overview") ++ ["docs/features.md"],
+  Tutorials: Manual.section("docs/tutorials"),
+  Concepts: Manual.section("docs/concepts"),
+  "How-to": Manual.section("docs/how-to"),
+  Reference: Manual.section("docs/reference")
+]
+
+[hub | guides] = Manual.section("docs/contributing")
+for_contributors = [hub, "CONTRIBUTING.md", "ARCHITECTURE.md" | guides]
+
+placed = front_pages ++ Enum.concat(Keyword.values(for_users)) ++ for_contributors
+others = (Path.wildcard("docs/**/*.md") ++ Path.wildcard("*.md")) -- placed
+sections = for_users ++ [Project: others, "For contributors": for_contributors]
+pages = Enum.uniq(front_pages ++ Enum.concat(Keyword.values(sections)))
+
+source_url = "#{repository}/blob/v#{app[:vsn]}"
+Enum.each(pages, &Manual.write_copy(&1, %{pages: pages, modules: public, source_url: source_url}))
+
+# "View source" leads to the original. The option `source` of a page would do that too, but
+# ExDoc 0.40 then resolves links by the base name of the original.
+originals = Map.new(pages, &{Manual.copy_path(&1), &1})
+source_link = fn path, line -> "#{source_url}/#{Map.get(originals, path, path)}#L#{line}" end
+
 # A page may name a function of an internal module, which has no page to link to.
 internal_function? = fn code ->
   case Regex.run(~r/^(barrel_p2p\w*):/, code) do
@@ -165,7 +195,7 @@ end
   assets: %{"docs/images" => "images"},
   extras: Enum.map(pages, &Manual.copy_path/1),
   groups_for_extras:
-    for {title, section} <- sections ++ [Project: others] do
+    for {title, section} <- sections do
       {title, Enum.map(section, &Manual.copy_path/1)}
     end,
   groups_for_modules: module_groups,
