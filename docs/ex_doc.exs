@@ -178,11 +178,11 @@ Enum.each(pages, &Manual.write_copy(&1, %{pages: pages, modules: public, source_
 originals = Map.new(pages, &{Manual.copy_path(&1), &1})
 source_link = fn path, line -> "#{source_url}/#{Map.get(originals, path, path)}#L#{line}" end
 
-# A page may name a function of an internal module, which has no page to link to.
-internal_function? = fn code ->
+# A page may name the mix task, or a function of an internal module. Neither has a page to link to.
+without_page? = fn code ->
   case Regex.run(~r/^(barrel_p2p\w*):/, code) do
     [_, module] -> String.to_atom(module) not in public
-    nil -> false
+    nil -> String.starts_with?(code, "mix barrel_p2p.")
   end
 end
 
@@ -200,7 +200,7 @@ end
     end,
   groups_for_modules: module_groups,
   filter_modules: fn module, _metadata -> module in public end,
-  skip_code_autolink_to: internal_function?,
+  skip_code_autolink_to: without_page?,
   # This page also names the functions that do not exist here.
   skip_undefined_reference_warnings_on: [Manual.copy_path("docs/reference/published-api.md")]
 ]
