@@ -21,8 +21,8 @@
 %%%
 %%% <ul>
 %%% <li>One process in the cluster: a singleton, with {@link barrel_p2p_singleton:call/3}.</li>
-%%% <li>State by key: a named ring of {@link barrel_p2p_shard_children}.</li>
-%%% <li>Later work: a queue of {@link barrel_p2p_reminder}.</li>
+%%% <li>State by key: entities, with {@link barrel_p2p_entity:call/4}.</li>
+%%% <li>Later work: a job of {@link barrel_p2p_queue}.</li>
 %%% <li>Sending to many processes: a group of {@link barrel_p2p_pg}.</li>
 %%% </ul>
 %%%

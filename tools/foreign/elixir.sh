@@ -11,7 +11,7 @@ my_app=$release/bin/my_app
 export MIX_REBAR3=$FOREIGN_REBAR3 PATH=${FOREIGN_ELIXIR:-$debian/usr/lib/elixir/bin}:$PATH
 export RELEASE_NODE=$node
 origin=https://github.com/barrel-p2p/barrel_p2p
-guide=docs/how-to/phoenix.md
+guide=docs/how-to/pubsub.md
 tutorial=docs/tutorials/elixir-application.md
 
 # copy_project DIRECTORY NAME: leaves out what a build in the checkout has made.
@@ -246,7 +246,7 @@ unset RELEASE_REMOTE_VM_ARGS
 check "two released nodes do what the tutorial shows" follows_the_tutorial
 
 require "the example compiles for development" mix compile --warnings-as-errors
-check "iex -S mix starts cleanly" shell_starts_cleanly "$(sample docs/overview/getting-started.md 'iex --erl' | grep '^iex')"
+check "iex -S mix starts cleanly" shell_starts_cleanly "$(sample docs/how-to/install.md 'iex --erl' | grep '^iex')"
 check "iex -S mix without the flags logs a command that works" \
     warns_of_clear_text "iex --sname a -S mix" ")1> " 'IO.puts("flushed #{Logger.flush()}")' "flushed ok" shell_starts_cleanly
 check "h shows the documentation" in_terminal "iex -S mix run --no-start" "iex(1)> " 'h :barrel_p2p.join' "Joins through one or more contacts"

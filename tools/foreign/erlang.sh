@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# An Erlang project made of the samples in getting-started.md, install.md and production.md: its release, the start script of relx,
+# An Erlang project made of the samples in install.md and releases.md: its release, the start script of relx,
 # and `rebar3 shell'. The start script changed in relx 4.8; to test that one, put a rebar3 that includes it first in PATH.
 . "$(dirname -- "$0")/common.sh"
 
@@ -13,11 +13,11 @@ export PIPE_DIR=$work/pipes/
 build_release() {
     make_repository
     mkdir src config
-    echo "{application, my_app, [{description, \"A user\"}, {vsn, \"0.1.0\"}, $(sample docs/how-to/install.md '{applications,')]}." >src/my_app.app.src
-    sample docs/overview/getting-started.md '{deps,' >rebar.config
-    sample docs/how-to/install.md '{relx,' >>rebar.config
-    sample docs/how-to/install.md '-name my_app@' >config/vm.args
-    sample docs/how-to/production.md '-start_epmd false' >>config/vm.args
+    echo "{application, my_app, [{description, \"A user\"}, {vsn, \"0.1.0\"}, $(sample docs/how-to/releases.md '{applications,')]}." >src/my_app.app.src
+    sample docs/how-to/install.md '{deps,' >rebar.config
+    sample docs/how-to/releases.md '{relx,' >>rebar.config
+    sample docs/how-to/releases.md '-name my_app@' >config/vm.args
+    sample docs/how-to/install.md '-start_epmd false' >>config/vm.args
     # for the release handler
     sed -i 's/\[my_app\]/[my_app, sasl]/' rebar.config
     echo '[].' | tee config/sys.config >"$work/remote.config"
@@ -31,10 +31,11 @@ configure_secret() {
     sed -i "/^-epmd_module/s|\$| -config $work/remote|" "$release/releases/0.1.0/vm.args"
 }
 
-# Writes the file `token'. The second contact of the sample is left out, because this namespace does not have its address.
+# Writes the file `token'.
 create_token() {
-    sample docs/overview/getting-started.md 'authority init' | sed 's/ --contact dns:192.0.2.11//' |
-        PATH=$(echo "$release"/lib/barrel_p2p-*/priv/bin):$PATH sh -e
+    "$release/bin/barrel_p2p" authority init authority
+    "$release/bin/barrel_p2p" token create --authority authority --cluster production \
+        --contact "dns:$address" >token
 }
 
 # No socket and no endpoint file exist, so the script connects as a client, to the default port.
@@ -59,7 +60,7 @@ is_not_running() {
 
 lists_versions() {
     cd "$release"
-    exits 0 sh -c "$(sample docs/how-to/production.md 'my_app versions')"
+    exits 0 sh -c "$(sample docs/how-to/releases.md 'my_app versions')"
     output_has permanent
 }
 
@@ -87,7 +88,7 @@ check_start_script() {
 
 build_dev_release() {
     sed -i -e 's/{mode, prod}/{mode, dev}/' \
-        -e "s|{copy.*erl_call.*|$(sample docs/how-to/install.md '{template,'),|" rebar.config
+        -e "s|{copy.*erl_call.*|$(sample docs/how-to/releases.md '{template,'),|" rebar.config
     rm -r _build/default/rel
     exits 0 rebar3 release
     output_lacks "barrel_p2p: Source code not found"
@@ -132,7 +133,7 @@ configure_secret
 check_start_script cluster_secret
 check "relx finds the sources in mode dev" build_dev_release
 check "the start script works in mode dev" control_dev_release
-check "rebar3 shell starts cleanly" shell_starts_cleanly "$(sample docs/overview/getting-started.md 'rebar3 shell' | grep rebar3)"
+check "rebar3 shell starts cleanly" shell_starts_cleanly "$(sample docs/how-to/install.md 'rebar3 shell' | grep rebar3)"
 check "rebar3 shell without the flags logs a command that works" \
     warns_of_clear_text "rebar3 shell --sname a" "Booted my_app" '{flushed, logger_std_h:filesync(default)}.' "{flushed,ok}" shell_starts_cleanly
 check "h/1 and h/2 show the documentation" shows_documentation
