@@ -253,7 +253,7 @@ a_change_while_the_application_runs_is_a_finding(Config) ->
 %%% Secrets
 %%%===================================================================
 
-%% `bin/app rpc' of an Elixir release, with the flags of docs/how-to/production.md. Elixir has a lower log level.
+%% `bin/app rpc' of an Elixir release, with the flags of docs/how-to/install.md. Elixir has a lower log level.
 a_tool_that_knows_the_secret_prints_only_its_result(Config) ->
     Cluster = ?config(cluster, Config),
     Secret = <<"the secret of this cluster">>,
