@@ -27,12 +27,14 @@ the_tests_of_the_quickstart_pass(Config) ->
 
 run_tests(Name, Config) ->
     Ebin = filename:join([?config(priv_dir, Config), Name, "ebin"]),
-    build(filename:join([test_os:source_root(), "examples", Name]), Name, Ebin),
+    Dir = filename:join([test_os:source_root(), "examples", Name]),
+    build(Dir, Name, Ebin),
     Tests = [list_to_atom(filename:rootname(File)) || File <- filelib:wildcard("*_tests.beam", Ebin)],
     Run = lists:flatten(io_lib:format("halt(case eunit:test(~w, [verbose]) of ok -> 0; _ -> 1 end).", [Tests])),
     Library = filename:dirname(filename:absname(code:which(barrel_p2p))),
     Erl = filename:join([code:root_dir(), "bin", "erl"]),
-    {Status, Output} = test_os:command([Erl, "-noinput", "+sbwt", "none", "-pa", Library, Ebin, "-eval", Run], []),
+    Arguments = ["-noinput", "+sbwt", "none", "-pa", Library, Ebin | config_arguments(Dir)],
+    {Status, Output} = test_os:command([Erl | Arguments] ++ ["-eval", Run], []),
     ct:log("~ts", [Output], [esc_chars]),
     case {Status, re:run(Output, "Test passed|\\d+ tests passed", [unicode, {capture, first, list}])} of
         {0, {match, [Summary]}} ->
@@ -40,6 +42,14 @@ run_tests(Name, Config) ->
         _ ->
             ct:print("~ts", [Output]),
             ct:fail({tests_failed, Name})
+    end.
+
+%% Has the effect of `rebar3 eunit --sys_config'.
+config_arguments(Dir) ->
+    File = filename:join(Dir, "config/sys.config"),
+    case filelib:is_regular(File) of
+        true -> ["-config", File, "-eval", "ok = application:load(barrel_p2p)"];
+        false -> []
     end.
 
 build(Dir, Name, Ebin) ->

@@ -8,7 +8,6 @@ defmodule MyApp.MixProject do
       version: "0.4.0",
       elixir: "~> 1.14",
       start_permanent: Mix.env() == :prod,
-      elixirc_paths: elixirc_paths(Mix.env()),
       deps: deps()
     ]
   end
@@ -22,7 +21,4 @@ defmodule MyApp.MixProject do
       {:barrel_p2p, git: "https://github.com/barrel-p2p/barrel_p2p", branch: "main"}
     ]
   end
-
-  defp elixirc_paths(:test), do: ["lib", "test/support"]
-  defp elixirc_paths(_), do: ["lib"]
 end

@@ -9,7 +9,7 @@ node=my_app@$address
 release=$work/release
 my_app=$release/bin/my_app
 export MIX_REBAR3=$FOREIGN_REBAR3 PATH=${FOREIGN_ELIXIR:-$debian/usr/lib/elixir/bin}:$PATH
-export RELEASE_NODE=$node
+export RELEASE_DISTRIBUTION=name RELEASE_NODE=$node
 origin=https://github.com/barrel-p2p/barrel_p2p
 guide=docs/how-to/pubsub.md
 tutorial=docs/tutorials/elixir-application.md
@@ -26,7 +26,6 @@ prepare_projects() {
     make_repository
     git config --global "url.file://$work/repository.insteadOf" $origin
     copy_project integrations/elixir integration
-    copy_project examples/elixir my_app
     mkfifo started
     echo "-eval 'file:write_file(\"$work/started\", \"\\n\")'" >started.args
 }
@@ -64,20 +63,28 @@ EOF
 # page_is_right PAGE: on a node of its own, with the integration and its stand-in for Phoenix.PubSub.
 page_is_right() {
     cd "$(mktemp -d)"
-    ERL_LIBS=$work/integration/_build/test/lib elixir --erl "-args_file $library/barrel_p2p/priv/barrel_p2p.args" --sname page \
+    ERL_LIBS=$work/integration/_build/test/lib elixir --erl "-args_file $library/barrel_p2p/priv/barrel_p2p_drop_in.args" --sname page \
         "$root/tools/foreign/elixir_docs.exs" "$root/$1" "$root/examples/elixir"
     rm -r "$PWD"
 }
 
-# The blocks that name a file are compared by page_is_right.
-example_has_the_samples() {
-    for file in $(find lib rel -type f); do sample $tutorial "# $file" >/dev/null; done
+# Writes the project as the reader does. The later checks use it, with the further tests of the example.
+tutorial_gives_the_example() {
+    local file
+    runs 'mix new'
+    sed -i '/^  defp deps do/,$d' mix.exs
+    { sample $tutorial '# mix.exs' && echo end; } | sed "s|file://$work/repository|$origin|" >>mix.exs
     sample README.md '{:barrel_p2p,' | sed "s|file://$work/repository|$origin|" | grep -Ff - mix.exs
+    runs 'mix barrel_p2p.install'
+    for file in $(cd "$root/examples/elixir" && find lib -type f); do sample $tutorial "# $file" >"$file"; done
+    for file in lib/my_app rel config; do
+        diff -r --ignore-matching-lines '^# \(SPDX\|lib/\)' "$root/examples/elixir/$file" "$file"
+    done
+    copy_project examples/elixir .
 }
 
 # The example has no runtime.exs. This one tests the settings that come after the boot, on a node without a token.
 build_release() {
-    mkdir config
     cat >config/runtime.exs <<EOF
 import Config
 
@@ -180,35 +187,66 @@ await_on() {
     prints :ok "$1" rpc "IO.inspect(:barrel_p2p_test_node.await(fn -> $2 end, ${deadline}_000))"
 }
 
-# replays TEXT: each command in that block of the tutorial prints the line below it.
-replays() {
-    local block command expected
+# runs TEXT: runs that block of the tutorial in this shell.
+runs() {
+    local block
     block=$(sample $tutorial "$1")
-    while read -r command && read -r expected; do prints "$expected" eval "${command#\$ } </dev/null"; done <<<"$block"
+    eval "$block"
+}
+
+# starts TEXT NODE...: runs that block, and returns when the applications of its nodes have started.
+starts() {
+    ERL_AFLAGS="-args_file $work/started.args" runs "$1"
+    for _ in "${@:2}"; do read -r -t $deadline -u 4; done
+}
+
+# replays TEXT [CODE]: each command in that block of the tutorial ends with the code, and prints the
+# lines below it. `...' stands for the rest of the output.
+replays() {
+    local block step command expected
+    block=$'\n'$(sample $tutorial "$1")
+    while [ -n "$block" ]; do
+        block=${block#$'\n$ '}
+        step=${block%%$'\n$ '*}
+        block=${block#"$step"}
+        command=$(head -n 1 <<<"$step")
+        expected=$(tail -n +2 <<<"$step")
+        exits "${2:-0}" eval "$command </dev/null"
+        case $expected in
+            *...) output_has "${expected%...}" ;;
+            *) [ "$output" = "$expected" ] || { echo "expected: $expected" && false; } ;;
+        esac
+    done
 }
 
 follows_the_tutorial() {
-    local ring='length(:barrel_p2p_shard.owners(MyApp.Cart, 1, 2)) == 2' pid
-    local singleton='match?([%{candidates: [_, _]}], :barrel_p2p_leader.list())'
-    unset RELEASE_NODE
-    eval "$(sample $tutorial 'mix release')"
+    local ring='length(:barrel_p2p_shard.owners(MyApp.Cart, 1, 3)) == 3' name pid
+    local singleton='match?([%{candidates: [_, _, _]}], :barrel_p2p_leader.list())'
+    local ready='length(Node.list()) == 2 and :barrel_p2p.ready() == :ok'
+    unset RELEASE_DISTRIBUTION RELEASE_NODE
+    rm config/runtime.exs
+    runs 'mix release'
+    runs 'mkdir ../shop'
+    runs 'token create'
     exec 4<>"$work/started"
-    ERL_AFLAGS="-args_file $work/started.args" eval "$(sample $tutorial 'a daemon')"
-    for _ in a b; do read -r -t $deadline -u 4; done
-    for name in a b; do await_on $name "$ring and $singleton"; done
-    replays ':barrel_p2p.members()'
+    starts 'a daemon' a
+    replays 'ready    false' 1
+    starts 'b daemon' b c
+    for name in a b c; do await_on $name "$ring and $singleton and $ready"; done
+    replays 'Node.list()'
     replays 'MyApp.Prices.put'
     replays 'MyApp.Cart.checkout'
-    in_terminal "RELEASE_NODE=b@127.0.0.1 bin/my_app remote" "(b@127.0.0.1)1> " 'MyApp.Sales.total() + 1000' 1450
-    replays 'barrel_p2p drain'
+    in_terminal "RELEASE_NODE=b@127.0.0.1 my_app remote" "(b@127.0.0.1)1> " 'MyApp.Sales.total() + 1000' 1450
     pid=$(a pid)
-    eval "$(sample $tutorial 'a stop')"
+    replays 'barrel_p2p drain'
     await_exit "$pid"
     await_on b 'MyApp.Prices.fetch("tea") == {:ok, 450}'
-    replays 'MyApp.Report.run_now'
-    pid=$(b pid)
-    b stop
-    await_exit "$pid"
+    replays 'MyApp.Report.request'
+    for name in b c; do
+        pid=$($name pid)
+        $name stop
+        await_exit "$pid"
+    done
 }
 
 require "the projects are copied" prepare_projects
@@ -219,9 +257,9 @@ check "the integration compiles as a git dependency, without Phoenix" integratio
 pages=$(cd "$root" && grep -rlE --include '*.md' --exclude entities-in-raft.md '^ *```(elixir|eex)' README.md docs | sort)
 for page in $pages; do check "the Elixir blocks of $page" page_is_right "$page"; done
 
+require "the tutorial and the installer give the example" tutorial_gives_the_example
 check "the example passes its tests, with test clusters" passes_its_tests my_app
 cd my_app
-check "the example and the documents have the same files" example_has_the_samples
 require "a release is built with Elixir $(elixir --short-version)" build_release
 
 check "a release that may write nothing needs only the token" needs_only_the_token
@@ -243,7 +281,7 @@ check "strict: the port is that of runtime.exs" evaluates ':barrel_p2p_dist.list
 require "strict: pid and stop" stops
 unset RELEASE_REMOTE_VM_ARGS
 
-check "two released nodes do what the tutorial shows" follows_the_tutorial
+check "three released nodes do what the tutorial shows" follows_the_tutorial
 
 require "the example compiles for development" mix compile --warnings-as-errors
 check "iex -S mix starts cleanly" shell_starts_cleanly "$(sample docs/how-to/install.md 'iex --erl' | grep '^iex')"

@@ -10,7 +10,7 @@ deadline=400
 # The prompts of the shell, of Erlang and of the chat.
 prompt='^(\$ |\([a-z]+@[0-9.]+\)[0-9]+> |[a-z0-9]+ #[a-z]+( \(cut\))?> )(.*)$'
 chat=$work/chat/barrel_p2p/examples/chat
-unset CHAT_DATA NODE COOKIE IP CONTACTS
+unset CHAT_DATA NODE COOKIE IP BARREL_P2P_NODE_DIR
 
 # Commits the checkout with its uncommitted changes, and lets git use it for the address in the tutorials.
 make_checkout() {
@@ -111,6 +111,7 @@ follow_two_shells() {
 follow_hello_cluster() {
     follow_page tutorials/hello-cluster.md hello "$work/hello/quickstart"
     await_text hello1 '$ '
+    diff -r --exclude={README.md,_build,_checkouts,rebar.lock} "$root/examples/quickstart" "$work/hello/quickstart"
 }
 
 typing_survives_an_incoming_line() {
@@ -154,6 +155,15 @@ closing_the_terminal_stops_the_node() {
     await_exit "$vm"
 }
 
+# These two stopped before the seed, so they wait for its disk.
+nodes_without_a_majority_talk() {
+    enter chat3 '$ ' './scripts/run-demo.sh node 2'
+    enter chat3 'eve #lobby> ' alone
+    await_text chat3 '<eve> alone'
+    enter chat2 '$ ' './scripts/run-demo.sh node 1'
+    await_text chat2 '<eve> alone'
+}
+
 no_window_has_a_log_line() {
     output=$(cat "$work"/chat[12].output)
     output_lacks REPORT "Exec:" NDELAY "Source code not found" "notice:" "warning:"
@@ -167,7 +177,7 @@ check "getting-started.md: two shells" follow_two_shells
 rm "$work"/shell?.output
 
 open_terminal hello1 "$work/hello"
-check "hello-cluster.md: a test and a release on two nodes" follow_hello_cluster
+check "hello-cluster.md: the installer, a test and a release on two nodes" follow_hello_cluster
 rm "$work/hello1.output"
 
 for number in 1 2 3; do open_terminal chat$number "$work/chat"; done
@@ -179,4 +189,5 @@ check "chat: only loopback is bound" only_loopback_is_bound
 check "chat: a second node with one number is refused" a_number_runs_once
 check "chat: Ctrl-C quits and restores the terminal" ctrl_c_quits_and_restores_the_terminal
 check "chat: closing the terminal stops the node" closing_the_terminal_stops_the_node
+check "chat: nodes that wait for a majority talk" nodes_without_a_majority_talk
 check "chat: no window has a log line" no_window_has_a_log_line

@@ -114,8 +114,9 @@ exec 9>"$node_dir/lock"
 lock -n || fail "$CHAT_NODE runs in another window; choose another number: $0 node N"
 [ -s "$node_dir/token" ] || create_token "$node_dir/token" </dev/null
 BARREL_P2P_TOKEN_FILE=$node_dir/token
+BARREL_P2P_NODE_DIR=$node_dir
 CHAT_CONTACTS=$(list_contacts)
-export CHAT_NODE CHAT_DATA CHAT_CWD CHAT_CONTACTS BARREL_P2P_TOKEN_FILE
+export CHAT_NODE CHAT_DATA CHAT_CWD CHAT_CONTACTS BARREL_P2P_TOKEN_FILE BARREL_P2P_NODE_DIR
 
 run_node
 case $status in

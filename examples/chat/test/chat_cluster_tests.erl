@@ -8,9 +8,14 @@
 -import(barrel_p2p_test_cluster, [call/4, call/5]).
 -import(chat_test_window, [type/3, clear/2, await_row/3, rows/2, history/2, await/3]).
 
-%% Failures show as fast as in the demonstration.
+%% The settings of config/sys.config.src, which only the start script can read.
 -define(ENV, [
-    {idle_timeout_ms, 2000}, {keep_alive_ms, 500}, {probe_period_ms, 1000}, {suspect_timeout_ms, 1000}, {shuffle_period, 1000}
+    {min_members, majority},
+    {idle_timeout_ms, 2000},
+    {keep_alive_ms, 500},
+    {probe_period_ms, 1000},
+    {suspect_timeout_ms, 1000},
+    {shuffle_period, 1000}
 ]).
 
 cluster_test_() ->
@@ -36,7 +41,8 @@ cluster_test_() ->
         end}}.
 
 start_cluster() ->
-    {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{applications => [chat], env => ?ENV}),
+    Options = #{profile => drop_in, applications => [chat], env => ?ENV},
+    {ok, Cluster} = barrel_p2p_test_cluster:start(3, Options),
     [chat_test_window:open(Cluster, Node) || Node <- running(Cluster)],
     await_everybody(Cluster),
     Cluster.

@@ -15,7 +15,7 @@ defmodule MyApp.CartTest do
     assert Cart.checkout("ada") == {:error, :empty}
     assert_receive {:order, "ada", 900}
 
-    :ok = Report.run_now()
+    :ok = Report.request()
     assert_receive {:report, ^total}
   end
 end

@@ -1,20 +1,22 @@
 -module(quickstart_tests).
 -include_lib("eunit/include/eunit.hrl").
+-import(barrel_p2p_test_cluster, [call/4, await/4]).
 
 -define(WAIT_MS, 30000).
 
-a_greeting_reaches_the_other_node_test_() ->
-    {timeout, 120, fun() ->
-        {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{applications => [quickstart]}),
-        [A, B] = barrel_p2p_test_cluster:nodes(Cluster),
-        Await = fun(Node, Fun) -> barrel_p2p_test_cluster:await(Cluster, Node, Fun, ?WAIT_MS) end,
-        ok = Await(B, fun() -> is_pid(barrel_p2p:whereis_name({greeter, A})) end),
-        ?assertEqual({greeted, <<"Ada">>, A}, barrel_p2p_test_cluster:call(Cluster, B, fun listen_and_greet/1, [A])),
-        ok = Await(B, fun() -> quickstart:greetings() =:= [{<<"Ada">>, A}] end),
-        ok = barrel_p2p_test_cluster:stop(Cluster)
-    end}.
+greeting_test_() ->
+    {timeout, 120, fun a_greeting_reaches_the_other_node/0}.
 
-%% Runs on the second node. A membership needs a moment to reach the first.
+a_greeting_reaches_the_other_node() ->
+    Options = #{profile => drop_in, applications => [quickstart]},
+    {ok, Cluster} = barrel_p2p_test_cluster:start(2, Options),
+    [A, B] = barrel_p2p_test_cluster:nodes(Cluster),
+    ok = await(Cluster, B, fun() -> is_pid(barrel_p2p:whereis_name({greeter, A})) end, ?WAIT_MS),
+    ?assertEqual({greeted, <<"Ada">>, A}, call(Cluster, B, fun listen_and_greet/1, [A])),
+    ok = await(Cluster, B, fun() -> quickstart:greetings() =:= [{<<"Ada">>, A}] end, ?WAIT_MS),
+    ok = barrel_p2p_test_cluster:stop(Cluster).
+
+%% Runs on the second node. It greets only when the first node knows the listener.
 listen_and_greet(Node) ->
     ok = quickstart:listen(),
     ok = erpc:call(Node, fun await_listener/0, ?WAIT_MS),

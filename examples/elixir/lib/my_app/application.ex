@@ -15,6 +15,7 @@ defmodule MyApp.Application do
       {:barrel_p2p_queue,
        queue: :reports,
        run: {MyApp.Report, :run},
+       quorum: :majority,
        cron: [[key: :nightly, schedule: "0 0 * * *", payload: :sales]]}
     ]
 

@@ -4,5 +4,5 @@ defmodule MyApp.Report do
 
   def run(_key, :sales, _job), do: MyApp.Orders.publish({:report, MyApp.Sales.total()})
 
-  def run_now, do: :barrel_p2p_queue.add(:reports, :extra, :sales)
+  def request, do: :barrel_p2p_queue.add(:reports, :extra, :sales)
 end

@@ -1,0 +1,3 @@
+import Config
+
+config :barrel_p2p, min_members: :majority
