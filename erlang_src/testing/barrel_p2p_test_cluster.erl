@@ -18,9 +18,9 @@
 %%% and root is not needed. Clusters are isolated from each other.
 %%%
 %%% {@link partition/2} causes a netsplit: it silently drops every datagram between its groups, also for
-%%% nodes that restart meanwhile. It does not affect another carrier, or your own sockets. The nodes notice
-%%% it after about 5 s, or with the profile `drop_in' after about `net_ticktime'. These keys in `env' make
-%%% them detect failures sooner: `{idle_timeout_ms, 2000}', `{keep_alive_ms, 500}',
+%%% nodes that restart meanwhile. It does not affect another carrier, or your own sockets. Connections
+%%% end after about 5 s, or with the profile `drop_in' after about `net_ticktime'. These keys in `env' make
+%%% the nodes detect failures sooner: `{idle_timeout_ms, 2000}', `{keep_alive_ms, 500}',
 %%% `{probe_period_ms, 1000}', `{suspect_timeout_ms, 1000}' and `{shuffle_period, 1000}'.
 %%%
 %%% A cluster has an owner, by default the process that starts it. When the owner exits, all nodes are
