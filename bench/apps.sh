@@ -13,7 +13,7 @@
 #   bash bench/apps.sh entities [PART]  the targets of entities: calls, growth, memory; about 5 minutes
 #   bash bench/apps.sh stores [PART]  the Raft store beside the map store: writes, growth, idle; about 5 minutes, needs ra
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
-#   bash bench/apps.sh jobs [N]       backlogs of 10000 and 100000 jobs, beside a35b11c as tools/compat.sh has built it; about 2 minutes
+#   bash bench/apps.sh jobs [N]       backlogs of 10000 and 100000 jobs; about 2 minutes
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering and memory
 #   bash bench/apps.sh mesh N         an idle full mesh of N nodes: links, global, pg, Mnesia, a kill; about 5 minutes
@@ -57,7 +57,7 @@ build_past() {
 part=${1:-}
 cache=${BARREL_P2P_RELEASE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/released}
 arguments=()
-sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,entities,stores,counter,reminders,streams,cluster,mesh,table,usage}.erl)
+sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,entities,stores,counter,reminders,jobs,streams,cluster,mesh,table,usage}.erl)
 case "$part" in
     services | groups | leaders | moves | children | streams) ;;
     history)
@@ -105,10 +105,6 @@ case "$part" in
             10000 | 100000) arguments=(-backlogs "$2") ;;
             *) usage ;;
         esac
-        environment=("BARREL_P2P_RELEASE_CACHE=$(realpath -m -- "$cache")")
-        # Each version loads its own native library.
-        unset BARREL_P2P_NIF
-        sources=("$here"/barrel_p2p_bench_{jobs,quiet_plan,services,table}.erl)
         ;;
     quiet)
         environment=(

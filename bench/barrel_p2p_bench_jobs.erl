@@ -1,20 +1,17 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Measures how fast a queue works off a backlog of empty jobs, beside a released version.
+%%% @doc Measures how fast a queue works off a backlog of empty jobs.
 %%%
 %%% The first jobs block the workers until every node has the backlog. The time ends when no node
 %%% stores a job. The run fails unless each job has run once.
 -module(barrel_p2p_bench_jobs).
 
 -export([main/0]).
-%% In a VM with the measured version
--export([measure/3]).
 %% On the nodes
 -export([run_job/3]).
 
 -define(CLUSTER, barrel_p2p_test_cluster).
--define(RELEASE, "a35b11c").
 -define(QUEUE, bench).
 -define(ROUNDS, 3).
 -define(CALLERS, 100).
@@ -26,58 +23,24 @@ main() ->
 
 run() ->
     {ok, [Backlogs]} = init:get_argument(backlogs),
-    Released = find_release(),
     io:format("Erlang/OTP ~s~n", [erlang:system_info(otp_release)]),
-    Rows = [compare(Released, Size, list_to_integer(Jobs)) || Size <- [1, 3], Jobs <- Backlogs],
-    Headings = ["runs a second", "backlog", ?RELEASE, "this version", "ratio"],
-    barrel_p2p_bench_table:print(Headings, lists:append(Rows)).
-
-find_release() ->
-    try
-        filename:join(barrel_p2p_bench_quiet_plan:find_release(?RELEASE), "ebin")
-    catch
-        throw:{Format, Arguments} ->
-            io:format(standard_error, "bench: " ++ Format ++ "~n", Arguments),
-            halt(1)
-    end.
-
-%% The versions alternate, so that a change in the speed of the host affects both.
-compare(Released, Size, Jobs) ->
-    Current = os:getenv("BARREL_P2P_BENCH_EBIN"),
-    Variants = variants(Size, Jobs),
-    Subjects = [{released, Released, #{}} | [{Label, Current, Options} || {Label, Options} <- Variants]],
-    Rates = [
-        {Label, measure_version(Ebin, [Size, Jobs, Options])}
-     || Round <- lists:seq(1, ?ROUNDS),
-        {Label, Ebin, Options} <- Subjects,
-        Round =:= 1 orelse is_short(Jobs, Options)
+    Rows = [
+        [Label, Jobs, median_rate(Size, Jobs, Options)]
+     || Jobs <- lists:map(fun list_to_integer/1, Backlogs), {Label, Size, Options} <- clusters(Jobs)
     ],
-    io:format("~b jobs: ~0p~n", [Jobs, Rates]),
-    Old = median(released, Rates),
-    [[Label, Jobs, Old, median(Label, Rates), median(Label, Rates) / Old] || {Label, _} <- Variants].
+    barrel_p2p_bench_table:print(["cluster", "backlog", "runs a second"], Rows).
 
-variants(1, _Jobs) -> [{"1 node", #{}}];
-variants(3, 10000) -> [{"3 nodes", #{}}, {"3 nodes, `quorum`", #{quorum => majority}}];
-variants(3, _Jobs) -> [{"3 nodes", #{}}].
+%% With a quorum, the large backlog would take minutes.
+clusters(10000) ->
+    [{"1 node", 1, #{}}, {"3 nodes", 3, #{}}, {"3 nodes, `quorum`", 3, #{quorum => majority}}];
+clusters(_Jobs) ->
+    [{"1 node", 1, #{}}, {"3 nodes", 3, #{}}].
 
-is_short(Jobs, Options) ->
-    Jobs =< 10000 andalso not is_map_key(quorum, Options).
+median_rate(Size, Jobs, Options) ->
+    Rates = [measure(Size, Jobs, Options) || _ <- lists:seq(1, ?ROUNDS)],
+    lists:nth(?ROUNDS div 2 + 1, lists:sort(Rates)).
 
-median(Label, Rates) ->
-    Sorted = lists:sort(proplists:get_all_values(Label, Rates)),
-    lists:nth(length(Sorted) div 2 + 1, Sorted).
-
-%% The nodes of a test cluster have the code of the VM that starts them.
-measure_version(Ebin, Arguments) ->
-    Args = ["-pa", Ebin, filename:dirname(code:which(?MODULE))],
-    Erl = os:getenv("BARREL_P2P_BENCH_ERL"),
-    {ok, Peer, _} = peer:start_link(#{exec => Erl, connection => standard_io, args => Args}),
-    Rate = peer:call(Peer, ?MODULE, measure, Arguments, ?WAIT_MS),
-    ok = peer:stop(Peer),
-    Rate.
-
-%% @doc Returns the runs a second of a new cluster, whose workers have these options.
--spec measure(Size :: pos_integer(), Jobs :: pos_integer(), Options :: map()) -> non_neg_integer().
+%% Returns the runs a second of a new cluster, whose workers have these options.
 measure(Size, Jobs, Options) ->
     {ok, Cluster} = ?CLUSTER:start(Size, #{name => jobs}),
     [First | _] = Nodes = ?CLUSTER:nodes(Cluster),

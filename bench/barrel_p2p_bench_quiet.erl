@@ -26,7 +26,7 @@
 %% A title, a figure, a cluster, the cluster by whose figure it is divided, and the highest good value.
 -define(TARGETS, [
     {"MB a day, partial mesh", mb, partial, none, 120},
-    {"MB a day, drop-in profile", mb, drop_in, none, 120},
+    {"MB a day, full mesh", mb, drop_in, none, 120},
     {"traffic, five empty maps / none", mb, maps, partial, 1.1},
     {"traffic, large cluster / small", mb, large, partial, 1.5},
     {"processor time, large cluster / small", cpu, large, partial, 1.5},

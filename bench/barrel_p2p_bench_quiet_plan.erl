@@ -5,7 +5,7 @@
 -module(barrel_p2p_bench_quiet_plan).
 
 %% API
--export([parse/1, find_release/1]).
+-export([parse/1]).
 
 -export_type([plan/0]).
 
@@ -90,17 +90,17 @@ cluster(Name, #{nodes := Size} = Options) ->
 
 properties(partial, _) -> #{title => "partial mesh"};
 properties(maps, _) -> #{title => "partial mesh, five empty maps", maps => [a, b, c, d, e]};
-properties(drop_in, _) -> #{title => "drop-in profile", profile => drop_in};
+properties(drop_in, _) -> #{title => "full mesh", profile => drop_in};
 properties(large, #{nodes := Size}) -> #{title => "partial mesh", size => Size * 5 div 2};
 properties(inet_tcp, _) -> #{title => "`inet_tcp`", profile => inet_tcp};
 properties(inet_tls, _) -> #{title => "`inet_tls`", profile => inet_tls};
 properties(token, _) -> #{title => "partial mesh, a token", profile => token};
 properties(work, _) -> #{title => "partial mesh, idle work", work => true};
-properties(drop_in_work, _) -> #{title => "drop-in profile, idle work", profile => drop_in, work => true};
+properties(drop_in_work, _) -> #{title => "full mesh, idle work", profile => drop_in, work => true};
 properties(released, #{released := Commit}) ->
     #{title => "partial mesh, " ++ Commit, library => find_release(Commit)}.
 
-%% @doc Returns the library directory of a built release. Throws `{Format, Arguments}' without one.
+%% Returns the library directory of a built release. Throws `{Format, Arguments}' without one.
 -spec find_release(Commit :: string()) -> file:filename().
 find_release(Commit) ->
     Cache = os:getenv("BARREL_P2P_RELEASE_CACHE"),

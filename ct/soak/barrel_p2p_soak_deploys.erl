@@ -4,6 +4,8 @@
 %%% @doc The application soak: takes {@link barrel_p2p_soak_app} through the events that a seed chooses.
 %%%
 %%% Every run begins with the required events, however long they take.
+%%% They bring bursts and long calls during a move, large states, nested calls, jobs that crash their worker,
+%%% versions that crash or hang, and nodes that start together. A run that lacks one of these fails.
 %%% Then the events come in rounds, each kind once in a round. A step follows the previous one as soon as `ready' or `drain'
 %%% allows it. The nodes have the default configuration. {@link barrel_p2p_soak_judge} judges the records.
 -module(barrel_p2p_soak_deploys).
