@@ -89,8 +89,10 @@ a_member_that_is_gone_is_forgotten_on_all_nodes(Config) ->
     ?assertMatch({error, _}, Forget('absent@127.0.0.1')),
     ok = barrel_p2p_test_cluster:kill_node(Cluster, Gone),
     ok = barrel_p2p_test_cluster:await_members(Cluster, Running, ?WAIT_MS),
+    await(Cluster, First, {?MODULE, has_finding, [members_unreachable]}),
     ?assertMatch({ok, #{forgotten := Gone, pinned := <<_, _/binary>>}}, Forget(Gone)),
     [await(Cluster, Node, {?MODULE, is_forgotten, [Gone]}) || Node <- Running],
+    ?assertEqual([], barrel_p2p_test_cluster:call(Cluster, First, ?MODULE, findings, [])),
     %% a forgotten node that still has its data can return
     ok = barrel_p2p_test_cluster:restart_node(Cluster, Gone),
     ok = barrel_p2p_test_cluster:await_members(Cluster, Nodes, ?WAIT_MS),

@@ -9,8 +9,9 @@
 %%% Peer = erpc:call(Peer, erlang, node, []).         % ordinary distribution
 %%% '''
 %%%
-%%% Start each node with `-args_file priv/barrel_p2p.args' (the file is in this application), and
-%%% start the application `barrel_p2p'. Messages, links, monitors and `erpc' then work as over TCP.
+%%% The installer sets up your release. Start other nodes with this application's
+%%% `-args_file priv/barrel_p2p_drop_in.args', and then start the application `barrel_p2p'.
+%%% Messages, links, monitors and `erpc' then work as over TCP.
 %%%
 %%% In production, give each machine a token from `barrel_p2p token create', with `--cluster' and
 %%% `--contact'. Its node then joins by itself. See

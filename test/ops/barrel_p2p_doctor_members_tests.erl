@@ -7,7 +7,7 @@
 ids(Facts) ->
     Dns = #{pending => false, empty => [], unresolved => [], incomplete => false, failed => []},
     Healthy = #{member => true, left => false, others => 2, missing => [], dns => Dns, configured => true},
-    Findings = barrel_p2p_doctor_members:findings(maps:merge(Healthy, Facts)),
+    Findings = barrel_p2p_doctor_members:findings(maps:merge(Healthy#{unreachable => []}, Facts)),
     [?assertNotEqual(<<>>, Remedy) || #{remedy := Remedy} <- Findings],
     [{Id, Level} || #{id := Id, level := Level} <- Findings].
 
@@ -42,3 +42,11 @@ each_missing_contact_has_a_finding_for_its_cause_test() ->
         [{contact_refused, warning}, {contact_unreachable, notice}, {split, warning}, {contact_unreachable, notice}],
         ids(#{missing => Missing})
     ).
+
+an_unreachable_member_is_a_warning_unless_it_is_no_voter_test() ->
+    ?assertEqual([{members_unreachable, notice}], ids(#{unreachable => [{b@h, no_voter}]})),
+    ?assertEqual([{members_unreachable, warning}], ids(#{unreachable => [{b@h, no_voter}, {c@h, voter}]})).
+
+a_node_that_is_cut_off_is_not_called_the_only_member_test() ->
+    CutOff = #{others => 0, configured => false, unreachable => [{b@h, no_voter}]},
+    ?assertEqual([{members_unreachable, warning}], ids(CutOff)).

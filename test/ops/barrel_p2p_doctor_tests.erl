@@ -106,7 +106,7 @@ a_cause_precedes_its_consequences_at_any_level_test() ->
         subjects := [
             {barrel_p2p_doctor_machine, maps:merge(healthy_machine(), #{other_sources => true})},
             {barrel_p2p_doctor_joining, [{min_members, 3, 2}]},
-            {barrel_p2p_doctor_members, Members},
+            {barrel_p2p_doctor_members, Members#{unreachable => []}},
             {barrel_p2p_doctor_map_file, #{disk => Disk, persistent => [m], unread => []}}
         ]
     },

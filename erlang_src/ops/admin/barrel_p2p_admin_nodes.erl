@@ -143,7 +143,9 @@ explain_unreachable(Node, Start) ->
     [atom_to_list(Node), " is not reached: ", Why, format_tried(Failures)].
 
 firewall_hint(Failures) ->
+    IsClosed = lists:member(closed_port, [Reason || {{direct, _}, Reason} <- Failures]),
     case [Path || {{tcp, _} = Path, _} <- Failures] of
+        [] when IsClosed -> "and on that port? Its machine or a firewall reports the port as closed";
         [] -> "does a firewall drop UDP? Then set tcp_port there";
         [_ | _] -> "does a firewall or a load balancer also stop TCP?"
     end.

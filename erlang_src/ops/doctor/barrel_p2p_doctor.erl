@@ -165,11 +165,13 @@ causes(Id) when Id =:= partitions_without_child; Id =:= queue_no_worker; Id =:= 
 causes(Id) when Id =:= entity_store_fails; Id =:= entities_failing ->
     [raft_unavailable, raft_not_started];
 causes(Id) when Id =:= raft_unavailable; Id =:= raft_no_spare -> [raft_server_unhealthy];
-causes(raft_server_unhealthy) -> [raft_local_failed, contact_refused];
+causes(raft_server_unhealthy) -> [raft_local_failed, contact_refused, members_unreachable];
 causes(queue_behind) -> [queue_no_worker];
 causes(leader_left) -> [left, name_lost, token_revoked, token_expired];
-causes(work_waits) -> [alone, map_incomplete];
-causes(Id) when Id =:= too_few_members; Id =:= work_refused; Id =:= mesh_incomplete -> [alone];
+causes(work_waits) -> [alone, members_unreachable, map_incomplete];
+causes(Id) when Id =:= too_few_members; Id =:= work_refused; Id =:= mesh_incomplete ->
+    [alone, members_unreachable];
+causes(members_unreachable) -> [contact_refused, endpoint_closed, token_revoked, token_expired];
 causes(alone) -> [contact_refused, contact_unreachable, dns_empty, dns_failed, split, left, name_lost, connected_not_joined];
 causes(contact_refused) ->
     [token_empty, token_revoked, token_expired, token_refused, key_not_kept, cookie_generated,
@@ -193,7 +195,7 @@ carrier(#{check := #{alive := true, carrier_active := false, proto_dist := {ok, 
             other_carrier,
             warning,
             "distribution does not run over this library: messages between nodes are not protected by it",
-            "start the node with the flags of priv/barrel_p2p.args, unless you want this",
+            "start the node with the flags of priv/barrel_p2p_drop_in.args, unless you want this",
             #{}
         )
     ];
@@ -203,7 +205,7 @@ carrier(#{check := #{alive := false}}) ->
             not_distributed,
             warning,
             "this node has no name, so it is in no cluster",
-            "start it with -name or -sname and the flags of priv/barrel_p2p.args",
+            "start it with -name or -sname and the flags of priv/barrel_p2p_drop_in.args",
             #{}
         )
     ];

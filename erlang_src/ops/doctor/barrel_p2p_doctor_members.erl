@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about membership: configured contacts that are not members, a node that is alone, and a node
-%%% that lost its name to another.
+%%% @doc Findings about membership: unreachable members, configured contacts that are not members,
+%%% a node that is alone, and a node that lost its name to another.
 -module(barrel_p2p_doctor_members).
 
 -behaviour(barrel_p2p_finding).
@@ -21,6 +21,7 @@
     left := false | left | name_lost,
     %% how many other members can be reached
     others := non_neg_integer(),
+    unreachable := [{node(), voter | no_voter}],
     %% the configured contacts that are not members, with their state
     missing := [{node(), contact_state()}],
     dns := barrel_p2p_dns_contacts:status(),
@@ -41,6 +42,8 @@
     | not_asked.
 
 -define(CALL_TIMEOUT_MS, 5000).
+%% A netsplit can make thousands of members unreachable.
+-define(MAX_NAMES, 10).
 
 %% @doc Queries the contacts that are not members. Takes a few seconds if one does not answer.
 -spec facts() -> facts().
@@ -58,6 +61,7 @@ local_facts() ->
     Contacts = barrel_p2p_contacts:names(),
     {Left, Failed} = {barrel_p2p_lifecycle:left(), barrel_p2p_lifecycle:failures()},
     Missing = [Node || Left =:= false, Node <- Contacts, Node =/= node(), not barrel_p2p_directory:is_member(Node)],
+    Rows = barrel_p2p_directory:rows(),
     #{
         member =>
             case barrel_p2p_endpoint:info() of
@@ -66,11 +70,23 @@ local_facts() ->
             end,
         left => Left,
         others => length(barrel_p2p_directory:members()),
+        unreachable => lists:sort([{Node, role(Node)} || {Node, #{status := unreachable}} <- Rows]),
         missing => [{Node, known_state(Node, Failed)} || Node <- Missing],
-        dns => barrel_p2p_dns_contacts:status(),
+        dns => drop_joined(barrel_p2p_dns_contacts:status(), Rows),
         configured => Contacts -- [node()] =/= [],
         has_contacts => barrel_p2p_contacts:all() =/= []
     }.
+
+role(Node) ->
+    case barrel_p2p_remembered:is_voter(Node) of
+        true -> voter;
+        false -> no_voter
+    end.
+
+%% A contact that has restarted since the last attempt joins by itself.
+drop_joined(#{failed := Failed} = Dns, Rows) ->
+    Joined = lists:append([Addresses || {_, #{status := up, addresses := Addresses}} <- Rows]),
+    Dns#{failed := [Failure || {Address, _} = Failure <- Failed, not lists:member(Address, Joined)]}.
 
 known_state(Node, Failed) ->
     case Failed of
@@ -117,9 +133,31 @@ findings(#{left := left}) ->
             #{}
         )
     ];
-findings(#{others := Others, missing := Missing} = Facts) ->
-    alone(Facts) ++ lists:append([contact(Node, State, Others) || {Node, State} <- Missing]) ++ dns(Facts).
+findings(#{others := Others, missing := Missing, unreachable := Unreachable} = Facts) ->
+    Contacts = lists:append([contact(Node, State, Others) || {Node, State} <- Missing]),
+    unreachable(Unreachable, Others) ++ alone(Facts) ++ Contacts ++ dns(Facts).
 
+unreachable([], _Others) ->
+    [];
+unreachable(Unreachable, Others) ->
+    Named = [Node || {Node, _} <- lists:sublist(Unreachable, ?MAX_NAMES)],
+    Count = length(Unreachable),
+    What = io_lib:format("this node cannot reach ~b of the ~b members: ~ts", [
+        Count, Count + Others + 1, names(Named)
+    ]),
+    Remedy =
+        "start them, or repair the network; only for a node that is gone for good, "
+        "run barrel_p2p forget NODE",
+    %% Devices and short-lived nodes are no voters, and are often away.
+    Level =
+        case lists:keymember(voter, 2, Unreachable) of
+            true -> warning;
+            false -> level(Others)
+        end,
+    [barrel_p2p_finding:new(members_unreachable, Level, What, Remedy, #{nodes => Named, count => Count})].
+
+alone(#{unreachable := [_ | _]}) ->
+    [];
 %% Contacts that lead only to this node describe a cluster of one.
 alone(#{configured := false, has_contacts := true, dns := #{empty := [], unresolved := [], failed := []}}) ->
     [];
