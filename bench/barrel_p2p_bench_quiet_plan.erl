@@ -109,7 +109,7 @@ find_release(Commit) ->
         _ -> throw({"~ts has no build of ~ts; run: bash tools/compat.sh ~ts", [Cache, Commit, Commit]})
     end.
 
-%% The rows of "A device on a metered line" in docs/how-to/sizing.md.
+%% The settings of "A device on a metered line" in docs/how-to/sizing.md.
 devices(#{metered := false}) ->
     [];
 devices(Options) ->

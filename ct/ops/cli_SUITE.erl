@@ -129,6 +129,7 @@ every_command_has_text_and_json_output(Config) ->
         {["reminders"], ?DONE, "{invoice,7} +2100-01-01T00:00:00.000Z +[ab]@\\S+ +overdue +- +- +0\n\ntotal +1\n", "\"at_ms\":4102444800000.*\"total\":1}"},
         {["queues"], ?DONE, "^barrel_p2p: queues: none found\n$", "\\[\\]"},
         {["jobs", "--state", "done"], ?NO, "one of scheduled, due", "one of scheduled, due"},
+        {["jobs", "schedules"], ?DONE, "none found", "\\[\\]"},
         {["jobs", "retry", "mail", "7"], ?NO, "no queue called mail", "no queue called mail"},
         {["jobs", "cancel", "mail", "7"], ?NO, "no queue called mail", "no queue called mail"},
         {["reminders", "--limit", "1001"], ?NO, "at most 1000", "at most 1000"},

@@ -21,6 +21,7 @@ cron_test_() ->
     Cases = [
         fun a_worker_runs_its_entries_until_it_stops/0,
         fun a_new_entry_begins_at_its_next_time/0,
+        fun the_tool_lists_the_schedules_of_running_workers/0,
         fun a_worker_makes_up_for_a_missed_time/0,
         fun concurrent_and_late_offers_give_one_run/0,
         fun a_change_and_its_rollback_add_no_run/0,
@@ -58,6 +59,14 @@ a_new_entry_begins_at_its_next_time() ->
     {ok, {1, _, 0, Next}} = barrel_p2p_map:get(?MAP, ?TIMES),
     ?assertMatch({{_, 2, 28}, {15, 0, 0}}, calendar:system_time_to_universal_time(Next, millisecond)),
     assert_no_job().
+
+the_tool_lists_the_schedules_of_running_workers() ->
+    {slow, List} = barrel_p2p_admin_commands:run("jobs schedules", [], 1000),
+    start_worker(#{cron => [leap_day()]}),
+    await(fun() -> List() =/= {ok, []} end),
+    ?assertMatch({ok, [#{last := undefined, next := <<_:4/binary, "-02-28T15:00", _/binary>>}]}, List()),
+    ok = gen_server:stop(?MODULE),
+    await(fun() -> List() =:= {ok, []} end).
 
 a_worker_makes_up_for_a_missed_time() ->
     start_worker(#{}),

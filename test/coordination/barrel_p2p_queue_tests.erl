@@ -47,6 +47,7 @@ queue_test_() ->
         fun a_job_has_the_node_to_itself_after_two_deaths/0,
         fun three_deaths_set_a_job_aside_until_its_retry/0,
         fun a_stop_or_an_unreachable_node_is_no_death/0,
+        fun a_test_without_a_node_name_waits_for_no_copies/0,
         fun wrong_options_are_refused/0
     ],
     Tests = [{spawn, {timeout, 90, Case}} || Case <- Cases],
@@ -440,6 +441,10 @@ add_started(Key, Starts) ->
         barrel_p2p_map:put(barrel_p2p_reminder:map(), MapKey, {2, 1, 0, Phase, [{Key, Fence, Fence, 0}]})
     end,
     lists:foreach(Put, Starts).
+
+a_test_without_a_node_name_waits_for_no_copies() ->
+    ?assertEqual(ok, barrel_p2p_queue:add(q, key, {return, ok}, #{copies => 2, timeout => 0})),
+    ?assertEqual({ok, [{key, done}]}, barrel_p2p_queue:run_now(?OPTIONS, #{})).
 
 wrong_options_are_refused() ->
     Start = fun(Option) -> barrel_p2p_queue:start_link([Option | maps:to_list(?OPTIONS)]) end,

@@ -35,6 +35,8 @@
     | raft
     %% by the name of a queue
     | quorum
+    %% by the name of a queue and a key
+    | cron
     %% single facts of this node
     | node.
 

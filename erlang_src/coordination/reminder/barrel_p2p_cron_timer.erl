@@ -7,7 +7,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/2]).
+-export([start_link/2, list/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -30,6 +30,12 @@
 start_link(Options, Entry) ->
     gen_server:start_link(?MODULE, {Options, Entry}, []).
 
+%% @doc Returns the entries of the local workers. Runs in the caller, because an offer may block a timer.
+-spec list() -> [{barrel_p2p_reminder:queue(), barrel_p2p_cron_entry:entry()}].
+list() ->
+    Noted = lists:sort(barrel_p2p_slots:list(cron)),
+    [{Queue, Entry} || {{Queue, _Key}, {Timer, Entry}} <- Noted, is_process_alive(Timer)].
+
 -spec init({barrel_p2p_queue:options(), barrel_p2p_cron_entry:entry()}) -> {ok, #state{}}.
 init({#{queue := Queue} = Options, Entry}) ->
     Now = os:system_time(millisecond),
@@ -45,7 +51,9 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info(step, State) ->
+handle_info(step, #state{queue = Queue, entry = #{key := Key} = Entry} = State) ->
+    %% At each step, because a restart of the application empties the table.
+    ok = barrel_p2p_slots:put({cron, {Queue, Key}}, {self(), Entry}),
     {noreply, step(os:system_time(millisecond), State)};
 handle_info(_Message, State) ->
     {noreply, State}.

@@ -138,7 +138,8 @@
 %% calls only one adds the job. The call continues without a node that is silent for 3 s, so both sides
 %% of a netsplit can add it. The key is free again when its job has ended.</li>
 %% <li>`copies': the number of nodes, this one included, that must have the job on disk. The call waits
-%% for them for `timeout', by default 5000 ms. With `if_absent' it also waits for those of an existing job.</li>
+%% for them for `timeout', by default 5000 ms. With `if_absent' it also waits for those of an existing job.
+%% A test or shell without a node name does not wait.</li>
 %% <li>`every', `next', `missed': the job recurs, beginning at `at' or at once. After its last attempt, or
 %% the result `cancel', it continues with its next time. Later times wait while it is retrying, so give
 %% its worker a low `max_attempts'.</li>

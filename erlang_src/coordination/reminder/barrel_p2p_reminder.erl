@@ -70,7 +70,8 @@
 %% <li>`if_absent': an existing reminder stays, and the result is `{error, exists}'. Of
 %% concurrent calls one succeeds, while the nodes reach each other.</li>
 %% <li>`copies': the call waits until this many nodes have the reminder on disk, this one included. It
-%% waits for `timeout' milliseconds. The defaults are 1 and 5000.</li>
+%% waits for `timeout' milliseconds. The defaults are 1 and 5000. A test or shell without a node name
+%% does not wait.</li>
 %% <li>`every': the reminder recurs at this interval.</li>
 %% <li>`next': a function that gets the due time as its last argument, and returns a later time or
 %% `stop'.</li>
@@ -385,7 +386,7 @@ put(Name, At, Payload, Options) ->
     end.
 
 store_copies(Name, Write, Options) ->
-    Copies = maps:get(copies, Options, 1),
+    Copies = count_copies(Options),
     Deadline = barrel_p2p_time:deadline(maps:get(timeout, Options, ?COPIES_MS)),
     case barrel_p2p_reminder_peers:await_members(Copies, Deadline) of
         ok ->
@@ -395,6 +396,13 @@ store_copies(Name, Write, Options) ->
             confirm(Name, Stored, Copies, barrel_p2p_time:deadline(Left));
         {error, _} = Error ->
             Error
+    end.
+
+%% Unit tests and development shells run the code of a cluster on a node without a name.
+count_copies(Options) ->
+    case {barrel_p2p_endpoint:name(undefined), barrel_p2p_vm:is_release()} of
+        {undefined, false} -> 1;
+        _ -> maps:get(copies, Options, 1)
     end.
 
 %% An existing reminder needs its copies too, because the call may repeat one that was unconfirmed.

@@ -7,7 +7,7 @@
 -module(barrel_p2p_admin_jobs).
 
 %% Commands
--export([list/2, retry/2, cancel/2]).
+-export([list/2, schedules/2, retry/2, cancel/2]).
 
 -define(DEFAULT_LIMIT, 20).
 %% The rows are sent in one reply.
@@ -21,6 +21,11 @@ list([#{queue := Name} = Options], _) ->
     with_queue(Name, fun(Queue) -> list_rows({queue, Queue}, Options) end);
 list([Options], _) ->
     {slow, fun() -> list_rows(all, Options) end}.
+
+%% @doc Lists the cron schedules of the local workers. A schedule has no job until its time has come.
+-spec schedules([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
+schedules([], _) ->
+    {slow, fun() -> {ok, lists:map(fun to_schedule_row/1, barrel_p2p_cron_timer:list())} end}.
 
 %% @doc Makes a failed or snoozed job due, or all that are set aside.
 -spec retry([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
@@ -73,6 +78,22 @@ to_row(#{queue := Queue, key := Key, at := At} = Job) ->
         deaths => maps:get(deaths, Job, 0),
         last_error => maps:get(last_error, Job, undefined)
     }.
+
+to_schedule_row({Queue, #{key := Key} = Entry}) ->
+    Now = os:system_time(millisecond),
+    #{last := Last} = barrel_p2p_cron_times:read(Queue, Key, Now),
+    (maps:with([schedule, timezone], Entry))#{
+        queue => barrel_p2p_admin_text:short_term(Queue),
+        key => barrel_p2p_admin_text:redacted_term(Key),
+        last => format_last(Last),
+        next => format_next(barrel_p2p_cron_entry:times(Entry, Now))
+    }.
+
+format_last(0) -> undefined;
+format_last(Time) -> barrel_p2p_admin_reminders:format_time(Time).
+
+format_next({ok, {_Due, Next}}) -> barrel_p2p_admin_reminders:format_time(Next);
+format_next({error, _}) -> undefined.
 
 to_id(Key) ->
     <<Hash:6/binary, _/binary>> = erlang:md5(barrel_p2p_canonical:encode(Key)),

@@ -41,7 +41,7 @@
 %% which the user must choose.
 -define(FOR_ANY_MEMBER, [
     "status", "members", "services", "groups", "leaders", "rings", "entities", "reminders", "queues", "maps",
-    "ping", "rpc", "monitor", "token list", "raft", "jobs", "jobs retry", "jobs cancel"
+    "ping", "rpc", "monitor", "token list", "raft", "jobs", "jobs schedules", "jobs retry", "jobs cancel"
 ]).
 %% The commands whose first argument may name the node that runs them.
 -define(FOR_OWN_NODE, ["rpc", "remsh", "ping", "reachability"]).
