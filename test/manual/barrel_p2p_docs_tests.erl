@@ -209,6 +209,29 @@ the_changelog_has_a_section_for_this_version_test() ->
 links_between_documents_lead_to_a_file_and_a_heading_test_() ->
     [{File, fun() -> ?assertEqual([], broken_links(File)) end} || File <- documents()].
 
+each_of_the_first_pages_shows_both_languages_and_leads_to_the_next_test() ->
+    Item = "^\\d\\. \\[[^]]+\\]\\(([^)]+)\\)",
+    Pages = matches("README.md", Item),
+    ?assertEqual(8, length(Pages)),
+    ?assertEqual(Pages, ["docs/" ++ Page || Page <- matches("docs/README.md", Item)]),
+    Next = [matches(Page, "^Next: .*?([a-z-]+\\.md)") || Page <- lists:droplast(Pages)],
+    ?assertEqual([[filename:basename(Page)] || Page <- tl(Pages)], Next),
+    WithErlang = [Page || Page <- Pages, matches(Page, "^```(erlang)") =/= []],
+    ?assertEqual([], [Page || Page <- WithErlang, matches(Page, "^```(elixir)") =:= []]).
+
+%% A version in quotes is that of a sample application.
+only_the_pages_about_versions_name_a_released_one_test() ->
+    Allowed = [
+        "CHANGELOG.md",
+        "docs/how-to/upgrade.md",
+        "docs/reference/wire.md",
+        %% about another implementation
+        "docs/reference/published-api.md"
+    ],
+    Released = "((?<![\"\\d.-])0\\.[1-3]\\.0\\b|3a7d25a|84335d5|c2d19ad|a35b11c)",
+    ?assertNotEqual([], matches("CHANGELOG.md", Released)),
+    ?assertEqual([], [{File, Name} || File <- documents() -- Allowed, Name <- matches(File, Released)]).
+
 %% The hub also gives a page its position in the sidebar of ExDoc.
 every_page_is_linked_from_the_hub_of_its_folder_test() ->
     Pages = filelib:wildcard("docs/*/*.md", root()),
