@@ -34,7 +34,7 @@ RUN apt-get update \
  && useradd --create-home node
 COPY --from=build /barrel_p2p/_build/default/lib/barrel_p2p/ebin /opt/barrel_p2p/ebin
 COPY --from=build /barrel_p2p/priv /opt/barrel_p2p/priv
-COPY docker/node.sh docker/node.config /opt/
+COPY docker/node.sh /opt/node.sh
 RUN ln -s /opt/barrel_p2p/priv/bin/barrel_p2p /usr/local/bin/
 USER node
 WORKDIR /home/node

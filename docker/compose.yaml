@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # Five nodes on a network of their own. Their token names two of them as contacts, so that each
-# of the two finds the other after a restart. A new cluster begins its work when both run:
+# of the two finds the other after a restart:
 #
 #   barrel_p2p authority init authority
 #   export BARREL_P2P_TOKEN=$(barrel_p2p token create --authority authority --cluster demo --contact node@172.30.91.11,node@172.30.91.12)

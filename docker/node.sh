@@ -1,9 +1,8 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 #
-# A node with the installer's set-up, named after the address of its container. It needs
-# BARREL_P2P_TOKEN or BARREL_P2P_TOKEN_FILE, or else COOKIE, the secret of the cluster. NODE is the
-# part before the `@'. Arguments go to erl.
+# A node named after the address of its container. It needs BARREL_P2P_TOKEN or BARREL_P2P_TOKEN_FILE,
+# or else COOKIE, the secret of the cluster. NODE is the part before the `@'. Arguments go to erl.
 set -eu
 
 address=$(hostname -i | awk '{ print $1 }')
@@ -27,6 +26,5 @@ case " $* " in
 esac
 
 exec erl +Q 65536 -noinput -name "${NODE:-node}@$address" -pa /opt/barrel_p2p/ebin \
-    -epmd_module barrel_p2p_epmd -proto_dist barrel_p2p -start_epmd false \
-    -config /opt/node.config "$@" \
+    -args_file /opt/barrel_p2p/priv/barrel_p2p.args "$@" \
     -eval '{ok, _} = application:ensure_all_started(barrel_p2p), io:format("~s is up~n", [node()]).'

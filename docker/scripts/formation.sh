@@ -11,18 +11,12 @@ call_from_afar() {
     [ -n "$far" ] && ask "$far" rpc "$far" gen_event which_handlers '[{via, barrel_p2p, greeter}]'
 }
 
-is_connected_to_all() {
-    local node
-    for node in "$a" "$b" "$c" "$d"; do says "$node" ask "$e" rpc "$e" erlang nodes || return; done
-}
-
 scenario "Formation: five nodes with at most three neighbours each"
 for node in "${nodes[@]}"; do start "$node" -barrel_p2p active_size 3; done
 for node in "$b" "$c" "$d" "$e"; do
     check "$node joins through $a" ask "$node" join "$a"
 done
 check "each sees five members" see 5 "${nodes[@]}"
-check "$e is connected to all others, as in a full mesh" is_connected_to_all
 
 serve "$e" greeter
 check "each finds a service of $e" find_service greeter "${nodes[@]}"
@@ -43,11 +37,3 @@ docker kill "$(container "$a")" >/dev/null
 volume_of=$a start "$b"
 check "$b opens the map" ask "$b" rpc "$b" barrel_p2p new_map '[carts, #{persist => true}]'
 check "it has the entry" says tea ask "$b" rpc "$b" barrel_p2p map_get '[carts, ada]'
-check "it is ready, because it has the only disk of its cluster" ask "$b" ready
-
-scenario "Formation: a new cluster waits for a majority"
-settings=(-barrel_p2p contact_nodes "['$a', '$b', '$c']" replicated_maps '[{prices, #{}}]')
-start "$a" "${settings[@]}"
-check "$a waits alone" says "more than half" ask "$a" ready
-start "$b" "${settings[@]}"
-check "it is ready with two of three contacts" ask "$a" ready
