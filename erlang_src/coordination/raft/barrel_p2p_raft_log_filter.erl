@@ -71,9 +71,19 @@ filter(Event, Parent) ->
 filter_own(#{msg := {Format, Arguments}, meta := #{domain := [ra]}} = Event, _Parent) when
     is_list(Arguments)
 ->
-    Event#{msg := {Format, lists:map(fun redact/1, Arguments)}};
+    case is_wanted(Event) of
+        true -> Event#{msg := {Format, lists:map(fun redact/1, Arguments)}};
+        false -> stop
+    end;
 filter_own(#{msg := {report, #{label := {proc_lib, crash}, report := [Facts | _]}}}, Parent) ->
     Parent ! {?MODULE, redact(proplists:get_value(error_info, Facts))},
     stop;
 filter_own(_OfOtp, _Parent) ->
     stop.
+
+%% Elixir logs all levels by default, and each start of a server would print a hundred lines.
+%% `logger:set_application_level(ra, debug)' shows them.
+is_wanted(#{level := Level}) when Level =:= debug; Level =:= info ->
+    logger:get_module_level(ra) =/= [];
+is_wanted(_Event) ->
+    true.
