@@ -35,7 +35,8 @@ defmodule Manual do
   Writes the copy of a page. A link to the source of one of the `modules` leads to its
   documentation. Links to other files that are not among the `pages` lead to `source_url`.
   """
-  @spec write_copy(Path.t(), %{pages: [Path.t()], modules: [module], source_url: String.t()}) :: :ok
+  @spec write_copy(Path.t(), %{pages: [Path.t()], modules: [module], source_url: String.t()}) ::
+          :ok
   def write_copy(page, site) do
     text =
       Regex.replace(code_or_link(), File.read!(page), fn
@@ -178,11 +179,11 @@ Enum.each(pages, &Manual.write_copy(&1, %{pages: pages, modules: public, source_
 originals = Map.new(pages, &{Manual.copy_path(&1), &1})
 source_link = fn path, line -> "#{source_url}/#{Map.get(originals, path, path)}#L#{line}" end
 
-# A page may name the mix task, or a function of an internal module. Neither has a page to link to.
-without_page? = fn code ->
+# A page may name a function of an internal module, which has no page to link to.
+internal_function? = fn code ->
   case Regex.run(~r/^(barrel_p2p\w*):/, code) do
     [_, module] -> String.to_atom(module) not in public
-    nil -> String.starts_with?(code, "mix barrel_p2p.")
+    nil -> false
   end
 end
 
@@ -200,7 +201,7 @@ end
     end,
   groups_for_modules: module_groups,
   filter_modules: fn module, _metadata -> module in public end,
-  skip_code_autolink_to: without_page?,
+  skip_code_autolink_to: internal_function?,
   # This page also names the functions that do not exist here.
   skip_undefined_reference_warnings_on: [Manual.copy_path("docs/reference/published-api.md")]
 ]
