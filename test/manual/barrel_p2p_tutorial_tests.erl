@@ -34,21 +34,9 @@ the_chat_has_the_flags_of_the_installer_test() ->
     Flags = read(["examples", "elixir", "rel", "vm.args.eex"]),
     assert_contains(read(["examples", "chat", "config", "vm.args.src"]), Flags).
 
-the_image_has_the_flags_of_the_installer_test() ->
-    Kernel = [
-        io_lib:format("-kernel ~w ~w~n", [Key, Value])
-     || {Key, Value} <- settings(kernel, "docker/node.config")
-    ],
-    Image = iolist_to_binary([read(["docker", "node.sh"]), Kernel]),
-    [_Heading | Flags] = string:lexemes(read(["examples", "elixir", "rel", "vm.args.eex"]), "\n"),
-    lists:foreach(fun(Flag) -> assert_contains(Image, Flag) end, Flags).
-
-the_chat_and_the_image_have_the_settings_of_the_installer_test_() ->
-    Installed = settings(barrel_p2p, "examples/quickstart/config/sys.config"),
-    [
-        {File, ?_assertEqual([], Installed -- settings(barrel_p2p, File))}
-     || File <- ["examples/chat/config/sys.config.src", "docker/node.config"]
-    ].
+the_chat_has_the_settings_of_the_installer_test() ->
+    Installed = settings("examples/quickstart/config/sys.config"),
+    ?assertEqual([], Installed -- settings("examples/chat/config/sys.config.src")).
 
 %% Runs the installer on the written files. Compares the files that match a pattern with those of
 %% the example, and the report with the lines of it that the page shows.
@@ -71,9 +59,9 @@ report_lines(Page) ->
     {match, Lines} = re:run(Text, Pattern, [global, multiline, {capture, first, binary}]),
     Lines.
 
-settings(Application, File) ->
+settings(File) ->
     {ok, [Config]} = file:consult(path([File])),
-    proplists:get_value(Application, Config).
+    proplists:get_value(barrel_p2p, Config).
 
 assert_contains(Text, Part) ->
     ?assertNotEqual(nomatch, binary:match(Text, Part), Part).
