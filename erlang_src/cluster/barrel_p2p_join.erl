@@ -208,7 +208,8 @@ explain(_Node, cannot_join_self) ->
 explain(_Node, not_distributed) ->
     {"this node has no name", "start it with -name or -sname"};
 explain(_Node, no_acceptor) ->
-    {"it runs without the application barrel_p2p", "start the application there"};
+    {"it runs without the application barrel_p2p, or is connecting to this node itself",
+        "unless it becomes a member within seconds, start the application there"};
 explain(_Node, left) ->
     {"it is stopping or has left its cluster, and accepts no joins",
         "start it if it was stopped; else join through another node, or let it join first"};

@@ -39,6 +39,8 @@ entities_test_() ->
         fun the_save_of_a_cast_is_repeated_and_its_callback_is_not/0,
         fun a_hanging_callback_is_reported_and_can_be_deleted/0,
         fun casts_that_end_with_their_node_are_a_loss_also_with_a_store/0,
+        fun the_drain_of_a_single_node_lists_a_state_in_memory/0,
+        fun the_drain_of_a_single_node_lists_no_state_that_a_store_has/0,
         fun a_hanging_start_or_terminate_is_ended/0,
         fun a_forced_stop_keeps_the_state_and_casts_of_a_hanging_key/0,
         fun a_stop_waits_for_messages_to_self_unless_they_never_end/0,
@@ -326,6 +328,19 @@ casts_that_end_with_their_node_are_a_loss_also_with_a_store() ->
     end,
     ?assertEqual([], Stop([])),
     ?assertMatch([#{cause := node_stops}], Stop([add])).
+
+the_drain_of_a_single_node_lists_a_state_in_memory() ->
+    ?assertMatch([#{set := {ring, name, _}}], list_last_states(memory)).
+
+the_drain_of_a_single_node_lists_no_state_that_a_store_has() ->
+    ?assertEqual([], list_last_states({map, states})).
+
+list_last_states(Store) ->
+    start(#{store => Store}),
+    1 = call(key, add),
+    {ok, Open} = barrel_p2p:drain(#{timeout => ?WAIT_MS}),
+    ok = barrel_p2p:undrain(),
+    maps:get(last_states, Open, []).
 
 a_hanging_start_or_terminate_is_ended() ->
     hook(init, fun(hanging, _) -> timer:sleep(infinity); (_, _) -> default end),

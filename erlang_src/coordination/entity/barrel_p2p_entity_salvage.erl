@@ -48,6 +48,6 @@ send(Name, [{Key, Request} | Later] = Requests) ->
                 entities => Name,
                 requests => length(Requests),
                 reason => barrel_p2p_entity_stats:to_text(Reason),
-                remedy => <<"use calls and a database for updates that must not be lost">>
+                remedy => <<"use calls, and Raft or a database, for updates that must not be lost">>
             })
     end.

@@ -6,7 +6,7 @@
 -module(barrel_p2p_losses).
 
 %% API
--export([record/3, withdraw/2, list/0, was_just_lost/1, explain/1]).
+-export([record/3, outlasts_stop/2, withdraw/2, list/0, was_just_lost/1, explain/1]).
 
 -export_type([cause/0, loss/0]).
 
@@ -28,6 +28,14 @@ record({ring, Name, _} = Set, Index, Cause) ->
     end;
 record(Set, Index, Cause) ->
     record_loss(Set, Index, Cause).
+
+%% @doc Whether a child is a partition of entities whose store has all that it keeps.
+-spec outlasts_stop(barrel_p2p_slots:set(), Index :: non_neg_integer()) -> boolean().
+outlasts_stop({ring, Name, _} = Set, Index) ->
+    Spec = barrel_p2p_slots:get({entities, Name}),
+    offer_to_entities(Spec, barrel_p2p_slots:slot(Set, Index), node_stops);
+outlasts_stop(_Set, _Index) ->
+    false.
 
 offer_to_entities(#{handle_loss := HandleLoss} = Spec, Slot, Cause) ->
     HandleLoss(Spec, Cause, barrel_p2p_kept_state:find(Slot));
@@ -120,8 +128,8 @@ explain(entity_killed) ->
 explain(unread_write) ->
     {<<"an entity has continued without a state that only an unreachable node had; the log names the key">>,
         <<
-            "use {min_members, majority} with contacts that name most nodes, so that a start waits for "
-            "their disks, and use a database where netsplits occur"
+            "to lose nothing in a netsplit, use the Raft store or a database; if a node has started "
+            "alone, use {min_members, majority} with contacts that name most nodes"
         >>};
 explain(crashed) ->
     {<<"the child has crashed without hand_over/1">>,
@@ -136,7 +144,7 @@ explain(second_state) ->
         <<"let one process collect the states and hand them over together">>};
 explain(rival) ->
     {<<"two nodes ran the child while they were separated, and the other child continues">>,
-        <<"keep the state in a database; a singleton can use a quorum, and a cold start min_members">>};
+        <<"keep the state in Raft or a database; a singleton can use a quorum, and a cold start min_members">>};
 explain(resized) ->
     {<<"the ring has another number of partitions now">>,
         <<"give a new number of partitions a ring with a new name, and copy the data">>};

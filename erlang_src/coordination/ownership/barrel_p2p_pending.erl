@@ -56,7 +56,10 @@ drain_work() ->
     {Moving, Stranded} = list_handovers(),
     case may_discard() of
         true ->
-            Last = [maps:with([set, index], Handover) || Handover <- Stranded],
+            Last = [
+                #{set => Set, index => Index}
+             || #{set := Set, index := Index} <- Stranded, not barrel_p2p_losses:outlasts_stop(Set, Index)
+            ],
             #{handovers => Moving, last_states => Last, lost_states => list_losses()};
         false ->
             #{handovers => Moving ++ Stranded, last_states => [], lost_states => list_losses()}
@@ -101,7 +104,7 @@ list_last_states() ->
 %% @doc Logs the states that end with this node, which is about to stop.
 -spec report_last_states() -> ok.
 report_last_states() ->
-    Last = list_last_states(),
+    Last = [{Set, Index} || {Set, Index} <- list_last_states(), not barrel_p2p_losses:outlasts_stop(Set, Index)],
     case {Last, may_discard()} of
         {[], _} ->
             ok;

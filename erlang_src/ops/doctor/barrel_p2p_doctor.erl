@@ -166,7 +166,8 @@ causes(Id) when Id =:= entity_store_fails; Id =:= entities_failing ->
     [raft_unavailable, raft_not_started];
 causes(Id) when Id =:= raft_unavailable; Id =:= raft_no_spare -> [raft_server_unhealthy];
 causes(raft_server_unhealthy) -> [raft_local_failed, contact_refused, members_unreachable];
-causes(queue_behind) -> [queue_no_worker];
+causes(queue_behind) -> [queue_no_worker, queue_no_quorum];
+causes(queue_no_quorum) -> [members_unreachable];
 causes(leader_left) -> [left, name_lost, token_revoked, token_expired];
 causes(work_waits) -> [alone, members_unreachable, map_incomplete];
 causes(Id) when Id =:= too_few_members; Id =:= work_refused; Id =:= mesh_incomplete ->

@@ -196,7 +196,7 @@ empty_name(Host, Others) ->
     barrel_p2p_finding:new(
         dns_empty,
         level(Others),
-        ["DNS has no address for ", Host, " of contact_nodes"],
+        ["DNS has no address for the contact ", Host],
         "correct the name, or add A, AAAA or SRV records for the nodes; this node keeps trying",
         #{name => unicode:characters_to_binary(Host)}
     ).
@@ -205,7 +205,7 @@ unresolved_name(Host, Reason, Others) ->
     barrel_p2p_finding:new(
         dns_failed,
         level(Others),
-        io_lib:format("the lookup of ~ts of contact_nodes, or of one of its SRV targets, fails: ~0tp", [Host, Reason]),
+        io_lib:format("the lookup of the contact ~ts, or of one of its SRV targets, fails: ~0tp", [Host, Reason]),
         "repair the name server; this node keeps trying",
         #{name => unicode:characters_to_binary(Host), reason => Reason}
     ).

@@ -215,6 +215,13 @@ text(Address) ->
 %% @private Returns a neighbour's clock offset and version.
 -spec query_neighbour(node()) -> {Ahead :: integer(), Version :: string()} | silent | refusing.
 query_neighbour(Node) ->
+    case ask_neighbour(Node) of
+        %% At the end of a netsplit, the first call can fail with a dial that began during it.
+        refusing -> ask_neighbour(Node);
+        Answer -> Answer
+    end.
+
+ask_neighbour(Node) ->
     try
         {ok, Version} = erpc:call(Node, application, get_key, [barrel_p2p, vsn], ?CALL_TIMEOUT_MS),
         {barrel_p2p_time:clock_offset(Node, ?CALL_TIMEOUT_MS), Version}

@@ -98,6 +98,7 @@ finding({behind, _, Ms}, Queue) ->
         queue_behind,
         warning,
         io_lib:format("reminders of the queue ~ts have waited for a worker of this node for up to ~b s", [Queue, Ms div 1000]),
+        "unless the worker lacks its quorum or repeats interrupted jobs one by one, "
         "raise the concurrency of barrel_p2p_queue, or start more workers; check that subscribed workers "
         "call barrel_p2p:ack_reminder/2 for each reminder, and do not crash",
         #{queue => Queue, overdue_s => Ms div 1000}
