@@ -52,7 +52,8 @@ bash bench/run.sh || failed=1
 for part in services growth leaders moves entities reminders jobs streams; do
     measure bench/apps.sh $part
 done
-measure bench/apps.sh cluster 50
+measure bench/apps.sh cluster 10
+measure bench/apps.sh cluster 100
 
 if ra=${RA_LIBS:-$(find_ra)}; then
     RA_LIBS=$ra measure bench/apps.sh stores
