@@ -158,7 +158,7 @@
 }.
 %% What this node knows about a member.
 %% <ul>
-%% <li>`tags' is empty for an unreachable member and for a node of 0.1.0. A key is a binary if its
+%% <li>`tags' is empty for an unreachable member. A key is a binary if its
 %% atom does not exist on this node.</li>
 %% <li>`hidden': other nodes do not connect to the member automatically.</li>
 %% <li>`connected': an authenticated link to it is up.</li>
@@ -458,7 +458,6 @@ set_member_tags(Tags) ->
     barrel_p2p_member_tags:set(Tags).
 
 %% @doc Returns a member's signed record, its status, its tags and its connections with this node.
-%% An unreachable member has no tags. The key of a tag is a binary if its atom does not exist here.
 -spec member_info(node()) -> {ok, member_info()} | {error, not_found}.
 member_info(Node) when Node =:= node() ->
     case barrel_p2p_endpoint:info() of
@@ -524,7 +523,8 @@ register_service(Name, Meta) ->
 %% 0.0. On a client, and on a node without distribution, services are local to that node.
 %%
 %% Errors: `already_registered' if this node has the name, `not_local' if `Pid' is remote, `too_large' if name and
-%% metadata exceed 60 KiB encoded, `reserved_key' if `Meta' has the key `<<"$barrel_p2p_via">>', `full' if the
+%% metadata exceed 60 KiB encoded, `too_deep' if the name nests more than 128 maps or funs,
+%% `reserved_key' if `Meta' has the key `<<"$barrel_p2p_via">>', `full' if the
 %% registry has no room (`max_names'), `not_listening' if the gossip node could not be started.
 -spec register_service(Name :: term(), pid(), Meta :: or_list(map())) ->
     ok | {error, already_registered | not_local | too_large | too_deep | reserved_key | full | not_listening}.
@@ -621,7 +621,7 @@ unsubscribe_services(Pid) ->
 
 %% @doc Like `global:register_name/2', for `{via, barrel_p2p, Name}'. Returns `no' on any error.
 %%
-%% This is not a lock: another node can hold the same name, for example after a partition. Subscribers then get a
+%% This is not a lock: another node can hold the same name, for example after a netsplit. Subscribers then get a
 %% `service_conflict' event, and the key `name_conflict' decides which process keeps the name.
 -spec register_name(Name :: term(), pid()) -> yes | no.
 register_name(Name, Pid) ->
@@ -757,7 +757,7 @@ lead(Name) -> barrel_p2p_leader:lead(Name, #{}).
 %% receiver can refuse the writes of a former leader.
 %%
 %% Options: `priority' (default 0; the highest wins), and `quorum', the number of nodes that must grant a lease.
-%% Without a quorum, each side of a network partition elects a leader. See {@link barrel_p2p_leader:lead/2} for the
+%% Without a quorum, each side of a netsplit elects a leader. See {@link barrel_p2p_leader:lead/2} for the
 %% errors.
 %%
 %% To run one process in the cluster, prefer {@link barrel_p2p_singleton}.
@@ -847,8 +847,8 @@ take_over() -> barrel_p2p_kept_state:take_over().
 %% on the disk of this node. It fires on the node that owns `Key' at that time, see {@link subscribe_reminders/1}.
 %% See {@link barrel_p2p_reminder:remind/3} for the errors.
 %%
-%% Prefer {@link remind/4} with a queue. Without a queue, the work is lost if the subscriber crashes
-%% before it is done.
+%% For work that must be done, prefer {@link barrel_p2p_queue}. Without a queue, the work is lost if
+%% the subscriber crashes before it is done.
 -spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
 remind(Key, FireAtMs, Payload) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payload).
 
@@ -918,7 +918,8 @@ migrate_peer(Node, Options) -> barrel_p2p_migration:migrate_peer(Node, barrel_p2
 
 %% @doc Returns information about the endpoint of this node and its links.
 %%
-%% The `key_exchange' of a link is the post-quantum `x25519mlkem768', or `x25519' if the peer runs 0.1.0 or 0.2.0.
+%% The `key_exchange' of a link is the post-quantum `x25519mlkem768', or `x25519' if the peer does not
+%% offer that.
 -spec info() -> #{endpoint := map() | closed, links := [map()]}.
 info() ->
     Endpoint =
@@ -972,6 +973,9 @@ undrain() ->
     barrel_p2p_drain:cancel().
 
 %% @doc Sets the minimum level that this library logs, in Erlang and Rust. It takes effect immediately.
+%%
+%% Entries have the domain `[barrel_p2p]', and those from Rust `[barrel_p2p, native]'. OTP's default
+%% handler drops unknown domains, so the library adds the filter `barrel_p2p' to that handler.
 -spec set_log_level(log_level()) -> ok | {error, bad_level | {native, term()}}.
 set_log_level(Level) ->
     barrel_p2p_log:set_level(Level).

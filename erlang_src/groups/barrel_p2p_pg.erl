@@ -18,7 +18,11 @@
 %%% A scope is a process that your application starts. The default scope is `pg'. Reads are ETS
 %%% lookups in the calling process. A change is visible on this node when its call returns, and on
 %%% other nodes up to some round trips later. <a href="concepts-groups.md">docs/concepts/groups.md</a> has
-%%% the limits, and the differences from `pg'.
+%%% the limits.
+%%%
+%%% Unlike in `pg', the process and the table of a scope are called `barrel_p2p_pg:Scope'. A monitor
+%%% message can combine several changes of a group, and lists only the processes that did join or
+%%% leave.
 -module(barrel_p2p_pg).
 
 -compile({no_auto_import, [monitor/2, demonitor/1, demonitor/2]}).

@@ -63,7 +63,8 @@
 %% value.</li>
 %% <li>`tombstone_ttl_ms': how long a removal is remembered. Use the same value on all nodes.</li>
 %% <li>`prune_on_peer_down' hides, on this node, the values whose writer is not a live member.</li>
-%% <li>`persist' stores the entries on the disk of this node.</li>
+%% <li>`persist' stores the entries on the disk of this node. Readers and subscribers can see a value
+%% just before it is durable.</li>
 %% <li>`internal' is not for applications: the library has opened the map, and reports its disk
 %% errors.</li>
 %% <li>`scan_ms' is from the published 0.1 API, and is ignored.</li>
@@ -160,8 +161,8 @@ put(Name, Key, Value) ->
     end.
 
 %% @doc Like {@link put/3}, but returns when `copies' nodes have the write or a later one of its key,
-%% on disk where the map has `persist'. Nodes before 0.3.0 do not count. A write that is refused with
-%% `busy' is repeated until the timeout.
+%% on disk where the map has `persist'. A write that is refused with `busy' is repeated until the
+%% timeout.
 -spec put(name(), key(), value(), barrel_p2p:or_list(write_options())) ->
     ok | {error, invalid_value | copies_error()}.
 put(Name, Key, Value, Options) ->

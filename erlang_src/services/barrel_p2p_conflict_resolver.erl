@@ -231,4 +231,4 @@ log({failed, Failure}, Fields) ->
     }).
 
 cause() ->
-    <<"both registered it, during a partition or at the same time">>.
+    <<"both registered it, during a netsplit or at the same time">>.

@@ -11,6 +11,9 @@
 %%% key accepts the new one, from a handshake with this node or from gossip. The old files are moved to `backups/<time>'
 %%% in the same directory.
 %%%
+%%% To undo a rotation, stop the node, restore `node.key' and `node.pub' from that backup, and accept
+%%% the old key on the peers that have the new one.
+%%%
 %%% {@link rotate_identity/0} reopens the endpoint, so all connections of this node end once, as in a restart. The
 %%% certificate does not identify the node, so {@link rotate_cert/0} ends no connection.
 %%%

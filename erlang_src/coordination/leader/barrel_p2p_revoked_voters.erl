@@ -3,7 +3,7 @@
 %%%
 %%% @doc Decides when revoked members no longer count for a majority. Runs in `barrel_p2p_voters'.
 %%%
-%%% Behind a network partition they may not know of the revocation, and still get leases. That has ended
+%%% Behind a netsplit they may not know of the revocation, and still get leases. That has ended
 %%% when more than half of the former voters refuse them, and the last lease has run out. A node that
 %%% joins meanwhile never gets their records, so the nodes that count them send it their names.
 -module(barrel_p2p_revoked_voters).

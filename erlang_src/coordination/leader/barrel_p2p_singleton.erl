@@ -140,7 +140,7 @@ call(Name, Request, Timeout) ->
 %% @doc Drops the state that any node keeps for the singleton, so that its next child starts without one.
 %% A child that keeps failing is restarted for that. A healthy child keeps its state.
 %%
-%% `not_discarded' lists the nodes that did not answer, or run a version before 0.3.0.
+%% `not_discarded' lists the nodes that did not answer, or do not have this function.
 -spec discard_state(Name :: term()) -> ok | {error, not_started | {not_discarded, [node(), ...]}}.
 discard_state(Name) ->
     barrel_p2p_kept_state:discard({singleton, Name}, all).

@@ -8,8 +8,8 @@
 %%% Node = barrel_p2p_shard:place({user, 42}).
 %%% '''
 %%%
-%%% This module starts no process and moves no state. To keep state by key, prefer a named ring of
-%%% {@link barrel_p2p_shard_children}. {@link place/2} finds the node of a key on such a ring. The
+%%% This module starts no process and moves no state. To keep state by key, prefer
+%%% {@link barrel_p2p_entity}. {@link place/2} finds the node of a key on a named ring. The
 %%% functions without the argument `Ring' use the default ring.
 %%%
 %%% Reads are ETS lookups in the calling process. See

@@ -166,7 +166,7 @@ find_target(Ring, Key) ->
 %% @doc Drops the state that any node keeps for a partition, so that its next child starts without one.
 %% A child that keeps failing is restarted for that. A healthy child keeps its state, unless it is moving.
 %%
-%% `not_discarded' lists the nodes that did not answer, or run a version before 0.3.0.
+%% `not_discarded' lists the nodes that did not answer, or do not have this function.
 -spec discard_state(Ring :: term(), partition() | all) -> ok | {error, not_started | {not_discarded, [node(), ...]}}.
 discard_state(Ring, Partition) when Partition =:= all; is_integer(Partition), Partition >= 0 ->
     barrel_p2p_kept_state:discard({ring, Ring}, Partition).

@@ -17,6 +17,8 @@
 %%% '''
 %%%
 %%% The other functions are those of the command `barrel_p2p raft'. They run in the caller.
+%%%
+%%% To see the `info' and `debug' entries of a server, call `logger:set_application_level(ra, debug)'.
 -module(barrel_p2p_raft).
 
 %% API

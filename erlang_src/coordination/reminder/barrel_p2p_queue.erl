@@ -25,6 +25,8 @@
 %%% The function returns a {@link result()}. A crash or the timeout is a failed attempt, and the job is
 %%% repeated later. It is also repeated if its node is killed, so make it idempotent.
 %%%
+%%% The keys of a queue are divided into 64 partitions, so at most 64 nodes run its jobs.
+%%%
 %%% A job is stored as a reminder, which {@link barrel_p2p_reminder} can look up and list. See
 %%% <a href="concepts-jobs.md">docs/concepts/jobs.md</a>.
 %%%

@@ -239,6 +239,9 @@ unsubscribe(Pid) when is_pid(Pid) ->
     barrel_p2p_reminder_server:unsubscribe(Pid).
 
 %% @doc Reports that a run of a queue is done. Any process of any node may call it. Does nothing if the run has ended already.
+%%
+%% To skip one run of a recurring reminder, acknowledge it with the `fence' that {@link get/2}
+%% returns.
 -spec ack(Key :: term(), fence()) -> ok | {error, not_started}.
 ack(Key, Fence) when is_integer(Fence) ->
     case barrel_p2p_term:is_larger(Key, ?MAX_KEY_BYTES) of
