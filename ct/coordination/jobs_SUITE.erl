@@ -36,6 +36,7 @@ groups() ->
         a_stopping_node_gives_up_all_its_queues_and_its_kill_is_no_death,
         a_job_that_ends_three_vms_is_set_aside,
         a_cut_off_worker_with_a_quorum_begins_no_job,
+        a_voter_confirms_no_start_of_a_node_that_it_takes_for_unreachable,
         the_job_of_a_killed_node_is_repeated
     ],
     [{three, [sequence], Cases ++ [a_stop_waits_longer_than_for_a_subscribed_worker || prove:is_full()]}].
@@ -231,6 +232,24 @@ a_cut_off_worker_with_a_quorum_begins_no_job(Config) ->
     await_ring(Config, Nodes),
     await_equal(Config, A, Quorum, []),
     ?assertEqual(Keys, lists:sort([Key || {{waiting, _} = Key, _, _} <- await_journal(Config)])).
+
+%% At the end of a netsplit, calls and syncs work again before the directories agree.
+a_voter_confirms_no_start_of_a_node_that_it_takes_for_unreachable(Config) ->
+    [A, B, C] = Nodes = ?config(nodes, Config),
+    start_workers(Config, Nodes, #{quorum => majority}),
+    SetStatus = fun(Node, Status) ->
+        run(Config, Node, fun() ->
+            {ok, Member} = barrel_p2p_directory:lookup(A),
+            barrel_p2p_directory:put(A, Member#{status := Status})
+        end)
+    end,
+    Confirm = fun() -> element(1, barrel_p2p_reminder_quorum:confirm(majority)) end,
+    await_equal(Config, A, Confirm, ok),
+    _ = [ok = SetStatus(Node, unreachable) || Node <- [B, C]],
+    Result = run(Config, A, Confirm),
+    _ = [ok = SetStatus(Node, up) || Node <- [B, C]],
+    ?assertEqual(error, Result),
+    await_equal(Config, A, Confirm, ok).
 
 the_job_of_a_killed_node_is_repeated(Config) ->
     [A, B, _] = ?config(nodes, Config),

@@ -7,6 +7,9 @@
 %%% Two majorities share a voter, which gets the writes of a node before it reports its own. So of
 %%% two nodes that want to begin a job, at least one sees the start or the result of the other.
 %%%
+%%% A node ignores the start of an unreachable one. So a voter confirms only a node that it lists as
+%%% reachable before it reports its writes. It then also tells the other node that this one is alive.
+%%%
 %%% The remote functions exist since 0.2.0, so older nodes count too.
 -module(barrel_p2p_reminder_quorum).
 
@@ -102,7 +105,9 @@ flush(Alias) ->
 exchange(Node, Mark, Deadline) ->
     Left = fun() -> barrel_p2p_time:time_left(Deadline) end,
     try
+        Lookup = erpc:send_request(Node, barrel_p2p_directory, lookup, [node()]),
         true = has_fetched(erpc:call(Node, barrel_p2p_map_mark, await, [node(), Mark, Left()], Left())),
+        {ok, #{status := up}} = erpc:receive_response(Lookup, Left()),
         Theirs = select_reminders(erpc:call(Node, barrel_p2p_map_mark, new, [], Left())),
         %% the voter must have the map open, but a map without any write has no mark
         true = Theirs =/= [] orelse Mark =:= [],
