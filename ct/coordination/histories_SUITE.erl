@@ -30,7 +30,9 @@ groups() ->
             a_majority_of_one_yields_to_an_older_one,
             a_killed_newcomer_yields_after_it_has_worked_again,
             a_newcomer_that_restarts_into_the_cluster_yields,
-            a_newcomer_yields_to_a_node_that_has_worked_and_restarts
+            a_newcomer_yields_to_a_node_that_has_worked_and_restarts,
+            a_node_that_has_lacked_its_contacts_yields_when_it_has_them,
+            a_loss_is_reported_although_the_winner_has_restarted
         ]},
         {founders, [parallel], [
             a_founder_keeps_its_states_when_an_empty_and_a_stale_node_arrive,
@@ -98,6 +100,34 @@ a_newcomer_yields_to_a_node_that_has_worked_and_restarts(Config) ->
     ok = cluster:stop(A, sigkill),
     A = start(Config, a, [C]),
     await_merged([A, C], [map]).
+
+%% Like a node of the installer's set-up that was started without its token.
+a_node_that_has_lacked_its_contacts_yields_when_it_has_them(Config) ->
+    Options = (compat_nodes:new())#{env => [{min_members, majority}]},
+    A = start(Config, a, [], Options),
+    B = start(Config, b, [A], Options),
+    write_old(A),
+    cluster:await(A, fun() -> has_served(established, 10) end, ?WAIT_MS),
+    C = start(Config, c, [], Options),
+    write_new(C),
+    ok = cluster:stop(C, sigkill),
+    C = start(Config, c, [A, B], Options),
+    await_merged([A, B, C], [map]),
+    await_losses([A], [{map, both}]).
+
+%% The winner no longer knows from which state it has continued, as after a restart in a netsplit.
+a_loss_is_reported_although_the_winner_has_restarted(Config) ->
+    A = start(Config, a, []),
+    write_old(A),
+    C = start(Config, c, []),
+    ok = cluster:run(C, fun() -> call(map, both, {set, new}) end),
+    Later = os:system_time(second) + 3,
+    ok = cluster:stop(C, sigkill),
+    cluster:await(A, fun() -> os:system_time(second) > Later end, ?WAIT_MS),
+    ok = cluster:run(A, fun() -> call(map, both, {set, later}) end),
+    Env = [{contact_nodes, [A]}, {replicated_maps, [{states, #{persist => true}}]}],
+    C = cluster:start(?config(cluster, Config), short_name(c), (compat_nodes:new())#{env => Env}),
+    await_losses([A], [{map, both}]).
 
 a_founder_keeps_its_states_when_an_empty_and_a_stale_node_arrive(Config) ->
     C = start_after_stale(Config, [], [node_name(b)]),
@@ -176,7 +206,7 @@ start(Config, Name, Contacts) ->
     start(Config, Name, Contacts, compat_nodes:new()).
 
 start(Config, Name, Contacts, Options) ->
-    Env = [{contact_nodes, Contacts} | cluster:failure_timeouts([{tier, fast}])],
+    Env = [{contact_nodes, Contacts} | maps:get(env, Options, [])] ++ cluster:failure_timeouts([{tier, fast}]),
     Node = cluster:start(?config(cluster, Config), short_name(Name), Options#{env => Env}),
     ok = cluster:run(Node, fun start_children/0),
     Node.
@@ -244,3 +274,9 @@ call_children(Request) ->
 
 describe() ->
     barrel_p2p_entity_map_survey:describe(states).
+
+has_served(History, Seconds) ->
+    case describe() of
+        #{serves := {History, Served}} -> Served >= Seconds;
+        #{} -> false
+    end.

@@ -157,10 +157,15 @@ has_silent_contacts() ->
 
 has_silent_addresses() ->
     case {barrel_p2p_contacts:unnamed(), dns()} of
-        {[], _} -> false;
+        {[], _} -> may_lack_contacts();
         {_, #{pending := false, incomplete := false, failed := []}} -> barrel_p2p_directory:size() =:= 0;
         {_, _} -> true
     end.
+
+%% A node that is set up for a cluster and knows no other node may have been started without its token.
+may_lack_contacts() ->
+    IsForCluster = is_alive() andalso barrel_p2p_config:get(min_members) =:= majority,
+    IsForCluster andalso barrel_p2p_directory:size() =:= 0.
 
 %%%===================================================================
 %%% Events

@@ -53,6 +53,7 @@
     %% Whether only holders of a token are admitted. The cookie and the pins then decide nothing.
     tokens_only => boolean(),
     empty_token_variables => [string()],
+    min_members => pos_integer() | majority,
     socket_options => barrel_p2p_listen_options:facts(),
     storage => barrel_p2p_check_storage:facts(),
     %% The command that would start this node with this carrier.
@@ -105,6 +106,7 @@ facts() ->
         auth_enabled => barrel_p2p_config:get(auth_enabled),
         tokens_only => barrel_p2p_token:is_required(),
         empty_token_variables => barrel_p2p_token:empty_variables(),
+        min_members => barrel_p2p_config:get(min_members),
         socket_options => barrel_p2p_listen_options:facts(),
         storage => barrel_p2p_check_storage:facts(),
         start_command => barrel_p2p_start_command:text()
@@ -252,13 +254,17 @@ empty_token(Facts) ->
     [
         barrel_p2p_finding:new(
             token_empty,
-            warning,
+            empty_token_level(Facts),
             [Name, " is set and empty, so this node has no token, and a cluster with tokens refuses it"],
             "check the command or secret that fills the variable and restart the node, or unset it",
             #{variable => list_to_binary(Name)}
         )
      || Name <- maps:get(empty_token_variables, Facts, [])
     ].
+
+%% Without the contacts of its token, an empty node would be a majority by itself.
+empty_token_level(#{min_members := majority, listens := true}) -> fatal;
+empty_token_level(_Facts) -> warning.
 
 cookie(#{alive := false}) ->
     [];

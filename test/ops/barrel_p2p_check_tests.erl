@@ -16,6 +16,13 @@ unrequested_clear_text_is_a_warning_with_the_start_command_test() ->
     ?assertNotEqual(nomatch, binary:match(maps:get(remedy, Finding), <<"erl -args_file x">>)),
     ?assertEqual([], ids(Facts#{alive := false})).
 
+an_empty_token_is_fatal_for_a_member_that_must_wait_for_a_majority_test() ->
+    Empty = (good())#{empty_token_variables := ["BARREL_P2P_TOKEN"]},
+    IsFatal = fun(Facts) -> [Fatal || #{id := token_empty, fatal := Fatal} <- barrel_p2p_check:findings(Facts)] end,
+    ?assertEqual([false], IsFatal(Empty)),
+    ?assertEqual([true], IsFatal(Empty#{min_members := majority})),
+    ?assertEqual([false], IsFatal(Empty#{min_members := majority, listens := false})).
+
 a_carrier_that_the_user_chose_has_no_finding_test() ->
     ?assertEqual([], ids((good())#{proto_dist := {ok, [["inet_tcp"]]}, carrier_active := false})),
     ?assertEqual([], ids((good())#{proto_dist := {ok, [["inet_tls"]]}, carrier_active := false})).
@@ -204,6 +211,7 @@ good() ->
         key_files => [{<<"/k/node.key">>, 8#100600}],
         auth_enabled => true,
         empty_token_variables => [],
+        min_members => 1,
         tokens_only => false
     }.
 

@@ -5,11 +5,13 @@
 %%%
 %%% The map alone cannot tell: a successor removes the entry of its predecessor, and that removal also wins
 %%% against writes that it has not read. So each node remembers its last write of each key, and from which
-%%% versions of other tenures it has continued. A version is <em>suspect</em> in two cases:
+%%% versions of other tenures it has continued. A version is <em>suspect</em> in three cases:
 %%%
 %%% <ul>
 %%% <li>`replaced': it is the last write of this node, and no longer counts. It is lost if no node has
 %%% continued from it, and one has continued from an earlier version.</li>
+%%% <li>`overtaken': the same, but the tenure that has replaced it began before it was written. It is
+%%% lost unless a node has continued from it. This covers a winner that has restarted.</li>
 %%% <li>`hidden': it has arrived below a higher entry. It is lost unless a node has continued from it, or
 %%% its save has failed. This also covers a writer that has restarted, or runs 0.3.0.</li>
 %%% </ul>
@@ -29,7 +31,7 @@
 %% `none' is a key without a state that a callback has changed.
 -type version() :: {fence(), Hash :: non_neg_integer() | deleted} | none.
 %% A node that has continued from any of the versions has the updates.
--type suspect() :: {replaced | hidden, key(), [version(), ...]}.
+-type suspect() :: {replaced | overtaken | hidden, key(), [version(), ...]}.
 -type verdict() :: safe | bypassed | unknown.
 
 -record(row, {
@@ -55,6 +57,8 @@
 -define(BATCH_MS, 500).
 -define(BATCH_SIZE, 5000).
 -define(REPLY_MS, 10000).
+%% The difference of two clocks up to which an orderly move does not look like two tenures at once.
+-define(OVERLAP_MS, 2000).
 %% A key can move several times before its first writer asks.
 -define(STEPS, 6).
 %% How long a deleted key is remembered, which is the default of a map.
@@ -128,7 +132,7 @@ handle_call({writing, Key, From, {Fence, _} = To}, {Writer, _}, State) ->
             {reply, ok, store_row(Writing#row{last = From}, State)};
         {false, _} ->
             Continued = add_step(From, Fence, Writing#row{last = none}),
-            {reply, ok, store_row(Continued, suspect_last(Row, State))}
+            {reply, ok, store_row(Continued, suspect_last(Row, From, State))}
     end;
 handle_call({judge, Suspects}, _Caller, State) ->
     {reply, [find_verdict(Suspect, find_row(Key, State)) || {_, Key, _} = Suspect <- Suspects], State}.
@@ -197,7 +201,7 @@ check_key(Key, State) ->
         {ok, Current} when not IsWriting ->
             case is_own(Current, Row) of
                 true -> State;
-                false -> store_row(Row#row{last = none, writer = undefined}, suspect_last(Row, State))
+                false -> store_row(Row#row{last = none, writer = undefined}, suspect_last(Row, Current, State))
             end;
         _ ->
             check_later(Key, State)
@@ -226,10 +230,21 @@ forget_if_deleted(#row{key = Key, at = At}, #state{rows = Rows} = State) ->
 check_later(Key, #state{changed = Changed} = State) ->
     schedule_inquiry(State#state{changed = Changed#{Key => []}}).
 
-suspect_last(#row{last = none}, State) ->
+suspect_last(#row{last = none}, _Current, State) ->
     State;
-suspect_last(#row{key = Key, last = Last, attempt = Attempt}, State) ->
-    add_suspect({replaced, Key, [Last | [Attempt] -- [none]]}, State).
+suspect_last(#row{key = Key, last = Last, attempt = Attempt} = Row, Current, State) ->
+    case is_overtaken(Row, Current) of
+        true -> add_suspect({overtaken, Key, [Last]}, State);
+        false -> add_suspect({replaced, Key, [Last | [Attempt] -- [none]]}, State)
+    end.
+
+%% Without a later attempt, the time of the row is that of its last write.
+is_overtaken(#row{last = {Own, _}, attempt = none, at = At}, {Fence, _}) when Fence > Own ->
+    WrittenAt = os:system_time(millisecond) - (barrel_p2p_time:now_ms() - At),
+    barrel_p2p_entity_history:of_fence(Fence) =:= established andalso
+        WrittenAt > (Fence bsr 16) + ?OVERLAP_MS;
+is_overtaken(_Row, _Current) ->
+    false.
 
 add_suspect(Suspect, #state{suspects = Suspects} = State) ->
     schedule_inquiry(State#state{suspects = [Suspect | Suspects]}).
@@ -287,7 +302,7 @@ collect_verdicts(Nodes, Suspects, Map) ->
      || {Number, Suspect} <- lists:enumerate(Suspects)
     ].
 
-is_lost({{hidden, _, _}, Verdicts}) ->
+is_lost({{Kind, _, _}, Verdicts}) when Kind =:= hidden; Kind =:= overtaken ->
     not lists:keymember(safe, 2, Verdicts);
 is_lost({{replaced, _, _}, Verdicts}) ->
     Others = lists:keydelete(node(), 1, Verdicts),
