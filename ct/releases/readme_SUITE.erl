@@ -72,6 +72,7 @@ a_mix_project_forms_a_cluster(Config) ->
     replace(Config, "lib/my_app/application.ex", "children = \\[\\K", "Cart"),
     Nodes = follow_readme(Config),
     call_remote_entity(Config, "'Elixir.Cart'"),
+    revoke_another_token(Config),
     ?assertEqual("my_app@web3\n", run(Config, web3, "bin/my_app rpc 'IO.puts(node())'")),
     use_shell(Config, "bin/my_app remote", "IO.puts(\"#{node()} #{6 * 7}\")", "my_app@web3 42"),
     stop_nodes(Config, Nodes),
@@ -99,6 +100,15 @@ follow_readme(Config) ->
     Setting = "bin/barrel_p2p rpc my_app --erlang application get_env '[barrel_p2p, min_members]'",
     ?assertEqual("{ok,majority}\n", run(Config, web3, Setting)),
     Nodes.
+
+%% The VM of `rpc' learns the revocation from its node, and must not print that.
+revoke_another_token(Config) ->
+    Authority = [" --authority ", quote(filename:join(home(Config, laptop), "my_app.authority"))],
+    run(Config, web3, [
+        "bin/barrel_p2p token create --cluster production --contact dns:192.0.2.10", Authority, " >other\n"
+        "id=$(bin/barrel_p2p token show <other | sed -n 's/^id  *//p')\n"
+        "bin/barrel_p2p token revoke $id --node my_app", Authority
+    ]).
 
 %% Every call must succeed. They continue with new keys until one is not on web3 itself.
 call_remote_entity(Config, Name) ->

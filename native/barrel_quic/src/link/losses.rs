@@ -33,9 +33,9 @@ const NAMES: [&str; 11] = [
 ];
 
 const LONGER_TIMEOUT: &str = "check whether the peer's machine runs, and the network; if nodes may pause or be cut off \
-    for this long, raise idle_timeout_ms on all nodes, or remove it and set net_ticktime";
+    for this long, raise net_ticktime on all nodes, or idle_timeout_ms if you have set that";
 const PEER_PAUSED: &str = "check whether this node was paused or its packets were dropped; if that may happen for this \
-    long, raise idle_timeout_ms on all nodes, or remove it and set net_ticktime";
+    long, raise net_ticktime on all nodes, or idle_timeout_ms if you have set that";
 const NO_STATE: &str = "see the log of the peer: it has restarted without an orderly stop, or has heard nothing from \
     this node for its idle_timeout_ms";
 const PORT_CLOSED: &str = "check whether the peer was killed; if a firewall or a relay rejects packets for more than a \
@@ -47,7 +47,7 @@ const EXCLUDED: &str = "check that net_kernel:allow/1 on each node includes the 
     the log of the node that closed the link names any other cause";
 const BUG: &str = "report it with the logs of both nodes";
 const UNREAD: &str =
-    "check whether one of the two nodes hangs; else report it with the logs of both";
+    "check whether one of the two nodes hangs or was cut off; else report it with the logs of both";
 
 /// Why a link or a channel was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -147,6 +147,16 @@ impl Losses {
             name: "channel_reset",
             remedy: UNREAD,
         };
+        self.report(peer, cause, text, "a channel was reset");
+    }
+
+    /// Reports a channel that this node has given up on a silent link, as the VM does after `net_ticktime`.
+    pub(crate) fn report_silent_channel(&self, peer: &Peer) {
+        let cause = Cause {
+            name: "channel_reset",
+            remedy: LONGER_TIMEOUT,
+        };
+        let text = "the peer does not answer, so the last messages to it were not delivered";
         self.report(peer, cause, text, "a channel was reset");
     }
 

@@ -283,7 +283,11 @@ async fn serve_stream(
     ending.end = served.await.unwrap_or(StreamEnd::Panicked);
     link.counts.lock().note_stream_end(&stream);
     if stream.is_own() && !is_transient {
-        (link.losses).report_channel(&link.peer, &ending.end, stream.is_reset());
+        if ending.end == StreamEnd::Local && stream.is_reset() && link.is_silent() {
+            link.losses.report_silent_channel(&link.peer);
+        } else {
+            (link.losses).report_channel(&link.peer, &ending.end, stream.is_reset());
+        }
     }
     if ending.end == StreamEnd::Panicked {
         active.link.close(Code::Internal);

@@ -150,6 +150,27 @@ fn a_channel_that_is_reset_counts_as_lost_on_both_nodes_and_a_closed_one_does_no
     }
 }
 
+#[test]
+fn a_channel_that_is_closed_in_an_outage_is_reported_with_that_cause() {
+    let (a, b) = (
+        patient("a@127.0.0.1").start(),
+        patient("b@127.0.0.1").start(),
+    );
+    let (near, _far) = a.pair(&b);
+    let (mut request, handle) = a.request(&b.name(), &[]);
+    request.tag = crate::common::TRANSIENT.to_vec();
+    let (gossip, _) = a.opening(request, handle).wait().unwrap();
+    a.endpoint.cut(CutPaths::All, [b.address()]);
+    near.send(b"sent in the outage");
+    // It ends when the link is silent.
+    gossip.ended();
+    near.close();
+    near.ended();
+    assert_eq!(losses(&a), [("channel_reset", 1)]);
+    let ((_, cause), _) = a.endpoint.losses().recent.pop_first().unwrap();
+    assert!(cause.remedy.contains("net_ticktime"), "{cause:?}");
+}
+
 /// QUIC needs two seconds to send its first packet six times.
 #[test]
 fn the_idle_timeout_does_not_end_a_dial_whose_first_packets_are_lost() {

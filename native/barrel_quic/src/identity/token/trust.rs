@@ -257,7 +257,12 @@ impl TokenTrust {
         let known = self.revocations_after(0);
         new.revocations.retain(|one| !known.contains(one));
         new.verify(&self.authority)?;
-        for id in self.insert(&new.revocations)? {
+        let inserted = self.insert(&new.revocations)?;
+        // A client learns all old revocations at each start, and scripts read its output.
+        if self.name.is_client() {
+            return Ok(());
+        }
+        for id in inserted {
             tracing::warn!(token = %id, "a token is revoked, and its nodes are disconnected");
         }
         Ok(())
