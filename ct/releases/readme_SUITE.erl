@@ -183,7 +183,9 @@ unit_values(Key, Unit) ->
 
 %% The cookie of the release shows that only the cookie keeps the other host out.
 start_without_token(Config, Command, PrintCookie) ->
-    Port = start(Config, web1, ["BARREL_P2P_TOKEN= bin/my_app ", Command]),
+    Refusal = run(Config, web1, ["! BARREL_P2P_TOKEN= bin/my_app ", Command]),
+    ?assertNotEqual(nomatch, string:find(Refusal, "BARREL_P2P_TOKEN is set and empty")),
+    Port = start(Config, web1, ["bin/my_app ", Command]),
     await_output(Config, web1, "bin/barrel_p2p ready", "ready +true"),
     ?assertEqual("pang", ping_web1(Config, "my_app_cookie")),
     ?assertEqual("pong", ping_web1(Config, ["\"$(", PrintCookie, ")\""])),
