@@ -3,7 +3,8 @@
 %%%
 %%% @doc A channel on a bad path and between busy nodes: it stays, loses nothing and needs bounded memory.
 %%%
-%%% `BARREL_P2P_SEED' repeats the choices of a run. Each sleep is the length of a fault.
+%%% `BARREL_P2P_SEED' repeats the choices of a run. Each sleep is the length of a fault or of a
+%%% measurement.
 -module(weather_SUITE).
 -tier(slow).
 
@@ -34,6 +35,10 @@
 %% Round trips in milliseconds: of a line without a fault, and the least that traffic adds on a throttled one.
 -define(CLEAR_RTT, 10).
 -define(QUEUE_RTT, 100).
+%% The datagram size with which a link starts. Each probe of its MTU search is larger.
+-define(INITIAL_MTU, 1200).
+%% An MTU search is over after this time without a probe, as in `engine/sizes.rs'.
+-define(SEARCH_PAUSE_MS, 3000).
 
 suite() ->
     [prove:timetrap(4, 60)].
@@ -167,6 +172,7 @@ a_tcp_tunnel_is_kept_when_its_line_slows_down(Config) ->
     {Network, [A, B, Relayed] = Nodes} = start_with_only_tcp(Config),
     Connects = four_paths:tcp_connects(Network),
     Pairs = [{A, B}, {B, A}, {A, Relayed}, {Relayed, A}],
+    complete_mtu_searches(Pairs),
     prove:check("weather, transfers over a slow TCP tunnel", length(Pairs), fun() ->
         Percents = [{Pair, transfer_on_a_slow_line(Network, Pair)} || Pair <- Pairs],
         ct:pal("bytes on the line, in percent of the transfer: ~p", [Percents]),
@@ -270,6 +276,25 @@ start_with_only_tcp(Config) ->
     ?assertEqual([tcp, b], [four_paths:current(A, Peer) || Peer <- [B, Relayed]]),
     lists:foreach(fun collect_member_events/1, Nodes),
     {Network, Nodes}.
+
+%% The first large message in a direction starts an MTU search. Through the relay it loses about
+%% twenty probes, one after the other. That cost does not grow with a transfer, so it must not count
+%% in the percentage.
+complete_mtu_searches(Pairs) ->
+    lists:foreach(fun(Pair) -> transfer(Pair, 64 * 1024) end, Pairs),
+    IsOver = fun() -> lists:max(bytes_sent_during(Pairs, ?SEARCH_PAUSE_MS)) < ?INITIAL_MTU end,
+    ?assert(cluster:poll(IsOver, 60000, 50)),
+    [?assertMatch(#{mtu := Mtu} when Mtu > ?INITIAL_MTU, path_stats(Pair)) || Pair <- Pairs].
+
+bytes_sent_during(Pairs, Milliseconds) ->
+    Read = fun() -> [maps:get(sent_bytes, path_stats(Pair)) || Pair <- Pairs] end,
+    Before = Read(),
+    timer:sleep(Milliseconds),
+    [New - Old || {Old, New} <- lists:zip(Before, Read())].
+
+path_stats({From, To}) ->
+    {ok, Stats} = cluster:call(From, barrel_p2p_path_stats, summary, [To]),
+    Stats.
 
 %% Returns the bytes on the line in percent of the transfer. The first transfer opens the windows.
 transfer_on_a_slow_line(Network, Pair) ->
