@@ -31,7 +31,7 @@ groups() ->
             a_killed_newcomer_yields_after_it_has_worked_again,
             a_newcomer_that_restarts_into_the_cluster_yields,
             a_newcomer_yields_to_a_node_that_has_worked_and_restarts,
-            a_node_that_has_lacked_its_contacts_yields_when_it_has_them,
+            nodes_that_have_lacked_their_contacts_yield_when_they_have_them,
             a_loss_is_reported_although_the_winner_has_restarted
         ]},
         {founders, [parallel], [
@@ -101,18 +101,22 @@ a_newcomer_yields_to_a_node_that_has_worked_and_restarts(Config) ->
     A = start(Config, a, [C]),
     await_merged([A, C], [map]).
 
-%% Like a node of the installer's set-up that was started without its token.
-a_node_that_has_lacked_its_contacts_yields_when_it_has_them(Config) ->
+%% Like nodes of the installer's set-up that were started without their token.
+nodes_that_have_lacked_their_contacts_yield_when_they_have_them(Config) ->
     Options = (compat_nodes:new())#{env => [{min_members, majority}]},
-    A = start(Config, a, [], Options),
+    A = start(Config, a, [node_name(a)], Options),
     B = start(Config, b, [A], Options),
     write_old(A),
     cluster:await(A, fun() -> has_served(established, 10) end, ?WAIT_MS),
     C = start(Config, c, [], Options),
+    D = start(Config, d, [], Options),
+    join(D, C),
+    cluster:await(D, fun() -> has_shared_history(C) end, ?WAIT_MS),
     write_new(C),
-    ok = cluster:stop(C, sigkill),
-    C = start(Config, c, [A, B], Options),
-    await_merged([A, B, C], [map]),
+    ?assertMatch(#{has_silent_contacts := true}, cluster:run(C, fun describe/0)),
+    _ = [ok = cluster:stop(Node, sigkill) || Node <- [C, D]],
+    [C, D] = [start(Config, Name, [A, B], Options) || Name <- [c, d]],
+    await_merged([A, B, C, D], [map]),
     await_losses([A], [{map, both}]).
 
 %% The winner no longer knows from which state it has continued, as after a restart in a netsplit.
@@ -120,14 +124,17 @@ a_loss_is_reported_although_the_winner_has_restarted(Config) ->
     A = start(Config, a, []),
     write_old(A),
     C = start(Config, c, []),
-    ok = cluster:run(C, fun() -> call(map, both, {set, new}) end),
+    [ok, ok] = cluster:run(C, fun() -> [call(map, Key, {set, new}) || Key <- [both, only_old]] end),
     Later = os:system_time(second) + 3,
     ok = cluster:stop(C, sigkill),
     cluster:await(A, fun() -> os:system_time(second) > Later end, ?WAIT_MS),
     ok = cluster:run(A, fun() -> call(map, both, {set, later}) end),
     Env = [{contact_nodes, [A]}, {replicated_maps, [{states, #{persist => true}}]}],
     C = cluster:start(?config(cluster, Config), short_name(c), (compat_nodes:new())#{env => Env}),
-    await_losses([A], [{map, both}]).
+    %% This write removes the entry that has lost, so only its time shows the loss.
+    cluster:await_equal(A, fun() -> catch call(map, both, get) end, new, ?WAIT_MS),
+    ok = cluster:run(A, fun() -> call(map, both, {set, newer}) end),
+    await_losses([A], [{map, both}, {map, only_old}]).
 
 a_founder_keeps_its_states_when_an_empty_and_a_stale_node_arrive(Config) ->
     C = start_after_stale(Config, [], [node_name(b)]),
@@ -279,4 +286,11 @@ has_served(History, Seconds) ->
     case describe() of
         #{serves := {History, Served}} -> Served >= Seconds;
         #{} -> false
+    end.
+
+has_shared_history(Node) ->
+    IsInRing = barrel_p2p_rings:find(map) =:= {ok, 4, lists:sort([Node, node()])},
+    case {describe(), erpc:call(Node, fun describe/0)} of
+        {#{serves := {Same, _}}, #{serves := {Same, _}}} -> IsInRing;
+        _ -> false
     end.

@@ -162,10 +162,12 @@ has_silent_addresses() ->
         {_, _} -> true
     end.
 
-%% A node that is set up for a cluster and knows no other node may have been started without its token.
+%% A node that is set up for a cluster may have been started without its token. Several such nodes can
+%% meet, for example because their Raft servers connect.
 may_lack_contacts() ->
     IsForCluster = is_alive() andalso barrel_p2p_config:get(min_members) =:= majority,
-    IsForCluster andalso barrel_p2p_directory:size() =:= 0.
+    IsUnconfigured = barrel_p2p_contacts:all() =:= [] andalso not barrel_p2p_token:is_configured(),
+    IsForCluster andalso (IsUnconfigured orelse barrel_p2p_directory:size() =:= 0).
 
 %%%===================================================================
 %%% Events

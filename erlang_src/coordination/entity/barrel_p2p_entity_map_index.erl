@@ -28,6 +28,8 @@
 }).
 
 -define(RETRY_MS, 200).
+%% The time after an entry within which the removal of its predecessor arrives.
+-define(REMOVAL_MS, 2000).
 
 %% @doc Starts the process. A map that is not open gets `persist', unless the node has no name.
 -spec start_link(barrel_p2p_entity_host:spec()) -> gen_server:start_ret().
@@ -125,6 +127,10 @@ handle_info({'EXIT', Sync, normal}, #state{sync = {Sync, Served}} = State) ->
 handle_info({'EXIT', Sync, _Reason}, #state{sync = {Sync, Served}, waiting = Waiting} = State) ->
     _ = erlang:send_after(?RETRY_MS, self(), retry),
     {noreply, State#state{sync = undefined, waiting = Served ++ Waiting}};
+handle_info({check_removed, Key, Fence}, #state{spec = Spec, index = Index} = State) ->
+    Fences = [Other || {_, Other} <- ets:lookup(Index, Key)],
+    ok = barrel_p2p_entity_map_survey:attempt(fun() -> check_removed(Key, Fence, Fences, Spec) end, ok),
+    {noreply, State};
 handle_info(retry, State) ->
     {noreply, start_sync(State)};
 handle_info(_Message, State) ->
@@ -140,6 +146,7 @@ check_order({Key, Fence}, #state{spec = Spec, index = Index}) ->
     [Highest | _] = barrel_p2p_entity_map_history:sort([0 | Others], Spec),
     case barrel_p2p_entity_map_history:sort([Fence, Highest], Spec) of
         [Fence | _] ->
+            ok = expect_removal(Key, Fence, Highest, Spec),
             announce(Spec, Key, Fence, Highest);
         _ when Fence > Highest ->
             ok = barrel_p2p_entity_map_audit:check_hidden(Spec, Key, Fence),
@@ -147,6 +154,26 @@ check_order({Key, Fence}, #state{spec = Spec, index = Index}) ->
         Both ->
             check_if_serving(Key, Both, Spec)
     end.
+
+%% A writer removes the entry that it has read. One that stays was unknown to it, as when two clusters
+%% meet. Only a serving partition checks, because a killed predecessor may leave both entries.
+expect_removal(Key, Fence, Before, Spec) ->
+    case Before > 0 andalso Before =/= Fence andalso is_serving(find_gate(Key, Spec)) of
+        true ->
+            _ = erlang:send_after(?REMOVAL_MS, self(), {check_removed, Key, Before}),
+            ok;
+        false ->
+            ok
+    end.
+
+check_removed(Key, Fence, [_, _ | _] = Fences, Spec) ->
+    [_Current | Hidden] = barrel_p2p_entity_map_history:sort(Fences, Spec),
+    case lists:member(Fence, Hidden) andalso not barrel_p2p_entity_map_history:is_disputed(Fences, Spec) of
+        true -> barrel_p2p_entity_map_audit:check_hidden(Spec, Key, Fence);
+        false -> ok
+    end;
+check_removed(_Key, _Fence, _AtMostOne, _Spec) ->
+    ok.
 
 find_gate(Key, #{name := Name, partitions := Size}) ->
     barrel_p2p_admission:find({ring, Name, Size}, erlang:phash2(Key, Size)).
