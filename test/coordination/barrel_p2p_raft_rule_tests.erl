@@ -76,6 +76,11 @@ any_doubt_prevents_a_founding_test() ->
         {#{d => (client())#{known := map_get(known, member(a))}}, {disks_lost, [d]}}
     ]).
 
+a_known_group_without_any_answer_lacks_its_majority_test() ->
+    Known = barrel_p2p_raft_view:known(view(#{})),
+    View = barrel_p2p_raft_view:new(maps:from_keys(?NODES, unreachable), ?NODES, Known),
+    ?assertEqual({error, {no_majority, ?NODES}}, barrel_p2p_raft_view:status(View)).
+
 a_single_server_waits_for_silent_members_test() ->
     Status = fun(Answer) ->
         Answers = #{a => (blank(a))#{listed := [a]}, d => Answer},

@@ -72,7 +72,10 @@ status(#{answers := Answers, listed := Listed} = View) ->
     Missing = [Node || Node <- list_expected(View), not is_empty(find_answer(Node, View))],
     Witnesses = [Node || {Node, #{} = Status} <- sort(Answers), read_groups(Status) =/= []],
     Differing = [Node || {Node, Status} <- sort(Answers), differs(Node, Status, Listed)],
+    #{known := #{group := Known}} = View,
     case {Witnesses, Missing, Differing} of
+        %% on an overloaded machine, not even this node may answer
+        {[], [_ | _], []} when Known =/= undefined -> {error, {no_majority, Missing}};
         {[], _, []} -> {error, {not_founded, lists:usort(Missing ++ list_silent_witnesses(View))}};
         {[], _, _} -> {error, {servers_differ, Differing}};
         {_, [], _} -> {error, {disks_lost, Witnesses}};

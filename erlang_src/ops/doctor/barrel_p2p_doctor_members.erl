@@ -142,8 +142,8 @@ unreachable([], _Others) ->
 unreachable(Unreachable, Others) ->
     Named = [Node || {Node, _} <- lists:sublist(Unreachable, ?MAX_NAMES)],
     Count = length(Unreachable),
-    What = io_lib:format("this node cannot reach ~b of the ~b members: ~ts", [
-        Count, Count + Others + 1, names(Named)
+    What = io_lib:format("this node cannot reach ~b of the ~b members~ts: ~ts", [
+        Count, Count + Others + 1, suggest_cut(Count, Others), names(Named)
     ]),
     Remedy =
         "start them, or repair the network; only for a node that is gone for good, "
@@ -155,6 +155,9 @@ unreachable(Unreachable, Others) ->
             false -> level(Others)
         end,
     [barrel_p2p_finding:new(members_unreachable, Level, What, Remedy, #{nodes => Named, count => Count})].
+
+suggest_cut(Unreachable, Others) when Unreachable > Others -> ", so it may be cut off by a netsplit";
+suggest_cut(_Unreachable, _Others) -> "".
 
 alone(#{unreachable := [_ | _]}) ->
     [];
