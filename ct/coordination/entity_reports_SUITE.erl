@@ -27,7 +27,8 @@ groups() ->
             a_pause_reports_no_loss,
             a_netsplit_has_one_report_of_exactly_the_keys_that_both_sides_changed,
             of_two_names_that_meet_after_a_netsplit_the_younger_stops,
-            of_two_names_that_start_together_one_gets_the_map
+            of_two_names_that_start_together_one_gets_the_map,
+            a_netsplit_is_reported_after_a_kill_of_all_nodes
         ]}
     ].
 
@@ -89,7 +90,9 @@ a_netsplit_has_one_report_of_exactly_the_keys_that_both_sides_changed(Config) ->
     {ok, Rows} = run(Config, B, fun() -> barrel_p2p_admin_commands:run("losses", [], 1) end),
     ?assertEqual([], Named -- [Key || #{key := Key} <- Rows]),
     ?assertMatch([_], [What || #{id := states_lost, what := What} <- run(Config, B, fun entities_SUITE:findings/0),
-        string:find(What, "640 keys") =/= nomatch]).
+        string:find(What, "640 keys") =/= nomatch]),
+    await_equal(Config, A, fun() -> count_notes(name()) end, 0),
+    ?assertEqual([], search_log(Log, "(ran on both sides)")).
 
 of_two_names_that_meet_after_a_netsplit_the_younger_stops(Config) ->
     [A, B, _] = ?config(nodes, Config),
@@ -113,6 +116,28 @@ of_two_names_that_start_together_one_gets_the_map(Config) ->
         {length(lists:append(Refusals)), length(barrel_p2p_rings:list())}
     end,
     await_equal(Config, A, Count, {2, 1}).
+
+a_netsplit_is_reported_after_a_kill_of_all_nodes(Config) ->
+    [A, B, _] = Nodes = ?config(nodes, Config),
+    Start = fun(Node) -> start(Config, Node, #{name => killed, store => {map, killed}}) end,
+    lists:foreach(Start, Nodes),
+    _ = [await_equal(Config, Node, fun() -> barrel_p2p_rings:find(killed) end, {ok, 4, Nodes}) || Node <- Nodes],
+    cut_off_first(Config),
+    await_equal(Config, A, fun() -> count_notes(killed) end, 2),
+    await_equal(Config, B, fun() -> count_notes(killed) end, 2),
+    ?assertEqual([], run(Config, A, fun barrel_p2p_entity_map_splits:list/0)),
+    %% Each waits for the disk, which then also has the notes.
+    _ = [ok = run(Config, Node, fun() -> barrel_p2p_map:put(killed, flush, Node) end) || Node <- [A, B]],
+    _ = [ok = ?CLUSTER:kill_node(?config(cluster, Config), Node) || Node <- Nodes],
+    ok = ?CLUSTER:heal(?config(cluster, Config)),
+    ok = ?CLUSTER:restart_node(?config(cluster, Config), Nodes),
+    Config = init_per_testcase(killed, Config),
+    lists:foreach(Start, Nodes),
+    Ids = fun() -> [Id || #{id := Id} <- entities_SUITE:findings()] end,
+    lists:foreach(fun(Node) -> await_equal(Config, Node, Ids, [losses_unknown]) end, Nodes).
+
+count_notes(Map) ->
+    length([Key || {<<"apart">>, _, _} = Key <- barrel_p2p_map:keys(Map)]).
 
 start_everywhere(Config) ->
     [A | _] = Nodes = ?config(nodes, Config),

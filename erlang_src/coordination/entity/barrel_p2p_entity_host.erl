@@ -8,7 +8,8 @@
 %%% <pre>
 %%% barrel_p2p_entity_host
 %%%   barrel_p2p_entity_losses
-%%%   barrel_p2p_entity_map_audit         these four with the map store
+%%%   barrel_p2p_entity_map_audit         these five with the map store
+%%%   barrel_p2p_entity_map_splits
 %%%   barrel_p2p_entity_map_history
 %%%   barrel_p2p_entity_map_index
 %%%   barrel_p2p_entity_map_claim
@@ -199,7 +200,12 @@ open_map(Map, #{name := Name} = Spec) ->
     end.
 
 start_index(Map, Spec) ->
-    Helpers = [barrel_p2p_entity_losses, barrel_p2p_entity_map_audit, barrel_p2p_entity_map_history],
+    Helpers = [
+        barrel_p2p_entity_losses,
+        barrel_p2p_entity_map_audit,
+        barrel_p2p_entity_map_splits,
+        barrel_p2p_entity_map_history
+    ],
     State = lists:foldl(fun start_helper/2, #state{spec = Spec}, Helpers),
     case barrel_p2p_entity_map_index:start_link(Spec) of
         {ok, Index} ->

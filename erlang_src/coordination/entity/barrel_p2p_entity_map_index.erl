@@ -198,7 +198,7 @@ note_history({_Key, Fence}, #state{spec = Spec}) when is_integer(Fence) ->
 note_history(Entry, #state{spec = Spec}) ->
     case barrel_p2p_entity_map_history:of_entry(Entry) of
         {ok, History} -> add_history(History, Spec);
-        error -> ok
+        error -> barrel_p2p_entity_map_splits:note_entry(Entry, Spec)
     end.
 
 add_history(History, Spec) ->

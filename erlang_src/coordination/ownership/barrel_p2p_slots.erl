@@ -28,7 +28,7 @@
     %% by runner, ring, node and cause
     | context | member | default | connector | logged
     %% by the name of entities
-    | entities | trials | verdict | refusal | raft_claim
+    | entities | trials | verdict | refusal | raft_claim | split
     %% by the name of entities and a key
     | lost_key
     %% by the name of a Raft group and an item

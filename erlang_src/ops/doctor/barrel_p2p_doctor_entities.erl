@@ -15,6 +15,7 @@
 -type facts() :: #{
     entities := [barrel_p2p_entity_stats:stats()],
     lost_keys := [barrel_p2p_entity_losses:loss()],
+    splits := [barrel_p2p_entity_map_splits:split()],
     refused_maps := [barrel_p2p_entity_map_claim:refusal()]
 }.
 
@@ -26,14 +27,16 @@ facts() ->
     #{
         entities => barrel_p2p_entity_stats:list(),
         lost_keys => barrel_p2p_entity_losses:list(),
+        splits => barrel_p2p_entity_map_splits:list(),
         refused_maps => barrel_p2p_entity_map_claim:refusals()
     }.
 
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
-findings(#{entities := All, lost_keys := Lost, refused_maps := Refusals}) ->
+findings(#{entities := All, lost_keys := Lost, splits := Splits, refused_maps := Refusals}) ->
     ByName = maps:groups_from_list(fun(#{entities := Name}) -> Name end, Lost),
     lists:append([store(Stats) ++ failing(Stats) ++ blocking(Stats) || Stats <- All]) ++
+        lists:map(fun barrel_p2p_entity_map_splits:finding/1, Splits) ++
         lists:map(fun lost/1, maps:to_list(ByName)) ++ lists:map(fun refused/1, Refusals).
 
 lost({Name, Losses}) ->
