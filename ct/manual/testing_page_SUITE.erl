@@ -98,10 +98,11 @@ run_project(Config, Files, Tool, Arguments, Summary) ->
     Own = filename:dirname(filename:absname(code:lib_dir(barrel_p2p))),
     Libraries = Own ++ ":" ++ os:getenv("RA_LIBS", ""),
     Env = [{"ERL_LIBS", Libraries}, {"HOME", Dir}, {"BARREL_P2P_NIF", test_os:library()}],
-    Run = fun(Words) -> test_os:command(["sh", "-c", "cd \"$0\" && " ++ Tool ++ " " ++ Words, Dir], Env) end,
-    case Run("--version") of
+    Script = "cd \"$0\" && " ++ Tool ++ " " ++ Arguments,
+    %% A tool of another OTP release crashes, and must leave no dump in the directory of the cluster.
+    case test_os:command(["sh", "-c", Tool ++ " --version"], [{"ERL_CRASH_DUMP_SECONDS", "0"} | Env]) of
         {0, _} ->
-            {Status, Output} = Run(Arguments),
+            {Status, Output} = test_os:command(["sh", "-c", Script, Dir], Env),
             ct:log("~ts", [Output]),
             ?assertEqual(0, Status, Output),
             ?assertNotEqual(nomatch, string:find(Output, Summary), Output);
