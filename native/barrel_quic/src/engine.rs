@@ -215,12 +215,14 @@ impl Engine {
             return None;
         }
         let config = Some(Arc::new(config));
-        let (accepted, group) =
-            chosen_group::observe(|| router.endpoint.accept(attempt, now, &mut buffer, config));
+        let (accepted, group) = chosen_group::observe(|| {
+            let accepted = router.endpoint.accept(attempt, now, &mut buffer, config);
+            accepted.map_err(|error| error.response)
+        });
         match accepted {
             Ok(created) => Some(self.register(&mut router, created, group, meter, search)),
-            Err(error) => {
-                self.socket.send_or_drop(&error.response?, &buffer);
+            Err(response) => {
+                self.socket.send_or_drop(&response?, &buffer);
                 None
             }
         }
