@@ -32,6 +32,7 @@
     key/0,
     port/0,
     name/1,
+    incarnation/0,
     opened_with/0,
     info/0,
     links/0,
@@ -167,6 +168,14 @@ reconfigure() ->
     case call(reconfigure) of
         {error, not_started} -> ok;
         Answer -> Answer
+    end.
+
+%% @doc Returns the incarnation of this node, or 0 while the endpoint is closed.
+-spec incarnation() -> non_neg_integer().
+incarnation() ->
+    case opened_with() of
+        {ok, #{incarnation := Incarnation}} -> Incarnation;
+        _Closed -> 0
     end.
 
 %% @doc Returns the state of the open endpoint, including the settings that it was opened with.

@@ -101,7 +101,7 @@ init(#{store := {map, Map}} = Spec) ->
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
 handle_call({fences, Key}, _From, #state{index = Index} = State) ->
     case is_open(State) of
-        true -> {reply, {ok, [Fence || {_, Fence} <- ets:lookup(Index, Key)]}, State};
+        true -> {reply, {ok, list_fences(Index, Key)}, State};
         false -> {reply, {error, no_such_map}, reopen(State)}
     end.
 
@@ -128,7 +128,7 @@ handle_info({'EXIT', Sync, _Reason}, #state{sync = {Sync, Served}, waiting = Wai
     _ = erlang:send_after(?RETRY_MS, self(), retry),
     {noreply, State#state{sync = undefined, waiting = Served ++ Waiting}};
 handle_info({check_removed, Key, Fence}, #state{spec = Spec, index = Index} = State) ->
-    Fences = [Other || {_, Other} <- ets:lookup(Index, Key)],
+    Fences = list_fences(Index, Key),
     ok = barrel_p2p_entity_map_survey:attempt(fun() -> check_removed(Key, Fence, Fences, Spec) end, ok),
     {noreply, State};
 handle_info(retry, State) ->
@@ -142,7 +142,7 @@ check_order({_Key, Initial}, _State) when Initial =< 0 ->
     ok;
 check_order({Key, Fence}, #state{spec = Spec, index = Index}) ->
     ok = barrel_p2p_entity_map_audit:note_change(Spec, Key),
-    Others = [Other || {_, Other} <- ets:lookup(Index, Key)],
+    Others = list_fences(Index, Key),
     [Highest | _] = barrel_p2p_entity_map_history:sort([0 | Others], Spec),
     case barrel_p2p_entity_map_history:sort([Fence, Highest], Spec) of
         [Fence | _] ->
@@ -174,6 +174,9 @@ check_removed(Key, Fence, [_, _ | _] = Fences, Spec) ->
     end;
 check_removed(_Key, _Fence, _AtMostOne, _Spec) ->
     ok.
+
+list_fences(Index, Key) ->
+    [Fence || {_, Fence} <- ets:lookup(Index, Key)].
 
 find_gate(Key, #{name := Name, partitions := Size}) ->
     barrel_p2p_admission:find({ring, Name, Size}, erlang:phash2(Key, Size)).

@@ -124,7 +124,7 @@ handle_info(_Message, State) ->
 %%%===================================================================
 
 check_peers(#state{spec = #{name := Name}, peers = Before} = State) ->
-    Ring = list_ring(Name),
+    Ring = barrel_p2p_rings:list_nodes(Name),
     case lists:member(node(), Ring) of
         true ->
             {Up, Gone} = lists:partition(fun barrel_p2p_directory:is_member/1, Before),
@@ -135,24 +135,12 @@ check_peers(#state{spec = #{name := Name}, peers = Before} = State) ->
             State#state{peers = []}
     end.
 
-list_ring(Name) ->
-    case barrel_p2p_rings:find(Name) of
-        {ok, _Size, Nodes} -> Nodes;
-        error -> []
-    end.
-
 %% The map reports its own limits and disk errors.
 write_note(Node, #state{map = Map, keys = Keys}) ->
     {Own, Absent} = {atom_to_binary(node()), atom_to_binary(Node)},
     Seen = [At || {_, Nodes, At} <- maps:keys(Keys), Nodes =:= {Absent, Own}],
     Key = {?TAG, {Own, Absent}, os:system_time(millisecond)},
-    barrel_p2p_map:put(Map, Key, {own_incarnation(), Seen}).
-
-own_incarnation() ->
-    case barrel_p2p_endpoint:opened_with() of
-        {ok, #{incarnation := Incarnation}} -> Incarnation;
-        _Closed -> 0
-    end.
+    barrel_p2p_map:put(Map, Key, {barrel_p2p_endpoint:incarnation(), Seen}).
 
 %%%===================================================================
 %%% Judging notes
@@ -182,7 +170,7 @@ enter(New, _Old, Now) -> {New, Now}.
 
 -spec classify(notes()) -> #{key() => state()}.
 classify(Notes) ->
-    Own = {node(), #{status => up, incarnation => own_incarnation()}},
+    Own = {node(), #{status => up, incarnation => barrel_p2p_endpoint:incarnation()}},
     Members = maps:from_list([{atom_to_binary(Node), Row} || {Node, Row} <- [Own | barrel_p2p_directory:rows()]]),
     Alone = maps:map(fun(Key, {Incarnation, _}) -> classify_alone(Key, Incarnation, Members) end, Notes),
     Unaudited = [[Key, Other] || {Key, Other} <- find_splits(Notes), map_get(Key, Alone) =:= orphaned],

@@ -25,7 +25,7 @@ read(WithoutRoster) ->
     View = #{
         name => atom_to_binary(node()),
         is_voter => barrel_p2p_remembered:is_voter(node()),
-        incarnation => own_incarnation(),
+        incarnation => barrel_p2p_endpoint:incarnation(),
         time => os:system_time(millisecond),
         is_current => barrel_p2p_map_sup:disk() =:= ok andalso barrel_p2p_map_unfetched:partial() =:= [],
         status => Status,
@@ -49,12 +49,6 @@ find_without_roster() ->
     Asked = lists:sublist(Silent, ?MAX_ASKED),
     Replies = erpc:multicall([Node || {Node, _} <- Asked], code, which, [barrel_p2p_shard], ?REPLY_MS),
     [Member || {Member, {ok, non_existing}} <- lists:zip(Asked, Replies)].
-
-own_incarnation() ->
-    case barrel_p2p_endpoint:opened_with() of
-        {ok, #{incarnation := Incarnation}} -> Incarnation;
-        _Closed -> 0
-    end.
 
 members() ->
     [{Node, Incarnation} || {Node, #{status := up, incarnation := Incarnation}} <- barrel_p2p_directory:rows()].

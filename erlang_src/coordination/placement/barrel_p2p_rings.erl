@@ -10,7 +10,7 @@
 -behaviour(gen_server).
 
 %% Reading
--export([is_name/1, list/0, find/1, owner/3, home/3]).
+-export([is_name/1, list/0, find/1, list_nodes/1, owner/3, home/3]).
 %% By a member
 -export([enter/2, withdraw/1, decline/2]).
 %% Internal
@@ -67,6 +67,14 @@ find(Name) ->
     case barrel_p2p_ets:lookup(?TABLE, {ring, key(Name)}) of
         [{_, Size, Nodes, _}] -> {ok, Size, Nodes};
         [] -> error
+    end.
+
+%% @doc Returns the nodes of a ring, or none if it does not exist.
+-spec list_nodes(Name :: term()) -> [node()].
+list_nodes(Name) ->
+    case find(Name) of
+        {ok, _Size, Nodes} -> Nodes;
+        error -> []
     end.
 
 %% @doc Returns the node of a partition, or `undefined' if the ring has no node or another size.

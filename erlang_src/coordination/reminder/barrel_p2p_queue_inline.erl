@@ -85,10 +85,7 @@ check_queue(Queue, Reserved) ->
     end.
 
 ring_nodes(Queue) ->
-    case barrel_p2p_rings:find(barrel_p2p_reminder_store:ring(Queue)) of
-        {ok, _Size, Nodes} -> Nodes;
-        error -> []
-    end.
+    barrel_p2p_rings:list_nodes(barrel_p2p_reminder_store:ring(Queue)).
 
 %% Jobs of the same millisecond keep the order of their fences, in which they were added.
 select(Queue, Selection) ->

@@ -306,7 +306,7 @@ queues(Max) ->
     [
         (barrel_p2p_reminder_index:counts(Name))#{
             name => Name,
-            nodes => [Node || {ok, _, Nodes} <- [barrel_p2p_rings:find(barrel_p2p_reminder_store:ring(Name))], Node <- Nodes],
+            nodes => barrel_p2p_rings:list_nodes(barrel_p2p_reminder_store:ring(Name)),
             next_at => barrel_p2p_reminder_index:next_at(Name),
             jobs => maps:get(Name, Pools, #{}),
             workers => Workers,

@@ -91,7 +91,7 @@ fit(Claims) ->
 -spec record([claim(), ...], phase(), barrel_p2p_map:write_options()) -> ok.
 record([{{Queue, _, _}, _} | _] = Claims, Phase, Options) ->
     MapKey = {starts, Queue, node(), vm(), erlang:unique_integer([positive, monotonic])},
-    write(MapKey, {incarnation(), os:system_time(millisecond), Phase}, Claims, Options).
+    write(MapKey, {barrel_p2p_endpoint:incarnation(), os:system_time(millisecond), Phase}, Claims, Options).
 
 %% @doc Rewrites an entry, or removes it if no claim is left. Blocks.
 -spec update(start(), phase(), [claim()]) -> ok.
@@ -107,12 +107,6 @@ write(MapKey, {Incarnation, At, Phase}, Claims, Options) ->
     Complete = maps:merge(#{timeout => ?WRITE_MS}, Options),
     _ = barrel_p2p_map:put(barrel_p2p_reminder_store:map(), MapKey, Value, Complete),
     ok.
-
-incarnation() ->
-    case barrel_p2p_endpoint:opened_with() of
-        {ok, #{incarnation := Incarnation}} -> Incarnation;
-        _Closed -> 0
-    end.
 
 %%%===================================================================
 %%% Writing the index

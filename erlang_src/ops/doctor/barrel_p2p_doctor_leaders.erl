@@ -177,8 +177,11 @@ describe({not_elected, Node}, Names) ->
         "because a node that cannot write its map file grants no lease"};
 describe({different, Examples}, Names) ->
     Quorums = [[barrel_p2p_admin_text:short_term(Quorum), " on ", barrel_p2p_text:value(Node)] || {Quorum, Node} <- Examples],
-    {quorums_differ, warning,
-        ["the candidates for ", Names, " have different quorums, so two can lead during a netsplit: ", lists:join(", ", Quorums)],
+    What = [
+        ["the candidates for ", Names, " have different quorums, "],
+        ["so two can lead during a netsplit: ", lists:join(", ", Quorums)]
+    ],
+    {quorums_differ, warning, What,
         "use the same quorum on all nodes: resign and lead again, or restart the singleton"};
 describe({last_majority, Members, Majority}, Names) ->
     {majority_at_risk, warning,
