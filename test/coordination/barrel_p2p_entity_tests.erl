@@ -52,7 +52,8 @@ entities_test_() ->
         fun the_map_store_reads_the_highest_fence_and_removes_the_others/0,
         fun each_key_of_a_map_is_listed_once/0,
         fun an_entry_from_which_its_key_has_continued_is_no_loss/0,
-        fun a_map_that_hides_or_mixes_entries_is_refused/0
+        fun a_map_that_hides_or_mixes_entries_is_refused/0,
+        fun a_refused_start_frees_its_name_before_its_process_exits/0
     ],
     Stop = fun(Context) ->
         test_entity:unhook(),
@@ -490,6 +491,20 @@ a_map_that_hides_or_mixes_entries_is_refused() ->
     {ok, _} = barrel_p2p_map:new(states),
     start(#{store => {map, states}}),
     ?assertEqual({error, {unusable_map, states, {used_by, name}}}, Start(states)).
+
+%% This process runs `init' itself, so it is a refused host that has not exited yet.
+a_refused_start_frees_its_name_before_its_process_exits() ->
+    start(#{store => {map, states}}),
+    Options = #{name => second, module => test_entity, partitions => 1},
+    {ok, Refused} = barrel_p2p_entity_options:parse(Options#{store => {map, states}}),
+    RefuseAndStart = fun() ->
+        Former = barrel_p2p_slots:get({entities, second}),
+        ?assertMatch({stop, {unusable_map, states, _}}, barrel_p2p_entity_host:init(Refused)),
+        ?assertEqual(Former, barrel_p2p_slots:get({entities, second})),
+        ok = gen_server:stop(start(Options))
+    end,
+    RefuseAndStart(),
+    RefuseAndStart().
 
 %%%===================================================================
 %%% Helpers

@@ -85,7 +85,7 @@ publish(Item, Value, #{table := Table}) ->
     ok.
 
 -spec init(barrel_p2p_entity_options:options()) -> {ok, #state{}} | {stop, term()}.
-init(#{name := Name, store := Store} = Options) ->
+init(#{name := Name} = Options) ->
     _ = process_flag(trap_exit, true),
     _ = barrel_p2p_routine:send_within(?COUNTS_MS, emit_counts),
     Table = ets:new(?MODULE, [public, {read_concurrency, true}]),
@@ -97,11 +97,31 @@ init(#{name := Name, store := Store} = Options) ->
         handle_loss => fun barrel_p2p_entity_salvage:handle_loss/3,
         counters => barrel_p2p_entity_stats:new_counters()
     },
-    case {barrel_p2p_slots:register({entities, Name}, Spec), Store} of
-        {ok, {map, Map}} -> open_map(Map, Spec);
-        {ok, _} -> start_ring(lists:foldl(fun start_helper/2, #state{spec = Spec}, list_helpers(Spec)));
-        {{error, Reason}, _} -> {stop, Reason}
+    Former = barrel_p2p_slots:get({entities, Name}),
+    case barrel_p2p_slots:register({entities, Name}, Spec) of
+        ok -> start_registered(Spec, Former);
+        {error, Reason} -> {stop, Reason}
     end.
+
+%% On OTP 25, a failed `start_link' returns while this process still lives. Its row would refuse
+%% the caller's next start.
+start_registered(#{name := Name} = Spec, Former) ->
+    case start_children(Spec) of
+        {ok, State} ->
+            {ok, State};
+        {stop, Reason} ->
+            ok = restore_row(Name, Former),
+            {stop, Reason}
+    end.
+
+restore_row(Name, undefined) -> barrel_p2p_slots:remove({entities, Name});
+restore_row(Name, Former) -> barrel_p2p_slots:put({entities, Name}, Former).
+
+start_children(#{store := {map, Map}} = Spec) ->
+    open_map(Map, Spec);
+start_children(Spec) ->
+    State = lists:foldl(fun start_helper/2, #state{spec = Spec}, list_helpers(Spec)),
+    start_ring(State).
 
 list_helpers(#{backend := {barrel_p2p_raft_store, _}, store := {raft, _}}) ->
     [barrel_p2p_entity_losses, barrel_p2p_raft_claim];
