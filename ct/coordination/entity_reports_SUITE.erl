@@ -28,7 +28,8 @@ groups() ->
             a_netsplit_has_one_report_of_exactly_the_keys_that_both_sides_changed,
             of_two_names_that_meet_after_a_netsplit_the_younger_stops,
             of_two_names_that_start_together_one_gets_the_map,
-            a_netsplit_is_reported_after_a_kill_of_all_nodes
+            a_netsplit_is_reported_after_a_kill_of_all_nodes,
+            the_list_of_losses_reaches_later_nodes_and_outlasts_a_rolling_restart
         ]}
     ].
 
@@ -134,7 +135,33 @@ a_netsplit_is_reported_after_a_kill_of_all_nodes(Config) ->
     Config = init_per_testcase(killed, Config),
     lists:foreach(Start, Nodes),
     Ids = fun() -> [Id || #{id := Id} <- entities_SUITE:findings()] end,
-    lists:foreach(fun(Node) -> await_equal(Config, Node, Ids, [losses_unknown]) end, Nodes).
+    lists:foreach(fun(Node) -> await_equal(Config, Node, Ids, [losses_unknown]) end, Nodes),
+    ?assertMatch(
+        {ok, [#{entities := <<"killed">>, key := <<"(unknown keys, see doctor)">>}]},
+        run(Config, B, fun() -> barrel_p2p_admin_commands:run("losses", [], 1) end)
+    ).
+
+the_list_of_losses_reaches_later_nodes_and_outlasts_a_rolling_restart(Config) ->
+    [A, B, C] = Nodes = ?config(nodes, Config),
+    start(Config, B, #{}),
+    ok = run(Config, B, fun() ->
+        barrel_p2p_entity_losses:report(barrel_p2p_slots:get({entities, name()}), [{cart, 1}])
+    end),
+    await_equal(Config, B, fun list_lost/0, [cart]),
+    Losses = run(Config, B, fun barrel_p2p_entity_loss_list:list/0),
+    Start = fun(Node) ->
+        start(Config, Node, #{}),
+        await_equal(Config, Node, fun barrel_p2p_entity_loss_list:list/0, Losses)
+    end,
+    Restart = fun(Node) ->
+        ok = ?CLUSTER:kill_node(?config(cluster, Config), Node),
+        ok = ?CLUSTER:restart_node(?config(cluster, Config), [Node]),
+        Config = init_per_testcase(?FUNCTION_NAME, Config),
+        Start(Node)
+    end,
+    lists:foreach(Start, [A, C]),
+    ?assertEqual([0, 1, 0], [run(Config, Node, fun count_lost/0) || Node <- Nodes]),
+    lists:foreach(Restart, Nodes).
 
 count_notes(Map) ->
     length([Key || {<<"apart">>, _, _} = Key <- barrel_p2p_map:keys(Map)]).
@@ -153,7 +180,7 @@ search_log(File, Pattern) ->
     end.
 
 list_lost() ->
-    [Key || #{entities := Name, key := Key} <- barrel_p2p_entity_losses:list(), Name =:= name()].
+    [Key || #{entities := Name, key := Key} <- barrel_p2p_entity_loss_list:list(), Name =:= name()].
 
 count_lost() ->
     map_get(lost_states, barrel_p2p_coordination:counts()).

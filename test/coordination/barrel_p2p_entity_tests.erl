@@ -481,7 +481,7 @@ an_entry_from_which_its_key_has_continued_is_no_loss() ->
     ok = call(read, {run, RaiseFence}),
     _ = [2 = call(Key, add) || Key <- [read, unread]],
     _ = [ok = barrel_p2p_map:put(states, {Key, Fence}, State) || {Key, State} <- [{read, 1}, {unread, 7}]],
-    await(fun() -> barrel_p2p_entity_losses:list() =/= [] end),
+    await(fun() -> barrel_p2p_entity_loss_list:list() =/= [] end),
     ?assertMatch({ok, [#{key := <<"unread">>}]}, barrel_p2p_admin_commands:run("losses", [], 1)).
 
 a_map_that_hides_or_mixes_entries_is_refused() ->

@@ -7,6 +7,7 @@
 %%%
 %%% <pre>
 %%% barrel_p2p_entity_host
+%%%   barrel_p2p_entity_loss_list
 %%%   barrel_p2p_entity_losses
 %%%   barrel_p2p_entity_map_audit         these five with the map store
 %%%   barrel_p2p_entity_map_splits
@@ -124,9 +125,9 @@ start_children(Spec) ->
     start_ring(State).
 
 list_helpers(#{backend := {barrel_p2p_raft_store, _}, store := {raft, _}}) ->
-    [barrel_p2p_entity_losses, barrel_p2p_raft_claim];
+    [barrel_p2p_entity_loss_list, barrel_p2p_entity_losses, barrel_p2p_raft_claim];
 list_helpers(#{}) ->
-    [barrel_p2p_entity_losses].
+    [barrel_p2p_entity_loss_list, barrel_p2p_entity_losses].
 
 prepare_backend(#{store := {map, Map} = Store}, Table) ->
     Served = barrel_p2p_entity_map_stamp:read(Map),
@@ -221,6 +222,7 @@ open_map(Map, #{name := Name} = Spec) ->
 
 start_index(Map, Spec) ->
     Helpers = [
+        barrel_p2p_entity_loss_list,
         barrel_p2p_entity_losses,
         barrel_p2p_entity_map_audit,
         barrel_p2p_entity_map_splits,

@@ -3,28 +3,25 @@
 %%%
 %%% @doc The process that makes one report of the keys that have lost updates to another node.
 %%%
-%%% Any node may find such a key, and several may find the same. All nodes of the entities list it for an
-%%% hour. The first of them by name also counts and logs it.
+%%% Any node may find such a key, and several may find the same. The first node of the entities by name
+%%% counts and logs it, and adds it to {@link barrel_p2p_entity_loss_list}.
 -module(barrel_p2p_entity_losses).
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, report/2, list/0]).
+-export([start_link/1, report/2]).
 %% Internal: called by other nodes
--export([accept/3]).
+-export([accept/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
--export_type([loss/0]).
-
 -type spec() :: barrel_p2p_entity_host:spec().
 -type key() :: barrel_p2p_entity:key().
-%% The version tells a further loss of a key from a repeated finding.
--type finding() :: {key(), Version :: term()}.
--type loss() :: #{entities := barrel_p2p_entity:name(), key := key(), at := Seconds :: integer()}.
+-type finding() :: barrel_p2p_entity_loss_list:finding().
 
 -record(state, {
     spec :: spec(),
+    list :: pid(),
     unsent = [] :: [finding()],
     %% the keys of the current report that have no line in the log yet, and the number of all
     unlogged = [] :: [key()],
@@ -33,9 +30,6 @@
     timer :: reference() | undefined
 }).
 
--define(LISTED_S, 3600).
-%% Findings of one key within this time are the same loss.
--define(SAME_S, 10).
 -define(SEND_MS, 100).
 -define(REPLY_MS, 5000).
 %% OTP's handlers drop what exceeds 500 entries in a second. All kinds of entities share 200 of them.
@@ -58,19 +52,11 @@ report(_Spec, []) ->
 report(Spec, Findings) ->
     gen_server:cast(barrel_p2p_entity_host:fetch(?MODULE, Spec), {report, Findings}).
 
-%% @doc Returns the last loss of each key in the last hour, and removes older ones.
--spec list() -> [loss()].
-list() ->
-    Oldest = os:system_time(second) - ?LISTED_S,
-    {Recent, Old} = lists:partition(fun({_, {At, _}}) -> At >= Oldest end, barrel_p2p_slots:list(lost_key)),
-    lists:foreach(fun({Id, Row}) -> barrel_p2p_slots:remove({lost_key, Id}, Row) end, Old),
-    [#{entities => Name, key => Key, at => At} || {{Name, Key}, {At, _}} <- Recent].
-
 %% @private
--spec accept(barrel_p2p_entity:name(), log | list, [finding()]) -> ok.
-accept(Name, Duty, Findings) ->
+-spec accept(barrel_p2p_entity:name(), [finding()]) -> ok.
+accept(Name, Findings) ->
     Spec = barrel_p2p_slots:get({entities, Name}),
-    gen_server:call(barrel_p2p_entity_host:fetch(?MODULE, Spec), {Duty, Findings}, infinity).
+    gen_server:call(barrel_p2p_entity_host:fetch(?MODULE, Spec), {accept, Findings}, infinity).
 
 %%%===================================================================
 %%% gen_server
@@ -79,15 +65,11 @@ accept(Name, Duty, Findings) ->
 -spec init(spec()) -> {ok, #state{}}.
 init(Spec) ->
     _ = process_flag(trap_exit, true),
-    _ = barrel_p2p_routine:send_within(?LISTED_S * 1000, expire),
-    {ok, #state{spec = Spec}}.
+    {ok, #state{spec = Spec, list = barrel_p2p_entity_host:fetch(barrel_p2p_entity_loss_list, Spec)}}.
 
--spec handle_call({log | list, [finding()]}, gen_server:from(), #state{}) -> {reply, ok, #state{}}.
-handle_call({list, Findings}, _From, State) ->
-    _ = store_new(Findings, State),
-    {reply, ok, State};
-handle_call({log, Findings}, _From, State) ->
-    {reply, ok, add_to_report(store_new(Findings, State), State)}.
+-spec handle_call({accept, [finding()]}, gen_server:from(), #state{}) -> {reply, ok, #state{}}.
+handle_call({accept, Findings}, _From, State) ->
+    {reply, ok, add_findings(Findings, State)}.
 
 -spec handle_cast({report, [finding()]}, #state{}) -> {noreply, #state{}}.
 handle_cast({report, Findings}, #state{unsent = []} = State) ->
@@ -107,16 +89,12 @@ handle_info({timeout, Timer, log}, #state{timer = Timer, spec = Spec, unlogged =
     {Keys, Later} = split_keys(Unlogged),
     lists:foreach(fun(Key) -> barrel_p2p_entity_stats:log_loss(Spec, Key, unread_write) end, Keys),
     {noreply, schedule_log(State#state{unlogged = Later})};
-handle_info(expire, State) ->
-    _ = barrel_p2p_routine:send_within(?LISTED_S * 1000, expire),
-    _ = list(),
-    {noreply, State};
 handle_info(_Message, State) ->
     {noreply, State}.
 
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, #state{unsent = Unsent} = State) ->
-    log_total(add_to_report(store_new(Unsent, State), State)).
+    log_total(add_findings(Unsent, State)).
 
 %%%===================================================================
 %%% Internal
@@ -131,23 +109,14 @@ list_nodes(Name) ->
 send([], _Name, _Findings) ->
     ok;
 send([Node | Others], Name, Findings) ->
-    case erpc:multicall([Node], ?MODULE, accept, [Name, log, Findings], ?REPLY_MS) of
-        [{ok, ok}] -> erpc:multicall(Others, ?MODULE, accept, [Name, list, Findings], ?REPLY_MS);
+    case erpc:multicall([Node], ?MODULE, accept, [Name, Findings], ?REPLY_MS) of
+        [{ok, ok}] -> ok;
         [_OlderOrGone] -> send(Others, Name, Findings)
     end.
 
-store_new(Findings, #state{spec = #{name := Name}}) ->
-    Now = os:system_time(second),
-    Store = fun({Key, Version}) ->
-        case barrel_p2p_slots:get({lost_key, {Name, Key}}) of
-            {At, Known} when Known =:= Version; Now - At < ?SAME_S ->
-                false;
-            _ ->
-                ok = barrel_p2p_slots:put({lost_key, {Name, Key}}, {Now, Version}),
-                {true, Key}
-        end
-    end,
-    lists:filtermap(Store, Findings).
+add_findings(Findings, #state{spec = #{name := Name}, list = List} = State) ->
+    Keys = barrel_p2p_entity_loss_list:add(List, Name, Findings),
+    add_to_report(Keys, State).
 
 add_to_report([], State) ->
     State;

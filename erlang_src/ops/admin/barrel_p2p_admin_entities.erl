@@ -14,14 +14,21 @@
 entities([], _Timeout) ->
     {ok, list()}.
 
-%% @doc Lists the keys that have lost updates in the last hour.
+%% @doc Lists the keys that have lost updates in the last hour, and each netsplit whose keys may be missing.
 -spec losses([], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 losses([], _Timeout) ->
-    {ok, lists:map(fun describe_loss/1, barrel_p2p_entity_losses:list())}.
+    Splits = lists:map(fun describe_split/1, barrel_p2p_entity_map_splits:list()),
+    Keys = lists:map(fun describe_loss/1, barrel_p2p_entity_loss_list:list()),
+    {ok, Splits ++ Keys}.
+
+describe_split({Name, AtMs}) ->
+    #{entities => to_text(Name), key => <<"(unknown keys, see doctor)">>, time => format_time(AtMs div 1000)}.
 
 describe_loss(#{entities := Name, key := Key, at := At}) ->
-    Time = calendar:system_time_to_rfc3339(At, [{offset, "Z"}]),
-    #{entities => to_text(Name), key => barrel_p2p_entity_stats:to_text(Key), time => list_to_binary(Time)}.
+    #{entities => to_text(Name), key => barrel_p2p_entity_stats:to_text(Key), time => format_time(At)}.
+
+format_time(Seconds) ->
+    list_to_binary(calendar:system_time_to_rfc3339(Seconds, [{offset, "Z"}])).
 
 %% @doc Returns the rows of {@link entities/2}.
 -spec list() -> [map()].

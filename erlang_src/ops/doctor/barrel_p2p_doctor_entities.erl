@@ -14,7 +14,7 @@
 
 -type facts() :: #{
     entities := [barrel_p2p_entity_stats:stats()],
-    lost_keys := [barrel_p2p_entity_losses:loss()],
+    lost_keys := [barrel_p2p_entity_loss_list:loss()],
     splits := [barrel_p2p_entity_map_splits:split()],
     refused_maps := [barrel_p2p_entity_map_claim:refusal()]
 }.
@@ -26,7 +26,7 @@
 facts() ->
     #{
         entities => barrel_p2p_entity_stats:list(),
-        lost_keys => barrel_p2p_entity_losses:list(),
+        lost_keys => barrel_p2p_entity_loss_list:list(),
         splits => barrel_p2p_entity_map_splits:list(),
         refused_maps => barrel_p2p_entity_map_claim:refusals()
     }.
