@@ -51,11 +51,18 @@ faults_between_neighbours_are_found_test_() ->
             {clock_skew, #{clocks => [{b, 501}, {c, 0}]}},
             {own_clock_skew, #{clocks => [{b, 501}, {c, 600}]}},
             {own_clock_skew, #{clocks => [{b, -501}, {c, -600}, {d, -700}, {e, 0}]}},
-            {addresses_left_out, #{left_out => [?THERE]}},
             {behind_nat, #{outside => [?THERE]}},
             {version_differs, #{versions => [{a, "0.1.0"}, {b, "0.2.0"}]}}
         ]
     ].
+
+a_left_out_address_is_a_finding_only_if_a_neighbour_reaches_no_other_test() ->
+    Many = #{left_out => [?THERE]},
+    ?assertEqual([], neighbours(Many)),
+    ?assertEqual([], neighbours(Many#{reach => [{a, [{?HERE, {ok, 1}}]}]})),
+    Unreached = Many#{reach => [{b, [{?HERE, {error, timeout}}]}]},
+    ?assertEqual([addresses_left_out, unreachable], neighbours(Unreached)),
+    ?assertEqual([addresses_left_out], neighbours(Unreached#{tunnelled => [b]})).
 
 a_small_buffer_is_a_finding_only_after_it_has_overflowed_test() ->
     Small = (healthy_machine())#{small_buffer := 212992},

@@ -97,19 +97,31 @@ is_tunnelled(Node) ->
         {error, _} -> false
     end.
 
+%% A healthy machine can have many addresses, for example one for each network of Docker.
 left_out(#{left_out := []}) ->
     [];
-left_out(#{left_out := Addresses}) ->
+left_out(#{left_out := Addresses} = Facts) ->
+    case list_failed_probes(Facts) of
+        [] -> [];
+        [_ | _] -> [describe_left_out(Addresses)]
+    end.
+
+describe_left_out(Addresses) ->
     Texts = [text(Address) || Address <- Addresses],
-    [
-        barrel_p2p_finding:new(
-            addresses_left_out,
-            notice,
-            ["this node does not announce ", lists:join(", ", Texts), ": there is room for four addresses"],
-            "nothing, if others reach this node; else name the address that they need in advertise",
-            #{addresses => [unicode:characters_to_binary(Text) || Text <- Texts]}
-        )
-    ].
+    barrel_p2p_finding:new(
+        addresses_left_out,
+        notice,
+        ["this node does not announce ", lists:join(", ", Texts), ": there is room for four addresses"],
+        "if other nodes need one of these addresses, name it in advertise",
+        #{addresses => [unicode:characters_to_binary(Text) || Text <- Texts]}
+    ).
+
+%% Returns the neighbours that reach none of the announced addresses, with their answers.
+list_failed_probes(#{node := Node, reach := Reach}) ->
+    [Probe || {Prober, [_ | _] = Answers} = Probe <- Reach, Prober =/= Node, not lists:any(fun is_reached/1, Answers)].
+
+is_reached({_Address, {ok, _}}) -> true;
+is_reached({_Address, _Failure}) -> false.
 
 seen_by_neighbours(#{outside := [Outside]}) ->
     [
@@ -122,7 +134,7 @@ seen_by_neighbours(#{outside := [Outside]}) ->
         )
     ];
 %% A neighbour needs to reach only one address. barrel_p2p_doctor_paths reports the tunnels.
-seen_by_neighbours(#{node := Node, reach := Reach, tunnelled := Tunnelled}) ->
+seen_by_neighbours(#{tunnelled := Tunnelled} = Facts) ->
     [
         barrel_p2p_finding:new(
             unreachable,
@@ -133,7 +145,7 @@ seen_by_neighbours(#{node := Node, reach := Reach, tunnelled := Tunnelled}) ->
             ]),
             #{neighbour => Prober}
         )
-     || {Prober, [_ | _] = Answers} <- Reach, not lists:member(Prober, [Node | Tunnelled]), [] =:= [A || {A, {ok, _}} <- Answers]
+     || {Prober, Answers} <- list_failed_probes(Facts), not lists:member(Prober, Tunnelled)
     ].
 
 silent(#{silent := Silent}) ->
