@@ -9,7 +9,7 @@ use barrel_quic::seam::{self, LinkPath, Protocol};
 use parking_lot::Mutex;
 
 use crate::common::cluster::Cluster;
-use crate::common::{Node, SECRET, Watched, poll_until};
+use crate::common::{Node, Plan, SECRET, Watched, poll_until};
 use crate::tunnels::{
     block, client_via, exchange, open_via, paths, plan, splice, start, tcp_address, through,
     with_tcp,
@@ -64,13 +64,22 @@ impl Balancer {
     }
 }
 
+/// A dial of a device can need two new links and a circuit. The default leaves three seconds for
+/// them, which is too little for unoptimized code on a loaded machine.
+fn plan_device(name: &str) -> Plan {
+    Plan {
+        handshake_timeout: Duration::from_secs(30),
+        ..plan(name)
+    }
+}
+
 /// Two backends and two devices. The TCP port in the records of the backends never answers.
 fn start_network() -> (Arc<Cluster>, [Node; 4], TcpListener) {
     let (cluster, nodes) = start([
         with_tcp(plan("g1")),
         with_tcp(plan("g2")),
-        plan("d1"),
-        plan("d2"),
+        plan_device("d1"),
+        plan_device("d2"),
     ]);
     let firewall = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let port = firewall.local_addr().unwrap().port();
