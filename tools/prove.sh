@@ -26,15 +26,24 @@ row() {
     printf '%s|%s|%s|%s\n' "$@" >>"$BARREL_P2P_PROVE_TABLE"
 }
 
-# A suite may also fail in a case without rounds, or before its first round.
+# A suite may also fail in a case without rounds, or before its first round. One without
+# any rounds gets a row too, because an empty table is a failure.
 suite() {
-    local from=$SECONDS before after
+    local from=$SECONDS before after rows
     before=$(failures)
+    rows=$(count_rows)
     echo
     echo "==> $1_SUITE"
-    if rebar3 ct --suite "$(echo ct/*/"$1"_SUITE.erl)"; then return; fi
+    if rebar3 ct --suite "$(echo ct/*/"$1"_SUITE.erl)"; then
+        [ "$(count_rows)" -gt "$rows" ] || row "$1" 1 0 $((SECONDS - from))
+        return
+    fi
     after=$(failures)
     [ "$after" -gt "$before" ] || row "$1, a case without rounds" 1 1 $((SECONDS - from))
+}
+
+count_rows() {
+    awk 'END { print NR }' "$BARREL_P2P_PROVE_TABLE"
 }
 
 failures() {
