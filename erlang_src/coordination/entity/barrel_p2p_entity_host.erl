@@ -121,13 +121,18 @@ restore_row(Name, Former) -> barrel_p2p_slots:put({entities, Name}, Former).
 start_children(#{store := {map, Map}} = Spec) ->
     open_map(Map, Spec);
 start_children(Spec) ->
-    State = lists:foldl(fun start_helper/2, #state{spec = Spec}, list_helpers(Spec)),
-    start_ring(State).
+    start_ring(start_helpers(Spec)).
 
-list_helpers(#{backend := {barrel_p2p_raft_store, _}, store := {raft, _}}) ->
-    [barrel_p2p_entity_loss_list, barrel_p2p_entity_losses, barrel_p2p_raft_claim];
-list_helpers(#{}) ->
-    [barrel_p2p_entity_loss_list, barrel_p2p_entity_losses].
+start_helpers(Spec) ->
+    Helpers = [barrel_p2p_entity_loss_list, barrel_p2p_entity_losses | list_store_helpers(Spec)],
+    lists:foldl(fun start_helper/2, #state{spec = Spec}, Helpers).
+
+list_store_helpers(#{store := {map, _}}) ->
+    [barrel_p2p_entity_map_audit, barrel_p2p_entity_map_splits, barrel_p2p_entity_map_history];
+list_store_helpers(#{backend := {barrel_p2p_raft_store, _}, store := {raft, _}}) ->
+    [barrel_p2p_raft_claim];
+list_store_helpers(#{}) ->
+    [].
 
 prepare_backend(#{store := {map, Map} = Store}, Table) ->
     Served = barrel_p2p_entity_map_stamp:read(Map),
@@ -221,14 +226,7 @@ open_map(Map, #{name := Name} = Spec) ->
     end.
 
 start_index(Map, Spec) ->
-    Helpers = [
-        barrel_p2p_entity_loss_list,
-        barrel_p2p_entity_losses,
-        barrel_p2p_entity_map_audit,
-        barrel_p2p_entity_map_splits,
-        barrel_p2p_entity_map_history
-    ],
-    State = lists:foldl(fun start_helper/2, #state{spec = Spec}, Helpers),
+    State = start_helpers(Spec),
     case barrel_p2p_entity_map_index:start_link(Spec) of
         {ok, Index} ->
             Started = add_helper(barrel_p2p_entity_map_index, Index, State),
@@ -276,7 +274,4 @@ await_casts(#{name := Name} = Spec, Before, Deadline) ->
     end.
 
 has_other_node(Name) ->
-    case barrel_p2p_rings:find(Name) of
-        {ok, _Size, Nodes} -> Nodes -- [node()] =/= [];
-        error -> false
-    end.
+    barrel_p2p_rings:list_nodes(Name) -- [node()] =/= [].

@@ -101,10 +101,8 @@ terminate(_Reason, #state{unsent = Unsent} = State) ->
 %%%===================================================================
 
 list_nodes(Name) ->
-    case barrel_p2p_rings:find(Name) of
-        {ok, _Size, Nodes} -> lists:usort(Nodes) ++ ([node()] -- Nodes);
-        error -> [node()]
-    end.
+    Nodes = barrel_p2p_rings:list_nodes(Name),
+    lists:usort(Nodes) ++ ([node()] -- Nodes).
 
 send([], _Name, _Findings) ->
     ok;
