@@ -25,7 +25,7 @@
 #       --nodes N        the size of a cluster (12); `large' has 2.5 times as many
 #       --settle S       seconds from the last join to the window (300)
 #       --window S       seconds of the window (180)
-#       --released HASH  the release to compare with (a35b11c), as tools/compat.sh has built it
+#       --released HASH  the release to compare with (a35b11c), as tools/release_build.sh has built it
 #
 # The library must be built (rebar3 compile). ERL names another erl. docs/performance.md
 # explains the figures. Nothing is left behind, even after Ctrl-C. For `history' cargo builds

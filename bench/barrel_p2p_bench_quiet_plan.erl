@@ -106,7 +106,7 @@ find_release(Commit) ->
     Cache = os:getenv("BARREL_P2P_RELEASE_CACHE"),
     case filelib:wildcard(Commit ++ "*/complete", Cache) of
         [Mark] -> filename:join([Cache, filename:dirname(Mark), "_build/default/lib/barrel_p2p"]);
-        _ -> throw({"~ts has no build of ~ts; run: bash tools/compat.sh ~ts", [Cache, Commit, Commit]})
+        _ -> throw({"~ts has no build of ~ts; run: bash tools/release_build.sh ~ts", [Cache, Commit, Commit]})
     end.
 
 %% The settings of "A device on a metered line" in docs/how-to/sizing.md.

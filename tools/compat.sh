@@ -2,79 +2,49 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # Runs the suites that need the released versions: their data, their public functions, one
-# cluster of both, an upgrade in place. A release is taken from the history of this checkout and
-# built once, in a cache directory; BARREL_P2P_RELEASE_CACHE names another one.
+# cluster of both, an upgrade in place. tools/release_build.sh lists and builds the releases.
 #
 #   bash tools/compat.sh              all releases
 #   bash tools/compat.sh COMMIT...    these releases
 set -eu
 
-releases=(
-    3a7d25a42e8caa04c6e48fda5ac80cae56eeae4d
-    84335d5f7f96ff5954b5017bad1b8a38265ca9c6
-    c2d19adbfb2ba81ac0c206522e830ad378e6ae1c
-    a35b11cc74a324c6edb5d121c2870d7433b555e7
-)
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
-cache=$(realpath -m -- "${BARREL_P2P_RELEASE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/released}")
 cd "$root"
 
-# Prints the full hash of the release whose hash begins with $1.
-find_release() {
-    local release
-    for release in "${releases[@]}"; do
-        if [[ -n $1 && $release == "$1"* ]]; then
-            echo "$release"
-            return
+# Prints the groups that the suite $1 has for the chosen releases, with commas between them.
+groups_of() {
+    local release groups=""
+    for release in "${chosen[@]}"; do
+        if grep -q "{release_$release," "ct/releases/$1.erl"; then
+            groups+=,release_$release
         fi
     done
-    echo "compat: '$1' is not a released commit; these are:$(printf ' %.7s' "${releases[@]}")" >&2
-    exit 2
+    echo "${groups#,}"
 }
 
-build_release() {
-    local built=$cache/$1
-    mkdir -p "$cache"
-    exec 9>"$built.lock"
-    flock 9
-    if [ ! -e "$built/complete" ]; then
-        if ! git cat-file -e "$1^{commit}" 2>/dev/null; then
-            echo "compat: the history of this checkout does not reach the release ${1:0:7}: git fetch --unshallow" >&2
-            exit 1
-        fi
-        rm -rf "$built"
-        mkdir -p "$built"
-        git archive "$1" | tar -x -C "$built"
-        # Build the released sources, whatever the environment sets for this checkout.
-        (cd "$built" && env -u BARREL_P2P_PREBUILT -u BARREL_P2P_NIF -u BARREL_P2P_NIF_OUT -u CARGO_TARGET_DIR -u BARREL_P2P_TARGET_DIR \
-            rebar3 compile)
-        # The build directory takes a gigabyte and is no longer needed.
-        rm -rf "$built/target"
-        touch "$built/complete"
-    fi
-    flock -u 9
-}
-
-[ $# -gt 0 ] || set -- "${releases[@]}"
+# shellcheck disable=SC2046 # a list of hashes
+[ $# -gt 0 ] || set -- $(bash tools/release_build.sh --list)
 chosen=()
 for commit in "$@"; do
-    chosen+=("$(find_release "$commit")")
-done
-
-groups=""
-for release in "${chosen[@]}"; do
-    build_release "$release"
-    export "BARREL_P2P_RELEASED_${release:0:7}=$cache/$release/_build/default/lib/barrel_p2p"
-    groups+=,release_${release:0:7}
+    libs=$(bash tools/release_build.sh "$commit")
+    release=$(bash tools/release_build.sh --list | grep -m 1 "^$commit" | cut -c 1-7)
+    export "BARREL_P2P_RELEASED_$release=$libs/barrel_p2p"
+    chosen+=("$release")
 done
 
 # rebar3 takes groups for one suite only.
 code=0
-for suite in compat_SUITE mixed_cluster_SUITE mixed_maps_SUITE; do
-    rebar3 ct --suite "ct/releases/$suite" --group "${groups#,}" || code=$?
+for suite in compat_SUITE mixed_cluster_SUITE mixed_maps_SUITE mixed_jobs_SUITE; do
+    groups=$(groups_of $suite)
+    if [ -n "$groups" ]; then
+        rebar3 ct --suite "ct/releases/$suite" --group "$groups" || code=$?
+    fi
 done
-# Earlier releases have no jobs.
-if [[ $groups == *a35b11c* ]]; then
-    rebar3 ct --suite ct/releases/mixed_jobs_SUITE || code=$?
+if [ -n "$(groups_of mixed_raft_SUITE)" ]; then
+    if bash tools/with_ra.sh true; then
+        bash tools/with_ra.sh bash tools/ct.sh mixed_raft || code=$?
+    else
+        echo "compat: mixed_raft_SUITE is skipped, because there is no ra" >&2
+    fi
 fi
 exit $code

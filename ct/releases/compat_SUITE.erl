@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% Compatibility with the earlier releases: their data opens, their API and tools work, and their nodes can be upgraded.
-%%% `mixed_cluster_SUITE' tests their nodes beside current ones.
+%%% `mixed_cluster_SUITE' tests their nodes beside current ones, and `mixed_raft_SUITE' their Raft groups.
 %%%
 %%% Each release has a group and a data directory, both named by its commit. Most cases need a build of the release, which
 %%% `make compat' creates and passes in BARREL_P2P_RELEASED_<commit>. Without it they are skipped.
@@ -25,6 +25,10 @@
     released_jobs_keep_their_attempts/1,
     released_tokens_and_revocations_hold/1,
     a_released_cluster_name_holds/1,
+    a_released_cluster_keeps_its_keys_and_voters/1,
+    a_released_cluster_keeps_its_entities/1,
+    a_released_cluster_keeps_its_snoozed_jobs/1,
+    a_released_cluster_keeps_its_cron_times/1,
     released_functions_keys_metrics_and_commands_exist/1,
     public_functions_return_the_same_as_in_the_release/1,
     a_node_is_upgraded_in_place/1,
@@ -50,6 +54,10 @@
     released_jobs_keep_their_attempts,
     released_tokens_and_revocations_hold,
     a_released_cluster_name_holds,
+    a_released_cluster_keeps_its_keys_and_voters,
+    a_released_cluster_keeps_its_entities,
+    a_released_cluster_keeps_its_snoozed_jobs,
+    a_released_cluster_keeps_its_cron_times,
     released_functions_keys_metrics_and_commands_exist
 ]).
 
@@ -61,7 +69,6 @@ all() ->
 
 groups() ->
     Common = [
-        released_data_opens_with_its_contents,
         released_functions_keys_metrics_and_commands_exist,
         public_functions_return_the_same_as_in_the_release,
         a_node_is_upgraded_in_place,
@@ -74,13 +81,16 @@ groups() ->
     ],
     [
         {release_3a7d25a, [], Common ++ [
+            released_data_opens_with_its_contents,
             a_late_key_directory_is_accepted_by_a_released_node
         ]},
         {release_84335d5, [], Common ++ [
+            released_data_opens_with_its_contents,
             released_pin_records_reminders_and_fences_open,
             a_rolling_upgrade_has_no_second_child_and_loses_no_reminder
         ]},
         {release_c2d19ad, [], Common ++ [
+            released_data_opens_with_its_contents,
             released_pin_records_reminders_and_fences_open,
             released_queues_open,
             released_tokens_and_revocations_hold,
@@ -88,11 +98,20 @@ groups() ->
             a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job
         ]},
         {release_a35b11c, [], Common ++ [
+            released_data_opens_with_its_contents,
             released_pin_records_reminders_and_fences_open,
             released_queues_open,
             released_entities_open,
             released_jobs_keep_their_attempts,
             a_released_cluster_name_holds,
+            a_rolling_upgrade_has_no_second_child_and_loses_no_reminder,
+            a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job
+        ]},
+        {release_c83933a, [], Common ++ [
+            a_released_cluster_keeps_its_keys_and_voters,
+            a_released_cluster_keeps_its_entities,
+            a_released_cluster_keeps_its_snoozed_jobs,
+            a_released_cluster_keeps_its_cron_times,
             a_rolling_upgrade_has_no_second_child_and_loses_no_reminder,
             a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job
         ]}
@@ -282,6 +301,64 @@ a_released_cluster_name_holds(Config) ->
     Same = cluster:start(Cluster, same, InCluster("sample")),
     Other = cluster:start(Cluster, other, InCluster("staging")),
     ?assertEqual([pong, pang], [cluster:ping(Node, Holder) || Node <- [Same, Other]]).
+
+%% The first two nodes are a majority of the contacts, but the third has stopped last.
+a_released_cluster_keeps_its_keys_and_voters(Config) ->
+    ok = compat_sample:unpack(Config),
+    ReadKey = fun(Name) ->
+        {ok, Key} = file:read_file(compat_sample:path(Config, [Name, "disk/keys/node.pub"])),
+        Key
+    end,
+    [_, _, LastKey] = Keys = lists:map(ReadKey, [a, b, c]),
+    Early = [start_sample_node(Config, Name) || Name <- [a, b]],
+    compat_nodes:await_members(Early),
+    Last = 'c@127.0.0.1',
+    AssertWaits = fun(Node) ->
+        Wait = {voters, [atom_to_binary(Last)]},
+        cluster:await_equal(Node, {barrel_p2p_lifecycle, majority_wait, []}, Wait, ?WAIT_MS),
+        ?assertEqual({pinned, LastKey}, cluster:call(Node, barrel_p2p_dist_keys, lookup_pin, [Last]))
+    end,
+    lists:foreach(AssertWaits, Early),
+    Nodes = Early ++ [start_sample_node(Config, c)],
+    majority_nodes:await_working(Nodes),
+    Loaded = [cluster:call(Node, barrel_p2p_dist_auth, get_public_key, []) || Node <- Nodes],
+    ?assertEqual([{ok, Key} || Key <- Keys], Loaded).
+
+a_released_cluster_keeps_its_entities(Config) ->
+    [A, B, _] = Nodes = start_sample(Config),
+    lists:foreach(fun majority_nodes:start_carts/1, Nodes),
+    {ok, Keys} = cluster:call(A, barrel_p2p_entity, stored_keys, [carts]),
+    ?assertEqual(lists:seq(1, 50), lists:sort(Keys)),
+    ok = compat_sample:assert_entities(A, carts),
+    ?assertMatch({3, _}, cluster:call(B, barrel_p2p_entity, call, [carts, 11, {add, milk}, ?WAIT_MS])).
+
+%% No worker runs, so the jobs also stay after their time.
+a_released_cluster_keeps_its_snoozed_jobs(Config) ->
+    [A | _] = Nodes = start_sample(Config),
+    List = fun() -> lists:sort(lists:map(fun summarize_job/1, barrel_p2p_queue:list(work))) end,
+    Keys = lists:seq(1, 5),
+    Snoozed = [#{key => Key, payload => Key, attempts => 0, month => {2027, 2}} || Key <- Keys],
+    lists:foreach(fun(Node) -> cluster:await_equal(Node, List, Snoozed, ?WAIT_MS) end, Nodes),
+    Worker = #{queue => work, run => {compat_callbacks, run_job}},
+    {ok, Outcomes} = cluster:call(A, barrel_p2p_queue, run_now, [Worker, #{scheduled => true}]),
+    ?assertEqual([{Key, done} || Key <- Keys], lists:sort(Outcomes)),
+    lists:foreach(fun(Node) -> cluster:await_equal(Node, List, [], ?WAIT_MS) end, Nodes).
+
+summarize_job(#{key := Key, payload := Payload, attempts := Attempts, at := At}) ->
+    {{Year, Month, _Day}, _Time} = calendar:system_time_to_universal_time(At, millisecond),
+    #{key => Key, payload => Payload, attempts => Attempts, month => {Year, Month}}.
+
+%% A worker would replace the stored times with those of today.
+a_released_cluster_keeps_its_cron_times(Config) ->
+    Nodes = start_sample(Config),
+    Read = fun() ->
+        not_found = barrel_p2p_reminder:get(work, nightly),
+        Times = barrel_p2p_cron_times:read(work, nightly, os:system_time(millisecond)),
+        maps:with([last, next], Times)
+    end,
+    Next = calendar:rfc3339_to_system_time("2027-01-03T02:00:00+01:00", [{unit, millisecond}]),
+    Stored = #{last => 0, next => Next},
+    lists:foreach(fun(Node) -> cluster:await_equal(Node, Read, Stored, ?WAIT_MS) end, Nodes).
 
 released_functions_keys_metrics_and_commands_exist(Config) ->
     #{functions := Modules, keys := Keys, metrics := Metrics, commands := Commands} = ?config(api, Config),
@@ -666,7 +743,8 @@ each_tool_version_works_with_each_node_version(Config) ->
     ok = maybe_start_entities_and_workers([A, B], lists:keyfind("entities", 1, Offered)),
     Reading = [
         "status", "members", "views", "services", "groups", "leaders", "rings", "entities",
-        "reminders", "queues", "maps", "streams", "trust list", "identity show"
+        "reminders", "queues", "maps", "streams", "trust list", "identity show", "losses", "jobs",
+        "jobs schedules", "raft"
     ],
     Commands = [Command || Command <- Reading, lists:keymember(Command, 1, Offered)],
     Fields = fun(Tool, Node, Command) ->
@@ -710,6 +788,15 @@ unpack_tokens(Config) ->
 start_keeper(Config) ->
     _ = unpack_data(Config),
     cluster:start(?config(cluster, Config), keeper, (compat_nodes:new())#{cookie => ?COOKIE}).
+
+start_sample(Config) ->
+    ok = compat_sample:unpack(Config),
+    Nodes = [start_sample_node(Config, Name) || Name <- [a, b, c]],
+    majority_nodes:await_working(Nodes),
+    Nodes.
+
+start_sample_node(Config, Name) ->
+    cluster:start(?config(cluster, Config), Name, compat_sample:options(Config, Name)).
 
 tool(Config, Name, Sources, Ebin) ->
     Tool = filename:join(?config(priv_dir, Config), Name ++ "_tool"),

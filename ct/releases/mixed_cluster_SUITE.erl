@@ -19,6 +19,8 @@
 -export([
     both_versions_form_one_cluster/1,
     a_channel_to_a_released_node_closes_and_never_sleeps/1,
+    a_channel_to_a_released_node_sleeps_and_loses_no_message/1,
+    both_versions_wait_for_the_voter_that_stopped_last/1,
     a_link_has_the_best_key_exchange_of_both_versions/1,
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
     both_versions_admit_a_token_and_apply_its_revocation/1,
@@ -67,7 +69,6 @@ all() ->
 groups() ->
     Common = [
         both_versions_form_one_cluster,
-        a_channel_to_a_released_node_closes_and_never_sleeps,
         a_link_has_the_best_key_exchange_of_both_versions,
         released_nodes_stay_members_while_the_cluster_moves_to_tokens,
         a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
@@ -76,14 +77,32 @@ groups() ->
         a_released_reader_gets_the_data_of_a_crashed_writer_without_fin,
         a_released_receiver_gets_bulk_and_mixed_messages_in_order
     ],
+    WithEntities = [
+        both_versions_share_groups_leaders_partitions_and_reminders,
+        the_roster_has_the_version_of_each_node,
+        both_versions_admit_a_token_and_apply_its_revocation,
+        both_versions_refuse_a_node_of_another_cluster,
+        a_released_node_dials_through_a_relay,
+        a_released_node_is_a_relay,
+        a_released_node_is_dialled_through_a_relay,
+        jobs_share_a_queue_with_a_released_worker,
+        each_version_retries_a_job_that_the_other_has_set_aside,
+        entities_of_a_killed_node_continue_on_the_other_version,
+        a_newcomer_yields_to_a_released_node,
+        a_founder_keeps_its_states_when_a_stale_released_node_arrives,
+        entities_do_not_take_the_map_of_released_ones_with_another_name,
+        a_released_node_loses_the_names_of_a_killed_node_early
+    ],
     [
         {release_3a7d25a, [], Common ++ [
+            a_channel_to_a_released_node_closes_and_never_sleeps,
             both_versions_see_a_key_that_they_encode_differently,
             groups_work_across_released_nodes_and_are_invisible_there,
             coordination_works_across_a_released_node_that_takes_no_part,
             a_via_name_of_a_released_node_takes_no_part_in_a_conflict
         ]},
         {release_84335d5, [], Common ++ [
+            a_channel_to_a_released_node_closes_and_never_sleeps,
             both_versions_share_groups_leaders_partitions_and_reminders,
             a_node_without_queues_stores_their_reminders,
             the_roster_has_the_version_of_each_node,
@@ -93,6 +112,7 @@ groups() ->
             a_released_node_loses_the_names_of_a_killed_node_early
         ]},
         {release_c2d19ad, [], Common ++ [
+            a_channel_to_a_released_node_closes_and_never_sleeps,
             both_versions_share_groups_leaders_partitions_and_reminders,
             the_roster_has_the_version_of_each_node,
             both_versions_admit_a_token_and_apply_its_revocation,
@@ -104,21 +124,12 @@ groups() ->
             a_released_worker_gets_a_run_that_is_set_aside,
             a_released_node_loses_the_names_of_a_killed_node_early
         ]},
-        {release_a35b11c, [], Common ++ [
-            both_versions_share_groups_leaders_partitions_and_reminders,
-            the_roster_has_the_version_of_each_node,
-            both_versions_admit_a_token_and_apply_its_revocation,
-            both_versions_refuse_a_node_of_another_cluster,
-            a_released_node_dials_through_a_relay,
-            a_released_node_is_a_relay,
-            a_released_node_is_dialled_through_a_relay,
-            jobs_share_a_queue_with_a_released_worker,
-            each_version_retries_a_job_that_the_other_has_set_aside,
-            entities_of_a_killed_node_continue_on_the_other_version,
-            a_newcomer_yields_to_a_released_node,
-            a_founder_keeps_its_states_when_a_stale_released_node_arrives,
-            entities_do_not_take_the_map_of_released_ones_with_another_name,
-            a_released_node_loses_the_names_of_a_killed_node_early
+        {release_a35b11c, [], Common ++ WithEntities ++ [
+            a_channel_to_a_released_node_closes_and_never_sleeps
+        ]},
+        {release_c83933a, [], Common ++ WithEntities ++ [
+            a_channel_to_a_released_node_sleeps_and_loses_no_message,
+            both_versions_wait_for_the_voter_that_stopped_last
         ]}
     ].
 
@@ -171,6 +182,7 @@ a_link_has_the_best_key_exchange_of_both_versions(Config) ->
     Released =
         case ?config(release, Config) of
             "a35b11c" -> x25519mlkem768;
+            "c83933a" -> x25519mlkem768;
             _ -> x25519
         end,
     ?assertEqual(
@@ -303,6 +315,36 @@ a_channel_to_a_released_node_closes_and_never_sleeps(Config) ->
         end,
         [Old, New]
     ).
+
+a_channel_to_a_released_node_sleeps_and_loses_no_message(Config) ->
+    Forced = #{os_env => sleeping:forced(2)},
+    Old = cluster:start(?config(cluster, Config), old, maps:merge(compat_nodes:old(Config), Forced)),
+    New = start_member(Config, new, maps:merge(compat_nodes:new(), Forced), Old),
+    ok = cluster:connect(New, Old),
+    [_, _] = sleeping:exchange(Old, New, #{sleeps => 50, span_ms => 6, seed => 1}).
+
+%% Each disk returns with the other version, and each version waits once.
+both_versions_wait_for_the_voter_that_stopped_last(Config) ->
+    [A, B] = Nodes = ['a@127.0.0.1', 'b@127.0.0.1'],
+    Maps = {replicated_maps, [{shared, #{persist => true}}]},
+    Env = [Maps, {min_members, majority}, {contact_nodes, Nodes}],
+    Start = fun(Name, Options) -> cluster:start(?config(cluster, Config), Name, Options#{env => Env}) end,
+    Restart = fun(Value, OptionsOfA, OptionsOfB) ->
+        ok = cluster:stop(A, init_stop),
+        ok = cluster:call(B, barrel_p2p, map_put, [shared, key, Value]),
+        ok = cluster:stop(B, init_stop),
+        A = Start(a, OptionsOfA),
+        Wait = {voters, [atom_to_binary(B)]},
+        cluster:await_equal(A, {barrel_p2p_lifecycle, majority_wait, []}, Wait, ?WAIT_MS),
+        B = Start(b, OptionsOfB),
+        majority_nodes:await_working(Nodes),
+        ?assertEqual({ok, Value}, cluster:call(A, barrel_p2p, map_get, [shared, key]))
+    end,
+    A = Start(a, compat_nodes:old(Config)),
+    B = Start(b, compat_nodes:new()),
+    majority_nodes:await_working(Nodes),
+    Restart(first, compat_nodes:new(), compat_nodes:old(Config)),
+    Restart(second, compat_nodes:old(Config), compat_nodes:new()).
 
 both_versions_form_one_cluster(Config) ->
     Cluster = ?config(cluster, Config),
@@ -615,7 +657,8 @@ the_roster_has_the_version_of_each_node(Config) ->
     compat_nodes:await_placement(lists:sort([Old, New, Other])),
     Ask = fun(Function, Arguments) -> cluster:call(New, barrel_p2p_roster, Function, Arguments) end,
     ?assertEqual(?config(release, Config) =:= "84335d5", Ask(lacks_tenures, [Old])),
-    ?assertEqual(?config(release, Config) =:= "a35b11c", Ask(follows_holders, [Old])),
+    FollowsHolders = not lists:member(?config(release, Config), ["84335d5", "c2d19ad"]),
+    ?assertEqual(FollowsHolders, Ask(follows_holders, [Old])),
     ?assert(Ask(follows_holders, [Other])),
     ok = cluster:stop(Old, init_stop),
     cluster:await(New, fun() -> not lists:member(Old, barrel_p2p_roster:participants()) end, ?WAIT_MS).

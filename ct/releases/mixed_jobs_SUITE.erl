@@ -1,10 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Jobs through upgrades and rollbacks. A released node does not know the entries that record the
+%%% Jobs through upgrades and rollbacks. A node of 0.3.0 does not know the entries that record the
 %%% start of a run, so it neither reads nor removes them.
 %%%
-%%% The groups are those of `mixed_cluster_SUITE'. Only `a35b11c' has `barrel_p2p_queue'.
+%%% The groups are those of `mixed_cluster_SUITE'. Releases before 0.3.0 have no `barrel_p2p_queue'.
 -module(mixed_jobs_SUITE).
 -tier(slow).
 
@@ -35,7 +35,7 @@ suite() ->
     [{timetrap, {minutes, 10}}].
 
 all() ->
-    [{group, release_a35b11c}].
+    [{group, Group} || {Group, _, _} <- groups()].
 
 groups() ->
     [
@@ -44,11 +44,17 @@ groups() ->
             a_released_node_runs_the_stored_jobs_of_a_current_one,
             a_rolling_upgrade_and_its_rollback_run_each_job_once,
             a_start_that_a_released_node_leaves_behind_is_removed
+        ]},
+        {release_c83933a, [], [
+            the_stored_jobs_of_a_released_node_run,
+            a_released_node_runs_the_stored_jobs_of_a_current_one,
+            a_rolling_upgrade_and_its_rollback_run_each_job_once
         ]}
     ].
 
-init_per_group(release_a35b11c, Config) ->
-    case os:getenv("BARREL_P2P_RELEASED_a35b11c") of
+init_per_group(Group, Config) ->
+    "release_" ++ Release = atom_to_list(Group),
+    case os:getenv("BARREL_P2P_RELEASED_" ++ Release) of
         false -> {skip, "run by `make compat'"};
         Library -> [{released, Library} | Config]
     end.

@@ -50,16 +50,18 @@ groups() ->
         a_key_with_more_logs_than_a_released_node_keeps_loses_no_value,
         a_file_with_removals_opens_whole_on_the_released_version
     ],
+    WithoutLimits = [
+        a_released_file_is_loaded_and_a_released_node_is_a_source,
+        a_file_with_removals_opens_whole_on_the_released_version,
+        a_long_history_passes_through_a_released_node,
+        each_version_confirms_the_copies_of_the_other
+    ],
     [
         {release_3a7d25a, [], Cases},
         {release_84335d5, [], Cases},
         {release_c2d19ad, [], Cases},
-        {release_a35b11c, [], [
-            a_released_file_is_loaded_and_a_released_node_is_a_source,
-            a_file_with_removals_opens_whole_on_the_released_version,
-            a_long_history_passes_through_a_released_node,
-            each_version_confirms_the_copies_of_the_other
-        ]}
+        {release_a35b11c, [], WithoutLimits},
+        {release_c83933a, [], WithoutLimits}
     ].
 
 init_per_group(Group, Config) ->

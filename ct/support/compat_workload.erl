@@ -3,7 +3,7 @@
 %%%
 %%% @doc An application that is written against the API of `c2d19ad': counters in a singleton and in a
 %%% named ring, a worker of a queue, and clients that keep calling the counters and setting jobs.
-%%% For `a35b11c' it also has entities in memory and in a map, and its worker is a `barrel_p2p_queue'.
+%%% For later releases it also has entities in memory and in a map, and its worker is a `barrel_p2p_queue'.
 %%%
 %%% All of them append to {@link barrel_p2p_soak_records}, from which the test reads the outcome.
 -module(compat_workload).
@@ -124,10 +124,10 @@ start_process(Id) ->
 %%%===================================================================
 
 entities("c2d19ad") -> [];
-entities("a35b11c") -> [{in_memory, memory}, {in_map, {map, entity_states}}].
+entities(_Later) -> [{in_memory, memory}, {in_map, {map, entity_states}}].
 
 worker_spec("c2d19ad") -> process_spec(worker);
-worker_spec("a35b11c") -> barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, run_job}}).
+worker_spec(_Later) -> barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, run_job}}).
 
 process_spec(Id) ->
     #{id => Id, start => {?MODULE, start_process, [Id]}, shutdown => infinity}.

@@ -5,7 +5,7 @@
 %%% compared.
 -module(public_calls).
 
--export([run/2, differences/2]).
+-export([run/2, run_raft/1, differences/2]).
 %% The start function of a child
 -export([start_child/1]).
 %% Callbacks of barrel_p2p_replica
@@ -30,7 +30,25 @@ added_parts("84335d5") ->
 added_parts("c2d19ad") ->
     added_parts("84335d5") ++ [fun directory/1, fun children/1, fun queues/1, fun text/1];
 added_parts("a35b11c") ->
-    added_parts("c2d19ad") ++ [fun map_queries/1, fun kept_states/1, fun entities/1, fun jobs/1].
+    added_parts("c2d19ad") ++ [fun map_queries/1, fun kept_states/1, fun entities/1, fun jobs/1];
+added_parts("c83933a") ->
+    added_parts("a35b11c") ++ [fun stored_keys/1, fun inline_jobs/1, fun raft_errors/1].
+
+%% @doc Like {@link run/2}, for the calls that need `ra'. This node is the only server of the group
+%% of {@link raft_nodes}, which has stored states.
+-spec run_raft(Client :: node()) -> [{mfa(), Shape :: term()}].
+run_raft(Client) ->
+    _ = put(?CALLS, []),
+    File = filename:absname("calls.backup"),
+    [shop] = call(barrel_p2p_raft, groups, []),
+    {ok, _} = call(barrel_p2p_raft, info, [shop]),
+    {ok, Keys} = call(barrel_p2p_raft, backup, [shop, File]),
+    ok = call(barrel_p2p_raft, add_server, [shop, Client, ?WAIT_MS]),
+    ok = call(barrel_p2p_raft, remove_server, [shop, Client, ?WAIT_MS]),
+    {error, has_majority} = call(barrel_p2p_raft, recover, [shop]),
+    {error, {in_use, carts}} = call(barrel_p2p_raft, drop, [shop, carts]),
+    {ok, Keys} = call(barrel_p2p_raft, restore, [shop, File]),
+    lists:reverse(erase(?CALLS)).
 
 %% @doc Returns the calls whose result lacks something that `Old' has. `New' may have more, such as extra map keys.
 differences(Old, New) when length(Old) =:= length(New) ->
@@ -469,6 +487,41 @@ jobs(_) ->
     ok = gen_server:stop(Worker),
     ok = call(barrel_p2p_reminder, retry, [work, bad]),
     not_found = call(barrel_p2p_reminder, retry, [work, later]).
+
+stored_keys(_) ->
+    {error, not_running} = call(barrel_p2p_entity, stored_keys, [orders]),
+    Options = #{name => orders, module => compat_callbacks, partitions => 4, store => {map, orders}},
+    {ok, Host} = barrel_p2p_entity:start_link(Options),
+    {1, _} = barrel_p2p_entity:call(orders, key, {add, tea}, ?WAIT_MS),
+    {ok, [key]} = call(barrel_p2p_entity, stored_keys, [orders]),
+    ok = gen_server:stop(Host).
+
+inline_jobs(_) ->
+    Cron = #{key => nightly, schedule => "0 2 * * *", timezone => "Europe/Paris", payload => 1},
+    Options = #{queue => inline, run => {compat_callbacks, run_job}},
+    ok = barrel_p2p_queue:add(inline, due, payload, #{copies => 1}),
+    ok = barrel_p2p_queue:add(inline, later, payload, #{delay => 3600000}),
+    [_, _] = call(barrel_p2p_queue, list, [inline]),
+    [#{key := later}] = call(barrel_p2p_queue, list, [inline, #{state => scheduled, limit => 9}]),
+    {error, _} = call(barrel_p2p_queue, list, [inline, #{colour => red}]),
+    {ok, [{due, _}]} = call(barrel_p2p_queue, run_now, [Options]),
+    {ok, [{later, _}]} = call(barrel_p2p_queue, run_now, [Options, #{scheduled => true, keys => [later]}]),
+    {ok, Worker} = call(barrel_p2p_queue, start_link, [Options#{cron => [Cron], quorum => majority}]),
+    ok = gen_server:stop(Worker).
+
+%% These nodes have no `ra'.
+raft_errors(Other) ->
+    #{id := _} = call(barrel_p2p_raft, child_spec, [#{name => shop, servers => [node()]}]),
+    {error, {missing_option, servers}} = call(barrel_p2p_raft, start_link, [#{name => shop}]),
+    [] = call(barrel_p2p_raft, groups, []),
+    {error, Reason} = call(barrel_p2p_raft, info, [shop]),
+    {error, Reason} = call(barrel_p2p_raft, add_server, [shop, Other, ?WAIT_MS]),
+    {error, Reason} = call(barrel_p2p_raft, remove_server, [shop, Other, ?WAIT_MS]),
+    {error, Reason} = call(barrel_p2p_raft, backup, [shop, "file"]),
+    {error, Reason} = call(barrel_p2p_raft, restore, [shop, "file"]),
+    {error, Reason} = call(barrel_p2p_raft, recover, [shop]),
+    {error, Reason} = call(barrel_p2p_raft, drop, [shop, carts]),
+    true = is_binary(call(barrel_p2p_raft, format_error, [Reason])).
 
 identity(_) ->
     Dir = filename:absname("spare_keys"),
