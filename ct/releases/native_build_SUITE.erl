@@ -205,10 +205,11 @@ each_mix_build_has_its_own_library(Config) ->
         Environment = [{"REBAR_BARE_COMPILER_OUTPUT_DIR", filename:dirname(Priv(Target))}, {"BARREL_P2P_PREBUILT", "../" ++ Target ++ ".so"}],
         {0, ""} = command(Config, Sources, "sh native/build.sh", Environment)
     end,
+    [_ | _] = Flags = filelib:wildcard("*", filename:join(Sources, "priv")),
     lists:foreach(Compile, ["host", "host", "rpi4"]),
     [?assertEqual(list_to_binary(Target), read(filename:join(Priv(Target), "barrel_p2p_nif.so"))) || Target <- ["host", "rpi4"]],
-    Flags = ["barrel_p2p.args", "barrel_p2p_drop_in.args"],
-    ?assertEqual(Flags ++ ["barrel_p2p_nif.so", "barrel_p2p_nif.sources"], filelib:wildcard("*", Priv("host"))),
+    Built = ["barrel_p2p_nif.so", "barrel_p2p_nif.sources"],
+    ?assertEqual(lists:sort(Flags ++ Built), filelib:wildcard("*", Priv("host"))),
     ?assertEqual(Flags, filelib:wildcard("*", filename:join(Sources, "priv"))).
 
 a_library_of_another_platform_is_kept(Config) ->

@@ -16,7 +16,8 @@
 -export([all/0, suite/0, init_per_testcase/2]).
 %% Cases
 -export([
-    the_package_has_all_sources_and_no_build_output/1,
+    the_package_has_its_programs_and_no_tests_or_build_output/1,
+    the_package_has_the_tracked_files_of_its_folders_with_their_modes/1,
     the_checksum_of_the_package_is_that_of_hex/1,
     cargo_resolves_the_workspace_of_the_package/1,
     the_stub_library_stays_out_of_the_sources/1,
@@ -35,7 +36,8 @@ suite() ->
 
 all() ->
     [
-        the_package_has_all_sources_and_no_build_output,
+        the_package_has_its_programs_and_no_tests_or_build_output,
+        the_package_has_the_tracked_files_of_its_folders_with_their_modes,
         the_checksum_of_the_package_is_that_of_hex,
         cargo_resolves_the_workspace_of_the_package,
         the_stub_library_stays_out_of_the_sources,
@@ -52,40 +54,28 @@ init_per_testcase(Case, Config) ->
 %%% The package
 %%%===================================================================
 
-the_package_has_all_sources_and_no_build_output(Config) ->
+the_package_has_its_programs_and_no_tests_or_build_output(Config) ->
     Dir = unpack_package(Config),
-    Present = [
-        "Cargo.toml",
-        "Cargo.lock",
-        "LICENSE",
-        "README.md",
-        "rebar.config",
-        "rebar.config.script",
-        "erlang_src/barrel_p2p.app.src",
-        "erlang_src/base/barrel_p2p_nif.erl",
-        "native/build.sh",
-        "native/barrel_nif/Cargo.toml",
-        "native/barrel_nif/src/lib.rs",
-        "native/barrel_quic/Cargo.toml",
-        "c_src_stub/barrel_p2p_nif_stub.c",
-        "c_src_stub/build.sh"
-    ],
-    ?assertEqual([], [F || F <- Present, not filelib:is_regular(filename:join(Dir, F))]),
-    Programs = ["bin/barrel_p2p", "bin/barrel_p2p_call", "bin/barrel_p2p_erl", "bin/barrel_p2p_gen_cert", "relx/erl_call"],
-    ?assertEqual([], [F || F <- Programs, not is_executable(filename:join([Dir, "priv", F]))]),
-    ?assertNot(is_executable(filename:join(Dir, "README.md"))),
+    ?assertEqual([], ["LICENSE", "README.md"] -- filelib:wildcard("*", Dir)),
+    ?assertEqual([], filelib:wildcard("{ct,histories,test,tools}", Dir)),
+    [_ | _] = Programs = filelib:wildcard("priv/{bin,relx}/*", Dir),
+    ?assertEqual([], [Name || Name <- Programs, file_kind(filename:join(Dir, Name)) =/= program]),
     Files = filelib:fold_files(Dir, ".*", true, fun(F, Acc) -> [F | Acc] end, []),
     Built = "(\\.so|\\.beam|\\.o|\\.rlib|\\.tmp|\\.tar)$|/(target|_build|\\.git)/",
-    ?assertEqual([], [F || F <- Files, re:run(string:prefix(F, Dir), Built, [{capture, none}]) =:= match]),
-    %% every source file of the library that git tracks is included
-    case git(Config, "ls-files -- erlang_src native include c_src_stub") of
-        {ok, Tracked} ->
-            ?assertEqual(
-                [],
-                [F || F <- string:lexemes(Tracked, "\n"), not filelib:is_regular(filename:join(Dir, F))]
-            );
+    ?assertEqual([], [F || F <- Files, re:run(string:prefix(F, Dir), Built, [{capture, none}]) =:= match]).
+
+%% The cases that compile the package show that it lacks no folder.
+the_package_has_the_tracked_files_of_its_folders_with_their_modes(Config) ->
+    Dir = unpack_package(Config),
+    Folders = [quote(Name) || Name <- filelib:wildcard("*", Dir)],
+    Paths = lists:join(" ", ["'rebar.*'", "'Cargo.*'" | Folders]),
+    case git(Config, lists:flatten(["ls-files -- ", Paths])) of
+        {ok, Lines} ->
+            [_ | _] = Tracked = string:lexemes(Lines, "\n"),
+            Describe = fun(Root) -> [{Name, file_kind(filename:join(Root, Name))} || Name <- Tracked] end,
+            ?assertEqual([], Describe(?config(root, Config)) -- Describe(Dir));
         no_git ->
-            ok
+            {skip, "needs a git checkout"}
     end.
 
 the_checksum_of_the_package_is_that_of_hex(Config) ->
@@ -132,12 +122,9 @@ the_stub_library_stays_out_of_the_sources(Config) ->
     %% no Rust on this machine
     link_tools(Bin, ["rebar3", "erl", "escript", "cc", "gcc", "as", "ld", "env", "id", "ls", "readlink", "git"]),
     Environment = [{"PATH", Bin}, {"CARGO_HOME", false}, {"HOME", ?config(dir, Config)}],
+    [_ | _] = Packaged = filelib:wildcard("priv/**", Sources),
     ok = rebar3(Config, Sources, "as stub compile", Environment),
-    {ok, InPriv} = file:list_dir(filename:join(Sources, "priv")),
-    ?assertEqual(
-        [".gitignore", "barrel_p2p.args", "barrel_p2p_drop_in.args", "bin", "page", "prometheus", "relx"],
-        lists:sort(InPriv)
-    ),
+    ?assertEqual(Packaged, filelib:wildcard("priv/**", Sources)),
     Private = filename:join([Sources, "_build", "stub", "lib", "barrel_p2p", "priv"]),
     ?assert(filelib:is_regular(filename:join(Private, "barrel_p2p_nif.so"))),
     Options = #{
@@ -377,6 +364,9 @@ git(Config, Arguments) ->
 write(Dir, Name, Terms) ->
     text(Dir, Name, [io_lib:format("~p.~n", [T]) || T <- Terms]).
 
-is_executable(File) ->
-    {ok, Info} = file:read_file_info(File),
-    Info#file_info.mode band 8#111 =:= 8#111.
+file_kind(File) ->
+    case file:read_file_info(File) of
+        {ok, #file_info{mode = Mode}} when Mode band 8#100 =/= 0 -> program;
+        {ok, _} -> data;
+        {error, enoent} -> missing
+    end.

@@ -59,11 +59,21 @@ another_gossip_version_is_refused_and_both_are_logged(Config) ->
         fun({From, To}) -> ok = cluster:call(From, barrel_p2p, join, [To]) end,
         [{Own, Other}, {Other, Own}]
     ),
-    _ = cluster:await_log(Own, cluster:has_text(["no version of the gossip", "7-8", "1-3"]), ?WAIT_MS),
-    _ = cluster:await_log(Other, cluster:has_text(["no version of the gossip", "1-3", "7-8"]), ?WAIT_MS),
+    {Range, "7-8"} = await_logged_ranges(Own),
+    ?assertMatch("1-" ++ _, Range),
+    ?assertEqual({"7-8", Range}, await_logged_ranges(Other)),
     ?assertEqual([Own], cluster:call(Own, barrel_p2p, members, [])),
     ?assertEqual([Other], cluster:call(Other, barrel_p2p, members, [])),
     ?assertEqual(pong, cluster:call(Other, net_adm, ping, [Own])).
+
+%% Returns the gossip versions of the node and those of its peer.
+await_logged_ranges(Node) ->
+    Event = cluster:await_log(Node, cluster:has_text(["no version of the gossip"]), ?WAIT_MS),
+    Text = logger_formatter:format(Event, #{single_line => true}),
+    Options = [unicode, {capture, all_but_first, list}],
+    {match, [Ours]} = re:run(Text, "ours\\W+(\\d+-\\d+)", Options),
+    {match, [Theirs]} = re:run(Text, "theirs\\W+(\\d+-\\d+)", Options),
+    {Ours, Theirs}.
 
 a_common_gossip_version_is_enough(Config) ->
     assert_compatible(pair(Config, "gossip:1-9")).

@@ -74,7 +74,7 @@ unpack_package(Config, Libraries) ->
 small_checkout(Config, Name) ->
     Root = ?config(root, Config),
     Dir = filename:join(?config(dir, Config), Name),
-    Patterns = ["LICENSE", "rebar.config", "native/*.{sh,escript}", "tools/{prebuilt.sh,notices.sh,load.c}", "erlang_src/*.{sh,src}", "priv/*.args"],
+    Patterns = ["LICENSE", "rebar.config", "native/*.{sh,escript}", "tools/*.{sh,c}", "erlang_src/*.{sh,src}", "priv/*.args"],
     [text(Dir, File, read(filename:join(Root, File))) || Pattern <- Patterns, File <- filelib:wildcard(Pattern, Root)],
     Files = [
         {"erlang_src/barrel_p2p.erl", "-module(barrel_p2p).\n"},

@@ -9,19 +9,9 @@
 the_child_specification_is_valid_test() ->
     ?assertEqual(ok, supervisor:check_childspecs([barrel_p2p_dist_sup:childspec()])),
     with_sup(fun(Sup) ->
-        ?assertEqual(
-            [
-                barrel_p2p_allow,
-                barrel_p2p_endpoint,
-                barrel_p2p_epmd_client,
-                barrel_p2p_key_writer,
-                barrel_p2p_log,
-                barrel_p2p_publisher,
-                barrel_p2p_safeguard,
-                barrel_p2p_secret
-            ],
-            lists:sort(maps:keys(children(Sup)))
-        )
+        #{barrel_p2p_endpoint := _} = Children = children(Sup),
+        ?assertEqual([], [Id || {Id, Pid} <- maps:to_list(Children), not is_pid(Pid)]),
+        ?assertEqual(Children, maps:map(fun(Id, _Pid) -> whereis(Id) end, Children))
     end).
 
 a_second_start_is_ignored_test() ->

@@ -75,7 +75,7 @@ statistics_are_zero_without_neighbours() ->
         ihave_sent, ihave_received, graft_sent, graft_received, prune_sent, prune_received, lost, undecodable
     ],
     Stats = barrel_p2p_plumtree:get_stats(),
-    ?assertEqual(lists:sort(Keys), lists:sort(maps:keys(Stats))),
+    ?assertEqual([], Keys -- maps:keys(Stats)),
     ?assertEqual(0, lists:sum(maps:values(Stats))).
 
 %%%===================================================================

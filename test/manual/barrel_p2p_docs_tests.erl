@@ -29,18 +29,20 @@ every_command_of_the_tool_parses_test() ->
     %% The labels of the wire format also begin with `barrel_p2p'.
     Files = documents() -- ["docs/reference/wire.md"],
     Commands = [{File, Words} || File <- Files, Words <- tool_commands(read(File))],
-    %% One of each kind: a line of a block, inline code, systemd, Kubernetes.
-    ?assertEqual([], [
-        {"docs/how-to/authentication.md", ["identity", "rotate"]},
-        {"docs/how-to/observe.md", ["monitor"]},
-        {"docs/how-to/production.md", ["drain", "--timeout", "30", "--node", "my_app"]},
-        {"docs/how-to/deploy.md", ["drain", "--timeout", "90"]},
-        {"docs/how-to/containers.md", ["ready"]}
-    ] -- Commands),
+    ?assertNotEqual([], Commands),
     ?assertEqual([], [
         {File, Words, unicode:characters_to_list(Why)}
      || {File, Words} <- Commands, {usage_error, Why} <- [parse_command(Words)]
     ]).
+
+a_command_is_found_in_each_form_test_() ->
+    Texts = [
+        "```sh\nbarrel_p2p drain --timeout 30    # a comment\n```",
+        "Run `barrel_p2p drain --timeout 30` first.",
+        "```ini\nExecStop=/opt/my_app/bin/barrel_p2p drain --timeout 30\n```",
+        "```yaml\ncommand: [barrel_p2p, drain, --timeout, \"30\"]\n```"
+    ],
+    [?_assertEqual([["drain", "--timeout", "30"]], tool_commands(Text)) || Text <- Texts].
 
 every_make_target_exists_test() ->
     Targets = matches("Makefile", "^([a-z0-9-]+):"),
@@ -51,7 +53,7 @@ every_make_target_exists_test() ->
         [Words] <- captures(Code, "^(?:\\$ )?make((?: [a-z][a-z0-9-]*)+)"),
         Target <- string:lexemes(Words, " ")
     ],
-    ?assert(lists:member({"docs/contributing/long-tests.md", "soak"}, Named)),
+    ?assert(lists:member({"README.md", "test"}, Named)),
     ?assertEqual([], [Use || {_, Target} = Use <- Named, not lists:member(Target, Targets)]).
 
 %% In a quotation, `...' stands for a variable part.
@@ -228,9 +230,18 @@ only_the_pages_about_versions_name_a_released_one_test() ->
         %% about another implementation
         "docs/reference/published-api.md"
     ],
-    Released = "((?<![\"\\d.-])0\\.[1-3]\\.0\\b|3a7d25a|84335d5|c2d19ad|a35b11c)",
+    [_Current | Earlier] = matches("CHANGELOG.md", "^## (\\d+\\.\\d+\\.\\d+)"),
+    Versions = ["(?<![\"\\d.-])\\Q" ++ Version ++ "\\E\\b" || Version <- Earlier],
+    Released = ["(", lists:join("|", Versions ++ released_commits()), ")"],
     ?assertNotEqual([], matches("CHANGELOG.md", Released)),
     ?assertEqual([], [{File, Name} || File <- documents() -- Allowed, Name <- matches(File, Released)]).
+
+the_upgrade_page_has_a_row_for_each_released_commit_test() ->
+    Rows = matches("docs/how-to/upgrade.md", "\\| ([0-9a-f]{7}) \\|"),
+    ?assertEqual(released_commits(), lists:reverse(Rows)).
+
+released_commits() ->
+    [_ | _] = matches("tools/release_build.sh", "^ +([0-9a-f]{7})[0-9a-f]{33}$").
 
 %% The hub also gives a page its position in the sidebar of ExDoc.
 every_page_is_linked_from_the_hub_of_its_folder_test() ->
