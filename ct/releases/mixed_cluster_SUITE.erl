@@ -454,7 +454,10 @@ a_released_reader_gets_the_data_of_a_crashed_writer_without_fin(Config) ->
         _ = spawn(New, Write),
         Read(0)
     end),
-    ?assertMatch({3_000_000, {closed, {protocol, _}}}, Result).
+    case ?config(release, Config) of
+        "c83933a" -> ?assertEqual({3_000_000, {reset, 16#FFFFFFFF}}, Result);
+        _WithoutReset -> ?assertMatch({3_000_000, {closed, {protocol, _}}}, Result)
+    end.
 
 %% Each part runs in both directions.
 both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
