@@ -3,6 +3,10 @@
 .DEFAULT_GOAL := help
 .PHONY: help setup toolchain build lint eunit ct check test test-slow prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
 
+# These targets share one build of the library. Most of their runs are the first of a checkout, for
+# which an incremental build takes longer than a whole one.
+demo test test-slow lint: export CARGO_INCREMENTAL = 0
+
 help: ## this list
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-11s %s\n", $$1, $$2 }'
 
@@ -54,7 +58,8 @@ fuzz: toolchain ## the decoders of what strangers and peers send, and a whole no
 soak: setup toolchain build ## 55 minutes of faults, deploys and work on real nodes; KIND=library, orderly, entities, kills, all, tokens, raft, raft_control, jobs or jobs_control for one part, MINUTES=N, SEED=N
 	@for kind in $(or $(KIND),library orderly entities kills all tokens raft raft_control jobs jobs_control); do bash tools/soak.sh "$(MINUTES)" "$(SEED)" $$kind || exit; done
 
-demo: setup toolchain build ## eight nodes on this machine, narrated
+demo: setup toolchain ## eight nodes on this machine, narrated
+	@sh tools/quick.sh $(MAKE) --no-print-directory build
 	@bash examples/demo/run.sh
 
 conformance: setup toolchain build ## OTP's own distribution_SUITE, beside inet_tcp, and its pg_SUITE

@@ -1,8 +1,8 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 #
-# Runs a command so that native/build.sh builds the library for tests: optimized, but incrementally and without
-# link-time optimization. It has its own cargo directory, so `make build' and the tests do not undo each other's work.
+# Runs a command so that native/build.sh builds the library for the tests and the demo: optimized, but incrementally
+# and without link-time optimization. It has its own cargo directory, so they and `make build' do not undo each other's work.
 #
 #   sh tools/quick.sh bash tools/eunit.sh map_tests
 set -eu

@@ -222,9 +222,6 @@ simulator() {
     row simulator $(($(sum "$log" '^([0-9]+) figures, .*') - bad)) "$bad" 0 $code $((SECONDS - from))
 }
 
-# Most runs are the first of their checkout, and an incremental build takes longer than a whole one.
-case ${1:-} in fast | slow | lint) export CARGO_INCREMENTAL=0 ;; esac
-
 # Tests with real nodes wait much and depend on timing, so they run in the foreground. The parts that only compute take
 # the rest of the processors, with the lowest priority.
 case ${1:-} in
