@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build lint eunit ct check test test-slow prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
+.PHONY: help setup toolchain build lint eunit ct check test test-slow histories prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
 
 # These targets share one build of the library. Most of their runs are the first of a checkout, for
 # which an incremental build takes longer than a whole one.
@@ -39,6 +39,11 @@ test-slow: setup toolchain ## the slow tier: network faults, timing, packaging, 
 	@sh tools/setup.sh elixir
 	@sh tools/quick.sh bash tools/test_all.sh slow
 
+histories: setup toolchain ## whole clusters under faults in virtual time; MINUTES=N, SEED=N, SEED=N-M or PLAN=FILE
+	@bash tools/histories.sh --check-machine
+	@sh tools/quick.sh $(MAKE) --no-print-directory build
+	@bash tools/histories.sh
+
 prove: setup toolchain build ## the long runs: order, races, restarts, growth, fuzzing
 	@sh tools/setup.sh haproxy
 	@bash tools/prove.sh
@@ -55,8 +60,8 @@ cluster: setup toolchain build ## N=50 small nodes on this machine: joining, reg
 fuzz: toolchain ## the decoders of what strangers and peers send, and a whole node: 42 minutes (FUZZ_SECONDS=5 for a smoke run)
 	@bash tools/fuzz.sh
 
-soak: setup toolchain build ## 55 minutes of faults, deploys and work on real nodes; KIND=library, orderly, entities, kills, all, tokens, raft, raft_control, jobs or jobs_control for one part, MINUTES=N, SEED=N
-	@for kind in $(or $(KIND),library orderly entities kills all tokens raft raft_control jobs jobs_control); do bash tools/soak.sh "$(MINUTES)" "$(SEED)" $$kind || exit; done
+soak: setup toolchain build ## ten minutes of faults and bulk traffic on eight nodes in real time; MINUTES=N, SEED=N
+	@bash tools/soak.sh "$(MINUTES)" "$(SEED)"
 
 demo: setup toolchain ## eight nodes on this machine, narrated
 	@sh tools/quick.sh $(MAKE) --no-print-directory build

@@ -24,7 +24,7 @@ export lib=$build/lib/barrel_p2p logs=$build/logs
 remove_outdated() {
     local out=$1 inputs gone
     shift
-    inputs=$(printf '%s\n' "$@" && find include erlang_src ct test bench -name '*.hrl' -exec cksum {} + | sort)
+    inputs=$(printf '%s\n' "$@" && find include erlang_src ct test bench histories -name '*.hrl' -exec cksum {} + | sort)
     [ "$inputs" != "$(cat "$out/.inputs" 2>/dev/null)" ] || return 0
     mkdir -p "$out"
     touch "$out/.inputs"
@@ -86,11 +86,11 @@ link_into() {
 # shellcheck disable=SC2046 # lists of words
 build_beams() {
     local modules
-    check_module_names erlang_src ct test bench || return
+    check_module_names erlang_src ct test bench histories || return
     mkdir -p "$lib"
     link_into "$lib" "$root/priv" "$root/include"
     compile "$lib/ebin" $(find erlang_src -name '*.erl' | sort) || return
-    compile "$lib/ct" $(find ct test bench -name '*.erl' | sort) || return
+    compile "$lib/ct" $(find ct test bench histories -name '*.erl' | sort) || return
     modules=$(cd "$lib/ebin" && echo *.beam | sed -E "s/([^ ]+)\.beam/'\1'/g; s/ /, /g")
     sed "s/{modules, *\[\]}/{modules, [$modules]}/" erlang_src/barrel_p2p.app.src >"$lib/ebin/.app.$$"
     mv "$lib/ebin/.app.$$" "$lib/ebin/barrel_p2p.app"

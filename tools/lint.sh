@@ -85,9 +85,21 @@ examples() {
         erlc -Werror -o "$build/examples/test" examples/chat/test/*.erl examples/quickstart/test/*.erl
 }
 
-# One analysis of the library and the examples, with the warnings of rebar.config.
+# The code of `make histories'. Its C compiles only where it runs.
+histories() {
+    rm -rf "$build/histories_lint"
+    mkdir -p "$build/histories_lint"
+    erlc -Werror +debug_info +warn_missing_spec -pa "$build/default/lib/barrel_p2p/ebin" \
+        -o "$build/histories_lint" histories/*/*.erl || return
+    if [ "$(uname -sm)" = "Linux x86_64" ] && getconf GNU_LIBC_VERSION >/dev/null 2>&1; then
+        headers=$(erl -noinput -eval 'io:put_chars(code:root_dir()), halt().')/usr/include
+        cc -fsyntax-only -Wall -Wextra -Werror -D_GNU_SOURCE -isystem "$headers" histories/vtime/*.c
+    fi
+}
+
+# One analysis of the library, the examples and the histories, with the warnings of rebar.config.
 types() {
-    set -- "$build/examples/src" "$build/default/lib/barrel_p2p/ebin"
+    set -- "$build/examples/src" "$build/histories_lint" "$build/default/lib/barrel_p2p/ebin"
     files=$(escript tools/plt_files.escript "$@") || return
     plt=_build/plt/$(echo "$files" | cksum | cut -d ' ' -f 1).plt
     mkdir -p _build/plt
@@ -139,6 +151,7 @@ if [ "$part" != rust ]; then
     otp_step "erlang warnings" warnings
     otp_step "xref" rebar3 xref
     otp_step "examples" examples
+    otp_step "histories" histories
     otp_step "dialyzer" types
     otp_step "edoc" edoc
     step "shell scripts" shell_scripts

@@ -1,0 +1,99 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The log agrees with the plan. Each error has a fault that can cause it, so any other crash is a
+%%% finding. A disk that fails and a job that is set aside are logged. {@link check_losses} requires
+%%% the reports of losses.
+-module(check_log).
+
+%% API
+-export([findings/1, may_have_lost_states/3, has_failed_write/4]).
+
+-include("check.hrl").
+
+%% A channel ends up to 85 s after its fault began, and a request that it fails is retried for 30 s.
+-define(AFTERMATH_MS, 120000).
+-define(KIND_WORDS, 6).
+
+-spec findings(check_history:history()) -> [check_history:finding()].
+findings(#history{logs = Logs} = History) ->
+    Invented = [
+        {{log_invents, name_entry(Text)}, Ms, #{host => Host, text => Text}}
+     || {Ms, Host, Level, Text} <- Logs,
+        logger:compare_levels(Level, warning) =:= gt orelse matches(Text, "end with this node|panic"),
+        not has_cause(Text, Host, Ms, History)
+    ],
+    Invented ++ judge_disks(History) ++ judge_fatal_jobs(History).
+
+has_cause(Text, Host, Ms, History) ->
+    From = Ms - ?AFTERMATH_MS,
+    case [Cause || {Pattern, Cause} <- causes(), matches(Text, Pattern)] of
+        [planned | _] -> true;
+        [loss | _] -> may_have_lost_states(From, Ms, History);
+        [last_states | _] -> has_states_in_memory(History) orelse has_queued_casts(Ms, History);
+        [{own, Kinds} | _] -> check_timeline:had(Kinds, Host, From, Ms, History);
+        [{any, Kinds} | _] -> check_timeline:had(Kinds, From, Ms, History);
+        [] -> false
+    end.
+
+%% The first matching row counts.
+causes() ->
+    Disorder = check_timeline:disorder(),
+    [
+        {"planned_crash", planned},
+        {"states? .*(is|are) lost|have lost updates|both sides of a netsplit", loss},
+        {"the states of children end with this node", last_states},
+        {"save_failed|a cast to an entity has failed", {any, [minority, outage | Disorder]}},
+        {"Node .* not responding", {any, [cut, pause, skip]}},
+        {"a job is not repeated: three VMs", {any, [fatal_job]}},
+        {"a job is not repeated: several VMs", {any, Disorder}},
+        {"[Nn]o space left|enospc", {own, [full_disk]}},
+        {"clock .* ahead", {any, [clock]}},
+        {"start_error|application_master", {own, [stop, token, no_token, full_disk]}},
+        {"token", {any, [token, no_token]}},
+        {"global: Name conflict", {any, Disorder}}
+    ].
+
+%% @doc Whether a loss can have come to light in this period. That may be long after its fault, when a
+%% stopped node returns, but not after the next check.
+-spec may_have_lost_states(From :: integer(), To :: integer(), check_history:history()) -> boolean().
+may_have_lost_states(From, To, #history{episodes = Episodes, faults = [_Founding | Faults]} = History) ->
+    Since = lists:max([0 | [Checked || #episode{to = Checked} <- Episodes, Checked < From]]),
+    check_timeline:had([outage | check_timeline:disorder()], Since, To, History#history{faults = Faults}).
+
+has_states_in_memory(#history{plan = #{features := Features}}) ->
+    Features -- [memory_entities, ring, singleton, plain_singleton] =/= Features.
+
+%% Only a store that fails keeps a cast waiting.
+has_queued_casts(Ms, #history{plan = #{features := Features}} = History) ->
+    lists:member(raft_entities, Features) orelse check_timeline:had([full_disk], Ms, Ms, History).
+
+%% @doc Whether a request on this host has failed for its disk.
+-spec has_failed_write(history_world:host(), integer(), integer(), check_history:history()) -> boolean().
+has_failed_write(Host, From, To, #history{requests = Requests}) ->
+    Times = [Ms || #request{host = Of, ended = Ms, result = {error, {disk, _}}} <- Requests, Of =:= Host],
+    lists:any(fun(Ms) -> Ms >= From andalso Ms =< To end, Times).
+
+judge_disks(#history{faults = Faults} = History) ->
+    [
+        {{log_omits, full_disk}, From, #{host => Host}}
+     || #fault{kind = full_disk, hosts = [Host], from = From, to = To} <- Faults,
+        has_failed_write(Host, From, To, History),
+        not check_history:is_logged("No space left", From - ?AFTERMATH_MS, To + ?AFTERMATH_MS, History)
+    ].
+
+judge_fatal_jobs(#history{episodes = Episodes} = History) ->
+    [
+        {{log_omits, set_aside}, To, #{key => Key}}
+     || #episode{to = To, views = [{_Host, {ok, #{jobs := Jobs}}} | _]} <- Episodes,
+        {Key, set_aside} <- Jobs,
+        not check_history:is_logged(["set aside.*key: ", integer_to_list(Key)], 0, To, History)
+    ].
+
+matches(Text, Pattern) ->
+    re:run(Text, Pattern) =/= nomatch.
+
+name_entry(Text) ->
+    Letters = re:replace(Text, "^barrel_p2p|[^A-Za-z]", " ", [global, {return, list}]),
+    Words = lists:sublist(string:lexemes(string:lowercase(Letters), " "), ?KIND_WORDS),
+    list_to_atom(lists:sublist(lists:append(lists:join("_", Words)), 60)).

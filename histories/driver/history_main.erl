@@ -1,0 +1,149 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc `make histories': runs seeds or plans, one on each processor. tools/histories.sh describes the
+%%% arguments, and has filled the working directory with the code that the worlds run.
+-module(history_main).
+
+%% API
+-export([main/0]).
+
+-type job() :: {Name :: string(), history_plan:plan()}.
+
+-define(DEFAULT_MINUTES, "10").
+
+%% @doc Halts with 0 if all promises hold, with 1 after a finding, and with 2 for a wrong argument.
+-spec main() -> no_return().
+main() ->
+    ok = io:setopts([{encoding, unicode}]),
+    ok = io:setopts(standard_error, [{encoding, unicode}]),
+    try run(option("SEED"), option("MINUTES"), option("PLAN")) of
+        [] -> halt(0);
+        [_ | _] -> halt(1)
+    catch
+        throw:{usage, Text} ->
+            io:format(standard_error, "histories: ~ts~n", [Text]),
+            halt(2)
+    end.
+
+%% Returns the kinds of all findings.
+run("", "", "") ->
+    run("", ?DEFAULT_MINUTES, "");
+run("", "", Files) ->
+    run_list(lists:map(fun read_plan/1, string:lexemes(Files, "\n")));
+run(Seeds, "", "") ->
+    run_list(lists:map(fun generate/1, parse_seeds(Seeds)));
+run("", Minutes, "") ->
+    run(integer_to_list(rand:uniform(1000000) * 1000), Minutes, "");
+run(Seed, Minutes, "") ->
+    First = parse_number("SEED", Seed),
+    Deadline = barrel_p2p_time:deadline(timer:minutes(parse_number("MINUTES", Minutes))),
+    Next = fun(Index) ->
+        case barrel_p2p_time:time_left(Deadline) of
+            0 when Index > 1 -> none;
+            _ -> generate(First + Index - 1)
+        end
+    end,
+    run_jobs(Next);
+run(_Seed, _Minutes, _Files) ->
+    throw({usage, "give PLAN without SEED and MINUTES"}).
+
+run_list(Jobs) ->
+    Kinds = run_jobs(fun
+        (Index) when Index =< length(Jobs) -> lists:nth(Index, Jobs);
+        (_Index) -> none
+    end),
+    case {Jobs, option("FINDING"), Kinds, option("PLAN")} of
+        {[Job], "", [Earliest | _], ""} -> reduce(Job, Earliest);
+        {[Job], [_ | _] = Kind, _, _} -> reduce_if_found(Job, Kind, Kinds);
+        _ -> ok
+    end,
+    Kinds.
+
+-spec run_jobs(fun((pos_integer()) -> job() | none)) -> [string()].
+run_jobs(Next) ->
+    Taken = atomics:new(1, []),
+    Processors = lists:seq(1, erlang:system_info(schedulers_online)),
+    Results = shop:in_parallel(fun(Processor) -> work(Next, Taken, Processor) end, Processors),
+    history_report:print_summary(lists:append(Results)),
+    [Kind || {_Name, Kinds} <- lists:append(Results), Kind <- Kinds].
+
+work(Next, Taken, Processor) ->
+    case Next(atomics:add_get(Taken, 1, 1)) of
+        none ->
+            [];
+        Job ->
+            Result = run_job(Job, Processor),
+            [Result | work(Next, Taken, Processor)]
+    end.
+
+run_job({Name, Plan}, Processor) ->
+    {Us, Entries} = timer:tc(history_run, run, [Plan, ".", Processor]),
+    history_report:save(output_dir(Name), Plan, Entries),
+    Findings = check_history:findings(Plan, Entries),
+    history_report:print_history(Name, Us, Entries, Findings),
+    {Name, history_report:kinds(Findings)}.
+
+reduce_if_found(Job, Kind, Kinds) ->
+    case lists:member(Kind, Kinds) of
+        true -> reduce(Job, Kind);
+        false -> throw({usage, ["this history has no finding ", Kind]})
+    end.
+
+%% Each shorter plan is saved at once, so Ctrl-C keeps the best so far.
+reduce({Name, Plan}, Kind) ->
+    Dir = output_dir(Name ++ "-reduced"),
+    io:format("~nreducing the plan for ~ts into ~ts~n", [Kind, Dir]),
+    Fails = fun(#{steps := Steps, features := Features} = Candidate) ->
+        Entries = history_run:run(Candidate, ".", 0),
+        Kinds = history_report:kinds(check_history:findings(Candidate, Entries)),
+        case lists:member(Kind, Kinds) of
+            true ->
+                io:format("  ~b steps, ~b features~n", [length(Steps), length(Features)]),
+                history_report:save(Dir, Candidate, Entries),
+                true;
+            false ->
+                false
+        end
+    end,
+    io:format("~n~s", [history_plan:format(history_reducer:reduce(Plan, Fails))]).
+
+generate(Seed) ->
+    #{features := Features} = Plan = history_generator:generate(Seed),
+    case is_present(ra) of
+        true -> {integer_to_list(Seed), Plan};
+        false -> {integer_to_list(Seed), Plan#{features := Features -- [raft_entities]}}
+    end.
+
+read_plan(File) ->
+    case history_plan:read(File) of
+        {ok, Plan} ->
+            case lists:all(fun is_present/1, history_plan:needs(Plan)) of
+                true -> {filename:basename(File, ".plan"), Plan};
+                false -> throw({usage, [File, " needs ra: put bash tools/with_ra.sh before the command"]})
+            end;
+        {error, Why} ->
+            throw({usage, [File, ": ", Why]})
+    end.
+
+is_present(Software) ->
+    filelib:is_dir(atom_to_list(Software)).
+
+parse_seeds(Text) ->
+    case [parse_number("SEED", Part) || Part <- string:split(Text, "-")] of
+        [Seed] -> [Seed];
+        [First, Last] when First =< Last -> lists:seq(First, Last);
+        _ -> throw({usage, "a range of seeds begins with the lower one, as in SEED=100-149"})
+    end.
+
+parse_number(Name, Text) ->
+    case string:to_integer(Text) of
+        {Number, ""} when Number >= 0 -> Number;
+        _ -> throw({usage, [Name, " needs a whole number, and has: ", Text]})
+    end.
+
+output_dir(Name) ->
+    filename:join(option("HISTORIES_DIR"), Name).
+
+option(Name) ->
+    os:getenv(Name, "").

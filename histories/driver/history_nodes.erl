@@ -1,0 +1,86 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Starts the nodes of the shop as the installer sets them up: with its flags, a token, a
+%%% `node_dir' and `{min_members, majority}'.
+-module(history_nodes).
+
+%% API
+-export([name/1, new_name/2, start/4, start_unnamed/2, record_usage/2]).
+
+-type world() :: history_world:world().
+-type host() :: history_world:host().
+-type options() :: #{
+    name := node(), version := shop:version(), token := with_token | without_token, pace := timeout()
+}.
+
+%% A release has a cookie, which a node without a token uses.
+-define(COOKIE, "Zr4nV8wq1LtXe6HbK0ydP3sMfA7uJc9G").
+-define(CALL_MS, 30000).
+
+-spec name(host()) -> node().
+name(Host) ->
+    list_to_atom(lists:concat([shop@web, Host])).
+
+-spec new_name(world(), host()) -> node().
+new_name(World, Host) ->
+    list_to_atom(lists:concat([name(Host), "-", history_world:now(World)])).
+
+-spec start(world(), host(), options(), history_plan:plan()) -> ok.
+start(World, Host, #{name := Name, version := Version, token := Token, pace := Pace}, Plan) ->
+    #{features := Features, contacts := Contacts} = Plan,
+    Library = library(Version),
+    Variables = [
+        {"ERL_LIBS", [Library, ":", history_machines:code_path("ra")]},
+        {"BARREL_P2P_NODE_DIR", history_machines:path(Host, "disk/node")}
+        | token_variables(Token, Host)
+    ],
+    Settings = [{min_members, majority} | lists:flatmap(fun settings/1, Features)],
+    Flags = [
+        ["-sname ", atom_to_list(Name), " -setcookie ", ?COOKIE],
+        ["-args_file ", Library, "/barrel_p2p/priv/", args_file(Features)]
+        | [io_lib:format("-barrel_p2p ~w '~w'", [Key, Value]) || {Key, Value} <- Settings]
+    ],
+    history_world:record(World, Host, {started, Name, Version}),
+    Vm = history_machines:start_erl(World, Host, Variables, Flags),
+    Shop = #{
+        vm => Vm,
+        version => Version,
+        features => Features,
+        raft_servers => lists:map(fun name/1, lists:seq(1, Contacts)),
+        copies => history_plan:copies(Plan),
+        pace => Pace
+    },
+    history_world:cast(World, [Host], {shop, launch, [Shop]}).
+
+-spec start_unnamed(world(), host()) -> ok.
+start_unnamed(World, Host) ->
+    _Vm = history_machines:start_erl(World, Host, [{"ERL_LIBS", library(current)}], []),
+    ok.
+
+-spec record_usage(world(), host()) -> ok.
+record_usage(World, Host) ->
+    case history_world:call(World, [Host], {shop_console, usage, []}, ?CALL_MS) of
+        [{Host, {ok, #{os_pid := OsPid} = Usage}}] ->
+            Resident = history_machines:resident_kib(World, OsPid),
+            history_world:record(World, Host, {usage, Usage#{resident_kib => Resident}});
+        [{Host, {error, State}}] when State =:= down; State =:= paused ->
+            ok
+    end.
+
+library(released) -> history_machines:code_path("released");
+library(_Version) -> history_machines:code_path("current").
+
+token_variables(with_token, Host) -> [{"BARREL_P2P_TOKEN_FILE", history_machines:path(Host, "token")}];
+token_variables(without_token, _Host) -> [].
+
+args_file(Features) ->
+    case lists:member(partial_mesh, Features) of
+        true -> "barrel_p2p.args";
+        false -> "barrel_p2p_drop_in.args"
+    end.
+
+settings(map) -> [{replicated_maps, [{prices, #{persist => true}}]}];
+settings(names) -> [{name_conflict, oldest}];
+settings(sleep) -> [{active_size, 3}, {small_cluster_size, 0}, {dist_sleep_ms, 1000}];
+settings(_Feature) -> [].

@@ -1,0 +1,342 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Performs the steps of a plan, except `check'. It records each action that has taken place as
+%%% `{did, Verb, Arguments}', from which {@link check_timeline} derives the faults.
+%%%
+%%% Host 0 is the operator's own machine, which has the authority.
+-module(history_operator).
+
+%% API
+-export([open/2, run_step/2, world/1, plan/1, hosts/1, node_names/1, pace/1, repairs/1]).
+-export([ask/4, are_ready/2]).
+
+-export_type([site/0]).
+
+-type host() :: history_world:host().
+
+-define(OPERATOR, 0).
+-define(AUTHORITY, "authority").
+%% The time that the manual's service manager allows for a start or a stop.
+-define(STEP_MS, 120000).
+-define(SHORT_TOKEN_SECONDS, 15).
+
+-record(machine, {
+    name :: node(),
+    version = current :: shop:version(),
+    token :: barrel_p2p_token:id() | undefined,
+    volume = kept :: kept | backed_up | none,
+    phase = new :: new | started | stopping | retired,
+    %% the steps that undo each fault which the machine still has
+    repairs = #{} :: #{atom() => [history_plan:step()]}
+}).
+
+-record(site, {
+    world :: history_world:world(),
+    plan :: history_plan:plan(),
+    machines = #{} :: #{host() => #machine{}},
+    %% the mean seconds between two requests on a node, or 0 for no requests
+    pace = 0.7 :: number()
+}).
+
+-opaque site() :: #site{}.
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+-spec open(history_world:world(), history_plan:plan()) -> site().
+open(World, #{contacts := Contacts} = Plan) ->
+    ok = history_machines:create_site(World),
+    ok = history_machines:create(World, ?OPERATOR),
+    ok = history_nodes:start_unnamed(World, ?OPERATOR),
+    Site = #site{world = World, plan = Plan},
+    {ok, _} = call_operator({barrel_p2p_authority, init, [?AUTHORITY, #{}]}, Site),
+    lists:foldl(fun ensure_machine/2, Site, lists:seq(1, Contacts)).
+
+-spec world(site()) -> history_world:world().
+world(#site{world = World}) ->
+    World.
+
+-spec plan(site()) -> history_plan:plan().
+plan(#site{plan = Plan}) ->
+    Plan.
+
+-spec pace(site()) -> number().
+pace(#site{pace = Seconds}) ->
+    Seconds.
+
+%% @doc Returns the hosts that belong to the cluster, whether they run or not.
+-spec hosts(site()) -> [host()].
+hosts(#site{machines = Machines, plan = #{contacts := Contacts}}) ->
+    [
+        Host
+     || {Host, #machine{phase = Phase}} <- lists:sort(maps:to_list(Machines)),
+        Host =< Contacts orelse Phase =:= started orelse Phase =:= stopping
+    ].
+
+-spec node_names(site()) -> [node()].
+node_names(Site) ->
+    lists:sort([(machine(Host, Site))#machine.name || Host <- hosts(Site)]).
+
+%% @doc Returns the steps that end all faults, and start all nodes.
+-spec repairs(site()) -> [history_plan:step()].
+repairs(Site) ->
+    Hosts = hosts(Site),
+    Undo = [
+        Step
+     || Host <- Hosts,
+        {_Fault, Steps} <- lists:sort(maps:to_list((machine(Host, Site))#machine.repairs)),
+        Step <- Steps
+    ],
+    [{heal, []}, {resume, Hosts} | Undo] ++ [{start, Hosts}].
+
+%% @doc Calls a function on those of the hosts that run, and records the results under a label.
+-spec ask(Label :: term(), [host()], {module(), atom(), [term()]}, site()) ->
+    [{host(), history_world:result()}].
+ask(Label, Hosts, Call, #site{world = World}) ->
+    Running = [Host || Host <- Hosts, history_world:state(World, Host) =:= running],
+    Began = history_world:now(World),
+    Results = history_world:call(World, Running, Call, ?STEP_MS),
+    Record = fun({Host, Result}) -> history_world:record(World, Host, {saw, Label, Began, Result}) end,
+    lists:foreach(Record, Results),
+    Results.
+
+%% @doc Whether each of these hosts is ready, or does not run.
+-spec are_ready([host()], site()) -> boolean().
+are_ready(Hosts, #site{world = World}) ->
+    Results = history_world:call(World, Hosts, {shop_console, ready, []}, ?STEP_MS),
+    Settled = [{ok, ok}, {error, down}, {error, paused}],
+    lists:all(fun({_Host, Result}) -> lists:member(Result, Settled) end, Results).
+
+-spec run_step(history_plan:step(), site()) -> site().
+run_step({wait, [Seconds]}, #site{world = World} = Site) ->
+    history_world:sleep(World, to_ms(Seconds)),
+    Site;
+run_step({skip, [Seconds]}, #site{world = World} = Site) ->
+    history_world:record(World, ?OPERATOR, {did, skip, [Seconds]}),
+    history_world:skip(World, to_ms(Seconds)),
+    Site;
+run_step({pace, [Seconds]}, #site{world = World} = Site) ->
+    history_world:cast(World, hosts(Site), {shop_customers, set_pace, [pace_ms(Seconds)]}),
+    Site#site{pace = Seconds};
+run_step({Verb, Hosts}, #site{world = World} = Site) when
+    Verb =:= cut; Verb =:= deaf; Verb =:= mute; Verb =:= pair; Verb =:= heal
+->
+    history_world:record(World, ?OPERATOR, {did, Verb, Hosts}),
+    change_network(Verb, Hosts, World),
+    Site;
+run_step({ready, Hosts}, #site{world = World} = Site) ->
+    _ = history_world:await(World, ?STEP_MS, fun() -> are_ready(Hosts, Site) end),
+    Site;
+run_step({stop, Hosts}, Site) ->
+    Resumed = run_step({resume, Hosts}, Site),
+    finish_stops(Hosts, run_step({begin_stop, Hosts}, Resumed));
+run_step({resign, []}, #site{world = World} = Site) ->
+    history_world:cast(World, hosts(Site), {shop_lists, resign, []}),
+    Site;
+run_step({doctor, []}, Site) ->
+    _ = ask(doctor, hosts(Site), {shop_console, doctor, []}, Site),
+    Site;
+run_step({show, [Host, Command]}, Site) ->
+    _ = ask(show, [Host], {shop_console, command, [atom_to_list(Command), []]}, Site),
+    Site;
+run_step({debug, Hosts}, #site{world = World} = Site) ->
+    history_world:cast(World, Hosts, {logger, set_primary_config, [level, debug]}),
+    history_world:cast(World, Hosts, {barrel_p2p, set_log_level, [debug]}),
+    Site;
+run_step({measure, []}, #site{world = World} = Site) ->
+    lists:foreach(fun(Host) -> history_nodes:record_usage(World, Host) end, hosts(Site)),
+    Site;
+run_step({Verb, [Host, Argument]}, Site) when Verb =:= clock; Verb =:= install ->
+    act_on_host(Verb, Host, [Argument], Site);
+run_step({Verb, Hosts}, Site) ->
+    Stopped =
+        case required_states(Verb) of
+            [down] -> finish_stops(Hosts, Site);
+            _ -> Site
+        end,
+    lists:foldl(fun(Host, Acc) -> act_on_host(Verb, Host, [], Acc) end, Stopped, Hosts).
+
+%%%===================================================================
+%%% Actions on one host
+%%%===================================================================
+
+act_on_host(Verb, Host, Arguments, Before) ->
+    #site{world = World, machines = Machines, plan = Plan} = Site = ensure_machine(Host, Before),
+    Machine = machine(Host, Site),
+    HasState = lists:member(history_world:state(World, Host), required_states(Verb)),
+    case HasState andalso is_possible(Verb, Host, Machine, Plan) of
+        true ->
+            history_world:record(World, Host, {did, Verb, Arguments}),
+            Site#site{machines = Machines#{Host := act(Verb, Arguments, Host, Machine, Site)}};
+        false ->
+            Site
+    end.
+
+required_states(Verb) ->
+    Table = [
+        {[down], [start, start_without_token, wipe, backup, restore, rename, retire, no_volume]},
+        {[running], [drain, begin_stop, pause, rush, busy, bad_reminders, recurring_reminder, fatal_job]},
+        {[paused], [resume]},
+        {[running, paused], [kill]},
+        {[running, paused, down], [fill, free, clock, install, expire, revoke, renew]}
+    ],
+    {value, {States, _}} = lists:search(fun({_, Verbs}) -> lists:member(Verb, Verbs) end, Table),
+    States.
+
+is_possible(_Verb, _Host, #machine{phase = retired}, _Plan) ->
+    false;
+is_possible(Verb, _Host, #machine{phase = stopping}, _Plan) when Verb =:= begin_stop; Verb =:= drain ->
+    false;
+is_possible(Verb, Host, _Machine, #{contacts := Contacts}) when Verb =:= retire; Verb =:= no_volume ->
+    Host > Contacts;
+is_possible(rename, Host, _Machine, #{contacts := Contacts, features := Features}) ->
+    Host > Contacts orelse not lists:member(raft_entities, Features);
+is_possible(backup, _Host, #machine{volume = Volume}, _Plan) ->
+    Volume =/= none;
+is_possible(restore, _Host, #machine{volume = Volume}, _Plan) ->
+    Volume =:= backed_up;
+is_possible(Verb, _Host, _Machine, #{features := Features}) ->
+    case load(Verb) of
+        {Feature, _Call} -> lists:member(Feature, Features);
+        none -> true
+    end.
+
+load(busy) -> {ring, [shop_lists, keep_busy, []]};
+load(bad_reminders) -> {reminders, [shop_reminders, set_bad, []]};
+load(recurring_reminder) -> {reminders, [shop_reminders, set_recurring, []]};
+load(fatal_job) -> {jobs, [shop_jobs, add, [halt, 1000]]};
+load(_Verb) -> none.
+
+act(start, [], Host, Machine, Site) ->
+    set_repair(restart, [], start_node(Host, with_token, Machine, Site));
+act(start_without_token, [], Host, Machine, Site) ->
+    set_repair(restart, [{stop, [Host]}], start_node(Host, without_token, Machine, Site));
+act(drain, [], Host, Machine, Site) ->
+    _ = ask(drain, [Host], {shop_console, command, ["drain", []]}, Site),
+    set_repair(restart, [{stop, [Host]}], Machine);
+act(begin_stop, [], Host, Machine, #site{world = World}) ->
+    history_world:cast(World, [Host], {init, stop, []}),
+    Machine#machine{phase = stopping};
+act(kill, [], Host, Machine, #site{world = World}) ->
+    history_world:kill(World, Host),
+    Machine;
+act(pause, [], Host, Machine, #site{world = World}) ->
+    history_world:set_state(World, Host, paused),
+    Machine;
+act(resume, [], Host, Machine, #site{world = World}) ->
+    history_world:set_state(World, Host, running),
+    Machine;
+act(retire, [], _Host, Machine, _Site) ->
+    Machine#machine{phase = retired};
+act(no_volume, [], _Host, Machine, _Site) ->
+    Machine#machine{volume = none};
+act(rename, [], Host, Machine, #site{world = World}) ->
+    Machine#machine{name = history_nodes:new_name(World, Host)};
+act(install, [Version], _Host, Machine, _Site) ->
+    Machine#machine{version = Version};
+act(Verb, [], Host, Machine, #site{world = World}) when
+    Verb =:= fill; Verb =:= free; Verb =:= wipe; Verb =:= backup; Verb =:= restore
+->
+    history_machines:change_disk(World, Host, Verb),
+    case Verb of
+        fill -> set_repair(disk, [{free, [Host]}], Machine);
+        free -> set_repair(disk, [], Machine);
+        backup -> Machine#machine{volume = backed_up};
+        _ -> Machine
+    end;
+act(clock, [Seconds], Host, Machine, #site{world = World}) ->
+    history_world:set_clock(World, Host, to_ms(Seconds)),
+    case Seconds of
+        0 -> set_repair(clock, [], Machine);
+        _ -> set_repair(clock, [{clock, [Host, 0]}], Machine)
+    end;
+act(renew, [], Host, Machine, Site) ->
+    set_repair(token, [], Machine#machine{token = write_token(Host, #{}, Site)});
+act(expire, [], Host, Machine, Site) ->
+    Token = write_token(Host, #{ttl => ?SHORT_TOKEN_SECONDS}, Site),
+    set_repair(token, [{renew, [Host]}], Machine#machine{token = Token});
+act(revoke, [], Host, #machine{token = Token} = Machine, #site{world = World} = Site) ->
+    Sign = {barrel_p2p_authority, revoke, [?AUTHORITY, Token]},
+    {ok, #{statement := Statement}} = call_operator(Sign, Site),
+    Others = [Other || Other <- hosts(Site) -- [Host], history_world:state(World, Other) =:= running],
+    history_world:cast(World, lists:sublist(Others, 1), {barrel_p2p_token, revoke, [Statement]}),
+    set_repair(token, [{renew, [Host]}], Machine);
+act(rush, [], Host, Machine, #site{world = World}) ->
+    history_world:cast(World, [Host], {shop_customers, rush, []}),
+    Machine;
+act(Verb, [], Host, Machine, #site{world = World}) ->
+    {_Feature, Request} = load(Verb),
+    history_world:cast(World, [Host], {shop_customers, serve, Request}),
+    Machine.
+
+%% Without a volume, each start has an empty disk and a new name, as a pod of a Deployment has.
+start_node(Host, Token, #machine{volume = none, phase = Phase} = Machine, Site) when Phase =/= new ->
+    Wiped = act(wipe, [], Host, Machine#machine{phase = new}, Site),
+    start_node(Host, Token, act(rename, [], Host, Wiped, Site), Site);
+start_node(Host, Token, #machine{name = Name, version = Version} = Machine, Site) ->
+    #site{world = World, plan = Plan, pace = Pace} = Site,
+    Node = #{name => Name, version => Version, token => Token, pace => pace_ms(Pace)},
+    history_nodes:start(World, Host, Node, Plan),
+    Started = Machine#machine{phase = started},
+    case shop:is_broken(Version) of
+        true -> set_repair(version, [{stop, [Host]}], Started#machine{version = current});
+        false -> set_repair(version, [], Started)
+    end.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+change_network(heal, [], World) ->
+    history_machines:heal(World);
+change_network(deaf, Hosts, World) ->
+    history_machines:block(World, {all_but, Hosts}, {only, Hosts});
+change_network(mute, Hosts, World) ->
+    history_machines:block(World, {only, Hosts}, {all_but, Hosts});
+change_network(pair, Hosts, World) ->
+    history_machines:block(World, {only, Hosts}, {only, Hosts});
+change_network(cut, Hosts, World) ->
+    change_network(deaf, Hosts, World),
+    change_network(mute, Hosts, World).
+
+finish_stops(Hosts, #site{world = World, machines = Machines} = Site) ->
+    Known = lists:sort(maps:to_list(maps:with(Hosts, Machines))),
+    Stopping = [Host || {Host, #machine{phase = stopping}} <- Known],
+    Resumed = run_step({resume, Stopping}, Site),
+    history_world:await_exits(World, Stopping, ?STEP_MS),
+    Hanging = [Host || Host <- Stopping, history_world:state(World, Host) =/= down],
+    lists:foreach(fun(Host) -> history_world:record(World, Host, stop_hangs) end, Hanging),
+    run_step({kill, Hanging}, Resumed).
+
+ensure_machine(Host, #site{machines = Machines} = Site) when is_map_key(Host, Machines) ->
+    Site;
+ensure_machine(Host, #site{world = World, machines = Machines} = Site) ->
+    history_machines:create(World, Host),
+    Machine = #machine{name = history_nodes:name(Host), token = write_token(Host, #{}, Site)},
+    Site#site{machines = Machines#{Host => Machine}}.
+
+machine(Host, #site{machines = Machines}) ->
+    map_get(Host, Machines).
+
+set_repair(Fault, Steps, #machine{repairs = Repairs} = Machine) ->
+    Machine#machine{repairs = Repairs#{Fault => Steps}}.
+
+write_token(Host, Options, #site{plan = #{contacts := Count}} = Site) ->
+    Contacts = ["dns:" ++ history_machines:address(Contact) || Contact <- lists:seq(1, Count)],
+    Request = Options#{cluster => "production", contacts => Contacts},
+    File = history_machines:path(Host, "token"),
+    call_operator({shop_console, write_token, [?AUTHORITY, Request, File]}, Site).
+
+call_operator(Call, #site{world = World}) ->
+    case history_world:call(World, [?OPERATOR], Call, ?STEP_MS) of
+        [{_, {ok, Result}}] -> Result;
+        [{_, {error, Why}}] -> error({world, {Why, history_machines:read_output(World, ?OPERATOR)}})
+    end.
+
+pace_ms(Seconds) when Seconds == 0 -> infinity;
+pace_ms(Seconds) -> max(1, to_ms(Seconds)).
+
+to_ms(Seconds) ->
+    round(Seconds * 1000).

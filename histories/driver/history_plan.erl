@@ -1,0 +1,128 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc A plan as a term and as text. docs/contributing/histories.md describes its lines.
+%%%
+%%% A step that does not apply, such as the kill of a stopped node, does nothing. So every part of a
+%%% plan is a plan too.
+-module(history_plan).
+
+%% API
+-export([read/1, parse/1, format/1, features/0, host_verbs/0, needs/1, copies/1]).
+
+-export_type([plan/0, step/0]).
+
+-type plan() :: #{
+    seed := non_neg_integer(),
+    %% the hosts up to this number are the contacts in each token, and the Raft servers
+    contacts := pos_integer(),
+    features := [shop:feature()],
+    %% microseconds, for the network, the disk and a stall
+    delays := [non_neg_integer()],
+    steps := [step()]
+}.
+-type step() :: {Verb :: atom(), Arguments :: [atom() | number()]}.
+
+-define(VERSIONS, [current, released, client, init_crashes, continue_crashes, init_hangs]).
+
+-spec features() -> [shop:feature()].
+features() ->
+    shop_lists:kinds() ++ [map, jobs, cron, reminders, messages, groups, names, sleep, partial_mesh].
+
+%% @doc The steps whose arguments are one or more hosts.
+-spec host_verbs() -> [atom()].
+host_verbs() ->
+    [
+        start, start_without_token, ready, drain, stop, begin_stop, kill, pause, resume, retire,
+        cut, deaf, mute, fill, free, wipe, backup, restore, rename, no_volume,
+        expire, revoke, renew, rush, busy, bad_reminders, recurring_reminder, fatal_job, debug
+    ].
+
+%% @doc Returns the optional software that a plan runs.
+-spec needs(plan()) -> [ra | released].
+needs(#{features := Features, steps := Steps}) ->
+    lists:usort([ra || raft_entities <- Features] ++ [released || {install, [_, released]} <- Steps]).
+
+%% @doc The option `copies' of each write to the map, and of each job.
+-spec copies(plan()) -> pos_integer().
+copies(#{contacts := Contacts}) ->
+    min(2, Contacts).
+
+-spec read(file:filename()) -> {ok, plan()} | {error, unicode:chardata()}.
+read(File) ->
+    case file:read_file(File) of
+        {ok, Bytes} ->
+            case unicode:characters_to_list(Bytes) of
+                Text when is_list(Text) -> parse(Text);
+                _ -> {error, "the file is not UTF-8"}
+            end;
+        {error, Reason} ->
+            {error, file:format_error(Reason)}
+    end.
+
+-spec parse(unicode:chardata()) -> {ok, plan()} | {error, unicode:chardata()}.
+parse(Text) ->
+    Defaults = #{seed => 1, contacts => 3, features => [], delays => [500, 5000, 0], steps => []},
+    Lines = string:split(string:trim(Text, leading, [16#FEFF]), "\n", all),
+    Statements = [
+        {Number, Words}
+     || {Number, Line} <- lists:enumerate(Lines), [_ | _] = Words <- split_line(Line)
+    ],
+    parse(Statements, Defaults).
+
+split_line(Line) ->
+    [Code | _Comment] = string:split(unicode:characters_to_list(Line), "#"),
+    [string:lexemes(Statement, " \t\r") || Statement <- string:lexemes(Code, ";")].
+
+parse([], #{features := []}) ->
+    {error, "the plan needs a line such as: features map jobs"};
+parse([], #{steps := [{check, []} | _] = Steps} = Plan) ->
+    {ok, Plan#{steps := lists:reverse(Steps)}};
+parse([], _Plan) ->
+    {error, "the last step of the plan must be: check"};
+parse([{Number, Words} | Rest], Plan) ->
+    [Verb | Arguments] = lists:map(fun parse_word/1, Words),
+    case is_valid(Verb, Arguments) of
+        true ->
+            parse(Rest, add_statement(Verb, Arguments, Plan));
+        false ->
+            Format = "line ~b is not valid: ~ts; docs/contributing/histories.md lists the steps",
+            {error, io_lib:format(Format, [Number, lists:join(" ", Words)])}
+    end.
+
+parse_word(Word) ->
+    case {string:to_integer(Word), string:to_float(Word)} of
+        {{Integer, ""}, _} -> Integer;
+        {_, {Float, ""}} -> Float;
+        _ -> list_to_atom(lists:sublist(Word, 255))
+    end.
+
+add_statement(Key, [Value], Plan) when Key =:= seed; Key =:= contacts -> Plan#{Key := Value};
+add_statement(Key, Values, Plan) when Key =:= features; Key =:= delays -> Plan#{Key := Values};
+add_statement(Verb, Arguments, #{steps := Steps} = Plan) -> Plan#{steps := [{Verb, Arguments} | Steps]}.
+
+is_valid(seed, [Seed]) -> is_count(Seed);
+is_valid(contacts, [Count]) -> lists:member(Count, lists:seq(1, 7));
+is_valid(features, Features) -> Features -- features() =:= [];
+is_valid(delays, [_, _, _] = Delays) -> lists:all(fun is_count/1, Delays);
+is_valid(Verb, [Time]) when Verb =:= wait; Verb =:= skip; Verb =:= pace -> is_number(Time) andalso Time >= 0;
+is_valid(clock, [Host, Seconds]) -> are_hosts([Host]) andalso is_integer(Seconds);
+is_valid(install, [Host, Version]) -> are_hosts([Host]) andalso lists:member(Version, ?VERSIONS);
+is_valid(show, [Host, Command]) -> are_hosts([Host]) andalso is_atom(Command);
+is_valid(pair, [_, _] = Hosts) -> are_hosts(Hosts);
+is_valid(Verb, []) -> lists:member(Verb, [heal, resign, doctor, measure, check]);
+is_valid(Verb, Hosts) -> lists:member(Verb, host_verbs()) andalso are_hosts(Hosts).
+
+is_count(Value) ->
+    is_integer(Value) andalso Value >= 0.
+
+are_hosts(Values) ->
+    Values -- lists:seq(1, history_machines:max_host()) =:= [].
+
+-spec format(plan()) -> iolist().
+format(#{seed := Seed, contacts := Contacts, features := Features, delays := Delays, steps := Steps}) ->
+    Settings = [{seed, [Seed]}, {contacts, [Contacts]}, {features, Features}, {delays, Delays}],
+    [lists:map(fun format_line/1, Settings), "\n", lists:map(fun format_line/1, Steps)].
+
+format_line({Verb, Arguments}) ->
+    [lists:join(" ", [io_lib:format("~w", [Word]) || Word <- [Verb | Arguments]]), "\n"].

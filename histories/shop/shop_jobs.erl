@@ -1,0 +1,94 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc A queue with a quorum and copies. The key of a job is the id of the request that has added it.
+-module(shop_jobs).
+
+%% API
+-export([child_spec/0, request/0, add/2, list/0, cron_keys/0, cron_period_ms/0]).
+-export([record_run/3, maybe_cancel/3]).
+%% Callbacks
+-export([run/3]).
+
+-type work() :: {sleep, Ms :: non_neg_integer()} | fail_once | halt.
+
+-define(CRON_SECONDS, 20).
+%% In this time a job may be cancelled, and it is longer than a failover.
+-define(LONG_DELAY_MS, 25000).
+
+%% A job fails at most once. So it is set aside if a fault counts as its second attempt.
+-spec child_spec() -> supervisor:child_spec().
+child_spec() ->
+    Schedule = lists:concat(["*/", ?CRON_SECONDS, " * * * * *"]),
+    Cron =
+        case shop:has(cron) of
+            true -> [#{key => Key, schedule => Schedule, payload => {sleep, 50}} || Key <- cron_keys()];
+            false -> []
+        end,
+    barrel_p2p_queue:child_spec(#{
+        queue => jobs,
+        run => {?MODULE, run},
+        quorum => majority,
+        max_attempts => 2,
+        backoff => {500, 500},
+        cron => Cron
+    }).
+
+-spec cron_keys() -> [{cron, pos_integer()}].
+cron_keys() ->
+    [{cron, 1}, {cron, 2}].
+
+-spec cron_period_ms() -> pos_integer().
+cron_period_ms() ->
+    ?CRON_SECONDS * 1000.
+
+-spec request() -> ok.
+request() ->
+    Work = shop:pick([{sleep, 0}, {sleep, 0}, {sleep, 50}, {sleep, 50}, {sleep, 2000}, fail_once]),
+    DelayMs = shop:pick([0, 0, rand:uniform(?LONG_DELAY_MS), ?LONG_DELAY_MS, timer:hours(2)]),
+    maybe_cancel(add(Work, DelayMs), DelayMs, fun(Key) -> barrel_p2p_queue:cancel(jobs, Key) end).
+
+-spec add(work(), non_neg_integer()) -> {shop:id(), term()}.
+add(Work, DelayMs) ->
+    Options = #{delay => DelayMs, copies => shop:setting(copies)},
+    Add = fun(Id) -> barrel_p2p_queue:add(jobs, Id, Work, Options) end,
+    shop_journal:request({job, #{work => Work, delay => DelayMs}}, Add).
+
+%% @doc Cancels half of the jobs that have a long delay, some seconds after they were added.
+-spec maybe_cancel({shop:id(), term()}, non_neg_integer(), fun((shop:id()) -> term())) -> ok.
+maybe_cancel({Key, ok}, DelayMs, Cancel) when DelayMs >= ?LONG_DELAY_MS, Key rem 2 =:= 0 ->
+    Request = [shop_journal, request, [{cancel, Key}, fun(_Id) -> Cancel(Key) end]],
+    {ok, _} = timer:apply_after(rand:uniform(?LONG_DELAY_MS div 2), shop_customers, serve, Request),
+    ok;
+maybe_cancel(_Added, _DelayMs, _Cancel) ->
+    ok.
+
+%% @doc Returns the stored jobs, without those of cron.
+-spec list() -> [{shop:id(), barrel_p2p_queue:state()}].
+list() ->
+    Jobs = barrel_p2p_queue:list(jobs, #{limit => 1000000}),
+    lists:sort([{Key, State} || #{key := Key, state := State} <- Jobs, is_integer(Key)]).
+
+-spec run(term(), work(), barrel_p2p_queue:info()) -> ok | {error, planned}.
+run(Key, Work, #{attempt := Attempt} = Info) ->
+    record_run(Key, Info, fun() -> work(Work, Attempt) end).
+
+-spec record_run(term(), barrel_p2p_queue:info(), fun(() -> Result)) -> Result.
+record_run(Key, #{fence := Fence, attempt := Attempt}, Work) ->
+    Id = shop:new_id(),
+    shop_journal:record({run_began, Id, Key, Fence, Attempt}),
+    Result = Work(),
+    shop_journal:record({run_ended, Id, Result}),
+    Result.
+
+work({sleep, Ms}, _Attempt) ->
+    timer:sleep(Ms);
+work(fail_once, 1) ->
+    {error, planned};
+work(fail_once, _Attempt) ->
+    ok;
+work(halt, _Attempt) ->
+    timer:sleep(100),
+    shop_journal:record(killed_by_job),
+    [] = os:cmd("kill -KILL " ++ os:getpid()),
+    timer:sleep(infinity).

@@ -1,0 +1,161 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The requests to entities, singletons and the children of a ring.
+%%%
+%%% The state of each is a list to which requests append their ids. Every reply has the length of that
+%%% list and its last id, so {@link check_lists} can tell which state the request has seen.
+-module(shop_lists).
+
+%% API
+-export([kinds/0, all/0, child_spec/1, request/1, read_and_add/1, keep_busy/0, resign/0, read_all/0]).
+%% For the processes that have the lists
+-export([apply_request/3]).
+
+-export_type([kind/0, name/0, request/0]).
+
+-type kind() :: map_entities | raft_entities | memory_entities | singleton | plain_singleton | ring.
+-type name() :: {kind(), Key :: non_neg_integer()}.
+-type request() :: {add, shop:id(), work()} | read | read_all | crash.
+-type work() :: none | nested | {sleep, Ms :: pos_integer()}.
+
+-define(IS_SINGLETON(Kind), (Kind =:= singleton orelse Kind =:= plain_singleton)).
+-define(ENTITIES, 16).
+-define(ENTITY_PARTITIONS, 16).
+-define(RING_PARTITIONS, 6).
+-define(CALL_MS, 30000).
+%% About the time between two requests to a key, so that requests race with idle stops.
+-define(IDLE_MS, 10000).
+%% More than a stop without a drain waits for, which is twice the default of `shutdown'.
+-define(BUSY_MS, 12000).
+-define(BURST_CALLS, 100).
+
+-spec kinds() -> [kind()].
+kinds() ->
+    [map_entities, raft_entities, memory_entities, singleton, plain_singleton, ring].
+
+-spec all() -> [name()].
+all() ->
+    [{Kind, Key} || Kind <- kinds(), shop:has(Kind), Key <- keys(Kind)].
+
+keys(Kind) when ?IS_SINGLETON(Kind) -> [0];
+keys(ring) -> lists:seq(0, ?RING_PARTITIONS - 1);
+keys(_Entities) -> lists:seq(0, ?ENTITIES - 1).
+
+-spec child_spec(kind()) -> supervisor:child_spec().
+child_spec(singleton) ->
+    Start = {shop_child, start_link, [singleton, 0]},
+    barrel_p2p_singleton:child_spec(#{name => singleton, start => Start, quorum => majority});
+child_spec(plain_singleton) ->
+    Start = {shop_child, start_link, [plain_singleton, 0]},
+    barrel_p2p_singleton:child_spec(#{name => plain_singleton, start => Start});
+child_spec(ring) ->
+    barrel_p2p_shard_children:child_spec(#{
+        ring => ring,
+        partitions => ?RING_PARTITIONS,
+        start => {shop_child, start_link, [ring]},
+        start_timeout => 3000,
+        backoff => {100, 2000}
+    });
+child_spec(map_entities) ->
+    entity_spec(#{name => map_entities, store => {map, entity_states}, idle => ?IDLE_MS});
+child_spec(memory_entities) ->
+    entity_spec(#{name => memory_entities, store => memory, idle => ?IDLE_MS});
+child_spec(raft_entities) ->
+    entity_spec(#{name => raft_entities, store => {raft, shop}}).
+
+entity_spec(Options) ->
+    barrel_p2p_entity:child_spec(Options#{module => shop_entity, partitions => ?ENTITY_PARTITIONS}).
+
+%% @doc Sends a random request to a list of this kind.
+-spec request(kind()) -> ok.
+request(Kind) ->
+    List = {Kind, shop:pick(keys(Kind))},
+    case rand:uniform(100) of
+        Percent when Percent =< 2 -> send(crash, List, fun(_) -> call(List, crash) end);
+        Percent when Percent =< 30 -> read(List);
+        Percent when Percent =< 40 -> add(List, nested);
+        Percent when Percent =< 50, Kind =/= ring, not ?IS_SINGLETON(Kind) -> cast(List);
+        _ -> add(List, none)
+    end.
+
+-spec read_and_add(name()) -> ok.
+read_and_add(List) ->
+    read(List),
+    add(List, none).
+
+%% @doc Gives one child of the ring a long call, and another one a burst of calls.
+-spec keep_busy() -> ok.
+keep_busy() ->
+    Key = shop:pick(keys(ring)),
+    Neighbour = (Key + 1) rem ?RING_PARTITIONS,
+    Calls = [{Key, ?BUSY_MS} | lists:duplicate(?BURST_CALLS, {Neighbour, ?BUSY_MS div ?BURST_CALLS})],
+    _ = shop:in_parallel(fun({Partition, Ms}) -> add({ring, Partition}, {sleep, Ms}) end, Calls),
+    ok.
+
+%% @doc Moves the singletons of this node.
+-spec resign() -> ok.
+resign() ->
+    Led = lists:filter(fun barrel_p2p:is_leader/1, [singleton, plain_singleton]),
+    lists:foreach(fun barrel_p2p:resign/1, Led).
+
+%% @doc Returns the ids of each list, the oldest first.
+-spec read_all() -> [{name(), {ok, [shop:id()]} | {error, term()}}].
+read_all() ->
+    shop:in_parallel(fun(List) -> {List, read_ids(List)} end, all()).
+
+read_ids(List) ->
+    try
+        call(List, read_all)
+    catch
+        exit:{Reason, _Location} -> {error, Reason}
+    end.
+
+read(List) ->
+    send(read, List, fun(_Id) -> call(List, read) end).
+
+add(List, Work) ->
+    send(add, List, fun(Id) -> call(List, {add, Id, Work}) end).
+
+cast({Kind, _Key} = List) ->
+    send(cast, List, fun(Id) -> barrel_p2p_entity:cast(Kind, List, {add, Id, none}) end).
+
+send(Action, List, Run) ->
+    {_Id, _Result} = shop_journal:request({Action, List}, Run),
+    ok.
+
+call({Kind, _Key}, Request) when ?IS_SINGLETON(Kind) ->
+    barrel_p2p_singleton:call(Kind, Request, ?CALL_MS);
+call({ring, Partition}, Request) ->
+    barrel_p2p_shard_children:call(ring, find_key(Partition, 0), Request, 2 * ?CALL_MS);
+call({Kind, _Key} = List, Request) ->
+    barrel_p2p_entity:call(Kind, List, Request, ?CALL_MS).
+
+find_key(Partition, Key) ->
+    case erlang:phash2(Key, ?RING_PARTITIONS) of
+        Partition -> Key;
+        _ -> find_key(Partition, Key + 1)
+    end.
+
+%% @doc Returns the reply and the new ids, the newest first.
+-spec apply_request(request(), name(), [shop:id()]) -> {{ok, term()}, [shop:id()]}.
+apply_request({add, Id, Work}, List, Ids) ->
+    work(Work, List),
+    apply_request(read, List, [Id | Ids]);
+apply_request(read, _List, []) ->
+    {{ok, {0, none}}, []};
+apply_request(read, _List, [Last | _] = Ids) ->
+    {{ok, {length(Ids), Last}}, Ids};
+apply_request(read_all, _List, Ids) ->
+    {{ok, lists:reverse(Ids)}, Ids};
+apply_request(crash, _List, _Ids) ->
+    exit(planned_crash).
+
+%% A list calls only the one before it, so the calls have no cycle.
+work(nested, {Kind, Key}) when Key > 0 ->
+    Callee = {Kind, Key - 1},
+    send(nested_add, Callee, fun(Id) -> call(Callee, {add, Id, none}) end);
+work({sleep, Ms}, _List) ->
+    timer:sleep(Ms);
+work(_Work, _List) ->
+    ok.

@@ -1,0 +1,97 @@
+#!/usr/bin/env bash
+# SPDX-License-Identifier: Apache-2.0
+#
+# Runs whole clusters in virtual time, and checks their histories: docs/contributing/histories.md.
+# It needs a built checkout; `make histories' builds it first. The arguments are variables:
+#
+#   MINUTES=10       new seeds for this real time, which is the default; with SEED, from that one on
+#   SEED=100-149     these seeds
+#   SEED=100         one seed, whose plan is then reduced for its first finding
+#   PLAN="FILE..."   these plans
+#   FINDING=KIND     reduces one seed or plan for this kind of finding
+#
+# HISTORIES_DIR gets the plans and histories, by default _build/histories. HISTORIES_LIBRARY names
+# another build of the library: a directory with ebin and priv. tools/with_ra.sh sets RA_LIBS.
+#
+# Exits with 1 after a finding, with 2 for a wrong argument, and with 3 if this machine cannot run it.
+# The option --check-machine tests only the latter.
+set -euo pipefail
+
+root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
+library=${HISTORIES_LIBRARY:-${REBAR_BASE_DIR:-$root/_build}/default/lib/barrel_p2p}
+PATH=$PATH:/usr/sbin:/sbin
+unset ERL_AFLAGS ERL_FLAGS ERL_ZFLAGS ERL_LIBS
+
+# fail STATUS TEXT
+fail() {
+    echo "histories: $2" >&2
+    exit "$1"
+}
+
+check_machine() {
+    local program refusal
+    if [ "$(uname -sm)" != "Linux x86_64" ] || ! getconf GNU_LIBC_VERSION >/dev/null 2>&1; then
+        fail 3 "virtual time needs Linux on x86_64 with glibc; use such a machine or VM"
+    fi
+    for program in cc erl unshare nsenter setarch ip nft sysctl hostname; do
+        command -v $program >/dev/null || fail 3 "the program $program is missing; run: make setup"
+    done
+    refusal=$(unshare --map-root-user --net --uts --pid --fork --mount-proc setarch -R sh -ec '
+        mount -t tmpfs probe /run
+        ip link add type bridge
+        ip link add type veth
+        nft add table bridge probe
+        echo 100 >/proc/sys/kernel/ns_last_pid
+        cat /proc/1/task/1/children >/dev/null' 2>&1) ||
+        fail 3 "virtual time needs namespaces with bridges and nftables; run it as root, in a container with --privileged. The system said: $refusal"
+}
+
+compile_driver() {
+    local flags=(-O2 -D_GNU_SOURCE -U_FORTIFY_SOURCE -fvisibility=hidden) vtime=$root/histories/vtime
+    mkdir "$work/ebin"
+    ln -s "$(erl -noinput -eval 'io:put_chars(code:root_dir()), halt().')" "$work/otp"
+    cc "${flags[@]}" -o "$work/conductor" "$vtime/conductor.c" "$vtime/world.c"
+    flags+=(-shared -fPIC -ftls-model=initial-exec -pthread)
+    cc "${flags[@]}" -o "$work/preload.so" "$vtime"/preload_*.c "$vtime/world.c" -ldl
+    cc -O2 -shared -fPIC -o "$work/ordinary_buffers.so" "$root/ct/support/ordinary_buffers.c"
+    cc "${flags[@]}" -I "$work/otp/usr/include" -o "$work/ebin/journal_nif.so" "$vtime/journal_nif.c" "$vtime/world.c"
+    erlc +deterministic -pa "$library/ebin" -o "$work/ebin" "$root"/histories/*/*.erl
+}
+
+# copy_library FROM NAME: the worlds use a copy, so you can build while they run.
+copy_library() {
+    mkdir -p "$work/$2/barrel_p2p"
+    cp -RL "$1/ebin" "$1/priv" "$work/$2/barrel_p2p"
+}
+
+check_machine
+[ "${1:-}" != --check-machine ] || exit 0
+[ -f "$library/ebin/barrel_p2p.app" ] || fail 2 "barrel_p2p is not built in $library; run: make histories"
+
+plans=()
+for plan in ${PLAN:-}; do
+    [ -f "$plan" ] || fail 2 "there is no plan $plan"
+    plans+=("$(realpath -- "$plan")")
+done
+PLAN=$(printf '%s\n' "${plans[@]}")
+HISTORIES_DIR=$(realpath -m -- "${HISTORIES_DIR:-$root/_build/histories}")
+export PLAN HISTORIES_DIR
+
+work=$(realpath -- "$(mktemp -d)")
+trap 'rm -rf "$work"' EXIT
+compile_driver
+copy_library "$library" current
+if [ -z "$PLAN" ] || grep -q '^[^#]*install.*released' "${plans[@]}"; then
+    released=$(bash "$root/tools/release_build.sh" "$(bash "$root/tools/release_build.sh" --list | tail -n 1)")
+    copy_library "$released/barrel_p2p" released
+fi
+if [ -n "${RA_LIBS:-}" ]; then
+    cp -RL "$RA_LIBS" "$work/ra"
+elif [ -z "$PLAN" ]; then
+    echo "histories: without ra, the seeds leave out Raft; to include it: bash tools/with_ra.sh make histories"
+fi
+
+echo "histories: the plans and their records go to $HISTORIES_DIR"
+cd "$work"
+erl +Bd +sbwt none +sbwtdcpu none +sbwtdio none -noinput -boot no_dot_erlang \
+    -pa ebin current/barrel_p2p/ebin -s history_main main
