@@ -502,7 +502,7 @@ a_rolling_upgrade_has_no_second_child_and_loses_no_reminder(Config) ->
     Names = maps:from_list([{cluster:start(Cluster, Name, maps:merge(compat_nodes:old(Config), Env)), Name} || Name <- [a, b, c]]),
     [First | Others] = Nodes = maps:keys(Names),
     _ = [ok = cluster:call(Node, barrel_p2p, join, [First, #{await => ?WAIT_MS}]) || Node <- Others],
-    ok = barrel_p2p_soak_records:open(Dir),
+    ok = compat_records:open(Dir),
     compat_nodes:await_placement(Nodes),
     _ = [ok = cluster:call(Node, compat_application, launch, [Dir]) || Node <- Nodes],
     Leader = await_children(Nodes, Partitions),
@@ -519,16 +519,16 @@ a_rolling_upgrade_has_no_second_child_and_loses_no_reminder(Config) ->
         [Key || {Key, _} <- Due]
     end,
     Keys = lists:flatmap(Upgrade, [Leader | Nodes -- [Leader]]),
-    Missing = fun() -> Keys -- [Key || {_, _, {ran, Key}} <- barrel_p2p_soak_records:read()] end,
+    Missing = fun() -> Keys -- [Key || {_, _, {ran, Key}} <- compat_records:read()] end,
     cluster:await_equal(First, Missing, [], ?WAIT_MS),
     _ = [cluster:await_equal(Node, fun() -> lists:sort([Key || #{key := Key} <- barrel_p2p_reminder:list(1000)]) end, Later, ?WAIT_MS) || Node <- Nodes],
-    ?assertMatch({_, []}, barrel_p2p_soak_judge:follow_children(barrel_p2p_soak_records:read())).
+    ?assertMatch({_, []}, compat_records:follow_children(compat_records:read())).
 
 %% Waits until the singleton and each partition have one child, on their owner. Returns the node of the singleton.
 await_children([First | _] = Nodes, Partitions) ->
     compat_nodes:await_placement(Nodes),
     Compare = fun() ->
-        {Children, _} = barrel_p2p_soak_judge:follow_children(barrel_p2p_soak_records:read()),
+        {Children, _} = compat_records:follow_children(compat_records:read()),
         Owners = [{barrel_p2p_shard:partition(Key), barrel_p2p:place(Key)} || Key <- lists:seq(1, 20 * Partitions)],
         Leader = element(2, barrel_p2p:leader(singleton)),
         case {lists:sort(maps:values(Children)), lists:usort([{singleton, Leader} | Owners])} of
@@ -546,17 +546,17 @@ a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job(Config) ->
     [First | Others] = Nodes = lists:sort(maps:keys(Names)),
     _ = [ok = cluster:call(Node, barrel_p2p, join, [First, #{await => ?WAIT_MS}]) || Node <- Others],
     compat_nodes:await_placement(Nodes),
-    ok = barrel_p2p_soak_records:open(cluster:dir(Cluster)),
+    ok = compat_records:open(cluster:dir(Cluster)),
     %% one after the other, because released nodes that start a ring together start it twice
     _ = [launch_workload(Config, Node, [N || N <- Nodes, N =< Node]) || Node <- Nodes],
     roll_workload(Config, Names, compat_nodes:new()),
     roll_workload(Config, Names, Released),
     _ = [ok = cluster:call(Node, compat_workload, stop_clients, []) || Node <- Nodes],
     await_records(fun compat_workload:missing_jobs/1),
-    Records = barrel_p2p_soak_records:read(),
+    Records = compat_records:read(),
     ?assertEqual([], compat_workload:failures(Records)),
     ?assertEqual(#{}, compat_workload:wrong_counts(Records)),
-    ?assertMatch({_, []}, barrel_p2p_soak_judge:follow_children(Records)),
+    ?assertMatch({_, []}, compat_records:follow_children(Records)),
     Calls = [Id || {_, _, {counted, Id, _, _}} <- Records],
     Jobs = [Key || {_, _, {queued, Key}} <- Records],
     {comment, io_lib:format("~b calls, ~b jobs", [length(Calls), length(Jobs)])}.
@@ -590,8 +590,8 @@ launch_workload(Config, Node, Working) ->
 %% Records an event, and waits until all nodes have worked after it.
 await_work(Config, Nodes, Event) ->
     Release = ?config(release, Config),
-    ok = barrel_p2p_soak_records:write({event, Event}),
-    Earlier = length(barrel_p2p_soak_records:read()),
+    ok = compat_records:write({event, Event}),
+    Earlier = length(compat_records:read()),
     await_records(fun(Records) ->
         Later = lists:nthtail(Earlier, Records),
         [{Event, Work} || Work <- compat_workload:missing_work(Release, Nodes, Later)]
@@ -599,7 +599,7 @@ await_work(Config, Nodes, Event) ->
 
 await_records(FindMissing) ->
     Check = fun() ->
-        case FindMissing(barrel_p2p_soak_records:read()) of
+        case FindMissing(compat_records:read()) of
             [] -> true;
             Missing -> {missing, Missing}
         end

@@ -17,7 +17,7 @@
 -module(barrel_p2p_soak).
 
 %% API
--export([main/0, number/1]).
+-export([main/0]).
 %% For barrel_p2p_soak_check
 -export([on/4]).
 
@@ -106,14 +106,14 @@ main() ->
         {'DOWN', Monitor, process, Pid, {broken, 0}} ->
             halt(0);
         {'DOWN', Monitor, process, Pid, {broken, N}} ->
-            print("soak: FAILED: ~b of the invariants are broken; again with: make soak KIND=library MINUTES=~s SEED=~s", [N, Minutes, Seed]),
+            print("soak: FAILED: ~b of the invariants are broken; again with: make soak MINUTES=~s SEED=~s", [N, Minutes, Seed]),
             halt(1);
         {'DOWN', Monitor, process, Pid, Reason} ->
-            print("soak: FAILED: ~tp~nagain with: make soak KIND=library MINUTES=~s SEED=~s", [Reason, Minutes, Seed]),
+            print("soak: FAILED: ~tp~nagain with: make soak MINUTES=~s SEED=~s", [Reason, Minutes, Seed]),
             halt(1)
     end.
 
-%% @doc Parses an integer or a float.
+%% Parses an integer or a float.
 -spec number(string()) -> number().
 number(Text) ->
     try
@@ -135,7 +135,7 @@ soak(Minutes, Seed) ->
     print("soak: ~p minutes, ~b nodes with ~b neighbours each, OTP ~s, ~b processors", [
         Minutes, ?NODES, ?ACTIVE, erlang:system_info(otp_release), erlang:system_info(logical_processors)
     ]),
-    print("soak: the same choices again: make soak KIND=library MINUTES=~p SEED=~b~n", [Minutes, Seed]),
+    print("soak: the same choices again: make soak MINUTES=~p SEED=~b~n", [Minutes, Seed]),
     {ok, Cluster} = barrel_p2p_test_cluster:start(?NODES, options()),
     Nodes = barrel_p2p_test_cluster:nodes(Cluster),
     {ok, Journal} = file:open(filename:join("nodes", "journal.txt"), [append, raw, {delayed_write, 65536, 1000}]),

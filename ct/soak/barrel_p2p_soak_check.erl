@@ -8,7 +8,7 @@
 -module(barrel_p2p_soak_check).
 
 %% API
--export([all/1, clear/3, memory/4, logs/1, report/1, resident/1]).
+-export([all/1, clear/3, memory/4, report/1, resident/1]).
 %% For tests
 -export([full_views/3, grown/3, crashes/1, table/1]).
 
@@ -141,41 +141,6 @@ resident(OsPid) ->
 
 names() ->
     [
-        {leases, "no two leases of a majority overlap"},
-        {cancellations, "no cancelled reminder fires on a node that can reach the others"},
-        {deploy_steps, "every step ended, no request raised an exception, and no state was damaged"},
-        {no_halt, "no VM has halted by itself"},
-        {conditions, "busy, large and calling children, bad jobs and versions, and joint starts have occurred"},
-        {drains, "each drain has ended without open work"},
-        {handovers, "at least ten children moved while calls waited for them"},
-        {healthy_calls, "every call to a healthy child succeeded, and every job was accepted"},
-        {counters, "each counter equals its acknowledged increments"},
-        {succession, "no child started before its predecessor had stopped"},
-        {one_child, "each name and partition has one child, and all nodes reach it"},
-        {jobs, "every acknowledged job ran, none early, and the recurring ones still run"},
-        {entity_conditions, "entities have crashed, gone idle and moved; single kills have interrupted updates"},
-        {entity_requests, "every request to an entity succeeded, except those that crash it"},
-        {kept_updates, "each entity has its acknowledged calls and casts, in order"},
-        {saved_updates, "each entity of the map store has its acknowledged calls, in order"},
-        {recoveries, "every step ended, no VM halted, and the cluster recovered from each event"},
-        {majority_calls, "every call that began on the majority 15 s after a fault succeeded"},
-        {deploy_calls, "every call in a rolling deploy succeeded"},
-        {kept_numbers, "each acknowledged number is in its list"},
-        {number_positions, "each acknowledged number has the position that its caller got"},
-        {stray_numbers, "no list has a number that was refused, or was not sent to it"},
-        {found_losses, "the judge finds acknowledged numbers that the map store has lost"},
-        {kept_jobs, "each acknowledged job has succeeded"},
-        {refused_jobs, "no refused job has run"},
-        {repetitions, "a job ran twice only if it had begun on a node that was then killed or cut off"},
-        {innocent_jobs, "the jobs that kill their VM are set aside, and no others"},
-        {single_cron_jobs, "no cron time gave two jobs"},
-        {cron_times, "each cron time in a rolling deploy gave a job"},
-        {found_lost_jobs, "the judge finds jobs that are lost without copies"},
-        {found_repetitions, "the judge finds jobs that run on both sides without a quorum"},
-        {doubled_updates, "no entity has an update twice"},
-        {entity_reads, "each entity answers at the end"},
-        {publications, "the members of the group got each sender's messages once and in order"},
-        {group, "every node sees one member of the group on each node"},
         {members, "each living node sees exactly the living members"},
         {views, "active views are full, none is too large, and they connect all nodes"},
         {services, "each node finds the services of the living, with their metas, and no others"},

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc An application that is written against the API of `84335d5': a singleton, shard children, and a subscriber of
-%%% reminders. It writes the records of the application soak.
+%%% reminders. It writes to {@link compat_records}.
 -module(compat_application).
 
 %% API
@@ -10,7 +10,7 @@
 %% Callbacks
 -export([start/2, stop/1, init/1, start_child/1]).
 
--define(RECORDS, barrel_p2p_soak_records).
+-define(RECORDS, compat_records).
 %% A released node stops its children one after the other, and a successor waits 5 s for all of them.
 -define(STOP_MS, 100).
 

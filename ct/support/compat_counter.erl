@@ -21,7 +21,7 @@ start_link(Bytes, Id) ->
 -spec init({pos_integer(), id()}) -> {ok, state()}.
 init({Bytes, Id}) ->
     _ = process_flag(trap_exit, true),
-    ok = barrel_p2p_soak_records:write({starting, Id, self()}),
+    ok = compat_records:write({starting, Id, self()}),
     Padding = <<<<Index:1024>> || Index <- lists:seq(1, Bytes div 128)>>,
     Empty = #{id => Id, count => 0, padding => Padding},
     #{id := Id, padding := Padding} = State = maps:get(state, barrel_p2p:take_over(), Empty),
@@ -38,4 +38,4 @@ handle_cast(_Message, State) ->
 -spec terminate(term(), state()) -> ok.
 terminate(_Reason, #{id := Id} = State) ->
     ok = barrel_p2p:hand_over(State),
-    barrel_p2p_soak_records:write({stopped, Id, self()}).
+    compat_records:write({stopped, Id, self()}).

@@ -5,7 +5,7 @@
 %%% named ring, a worker of a queue, and clients that keep calling the counters and setting jobs.
 %%% For later releases it also has entities in memory and in a map, and its worker is a `barrel_p2p_queue'.
 %%%
-%%% All of them append to {@link barrel_p2p_soak_records}, from which the test reads the outcome.
+%%% All of them append to {@link compat_records}, from which the test reads the outcome.
 -module(compat_workload).
 
 %% API: on a node
@@ -17,7 +17,7 @@
 
 -type records() :: [{Ms :: integer(), node(), Fact :: tuple()}].
 
--define(RECORDS, barrel_p2p_soak_records).
+-define(RECORDS, compat_records).
 -define(PARTITIONS, 16).
 -define(ENTITY_KEYS, 16).
 %% `c2d19ad' hands over at most 4 MiB.
