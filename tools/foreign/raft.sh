@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# The suites of the tier `ra': the Raft store on real nodes, and the tests of the manual's shop with
-# that store. Each suite is one check.
+# The suites of the tier `ra': the Raft store on real nodes, and the tests of the manual's shop and
+# the stored histories with that store. Each suite is one check.
 
 # common.sh changes HOME, and with it the default of this directory.
 export BARREL_P2P_OTP_CACHE=${BARREL_P2P_OTP_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p}
@@ -14,7 +14,7 @@ passed() {
 }
 
 export PATH=$debian/usr/lib/elixir/bin:$PATH
-suites="$(cd "$root" && sh tools/suites.sh ra) testing_page_SUITE"
+suites="$(cd "$root" && sh tools/suites.sh ra) testing_page_SUITE virtual_time_SUITE"
 # shellcheck disable=SC2086 # plain names
 bash "$root/tools/with_ra.sh" bash tools/ct.sh $suites 2>&1 | tee report || true
 for suite in $suites; do

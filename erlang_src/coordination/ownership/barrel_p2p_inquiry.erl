@@ -21,7 +21,7 @@
 %% API
 -export([new/0, confirm/4, cancel/1, handle_answer/5]).
 -export([handle_question/3, answer/3, is_answer/1, add_leads/3, expire_leads/2]).
--export([is_idle/1, patience_ms/0]).
+-export([add_loss/1, has_loss/1, is_idle/1, patience_ms/0]).
 
 -export_type([inquiry/0, round/0, answer/0]).
 
@@ -29,7 +29,7 @@
 -type claim() :: create | {take, node(), barrel_p2p_fences:fence()}.
 -type round() :: {Began :: integer(), Number :: pos_integer()}.
 -type answer() ::
-    {barrel_p2p_tenure:tenure() | undefined, Leads :: [node()], DroppedMsAgo :: timeout()}
+    {barrel_p2p_tenure:tenure() | undefined, Leads :: [node() | state_lost], DroppedMsAgo :: timeout()}
     %% the node is getting a tenure itself
     | busy
     %% the node has no channel, or runs an earlier version
@@ -165,6 +165,17 @@ answer(Own, #{node := Self, now := Now} = Env, #inquiry{leads = Leads} = Inquiry
         #{Self := Dropped} -> {Own, list_leads(Env, Inquiry), Now - Dropped};
         _ -> {Own, list_leads(Env, Inquiry), infinity}
     end.
+
+%% @doc Adds to an answer that a state has vanished with its node. The mark is among the leads, where
+%% earlier versions ignore it, because only members are asked.
+-spec add_loss(answer()) -> answer().
+add_loss({Tenure, Leads, DroppedMsAgo}) -> {Tenure, [state_lost | Leads], DroppedMsAgo};
+add_loss(Answer) -> Answer.
+
+%% @doc Whether an answer has the mark of {@link add_loss/1}.
+-spec has_loss(answer()) -> boolean().
+has_loss({_Tenure, Leads, _DroppedMsAgo}) -> lists:member(state_lost, Leads);
+has_loss(_Answer) -> false.
 
 %% @doc Whether a term of another node is an answer.
 -spec is_answer(term()) -> boolean().

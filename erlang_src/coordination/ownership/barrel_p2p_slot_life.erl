@@ -145,8 +145,8 @@
     successors = [] :: [node()],
     %% the entry of a successor may be on its way since this time
     awaited :: {Since :: integer(), Taker :: node() | undefined} | undefined,
-    %% the last tenure has vanished
-    vanished :: {At :: integer(), HadState :: boolean()} | undefined,
+    %% the last tenure has vanished, without a state or with that of a stopped or a running child
+    vanished :: {At :: integer(), no_state | parked_state | live_state} | undefined,
     inquiry = barrel_p2p_inquiry:new() :: barrel_p2p_inquiry:inquiry(),
     %% in `taking' and `giving'
     transfer :: keep | discard | {taker, term()} | undefined,
@@ -207,6 +207,9 @@ handle(Event, Env, Life) ->
 -spec answer(env(), life()) -> barrel_p2p_inquiry:answer().
 answer(_Env, #life{state = State}) when State =:= taking; State =:= giving ->
     busy;
+%% The asker may have started after the loss, and must report it. A node that stops reports a parked state itself.
+answer(Env, #life{vanished = {_, live_state}} = Life) ->
+    barrel_p2p_inquiry:add_loss(answer(Env, Life#life{vanished = undefined}));
 answer(Env, #life{tenure = Tenure, inquiry = Inquiry}) ->
     barrel_p2p_inquiry:answer(Tenure, Env, Inquiry).
 
@@ -273,7 +276,11 @@ apply_event(restarted, Env, Life) ->
 apply_event({question, Asker}, Env, #life{inquiry = Inquiry} = Life) ->
     Life#life{inquiry = barrel_p2p_inquiry:handle_question(Asker, Env, Inquiry)};
 apply_event({answer, Node, Round, Answer}, Env, #life{inquiry = Inquiry} = Life) ->
-    Life#life{inquiry = barrel_p2p_inquiry:handle_answer(Node, Round, Answer, Env, Inquiry)};
+    Answered = Life#life{inquiry = barrel_p2p_inquiry:handle_answer(Node, Round, Answer, Env, Inquiry)},
+    case Life#life.state =:= vacant andalso barrel_p2p_inquiry:has_loss(Answer) of
+        true -> Answered#life{vanished = {map_get(now, Env), live_state}};
+        false -> Answered
+    end;
 apply_event(copies_dropped, Env, #life{state = confirming} = Life) ->
     enter(running, Env, Life);
 apply_event(may_stop, Env, #life{state = queued} = Life) ->
@@ -448,7 +455,7 @@ confirm_claim(Claim, Env, #life{inquiry = Before} = Life) ->
 
 apply_claim({take, Node, Fence}, #{node := Self} = Env, Life) when Node =/= Self ->
     take_tenure(Node, Fence, Env, Life);
-apply_claim(create, Env, #life{vanished = {_, true}} = Life) ->
+apply_claim(create, Env, #life{vanished = {_, What}} = Life) when What =/= no_state ->
     hold_tenure(Env, emit({state_lost, node_gone}, Life));
 apply_claim(_CreateOrOwnCopy, Env, Life) ->
     hold_tenure(Env, Life).
@@ -624,8 +631,7 @@ handle_vanished(Gone, #{now := Now, members := Members}, #life{awaited = Awaited
         ({Node, #{phase := held}}) -> lists:member(Node, Members);
         ({_Node, #{phase := Phase}}) -> Phase =/= lost
     end,
-    HadState = lists:any(fun({_, Tenure}) -> maps:get(stateful, Tenure, false) =:= true end, Gone),
-    Vanished = add_leads([Node || {Node, _} <- Gone], Now, Life#life{vanished = {Now, HadState}}),
+    Vanished = add_leads([Node || {Node, _} <- Gone], Now, Life#life{vanished = {Now, classify_vanished(Gone)}}),
     case Awaited of
         {_, Taker} when Taker =/= undefined ->
             Vanished;
@@ -634,6 +640,14 @@ handle_vanished(Gone, #{now := Now, members := Members}, #life{awaited = Awaited
                 true -> Vanished#life{awaited = {Now, undefined}};
                 false -> Vanished
             end
+    end.
+
+classify_vanished(Gone) ->
+    Phases = [Phase || {_Node, #{phase := Phase, stateful := true}} <- Gone],
+    case lists:member(held, Phases) of
+        true -> live_state;
+        false when Phases =:= [] -> no_state;
+        false -> parked_state
     end.
 
 %% The late entry of a third node says nothing about the taker.

@@ -1,0 +1,84 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Runs tools/histories.sh: the stored plans, a replay, and wrong arguments.
+-module(virtual_time_SUITE).
+-tier(slow).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+-export([suite/0, all/0, init_per_suite/1, end_per_suite/1]).
+-export([
+    the_stored_plans_have_no_finding/1,
+    a_plan_replays_exactly_and_its_seed_changes_the_timing/1,
+    a_wrong_plan_is_refused_with_its_line/1
+]).
+
+suite() ->
+    [{timetrap, {minutes, 40}}].
+
+all() ->
+    [
+        a_wrong_plan_is_refused_with_its_line,
+        a_plan_replays_exactly_and_its_seed_changes_the_timing,
+        the_stored_plans_have_no_finding
+    ].
+
+init_per_suite(Config) ->
+    case test_os:command(["bash", script(), "--check-machine"], []) of
+        {0, _} -> Config;
+        {3, Why} -> {skip, Why}
+    end.
+
+end_per_suite(_Config) ->
+    ok.
+
+%% Plans with Raft run only below tools/with_ra.sh.
+the_stored_plans_have_no_finding(Config) ->
+    CanRun = fun(File) ->
+        {ok, Plan} = history_plan:read(File),
+        os:getenv("RA_LIBS") =/= false orelse not lists:member(ra, history_plan:needs(Plan))
+    end,
+    Stored = filelib:wildcard(filename:join(test_os:source_root(), "histories/plans/*.plan")),
+    [_ | _] = Files = lists:filter(CanRun, Stored),
+    Output = run(Files, 0, Config),
+    ?assertMatch({match, _}, re:run(Output, [$\n, integer_to_list(length(Files)), " passed, 0 failed"])).
+
+a_plan_replays_exactly_and_its_seed_changes_the_timing(Config) ->
+    Steps = "features map jobs names; start 1 2 3; wait 5; cut 1; kill 2; wait 3; check",
+    Plans = [{"first", "seed 1;"}, {"again", "seed 1;"}, {"other", "seed 2;"}],
+    run([write_plan(Name, [Seed, Steps], Config) || {Name, Seed} <- Plans], 0, Config),
+    [First, Again, Other] = [read_history(Name, Config) || {Name, _} <- Plans],
+    ?assertEqual([], First -- Again),
+    ?assert(First =:= Again),
+    ?assert(First =/= Other).
+
+a_wrong_plan_is_refused_with_its_line(Config) ->
+    Output = run([write_plan("wrong", "features map\nkil 1\ncheck\n", Config)], 2, Config),
+    ?assertMatch({match, _}, re:run(Output, "line 2 is not valid: kil 1")).
+
+%% The worlds have a low priority, because other suites depend on real time.
+run(Files, ExpectedStatus, Config) ->
+    Variables = [
+        {"PLAN", lists:append(lists:join(" ", Files))},
+        {"HISTORIES_DIR", ?config(priv_dir, Config)},
+        {"HISTORIES_LIBRARY", filename:absname(code:lib_dir(barrel_p2p))}
+        | [{Name, false} || Name <- ["SEED", "MINUTES", "FINDING"]]
+    ],
+    case test_os:command(["nice", "bash", script()], Variables) of
+        {ExpectedStatus, Output} -> Output;
+        {Status, Output} -> ct:fail("status ~b:~n~ts", [Status, Output])
+    end.
+
+script() ->
+    filename:join(test_os:source_root(), "tools/histories.sh").
+
+write_plan(Name, Text, Config) ->
+    File = filename:join(?config(priv_dir, Config), Name ++ ".plan"),
+    ok = file:write_file(File, Text),
+    File.
+
+read_history(Name, Config) ->
+    {ok, Bytes} = file:read_file(filename:join([?config(priv_dir, Config), Name, "history.term"])),
+    binary_to_term(Bytes).
