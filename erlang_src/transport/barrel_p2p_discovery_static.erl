@@ -19,7 +19,7 @@
 %% barrel_p2p_discovery
 -export([lookup/2, lookup/3, list_nodes/1]).
 %% Internal
--export([configured_nodes/1]).
+-export([configured_nodes/1, load_settings/0]).
 
 -spec lookup(node(), Host :: string()) -> barrel_p2p_discovery:answer().
 lookup(Node, Host) ->
@@ -40,6 +40,13 @@ list_nodes(_Host) ->
 -spec configured_nodes(term()) -> {ok, [{node(), inet:port_number()}]}.
 configured_nodes(Opts) ->
     {ok, [{Node, Port} || {Node, {_, Port}} <- entries(Opts)]}.
+
+%% @private Reads the settings that need the application controller. That serves no call while the node
+%% stops, when a handover may still need a lookup.
+-spec load_settings() -> ok.
+load_settings() ->
+    _ = quic_dist(),
+    ok.
 
 entries(Opts) ->
     Given =

@@ -50,6 +50,7 @@ start() ->
 start_link() ->
     safely(ignore, fun() ->
         _ = application:load(barrel_p2p),
+        ok = barrel_p2p_discovery_static:load_settings(),
         case barrel_p2p_native:ensure_loaded() of
             ok ->
                 ignore;
