@@ -199,6 +199,10 @@ impl UdpIo {
             }
             // This send has just disabled GSO, so repeat it one by one.
         }
+        self.send_one_by_one(transmit, segment)
+    }
+
+    fn send_one_by_one(&self, transmit: &Transmit<'_>, segment: usize) -> io::Result<()> {
         for contents in transmit.contents.chunks(segment) {
             self.send_batch(&Transmit {
                 destination: transmit.destination,
@@ -234,7 +238,15 @@ impl UdpIo {
                 // A full queue of the interface is ordinary loss.
                 Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => return Ok(()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                    if self.take_reports() {
+                    let was_reported = self.take_reports();
+                    // Linux refuses the whole batch, although its short last datagram may fit. quinn
+                    // reduces its size only after losses that spare the short datagrams.
+                    if let Some(segment) = transmit.segment_size
+                        && error.raw_os_error() == Some(Errno::EMSGSIZE as i32)
+                    {
+                        return self.send_one_by_one(transmit, segment);
+                    }
+                    if was_reported {
                         continue;
                     }
                     if self.is_own && !concerns_one_datagram(&error) {
@@ -419,6 +431,27 @@ mod tests {
         for to in ["[::ffff:127.0.0.1]:9", "[2001:db8::1]:9", "192.0.2.1:9"] {
             assert!(!fragments(to, 8900), "{to}");
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_short_end_of_a_batch_passes_although_its_other_datagrams_are_too_large() {
+        let receiver = UdpSocket::bind("127.0.0.1:0").unwrap();
+        receiver
+            .set_read_timeout(Some(Duration::from_secs(60)))
+            .unwrap();
+        let bound = bind(Some(Ipv4Addr::LOCALHOST.into()), &[0]).unwrap();
+        let udp = UdpIo::new(bound, None).unwrap();
+        let too_large = usize::from(u16::MAX);
+        let transmit = Transmit {
+            destination: receiver.local_addr().unwrap(),
+            ecn: None,
+            contents: &vec![7; too_large + 600],
+            segment_size: Some(too_large),
+            src_ip: None,
+        };
+        udp.send(&transmit).unwrap();
+        assert_eq!(receiver.recv(&mut [0; 2000]).unwrap(), 600);
     }
 
     #[cfg(target_os = "linux")]
