@@ -264,6 +264,7 @@ impl Driver {
         if late > HOUSEKEEPING_PERIOD / 2 {
             // The pause began at some time after the previous housekeeping.
             self.node.handle_pause(now, late + HOUSEKEEPING_PERIOD);
+            shared.inbox.discount_pause(late, Instant::now());
         }
         if self.node.poll_timeout().is_some_and(|due| due <= now.mono) {
             self.node.handle_timeout(now);

@@ -115,6 +115,13 @@ impl Inbox {
         state.events.len() >= MAX_EVENTS || state.bytes >= MAX_BYTES
     }
 
+    /// Takes a pause of the whole VM, in which the reader could not run, out of the unread time.
+    pub(super) fn discount_pause(&self, pause: Duration, now: Instant) {
+        if let Some(since) = &mut self.state.lock().unread_since {
+            *since = now.min(*since + pause);
+        }
+    }
+
     /// How long events have been queued without any being read.
     pub(super) fn unread_for(&self, now: Instant) -> Duration {
         let unread_since = self.state.lock().unread_since;
@@ -186,6 +193,17 @@ mod tests {
         assert_eq!(inbox.take(9, now).len(), 1);
         assert!(inbox.take(9, now).is_empty());
         assert!(inbox.put(&mut wrap(Event::Joined), now));
+    }
+
+    #[test]
+    fn a_pause_does_not_count_as_unread_time() {
+        let (inbox, start, second) = (Inbox::new(), Instant::now(), Duration::from_secs(1));
+        inbox.put(&mut wrap(Event::Joined), start);
+        inbox.discount_pause(40 * second, start + 45 * second);
+        assert_eq!(inbox.unread_for(start + 45 * second), 5 * second);
+        // A pause before the event gives the reader no additional time.
+        inbox.discount_pause(40 * second, start + 46 * second);
+        assert_eq!(inbox.unread_for(start + 47 * second), second);
     }
 
     #[test]
