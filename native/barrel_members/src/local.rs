@@ -123,7 +123,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
         if claim.status == Status::Left {
             // All nodes drop that incarnation, so a refutation cannot help.
-            self.record_clash(now, incarnation);
+            self.replace_incarnation(now, incarnation, Event::TakenForLeft);
             return ClaimOutcome::Unwanted;
         }
         if claim.status == Status::Unreachable {
@@ -142,8 +142,13 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     fn record_clash(&mut self, now: Duration, theirs: u64) {
+        self.replace_incarnation(now, theirs, Event::IdentityClash { theirs });
+    }
+
+    /// Schedules an incarnation above `theirs`.
+    fn replace_incarnation(&mut self, now: Duration, theirs: u64, cause: Event<P>) {
         if self.own.clash.is_none() {
-            self.emit(Event::IdentityClash { theirs });
+            self.emit(cause);
         }
         self.own.clash = self.own.clash.max(Some(theirs));
         self.handle_local_timeout(now);

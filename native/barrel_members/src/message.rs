@@ -121,6 +121,9 @@ pub enum Event<P> {
         /// The incarnation that the peer knows.
         theirs: u64,
     },
+    /// A peer claims that this incarnation has left, for example because it was unreachable until
+    /// the peer forgot it.
+    TakenForLeft,
     /// A peer exceeded its rate limit or sent an invalid claim or message. Emitted once per peer;
     /// further cases are only counted.
     Misbehaves {

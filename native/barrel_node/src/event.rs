@@ -270,6 +270,8 @@ pub enum Event {
         /// The incarnation that was seen in the cluster.
         incarnation: u64,
     },
+    /// The members have dropped this incarnation. The node continues with a higher one.
+    TakenForLeft,
 }
 
 /// How a peer violated the protocol.

@@ -154,6 +154,10 @@ impl Driver {
                 remedy = "give each node a key directory of its own",
                 "another node lives under the key of this one"
             ),
+            Event::TakenForLeft => tracing::warn!(
+                "the other members had forgotten this node, as after a long netsplit or the command \
+                 forget; it joins them again"
+            ),
             Event::Partitioned(true) => {
                 tracing::warn!("most members went at once: this node seems to be cut off");
             }

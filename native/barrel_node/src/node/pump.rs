@@ -274,15 +274,23 @@ impl Node {
                 });
             }
             MembersEvent::IdentityClash { theirs } => {
-                // After a sync, the stores would have found the operations of another start.
-                self.stores.may_be_reused |= !self.syncs.synced_at().contains_key(&Topic::REGISTRY);
+                self.suspect_reused_incarnation();
                 self.emit(Event::Clash {
                     incarnation: theirs,
                 });
             }
+            MembersEvent::TakenForLeft => {
+                self.suspect_reused_incarnation();
+                self.emit(Event::TakenForLeft);
+            }
             // The violation is reported where the peer's claims are refused.
             MembersEvent::Misbehaves { .. } => {}
         }
+    }
+
+    /// After a sync, the stores would have found the operations of another start.
+    fn suspect_reused_incarnation(&mut self) {
+        self.stores.may_be_reused |= !self.syncs.synced_at().contains_key(&Topic::REGISTRY);
     }
 
     /// Emits [`Event::Member`] for a removed member, unless a new incarnation or another key has

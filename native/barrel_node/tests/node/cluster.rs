@@ -291,10 +291,8 @@ fn a_leave_removes_the_services_immediately_on_all_nodes() {
     for id in &ids {
         assert_eq!(net.nodes[id].members().up(), 10, "{id:?}");
         // A node's own leave claim must not look like an identity clash.
-        assert_eq!(
-            net.count(*id, |event| matches!(event, Event::Clash { .. })),
-            0
-        );
+        let is_clash = |event: &Event| matches!(event, Event::Clash { .. } | Event::TakenForLeft);
+        assert_eq!(net.count(*id, is_clash), 0);
     }
 }
 

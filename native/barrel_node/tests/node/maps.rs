@@ -522,7 +522,7 @@ fn closing_and_reopening_a_map_causes_no_identity_clash() {
     for id in &ids {
         assert_eq!(value(&net, *id, "sky").as_deref(), Some("blue"));
         assert_eq!(value(&net, *id, "sea").as_deref(), Some("green"));
-        let clash = |event: &Event| matches!(event, Event::Clash { .. });
+        let clash = |event: &Event| matches!(event, Event::Clash { .. } | Event::TakenForLeft);
         let down = |event: &Event| matches!(event, Event::NodeDown { .. });
         assert_eq!((net.count(*id, clash), net.count(*id, down)), (0, 0));
     }
