@@ -12,7 +12,7 @@
 
 %% `doctor' reports some failures for a minute, and a channel ends up to 85 s after its peer.
 -define(MEMORY_MS, 150000).
-%% It reports lost states for an hour after it has found them.
+%% It reports lost states and links for an hour after it has found them.
 -define(LOSS_MEMORY_MS, (3600000 + ?MEMORY_MS)).
 %% A token of the step `expire' ends after 15 s, and a member is unreachable after 8 s.
 -define(NOTICE_MS, 25000).
@@ -36,7 +36,7 @@ findings(#history{entries = Entries} = History) ->
 -spec outlasts_its_cause(Id :: atom()) -> boolean().
 outlasts_its_cause(Id) ->
     lists:member(Id, [
-        states_lost, losses_unknown, version_differs, queue_job_deaths, queue_set_aside,
+        states_lost, losses_unknown, links_lost, version_differs, queue_job_deaths, queue_set_aside,
         queue_runs_crash, queue_node_failing, raft_even_voters
     ]).
 
@@ -57,6 +57,8 @@ has_cause(raft_even_voters, _Host, _Ms, #history{plan = #{contacts := Count}}) -
     Count rem 2 =:= 0;
 has_cause(Id, _Host, Ms, History) when Id =:= states_lost; Id =:= losses_unknown ->
     check_log:may_have_lost_states(Ms - ?LOSS_MEMORY_MS, Ms, History);
+has_cause(links_lost, _Host, Ms, History) ->
+    check_timeline:had(?SILENCE, Ms - ?LOSS_MEMORY_MS, Ms, History);
 has_cause(Id, Host, Ms, History) ->
     Matches = fun
         ({own, Kinds, _Ids}) -> check_timeline:had(Kinds, Host, Ms - ?MEMORY_MS, Ms, History);
@@ -68,9 +70,10 @@ has_cause(Id, Host, Ms, History) ->
 %% causes a finding that is not listed, such as one about a setting or an address.
 causes() ->
     [
-        {any, ?SILENCE, [members_unreachable, neighbour_silent, links_lost, mesh_incomplete, split]},
+        {any, ?SILENCE, [members_unreachable, neighbour_silent, mesh_incomplete, split]},
         {any, ?ABSENCE, [
-            alone, contact_unreachable, restart_needs_absent, majority_at_risk, work_waits,
+            alone, contact_unreachable, restart_needs_absent, majority_at_risk,
+            work_waits, start_awaits_majority,
             leader_no_quorum, leader_not_elected, leader_joining, partitions_without_child, moves_stuck,
             queue_no_quorum, queue_no_worker, queue_behind, queue_job_withheld,
             reminders_stalled, reminders_overdue, map_divergent, map_incomplete,

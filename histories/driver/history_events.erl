@@ -166,7 +166,7 @@ steps(revocation, Host, _Cluster) ->
 %% One expiry can start the period of the next, so the nodes run between the skips.
 steps(days, Host, Cluster) ->
     {Fail, Recover} = steps(pick([cut, cut, kill, stop, pause, one_way]), Host, Cluster),
-    Skips = [[{skip, [Hours * ?HOUR]}, {wait, [35]}] || Hours <- [2, pick([25, 72, 200])]],
+    Skips = [{skip, [2 * ?HOUR]}, {wait, [35]}, {skip, [pick([25, 72, 200]) * ?HOUR]}, {wait, [90]}],
     {[Fail, {wait, [pick([20, 100])]}, Skips], Recover};
 steps(all_kill, _Host, #cluster{hosts = Hosts}) ->
     {[{kill, Hosts}, cold_start(Hosts)], []};

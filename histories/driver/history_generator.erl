@@ -44,7 +44,8 @@ choose_contacts(Size) -> min(3, Size).
 
 choose_features(Size) ->
     Work = history_plan:features() -- [cron, sleep, partial_mesh],
-    Chosen = [pick([map_entities, jobs, map]) | history_events:sample(pick([2, 4, 6]), Work)],
+    Stores = history_events:sample(2, [map_entities, raft_entities, jobs, map]),
+    Chosen = Stores ++ history_events:sample(pick([1, 3, 6]), Work),
     Cron =
         case lists:member(jobs, Chosen) of
             true -> pick([[], [cron], [cron]]);

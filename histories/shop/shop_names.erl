@@ -54,7 +54,10 @@ init(room) ->
     {ok, #{}};
 init(node) ->
     ok = barrel_p2p:register_service({shop, node()}),
-    {ok, #{}, {continue, register}}.
+    case shop:has(partial_mesh) of
+        true -> {ok, #{}};
+        false -> {ok, #{}, {continue, register}}
+    end.
 
 %% A peer may still have this name for the former VM of the node.
 -spec handle_continue(register, local_rooms()) -> {noreply, local_rooms()}.
