@@ -37,7 +37,7 @@ findings(#history{entries = Entries} = History) ->
 outlasts_its_cause(Id) ->
     lists:member(Id, [
         states_lost, losses_unknown, links_lost, version_differs, queue_job_deaths, queue_set_aside,
-        queue_runs_crash, queue_node_failing, raft_even_voters
+        queue_runs_crash, queue_node_failing
     ]).
 
 judge_finding(Label, {Id, Text}, Host, Ms, History) ->
@@ -53,8 +53,6 @@ has_cause(queue_runs_crash, _Host, _Ms, _History) ->
     true;
 has_cause(version_differs, _Host, _Ms, #history{plan = Plan}) ->
     lists:member(released, history_plan:needs(Plan));
-has_cause(raft_even_voters, _Host, _Ms, #history{plan = #{contacts := Count}}) ->
-    Count rem 2 =:= 0;
 has_cause(Id, _Host, Ms, History) when Id =:= states_lost; Id =:= losses_unknown ->
     check_log:may_have_lost_states(Ms - ?LOSS_MEMORY_MS, Ms, History);
 has_cause(links_lost, _Host, Ms, History) ->

@@ -48,7 +48,7 @@ causes() ->
         {"a job is not repeated: three VMs", {any, [fatal_job]}},
         {"a job is not repeated: several VMs", {any, Disorder}},
         {"[Nn]o space left|enospc", {own, [full_disk]}},
-        {"clock .* ahead", {any, [clock]}},
+        {"clock .* ahead|a time in the future", {any, [clock]}},
         {"start_error|application_master", {own, [stop, token, no_token, full_disk]}},
         {"token", {any, [token, no_token]}},
         {"global: Name conflict", {any, Disorder}}

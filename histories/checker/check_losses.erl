@@ -121,9 +121,9 @@ to_world_time(Text) ->
     calendar:rfc3339_to_system_time(binary_to_list(Text), [{unit, millisecond}]) - history_world:epoch_ms().
 
 -spec has_lost_raft_majority(#episode{}, check_history:history()) -> boolean().
-has_lost_raft_majority(#episode{from = From, to = To}, #history{plan = #{contacts := Count}} = History) ->
-    Servers = [Host || Host <- list_lost_disks(From, To, History), Host =< Count],
-    2 * length(Servers) >= Count.
+has_lost_raft_majority(#episode{from = From, to = To}, #history{plan = Plan} = History) ->
+    Servers = history_plan:raft_servers(Plan),
+    2 * length(Servers -- list_lost_disks(From, To, History)) < length(Servers).
 
 %% @doc Whether an episode with faults has destroyed as many disks as a write had copies.
 -spec may_lose_copies(pos_integer(), #request{}, #episode{}, check_history:history()) -> boolean().

@@ -41,6 +41,7 @@ begin_episode(#cluster{contacts = Contacts} = Cluster) ->
 hosts(#cluster{hosts = Hosts}) ->
     Hosts.
 
+%% @doc A kind that is listed several times is chosen more often.
 -spec kinds(orderly | single | overlapping) -> [atom()].
 kinds(orderly) ->
     [deploy, deploy_empty, replace, scale_up, scale_down, client, resign, busy, bad_version, bad_reminders];
@@ -49,7 +50,8 @@ kinds(single) ->
 kinds(overlapping) ->
     kinds(single) ++
         [stop, deploy, wipe, rename, grow, shrink, replace, all_kill, all_stop, all_in_turn] ++
-        [no_token, restore, no_volume, clock_step, expiry, revocation, days, days, fatal_job, failing_host].
+        [no_token, restore, no_volume, clock_step, expiry, revocation, fatal_job] ++
+        [days, days, failing_host, failing_host, failing_host].
 
 %% @doc Returns the steps of an event, or of a deploy if the cluster does not allow that event.
 -spec make(atom(), cluster()) -> {Do :: steps(), Undo :: steps(), cluster()}.
@@ -131,8 +133,9 @@ steps(Kind, Host, _Cluster) when Kind =:= kill; Kind =:= stop ->
 steps(power_loss, Host, _Cluster) ->
     {[{cut, [Host]}, {kill, [Host]}], [{heal, []}, {start, [Host]}]};
 steps(failing_host, Host, Cluster) ->
-    {Fail, Recover} = steps(pick([cut, one_way, pause, full_disk]), Host, Cluster),
-    {[Fail, wait(), {rush, [Host]}, wait(), bring_down(Host), Recover], [{start, [Host]}]};
+    {Fail, Recover} = steps(pick([cut, cut, one_way, pause, full_disk]), Host, Cluster),
+    Work = [{wait, [pick([2, 12, 25])]}, {rush, [Host]}, {wait, [1]}],
+    {[Fail, Work, bring_down(Host), Recover, {wait, [pick([2, 25, 25])]}], [{start, [Host]}]};
 steps(pause, Host, _Cluster) ->
     {[{pause, [Host]}], [{resume, [Host]}]};
 %% The next new hosts may be on either side.

@@ -28,7 +28,7 @@ new_name(World, Host) ->
 
 -spec start(world(), host(), options(), history_plan:plan()) -> ok.
 start(World, Host, #{name := Name, version := Version, token := Token, pace := Pace}, Plan) ->
-    #{features := Features, contacts := Contacts} = Plan,
+    #{features := Features} = Plan,
     Library = library(Version),
     Variables = [
         {"ERL_LIBS", [Library, ":", history_machines:code_path("ra")]},
@@ -47,7 +47,7 @@ start(World, Host, #{name := Name, version := Version, token := Token, pace := P
         vm => Vm,
         version => Version,
         features => Features,
-        raft_servers => lists:map(fun name/1, lists:seq(1, Contacts)),
+        raft_servers => lists:map(fun name/1, history_plan:raft_servers(Plan)),
         copies => history_plan:copies(Plan),
         pace => Pace
     },

@@ -8,13 +8,13 @@
 -module(history_plan).
 
 %% API
--export([read/1, parse/1, format/1, features/0, host_verbs/0, needs/1, copies/1]).
+-export([read/1, parse/1, format/1, features/0, host_verbs/0, needs/1, copies/1, raft_servers/1]).
 
 -export_type([plan/0, step/0]).
 
 -type plan() :: #{
     seed := non_neg_integer(),
-    %% the hosts up to this number are the contacts in each token, and the Raft servers
+    %% the hosts up to this number are the contacts in each token
     contacts := pos_integer(),
     features := [shop:feature()],
     %% microseconds, for the network, the disk and a stall
@@ -47,6 +47,11 @@ needs(#{features := Features, steps := Steps}) ->
 -spec copies(plan()) -> pos_integer().
 copies(#{contacts := Contacts}) ->
     min(2, Contacts).
+
+%% @doc The contacts, except that a group cannot have two servers.
+-spec raft_servers(plan()) -> [history_world:host()].
+raft_servers(#{contacts := 2}) -> [1];
+raft_servers(#{contacts := Contacts}) -> lists:seq(1, Contacts).
 
 -spec read(file:filename()) -> {ok, plan()} | {error, unicode:chardata()}.
 read(File) ->
@@ -102,7 +107,7 @@ add_statement(Key, Values, Plan) when Key =:= features; Key =:= delays -> Plan#{
 add_statement(Verb, Arguments, #{steps := Steps} = Plan) -> Plan#{steps := [{Verb, Arguments} | Steps]}.
 
 is_valid(seed, [Seed]) -> is_count(Seed);
-is_valid(contacts, [Count]) -> lists:member(Count, lists:seq(1, 7));
+is_valid(contacts, [Count]) -> lists:member(Count, [1, 2, 3, 5]);
 is_valid(features, Features) -> Features -- features() =:= [];
 is_valid(delays, [_, _, _] = Delays) -> lists:all(fun is_count/1, Delays);
 is_valid(Verb, [Time]) when Verb =:= wait; Verb =:= skip; Verb =:= pace -> is_number(Time) andalso Time >= 0;

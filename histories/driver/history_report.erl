@@ -53,5 +53,7 @@ format_findings({Kind, [{_, Ms, Details} | _] = All}) ->
 format_kind({Subject, Problem}) ->
     lists:concat([Subject, "/", Problem]).
 
+format_entry({Ms, Host, {did, _Verb, _Numbers} = Action}) ->
+    io_lib:format("~.3f ~b ~w~n", [Ms / 1000, Host, Action]);
 format_entry({Ms, Host, Fact}) ->
     unicode:characters_to_binary(io_lib:format("~.3f ~b ~0tp~n", [Ms / 1000, Host, Fact])).
