@@ -95,7 +95,7 @@
 
 %% Opening accesses small files and binds a socket, so only a broken file system takes longer. The wait must be bounded,
 %% because the caller may be net_kernel.
--define(OPEN_TIMEOUT, 30000).
+-define(OPEN_SECONDS, 30).
 %% Attempts that try only the previous port, which peers know. The socket of a crashed owner closes after a short delay.
 -define(SAME_PORT_ATTEMPTS, 6).
 %% Limit of `refused'. Further peers are logged on every attempt.
@@ -518,18 +518,19 @@ field(Key) ->
 
 %% Returns an error instead of exiting, because the caller may be net_kernel or the owner of a channel.
 call(Request) ->
-    await_reply(gen_server:send_request(?MODULE, Request)).
+    await_reply(gen_server:send_request(?MODULE, Request), ?OPEN_SECONDS).
 
 %% A boot that gave up during the move to `node_dir' would copy the files anew at each start.
-await_reply(Request) ->
-    case gen_server:wait_response(Request, ?OPEN_TIMEOUT) of
-        timeout ->
-            case barrel_p2p_node_dir:is_copying() of
-                true -> await_reply(Request);
-                false -> to_result(gen_server:receive_response(Request, 0))
-            end;
-        Response ->
-            to_result(Response)
+await_reply(Request, 0) ->
+    case barrel_p2p_node_dir:is_copying() of
+        true -> await_reply(Request, ?OPEN_SECONDS);
+        false -> to_result(gen_server:receive_response(Request, 0))
+    end;
+%% Waits one second at a time, so that a pause of the VM uses up only one.
+await_reply(Request, SecondsLeft) ->
+    case gen_server:wait_response(Request, 1000) of
+        timeout -> await_reply(Request, SecondsLeft - 1);
+        Response -> to_result(Response)
     end.
 
 to_result({reply, Reply}) -> Reply;
