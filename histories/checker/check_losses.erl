@@ -115,7 +115,13 @@ is_reported(#request{subject = {map_entities, Key}, began = Began}, #episode{to 
     Listed =/= [] orelse check_history:is_logged(Pattern, Began, To, History);
 is_reported(#request{subject = {Kind, _}, began = Began}, #episode{from = From, to = To}, History) ->
     Pattern = ["states? .*(is|are) lost.*\\b", atom_to_list(Kind), "\\b"],
-    check_history:is_logged(Pattern, max(Began, From), To, History).
+    %% A node that is killed behind a cut can report nothing. Its states were reported when the cut began.
+    Cuts = [
+        Start
+     || #fault{from = Start, to = End} <- check_timeline:find([netsplit], Began, Began, History),
+        had([kill], Began, End, History)
+    ],
+    check_history:is_logged(Pattern, max(lists:min([Began | Cuts]), From), To, History).
 
 to_world_time(Text) ->
     calendar:rfc3339_to_system_time(binary_to_list(Text), [{unit, millisecond}]) - history_world:epoch_ms().

@@ -37,6 +37,13 @@ a_state_in_memory_outlasts_a_stop_and_its_loss_in_a_kill_is_reported_test() ->
     ?assertEqual(["ring/loss_not_reported"], judge([Add, kill(100, 3)], Lost)),
     ?assertEqual([], judge([Add, kill(100, 3), Report], Lost)).
 
+the_report_at_a_cut_covers_later_updates_in_memory_only_if_their_node_is_killed_test() ->
+    Report = log(108, <<"the state of a child is lost, child: partition 0 of ring ring">>),
+    Events = [cut(100, 200), Report, add(150, {ring, 0}, 1)],
+    Lost = #{lists => [{{ring, 0}, []}]},
+    ?assertEqual(["ring/loss_not_reported"], judge(Events, Lost)),
+    ?assertEqual([], judge([Events, kill(160, 3)], Lost)).
+
 a_read_from_raft_has_each_finished_update_test() ->
     Read = fun(At) -> request(At, 2, {read, ?SAFE}, {ok, {0, none}}) end,
     Events = [cut(100, 200), add(150, ?SAFE, 1)],
