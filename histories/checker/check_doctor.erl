@@ -42,15 +42,19 @@ outlasts_its_cause(Id) ->
 
 judge_finding(Label, {Id, Text}, Host, Ms, History) ->
     Details = #{host => Host, text => Text},
-    case {has_cause(Id, Host, Ms, History), Label, outlasts_its_cause(Id)} of
+    HasCause = is_of_shop(Id, Text) orelse has_cause(Id, Host, Ms, History),
+    case {HasCause, Label, outlasts_its_cause(Id)} of
         {false, _, _} -> [{{doctor_invents, Id}, Ms, Details}];
         {true, doctor_at_rest, false} -> [{{doctor_keeps, Id}, Ms, Details}];
         {true, _, _} -> []
     end.
 
-%% The shop's own jobs fail now and then.
-has_cause(queue_runs_crash, _Host, _Ms, _History) ->
-    true;
+%% The shop's own jobs, children and entities fail now and then.
+is_of_shop(Id, Text) when Id =:= children_failing; Id =:= entities_failing ->
+    re:run(Text, "failed_start|planned_crash") =/= nomatch;
+is_of_shop(Id, _Text) ->
+    Id =:= queue_runs_crash.
+
 has_cause(version_differs, _Host, _Ms, #history{plan = Plan}) ->
     lists:member(released, history_plan:needs(Plan));
 has_cause(Id, _Host, Ms, History) when Id =:= states_lost; Id =:= losses_unknown ->

@@ -47,8 +47,12 @@ ready() ->
 command(Name, Arguments) ->
     case barrel_p2p_admin_commands:run(Name, Arguments, ?COMMAND_MS) of
         {error, Text} -> {error, unicode:characters_to_binary(Text)};
+        {rows, Next} -> {ok, collect_rows(Next())};
         Answer -> Answer
     end.
+
+collect_rows(done) -> [];
+collect_rows({Rows, Next}) -> Rows ++ collect_rows(Next()).
 
 %% @doc Returns the findings that make `barrel_p2p doctor' fail.
 -spec doctor() -> [{Id :: atom(), What :: binary()}].
