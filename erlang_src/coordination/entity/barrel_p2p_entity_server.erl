@@ -257,7 +257,10 @@ terminate(Reason, State) ->
         true -> Module:terminate(barrel_p2p_entity_store:unwrap_exit(Reason), State);
         false -> ok
     end,
-    forward_replies(Entity).
+    ok = forward_replies(Entity),
+    %% OTP 25.2 never frees an alias with which its process has exited
+    _ = unalias(Entity#entity.alias),
+    ok.
 
 -spec format_status(Status) -> Status when Status :: #{state | message | reason => term(), log => list()}.
 format_status(Status) ->
