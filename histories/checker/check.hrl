@@ -5,6 +5,8 @@
 
 %% The end of what has not ended.
 -define(FOR_EVER, (1 bsl 58)).
+%% A write, the end of a run or a cancellation has reached all nodes after this time.
+-define(SPREAD_MS, 2000).
 
 -record(request, {
     id :: shop:id(),

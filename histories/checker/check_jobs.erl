@@ -16,8 +16,6 @@
 
 %% From the confirmation of a start to the first record of the run.
 -define(BEGIN_MS, 1000).
-%% From the end of a run, or from a cancellation, until all nodes have that.
--define(SPREAD_MS, 2000).
 -define(LATE_MS, 15000).
 %% Three periods of the recurring reminder.
 -define(RECUR_MS, 30000).

@@ -20,8 +20,6 @@
 
 -import(check_timeline, [had/4, is_calm/3]).
 
-%% A write has reached all nodes after this time.
--define(SPREAD_MS, 2000).
 %% The sides of a netsplit have found each other this long after its repair.
 -define(MERGE_MS, 20000).
 %% The library tries a cast for this time.

@@ -15,8 +15,6 @@
 -define(DRIFT_MS, 500).
 %% The default of `tombstone_ttl_ms'.
 -define(TOMBSTONE_MS, 3600000).
-%% A write has reached all nodes after this time.
--define(SPREAD_MS, 2000).
 
 -spec findings(check_history:history()) -> [check_history:finding()].
 findings(#history{episodes = Episodes, requests = Requests} = History) ->
