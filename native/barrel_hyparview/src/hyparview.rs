@@ -15,6 +15,7 @@ use crate::backoff::Backoff;
 use crate::component::ComponentTracker;
 use crate::config::{ACTIVE_SIZE, Config, MAX_VIEW};
 use crate::ended_links::EndedLinks;
+use crate::island::Surroundings;
 use crate::lost::LostPeers;
 use crate::mass_join::MassJoin;
 use crate::message::{Component, DisconnectReason, MAX_PEERS, Message};
@@ -47,6 +48,7 @@ pub struct HyParView<P> {
     pub(crate) left: bool,
 
     pub(crate) active: ActiveView<P>,
+    pub(crate) surroundings: Surroundings<P>,
     pub(crate) passive: PassiveView<P>,
     pub(crate) sampler: Sampler<P>,
     pub(crate) lost: LostPeers<P>,
@@ -133,6 +135,7 @@ impl<P: Peer> HyParView<P> {
             search_periods: 0,
             left: false,
             active: ActiveView::new(),
+            surroundings: Surroundings::new(),
             passive,
             sampler,
             lost: LostPeers::new(lost.min(MAX_VIEW), seeds.min(MAX_VIEW)),
@@ -560,6 +563,7 @@ impl<P: Peer> HyParView<P> {
 
     /// Runs at the end of every input.
     pub(crate) fn finish_input(&mut self, now: Duration) {
+        self.prevent_island(now);
         let possible = match self.members {
             0 => self.target(),
             members => self.target().min(members - 1),

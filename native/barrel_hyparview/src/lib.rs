@@ -52,7 +52,8 @@
 //! - `lost_peers`: the sides of a partition would forget each other and never merge. So nodes
 //!   remember lost peers and occasionally probe one. If the reply names a different
 //!   [`Component`], the node links to that peer. For a while after many members have gone, it
-//!   also probes other peers.
+//!   also probes other peers. A few nodes with small views that have only each other as neighbours
+//!   link to another peer at once.
 //! - `switch`: four nodes swap two links, as in X-BOT (Leitao et al., SRDS 2009) but at random.
 //!   This mixes two sides that merged over only a few links. A lost peer that answers again is
 //!   offered a switch at once.
@@ -80,6 +81,7 @@ mod component;
 mod config;
 mod ended_links;
 mod hyparview;
+mod island;
 mod join;
 mod lost;
 mod mass_join;

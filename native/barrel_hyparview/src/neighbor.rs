@@ -70,6 +70,10 @@ impl<P: Peer> HyParView<P> {
             self.add_neighbor(now, from, link);
         } else {
             self.reject_late_accept(from);
+            // Nodes that ask each other in a circle would all repeat that. The ids break the tie.
+            if from > self.me {
+                self.skip_in_this_pass(from);
+            }
         }
         self.fill_active_view(now);
     }
@@ -168,6 +172,7 @@ impl<P: Peer> HyParView<P> {
         self.seekers.remove(peer);
         self.backoff.reset();
         self.active.push(peer, link);
+        self.surroundings.handle_change(peer);
         self.outputs.push_back(Output::Up { peer, link });
     }
 
@@ -183,6 +188,7 @@ impl<P: Peer> HyParView<P> {
         if !self.active.remove(peer) {
             return;
         }
+        self.surroundings.handle_change(peer);
         if reason != DownReason::Switched {
             self.restore_pace(now);
         }

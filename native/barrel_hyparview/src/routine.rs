@@ -28,6 +28,7 @@ impl<P: Peer> HyParView<P> {
             self.component_tracker.tick(lost_config.stale_after);
             self.lost.expire(now, lost_config.keep);
         }
+        self.surroundings.forget_requests();
         self.merge_pause = self.merge_pause.saturating_sub(1);
         if self.active.is_empty() || self.component_tracker.is_overdue() {
             self.restore_pace(now);

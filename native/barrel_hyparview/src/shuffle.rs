@@ -53,18 +53,22 @@ impl<P: Peer> HyParView<P> {
         self.send(to, msg);
     }
 
-    /// Passes the component's epoch to the neighbours in a period without a shuffle. The message
-    /// is a walk that ends at its origin, which nodes of all versions read and do not answer.
+    /// Passes the component's epoch to the neighbours in a period without a shuffle.
     pub(crate) fn send_component(&mut self) {
         let neighbors: Vec<P> = self.active.peers().collect();
         for peer in neighbors {
-            let msg = Message::Shuffle {
-                origin: peer,
-                ttl: 1,
-                peers: Vec::new(),
-                component: self.component(),
-            };
+            let msg = self.one_hop_shuffle(peer, Vec::new());
             self.send(peer, msg);
+        }
+    }
+
+    /// A walk that ends at its origin, which nodes of all versions read and do not answer.
+    pub(crate) fn one_hop_shuffle(&self, neighbor: P, view: Vec<P>) -> Message<P> {
+        Message::Shuffle {
+            origin: neighbor,
+            ttl: 1,
+            peers: view,
+            component: self.component(),
         }
     }
 
@@ -96,7 +100,11 @@ impl<P: Peer> HyParView<P> {
                 self.relay(now, next, msg);
             }
             // The walk ended at its origin.
-            _ if origin == self.me => {}
+            _ if origin == self.me => {
+                if self.active.contains(from) {
+                    self.surroundings.handle_report(from, peers);
+                }
+            }
             _ => self.answer_shuffle(now, from, origin, &peers),
         }
     }

@@ -266,3 +266,38 @@ fn ten_thousand_nodes_with_large_passive_views_survive_more_failures() {
         }
     }
 }
+
+/// Starts a node, which joins through the first live ones.
+fn start_node(net: &mut Net, id: u32, contacts: usize) {
+    let contacts: Vec<u32> = net.living().take(contacts).collect();
+    net.alive[id as usize] = true;
+    for contact in contacts {
+        net.join(id, contact);
+    }
+    net.set_cluster_size();
+    net.run_for(Duration::from_secs(1));
+}
+
+#[test]
+fn small_views_stay_connected_when_a_node_is_replaced() {
+    for (active_size, size) in [(3, 6), (3, 7), (3, 8), (4, 7)] {
+        let config = Config {
+            active_size: Some(active_size),
+            ..Config::default()
+        };
+        for seed in 0..200 {
+            let contacts = 1 + seed as usize % 4;
+            let mut net = Net::new(size + 1, &config, seed);
+            net.alive[1..].fill(false);
+            (1..size).for_each(|id| start_node(&mut net, id, contacts));
+            net.cycles(2);
+            net.kill(100 / size + 1);
+            start_node(&mut net, size, contacts);
+            net.settle();
+            assert!(
+                net.largest_component() >= 100.0,
+                "{size} nodes with {active_size} neighbours, seed {seed}"
+            );
+        }
+    }
+}

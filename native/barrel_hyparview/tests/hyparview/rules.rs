@@ -833,3 +833,19 @@ fn a_refused_joiner_asks_several_peers_at_once_after_a_failure() {
     (harness.node).handle_link_down(harness.now, lost, LINK, LinkDown::Failed);
     assert_eq!(asked(&harness.outputs()).len(), 4);
 }
+
+#[test]
+fn a_node_does_not_repeat_a_circle_of_requests() {
+    let mut harness = Harness::new(Config::default());
+    harness.fill(1..=5);
+    let evicted = disconnect(DisconnectReason::Evicted);
+    harness.receive(5, evicted);
+    harness.now += Config::default().shuffle_period;
+    harness.node.handle_timeout(harness.now);
+    assert!(sent(&harness.outputs(), 5).contains(&own_low(&harness)));
+    // Node 6 takes the slot, but has given its own last slot to node 5.
+    harness.receive(6, low());
+    harness.receive(5, reply(true));
+    let outputs = harness.receive(6, disconnect(DisconnectReason::Unwanted));
+    assert_eq!(sent(&outputs, 5), []);
+}
