@@ -25,8 +25,8 @@ findings(#history{entries = Entries, lives = Lives}) ->
 %% What requests in progress and the lists of the shop can add.
 slacks() ->
     [
-        {resident_kib, 4096},
-        {erlang_kib, 1024},
+        {resident_kib, 1024},
+        {erlang_kib, 128},
         {processes, 20},
         {atoms, 20},
         {descriptors, 2},

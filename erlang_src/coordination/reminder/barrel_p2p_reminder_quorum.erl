@@ -40,7 +40,7 @@ confirm(Quorum) ->
             Pids = [spawn(fun() -> Alias ! {Alias, exchange(Node, Mark, Deadline)} end) || Node <- voters()],
             Result = collect(Alias, {Needed, length(Pids)}, Deadline, []),
             true = unalias(Alias),
-            lists:foreach(fun(Pid) -> exit(Pid, kill) end, Pids),
+            lists:foreach(fun(Pid) -> exit(Pid, shutdown) end, Pids),
             ok = flush(Alias),
             Result
     end.
@@ -111,11 +111,21 @@ exchange(Node, Mark, Deadline) ->
         Theirs = select_reminders(erpc:call(Node, barrel_p2p_map_mark, new, [], Left())),
         %% the voter must have the map open, but a map without any write has no mark
         true = Theirs =/= [] orelse Mark =:= [],
-        true = has_fetched(barrel_p2p_map_mark:await(Node, Theirs, Left())),
+        true = has_fetched(fetch_uninterrupted(Node, Theirs, Left())),
         Rows = erpc:call(Node, barrel_p2p_directory, rows, [], Left()),
         {ok, [{Member, Incarnation} || {Member, #{status := up, incarnation := Incarnation}} <- Rows]}
     catch
         _:_ -> error
+    end.
+
+%% Defers an exit signal, because OTP 25.2 leaks the alias of a process that ends in a local call.
+fetch_uninterrupted(Node, Mark, Timeout) ->
+    _ = process_flag(trap_exit, true),
+    Result = barrel_p2p_map_mark:await(Node, Mark, Timeout),
+    _ = process_flag(trap_exit, false),
+    receive
+        {'EXIT', _Caller, Reason} -> exit(Reason)
+    after 0 -> Result
     end.
 
 %% One write with a wrong time would otherwise stop all jobs until that time.
