@@ -16,6 +16,7 @@
     members_are_connected_when_they_come_up/1,
     a_global_name_is_registered_once/1,
     a_global_lock_is_held_by_one_node/1,
+    global_includes_a_node_whose_address_is_unknown/1,
     pg_shows_the_members_of_all_nodes/1,
     calls_to_all_nodes_reach_every_member/1,
     servers_discover_each_other_on_nodeup/1,
@@ -62,6 +63,7 @@ groups() ->
     Allowing = Names ++
         [
             a_channel_that_ends_is_opened_again,
+            global_includes_a_node_whose_address_is_unknown,
             %% in the other group `global' would close channels at the same time as the case
             a_node_that_left_stays_out_until_it_joins,
             names_are_free_again_when_a_node_dies
@@ -112,6 +114,28 @@ a_global_name_is_registered_once(Config) ->
     ?assertEqual([Second], whereis_everywhere(name, Nodes)),
     _ = cluster:call(A, global, unregister_name, [name]),
     ?assertEqual([undefined], whereis_everywhere(name, Nodes)).
+
+%% Of two dials at once, OTP keeps that of the greater name. So one new name is below B's, and one above.
+global_includes_a_node_whose_address_is_unknown(Config) ->
+    [A, B, _] = Nodes = ?config(nodes, Config),
+    Opts = ?config(opts, Config),
+    Connect = fun(Name) ->
+        New = cluster:start(?config(cluster, Config), Name, Opts#{start_app := false}),
+        true = cluster:call(New, net_kernel, connect_node, [A]),
+        await_mesh([New | Nodes]),
+        ok = cluster:call(New, global, sync, []),
+        Pid = process_on(B),
+        ?assertEqual(yes, cluster:call(B, global, register_name, [Name, Pid])),
+        cluster:await_equal(New, {global, whereis_name, [Name]}, Pid, ?WAIT_MS),
+        cluster:stop(New, init_stop),
+        await_mesh(Nodes)
+    end,
+    ok = cluster:call(B, application, set_env, [barrel_p2p, discovery_backends, []]),
+    try
+        lists:foreach(Connect, [added, later])
+    after
+        cluster:call(B, application, unset_env, [barrel_p2p, discovery_backends])
+    end.
 
 a_global_lock_is_held_by_one_node(Config) ->
     [A, B, C] = Nodes = ?config(nodes, Config),

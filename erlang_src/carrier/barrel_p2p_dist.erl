@@ -363,7 +363,7 @@ do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
         SetupTime
     end,
     {Stream, Peer} =
-        case barrel_p2p_dist_log:watch_dial(Node, fun() -> barrel_p2p_dial:open(Node, Open, Time) end) of
+        case barrel_p2p_dist_log:watch_dial(Node, fun() -> dial(Node, Open, Time) end) of
             {ok, Opened, OpenedPeer} -> {Opened, OpenedPeer};
             {error, Reason} -> ?shutdown2(Node, Reason)
         end,
@@ -375,6 +375,25 @@ do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
         request_type = Type,
         f_recv = recv_fun(Stream)
     }).
+
+%% `global' can learn of a node before the gossip brings its address, and dials it only once. If that
+%% fails while the peer's dial succeeds, `global' ignores the peer for as long as they stay connected.
+dial(Node, Open, Time) ->
+    Record = barrel_p2p_directory:lookup(Node),
+    case barrel_p2p_dial:open(Node, Open, Time) of
+        {ok, _Stream, _Peer} = Opened ->
+            Opened;
+        {error, _} = Error ->
+            case barrel_p2p_dist_global:knows(Node) of
+                true -> dial_after_gossip(Node, Record, Open, Time);
+                false -> Error
+            end
+    end.
+
+%% The wait ends before the set-up timer. Without a new record, the peer may still have opened a link.
+dial_after_gossip(Node, Record, Open, Time) ->
+    _ = barrel_p2p_directory:await_change(Node, Record, Time() div 2),
+    barrel_p2p_dial:open(Node, Open, Time).
 
 %% Same rule and same message as in OTP's carriers.
 check_name_type(Node, LongOrShortNames) ->

@@ -17,7 +17,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, handle_end/2, await_wakes/1]).
+-export([start_link/0, handle_end/2, await_wakes/1, knows/1]).
 -export([add_loss/3, loss_to_name/2, is_split/4]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -61,6 +61,16 @@ await_wakes(#{client := IsClient}) ->
             await_global();
         false ->
             ok
+    end.
+
+%% @doc Whether `global' shares its names with a node, which another node may just have reported.
+-spec knows(node()) -> boolean().
+knows(Node) ->
+    try
+        barrel_p2p_flags:connect_all() andalso
+            lists:member(Node, gen_server:call(global_name_server, get_known, ?GLOBAL_MS))
+    catch
+        exit:_ -> false
     end.
 
 -spec add_loss(node(), NowMs :: integer(), losses()) -> losses().

@@ -13,6 +13,7 @@
 
 %% Reading
 -export([lookup/1, members/0, is_member/1, is_unreachable/1, contacts/1, rows/0, size/0]).
+-export([await_change/3]).
 %% Writing
 -export([put/2, delete/2, clear/0]).
 %% Internal
@@ -33,6 +34,8 @@
 }.
 
 -define(TABLE, barrel_p2p_members).
+%% {Node, Pid} for the process that waits in await_change/3.
+-define(WAITERS, barrel_p2p_member_waiters).
 
 %%%===================================================================
 %%% Reading
@@ -91,6 +94,31 @@ rows() ->
         Table -> ets:tab2list(Table)
     end.
 
+%% @doc Waits until the record of a node is written, unless {@link lookup/1} no longer returns `Seen'.
+%% It serves the set-up of a channel: one process at a time may wait for a node, and that process
+%% must ignore a late message.
+-spec await_change(node(), Seen :: {ok, member()} | {error, not_found}, timeout()) -> ok | timeout.
+await_change(Node, Seen, Timeout) ->
+    try
+        true = ets:insert(?WAITERS, {Node, self()}),
+        Result =
+            case lookup(Node) of
+                Seen -> await_write(Node, Timeout);
+                _Changed -> ok
+            end,
+        true = ets:delete(?WAITERS, Node),
+        Result
+    catch
+        %% the application does not run, so no record arrives
+        error:badarg -> timeout
+    end.
+
+await_write(Node, Timeout) ->
+    receive
+        {?MODULE, written, Node} -> ok
+    after Timeout -> timeout
+    end.
+
 %%%===================================================================
 %%% Writing
 %%%===================================================================
@@ -100,7 +128,7 @@ rows() ->
 put(Node, #{incarnation := Incarnation} = Member) ->
     ok = barrel_p2p_remembered:put(Node, Incarnation),
     true = ets:insert(?TABLE, {Node, Member}),
-    ok.
+    lists:foreach(fun({_, Waiter}) -> Waiter ! {?MODULE, written, Node} end, ets:take(?WAITERS, Node)).
 
 %% @private
 -spec delete(node(), barrel_p2p_remembered:fate()) -> ok.
@@ -120,6 +148,7 @@ create_table() ->
     case ets:whereis(?TABLE) of
         undefined ->
             ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
+            ?WAITERS = ets:new(?WAITERS, [named_table, public]),
             barrel_p2p_remembered:create_table();
         _ ->
             ok

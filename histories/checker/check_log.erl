@@ -13,6 +13,7 @@
 
 %% A channel ends up to 85 s after its fault began, and a request that it fails is retried for 30 s.
 -define(AFTERMATH_MS, 120000).
+-define(GRAVE_WARNINGS, "end with this node|panic|'global' .* failed to connect").
 -define(KIND_WORDS, 6).
 
 -spec findings(check_history:history()) -> [check_history:finding()].
@@ -20,7 +21,7 @@ findings(#history{logs = Logs} = History) ->
     Invented = [
         {{log_invents, name_entry(Text)}, Ms, #{host => Host, text => Text}}
      || {Ms, Host, Level, Text} <- Logs,
-        logger:compare_levels(Level, warning) =:= gt orelse matches(Text, "end with this node|panic"),
+        logger:compare_levels(Level, warning) =:= gt orelse matches(Text, ?GRAVE_WARNINGS),
         not has_cause(Text, Host, Ms, History)
     ],
     Invented ++ judge_disks(History) ++ judge_fatal_jobs(History).
@@ -51,6 +52,7 @@ causes() ->
         {"clock .* ahead|a time in the future", {any, [clock]}},
         {"start_error|application_master", {own, [stop, token, no_token, full_disk]}},
         {"token", {any, [token, no_token]}},
+        {"'global' .* failed to connect", {any, [stop | Disorder]}},
         {"global: Name conflict", {any, Disorder}}
     ].
 

@@ -15,6 +15,7 @@ table_test_() ->
         fun(_) -> ok = barrel_p2p_directory:clear() end, [
             fun members_lists_only_reachable_nodes/0,
             fun contacts_lists_reachable_members_first/0,
+            fun a_wait_ends_with_a_new_record_of_its_node/0,
             fun the_table_is_created_once/0
         ]}.
 
@@ -39,6 +40,15 @@ members_lists_only_reachable_nodes() ->
     ?assertEqual(['a@h', 'b@h'], lists:sort(barrel_p2p_directory:members())),
     ok = barrel_p2p_directory:delete('a@h', gone),
     ?assertEqual({error, not_found}, barrel_p2p_directory:lookup('a@h')).
+
+a_wait_ends_with_a_new_record_of_its_node() ->
+    Missing = barrel_p2p_directory:lookup('a@h'),
+    spawn_link(fun() -> barrel_p2p_directory:put('b@h', member(up)) end),
+    ?assertEqual(timeout, barrel_p2p_directory:await_change('a@h', Missing, 20)),
+    spawn_link(fun() -> barrel_p2p_directory:put('a@h', member(up)) end),
+    ?assertEqual(ok, barrel_p2p_directory:await_change('a@h', Missing, infinity)),
+    ?assertEqual(ok, barrel_p2p_directory:await_change('a@h', Missing, 0)),
+    ?assertEqual([], ets:tab2list(barrel_p2p_member_waiters)).
 
 contacts_lists_reachable_members_first() ->
     Dead = [list_to_atom(lists:concat([N, "@dead"])) || N <- lists:seq(1, 20)],
