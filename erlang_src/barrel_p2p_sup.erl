@@ -87,6 +87,7 @@ init([]) ->
     ok = barrel_p2p_first_join:create_table(),
     ok = barrel_p2p_lifecycle:create_table(barrel_p2p_unnamed:status()),
     ok = barrel_p2p_coordination:create_table(),
+    ok = barrel_p2p_protocol:create_table(),
     ok = barrel_p2p_roster:create_table(),
     ok = barrel_p2p_shard:create_table(),
     ok = barrel_p2p_rings:create_table(),

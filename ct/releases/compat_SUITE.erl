@@ -31,6 +31,7 @@
     a_released_cluster_keeps_its_cron_times/1,
     released_functions_keys_metrics_and_commands_exist/1,
     public_functions_return_the_same_as_in_the_release/1,
+    the_protocol_has_what_the_release_uses/1,
     a_node_is_upgraded_in_place/1,
     majority_begins_beside_a_released_node/1,
     majority_waits_for_the_members_of_released_data/1,
@@ -71,6 +72,7 @@ groups() ->
     Common = [
         released_functions_keys_metrics_and_commands_exist,
         public_functions_return_the_same_as_in_the_release,
+        the_protocol_has_what_the_release_uses,
         a_node_is_upgraded_in_place,
         majority_begins_beside_a_released_node,
         majority_waits_for_the_members_of_released_data,
@@ -469,6 +471,11 @@ public_functions_return_the_same_as_in_the_release(Config) ->
         {Module, Function, Arity}
      || {Module, Functions} <- Modules, {Function, Arity} <- Functions, not lists:member({Module, Function, Arity}, Made)
     ]).
+
+the_protocol_has_what_the_release_uses(Config) ->
+    Uses = remote_uses:in_directory(filename:join(?config(released, Config), "ebin")),
+    ?assert(lists:member({barrel_p2p_reach, ask, 1}, Uses)),
+    ?assertEqual([], remote_uses:undeclared(Uses)).
 
 a_node_is_upgraded_in_place(Config) ->
     Cluster = ?config(cluster, Config),

@@ -658,11 +658,14 @@ the_roster_has_the_version_of_each_node(Config) ->
     [Old, New] = start_pair(Config),
     Other = start_member(Config, other, compat_nodes:new(), Old),
     compat_nodes:await_placement(lists:sort([Old, New, Other])),
-    Ask = fun(Function, Arguments) -> cluster:call(New, barrel_p2p_roster, Function, Arguments) end,
-    ?assertEqual(?config(release, Config) =:= "84335d5", Ask(lacks_tenures, [Old])),
-    FollowsHolders = not lists:member(?config(release, Config), ["84335d5", "c2d19ad"]),
-    ?assertEqual(FollowsHolders, Ask(follows_holders, [Old])),
-    ?assert(Ask(follows_holders, [Other])),
+    Functions = [Entry || {_, _, _} = Entry <- maps:keys(barrel_p2p_protocol:table())],
+    Check = fun(Node, {Module, Function, Arity} = Entry) ->
+        _ = cluster:call(Node, code, ensure_loaded, [Module]),
+        IsExported = cluster:call(Node, erlang, function_exported, [Module, Function, Arity]),
+        Support = cluster:call(New, barrel_p2p_protocol, supports, [Node, Entry]),
+        ?assert(lists:member({IsExported, Support}, [{true, yes}, {false, no}]), {Node, Entry})
+    end,
+    [Check(Node, Entry) || Node <- [Old, Other], Entry <- Functions],
     ok = cluster:stop(Old, init_stop),
     cluster:await(New, fun() -> not lists:member(Old, barrel_p2p_roster:participants()) end, ?WAIT_MS).
 

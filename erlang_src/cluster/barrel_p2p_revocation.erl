@@ -36,7 +36,7 @@ revoke(Statement, TimeoutMs) ->
         {ok, #{ids := Ids} = Own} ->
             Removed = lists:sort([Node || {Node, #{id := Id}} <- maps:to_list(Members), lists:member(Id, Ids)]),
             Others = maps:keys(maps:without([node() | Removed], Members)),
-            Replies = lists:zip(Others, erpc:multicall(Others, ?MODULE, confirm, [Statement], TimeoutMs)),
+            Replies = barrel_p2p_protocol:multicall(Others, ?MODULE, confirm, [Statement], TimeoutMs),
             Confirmed = lists:sort([{node(), Own} | [{Node, Theirs} || {Node, {ok, {ok, Theirs}}} <- Replies]]),
             {ok, #{
                 ids => Ids,
@@ -74,5 +74,5 @@ confirm(Statement) ->
 reason({ok, {error, {Code, _Text}}}) -> Code;
 reason({error, {erpc, Reason}}) -> Reason;
 %% A node of a release without tokens.
-reason({error, {exception, undef, _}}) -> no_token;
+reason(unsupported) -> no_token;
 reason(Other) -> Other.

@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The roster: which nodes take part in coordination, which of them vote or drain, and what
-%%% their versions support.
+%%% @doc The roster: which nodes take part in coordination, and which of them vote or drain. It also
+%%% passes their versions to {@link barrel_p2p_protocol}.
 %%%
 %%% Reads are ETS lookups in the caller. The lists are empty if the application is not running.
 %%%
@@ -12,18 +12,15 @@
 
 %% API
 -export([participants/0, grantors/0, departing/0, draining/0, working/0]).
--export([lacks_tenures/1, follows_holders/1, announcements/0]).
+-export([announcements/0]).
 %% Internal
 -export([create_table/0, announce/1, own_facts/0, update/1]).
 
 %% {participants | grantors | departing | draining | working, [node()]}, the `announcements' of the
-%% others, the `announcement' of this node, and {{version, node()}, version()} for each other participant
+%% others, and the `announcement' of this node
 -define(TABLE, ?MODULE).
 %% Not an atom, because an older node that has reached `max_remote_atoms' would refuse the entry.
 -define(FOLLOWS_HOLDERS, <<"follows_holders">>).
-
-%% 0.1.0, 0.2.0, and 0.3.0 or later
--type version() :: lacks_tenures | follows_owners | follows_holders.
 
 %%%===================================================================
 %%% API
@@ -53,19 +50,6 @@ draining() ->
 -spec working() -> [node()].
 working() ->
     read(working, []).
-
-%% @doc Whether a node is a participant that runs 0.1.0, and so knows neither tenures nor gates.
--spec lacks_tenures(node() | undefined) -> boolean().
-lacks_tenures(Node) ->
-    read({version, Node}, unknown) =:= lacks_tenures.
-
-%% @doc Whether a node sends calls to the holder of a tenure instead of the computed owner, as 0.3.0
-%% and later do. Returns `false' for another node whose entry has not arrived.
--spec follows_holders(node() | undefined) -> boolean().
-follows_holders(Node) when Node =:= node() ->
-    true;
-follows_holders(Node) ->
-    read({version, Node}, unknown) =:= follows_holders.
 
 %% @doc Returns what the other participants announce for `{min_members, majority}'.
 -spec announcements() -> #{node() => barrel_p2p_majority_entry:announcement()}.
@@ -107,17 +91,15 @@ own_facts() ->
 -spec update([{node(), barrel_p2p_shard_entries:entry()}]) -> ok.
 update(Entries) ->
     Participants = [node() | [Node || {Node, _} <- Entries]],
-    Gone = participants() -- Participants,
-    Versions = [{{version, Node}, version(Entry)} || {Node, Entry} <- Entries],
+    Versions = [{Node, version(Entry)} || {Node, Entry} <- Entries],
+    ok = barrel_p2p_protocol:set_versions(maps:from_list(Versions)),
     true = ets:insert(?TABLE, [
         {participants, Participants},
         {grantors, lists:filter(fun barrel_p2p_remembered:is_voter/1, Participants)},
         {departing, [Node || {Node, Entry} <- Entries, is_departing(Entry)]},
         {working, [Node || {Node, #{working := true}} <- Entries]},
         {draining, [Node || {Node, #{draining := true, working := true}} <- Entries]}
-        | Versions
     ]),
-    lists:foreach(fun(Node) -> ets:delete(?TABLE, {version, Node}) end, Gone),
     Announcements = [{Node, barrel_p2p_majority_entry:decode(Node, Entry)} || {Node, Entry} <- Entries],
     replace(announcements, maps:from_list(Announcements), barrel_p2p_majority, roster_changed).
 
@@ -131,10 +113,12 @@ replace(Key, Value, Server, Request) ->
             gen_server:cast(Server, Request)
     end.
 
--spec version(barrel_p2p_shard_entries:entry()) -> version().
-version(#{?FOLLOWS_HOLDERS := true}) -> follows_holders;
-version(#{since := _}) -> follows_owners;
-version(#{}) -> lacks_tenures.
+%% Each version has added a key to the entry. Version 1 has no entry.
+-spec version(barrel_p2p_shard_entries:entry()) -> barrel_p2p_protocol:version().
+version(#{<<"start">> := _}) -> 5;
+version(#{?FOLLOWS_HOLDERS := true}) -> 4;
+version(#{since := _}) -> 3;
+version(#{}) -> 2.
 
 is_departing(#{draining := true}) -> true;
 is_departing(#{status := Status}) -> Status =:= draining orelse Status =:= left.

@@ -19,24 +19,24 @@ roster_test_() ->
 
 without_the_application_the_roster_is_empty_test() ->
     ?assertEqual([], barrel_p2p_roster:participants()),
-    ?assertEqual({false, false}, abilities(b@h)).
+    ?assertEqual({unknown, unknown}, abilities(b@h)).
 
 the_entry_of_a_node_shows_its_version() ->
     publish(current@h, (barrel_p2p_roster:own_facts())#{since => 1}),
     publish(second@h, #{since => 1}),
     publish(first@h, #{}),
     publish(malformed@h, #{since => 1, <<"follows_holders">> => 1}),
-    ?assertEqual({false, true}, abilities(node())),
-    ?assertEqual({false, true}, abilities(current@h)),
-    ?assertEqual({false, false}, abilities(second@h)),
-    ?assertEqual({true, false}, abilities(first@h)),
-    ?assertEqual({false, false}, abilities(malformed@h)),
-    ?assertEqual({false, false}, abilities(undefined)).
+    ?assertEqual({yes, yes}, abilities(node())),
+    ?assertEqual({yes, yes}, abilities(current@h)),
+    ?assertEqual({yes, no}, abilities(second@h)),
+    ?assertEqual({no, no}, abilities(first@h)),
+    ?assertEqual({yes, no}, abilities(malformed@h)),
+    ?assertEqual({unknown, unknown}, abilities(undefined)).
 
 a_node_that_is_gone_has_no_version() ->
     publish(first@h, #{}),
     test_groups:report([test_groups:entry_down(?SPACE, first@h, 0)]),
-    test_groups:await(fun() -> abilities(first@h) =:= {false, false} end),
+    test_groups:await(fun() -> abilities(first@h) =:= {unknown, unknown} end),
     ?assertEqual([node()], barrel_p2p_roster:participants()).
 
 nodes_that_drain_or_leave_are_departing() ->
@@ -47,7 +47,7 @@ nodes_that_drain_or_leave_are_departing() ->
     ?assertEqual([b@h, c@h, d@h], barrel_p2p_roster:departing()).
 
 abilities(Node) ->
-    {barrel_p2p_roster:lacks_tenures(Node), barrel_p2p_roster:follows_holders(Node)}.
+    {barrel_p2p_protocol:supports(Node, tenures), barrel_p2p_protocol:supports(Node, holders)}.
 
 publish(Node, Changes) ->
     Entry = maps:merge(#{ring_size => 64, status => active, held => []}, Changes),

@@ -31,27 +31,29 @@ replicas(Map) ->
 %% @doc Returns the answer of each node.
 -spec ask([node()], barrel_p2p_map:name()) -> [{node(), answer() | unknown}].
 ask(Nodes, Map) ->
-    Results = erpc:multicall(Nodes, ?MODULE, describe, [Map], ?REPLY_MS),
-    [{Node, read_result(Result, Node, Map)} || {Node, Result} <- lists:zip(Nodes, Results)].
+    Results = barrel_p2p_protocol:multicall(Nodes, ?MODULE, describe, [Map], ?REPLY_MS),
+    [{Node, read_result(Result, Node, Map)} || {Node, Result} <- Results].
 
 read_result({ok, Answer}, _Node, _Map) -> Answer;
-read_result({error, {exception, undef, _}}, Node, Map) -> ask_older(Node, Map);
+read_result(unsupported, Node, Map) -> ask_older(Node, Map);
 read_result(_Failure, _Node, _Map) -> unknown.
 
 %% A node of 0.3.0 never gives up a map, so its claim counts as the oldest. Earlier ones have no entities.
 ask_older(Node, Map) ->
     try
-        case select_spec(Map, erpc:call(Node, barrel_p2p_entity_stats, specs, [], ?REPLY_MS)) of
-            {value, #{name := Name, started_at := StartedAt}} ->
-                Ms = erpc:call(Node, os, system_time, [millisecond], ?REPLY_MS) - StartedAt,
-                maps:merge(?UNUSED, #{user => {Name, {granted, 0}}, serves => {established, Ms div 1000}});
-            false ->
-                ?UNUSED
+        case barrel_p2p_protocol:call(Node, barrel_p2p_entity_stats, specs, [], ?REPLY_MS) of
+            {ok, Specs} -> describe_older(select_spec(Map, Specs), Node);
+            unsupported -> ?UNUSED
         end
     catch
-        error:{exception, undef, _} -> ?UNUSED;
         error:_NoAnswer -> unknown
     end.
+
+describe_older({value, #{name := Name, started_at := StartedAt}}, Node) ->
+    Ms = erpc:call(Node, os, system_time, [millisecond], ?REPLY_MS) - StartedAt,
+    maps:merge(?UNUSED, #{user => {Name, {granted, 0}}, serves => {established, Ms div 1000}});
+describe_older(false, _Node) ->
+    ?UNUSED.
 
 %% @private Returns the answer of this node.
 -spec describe(barrel_p2p_map:name()) -> answer().

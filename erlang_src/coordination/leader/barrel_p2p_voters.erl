@@ -253,16 +253,14 @@ ask_witness(none) ->
     ok;
 ask_witness({Witness, Absent}) ->
     _ = spawn(fun() ->
-        try erpc:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
+        try barrel_p2p_protocol:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
             %% its application has stopped
-            [] -> ok;
-            Counted -> gen_server:cast(?MODULE, {have_left, Absent -- Counted})
-        catch
+            {ok, []} -> ok;
+            {ok, Counted} -> gen_server:cast(?MODULE, {have_left, Absent -- Counted});
             %% an older version has only its directory
-            error:{exception, undef, _} ->
-                gen_server:cast(?MODULE, {have_left, Absent -- barrel_p2p_remembered:unknown()});
-            _:_NoAnswer ->
-                ok
+            unsupported -> gen_server:cast(?MODULE, {have_left, Absent -- barrel_p2p_remembered:unknown()})
+        catch
+            _:_NoAnswer -> ok
         end
     end),
     ok.

@@ -47,8 +47,8 @@ find_without_roster() ->
      || {Node, _} = Member <- members(), not is_map_key(Node, Announcements), barrel_p2p_remembered:is_voter(Node)
     ],
     Asked = lists:sublist(Silent, ?MAX_ASKED),
-    Replies = erpc:multicall([Node || {Node, _} <- Asked], code, which, [barrel_p2p_shard], ?REPLY_MS),
-    [Member || {Member, {ok, non_existing}} <- lists:zip(Asked, Replies)].
+    Replies = barrel_p2p_protocol:multicall([Node || {Node, _} <- Asked], barrel_p2p_shard, info, [], ?REPLY_MS),
+    [Member || {Member, {_Node, unsupported}} <- lists:zip(Asked, Replies)].
 
 members() ->
     [{Node, Incarnation} || {Node, #{status := up, incarnation := Incarnation}} <- barrel_p2p_directory:rows()].

@@ -65,10 +65,10 @@ destination(Set, Index) ->
     end.
 
 find_abandonment(Set, Index) ->
-    case {is_resized(Set), barrel_p2p_roster:lacks_tenures(owner(Set, Index))} of
+    case {is_resized(Set), barrel_p2p_protocol:supports(owner(Set, Index), tenures)} of
         {true, _} -> {abandoned, resized};
-        {false, true} -> {abandoned, old_version};
-        {false, false} -> none
+        {false, no} -> {abandoned, old_version};
+        {false, _} -> none
     end.
 
 is_resized({singleton, _}) ->
@@ -99,10 +99,10 @@ check_successor(Set, Node) ->
 takes_states(Set, Node) ->
     IsChildless = element(1, Set) =:= default andalso lists:member(Node, barrel_p2p_shard:childless()),
     IsDeparting = lists:member(Node, barrel_p2p_roster:departing()),
-    not (IsChildless orelse IsDeparting orelse barrel_p2p_roster:lacks_tenures(Node)).
+    not (IsChildless orelse IsDeparting orelse barrel_p2p_protocol:supports(Node, tenures) =:= no).
 
 max_bytes(Node) ->
-    case barrel_p2p_roster:follows_holders(Node) of
-        true -> ?MAX_BYTES;
-        false -> ?MAX_BYTES_OF_0_2
+    case barrel_p2p_protocol:supports(Node, holders) of
+        yes -> ?MAX_BYTES;
+        _ -> ?MAX_BYTES_OF_0_2
     end.

@@ -45,10 +45,10 @@ request(Find, Request, Deadline) ->
 forward(Set, Index, Request, Deadline) ->
     case {barrel_p2p_admission:find(Set, Index), find_holders(Set, Index)} of
         {error, [Holder | _]} ->
-            case barrel_p2p_roster:follows_holders(Holder) of
-                true -> send_remote(Holder, Set, Index, Request, Deadline, wait);
+            case barrel_p2p_protocol:supports(Holder, holders) of
+                yes -> send_remote(Holder, Set, Index, Request, Deadline, wait);
                 %% a node of 0.2.0 postpones no move
-                false -> refused
+                _ -> refused
             end;
         _ ->
             barrel_p2p_gate:enter_until(Set, Index, Request, Deadline, wait)
@@ -159,27 +159,27 @@ pass_gate(Gate, Target, Request, Deadline, Mode) ->
 send_remote(Node, Set, Index, Request, Deadline, Mode) ->
     %% a caller without children on the default ring does not know their holders
     KnowsSet = element(1, Set) =/= default orelse element(2, Set) =/= any,
-    case KnowsSet andalso barrel_p2p_roster:follows_holders(Node) of
-        true ->
-            call_node(Node, [Set, Index, Request], Deadline, [Mode]);
-        false ->
-            case barrel_p2p_roster:lacks_tenures(Node) of
-                true -> refused;
-                false -> call_node(Node, [Set, Index, Request], Deadline, [])
-            end
+    case {barrel_p2p_protocol:supports(Node, holders), barrel_p2p_protocol:supports(Node, tenures)} of
+        {yes, _} when KnowsSet ->
+            Enter = fun(Ms) -> erpc:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms, Mode], Ms) end,
+            call_node(Node, Enter, Deadline);
+        {_, no} ->
+            refused;
+        {_, _} ->
+            Enter = fun(Ms) -> erpc:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms], Ms) end,
+            call_node(Node, Enter, Deadline)
     end.
 
 %% Without the first step, a channel that never opened would look like one that closed with the
 %% request in it.
-call_node(Node, Arguments, Deadline, Further) ->
+call_node(Node, Enter, Deadline) ->
     ConnectMs = min(?CONNECT_MS, barrel_p2p_time:time_left(Deadline)),
     %% holders and rings follow the directory with a delay
     IsLost = barrel_p2p_directory:is_unreachable(Node),
     case not IsLost andalso barrel_p2p_connector:await(Node, ConnectMs) of
         true ->
-            Timeout = barrel_p2p_time:time_left(Deadline),
             try
-                erpc:call(Node, barrel_p2p_gate, enter, Arguments ++ [Timeout | Further], Timeout)
+                Enter(barrel_p2p_time:time_left(Deadline))
             catch
                 error:{erpc, timeout} -> {failed, timeout};
                 error:{erpc, noconnection} -> {failed, {nodedown, Node}}

@@ -361,9 +361,10 @@ run_effect({access, Access}, _Slot, Life) ->
     barrel_p2p_context:set_access(Access, map_get(flags, barrel_p2p_slot_life:runner(Life)));
 run_effect({drop_copies, Nodes, Fence}, Slot, _Life) ->
     Members = lists:filter(fun barrel_p2p_directory:is_member/1, Nodes),
-    Call = [?MODULE, {release, Slot, Fence, node()}, infinity],
+    Request = {release, Slot, Fence, node()},
     Monitor = {monitor, [{tag, {copies_dropped, Slot}}]},
-    spawn_opt(erpc, multicall, [Members, gen_server, call, Call, ?DROP_COPIES_MS], [Monitor]);
+    Release = fun() -> erpc:multicall(Members, gen_server, call, [?MODULE, Request, infinity], ?DROP_COPIES_MS) end,
+    spawn_opt(Release, [Monitor]);
 run_effect({connect, Node}, _Slot, _Life) ->
     barrel_p2p_connector:start(Node);
 run_effect({keep_state, Bytes}, Slot, _Life) ->

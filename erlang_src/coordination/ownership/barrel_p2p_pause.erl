@@ -88,7 +88,8 @@ sync(Deadline) ->
 
 %% Members of earlier versions cannot answer, so beside only those the wait lasts its whole time.
 is_confirmed() ->
-    Members = lists:filter(fun barrel_p2p_roster:follows_holders/1, barrel_p2p_directory:members()),
+    CanAnswer = fun(Node) -> barrel_p2p_protocol:supports(Node, holders) =:= yes end,
+    Members = lists:filter(CanAnswer, barrel_p2p_directory:members()),
     Held = [Slot || {Slot, _} <- barrel_p2p_slots:list(runner), barrel_p2p_slots:is_held(Slot)],
     Asked = lists:sublist(Members, ?MAX_ASKED),
     Results = erpc:multicall(Asked, barrel_p2p_ownership, is_sole_holder, [node(), Held], ?ASK_MS),

@@ -82,7 +82,7 @@ is_parcel(_) ->
 fetch(Node, {whole, Wanted}) ->
     call_predecessor(Node, give, [Wanted, self()]);
 fetch(Node, {pieces, Wanted}) ->
-    {Us, {Offers, Mark}} = timer:tc(fun call_predecessor/3, [Node, offer, [Wanted, self()]]),
+    {Us, {Offers, Mark}} = timer:tc(fun() -> call_predecessor(Node, offer, [Wanted, self()]) end),
     %% the round trip may include the pieces of other transfers
     TargetMs = ?PIECE_MS + min(2 * Us div 1000, 4 * ?PIECE_MS),
     {[{Slot, Tenure, fetch_state(Node, Slot, State, TargetMs)} || {Slot, Tenure, State} <- Offers], Mark}.

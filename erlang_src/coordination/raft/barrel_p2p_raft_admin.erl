@@ -193,9 +193,9 @@ refresh(Name, Nodes) ->
     ok.
 
 call_steward(Node, Function, [Name | _] = Arguments) ->
-    try
-        erpc:call(Node, barrel_p2p_raft_steward, Function, Arguments, ?STEWARD_MS)
+    try barrel_p2p_protocol:call(Node, barrel_p2p_raft_steward, Function, Arguments, ?STEWARD_MS) of
+        {ok, Result} -> Result;
+        unsupported -> {error, {not_started, Name}}
     catch
-        error:{exception, undef, _} -> {error, {not_started, Name}};
         error:{erpc, _} -> {error, {unreachable, Node}}
     end.

@@ -77,10 +77,10 @@ ask_node(Node, #survey{name = Name, alias = Alias, answers = Answers, pending = 
     }.
 
 fetch_status(Node, Name) ->
-    try
-        erpc:call(Node, barrel_p2p_raft_local, status, [Name], ?ANSWER_MS)
+    try barrel_p2p_protocol:call(Node, barrel_p2p_raft_local, status, [Name], ?ANSWER_MS) of
+        {ok, Status} -> Status;
+        unsupported -> not_started
     catch
-        error:{exception, undef, _} -> not_started;
         _:_ -> unreachable
     end.
 

@@ -55,11 +55,14 @@ offer(Queue, Key, Offer) ->
 offer([], _Role, _Queue, _Key, _Offer) ->
     {error, no_owner};
 offer([Node | Successors], Role, Queue, Key, Offer) ->
-    try
+    Accept = fun() ->
         Request = erpc:send_request(Node, ?MODULE, accept, [Role, Queue, Key, Offer]),
         await_owner(Node, Request, barrel_p2p_time:deadline(?REPLY_MS))
+    end,
+    try barrel_p2p_protocol:attempt(Accept) of
+        {ok, Result} -> Result;
+        unsupported -> offer(Successors, substitute, Queue, Key, Offer)
     catch
-        error:{exception, undef, _} -> offer(Successors, substitute, Queue, Key, Offer);
         %% the stack may have the payload
         error:{exception, Reason, _Stack} -> {error, {Node, Reason}};
         _:Reason -> {error, {Node, Reason}}

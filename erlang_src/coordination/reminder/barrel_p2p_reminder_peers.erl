@@ -53,19 +53,23 @@ find_unfetched(Queue, Key) ->
     end.
 
 request_fences(Nodes, Queue, Key) ->
-    Arguments =
+    Replies =
         case Queue of
-            %% nodes of 0.1.0 have only this form
-            [] -> [Key];
-            _ -> [Queue, Key]
+            [] -> ask_fences(Nodes, [Key]);
+            _ -> ask_fences(Nodes, [Queue, Key])
         end,
-    Replies = erpc:multicall(Nodes, barrel_p2p_reminder_server, find_fences, Arguments, ?REPLY_MS),
-    [{Node, lists:filter(fun barrel_p2p_fences:is_fence/1, Fences)} || {Node, Reply} <- lists:zip(Nodes, Replies), Fences <- to_fences(Reply)].
+    lists:filtermap(fun read_fences/1, Replies).
 
-to_fences({ok, {ok, Fences}}) when length(Fences) >= 0 -> [Fences];
+ask_fences(Nodes, Arguments) ->
+    barrel_p2p_protocol:multicall(Nodes, barrel_p2p_reminder_server, find_fences, Arguments, ?REPLY_MS).
+
+read_fences({Node, {ok, {ok, Fences}}}) when length(Fences) >= 0 ->
+    {true, {Node, lists:filter(fun barrel_p2p_fences:is_fence/1, Fences)}};
 %% the version of that node has no such reminders
-to_fences({error, {exception, undef, _}}) -> [[]];
-to_fences(_) -> [].
+read_fences({Node, unsupported}) ->
+    {true, {Node, []}};
+read_fences(_NoAnswer) ->
+    false.
 
 has_parked_entries() ->
     maps:get(parked, maps:get(barrel_p2p_reminder_store:map(), barrel_p2p_map_stats:all(), #{}), 0) > 0.

@@ -61,7 +61,8 @@ trust_accept([Name, Value, #{all := true} = Options], Timeout) ->
     case resolve_key(Name, Value, Options) of
         {ok, Key} ->
             Others = [Node || {Node, _} <- barrel_p2p_directory:rows(), atom_to_binary(Node) =/= Name],
-            Answers = call_each([node() | lists:sort(Others)], {barrel_p2p_dist_keys, store_key, [Name, Key]}, Timeout),
+            Store = fun(Node, Ms) -> erpc:call(Node, barrel_p2p_dist_keys, store_key, [Name, Key], Ms) end,
+            Answers = call_each([node() | lists:sort(Others)], Store, Timeout),
             Answer = #{
                 node => Name,
                 fingerprint => barrel_p2p_admin_text:fingerprint(Key),
@@ -106,12 +107,12 @@ start_call(Node, Call, Deadline) ->
     {Node, Pid, Monitor}.
 
 %% @private Returns the result as the exit reason, so one monitor reports both results and failures.
--spec answer_by_exit(node(), {module(), atom(), [term()]}, Deadline :: integer()) -> no_return().
-answer_by_exit(Node, {M, F, A}, Deadline) ->
+-spec answer_by_exit(node(), fun((node(), timeout()) -> term()), Deadline :: integer()) -> no_return().
+answer_by_exit(Node, Call, Deadline) ->
     Left = max(0, Deadline - erlang:monotonic_time(millisecond)),
     Answer =
         try
-            {answer, erpc:call(Node, M, F, A, Left)}
+            {answer, Call(Node, Left)}
         catch
             _:_ -> no_answer
         end,

@@ -49,14 +49,14 @@ local_facts() ->
 unjoined(Nodes) ->
     Answers = ask(Nodes, barrel_p2p_lifecycle, has_joined),
     %% nodes before 0.4.0 have another function
-    Older = [Node || {Node, {error, {exception, undef, _}}} <- Answers],
+    Older = [Node || {Node, unsupported} <- Answers],
     Joined =
         [Node || {Node, {ok, true}} <- Answers] ++
             [Node || {Node, {ok, joined}} <- ask(Older, barrel_p2p_join_status, status)],
     [Node || Node <- Joined, not barrel_p2p_directory:is_member(Node)].
 
 ask(Nodes, Module, Function) ->
-    lists:zip(Nodes, erpc:multicall(Nodes, Module, Function, [], ?CALL_TIMEOUT_MS)).
+    barrel_p2p_protocol:multicall(Nodes, Module, Function, [], ?CALL_TIMEOUT_MS).
 
 missing(false) ->
     [];

@@ -1,0 +1,128 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Finds the functions and registered names that code uses on other nodes, in its abstract form.
+%%%
+%%% A part that is a parameter is followed to the calls in the same module. A use that stays unknown is
+%%% `{computed, Module}'.
+-module(remote_uses).
+
+-export([in_directory/1, in_forms/2, undeclared/1]).
+
+%% Returns the uses of the beams in a directory.
+in_directory(Dir) ->
+    lists:usort(lists:flatmap(fun in_beam/1, filelib:wildcard(filename:join(Dir, "*.beam")))).
+
+in_beam(File) ->
+    {ok, {Module, [{abstract_code, {_, Forms}}]}} = beam_lib:chunks(File, [abstract_code]),
+    in_forms(Module, Forms).
+
+in_forms(Module, Forms) ->
+    Clauses = [{Name, Clause} || {function, _, Name, _, OfName} <- Forms, Clause <- OfName],
+    lists:usort([
+        to_use(Resolved, Module)
+     || Clause <- Clauses,
+        Expression <- subterms(Clause),
+        {Node, Parts} <- find_target(Expression),
+        not is_own_node(Node),
+        Resolved <- resolve(Parts, Clause, Clauses)
+    ]).
+
+%% Returns the uses of this library that its protocol lacks.
+undeclared(Uses) ->
+    Table = barrel_p2p_protocol:table(),
+    [Use || Use <- Uses, is_own(Use), not is_map_key(Use, Table), not is_map_key({retired, Use}, Table)].
+
+%% Whether a use needs this library on the other node, and not only OTP.
+is_own({name, _Name}) -> true;
+is_own({computed, _Module}) -> false;
+is_own({Module, _Function, _Arity}) -> lists:prefix("barrel_p2p", atom_to_list(Module)).
+
+find_target({call, _, _Applier, [{atom, _, erpc}, {atom, _, Function}, Arguments | _]}) ->
+    case erl_syntax:is_proper_list(Arguments) of
+        true -> find_target(erpc, Function, erl_syntax:list_elements(Arguments));
+        false -> [{unknown, []}]
+    end;
+find_target({call, _, {remote, _, {atom, _, Module}, {atom, _, Function}}, Arguments}) ->
+    find_target(Module, Function, Arguments);
+find_target({call, _, {atom, _, Function}, Arguments}) when Function =/= send ->
+    find_target(erlang, Function, Arguments);
+find_target({op, _, '!', To, Message}) ->
+    find_target(erlang, send, [To, Message]);
+find_target(_Other) ->
+    [].
+
+find_target(Module, Function, [Node | Rest]) when
+    Module =:= erpc; Module =:= rpc; Module =:= barrel_p2p_protocol
+->
+    Calls = [call, cast, multicall, multicast, send_request, async_call, block_call, eval_everywhere],
+    case {lists:member(Function, Calls), Rest} of
+        {true, [M, F, A | _]} -> [{Node, [M, F, A]}];
+        {true, _Fun} -> [{Node, []}];
+        {false, _} -> []
+    end;
+find_target(gen_server, Function, [Nodes, Name, _ | _]) when Function =:= abcast; Function =:= multi_call ->
+    [{Nodes, [Name]}];
+find_target(Module, Function, [{tuple, _, [Name, Node]} | _]) when
+    Module =:= gen_server; Module =:= gen_statem
+->
+    case lists:member(Function, [call, cast, send_request, stop]) of
+        true -> [{Node, [Name]}];
+        false -> []
+    end;
+find_target(erlang, Send, [{tuple, _, [Name, Node]} | _]) when Send =:= send; Send =:= send_nosuspend ->
+    [{Node, [Name]}];
+find_target(erlang, monitor, [_Type, {tuple, _, [Name, Node]} | _]) ->
+    [{Node, [Name]}];
+find_target(Module, Spawn, Arguments) when
+    Module =:= erlang orelse Module =:= proc_lib,
+    Spawn =:= spawn orelse Spawn =:= spawn_link orelse Spawn =:= spawn_monitor
+->
+    case Arguments of
+        [Node, M, F, A] -> [{Node, [M, F, A]}];
+        [Node, _Fun] -> [{Node, []}];
+        _Local -> []
+    end;
+find_target(erlang, Spawn, [Node, M, F, A, _Options]) when Spawn =:= spawn_opt; Spawn =:= spawn_request ->
+    [{Node, [M, F, A]}];
+find_target(_Module, _Function, _Arguments) ->
+    [].
+
+is_own_node({call, _, {atom, _, node}, []}) -> true;
+is_own_node(_Expression) -> false.
+
+%% Returns the parts once for each call that binds them.
+resolve(Parts, {Name, {clause, _, Parameters, _, _}}, Clauses) ->
+    Others = [Clause || {Other, _} = Clause <- Clauses, Other =/= Name],
+    Bound = [
+        {[bind(Part, Parameters, Arguments) || Part <- Parts], Caller}
+     || Caller <- Others,
+        {call, _, {atom, _, Called}, Arguments} <- subterms(Caller),
+        Called =:= Name,
+        length(Arguments) =:= length(Parameters)
+    ],
+    IsPassedOn = lists:member({function, Name, length(Parameters)}, subterms(Others)),
+    case [Call || {New, _} = Call <- Bound, New =/= Parts] of
+        [] -> [Parts];
+        _Some when IsPassedOn -> [Parts];
+        Calls -> lists:append([resolve(New, Caller, Others) || {New, Caller} <- Calls])
+    end.
+
+bind({var, _, Name}, [{var, _, Name} | _], [Argument | _]) -> Argument;
+bind({var, _, Name}, [{match, _, _, {var, _, Name}} | _], [Argument | _]) -> Argument;
+bind(Part, [_ | Parameters], [_ | Arguments]) -> bind(Part, Parameters, Arguments);
+bind(Part, [], []) -> Part.
+
+to_use([{atom, _, Name}], _Caller) ->
+    {name, Name};
+to_use([{atom, _, Module}, {atom, _, Function}, Arguments], Caller) ->
+    case erl_syntax:is_proper_list(Arguments) of
+        true -> {Module, Function, erl_syntax:list_length(Arguments)};
+        false -> {computed, Caller}
+    end;
+to_use(_Parts, Caller) ->
+    {computed, Caller}.
+
+subterms(Term) when is_tuple(Term) -> [Term | subterms(tuple_to_list(Term))];
+subterms(Terms) when is_list(Terms) -> lists:flatmap(fun subterms/1, Terms);
+subterms(_Leaf) -> [].

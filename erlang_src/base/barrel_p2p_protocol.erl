@@ -1,0 +1,147 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The protocol between Erlang nodes: each function and registered name that another node uses.
+%%%
+%%% Nodes of all releases share a cluster, so an entry of {@link table/0} keeps its name, arguments and
+%%% results. To change one, add another entry with the next version. docs/reference/wire.md maps the
+%%% versions to releases. The functions run in the caller.
+-module(barrel_p2p_protocol).
+
+%% API
+-export([table/0, supports/2, call/5, multicall/5, attempt/1]).
+%% Internal
+-export([create_table/0, set_versions/1]).
+
+-export_type([version/0, entry/0]).
+
+-type version() :: pos_integer().
+%% A node without `tenures' has no gates either. One with `holders' sends a call to the holder of a
+%% tenure, and not to the computed owner. A `retired' function is called only on older nodes.
+-type entry() :: mfa() | {retired, mfa()} | {name, atom()} | {name_prefix, string()} | tenures | holders.
+
+%% {node(), version()}
+-define(TABLE, ?MODULE).
+
+%% @doc Returns each entry with the first version that has it.
+-spec table() -> #{entry() => version()}.
+table() ->
+    #{
+        %% transport, carrier and cluster
+        {barrel_p2p, members, 0} => 1,
+        {barrel_p2p_directory, lookup, 1} => 1,
+        {barrel_p2p_directory, rows, 0} => 1,
+        {barrel_p2p_dist, listen_port, 0} => 1,
+        {barrel_p2p_dist_keys, store_key, 2} => 1,
+        {barrel_p2p_reach, ask, 1} => 1,
+        {barrel_p2p_flags, connect_all, 0} => 2,
+        {barrel_p2p_revocation, confirm, 1} => 3,
+        {barrel_p2p_token, status, 0} => 3,
+        {retired, {barrel_p2p_join_status, status, 0}} => 3,
+        {barrel_p2p_lifecycle, has_joined, 0} => 5,
+        {name, barrel_p2p_dist_global} => 5,
+
+        %% services, groups and maps
+        {barrel_p2p_conflict_resolver, evict, 3} => 2,
+        {barrel_p2p_conflict_resolver, is_current, 2} => 2,
+        {barrel_p2p_registry, notify_changes, 1} => 2,
+        {name_prefix, "barrel_p2p_pg:"} => 2,
+        {barrel_p2p_map, remove, 2} => 1,
+        {barrel_p2p_map_mark, await, 3} => 3,
+        {barrel_p2p_map_mark, is_synced, 1} => 3,
+        {barrel_p2p_map_mark, new, 0} => 3,
+        {barrel_p2p_map_expected, awaited, 0} => 5,
+
+        %% voters, rings and leaders
+        {name, barrel_p2p_voters} => 3,
+        {barrel_p2p_remembered, all, 0} => 4,
+        {barrel_p2p_shard, info, 0} => 2,
+        {name, barrel_p2p_grantor} => 2,
+
+        %% children
+        tenures => 3,
+        {name, barrel_p2p_ownership} => 3,
+        {barrel_p2p_gate, enter, 4} => 3,
+        {barrel_p2p_transfer, give, 2} => 3,
+        holders => 4,
+        {barrel_p2p_gate, enter, 5} => 4,
+        {barrel_p2p_ownership, discard, 2} => 4,
+        {barrel_p2p_ownership, is_sole_holder, 2} => 4,
+        {barrel_p2p_transfer, offer, 2} => 4,
+        {barrel_p2p_transfer, read_piece, 4} => 4,
+
+        %% reminders and jobs
+        {name, barrel_p2p_reminder_server} => 2,
+        {barrel_p2p_reminder_server, find_fences, 1} => 2,
+        {barrel_p2p_reminder_server, find_fences, 2} => 3,
+        {barrel_p2p_reminder_server, counts, 0} => 3,
+        {name, barrel_p2p_reminder_claims} => 5,
+        {barrel_p2p_cron_owner, accept, 4} => 5,
+
+        %% entities
+        {barrel_p2p_entity_stats, count, 1} => 4,
+        {barrel_p2p_entity_stats, specs, 0} => 4,
+        {barrel_p2p_entity_loss_list, accept, 2} => 5,
+        {barrel_p2p_entity_losses, accept, 2} => 5,
+        {barrel_p2p_entity_map_audit, judge, 2} => 5,
+        {barrel_p2p_entity_map_survey, describe, 1} => 5,
+        {barrel_p2p_raft_local, status, 1} => 5,
+        {barrel_p2p_raft_steward, change_members, 2} => 5,
+        {barrel_p2p_raft_steward, offer_disk, 2} => 5,
+        {barrel_p2p_raft_steward, refresh, 1} => 5,
+        {barrel_p2p_raft_steward, wake, 1} => 5,
+
+        %% ops
+        {barrel_p2p_admin, serve_client, 1} => 3,
+        {name, barrel_p2p_token_watch} => 3
+    }.
+
+%% @doc Returns whether the version of a node has an entry, without a message. That version is `unknown'
+%% until the node is in the roster. For a function, {@link call/5} then has the answer.
+-spec supports(node() | undefined, entry()) -> yes | no | unknown.
+supports(Node, _Entry) when Node =:= node() ->
+    yes;
+supports(Node, Entry) ->
+    First = map_get(Entry, table()),
+    case barrel_p2p_ets:lookup(?TABLE, Node) of
+        [{Node, Version}] when Version >= First -> yes;
+        [_Older] -> no;
+        [] -> unknown
+    end.
+
+%% @doc Like `erpc:call/5', for a function that an older node may lack. Raises the same errors otherwise.
+-spec call(node(), module(), atom(), [term()], timeout()) -> {ok, term()} | unsupported.
+call(Node, Module, Function, Arguments, Timeout) ->
+    attempt(fun() -> erpc:call(Node, Module, Function, Arguments, Timeout) end).
+
+%% @doc Like {@link call/5}, for a function that sends a request and awaits its response.
+-spec attempt(fun(() -> Result)) -> {ok, Result} | unsupported.
+attempt(Call) ->
+    try
+        {ok, Call()}
+    catch
+        error:{exception, undef, _} -> unsupported
+    end.
+
+%% @doc Like `erpc:multicall/5', for such a function. Returns each node with its result.
+-spec multicall([node()], module(), atom(), [term()], timeout()) -> [{node(), Result}] when
+    Result :: {ok, term()} | unsupported | {error | exit | throw, term()}.
+multicall(Nodes, Module, Function, Arguments, Timeout) ->
+    Replies = erpc:multicall(Nodes, Module, Function, Arguments, Timeout),
+    lists:zip(Nodes, lists:map(fun to_result/1, Replies)).
+
+to_result({error, {exception, undef, _}}) -> unsupported;
+to_result(Reply) -> Reply.
+
+%% @private The supervisor of the application owns the table.
+-spec create_table() -> ok.
+create_table() ->
+    ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
+    ok.
+
+%% @private Replaces the versions of all other nodes.
+-spec set_versions(#{node() => version()}) -> ok.
+set_versions(Versions) ->
+    Gone = [Node || {Node, _} <- ets:tab2list(?TABLE), not is_map_key(Node, Versions)],
+    true = ets:insert(?TABLE, maps:to_list(Versions)),
+    lists:foreach(fun(Node) -> ets:delete(?TABLE, Node) end, Gone).
