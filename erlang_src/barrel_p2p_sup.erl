@@ -53,6 +53,23 @@
 %% The time that a worker gets to stop, as under its supervisor.
 -define(ORPHAN_MS, 5000).
 -define(RESTART_LIMIT, #{intensity => 5, period => 10}).
+%% These modules keep their rows in a table with their name.
+-define(ROW_TABLES, [
+    barrel_p2p_connector,
+    barrel_p2p_context,
+    barrel_p2p_slots,
+    barrel_p2p_cron_timer,
+    barrel_p2p_reminder_quorum,
+    barrel_p2p_entity_loss_list,
+    barrel_p2p_entity_spec,
+    barrel_p2p_entity_trials,
+    barrel_p2p_entity_map_claim,
+    barrel_p2p_entity_map_splits,
+    barrel_p2p_raft_claim,
+    barrel_p2p_raft_dependency,
+    barrel_p2p_raft_local,
+    barrel_p2p_raft_temporary
+]).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
 start_link() ->
@@ -91,7 +108,7 @@ init([]) ->
     ok = barrel_p2p_roster:create_table(),
     ok = barrel_p2p_shard:create_table(),
     ok = barrel_p2p_rings:create_table(),
-    ok = barrel_p2p_slots:create_table(),
+    lists:foreach(fun barrel_p2p_rows:create/1, ?ROW_TABLES),
     ok = barrel_p2p_admission:create_table(),
     ok = barrel_p2p_candidates:create_table(),
     ok = barrel_p2p_grantor:create_table(),

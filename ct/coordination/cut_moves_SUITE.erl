@@ -86,7 +86,7 @@ holders() ->
     barrel_p2p_tenure_entries:holders(barrel_p2p_slots:slot({ring, name, 1}, 0)).
 
 states() ->
-    [barrel_p2p_slot_life:state(Life) || {_, Life} <- barrel_p2p_slots:list(life)] -- [vacant].
+    [barrel_p2p_slot_life:state(Life) || {_, Life} <- barrel_p2p_slots:list_lives()] -- [vacant].
 
 has_request() ->
     {messages, Messages} = process_info(whereis(barrel_p2p_ownership), messages),

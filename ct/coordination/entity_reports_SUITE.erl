@@ -145,7 +145,7 @@ the_list_of_losses_reaches_later_nodes_and_outlasts_a_rolling_restart(Config) ->
     [A, B, C] = Nodes = ?config(nodes, Config),
     start(Config, B, #{}),
     ok = run(Config, B, fun() ->
-        barrel_p2p_entity_losses:report(barrel_p2p_slots:get({entities, name()}), [{cart, 1}])
+        barrel_p2p_entity_losses:report(barrel_p2p_entity_spec:find(name()), [{cart, 1}])
     end),
     await_equal(Config, B, fun list_lost/0, [cart]),
     Losses = run(Config, B, fun barrel_p2p_entity_loss_list:list/0),

@@ -126,7 +126,7 @@ a_partition_that_starts_nowhere_stops_moving_and_is_named_by_a_drain(Config) ->
     Count = run(Config, Home, fun() -> Last = call(Target, count), ?assertExit(_, call(Target, crash)), Last end),
     Failures = fun() -> lists:sum([Failed || #{set := {ring, _, _}, index := 0, failures := Failed} <- barrel_p2p_failures:list()]) end,
     _ = [await_equal(Config, Node, fun() -> Failures() > 0 andalso barrel_p2p_shard:place(named, element(2, Target)) end, Home) || Node <- Nodes],
-    Tenure = fun() -> barrel_p2p_slot_life:tenure(barrel_p2p_slots:get({life, barrel_p2p_slots:slot({ring, named, ?PARTITIONS}, 0)})) end,
+    Tenure = fun() -> barrel_p2p_slot_life:tenure(barrel_p2p_slots:get_life(barrel_p2p_slots:slot({ring, named, ?PARTITIONS}, 0))) end,
     AwaitFailures = fun(More) -> Before = run(Config, Home, Failures), await_equal(Config, Home, fun() -> Failures() >= Before + More end, true) end,
     AwaitFailures(2),
     #{phase := held, fence := Fence} = run(Config, Home, Tenure),
@@ -159,7 +159,7 @@ a_state_outlives_a_successor_that_is_killed_in_its_init(Config) ->
     ok = ?CLUSTER:restart_node(Cluster, Killed),
     start_application(Config, Killed),
     _ = await_settled(Config, Nodes),
-    Copies = fun() -> [Slot || {Slot, _} <- barrel_p2p_slots:list(state)] ++ [Slot || {Slot, Life} <- barrel_p2p_slots:list(life), barrel_p2p_slot_life:state(Life) =:= given] end,
+    Copies = fun() -> [Slot || {Slot, _} <- barrel_p2p_slots:list_states()] ++ [Slot || {Slot, Life} <- barrel_p2p_slots:list_lives(), barrel_p2p_slot_life:state(Life) =:= given] end,
     _ = [await_equal(Config, Node, Copies, []) || Node <- Nodes].
 
 the_children_of_a_paused_node_do_not_continue(Config) ->

@@ -172,7 +172,9 @@ disk() ->
 
 %% A deploy must not replace the nodes on which they do start.
 children() ->
-    case barrel_p2p_failures:broken_rings() of
+    Refused = [Name || #{entities := Name} <- barrel_p2p_entity_map_claim:refusals()],
+    Rejected = barrel_p2p_entity_trials:list_rejected(),
+    case lists:usort(barrel_p2p_failures:broken_rings() ++ Rejected ++ Refused) of
         [] -> [];
         Rings -> [{failing, Rings}]
     end.

@@ -44,7 +44,7 @@ status() ->
 is_used() ->
     HasCandidate = fun(Key) -> barrel_p2p_candidates:find_own(Key) =/= error end,
     barrel_p2p_map_sup:pids() =/= [] orelse
-        barrel_p2p_slots:list(member) =/= [] orelse
+        barrel_p2p_rings:is_used() orelse
         barrel_p2p_subscribers:has_any(barrel_p2p_shard_server) orelse
         lists:any(HasCandidate, barrel_p2p_candidates:keys()).
 

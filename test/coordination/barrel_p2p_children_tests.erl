@@ -260,7 +260,7 @@ a_node_that_has_given_a_tenure_away_waits_for_the_entry_of_the_taker() ->
     Taker = spawn(timer, sleep, [infinity]),
     {[_Parcel], _Mark} = barrel_p2p_transfer:give([{slot(), Fence}], Taker),
     _ = start_ring(fun ignore/2, #{}),
-    await(fun() -> barrel_p2p_slot_life:runner(barrel_p2p_slots:get({life, slot()})) =/= undefined end),
+    await(fun() -> barrel_p2p_slot_life:runner(barrel_p2p_slots:get_life(slot())) =/= undefined end),
     %% the server gets the acknowledgement, and then the entry
     Server = whereis(barrel_p2p_ownership),
     ok = sys:suspend(Server),
@@ -296,7 +296,7 @@ a_copy_is_removed_when_a_successor_has_started() ->
             ok = gen_server:call(barrel_p2p_ownership, {release, slot(), Fence, b@h}),
             ?assertEqual(given, phase()),
             Report(Successor#{started := Fence + 1}),
-            ?assertEqual({[], undefined}, {barrel_p2p_pending:stop_work([]), barrel_p2p_slots:get({state, slot()})}),
+            ?assertEqual({[], undefined}, {barrel_p2p_pending:stop_work([]), barrel_p2p_slots:get_state(slot())}),
             remove_tenure()
         end
      || Report <- [fun publish_tenure/1, fun(#{fence := Later}) -> ok = gen_server:call(barrel_p2p_ownership, {release, slot(), Later, b@h}) end]
@@ -403,7 +403,7 @@ slot() ->
     barrel_p2p_slots:slot({ring, r, 4}, 0).
 
 phase() ->
-    map_get(phase, barrel_p2p_slot_life:tenure(barrel_p2p_slots:get({life, slot()}))).
+    map_get(phase, barrel_p2p_slot_life:tenure(barrel_p2p_slots:get_life(slot()))).
 
 %% Parks partition 0 with a state, and gives it to a taker that exits with this reason.
 give_away(Exit) ->

@@ -498,9 +498,9 @@ a_refused_start_frees_its_name_before_its_process_exits() ->
     Options = #{name => second, module => test_entity, partitions => 1},
     {ok, Refused} = barrel_p2p_entity_options:parse(Options#{store => {map, states}}),
     RefuseAndStart = fun() ->
-        Former = barrel_p2p_slots:get({entities, second}),
+        Former = barrel_p2p_entity_spec:find(second),
         ?assertMatch({stop, {unusable_map, states, _}}, barrel_p2p_entity_host:init(Refused)),
-        ?assertEqual(Former, barrel_p2p_slots:get({entities, second})),
+        ?assertEqual(Former, barrel_p2p_entity_spec:find(second)),
         ok = gen_server:stop(start(Options))
     end,
     RefuseAndStart(),

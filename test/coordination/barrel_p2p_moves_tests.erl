@@ -139,7 +139,7 @@ a_server_without_a_state_may_stay_in_handle_continue() ->
     Block = blocker(),
     _ = start_scripted(#{continue => fun(_) -> Block() end}, #{shutdown => 0}),
     First = next(blocked),
-    Life = fun() -> barrel_p2p_slots:get({life, barrel_p2p_slots:slot({singleton, name}, 0)}) end,
+    Life = fun() -> barrel_p2p_slots:get_life(barrel_p2p_slots:slot({singleton, name}, 0)) end,
     await(fun() -> barrel_p2p_slot_life:state(Life()) =:= running end),
     ok = barrel_p2p:resign(name),
     ?assertNotEqual(First, next(blocked)).

@@ -267,9 +267,8 @@ count(Name) ->
 -spec stored_keys(name()) -> {ok, [key()]} | {error, Reason} when
     Reason :: not_running | not_a_map | {limit, max_remote_atoms} | barrel_p2p_map:await_error().
 stored_keys(Name) ->
-    case [Store || #{name := Own, store := Store} <- barrel_p2p_entity_stats:specs(), Own =:= Name] of
-        [{map, Map}] -> barrel_p2p_entity_map_index:fetch_keys(Map, ?TIMEOUT_MS);
-        [_] -> {error, not_a_map};
+    case [Spec || #{name := Own} = Spec <- barrel_p2p_entity_stats:specs(), Own =:= Name] of
+        [#{store := Store, adapter := Adapter}] -> Adapter:stored_keys(Store, ?TIMEOUT_MS);
         [] -> {error, not_running}
     end.
 

@@ -2,19 +2,13 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The process that a user supervises for one kind of entities. It is the parent of their ring, and
-%%% of the processes for their map. With a map, the ring starts after the first sync, when the map is
-%%% granted to this name and has a history.
+%%% of the helpers of their store. {@link barrel_p2p_entity_adapter} says when the ring runs.
 %%%
 %%% <pre>
 %%% barrel_p2p_entity_host
 %%%   barrel_p2p_entity_loss_list
 %%%   barrel_p2p_entity_losses
-%%%   barrel_p2p_entity_map_audit         these five with the map store
-%%%   barrel_p2p_entity_map_splits
-%%%   barrel_p2p_entity_map_history
-%%%   barrel_p2p_entity_map_index
-%%%   barrel_p2p_entity_map_claim
-%%%   barrel_p2p_raft_claim               with the Raft store
+%%%   the helpers of the store
 %%%   barrel_p2p_shard_children
 %%%     barrel_p2p_runner                 one for each local partition
 %%%       barrel_p2p_entity_partition
@@ -24,39 +18,13 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, fetch/2, publish/3]).
+-export([start_link/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
--export_type([spec/0, shared/0]).
-
-%% The options, and what all local partitions share. `backend' is `store' with a module for a map or Raft.
--type spec() :: #{
-    name := barrel_p2p_entity:name(),
-    module := module(),
-    store := barrel_p2p_entity:store(),
-    idle := timeout(),
-    start_timeout := pos_integer(),
-    shutdown := pos_integer(),
-    partitions := 1..8192,
-    pid := Host :: pid(),
-    started_at := WallClockMs :: integer(),
-    backend := memory | {module(), Arg :: term()},
-    %% for `barrel_p2p_losses'
-    handle_loss := fun(),
-    counters := barrel_p2p_entity_stats:counters(),
-    table := ets:table()
-}.
-%% At least the part of a spec that each key has.
--type shared() :: #{store := barrel_p2p_entity:store(), table := ets:table(), _ => _}.
-%% A module stands for its process.
--type item() :: claim | histories | is_merging | serves | served | module().
-
 -record(state, {
-    spec :: spec(),
-    is_granted = false :: boolean(),
-    helpers = [] :: [pid()],
-    %% `undefined' while the map cannot be served
+    spec :: barrel_p2p_entity_spec:spec(),
+    %% `undefined' while the store cannot serve
     ring :: pid() | undefined
 }).
 
@@ -74,32 +42,25 @@ start_link(Options) ->
         false -> {error, not_started}
     end.
 
-%% @doc Reads the table that the processes of these entities share.
--spec fetch(item(), shared()) -> term().
-fetch(Item, #{table := Table}) ->
-    ets:lookup_element(Table, Item, 2).
-
-%% @doc Writes that table.
--spec publish(item(), term(), shared()) -> ok.
-publish(Item, Value, #{table := Table}) ->
-    true = ets:insert(Table, {Item, Value}),
-    ok.
-
 -spec init(barrel_p2p_entity_options:options()) -> {ok, #state{}} | {stop, term()}.
-init(#{name := Name} = Options) ->
+init(#{name := Name, store := Store} = Options) ->
     _ = process_flag(trap_exit, true),
     _ = barrel_p2p_routine:send_within(?COUNTS_MS, emit_counts),
     Table = ets:new(?MODULE, [public, {read_concurrency, true}]),
+    Shared = #{store => Store, table => Table},
+    ok = barrel_p2p_entity_spec:publish(helpers, [], Shared),
+    Adapter = barrel_p2p_entity_adapter:find(Store),
     Spec = Options#{
         pid => self(),
         started_at => os:system_time(millisecond),
-        backend => prepare_backend(Options, Table),
+        adapter => Adapter,
+        backend => Adapter:open(Name, Shared),
         table => Table,
         handle_loss => fun barrel_p2p_entity_salvage:handle_loss/3,
         counters => barrel_p2p_entity_stats:new_counters()
     },
-    Former = barrel_p2p_slots:get({entities, Name}),
-    case barrel_p2p_slots:register({entities, Name}, Spec) of
+    Former = barrel_p2p_entity_spec:find(Name),
+    case barrel_p2p_entity_spec:register(Spec) of
         ok -> start_registered(Spec, Former);
         {error, Reason} -> {stop, Reason}
     end.
@@ -110,39 +71,18 @@ start_registered(#{name := Name} = Spec, Former) ->
     case start_children(Spec) of
         {ok, State} ->
             {ok, State};
-        {stop, Reason} ->
-            ok = restore_row(Name, Former),
+        {error, Reason} ->
+            ok = stop_helpers(Spec),
+            ok = barrel_p2p_entity_spec:restore(Name, Former),
             {stop, Reason}
     end.
 
-restore_row(Name, undefined) -> barrel_p2p_slots:remove({entities, Name});
-restore_row(Name, Former) -> barrel_p2p_slots:put({entities, Name}, Former).
-
-start_children(#{store := {map, Map}} = Spec) ->
-    open_map(Map, Spec);
-start_children(Spec) ->
-    start_ring(start_helpers(Spec)).
-
-start_helpers(Spec) ->
-    Helpers = [barrel_p2p_entity_loss_list, barrel_p2p_entity_losses | list_store_helpers(Spec)],
-    lists:foldl(fun start_helper/2, #state{spec = Spec}, Helpers).
-
-list_store_helpers(#{store := {map, _}}) ->
-    [barrel_p2p_entity_map_audit, barrel_p2p_entity_map_splits, barrel_p2p_entity_map_history];
-list_store_helpers(#{backend := {barrel_p2p_raft_store, _}, store := {raft, _}}) ->
-    [barrel_p2p_raft_claim];
-list_store_helpers(#{}) ->
-    [].
-
-prepare_backend(#{store := {map, Map} = Store}, Table) ->
-    Served = barrel_p2p_entity_map_stamp:read(Map),
-    Rows = [{claim, waiting}, {histories, []}, {is_merging, false}, {serves, none}, {served, Served}],
-    true = ets:insert(Table, Rows),
-    {barrel_p2p_entity_map_store, #{store => Store, table => Table}};
-prepare_backend(#{store := Store, name := Name}, _Table) ->
-    case {barrel_p2p_entity_options:is_raft(Store), Store} of
-        {true, {raft, Group}} -> {barrel_p2p_raft_store, {Group, Name}};
-        {false, _} -> Store
+start_children(#{adapter := Adapter} = Spec) ->
+    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_loss_list, Spec),
+    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_losses, Spec),
+    case Adapter:start(Spec) of
+        {ok, Actions} -> perform(Actions, #state{spec = Spec});
+        {error, _} = Error -> Error
     end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
@@ -154,45 +94,49 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
-handle_info({barrel_p2p_entity_map_index, prepared}, State) ->
-    {noreply, start_helper(barrel_p2p_entity_map_claim, State)};
-handle_info({barrel_p2p_entity_map_claim, granted}, #state{spec = Spec} = State) ->
-    ok = barrel_p2p_entity_map_history:begin_serving(Spec),
-    {noreply, State#state{is_granted = true}};
-handle_info({barrel_p2p_entity_map_claim, revoked}, State) ->
-    ok = stop_ring(State),
-    {noreply, State#state{is_granted = false, ring = undefined}};
-handle_info({barrel_p2p_entity_map_history, serving}, #state{is_granted = true, ring = undefined} = State) ->
-    ok = barrel_p2p_entity_store_file:write(State#state.spec),
-    case start_ring(State) of
-        {ok, Started} -> {noreply, Started};
-        {stop, Reason} -> {stop, Reason, State}
-    end;
-handle_info({barrel_p2p_raft_claim, granted}, #state{spec = Spec} = State) ->
-    ok = barrel_p2p_entity_store_file:write(Spec),
-    {noreply, State};
-handle_info({barrel_p2p_raft, replaced}, #state{spec = Spec} = State) ->
-    ok = barrel_p2p_raft_claim:renew(fetch(barrel_p2p_raft_claim, Spec)),
-    ok = barrel_p2p_entity_partition:reload_keys(Spec),
-    {noreply, State};
 handle_info(emit_counts, #state{spec = Spec} = State) ->
     _ = barrel_p2p_routine:send_within(?COUNTS_MS, emit_counts),
     ok = barrel_p2p_entity_stats:emit_counts(Spec),
     {noreply, State};
 handle_info({'EXIT', _RingOrHelper, Reason}, State) ->
     {stop, Reason, State};
-handle_info(_Message, State) ->
-    {noreply, State}.
+handle_info(Message, #state{spec = #{adapter := Adapter} = Spec} = State) ->
+    case perform(Adapter:handle_host_message(Message, Spec), State) of
+        {ok, Next} -> {noreply, Next};
+        {error, Reason} -> {stop, Reason, State}
+    end.
 
 %% The row of the entities stays, because their kept states outlast this process.
 -spec terminate(term(), #state{}) -> ok.
-terminate(_Reason, #state{ring = undefined, helpers = Helpers}) ->
-    lists:foreach(fun stop_child/1, Helpers);
-terminate(Reason, #state{spec = #{shutdown := Shutdown} = Spec} = State) ->
+terminate(_Reason, #state{ring = undefined, spec = Spec}) ->
+    stop_helpers(Spec);
+terminate(Reason, #state{spec = #{shutdown := Shutdown, adapter := Adapter} = Spec} = State) ->
     ok = await_casts(Spec, infinity, barrel_p2p_time:deadline(Shutdown)),
     ok = stop_ring(State),
-    ok = barrel_p2p_entity_map_history:write_stamp(Spec),
+    ok = Adapter:stop(Spec),
     terminate(Reason, State#state{ring = undefined}).
+
+perform([], State) ->
+    {ok, State};
+perform([start_ring | Actions], #state{ring = undefined} = State) ->
+    case start_ring(State) of
+        {ok, Started} -> perform(Actions, Started);
+        {error, _} = Error -> Error
+    end;
+perform([start_ring | Actions], State) ->
+    perform(Actions, State);
+perform([stop_ring | Actions], State) ->
+    ok = stop_ring(State),
+    perform(Actions, State#state{ring = undefined});
+perform([note_store | Actions], #state{spec = Spec} = State) ->
+    ok = barrel_p2p_entity_store_file:write(Spec),
+    perform(Actions, State);
+perform([reload_keys | Actions], #state{spec = Spec} = State) ->
+    ok = barrel_p2p_entity_partition:reload_keys(Spec),
+    perform(Actions, State).
+
+stop_helpers(Spec) ->
+    lists:foreach(fun stop_child/1, barrel_p2p_entity_spec:fetch(helpers, Spec)).
 
 stop_ring(#state{ring = undefined}) ->
     ok;
@@ -209,33 +153,6 @@ stop_child(Pid) ->
     after 0 -> ok
     end.
 
-start_helper(Module, #state{spec = Spec} = State) ->
-    {ok, Pid} = Module:start_link(Spec),
-    add_helper(Module, Pid, State).
-
-add_helper(Module, Pid, #state{spec = Spec, helpers = Helpers} = State) ->
-    ok = publish(Module, Pid, Spec),
-    State#state{helpers = [Pid | Helpers]}.
-
-%% A partition that moved here before the first sync would not serve until its end.
-open_map(Map, #{name := Name} = Spec) ->
-    Others = [Other || #{name := Other, store := {map, Same}} <- barrel_p2p_entity_stats:specs(), Same =:= Map],
-    case Others -- [Name] of
-        [] -> start_index(Map, Spec);
-        [Other | _] -> {stop, {unusable_map, Map, {used_by, Other}}}
-    end.
-
-start_index(Map, Spec) ->
-    State = start_helpers(Spec),
-    case barrel_p2p_entity_map_index:start_link(Spec) of
-        {ok, Index} ->
-            Started = add_helper(barrel_p2p_entity_map_index, Index, State),
-            ok = barrel_p2p_entity_map_index:prepare(Spec),
-            {ok, Started};
-        {error, Cause} ->
-            {stop, {unusable_map, Map, Cause}}
-    end.
-
 start_ring(#state{spec = #{name := Name, partitions := Size, shutdown := Shutdown} = Spec} = State) ->
     ok = barrel_p2p_entity_trials:reset(Name),
     Options = #{
@@ -248,7 +165,7 @@ start_ring(#state{spec = #{name := Name, partitions := Size, shutdown := Shutdow
     },
     case barrel_p2p_shard_children:start_link(Options) of
         {ok, Ring} -> {ok, State#state{ring = Ring}};
-        {error, Reason} -> {stop, Reason}
+        {error, _} = Error -> Error
     end.
 
 %% There may be no node to take the casts. They may call other keys, so all partitions keep serving.

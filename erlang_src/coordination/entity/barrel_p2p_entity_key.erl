@@ -25,7 +25,7 @@
 
 -export_type([life/0, event/0, order/0, exported/0, info/0]).
 
--type spec() :: barrel_p2p_entity_host:spec().
+-type spec() :: barrel_p2p_entity_spec:spec().
 -type depth() :: barrel_p2p_entity_server:depth().
 -type saved() :: barrel_p2p_entity_server:saved().
 -type from() :: gen_server:from().

@@ -19,7 +19,7 @@
 
 -export_type([finding/0, loss/0]).
 
--type spec() :: barrel_p2p_entity_host:spec().
+-type spec() :: barrel_p2p_entity_spec:spec().
 -type key() :: barrel_p2p_entity:key().
 %% The version tells a further loss of a key from a repeated finding.
 -type finding() :: {key(), Version :: term()}.
@@ -64,8 +64,8 @@ list() ->
 %% @private Lists the rows of another node, and returns the process that sends them on.
 -spec accept(barrel_p2p_entity:name(), [row()]) -> pid().
 accept(Name, Rows) ->
-    Spec = barrel_p2p_slots:get({entities, Name}),
-    Sender = barrel_p2p_entity_host:fetch(?MODULE, Spec),
+    Spec = barrel_p2p_entity_spec:find(Name),
+    Sender = barrel_p2p_entity_spec:fetch(?MODULE, Spec),
     _ = store_rows(Rows, Name, Sender),
     Sender.
 
@@ -116,11 +116,11 @@ store_rows(Rows, Name, Sender) ->
     New.
 
 store_if_new(Name, {Key, {At, Version}}) ->
-    case barrel_p2p_slots:get({lost_key, {Name, Key}}) of
+    case barrel_p2p_rows:get(?MODULE, {Name, Key}) of
         {KnownAt, Known} when Known =:= Version; At - KnownAt < ?SAME_S ->
             false;
         _ ->
-            ok = barrel_p2p_slots:put({lost_key, {Name, Key}}, {At, Version}),
+            ok = barrel_p2p_rows:put(?MODULE, {Name, Key}, {At, Version}),
             true
     end.
 
@@ -129,8 +129,8 @@ list_rows(Name) ->
 
 %% Returns the remaining rows of all entities.
 remove_expired() ->
-    {Old, Recent} = lists:partition(fun({_, {At, _}}) -> is_expired(At) end, barrel_p2p_slots:list(lost_key)),
-    lists:foreach(fun({Id, Value}) -> barrel_p2p_slots:remove({lost_key, Id}, Value) end, Old),
+    {Old, Recent} = lists:partition(fun({_, {At, _}}) -> is_expired(At) end, barrel_p2p_rows:list(?MODULE)),
+    lists:foreach(fun({Id, Value}) -> barrel_p2p_rows:remove(?MODULE, Id, Value) end, Old),
     Recent.
 
 is_expired(At) ->

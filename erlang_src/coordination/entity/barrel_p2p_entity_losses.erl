@@ -15,7 +15,7 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
--type spec() :: barrel_p2p_entity_host:spec().
+-type spec() :: barrel_p2p_entity_spec:spec().
 -type key() :: barrel_p2p_entity:key().
 -type finding() :: barrel_p2p_entity_loss_list:finding().
 
@@ -50,13 +50,13 @@ start_link(Spec) ->
 report(_Spec, []) ->
     ok;
 report(Spec, Findings) ->
-    gen_server:cast(barrel_p2p_entity_host:fetch(?MODULE, Spec), {report, Findings}).
+    gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {report, Findings}).
 
 %% @private
 -spec accept(barrel_p2p_entity:name(), [finding()]) -> ok.
 accept(Name, Findings) ->
-    Spec = barrel_p2p_slots:get({entities, Name}),
-    gen_server:call(barrel_p2p_entity_host:fetch(?MODULE, Spec), {accept, Findings}, infinity).
+    Spec = barrel_p2p_entity_spec:find(Name),
+    gen_server:call(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {accept, Findings}, infinity).
 
 %%%===================================================================
 %%% gen_server
@@ -65,7 +65,7 @@ accept(Name, Findings) ->
 -spec init(spec()) -> {ok, #state{}}.
 init(Spec) ->
     _ = process_flag(trap_exit, true),
-    {ok, #state{spec = Spec, list = barrel_p2p_entity_host:fetch(barrel_p2p_entity_loss_list, Spec)}}.
+    {ok, #state{spec = Spec, list = barrel_p2p_entity_spec:fetch(barrel_p2p_entity_loss_list, Spec)}}.
 
 -spec handle_call({accept, [finding()]}, gen_server:from(), #state{}) -> {reply, ok, #state{}}.
 handle_call({accept, Findings}, _From, State) ->

@@ -25,7 +25,7 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
--type spec() :: barrel_p2p_entity_host:shared().
+-type spec() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
 -type fence() :: barrel_p2p_entity_history:fence().
 %% `none' is a key without a state that a callback has changed.
@@ -78,7 +78,7 @@ start_link(Spec) ->
     To :: {fence(), Saved :: term()} | {deleted, fence()},
     Result :: ok | {error, term()}.
 track(Spec, Key, From, To, Write) ->
-    Audit = barrel_p2p_entity_host:fetch(?MODULE, Spec),
+    Audit = barrel_p2p_entity_spec:fetch(?MODULE, Spec),
     ok = gen_server:call(Audit, {writing, Key, to_version(From), to_version(To)}, infinity),
     Result = Write(),
     ok = gen_server:cast(Audit, {written, Key, Result}),
@@ -87,7 +87,7 @@ track(Spec, Key, From, To, Write) ->
 %% @doc Reports that an entry of a key was written or removed.
 -spec note_change(spec(), key()) -> ok.
 note_change(Spec, Key) ->
-    gen_server:cast(barrel_p2p_entity_host:fetch(?MODULE, Spec), {changed, Key}).
+    gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {changed, Key}).
 
 %% @doc Reports an entry that does not count, because the key has another one.
 -spec check_hidden(spec(), key(), fence()) -> ok.
@@ -95,7 +95,7 @@ check_hidden(#{store := {map, Map}} = Spec, Key, Fence) ->
     case barrel_p2p_map:get(Map, {Key, Fence}) of
         {ok, Saved} when Fence > 0 ->
             Suspect = {hidden, Key, [to_version({Fence, Saved})]},
-            gen_server:cast(barrel_p2p_entity_host:fetch(?MODULE, Spec), {suspect, Suspect});
+            gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {suspect, Suspect});
         _ ->
             ok
     end.
@@ -104,7 +104,7 @@ check_hidden(#{store := {map, Map}} = Spec, Key, Fence) ->
 -spec judge(barrel_p2p_map:name(), [suspect()]) -> [verdict()].
 judge(Map, Suspects) ->
     {value, Spec} = barrel_p2p_entity_map_survey:find_spec(Map),
-    gen_server:call(barrel_p2p_entity_host:fetch(?MODULE, Spec), {judge, Suspects}, infinity).
+    gen_server:call(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {judge, Suspects}, infinity).
 
 to_version({deleted, Fence}) when Fence > 0 -> {Fence, deleted};
 to_version({Fence, Saved}) when is_integer(Fence), Fence > 0 -> {Fence, erlang:phash2(Saved, 1 bsl 32)};

@@ -33,7 +33,7 @@
 }.
 
 -record(state, {
-    spec :: barrel_p2p_entity_host:spec(),
+    spec :: barrel_p2p_entity_spec:spec(),
     map :: barrel_p2p_map:name(),
     claim = waiting :: claim(),
     %% the members of other rings that are known not to use the map
@@ -44,14 +44,14 @@
 -define(RETRY_MS, 200).
 
 %% @doc Starts the process. The map must have had its first sync.
--spec start_link(barrel_p2p_entity_host:spec()) -> gen_server:start_ret().
+-spec start_link(barrel_p2p_entity_spec:spec()) -> gen_server:start_ret().
 start_link(Spec) ->
     gen_server:start_link(?MODULE, Spec, []).
 
 %% @doc Returns the entities of this node that wait for their map.
 -spec refusals() -> [refusal()].
 refusals() ->
-    [Refusal || {_Name, {Host, Refusal}} <- barrel_p2p_slots:list(refusal), is_process_alive(Host)].
+    [Refusal || {_Name, {Host, Refusal}} <- barrel_p2p_rows:list(?MODULE), is_process_alive(Host)].
 
 %% @doc Returns the maps that may yet be refused, because their entities have a name that is new to the
 %% cluster. A deploy must not continue meanwhile.
@@ -60,8 +60,8 @@ undecided_maps() ->
     [
         Map
      || #{name := Name, store := {map, Map}} = Spec <- barrel_p2p_entity_stats:specs(),
-        lists:member(barrel_p2p_entity_host:fetch(claim, Spec), [waiting, asking]),
-        barrel_p2p_slots:get({refusal, Name}) =:= undefined,
+        lists:member(barrel_p2p_entity_spec:fetch(claim, Spec), [waiting, asking]),
+        barrel_p2p_rows:get(?MODULE, Name) =:= undefined,
         barrel_p2p_rings:find(Name) =:= error,
         list_foreign_members() =/= []
     ].
@@ -74,7 +74,7 @@ remedy() ->
         "or stop the others on all nodes; these then start by themselves"
     >>.
 
--spec init(barrel_p2p_entity_host:spec()) -> {ok, #state{}}.
+-spec init(barrel_p2p_entity_spec:spec()) -> {ok, #state{}}.
 init(#{store := {map, Map}} = Spec) ->
     self() ! check,
     {ok, #state{spec = Spec, map = Map}}.
@@ -88,11 +88,10 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info(check, #state{spec = #{name := Name} = Spec} = State) ->
-    %% a restart of the application has removed the row
-    _ = barrel_p2p_slots:put_new({entities, Name}, Spec),
+handle_info(check, #state{spec = Spec} = State) ->
+    ok = barrel_p2p_entity_spec:ensure_registered(Spec),
     Next = barrel_p2p_entity_map_survey:attempt(fun() -> check(State) end, State),
-    ok = barrel_p2p_entity_host:publish(claim, Next#state.claim, Spec),
+    ok = barrel_p2p_entity_spec:publish(claim, Next#state.claim, Spec),
     _ = barrel_p2p_routine:send_within(choose_pause(Next#state.claim), check),
     {noreply, Next};
 handle_info(_Message, State) ->
@@ -114,7 +113,7 @@ check(#state{map = Map} = State) ->
     end.
 
 request_claim(#state{spec = #{name := Name} = Spec, map = Map} = State) ->
-    ok = barrel_p2p_entity_host:publish(claim, asking, Spec),
+    ok = barrel_p2p_entity_spec:publish(claim, asking, Spec),
     Answers = barrel_p2p_entity_map_survey:ask(barrel_p2p_entity_map_survey:replicas(Map), Map),
     {Same, Rivals} = lists:partition(fun({_, User, _}) -> User =:= Name end, list_holders(Answers)),
     case {Rivals, lists:any(fun(Answer) -> may_be_rival(Answer, Name) end, Answers)} of
@@ -154,18 +153,18 @@ list_foreign_members() ->
     ].
 
 grant(Times, #state{spec = #{name := Name, pid := Host}} = State) ->
-    ok = barrel_p2p_slots:remove({refusal, Name}),
+    ok = barrel_p2p_rows:remove(?MODULE, Name),
     Host ! {?MODULE, granted},
     State#state{claim = {granted, lists:min([os:system_time(millisecond) | Times])}, cleared = []}.
 
 refuse({_Since, User, Node}, #state{spec = #{name := Name, pid := Host}, map = Map} = State) ->
     Refusal = #{entities => Name, map => Map, used_by => User, peer => Node},
-    case barrel_p2p_slots:get({refusal, Name}) of
+    case barrel_p2p_rows:get(?MODULE, Name) of
         {Host, _} ->
             ok;
         _ ->
             What = "entities do not run, because entities with another name use their map",
             barrel_p2p_log:report(error, What, Refusal#{remedy => remedy()})
     end,
-    ok = barrel_p2p_slots:put({refusal, Name}, {Host, Refusal}),
+    ok = barrel_p2p_rows:put(?MODULE, Name, {Host, Refusal}),
     State#state{claim = refused}.

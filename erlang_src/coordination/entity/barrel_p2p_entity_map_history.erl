@@ -16,7 +16,7 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
--type spec() :: barrel_p2p_entity_host:shared().
+-type spec() :: barrel_p2p_entity_spec:shared().
 -type history() :: barrel_p2p_entity_history:history().
 -type fence() :: barrel_p2p_entity_history:fence().
 
@@ -56,46 +56,41 @@ start_link(Spec) ->
 %% @doc Asks for the message `serving'.
 -spec begin_serving(spec()) -> ok.
 begin_serving(Spec) ->
-    gen_server:cast(barrel_p2p_entity_host:fetch(?MODULE, Spec), begin_serving).
+    gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), begin_serving).
 
 %% @doc Reports that the map has a further history or fate.
 -spec notify(spec()) -> ok.
 notify(Spec) ->
-    gen_server:cast(barrel_p2p_entity_host:fetch(?MODULE, Spec), changed).
+    gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), changed).
 
 %% @doc Reports that a stale entry has arrived, with a higher fence than one of a history that was kept.
 -spec merge_again(history(), spec()) -> ok.
 merge_again(History, Spec) ->
-    gen_server:cast(barrel_p2p_entity_host:fetch(?MODULE, Spec), {merge, History}).
+    gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {merge, History}).
 
 %% @doc Sends a message when no merge is running, or after ten seconds. Until then a successor of 0.3.0
 %% would read stale entries.
 -spec send_when_merged(pid(), Message :: term(), spec()) -> ok.
-send_when_merged(Pid, Message, #{store := {map, _}} = Spec) ->
-    Await = fun() -> gen_server:call(barrel_p2p_entity_host:fetch(?MODULE, Spec), await_merge, ?MERGE_MS) end,
+send_when_merged(Pid, Message, Spec) ->
+    Await = fun() -> gen_server:call(barrel_p2p_entity_spec:fetch(?MODULE, Spec), await_merge, ?MERGE_MS) end,
     _ = spawn(fun() ->
         ok = barrel_p2p_entity_map_survey:attempt(Await, ok),
         Pid ! Message
     end),
-    ok;
-send_when_merged(Pid, Message, _OtherStore) ->
-    Pid ! Message,
     ok.
 
 %% @doc Records on disk that this node serves the map, if it does. Runs in the caller.
 -spec write_stamp(spec()) -> ok.
 write_stamp(#{store := {map, Map}} = Spec) ->
-    case barrel_p2p_entity_host:fetch(serves, Spec) of
+    case barrel_p2p_entity_spec:fetch(serves, Spec) of
         {History, _Since} -> barrel_p2p_entity_map_stamp:write(Map, History);
         none -> ok
-    end;
-write_stamp(_OtherStore) ->
-    ok.
+    end.
 
 %% @doc Returns the history that this node writes.
 -spec own(spec()) -> history().
 own(Spec) ->
-    case barrel_p2p_entity_host:fetch(serves, Spec) of
+    case barrel_p2p_entity_spec:fetch(serves, Spec) of
         {History, _Since} -> History;
         none -> established
     end.
@@ -114,7 +109,7 @@ select(Key, Spec) ->
     Fences = barrel_p2p_entity_map_index:fences(Spec, Key),
     case is_disputed(Fences, Spec) of
         true ->
-            ok = gen_server:call(barrel_p2p_entity_host:fetch(?MODULE, Spec), check, infinity),
+            ok = gen_server:call(barrel_p2p_entity_spec:fetch(?MODULE, Spec), check, infinity),
             Decided = barrel_p2p_entity_map_index:fences(Spec, Key),
             check_if_merging(Key, select_own(Decided, Spec), Spec);
         false ->
@@ -123,7 +118,7 @@ select(Key, Spec) ->
 
 %% The caller may remove the hidden entries before the merge has reached the key.
 check_if_merging(Key, [_Current | [_ | _] = Hidden] = Fences, Spec) ->
-    case barrel_p2p_entity_host:fetch(is_merging, Spec) of
+    case barrel_p2p_entity_spec:fetch(is_merging, Spec) of
         true -> check_hidden(Key, Hidden, Spec);
         false -> ok
     end,
@@ -156,7 +151,7 @@ is_disputed(Fences, Spec) ->
 %% @doc Returns the histories of the map. The established one counts as `kept'.
 -spec list_fates(spec()) -> [{history(), barrel_p2p_entity_history:fate()}].
 list_fates(#{store := {map, Map}} = Spec) ->
-    [{History, find_fate(History, Map)} || History <- barrel_p2p_entity_host:fetch(histories, Spec)].
+    [{History, find_fate(History, Map)} || History <- barrel_p2p_entity_spec:fetch(histories, Spec)].
 
 %% @doc Returns the history whose fate a key of the map records.
 -spec of_entry(barrel_p2p_map:key()) -> {ok, history()} | error.
@@ -198,7 +193,7 @@ handle_cast({merge, _History}, #state{is_wanted = false} = State) ->
 handle_cast({merge, History}, State) ->
     {noreply, start_merge([History], State)};
 handle_cast(begin_serving, #state{spec = Spec} = State) ->
-    ok = barrel_p2p_entity_host:publish(serves, none, Spec),
+    ok = barrel_p2p_entity_spec:publish(serves, none, Spec),
     handle_cast(changed, State#state{is_wanted = true});
 handle_cast(changed, State) ->
     {noreply, check(State#state{surveys = 0, survey_at = barrel_p2p_time:now_ms()})}.
@@ -228,7 +223,7 @@ check(#state{spec = Spec, open = Before} = State) ->
     schedule_check(start_merge(Awaited -- Open, Checked#state{open = Open})).
 
 schedule_check(#state{spec = Spec, open = Open, timer = undefined} = State) ->
-    case {Open, barrel_p2p_entity_host:fetch(serves, Spec)} of
+    case {Open, barrel_p2p_entity_spec:fetch(serves, Spec)} of
         {[], {established, _}} -> State;
         _ -> State#state{timer = barrel_p2p_routine:start_timer(?CHECK_MS, check)}
     end;
@@ -247,7 +242,7 @@ decide_if_due(#state{surveys = Surveys} = State) ->
 
 may_change(#state{spec = Spec}) ->
     Fates = [Live || {_, Fate} = Live <- list_fates(Spec), Fate =/= yielded],
-    case {barrel_p2p_entity_host:fetch(serves, Spec), Fates} of
+    case {barrel_p2p_entity_spec:fetch(serves, Spec), Fates} of
         {{established, _}, _} ->
             list_open(Fates) =/= [];
         {{Begin, Since}, [{Begin, open}]} ->
@@ -313,16 +308,16 @@ apply_decision({record, Begin, Fate}, #state{map = Map} = State) ->
         {error, _} -> ok
     end;
 apply_decision({serve, History}, #state{spec = #{pid := Host} = Spec}) ->
-    case barrel_p2p_entity_host:fetch(serves, Spec) of
+    case barrel_p2p_entity_spec:fetch(serves, Spec) of
         none ->
-            ok = barrel_p2p_entity_host:publish(serves, {History, barrel_p2p_time:now_ms()}, Spec),
+            ok = barrel_p2p_entity_spec:publish(serves, {History, barrel_p2p_time:now_ms()}, Spec),
             Host ! {?MODULE, serving},
             write_stamp(Spec);
         {Own, Since} ->
             case lists:keyfind(Own, 1, [{established, kept} | list_fates(Spec)]) of
                 {established, _} -> ok;
                 {_, open} -> ok;
-                _Ended -> barrel_p2p_entity_host:publish(serves, {History, Since}, Spec)
+                _Ended -> barrel_p2p_entity_spec:publish(serves, {History, Since}, Spec)
             end
     end;
 apply_decision(undecided, _State) ->
@@ -338,11 +333,11 @@ record_fate(Begin, Fate, Map) ->
 start_merge([_ | _] = Ended, #state{unmerged = Unmerged} = State) ->
     start_merge([], State#state{unmerged = lists:usort(Ended ++ Unmerged)});
 start_merge([], #state{spec = Spec, merge = undefined, unmerged = []} = State) ->
-    ok = barrel_p2p_entity_host:publish(is_merging, false, Spec),
+    ok = barrel_p2p_entity_spec:publish(is_merging, false, Spec),
     lists:foreach(fun(From) -> gen_server:reply(From, ok) end, State#state.waiting),
     State#state{waiting = []};
 start_merge([], #state{spec = Spec, merge = undefined, unmerged = Ended} = State) ->
-    ok = barrel_p2p_entity_host:publish(is_merging, true, Spec),
+    ok = barrel_p2p_entity_spec:publish(is_merging, true, Spec),
     Merge = fun() -> merge(Ended, Spec) end,
     {_, Monitor} = spawn_opt(barrel_p2p_entity_map_survey, attempt, [Merge, ok], [link, monitor]),
     State#state{merge = Monitor, unmerged = []};

@@ -15,7 +15,7 @@
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 -record(state, {
-    spec :: barrel_p2p_entity_host:spec(),
+    spec :: barrel_p2p_entity_spec:spec(),
     map :: barrel_p2p_map:name(),
     %% the map's options, and its table, which changes if the application restarts
     options :: barrel_p2p_map:options(),
@@ -32,32 +32,32 @@
 -define(REMOVAL_MS, 2000).
 
 %% @doc Starts the process. A map that is not open gets `persist', unless the node has no name.
--spec start_link(barrel_p2p_entity_host:spec()) -> gen_server:start_ret().
+-spec start_link(barrel_p2p_entity_spec:spec()) -> gen_server:start_ret().
 start_link(Spec) ->
     gen_server:start_link(?MODULE, Spec, []).
 
 %% @doc Sends the caller `{barrel_p2p_entity_map_index, prepared}' when this node has what each
 %% reachable replica has now.
--spec prepare(barrel_p2p_entity_host:shared()) -> ok.
+-spec prepare(barrel_p2p_entity_spec:shared()) -> ok.
 prepare(Spec) ->
-    gen_server:cast(barrel_p2p_entity_host:fetch(?MODULE, Spec), {prepare, self()}).
+    gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {prepare, self()}).
 
 %% @doc Returns the fences of a key, the one that counts first. Exits with `no_such_map' if the map was closed.
--spec fences(barrel_p2p_entity_host:shared(), barrel_p2p_entity:key()) -> [barrel_p2p_entity_history:fence()].
+-spec fences(barrel_p2p_entity_spec:shared(), barrel_p2p_entity:key()) -> [barrel_p2p_entity_history:fence()].
 fences(Spec, Key) ->
-    case gen_server:call(barrel_p2p_entity_host:fetch(?MODULE, Spec), {fences, Key}, infinity) of
+    case gen_server:call(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {fences, Key}, infinity) of
         {ok, Fences} -> barrel_p2p_entity_map_history:sort(Fences, Spec);
         {error, Reason} -> exit(Reason)
     end.
 
 %% @doc Waits until the published histories include the writes so far. Exits like {@link fences/2}.
--spec flush(barrel_p2p_entity_host:shared()) -> ok.
+-spec flush(barrel_p2p_entity_spec:shared()) -> ok.
 flush(Spec) ->
     _ = fences(Spec, any),
     ok.
 
 %% @doc Notifies the partition of a key, if it is local, that the entry with `Fence' counts now.
--spec announce(barrel_p2p_entity_host:spec(), barrel_p2p_entity:key(), Fence, Before :: Fence) -> ok when
+-spec announce(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), Fence, Before :: Fence) -> ok when
     Fence :: barrel_p2p_entity_history:fence().
 announce(Spec, Key, Fence, Before) ->
     case find_gate(Key, Spec) of
@@ -89,7 +89,7 @@ list_keys(Map) ->
         {{error, _} = Error, _} -> Error
     end.
 
--spec init(barrel_p2p_entity_host:spec()) -> {ok, #state{}} | {stop, term()}.
+-spec init(barrel_p2p_entity_spec:spec()) -> {ok, #state{}} | {stop, term()}.
 init(#{store := {map, Map}} = Spec) ->
     _ = process_flag(trap_exit, true),
     State = #state{spec = Spec, map = Map, options = #{persist => is_alive()}, index = ets:new(?MODULE, [bag])},
@@ -193,7 +193,7 @@ is_serving(error) -> false.
 
 %% A provisional history counts from its first fate on, because a real fence of a wrong clock looks the same.
 note_history({_Key, Fence}, #state{spec = Spec}) when is_integer(Fence) ->
-    IsKnown = lists:member(established, barrel_p2p_entity_host:fetch(histories, Spec)),
+    IsKnown = lists:member(established, barrel_p2p_entity_spec:fetch(histories, Spec)),
     case barrel_p2p_entity_history:of_fence(Fence) of
         established when not IsKnown -> add_history(established, Spec);
         _ -> ok
@@ -205,8 +205,8 @@ note_history(Entry, #state{spec = Spec}) ->
     end.
 
 add_history(History, Spec) ->
-    Histories = lists:usort([History | barrel_p2p_entity_host:fetch(histories, Spec)]),
-    ok = barrel_p2p_entity_host:publish(histories, Histories, Spec),
+    Histories = lists:usort([History | barrel_p2p_entity_spec:fetch(histories, Spec)]),
+    ok = barrel_p2p_entity_spec:publish(histories, Histories, Spec),
     barrel_p2p_entity_map_history:notify(Spec).
 
 start_sync(#state{map = Map, sync = undefined, waiting = [_ | _] = Waiting} = State) ->
@@ -253,7 +253,7 @@ follow({ok, #{options := Options, table := Table}}, #state{map = Map, index = In
     true = ets:delete_all_objects(Index),
     MapKeys = barrel_p2p_map:keys(Map),
     true = ets:insert(Index, select_entries(MapKeys)),
-    ok = barrel_p2p_entity_host:publish(histories, [], State#state.spec),
+    ok = barrel_p2p_entity_spec:publish(histories, [], State#state.spec),
     lists:foreach(fun(Entry) -> note_history(Entry, State) end, MapKeys),
     {ok, State#state{options = Options, source = Table}};
 follow(error, _State) ->

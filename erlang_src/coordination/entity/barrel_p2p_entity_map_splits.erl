@@ -22,7 +22,7 @@
 
 -export_type([split/0]).
 
--type spec() :: barrel_p2p_entity_host:spec().
+-type spec() :: barrel_p2p_entity_spec:spec().
 -type split() :: {barrel_p2p_entity:name(), WallMs :: integer()}.
 %% Names are binaries, so that a note makes no atom.
 -type key() :: {Tag :: binary(), {Author :: binary(), Absent :: binary()}, WallMs :: integer()}.
@@ -60,14 +60,14 @@ start_link(Spec) ->
 %% @doc Reports a key of the map, which may be that of a note.
 -spec note_entry(barrel_p2p_map:key(), spec()) -> ok.
 note_entry({?TAG, {_Author, _Absent}, At} = Key, Spec) when is_integer(At), At > 0, At < 1 bsl 47 ->
-    gen_server:cast(barrel_p2p_entity_host:fetch(?MODULE, Spec), {note, Key});
+    gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {note, Key});
 note_entry(_Other, _Spec) ->
     ok.
 
 %% @doc Returns the latest reported netsplit of each kind of local entities.
 -spec list() -> [split()].
 list() ->
-    [{Name, At} || {Name, {Pid, At}} <- barrel_p2p_slots:list(split), is_process_alive(Pid)].
+    [{Name, At} || {Name, {Pid, At}} <- barrel_p2p_rows:list(?MODULE), is_process_alive(Pid)].
 
 %% @doc Describes a netsplit for the log and for `doctor'.
 -spec finding(split()) -> barrel_p2p_finding:finding().
@@ -193,14 +193,14 @@ maybe_fetch_notes(true, Map) -> barrel_p2p_map_goal:fetch_from_all(barrel_p2p_ma
 maybe_fetch_notes(false, _Map) -> ok.
 
 report([], #{name := Name}) ->
-    barrel_p2p_slots:remove({split, Name});
+    barrel_p2p_rows:remove(?MODULE, Name);
 report(Times, #{name := Name}) ->
     At = lists:max(Times),
-    case barrel_p2p_slots:get({split, Name}) of
+    case barrel_p2p_rows:get(?MODULE, Name) of
         {Pid, Reported} when Pid =:= self(), Reported >= At ->
             ok;
         _ ->
-            ok = barrel_p2p_slots:put({split, Name}, {self(), At}),
+            ok = barrel_p2p_rows:put(?MODULE, Name, {self(), At}),
             #{id := Id, what := What, remedy := Remedy} = finding({Name, At}),
             barrel_p2p_log:report(error, What, #{finding => Id, remedy => Remedy})
     end.

@@ -15,9 +15,9 @@
 %% API
 -export([peek/2, choose_fence/3]).
 %% barrel_p2p_entity_store
--export([load/2, save/4, delete/3]).
+-export([load/2, save/4, delete/3, mark_initial/1]).
 
--type arg() :: barrel_p2p_entity_host:shared().
+-type arg() :: barrel_p2p_entity_spec:shared().
 -type fence() :: barrel_p2p_entity_history:fence().
 -type key() :: barrel_p2p_entity:key().
 -type version() :: {barrel_p2p_fences:fence(), Saved :: term()}.
@@ -40,6 +40,10 @@ peek(#{store := {map, Map}} = Arg, Key) ->
 choose_fence(Arg, Tenure, Stored) ->
     Own = barrel_p2p_entity_history:to_fence(barrel_p2p_entity_map_history:own(Arg), Tenure),
     hd(barrel_p2p_entity_map_history:sort([Own | Stored], Arg)).
+
+-spec mark_initial(arg()) -> arg().
+mark_initial(Arg) ->
+    Arg#{is_initial => true}.
 
 -spec load(arg(), key()) -> {ok, term(), version()} | not_found | {error, term()}.
 load(#{store := {map, Map}} = Arg, Key) ->

@@ -67,9 +67,9 @@ describe(Map) ->
 
 describe_use(#{name := Name} = Spec) ->
     #{
-        user => {Name, barrel_p2p_entity_host:fetch(claim, Spec)},
-        serves => describe_service(barrel_p2p_entity_host:fetch(serves, Spec), Spec),
-        served => barrel_p2p_entity_host:fetch(served, Spec),
+        user => {Name, barrel_p2p_entity_spec:fetch(claim, Spec)},
+        serves => describe_service(barrel_p2p_entity_spec:fetch(serves, Spec), Spec),
+        served => barrel_p2p_entity_spec:fetch(served, Spec),
         fates => barrel_p2p_entity_map_history:list_fates(Spec)
     }.
 
@@ -77,7 +77,7 @@ describe_use(#{name := Name} = Spec) ->
 describe_service({History, Since}, #{name := Name, partitions := Size}) ->
     Tenures = [
         barrel_p2p_slot_life:tenure(Life)
-     || {_, Life} <- barrel_p2p_slots:list(life), barrel_p2p_slot_life:set(Life) =:= {ring, Name, Size}
+     || {_, Life} <- barrel_p2p_slots:list_lives(), barrel_p2p_slot_life:set(Life) =:= {ring, Name, Size}
     ],
     Ages = [os:system_time(millisecond) - (Origin bsr 16) || #{origin := Origin} <- Tenures],
     {History, lists:max([barrel_p2p_time:now_ms() - Since | Ages]) div 1000};
@@ -85,7 +85,7 @@ describe_service(none, _Spec) ->
     none.
 
 %% @doc Returns the entities of this node that have a map as their store.
--spec find_spec(barrel_p2p_map:name()) -> {value, barrel_p2p_entity_host:spec()} | false.
+-spec find_spec(barrel_p2p_map:name()) -> {value, barrel_p2p_entity_spec:spec()} | false.
 find_spec(Map) ->
     select_spec(Map, barrel_p2p_entity_stats:specs()).
 

@@ -79,7 +79,7 @@ blocking_keys(#move{began = Began} = Move) ->
     end.
 
 %% @doc Lets a key take the step that the move allows. {@link poll/2} must follow.
--spec advance(life(), barrel_p2p_entity_host:spec(), move()) -> {life(), move()}.
+-spec advance(life(), barrel_p2p_entity_spec:spec(), move()) -> {life(), move()}.
 advance(Life, Spec, #move{step = holding, busy = Busy} = Move) ->
     Key = barrel_p2p_entity_key:key(Life),
     Others = maps:remove(Key, Busy),

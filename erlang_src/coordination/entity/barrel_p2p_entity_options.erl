@@ -5,7 +5,7 @@
 -module(barrel_p2p_entity_options).
 
 %% API
--export([parse/1, is_raft/1]).
+-export([parse/1]).
 
 -export_type([options/0]).
 
@@ -44,11 +44,6 @@ parse(Given) ->
         Invalid -> {error, {invalid_option, Invalid}}
     end.
 
-%% @doc Whether a store is a Raft group. A user's own store may be a module with the name `raft'.
--spec is_raft(barrel_p2p_entity:store()) -> boolean().
-is_raft({raft, _Name}) -> not is_exported({raft, save, 4});
-is_raft(_Other) -> false.
-
 check_values(Options) ->
     case lists:dropwhile(fun is_option/1, maps:to_list(Options)) of
         [] -> check_callbacks(Options);
@@ -57,10 +52,7 @@ check_values(Options) ->
 
 is_option({name, Name}) -> Name =/= default andalso barrel_p2p_rings:is_name(Name);
 is_option({module, Module}) -> is_atom(Module);
-is_option({store, memory}) -> true;
-is_option({store, {map, Map}}) -> barrel_p2p_map_options:check(Map, #{}) =:= ok;
-is_option({store, {raft, Name} = Store}) -> barrel_p2p_raft_options:is_name(Name) orelse not is_raft(Store);
-is_option({store, {Module, _Arg}}) -> is_atom(Module);
+is_option({store, Store}) -> check_store(Store) =/= invalid;
 is_option({idle, Ms}) -> Ms =:= infinity orelse is_up_to(Ms, 1 bsl 32 - 1);
 is_option({start_timeout, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);
 is_option({shutdown, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);
@@ -71,27 +63,12 @@ is_up_to(Number, Max) ->
     is_integer(Number) andalso Number > 0 andalso Number =< Max.
 
 check_callbacks(#{module := Module, store := Store} = Options) ->
-    Required = [{Module, init, 2}, {Module, handle_call, 3} | store_callbacks(Store)],
-    case lists:dropwhile(fun is_exported/1, Required) of
-        [] -> check_dependency(Options);
-        [Missing | _] -> {error, {missing_callback, Missing}}
+    case {barrel_p2p_callback:require([{Module, init, 2}, {Module, handle_call, 3}]), check_store(Store)} of
+        {ok, ok} -> {ok, Options};
+        {ok, Error} -> Error;
+        {Error, _} -> Error
     end.
 
-check_dependency(#{store := Store} = Options) ->
-    Result =
-        case is_raft(Store) of
-            true -> barrel_p2p_raft_dependency:check();
-            false -> ok
-        end,
-    case Result of
-        ok -> {ok, Options};
-        {error, _} = Error -> Error
-    end.
-
-store_callbacks(memory) -> [];
-store_callbacks({map, _}) -> [];
-store_callbacks({raft, _}) -> [];
-store_callbacks({Module, _}) -> [{Module, load, 2}, {Module, save, 4}, {Module, delete, 3}].
-
-is_exported({Module, Function, Arity}) ->
-    barrel_p2p_callback:exists(Module, Function, Arity).
+check_store(Store) ->
+    Adapter = barrel_p2p_entity_adapter:find(Store),
+    Adapter:check(Store).

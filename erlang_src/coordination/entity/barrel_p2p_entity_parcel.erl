@@ -11,11 +11,11 @@
 -export_type([parcel/0, states/0]).
 
 -type key() :: barrel_p2p_entity:key().
--type spec() :: barrel_p2p_entity_host:spec().
+-type spec() :: barrel_p2p_entity_spec:spec().
 -type states() :: #{key() => barrel_p2p_entity_server:saved()}.
 -type parcel() :: #{
     origin := barrel_p2p_entity_trials:origin(),
-    store := memory | {map, barrel_p2p_map:name()} | {raft, barrel_p2p_raft:name()} | module,
+    store := Id :: term(),
     states := states(),
     keys := #{key() => barrel_p2p_entity_key:exported()},
     sample := [key()],
@@ -73,11 +73,8 @@ decode({_Ref, Bytes}) ->
 decode(undefined) ->
     error.
 
-%% The name and the argument of a module may change while its database stays.
-identify_store(#{store := memory}) -> memory;
-identify_store(#{store := {map, _} = Map}) -> Map;
-identify_store(#{backend := {barrel_p2p_raft_store, {Group, _}}}) -> {raft, Group};
-identify_store(#{store := {_Module, _Arg}}) -> module.
+identify_store(#{store := Store, adapter := Adapter}) ->
+    map_get(id, Adapter:traits(Store)).
 
 choose_candidates(#{origin := Origin, sample := Sample} = Parcel, Spec) ->
     case {barrel_p2p_entity_trials:has_passed(Origin, Spec), select_keys(used, Parcel)} of

@@ -36,7 +36,7 @@
     | {adopt, barrel_p2p_entity_parcel:states()}.
 
 -record(state, {
-    spec :: barrel_p2p_entity_host:spec(),
+    spec :: barrel_p2p_entity_spec:spec(),
     mode :: syncing | on_trial | confirming | serving | {moving, barrel_p2p_entity_move:move()} | stopped,
     %% each key is in at most one of these two
     keys = #{} :: #{key() => barrel_p2p_entity_key:life()},
@@ -66,7 +66,7 @@
 %%% API
 %%%===================================================================
 
--spec start_link(barrel_p2p_entity_host:spec(), Partition :: non_neg_integer()) -> gen_server:start_ret().
+-spec start_link(barrel_p2p_entity_spec:spec(), Partition :: non_neg_integer()) -> gen_server:start_ret().
 start_link(Spec, _Partition) ->
     %% each request replaces the record of its key, so an old heap would mostly hold garbage
     Options = [{hibernate_after, ?HIBERNATE_MS}, {spawn_opt, [{fullsweep_after, 0}]}],
@@ -95,7 +95,7 @@ request(Name, Key, Request, Deadline) ->
     end.
 
 %% @doc Makes the running keys of this node start again, from their store. Runs in the caller.
--spec reload_keys(barrel_p2p_entity_host:spec()) -> ok.
+-spec reload_keys(barrel_p2p_entity_spec:spec()) -> ok.
 reload_keys(#{name := Name, partitions := Size}) ->
     Gates = [barrel_p2p_admission:find({ring, Name, Size}, Index) || Index <- lists:seq(0, Size - 1)],
     Partitions = [barrel_p2p_admission:child(Gate) || {ok, Gate} <- Gates],
@@ -105,11 +105,10 @@ reload_keys(#{name := Name, partitions := Size}) ->
 %%% gen_server
 %%%===================================================================
 
--spec init(barrel_p2p_entity_host:spec()) -> {ok, #state{}} | {stop, term()}.
-init(#{name := Name} = Spec) ->
+-spec init(barrel_p2p_entity_spec:spec()) -> {ok, #state{}} | {stop, term()}.
+init(Spec) ->
     _ = process_flag(trap_exit, true),
-    %% a restart of the application has removed the row
-    _ = barrel_p2p_slots:put_new({entities, Name}, Spec),
+    ok = barrel_p2p_entity_spec:ensure_registered(Spec),
     case barrel_p2p_entity_parcel:open(barrel_p2p_kept_state:take_over(), Spec) of
         {ok, #{origin := {From, _}} = Parcel} -> {ok, sync(From, restore(Parcel, Spec))};
         {error, Reason} -> {stop, {shutdown, Reason}}
@@ -153,17 +152,14 @@ handle_info({{barrel_p2p_entity_key, Key, From}, _Monitor, process, _, _}, State
     {noreply, apply_event(Key, {caller_down, From}, State)};
 handle_info({barrel_p2p_child, Message}, State) ->
     {noreply, handle_runner(Message, State)};
-handle_info({barrel_p2p_entity_map_index, prepared}, #state{mode = syncing} = State) ->
-    {noreply, begin_trial(State)};
-handle_info({barrel_p2p_entity_map_index, {written, Key, Fence, Before}}, State) ->
-    case is_map_key(Key, State#state.keys) andalso not is_own_write(Fence, Before, State#state.spec) of
-        true -> {noreply, adopt(Key, undefined, State)};
-        false -> {noreply, State}
-    end;
 handle_info({timeout, Timer, tick}, #state{timer = Timer} = State) ->
     {noreply, tick(State)};
-handle_info(_Message, State) ->
-    {noreply, State}.
+handle_info(Message, #state{spec = #{adapter := Adapter} = Spec, mode = Mode, keys = Keys} = State) ->
+    case Adapter:handle_partition_message(Message, Keys, Spec) of
+        synced when Mode =:= syncing -> {noreply, begin_trial(State)};
+        {reload, Key} -> {noreply, adopt(Key, undefined, State)};
+        _ -> {noreply, State}
+    end.
 
 -spec terminate(term(), #state{}) -> ok | {error, term()}.
 terminate(_Reason, #state{spec = Spec, pids = Pids} = State) ->
@@ -238,27 +234,15 @@ store_stopped(Key, Life, #state{keys = Keys, asleep = Asleep} = State) ->
 %%% Rivals
 %%%===================================================================
 
-absorb_rival(States, #state{spec = #{backend := memory}} = State) ->
-    maps:fold(fun adopt/3, State, States);
-%% The index reports the keys that the sync changes.
-absorb_rival(_States, #state{spec = #{store := {map, _}} = Spec} = State) ->
-    ok = barrel_p2p_entity_map_index:prepare(Spec),
-    State;
-absorb_rival(_States, State) ->
-    restart_keys(State).
+absorb_rival(States, #state{spec = #{adapter := Adapter} = Spec} = State) ->
+    case Adapter:handle_rival(Spec) of
+        adopt_states -> maps:fold(fun adopt/3, State, States);
+        reload_keys -> restart_keys(State);
+        ignore -> State
+    end.
 
 restart_keys(#state{keys = Keys} = State) ->
     maps:fold(fun(Key, _Life, Acc) -> adopt(Key, undefined, Acc) end, State, Keys).
-
-%% An entity writes with the fence of its tenure, or with a higher one that the key already has.
-is_own_write(Fence, Before, Spec) ->
-    case barrel_p2p_context:find() of
-        {ok, #{fence := Own}} ->
-            Fence =:= barrel_p2p_entity_map_store:choose_fence(Spec, Own, []) orelse
-                Fence =:= barrel_p2p_entity_map_store:choose_fence(Spec, Own, [Before]);
-        error ->
-            false
-    end.
 
 adopt(Key, Saved, #state{deleted = Deleted} = State) ->
     case lists:member(erlang:phash2(Key), Deleted) of
@@ -292,18 +276,11 @@ restore(#{states := States, keys := Exported, sample := Sample, candidates := Ca
         candidates = Candidates
     }.
 
-%% A handover includes the map writes of a predecessor that lives. Otherwise any replica may have the only copy.
-sync(From, #state{spec = #{store := {map, Map}} = Spec} = State) ->
-    IsHandedOver = From =/= node() andalso barrel_p2p_directory:is_member(From),
-    case IsHandedOver andalso barrel_p2p_map_mark:is_synced(Map) of
-        true ->
-            begin_trial(State);
-        false ->
-            ok = barrel_p2p_entity_map_index:prepare(Spec),
-            State
-    end;
-sync(_From, State) ->
-    begin_trial(State).
+sync(From, #state{spec = #{adapter := Adapter} = Spec} = State) ->
+    case Adapter:sync(From, Spec) of
+        synced -> begin_trial(State);
+        pending -> State
+    end.
 
 begin_trial(#state{candidates = Candidates} = State) when map_size(Candidates) =:= 0 ->
     end_trial(State);
@@ -339,9 +316,9 @@ note_start(_Key, start_waits, #state{mode = on_trial} = State) ->
 note_start(_Key, _Event, State) ->
     {noreply, State}.
 
-%% A Raft group that is unavailable says nothing about this node, and must not make it unready.
-note_exit(Key, {load_failed, Cause} = Reason, #state{mode = on_trial, spec = #{store := {raft, _}}} = State) ->
-    case barrel_p2p_raft_store:is_outage(Cause) of
+%% A store that is unavailable says nothing about this node, and must not make it unready.
+note_exit(Key, {load_failed, Cause} = Reason, #state{mode = on_trial, spec = #{adapter := Adapter}} = State) ->
+    case Adapter:is_outage(Cause) of
         true -> {noreply, end_trial(State)};
         false -> drop_candidate(Key, Reason, State)
     end;
@@ -372,8 +349,8 @@ handle_runner({finish, _Kind, Runner}, #state{mode = stopped} = State) ->
 handle_runner({finish, Kind, Runner}, #state{spec = #{shutdown := Shutdown}} = State) ->
     tick(State#state{mode = {moving, barrel_p2p_entity_move:new(Kind, Shutdown)}, runner = Runner}).
 
-answer_runner(#state{spec = Spec, mode = stopped, runner = {Pid, Tag}} = State) ->
-    ok = barrel_p2p_entity_map_history:send_when_merged(Pid, {Tag, ok}, Spec),
+answer_runner(#state{spec = #{adapter := Adapter} = Spec, mode = stopped, runner = {Pid, Tag}} = State) ->
+    ok = Adapter:send_when_movable(Pid, {Tag, ok}, Spec),
     State#state{runner = undefined};
 answer_runner(#state{runner = {Pid, Tag}} = State) ->
     Pid ! {Tag, ok},

@@ -12,7 +12,7 @@
 
 %% @doc Returns whether the store has the states. The states and casts of a partition that has lost to a
 %% rival are sent there.
--spec handle_loss(barrel_p2p_entity_host:spec(), barrel_p2p_losses:cause(), barrel_p2p_kept_state:kept()) -> boolean().
+-spec handle_loss(barrel_p2p_entity_spec:spec(), barrel_p2p_losses:cause(), barrel_p2p_kept_state:kept()) -> boolean().
 handle_loss(#{name := Name, store := Store}, rival, Kept) ->
     _ = spawn(fun() -> send_to_winner(Name, barrel_p2p_entity_parcel:decode(Kept)) end),
     Store =/= memory;

@@ -86,12 +86,12 @@
 %%%===================================================================
 
 %% @doc Starts the process of a key, and does not wait for it.
--spec start_link(barrel_p2p_entity_host:spec(), barrel_p2p_entity:key(), saved()) -> pid().
+-spec start_link(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), saved()) -> pid().
 start_link(Spec, Key, Saved) ->
     proc_lib:spawn_link(?MODULE, run, [new(Spec, Key), Saved]).
 
 %% @doc Starts a linked process that removes a key from the store, and then exits with `normal'.
--spec start_deletion(barrel_p2p_entity_host:spec(), barrel_p2p_entity:key()) -> pid().
+-spec start_deletion(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key()) -> pid().
 start_deletion(Spec, Key) ->
     proc_lib:spawn_link(?MODULE, delete, [new(Spec, Key)]).
 
@@ -489,8 +489,8 @@ write(Dump, #entity{dump = {saved, Dump}} = Entity) ->
     Entity;
 write(Dump, #entity{backend = memory} = Entity) ->
     Entity#entity{dump = {saved, Dump}, history = changed};
-write(Dump, #entity{backend = {barrel_p2p_entity_map_store = Store, Arg}, dump = {unsaved, Dump}} = Entity) ->
-    write_to({Store, Arg#{is_initial => true}}, Dump, Entity);
+write(Dump, #entity{backend = Backend, dump = {unsaved, Dump}} = Entity) ->
+    write_to(barrel_p2p_entity_store:for_initial_state(Backend), Dump, Entity);
 write(Dump, #entity{backend = Backend} = Entity) ->
     write_to(Backend, Dump, Entity).
 

@@ -15,7 +15,7 @@
 
 -export_type([counters/0, stats/0, failure/0, step/0]).
 
--type spec() :: barrel_p2p_entity_host:spec().
+-type spec() :: barrel_p2p_entity_spec:spec().
 -type key() :: barrel_p2p_entity:key().
 -type counters() :: atomics:atomics_ref().
 %% `info' is any callback outside a request.
@@ -32,7 +32,7 @@
 %% A summary, and the totals since the entities were started. `refusals' counts `overloaded'.
 -type stats() :: #{
     name := barrel_p2p_entity:name(),
-    store := memory | {map, barrel_p2p_map:name()} | module(),
+    store := Label :: term(),
     running | idle | queued | casts | failing := non_neg_integer(),
     failing_keys := [failure()],
     blocking_keys := [key()],
@@ -58,11 +58,11 @@ list() ->
 %% @doc Returns the kinds of entities that this node runs.
 -spec specs() -> [spec()].
 specs() ->
-    [Spec || {_Name, #{pid := Host} = Spec} <- barrel_p2p_slots:list(entities), is_process_alive(Host)].
+    [Spec || {_Name, #{pid := Host} = Spec} <- barrel_p2p_entity_spec:list(), is_process_alive(Host)].
 
 %% @doc Asks the local partitions. Those that are exiting do not count.
 -spec read(spec()) -> stats().
-read(#{name := Name, partitions := Size, store := Store, counters := Counters}) ->
+read(#{name := Name, partitions := Size, store := Store, adapter := Adapter, counters := Counters}) ->
     Gates = [barrel_p2p_admission:find({ring, Name, Size}, Index) || Index <- lists:seq(0, Size - 1)],
     Requests = [gen_server:send_request(barrel_p2p_admission:child(Gate), stats) || {ok, Gate} <- Gates],
     Deadline = {abs, barrel_p2p_time:deadline(?REPLY_MS)},
@@ -70,17 +70,14 @@ read(#{name := Name, partitions := Size, store := Store, counters := Counters}) 
     Sum = lists:foldl(fun add_summary/2, summarize([], 0, []), [Summary || {reply, Summary} <- Responses]),
     Totals = maps:from_list([{Total, atomics:get(Counters, index(Total))} || Total <- ?TOTALS]),
     HasFailed = erlang:system_time(second) - atomics:get(Counters, index(store_failed_at)) < ?RECENT_S,
-    maps:merge(Sum, Totals#{name => Name, store => describe_store(Store), has_store_failed => HasFailed}).
+    #{label := Label} = Adapter:traits(Store),
+    maps:merge(Sum, Totals#{name => Name, store => Label, has_store_failed => HasFailed}).
 
 add_summary(Summary, Sum) ->
     maps:merge_with(fun add_values/3, Sum, Summary).
 
 add_values(_Item, Listed, More) when is_list(Listed) -> lists:sublist(Listed ++ More, ?LISTED);
 add_values(_Item, Count, More) -> Count + More.
-
-%% The argument may contain a password.
-describe_store({Module, _Arg}) when Module =/= map -> Module;
-describe_store(Store) -> Store.
 
 %% @private
 -spec summarize([barrel_p2p_entity_key:info()], Idle :: non_neg_integer(), Blocking :: [key()]) -> summary().
@@ -172,19 +169,16 @@ note_store_failure({Kind, _}, #{counters := Counters}) when Kind =:= save_failed
 note_store_failure(_Reason, _Spec) ->
     ok.
 
-find_remedy(_Step, {_, too_large}, #{backend := {barrel_p2p_raft_store, _}}) ->
-    <<"a Raft group holds 1 MiB for a key; save less with dump/1, or use a database">>;
-find_remedy(_Step, {Kind, Cause}, #{backend := {barrel_p2p_raft_store, _}}) when
-    Kind =:= save_failed orelse Kind =:= load_failed, Cause =/= conflict
-->
-    barrel_p2p_raft:format_error(Cause);
-find_remedy(Step, Reason, _Spec) ->
-    find_remedy(Step, Reason).
+find_remedy(Step, Reason, #{adapter := Adapter}) ->
+    case Adapter:find_remedy(Reason) of
+        {ok, Remedy} -> Remedy;
+        error -> find_remedy(Step, Reason)
+    end.
 
 find_remedy(_Step, {save_failed, conflict}) ->
     <<"another node has written the key, as in a netsplit; the entity loads it again">>;
 find_remedy(_Step, {save_failed, too_large}) ->
-    <<"a map holds 61 KiB for a key; save less with dump/1, or use a database">>;
+    <<"the store refuses a state of this size; save less with dump/1">>;
 find_remedy(Step, {Kind, _}) when Kind =:= save_failed; Kind =:= load_failed; Step =:= delete ->
     <<"repair the store; the entity then continues by itself">>;
 find_remedy(_Step, {bad_return_value, _, _}) ->

@@ -42,7 +42,7 @@
 %% Internal: run in the process of a key, and exit on a failure
 -export([load/2, save/5, delete/3]).
 %% Internal
--export([unwrap_exit/1]).
+-export([for_initial_state/1, unwrap_exit/1]).
 
 -export_type([version/0]).
 
@@ -106,11 +106,22 @@ delete({Module, Arg}, Key, Version) ->
 unwrap_exit({shutdown, {?MODULE, Reason}}) -> Reason;
 unwrap_exit(Reason) -> Reason.
 
-%% The errors of a Raft group explain themselves, and hit all keys at once. Crash reports with their
-%% states would take the processor from its servers.
+%% @private Returns the backend that saves a state which only `init' has made. A store of this library
+%% exports `mark_initial/1' if it treats such a state differently.
+-spec for_initial_state({module(), term()}) -> {module(), term()}.
+for_initial_state({Module, Arg}) ->
+    case erlang:function_exported(Module, mark_initial, 1) of
+        true -> {Module, Module:mark_initial(Arg)};
+        false -> {Module, Arg}
+    end.
+
+%% A store of this library exports `explains_errors/0' if its errors need no crash report.
 -spec fail(module(), Reason :: term()) -> no_return().
-fail(barrel_p2p_raft_store, Reason) -> exit({shutdown, {?MODULE, Reason}});
-fail(_Module, Reason) -> exit(Reason).
+fail(Module, Reason) ->
+    case erlang:function_exported(Module, explains_errors, 0) andalso Module:explains_errors() of
+        true -> exit({shutdown, {?MODULE, Reason}});
+        false -> exit(Reason)
+    end.
 
 run(Module, Callback, Arguments) ->
     try

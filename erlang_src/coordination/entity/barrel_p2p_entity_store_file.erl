@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The file `store-*' beside the maps, which names the map or the Raft group that entities last
+%%% @doc The file `store-*' beside the maps, which names the store that entities last
 %%% used on this node. The functions run in the caller, and wait for the disk.
 %%%
 %%% In a rolling deploy, a partition refuses a changed store. After a stop of all nodes only this file
-%%% shows that the keys would look new. It guards the changes to and from a Raft group.
+%%% shows that the keys would look new. The traits of a store say whether a change is refused.
 -module(barrel_p2p_entity_store_file).
 
 %% API
@@ -41,13 +41,14 @@ write(#{name := Name} = Options) ->
 %% Entities with a new name may be the former ones of their module.
 list_former(#{name := Name, module := Module, store := Store}) ->
     Own = find_file(Name),
+    IsNoted = read_trait(Store) =/= unnoted,
     case read(Own) of
         no_directory ->
             [];
         {ok, Note} ->
             [{Own, Note}];
         %% other stores get no file, so their entities are new at each start
-        {error, _} when element(1, Store) =:= raft; element(1, Store) =:= map ->
+        {error, _} when IsNoted ->
             Notes = [{File, read(File)} || File <- list_files(filename:dirname(Own))],
             [{File, Note} || {File, {ok, #{module := Same} = Note}} <- Notes, Same =:= Module];
         {error, _} ->
@@ -56,8 +57,11 @@ list_former(#{name := Name, module := Module, store := Store}) ->
 
 is_abandoned(#{name := Name, store := Before}, Store) ->
     Before =/= Store andalso
-        lists:any(fun barrel_p2p_entity_options:is_raft/1, [Before, Store]) andalso
-        barrel_p2p_slots:get({entities, Name}) =:= undefined.
+        lists:member(guarded, [read_trait(Before), read_trait(Store)]) andalso
+        barrel_p2p_entity_spec:find(Name) =:= undefined.
+
+read_trait(Store) ->
+    map_get(on_disk, barrel_p2p_entity_adapter:describe(Store)).
 
 refuse(#{name := Name, store := Before}, File) ->
     Remedy = <<

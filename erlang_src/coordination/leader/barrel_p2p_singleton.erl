@@ -169,7 +169,10 @@ init({Name, Election, Spec}) ->
 %% If the singleton is killed, its candidacy keeps the lease until this process has seen the child stop.
 outlive(Singleton, Name) ->
     ok = barrel_p2p_candidacy:await_exit(Singleton),
-    _ = [barrel_p2p_candidacy:await_exit(Runner) || #{pid := Runner} <- [barrel_p2p_slots:get({runner, slot(Name)})]],
+    case barrel_p2p_slots:get_runner(slot(Name)) of
+        #{pid := Runner} -> barrel_p2p_candidacy:await_exit(Runner);
+        undefined -> ok
+    end,
     ok.
 
 %% A call that follows `resign' goes to the successor, unless the child is busy.

@@ -129,7 +129,7 @@ send_local(Gate, Target, Request, Deadline, Mode) ->
 
 %% A child has no gate during its `init'.
 is_child(undefined, {Set, Index}) ->
-    case barrel_p2p_slots:get({runner, barrel_p2p_slots:slot(Set, Index)}) of
+    case barrel_p2p_slots:get_runner(barrel_p2p_slots:slot(Set, Index)) of
         #{pid := Runner} -> process_info(self(), parent) =:= {parent, Runner};
         undefined -> false
     end;

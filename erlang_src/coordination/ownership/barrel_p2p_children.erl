@@ -248,7 +248,7 @@ check_runner(Index, #runner{pid = Pid, status = Status, start = Since} = Runner,
 kill_if_starting(Pid, Slot) ->
     try
         true = erlang:suspend_process(Pid),
-        case barrel_p2p_slots:get({runner, Slot}) of
+        case barrel_p2p_slots:get_runner(Slot) of
             #{child := starting} ->
                 ok = kill_runner(Pid),
                 true;

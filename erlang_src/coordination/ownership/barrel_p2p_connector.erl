@@ -21,7 +21,7 @@ is_connected(Node) ->
 %% @doc Returns a process that exits when an attempt to open a channel has ended.
 -spec start(node()) -> pid().
 start(Node) ->
-    Row = barrel_p2p_slots:get({connector, Node}),
+    Row = barrel_p2p_rows:get(?MODULE, Node),
     case Row =/= undefined andalso is_process_alive(map_get(pid, Row)) of
         true -> map_get(pid, Row);
         false -> spawn(fun() -> connect(Node) end)
@@ -41,13 +41,13 @@ await_attempt(Node, Timeout) ->
     is_connected(Node).
 
 connect(Node) ->
-    case barrel_p2p_slots:register({connector, Node}, #{}) of
+    case barrel_p2p_rows:register(?MODULE, Node, #{}) of
         ok ->
             case net_kernel:connect_node(Node) of
                 true -> gen_server:cast(barrel_p2p_ownership, connected);
                 _ -> timer:sleep(?RETRY_MS)
             end,
-            barrel_p2p_slots:remove({connector, Node});
+            barrel_p2p_rows:remove(?MODULE, Node);
         {error, {already_started, Other}} ->
             barrel_p2p_candidacy:await_exit(Other);
         {error, not_started} ->

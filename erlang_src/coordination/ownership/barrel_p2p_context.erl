@@ -46,12 +46,12 @@ new_flags() ->
 %% @doc Makes a context visible to the descendants of its runner.
 -spec publish(context()) -> ok.
 publish(#{runner := Runner} = Context) ->
-    barrel_p2p_slots:put({context, Runner}, Context).
+    barrel_p2p_rows:put(?MODULE, Runner, Context).
 
 %% @doc Undoes {@link publish/1}.
 -spec remove(Runner :: pid()) -> ok.
 remove(Runner) ->
-    barrel_p2p_slots:remove({context, Runner}).
+    barrel_p2p_rows:remove(?MODULE, Runner).
 
 %% @doc Returns the context of the nearest runner among the caller and its ancestors.
 -spec find() -> {ok, context()} | error.
@@ -66,7 +66,7 @@ find() ->
 find([]) ->
     error;
 find([Process | Ancestors]) ->
-    case barrel_p2p_slots:get({context, Process}) of
+    case barrel_p2p_rows:get(?MODULE, Process) of
         undefined -> find(Ancestors);
         Context -> {ok, Context}
     end.

@@ -6,7 +6,7 @@
 -module(barrel_p2p_failures).
 
 %% Reading
--export([list/0, has_failed/1, is_failing/1, as_failing/1, broken_rings/0]).
+-export([list/0, has_failed/1, is_failing/1, as_failing/1, broken_rings/0, failing_rings/0]).
 %% Writing
 -export([record/3, record_slow_start/3, extend/2, forget/1]).
 
@@ -33,14 +33,14 @@
 list() ->
     Now = barrel_p2p_time:now_ms(),
     IsCurrent = fun({_, #{until := Until}}) -> Until > Now end,
-    {Current, Ended} = lists:partition(IsCurrent, barrel_p2p_slots:list(failure)),
-    lists:foreach(fun({Slot, Failure}) -> barrel_p2p_slots:remove({failure, Slot}, Failure) end, Ended),
+    {Current, Ended} = lists:partition(IsCurrent, barrel_p2p_slots:list_failures()),
+    lists:foreach(fun({Slot, Failure}) -> barrel_p2p_slots:remove_failure(Slot, Failure) end, Ended),
     [Failure || {_, #{failures := Failures} = Failure} <- Current, is_failing(Failures)].
 
 %% @doc Whether the child keeps failing on this node, or its last start there has failed.
 -spec has_failed(slot()) -> boolean().
 has_failed(Slot) ->
-    case barrel_p2p_slots:get({failure, Slot}) of
+    case barrel_p2p_slots:get_failure(Slot) of
         #{until := Until} -> Until > barrel_p2p_time:now_ms();
         undefined -> false
     end.
@@ -59,17 +59,16 @@ as_failing(Failures) ->
 %% partition does not count, because its state may be the cause.
 -spec broken_rings() -> [Name :: term()].
 broken_rings() ->
+    [element(2, barrel_p2p_slots:name(Set)) || Set <- failing_rings(), works_only_elsewhere(Set)].
+
+%% @doc Returns the rings in which the starts of several partitions keep failing.
+-spec failing_rings() -> [set()].
+failing_rings() ->
     Sets = [Set || #{set := {_, _, _} = Set, step := start} <- list()],
-    Repeated = lists:usort(Sets -- lists:usort(Sets)),
-    Broken = [element(2, barrel_p2p_slots:name(Set)) || Set <- Repeated, works_only_elsewhere(Set)],
-    %% empty partitions of entities start with any version, see `barrel_p2p_entity_trials'
-    Rejected = [Name || {ring, Name, _} <- Repeated, barrel_p2p_slots:get({verdict, Name}) =:= failed],
-    %% see `barrel_p2p_entity_map_claim'
-    Refused = [Name || {Name, {Host, _}} <- barrel_p2p_slots:list(refusal), is_process_alive(Host)],
-    lists:usort(Broken ++ Rejected ++ Refused).
+    lists:usort(Sets -- lists:usort(Sets)).
 
 works_only_elsewhere({_, _, Size} = Set) ->
-    Working = [Of || {_, #{set := Of, child := working}} <- barrel_p2p_slots:list(runner)],
+    Working = [Of || {_, #{set := Of, child := working}} <- barrel_p2p_slots:list_runners()],
     not lists:member(Set, Working) andalso barrel_p2p_ownership:run_elsewhere(Set, lists:seq(0, Size - 1)) =/= [].
 
 %% @doc Reports a failure. The next attempt is due in `delay_ms'.
@@ -110,15 +109,15 @@ record_slow_start(Set, Index, Ms) ->
 store(Set, Index, Failure) ->
     {Ms, Facts} = maps:take(delay_ms, Failure),
     Row = Facts#{set => Set, index => Index, until => barrel_p2p_time:deadline(Ms + ?REPORTED_MS)},
-    barrel_p2p_slots:put({failure, barrel_p2p_slots:slot(Set, Index)}, Row).
+    barrel_p2p_slots:set_failure(barrel_p2p_slots:slot(Set, Index), Row).
 
 %% @doc Keeps a failure recorded, because the next attempt is due in `Ms' at the earliest.
 -spec extend(slot(), Ms :: non_neg_integer()) -> ok.
 extend(Slot, Ms) ->
     Later = barrel_p2p_time:deadline(Ms + ?REPORTED_MS),
-    case barrel_p2p_slots:get({failure, Slot}) of
+    case barrel_p2p_slots:get_failure(Slot) of
         #{until := Until} = Failure when Until < Later ->
-            barrel_p2p_slots:replace({failure, Slot}, Failure, Failure#{until := Later});
+            barrel_p2p_slots:replace_failure(Slot, Failure, Failure#{until := Later});
         _ ->
             ok
     end.
@@ -126,4 +125,4 @@ extend(Slot, Ms) ->
 %% @doc Removes the failure of a slot.
 -spec forget(slot()) -> ok.
 forget(Slot) ->
-    barrel_p2p_slots:remove({failure, Slot}).
+    barrel_p2p_slots:remove_failure(Slot).

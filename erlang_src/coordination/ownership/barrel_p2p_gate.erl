@@ -26,7 +26,7 @@
 %% @doc Returns the set that gets the calls. On the default ring it is the first local specification.
 -spec resolve(set()) -> set().
 resolve({default, _, Size} = Set) ->
-    case barrel_p2p_slots:get({default, calls}) of
+    case barrel_p2p_slots:get_default(calls) of
         #{tag := Tag} -> {default, Tag, Size};
         undefined -> Set
     end;

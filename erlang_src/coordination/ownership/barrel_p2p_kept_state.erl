@@ -25,9 +25,9 @@ hand_over(State) ->
     case barrel_p2p_context:find() of
         {ok, #{set := Set, slot := {_, Index} = Slot, runner := Runner}} ->
             Bytes = term_to_binary(State),
-            case barrel_p2p_slots:put_new({writer, Slot}, self()) of
+            case barrel_p2p_slots:init_writer(Slot, self()) of
                 Writer when Writer =:= self() ->
-                    ok = barrel_p2p_slots:put({state, Slot}, {make_ref(), Bytes}),
+                    ok = barrel_p2p_slots:set_state(Slot, {make_ref(), Bytes}),
                     barrel_p2p_runner:refresh(Runner);
                 _ ->
                     ok = barrel_p2p_losses:record(Set, Index, second_state),
@@ -67,7 +67,7 @@ mark_taken(Runner, Flags) ->
 %% A worker that a supervisor has restarted continues with the state of its predecessor. During a
 %% stop, the caller only reads the fence.
 maybe_reset_writer(Slot, Flags) ->
-    case barrel_p2p_slots:get({writer, Slot}) of
+    case barrel_p2p_slots:get_writer(Slot) of
         Writer when Writer =:= undefined; Writer =:= self() ->
             ok;
         _ ->
@@ -80,7 +80,7 @@ maybe_reset_writer(Slot, Flags) ->
 %% @doc Returns the state of a slot.
 -spec find(slot()) -> kept().
 find(Slot) ->
-    barrel_p2p_slots:get({state, Slot}).
+    barrel_p2p_slots:get_state(Slot).
 
 %% @doc Returns the size of a state. An encoded term is never empty, so 0 means that there is none.
 -spec bytes(kept()) -> non_neg_integer().
@@ -89,13 +89,13 @@ bytes(undefined) -> 0.
 
 %% @doc Replaces or removes the state of a slot.
 -spec put(slot(), binary() | undefined) -> ok.
-put(Slot, undefined) -> barrel_p2p_slots:remove({state, Slot});
-put(Slot, Bytes) -> barrel_p2p_slots:put({state, Slot}, {make_ref(), Bytes}).
+put(Slot, undefined) -> barrel_p2p_slots:remove_state(Slot);
+put(Slot, Bytes) -> barrel_p2p_slots:set_state(Slot, {make_ref(), Bytes}).
 
 %% @doc Removes a state, unless the child has handed over a newer one.
 -spec remove(slot(), kept()) -> ok.
 remove(Slot, Kept) ->
-    barrel_p2p_slots:remove({state, Slot}, Kept).
+    barrel_p2p_slots:remove_state(Slot, Kept).
 
 %% @doc If the child of a runner has ended before it worked, keeps the state that it was given. What it has
 %% handed over is not trusted: after a crash in `handle_continue', that is the placeholder of its `init'.
@@ -105,7 +105,7 @@ restore(Runner) ->
         {ok, #{slot := Slot, given := {_, _} = Given}} ->
             %% descendants that are still stopping must not hand over afterwards
             ok = barrel_p2p_context:remove(Runner),
-            barrel_p2p_slots:put({state, Slot}, Given);
+            barrel_p2p_slots:set_state(Slot, Given);
         _ ->
             ok
     end.
@@ -121,12 +121,12 @@ has_taken_over(Pid) ->
 %% @doc Whether a process has handed over since {@link reset_writer/1}.
 -spec is_handed_over(slot()) -> boolean().
 is_handed_over(Slot) ->
-    barrel_p2p_slots:get({writer, Slot}) =/= undefined.
+    barrel_p2p_slots:get_writer(Slot) =/= undefined.
 
 %% @doc Lets any one process hand over next.
 -spec reset_writer(slot()) -> ok.
 reset_writer(Slot) ->
-    barrel_p2p_slots:remove({writer, Slot}).
+    barrel_p2p_slots:remove_writer(Slot).
 
 %% @doc Drops the kept states of a singleton or a ring, on all nodes that have tenures.
 -spec discard(barrel_p2p_slots:name(), Index :: non_neg_integer() | all) ->

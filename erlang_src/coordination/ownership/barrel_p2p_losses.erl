@@ -8,10 +8,12 @@
 %% API
 -export([record/3, outlasts_stop/2, withdraw/2, list/0, was_just_lost/1, explain/1]).
 
--export_type([cause/0, loss/0]).
+-export_type([cause/0, loss/0, handler/0]).
 
 -type cause() :: barrel_p2p:loss_cause().
 -type loss() :: barrel_p2p:lost_state().
+%% The function returns `true' if a store has the state.
+-type handler() :: {fun((term(), cause(), barrel_p2p_kept_state:kept()) -> boolean()), Argument :: term()}.
 
 %% How long a loss is listed.
 -define(LISTED_MS, 3600000).
@@ -22,7 +24,7 @@
 %% @doc Reports a lost state, unless it is that of entities whose store has it.
 -spec record(barrel_p2p_slots:set(), Index :: non_neg_integer(), cause()) -> ok.
 record({ring, Name, _} = Set, Index, Cause) ->
-    case offer_to_entities(barrel_p2p_slots:get({entities, Name}), barrel_p2p_slots:slot(Set, Index), Cause) of
+    case ask_handler(barrel_p2p_slots:get_loss_handler(Name), barrel_p2p_slots:slot(Set, Index), Cause) of
         true -> report_stored(Set, Cause);
         false -> record_loss(Set, Index, Cause)
     end;
@@ -32,14 +34,14 @@ record(Set, Index, Cause) ->
 %% @doc Whether a child is a partition of entities whose store has all that it keeps.
 -spec outlasts_stop(barrel_p2p_slots:set(), Index :: non_neg_integer()) -> boolean().
 outlasts_stop({ring, Name, _} = Set, Index) ->
-    Spec = barrel_p2p_slots:get({entities, Name}),
-    offer_to_entities(Spec, barrel_p2p_slots:slot(Set, Index), node_stops);
+    Handler = barrel_p2p_slots:get_loss_handler(Name),
+    ask_handler(Handler, barrel_p2p_slots:slot(Set, Index), node_stops);
 outlasts_stop(_Set, _Index) ->
     false.
 
-offer_to_entities(#{handle_loss := HandleLoss} = Spec, Slot, Cause) ->
-    HandleLoss(Spec, Cause, barrel_p2p_kept_state:find(Slot));
-offer_to_entities(undefined, _Slot, _Cause) ->
+ask_handler({HandleLoss, Argument}, Slot, Cause) ->
+    HandleLoss(Argument, Cause, barrel_p2p_kept_state:find(Slot));
+ask_handler(undefined, _Slot, _Cause) ->
     false.
 
 report_stored({ring, Name, _} = Set, node_gone) ->
@@ -56,18 +58,18 @@ report_stored(_Set, _Cause) ->
 
 is_log_due(Set, Subject) ->
     Now = barrel_p2p_time:now_ms(),
-    case barrel_p2p_slots:get({logged, Subject}) of
+    case barrel_p2p_slots:get_loss_report(Subject) of
         {Set, At} when Now - At < ?LOG_MS ->
             false;
         _ ->
-            ok = barrel_p2p_slots:put({logged, Subject}, {Set, Now}),
+            ok = barrel_p2p_slots:set_loss_report(Subject, {Set, Now}),
             true
     end.
 
 record_loss(Set, Index, Cause) ->
     Now = barrel_p2p_time:now_ms(),
     Loss = #{set => Set, index => Index, cause => Cause, at => Now},
-    ok = barrel_p2p_slots:put({loss, barrel_p2p_slots:slot(Set, Index)}, Loss),
+    ok = barrel_p2p_slots:set_loss(barrel_p2p_slots:slot(Set, Index), Loss),
     ok = barrel_p2p_coordination:count(lost_states),
     case is_log_due(Set, Cause) of
         false ->
@@ -85,9 +87,9 @@ record_loss(Set, Index, Cause) ->
 %% @doc Forgets that a state was lost with its node, because that node has returned.
 -spec withdraw(barrel_p2p_slots:set(), Index :: non_neg_integer()) -> ok.
 withdraw(Set, Index) ->
-    Key = {loss, barrel_p2p_slots:slot(Set, Index)},
-    case barrel_p2p_slots:get(Key) of
-        #{cause := node_gone} = Loss -> barrel_p2p_slots:remove(Key, Loss);
+    Slot = barrel_p2p_slots:slot(Set, Index),
+    case barrel_p2p_slots:get_loss(Slot) of
+        #{cause := node_gone} = Loss -> barrel_p2p_slots:remove_loss(Slot, Loss);
         _ -> ok
     end.
 
@@ -96,14 +98,14 @@ withdraw(Set, Index) ->
 list() ->
     Oldest = barrel_p2p_time:now_ms() - ?LISTED_MS,
     IsRecent = fun({_, #{at := At}}) -> At >= Oldest end,
-    {Recent, Old} = lists:partition(IsRecent, barrel_p2p_slots:list(loss)),
-    lists:foreach(fun({Slot, Loss}) -> barrel_p2p_slots:remove({loss, Slot}, Loss) end, Old),
+    {Recent, Old} = lists:partition(IsRecent, barrel_p2p_slots:list_losses()),
+    lists:foreach(fun({Slot, Loss}) -> barrel_p2p_slots:remove_loss(Slot, Loss) end, Old),
     [Loss || {_, Loss} <- Recent].
 
 %% @doc Whether the state of a slot was lost in the last minute.
 -spec was_just_lost(barrel_p2p_slots:slot()) -> boolean().
 was_just_lost(Slot) ->
-    case barrel_p2p_slots:get({loss, Slot}) of
+    case barrel_p2p_slots:get_loss(Slot) of
         #{at := At} -> barrel_p2p_time:now_ms() - At < ?RECENT_MS;
         undefined -> false
     end.

@@ -84,7 +84,7 @@ nodes_with_tenures() ->
 %% @doc Returns the longest time that a child of this node may need in a forced stop.
 -spec stop_ms() -> timeout().
 stop_ms() ->
-    lists:max([0 | [Ms || {_, #{stop_ms := Ms}} <- barrel_p2p_slots:list(runner)]]).
+    lists:max([0 | [Ms || {_, #{stop_ms := Ms}} <- barrel_p2p_slots:list_runners()]]).
 
 %% @private Drops the states that this node keeps.
 -spec discard(barrel_p2p_slots:name(), Index :: non_neg_integer() | all) -> ok.
@@ -103,7 +103,7 @@ is_sole_holder(Node, Slots) when length(Slots) >= 0 ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     ok = barrel_p2p_map:set_write_guard(fun barrel_p2p_pause:check_write/0),
-    Lives = barrel_p2p_slots:list(life),
+    Lives = barrel_p2p_slots:list_lives(),
     Tenures = maps:from_list([{Slot, barrel_p2p_slot_life:tenure(Life)} || {Slot, Life} <- Lives]),
     Entries = barrel_p2p_tenure_entries:subscribe(maps:filter(fun(_, Own) -> is_map(Own) end, Tenures)),
     %% the snapshot was sent before the reply
@@ -111,7 +111,7 @@ init([]) ->
         {barrel_p2p_entries, Snapshot} ->
             {_Changes, Synced} = apply_update(Snapshot, #state{entries = Entries}),
             Resumed = lists:foldl(fun resume_slot/2, Synced, Lives),
-            Runners = [Slot || {Slot, _} <- barrel_p2p_slots:list(runner)],
+            Runners = [Slot || {Slot, _} <- barrel_p2p_slots:list_runners()],
             {ok, lists:foldl(fun apply_report/2, Resumed, Runners)}
     end.
 
@@ -160,9 +160,9 @@ handle_cast({report, Slot}, State) ->
 handle_cast({side, Count}, #state{active = Active, side = Side} = State) when Active =/= #{} ->
     {noreply, State#state{side = barrel_p2p_side:sample(os:system_time(millisecond), Count, Side)}};
 handle_cast(refresh, State) ->
-    {noreply, apply_events([{Slot, tick} || {Slot, _} <- barrel_p2p_slots:list(life)], begin_batch(State))};
+    {noreply, apply_events([{Slot, tick} || {Slot, _} <- barrel_p2p_slots:list_lives()], begin_batch(State))};
 handle_cast(connected, State) ->
-    {noreply, apply_events([{Slot, tick} || {Slot, #{wish := leave}} <- barrel_p2p_slots:list(runner)], State)};
+    {noreply, apply_events([{Slot, tick} || {Slot, #{wish := leave}} <- barrel_p2p_slots:list_runners()], State)};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -224,7 +224,7 @@ apply_update(Update, #state{entries = Before, highest = Highest} = State) ->
     {[{Slot, others(Slot, State)} || Slot <- Slots], Applied#state{highest = lists:max([Highest | Fences])}}.
 
 apply_report(Slot, State) ->
-    case {barrel_p2p_slots:get({runner, Slot}), find_runner(Slot)} of
+    case {barrel_p2p_slots:get_runner(Slot), find_runner(Slot)} of
         {Report, Known} when Report =:= undefined; Report =:= Known ->
             State;
         {#{pid := Pid} = Report, #{pid := Pid}} ->
@@ -242,8 +242,8 @@ watch_runner(Slot, Pid) ->
 
 %% A runner that was killed has left its rows behind.
 remove_runner({_, Index} = Slot, Pid, State) ->
-    case barrel_p2p_slots:get({runner, Slot}) of
-        #{pid := Pid} = Last -> barrel_p2p_slots:remove({runner, Slot}, Last);
+    case barrel_p2p_slots:get_runner(Slot) of
+        #{pid := Pid} = Last -> barrel_p2p_slots:remove_runner(Slot, Last);
         _ -> ok
     end,
     case find_runner(Slot) of
@@ -303,8 +303,8 @@ apply_event(Slot, Event, Previous) ->
     Run = fun(Effect, Acc) -> run_effect(Effect, Slot, Life, Acc) end,
     Kept = lists:foldl(Run, State, Keeping),
     case barrel_p2p_slot_life:is_idle(Life) of
-        true -> barrel_p2p_slots:remove({life, Slot});
-        false -> barrel_p2p_slots:put({life, Slot}, Life)
+        true -> barrel_p2p_slots:remove_life(Slot);
+        false -> barrel_p2p_slots:set_life(Slot, Life)
     end,
     track_slot(Slot, Before, Life, lists:foldl(Run, Kept, Others)).
 
@@ -335,7 +335,7 @@ read_env({_, Index} = Slot, Life, #state{highest = Highest, side = Side} = State
 %% The upper bits of a fence are milliseconds of the wall clock.
 read_history(Fence, Side) ->
     Time = Fence bsr 16,
-    FirstMember = barrel_p2p_slots:get({node, first_member}),
+    FirstMember = barrel_p2p_slots:get_first_member(),
     HadMember = is_integer(FirstMember) andalso FirstMember =< Time,
     case barrel_p2p_newcomer:met_by(Time) of
         {ok, Met} -> {barrel_p2p_side:smallest(Time, Side), HadMember, Met};
@@ -425,7 +425,7 @@ begin_batch(State) ->
 maybe_record_first_member([], _Now) ->
     ok;
 maybe_record_first_member(_Members, Now) ->
-    _ = barrel_p2p_slots:put_new({node, first_member}, Now),
+    _ = barrel_p2p_slots:init_first_member(Now),
     ok.
 
 end_batch(#state{pace = Before} = State) ->
@@ -470,7 +470,7 @@ schedule_sample(State) ->
 %%%===================================================================
 
 find_life(Slot) ->
-    case barrel_p2p_slots:get({life, Slot}) of
+    case barrel_p2p_slots:get_life(Slot) of
         undefined -> barrel_p2p_slot_life:new();
         Life -> Life
     end.

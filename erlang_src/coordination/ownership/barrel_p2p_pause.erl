@@ -13,9 +13,11 @@
 %% Internal: runs in the writer of a map
 -export([check_write/0]).
 
-%% {AwakeAt, Sync}: the last sample on the wall clock, which also counts a suspended machine, and the
-%% process that syncs after the last pause
--define(ROW, {node, awake}).
+-export_type([awake/0]).
+
+%% The last sample, and the process that syncs after the last pause.
+-type awake() :: {AwakeAt :: integer(), Sync :: pid() | undefined}.
+
 -define(MAX_WAIT_MS, 15000).
 -define(WRITER_POLL_MS, 10).
 -define(SYNC_POLL_MS, 100).
@@ -28,7 +30,7 @@
 sample() ->
     Now = os:system_time(millisecond),
     Sync =
-        case barrel_p2p_slots:get(?ROW) of
+        case barrel_p2p_slots:get_awake() of
             undefined ->
                 undefined;
             {AwakeAt, Running} ->
@@ -37,12 +39,12 @@ sample() ->
                     false -> Running
                 end
         end,
-    barrel_p2p_slots:put(?ROW, {Now, Sync}).
+    barrel_p2p_slots:set_awake({Now, Sync}).
 
 %% @doc Ends the samples.
 -spec stop() -> ok.
 stop() ->
-    barrel_p2p_slots:remove(?ROW).
+    barrel_p2p_slots:set_awake(undefined).
 
 %% @private Waits until the caller may write. The permission of a child ends at the returned time of
 %% the wall clock, because the pause may begin while its write is queued.
@@ -69,7 +71,7 @@ await_access(Flags, Deadline) ->
     end.
 
 is_synced(Now) ->
-    case barrel_p2p_slots:get(?ROW) of
+    case barrel_p2p_slots:get_awake() of
         {AwakeAt, Sync} ->
             IsSyncing = is_pid(Sync) andalso is_process_alive(Sync),
             Now - AwakeAt =< barrel_p2p_side:pause_ms() andalso not IsSyncing;
@@ -90,7 +92,7 @@ sync(Deadline) ->
 is_confirmed() ->
     CanAnswer = fun(Node) -> barrel_p2p_protocol:supports(Node, holders) =:= yes end,
     Members = lists:filter(CanAnswer, barrel_p2p_directory:members()),
-    Held = [Slot || {Slot, _} <- barrel_p2p_slots:list(runner), barrel_p2p_slots:is_held(Slot)],
+    Held = [Slot || {Slot, _} <- barrel_p2p_slots:list_runners(), barrel_p2p_slots:is_held(Slot)],
     Asked = lists:sublist(Members, ?MAX_ASKED),
     Results = erpc:multicall(Asked, barrel_p2p_ownership, is_sole_holder, [node(), Held], ?ASK_MS),
     barrel_p2p_directory:size() =:= 0 orelse lists:usort([Answer || {ok, Answer} <- Results]) =:= [true].

@@ -9,8 +9,9 @@
 -export([begin_drain/1, end_drain/0, current_drain/0, drain_work/0, stuck_moves/0]).
 -export([stop_work/1, has_last_states/0, report_last_states/0]).
 
--export_type([handover/0, child/0, step/0, work/0]).
+-export_type([handover/0, child/0, step/0, work/0, drain/0]).
 
+-type drain() :: #{id := reference(), since := integer(), states := keep_states | discard_states}.
 -type step() :: barrel_p2p:handover_step().
 -type child() :: barrel_p2p:child().
 -type handover() :: barrel_p2p:handover().
@@ -29,12 +30,12 @@ begin_drain(States) ->
             #{since := First} -> First;
             undefined -> barrel_p2p_time:now_ms()
         end,
-    barrel_p2p_slots:put({node, drain}, #{id => make_ref(), since => Since, states => States}).
+    barrel_p2p_slots:set_drain(#{id => make_ref(), since => Since, states => States}).
 
 %% @doc Records a call of `undrain'. A child that had no state in this drain may have one in the next.
 -spec end_drain() -> ok.
 end_drain() ->
-    lists:foreach(fun({_, #{pid := Runner}}) -> barrel_p2p_runner:end_drain(Runner) end, barrel_p2p_slots:list(runner)).
+    lists:foreach(fun({_, #{pid := Runner}}) -> barrel_p2p_runner:end_drain(Runner) end, barrel_p2p_slots:list_runners()).
 
 %% @doc Returns a term that differs for each call of `drain', or `undefined' if the node does not drain.
 -spec current_drain() -> reference() | undefined.
@@ -46,7 +47,7 @@ current_drain() ->
 
 read_drain() ->
     case barrel_p2p_lifecycle:is_draining() of
-        true -> barrel_p2p_slots:get({node, drain});
+        true -> barrel_p2p_slots:get_drain();
         false -> undefined
     end.
 
@@ -123,7 +124,7 @@ stuck_moves() ->
      || {{_, Index} = Slot, #{set := Set, state := State, since := Since, obstacle := Obstacle}} <- list_slots(),
         Obstacle =/= undefined orelse State =:= closing orelse State =:= stopping,
         Obstacle =:= too_large orelse Now - Since >= ?STUCK_MS,
-        not is_preparing(barrel_p2p_slots:get({runner, Slot}))
+        not is_preparing(barrel_p2p_slots:get_runner(Slot))
     ].
 
 %% The partition of a queue waits for its runs, within their own limit.
@@ -136,7 +137,7 @@ running_step(Obstacle) -> Obstacle.
 list_slots() ->
     [
         {Slot, barrel_p2p_slot_life:info(Life)}
-     || {Slot, Life} <- barrel_p2p_slots:list(life), barrel_p2p_slot_life:state(Life) =/= vacant
+     || {Slot, Life} <- barrel_p2p_slots:list_lives(), barrel_p2p_slot_life:state(Life) =/= vacant
     ].
 
 %% A stranded handover is that of a state which waiting alone will not move.

@@ -122,7 +122,7 @@ end_drain(Runner) ->
 %% @doc Waits until the gate of a local slot has opened.
 -spec await_gate(barrel_p2p_slots:slot(), timeout()) -> open | ended | refused.
 await_gate(Slot, Timeout) ->
-    case barrel_p2p_slots:get({runner, Slot}) of
+    case barrel_p2p_slots:get_runner(Slot) of
         #{pid := Runner} ->
             try
                 gen_server:call(Runner, await_gate, Timeout)
@@ -311,7 +311,7 @@ answer_waiting(Answer, #state{waiting = Waiting} = State) ->
 %% The runner of a parent that was killed may still be stopping its child.
 register_runner(#state{slot = Slot} = State) ->
     Report = make_report(State),
-    case barrel_p2p_slots:register({runner, Slot}, Report) of
+    case barrel_p2p_slots:register_runner(Slot, Report) of
         ok ->
             ok = barrel_p2p_ownership:read_report(Slot),
             State#state{report = Report};
@@ -329,7 +329,7 @@ send_report(#state{report = Sent, slot = Slot} = State) ->
         Sent ->
             State;
         Report ->
-            ok = barrel_p2p_slots:replace({runner, Slot}, Sent, Report),
+            ok = barrel_p2p_slots:replace_runner(Slot, Sent, Report),
             ok = barrel_p2p_ownership:read_report(Slot),
             State#state{report = Report}
     end.

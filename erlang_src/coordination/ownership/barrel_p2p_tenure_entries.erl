@@ -34,7 +34,7 @@
 -spec subscribe(Own :: #{slot() => tenure()}) -> entries().
 subscribe(Own) ->
     Find = fun(Slot) -> maps:get(Slot, Own, undefined) end,
-    lists:foreach(fun({Slot, _}) -> write_holders(Slot, #{}) end, barrel_p2p_slots:list(holders)),
+    lists:foreach(fun({Slot, _}) -> write_holders(Slot, #{}) end, barrel_p2p_slots:list_holders()),
     Initial = [entry(Block, Find) || Block <- blocks(maps:keys(Own))],
     {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(tenures, <<>>), Initial),
     #entries{subscription = Subscription}.
@@ -52,15 +52,15 @@ nodes(#entries{remote = Remote}) ->
 %% @doc Returns the other nodes that hold the tenure of a slot.
 -spec holders(slot()) -> [node()].
 holders(Slot) ->
-    case barrel_p2p_slots:get({holders, Slot}) of
+    case barrel_p2p_slots:get_holders(Slot) of
         undefined -> [];
         Nodes -> Nodes
     end.
 
 write_holders(Slot, Others) ->
     case barrel_p2p_tenure:nodes_in([held], Others) of
-        [] -> barrel_p2p_slots:remove({holders, Slot});
-        Nodes -> barrel_p2p_slots:put({holders, Slot}, Nodes)
+        [] -> barrel_p2p_slots:remove_holders(Slot);
+        Nodes -> barrel_p2p_slots:set_holders(Slot, Nodes)
     end.
 
 %% @doc Sends the blocks of these slots. `Find' returns the own tenure of a slot.

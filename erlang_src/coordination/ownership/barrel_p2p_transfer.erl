@@ -148,10 +148,10 @@ remedy(_Reason) -> <<"let a drain of that node return before the node is killed"
 %% @doc Whether a successor is fetching a state or map writes from this node, or just has.
 -spec is_sending() -> boolean().
 is_sending() ->
-    At = barrel_p2p_slots:get({node, last_transfer}),
+    At = barrel_p2p_slots:get_last_transfer(),
     IsGiving = fun({_Slot, Life}) -> barrel_p2p_slot_life:state(Life) =:= giving end,
     is_integer(At) andalso barrel_p2p_time:now_ms() - At < ?STALLED_MS orelse
-        lists:any(IsGiving, barrel_p2p_slots:list(life)).
+        lists:any(IsGiving, barrel_p2p_slots:list_lives()).
 
 %% @private Returns tenures with their states.
 -spec give([wanted()], Taker :: pid()) -> {[parcel()], Mark :: term()}.
@@ -188,4 +188,4 @@ read_piece(Slot, Ref, Offset, Size) ->
     end.
 
 record_progress() ->
-    barrel_p2p_slots:put({node, last_transfer}, barrel_p2p_time:now_ms()).
+    barrel_p2p_slots:set_last_transfer(barrel_p2p_time:now_ms()).

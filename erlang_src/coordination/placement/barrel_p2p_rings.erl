@@ -14,7 +14,7 @@
 %% By a member
 -export([enter/2, withdraw/1, decline/2]).
 %% Internal
--export([start_link/0, create_table/0]).
+-export([start_link/0, create_table/0, is_used/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -41,6 +41,8 @@
 
 %% {{ring, key()}, Size, Nodes, OtherSizes} and {{owners | homes, key(), Size}, Node, Node, ...}
 -define(TABLE, ?MODULE).
+%% the local member of each ring, by key()
+-define(MEMBERS, barrel_p2p_ring_members).
 -define(MAX_NAME_BYTES, 1024).
 -define(MAX_SIZE, 8192).
 
@@ -97,7 +99,7 @@ read_node(Row, Partition) ->
 %% @doc Makes the caller the member of a ring on this node, until it exits.
 -spec enter(Name :: term(), Size :: pos_integer()) -> ok | {error, {already_started, pid()} | not_started}.
 enter(Name, Size) ->
-    case barrel_p2p_slots:register({member, key(Name)}, #{size => Size}) of
+    case barrel_p2p_rows:register(?MEMBERS, key(Name), #{size => Size}) of
         ok -> gen_server:cast(?MODULE, {member, key(Name)});
         {error, _} = Error -> Error
     end.
@@ -114,7 +116,10 @@ decline(Name, Partitions) ->
 
 %% The caller writes the row, so that a restart of the server loses no change.
 update_member(Key, Update) ->
-    _ = [barrel_p2p_slots:put({member, Key}, Update(Row)) || #{pid := Pid} = Row <- [barrel_p2p_slots:get({member, Key})], Pid =:= self()],
+    case barrel_p2p_rows:get(?MEMBERS, Key) of
+        #{pid := Pid} = Row when Pid =:= self() -> barrel_p2p_rows:put(?MEMBERS, Key, Update(Row));
+        _ -> ok
+    end,
     gen_server:cast(?MODULE, {member, Key}).
 
 %% @private
@@ -126,7 +131,12 @@ start_link() ->
 -spec create_table() -> ok.
 create_table() ->
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-    ok.
+    barrel_p2p_rows:create(?MEMBERS).
+
+%% @private
+-spec is_used() -> boolean().
+is_used() ->
+    barrel_p2p_rows:list(?MEMBERS) =/= [].
 
 key(Name) ->
     barrel_p2p_canonical:encode(Name).
@@ -138,7 +148,8 @@ key(Name) ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(rings, <<>>), []),
-    Known = [Key || [Key] <- ets:match(?TABLE, {{ring, '$1'}, '_', '_', '_'})] ++ [Key || {Key, _} <- barrel_p2p_slots:list(member)],
+    Rings = [Key || [Key] <- ets:match(?TABLE, {{ring, '$1'}, '_', '_', '_'})],
+    Known = Rings ++ [Key || {Key, _} <- barrel_p2p_rows:list(?MEMBERS)],
     %% the snapshot was sent before the reply
     receive
         {barrel_p2p_entries, Snapshot} -> {ok, apply_update(Snapshot, Known, #state{subscription = Subscription})}
@@ -160,7 +171,10 @@ handle_cast(_Message, State) ->
 handle_info({barrel_p2p_entries, Update}, State) ->
     {noreply, apply_update(Update, [], State)};
 handle_info({{member_down, Key}, _Monitor, process, Pid, _Reason}, State) ->
-    _ = [barrel_p2p_slots:remove({member, Key}, Row) || #{pid := Same} = Row <- [barrel_p2p_slots:get({member, Key})], Same =:= Pid],
+    case barrel_p2p_rows:get(?MEMBERS, Key) of
+        #{pid := Pid} = Row -> barrel_p2p_rows:remove(?MEMBERS, Key, Row);
+        _ -> ok
+    end,
     {noreply, update_ring(Key, State)};
 handle_info(_Message, State) ->
     {noreply, State}.
@@ -200,24 +214,40 @@ set_member(Key, Node, Member, #state{members = Members} = State) ->
     end.
 
 update_ring(Key, #state{members = Members} = Before) ->
-    Row = barrel_p2p_slots:get({member, Key}),
+    Row = barrel_p2p_rows:get(?MEMBERS, Key),
     Others = maps:get(Key, Members, #{}),
     Own = own_member(Key, Row, Others),
-    Owners = write_ring(Key, maps:merge(Others, maps:from_list([{node(), Own} || Own =/= undefined]))),
-    _ = [Pid ! {?MODULE, [Partition || {Partition, Node} <- Owners, Node =:= node()]} || #{pid := Pid} <- [Row]],
+    Owners =
+        case Own of
+            undefined -> write_ring(Key, Others);
+            _ -> write_ring(Key, Others#{node() => Own})
+        end,
+    ok = notify_member(Row, Owners),
     publish(Key, Row, Own, Before).
+
+notify_member(#{pid := Pid}, Owners) ->
+    Pid ! {?MODULE, [Partition || {Partition, Node} <- Owners, Node =:= node()]},
+    ok;
+notify_member(undefined, _Owners) ->
+    ok.
 
 own_member(Key, #{} = Row, Others) ->
     case barrel_p2p_lifecycle:can_work() of
         true ->
-            Since = maps:get(since, Row, barrel_p2p_election:since(os:system_time(microsecond), maps:values(Others))),
-            _ = is_map_key(since, Row) orelse barrel_p2p_slots:replace({member, Key}, Row, Row#{since => Since}),
+            Since = ensure_since(Key, Row, Others),
             (maps:with([size, declined], Row))#{status => own_status(Row), since => Since};
         false ->
             undefined
     end;
 own_member(_Key, undefined, _Others) ->
     undefined.
+
+ensure_since(_Key, #{since := Since}, _Others) ->
+    Since;
+ensure_since(Key, Row, Others) ->
+    Since = barrel_p2p_election:since(os:system_time(microsecond), maps:values(Others)),
+    ok = barrel_p2p_rows:replace(?MEMBERS, Key, Row, Row#{since => Since}),
+    Since.
 
 own_status(#{stopping := _}) -> stopping;
 own_status(#{}) -> barrel_p2p_disk_health:adjust_status(barrel_p2p_coordination:status()).

@@ -285,7 +285,7 @@ enter(default, #{start := Start} = Spec) ->
     try barrel_p2p_shard_server:subscribe(self(), {children, barrel_p2p_child_options:stop_ms(Spec)}) of
         ok ->
             Tag = choose_tag(Start, 0),
-            _ = barrel_p2p_slots:register({default, calls}, #{tag => Tag}),
+            _ = barrel_p2p_slots:register_default(calls, #{tag => Tag}),
             {ok, {default, Tag, barrel_p2p_shard:size()}}
     catch
         exit:{_, {gen_server, call, _}} -> {error, not_started}
@@ -293,7 +293,7 @@ enter(default, #{start := Start} = Spec) ->
 
 %% Several specifications can share the default ring. Their arguments may differ between nodes, and their order does not.
 choose_tag({Module, Function, _} = Start, Number) ->
-    case barrel_p2p_slots:register({default, {Module, Function, Number}}, #{}) of
+    case barrel_p2p_slots:register_default({Module, Function, Number}, #{}) of
         {error, {already_started, _}} -> choose_tag(Start, Number + 1);
         _ -> {Module, Function, Number}
     end.

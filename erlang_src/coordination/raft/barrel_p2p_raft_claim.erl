@@ -20,7 +20,7 @@
 -export_type([owner/0]).
 
 -type owner() :: {module(), {ok, Application :: atom()} | undefined}.
--type spec() :: barrel_p2p_entity_host:spec().
+-type spec() :: barrel_p2p_entity_spec:spec().
 -type result() :: ok | {error, barrel_p2p_raft:reason()}.
 -type state() :: {spec(), Refusals :: non_neg_integer()}.
 
@@ -41,7 +41,7 @@ renew(Pid) ->
 %% @doc Checks that local entities may load their keys. Runs in the caller.
 -spec ensure(barrel_p2p_entity:name()) -> result().
 ensure(Entities) ->
-    case {barrel_p2p_slots:get({entities, Entities}), barrel_p2p_slots:get({raft_claim, Entities})} of
+    case {barrel_p2p_entity_spec:find(Entities), barrel_p2p_rows:get(?MODULE, Entities)} of
         {#{pid := Host}, {Host, _Group, ok}} -> ok;
         {#{store := {raft, _}} = Spec, _} -> claim(Spec);
         _ -> ok
@@ -50,7 +50,7 @@ ensure(Entities) ->
 %% @doc Returns why running entities of a group are refused.
 -spec refusals(barrel_p2p_raft:name()) -> [barrel_p2p_raft:reason()].
 refusals(Group) ->
-    Claims = barrel_p2p_slots:list(raft_claim),
+    Claims = barrel_p2p_rows:list(?MODULE),
     [Reason || {_, {Host, Of, {error, Reason}}} <- Claims, Of =:= Group, is_process_alive(Host)].
 
 %%%===================================================================
@@ -106,7 +106,7 @@ report_refusal(_Earlier, _Reason) ->
 
 claim(#{name := Name, module := Module, store := {raft, Group}, pid := Host}) ->
     Owner = {Module, application:get_application(Module)},
-    Beside = [Local || {Local, _Spec} <- barrel_p2p_slots:list(entities), Local =/= Name],
+    Beside = [Local || {Local, _Spec} <- barrel_p2p_entity_spec:list(), Local =/= Name],
     case barrel_p2p_raft_client:request(Group, {claim, Name, Owner, Beside}) of
         {ok, {ok, Others}} ->
             Result =
@@ -114,7 +114,7 @@ claim(#{name := Name, module := Module, store := {raft, Group}, pid := Host}) ->
                     [] -> ok;
                     [Former | _] -> {error, {entities_renamed, Former, Name}}
                 end,
-            ok = barrel_p2p_slots:put({raft_claim, Name}, {Host, Group, Result}),
+            ok = barrel_p2p_rows:put(?MODULE, Name, {Host, Group, Result}),
             Result;
         {error, _} = Error ->
             Error

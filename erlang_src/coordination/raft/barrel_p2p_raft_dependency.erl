@@ -31,7 +31,7 @@ start(undefined) ->
     case application:ensure_all_started(ra) of
         {ok, Started} ->
             Own = [Application || Application <- [ra, aten], lists:member(Application, Started)],
-            barrel_p2p_slots:put({node, ?MODULE}, Own);
+            barrel_p2p_rows:put(?MODULE, started, Own);
         {error, _} = Error ->
             Error
     end;
@@ -42,7 +42,7 @@ start(_Supervisor) ->
 %% wait, because the application controller may itself be waiting for the stop of the caller.
 -spec stop_if_unused() -> ok.
 stop_if_unused() ->
-    _ = spawn(fun() -> with_lock(fun() -> stop(barrel_p2p_slots:get({node, ?MODULE})) end) end),
+    _ = spawn(fun() -> with_lock(fun() -> stop(barrel_p2p_rows:get(?MODULE, started)) end) end),
     ok.
 
 stop(undefined) ->
@@ -50,7 +50,7 @@ stop(undefined) ->
 stop(Applications) ->
     case supervisor:which_children(ra_systems_sup) of
         [] ->
-            ok = barrel_p2p_slots:remove({node, ?MODULE}),
+            ok = barrel_p2p_rows:remove(?MODULE, started),
             lists:foreach(fun application:stop/1, Applications);
         [_ | _] ->
             ok

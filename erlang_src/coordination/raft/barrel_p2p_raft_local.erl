@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What this node knows of its Raft groups, as rows of {@link barrel_p2p_slots}. The functions
+%%% @doc What this node knows of its Raft groups. The functions
 %%% run in the caller, so a busy steward delays no survey.
 -module(barrel_p2p_raft_local).
 
@@ -43,12 +43,12 @@
 %% @doc Returns the groups whose child runs.
 -spec names() -> [name()].
 names() ->
-    [Name || {{Name, row}, _} <- barrel_p2p_slots:list(raft), find(Name) =/= error].
+    [Name || {{Name, row}, _} <- barrel_p2p_rows:list(?MODULE), find(Name) =/= error].
 
 %% @doc Returns the row of a group whose child runs.
 -spec find(name()) -> {ok, row()} | error.
 find(Name) ->
-    case barrel_p2p_slots:get({raft, {Name, row}}) of
+    case barrel_p2p_rows:get(?MODULE, {Name, row}) of
         #{supervisor := Supervisor} = Row ->
             case is_process_alive(Supervisor) of
                 true -> {ok, Row};
@@ -61,22 +61,22 @@ find(Name) ->
 %% @doc Writes that row.
 -spec publish(name(), row()) -> ok.
 publish(Name, Row) ->
-    barrel_p2p_slots:put({raft, {Name, row}}, Row).
+    barrel_p2p_rows:put(?MODULE, {Name, row}, Row).
 
 %% @doc Reads an item.
 -spec get(name(), item()) -> term() | undefined.
 get(Name, Item) ->
-    barrel_p2p_slots:get({raft, {Name, Item}}).
+    barrel_p2p_rows:get(?MODULE, {Name, Item}).
 
 %% @doc Writes an item.
 -spec put(name(), item(), term()) -> ok.
 put(Name, Item, Value) ->
-    barrel_p2p_slots:put({raft, {Name, Item}}, Value).
+    barrel_p2p_rows:put(?MODULE, {Name, Item}, Value).
 
 %% @doc Removes an item if it still has this value.
 -spec remove(name(), item(), term()) -> ok.
 remove(Name, Item, Value) ->
-    barrel_p2p_slots:remove({raft, {Name, Item}}, Value).
+    barrel_p2p_rows:remove(?MODULE, {Name, Item}, Value).
 
 %% @doc Forgets the group, for a new child or a new name of the node.
 -spec reset(name()) -> ok.
@@ -105,7 +105,7 @@ learn(Name, #{group := Group} = Known) ->
 
 announce_successor(Name) ->
     ok = put(Name, route, undefined),
-    Specs = barrel_p2p_slots:list(entities),
+    Specs = barrel_p2p_entity_spec:list(),
     Hosts = [Host || {_Entities, #{store := {raft, Of}, pid := Host}} <- Specs, Of =:= Name],
     lists:foreach(fun(Host) -> Host ! {barrel_p2p_raft, replaced} end, Hosts).
 

@@ -9,10 +9,8 @@
 -module(barrel_p2p_raft_store).
 -behaviour(barrel_p2p_entity_store).
 
-%% API
--export([is_outage/1]).
 %% barrel_p2p_entity_store
--export([load/2, save/4, delete/3]).
+-export([load/2, save/4, delete/3, explains_errors/0]).
 
 -type arg() :: {barrel_p2p_raft:name(), barrel_p2p_entity:name()}.
 -type key() :: barrel_p2p_entity:key().
@@ -21,13 +19,6 @@
 
 %% A binary of 1 MiB, in the external format. A larger entry would delay all other keys.
 -define(MAX_BYTES, ((1 bsl 20) + 6)).
-
-%% @doc Whether an error is caused by the group, and not by this node or the key.
--spec is_outage(term()) -> boolean().
-is_outage({Cause, _Nodes}) ->
-    lists:member(Cause, [not_founded, servers_differ, no_majority, not_voting, disks_lost, two_groups]);
-is_outage(Cause) ->
-    Cause =:= no_leader orelse Cause =:= timeout.
 
 -spec load(arg(), key()) -> {ok, term(), version()} | not_found | error().
 load({_Group, Entities} = Arg, Key) ->
@@ -61,6 +52,12 @@ save({Group, Entities} = Arg, Key, Saved, Expected) ->
 delete({Group, Entities}, Key, Expected) ->
     _ = erase(?MODULE),
     request(Group, {delete, Entities, barrel_p2p_canonical:encode(Key), Expected, new_version()}).
+
+%% @doc The errors of a group hit all keys at once. Crash reports with their states would take the
+%% processor from its servers.
+-spec explains_errors() -> true.
+explains_errors() ->
+    true.
 
 request(_Group, {load, _, Key}) when byte_size(Key) > ?MAX_BYTES ->
     {error, too_large};

@@ -18,7 +18,7 @@
 dir() ->
     Unique = erlang:md5(term_to_binary({os:getpid(), os:system_time(), rand:bytes(8)})),
     New = filename:join(find_parent(), <<"barrel_p2p-raft-", (binary:encode_hex(Unique))/binary>>),
-    case barrel_p2p_slots:put_new({node, ?MODULE}, New) of
+    case barrel_p2p_rows:put_new(?MODULE, dir, New) of
         New ->
             _ = spawn(fun() -> remove_after(whereis(barrel_p2p_vm:supervisor()), New) end),
             New;

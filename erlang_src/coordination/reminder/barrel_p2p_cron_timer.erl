@@ -33,7 +33,7 @@ start_link(Options, Entry) ->
 %% @doc Returns the entries of the local workers. Runs in the caller, because an offer may block a timer.
 -spec list() -> [{barrel_p2p_reminder:queue(), barrel_p2p_cron_entry:entry()}].
 list() ->
-    Noted = lists:sort(barrel_p2p_slots:list(cron)),
+    Noted = lists:sort(barrel_p2p_rows:list(?MODULE)),
     [{Queue, Entry} || {{Queue, _Key}, {Timer, Entry}} <- Noted, is_process_alive(Timer)].
 
 -spec init({barrel_p2p_queue:options(), barrel_p2p_cron_entry:entry()}) -> {ok, #state{}}.
@@ -53,7 +53,7 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(step, #state{queue = Queue, entry = #{key := Key} = Entry} = State) ->
     %% At each step, because a restart of the application empties the table.
-    ok = barrel_p2p_slots:put({cron, {Queue, Key}}, {self(), Entry}),
+    ok = barrel_p2p_rows:put(?MODULE, {Queue, Key}, {self(), Entry}),
     {noreply, step(os:system_time(millisecond), State)};
 handle_info(_Message, State) ->
     {noreply, State}.

@@ -48,12 +48,12 @@ confirm(Quorum) ->
 %% @doc Records the quorum of the calling worker, until it exits.
 -spec note_worker(barrel_p2p_queue:options()) -> ok.
 note_worker(#{queue := Queue} = Options) ->
-    barrel_p2p_slots:put({quorum, Queue}, {self(), maps:get(quorum, Options, none)}).
+    barrel_p2p_rows:put(?MODULE, Queue, {self(), maps:get(quorum, Options, none)}).
 
 %% @doc Like {@link confirm/1}, with the quorum of the local worker of a queue if there is one.
 -spec confirm_for_queue(barrel_p2p_reminder:queue()) -> ok | {error, {unconfirmed, no_quorum}}.
 confirm_for_queue(Queue) ->
-    case confirm(read_quorum(barrel_p2p_slots:get({quorum, Queue}))) of
+    case confirm(read_quorum(barrel_p2p_rows:get(?MODULE, Queue))) of
         {ok, _Reachable} -> ok;
         {error, Reason} -> {error, {unconfirmed, Reason}}
     end.
@@ -61,7 +61,7 @@ confirm_for_queue(Queue) ->
 %% @doc Returns the quorums of the local workers.
 -spec list_local() -> [quorum()].
 list_local() ->
-    [read_quorum(Noted) || {_Queue, Noted} <- barrel_p2p_slots:list(quorum)].
+    [read_quorum(Noted) || {_Queue, Noted} <- barrel_p2p_rows:list(?MODULE)].
 
 read_quorum(undefined) ->
     none;

@@ -1,0 +1,67 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The behaviour of a kind of store: all that it does besides the loads and saves of
+%%% {@link barrel_p2p_entity_store}. No other general module of entities names a store.
+-module(barrel_p2p_entity_adapter).
+
+%% API
+-export([find/1, describe/1]).
+
+-export_type([backend/0, traits/0, action/0]).
+
+-type store() :: barrel_p2p_entity:store().
+-type spec() :: barrel_p2p_entity_spec:spec().
+-type key() :: barrel_p2p_entity:key().
+%% The module implements `barrel_p2p_entity_store'.
+-type backend() :: memory | {module(), Arg :: term()}.
+-type traits() :: #{
+    %% a partition refuses the states of a node with another one
+    id := term(),
+    %% for the tool; it has no argument of the user, which may contain a password
+    label := term(),
+    %% whether the disk notes this store, and whether a start refuses a change to or from it
+    on_disk := unnoted | noted | guarded
+}.
+%% What the host does next. `start_ring' has no effect while the ring runs.
+-type action() :: start_ring | stop_ring | note_store | reload_keys.
+
+%% In the caller
+-callback check(store()) -> ok | invalid | {error, Reason :: term()}.
+-callback traits(store()) -> traits().
+-callback stored_keys(store(), timeout()) -> {ok, [key()]} | {error, Reason :: term()}.
+
+%% In the host. `stop' follows the end of a ring that was serving.
+-callback open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) -> backend().
+-callback start(spec()) -> {ok, [action()]} | {error, Reason :: term()}.
+-callback handle_host_message(term(), spec()) -> [action()].
+-callback stop(spec()) -> ok.
+
+%% In a partition, so they must not block. After `pending', a message has the result `synced'.
+-callback sync(Predecessor :: node(), spec()) -> synced | pending.
+-callback handle_partition_message(term(), Running :: #{key() => term()}, spec()) ->
+    synced | {reload, key()} | ignore.
+-callback handle_rival(spec()) -> adopt_states | reload_keys | ignore.
+-callback send_when_movable(pid(), Message :: term(), spec()) -> ok.
+%% Whether a load has failed for a cause that says nothing about this node or the key.
+-callback is_outage(Cause :: term()) -> boolean().
+-callback find_remedy(Reason :: term()) -> {ok, binary()} | error.
+
+%% @doc Returns the adapter for a value of the option `store'.
+-spec find(term()) -> module().
+find({map, _Map}) ->
+    barrel_p2p_entity_map_adapter;
+find({raft, _Group}) ->
+    %% a user's own store may be a module with this name
+    case barrel_p2p_callback:exists(raft, save, 4) of
+        true -> barrel_p2p_entity_plain_adapter;
+        false -> barrel_p2p_raft_adapter
+    end;
+find(_Other) ->
+    barrel_p2p_entity_plain_adapter.
+
+%% @doc Returns the traits of a store.
+-spec describe(store()) -> traits().
+describe(Store) ->
+    Adapter = find(Store),
+    Adapter:traits(Store).

@@ -1,0 +1,74 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The stores that need no process of this library: `memory', and a module of the user.
+-module(barrel_p2p_entity_plain_adapter).
+-behaviour(barrel_p2p_entity_adapter).
+
+%% Callbacks
+-export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
+-export([sync/2, handle_partition_message/3, handle_rival/1, send_when_movable/3]).
+-export([is_outage/1, find_remedy/1]).
+
+-type store() :: barrel_p2p_entity:store().
+-type spec() :: barrel_p2p_entity_spec:spec().
+-type action() :: barrel_p2p_entity_adapter:action().
+
+-spec check(term()) -> ok | invalid | {error, term()}.
+check(memory) ->
+    ok;
+check({Module, _Arg}) when is_atom(Module) ->
+    barrel_p2p_callback:require([{Module, load, 2}, {Module, save, 4}, {Module, delete, 3}]);
+check(_Other) ->
+    invalid.
+
+%% The name and the argument of a module may change while its database stays.
+-spec traits(store()) -> barrel_p2p_entity_adapter:traits().
+traits(memory) -> #{id => memory, label => memory, on_disk => unnoted};
+traits({Module, _Arg}) -> #{id => module, label => Module, on_disk => unnoted}.
+
+-spec open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) ->
+    barrel_p2p_entity_adapter:backend().
+open(_Name, #{store := Store}) ->
+    Store.
+
+-spec start(spec()) -> {ok, [action()]}.
+start(_Spec) ->
+    {ok, [start_ring]}.
+
+-spec handle_host_message(term(), spec()) -> [].
+handle_host_message(_Message, _Spec) ->
+    [].
+
+-spec handle_rival(spec()) -> adopt_states | reload_keys.
+handle_rival(#{store := memory}) -> adopt_states;
+handle_rival(#{}) -> reload_keys.
+
+-spec is_outage(term()) -> false.
+is_outage(_Cause) ->
+    false.
+
+-spec find_remedy(term()) -> error.
+find_remedy(_Reason) ->
+    error.
+
+-spec stop(spec()) -> ok.
+stop(_Spec) ->
+    ok.
+
+-spec sync(node(), spec()) -> synced.
+sync(_Predecessor, _Spec) ->
+    synced.
+
+-spec handle_partition_message(term(), map(), spec()) -> ignore.
+handle_partition_message(_Message, _Running, _Spec) ->
+    ignore.
+
+-spec send_when_movable(pid(), term(), spec()) -> ok.
+send_when_movable(Pid, Message, _Spec) ->
+    Pid ! Message,
+    ok.
+
+-spec stored_keys(store(), timeout()) -> {error, not_a_map}.
+stored_keys(_Store, _Timeout) ->
+    {error, not_a_map}.

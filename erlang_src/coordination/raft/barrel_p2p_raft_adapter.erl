@@ -1,0 +1,84 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Connects entities with `store => {raft, Group}' to their group.
+-module(barrel_p2p_raft_adapter).
+-behaviour(barrel_p2p_entity_adapter).
+
+%% Callbacks
+-export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
+-export([sync/2, handle_partition_message/3, handle_rival/1, send_when_movable/3]).
+-export([is_outage/1, find_remedy/1]).
+
+-type store() :: barrel_p2p_entity:store().
+-type spec() :: barrel_p2p_entity_spec:spec().
+-type action() :: barrel_p2p_entity_adapter:action().
+
+-spec check(term()) -> ok | invalid | {error, term()}.
+check({raft, Group}) ->
+    case barrel_p2p_raft_options:is_name(Group) of
+        true -> barrel_p2p_raft_dependency:check();
+        false -> invalid
+    end.
+
+-spec traits(store()) -> barrel_p2p_entity_adapter:traits().
+traits(Store) ->
+    #{id => Store, label => raft, on_disk => guarded}.
+
+-spec open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) ->
+    barrel_p2p_entity_adapter:backend().
+open(Name, #{store := {raft, Group}}) ->
+    {barrel_p2p_raft_store, {Group, Name}}.
+
+-spec start(spec()) -> {ok, [action()]}.
+start(Spec) ->
+    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_raft_claim, Spec),
+    {ok, [start_ring]}.
+
+-spec handle_host_message(term(), spec()) -> [action()].
+handle_host_message({barrel_p2p_raft_claim, granted}, _Spec) ->
+    [note_store];
+handle_host_message({barrel_p2p_raft, replaced}, Spec) ->
+    ok = barrel_p2p_raft_claim:renew(barrel_p2p_entity_spec:fetch(barrel_p2p_raft_claim, Spec)),
+    [reload_keys];
+handle_host_message(_Message, _Spec) ->
+    [].
+
+-spec handle_rival(spec()) -> reload_keys.
+handle_rival(_Spec) ->
+    reload_keys.
+
+-spec is_outage(term()) -> boolean().
+is_outage({Cause, _Nodes}) ->
+    lists:member(Cause, [not_founded, servers_differ, no_majority, not_voting, disks_lost, two_groups]);
+is_outage(Cause) ->
+    Cause =:= no_leader orelse Cause =:= timeout.
+
+-spec find_remedy(term()) -> {ok, binary()} | error.
+find_remedy({_, too_large}) ->
+    {ok, <<"a Raft group holds 1 MiB for a key; save less with dump/1, or use a database">>};
+find_remedy({Kind, Cause}) when Kind =:= save_failed orelse Kind =:= load_failed, Cause =/= conflict ->
+    {ok, barrel_p2p_raft:format_error(Cause)};
+find_remedy(_Reason) ->
+    error.
+
+-spec stop(spec()) -> ok.
+stop(_Spec) ->
+    ok.
+
+-spec sync(node(), spec()) -> synced.
+sync(_Predecessor, _Spec) ->
+    synced.
+
+-spec handle_partition_message(term(), map(), spec()) -> ignore.
+handle_partition_message(_Message, _Running, _Spec) ->
+    ignore.
+
+-spec send_when_movable(pid(), term(), spec()) -> ok.
+send_when_movable(Pid, Message, _Spec) ->
+    Pid ! Message,
+    ok.
+
+-spec stored_keys(store(), timeout()) -> {error, not_a_map}.
+stored_keys(_Store, _Timeout) ->
+    {error, not_a_map}.
