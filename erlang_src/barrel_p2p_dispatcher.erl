@@ -18,7 +18,7 @@
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2]).
 
 -record(state, {
-    token = barrel_p2p_token_events:new() :: barrel_p2p_token_events:state(),
+    token = barrel_p2p_voter_token_events:new() :: barrel_p2p_voter_token_events:state(),
     gossip :: barrel_p2p_gossip:state(),
     %% timer that removes the services and members that a restarted gossip node has not confirmed
     unconfirmed :: reference() | undefined,
@@ -89,7 +89,7 @@ handle_info({barrel_p2p_lifecycle, Effects}, State) ->
 handle_info(lifecycle_timeout, State) ->
     {noreply, update_lifecycle(timeout, State)};
 handle_info({applied, _Request} = Applied, State) ->
-    Checked = update_lifecycle({renewal, barrel_p2p_unrenewed:at_start()}, State),
+    Checked = update_lifecycle({renewal, barrel_p2p_voter_unrenewed:at_start()}, State),
     {noreply, update_lifecycle(Applied, Checked)};
 handle_info({timeout, Timer, recheck}, #state{recheck = Timer} = State) ->
     {noreply, update_coordination(State)};
@@ -139,7 +139,7 @@ perform({apply_entries, Request}, State) ->
     _ = spawn_link(fun() ->
         %% any reply shows that this process has passed on the entries of its batch
         _ = gen_server:call(Server, read, infinity),
-        ok = barrel_p2p_coordination:await_entries(),
+        ok = await_entries(),
         Server ! {applied, Request}
     end),
     State;
@@ -150,17 +150,27 @@ perform(interrupted, State) ->
         _ -> State
     end;
 perform(search_cluster, Before) ->
-    #state{gossip = Gossip} = State = update_lifecycle({renewal, barrel_p2p_unrenewed:at_return()}, Before),
+    #state{gossip = Gossip} = State = update_lifecycle({renewal, barrel_p2p_voter_unrenewed:at_return()}, Before),
     set_gossip(barrel_p2p_gossip:search_cluster(Gossip), State);
 perform(join_contacts, #state{gossip = Gossip} = State) ->
     set_gossip(barrel_p2p_gossip:join_contacts(Gossip), State);
 perform({dial, Nodes}, #state{gossip = Gossip} = State) ->
     set_gossip(barrel_p2p_gossip:join_all(Nodes, Gossip), State);
 perform(check_renewals, State) ->
-    update_lifecycle({renewal, barrel_p2p_unrenewed:check()}, State);
+    update_lifecycle({renewal, barrel_p2p_voter_unrenewed:check()}, State);
 perform(report_unrenewed, State) ->
-    ok = barrel_p2p_unrenewed:broadcast(),
+    ok = barrel_p2p_voter_unrenewed:broadcast(),
     State.
+
+%% Returns when leadership has handled the internal entries that have arrived so far.
+await_entries() ->
+    _ = barrel_p2p_entries:stats(),
+    try
+        barrel_p2p_leader_candidates:sync()
+    catch
+        %% coordination has stopped, or restarts with a snapshot of the entries
+        exit:{_, {gen_server, call, _}} -> ok
+    end.
 
 %% A node that has waited for its name now waits for its cluster, as after a start.
 report_name(undefined, State) ->
@@ -192,7 +202,7 @@ check_maps({ok, Epoch}, State) ->
     end.
 
 update_token(Event, #state{token = Token} = State) ->
-    {Actions, Next} = barrel_p2p_token_events:handle_event(Event, Token),
+    {Actions, Next} = barrel_p2p_voter_token_events:handle_event(Event, Token),
     perform_all(Actions, State#state{token = Next}).
 
 %%%===================================================================
@@ -251,7 +261,7 @@ handle_event({member, Name, #{reachable := false}} = Event, State) ->
     pass_on(Event, update_token({unreachable, binary_to_atom(Name, utf8)}, State));
 handle_event({member_gone, Name}, #state{gossip = Gossip} = State) ->
     Node = binary_to_atom(Name, utf8),
-    Fate = barrel_p2p_voters:fate_of(Node, barrel_p2p_token_events:unseen(State#state.token)),
+    Fate = barrel_p2p_voters:fate_of(Node, barrel_p2p_voter_token_events:unseen(State#state.token)),
     Removed = barrel_p2p_gossip:remove_member(Node, Fate, Gossip),
     ok = maybe_remove_voter(Name, Fate),
     set_gossip(Removed, State);

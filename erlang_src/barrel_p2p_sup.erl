@@ -6,7 +6,7 @@
 %%% <pre>
 %%% barrel_p2p_sup (rest_for_one, owns the tables)
 %%%   candidacies              a restarter
-%%%     barrel_p2p_candidacy_sup  one barrel_p2p_candidacy for each local candidate
+%%%     barrel_p2p_leader_sup  one barrel_p2p_leader_candidacy for each local candidate
 %%%   barrel_p2p_map_sup       supervises one server per map
 %%%   barrel_p2p_entries       writes internal entries, and passes those of other nodes to their owners
 %%%   coordination             a restarter
@@ -48,18 +48,18 @@
 %% supervisor
 -export([init/1]).
 %% Internal, runs in a supervisor
--export([start_supervisor/2]).
+-export([start_supervisor/1]).
 
 %% The time that a worker gets to stop, as under its supervisor.
 -define(ORPHAN_MS, 5000).
 -define(RESTART_LIMIT, #{intensity => 5, period => 10}).
 %% These modules keep their rows in a table with their name.
 -define(ROW_TABLES, [
-    barrel_p2p_connector,
-    barrel_p2p_context,
-    barrel_p2p_slots,
+    barrel_p2p_child_connector,
+    barrel_p2p_child_context,
+    barrel_p2p_child_slots,
     barrel_p2p_cron_timer,
-    barrel_p2p_reminder_quorum,
+    barrel_p2p_job_quorum,
     barrel_p2p_entity_loss_list,
     barrel_p2p_entity_spec,
     barrel_p2p_entity_trials,
@@ -102,21 +102,18 @@ init([]) ->
     ok = barrel_p2p_pg_window:create_table(),
     ok = barrel_p2p_streams:create_table(),
     ok = barrel_p2p_first_join:create_table(),
-    ok = barrel_p2p_lifecycle:create_table(barrel_p2p_unnamed:status()),
+    ok = barrel_p2p_lifecycle:create_table(barrel_p2p_lifecycle_unnamed:status()),
     ok = barrel_p2p_coordination:create_table(),
     ok = barrel_p2p_protocol:create_table(),
-    ok = barrel_p2p_roster:create_table(),
+    ok = barrel_p2p_voter_roster:create_table(),
     ok = barrel_p2p_shard:create_table(),
     ok = barrel_p2p_rings:create_table(),
     lists:foreach(fun barrel_p2p_rows:create/1, ?ROW_TABLES),
-    ok = barrel_p2p_admission:create_table(),
-    ok = barrel_p2p_candidates:create_table(),
+    ok = barrel_p2p_child_admission:create_table(),
+    ok = barrel_p2p_leader_candidates:create_table(),
     ok = barrel_p2p_grantor:create_table(),
     Children = [
-        restarter(
-            candidacies,
-            supervisor(barrel_p2p_candidacy_sup, {barrel_p2p_coordination_sup, start_candidacies})
-        ),
+        restarter(candidacies, supervisor(barrel_p2p_leader_sup)),
         supervisor(barrel_p2p_map_sup),
         worker(barrel_p2p_entries),
         restarter(coordination, supervisor(barrel_p2p_coordination_sup)),
@@ -147,12 +144,9 @@ worker(Module) ->
     #{id => Module, start => {Module, start_link, []}}.
 
 supervisor(Module) ->
-    supervisor(Module, {Module, start_link}).
-
-supervisor(Name, {Module, _Function} = Start) ->
     #{
-        id => Name,
-        start => {?MODULE, start_supervisor, [Name, Start]},
+        id => Module,
+        start => {?MODULE, start_supervisor, [Module]},
         type => supervisor,
         modules => [Module]
     }.
@@ -170,13 +164,13 @@ restarter(Id, Child) ->
 
 %% @private The children of a killed supervisor keep their names until they have stopped. Starts that
 %% fail meanwhile would reach the restart limit at once, so this waits for them.
--spec start_supervisor(Name :: atom(), {module(), Function :: atom()}) -> supervisor:startlink_ret().
-start_supervisor(Name, {Module, Function}) ->
+-spec start_supervisor(module()) -> supervisor:startlink_ret().
+start_supervisor(Module) ->
     Names = [Own || Own <- registered(), lists:prefix("barrel_p2p_", atom_to_list(Own))],
     Pids = lists:map(fun erlang:whereis/1, Names),
-    Children = [Pid || Pid <- Pids, is_pid(Pid), is_child(Pid, Name)],
-    lists:foreach(fun await_exit/1, [whereis(Name) | Children]),
-    Module:Function().
+    Children = [Pid || Pid <- Pids, is_pid(Pid), is_child(Pid, Module)],
+    lists:foreach(fun await_exit/1, [whereis(Module) | Children]),
+    Module:start_link().
 
 is_child(Pid, Parent) ->
     case process_info(Pid, dictionary) of

@@ -667,7 +667,7 @@ the_roster_has_the_version_of_each_node(Config) ->
     end,
     [Check(Node, Entry) || Node <- [Old, Other], Entry <- Functions],
     ok = cluster:stop(Old, init_stop),
-    cluster:await(New, fun() -> not lists:member(Old, barrel_p2p_roster:participants()) end, ?WAIT_MS).
+    cluster:await(New, fun() -> not lists:member(Old, barrel_p2p_voter_roster:participants()) end, ?WAIT_MS).
 
 %% The ring has one entry of the 65,536, and the tags give way.
 the_released_limits_hold_while_a_released_node_is_a_member(Config) ->

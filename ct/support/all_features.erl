@@ -55,8 +55,8 @@ move_singleton(Nodes, First, Second) ->
     _ = cluster:run(Second, Start),
     %% The first node hands over only to a candidate that it knows.
     cluster:run(First, fun() ->
-        {ok, Key} = barrel_p2p_candidates:key(?MODULE),
-        await(1, fun() -> length(barrel_p2p_candidates:others(Key)) end),
+        {ok, Key} = barrel_p2p_leader_candidates:key(?MODULE),
+        await(1, fun() -> length(barrel_p2p_leader_candidates:others(Key)) end),
         ok = gen_server:stop(Holder)
     end),
     CallFromAll(Second),

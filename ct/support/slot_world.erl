@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Several {@link barrel_p2p_slot_life} machines of one slot, without processes and in virtual time.
+%%% @doc Several {@link barrel_p2p_child_slot_life} machines of one slot, without processes and in virtual time.
 %%%
 %%% Each node has a model of its runner and its child, and gets the entries of the others late. The state
 %%% of a child is the set of updates that it has acknowledged. Delays come from the caller's `rand' state.
@@ -10,7 +10,7 @@
 -export([new/2, act/2, run/3, children/1, acknowledged/1, losses/1, states_seen/1]).
 
 -record(node, {
-    life = barrel_p2p_slot_life:new(),
+    life = barrel_p2p_child_slot_life:new(),
     status = stopped :: stopped | active | draining,
     drain,
     is_broken = false,
@@ -136,13 +136,13 @@ deliver(channel_down, From, Name, World) ->
 deliver({question, Round}, From, Name, World) ->
     Next = event(Name, {question, From}, World),
     #node{life = Life} = Node = get(Name, Next),
-    Answer = barrel_p2p_slot_life:answer(env(Name, Node, Next), Life),
+    Answer = barrel_p2p_child_slot_life:answer(env(Name, Node, Next), Life),
     send(Name, From, {event, {answer, Name, Round, Answer}}, Next);
 deliver({give, Fence}, From, Name, World) ->
     Next = event(Name, {give, Fence, From}, World),
     #node{life = Life, kept = Kept} = get(Name, Next),
     case state(Name, World) =/= giving andalso state(Name, Next) =:= giving of
-        true -> send(Name, From, {parcel, barrel_p2p_slot_life:tenure(Life), Kept}, Next);
+        true -> send(Name, From, {parcel, barrel_p2p_child_slot_life:tenure(Life), Kept}, Next);
         false -> send(Name, From, {event, {take_ended, ok}}, Next)
     end;
 deliver({parcel, Tenure, Kept}, From, Name, World) ->
@@ -244,7 +244,7 @@ send_report(Name, #node{runner = #{order := Order} = Runner, child = Child, life
     Report = (maps:with([pid, wish], Runner))#{
         set => {ring, r, 1}, child => Status, stateful => true, failing => Node#node.is_broken, has_quorum => false
     },
-    case barrel_p2p_slot_life:runner(Life) of
+    case barrel_p2p_child_slot_life:runner(Life) of
         Report -> World;
         _ -> event(Name, {runner, Report}, World)
     end.
@@ -260,8 +260,8 @@ owner(Name, #node{entries = Entries} = Node) ->
 
 event(Name, Event, #world{seen = Seen, number = Number} = World) ->
     #node{life = Before} = Node = get(Name, World),
-    {Life, Effects} = barrel_p2p_slot_life:handle(Event, env(Name, Node, World), Before),
-    State = barrel_p2p_slot_life:state(Life),
+    {Life, Effects} = barrel_p2p_child_slot_life:handle(Event, env(Name, Node, World), Before),
+    State = barrel_p2p_child_slot_life:state(Life),
     Stored = set(Name, #node.life, Life, World#world{seen = Seen#{State => []}, number = Number + 1}),
     Next = lists:foldl(fun(Effect, Acc) -> run_effect(Effect, Name, Acc) end, Stored, Effects),
     case State of
@@ -326,13 +326,13 @@ run_effect({tick_at, Time}, Name, #world{now = Now} = World) ->
 %%%===================================================================
 
 entry(#node{status = Status, life = Life}) ->
-    {Status, barrel_p2p_slot_life:tenure(Life)}.
+    {Status, barrel_p2p_child_slot_life:tenure(Life)}.
 
 others(#node{entries = Entries}) ->
     maps:from_list([{Name, Tenure} || {Name, {_, #{} = Tenure}} <- maps:to_list(Entries)]).
 
 state(Name, World) ->
-    barrel_p2p_slot_life:state((get(Name, World))#node.life).
+    barrel_p2p_child_slot_life:state((get(Name, World))#node.life).
 
 send_runner(Name, Message, World) ->
     case get(Name, World) of

@@ -267,7 +267,7 @@ unused(Node) ->
     [binary_to_atom(filename:basename(Dir)) || {Dir, _Times} <- Found].
 
 has_stored_voter(Node) ->
-    case barrel_p2p_lease_files:read_members(barrel_p2p_coordination_map:dir()) of
+    case barrel_p2p_voter_files:read_members(barrel_p2p_map_internal:dir()) of
         {ok, Stored} -> [Keys || #{keys := #{Node := _} = Keys} <- Stored] =/= [];
         {error, _} = Error -> Error
     end.

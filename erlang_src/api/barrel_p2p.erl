@@ -831,13 +831,13 @@ unsubscribe_shard(Pid) -> barrel_p2p_shard:unsubscribe(Pid).
 %% Errors: `already_handed_over' if another process of this child has handed over, which is also logged, and
 %% `not_a_child' in any other process.
 -spec hand_over(State :: term()) -> ok | {error, already_handed_over | not_a_child}.
-hand_over(State) -> barrel_p2p_kept_state:hand_over(State).
+hand_over(State) -> barrel_p2p_child_kept_state:hand_over(State).
 
 %% @doc Returns the fence of this child, and the state that its predecessor handed over, if it did. Call it in `init'
 %% or `handle_continue'.
 %% In a process that is no such child, as in a unit test, the fence is 0.
 -spec take_over() -> #{fence := fence(), state => term()}.
-take_over() -> barrel_p2p_kept_state:take_over().
+take_over() -> barrel_p2p_child_kept_state:take_over().
 
 %%%===================================================================
 %%% Reminders

@@ -12,9 +12,9 @@
 
 %% A key is present only if it has something to report.
 -type work() :: #{
-    handovers => [barrel_p2p_pending:handover(), ...],
-    last_states => [barrel_p2p_pending:child(), ...],
-    lost_states => [barrel_p2p_losses:loss(), ...],
+    handovers => [barrel_p2p_child_pending:handover(), ...],
+    last_states => [barrel_p2p_child_pending:child(), ...],
+    lost_states => [barrel_p2p_child_losses:loss(), ...],
     reminders => Unread :: pos_integer()
 }.
 %% `maps': no node that stays has confirmed every entry. `last_copies': no such node has the map open.
@@ -41,7 +41,7 @@ prepare_stop() ->
     try barrel_p2p_coordination:count_leaving(1) of
         ok ->
             ok = hand_over(),
-            barrel_p2p_pending:report_last_states()
+            barrel_p2p_child_pending:report_last_states()
     catch
         %% the application stops because its supervisor has exited
         error:badarg -> ok
@@ -61,7 +61,7 @@ leave() ->
 %% @doc For a drain: returns the unfinished handovers, the states that end or were lost, and the number of unread reminders.
 -spec open_work() -> work().
 open_work() ->
-    Children = barrel_p2p_pending:drain_work(),
+    Children = barrel_p2p_child_pending:drain_work(),
     without_empty(Children#{reminders => barrel_p2p_reminder:unread()}).
 
 %% @doc Waits until, for each map, a node that neither drains nor leaves has every entry that this node has now. The wait
@@ -74,7 +74,7 @@ await_copies(Deadline, MayGiveUp) ->
     Until = max(Deadline, barrel_p2p_time:now_ms() + ?CONFIRM_MS),
     Ticket = barrel_p2p_map_goal:new_ticket(),
     Poll = fun(#{maps := Names, last_copies := Last}) ->
-        Goal = {copy, [atom_to_binary(Node, utf8) || Node <- barrel_p2p_roster:departing()]},
+        Goal = {copy, [atom_to_binary(Node, utf8) || Node <- barrel_p2p_voter_roster:departing()]},
         Pursue = fun(Name) ->
             barrel_p2p_map_goal:pursue(barrel_p2p_map_sup:id(Name), Ticket, Goal, barrel_p2p_time:time_left(Until))
         end,
@@ -121,13 +121,13 @@ hand_over(Members, Deadline, Extensions) ->
 may_extend(Extensions) ->
     case barrel_p2p_transfer:is_sending() of
         true -> Extensions < ?SENDING_EXTENSIONS;
-        false -> Extensions < ?WAITING_EXTENSIONS andalso barrel_p2p_pending:has_last_states()
+        false -> Extensions < ?WAITING_EXTENSIONS andalso barrel_p2p_child_pending:has_last_states()
     end.
 
 %% Children write maps while they stop, and read reminders are removed from one, so the maps come last.
 await_all(Members, Deadline) ->
     Poll = fun(_Before) ->
-        Handovers = barrel_p2p_pending:stop_work(Members),
+        Handovers = barrel_p2p_child_pending:stop_work(Members),
         Open = without_empty(#{handovers => Handovers, reminders => barrel_p2p_reminder:unread()}),
         {Open =:= #{}, Open}
     end,

@@ -58,7 +58,7 @@ drain_until(Deadline, States) ->
 %% @doc Begins to drain. Waits only until the names of this node are withdrawn.
 -spec start(request | expiry, keep_states | discard_states, barrel_p2p_time:deadline()) -> ok.
 start(Cause, States, Deadline) ->
-    ok = barrel_p2p_pending:begin_drain(States),
+    ok = barrel_p2p_child_pending:begin_drain(States),
     ok = barrel_p2p_raft_health:update_channels(),
     ok = barrel_p2p_lifecycle:report({drain, Cause}),
     ok = barrel_p2p_coordination:refresh(),
@@ -74,7 +74,7 @@ cancel() ->
             ok = barrel_p2p_registry:announce(),
             ok = barrel_p2p_entries:announce(),
             ok = barrel_p2p_lifecycle:report({drain, none}),
-            ok = barrel_p2p_pending:end_drain(),
+            ok = barrel_p2p_child_pending:end_drain(),
             ok = barrel_p2p_raft_health:end_drain(),
             ok = barrel_p2p_coordination:refresh(),
             barrel_p2p_streams:publish_tags();

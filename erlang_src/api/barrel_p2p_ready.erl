@@ -168,13 +168,13 @@ members_without_channel() ->
     end.
 
 disk() ->
-    [disk || barrel_p2p_disk_health:has_yielded()].
+    [disk || barrel_p2p_ring_disk_health:has_yielded()].
 
 %% A deploy must not replace the nodes on which they do start.
 children() ->
     Refused = [Name || #{entities := Name} <- barrel_p2p_entity_map_claim:refusals()],
     Rejected = barrel_p2p_entity_trials:list_rejected(),
-    case lists:usort(barrel_p2p_failures:broken_rings() ++ Rejected ++ Refused) of
+    case lists:usort(barrel_p2p_child_failures:broken_rings() ++ Rejected ++ Refused) of
         [] -> [];
         Rings -> [{failing, Rings}]
     end.

@@ -39,7 +39,7 @@
 ]).
 %% Internal
 -export([request_remove/4, await_writable/1, set_write_guard/1]).
--export([with_defaults/1, forward_event/1, gossip_started/1, begin_first_syncs/0, is_valid/2]).
+-export([forward_event/1, gossip_started/1, begin_first_syncs/0]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
 -export_type([write_options/0, copies_error/0, await_error/0, limit/0]).
@@ -134,7 +134,7 @@ new(Name) ->
     {ok, pid()} | {error, invalid_map_name | {invalid_option, term()} | error() | term()}.
 new(Name, Options) ->
     case barrel_p2p_map_options:check(Name, Options) of
-        ok -> barrel_p2p_map_sup:start_map(Name, with_defaults(Options));
+        ok -> barrel_p2p_map_sup:start_map(Name, barrel_p2p_map_settings:with_defaults(Options));
         {error, _} = Error -> Error
     end.
 
@@ -174,7 +174,7 @@ put(Name, Key, Value, Options) ->
 prepare_put(Name, Key, Value) ->
     case barrel_p2p_map_sup:find(Name) of
         {ok, #{options := Options}} ->
-            case is_valid(Options, Value) of
+            case barrel_p2p_map_settings:is_valid(Options, Value) of
                 true -> encode_put(Key, Value);
                 false -> {error, invalid_value}
             end;
@@ -333,33 +333,6 @@ set_write_guard(Guard) ->
 -spec await_writable(name()) -> ok | {error, error()}.
 await_writable(Name) ->
     call(Name, {remove, barrel_p2p_canonical:encode(unknown), if_present}, infinity).
-
-%% @private Adds the defaults of missing options.
--spec with_defaults(barrel_p2p:or_list(options())) -> options().
-with_defaults(Given) ->
-    Options = barrel_p2p_options:to_map(Given),
-    Defaults = #{
-        tombstone_ttl_ms => barrel_p2p_config:get(barrel_p2p_map_tombstone_ttl_ms),
-        prune_on_peer_down => false,
-        persist => false
-    },
-    _ = is_map_key(scan_ms, Options) andalso
-        barrel_p2p_config:report_ignored('map option scan_ms', "removed entries are dropped without a scan"),
-    maps:merge(Defaults, maps:remove(scan_ms, Options)).
-
-%% @private
--spec is_valid(options(), value()) -> boolean().
-is_valid(#{validator := Validator}, Value) ->
-    try run_validator(Validator, Value) of
-        Answer -> Answer =:= true
-    catch
-        _:_ -> false
-    end;
-is_valid(#{}, _Value) ->
-    true.
-
-run_validator({Module, Function}, Value) -> Module:Function(Value);
-run_validator(Fun, Value) -> Fun(Value).
 
 %% @private Sends an event of the gossip node to its map's process. `map_behind' means that later events are dropped.
 -spec forward_event(barrel_p2p_nif:gossip_event() | {map_behind, Map :: non_neg_integer()}) -> ok.

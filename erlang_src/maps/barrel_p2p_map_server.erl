@@ -676,7 +676,7 @@ update_rows(Changes, State) ->
 %% Skips the validator for a local write (validated by the caller) and for a value that is already visible.
 validate(K, V, Key, Value, #state{map = #map{id = Map, table = Table, options = Options}, validated = Validated}) ->
     IsValidated = maps:find(Key, Validated) =:= {ok, Value} orelse ets:lookup(Table, K) =:= [{K, V}],
-    case IsValidated orelse barrel_p2p_map:is_valid(Options, V) of
+    case IsValidated orelse barrel_p2p_map_settings:is_valid(Options, V) of
         true ->
             {ok, V};
         false ->

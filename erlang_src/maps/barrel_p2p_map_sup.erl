@@ -329,7 +329,7 @@ count_hidden(Name) ->
 -spec create_tables() -> ok.
 create_tables() ->
     ?MAPS = ets:new(?MAPS, [named_table, public, {read_concurrency, true}]),
-    _ = [create_table(Name, barrel_p2p_map:with_defaults(Options)) || {Name, Options} <- barrel_p2p_config:get(replicated_maps)],
+    _ = [create_table(Name, barrel_p2p_map_settings:with_defaults(Options)) || {Name, Options} <- barrel_p2p_config:get(replicated_maps)],
     ok.
 
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.

@@ -83,7 +83,7 @@ facts() ->
         proto_dist => init:get_argument(proto_dist),
         carrier_active => barrel_p2p_dist:is_active(),
         alive => node() =/= 'nonode@nohost',
-        lacks_name => barrel_p2p_unnamed:lacks_name(),
+        lacks_name => barrel_p2p_lifecycle_unnamed:lacks_name(),
         connect_all => barrel_p2p_flags:connect_all(),
         has_mesh_flag => has_mesh_flag(),
         connected_nodes => length(nodes()),
@@ -210,7 +210,7 @@ carrier(#{proto_dist := {ok, [Protocols]}}) ->
 carrier(_) ->
     [].
 
-unnamed(#{lacks_name := true}) -> [barrel_p2p_unnamed:finding()];
+unnamed(#{lacks_name := true}) -> [barrel_p2p_lifecycle_unnamed:finding()];
 unnamed(_) -> [].
 
 socket_options(#{socket_options := Facts}) -> barrel_p2p_listen_options:findings(Facts);

@@ -50,7 +50,7 @@ check(#{grant := Own, state := Validity}, Clocks) when Validity =:= valid; Valid
             follow(barrel_p2p_lifecycle:drain_cause(), true);
         false ->
             %% a draining node may refuse a new channel
-            Refusing = barrel_p2p_roster:departing() -- nodes(connected),
+            Refusing = barrel_p2p_voter_roster:departing() -- nodes(connected),
             Wanted = barrel_p2p_expiry:to_compare(View) -- Refusing,
             lists:foreach(fun compare_clocks/1, [N || N <- Wanted, lists:member(N, Neighbours)]),
             follow(barrel_p2p_lifecycle:drain_cause(), barrel_p2p_expiry:will_lose_links(View))

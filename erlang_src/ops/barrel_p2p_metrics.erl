@@ -309,7 +309,7 @@ leaders() ->
         barrel_p2p_leader_names => [{[led], Led}, {[leaderless], length(Names) - Led}],
         barrel_p2p_leader_candidacies => [{[S], length([1 || #{own := Own} <- Names, Own =:= S])} || S <- [leading, waiting, stopping]],
         barrel_p2p_leader_voters => count_voters(Names),
-        barrel_p2p_leader_majority_spare => [{[], length(barrel_p2p_roster:grantors()) - barrel_p2p_voters:majority()}],
+        barrel_p2p_leader_majority_spare => [{[], length(barrel_p2p_voter_roster:grantors()) - barrel_p2p_voters:majority()}],
         barrel_p2p_leader_elections_total => [{[], Elections}],
         barrel_p2p_leader_forced_elections_total => [{[], Forced}],
         barrel_p2p_leader_expired_leases_total => [{[], Expired}]
@@ -317,7 +317,7 @@ leaders() ->
 
 %% An alert needs to know whether anything depends on the majority.
 count_voters(Elections) ->
-    Quorums = [Quorum || #{quorum := Quorum} <- Elections] ++ barrel_p2p_reminder_quorum:list_local(),
+    Quorums = [Quorum || #{quorum := Quorum} <- Elections] ++ barrel_p2p_job_quorum:list_local(),
     case lists:member(majority, Quorums) of
         true -> [{[], barrel_p2p_voters:count()}];
         false -> []
@@ -333,10 +333,10 @@ partitions() ->
         barrel_p2p_partitions_acquired_total => [{[], Acquired}],
         barrel_p2p_partitions_forced_total => [{[], Forced}],
         barrel_p2p_rings => [{[], length(barrel_p2p_rings:list())}],
-        barrel_p2p_children => [{[], length(barrel_p2p_slots:held())}],
-        barrel_p2p_children_failing => [{[], length(barrel_p2p_failures:list())}],
+        barrel_p2p_children => [{[], length(barrel_p2p_child_slots:held())}],
+        barrel_p2p_children_failing => [{[], length(barrel_p2p_child_failures:list())}],
         barrel_p2p_states_lost_total => [{[], map_get(lost_states, barrel_p2p_coordination:counts())}],
-        barrel_p2p_moves_stuck => [{[], length(barrel_p2p_pending:stuck_moves())}],
+        barrel_p2p_moves_stuck => [{[], length(barrel_p2p_child_pending:stuck_moves())}],
         barrel_p2p_child_failures_total => [{[], Failures}]
     }.
 

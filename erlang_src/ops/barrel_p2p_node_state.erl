@@ -53,7 +53,7 @@
     leader := node() | undefined,
     fence := barrel_p2p_fences:fence() | undefined,
     %% that of the leader, or else of the first candidate
-    quorum := barrel_p2p_election:quorum(),
+    quorum := barrel_p2p_leader_election:quorum(),
     candidates := pos_integer(),
     %% the status of the candidate of this node
     own := leading | waiting | stopping | undefined
@@ -177,12 +177,12 @@ maps_with_stats() ->
 -spec leaders() -> [leader()].
 leaders() ->
     [
-        (office(barrel_p2p_election:leader(Candidates), First))#{
+        (office(barrel_p2p_leader_election:leader(Candidates), First))#{
             key => Key, candidates => length(Candidates), own => hd([Status || #{status := Status} <- Own] ++ [undefined])
         }
-     || Key <- barrel_p2p_candidates:keys(),
-        Own <- [[Candidate || {ok, _, Candidate} <- [barrel_p2p_candidates:find_own(Key)]]],
-        [First | _] = Candidates <- [Own ++ barrel_p2p_candidates:others(Key)]
+     || Key <- barrel_p2p_leader_candidates:keys(),
+        Own <- [[Candidate || {ok, _, Candidate} <- [barrel_p2p_leader_candidates:find_own(Key)]]],
+        [First | _] = Candidates <- [Own ++ barrel_p2p_leader_candidates:others(Key)]
     ].
 
 office({ok, #{pid := Pid, fence := Fence, quorum := Quorum}}, _First) -> #{leader => node(Pid), fence => Fence, quorum => Quorum};
@@ -191,7 +191,7 @@ office(error, #{quorum := Quorum}) -> #{leader => undefined, fence => undefined,
 %% @doc Like {@link leaders/0}, unless the table of candidates has more than `MaxRows' rows.
 -spec leaders(MaxRows :: pos_integer()) -> [leader()] | too_many.
 leaders(MaxRows) ->
-    case barrel_p2p_ets:size(barrel_p2p_candidates) > MaxRows of
+    case barrel_p2p_ets:size(barrel_p2p_leader_candidates) > MaxRows of
         true -> too_many;
         false -> leaders()
     end.

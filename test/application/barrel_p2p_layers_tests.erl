@@ -13,7 +13,12 @@
     ["ops"],
     ["testing"],
     ["api"],
-    ["coordination"],
+    ["entities", "jobs"],
+    ["reminders"],
+    ["children"],
+    ["leaders"],
+    ["rings"],
+    ["voters"],
     ["services", "maps", "groups"],
     ["cluster"],
     ["carrier"],
@@ -38,9 +43,29 @@ no_folder_names_a_process_of_a_higher_one_test_() ->
         Folders = folders(),
         Code = maps:map(fun(Module, _Folder) -> read_code(Module) end, Folders),
         Owners = owners(Code),
-        ?assertMatch(#{barrel_p2p_candidacy_sup := barrel_p2p_coordination_sup}, Owners),
         ?assertMatch(#{barrel_p2p_sup := _, barrel_p2p_voters := _, barrel_p2p_gossip := _}, Owners),
-        ?assertEqual([], wrong_names(Folders, Owners, Code))
+        %% the protocol lists names, and sends nothing to them
+        ?assertEqual([], wrong_names(Folders, Owners, maps:remove(barrel_p2p_protocol, Code)))
+    end}.
+
+only_the_adapter_names_a_store_of_entities_test_() ->
+    {timeout, 300, fun() ->
+        Folders = folders(),
+        Stores = ["entities/map_store", "entities/raft", "maps"],
+        Naming = [
+            {Module, Name}
+         || {Module, "entities"} <- maps:to_list(Folders),
+            Name <- atoms(read_code(Module)),
+            Name =:= raft orelse lists:member(maps:get(Name, Folders, none), Stores)
+        ],
+        Allowed = [
+            {barrel_p2p_entity_adapter, barrel_p2p_entity_map_adapter},
+            {barrel_p2p_entity_adapter, barrel_p2p_raft_adapter},
+            {barrel_p2p_entity_adapter, raft},
+            %% for the directory of its file
+            {barrel_p2p_entity_store_file, barrel_p2p_map_internal}
+        ],
+        ?assertEqual(Allowed, lists:usort(Naming))
     end}.
 
 each_way_to_name_a_process_is_reported_test_() ->
@@ -175,6 +200,9 @@ owners(Code) ->
 registered_names({call, _, _, [{tuple, _, [{atom, _, local}, {atom, _, Name}]} | _]}) -> [Name];
 registered_names({call, _, {atom, _, register}, [{atom, _, Name}, _]}) -> [Name];
 registered_names(Code) -> lists:flatmap(fun registered_names/1, parts(Code)).
+
+atoms({atom, _, Atom}) -> [Atom];
+atoms(Code) -> lists:flatmap(fun atoms/1, parts(Code)).
 
 parts(Code) when is_tuple(Code) -> tuple_to_list(Code);
 parts(Code) when is_list(Code) -> Code;

@@ -31,13 +31,13 @@ kill_each(Paths) ->
 
 a_killed_supervisor_restarts_when_its_children_have_stopped_test_() ->
     with_tree(fun() ->
-        Orphan = whereis(barrel_p2p_shard_server),
+        Orphan = whereis(barrel_p2p_ring_default),
         Restarter = find([coordination]),
         true = erlang:suspend_process(Orphan),
         ok = test_groups:kill(whereis(barrel_p2p_coordination_sup)),
         test_groups:await(fun() -> lists:member(Restarter, element(2, process_info(Orphan, monitored_by))) end),
         true = erlang:resume_process(Orphan),
-        ?assert(is_pid(find([coordination, barrel_p2p_coordination_sup, barrel_p2p_shard_server])))
+        ?assert(is_pid(find([coordination, barrel_p2p_coordination_sup, barrel_p2p_ring_default])))
     end).
 
 only_coordination_restarts_when_its_supervisor_gives_up_test_() ->
@@ -63,7 +63,7 @@ the_application_stops_when_coordination_keeps_failing_test_() ->
 
 an_orderly_stop_ends_the_candidacies_and_then_coordination_test_() ->
     with_tree(fun() ->
-        Names = [barrel_p2p_candidacy_sup, barrel_p2p_coordination_sup],
+        Names = [barrel_p2p_leader_sup, barrel_p2p_coordination_sup],
         [Candidacies, Coordination] = lists:map(fun erlang:whereis/1, Names),
         Before = processes_of_tree(),
         true = erlang:suspend_process(Candidacies),

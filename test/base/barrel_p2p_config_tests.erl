@@ -274,7 +274,7 @@ settings_of_the_published_api_are_accepted_test() ->
     ?assertMatch({ok, _, []}, barrel_p2p_config:validate([{quic, Quic}])),
     ?assertMatch({ok, _, [{cookie_only_nodes, _}]}, barrel_p2p_config:validate([{cookie_only_nodes, []}])),
     ?assertMatch({ok, _, []}, barrel_p2p_config:validate([{replicated_maps, [{sessions, #{scan_ms => 5000}}]}])),
-    ?assertNot(is_map_key(scan_ms, barrel_p2p_map:with_defaults(#{scan_ms => 5000}))).
+    ?assertNot(is_map_key(scan_ms, barrel_p2p_map_settings:with_defaults(#{scan_ms => 5000}))).
 
 the_path_watchdog_must_lie_between_keep_alive_and_idle_timeout_test() ->
     Watch = fun(Others) -> barrel_p2p_config:validate([{path_watchdog_ms, 2000} | Others]) end,

@@ -155,10 +155,10 @@ four_members(Names, Changes) ->
     #{node => a@h, status => active, members => 4, granting => 4, majority => 3, names => Infos}.
 
 put_candidate(Name, Changes) ->
-    {ok, Key} = barrel_p2p_candidates:key(Name),
+    {ok, Key} = barrel_p2p_leader_candidates:key(Name),
     Candidate = candidate(Changes),
     put_entry(leaders, erlang:phash2(Name), {Key, Candidate}),
-    await(fun() -> barrel_p2p_candidates:others(Key) =:= [Candidate] end).
+    await(fun() -> barrel_p2p_leader_candidates:others(Key) =:= [Candidate] end).
 
 put_owner(Size) ->
     put_entry(placement, 0, #{ring_size => Size, status => active, held => []}),

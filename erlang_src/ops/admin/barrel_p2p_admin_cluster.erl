@@ -143,7 +143,7 @@ open_rows(#{calls := Calls, streams := Streams} = Open) ->
     [#{open => call, node => node(Caller), process => Process, detail => Caller} || #{caller := Caller, process := Process} <- Calls] ++
         [#{open => stream, node => Node, process => Owner, detail => Tag} || #{node := Node, owner := Owner, tag := Tag} <- Streams] ++
         [
-            #{open => handover, node => To, process => Step, detail => barrel_p2p_slots:describe(Set, Index)}
+            #{open => handover, node => To, process => Step, detail => barrel_p2p_child_slots:describe(Set, Index)}
          || #{set := Set, index := Index, step := Step, to := To} <- maps:get(handovers, Open, [])
         ] ++
         [local_row(reminders, Unread) || #{reminders := Unread} <- [Open]] ++
@@ -155,7 +155,7 @@ raft_row({Group, Reason}) ->
     Row#{group => Group}.
 
 state_row(Kind, #{set := Set, index := Index} = Child) ->
-    Row = local_row(Kind, barrel_p2p_slots:describe(Set, Index)),
+    Row = local_row(Kind, barrel_p2p_child_slots:describe(Set, Index)),
     Row#{process := maps:get(cause, Child, undefined)}.
 
 local_row(Kind, Detail) ->

@@ -55,16 +55,16 @@ list_rows(Queues, Options) ->
     Limit = maps:get(limit, Options, ?DEFAULT_LIMIT),
     case parse_state(Options) of
         {ok, State} ->
-            Jobs = barrel_p2p_queue_list:list(Queues, State, Limit + 1),
+            Jobs = barrel_p2p_job_list:list(Queues, State, Limit + 1),
             Rows = lists:map(fun to_row/1, lists:sublist(Jobs, Limit)),
             {ok, #{jobs => Rows, listed => length(Rows), more => length(Jobs) > Limit}};
         error ->
-            Names = lists:map(fun erlang:atom_to_list/1, barrel_p2p_queue_list:states()),
+            Names = lists:map(fun erlang:atom_to_list/1, barrel_p2p_job_list:states()),
             {error, ["--state is one of ", lists:join(", ", Names)]}
     end.
 
 parse_state(#{state := Text}) ->
-    barrel_p2p_admin_text:find_name(binary:replace(Text, <<"-">>, <<"_">>), barrel_p2p_queue_list:states());
+    barrel_p2p_admin_text:find_name(binary:replace(Text, <<"-">>, <<"_">>), barrel_p2p_job_list:states());
 parse_state(_Options) ->
     {ok, any}.
 
@@ -120,8 +120,8 @@ change(_Change, _Queue, _Selection) ->
     {error, "give either the id or key of one job, or --set-aside"}.
 
 find_jobs(Queue, Text) ->
-    case barrel_p2p_queue_list:select(Queue, fun(Key) -> to_id(Key) =:= Text end) of
-        [] -> barrel_p2p_queue_list:select(Queue, barrel_p2p_admin_text:matcher(Text));
+    case barrel_p2p_job_list:select(Queue, fun(Key) -> to_id(Key) =:= Text end) of
+        [] -> barrel_p2p_job_list:select(Queue, barrel_p2p_admin_text:matcher(Text));
         Ids -> Ids
     end.
 

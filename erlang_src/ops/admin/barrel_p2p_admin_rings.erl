@@ -23,16 +23,16 @@ rings([], _Timeout) ->
 -spec failing([], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 failing([], _Timeout) ->
     Children = [
-        #{child => barrel_p2p_slots:describe(Set, Index), failures => Failures, reason => Reason}
-     || #{set := Set, index := Index, failures := Failures, reason := Reason} <- barrel_p2p_failures:list()
+        #{child => barrel_p2p_child_slots:describe(Set, Index), failures => Failures, reason => Reason}
+     || #{set := Set, index := Index, failures := Failures, reason := Reason} <- barrel_p2p_child_failures:list()
     ],
     {ok, Children ++ barrel_p2p_admin_entities:list_failing()}.
 
 %% @doc Returns the default ring, and then the named ones.
 -spec list() -> [row()].
 list() ->
-    Failing = count([Set || #{set := Set} <- barrel_p2p_failures:list()]),
-    Held = count(barrel_p2p_slots:held()),
+    Failing = count([Set || #{set := Set} <- barrel_p2p_child_failures:list()]),
+    Held = count(barrel_p2p_child_slots:held()),
     #{held := Own, nodes := Placed} = barrel_p2p_shard:info(),
     Default = #{name => <<"default">>, partitions => barrel_p2p_shard:established_size(), nodes => length(Placed), held => length(Own)},
     [Default#{failing => maps:get(default, Failing, 0)}] ++

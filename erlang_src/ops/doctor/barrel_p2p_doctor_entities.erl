@@ -40,7 +40,7 @@ findings(#{entities := All, lost_keys := Lost, splits := Splits, refused_maps :=
         lists:map(fun lost/1, maps:to_list(ByName)) ++ lists:map(fun refused/1, Refusals).
 
 lost({Name, Losses}) ->
-    {Cause, Prevention} = barrel_p2p_losses:explain(unread_write),
+    {Cause, Prevention} = barrel_p2p_child_losses:explain(unread_write),
     Keys = [Key || #{key := Key} <- lists:sublist(Losses, ?MAX_NAMED)],
     What = io_lib:format("states were lost in the last hour: ~b keys of the entities ~ts, such as ~ts; for each, ~ts", [
         length(Losses), format_terms([Name]), format_terms(Keys), Cause

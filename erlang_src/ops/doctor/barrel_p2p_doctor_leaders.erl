@@ -50,8 +50,8 @@ read_facts() ->
         node => node(),
         status => read_status(),
         members => barrel_p2p_voters:count(),
-        granting => length(barrel_p2p_roster:grantors()),
-        majority => barrel_p2p_candidacy:quorum_size(majority),
+        granting => length(barrel_p2p_voter_roster:grantors()),
+        majority => barrel_p2p_leader_candidacy:quorum_size(majority),
         names => read_names(barrel_p2p_lifecycle:reasons(), barrel_p2p_lifecycle:majority_wait())
     }.
 
@@ -108,7 +108,7 @@ no_leader(#{leader := #{}}, _Facts) ->
     [];
 no_leader(#{candidates := Candidates}, #{node := Own, status := Status, granting := Granting, majority := Majority}) ->
     %% only the candidate that ranks first tries to take office
-    {ok, #{pid := Pid, quorum := Quorum}} = barrel_p2p_election:leader([Candidate#{status := leading} || Candidate <- Candidates]),
+    {ok, #{pid := Pid, quorum := Quorum}} = barrel_p2p_leader_election:leader([Candidate#{status := leading} || Candidate <- Candidates]),
     Needed = maps:get(Quorum, #{none => 0, majority => Majority}, Quorum),
     case [{StopMs, node(Former)} || #{status := stopping, stop_ms := StopMs, pid := Former} <- Candidates] of
         _ when Status =:= joining orelse Status =:= left, node(Pid) =:= Own -> [Status];

@@ -31,8 +31,8 @@ facts() ->
     Persistent = lists:filter(fun barrel_p2p_map_sup:is_persistent/1, names()),
     #{
         disk => barrel_p2p_map_sup:disk(),
-        is_yielding => barrel_p2p_disk_health:is_yielding(),
-        damaged => find_damaged(barrel_p2p_coordination_map:dir()),
+        is_yielding => barrel_p2p_ring_disk_health:is_yielding(),
+        damaged => find_damaged(barrel_p2p_map_internal:dir()),
         persistent => Persistent,
         internal => [Name || Name <- Persistent, {ok, #{options := #{internal := true}}} <- [barrel_p2p_map_sup:find(Name)]],
         unread => [{Name, Cause} || Name <- Persistent, {ok, Cause} <- [barrel_p2p_map_sup:find_unreadable(Name)]]

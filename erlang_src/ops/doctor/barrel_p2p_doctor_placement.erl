@@ -18,9 +18,9 @@
     established_size := pos_integer(),
     rings := [barrel_p2p_rings:info()],
     childless := [node()],
-    failing := [barrel_p2p_failures:failure()],
-    stuck := [{barrel_p2p_pending:child(), barrel_p2p_pending:step()}],
-    losses := [barrel_p2p_losses:loss()]
+    failing := [barrel_p2p_child_failures:failure()],
+    stuck := [{barrel_p2p_child_pending:child(), barrel_p2p_child_pending:step()}],
+    losses := [barrel_p2p_child_losses:loss()]
 }.
 
 %% The nodes or children that a text names.
@@ -34,9 +34,9 @@ facts() ->
         established_size => barrel_p2p_shard:established_size(),
         rings => barrel_p2p_rings:list(),
         childless => barrel_p2p_shard:childless(),
-        failing => barrel_p2p_failures:list(),
-        stuck => barrel_p2p_pending:stuck_moves(),
-        losses => barrel_p2p_losses:list()
+        failing => barrel_p2p_child_failures:list(),
+        stuck => barrel_p2p_child_pending:stuck_moves(),
+        losses => barrel_p2p_child_losses:list()
     }.
 
 %% @doc Evaluates the facts.
@@ -102,12 +102,12 @@ lost_states(#{losses := Losses}) ->
     [lost_states(Cause, Children) || {Cause, Children} <- lists:sort(maps:to_list(OfChildren))].
 
 lost_states(Cause, Children) ->
-    {Text, Remedy} = barrel_p2p_losses:explain(Cause),
+    {Text, Remedy} = barrel_p2p_child_losses:explain(Cause),
     What = ["states were lost in the last hour: ", join(fun describe/1, Children), "; for each, ", Text],
     barrel_p2p_finding:new(states_lost, warning, What, Remedy, #{count => length(Children)}).
 
 describe(#{set := Set, index := Index}) ->
-    barrel_p2p_slots:describe(Set, Index).
+    barrel_p2p_child_slots:describe(Set, Index).
 
 sizes(Others) ->
     join(fun({Node, Size}) -> [barrel_p2p_admin_text:short_term(Size), " on ", barrel_p2p_text:value(Node)] end, Others).

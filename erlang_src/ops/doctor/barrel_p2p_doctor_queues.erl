@@ -33,7 +33,7 @@
 %% @doc Collects the data.
 -spec facts() -> facts().
 facts() ->
-    IsWaiting = fun barrel_p2p_reminder_deaths:is_waiting/1,
+    IsWaiting = fun barrel_p2p_job_deaths:is_waiting/1,
     Waiting = barrel_p2p_reminder_index:earliest(all, delayed, IsWaiting, ?MAX_WITHHELD),
     local_facts() ++ [{withheld, Queue, Key} || {Queue, Key, _} <- Waiting].
 

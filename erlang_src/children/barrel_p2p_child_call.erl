@@ -1,0 +1,189 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Sends a call to the node of a child: the holder of its tenure, or else the node to which the
+%%% slot is assigned. Runs in the caller.
+%%%
+%%% Only a call that {@link barrel_p2p_gate} has not admitted is repeated, so a request runs at most once.
+-module(barrel_p2p_child_call).
+
+%% API
+-export([call/4, request/3, forward/4]).
+%% Internal: runs in the process of a local call
+-export([run/5]).
+
+-type set() :: barrel_p2p_child_slots:set().
+-type index() :: non_neg_integer().
+-type deadline() :: barrel_p2p_time:deadline().
+-type target() :: {set(), index()} | undefined.
+
+%% The delay before a refused call is repeated. A handover takes a few round trips.
+-define(BACKOFF, {2, 100}).
+%% The node is looked up again at this interval while no channel to it opens.
+-define(CONNECT_MS, 500).
+
+%% @doc Calls the child of the slot that `Find' returns. Exits with `{Reason, Location}', as
+%% `gen_server:call/3' does.
+-spec call(Find :: fun(() -> target()), Request :: term(), timeout(), Location :: term()) -> term().
+call(Find, Request, Timeout, Location) when
+    Timeout =:= infinity; is_integer(Timeout), Timeout >= 0, Timeout < 1 bsl 32
+->
+    case request(Find, Request, barrel_p2p_time:deadline(Timeout)) of
+        {reply, Reply} -> Reply;
+        {failed, Reason} -> exit({Reason, Location});
+        no_target -> exit({timeout, Location})
+    end.
+
+%% @doc Like {@link call/4}, without the exit. `no_target': `Find' has no slot at the deadline.
+-spec request(Find :: fun(() -> target()), Request :: term(), deadline()) ->
+    {reply, term()} | {failed, Reason :: term()} | no_target.
+request(Find, Request, Deadline) ->
+    attempt(Find, Request, Deadline, return, 1).
+
+%% @doc Passes the call of another node to the holder, or else to the local gate.
+-spec forward(set(), index(), Request :: term(), deadline()) -> barrel_p2p_gate:result().
+forward(Set, Index, Request, Deadline) ->
+    case {barrel_p2p_child_admission:find(Set, Index), find_holders(Set, Index)} of
+        {error, [Holder | _]} ->
+            case barrel_p2p_protocol:supports(Holder, holders) of
+                yes -> send_remote(Holder, Set, Index, Request, Deadline, wait);
+                %% a node of 0.2.0 postpones no move
+                _ -> refused
+            end;
+        _ ->
+            barrel_p2p_gate:enter_until(Set, Index, Request, Deadline, wait)
+    end.
+
+attempt(Find, Request, Deadline, Mode, Number) ->
+    case send(Find(), Request, Deadline, Mode) of
+        closing -> attempt(Find, Request, Deadline, choose_mode(), Number);
+        refused -> repeat(Find, Request, Deadline, Number);
+        Result -> Result
+    end.
+
+repeat(Find, Request, Deadline, Number) ->
+    case {barrel_p2p_child_slots:exists(), barrel_p2p_time:time_left(Deadline)} of
+        {false, _} ->
+            {failed, noproc};
+        {true, 0} ->
+            case Find() of
+                undefined -> no_target;
+                _ -> {failed, timeout}
+            end;
+        {true, Left} ->
+            timer:sleep(min(Left, barrel_p2p_backoff:delay(Number, ?BACKOFF))),
+            attempt(Find, Request, Deadline, return, Number + 1)
+    end.
+
+%% The caller's own gate may be waiting for this call.
+choose_mode() ->
+    case barrel_p2p_child_context:find() of
+        {ok, #{flags := Flags}} ->
+            case barrel_p2p_child_context:is_set(closing, Flags) of
+                true -> pass;
+                false -> wait
+            end;
+        error ->
+            wait
+    end.
+
+send(undefined, _Request, _Deadline, _Mode) ->
+    refused;
+send({Set, Index} = Target, Request, Deadline, Mode) ->
+    case barrel_p2p_child_admission:find(Set, Index) of
+        {ok, Gate} ->
+            send_local(Gate, Target, Request, Deadline, Mode);
+        error ->
+            case find_node(Set, Index) of
+                undefined -> refused;
+                Node when Node =:= node() -> send_local(undefined, Target, Request, Deadline, Mode);
+                Node -> send_remote(Node, Set, Index, Request, Deadline, Mode)
+            end
+    end.
+
+find_node(Set, Index) ->
+    case find_holders(Set, Index) of
+        [Holder] -> Holder;
+        _NoneOrRivals -> barrel_p2p_child_assignment:owner(Set, Index)
+    end.
+
+find_holders(Set, Index) ->
+    barrel_p2p_child_tenure_entries:holders(barrel_p2p_child_slots:slot(Set, Index)).
+
+%%%===================================================================
+%%% On this node
+%%%===================================================================
+
+%% The process of the call ends at the deadline, so the caller needs no timer.
+send_local(Gate, Target, Request, Deadline, Mode) ->
+    case is_child(Gate, Target) of
+        true ->
+            {failed, calling_self};
+        false ->
+            {_, Monitor} = spawn_monitor(?MODULE, run, [Gate, Target, Request, Deadline, Mode]),
+            receive
+                {'DOWN', Monitor, process, _, {?MODULE, Result}} -> Result;
+                {'DOWN', Monitor, process, _, Reason} -> {failed, Reason}
+            end
+    end.
+
+%% A child has no gate during its `init'.
+is_child(undefined, {Set, Index}) ->
+    case barrel_p2p_child_slots:get_runner(barrel_p2p_child_slots:slot(Set, Index)) of
+        #{pid := Runner} -> process_info(self(), parent) =:= {parent, Runner};
+        undefined -> false
+    end;
+is_child(Gate, _Target) ->
+    barrel_p2p_child_admission:child(Gate) =:= self().
+
+%% @private
+-spec run(Gate, target(), Request :: term(), deadline(), barrel_p2p_gate:mode()) -> no_return() when
+    Gate :: barrel_p2p_child_admission:gate() | undefined.
+run(Gate, Target, Request, Deadline, Mode) ->
+    %% the stop of the caller's application would kill this process, and the gate would wait for its call
+    true = group_leader(whereis(init), self()),
+    exit({?MODULE, pass_gate(Gate, Target, Request, Deadline, Mode)}).
+
+pass_gate(undefined, {Set, Index}, Request, Deadline, Mode) ->
+    barrel_p2p_gate:enter_until(Set, Index, Request, Deadline, Mode);
+pass_gate(Gate, Target, Request, Deadline, Mode) ->
+    case barrel_p2p_gate:pass(Gate, Request, Deadline, Mode) of
+        {_, _} = Result -> Result;
+        _NotAdmitted -> pass_gate(undefined, Target, Request, Deadline, Mode)
+    end.
+
+%%%===================================================================
+%%% On another node
+%%%===================================================================
+
+send_remote(Node, Set, Index, Request, Deadline, Mode) ->
+    %% a caller without children on the default ring does not know their holders
+    KnowsSet = element(1, Set) =/= default orelse element(2, Set) =/= any,
+    case {barrel_p2p_protocol:supports(Node, holders), barrel_p2p_protocol:supports(Node, tenures)} of
+        {yes, _} when KnowsSet ->
+            Enter = fun(Ms) -> erpc:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms, Mode], Ms) end,
+            call_node(Node, Enter, Deadline);
+        {_, no} ->
+            refused;
+        {_, _} ->
+            Enter = fun(Ms) -> erpc:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms], Ms) end,
+            call_node(Node, Enter, Deadline)
+    end.
+
+%% Without the first step, a channel that never opened would look like one that closed with the
+%% request in it.
+call_node(Node, Enter, Deadline) ->
+    ConnectMs = min(?CONNECT_MS, barrel_p2p_time:time_left(Deadline)),
+    %% holders and rings follow the directory with a delay
+    IsLost = barrel_p2p_directory:is_unreachable(Node),
+    case not IsLost andalso barrel_p2p_child_connector:await(Node, ConnectMs) of
+        true ->
+            try
+                Enter(barrel_p2p_time:time_left(Deadline))
+            catch
+                error:{erpc, timeout} -> {failed, timeout};
+                error:{erpc, noconnection} -> {failed, {nodedown, Node}}
+            end;
+        false ->
+            refused
+    end.

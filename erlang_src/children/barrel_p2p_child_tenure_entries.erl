@@ -1,0 +1,132 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The tenures as internal entries ({@link barrel_p2p_entries}). Runs in {@link barrel_p2p_ownership}.
+%%%
+%%% An entry has the tenures of one node in a block of neighbouring slots, so a handover sends only its block.
+-module(barrel_p2p_child_tenure_entries).
+
+%% API
+-export([subscribe/1, apply_update/2, others/2, nodes/1, publish/3]).
+%% API: in any process
+-export([holders/1]).
+
+-export_type([entries/0]).
+
+-type slot() :: barrel_p2p_child_slots:slot().
+-type tenure() :: barrel_p2p_child_tenure:tenure().
+-type block() :: {Digest :: binary(), Number :: non_neg_integer()}.
+
+-record(entries, {
+    subscription :: barrel_p2p_entries:subscription(),
+    others = #{} :: #{slot() => barrel_p2p_child_tenure:others()},
+    %% the tenures in each entry of another node
+    remote = #{} :: #{{node(), barrel_p2p_entries:id()} => #{slot() => tenure()}}
+}).
+
+-opaque entries() :: #entries{}.
+
+-define(BLOCK, 32).
+%% The keys of a tenure that every version publishes.
+-define(COMMON_KEYS, [phase, fence, started, origin, sides]).
+
+%% @doc Subscribes the caller, with its own tenures.
+-spec subscribe(Own :: #{slot() => tenure()}) -> entries().
+subscribe(Own) ->
+    Find = fun(Slot) -> maps:get(Slot, Own, undefined) end,
+    lists:foreach(fun({Slot, _}) -> write_holders(Slot, #{}) end, barrel_p2p_child_slots:list_holders()),
+    Initial = [entry(Block, Find) || Block <- blocks(maps:keys(Own))],
+    {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(tenures, <<>>), Initial),
+    #entries{subscription = Subscription}.
+
+%% @doc Returns the tenures of a slot on other nodes.
+-spec others(slot(), entries()) -> barrel_p2p_child_tenure:others().
+others(Slot, #entries{others = Others}) ->
+    maps:get(Slot, Others, #{}).
+
+%% @doc Returns the other nodes that have a tenure of any slot.
+-spec nodes(entries()) -> [node()].
+nodes(#entries{remote = Remote}) ->
+    lists:usort([Node || {Node, _} <- maps:keys(Remote)]).
+
+%% @doc Returns the other nodes that hold the tenure of a slot.
+-spec holders(slot()) -> [node()].
+holders(Slot) ->
+    case barrel_p2p_child_slots:get_holders(Slot) of
+        undefined -> [];
+        Nodes -> Nodes
+    end.
+
+write_holders(Slot, Others) ->
+    case barrel_p2p_child_tenure:nodes_in([held], Others) of
+        [] -> barrel_p2p_child_slots:remove_holders(Slot);
+        Nodes -> barrel_p2p_child_slots:set_holders(Slot, Nodes)
+    end.
+
+%% @doc Sends the blocks of these slots. `Find' returns the own tenure of a slot.
+-spec publish([slot()], Find :: fun((slot()) -> tenure() | undefined), entries()) -> ok.
+publish(Slots, Find, #entries{subscription = Subscription}) ->
+    {Empty, Filled} = lists:partition(fun({_, {_, Tenures}}) -> Tenures =:= [] end, [entry(Block, Find) || Block <- blocks(Slots)]),
+    _ = Filled =:= [] orelse barrel_p2p_entries:set(Subscription, Filled),
+    _ = Empty =:= [] orelse barrel_p2p_entries:remove(Subscription, [Id || {Id, _} <- Empty]),
+    ok.
+
+-spec blocks([slot()]) -> [block()].
+blocks(Slots) ->
+    lists:usort([{Digest, Index div ?BLOCK} || {Digest, Index} <- Slots]).
+
+entry({<<Prefix:56, _/binary>> = Digest, Number}, Find) ->
+    Indexes = lists:seq(Number * ?BLOCK, (Number + 1) * ?BLOCK - 1),
+    {Prefix bsl 8 + Number, {Digest, [{Index, pack(Tenure)} || Index <- Indexes, #{} = Tenure <- [Find({Digest, Index})]]}}.
+
+%% @doc Applies and acknowledges an update. Returns the slots that it concerns.
+-spec apply_update(barrel_p2p_entries:update(), entries()) -> {[slot()], entries()}.
+apply_update(Update, #entries{subscription = Subscription, remote = Remote} = Entries) ->
+    Events = barrel_p2p_entries:to_events(Update, fun() -> maps:keys(Remote) end),
+    {Slots, Applied} = lists:mapfoldl(fun apply_event/2, Entries, Events),
+    ok = barrel_p2p_entries:ack(Subscription),
+    Changed = lists:usort(lists:append(Slots)),
+    lists:foreach(fun(Slot) -> write_holders(Slot, others(Slot, Applied)) end, Changed),
+    {Changed, Applied}.
+
+apply_event({put, Node, Id, Value}, Entries) -> replace(Node, Id, decode(Value), Entries);
+apply_event({remove, Node, Id}, Entries) -> replace(Node, Id, #{}, Entries);
+apply_event({broadcast, _}, Entries) -> {[], Entries}.
+
+replace(Node, Id, New, #entries{remote = Remote, others = Others} = Entries) ->
+    Old = maps:get({Node, Id}, Remote, #{}),
+    Changed = [Slot || Slot <- maps:keys(maps:merge(Old, New)), maps:find(Slot, Old) =/= maps:find(Slot, New)],
+    Replace = fun(Slot, Acc) -> store(Slot, store(Node, maps:get(Slot, New, #{}), maps:get(Slot, Acc, #{})), Acc) end,
+    {Changed, Entries#entries{remote = store({Node, Id}, New, Remote), others = lists:foldl(Replace, Others, Changed)}}.
+
+store(Key, Empty, Map) when map_size(Empty) =:= 0 -> maps:remove(Key, Map);
+store(Key, Value, Map) -> Map#{Key => Value}.
+
+decode(Value) ->
+    %% loaded first, so that the keys of a tenure do not count as new atoms
+    {module, _} = code:ensure_loaded(barrel_p2p_child_tenure),
+    case barrel_p2p_term:decode(Value) of
+        {ok, {<<_:128>> = Digest, Tenures}} when length(Tenures) =< ?BLOCK ->
+            maps:from_list([
+                {{Digest, Index}, unpack(Tenure)}
+             || {Index, Tenure} <- Tenures, is_integer(Index), barrel_p2p_child_tenure:is_tenure(Tenure)
+            ]);
+        _ ->
+            #{}
+    end.
+
+%% A node of 0.2.0 that has used up `max_remote_atoms' would drop an entry with a new atom, and then
+%% start a second child. So the further facts have a number as their key.
+pack(#{ranked := IsRanked, stateful := IsStateful} = Tenure) ->
+    Further = {IsRanked, IsStateful, maps:get(bytes, Tenure, undefined), maps:get(rank, Tenure, undefined)},
+    maps:put(1, Further, maps:with(?COMMON_KEYS, Tenure)).
+
+unpack(#{1 := {IsRanked, IsStateful, Bytes, Rank}} = Tenure) ->
+    Further = #{ranked => IsRanked, stateful => IsStateful, bytes => Bytes, rank => Rank},
+    maps:merge(maps:with(?COMMON_KEYS, Tenure), maps:filter(fun is_valid/2, Further));
+unpack(Tenure) ->
+    maps:with(?COMMON_KEYS, Tenure).
+
+is_valid(bytes, Bytes) -> is_integer(Bytes) andalso Bytes >= 0;
+is_valid(rank, Rank) -> is_tuple(Rank) andalso tuple_size(Rank) =:= 4;
+is_valid(_Flag, Value) -> is_boolean(Value).

@@ -1,0 +1,388 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The child of one partition of a kind of entities. It is the parent of their processes, runs none
+%%% of their code, and never blocks. It is a cooperative child of {@link barrel_p2p_child}.
+%%%
+%%% <pre>
+%%%   syncing ---> on_trial ---> confirming ---> serving ---> moving ---> stopped
+%%%                                                 ^            |           |
+%%%                                                 +------------+-----------+
+%%% </pre>
+%%%
+%%% A partition is <em>on trial</em> until an entity of this node has started from a state of its
+%%% predecessor. It starts the keys that ran there. If all fail, so does its own start, and it goes back.
+%%% No request runs before `serving', because until then the predecessor may continue with its copy.
+%%%
+%%% Each reply passes this process, and it answers all begun requests before it exits. So a caller that
+%%% sees its orderly exit knows that the request has not run, and sends it to the successor.
+%%%
+%%% The states of a partition that loses to a rival go there, because most keys were not used on both.
+%%% With a store, the winner loads its keys again instead.
+-module(barrel_p2p_entity_partition).
+-behaviour(gen_server).
+
+%% API
+-export([start_link/2, request/4, reload_keys/1]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2, format_status/1]).
+
+-export_type([request/0]).
+
+-type key() :: barrel_p2p_entity:key().
+-type request() ::
+    {call, Caller :: pid(), barrel_p2p_entity_server:depth(), term()}
+    | {cast, term()} | delete | delete_next | whereis
+    | {adopt, barrel_p2p_entity_parcel:states()}.
+
+-record(state, {
+    spec :: barrel_p2p_entity_spec:spec(),
+    mode :: syncing | on_trial | confirming | serving | {moving, barrel_p2p_entity_move:move()} | stopped,
+    %% each key is in at most one of these two
+    keys = #{} :: #{key() => barrel_p2p_entity_key:life()},
+    asleep = #{} :: barrel_p2p_entity_parcel:states(),
+    pids = #{} :: #{pid() => key()},
+    %% the last keys that have stopped with a state, for the trial of a successor
+    sample = [] :: [key()],
+    %% the hashes of the last deleted keys, which must not return from a rival
+    deleted :: [non_neg_integer()],
+    %% the predecessor, and the keys of the trial that have not failed
+    origin :: barrel_p2p_entity_trials:origin(),
+    candidates = #{} :: #{key() => used | running},
+    %% the runner, while it waits for the start or the move
+    runner :: {pid(), reference()} | undefined,
+    timer :: reference() | undefined
+}).
+
+-type result() :: {noreply, #state{}} | {stop, term(), #state{}}.
+
+-define(TICK_MS, 25).
+%% A trial needs one key, but that key may be deleted.
+-define(SAMPLE_SIZE, 8).
+-define(REMEMBERED_DELETIONS, 1000).
+-define(HIBERNATE_MS, 5000).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+-spec start_link(barrel_p2p_entity_spec:spec(), Partition :: non_neg_integer()) -> gen_server:start_ret().
+start_link(Spec, _Partition) ->
+    %% each request replaces the record of its key, so an old heap would mostly hold garbage
+    Options = [{hibernate_after, ?HIBERNATE_MS}, {spawn_opt, [{fullsweep_after, 0}]}],
+    gen_server:start_link(?MODULE, Spec, Options).
+
+%% @doc Sends a request to the partition of a key, on any node. Runs in the caller.
+-spec request(barrel_p2p_entity:name(), key(), request(), barrel_p2p_time:deadline()) ->
+    {ok, Reply :: term()} | {error, Reason :: term()}.
+request(Name, Key, Request, Deadline) ->
+    Find = fun() -> barrel_p2p_shard_children:find_target(Name, Key) end,
+    try barrel_p2p_child_call:request(Find, {entity, Key, Request}, Deadline) of
+        {reply, Result} ->
+            Result;
+        {failed, Reason} when Reason =:= shutdown; Reason =:= noproc ->
+            case barrel_p2p_child_slots:exists() andalso barrel_p2p_time:time_left(Deadline) =/= 0 of
+                true -> request(Name, Key, Request, Deadline);
+                false -> {error, noproc}
+            end;
+        {failed, Reason} ->
+            {error, Reason};
+        no_target ->
+            {error, noproc}
+    catch
+        %% the process of the call was not started
+        error:Limit when Limit =:= system_limit; Limit =:= {erpc, system_limit} -> {error, overloaded}
+    end.
+
+%% @doc Makes the running keys of this node start again, from their store. Runs in the caller.
+-spec reload_keys(barrel_p2p_entity_spec:spec()) -> ok.
+reload_keys(#{name := Name, partitions := Size}) ->
+    Gates = [barrel_p2p_child_admission:find({ring, Name, Size}, Index) || Index <- lists:seq(0, Size - 1)],
+    Partitions = [barrel_p2p_child_admission:child(Gate) || {ok, Gate} <- Gates],
+    lists:foreach(fun(Partition) -> gen_server:cast(Partition, restart_keys) end, Partitions).
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+-spec init(barrel_p2p_entity_spec:spec()) -> {ok, #state{}} | {stop, term()}.
+init(Spec) ->
+    _ = process_flag(trap_exit, true),
+    ok = barrel_p2p_entity_spec:ensure_registered(Spec),
+    case barrel_p2p_entity_parcel:open(barrel_p2p_child_kept_state:take_over(), Spec) of
+        {ok, #{origin := {From, _}} = Parcel} -> {ok, sync(From, restore(Parcel, Spec))};
+        {error, Reason} -> {stop, {shutdown, Reason}}
+    end.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
+handle_call({entity, Key, {call, _, _, _} = Request}, From, State) ->
+    {noreply, apply_event(Key, {request, From, Request}, State)};
+handle_call({entity, _Key, {adopt, States}}, _From, State) ->
+    {reply, {ok, ok}, absorb_rival(States, State)};
+handle_call({entity, Key, Request}, {Process, _} = From, State) ->
+    case is_process_alive(Process) of
+        true -> {noreply, apply_event(Key, {request, From, Request}, State)};
+        false -> {noreply, State}
+    end;
+handle_call(stats, _From, #state{keys = Keys, asleep = Asleep} = State) ->
+    Infos = lists:map(fun barrel_p2p_entity_key:info/1, maps:values(Keys)),
+    {reply, barrel_p2p_entity_stats:summarize(Infos, map_size(Asleep), blocking_keys(State)), State};
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(restart_keys, State) ->
+    {noreply, restart_keys(State)};
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> result().
+handle_info({barrel_p2p_entity_server, Pid, Event}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
+    Key = map_get(Pid, Pids),
+    Applied = apply_event(Key, Event, State),
+    note_start(Key, Event, note_deletion(Key, Event, Applied));
+handle_info({'EXIT', Pid, Exit}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
+    Reason = barrel_p2p_entity_store:unwrap_exit(Exit),
+    {Key, Others} = maps:take(Pid, Pids),
+    Exited = apply_event(Key, {exit, Reason}, update_sample(Key, State#state{pids = Others})),
+    note_exit(Key, Reason, Exited);
+handle_info({timeout, Timer, {barrel_p2p_entity_key, Key}}, State) ->
+    {noreply, apply_event(Key, {timeout, Timer}, State)};
+handle_info({{barrel_p2p_entity_key, Key, From}, _Monitor, process, _, _}, State) ->
+    {noreply, apply_event(Key, {caller_down, From}, State)};
+handle_info({barrel_p2p_child, Message}, State) ->
+    {noreply, handle_runner(Message, State)};
+handle_info({timeout, Timer, tick}, #state{timer = Timer} = State) ->
+    {noreply, tick(State)};
+handle_info(Message, #state{spec = #{adapter := Adapter} = Spec, mode = Mode, keys = Keys} = State) ->
+    case Adapter:handle_partition_message(Message, Keys, Spec) of
+        synced when Mode =:= syncing -> {noreply, begin_trial(State)};
+        {reload, Key} -> {noreply, adopt(Key, undefined, State)};
+        _ -> {noreply, State}
+    end.
+
+-spec terminate(term(), #state{}) -> ok | {error, term()}.
+terminate(_Reason, #state{spec = Spec, pids = Pids} = State) ->
+    lists:foreach(fun barrel_p2p_entity_server:interrupt/1, maps:keys(Pids)),
+    #state{keys = Keys, asleep = Asleep} = Stopped = await_exits(State#state{mode = stopped}),
+    Notes = #{sample => Stopped#state.sample, deleted => Stopped#state.deleted},
+    barrel_p2p_child_kept_state:hand_over(barrel_p2p_entity_parcel:pack(Keys, Asleep, Notes, Spec)).
+
+-spec format_status(Status) -> Status when Status :: #{state | message | reason => term(), log => list()}.
+format_status(#{state := #state{spec = #{name := Name}, keys = Keys}} = Status) ->
+    Status#{state := #{entities => Name, keys => map_size(Keys)}}.
+
+%% After a crash of this process, an exit message may already have been read.
+await_exits(#state{pids = Pids} = State) ->
+    Monitors = [erlang:monitor(process, Pid) || Pid <- maps:keys(Pids)],
+    await_exits(length(Monitors), State).
+
+await_exits(0, State) ->
+    State;
+await_exits(Count, #state{pids = Pids} = State) ->
+    receive
+        {barrel_p2p_entity_server, Pid, Event} when is_map_key(Pid, Pids) ->
+            await_exits(Count, apply_event(map_get(Pid, Pids), Event, State));
+        {'DOWN', _, process, Pid, _} when is_map_key(Pid, Pids) ->
+            await_exits(Count - 1, apply_event(map_get(Pid, Pids), {exit, interrupted}, State));
+        _Unanswered ->
+            await_exits(Count, State)
+    end.
+
+%%%===================================================================
+%%% Keys
+%%%===================================================================
+
+apply_event(Key, Event, #state{spec = Spec, keys = Keys} = State) ->
+    case Keys of
+        #{Key := Life} -> poll_move(advance(barrel_p2p_entity_key:handle(Event, Spec, Life), State));
+        _ -> apply_event(Key, Event, wake(Key, State))
+    end.
+
+wake(Key, #state{keys = Keys, asleep = Asleep} = State) ->
+    Life = barrel_p2p_entity_key:new(Key, maps:get(Key, Asleep, undefined)),
+    State#state{keys = Keys#{Key => Life}, asleep = maps:remove(Key, Asleep)}.
+
+advance(Life, #state{spec = Spec, mode = serving} = State) ->
+    store(barrel_p2p_entity_key:advance({serve, 0}, Spec, Life), State);
+advance(Life, #state{spec = Spec, mode = {moving, Before}} = State) ->
+    {Advanced, Move} = barrel_p2p_entity_move:advance(Life, Spec, Before),
+    store(Advanced, State#state{mode = {moving, Move}});
+advance(Life, #state{spec = Spec, mode = on_trial} = State) ->
+    store(barrel_p2p_entity_key:advance(start, Spec, Life), State);
+advance(Life, State) ->
+    store(Life, State).
+
+advance_all(#state{keys = Keys} = State) ->
+    lists:foldl(fun advance/2, State, maps:values(Keys)).
+
+store(Life, #state{keys = Keys, pids = Pids} = State) ->
+    Key = barrel_p2p_entity_key:key(Life),
+    case barrel_p2p_entity_key:pid(Life) of
+        undefined -> store_stopped(Key, Life, State);
+        Pid -> State#state{keys = Keys#{Key := Life}, pids = Pids#{Pid => Key}}
+    end.
+
+store_stopped(Key, Life, #state{keys = Keys, asleep = Asleep} = State) ->
+    case {barrel_p2p_entity_key:status(Life), barrel_p2p_entity_key:saved(Life)} of
+        {asleep, undefined} -> State#state{keys = maps:remove(Key, Keys)};
+        {asleep, Saved} -> State#state{keys = maps:remove(Key, Keys), asleep = Asleep#{Key => Saved}};
+        _ -> State#state{keys = Keys#{Key := Life}}
+    end.
+
+%%%===================================================================
+%%% Rivals
+%%%===================================================================
+
+absorb_rival(States, #state{spec = #{adapter := Adapter} = Spec} = State) ->
+    case Adapter:handle_rival(Spec) of
+        adopt_states -> maps:fold(fun adopt/3, State, States);
+        reload_keys -> restart_keys(State);
+        ignore -> State
+    end.
+
+restart_keys(#state{keys = Keys} = State) ->
+    maps:fold(fun(Key, _Life, Acc) -> adopt(Key, undefined, Acc) end, State, Keys).
+
+adopt(Key, Saved, #state{deleted = Deleted} = State) ->
+    case lists:member(erlang:phash2(Key), Deleted) of
+        true -> State;
+        false -> apply_event(Key, {adopt, Saved}, State)
+    end.
+
+%% A key that looks new may have a state on a rival.
+note_deletion(Key, {deleted, changed}, #state{spec = #{store := memory}, deleted = Deleted} = State) ->
+    State#state{deleted = lists:sublist([erlang:phash2(Key) | Deleted], ?REMEMBERED_DELETIONS)};
+note_deletion(_Key, _Event, State) ->
+    State.
+
+%%%===================================================================
+%%% The start
+%%%===================================================================
+
+restore(#{states := States, keys := Exported, sample := Sample, candidates := Candidates} = Parcel, Spec) ->
+    RestoreKey = fun(Key, Export) ->
+        Life = barrel_p2p_entity_key:new(Key, maps:get(Key, States, undefined)),
+        barrel_p2p_entity_key:restore(Export, Spec, Life)
+    end,
+    #state{
+        spec = Spec,
+        mode = syncing,
+        keys = maps:map(RestoreKey, Exported),
+        asleep = maps:without(maps:keys(Exported), States),
+        sample = Sample,
+        deleted = map_get(deleted, Parcel),
+        origin = map_get(origin, Parcel),
+        candidates = Candidates
+    }.
+
+sync(From, #state{spec = #{adapter := Adapter} = Spec} = State) ->
+    case Adapter:sync(From, Spec) of
+        synced -> begin_trial(State);
+        pending -> State
+    end.
+
+begin_trial(#state{candidates = Candidates} = State) when map_size(Candidates) =:= 0 ->
+    end_trial(State);
+begin_trial(#state{origin = Origin, spec = Spec} = State) ->
+    %% until it has passed, because a start that hangs is killed
+    ok = barrel_p2p_entity_trials:record(failed, Origin, Spec),
+    tick(advance_all(State#state{mode = on_trial})).
+
+end_trial(State) ->
+    answer_runner(State#state{mode = confirming, candidates = #{}}).
+
+update_sample(Key, #state{keys = Keys, sample = Sample} = State) ->
+    Others = Sample -- [Key],
+    case barrel_p2p_entity_key:is_restartable(map_get(Key, Keys)) of
+        true -> State#state{sample = lists:sublist([Key | Others], ?SAMPLE_SIZE)};
+        false -> State#state{sample = Others}
+    end.
+
+note_start(Key, {started, Given}, #state{spec = Spec, mode = Mode, candidates = Candidates} = State) ->
+    ok = barrel_p2p_entity_stats:record_start(Spec),
+    case {Mode, Given, Candidates} of
+        {on_trial, saved, _} ->
+            ok = barrel_p2p_entity_trials:record(passed, State#state.origin, Spec),
+            {noreply, end_trial(State)};
+        {on_trial, new, #{Key := running}} ->
+            {noreply, end_trial(State)};
+        _ ->
+            drop_candidate(Key, missing_in_store, State)
+    end;
+%% The other entity may be in a partition that is on trial too.
+note_start(_Key, start_waits, #state{mode = on_trial} = State) ->
+    {noreply, end_trial(State)};
+note_start(_Key, _Event, State) ->
+    {noreply, State}.
+
+%% A store that is unavailable says nothing about this node, and must not make it unready.
+note_exit(Key, {load_failed, Cause} = Reason, #state{mode = on_trial, spec = #{adapter := Adapter}} = State) ->
+    case Adapter:is_outage(Cause) of
+        true -> {noreply, end_trial(State)};
+        false -> drop_candidate(Key, Reason, State)
+    end;
+note_exit(Key, Reason, State) ->
+    drop_candidate(Key, Reason, State).
+
+%% A key is killed at `start_timeout'. So is this process, which unlike a failure is not tried three times.
+drop_candidate(Key, Reason, #state{mode = on_trial, candidates = Candidates} = State) when Reason =/= killed ->
+    case maps:remove(Key, Candidates) of
+        Left when map_size(Left) =:= 0 -> {stop, {shutdown, {entities_do_not_start, Reason}}, State};
+        Left -> {noreply, State#state{candidates = Left}}
+    end;
+drop_candidate(_Key, _Reason, State) ->
+    {noreply, State}.
+
+%%%===================================================================
+%%% The runner
+%%%===================================================================
+
+handle_runner({probe, Runner}, #state{mode = confirming} = State) ->
+    answer_runner(State#state{runner = Runner});
+handle_runner({probe, Runner}, State) ->
+    State#state{runner = Runner};
+handle_runner(serve, State) ->
+    advance_all(State#state{mode = serving, runner = undefined});
+handle_runner({finish, _Kind, Runner}, #state{mode = stopped} = State) ->
+    answer_runner(State#state{runner = Runner});
+handle_runner({finish, Kind, Runner}, #state{spec = #{shutdown := Shutdown}} = State) ->
+    tick(State#state{mode = {moving, barrel_p2p_entity_move:new(Kind, Shutdown)}, runner = Runner}).
+
+answer_runner(#state{spec = #{adapter := Adapter} = Spec, mode = stopped, runner = {Pid, Tag}} = State) ->
+    ok = Adapter:send_when_movable(Pid, {Tag, ok}, Spec),
+    State#state{runner = undefined};
+answer_runner(#state{runner = {Pid, Tag}} = State) ->
+    Pid ! {Tag, ok},
+    State#state{runner = undefined};
+answer_runner(State) ->
+    State.
+
+tick(#state{mode = on_trial, spec = Spec} = State) ->
+    case barrel_p2p_entity_trials:has_passed(State#state.origin, Spec) of
+        true -> end_trial(State);
+        false -> schedule_tick(State)
+    end;
+tick(#state{mode = {moving, Move}, keys = Keys} = State) ->
+    Busy = maps:with(barrel_p2p_entity_move:busy_keys(Move), Keys),
+    Advanced = lists:foldl(fun advance/2, State, maps:values(Busy)),
+    schedule_tick(poll_move(Advanced));
+tick(State) ->
+    State.
+
+schedule_tick(State) ->
+    State#state{timer = erlang:start_timer(?TICK_MS, self(), tick)}.
+
+poll_move(#state{mode = {moving, Move}, keys = Keys} = State) ->
+    case barrel_p2p_entity_move:poll(Keys, Move) of
+        unchanged -> State;
+        {changed, Next} -> poll_move(advance_all(State#state{mode = {moving, Next}}));
+        stopped -> answer_runner(State#state{mode = stopped})
+    end;
+poll_move(State) ->
+    State.
+
+blocking_keys(#state{mode = {moving, Move}}) ->
+    barrel_p2p_entity_move:blocking_keys(Move);
+blocking_keys(#state{keys = Keys}) ->
+    [Key || {Key, Life} <- maps:to_list(Keys), barrel_p2p_entity_key:is_stuck(Life)].

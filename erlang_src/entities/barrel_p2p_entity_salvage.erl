@@ -1,0 +1,53 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Handles a parcel of entities that this node drops, or has not got. Runs in the caller of
+%%% {@link barrel_p2p_child_losses}.
+-module(barrel_p2p_entity_salvage).
+
+%% API
+-export([handle_loss/3]).
+
+-define(SEND_MS, 60000).
+
+%% @doc Returns whether the store has the states. The states and casts of a partition that has lost to a
+%% rival are sent there.
+-spec handle_loss(barrel_p2p_entity_spec:spec(), barrel_p2p_child_losses:cause(), barrel_p2p_child_kept_state:kept()) -> boolean().
+handle_loss(#{name := Name, store := Store}, rival, Kept) ->
+    _ = spawn(fun() -> send_to_winner(Name, barrel_p2p_entity_parcel:decode(Kept)) end),
+    Store =/= memory;
+handle_loss(#{store := memory}, _Cause, _Kept) ->
+    false;
+handle_loss(_Spec, Cause, Kept) when Cause =:= node_stops; Cause =:= resized ->
+    case barrel_p2p_entity_parcel:decode(Kept) of
+        {ok, #{states := States} = Parcel} -> States =:= #{} andalso list_casts(Parcel) =:= [];
+        error -> Kept =:= undefined
+    end;
+handle_loss(_Spec, Cause, _Kept) ->
+    Cause =:= node_gone.
+
+list_casts(#{keys := Keys}) ->
+    [{Key, Cast} || {Key, {_Status, Requests}} <- maps:to_list(Keys), {cast, _} = Cast <- Requests].
+
+send_to_winner(Name, {ok, #{sample := Sample, keys := Keys, states := States} = Parcel}) ->
+    case Sample ++ maps:keys(Keys) ++ maps:keys(States) of
+        [AnyKey | _] -> send(Name, [{AnyKey, {adopt, States}} | list_casts(Parcel)]);
+        [] -> ok
+    end;
+send_to_winner(_Name, error) ->
+    ok.
+
+send(_Name, []) ->
+    ok;
+send(Name, [{Key, Request} | Later] = Requests) ->
+    case barrel_p2p_entity_partition:request(Name, Key, Request, barrel_p2p_time:deadline(?SEND_MS)) of
+        {ok, ok} ->
+            send(Name, Later);
+        {error, Reason} ->
+            barrel_p2p_log:report(error, "states or casts of entities are lost after a pause or a netsplit", #{
+                entities => Name,
+                requests => length(Requests),
+                reason => barrel_p2p_entity_stats:to_text(Reason),
+                remedy => <<"use calls, and Raft or a database, for updates that must not be lost">>
+            })
+    end.

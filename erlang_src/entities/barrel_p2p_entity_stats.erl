@@ -1,0 +1,248 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The counts and failures of the entities of this node, for the log, `telemetry', the metrics
+%%% and the tool. The functions run in the caller.
+-module(barrel_p2p_entity_stats).
+
+%% Reading
+-export([list/0, specs/0, read/1, count_in_cluster/1, to_text/1]).
+%% Writing
+-export([new_counters/0, record_start/1, record_failure/2, record_refusal/3, emit_counts/1]).
+-export([record_kill/2, log_loss/3, count_loss/3]).
+%% Internal: in a partition, and called by other nodes
+-export([summarize/3, count/1]).
+
+-export_type([counters/0, stats/0, failure/0, step/0]).
+
+-type spec() :: barrel_p2p_entity_spec:spec().
+-type key() :: barrel_p2p_entity:key().
+-type counters() :: atomics:atomics_ref().
+%% `info' is any callback outside a request.
+-type step() :: start | call | cast | info | terminate | delete.
+%% `failures' counts those in a row. `at' is the monotonic time of the last one.
+-type failure() :: #{key := key(), step := step(), reason := binary(), failures := pos_integer(), at := integer()}.
+%% `idle' counts the states in memory without a process, and `casts' the unfinished casts. `blocking_keys'
+%% have held up a move for 10 s, or their requests for a minute. Both lists are cut to ten.
+-type summary() :: #{
+    running | idle | queued | casts | failing := non_neg_integer(),
+    failing_keys := [failure()],
+    blocking_keys := [key()]
+}.
+%% A summary, and the totals since the entities were started. `refusals' counts `overloaded'.
+-type stats() :: #{
+    name := barrel_p2p_entity:name(),
+    store := Label :: term(),
+    running | idle | queued | casts | failing := non_neg_integer(),
+    failing_keys := [failure()],
+    blocking_keys := [key()],
+    %% a load or a save has failed in the last minute
+    has_store_failed := boolean(),
+    starts | failures | failed_casts | refusals := non_neg_integer()
+}.
+
+-define(TOTALS, [starts, failures, failed_casts, refusals]).
+-define(LISTED, 10).
+-define(RECENT_S, 60).
+-define(REPLY_MS, 5000).
+
+%%%===================================================================
+%%% Reading
+%%%===================================================================
+
+%% @doc Returns the figures of each kind of entities that this node runs.
+-spec list() -> [stats()].
+list() ->
+    lists:map(fun read/1, specs()).
+
+%% @doc Returns the kinds of entities that this node runs.
+-spec specs() -> [spec()].
+specs() ->
+    [Spec || {_Name, #{pid := Host} = Spec} <- barrel_p2p_entity_spec:list(), is_process_alive(Host)].
+
+%% @doc Asks the local partitions. Those that are exiting do not count.
+-spec read(spec()) -> stats().
+read(#{name := Name, partitions := Size, store := Store, adapter := Adapter, counters := Counters}) ->
+    Gates = [barrel_p2p_child_admission:find({ring, Name, Size}, Index) || Index <- lists:seq(0, Size - 1)],
+    Requests = [gen_server:send_request(barrel_p2p_child_admission:child(Gate), stats) || {ok, Gate} <- Gates],
+    Deadline = {abs, barrel_p2p_time:deadline(?REPLY_MS)},
+    Responses = [gen_server:receive_response(Request, Deadline) || Request <- Requests],
+    Sum = lists:foldl(fun add_summary/2, summarize([], 0, []), [Summary || {reply, Summary} <- Responses]),
+    Totals = maps:from_list([{Total, atomics:get(Counters, index(Total))} || Total <- ?TOTALS]),
+    HasFailed = erlang:system_time(second) - atomics:get(Counters, index(store_failed_at)) < ?RECENT_S,
+    #{label := Label} = Adapter:traits(Store),
+    maps:merge(Sum, Totals#{name => Name, store => Label, has_store_failed => HasFailed}).
+
+add_summary(Summary, Sum) ->
+    maps:merge_with(fun add_values/3, Sum, Summary).
+
+add_values(_Item, Listed, More) when is_list(Listed) -> lists:sublist(Listed ++ More, ?LISTED);
+add_values(_Item, Count, More) -> Count + More.
+
+%% @private
+-spec summarize([barrel_p2p_entity_key:info()], Idle :: non_neg_integer(), Blocking :: [key()]) -> summary().
+summarize(Infos, Idle, Blocking) ->
+    Sum = fun(Item) -> lists:sum([map_get(Item, Info) || Info <- Infos]) end,
+    Failing = [
+        Failure
+     || #{failure := #{failures := Failures} = Failure} <- Infos, barrel_p2p_child_failures:is_failing(Failures)
+    ],
+    #{
+        running => Sum(running),
+        idle => Idle,
+        queued => Sum(queued),
+        casts => Sum(casts),
+        failing => length(Failing),
+        failing_keys => lists:sublist(Failing, ?LISTED),
+        blocking_keys => lists:sublist(Blocking, ?LISTED)
+    }.
+
+%% @doc See {@link barrel_p2p_entity:count/1}.
+-spec count_in_cluster(barrel_p2p_entity:name()) -> non_neg_integer().
+count_in_cluster(Name) ->
+    case barrel_p2p_rings:find(Name) of
+        {ok, _Size, Owners} ->
+            Nodes = lists:usort([node() | Owners] ++ barrel_p2p_voter_roster:departing()),
+            lists:sum([Count || {ok, Count} <- erpc:multicall(Nodes, ?MODULE, count, [Name], ?REPLY_MS)]);
+        error ->
+            0
+    end.
+
+%% @private
+-spec count(barrel_p2p_entity:name()) -> non_neg_integer().
+count(Name) ->
+    lists:sum([map_get(running, read(Spec)) || Spec <- specs(), map_get(name, Spec) =:= Name]).
+
+%% @doc Returns a key, a message or a reason as a short text.
+-spec to_text(term()) -> binary().
+to_text(Term) ->
+    unicode:characters_to_binary(barrel_p2p_text:term(Term, 300)).
+
+%%%===================================================================
+%%% Writing
+%%%===================================================================
+
+%% @doc Returns the counters for one kind of entities.
+-spec new_counters() -> counters().
+new_counters() ->
+    atomics:new(7, []).
+
+index(starts) -> 1;
+index(failures) -> 2;
+index(failed_casts) -> 3;
+index(refusals) -> 4;
+index(failure_logged_at) -> 5;
+index(refusal_logged_at) -> 6;
+index(store_failed_at) -> 7.
+
+increment(Counter, #{counters := Counters}) ->
+    atomics:add(Counters, index(Counter), 1).
+
+%% @doc Counts a successful start.
+-spec record_start(spec()) -> ok.
+record_start(Spec) ->
+    increment(starts, Spec).
+
+%% @doc Reports a failure of a key, and returns its record.
+-spec record_failure(spec(), #{key := key(), step := step(), reason := term(), failures := pos_integer()}) ->
+    failure().
+record_failure(#{name := Name} = Spec, #{key := Key, step := Step, reason := Reason, failures := Failures} = Facts) ->
+    Text = to_text(Reason),
+    ok = increment(failures, Spec),
+    ok = note_store_failure(Reason, Spec),
+    Metadata = #{name => Name, key => Key, step => Step, reason => Text},
+    ok = barrel_p2p_telemetry:emit([entity, failure], #{failures => Failures}, Metadata),
+    Remedy = find_remedy(Step, Reason, Spec),
+    Fields = Facts#{entities => Name, key := to_text(Key), reason := Text, remedy => Remedy},
+    case Step of
+        %% no caller learns of this failure
+        cast ->
+            ok = increment(failed_casts, Spec),
+            barrel_p2p_log:report(error, "a cast to an entity has failed, and is not repeated", Fields);
+        _ ->
+            warn_each_second(failure_logged_at, "an entity has failed", Fields, Spec)
+    end,
+    Facts#{reason := Text, at => barrel_p2p_time:now_ms()}.
+
+note_store_failure({Kind, _}, #{counters := Counters}) when Kind =:= save_failed; Kind =:= load_failed ->
+    atomics:put(Counters, index(store_failed_at), erlang:system_time(second));
+note_store_failure(_Reason, _Spec) ->
+    ok.
+
+find_remedy(Step, Reason, #{adapter := Adapter}) ->
+    case Adapter:find_remedy(Reason) of
+        {ok, Remedy} -> Remedy;
+        error -> find_remedy(Step, Reason)
+    end.
+
+find_remedy(_Step, {save_failed, conflict}) ->
+    <<"another node has written the key, as in a netsplit; the entity loads it again">>;
+find_remedy(_Step, {save_failed, too_large}) ->
+    <<"the store refuses a state of this size; save less with dump/1">>;
+find_remedy(Step, {Kind, _}) when Kind =:= save_failed; Kind =:= load_failed; Step =:= delete ->
+    <<"repair the store; the entity then continues by itself">>;
+find_remedy(_Step, {bad_return_value, _, _}) ->
+    <<"return a result that the callback of a gen_server could return">>;
+find_remedy(_Step, system_limit) ->
+    find_remedy(processes);
+find_remedy(_Step, interrupted) ->
+    <<"drain a node before it stops, or raise shutdown">>;
+find_remedy(call, unanswered_in_move) ->
+    <<"raise shutdown, or answer the deferred calls in terminate/2">>;
+find_remedy(terminate, timeout) ->
+    <<"see what terminate/2 waits for, or raise shutdown">>;
+find_remedy(start, timeout) ->
+    <<"see what init/2 and the store wait for, or raise start_timeout">>;
+find_remedy(start, _Reason) ->
+    <<"deploy an init/2 that accepts the key and its state, or call barrel_p2p_entity:delete/2">>;
+find_remedy(_Step, _Reason) ->
+    <<"see the crash report; the key continues from its last finished callback">>.
+
+find_remedy(queue) -> <<"the key is slower than its callers; use calls, or divide its work among more keys">>;
+find_remedy(processes) -> <<"raise the flag +P of the VM, lower idle, or add nodes">>.
+
+%% @doc Reports a request that was refused at a limit.
+-spec record_refusal(spec(), key(), Limit :: queue | processes) -> ok.
+record_refusal(#{name := Name} = Spec, Key, Limit) ->
+    ok = increment(refusals, Spec),
+    Fields = #{entities => Name, key => to_text(Key), limit => Limit, remedy => find_remedy(Limit)},
+    warn_each_second(refusal_logged_at, "an entity is overloaded, and refuses requests", Fields, Spec).
+
+%% @doc Reports that the process of a key was killed, which loses a state in memory.
+-spec record_kill(spec(), key()) -> ok.
+record_kill(#{store := memory} = Spec, Key) ->
+    ok = log_loss(Spec, Key, entity_killed),
+    count_loss(Spec, Key, entity_killed);
+record_kill(_Spec, _Key) ->
+    ok.
+
+%% @doc Logs that a key has lost its state, or updates of it.
+-spec log_loss(spec(), key(), entity_killed | unread_write) -> ok.
+log_loss(#{name := Name}, Key, Cause) ->
+    {_Text, Remedy} = barrel_p2p_child_losses:explain(Cause),
+    Fields = #{entities => Name, key => to_text(Key), cause => Cause, remedy => Remedy},
+    barrel_p2p_log:report(error, "a state of an entity is lost", Fields).
+
+%% @doc Records such a loss for the metrics and a drain.
+-spec count_loss(spec(), key(), entity_killed | unread_write) -> ok.
+count_loss(#{name := Name, partitions := Size}, Key, Cause) ->
+    barrel_p2p_child_losses:record({ring, Name, Size}, erlang:phash2(Key, Size), Cause).
+
+%% @doc Passes the counts to `telemetry', if the node has it.
+-spec emit_counts(spec()) -> ok.
+emit_counts(#{name := Name} = Spec) ->
+    case erlang:module_loaded(telemetry) of
+        true ->
+            Counts = maps:with([running, idle, queued, failing | ?TOTALS], read(Spec)),
+            barrel_p2p_telemetry:emit([entity, counts], Counts, #{name => Name});
+        false ->
+            ok
+    end.
+
+%% All keys fail together when their store does.
+warn_each_second(Counter, What, Fields, #{counters := Counters}) ->
+    Second = erlang:system_time(second),
+    case atomics:exchange(Counters, index(Counter), Second) of
+        Second -> ok;
+        _ -> barrel_p2p_log:report(warning, What, Fields)
+    end.

@@ -1,0 +1,144 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Connects entities with `store => {map, Map}' to the processes of their map.
+%%%
+%%% A partition that moved here before the first sync would not serve until its end. So the ring starts
+%%% only after that sync, when the map is granted to this name and has a history.
+-module(barrel_p2p_entity_map_adapter).
+-behaviour(barrel_p2p_entity_adapter).
+
+%% Callbacks
+-export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
+-export([sync/2, handle_partition_message/3, handle_rival/1, send_when_movable/3]).
+-export([is_outage/1, find_remedy/1]).
+
+-type store() :: barrel_p2p_entity:store().
+-type spec() :: barrel_p2p_entity_spec:spec().
+-type action() :: barrel_p2p_entity_adapter:action().
+
+-spec check(term()) -> ok | invalid.
+check({map, Map}) ->
+    case barrel_p2p_map_options:check(Map, #{}) of
+        ok -> ok;
+        {error, _} -> invalid
+    end.
+
+-spec traits(store()) -> barrel_p2p_entity_adapter:traits().
+traits(Store) ->
+    #{id => Store, label => Store, on_disk => noted}.
+
+-spec stored_keys(store(), timeout()) -> {ok, [barrel_p2p_entity:key()]} | {error, term()}.
+stored_keys({map, Map}, Timeout) ->
+    barrel_p2p_entity_map_index:fetch_keys(Map, Timeout).
+
+-spec open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) ->
+    barrel_p2p_entity_adapter:backend().
+open(_Name, #{store := {map, Map}} = Shared) ->
+    Items = #{
+        claim => waiting,
+        is_granted => false,
+        histories => [],
+        is_merging => false,
+        serves => none,
+        served => barrel_p2p_entity_map_stamp:read(Map)
+    },
+    maps:foreach(fun(Item, Value) -> barrel_p2p_entity_spec:publish(Item, Value, Shared) end, Items),
+    {barrel_p2p_entity_map_store, Shared}.
+
+-spec start(spec()) -> {ok, []} | {error, term()}.
+start(#{name := Name, store := {map, Map} = Store} = Spec) ->
+    Users = [User || #{name := User, store := Same} <- barrel_p2p_entity_stats:specs(), Same =:= Store],
+    case Users -- [Name] of
+        [] -> start_helpers(Map, Spec);
+        [Other | _] -> {error, {unusable_map, Map, {used_by, Other}}}
+    end.
+
+start_helpers(Map, Spec) ->
+    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_audit, Spec),
+    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_splits, Spec),
+    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_history, Spec),
+    case barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_index, Spec) of
+        ok ->
+            ok = barrel_p2p_entity_map_index:prepare(Spec),
+            {ok, []};
+        {error, Cause} ->
+            {error, {unusable_map, Map, Cause}}
+    end.
+
+-spec handle_host_message(term(), spec()) -> [action()].
+handle_host_message({barrel_p2p_entity_map_index, prepared}, Spec) ->
+    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_claim, Spec),
+    [];
+handle_host_message({barrel_p2p_entity_map_claim, granted}, Spec) ->
+    ok = barrel_p2p_entity_spec:publish(is_granted, true, Spec),
+    ok = barrel_p2p_entity_map_history:begin_serving(Spec),
+    [];
+handle_host_message({barrel_p2p_entity_map_claim, revoked}, Spec) ->
+    ok = barrel_p2p_entity_spec:publish(is_granted, false, Spec),
+    [stop_ring];
+handle_host_message({barrel_p2p_entity_map_history, serving}, Spec) ->
+    case barrel_p2p_entity_spec:fetch(is_granted, Spec) of
+        true -> [note_store, start_ring];
+        false -> []
+    end;
+handle_host_message(_Message, _Spec) ->
+    [].
+
+-spec stop(spec()) -> ok.
+stop(Spec) ->
+    barrel_p2p_entity_map_history:write_stamp(Spec).
+
+%% A handover includes the map writes of a predecessor that lives. Otherwise any replica may have the
+%% only copy.
+-spec sync(node(), spec()) -> synced | pending.
+sync(Predecessor, #{store := {map, Map}} = Spec) ->
+    IsHandedOver = Predecessor =/= node() andalso barrel_p2p_directory:is_member(Predecessor),
+    case IsHandedOver andalso barrel_p2p_map_mark:is_synced(Map) of
+        true ->
+            synced;
+        false ->
+            ok = barrel_p2p_entity_map_index:prepare(Spec),
+            pending
+    end.
+
+-spec handle_partition_message(term(), map(), spec()) -> synced | {reload, barrel_p2p_entity:key()} | ignore.
+handle_partition_message({barrel_p2p_entity_map_index, prepared}, _Running, _Spec) ->
+    synced;
+handle_partition_message({barrel_p2p_entity_map_index, {written, Key, Fence, Before}}, Running, Spec) ->
+    case is_map_key(Key, Running) andalso not is_own_write(Fence, Before, Spec) of
+        true -> {reload, Key};
+        false -> ignore
+    end;
+handle_partition_message(_Message, _Running, _Spec) ->
+    ignore.
+
+%% An entity writes with the fence of its tenure, or with a higher one that the key already has.
+is_own_write(Fence, Before, Spec) ->
+    case barrel_p2p_child_context:find() of
+        {ok, #{fence := Own}} ->
+            Fence =:= barrel_p2p_entity_map_store:choose_fence(Spec, Own, []) orelse
+                Fence =:= barrel_p2p_entity_map_store:choose_fence(Spec, Own, [Before]);
+        error ->
+            false
+    end.
+
+%% The index reports the keys that the sync changes.
+-spec handle_rival(spec()) -> ignore.
+handle_rival(Spec) ->
+    ok = barrel_p2p_entity_map_index:prepare(Spec),
+    ignore.
+
+-spec send_when_movable(pid(), term(), spec()) -> ok.
+send_when_movable(Pid, Message, Spec) ->
+    barrel_p2p_entity_map_history:send_when_merged(Pid, Message, Spec).
+
+-spec is_outage(term()) -> false.
+is_outage(_Cause) ->
+    false.
+
+-spec find_remedy(term()) -> {ok, binary()} | error.
+find_remedy({save_failed, too_large}) ->
+    {ok, <<"a map holds 61 KiB for a key; save less with dump/1, or use a database">>};
+find_remedy(_Reason) ->
+    error.

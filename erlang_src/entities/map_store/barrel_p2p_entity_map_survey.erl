@@ -1,0 +1,104 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Asks other nodes what they do with a map of entities. The functions run in the caller.
+-module(barrel_p2p_entity_map_survey).
+
+%% API
+-export([ask/2, replicas/1, find_spec/1, attempt/2]).
+%% Internal: also called by other nodes
+-export([describe/1]).
+
+-export_type([answer/0]).
+
+-type history() :: barrel_p2p_entity_map_rules:history().
+-type answer() :: #{
+    user := {barrel_p2p_entity:name(), barrel_p2p_entity_map_claim:claim()} | none,
+    serves := {history(), ForSeconds :: integer()} | none,
+    served := {history(), Until :: integer()} | none,
+    has_silent_contacts := boolean(),
+    fates := [{history(), barrel_p2p_entity_map_rules:fate()}]
+}.
+
+-define(REPLY_MS, 5000).
+-define(UNUSED, #{user => none, serves => none, served => none, has_silent_contacts => false, fates => []}).
+
+%% @doc Returns the other reachable members that have a map open.
+-spec replicas(barrel_p2p_map:name()) -> [node()].
+replicas(Map) ->
+    barrel_p2p_map_goal:replicas(barrel_p2p_map_sup:id(Map)).
+
+%% @doc Returns the answer of each node.
+-spec ask([node()], barrel_p2p_map:name()) -> [{node(), answer() | unknown}].
+ask(Nodes, Map) ->
+    Results = barrel_p2p_protocol:multicall(Nodes, ?MODULE, describe, [Map], ?REPLY_MS),
+    [{Node, read_result(Result, Node, Map)} || {Node, Result} <- Results].
+
+read_result({ok, Answer}, _Node, _Map) -> Answer;
+read_result(unsupported, Node, Map) -> ask_older(Node, Map);
+read_result(_Failure, _Node, _Map) -> unknown.
+
+%% A node of 0.3.0 never gives up a map, so its claim counts as the oldest. Earlier ones have no entities.
+ask_older(Node, Map) ->
+    try
+        case barrel_p2p_protocol:call(Node, barrel_p2p_entity_stats, specs, [], ?REPLY_MS) of
+            {ok, Specs} -> describe_older(select_spec(Map, Specs), Node);
+            unsupported -> ?UNUSED
+        end
+    catch
+        error:_NoAnswer -> unknown
+    end.
+
+describe_older({value, #{name := Name, started_at := StartedAt}}, Node) ->
+    Ms = erpc:call(Node, os, system_time, [millisecond], ?REPLY_MS) - StartedAt,
+    maps:merge(?UNUSED, #{user => {Name, {granted, 0}}, serves => {established, Ms div 1000}});
+describe_older(false, _Node) ->
+    ?UNUSED.
+
+%% @private Returns the answer of this node.
+-spec describe(barrel_p2p_map:name()) -> answer().
+describe(Map) ->
+    Use =
+        case find_spec(Map) of
+            {value, Spec} -> describe_use(Spec);
+            false -> maps:put(served, barrel_p2p_entity_map_stamp:read(Map), ?UNUSED)
+        end,
+    Use#{has_silent_contacts => barrel_p2p_lifecycle:has_silent_contacts()}.
+
+describe_use(#{name := Name} = Spec) ->
+    #{
+        user => {Name, barrel_p2p_entity_spec:fetch(claim, Spec)},
+        serves => describe_service(barrel_p2p_entity_spec:fetch(serves, Spec), Spec),
+        served => barrel_p2p_entity_spec:fetch(served, Spec),
+        fates => barrel_p2p_entity_map_history:list_fates(Spec)
+    }.
+
+%% Handovers keep the origin of a tenure, so the time includes that of the nodes before a rolling deploy.
+describe_service({History, Since}, #{name := Name, partitions := Size}) ->
+    Tenures = [
+        barrel_p2p_child_slot_life:tenure(Life)
+     || {_, Life} <- barrel_p2p_child_slots:list_lives(), barrel_p2p_child_slot_life:set(Life) =:= {ring, Name, Size}
+    ],
+    Ages = [os:system_time(millisecond) - (Origin bsr 16) || #{origin := Origin} <- Tenures],
+    {History, lists:max([barrel_p2p_time:now_ms() - Since | Ages]) div 1000};
+describe_service(none, _Spec) ->
+    none.
+
+%% @doc Returns the entities of this node that have a map as their store.
+-spec find_spec(barrel_p2p_map:name()) -> {value, barrel_p2p_entity_spec:spec()} | false.
+find_spec(Map) ->
+    select_spec(Map, barrel_p2p_entity_stats:specs()).
+
+select_spec(Map, Specs) ->
+    lists:search(fun(#{store := Store}) -> Store =:= {map, Map} end, Specs).
+
+%% @doc Returns `Default' if `Step' finds the application stopped or the map closed. Entities outlast both.
+-spec attempt(Step :: fun(() -> Result), Default) -> Result | Default.
+attempt(Step, Default) ->
+    try
+        Step()
+    catch
+        error:badarg -> Default;
+        exit:no_such_map -> Default;
+        exit:{_, {gen_server, call, _}} -> Default
+    end.

@@ -1,0 +1,142 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The directory of a Raft group on one node. The functions run in the caller, and wait for the
+%%% disk.
+%%%
+%%% <pre>
+%%% maps/raft/GROUP/server    a disk(), in the format of barrel_p2p_term_file
+%%% maps/raft/GROUP/UID/      the files of ra. Those of earlier ids stay
+%%% </pre>
+%%%
+%%% A member of a group is a disk with a random id, and not a node. So a node that has lost its log
+%%% cannot vote as the member that it was.
+-module(barrel_p2p_raft_disk).
+
+%% API
+-export([find_dir/1, read/1, write/2, new/1, uid/1, log_dir/2, list_files/2, check_room/1]).
+
+-export_type([disk/0, id/0, group/0, phase/0]).
+
+%% The name under which the server of `ra' is registered, and its node.
+-type id() :: {atom(), node()}.
+%% The sorted founders identify a group. They are followed by those of the groups that it replaces.
+-type group() :: [Founders :: [id(), ...], ...].
+%% See {@link barrel_p2p_raft_rule}.
+-type phase() :: blank | {agreed, Founders :: [id(), ...]} | entering | member.
+%% A blank disk has a `group' if an earlier id has retired. `servers' help to locate that group.
+-type disk() :: #{id := id(), phase := phase(), group := group() | undefined, servers := [node()]}.
+-type error() :: {error, {disk, binary(), Cause :: term()}}.
+
+-define(PREFIX, "barrel_p2p_raft_").
+-define(MIB, (1 bsl 20)).
+
+%% @doc Returns the directory, or `undefined' on a VM that cannot be a server.
+-spec find_dir(barrel_p2p_raft:name()) -> binary() | undefined.
+find_dir(Name) ->
+    case find_parent() of
+        undefined -> undefined;
+        Parent -> filename:join([Parent, "raft", uri_string:quote(atom_to_binary(Name))])
+    end.
+
+find_parent() ->
+    case {is_alive(), barrel_p2p_lifecycle_unnamed:is_task(), barrel_p2p_config:standalone_map_dir()} of
+        {true, _, _} -> barrel_p2p_map_internal:dir();
+        {false, true, _} -> undefined;
+        {false, false, undefined} -> barrel_p2p_raft_temporary:dir();
+        {false, false, Configured} -> Configured
+    end.
+
+%% @doc Returns the record of a directory. `none' means that it has no history.
+-spec read(Dir :: binary() | undefined) -> {ok, disk()} | none | error().
+read(undefined) ->
+    none;
+read(Dir) ->
+    File = filename:join(Dir, "server"),
+    case barrel_p2p_term_file:read(File) of
+        {ok, #{id := _, phase := _, group := _, servers := _} = Disk} ->
+            {ok, Disk};
+        {ok, _Other} ->
+            {error, {disk, File, damaged}};
+        {error, Absent} when Absent =:= enoent; Absent =:= enotdir ->
+            case lists:any(fun filelib:is_dir/1, list_files(Dir)) of
+                true -> {error, {disk, File, missing}};
+                false -> none
+            end;
+        {error, Cause} ->
+            {error, {disk, File, Cause}}
+    end.
+
+%% @doc Replaces the record, durably.
+-spec write(Dir :: binary(), disk()) -> ok | error().
+write(Dir, Disk) ->
+    Result =
+        case make_dir(Dir) of
+            ok -> barrel_p2p_term_file:replace(filename:join(Dir, "server"), Disk);
+            {error, _} = Error -> Error
+        end,
+    add_path(Dir, Result).
+
+%% @doc Returns a blank disk with a new id.
+-spec new(barrel_p2p_raft_view:known()) -> disk().
+new(#{group := Group, servers := Servers}) ->
+    Unique = {barrel_p2p_endpoint:key(), make_ref(), os:system_time(), rand:bytes(8)},
+    Uid = binary:encode_hex(binary:part(erlang:md5(term_to_binary(Unique)), 0, 8)),
+    Process = binary_to_atom(<<?PREFIX, Uid/binary>>),
+    #{id => {Process, node()}, phase => blank, group => Group, servers => Servers}.
+
+%% @doc Returns the random part of an id.
+-spec uid(id()) -> binary().
+uid({Process, _Node}) ->
+    <<?PREFIX, Uid/binary>> = atom_to_binary(Process),
+    Uid.
+
+%% @doc Returns the directory for the files of `ra'.
+-spec log_dir(Dir :: binary(), id()) -> binary().
+log_dir(Dir, Id) ->
+    filename:join(Dir, uid(Id)).
+
+%% @doc Returns the sorted paths of the files with an extension.
+-spec list_files(Dir :: binary(), Extension :: binary()) -> [binary()].
+list_files(Dir, Extension) ->
+    lists:sort([File || File <- list_files(Dir), filename:extension(File) =:= Extension]).
+
+%% @doc Creates the directory for `ra', and checks that it has room for a start. At a start `ra' copies its
+%% write-ahead log, and each failed attempt would leave further files.
+-spec check_room(LogDir :: binary()) -> ok | error().
+check_room(LogDir) ->
+    Logs = list_files(LogDir, <<".wal">>),
+    Needed = 1 + lists:sum(lists:map(fun filelib:file_size/1, Logs)) div ?MIB,
+    Probe = filename:join(LogDir, "probe"),
+    Result =
+        case make_dir(LogDir) of
+            ok -> file:write_file(Probe, lists:duplicate(Needed, <<0:?MIB/unit:8>>), [raw]);
+            {error, _} = Error -> Error
+        end,
+    _ = file:delete(Probe),
+    add_path(LogDir, Result).
+
+make_dir(Dir) ->
+    case filelib:is_dir(Dir) of
+        true -> ok;
+        false -> make_child_dir(make_dir(filename:dirname(Dir)), Dir)
+    end.
+
+%% Another group may create a shared parent at the same time.
+make_child_dir(ok, Dir) ->
+    case {barrel_p2p_private:make_dir(Dir), filelib:is_dir(Dir)} of
+        {_, true} -> barrel_p2p_term_file:sync_dir(filename:dirname(Dir));
+        {{error, Text}, false} -> {error, unicode:characters_to_binary(Text)};
+        {ok, false} -> {error, enoent}
+    end;
+make_child_dir({error, _} = Error, _Dir) ->
+    Error.
+
+list_files(Dir) ->
+    case file:list_dir_all(Dir) of
+        {ok, Names} -> [filename:join(Dir, Name) || Name <- Names];
+        {error, _} -> []
+    end.
+
+add_path(_Path, ok) -> ok;
+add_path(Path, {error, Cause}) -> {error, {disk, Path, Cause}}.

@@ -1,0 +1,121 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc One attempt of a job: its processes, and the report of its result.
+%%%
+%%% ```
+%%% worker --link-- guard --link-- the process that calls the user's function
+%%% '''
+%%%
+%%% The user's function may trap exits, so a link alone would not end it. The guard kills it at the
+%%% timeout or when the worker exits, and then exits with the result.
+-module(barrel_p2p_job_attempt).
+
+%% API
+-export([start_link/3, to_result/1, report/3]).
+%% Internal
+-export([guard/4, run/3]).
+
+-export_type([result/0, outcome/0]).
+
+-type job() :: barrel_p2p_job_pools:job().
+-type result() :: barrel_p2p_job_result:result().
+%% `skipped': a run of a recurring job has failed its last attempt. `obsolete': the job was cancelled
+%% or replaced while it ran.
+-type outcome() :: done | cancelled | snoozed | retrying | set_aside | skipped | obsolete.
+
+%%%===================================================================
+%%% Processes
+%%%===================================================================
+
+%% @doc Starts an attempt, and returns its guard.
+-spec start_link(job(), Payload :: term(), barrel_p2p_queue:options()) -> pid().
+start_link(#{id := {_, Key, _}} = Job, Payload, #{run := Run, timeout := Timeout}) ->
+    Arguments = [Key, Payload, maps:with([fence, attempt], Job)],
+    proc_lib:spawn_link(?MODULE, guard, [self(), Run, Arguments, Timeout]).
+
+%% @doc Returns the result for the exit reason of a guard.
+-spec to_result(Reason :: term()) -> result().
+to_result({shutdown, {?MODULE, Result}}) -> Result;
+to_result(Reason) -> barrel_p2p_job_result:from_exit(Reason).
+
+%% @private
+-spec guard(Worker :: pid(), {module(), atom()}, [term()], Timeout :: pos_integer()) -> no_return().
+guard(Worker, Run, Arguments, Timeout) ->
+    _ = process_flag(trap_exit, true),
+    Pid = proc_lib:spawn_link(?MODULE, run, [self(), Run, Arguments]),
+    Monitor = erlang:monitor(process, Pid),
+    Cause =
+        receive
+            {'DOWN', Monitor, process, Pid, Reason} -> {exit, Reason};
+            {'EXIT', Worker, Reason} -> kill(Pid, Monitor, {exit, Reason})
+        after Timeout -> kill(Pid, Monitor, {timeout, Timeout})
+        end,
+    Result =
+        receive
+            {?MODULE, Pid, Returned} -> Returned
+        after 0 -> describe(Cause)
+        end,
+    exit({shutdown, {?MODULE, Result}}).
+
+describe({exit, Reason}) -> barrel_p2p_job_result:from_exit(Reason);
+describe({timeout, Ms}) -> barrel_p2p_job_result:from_timeout(Ms).
+
+kill(Pid, Monitor, Cause) ->
+    true = exit(Pid, kill),
+    receive
+        {'DOWN', Monitor, process, Pid, _} -> Cause
+    end.
+
+%% @private
+-spec run(Guard :: pid(), {module(), atom()}, [term()]) -> ok.
+run(Guard, Run, Arguments) ->
+    Result = barrel_p2p_job_result:call(Run, Arguments),
+    Guard ! {?MODULE, self(), Result},
+    case Result of
+        ok -> ok;
+        %% This reason ends the linked processes, without a second log entry.
+        _ -> exit(shutdown)
+    end.
+
+%%%===================================================================
+%%% Reports
+%%%===================================================================
+
+%% @doc Emits the end of an attempt, and logs a failure.
+-spec report(job(), result(), outcome()) -> ok.
+report(Job, ok, _Outcome) ->
+    emit(done, Job, #{});
+report(Job, {snooze, Ms}, _Outcome) ->
+    emit(snoozed, Job, #{delay => Ms});
+report(Job, {cancel, Reason}, _Outcome) ->
+    ok = emit(cancelled, Job, #{reason => Reason}),
+    barrel_p2p_log:report(notice, "a job has cancelled itself", add_job(Job, #{reason => Reason}));
+report(Job, {failed, #{reason := Reason} = Failure}, Outcome) ->
+    {Exception, Texts} = maps:take(exception, Failure),
+    Metadata = Exception#{reason => Reason, set_aside => Outcome =:= set_aside, outcome => Outcome},
+    ok = emit(failed, Job, Metadata),
+    {Level, What} = describe_outcome(Outcome),
+    Fields = add_job(Job, extend_remedy(Outcome, Texts)),
+    barrel_p2p_log:report(Level, What, Fields, #{crash_reason => to_crash_reason(Exception)}).
+
+emit(Event, #{id := {Queue, Key, _}, fence := Fence, attempt := Attempt, started := Started}, Details) ->
+    Metadata = Details#{queue => Queue, key => Key, attempt => Attempt, fence => Fence},
+    barrel_p2p_telemetry:emit([job, Event], #{duration => erlang:monotonic_time() - Started}, Metadata).
+
+add_job(#{id := {Queue, Key, _}, attempt := Attempt}, Fields) ->
+    Fields#{queue => Queue, key => barrel_p2p_redact:term(Key), attempt => Attempt}.
+
+describe_outcome(retrying) -> {warning, "a job has failed, and is repeated later"};
+describe_outcome(set_aside) -> {error, "a job has failed, and is set aside"};
+describe_outcome(skipped) -> {error, "a job has failed its last attempt, and its schedule continues"};
+describe_outcome(obsolete) -> {warning, "a job has failed"}.
+
+extend_remedy(set_aside, #{remedy := Remedy} = Texts) ->
+    Texts#{remedy := <<Remedy/binary, "; barrel_p2p_reminder:retry/2 runs it again">>};
+extend_remedy(_Outcome, Texts) ->
+    Texts.
+
+%% The form that Elixir's Logger defines.
+to_crash_reason(#{kind := throw, error := Value, stacktrace := Frames}) -> {{nocatch, Value}, Frames};
+to_crash_reason(#{error := Error, stacktrace := Frames}) -> {Error, Frames}.

@@ -1,0 +1,266 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Chooses the next jobs of a pool, and records their start before they begin. Runs in
+%%% {@link barrel_p2p_reminder_server}, which receives `{{barrel_p2p_job_batch, Queue}, Event}'.
+%%%
+%%% ```
+%%%          jobs are due               written, and confirmed
+%%%  idle -----------------> recording -----------------------> ready --> idle
+%%%   |                       ^    |                              |    all have begun, or jobs take long
+%%%   +------> waiting -------+    +--> resting --> idle          +--> alone --> idle
+%%%   one must      the others      no quorum                          until it has ended
+%%%   run alone     have ended
+%%% '''
+%%%
+%%% A job stays due in the index until it begins. So a cancellation, a move of its partition or the
+%%% result of another node needs no event here: the job is then no longer found.
+-module(barrel_p2p_job_batch).
+
+%% API
+-export([new/2, next/2, handle_event/2, end_job/3, reset/1]).
+-export([scope/1, is_starting/1, ids/1, has_quorum/1]).
+
+-export_type([batch/0, context/0, action/0]).
+
+-type id() :: barrel_p2p_reminder_store:id().
+-type claim() :: barrel_p2p_job_starts:claim().
+-type scope() :: barrel_p2p_job_deaths:scope().
+-type action() :: start | {withhold, barrel_p2p_job_deaths:reason()}.
+-type context() :: #{
+    %% the free places of the pool, and those for jobs that have failed
+    room := pos_integer(),
+    retry_room := non_neg_integer(),
+    %% the scopes in which a job can be recorded now; none while another pool needs the whole node
+    scopes := [scope()],
+    phase := barrel_p2p_job_starts:phase()
+}.
+
+-record(batch, {
+    queue :: barrel_p2p_reminder_store:queue(),
+    quorum :: barrel_p2p_leader:quorum(),
+    state = idle ::
+        idle
+        | {waiting | alone, scope()}
+        | {recording, scope(), [claim()], reference()}
+        | {ready, scope(), [claim()], reference(), barrel_p2p_job_deaths:reachable()}
+        | {resting, reference()},
+    %% the short jobs that have ended since the last write began
+    short = 0 :: non_neg_integer(),
+    %% the jobs that must run alone, and have let others pass since the last such run
+    yielded = no_run_yet :: #{id() => []} | no_run_yet,
+    has_quorum = true :: boolean()
+}).
+
+-opaque batch() :: #batch{}.
+
+%% Jobs that take less would spend much of their time waiting for the disk. So a write also covers
+%% later jobs. Each ?READY_MS, only those stay that are expected to begin within ?PERIODS of them.
+-define(SHORT_MS, 20).
+-define(READY_MS, 100).
+-define(PERIODS, 10).
+-define(MAX_JOBS, 512).
+-define(REST_MS, 250).
+%% How long the start of a job that may end the VM waits for a second node.
+-define(COPY_MS, 2000).
+
+%%%===================================================================
+%%% Changes
+%%%===================================================================
+
+%% @doc Returns the state of a new pool.
+-spec new(barrel_p2p_reminder_store:queue(), barrel_p2p_leader:quorum()) -> batch().
+new(Queue, Quorum) ->
+    #batch{queue = Queue, quorum = Quorum}.
+
+%% @doc Takes a job from the index, or prepares the next ones.
+-spec next(context(), batch()) -> {id(), action(), batch()} | {none, batch()}.
+next(Context, #batch{state = {ready, Scope, [Claim | Claims], Ref, Reachable}} = Batch) ->
+    Rest = Batch#batch{state = {ready, Scope, Claims, Ref, Reachable}},
+    {Id, Attempt} = Claim,
+    IsUnchanged = judge(Claim, Reachable) =:= Scope,
+    case IsUnchanged andalso barrel_p2p_reminder_index:take_due(Id, Attempt) of
+        true when Scope =:= shared -> {Id, start, Rest};
+        true -> {Id, start, Batch#batch{state = {alone, Scope}}};
+        false -> next(Context, Rest)
+    end;
+next(_Context, #batch{state = {recording, _, _, _}} = Batch) ->
+    {none, Batch};
+next(_Context, #batch{state = {resting, _}} = Batch) ->
+    {none, Batch};
+next(#{scopes := Scopes} = Context, #batch{state = {alone, _}} = Batch) ->
+    %% the job was cancelled just before its delivery if the pool is empty
+    case lists:member(queue, Scopes) of
+        true -> next(Context, Batch#batch{state = idle});
+        false -> {none, Batch}
+    end;
+next(#{scopes := []}, Batch) ->
+    {none, Batch#batch{state = idle}};
+next(Context, #batch{quorum = Quorum} = Batch) ->
+    case barrel_p2p_job_quorum:is_reachable(Quorum) of
+        true -> prepare(list_due(Context, Batch), Context, Batch#batch{state = idle});
+        false -> {none, rest(Batch)}
+    end.
+
+list_due(#{room := Room, retry_room := RetryRoom}, #batch{queue = Queue} = Batch) ->
+    Max = min(Room + count_ahead(Batch), ?MAX_JOBS),
+    Regular = barrel_p2p_reminder_index:list_due(Queue, regular, Max),
+    Retries = barrel_p2p_reminder_index:list_due(Queue, retry, min(RetryRoom, Max)),
+    [Claim || {_Time, Claim} <- lists:sublist(lists:keymerge(1, Regular, Retries), Max)].
+
+%% With a quorum, a job must begin right after its confirmation.
+count_ahead(#batch{quorum = none, short = Short}) -> 4 * Short;
+count_ahead(_Batch) -> 0.
+
+prepare([], _Context, Batch) ->
+    {none, set_quorum(true, Batch#batch{short = 0})};
+prepare([{Id, Attempt} = First | Others], Context, Batch) ->
+    case judge(First, []) of
+        shared ->
+            Shared = lists:takewhile(fun(Claim) -> judge(Claim, []) =:= shared end, Others),
+            {none, record(shared, barrel_p2p_job_starts:fit([First | Shared]), Context, Batch)};
+        %% Deferred jobs can come due as fast as they are judged, so the server first reads its mailbox.
+        elsewhere ->
+            lists:foreach(fun(Claim) -> judge(Claim, []) end, Others),
+            {none, Batch#batch{state = {resting, start_timer(0, Batch)}}};
+        {withhold, _} = Action ->
+            case barrel_p2p_reminder_index:take_due(Id, Attempt) of
+                true -> {Id, Action, Batch};
+                false -> {none, Batch}
+            end;
+        Scope ->
+            {none, prepare_alone(Scope, First, Context, Batch)}
+    end.
+
+%% After a kill many jobs must run alone. The jobs that are due get a turn between them.
+prepare_alone(_Scope, {Id, _}, _Context, #batch{yielded = #{} = Yielded} = Batch) when
+    not is_map_key(Id, Yielded)
+->
+    ok = barrel_p2p_reminder_index:defer(Id, 1),
+    Batch#batch{state = {resting, start_timer(0, Batch)}, yielded = Yielded#{Id => []}};
+prepare_alone(Scope, Claim, #{scopes := Scopes} = Context, Batch) ->
+    case lists:member(Scope, Scopes) of
+        true ->
+            ok = barrel_p2p_job_deaths:report_alone(Claim),
+            record(Scope, [Claim], Context, Batch#batch{yielded = #{}});
+        false ->
+            Batch#batch{state = {waiting, Scope}}
+    end.
+
+%% Two nodes may see each other's start. Both drop theirs, and return at different times.
+judge({Id, _} = Claim, Reachable) ->
+    case barrel_p2p_job_deaths:judge(Claim, Reachable) of
+        elsewhere ->
+            ok = barrel_p2p_reminder_index:defer(Id, ?REST_MS + rand:uniform(2 * ?REST_MS)),
+            elsewhere;
+        Verdict ->
+            Verdict
+    end.
+
+record(Scope, Claims, #{phase := Phase}, #batch{queue = Queue, quorum = Quorum} = Batch) ->
+    Server = self(),
+    Ref = make_ref(),
+    Record = fun() ->
+        Result =
+            try
+                ok = barrel_p2p_job_starts:record(Claims, Phase, write_options(Scope)),
+                barrel_p2p_job_quorum:confirm(Quorum)
+            catch
+                %% a process of the library restarts
+                _:Reason -> {error, Reason}
+            end,
+        Server ! {{?MODULE, Queue}, {Ref, Result}}
+    end,
+    _ = spawn(Record),
+    Batch#batch{state = {recording, Scope, Claims, Ref}, short = 0}.
+
+write_options(Scope) ->
+    case Scope =/= shared andalso barrel_p2p_directory:members() =/= [] of
+        true -> #{copies => 2, timeout => ?COPY_MS};
+        false -> #{}
+    end.
+
+%% @doc Handles the end of a write, or a timer.
+-spec handle_event({reference(), term()}, batch()) -> batch().
+handle_event({Ref, {ok, Reachable}}, #batch{state = {recording, Scope, Claims, Ref}} = Batch) ->
+    Timer = start_timer(?READY_MS, Batch),
+    set_quorum(true, Batch#batch{state = {ready, Scope, Claims, Timer, Reachable}});
+handle_event({Ref, {error, _}}, #batch{state = {recording, _, _, Ref}} = Batch) ->
+    rest(Batch);
+handle_event({Ref, {timeout, Before}}, #batch{state = {ready, shared, Claims, Ref, []}} = Batch) when
+    Batch#batch.quorum =:= none, Batch#batch.short > Before
+->
+    Expected = lists:sublist(Claims, ?PERIODS * (Batch#batch.short - Before)),
+    Batch#batch{state = {ready, shared, Expected, start_timer(?READY_MS, Batch), []}};
+handle_event({Ref, {timeout, _}}, #batch{state = {ready, _, _, Ref, _}} = Batch) ->
+    Batch#batch{state = idle};
+handle_event({Ref, {timeout, _}}, #batch{state = {resting, Ref}} = Batch) ->
+    Batch#batch{state = idle};
+handle_event(_Outdated, Batch) ->
+    Batch.
+
+rest(#batch{quorum = Quorum} = Batch) ->
+    set_quorum(Quorum =:= none, Batch#batch{state = {resting, start_timer(?REST_MS, Batch)}}).
+
+start_timer(Ms, #batch{queue = Queue, short = Short}) ->
+    Ref = make_ref(),
+    _ = erlang:send_after(Ms, self(), {{?MODULE, Queue}, {Ref, {timeout, Short}}}),
+    Ref.
+
+set_quorum(Same, #batch{has_quorum = Same} = Batch) ->
+    Batch;
+set_quorum(true, #batch{queue = Queue} = Batch) ->
+    ok = barrel_p2p_log:report(notice, "a worker has its quorum again", #{queue => Queue}),
+    Batch#batch{has_quorum = true};
+set_quorum(false, #batch{queue = Queue, quorum = Quorum} = Batch) ->
+    ok = barrel_p2p_log:report(warning, "a worker reaches no quorum, and begins no job", #{
+        queue => Queue,
+        quorum => Quorum,
+        remedy => <<"restore the network or start more nodes; forget the members that are gone for good">>
+    }),
+    Batch#batch{has_quorum = false}.
+
+%% @doc Handles the end of a job. Other results than a snooze end the attempt, and so its deaths.
+-spec end_job(barrel_p2p_reminder_delivery:run(), barrel_p2p_job_result:result(), batch()) -> batch().
+end_job(#{id := Id}, {snooze, _}, #batch{state = {alone, _}} = Batch) ->
+    _ = spawn(barrel_p2p_job_deaths, forget, [Id]),
+    Batch#batch{state = idle};
+end_job(_Job, _Result, #batch{state = {alone, _}} = Batch) ->
+    Batch#batch{state = idle};
+end_job(#{started := Started}, _Result, #batch{short = Short} = Batch) ->
+    case erlang:convert_time_unit(erlang:monotonic_time() - Started, native, millisecond) of
+        Ms when Ms < ?SHORT_MS -> Batch#batch{short = Short + 1};
+        _ -> Batch
+    end.
+
+%% @doc Drops the jobs that have not begun.
+-spec reset(batch()) -> batch().
+reset(#batch{state = {alone, _}} = Batch) -> Batch;
+reset(Batch) -> Batch#batch{state = idle}.
+
+%%%===================================================================
+%%% Reading
+%%%===================================================================
+
+%% @doc Returns where no further job may begin.
+-spec scope(batch()) -> scope().
+scope(#batch{state = idle}) -> shared;
+scope(#batch{state = {resting, _}}) -> shared;
+scope(#batch{state = State}) -> element(2, State).
+
+%% @doc Whether a job is about to begin.
+-spec is_starting(batch()) -> boolean().
+is_starting(#batch{state = {recording, _, _, _}}) -> true;
+is_starting(#batch{state = {ready, _, Claims, _, _}}) -> Claims =/= [];
+is_starting(_Batch) -> false.
+
+%% @doc Returns the jobs that are about to begin.
+-spec ids(batch()) -> [id()].
+ids(#batch{state = {recording, _, Claims, _}}) -> [Id || {Id, _} <- Claims];
+ids(#batch{state = {ready, _, Claims, _, _}}) -> [Id || {Id, _} <- Claims];
+ids(_Batch) -> [].
+
+%% @doc Returns `false' while jobs cannot begin for lack of a quorum.
+-spec has_quorum(batch()) -> boolean().
+has_quorum(#batch{has_quorum = HasQuorum}) ->
+    HasQuorum.

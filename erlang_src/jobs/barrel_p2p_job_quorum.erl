@@ -1,0 +1,137 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Exchanges the writes to the map of reminders with a quorum of the voters. Runs in the caller.
+%%%
+%%% A node records a start, calls {@link confirm/1}, and then looks for the starts of other nodes.
+%%% Two majorities share a voter, which gets the writes of a node before it reports its own. So of
+%%% two nodes that want to begin a job, at least one sees the start or the result of the other.
+%%%
+%%% A node ignores the start of an unreachable one. So a voter confirms only a node that it lists as
+%%% reachable before it reports its writes. It then also tells the other node that this one is alive.
+%%%
+%%% The remote functions exist since 0.2.0, so older nodes count too.
+-module(barrel_p2p_job_quorum).
+
+%% API
+-export([is_reachable/1, confirm/1, note_worker/1, confirm_for_queue/1, list_local/0]).
+
+-type quorum() :: barrel_p2p_leader:quorum().
+
+-define(CONFIRM_MS, 5000).
+
+%% @doc Whether enough voters are reachable members. A netsplit shows here only after some seconds.
+-spec is_reachable(quorum()) -> boolean().
+is_reachable(Quorum) ->
+    Needed = count_others(Quorum),
+    Needed =:= 0 orelse length(voters()) >= Needed.
+
+%% @doc Waits up to 5 s until a quorum has the writes of this node, and this node has theirs. Returns
+%% the members that these voters reach.
+-spec confirm(quorum()) -> {ok, barrel_p2p_job_deaths:reachable()} | {error, no_quorum}.
+confirm(Quorum) ->
+    case count_others(Quorum) of
+        0 ->
+            {ok, []};
+        Needed ->
+            Deadline = barrel_p2p_time:deadline(?CONFIRM_MS),
+            Mark = select_reminders(barrel_p2p_map_mark:new()),
+            Alias = alias(),
+            Pids = [spawn(fun() -> Alias ! {Alias, exchange(Node, Mark, Deadline)} end) || Node <- voters()],
+            Result = collect(Alias, {Needed, length(Pids)}, Deadline, []),
+            true = unalias(Alias),
+            lists:foreach(fun(Pid) -> exit(Pid, shutdown) end, Pids),
+            ok = flush(Alias),
+            Result
+    end.
+
+%% @doc Records the quorum of the calling worker, until it exits.
+-spec note_worker(barrel_p2p_queue:options()) -> ok.
+note_worker(#{queue := Queue} = Options) ->
+    barrel_p2p_rows:put(?MODULE, Queue, {self(), maps:get(quorum, Options, none)}).
+
+%% @doc Like {@link confirm/1}, with the quorum of the local worker of a queue if there is one.
+-spec confirm_for_queue(barrel_p2p_reminder:queue()) -> ok | {error, {unconfirmed, no_quorum}}.
+confirm_for_queue(Queue) ->
+    case confirm(read_quorum(barrel_p2p_rows:get(?MODULE, Queue))) of
+        {ok, _Reachable} -> ok;
+        {error, Reason} -> {error, {unconfirmed, Reason}}
+    end.
+
+%% @doc Returns the quorums of the local workers.
+-spec list_local() -> [quorum()].
+list_local() ->
+    [read_quorum(Noted) || {_Queue, Noted} <- barrel_p2p_rows:list(?MODULE)].
+
+read_quorum(undefined) ->
+    none;
+read_quorum({Worker, Quorum}) ->
+    case is_process_alive(Worker) of
+        true -> Quorum;
+        false -> none
+    end.
+
+%% Unit tests share the options of a cluster, and run on a node without a name.
+count_others(none) ->
+    0;
+count_others(Quorum) ->
+    case {barrel_p2p_endpoint:name(undefined), barrel_p2p_remembered:is_voter(node())} of
+        {undefined, _} -> 0;
+        {_, true} -> barrel_p2p_leader_candidacy:quorum_size(Quorum) - 1;
+        {_, false} -> barrel_p2p_leader_candidacy:quorum_size(Quorum)
+    end.
+
+voters() ->
+    lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_directory:members()).
+
+collect(_Alias, {0, _Open}, _Deadline, Reachable) ->
+    {ok, lists:usort(Reachable)};
+collect(_Alias, {Needed, Open}, _Deadline, _Reachable) when Needed > Open ->
+    {error, no_quorum};
+collect(Alias, {Needed, Open}, Deadline, Reachable) ->
+    receive
+        {Alias, {ok, More}} -> collect(Alias, {Needed - 1, Open - 1}, Deadline, More ++ Reachable);
+        {Alias, error} -> collect(Alias, {Needed, Open - 1}, Deadline, Reachable)
+    after barrel_p2p_time:time_left(Deadline) -> {error, no_quorum}
+    end.
+
+flush(Alias) ->
+    receive
+        {Alias, _} -> flush(Alias)
+    after 0 -> ok
+    end.
+
+%% A call comes last, so that a node which is cut off during the exchange gets no confirmation.
+exchange(Node, Mark, Deadline) ->
+    Left = fun() -> barrel_p2p_time:time_left(Deadline) end,
+    try
+        Lookup = erpc:send_request(Node, barrel_p2p_directory, lookup, [node()]),
+        true = has_fetched(erpc:call(Node, barrel_p2p_map_mark, await, [node(), Mark, Left()], Left())),
+        {ok, #{status := up}} = erpc:receive_response(Lookup, Left()),
+        Theirs = select_reminders(erpc:call(Node, barrel_p2p_map_mark, new, [], Left())),
+        %% the voter must have the map open, but a map without any write has no mark
+        true = Theirs =/= [] orelse Mark =:= [],
+        true = has_fetched(fetch_uninterrupted(Node, Theirs, Left())),
+        Rows = erpc:call(Node, barrel_p2p_directory, rows, [], Left()),
+        {ok, [{Member, Incarnation} || {Member, #{status := up, incarnation := Incarnation}} <- Rows]}
+    catch
+        _:_ -> error
+    end.
+
+%% Defers an exit signal, because OTP 25.2 leaks the alias of a process that ends in a local call.
+fetch_uninterrupted(Node, Mark, Timeout) ->
+    _ = process_flag(trap_exit, true),
+    Result = barrel_p2p_map_mark:await(Node, Mark, Timeout),
+    _ = process_flag(trap_exit, false),
+    receive
+        {'EXIT', _Caller, Reason} -> exit(Reason)
+    after 0 -> Result
+    end.
+
+%% One write with a wrong time would otherwise stop all jobs until that time.
+has_fetched(Result) ->
+    Result =:= ok orelse Result =:= {error, clock_ahead}.
+
+select_reminders(Mark) ->
+    Reminders = barrel_p2p_map_sup:id(barrel_p2p_reminder_store:map()),
+    [Part || {Map, _} = Part <- Mark, Map =:= Reminders].

@@ -1,0 +1,122 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Calls the function of a job, and converts its end to a result of limited size.
+%%%
+%%% A failure has the exception for error trackers, and texts for people. The texts leave out what an
+%%% Elixir struct hides from `Inspect'.
+-module(barrel_p2p_job_result).
+
+%% API
+-export([call/2, from_exit/1, from_timeout/1]).
+
+-export_type([result/0, failure/0]).
+
+-type exception() :: #{kind := error | exit | throw, error := term(), stacktrace := list()}.
+-type failure() :: #{
+    reason := binary(),
+    remedy := binary(),
+    stacktrace => binary(),
+    exception := exception()
+}.
+-type result() ::
+    ok | {cancel, Reason :: binary()} | {snooze, Ms :: non_neg_integer()} | {failed, failure()}.
+
+%% Terms of any size become text of about this length, before they reach a process of the library.
+-define(MAX_CHARS, 1500).
+%% An exception may contain the largest payload twice.
+-define(MAX_EXCEPTION_BYTES, (128 bsl 10)).
+-define(REMEDY, <<"remove the cause, or cancel the job">>).
+
+%% @doc Runs a job in the caller. That includes the user's implementations of `Inspect'.
+-spec call({module(), atom()}, Arguments :: [term()]) -> result().
+call({Module, Function}, Arguments) ->
+    try apply(Module, Function, Arguments) of
+        Returned -> from_return(Returned)
+    catch
+        Kind:Reason:Stacktrace ->
+            Frames = lists:takewhile(fun(Frame) -> element(1, Frame) =/= ?MODULE end, Stacktrace),
+            Failure = describe(inspect({Kind, Reason}), Kind, normalize(Kind, Reason, Frames), Frames),
+            {failed, Failure#{stacktrace => inspect(Frames)}}
+    end.
+
+%% @doc Returns the result of a job that an exit signal has ended. Runs no user code.
+-spec from_exit(Reason :: term()) -> result().
+from_exit(Reason) ->
+    {failed, describe(format({exit, barrel_p2p_redact:term(Reason)}), exit, Reason, [])}.
+
+%% @doc Returns the result of a job that was killed at its timeout.
+-spec from_timeout(Ms :: pos_integer()) -> result().
+from_timeout(Ms) ->
+    Failure = describe(format({timeout, Ms}), exit, {timeout, Ms}, []),
+    {failed, Failure#{remedy := <<"shorten the job, or raise the option timeout of its worker">>}}.
+
+from_return(ok) ->
+    ok;
+from_return({ok, _}) ->
+    ok;
+from_return({cancel, Reason}) ->
+    {cancel, inspect(Reason)};
+from_return({snooze, Ms}) when is_integer(Ms), Ms >= 0, Ms < 1 bsl 62 ->
+    {snooze, Ms};
+from_return({error, Reason} = Error) ->
+    {failed, describe(inspect(Error), error, normalize(error, Reason, []), [])};
+from_return(Other) ->
+    Reason = {bad_result, Other},
+    Failure = describe(inspect(Reason), error, normalize(error, Reason, []), []),
+    Remedy = <<
+        "return ok or {ok, Value} when the job is done; otherwise {error, Reason}, "
+        "{cancel, Reason} or {snooze, Milliseconds}"
+    >>,
+    {failed, Failure#{remedy := Remedy}}.
+
+describe(Text, Kind, Error, Frames) ->
+    Exception = #{
+        kind => Kind,
+        error => limit_size(Error, Text),
+        stacktrace => limit_size(Frames, lists:map(fun drop_arguments/1, Frames))
+    },
+    #{reason => Text, remedy => ?REMEDY, exception => Exception}.
+
+limit_size(Term, Substitute) ->
+    case erlang:external_size(Term) > ?MAX_EXCEPTION_BYTES of
+        true -> Substitute;
+        false -> Term
+    end.
+
+drop_arguments({Module, Function, Arguments, Location}) when length(Arguments) >= 0 ->
+    {Module, Function, length(Arguments), Location};
+drop_arguments(Frame) ->
+    Frame.
+
+normalize(Kind, Reason, Frames) ->
+    case call_elixir('Elixir.Exception', normalize, [Kind, Reason, Frames]) of
+        {ok, Exception} -> Exception;
+        error -> Reason
+    end.
+
+inspect(Term) ->
+    case barrel_p2p_redact:term(Term) of
+        Term ->
+            format(Term);
+        Redacted ->
+            %% With `safe', an implementation that raises would print all fields.
+            case call_elixir('Elixir.Kernel', inspect, [Term, [{safe, false}]]) of
+                {ok, Text} -> shorten(barrel_p2p_text:line(Text));
+                error -> format(Redacted)
+            end
+    end.
+
+call_elixir(Module, Function, Arguments) ->
+    try
+        elixir = barrel_p2p_text:node_syntax(),
+        {ok, apply(Module, Function, Arguments)}
+    catch
+        _:_ -> error
+    end.
+
+format(Term) ->
+    shorten(lists:flatten(io_lib:format("~0tp", [Term], [{chars_limit, ?MAX_CHARS}]))).
+
+shorten(Chars) ->
+    <<<<Char/utf8>> || Char <- lists:sublist(Chars, 2 * ?MAX_CHARS)>>.

@@ -1,0 +1,60 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Removes the recorded starts of jobs that have ended. Runs in {@link barrel_p2p_reminder_server}.
+-module(barrel_p2p_job_sweep).
+
+%% API
+-export([run/2]).
+
+-type id() :: barrel_p2p_reminder_store:id().
+
+%% @doc Reduces the starts of this VM to the `Open' jobs, and removes the entries of lost VMs whose
+%% runs have all ended. Does not block. A write that fails is repeated by a later call.
+-spec run(Open :: [id()], PhaseOf) -> empty | not_empty when
+    PhaseOf :: fun((barrel_p2p_reminder_store:queue()) -> barrel_p2p_job_starts:phase()).
+run(Open, PhaseOf) ->
+    case lists:sort(fun is_newer/2, barrel_p2p_job_starts:entries()) of
+        [] ->
+            empty;
+        Entries ->
+            Sweep = fun(Entry, Unseen) -> sweep_entry(Entry, Unseen, PhaseOf) end,
+            _ = lists:foldl(Sweep, maps:from_keys(Open, []), Entries),
+            not_empty
+    end.
+
+is_newer({#{entry := A}, _}, {#{entry := B}, _}) ->
+    A >= B.
+
+%% A job that is repeated quickly can be open at each sweep, so only its newest start stays.
+sweep_entry({#{phase := Phase} = Start, [{{Queue, _, _}, _} | _] = Claims}, Unseen, PhaseOf) ->
+    case barrel_p2p_job_deaths:fate(Start, []) of
+        own ->
+            Kept = [Claim || {Id, _} = Claim <- Claims, is_map_key(Id, Unseen)],
+            ok = update_start(Start, {Phase, Claims}, {PhaseOf(Queue), Kept}),
+            maps:without([Id || {Id, _} <- Kept], Unseen);
+        alive ->
+            Unseen;
+        _ ->
+            ok = update_start(Start, {Phase, Claims}, {Phase, keep_if_needed(Claims)}),
+            Unseen
+    end.
+
+is_current({Id, {Run, _Failed}}) ->
+    case barrel_p2p_reminder_store:read(Id) of
+        {ok, #{run := Run}} -> true;
+        _ -> false
+    end.
+
+keep_if_needed(Claims) ->
+    IsSynced = barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map()),
+    case IsSynced andalso not lists:any(fun is_current/1, Claims) of
+        true -> [];
+        false -> Claims
+    end.
+
+update_start(_Start, Same, Same) ->
+    ok;
+update_start(Start, _Before, {Phase, Claims}) ->
+    _ = spawn(barrel_p2p_job_starts, update, [Start, Phase, Claims]),
+    ok.

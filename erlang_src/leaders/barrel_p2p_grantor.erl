@@ -1,0 +1,225 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Grants leases to the candidates of all nodes, by the rules of {@link barrel_p2p_leader_grants}.
+%%%
+%%% Requests and grants are distribution messages. Any of them may be lost, because the candidate repeats its request.
+%%% A refusal has no answer. After its start this process never waits for the disk, so a slow disk ends no term.
+%%%
+%%% A table has a copy of the leases, with which the next process continues. {@link barrel_p2p_voter_files} keeps them
+%%% across an orderly restart of the application.
+-module(barrel_p2p_grantor).
+-behaviour(gen_server).
+
+%% API
+-export([request/2, release/2, probe/1, is_ready/0]).
+%% Internal
+-export([create_table/0, start_link/0, save/0]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+-type key() :: barrel_p2p_leader_candidates:key().
+
+-record(state, {
+    grants :: barrel_p2p_leader_grants:grants(),
+    %% the requests to barrel_p2p_fences, and their names; at most one for each name
+    requests :: gen_server:request_id_collection(),
+    storing = #{} :: #{key() => []},
+    %% for each name, the last request that waits for a release or for barrel_p2p_fences
+    deferred = #{} :: #{key() => {Holder :: pid(), barrel_p2p_leader_lease:request(), Until :: integer()}},
+    %% runs while there are leases
+    sweep :: reference() | undefined
+}).
+
+%% barrel_p2p_leader_grants:lease() for each name, and {start, SilentUntil, Resumed}. `Resumed' is the expiry of the leases of
+%% the previous run.
+-define(TABLE, ?MODULE).
+-define(SWEEP_MS, 10000).
+%% A candidate that still wants the lease has repeated its request after this time.
+-define(DEFER_MS, 1000).
+%% No encoded name begins with this.
+-define(PROBE, "probe").
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Asks all nodes that can grant. The caller gets `{barrel_p2p_grant, barrel_p2p_leader_lease:grant()}' from each that does.
+-spec request(key(), barrel_p2p_leader_lease:request()) -> ok.
+request(Key, Request) ->
+    send_all({request, Key, self(), Request}).
+
+%% @doc Returns the caller's lease. The caller must no longer lead, and must not use the attempt again.
+-spec release(key(), Attempt :: integer()) -> ok.
+release(Key, Attempt) ->
+    send_all({release, Key, self(), Attempt}).
+
+%% @doc Like {@link request/2}, but all nodes that get the request answer it, and no name is leased. To a node of 0.1.0
+%% this is a request for a name that only the caller uses.
+-spec probe(barrel_p2p_leader_lease:request()) -> ok.
+probe(Request) ->
+    request(<<?PROBE, (term_to_binary(self()))/binary>>, Request).
+
+%% @doc Returns `false' while the cluster has a candidate with a quorum and this voter cannot grant yet: it is silent, or
+%% keeps a lease of its previous run that the holder has not renewed. Reads only tables.
+-spec is_ready() -> boolean().
+is_ready() ->
+    barrel_p2p_coordination:uses_leases() =/= now orelse not barrel_p2p_remembered:is_voter(node()) orelse can_grant(barrel_p2p_time:now_ms()).
+
+can_grant(Now) ->
+    try ets:lookup(?TABLE, start) of
+        [{_, SilentUntil, _}] when Now < SilentUntil -> false;
+        [{_, _, Resumed}] -> Now >= Resumed orelse barrel_p2p_ets:select(?TABLE, [{{'_', {'_', '_'}, Resumed}, [], [true]}], 1) =:= [];
+        [] -> false
+    catch
+        %% the application has just stopped
+        error:badarg -> false
+    end.
+
+%% A full channel must not suspend the candidate, which has to end its term on time. Such a message is dropped.
+send_all(Message) ->
+    lists:foreach(fun(Node) -> erlang:send({?MODULE, Node}, Message, [nosuspend]) end, barrel_p2p_voter_roster:grantors()).
+
+%% @private The supervisor of the application calls this and owns the table.
+-spec create_table() -> ok.
+create_table() ->
+    ?TABLE = ets:new(?TABLE, [named_table, public]),
+    ok.
+
+%% @private Writes the open leases to disk, if the cluster uses leases. The process must have stopped. One that starts
+%% afterwards with the same table grants nothing.
+-spec save() -> ok.
+save() ->
+    Grants = read_table(),
+    true = ets:insert(?TABLE, {start, 1 bsl 62, 1 bsl 62}),
+    case {barrel_p2p_leader_grants:close(barrel_p2p_time:now_ms(), Grants), barrel_p2p_coordination:uses_leases()} of
+        {{ok, Open}, When} when When =/= never -> barrel_p2p_voter_files:write_leases(Open);
+        _ -> ok
+    end.
+
+%% @private
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+-spec init([]) -> {ok, #state{}}.
+init([]) ->
+    _ = ets:member(?TABLE, start) orelse fill_table(barrel_p2p_voter_files:take_leases()),
+    {ok, schedule_sweep(#state{grants = read_table(), requests = gen_server:reqids_new()})}.
+
+fill_table(Record) ->
+    {SilentUntil, Leases} = barrel_p2p_leader_grants:to_parts(
+        case Record of
+            {ok, Open} -> barrel_p2p_leader_grants:resume(barrel_p2p_time:now_ms(), Open);
+            {undeleted, Ms} -> barrel_p2p_leader_grants:new(barrel_p2p_time:now_ms() + Ms);
+            error -> barrel_p2p_leader_grants:new(barrel_p2p_time:now_ms())
+        end
+    ),
+    ets:insert(?TABLE, [{start, SilentUntil, lists:max([SilentUntil | [Expiry || {_, _, Expiry} <- Leases]])} | Leases]).
+
+read_table() ->
+    {value, {start, SilentUntil, _}, Leases} = lists:keytake(start, 1, ets:tab2list(?TABLE)),
+    barrel_p2p_leader_grants:from_parts(SilentUntil, Leases).
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info({request, <<?PROBE, _/binary>>, Holder, Request}, State) when is_pid(Holder) ->
+    ok = send_grant(Holder, Request, 0),
+    {noreply, State};
+handle_info({request, Key, Holder, {Attempt, Phase, _} = Request}, State) when is_binary(Key), is_pid(Holder), is_integer(Attempt) ->
+    case is_phase(Phase) of
+        true -> {noreply, handle_request(Key, {Holder, Request, barrel_p2p_time:now_ms() + ?DEFER_MS}, State)};
+        false -> {noreply, State}
+    end;
+handle_info({release, Key, Holder, Attempt}, #state{grants = Grants, deferred = Deferred} = State) when is_binary(Key), is_integer(Attempt) ->
+    Released = set_grants(Key, barrel_p2p_leader_grants:release(Key, {Holder, Attempt}, Grants), State),
+    case Deferred of
+        #{Key := {Holder, {Known, _, _}, _}} when Known =< Attempt -> {noreply, Released#state{deferred = maps:remove(Key, Deferred)}};
+        _ -> {noreply, retry_deferred(Key, Released)}
+    end;
+handle_info({timeout, Timer, sweep}, #state{sweep = Timer, grants = Grants, deferred = Deferred} = State) ->
+    Now = barrel_p2p_time:now_ms(),
+    _ = ets:select_delete(?TABLE, [{{'_', {'_', '_'}, '$1'}, [{'=<', '$1', Now}], [true]}]),
+    Waiting = maps:filter(fun(_Key, {_, _, Until}) -> Now < Until end, Deferred),
+    {noreply, schedule_sweep(State#state{sweep = undefined, grants = barrel_p2p_leader_grants:remove_expired(Now, Grants), deferred = Waiting})};
+handle_info(Message, #state{requests = Requests, storing = Storing} = State) ->
+    case gen_server:check_response(Message, Requests, true) of
+        {Response, {Key, Holder, Request}, Rest} ->
+            _ = [send_grant(Holder, Request, Highest) || {reply, {ok, Highest}} <- [Response]],
+            {noreply, retry_deferred(Key, State#state{requests = Rest, storing = maps:remove(Key, Storing)})};
+        _ ->
+            {noreply, State}
+    end.
+
+is_phase({store, Fence}) -> barrel_p2p_fences:is_fence(Fence);
+is_phase(Phase) -> Phase =:= learn orelse Phase =:= renew.
+
+%% The first request of a successor can overtake the release of its predecessor. To defer it is as safe as a slow network.
+handle_request(Key, {Holder, {Attempt, _, _}, _} = Asked, #state{grants = Grants} = State) ->
+    case barrel_p2p_leader_grants:grant(barrel_p2p_time:now_ms(), Key, {Holder, Attempt}, Grants) of
+        {ok, Granted} ->
+            answer(Key, Asked, schedule_sweep(set_grants(Key, Granted, State)));
+        refused ->
+            case barrel_p2p_leader_grants:find(Key, Grants) of
+                {ok, _} -> defer(Key, Asked, State);
+                error -> State
+            end
+    end.
+
+defer(Key, Asked, #state{deferred = Deferred} = State) ->
+    State#state{deferred = Deferred#{Key => Asked}}.
+
+retry_deferred(Key, #state{deferred = Deferred} = State) ->
+    case {maps:take(Key, Deferred), barrel_p2p_time:now_ms()} of
+        {{{_, _, Until} = Asked, Rest}, Now} when Now < Until -> handle_request(Key, Asked, State#state{deferred = Rest});
+        _ -> State#state{deferred = maps:remove(Key, Deferred)}
+    end.
+
+set_grants(Key, Grants, State) ->
+    true =
+        case barrel_p2p_leader_grants:find(Key, Grants) of
+            {ok, Lease} -> ets:insert(?TABLE, Lease);
+            error -> ets:delete(?TABLE, Key)
+        end,
+    State#state{grants = Grants}.
+
+answer(_Key, {Holder, {_, renew, _} = Request, _}, State) ->
+    ok = send_grant(Holder, Request, 0),
+    State;
+answer(Key, Asked, #state{storing = Storing} = State) when is_map_key(Key, Storing) ->
+    defer(Key, Asked, State);
+answer(Key, {Holder, {_, learn, _} = Request, _}, State) ->
+    store(0, Key, Holder, Request, State);
+answer(Key, {Holder, {_, {store, Fence}, _} = Request, _}, State) ->
+    store(Fence, Key, Holder, Request, State).
+
+store(Fence, Key, Holder, Request, #state{requests = Requests, storing = Storing} = State) ->
+    State#state{requests = barrel_p2p_fences:request(Fence, {Key, Holder, Request}, Requests), storing = Storing#{Key => []}}.
+
+send_grant(Holder, Request, Highest) ->
+    Grantor =
+        case node(Holder) =:= node() of
+            true -> local;
+            false -> node()
+        end,
+    _ = erlang:send(Holder, {barrel_p2p_grant, {Grantor, Request, Highest}}, [nosuspend]),
+    ok.
+
+schedule_sweep(#state{sweep = undefined, grants = Grants} = State) ->
+    case barrel_p2p_leader_grants:count(Grants) of
+        0 -> State;
+        _ -> State#state{sweep = erlang:start_timer(?SWEEP_MS, self(), sweep)}
+    end;
+schedule_sweep(State) ->
+    State.

@@ -1,0 +1,103 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The candidate's side of a lease. Pure; times are monotonic milliseconds.
+%%%
+%%% A candidate sends one request repeatedly to all nodes, and passes three phases, each with a quorum of grants:
+%%%
+%%% <ol>
+%%% <li>`learn': the grants carry the highest fence of each node.</li>
+%%% <li>`{store, Fence}': each node has written the new fence to disk before it grants.</li>
+%%% <li>`renew': the candidate leads, and the grants extend its term.</li>
+%%% </ol>
+%%%
+%%% The lease must not expire between the first and the last phase. So no other candidate stores a fence in between, and
+%%% the first quorum contains a node that has stored the fence of the previous leader.
+%%%
+%%% {@link barrel_p2p_leader_grants} is the other side.
+-module(barrel_p2p_leader_lease).
+
+%% API
+-export([new/1, attempt/1, request/2, handle_grant/4, propose/2, expiry/1, is_expired/2]).
+
+-export_type([lease/0, request/0, phase/0, grant/0]).
+
+-type fence() :: barrel_p2p_fences:fence().
+-type phase() :: learn | {store, fence()} | renew.
+-type request() :: {Attempt :: integer(), phase(), Sent :: integer()}.
+%% The fence is 0 in the phase `renew'.
+-type grant() :: {grantor(), request(), Highest :: fence()}.
+%% The candidate's own node is `local', so that it counts once even if its name changes.
+-type grantor() :: node() | local.
+
+-record(lease, {
+    attempt :: integer(),
+    phase = learn :: phase(),
+    %% for each node, when the latest request of this phase was sent that the node has granted
+    granted = #{} :: #{grantor() => integer()},
+    highest = 0 :: fence(),
+    expiry :: integer() | undefined
+}).
+
+-opaque lease() :: #lease{}.
+
+%% Counted from the sending of a request. A node grants 10 s from its arrival, which allows for clocks whose rates
+%% differ by 10 %.
+-define(TERM_MS, 8000).
+
+%% @doc Returns a lease without grants. `Attempt' must be greater than that of the candidate's earlier leases.
+-spec new(Attempt :: integer()) -> lease().
+new(Attempt) ->
+    #lease{attempt = Attempt}.
+
+%% @doc Returns the argument of {@link new/1}.
+-spec attempt(lease()) -> integer().
+attempt(#lease{attempt = Attempt}) ->
+    Attempt.
+
+%% @doc Returns the request to send now.
+-spec request(Now :: integer(), lease()) -> request().
+request(Now, #lease{attempt = Attempt, phase = Phase}) ->
+    {Attempt, Phase, Now}.
+
+%% @doc Counts a grant. After `learned' the caller must call {@link propose/2}. After `acquired' the candidate leads.
+%% An outdated or malformed grant is ignored.
+-spec handle_grant(Now :: integer(), grant() | term(), Quorum :: pos_integer(), lease()) ->
+    {none | {learned, Highest :: fence()} | {acquired, fence()} | renewed, lease()}.
+handle_grant(Now, {Node, {Attempt, Phase, Sent}, Highest}, Quorum, #lease{attempt = Attempt, phase = Phase} = Lease) when
+    is_atom(Node), is_integer(Sent), Sent =< Now, is_integer(Highest)
+->
+    Granted = maps:update_with(Node, fun(Known) -> max(Known, Sent) end, Sent, Lease#lease.granted),
+    Counted = Lease#lease{granted = Granted, highest = max(Highest, Lease#lease.highest)},
+    case not is_expired(Now, Lease) andalso map_size(Granted) >= Quorum andalso quorum_expiry(Granted, Quorum) of
+        Expiry when is_integer(Expiry), Expiry > Now -> finish_phase(Expiry, Counted);
+        _ -> {none, Counted}
+    end;
+handle_grant(_Now, _Outdated, _Quorum, Lease) ->
+    {none, Lease}.
+
+%% The last moment at which a quorum of the grants is valid.
+quorum_expiry(Granted, Quorum) ->
+    lists:nth(map_size(Granted) - Quorum + 1, lists:sort(maps:values(Granted))) + ?TERM_MS.
+
+finish_phase(Expiry, #lease{phase = learn, highest = Highest} = Lease) ->
+    {{learned, Highest}, Lease#lease{expiry = Expiry}};
+finish_phase(Expiry, #lease{phase = {store, Fence}} = Lease) ->
+    {{acquired, Fence}, Lease#lease{phase = renew, expiry = Expiry}};
+finish_phase(Expiry, #lease{phase = renew, expiry = Before} = Lease) ->
+    {renewed, Lease#lease{expiry = max(Expiry, Before)}}.
+
+%% @doc Begins the second phase. The fence must be above the one that was learned.
+-spec propose(fence(), lease()) -> lease().
+propose(Fence, #lease{phase = learn, highest = Highest} = Lease) when Fence > Highest ->
+    Lease#lease{phase = {store, Fence}, granted = #{}}.
+
+%% @doc Returns when the lease ends unless it is renewed, or `undefined' before the first quorum.
+-spec expiry(lease()) -> integer() | undefined.
+expiry(#lease{expiry = Expiry}) ->
+    Expiry.
+
+%% @doc Whether the lease has ended. No grant revives it, so the candidate needs a new one.
+-spec is_expired(Now :: integer(), lease()) -> boolean().
+is_expired(Now, #lease{expiry = Expiry}) ->
+    is_integer(Expiry) andalso Now >= Expiry.

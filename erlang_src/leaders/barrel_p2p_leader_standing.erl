@@ -1,0 +1,64 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Whether a candidate that waits for a lease stands or <em>yields</em> to the others. Pure.
+%%%
+%%% Only the candidate that ranks first asks for a lease. If it reaches too few nodes, it must yield, or none would lead.
+%%% Missing grants do not show that, because a node that is silent or has leased the name does not answer. So each round
+%%% of requests has a probe, which all nodes answer. Rounds are counted, and not time, so that a pause makes no
+%%% candidate yield.
+-module(barrel_p2p_leader_standing).
+
+%% API
+-export([new/1, next_round/1, handle_answer/3, yields/2]).
+
+-export_type([standing/0]).
+
+-record(standing, {
+    attempt :: integer(),
+    round = 0 :: non_neg_integer(),
+    %% the last round whose probe a quorum has answered, and the last that each node has
+    reached = 1 :: pos_integer(),
+    answered = #{} :: #{node() | local => pos_integer()}
+}).
+
+-opaque standing() :: #standing{}.
+
+%% A round lasts a second.
+-define(ROUNDS, 3).
+
+%% @doc Returns the state of a candidate that begins to ask. `Attempt' must differ from that of each lease.
+-spec new(Attempt :: integer()) -> standing().
+new(Attempt) ->
+    #standing{attempt = Attempt}.
+
+%% @doc Begins a round, and returns its probes. The first has none, because most elections end in it.
+-spec next_round(standing()) -> {[barrel_p2p_leader_lease:request()], standing()}.
+next_round(#standing{attempt = Attempt, round = Round} = Standing) ->
+    {[{Attempt, renew, Round + 1} || Round > 0], Standing#standing{round = Round + 1}}.
+
+%% @doc Counts the answer to a probe. Ignores all other terms.
+-spec handle_answer(barrel_p2p_leader_lease:grant() | term(), Quorum :: pos_integer(), standing()) -> standing().
+handle_answer({Node, {Attempt, renew, Round}, _}, Quorum, #standing{attempt = Attempt, round = Last, reached = Reached} = Standing) when
+    is_atom(Node), is_integer(Round), Round > Reached, Round =< Last
+->
+    Answered = maps:update_with(Node, fun(Known) -> max(Known, Round) end, Round, Standing#standing.answered),
+    case map_size(Answered) >= Quorum of
+        true ->
+            Common = lists:nth(map_size(Answered) - Quorum + 1, lists:sort(maps:values(Answered))),
+            Standing#standing{reached = Common, answered = maps:filter(fun(_, Known) -> Known > Common end, Answered)};
+        false ->
+            Standing#standing{answered = Answered}
+    end;
+handle_answer(_Other, _Quorum, Standing) ->
+    Standing.
+
+%% @doc Whether the candidate yields: it has not reached a quorum for three rounds, and another one with a quorum stands.
+-spec yields(standing() | undefined, Others :: [barrel_p2p_leader_election:candidate()]) -> boolean().
+yields(#standing{round = Round, reached = Reached}, Others) when Round - Reached >= ?ROUNDS ->
+    lists:any(fun is_standing/1, Others);
+yields(_Standing, _Others) ->
+    false.
+
+is_standing(#{yielded := true}) -> false;
+is_standing(#{status := Status, quorum := Quorum}) -> Status =/= stopping andalso Quorum =/= none.

@@ -1,0 +1,129 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The roster: which nodes take part in coordination, and which of them vote or drain. It also
+%%% passes their versions to {@link barrel_p2p_protocol}.
+%%%
+%%% Reads are ETS lookups in the caller. The lists are empty if the application is not running.
+%%%
+%%% All released versions send these facts in their entry of the default ring, and a space of entries
+%%% has one subscriber. So {@link update/1} runs in the process of that ring.
+-module(barrel_p2p_voter_roster).
+
+%% API
+-export([participants/0, grantors/0, departing/0, draining/0, working/0]).
+-export([announcements/0, since/2]).
+%% Internal
+-export([create_table/0, announce/1, own_facts/0, update/1]).
+
+%% {participants | grantors | departing | draining | working, [node()]}, the `announcements' of the
+%% others, and the `announcement' of this node
+-define(TABLE, ?MODULE).
+%% Not an atom, because an older node that has reached `max_remote_atoms' would refuse the entry.
+-define(FOLLOWS_HOLDERS, <<"follows_holders">>).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Returns the reachable nodes that support placement, leases and reminders, this one first.
+-spec participants() -> [node()].
+participants() ->
+    read(participants, []).
+
+%% @doc Returns the voters among the {@link participants/0}.
+-spec grantors() -> [node()].
+grantors() ->
+    read(grantors, []).
+
+%% @doc Returns the other participants that drain or leave.
+-spec departing() -> [node()].
+departing() ->
+    read(departing, []).
+
+%% @doc Returns those of {@link departing/0} that still take work which no other node can.
+-spec draining() -> [node()].
+draining() ->
+    read(draining, []).
+
+%% @doc Returns the other participants that may run children and reminders.
+-spec working() -> [node()].
+working() ->
+    read(working, []).
+
+%% @doc Returns what the other participants announce for `{min_members, majority}'.
+-spec announcements() -> #{node() => barrel_p2p_majority_entry:announcement()}.
+announcements() ->
+    read(announcements, #{}).
+
+%% @doc Returns `since' for a new candidacy or member of a ring. It is younger than all that its node sees, even if the clock is behind.
+-spec since(ClockUs :: non_neg_integer(), Others :: [#{since := integer(), _ => _}]) -> non_neg_integer().
+since(ClockUs, Others) ->
+    lists:max([ClockUs | [Since + 1 || #{since := Since} <- Others]]).
+
+read(Key, Default) ->
+    try ets:lookup(?TABLE, Key) of
+        [{_, Value}] -> Value;
+        [] -> Default
+    catch
+        %% the application is not running
+        error:badarg -> Default
+    end.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+%% @private The supervisor of the application owns the table.
+-spec create_table() -> ok.
+create_table() ->
+    ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
+    true = ets:insert(?TABLE, {announcement, #{phase => joining}}),
+    ok.
+
+%% @private Sets the announcement of this node. The {@link barrel_p2p_listeners} get the cast `refresh'.
+-spec announce(barrel_p2p_majority_entry:announcement()) -> ok.
+announce(Announcement) ->
+    replace(announcement, Announcement, barrel_p2p_listeners:names(?MODULE), refresh).
+
+%% @private Returns the keys that the roster adds to the entry of this node.
+-spec own_facts() -> #{draining := boolean(), binary() => term()}.
+own_facts() ->
+    Announcement = barrel_p2p_majority_entry:encode(ets:lookup_element(?TABLE, announcement, 2)),
+    Announcement#{draining => barrel_p2p_lifecycle:is_draining(), ?FOLLOWS_HOLDERS => true}.
+
+%% @private Replaces the roster, given the entries of all other nodes.
+-spec update([{node(), barrel_p2p_ring_default_entries:entry()}]) -> ok.
+update(Entries) ->
+    Participants = [node() | [Node || {Node, _} <- Entries]],
+    Versions = [{Node, version(Entry)} || {Node, Entry} <- Entries],
+    ok = barrel_p2p_protocol:set_versions(maps:from_list(Versions)),
+    true = ets:insert(?TABLE, [
+        {participants, Participants},
+        {grantors, lists:filter(fun barrel_p2p_remembered:is_voter/1, Participants)},
+        {departing, [Node || {Node, Entry} <- Entries, is_departing(Entry)]},
+        {working, [Node || {Node, #{working := true}} <- Entries]},
+        {draining, [Node || {Node, #{draining := true, working := true}} <- Entries]}
+    ]),
+    Announcements = [{Node, barrel_p2p_majority_entry:decode(Node, Entry)} || {Node, Entry} <- Entries],
+    replace(announcements, maps:from_list(Announcements), [barrel_p2p_majority], roster_changed).
+
+%% Writes a row, and notifies servers if that changes it.
+replace(Key, Value, Servers, Request) ->
+    case ets:lookup(?TABLE, Key) of
+        [{Key, Value}] ->
+            ok;
+        _ ->
+            true = ets:insert(?TABLE, {Key, Value}),
+            lists:foreach(fun(Server) -> gen_server:cast(Server, Request) end, Servers)
+    end.
+
+%% Each version has added a key to the entry. Version 1 has no entry.
+-spec version(barrel_p2p_ring_default_entries:entry()) -> barrel_p2p_protocol:version().
+version(#{<<"start">> := _}) -> 5;
+version(#{?FOLLOWS_HOLDERS := true}) -> 4;
+version(#{since := _}) -> 3;
+version(#{}) -> 2.
+
+is_departing(#{draining := true}) -> true;
+is_departing(#{status := Status}) -> Status =:= draining orelse Status =:= left.

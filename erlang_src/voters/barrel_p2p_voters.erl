@@ -1,0 +1,362 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The members that `quorum => majority' counts.
+%%%
+%%% This process keeps {@link barrel_p2p_remembered} on disk once the cluster has used leases, and removes the absent members
+%%% that have left. It waits for the disk. The other functions run in the caller.
+%%%
+%%% After a restart or a key rotation, the remembered members that have not been seen again count as
+%%% unreachable. That ends at a sync with a member that has kept running, or when this node has run
+%%% for `departed_ttl_ms', added up over its restarts.
+%%%
+%%% A member with an expired token counts like an unreachable one, because a clock may be wrong. A node
+%%% that reaches no majority counts it without a time limit. A node that is shut out keeps all voters.
+-module(barrel_p2p_voters).
+-behaviour(gen_server).
+
+%% API
+-export([count/0, majority/0, unreachable/0, has_majority_without/1, forget/1]).
+%% Internal
+-export([start_link/0, fate_of/2]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
+
+-record(state, {
+    %% the directory whose file was read, and whether it had one
+    dir :: binary() | undefined,
+    has_file = false :: boolean(),
+    %% `pausing' and `pending' last for ?WRITE_MS after a write; `pending' if another one must follow
+    write = idle :: idle | pausing | pending,
+    %% a failure has been logged, and no write has succeeded since
+    logged = false :: boolean(),
+    %% while members are absent: those that were up at the last check
+    check :: [node()] | undefined,
+    %% since when each absent member is absent, in monotonic milliseconds without downtime
+    absent_since = #{} :: #{barrel_p2p_remembered:absence() => integer()},
+    revoked = barrel_p2p_voter_revocation:new() :: barrel_p2p_voter_revocation:pending(),
+    %% the last known key of each voter, for barrel_p2p_voter_succession
+    keys = #{} :: barrel_p2p_voter_files:keys(),
+    %% when the ages on disk are next brought up to date
+    save_at :: integer()
+}).
+
+%% Limits the writes while many members join.
+-define(WRITE_MS, 1000).
+%% This node has the records of all members from a member that has been up for so long.
+-define(CHECK_MS, 5000).
+%% The most time that a kill takes from the age of an absent member.
+-define(SAVE_MS, 60000).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Returns the number of voters, with this node if it is one.
+-spec count() -> non_neg_integer().
+count() ->
+    barrel_p2p_remembered:count() + length([own || barrel_p2p_remembered:is_voter(node())]).
+
+%% @doc Returns how many grants a majority needs now.
+-spec majority() -> pos_integer().
+majority() ->
+    case barrel_p2p_config:get(min_members) of
+        majority -> count() div 2 + 1;
+        Least -> max(count() div 2 + 1, Least)
+    end.
+
+%% @doc Returns the members that cannot be reached, sorted; also those that are no voters.
+-spec unreachable() -> [node()].
+unreachable() ->
+    lists:usort([Node || {Node, #{status := unreachable}} <- barrel_p2p_directory:rows()] ++ barrel_p2p_remembered:absent()).
+
+%% @doc Whether more than half of the voters are not among these members.
+-spec has_majority_without([node()]) -> boolean().
+has_majority_without(Nodes) ->
+    2 * length(lists:filter(fun barrel_p2p_remembered:is_voter/1, Nodes)) < count().
+
+%% @doc Like {@link barrel_p2p_join:forget/1}, and also for a member that nodes only remember.
+-spec forget(node()) -> ok | {error, not_found | up | not_listening | busy}.
+forget(Node) ->
+    Result = barrel_p2p_join:forget(Node),
+    Name = atom_to_binary(Node),
+    IsAbsent = lists:member(Node, barrel_p2p_remembered:absent()),
+    {_, AbsentDisks} = barrel_p2p_majority:absent(),
+    case {Result, lists:member(Name, AbsentDisks)} of
+        {ok, _} when not IsAbsent ->
+            _ = forget_absent(Name),
+            ok;
+        {_, _} when IsAbsent, Result =:= ok orelse Result =:= {error, not_found} ->
+            forget_absent(Name);
+        %% a node with another disk may have the name by now
+        {{error, Reason}, true} when Reason =:= not_found; Reason =:= up ->
+            forget_absent(Name);
+        {Error, _} ->
+            Error
+    end.
+
+forget_absent(Name) ->
+    ok = remove_name(Name),
+    case barrel_p2p_entries:broadcast(barrel_p2p_entries:space(leaders, <<>>), ["forget ", Name]) of
+        {error, busy} -> {error, busy};
+        _ -> ok
+    end.
+
+remove_name(Name) ->
+    Nodes = [Node || Node <- barrel_p2p_remembered:absent(), atom_to_binary(Node) =:= Name],
+    lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes),
+    barrel_p2p_majority:remove(Name).
+
+%% @private Returns the fate of a member that the gossip node has removed. It may report that twice.
+%% `Unseen' are the members that have not been up since this node was outside its cluster.
+-spec fate_of(node(), Unseen :: [node()]) -> barrel_p2p_remembered:fate().
+fate_of(Node, Unseen) ->
+    case {barrel_p2p_directory:lookup(Node), barrel_p2p_token:status()} of
+        {_, none} ->
+            gone;
+        {{ok, #{token := #{id := Id} = Grant, status := Status}}, #{revoked := Revoked}} ->
+            SeemsExpired = Status =:= unreachable andalso barrel_p2p_token:state(Grant) =:= expired,
+            case {lists:member(Id, Revoked), SeemsExpired andalso not has_majority_without(unreachable())} of
+                {true, _} -> {revoked, Id};
+                %% the clock of this node may be what cuts it off
+                {false, true} -> unknown;
+                {false, false} -> fate(Node, Status, Unseen)
+            end;
+        {{ok, #{status := Status}}, _} ->
+            fate(Node, Status, Unseen);
+        {{error, not_found}, _} ->
+            unknown
+    end.
+
+%% Outside its cluster, a node sees the records of all members expire.
+fate(Node, Status, Unseen) ->
+    WasOutside = barrel_p2p_lifecycle:is_outside() orelse lists:member(Node, Unseen),
+    case Status =:= unreachable andalso WasOutside of
+        true -> unknown;
+        false -> gone
+    end.
+
+%% @private
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+-spec init([]) -> {ok, #state{}}.
+init([]) ->
+    ok = barrel_p2p_listeners:add(barrel_p2p_remembered, ?MODULE),
+    _ = process_flag(trap_exit, true),
+    self() ! changed,
+    {ok, read_file(#state{save_at = barrel_p2p_time:now_ms()})}.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast({broadcast, <<"forget ", Name/binary>>}, State) ->
+    ok = remove_name(Name),
+    {noreply, State};
+handle_cast({broadcast, <<"replaced ", Bytes/binary>>}, #state{keys = Keys} = State) ->
+    Former = sets:from_list([Key || <<Key:32/binary>> <= Bytes], [{version, 2}]),
+    Replaced = [Node || {Node, Key} <- maps:to_list(Keys), sets:is_element(Key, Former)],
+    lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Replaced),
+    {noreply, State};
+handle_cast({broadcast, <<"unrenewed">>}, State) ->
+    ok = barrel_p2p_lifecycle:report({renewal, reported}),
+    {noreply, State};
+handle_cast({have_left, Nodes}, State) ->
+    Returned = Nodes -- barrel_p2p_remembered:absent(),
+    lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes -- Returned),
+    {noreply, State};
+handle_cast({revoked, Id, Node}, #state{revoked = Pending} = State) ->
+    {noreply, State#state{revoked = barrel_p2p_voter_revocation:add(Id, Node, Pending)}};
+handle_cast({revocation, Stored}, #state{revoked = Pending} = State) ->
+    handle_info(changed, State#state{revoked = barrel_p2p_voter_revocation:merge(Stored, Pending)});
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info(changed, #state{write = idle} = State) ->
+    _ = erlang:send_after(?WRITE_MS, self(), resume),
+    Read = read_file(State#state{write = pausing}),
+    Written = write_file(update_keys(Read)),
+    {noreply, schedule_check(Written)};
+handle_info(changed, State) ->
+    {noreply, read_file(State#state{write = pending})};
+handle_info(resume, #state{write = pending} = State) ->
+    handle_info(changed, State#state{write = idle});
+handle_info(resume, State) ->
+    %% `changed' can arrive before the directory has the key of the new member.
+    case update_keys(State) of
+        State -> {noreply, State#state{write = idle}};
+        Changed -> handle_info(changed, Changed#state{write = idle})
+    end;
+handle_info(check, #state{check = Before} = State) when is_list(Before) ->
+    Checked =
+        case barrel_p2p_lifecycle:is_outside() of
+            true -> State#state{absent_since = #{}};
+            false -> remove_absent(lists:filter(fun barrel_p2p_directory:is_member/1, Before), State)
+        end,
+    {noreply, schedule_check(maybe_save_ages(Checked#state{check = undefined}))};
+handle_info({succession, Round}, State) ->
+    ok = barrel_p2p_voter_succession:run_round(Round),
+    {noreply, State};
+handle_info({has_revoked, Node, Ids}, #state{revoked = Pending} = State) ->
+    Confirmed = barrel_p2p_voter_revocation:confirm(Node, Ids, Pending),
+    {noreply, State#state{revoked = barrel_p2p_voter_revocation:advance(barrel_p2p_time:now_ms(), Confirmed)}};
+handle_info(_Message, State) ->
+    {noreply, State}.
+
+-spec terminate(term(), #state{}) -> ok.
+terminate(_Reason, State) ->
+    _ = write_file(update_keys(State)),
+    ok.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+remove_absent(Synced, #state{revoked = Before} = State) ->
+    case barrel_p2p_token:is_configured() of
+        true -> ok = ask_witness(barrel_p2p_remembered:find_witness(Synced));
+        false -> ok = barrel_p2p_remembered:delete_witnessed(Synced)
+    end,
+    Pending = barrel_p2p_voter_revocation:advance(barrel_p2p_time:now_ms(), Before),
+    Ttl = barrel_p2p_config:get(departed_ttl_ms),
+    Expired = [Node || {Node, Age} <- ages(State), Age >= Ttl],
+    case uses_leases(State) of
+        true ->
+            Kept = barrel_p2p_voter_revocation:counted(Pending) ++ kept_by_minority(),
+            lists:foreach(fun barrel_p2p_remembered:delete/1, Expired -- Kept),
+            State#state{revoked = barrel_p2p_voter_revocation:poll(Pending)};
+        false ->
+            lists:foreach(fun barrel_p2p_remembered:delete/1, Expired),
+            State#state{revoked = Pending}
+    end.
+
+update_keys(#state{keys = Known} = State) ->
+    Present = maps:from_list([{Node, Key} || {Node, #{key := Key}} <- barrel_p2p_directory:rows()]),
+    State#state{keys = maps:with(barrel_p2p_remembered:all(), maps:merge(Known, Present))}.
+
+kept_by_minority() ->
+    case has_majority_without(unreachable()) of
+        true -> [];
+        false -> barrel_p2p_remembered:unknown()
+    end.
+
+%% A witness that was shut out counts voters that are not in its directory.
+ask_witness(none) ->
+    ok;
+ask_witness({Witness, Absent}) ->
+    _ = spawn(fun() ->
+        try barrel_p2p_protocol:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
+            %% its application has stopped
+            {ok, []} -> ok;
+            {ok, Counted} -> gen_server:cast(?MODULE, {have_left, Absent -- Counted});
+            %% an older version has only its directory
+            unsupported -> gen_server:cast(?MODULE, {have_left, Absent -- barrel_p2p_remembered:unknown()})
+        catch
+            _:_NoAnswer -> ok
+        end
+    end),
+    ok.
+
+uses_leases(#state{has_file = HasFile}) ->
+    HasFile orelse barrel_p2p_coordination:uses_leases() =/= never.
+
+schedule_check(#state{check = undefined, absent_since = Known} = State) ->
+    case barrel_p2p_remembered:absences() of
+        [] ->
+            State#state{absent_since = #{}, revoked = barrel_p2p_voter_revocation:new()};
+        Absences ->
+            _ = erlang:send_after(?CHECK_MS, self(), check),
+            New = maps:from_keys(Absences, barrel_p2p_time:now_ms()),
+            Since = maps:merge(New, maps:with(Absences, Known)),
+            State#state{check = barrel_p2p_directory:members(), absent_since = Since}
+    end;
+schedule_check(State) ->
+    State.
+
+-spec ages(#state{}) -> [barrel_p2p_voter_files:age()].
+ages(#state{absent_since = Known}) ->
+    Now = barrel_p2p_time:now_ms(),
+    Current = maps:with(barrel_p2p_remembered:absences(), Known),
+    [{Node, Now - Since} || {{Node, _Lost}, Since} <- maps:to_list(Current)].
+
+-spec maybe_save_ages(#state{}) -> #state{}.
+maybe_save_ages(#state{save_at = At} = State) ->
+    case barrel_p2p_time:now_ms() of
+        Now when Now >= At ->
+            self() ! changed,
+            State#state{save_at = Now + ?SAVE_MS};
+        _ ->
+            State
+    end.
+
+%% A VM can get its name, and with it its directory, after the application has started.
+read_file(#state{dir = Before} = State) ->
+    case barrel_p2p_map_internal:dir() of
+        Dir when Dir =:= Before; Dir =:= undefined ->
+            State;
+        Dir ->
+            ok = barrel_p2p_voter_succession:start(),
+            import(barrel_p2p_voter_files:read_members(Dir), State#state{dir = Dir})
+    end.
+
+%% A stored age applies only to its stored row: a member that this run has seen starts anew.
+import({ok, Stored}, #state{absent_since = Known} = State) ->
+    Rows = [Row || {_, _, _, _} = Row <- Stored],
+    Ages = maps:from_list([Age || {_, _} = Age <- Stored]),
+    ok = barrel_p2p_remembered:import(Rows),
+    Now = barrel_p2p_time:now_ms(),
+    Since = [{{Node, Lost}, Now - maps:get(Node, Ages, 0)} || {Node, _, _, Lost} <- Rows],
+    Revocations = [Revocation || {_, _, _} = Revocation <- Stored],
+    State#state{
+        has_file = true,
+        keys = lists:foldl(fun maps:merge/2, State#state.keys, [Keys || #{keys := Keys} <- Stored]),
+        absent_since = maps:merge(maps:from_list(Since), Known),
+        revoked = lists:foldl(fun barrel_p2p_voter_revocation:merge/2, State#state.revoked, Revocations)
+    };
+import({error, Reason}, State) when Reason =:= enoent; Reason =:= enotdir ->
+    State#state{has_file = false};
+import({error, Reason}, #state{dir = Dir} = State) ->
+    log_failure(Reason, Dir),
+    State#state{has_file = Reason =:= damaged}.
+
+write_members(#state{dir = Dir} = State) ->
+    Rows = barrel_p2p_remembered:export(),
+    Revocations = barrel_p2p_voter_revocation:export(State#state.revoked),
+    Keys = [#{keys => State#state.keys}],
+    barrel_p2p_voter_files:write_members(Dir, Rows ++ ages(State) ++ Revocations ++ Keys).
+
+write_file(#state{dir = Dir, logged = Logged} = State) ->
+    IsWanted = Dir =/= undefined andalso uses_leases(State),
+    case IsWanted andalso write_members(State) of
+        false ->
+            State;
+        ok ->
+            State#state{logged = false};
+        %% the gossip node creates the directory, and reports if it cannot
+        {error, enoent} ->
+            State#state{write = pending};
+        {error, _} when Logged ->
+            State#state{write = pending};
+        {error, Reason} ->
+            log_failure(Reason, Dir),
+            State#state{write = pending, logged = true}
+    end.
+
+log_failure(Reason, Dir) ->
+    barrel_p2p_log:report(warning, "the members of a majority cannot be kept on disk", #{
+        reason => Reason,
+        directory => Dir,
+        effect => <<"after a restart, a majority on this node counts only the members that it hears of">>,
+        remedy => <<
+            "make the directory readable and writable for this node, or set node_dir to another; "
+            "a damaged file is replaced"
+        >>
+    }).

@@ -1,0 +1,306 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The process that drives {@link barrel_p2p_majority_machine}. It waits for the disk.
+%%%
+%%% It runs with any value of `min_members', so that every node can sponsor others, and so that the
+%%% voters are on disk before the value `majority' is first used.
+-module(barrel_p2p_majority).
+-behaviour(gen_server).
+
+%% API
+-export([holds_up/0, await/1, force/0, absent/0, remove/1]).
+%% Internal
+-export([start_link/0]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+-type wait() :: barrel_p2p_majority_rule:wait().
+
+-record(state, {
+    %% `undefined' until the file is read
+    machine :: barrel_p2p_majority_machine:machine() | undefined,
+    %% the memory whose write has failed
+    unwritten :: barrel_p2p_majority_memory:memory() | undefined,
+    %% loads or fetches the maps
+    task :: pid() | undefined,
+    timer :: {At :: integer(), reference()} | undefined,
+    %% while the node waits: when the wait is next examined, and what was last logged
+    examine_at :: integer() | undefined,
+    logged :: {wait(), At :: integer()} | undefined,
+    without_roster = [] :: barrel_p2p_majority_view:without_roster()
+}).
+
+%% No event reports a round of DNS, moved data, or a member without an entry.
+-define(WAITING_MS, 250).
+%% While voters are absent, or the disk fails.
+-define(WORKING_MS, 5000).
+%% Nodes that start together meet within this time, and log nothing.
+-define(EXAMINE_MS, 5000).
+-define(REPEAT_LOG_MS, 60000).
+-define(CALL_MS, 5000).
+-define(POLL_MS, 50).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Returns what this node waits for, unless its application uses nothing that has to wait.
+-spec holds_up() -> wait() | none.
+holds_up() ->
+    Wait = barrel_p2p_lifecycle:majority_wait(),
+    case Wait =/= none andalso is_alive() andalso barrel_p2p_coordination:is_used() of
+        true -> Wait;
+        false -> none
+    end.
+
+%% @doc Returns when this node does not wait for a majority, also because it stops, or at the deadline.
+-spec await(barrel_p2p_time:deadline()) -> ok.
+await(Deadline) ->
+    try {barrel_p2p_lifecycle:start_status(), barrel_p2p_time:time_left(Deadline)} of
+        {{waiting, _, _}, Left} when Left =/= 0 ->
+            timer:sleep(min(?POLL_MS, Left)),
+            await(Deadline);
+        _ ->
+            ok
+    catch
+        %% the application has stopped
+        error:badarg -> ok
+    end.
+
+%% @doc Lets this node begin with the data that it can reach. Returns what it does not reach.
+-spec force() -> {ok, Without :: [binary()]} | {error, not_waiting | busy}.
+force() ->
+    call(force, {error, busy}).
+
+%% @doc Returns the voters that this working node does not reach, and whether a restart of all nodes
+%% would wait for them.
+-spec absent() -> {awaited | spare, [barrel_p2p_majority_memory:name()]}.
+absent() ->
+    case barrel_p2p_config:get(min_members) of
+        majority -> call(absent, {spare, []});
+        _ -> {spare, []}
+    end.
+
+%% @doc Reports that a member has left, or is forgotten.
+-spec remove(barrel_p2p_majority_memory:name()) -> ok.
+remove(Name) ->
+    gen_server:cast(?MODULE, {gone, Name}).
+
+%% @private
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+
+call(Request, Default) ->
+    try
+        gen_server:call(?MODULE, Request, ?CALL_MS)
+    catch
+        exit:{_, {gen_server, call, _}} -> Default
+    end.
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+%% Exits are trapped also so that a stop follows the `refresh' that stores the successors.
+-spec init([]) -> {ok, #state{}}.
+init([]) ->
+    _ = process_flag(trap_exit, true),
+    ok = barrel_p2p_coordination:add_server(?MODULE),
+    ok = barrel_p2p_listeners:add(barrel_p2p_map_sup, ?MODULE),
+    ok = barrel_p2p_listeners:add(barrel_p2p_map_unfetched, ?MODULE),
+    {ok, check_within(0, #state{})}.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
+handle_call(force, _From, #state{machine = Machine} = State) ->
+    case {barrel_p2p_lifecycle:start_status(), barrel_p2p_lifecycle:majority_wait()} of
+        {{waiting, _, _}, _} when Machine =:= undefined ->
+            {reply, {error, busy}, State};
+        {{waiting, _, _}, {_, _} = Wait} ->
+            {What, _Remedy} = barrel_p2p_majority_text:explain(Wait),
+            Fields = #{cause => unicode:characters_to_binary(What)},
+            barrel_p2p_log:report(warning, "force-start has ended the wait for a majority", Fields),
+            lists:foreach(fun barrel_p2p_map_first_sync:tolerate_silence/1, barrel_p2p_map_sup:names()),
+            {reply, {ok, unreached(Wait)}, handle_event(force, State)};
+        _ ->
+            {reply, {error, not_waiting}, State}
+    end;
+handle_call(absent, _From, #state{machine = undefined} = State) ->
+    {reply, {spare, []}, State};
+handle_call(absent, _From, #state{machine = Machine} = State) ->
+    View = read_view(State),
+    Names = barrel_p2p_majority_machine:absent(View, Machine),
+    case Names =:= [] orelse barrel_p2p_majority_machine:has_majority(View, Machine) of
+        true -> {reply, {spare, Names}, State};
+        false -> {reply, {awaited, Names}, State}
+    end;
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+unreached({Subject, _Reached}) when Subject =:= fetching; Subject =:= remembered_by; Subject =:= unused_data -> [];
+unreached({_Subject, Names}) -> Names.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(Change, State) when Change =:= refresh; Change =:= disk_changed ->
+    {noreply, handle_event(check, State)};
+%% A check reads all members, so a large cluster collects its changes.
+handle_cast(roster_changed, State) ->
+    {noreply, check_within(2 * barrel_p2p_directory:size(), State)};
+handle_cast({gone, _Name} = Event, State) ->
+    {noreply, handle_event(Event, State)};
+handle_cast({without_roster, [_ | _] = Members}, State) ->
+    {noreply, handle_event(check, State#state{without_roster = Members})};
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
+handle_info({timeout, Timer, check}, #state{timer = {_, Timer}} = State) ->
+    {noreply, handle_event(check, retry_write(State#state{timer = undefined}))};
+handle_info({task_ended, Task, Event}, #state{task = Task} = State) ->
+    {noreply, handle_event(Event, State#state{task = undefined})};
+handle_info({'EXIT', Task, Reason}, #state{task = Task} = State) ->
+    {stop, Reason, State};
+handle_info(_Message, State) ->
+    {noreply, State}.
+
+%%%===================================================================
+%%% Driving the machine
+%%%===================================================================
+
+handle_event(Event, #state{machine = undefined} = State) ->
+    case {barrel_p2p_majority_file:read(), barrel_p2p_map_internal:dir()} of
+        {{ok, Memory}, _} -> handle_event(Event, State#state{machine = barrel_p2p_majority_machine:new(Memory)});
+        %% `refresh' follows when the node becomes a member
+        {not_yet, undefined} -> State;
+        {not_yet, _Dir} -> check_within(?WAITING_MS, State)
+    end;
+handle_event(Event, #state{machine = Before} = State) ->
+    {Now, View} = {barrel_p2p_time:now_ms(), read_view(State)},
+    {Effects, Machine} = barrel_p2p_majority_machine:handle_event(Now, Event, View, Before),
+    Next = lists:foldl(fun perform/2, State#state{machine = Machine}, Effects),
+    IsSettled = Next#state.unwritten =:= undefined andalso barrel_p2p_majority_machine:absent(View, Machine) =:= [],
+    case View of
+        #{status := {waiting, _, _}} -> check_within(?WAITING_MS, examine_wait(Now, Next));
+        #{} when IsSettled -> end_wait(View, Next);
+        #{} -> check_within(?WORKING_MS, end_wait(View, Next))
+    end.
+
+read_view(#state{without_roster = WithoutRoster}) ->
+    barrel_p2p_majority_view:read(WithoutRoster).
+
+perform({store, Memory}, State) ->
+    write(Memory, State);
+perform({report, Round, Status}, State) ->
+    ok = barrel_p2p_lifecycle:report({majority, Round, Status}),
+    State;
+perform({announce, Announcement}, State) ->
+    ok = barrel_p2p_voter_roster:announce(Announcement),
+    State;
+perform(load, State) ->
+    start_task(fun load_maps/0, State);
+perform({fetch, Plan}, State) ->
+    start_task(fun() -> fetch_maps(Plan) end, State).
+
+%% A failing disk must not keep this node or others from starting.
+write(Memory, #state{unwritten = Earlier} = State) ->
+    case barrel_p2p_majority_file:write(Memory) of
+        ok ->
+            State#state{unwritten = undefined};
+        %% the gossip node creates the directory, and reports if it cannot
+        {error, Reason} when Reason =:= enoent; Earlier =/= undefined ->
+            State#state{unwritten = Memory};
+        {error, Reason} ->
+            ok = barrel_p2p_majority_file:report_failure(Reason),
+            State#state{unwritten = Memory}
+    end.
+
+retry_write(#state{unwritten = undefined} = State) -> State;
+retry_write(#state{unwritten = Memory} = State) -> write(Memory, State).
+
+check_within(Ms, #state{timer = Timer} = State) ->
+    At = barrel_p2p_time:now_ms() + Ms,
+    case Timer of
+        {Earlier, _} when Earlier =< At -> State;
+        _ -> State#state{timer = {At, barrel_p2p_routine:start_timer(Ms, check)}}
+    end.
+
+%%%===================================================================
+%%% Tasks
+%%%===================================================================
+
+start_task(Run, Before) ->
+    Server = self(),
+    State = cancel_task(Before),
+    State#state{task = spawn_link(fun() -> Server ! {task_ended, self(), Run()} end)}.
+
+cancel_task(#state{task = undefined} = State) ->
+    State;
+cancel_task(#state{task = Task} = State) ->
+    true = exit(Task, kill),
+    State#state{task = undefined}.
+
+load_maps() ->
+    case barrel_p2p_map_stored:load() of
+        ok ->
+            loaded;
+        {error, Text} ->
+            barrel_p2p_log:report(error, "the disk of this node does not count towards a majority", #{
+                cause => Text,
+                remedy => <<"repair the file and restart the node, or start other nodes that have the data">>
+            }),
+            {to_fault(barrel_p2p_map_sup:disk()), barrel_p2p_majority_file:new_disk()}
+    end.
+
+%% A damaged file has been replaced by now.
+to_fault(ok) -> damaged;
+to_fault({error, _}) -> unreadable.
+
+fetch_maps({How, Sources} = Plan) ->
+    Nodes = lists:map(fun erlang:binary_to_existing_atom/1, maps:keys(Sources)),
+    Result =
+        case How of
+            sponsored -> barrel_p2p_map_stored:fetch(Nodes, barrel_p2p_voter_roster:grantors() -- [node() | Nodes]);
+            _ -> barrel_p2p_map_stored:fetch([], Nodes)
+        end,
+    case Result of
+        ok ->
+            ok = learn_maps(How, Nodes),
+            {fetched, Plan};
+        {error, _} ->
+            {fetch_failed, Plan}
+    end.
+
+%% After the first fetch, because this node may then succeed its sponsors without a second one.
+%% After the second, for the maps that were first written meanwhile.
+learn_maps(sponsored, Sponsors) -> barrel_p2p_map_expected:learn(Sponsors);
+learn_maps(_FirstOrForced, _Nodes) -> ok.
+
+%%%===================================================================
+%%% A wait that lasts
+%%%===================================================================
+
+examine_wait(Now, #state{examine_at = undefined} = State) ->
+    State#state{examine_at = Now + ?EXAMINE_MS};
+examine_wait(Now, #state{examine_at = At} = State) when Now >= At ->
+    _ = spawn(fun() ->
+        gen_server:cast(?MODULE, {without_roster, barrel_p2p_majority_view:find_without_roster()})
+    end),
+    log_wait(holds_up(), Now, State#state{examine_at = Now + ?EXAMINE_MS});
+examine_wait(_Now, State) ->
+    State.
+
+log_wait(none, _Now, State) ->
+    State;
+log_wait(Wait, Now, #state{logged = {Wait, At}} = State) when Now - At < ?REPEAT_LOG_MS ->
+    State;
+log_wait(Wait, Now, State) ->
+    #{id := Id, level := Level, what := What, remedy := Remedy} = barrel_p2p_majority_text:finding(Wait),
+    barrel_p2p_log:report(Level, What, #{finding => Id, remedy => Remedy}),
+    State#state{logged = {Wait, Now}}.
+
+end_wait(#{status := working} = View, #state{logged = {_, _}} = State) ->
+    barrel_p2p_log:report(notice, "the wait for a majority has ended", #{}),
+    end_wait(View, State#state{logged = undefined});
+end_wait(_View, State) ->
+    cancel_task(State#state{examine_at = undefined, logged = undefined}).

@@ -1,0 +1,97 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Reads what {@link barrel_p2p_majority_rule} decides by. The functions run in the caller.
+-module(barrel_p2p_majority_view).
+
+%% API
+-export([read/1, find_without_roster/0]).
+
+-export_type([without_roster/0]).
+
+%% Members whose version has no coordination. They work from their start, and announce nothing.
+-type without_roster() :: [{node(), Incarnation :: non_neg_integer()}].
+
+-define(REPLY_MS, 5000).
+%% One working voter is enough.
+-define(MAX_ASKED, 3).
+
+%% @doc Returns the view of this node.
+-spec read(without_roster()) -> barrel_p2p_majority_rule:view().
+read(WithoutRoster) ->
+    Status = barrel_p2p_lifecycle:start_status(),
+    Announcements = barrel_p2p_voter_roster:announcements(),
+    Peers = [to_peer(Member, Announcements, WithoutRoster) || Member <- members()],
+    View = #{
+        name => atom_to_binary(node()),
+        is_voter => barrel_p2p_remembered:is_voter(node()),
+        incarnation => barrel_p2p_endpoint:incarnation(),
+        time => os:system_time(millisecond),
+        is_current => barrel_p2p_map_sup:disk() =:= ok andalso barrel_p2p_map_unfetched:partial() =:= [],
+        status => Status,
+        peers => maps:from_list(Peers)
+    },
+    case Status of
+        {waiting, _, _} ->
+            View#{contacts => check_contacts(), has_unused_data => barrel_p2p_unused_data:facts() =/= []};
+        _ ->
+            View
+    end.
+
+%% @doc Asks some members that have no entry in the roster whether their version has one. Blocks.
+-spec find_without_roster() -> without_roster().
+find_without_roster() ->
+    Announcements = barrel_p2p_voter_roster:announcements(),
+    Silent = [
+        Member
+     || {Node, _} = Member <- members(), not is_map_key(Node, Announcements), barrel_p2p_remembered:is_voter(Node)
+    ],
+    Asked = lists:sublist(Silent, ?MAX_ASKED),
+    Replies = barrel_p2p_protocol:multicall([Node || {Node, _} <- Asked], barrel_p2p_shard, info, [], ?REPLY_MS),
+    [Member || {Member, {_Node, unsupported}} <- lists:zip(Asked, Replies)].
+
+members() ->
+    [{Node, Incarnation} || {Node, #{status := up, incarnation := Incarnation}} <- barrel_p2p_directory:rows()].
+
+to_peer({Node, Incarnation} = Member, Announcements, WithoutRoster) ->
+    Name = atom_to_binary(Node),
+    Announcement =
+        case lists:member(Member, WithoutRoster) of
+            true -> #{phase => working, disk => Name};
+            false -> maps:get(Node, Announcements, #{phase => joining})
+        end,
+    {Name, Announcement#{is_voter => barrel_p2p_remembered:is_voter(Node), incarnation => Incarnation}}.
+
+%%%===================================================================
+%%% Contacts
+%%%===================================================================
+
+check_contacts() ->
+    Refusals = barrel_p2p_lifecycle_contacts:refusals(barrel_p2p_lifecycle:contacts()),
+    Found = maps:get(contacts, barrel_p2p_lifecycle:dns(), #{}),
+    Unnamed = barrel_p2p_contacts:unnamed(),
+    case {Refusals, [Name || Name <- Unnamed, not is_map_key(Name, Found)]} of
+        {[], []} -> count_contacts(barrel_p2p_contacts:names(), maps:to_list(maps:with(Unnamed, Found)));
+        {[], Unresolved} -> {unresolved, lists:map(fun label/1, Unresolved)};
+        {_, _} -> {refusing, [label(Contact) || {Contact, _Reason} <- Refusals]}
+    end.
+
+%% The one name of a new cluster has no address until a node runs. Beside other contacts, a name
+%% without an address stands for a node that is down.
+count_contacts([], [{_Name, []}]) ->
+    enough;
+count_contacts(Named, Found) ->
+    Behind = lists:append([Contacts || {_Name, Contacts} <- Found]),
+    All = lists:usort(Named ++ Behind ++ [Name || {Name, []} <- Found]),
+    Missing = [Contact || Contact <- All, not is_reached(Contact)],
+    case Missing =:= [] orelse 2 * length(Missing) < length(All) of
+        true -> enough;
+        false -> {contacts, lists:map(fun label/1, Missing)}
+    end.
+
+is_reached(Node) when is_atom(Node) -> Node =:= node() orelse barrel_p2p_directory:is_member(Node);
+is_reached(_AddressOrName) -> false.
+
+label(Node) when is_atom(Node) -> atom_to_binary(Node);
+label({_Kind, _Host, _Port} = Name) -> unicode:characters_to_binary(barrel_p2p_contacts:label(Name));
+label(Address) -> barrel_p2p_host:format_address(Address).

@@ -1,0 +1,55 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The inquiry of node `b', whose referee is `c'. It begins at time 0.
+-module(barrel_p2p_inquiry_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+-define(INQUIRY, barrel_p2p_child_inquiry).
+-define(ROUND, {0, 1}).
+
+the_answer_of_the_referee_decides_test_() ->
+    [
+        ?_assertMatch({Expected, _}, confirm(100, ?INQUIRY:handle_answer(c, ?ROUND, Answer, env(100), ask())))
+     || {Answer, Expected} <- [
+            {{undefined, [], infinity}, confirmed},
+            {unknown, confirmed},
+            {busy, {wait, []}},
+            {{barrel_p2p_child_tenure:new(1), [], infinity}, {wait, []}},
+            {{undefined, [a, b, c, unreachable], infinity}, {wait, [{a, ?ROUND}]}},
+            {{undefined, [], 100}, {wait, []}},
+            {{undefined, [], 101}, confirmed}
+        ]
+    ].
+
+the_lower_name_continues_test() ->
+    Answer = fun(Asker) -> ?INQUIRY:answer(undefined, env(1), ?INQUIRY:handle_question(Asker, env(1), ask())) end,
+    ?assertEqual({{undefined, [a], infinity}, busy}, {Answer(a), Answer(c)}).
+
+an_answer_of_an_earlier_round_confirms_nothing_test() ->
+    {{wait, [{c, _}]}, Second} = confirm(0, ?INQUIRY:cancel(ask())),
+    ?assertMatch({{wait, []}, _}, confirm(1, ?INQUIRY:handle_answer(c, ?ROUND, unknown, env(1), Second))).
+
+a_silent_referee_delays_a_failover_less_than_a_first_start_test() ->
+    ?assertMatch([{{wait, []}, _}, {confirmed, _}], [confirm(Now, ask()) || Now <- [9999, 10000]]),
+    Failover = ?INQUIRY:add_leads([unreachable], 0, ask()),
+    ?assertMatch([{{wait, []}, _}, {confirmed, _}], [confirm(Now, Failover) || Now <- [999, 1000]]).
+
+an_unreachable_referee_is_not_awaited_test() ->
+    ?assertMatch({confirmed, _}, ?INQUIRY:confirm(create, #{}, (env(1))#{members := [a]}, ask())).
+
+a_referee_forgets_a_question_test() ->
+    {At, Asked} = ?INQUIRY:expire_leads(0, ?INQUIRY:handle_question(a, env(0), ?INQUIRY:new())),
+    {never, Expired} = ?INQUIRY:expire_leads(At, Asked),
+    ?assertEqual({false, true}, {?INQUIRY:is_idle(Asked), ?INQUIRY:is_idle(Expired)}).
+
+ask() ->
+    {{wait, [{c, ?ROUND}]}, Inquiry} = confirm(0, ?INQUIRY:new()),
+    Inquiry.
+
+confirm(Now, Inquiry) ->
+    ?INQUIRY:confirm(create, #{}, env(Now), Inquiry).
+
+env(Now) ->
+    #{node => b, now => Now, members => [a, c], others => #{}, referees => fun() -> [c] end}.

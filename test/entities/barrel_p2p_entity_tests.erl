@@ -1,0 +1,555 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Entities on one node. All keys share one partition, so each case also shows what other keys notice.
+-module(barrel_p2p_entity_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+-export([log/2]).
+
+-import(test_groups, [await/1]).
+-import(test_entity, [hook/2]).
+
+-define(WAIT_MS, 30000).
+-define(assertFails(Reason, Call), ?assertExit({Reason, {barrel_p2p_entity, _, _}}, Call)).
+
+entities_test_() ->
+    Cases = [
+        fun each_key_has_its_own_otp_process/0,
+        fun wrong_options_are_named/0,
+        fun a_wrong_result_names_its_callback/0,
+        fun results_are_those_of_a_gen_server/0,
+        fun a_slow_start_delays_only_its_key/0,
+        fun a_request_whose_caller_has_timed_out_is_not_begun/0,
+        fun a_full_queue_refuses_requests_and_keeps_its_order/0,
+        fun no_request_is_lost_to_an_idle_stop/0,
+        fun a_crash_fails_its_request_and_deferred_replies_only/0,
+        fun a_failing_key_shows_in_the_tool_and_the_metrics/0,
+        fun a_crash_outside_a_request_fails_none/0,
+        fun a_crash_report_names_the_key/0,
+        fun a_crash_in_dump_keeps_the_earlier_state/0,
+        fun a_linked_exit_keeps_the_state/0,
+        fun a_kill_is_reported_as_a_loss/0,
+        fun a_failed_start_keeps_the_state_and_the_casts/0,
+        fun a_key_that_cannot_start_can_be_deleted/0,
+        fun an_entity_can_delete_itself_and_cannot_call_itself/0,
+        fun an_entity_that_deletes_itself_erases_no_later_update/0,
+        fun terminate_can_answer_deferred_calls/0,
+        fun the_save_of_a_cast_is_repeated_and_its_callback_is_not/0,
+        fun a_hanging_callback_is_reported_and_can_be_deleted/0,
+        fun casts_that_end_with_their_node_are_a_loss_also_with_a_store/0,
+        fun the_drain_of_a_single_node_lists_a_state_in_memory/0,
+        fun the_drain_of_a_single_node_lists_no_state_that_a_store_has/0,
+        fun a_hanging_start_or_terminate_is_ended/0,
+        fun a_forced_stop_keeps_the_state_and_casts_of_a_hanging_key/0,
+        fun a_stop_waits_for_messages_to_self_unless_they_never_end/0,
+        fun a_stop_finishes_the_queued_casts/0,
+        fun a_reply_follows_the_save_and_only_changes_are_saved/0,
+        fun a_conflict_or_failed_save_loads_the_key_again/0,
+        fun a_failed_load_does_not_look_new/0,
+        fun a_failed_deletion_keeps_the_earlier_casts/0,
+        fun the_map_store_reads_the_highest_fence_and_removes_the_others/0,
+        fun each_key_of_a_map_is_listed_once/0,
+        fun an_entry_from_which_its_key_has_continued_is_no_loss/0,
+        fun a_map_that_hides_or_mixes_entries_is_refused/0,
+        fun a_refused_start_frees_its_name_before_its_process_exits/0
+    ],
+    Stop = fun(Context) ->
+        test_entity:unhook(),
+        test_groups:stop(Context)
+    end,
+    Wrap = fun(Case) -> {atom_to_list(element(2, erlang:fun_info(Case, name))), fun() -> run(Case) end} end,
+    {foreach, fun test_groups:start/0, Stop, [{spawn, {timeout, 120, Wrap(Case)}} || Case <- Cases]}.
+
+run(Case) ->
+    process_flag(trap_exit, true),
+    try
+        Case()
+    after
+        stop()
+    end.
+
+each_key_has_its_own_otp_process() ->
+    start(#{}),
+    ?assertEqual([1, 2, 1], [call(Key, add) || Key <- [1, 1, 1.0]]),
+    ?assertEqual({undefined, 2}, {barrel_p2p_entity:whereis(name, other), barrel_p2p_entity:count(name)}),
+    Pid = barrel_p2p_entity:whereis(name, 1),
+    ?assertEqual({2, 3}, {sys:get_state(Pid), gen_server:call(Pid, add)}),
+    ?assertMatch({status, Pid, _, _}, sys:get_status(Pid)),
+    ?assertEqual({test_entity, init, 2}, proc_lib:translate_initial_call(Pid)),
+    ?assertEqual(self(), call(1, fun({Caller, _}, State) -> {reply, Caller, State} end)),
+    ?assertFails(noproc, barrel_p2p_entity:call(unknown, 1, add, 10)).
+
+wrong_options_are_named() ->
+    Start = fun(Options) -> barrel_p2p_entity:start_link(Options ++ [{name, name}, {module, test_entity}]) end,
+    Invalid = [{idle, 0}, {store, disk}, {store, {map, "carts"}}, {name, default}, {partitions, 0}, {idel, 1}],
+    _ = [?assertEqual({error, {invalid_option, Option}}, Start([Option])) || Option <- Invalid],
+    ?assertEqual({error, {missing_option, module}}, barrel_p2p_entity:start_link(#{name => name})),
+    ?assertEqual({error, {missing_callback, {typo, init, 2}}}, Start([{module, typo}])),
+    ?assertEqual({error, {missing_callback, {lists, load, 2}}}, Start([{store, {lists, []}}])),
+    ?assertEqual({error, {already_started, start(#{})}}, Start([])).
+
+a_wrong_result_names_its_callback() ->
+    start(#{}),
+    _ = [
+        ?assertFails({bad_return_value, {test_entity, handle_call}, Result}, call(a, fun(_, _) -> Result end))
+     || Result <- [ok, {reply, ok}, {reply, ok, 7, soon}]
+    ],
+    ?assertEqual(0, call(a, get)),
+    hook(init, fun(_, _) -> [] end),
+    ?assertFails({start_failed, {bad_return_value, {test_entity, init}, []}}, call(b, get)).
+
+results_are_those_of_a_gen_server() ->
+    start(#{}),
+    ok = call(a, fun(_, _) -> {reply, ok, 1, {continue, fun(1) -> {noreply, 2, hibernate} end}} end),
+    ok = call(a, fun(_, 2) -> throw({reply, ok, 3}) end),
+    Pid = call(a, fun(_, 3) -> {stop, normal, self(), 4} end),
+    ?assertFails(normal, call(a, fun(_, 4) when self() =/= Pid -> {stop, normal, 5} end)),
+    ok = call(a, fun(From, 5) -> gen_server:reply(From, ok), {stop, normal, 6} end),
+    hook(dump, reporter(dumped)),
+    ok = call(a, fun(From, 6) -> gen_server:reply(From, ok), {noreply, 6, 10} end),
+    receive {dumped, {got, timeout}} -> ok end.
+
+a_slow_start_delays_only_its_key() ->
+    Block = blocker(),
+    hook(init, fun(slow, _) -> Block(); (_, _) -> default end),
+    start(#{}),
+    Slow = request(slow, add),
+    Starting = next(blocked),
+    ?assertEqual(1, call(quick, add)),
+    Starting ! continue,
+    ?assertEqual(1, erpc:receive_response(Slow)).
+
+a_request_whose_caller_has_timed_out_is_not_begun() ->
+    start(#{}),
+    Pid = block(a),
+    ?assertFails(timeout, barrel_p2p_entity:call(name, a, add, 50)),
+    Pid ! continue,
+    ?assertEqual(0, call(a, get)).
+
+a_full_queue_refuses_requests_and_keeps_its_order() ->
+    start(#{}),
+    Pid = block(a),
+    _ = [ok = cast(a, {follow, Count}) || Count <- lists:seq(0, 9999)],
+    ?assertFails(overloaded, cast(a, add)),
+    ?assertFails(overloaded, call(a, add)),
+    ?assertMatch({1, #{queued := 10000, refusals := 2}}, {call(b, add), stats()}),
+    Pid ! continue,
+    await(fun() -> map_get(queued, stats()) < 10000 end),
+    ?assertEqual(10000, call(a, get)).
+
+no_request_is_lost_to_an_idle_stop() ->
+    Block = blocker(),
+    hook(terminate, fun({shutdown, idle}, 1) -> Block(); (_, _) -> ok end),
+    start(#{idle => 1}),
+    1 = call(a, add),
+    Stopping = next(blocked),
+    ok = cast(a, add),
+    Stopping ! continue,
+    ?assertEqual(lists:seq(3, 100), [begin timer:sleep(N rem 3), call(a, add) end || N <- lists:seq(3, 100)]),
+    await(fun() -> maps:with([running, idle], stats()) =:= #{running => 0, idle => 1} end),
+    ok = barrel_p2p_entity:delete(name, a),
+    ?assertMatch(#{running := 0, idle := 0, failures := 0}, stats()),
+    ?assertEqual(0, call(a, get)).
+
+a_crash_fails_its_request_and_deferred_replies_only() ->
+    start(#{}),
+    {Other, Block} = {call(b, pid), blocker()},
+    Deferred = request(a, fun(_, Count) -> {noreply, Count + 1} end),
+    await(fun() -> call(a, get) =:= 1 end),
+    Crashing = request(a, fun(From, _) -> gen_server:reply(From, early), Block(), exit(on_purpose) end),
+    Pid = next(blocked),
+    ok = cast(a, add),
+    Pid ! continue,
+    _ = [?assertExit({exception, {on_purpose, _}}, erpc:receive_response(Call)) || Call <- [Deferred, Crashing]],
+    ?assertEqual({2, Other}, {call(a, get), call(b, pid)}),
+    _ = [?assertFails(on_purpose, call(a, crash)) || _ <- [1, 2, 3]],
+    ?assertMatch(#{failures := 4, failing_keys := [#{key := a, step := call, failures := 3}]}, stats()),
+    await(fun() -> is_pid(barrel_p2p_entity:whereis(name, a)) end),
+    2 = call(a, get),
+    ?assertMatch(#{failing := 0}, stats()).
+
+a_failing_key_shows_in_the_tool_and_the_metrics() ->
+    _ = start_with_table(),
+    _ = [?assertFails(on_purpose, call(<<"a\nb">>, crash)) || _ <- [1, 2, 3]],
+    Run = fun(Command) -> barrel_p2p_admin_commands:run(Command, [], ?WAIT_MS) end,
+    ?assertMatch({ok, [#{store := <<"test_entity">>, failing := 1, failures := 3}]}, Run("entities")),
+    ?assertMatch({ok, [#{child := <<"key <<\"a\\nb\">> of name">>, reason := <<"on_purpose">>}]}, Run("failing")),
+    ?assertEqual([entities_failing], findings()),
+    ?assertNotEqual(nomatch, string:find(barrel_p2p_metrics:text(), "barrel_p2p_entities_failing{name=\"name\"} 1")).
+
+a_crash_outside_a_request_fails_none() ->
+    start(#{}),
+    Block = blocker(),
+    1 = call(a, add),
+    call(a, pid) ! fun(_) -> Block(), exit(on_purpose) end,
+    Pid = next(blocked),
+    ok = cast(a, add),
+    Pid ! continue,
+    ?assertEqual(2, call(a, get)).
+
+a_crash_report_names_the_key() ->
+    start(#{}),
+    ok = logger:add_handler(?MODULE, ?MODULE, #{config => self()}),
+    try
+        ?assertFails(on_purpose, call(<<"key">>, crash)),
+        ?assertMatch(#{last_message := {{_, name, <<"key">>}, crash}, state := 0}, next({gen_server, terminate}))
+    after
+        logger:remove_handler(?MODULE)
+    end.
+
+log(#{msg := {report, #{label := Label} = Report}}, #{config := Test}) -> Test ! {Label, Report};
+log(_Event, _Config) -> ok.
+
+a_crash_in_dump_keeps_the_earlier_state() ->
+    hook(dump, fun(Count) -> Count * 10 end),
+    start(#{}),
+    1 = call(a, add),
+    ?assertFails({badarith, _}, call(a, {set, text})),
+    ?assertEqual(10, call(a, get)).
+
+a_linked_exit_keeps_the_state() ->
+    hook(init, fun(Key, _) -> process_flag(trap_exit, Key =:= trapping), default end),
+    start(#{}),
+    1 = call(a, add),
+    Link = {run, fun() -> spawn_link(erlang, exit, [on_purpose]), self() end},
+    barrel_p2p_leader_candidacy:await_exit(call(a, Link)),
+    ?assertEqual(1, call(a, get)),
+    _ = call(trapping, Link),
+    await(fun() -> call(trapping, get) =/= 0 end),
+    ?assertMatch({got, {'EXIT', _, on_purpose}}, call(trapping, get)).
+
+a_kill_is_reported_as_a_loss() ->
+    start(#{}),
+    1 = call(a, add),
+    ?assertFails(killed, call(a, {run, fun() -> exit(self(), kill) end})),
+    ?assertMatch({0, [#{cause := entity_killed}]}, {call(a, get), barrel_p2p_child_losses:list()}).
+
+a_failed_start_keeps_the_state_and_the_casts() ->
+    start(#{}),
+    Crash = fun(_) -> exit(on_purpose) end,
+    Inits = [
+        fun(_, _) -> {stop, on_purpose} end,
+        fun(_, _) -> {ok, placeholder, {continue, Crash}} end,
+        fun(_, _) -> self() ! Crash, {ok, placeholder} end
+    ],
+    Try = fun(Init) ->
+        Count = call(a, add),
+        hook(init, Init),
+        ?assertFails(on_purpose, call(a, crash)),
+        ok = cast(a, add),
+        ?assertFails({start_failed, on_purpose}, call(a, add)),
+        test_entity:unhook(),
+        await(fun() -> map_get(casts, stats()) =:= 0 end),
+        ?assertEqual(Count + 1, call(a, get))
+    end,
+    lists:foreach(Try, Inits).
+
+a_key_that_cannot_start_can_be_deleted() ->
+    hook(init, fun(_, new) -> default end),
+    Table = start_with_table(),
+    true = ets:insert(Table, {a, 1, poison}),
+    _ = [ok = cast(a, add) || _ <- lists:seq(1, 10000)],
+    await(fun() -> map_get(failing, stats()) =:= 1 end),
+    ok = barrel_p2p_entity:delete(name, a),
+    ?assertMatch({[], #{failing := 0, casts := 0}}, {ets:tab2list(Table), stats()}),
+    ?assertEqual(1, call(a, add)).
+
+an_entity_can_delete_itself_and_cannot_call_itself() ->
+    start(#{}),
+    ?assertEqual(1, call(a, {run, fun() -> ok = cast(a, add), call(b, add) end})),
+    ?assertFails({calling_self, _}, call(a, {run, fun() -> call(a, get) end})),
+    1 = call(a, get),
+    ok = call(a, {run, fun() -> barrel_p2p_entity:delete(name, a) end}),
+    ?assertEqual(0, call(a, get)),
+    hook(init, fun(Key, new) -> barrel_p2p_entity:delete(name, Key) end),
+    ?assertFails({start_failed, {calling_self, _}}, call(c, get)).
+
+an_entity_that_deletes_itself_erases_no_later_update() ->
+    Table = start_with_table(),
+    Block = blocker(),
+    Delete = fun(State) -> Block(), ok = barrel_p2p_entity:delete(name, a), {noreply, State} end,
+    hook(terminate, fun(normal, State) -> Delete(State); (_, _) -> ok end),
+    Try = fun(Begin) ->
+        ok = call(a, {set, 10}),
+        Begin(),
+        Pid = next(blocked),
+        ok = cast(a, add),
+        Pid ! continue,
+        ?assertEqual(1, call(a, get))
+    end,
+    Try(fun() -> cast(a, Delete) end),
+    Try(fun() -> call(a, pid) ! Delete end),
+    Try(fun() -> cast(a, fun(State) -> {stop, normal, State} end) end),
+    ?assertFails(on_purpose, call(a, {run, fun() -> barrel_p2p_entity:delete(name, a), exit(on_purpose) end})),
+    ok = call(unknown, {run, fun() -> barrel_p2p_entity:delete(name, unknown) end}),
+    ?assertMatch([{a, _, 1}], ets:tab2list(Table)).
+
+terminate_can_answer_deferred_calls() ->
+    hook(terminate, fun(_, From) -> gen_server:reply(From, again) end),
+    start(#{}),
+    Poll = request(a, fun(From, _) -> {noreply, From} end),
+    await(fun() -> call(a, get) =/= 0 end),
+    ok = barrel_p2p_entity:delete(name, a),
+    ?assertEqual(again, erpc:receive_response(Poll)).
+
+the_save_of_a_cast_is_repeated_and_its_callback_is_not() ->
+    Table = start_with_table(),
+    Report = reporter(refused),
+    hook(save, fun(a, Count) -> Report(Count), {error, read_only}; (b, _) -> default end),
+    _ = [ok = cast(a, fun(_) -> {noreply, call(b, add)} end) || _ <- [1, 2]],
+    ?assertEqual([1, 1], [next(refused), next(refused)]),
+    test_entity:unhook(),
+    ?assertEqual(2, call(a, get)),
+    ?assertMatch({[{a, _, 2}], #{failures := 0}}, {ets:lookup(Table, a), stats()}).
+
+a_hanging_callback_is_reported_and_can_be_deleted() ->
+    start(#{}),
+    1 = call(a, add),
+    {parent, Partition} = process_info(block(a), parent),
+    %% the monotonic times of the key are its only negative fields
+    Age = fun(_Key, Life) -> list_to_tuple([if Field < 0 -> Field - 60000; true -> Field end || Field <- tuple_to_list(Life)]) end,
+    sys:replace_state(Partition, fun(State) ->
+        Keys = test_state:get(barrel_p2p_entity_partition, keys, State),
+        test_state:set(barrel_p2p_entity_partition, keys, maps:map(Age, Keys), State)
+    end, ?WAIT_MS),
+    ?assertEqual([entities_stuck], findings()),
+    ok = barrel_p2p_entity:delete(name, a),
+    ?assertEqual({0, [], []}, {call(a, get), findings(), barrel_p2p_child_losses:list()}).
+
+casts_that_end_with_their_node_are_a_loss_also_with_a_store() ->
+    Stop = fun(Casts) ->
+        start(#{store => {test_entity, ets:new(store, [public])}, shutdown => 10}),
+        _ = block(a),
+        _ = [ok = cast(a, Cast) || Cast <- Casts],
+        stop(),
+        ok = barrel_p2p_child_losses:record({ring, name, 1}, 0, node_stops),
+        barrel_p2p_child_losses:list()
+    end,
+    ?assertEqual([], Stop([])),
+    ?assertMatch([#{cause := node_stops}], Stop([add])).
+
+the_drain_of_a_single_node_lists_a_state_in_memory() ->
+    ?assertMatch([#{set := {ring, name, _}}], list_last_states(memory)).
+
+the_drain_of_a_single_node_lists_no_state_that_a_store_has() ->
+    ?assertEqual([], list_last_states({map, states})).
+
+list_last_states(Store) ->
+    start(#{store => Store}),
+    1 = call(key, add),
+    {ok, Open} = barrel_p2p:drain(#{timeout => ?WAIT_MS}),
+    ok = barrel_p2p:undrain(),
+    maps:get(last_states, Open, []).
+
+a_hanging_start_or_terminate_is_ended() ->
+    hook(init, fun(hanging, _) -> timer:sleep(infinity); (_, _) -> default end),
+    hook(terminate, fun(_, _) -> timer:sleep(infinity) end),
+    start(#{start_timeout => 2000, shutdown => 10}),
+    ?assertFails({start_failed, timeout}, call(hanging, get)),
+    ok = call(a, fun(_, _) -> {stop, normal, ok, 7} end),
+    ?assertEqual({7, []}, {call(a, get), barrel_p2p_child_losses:list()}).
+
+a_forced_stop_keeps_the_state_and_casts_of_a_hanging_key() ->
+    start(#{shutdown => 2000}),
+    [1, 1] = [call(Key, add) || Key <- [a, b]],
+    Hanging = request(a, {run, blocker()}),
+    _ = next(blocked),
+    ok = cast(a, {follow, 1}),
+    Waiting = request(a, add),
+    await(fun() -> map_get(queued, stats()) =:= 2 end),
+    stop(),
+    ?assertExit({exception, {interrupted, _}}, erpc:receive_response(Hanging)),
+    start(#{}),
+    ?assertEqual(3, erpc:receive_response(Waiting)),
+    ?assertEqual({2, 1, []}, {barrel_p2p_entity:count(name), call(b, get), barrel_p2p_child_losses:list()}).
+
+a_stop_waits_for_messages_to_self_unless_they_never_end() ->
+    Step = fun
+        Step(10) -> {noreply, done};
+        Step(Count) -> timer:sleep(1), self() ! Step, {noreply, Count + 1}
+    end,
+    start(#{}),
+    ok = cast(endless, fun(_) -> Step(11) end),
+    ok = cast(finite, Step),
+    stop(),
+    start(#{}),
+    ?assertEqual(done, call(finite, get)).
+
+a_stop_finishes_the_queued_casts() ->
+    Table = start_with_table(),
+    _ = [ok = cast(a, fun(_) -> timer:sleep(1), {noreply, call(b, add)} end) || _ <- lists:seq(1, 50)],
+    stop(),
+    ?assertMatch([{a, _, 50}, {b, _, 50}], lists:sort(ets:tab2list(Table))).
+
+a_reply_follows_the_save_and_only_changes_are_saved() ->
+    Table = start_with_table(),
+    Block = blocker(),
+    hook(save, fun(_, _) -> Block() end),
+    Try = fun(Request) ->
+        Call = request(a, Request),
+        Saving = next(blocked),
+        ?assertEqual(no_response, erpc:wait_response(Call, 20)),
+        Saving ! continue,
+        erpc:receive_response(Call)
+    end,
+    [1, ok] = lists:map(Try, [add, fun(From, 1) -> gen_server:reply(From, ok), {noreply, 2} end]),
+    test_entity:unhook(),
+    [{a, _, 2}] = Rows = ets:tab2list(Table),
+    ?assertFails(killed, call(a, {run, fun() -> exit(self(), kill) end})),
+    2 = call(a, get),
+    stop(),
+    ?assertEqual({Rows, []}, {ets:tab2list(Table), barrel_p2p_child_losses:list()}).
+
+a_conflict_or_failed_save_loads_the_key_again() ->
+    Table = start_with_table(),
+    1 = call(a, add),
+    true = ets:insert(Table, {a, other_writer, 10}),
+    ?assertFails({save_failed, conflict}, call(a, add)),
+    ?assertEqual(11, call(a, add)),
+    hook(save, fun(_, _) -> ok end),
+    ?assertFails({save_failed, {bad_return_value, {test_entity, save}, ok}}, call(a, add)),
+    ok = cast(a, add),
+    ?assertMatch({11, #{failed_casts := 1}}, {call(a, get), stats()}),
+    ?assertEqual([entity_store_fails], findings()).
+
+a_failed_load_does_not_look_new() ->
+    _ = start_with_table(),
+    Try = fun(Load) ->
+        hook(load, Load),
+        ?assertFails({start_failed, {load_failed, _}}, call(a, add)),
+        ?assertFails({delete_failed, {load_failed, _}}, barrel_p2p_entity:delete(name, a))
+    end,
+    lists:foreach(Try, [fun(_) -> {error, down} end, fun(_) -> exit(normal) end, fun(_) -> undefined end]).
+
+a_failed_deletion_keeps_the_earlier_casts() ->
+    _ = start_with_table(),
+    hook(load, fun(_) -> {error, down} end),
+    _ = [ok = cast(a, {follow, Count}) || Count <- [0, 1]],
+    ?assertFails({delete_failed, _}, barrel_p2p_entity:delete(name, a)),
+    test_entity:unhook(),
+    await(fun() -> map_get(casts, stats()) =:= 0 end),
+    ?assertEqual(2, call(a, get)).
+
+the_map_store_reads_the_highest_fence_and_removes_the_others() ->
+    {ok, _} = barrel_p2p_map:new(states),
+    Future = 1 bsl 63,
+    _ = [ok = barrel_p2p_map:put(states, Entry, State) || {Entry, State} <- [{{a, 2}, 20}, {{a, 1}, 10}]],
+    start(#{store => {map, states}}),
+    ?assertFails({save_failed, conflict}, call(a, fun(_, 20) -> {reply, barrel_p2p_map:put(states, {a, 2}, 19), stale} end)),
+    ?assertEqual(19, call(a, get)),
+    ok = barrel_p2p_map:put(states, {a, 2}, 20),
+    await(fun() -> call(a, get) =:= 20 end),
+    ?assertEqual(21, call(a, add)),
+    ?assertMatch([{{a, Fence}, 21}] when Fence > 2, barrel_p2p_map:to_list(states)),
+    ok = barrel_p2p_map:put(states, {a, 2}, late_write),
+    ?assertFails({save_failed, too_large}, call(a, {set, <<0:500000>>})),
+    await(fun() -> barrel_p2p_child_losses:list() =/= [] end),
+    ?assertMatch({21, [#{cause := unread_write}]}, {call(a, get), barrel_p2p_child_losses:list()}),
+    Overtaken = fun(_, _) -> {reply, barrel_p2p_map:put(states, {a, Future - 1}, 25), stale} end,
+    ?assertFails({save_failed, conflict}, call(a, Overtaken)),
+    ?assertEqual(25, call(a, get)),
+    ok = barrel_p2p_map:put(states, {a, Future}, 30),
+    await(fun() -> call(a, get) =:= 30 end),
+    ?assertEqual({31, [{{a, Future}, 31}]}, {call(a, add), barrel_p2p_map:to_list(states)}),
+    ok = barrel_p2p_entity:delete(name, a),
+    ?assertEqual([], barrel_p2p_map:to_list(states)).
+
+each_key_of_a_map_is_listed_once() ->
+    ?assertEqual({error, not_running}, barrel_p2p_entity:stored_keys(name)),
+    start(#{}),
+    ?assertEqual({error, not_a_map}, barrel_p2p_entity:stored_keys(name)),
+    stop(),
+    {ok, _} = barrel_p2p_map:new(states),
+    _ = [ok = barrel_p2p_map:put(states, {idle, Fence}, 1) || Fence <- [1, 2]],
+    start(#{store => {map, states}}),
+    ?assertEqual([0, 1, 1, 1], [call(read, get) | [call(Key, add) || Key <- [1, 1.0, deleted]]]),
+    ok = barrel_p2p_entity:delete(name, deleted),
+    {ok, Keys} = barrel_p2p_entity:stored_keys(name),
+    ?assertEqual({4, []}, {length(Keys), Keys -- [1, 1.0, idle, read]}).
+
+an_entry_from_which_its_key_has_continued_is_no_loss() ->
+    {ok, _} = barrel_p2p_map:new(states),
+    start(#{store => {map, states}}),
+    _ = [1 = call(Key, add) || Key <- [read, unread]],
+    [{{_, Fence}, 1} | _] = barrel_p2p_map:to_list(states),
+    RaiseFence = fun() ->
+        {ok, Context} = barrel_p2p_child_context:find(),
+        barrel_p2p_child_context:publish(Context#{fence := Fence + 1})
+    end,
+    ok = call(read, {run, RaiseFence}),
+    _ = [2 = call(Key, add) || Key <- [read, unread]],
+    _ = [ok = barrel_p2p_map:put(states, {Key, Fence}, State) || {Key, State} <- [{read, 1}, {unread, 7}]],
+    await(fun() -> barrel_p2p_entity_loss_list:list() =/= [] end),
+    ?assertMatch({ok, [#{key := <<"unread">>}]}, barrel_p2p_admin_commands:run("losses", [], 1)).
+
+a_map_that_hides_or_mixes_entries_is_refused() ->
+    Start = fun(Map) -> barrel_p2p_entity:start_link(#{name => second, module => test_entity, store => {map, Map}}) end,
+    {ok, _} = barrel_p2p_map:new(pruned, #{prune_on_peer_down => true}),
+    ?assertEqual({error, {unusable_map, pruned, prune_on_peer_down}}, Start(pruned)),
+    {ok, _} = barrel_p2p_map:new(states),
+    start(#{store => {map, states}}),
+    ?assertEqual({error, {unusable_map, states, {used_by, name}}}, Start(states)).
+
+%% This process runs `init' itself, so it is a refused host that has not exited yet.
+a_refused_start_frees_its_name_before_its_process_exits() ->
+    start(#{store => {map, states}}),
+    Options = #{name => second, module => test_entity, partitions => 1},
+    {ok, Refused} = barrel_p2p_entity_options:parse(Options#{store => {map, states}}),
+    RefuseAndStart = fun() ->
+        Former = barrel_p2p_entity_spec:find(second),
+        ?assertMatch({stop, {unusable_map, states, _}}, barrel_p2p_entity_host:init(Refused)),
+        ?assertEqual(Former, barrel_p2p_entity_spec:find(second)),
+        ok = gen_server:stop(start(Options))
+    end,
+    RefuseAndStart(),
+    RefuseAndStart().
+
+%%%===================================================================
+%%% Helpers
+%%%===================================================================
+
+start(Options) ->
+    Defaults = #{name => name, module => test_entity, partitions => 1, shutdown => ?WAIT_MS},
+    {ok, Host} = barrel_p2p_entity:start_link(maps:merge(Defaults, Options)),
+    Host.
+
+start_with_table() ->
+    Table = ets:new(store, [public]),
+    start(#{store => {test_entity, Table}}),
+    Table.
+
+stop() ->
+    [ok = gen_server:stop(Host) || #{name := name, pid := Host} <- barrel_p2p_entity_stats:specs()].
+
+call(Key, Request) -> barrel_p2p_entity:call(name, Key, Request, ?WAIT_MS).
+
+cast(Key, Request) -> barrel_p2p_entity:cast(name, Key, Request).
+
+request(Key, Request) -> erpc:send_request(node(), fun() -> call(Key, Request) end).
+
+stats() ->
+    [Stats] = barrel_p2p_entity_stats:list(),
+    Stats.
+
+findings() ->
+    [Id || #{id := Id} <- barrel_p2p_doctor_entities:findings(barrel_p2p_doctor_entities:facts())].
+
+block(Key) ->
+    _ = request(Key, {run, blocker()}),
+    next(blocked).
+
+blocker() ->
+    Report = reporter(blocked),
+    fun() -> Report(self()), receive continue -> default end end.
+
+reporter(Tag) ->
+    Test = self(),
+    fun(Value) -> Test ! {Tag, Value}, default end.
+
+next(Tag) ->
+    receive
+        {Tag, Value} -> Value
+    after ?WAIT_MS -> error({no_message, Tag})
+    end.
