@@ -3,7 +3,7 @@
 use rustler::{Atom, Encoder, Env, Term};
 
 use crate::signal::{self, atoms, text};
-use crate::{halt, log, raw};
+use crate::{halt, log, port, raw};
 
 /// Called once when the emulator loads the library.
 pub(crate) fn on_load(env: Env<'_>, _info: Term<'_>) -> bool {
@@ -11,7 +11,7 @@ pub(crate) fn on_load(env: Env<'_>, _info: Term<'_>) -> bool {
     #[cfg(target_os = "linux")]
     raw::allocator::start_purging();
     raw::at_halt(env, halt::shut_down_endpoints);
-    raw::driver::install();
+    raw::driver::install::<port::Controller>();
     log::install();
     true
 }

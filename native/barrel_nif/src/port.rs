@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 
 use self::inet::{Facts, Options, Traffic};
 use crate::dist::ChannelNotifier;
-use crate::raw::driver::{NewBinary, Packet, Port, Process, Selected};
+use crate::raw::driver::{Driver, NewBinary, Packet, Port, Process, Selected};
 
 /// Commands of `port_control/3`; `barrel_p2p_dist_port` describes them.
 const WAKE: u32 = 0;
@@ -39,7 +39,7 @@ const HOLD: u32 = 3;
 const RELEASE: u32 = 4;
 const STATS: u32 = 5;
 const TAKE_ALL: u32 = 6;
-pub(crate) const ATTACH: u32 = 7;
+const ATTACH: u32 = 7;
 const WRITE_TO: u32 = 8;
 const READ_FROM: u32 = 9;
 
@@ -123,9 +123,110 @@ struct Input {
     partial: Option<NewBinary>,
 }
 
+impl Driver for Controller {
+    fn attach(port: &Port, command: u32, data: &[u8]) -> Option<Self> {
+        match command {
+            ATTACH => Self::start(port, data),
+            _ => None,
+        }
+    }
+
+    /// Closes the channel. Packets already accepted from ERTS are still sent.
+    fn stop(mut self, port: &Port) {
+        self.release_watch(port);
+        self.channel.close();
+        self.source.close();
+    }
+
+    /// Packets wait for a task that runs after ERTS has handed over all it has.
+    fn handle_output(&mut self, port: &Port, packet: &Packet) {
+        #[cfg(feature = "faults")]
+        barrel_quic::util::faults::inject(barrel_quic::util::faults::Fault::Port);
+        let sent = self.channel.enqueue(|outbox| packet.append_to(outbox));
+        if std::mem::take(&mut self.is_backlog_empty) {
+            port.send(self.owner, c"queued", None);
+        }
+        self.sent.count(packet.len());
+        self.input.mix.count(packet.len());
+        self.batching.handle_output(packet.len());
+        if sent == Sent::Busy {
+            self.set_busy(port, true);
+            port.consume_timeslice();
+        }
+        self.schedule_batch(port);
+    }
+
+    fn handle_task(&mut self, port: &Port) {
+        self.is_scheduled = false;
+        let was_reopened = std::mem::take(&mut self.is_reopened);
+        let has_output = self.batching.has_output();
+        if self.batching.is_open() {
+            self.continue_batch(port, self.is_busy || was_reopened);
+            if self.batching.is_open() && !self.has_work {
+                return;
+            }
+        } else if self.polling.is_active() && !was_reopened {
+            self.read(port, false);
+        }
+        if has_output && self.is_busy {
+            if !self.is_held && self.fairness.take_extra(self.channel.has_budget()) {
+                self.set_busy(port, false);
+            }
+        } else if was_reopened && !has_output && self.channel.is_blocked() {
+            self.fairness.handle_empty();
+        } else if was_reopened || has_output {
+            self.fairness.handle_room();
+        }
+        self.has_work = false;
+        self.process_pending(port);
+    }
+
+    fn handle_input(&mut self, port: &Port) {
+        self.read(port, true);
+        self.process_pending(port);
+    }
+
+    fn handle_command(&mut self, port: &Port, command: u32, data: &[u8]) -> Option<Vec<u8>> {
+        match command {
+            WAKE => {}
+            READ => self.start_reading(),
+            WRITE_TO => self.write_to(redeem_token(port, data)?),
+            READ_FROM => self.read_from(port, redeem_token(port, data)?),
+            PAUSE => self.is_reading = false,
+            HOLD => {
+                self.is_held = true;
+                self.set_busy(port, true);
+            }
+            RELEASE => self.is_held = false,
+            STATS => {
+                let silent_ms = self.used_at.elapsed().as_millis() as u64;
+                let stats = [
+                    self.input.received.packets,
+                    self.sent.packets,
+                    silent_ms,
+                    self.is_busy.into(),
+                ];
+                return Some(stats.map(u64::to_be_bytes).concat());
+            }
+            TAKE_ALL => {
+                self.channel.restore_budget();
+                self.set_busy(port, self.is_held || self.channel.is_blocked());
+            }
+            _ => return self.answer_inet(command, data),
+        }
+        // Deferred to a task: the owner has high priority, and receivers must get their share of time.
+        self.schedule(port);
+        Some(Vec::new())
+    }
+
+    fn emergency_close() {
+        crate::halt::abort_endpoints();
+    }
+}
+
 impl Controller {
     /// Handles [`ATTACH`]. `None` for bad arguments, or a token that was not issued or was used.
-    pub(crate) fn start(port: &Port, arguments: &[u8]) -> Option<Self> {
+    fn start(port: &Port, arguments: &[u8]) -> Option<Self> {
         let (&[token, poll_us, send_window, receive_window], []) = arguments.as_chunks() else {
             return None;
         };
@@ -158,56 +259,6 @@ impl Controller {
         })
     }
 
-    /// Closes the channel. Packets already accepted from ERTS are still sent.
-    pub(crate) fn stop(mut self, port: &Port) {
-        self.release_watch(port);
-        self.channel.close();
-        self.source.close();
-    }
-
-    /// Packets wait for a task that runs after ERTS has handed over all it has.
-    pub(crate) fn handle_output(&mut self, port: &Port, packet: &Packet) {
-        #[cfg(feature = "faults")]
-        barrel_quic::util::faults::inject(barrel_quic::util::faults::Fault::Port);
-        let sent = self.channel.enqueue(|outbox| packet.append_to(outbox));
-        if std::mem::take(&mut self.is_backlog_empty) {
-            port.send(self.owner, c"queued", None);
-        }
-        self.sent.count(packet.len());
-        self.input.mix.count(packet.len());
-        self.batching.handle_output(packet.len());
-        if sent == Sent::Busy {
-            self.set_busy(port, true);
-            port.consume_timeslice();
-        }
-        self.schedule_batch(port);
-    }
-
-    pub(crate) fn handle_task(&mut self, port: &Port) {
-        self.is_scheduled = false;
-        let was_reopened = std::mem::take(&mut self.is_reopened);
-        let has_output = self.batching.has_output();
-        if self.batching.is_open() {
-            self.continue_batch(port, self.is_busy || was_reopened);
-            if self.batching.is_open() && !self.has_work {
-                return;
-            }
-        } else if self.polling.is_active() && !was_reopened {
-            self.read(port, false);
-        }
-        if has_output && self.is_busy {
-            if !self.is_held && self.fairness.take_extra(self.channel.has_budget()) {
-                self.set_busy(port, false);
-            }
-        } else if was_reopened && !has_output && self.channel.is_blocked() {
-            self.fairness.handle_empty();
-        } else if was_reopened || has_output {
-            self.fairness.handle_room();
-        }
-        self.has_work = false;
-        self.process_pending(port);
-    }
-
     /// Sends the batch, or schedules the task that decides again.
     fn continue_batch(&mut self, port: &Port, must_send: bool) {
         let (now, has_output) = (Instant::now(), self.batching.has_output());
@@ -236,55 +287,11 @@ impl Controller {
         }
     }
 
-    pub(crate) fn handle_input(&mut self, port: &Port) {
-        self.read(port, true);
-        self.process_pending(port);
-    }
-
     fn read(&mut self, port: &Port, was_signalled: bool) {
         if (self.watch.as_ref()).is_some_and(|(_, watch)| watch.read(was_signalled)) {
             self.batching.handle_held_ack();
             self.schedule_batch(port);
         }
-    }
-
-    /// Returns the reply, or `None` for an unknown command.
-    pub(crate) fn handle_command(
-        &mut self,
-        port: &Port,
-        command: u32,
-        data: &[u8],
-    ) -> Option<Vec<u8>> {
-        match command {
-            WAKE => {}
-            READ => self.start_reading(),
-            WRITE_TO => self.write_to(redeem_token(port, data)?),
-            READ_FROM => self.read_from(port, redeem_token(port, data)?),
-            PAUSE => self.is_reading = false,
-            HOLD => {
-                self.is_held = true;
-                self.set_busy(port, true);
-            }
-            RELEASE => self.is_held = false,
-            STATS => {
-                let silent_ms = self.used_at.elapsed().as_millis() as u64;
-                let stats = [
-                    self.input.received.packets,
-                    self.sent.packets,
-                    silent_ms,
-                    self.is_busy.into(),
-                ];
-                return Some(stats.map(u64::to_be_bytes).concat());
-            }
-            TAKE_ALL => {
-                self.channel.restore_budget();
-                self.set_busy(port, self.is_held || self.channel.is_blocked());
-            }
-            _ => return self.answer_inet(command, data),
-        }
-        // Deferred to a task: the owner has high priority, and receivers must get their share of time.
-        self.schedule(port);
-        Some(Vec::new())
     }
 
     fn start_reading(&mut self) {

@@ -1,4 +1,4 @@
-//! The driver interface of ERTS (`erl_driver.h`, version 3.3), as safe types for [`crate::port`].
+//! The driver interface of ERTS (`erl_driver.h`, version 3.3), as safe types for a [`Driver`].
 //!
 //! The library adds the driver itself instead of using `erl_ddll`. So its file may have any name,
 //! and the driver is available before the file server starts.
@@ -16,7 +16,6 @@ use bytes::Bytes;
 use nix::libc::{RTLD_DEFAULT, dlsym};
 use parking_lot::Mutex;
 
-use crate::port::{ATTACH, Controller};
 use crate::timing;
 
 const NAME: &CStr = c"barrel_p2p";
@@ -60,7 +59,7 @@ macro_rules! erts_functions {
 }
 
 erts_functions! {
-    add_driver_entry(*mut Entry);
+    add_driver_entry(Pointer);
     driver_alloc(usize) -> *mut u8;
     driver_alloc_binary(usize) -> *mut RawBinary;
     driver_binary_inc_refc(*mut RawBinary) -> isize;
@@ -94,38 +93,58 @@ fn erts() -> &'static Functions {
     FUNCTIONS.get().expect("set before the driver is added")
 }
 
+/// The state of a port that has a channel, with the callbacks that ERTS runs for it.
+pub(crate) trait Driver: Send + Sized + 'static {
+    /// Handles a command to a port without a channel. `None` refuses that command.
+    fn attach(port: &Port, command: u32, data: &[u8]) -> Option<Self>;
+    /// Returns the reply, or `None` for an unknown command.
+    fn handle_command(&mut self, port: &Port, command: u32, data: &[u8]) -> Option<Vec<u8>>;
+    fn handle_output(&mut self, port: &Port, packet: &Packet);
+    fn handle_task(&mut self, port: &Port);
+    fn handle_input(&mut self, port: &Port);
+    fn stop(self, port: &Port);
+    /// Runs when the VM crashes, before it writes its dump.
+    fn emergency_close();
+}
+
 /// `ErlDrvEntry`. The `usize` fields are placeholders for unused callbacks and fields.
 #[repr(C)]
-struct Entry {
+struct Entry<D> {
     init: usize,
     start: unsafe extern "C" fn(Pointer, *const c_char) -> Pointer,
-    stop: unsafe extern "C" fn(*const Instance),
+    stop: unsafe extern "C" fn(*const Instance<D>),
     output: usize,
-    ready_input: unsafe extern "C" fn(*const Instance, isize),
+    ready_input: unsafe extern "C" fn(*const Instance<D>, isize),
     ready_output: usize,
     name: *const c_char,
     finish_and_handle: [usize; 2],
-    control:
-        unsafe extern "C" fn(*const Instance, c_uint, Pointer, usize, *mut *mut u8, usize) -> isize,
-    timeout: unsafe extern "C" fn(*const Instance),
-    outputv: unsafe extern "C" fn(*const Instance, *const Packet),
+    control: unsafe extern "C" fn(
+        *const Instance<D>,
+        c_uint,
+        Pointer,
+        usize,
+        *mut *mut u8,
+        usize,
+    ) -> isize,
+    timeout: unsafe extern "C" fn(*const Instance<D>),
+    outputv: unsafe extern "C" fn(*const Instance<D>, *const Packet),
     async_flush_call_event: [usize; 4],
     extended_marker: c_uint,
     version: [c_int; 2],
     flags: c_int,
     handle2_and_process_exit: [usize; 2],
     stop_select: unsafe extern "C" fn(isize, Pointer),
-    emergency_close: extern "C" fn(*const Instance),
+    emergency_close: extern "C" fn(*const Instance<D>),
 }
 
 /// Adds the driver to the VM, once. Does nothing in a VM that lacks one of the functions.
-pub(crate) fn install() {
+pub(crate) fn install<D: Driver>() {
     if Functions::find().is_none_or(|found| FUNCTIONS.set(found).is_err()) {
         return;
     }
-    let entry = Box::new(Entry {
+    let entry = Box::new(Entry::<D> {
         init: 0,
-        start,
+        start: start::<D>,
         stop,
         output: 0,
         ready_input,
@@ -144,24 +163,24 @@ pub(crate) fn install() {
         emergency_close,
     });
     // SAFETY: the entry is never freed, and the library is never unmapped.
-    unsafe { (erts().add_driver_entry)(Box::into_raw(entry)) }
+    unsafe { (erts().add_driver_entry)(Box::into_raw(entry).cast()) }
 }
 
 /// The data of one port.
-struct Instance {
+struct Instance<D> {
     port: usize,
     /// `None` for a port without a channel. ERTS runs one callback at a time, so the lock is contended
     /// only if a call into ERTS stops the port.
-    controller: Mutex<Option<Controller>>,
+    controller: Mutex<Option<D>>,
 }
 
 /// Runs a callback. A panic in it ends the port.
 ///
 /// # Safety
 /// `instance` is the data that ERTS has passed to the running callback.
-unsafe fn dispatch<T>(
-    instance: *const Instance,
-    callback: impl FnOnce(&mut Controller, &Port) -> T,
+unsafe fn dispatch<D, T>(
+    instance: *const Instance<D>,
+    callback: impl FnOnce(&mut D, &Port) -> T,
 ) -> Option<T> {
     // SAFETY: the same contract.
     unsafe { with_slot(instance, |slot, port| Some(callback(slot.as_mut()?, port))) }
@@ -171,9 +190,9 @@ unsafe fn dispatch<T>(
 ///
 /// # Safety
 /// See [`dispatch`].
-unsafe fn with_slot<T>(
-    instance: *const Instance,
-    callback: impl FnOnce(&mut Option<Controller>, &Port) -> Option<T>,
+unsafe fn with_slot<D, T>(
+    instance: *const Instance<D>,
+    callback: impl FnOnce(&mut Option<D>, &Port) -> Option<T>,
 ) -> Option<T> {
     // SAFETY: `start` made it from an `Arc` that lives until `stop`, which may run within this call.
     let instance = unsafe {
@@ -191,21 +210,21 @@ unsafe fn with_slot<T>(
     result.ok()?
 }
 
-unsafe extern "C" fn start(port: Pointer, command: *const c_char) -> Pointer {
+unsafe extern "C" fn start<D: Driver>(port: Pointer, command: *const c_char) -> Pointer {
     // SAFETY: ERTS passes the command of `open_port/2` as a C string.
     let command = unsafe { CStr::from_ptr(command) };
     // The command is also the name of the port, so the arguments come with `ATTACH`.
     if command != NAME {
         return BADARG as Pointer;
     }
-    let instance = Instance {
+    let instance = Instance::<D> {
         port: port as usize,
         controller: Mutex::new(None),
     };
     Arc::into_raw(Arc::new(instance)) as Pointer
 }
 
-unsafe extern "C" fn stop(instance: *const Instance) {
+unsafe extern "C" fn stop<D: Driver>(instance: *const Instance<D>) {
     // SAFETY: this is the last callback, so it releases the reference of `start`.
     let instance = unsafe { Arc::from_raw(instance) };
     if let Some(controller) = instance
@@ -217,17 +236,17 @@ unsafe extern "C" fn stop(instance: *const Instance) {
     }
 }
 
-unsafe extern "C" fn ready_input(instance: *const Instance, _descriptor: isize) {
+unsafe extern "C" fn ready_input<D: Driver>(instance: *const Instance<D>, _descriptor: isize) {
     // SAFETY: called by ERTS.
-    unsafe { dispatch(instance, Controller::handle_input) };
+    unsafe { dispatch(instance, D::handle_input) };
 }
 
-unsafe extern "C" fn timeout(instance: *const Instance) {
+unsafe extern "C" fn timeout<D: Driver>(instance: *const Instance<D>) {
     // SAFETY: called by ERTS.
-    unsafe { dispatch(instance, Controller::handle_task) };
+    unsafe { dispatch(instance, D::handle_task) };
 }
 
-unsafe extern "C" fn outputv(instance: *const Instance, packet: *const Packet) {
+unsafe extern "C" fn outputv<D: Driver>(instance: *const Instance<D>, packet: *const Packet) {
     // SAFETY: called by ERTS, with a vector that is valid during the call.
     unsafe {
         dispatch(instance, |controller, port| {
@@ -236,8 +255,8 @@ unsafe extern "C" fn outputv(instance: *const Instance, packet: *const Packet) {
     };
 }
 
-unsafe extern "C" fn control(
-    instance: *const Instance,
+unsafe extern "C" fn control<D: Driver>(
+    instance: *const Instance<D>,
     command: c_uint,
     data: Pointer,
     len: usize,
@@ -249,13 +268,12 @@ unsafe extern "C" fn control(
         // SAFETY: ERTS passes `len` bytes that are valid during the call.
         _ => unsafe { std::slice::from_raw_parts(data.cast::<u8>(), len) },
     };
-    let handle = |slot: &mut Option<Controller>, port: &Port| match slot {
+    let handle = |slot: &mut Option<D>, port: &Port| match slot {
         Some(controller) => controller.handle_command(port, command, data),
-        None if command == ATTACH => {
-            *slot = Some(Controller::start(port, data)?);
+        None => {
+            *slot = Some(D::attach(port, command, data)?);
             Some(Vec::new())
         }
-        None => None,
     };
     // SAFETY: called by ERTS.
     let Some(answer) = (unsafe { with_slot(instance, handle) }) else {
@@ -281,9 +299,9 @@ unsafe extern "C" fn stop_select(descriptor: isize, _reserved: Pointer) {
     drop(unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) });
 }
 
-extern "C" fn emergency_close(_instance: *const Instance) {
+extern "C" fn emergency_close<D: Driver>(_instance: *const Instance<D>) {
     // A panic must not cross into C.
-    let _ = std::panic::catch_unwind(crate::halt::abort_endpoints);
+    let _ = std::panic::catch_unwind(D::emergency_close);
 }
 
 /// A port, during one of its callbacks. ERTS holds its lock then, which all calls below require.
@@ -302,7 +320,7 @@ impl Port {
         Process(unsafe { (erts().driver_connected)(self.0) })
     }
 
-    /// Schedules [`Controller::handle_task`] after the port's pending tasks.
+    /// Schedules [`Driver::handle_task`] after the port's pending tasks.
     pub(crate) fn schedule_task(&self) {
         // SAFETY: see the type.
         unsafe { (erts().driver_set_timer)(self.0, 0) };
@@ -320,7 +338,7 @@ impl Port {
         unsafe { (erts().set_busy_port)(self.0, busy.into()) };
     }
 
-    /// Makes ERTS call [`Controller::handle_input`] while the descriptor is readable.
+    /// Makes ERTS call [`Driver::handle_input`] while the descriptor is readable.
     pub(crate) fn select(&self, descriptor: OwnedFd) -> Option<Selected> {
         let raw = descriptor.into_raw_fd();
         SELECTED.lock().insert(raw);
