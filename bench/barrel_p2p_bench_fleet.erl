@@ -5,6 +5,9 @@
 %%% The VMs and the library have their default settings. It runs in the controlling node.
 -module(barrel_p2p_bench_fleet).
 
+%% The terms of this folder:
+%% - fleet: a cluster of the benchmark, with a network namespace for each node.
+
 %% API
 -export([start/1, stop/1, read_counters/2, await_members/1, call_all/4]).
 

@@ -8,7 +8,8 @@
 
 coordination_groups_and_ops_do_not_call_the_nif_module_test_() ->
     {timeout, 60, fun() ->
-        Files = filelib:wildcard("erlang_src/{coordination,groups,ops}/**/*.erl", test_os:source_root()),
+        Folders = "{entities,jobs,reminders,children,leaders,rings,voters,groups,ops}",
+        Files = filelib:wildcard("erlang_src/" ++ Folders ++ "/**/*.erl", test_os:source_root()),
         Excluded = [list_to_atom(filename:basename(File, ".erl")) || File <- Files],
         Callers = actual_callers(),
         ?assert(lists:member(barrel_p2p_leader, Excluded)),

@@ -60,6 +60,16 @@
 //!   the value.
 //!
 //! Nodes of 0.1.0 and 0.2.0 do forget logs. `map/older.rs` describes what follows from that.
+//!
+//! # Terms
+//!
+//! - *row*: a log of a map without live entries, in packed form.
+//! - *span*: a range of log names.
+//! - *page*: one message that describes the logs of some spans.
+//! - *horizon*: how long a map remembers a removal.
+//! - *reset*: catching up with a peer that has forgotten a removal.
+//! - *floor*: the incarnation up to which a peer with gossip version 1 or 2 has closed the logs of
+//!   a writer.
 
 mod answer;
 mod apply;

@@ -16,6 +16,11 @@
 //! 3. It serves only streams that are [direct](Stream::set_direct).
 //!
 //! The lock of the router and that of a connection are never held together.
+//!
+//! # Terms
+//!
+//! - *reader*: the state with which one thread at a time reads a socket.
+//! - *watch*: the right of a driver port to read a socket on the schedulers.
 
 mod addresses;
 mod bulk_links;

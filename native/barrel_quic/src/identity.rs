@@ -2,6 +2,13 @@
 //! node's own keys. A handshake runs [`tls`], then the [`hello`] proves the peer's key,
 //! [`name`] and cluster secret, and the [`trust`] store decides whether the key may use that name.
 //! Between two nodes with a [`token`], a chain of signatures replaces the secret and the store.
+//!
+//! # Terms
+//!
+//! - *chain*: a grant with the token's signature for one node.
+//! - *statement*: signed revocations as text.
+//! - *affiliation*: the name of a node's cluster, and whether the node has only adopted it from a
+//!   peer.
 
 pub mod certs;
 pub(crate) mod chosen_group;

@@ -2,6 +2,15 @@
 //!
 //! This file holds the state of one link and its control loop. The `hub` dials and admits links, and
 //! `refusal` lists why a peer is refused. The other files each cover one part of a link.
+//!
+//! # Terms
+//!
+//! - *sibling*: another link to the same peer.
+//! - *circuit*: a tunnel through a relay, or through two.
+//! - *hop*: the path of a link that a circuit uses between two of its nodes.
+//! - *candidate*: a path that a link may take: an address, a TCP port or a relay.
+//! - *path trial*: a burst of challenges that measures a path.
+//! - *entrance*: the address of a contact, at which any member may answer.
 
 pub(crate) mod circuit;
 pub(crate) mod control;

@@ -5,6 +5,14 @@
 //!
 //! `icmp`, `errqueue`, `quotes`, `probe` and `closed_ports` handle ICMP errors. `tunnels`, `tcp`
 //! and `forwarding` carry datagrams where direct UDP does not.
+//!
+//! # Terms
+//!
+//! - *main socket*: the UDP socket on the node's port, on which every link begins.
+//! - *own socket*: a socket on the same port that is connected to the peer of a busy path.
+//! - *room*: space for bulk in a send buffer. A link that has waited for it gets a *permit* for one
+//!   *share*.
+//! - *route*: the table entry that maps the address by which quinn knows a peer to a path.
 
 pub(crate) mod challenge;
 pub(crate) mod closed_ports;
