@@ -370,18 +370,21 @@ join(Contact) ->
 join(Contact, Options) when not is_list(Contact); is_integer(hd(Contact)) ->
     join([Contact], Options);
 join(Given, Options) ->
-    case {[barrel_p2p_join:parse_contact(Contact) || Contact <- Given], barrel_p2p_options:to_map(Options)} of
-        {Contacts, #{await := Timeout}} ->
+    Contacts = [barrel_p2p_join:parse_contact(Contact) || Contact <- Given],
+    AreValid = lists:all(fun barrel_p2p_join:is_contact/1, Contacts),
+    case barrel_p2p_options:warn_unknown({"barrel_p2p:join", [await]}, Options) of
+        #{await := Timeout} ->
             barrel_p2p_join:await(Contacts, Timeout);
-        {[], #{}} ->
+        #{} when Contacts =:= [] ->
             {error, no_contact};
-        {Contacts, Map} ->
-            _ = is_map(Map) andalso lists:all(fun barrel_p2p_join:is_contact/1, Contacts) orelse error(badarg, [Given, Options]),
+        #{} when AreValid ->
             Results = [join(Contact) || Contact <- Contacts],
             case lists:member(ok, Results) of
                 true -> ok;
                 false -> hd(Results)
-            end
+            end;
+        _ ->
+            error(badarg, [Given, Options])
     end.
 
 %% @doc Joins a node, for libcluster: `connect: {:barrel_p2p, :connect_node, []}'. Waits up to 15 seconds.
@@ -440,7 +443,8 @@ members() ->
 %% `badarg' for any other option, and for a value of a tag that is not a binary or a string.
 -spec members(or_list(#{tags => or_list(#{atom() | binary() => binary() | string()})})) -> [node()].
 members(Options) ->
-    Map = barrel_p2p_options:to_map(Options),
+    Subject = {"barrel_p2p:members", [tags]},
+    Map = barrel_p2p_options:warn_unknown(Subject, Options),
     case is_map(Map) andalso {barrel_p2p_tags:to_stored(maps:get(tags, Map, #{})), maps:keys(Map) -- [tags]} of
         {{ok, Wanted}, []} -> [Node || Node <- members(), barrel_p2p_member_tags:has(Node, Wanted)];
         _ -> error(badarg, [Options])
@@ -582,7 +586,8 @@ whereis_service(Name) ->
 -spec whereis_service(Name :: term(), or_list(whereis_options())) ->
     {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name, Options) ->
-    barrel_p2p_registry:whereis_service(Name, barrel_p2p_options:to_map(Options)).
+    Subject = {"barrel_p2p:whereis_service", [retries, strategy, prefer]},
+    barrel_p2p_registry:whereis_service(Name, barrel_p2p_options:warn_unknown(Subject, Options)).
 
 %% @doc Applies the key `name_conflict' again to the `via' names that this node has kept beside an older holder. Call
 %% it on every node after a change of that key. It returns at once, and each decision is a `service_conflict' event.
@@ -910,7 +915,9 @@ migrate_peer(Node) -> barrel_p2p_migration:migrate_peer(Node, #{}).
 %% Options: `local', the new `{Ip, Port}', and `timeout' in milliseconds (default 5000). See
 %% {@link migration_error()} for the errors.
 -spec migrate_peer(node(), or_list(migration_options())) -> ok | {error, migration_error()}.
-migrate_peer(Node, Options) -> barrel_p2p_migration:migrate_peer(Node, barrel_p2p_options:to_map(Options)).
+migrate_peer(Node, Options) ->
+    Subject = {"barrel_p2p:migrate_peer", [timeout, local]},
+    barrel_p2p_migration:migrate_peer(Node, barrel_p2p_options:warn_unknown(Subject, Options)).
 
 %%%===================================================================
 %%% Operation
@@ -965,7 +972,8 @@ drain() ->
 -spec drain(or_list(#{timeout => timeout(), discard_state => boolean()})) ->
     {ok, open_work()} | {error, not_started | cancelled | {invalid_option, term()}}.
 drain(Options) ->
-    barrel_p2p_drain:drain(barrel_p2p_options:to_map(Options)).
+    Subject = {"barrel_p2p:drain", [timeout, discard_state]},
+    barrel_p2p_drain:drain(barrel_p2p_options:warn_unknown(Subject, Options)).
 
 %% @doc Ends draining. Other nodes find the services of this node again, and it can become ready.
 -spec undrain() -> ok.

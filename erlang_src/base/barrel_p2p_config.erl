@@ -46,7 +46,7 @@
     format_error/1
 ]).
 %% Internal, exported for tests
--export([validate/1, nearest/2, distance/2]).
+-export([validate/1]).
 
 -export_type([key/0, config/0, problem/0, report/0, type/0, weaker/0]).
 
@@ -420,7 +420,7 @@ validate_unlisted(Key, _Value, {Config, Warnings, Problems}) ->
             Problem = #{
                 key => Key,
                 problem => unknown,
-                nearest => nearest(Key, [K || {K, _, _, _} <- schema()])
+                nearest => barrel_p2p_spelling:nearest(Key, [K || {K, _, _, _} <- schema()])
             },
             {Config, Warnings, [Problem | Problems]}
     end.
@@ -492,39 +492,6 @@ report_ignored(Key, Reason) ->
                 key => Key, reason => iolist_to_binary(Reason), remedy => "remove it"
             })
     end.
-
-%%%===================================================================
-%%% Suggestions for misspelt keys
-%%%===================================================================
-
-%% @private Returns the candidate with the smallest edit distance. Ties go to the smallest atom.
--spec nearest(atom(), [atom(), ...]) -> atom().
-nearest(Key, Candidates) ->
-    Text = atom_to_list(Key),
-    {_, Nearest} = lists:min([
-        {distance(Text, atom_to_list(C)), C}
-     || C <- Candidates
-    ]),
-    Nearest.
-
-%% @private Levenshtein's edit distance, one row at a time.
--spec distance(string(), string()) -> non_neg_integer().
-distance(A, B) ->
-    lists:last(lists:foldl(fun(Ch, Row) -> next_row(Ch, B, Row) end, lists:seq(0, length(B)), A)).
-
-next_row(Ch, B, [Above | _] = Row) ->
-    next_row(Ch, B, Row, [Above + 1]).
-
-next_row(_, [], [_], Done) ->
-    lists:reverse(Done);
-next_row(Ch, [B | Bs], [Diagonal, Above | Row], [Left | _] = Done) ->
-    Cost =
-        case Ch of
-            B -> 0;
-            _ -> 1
-        end,
-    Cell = lists:min([Above + 1, Left + 1, Diagonal + Cost]),
-    next_row(Ch, Bs, [Above | Row], [Cell | Done]).
 
 %%%===================================================================
 %%% Where values come from

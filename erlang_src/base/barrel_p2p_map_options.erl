@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Validates the arguments of {@link barrel_p2p_map:new/2}, which `replicated_maps' also holds. Pure.
+%%% @doc Validates the arguments of {@link barrel_p2p_map:new/2}, which `replicated_maps' also holds.
 -module(barrel_p2p_map_options).
 
 %% API
@@ -15,15 +15,9 @@
 check(Name, _Options) when not is_atom(Name); Name =:= '' ->
     {error, invalid_map_name};
 check(_Name, Options) ->
-    check_options(barrel_p2p_options:to_map(Options)).
-
-check_options(Options) when is_map(Options) ->
-    case [Option || {Key, Value} = Option <- maps:to_list(Options), not is_option(Key, Value)] of
-        [] -> ok;
-        [Invalid | _] -> {error, {invalid_option, Invalid}}
-    end;
-check_options(Options) ->
-    {error, {invalid_option, Options}}.
+    Keys = [validator, tombstone_ttl_ms, prune_on_peer_down, persist, scan_ms],
+    IsValid = fun({Key, Value}) -> is_option(Key, Value) end,
+    barrel_p2p_options:check({"barrel_p2p_map:new", Keys}, IsValid, Options).
 
 is_option(validator, {Module, Function}) -> is_atom(Module) andalso is_atom(Function);
 is_option(validator, Fun) -> is_function(Fun, 1);
@@ -31,5 +25,4 @@ is_option(tombstone_ttl_ms, Ms) -> is_integer(Ms) andalso Ms > 0 andalso Ms =< ?
 is_option(prune_on_peer_down, Value) -> is_boolean(Value);
 is_option(persist, Value) -> is_boolean(Value);
 %% from the published 0.1 API
-is_option(scan_ms, _) -> true;
-is_option(_, _) -> false.
+is_option(scan_ms, _) -> true.

@@ -127,7 +127,8 @@ register_acceptor(Tag, Pid) ->
 %% Returns `{error, conflict}' if another process accepts the tag, and `{error, bad_tag}' for an invalid or reserved tag.
 -spec register_acceptor(tag(), pid(), barrel_p2p:or_list(#{active => active()})) -> ok | {error, conflict | bad_tag}.
 register_acceptor(Tag, Pid, Options) when is_pid(Pid), node(Pid) =:= node() ->
-    Active = active(barrel_p2p_options:to_map(Options)),
+    Subject = {"barrel_p2p_streams:register_acceptor", [active]},
+    Active = active(barrel_p2p_options:warn_unknown(Subject, Options)),
     case is_tag(Tag) of
         true -> gen_server:call(?MODULE, {register, Tag, Pid, Active}, infinity);
         false -> {error, bad_tag}
@@ -167,9 +168,10 @@ open(Tag, Node) ->
 -spec open(tag(), node(), barrel_p2p:or_list(#{priority => 0..255, timeout => pos_integer(), active => active()})) ->
     {ok, stream()} | {error, no_acceptor | timeout | bad_tag | draining | {connect, term()} | {auth, term()} | term()}.
 open(Tag, Node, Given) when is_atom(Node) ->
-    Options = barrel_p2p_options:to_map(Given),
-    _ = is_map(Options) orelse error(badarg, [Tag, Node, Given]),
+    Subject = {"barrel_p2p_streams:open", [active, priority, timeout]},
+    Options = barrel_p2p_options:warn_unknown(Subject, Given),
     case {is_tag(Tag), barrel_p2p_endpoint:handle()} of
+        _ when not is_map(Options) -> error(badarg, [Tag, Node, Given]);
         {false, _} -> {error, bad_tag};
         {true, {error, closed}} -> {error, {connect, no_endpoint}};
         {true, {ok, _}} when Node =:= node() -> {error, {connect, self}};

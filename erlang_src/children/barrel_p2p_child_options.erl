@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The options that {@link barrel_p2p_singleton} and {@link barrel_p2p_shard_children} share. Pure.
+%%% @doc The options that {@link barrel_p2p_singleton} and {@link barrel_p2p_shard_children} share.
 -module(barrel_p2p_child_options).
 
 %% API
--export([parse/1, shutdown_ms/1, stop_ms/1, is_normal_exit/1]).
+-export([parse/1, check_others/3, shutdown_ms/1, stop_ms/1, is_normal_exit/1]).
 
 -export_type([spec/0, error/0]).
 
@@ -26,6 +26,7 @@
 }.
 -type error() :: {invalid_option, term()} | {missing_option, start}.
 
+-define(KEYS, [start, restart, shutdown, type, backoff, on_failure, start_timeout, prepare_move, cooperative]).
 -define(MAX_MS, (1 bsl 32 - 1)).
 
 %% @doc Takes the keys of {@type spec()} from a map or a keyword list, and returns the other options too.
@@ -36,7 +37,6 @@ parse(Options) when length(Options) >= 0 ->
         [Invalid | _] -> {error, {invalid_option, Invalid}}
     end;
 parse(#{start := _} = Options) ->
-    Keys = [start, restart, shutdown, type, backoff, on_failure, start_timeout, prepare_move, cooperative],
     Defaults = #{
         restart => permanent,
         shutdown => default_shutdown(Options),
@@ -45,15 +45,21 @@ parse(#{start := _} = Options) ->
         on_failure => retry,
         start_timeout => infinity
     },
-    Spec = maps:merge(Defaults, maps:with(Keys, Options)),
-    case [Option || Option <- maps:to_list(Spec), not is_option(Option)] of
-        [] -> {ok, Spec, maps:without(Keys, Options)};
-        [Invalid | _] -> {error, {invalid_option, Invalid}}
+    Spec = maps:merge(Defaults, maps:with(?KEYS, Options)),
+    case barrel_p2p_options:check({"start_link", ?KEYS}, fun is_option/1, Spec) of
+        ok -> {ok, Spec, maps:without(?KEYS, Options)};
+        {error, _} = Error -> Error
     end;
 parse(Options) when is_map(Options) ->
     {error, {missing_option, start}};
 parse(Options) ->
     {error, {invalid_option, Options}}.
+
+%% @doc Checks those other options. An unknown key may also be a misspelt one of {@type spec()}.
+-spec check_others(barrel_p2p_options:subject(), IsValid :: fun(({atom(), term()}) -> boolean()), map()) ->
+    ok | {error, {invalid_option, term()}}.
+check_others({Function, Keys}, IsValid, Others) ->
+    barrel_p2p_options:check({Function, Keys ++ ?KEYS}, IsValid, Others).
 
 default_shutdown(#{type := supervisor}) -> infinity;
 default_shutdown(#{}) -> 5000.

@@ -131,13 +131,13 @@ parse_ring(Options) ->
     IsValid = fun
         ({ring, _}) -> barrel_p2p_rings:is_name(Name);
         %% the size of the default ring is the setting `ring_size'
-        ({partitions, Size}) -> Name =/= default andalso is_integer(Size) andalso Size > 0 andalso Size =< 8192;
-        (_) -> false
+        ({partitions, Size}) -> Name =/= default andalso is_integer(Size) andalso Size > 0 andalso Size =< 8192
     end,
-    case [Option || Option <- maps:to_list(Options), not IsValid(Option)] of
-        [Invalid | _] -> {error, {invalid_option, Invalid}};
-        [] when Name =:= default -> {ok, default};
-        [] -> {ok, {named, Name, maps:get(partitions, Options, ?PARTITIONS)}}
+    Subject = {"barrel_p2p_shard_children:start_link", [ring, partitions]},
+    case barrel_p2p_child_options:check_others(Subject, IsValid, Options) of
+        {error, _} = Error -> Error;
+        ok when Name =:= default -> {ok, default};
+        ok -> {ok, {named, Name, maps:get(partitions, Options, ?PARTITIONS)}}
     end.
 
 %% @doc Returns the running children of this node, by partition. Waits up to five seconds for those that start or stop.

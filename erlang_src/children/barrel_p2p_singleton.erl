@@ -105,7 +105,8 @@ start_link(Options) ->
     case barrel_p2p_child_options:parse(Options) of
         {ok, Spec, #{name := Name} = Others} ->
             Election = maps:remove(name, Others),
-            case barrel_p2p_leader:check_options(Election) of
+            Subject = {"barrel_p2p_singleton:start_link", [name, priority, quorum]},
+            case barrel_p2p_child_options:check_others(Subject, fun barrel_p2p_leader:is_option/1, Election) of
                 ok -> gen_server:start_link(?MODULE, {Name, Election, Spec}, []);
                 {error, _} = Error -> Error
             end;

@@ -45,9 +45,10 @@ parse(Given) ->
     end.
 
 check_values(Options) ->
-    case lists:dropwhile(fun is_option/1, maps:to_list(Options)) of
-        [] -> check_callbacks(Options);
-        [Invalid | _] -> {error, {invalid_option, Invalid}}
+    Subject = {"barrel_p2p_entity:start_link", [name, module | maps:keys(?DEFAULTS)]},
+    case barrel_p2p_options:check(Subject, fun is_option/1, Options) of
+        ok -> check_callbacks(Options);
+        {error, _} = Error -> Error
     end.
 
 is_option({name, Name}) -> Name =/= default andalso barrel_p2p_rings:is_name(Name);

@@ -226,7 +226,8 @@ publish(Scope, Group, Message) ->
 %% Raises `{bad_option, {Key, Value}}' for any other option.
 -spec publish(scope(), group(), Message :: term(), barrel_p2p:or_list(publish_options())) -> ok | {error, publish_error()}.
 publish(Scope, Group, Message, Options) ->
-    case maps:fold(fun check_option/3, direct, barrel_p2p_options:to_map(Options)) of
+    Subject = {"barrel_p2p_pg:publish", [via]},
+    case maps:fold(fun check_option/3, direct, barrel_p2p_options:warn_unknown(Subject, Options)) of
         direct -> publish_direct(Scope, Group, Message);
         tree -> publish_tree(Scope, Group, Message);
         prefer_tree ->

@@ -62,6 +62,12 @@
 %%% more than another 30 s can start on a second node.
 -module(barrel_p2p_queue).
 
+%% The terms of this folder:
+%% - guard: the process that kills a job at its timeout, or when its worker exits.
+%% - claim of a start: the record that one attempt of a job begins, which is written before the job
+%%   runs.
+%% - death: a recorded start of a job whose VM then ended without an orderly stop.
+
 %% API
 -export([child_spec/1, start_link/1, add/3, add/4, cancel/2, list/1, list/2, run_now/1, run_now/2]).
 
@@ -232,15 +238,14 @@ start_link(Given) ->
         {error, _} = Error -> Error
     end.
 
-check_options(Options) when is_map(Options) ->
-    case {lists:dropwhile(fun is_option/1, maps:to_list(Options)), Options} of
-        {[Invalid | _], _} -> {error, {invalid_option, Invalid}};
-        {[], #{queue := _, run := {Module, Function}}} -> check_function(Module, Function);
-        {[], #{queue := _}} -> {error, {missing_option, run}};
-        {[], _} -> {error, {missing_option, queue}}
-    end;
 check_options(Options) ->
-    {error, {invalid_option, Options}}.
+    Subject = {"barrel_p2p_queue:start_link", [queue, run, cron, quorum | maps:keys(?DEFAULTS)]},
+    case {barrel_p2p_options:check(Subject, fun is_option/1, Options), Options} of
+        {{error, _} = Error, _} -> Error;
+        {ok, #{queue := _, run := {Module, Function}}} -> check_function(Module, Function);
+        {ok, #{queue := _}} -> {error, {missing_option, run}};
+        {ok, _} -> {error, {missing_option, queue}}
+    end.
 
 is_option({queue, Name}) -> barrel_p2p_reminder_store:is_queue(Name);
 is_option({run, {Module, Function}}) -> is_atom(Module) andalso is_atom(Function);
@@ -327,7 +332,8 @@ list(Queue) ->
     [job()] | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 list(Queue, Given) ->
     Filter = barrel_p2p_options:to_map(Given),
-    case {check_each(fun is_filter/1, Filter), barrel_p2p_job_list:await_index(Queue)} of
+    Checked = barrel_p2p_options:check({"barrel_p2p_queue:list", [state, limit]}, fun is_filter/1, Filter),
+    case {Checked, barrel_p2p_job_list:await_index(Queue)} of
         {ok, ok} ->
             Limit = maps:get(limit, Filter, ?DEFAULT_LIMIT),
             barrel_p2p_job_list:list({queue, Queue}, maps:get(state, Filter, any), Limit);
@@ -357,7 +363,8 @@ run_now(Options) ->
 run_now(GivenOptions, GivenSelection) ->
     Options = barrel_p2p_options:to_map(GivenOptions),
     Selection = barrel_p2p_options:to_map(GivenSelection),
-    case {check_options(Options), check_each(fun is_selection/1, Selection)} of
+    Subject = {"barrel_p2p_queue:run_now", [keys, scheduled]},
+    case {check_options(Options), barrel_p2p_options:check(Subject, fun is_selection/1, Selection)} of
         {ok, ok} -> barrel_p2p_job_inline:run(maps:merge(?DEFAULTS, Options), Selection);
         {ok, Error} -> Error;
         {Error, _} -> Error
@@ -366,11 +373,3 @@ run_now(GivenOptions, GivenSelection) ->
 is_selection({keys, Keys}) when length(Keys) >= 0 -> true;
 is_selection({scheduled, Flag}) -> is_boolean(Flag);
 is_selection(_) -> false.
-
-check_each(IsValid, Options) when is_map(Options) ->
-    case lists:dropwhile(IsValid, maps:to_list(Options)) of
-        [] -> ok;
-        [Invalid | _] -> {error, {invalid_option, Invalid}}
-    end;
-check_each(_IsValid, Options) ->
-    {error, {invalid_option, Options}}.

@@ -24,7 +24,7 @@
 %% API
 -export([lead/2, resign/1, leader/1, is_leader/1, fence/1, list/0]).
 %% Internal
--export([check_options/1, enter/2]).
+-export([is_option/1, enter/2]).
 
 -export_type([options/0, error/0, event/0, info/0, quorum/0, candidate/0]).
 
@@ -84,7 +84,7 @@
 -spec lead(Name :: term(), barrel_p2p:or_list(options())) -> {ok, {leader, fence()} | follower} | {error, error()}.
 lead(Name, Given) ->
     Options = barrel_p2p_options:to_map(Given),
-    case check_options(Options) of
+    case barrel_p2p_options:check({"barrel_p2p:lead", [priority, quorum]}, fun is_option/1, Options) of
         ok ->
             case enter(Name, Options) of
                 {ok, _Candidacy, Role} -> {ok, Role};
@@ -136,16 +136,8 @@ list() ->
 %%% Internal exports
 %%%===================================================================
 
-%% @private Returns the first invalid option.
--spec check_options(term()) -> ok | {error, {invalid_option, term()}}.
-check_options(Options) when is_map(Options) ->
-    case [Option || Option <- maps:to_list(Options), not is_option(Option)] of
-        [] -> ok;
-        [Invalid | _] -> {error, {invalid_option, Invalid}}
-    end;
-check_options(Options) ->
-    {error, {invalid_option, Options}}.
-
+%% @private
+-spec is_option({atom(), term()}) -> boolean().
 is_option({priority, Priority}) -> is_integer(Priority) andalso Priority >= -(1 bsl 63) andalso Priority < 1 bsl 63;
 is_option({quorum, Size}) when is_integer(Size) -> Size > 0 andalso Size < 1 bsl 32;
 is_option({quorum, Quorum}) -> Quorum =:= none orelse Quorum =:= majority;

@@ -30,13 +30,12 @@ write(Name, Key, Write, Options) ->
             Error
     end.
 
-check_options(Options) when is_map(Options) ->
-    case lists:dropwhile(fun is_option/1, maps:to_list(Options)) of
-        [] -> {ok, maps:merge(?DEFAULTS, Options)};
-        [Invalid | _] -> {error, {invalid_option, Invalid}}
-    end;
 check_options(Options) ->
-    {error, {invalid_option, Options}}.
+    Subject = {"barrel_p2p_map:put or remove", [copies, timeout, needs_copies]},
+    case barrel_p2p_options:check(Subject, fun is_option/1, Options) of
+        ok -> {ok, maps:merge(?DEFAULTS, Options)};
+        {error, _} = Error -> Error
+    end.
 
 is_option({copies, Copies}) when is_integer(Copies) -> Copies >= 1 andalso Copies < 1 bsl 32;
 is_option({timeout, Ms}) when is_integer(Ms) -> Ms >= 0 andalso Ms < 1 bsl 32;

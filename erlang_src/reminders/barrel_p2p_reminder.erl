@@ -29,6 +29,11 @@
 %%% <a href="concepts-reminders.md">docs/concepts/reminders.md</a>.
 -module(barrel_p2p_reminder).
 
+%% The terms of this folder:
+%% - delivery: a way to hand a due reminder to the application: to a mailbox, a subscribed worker or
+%%   a pool.
+%% - outcome: how a run of a job or reminder has ended.
+
 -compile({no_auto_import, [get/1]}).
 
 %% API
@@ -329,18 +334,20 @@ failed(Queue) ->
 %%% Options
 %%%===================================================================
 
-check_options(Keys, Options) when is_map(Options) ->
-    IsValid = fun({Key, _} = Option) -> lists:member(Key, Keys) andalso is_option(Option) end,
-    case {lists:dropwhile(IsValid, maps:to_list(Options)), maps:without(?WRITE_OPTIONS, Options)} of
-        {[Invalid | _], _} -> {error, {invalid_option, Invalid}};
-        {[], #{every := _, next := Next}} -> {error, {invalid_option, {next, Next}}};
-        {[], #{missed := _}} when not is_map_key(every, Options), not is_map_key(next, Options) -> {error, {missing_option, every}};
-        {[], #{queue := _}} -> ok;
-        {[], Others} when map_size(Others) =:= 0 -> ok;
-        {[], _} -> {error, {missing_option, queue}}
-    end;
-check_options(_Keys, Options) ->
-    {error, {invalid_option, Options}}.
+check_options(Keys, Options) ->
+    case barrel_p2p_options:check({"barrel_p2p_reminder or barrel_p2p_queue:add", Keys}, fun is_option/1, Options) of
+        ok -> check_combination(maps:without(?WRITE_OPTIONS, Options));
+        {error, _} = Error -> Error
+    end.
+
+check_combination(#{every := _, next := Next}) ->
+    {error, {invalid_option, {next, Next}}};
+check_combination(#{missed := _} = Options) when not is_map_key(every, Options), not is_map_key(next, Options) ->
+    {error, {missing_option, every}};
+check_combination(Options) when is_map_key(queue, Options); map_size(Options) =:= 0 ->
+    ok;
+check_combination(_Options) ->
+    {error, {missing_option, queue}}.
 
 is_option({queue, Name}) -> barrel_p2p_reminder_store:is_queue(Name);
 is_option({if_absent, Flag}) -> is_boolean(Flag);

@@ -150,8 +150,10 @@ start(N) ->
 %% @doc Starts `N' nodes and, unless `join' is `false', waits until all are members. After an error no node is left
 %% running. `{not_booted, Failures}' and `{not_started, Failures}' list the nodes whose VM or applications did not start.
 -spec start(N :: pos_integer(), barrel_p2p:or_list(options())) -> {ok, cluster()} | {error, term()}.
-start(N, Options) when is_integer(N), N > 0 ->
-    case gen_server:start(?MODULE, {N, maps:merge(#{owner => self()}, barrel_p2p_options:to_map(Options))}, [{timeout, infinity}]) of
+start(N, Given) when is_integer(N), N > 0 ->
+    Keys = [profile, name, dir, env, args, applications, join, carrier, timeout, owner],
+    Options = barrel_p2p_options:warn_unknown({"barrel_p2p_test_cluster:start", Keys}, Given),
+    case gen_server:start(?MODULE, {N, maps:merge(#{owner => self()}, Options)}, [{timeout, infinity}]) of
         {ok, Server} -> {ok, {Server, gen_server:call(Server, table, infinity)}};
         {error, _} = Error -> Error
     end.

@@ -285,16 +285,16 @@ the_path_watchdog_must_lie_between_keep_alive_and_idle_timeout_test() ->
     ].
 
 distance_is_the_number_of_edits_test() ->
-    ?assertEqual(0, barrel_p2p_config:distance("same", "same")),
-    ?assertEqual(3, barrel_p2p_config:distance("kitten", "sitting")),
-    ?assertEqual(3, barrel_p2p_config:distance("", "abc")),
-    ?assertEqual(3, barrel_p2p_config:distance("abc", "")),
-    ?assertEqual(1, barrel_p2p_config:distance("abc", "ab")),
-    ?assertEqual(2, barrel_p2p_config:distance("ab", "ba")).
+    ?assertEqual(0, barrel_p2p_spelling:distance("same", "same")),
+    ?assertEqual(3, barrel_p2p_spelling:distance("kitten", "sitting")),
+    ?assertEqual(3, barrel_p2p_spelling:distance("", "abc")),
+    ?assertEqual(3, barrel_p2p_spelling:distance("abc", "")),
+    ?assertEqual(1, barrel_p2p_spelling:distance("abc", "ab")),
+    ?assertEqual(2, barrel_p2p_spelling:distance("ab", "ba")).
 
 distance_is_symmetric_and_obeys_the_triangle_inequality_test() ->
     Words = ["", "a", "ab", "ba", "listen_port", "listen_ip", "log_level", "prwl"],
-    D = fun barrel_p2p_config:distance/2,
+    D = fun barrel_p2p_spelling:distance/2,
     [?assertEqual(D(A, B), D(B, A)) || A <- Words, B <- Words],
     [?assert(D(A, C) =< D(A, B) + D(B, C)) || A <- Words, B <- Words, C <- Words].
 

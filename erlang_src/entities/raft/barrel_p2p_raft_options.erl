@@ -33,9 +33,10 @@ is_name(_Other) ->
     false.
 
 check_values(#{servers := Servers} = Options) ->
-    case lists:dropwhile(fun is_option/1, maps:to_list(Options)) of
-        [] -> {ok, Options#{servers := lists:sort(Servers)}};
-        [Invalid | _] -> {error, {invalid_option, Invalid}}
+    Subject = {"barrel_p2p_raft:start_link", [name, servers]},
+    case barrel_p2p_options:check(Subject, fun is_option/1, Options) of
+        ok -> {ok, Options#{servers := lists:sort(Servers)}};
+        {error, _} = Error -> Error
     end.
 
 is_option({name, Name}) ->
