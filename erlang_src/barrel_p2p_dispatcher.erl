@@ -156,6 +156,10 @@ perform(join_contacts, #state{gossip = Gossip} = State) ->
     set_gossip(barrel_p2p_gossip:join_contacts(Gossip), State);
 perform({dial, Nodes}, #state{gossip = Gossip} = State) ->
     set_gossip(barrel_p2p_gossip:join_all(Nodes, Gossip), State);
+perform({unexpected, Event}, State) ->
+    Fields = #{event => Event, remedy => <<"report this as a bug of barrel_p2p">>},
+    ok = barrel_p2p_log:report(error, "the state machine of the node got an unknown event", Fields),
+    State;
 perform(check_renewals, State) ->
     update_lifecycle({renewal, barrel_p2p_voter_unrenewed:check()}, State);
 perform(report_unrenewed, State) ->
@@ -244,7 +248,7 @@ handle_event({disk, Disk}, State) ->
     State;
 handle_event(Event, State) when
     element(1, Event) =:= map_ready; element(1, Event) =:= map_unread; element(1, Event) =:= map_read;
-    element(1, Event) =:= map_limits
+    element(1, Event) =:= map_limits; element(1, Event) =:= map_progress
 ->
     barrel_p2p_map:forward_event(Event),
     State;

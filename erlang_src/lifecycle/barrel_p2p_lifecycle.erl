@@ -10,6 +10,9 @@
 %%% If the application is not running, a function raises `badarg' unless it says otherwise.
 -module(barrel_p2p_lifecycle).
 
+%% The terms of this folder:
+%% - role: what a node may do: nothing, lead, or also work.
+
 %% What the node may do
 -export([state/0, can_work/0, can_start/0, epoch/0, is_draining/0, drain_cause/0, was_ready/1]).
 %% What it waits for

@@ -77,6 +77,8 @@
     %% dial the contacts and former members, and report them as after a start
     | search_cluster
     | check_renewals
+    %% no part of the machine knows this event; log it
+    | {unexpected, Event :: term()}
     %% the node could start work until this event
     | interrupted
     | barrel_p2p_lifecycle_renewal:effect().
@@ -436,8 +438,19 @@ record_event({ready, Subject}, _Now, #machine{was_ready = Subjects} = Machine) -
 record_event(timeout, Now, #machine{timers = Timers} = Machine) ->
     Due = [Timer || {Timer, At} <- maps:to_list(Timers), At =< Now],
     lists:foldl(fun handle_timer/2, Machine#machine{timers = maps:without(Due, Timers)}, Due);
-record_event(_Event, _Now, Machine) ->
-    Machine.
+record_event(Event, _Now, #machine{effects = Effects} = Machine) ->
+    case is_expected(Event) of
+        true -> Machine;
+        false -> Machine#machine{effects = [{unexpected, Event} | Effects]}
+    end.
+
+%% These events change only the phase or the contacts, and may come too late for either.
+is_expected({Tag, _}) ->
+    lists:member(Tag, [applied, configured, dns, join, join_ended, named, node_down, remembered, token]);
+is_expected({Tag, _, _}) ->
+    lists:member(Tag, [dialling, join_failed, majority, maps]);
+is_expected(Event) ->
+    lists:member(Event, [admitted, joined, leave, refused]).
 
 note_entries(#machine{known = a_member} = Machine) -> Machine#machine{known = entries};
 note_entries(Machine) -> Machine.

@@ -12,7 +12,7 @@
 -module(barrel_p2p_remembered).
 
 %% Reading
--export([is_voter/1, count/0, all/0, absent/0, revoked/0, absences/0, export/0]).
+-export([is_voter/1, count/0, all/0, absent/0, revoked/0, absences/0, export/0, to_absence/1]).
 %% Writing
 -export([put/2, delete/1, handle_removal/2, add_revoked/1, mark_absent/0, import/1, delete_witnessed/1]).
 -export([delete_absent/1, unknown/0, find_witness/1]).
@@ -22,16 +22,21 @@
 -export_type([row/0, absence/0, fate/0]).
 
 %% Only the order of stamps has a meaning. Those of an earlier run are negative.
--type row() :: {node(), Incarnation :: non_neg_integer(), FirstSeen :: integer(), Lost :: integer() | present}.
-%% Differs each time that a member becomes absent.
--type absence() :: {node(), Lost :: integer()}.
+-type stamp() :: integer().
+%% A loss that is `unknown' or `revoked' has no witness: the other members may have been shut out too,
+%% or may have dropped a revoked one as well.
+-type loss() :: {lost, stamp()} | {unknown, stamp()} | revoked.
+%% Differs each time that a member becomes absent, except by a revocation.
+-type absence() :: {node(), loss()}.
+%% A member as the file has it.
+-type row() :: {node(), Incarnation :: non_neg_integer(), FirstSeen :: stamp(), Loss :: integer()}.
 %% Why a member is no longer in the directory. `unknown': it may still run.
 -type fate() :: gone | unknown | {revoked, barrel_p2p_token:id()}.
 
-%% Stamps of a loss that no witness precedes: the other members may have been shut out too, or may
-%% have dropped a revoked one as well.
+%% The file has the kind of a loss as an offset of its stamp.
 -define(UNWITNESSED, -(1 bsl 57)).
 -define(REVOKED, -(1 bsl 58)).
+%% {node(), Incarnation, FirstSeen :: stamp(), present | loss()}
 -define(TABLE, ?MODULE).
 -define(VOTERS, {?MODULE, voters}).
 
@@ -60,14 +65,14 @@ all() ->
 %% @doc Returns the members that are absent because their token is revoked.
 -spec revoked() -> [node()].
 revoked() ->
-    [Node || {Node, Lost} <- absences(), Lost =< ?REVOKED].
+    [Node || {Node, revoked} <- absences()].
 
 %% @doc Returns the absent members.
 -spec absent() -> [node()].
 absent() ->
     [Node || {Node, _Lost} <- absences()].
 
-%% @doc Returns the absent members with the stamps of their loss.
+%% @doc Returns the absent members with their losses.
 -spec absences() -> [absence()].
 absences() ->
     [{Node, Lost} || {Node, _, _, Lost} <- rows(), Lost =/= present].
@@ -77,8 +82,24 @@ absences() ->
 export() ->
     Rows = rows(),
     Now = stamp(),
-    %% `present' compares greater than any number
-    [{Node, Incarnation, First - Now - 1, min(Lost, Now) - Now - 1} || {Node, Incarnation, First, Lost} <- Rows].
+    [
+        {Node, Incarnation, First - Now - 1, encode_loss(Loss, Now) - Now - 1}
+     || {Node, Incarnation, First, Loss} <- Rows
+    ].
+
+%% @doc Returns the absence that {@link import/1} makes of a row.
+-spec to_absence(row()) -> absence().
+to_absence({Node, _Incarnation, _First, Loss}) ->
+    {Node, decode_loss(Loss)}.
+
+encode_loss(present, Now) -> Now;
+encode_loss({lost, Stamp}, Now) -> min(Stamp, Now);
+encode_loss({unknown, Stamp}, _Now) -> ?UNWITNESSED + Stamp;
+encode_loss(revoked, _Now) -> ?REVOKED.
+
+decode_loss(Number) when Number =< ?REVOKED -> revoked;
+decode_loss(Number) when Number < ?UNWITNESSED div 2 -> {unknown, Number - ?UNWITNESSED};
+decode_loss(Number) -> {lost, Number}.
 
 rows() ->
     barrel_p2p_ets:select(?TABLE, [{'_', [], ['$_']}]).
@@ -104,7 +125,7 @@ delete(Node) ->
 %% @doc Removes a member, unless the directory has it by now.
 -spec delete_absent(node()) -> ok.
 delete_absent(Node) ->
-    Deleted = ets:select_delete(?TABLE, [{{Node, '_', '_', '$1'}, [{is_integer, '$1'}], [true]}]),
+    Deleted = ets:select_delete(?TABLE, [{{Node, '_', '_', '$1'}, [{'=/=', '$1', present}], [true]}]),
     notify(Deleted > 0).
 
 %% @doc Reports that a member is no longer in the directory. For a revoked voter, the listeners
@@ -113,48 +134,55 @@ delete_absent(Node) ->
 handle_removal(Node, gone) ->
     delete(Node);
 handle_removal(Node, unknown) ->
-    _ = ets:select_replace(?TABLE, [set_loss(Node, '=:=', ?UNWITNESSED + stamp())]),
+    _ = ets:select_replace(?TABLE, [set_loss(Node, '=:=', {unknown, stamp()})]),
     notify(true);
 handle_removal(Node, {revoked, Id}) ->
-    IsVoter = ets:update_element(?TABLE, Node, {4, ?REVOKED}),
+    IsVoter = ets:update_element(?TABLE, Node, {4, revoked}),
     ok = barrel_p2p_listeners:cast(?MODULE, {revoked, Id, Node}),
     notify(IsVoter).
 
 %% @doc Counts a revoked voter, unless the directory has it.
 -spec add_revoked(node()) -> ok.
 add_revoked(Node) ->
-    _ = ets:select_replace(?TABLE, [set_loss(Node, '=/=', ?REVOKED)]),
-    import([{Node, 0, stamp(), ?REVOKED}]).
+    _ = ets:select_replace(?TABLE, [set_loss(Node, '=/=', revoked)]),
+    add_absent({Node, 0, stamp(), revoked}).
 
-set_loss(Node, ComparedToPresent, Stamp) ->
-    {{Node, '$1', '$2', '$3'}, [{ComparedToPresent, '$3', present}], [{{Node, '$1', '$2', Stamp}}]}.
+set_loss(Node, ComparedToPresent, Loss) ->
+    {{Node, '$1', '$2', '$3'}, [{ComparedToPresent, '$3', present}], [{{Node, '$1', '$2', {const, Loss}}}]}.
 
 %% @doc Reports that the directory is lost.
 -spec mark_absent() -> ok.
 mark_absent() ->
-    Now = stamp(),
-    notify(ets:insert(?TABLE, [{Node, Incarnation, First, Now} || {Node, Incarnation, First, present} <- rows()])).
+    Loss = {lost, stamp()},
+    Rows = [{Node, Incarnation, First, Loss} || {Node, Incarnation, First, present} <- rows()],
+    notify(ets:insert(?TABLE, Rows)).
 
 %% @doc Adds the members of an earlier run as absent ones, unless they are known.
 -spec import([row()]) -> ok.
 import(Rows) ->
-    _ = [ets:insert_new(?TABLE, Row) || {Node, _, _, _} = Row <- Rows, Node =/= node(), is_voter(Node)],
-    ok.
+    Decoded = [{Node, Incarnation, First, decode_loss(Loss)} || {Node, Incarnation, First, Loss} <- Rows],
+    lists:foreach(fun add_absent/1, Decoded).
+
+add_absent({Node, _, _, _} = Row) ->
+    case Node =/= node() andalso is_voter(Node) of
+        true ->
+            _IsNew = ets:insert_new(?TABLE, Row),
+            ok;
+        false ->
+            ok
+    end.
 
 %% @doc Removes the absent members for which one of these is a witness. This node must have synced with them.
 -spec delete_witnessed(Synced :: [node()]) -> ok.
 delete_witnessed(Synced) ->
     Oldest = lists:min([stamp() | [First || Node <- Synced, {_, _, First, present} <- ets:lookup(?TABLE, Node)]]),
-    Witnessed = [Row || {_, _, _, Lost} = Row <- rows(), is_integer(Lost), Oldest < Lost],
+    Witnessed = [Row || {_, _, _, {lost, Lost}} = Row <- rows(), Oldest < Lost],
     lists:foreach(fun(Row) -> notify(ets:delete_object(?TABLE, Row)) end, Witnessed).
 
 %% @doc Returns the absent members whose fate is `unknown'.
 -spec unknown() -> [node()].
 unknown() ->
-    [Node || {Node, Lost} <- absences(), is_unknown(Lost)].
-
-is_unknown(Lost) ->
-    ?REVOKED < Lost andalso Lost < ?UNWITNESSED div 2.
+    [Node || {Node, {unknown, _}} <- absences()].
 
 %% @doc Returns the one of these members that this node has known longest, and the members that have
 %% become absent since. They have left if that member does not count them either.
@@ -162,8 +190,7 @@ is_unknown(Lost) ->
 find_witness(Synced) ->
     Known = [{First, Node} || Node <- Synced, {_, _, First, present} <- ets:lookup(?TABLE, Node)],
     {Since, Witness} = lists:min([{stamp(), node()} | Known]),
-    IsLater = fun(Lost) -> Since < Lost orelse (is_unknown(Lost) andalso ?UNWITNESSED + Since < Lost) end,
-    case [Node || {Node, Lost} <- absences(), IsLater(Lost)] of
+    case [Node || {Node, {_LostOrUnknown, Lost}} <- absences(), Since < Lost] of
         [] -> none;
         Absent -> {Witness, Absent}
     end.

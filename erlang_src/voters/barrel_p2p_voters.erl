@@ -313,7 +313,8 @@ import({ok, Stored}, #state{absent_since = Known} = State) ->
     Ages = maps:from_list([Age || {_, _} = Age <- Stored]),
     ok = barrel_p2p_remembered:import(Rows),
     Now = barrel_p2p_time:now_ms(),
-    Since = [{{Node, Lost}, Now - maps:get(Node, Ages, 0)} || {Node, _, _, Lost} <- Rows],
+    Absences = lists:map(fun barrel_p2p_remembered:to_absence/1, Rows),
+    Since = [{Absence, Now - maps:get(Node, Ages, 0)} || {Node, _} = Absence <- Absences],
     Revocations = [Revocation || {_, _, _} = Revocation <- Stored],
     State#state{
         has_file = true,

@@ -332,3 +332,10 @@ read(Function) ->
 
 choose(List) ->
     lists:nth(rand:uniform(length(List)), List).
+
+an_unknown_event_is_reported_and_changes_nothing_test() ->
+    Settings = #{min_members => 1, contacts => [b@h], contact_retry_ms => 1000},
+    Machine = barrel_p2p_lifecycle_machine:new(named, Settings),
+    Handle = fun(Event) -> barrel_p2p_lifecycle_machine:handle_event(0, Event, Machine) end,
+    ?assertEqual({[{unexpected, {node_upp, b@h}}], Machine}, Handle({node_upp, b@h})),
+    ?assertEqual({[], Machine}, Handle({applied, 7})).
