@@ -16,7 +16,7 @@
 -export_type([awake/0]).
 
 %% The last sample, and the process that syncs after the last pause.
--type awake() :: {AwakeAt :: integer(), Sync :: pid() | undefined}.
+-type awake() :: {AwakeAt :: barrel_p2p_pause:clocks(), Sync :: pid() | undefined}.
 
 -define(MAX_WAIT_MS, 15000).
 -define(WRITER_POLL_MS, 10).
@@ -28,13 +28,13 @@
 %% @doc Records that this node runs, and begins a sync if it has stood still.
 -spec sample() -> ok.
 sample() ->
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_pause:read_clocks(),
     Sync =
         case barrel_p2p_child_slots:get_awake() of
             undefined ->
                 undefined;
             {AwakeAt, Running} ->
-                case Now - AwakeAt > barrel_p2p_child_side:pause_ms() of
+                case is_pause(AwakeAt, Now) of
                     true -> spawn(fun() -> sync(barrel_p2p_time:deadline(?MAX_WAIT_MS)) end);
                     false -> Running
                 end
@@ -56,7 +56,7 @@ check_write() ->
     end.
 
 await_access(Flags, Deadline) ->
-    Now = os:system_time(millisecond),
+    {_, WallMs} = Now = barrel_p2p_pause:read_clocks(),
     IsSynced = is_synced(Now),
     Access = barrel_p2p_child_context:access(Flags),
     MayWrite = IsSynced andalso Access =:= open andalso barrel_p2p_child_context:mark_used(Flags) =:= ok,
@@ -64,7 +64,7 @@ await_access(Flags, Deadline) ->
         _ when Access =:= superseded ->
             {error, superseded};
         true ->
-            {until, Now + barrel_p2p_child_side:pause_ms()};
+            {until, WallMs + barrel_p2p_child_side:pause_ms()};
         false ->
             timer:sleep(?WRITER_POLL_MS),
             await_access(Flags, Deadline)
@@ -74,10 +74,13 @@ is_synced(Now) ->
     case barrel_p2p_child_slots:get_awake() of
         {AwakeAt, Sync} ->
             IsSyncing = is_pid(Sync) andalso is_process_alive(Sync),
-            Now - AwakeAt =< barrel_p2p_child_side:pause_ms() andalso not IsSyncing;
+            not is_pause(AwakeAt, Now) andalso not IsSyncing;
         undefined ->
             true
     end.
+
+is_pause(Earlier, Later) ->
+    barrel_p2p_pause:detect(Earlier, Later, barrel_p2p_child_side:pause_ms()) =/= running.
 
 sync(Deadline) ->
     case barrel_p2p_time:time_left(Deadline) =:= 0 orelse is_confirmed() of

@@ -8,6 +8,19 @@
 %%% Only {@link terminate/1} blocks, so children start and stop in parallel.
 -module(barrel_p2p_children).
 
+%% The terms of this folder:
+%% - holder: the node that has a tenure and runs its child.
+%% - copy: what a predecessor keeps of a tenure and its state.
+%% - runner: the process that runs the child of a slot.
+%% - probe: the system message that shows that a child works, or has read its requests.
+%% - wish: what a ring or an election wants of a slot.
+%% - order: what the slot's state machine wants of the runner.
+%% - report: what the runner has done.
+%% - inquiry: the questions by which a node confirms that no other node has the tenure of a slot.
+%% - referee: a member that every inquiry asks.
+%% - decline: to pass on a partition whose child does not start.
+%% - cooperative child: a child that tells its runner when it works and when it can stop.
+
 %% API
 -export([new/2, start/3, move/3, stop/2, has_runner/2, is_starting/1, list/1, handle_info/2, terminate/1]).
 

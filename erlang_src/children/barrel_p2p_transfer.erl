@@ -107,11 +107,12 @@ call_predecessor(Node, Function, Arguments) ->
     await_response(Node, erpc:send_request(Node, ?MODULE, Function, Arguments)).
 
 await_response(Node, Request) ->
-    {Us, Response} = timer:tc(erpc, wait_response, [Request, ?CHECK_MS]),
-    WasPaused = Us div 1000 > barrel_p2p_child_side:pause_ms(),
+    Before = barrel_p2p_pause:read_clocks(),
+    Response = erpc:wait_response(Request, ?CHECK_MS),
+    Gap = barrel_p2p_pause:detect(Before, barrel_p2p_pause:read_clocks(), barrel_p2p_child_side:pause_ms()),
     case Response of
         %% the predecessor may have given this node up, and have changed the state since its response
-        _ when WasPaused ->
+        _ when Gap =/= running ->
             error(paused);
         {response, Result} ->
             Result;

@@ -56,8 +56,8 @@
     releasing = [] :: [{{queue(), partition()}, Child :: pid() | default}],
     %% the next step: a message that is on its way, or a timer with its time in milliseconds since 1970
     wake = none :: none | sent | {reference(), At :: integer()},
-    %% the monotonic and the wall clock at the last step while there are subscribers, and the sum of the pauses
-    stepped :: {integer(), integer()} | undefined,
+    %% the clocks at the last step while there are subscribers, and the sum of the pauses
+    stepped :: barrel_p2p_pause:clocks() | undefined,
     paused_ms = 0 :: non_neg_integer(),
     %% the process that syncs after a pause
     catching_up :: pid() | undefined
@@ -460,7 +460,7 @@ step(Before) ->
     Next = publish(confirm_releases(WithRings)),
     case barrel_p2p_subscribers:count(Subscribers) + map_size(Next#state.rings) of
         0 -> Next#state{wake = none, stepped = undefined};
-        _ -> sleep(min(Ms, ?MAX_SLEEP_MS), Next#state{stepped = read_clocks()})
+        _ -> sleep(min(Ms, ?MAX_SLEEP_MS), Next#state{stepped = barrel_p2p_pause:read_clocks()})
     end.
 
 sleep(0, State) ->
@@ -474,25 +474,25 @@ may_fire(#state{map = {open, _}, catching_up = undefined}) ->
 may_fire(_State) ->
     false.
 
-%% The monotonic clock stands still while a machine is suspended, so the wall clock counts too.
 notice_pause(#state{stepped = undefined} = State) ->
     State;
-notice_pause(#state{stepped = {Monotonic, Wall}, paused_ms = PausedMs, firing = Firing} = State) ->
-    case read_clocks() of
-        {NewMonotonic, NewWall} = Clocks when NewMonotonic - Monotonic > ?PAUSE_MS; NewWall - Wall > ?PAUSE_MS ->
-            _ = [exit(Earlier, kill) || Earlier <- [State#state.catching_up], is_pid(Earlier)],
+notice_pause(#state{stepped = Stepped, paused_ms = PausedMs, firing = Firing} = State) ->
+    Clocks = barrel_p2p_pause:read_clocks(),
+    case barrel_p2p_pause:detect(Stepped, Clocks, ?PAUSE_MS) of
+        {paused, Ms} ->
+            true = stop_catching_up(State#state.catching_up),
             State#state{
                 stepped = Clocks,
-                paused_ms = PausedMs + NewMonotonic - Monotonic,
+                paused_ms = PausedMs + Ms,
                 firing = barrel_p2p_reminder_firing:reset_ownership(Firing),
                 catching_up = spawn_link(fun barrel_p2p_reminder_peers:catch_up/0)
             };
-        _ ->
+        running ->
             State
     end.
 
-read_clocks() ->
-    {erlang:monotonic_time(millisecond), os:system_time(millisecond)}.
+stop_catching_up(undefined) -> true;
+stop_catching_up(Pid) -> exit(Pid, kill).
 
 %% The monotonic time without the pauses, in which no subscriber could read.
 active_ms(#state{paused_ms = PausedMs}) ->
