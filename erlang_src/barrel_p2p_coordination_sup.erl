@@ -11,7 +11,7 @@
 %%%   barrel_p2p_ring_default     acquires and releases partitions
 %%%   barrel_p2p_rings            divides the partitions of named rings
 %%%   barrel_p2p_ownership        gives singletons and partitions their tenures
-%%%   barrel_p2p_leader_candidates       holds the candidates of all nodes
+%%%   barrel_p2p_leader_candidates  holds the candidates of all nodes
 %%%   barrel_p2p_reminder_server  fires the reminders of the owned partitions
 %%%   barrel_p2p_majority         decides when a start has reached a majority
 %%%   barrel_p2p_reminder_claims  orders concurrent writers of one reminder

@@ -31,9 +31,6 @@
 -define(FUTURE_MS, 5000).
 %% A wait that has not ended this long after its deadline is held up by a process of the library.
 -define(OVERDUE_MS, 1000).
-%% The first and the maximum interval between polls.
--define(FIRST_PAUSE_MS, 1).
--define(MAX_PAUSE_MS, 50).
 
 %% @doc Sets the status of this node to `left' for good, and waits until other nodes have its work and its maps.
 -spec prepare_stop() -> ok.
@@ -83,7 +80,7 @@ await_copies(Deadline, MayGiveUp) ->
         Uncopied = [Name || {Name, no_replica} <- States, has_entries(Name)],
         {Open =:= [] orelse MayGiveUp(Open), #{maps => Open, last_copies => Last ++ Uncopied}}
     end,
-    without_empty(poll(Poll, #{maps => barrel_p2p_map_sup:names(), last_copies => []}, Until, ?FIRST_PAUSE_MS)).
+    without_empty(poll(Poll, #{maps => barrel_p2p_map_sup:names(), last_copies => []}, Until)).
 
 %%%===================================================================
 %%% Internal
@@ -131,7 +128,7 @@ await_all(Members, Deadline) ->
         Open = without_empty(#{handovers => Handovers, reminders => barrel_p2p_reminder:unread()}),
         {Open =:= #{}, Open}
     end,
-    Work = poll(Poll, #{}, Deadline, ?FIRST_PAUSE_MS),
+    Work = poll(Poll, #{}, Deadline),
     Patience = barrel_p2p_time:deadline(?FUTURE_MS),
     MayGiveUp = fun(Names) ->
         barrel_p2p_time:time_left(Patience) =:= 0 andalso Names -- list_future_maps() =:= []
@@ -163,14 +160,14 @@ has_entries(Name) ->
         error -> false
     end.
 
-poll(Poll, Before, Deadline, Pause) ->
-    case {Poll(Before), barrel_p2p_time:time_left(Deadline)} of
-        {{IsDone, Result}, Left} when IsDone; Left =:= 0 ->
-            Result;
-        {{false, Result}, Left} ->
-            timer:sleep(min(Pause, Left)),
-            poll(Poll, Result, Deadline, min(2 * Pause, ?MAX_PAUSE_MS))
-    end.
+poll(Poll, First, Deadline) ->
+    Check = fun(Before) ->
+        case Poll(Before) of
+            {true, Result} -> {done, Result};
+            {false, Result} -> {again, Result}
+        end
+    end,
+    barrel_p2p_backoff:poll(Check, First, Deadline).
 
 without_empty(Open) ->
     maps:filter(fun(_Key, Value) -> Value =/= [] andalso Value =/= 0 end, Open).

@@ -104,7 +104,7 @@ wait(Deadline, Pause) ->
                     copy_maps(maps:merge(All, Open), Deadline);
                 Left ->
                     receive
-                    after min(Pause, Left) -> wait(Deadline, min(2 * Pause, ?MAX_PAUSE_MS))
+                    after min(Pause, Left) -> wait(Deadline, barrel_p2p_backoff:double(Pause, ?MAX_PAUSE_MS))
                     end
             end
     end.

@@ -371,6 +371,8 @@
     | {map_put, Map :: non_neg_integer(), Key :: binary(), Value :: binary()}
     | {map_removed, Map :: non_neg_integer(), Key :: binary()}
     %% The entries that other nodes have of a newly opened map have arrived. Writes may be acknowledged.
+    %% `map_pursue' may have another result
+    | {map_progress, Map :: non_neg_integer()}
     | {map_ready, Map :: non_neg_integer()}
     %% The map was opened without its entries on disk. Sent again if the cause changes.
     | {map_unread, Map :: non_neg_integer(), Cause :: binary()}

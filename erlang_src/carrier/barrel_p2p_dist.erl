@@ -24,6 +24,12 @@
 %%% Some callbacks run inside `net_kernel', where a crash halts the node. They return errors and never raise.
 -module(barrel_p2p_dist).
 
+%% The terms of this folder:
+%% - word: a control packet of a channel, which ERTS never sees.
+%% - ticket: the number of one sleep of a channel.
+%% - backlog: the packets that wait while a channel is not awake.
+%% - closer: the process that tells a sleeper that its channel has ended.
+
 -include_lib("kernel/include/dist_util.hrl").
 -include_lib("kernel/include/net_address.hrl").
 

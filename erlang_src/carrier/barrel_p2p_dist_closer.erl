@@ -64,7 +64,7 @@ close(Sleeper, Ticket, Deadline, PauseMs) ->
         unanswered ->
             ok = pause(PauseMs),
             case is_needed(Sleeper) of
-                true -> close(Sleeper, Ticket, Deadline, min(2 * PauseMs, ?MAX_PAUSE_MS));
+                true -> close(Sleeper, Ticket, Deadline, barrel_p2p_backoff:double(PauseMs, ?MAX_PAUSE_MS));
                 false -> ok
             end
     end.

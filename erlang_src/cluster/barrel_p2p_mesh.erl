@@ -189,7 +189,7 @@ delay(_Self, _Node) -> ?BASE_DELAY_MS.
 %% @private Milliseconds before another attempt.
 -spec backoff(Attempts :: pos_integer()) -> pos_integer().
 backoff(Attempts) ->
-    min(?MAX_BACKOFF_MS, ?BASE_DELAY_MS bsl min(Attempts - 1, 5)).
+    barrel_p2p_backoff:exact_delay(Attempts, {?BASE_DELAY_MS, ?MAX_BACKOFF_MS}).
 
 is_needed({connect, Node}) ->
     is_full() andalso lists:member(Node, missing());

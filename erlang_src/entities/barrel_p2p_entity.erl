@@ -89,6 +89,12 @@
 %%% meeting is the end of an ordinary netsplit. So is that of a node without contacts, as with libcluster.
 -module(barrel_p2p_entity).
 
+%% The terms of this folder:
+%% - parcel: the state that a partition of entities hands over.
+%% - on trial: said of a partition of entities that has moved, until the new node has started one
+%%   key from a state of the old node. If all keys fail, the partition returns.
+%% - depth: the number of entities that wait for a request, each in a call to the next.
+
 %% API
 -export([child_spec/1, start_link/1, call/4, cast/3, delete/2, count/1, whereis/2, stored_keys/1]).
 

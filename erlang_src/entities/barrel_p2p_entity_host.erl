@@ -10,7 +10,7 @@
 %%%   barrel_p2p_entity_losses
 %%%   the helpers of the store
 %%%   barrel_p2p_shard_children
-%%%     barrel_p2p_child_runner                 one for each local partition
+%%%     barrel_p2p_child_runner           one for each local partition
 %%%       barrel_p2p_entity_partition
 %%%         barrel_p2p_entity_server      one for each running key
 %%% </pre>

@@ -70,11 +70,9 @@ reserve(Node, Queue, Round, Deadline) ->
 catch_up([], Queue, Reserved) ->
     check_queue(Queue, Reserved);
 catch_up([Node | Nodes], Queue, Reserved) ->
-    try barrel_p2p_map_mark:await(Node, erpc:call(Node, barrel_p2p_map_mark, new, [], ?SYNC_MS), ?SYNC_MS) of
-        ok -> catch_up(Nodes, Queue, Reserved);
-        {error, _} -> {error, {unreachable, Node}}
-    catch
-        error:{erpc, _} -> {error, {unreachable, Node}}
+    case barrel_p2p_map_mark:fetch(all, [Node], ?SYNC_MS, barrel_p2p_time:deadline(2 * ?SYNC_MS)) of
+        [{ok, _}] -> catch_up(Nodes, Queue, Reserved);
+        [{error, _}] -> {error, {unreachable, Node}}
     end.
 
 %% A node of an earlier version has no reservation, nor has one that joined meanwhile.

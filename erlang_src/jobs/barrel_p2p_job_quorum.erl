@@ -35,7 +35,7 @@ confirm(Quorum) ->
             {ok, []};
         Needed ->
             Deadline = barrel_p2p_time:deadline(?CONFIRM_MS),
-            Mark = select_reminders(barrel_p2p_map_mark:new()),
+            Mark = barrel_p2p_map_mark:select(barrel_p2p_reminder_store:map(), barrel_p2p_map_mark:new()),
             Alias = alias(),
             Pids = [spawn(fun() -> Alias ! {Alias, exchange(Node, Mark, Deadline)} end) || Node <- voters()],
             Result = collect(Alias, {Needed, length(Pids)}, Deadline, []),
@@ -103,35 +103,46 @@ flush(Alias) ->
 
 %% A call comes last, so that a node which is cut off during the exchange gets no confirmation.
 exchange(Node, Mark, Deadline) ->
-    Left = fun() -> barrel_p2p_time:time_left(Deadline) end,
     try
-        Lookup = erpc:send_request(Node, barrel_p2p_directory, lookup, [node()]),
-        true = has_fetched(erpc:call(Node, barrel_p2p_map_mark, await, [node(), Mark, Left()], Left())),
-        {ok, #{status := up}} = erpc:receive_response(Lookup, Left()),
-        Theirs = select_reminders(erpc:call(Node, barrel_p2p_map_mark, new, [], Left())),
-        %% the voter must have the map open, but a map without any write has no mark
-        true = Theirs =/= [] orelse Mark =:= [],
-        true = has_fetched(fetch_uninterrupted(Node, Theirs, Left())),
-        Rows = erpc:call(Node, barrel_p2p_directory, rows, [], Left()),
-        {ok, [{Member, Incarnation} || {Member, #{status := up, incarnation := Incarnation}} <- Rows]}
+        case send_writes(Node, Mark, Deadline) andalso fetch_writes(Node, Mark, Deadline) of
+            true -> {ok, ask_reachable(Node, Deadline)};
+            false -> error
+        end
     catch
-        _:_ -> error
+        %% the voter does not answer, or its application stops
+        error:{erpc, _} -> error;
+        error:{exception, _, _} -> error;
+        exit:{Kind, _} when Kind =:= exception; Kind =:= signal -> error
+    end.
+
+%% Both directions accept `clock_ahead', or one write with a wrong time would stop all jobs until then.
+send_writes(Node, Mark, Deadline) ->
+    Left = barrel_p2p_time:time_left(Deadline),
+    Lookup = erpc:send_request(Node, barrel_p2p_directory, lookup, [node()]),
+    Result = erpc:call(Node, barrel_p2p_map_mark, await, [node(), Mark, Left], Left),
+    case erpc:receive_response(Lookup, barrel_p2p_time:time_left(Deadline)) of
+        {ok, #{status := up}} -> Result =:= ok orelse Result =:= {error, clock_ahead};
+        _NotReachable -> false
+    end.
+
+fetch_writes(Node, OwnMark, Deadline) ->
+    case fetch_uninterrupted(Node, Deadline) of
+        {ok, fetched} -> true;
+        %% the voter must have the map open, but a map without any write has no mark
+        {ok, empty} -> OwnMark =:= [];
+        {error, Reason} -> Reason =:= clock_ahead
     end.
 
 %% Defers an exit signal, because OTP 25.2 leaks the alias of a process that ends in a local call.
-fetch_uninterrupted(Node, Mark, Timeout) ->
+fetch_uninterrupted(Node, Deadline) ->
     _ = process_flag(trap_exit, true),
-    Result = barrel_p2p_map_mark:await(Node, Mark, Timeout),
+    [Result] = barrel_p2p_map_mark:fetch({map, barrel_p2p_reminder_store:map()}, [Node], infinity, Deadline),
     _ = process_flag(trap_exit, false),
     receive
         {'EXIT', _Caller, Reason} -> exit(Reason)
     after 0 -> Result
     end.
 
-%% One write with a wrong time would otherwise stop all jobs until that time.
-has_fetched(Result) ->
-    Result =:= ok orelse Result =:= {error, clock_ahead}.
-
-select_reminders(Mark) ->
-    Reminders = barrel_p2p_map_sup:id(barrel_p2p_reminder_store:map()),
-    [Part || {Map, _} = Part <- Mark, Map =:= Reminders].
+ask_reachable(Node, Deadline) ->
+    Rows = erpc:call(Node, barrel_p2p_directory, rows, [], barrel_p2p_time:time_left(Deadline)),
+    [{Member, Incarnation} || {Member, #{status := up, incarnation := Incarnation}} <- Rows].

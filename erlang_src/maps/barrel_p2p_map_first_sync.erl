@@ -21,11 +21,9 @@
 -define(GIVE_UP_AFTER_MS, 5000).
 %% A first sync without a transfer ends within this time.
 -define(PARTIAL_MS, 1000).
-%% The longest interval between two searches for the source of an expected map.
--define(EXPECTED_PAUSE_MS, 1000).
+%% The limits of the interval between two searches for the source of an expected map.
+-define(EXPECTED_PAUSES, {50, 1000}).
 -define(REPLY_MS, 5000).
-%% The longest interval between two checks of `await/2'.
--define(MAX_PAUSE_MS, 50).
 
 %% @doc Returns when the table has the entries of the cluster, or no other member keeps the map. It may
 %% also return when the epoch of {@link barrel_p2p_lifecycle} has ended.
@@ -44,20 +42,19 @@ await_sources(Name, #{persist := true} = Options, Epoch) ->
     case Options of
         %% fences follow the clock, and every member opens the reminders by itself
         #{internal := true} -> ok;
-        #{} -> await_expected(Name, Epoch, barrel_p2p_time:deadline(?GIVE_UP_AFTER_MS), ?MAX_PAUSE_MS)
+        #{} -> await_expected(Name, Epoch, barrel_p2p_time:deadline(?GIVE_UP_AFTER_MS))
     end;
 await_sources(_Name, #{}, _Epoch) ->
     ok.
 
-await_expected(Name, Epoch, ReportAt, Pause) ->
-    case barrel_p2p_lifecycle:epoch() =:= Epoch andalso lacks_source(Name) of
-        true ->
-            ok = maybe_report_wait(barrel_p2p_time:time_left(ReportAt), Name),
-            timer:sleep(Pause),
-            await_expected(Name, Epoch, ReportAt, min(2 * Pause, ?EXPECTED_PAUSE_MS));
-        false ->
-            ok
-    end.
+await_expected(Name, Epoch, ReportAt) ->
+    Check = fun(ok) ->
+        case barrel_p2p_lifecycle:epoch() =:= Epoch andalso lacks_source(Name) of
+            true -> {again, maybe_report_wait(barrel_p2p_time:time_left(ReportAt), Name)};
+            false -> {done, ok}
+        end
+    end,
+    barrel_p2p_backoff:poll(Check, ok, ?EXPECTED_PAUSES, infinity).
 
 %% A keeper that has only loaded the map sends its entries, but is no synced member.
 lacks_source(Name) ->
@@ -160,31 +157,22 @@ synced_members(Name) ->
     [Node || {Node, {ok, true}} <- lists:zip(Nodes, Replies)].
 
 fetch_from(Node, Name) ->
-    Map = barrel_p2p_map_sup:id(Name),
-    try lists:keyfind(Map, 1, erpc:call(Node, barrel_p2p_map_mark, new, [], ?REPLY_MS)) of
-        %% no node has written to the map
-        false -> true;
-        Mark -> barrel_p2p_map_mark:await(Node, [Mark], infinity) =:= ok
-    catch
-        _:_NoAnswer -> false
+    case barrel_p2p_map_mark:fetch({map, Name}, [Node], ?REPLY_MS, infinity) of
+        [{ok, _}] -> true;
+        [{error, _}] -> false
     end.
 
 %% @doc See {@link barrel_p2p_map:await/2}.
 -spec await(barrel_p2p_map:name(), barrel_p2p_time:deadline()) ->
     ok | {error, barrel_p2p_map:await_error()}.
 await(Name, Deadline) ->
-    await(Name, Deadline, 1).
-
-await(Name, Deadline, Pause) ->
-    case {status(Name), barrel_p2p_time:time_left(Deadline)} of
-        {syncing, 0} ->
-            {error, timeout};
-        {syncing, Left} ->
-            timer:sleep(min(Pause, Left)),
-            await(Name, Deadline, min(2 * Pause, ?MAX_PAUSE_MS));
-        {Result, _} ->
-            Result
-    end.
+    Check = fun() ->
+        case status(Name) of
+            syncing -> {again, {error, timeout}};
+            Result -> {done, Result}
+        end
+    end,
+    barrel_p2p_backoff:poll(Check, Deadline).
 
 status(Name) ->
     IsSynced = barrel_p2p_map_mark:is_synced(Name),

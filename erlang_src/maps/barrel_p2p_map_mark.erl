@@ -8,7 +8,7 @@
 -module(barrel_p2p_map_mark).
 
 %% API
--export([new/0, await/3, catch_up/2, is_synced/1, listed_ranges/1]).
+-export([new/0, select/2, fetch/4, await/3, catch_up/2, is_synced/1, listed_ranges/1]).
 
 -export_type([mark/0]).
 
@@ -35,6 +35,36 @@ new() ->
     catch
         exit:{_, {gen_server, call, _}} -> []
     end.
+
+%% @doc Returns the part of a mark that belongs to one map.
+-spec select(barrel_p2p_map:name(), mark()) -> mark().
+select(Name, Mark) ->
+    Id = barrel_p2p_map_sup:id(Name),
+    [Part || {Map, _} = Part <- Mark, Map =:= Id].
+
+%% @doc Fetches what each of these nodes has now, of one map or of all that are open here. A node has
+%% `ReplyMs' to send its mark. `empty': it has no write of the map, or does not have the map open.
+%% `unsupported': its version has no marks. The other errors are those of {@link await/3}.
+-spec fetch({map, barrel_p2p_map:name()} | all, [node()], ReplyMs :: timeout(), barrel_p2p_time:deadline()) ->
+    [{ok, fetched | empty} | {error, unsupported | timeout | unreachable | clock_ahead | bad_mark}].
+fetch(Maps, Nodes, ReplyMs, Deadline) ->
+    Timeout = min(ReplyMs, barrel_p2p_time:time_left(Deadline)),
+    Replies = barrel_p2p_protocol:multicall(Nodes, ?MODULE, new, [], Timeout),
+    [fetch_marked(Maps, Node, Reply, Deadline) || {Node, Reply} <- Replies].
+
+fetch_marked({map, Name}, Node, {ok, Mark}, Deadline) when length(Mark) >= 0 ->
+    fetch_marked(all, Node, {ok, select(Name, Mark)}, Deadline);
+fetch_marked(_Maps, _Node, {ok, []}, _Deadline) ->
+    {ok, empty};
+fetch_marked(_Maps, Node, {ok, Mark}, Deadline) ->
+    case await(Node, Mark, barrel_p2p_time:time_left(Deadline)) of
+        ok -> {ok, fetched};
+        {error, _} = Error -> Error
+    end;
+fetch_marked(_Maps, _Node, unsupported, _Deadline) ->
+    {error, unsupported};
+fetch_marked(_Maps, _Node, _NoAnswer, _Deadline) ->
+    {error, unreachable}.
 
 %% @doc Waits until the maps that are open on both nodes show everything in a mark of `Node'. What is missing is fetched
 %% at once. `unreachable': `Node' has left or died, and the other replicas did not supply the rest within a second.

@@ -62,6 +62,8 @@
     %% bounded by the number of callers, because callers block
     openers = [] :: [gen_server:from()],
     queued = [] :: [{gen_server:from(), write()}],
+    %% the callers that wait for the next event, each with the state of its goal, and their timer
+    pursuers = none :: none | {Timer :: reference(), [{gen_server:from(), barrel_p2p_nif:map_progress()}]},
     requests :: gen_server:request_id_collection(),
     %% local writes in flight; their values need no second validation
     validated = #{} :: #{Key :: binary() => Value :: binary()},
@@ -168,9 +170,9 @@ handle_call(await_open, From, #state{openers = Openers} = State) ->
 handle_call(close, From, #state{map = #map{id = Map}} = State) ->
     Close = fun(Node, Id) -> barrel_p2p_nif:map_close(Node, Id, Map) end,
     {noreply, request(Close, {close, From}, State#state{closing = true})};
-handle_call({pursue, Ticket, Goal}, From, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
+handle_call({pursue, Ticket, Goal, Known}, From, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
     Pursue = fun(Node, Id) -> barrel_p2p_nif:map_pursue(Node, Id, Map, Ticket, Goal) end,
-    {noreply, request(Pursue, {pursued, Epoch, State#state.replay_done, From}, State)};
+    {noreply, request(Pursue, {pursued, Epoch, State#state.replay_done, Known, From}, State)};
 handle_call({subscribe, Pid}, _From, #state{map = #map{name = Name}, subscribers = Subscribers} = State) ->
     Added = barrel_p2p_subscribers:put(Pid, [], Subscribers),
     ok = barrel_p2p_map_sup:add_subscriber(Name, Pid),
@@ -193,7 +195,9 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({gossip_event, Event}, State) ->
-    {noreply, sort_undecided(handle_event(Event, State))};
+    {noreply, release_pursuers(sort_undecided(handle_event(Event, State)))};
+handle_info({timeout, Timer, repeat_goals}, #state{pursuers = {Timer, _}} = State) ->
+    {noreply, release_pursuers(State)};
 handle_info({gossip_started, LastSeen}, #state{map = Map} = State) ->
     #map{name = Name, options = #{tombstone_ttl_ms := Ttl}} = Map,
     ok = barrel_p2p_map_limits:update(Name, []),
@@ -366,9 +370,14 @@ handle_reply({sorted, Epoch}, {sorted, Entries}, #state{epoch = Epoch, keys = Ke
 handle_reply({sorted, Epoch}, {error, busy}, #state{epoch = Epoch} = State) ->
     _ = erlang:send_after(?BUSY_RETRY_MS, self(), {sort, Epoch}),
     State;
-handle_reply({pursued, Epoch, WasReplayed, From}, Result, State) ->
-    gen_server:reply(From, to_progress(Result, WasReplayed =:= true andalso Epoch =:= State#state.epoch, State)),
-    State;
+handle_reply({pursued, Epoch, WasReplayed, Known, From}, Result, State) ->
+    case to_progress(Result, WasReplayed =:= true andalso Epoch =:= State#state.epoch, State) of
+        Known when WasReplayed =:= State#state.replay_done ->
+            add_pursuer({From, Known}, State);
+        Progress ->
+            gen_server:reply(From, Progress),
+            State
+    end;
 %% The request reached a restarted gossip node before the map was opened there.
 handle_reply({Step, OldEpoch, From, Write}, {error, no_such_map}, #state{epoch = Epoch} = State) when
     Step =:= written orelse Step =:= recalled_for_remove, OldEpoch < Epoch
@@ -452,6 +461,19 @@ to_progress(_Result, _IsCurrent, #state{opened = {error, Reason}}) when not is_t
 to_progress({ok, Progress}, true, _State) -> Progress;
 to_progress({ok, _}, false, _State) -> fetching;
 to_progress({error, _}, _IsCurrent, _State) -> waiting.
+
+add_pursuer(Pursuer, #state{pursuers = none} = State) ->
+    Timer = erlang:start_timer(barrel_p2p_map_goal:repeat_ms(), self(), repeat_goals),
+    State#state{pursuers = {Timer, [Pursuer]}};
+add_pursuer(Pursuer, #state{pursuers = {Timer, Pursuers}} = State) ->
+    State#state{pursuers = {Timer, [Pursuer | Pursuers]}}.
+
+release_pursuers(#state{pursuers = none} = State) ->
+    State;
+release_pursuers(#state{pursuers = {Timer, Pursuers}} = State) ->
+    _ = erlang:cancel_timer(Timer),
+    lists:foreach(fun({From, Progress}) -> gen_server:reply(From, Progress) end, Pursuers),
+    State#state{pursuers = none}.
 
 forget_validated({put, Key, Value}, #state{validated = Validated} = State) when map_get(Key, Validated) =:= Value ->
     State#state{validated = maps:remove(Key, Validated)};
@@ -542,7 +564,7 @@ reply_deferred(Answer, #state{deferred = Deferred} = State) ->
 handle_replay_reply({more, Last}, _After, State) ->
     request_replay(Last, State);
 handle_replay_reply(ok, _After, State) ->
-    sort_undecided(State#state{replay_done = sorting});
+    release_pursuers(sort_undecided(State#state{replay_done = sorting}));
 handle_replay_reply({error, busy}, After, #state{epoch = Epoch} = State) ->
     _ = erlang:send_after(?BUSY_RETRY_MS, self(), {show, Epoch, After}),
     State;
@@ -617,6 +639,8 @@ handle_event({map_unread, _, Cause}, #state{map = #map{name = Name}} = State) ->
     State#state{unreadable = true, read = false};
 handle_event({map_limits, _, Limits}, #state{map = #map{name = Name}} = State) ->
     ok = barrel_p2p_map_limits:update(Name, Limits),
+    State;
+handle_event({map_progress, _}, State) ->
     State;
 handle_event({map_read, _}, State) ->
     finish_read(State#state{unreadable = false});

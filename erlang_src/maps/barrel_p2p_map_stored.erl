@@ -13,9 +13,6 @@
 %% Internal
 -export([reload/0]).
 
-%% The first and the longest interval between two requests.
--define(FIRST_PAUSE_MS, 1).
--define(MAX_PAUSE_MS, 50).
 %% Delay before a request is repeated that found the gossip node busy or absent.
 -define(RETRY_MS, 100).
 %% No write has this id, so the reply is dropped.
@@ -62,7 +59,9 @@ is_in_memory(Name) ->
 fetch(Preferred, Others) ->
     GossipNode = barrel_p2p_map_sup:find_gossip_node(),
     Goal = {collect, to_sources(Preferred), to_sources(Others)},
-    Result = collect(list_maps(), barrel_p2p_map_goal:new_ticket(), Goal, ?FIRST_PAUSE_MS),
+    Maps = list_maps(),
+    Ticket = barrel_p2p_map_goal:new_ticket(),
+    Result = barrel_p2p_backoff:poll(fun(Open) -> collect(Open, Ticket, Goal) end, Maps, infinity),
     case barrel_p2p_map_sup:find_gossip_node() of
         GossipNode -> Result;
         _ -> {error, restarted}
@@ -103,19 +102,18 @@ await_reload(true) ->
 await_reload(false) ->
     ok.
 
-collect([], _Ticket, _Goal, _Pause) ->
-    ok;
-collect(Maps, Ticket, Goal, Pause) ->
+collect([], _Ticket, _Goal) ->
+    {done, ok};
+collect(Maps, Ticket, Goal) ->
     States = [{Map, pursue(Map, Ticket, Goal)} || Map <- Maps],
     case lists:keymember(source_lost, 2, States) of
         true ->
-            {error, source_lost};
+            {done, {error, source_lost}};
         false ->
             Done = [Map || {Map, reached} <- States],
             lists:foreach(fun flush/1, Done),
             lists:foreach(fun(Map) -> barrel_p2p_map_sup:set_note(Map, was_fetched, true) end, Done),
-            timer:sleep(Pause),
-            collect(Maps -- Done, Ticket, Goal, min(2 * Pause, ?MAX_PAUSE_MS))
+            {again, Maps -- Done}
     end.
 
 pursue(Map, Ticket, Goal) ->

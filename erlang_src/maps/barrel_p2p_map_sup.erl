@@ -18,6 +18,11 @@
 -module(barrel_p2p_map_sup).
 -behaviour(supervisor).
 
+%% The terms of this folder:
+%% - loaded map: a replica from the file that the application has not opened.
+%% - expected map: a map that the cluster had when this node joined, and that this node has not
+%%   fetched yet.
+
 %% API
 -export([start_link/0, await_files/1, start_map/2, keep_map/2, stop_map/1, find/1, find_table/1, find_pid/1, pids/0, names/0]).
 -export([subscribers/1, add_subscriber/2, remove_subscriber/2, set_pid/3]).

@@ -37,7 +37,7 @@ handle_cast(_Message, Logged) ->
 
 -spec handle_info(term(), logged()) -> {noreply, logged()} | {noreply, logged(), hibernate}.
 handle_info({check, Ms}, Logged) ->
-    ok = schedule_check(min(2 * Ms, ?MAX_MS)),
+    ok = schedule_check(barrel_p2p_backoff:double(Ms, ?MAX_MS)),
     Findings = barrel_p2p_doctor_usage:findings(barrel_p2p_doctor_usage:facts()),
     {noreply, lists:foldl(fun log_once/2, Logged, Findings), hibernate};
 handle_info(_Message, Logged) ->

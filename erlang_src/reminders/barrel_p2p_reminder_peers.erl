@@ -18,17 +18,18 @@
 -define(PARKED_MS, 5000).
 %% One would do, but it may have been paused too.
 -define(CATCH_UP_NODES, 3).
--define(POLL_MS, 20).
 -define(RETRY_MS, 250).
 
 %% @doc Waits for the first sync of the open map, until a monotonic time in milliseconds.
 -spec await_first_sync(Deadline :: integer()) -> ok | {error, busy}.
 await_first_sync(Deadline) ->
-    case {barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map()), barrel_p2p_time:time_left(Deadline)} of
-        {true, _} -> ok;
-        {false, 0} -> {error, busy};
-        {false, Ms} -> timer:sleep(min(Ms, ?POLL_MS)), await_first_sync(Deadline)
-    end.
+    Check = fun() ->
+        case barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map()) of
+            true -> {done, ok};
+            false -> {again, {error, busy}}
+        end
+    end,
+    barrel_p2p_backoff:poll(Check, Deadline).
 
 %% @doc Returns the fences that the owner of a key has for it, if that is another node and answers. While this node
 %% holds entries that wait for its clock, it cannot read their keys, and asks all members.
@@ -84,34 +85,36 @@ remove(Nodes, MapKeys) ->
 -spec fetch(Nodes :: [node()]) -> ok | incomplete.
 fetch(Nodes) ->
     Others = lists:usort(Nodes) -- [node()],
-    Deadline = barrel_p2p_time:deadline(?REPLY_MS),
-    Replies = erpc:multicall(Others, barrel_p2p_map_mark, new, [], ?REPLY_MS),
-    Await = fun(Node, Reply) -> await_mark(Node, drop_other_maps(Reply), Deadline) end,
-    case lists:usort([ok | lists:zipwith(Await, Others, Replies)]) of
-        [ok] -> ok;
+    Map = {map, barrel_p2p_reminder_store:map()},
+    case count_fetched(Map, Others, barrel_p2p_time:deadline(?REPLY_MS)) of
+        All when All =:= length(Others) -> ok;
         _ -> incomplete
     end.
 
-drop_other_maps({ok, Mark}) when length(Mark) >= 0 ->
-    Id = barrel_p2p_map_sup:id(barrel_p2p_reminder_store:map()),
-    {ok, [Part || {Map, _} = Part <- Mark, Map =:= Id]};
-drop_other_maps(Failure) ->
-    Failure.
+count_fetched(Maps, Nodes, Deadline) ->
+    Results = barrel_p2p_map_mark:fetch(Maps, Nodes, ?REPLY_MS, Deadline),
+    length([Result || Result <- Results, complete_fetch(Result, Deadline) =:= ok]).
+
+complete_fetch({ok, _}, _Deadline) ->
+    ok;
+%% The node answers, so an ordinary sync can reach it.
+complete_fetch({error, unsupported}, Deadline) ->
+    barrel_p2p_map_mark:catch_up(barrel_p2p_reminder_store:map(), barrel_p2p_time:time_left(Deadline));
+complete_fetch({error, _} = Error, _Deadline) ->
+    Error.
 
 %% @doc Waits until `Count' members are reachable, this node included.
 -spec await_members(Count :: pos_integer(), barrel_p2p_time:deadline()) -> ok | {error, too_few_nodes}.
 await_members(1, _Deadline) ->
     ok;
 await_members(Count, Deadline) ->
-    case {1 + length(barrel_p2p_directory:members()) >= Count, barrel_p2p_time:time_left(Deadline)} of
-        {true, _} ->
-            ok;
-        {false, 0} ->
-            {error, too_few_nodes};
-        {false, Ms} ->
-            timer:sleep(min(Ms, ?RETRY_MS)),
-            await_members(Count, Deadline)
-    end.
+    Check = fun() ->
+        case 1 + length(barrel_p2p_directory:members()) >= Count of
+            true -> {done, ok};
+            false -> {again, {error, too_few_nodes}}
+        end
+    end,
+    barrel_p2p_backoff:poll(Check, Deadline).
 
 %% @doc Waits until `Copies' nodes have a reminder of this node, or its removal, on their disks.
 -spec await_copies(barrel_p2p_reminder_store:id(), Copies :: pos_integer(), barrel_p2p_time:deadline()) ->
@@ -128,7 +131,8 @@ await_copies(Id, Copies, Deadline) ->
 -spec catch_up() -> ok.
 catch_up() ->
     ok = await_parked(barrel_p2p_time:deadline(?PARKED_MS)),
-    catch_up(barrel_p2p_time:deadline(?CATCH_UP_MS)).
+    Deadline = barrel_p2p_time:deadline(?CATCH_UP_MS),
+    barrel_p2p_backoff:poll(fun(ok) -> fetch_from_any(Deadline) end, ok, {?RETRY_MS, ?RETRY_MS}, Deadline).
 
 %% Cancellations that arrived while the clock was behind take effect when the map next reads the clock,
 %% which it does in a sync.
@@ -143,20 +147,10 @@ await_parked(Deadline) ->
             ok
     end.
 
-catch_up(Deadline) ->
+fetch_from_any(Deadline) ->
     Ranked = lists:sort([{Status =/= up, rand:uniform(), Node} || {Node, #{status := Status}} <- barrel_p2p_directory:rows()]),
     Nodes = [Node || {_, _, Node} <- lists:sublist(Ranked, ?CATCH_UP_NODES)],
-    Replies = erpc:multicall(Nodes, barrel_p2p_map_mark, new, [], min(?REPLY_MS, barrel_p2p_time:time_left(Deadline))),
-    Results = [await_mark(Node, Reply, Deadline) || {Node, Reply} <- lists:zip(Nodes, Replies)],
-    case Nodes =:= [] orelse lists:member(ok, Results) orelse barrel_p2p_time:time_left(Deadline) =:= 0 of
-        true -> ok;
-        false -> timer:sleep(?RETRY_MS), catch_up(Deadline)
+    case Nodes =:= [] orelse count_fetched(all, Nodes, Deadline) > 0 of
+        true -> {done, ok};
+        false -> {again, ok}
     end.
-
-await_mark(Node, {ok, Mark}, Deadline) ->
-    barrel_p2p_map_mark:await(Node, Mark, barrel_p2p_time:time_left(Deadline));
-%% A node of 0.1.0 has no marks. It answers, so an ordinary sync can reach it.
-await_mark(_Node, {error, {exception, undef, _}}, Deadline) ->
-    barrel_p2p_map_mark:catch_up(barrel_p2p_reminder_store:map(), barrel_p2p_time:time_left(Deadline));
-await_mark(_Node, _Failure, _Deadline) ->
-    {error, unreachable}.

@@ -9,6 +9,9 @@
 -module(barrel_p2p_rings).
 -behaviour(gen_server).
 
+%% The terms of this folder:
+%% - home: the node that a partition would have if its ring were balanced.
+
 %% Reading
 -export([is_name/1, list/0, find/1, list_nodes/1, owner/3, home/3, is_held/3]).
 %% By a member

@@ -190,5 +190,5 @@ log_no_answer(Name, Node, Reason) ->
     }).
 
 schedule_retry(Name, #via{attempts = Attempts} = Via) ->
-    Delay = min(?MAX_RETRY_MS, ?FIRST_RETRY_MS bsl min(Attempts, 16)),
+    Delay = barrel_p2p_backoff:exact_delay(Attempts + 1, {?FIRST_RETRY_MS, ?MAX_RETRY_MS}),
     Via#via{status = {waiting, erlang:start_timer(Delay, self(), {retry_conflict, Name})}, attempts = Attempts + 1}.

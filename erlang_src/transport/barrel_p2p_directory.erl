@@ -86,7 +86,7 @@ size() ->
         Size -> Size
     end.
 
-%% @doc Returns all records.
+%% @doc Returns all records. Other nodes read `status' and `incarnation', also from {@link lookup/1}.
 -spec rows() -> [{node(), member()}].
 rows() ->
     case ets:whereis(?TABLE) of

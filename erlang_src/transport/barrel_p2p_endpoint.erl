@@ -457,7 +457,7 @@ reopen(Spec, Port, #state{attempts = Attempts} = State) ->
 %% @private Milliseconds before the next attempt.
 -spec backoff(non_neg_integer()) -> pos_integer().
 backoff(Attempts) ->
-    min(5000, 50 bsl min(Attempts, 7)).
+    barrel_p2p_backoff:exact_delay(Attempts + 1, {50, 5000}).
 
 do_close(#state{handle = Handle} = State) ->
     ok = barrel_p2p_endpoint_open:close(Handle),

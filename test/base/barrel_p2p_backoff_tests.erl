@@ -26,3 +26,12 @@ a_period_doubles_from_zero_to_its_limit_test() ->
 
 delays(Failures, Limits) ->
     lists:usort([barrel_p2p_backoff:delay(Failures, Limits) || _ <- lists:seq(1, 1000)]).
+
+a_poll_returns_the_last_result_test() ->
+    Count = fun
+        (3) -> {done, three};
+        (N) -> {again, N + 1}
+    end,
+    ?assertEqual(three, barrel_p2p_backoff:poll(Count, 0, infinity)),
+    ?assertEqual(1, barrel_p2p_backoff:poll(Count, 0, barrel_p2p_time:deadline(0))),
+    ?assertEqual(late, barrel_p2p_backoff:poll(fun() -> {again, late} end, barrel_p2p_time:deadline(5))).

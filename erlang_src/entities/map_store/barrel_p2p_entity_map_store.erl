@@ -12,6 +12,12 @@
 -module(barrel_p2p_entity_map_store).
 -behaviour(barrel_p2p_entity_store).
 
+%% The terms of this folder:
+%% - history: the entries of a map of entities that descend from one start. It is provisional if a
+%%   contact was silent then, or may have been missing.
+%% - note: an entry in a map of entities, by which a serving node records that another became
+%%   unreachable.
+
 %% API
 -export([peek/2, choose_fence/3]).
 %% barrel_p2p_entity_store

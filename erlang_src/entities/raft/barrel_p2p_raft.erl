@@ -21,6 +21,14 @@
 %%% To see the `info' and `debug' entries of a server, call `logger:set_application_level(ra, debug)'.
 -module(barrel_p2p_raft).
 
+%% The terms of this folder:
+%% - steward: the process that keeps a node in its Raft group.
+%% - survey: one round of questions to the servers of a Raft group. Its result is a view.
+%% - learner: a server of a Raft group that does not vote yet.
+%% - retire: to give up the id of a disk in a Raft group. Its files stay.
+%% - successor of a group: the group that a recovery or a restore founds.
+%% - founder of a group: one of its first disks.
+
 %% API
 -export([child_spec/1, start_link/1, groups/0, info/1, add_server/3, remove_server/3]).
 -export([backup/2, restore/2, recover/1, drop/2, format_error/1]).

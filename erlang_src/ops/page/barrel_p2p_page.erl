@@ -6,6 +6,10 @@
 %%% The path `/live' is the data of the page, see {@link barrel_p2p_page_viewer}. Runs in the process of the connection.
 -module(barrel_p2p_page).
 
+%% The terms of this folder:
+%% - viewer: a browser that has the live page open.
+%% - frame: one update that is sent to a viewer.
+
 %% API
 -export([is_enabled/0, has_path/1, respond/1, check/1]).
 

@@ -8,6 +8,15 @@
 -module(barrel_p2p_majority).
 -behaviour(gen_server).
 
+%% The terms of this folder:
+%% - memory: what a disk stores for the next start: its own id, and the ids of the disks that the
+%%   voters had when its node last worked.
+%% - announcement: what a node publishes about its start and its disk.
+%% - successor of a disk: a voter that is known to have newer data.
+%% - sponsor: a working voter that confirms the disk of a starting node.
+%% - consent: a waiting voter's agreement that certain disks are enough for a start.
+%% - founder: the first node of a new cluster.
+
 %% API
 -export([holds_up/0, await/1, force/0, absent/0, remove/1]).
 %% Internal
@@ -39,7 +48,6 @@
 -define(EXAMINE_MS, 5000).
 -define(REPEAT_LOG_MS, 60000).
 -define(CALL_MS, 5000).
--define(POLL_MS, 50).
 
 %%%===================================================================
 %%% API
@@ -57,15 +65,15 @@ holds_up() ->
 %% @doc Returns when this node does not wait for a majority, also because it stops, or at the deadline.
 -spec await(barrel_p2p_time:deadline()) -> ok.
 await(Deadline) ->
-    try {barrel_p2p_lifecycle:start_status(), barrel_p2p_time:time_left(Deadline)} of
-        {{waiting, _, _}, Left} when Left =/= 0 ->
-            timer:sleep(min(?POLL_MS, Left)),
-            await(Deadline);
-        _ ->
-            ok
+    barrel_p2p_backoff:poll(fun check_start/0, Deadline).
+
+check_start() ->
+    try barrel_p2p_lifecycle:start_status() of
+        {waiting, _, _} -> {again, ok};
+        _ -> {done, ok}
     catch
         %% the application has stopped
-        error:badarg -> ok
+        error:badarg -> {done, ok}
     end.
 
 %% @doc Lets this node begin with the data that it can reach. Returns what it does not reach.

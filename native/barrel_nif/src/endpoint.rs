@@ -102,6 +102,15 @@ fn decode_tunnels(opts: Term<'_>, listen: bool) -> NifResult<TunnelConfig> {
     })
 }
 
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct OpenedMap<'a> {
+    port: u16,
+    key: Term<'a>,
+    incarnation: u64,
+    written: bool,
+}
+
 #[rustler::nif(schedule = "DirtyIo")]
 fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
     let options = Options::decode(opts)?;
@@ -212,15 +221,13 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
         shared.close(Duration::ZERO);
         return Ok((atoms::error(), atoms::closed()).encode(env));
     }
-    let info = signal::map(
-        env,
-        &[
-            (atoms::port(), port.encode(env)),
-            (atoms::key(), signal::binary(env, &key.0)),
-            (atoms::incarnation(), incarnation.encode(env)),
-            (atoms::written(), written.encode(env)),
-        ],
-    );
+    let info = OpenedMap {
+        port,
+        key: signal::binary(env, &key.0),
+        incarnation,
+        written,
+    }
+    .encode(env);
     Ok((atoms::ok(), handle, info).encode(env))
 }
 

@@ -84,18 +84,27 @@ fn answer<'a>(env: Env<'a>, answer: &Answer) -> Term<'a> {
     }
 }
 
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct HistoryMap<'a> {
+    older: Vec<(Term<'a>, u16)>,
+    logs: usize,
+    departed_logs: usize,
+    writer_logs: usize,
+}
+
 fn map_history<'a>(env: Env<'a>, history: &MapHistory) -> Term<'a> {
     let older = history.older_replicas.iter();
     let older: Vec<_> = older
         .map(|(name, version)| (text(env, name), *version))
         .collect();
-    let fields = [
-        ("older", older.encode(env)),
-        ("logs", history.logs.encode(env)),
-        ("departed_logs", history.departed_logs.encode(env)),
-        ("writer_logs", history.writer_logs.encode(env)),
-    ];
-    signal::map(env, &fields.map(|(name, value)| (atom(env, name), value)))
+    let fields = HistoryMap {
+        older,
+        logs: history.logs,
+        departed_logs: history.departed_logs,
+        writer_logs: history.writer_logs,
+    };
+    fields.encode(env)
 }
 
 fn map_limit(env: Env<'_>, limit: MapLimit) -> Atom {
@@ -110,6 +119,15 @@ fn map_limit(env: Env<'_>, limit: MapLimit) -> Atom {
     atom(env, name)
 }
 
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct DiskErrorMap<'a> {
+    denied: Atom,
+    text: Term<'a>,
+    file: Term<'a>,
+    remedy: Term<'a>,
+}
+
 fn disk_state<'a>(env: Env<'a>, state: &Result<(), DiskError>) -> Term<'a> {
     let Err(error) = state else {
         return atoms::ok().encode(env);
@@ -122,15 +140,13 @@ fn disk_state<'a>(env: Env<'a>, state: &Result<(), DiskError>) -> Term<'a> {
         },
         _ => "false",
     };
-    let details = signal::map(
-        env,
-        &[
-            (atom(env, "denied"), atom(env, denied).encode(env)),
-            (atoms::text(), text(env, &error.to_string())),
-            (atoms::file(), binary(env, path)),
-            (atoms::remedy(), text(env, error.remedy())),
-        ],
-    );
+    let details = DiskErrorMap {
+        denied: atom(env, denied),
+        text: text(env, &error.to_string()),
+        file: binary(env, path),
+        remedy: text(env, error.remedy()),
+    }
+    .encode(env);
     (atoms::error(), details).encode(env)
 }
 
@@ -239,6 +255,7 @@ fn event<'a>(
         Event::MapRemoved { map, key } => {
             (atoms::map_removed(), map.0, binary(env, key)).encode(env)
         }
+        Event::GoalProgress(map) => (atoms::map_progress(), map.0).encode(env),
         Event::MapReady(map) => (atoms::map_ready(), map.0).encode(env),
         Event::Copied { id, result } => {
             let answer = match result {
@@ -252,6 +269,17 @@ fn event<'a>(
         }
         other => (atoms::info(), text(env, &format!("{other:?}"))).encode(env),
     }
+}
+
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct MemberMap<'a> {
+    token: Term<'a>,
+    key: Term<'a>,
+    addresses: Vec<Term<'a>>,
+    incarnation: u64,
+    reachable: bool,
+    hidden: bool,
 }
 
 /// Encodes the directory entry of a member, or `{member_gone, Name}` if it has none.
@@ -268,17 +296,15 @@ fn member<'a>(env: Env<'a>, name: &str, info: Option<&MemberInfo>) -> Term<'a> {
     let token = grant.map_or(atoms::none().encode(env), |grant| {
         crate::token::grant(env, grant)
     });
-    let details = signal::map(
-        env,
-        &[
-            (atoms::token(), token),
-            (atoms::key(), binary(env, &info.key.0)),
-            (atoms::addresses(), addresses.encode(env)),
-            (atoms::incarnation(), info.incarnation.encode(env)),
-            (atoms::reachable(), info.reachable.encode(env)),
-            (atoms::hidden(), info.hidden.encode(env)),
-        ],
-    );
+    let details = MemberMap {
+        token,
+        key: binary(env, &info.key.0),
+        addresses,
+        incarnation: info.incarnation,
+        reachable: info.reachable,
+        hidden: info.hidden,
+    }
+    .encode(env);
     (atoms::member(), name, details).encode(env)
 }
 

@@ -16,6 +16,17 @@ pub(crate) fn on_load(env: Env<'_>, _info: Term<'_>) -> bool {
     true
 }
 
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct BuildMap<'a> {
+    name: Atom,
+    version: Term<'a>,
+    kind: Atom,
+    rustc: Term<'a>,
+    sources: Term<'a>,
+    features: Vec<Atom>,
+}
+
 #[rustler::nif]
 fn build_info<'a>(env: Env<'a>) -> Term<'a> {
     let features: Vec<Atom> = if cfg!(feature = "faults") {
@@ -26,18 +37,13 @@ fn build_info<'a>(env: Env<'a>) -> Term<'a> {
     // The checksum that native/build.sh passes. That script also searches the file for it, so
     // the optimizer must leave it in one piece.
     let sources = std::hint::black_box(option_env!("BARREL_P2P_SOURCES").unwrap_or_default());
-    signal::map(
-        env,
-        &[
-            (
-                atoms::name(),
-                signal::atom(env, "barrel_p2p_nif").encode(env),
-            ),
-            (atoms::version(), text(env, env!("CARGO_PKG_VERSION"))),
-            (atoms::kind(), atoms::native().encode(env)),
-            (atoms::rustc(), text(env, env!("BARREL_RUSTC"))),
-            (atoms::sources(), text(env, sources)),
-            (atoms::features(), features.encode(env)),
-        ],
-    )
+    BuildMap {
+        name: signal::atom(env, "barrel_p2p_nif"),
+        version: text(env, env!("CARGO_PKG_VERSION")),
+        kind: atoms::native(),
+        rustc: text(env, env!("BARREL_RUSTC")),
+        sources: text(env, sources),
+        features,
+    }
+    .encode(env)
 }

@@ -1,10 +1,19 @@
 //! The paths of the endpoint that do not work: `node_path_report`.
 
 use barrel_quic::seam::{Candidate, Protocol, Unreached};
-use rustler::{Encoder, Env, ResourceArc, Term};
+use rustler::{Atom, Encoder, Env, ResourceArc, Term};
 
 use crate::node_handle::NodeHandle;
 use crate::signal::{self, atoms};
+
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct ReportMap<'a> {
+    unreached: Vec<Term<'a>>,
+    narrow: Vec<Term<'a>>,
+    sticky: Vec<(Atom, Term<'a>, Term<'a>)>,
+    balancer: Atom,
+}
 
 /// Dirty, because it may encode thousands of failures.
 #[rustler::nif(schedule = "DirtyIo")]
@@ -22,18 +31,21 @@ fn node_path_report<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a>
         let address = signal::socket_address(env, *address);
         (protocol, address, signal::text(env, backend.as_str()))
     });
-    signal::map(
-        env,
-        &[
-            (atoms::unreached(), Vec::from_iter(unreached).encode(env)),
-            (atoms::narrow(), Vec::from_iter(narrow).encode(env)),
-            (atoms::sticky(), Vec::from_iter(sticky).encode(env)),
-            (
-                atoms::balancer(),
-                signal::atom(env, report.balancer.as_str()).encode(env),
-            ),
-        ],
-    )
+    ReportMap {
+        unreached: Vec::from_iter(unreached),
+        narrow: Vec::from_iter(narrow),
+        sticky: Vec::from_iter(sticky),
+        balancer: signal::atom(env, report.balancer.as_str()),
+    }
+    .encode(env)
+}
+
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct DialMap<'a> {
+    name: Term<'a>,
+    age_ms: u64,
+    failures: Vec<((Atom, Term<'a>), Atom)>,
 }
 
 fn encode_dial<'a>(env: Env<'a>, dial: &Unreached) -> Term<'a> {
@@ -45,12 +57,10 @@ fn encode_dial<'a>(env: Env<'a>, dial: &Unreached) -> Term<'a> {
         };
         (path, signal::atom(env, failure.as_str()))
     });
-    signal::map(
-        env,
-        &[
-            (atoms::name(), signal::text(env, dial.name.as_str())),
-            (atoms::age_ms(), (dial.age.as_millis() as u64).encode(env)),
-            (atoms::failures(), Vec::from_iter(failures).encode(env)),
-        ],
-    )
+    DialMap {
+        name: signal::text(env, dial.name.as_str()),
+        age_ms: dial.age.as_millis() as u64,
+        failures: Vec::from_iter(failures),
+    }
+    .encode(env)
 }

@@ -20,26 +20,24 @@ pub(crate) mod atoms {
         // close reasons
         finished, unread, reset, local, protocol, panicked, peer_shutdown, idle_timeout, peer_restarted, transport,
         // map keys
-        name, client, key, incarnation, address, dialled, port, kind, native, version, rustc, sources, features,
-        streams, draining, handshakes, migrations, moved, latest_rtt_us, min_rtt_us, rtt_var_us, in_flight, rtt_us, mtu, key_exchange, cwnd, sent_bytes, received_bytes, sent_packets, lost_packets, doubts,
+        name, client, key, address, native,
+        streams, draining, moved, latest_rtt_us, min_rtt_us, rtt_var_us, in_flight, rtt_us, mtu, key_exchange, cwnd, sent_bytes, received_bytes, sent_packets, lost_packets, doubts,
         key_file, key_dir, cert_dir, trust, ip, ports, listen, owner, secrets, handshake_timeout_ms, keep_alive_ms,
         idle_timeout_ms, icmp_hints, migration, path_watchdog_ms, threads, send_window, receive_window, pull_budget, max_datagram,
         congestion, patient, cubic, bbr,
-        losses, recent_losses,
         device, token, tokens,
-        tcp, tcp_port, relay, relays, relay_rate, via, path, direct, circuits, relayed_bytes, relay_drops, tcp_refused,
-        udp, unreached, narrow, sticky, balancer, age_ms, failures,
-        addresses, timeout_ms, small_buffer, own_sockets, links, fingerprint, added_at,
+        tcp, tcp_port, relay, relay_rate, via, path, direct,
+        udp,
+        addresses, timeout_ms,
         input, output, both, forced, tofu, strict, strict_vouched, off, new, replace,
         // application streams
-        barrel_p2p_stream, data, fin, passive, normal, wait, full, once, held, einval, not_owner, opened, tag, active, priority,
-        opened_here, queued, waiting, stream,
+        barrel_p2p_stream, data, fin, passive, normal, wait, full, once, held, einval, not_owner, opened,
         // gossip
         dial_info, events, restarted, views, tree, sync_lags, members, services, maps, written, joined, left, contact_joined, join_failed, peer_up, peer_down, node_up, node_down,
-        member, member_gone, questioned, reported_dead, reachable, hidden,
+        member, member_gone, questioned, reported_dead, hidden,
         partitioned, service_up, service_down, services_reset, services_complete, broadcast,
         accepted, entry_up, entry_down, internal_broadcast,
-        map_put, map_removed, map_ready, map_unread, map_read, sorted, text, file, remedy,
+        map_put, map_removed, map_ready, map_progress, map_unread, map_read, sorted, text, file,
         more, disk, data_dir, persist, prune_on_peer_down, tombstone_ttl_ms,
         active_size, small_cluster_size, passive_size, arwl, prwl, shuffle_length, shuffle_period_ms,
         probe_period_ms, suspect_timeout_ms, max_members, max_names, departed_ttl_ms, max_clock_drift_ms, contact_retry_ms, contacts, drain_timeout_ms,
@@ -159,6 +157,18 @@ pub(crate) fn parse_socket_address(term: Term<'_>) -> NifResult<SocketAddr> {
     Ok(SocketAddr::new(parse_ip(ip)?, port))
 }
 
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct PeerMap<'a> {
+    name: Term<'a>,
+    client: bool,
+    key: Term<'a>,
+    incarnation: u64,
+    address: Term<'a>,
+    dialled: bool,
+    features: u64,
+}
+
 /// A peer as `barrel_p2p_nif:peer()`.
 pub(crate) fn peer<'a>(env: Env<'a>, peer: &Peer) -> Term<'a> {
     let name = match &peer.name {
@@ -166,18 +176,16 @@ pub(crate) fn peer<'a>(env: Env<'a>, peer: &Peer) -> Term<'a> {
         PeerName::Client(host) => host.as_str(),
     };
     let client = matches!(peer.name, PeerName::Client(_));
-    map(
-        env,
-        &[
-            (atoms::name(), text(env, name)),
-            (atoms::client(), client.encode(env)),
-            (atoms::key(), binary(env, &peer.key.0)),
-            (atoms::incarnation(), peer.incarnation.encode(env)),
-            (atoms::address(), socket_address(env, peer.address)),
-            (atoms::dialled(), peer.dialled.encode(env)),
-            (atoms::features(), peer.features.encode(env)),
-        ],
-    )
+    PeerMap {
+        name: text(env, name),
+        client,
+        key: binary(env, &peer.key.0),
+        incarnation: peer.incarnation,
+        address: socket_address(env, peer.address),
+        dialled: peer.dialled,
+        features: peer.features,
+    }
+    .encode(env)
 }
 
 /// A map with atom keys.

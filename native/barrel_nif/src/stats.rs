@@ -15,6 +15,27 @@ fn node_socket_drops<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a
     or_undefined(env, drops)
 }
 
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct EndpointMap<'a> {
+    address: Term<'a>,
+    links: usize,
+    own_sockets: usize,
+    small_buffer: Term<'a>,
+    tcp_port: Term<'a>,
+    relays: Vec<Term<'a>>,
+    circuits: usize,
+    relayed_bytes: u64,
+    relay_drops: u64,
+    tcp_refused: u64,
+    handshakes: Vec<(Atom, u64)>,
+    losses: Vec<(Atom, u64)>,
+    recent_losses: Vec<(Term<'a>, Atom, u64, Term<'a>)>,
+    migrations: Vec<(Atom, u64)>,
+    sent_bytes: u64,
+    received_bytes: u64,
+}
+
 #[rustler::nif]
 fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
     let Some(endpoint) = node.endpoint() else {
@@ -43,33 +64,25 @@ fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
     let relays = relays
         .iter()
         .map(|(name, _)| signal::text(env, name.as_str()));
-    signal::map(
-        env,
-        &[
-            (
-                atoms::address(),
-                signal::socket_address(env, endpoint.address()),
-            ),
-            (atoms::links(), endpoint.link_count().encode(env)),
-            (atoms::own_sockets(), endpoint.own_sockets().encode(env)),
-            (atoms::small_buffer(), small_buffer),
-            (atoms::tcp_port(), or_undefined(env, endpoint.tcp_port())),
-            (atoms::relays(), relays.collect::<Vec<_>>().encode(env)),
-            (atoms::circuits(), tunnels.circuits.encode(env)),
-            (atoms::relayed_bytes(), tunnels.relayed_bytes.encode(env)),
-            (atoms::relay_drops(), tunnels.relay_drops.encode(env)),
-            (atoms::tcp_refused(), tunnels.tcp_refused.encode(env)),
-            (atoms::handshakes(), handshakes.encode(env)),
-            (atoms::losses(), lost.encode(env)),
-            (atoms::recent_losses(), recent.encode(env)),
-            (atoms::migrations(), migrations.encode(env)),
-            (atoms::sent_bytes(), read(&counters.sent_bytes).encode(env)),
-            (
-                atoms::received_bytes(),
-                read(&counters.received_bytes).encode(env),
-            ),
-        ],
-    )
+    EndpointMap {
+        address: signal::socket_address(env, endpoint.address()),
+        links: endpoint.link_count(),
+        own_sockets: endpoint.own_sockets(),
+        small_buffer,
+        tcp_port: or_undefined(env, endpoint.tcp_port()),
+        relays: relays.collect::<Vec<_>>(),
+        circuits: tunnels.circuits,
+        relayed_bytes: tunnels.relayed_bytes,
+        relay_drops: tunnels.relay_drops,
+        tcp_refused: tunnels.tcp_refused,
+        handshakes,
+        losses: lost,
+        recent_losses: recent,
+        migrations: migrations.to_vec(),
+        sent_bytes: read(&counters.sent_bytes),
+        received_bytes: read(&counters.received_bytes),
+    }
+    .encode(env)
 }
 
 fn or_undefined<'a>(env: Env<'a>, value: Option<impl Encoder>) -> Term<'a> {

@@ -263,6 +263,22 @@ fn stream_list<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Vec<Term<'a>>
         .collect()
 }
 
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct StreamMap<'a> {
+    stream: Term<'a>,
+    tag: Term<'a>,
+    name: Term<'a>,
+    opened_here: bool,
+    owner: Term<'a>,
+    active: Term<'a>,
+    priority: u8,
+    sent_bytes: u64,
+    received_bytes: u64,
+    queued: usize,
+    waiting: usize,
+}
+
 fn info<'a>(env: Env<'a>, app_stream: &Pipe<StreamContext>) -> Term<'a> {
     let context = app_stream.notifier();
     let stats = app_stream.stats();
@@ -275,20 +291,18 @@ fn info<'a>(env: Env<'a>, app_stream: &Pipe<StreamContext>) -> Term<'a> {
         Some(handle) => handle.encode(env),
         None => atoms::undefined().encode(env),
     };
-    signal::map(
-        env,
-        &[
-            (atoms::stream(), stream),
-            (atoms::tag(), signal::binary(env, &context.tag)),
-            (atoms::name(), peer),
-            (atoms::opened_here(), context.opened_here.encode(env)),
-            (atoms::owner(), state.owner.encode(env)),
-            (atoms::active(), state.active.encode(env)),
-            (atoms::priority(), state.priority.encode(env)),
-            (atoms::sent_bytes(), stats.sent.encode(env)),
-            (atoms::received_bytes(), stats.received.encode(env)),
-            (atoms::queued(), stats.queued.encode(env)),
-            (atoms::waiting(), stats.waiting.encode(env)),
-        ],
-    )
+    StreamMap {
+        stream,
+        tag: signal::binary(env, &context.tag),
+        name: peer,
+        opened_here: context.opened_here,
+        owner: state.owner.encode(env),
+        active: state.active.encode(env),
+        priority: state.priority,
+        sent_bytes: stats.sent,
+        received_bytes: stats.received,
+        queued: stats.queued,
+        waiting: stats.waiting,
+    }
+    .encode(env)
 }

@@ -21,7 +21,7 @@ use crate::signal::{self, atoms, failure, text};
 /// Atoms that only this module uses.
 mod token_atoms {
     rustler::atoms! {
-        id, label, created, expires, never, authority, revocations, revoked, statement, ttl, grant, source, variable,
+        id, label, created, expires, never, authority, revocations, revoked, ttl, grant, source, variable,
         configured, accept_without_token, only_in_memory, store_error, file_error, refused_as,
         cluster, adopted_cluster, disk, dir, other_authority,
     }
@@ -198,15 +198,22 @@ fn authority_list<'a>(env: Env<'a>, dir: Term<'a>) -> NifResult<Term<'a>> {
     ))
 }
 
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct AuthorityMap<'a> {
+    authority: Term<'a>,
+    revoked: Term<'a>,
+}
+
 #[rustler::nif(schedule = "DirtyIo")]
 fn authority_show<'a>(env: Env<'a>, dir: Term<'a>) -> NifResult<Term<'a>> {
     let shown = Authority::open(&path(dir)?).and_then(|open| {
         let revoked = ids(env, open.revocations()?.iter().map(Revocation::id));
-        let fields = [
-            (token_atoms::authority(), id(env, open.id())),
-            (token_atoms::revoked(), revoked),
-        ];
-        Ok(signal::map(env, &fields))
+        let fields = AuthorityMap {
+            authority: id(env, open.id()),
+            revoked,
+        };
+        Ok(fields.encode(env))
     });
     Ok(reply(env, shown))
 }
@@ -220,6 +227,14 @@ fn authority_tool_token<'a>(
     let made =
         Authority::open(&path(dir)?).and_then(|open| open.create_for_tool(contacts, unix_time()));
     Ok(reply(env, made.map(|token| text(env, &token.to_text()))))
+}
+
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct RevocationMap<'a> {
+    id: Term<'a>,
+    statement: Term<'a>,
+    revoked: Term<'a>,
 }
 
 #[rustler::nif(schedule = "DirtyIo")]
@@ -238,12 +253,12 @@ fn authority_revoke<'a>(
         let others = statements.iter().map(|text| Statement::parse(text));
         let others = others.collect::<Result<Vec<_>, _>>()?;
         let (one, all) = open.revoke_known(token, &others)?;
-        let fields = [
-            (token_atoms::id(), id(env, token)),
-            (token_atoms::statement(), text(env, &one.to_text())),
-            (token_atoms::revoked(), text(env, &all.to_text())),
-        ];
-        Ok(signal::map(env, &fields))
+        let fields = RevocationMap {
+            id: id(env, token),
+            statement: text(env, &one.to_text()),
+            revoked: text(env, &all.to_text()),
+        };
+        Ok(fields.encode(env))
     });
     Ok(reply(env, revoked))
 }

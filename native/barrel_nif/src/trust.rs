@@ -12,7 +12,7 @@ use crate::signal::{self, atoms, failure, text};
 
 /// Atoms that only this module uses.
 mod trust_atoms {
-    rustler::atoms! { last_seen, origin, placed, refused_at, pins, max_pins, is_fingerprint }
+    rustler::atoms! { placed, is_fingerprint }
 }
 
 /// Handle of a trust store.
@@ -155,6 +155,19 @@ fn trust_check(
     Ok(trust.0.check(&PeerName::Member(node), &key).is_ok())
 }
 
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct PinMap<'a> {
+    name: Term<'a>,
+    client: bool,
+    key: Term<'a>,
+    fingerprint: Term<'a>,
+    added_at: u64,
+    last_seen: Term<'a>,
+    origin: Term<'a>,
+    written: bool,
+}
+
 #[rustler::nif(schedule = "DirtyIo")]
 fn trust_list<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>) -> Term<'a> {
     let listing = match trust.0.list() {
@@ -168,28 +181,20 @@ fn trust_list<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>) -> Term<'a> {
         .trusted
         .iter()
         .map(|trusted| {
-            signal::map(
-                env,
-                &[
-                    (atoms::name(), text(env, &trusted.name)),
-                    (atoms::client(), trusted.client.encode(env)),
-                    (atoms::key(), signal::binary(env, &trusted.key.0)),
-                    (atoms::fingerprint(), text(env, &trusted.key.fingerprint())),
-                    (atoms::added_at(), trusted.added_at_secs.encode(env)),
-                    (
-                        trust_atoms::last_seen(),
-                        optional(env, trusted.last_seen_secs),
-                    ),
-                    (
-                        trust_atoms::origin(),
-                        match trusted.origin {
-                            Origin::Tofu => atoms::tofu().encode(env),
-                            Origin::Placed => trust_atoms::placed().encode(env),
-                        },
-                    ),
-                    (atoms::written(), trusted.written.encode(env)),
-                ],
-            )
+            PinMap {
+                name: text(env, &trusted.name),
+                client: trusted.client,
+                key: signal::binary(env, &trusted.key.0),
+                fingerprint: text(env, &trusted.key.fingerprint()),
+                added_at: trusted.added_at_secs,
+                last_seen: optional(env, trusted.last_seen_secs),
+                origin: match trusted.origin {
+                    Origin::Tofu => atoms::tofu().encode(env),
+                    Origin::Placed => trust_atoms::placed().encode(env),
+                },
+                written: trusted.written,
+            }
+            .encode(env)
         })
         .collect();
     (atoms::ok(), keys).encode(env)
@@ -202,33 +207,48 @@ fn optional<'a>(env: Env<'a>, seconds: Option<u64>) -> Term<'a> {
     }
 }
 
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct RefusedKeyMap<'a> {
+    name: Term<'a>,
+    client: bool,
+    key: Term<'a>,
+    refused_at: u64,
+}
+
 #[rustler::nif]
 fn trust_refused<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>) -> Vec<Term<'a>> {
     let refused = trust.0.refused().into_iter();
     let entry = |refused: barrel_quic::identity::trust::RefusedKey| {
-        signal::map(
-            env,
-            &[
-                (atoms::name(), text(env, &refused.name.to_string())),
-                (atoms::client(), refused.name.is_client().encode(env)),
-                (atoms::key(), signal::binary(env, &refused.key.0)),
-                (trust_atoms::refused_at(), refused.at_secs.encode(env)),
-            ],
-        )
+        RefusedKeyMap {
+            name: text(env, &refused.name.to_string()),
+            client: refused.name.is_client(),
+            key: signal::binary(env, &refused.key.0),
+            refused_at: refused.at_secs,
+        }
+        .encode(env)
     };
     refused.map(entry).collect()
+}
+
+#[derive(rustler::NifMap)]
+#[rustler(encode)]
+struct PinCounts {
+    pins: usize,
+    held: usize,
+    max_pins: usize,
 }
 
 #[rustler::nif(schedule = "DirtyIo")]
 fn trust_counts<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>) -> Term<'a> {
     match trust.0.counts() {
         Ok(counts) => {
-            let counts = [
-                (trust_atoms::pins(), counts.pins.encode(env)),
-                (atoms::held(), counts.held.encode(env)),
-                (trust_atoms::max_pins(), counts.max_pins.encode(env)),
-            ];
-            (atoms::ok(), signal::map(env, &counts)).encode(env)
+            let counts = PinCounts {
+                pins: counts.pins,
+                held: counts.held,
+                max_pins: counts.max_pins,
+            };
+            (atoms::ok(), counts.encode(env)).encode(env)
         }
         Err(fault) => failure(env, fault.code(), &fault.to_string()),
     }

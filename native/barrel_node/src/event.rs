@@ -205,6 +205,8 @@ pub enum Event {
     },
     /// The first sync of an opened map is over, so writes may be acknowledged.
     MapReady(Topic),
+    /// A sync has brought a goal of this map forward, so its caller should pursue it again.
+    GoalProgress(Topic),
     /// The result of [`Node::await_copies`](crate::Node::await_copies).
     Copied {
         /// The id of the wait.

@@ -32,6 +32,14 @@
 //! `sync/divergence.rs` handles replicas of a map that a sync has left different.
 //! `sync/goal.rs` syncs a map on request, and `sync/sources.rs` decides when a first sync has ended.
 //! `sync/keepers.rs` finds the members whose entries a starting node needs.
+//!
+//! # Terms
+//!
+//! - *lasting link*: a link that stays open while idle: to a neighbour, or to any member of a small
+//!   cluster.
+//! - *digest*: one hash of all stores that two nodes keep.
+//! - *sparse map*: a map that some member does not keep, and to one of whose replicas this node has
+//!   no lasting link.
 
 mod backlog;
 mod comparison;
@@ -150,6 +158,8 @@ pub(crate) enum SyncOutput {
     },
     /// A map need no longer wait for its first sync.
     MapReady(Topic),
+    /// A goal of this map may have another state.
+    GoalProgress(Topic),
     /// The first sync of the registry has completed.
     ServicesComplete,
     Violation(NodeId, Violation),
@@ -175,6 +185,9 @@ impl Syncs {
 
     /// Returns the outputs since the last call, in order.
     pub(crate) fn take_outputs(&mut self) -> Vec<SyncOutput> {
+        let progressed = self.partners.take_progressed().into_iter();
+        self.outputs
+            .extend(progressed.map(SyncOutput::GoalProgress));
         std::mem::take(&mut self.outputs)
     }
 

@@ -120,6 +120,7 @@ impl Node {
                 self.copies.request_flush(peer, map, id);
                 self.pump_copies(now);
             }
+            SyncOutput::GoalProgress(map) => self.emit(Event::GoalProgress(map)),
             SyncOutput::MapReady(map) => self.mark_map_ready(map),
             SyncOutput::ServicesComplete => self.emit(Event::ServicesComplete),
             SyncOutput::Violation(peer, what) => self.report_violation(now, peer, what),

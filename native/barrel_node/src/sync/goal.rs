@@ -4,7 +4,8 @@
 //!
 //! The caller repeats [`Syncs::pursue_goal`] with one *ticket*, a number that is higher than those of
 //! all earlier goals. Only rounds that began after the ticket was issued count for it. The rounds
-//! are those of an ordinary sync, so the peer needs no support for goals.
+//! are those of an ordinary sync, so the peer needs no support for goals. [`SyncOutput::GoalProgress`]
+//! tells the caller when a repetition is worthwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,7 +68,11 @@ pub enum Progress {
 
 /// The replicas that goals have synced with.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Partners(BTreeMap<(Topic, NodeId), Partner>);
+pub(crate) struct Partners {
+    by_replica: BTreeMap<(Topic, NodeId), Partner>,
+    /// The maps for which [`SyncOutput::GoalProgress`] is due.
+    progressed: BTreeSet<Topic>,
+}
 
 /// Each number is a ticket, and holds for all lower ones.
 #[derive(Clone, Debug, Default)]
@@ -93,6 +98,11 @@ struct Partner {
 }
 
 impl Partner {
+    /// All that the state of a goal depends on.
+    fn results(&self) -> ([u64; 3], bool) {
+        ([self.fetched, self.caught_up, self.copied], self.is_refused)
+    }
+
     fn set_fetched(&mut self, ticket: u64) {
         self.fetched = self.fetched.max(ticket);
         self.caught_up = self.caught_up.max(ticket);
@@ -136,60 +146,75 @@ impl Partner {
 impl Partners {
     /// Whether a goal with this ticket, or a later one, has needed a sync with the peer.
     pub(super) fn was_asked(&self, map: Topic, peer: NodeId, ticket: u64) -> bool {
-        let partner = self.0.get(&(map, peer));
+        let partner = self.by_replica.get(&(map, peer));
         partner.is_some_and(|partner| partner.issued >= ticket)
     }
 
     /// Records that this node has begun a round.
     pub(crate) fn on_round_begun(&mut self, map: Topic, peer: NodeId) {
-        if let Some(partner) = self.0.get_mut(&(map, peer)) {
+        if let Some(partner) = self.by_replica.get_mut(&(map, peer)) {
             partner.round = partner.issued;
         }
     }
 
     /// Records that the peer has the root with which this node began its round.
     pub(crate) fn on_equal(&mut self, map: Topic, peer: NodeId) {
-        if let Some(partner) = self.0.get_mut(&(map, peer)) {
+        self.update(map, peer, |partner| {
             partner.set_fetched(partner.round);
-            (partner.copied, partner.offer) = (partner.round, None);
-        }
+            partner.copied = partner.round;
+            partner.offer = None;
+        });
     }
 
     /// Records what a comparison shows of the peer's replica. Under continuous writes the rounds of both
     /// nodes cross and end each other, so this does not wait for the end of a round.
     pub(crate) fn on_comparison(&mut self, map: Topic, store: &LwwMap, found: &Comparison) {
-        if let Some(partner) = self.0.get_mut(&(map, found.peer())) {
-            partner.on_comparison(store, found);
-        }
+        self.update(map, found.peer(), |partner| {
+            partner.on_comparison(store, found)
+        });
     }
 
     /// Records the end of a round that has left this node behind in no log.
     pub(crate) fn on_fetched(&mut self, map: Topic, peer: NodeId) {
-        if let Some(partner) = self.0.get_mut(&(map, peer)) {
-            partner.set_fetched(partner.round);
-        }
+        self.update(map, peer, |partner| partner.set_fetched(partner.round));
     }
 
     /// Records that further rounds would not bring the missing operations.
     pub(crate) fn on_stuck(&mut self, map: Topic, peer: NodeId, limit: Option<Limit>) {
-        match self.0.get_mut(&(map, peer)) {
-            Some(partner) if limit.is_some() => partner.is_refused = true,
-            Some(partner) => partner.caught_up = partner.round,
-            None => {}
+        self.update(map, peer, |partner| match limit {
+            Some(_) => partner.is_refused = true,
+            None => partner.caught_up = partner.round,
+        });
+    }
+
+    /// A goal also needs a repetition if its ticket is newer than the round, to begin the next one.
+    fn update(&mut self, map: Topic, peer: NodeId, change: impl FnOnce(&mut Partner)) {
+        let Some(partner) = self.by_replica.get_mut(&(map, peer)) else {
+            return;
+        };
+        let before = partner.results();
+        change(partner);
+        if partner.results() != before || partner.round < partner.issued {
+            self.progressed.insert(map);
         }
     }
 
+    pub(crate) fn take_progressed(&mut self) -> BTreeSet<Topic> {
+        std::mem::take(&mut self.progressed)
+    }
+
     pub(crate) fn on_confirmations(&mut self, peer: NodeId, ids: &[u64]) {
-        for ((map, other), partner) in &mut self.0 {
+        for ((map, other), partner) in &mut self.by_replica {
             if *other == peer && ids.contains(&flush_id(*map, partner.copied)) {
                 partner.flushed = partner.copied;
+                self.progressed.insert(*map);
             }
         }
     }
 
     /// Forgets the nodes that are no members any more.
     pub(crate) fn retain_members(&mut self, members: &Members<NodeId>) {
-        self.0
+        self.by_replica
             .retain(|(_, peer), _| members.record_summary(*peer).is_some());
     }
 }
@@ -359,7 +384,7 @@ impl Syncs {
     }
 
     fn partner_state(&mut self, cx: &Context, map: Topic, peer: NodeId) -> &mut Partner {
-        let partner = self.partners.0.entry((map, peer)).or_default();
+        let partner = self.partners.by_replica.entry((map, peer)).or_default();
         if let Some(store) = cx.stores.maps.get(&map) {
             partner.settle(store);
         }

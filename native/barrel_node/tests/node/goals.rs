@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::net::Net;
 use crate::net::replicas::{Replicas, name, topic};
-use barrel_node::{Config, Goal, MapConfig, Mark, Progress};
+use barrel_node::{Config, Event, Goal, MapConfig, Mark, Progress};
 use barrel_ormap::map::Limit;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -388,4 +388,28 @@ fn a_first_sync_ends_although_the_replicas_have_parked_different_entries() {
             None
         );
     }
+}
+
+#[test]
+fn a_sync_reports_progress_only_while_a_goal_needs_it() {
+    let mut replicas = slow_cluster(2, MapConfig::default());
+    let count_reports = |replicas: &Replicas| {
+        let events = replicas.net.events.values().flatten();
+        events
+            .filter(|event| **event == Event::GoalProgress(topic()))
+            .count()
+    };
+    let catch_up = |replicas: &mut Replicas| {
+        replicas.act(0, |node, now| {
+            node.pursue_goal(now, topic(), 1, &Goal::CatchUp)
+        })
+    };
+    assert_eq!(catch_up(&mut replicas), Progress::Waiting);
+    assert_eq!(count_reports(&replicas), 0);
+    replicas.pass(Duration::from_secs(1));
+    assert_eq!(count_reports(&replicas), 1);
+    assert_eq!(catch_up(&mut replicas), Progress::Reached);
+    replicas.put(1, "later", "v");
+    replicas.pass(Duration::from_secs(120));
+    assert_eq!(count_reports(&replicas), 1);
 }
