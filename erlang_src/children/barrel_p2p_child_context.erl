@@ -24,8 +24,9 @@
     given => {reference(), binary()} | undefined
 }.
 -type flags() :: atomics:atomics_ref().
-%% The child has called `take_over/0'; it has answered a call; its gate is closing.
--type flag() :: taken | answered | closing.
+%% The child has called `take_over/0'; it has answered a call; its gate is closing; the runner has
+%% not read a `discard' yet.
+-type flag() :: taken | answered | closing | discarding.
 %% `contested': a rival is known, and the winner is not. `superseded': the rival has won.
 -type access() :: open | contested | superseded.
 
@@ -41,7 +42,7 @@
 %% @doc Returns the flags of a new runner.
 -spec new_flags() -> flags().
 new_flags() ->
-    atomics:new(5, []).
+    atomics:new(6, []).
 
 %% @doc Makes a context visible to the descendants of its runner.
 -spec publish(context()) -> ok.
@@ -93,7 +94,8 @@ is_set(Flag, Flags) -> atomics:get(Flags, index(Flag)) =:= 1.
 
 index(taken) -> 3;
 index(answered) -> 4;
-index(closing) -> 5.
+index(closing) -> 5;
+index(discarding) -> 6.
 
 %% @doc Records that the caller has finished a job. If it belongs to a child, that child is used, and works.
 -spec record_work() -> ok.

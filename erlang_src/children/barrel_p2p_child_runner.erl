@@ -238,15 +238,19 @@ handle_ownership({outbid, _, Fence, Restart}, #state{flags = Flags} = State) ->
 handle_ownership({no_channel, Node}, #state{failures = Failures} = State) ->
     Failing = State#state{failures = barrel_p2p_child_failures:as_failing(Failures + 1) - 1},
     count_failure(start, {no_channel_to_predecessor, Node}, Failing);
-handle_ownership(discard, #state{child = {running, Child}, failures = Failures} = State) ->
+handle_ownership(discard, #state{flags = Flags} = State) ->
+    ok = barrel_p2p_child_context:clear(discarding, Flags),
+    discard_state(State).
+
+discard_state(#state{child = {running, Child}, failures = Failures} = State) ->
     case barrel_p2p_child:phase(Child) =:= starting orelse barrel_p2p_child_failures:is_failing(Failures) of
         true ->
             ok = barrel_p2p_child:kill(Child),
-            handle_ownership(discard, remove_child(State));
+            discard_state(remove_child(State));
         false ->
             {noreply, State}
     end;
-handle_ownership(discard, #state{slot = Slot} = State) ->
+discard_state(#state{slot = Slot} = State) ->
     ok = barrel_p2p_child_kept_state:put(Slot, undefined),
     follow_order(State#state{timer = undefined, streak = 0}).
 

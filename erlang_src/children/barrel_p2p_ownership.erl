@@ -253,9 +253,16 @@ remove_runner({_, Index} = Slot, Pid, State) ->
             ok = barrel_p2p_child_kept_state:restore(Pid),
             ok = remove_context(Pid, barrel_p2p_child_context:access(Flags)),
             ok = barrel_p2p_child_kept_state:reset_writer(Slot),
-            apply_event(Slot, runner_down, State);
+            apply_unread_discard(Slot, Flags, apply_event(Slot, runner_down, State));
         _ ->
             State
+    end.
+
+%% The runner of a failing child may give up with that message in its mailbox.
+apply_unread_discard(Slot, Flags, State) ->
+    case barrel_p2p_child_context:is_set(discarding, Flags) andalso barrel_p2p_child_failures:has_failed(Slot) of
+        true -> apply_event(Slot, discard, State);
+        false -> State
     end.
 
 %% The descendants of a child that has lost may outlive it, and must not write maps while they stop.
@@ -353,6 +360,10 @@ run_effect(Effect, Slot, Life, State) ->
     _ = run_effect(Effect, Slot, Life),
     State.
 
+run_effect({to_runner, discard}, _Slot, Life) ->
+    #{pid := Runner, flags := Flags} = barrel_p2p_child_slot_life:runner(Life),
+    ok = barrel_p2p_child_context:set(discarding, Flags),
+    Runner ! {?MODULE, discard};
 run_effect({to_runner, Message}, _Slot, Life) ->
     map_get(pid, barrel_p2p_child_slot_life:runner(Life)) ! {?MODULE, Message};
 run_effect({access, Access}, _Slot, Life) ->

@@ -33,6 +33,7 @@ moves_test_() ->
         fun an_answered_call_resets_the_delay_and_not_the_failures/0,
         fun a_kept_state_can_be_discarded_and_a_healthy_one_cannot/0,
         fun a_state_that_crashes_its_child_can_be_discarded/0,
+        fun a_discard_holds_if_the_runner_gives_up_before_it_reads_it/0,
         fun a_process_without_otp_gets_no_system_message/0,
         fun a_lone_node_drains_and_lists_its_states/0
     ],
@@ -238,6 +239,25 @@ a_state_that_crashes_its_child_can_be_discarded() ->
     await(fun() -> findings() =:= [children_failing] end),
     ok = barrel_p2p_singleton:discard_state(name),
     ?assertEqual(0, call(count)).
+
+a_discard_holds_if_the_runner_gives_up_before_it_reads_it() ->
+    keep_state(bad),
+    Test = self(),
+    Init = fun(Default) ->
+        State = take(Default),
+        Test ! {starting, self(), State},
+        case State of
+            bad -> receive fail -> exit({shutdown, bad}) end;
+            _ -> State
+        end
+    end,
+    AwaitStart = fun() -> receive {starting, Pid, State} -> {Pid, State} end end,
+    _ = start_scripted(#{init => Init}, #{backoff => {1, 20}}),
+    [element(1, AwaitStart()) ! fail || _ <- [first, second]],
+    {Third, bad} = AwaitStart(),
+    ok = barrel_p2p_singleton:discard_state(name),
+    Third ! fail,
+    ?assertMatch({_, 0}, AwaitStart()).
 
 a_process_without_otp_gets_no_system_message() ->
     Test = self(),
