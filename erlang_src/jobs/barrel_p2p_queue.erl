@@ -226,7 +226,7 @@ child_spec(Options) ->
         start => {?MODULE, start_link, [Options]},
         %% the timeout of the jobs limits a stop
         shutdown => infinity,
-        modules => [barrel_p2p_job_worker]
+        modules => [barrel_p2p_queue_worker]
     }.
 
 %% @doc Starts the worker of a queue on this node. When it is stopped, it waits for its running jobs.
@@ -234,7 +234,7 @@ child_spec(Options) ->
 start_link(Given) ->
     Options = barrel_p2p_options:to_map(Given),
     case check_options(Options) of
-        ok -> barrel_p2p_job_worker:start_link(maps:merge(?DEFAULTS, Options));
+        ok -> barrel_p2p_queue_worker:start_link(maps:merge(?DEFAULTS, Options));
         {error, _} = Error -> Error
     end.
 

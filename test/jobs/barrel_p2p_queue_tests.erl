@@ -232,7 +232,7 @@ a_restart_of_the_server_repeats_no_running_job() ->
     [Long, Short] = [begin_job(Key) || Key <- [long, short]],
     ok = supervisor:terminate_child(barrel_p2p_coordination_sup, barrel_p2p_reminder_server),
     return(Short, ok),
-    await(fun() -> map_size(test_state:get(barrel_p2p_job_worker, running, sys:get_state(Worker))) =:= 1 end),
+    await(fun() -> map_size(test_state:get(barrel_p2p_queue_worker, running, sys:get_state(Worker))) =:= 1 end),
     {ok, _} = supervisor:restart_child(barrel_p2p_coordination_sup, barrel_p2p_reminder_server),
     await(fun() -> barrel_p2p_shard:is_owner({barrel_p2p_queue, q}, long) end),
     return(begin_job(later), ok),

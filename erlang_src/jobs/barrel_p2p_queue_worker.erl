@@ -10,7 +10,7 @@
 %%%              ^-------------------------------------+
 %%%                 a new server accepts the open jobs
 %%% '''
--module(barrel_p2p_job_worker).
+-module(barrel_p2p_queue_worker).
 -behaviour(gen_server).
 
 %% API
