@@ -35,7 +35,7 @@
 %% API
 -export([main/0, run_and_halt/1]).
 
-%% The loss, in per cent, of the path on which bulk is measured in rounds.
+%% The loss, in per cent, up to which bulk on a path is measured in rounds.
 -define(LOSSY, 1).
 
 %%%===================================================================
@@ -437,7 +437,7 @@ asleep(Plan) ->
 %%%===================================================================
 
 paths(Plan) ->
-    case [Kind || Kind <- [lossy, path, path_wake, fairness], wanted(Kind, Plan)] of
+    case [Kind || Kind <- [clean, lossy, path, path_wake, fairness], wanted(Kind, Plan)] of
         [] ->
             {[], []};
         Kinds ->
@@ -451,14 +451,11 @@ paths(Plan) ->
             end
     end.
 
-on_paths(lossy, #plan{path_warm_ms = Warm, path_run_ms = Run} = Plan) ->
-    print("~ts~n", [barrel_p2p_bench_report:scene_title({path, ?LOSSY})]),
+on_paths(clean, Plan) ->
+    alternate_path_bulk(0, path_carriers(Plan), Plan);
+on_paths(lossy, Plan) ->
     %% TLS is as slow as the TCP below it, and may get stuck.
-    Carriers = path_carriers(Plan) -- [inet_tls],
-    barrel_p2p_bench_place:with_path(path_settings(?LOSSY), fun(Places) ->
-        Long = Plan#plan{warm_ms = Warm, run_ms = Run},
-        alternate_pairs({path, ?LOSSY}, [{bulk, 65536, 1}], Carriers, Places, Long)
-    end);
+    alternate_path_bulk(?LOSSY, path_carriers(Plan) -- [inet_tls], Plan);
 on_paths(path, Plan) ->
     lists:append([on_path(Loss, Plan) || Loss <- Plan#plan.losses]);
 on_paths(path_wake, Plan) ->
@@ -471,6 +468,13 @@ on_paths(fairness, Plan) ->
     Samples = beside_tcp(Plan),
     print("~n"),
     Samples.
+
+alternate_path_bulk(Loss, Carriers, #plan{path_warm_ms = Warm, path_run_ms = Run} = Plan) ->
+    print("~ts~n", [barrel_p2p_bench_report:scene_title({path, Loss})]),
+    barrel_p2p_bench_place:with_path(path_settings(Loss), fun(Places) ->
+        Long = Plan#plan{warm_ms = Warm, run_ms = Run},
+        alternate_pairs({path, Loss}, [{bulk, 65536, 1}], Carriers, Places, Long)
+    end).
 
 on_path(Loss, Plan) ->
     print("20 ms, ~b % lost: ", [Loss]),
@@ -511,7 +515,7 @@ path_kinds(inet_tcp_bbr) -> [];
 path_kinds(_Carrier) -> [rtt, {messages, 16, 1}].
 
 %% Uses messages of 64 KiB: only complete messages are counted, and 1 MiB may take seconds.
-path_bulk_kinds(?LOSSY) -> [{rtt_under_bulk, 65536}];
+path_bulk_kinds(Loss) when Loss =< ?LOSSY -> [{rtt_under_bulk, 65536}];
 path_bulk_kinds(_Loss) -> [{bulk, 65536, 1}, {rtt_under_bulk, 65536}].
 
 %% Each carrier in turn shares 50 Mbit/s with a bulk flow of inet_tcp. A fair share is 50 %. Two flows of
