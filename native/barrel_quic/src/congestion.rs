@@ -73,6 +73,8 @@ pub(crate) struct Meter {
     longer_route: AtomicU64,
     /// Losses of large packets since the last one that arrived.
     large_losses: AtomicU64,
+    /// Nanoseconds, or 0 without a sample; see [`take_shortest_rtt`](Self::take_shortest_rtt).
+    shortest_rtt: AtomicU64,
 }
 
 /// A packet of this size is large, although every path must carry it.
@@ -146,6 +148,20 @@ impl Meter {
         self.probe.store(bytes as u64, Ordering::Relaxed);
     }
 
+    fn note_rtt(&self, rtt: Duration) {
+        let nanos = (rtt.as_nanos() as u64).max(1);
+        let shortest = self.shortest_rtt.load(Ordering::Relaxed);
+        if shortest == 0 || nanos < shortest {
+            self.shortest_rtt.store(nanos, Ordering::Relaxed);
+        }
+    }
+
+    /// The shortest round trip since the last call, if a packet was acknowledged.
+    pub(crate) fn take_shortest_rtt(&self) -> Option<Duration> {
+        let nanos = self.shortest_rtt.swap(0, Ordering::Relaxed);
+        (nanos > 0).then(|| Duration::from_nanos(nanos))
+    }
+
     /// The round trip of the current route. quinn's `min_rtt` never rises.
     pub(crate) fn route_rtt(&self, min_rtt: Duration) -> Duration {
         min_rtt + Duration::from_micros(self.longer_route.load(Ordering::Relaxed))
@@ -199,6 +215,7 @@ impl ControllerFactory for Factory {
             peaks: [0; 2],
             rtt_stats: RttStats::default(),
             latest_acked: None,
+            smoothed_rtt: None,
             meter: Arc::clone(&self.meter),
         })
     }
@@ -230,8 +247,10 @@ struct MeteredController {
     /// The most bytes in flight in the current round and in the previous one.
     peaks: [u64; 2],
     rtt_stats: RttStats,
-    /// When the latest packet of the current ACK frame was sent, and the smoothed round trip.
-    latest_acked: Option<(Instant, Duration)>,
+    /// When the latest packet of the current ACK frame was sent, and quinn's estimate before that frame.
+    latest_acked: Option<(Instant, RttEstimator)>,
+    /// That estimate before the previous frame.
+    smoothed_rtt: Option<Duration>,
     meter: Arc<Meter>,
 }
 
@@ -250,6 +269,15 @@ impl MeteredController {
     /// a drain must not wait for one.
     fn is_flight_empty(&self) -> bool {
         self.meter.in_flight() <= u64::from(self.mtu) + self.meter.probe.load(Ordering::Relaxed)
+    }
+
+    fn record_rtt(&mut self, now: Instant, sent: Instant, estimate: &RttEstimator) {
+        self.rtt_stats.handle_ack(now, sent, estimate.get());
+        self.meter.note_rtt(self.rtt_stats.latest);
+        if let Some(before) = self.smoothed_rtt.replace(estimate.get()) {
+            let adjusted = rtt::adjusted_sample(before, estimate.get());
+            self.meter.note_rtt(adjusted.max(estimate.min()));
+        }
     }
 
     fn set_in_flight(&mut self, now: Instant, bytes: u64) {
@@ -290,7 +318,7 @@ impl Controller for MeteredController {
         if bytes >= LARGE {
             self.meter.clear_large_losses();
         }
-        self.latest_acked = Some((sent, rtt.get()));
+        self.latest_acked = Some((sent, *rtt));
         let sample = now.saturating_duration_since(sent);
         let is_new_round = self.delay.handle_ack(now, sent);
         if is_new_round {
@@ -335,8 +363,8 @@ impl Controller for MeteredController {
         largest_packet_num_acked: Option<u64>,
     ) {
         // The earlier packets have waited at the peer, so they are no samples.
-        if let Some((sent, smoothed)) = self.latest_acked.take() {
-            self.rtt_stats.handle_ack(now, sent, smoothed);
+        if let Some((sent, estimate)) = self.latest_acked.take() {
+            self.record_rtt(now, sent, &estimate);
             self.meter.acknowledged.store(true, Ordering::Relaxed);
         }
         self.rtt_stats.in_flight = in_flight;

@@ -1,4 +1,4 @@
-//! Round-trip statistics of a path, for monitoring.
+//! Round-trip statistics of a path, for monitoring and for the choice of paths.
 //!
 //! Each acknowledgement gives a sample, and the mean deviation follows RFC 9002 section 5.3. quinn
 //! computes the same values, but its statistics show only the smoothed round trip.
@@ -32,6 +32,12 @@ impl RttStats {
         }
         self.latest = sample;
     }
+}
+
+/// The sample that has moved quinn's smoothed round trip from `before` to `after`. Unlike a sample of
+/// [`RttStats`], it lacks the time for which the peer has delayed its acknowledgement.
+pub(crate) fn adjusted_sample(before: Duration, after: Duration) -> Duration {
+    (8 * after).saturating_sub(7 * before)
 }
 
 #[cfg(test)]

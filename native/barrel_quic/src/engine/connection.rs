@@ -227,6 +227,11 @@ impl Connection {
         self.inspect(|state| state.quic.rtt())
     }
 
+    /// The shortest round trip since the last call, if a packet was acknowledged.
+    pub(crate) fn take_shortest_rtt(&self) -> Option<Duration> {
+        self.inspect(|state| state.sender.meter.take_shortest_rtt())
+    }
+
     /// The round trip without queues.
     pub(crate) fn least_rtt(&self) -> Duration {
         self.inspect(|state| {

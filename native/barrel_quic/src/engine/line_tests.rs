@@ -162,3 +162,20 @@ fn the_window_does_not_grow_beyond_what_is_used() {
         assert_within(line.flows[0].stats().cwnd as f64, 1e6..2.5e6);
     }
 }
+
+#[test]
+fn neither_a_past_stall_nor_delayed_acknowledgements_lengthen_the_shortest_round_trip() {
+    let mut line = Line::idle(Path::new(1000.0, 1.0, 10.0), &[PATIENT], None, 1);
+    line.flows[0].send_message(100);
+    line.run(0.0001);
+    line.flows[0].sender.paused_until = line.now + Duration::from_secs(3);
+    line.run(3.1);
+    line.flows[0].take_shortest_rtt();
+    for _ in 0..2 {
+        line.flows[0].send_message(100);
+        line.run(0.2);
+    }
+    let shortest = line.flows[0].take_shortest_rtt().unwrap();
+    assert_within(line.flows[0].stats().rtt.as_secs_f64(), 0.1..);
+    assert_within(shortest.as_secs_f64(), 0.001..0.005);
+}

@@ -56,6 +56,7 @@ use crate::link::control::{FEATURE_BALANCED, FEATURE_KEEP_ALIVE, FEATURE_SEEN};
 use crate::link::handshake::LocalNode;
 use crate::link::losses::Losses;
 use crate::link::policy::Trouble;
+use crate::link::policy::budget::Budget;
 use crate::link::table::LinkTable;
 use crate::link::{FEATURE_ALTERNATING, FEATURE_MIGRATION, Link};
 use crate::seam::{Code, LinkId, Peer};
@@ -122,6 +123,7 @@ pub(crate) struct Hub {
     entrances: entrances::Entrances,
     /// Guards the failed dials and the narrow paths.
     path_log: Mutex<path_log::PathLog>,
+    comparisons: Budget,
     own_dials: own_dials::OwnDials,
     sleepers: sleepers::Sleepers,
     tcp_refused: AtomicU64,
@@ -173,6 +175,7 @@ impl Hub {
             relays: kept_relays::Relays::default(),
             entrances: entrances::Entrances::new(),
             path_log: Mutex::default(),
+            comparisons: Budget::new(),
             own_dials: own_dials::OwnDials::default(),
             sleepers: sleepers::Sleepers::default(),
             tcp_refused: AtomicU64::new(0),

@@ -81,7 +81,7 @@ impl Link {
     pub(super) fn sample_traffic(&self, now: Duration, meter: &mut TrafficMeter) -> Sample {
         let stats = self.conn.stats();
         let counters = Counters {
-            rtt: stats.path.rtt,
+            shortest_rtt: self.conn.take_shortest_rtt(),
             least_rtt: self.conn.least_rtt(),
             bytes: (stats.udp_tx.bytes + stats.udp_rx.bytes).saturating_sub(stats.path.lost_bytes),
             stream_frames: stats.frame_tx.stream + stats.frame_rx.stream,

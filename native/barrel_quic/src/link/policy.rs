@@ -12,7 +12,11 @@
 //!
 //! A working link moves to a path that is clearly faster, or that has a better [`Rank`] and is not
 //! clearly slower. A path that it has left is held back, and for twice as long each time.
+//!
+//! A *comparison* is the trial of a path that could only be faster. A busy processor makes all links
+//! of a node look slow at once, so each comparison waits for the node's [`budget`].
 
+pub(crate) mod budget;
 mod candidate;
 pub(crate) mod entrances;
 pub(crate) mod traffic;
@@ -106,6 +110,8 @@ pub(crate) enum Action {
     List,
     /// Ask the peer to offer a TCP connection, which perhaps only it can open.
     RequestOffer,
+    /// Wait for the [`budget`], and call [`PathPolicy::start_comparison`].
+    AwaitBudget,
     /// Test the current path, and call [`PathPolicy::handle_check`].
     Check(Test),
     /// Test a candidate, and call [`PathPolicy::handle_result`].
@@ -170,6 +176,7 @@ pub(crate) struct PathPolicy {
     wave_at: Duration,
     /// Limits the attempts that the peer's offers cause.
     offers: RateLimiter,
+    awaits_budget: bool,
     actions: VecDeque<Action>,
 }
 
@@ -185,6 +192,7 @@ impl PathPolicy {
             requested_at: now,
             wave_at: now,
             offers: RateLimiter::default(),
+            awaits_budget: false,
             actions: VecDeque::new(),
         }
     }
@@ -249,8 +257,8 @@ impl PathPolicy {
 
     pub(crate) fn handle_sample(&mut self, sample: Sample) {
         self.usage = sample.usage;
-        if let Some(current) = &mut self.current {
-            current.rtts.push_front(sample.rtt);
+        if let (Some(current), Some(rtt)) = (&mut self.current, sample.rtt) {
+            current.rtts.push_front(rtt);
             current.rtts.truncate(SAMPLES);
         }
     }
@@ -349,6 +357,16 @@ impl PathPolicy {
         Verdict::Move
     }
 
+    /// The budget allows one comparison. Returns `false` if the link no longer needs any.
+    pub(crate) fn start_comparison(&mut self, now: Duration) -> bool {
+        self.awaits_budget = false;
+        let Some(candidate) = self.due_comparison(now) else {
+            return false;
+        };
+        self.start_attempt(candidate);
+        true
+    }
+
     /// A dial has a connection on this candidate. If its handshake fails, another one would too.
     pub(crate) fn exclude(&mut self, candidate: &Candidate) {
         self.entry(candidate).status = Status::Excluded;
@@ -382,6 +400,10 @@ impl PathPolicy {
             }
             self.start_wave(now);
             self.start_retries(now);
+            if self.due_comparison(now).is_some() {
+                self.awaits_budget = true;
+                self.actions.push_back(Action::AwaitBudget);
+            }
         }
         self.actions.pop_front()
     }
@@ -406,6 +428,7 @@ impl PathPolicy {
     fn restart(&mut self, now: Duration, phase: Phase) {
         self.phase = phase;
         self.actions = VecDeque::from([Action::Cancel]);
+        self.awaits_budget = false;
         if let Some(current) = &mut self.current {
             current.check = None;
         }
@@ -463,6 +486,9 @@ impl PathPolicy {
     fn due_at(&self, candidate: &Candidate, entry: &Entry) -> Option<Duration> {
         entry.place?;
         self.choose_test(candidate, entry)?;
+        if self.awaits_budget && self.is_comparison(entry) {
+            return None;
+        }
         let is_running =
             |other: &Entry| other.status == Status::Trying && other.rank != Rank::Direct;
         let at = match entry.status {
@@ -482,11 +508,31 @@ impl PathPolicy {
         })
     }
 
-    /// The due candidates with a status that `wanted` accepts, the best first.
+    fn is_due(&self, now: Duration, candidate: &Candidate, entry: &Entry) -> bool {
+        self.due_at(candidate, entry).is_some_and(|at| at <= now)
+    }
+
+    fn is_comparison(&self, entry: &Entry) -> bool {
+        self.phase == Phase::Working && !self.is_preferred(entry)
+    }
+
+    /// Of the candidates whose comparison is due, the one that has waited longest.
+    fn due_comparison(&self, now: Duration) -> Option<Candidate> {
+        let entries = self.entries.iter();
+        let (candidate, _) = entries
+            .filter(|(one, entry)| self.is_comparison(entry) && self.is_due(now, one, entry))
+            .min_by_key(|(_, entry)| (entry.tried_at(), entry.rank, entry.place))?;
+        Some(candidate.clone())
+    }
+
+    /// The other due candidates with a status that `wanted` accepts, the best first.
     fn due(&self, now: Duration, wanted: fn(&Status) -> bool) -> Vec<(Rank, Candidate)> {
         let mut due = Vec::new();
         for (candidate, entry) in &self.entries {
-            if wanted(&entry.status) && self.due_at(candidate, entry).is_some_and(|at| at <= now) {
+            if wanted(&entry.status)
+                && !self.is_comparison(entry)
+                && self.is_due(now, candidate, entry)
+            {
                 due.push((entry.rank, candidate.clone()));
             }
         }

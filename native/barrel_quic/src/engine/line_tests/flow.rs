@@ -225,6 +225,10 @@ impl Flow {
             .path
     }
 
+    pub(super) fn take_shortest_rtt(&self) -> Option<Duration> {
+        self.sender.sender.meter.take_shortest_rtt()
+    }
+
     /// Takes a turn of the sender, and returns its datagrams.
     pub(super) fn run_sender(&mut self, now: Instant) -> Vec<Vec<u8>> {
         self.sender.receive(now, |_| {});

@@ -15,6 +15,7 @@ use super::tunnels::NewPath;
 use crate::identity::name::NodeName;
 use crate::link::Link;
 use crate::link::migration::Migrator;
+use crate::link::policy::budget::Allowance;
 use crate::link::policy::traffic::TrafficMeter;
 use crate::link::policy::{
     ANSWER_TIME, Action, Attempt, MAX_DOUBT, PathPolicy, Quality, Test, Trouble, Verdict, backoff,
@@ -30,6 +31,7 @@ enum Outcome {
     /// With the count of received frames at the start of the check.
     Check(Test, Result<(), PathFailure>, u64),
     Attempt(Attempt, Result<(NewPath, Quality), PathFailure>),
+    Budget(Allowance),
 }
 
 /// The initiator's driver.
@@ -202,6 +204,7 @@ impl<'a> Steering<'a> {
                 Some(ended) = self.running.join_next() => match ended {
                     Ok(Outcome::Check(test, result, frames)) => self.handle_check(test, result, frames),
                     Ok(Outcome::Attempt(attempt, result)) => self.handle_result(&attempt, result),
+                    Ok(Outcome::Budget(allowance)) => self.handle_allowance(allowance),
                     Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                     Err(_) => {}
                 },
@@ -234,6 +237,10 @@ impl<'a> Steering<'a> {
                 }
                 Action::RequestOffer if self.hub.tunnels.tcp_port.is_none() => {}
                 Action::RequestOffer => self.migrator.report(&self.hub.paths, Message::Request),
+                Action::AwaitBudget => {
+                    let waiting = self.hub.comparisons.clone().await_allowance();
+                    self.running.spawn(async { Outcome::Budget(waiting.await) });
+                }
                 Action::Check(test) => {
                     self.running.spawn(async move {
                         let frames = link.frames_received();
@@ -251,6 +258,12 @@ impl<'a> Steering<'a> {
                     });
                 }
             }
+        }
+    }
+
+    fn handle_allowance(&mut self, allowance: Allowance) {
+        if self.policy.start_comparison(self.hub.now()) {
+            allowance.spend();
         }
     }
 

@@ -148,7 +148,7 @@ impl<'a> TunnelDial<'a> {
                     self.start_opening(attempt);
                 }
                 // A dial has no current path.
-                Action::Cancel | Action::RequestOffer | Action::Check(_) => {}
+                Action::Cancel | Action::AwaitBudget | Action::RequestOffer | Action::Check(_) => {}
             }
         }
     }

@@ -150,6 +150,13 @@ impl Entry {
         self.place.is_some() || self.status == Status::Trying || is_remembered
     }
 
+    pub(super) fn tried_at(&self) -> Option<Duration> {
+        match self.status {
+            Status::Tried { at, .. } => Some(at),
+            Status::Untried | Status::Trying | Status::Excluded => None,
+        }
+    }
+
     /// Forgets the attempts of a phase. The next attempt waits for a new list.
     pub(super) fn reset(&mut self) {
         self.place = None;

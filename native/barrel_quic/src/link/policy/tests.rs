@@ -73,6 +73,8 @@ struct World {
     lines: [Line; 5],
     current: usize,
     usage: Usage,
+    /// How long other links use up the budget.
+    budget_wait: Duration,
     running: Vec<(Duration, Action)>,
     attempts: Vec<(Duration, Attempt)>,
     moves: Vec<(Duration, usize)>,
@@ -88,6 +90,7 @@ impl World {
             lines,
             current,
             usage: Usage::Traffic,
+            budget_wait: Duration::ZERO,
             timeout: None,
             running: Vec::new(),
             attempts: Vec::new(),
@@ -135,7 +138,7 @@ impl World {
             let (usage, is_lossy) = (self.usage, line == Throttled);
             self.policy.handle_sample(Sample {
                 usage,
-                rtt,
+                rtt: Some(rtt),
                 is_lossy,
             });
             if is_lossy {
@@ -153,6 +156,7 @@ impl World {
                 Action::Cancel => self.running.clear(),
                 Action::List => self.list(),
                 Action::RequestOffer => {}
+                Action::AwaitBudget => self.running.push((self.now + self.budget_wait, action)),
                 Action::Check(_) => self.start(self.current, action),
                 Action::Try(attempt) => {
                     self.attempts.push((self.now, attempt.clone()));
@@ -206,6 +210,9 @@ impl World {
                     self.current = index;
                     self.moves.push((self.now, index));
                 }
+            }
+            Action::AwaitBudget => {
+                self.policy.start_comparison(self.now);
             }
             Action::Cancel | Action::List | Action::RequestOffer => unreachable!(),
         }
@@ -363,6 +370,38 @@ fn an_offer_ends_a_pause_and_a_flood_of_offers_is_ignored() {
         world.act();
     }
     assert_eq!(world.attempts.len(), OFFER_BURST as usize);
+}
+
+#[test]
+fn comparisons_take_turns_within_the_budget() {
+    let mut world = World::new([Open(50); 5], DIRECT);
+    world.budget_wait = Duration::from_secs(60);
+    world.run(500);
+    let counts = [TCP, KNOWN, LINKED, NAT].map(|index| world.attempts_of(index).len());
+    assert_eq!(counts, [2; 4]);
+}
+
+#[test]
+fn a_link_that_is_fast_again_drops_the_comparison_that_it_has_waited_for() {
+    let mut world = World::new([Open(50); 5], DIRECT);
+    world.budget_wait = Duration::from_secs(60);
+    world.run(30);
+    world.lines[DIRECT] = Open(1);
+    world.run(100);
+    assert_eq!(world.attempts, []);
+}
+
+#[test]
+fn a_failover_and_the_return_from_it_need_no_budget() {
+    let mut world = World::new([Open(50); 5], DIRECT);
+    world.budget_wait = Duration::from_secs(3600);
+    world.run(30);
+    world.lines[DIRECT] = Blocked;
+    world.run(2);
+    assert_eq!(world.current, TCP);
+    world.lines[DIRECT] = Open(50);
+    world.run(10);
+    assert_eq!(world.current, DIRECT);
 }
 
 fn weather() -> impl Strategy<Value = [Line; 5]> {

@@ -30,7 +30,8 @@ pub(crate) enum Usage {
 /// The state of a connection. The counts are totals.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counters {
-    pub(crate) rtt: Duration,
+    /// Since the previous sample. A mean would show one stall of either machine for a long time.
+    pub(crate) shortest_rtt: Option<Duration>,
     /// The round trip without queues.
     pub(crate) least_rtt: Duration,
     /// In both directions, without those that were lost.
@@ -43,7 +44,8 @@ pub(crate) struct Counters {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sample {
     pub(crate) usage: Usage,
-    pub(crate) rtt: Duration,
+    /// `None` if nothing was measured.
+    pub(crate) rtt: Option<Duration>,
     /// This sample and the one before were lossy. A short outage is not.
     pub(crate) is_lossy: bool,
 }
@@ -80,9 +82,9 @@ impl TrafficMeter {
                 usage => usage,
             },
             rtt: if is_bulk {
-                counters.least_rtt
+                Some(counters.least_rtt)
             } else {
-                counters.rtt
+                counters.shortest_rtt
             },
             is_lossy: is_lossy && was_lossy,
         }
@@ -97,7 +99,7 @@ mod tests {
     fn sample_after(packets: &[(u64, u64)]) -> Sample {
         let mut meter = TrafficMeter::default();
         let mut counters = Counters {
-            rtt: Duration::from_millis(200),
+            shortest_rtt: Some(Duration::from_millis(200)),
             least_rtt: Duration::from_millis(20),
             ..Counters::default()
         };
@@ -122,8 +124,8 @@ mod tests {
 
     #[test]
     fn the_queue_of_bulk_does_not_count_as_round_trip() {
-        assert_eq!(sample_after(&[(4000, 0)]).rtt.as_millis(), 20);
-        assert_eq!(sample_after(&[(40, 0)]).rtt.as_millis(), 200);
+        assert_eq!(sample_after(&[(4000, 0)]).rtt.unwrap().as_millis(), 20);
+        assert_eq!(sample_after(&[(40, 0)]).rtt.unwrap().as_millis(), 200);
     }
 
     #[test]
