@@ -1012,7 +1012,8 @@ dist_reopen(_Node, _Name, _Opts) -> not_loaded().
 
 %% @doc Returns a backlog for the channel on this stream, or `none' if its link or its path is a reason
 %% to stay awake. A backlog only queues what is sent to it. While it is referenced, the peer can link
-%% again with the secret of the present link.
+%% again with the secret of the present link. If either node stops trusting the other meanwhile, the
+%% caller gets `{barrel_p2p, withdrawn, Code}'.
 -spec dist_backlog(node_handle(), stream(), if_useful | forced) ->
     {ok, Backlog :: stream(), {inet:ip_address(), inet:port_number()}} | none.
 dist_backlog(_Node, _Stream, _Rule) -> not_loaded().

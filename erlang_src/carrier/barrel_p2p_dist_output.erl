@@ -203,6 +203,8 @@ handle_message({dialled, _Withdrawn, _Result}, State) ->
     State;
 handle_message({barrel_p2p, Stream, _}, #state{sleep = #sleep{attempt = {offered, Stream}}} = State) ->
     read_answer(Stream, State);
+handle_message({barrel_p2p, withdrawn, Code}, State) ->
+    step({withdrawn, Code}, State);
 handle_message({idle, Event}, State) ->
     handle_idle_event(Event, State);
 handle_message(net_kernel_terminated, State) ->

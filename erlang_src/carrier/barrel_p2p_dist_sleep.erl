@@ -59,6 +59,8 @@
     | {stream_ended, finished | failed}
     %% The backlog has a packet, or the peer must be checked.
     | needed
+    %% One node no longer trusts the other.
+    | {withdrawn, Code :: atom()}
     %% The outcome of the effect `dial'.
     | {dialled, stream()}
     | {dial_failed, Cause :: term()}
@@ -110,6 +112,9 @@ step(awake, {sleep, Ticket, unwilling}, _Side) ->
     {[{send, declined, Ticket}], awake};
 step(awake, {stream_ended, How}, _Side) ->
     {[{exit, How}], awake};
+%% The link of an awake channel closes by itself.
+step(awake, {withdrawn, _Code}, _Side) ->
+    {[], awake};
 %% Falling asleep
 step({falling_asleep, Ticket, Role, _Then}, needed, _Side) ->
     {[], {falling_asleep, Ticket, Role, wake}};
@@ -161,6 +166,8 @@ step(Phase, {abort, Ticket, Stream}, _Side) when element(2, Phase) =:= Ticket ->
     {[{reply, Stream, gone, Ticket}, {close, Stream}, {exit, gone}], Phase};
 step(Phase, {Request, Ticket, Stream}, _Side) when Request =:= resume; Request =:= abort ->
     {[{reply, Stream, gone, Ticket}, {close, Stream}], Phase};
+step(Phase, {withdrawn, _Code} = Cause, _Side) ->
+    {[{exit, Cause}], Phase};
 step(Phase, needed, _Side) ->
     {[], Phase};
 %% The peer's RESUME has overtaken it.

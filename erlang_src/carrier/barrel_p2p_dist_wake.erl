@@ -182,6 +182,12 @@ describe({stopped, Bytes}) ->
         bytes => Bytes,
         remedy => "check the peer and the network; wait for a reply to messages that must arrive"
     }};
+describe({withdrawn, Code}) ->
+    {warning, #{
+        cause => "one of the two nodes no longer admits the other",
+        code => Code,
+        remedy => "none if a key, a token or a node was replaced on purpose; else run barrel_p2p doctor"
+    }};
 describe({unexpected, _Event} = Cause) ->
     {warning, #{cause => Cause, remedy => "report this; dist_sleep_ms infinity keeps channels awake"}};
 %% The peer has stopped or disconnected, or another node or the transport has logged the cause.

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use barrel_quic::endpoint::{SleepRule, Sleeper};
+use barrel_quic::endpoint::{OnWithdrawal, SleepRule, Sleeper};
 use barrel_quic::identity::PublicKey;
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::seam::{OpenRequest, Peer, StreamEnd, StreamEvents};
 use barrel_quic::stream::channel::{Channel, Limits, Sent, StreamNotifier};
 use barrel_quic::stream::frame::{COPY_BELOW, Outbox};
+use barrel_quic::util::pool::BACKGROUND;
 use parking_lot::Mutex;
 use rustler::{
     Atom, Binary, Encoder, Env, Error, ListIterator, LocalPid, Monitor, NewBinary, NifResult,
@@ -286,7 +287,12 @@ fn dist_backlog<'a>(
     let prepare = || {
         let peer = handle.channel.notifier().owners.lock().peer.clone()?;
         let endpoint = node.endpoint()?;
-        let sleeper = endpoint.prepare_sleep(&peer, handle.channel.stream()?, rule)?;
+        let sleeper = endpoint.prepare_sleep(
+            &peer,
+            handle.channel.stream()?,
+            rule,
+            notify_withdrawal(env.pid()),
+        )?;
         Some((peer.name, sleeper))
     };
     let Some((name, sleeper)) = prepare() else {
@@ -300,6 +306,16 @@ fn dist_backlog<'a>(
     });
     halt::register_backlog(name, &backlog.channel);
     (atoms::ok(), backlog, address).encode(env)
+}
+
+fn notify_withdrawal(output: LocalPid) -> OnWithdrawal {
+    Box::new(move |code| {
+        // A scheduler cannot send without its environment.
+        BACKGROUND.submit(move || {
+            let cause = build(|env| signal::atom(env, code.as_str()).encode(env));
+            signal::send(&output, atoms::withdrawn(), cause);
+        });
+    })
 }
 
 #[rustler::nif]

@@ -14,6 +14,7 @@ pub(crate) mod atoms {
         ok, error, undefined, any, barrel_p2p, log,
         // signals
         identified, migrated, ready, readable, writable, closed, failed, down, up, incoming, wake, secret,
+        withdrawn,
         // return values
         busy, not_found, no_secret, stale, duplicate_name, intact, restored, released, no_address, no_acceptor, timeout, connect, auth,
         refused, link, handshake, unreachable_ = "unreachable", endpoint,
@@ -27,7 +28,7 @@ pub(crate) mod atoms {
         congestion, patient, cubic, bbr,
         device, token, tokens,
         tcp, tcp_port, relay, relay_rate, via, path, direct,
-        udp,
+        udp, keep_alive_fixed,
         addresses, timeout_ms,
         input, output, both, forced, tofu, strict, strict_vouched, off, new, replace,
         // application streams

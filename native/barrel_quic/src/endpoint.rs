@@ -35,7 +35,7 @@ use crate::identity::keydir::KeyDirError;
 use crate::identity::name::{NodeName, PeerName};
 use crate::link::Upper;
 use crate::link::hub::{CLOSE_REPEATED, Hub};
-pub use crate::link::hub::{SleepRule, Sleeper};
+pub use crate::link::hub::{OnWithdrawal, SleepRule, Sleeper};
 pub use crate::link::losses::{Cause, LossCounts};
 use crate::seam::{
     LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, PathReport, Peer, Protocol,
@@ -203,9 +203,10 @@ impl Endpoint {
         peer: &Peer,
         stream: &Stream,
         rule: SleepRule,
+        on_withdrawal: OnWithdrawal,
     ) -> Option<Arc<Sleeper>> {
         let hub = self.hub.lock().clone()?;
-        hub.prepare_sleep(&peer.key, stream, rule)
+        hub.prepare_sleep(&peer.key, stream, rule, on_withdrawal)
     }
 
     /// Opens a tagged stream. `started` gets the stream before its first event,
@@ -286,8 +287,8 @@ impl Endpoint {
         hub.map_or(Ok(()), |hub| hub.write_key())
     }
 
-    /// After a trust change, closes the links whose key is no longer trusted. Checks the links to
-    /// `name`, or all links for `None`. Blocks on the disk.
+    /// After a trust change, ends the links and sleeping channels whose key is no longer trusted.
+    /// Checks `name`, or all peers for `None`. Blocks on the disk.
     pub fn close_distrusted(&self, name: Option<&NodeName>) {
         let hub = self.hub.lock().clone();
         if let Some(hub) = hub {

@@ -208,12 +208,12 @@ impl Engine {
     }
 
     /// Starts the handshake of an acceptor. `None`: the first packet is invalid.
-    pub(crate) fn accept(self: &Arc<Self>, attempt: Incoming) -> Option<Connection> {
+    pub(crate) fn accept(self: &Arc<Self>, attempt: Incoming, start: Start) -> Option<Connection> {
         let (now, meter) = (Instant::now(), Arc::default());
         let search = self.sizes.lock().plan_search(now, attempt.remote_address());
         let mut config = self.settings.server();
         let known = search.known();
-        config.transport_config(self.settings.transport(Start::Accept, &meter, known));
+        config.transport_config(self.settings.transport(start, &meter, known));
         let (mut router, mut buffer) = (self.router.lock(), Vec::new());
         if !router.listening {
             router.endpoint.ignore(attempt);

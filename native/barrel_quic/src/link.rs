@@ -120,6 +120,8 @@ pub(crate) struct Link {
     report_balancer: Notify,
     /// The layer above has moved this end.
     is_moved_on_request: AtomicBool,
+    /// Guards a recent round trip, for callers that must not wait for the lock of the connection.
+    rtt: Mutex<Duration>,
     paths: Arc<Paths>,
     losses: Arc<Losses>,
     /// `None` if either end has disabled migration.
@@ -211,6 +213,7 @@ impl Link {
             previous_keys: credentials.previous_keys,
             token: credentials.token,
             secret: credentials.secret,
+            rtt: Mutex::new(conn.least_rtt()),
             conn,
             counts: Mutex::default(),
             changed: Notify::new(),

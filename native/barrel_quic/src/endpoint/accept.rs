@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
+use crate::engine::Start;
 use crate::link::gate::{Gate, GateDecision, Pressure};
 use crate::link::hub::Hub;
 use crate::socket::routes::is_tunnel;
@@ -40,7 +41,10 @@ pub(super) async fn accept_loop(hub: Arc<Hub>) {
                 continue;
             }
         }
-        let Some(connecting) = hub.engine.accept(incoming) else {
+        let start = hub
+            .wake_start(incoming.remote_address())
+            .unwrap_or(Start::Accept);
+        let Some(connecting) = hub.engine.accept(incoming, start) else {
             continue; // The first packet was invalid.
         };
         let ticket = gate.ticket();

@@ -37,6 +37,9 @@ const LOST_AFTER_PACKETS: u32 = 130;
 /// this time. A burst of loss can cause that too, and quinn's default is a minute.
 const SEARCH_AFTER_LOSS: Duration = Duration::from_secs(3);
 
+/// What the key exchange and the signatures add to the round trip of a handshake on a busy node.
+const HANDSHAKE_WORK: Duration = Duration::from_millis(10);
+
 /// How a connection begins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Start {
@@ -44,20 +47,23 @@ pub(crate) enum Start {
     /// The previous dial to this address had no answer.
     Redial,
     Accept,
+    /// Either end, if a former link to this address had that round trip.
+    Wake(Duration),
 }
 
 impl Start {
     /// The estimate of the round trip until the first acknowledgement. The first flight, of about
     /// 2.5 kB, is repeated after three times this, and then with pauses that double.
     fn initial_rtt(self) -> Duration {
-        Duration::from_millis(match self {
+        match self {
             // A NAT may drop the flight until the peer dials back.
-            Self::Dial => 100,
+            Self::Dial => Duration::from_millis(100),
             // One copy in an attempt. With three, the dials alone keep a slow line too full for an answer.
-            Self::Redial => 700,
+            Self::Redial => Duration::from_millis(700),
             // As RFC 9002 recommends. On a slow line, earlier copies would delay the hello by seconds.
-            Self::Accept => 333,
-        })
+            Self::Accept => Duration::from_millis(333),
+            Self::Wake(rtt) => (rtt + HANDSHAKE_WORK).min(Self::Accept.initial_rtt()),
+        }
     }
 }
 

@@ -40,7 +40,7 @@ use tokio::task::JoinSet;
 
 use self::dial::{Dial, MAX_UNCHECKED_DIALS};
 pub(crate) use self::shutdown::CLOSE_REPEATED;
-pub use self::sleepers::{SleepRule, Sleeper};
+pub use self::sleepers::{OnWithdrawal, SleepRule, Sleeper};
 pub(crate) use self::tokens::maintain_token_files;
 use crate::config::{Config, TunnelConfig};
 use crate::engine::{Connection, Engine};

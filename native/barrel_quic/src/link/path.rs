@@ -1,6 +1,7 @@
 //! The path of a link: its addresses, its migration, and the watchdog that leaves a silent path.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -32,6 +33,11 @@ impl Link {
 
     pub(super) fn path(&self) -> Path {
         self.paths.path(self.quinn_address(), self.peer.dialled)
+    }
+
+    /// Whether the link uses neither a tunnel nor a known load balancer.
+    pub(super) fn is_direct(&self) -> bool {
+        self.path().kind() == PathKind::Direct && !self.is_balanced.load(Ordering::Relaxed)
     }
 
     /// What carries the datagrams now.

@@ -95,6 +95,7 @@ impl Link {
         } else {
             Usage::Idle
         };
+        *self.rtt.lock() = counters.least_rtt;
         meter.sample(now, counters, most)
     }
 }

@@ -18,6 +18,7 @@
 //! | 8 | initiator only: the node that answered is the one that was dialled | `wrong_name` | `link/hub/dial.rs` |
 //! | 9 | initiator only: it has the key that the request expects | `changed_key` | `link/hub/dial.rs` |
 //! | 9a | the peer is in no other cluster | `other_cluster` | `link/hub/tokens.rs` |
+//! | 10 | a peer that has proven only the secret of its sleeping channel is still pinned | `distrusted` | `link/hub/admission.rs` |
 //! | 10a | the name is not pinned to another key | `changed_key` | `identity/trust.rs` |
 //! | 10b | with strict trust, a key is stored for the name | `unknown_key` | `identity/trust.rs` |
 //! | 10c | the key is not pinned to another name | `conflict` | `identity/trust.rs` |
@@ -40,7 +41,7 @@ use std::fmt;
 use crate::identity::PublicKey;
 use crate::identity::hello::Reject;
 use crate::identity::name::PeerName;
-use crate::identity::token::OtherCluster;
+use crate::identity::token::{OtherCluster, TokenRefusal};
 use crate::identity::trust::Distrust;
 use crate::link::table::TableConflict;
 use crate::seam::{Code, LinkEnd};
@@ -63,6 +64,8 @@ pub(crate) enum HandshakeFailure {
     OtherCluster(OtherCluster, PeerName, PublicKey),
     /// The key is not trusted under that name.
     Distrusted(Box<Distrust>, PeerName, PublicKey),
+    /// The peer of a sleeping channel is no longer trusted, and has only the secret of its former link.
+    Withdrawn(PeerName, PublicKey),
     /// The link table has a conflicting live link.
     Table(TableConflict, PeerName, PublicKey),
     /// This node has no secret for that name, or the request for it was dropped.
@@ -93,6 +96,18 @@ impl HandshakeFailure {
         }
     }
 
+    /// The peer that has proven its key, and that its token or its pin no longer admits.
+    pub(crate) fn distrusted_peer(&self) -> Option<(&PeerName, &PublicKey)> {
+        match self {
+            // This one may precede the check of the signature.
+            Self::Rejected(Reject::Token(TokenRefusal::NoToken), _) => None,
+            Self::Rejected(Reject::Token(_), Some((name, key)))
+            | Self::OtherCluster(_, name, key)
+            | Self::Withdrawn(name, key) => Some((name, key)),
+            _ => None,
+        }
+    }
+
     /// The close code that is sent to the peer.
     pub(crate) fn code(&self) -> Code {
         match self {
@@ -105,6 +120,7 @@ impl HandshakeFailure {
             | Self::NotAllowed(_)
             | Self::Malformed(_)
             | Self::Internal(_) => Code::Refused,
+            Self::Withdrawn(..) => Code::Distrusted,
             Self::OtherCluster(..) => Code::OtherCluster,
             Self::UnexpectedKey { .. } => Code::ChangedKey,
             Self::Distrusted(distrust, ..) => match **distrust {
@@ -158,6 +174,10 @@ impl fmt::Display for HandshakeFailure {
                     "its key is in use by the live node {by}; give each node a key directory of its own"
                 )
             }
+            Self::Withdrawn(..) => f.write_str(
+                "its pin was removed, and its secret is outdated; if it belongs to the cluster, give \
+                 it the current secret",
+            ),
             Self::NoSecret(_) => f.write_str(
                 "this node has no secret for that name; set a cookie, or cluster_secret",
             ),

@@ -85,3 +85,22 @@ fn unanswered_redials_leave_half_of_a_slow_line_free() {
     let bytes: usize = datagrams.map(|one| one.len() + HEADERS).sum();
     assert!(2 * bytes < LINE_BYTES / 2, "{bytes}");
 }
+
+#[test]
+fn a_wake_repeats_a_lost_first_flight_after_a_few_of_its_known_round_trips() {
+    for (rtt_ms, expected_ms) in [(1, 10..50), (20, 40..100), (3000, 500..1100)] {
+        let start = Instant::now();
+        let wake = Start::Wake(Duration::from_millis(rtt_ms));
+        let mut flow = Flow::connect(PATIENT, wake, None, 1, start);
+        let sends = |ms: &u64| {
+            !flow
+                .run_sender(start + Duration::from_millis(*ms))
+                .is_empty()
+        };
+        let repeated_ms = (0..2000).filter(sends).nth(1).unwrap();
+        assert!(
+            expected_ms.contains(&repeated_ms),
+            "{rtt_ms}: {repeated_ms}"
+        );
+    }
+}

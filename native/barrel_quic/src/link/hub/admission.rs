@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::pins::pin_when_due;
-use super::{FEATURE_EPHEMERAL_KEY, FEATURE_NOT_JOINED, Hub};
+use super::{FEATURE_EPHEMERAL_KEY, FEATURE_NOT_JOINED, Hub, Sleeper};
 use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
 use crate::identity::hello::{Proven, Reject, Role, Secret, TokenClaim, Verified};
@@ -67,14 +67,22 @@ impl Hub {
             let reject = Reject::Token(TokenRefusal::NoToken);
             return Err(HandshakeFailure::Rejected(reject, Some(claimed)));
         }
-        let secrets = self.accepted_secrets(&verified).await?;
+        let sleeper = self.sleeper_of(&verified);
+        // With a token, a secret only says that the name is not excluded.
+        let secrets = match &sleeper {
+            Some(sleeper) => vec![sleeper.secret.clone()],
+            None => self.request_secrets(verified.name()).await?,
+        };
         let (hello, secret) = match tokens {
             Some(tokens) => (handshake::prove_token(verified, tokens)?, &secrets[0]),
             None => handshake::prove(verified, &secrets)?,
         };
         self.write_key_before_pin(&hello).await;
+        let proof = sleeper
+            .as_deref()
+            .map_or(Proof::Current(secret), Proof::Former);
         let admitted = self
-            .admit(conn, local.claim.clone(), hello, secret, false)
+            .admit(conn, local.claim.clone(), hello, proof, false)
             .await?;
         // Answer with the secret that the peer has used: it may not know the others yet.
         let answer = local.seal(Role::Acceptor, exporter, None, secret);
@@ -83,15 +91,15 @@ impl Hub {
         Ok(())
     }
 
-    /// Returns at least one secret. With a token that only says that the name is not excluded.
-    async fn accepted_secrets(&self, hello: &Verified) -> Result<Vec<Secret>, HandshakeFailure> {
-        if let Some(sleeper) = self.sleepers.find(hello.name().member())
-            && sleeper.is(hello.key(), hello.incarnation())
-            && (hello.has_token() || hello.proves(&sleeper.secret))
-        {
-            return Ok(vec![sleeper.secret.clone()]);
-        }
-        self.request_secrets(hello.name()).await
+    /// The sleeper that has sent this hello on the terms of its former link.
+    fn sleeper_of(&self, hello: &Verified) -> Option<Arc<Sleeper>> {
+        let sleeper = self.sleepers.find(hello.name().member())?;
+        let has_proof = if hello.has_token() {
+            !sleeper.is_withdrawn()
+        } else {
+            !sleeper.has_token && hello.proves(&sleeper.secret)
+        };
+        (sleeper.is(hello.key(), hello.incarnation()) && has_proof).then_some(sleeper)
     }
 
     /// Asks the layer above, which may also exclude the name. Returns at least one secret.
@@ -122,7 +130,7 @@ impl Hub {
         conn: &Connection,
         own_claim: Option<TokenClaim>,
         hello: Proven,
-        secret: &Secret,
+        proof: Proof<'_>,
         dialled: bool,
     ) -> Result<Admitted, HandshakeFailure> {
         self.check_cluster(&hello)?;
@@ -136,7 +144,7 @@ impl Hub {
             features: hello.features() & self.features(),
         };
         let trust_changes = self.trust_changes.load(Ordering::SeqCst);
-        let hold = self.check_trust(&peer, &hello).await?;
+        let hold = self.check_trust(&peer, &hello, proof).await?;
         let previous_keys = predecessors(&hello);
         let (mut admitted, displaced) = {
             let mut table = self.table.lock();
@@ -155,7 +163,7 @@ impl Hub {
             let credentials = Credentials {
                 previous_keys,
                 token: self.link_token(own_claim, &hello),
-                secret: secret.clone(),
+                secret: proof.secret().clone(),
             };
             let link = Link::new(
                 admission.id,
@@ -187,7 +195,7 @@ impl Hub {
         if let Some(link) = &admitted.link
             && self.trust_changes.load(Ordering::SeqCst) != trust_changes
         {
-            admitted.hold = self.check_trust(&link.peer, &hello).await?;
+            admitted.hold = self.check_trust(&link.peer, &hello, proof).await?;
         }
         Ok(admitted)
     }
@@ -198,9 +206,20 @@ impl Hub {
         &self,
         peer: &Peer,
         hello: &Proven,
+        proof: Proof<'_>,
     ) -> Result<Option<PendingPinGuard>, HandshakeFailure> {
         if hello.token().is_some() {
             return Ok(None);
+        }
+        if let Proof::Former(sleeper) = proof {
+            if self.still_trusts(sleeper).await {
+                return Ok(None);
+            }
+            // Only a current secret may get the key pinned again.
+            let current = self.request_secrets(&peer.name).await?;
+            if !current.iter().any(|one| one.is_same(&sleeper.secret)) {
+                return Err(HandshakeFailure::Withdrawn(peer.name.clone(), peer.key));
+            }
         }
         let (trust, name, key) = (Arc::clone(&self.trust), peer.name.clone(), peer.key);
         let vouchers = hello.vouchers().clone();
@@ -224,6 +243,13 @@ impl Hub {
             )),
             Ok(Err(_)) | Err(_) => Err(HandshakeFailure::Internal("the trust store panicked")),
         }
+    }
+
+    async fn still_trusts(&self, sleeper: &Sleeper) -> bool {
+        let (trust, peer) = (Arc::clone(&self.trust), sleeper.peer.clone());
+        let check = move || catch_panic("trust", || trust.still_trusts(&peer.name, &peer.key));
+        let checked = tokio::task::spawn_blocking(check).await;
+        matches!(checked, Ok(Ok(true))) && !sleeper.is_withdrawn()
     }
 
     /// Reports the link as up to the layer above and to waiting requests, and spawns its task.
@@ -284,24 +310,36 @@ impl Hub {
         link
     }
 
-    /// Closes the links to a peer that the layer above no longer admits.
+    /// Shuts out a peer that the layer above no longer admits.
     pub(crate) fn close_excluded(&self, name: &str) {
-        let links = self.links();
-        for link in links.iter().filter(|link| link.peer.name.as_str() == name) {
-            link.close(Code::Refused);
-        }
+        self.shut_out(Code::Refused, |peer, _| peer.name.as_str() == name);
     }
 
-    /// Closes the links whose key is no longer trusted. Checks the links to `name`, or all links for
-    /// `None`. May block on the disk.
+    /// Shuts out the peers whose key is no longer trusted. Checks `name`, or all peers for `None`.
+    /// May block on the disk.
     pub(crate) fn close_distrusted(&self, name: Option<&NodeName>) {
         self.trust_changes.fetch_add(1, Ordering::SeqCst);
-        let links = self.links();
-        let is_selected = |link: &&Arc<Link>| name.is_none() || link.peer.name.member() == name;
-        for link in links.iter().filter(is_selected) {
-            if link.token.is_none() && !self.trust.still_trusts(&link.peer.name, &link.peer.key) {
-                link.close(Code::Distrusted);
-            }
+        self.shut_out(Code::Distrusted, |peer, has_token| {
+            let is_selected = name.is_none() || peer.name.member() == name;
+            is_selected && !has_token && !self.trust.still_trusts(&peer.name, &peer.key)
+        });
+    }
+}
+
+/// Why the secret of a hello was accepted.
+#[derive(Clone, Copy)]
+pub(super) enum Proof<'a> {
+    /// The layer above has named it for this handshake.
+    Current(&'a Secret),
+    /// It is that of a sleeper's former link.
+    Former(&'a Sleeper),
+}
+
+impl<'a> Proof<'a> {
+    fn secret(self) -> &'a Secret {
+        match self {
+            Self::Current(secret) => secret,
+            Self::Former(sleeper) => &sleeper.secret,
         }
     }
 }
@@ -352,6 +390,7 @@ impl Drop for LinkDownGuard {
         hub.remove_link(link);
         hub.entrances.recheck();
         link.mark_ended();
+        hub.sleepers.withdraw_after(&link.peer, end);
         tracing::info!(peer = %link.peer.name, reason = %end, "link down");
         // A peer that has turned to another cluster says nothing about the token of this node.
         if *end != LinkEnd::PeerClosed(Code::OtherCluster) {

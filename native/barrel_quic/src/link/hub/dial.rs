@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Hub;
-use super::admission::predecessors;
+use super::admission::{Proof, predecessors};
 use super::candidates::Scope;
 use super::race::NEXT_ADDRESS;
 use super::tunnels::NewPath;
@@ -520,7 +520,7 @@ impl Hub {
         let start = if was_silent {
             Start::Redial
         } else {
-            Start::Dial
+            self.wake_start(known).unwrap_or(Start::Dial)
         };
         loop {
             let conn = self
@@ -547,6 +547,7 @@ impl Hub {
     ) -> Result<Arc<Link>, OpenError> {
         let mut secrets = target.secrets.clone();
         if let Some(sleeper) = self.sleepers.find(target.name.as_ref())
+            && !sleeper.has_token
             && !target.has_secret(&sleeper.secret)
         {
             secrets.push(sleeper.secret.clone());
@@ -621,9 +622,9 @@ impl Hub {
             None => handshake::prove(verified, std::slice::from_ref(secret))?.0,
         };
         let sleeper = self.sleepers.find(target.name.as_ref());
-        let is_sleeper = sleeper.is_some_and(|one| one.is(hello.key(), hello.incarnation()));
+        let sleeper = sleeper.filter(|one| one.is(hello.key(), hello.incarnation()));
         let is_dialled = match &target.name {
-            _ if !target.has_secret(secret) && !is_sleeper => Err(Reject::Secret),
+            _ if !target.has_secret(secret) && sleeper.is_none() => Err(Reject::Secret),
             Some(name) => hello.check_dialled(name),
             None if hello.name().is_client() => Err(Reject::NotDialled),
             None => Ok(()),
@@ -648,7 +649,11 @@ impl Hub {
             });
         }
         self.write_key_before_pin(&hello).await;
-        let admitted = self.admit(conn, local.claim, hello, secret, true).await?;
+        let proof = match &sleeper {
+            Some(sleeper) if !target.has_secret(secret) => Proof::Former(sleeper),
+            _ => Proof::Current(secret),
+        };
+        let admitted = self.admit(conn, local.claim, hello, proof, true).await?;
         Ok(self.start_link(admitted, (send, recv)))
     }
 }

@@ -130,6 +130,13 @@ impl Hub {
         if let Some((name, key)) = failure.refused_key() {
             self.trust.note_refused(name, key);
         }
+        // Only a hello shows the current token of a sleeper, which may have been renewed.
+        if let Some((name, key)) = failure.distrusted_peer()
+            && let Some(sleeper) = self.sleepers.find(name.member())
+            && sleeper.peer.key == *key
+        {
+            sleeper.withdraw(failure.code());
+        }
         if let HandshakeFailure::Ended(end) = failure {
             self.note_token_verdict(conn, end);
         }
@@ -155,6 +162,7 @@ impl Hub {
             HandshakeFailure::UnexpectedKey { name, key, .. }
             | HandshakeFailure::Distrusted(_, name, key)
             | HandshakeFailure::OtherCluster(_, name, key)
+            | HandshakeFailure::Withdrawn(name, key)
             | HandshakeFailure::Table(_, name, key) => (Some(name.clone()), Some(*key)),
             HandshakeFailure::NoSecret(name) | HandshakeFailure::NotAllowed(name) => {
                 (Some(name.clone()), None)

@@ -3,41 +3,63 @@
 //! A link outlives a change of the secret and a pause of the layer above. So while a channel sleeps,
 //! the same start of its peer may prove the secret of the former link, and the layer above is not
 //! asked. Tokens and the trust store are checked as for any link.
+//!
+//! A change of trust that would close that link *withdraws* the sleeper. Its channel ends, and its
+//! secret then only lets the peer learn of that.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use super::Hub;
+use crate::engine::Start;
 use crate::identity::PublicKey;
 use crate::identity::hello::Secret;
 use crate::identity::name::NodeName;
 use crate::link::{Link, Member};
-use crate::seam::LinkStats;
-use crate::socket::routes::PathKind;
+use crate::seam::{Code, LinkEnd, LinkStats, Peer};
+use crate::socket::routes::{canonical, is_tunnel};
 use crate::stream::Stream;
 
 /// Feature bit: the node's channels can sleep.
 pub(super) const FEATURE_SLEEP: u64 = 512;
 
-/// The peer of a sleeping channel. It is admitted again for as long as this value lives.
-#[derive(Debug)]
+/// Ends the channel of a withdrawn sleeper. Any thread may call it, and it must not block.
+pub type OnWithdrawal = Box<dyn FnOnce(Code) + Send>;
+
+/// The peer of a sleeping channel. It is admitted again until this value is dropped or withdrawn.
 pub struct Sleeper {
     /// Where the peer listens, on the path of the former link.
     pub address: SocketAddr,
-    key: PublicKey,
-    incarnation: u64,
+    pub(super) peer: Peer,
     pub(super) secret: Secret,
+    pub(super) has_token: bool,
+    pub(super) since: Instant,
+    rtt: Duration,
+    /// Guards the callback, which a withdrawal takes.
+    on_withdrawal: Mutex<Option<OnWithdrawal>>,
     /// Guards the statistics of the latest link that has ended.
     last_link: Mutex<Option<LinkStats>>,
 }
 
 impl Sleeper {
     pub(super) fn is(&self, key: &PublicKey, incarnation: u64) -> bool {
-        self.key == *key && self.incarnation == incarnation
+        self.peer.key == *key && self.peer.incarnation == incarnation
+    }
+
+    pub(super) fn withdraw(&self, code: Code) {
+        let callback = self.on_withdrawal.lock().take();
+        if let Some(callback) = callback {
+            callback(code);
+        }
+    }
+
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.on_withdrawal.lock().is_none()
     }
 }
 
@@ -57,6 +79,29 @@ pub(super) struct Sleepers(Mutex<BTreeMap<NodeName, Weak<Sleeper>>>);
 impl Sleepers {
     pub(super) fn find(&self, name: Option<&NodeName>) -> Option<Arc<Sleeper>> {
         self.0.lock().get(name?)?.upgrade()
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Sleeper>> {
+        self.0.lock().values().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(super) fn find_at(&self, address: SocketAddr) -> Option<Arc<Sleeper>> {
+        let all = self.0.lock();
+        let sleepers = all.values().filter_map(Weak::upgrade);
+        sleepers
+            .filter(|one| one.address == address)
+            .max_by_key(|one| one.since)
+    }
+
+    /// Withdraws the sleeper of a link that either end has closed because it no longer trusts the other.
+    pub(super) fn withdraw_after(&self, peer: &Peer, end: &LinkEnd) {
+        if let LinkEnd::Local(code) | LinkEnd::PeerClosed(code) = *end
+            && (matches!(code, Code::Distrusted | Code::UnknownKey) || code.is_about_token())
+            && let Some(sleeper) = self.find(peer.name.member())
+            && sleeper.is(&peer.key, peer.incarnation)
+        {
+            sleeper.withdraw(code);
+        }
     }
 
     /// Keeps the statistics of a link that ends, if its peer is a sleeper.
@@ -81,6 +126,7 @@ impl Hub {
         key: &PublicKey,
         stream: &Stream,
         rule: SleepRule,
+        on_withdrawal: OnWithdrawal,
     ) -> Option<Arc<Sleeper>> {
         let mut links = self.links();
         links.retain(|link| link.peer.key == *key);
@@ -88,7 +134,7 @@ impl Hub {
         let name = link.peer.name.member()?;
         let users: usize = links.iter().map(|link| link.stream_count()).sum();
         let address = match rule {
-            _ if self.name.is_client() || !is_direct(link) => return None,
+            _ if self.name.is_client() || !link.is_direct() => return None,
             // A new link would not take the path that the application has chosen.
             _ if link.is_moved_on_request.load(Ordering::Relaxed) => return None,
             SleepRule::Forced => link.remote(),
@@ -97,18 +143,43 @@ impl Hub {
         };
         let sleeper = Arc::new(Sleeper {
             address,
-            key: *key,
-            incarnation: link.peer.incarnation,
+            peer: link.peer.clone(),
             secret: link.secret.clone(),
+            has_token: link.token.is_some(),
+            since: Instant::now(),
+            rtt: *link.rtt.lock(),
+            on_withdrawal: Mutex::new(Some(on_withdrawal)),
             last_link: Mutex::default(),
         });
         self.sleepers.insert(name, &sleeper);
-        Some(sleeper)
+        // A link that has ended meanwhile could not withdraw this sleeper.
+        let has_ended = link.counts.lock().ended;
+        (!has_ended).then_some(sleeper)
+    }
+
+    /// How a connection begins if its quinn address is that of a sleeper.
+    pub(crate) fn wake_start(&self, address: SocketAddr) -> Option<Start> {
+        let sleeper = self.sleepers.find_at(canonical(address))?;
+        (!is_tunnel(address)).then_some(Start::Wake(sleeper.rtt))
+    }
+
+    /// Closes the links and withdraws the sleepers whose peer `is_refused`. That function also learns
+    /// whether a token has admitted the peer.
+    pub(super) fn shut_out(&self, code: Code, is_refused: impl Fn(&Peer, bool) -> bool) {
+        for link in self.links() {
+            if is_refused(&link.peer, link.token.is_some()) {
+                link.close(code);
+            }
+        }
+        for sleeper in self.sleepers.all() {
+            if is_refused(&sleeper.peer, sleeper.has_token) {
+                sleeper.withdraw(code);
+            }
+        }
     }
 
     pub(crate) fn last_links(&self) -> Vec<LinkStats> {
-        let all = self.sleepers.0.lock();
-        let sleepers = all.values().filter_map(Weak::upgrade);
+        let sleepers = self.sleepers.all().into_iter();
         sleepers
             .filter_map(|one| one.last_link.lock().clone())
             .collect()
@@ -132,8 +203,9 @@ impl Hub {
     }
 }
 
-fn is_direct(link: &Link) -> bool {
-    link.path().kind() == PathKind::Direct && !link.is_balanced.load(Ordering::Relaxed)
+/// Whether the member itself listens at this address, and no NAT or forwarder that it has not named.
+pub(super) fn is_own_address(member: &Member, address: SocketAddr) -> bool {
+    own_addresses(member, address).contains(&address)
 }
 
 /// The interface and `advertise` addresses of a member on the host `seen`. A record rarely has the

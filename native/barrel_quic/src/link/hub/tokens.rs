@@ -90,22 +90,13 @@ impl Hub {
         }
     }
 
-    /// Closes the links that a token has admitted under this name, with another key and from an
+    /// Shuts out the peers that a token has admitted under this name, with another key and from an
     /// earlier start.
     pub(crate) fn close_superseded(&self, name: &NodeName, key: &PublicKey, incarnation: u64) {
-        let links: Vec<Arc<Link>> = {
-            let table = self.table.lock();
-            let Some(holder) = table.links.holder(name).filter(|holder| holder != key) else {
-                return;
-            };
-            let ids = table.links.links_of(&holder).iter();
-            ids.filter_map(|id| table.live.get(id).cloned()).collect()
-        };
-        for link in links {
-            if link.token.is_some() && link.peer.incarnation < incarnation {
-                link.close(Code::Superseded);
-            }
-        }
+        self.shut_out(Code::Superseded, |peer, has_token| {
+            let is_former = peer.key != *key && peer.incarnation < incarnation;
+            has_token && is_former && peer.name.member() == Some(name)
+        });
     }
 
     /// Records that a peer has refused the token of this node, if that is what `end` says, and applies
