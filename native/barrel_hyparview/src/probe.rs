@@ -19,6 +19,9 @@ const DEFAULT_PROBABILITY: (u32, u32) = (5, 100);
 /// Maximum probability of a probe per period, reached in small clusters.
 const MAX_PROBABILITY: (u32, u32) = (1, 4);
 
+/// With this many lost peers, a quiet node probes as often as at the quick pace.
+const NETSPLIT_LOSSES: u32 = 5;
+
 /// Shuffle periods in which a component's id reaches all its nodes.
 const SPREAD_PERIODS: u32 = 3;
 
@@ -46,9 +49,17 @@ impl<P: Peer> HyParView<P> {
         };
         if self.rng.random_ratio(numerator, denominator) {
             let candidates = self.probe_candidates();
+            if self.period == Period::Quiet && !self.suggests_netsplit(candidates.len()) {
+                return;
+            }
             let peer = pick(&mut self.rng, candidates.into_iter());
             peer.into_iter().for_each(|peer| self.probe(now, peer));
         }
+    }
+
+    /// Decides at random. A single lost peer has died, or has no neighbour and probes by itself.
+    fn suggests_netsplit(&mut self, lost: usize) -> bool {
+        lost > 1 && (self.rng.random_range(1..NETSPLIT_LOSSES) as usize) < lost
     }
 
     /// Probes peers that have not failed, if the overlay may have split without a lost peer.

@@ -3,8 +3,8 @@
 //! The work of one shuffle period.
 //!
 //! A shuffle, a switch, a probe of a seed and a request for a last free slot each cost a dial.
-//! While nothing changes they gain little, so ever more periods are quiet and omit them. Lost peers
-//! are probed in all periods, because nothing else reports the end of a partition.
+//! While nothing changes they gain little, so ever more periods are quiet and omit them. Several
+//! lost peers are probed in all periods, because nothing else reports the end of a partition.
 
 use std::time::Duration;
 

@@ -17,8 +17,8 @@ use crate::probe_order::Round;
 use crate::probing::MAX_CANDIDATES;
 use crate::status::Status;
 
-/// Every this many slots an unreachable member is also dialled, to rediscover members that the
-/// overlay has forgotten. The value is an estimate.
+/// At the quick pace, every this many slots also dial an unreachable member, to rediscover members
+/// that the overlay has forgotten. The value is an estimate.
 const UNREACHABLE_PROBE_INTERVAL: u64 = 4;
 
 /// After a failure, this many slots take a quarter of the period, because failures are correlated.
@@ -74,14 +74,14 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.next_probe_target()
     }
 
-    /// At the quick pace, other routine dials also cross a partition, most often one into halves.
-    /// A quiet node replaces them, in proportion to the size of the smaller side.
+    /// A quiet node dials in proportion to the size of the smaller side. So the whole cluster dials a
+    /// dead member once in a period, and still finds the end of a netsplit within one.
     fn dials_unreachable(&mut self, now: Duration) -> bool {
-        if self.probes.slots.is_multiple_of(UNREACHABLE_PROBE_INTERVAL) {
-            return true;
+        if !self.is_quiet(now) {
+            return self.probes.slots.is_multiple_of(UNREACHABLE_PROBE_INTERVAL);
         }
         let smaller_side = self.up().min(self.exceptions.unreachable());
-        self.is_quiet(now) && self.random_below(self.len()) < smaller_side
+        self.random_below(self.len()) < smaller_side
     }
 
     /// The mean time between two probes of members that are up.

@@ -72,6 +72,16 @@ fn the_component_keeps_its_id_without_shuffles() {
 }
 
 #[test]
+fn a_peer_that_stays_dead_is_rarely_probed() {
+    let mut net = quiet(12, &Config::default(), 1);
+    net.kill(4);
+    net.set_cluster_size();
+    net.cycles(60);
+    let probes = growth(&mut net, 360, |stats| stats.probes);
+    assert!(probes.iter().all(|count| *count < 15), "{probes:?}");
+}
+
+#[test]
 fn the_sides_of_a_long_partition_merge_at_once() {
     for seed in 1..=10 {
         let mut net = quiet(20, &Config::default(), seed);

@@ -76,16 +76,16 @@ fn only_the_first_suspicion_starts_a_probe_with_helpers() {
 }
 
 #[test]
-fn an_unreachable_member_is_still_dialled_in_every_fourth_period() {
+fn twelve_members_together_dial_a_dead_one_about_once_in_a_period() {
     let mut node = TestNode::with(12, Config::default());
     assert!(
         node.receive_claim(1, claim(2, 0, Status::Unreachable))
             .is_new()
     );
     dials(&mut node, secs(600));
-    for _ in 0..20 {
-        assert!(dials(&mut node, secs(44)).contains(&2));
-    }
+    let dialled = dials(&mut node, secs(2400));
+    let count = dialled.iter().filter(|member| **member == 2).count();
+    assert!((10..=30).contains(&count), "{count}");
 }
 
 #[test]
