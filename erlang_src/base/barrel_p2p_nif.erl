@@ -271,6 +271,7 @@
     secrets := pid(),
     handshake_timeout_ms := pos_integer(),
     keep_alive_ms := pos_integer(),
+    keep_alive_fixed := boolean(),
     idle_timeout_ms := pos_integer(),
     icmp_hints := boolean(),
     %% Whether links may move to other addresses.

@@ -239,7 +239,8 @@ set_trust_mode(Trust, Mode) ->
 %% @doc Converts settings to options of {@link barrel_p2p_nif:node_open/1}.
 -spec options(settings()) -> map().
 options(#{bind_to_device := Device} = Settings) ->
-    (with_rust_names(maps:map(fun endpoint_value/2, Settings)))#{device => Device}.
+    Options = with_rust_names(maps:map(fun endpoint_value/2, Settings)),
+    Options#{device => Device, keep_alive_fixed => barrel_p2p_config:configured(keep_alive_ms)}.
 
 endpoint_value(relay_rate, infinity) -> undefined;
 endpoint_value(via, {tcp, {Host, Port}}) -> {unicode:characters_to_binary(barrel_p2p_host:text(Host)), Port};

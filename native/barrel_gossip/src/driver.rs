@@ -1,12 +1,14 @@
 //! The event loop of the node thread: feeds inputs to the gossip node and executes its outputs.
 
 mod clock;
+mod doubts;
 mod events;
 mod links;
 mod thread;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -346,6 +348,8 @@ impl Driver {
     }
 
     fn housekeeping(&mut self, shared: &Arc<Shared>) {
+        let has_neighbour = self.node.overlay().active().next().is_some();
+        shared.has_neighbour.store(has_neighbour, Ordering::Relaxed);
         if let Some(endpoint) = self.endpoint.upgrade() {
             for stats in endpoint.links() {
                 self.node

@@ -37,6 +37,7 @@ mod reach;
 mod tests;
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -292,6 +293,7 @@ struct Shared {
     peers: Mutex<PeerStreams>,
     /// Guards what the transport needs to know of the members.
     members: Mutex<Members>,
+    has_neighbour: AtomicBool,
     /// Guards the latest announcement of this node.
     announced: Mutex<Announcement>,
     /// Guards the deadline of [`Gossip::set_watchdog`].
@@ -350,6 +352,7 @@ impl Gossip {
             inbox: Inbox::new(),
             peers: Mutex::new(PeerStreams::new(settings.identity.public())),
             members: Mutex::default(),
+            has_neighbour: AtomicBool::new(false),
             announced: Mutex::default(),
             watchdog: Mutex::default(),
             endpoint: Weak::clone(&endpoint),

@@ -3,18 +3,24 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-use barrel_node::{RecordClaims, Status};
+use barrel_node::{DialPurpose, RecordClaims, Status};
 use barrel_quic::identity::PublicKey;
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::link::{Directory, Member};
 
 use crate::announcement::{Announcement, Tunnels, short_key};
-use crate::{Shared, TAG};
+use crate::{Gossip, Shared, TAG};
 
 /// Candidates that are chosen for their addresses. The others are random, because a gateway may have
 /// only one address.
 const BY_ADDRESS: usize = 3;
+
+/// A member was still alive this long before it became unreachable. Detection takes about half of that.
+const DETECTION_TIME: Duration = Duration::from_secs(15);
 
 /// A copy of the other members' records, for the threads of the transport.
 #[derive(Default)]
@@ -23,11 +29,19 @@ pub(crate) struct Members(BTreeMap<NodeName, Reach>);
 struct Reach {
     key: PublicKey,
     is_up: bool,
+    /// When this node has learned of this key at one of its addresses.
+    announced_at: Instant,
+    /// When `is_up` got its value.
+    changed_at: Instant,
     announcement: Announcement,
     tunnels: Tunnels,
 }
 
 impl Reach {
+    fn up_until(&self, now: Instant) -> Instant {
+        if self.is_up { now } else { self.changed_at }
+    }
+
     fn may_relay(&self) -> bool {
         self.is_up && !self.tunnels.refuses_relaying
     }
@@ -47,13 +61,45 @@ impl Members {
             self.0.remove(&name);
             return;
         };
-        let reach = Reach {
+        let mut reach = Reach {
             key: PublicKey(claims.key),
+            announced_at: Instant::now(),
+            changed_at: Instant::now(),
             is_up: *status < Status::Unreachable,
             announcement: Announcement::decode(&claims.addresses),
             tunnels: Tunnels::decode(&claims.addresses),
         };
+        if let Some(before) = self.0.get(&name).filter(|before| before.key == reach.key) {
+            let known = &before.announcement.addresses;
+            if (reach.announcement.addresses.iter()).any(|one| known.contains(one)) {
+                reach.announced_at = before.announced_at;
+            }
+            if before.is_up == reach.is_up {
+                reach.changed_at = before.changed_at;
+            }
+        }
         self.0.insert(name, reach);
+    }
+
+    /// A node that has inherited the address does not count, and neither does its dead former owner.
+    fn is_shared(
+        &self,
+        now: Instant,
+        name: &NodeName,
+        address: SocketAddr,
+        heard_at: Instant,
+    ) -> bool {
+        let Some(member) = self.0.get(name) else {
+            return false;
+        };
+        let mut others = self.0.iter().filter(|(other, _)| *other != name);
+        others.any(|(_, other)| {
+            let was_early = other.announced_at <= heard_at
+                || other.announced_at + DETECTION_TIME <= member.up_until(now);
+            let has_lasted =
+                other.up_until(now) >= heard_at.min(member.announced_at + DETECTION_TIME);
+            other.announcement.addresses.contains(&address) && was_early && has_lasted
+        })
     }
 
     pub(crate) fn clear(&mut self) {
@@ -158,6 +204,30 @@ impl Directory for Shared {
     fn handle_relays_changed(&self) {
         self.hooks.addresses_changed();
     }
+
+    fn has_neighbour(&self) -> bool {
+        self.has_neighbour.load(Ordering::Relaxed)
+    }
+
+    fn is_shared(&self, name: &NodeName, address: SocketAddr, heard_at: Instant) -> bool {
+        let members = self.members.lock();
+        members.is_shared(Instant::now(), name, address, heard_at)
+    }
+
+    fn report_vacancy(self: Arc<Self>, name: &NodeName) {
+        let name = name.clone();
+        // If the gossip node is busy, the evidence still counts on this node.
+        let _ = Gossip(self).call(move |node, now| node.report_vacancy(now, name.as_str()));
+    }
+
+    /// A member that is asked to dial back opens a gossip stream on the link that it has.
+    fn request_probe(self: Arc<Self>, name: &NodeName) {
+        let name = name.clone();
+        // If the gossip node is busy, the next keep-alive of the member has the same effect.
+        let _ = Gossip(self).call(move |node, now| {
+            node.request_dial_back(now, name.as_str(), DialPurpose::Gossip);
+        });
+    }
 }
 
 #[cfg(test)]
@@ -178,6 +248,8 @@ mod tests {
         let reach = Reach {
             key: PublicKey([members.0.len() as u8; 32]),
             is_up: true,
+            announced_at: Instant::now(),
+            changed_at: Instant::now(),
             announcement: Announcement {
                 addresses: addresses(ips),
                 ..Announcement::default()
@@ -211,6 +283,32 @@ mod tests {
         add(&mut members, "refuses", &[]).tunnels.refuses_relaying = true;
         add(&mut members, "open", &[]);
         assert_eq!(members.candidates(&[], None, 9), ["open", "nat"].map(name));
+    }
+
+    /// The member is known from second 100, was last heard at 200, and is unreachable from 300.
+    #[test]
+    fn an_address_is_shared_only_by_members_that_had_it_at_the_same_time() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let ip = [[10, 0, 0, 1]];
+        for (other, announced, down, is_shared) in [
+            ("backend", 0, None, true),
+            ("paused_backend", 150, Some(300), true),
+            ("later_backend", 250, None, true),
+            ("former_owner", 0, Some(105), false),
+            ("quick_successor", 293, None, false),
+            ("late_successor", 310, None, false),
+        ] {
+            let mut members = Members::default();
+            for (text, announced, down) in [("member", 100, Some(300)), (other, announced, down)] {
+                let reach = add(&mut members, text, &ip);
+                reach.announced_at = at(announced);
+                reach.changed_at = at(down.unwrap_or(announced));
+                reach.is_up = down.is_none();
+            }
+            let found = members.is_shared(at(350), &name("member"), addresses(&ip)[0], at(200));
+            assert_eq!(found, is_shared, "{other}");
+        }
     }
 
     #[test]

@@ -173,6 +173,7 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
         listen,
         handshake_timeout: millis(opts, atoms::handshake_timeout_ms())?,
         keep_alive: millis(opts, atoms::keep_alive_ms())?,
+        is_keep_alive_fixed: field(opts, atoms::keep_alive_fixed())?,
         idle_timeout: millis(opts, atoms::idle_timeout_ms())?,
         own_sockets: OwnSocketRule::from_environment(),
         icmp_hints: field(opts, atoms::icmp_hints())?,

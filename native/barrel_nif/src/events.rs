@@ -200,7 +200,7 @@ fn event<'a>(
             (atoms::join_failed(), contact, reason).encode(env)
         }
         Event::ContactLeft(_) => (atoms::join_failed(), name, atoms::left()).encode(env),
-        Event::Questioned(_) => (atoms::questioned(), name).encode(env),
+        Event::Questioned(_) | Event::Vacancy(_) => (atoms::questioned(), name).encode(env),
         Event::ClosedPort { incarnation, .. } => {
             (atoms::reported_dead(), name, incarnation).encode(env)
         }

@@ -227,6 +227,9 @@ pub enum Event {
     Durable(u64),
     /// Some node has doubted that this member is alive. It may be the local node.
     Questioned(NodeId),
+    /// Since the latest refutation of this member, some node has found its port closed, or another
+    /// node at its address.
+    Vacancy(NodeId),
     /// Another member has lost its link to this member because of a closed port or a shutdown.
     ClosedPort {
         /// The member whose port is closed.

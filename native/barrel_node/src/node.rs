@@ -13,6 +13,7 @@ mod deliver;
 mod dial_back;
 mod early_writes;
 mod entries;
+mod evidence;
 mod frames;
 mod inputs;
 mod joining;
@@ -102,6 +103,7 @@ pub struct Node {
     exchanges: Exchanges,
     copies: Copies,
     dial_backs: DialBacks,
+    vacancy_reports: RateLimiter,
     syncs: Syncs,
     rng: ChaCha8Rng,
     /// The sequence number of the last broadcast that belongs to no store.
@@ -185,6 +187,7 @@ impl Node {
             exchanges: Exchanges::default(),
             copies: Copies::default(),
             dial_backs: DialBacks::default(),
+            vacancy_reports: RateLimiter::default(),
             newcomers: Newcomers::default(),
             version_1: BTreeSet::new(),
             refusals: Refusals::default(),

@@ -30,6 +30,8 @@ impl Topic {
     pub const CLOSED_PORT: Self = Self(6);
     /// Several broadcasts of [`Topic::INTERNAL`] in one.
     pub const BUNDLE: Self = Self(7);
+    /// Reports of one sign that a member has left its address.
+    pub const VACANCY: Self = Self(8);
     /// The first topic of a map.
     pub const RESERVED: u64 = 16;
 
@@ -75,6 +77,7 @@ impl fmt::Display for Topic {
             Self::INTERNAL => f.write_str("internal broadcast"),
             Self::CLOSED_PORT => f.write_str("closed port"),
             Self::BUNDLE => f.write_str("bundle"),
+            Self::VACANCY => f.write_str("vacancy"),
             Self(map) => write!(f, "map {map:016x}"),
         }
     }

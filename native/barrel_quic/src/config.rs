@@ -51,6 +51,8 @@ pub struct Config {
     pub handshake_timeout: Duration,
     /// Interval of keep-alive packets on a silent link.
     pub keep_alive: Duration,
+    /// That interval also holds for the links whose peer other members watch.
+    pub is_keep_alive_fixed: bool,
     /// The longest outage that a link survives.
     pub idle_timeout: Duration,
     /// Start a liveness check when ICMP reports a peer's port as closed.

@@ -35,7 +35,7 @@ use crate::identity::keydir::KeyDirError;
 use crate::identity::name::{NodeName, PeerName};
 use crate::link::Upper;
 use crate::link::hub::{CLOSE_REPEATED, Hub};
-pub use crate::link::hub::{OnWithdrawal, SleepRule, Sleeper};
+pub use crate::link::hub::{MemberNews, OnWithdrawal, SleepRule, Sleeper};
 pub use crate::link::losses::{Cause, LossCounts};
 use crate::seam::{
     LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, PathReport, Peer, Protocol,
@@ -323,6 +323,21 @@ impl Endpoint {
                 link.peer.name.member() == Some(name) && link.peer.incarnation <= incarnation
             });
         }
+    }
+
+    /// Has the links to a member check it, and updates the evidence of its death.
+    pub fn handle_member_news(&self, name: &NodeName, news: MemberNews) {
+        let hub = self.hub.lock().clone();
+        if let Some(hub) = hub {
+            hub.handle_member_news(name, news);
+        }
+    }
+
+    /// Returns whether an unreachable member has given no sign of life since a vacancy. Its links
+    /// then end unless it answers a last check, and the caller must do the same for its sleeping channel.
+    pub fn check_unreachable(&self, name: &NodeName) -> bool {
+        let hub = self.hub.lock().clone();
+        hub.is_some_and(|hub| hub.check_unreachable(name))
     }
 
     /// Moves this end of the links to a member to another socket, at this address or on any

@@ -11,6 +11,8 @@
 //! - *candidate*: a path that a link may take: an address, a TCP port or a relay.
 //! - *path trial*: a burst of challenges that measures a path.
 //! - *entrance*: the address of a contact, at which any member may answer.
+//! - *vacancy*: a sign that a member has left its address.
+//! - *relaxed*: a link with rare keep-alives.
 
 pub(crate) mod circuit;
 pub(crate) mod control;
@@ -351,6 +353,12 @@ impl Link {
         (counts.active.values().flatten()).any(|stream| !stream.is_transient())
     }
 
+    /// Whether the gossip node uses the link.
+    fn has_transient_streams(&self) -> bool {
+        let counts = self.counts.lock();
+        counts.active.values().flatten().any(Stream::is_transient)
+    }
+
     fn carries(&self, stream: &Stream) -> bool {
         let counts = self.counts.lock();
         (counts.active.values().flatten()).any(|other| other.is(stream))
@@ -403,6 +411,12 @@ impl Link {
             sent: stats.frame_tx.stream,
             acknowledged: stats.frame_rx.acks,
         }
+    }
+
+    /// Counts the STREAM frames of both directions.
+    fn stream_frames(&self) -> u64 {
+        let stats = self.conn.stats();
+        stats.frame_tx.stream + stats.frame_rx.stream
     }
 
     /// Counts ACK, STREAM and PING frames from the peer.
@@ -467,6 +481,7 @@ impl Link {
                 end = self.conn.closed() => end,
                 end = self.accept_streams(hub) => end,
                 never = hub.steer(self) => match never {},
+                never = hub.adapt_keep_alives(self) => match never {},
                 () = self.read_control(recv, watchdog) => self.conn.closed().await,
                 () = self.write_control(send) => self.conn.closed().await,
                 () = watch_token => self.conn.closed().await,

@@ -12,6 +12,7 @@ impl Driver {
     /// Converts an event and queues it for the inbox.
     pub(super) fn emit_event(&mut self, event: Event) {
         self.log_event(&event);
+        self.pass_on_doubt(&event);
         match event {
             // The writer gets `Notification::Written` instead.
             Event::Durable(_) => return,
@@ -20,7 +21,6 @@ impl Driver {
             {
                 return;
             }
-            Event::ClosedPort { node, incarnation } => self.report_death(node, incarnation),
             // The layer above knows the services of this node.
             Event::ServiceUp { origin, .. } | Event::ServiceDown { origin, .. }
                 if origin == self.node.id() =>
@@ -43,6 +43,7 @@ impl Driver {
             | Event::JoinFailed(Contact::Peer(peer))
             | Event::ContactLeft(peer)
             | Event::Questioned(peer)
+            | Event::Vacancy(peer)
             | Event::ClosedPort { node: peer, .. }
             | Event::Misbehaved { peer, .. }
             | Event::Incompatible { peer, .. } => Some(*peer),
@@ -85,16 +86,6 @@ impl Driver {
             },
         };
         self.events.push(notification);
-    }
-
-    /// Passes the report of a closed port to the transport, which gets no ICMP through a tunnel.
-    fn report_death(&self, member: NodeId, incarnation: u64) {
-        if let Some(endpoint) = self.endpoint.upgrade()
-            && let Some(name) = self.node.name(member)
-            && let Ok(name) = NodeName::parse(&*name)
-        {
-            endpoint.handle_death_report(&name, incarnation);
-        }
     }
 
     /// Logs the events that an operator should know about.

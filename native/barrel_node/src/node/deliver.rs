@@ -43,7 +43,7 @@ impl Node {
                 DeliveryOutcome::New
             }
             Topic::INTERNAL | Topic::BUNDLE => self.deliver_internal(now, id, body),
-            Topic::CLOSED_PORT => self.deliver_closed_port(now, id, body),
+            Topic::CLOSED_PORT | Topic::VACANCY => self.deliver_evidence(now, id, body),
             Topic::DIAL_BACK => self.deliver_dial_back(now, id, body),
             topic if self.stores.is_replicated(topic) => self.deliver_piece(now, from, &id, body),
             topic if topic.is_map() => self.relay_piece(now, from, id, body),
@@ -71,23 +71,6 @@ impl Node {
             true => DeliveryOutcome::New,
             false => DeliveryOutcome::Duplicate,
         }
-    }
-
-    /// A malformed report is no violation, because nodes of version 1 forward it unread.
-    fn deliver_closed_port(&mut self, now: Now, id: MessageId, body: Bytes) -> DeliveryOutcome {
-        let Ok(suspicion) = wire::decode_claim(body.clone()) else {
-            return DeliveryOutcome::Rejected;
-        };
-        if !self.stores.cache.insert(now.mono, id, body) {
-            return DeliveryOutcome::Duplicate;
-        }
-        self.members
-            .handle_closed_port_report(now.mono, id.origin, suspicion);
-        self.emit(Event::ClosedPort {
-            node: suspicion.member,
-            incarnation: suspicion.incarnation,
-        });
-        DeliveryOutcome::New
     }
 
     fn deliver_claim(

@@ -12,7 +12,6 @@ use crate::event::{CloseReason, Contact, Event, Output, Violation};
 use crate::links::Sent;
 use crate::queue::Class;
 use crate::sync::Syncs;
-use crate::topic::Topic;
 use crate::wire::{self, Frame, Greeting};
 use crate::{Link, NodeId, Now};
 
@@ -79,26 +78,6 @@ impl Node {
             up.ends = Some((ours.clone(), theirs.clone()));
             self.send(now, peer, Class::Control, &Frame::Ends(ours, theirs));
             self.pump(now);
-        }
-    }
-
-    /// Reports that a link has failed because ICMP says that the port of the peer is closed. That is
-    /// evidence only on a direct link: a NAT says the same when it has lost a mapping or a rule.
-    pub fn handle_closed_port(&mut self, now: Now, link: Link) {
-        let is_direct = |peer: &NodeId| self.links.up(*peer).is_some_and(|up| up.is_direct);
-        let peer = self.links.peer(link).filter(is_direct);
-        let report = peer.and_then(|peer| self.members.handle_closed_port(now.mono, peer));
-        self.handle_link_down(now, link, LinkDown::Failed);
-        if let Some(suspicion) = report {
-            self.start_broadcast(now, Topic::CLOSED_PORT, wire::encode_claim(&suspicion));
-        }
-    }
-
-    /// Reports that a peer has shut down its endpoint. Unless it has left, all members learn that its
-    /// port is closed, which no ICMP shows if its address ends with it. This node is no witness.
-    pub fn handle_peer_shutdown(&mut self, now: Now, peer: NodeId) {
-        if let Some(suspicion) = self.members.next_suspicion(peer) {
-            self.start_broadcast(now, Topic::CLOSED_PORT, wire::encode_claim(&suspicion));
         }
     }
 

@@ -45,7 +45,7 @@ impl Seen<MessageId> for SeenIndex<'_> {
     /// the loss of that member has damaged the tree that carries them.
     fn is_urgent(&self, id: &MessageId) -> bool {
         let status = || claim_of(id).map(|claim| claim.status);
-        id.topic == Topic::CLOSED_PORT
+        matches!(id.topic, Topic::CLOSED_PORT | Topic::VACANCY)
             || id.topic == Topic::CLAIMS
                 && status().is_some_and(|status| status >= Status::Unreachable)
     }

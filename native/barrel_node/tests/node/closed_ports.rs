@@ -83,3 +83,19 @@ fn the_shutdown_of_a_peer_is_reported_and_ends_no_member() {
         0
     );
 }
+
+#[test]
+fn a_vacancy_reaches_all_members_ends_none_and_cannot_flood_them() {
+    let mut net = Net::default();
+    let ids = net.cluster(3, &Config::default());
+    net.run(Duration::from_secs(5));
+    let (now, name) = (net.now, net.nodes[&ids[1]].name(ids[0]).unwrap());
+    for _ in 0..1000 {
+        net.act(ids[1], |node| node.report_vacancy(now, &name));
+    }
+    net.run(Duration::from_secs(10));
+    let is_vacancy = |event: &Event| matches!(event, Event::Vacancy(node) if *node == ids[0]);
+    let is_end = |event: &Event| matches!(event, Event::NodeDown { .. } | Event::ClosedPort { .. });
+    assert_eq!(net.count(ids[2], is_vacancy), 64);
+    assert_eq!(net.count(ids[2], is_end), 0);
+}

@@ -194,11 +194,11 @@ fn start_tasks(
 /// Passes closed-port reports to the hub. Ends when the hub is gone.
 async fn forward_closed_ports(icmp: Arc<Icmp>, hub: Weak<Hub>) {
     loop {
-        let address = icmp.port_closed().await;
+        let report = icmp.port_closed().await;
         let Some(hub) = hub.upgrade() else {
             return;
         };
-        hub.port_closed(address);
+        hub.port_closed(report);
         tokio::time::sleep(ICMP_PAUSE).await;
     }
 }

@@ -179,6 +179,28 @@ impl Connection {
         self.update(|state| state.silence.set_peer_keep_alive(interval));
     }
 
+    /// See [`Silence::is_relaxed`]. Also applies a changed idle timeout, on which the interval depends.
+    pub(crate) fn set_relaxed(&self, is_relaxed: bool) {
+        let Some(engine) = self.core().engine() else {
+            return;
+        };
+        let timeouts = *engine.settings.timeouts.lock();
+        let is_sooner = self.inspect(|state| {
+            let before = state.silence.deadline();
+            state.silence.is_relaxed = is_relaxed;
+            state.silence.timeouts = timeouts;
+            state.silence.deadline() < before
+        });
+        if is_sooner {
+            self.core().wake_task();
+        }
+    }
+
+    /// When the latest frame has arrived.
+    pub(crate) fn received_at(&self) -> Option<Instant> {
+        self.inspect(|state| Some(state.silence.received_at()))
+    }
+
     /// Sets how many streams the peer may have open.
     pub(crate) fn allow_streams(&self, count: u32) {
         let count = VarInt::from_u32(count);

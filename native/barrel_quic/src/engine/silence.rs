@@ -31,9 +31,9 @@ pub const SILENT_AFTER: Duration = Duration::from_secs(5);
 /// detection, and ignores such an announcement.
 const DEFAULT_KEEP_ALIVE: Duration = Duration::from_secs(1);
 
-/// The longest interval that a peer can ask for. This end may be behind a NAT, and many of those
-/// forget a flow after 30 s.
-const MAX_PEER_KEEP_ALIVE: Duration = Duration::from_secs(25);
+/// The longest interval that this end has not configured. Many NATs and firewalls forget a flow
+/// after 30 s.
+const MAX_KEEP_ALIVE: Duration = Duration::from_secs(25);
 
 /// How early a keep-alive is sent, to allow for jitter and late timers. It is kept between a fiftieth
 /// and a tenth of the interval.
@@ -113,6 +113,8 @@ pub(super) struct Silence {
     pub(super) timeouts: Timeouts,
     /// The accepted interval of the peer, or zero.
     peer_keep_alive: Duration,
+    /// Other links watch the peer, so this one needs only rare keep-alives.
+    pub(super) is_relaxed: bool,
     pub(super) role: Role,
     /// The time of the latest keep-alive, if this end is to send the next one.
     leads_since: Option<Instant>,
@@ -139,6 +141,7 @@ impl Silence {
         Self {
             timeouts,
             peer_keep_alive: Duration::ZERO,
+            is_relaxed: false,
             role: Role::Acceptor,
             leads_since: None,
             frames: Frames::default(),
@@ -157,7 +160,7 @@ impl Silence {
     /// not change the wait for an answer.
     pub(super) fn set_peer_keep_alive(&mut self, interval: Duration) {
         if self.timeouts.keep_alive >= DEFAULT_KEEP_ALIVE {
-            self.peer_keep_alive = interval.min(MAX_PEER_KEEP_ALIVE);
+            self.peer_keep_alive = interval.min(MAX_KEEP_ALIVE);
         }
     }
 
@@ -236,6 +239,10 @@ impl Silence {
         }
     }
 
+    pub(super) fn received_at(&self) -> Instant {
+        self.received_at
+    }
+
     /// Whether a packet waits for its answer.
     pub(super) fn is_waiting(&self) -> bool {
         self.wait.is_some()
@@ -267,7 +274,12 @@ impl Silence {
     }
 
     fn keep_alive(&self) -> Duration {
-        self.timeouts.keep_alive.max(self.peer_keep_alive)
+        let usual = self.timeouts.keep_alive.max(self.peer_keep_alive);
+        if self.is_relaxed {
+            usual.max(MAX_KEEP_ALIVE.min(self.timeouts.idle / 3))
+        } else {
+            usual
+        }
     }
 
     fn probe_interval(&self) -> Duration {

@@ -1,6 +1,8 @@
-//! What the transport needs to know of the cluster to reach a member through a tunnel.
+//! What the transport needs to know of the cluster to reach a member, and to judge its silence.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
 
 use crate::identity::PublicKey;
 use crate::identity::name::NodeName;
@@ -37,4 +39,13 @@ pub trait Directory: Send + Sync {
     fn is_behind_nat(&self) -> bool;
     /// The result of [`Endpoint::kept_relays`](crate::endpoint::Endpoint::kept_relays) has changed.
     fn handle_relays_changed(&self);
+    /// Whether this node has a neighbour, and so learns of the doubts about other members.
+    fn has_neighbour(&self) -> bool;
+    /// Whether another member has announced this address while the named one was alive, which it
+    /// was at `heard_at`.
+    fn is_shared(&self, name: &NodeName, address: SocketAddr, heard_at: Instant) -> bool;
+    /// Tells all members that the port of this one was closed, or that another node has answered there.
+    fn report_vacancy(self: Arc<Self>, name: &NodeName);
+    /// Asks a member through the cluster to probe this node.
+    fn request_probe(self: Arc<Self>, name: &NodeName);
 }

@@ -1,7 +1,8 @@
 //! The hub: the state that all tasks of an endpoint share, above all the table of its links.
 //!
 //! Each file in `hub/` adds one job to [`Hub`]: dialling, admission, key pinning, tokens,
-//! migration, tunnels, entrances, relaying, deaths behind tunnels, sleepers, reports and shutdown.
+//! migration, tunnels, entrances, relaying, deaths behind tunnels, vacancies, keep-alives, sleepers,
+//! reports and shutdown.
 //! The choice of a path is not among them: `steering` and `tunnel_dial` only drive the [policy](super::policy).
 
 mod admission;
@@ -12,6 +13,7 @@ mod deaths;
 mod dial;
 mod entrance_dial;
 mod entrances;
+mod keep_alives;
 mod kept_relays;
 mod migration;
 mod offers;
@@ -27,9 +29,9 @@ mod steering;
 mod tokens;
 mod tunnel_dial;
 mod tunnels;
+mod vacancies;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -42,6 +44,7 @@ use self::dial::{Dial, MAX_UNCHECKED_DIALS};
 pub(crate) use self::shutdown::CLOSE_REPEATED;
 pub use self::sleepers::{OnWithdrawal, SleepRule, Sleeper};
 pub(crate) use self::tokens::maintain_token_files;
+pub use self::vacancies::MemberNews;
 use crate::config::{Config, TunnelConfig};
 use crate::engine::{Connection, Engine};
 use crate::identity::hello::TokenClaim;
@@ -60,6 +63,7 @@ use crate::link::policy::budget::Budget;
 use crate::link::table::LinkTable;
 use crate::link::{FEATURE_ALTERNATING, FEATURE_MIGRATION, Link};
 use crate::seam::{Code, LinkId, Peer};
+use crate::socket::icmp::ClosedPort;
 use crate::socket::paths::Paths;
 use crate::socket::routes::{PathKind, canonical};
 use crate::socket::unanswered::UnansweredDials;
@@ -74,6 +78,7 @@ const FEATURES: u64 = 1
     | FEATURE_KEEP_ALIVE
     | FEATURE_BALANCED
     | FEATURE_ALTERNATING
+    | keep_alives::FEATURE_RELAXED
     | sleepers::FEATURE_SLEEP;
 
 /// Feature bit: the node does not write the key of a new peer at once. See [`TrustStore::admit_peer`].
@@ -101,6 +106,7 @@ pub(crate) struct Hub {
     /// Links may migrate to other paths.
     migration: bool,
     path_watchdog: Option<Duration>,
+    is_keep_alive_fixed: bool,
     stall_timeout: Duration,
     pub(crate) upper: Arc<dyn Upper>,
     /// Guards the links and the dials under way.
@@ -126,6 +132,7 @@ pub(crate) struct Hub {
     comparisons: Budget,
     own_dials: own_dials::OwnDials,
     sleepers: sleepers::Sleepers,
+    vacancies: vacancies::Vacancies,
     tcp_refused: AtomicU64,
 }
 
@@ -156,6 +163,7 @@ impl Hub {
             paths,
             migration: config.migration,
             path_watchdog: config.path_watchdog,
+            is_keep_alive_fixed: config.is_keep_alive_fixed,
             stall_timeout: config.shutdown_stall_timeout,
             upper,
             table: Mutex::new(Table {
@@ -178,6 +186,7 @@ impl Hub {
             comparisons: Budget::new(),
             own_dials: own_dials::OwnDials::default(),
             sleepers: sleepers::Sleepers::default(),
+            vacancies: vacancies::Vacancies::default(),
             tcp_refused: AtomicU64::new(0),
         })
     }
@@ -188,8 +197,8 @@ impl Hub {
     }
 
     /// Starts a liveness check on each link to an address whose port ICMP reported as closed.
-    pub(crate) fn port_closed(&self, address: SocketAddr) {
-        let address = canonical(address);
+    pub(crate) fn port_closed(&self, report: ClosedPort) {
+        let address = canonical(report.remote);
         let links: Vec<Arc<Link>> = {
             let table = self.table.lock();
             let all = table.live.values();
@@ -202,11 +211,24 @@ impl Hub {
                 true => link.doubt_path(Trouble::Silence),
                 false => link.handle_closed_port(),
             }
+            // A firewall may reject the dials from other ports, and pass the link.
+            if self.paths.local(link.path()).port() == report.local_port {
+                self.witness_on_link(&link);
+            }
         }
     }
 
     fn links(&self) -> Vec<Arc<Link>> {
         self.table.lock().live.values().cloned().collect()
+    }
+
+    fn links_to(&self, name: &NodeName) -> Vec<Arc<Link>> {
+        let table = self.table.lock();
+        let Some(holder) = table.links.holder(name) else {
+            return Vec::new();
+        };
+        let ids = table.links.links_of(&holder).iter();
+        ids.filter_map(|id| table.live.get(id).cloned()).collect()
     }
 
     /// Takes a link out of the table; new streams will not use it.

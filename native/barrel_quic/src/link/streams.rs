@@ -267,6 +267,9 @@ async fn serve_stream(
 ) {
     let events = Arc::clone(&ending.events);
     let (link, is_transient) = (&active.link, stream.is_transient());
+    if is_transient {
+        link.conn.set_relaxed(false);
+    }
     let served = catch_panic_async("stream", async {
         let mut serving = pin!(engine::serve(&stream, send, recv, events));
         tokio::select! {

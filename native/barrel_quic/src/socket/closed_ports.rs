@@ -110,6 +110,11 @@ impl ClosedPorts {
         })
     }
 
+    /// Whether a reported port has not answered since, and its host has stopped reporting.
+    pub(crate) fn has_vanished(&self, now: Instant, address: SocketAddr) -> bool {
+        self.port(now, address).is_some() && !self.is_host_reporting(now, address)
+    }
+
     /// Returns true if the caller should send a datagram to a reported port, to continue its series.
     pub(crate) fn poll_check(&mut self, now: Instant, address: SocketAddr) -> bool {
         match self.ports.get_mut(&canonical(address)) {
@@ -169,6 +174,15 @@ mod tests {
         assert_eq!(ports.refusal_time(at(990), address(1)), Some(at(1040)));
         assert_eq!(ports.refusal_time(at(1100), address(1)), None);
         assert_eq!(ports.refusal_time(at(10), address(2)), None);
+    }
+
+    #[test]
+    fn a_port_has_vanished_only_if_neither_a_report_nor_an_answer_follows() {
+        assert!(!reported([0, 1000]).has_vanished(at(2000), address(1)));
+        let mut ports = reported([0]);
+        assert!(ports.has_vanished(at(2000), address(1)));
+        ports.note_answer(address(1));
+        assert!(!ports.has_vanished(at(2000), address(1)));
     }
 
     #[test]

@@ -18,12 +18,20 @@ use super::used_paths::UsedPaths;
 /// Most queued closed-port reports. Further ones are dropped.
 const MAX_REPORTS: usize = 64;
 
+/// A report that a port has refused a datagram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClosedPort {
+    pub(crate) remote: SocketAddr,
+    /// The port that has sent the datagram.
+    pub(crate) local_port: u16,
+}
+
 /// The closed-port reports of all sockets of an endpoint.
 pub(crate) struct Icmp {
     /// A report is accepted only if it quotes a datagram that these have recorded.
     paths: Arc<UsedPaths>,
-    /// Guards the queue of reported addresses.
-    closed: Mutex<VecDeque<SocketAddr>>,
+    /// Guards the queue of reports.
+    closed: Mutex<VecDeque<ClosedPort>>,
     /// The queue has a new entry.
     reported: Notify,
     /// Guards the record of the reports, including those to probes.
@@ -43,16 +51,16 @@ impl Icmp {
         }
     }
 
-    /// Handles the report that the port of `address` has refused a datagram that begins with `quote`.
-    pub(super) fn handle_report(&self, address: SocketAddr, quote: &[u8; QUOTE]) {
-        let Some(sent_at) = self.paths.sent_at(address, quote) else {
+    /// Handles a report about a datagram that begins with `quote`.
+    pub(super) fn handle_report(&self, report: ClosedPort, quote: &[u8; QUOTE]) {
+        let Some(sent_at) = self.paths.sent_at(report.remote, quote) else {
             return;
         };
-        self.record(address, sent_at);
+        self.record(report.remote, sent_at);
         let mut closed = self.closed.lock();
-        // Each address is queued once, so that repeated reports do not displace others.
-        if closed.len() < MAX_REPORTS && !closed.contains(&address) {
-            closed.push_back(address);
+        // Each report is queued once, so that repeated ones do not displace others.
+        if closed.len() < MAX_REPORTS && !closed.contains(&report) {
+            closed.push_back(report);
             self.reported.notify_one();
         }
     }
@@ -93,15 +101,14 @@ impl Icmp {
         }
     }
 
-    /// Waits for the next address whose port was reported as closed, oldest first. Only one task may
-    /// call this at a time.
+    /// Waits for the next report, oldest first. Only one task may call this at a time.
     ///
     /// # Cancel safety
     /// Nothing is lost.
-    pub(crate) async fn port_closed(&self) -> SocketAddr {
+    pub(crate) async fn port_closed(&self) -> ClosedPort {
         loop {
-            if let Some(address) = self.closed.lock().pop_front() {
-                return address;
+            if let Some(report) = self.closed.lock().pop_front() {
+                return report;
             }
             self.reported.notified().await;
         }

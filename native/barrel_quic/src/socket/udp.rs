@@ -19,7 +19,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::sleep;
 
 use crate::socket::errqueue::{self, Report};
-use crate::socket::icmp::Icmp;
+use crate::socket::icmp::{ClosedPort, Icmp};
 use crate::socket::room::{Permit, Room};
 use crate::socket::{BUFFER, Bound};
 
@@ -167,10 +167,11 @@ impl UdpIo {
 
     /// Takes one report from the error queue.
     pub(crate) fn take_report(&self) -> io::Result<()> {
-        if let Report::PortClosed(address, quote) = errqueue::next(&self.io)?
+        if let Report::PortClosed(remote, quote) = errqueue::next(&self.io)?
             && let Some(icmp) = &self.icmp
         {
-            icmp.handle_report(address, &quote);
+            let local_port = self.address.port();
+            icmp.handle_report(ClosedPort { remote, local_port }, &quote);
         }
         Ok(())
     }

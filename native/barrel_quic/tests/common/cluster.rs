@@ -1,7 +1,9 @@
 //! A directory that test nodes share in place of the gossip node.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::link::{Directory, Member};
@@ -66,4 +68,16 @@ impl Directory for View {
     }
 
     fn handle_relays_changed(&self) {}
+
+    fn has_neighbour(&self) -> bool {
+        false
+    }
+
+    fn is_shared(&self, _name: &NodeName, _address: SocketAddr, _heard_at: Instant) -> bool {
+        false
+    }
+
+    fn report_vacancy(self: Arc<Self>, _name: &NodeName) {}
+
+    fn request_probe(self: Arc<Self>, _name: &NodeName) {}
 }

@@ -467,6 +467,7 @@ impl Plan {
             listen: self.name.member().is_some(),
             handshake_timeout: self.handshake_timeout,
             keep_alive: self.keep_alive,
+            is_keep_alive_fixed: true,
             idle_timeout: self.idle_timeout,
             icmp_hints: self.icmp_hints,
             own_sockets: self.own_sockets,

@@ -245,3 +245,25 @@ fn the_progress_of_a_tunnel_postpones_silence_until_it_ends_or_reaches_the_limit
         }
     }
 }
+
+#[test]
+fn a_relaxed_end_sends_a_keep_alive_within_a_third_of_its_idle_timeout() {
+    for (idle, peer, expected) in [(3, 0, 1), (6, 0, 2), (6, 20, 20), (75, 0, 25), (600, 0, 25)] {
+        let (start, secs) = (Instant::now(), Duration::from_secs);
+        let timeouts = Timeouts {
+            keep_alive: secs(1),
+            idle: secs(idle),
+        };
+        let mut silence = Silence::new(start, timeouts);
+        silence.set_peer_keep_alive(secs(peer));
+        silence.is_relaxed = true;
+        let due = silence.deadline();
+        assert_eq!(due, start + secs(expected));
+        assert_eq!(
+            silence.handle_timeout(due, Duration::ZERO),
+            Some(Action::KeepAlive)
+        );
+        assert!(!silence.is_silent());
+        assert_eq!(silence.deadline(), due + MAX_PROBE_INTERVAL);
+    }
+}

@@ -145,6 +145,10 @@ impl Hub {
         };
         let trust_changes = self.trust_changes.load(Ordering::SeqCst);
         let hold = self.check_trust(&peer, &hello, proof).await?;
+        if let Some(name) = peer.name.member() {
+            // The link to a former node of this name gives way only when it is found silent.
+            self.ping_links(name);
+        }
         let previous_keys = predecessors(&hello);
         let (mut admitted, displaced) = {
             let mut table = self.table.lock();
@@ -292,6 +296,7 @@ impl Hub {
         // A panic in `up` is logged and does not affect the link.
         let _ = catch_panic("link up", || self.upper.up(link.id, &link.peer));
         link.start();
+        self.update_vacancies(&link);
         self.recheck_relays();
         for waiter in waiting {
             // The request may have timed out.
@@ -387,6 +392,7 @@ impl Drop for LinkDownGuard {
     fn drop(&mut self) {
         let Self { hub, link, end } = self;
         hub.sleepers.record_end(link);
+        hub.vacancies.void_if_heard(link);
         hub.remove_link(link);
         hub.entrances.recheck();
         link.mark_ended();

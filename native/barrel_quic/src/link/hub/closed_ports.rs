@@ -52,6 +52,11 @@ impl Hub {
             // If the socket is full, the next call sends another.
             let _ = self.paths.send(Path { socket_id, remote }, &transmit);
         }
+        // A report alone is no vacancy here, because a firewall may reject all new flows.
+        let has_vanished = icmp.ports.lock().has_vanished(Instant::now(), address);
+        if has_vanished {
+            self.witness_on_sleeper(address, |_| true);
+        }
         icmp.ports.lock().shows_death(Instant::now(), address)
     }
 }

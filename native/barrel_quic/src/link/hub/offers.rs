@@ -73,7 +73,10 @@ impl Hub {
             };
             quiet_until = Instant::now() + REPORT_PAUSE;
             match trouble {
-                Trouble::Silence => migrator.report(&self.paths, Message::Silence),
+                Trouble::Silence => {
+                    migrator.report(&self.paths, Message::Silence);
+                    self.alert_initiator(link, name);
+                }
                 Trouble::Loss => migrator.report(&self.paths, Message::Loss),
             }
             self.pass_on_trouble(path, trouble);

@@ -76,6 +76,11 @@ impl Hub {
                     if is_verdict(&error) || is_relayed && failure == PathFailure::Refused {
                         tunnels = None;
                     }
+                    if let (Some(name), Candidate::Direct(address)) = (name, &candidate)
+                        && is_from_stranger(&error)
+                    {
+                        self.handle_stranger(name, *address);
+                    }
                     failures.insert(candidate, failure);
                     errors.push(error);
                 }
@@ -126,6 +131,15 @@ fn is_verdict(error: &OpenError) -> bool {
             code,
             Refused | WrongName | NoToken | OtherAuthority | OtherCluster
         ),
+        _ => false,
+    }
+}
+
+/// Whether a node has answered that may not be the dialled one.
+fn is_from_stranger(error: &OpenError) -> bool {
+    match error {
+        OpenError::RefusedHere(Code::ChangedKey) => true,
+        OpenError::RefusedByPeer(_) | OpenError::RefusedHere(_) => !is_verdict(error),
         _ => false,
     }
 }

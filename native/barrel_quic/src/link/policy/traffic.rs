@@ -50,6 +50,11 @@ pub(crate) struct Sample {
     pub(crate) is_lossy: bool,
 }
 
+/// All links take their samples in one wake of the thread.
+pub(crate) fn next_sample_at(now: Duration) -> Duration {
+    Duration::from_secs((now.as_secs() + 1).next_multiple_of(SAMPLE_INTERVAL.as_secs()))
+}
+
 #[derive(Default)]
 pub(crate) struct TrafficMeter {
     before: Counters,
@@ -66,9 +71,7 @@ impl TrafficMeter {
 
     /// `most`: the highest usage that the streams of the link allow.
     pub(crate) fn sample(&mut self, now: Duration, counters: Counters, most: Usage) -> Sample {
-        // All links take their samples in one wake of the thread.
-        let interval = SAMPLE_INTERVAL.as_secs();
-        self.due_at = Duration::from_secs((now.as_secs() + 1).next_multiple_of(interval));
+        self.due_at = next_sample_at(now);
         let before = std::mem::replace(&mut self.before, counters);
         let is_bulk = counters.bytes.saturating_sub(before.bytes) >= BULK_BYTES;
         let sent = counters.sent_packets.saturating_sub(before.sent_packets);

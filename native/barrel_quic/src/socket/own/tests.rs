@@ -214,7 +214,8 @@ async fn a_closed_port_is_reported_through_an_own_socket_and_does_not_fail_it() 
         own.udp.take_reports();
         assert!(peer.used.own_socket(None).is_some());
         if let Some(icmp) = paths.icmp() {
-            assert_eq!(timeout(WAIT, icmp.port_closed()).await, Ok(own.path.remote));
+            let report = timeout(WAIT, icmp.port_closed()).await.unwrap();
+            assert_eq!(report.remote, own.path.remote);
         }
     }
 }

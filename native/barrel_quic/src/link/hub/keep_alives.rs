@@ -1,0 +1,75 @@
+//! Decides which links need frequent keep-alives.
+//!
+//! Membership watches each member through the links of its neighbours, and reports every doubt. So the
+//! other links to a member may be *relaxed*. Each end decides that alone, and the end that needs more
+//! keep-alives sends them.
+
+use std::convert::Infallible;
+
+use super::Hub;
+use super::sleepers::is_own_address;
+use crate::identity::name::NodeName;
+use crate::link::Link;
+use crate::link::policy::traffic::next_sample_at;
+
+/// Feature bit: the node relaxes its links, and spreads [vacancies](super::vacancies).
+pub(super) const FEATURE_RELAXED: u64 = 2048;
+
+impl Hub {
+    /// Never ends.
+    pub(crate) async fn adapt_keep_alives(&self, link: &Link) -> Infallible {
+        let is_fixed = self.is_keep_alive_fixed || self.path_watchdog.is_some();
+        if is_fixed || link.peer.features & FEATURE_RELAXED == 0 {
+            return std::future::pending().await;
+        }
+        let mut frames = 0;
+        let mut had_data = true;
+        loop {
+            self.sleep_until(Some(next_sample_at(self.now()))).await;
+            let before = std::mem::replace(&mut frames, link.stream_frames());
+            let has_data = frames != before;
+            // A single tick or heartbeat is no use that a quick failover would help.
+            let is_in_use = has_data && had_data;
+            had_data = has_data;
+            link.conn.set_relaxed(!is_in_use && self.may_relax(link));
+        }
+    }
+
+    fn may_relax(&self, link: &Link) -> bool {
+        if link.has_transient_streams() || link.has_relay_streams() || !link.is_direct() {
+            return false;
+        }
+        let (Some(name), Some(directory)) = (link.peer.name.member(), self.upper.directory())
+        else {
+            return false;
+        };
+        // Any other address is that of a NAT, whose binding needs the keep-alives.
+        directory.has_neighbour()
+            && directory.member(name).is_some_and(|member| {
+                member.is_up
+                    && member.key == link.peer.key
+                    && is_own_address(&member, link.remote())
+            })
+    }
+
+    pub(super) fn ping_links(&self, name: &NodeName) {
+        for link in self.links_to(name) {
+            link.conn.ping();
+        }
+    }
+
+    /// For an acceptor whose packets get no answer. Only the initiator can move the link, and a relaxed
+    /// one would not notice the silence before its next keep-alive.
+    pub(super) fn alert_initiator(&self, link: &Link, name: &NodeName) {
+        if link.peer.features & FEATURE_RELAXED != 0
+            && link.is_direct()
+            && link.has_lasting_streams()
+            && !link.has_transient_streams()
+            && !link.is_silent()
+            && !self.has_vacancy(name)
+            && let Some(directory) = self.upper.directory()
+        {
+            directory.request_probe(name);
+        }
+    }
+}
