@@ -42,6 +42,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -51,6 +52,7 @@ use crate::socket::icmp::Icmp;
 use crate::socket::own::OwnSocketRule;
 use crate::socket::paths::Paths;
 use crate::socket::udp::UdpIo;
+use crate::socket::used_paths::UsedPath;
 
 /// Largest UDP payload of one send call: 65535 less the IPv4 and UDP headers.
 const MAX_SEND: usize = 65_507;
@@ -320,22 +322,32 @@ impl EndpointSocket {
         // quinn sets the source address only for accepted connections.
         let dialled = transmit.src_ip.is_none();
         let path = self.paths.path(transmit.destination, dialled);
-        let datagrams = Transmit {
-            destination: transmit.destination,
-            ecn: transmit
-                .ecn
-                .and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
-            contents: &buffer[..transmit.size],
-            segment_size: transmit.segment_size,
-            src_ip: transmit.src_ip,
-        };
-        self.paths.send(path, &datagrams)?;
-        let Counters {
-            sends, sent_bytes, ..
-        } = &*self.counters;
-        sends.fetch_add(1, Ordering::Relaxed);
-        sent_bytes.fetch_add(transmit.size as u64, Ordering::Relaxed);
+        self.paths.send(path, &to_datagrams(transmit, buffer))?;
+        self.count_sent(transmit.size);
         Ok(())
+    }
+
+    /// Like [`send`](Self::send), for a caller that knows the direct path and its socket.
+    pub(crate) fn send_used(
+        &self,
+        used: &UsedPath,
+        udp: &UdpIo,
+        transmit: &quinn_proto::Transmit,
+        buffer: &[u8],
+        now: Instant,
+    ) -> io::Result<()> {
+        let datagrams = to_datagrams(transmit, buffer);
+        self.paths.send_used(used, udp, &datagrams, now)?;
+        self.count_sent(transmit.size);
+        Ok(())
+    }
+
+    fn count_sent(&self, bytes: usize) {
+        let counters = &*self.counters;
+        counters.sends.fetch_add(1, Ordering::Relaxed);
+        counters
+            .sent_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Like [`send`](Self::send), but drops the datagram if the socket is full.
@@ -360,6 +372,18 @@ impl EndpointSocket {
 
     pub(crate) fn count_received(&self, bytes: usize) {
         (self.counters.received_bytes).fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+}
+
+fn to_datagrams<'a>(transmit: &quinn_proto::Transmit, buffer: &'a [u8]) -> Transmit<'a> {
+    Transmit {
+        destination: transmit.destination,
+        ecn: transmit
+            .ecn
+            .and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
+        contents: &buffer[..transmit.size],
+        segment_size: transmit.segment_size,
+        src_ip: transmit.src_ip,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Follows the direct path below a connection: reports its traffic, and sizes its own socket.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,8 @@ pub(super) struct Outlet {
     used: Option<Arc<UsedPath>>,
     /// The local address that the other end of the path has dialled.
     source: Option<IpAddr>,
+    /// The quinn address of the peer, unless a tunnel lies in between.
+    direct_to: Option<SocketAddr>,
     /// The totals of the connection at the latest report.
     reported: Traffic,
     resized_at: Option<Instant>,
@@ -50,9 +52,16 @@ impl Outlet {
             return;
         };
         self.source = hop.local_ip;
+        self.direct_to = (hop.path == path).then(|| quic.remote_address());
         if self.path() != Some(hop.path) {
             self.used = Some(paths.used().acquire(hop.path));
         }
+    }
+
+    /// The path of the datagrams for this quinn address, if they need no header and no other route.
+    pub(super) fn direct_path(&self, destination: SocketAddr) -> Option<&UsedPath> {
+        let is_direct = self.direct_to == Some(destination);
+        self.used.as_deref().filter(|_| is_direct)
     }
 
     /// The UDP socket through which the connection sends now.

@@ -198,7 +198,7 @@ impl Sender {
             } else {
                 segments.min(permitted / size)
             };
-            match self.transmit(quic, socket, now, segments) {
+            match self.transmit(quic, socket, udp.as_deref(), now, segments) {
                 Transmitted::Bytes(bytes) => {
                     budget = budget.saturating_sub(bytes);
                     permitted = permitted.saturating_sub(bytes);
@@ -222,7 +222,9 @@ impl Sender {
         runner: Runner,
     ) -> Stop {
         let udp = self.outlet.socket(socket.paths());
-        let is_crowded = udp.is_some_and(|udp| udp.room().waiting() > MAX_SMALL_FLIGHTS);
+        let is_crowded = udp
+            .as_ref()
+            .is_some_and(|udp| udp.room().waiting() > MAX_SMALL_FLIGHTS);
         let small_flight = if self.is_waiting && is_crowded {
             0
         } else {
@@ -245,7 +247,7 @@ impl Sender {
                 return Stop::SocketFull;
             }
             has_urgent_frame = false;
-            match self.transmit(quic, socket, now, 1) {
+            match self.transmit(quic, socket, udp.as_deref(), now, 1) {
                 Transmitted::Bytes(_) => {}
                 Transmitted::Nothing if self.correct_unsent() && pump.has_writes() => {}
                 Transmitted::Nothing if stop == Stop::Done && pump.has_writes() => {
@@ -257,11 +259,12 @@ impl Sender {
         }
     }
 
-    /// Sends the next datagrams with one system call.
+    /// Sends the next datagrams with one system call. `udp` is the socket of the outlet.
     fn transmit(
         &mut self,
         quic: &mut Quic,
         socket: &EndpointSocket,
+        udp: Option<&UdpIo>,
         now: Instant,
         segments: usize,
     ) -> Transmitted {
@@ -269,7 +272,11 @@ impl Sender {
             let Some(transmit) = self.poll_transmit(quic, now, segments, buffer) else {
                 return Transmitted::Nothing;
             };
-            if socket.send(&transmit, buffer).is_err() {
+            let sent = match (self.outlet.direct_path(transmit.destination), udp) {
+                (Some(used), Some(udp)) => socket.send_used(used, udp, &transmit, buffer, now),
+                _ => socket.send(&transmit, buffer),
+            };
+            if sent.is_err() {
                 self.refused = Some((transmit, buffer.clone()));
                 return Transmitted::Refused;
             }

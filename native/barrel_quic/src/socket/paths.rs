@@ -24,6 +24,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
@@ -465,25 +466,48 @@ impl Paths {
             let stride = transmit.segment_size.unwrap_or(contents.len()).max(1);
             return tunnel.map_or(Ok(()), |tunnel| tunnel.send(self, contents, stride));
         }
+        if let Some(used) = self.used.get(path) {
+            let udp = self.socket_of(&used, transmit.src_ip);
+            return udp.map_or(Ok(()), |udp| {
+                self.send_used(&used, &udp, transmit, Instant::now())
+            });
+        }
         if self.cut.is_off(path.remote) {
             return Ok(());
         }
-        let used = self.used.get(path);
+        if self.icmp.is_some() {
+            self.used.note_sent(None, transmit, Instant::now());
+        }
+        self.send_shared(path, transmit)
+    }
+
+    /// Like [`send`](Self::send), with the result of [`socket_of`](Self::socket_of).
+    pub(crate) fn send_used(
+        &self,
+        used: &UsedPath,
+        udp: &UdpIo,
+        transmit: &Transmit<'_>,
+        now: Instant,
+    ) -> io::Result<()> {
+        let path = used.path;
+        if self.cut.is_off(path.remote) {
+            return Ok(());
+        }
         if self.icmp.is_some() {
             // Record before sending: the report may arrive during the call.
-            self.used.note_sent(used.as_deref(), transmit);
+            self.used.note_sent(Some(used), transmit, now);
         }
-        if let Some(used) = used
-            && let Some(own) = used.own_socket(path.source(transmit.src_ip))
-        {
-            match send_direct(&own, path, transmit) {
-                Err(cause) if cause.kind() != io::ErrorKind::WouldBlock => {
-                    tracing::debug!(%cause, remote = %path.remote, "a link returns to the main socket");
-                    used.close_own_socket();
-                }
-                sent => return sent,
+        match send_direct(udp, path, transmit) {
+            Err(cause) if udp.is_own() && cause.kind() != io::ErrorKind::WouldBlock => {
+                tracing::debug!(%cause, remote = %path.remote, "a link returns to the main socket");
+                used.close_own_socket();
+                self.send_shared(path, transmit)
             }
+            sent => sent,
         }
+    }
+
+    fn send_shared(&self, path: Path, transmit: &Transmit<'_>) -> io::Result<()> {
         match self.numbered_socket(path.socket_id) {
             Some(udp) => send_direct(&udp, path, transmit),
             None => Ok(()),

@@ -79,10 +79,10 @@ impl UsedPaths {
     }
 
     /// Remembers datagrams for [`sent_at`](Self::sent_at).
-    pub(super) fn note_sent(&self, used: Option<&UsedPath>, transmit: &Transmit<'_>) {
+    pub(super) fn note_sent(&self, used: Option<&UsedPath>, transmit: &Transmit<'_>, now: Instant) {
         let quotes = used.map_or(&self.other_quotes, |used| &used.quotes);
         let mut quotes = quotes.lock();
-        quotes.add(Instant::now(), transmit.contents, transmit.segment_size);
+        quotes.add(now, transmit.contents, transmit.segment_size);
     }
 
     /// See [`Quotes::sent_at`].
@@ -117,7 +117,7 @@ mod tests {
             segment_size: Some(QUOTE),
             src_ip: None,
         };
-        paths.note_sent(paths.get(path(port)).as_deref(), &transmit);
+        paths.note_sent(paths.get(path(port)).as_deref(), &transmit, Instant::now());
     }
 
     #[test]
