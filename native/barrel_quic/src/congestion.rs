@@ -1,5 +1,5 @@
-//! Congestion control. This file wraps the controller of a path: `patient`, which builds on `cubic`
-//! and `loss`, or quinn's Cubic or BBR. `delay` tells queues from a long route, `backlog` limits the
+//! Congestion control. This file wraps the controller of a path: `patient`, which builds on `cubic`,
+//! `loss` and `overflow`, or quinn's Cubic or BBR. `delay` tells queues from a long route, `backlog` limits the
 //! queueing delay on slow lines, `flight` limits the bytes in flight on fast ones, and `rtt` keeps
 //! statistics. `engine/line_tests` tests them together.
 //!
@@ -14,6 +14,7 @@ pub(crate) mod cubic;
 pub(crate) mod delay;
 pub(crate) mod flight;
 pub(crate) mod loss;
+mod overflow;
 pub(crate) mod patient;
 pub(crate) mod rtt;
 
@@ -62,6 +63,8 @@ pub(crate) struct Meter {
     one: AtomicBool,
     consulted: AtomicBool,
     acknowledged: AtomicBool,
+    /// The peer has reported that its socket has dropped datagrams.
+    overflowed: AtomicBool,
     lost: AtomicU64,
     in_flight: AtomicU64,
     flight_limit: AtomicU64,
@@ -106,6 +109,10 @@ impl Meter {
     /// Whether a packet was acknowledged for the first time since the last call.
     pub(crate) fn take_acknowledged(&self) -> bool {
         self.acknowledged.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_overflow(&self) {
+        self.overflowed.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn has_lost(&self) -> bool {
@@ -374,8 +381,15 @@ impl Controller for MeteredController {
         let added = Some(self.delay.added()).filter(|added| *added >= MIN_ROUTE_CHANGE);
         let micros = added.unwrap_or_default().as_micros() as u64;
         self.meter.longer_route.store(micros, Ordering::Relaxed);
-        if let Inner::Quinn(inner) = &mut self.inner {
-            inner.on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
+        match &mut self.inner {
+            Inner::Quinn(inner) => {
+                inner.on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
+            }
+            Inner::Patient(patient, _) if self.meter.overflowed.load(Ordering::Relaxed) => {
+                self.meter.overflowed.store(false, Ordering::Relaxed);
+                patient.handle_overflow(now, &self.delay);
+            }
+            Inner::Patient(..) => {}
         }
     }
 

@@ -378,10 +378,10 @@ impl Endpoint {
         hub.map_or(0, |hub| hub.paths.own().count())
     }
 
-    /// The datagrams that Linux has dropped at the port of this endpoint. Reads a file.
+    /// The datagrams that Linux has dropped at the port of this endpoint.
     pub fn socket_drops(&self) -> Option<u64> {
-        let drops = Arc::clone(self.hub.lock().as_ref()?.paths.drops());
-        drops.read()
+        let hub = self.hub.lock().clone()?;
+        hub.paths.drops().read()
     }
 
     /// Sends CONNECTION_CLOSE on every link from the calling thread. This is for a crashing process,

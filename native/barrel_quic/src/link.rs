@@ -47,7 +47,7 @@ use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
 use crate::identity::hello::Secret;
 pub use crate::link::circuit::RELAY_TAG;
-use crate::link::control::{Control, FEATURE_BALANCED, FEATURE_KEEP_ALIVE};
+use crate::link::control::{Control, FEATURE_BALANCED, FEATURE_KEEP_ALIVE, FEATURE_OVERFLOW};
 pub use crate::link::directory::{Directory, Member};
 use crate::link::hub::Hub;
 use crate::link::liveness::{Liveness, LivenessCheck};
@@ -519,6 +519,7 @@ impl Link {
                 Ok(Control::KeepAlive(_)) if watchdog.is_some() => {}
                 Ok(Control::KeepAlive(interval)) => self.conn.set_peer_keep_alive(interval),
                 Ok(Control::Balanced) => self.is_balanced.store(true, Ordering::Relaxed),
+                Ok(Control::Overflow) => self.conn.note_peer_overflow(),
                 Ok(Control::Seen(address)) if self.peer.dialled => {
                     *self.seen.lock() = Some(address)
                 }
@@ -557,6 +558,7 @@ impl Link {
 
     /// Sends control messages. Starts to drain an idle link, and on the initiator closes a drained one.
     async fn write_control(&self, mut send: SendStream) {
+        let reports_overflows = self.peer.features & FEATURE_OVERFLOW != 0;
         let mut drain_sent = false;
         let mut updates = self.token.as_ref().map(LinkToken::updates);
         if updates.is_some() {
@@ -606,6 +608,7 @@ impl Link {
                 () = self.ping.notified() => Control::Ping.encode(),
                 () = self.report_address.notified() => Control::Seen(self.remote()).encode(),
                 () = self.report_balancer.notified() => Control::Balanced.encode(),
+                () = self.conn.overflowed(), if reports_overflows => Control::Overflow.encode(),
                 bytes = TokenUpdates::next(updates.as_mut()) => bytes,
                 () = sleep(linger), if idle => {
                     let mut counts = self.counts.lock();

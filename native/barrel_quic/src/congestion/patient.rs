@@ -1,4 +1,5 @@
-//! The window of the `patient` controller: [Cubic](super::cubic) with two additions.
+//! The window of the `patient` controller: [Cubic](super::cubic) with two additions, and
+//! with an exception for the [overflow] of the peer's socket.
 //!
 //! Cubic cuts its rate at each loss, so it is very slow on a path that loses 1% of its packets at
 //! random. If the [background loss](super::loss) would keep Cubic far below the current window, the
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 use super::cubic::{BETA, Cubic};
 use super::delay::Delay;
 use super::loss::{Load, Loss};
+use super::overflow::{self, Overflow};
 
 /// The smallest window in packets. quinn sends only while a whole further packet would fit.
 const MIN_WINDOW: f64 = 3.0;
@@ -78,6 +80,7 @@ pub(crate) struct Patient {
     phase: Phase,
     cubic: Cubic,
     loss: Loss,
+    overflow: Overflow,
     /// The time of the latest reduction, and the window before it.
     reduced: Option<(Instant, f64)>,
     latest_ack: Instant,
@@ -104,6 +107,7 @@ impl Patient {
             phase: Phase::SlowStart,
             cubic: Cubic::default(),
             loss: Loss::default(),
+            overflow: Overflow::default(),
             reduced: None,
             latest_ack: now,
             is_window_used: false,
@@ -173,6 +177,7 @@ impl Patient {
         }
         let packets = ack.bytes as f64 / self.mtu;
         self.loss.handle_ack(packets, self.load(delay));
+        self.overflow.handle_ack(packets);
         if ack.is_new_round {
             self.choose_phase(ack, delay);
         }
@@ -220,8 +225,7 @@ impl Patient {
             _ if is_new_route => self.phase = Phase::Regain,
             // The path is full without a loss, so no other flow was disturbed.
             Phase::Search(_) | Phase::Regain if !delay.has_room() && self.keeps_gain() => {
-                (self.phase, self.cubic) = (Phase::Cubic, Cubic::starting_at(self.window));
-                self.pause = MIN_PAUSE;
+                self.keep_gain();
             }
             Phase::Search(own) if !delay.has_room() => {
                 // Losses of this search may follow, and need no second answer.
@@ -248,6 +252,15 @@ impl Patient {
         self.phase == Phase::Regain || self.is_lossy()
     }
 
+    /// Ends a quick growth that has disturbed no other flow.
+    fn keep_gain(&mut self) {
+        if self.phase != Phase::Cubic {
+            self.phase = Phase::Cubic;
+            self.cubic = Cubic::starting_at(self.window);
+            self.pause = MIN_PAUSE;
+        }
+    }
+
     fn end_search(&mut self, now: Instant) {
         match self.phase {
             Phase::Cubic => return,
@@ -270,6 +283,10 @@ impl Patient {
             return;
         }
         let packets = bytes as f64 / self.mtu;
+        if !delay.has_queue() && self.overflow.try_excuse(now, packets, self.window) {
+            self.next_search = now + MIN_PAUSE;
+            return self.keep_gain();
+        }
         let had_background = self.loss.background() > 0.0;
         let is_explained = self.loss.handle_loss(packets, self.load(delay));
         if !had_background && self.loss.background() > 0.0 {
@@ -281,6 +298,15 @@ impl Patient {
         let is_quiet = !self.is_window_used && self.delivered() + packets < MIN_WINDOW;
         if !is_quiet && (delay.has_queue() || !(is_explained && is_tolerant)) {
             self.reduce(now, delay);
+        }
+    }
+
+    /// The peer's socket has dropped datagrams.
+    pub(crate) fn handle_overflow(&mut self, now: Instant, delay: &Delay) {
+        if delay.base() >= overflow::MIN_RTT {
+            self.overflow.handle_report(now);
+            // The latest search may have failed for that reason.
+            self.next_search = self.next_search.min(now + MIN_PAUSE);
         }
     }
 

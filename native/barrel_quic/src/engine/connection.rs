@@ -113,6 +113,16 @@ impl Connection {
         }
     }
 
+    /// Waits until the socket of this end has dropped datagrams. Only one task may call it.
+    pub(crate) async fn overflowed(&self) {
+        self.core().overflowed.notified().await;
+    }
+
+    /// The socket of the peer has dropped datagrams.
+    pub(crate) fn note_peer_overflow(&self) {
+        self.inspect(|state| state.sender.meter.note_overflow());
+    }
+
     async fn wait_for_silence(&self, check: fn(&Silence) -> bool) {
         let is_reached = |state: &State| state.end.is_none() && check(&state.silence);
         let reached = self.wait_for(|state| is_reached(state).then_some(()));

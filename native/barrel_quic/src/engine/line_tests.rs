@@ -179,3 +179,24 @@ fn neither_a_past_stall_nor_delayed_acknowledgements_lengthen_the_shortest_round
     assert_within(line.flows[0].stats().rtt.as_secs_f64(), 0.1..);
     assert_within(shortest.as_secs_f64(), 0.001..0.005);
 }
+
+#[test]
+fn a_receiver_that_reports_the_overflows_of_its_socket_keeps_the_rate() {
+    let rate = |reports_overflows| {
+        let mut line = Line::busy(Path::new(100.0, 40.0, 40.0).pausing(5.0), &[PATIENT], 1);
+        line.flows[0].socket_room = 24;
+        line.flows[0].reports_overflows = reports_overflows;
+        line.run(1.0);
+        line.run(3.0).rates[0]
+    };
+    assert_within(rate(true), (1.2 * rate(false)).max(0.75)..);
+}
+
+#[test]
+fn reports_of_overflows_do_not_hide_a_full_line() {
+    let path = Path::new(20.0, 40.0, 20.0).policed().pausing(10.0);
+    let mut line = Line::busy(path, &[PATIENT], 1);
+    line.flows[0].socket_room = 12;
+    line.run(2.0);
+    assert_within(line.run(8.0).overflow, ..0.05);
+}

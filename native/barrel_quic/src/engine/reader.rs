@@ -11,9 +11,10 @@ use quinn::udp::RecvMeta;
 use quinn_proto::EcnCodepoint;
 
 use super::Engine;
-use super::router::{Batch, Datagram};
+use super::router::{Batch, Datagram, MIN_COST};
 use super::turn::{BULK, CALLS_BULK, Core, Purpose, Runner};
 use super::watcher::Watcher;
+use crate::socket::drops::Overflows;
 use crate::socket::routes::{Path, canonical};
 use crate::socket::tunnels;
 use crate::socket::udp::UdpIo;
@@ -25,8 +26,15 @@ const BUFFERS: usize = 4;
 /// The kernel joins datagrams up to this size.
 const BUFFER: usize = 64 << 10;
 
-/// Reads in a row before other tasks run, or before a scheduler returns to the VM.
+/// A task reads up to this many bytes before it decrypts any, because the socket may overflow
+/// meanwhile. They are about an ordinary receive buffer full of single datagrams.
+const TASK_BATCH: usize = BUFFERS * BUFFER - BULK;
+
+/// Reads in a row that count as bulk, after which a scheduler returns to the VM.
 const READS: usize = 4;
+
+/// Bounds the batch of a task if its datagrams are discarded, and so have no cost.
+const TASK_READS: usize = TASK_BATCH / BUFFERS / MIN_COST;
 
 /// The most batches of [`Reader::read_queued`]. They hold the largest receive buffer full of bulk.
 const QUEUED_BATCHES: usize = 128;
@@ -48,6 +56,8 @@ pub(super) struct Reader {
     /// Guards the order of the socket's datagrams. It holds those for which a scheduler has not got
     /// the router, which are at most one read.
     unrouted: Mutex<Vec<Datagram>>,
+    /// Guards the latest count of dropped datagrams.
+    overflows: Mutex<Overflows>,
     pub(super) watcher: Watcher,
 }
 
@@ -57,6 +67,7 @@ impl Reader {
             socket_id,
             udp,
             unrouted: Mutex::default(),
+            overflows: Mutex::new(Overflows::new()),
             watcher: Watcher::new(),
         })
     }
@@ -111,7 +122,11 @@ impl Reader {
                 [core] if batch.cost >= BULK => batch.cost >= core.bulk(Instant::now()),
                 _ => batch.cost >= BULK,
             };
-            if result.is_err() || !batch.is_full || is_bulk || !unrouted.is_empty() {
+            let has_enough = match runner {
+                Runner::Scheduler => is_bulk,
+                Runner::Reader | Runner::Task => batch.cost >= TASK_BATCH || reads >= TASK_READS,
+            };
+            if result.is_err() || !batch.is_full || has_enough || !unrouted.is_empty() {
                 break (result, is_bulk);
             }
         };
@@ -119,7 +134,12 @@ impl Reader {
         if is_bulk {
             self.watcher.note_bulk();
         }
+        let has_overflowed =
+            batch.cost >= BULK && self.overflows.lock().poll(Instant::now(), &self.udp);
         for core in &batch.cores {
+            if has_overflowed {
+                core.overflowed.notify_one();
+            }
             if is_bulk && runner == Runner::Scheduler {
                 core.wake_task();
             } else if is_holder(core) {

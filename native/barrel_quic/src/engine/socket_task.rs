@@ -78,9 +78,6 @@ async fn serve_own_socket(engine: &Arc<Engine>, mut socket: OwnSocket) {
     }
     socket.disconnect();
     registered.reader.read_queued(engine);
-    // The count of the socket disappears with it.
-    let counting = Arc::clone(drops);
-    let _ = tokio::task::spawn_blocking(move || counting.read()).await;
     drops.remove(&socket.udp);
 }
 

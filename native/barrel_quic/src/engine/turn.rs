@@ -90,6 +90,8 @@ pub(crate) struct Core {
     pub(super) work: Notify,
     /// See [`State::has_news`].
     pub(super) news: Notify,
+    /// The socket of this connection has dropped datagrams.
+    pub(super) overflowed: Notify,
     /// The last handle was dropped.
     pub(super) is_dropped: AtomicBool,
     /// The connection has ended and has nothing more to send.
@@ -116,6 +118,7 @@ impl Core {
             worker: Mutex::default(),
             work: Notify::new(),
             news: Notify::new(),
+            overflowed: Notify::new(),
             is_dropped: AtomicBool::new(false),
             settled: AtomicBool::new(false),
             is_silent: AtomicBool::new(false),

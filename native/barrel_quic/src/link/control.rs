@@ -9,6 +9,7 @@
 //! | 6: u8 | length: u64, BE | affiliation       |      CLUSTER
 //! | 7: u8 | milliseconds: u64, BE               |      KEEP_ALIVE
 //! | 8: u8 | 0: u64                              |      BALANCED
+//! | 9: u8 | 0: u64                              |      OVERFLOW
 //! ```
 
 use std::net::{IpAddr, SocketAddr};
@@ -29,6 +30,9 @@ pub(crate) const FEATURE_KEEP_ALIVE: u64 = 128;
 /// Feature bit: the node understands [`Control::Balanced`].
 pub(crate) const FEATURE_BALANCED: u64 = 256;
 
+/// Feature bit: the node understands [`Control::Overflow`].
+pub(crate) const FEATURE_OVERFLOW: u64 = 4096;
+
 const DRAIN: u8 = 1;
 const PING: u8 = 2;
 const SEEN: u8 = 3;
@@ -37,6 +41,7 @@ const CHAIN: u8 = 5;
 const CLUSTER: u8 = 6;
 const KEEP_ALIVE: u8 = 7;
 const BALANCED: u8 = 8;
+const OVERFLOW: u8 = 9;
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +67,8 @@ pub(crate) enum Control {
     KeepAlive(Duration),
     /// The link passes a load balancer, so a closed port may be one of that balancer.
     Balanced,
+    /// The socket of the sender has dropped datagrams, so a loss need not mean congestion.
+    Overflow,
 }
 
 impl Control {
@@ -71,6 +78,7 @@ impl Control {
             Self::Drain(opened) => head(DRAIN, *opened),
             Self::Ping => head(PING, 0),
             Self::Balanced => head(BALANCED, 0),
+            Self::Overflow => head(OVERFLOW, 0),
             Self::KeepAlive(interval) => head(
                 KEEP_ALIVE,
                 interval.as_millis().try_into().unwrap_or(u64::MAX),
@@ -107,6 +115,7 @@ impl Control {
             (DRAIN, _) => Ok(Self::Drain(value)),
             (PING, _) => Ok(Self::Ping),
             (BALANCED, Ok(0)) => Ok(Self::Balanced),
+            (OVERFLOW, Ok(0)) => Ok(Self::Overflow),
             (KEEP_ALIVE, _) => Ok(Self::KeepAlive(Duration::from_millis(value))),
             (SEEN, Ok(port @ 1..)) => {
                 let mut ip = [0; 16];
@@ -158,6 +167,7 @@ pub(super) mod tests {
             Control::Drain(u64::MAX),
             Control::Ping,
             Control::Balanced,
+            Control::Overflow,
             Control::KeepAlive(Duration::from_millis(u64::MAX)),
             four,
             six,
@@ -179,7 +189,7 @@ pub(super) mod tests {
         let of_tokens = [(REVOKED, 1), (CHAIN, 0), too_long, (CHAIN, u64::MAX)];
         let of_clusters = [0, 1, 9, 65].map(|length| (CLUSTER, length));
         for (kind, value) in [
-            [(0, 1), (9, 0), (SEEN, 0), (SEEN, 65_536)],
+            [(0, 1), (10, 0), (SEEN, 0), (SEEN, 65_536)],
             of_tokens,
             of_clusters,
         ]

@@ -55,7 +55,7 @@ use crate::identity::trust::TrustStore;
 use crate::identity::{Identity, PublicKey};
 use crate::link::Upper;
 use crate::link::circuit::FEATURE_TUNNELS;
-use crate::link::control::{FEATURE_BALANCED, FEATURE_KEEP_ALIVE, FEATURE_SEEN};
+use crate::link::control::{FEATURE_BALANCED, FEATURE_KEEP_ALIVE, FEATURE_OVERFLOW, FEATURE_SEEN};
 use crate::link::handshake::LocalNode;
 use crate::link::losses::Losses;
 use crate::link::policy::Trouble;
@@ -77,6 +77,7 @@ const FEATURES: u64 = 1
     | FEATURE_TUNNELS
     | FEATURE_KEEP_ALIVE
     | FEATURE_BALANCED
+    | FEATURE_OVERFLOW
     | FEATURE_ALTERNATING
     | keep_alives::FEATURE_RELAXED
     | sleepers::FEATURE_SLEEP;

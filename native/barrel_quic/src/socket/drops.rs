@@ -1,92 +1,123 @@
 //! Counts the datagrams that Linux has dropped at the main socket and at own sockets.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use super::udp::UdpIo;
 
-/// Columns of a table of sockets in `/proc`, from 0.
-const INODE_COLUMN: usize = 9;
-const DROPS_COLUMN: usize = 12;
+/// Guards the sockets whose counts make the total of an endpoint.
+pub(crate) struct Drops(Mutex<Sockets>);
 
-pub(crate) struct Drops {
-    table: &'static str,
-    /// Guards the counts.
-    counts: Mutex<Counts>,
-}
-
-#[derive(Default)]
-struct Counts {
-    /// The latest count of each open socket, by its inode.
-    open: BTreeMap<u64, u64>,
+struct Sockets {
+    open: Vec<Weak<UdpIo>>,
+    /// The count of all others.
     closed: u64,
 }
 
 impl Drops {
-    pub(super) fn new(main: &UdpIo) -> Self {
-        let table = if main.address().is_ipv6() {
-            "/proc/self/net/udp6"
-        } else {
-            "/proc/self/net/udp"
-        };
-        let counts = Mutex::default();
-        let drops = Self { table, counts };
-        drops.add(main);
-        drops
+    pub(super) fn new(main: &Arc<UdpIo>) -> Self {
+        let open = vec![Arc::downgrade(main)];
+        Self(Mutex::new(Sockets { open, closed: 0 }))
     }
 
-    /// Adds a socket with the IP version of the main one.
-    pub(crate) fn add(&self, udp: &UdpIo) {
-        if let Some(inode) = inode(udp) {
-            self.counts.lock().open.insert(inode, 0);
-        }
+    pub(crate) fn add(&self, udp: &Arc<UdpIo>) {
+        self.0.lock().open.push(Arc::downgrade(udp));
     }
 
-    /// Removes a socket. Its count at the latest [`read`](Self::read) stays in the total.
-    pub(crate) fn remove(&self, udp: &UdpIo) {
-        if let Some(inode) = inode(udp) {
-            let mut counts = self.counts.lock();
-            counts.closed += counts.open.remove(&inode).unwrap_or(0);
-        }
+    /// Removes a socket. Its count stays in the total.
+    pub(crate) fn remove(&self, udp: &Arc<UdpIo>) {
+        let mut sockets = self.0.lock();
+        sockets.open.retain(|one| one.as_ptr() != Arc::as_ptr(udp));
+        sockets.closed += u64::from(count_drops(udp).unwrap_or(0));
     }
 
-    /// Returns the total, which never falls, or `None` without `/proc`. Datagrams that the kernel had
-    /// joined count as one. Takes milliseconds on a machine with many sockets.
+    /// Returns the total, or `None` if the system has no count. Datagrams that the kernel had joined
+    /// count as one.
     pub(crate) fn read(&self) -> Option<u64> {
-        let table = fs::read_to_string(self.table).ok()?;
-        let rows: BTreeMap<_, _> = table.lines().filter_map(parse_row).collect();
-        let mut counts = self.counts.lock();
-        for (inode, count) in &mut counts.open {
-            *count = rows.get(inode).copied().unwrap_or(0).max(*count);
+        let sockets = self.0.lock();
+        let mut total = sockets.closed;
+        for udp in sockets.open.iter().filter_map(Weak::upgrade) {
+            total += u64::from(count_drops(&udp)?);
         }
-        Some(counts.closed + counts.open.values().sum::<u64>())
+        Some(total)
     }
 }
 
-fn inode(udp: &UdpIo) -> Option<u64> {
-    let link = format!("/proc/self/fd/{}", udp.descriptor().as_raw_fd());
-    Some(fs::metadata(link).ok()?.ino())
+/// Finds out whether one socket has overflowed.
+pub(crate) struct Overflows {
+    count: u32,
+    next_check: Instant,
 }
 
-fn parse_row(line: &str) -> Option<(u64, u64)> {
-    let column = |index| line.split_whitespace().nth(index)?.parse().ok();
-    Some((column(INODE_COLUMN)?, column(DROPS_COLUMN)?))
+impl Overflows {
+    /// A check is a system call, and each overflow that it finds is reported to the peer.
+    const CHECK_PAUSE: Duration = Duration::from_millis(2);
+    const REPORT_PAUSE: Duration = Duration::from_millis(100);
+
+    pub(crate) fn new() -> Self {
+        Self {
+            count: 0,
+            next_check: Instant::now(),
+        }
+    }
+
+    /// Whether the socket has dropped datagrams since this function last returned true.
+    pub(crate) fn poll(&mut self, now: Instant, udp: &UdpIo) -> bool {
+        if now < self.next_check {
+            return false;
+        }
+        let count = count_drops(udp).unwrap_or(self.count);
+        let has_risen = std::mem::replace(&mut self.count, count) != count;
+        let pause = if has_risen {
+            Self::REPORT_PAUSE
+        } else {
+            Self::CHECK_PAUSE
+        };
+        self.next_check = now + pause;
+        has_risen
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[allow(
+    unreachable_pub,
+    reason = "the macro of nix declares the option as public"
+)]
+fn count_drops(udp: &UdpIo) -> Option<u32> {
+    use nix::{getsockopt_impl, libc, sockopt_impl};
+
+    const SK_MEMINFO_DROPS: usize = 8;
+    sockopt_impl!(
+        MemInfo,
+        GetOnly,
+        libc::SOL_SOCKET,
+        libc::SO_MEMINFO,
+        [u32; SK_MEMINFO_DROPS + 1]
+    );
+    let info = nix::sys::socket::getsockopt(&udp.descriptor(), MemInfo).ok()?;
+    Some(info[SK_MEMINFO_DROPS])
+}
+
+#[cfg(not(target_os = "linux"))]
+fn count_drops(_udp: &UdpIo) -> Option<u32> {
+    None
 }
 
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {
-    use std::net::{Ipv4Addr, UdpSocket};
-    use std::time::{Duration, Instant};
+    use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
     use socket2::SockRef;
 
     use super::*;
     use crate::socket::bind;
+
+    fn open(ip: Option<IpAddr>) -> Arc<UdpIo> {
+        Arc::new(UdpIo::new(bind(ip, &[0]).unwrap(), None).unwrap())
+    }
 
     /// Sends to a socket until the total has grown, and returns that.
     fn overflow(drops: &Drops, udp: &UdpIo) -> u64 {
@@ -105,9 +136,19 @@ mod tests {
     }
 
     #[test]
+    fn each_overflow_is_found_once() {
+        let (udp, mut overflows) = (open(None), Overflows::new());
+        let at = |seconds| Instant::now() + Duration::from_secs(seconds);
+        assert!(!overflows.poll(at(0), &udp));
+        overflow(&Drops::new(&udp), &udp);
+        assert!(overflows.poll(at(1), &udp));
+        assert!(!overflows.poll(at(2), &udp));
+    }
+
+    #[test]
     fn the_drops_of_all_sockets_add_up_and_outlast_them() {
         for ip in [None, Some(Ipv4Addr::LOCALHOST.into())] {
-            let [main, own] = [(); 2].map(|()| UdpIo::new(bind(ip, &[0]).unwrap(), None).unwrap());
+            let [main, own] = [(); 2].map(|()| open(ip));
             let drops = Drops::new(&main);
             drops.add(&own);
             assert_eq!(drops.read(), Some(0));

@@ -62,7 +62,7 @@ pub(crate) struct Paths {
     icmp: Option<Arc<Icmp>>,
     used: Arc<UsedPaths>,
     own: OwnSockets,
-    drops: Arc<Drops>,
+    drops: Drops,
     /// There are additional sockets or routes. If not, datagrams need no table lookup.
     moved: AtomicBool,
     /// Guards the additional sockets and the routes.
@@ -202,7 +202,7 @@ impl Paths {
         rule: OwnSocketRule,
     ) -> Self {
         Self {
-            drops: Arc::new(Drops::new(&main)),
+            drops: Drops::new(&main),
             main,
             icmp,
             used,
@@ -240,7 +240,7 @@ impl Paths {
         &self.own
     }
 
-    pub(crate) fn drops(&self) -> &Arc<Drops> {
+    pub(crate) fn drops(&self) -> &Drops {
         &self.drops
     }
 

@@ -132,6 +132,9 @@ pub(super) struct Flow {
     stream: Option<StreamId>,
     pub(super) is_sending: bool,
     pub(super) is_reading: bool,
+    /// The datagrams that the receiver's socket holds.
+    pub(super) socket_room: usize,
+    pub(super) reports_overflows: bool,
     reassembly: Reassembly,
     window: ReceiveWindow,
 }
@@ -181,6 +184,8 @@ impl Flow {
             stream: None,
             is_sending: false,
             is_reading: true,
+            socket_room: usize::MAX,
+            reports_overflows: true,
             reassembly: Reassembly::new(0),
             window: ReceiveWindow::new(now, settings.receive_window),
         }
@@ -236,8 +241,21 @@ impl Flow {
         self.sender.send(now, stream, self.kind)
     }
 
+    fn drop_overflow(&mut self, now: Instant) {
+        let inbox = &mut self.receiver.inbox;
+        let arrived = inbox.keys().take_while(|(at, _)| *at <= now);
+        let dropped: Vec<_> = arrived.skip(self.socket_room).copied().collect();
+        for key in &dropped {
+            inbox.remove(key);
+        }
+        if self.reports_overflows && !dropped.is_empty() {
+            self.sender.sender.meter.note_overflow();
+        }
+    }
+
     /// Takes a turn of the receiver, and returns its datagrams.
     pub(super) fn run_receiver(&mut self, now: Instant) -> Vec<Vec<u8>> {
+        self.drop_overflow(now);
         let (before, reassembly) = (self.delivered(), &mut self.reassembly);
         self.receiver.receive(now, |quic| {
             quic.streams().accept(Dir::Bi);
