@@ -136,7 +136,7 @@ perform({set_timer, At}, State) ->
     State;
 perform({apply_entries, Request}, State) ->
     Server = self(),
-    _ = spawn_link(fun() ->
+    _ = barrel_p2p_spawn:linked(fun() ->
         %% any reply shows that this process has passed on the entries of its batch
         _ = gen_server:call(Server, read, infinity),
         ok = await_entries(),
@@ -335,7 +335,7 @@ continue_after([]) ->
     ok;
 continue_after(Readers) ->
     Server = self(),
-    _ = spawn_link(fun() ->
+    _ = barrel_p2p_spawn:linked(fun() ->
         %% any reply shows that the receiver has handled its earlier messages
         Now = erlang:monotonic_time(millisecond),
         Requests = [{Id, gen_server:send_request(To, read), Ms} || {Id, To, Ms} <- Readers],

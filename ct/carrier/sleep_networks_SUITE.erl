@@ -28,6 +28,8 @@
     an_outage_disconnects_no_healthy_nodes/1
 ]).
 
+-import(netns, [machine/1, host/1]).
+
 -define(SOON, 60000).
 -define(HOUR_MS, 3600000).
 -define(MEMBERS, [a, b, c, d, e, f]).
@@ -254,12 +256,6 @@ start(Config, Machine, Host, Env) ->
     Options = #{env => All, start_app => true, kernel => [{connect_all, ?config(group, Config) =:= full_mesh}]},
     netns:start(Config, maps:get(Machine, ?config(machines, Config)), atom_to_list(Node), Options).
 
-machine(Node) ->
-    list_to_atom(hd(string:split(atom_to_list(Node), "@"))).
-
-host(Node) ->
-    lists:last(string:split(atom_to_list(Node), "@")).
-
 %% Puts a machine with the address 192.168.1.2 behind a router that translates it.
 add_machine(Config, Machine, Router) ->
     {ok, New} = netns:create(Config, [Machine]),
@@ -278,12 +274,10 @@ connect_all(Config, Node, Contact) ->
     Members.
 
 filter(Config, Node, Hook, Rule) ->
-    Format = "table inet wall { chain on_~s { type filter hook ~s priority 0; ~s; }; }",
-    Command = lists:flatten(io_lib:format(Format, [Hook, Hook, Rule])),
-    netns:rules(?config(machines, Config), machine(Node), Command).
+    netns:filter(?config(machines, Config), machine(Node), Hook, Rule).
 
 cut(Config, Left, Right) ->
-    Drop = fun(Nodes) -> ["ip saddr {", lists:join(",", lists:map(fun host/1, Nodes)), "} drop"] end,
+    Drop = fun(Nodes) -> ["ip saddr {", lists:join(",", lists:map(fun netns:host/1, Nodes)), "} drop"] end,
     [ok = filter(Config, Node, input, Drop(Right)) || Node <- Left],
     [ok = filter(Config, Node, input, Drop(Left)) || Node <- Right],
     ok.

@@ -16,7 +16,8 @@
 
 -include_lib("common_test/include/ct.hrl").
 
--export([create/2, create_lan/2, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, filter_input/3, start_node/5]).
+-export([machine/1, host/1]).
+-export([create/2, create_lan/2, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, filter_input/3, filter/4, start_node/5]).
 -export([masquerade/4, count_packets/2, start/4, start_member/5, join/2, await/2, await_members/1, path/1]).
 
 -export_type([machines/0]).
@@ -134,8 +135,22 @@ rules(Machines, Name, Command) ->
 %% @doc Adds a rule for the packets that arrive at a machine, in the table `inet wall'.
 -spec filter_input(machines(), Machine :: atom(), Rule :: string()) -> ok.
 filter_input(Machines, Machine, Rule) ->
-    Chain = "chain arriving { type filter hook input priority 0; " ++ Rule ++ "; }",
-    rules(Machines, Machine, "table inet wall { " ++ Chain ++ "; }").
+    filter(Machines, Machine, input, Rule).
+
+%% @doc Adds a rule to the chain `on_input' or `on_output' of that table.
+-spec filter(machines(), Machine :: atom(), input | output, Rule :: iodata()) -> ok.
+filter(Machines, Machine, Hook, Rule) ->
+    Format = "table inet wall { chain on_~s { type filter hook ~s priority 0; ~s; }; }",
+    rules(Machines, Machine, lists:flatten(io_lib:format(Format, [Hook, Hook, Rule]))).
+
+%% @doc The machine of a node that is named after it.
+-spec machine(node()) -> atom().
+machine(Node) ->
+    list_to_atom(hd(string:split(atom_to_list(Node), "@"))).
+
+-spec host(node()) -> string().
+host(Node) ->
+    lists:last(string:split(atom_to_list(Node), "@")).
 
 %% @doc Lets `Router' translate what it sends to machine `Outside', replacing an earlier translation. It keeps the source
 %% port if that is free, or chooses a random one for each destination.

@@ -115,7 +115,9 @@ resolve(Host, TimeoutMs, Servers) ->
     Deadline = erlang:monotonic_time(millisecond) + TimeoutMs,
     {Self, Tag} = {self(), make_ref()},
     _ = [
-        spawn_link(fun() -> Self ! {Tag, Family, resolve_family(Host, Family, Type, TimeoutMs, Servers)} end)
+        barrel_p2p_spawn:linked(fun() ->
+            Self ! {Tag, Family, resolve_family(Host, Family, Type, TimeoutMs, Servers)}
+        end)
      || {Family, Type} <- [{inet, a}, {inet6, aaaa}]
     ],
     {First, Answer} =

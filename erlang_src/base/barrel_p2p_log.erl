@@ -20,7 +20,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, set_level/1, report/2, report/3, report/4, format_report/1]).
+-export([start_link/0, set_level/1, report/2, report/3, report/4, report_later/3, format_report/1]).
 %% gen_server
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -61,6 +61,15 @@ report(Level, What, Fields) ->
 -spec report(logger:level(), binary() | string(), map(), logger:metadata()) -> ok.
 report(Level, What, Fields, Metadata) ->
     log(Level, Fields#{what => unicode:characters_to_binary(What)}, Metadata#{domain => [barrel_p2p]}).
+
+%% @doc Like {@link report/3}, for a caller that must not run the handlers. A new process runs them,
+%% or this server if the VM is at its process limit.
+-spec report_later(logger:level(), binary() | string(), map()) -> ok.
+report_later(Level, What, Fields) ->
+    case barrel_p2p_spawn:if_possible(fun() -> spawn(?MODULE, report, [Level, What, Fields]) end) of
+        {ok, _Pid} -> ok;
+        {error, system_limit} -> gen_server:cast(?MODULE, {report, Level, What, Fields})
+    end.
 
 %% @private One line for a report, the remedy last. Texts may come from other nodes, so control characters are escaped.
 -spec format_report(map()) -> {io:format(), [term()]}.
@@ -103,6 +112,9 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), State) -> {noreply, State}.
+handle_cast({report, Level, What, Fields}, State) ->
+    ok = report(Level, What, Fields),
+    {noreply, State};
 handle_cast(_Message, State) ->
     {noreply, State}.
 

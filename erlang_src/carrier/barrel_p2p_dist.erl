@@ -149,11 +149,11 @@ close(_Listen) ->
     ok = barrel_p2p_dist_ctrl:net_kernel_terminated(),
     barrel_p2p_endpoint:close().
 
-%% @doc Returns whether this carrier can try to connect to `Node'. Checks only the syntax of the name, because it runs
-%% inside `net_kernel'.
+%% @doc Returns whether this carrier can try to connect to `Node'. It runs inside `net_kernel', so it looks
+%% nothing up. At the process limit {@link setup/5} would crash that process.
 -spec select(node()) -> boolean().
 select(Node) ->
-    is_node_name(Node).
+    is_node_name(Node) andalso not barrel_p2p_spawn:is_at_limit().
 
 %% @doc The address of a node that does not listen.
 -spec address() -> #net_address{}.
@@ -221,10 +221,14 @@ accept_next(Kernel, Listen) ->
     receive
         {barrel_p2p, _Endpoint, {incoming, Stream, Peer}} ->
             %% Not linked, so that a failed hand-over does not affect other connections.
-            _ = spawn_opt(?MODULE, hand_over, [Kernel, Stream, Peer], [{priority, max}]),
+            _ = barrel_p2p_spawn:with_options(
+                ?MODULE, hand_over, [Kernel, Stream, Peer], [{priority, max}]
+            ),
             accept_next(Kernel, Listen);
         {barrel_p2p, _Endpoint, {wake, Stream, Peer}} ->
-            _ = spawn_opt(barrel_p2p_dist_wake, accept, [Stream, Peer], [{priority, high}]),
+            _ = barrel_p2p_spawn:with_options(
+                barrel_p2p_dist_wake, accept, [Stream, Peer], [{priority, high}]
+            ),
             accept_next(Kernel, Listen);
         {barrel_p2p, _Stream, _Signal} ->
             %% From a stream that is not handed over yet. Its next owner polls it.

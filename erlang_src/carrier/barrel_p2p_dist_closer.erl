@@ -13,9 +13,9 @@
 -module(barrel_p2p_dist_closer).
 
 %% API
--export([start/2, drop_backlog/1]).
+-export([start/1, set_ticket/2, drop_backlog/1]).
 %% Process entry points
--export([init/3, await_exit/3]).
+-export([init/2, await_exit/3]).
 
 %% The backlog gets as long as the rest of a closed stream does. Its senders have seen `nodedown'.
 -define(BACKLOG_MS, 5000).
@@ -24,9 +24,16 @@
 -define(MAX_PAUSE_MS, 10000).
 
 %% @doc Starts the closer of the calling output process, which kills it when the channel is awake.
--spec start(barrel_p2p_dist_wake:sleeper(), barrel_p2p_dist_sleep:ticket()) -> pid().
-start(Sleeper, Ticket) ->
-    spawn_opt(?MODULE, init, [self(), Sleeper, Ticket], [{priority, high}]).
+-spec start(barrel_p2p_dist_wake:sleeper()) -> {ok, pid()} | {error, system_limit}.
+start(Sleeper) ->
+    Args = [self(), Sleeper],
+    barrel_p2p_spawn:if_possible(fun() -> spawn_opt(?MODULE, init, Args, [{priority, high}]) end).
+
+%% @doc Names the sleep. The ticket changes if both ends have begun one at once.
+-spec set_ticket(Closer :: pid(), barrel_p2p_dist_sleep:ticket()) -> ok.
+set_ticket(Closer, Ticket) ->
+    Closer ! {ticket, Ticket},
+    ok.
 
 %% @doc Reports that the channel is about to fail, so that its packets must not arrive later.
 -spec drop_backlog(Closer :: pid()) -> ok.
@@ -35,15 +42,20 @@ drop_backlog(Closer) ->
     ok.
 
 %% @private
--spec init(pid(), barrel_p2p_dist_wake:sleeper(), barrel_p2p_dist_sleep:ticket()) -> no_return().
-init(Output, Sleeper, Ticket) ->
+-spec init(pid(), barrel_p2p_dist_wake:sleeper()) -> ok.
+init(Output, Sleeper) ->
     _ = erlang:monitor(process, Output),
-    erlang:hibernate(?MODULE, await_exit, [Sleeper, Ticket, ?BACKLOG_MS]).
+    receive
+        {ticket, Ticket} -> erlang:hibernate(?MODULE, await_exit, [Sleeper, Ticket, ?BACKLOG_MS]);
+        {'DOWN', _, process, _, _Why} -> ok
+    end.
 
 %% @private
 -spec await_exit(barrel_p2p_dist_wake:sleeper(), barrel_p2p_dist_sleep:ticket(), non_neg_integer()) -> ok.
 await_exit(Sleeper, Ticket, BacklogMs) ->
     receive
+        {ticket, OfPeer} ->
+            erlang:hibernate(?MODULE, await_exit, [Sleeper, OfPeer, BacklogMs]);
         drop_backlog ->
             await_exit(Sleeper, Ticket, 0);
         {'DOWN', _, process, _, Why} when Why =:= net_tick_timeout; Why =:= {shutdown, net_tick_timeout} ->

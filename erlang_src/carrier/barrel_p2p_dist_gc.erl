@@ -122,7 +122,9 @@ maybe_start_worker(#state{worker = {_, _}} = State) ->
 maybe_start_worker(#state{sweep = none, requests = Requests} = State) when map_size(Requests) =:= 0 ->
     State;
 maybe_start_worker(#state{sweep = Sweep, requests = Requests, next_callers = Callers} = State) ->
-    Worker = spawn_opt(fun() -> check_channels(Sweep, Requests) end, [monitor, {priority, low}]),
+    Worker = barrel_p2p_spawn:with_options(
+        fun() -> check_channels(Sweep, Requests) end, [monitor, {priority, low}]
+    ),
     State#state{worker = Worker, requests = #{}, sweep = none, next_callers = [], current_callers = Callers}.
 
 check_channels(Sweep, Requests) ->

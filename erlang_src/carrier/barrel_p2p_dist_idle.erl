@@ -85,9 +85,13 @@ is_committed(#state{}) -> false.
 report_loss(#state{node = Node, handle = DHandle}) ->
     Fields = #{peer => Node, remedy => "set dist_gc_min_age_ms to infinity, or monitor a process of the peer"},
     %% Another process logs, because further messages are lost until the caller exits.
-    _ = barrel_p2p_dist_ctrl:has_pending(DHandle) andalso
-        spawn(barrel_p2p_log, report, [warning, "a message was lost, because it was sent while its idle channel closed", Fields]),
-    ok.
+    case barrel_p2p_dist_ctrl:has_pending(DHandle) of
+        true ->
+            What = "a message was lost, because it was sent while its idle channel closed",
+            barrel_p2p_log:report_later(warning, What, Fields);
+        false ->
+            ok
+    end.
 
 %%%===================================================================
 %%% Internal

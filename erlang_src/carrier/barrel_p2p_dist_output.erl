@@ -45,7 +45,7 @@
     sleeper :: barrel_p2p_dist_wake:sleeper(),
     %% the monitor of barrel_p2p_dist_watch, which also identifies this sleep
     watch :: reference(),
-    closer :: pid() | undefined,
+    closer :: pid(),
     losses = #{} :: barrel_p2p_dist_global:losses(),
     attempt = none :: none | {dialling, pid()} | {offered, stream()}
 }).
@@ -164,8 +164,8 @@ await_message(State) ->
 handle_message({word, Code, N}, State) ->
     handle_word(barrel_p2p_dist_word:name(Code), N, State);
 handle_message({timeout, Timer, check}, #state{timer = Timer, sleep = undefined} = State) ->
-    case check_rule(State) of
-        {ok, Sleeper} -> step({silent, new_ticket(State)}, begin_sleep(Sleeper, State));
+    case try_sleep(State) of
+        {ok, Prepared} -> step({silent, new_ticket(State)}, Prepared);
         {wait, Ms} -> schedule_check(Ms, State)
     end;
 handle_message({timeout, _Timer, check}, State) ->
@@ -234,8 +234,8 @@ handle_outcome({ended, How}, #state{idle = Idle} = State) ->
     end.
 
 handle_word(sleep, Ticket, #state{sleep = undefined} = State) ->
-    case check_rule(State) of
-        {ok, Sleeper} -> step({sleep, Ticket, willing}, begin_sleep(Sleeper, State));
+    case try_sleep(State) of
+        {ok, Prepared} -> step({sleep, Ticket, willing}, Prepared);
         {wait, _Ms} -> step({sleep, Ticket, unwilling}, State)
     end;
 handle_word(sleep, Ticket, State) ->
@@ -267,6 +267,12 @@ stats(#state{row = #{stats := {Module, Source}}}) ->
 %%% Events of the machine
 %%%===================================================================
 
+try_sleep(State) ->
+    case check_rule(State) of
+        {ok, Sleeper} -> begin_sleep(Sleeper, barrel_p2p_dist_closer:start(Sleeper), State);
+        {wait, _Ms} = Wait -> Wait
+    end.
+
 check_rule(#state{row = #{node := Node, stream := Stream}, idle = Idle} = State) ->
     SilentMs = silent_ms(State),
     case barrel_p2p_dist_idle:is_committed(Idle) of
@@ -289,11 +295,13 @@ new_ticket(#state{row = #{node := Node}}) ->
         greater -> Number + (1 bsl 31)
     end.
 
-begin_sleep(#{node := Node} = Sleeper, #state{row = Row} = State) ->
+begin_sleep(_Sleeper, {error, system_limit}, State) ->
+    {wait, barrel_p2p_dist_sleep_rule:retry_ms(silent_ms(State))};
+begin_sleep(#{node := Node} = Sleeper, {ok, Closer}, #state{row = Row} = State) ->
     %% The watch must not find all channels awake after this report.
     ok = barrel_p2p_dist_ctrl:publish(barrel_p2p_dist_ctrl:set_state(falling_asleep, Row)),
     Watch = barrel_p2p_dist_watch:watch(Node),
-    State#state{sleep = #sleep{sleeper = Sleeper, watch = Watch}}.
+    {ok, State#state{sleep = #sleep{sleeper = Sleeper, watch = Watch, closer = Closer}}}.
 
 wake_for_backlog(State) ->
     case backlog_bytes(State) of
@@ -332,12 +340,11 @@ step(Event, #state{machine = Machine} = State) ->
 %%% Effects of the machine
 %%%===================================================================
 
-perform({divert, Ticket}, #state{sleep = #sleep{sleeper = Sleeper, closer = undefined} = Sleep} = State) ->
-    Closer = barrel_p2p_dist_closer:start(Sleeper, Ticket),
-    write_to(maps:get(backlog, Sleeper), State#state{sleep = Sleep#sleep{closer = Closer}});
-perform({divert, Ticket}, #state{sleep = #sleep{sleeper = Sleeper, closer = Former} = Sleep} = State) ->
-    ok = kill(Former),
-    State#state{sleep = Sleep#sleep{closer = barrel_p2p_dist_closer:start(Sleeper, Ticket)}};
+perform({divert, Ticket}, #state{sleep = #sleep{sleeper = #{backlog := Backlog}}} = State) ->
+    write_to(Backlog, perform({change_ticket, Ticket}, State));
+perform({change_ticket, Ticket}, #state{sleep = #sleep{closer = Closer}} = State) ->
+    ok = barrel_p2p_dist_closer:set_ticket(Closer, Ticket),
+    State;
 perform(undivert, #state{row = #{stream := Stream}, sleep = Sleep} = State) ->
     Awake = write_to(Stream, State#state{sleep = undefined}),
     ok = kill(Sleep#sleep.closer),

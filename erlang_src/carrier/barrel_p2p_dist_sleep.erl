@@ -70,8 +70,9 @@
     | {resume | abort, ticket(), stream()}.
 
 -type effect() ::
-    %% Write further packets to a backlog. A repeat only changes the ticket.
+    %% Write further packets to a backlog.
     {divert, ticket()}
+    | {change_ticket, ticket()}
     %% Write the backlog and further packets to the channel's stream.
     | undivert
     | {send, barrel_p2p_dist_word:word(), ticket()}
@@ -107,7 +108,7 @@ handle_event(Event, {Side, Phase}) ->
 step(awake, {silent, Ticket}, _Side) ->
     {[{divert, Ticket}, {send, sleep, Ticket}], {falling_asleep, Ticket, asked, rest}};
 step(awake, {sleep, Ticket, willing}, _Side) ->
-    agree(Ticket, rest);
+    agree(divert, Ticket, rest);
 step(awake, {sleep, Ticket, unwilling}, _Side) ->
     {[{send, declined, Ticket}], awake};
 step(awake, {stream_ended, How}, _Side) ->
@@ -123,7 +124,7 @@ step({falling_asleep, Ticket, asked, Then}, {agreed, Ticket}, _Side) ->
 step({falling_asleep, Ticket, asked, _Then}, {declined, Ticket}, _Side) ->
     {[undivert], awake};
 step({falling_asleep, _Own, asked, Then}, {sleep, Ticket, _}, greater) ->
-    agree(Ticket, Then);
+    agree(change_ticket, Ticket, Then);
 step({falling_asleep, _Own, asked, _Then} = Phase, {sleep, _Ticket, _}, smaller) ->
     {[], Phase};
 step({falling_asleep, Ticket, asked, _Then} = Phase, {Request, Ticket, Stream}, _Side) when
@@ -176,8 +177,8 @@ step(Phase, {asleep, _Ticket}, _Side) ->
 step(Phase, Event, _Side) ->
     {[{exit, {unexpected, Event}}], Phase}.
 
-agree(Ticket, Then) ->
-    {[{divert, Ticket}, {send, agreed, Ticket}], {falling_asleep, Ticket, agreed, Then}}.
+agree(Effect, Ticket, Then) ->
+    {[{Effect, Ticket}, {send, agreed, Ticket}], {falling_asleep, Ticket, agreed, Then}}.
 
 fall_asleep(Effects, Ticket, rest) -> {Effects, {asleep, Ticket}};
 fall_asleep(Effects, Ticket, wake) -> {Effects ++ [dial], {waking, Ticket, dialling}}.

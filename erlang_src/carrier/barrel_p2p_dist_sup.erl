@@ -14,6 +14,7 @@
 %%%     barrel_p2p_epmd_client  registers this node with an epmd daemon, if configured
 %%%     barrel_p2p_allow        closes the links that net_kernel:allow/1 excludes
 %%%     barrel_p2p_safeguard    restores security settings that were lost
+%%%     barrel_p2p_ticktime     makes the idle timeout follow net_ticktime
 %%%   barrel_p2p_epmd, auth, net_kernel (OTP)
 %%% </pre>
 %%%
@@ -71,7 +72,8 @@ init([]) ->
         barrel_p2p_publisher,
         barrel_p2p_epmd_client,
         barrel_p2p_allow,
-        barrel_p2p_safeguard
+        barrel_p2p_safeguard,
+        barrel_p2p_ticktime
     ],
     {ok, {Flags, [worker(Module) || Module <- Workers]}}.
 

@@ -65,7 +65,8 @@ prepare(Node, Stream, Rule, Endpoint) ->
 %% belongs to that process, so the caller takes it over before it kills the process.
 -spec start_dial(sleeper(), DelayMs :: non_neg_integer()) -> pid().
 start_dial(Sleeper, DelayMs) ->
-    spawn_opt(?MODULE, run_dial, [self(), Sleeper, DelayMs], [link, {priority, high}]).
+    Args = [self(), Sleeper, DelayMs],
+    barrel_p2p_spawn:with_options(?MODULE, run_dial, Args, [link, {priority, high}]).
 
 %% @private
 -spec run_dial(pid(), sleeper(), non_neg_integer()) -> ok.
@@ -162,9 +163,7 @@ report_failure(_Node, StreamEnd) when StreamEnd =:= finished; StreamEnd =:= fail
     ok;
 report_failure(Node, Cause) ->
     {Level, Fields} = describe(Cause),
-    Report = [Level, "a sleeping channel was lost", Fields#{peer => Node}],
-    _ = spawn(barrel_p2p_log, report, Report),
-    ok.
+    barrel_p2p_log:report_later(Level, "a sleeping channel was lost", Fields#{peer => Node}).
 
 describe(timeout) ->
     {warning, #{

@@ -35,11 +35,14 @@ sample() ->
                 undefined;
             {AwakeAt, Running} ->
                 case is_pause(AwakeAt, Now) of
-                    true -> spawn(fun() -> sync(barrel_p2p_time:deadline(?MAX_WAIT_MS)) end);
+                    true -> start_sync();
                     false -> Running
                 end
         end,
     barrel_p2p_child_slots:set_awake({Now, Sync}).
+
+start_sync() ->
+    barrel_p2p_spawn:unlinked(fun() -> sync(barrel_p2p_time:deadline(?MAX_WAIT_MS)) end).
 
 %% @doc Ends the samples.
 -spec stop() -> ok.

@@ -57,6 +57,8 @@
 -define(LOOKUP_MS, 5000).
 %% The pause before a node that has left is asked again. It takes frequent joins for a flood.
 -define(LEFT_MS, 10000).
+%% The same for an unreachable member, which the gossip node dials too. This is in rounds.
+-define(UNREACHABLE_ROUNDS, 12).
 %% A load balancer that stops answering may have a new address, which the links need within their
 %% idle timeout. So its state is read this often between the rounds.
 -define(BALANCER_MS, 500).
@@ -125,7 +127,8 @@ handle_info(start_round, State) ->
             Timer = barrel_p2p_routine:send_within(barrel_p2p_config:get(contact_retry_ms), start_round),
             {noreply, #state{timer = Timer}};
         Names ->
-            _ = proc_lib:spawn_link(fun() -> gen_server:cast(?MODULE, {round_ended, try_round(Names, State)}) end),
+            Round = fun() -> gen_server:cast(?MODULE, {round_ended, try_round(Names, State)}) end,
+            _ = barrel_p2p_spawn:linked(Round),
             {noreply, State}
     end;
 handle_info({check_balancer, Timer}, #state{timer = Timer} = State) ->
@@ -168,8 +171,16 @@ start_round_early(#state{timer = Timer} = State) ->
 
 try_round(Names, State) ->
     case {barrel_p2p_endpoint:info(), barrel_p2p_lifecycle:left()} of
-        {#{mode := member}, false} -> run_round(Names, State);
-        _ -> #state{}
+        {#{mode := member}, false} ->
+            try
+                run_round(Names, State)
+            catch
+                %% The VM has reached its process limit during the round.
+                error:{erpc, system_limit} -> State;
+                error:{exception, {erpc, system_limit}, _Stack} -> State
+            end;
+        _ ->
+            #state{}
     end.
 
 run_round(Names, #state{round = Last, attempts = Before, status = Logged} = State) ->
@@ -179,7 +190,7 @@ run_round(Names, #state{round = Last, attempts = Before, status = Logged} = Stat
     Resolved = [Name || {Name, #{failures := Failures}} <- Lookups, Failures =:= [] orelse lists:member(Name, State#state.resolved)],
     Ranks = ranks(maps:values(Found)),
     Addresses = lists:sort(maps:keys(Ranks)),
-    Candidates = not_members(Addresses, Before) -- recently_left(Last + 1, Before),
+    Candidates = not_members(Addresses, Before) -- find_paused(Last + 1, Before),
     Due = lists:sublist(least_recent_first(Candidates, Before, Ranks), ?MAX_DIALS),
     New = parallel(fun(Address) -> {Address, {Last + 1, join_address(Address)}} end, Due),
     Attempts = maps:merge(maps:with(Addresses, Before), maps:from_list(New)),
@@ -238,6 +249,21 @@ members_by_address(Attempts) ->
         Node =:= node() orelse barrel_p2p_directory:is_member(Node)
     ],
     maps:from_list(Announced ++ Own ++ Proven).
+
+find_paused(Round, Attempts) ->
+    recently_left(Round, Attempts) ++ recently_unreachable(Round, Attempts).
+
+%% A node without a majority of the members may itself be cut off, and keeps dialling.
+recently_unreachable(Round, Attempts) ->
+    Down = [Member || {_, #{status := unreachable} = Member} <- barrel_p2p_directory:rows()],
+    case length(Down) < length(barrel_p2p_directory:members()) of
+        true ->
+            Addresses = [Address || #{addresses := Announced} <- Down, Address <- Announced],
+            Dialled = maps:to_list(maps:with(Addresses, Attempts)),
+            [Address || {Address, {At, {error, _}}} <- Dialled, Round - At < ?UNREACHABLE_ROUNDS];
+        false ->
+            []
+    end.
 
 recently_left(Round, Attempts) ->
     RoundMs = barrel_p2p_config:get(contact_retry_ms),

@@ -337,8 +337,7 @@ handle_info({timeout, Timer, start_gossip}, #state{retry = Timer} = State) ->
         {error, closed} -> {ok, State}
     end;
 handle_info({barrel_p2p, Handle, {dial_info, Id, Name}}, #state{handle = Handle, contacts = Contacts} = State) ->
-    %% discovery may block on DNS
-    _ = spawn(fun() -> barrel_p2p_dial:reply_to_gossip(Handle, Id, Name, maps:find(Name, Contacts)) end),
+    ok = barrel_p2p_dial:reply_to_gossip(Handle, Id, Name, maps:find(Name, Contacts)),
     {ok, State#state{untried = maps:remove(Name, State#state.untried)}};
 handle_info({barrel_p2p, Handle, addresses}, #state{handle = Handle} = State) ->
     ok = barrel_p2p_addresses:request_refresh(),
@@ -645,7 +644,7 @@ log_join_failure({join_failed, Node, Reason}) ->
             ok;
         #{} ->
             %% the report may read the trust store from disk
-            _ = spawn(fun() -> barrel_p2p_join:report(Node, Reason) end),
+            _ = barrel_p2p_spawn:unlinked(fun() -> barrel_p2p_join:report(Node, Reason) end),
             ok
     end.
 

@@ -246,7 +246,7 @@ start_identify(Contact, Then) ->
     case barrel_p2p_endpoint:info() of
         #{mode := member} ->
             ok = barrel_p2p_first_join:add_contact(Contact),
-            _ = proc_lib:spawn(fun() ->
+            _ = barrel_p2p_spawn:unlinked(fun() ->
                 _ = finish_identify(identify_host(Contact), Contact, Then),
                 barrel_p2p_first_join:remove_contact(Contact)
             end),
@@ -361,7 +361,7 @@ address(Address) ->
 %% Runs `Fun' in a temporary process, whose subscription and unread events end with it.
 run_isolated(Fun) ->
     Caller = self(),
-    {Pid, Monitor} = spawn_monitor(fun() -> Caller ! {self(), Fun()} end),
+    {Pid, Monitor} = barrel_p2p_spawn:monitored(fun() -> Caller ! {self(), Fun()} end),
     receive
         {Pid, Result} ->
             true = erlang:demonitor(Monitor, [flush]),

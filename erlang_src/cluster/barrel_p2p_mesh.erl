@@ -246,7 +246,7 @@ run(#state{running = Running, queue = Queue} = State) ->
         {{value, Task}, Rest} ->
             case is_needed(Task) of
                 true ->
-                    {_Pid, Monitor} = spawn_monitor(fun() -> attempt(Task) end),
+                    {_Pid, Monitor} = barrel_p2p_spawn:monitored(fun() -> attempt(Task) end),
                     run(count_attempt(Task, State#state{running = Running#{Monitor => Task}, queue = Rest}));
                 false ->
                     run(State#state{queue = Rest})

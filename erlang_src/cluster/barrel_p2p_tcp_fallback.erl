@@ -65,4 +65,4 @@ await_answer(Udp, OpenTcp, Refusal) ->
 start_dials(Protocol, Addresses) ->
     Search = self(),
     Dial = fun(Address) -> Search ! {Protocol, barrel_p2p_join:identify(Address)} end,
-    lists:foreach(fun(Address) -> spawn_link(fun() -> Dial(Address) end) end, Addresses).
+    lists:foreach(fun(Address) -> barrel_p2p_spawn:linked(fun() -> Dial(Address) end) end, Addresses).

@@ -104,7 +104,7 @@ translate(_Message) ->
 run_next(#state{running = undefined, queue = Queue, bytes = Bytes, dropped = Dropped} = State) ->
     case queue:out(Queue) of
         {{value, Event}, Rest} ->
-            {_Pid, Monitor} = spawn_monitor(fun() -> execute(Event) end),
+            {_Pid, Monitor} = barrel_p2p_spawn:monitored(fun() -> execute(Event) end),
             State#state{running = Monitor, queue = Rest, bytes = Bytes - erlang:external_size(Event)};
         {empty, _} ->
             _ = Dropped > 0 andalso emit([telemetry, dropped], #{count => Dropped}, #{}),

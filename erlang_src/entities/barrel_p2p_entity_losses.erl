@@ -80,7 +80,7 @@ handle_cast({report, Findings}, #state{unsent = Unsent} = State) ->
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(send, #state{spec = #{name := Name}, unsent = Findings} = State) ->
-    _ = spawn(fun() -> send(list_nodes(Name), Name, Findings) end),
+    _ = barrel_p2p_spawn:unlinked(fun() -> send(list_nodes(Name), Name, Findings) end),
     {noreply, State#state{unsent = []}};
 handle_info({timeout, Timer, log}, #state{timer = Timer, unlogged = []} = State) ->
     ok = log_total(State),

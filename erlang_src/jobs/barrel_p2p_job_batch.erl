@@ -171,7 +171,7 @@ record(Scope, Claims, #{phase := Phase}, #batch{queue = Queue, quorum = Quorum} 
             end,
         Server ! {{?MODULE, Queue}, {Ref, Result}}
     end,
-    _ = spawn(Record),
+    _ = barrel_p2p_spawn:unlinked(Record),
     Batch#batch{state = {recording, Scope, Claims, Ref}, short = 0}.
 
 write_options(Scope) ->
@@ -223,7 +223,7 @@ set_quorum(false, #batch{queue = Queue, quorum = Quorum} = Batch) ->
 %% @doc Handles the end of a job. Other results than a snooze end the attempt, and so its deaths.
 -spec end_job(barrel_p2p_reminder_delivery:run(), barrel_p2p_job_result:result(), batch()) -> batch().
 end_job(#{id := Id}, {snooze, _}, #batch{state = {alone, _}} = Batch) ->
-    _ = spawn(barrel_p2p_job_deaths, forget, [Id]),
+    _ = barrel_p2p_spawn:unlinked(barrel_p2p_job_deaths, forget, [Id]),
     Batch#batch{state = idle};
 end_job(_Job, _Result, #batch{state = {alone, _}} = Batch) ->
     Batch#batch{state = idle};

@@ -56,5 +56,5 @@ keep_if_needed(Claims) ->
 update_start(_Start, Same, Same) ->
     ok;
 update_start(Start, _Before, {Phase, Claims}) ->
-    _ = spawn(barrel_p2p_job_starts, update, [Start, Phase, Claims]),
+    _ = barrel_p2p_spawn:unlinked(barrel_p2p_job_starts, update, [Start, Phase, Claims]),
     ok.

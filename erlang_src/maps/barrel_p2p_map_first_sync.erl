@@ -38,7 +38,7 @@ run(Name, Options, Epoch) ->
 
 await_sources(Name, #{persist := true} = Options, Epoch) ->
     ok = barrel_p2p_map_goal:await_replica(barrel_p2p_map_sup:id(Name)),
-    _ = spawn_link(fun() -> mark_if_slow(Name) end),
+    _ = barrel_p2p_spawn:linked(fun() -> mark_if_slow(Name) end),
     case Options of
         %% fences follow the clock, and every member opens the reminders by itself
         #{internal := true} -> ok;

@@ -271,7 +271,7 @@ begin_first_sync(#state{map = #map{name = Name, options = Options}, first_sync =
             State;
         Epoch ->
             Server = self(),
-            _ = spawn_link(fun() ->
+            _ = barrel_p2p_spawn:linked(fun() ->
                 ok = barrel_p2p_map_first_sync:run(Name, Options, Epoch),
                 Server ! {first_sync_ended, Epoch}
             end),

@@ -62,7 +62,7 @@ check(_EndedOrClosed, _Clocks) ->
 %% @doc Applies a message.
 -spec handle_message(message(), clocks()) -> clocks().
 handle_message({read_clock, Node}, Clocks) ->
-    _ = spawn(fun() -> read_clock(Node) end),
+    _ = barrel_p2p_spawn:unlinked(fun() -> read_clock(Node) end),
     Clocks;
 handle_message({clock, Node, Seconds}, Clocks) ->
     Clocks#{Node => {Seconds, barrel_p2p_time:now_ms()}}.
@@ -77,7 +77,7 @@ tokens(Nodes) ->
     lists:filtermap(FindToken, Nodes).
 
 compare_clocks(Node) ->
-    spawn(fun() ->
+    barrel_p2p_spawn:unlinked(fun() ->
         ok = gen_server:cast({?SERVER, Node}, {?MODULE, {read_clock, node()}}),
         read_clock(Node)
     end).

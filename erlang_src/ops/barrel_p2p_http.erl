@@ -132,7 +132,8 @@ open_listener(Port, Address) ->
 %% The acceptor becomes the process of the connection that it accepts.
 start_acceptor(Listener, Options) ->
     Server = self(),
-    proc_lib:spawn_link(fun() -> accept(Server, Listener, Options) end).
+    Accept = fun() -> accept(Server, Listener, Options) end,
+    barrel_p2p_spawn:when_possible(fun() -> proc_lib:spawn_link(Accept) end).
 
 accept(Server, Listener, Options) ->
     case gen_tcp:accept(Listener) of

@@ -90,7 +90,7 @@ try_cookie([]) ->
     ok;
 try_cookie(Nodes) ->
     Node = lists:nth(rand:uniform(length(Nodes)), Nodes),
-    _ = spawn(fun() -> note_cookie(net_kernel:connect_node(Node)) end),
+    _ = barrel_p2p_spawn:unlinked(fun() -> note_cookie(net_kernel:connect_node(Node)) end),
     ok.
 
 note_cookie(Connected) when Connected =/= true ->

@@ -89,7 +89,9 @@ next({every, Ms}, Due, After, _Timeout) ->
 next({next, Function}, Due, After, Timeout) ->
     Caller = self(),
     Limit = {max_heap_size, #{size => ?NEXT_HEAP_WORDS, kill => true, error_logger => false}},
-    {Pid, Monitor} = spawn_opt(fun() -> Caller ! {self(), call_next(Function, Due, After, ?MAX_STEPS)} end, [monitor, Limit]),
+    {Pid, Monitor} = barrel_p2p_spawn:with_options(
+        fun() -> Caller ! {self(), call_next(Function, Due, After, ?MAX_STEPS)} end, [monitor, Limit]
+    ),
     receive
         {Pid, Result} -> true = erlang:demonitor(Monitor, [flush]), Result;
         {'DOWN', Monitor, process, Pid, Reason} -> {error, {exit, Reason}}

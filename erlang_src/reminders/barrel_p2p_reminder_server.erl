@@ -485,7 +485,7 @@ notice_pause(#state{stepped = Stepped, paused_ms = PausedMs, firing = Firing} = 
                 stepped = Clocks,
                 paused_ms = PausedMs + Ms,
                 firing = barrel_p2p_reminder_firing:reset_ownership(Firing),
-                catching_up = spawn_link(fun barrel_p2p_reminder_peers:catch_up/0)
+                catching_up = barrel_p2p_spawn:linked(fun barrel_p2p_reminder_peers:catch_up/0)
             };
         running ->
             State

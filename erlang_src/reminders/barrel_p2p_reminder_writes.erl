@@ -42,7 +42,9 @@ finish(Id, #{repeat := none}, _SentAt, Writes) ->
     remove(Id, Writes);
 finish(Id, #{run := Run} = Reminder, SentAt, #writes{advancing = Advancing} = Writes) ->
     ok = barrel_p2p_reminder_index:set_done(Id),
-    {_, Monitor} = spawn_opt(advance_fun(self(), Id, Reminder, SentAt), [{monitor, [{tag, ?MODULE}]}]),
+    {_, Monitor} = barrel_p2p_spawn:with_options(
+        advance_fun(self(), Id, Reminder, SentAt), [{monitor, [{tag, ?MODULE}]}]
+    ),
     Writes#writes{advancing = Advancing#{Monitor => {Id, Run, SentAt}}}.
 
 advance_fun(Server, Id, #{run := Run} = Reminder, SentAt) ->
@@ -84,7 +86,9 @@ put_attempts(Id, Run, Attempts, Reason, #writes{counting = Counting} = Writes) -
     end,
     case barrel_p2p_reminder_index:attempts(Id) of
         Attempts ->
-            {_, Monitor} = spawn_opt(Write, [{monitor, [{tag, {?MODULE, counted}}]}]),
+            {_, Monitor} = barrel_p2p_spawn:with_options(
+                Write, [{monitor, [{tag, {?MODULE, counted}}]}]
+            ),
             Writes#writes{counting = Counting#{Monitor => Id}};
         _ ->
             Writes

@@ -43,7 +43,7 @@
 %% @doc Starts and monitors a resolver. It exits with an {@link outcome()} as its reason.
 -spec start(name(), Older :: holder(), Younger :: holder()) -> reference().
 start(Name, Older, Younger) ->
-    element(2, spawn_monitor(?MODULE, run, [Name, Older, Younger])).
+    element(2, barrel_p2p_spawn:monitored(?MODULE, run, [Name, Older, Younger])).
 
 %% @doc Subscribes the caller to the broadcasts of resolvers. It must pass each `{barrel_p2p_entries, Update}' to
 %% {@link handle_update/2}. It needs no monitor if its supervisor restarts it with {@link barrel_p2p_entries}.
@@ -170,7 +170,9 @@ winner(_) -> none.
 %% The function has a process of its own, which can be killed and whose links do not affect the resolver.
 run_callback(Module, Function, Arguments) ->
     Resolver = self(),
-    {Pid, Monitor} = spawn_monitor(fun() -> Resolver ! {self(), apply_callback(Module, Function, Arguments)} end),
+    {Pid, Monitor} = barrel_p2p_spawn:monitored(fun() ->
+        Resolver ! {self(), apply_callback(Module, Function, Arguments)}
+    end),
     receive
         {Pid, Result} -> Result;
         {'DOWN', Monitor, process, Pid, Reason} -> {exit, Reason}

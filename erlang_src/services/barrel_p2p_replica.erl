@@ -171,7 +171,7 @@ handle_call({pull, Known}, From, State) ->
             _ -> Snapshot
         end,
     %% sending a large snapshot can block, so another process replies
-    _ = spawn(fun() -> gen_server:reply(From, Answer) end),
+    _ = barrel_p2p_spawn:unlinked(fun() -> gen_server:reply(From, Answer) end),
     {noreply, State};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
@@ -270,7 +270,9 @@ pull(Pids, #state{new_nodes = NewNodes} = State) ->
     Pid = choose_replica(Pids),
     Known = digest(snapshot(State)),
     Replica = self(),
-    Pull = spawn_monitor(fun() -> Replica ! {pulled, self(), gen_server:call(Pid, {pull, Known}, ?PULL_TIMEOUT_MS)} end),
+    Pull = barrel_p2p_spawn:monitored(fun() ->
+        Replica ! {pulled, self(), gen_server:call(Pid, {pull, Known}, ?PULL_TIMEOUT_MS)}
+    end),
     State#state{pull = Pull, new_nodes = lists:delete(node(Pid), NewNodes)}.
 
 choose_replica(Pids) ->

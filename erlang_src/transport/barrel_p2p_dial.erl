@@ -64,13 +64,20 @@ via_failure() ->
     barrel_p2p_endpoint_table:lookup(via_failure).
 
 %% @doc Replies to the signal `{dial_info, Id, Name}' with the secret for that node and addresses to dial besides those of its
-%% record. `Contact' is the address that was passed to `join'. May block on DNS.
+%% record. `Contact' is the address that was passed to `join'. Another process waits for DNS.
 -spec reply_to_gossip(barrel_p2p_nif:node_handle(), Id :: non_neg_integer(), Name :: binary(), Contact) -> ok when
     Contact :: {ok, {inet:hostname() | inet:ip_address(), inet:port_number()}} | error.
 reply_to_gossip(Handle, Id, Name, Contact) ->
+    Reply = fun() -> send_dial_info(Handle, Id, Name, fun() -> gossip_addresses(Name, Contact) end) end,
+    case barrel_p2p_spawn:if_possible(fun() -> spawn(Reply) end) of
+        {ok, _Pid} -> ok;
+        {error, system_limit} -> send_dial_info(Handle, Id, Name, fun() -> [] end)
+    end.
+
+send_dial_info(Handle, Id, Name, FindAddresses) ->
     {Addresses, Secret} =
         case barrel_p2p_allow:is_allowed(Name) andalso barrel_p2p_secret:find_secret(Name) of
-            {ok, Found} -> {gossip_addresses(Name, Contact), Found};
+            {ok, Found} -> {FindAddresses(), Found};
             _ -> {[], <<>>}
         end,
     _ = barrel_p2p_secret:call_redacted(fun() -> barrel_p2p_nif:gossip_dial_info(Handle, Id, Addresses, Secret) end),

@@ -258,7 +258,7 @@ outcome(Module, {crash, Reason}) ->
 in_worker(Fun, Deadline) ->
     Caller = self(),
     Tag = make_ref(),
-    {Worker, Monitor} = spawn_monitor(fun() ->
+    {Worker, Monitor} = barrel_p2p_spawn:monitored(fun() ->
         spawn_watcher(Caller, self()),
         Caller ! {Tag, try_call(Fun)}
     end),
@@ -284,7 +284,7 @@ try_call(Fun) ->
     end.
 
 spawn_watcher(Caller, Worker) ->
-    spawn(fun() ->
+    barrel_p2p_spawn:unlinked(fun() ->
         OfCaller = erlang:monitor(process, Caller),
         OfWorker = erlang:monitor(process, Worker),
         receive
@@ -313,7 +313,7 @@ spawn_for_other_backends(Backends, Function, Arity, Fun) ->
     ],
     lists:foreach(
         fun({Module, Opts}) ->
-            spawn(fun() ->
+            barrel_p2p_spawn:unlinked(fun() ->
                 Deadline = barrel_p2p_time:now_ms() + ?REGISTER_TIMEOUT,
                 run_backend(Module, fun() -> Fun(Module, Opts) end, Deadline)
             end)

@@ -146,7 +146,7 @@ srv_records(Host, Servers, TimeoutMs) ->
 
 start_query(Fun) ->
     {Self, Query} = {self(), make_ref()},
-    _ = spawn_link(fun() -> Self ! {Query, Fun()} end),
+    _ = barrel_p2p_spawn:linked(fun() -> Self ! {Query, Fun()} end),
     Query.
 
 await(Query, Ms) ->

@@ -282,7 +282,9 @@ request(Request, Ms) ->
         {ok, Handle} ->
             %% A separate process, so that a late reply does not end up in the caller's mailbox.
             Caller = self(),
-            {Pid, Monitor} = spawn_monitor(fun() -> Caller ! {self(), request(Handle, Request, Ms)} end),
+            {Pid, Monitor} = barrel_p2p_spawn:monitored(fun() ->
+                Caller ! {self(), request(Handle, Request, Ms)}
+            end),
             receive
                 {Pid, Answer} ->
                     true = erlang:demonitor(Monitor, [flush]),

@@ -4,14 +4,15 @@
 %%% @doc Derives the idle timeout of links from `net_ticktime', if that is set and `idle_timeout_ms' is not.
 %%%
 %%% The tick time can come from the configuration, from `net_kernel:start/2' and from `net_kernel:set_net_ticktime/1'.
-%%% Only `net_kernel' knows the result, and it announces no change. So it is asked when the endpoint or a channel
-%%% opens, and at each tick of a channel.
+%%% Only `net_kernel' knows the result, and it announces no change. So this server asks it when the
+%%% endpoint or a channel opens, and at each tick of a channel.
 -module(barrel_p2p_ticktime).
+-behaviour(gen_server).
 
 %% API
--export([follow/0, idle_timeout_ms/0, applied_timeout_ms/0, seconds/0]).
-%% Process entry points
--export([update_endpoint/0]).
+-export([start_link/0, follow/0, idle_timeout_ms/0, applied_timeout_ms/0, seconds/0]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2]).
 
 %% OTP's default, in seconds. The kernel's environment holds it whether or not the user has set it.
 -define(DEFAULT_TICKTIME, 60).
@@ -20,12 +21,18 @@
 -define(IS_SET, {?MODULE, is_set}).
 -define(APPLIED_MS, {?MODULE, applied_ms}).
 
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+
 %% @doc Applies {@link idle_timeout_ms/0} to the open endpoint and its links. Returns at once, because `net_kernel' may
 %% be waiting for the caller.
 -spec follow() -> ok.
 follow() ->
-    _ = barrel_p2p_config:configured(idle_timeout_ms) orelse spawn(?MODULE, update_endpoint, []),
-    ok.
+    case barrel_p2p_config:configured(idle_timeout_ms) of
+        true -> ok;
+        false -> gen_server:cast(?MODULE, follow)
+    end.
 
 %% @doc Returns the idle timeout that links must have. Calls `net_kernel'.
 -spec idle_timeout_ms() -> pos_integer().
@@ -55,8 +62,28 @@ seconds() ->
         exit:_ -> ?DEFAULT_TICKTIME
     end.
 
+%% @private The endpoint may have reopened before this server has restarted.
+-spec init([]) -> {ok, nothing}.
+init([]) ->
+    case barrel_p2p_endpoint:handle() of
+        {ok, _Handle} -> ok = follow();
+        {error, closed} -> ok
+    end,
+    {ok, nothing}.
+
 %% @private
--spec update_endpoint() -> ok | {error, closed}.
+-spec handle_call(term(), gen_server:from(), State) -> {reply, {error, unknown_call}, State}.
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+%% @private
+-spec handle_cast(term(), State) -> {noreply, State}.
+handle_cast(follow, State) ->
+    _ = update_endpoint(),
+    {noreply, State};
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
 update_endpoint() ->
     try {idle_timeout_ms(), barrel_p2p_endpoint:handle()} of
         {Ms, {ok, Handle}} ->

@@ -102,8 +102,12 @@ poll_one(Id, #revocation{since = undefined, informed = Informed} = Revocation) -
     Unconfirmed = Revocation#revocation.former -- Revocation#revocation.confirmed,
     Asked = choose(lists:filter(fun barrel_p2p_directory:is_member/1, Unconfirmed)),
     {Server, Message} = {self(), {revocation, to_stored(Id, Revocation)}},
-    _ = spawn(fun() -> gen_server:abcast([Node || {Node, _} <- New], barrel_p2p_voters, Message) end),
-    lists:foreach(fun(Node) -> spawn(fun() -> ask_voter(Node, Server) end) end, Asked),
+    _ = barrel_p2p_spawn:unlinked(fun() ->
+        gen_server:abcast([Node || {Node, _} <- New], barrel_p2p_voters, Message)
+    end),
+    lists:foreach(fun(Node) -> barrel_p2p_spawn:unlinked(
+        fun() -> ask_voter(Node, Server) end) end, Asked
+    ),
     Revocation#revocation{informed = New ++ intersection(Informed, Starts)};
 poll_one(_Id, Revocation) ->
     Revocation.

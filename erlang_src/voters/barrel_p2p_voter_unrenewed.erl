@@ -36,7 +36,9 @@ check() ->
 %% @doc Notifies the other waiting nodes that an unrenewed one still answers. Does not block.
 -spec broadcast() -> ok.
 broadcast() ->
-    _ = spawn(barrel_p2p_entries, broadcast, [barrel_p2p_entries:space(leaders, <<>>), "unrenewed"]),
+    _ = barrel_p2p_spawn:unlinked(
+        barrel_p2p_entries, broadcast, [barrel_p2p_entries:space(leaders, <<>>), "unrenewed"]
+    ),
     ok.
 
 missing_members() ->

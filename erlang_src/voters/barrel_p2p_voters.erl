@@ -252,7 +252,7 @@ kept_by_minority() ->
 ask_witness(none) ->
     ok;
 ask_witness({Witness, Absent}) ->
-    _ = spawn(fun() ->
+    _ = barrel_p2p_spawn:unlinked(fun() ->
         try barrel_p2p_protocol:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
             %% its application has stopped
             {ok, []} -> ok;

@@ -200,7 +200,7 @@ perform_all(Effects, Who, World) ->
 
 perform({divert, Ticket}, Who, #side{backlog = none} = Side, World) ->
     World#{Who := Side#side{ticket = Ticket, backlog = []}};
-perform({divert, Ticket}, Who, Side, World) ->
+perform({change_ticket, Ticket}, Who, Side, World) ->
     World#{Who := Side#side{ticket = Ticket}};
 perform(undivert, Who, #side{stream = Id, backlog = Backlog} = Side, World) ->
     write(Id, Who, Backlog, World#{Who := Side#side{backlog = none}});

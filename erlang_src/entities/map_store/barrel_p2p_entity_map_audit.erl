@@ -162,7 +162,9 @@ handle_info({timeout, Timer, inquire}, #state{inquiry = Timer, spec = Spec, chan
     #state{suspects = Suspects} = Checked,
     {Batch, Later} = lists:split(min(?BATCH_SIZE, length(Suspects)), Suspects),
     Inquire = fun() -> inquire(Batch, Spec) end,
-    {_, Monitor} = spawn_opt(barrel_p2p_entity_map_survey, attempt, [Inquire, ok], [link, monitor]),
+    {_, Monitor} = barrel_p2p_spawn:with_options(
+        barrel_p2p_entity_map_survey, attempt, [Inquire, ok], [link, monitor]
+    ),
     {noreply, Checked#state{suspects = Later, inquiry = Monitor}};
 handle_info({'DOWN', Monitor, process, _, _}, #state{inquiry = Monitor} = State) ->
     {noreply, schedule_inquiry(State#state{inquiry = undefined})};

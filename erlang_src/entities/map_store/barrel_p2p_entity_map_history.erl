@@ -73,7 +73,7 @@ merge_again(History, Spec) ->
 -spec send_when_merged(pid(), Message :: term(), spec()) -> ok.
 send_when_merged(Pid, Message, Spec) ->
     Await = fun() -> gen_server:call(barrel_p2p_entity_spec:fetch(?MODULE, Spec), await_merge, ?MERGE_MS) end,
-    _ = spawn(fun() ->
+    _ = barrel_p2p_spawn:unlinked(fun() ->
         ok = barrel_p2p_entity_map_survey:attempt(Await, ok),
         Pid ! Message
     end),
@@ -339,7 +339,9 @@ start_merge([], #state{spec = Spec, merge = undefined, unmerged = []} = State) -
 start_merge([], #state{spec = Spec, merge = undefined, unmerged = Ended} = State) ->
     ok = barrel_p2p_entity_spec:publish(is_merging, true, Spec),
     Merge = fun() -> merge(Ended, Spec) end,
-    {_, Monitor} = spawn_opt(barrel_p2p_entity_map_survey, attempt, [Merge, ok], [link, monitor]),
+    {_, Monitor} = barrel_p2p_spawn:with_options(
+        barrel_p2p_entity_map_survey, attempt, [Merge, ok], [link, monitor]
+    ),
     State#state{merge = Monitor, unmerged = []};
 start_merge([], State) ->
     State.

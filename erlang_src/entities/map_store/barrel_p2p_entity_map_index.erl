@@ -211,7 +211,7 @@ add_history(History, Spec) ->
 
 start_sync(#state{map = Map, sync = undefined, waiting = [_ | _] = Waiting} = State) ->
     Opened = reopen(State),
-    Opened#state{sync = {spawn_link(fun() -> sync(Map) end), Waiting}, waiting = []};
+    Opened#state{sync = {barrel_p2p_spawn:linked(fun() -> sync(Map) end), Waiting}, waiting = []};
 start_sync(State) ->
     State.
 

@@ -67,7 +67,7 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(survey, #state{name = Name} = State) ->
     Locator = self(),
-    _ = spawn_link(fun() -> Locator ! {surveyed, find_route(Name)} end),
+    _ = barrel_p2p_spawn:linked(fun() -> Locator ! {surveyed, find_route(Name)} end),
     {noreply, State};
 handle_info({surveyed, {ok, Route}}, #state{name = Name} = State) ->
     ok = barrel_p2p_raft_local:put(Name, route, Route),

@@ -320,7 +320,7 @@ write_disk(Disk, #state{name = Name, dir = Dir} = State) ->
             Written = note_change(adopt_disk(Disk, State)),
             ok = barrel_p2p_raft_health:update_channels(),
             Others = list_servers(State) -- [node()],
-            _ = spawn(fun() -> erpc:multicast(Others, ?MODULE, wake, [Name]) end),
+            _ = barrel_p2p_spawn:unlinked(fun() -> erpc:multicast(Others, ?MODULE, wake, [Name]) end),
             Written;
         {error, Reason} ->
             set_failure(Reason, State)

@@ -69,7 +69,7 @@ ask_node(Node, #survey{answers = Answers} = Survey) when is_map_key(Node, Answer
     Survey;
 ask_node(Node, #survey{name = Name, alias = Alias, answers = Answers, pending = Pending} = Survey) ->
     %% a send blocks while its channel is full
-    _ = spawn(fun() -> Alias ! {Alias, Node, fetch_status(Node, Name)} end),
+    _ = barrel_p2p_spawn:unlinked(fun() -> Alias ! {Alias, Node, fetch_status(Node, Name)} end),
     Survey#survey{
         answers = Answers#{Node => unreachable},
         pending = [Node | Pending],

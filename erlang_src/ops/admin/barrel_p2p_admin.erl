@@ -70,7 +70,7 @@ init([]) ->
 handle_continue(open, {closed, LastCause}) ->
     case barrel_p2p_admin_socket:listen() of
         {ok, Listen, File} ->
-            {noreply, {Listen, File, spawn_link(fun() -> accept(Listen) end)}};
+            {noreply, {Listen, File, barrel_p2p_spawn:linked(fun() -> accept(Listen) end)}};
         {error, Text, Remedy} ->
             Cause = unicode:characters_to_binary(Text),
             {Level, What} =
@@ -135,7 +135,7 @@ accept(Listen, Live) ->
                     true -> fun run/3;
                     false -> fun refuse_command/3
                 end,
-            Pid = spawn_link(fun() -> receive socket_ready -> serve(Socket, Run) end end),
+            Pid = barrel_p2p_spawn:linked(fun() -> receive socket_ready -> serve(Socket, Run) end end),
             _ = gen_tcp:controlling_process(Socket, Pid),
             Pid ! socket_ready,
             accept(Listen, await_free_slot(Others + 1));

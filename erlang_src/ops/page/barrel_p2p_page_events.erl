@@ -36,7 +36,7 @@ sources() ->
 -spec start_link(source()) -> pid().
 start_link(Source) ->
     Feed = self(),
-    spawn_link(fun() ->
+    barrel_p2p_spawn:linked(fun() ->
         ok = barrel_p2p_text:set_syntax(barrel_p2p_text:node_syntax()),
         try subscribe(Source) of
             _ -> start_window(Source, Feed)

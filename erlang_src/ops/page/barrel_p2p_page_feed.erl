@@ -145,7 +145,7 @@ start_build(#state{listeners = Listeners, events = Events, findings = Findings} 
     Missing = barrel_p2p_page_events:sources() -- maps:values(Listeners),
     Started = maps:from_list([{barrel_p2p_page_events:start_link(Source), Source} || Source <- Missing]),
     Feed = self(),
-    _ = spawn_link(fun() -> Feed ! {frame, build_frame(Events, Findings)} end),
+    _ = barrel_p2p_spawn:linked(fun() -> Feed ! {frame, build_frame(Events, Findings)} end),
     State#state{listeners = maps:merge(Listeners, Started), has_news = false, began = barrel_p2p_time:now_ms()}.
 
 build_frame(Events, Findings) ->

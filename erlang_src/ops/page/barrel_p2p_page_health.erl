@@ -33,7 +33,7 @@
 -spec start_link() -> pid().
 start_link() ->
     Feed = self(),
-    spawn_link(fun() ->
+    barrel_p2p_spawn:linked(fun() ->
         ok = barrel_p2p_text:set_syntax(barrel_p2p_text:node_syntax()),
         repeat_check(Feed)
     end).

@@ -240,7 +240,7 @@ check_within(Ms, #state{timer = Timer} = State) ->
 start_task(Run, Before) ->
     Server = self(),
     State = cancel_task(Before),
-    State#state{task = spawn_link(fun() -> Server ! {task_ended, self(), Run()} end)}.
+    State#state{task = barrel_p2p_spawn:linked(fun() -> Server ! {task_ended, self(), Run()} end)}.
 
 cancel_task(#state{task = undefined} = State) ->
     State;
@@ -291,7 +291,7 @@ learn_maps(_FirstOrForced, _Nodes) -> ok.
 examine_wait(Now, #state{examine_at = undefined} = State) ->
     State#state{examine_at = Now + ?EXAMINE_MS};
 examine_wait(Now, #state{examine_at = At} = State) when Now >= At ->
-    _ = spawn(fun() ->
+    _ = barrel_p2p_spawn:unlinked(fun() ->
         gen_server:cast(?MODULE, {without_roster, barrel_p2p_majority_view:find_without_roster()})
     end),
     log_wait(holds_up(), Now, State#state{examine_at = Now + ?EXAMINE_MS});
