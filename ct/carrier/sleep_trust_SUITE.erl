@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Secrets, pins and tokens that change while a channel sleeps without a link.
+%%% @doc Secrets and keys that change while a channel sleeps without a link. See also `withdrawals_SUITE'.
 %%%
 %%% No case waits as long as the idle timeout, so only a proof can end a channel.
 -module(sleep_trust_SUITE).
@@ -17,10 +17,8 @@
     a_key_rotation_ends_both_ends/1,
     a_restarted_node_with_the_old_cookie_is_refused/1,
     a_changed_secret_refuses_no_wake/1,
-    a_removed_pin_ends_the_channel/1,
     a_later_allow_list_refuses_no_wake/1,
-    a_restart_with_a_new_key_is_noticed/1,
-    a_revocation_ends_both_ends/1
+    a_restart_with_a_new_key_is_noticed/1
 ]).
 
 -define(SOON, 30000).
@@ -46,12 +44,10 @@ groups() ->
         ]},
         {cluster_secret, [], [
             a_changed_secret_refuses_no_wake,
-            a_removed_pin_ends_the_channel,
             a_later_allow_list_refuses_no_wake
         ]},
         {tokens, [], [
-            a_restart_with_a_new_key_is_noticed,
-            a_revocation_ends_both_ends
+            a_restart_with_a_new_key_is_noticed
         ]}
     ].
 
@@ -116,18 +112,6 @@ a_restarted_node_with_the_old_cookie_is_refused(Config) ->
     ?assertEqual(no_link, cluster:call(A, netns, path, [B])),
     ok = sleeping:await_closers(A).
 
-a_removed_pin_ends_the_channel(Config) ->
-    {A, B} = await_pair(Config),
-    [ok = place_key(A, Node) || Node <- ?config(nodes, Config) -- [A]],
-    ok = cluster:call(A, barrel_p2p_dist_keys, set_trust_mode, [strict]),
-    ?assertEqual([], cluster:events(A)),
-    ok = cluster:call(A, barrel_p2p_dist_keys, delete_key, [B]),
-    ?assertEqual(connection_closed, sleeping:await_down(A, B, ?SOON)),
-    ?assertEqual(connection_closed, sleeping:await_down(B, A, ?SOON)),
-    lists:foreach(fun sleeping:await_closers/1, [A, B]),
-    ok = place_key(A, B),
-    ok = sleeping:join([B, A]).
-
 a_later_allow_list_refuses_no_wake(Config) ->
     {A, B} = await_pair(Config),
     [ok = cluster:call(Node, net_kernel, allow, [?config(nodes, Config) -- [A, B]]) || Node <- [A, B]],
@@ -146,17 +130,6 @@ a_restart_with_a_new_key_is_noticed(Config) ->
     ?assertNotEqual(Before, key(B)),
     ?assertEqual(connection_closed, sleeping:await_down(A, B, ?SOON)),
     ok = sleeping:await_closers(A).
-
-a_revocation_ends_both_ends(Config) ->
-    {A, B} = await_pair(Config),
-    #{grant := #{id := Id}} = cluster:call(B, barrel_p2p_token, status, []),
-    Authority = authority(?config(cluster, Config)),
-    {ok, #{statement := Statement}} = barrel_p2p_authority:revoke(Authority, Id),
-    [Third | _] = ?config(nodes, Config) -- [A, B],
-    {ok, _} = cluster:call(Third, barrel_p2p_revocation, revoke, [Statement, ?SOON]),
-    ?assertEqual(connection_closed, sleeping:await_down(A, B, ?SOON)),
-    ?assertEqual(connection_closed, sleeping:await_down(B, A, ?SOON)),
-    lists:foreach(fun sleeping:await_closers/1, [A, B]).
 
 %%%===================================================================
 %%% Helpers
@@ -178,6 +151,3 @@ set_secret(Node, Text) ->
 key(Node) ->
     {ok, Key} = cluster:call(Node, barrel_p2p_dist_auth, get_public_key, []),
     Key.
-
-place_key(Node, Peer) ->
-    cluster:call(Node, barrel_p2p_dist_keys, store_key, [Peer, key(Peer)]).

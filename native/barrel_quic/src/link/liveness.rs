@@ -3,8 +3,8 @@
 //! The host of a killed process answers with *port unreachable*. So does a host whose firewall is
 //! being reloaded, and an on-path attacker can forge the report. Therefore the link sends PINGs. It
 //! is closed only if a series of them stays unanswered *and* the reports continue until the end of
-//! the series. Without reports, a silent peer is left to the idle timeout. An unanswered PING does
-//! not count if the local timer fired late.
+//! the series. Otherwise a silent peer is left to `hub/vacancies.rs` and the idle timeout. An
+//! unanswered PING does not count if the local timer fired late.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;

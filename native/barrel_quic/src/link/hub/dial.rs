@@ -285,6 +285,9 @@ impl Hub {
         };
         let outcome = tokio::select! {
             outcome = waiting => outcome,
+            () = self.await_futile_dial(request.name), if request.scope == Scope::Search => {
+                return Err(OpenError::Unreachable(request.addresses.to_vec()));
+            }
             never = self.request_dial_back_later(request) => match never {},
         };
         match outcome {

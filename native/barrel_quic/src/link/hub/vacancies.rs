@@ -15,15 +15,20 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::time::sleep;
 
 use super::Hub;
 use super::sleepers::is_own_address;
 use crate::identity::name::NodeName;
 use crate::link::Link;
+use crate::link::policy::ANSWER_TIME;
 use crate::seam::Peer;
+
+/// For this time after a vacancy, work that began before `nodedown` may still address the member.
+const RECENT: Duration = Duration::from_secs(30);
 
 /// Guards the time of the evidence about each peer. Only links and sleepers get any.
 #[derive(Default)]
@@ -81,6 +86,26 @@ impl Hub {
             link.reported_dead.notify_one();
         }
         true
+    }
+
+    /// Ends if the dial for a member that has just died gets no quick answer. One call of `global`
+    /// dials such a member three times in a row. The dial itself goes on, in case it has restarted.
+    ///
+    /// # Cancel safety
+    /// Holds no state.
+    pub(super) async fn await_futile_dial(&self, name: &NodeName) {
+        let has_just_died = || {
+            let since = self.vacancies.0.lock().get(name).copied();
+            since.is_some_and(|since| since.elapsed() < RECENT)
+                && self.member(name).is_some_and(|member| !member.is_up)
+        };
+        while has_just_died() {
+            sleep(ANSWER_TIME).await;
+            if self.dials_without_answer().contains(name) && has_just_died() {
+                return;
+            }
+        }
+        std::future::pending().await
     }
 
     pub(super) fn has_vacancy(&self, name: &NodeName) -> bool {
@@ -160,7 +185,7 @@ impl Hub {
             return false;
         }
         let mut all = self.vacancies.0.lock();
-        all.retain(|other, _| is_peer(other));
+        all.retain(|other, since| since.elapsed() < RECENT || is_peer(other));
         all.insert(name.clone(), Instant::now());
         true
     }
