@@ -27,12 +27,20 @@ fn growth(net: &mut Net, cycles: u32, counter: fn(&Stats) -> u64) -> Vec<u64> {
 fn no_node_dials_often_even_if_a_slot_stays_free() {
     for size in [9, 12, 13, 51] {
         let mut net = quiet(size, &Config::default(), 1);
-        let dials = growth(&mut net, 360, |stats| {
-            stats.shuffles + stats.probes + stats.requests
-        });
-        for (id, count) in net.living().zip(dials) {
+        // The dials of each node, and the fewest neighbours that it has had.
+        let mut totals = vec![(0, usize::MAX); size as usize];
+        for _ in 0..360 {
+            let dials = growth(&mut net, 1, |stats| {
+                stats.shuffles + stats.probes + stats.requests
+            });
+            for ((id, new), (count, fewest)) in net.living().zip(dials).zip(&mut totals) {
+                *count += new;
+                *fewest = net.node(id).active().count().min(*fewest);
+            }
+        }
+        for (id, (count, fewest)) in net.living().zip(totals) {
             // An hour has about twelve full periods, in which a free slot costs several requests.
-            let most = match net.node(id).active().count() {
+            let most = match fewest {
                 5 => 35,
                 3 | 4 => 160,
                 _ => 250,

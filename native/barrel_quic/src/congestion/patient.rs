@@ -254,11 +254,9 @@ impl Patient {
 
     /// Ends a quick growth that has disturbed no other flow.
     fn keep_gain(&mut self) {
-        if self.phase != Phase::Cubic {
-            self.phase = Phase::Cubic;
-            self.cubic = Cubic::starting_at(self.window);
-            self.pause = MIN_PAUSE;
-        }
+        self.phase = Phase::Cubic;
+        self.cubic = Cubic::starting_at(self.window);
+        self.pause = MIN_PAUSE;
     }
 
     fn end_search(&mut self, now: Instant) {
@@ -284,8 +282,12 @@ impl Patient {
         }
         let packets = bytes as f64 / self.mtu;
         if !delay.has_queue() && self.overflow.try_excuse(now, packets, self.window) {
-            self.next_search = now + MIN_PAUSE;
-            return self.keep_gain();
+            // Frequent overflows must not postpone the next search for ever.
+            if self.phase != Phase::Cubic {
+                self.next_search = now + MIN_PAUSE;
+                self.keep_gain();
+            }
+            return;
         }
         let had_background = self.loss.background() > 0.0;
         let is_explained = self.loss.handle_loss(packets, self.load(delay));

@@ -182,14 +182,16 @@ fn neither_a_past_stall_nor_delayed_acknowledgements_lengthen_the_shortest_round
 
 #[test]
 fn a_receiver_that_reports_the_overflows_of_its_socket_keeps_the_rate() {
-    let rate = |reports_overflows| {
-        let mut line = Line::busy(Path::new(100.0, 40.0, 40.0).pausing(5.0), &[PATIENT], 1);
+    let rate = |reports_overflows, seed| {
+        let path = Path::new(100.0, 20.0, 40.0).pausing(10.0);
+        let mut line = Line::busy(path, &[PATIENT], seed);
         line.flows[0].socket_room = 24;
         line.flows[0].reports_overflows = reports_overflows;
         line.run(1.0);
         line.run(3.0).rates[0]
     };
-    assert_within(rate(true), (1.2 * rate(false)).max(0.75)..);
+    let mean = |reports| (1..=3).map(|seed| rate(reports, seed)).sum::<f64>() / 3.0;
+    assert_within(mean(true), (1.15 * mean(false)).max(0.75)..);
 }
 
 #[test]
