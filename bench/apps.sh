@@ -17,9 +17,10 @@
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering and memory
 #   bash bench/apps.sh mesh N         an idle full mesh of N nodes: links, global, pg, Mnesia, a kill; about 5 minutes
+#   bash bench/apps.sh deploy [N]     a full mesh of N (50) nodes beside inet_tcp: a stall, a rolling restart; needs root
 #   bash bench/apps.sh quiet [OPTION...]  the cost of an idle node, then repair; about 11 minutes, needs root
 #       --clusters A,B   default: partial,maps,drop_in,large,inet_tcp,inet_tls,released;
-#                        also token,work,drop_in_work, or none
+#                        also token,work,drop_in_work,heartbeats,released_heartbeats,dead, or none
 #       --faults A,B     default: kill,vanish,split; or none
 #       --metered        also the devices on a metered line; needs nft
 #       --nodes N        the size of a cluster (12); `large' has 2.5 times as many
@@ -106,7 +107,7 @@ case "$part" in
             *) usage ;;
         esac
         ;;
-    quiet)
+    quiet | deploy)
         environment=(
             "BARREL_P2P_RELEASE_CACHE=$(realpath -m -- "$cache")"
             "BARREL_P2P_BENCH_COOKIE=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')"
@@ -114,7 +115,7 @@ case "$part" in
         # Each version loads its own native library.
         unset BARREL_P2P_NIF
         sources=(
-            "$here"/barrel_p2p_bench{,_quiet,_quiet_plan,_fleet,_member,_repair,_network,_place}.erl
+            "$here"/barrel_p2p_bench{,_quiet,_quiet_plan,_deploy,_fleet,_member,_repair,_network,_place}.erl
             "$here"/barrel_p2p_bench_{cluster,counter,table,usage}.erl
             "$root/test/support/test_vm.erl" "$root/ct/support/test_os.erl"
         )

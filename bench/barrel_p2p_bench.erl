@@ -255,7 +255,8 @@ veth_scenes(Plan) ->
     end.
 
 veth_kinds() ->
-    [{calls, 1}, {calls, 16}, {calls, 256}, erpc, paced, {bulk, ?MIB, 1}, {peers, fan_out}, {peers, spread}].
+    OfPairs = [{calls, 1}, {calls, 16}, {calls, 256}, erpc, paced, {bulk, ?MIB, 1}],
+    OfPairs ++ [{peers, Kind} || Kind <- barrel_p2p_bench_peers:kinds(barrel_p2p)].
 
 veth_name({calls, Callers}) -> list_to_atom("calls" ++ integer_to_list(Callers));
 veth_name(erpc) -> erpc;

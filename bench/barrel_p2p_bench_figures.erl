@@ -60,6 +60,7 @@ peer_rows() ->
         rate(erpc_calls, "erpc calls, 32 callers", "/s", 1, "1/s"),
         cost(erpc_cpu, "processor time of an erpc call, 32 callers", "us", "us"),
         rate(spread_calls, "calls, 64 callers over 12 peers", "/s", 1, "1/s"),
+        cost(paced_spread_cpu, "processor time of the hub, paced calls to 12 peers", "us/call", "us"),
         cost(spread_cpu, "processor time of the hub, 64 callers over 12 peers", "us/call", "us"),
         cost(fan_out_cpu, "processor time of the hub, fan-out to 12 peers", "us/message", "us")
     ].

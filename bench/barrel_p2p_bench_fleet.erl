@@ -9,7 +9,7 @@
 %% - fleet: a cluster of the benchmark, with a network namespace for each node.
 
 %% API
--export([start/1, stop/1, read_counters/2, await_members/1, call_all/4]).
+-export([start/1, restart/2, stop/1, read_counters/2, await_members/1, call_all/4]).
 
 -export_type([spec/0, fleet/0]).
 
@@ -26,11 +26,20 @@
     maps := [atom()],
     %% see `barrel_p2p_bench_member:start_work/0'
     work => true,
+    %% see `barrel_p2p_bench_member:start_heartbeats/0'
+    heartbeats => true,
+    %% One further member has been killed.
+    dead => true,
     %% The last node is behind a NAT, and has these settings.
     device => [{atom(), atom() | integer()}]
 }.
 %% The Nth node runs on machine N of the router.
--type fleet() :: #{spec := spec(), router := barrel_p2p_bench_network:router(), vms := [vm()]}.
+-type fleet() :: #{
+    spec := spec(),
+    router := barrel_p2p_bench_network:router(),
+    vms := [vm()],
+    boots := [fun(() -> vm())]
+}.
 
 -define(MEMBER, barrel_p2p_bench_member).
 -define(IS_OTP(Profile), (Profile =:= inet_tcp orelse Profile =:= inet_tls)).
@@ -44,12 +53,27 @@
 
 %% @doc Returns when all nodes know each other. The network ends with the calling process.
 -spec start(spec()) -> fleet().
+start(#{dead := true, size := Size} = Spec) ->
+    #{vms := Vms} = Fleet = start(maps:remove(dead, Spec#{size := Size + 1})),
+    ok = barrel_p2p_bench_place:kill(lists:last(Vms)),
+    Fleet#{spec := Spec, vms := lists:droplast(Vms)};
 start(#{size := Size} = Spec) ->
     Router = barrel_p2p_bench_network:start_router(),
-    Vms = in_batches([prepare_boot(Spec, Router, Number) || Number <- lists:seq(1, Size)]),
+    Boots = [prepare_boot(Spec, Router, Number) || Number <- lists:seq(1, Size)],
+    Vms = in_batches(Boots),
     ok = connect(Spec, Vms),
     ok = maybe_start_work(Spec, Vms),
-    #{spec => Spec, router => Router, vms => Vms}.
+    #{spec => Spec, router => Router, vms => Vms, boots => Boots}.
+
+%% @doc Stops the Nth node in good order, and starts it again. It does not wait for the new connections.
+-spec restart(Number :: pos_integer(), fleet()) -> fleet().
+restart(Number, #{spec := Spec, vms := Vms, boots := Boots} = Fleet) ->
+    {Before, [Old | After]} = lists:split(Number - 1, Vms),
+    ok = barrel_p2p_bench_place:terminate(Old),
+    New = (lists:nth(Number, Boots))(),
+    ok = join(Spec, New, barrel_p2p_bench_place:name(hd(Before ++ After))),
+    ok = maybe_start_work(Spec, [New]),
+    Fleet#{vms := Before ++ [New | After]}.
 
 %% @doc Kills the nodes that still run.
 -spec stop(fleet()) -> ok.
@@ -92,7 +116,10 @@ machine(#{device := Settings, size := Last}, Last) -> {nat, Settings};
 machine(_Spec, _Number) -> {direct, []}.
 
 profile_flags(#{profile := Profile}) when ?IS_OTP(Profile) ->
-    barrel_p2p_bench_place:carrier_flags(Profile) ++ ["-start_epmd", "false", "-erl_epmd_port", "9100"];
+    %% as in the profile `drop_in'
+    Global = ["-kernel", "prevent_overlapping_partitions", "false"],
+    NoEpmd = ["-start_epmd", "false", "-erl_epmd_port", "9100"],
+    barrel_p2p_bench_place:carrier_flags(Profile) ++ NoEpmd ++ Global;
 profile_flags(#{profile := partial, library := Library}) ->
     library_flags(Library, "barrel_p2p.args");
 profile_flags(#{profile := drop_in, library := Library}) ->
@@ -117,12 +144,20 @@ make_run_dir(Short) ->
 connect(#{profile := Profile}, Vms) when ?IS_OTP(Profile) ->
     Connect = fun({Vm, Node}) -> true = call(Vm, net_kernel, connect_node, [Node]) end,
     lists:foreach(Connect, [{A, barrel_p2p_bench_place:name(B)} || A <- Vms, B <- Vms, A =/= B]);
-connect(#{maps := Maps}, [First | Others] = Vms) ->
-    Join = fun(Vm) -> ok = call(Vm, ?MEMBER, join, [barrel_p2p_bench_place:name(First), Maps]) end,
+connect(Spec, [First | Others] = Vms) ->
+    Join = fun(Vm) -> ok = join(Spec, Vm, barrel_p2p_bench_place:name(First)) end,
     Join(First),
     _ = in_batches([fun() -> Join(Vm) end || Vm <- Others]),
     await_members(Vms).
 
+join(#{profile := Profile}, Vm, Contact) when ?IS_OTP(Profile) ->
+    true = call(Vm, net_kernel, connect_node, [Contact]),
+    ok;
+join(#{maps := Maps}, Vm, Contact) ->
+    call(Vm, ?MEMBER, join, [Contact, Maps]).
+
+maybe_start_work(#{heartbeats := true}, Vms) ->
+    call_all(Vms, ?MEMBER, start_heartbeats, []);
 maybe_start_work(#{work := true}, Vms) ->
     ok = call_all(Vms, ?MEMBER, start_work, []),
     call_all(Vms, ?MEMBER, use_work, []);

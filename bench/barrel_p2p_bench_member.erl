@@ -6,10 +6,13 @@
 
 %% API
 -export([join/2, start_work/0, use_work/0, read_counters/0, await_members/1, await_keys/2]).
+-export([start_heartbeats/0, take_nodedowns/0, await_mesh/1]).
 %% Callbacks
 -export([start_child/1, run_job/3]).
 
 -define(COUNTER, barrel_p2p_bench_counter).
+%% That of Phoenix.Tracker.
+-define(HEARTBEAT_MS, 15000).
 -define(CALL_MS, 120000).
 
 %% @doc Starts the application with a contact, and opens the maps.
@@ -38,6 +41,47 @@ use_work() ->
     0 = barrel_p2p_shard_children:call(ring, node(), read, ?CALL_MS),
     1 = barrel_p2p_entity:call(counters, node(), add, ?CALL_MS),
     ok = barrel_p2p_queue:add(jobs, node(), nothing).
+
+%% @doc Starts a process that sends a small message to each connected node every 15 s.
+-spec start_heartbeats() -> ok.
+start_heartbeats() ->
+    Pid = spawn(fun() ->
+        ok = net_kernel:monitor_nodes(true),
+        _ = erlang:send_after(rand:uniform(?HEARTBEAT_MS), self(), beat),
+        beat([])
+    end),
+    true = register(?MODULE, Pid),
+    ok.
+
+beat(Downs) ->
+    receive
+        beat ->
+            [erlang:send({?MODULE, Node}, {heartbeat, node()}, [noconnect]) || Node <- nodes()],
+            _ = erlang:send_after(?HEARTBEAT_MS, self(), beat),
+            beat(Downs);
+        {nodedown, Node} ->
+            beat([Node | Downs]);
+        {take, From} ->
+            From ! {?MODULE, Downs},
+            beat([]);
+        _HeartbeatOrNodeup ->
+            beat(Downs)
+    end.
+
+%% @doc The nodes that the process of the heartbeats has lost since the last call.
+-spec take_nodedowns() -> [node()].
+take_nodedowns() ->
+    ?MODULE ! {take, self()},
+    receive
+        {?MODULE, Downs} -> Downs
+    end.
+
+%% @doc Returns when this node is connected to exactly these nodes, and shares their `global' names.
+-spec await_mesh([node()]) -> ok.
+await_mesh(Nodes) ->
+    ok = net_kernel:monitor_nodes(true),
+    ok = await(lists:sort(Nodes), fun() -> nodes([this, visible]) end),
+    ok = global:sync().
 
 %% @doc The handshakes so far, in either role, and the open links.
 -spec read_counters() -> #{handshakes := non_neg_integer(), links := non_neg_integer()}.

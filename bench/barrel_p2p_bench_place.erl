@@ -9,7 +9,7 @@
 -export([veth_unavailable/0, with_veth/1, pin/1, open_namespace/0, in_namespace/2]).
 -export([with_two_veths/1, limit_rate/2, add_flags/2]).
 -export([boot/4, start_vm/3, carrier_flags/1, token_file/0]).
--export([stop/1, kill/1, is_running/1, call/5, name/1, os_pid/1]).
+-export([stop/1, kill/1, terminate/1, signal/2, is_running/1, call/5, name/1, os_pid/1]).
 
 -export_type([place/0, vm/0]).
 
@@ -131,9 +131,22 @@ stop(#{peer := Peer}) ->
 
 %% @doc Kills a node. A node with a stuck connection may never finish a normal stop.
 -spec kill(vm()) -> ok.
-kill(#{peer := Peer, os_pid := OsPid}) ->
+kill(Vm) ->
+    end_by("KILL", Vm).
+
+%% @doc Stops a node as a deploy does, and waits for its exit.
+-spec terminate(vm()) -> ok.
+terminate(Vm) ->
+    end_by("TERM", Vm).
+
+-spec signal(Name :: string(), [vm()]) -> ok.
+signal(Name, Vms) ->
+    _ = os:cmd(lists:flatten(["kill -", Name, [[" ", os_pid(Vm)] || Vm <- Vms]])),
+    ok.
+
+end_by(Signal, #{peer := Peer} = Vm) ->
     Monitor = erlang:monitor(process, Peer),
-    _ = os:cmd("kill -9 " ++ OsPid),
+    ok = signal(Signal, [Vm]),
     receive
         {'DOWN', Monitor, process, Peer, _} -> ok
     end.

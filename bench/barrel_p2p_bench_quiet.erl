@@ -27,6 +27,8 @@
 -define(TARGETS, [
     {"MB a day, partial mesh", mb, partial, none, 120},
     {"MB a day, full mesh", mb, drop_in, none, 120},
+    {"MB a day, one dead member", mb, dead, none, 110},
+    {"traffic with heartbeats / released", mb, heartbeats, released_heartbeats, 0.6},
     {"traffic, five empty maps / none", mb, maps, partial, 1.1},
     {"traffic, large cluster / small", mb, large, partial, 1.5},
     {"processor time, large cluster / small", cpu, large, partial, 1.5},

@@ -21,6 +21,7 @@
 }.
 
 -define(CLUSTERS, [partial, maps, drop_in, large, inet_tcp, inet_tls, released]).
+-define(FURTHER_CLUSTERS, [token, work, drop_in_work, heartbeats, released_heartbeats, dead]).
 -define(FAULTS, [kill, vanish, split]).
 -define(DEFAULTS, #{
     clusters => ?CLUSTERS, faults => ?FAULTS, metered => false,
@@ -50,7 +51,7 @@ parse([], Options) ->
 parse(["--metered" | Rest], Options) ->
     parse(Rest, Options#{metered := true});
 parse(["--clusters", Text | Rest], Options) ->
-    parse(Rest, Options#{clusters := parse_names(Text, ?CLUSTERS ++ [token, work, drop_in_work])});
+    parse(Rest, Options#{clusters := parse_names(Text, ?CLUSTERS ++ ?FURTHER_CLUSTERS)});
 parse(["--faults", Text | Rest], Options) ->
     parse(Rest, Options#{faults := parse_names(Text, ?FAULTS)});
 parse(["--nodes", Text | Rest], Options) ->
@@ -97,6 +98,11 @@ properties(inet_tls, _) -> #{title => "`inet_tls`", profile => inet_tls};
 properties(token, _) -> #{title => "partial mesh, a token", profile => token};
 properties(work, _) -> #{title => "partial mesh, idle work", work => true};
 properties(drop_in_work, _) -> #{title => "full mesh, idle work", profile => drop_in, work => true};
+properties(dead, _) -> #{title => "full mesh, one dead member", profile => drop_in, dead => true};
+properties(heartbeats, _) -> #{title => "full mesh, heartbeats", profile => drop_in, heartbeats => true};
+properties(released_heartbeats, #{released := Commit} = Options) ->
+    #{title := Title} = Current = properties(heartbeats, Options),
+    Current#{title := Title ++ ", " ++ Commit, library => find_release(Commit)};
 properties(released, #{released := Commit}) ->
     #{title => "partial mesh, " ++ Commit, library => find_release(Commit)}.
 

@@ -77,6 +77,7 @@ other_targets() ->
         target(loopback, asleep_ratio, none, {at_most, 0.5}),
         target({path, 0}, wake_ratio, none, {at_most, 1}),
         target({path, 0}, {bulk, 65536, 1}, inet_tcp, {at_least, 1.0}),
+        target({path, 0}, {bulk, 65536, 1}, inet_tls, {at_least, 1.0}),
         target({path, 0}, rtt_bulk_p50, inet_tcp, {at_most, 1.0}),
         target({path, 1}, rtt_bulk_p99, inet_tcp, {at_most, 0.33}),
         target({path, 1}, {bulk, 65536, 1}, inet_tcp, {at_least, 30.0}),

@@ -21,7 +21,7 @@
 #                                     barrel_p2p_cubic,barrel_p2p_bbr,barrel_p2p_process,barrel_p2p_nopoll,barrel_p2p_token,
 #                                     barrel_p2p_relay,barrel_p2p_tcp
 #   --only A,B         ONLY=A,B       some of calls1,calls16,calls256,erpc,paced,veth_bulk,fan_out,spread,
-#                                     or veth for these eight,
+#                                     paced_spread, or veth for these nine,
 #                                     which pinned or unpinned limits to one scene; clean,lossy,rtt,messages,bulk,
 #                                     rtt_under_bulk,first_contact,rtt_links,rtt_computing,turns,idle,links,path,fairness,
 #                                     wake,path_wake,asleep;
