@@ -281,7 +281,9 @@ impl Patient {
             return;
         }
         let packets = bytes as f64 / self.mtu;
-        if !delay.has_queue() && self.overflow.try_excuse(now, packets, self.window) {
+        // The estimate of a lossy path needs every loss.
+        let may_be_overflow = !delay.has_queue() && !self.is_lossy();
+        if may_be_overflow && self.overflow.try_excuse(now, packets, self.window) {
             // Frequent overflows must not postpone the next search for ever.
             if self.phase != Phase::Cubic {
                 self.next_search = now + MIN_PAUSE;

@@ -202,3 +202,15 @@ fn reports_of_overflows_do_not_hide_a_full_line() {
     line.run(2.0);
     assert_within(line.run(8.0).overflow, ..0.05);
 }
+
+#[test]
+fn a_lossy_path_keeps_its_rate_when_the_reports_of_overflows_end() {
+    let path = Path::new(50.0, 40.0, 40.0).losing(0.01).pausing(5.0);
+    let mut line = Line::busy(path, &[PATIENT], 1);
+    line.run(4.0);
+    line.flows[0].socket_room = 12;
+    line.run(1.0);
+    line.flows[0].socket_room = usize::MAX;
+    line.run(1.5);
+    assert_within(line.run(1.5).rates[0], 0.7..);
+}
