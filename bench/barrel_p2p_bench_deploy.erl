@@ -43,7 +43,7 @@ measure(Profile, Size) ->
     timer:sleep(?WINDOW_MS),
     Rest = measure_window("at rest", Vms, fun() -> ok end),
     Stall = measure_window("with a stall", Vms, fun() -> stall(lists:sublist(Vms, Size div 2)) end),
-    Downs = length(take_nodedowns(Vms)),
+    Downs = count_false_nodedowns(none, Vms),
     {Restarts, Restarted} = lists:mapfoldl(fun restart/2, Fleet, lists:seq(1, Size)),
     {Times, FalseDowns} = lists:unzip(Restarts),
     ok = barrel_p2p_bench_fleet:stop(Restarted),
@@ -94,11 +94,21 @@ restart(Number, Fleet) ->
     ok = call(New, ?MEMBER, await_mesh, [names(Vms)]),
     yes = call(New, global, register_name, [Number, call(New, erlang, whereis, [?MEMBER])]),
     Seconds = (barrel_p2p_time:now_ms() - Began) / 1000,
-    Expected = lists:duplicate(length(Vms) - 1, barrel_p2p_bench_place:name(New)),
-    {{Seconds, length(take_nodedowns(Vms) -- Expected)}, Next}.
+    {{Seconds, count_false_nodedowns(barrel_p2p_bench_place:name(New), Vms)}, Next}.
 
-take_nodedowns(Vms) ->
-    lists:append([call(Vm, ?MEMBER, take_nodedowns, []) || Vm <- Vms]).
+count_false_nodedowns(Restarted, Vms) ->
+    lists:sum([print_false_nodedowns(Restarted, Vm) || Vm <- Vms]).
+
+%% One `nodedown' of the restarted node is right. Returns the number of the others.
+print_false_nodedowns(Restarted, Vm) ->
+    case lists:keydelete(Restarted, 1, call(Vm, ?MEMBER, take_nodedowns, [])) of
+        [] ->
+            0;
+        Downs ->
+            Observer = barrel_p2p_bench_place:name(Vm),
+            io:format("    restarted: ~p; ~p has lost ~0p~n", [Restarted, Observer, Downs]),
+            length(Downs)
+    end.
 
 names(Vms) ->
     lists:map(fun barrel_p2p_bench_place:name/1, Vms).

@@ -46,7 +46,7 @@ use_work() ->
 -spec start_heartbeats() -> ok.
 start_heartbeats() ->
     Pid = spawn(fun() ->
-        ok = net_kernel:monitor_nodes(true),
+        ok = net_kernel:monitor_nodes(true, [nodedown_reason]),
         _ = erlang:send_after(rand:uniform(?HEARTBEAT_MS), self(), beat),
         beat([])
     end),
@@ -59,17 +59,17 @@ beat(Downs) ->
             [erlang:send({?MODULE, Node}, {heartbeat, node()}, [noconnect]) || Node <- nodes()],
             _ = erlang:send_after(?HEARTBEAT_MS, self(), beat),
             beat(Downs);
-        {nodedown, Node} ->
-            beat([Node | Downs]);
+        {nodedown, Node, [{nodedown_reason, Reason}]} ->
+            beat([{Node, Reason} | Downs]);
         {take, From} ->
-            From ! {?MODULE, Downs},
+            From ! {?MODULE, lists:reverse(Downs)},
             beat([]);
         _HeartbeatOrNodeup ->
             beat(Downs)
     end.
 
 %% @doc The nodes that the process of the heartbeats has lost since the last call.
--spec take_nodedowns() -> [node()].
+-spec take_nodedowns() -> [{node(), Reason :: term()}].
 take_nodedowns() ->
     ?MODULE ! {take, self()},
     receive
