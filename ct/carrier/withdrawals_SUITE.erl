@@ -72,7 +72,9 @@ a_removed_pin_shuts_out_under_strict(Config) ->
     ok = cluster:call(Node, barrel_p2p_dist_keys, set_trust_mode, [strict]),
     ?assertEqual([], cluster:events(Node)),
     [ok = cluster:call(Node, barrel_p2p_dist_keys, delete_key, [Peer]) || Peer <- Peers],
-    assert_shut_out(Node, Peers).
+    ok = assert_shut_out(Node, Peers),
+    [ok = place_key(Node, Peer) || Peer <- Peers],
+    ok = sleeping:join(Peers ++ [Node]).
 
 a_change_to_strict_shuts_out_a_peer_whose_file_is_gone(Config) ->
     {Node, Peers, All} = start(Config, secret),
@@ -163,7 +165,7 @@ place_key(Node, Peer) ->
 await_ends(Node, Peers) ->
     Ends = lists:append([[{Node, Peer}, {Peer, Node}] || Peer <- Peers]),
     [?assertEqual(connection_closed, sleeping:await_down(A, B, ?SOON)) || {A, B} <- Ends],
-    sleeping:await_closers(Node).
+    lists:foreach(fun sleeping:await_closers/1, [Node | Peers]).
 
 assert_shut_out(Node, Peers) ->
     ok = await_ends(Node, Peers),
