@@ -128,7 +128,7 @@ handle_info(start_round, State) ->
             {noreply, #state{timer = Timer}};
         Names ->
             Round = fun() -> gen_server:cast(?MODULE, {round_ended, try_round(Names, State)}) end,
-            _ = barrel_p2p_spawn:linked(Round),
+            _ = barrel_p2p_spawn:when_possible(fun() -> proc_lib:spawn_link(Round) end),
             {noreply, State}
     end;
 handle_info({check_balancer, Timer}, #state{timer = Timer} = State) ->

@@ -246,10 +246,11 @@ start_identify(Contact, Then) ->
     case barrel_p2p_endpoint:info() of
         #{mode := member} ->
             ok = barrel_p2p_first_join:add_contact(Contact),
-            _ = barrel_p2p_spawn:unlinked(fun() ->
+            Identify = fun() ->
                 _ = finish_identify(identify_host(Contact), Contact, Then),
                 barrel_p2p_first_join:remove_contact(Contact)
-            end),
+            end,
+            _ = barrel_p2p_spawn:when_possible(fun() -> proc_lib:spawn(Identify) end),
             ok;
         _ ->
             {error, not_listening}

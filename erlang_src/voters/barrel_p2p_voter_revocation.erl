@@ -105,9 +105,8 @@ poll_one(Id, #revocation{since = undefined, informed = Informed} = Revocation) -
     _ = barrel_p2p_spawn:unlinked(fun() ->
         gen_server:abcast([Node || {Node, _} <- New], barrel_p2p_voters, Message)
     end),
-    lists:foreach(fun(Node) -> barrel_p2p_spawn:unlinked(
-        fun() -> ask_voter(Node, Server) end) end, Asked
-    ),
+    Ask = fun(Node) -> barrel_p2p_spawn:unlinked(fun() -> ask_voter(Node, Server) end) end,
+    lists:foreach(Ask, Asked),
     Revocation#revocation{informed = New ++ intersection(Informed, Starts)};
 poll_one(_Id, Revocation) ->
     Revocation.
