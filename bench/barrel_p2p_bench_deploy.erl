@@ -41,6 +41,7 @@ measure(Profile, Size) ->
     #{vms := Vms} = Fleet = start_fleet(Profile, Size),
     ok = barrel_p2p_bench_fleet:call_all(Vms, ?MEMBER, await_mesh, [names(Vms)]),
     timer:sleep(?WINDOW_MS),
+    Forming = count_false_nodedowns(none, Vms),
     Rest = measure_window("at rest", Vms, fun() -> ok end),
     Stall = measure_window("with a stall", Vms, fun() -> stall(lists:sublist(Vms, Size div 2)) end),
     Downs = count_false_nodedowns(none, Vms),
@@ -50,7 +51,9 @@ measure(Profile, Size) ->
     Rest ++ Stall ++ [
         {"a restart, median, s", barrel_p2p_bench_cluster:percentile(50, Times)},
         {"a restart, longest, s", lists:max(Times)},
-        {"`nodedown` of running nodes", Downs + lists:sum(FalseDowns)}
+        {"false `nodedown`s while the mesh forms", Forming},
+        {"false `nodedown`s in the stall", Downs},
+        {"false `nodedown`s in the restarts", lists:sum(FalseDowns)}
     ].
 
 start_fleet(Profile, Size) ->

@@ -70,7 +70,7 @@ use tokio::sync::Notify;
 use self::bulk_links::BulkLinks;
 pub(crate) use self::close_repeat::MAX_CLOSE_TIME;
 pub(crate) use self::connection::Connection;
-pub(crate) use self::halves::{RecvStream, SendStream, Source};
+pub(crate) use self::halves::{RecvStream, SendStream, Source, into_control};
 pub(crate) use self::handle::serve;
 pub use self::handle::{OWN_TAGS, Stream};
 use self::readers::Readers;

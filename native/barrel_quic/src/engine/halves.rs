@@ -21,6 +21,8 @@ use crate::seam::{LinkEnd, StreamEnd, StreamEvents};
 pub(crate) struct SendStream {
     conn: Connection,
     id: StreamId,
+    /// See [`into_control`].
+    is_control: bool,
 }
 
 /// Dropping it stops the stream.
@@ -29,14 +31,33 @@ pub(crate) struct RecvStream {
     id: StreamId,
     /// Bytes that `fill` was asked for.
     offset: u64,
+    /// See [`into_control`].
+    is_control: bool,
 }
 
 pub(super) fn pair(conn: &Connection, id: StreamId) -> (SendStream, RecvStream) {
-    let (one, conn, offset) = (conn.clone(), conn.clone(), 0);
-    (
-        SendStream { conn: one, id },
-        RecvStream { conn, id, offset },
-    )
+    let send = SendStream {
+        conn: conn.clone(),
+        id,
+        is_control: false,
+    };
+    let recv = RecvStream {
+        conn: conn.clone(),
+        id,
+        offset: 0,
+        is_control: false,
+    };
+    (send, recv)
+}
+
+/// Makes a stream end only with its connection, also if a cancelled handshake drops the halves. The
+/// peer takes an earlier end of the control stream for a violation of the protocol.
+pub(crate) fn into_control(
+    (mut send, mut recv): (SendStream, RecvStream),
+) -> (SendStream, RecvStream) {
+    send.is_control = true;
+    recv.is_control = true;
+    (send, recv)
 }
 
 type WriteDone = oneshot::Sender<Result<(), StreamEnd>>;
@@ -133,6 +154,9 @@ impl SendStream {
 
 impl Drop for SendStream {
     fn drop(&mut self) {
+        if self.is_control {
+            return;
+        }
         self.conn.update(|state| {
             state.waiters.writes.remove(&self.id);
             let mut stream = state.quic.send_stream(self.id);
@@ -226,6 +250,9 @@ impl Source for RecvStream {
 
 impl Drop for RecvStream {
     fn drop(&mut self) {
+        if self.is_control {
+            return;
+        }
         self.conn.update(|state| {
             state.waiters.readers.remove(&self.id);
             state.pump.remove(self.id, StreamEnd::Local);

@@ -3,11 +3,12 @@
 //! Before any check, a rate limit ([`gate`](super::gate)) may delay, ignore or abort a connection,
 //! and the TLS handshake must succeed. Then the acceptor checks the initiator's hello. If it passes,
 //! the acceptor answers and the initiator checks that answer. The first failed check closes the
-//! connection with its code.
+//! connection with its code. An acceptor that runs out of time closes with `idle_timeout`, which says
+//! nothing about the secret, or about which node is at that address.
 //!
 //! | # | check | code | made in |
 //! |---|---|---|---|
-//! | 1 | the hello arrives whole, in time and within the size limit | `refused` | `link/handshake.rs` |
+//! | 1 | the hello arrives whole and within the size limit | `refused` | `link/handshake.rs` |
 //! | 2 | it starts with the hello label | `refused` | `identity/hello.rs` |
 //! | 3 | its version is supported | `version` | `identity/hello.rs` |
 //! | 4 | its fields and names are valid | `refused` | `identity/hello.rs` |
@@ -74,7 +75,9 @@ pub(crate) enum HandshakeFailure {
     NotAllowed(PeerName),
     /// The peer closed the connection, or it broke.
     Ended(LinkEnd),
-    /// The hello was incomplete, too long or late. The text says which.
+    /// The hello has not arrived in time, or its checks have not ended in time.
+    Late,
+    /// The hello was incomplete or too long. The text says which.
     Malformed(&'static str),
     /// A step on this node failed that should never fail. The text says which.
     Internal(&'static str),
@@ -120,6 +123,7 @@ impl HandshakeFailure {
             | Self::NotAllowed(_)
             | Self::Malformed(_)
             | Self::Internal(_) => Code::Refused,
+            Self::Late => Code::IdleTimeout,
             Self::Withdrawn(..) => Code::Distrusted,
             Self::OtherCluster(..) => Code::OtherCluster,
             Self::UnexpectedKey { .. } => Code::ChangedKey,
@@ -186,6 +190,7 @@ impl fmt::Display for HandshakeFailure {
             ),
             Self::Ended(LinkEnd::PeerClosed(code)) => write!(f, "{code}; {}", remedy(*code)),
             Self::Ended(end) => write!(f, "{end}; see the log of the peer"),
+            Self::Late => write!(f, "no hello in time; {}", remedy(Code::IdleTimeout)),
             Self::Malformed(what) => write!(f, "{what}; check what listens on that port"),
             Self::Internal(what) => write!(
                 f,
@@ -201,6 +206,9 @@ pub(super) fn remedy(code: Code) -> &'static str {
         Code::Refused => {
             "give both nodes the same cookie (or cluster_secret), and check that the address is that of the dialled \
              node; the log of the peer names the cause"
+        }
+        Code::IdleTimeout => {
+            "check whether one of the two nodes is overloaded, or raise auth_handshake_timeout"
         }
         Code::Version => "one of the two runs another barrel_p2p: update it",
         Code::ChangedKey => {

@@ -273,7 +273,7 @@ fn a_handshake_that_stalls_is_given_up() {
     let raw = Raw::new();
     let conn = raw.connect(b.address()).unwrap();
     let ended = raw.runtime.block_on(conn.closed());
-    assert_eq!(application_code(&ended), Some(Code::Refused.to_wire()));
+    assert_eq!(application_code(&ended), Some(Code::IdleTimeout.to_wire()));
 }
 
 #[test]

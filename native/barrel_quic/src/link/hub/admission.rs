@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::pins::pin_when_due;
 use super::{FEATURE_EPHEMERAL_KEY, FEATURE_NOT_JOINED, Hub, Sleeper};
-use crate::engine::{Connection, RecvStream, SendStream};
+use crate::engine::{Connection, RecvStream, SendStream, into_control};
 use crate::identity::PublicKey;
 use crate::identity::hello::{Proven, Reject, Role, Secret, TokenClaim, Verified};
 use crate::identity::name::{NodeName, PeerName};
@@ -42,18 +42,15 @@ impl Hub {
                 tracing::debug!(%address, reason = %end, "a handshake was given up by the peer");
             }
             Ok(Err(failure)) => self.refuse(&conn, &failure, None),
-            Err(_) => self.refuse(
-                &conn,
-                &HandshakeFailure::Malformed("no hello in time"),
-                None,
-            ),
+            Err(_) => self.refuse(&conn, &HandshakeFailure::Late, None),
         }
     }
 
     /// The acceptor's part of the exchange of hellos.
     async fn accept_hello(self: &Arc<Self>, conn: &Connection) -> Result<(), HandshakeFailure> {
         let exporter = handshake::exporter(conn)?;
-        let (mut send, mut recv) = conn.accept_bi().await.map_err(HandshakeFailure::Ended)?;
+        let halves = conn.accept_bi().await.map_err(HandshakeFailure::Ended)?;
+        let (mut send, mut recv) = into_control(halves);
         let bytes = handshake::read_hello(&mut recv).await?;
         if self.own_dials.note_arrival(&exporter) {
             conn.close(Code::Refused);

@@ -14,7 +14,7 @@ use super::admission::{Proof, predecessors};
 use super::candidates::Scope;
 use super::race::NEXT_ADDRESS;
 use super::tunnels::NewPath;
-use crate::engine::{Connection, Start};
+use crate::engine::{Connection, Start, into_control};
 use crate::identity::PublicKey;
 use crate::identity::hello::{Reject, Role, Secret};
 use crate::identity::name::NodeName;
@@ -589,6 +589,9 @@ impl Hub {
             }
             self.refuse(&conn, &failure, target.name.as_ref());
             return Err(match failure {
+                HandshakeFailure::Ended(LinkEnd::PeerClosed(Code::IdleTimeout)) => {
+                    OpenError::Unreachable(vec![canonical(conn.remote_address())])
+                }
                 HandshakeFailure::Ended(LinkEnd::PeerClosed(code)) => {
                     OpenError::RefusedByPeer(code)
                 }
@@ -614,7 +617,8 @@ impl Hub {
             return Err(HandshakeFailure::Rejected(reject, None));
         }
         let exporter = handshake::exporter(conn)?;
-        let (mut send, mut recv) = conn.open_bi().await.map_err(HandshakeFailure::Ended)?;
+        let halves = conn.open_bi().await.map_err(HandshakeFailure::Ended)?;
+        let (mut send, mut recv) = into_control(halves);
         let local = self.local_node(conn);
         let hello = local.seal(Role::Initiator, exporter, target.name.as_ref(), secret);
         handshake::write_hello(&mut send, &hello).await?;

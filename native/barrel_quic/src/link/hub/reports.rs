@@ -168,6 +168,7 @@ impl Hub {
                 (Some(name.clone()), None)
             }
             HandshakeFailure::Ended(_)
+            | HandshakeFailure::Late
             | HandshakeFailure::Malformed(_)
             | HandshakeFailure::Internal(_) => (None, None),
         };
