@@ -81,9 +81,10 @@ place(Queue, Key) -> barrel_p2p_shard:place(ring(Queue), Key).
 -spec new_fence(queue(), Highest :: fence()) -> fence().
 new_fence([], Highest) ->
     barrel_p2p_fences:successor(Highest);
-%% An acknowledgement names no queue. The offset separates the fences that two nodes issue in the same millisecond.
+%% An acknowledgement names no queue. The offset separates the fences that two nodes issue in the
+%% same microsecond, which has 64 steps of the clock.
 new_fence(_Queue, Highest) ->
-    max(barrel_p2p_fences:successor(0) + erlang:phash2(node(), 1 bsl 15), Highest + 1).
+    max(barrel_p2p_fences:successor(0) + erlang:phash2(node(), 64), Highest + 1).
 
 %% @doc Returns the reminder to which a key of the map belongs.
 -spec to_id(MapKey :: term()) -> {ok, id()} | error.

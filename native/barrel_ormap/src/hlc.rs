@@ -4,7 +4,8 @@
 //!
 //! Stamps stay close to the wall clock and increase along every message. A write made after
 //! another write was seen has the greater stamp, whatever the two wall clocks show. A stamp is
-//! one `u64`: 48 bits of milliseconds above a 16-bit counter.
+//! one `u64`: 48 bits of milliseconds above a 16-bit counter. The counter of a write begins at its
+//! microsecond, so that one wall clock orders the writes of nodes that have not seen each other's.
 //!
 //! A node that accepted every stamp would follow the fastest or most broken clock in the
 //! cluster. So a stamp too far in the future is refused and does not advance the clock
@@ -23,6 +24,9 @@ use std::time::Duration;
 
 /// Bits of the counter.
 const COUNTER: u32 = 16;
+
+/// Steps of the counter for each microsecond.
+const STEPS_PER_MICRO: u16 = 64;
 
 /// The last millisecond that fits, in the year 10889.
 const LAST_MS: u64 = (1 << 48) - 1;
@@ -50,6 +54,11 @@ impl Hlc {
     pub const fn new(wall_ms: u64, logical: u16) -> Self {
         let wall_ms = if wall_ms > LAST_MS { LAST_MS } else { wall_ms };
         Self(wall_ms << COUNTER | logical as u64)
+    }
+
+    /// The first stamp of a microsecond within a millisecond.
+    pub const fn at(wall_ms: u64, micros: u16) -> Self {
+        Self::new(wall_ms, micros.saturating_mul(STEPS_PER_MICRO))
     }
 
     /// Milliseconds since 1970.
@@ -102,6 +111,15 @@ pub struct Now {
     pub mono: Duration,
     /// Milliseconds since 1970.
     pub wall_ms: u64,
+    /// Microseconds within that millisecond.
+    pub micros: u16,
+}
+
+impl Now {
+    /// The wall clock as a stamp.
+    pub const fn wall(self) -> Hlc {
+        Hlc::at(self.wall_ms, self.micros)
+    }
 }
 
 /// A stamp from too far in the future. The clock has not changed.
@@ -212,17 +230,16 @@ impl Clock {
     /// earlier stamps if the wall clock has gone back, and a [report](Clock::handle_report) shows
     /// that those were the wrong ones.
     #[must_use]
-    pub fn now_after(&mut self, wall_ms: u64, stamp: Hlc) -> Hlc {
+    pub fn now_after(&mut self, wall: Hlc, stamp: Hlc) -> Hlc {
+        let wall_ms = wall.wall_time();
         if self.is_reported && self.lead_ms(wall_ms).is_some() {
-            let next = Hlc::new(wall_ms, 0)
-                .max(self.shared.next())
-                .max(stamp.next());
+            let next = wall.max(self.shared.next()).max(stamp.next());
             if next.wall_time() <= wall_ms.saturating_add(self.max_drift_ms) {
                 self.shared = next;
                 return next;
             }
         }
-        self.advance(Hlc::new(wall_ms, 0).max(self.last.next()).max(stamp.next()))
+        self.advance(wall.max(self.last.next()).max(stamp.next()))
     }
 
     /// Returns true if [`Clock::receive`] would accept the stamp.
@@ -296,6 +313,18 @@ mod tests {
     const START: u64 = 1_800_000_000_000;
 
     #[test]
+    fn one_wall_clock_orders_the_writes_of_two_nodes_within_a_millisecond() {
+        let mut clocks = [Clock::default(), Clock::default()];
+        let stamps = (0..1000).map(|micros| {
+            let writer = usize::from(micros % 7 == 0);
+            clocks[writer].now_after(Hlc::at(START, micros), Hlc::ZERO)
+        });
+        let stamps: Vec<Hlc> = stamps.collect();
+        assert!(stamps.is_sorted_by(|earlier, later| earlier < later));
+        assert!(stamps.iter().all(|stamp| stamp.wall_time() == START));
+    }
+
+    #[test]
     fn a_stamp_round_trips_through_parts_and_bytes() {
         let stamp = Hlc::new(START, 7);
         assert_eq!((stamp.wall_time(), stamp.logical()), (START, 7));
@@ -308,13 +337,22 @@ mod tests {
     fn writes_return_to_a_corrected_wall_clock_only_after_a_report() {
         let mut clock = Clock::default();
         let future = clock.now(START + HOUR);
-        assert!(clock.now_after(START, Hlc::ZERO) > future);
+        assert!(clock.now_after(Hlc::at(START, 0), Hlc::ZERO) > future);
         clock.handle_report();
-        assert_eq!(clock.now_after(START, Hlc::ZERO), Hlc::new(START, 0));
-        assert!(clock.now_after(START, future) > future);
-        assert_eq!(clock.now_after(START, Hlc::ZERO), Hlc::new(START, 1));
+        assert_eq!(
+            clock.now_after(Hlc::at(START, 0), Hlc::ZERO),
+            Hlc::new(START, 0)
+        );
+        assert!(clock.now_after(Hlc::at(START, 0), future) > future);
+        assert_eq!(
+            clock.now_after(Hlc::at(START, 0), Hlc::ZERO),
+            Hlc::new(START, 1)
+        );
         clock.follow(START, Hlc::new(START + 400, 0));
-        assert_eq!(clock.now_after(START, Hlc::ZERO), Hlc::new(START + 400, 1));
+        assert_eq!(
+            clock.now_after(Hlc::at(START, 0), Hlc::ZERO),
+            Hlc::new(START + 400, 1)
+        );
         clock.check();
     }
 
@@ -323,7 +361,7 @@ mod tests {
         let mut clock = Clock::default();
         clock.handle_report();
         let latest = clock.receive(START, Hlc::new(START, 0)).unwrap();
-        assert!(clock.now_after(START - HOUR, Hlc::ZERO) > latest);
+        assert!(clock.now_after(Hlc::at(START - HOUR, 0), Hlc::ZERO) > latest);
     }
 
     #[test]

@@ -255,7 +255,7 @@ impl LwwMap {
         self.check_put(key, value)?;
         self.set_time(now, clock);
         let before = self.index.current(key).map_or(Hlc::ZERO, |old| old.hlc);
-        let hlc = clock.now_after(now.wall_ms, before);
+        let hlc = clock.now_after(now.wall(), before);
         self.write(Pair::new(key, value), hlc, Vec::new());
         self.finish_update();
         Ok(())
@@ -303,7 +303,7 @@ impl LwwMap {
         let Some(old) = self.index.current(key).filter(|old| !old.is_removal()) else {
             return false;
         };
-        let hlc = clock.now_after(now.wall_ms, old.hlc);
+        let hlc = clock.now_after(now.wall(), old.hlc);
         let birth = Birth {
             moves: 0,
             ..old.birth()
@@ -319,7 +319,7 @@ impl LwwMap {
         if key.len() < MAX_PAIR {
             self.set_time(now, clock);
             let before = self.stamp(key).map_or(Hlc::ZERO, |(hlc, _)| hlc);
-            let hlc = clock.now_after(now.wall_ms, before);
+            let hlc = clock.now_after(now.wall(), before);
             self.write(Pair::new(key, &[]), hlc, Vec::new());
             self.finish_update();
         }

@@ -98,6 +98,7 @@ pub fn node_now(now: Now) -> node::Now {
     node::Now {
         mono: now.mono,
         wall_ms: now.wall_ms,
+        micros: 0,
     }
 }
 

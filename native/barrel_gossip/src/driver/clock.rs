@@ -35,16 +35,23 @@ impl NodeClock {
     }
 
     pub(super) fn now(&self) -> Now {
-        let (mono, wall_ms, last) = (self.started_at.elapsed(), wall_ms(), self.last.get());
+        let mono = self.started_at.elapsed();
+        let (wall_ms, micros) = read_wall_clock();
+        let last = self.last.get();
         let elapsed_ms = mono.saturating_sub(last.mono).as_millis() as u64;
         let expected_ms = last.wall_ms.saturating_add(elapsed_ms);
         if wall_ms.saturating_sub(expected_ms) > MAX_JUMP_MS && self.has_token_expired(wall_ms) {
             return Now {
                 mono,
                 wall_ms: expected_ms,
+                micros: 0,
             };
         }
-        self.last.set(Now { mono, wall_ms });
+        self.last.set(Now {
+            mono,
+            wall_ms,
+            micros,
+        });
         self.last.get()
     }
 
@@ -57,9 +64,16 @@ impl NodeClock {
 
 /// Reads the wall clock.
 pub(super) fn wall_ms() -> u64 {
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH);
-    let wall_ms = wall.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0));
+    read_wall_clock().0
+}
+
+/// Returns the milliseconds since 1970, and the microseconds within the last one.
+fn read_wall_clock() -> (u64, u16) {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let wall_ms = u64::try_from(since.as_millis()).unwrap_or(0);
     #[cfg(feature = "faults")]
     let wall_ms = wall_ms.saturating_add_signed(barrel_quic::util::faults::POSE.clock_ms);
-    wall_ms
+    (wall_ms, (since.subsec_micros() % 1000) as u16)
 }

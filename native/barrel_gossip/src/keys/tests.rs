@@ -38,7 +38,11 @@ impl Keys for LaxKeys {
 
 fn at(mono: Duration) -> Now {
     let wall_ms = 1_800_000_000_000 + mono.as_millis() as u64;
-    Now { mono, wall_ms }
+    Now {
+        mono,
+        wall_ms,
+        micros: 0,
+    }
 }
 
 fn start(name: &str, key: PublicKey, keys: Arc<dyn Keys>) -> Node {

@@ -148,6 +148,7 @@ impl Harness {
         let now = Now {
             mono: Duration::ZERO,
             wall_ms: 1_700_000_000_000,
+            micros: 0,
         };
         let identity = Identity {
             key: Peer::Me.key(),

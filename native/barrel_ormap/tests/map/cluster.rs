@@ -194,7 +194,11 @@ impl Cluster {
     pub(crate) fn now(&self, node: usize) -> Now {
         let wall_ms = (START + self.time).saturating_add_signed(self.nodes[node].skew);
         let mono = Duration::from_millis(self.time);
-        Now { mono, wall_ms }
+        Now {
+            mono,
+            wall_ms,
+            micros: 0,
+        }
     }
 
     fn is_partitioned(&self, a: usize, b: usize) -> bool {

@@ -145,7 +145,7 @@ proptest! {
         let (mut time, mut honest) = (0, 0);
         for (delta, from, wait) in deltas {
             time += wait;
-            let now = Now { mono: Duration::from_millis(time), wall_ms: START + time };
+            let now = Now { mono: Duration::from_millis(time), wall_ms: START + time, micros: 0 };
             let _ = map.apply(now, &mut clock, key_of(from), delta);
             honest += u64::from(map.put(now, &mut clock, &[200], &[1]).is_ok());
             map.handle_timeout(now, &mut clock);
@@ -177,7 +177,7 @@ proptest! {
             let logs = Part::Logs { rows, summaries: vec![summary] };
             let parts = vec![(log, Part::Hash(base)), (Span::of_bucket(0).last(), logs)];
             let page = Page { epoch: until, unsure_ms: base, parts };
-            let now = Now { mono: Duration::from_millis(time), wall_ms: START + time };
+            let now = Now { mono: Duration::from_millis(time), wall_ms: START + time, micros: 0 };
             map.compare_page(now, &mut clock, &mut found, &page);
             let _ = map.page(&map.questions(&found));
             map.compare_buckets(&mut found, &[summary], true);
@@ -204,7 +204,7 @@ proptest! {
             let record = Record::Entry { pair, hlc, writer, births, parked };
             records.push((RecordId::Entry(name, seq), record));
         }
-        let now = Now { mono: Duration::ZERO, wall_ms: START };
+        let now = Now { mono: Duration::ZERO, wall_ms: START, micros: 0 };
         if let Ok(map) = LwwMap::restore(key_of(0), 99, Config::default(), now, records) {
             map.check();
         }
@@ -246,6 +246,7 @@ fn a_flood_of_future_stamps_blocks_only_its_own_log() {
     let now = Now {
         mono: Duration::ZERO,
         wall_ms: START,
+        micros: 0,
     };
     let flood = delta_with_stamps(
         key_of(1),
@@ -269,6 +270,7 @@ fn too_many_holes_are_refused() {
     let now = Now {
         mono: Duration::ZERO,
         wall_ms: START,
+        micros: 0,
     };
     let refused = (1..2_000u64).find_map(|n| {
         let delta = delta_with_stamps(key_of(1), 2 * n, &[START]);

@@ -13,6 +13,7 @@ use crate::cluster::{Cluster, NODES, START, Step, key_of, requests, schedules};
 const NOW: Now = Now {
     mono: std::time::Duration::from_secs(1),
     wall_ms: START + 10_000,
+    micros: 0,
 };
 
 /// Returns a replica's records without the epoch and the births, which only affect collection.

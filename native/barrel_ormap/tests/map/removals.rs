@@ -15,6 +15,7 @@ fn at(ms: u64) -> Now {
     Now {
         mono: Duration::from_millis(ms),
         wall_ms: START + ms,
+        micros: 0,
     }
 }
 

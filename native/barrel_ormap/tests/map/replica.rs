@@ -32,6 +32,7 @@ pub(crate) fn node(number: usize, inc: u64, config: Config) -> Node {
         now: Now {
             mono: Duration::ZERO,
             wall_ms: START,
+            micros: 0,
         },
     }
 }

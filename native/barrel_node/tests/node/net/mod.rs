@@ -124,6 +124,7 @@ impl Default for Net {
             now: Now {
                 mono: Duration::ZERO,
                 wall_ms: 1_700_000_000_000,
+                micros: 0,
             },
             ready: VecDeque::new(),
             fake_peers: BTreeSet::new(),
