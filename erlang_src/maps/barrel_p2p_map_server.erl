@@ -73,9 +73,9 @@
     hidden_timer :: barrel_p2p_hidden:timer(),
     %% a `map_sort' request is outstanding, see `barrel_p2p_map_keys'
     sorting = false :: boolean(),
-    %% the keys reported since the replay started (`none' outside a replay), and whether the
-    %% replay has ended (`sorting': all entries were reported, but some keys are undecided)
-    replayed = none :: none | #{barrel_p2p_map:key() => []},
+    %% the keys of the table that the replay has not reported (`none' outside a replay), and whether
+    %% the replay has ended (`sorting': all entries were reported, but some keys are undecided)
+    unreported = none :: none | #{barrel_p2p_map:key() => []},
     replay_done = false :: boolean() | sorting,
     %% rows that the replay did not report: an epoch while other nodes may still supply them,
     %% `recalled' after ?UNCONFIRMED_MS, when they are written back
@@ -260,7 +260,7 @@ open(#state{map = #map{name = Name, id = Map, options = Options}, epoch = Last} 
             ready = false,
             unreadable = false,
             sorting = false,
-            replayed = none,
+            unreported = none,
             replay_done = false
         }
     ).
@@ -394,9 +394,9 @@ handle_reply({recalled_for_remove, _, From, _}, Error, State) ->
 handle_reply(
     {written, OldEpoch, From, Write},
     ok,
-    #state{epoch = Epoch, opened = Opened, replayed = Replayed, deferred = Deferred} = State
+    #state{epoch = Epoch, opened = Opened, unreported = Unreported, deferred = Deferred} = State
 ) when
-    OldEpoch < Epoch, Opened =:= waiting orelse Replayed =/= none
+    OldEpoch < Epoch, Opened =:= waiting orelse Unreported =/= none
 ->
     State#state{deferred = [{From, Write} | Deferred]};
 handle_reply({recalled, Epoch, [_ | Keys] = All}, Result, #state{epoch = Epoch} = State) ->
@@ -507,9 +507,10 @@ handle_open_reply({error, Reason} = Error, #state{epoch = Epoch, queued = Queued
     reply_to_openers(log_open_error(Reason, State#state{opened = api_result(Error), queued = []})).
 
 %% The replay reports every entry again, including the hidden ones.
-start_replay(#state{hidden = Hidden} = State) ->
+start_replay(#state{map = #map{table = Table}, hidden = Hidden} = State) ->
     ok = barrel_p2p_hidden:remove_matching(Hidden, '_'),
-    State#state{replayed = #{}}.
+    Keys = ets:select(Table, [{{'$1', '_'}, [], ['$1']}]),
+    State#state{unreported = maps:from_keys(Keys, [])}.
 
 %% Does not log `not_listening' (logged elsewhere), an error that a waiting caller gets, or a repetition.
 log_open_error(not_listening, State) ->
@@ -578,9 +579,9 @@ handle_replay_reply({error, _}, _After, State) ->
 %% only for a limited time. So after a restart such rows stay for ?UNCONFIRMED_MS, and those that are still
 %% unreported are then recalled. After a long isolation the recall applies only if the map has no entries
 %% of other nodes. With `prune_on_peer_down' nothing is recalled: the table does not record the writers.
-reconcile_table(#state{map = Map, replay_done = true, ready = true, replayed = #{} = Replayed} = State) ->
-    #map{table = Table, options = Options} = Map,
-    Unreported = [Key || Key <- ets:select(Table, [{{'$1', '_'}, [], ['$1']}]), not is_map_key(Key, Replayed)],
+reconcile_table(#state{map = Map, replay_done = true, ready = true, unreported = #{} = Keys} = State) ->
+    #map{options = Options} = Map,
+    Unreported = maps:keys(Keys),
     case {Unreported, State#state.unconfirmed, Options} of
         {[_ | _], recalled, #{prune_on_peer_down := false}} -> recall(Unreported, reply_deferred(ok, State));
         {[_ | _], Since, _} when is_integer(Since) -> reply_deferred(ok, State);
@@ -591,11 +592,11 @@ reconcile_table(State) ->
 
 finish_replay(#state{keys = Keys, epoch = Epoch} = State) ->
     {Changes, Confirmed} = barrel_p2p_map_keys:finish_replay(Epoch, Keys),
-    update_rows(Changes, State#state{keys = Confirmed, replayed = none}).
+    update_rows(Changes, State#state{keys = Confirmed, unreported = none}).
 
 %% The row of a key, if a replay is in progress and has not reported that key.
-unreported_row(Key, #state{map = #map{table = Table}, replayed = Replayed}) when
-    is_map(Replayed), not is_map_key(Key, Replayed)
+unreported_row(Key, #state{map = #map{table = Table}, unreported = Unreported}) when
+    is_map_key(Key, Unreported)
 ->
     ets:lookup(Table, Key);
 unreported_row(_Key, _State) ->
@@ -719,19 +720,18 @@ insert_row(Key, Value, #state{map = #map{table = Table}} = State) ->
     end,
     mark_replayed(Key, State).
 
-delete_row(Key, #state{map = #map{table = Table}, replayed = Replayed} = State) ->
+delete_row(Key, #state{map = #map{table = Table}} = State) ->
     case ets:take(Table, Key) of
         [] -> ok;
         [_] -> notify({remove, Key}, State)
     end,
-    case Replayed of
-        none -> State;
-        _ -> State#state{replayed = maps:remove(Key, Replayed)}
-    end.
+    mark_replayed(Key, State).
 
 %% Records that the replay has reported this key.
-mark_replayed(_Key, #state{replayed = none} = State) -> State;
-mark_replayed(Key, #state{replayed = Replayed} = State) -> State#state{replayed = Replayed#{Key => []}}.
+mark_replayed(Key, #state{unreported = Unreported} = State) when is_map_key(Key, Unreported) ->
+    State#state{unreported = maps:remove(Key, Unreported)};
+mark_replayed(_Key, State) ->
+    State.
 
 notify(Event, #state{map = #map{name = Name}, subscribers = Subscribers}) ->
     barrel_p2p_subscribers:send({barrel_p2p_map, Name, Event}, Subscribers).

@@ -251,10 +251,12 @@ follow({ok, #{options := #{prune_on_peer_down := true}}}, _State) ->
 follow({ok, #{options := Options, table := Table}}, #state{map = Map, index = Index} = State) ->
     ok = barrel_p2p_map:subscribe(Map),
     true = ets:delete_all_objects(Index),
-    MapKeys = barrel_p2p_map:keys(Map),
-    true = ets:insert(Index, select_entries(MapKeys)),
     ok = barrel_p2p_entity_spec:publish(histories, [], State#state.spec),
-    lists:foreach(fun(Entry) -> note_history(Entry, State) end, MapKeys),
+    Add = fun(Entry, _Value, ok) ->
+        true = ets:insert(Index, select_entries([Entry])),
+        note_history(Entry, State)
+    end,
+    ok = barrel_p2p_map:fold(Map, Add, ok),
     {ok, State#state{options = Options, source = Table}};
 follow(error, _State) ->
     {error, no_such_map}.

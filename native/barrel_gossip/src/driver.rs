@@ -29,9 +29,9 @@ use super::announcement::Tunnels;
 use super::dials::Dials;
 use super::keys::NodeKeys;
 use super::map_limits::LimitWatch;
-use super::maps::{MapRequest, Opening, Persistence};
+use super::maps::{MapRequest, Opening, Page, Persistence};
 use super::{Announcement, GossipChannel, GossipHooks, Notification, Settings, Shared};
-use crate::persist::{Disk, DiskError, Report, Rows, StoredMaps};
+use crate::persist::{Disk, DiskError, Report, StoredMaps};
 
 /// Inputs handled per loop iteration, beyond the first, before outputs are executed.
 pub(crate) const MAX_INPUTS: usize = 64;
@@ -68,10 +68,12 @@ pub(super) enum Input {
     Call(NodeCall, OwnedSemaphorePermit),
     /// A map request from the layer above.
     Map(MapRequest, OwnedSemaphorePermit),
+    /// The disk has read a part of a map.
+    Page(Page),
     /// The disk has read a map that is to be opened.
-    Loaded(Opening, Result<Rows, DiskError>, OwnedSemaphorePermit),
+    Loaded(Opening, Result<(), DiskError>, OwnedSemaphorePermit),
     /// The disk has read an open map.
-    Read(Topic, Result<Rows, DiskError>),
+    Read(Topic, Result<(), DiskError>),
     /// The disk has read all maps, for the gossip node that has started at this time.
     Stored(Instant, StoredMaps),
     /// A report from the disk thread.
@@ -313,10 +315,11 @@ impl Driver {
                 }
             }
             Input::Map(request, permit) => self.on_map_request(shared, request, permit),
-            Input::Loaded(opening, rows, _permit) => self.on_loaded(opening, rows),
-            Input::Read(map, rows) => self.on_read(map, rows),
+            Input::Page(page) => self.on_page(page),
+            Input::Loaded(opening, result, _permit) => self.on_loaded(opening, result),
+            Input::Read(map, result) => self.on_read(map, result),
             Input::Stored(at, stored) if at == self.started_at() => self.on_stored(shared, stored),
-            Input::Stored(..) => {}
+            Input::Stored(..) => self.drop_pages(),
             Input::Disk(Report::Written(number, result)) => self.on_persisted(number, &result),
             Input::Disk(Report::State(state)) => self.on_disk_state(shared, state),
             Input::Disk(Report::Unknown) => self.on_disk_unknown(shared),

@@ -7,16 +7,21 @@
 //! readable, and whenever it may have lost data, the map is merged with the rows on disk and the
 //! missing rows are written.
 
+mod incoming;
 mod stored;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use barrel_node::{Event, MapConfig, Node, NodeId, Now, Saved, Table, Topic, Write, WriteError};
+use barrel_node::{
+    Event, MapConfig, MapLoader, Node, NodeId, Now, Saved, Table, Topic, Write, WriteError,
+};
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
+pub(crate) use self::incoming::Page;
+use self::incoming::{Incoming, page_sink};
 use super::driver::{DiskOrCause, Driver, Input};
 use super::{Notification, Shared, WriteFailure};
 use crate::persist::{DiskError, Rows, clock_row, incarnation_row, peers_row};
@@ -91,6 +96,7 @@ pub(super) struct Persistence {
     /// Maps that are being loaded before they open, with the id of the latest open request.
     loading: BTreeMap<Topic, u64>,
     stored: stored::Load,
+    incoming: Incoming,
     /// Sequence numbers of disk jobs: the last one submitted, the last one that is durable, and
     /// the last one reported as written or failed.
     submitted: u64,
@@ -125,6 +131,7 @@ impl Persistence {
             persistent: BTreeMap::new(),
             loading: BTreeMap::new(),
             stored: stored::Load::default(),
+            incoming: Incoming::default(),
             submitted: 0,
             durable: 0,
             reported: 0,
@@ -242,17 +249,18 @@ impl Driver {
             return;
         }
         if !opening.config.persist {
-            return self.open(opening, Rows::new());
+            return self.open(opening, None);
         }
         match &self.persistence.disk {
             Ok(disk) => {
                 self.persistence.loading.insert(map, opening.id);
                 let inputs = shared.inputs.clone();
-                let loaded = move |rows| {
+                let sink = page_sink(shared, opening.config.clone());
+                let loaded = move |result| {
                     // Sending fails only if the node has stopped.
-                    let _ = inputs.send(Input::Loaded(opening, rows, permit));
+                    let _ = inputs.send(Input::Loaded(opening, result, permit));
                 };
-                disk.load(map, Box::new(loaded));
+                disk.load(map, sink, Box::new(loaded));
             }
             // There is no disk until the node restarts. The map opens anyway, and the caller
             // decides whether it is useful without persistence.
@@ -265,14 +273,16 @@ impl Driver {
         }
     }
 
-    pub(super) fn on_loaded(&mut self, opening: Opening, rows: Result<Rows, DiskError>) {
-        match rows {
+    pub(super) fn on_loaded(&mut self, opening: Opening, result: Result<(), DiskError>) {
+        let mut incoming = std::mem::take(&mut self.persistence.incoming);
+        let loader = incoming.loaders.remove(&opening.map);
+        match result {
             // The map was closed or opened again in the meantime.
             _ if self.persistence.loading.get(&opening.map) != Some(&opening.id) => {
                 self.reply(opening.id, Err(WriteError::NoSuchMap.into()));
             }
             _ if self.is_provisional(opening.map) => self.open_provisional(opening),
-            Ok(rows) => self.open(opening, rows),
+            Ok(()) => self.open(opening, loader),
             Err(_) => {
                 let id = opening.id;
                 self.open_unread(opening);
@@ -281,19 +291,22 @@ impl Driver {
         }
     }
 
-    fn open(&mut self, opening: Opening, rows: Vec<(Bytes, Bytes)>) {
+    /// A map without rows has no loader.
+    fn open(&mut self, opening: Opening, loader: Option<MapLoader>) {
         let (map, now) = (opening.map, self.now());
         self.persistence.loading.remove(&map);
         if opening.config.persist {
             self.persistence.persistent.insert(map, DiskCopy::Current);
         }
-        let opened = self.node.open_map(now, map, opening.config.clone(), rows);
-        if opened.is_err() {
-            if let Ok(disk) = &self.persistence.disk {
-                disk.set_aside(map);
+        match loader.map(|loader| self.node.open_loaded_map(now, map, loader)) {
+            Some(Ok(())) => {}
+            Some(Err(_)) => {
+                if let Ok(disk) = &self.persistence.disk {
+                    disk.set_aside(map);
+                }
+                self.node.open_empty_map(now, map, opening.config);
             }
-            // Cannot fail without rows.
-            let _ = self.node.open_map(now, map, opening.config, Rows::new());
+            None => self.node.open_empty_map(now, map, opening.config),
         }
         self.process_outputs();
         self.reply(opening.id, Ok(()));
@@ -340,22 +353,24 @@ impl Driver {
             if *copy == DiskCopy::Unknown {
                 *copy = DiskCopy::Reading;
                 let (map, inputs) = (*map, shared.inputs.clone());
-                let read = move |rows| {
+                let sink = page_sink(shared, MapConfig::provisional());
+                let read = move |result| {
                     // Sending fails only if the node has stopped.
-                    let _ = inputs.send(Input::Read(map, rows));
+                    let _ = inputs.send(Input::Read(map, result));
                 };
-                disk.load(map, Box::new(read));
+                disk.load(map, sink, Box::new(read));
             }
         }
     }
 
     /// Handles the rows that were read for an open map.
-    pub(super) fn on_read(&mut self, map: Topic, rows: Result<Rows, DiskError>) {
+    pub(super) fn on_read(&mut self, map: Topic, result: Result<(), DiskError>) {
+        let mut incoming = std::mem::take(&mut self.persistence.incoming);
         if self.persistence.persistent.get(&map) != Some(&DiskCopy::Reading) {
             return; // closed or reopened in the meantime
         }
-        match rows {
-            Ok(rows) => self.merge_rows(map, rows),
+        match result {
+            Ok(()) => self.merge_rows(map, incoming.rows.remove(&map).unwrap_or_default()),
             Err(error) => {
                 self.persistence.persistent.insert(map, DiskCopy::Unknown);
                 self.reply_awaiting_read(map, &Err(WriteFailure::Disk(error.to_string().into())));

@@ -16,11 +16,13 @@
 mod error;
 mod file;
 pub(crate) mod inspect;
+mod pages;
 mod peers;
 mod storage;
 mod stored;
 mod worker;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use barrel_node::{Topic, Write};
@@ -58,8 +60,10 @@ pub(crate) enum Report {
 
 /// Receives reports on the disk thread. Must not block.
 pub(crate) type Reporter = Box<dyn Fn(Report) + Send>;
-/// Receives the rows of a table on the disk thread. Must not block.
-pub(crate) type Loaded = Box<dyn FnOnce(Result<Rows, DiskError>) + Send>;
+/// Receives a page of a map on the disk thread, which waits meanwhile. A break skips the rest of that map.
+pub(crate) type PageSink = Box<dyn FnMut(Topic, Rows) -> ControlFlow<()> + Send>;
+/// Receives the result after the last page, on the disk thread. Must not block.
+pub(crate) type Loaded = Box<dyn FnOnce(Result<(), DiskError>) + Send>;
 
 /// A handle to the disk thread. When it is dropped, the thread writes the queued jobs and ends.
 pub(crate) struct Disk {
@@ -87,8 +91,8 @@ struct Queue {
 enum Job {
     Write(u64, Vec<Write>),
     Forget(u64, Topic),
-    Load(Topic, Loaded),
-    LoadAll(Skipped, Box<dyn FnOnce(StoredMaps) + Send>),
+    Load(Topic, PageSink, Loaded),
+    LoadAll(Skipped, PageSink, Box<dyn FnOnce(StoredMaps) + Send>),
     SetAside(Topic),
 }
 
@@ -124,17 +128,18 @@ impl Disk {
     }
 
     /// Reads the table of a map after all earlier jobs.
-    pub(crate) fn load(&self, map: Topic, loaded: Loaded) {
-        self.submit(0, |_| Job::Load(map, loaded));
+    pub(crate) fn load(&self, map: Topic, sink: PageSink, loaded: Loaded) {
+        self.submit(0, |_| Job::Load(map, sink, loaded));
     }
 
     /// Reads the tables of all maps after all earlier jobs. `loaded` must not block.
     pub(crate) fn load_all(
         &self,
         skipped: Skipped,
+        sink: PageSink,
         loaded: impl FnOnce(StoredMaps) + Send + 'static,
     ) {
-        self.submit(0, |_| Job::LoadAll(skipped, Box::new(loaded)));
+        self.submit(0, |_| Job::LoadAll(skipped, sink, Box::new(loaded)));
     }
 
     /// Handles a map with invalid rows: saves a copy of the file and deletes the map's table.

@@ -94,7 +94,7 @@ pub use event::{
 pub use keys::{KeyTrust, Keys};
 pub use node::{
     BatchOutcome, BroadcastError, CorruptMap, DIAL_BACK_REPEAT, DialPurpose, ForgetError, Identity,
-    MapHistory, Node, Request, Usage,
+    MapHistory, MapLoader, Node, Request, Usage,
 };
 pub use record::{BadRecord, Record};
 pub use saved::Saved;

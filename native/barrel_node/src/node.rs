@@ -18,6 +18,7 @@ mod frames;
 mod inputs;
 mod joining;
 mod map_history;
+mod map_loader;
 mod maps;
 mod pump;
 mod services;
@@ -63,7 +64,7 @@ use dial_back::DialBacks;
 pub use batch::{BatchOutcome, Request};
 pub use dial_back::{DIAL_BACK_REPEAT, DialPurpose};
 pub use map_history::MapHistory;
-pub use maps::CorruptMap;
+pub use map_loader::{CorruptMap, MapLoader};
 pub use usage::Usage;
 
 /// The identity of this node.

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use barrel_node::{MapConfig, Topic};
 
+use super::incoming::{Incoming, page_sink};
 use super::{DiskCopy, Opening};
 use crate::driver::{Driver, Input};
-use crate::persist::{DiskError, FILE, NO_DIRECTORY, Rows, Skipped, StoredMaps};
+use crate::persist::{DiskError, FILE, NO_DIRECTORY, Skipped, StoredMaps};
 use crate::{Notification, Shared, WriteFailure};
 
 /// The running load. Concurrent requests share it.
@@ -63,7 +64,8 @@ impl Driver {
             loading: load.loading.clone(),
         };
         let (inputs, started_at) = (shared.inputs.clone(), self.started_at());
-        disk.load_all(skipped, move |stored| {
+        let sink = page_sink(shared, MapConfig::provisional());
+        disk.load_all(skipped, sink, move |stored| {
             // Sending fails only if the node has stopped.
             let _ = inputs.send(Input::Stored(started_at, stored));
         });
@@ -76,8 +78,10 @@ impl Driver {
         } else {
             DiskCopy::Unknown
         };
-        for (map, rows) in stored.maps {
-            if !self.persistence.stored.skipped.contains(&map) && !self.open_stored(map, rows, copy)
+        let mut incoming = std::mem::take(&mut self.persistence.incoming);
+        for map in stored.maps {
+            if !self.persistence.stored.skipped.contains(&map)
+                && !self.open_stored(map, &mut incoming, copy)
             {
                 error = Some(DiskError::Corrupt(FILE.into(), "invalid records".into()));
             }
@@ -90,18 +94,20 @@ impl Driver {
     }
 
     /// Returns `false` if the rows are invalid. They stay in the file until the application opens the map.
-    fn open_stored(&mut self, map: Topic, rows: Rows, copy: DiskCopy) -> bool {
+    fn open_stored(&mut self, map: Topic, incoming: &mut Incoming, copy: DiskCopy) -> bool {
         let now = self.now();
         if self.node.is_map_unread(map) {
+            let rows = incoming.rows.remove(&map).unwrap_or_default();
             // The map is merged again, and written, when the disk works.
             let is_valid = self.node.merge_map(now, map, rows).is_ok();
             self.process_outputs();
             self.events.push(Notification::MapRead(map));
             return is_valid;
         }
-        if self.node.map(map).is_none() && !rows.is_empty() {
-            let opened = self.node.open_map(now, map, MapConfig::provisional(), rows);
-            if opened.is_err() {
+        if self.node.map(map).is_none()
+            && let Some(loader) = incoming.loaders.remove(&map)
+        {
+            if self.node.open_loaded_map(now, map, loader).is_err() {
                 return false;
             }
             self.persistence.persistent.insert(map, copy);
@@ -137,7 +143,7 @@ impl Driver {
             self.node.close_map(now, map);
             self.persistence.persistent.remove(&map);
             self.reply_awaiting_read(map, &Ok(()));
-            self.open(opening, Rows::new());
+            self.open(opening, None);
         }
     }
 }

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use barrel_node::{Keys, Record, Saved, Table, Topic, is_age_key};
 use barrel_quic::util::fsutil;
 use barrel_quic::util::panics::catch_panic;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
 
 use super::error::{DiskError, FORMAT};
 use super::storage::{
     FileMonitor, FileStamp, FileStatus, file_stamp, foreign_format, is_mount_point,
 };
-use super::{Backlog, Rows, peers, stored};
+use super::{Backlog, Rows, pages, peers};
 
 /// The name of the file.
 pub const FILE: &str = "stores.redb";
@@ -23,10 +24,6 @@ pub const FILE: &str = "stores.redb";
 /// Size of redb's cache. Rows are read only once, so this is an estimate for the inner pages of a
 /// map with a million entries.
 const CACHE: usize = 4 << 20;
-
-/// Rows are read into shared blocks of this size. Small allocations that the gossip thread frees would
-/// stay in the heap of the disk thread.
-pub(super) const READ_BLOCK: usize = 1 << 20;
 
 /// How long to wait for a file that is in use. An endpoint that has just closed may still be
 /// writing its last rows.
@@ -195,16 +192,21 @@ impl StoreFile {
 
     /// All rows of a table.
     pub(super) fn rows(&mut self, table: Table) -> Result<Rows, DiskError> {
-        let read = read_with_ages(&self.opened()?.database, table);
-        read.map_err(|error| self.cause_of(DiskError::from_redb(&self.path, &error)))
+        let mut rows = Rows::new();
+        let collect = |page| {
+            rows.extend(page);
+            ControlFlow::Continue(())
+        };
+        self.read(|database| pages::read_table(database, table, collect))?;
+        Ok(rows)
     }
 
-    /// The rows of all maps but the skipped ones.
-    pub(super) fn maps(
+    /// Runs a reader on the open file.
+    pub(super) fn read<T>(
         &mut self,
-        skipped: &BTreeSet<Topic>,
-    ) -> Result<Vec<(Topic, Rows)>, DiskError> {
-        let read = stored::read_maps(&self.opened()?.database, skipped);
+        reader: impl FnOnce(&Database) -> Result<T, redb::Error>,
+    ) -> Result<T, DiskError> {
+        let read = reader(&self.opened()?.database);
         read.map_err(|error| self.cause_of(DiskError::from_redb(&self.path, &error)))
     }
 
@@ -493,33 +495,6 @@ fn copy(from: &Database, to: &Database, wanted: impl Fn(&str) -> bool) -> Result
     Ok(())
 }
 
-pub(super) fn read_with_ages(database: &Database, table: Table) -> Result<Rows, redb::Error> {
-    let mut rows = read(database, &name(table))?;
-    rows.extend(read(database, &ages_name(table))?);
-    Ok(rows)
-}
-
-fn read(database: &Database, name: &str) -> Result<Rows, redb::Error> {
-    let reading = database.begin_read()?;
-    let table = match reading.open_table(definition(name)) {
-        Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Rows::new()),
-        table => table?,
-    };
-    let mut block = BytesMut::new();
-    let mut bytes = |guard: redb::AccessGuard<'_, &[u8]>| {
-        if block.capacity() < guard.value().len() {
-            block = BytesMut::with_capacity(READ_BLOCK);
-        }
-        block.extend_from_slice(guard.value());
-        block.split().freeze()
-    };
-    table
-        .iter()?
-        .map(|row| row.map(|(key, value)| (bytes(key), bytes(value))))
-        .collect::<Result<_, _>>()
-        .map_err(redb::Error::from)
-}
-
 fn write(database: &Database, backlog: &mut Backlog) -> Result<(), redb::Error> {
     let mut writing = database.begin_write()?;
     writing.set_durability(redb::Durability::Immediate)?;
@@ -563,7 +538,7 @@ pub(super) fn name(table: Table) -> String {
 }
 
 /// The ages of a map have a table of their own, which older versions ignore.
-fn ages_name(table: Table) -> String {
+pub(super) fn ages_name(table: Table) -> String {
     format!("{} ages", name(table))
 }
 

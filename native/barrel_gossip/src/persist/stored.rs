@@ -10,8 +10,11 @@ use barrel_quic::util::panics::catch_panic;
 use redb::backends::InMemoryBackend;
 use redb::{Database, ReadableDatabase, StorageBackend, TableHandle};
 
-use super::file::{READ_BLOCK, builder, read_with_ages};
-use super::{DiskError, Rows};
+use super::file::builder;
+use super::{DiskError, PageSink, pages};
+
+/// A file is copied into memory in blocks of this size.
+const READ_BLOCK: usize = 1 << 20;
 
 /// The maps that are not to be read.
 pub(crate) struct Skipped {
@@ -22,7 +25,8 @@ pub(crate) struct Skipped {
 
 /// The maps of the file.
 pub(crate) struct StoredMaps {
-    pub(crate) maps: Vec<(Topic, Rows)>,
+    /// All their pages were read.
+    pub(crate) maps: Vec<Topic>,
     /// The disk thread accepts writes to these maps.
     pub(crate) is_writable: bool,
     /// Why entries may be missing.
@@ -32,14 +36,17 @@ pub(crate) struct StoredMaps {
 pub(super) fn read_maps(
     database: &Database,
     skipped: &BTreeSet<Topic>,
-) -> Result<Vec<(Topic, Rows)>, redb::Error> {
+    sink: &mut PageSink,
+) -> Result<Vec<Topic>, redb::Error> {
     let reading = database.begin_read()?;
     let maps = reading
         .list_tables()?
         .filter_map(|table| map_of(table.name()));
-    maps.filter(|map| !skipped.contains(map))
-        .map(|map| Ok((map, read_with_ages(database, Table::Map(map))?)))
-        .collect()
+    let maps: Vec<Topic> = maps.filter(|map| !skipped.contains(map)).collect();
+    for map in &maps {
+        pages::read_table(database, Table::Map(*map), |rows| sink(*map, rows))?;
+    }
+    Ok(maps)
 }
 
 fn map_of(table: &str) -> Option<Topic> {
@@ -51,14 +58,15 @@ fn map_of(table: &str) -> Option<Topic> {
 pub(super) fn read_copy(
     path: &Path,
     skipped: &BTreeSet<Topic>,
-) -> Result<Vec<(Topic, Rows)>, DiskError> {
+    sink: &mut PageSink,
+) -> Result<Vec<Topic>, DiskError> {
     let copy = match copy_into_memory(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(Vec::new());
         }
         copy => copy.map_err(|error| DiskError::io(path, &error))?,
     };
-    let read = || read_maps(&builder().create_with_backend(copy)?, skipped);
+    let read = || read_maps(&builder().create_with_backend(copy)?, skipped, sink);
     catch_panic("disk", read)
         .map_err(|_| DiskError::Corrupt(path.into(), "it made redb panic".into()))?
         .map_err(|error| DiskError::from_redb(path, &error))

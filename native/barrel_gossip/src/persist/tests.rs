@@ -76,13 +76,27 @@ fn close((disk, outcomes): (Disk, Receiver<Outcome>)) {
     while outcomes.recv_timeout(DEADLINE).is_ok() {}
 }
 
-fn rows(disk: &Disk, map: Topic) -> Result<Vec<(String, String)>, DiskError> {
+fn pages(disk: &Disk, map: Topic, flow: ControlFlow<()>) -> Result<Vec<Rows>, DiskError> {
+    let (page_sender, pages) = channel();
+    let sink = move |_, rows| {
+        page_sender.send(rows).unwrap();
+        flow
+    };
     let (sender, loaded) = channel();
-    disk.load(map, Box::new(move |rows| drop(sender.send(rows))));
+    disk.load(
+        map,
+        Box::new(sink),
+        Box::new(move |result| drop(sender.send(result))),
+    );
+    loaded.recv_timeout(DEADLINE).unwrap()?;
+    Ok(pages.try_iter().collect())
+}
+
+fn rows(disk: &Disk, map: Topic) -> Result<Vec<(String, String)>, DiskError> {
     let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-    let rows = loaded.recv_timeout(DEADLINE).unwrap()?;
-    Ok(rows
+    Ok(pages(disk, map, ControlFlow::Continue(()))?
         .into_iter()
+        .flatten()
         .map(|(key, value)| (text(key), text(value)))
         .collect())
 }
@@ -581,7 +595,11 @@ fn the_queue_is_full_above_its_byte_limit() {
         // Block until the test releases the thread.
         let _ = released.recv();
     };
-    disk.load(MAP, Box::new(block));
+    disk.load(
+        MAP,
+        Box::new(|_, _| ControlFlow::Break(())),
+        Box::new(block),
+    );
     inside.recv_timeout(DEADLINE).unwrap();
     let value = "x".repeat(MAX_QUEUED_BYTES / 4);
     for n in 0..4 {
@@ -683,4 +701,21 @@ fn the_ages_of_a_map_are_read_with_it_but_are_not_in_the_table_that_older_versio
     let table = TableDefinition::<&[u8], &[u8]>::new("map 000000000000004d");
     let table = database.begin_read().unwrap().open_table(table).unwrap();
     assert_eq!(table.len().unwrap(), 1);
+}
+
+#[test]
+fn a_map_is_read_in_pages_with_its_entries_last() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, _outcomes) = open(dir.path());
+    let mut keys = vec!["\x01 log".to_owned(), "\x05".to_owned()];
+    keys.extend((1000..2000).map(|n| format!("\0 {n}")));
+    disk.write(
+        keys.iter()
+            .map(|key| put(MAP, key, &"x".repeat(1000)))
+            .collect(),
+    );
+    let all = pages(&disk, MAP, ControlFlow::Continue(())).unwrap();
+    assert!(all.iter().all(|page| page.len() < 200));
+    assert!(all.iter().flatten().map(|(key, _)| key).eq(&keys));
+    assert_eq!(pages(&disk, MAP, ControlFlow::Break(())).unwrap(), all[..1]);
 }

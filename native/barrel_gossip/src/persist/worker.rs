@@ -10,8 +10,9 @@ use bytes::Bytes;
 
 use super::error::DiskError;
 use super::file::{Content, StoreFile};
-use super::stored::{Skipped, StoredMaps, read_copy};
-use super::{Job, Report, Reporter, Rows, Shared, size};
+use super::pages::read_table;
+use super::stored::{Skipped, StoredMaps, read_copy, read_maps};
+use super::{Job, PageSink, Report, Reporter, Shared, size};
 
 /// Interval for checking the file while idle. If it was removed, acknowledged writes are in a new
 /// file after at most this long.
@@ -153,13 +154,13 @@ impl Worker {
                 self.backlog.forget(map);
                 self.received = number;
             }
-            Job::Load(map, loaded) => {
+            Job::Load(map, sink, loaded) => {
                 self.flush();
-                loaded(self.read(map));
+                loaded(self.read(map, sink));
             }
-            Job::LoadAll(skipped, loaded) => {
+            Job::LoadAll(skipped, sink, loaded) => {
                 self.flush();
-                loaded(self.read_all(skipped));
+                loaded(self.read_all(skipped, sink));
             }
             Job::SetAside(map) => {
                 self.flush();
@@ -170,39 +171,43 @@ impl Worker {
         }
     }
 
-    fn read(&mut self, map: Topic) -> Result<Rows, DiskError> {
+    fn read(&mut self, map: Topic, mut sink: PageSink) -> Result<(), DiskError> {
         if let Some((_, error)) = &self.failure {
             // The file lacks the rows in the backlog.
             return Err(error.clone());
         }
-        let rows = self.guard(|worker| worker.file.rows(Table::Map(map)));
-        if rows.is_ok() {
+        let reader = |database: &_| read_table(database, Table::Map(map), |rows| sink(map, rows));
+        let result = self.guard(|worker| worker.file.read(reader));
+        if result.is_ok() {
             self.known.insert(map);
         } else {
             // Reopening verifies the whole file.
             self.file.close();
-            self.update_state(&rows);
+            self.update_state(&result);
         }
-        rows
+        result
     }
 
-    fn read_all(&mut self, skipped: Skipped) -> StoredMaps {
+    fn read_all(&mut self, skipped: Skipped, mut sink: PageSink) -> StoredMaps {
         let Skipped {
             mut always,
             loading,
         } = skipped;
         always.extend(&self.backlog.forgotten);
         let read = match &self.failure {
-            None => self.guard(|worker| worker.file.maps(&(&always | &loading))),
+            None => {
+                let reader = |database: &_| read_maps(database, &(&always | &loading), &mut sink);
+                self.guard(|worker| worker.file.read(reader))
+            }
             Some((_, DiskError::Io { .. } | DiskError::Denied { .. })) => {
-                read_copy(self.file.path(), &always)
+                read_copy(self.file.path(), &always, &mut sink)
             }
             Some((_, error)) => Err(error.clone()),
         };
         let error = read.as_ref().err().or(self.file.damage()).cloned();
         let (maps, is_writable) = (read.unwrap_or_default(), self.failure.is_none());
         if is_writable {
-            self.known.extend(maps.iter().map(|(map, _)| *map));
+            self.known.extend(&maps);
         }
         StoredMaps {
             maps,

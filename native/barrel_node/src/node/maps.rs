@@ -14,7 +14,7 @@ use barrel_ormap::map::{self, PutError};
 use bytes::Bytes;
 
 use super::Node;
-use super::pump::MAX_JUMP;
+use super::map_loader::{CorruptMap, MapLoader};
 use crate::event::{Event, Output, Table, Write};
 use crate::registry_keys::replica_key;
 use crate::stores::WriteError;
@@ -26,14 +26,9 @@ use crate::{NodeId, Now, wire};
 /// writes before it acknowledges new ones. An estimate: a dial and a few round trips.
 const SYNC_WAIT: Duration = Duration::from_secs(2);
 
-/// The persisted records of a map are invalid. The caller should set the file aside and open the
-/// map empty; the other replicas have its entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CorruptMap;
-
 impl Node {
     /// Opens a map. `persisted` holds the rows that [`Output::Persist`] wrote to its table, if
-    /// any. Does nothing if the map is open.
+    /// any. No event reports them. Does nothing if the map is open.
     ///
     /// # Errors
     /// If the rows are invalid. The map was not opened.
@@ -44,30 +39,53 @@ impl Node {
         config: map::Config,
         persisted: impl IntoIterator<Item = (Bytes, Bytes)>,
     ) -> Result<(), CorruptMap> {
-        debug_assert!(map.is_map());
-        if self.stores.maps.contains_key(&map) {
+        let mut rows: Vec<_> = persisted.into_iter().collect();
+        if rows.is_empty() {
+            self.open_empty_map(now, map, config);
             return Ok(());
         }
-        let (me, incarnation) = (self.id(), self.members.incarnation());
-        let records = persisted
-            .into_iter()
-            .map(|(key, value)| wire::decode_persisted(key, value));
-        let records = records.collect::<Option<Vec<_>>>().ok_or(CorruptMap)?;
-        if config.awaits_keepers && records.is_empty() {
+        rows.sort_by_key(|(key, _)| wire::is_entry_key(key));
+        let mut loader = MapLoader::new(now, self.id(), config);
+        loader.add(rows);
+        self.open_loaded_map(now, map, loader)
+    }
+
+    /// Like [`Node::open_map`], for a table without rows.
+    pub fn open_empty_map(&mut self, now: Now, map: Topic, config: map::Config) {
+        if self.stores.maps.contains_key(&map) {
+            return;
+        }
+        if config.awaits_keepers {
             self.stores.blank.insert(map, BTreeMap::new());
         }
-        let closed = self.stores.closed.remove(&map);
-        let mut store = if records.is_empty() {
-            let (inc, written) = closed.unwrap_or((incarnation, 0));
-            LwwMap::reopen(me, inc, written, config)
-        } else {
-            let inc = unused_incarnation(me, incarnation, &records);
-            LwwMap::restore(me, inc, config, now, records).map_err(|_| CorruptMap)?
-        };
-        store.start_log(incarnation);
+        let closed = self.stores.closed.get(&map).copied();
+        let (inc, written) = closed.unwrap_or((self.members.incarnation(), 0));
+        self.add_store(now, map, LwwMap::reopen(self.id(), inc, written, config));
+    }
+
+    /// Like [`Node::open_map`], for a table whose rows are all in `loader`.
+    ///
+    /// # Errors
+    /// If the rows are invalid. The map was not opened.
+    pub fn open_loaded_map(
+        &mut self,
+        now: Now,
+        map: Topic,
+        loader: MapLoader,
+    ) -> Result<(), CorruptMap> {
+        if !self.stores.maps.contains_key(&map) {
+            let store = loader.finish(self.members.incarnation())?;
+            self.add_store(now, map, store);
+        }
+        Ok(())
+    }
+
+    fn add_store(&mut self, now: Now, map: Topic, mut store: LwwMap) {
+        debug_assert!(map.is_map());
+        store.start_log(self.members.incarnation());
+        self.stores.closed.remove(&map);
         self.stores.unsynced.insert(map);
         self.start_replica(now, map, store);
-        Ok(())
     }
 
     /// Gives a map that was opened with [`map::Config::provisional`] its settings, which must have
@@ -81,11 +99,8 @@ impl Node {
 
     fn start_replica(&mut self, now: Now, map: Topic, mut store: LwwMap) {
         let me = self.id();
-        for (member, _) in self.members.iter() {
-            if self.members.is_up(member) {
-                store.show(member);
-            }
-        }
+        let members = self.members.iter().map(|(member, _)| member);
+        store.show_at_start(members.filter(|member| self.members.is_up(*member)));
         self.stores.maps.insert(map, store);
         self.stores.opening.insert(map, now.mono + SYNC_WAIT);
         self.announce_map(now, map);
@@ -329,15 +344,4 @@ impl Node {
             });
         }
     }
-}
-
-/// The incarnation under which to restore a map. Its records may have a log of the next one, if the
-/// node stopped before it took that, and its clock has not passed it since.
-fn unused_incarnation(me: NodeId, current: u64, records: &[(map::RecordId, map::Record)]) -> u64 {
-    let next = records.iter().filter_map(|(id, _)| match id {
-        map::RecordId::Log(log) if log.origin == me => log.inc.checked_add(1),
-        _ => None,
-    });
-    let reachable = next.filter(|inc| inc.saturating_sub(current) <= MAX_JUMP);
-    reachable.fold(current, u64::max)
 }

@@ -12,7 +12,7 @@ use barrel_ormap::map;
 use bytes::Bytes;
 
 use super::Node;
-use super::maps::CorruptMap;
+use super::map_loader::CorruptMap;
 use crate::event::{Table, Write};
 use crate::stores::WriteError;
 use crate::topic::Topic;
@@ -27,8 +27,7 @@ impl Node {
     pub fn open_unread_map(&mut self, now: Now, map: Topic, config: map::Config) {
         if self.map(map).is_none() {
             self.stores.unread.insert(map, BTreeSet::new());
-            let opened = self.open_map(now, map, config, []);
-            debug_assert_eq!(opened, Ok(()), "an empty table cannot be corrupt");
+            self.open_empty_map(now, map, config);
         }
     }
 

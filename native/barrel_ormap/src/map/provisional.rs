@@ -38,7 +38,7 @@ impl Config {
 }
 
 impl LwwMap {
-    /// Gives a provisional replica its settings. The caller then [shows](LwwMap::show) the reachable
+    /// Gives a provisional replica its settings. The caller then [shows](LwwMap::show_at_start) the reachable
     /// writers, and reads all entries: values that become hidden are not reported as changes.
     pub fn configure(&mut self, config: Config) {
         debug_assert!(config.persist && config.audit_key == self.config.audit_key);

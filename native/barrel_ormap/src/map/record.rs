@@ -7,19 +7,16 @@
 //! [`LwwMap::restore`] builds a replica from the records, with a new incarnation. The logs of
 //! earlier incarnations are kept.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use crate::delta::{Add, MAX_PAIR, MAX_SEQ};
-use crate::hlc::{Hlc, Now};
+use crate::hlc::Hlc;
 use crate::node_id::NodeId;
 use crate::pair::Pair;
 use crate::ranges::{Coverage, RangeSet};
 
 use super::LwwMap;
 use super::config::Config;
-use super::entry::{Birth, Entry, LogName};
-use super::epoch::Epoch;
-use super::log::is_sound;
+use super::entry::{Birth, LogName};
 use super::stored_ages::{Step, Uptime};
 
 /// The key of a record.
@@ -78,7 +75,7 @@ pub enum Record {
 }
 
 /// The records that have changed, if the map is persistent.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Unsaved {
     is_persistent: bool,
     ids: BTreeSet<RecordId>,
@@ -107,16 +104,6 @@ impl Unsaved {
     }
 }
 
-/// Why records cannot be restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Corrupt {
-    /// The record's contents are invalid or do not match its key, or an entry's log is missing or
-    /// has not applied it.
-    Record(RecordId),
-    /// The requested incarnation is not new. This is the latest one in the records.
-    Incarnation(u64),
-}
-
 impl LwwMap {
     /// Returns the next changed record with its contents, or with `None` if it is to be deleted.
     /// Changes are tracked only if [`Config::persist`] is set.
@@ -137,59 +124,6 @@ impl LwwMap {
             .chain(self.ages.steps().keys().copied().map(RecordId::Steps))
             .chain([RecordId::Uptime]);
         ids.filter_map(|id| Some((id, self.record(id)?)))
-    }
-
-    /// Builds a replica with a new incarnation from records in any order. All visible entries are
-    /// reported as changes.
-    ///
-    /// If the records exceed the limits, all are kept, and new entries are refused until there is
-    /// room.
-    ///
-    /// # Errors
-    /// The records are inconsistent, or the incarnation is not new.
-    pub fn restore(
-        me: NodeId,
-        inc: u64,
-        config: Config,
-        now: Now,
-        records: impl IntoIterator<Item = (RecordId, Record)>,
-    ) -> Result<Self, Corrupt> {
-        let mut map = Self::new(me, inc, config);
-        map.now = now;
-        let (mut entries, mut steps) = (BTreeMap::new(), BTreeMap::new());
-        for (id, record) in records {
-            match (id, record) {
-                (RecordId::Entry(..), record @ Record::Entry { .. }) => {
-                    entries.insert(id, record);
-                }
-                (RecordId::Steps(log), Record::Steps(of_log)) => {
-                    steps.insert(log, of_log);
-                }
-                (id, record) => map.restore_metadata(id, record)?,
-            }
-        }
-        let latest_inc = map.logs.latest_incarnation(me).max(map.floors.get(me));
-        if let Some(latest_inc) = latest_inc.filter(|latest_inc| *latest_inc >= inc) {
-            return Err(Corrupt::Incarnation(latest_inc));
-        }
-        for (id, record) in entries {
-            map.restore_entry(id, record, &steps)?;
-        }
-        let has_collected = |name| map.logs.get(name).is_some_and(|log| log.collected > 0);
-        if map.epoch.is_unset() && map.logs.names().any(has_collected) {
-            let age_ms = map.ages.uptime().map_or(0, |uptime| uptime.unsure_ms);
-            map.epoch.raise(now);
-            map.epoch.continue_unsure(now, me, age_ms);
-        }
-        map.unsaved.ids.clear();
-        // An older version may have added or collected removals without changing the steps.
-        for log in steps.keys().chain(map.ages.steps().keys()) {
-            if steps.get(log) != map.ages.steps().get(log) {
-                map.unsaved.insert(RecordId::Steps(*log));
-            }
-        }
-        map.finish_update();
-        Ok(map)
     }
 
     fn record(&self, id: RecordId) -> Option<Record> {
@@ -220,72 +154,5 @@ impl LwwMap {
             RecordId::Steps(name) => Record::Steps(self.ages.steps().get(&name)?.clone()),
             RecordId::Uptime => Record::Uptime(self.ages.uptime()?),
         })
-    }
-
-    fn restore_metadata(&mut self, id: RecordId, record: Record) -> Result<(), Corrupt> {
-        match (id, record) {
-            (
-                RecordId::Log(name),
-                Record::Log {
-                    applied,
-                    dead,
-                    collected,
-                },
-            ) if is_sound(&applied, &dead, collected) && !self.logs.contains(name) => {
-                let log = self.logs.open(name);
-                (log.applied, log.dead, log.collected) = (applied, dead, collected);
-                self.logs.refresh();
-            }
-            (RecordId::Floor(origin), Record::Floor(inc)) => self.floors.restore(origin, inc),
-            (RecordId::Map, Record::Map { epoch }) => {
-                self.epoch = Epoch::new(self.config.retention(), epoch);
-            }
-            (RecordId::Uptime, Record::Uptime(uptime)) => self.ages.restore(self.now, uptime),
-            _ => return Err(Corrupt::Record(id)),
-        }
-        Ok(())
-    }
-
-    fn restore_entry(
-        &mut self,
-        id: RecordId,
-        record: Record,
-        steps: &BTreeMap<LogName, Vec<Step>>,
-    ) -> Result<(), Corrupt> {
-        let (
-            RecordId::Entry(name, seq),
-            Record::Entry {
-                pair,
-                hlc,
-                writer,
-                births,
-                parked,
-            },
-        ) = (id, record)
-        else {
-            return Err(Corrupt::Record(id));
-        };
-        let log = self.logs.get(name);
-        let fits = pair.bytes() <= MAX_PAIR && seq <= MAX_SEQ;
-        let Some(log) = log.filter(|log| fits && log.applied.contains(seq)) else {
-            return Err(Corrupt::Record(id));
-        };
-        let add = Add {
-            seq,
-            hlc,
-            writer,
-            pair,
-        };
-        let age_ms = match (self.ages.uptime(), steps.get(&name)) {
-            (Some(uptime), Some(steps)) => uptime.age_ms(steps, seq),
-            _ => 0,
-        };
-        let entry = Entry::new(&log.name, add, births, self.now.mono).with_age(age_ms);
-        if parked {
-            self.park(entry);
-        } else {
-            self.insert_entry(entry);
-        }
-        Ok(())
     }
 }

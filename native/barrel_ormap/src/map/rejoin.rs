@@ -18,7 +18,8 @@ use crate::ranges::Coverage;
 use super::LwwMap;
 use super::config::Config;
 use super::log::Log;
-use super::record::{Corrupt, Record, RecordId};
+use super::record::{Record, RecordId};
+use super::restore::Corrupt;
 
 /// The incarnation of the temporary replica that holds the records. It is higher than any real one.
 const STORED_INCARNATION: u64 = u64::MAX;

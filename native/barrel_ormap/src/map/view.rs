@@ -67,6 +67,8 @@ struct Pending {
 /// Local state that is not replicated.
 #[derive(Clone, Debug)]
 pub(super) struct View {
+    /// Changes are reported. Not set while the map has no reader.
+    pub(super) is_tracking: bool,
     /// With `prune_on_peer_down`: this node and the reachable members.
     reachable: Option<BTreeSet<NodeId>>,
     /// Live entries that were [rejected](LwwMap::reject).
@@ -80,6 +82,7 @@ pub(super) struct View {
 impl View {
     pub(super) fn new(me: NodeId, config: &Config) -> Self {
         Self {
+            is_tracking: true,
             reachable: config.prune_on_peer_down.then(|| BTreeSet::from([me])),
             rejected: BTreeSet::new(),
             pending: BTreeMap::new(),
@@ -108,6 +111,9 @@ impl View {
 
     /// Saves the visible value of a key before an update, so that `poll_change` can compare.
     pub(super) fn track_change(&mut self, index: &Index, key: &[u8]) {
+        if !self.is_tracking {
+            return;
+        }
         let number = self.order.last_key_value().map_or(0, |(last, _)| last + 1);
         let reported = match self.pending.remove(key) {
             Some(earlier) => {
@@ -155,6 +161,13 @@ impl LwwMap {
     pub fn show(&mut self, writer: NodeId) {
         if let Some(reachable) = self.change_reachable(writer) {
             reachable.insert(writer);
+        }
+    }
+
+    /// Like [`LwwMap::show`], before the first reader begins. No change is reported.
+    pub fn show_at_start(&mut self, writers: impl IntoIterator<Item = NodeId>) {
+        if let Some(reachable) = &mut self.view.reachable {
+            reachable.extend(writers);
         }
     }
 
