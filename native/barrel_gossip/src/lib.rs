@@ -42,8 +42,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_node::{
-    BatchOutcome, DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Link, MapConfig, MapHistory,
-    Node, NodeId, Now, Progress, Request, Saved, Topic, WriteError,
+    BatchOutcome, DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Goal, Link, MapConfig,
+    MapHistory, Node, NodeId, Now, Progress, Request, Saved, Topic, WriteError,
 };
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::identity::name::{NodeName, PeerName};
@@ -516,6 +516,20 @@ impl Gossip {
     ) -> Result<(), Busy> {
         let write = Box::new(write);
         self.submit_map(MapRequest::Write { id, map, write })
+    }
+
+    /// Runs [`Node::pursue_goal`]. The reply is [`Notification::Answered`]. For a goal that is reached,
+    /// it follows the commit of the fetched entries.
+    ///
+    /// # Errors
+    /// The request was not queued.
+    pub fn pursue_goal(&self, id: u64, map: Topic, ticket: u64, goal: Goal) -> Result<(), Busy> {
+        self.submit_map(MapRequest::Pursue {
+            id,
+            map,
+            ticket,
+            goal,
+        })
     }
 
     /// Emits one page of the entries after the key `after` as [`Event::MapPut`] events, followed

@@ -3,6 +3,9 @@
 //! The events for a write are emitted immediately. A write to a persistent map is acknowledged
 //! when it is durable, all other writes when they are applied.
 //!
+//! Received changes wait for a shared commit. A local write, the confirmation of a copy and a goal
+//! that has fetched entries all end that wait, and are answered after the commit.
+//!
 //! If the store file cannot be read, a map opens empty and is *unread*. When the file becomes
 //! readable, and whenever it may have lost data, the map is merged with the rows on disk and the
 //! missing rows are written.
@@ -15,7 +18,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use barrel_node::{
-    Event, MapConfig, MapLoader, Node, NodeId, Now, Saved, Table, Topic, Write, WriteError,
+    Event, Goal, MapConfig, MapLoader, Node, NodeId, Now, Progress, Saved, Table, Topic, Write,
+    WriteError,
 };
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
@@ -23,8 +27,8 @@ use tokio::sync::OwnedSemaphorePermit;
 pub(crate) use self::incoming::Page;
 use self::incoming::{Incoming, page_sink};
 use super::driver::{DiskOrCause, Driver, Input};
-use super::{Notification, Shared, WriteFailure};
-use crate::persist::{DiskError, Rows, clock_row, incarnation_row, peers_row};
+use super::{Answer, Notification, Shared, WriteFailure};
+use crate::persist::{DiskError, Rows, clock_row, incarnation_row, is_incarnation_row, peers_row};
 
 /// Interval at which changes to the saved peers are written. It can be long, because the list
 /// only matters after a long absence.
@@ -48,6 +52,12 @@ pub(super) enum MapRequest {
         id: u64,
         map: Topic,
         write: WriteMap,
+    },
+    Pursue {
+        id: u64,
+        map: Topic,
+        ticket: u64,
+        goal: Goal,
     },
     LoadStored {
         id: u64,
@@ -109,6 +119,8 @@ pub(super) struct Persistence {
     /// (sequence number, map, request id) of requests that wait for the disk, oldest first.
     /// Bounded by the number of callers, because each caller waits for its reply.
     waiting: VecDeque<(u64, Topic, u64)>,
+    /// (sequence number, reply) of the goals that wait for the disk. Bounded like `waiting`.
+    goals: VecDeque<(u64, Notification)>,
     /// Writes that wait until their map has been read from disk.
     awaiting_read: Vec<(Topic, u64)>,
     /// The peer list that was written last, and the ids of the records written with it.
@@ -138,6 +150,7 @@ impl Persistence {
             merged: 0,
             tokens: VecDeque::new(),
             waiting: VecDeque::new(),
+            goals: VecDeque::new(),
             awaiting_read: Vec::new(),
             peers: Vec::new(),
             records: BTreeSet::new(),
@@ -156,12 +169,33 @@ impl Persistence {
             Table::Map(map) => self.persistent.get(&map) == Some(&DiskCopy::Current),
             Table::Node | Table::Peers => true,
         });
-        if self.disk.is_err() || batch.is_empty() {
+        let Some(disk) = self.disk.as_ref().ok().filter(|_| !batch.is_empty()) else {
             return Some(token);
+        };
+        let has_incarnation = batch.iter().any(is_incarnation_row);
+        self.submitted = disk.write_later(batch);
+        if has_incarnation {
+            self.commit();
         }
-        self.write(batch);
         self.tokens.push_back((self.submitted, token));
         None
+    }
+
+    /// Has the disk write all submitted batches now.
+    pub(super) fn commit(&self) {
+        if let Ok(disk) = &self.disk {
+            disk.commit(self.submitted);
+        }
+    }
+
+    /// Has the disk write the batches up to `token` now.
+    fn commit_through(&self, token: u64) {
+        let count = self.tokens.partition_point(|(_, other)| *other <= token);
+        if let Ok(disk) = &self.disk
+            && let Some((number, _)) = self.tokens.range(..count).next_back()
+        {
+            disk.commit(*number);
+        }
     }
 
     /// Whether the disk has a map as it was at the batch `token`, or the map is not persistent.
@@ -227,6 +261,12 @@ impl Driver {
             MapRequest::LoadStored { id, skipped } => self.load_stored(shared, id, skipped),
             MapRequest::Close { id, map } => self.close_map(id, map),
             MapRequest::Write { id, map, write } => self.write_map(id, map, write),
+            MapRequest::Pursue {
+                id,
+                map,
+                ticket,
+                goal,
+            } => self.pursue_goal(id, map, ticket, &goal),
             MapRequest::ReadPage { id, map, after } => self.read_map_page(id, map, &after),
             MapRequest::Sort { id, map, keys } => self.sort_keys(id, map, &keys),
         }
@@ -477,6 +517,7 @@ impl Driver {
                 return self.reply(id, Ok(()));
             }
             Some(DiskCopy::Current) if persistence.reported < persistence.submitted => {
+                persistence.commit();
                 return persistence
                     .waiting
                     .push_back((persistence.submitted, map, id));
@@ -487,10 +528,37 @@ impl Driver {
         self.reply(id, Err(WriteFailure::Disk(cause)));
     }
 
+    /// A quorum, a handover and a start rely on what their goal has fetched, so it is committed first.
+    /// If the disk fails, the goal is still reached: the node then works from memory, and reports that.
+    fn pursue_goal(&mut self, id: u64, map: Topic, ticket: u64, goal: &Goal) {
+        let progress = self.node.pursue_goal(self.now(), map, ticket, goal);
+        self.process_outputs();
+        let persistence = &mut self.persistence;
+        let is_final = matches!(progress, Progress::Reached | Progress::Refused(_));
+        let has_fetched = is_final && !matches!(goal, Goal::Copy(_));
+        let is_unwritten = persistence.persistent.contains_key(&map)
+            && persistence.failure.is_none()
+            && persistence.reported < persistence.submitted;
+        let answer = Answer::Progress(progress);
+        let reply = Notification::Answered { id, answer };
+        if has_fetched && is_unwritten {
+            persistence.commit();
+            persistence.goals.push_back((persistence.submitted, reply));
+        } else {
+            self.events.push(reply);
+        }
+    }
+
     /// Confirms the writes of other nodes that have become durable. No output may be pending.
     pub(super) fn confirm_copies(&mut self) {
         let now = self.now();
-        let is_durable = |map, token| self.persistence.is_durable(map, token);
+        let is_durable = |map, token| {
+            let is_durable = self.persistence.is_durable(map, token);
+            if !is_durable {
+                self.persistence.commit_through(token);
+            }
+            is_durable
+        };
         self.node.confirm_copies(now, is_durable);
         self.process_outputs();
     }
@@ -546,6 +614,10 @@ impl Driver {
                 .map_or(Ok(()), |cause| Err(WriteFailure::Disk(cause)));
             self.reply(id, result);
         }
+        let goals = &mut self.persistence.goals;
+        let due = goals.partition_point(|(submitted, _)| *submitted <= number);
+        self.events
+            .extend(goals.drain(..due).map(|(_, reply)| reply));
     }
 
     fn reply(&mut self, id: u64, result: Result<(), WriteFailure>) {

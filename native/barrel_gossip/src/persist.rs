@@ -7,7 +7,8 @@
 //!
 //! No other module writes stores to disk. The thread combines all queued writes into one
 //! transaction with one fsync (*group commit*). If that fails, the writers get the error, and the
-//! rows are retried with the next write or after a few seconds.
+//! rows are retried with the next write or after a few seconds. Changes for which no caller waits
+//! stay in the queue for a moment, so that more of them share a transaction.
 //!
 //! The file may be unusable when the node starts, and other programs may remove or change it
 //! while it is open. Whenever its content may differ from what was written, the thread sends
@@ -18,27 +19,26 @@ mod file;
 pub(crate) mod inspect;
 mod pages;
 mod peers;
+mod queue;
 mod storage;
 mod stored;
 mod worker;
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use barrel_node::{Topic, Write};
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 pub use self::error::{Denial, DiskError};
 pub use self::file::{FILE, StoreFile};
-pub(crate) use self::peers::{clock_row, incarnation_row, peers_row};
+pub(crate) use self::peers::{clock_row, incarnation_row, is_incarnation_row, peers_row};
 pub(crate) use self::stored::{Skipped, StoredMaps};
 
+use self::queue::Queue;
 use self::worker::{Backlog, Worker};
-
-/// Above this number of queued bytes, writes are refused and the network is not read
-/// ([`Disk::is_full`]). A disk that writes 10 MiB/s clears it in about 1.5 s.
-const MAX_QUEUED_BYTES: usize = 16 << 20;
 
 /// Why a node has no file, if it has no directory for one.
 pub const NO_DIRECTORY: &str = "this node has no barrel_p2p_map_data_dir";
@@ -72,20 +72,21 @@ pub(crate) struct Disk {
 
 #[derive(Default)]
 struct Shared {
-    /// Guards the job queue. Never held during I/O.
-    queue: Mutex<Queue>,
+    queue: Queue,
     /// Why the file cannot be used now.
     failure: Mutex<Option<DiskError>>,
-    wake: Condvar,
 }
 
-#[derive(Default)]
-struct Queue {
-    /// Bounded by [`MAX_QUEUED_BYTES`] plus the writes of one iteration of the node thread.
-    jobs: Vec<Job>,
-    bytes: usize,
-    last: u64,
-    closed: bool,
+/// Guards the disk threads of this OS process.
+static RUNNING: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
+
+/// Waits until all disk threads have written their queued changes. Call it before the process exits.
+pub fn commit_all(timeout: Duration) {
+    let deadline = Instant::now() + timeout;
+    let running = RUNNING.lock().clone();
+    for shared in running.iter().filter_map(Weak::upgrade) {
+        shared.queue.await_finished(deadline);
+    }
 }
 
 enum Job {
@@ -108,6 +109,9 @@ impl Disk {
         std::thread::Builder::new()
             .name("barrel disk".into())
             .spawn(move || worker.run())?;
+        let mut running = RUNNING.lock();
+        running.retain(|shared| shared.strong_count() > 0);
+        running.push(Arc::downgrade(&shared));
         Ok(Self { shared })
     }
 
@@ -118,18 +122,32 @@ impl Disk {
 
     /// Queues a batch after all earlier jobs, and returns its sequence number.
     pub(crate) fn write(&self, batch: Vec<Write>) -> u64 {
+        let number = self.write_later(batch);
+        self.commit(number);
+        number
+    }
+
+    /// Like [`Disk::write`], but the batch may wait for [`queue::MAX_DELAY`].
+    pub(crate) fn write_later(&self, batch: Vec<Write>) -> u64 {
         let bytes = batch.iter().map(size).sum();
-        self.submit(bytes, |number| Job::Write(number, batch))
+        self.shared
+            .queue
+            .push(bytes, |number| Job::Write(number, batch))
+    }
+
+    /// Ends the wait of the batches up to this sequence number.
+    pub(crate) fn commit(&self, number: u64) {
+        self.shared.queue.release(number);
     }
 
     /// Deletes the table of a map.
     pub(crate) fn forget(&self, map: Topic) -> u64 {
-        self.submit(0, |number| Job::Forget(number, map))
+        self.submit(|number| Job::Forget(number, map))
     }
 
     /// Reads the table of a map after all earlier jobs.
     pub(crate) fn load(&self, map: Topic, sink: PageSink, loaded: Loaded) {
-        self.submit(0, |_| Job::Load(map, sink, loaded));
+        self.submit(|_| Job::Load(map, sink, loaded));
     }
 
     /// Reads the tables of all maps after all earlier jobs. `loaded` must not block.
@@ -139,35 +157,29 @@ impl Disk {
         sink: PageSink,
         loaded: impl FnOnce(StoredMaps) + Send + 'static,
     ) {
-        self.submit(0, |_| Job::LoadAll(skipped, sink, Box::new(loaded)));
+        self.submit(|_| Job::LoadAll(skipped, sink, Box::new(loaded)));
     }
 
     /// Handles a map with invalid rows: saves a copy of the file and deletes the map's table.
     pub(crate) fn set_aside(&self, map: Topic) {
-        self.submit(0, |_| Job::SetAside(map));
+        self.submit(|_| Job::SetAside(map));
     }
 
-    /// Whether more than [`MAX_QUEUED_BYTES`] bytes are queued.
+    /// Whether more than [`queue::MAX_QUEUED_BYTES`] bytes are queued.
     pub(crate) fn is_full(&self) -> bool {
-        self.shared.queue.lock().bytes > MAX_QUEUED_BYTES
+        self.shared.queue.is_full()
     }
 
-    fn submit(&self, bytes: usize, job: impl FnOnce(u64) -> Job) -> u64 {
-        let mut queue = self.shared.queue.lock();
-        queue.last += 1;
-        queue.bytes += bytes;
-        let (number, job) = (queue.last, job(queue.last));
-        queue.jobs.push(job);
-        drop(queue);
-        self.shared.wake.notify_one();
+    fn submit(&self, job: impl FnOnce(u64) -> Job) -> u64 {
+        let number = self.shared.queue.push(0, job);
+        self.commit(number);
         number
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        self.shared.queue.lock().closed = true;
-        self.shared.wake.notify_one();
+        self.shared.queue.close();
     }
 }
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::dist::ChannelNotifier;
 use crate::raw;
 
-/// How long peers may take to receive what a VM has sent before it halted.
+/// How long peers may take to receive what a VM has sent before it halted. The disk gets as long.
 const HALT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a crash dump may wait for locks.
@@ -41,12 +41,13 @@ pub(crate) fn register(endpoint: &Arc<Endpoint>) {
     open.push(Arc::downgrade(endpoint));
 }
 
-/// Sends what is queued, then closes the links. Runs while the VM halts.
+/// Sends what is queued, closes the links, and stores what has arrived. Runs while the VM halts.
 pub(crate) fn shut_down_endpoints() {
     let open = std::mem::take(&mut *OPEN.lock());
     for endpoint in open.iter().filter_map(Weak::upgrade) {
         endpoint.halt(HALT_TIMEOUT);
     }
+    barrel_gossip::persist::commit_all(HALT_TIMEOUT);
     report_backlogs();
 }
 

@@ -294,9 +294,7 @@ fn map_pursue<'a>(
         return Ok((atoms::error(), signal::atom(env, "bad_goal")).encode(env));
     };
     Ok(with_gossip(env, &node, |running| {
-        running.gossip.query(id, move |node, now| {
-            Answer::Progress(node.pursue_goal(now, map, ticket, &goal))
-        })?;
+        running.gossip.pursue_goal(id, map, ticket, goal)?;
         Ok(atoms::ok().encode(env))
     }))
 }

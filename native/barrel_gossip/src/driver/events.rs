@@ -28,9 +28,11 @@ impl Driver {
                 return;
             }
             // The next start waits for the saved peers, but not for one that has left.
-            Event::Left | Event::NodeDown { left: true, .. } => self
-                .persistence
-                .save_peers(&self.node.saved(self.clock.now())),
+            Event::Left | Event::NodeDown { left: true, .. } => {
+                self.persistence
+                    .save_peers(&self.node.saved(self.clock.now()));
+                self.persistence.commit();
+            }
             // A node without contacts finds the cluster again through its neighbours alone.
             Event::PeerUp(_) if self.node.overlay().active().nth(1).is_none() => {
                 self.persistence

@@ -97,3 +97,7 @@ fn row(table: Table, key: &[u8], value: &[u8]) -> Write {
         value: Some(Bytes::copy_from_slice(value)),
     }
 }
+
+pub(crate) fn is_incarnation_row(write: &Write) -> bool {
+    write.table == Table::Node && write.key == INCARNATION
+}

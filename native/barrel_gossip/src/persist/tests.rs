@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use barrel_node::Table;
 
+use super::queue::MAX_QUEUED_BYTES;
 use super::*;
 
 type Outcome = (u64, Result<(), DiskError>);

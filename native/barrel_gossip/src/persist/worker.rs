@@ -116,6 +116,7 @@ impl Worker {
                 self.on_job(job);
             }
             self.flush();
+            self.shared.queue.finish();
             if closed {
                 return;
             }
@@ -129,14 +130,7 @@ impl Worker {
             Some(_) if self.dropped => RETRY_ALL,
             Some(_) => RETRY,
         };
-        let mut queue = self.shared.queue.lock();
-        while queue.jobs.is_empty() && !queue.closed {
-            if self.shared.wake.wait_for(&mut queue, pause).timed_out() {
-                break;
-            }
-        }
-        queue.bytes = 0;
-        (std::mem::take(&mut queue.jobs), queue.closed)
+        self.shared.queue.take(pause)
     }
 
     fn on_job(&mut self, job: Job) {
