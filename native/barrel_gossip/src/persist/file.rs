@@ -25,6 +25,9 @@ pub const FILE: &str = "stores.redb";
 /// map with a million entries.
 const CACHE: usize = 4 << 20;
 
+/// Smaller files are not worth a compaction.
+const MIN_COMPACTED: u64 = 2 << 20;
+
 /// How long to wait for a file that is in use. An endpoint that has just closed may still be
 /// writing its last rows.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,7 +87,25 @@ impl StoreFile {
                 Err(DiskError::InUse(_)) if since.elapsed() < IN_USE_TIMEOUT => {
                     std::thread::sleep(Duration::from_millis(20));
                 }
-                other => return other.map(|_| file),
+                Err(error) => return Err(error),
+                Ok(_) => return file.shrink().map(|()| file),
+            }
+        }
+    }
+
+    /// Compacts a file that is mostly free space. If that fails, as on a full disk, the file is used as it is.
+    fn shrink(&mut self) -> Result<(), DiskError> {
+        let path = self.path.clone();
+        let size = fs::metadata(&path).map_or(0, |meta| meta.len());
+        if size < MIN_COMPACTED {
+            return Ok(());
+        }
+        let open = self.opened()?;
+        match catch_panic("disk", || compact_if_sparse(&mut open.database, size)) {
+            Ok(Ok(())) => open.record_own_write(&path),
+            Ok(Err(_)) | Err(_) => {
+                self.close();
+                self.reopen().map(drop)
             }
         }
     }
@@ -404,6 +425,18 @@ fn open(path: &Path) -> Result<Option<Open>, DiskError> {
         Err(_) => DiskError::Corrupt(path.into(), "it made redb panic".into()),
     };
     Err(cause_of(error, &monitor))
+}
+
+/// redb doubles a file when it grows, so a file that is half free is normal.
+fn compact_if_sparse(database: &mut Database, file_size: u64) -> Result<(), redb::Error> {
+    let writing = database.begin_write()?;
+    let stats = writing.stats()?;
+    writing.abort()?;
+    let used = stats.allocated_pages() * stats.page_size() as u64;
+    if used < file_size / 3 {
+        database.compact()?;
+    }
+    Ok(())
 }
 
 /// Creates the file under a temporary name and renames it, so that it is never seen incomplete.

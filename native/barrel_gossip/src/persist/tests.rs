@@ -720,3 +720,22 @@ fn a_map_is_read_in_pages_with_its_entries_last() {
     assert!(all.iter().flatten().map(|(key, _)| key).eq(&keys));
     assert_eq!(pages(&disk, MAP, ControlFlow::Break(())).unwrap(), all[..1]);
 }
+
+#[test]
+fn a_file_that_is_mostly_free_shrinks_when_it_is_opened() {
+    let dir = tempfile::tempdir().unwrap();
+    let size = || fs::metadata(dir.path().join(FILE)).unwrap().len();
+    let (disk, outcomes) = open(dir.path());
+    let keys = || (0..4000).map(|n| n.to_string());
+    let value = "x".repeat(1500);
+    let mut batch: Vec<_> = keys().map(|key| put(MAP, &key, &value)).collect();
+    batch.extend(keys().take(100).map(|key| put(OTHER, &key, &value)));
+    outcome(&outcomes, disk.write(batch)).unwrap();
+    disk.write(keys().map(|key| delete(MAP, &key)).collect());
+    close((disk, outcomes));
+    let before = size();
+    let (disk, outcomes) = open(dir.path());
+    assert!(size() < before / 4, "{} of {before}", size());
+    outcome(&outcomes, disk.write(vec![put(OTHER, "new", "value")])).unwrap();
+    assert_eq!(rows(&disk, OTHER).unwrap().len(), 101);
+}
