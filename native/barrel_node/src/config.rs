@@ -72,6 +72,8 @@ pub struct Config {
     /// Broadcasts are refused while all links together have more bytes queued than this. The
     /// default allows two of the largest broadcasts for each of four neighbours.
     pub busy_above: usize,
+    /// The first incarnation of this node in its VM, if this gossip node replaces an earlier one.
+    pub first_incarnation: Option<u64>,
     /// The announced versions and features. Only compatibility tests change them.
     pub dialect: Dialect,
     /// The most entries of one log on a node of version 1. Only compatibility tests change it.
@@ -99,6 +101,7 @@ impl Default for Config {
             configured_contacts: Vec::new(),
             max_drift_ms: 500,
             busy_above: 8 << 20,
+            first_incarnation: None,
             dialect: Dialect::default(),
             version_1_entries: V1_ENTRIES,
         }

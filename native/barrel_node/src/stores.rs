@@ -6,6 +6,7 @@
 
 mod output;
 mod pool;
+mod presence;
 mod replicas;
 mod seen;
 
@@ -62,6 +63,9 @@ pub(crate) struct Stores {
     /// For each closed map, the incarnation that wrote last and its number of operations.
     /// Bounded by the map names that the application uses.
     pub(crate) closed: BTreeMap<Topic, (u64, u64)>,
+    /// The first incarnation of this node in its VM.
+    pub(crate) first_incarnation: u64,
+    ended_vms: Vec<presence::EndedVm>,
     /// Another start of this node may have written under its current incarnation.
     pub(crate) may_be_reused: bool,
     /// Only in simulations: shares equal entries between nodes.
@@ -121,6 +125,8 @@ impl Stores {
             blank: BTreeMap::new(),
             incomplete: BTreeSet::new(),
             closed: BTreeMap::new(),
+            first_incarnation: config.first_incarnation.unwrap_or(incarnation),
+            ended_vms: Vec::new(),
             may_be_reused: false,
             pool: None,
         }
@@ -388,12 +394,13 @@ impl Stores {
 
     /// Starts a new incarnation of a member. Drops the services of earlier incarnations, even if
     /// the new one registers none.
-    pub(crate) fn begin(&mut self, member: NodeId, incarnation: u64) {
+    pub(crate) fn begin(&mut self, now: Now, member: NodeId, incarnation: u64) {
         if self
             .registry
             .context(member)
             .is_some_and(|(known, _)| known < incarnation)
         {
+            self.end_presence(now, member, incarnation);
             // Cannot fail for an incarnation that has a record.
             let _ = self.registry.start_incarnation(member, incarnation);
         }
@@ -405,9 +412,10 @@ impl Stores {
         self.log_mut(topic)?.poll_repair()
     }
 
-    /// Ends an incarnation of a member. Its services are dropped; its map entries stay. `left`
-    /// means that there is no newer incarnation, so its record is dropped too.
-    pub(crate) fn depart(&mut self, member: NodeId, incarnation: u64, left: bool) {
+    /// Ends an incarnation of a member. Its services are dropped; its map entries stay, except
+    /// for [`presence`]. `left` means that there is no newer incarnation, so its record is dropped too.
+    pub(crate) fn depart(&mut self, now: Now, member: NodeId, incarnation: u64, left: bool) {
+        self.end_presence(now, member, incarnation);
         self.registry.depart(member, incarnation);
         if left {
             if let Some(directory) = &mut self.directory {
@@ -444,7 +452,10 @@ impl Stores {
 
     pub(crate) fn poll_timeout(&self) -> Option<Duration> {
         let maps = self.maps.values().filter_map(LwwMap::poll_timeout);
-        maps.chain(self.opening.values().copied()).min()
+        let freeing = self.ended_vms.iter().map(|vm| vm.free_at);
+        maps.chain(self.opening.values().copied())
+            .chain(freeing)
+            .min()
     }
 
     /// Whether the log of `origin` has a hole. For a map, whether its current log has one.

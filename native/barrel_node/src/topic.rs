@@ -59,6 +59,11 @@ impl Topic {
         Self::of_map(&[])
     }
 
+    /// A node announces this further map if it uses the map for presence. The name is no valid UTF-8.
+    pub(crate) fn presence(self) -> Self {
+        Self::of_map(&[&[0xff][..], &self.0.to_be_bytes()].concat())
+    }
+
     /// Whether this is the topic of a map.
     #[must_use]
     pub fn is_map(self) -> bool {

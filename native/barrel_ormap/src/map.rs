@@ -88,6 +88,7 @@ mod mark;
 mod older;
 mod own;
 mod page;
+mod presence;
 mod provisional;
 mod record;
 mod rejoin;

@@ -81,6 +81,7 @@ async fn run_with_restarts(
     let mut incarnation = settings
         .incarnation
         .max(saved.incarnation.saturating_add(1));
+    settings.node.first_incarnation = Some(incarnation);
     // Nothing else runs on this thread yet. The inputs wait in their queue.
     std::thread::sleep(hlc::start_delay(saved.clock_floor_ms, clock::wall_ms()));
     let mut first_events = Vec::new();

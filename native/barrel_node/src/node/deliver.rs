@@ -304,7 +304,7 @@ impl Node {
                     self.emit(Event::Member { node: id, name });
                 }
                 self.newcomers.add(now.mono, id);
-                self.stores.begin(id, incarnation);
+                self.stores.begin(now, id, incarnation);
                 self.note_version(id, claims.versions.1, is_new);
             }
             // A member has this name, so the services of this node must stay hidden.
@@ -315,7 +315,7 @@ impl Node {
             }
             Err(barrel_members::RecordError::Departed) => {
                 let left = self.members.record_summary(id).is_none();
-                self.stores.depart(id, incarnation, left);
+                self.stores.depart(now, id, incarnation, left);
             }
             // `members` emits its own events for the other refusals.
             Err(_) => {}

@@ -169,6 +169,7 @@ impl Node {
     /// Runs the expired timers.
     pub fn handle_timeout(&mut self, now: Now) {
         let is_due = |at: Option<Duration>| at.is_some_and(|at| at <= now.mono);
+        self.stores.free_presence(now, &self.clock, &self.members);
         self.commit(now);
         if is_due(self.overlay.poll_timeout()) {
             self.overlay.handle_timeout(now.mono);

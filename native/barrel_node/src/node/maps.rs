@@ -112,6 +112,7 @@ impl Node {
             .filter(|replica| *replica != me)
             .collect();
         for peer in &others {
+            self.stores.follow_presence(*peer);
             self.start_sync(now, *peer, map);
         }
         // There is no other replica, and no first sync is pending that could reveal one.
@@ -143,14 +144,24 @@ impl Node {
     /// Announces that this node replicates an open map. Returns `false` while the registry has no
     /// room for that, and must then be called again.
     pub fn announce_map(&mut self, now: Now, map: Topic) -> bool {
+        let is_presence = self
+            .map(map)
+            .is_some_and(|store| store.config().is_presence());
+        let first = self.stores.first_incarnation.to_be_bytes();
+        if is_presence && !self.announce(now, map.presence(), &first) {
+            return false;
+        }
+        self.announce(now, map, &self.stores.announcement(map, &[]))
+    }
+
+    fn announce(&mut self, now: Now, map: Topic, value: &[u8]) -> bool {
         let key = replica_key(map);
         if self.stores.registry.own_value(&key).is_some() {
             return true;
         }
         let stamp = self.clock.now(now.wall_ms);
-        let value = self.stores.announcement(map, &[]);
-        let is_announced = self.room().has_room_for(&key, &value)
-            && self.stores.registry.insert(&key, &value, stamp).is_ok();
+        let is_announced = self.room().has_room_for(&key, value)
+            && self.stores.registry.insert(&key, value, stamp).is_ok();
         self.pump(now);
         is_announced
     }
@@ -198,6 +209,7 @@ impl Node {
             let written = (store.me().inc, store.written());
             self.stores.closed.insert(map, written);
             self.stores.registry.remove(&replica_key(map));
+            self.stores.registry.remove(&replica_key(map.presence()));
             self.stores.opening.remove(&map);
             self.stores.unsynced.remove(&map);
         }

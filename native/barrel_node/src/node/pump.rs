@@ -187,7 +187,7 @@ impl Node {
                     // A neighbour is removed later, on `NodeDown`: `PeerDown` needs its name.
                     self.overlay.handle_left(now.mono, member);
                 }
-                self.stores.depart(member, incarnation, left);
+                self.stores.depart(now, member, incarnation, left);
                 self.emit_member_removed(member, name);
             }
             MembersOutput::Reconsider(member) => {

@@ -85,7 +85,13 @@ impl Stores {
                 barrel_ormap::Change::Reset => Event::ServicesReset,
                 barrel_ormap::Change::Complete => Event::ServicesComplete,
             };
-            match self.replicas.on_event(&event, stamp) {
+            let change = self.replicas.on_event(&event, stamp);
+            if change != RegistryChange::Service
+                && let Event::ServiceUp { origin, .. } = event
+            {
+                self.follow_presence(origin);
+            }
+            match change {
                 RegistryChange::Service => return Some(StoreOutput::Event(event)),
                 RegistryChange::NewReplica { map, replica } => {
                     return Some(StoreOutput::NewReplica { map, replica });

@@ -92,15 +92,20 @@ impl Replicas {
         Some(self.by_map.get(&map)?.get(&node)?.0)
     }
 
+    /// The value of a node's announcement.
+    pub(crate) fn announced(&self, map: Topic, node: NodeId) -> Option<&[u8]> {
+        Some(self.by_map.get(&map)?.get(&node)?.1.value())
+    }
+
     pub(crate) fn sources(&self, map: Topic, node: NodeId) -> Sources {
-        let announced = self.by_map.get(&map).and_then(|all| all.get(&node));
-        announced.map_or_else(Sources::default, |(_, pair)| Sources::decode(pair.value()))
+        self.announced(map, node)
+            .map_or_else(Sources::default, Sources::decode)
     }
 
     /// Whether a node has a replica that is not blank.
     pub(crate) fn is_keeper(&self, map: Topic, node: NodeId) -> bool {
-        let announced = self.by_map.get(&map).and_then(|all| all.get(&node));
-        announced.is_some_and(|(_, pair)| !announces_blank(pair.value()))
+        self.announced(map, node)
+            .is_some_and(|value| !announces_blank(value))
     }
 }
 

@@ -24,6 +24,7 @@ mod names;
 mod net;
 mod oversized;
 mod periodic;
+mod presence;
 mod relays;
 mod room;
 mod schedules;

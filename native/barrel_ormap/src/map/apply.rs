@@ -340,6 +340,7 @@ impl LwwMap {
             }
             if is_due {
                 latest = latest.max(add.hlc);
+                self.renew_if_freed(&entry);
                 self.insert_entry(entry);
             } else {
                 self.park(entry);

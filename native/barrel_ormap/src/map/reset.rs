@@ -283,6 +283,7 @@ impl LwwMap {
         let mut dead = self.dead_by(name, delta, set);
         let has_moved = self.settle_stranded(from, name, set, &mut dead);
         let has_rescued = self.rescue(name, set, &mut dead);
+        let has_renewed = self.renew_collected(&mut dead);
         let spared = self.logs_spared_for(&dead);
         for entry in &dead {
             if entry.is_removal() {
@@ -305,7 +306,7 @@ impl LwwMap {
             self.resets.require_confirmation(None, log);
         }
         Applied {
-            new: confirmed || has_moved || has_rescued || !dead.is_empty(),
+            new: confirmed || has_moved || has_rescued || has_renewed || !dead.is_empty(),
             latest: Hlc::ZERO,
         }
     }

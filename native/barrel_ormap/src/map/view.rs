@@ -11,6 +11,7 @@ use crate::pair::Pair;
 
 use super::entry::{Entry, LogName};
 use super::index::Index;
+use super::log::Log;
 use super::{Config, LwwMap, Span};
 
 /// A change of the visible entries.
@@ -71,6 +72,8 @@ pub(super) struct View {
     pub(super) is_tracking: bool,
     /// With `prune_on_peer_down`: this node and the reachable members.
     reachable: Option<BTreeSet<NodeId>>,
+    /// For [presence](super::presence): the first incarnation of each writer whose values are shown.
+    first_shown: BTreeMap<NodeId, u64>,
     /// Live entries that were [rejected](LwwMap::reject).
     rejected: BTreeSet<(LogName, u64)>,
     /// Holds each key once. The caller empties it after each update.
@@ -84,6 +87,7 @@ impl View {
         Self {
             is_tracking: true,
             reachable: config.prune_on_peer_down.then(|| BTreeSet::from([me])),
+            first_shown: BTreeMap::new(),
             rejected: BTreeSet::new(),
             pending: BTreeMap::new(),
             order: BTreeMap::new(),
@@ -101,12 +105,16 @@ impl View {
 
     /// Returns true if the entry is visible when it is the current entry of its key.
     pub(super) fn shows(&self, entry: &Entry) -> bool {
-        !entry.is_removal() && !self.hides(entry.writer()) && !self.rejected.contains(&entry.dot())
+        !entry.is_removal() && !self.hides(entry) && !self.rejected.contains(&entry.dot())
     }
 
-    fn hides(&self, writer: NodeId) -> bool {
-        let reachable = self.reachable.as_ref();
-        reachable.is_some_and(|reachable| !reachable.contains(&writer))
+    fn hides(&self, entry: &Entry) -> bool {
+        let Some(reachable) = &self.reachable else {
+            return false;
+        };
+        let writer = entry.writer();
+        let first = self.first_shown.get(&writer).copied().unwrap_or(0);
+        !reachable.contains(&writer) || entry.log.origin == writer && entry.log.inc < first
     }
 
     /// Saves the visible value of a key before an update, so that `poll_change` can compare.
@@ -178,17 +186,40 @@ impl LwwMap {
         }
     }
 
+    /// With `prune_on_peer_down`, hides what a writer has written before this incarnation.
+    pub fn show_from(&mut self, writer: NodeId, inc: u64) {
+        if self.view.first_shown.get(&writer) != Some(&inc) {
+            self.track_writer(writer);
+            self.view.first_shown.insert(writer, inc);
+        }
+    }
+
+    /// Undoes [`LwwMap::show_from`] for a writer that is gone, unless it has left values.
+    pub fn forget_writer(&mut self, writer: NodeId) {
+        if !self
+            .logs
+            .open_within(Span::of_writer(writer))
+            .any(Log::has_values)
+        {
+            self.view.first_shown.remove(&writer);
+        }
+    }
+
     /// Tracks the keys of a writer, and returns the set that decides whether they are shown.
     fn change_reachable(&mut self, writer: NodeId) -> Option<&mut BTreeSet<NodeId>> {
         if !self.config.prune_on_peer_down || writer == self.me().origin {
             return None;
         }
+        self.track_writer(writer);
+        self.view.reachable.as_mut()
+    }
+
+    fn track_writer(&mut self, writer: NodeId) {
         let logs = self.logs.open_within(Span::of_writer(writer));
         let entries = logs.flat_map(|log| log.live.values());
         for entry in entries.chain(self.moved.written_by(writer)) {
             self.view.track_change(&self.index, entry.key());
         }
-        self.view.reachable.as_mut()
     }
 
     /// Hides this value of another node, which a validator has refused. It is still stored and
