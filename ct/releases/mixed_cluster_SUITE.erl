@@ -870,7 +870,7 @@ a_via_name_of_a_released_node_takes_no_part_in_a_conflict(Config) ->
     AwaitPids([OfOld, OfA]),
     Event = cluster:run(B, fun() ->
         ok = barrel_p2p:subscribe_services(),
-        _ = Hold(),
+        ok = test_names:register_beside_others(<<"cart">>, spawn(timer, sleep, [infinity])),
         receive
             {barrel_p2p_service_event, {service_conflict, _, _, _} = Conflict} -> Conflict
         after ?WAIT_MS -> late

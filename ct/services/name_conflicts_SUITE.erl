@@ -26,6 +26,7 @@
     a_failing_function_keeps_both_and_does_not_block_the_registry/1,
     a_loser_that_traps_exits_loses_only_the_name/1,
     services_do_not_conflict/1,
+    a_name_of_another_node_is_refused/1,
     a_name_that_moves_quickly_is_no_conflict/1,
     an_outdated_entry_ends_no_process/1,
     a_draining_holder_conflicts_only_after_undrain/1
@@ -49,6 +50,7 @@ all() ->
         a_failing_function_keeps_both_and_does_not_block_the_registry,
         a_loser_that_traps_exits_loses_only_the_name,
         services_do_not_conflict,
+        a_name_of_another_node_is_refused,
         a_name_that_moves_quickly_is_no_conflict,
         an_outdated_entry_ends_no_process,
         a_draining_holder_conflicts_only_after_undrain,
@@ -146,7 +148,7 @@ a_function_chooses_the_winner_after_a_partition(Config) ->
 %%% Cases without a partition
 %%%===================================================================
 
-%% The holders register in the order of their nodes. `register_name/2' does not refuse a name of another node.
+%% The holders register in the order of their nodes.
 the_remedy_of_doctor_leaves_one_holder_of_kept_names(Config) ->
     [A, B, C, Observer | _] = all_nodes(Config),
     set_mode(Config, keep),
@@ -247,7 +249,7 @@ a_loser_that_traps_exits_loses_only_the_name(Config) ->
     [Older] = hold_in_order(Config, [A], trapped),
     Younger = start(Config, B, other_name),
     ok = run(Config, B, fun() -> gen_server:call(Younger, trap_exits) end),
-    yes = run(Config, B, fun() -> barrel_p2p:register_name(trapped, Younger) end),
+    ok = run(Config, B, fun() -> test_names:register_beside_others(trapped, Younger) end),
     assert_events(Config, Nodes, trapped, [event(trapped, Older, Younger, Older)]),
     await_pids(Config, trapped, [Older]),
     ?assertEqual([B, {name_conflict, trapped, Older}], run(Config, B, fun() -> gen_server:call({via, barrel_p2p, other_name}, items) end)).
@@ -261,10 +263,18 @@ services_do_not_conflict(Config) ->
         Pid
     end,
     Before = run(Config, A, Serve),
-    Via = run(Config, B, fun() -> hold(shared) end),
+    Via = run(Config, B, fun() -> hold_free_name(shared) end),
     After = run(Config, C, Serve),
     await_pids(Config, shared, [Before, Via, After]),
     assert_events(Config, Nodes, shared, []).
+
+a_name_of_another_node_is_refused(Config) ->
+    [A | _] = Nodes = all_nodes(Config),
+    Holder = start(Config, A, taken),
+    await_pids(Config, taken, [Holder]),
+    Register = fun() -> barrel_p2p:register_name(taken, self()) end,
+    ?assertEqual([no], lists:usort([run(Config, Node, Register) || Node <- Nodes])),
+    assert_events(Config, Nodes, taken, []).
 
 %% The next node registers as soon as the previous one has given up the name, so it often sees the old entry still.
 a_name_that_moves_quickly_is_no_conflict(Config) ->
@@ -278,7 +288,7 @@ a_name_that_moves_quickly_is_no_conflict(Config) ->
                 true -> erpc:call(node(Old), barrel_p2p, unregister_name, [moving]);
                 false -> gen_server:stop(Old)
             end,
-        erpc:call(lists:nth(N rem length(Nodes) + 1, Nodes), fun() -> hold(moving) end)
+        erpc:call(lists:nth(N rem length(Nodes) + 1, Nodes), fun() -> hold_free_name(moving) end)
     end,
     prove:check("moves of a via name", Rounds, fun() ->
         Last = run(Config, A, fun() -> lists:foldl(Move, hold(moving), lists:seq(1, Rounds)) end),
@@ -459,6 +469,11 @@ start_holder() ->
     Pid.
 
 hold(Name) ->
+    Pid = start_holder(),
+    ok = test_names:register_beside_others(Name, Pid),
+    Pid.
+
+hold_free_name(Name) ->
     Pid = start_holder(),
     yes = barrel_p2p:register_name(Name, Pid),
     Pid.

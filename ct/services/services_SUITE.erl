@@ -303,7 +303,8 @@ an_expiring_exit_note_does_not_remove_a_new_registration(Config) ->
     cluster:run(A, fun() ->
         #{mine := Timer} = test_state:get(barrel_p2p_registry, exit_notes),
         ok = sys:suspend(barrel_p2p_gossip),
-        Register = gen_server:send_request(barrel_p2p_registry, {register, mine, Next, #{}}),
+        Key = barrel_p2p_canonical:encode(mine),
+        Register = gen_server:send_request(barrel_p2p_registry, {register, mine, Key, Next, #{}}),
         barrel_p2p_registry ! {timeout, Timer, {expire_exit_note, mine}},
         _ = sys:get_state(barrel_p2p_registry),
         ok = sys:resume(barrel_p2p_gossip),

@@ -624,7 +624,8 @@ unsubscribe_services() ->
 unsubscribe_services(Pid) ->
     barrel_p2p_registry:unsubscribe(Pid).
 
-%% @doc Like `global:register_name/2', for `{via, barrel_p2p, Name}'. Returns `no' on any error.
+%% @doc Like `global:register_name/2', for `{via, barrel_p2p, Name}'. Returns `no' if this node sees
+%% a holder of the `via' name on any node, and on any error.
 %%
 %% This is not a lock: another node can hold the same name, for example after a netsplit. Subscribers then get a
 %% `service_conflict' event, and the key `name_conflict' decides which process keeps the name.

@@ -16,7 +16,8 @@
 -module(barrel_p2p_canonical).
 
 %% API
--export([encode/1, normalize/1, decode/1, decode_name/1, has_map_keys/1, check/3, is_too_deep/1]).
+-export([encode/1, normalize/1, normalize_and_encode/1, decode/1, decode_name/1]).
+-export([has_map_keys/1, check/3, is_too_deep/1]).
 
 %% The creator pid in the encoding of a fun: <0.0.0> of `nonode@nohost'. The value is arbitrary, but must be
 %% the same on every node.
@@ -43,6 +44,17 @@ normalize(Term) ->
     case canonical(Term) of
         plain -> Term;
         Part -> binary_to_term(iolist_to_binary([131 | Part]))
+    end.
+
+%% @doc Returns both the normal form and the canonical encoding of a key.
+-spec normalize_and_encode(term()) -> {term(), binary()}.
+normalize_and_encode(Term) ->
+    case canonical(Term) of
+        plain ->
+            {Term, barrel_p2p_term:encode(Term)};
+        Part ->
+            Bytes = iolist_to_binary([131 | Part]),
+            {binary_to_term(Bytes), Bytes}
     end.
 
 %% @doc Decodes a key. Returns its normal form and its canonical encoding, which differs from `Bytes' if

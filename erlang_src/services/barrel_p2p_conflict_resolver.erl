@@ -14,7 +14,7 @@
 -include("barrel_p2p.hrl").
 
 %% API
--export([start/3, subscribe/0, handle_update/2, counts/0]).
+-export([start/3, is_taken/1, subscribe/0, handle_update/2, counts/0]).
 %% Internal: called from other nodes
 -export([is_current/2, evict/3]).
 %% Internal
@@ -33,6 +33,8 @@
 -define(COUNTED, [{kept, 1}, {resolved, 2}, {failed, 3}]).
 %% Long enough to open a channel, which `net_setuptime' limits to 7 s by default.
 -define(CALL_MS, 10000).
+%% How long a registration waits for the nodes of the holders that it sees.
+-define(TAKEN_MS, 1000).
 %% The time limit of the user's function, as for a `gen_server:call/2'.
 -define(CALLBACK_MS, 5000).
 
@@ -44,6 +46,15 @@
 -spec start(name(), Older :: holder(), Younger :: holder()) -> reference().
 start(Name, Older, Younger) ->
     element(2, barrel_p2p_spawn:monitored(?MODULE, run, [Name, Older, Younger])).
+
+%% @doc Whether a new registration would conflict with a holder that this node sees. A name may have
+%% moved just now, so a holder does not count if its node denies it. Runs in the caller.
+-spec is_taken(name()) -> boolean().
+is_taken(Name) ->
+    Counts = fun({_Time, Pid} = Holder) ->
+        node(Pid) =/= node() andalso call(node(Pid), is_current, [Name, Holder], ?TAKEN_MS) =/= false
+    end,
+    lists:any(Counts, barrel_p2p_services:holders(Name)).
 
 %% @doc Subscribes the caller to the broadcasts of resolvers. It must pass each `{barrel_p2p_entries, Update}' to
 %% {@link handle_update/2}. It needs no monitor if its supervisor restarts it with {@link barrel_p2p_entries}.

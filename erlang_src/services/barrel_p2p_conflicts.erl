@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tracks the `via' names of this node and finds their conflicts. The code runs in `barrel_p2p_registry'
+%%% @doc Finds and tracks the conflicts of this node's `via' names. The code runs in `barrel_p2p_registry'
 %%% and never blocks.
 %%%
 %%% A <em>conflict</em> is a pair of a local holder and the oldest holder of the same name on another node. Only
@@ -13,14 +13,14 @@
 -module(barrel_p2p_conflicts).
 
 %% API
--export([new/0, add/3, remove/2, find_time/2, check/2, check_kept/1, handle_info/2]).
+-export([new/0, remove/2, check/2, check_kept/1, handle_info/2]).
 
 -export_type([state/0]).
 
 -type name() :: barrel_p2p_services:name().
 -type holder() :: barrel_p2p_conflict_rule:holder().
 
-%% A `via' name of this node.
+%% A `via' name of this node that another node has, or had.
 -record(via, {
     holder :: holder(),
     status = idle :: idle | {queued, Ticket :: integer()} | {running, Monitor :: reference()} | {waiting, Timer :: reference()},
@@ -60,26 +60,13 @@
 new() ->
     #state{}.
 
-%% @doc Adds a `via' name of this node.
--spec add(name(), holder(), state()) -> state().
-add(Name, Holder, State) ->
-    store(Name, #via{holder = Holder}, State).
-
-%% @doc Removes a name. Does nothing if it is not a `via' name of this node.
+%% @doc Forgets a name that this node has given up.
 -spec remove(name(), state()) -> state().
 remove(Name, #state{names = Names, queue = Queue} = State) ->
     case maps:take(Name, Names) of
         {#via{status = {queued, Ticket}}, Rest} -> State#state{names = Rest, queue = gb_trees:delete(Ticket, Queue)};
         {_, Rest} -> State#state{names = Rest};
         error -> State
-    end.
-
-%% @doc Returns the registration time of a `via' name of this node.
--spec find_time(name(), state()) -> {ok, barrel_p2p_conflict_rule:time()} | error.
-find_time(Name, #state{names = Names}) ->
-    case Names of
-        #{Name := #via{holder = {Time, _}}} -> {ok, Time};
-        _ -> error
     end.
 
 %% @doc Looks for a conflict of this name, and has it resolved. Call it after each change of the name's entries.
@@ -96,8 +83,13 @@ check(Name, #state{names = Names, queue = Queue} = State) ->
                     start_resolvers(store(Name, Via#via{status = {queued, Ticket}}, Queued))
             end;
         %% a name that is not idle is checked again when its attempt ends
-        _ ->
-            State
+        #{Name := _} ->
+            State;
+        #{} ->
+            case barrel_p2p_services:contested_holder(Name) of
+                {ok, Holder} -> check(Name, store(Name, #via{holder = Holder}, State));
+                error -> State
+            end
     end.
 
 %% @doc Has the conflicts resolved again in which both holders were kept.

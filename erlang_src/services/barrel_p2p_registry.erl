@@ -63,19 +63,20 @@
 -type filter() :: barrel_p2p:service_filter().
 -type options() :: barrel_p2p:whereis_options().
 
+-type write() :: {name(), Key :: binary(), pid(), Meta :: map()}.
 %% What changes the local services.
 -type change() :: {call, Request :: term(), gen_server:from()} | {exit, pid(), Reason :: term()} | {expire, name(), reference()} | republish.
 
 -record(state, {
-    pids = #{} :: #{pid() => {Monitor :: reference(), #{name() => []}}},
+    owners :: barrel_p2p_service_owners:owners(),
     %% the exit notes in the log, with the timer that removes each
     exit_notes = #{} :: #{name() => reference()},
     %% the write that waits for its result, and the changes that wait for it
-    pending :: {name(), pid(), map(), gen_server:from()} | undefined,
+    pending :: {write(), gen_server:from()} | undefined,
     postponed = queue:new() :: queue:queue(change()),
     %% since when writes have found no gossip node, in monotonic milliseconds
     failing_since :: integer() | undefined,
-    subscribers :: barrel_p2p_subscribers:subscribers([filter_test()]),
+    watchers :: barrel_p2p_service_watchers:watchers(),
     waiting = #{} :: #{name() => #{reference() => gen_server:from()}},
     %% the lookups that wait for the first join; each has its own timeout
     first_lookups = #{} :: #{name() => [gen_server:from()]},
@@ -84,8 +85,6 @@
     %% this node is draining: its services are visible only locally
     withdrawn :: boolean()
 }).
-
--type filter_test() :: all | {name, name()} | {match, ets:match_pattern() | term(), ets:comp_match_spec()}.
 
 %% Limit for the encoded name and metadata. The gossip node allows a little more, for the pid, its node name and the
 %% registration time of a `via' name.
@@ -119,20 +118,35 @@ start_link() ->
 register_service(_Name, Pid, _Meta) when node(Pid) =/= node() ->
     {error, not_local};
 register_service(Name, Pid, Meta) when is_pid(Pid), is_map(Meta) ->
-    call_if_valid(Name, Meta, fun(Normal) -> {register, Normal, Pid, Meta} end).
+    case check_write(Name, Meta) of
+        {ok, Normal, Key} -> gen_server:call(?MODULE, {register, Normal, Key, Pid, Meta}, infinity);
+        {error, _} = Error -> Error
+    end.
 
 %% @doc Registers a local process under a `via' name, to which the key `name_conflict' applies. The errors are those
-%% of {@link register_service/3}.
+%% of {@link register_service/3}. A holder on another node gives `already_registered' too.
 -spec register_name(name(), pid()) -> ok | {error, already_registered | not_local | too_large | too_deep | full | not_listening}.
 register_name(_Name, Pid) when node(Pid) =/= node() ->
     {error, not_local};
 register_name(Name, Pid) when is_pid(Pid) ->
-    call_if_valid(Name, #{}, fun(Normal) -> {register, Normal, Pid, via} end).
+    case check_write(Name, #{}) of
+        {ok, Normal, Key} -> register_unless_taken(Normal, Key, Pid);
+        {error, _} = Error -> Error
+    end.
+
+register_unless_taken(Name, Key, Pid) ->
+    case barrel_p2p_conflict_resolver:is_taken(Name) of
+        true -> {error, already_registered};
+        false -> gen_server:call(?MODULE, {register, Name, Key, Pid, via}, infinity)
+    end.
 
 %% @doc Replaces the metadata of a local service.
 -spec update_service(name(), map()) -> ok | {error, not_found | too_large | too_deep | reserved_key | full | not_listening}.
 update_service(Name, Meta) when is_map(Meta) ->
-    call_if_valid(Name, Meta, fun(Normal) -> {update, Normal, Meta} end).
+    case check_write(Name, Meta) of
+        {ok, Normal, Key} -> gen_server:call(?MODULE, {update, Normal, Key, Meta}, infinity);
+        {error, _} = Error -> Error
+    end.
 
 %% @doc Unregisters a local service.
 -spec unregister_service(name()) -> ok.
@@ -235,7 +249,7 @@ resolve_conflicts() ->
 %% @doc Subscribes a process to service events. Each call adds a filter.
 -spec subscribe(pid(), filter()) -> ok.
 subscribe(Pid, Filter) when is_pid(Pid) ->
-    gen_server:call(?MODULE, {subscribe, Pid, compile(Filter)}).
+    gen_server:call(?MODULE, {subscribe, Pid, barrel_p2p_service_watchers:check_filter(Filter)}).
 
 %% @doc Unsubscribes a process. No event is sent after this returns, but earlier ones may be in its mailbox.
 -spec unsubscribe(pid()) -> ok.
@@ -274,17 +288,18 @@ evict(Name, {Time, Pid}, Winner) when is_pid(Pid) ->
     gen_server:call(?MODULE, {evict, barrel_p2p_canonical:normalize(Name), Time, Pid, Winner}, infinity).
 
 %% A very large name or metadata is refused without encoding it.
-call_if_valid(Name, Meta, Request) ->
+check_write(Name, Meta) ->
     case barrel_p2p_services:is_marked_via(Meta) orelse barrel_p2p_canonical:check(Name, Meta, ?MAX_BYTES) of
         true -> {error, reserved_key};
-        ok -> call_if_small(Name, Meta, Request);
+        ok -> check_encoded(Name, Meta);
         {error, _} = Error -> Error
     end.
 
-call_if_small(Name, Meta, Request) ->
-    case byte_size(barrel_p2p_canonical:encode(Name)) + byte_size(barrel_p2p_term:encode(Meta)) > ?MAX_BYTES of
+check_encoded(Name, Meta) ->
+    {Normal, Key} = barrel_p2p_canonical:normalize_and_encode(Name),
+    case byte_size(Key) + byte_size(barrel_p2p_term:encode(Meta)) > ?MAX_BYTES of
         true -> {error, too_large};
-        false -> gen_server:call(?MODULE, Request(barrel_p2p_canonical:normalize(Name)), infinity)
+        false -> {ok, Normal, Key}
     end.
 
 choose(_Strategy, [Pid]) ->
@@ -303,10 +318,6 @@ choose(nearest, Pids) ->
     {Best, _} = lists:min(Ranked),
     choose(random, [Pid || {Rtt, Pid} <- Ranked, Rtt =:= Best]).
 
-compile({match, Pattern}) -> {match, Pattern, ets:match_spec_compile([{{Pattern}, [], [true]}])};
-compile({name, Name}) -> {name, barrel_p2p_canonical:normalize(Name)};
-compile(all) -> all.
-
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
@@ -319,13 +330,14 @@ init([]) ->
     %% a million exits may arrive at once, and a long mailbox on the heap would slow every garbage collection
     _ = process_flag(message_queue_data, off_heap),
     State = #state{
-        subscribers = barrel_p2p_subscribers:restore(?MODULE),
+        owners = barrel_p2p_service_owners:new(),
+        watchers = barrel_p2p_service_watchers:restore(),
         conflict_broadcasts = barrel_p2p_conflict_resolver:subscribe(),
         withdrawn = barrel_p2p_lifecycle:is_draining()
     },
     _ = barrel_p2p_routine:send_within(?HIDDEN_RETRY_MS, retry_hidden),
     ok = barrel_p2p_conflict_resolver:create_counters(),
-    {ok, lists:foldl(fun({Name, Pid}, S) -> restore_via(Name, Pid, add_name(Name, Pid, S)) end, State, Own)}.
+    {ok, lists:foldl(fun({Name, Pid}, S) -> check_conflict(Name, add_name(Name, Pid, S)) end, State, Own)}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call(Request, From, State) when
@@ -353,16 +365,10 @@ handle_call({await_first_join, Name}, From, #state{first_lookups = Lookups} = St
         false ->
             {reply, ok, State}
     end;
-handle_call({subscribe, Pid, Filter}, _From, #state{subscribers = Subscribers} = State) ->
-    Filters = barrel_p2p_subscribers:get(Pid, Subscribers, []),
-    More =
-        case has_filter(Filter, Filters) of
-            true -> Filters;
-            false -> [Filter | Filters]
-        end,
-    {reply, ok, State#state{subscribers = barrel_p2p_subscribers:put(Pid, More, Subscribers)}};
-handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers} = State) ->
-    {reply, ok, State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)}};
+handle_call({subscribe, Pid, Filter}, _From, #state{watchers = Watchers} = State) ->
+    {reply, ok, State#state{watchers = barrel_p2p_service_watchers:add(Pid, Filter, Watchers)}};
+handle_call({unsubscribe, Pid}, _From, #state{watchers = Watchers} = State) ->
+    {reply, ok, State#state{watchers = barrel_p2p_service_watchers:remove(Pid, Watchers)}};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -378,12 +384,12 @@ handle_cast(_Message, State) ->
 handle_info(Message, State) ->
     {noreply, handle_other_info(Message, State)}.
 
-handle_other_info({barrel_p2p_entries_written, service, Result}, #state{pending = {_, _, _, _}} = State) ->
+handle_other_info({barrel_p2p_entries_written, service, Result}, #state{pending = {_, _}} = State) ->
     apply_postponed(finish_pending(Result, State));
-handle_other_info(retry_pending, #state{pending = {Name, Pid, Meta, From}} = State) ->
-    apply_postponed(offer(Name, Pid, Meta, From, State#state{pending = undefined}));
-handle_other_info({subscriber_down, _Monitor, process, Pid, _Reason}, #state{subscribers = Subscribers} = State) ->
-    State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)};
+handle_other_info(retry_pending, #state{pending = {Write, From}} = State) ->
+    apply_postponed(offer(Write, From, State#state{pending = undefined}));
+handle_other_info({subscriber_down, _Monitor, process, Pid, _Reason}, State) ->
+    State#state{watchers = barrel_p2p_service_watchers:remove(Pid, State#state.watchers)};
 handle_other_info({owner_down, _Monitor, process, Pid, Reason}, State) ->
     change({exit, Pid, Reason}, State);
 handle_other_info({timeout, Timer, {await_timeout, Name}}, #state{waiting = Waiting} = State) ->
@@ -449,16 +455,18 @@ apply_change(republish, #state{withdrawn = Withdrawn} = State) ->
     _ = Withdrawn orelse publish_all(),
     State.
 
-apply_call({register, Name, Pid, Meta}, From, State) ->
+apply_call({register, Name, Key, Pid, Meta}, From, State) ->
     case [{Holder, is_process_alive(Holder)} || Holder <- barrel_p2p_services:own_pids(Name)] of
-        [] -> register(Name, Pid, Meta, From, State);
+        [] -> offer({Name, Key, Pid, new_meta(Name, Meta)}, From, State);
         [{_, true}] -> reply(From, {error, already_registered}, State);
         %% the holder has exited, but that has not been handled yet
-        [{Holder, false}] -> register(Name, Pid, Meta, From, handle_owner_exit(Holder, noproc, State))
+        [{Holder, false}] ->
+            Freed = handle_owner_exit(Holder, noproc, State),
+            offer({Name, Key, Pid, new_meta(Name, Meta)}, From, Freed)
     end;
-apply_call({update, Name, Meta}, From, State) ->
+apply_call({update, Name, Key, Meta}, From, State) ->
     case barrel_p2p_services:own_pids(Name) of
-        [Pid] -> offer(Name, Pid, keep_via(Name, Meta, State), From, State);
+        [Pid] -> offer({Name, Key, Pid, keep_via(Name, Meta)}, From, State);
         [] -> reply(From, {error, not_found}, State)
     end;
 apply_call({unregister, Name}, From, State) ->
@@ -471,13 +479,10 @@ apply_call({unregister, Name}, From, State) ->
     end;
 apply_call({evict, _Name, _Time, _Pid, _Winner}, From, #state{withdrawn = true} = State) ->
     reply(From, outdated, State);
-apply_call({evict, Name, Time, Pid, Winner}, From, #state{conflicts = Conflicts} = State) ->
-    IsHolder = barrel_p2p_services:own_pids(Name) =:= [Pid] andalso barrel_p2p_conflicts:find_time(Name, Conflicts) =:= {ok, Time},
-    _ = IsHolder andalso exit(Pid, {name_conflict, Name, Winner}),
-    %% a process that traps exits survives, but loses the name
-    case IsHolder andalso is_process_alive(Pid) of
-        true -> apply_call({unregister, Name}, From, State);
-        false -> reply(From, ok, State)
+apply_call({evict, Name, Time, Pid, Winner}, From, State) ->
+    case barrel_p2p_services:own_holder(Name) of
+        {ok, {Time, Pid}} -> evict_holder(Name, Pid, Winner, From, State);
+        _ -> reply(From, ok, State)
     end;
 apply_call(withdraw, From, State) ->
     ok = barrel_p2p_entries:set_services([removal(Name) || {Name, _, _} <- barrel_p2p_services:own()]),
@@ -492,41 +497,32 @@ reply(From, Reply, State) ->
     gen_server:reply(From, Reply),
     State.
 
-register(Name, Pid, via, From, State) ->
-    Time = barrel_p2p_conflict_rule:registration_time(os:system_time(microsecond), barrel_p2p_services:holders(Name)),
-    offer(Name, Pid, barrel_p2p_services:mark_via(#{}, Time), From, State);
-register(Name, Pid, Meta, From, State) ->
-    offer(Name, Pid, Meta, From, State).
+evict_holder(Name, Pid, Winner, From, State) ->
+    true = exit(Pid, {name_conflict, Name, Winner}),
+    %% a process that traps exits survives, but loses the name
+    case is_process_alive(Pid) of
+        true -> apply_call({unregister, Name}, From, State);
+        false -> reply(From, ok, State)
+    end.
 
-keep_via(Name, Meta, #state{conflicts = Conflicts}) ->
-    case barrel_p2p_conflicts:find_time(Name, Conflicts) of
-        {ok, Time} -> barrel_p2p_services:mark_via(Meta, Time);
+new_meta(Name, via) ->
+    Known = barrel_p2p_services:holders(Name),
+    Time = barrel_p2p_conflict_rule:registration_time(os:system_time(microsecond), Known),
+    barrel_p2p_services:mark_via(#{}, Time);
+new_meta(_Name, Meta) ->
+    Meta.
+
+keep_via(Name, Meta) ->
+    case barrel_p2p_services:own_holder(Name) of
+        {ok, {Time, _Pid}} -> barrel_p2p_services:mark_via(Meta, Time);
         error -> Meta
     end.
 
-restore_via(Name, Pid, #state{conflicts = Conflicts} = State) ->
-    case lists:keyfind(Pid, 2, barrel_p2p_services:holders(Name)) of
-        false -> State;
-        Holder -> State#state{conflicts = barrel_p2p_conflicts:check(Name, barrel_p2p_conflicts:add(Name, Holder, Conflicts))}
-    end.
+add_name(Name, Pid, #state{owners = Owners} = State) ->
+    State#state{owners = barrel_p2p_service_owners:add(Name, Pid, Owners)}.
 
-add_name(Name, Pid, #state{pids = Pids} = State) ->
-    {Monitor, Names} =
-        case Pids of
-            #{Pid := Known} -> Known;
-            _ -> {erlang:monitor(process, Pid, [{tag, owner_down}]), #{}}
-        end,
-    State#state{pids = Pids#{Pid => {Monitor, Names#{Name => []}}}}.
-
-remove_name(Name, Pid, #state{pids = Pids} = State) ->
-    case Pids of
-        #{Pid := {Monitor, Names}} when map_size(Names) =:= 1 ->
-            %% no flush, which would scan the mailbox: a late exit message is harmless
-            erlang:demonitor(Monitor),
-            State#state{pids = maps:remove(Pid, Pids)};
-        #{Pid := {Monitor, Names}} ->
-            State#state{pids = Pids#{Pid := {Monitor, maps:remove(Name, Names)}}}
-    end.
+remove_name(Name, Pid, #state{owners = Owners} = State) ->
+    State#state{owners = barrel_p2p_service_owners:remove(Name, Pid, Owners)}.
 
 delete_row(Change, #state{conflicts = Conflicts} = State) ->
     Name = element(2, Change),
@@ -534,10 +530,10 @@ delete_row(Change, #state{conflicts = Conflicts} = State) ->
     notify_change(Change, State#state{conflicts = barrel_p2p_conflicts:remove(Name, Conflicts)}).
 
 %% Replaces each registration of an exited process with an exit note.
-handle_owner_exit(Pid, Reason, #state{pids = Pids} = State) ->
-    {_Monitor, Names} = maps:get(Pid, Pids, {none, #{}}),
+handle_owner_exit(Pid, Reason, #state{owners = Owners} = State) ->
+    {Names, Others} = barrel_p2p_service_owners:take(Pid, Owners),
     Remove = fun(Name, S) -> note_exit(Name, Reason, delete_row({service_down, Name, node(), Reason}, S)) end,
-    {Writes, Removed} = lists:mapfoldl(Remove, State#state{pids = maps:remove(Pid, Pids)}, maps:keys(Names)),
+    {Writes, Removed} = lists:mapfoldl(Remove, State#state{owners = Others}, Names),
     ok = barrel_p2p_entries:set_services(Writes),
     Removed.
 
@@ -552,17 +548,17 @@ note_exit(Name, _Reason, State) ->
 %%%===================================================================
 
 %% While services are withdrawn, they exist only in the local table.
-offer(Name, Pid, Meta, From, #state{withdrawn = true} = State) ->
-    insert_row(Name, Pid, Meta, From, State);
-offer(Name, Pid, Meta, From, State) ->
-    case barrel_p2p_entries:offer_service(barrel_p2p_canonical:encode(Name), barrel_p2p_services:entry(Pid, Meta)) of
-        ok -> insert_row(Name, Pid, Meta, From, State);
-        wait -> State#state{pending = {Name, Pid, Meta, From}}
+offer(Write, From, #state{withdrawn = true} = State) ->
+    insert_row(Write, From, State);
+offer({_Name, Key, Pid, Meta} = Write, From, State) ->
+    case barrel_p2p_entries:offer_service(Key, barrel_p2p_services:entry(Pid, Meta)) of
+        ok -> insert_row(Write, From, State);
+        wait -> State#state{pending = {Write, From}}
     end.
 
-finish_pending(ok, #state{pending = {Name, Pid, Meta, From}} = State) ->
-    insert_row(Name, Pid, Meta, From, State#state{pending = undefined});
-finish_pending(Error, #state{pending = {_, _, _, From}, failing_since = Known} = State) ->
+finish_pending(ok, #state{pending = {Write, From}} = State) ->
+    insert_row(Write, From, State#state{pending = undefined});
+finish_pending(Error, #state{pending = {_, From}, failing_since = Known} = State) ->
     Now = barrel_p2p_time:now_ms(),
     %% atoms sort after numbers
     Since = min(Now, Known),
@@ -574,15 +570,14 @@ finish_pending(Error, #state{pending = {_, _, _, From}, failing_since = Known} =
             reply(From, Error, State#state{pending = undefined})
     end.
 
-insert_row(Name, Pid, Meta, From, #state{conflicts = Conflicts, exit_notes = Notes} = State) ->
-    Changes = barrel_p2p_services:insert_own(Name, Pid, Meta),
-    Added = add_name(Name, Pid, State#state{exit_notes = maps:remove(Name, Notes), failing_since = undefined}),
-    Tracked =
-        case barrel_p2p_services:is_marked_via(Meta) andalso barrel_p2p_conflicts:find_time(Name, Conflicts) of
-            error -> restore_via(Name, Pid, Added);
-            _ -> Added
-        end,
-    reply(From, ok, lists:foldl(fun notify_change/2, Tracked, Changes)).
+insert_row({Name, _Key, Pid, Meta}, From, #state{exit_notes = Notes} = State) ->
+    Written = State#state{exit_notes = maps:remove(Name, Notes), failing_since = undefined},
+    case barrel_p2p_services:insert_own(Name, Pid, Meta) of
+        [{service_registered, _, _} = Event] ->
+            reply(From, ok, notify_change(Event, add_name(Name, Pid, Written)));
+        Updates ->
+            reply(From, ok, lists:foldl(fun notify_change/2, Written, Updates))
+    end.
 
 publish_all() ->
     Own = barrel_p2p_services:own(),
@@ -595,21 +590,16 @@ removal(Name) ->
 %%% Notifying subscribers
 %%%===================================================================
 
-notify_change(Event, #state{subscribers = Subscribers, conflicts = Conflicts} = State) ->
-    Name = element(2, Event),
-    Wants = fun(Filters) -> lists:any(fun(Filter) -> matches(Filter, Name) end, Filters) end,
-    ok = barrel_p2p_subscribers:send({barrel_p2p_service_event, Event}, Wants, Subscribers),
-    wake_waiters(Event, State#state{conflicts = barrel_p2p_conflicts:check(Name, Conflicts)}).
+notify_change(Event, #state{watchers = Watchers} = State) ->
+    ok = barrel_p2p_service_watchers:notify(Event, Watchers),
+    wake_waiters(Event, check_conflict(element(2, Event), State)).
 
-%% Compares the source patterns, because two compiled ones are never equal.
-has_filter({match, Pattern, _Spec}, Filters) -> lists:member(Pattern, [Known || {match, Known, _} <- Filters]);
-has_filter(Filter, Filters) -> lists:member(Filter, Filters).
+check_conflict(Name, #state{conflicts = Conflicts} = State) ->
+    State#state{conflicts = barrel_p2p_conflicts:check(Name, Conflicts)}.
 
-matches(all, _Name) -> true;
-matches({name, Wanted}, Name) -> Wanted =:= Name;
-matches({match, _Pattern, Spec}, Name) -> ets:match_spec_run([{Name}], Spec) =/= [].
-
-wake_waiters({service_registered, Name, _Node}, #state{waiting = Waiting} = State) ->
+wake_waiters({service_registered, Name, _Node}, #state{waiting = Waiting} = State) when
+    is_map_key(Name, Waiting); is_map_key(Name, State#state.first_lookups)
+->
     Wake = fun(Timer, From) ->
         _ = erlang:cancel_timer(Timer),
         gen_server:reply(From, ok)

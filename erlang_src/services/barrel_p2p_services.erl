@@ -26,6 +26,7 @@
 
 %% Reading
 -export([pids/1, entries/1, holders/1, names/0, some_names/1, shared_names/0, own/0, own_pids/1, stats/0]).
+-export([own_holder/1, contested_holder/1]).
 %% Writing
 -export([apply_event/1, mark_stale/0, insert_own/3, remove_own/1, retry_hidden/0]).
 %% Encoding
@@ -99,6 +100,22 @@ entries(Name) ->
 holders(Name) ->
     {Pids, Metas} = find(fun row/1, {[], []}, Name),
     [{Time, Pid} || {Pid, #{?VIA_KEY := Time}} <- lists:zip(Pids, Metas), barrel_p2p_conflict_rule:is_time(Time)].
+
+%% @doc Returns the local one of the {@link holders/1} of a name in normal form.
+-spec own_holder(name()) -> {ok, barrel_p2p_conflict_rule:holder()} | error.
+own_holder(Name) ->
+    case ets:lookup(?SERVICES, Name) of
+        [{_, [Pid], [#{?VIA_KEY := Time}], _, _}] -> {ok, {Time, Pid}};
+        _ -> error
+    end.
+
+%% @doc Like {@link own_holder/1}, but only if another node has the name too.
+-spec contested_holder(name()) -> {ok, barrel_p2p_conflict_rule:holder()} | error.
+contested_holder(Name) ->
+    case ets:member(?SERVICES, Name) andalso find_pids(Name) of
+        [Pid, _Other | _] when node(Pid) =:= node() -> own_holder(Name);
+        _ -> error
+    end.
 
 %% @doc Returns all names, sorted.
 -spec names() -> [name()].

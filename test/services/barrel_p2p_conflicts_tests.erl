@@ -63,7 +63,9 @@ the_age_survives_updates_draining_and_restarts() ->
 
 an_update_keeps_the_age_of_a_registration_in_flight() ->
     ok = sys:suspend(barrel_p2p_gossip),
-    Sent = [gen_server:send_request(barrel_p2p_registry, Request) || Request <- [{register, name, self(), via}, {update, name, #{v => 1}}]],
+    Key = barrel_p2p_canonical:encode(name),
+    Requests = [{register, name, Key, self(), via}, {update, name, Key, #{v => 1}}],
+    Sent = [gen_server:send_request(barrel_p2p_registry, Request) || Request <- Requests],
     _ = sys:get_state(barrel_p2p_registry),
     ok = sys:resume(barrel_p2p_gossip),
     ?assertEqual([{reply, ok}, {reply, ok}], [gen_server:receive_response(Id, ?WAIT_MS) || Id <- Sent]),
@@ -91,7 +93,8 @@ a_via_name_may_be_as_large_as_any_other() ->
 a_registration_is_younger_than_a_visible_one_from_the_future() ->
     InAnHour = os:system_time(microsecond) + 3600000000,
     Remote = add_remote(name, InAnHour),
-    yes = barrel_p2p:register_name(name, self()),
+    ?assertEqual(no, barrel_p2p:register_name(name, self())),
+    ok = test_names:register_beside_others(name, self()),
     ?assertEqual({InAnHour, Remote}, barrel_p2p_conflict_rule:oldest(barrel_p2p_services:holders(name))).
 
 an_invalid_age_of_another_node_is_ignored() ->
@@ -122,7 +125,6 @@ an_entry_that_its_node_does_not_confirm_ends_no_process() ->
 %% The case has a state of its own, and delivers each retry timer at once.
 a_node_that_never_answers_is_logged_once() ->
     yes = barrel_p2p:register_name(name, self()),
-    [Own] = barrel_p2p_services:holders(name),
     _ = add_remote(name, 1),
     ok = logger:add_handler(?MODULE, ?MODULE, #{config => self()}),
     Attempt = fun(_, State) ->
@@ -133,7 +135,7 @@ a_node_that_never_answers_is_logged_once() ->
         _ = erlang:cancel_timer(Timer),
         barrel_p2p_conflicts:handle_info({timeout, Timer, {retry_conflict, name}}, Waiting)
     end,
-    Started = barrel_p2p_conflicts:check(name, barrel_p2p_conflicts:add(name, Own, barrel_p2p_conflicts:new())),
+    Started = barrel_p2p_conflicts:check(name, barrel_p2p_conflicts:new()),
     _ = lists:foldl(Attempt, Started, lists:seq(1, 20)),
     ok = logger:remove_handler(?MODULE),
     {messages, Messages} = process_info(self(), messages),

@@ -32,6 +32,7 @@ registry_test_() ->
         fun a_subscriber_gets_only_matching_events/0,
         fun a_subscriber_gets_each_event_once_until_it_unsubscribes/0,
         fun a_repeated_filter_changes_nothing/0,
+        fun watchers_of_other_names_cost_a_change_nothing/0,
         fun a_retry_waits_for_a_registration/0,
         fun a_retry_times_out/0,
         fun a_gen_server_has_a_name/0,
@@ -245,7 +246,13 @@ thousands_of_processes_register_concurrently() ->
 
 writes_to_one_name_keep_their_order() ->
     ok = barrel_p2p:subscribe_services(),
-    Requests = [{register, name, self(), #{n => 1}}, {update, name, #{n => 2}}, {unregister, name}, {register, name, self(), #{n => 3}}],
+    Key = barrel_p2p_canonical:encode(name),
+    Requests = [
+        {register, name, Key, self(), #{n => 1}},
+        {update, name, Key, #{n => 2}},
+        {unregister, name},
+        {register, name, Key, self(), #{n => 3}}
+    ],
     Sent = [gen_server:send_request(barrel_p2p_registry, Request) || Request <- Requests],
     ?assertEqual([{reply, ok} || _ <- Sent], [gen_server:receive_response(Id, ?WAIT_MS) || Id <- Sent]),
     ?assertMatch({ok, [#service_entry{meta = #{n := 3}}]}, barrel_p2p:lookup(name)),
@@ -267,6 +274,22 @@ a_subscriber_gets_each_event_once_until_it_unsubscribes() ->
     ok = barrel_p2p:unsubscribe_services(),
     ok = barrel_p2p:unregister_service(name),
     ?assertEqual([], events()).
+
+watchers_of_other_names_cost_a_change_nothing() ->
+    Before = test_state:get(barrel_p2p_registry, watchers),
+    Watchers = [spawn(timer, sleep, [infinity]) || _ <- lists:seq(1, 2000)],
+    Watch = fun(Pid) ->
+        ok = barrel_p2p:subscribe_services(Pid, {name, Pid}),
+        ok = barrel_p2p:subscribe_services(Pid, {match, {room, '_'}})
+    end,
+    lists:foreach(Watch, Watchers),
+    {reductions, First} = process_info(whereis(barrel_p2p_registry), reductions),
+    lists:foreach(fun(Name) -> ok = barrel_p2p:register_service(Name) end, lists:seq(1, 100)),
+    {reductions, Last} = process_info(whereis(barrel_p2p_registry), reductions),
+    ?assertMatch(Each when Each < length(Watchers), (Last - First) div 100),
+    lists:foreach(fun barrel_p2p:unsubscribe_services/1, Watchers),
+    ?assertEqual(Before, test_state:get(barrel_p2p_registry, watchers)),
+    lists:foreach(fun(Pid) -> exit(Pid, kill) end, Watchers).
 
 a_repeated_filter_changes_nothing() ->
     Filters = [all, {name, name}, {match, {order, '_'}}, {match, {cart, '_'}}],
@@ -383,7 +406,8 @@ changes_wait_for_a_write_that_has_no_credit() ->
     ok = barrel_p2p:subscribe_services(),
     ok = sys:suspend(barrel_p2p_gossip),
     ok = test_groups:revoke_credit(),
-    Requests = [{register, name, self(), #{}}, {register, name, self(), #{}}, {unregister, name}],
+    Register = {register, name, barrel_p2p_canonical:encode(name), self(), #{}},
+    Requests = [Register, Register, {unregister, name}],
     Sent = [gen_server:send_request(barrel_p2p_registry, Request) || Request <- Requests],
     ?assertEqual({[], []}, {events(), barrel_p2p:list_services()}),
     ok = sys:resume(barrel_p2p_gossip),
