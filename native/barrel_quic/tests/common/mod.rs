@@ -298,6 +298,8 @@ pub(crate) struct Recorder {
     /// Streams whose tag is [`BYTES`].
     pub(crate) byte_streams: Watched<Vec<ByteStream>>,
     pub(crate) secret_requests: Watched<Vec<PeerName>>,
+    /// If set, the requests for a secret wait here.
+    pub(crate) held_requests: parking_lot::Mutex<Option<Vec<SecretRequest>>>,
     secrets: Vec<Vec<u8>>,
     limits: Limits,
     directory: Option<Arc<dyn Directory>>,
@@ -313,6 +315,9 @@ pub(crate) fn secrets(secrets: &[impl AsRef<[u8]>]) -> Vec<Secret> {
 
 impl Upper for Recorder {
     fn secret(&self, request: SecretRequest) {
+        if let Some(held) = &mut *self.held_requests.lock() {
+            return held.push(request);
+        }
         self.secret_requests
             .update(|asked| asked.push(request.name));
         let _ = request.answer.send(secrets(&self.secrets));
@@ -437,6 +442,7 @@ impl Plan {
             events: Watched::new(Vec::new()),
             incoming: Watched::new(Vec::new()),
             byte_streams: Watched::new(Vec::new()),
+            held_requests: Default::default(),
             secret_requests: Watched::new(Vec::new()),
             secrets: [std::slice::from_ref(&self.secret), self.accepted.as_slice()].concat(),
             limits: self.limits,

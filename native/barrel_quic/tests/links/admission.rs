@@ -672,3 +672,20 @@ fn a_new_key_is_written_before_a_peer_that_pins_immediately_sees_it() {
     let _link = Raw::new().link(&node, "old@127.0.0.1", &Identity::generate().unwrap());
     assert_eq!(keydir::load(&dir).unwrap().public(), node.key());
 }
+
+#[test]
+fn an_acceptor_that_runs_out_of_time_is_unreachable_and_refuses_nothing() {
+    let a = Node::start("a@127.0.0.1");
+    let b = Plan {
+        handshake_timeout: Duration::from_secs(2),
+        ..Plan::member("b@127.0.0.1")
+    }
+    .start();
+    *b.recorder.held_requests.lock() = Some(Vec::new());
+    refused(
+        &a,
+        &b,
+        "b@127.0.0.1",
+        OpenError::Unreachable(vec![b.address()]),
+    );
+}
