@@ -49,7 +49,7 @@ bash bench/run.sh || failed=1
 [ -z "${ONLY:-}" ] || exit $failed
 
 : >"$report"
-for part in services growth leaders moves entities reminders jobs streams; do
+for part in services growth steady leaders moves entities reminders jobs streams; do
     measure bench/apps.sh $part
 done
 measure bench/apps.sh cluster 10

@@ -7,6 +7,7 @@
 #   bash bench/apps.sh history        a map with 1, 10,000 and 100,000 past writers; about 2 minutes
 #   bash bench/apps.sh groups         process groups beside pg, global and services; about half a minute
 #   bash bench/apps.sh growth [PART]  the targets of names and groups: rates, group, publish, kill, million; about 3 minutes
+#   bash bench/apps.sh steady [N [PART...]]  starts with N (100000) entries, and steady use: map, jobs, entities, disk, names
 #   bash bench/apps.sh leaders        the time to a successor, beside global and a via name; about 80 s
 #   bash bench/apps.sh moves          the wait of a call while its child moves, and the handover of a ring; about 100 s
 #   bash bench/apps.sh children       the processor time of a call to a ring, beside gen_server:call
@@ -58,7 +59,7 @@ build_past() {
 part=${1:-}
 cache=${BARREL_P2P_RELEASE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/released}
 arguments=()
-sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,figures,leaders,moves,children,entities,stores,counter,reminders,jobs,streams,cluster,mesh,table,usage}.erl)
+sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,steady,figures,leaders,moves,children,entities,stores,counter,reminders,jobs,streams,cluster,mesh,table,usage}.erl)
 case "$part" in
     services | groups | leaders | moves | children | streams) ;;
     history)
@@ -71,6 +72,15 @@ case "$part" in
             rates | group | publish | kill | million) arguments=(-parts "$2") ;;
             *) usage ;;
         esac
+        ;;
+    steady)
+        parts=("${@:3}")
+        [ $# -gt 2 ] || parts=(map jobs entities disk names)
+        [[ "${2:-100000} ${parts[*]}" =~ ^[1-9][0-9]{3,}(\ (map|jobs|entities|disk|names))+$ ]] || usage
+        released=$(bash "$root/tools/release_build.sh" c83933a)
+        # Each version loads its own native library.
+        unset BARREL_P2P_NIF
+        arguments=(-entries "${2:-100000}" -parts "${parts[@]}" -released "$released")
         ;;
     entities)
         case "${2:-}" in

@@ -5,6 +5,7 @@
 -module(barrel_p2p_bench_usage).
 
 -export([cpu_micros/1, cpu_nanos/1, private_kib/1, packets/1, ip_bytes/1, udp_drops/1]).
+-export([peak_kib/1, written_bytes/1]).
 -export([allowed_processors/0, processor/0, kernel/0, load/0]).
 %% Internal, exported for tests
 -export([stat_micros/1, status_kib/1, status_processors/1]).
@@ -69,6 +70,21 @@ status_kib(Status) ->
         {match, [KiB]} -> binary_to_integer(KiB);
         nomatch -> unknown
     end.
+
+%% @doc The most resident memory that a process has had.
+-spec peak_kib(OsPid :: string()) -> non_neg_integer().
+peak_kib(OsPid) ->
+    read_field(OsPid, "status", "VmHWM").
+
+%% @doc The bytes that a process has written to disks.
+-spec written_bytes(OsPid :: string()) -> non_neg_integer().
+written_bytes(OsPid) ->
+    read_field(OsPid, "io", "write_bytes").
+
+read_field(OsPid, File, Field) ->
+    {ok, Text} = file:read_file(proc(OsPid, File)),
+    {match, [Number]} = re:run(Text, ["^", Field, ":\\s+(\\d+)"], [multiline, {capture, [1], binary}]),
+    binary_to_integer(Number).
 
 %% @doc The packets that have passed `eth0' in the namespace of a process, in both directions. A batch that the
 %% kernel has not segmented counts once.
