@@ -76,10 +76,9 @@ impl LwwMap {
     }
 
     /// Takes the values out of `dead` that a peer may have freed so long ago that it has collected
-    /// the removals, and writes them again. Only the values of an earlier incarnation are ever freed.
+    /// the removals, and writes them again. Nothing tells these from values that an application removed.
     pub(super) fn renew_collected(&mut self, dead: &mut Vec<Arc<Entry>>) -> bool {
-        let may_be_freed =
-            |entry: &mut Arc<Entry>| *entry.log != self.me() && self.is_own_presence(entry);
+        let may_be_freed = |entry: &mut Arc<Entry>| self.is_own_presence(entry);
         let values: Vec<_> = dead.extract_if(.., may_be_freed).collect();
         for value in &values {
             self.append(|log, seq, now| value.rescued(log, seq, now));
