@@ -386,7 +386,7 @@
     | {broadcast, Body :: binary()}
     | {internal_broadcast, Body :: binary()}
     %% The result of a write. Follows the events for its changes.
-    | {written, Id :: non_neg_integer(), ok | {more, Last :: binary()} | {sorted, [Key :: binary()]} | {error, write_error()}}
+    | {written, Id :: non_neg_integer(), ok | {ok | more, [{binary(), binary()}]} | {sorted, [Key :: binary()]} | {error, write_error()}}
     %% The result of `gossip_apply/3': the positions of the refused requests, and whether 8192 names of 4 MiB, and 1 MiB of
     %% broadcasts, would fit now.
     | {written, Id :: non_neg_integer(), {applied, Refused :: [pos_integer()], Names :: boolean(), Broadcasts :: boolean()}}
@@ -966,8 +966,8 @@ map_await_copies(_Node, _Id, _Map, _Key, _Others, _Ms) -> not_loaded().
     ok | {error, busy | closed}.
 map_reject(_Node, _Map, _Key, _Value) -> not_loaded().
 
-%% @doc Replays the visible entries with keys after `After', in byte order. Up to 1000 `map_put' events follow, and then
-%% `{written, Id, ok | {more, Last} | {error, no_such_map}}'.
+%% @doc Replays the visible entries with keys after `After', in byte order. Up to 1000 follow in
+%% `{written, Id, {ok | more, [{Key, Value}]} | {error, no_such_map}}'.
 -spec map_show(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), After :: binary()) ->
     ok | {error, busy | closed}.
 map_show(_Node, _Id, _Map, _After) -> not_loaded().

@@ -562,16 +562,21 @@ reply_deferred(Answer, #state{deferred = Deferred} = State) ->
         Deferred
     ).
 
-handle_replay_reply({more, Last}, _After, State) ->
-    request_replay(Last, State);
-handle_replay_reply(ok, _After, State) ->
-    release_pursuers(sort_undecided(State#state{replay_done = sorting}));
+handle_replay_reply({more, Entries}, _After, State) ->
+    {Last, _Value} = lists:last(Entries),
+    apply_page(Entries, request_replay(Last, State));
+handle_replay_reply({ok, Entries}, _After, State) ->
+    Applied = apply_page(Entries, State),
+    release_pursuers(sort_undecided(Applied#state{replay_done = sorting}));
 handle_replay_reply({error, busy}, After, #state{epoch = Epoch} = State) ->
     _ = erlang:send_after(?BUSY_RETRY_MS, self(), {show, Epoch, After}),
     State;
 %% `gossip_started' follows
 handle_replay_reply({error, _}, _After, State) ->
     State.
+
+apply_page(Entries, State) ->
+    lists:foldl(fun({Key, Value}, Acc) -> apply_entry(Key, Value, Acc) end, State, Entries).
 
 %% Deletes rows that the replay did not report, once it has ended and the map is ready.
 %%
@@ -699,6 +704,10 @@ update_rows(Changes, State) ->
     lists:foldl(fun({Key, Outcome}, Acc) -> update_row(Key, Outcome, Acc) end, State, Changes).
 
 %% Skips the validator for a local write (validated by the caller) and for a value that is already visible.
+validate(_K, V, _Key, _Value, #state{map = #map{options = Options}}) when
+    not is_map_key(validator, Options)
+->
+    {ok, V};
 validate(K, V, Key, Value, #state{map = #map{id = Map, table = Table, options = Options}, validated = Validated}) ->
     IsValidated = maps:find(Key, Validated) =:= {ok, Value} orelse ets:lookup(Table, K) =:= [{K, V}],
     case IsValidated orelse barrel_p2p_map_settings:is_valid(Options, V) of

@@ -23,6 +23,9 @@ const MAX_BYTES: usize = 32 << 20;
 /// than 1 ms.
 const BATCH_BYTES: usize = 256 << 10;
 
+/// The terms of one entry of a page take about as long as copying this many bytes.
+const PAIR_COST: usize = 256;
+
 /// The queued events.
 pub(super) struct Inbox {
     /// Guards the events and the notification state.
@@ -131,8 +134,12 @@ impl Inbox {
 
 /// The payload bytes that the reader copies for an event. Small fixed parts are not counted.
 fn payload_size(notification: &Notification) -> usize {
-    let Notification::Event { event, .. } = notification else {
-        return 0;
+    let event = match notification {
+        Notification::Event { event, .. } => event,
+        Notification::Page { pairs, .. } => {
+            return pairs.iter().map(|pair| pair.bytes() + PAIR_COST).sum();
+        }
+        _ => return 0,
     };
     match event {
         Event::Broadcast { body, .. } | Event::InternalBroadcast(body) => body.len(),

@@ -43,7 +43,7 @@ use std::time::{Duration, Instant};
 
 use barrel_node::{
     BatchOutcome, DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Goal, Link, MapConfig,
-    MapHistory, Node, NodeId, Now, Progress, Request, Saved, Topic, WriteError,
+    MapHistory, Node, NodeId, Now, Pair, Progress, Request, Saved, Topic, WriteError,
 };
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::identity::name::{NodeName, PeerName};
@@ -194,12 +194,14 @@ pub enum Notification {
         /// The limits that it is at.
         limits: Vec<MapLimit>,
     },
-    /// Ends the events for one page of [`Gossip::read_map_page`].
-    PageEnd {
+    /// The reply to [`Gossip::read_map_page`]. It reflects exactly the map events that precede it.
+    Page {
         /// The id of the request.
         id: u64,
-        /// The last key of the page, if more entries may follow.
-        more: Option<Box<[u8]>>,
+        /// The entries, in the order of their keys.
+        pairs: Vec<Pair>,
+        /// Further entries follow.
+        has_more: bool,
     },
     /// The reply to [`Gossip::sort_keys`]. It reflects exactly the map events that precede it.
     Sorted {
@@ -532,8 +534,7 @@ impl Gossip {
         })
     }
 
-    /// Emits one page of the entries after the key `after` as [`Event::MapPut`] events, followed
-    /// by [`Notification::PageEnd`].
+    /// Reads some of the entries after the key `after`. The reply is [`Notification::Page`].
     ///
     /// # Errors
     /// The request was not queued.

@@ -37,6 +37,9 @@ const PEERS_PERIOD: Duration = Duration::from_secs(30);
 /// Entries per [`MapRequest::ReadPage`]. They take about 1 ms on the node thread.
 const PAGE_SIZE: usize = 1000;
 
+/// A page also ends with the entry that reaches this size, because one NIF call copies it.
+const PAGE_BYTES: usize = 128 << 10;
+
 /// A request that concerns a map.
 pub(super) enum MapRequest {
     Open {
@@ -567,16 +570,22 @@ impl Driver {
         let Some(kept) = self.node.map(map) else {
             return self.reply(id, Err(WriteError::NoSuchMap.into()));
         };
-        let pairs: Vec<_> = kept.iter_after(after).take(PAGE_SIZE).cloned().collect();
-        let full = pairs.len() == PAGE_SIZE;
-        let more = pairs.last().filter(|_| full).map(|pair| pair.key().into());
-        self.events
-            .extend(pairs.into_iter().map(|pair| Notification::Event {
-                event: Event::MapPut { map, pair },
-                name: None,
-                error: None,
-            }));
-        self.events.push(Notification::PageEnd { id, more });
+        let mut entries = kept.iter_after(after);
+        let mut pairs = Vec::new();
+        let mut bytes = 0;
+        while pairs.len() < PAGE_SIZE
+            && bytes < PAGE_BYTES
+            && let Some(pair) = entries.next()
+        {
+            bytes += pair.bytes();
+            pairs.push(pair.clone());
+        }
+        let has_more = entries.next().is_some();
+        self.events.push(Notification::Page {
+            id,
+            pairs,
+            has_more,
+        });
     }
 
     fn sort_keys(&mut self, id: u64, map: Topic, keys: &[Box<[u8]>]) {

@@ -35,12 +35,21 @@ pub(crate) fn encode<'a>(env: Env<'a>, item: &Notification) -> Term<'a> {
             let limits: Vec<_> = limits.iter().map(|limit| map_limit(env, *limit)).collect();
             (atom(env, "map_limits"), map.0, limits).encode(env)
         }
-        Notification::PageEnd { id, more } => {
-            let result = match more {
-                Some(last) => (atoms::more(), binary(env, last)).encode(env),
-                None => atoms::ok().encode(env),
+        Notification::Page {
+            id,
+            pairs,
+            has_more,
+        } => {
+            let pairs = pairs
+                .iter()
+                .map(|pair| (binary(env, pair.key()), binary(env, pair.value())));
+            let pairs: Vec<_> = pairs.collect();
+            let tag = if *has_more {
+                atoms::more()
+            } else {
+                atoms::ok()
             };
-            (atoms::written(), id, result).encode(env)
+            (atoms::written(), id, (tag, pairs)).encode(env)
         }
         Notification::Sorted { id, keys } => {
             let keys: Vec<_> = keys.iter().map(|key| binary(env, key)).collect();

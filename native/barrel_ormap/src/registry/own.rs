@@ -62,7 +62,9 @@ impl Registry {
         };
         let seq = self.write(Some(entry), old);
         // Remove first: `BTreeMap::insert` would keep the old key, which holds the old value.
-        self.own.remove(key);
+        if old.is_some() {
+            self.own.remove(key);
+        }
         self.own.insert(ByKey(pair), seq);
         Ok(())
     }
