@@ -145,7 +145,8 @@ canonical(Map) when is_map(Map) ->
     Sorted = lists:sort([{Rank, Key, Value} || {Key, {Rank, Value}} <- maps:to_list(Pairs)]),
     [<<116, (map_size(Pairs)):32>> | [[Key | Value] || {_, Key, Value} <- Sorted]];
 canonical(Tuple) when is_tuple(Tuple) ->
-    case canonical_list(tuple_to_list(Tuple)) of
+    case is_flat(Tuple, tuple_size(Tuple)) orelse canonical_list(tuple_to_list(Tuple)) of
+        true -> plain;
         plain -> plain;
         {Parts, _} when tuple_size(Tuple) < 256 -> [<<104, (tuple_size(Tuple))>> | Parts];
         {Parts, _} -> [<<105, (tuple_size(Tuple)):32>> | Parts]
@@ -167,6 +168,14 @@ canonical(Term) when
     plain;
 canonical(Record) ->
     canonical_record(plain(Record)).
+
+%% Most names are such tuples.
+is_flat(_Tuple, 0) ->
+    true;
+is_flat(Tuple, Position) ->
+    Element = element(Position, Tuple),
+    IsSimple = is_atom(Element) orelse is_integer(Element) orelse is_binary(Element),
+    IsSimple andalso is_flat(Tuple, Position - 1).
 
 %% The encoded elements and tail of a list, which may be improper.
 canonical_list(List) ->

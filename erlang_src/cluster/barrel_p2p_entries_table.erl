@@ -55,13 +55,16 @@ new_epoch() ->
 %% @doc Adds, changes or confirms an entry.
 -spec put(key(), Origin :: binary(), Value :: binary(), epoch()) -> events().
 put({Space, Id, Node} = Key, Origin, Value, Epoch) ->
-    RowKey = row_key(Key),
-    Old = ets:lookup(?TABLE, RowKey),
-    true = ets:insert(?TABLE, {RowKey, Origin, Value, Epoch}),
-    case Old of
-        [{_, _, Value, _}] -> [];
-        _ -> [{Space, {put, Node, Id, Value}}]
+    Row = {row_key(Key), Origin, Value, Epoch},
+    case ets:insert_new(?TABLE, Row) orelse replace_value(Row) =/= Value of
+        true -> [{Space, {put, Node, Id, Value}}];
+        false -> []
     end.
+
+replace_value(Row) ->
+    Old = ets:lookup_element(?TABLE, element(1, Row), 3),
+    true = ets:insert(?TABLE, Row),
+    Old.
 
 %% @doc Removes an entry if `Origin' wrote it. The node is `unknown' if the gossip node has already forgotten its name.
 -spec remove(key(), Origin :: binary()) -> events().

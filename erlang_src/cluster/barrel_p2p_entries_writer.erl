@@ -39,7 +39,7 @@
     %% the batch in flight, labelled with its items of each queue
     requests :: gen_server:request_id_collection(),
     credit :: barrel_p2p_write_credit:credit(),
-    %% the timer that runs while the gossip node is too busy for a batch
+    %% the timer that runs while a burst is collected, or the gossip node is too busy for a batch
     pause :: reference() | undefined,
     %% the keys whose last write was refused, and the timer that retries them
     unpublished = #{} :: #{{space(), id()} | (ServiceKey :: binary()) => request()},
@@ -58,6 +58,8 @@
 -define(BATCH_BYTES, 262144).
 %% Retry delay when the gossip thread's queue is full. It handles thousands of requests in that time.
 -define(BUSY_RETRY_MS, 10).
+%% The gossip node broadcasts its changes only once in this time.
+-define(COLLECT_MS, 1).
 %% How often entries are retried for which the registry had no room.
 -define(FULL_RETRY_MS, 5000).
 -define(TAGS, barrel_p2p_entries:space(tags, <<>>)).
@@ -252,7 +254,7 @@ handle_response({reply, {applied, Refused, ForNames, ForBroadcasts}}, {OtherItem
     ok = grant(ForNames, ForBroadcasts, Writer),
     Finished = finish_batch(OtherItems ++ NameItems, 1, Refused, ok, Writer),
     case ForNames of
-        true -> Finished;
+        true -> maybe_collect(NameItems, Finished);
         %% beside a member of 0.1.0 the gossip node removes the tags if a name needs their room
         false -> add_unpublished({?TAGS, 0}, {write, ?TAGS, 0}, Finished)
     end;
@@ -260,6 +262,14 @@ handle_response({reply, {applied, Refused, ForNames, ForBroadcasts}}, {OtherItem
 handle_response(_Error, {OtherItems, NameItems}, Writer) ->
     ok = grant(false, false, Writer),
     finish_batch(OtherItems ++ NameItems, 1, [], {error, not_listening}, Writer).
+
+%% In a burst of names no caller waits, and small batches would cost more than their names.
+maybe_collect(Written, #writer{names = Names, others = Others} = Writer) ->
+    IsBurst = queue:is_empty(Others) andalso not queue:is_empty(Names),
+    case IsBurst andalso length(Written) < ?BATCH_WRITES of
+        true -> Writer#writer{pause = erlang:start_timer(?COLLECT_MS, self(), pause)};
+        false -> Writer
+    end.
 
 grant(ForNames, ForBroadcasts, #writer{credit = Credit}) ->
     ok = barrel_p2p_write_credit:grant(names, ForNames, Credit),

@@ -112,9 +112,12 @@ own_holder(Name) ->
 %% @doc Like {@link own_holder/1}, but only if another node has the name too.
 -spec contested_holder(name()) -> {ok, barrel_p2p_conflict_rule:holder()} | error.
 contested_holder(Name) ->
-    case ets:member(?SERVICES, Name) andalso find_pids(Name) of
-        [Pid, _Other | _] when node(Pid) =:= node() -> own_holder(Name);
+    %% badarg: no such name
+    try ets:lookup_element(?SERVICES, Name, ?OWN) =/= [] andalso ets:lookup_element(?SERVICES, Name, ?OTHERS) of
+        [_Other | _] -> own_holder(Name);
         _ -> error
+    catch
+        error:badarg -> error
     end.
 
 %% @doc Returns all names, sorted.

@@ -172,7 +172,14 @@ new_writer() ->
     barrel_p2p_entries_writer:new(false, barrel_p2p_write_credit:new()).
 
 answer_batch(Refused, Writer) ->
-    {From, Apply} = receive {'$gen_call', Caller, {write, Fun}} -> {Caller, Fun} end,
+    receive
+        {timeout, _, pause} = Timeout ->
+            answer_batch(Refused, barrel_p2p_entries_writer:handle_info(Timeout, Writer));
+        {'$gen_call', From, {write, Apply}} ->
+            answer_batch(From, Apply, Refused, Writer)
+    end.
+
+answer_batch(From, Apply, Refused, Writer) ->
     {env, [Requests]} = erlang:fun_info(Apply, env),
     gen_server:reply(From, {applied, Refused, true, true}),
     {Requests, receive Reply -> barrel_p2p_entries_writer:handle_info(Reply, Writer) end}.
