@@ -209,10 +209,14 @@ values_outlive_their_writer_and_can_be_hidden_with_it(Config) ->
     ?assertEqual({ok, v}, call(B, map_get, [kept, k])),
     ?assertEqual({ok, v}, call(B, map_get, [pruned, own])),
     A = cluster:restart(?config(cluster, Config), A),
-    await_value(B, pruned, k, {ok, v}),
-    %% the restarted node starts empty and receives its own earlier writes
-    [{ok, _} = call(A, new_map, [Map]) || Map <- [kept, pruned]],
-    [await_value(A, Map, k, {ok, v}) || Map <- [kept, pruned]].
+    %% the restarted node starts empty and receives its own earlier writes, but not its presence
+    {ok, _} = call(A, new_map, [kept]),
+    {ok, _} = call(A, new_map, [pruned, #{prune_on_peer_down => true}]),
+    await_value(A, kept, k, {ok, v}),
+    await_value(A, pruned, own, {ok, v}),
+    ?assertEqual([not_found, not_found], [call(Node, map_get, [pruned, k]) || Node <- [A, B]]),
+    Stored = fun() -> maps:get(values, maps:get(pruned, barrel_p2p_map_stats:all())) end,
+    [cluster:await_equal(Node, Stored, 1, ?WAIT_MS) || Node <- [A, B]].
 
 %% The removal keeps the log of each incarnation open. The Rust tests in `map/restarts.rs' reach the limit of logs.
 writes_of_a_node_in_a_crash_loop_keep_arriving(Config) ->

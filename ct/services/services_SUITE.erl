@@ -174,9 +174,10 @@ via_names_work_across_nodes(Config) ->
     %% a behaviour does not start if the name is visible on another node
     Started = cluster:call(B, gen_server, start, [{via, barrel_p2p, {server, 1}}, ?MODULE, [], []]),
     ?assertEqual({error, {already_started, Server}}, Started),
-    %% a second node may register the name too; each node calls its own process
+    %% if a second node has registered at the same moment, each node calls its own process
     {ok, Own} = cluster:call(B, gen_server, start, [?MODULE, [], []]),
-    ?assertEqual(yes, cluster:call(B, barrel_p2p, register_name, [{server, 1}, Own])),
+    ?assertEqual(no, cluster:call(B, barrel_p2p, register_name, [{server, 1}, Own])),
+    ok = cluster:call(B, test_names, register_beside_others, [{server, 1}, Own]),
     ?assertEqual({B, Own}, cluster:call(B, gen_server, call, [{via, barrel_p2p, {server, 1}}, who, ?WAIT_MS])),
     ?assertEqual({A, Server}, cluster:call(A, gen_server, call, [{via, barrel_p2p, {server, 1}}, who, ?WAIT_MS])).
 
