@@ -216,7 +216,11 @@ values_outlive_their_writer_and_can_be_hidden_with_it(Config) ->
     await_value(A, pruned, own, {ok, v}),
     ?assertEqual([not_found, not_found], [call(Node, map_get, [pruned, k]) || Node <- [A, B]]),
     Stored = fun() -> maps:get(values, maps:get(pruned, barrel_p2p_map_stats:all())) end,
-    [cluster:await_equal(Node, Stored, 1, ?WAIT_MS) || Node <- [A, B]].
+    [cluster:await_equal(Node, Stored, 1, ?WAIT_MS) || Node <- [A, B]],
+    %% a new endpoint is no new VM
+    ok = cluster:call(B, barrel_p2p_endpoint, renew, []),
+    cluster:await_equal(B, {barrel_p2p_map, put, [pruned, renewed, v]}, ok, ?WAIT_MS),
+    [await_value(A, pruned, Key, {ok, v}) || Key <- [renewed, own]].
 
 %% The removal keeps the log of each incarnation open. The Rust tests in `map/restarts.rs' reach the limit of logs.
 writes_of_a_node_in_a_crash_loop_keep_arriving(Config) ->

@@ -1,6 +1,6 @@
 //! Starts the node thread, and restarts the gossip node after a panic.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use barrel_node::hlc;
 use barrel_quic::endpoint::Endpoint;
@@ -11,6 +11,9 @@ use super::{DiskOrCause, Driver, Input, clock};
 use crate::keys::NodeKeys;
 use crate::persist::Disk;
 use crate::{GossipHooks, Notification, Settings, Shared};
+
+/// That of the first gossip node in this VM. Presence outlasts a new endpoint.
+static FIRST_INCARNATION: OnceLock<u64> = OnceLock::new();
 
 /// Starts the node thread and the disk thread.
 pub(crate) fn start(
@@ -81,7 +84,8 @@ async fn run_with_restarts(
     let mut incarnation = settings
         .incarnation
         .max(saved.incarnation.saturating_add(1));
-    settings.node.first_incarnation = Some(incarnation);
+    let first = *FIRST_INCARNATION.get_or_init(|| incarnation);
+    settings.node.first_incarnation = Some(first.min(incarnation));
     // Nothing else runs on this thread yet. The inputs wait in their queue.
     std::thread::sleep(hlc::start_delay(saved.clock_floor_ms, clock::wall_ms()));
     let mut first_events = Vec::new();

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::mpsc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use barrel_node::{MapConfig, MapLoader, Topic};
 
@@ -12,6 +13,9 @@ use super::DiskCopy;
 use crate::Shared;
 use crate::driver::{Driver, Input};
 use crate::persist::{PageSink, Rows};
+
+/// The disk thread notices within this time that the node has stopped during a load.
+const STOP_CHECK: Duration = Duration::from_secs(1);
 
 /// Some rows of a map.
 pub(crate) struct Page {
@@ -42,10 +46,14 @@ pub(super) fn page_sink(shared: &Shared, config: MapConfig) -> PageSink {
             rows,
             next,
         };
-        if inputs.send(Input::Page(page)).is_ok() && requested.recv().is_ok() {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
+        // A page that is sent while the node stops can stay in the closed channel.
+        let _ = inputs.send(Input::Page(page));
+        loop {
+            match requested.recv_timeout(STOP_CHECK) {
+                Ok(()) => return ControlFlow::Continue(()),
+                Err(RecvTimeoutError::Timeout) if !inputs.is_closed() => {}
+                Err(_) => return ControlFlow::Break(()),
+            }
         }
     })
 }
