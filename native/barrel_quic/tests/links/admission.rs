@@ -365,10 +365,10 @@ fn is_given_up_after_its_admission() -> bool {
         ..old.plan.clone()
     }
     .start();
-    let Err(refused) = new.open(&b) else {
+    let Err(failure) = new.open(&b) else {
         return false;
     };
-    assert_eq!(refused, OpenError::RefusedByPeer(Code::Refused));
+    assert_eq!(failure, OpenError::Unreachable(vec![b.address()]));
     b.wait_links(0);
     b.check_link_events();
     let near = poll_until("the second try", || new.open(&b).ok());
