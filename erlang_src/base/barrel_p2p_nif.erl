@@ -386,7 +386,9 @@
     | {broadcast, Body :: binary()}
     | {internal_broadcast, Body :: binary()}
     %% The result of a write. Follows the events for its changes.
-    | {written, Id :: non_neg_integer(), ok | {ok | more, [{binary(), binary()}]} | {sorted, [Key :: binary()]} | {error, write_error()}}
+    | {written, Id :: non_neg_integer(), ok | {error, write_error()}}
+    | {written, Id :: non_neg_integer(), {ok | more, [{binary(), binary()}]}}
+    | {written, Id :: non_neg_integer(), {sorted, [Key :: binary()]}}
     %% The result of `gossip_apply/3': the positions of the refused requests, and whether 8192 names of 4 MiB, and 1 MiB of
     %% broadcasts, would fit now.
     | {written, Id :: non_neg_integer(), {applied, Refused :: [pos_integer()], Names :: boolean(), Broadcasts :: boolean()}}
