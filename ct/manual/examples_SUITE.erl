@@ -46,7 +46,7 @@ run_tests(Name, Config) ->
 
 %% Has the effect of `rebar3 eunit --sys_config'.
 config_arguments(Dir) ->
-    File = filename:join(Dir, "config/sys.config"),
+    File = filename:join(Dir, "config/test.config"),
     case filelib:is_regular(File) of
         true -> ["-config", File, "-eval", "ok = application:load(barrel_p2p)"];
         false -> []

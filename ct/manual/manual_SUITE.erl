@@ -38,7 +38,7 @@ start_cluster(Name, Env, Config) ->
     {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{
         profile => drop_in,
         dir => filename:join(?config(priv_dir, Config), Name),
-        env => [{min_members, majority} | Env] ++ cluster:failure_timeouts(Config)
+        env => [{mode, production} | Env] ++ cluster:failure_timeouts(Config)
     }),
     Cluster.
 

@@ -16,7 +16,9 @@
 -define(PAGE, "docs/how-to/test-your-application.md").
 -define(ENTITIES, "docs/concepts/entities.md").
 -define(JOBS, "docs/concepts/jobs.md").
--define(INSTALLED, "config :barrel_p2p, min_members: :majority\n").
+-define(INSTALLED,
+    "config :barrel_p2p, mode: if(config_env() in [:dev, :test], do: :development, else: :production)\n"
+).
 
 suite() ->
     [{timetrap, {minutes, 5}}].
@@ -73,7 +75,7 @@ the_elixir_samples_pass_in_mix(Config) ->
         "  {:ok, cluster} = Cluster.start(1, profile: :drop_in, applications: [:my_app])\n"
         "  [node] = Cluster.nodes(cluster)\n"
         "  assert Cluster.call(cluster, node, Application, :get_env, [:my_app, :size]) == 3\n"
-        "  assert Cluster.call(cluster, node, Application, :get_env, [:barrel_p2p, :min_members]) == :majority\n"
+        "  assert Cluster.call(cluster, node, Application, :get_env, [:barrel_p2p, :mode]) == :production\n"
         "  Cluster.stop(cluster)\n"
         "end",
     Settings = [sample(?ENTITIES, "config :my_app"), sample(?PAGE, "if config_env()")],

@@ -21,6 +21,7 @@
     a_channel_to_a_released_node_closes_and_never_sleeps/1,
     a_channel_to_a_released_node_sleeps_and_loses_no_message/1,
     both_versions_wait_for_the_voter_that_stopped_last/1,
+    a_rolling_deploy_changes_to_production/1,
     a_link_has_the_best_key_exchange_of_both_versions/1,
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
     both_versions_admit_a_token_and_apply_its_revocation/1,
@@ -129,6 +130,7 @@ groups() ->
         ]},
         {release_c83933a, [], Common ++ WithEntities ++ [
             a_channel_to_a_released_node_sleeps_and_loses_no_message,
+            a_rolling_deploy_changes_to_production,
             both_versions_wait_for_the_voter_that_stopped_last
         ]}
     ].
@@ -345,6 +347,25 @@ both_versions_wait_for_the_voter_that_stopped_last(Config) ->
     majority_nodes:await_working(Nodes),
     Restart(first, compat_nodes:new(), compat_nodes:old(Config)),
     Restart(second, compat_nodes:old(Config), compat_nodes:new()).
+
+a_rolling_deploy_changes_to_production(Config) ->
+    Cluster = ?config(cluster, Config),
+    Nodes = ['a@127.0.0.1', 'b@127.0.0.1', 'c@127.0.0.1'],
+    Start = fun(Name, Options, Setting) ->
+        Dir = filename:join(cluster:dir(Cluster), lists:concat([Name, ".data"])),
+        Env = [Setting, {contact_nodes, Nodes}, {node_dir, Dir}],
+        majority_nodes:start_carts(cluster:start(Cluster, Name, Options#{env => Env}))
+    end,
+    Deploy = fun({Name, Node}) ->
+        majority_nodes:add(Node, Name),
+        ok = cluster:stop(Node, init_stop),
+        Start(Name, compat_nodes:new(), {mode, production}),
+        majority_nodes:await_working(Nodes)
+    end,
+    [Start(Name, compat_nodes:old(Config), {min_members, majority}) || Name <- [a, b, c]],
+    majority_nodes:await_working(Nodes),
+    lists:foreach(Deploy, lists:zip([a, b, c], Nodes)),
+    majority_nodes:assert_carts(hd(Nodes), [a, b, c]).
 
 both_versions_form_one_cluster(Config) ->
     Cluster = ?config(cluster, Config),

@@ -23,7 +23,7 @@
 -define(WAIT_MS, 120000).
 -define(URL, "https://github.com/barrel-p2p/barrel_p2p").
 -define(HOSTS, [web1, web2, web3]).
-%% The first two are the contacts in the README.
+%% The hosts have no DNS, so these replace the contacts of the README.
 -define(ADDRESSES, ["192.0.2.10", "192.0.2.11", "192.0.2.12"]).
 
 suite() ->
@@ -53,7 +53,8 @@ a_rebar3_project_forms_a_cluster(Config) ->
     replace(Config, "rebar.config", "\\{deps, \\[\\]\\}\\.", Dependency),
     [#{code := Cart} | _] = test_examples:examples("docs/concepts/entities.md"),
     user_build:text(project(Config), "apps/my_app/src/shopping_cart.erl", Cart),
-    Child = "barrel_p2p_entity:child_spec(#{name => carts, module => shopping_cart})",
+    Child =
+        "barrel_p2p_entity:child_spec(#{name => carts, module => shopping_cart, store => {map, carts}})",
     replace(Config, "apps/my_app/src/my_app_sup.erl", "ChildSpecs = \\[\\K", Child),
     Nodes = follow_readme(Config),
     call_remote_entity(Config, "carts"),
@@ -89,7 +90,9 @@ follow_readme(Config) ->
     create_repository(Config),
     Homes = [quote(home(Config, Host)) || Host <- ?HOSTS],
     Copy = [["cp -a . ", Home, "/my_app; cp -p ~/my_app.token ", Home, "\n"] || Home <- Homes],
-    run(Config, laptop, [Install, Build, Token, Copy]),
+    WithAddresses = string:replace(Token, "web1,web2,web3", lists:join(",", ?ADDRESSES)),
+    run(Config, laptop, [Install, Build, WithAddresses, Copy]),
+    assert_development(Config, ?config(language, Config)),
     %% No link may lead from a release back into the project.
     ok = file:del_dir_r(project(Config)),
     Nodes = [{Host, start(Config, Host, Start)} || Host <- ?HOSTS],
@@ -97,15 +100,27 @@ follow_readme(Config) ->
     [await_output(Config, Host, "bin/barrel_p2p ready", "ready +true") || Host <- ?HOSTS],
     [await_output(Config, Host, "bin/barrel_p2p doctor", "^nothing is wrong") || Host <- ?HOSTS],
     [run(Config, Host, "test -f ~/my_app.data/keys/node.key; test ! -e data") || Host <- ?HOSTS],
-    Setting = "bin/barrel_p2p rpc my_app --erlang application get_env '[barrel_p2p, min_members]'",
-    ?assertEqual("{ok,majority}\n", run(Config, web3, Setting)),
+    Setting = "bin/barrel_p2p rpc my_app --erlang application get_env '[barrel_p2p, mode]'",
+    ?assertEqual("{ok,production}\n", run(Config, web3, Setting)),
     Nodes.
+
+assert_development(Config, "Erlang") ->
+    Test = "-module(mode_tests).\n-export([mode_test/0]).\n"
+        "mode_test() -> development = barrel_p2p_config:get(mode).\n",
+    user_build:text(project(Config), "apps/my_app/test/mode_tests.erl", Test),
+    Print = "io:write({mode, barrel_p2p_config:get(mode)}), halt().",
+    Output = run(Config, laptop, ["rebar3 eunit; echo ", quote(Print), " | rebar3 shell"]),
+    ?assertMatch({match, _}, re:run(Output, "(?s)1 tests, 0 failures.*mode,development", [unicode]), Output);
+assert_development(Config, "Elixir") ->
+    run(Config, laptop, "mix run -e ':development = :barrel_p2p_config.get(:mode); :ok = Cart.call(1, {:add, 2})'"),
+    Task = "{:ok, _} = Application.ensure_all_started(:my_app); :task = :barrel_p2p_mode.situation()",
+    run(Config, web1, ["bin/my_app eval ", quote(Task)]).
 
 %% The VM of `rpc' learns the revocation from its node, and must not print that.
 revoke_another_token(Config) ->
     Authority = [" --authority ", quote(filename:join(home(Config, laptop), "my_app.authority"))],
     run(Config, web3, [
-        "bin/barrel_p2p token create --cluster production --contact dns:192.0.2.10", Authority, " >other\n"
+        "bin/barrel_p2p token create --cluster production --contact 192.0.2.10", Authority, " >other\n"
         "id=$(bin/barrel_p2p token show <other | sed -n 's/^id  *//p')\n"
         "bin/barrel_p2p token revoke $id --node my_app", Authority
     ]).
@@ -183,9 +198,21 @@ unit_values(Key, Unit) ->
 
 %% The cookie of the release shows that only the cookie keeps the other host out.
 start_without_token(Config, Command, PrintCookie) ->
-    Refusal = run(Config, web1, ["! BARREL_P2P_TOKEN= bin/my_app ", Command]),
-    ?assertNotEqual(nomatch, string:find(Refusal, "BARREL_P2P_TOKEN is set and empty")),
-    Port = start(Config, web1, ["bin/my_app ", Command]),
+    Single = "ERL_FLAGS='-barrel_p2p min_members 1' ",
+    Refusals = [
+        {"BARREL_P2P_TOKEN=", "BARREL_P2P_TOKEN is set and empty"},
+        {"", "no token with contacts"},
+        {Single, "it has no node_dir"},
+        {[Single, "BARREL_P2P_NODE_DIR=~/link/state"], "is inside its release"}
+    ],
+    run(Config, web1, "ln -s my_app/releases ~/link; rm -r ~/my_app.data"),
+    [
+        await_output(Config, web1, ["rm -rf data; ! ", Variables, " bin/my_app ", Command], Cause)
+     || {Variables, Cause} <- Refusals
+    ],
+    Page = user_build:read(filename:join(test_os:source_root(), "docs/how-to/install.md")),
+    {match, [FirstTry]} = re:run(Page, [".*my_app.try .* ", Command], [{capture, first, list}]),
+    Port = start(Config, web1, FirstTry),
     await_output(Config, web1, "bin/barrel_p2p ready", "ready +true"),
     ?assertEqual("pang", ping_web1(Config, "my_app_cookie")),
     ?assertEqual("pong", ping_web1(Config, ["\"$(", PrintCookie, ")\""])),

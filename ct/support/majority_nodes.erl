@@ -31,7 +31,7 @@ port(Config, Machine) ->
 
 %% @doc Returns the setting that makes the addresses of these machines the contacts.
 contacts(Config, Machines) ->
-    {contact_nodes, [lists:concat(["dns:127.0.0.1:", port(Config, Machine)]) || Machine <- Machines]}.
+    {contact_nodes, [lists:concat(["127.0.0.1:", port(Config, Machine)]) || Machine <- Machines]}.
 
 %% @doc Starts a node without the carts. By default, its contacts are the first three machines.
 boot(Config, Name, Machine, Env) ->

@@ -26,6 +26,7 @@
     an_application_that_adds_a_job_in_its_start_waits/1,
     a_silent_name_server_is_not_an_empty_answer/1,
     each_address_of_a_name_is_a_contact/1,
+    in_production_a_single_name_without_an_address_is_awaited/1,
     a_name_without_an_address_is_a_missing_contact_beside_others/1,
     no_cluster_is_founded_beside_the_data_of_another_name/1,
     a_node_that_is_no_voter_waits_and_is_not_awaited/1,
@@ -55,6 +56,7 @@ all() ->
         an_application_that_adds_a_job_in_its_start_waits,
         a_silent_name_server_is_not_an_empty_answer,
         each_address_of_a_name_is_a_contact,
+        in_production_a_single_name_without_an_address_is_awaited,
         a_name_without_an_address_is_a_missing_contact_beside_others,
         no_cluster_is_founded_beside_the_data_of_another_name,
         a_node_that_is_no_voter_waits_and_is_not_awaited,
@@ -199,6 +201,14 @@ a_silent_name_server_is_not_an_empty_answer(Config) ->
     set_answer(Config, Dns, []),
     await_working([A]),
     assert_carts(A, []).
+
+in_production_a_single_name_without_an_address_is_awaited(Config) ->
+    {Dns, Env} = start_dns(Config, []),
+    Nodes = [start(Config, Name, N, [{mode, production} | Env]) || {N, Name} <- [{1, a}, {2, b}]],
+    [assert_waits(Node, contacts, ["app.test"]) || Node <- Nodes],
+    tool(Config, hd(Nodes), ["ready"], 1, "publishNotReadyAddresses.*force-start"),
+    set_answer(Config, Dns, [1, 2]),
+    await_working(Nodes).
 
 each_address_of_a_name_is_a_contact(Config) ->
     {_Dns, Env} = start_dns(Config, [1, 2, 3]),

@@ -941,7 +941,8 @@ info() ->
 %% endpoint is open, it has joined one of its `contact_nodes' (if any is reachable), it has its data and can grant
 %% leases, and it is not draining. Otherwise the reasons are returned, see {@link unready_reason()}.
 %%
-%% With `{min_members, majority}', a node that has maps or work is also unready while it waits for
+%% With `{min_members, majority}', a node in production, or one that has maps or work,
+%% is also unready while it waits for
 %% its cluster. Without that setting, contacts that do not answer are ignored. A contact that refuses
 %% the node is never ignored, and neither is a DNS name until one lookup of it has succeeded.
 -spec ready() -> ok | {error, [unready_reason(), ...]}.

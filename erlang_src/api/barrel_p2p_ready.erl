@@ -20,8 +20,7 @@
 %% @doc Returns `ok' if this node is ready, or all reasons why it is not.
 -spec ready() -> ok | {error, [reason(), ...]}.
 ready() ->
-    Contacts = barrel_p2p_lifecycle_contacts:reasons(barrel_p2p_lifecycle:contacts()),
-    Joining = Contacts ++ barrel_p2p_lifecycle:reasons() ++ majority(),
+    Joining = contacts() ++ barrel_p2p_lifecycle:reasons() ++ majority(),
     Starting = first_readiness(boot(init:get_status()) ++ endpoint() ++ Joining),
     case Starting ++ cookie() ++ children() ++ barrel_p2p_raft_health:unready() ++ disk() ++ drain() of
         [] -> ok;
@@ -48,7 +47,11 @@ format_reason({dns, unresolved}) -> <<"the lookup of the node's contacts in DNS 
 format_reason({searching, Names}) -> names("the node looks for its cluster at ", Names);
 format_reason(syncing) -> <<"the node fetches the members and services of its cluster">>;
 format_reason({syncing, Maps}) ->
-    names("the node lacks the first sync of the maps ", lists:map(fun describe_map/1, Maps));
+    Text = names("the node lacks the first sync of the maps ", lists:map(fun describe_map/1, Maps)),
+    case lists:member(barrel_p2p_reminder_store:map(), Maps) andalso barrel_p2p_lasting_dir:check() of
+        {error, {node_dir, Cause}} -> <<Text/binary, ": ", Cause/binary>>;
+        _ -> Text
+    end;
 format_reason({no_majority, {Subject, _Names} = Wait}) ->
     case barrel_p2p_majority_text:explain(Wait) of
         {What, _None} when Subject =:= fetching -> unicode:characters_to_binary(What);
@@ -120,6 +123,13 @@ data() ->
     Waits = barrel_p2p_coordination:waits_for(),
     HasMaps = lists:keymember(syncing, 1, Waits),
     [Wait || Wait <- Waits, Wait =:= syncing orelse HasMaps andalso element(1, Wait) =/= refused_by].
+
+contacts() ->
+    Reasons = barrel_p2p_lifecycle_contacts:reasons(barrel_p2p_lifecycle:contacts()),
+    case Reasons =/= [not_started] andalso barrel_p2p_mode:is_development() of
+        true -> [];
+        false -> Reasons
+    end.
 
 majority() ->
     case barrel_p2p_majority:holds_up() of

@@ -32,6 +32,7 @@
     load/0,
     get/1,
     get/2,
+    given/1,
     configured/1,
     node_dir/1,
     standalone_map_dir/0,
@@ -95,6 +96,8 @@
 -spec table() -> [{key(), type(), Default :: term(), use(), Doc :: string()}].
 table() ->
     [
+        {mode, {or_atom, undefined, {one_of, [production, development]}}, undefined, #{read => [application]},
+            "whether the node waits for its cluster, or works at once"},
         %% Network
         {listen_port, listen_port, auto, #{read => [endpoint], rust => ports},
             "UDP port; auto takes 9100 when it is free, else any; 0 is any"},
@@ -270,18 +273,26 @@ get(Key) ->
 %% absolute paths in binaries.
 -spec get(key(), node() | binary()) -> term().
 get(Key, Node) ->
-    {Key, Type, Default, _, _} = lists:keyfind(Key, 1, table()),
-    Value =
-        case checked_value(Key, Type, Default) of
-            {ok, Checked} -> Checked;
-            {error, _} -> Default
-        end,
+    {Type, Value} = typed_value(Key),
     case {Type, Value} of
         {directory, {node_dir, Leaf}} -> default_dir(Node, Leaf);
         {directory, _} -> barrel_p2p_config_dirs:absolute(Value);
         {optional_directory, <<_/binary>>} -> barrel_p2p_config_dirs:absolute(Value);
         {optional_file, <<_/binary>>} -> barrel_p2p_config_dirs:absolute(Value);
         _ -> Value
+    end.
+
+%% @doc Like {@link get/1}, but a path stays as the user has written it.
+-spec given(key()) -> term().
+given(Key) ->
+    {_Type, Value} = typed_value(Key),
+    Value.
+
+typed_value(Key) ->
+    {Key, Type, Default, _, _} = lists:keyfind(Key, 1, table()),
+    case checked_value(Key, Type, Default) of
+        {ok, Checked} -> {Type, Checked};
+        {error, _} -> {Type, Default}
     end.
 
 default_dir(Node, Leaf) ->

@@ -12,7 +12,7 @@
 -module(barrel_p2p_config_dirs).
 
 %% API
--export([absolute/1, named_dir/3, has_release_root/0, user_dirs/0, socket_dirs/0, uid/0]).
+-export([absolute/1, named_dir/3, release_root/0, is_inside/2, user_dirs/0, socket_dirs/0, uid/0]).
 %% Internal, exported for tests
 -export([base_dir/2, discovery_dir/3, user_dirs/4, uid/1]).
 
@@ -86,10 +86,29 @@ absolute(Dir) ->
     %% `filename:absname/1' would call the file server, which does not run in early boot.
     filename:absname(Dir, base_dir()).
 
-%% @doc Whether this VM has booted from a release, in any mode of code loading.
--spec has_release_root() -> boolean().
-has_release_root() ->
-    release_of(barrel_p2p_flags:last(boot)) =/= none.
+%% @doc Returns the directory of the release from which this VM has booted, in any mode of code loading.
+-spec release_root() -> file:filename() | none.
+release_root() ->
+    case release_of(barrel_p2p_flags:last(boot)) of
+        {_Library, Root} -> Root;
+        none -> none
+    end.
+
+%% @doc Whether an absolute path leads into `Root', also through links. The path need not exist. A root
+%% that is the whole file system does not count.
+-spec is_inside(Path :: file:name_all(), Root :: file:name_all() | none) -> boolean().
+is_inside(_Path, none) ->
+    false;
+is_inside(Path, Root) ->
+    case identity(filename:join(Path, "..")) of
+        {ok, _} -> has_ancestor(Path, Root);
+        error -> is_inside(filename:dirname(Path), Root)
+    end.
+
+has_ancestor(Dir, Root) ->
+    Parent = filename:join(Dir, ".."),
+    IsTop = identity(Parent) =:= identity(Dir),
+    not IsTop andalso (same_directory(Dir, Root) orelse has_ancestor(Parent, Root)).
 
 %% Cached at first use, so that directories do not move when the working directory changes.
 base_dir() ->

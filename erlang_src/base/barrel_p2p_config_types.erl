@@ -133,7 +133,8 @@ check(secrets, Value) ->
             {error, allowed_secrets_text()}
     end;
 check(contacts, Value) ->
-    Allowed = "node names, \"name@host:port\", {Node, {Host, Port}}, {dns, Host}, {dns, {Host, Port}}, "
+    Allowed = "\"host\", \"host:port\", node names, \"name@host:port\", {Node, {Host, Port}}, "
+        "{dns, Host}, {dns, {Host, Port}}, "
         "\"tcp:host:port\" and {tcp, {Host, Port}}, one or a list",
     IsValid = fun(Contact) -> is_contact(Contact) orelse is_dns_contact(Contact) orelse is_tcp_contact(Contact) end,
     check_list(IsValid, contacts(Value), Allowed);
@@ -199,6 +200,7 @@ to_port(Text) ->
 
 contact({Node, Address} = Contact) ->
     case contact(Node) of
+        [{dns, Kind}] when Kind =:= "dns"; Kind =:= "tcp" -> [{list_to_atom(Kind), Address}];
         [Name] -> [{Name, Address}];
         _ -> [Contact]
     end;
@@ -211,19 +213,23 @@ contact(Value) ->
     [Value].
 
 parse_contact("dns:" ++ Address) ->
-    case string:split(Address, ":", all) of
-        [Host, Port] -> {dns, {Host, to_port(Port)}};
-        _ -> {dns, Address}
-    end;
-%% An IPv6 address needs brackets, because its last group could be a port.
+    {dns, parse_address(Address)};
 parse_contact("tcp:" ++ Address) ->
+    {tcp, parse_address(Address)};
+parse_contact(Text) ->
+    case lists:member($@, Text) of
+        false -> {dns, parse_address(Text)};
+        true when length(Text) =< 255 -> list_to_atom(Text);
+        %% It is neither a node name nor an atom, and fails the validation.
+        true -> Text
+    end.
+
+%% An IPv6 address needs brackets before a port, because its last group could be one.
+parse_address(Address) ->
     case re:run(Address, "\\A(?|\\[(.*)\\]|([^:]*)):([^:]*)\\z", [unicode, {capture, all_but_first, list}]) of
-        {match, [Host, Port]} -> {tcp, {Host, to_port(Port)}};
-        nomatch -> {tcp, Address}
-    end;
-%% Longer texts are neither valid node names nor atoms. They stay texts and fail the validation.
-parse_contact(Text) when length(Text) =< 255 -> list_to_atom(Text);
-parse_contact(Text) -> Text.
+        {match, [Host, Port]} -> {Host, to_port(Port)};
+        nomatch -> Address
+    end.
 
 is_dns_contact({dns, {Host, Port}}) -> is_dns_name(Host) andalso is_port_number(Port);
 is_dns_contact({dns, Host}) -> is_dns_name(Host);

@@ -107,7 +107,7 @@ start_link(Options) ->
             Election = maps:remove(name, Others),
             Subject = {"barrel_p2p_singleton:start_link", [name, priority, quorum]},
             case barrel_p2p_child_options:check_others(Subject, fun barrel_p2p_leader:is_option/1, Election) of
-                ok -> gen_server:start_link(?MODULE, {Name, Election, Spec}, []);
+                ok -> gen_server:start_link(?MODULE, {Name, barrel_p2p_mode:relax(Election), Spec}, []);
                 {error, _} = Error -> Error
             end;
         {ok, _, _} ->

@@ -306,7 +306,7 @@ log_unresolved({Host, Reason}) ->
 log_empty(Host) ->
     barrel_p2p_log:report(notice, "DNS has no address for a name in contact_nodes", #{
         name => unicode:characters_to_binary(Host),
-        remedy => <<"none for the first node of a cluster; else correct the name or the name server">>
+        remedy => <<"none while its nodes are being created; else correct the name or the name server">>
     }).
 
 log_failure({{tcp, _} = Contact, Reason}) ->

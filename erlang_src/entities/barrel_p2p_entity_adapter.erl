@@ -6,7 +6,7 @@
 -module(barrel_p2p_entity_adapter).
 
 %% API
--export([find/1, describe/1]).
+-export([find/1, substitute/2, describe/1]).
 
 -export_type([backend/0, traits/0, action/0]).
 
@@ -59,6 +59,14 @@ find({raft, _Group}) ->
     end;
 find(_Other) ->
     barrel_p2p_entity_plain_adapter.
+
+%% @doc Returns the store that entities use on this node in place of the one in their options.
+-spec substitute(Name :: term(), Store :: term()) -> Store :: term().
+substitute(Name, Store) ->
+    case find(Store) of
+        barrel_p2p_raft_adapter -> barrel_p2p_raft_adapter:substitute(Name, Store);
+        _Other -> Store
+    end.
 
 %% @doc Returns the traits of a store.
 -spec describe(store()) -> traits().

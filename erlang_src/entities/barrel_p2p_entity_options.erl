@@ -44,7 +44,8 @@ parse(Given) ->
         Invalid -> {error, {invalid_option, Invalid}}
     end.
 
-check_values(Options) ->
+check_values(#{name := Name, store := Store} = Given) ->
+    Options = Given#{store := barrel_p2p_entity_adapter:substitute(Name, Store)},
     Subject = {"barrel_p2p_entity:start_link", [name, module | maps:keys(?DEFAULTS)]},
     case barrel_p2p_options:check(Subject, fun is_option/1, Options) of
         ok -> check_callbacks(Options);

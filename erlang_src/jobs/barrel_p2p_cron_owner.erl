@@ -155,7 +155,7 @@ may_write(owner, Queue, Key) ->
 may_write(substitute, _Queue, _Key) ->
     barrel_p2p_lifecycle:can_start() andalso
         barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map()) andalso
-        not barrel_p2p_lifecycle_unnamed:is_task().
+        not barrel_p2p_mode:is_task().
 
 read_job(Id) ->
     case barrel_p2p_reminder_store:read_with_starts(Id) of

@@ -167,6 +167,7 @@
     | {invalid_cron, Entry :: term(), Cause :: binary()}
     | {undefined_function, mfa()}
     | {already_started, pid()}
+    | {node_dir, Text :: binary()}
     | not_started.
 %% `already_started': this node has a worker of the queue. `not_started': the application
 %% `barrel_p2p' is not running.
@@ -234,7 +235,7 @@ child_spec(Options) ->
 start_link(Given) ->
     Options = barrel_p2p_options:to_map(Given),
     case check_options(Options) of
-        ok -> barrel_p2p_queue_worker:start_link(maps:merge(?DEFAULTS, Options));
+        ok -> barrel_p2p_queue_worker:start_link(maps:merge(?DEFAULTS, barrel_p2p_mode:relax(Options)));
         {error, _} = Error -> Error
     end.
 

@@ -35,9 +35,10 @@
 %% @doc Starts a worker with complete options, which are valid except for the entries of `cron'.
 -spec start_link(barrel_p2p_queue:options()) -> {ok, pid()} | {error, term()}.
 start_link(Options) ->
-    case whereis(barrel_p2p_vm:supervisor()) of
-        undefined -> {error, not_started};
-        _ -> start_link(maps:remove(cron, Options), maps:get(cron, Options, []))
+    case {whereis(barrel_p2p_vm:supervisor()), barrel_p2p_lasting_dir:check()} of
+        {undefined, _} -> {error, not_started};
+        {_, ok} -> start_link(maps:remove(cron, Options), maps:get(cron, Options, []));
+        {_, Error} -> Error
     end.
 
 start_link(#{queue := Queue} = Options, Cron) ->

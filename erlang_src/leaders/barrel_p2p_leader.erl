@@ -86,7 +86,7 @@ lead(Name, Given) ->
     Options = barrel_p2p_options:to_map(Given),
     case barrel_p2p_options:check({"barrel_p2p:lead", [priority, quorum]}, fun is_option/1, Options) of
         ok ->
-            case enter(Name, Options) of
+            case enter(Name, barrel_p2p_mode:relax(Options)) of
                 {ok, _Candidacy, Role} -> {ok, Role};
                 {error, _} = Error -> Error
             end;

@@ -168,7 +168,7 @@ has_silent_addresses() ->
 %% A node that is set up for a cluster may have been started without its token. Several such nodes can
 %% meet, for example because their Raft servers connect.
 may_lack_contacts() ->
-    IsForCluster = is_alive() andalso barrel_p2p_config:get(min_members) =:= majority,
+    IsForCluster = is_alive() andalso barrel_p2p_mode:min_members() =:= majority,
     IsUnconfigured = barrel_p2p_contacts:all() =:= [] andalso not barrel_p2p_token:is_configured(),
     IsForCluster andalso (IsUnconfigured orelse barrel_p2p_directory:size() =:= 0).
 
@@ -216,20 +216,28 @@ configured_contacts() ->
 %%%===================================================================
 
 %% @private The supervisor of the application owns the table.
--spec create_table(named | unnamed) -> ok.
-create_table(Naming) ->
+-spec create_table(barrel_p2p_mode:situation()) -> ok.
+create_table(Situation) ->
+    Naming = to_naming(Situation),
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
     Machine = barrel_p2p_lifecycle_machine:new(Naming, #{
         min_members => min_members(Naming),
+        search => to_search(Situation),
         contacts => configured_contacts(),
         contact_retry_ms => barrel_p2p_config:get(contact_retry_ms)
     }),
     true = ets:insert(?TABLE, [to_row(0, Machine), {driver, undefined}]),
     ok.
 
+to_naming(task) -> unnamed;
+to_naming(_Situation) -> named.
+
+to_search(development) -> brief;
+to_search(_Situation) -> thorough.
+
 %% Unit tests and development shells share the configuration of a cluster, and can reach no voter.
 min_members(Naming) ->
-    case {barrel_p2p_config:get(min_members), Naming, barrel_p2p_endpoint:name(undefined)} of
+    case {barrel_p2p_mode:min_members(), Naming, barrel_p2p_endpoint:name(undefined)} of
         {majority, named, undefined} -> 1;
         {Setting, _, _} -> Setting
     end.

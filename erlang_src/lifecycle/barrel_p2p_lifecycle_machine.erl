@@ -45,6 +45,8 @@
 -type subject() :: data | leases | cookie.
 -type timer() :: search | redial | other_contacts | sync | renewal.
 -type round() :: pos_integer().
+%% A `brief' search finds only the nodes that answer at once, and no refusal prolongs it.
+-type search() :: thorough | brief.
 -type majority_wait() ::
     {voters | contacts | unresolved | refusing | remembered_by | unused_data | fetching, [binary()]}.
 
@@ -94,6 +96,7 @@
 
 -record(machine, {
     phase :: phase(),
+    search :: search(),
     role = joining :: role(),
     timers = #{} :: #{timer() => At :: integer() | infinity},
     epoch = {ended, 0} :: {current | ended, non_neg_integer()},
@@ -118,6 +121,8 @@
 
 %% A contact that does not answer fails within `auth_handshake_timeout', 10 s by default.
 -define(SEARCH_MS, 15000).
+%% A running shell on the same machine answers within this time, and may have newer data.
+-define(BRIEF_SEARCH_MS, 500).
 %% The gossip node retries with a backoff of up to a minute, which is too slow for a node that waits.
 -define(REDIAL_MS, 5000).
 %% How long a node with a member waits for its other contacts, because that member may be new too. A
@@ -135,12 +140,14 @@
 -spec new(named | unnamed, Settings) -> machine() when
     Settings :: #{
         min_members := pos_integer() | majority,
+        search => search(),
         contacts := barrel_p2p_lifecycle_contacts:configured(),
         contact_retry_ms := pos_integer()
     }.
-new(Naming, #{min_members := Min, contacts := Configured, contact_retry_ms := RetryMs}) ->
+new(Naming, #{min_members := Min, contacts := Configured, contact_retry_ms := RetryMs} = Settings) ->
     Machine = #machine{
         phase = searching,
+        search = maps:get(search, Settings, thorough),
         timers = #{search => infinity},
         min_members = new_min_members(Min),
         contacts = barrel_p2p_lifecycle_contacts:new(Configured),
@@ -334,7 +341,7 @@ transition(searching, {remembered, []}, _Now, #machine{contacts = Contacts} = Ma
     end;
 transition(searching, {majority, Round, reached}, _Now, #machine{min_members = {majority, Round, _}} = M) ->
     apply_entries(M);
-transition(searching, Event, Now, #machine{timers = Timers} = Machine) ->
+transition(searching, Event, Now, #machine{search = thorough, timers = Timers} = Machine) ->
     case barrel_p2p_lifecycle_contacts:brings_refusal(Event) of
         true -> Machine#machine{timers = Timers#{search => Now + ?SEARCH_MS}};
         false -> Machine
@@ -352,8 +359,11 @@ transition(_Phase, {maps, Epoch, unsynced}, _Now, #machine{epoch = {current, Epo
 transition(_Phase, _Event, _Now, Machine) ->
     Machine.
 
-search(Now, Machine) ->
-    enter(searching, #{search => Now + ?SEARCH_MS}, end_epoch(Machine#machine{known = nothing})).
+search(Now, #machine{search = Search} = Machine) ->
+    enter(searching, #{search => Now + search_ms(Search)}, end_epoch(Machine#machine{known = nothing})).
+
+search_ms(thorough) -> ?SEARCH_MS;
+search_ms(brief) -> ?BRIEF_SEARCH_MS.
 
 sync(Now, Machine) ->
     Timers = #{other_contacts => Now + ?OTHER_CONTACTS_MS, sync => Now + ?SYNC_MS},
@@ -479,7 +489,7 @@ advance(Now, Before) ->
     keep_timer(renewal, unrenewed(Machine), Now + barrel_p2p_lifecycle_renewal:check_ms(), Redialling).
 
 advance_phase(#machine{phase = searching, timers = Timers, contacts = Contacts} = Machine) ->
-    IsRefused = barrel_p2p_lifecycle_contacts:refusals(Contacts) =/= [],
+    IsRefused = Machine#machine.search =:= thorough andalso barrel_p2p_lifecycle_contacts:refusals(Contacts) =/= [],
     case is_map_key(search, Timers) orelse IsRefused orelse must_wait(Machine) of
         true -> lead_alone(Machine);
         false -> apply_entries(Machine)

@@ -130,12 +130,19 @@ new(Name) ->
 %% @doc Opens a map on this node and returns its process. If the map is already open, it keeps its
 %% options. With `persist', the entries of its file are visible on return, unless the file is unreadable.
 %% `Name' must be a non-empty atom. `{invalid_option, Option}' names the first invalid option.
+%% In production, `persist' without a lasting `node_dir' fails with `{node_dir, Text}'.
 -spec new(name(), barrel_p2p:or_list(options())) ->
     {ok, pid()} | {error, invalid_map_name | {invalid_option, term()} | error() | term()}.
 new(Name, Options) ->
     case barrel_p2p_map_options:check(Name, Options) of
-        ok -> barrel_p2p_map_sup:start_map(Name, barrel_p2p_map_settings:with_defaults(Options));
+        ok -> start_map(Name, barrel_p2p_map_settings:with_defaults(Options));
         {error, _} = Error -> Error
+    end.
+
+start_map(Name, Options) ->
+    case {Options, barrel_p2p_lasting_dir:check()} of
+        {#{persist := true}, {error, _} = Error} -> Error;
+        _ -> barrel_p2p_map_sup:start_map(Name, Options)
     end.
 
 %% @doc Closes a map on this node and deletes it from the disk. Other nodes keep their copies.

@@ -33,7 +33,7 @@ write(Name, Key, Write, Options) ->
 check_options(Options) ->
     Subject = {"barrel_p2p_map:put or remove", [copies, timeout, needs_copies]},
     case barrel_p2p_options:check(Subject, fun is_option/1, Options) of
-        ok -> {ok, maps:merge(?DEFAULTS, Options)};
+        ok -> {ok, maps:merge(?DEFAULTS, barrel_p2p_mode:relax(Options))};
         {error, _} = Error -> Error
     end.
 

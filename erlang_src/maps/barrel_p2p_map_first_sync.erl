@@ -87,7 +87,8 @@ tolerate_silence(Name) ->
     barrel_p2p_map_sup:set_note(Name, tolerates_silence, true).
 
 tolerates_silence(Name) ->
-    barrel_p2p_map_sup:find_note(Name, tolerates_silence) =:= {ok, true}.
+    barrel_p2p_mode:is_development() orelse
+        barrel_p2p_map_sup:find_note(Name, tolerates_silence) =:= {ok, true}.
 
 catch_up(Name, Epoch) ->
     catch_up(Name, Epoch, barrel_p2p_map_goal:new_ticket(), ?REPLACE_AFTER_MS).

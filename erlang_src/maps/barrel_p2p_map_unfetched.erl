@@ -31,7 +31,7 @@ is_unfetched(Name) ->
 %% @doc Whether a map that opens without entries must wait for unreachable members that keep it.
 -spec awaits_keepers(barrel_p2p_map:name()) -> boolean().
 awaits_keepers(Name) ->
-    barrel_p2p_config:get(min_members) =:= majority andalso
+    barrel_p2p_mode:min_members() =:= majority andalso
         barrel_p2p_map_sup:find_synced(Name) =:= error.
 
 %% @doc Records that the first sync of an unfetched map takes long.

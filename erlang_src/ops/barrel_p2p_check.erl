@@ -23,7 +23,7 @@
     %% Whether net_kernel has called listen or address of this carrier.
     carrier_active := boolean(),
     alive := boolean(),
-    lacks_name => boolean(),
+    mode => [barrel_p2p_check_mode:fact()],
     connect_all := boolean(),
     %% Whether a flag sets `connect_all', as those of the installer do.
     has_mesh_flag => boolean(),
@@ -83,7 +83,7 @@ facts() ->
         proto_dist => init:get_argument(proto_dist),
         carrier_active => barrel_p2p_dist:is_active(),
         alive => node() =/= 'nonode@nohost',
-        lacks_name => barrel_p2p_lifecycle_unnamed:lacks_name(),
+        mode => barrel_p2p_check_mode:facts(),
         connect_all => barrel_p2p_flags:connect_all(),
         has_mesh_flag => has_mesh_flag(),
         connected_nodes => length(nodes()),
@@ -106,7 +106,7 @@ facts() ->
         auth_enabled => barrel_p2p_config:get(auth_enabled),
         tokens_only => barrel_p2p_token:is_required(),
         empty_token_variables => barrel_p2p_token:empty_variables(),
-        min_members => barrel_p2p_config:get(min_members),
+        min_members => barrel_p2p_mode:min_members(),
         socket_options => barrel_p2p_listen_options:facts(),
         storage => barrel_p2p_check_storage:facts(),
         start_command => barrel_p2p_start_command:text()
@@ -122,7 +122,7 @@ findings(Facts) ->
         fun empty_token/1,
         fun cookie/1,
         fun storage/1,
-        fun unnamed/1,
+        fun mode/1,
         fun socket_options/1,
         fun full_mesh/1,
         fun auto_connect/1,
@@ -210,8 +210,8 @@ carrier(#{proto_dist := {ok, [Protocols]}}) ->
 carrier(_) ->
     [].
 
-unnamed(#{lacks_name := true}) -> [barrel_p2p_lifecycle_unnamed:finding()];
-unnamed(_) -> [].
+mode(Facts) ->
+    barrel_p2p_check_mode:findings(maps:get(mode, Facts, [])).
 
 socket_options(#{socket_options := Facts}) -> barrel_p2p_listen_options:findings(Facts);
 socket_options(_) -> [].

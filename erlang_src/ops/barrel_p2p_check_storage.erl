@@ -27,8 +27,7 @@
 %% @doc Looks at the directories of this node. A client or a VM without a name has none.
 -spec facts() -> facts().
 facts() ->
-    HasOtherCarrier = is_alive() andalso not barrel_p2p_dist:is_active(),
-    case barrel_p2p_endpoint:name(undefined) =/= undefined orelse HasOtherCarrier of
+    case barrel_p2p_naming:is_member() of
         true -> member_facts();
         false -> #{}
     end.
@@ -75,8 +74,10 @@ find_unused(_NodeDir, _KeyFile, _KeyDir, MapDir) ->
 default_data_dir() ->
     maps:get(data_dir, barrel_p2p_config:defaults()).
 
+%% A start that was refused for its missing `node_dir' leaves a file without entries.
 unused_maps(MapDir, DataDir) ->
-    unused(barrel_p2p_map_data_dir, MapDir, DataDir, "maps", "stores.redb").
+    Found = unused(barrel_p2p_map_data_dir, MapDir, DataDir, "maps", "stores.redb"),
+    [Pair || {Old, _InUse} = Pair <- Found, not barrel_p2p_unused_data:is_empty(filename:dirname(Old))].
 
 unused(Key, InUse, DataDir, Leaf, Name) ->
     Old = barrel_p2p_config_dirs:named_dir(DataDir, node(), Leaf),

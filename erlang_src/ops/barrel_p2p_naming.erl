@@ -9,7 +9,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, open_endpoint/0, close_endpoint/0]).
+-export([start_link/0, is_member/0, open_endpoint/0, close_endpoint/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -20,6 +20,12 @@
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+
+%% @doc Whether this node accepts links, or will when the application has opened its endpoint.
+-spec is_member() -> boolean().
+is_member() ->
+    HasOtherCarrier = is_alive() andalso not barrel_p2p_dist:is_active(),
+    barrel_p2p_endpoint:name(undefined) =/= undefined orelse HasOtherCarrier.
 
 %% @doc Opens the endpoint if this node has a name and another carrier. With this carrier, a listening node already has an
 %% endpoint and a client opens one with its first connection. Errors are logged.

@@ -50,9 +50,10 @@
 
 -type error() ::
     too_large | too_deep | full | busy | not_listening | not_started
-    | not_distributed | {token, expired | revoked} | {disk, Text :: binary()}.
+    | not_distributed | {token, expired | revoked} | {disk | node_dir, Text :: binary()}.
 %% After `disk' the change is made, but it is not durable on this node. After `not_distributed' (as in
 %% `bin/my_app eval') and `token' nothing has changed, because the change would reach no working node.
+%% Nor after `node_dir': the node is in production, and its directory would not outlast a deploy.
 
 -type copies_error() :: too_few_nodes | {unconfirmed, timeout | not_listening | not_started}.
 %% After `too_few_nodes' nothing has changed. After `unconfirmed' the reminder is set on this node and
@@ -382,9 +383,10 @@ change_queue(Queue, Change) ->
     with_queue(Queue, fun() -> in_cluster(Change) end).
 
 in_cluster(Change) ->
-    case barrel_p2p_lifecycle_unnamed:is_task() of
-        true -> {error, not_distributed};
-        false -> Change()
+    case {barrel_p2p_mode:is_task(), barrel_p2p_lasting_dir:check()} of
+        {true, _} -> {error, not_distributed};
+        {false, ok} -> Change();
+        {false, Error} -> Error
     end.
 
 %% A node that members only refuse may be admitted at any moment, so it accepts reminders.
@@ -410,8 +412,10 @@ store_copies(Name, Write, Options) ->
 
 %% Unit tests and development shells run the code of a cluster on a node without a name.
 count_copies(Options) ->
-    case {barrel_p2p_endpoint:name(undefined), barrel_p2p_vm:is_release()} of
-        {undefined, false} -> 1;
+    IsRelease = barrel_p2p_vm:is_release(),
+    case {barrel_p2p_mode:situation(), barrel_p2p_endpoint:name(undefined)} of
+        {Alone, _} when Alone =:= development; Alone =:= shell -> 1;
+        {named, undefined} when not IsRelease -> 1;
         _ -> maps:get(copies, Options, 1)
     end.
 

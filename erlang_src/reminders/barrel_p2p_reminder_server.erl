@@ -366,7 +366,7 @@ keep_working(Map) ->
 
 open_map(#state{map = closed} = State) ->
     Map = barrel_p2p_reminder_store:map(),
-    case barrel_p2p_map_internal:open(Map) of
+    case open_lasting_map(Map) of
         {ok, Pid} ->
             ok = keep_working(Map),
             ok = barrel_p2p_map_internal:mark_used(Map),
@@ -378,12 +378,22 @@ open_map(#state{map = closed} = State) ->
             Loaded = barrel_p2p_map:fold(Map, fun(MapKey, _Value, Acc) -> refresh_key(MapKey, Acc) end, Checked),
             ok = barrel_p2p_ring_default:subscribe(self(), confirming),
             Loaded#state{stepped = undefined};
+        {error, {node_dir, Text}} ->
+            What = "this node starts no work, because it cannot keep the jobs of its cluster",
+            ok = barrel_p2p_log:report(error, What, #{cause => Text}),
+            State#state{map = failed};
         {error, _} ->
             _ = erlang:send_after(?RETRY_MS, self(), open_map),
             State#state{map = failed}
     end;
 open_map(State) ->
     State.
+
+open_lasting_map(Map) ->
+    case barrel_p2p_lasting_dir:check() of
+        ok -> barrel_p2p_map_internal:open(Map);
+        {error, _} = Error -> Error
+    end.
 
 refresh_key(MapKey, State) ->
     case barrel_p2p_reminder_store:to_id(MapKey) of

@@ -95,7 +95,8 @@
 %% <ul>
 %% <li>`profile': `drop_in' gives the nodes the flags of the installer, and so a full mesh. They also get
 %% the configuration of the applications in this VM, except `kernel', and except the directories,
-%% addresses, contacts, credentials and `voters' of `barrel_p2p'. They do get `min_members', so a test that
+%% addresses, contacts, credentials and `voters' of `barrel_p2p'. In place of the mode `development'
+%% they get `production', and they do get `min_members'. So a test that
 %% stops all nodes must restart enough of them. Your `vm.args' is not read. The default is a partial mesh
 %% without that configuration, in which `global' is local to each node.</li>
 %% <li>`name': the prefix of the node names. The default gives `node01@127.0.0.1' and so on.</li>
@@ -503,7 +504,8 @@ spec(Node, Profile, #state{table = Table, options = Options, dir = Dir, cookie =
             true -> lists:delete(Node, lists:sublist(All, ?CONTACTS));
             false -> []
         end,
-    Defaults = [{contact_nodes, Contacts}, {contact_retry_ms, 500} | Configured],
+    Given = maps:get(env, Options, []) ++ Configured,
+    OfMode = mode_defaults(proplists:get_value(mode, Given), Node, Contacts, Dir),
     Args = maps:get(args, Options, []),
     MoreArgs = lists:append([Flag || [Name | _] = Flag <- Flags, not lists:member(Name, Args)]),
     #{
@@ -513,10 +515,18 @@ spec(Node, Profile, #state{table = Table, options = Options, dir = Dir, cookie =
         cookie => Cookie,
         carrier => maps:get(carrier, Options, barrel_p2p),
         kernel => Kernel,
-        env => lists:ukeysort(1, maps:get(env, Options, []) ++ Defaults),
+        env => lists:ukeysort(1, Given ++ [{contact_retry_ms, 500} | OfMode]),
         args => MoreArgs ++ Args,
         boot_ms => timeout(State)
     }.
+
+%% A node that is its own contact founds a cluster.
+mode_defaults(production, Node, [], Dir) ->
+    mode_defaults(production, Node, [Node], Dir);
+mode_defaults(production, Node, Contacts, Dir) ->
+    [{contact_nodes, Contacts}, {node_dir, filename:join([Dir, "nodes", Node])}];
+mode_defaults(_Mode, _Node, Contacts, _Dir) ->
+    [{contact_nodes, Contacts}].
 
 timeout(#state{options = Options}) ->
     maps:get(timeout, Options, ?TIMEOUT_MS).

@@ -43,14 +43,18 @@ read(drop_in, Applications) ->
     ok = load_all([barrel_p2p | Applications], []),
     Flags = read_flags(filename:join(code:priv_dir(barrel_p2p), "barrel_p2p_drop_in.args")),
     Env = application:get_all_env(barrel_p2p) ++ parameters("-barrel_p2p", Flags),
+    Inherited = maps:without(?OWN_KEYS, maps:from_list(Env)),
     Loaded = [Name || {Name, _, _} <- application:loaded_applications()],
     Handled = ["-kernel", "-barrel_p2p" | ?OWN_FLAGS],
     #{
         kernel => parameters("-kernel", Flags),
-        barrel_p2p => maps:to_list(maps:without(?OWN_KEYS, maps:from_list(Env))),
+        barrel_p2p => maps:to_list(keep_real_rules(Inherited)),
         applications => [{Name, application:get_all_env(Name)} || Name <- Loaded -- ?OWN_APPLICATIONS],
         flags => [Flag || [Name | _] = Flag <- Flags, not lists:member(Name, Handled)]
     }.
+
+keep_real_rules(#{mode := development} = Env) -> Env#{mode := production};
+keep_real_rules(Env) -> Env.
 
 load_all([], _Seen) ->
     ok;

@@ -114,8 +114,19 @@ check_option(_Key, Value) ->
 check_contacts(Given) ->
     Text = text(Given, bad_contact),
     case barrel_p2p_config_types:check(contacts, Text) of
-        {ok, [_ | _]} -> binary:split(Text, [<<",">>, <<" ">>, <<"\t">>, <<"\r">>, <<"\n">>], [global, trim_all]);
-        _ -> throw({invalid, bad_contact, <<"a contact is invalid; write NAME@HOST, NAME@HOST:PORT, dns:HOST, dns:HOST:PORT or tcp:HOST:PORT">>})
+        {ok, [_ | _]} ->
+            Separators = [<<",">>, <<" ">>, <<"\t">>, <<"\r">>, <<"\n">>],
+            lists:map(fun add_kind/1, binary:split(Text, Separators, [global, trim_all]));
+        _ ->
+            Forms = <<"HOST, HOST:PORT, NAME@HOST, NAME@HOST:PORT or tcp:HOST:PORT">>,
+            throw({invalid, bad_contact, <<"a contact is invalid; write ", Forms/binary>>})
+    end.
+
+%% Older nodes skip a host without this prefix.
+add_kind(Contact) ->
+    case re:run(Contact, "^dns:|^tcp:|@") of
+        nomatch -> <<"dns:", Contact/binary>>;
+        {match, _} -> Contact
     end.
 
 path(Name, Code) ->

@@ -9,7 +9,7 @@
 -module(barrel_p2p_token_disk).
 
 %% API
--export([check/3, use/0]).
+-export([check/3, use/0, has_had_token/0]).
 
 %% @doc For an endpoint that is about to open. Fails if the disk is of another cluster.
 -spec check(barrel_p2p_endpoint:spec(), Name :: binary(), barrel_p2p_nif:tokens() | undefined) ->
@@ -30,6 +30,14 @@ use() ->
             barrel_p2p_nif:token_use_disk(Tokens, dir(Name));
         _ ->
             ok
+    end.
+
+%% @doc Whether a node with a token has used the disk of this node.
+-spec has_had_token() -> boolean().
+has_had_token() ->
+    case prim_file:read_file_info(filename:join(dir(node()), "authority")) of
+        {ok, _} -> true;
+        {error, _} -> false
     end.
 
 dir(Name) ->

@@ -10,7 +10,7 @@
 -behaviour(barrel_p2p_finding).
 
 %% API
--export([search/3, report/0]).
+-export([search/3, report/0, is_empty/1]).
 %% Callbacks
 -export([facts/0, findings/1]).
 
@@ -36,7 +36,8 @@ search(Name, #{auth_key_dir := KeyDir} = Settings, Tokens) ->
     MapDir = barrel_p2p_config:get(barrel_p2p_map_data_dir, Name),
     HasStores = last_write([MapDir, ?STORES]) =/= none,
     HasKeys = last_write([KeyDir, ?INCARNATION]) =/= none,
-    case is_deployed() andalso not (HasStores andalso HasKeys) of
+    IsNode = barrel_p2p_mode:is_deployed() andalso not barrel_p2p_vm:is_tool(),
+    case IsNode andalso not (HasStores andalso HasKeys) of
         true ->
             Unused = find_unused(Name, Settings),
             Statements = read_revocations([Dir || {Dir, _} <- Unused], Tokens),
@@ -67,6 +68,12 @@ report() ->
             #{id := Id, what := What, remedy := Remedy} = finding(Found),
             barrel_p2p_log:report(error, What, #{finding => Id, remedy => Remedy})
     end.
+
+%% @doc Whether a stopped node has this directory, and no entry in its maps.
+-spec is_empty(Dir :: binary()) -> boolean().
+is_empty(Dir) ->
+    Own = filename:dirname(barrel_p2p_config:get(barrel_p2p_map_data_dir)),
+    lists:member({Dir, false, false}, list_unused([filename:dirname(Dir)], Own)).
 
 %%%===================================================================
 %%% Callbacks
@@ -99,12 +106,6 @@ finding(Found) ->
         "data, move the directory to an archive"
     ],
     barrel_p2p_finding:new(began_empty, error, What, Remedy, #{count => length(Found)}).
-
-%% Development shells of many names share the default directory.
-is_deployed() ->
-    HasPlace = lists:any(fun barrel_p2p_config:configured/1, [data_dir, node_dir]),
-    IsRelease = barrel_p2p_vm:is_release() orelse barrel_p2p_config_dirs:has_release_root(),
-    (HasPlace orelse IsRelease) andalso not barrel_p2p_vm:is_tool().
 
 %% Without the setting, a `node_dir' counts too, because the variable may have been forgotten. With
 %% it, the parent counts too, because that may have been `data_dir'. A `node_dir' beside the own one

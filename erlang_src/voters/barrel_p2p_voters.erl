@@ -60,7 +60,7 @@ count() ->
 %% @doc Returns how many grants a majority needs now.
 -spec majority() -> pos_integer().
 majority() ->
-    case barrel_p2p_config:get(min_members) of
+    case barrel_p2p_mode:min_members() of
         majority -> count() div 2 + 1;
         Least -> max(count() div 2 + 1, Least)
     end.

@@ -19,7 +19,7 @@
 
 %% The faults that make a member unreachable, and those that also take its work away.
 -define(SILENCE, [kill, drained_kill, cut, pause, skip, token, no_token]).
--define(ABSENCE, [stop, forced_stop, minority, outage, full_disk, clock | ?SILENCE]).
+-define(ABSENCE, [bad_set_up, stop, forced_stop, minority, outage, full_disk, clock | ?SILENCE]).
 
 -spec findings(check_history:history()) -> [check_history:finding()].
 findings(#history{entries = Entries} = History) ->
@@ -83,6 +83,7 @@ causes() ->
             raft_server_unhealthy, raft_no_spare, raft_unavailable
         ]},
         {own, [stop, forced_stop, token], [draining, left, leader_left]},
+        {own, [bad_set_up], [dns_empty]},
         {own, [full_disk], [map_file, not_writable, work_yielded, raft_local_failed, key_not_kept]},
         {own, [token], [token_expiring, token_expired, token_revoked, token_refused]},
         {any, [token, no_token], [member_token_expiring, contact_refused, work_refused, work_awaits_renewal]},

@@ -50,7 +50,8 @@ causes() ->
         {"a job is not repeated: several VMs", {any, Disorder}},
         {"[Nn]o space left|enospc", {own, [full_disk]}},
         {"clock .* ahead|a time in the future", {any, [clock]}},
-        {"start_error|application_master", {own, [stop, token, no_token, full_disk]}},
+        {"start_error|application_master", {own, [stop, token, no_token, bad_set_up, full_disk]}},
+        {"it has no node_dir", {own, [bad_set_up]}},
         {"token", {any, [token, no_token]}},
         {"'global' .* failed to connect", {any, [stop | Disorder]}},
         {"global: Name conflict", {any, Disorder}}

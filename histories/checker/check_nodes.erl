@@ -3,6 +3,7 @@
 %%%
 %%% @doc A node exits only when the plan ends it, stops in time, and is ready after the repair. It needs
 %%% an operator for that only if a disk was destroyed. Without a fault, it stays ready and drains fully.
+%%% It is never ready without its token, its directory or an address for its contacts.
 -module(check_nodes).
 
 %% API
@@ -51,8 +52,9 @@ judge({Ms, Host, {saw, Command, Began, {error, Reason}}}, History) when Reason =
         false -> []
     end;
 judge({Ms, Host, {ready, ok}}, #history{plan = #{contacts := Contacts}} = History) ->
-    case Contacts > 1 andalso had([no_token], Host, Ms, Ms, History) of
-        true -> [{{node, ready_without_token}, Ms, #{host => Host}}];
+    LacksToken = Contacts > 1 andalso had([no_token], Host, Ms, Ms, History),
+    case LacksToken orelse had([bad_set_up], Host, Ms, Ms, History) of
+        true -> [{{node, works_alone}, Ms, #{host => Host}}];
         false -> []
     end;
 judge(_Entry, _History) ->
@@ -62,7 +64,7 @@ may_exit(0, Host, Ms, History) ->
     had([stop, forced_stop], Host, Ms, Ms, History);
 may_exit(1, Host, Ms, #history{lives = Lives} = History) ->
     #life{from = Start} = check_timeline:life_at(Host, Ms, Lives),
-    MayRefuse = had([token, no_token, full_disk, stop], Host, Start + 1, Ms, History),
+    MayRefuse = had([token, no_token, bad_set_up, full_disk, stop], Host, Start + 1, Ms, History),
     MayRefuse andalso not was_serving(Host, Start, Ms, History);
 may_exit(_Signal, Host, Ms, History) ->
     had([kill, drained_kill], Host, Ms, Ms, History).

@@ -15,6 +15,7 @@
 -type kind() ::
     %% orderly, and so no excuse for a failure
     stop | drained_kill | bridged_cut | lost_disk | rename | bad_version | busy | bad_reminders | fatal_job
+    | bad_set_up
     %% disorder
     | kill | cut | pause | skip | full_disk | clock | token | no_token | forced_stop | forced_start
     %% two VMs run, and a fault keeps them apart
@@ -141,6 +142,8 @@ classify({did, fill, _}, _) -> {full_disk, [free]};
 classify({did, clock, [Seconds]}, _) when Seconds /= 0 -> {clock, {[clock], max(0, Seconds) * 1000}};
 classify({did, Verb, _}, _) when Verb =:= expire; Verb =:= revoke -> {token, [renew]};
 classify({did, start_without_token, _}, _) -> {no_token, [exited]};
+classify({did, start_without_dir, _}, _) -> {bad_set_up, [start, retire]};
+classify({did, start_without_address, _}, _) -> {bad_set_up, [start, retire]};
 classify({did, Verb, _}, _) when Verb =:= wipe; Verb =:= restore; Verb =:= retire -> {lost_disk, 0};
 classify({did, rename, _}, _) -> {rename, [views]};
 classify({did, busy, _}, _) -> {busy, ?BUSY_MS};

@@ -50,7 +50,7 @@ kinds(single) ->
 kinds(overlapping) ->
     kinds(single) ++
         [stop, deploy, wipe, rename, grow, shrink, replace, all_kill, all_stop, all_in_turn] ++
-        [no_token, restore, no_volume, clock_step, expiry, revocation, fatal_job] ++
+        [no_token, no_dir, no_address, restore, no_volume, clock_step, expiry, revocation, fatal_job] ++
         [days, days, failing_host, failing_host, failing_host].
 
 %% @doc Returns the steps of an event, or of a deploy if the cluster does not allow that event.
@@ -159,6 +159,10 @@ steps(restore, Host, _Cluster) ->
     {[Backup, wait(), {stop, [Host]}, {restore, [Host]}], [{start, [Host]}]};
 steps(no_token, Host, _Cluster) ->
     {[{stop, [Host]}, {start_without_token, [Host]}], [{stop, [Host]}, {start, [Host]}]};
+steps(no_dir, Host, _Cluster) ->
+    {[{stop, [Host]}, {start_without_dir, [Host]}], [{stop, [Host]}, {start, [Host]}]};
+steps(no_address, Host, _Cluster) ->
+    {[{stop, [Host]}, {start_without_address, [Host]}], [{stop, [Host]}, {start, [Host]}]};
 steps(clock_step, Host, _Cluster) ->
     {[{clock, [Host, pick([-1, 1]) * pick([2, 40, 2 * ?HOUR])]}], [{clock, [Host, 0]}]};
 steps(expiry, _Host, #cluster{hosts = Hosts}) ->

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Starts the nodes of the shop as the installer sets them up: with its flags, a token, a
-%%% `node_dir' and `{min_members, majority}'.
+%%% `node_dir' and the mode `production'.
 -module(history_nodes).
 
 %% API
@@ -11,7 +11,10 @@
 -type world() :: history_world:world().
 -type host() :: history_world:host().
 -type options() :: #{
-    name := node(), version := shop:version(), token := with_token | without_token, pace := timeout()
+    name := node(),
+    version := shop:version(),
+    lacks := nothing | token | dir | address,
+    pace := timeout()
 }.
 
 %% A release has a cookie, which a node without a token uses.
@@ -27,22 +30,19 @@ new_name(World, Host) ->
     list_to_atom(lists:concat([name(Host), "-", history_world:now(World)])).
 
 -spec start(world(), host(), options(), history_plan:plan()) -> ok.
-start(World, Host, #{name := Name, version := Version, token := Token, pace := Pace}, Plan) ->
+start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := Pace}, Plan) ->
     #{features := Features} = Plan,
     Library = library(Version),
-    Variables = [
-        {"ERL_LIBS", [Library, ":", history_machines:code_path("ra")]},
-        {"BARREL_P2P_NODE_DIR", history_machines:path(Host, "disk/node")}
-        | token_variables(Token, Host)
-    ],
-    Settings = [{min_members, majority} | lists:flatmap(fun settings/1, Features)],
+    Libraries = {"ERL_LIBS", [Library, ":", history_machines:code_path("ra")]},
+    Paths = [{Variable, history_machines:path(Host, File)} || {Variable, File} <- files(Lacks)],
+    Settings = [mode(Version) | port(Lacks)] ++ lists:flatmap(fun settings/1, Features),
     Flags = [
         ["-sname ", atom_to_list(Name), " -setcookie ", ?COOKIE],
         ["-args_file ", Library, "/barrel_p2p/priv/", args_file(Features)]
         | [io_lib:format("-barrel_p2p ~w '~w'", [Key, Value]) || {Key, Value} <- Settings]
     ],
     history_world:record(World, Host, {started, Name, Version}),
-    Vm = history_machines:start_erl(World, Host, Variables, Flags),
+    Vm = history_machines:start_erl(World, Host, [Libraries | Paths], Flags),
     Shop = #{
         vm => Vm,
         version => Version,
@@ -71,8 +71,17 @@ record_usage(World, Host) ->
 library(released) -> history_machines:code_path("released");
 library(_Version) -> history_machines:code_path("current").
 
-token_variables(with_token, Host) -> [{"BARREL_P2P_TOKEN_FILE", history_machines:path(Host, "token")}];
-token_variables(without_token, _Host) -> [].
+mode(released) -> {min_members, majority};
+mode(_Version) -> {mode, production}.
+
+files(nothing) -> files(token) ++ files(dir);
+files(token) -> [{"BARREL_P2P_NODE_DIR", "disk/node"}];
+files(dir) -> [{"BARREL_P2P_TOKEN_FILE", "token"}];
+files(address) -> [{"BARREL_P2P_NODE_DIR", "spare/node"}, {"BARREL_P2P_TOKEN_FILE", "token_by_name"}].
+
+%% Like a new machine, this node is not found by the others.
+port(address) -> [{listen_port, 9200}];
+port(_Lacks) -> [].
 
 args_file(Features) ->
     case lists:member(partial_mesh, Features) of

@@ -176,7 +176,8 @@ act_on_host(Verb, Host, Arguments, Before) ->
 
 required_states(Verb) ->
     Table = [
-        {[down], [start, start_without_token, wipe, backup, restore, rename, retire, no_volume]},
+        {[down], [start, start_without_token, start_without_dir, start_without_address]},
+        {[down], [wipe, backup, restore, rename, retire, no_volume]},
         {[running], [drain, begin_stop, pause, rush, busy, bad_reminders, recurring_reminder, fatal_job]},
         {[paused], [resume]},
         {[running, paused], [kill]},
@@ -193,6 +194,11 @@ is_possible(Verb, Host, _Machine, #{contacts := Contacts}) when Verb =:= retire;
     Host > Contacts;
 is_possible(rename, Host, _Machine, #{contacts := Contacts, features := Features}) ->
     Host > Contacts orelse not lists:member(raft_entities, Features);
+%% The last release does work alone then. A node that stores nothing needs no directory.
+is_possible(start_without_address, _Host, #machine{version = Version}, _Plan) ->
+    Version =:= current;
+is_possible(start_without_dir, _Host, #machine{version = Version}, #{features := Features}) ->
+    Version =:= current andalso Features -- [map, jobs, map_entities, raft_entities] =/= Features;
 is_possible(backup, _Host, #machine{volume = Volume}, _Plan) ->
     Volume =/= none;
 is_possible(restore, _Host, #machine{volume = Volume}, _Plan) ->
@@ -210,9 +216,14 @@ load(fatal_job) -> {jobs, [shop_jobs, add, [halt, 1000]]};
 load(_Verb) -> none.
 
 act(start, [], Host, Machine, Site) ->
-    set_repair(restart, [], start_node(Host, with_token, Machine, Site));
+    set_repair(restart, [], start_node(Host, nothing, Machine, Site));
 act(start_without_token, [], Host, Machine, Site) ->
-    set_repair(restart, [{stop, [Host]}], start_node(Host, without_token, Machine, Site));
+    set_repair(restart, [{stop, [Host]}], start_node(Host, token, Machine, Site));
+act(start_without_dir, [], Host, Machine, Site) ->
+    set_repair(restart, [{stop, [Host]}], start_node(Host, dir, Machine, Site));
+act(start_without_address, [], Host, Machine, Site) ->
+    _Id = write_token(Host, "token_by_name", #{contacts => ["shop.test:9100"]}, Site),
+    set_repair(restart, [{stop, [Host]}], start_node(Host, address, Machine, Site));
 act(drain, [], Host, Machine, Site) ->
     _ = ask(drain, [Host], {shop_console, command, ["drain", []]}, Site),
     set_repair(restart, [{stop, [Host]}], Machine);
@@ -272,12 +283,12 @@ act(Verb, [], Host, Machine, #site{world = World}) ->
     Machine.
 
 %% Without a volume, each start has an empty disk and a new name, as a pod of a Deployment has.
-start_node(Host, Token, #machine{volume = none, phase = Phase} = Machine, Site) when Phase =/= new ->
+start_node(Host, Lacks, #machine{volume = none, phase = Phase} = Machine, Site) when Phase =/= new ->
     Wiped = act(wipe, [], Host, Machine#machine{phase = new}, Site),
-    start_node(Host, Token, act(rename, [], Host, Wiped, Site), Site);
-start_node(Host, Token, #machine{name = Name, version = Version} = Machine, Site) ->
+    start_node(Host, Lacks, act(rename, [], Host, Wiped, Site), Site);
+start_node(Host, Lacks, #machine{name = Name, version = Version} = Machine, Site) ->
     #site{world = World, plan = Plan, pace = Pace} = Site,
-    Node = #{name => Name, version => Version, token => Token, pace => pace_ms(Pace)},
+    Node = #{name => Name, version => Version, lacks => Lacks, pace => pace_ms(Pace)},
     history_nodes:start(World, Host, Node, Plan),
     Started = Machine#machine{phase = started},
     case shop:is_broken(Version) of
@@ -324,9 +335,12 @@ set_repair(Fault, Steps, #machine{repairs = Repairs} = Machine) ->
     Machine#machine{repairs = Repairs#{Fault => Steps}}.
 
 write_token(Host, Options, #site{plan = #{contacts := Count}} = Site) ->
-    Contacts = ["dns:" ++ history_machines:address(Contact) || Contact <- lists:seq(1, Count)],
-    Request = Options#{cluster => "production", contacts => Contacts},
-    File = history_machines:path(Host, "token"),
+    Contacts = lists:map(fun history_machines:address/1, lists:seq(1, Count)),
+    write_token(Host, "token", Options#{contacts => Contacts}, Site).
+
+write_token(Host, Name, Options, Site) ->
+    Request = Options#{cluster => "production"},
+    File = history_machines:path(Host, Name),
     call_operator({shop_console, write_token, [?AUTHORITY, Request, File]}, Site).
 
 call_operator(Call, #site{world = World}) ->

@@ -33,7 +33,8 @@ features() ->
 -spec host_verbs() -> [atom()].
 host_verbs() ->
     [
-        start, start_without_token, ready, drain, stop, begin_stop, kill, pause, resume, retire,
+        start, start_without_token, start_without_dir, start_without_address,
+        ready, drain, stop, begin_stop, kill, pause, resume, retire,
         cut, deaf, mute, fill, free, wipe, backup, restore, rename, no_volume,
         expire, revoke, renew, rush, busy, bad_reminders, recurring_reminder, fatal_job, debug
     ].

@@ -207,7 +207,7 @@ good() ->
         start_command => "erl -args_file x",
         socket_options => #{wanted => [], ip => any, device => undefined},
         cluster_secret => false,
-        lacks_name => false,
+        mode => [],
         key_files => [{<<"/k/node.key">>, 8#100600}],
         auth_enabled => true,
         empty_token_variables => [],

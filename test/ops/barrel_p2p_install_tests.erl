@@ -66,7 +66,7 @@ the_commands_name_the_port_of_the_project_test_() ->
     [
         ?_test(begin
             {ok, Report, _} = mix(#{File => Text}),
-            assert_contains(Report, "(?s)dns:my-app.internal" ++ Expected)
+            assert_contains(Report, "(?s),web3" ++ Expected)
         end)
      || {File, Text, Expected} <- [
             {?VM_ARGS, "-kernel inet_dist_listen_min 9000", ":9000 .*UDP port 9000"},
@@ -127,7 +127,10 @@ an_application_without_a_release_gets_one_test() ->
     ?assertMatch(
         [
             {deps, [{barrel_p2p, {git, _, _}}]},
-            {relx, [{release, {shop, "1"}, [shop]}, {mode, prod}, {overlay, [?TOOL, ?ERL_CALL]}]}
+            {relx, [{release, {shop, "1"}, [shop]}, {mode, prod}, {overlay, [?TOOL, ?ERL_CALL]}]},
+            {shell, _},
+            {eunit_opts, _},
+            {ct_opts, _}
         ],
         terms(changed("rebar.config", Result))
     ),
@@ -140,7 +143,8 @@ comments_and_layout_are_kept_test() ->
     After = " % logs ]\n\t]}]}.\n",
     Added = ",\n\t\t{copy, \"{{barrel_p2p}}/priv/relx/barrel_p2p\", \"bin/barrel_p2p\"}"
         ",\n\t\t{template, \"{{barrel_p2p}}/priv/relx/start\", \"bin/{{release_name}}\"}",
-    ?assertEqual(Before ++ Added ++ After, changed("rebar.config", rebar(Before ++ After, #{}))).
+    [Edited, _Appended] = string:split(changed("rebar.config", rebar(Before ++ After, #{})), "\n{shell"),
+    ?assertEqual(Before ++ Added ++ After, Edited).
 
 each_profile_gets_its_flags_and_only_one_with_erts_gets_erl_call_test() ->
     Config =
@@ -152,6 +156,7 @@ each_profile_gets_its_flags_and_only_one_with_erts_gets_erl_call_test() ->
             {relx, [_, _, _, {overlay, [?TOOL, ?START]}]},
             {profiles, [{test, []}, {prod, [{relx, [_, _, {overlay, [?ERL_CALL]}]}]}]},
             {deps, _}
+            | _Shells
         ],
         terms(map_get("rebar.config", Changed))
     ),
@@ -174,7 +179,8 @@ each_profile_keeps_the_settings_of_its_own_configuration_test() ->
 a_vm_args_with_a_computed_path_is_not_created_test() ->
     Overlay = "{overlay, [{copy, \"{{site}}/vm.args\", \"releases/1/vm.args\"}]}",
     {failed, Report, Changed} = rebar("{relx, [" ?RELEASE ", " ++ Overlay ++ "]}.", #{}),
-    ?assertEqual(["config/sys.config", "rebar.config", "src/shop.app.src"], lists:sort(maps:keys(Changed))),
+    Configs = ["config/shell.config", "config/sys.config", "config/test.config"],
+    ?assertEqual(Configs ++ ["rebar.config", "src/shop.app.src"], lists:sort(maps:keys(Changed))),
     assert_contains(Report, "TO DO {{site}}/vm.args").
 
 the_start_script_of_the_project_is_not_replaced_test_() ->
@@ -190,7 +196,7 @@ a_release_that_is_unsafe_to_edit_is_left_to_the_user_test_() ->
     [
         ?_test(begin
             {failed, Report, Changed} = rebar(Config, Files),
-            ?assertNot(is_map_key("rebar.config", Changed)),
+            ?assertEqual(Config, hd(string:split(maps:get("rebar.config", Changed, Config), "\n{shell"))),
             assert_contains(Report, "priv/relx/barrel_p2p")
         end)
      || {Config, Files} <- [
@@ -217,12 +223,14 @@ a_wrong_directory_or_a_broken_file_is_an_error_test_() ->
     ].
 
 %%%===================================================================
-%%% min_members
+%%% The mode
 %%%===================================================================
 
-a_new_mix_project_gets_majority_before_its_own_configuration_test_() ->
+a_new_mix_project_gets_the_mode_before_its_own_configuration_test_() ->
     File = "config/config.exs",
-    Line = "import Config\n\nconfig :barrel_p2p, min_members: :majority\n",
+    Line =
+        "import Config\n\n"
+        "config :barrel_p2p, mode: if(config_env() in [:dev, :test], do: :development, else: :production)\n",
     [
         ?_assertEqual(Line, changed(File, mix(#{}))),
         ?_assertEqual(
@@ -231,8 +239,8 @@ a_new_mix_project_gets_majority_before_its_own_configuration_test_() ->
         )
     ].
 
-a_new_rebar3_project_gets_majority_in_its_configuration_test_() ->
-    Setting = "{min_members, majority}",
+a_new_rebar3_project_gets_the_mode_in_its_configuration_test_() ->
+    Setting = "{mode, production}",
     Section = "{barrel_p2p, [" ++ Setting ++ "]}",
     [
         ?_assertEqual(lists:flatten(New), changed(File, rebar("", #{File => Old})))
@@ -247,19 +255,20 @@ a_new_rebar3_project_gets_majority_in_its_configuration_test_() ->
         ]
     ].
 
-each_profile_gets_majority_test() ->
+each_profile_gets_the_mode_test() ->
     Config = "{relx, [" ?RELEASE "]}.\n{profiles, [{prod, [{relx, [{sys_config, \"./p.config\"}]}]}]}.",
     Result = rebar(Config, #{"p.config" => "[].\n"}),
     [
-        ?assertEqual([[{barrel_p2p, [{min_members, majority}]}]], terms(changed(File, Result)))
+        ?assertEqual([[{barrel_p2p, [{mode, production}]}]], terms(changed(File, Result)))
      || File <- ["config/sys.config", "p.config"]
     ].
 
-a_project_with_the_carrier_or_min_members_does_not_get_majority_test_() ->
+a_project_with_the_carrier_or_min_members_gets_only_advice_test_() ->
     [
         ?_test(begin
-            {_, Report, _} = Install(#{File => Text}),
-            ?assertEqual(nomatch, string:find(Report, "min_members"))
+            {_, Report, Changed} = Install(#{File => Text}),
+            assert_contains(Report, "NOTE this project has no mode.*\n.*mode.*production"),
+            ?assertEqual(nomatch, re:run(maps:values(Changed), "production|development"))
         end)
      || Install <- [
             fun(Files) -> mix(Files#{"mix.exs" => "{:libcluster, \"~> 3.0\"}"}) end,
@@ -275,13 +284,13 @@ a_project_with_the_carrier_or_min_members_does_not_get_majority_test_() ->
         ]
     ].
 
-majority_is_shown_where_it_cannot_be_written_test_() ->
+the_mode_is_shown_where_it_cannot_be_written_test_() ->
     Relx = fun(Option) -> #{"rebar.config" => "{relx, [" ?RELEASE ", " ++ Option ++ "]}."} end,
     [
         ?_test(begin
             {failed, _, Report, Changed} = install_twice(Files, "."),
-            assert_contains(Report, "min_members[ ,:]+majority"),
-            ?assertEqual(nomatch, string:find(maps:values(Changed), "min_members"))
+            assert_contains(Report, "mode.*production"),
+            ?assertEqual(nomatch, string:find(maps:values(Changed), "production"))
         end)
      || Files <- [
             #{"gleam.toml" => ""},
@@ -290,6 +299,34 @@ majority_is_shown_where_it_cannot_be_written_test_() ->
             Relx("{sys_config, \"generated.config\"}"),
             (Relx("{mode, prod}"))#{"config/sys.config.src" => "[{barrel_p2p, ${SETTINGS}}]."}
         ]
+    ].
+
+shells_and_tests_get_development_and_keep_their_settings_test_() ->
+    Development = {barrel_p2p, [{mode, development}]},
+    Relx = "{relx, [" ?RELEASE ", {sys_config, \"./config/sys.config\"}]}.\n",
+    Files = #{"config/sys.config" => "[].\n", "own.config" => "[{shop, [{mode, fast}]}].\n"},
+    Including = ["config/sys.config", Development],
+    Own = [Development, {shop, [{mode, fast}]}],
+    [
+        ?_test(begin
+            Result = rebar(Config, Files),
+            ?assertEqual([Expected], terms(changed(File, Result))),
+            assert_contains(changed("rebar.config", Result), File)
+        end)
+     || {Config, File, Expected} <- [
+            {"", "config/shell.config", [Development]},
+            {Relx, "config/test.config", [Development]},
+            {Relx, "config/shell.config", Including},
+            {"{shell, [{config, \"config/sys.config\"}]}.", "config/shell.config", Including},
+            {"{shell, [{config, \"own.config\"}]}.", "own.config", Own},
+            {"{ct_opts, [{sys_config, [\"own.config\"]}]}.", "own.config", Own}
+        ]
+    ].
+
+the_idle_stops_of_fly_are_reported_test_() ->
+    [
+        ?_assertMatch({Status, _, _}, mix(#{"fly.toml" => "  auto_stop_machines = " ++ Value}))
+     || {Status, Value} <- [{failed, "'stop'"}, {failed, "\"suspend\""}, {failed, "true"}, {ok, "'off'"}]
     ].
 
 a_library_that_joins_nodes_is_reported_at_the_first_run_test_() ->

@@ -224,6 +224,7 @@ other_value(boolean, Value) -> not Value;
 other_value({integer, _Min, Max}, Max) -> Max - 1;
 other_value({integer, _Min, _Max}, Value) -> Value + 1;
 other_value({or_atom, Atom, {integer, Min, _}}, Atom) -> Min;
+other_value({or_atom, Atom, {one_of, [First | _]}}, Atom) -> First;
 other_value({or_atom, Atom, _}, _) -> Atom;
 other_value({one_of, Values}, Value) -> lists:last(Values -- [Value]);
 other_value(directory, Dir) -> <<Dir/binary, "-other">>;

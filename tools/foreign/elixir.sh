@@ -83,10 +83,13 @@ tutorial_gives_the_example() {
     copy_project examples/elixir .
 }
 
-# The example has no runtime.exs. This one tests the settings that come after the boot, on a node without a token.
+# The example has no runtime.exs. This one tests the settings that come after the boot, on a node without a token,
+# a directory or a mode.
 build_release() {
     cat >config/runtime.exs <<EOF
 import Config
+
+unless System.get_env("BARREL_P2P_NODE_DIR"), do: config(:barrel_p2p, mode: nil, min_members: :majority)
 
 if mode = System.get_env("TRUST_MODE") do
   config :barrel_p2p, cluster_secret: "$secret", auth_trust_mode: String.to_atom(mode), listen_port: 9200

@@ -35,7 +35,7 @@ configure_secret() {
 create_token() {
     "$release/bin/barrel_p2p" authority init authority
     "$release/bin/barrel_p2p" token create --authority authority --cluster production \
-        --contact "dns:$address" >token
+        --contact "$address" >token
 }
 
 # No socket and no endpoint file exist, so the script connects as a client, to the default port.

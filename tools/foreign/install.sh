@@ -51,7 +51,7 @@ install_with_rebar3() {
 }
 
 release_with_mix() {
-    mix release --path release
+    MIX_ENV=prod mix release --path release
 }
 
 release_with_rebar3() {
@@ -75,7 +75,7 @@ changes_nothing() {
 # installs BUILD_TOOL: also runs the commands that the installer prints.
 installs() {
     exits 0 "install_with_$1"
-    sed -n "/ authority init /,/\.token$/{s/my-app.internal/$address/;p}" <<<"$output" | sh -e
+    sed -n "/ authority init /,/\.token$/{s/web1,web2,web3/$address/;p}" <<<"$output" | sh -e
     test -s "$BARREL_P2P_TOKEN_FILE"
 }
 
@@ -109,7 +109,7 @@ runs_two_nodes() {
     until [ "$(call b erlang nodes)" = "['a@$address']" ]; do [ $SECONDS -lt $end ]; done
     prints "{ok,9100}" call a barrel_p2p_dist listen_port
     prints "{ok,60}" call a application get_env '[kernel, net_ticktime]'
-    prints "{ok,majority}" call a application get_env '[barrel_p2p, min_members]'
+    prints "{ok,production}" call a application get_env '[barrel_p2p, mode]'
     prints 65536 call a erlang system_info '[process_limit]'
     prints "$(call a os getpid | tr -d '"')" env RELEASE_NODE="a@$address" release/bin/my_app pid
     for name in b a; do RELEASE_NODE=$name@$address release/bin/my_app stop; done

@@ -76,7 +76,7 @@ create_token() {
     umask 077
     release/bin/barrel_p2p authority init authority
     release/bin/barrel_p2p token create --authority authority --cluster production \
-        --contact dns:192.0.2.10,dns:192.0.2.11,dns:192.0.2.12 >token
+        --contact 192.0.2.10,192.0.2.11,192.0.2.12 >token
 }
 
 # tool NODE WORD...

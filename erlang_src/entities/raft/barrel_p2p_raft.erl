@@ -40,7 +40,7 @@
 -type options() :: #{name := name(), servers => [node()]}.
 %% `servers' are one, three or five nodes with stable names and disks. They found the group when all
 %% of them run. Afterwards the list only locates the group. A node without a name ignores the list,
-%% and runs one server.
+%% and runs one server. A named node in the mode `development' runs no group, and its entities use maps.
 
 -type info() :: #{
     name := name(),
@@ -118,7 +118,7 @@ child_spec(Options) ->
 
 %% @doc Makes this node a server or a client of a group. It does not wait for the group.
 -spec start_link(barrel_p2p:or_list(options())) ->
-    {ok, pid()} | {error, reason() | {already_started, pid()} | not_started}.
+    {ok, pid()} | {error, reason() | {already_started, pid()} | not_started | {node_dir, binary()}}.
 start_link(Options) ->
     case barrel_p2p_raft_options:parse(Options) of
         {ok, Parsed} -> barrel_p2p_raft_sup:start_link(Parsed);

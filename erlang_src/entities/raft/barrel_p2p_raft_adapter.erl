@@ -5,6 +5,8 @@
 -module(barrel_p2p_raft_adapter).
 -behaviour(barrel_p2p_entity_adapter).
 
+%% API
+-export([substitute/2]).
 %% Callbacks
 -export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
 -export([sync/2, handle_partition_message/3, handle_rival/1, send_when_movable/3]).
@@ -13,6 +15,14 @@
 -type store() :: barrel_p2p_entity:store().
 -type spec() :: barrel_p2p_entity_spec:spec().
 -type action() :: barrel_p2p_entity_adapter:action().
+
+%% @doc See {@link barrel_p2p_entity_adapter:substitute/2}. Unlike a group, a map serves only one name.
+-spec substitute(Name :: term(), {raft, term()}) -> {raft | map, term()}.
+substitute(Name, {raft, Group} = Store) ->
+    case barrel_p2p_raft_options:uses_maps() andalso barrel_p2p_raft_options:is_name(Group) of
+        true -> {map, list_to_atom(lists:concat([raft_, Group, "_", erlang:phash2(Name)]))};
+        false -> Store
+    end.
 
 -spec check(term()) -> ok | invalid | {error, term()}.
 check({raft, Group}) ->

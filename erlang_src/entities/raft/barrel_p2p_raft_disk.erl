@@ -40,7 +40,7 @@ find_dir(Name) ->
     end.
 
 find_parent() ->
-    case {is_alive(), barrel_p2p_lifecycle_unnamed:is_task(), barrel_p2p_config:standalone_map_dir()} of
+    case {is_alive(), barrel_p2p_mode:is_task(), barrel_p2p_config:standalone_map_dir()} of
         {true, _, _} -> barrel_p2p_map_internal:dir();
         {false, true, _} -> undefined;
         {false, false, undefined} -> barrel_p2p_raft_temporary:dir();

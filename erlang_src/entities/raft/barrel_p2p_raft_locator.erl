@@ -81,7 +81,7 @@ handle_info(_Message, State) ->
     {noreply, State}.
 
 find_route(Name) ->
-    case {barrel_p2p_raft_survey:run(Name, leader), barrel_p2p_lifecycle_unnamed:is_task()} of
+    case {barrel_p2p_raft_survey:run(Name, leader), barrel_p2p_mode:is_task()} of
         {#{leader := {_, _} = Leader, log := #{term := Term}}, _} -> {ok, {Leader, Term}};
         {_View, true} -> {error, unnamed};
         {View, false} -> barrel_p2p_raft_view:status(View)

@@ -5,7 +5,7 @@
 -module(barrel_p2p_raft_options).
 
 %% API
--export([parse/1, is_name/1]).
+-export([parse/1, is_name/1, uses_maps/0]).
 
 -export_type([options/0]).
 
@@ -17,7 +17,7 @@
 %% @doc Takes a map or a keyword list, and sorts the servers.
 -spec parse(term()) -> {ok, options()} | {error, barrel_p2p_raft:reason()}.
 parse(Given) ->
-    case {barrel_p2p_options:to_map(Given), is_alive()} of
+    case {barrel_p2p_options:to_map(Given), needs_servers()} of
         {#{name := _, servers := _} = Options, _} -> check_values(Options);
         {#{name := _} = Options, false} -> check_values(Options#{servers => []});
         {#{name := _}, true} -> {error, {missing_option, servers}};
@@ -32,6 +32,15 @@ is_name(Name) when is_atom(Name), Name =/= '', Name =/= '.', Name =/= '..' ->
 is_name(_Other) ->
     false.
 
+%% @doc Whether maps take the place of all groups. Named shells connect and end in any order, which a
+%% group would not outlast.
+-spec uses_maps() -> boolean().
+uses_maps() ->
+    is_alive() andalso barrel_p2p_mode:is_development().
+
+needs_servers() ->
+    is_alive() andalso not uses_maps().
+
 check_values(#{servers := Servers} = Options) ->
     Subject = {"barrel_p2p_raft:start_link", [name, servers]},
     case barrel_p2p_options:check(Subject, fun is_option/1, Options) of
@@ -42,7 +51,7 @@ check_values(#{servers := Servers} = Options) ->
 is_option({name, Name}) ->
     is_name(Name);
 is_option({servers, []}) ->
-    not is_alive();
+    not needs_servers();
 is_option({servers, Nodes}) when length(Nodes) =:= 1; length(Nodes) =:= 3; length(Nodes) =:= 5 ->
     lists:all(fun is_node/1, Nodes) andalso lists:uniq(Nodes) =:= Nodes;
 is_option(_Other) ->

@@ -21,7 +21,14 @@
 
 %% @doc See {@link barrel_p2p_raft:start_link/1}.
 -spec start_link(barrel_p2p_raft_options:options()) -> {ok, pid()} | {error, term()}.
-start_link(#{name := Name} = Options) ->
+start_link(Options) ->
+    case {barrel_p2p_raft_options:uses_maps(), barrel_p2p_lasting_dir:check()} of
+        {true, _} -> supervisor:start_link(?MODULE, no_group);
+        {false, ok} -> start_group(Options);
+        {false, Error} -> Error
+    end.
+
+start_group(#{name := Name} = Options) ->
     Dependency = barrel_p2p_raft_dependency:check(),
     case {Dependency, barrel_p2p_child_slots:exists(), barrel_p2p_raft_local:find(Name)} of
         {{error, _} = Error, _, _} -> Error;
@@ -30,8 +37,10 @@ start_link(#{name := Name} = Options) ->
         {ok, true, error} -> supervisor:start_link(?MODULE, Options)
     end.
 
--spec init(barrel_p2p_raft_options:options()) ->
+-spec init(barrel_p2p_raft_options:options() | no_group) ->
     {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
+init(no_group) ->
+    {ok, {#{}, []}};
 init(#{name := Name} = Options) ->
     ok = barrel_p2p_raft_local:reset(Name),
     Steward = {barrel_p2p_raft_steward, start_link, [Options]},

@@ -127,7 +127,7 @@ table() ->
         {"token create", [{required, {dir, authority}}, {contacts, contact}, {pattern, name},
                 {time, ttl}, {flag, client}, {text, label}, {name, cluster}],
             text, tool,
-            "print a new token, for BARREL_P2P_TOKEN; --contact a@host or dns:NAME, --ttl 90d"},
+            "print a new token, for BARREL_P2P_TOKEN; --contact web1,web2,web3, --ttl 90d"},
         {"token show", [],
             [id, label, name, client, created, expires, state, authority, contacts, revocations, cluster], tool,
             "the id and limits of the token on standard input"},

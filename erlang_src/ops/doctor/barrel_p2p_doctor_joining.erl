@@ -51,7 +51,7 @@ absent_voters() ->
 missing_members() ->
     case barrel_p2p_lifecycle:missing_members() of
         0 -> [];
-        Missing -> [{min_members, barrel_p2p_config:get(min_members), Missing}]
+        Missing -> [{min_members, barrel_p2p_mode:min_members(), Missing}]
     end.
 
 %% @doc Evaluates the facts.

@@ -14,10 +14,11 @@
 -export_type([step/0, edit/0]).
 
 %% An `edit' gets the contents of the file, which are empty if it does not exist. A `script' is an
-%% executable file. Paths are relative to the project.
+%% executable file. Paths are relative to the project. The installation is complete without `advice'.
 -type step() ::
     {edit | script, file:filename(), fun((binary()) -> edit())}
-    | {manual, file:filename(), Instruction :: unicode:chardata(), Lines :: [iodata()]}.
+    | {manual, file:filename(), Instruction :: unicode:chardata(), Lines :: [iodata()]}
+    | {advice, Text :: unicode:chardata(), Lines :: [iodata()]}.
 -type edit() :: {ok, iodata()} | {manual, Instruction :: unicode:chardata(), Lines :: [iodata()]}.
 -type options() :: #{dry_run => true}.
 -type result() :: {ok | failed, Report :: binary()} | {error, unicode:chardata()}.
@@ -74,7 +75,7 @@ explain_other_project(Dir) ->
     Libs = filename:dirname(filename:dirname(filename:absname(barrel_p2p_native:priv_dir()))),
     Quoted = unicode:characters_to_binary(["'", string:replace(Libs, "'", "'\\''", all), "'"]),
     Start = "-eval '{ok,_}=application:ensure_all_started(barrel_p2p)'",
-    Settings = barrel_p2p_install_flags:node_flags(Dir, []) ++ barrel_p2p_install_majority:flags(Dir),
+    Settings = barrel_p2p_install_flags:node_flags(Dir, []) ++ barrel_p2p_install_mode:flags(Dir),
     Flags = Settings ++ ["-sname my_app -nocookie", Start],
     Lines = [
         ["export ERL_LIBS=", Quoted]
@@ -85,6 +86,7 @@ explain_other_project(Dir) ->
         "There is no rebar.config or mix.exs here. With rebar3 or mix, run this in the root of a "
         "project.\nWith Gleam, erlang.mk or another build tool:\n\n",
         format({manual, "the script that starts your node", Instruction, Lines}),
+        lists:map(fun format/1, barrel_p2p_install_mode:steps(Dir, other, [])),
         summary(failed, #{}, token_commands([Quoted, "/barrel_p2p/priv/bin/barrel_p2p"], Dir, "9100"))
     ].
 
@@ -100,7 +102,7 @@ environment_steps(Dir) ->
 %%% Steps
 %%%===================================================================
 
-run_step({_Kind, File, _Edit} = Step, Dir, Options) ->
+run_step({Kind, File, _Edit} = Step, Dir, Options) when Kind =:= edit; Kind =:= script ->
     Path = filename:join(Dir, File),
     case file:read_file(Path) of
         {ok, Old} -> edit_file(Step, Path, {update, Old}, Options);
@@ -150,6 +152,8 @@ difference(Old, New) ->
 
 format({manual, File, Instruction, Lines}) ->
     ["TO DO ", File, ": ", Instruction, "\n", indent(Lines)];
+format({advice, Text, Lines}) ->
+    ["NOTE ", Text, "\n", indent(Lines)];
 format({keep, File}) ->
     ["keep ", File, "\n"];
 format(#change{kind = script, action = Action, file = File}) ->
@@ -188,14 +192,16 @@ summary(failed, _Options, Commands) ->
 token_commands(Tool, Dir, Port) ->
     Project = lists:last([Part || Part <- filename:split(filename:absname(Dir)), Part =/= "."]),
     Prefix = ["~/", re:replace(Project, "[^A-Za-z0-9_-]", "_", [global, unicode])],
-    {Opened, Contact} = describe_port(Port),
+    {Opened, Suffix} = describe_port(Port),
+    Contacts = lists:join(",", [[Host, Suffix] || Host <- ["web1", "web2", "web3"]]),
     [
-        "\nCreate a token. After dns:, write a DNS name of your nodes, or the address of one:\n\n",
+        "\nCreate a token. As its contacts, write the host names or addresses of three of your\n"
+        "machines, or of all if you have fewer:\n\n",
         indent([
             [Tool, " authority init ", Prefix, ".authority"],
             "umask 077",
             [Tool, " token create --authority ", Prefix, ".authority \\"],
-            ["    --cluster production --contact ", Contact, " >", Prefix, ".token"]
+            ["    --cluster production --contact ", Contacts, " >", Prefix, ".token"]
         ]),
         "\nOpen ", Opened, ", and start each node with its token and a directory for its data:\n\n",
         indent([
@@ -207,9 +213,9 @@ token_commands(Tool, Dir, Port) ->
     ].
 
 %% A node listens in the range of the kernel, but dials a contact without a port at 9100.
-describe_port("9100") -> {"UDP port 9100", "dns:my-app.internal"};
-describe_port(unknown) -> {"the UDP port that you wrote for PORT", "dns:my-app.internal:PORT"};
-describe_port(Port) -> {"UDP port " ++ Port, "dns:my-app.internal:" ++ Port}.
+describe_port("9100") -> {"UDP port 9100", ""};
+describe_port(unknown) -> {"the UDP port that you wrote for PORT", ":PORT"};
+describe_port(Port) -> {"UDP port " ++ Port, ":" ++ Port}.
 
 find_tool(BuildTool, Dir) ->
     Parents =

@@ -8,7 +8,7 @@
 -include_lib("kernel/include/file.hrl").
 
 %% API
--export([read/2]).
+-export([read/2, code_lines/1]).
 
 -export_type([files/0]).
 
@@ -73,9 +73,11 @@ read_file(Path, File) ->
         _ -> []
     end.
 
-%% `#{' begins a map or an interpolation, and `%>' ends a tag of a template. A script's message
-%% sets nothing.
+%% @doc Returns the lines of a text as {@link read/2} does.
+-spec code_lines(binary()) -> [binary()].
 code_lines(Text) ->
+    %% `#{' begins a map or an interpolation, and `%>' ends a tag of a template. A script's message
+    %% sets nothing.
     Ignored =
         "^[ \\t]*echo\\w* [^>|;&\\n]*(>&2)?$|"
         "(^|[ \\t]+)(#(?!\\{)|%(?![>{\\w])).*|^%.*|^[ \\t]+|[ \\t\\r]+$",

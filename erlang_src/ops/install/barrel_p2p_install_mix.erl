@@ -27,22 +27,24 @@ plan(Dir) ->
                 {manual, "vm.args.eex", Add, Node},
                 {manual, "remote.vm.args.eex", Add, Client},
                 {manual, "overlays/bin/barrel_p2p", Copy, [unicode:characters_to_binary(tool())]}
-                | majority_steps(Dir)
+                | mode_steps(Dir)
             ]};
         {false, false} ->
             {ok, [
                 flags_step("rel/vm.args.eex", Node),
                 flags_step("rel/remote.vm.args.eex", Client),
                 {script, "rel/overlays/bin/barrel_p2p", fun add_tool/1}
-                | majority_steps(Dir)
+                | mode_steps(Dir)
             ]}
     end.
 
-majority_steps(Dir) ->
-    case has_key(Dir, "config_path") of
-        true -> barrel_p2p_install_majority:steps(Dir, [{elixir, unknown}]);
-        false -> barrel_p2p_install_majority:steps(Dir, [{elixir, "config/config.exs"}])
-    end.
+mode_steps(Dir) ->
+    File =
+        case has_key(Dir, "config_path") of
+            true -> unknown;
+            false -> "config/config.exs"
+        end,
+    barrel_p2p_install_mode:steps(Dir, mix, [barrel_p2p_install_mode:step(mix, File)]).
 
 flags_step(File, Flags) ->
     {edit, File, fun(Text) -> barrel_p2p_install_flags:add(Flags, Text) end}.

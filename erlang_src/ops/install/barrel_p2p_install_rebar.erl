@@ -71,11 +71,12 @@ manual_steps(Dir, Obstacle) ->
     ],
     Flags = barrel_p2p_install_flags:node_flags(Dir, ?DEFAULT_SYS_CONFIGS),
     Cookie = ["-setcookie ", barrel_p2p_install_cookie:random()],
+    Modes = [barrel_p2p_install_mode:step(Mode, unknown) || Mode <- [production, development]],
     [
         {manual, "rebar.config", [Obstacle, "; add these overlays to it"], Overlays},
         manual_application_step(),
         {manual, "vm.args", "remove every -proto_dist and -setcookie, and add these lines", [Cookie | Flags]}
-        | barrel_p2p_install_majority:steps(Dir, [{erlang, unknown}])
+        | barrel_p2p_install_mode:steps(Dir, rebar3, Modes)
     ].
 
 manual_application_step() ->
@@ -86,27 +87,11 @@ steps(Dir, Config, Apps) ->
     Sections = sections([{relx, list(relx, Config) ++ Added} | Config]),
     Release = [{[relx], format_option(Option)} || Option <- Added],
     Additions = dependency(Dir, Config) ++ Release ++ overlays(Sections),
-    [append_step("rebar.config", Additions)] ++
+    [barrel_p2p_install_terms:step("rebar.config", Additions)] ++
         application_steps(Sections, Apps) ++
         vm_args_steps(Dir, Sections) ++
-        majority_steps(Dir, Config, Sections) ++
+        mode_steps(Dir, Config, Sections) ++
         runner_steps(Dir, Config, Sections).
-
-append_step(File, Additions) ->
-    {edit, File, fun(Text) -> append_all(Additions, Text) end}.
-
-append_all(Additions, Text) ->
-    Append = fun
-        ({Path, Element}, {ok, Edited}) -> barrel_p2p_install_terms:append(Path, Element, Edited);
-        (_Addition, error) -> error
-    end,
-    case lists:foldl(Append, {ok, Text}, Additions) of
-        {ok, New} ->
-            {ok, New};
-        error ->
-            Lines = [io_lib:format("~s  % in ~w", [Element, Path]) || {Path, Element} <- Additions],
-            {manual, "the installer cannot edit its syntax; add these terms", Lines}
-    end.
 
 %%%===================================================================
 %%% rebar.config
@@ -206,8 +191,8 @@ application_steps(Sections, Apps) ->
 
 application_step(#app{file = File, keys = Keys}) ->
     case lists:member(barrel_p2p, list(applications, Keys)) of
-        true -> append_step(File, []);
-        false -> append_step(File, [{[application, applications], "barrel_p2p"}])
+        true -> barrel_p2p_install_terms:step(File, []);
+        false -> barrel_p2p_install_terms:step(File, [{[application, applications], "barrel_p2p"}])
     end.
 
 vm_args_steps(Dir, Sections) ->
@@ -232,13 +217,15 @@ vm_args_step(Dir, Name, File, ConfigFiles) ->
         false -> {manual, File, "there is no such file; add these lines to its source", Flags}
     end.
 
-majority_steps(Dir, Config, Sections) ->
+mode_steps(Dir, Config, Sections) ->
     Files =
         case lacks_cuttlefish_flags(Dir, Config) of
             true -> [unknown];
             false -> [find_sys_config(Dir, Section) || Section <- Sections, releases([Section]) =/= []]
         end,
-    barrel_p2p_install_majority:steps(Dir, [{erlang, File} || File <- Files]).
+    Production = [barrel_p2p_install_mode:step(production, File) || File <- lists:usort(Files)],
+    Development = barrel_p2p_install_shells:steps(Config, Files),
+    barrel_p2p_install_mode:steps(Dir, rebar3, Production ++ Development).
 
 %% relx finds the default files without an option, and prefers the template.
 find_sys_config(Dir, #section{options = Options} = Section) ->

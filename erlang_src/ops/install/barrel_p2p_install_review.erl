@@ -8,7 +8,7 @@
 -module(barrel_p2p_install_review).
 
 %% API
--export([steps/1, port/1]).
+-export([steps/1, port/1, has_key/2]).
 
 -define(DEFAULT_PORT, "9100").
 -define(IMAGE, "(?i)dockerfile|containerfile").
@@ -23,6 +23,7 @@ steps(Files) ->
         fun check_carrier/2,
         fun check_runner/2,
         fun check_name/2,
+        fun check_auto_stop/2,
         fun check_cookie/2,
         fun check_port/2,
         fun check_published_port/2
@@ -45,15 +46,22 @@ port(Files) ->
         _ -> unknown
     end.
 
-%% Other applications have a `listen_port' too.
+%% @doc Whether a flag or a configuration file sets a key of this library.
+-spec has_key(Key :: string(), barrel_p2p_install_files:files()) -> boolean().
+has_key(Key, Files) ->
+    values(key_pattern(Key), Files) =/= [].
+
 listen_ports(Files) ->
-    Forms = [
-        "-barrel_p2p_dist_port",
-        "-barrel_p2p +listen_port",
-        "config :barrel_p2p,(?:(?!\\nconfig )[\\s\\S])*?\\blisten_port",
-        "\\{barrel_p2p,\\s*\\[(?:[^][]|\\[[^][]*\\])*?\\{listen_port"
+    values(["-barrel_p2p_dist_port|", key_pattern("listen_port")], Files).
+
+%% Other applications may have a key with the same name.
+key_pattern(Key) ->
+    Prefixes = [
+        "-barrel_p2p +",
+        "config :barrel_p2p,(?:(?!\\nconfig )[\\s\\S])*?\\b",
+        "\\{barrel_p2p,\\s*\\[(?:[^][]|\\[[^][]*\\])*?\\{"
     ],
-    values(lists:join("|", Forms), Files).
+    ["(?:", lists:join("|", Prefixes), ")", Key, "\\b"].
 
 values(Key, Files) ->
     Pattern = ["(?:", Key, ")(?:", ?NUMBER, ")?"],
@@ -125,6 +133,18 @@ check_name({File, Lines}, _Project) ->
         true ->
             Unnamed = grep("RELEASE_DISTRIBUTION[\\s=:\"'-]+none", Lines),
             report("a node without a name joins no cluster; use sname or name", Unnamed);
+        false ->
+            []
+    end.
+
+check_auto_stop({File, Lines}, _Project) ->
+    case is_named(File, "\\bfly[^/]*\\.toml$") of
+        true ->
+            report(
+                "Fly stops idle machines in turn and wakes only one, which then waits for the others; "
+                "set this to \"off\"",
+                grep("^auto_stop_machines\\s*=\\s*[\"']?(true|stop|suspend)", Lines)
+            );
         false ->
             []
     end.

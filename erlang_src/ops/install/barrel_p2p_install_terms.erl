@@ -5,7 +5,25 @@
 -module(barrel_p2p_install_terms).
 
 %% API
--export([append/3]).
+-export([step/2, append/3]).
+
+%% @doc Returns the step that applies {@link append/3} to a file, for each addition.
+-spec step(file:filename(), [{Path :: [atom(), ...], Element :: iodata()}]) -> barrel_p2p_install:step().
+step(File, Additions) ->
+    {edit, File, fun(Text) -> append_all(Additions, Text) end}.
+
+append_all(Additions, Text) ->
+    Append = fun
+        ({Path, Element}, {ok, Edited}) -> append(Path, Element, Edited);
+        (_Addition, error) -> error
+    end,
+    case lists:foldl(Append, {ok, Text}, Additions) of
+        {ok, New} ->
+            {ok, New};
+        error ->
+            Lines = [io_lib:format("~s  % in ~w", [Element, Path]) || {Path, Element} <- Additions],
+            {manual, "the installer cannot edit its syntax; add these terms", Lines}
+    end.
 
 %% @doc Appends `Element' to a list in `Text', which `file:consult/1' must accept. Each key of
 %% `Path' selects the list at the end of the first tuple with that key. Missing tuples are created.

@@ -53,14 +53,18 @@
 %%% API
 %%%===================================================================
 
-%% @doc Returns what this node waits for, unless its application uses nothing that has to wait.
+%% @doc Returns what this node waits for. Without the mode `production', that is nothing if its
+%% application uses nothing that has to wait.
 -spec holds_up() -> wait() | none.
 holds_up() ->
     Wait = barrel_p2p_lifecycle:majority_wait(),
-    case Wait =/= none andalso is_alive() andalso barrel_p2p_coordination:is_used() of
+    case Wait =/= none andalso needs_cluster() of
         true -> Wait;
         false -> none
     end.
+
+needs_cluster() ->
+    barrel_p2p_mode:is_production() orelse (is_alive() andalso barrel_p2p_coordination:is_used()).
 
 %% @doc Returns when this node does not wait for a majority, also because it stops, or at the deadline.
 -spec await(barrel_p2p_time:deadline()) -> ok.
@@ -85,7 +89,7 @@ force() ->
 %% would wait for them.
 -spec absent() -> {awaited | spare, [barrel_p2p_majority_memory:name()]}.
 absent() ->
-    case barrel_p2p_config:get(min_members) of
+    case barrel_p2p_mode:min_members() of
         majority -> call(absent, {spare, []});
         _ -> {spare, []}
     end.

@@ -55,7 +55,7 @@ new_disk() ->
 %% @doc Logs that the file cannot be used, if the next start depends on it.
 -spec report_failure(Reason :: term()) -> ok.
 report_failure(Reason) ->
-    case barrel_p2p_config:get(min_members) of
+    case barrel_p2p_mode:min_members() of
         majority ->
             barrel_p2p_log:report(warning, "the voters of this node cannot be kept on disk", #{
                 reason => Reason,

@@ -19,10 +19,16 @@ explain({voters, Names}) ->
     {["the node waits for these nodes, whose disks may have newer data: ", list(Names)],
         "start them with their disks, under any names. If one of them runs, its disk was replaced or is "
         "damaged, as its log says. If those disks are lost, " ?FORCE
-        ", which gives up what only they have"};
+        ", which gives up what only they have. "
+        "To never wait for workers without volumes, name only the other nodes in the key voters"};
+explain({contacts, []}) ->
+    {"the node has no data and no contacts",
+        "restart it with a token that has contacts. To found a new, empty cluster, " ?FORCE};
 explain({contacts, Names}) ->
     {["the node has no data, and waits for more than half of its contacts. It does not reach ", list(Names)],
-        "start them, or repair the network. To found a new, empty cluster without them, " ?FORCE};
+        "start them, or repair the network. If a name has no address, add its DNS record; in Kubernetes "
+        "its service needs publishNotReadyAddresses. "
+        "To found a new, empty cluster without them, " ?FORCE};
 explain({unresolved, Names}) ->
     {["the node has no data, and waits for an answer of the name server about ", list(Names)],
         "repair the name server. To found a new, empty cluster without it, " ?FORCE};

@@ -76,17 +76,25 @@ check_contacts() ->
         {_, _} -> {refusing, [label(Contact) || {Contact, _Reason} <- Refusals]}
     end.
 
-%% The one name of a new cluster has no address until a node runs. Beside other contacts, a name
-%% without an address stands for a node that is down.
-count_contacts([], [{_Name, []}]) ->
-    enough;
+%% A name without an address stands for a node that is down. Without a mode that does not hold for a
+%% single name, which may list only the nodes that are ready.
+count_contacts([], []) ->
+    wait_in_production([]);
+count_contacts([], [{Name, []}]) ->
+    wait_in_production([label(Name)]);
 count_contacts(Named, Found) ->
     Behind = lists:append([Contacts || {_Name, Contacts} <- Found]),
     All = lists:usort(Named ++ Behind ++ [Name || {Name, []} <- Found]),
     Missing = [Contact || Contact <- All, not is_reached(Contact)],
-    case Missing =:= [] orelse 2 * length(Missing) < length(All) of
+    case 2 * length(Missing) < length(All) of
         true -> enough;
         false -> {contacts, lists:map(fun label/1, Missing)}
+    end.
+
+wait_in_production(Missing) ->
+    case barrel_p2p_mode:is_production() of
+        true -> {contacts, Missing};
+        false -> enough
     end.
 
 is_reached(Node) when is_atom(Node) -> Node =:= node() orelse barrel_p2p_directory:is_member(Node);

@@ -10,7 +10,7 @@
 
 %% The settings of config/sys.config.src, which only the start script can read.
 -define(ENV, [
-    {min_members, majority},
+    {mode, production},
     {idle_timeout_ms, 2000},
     {keep_alive_ms, 500},
     {probe_period_ms, 1000},

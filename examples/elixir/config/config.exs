@@ -1,3 +1,3 @@
 import Config
 
-config :barrel_p2p, min_members: :majority
+config :barrel_p2p, mode: if(config_env() in [:dev, :test], do: :development, else: :production)

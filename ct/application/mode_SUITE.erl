@@ -1,0 +1,157 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% The rules of the modes `production' and `development'.
+-module(mode_SUITE).
+-tier(fast).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+-import(majority_nodes, [contacts/2, add/2, assert_carts/2, await_working/1]).
+
+-compile([export_all, nowarn_export_all]).
+
+-define(WAIT_MS, 60000).
+
+suite() ->
+    [{timetrap, {minutes, 3}}].
+
+all() ->
+    [
+        production_needs_contacts_or_a_number,
+        production_is_ready_only_in_its_cluster,
+        production_stores_nothing_without_a_lasting_directory,
+        development_refuses_the_token_and_the_disk_of_a_cluster,
+        development_shells_work_together_and_alone
+    ].
+
+init_per_testcase(_Case, Config) ->
+    majority_nodes:init(Config).
+
+%%%===================================================================
+%%% Production
+%%%===================================================================
+
+production_needs_contacts_or_a_number(Config) ->
+    WithoutToken = boot(Config, a, 1, [], [{mode, production}]),
+    WithoutContacts = boot(Config, b, 2, token(Config), [{mode, production}]),
+    [assert_refuses(Node, no_contacts) || Node <- [WithoutToken, WithoutContacts]],
+    ok = cluster:call(WithoutToken, application, set_env, [barrel_p2p, min_members, 2]),
+    start(WithoutToken),
+    cluster:await_equal(WithoutToken, {barrel_p2p, ready, []}, ok, ?WAIT_MS),
+    ?assertNot(cluster:call(WithoutToken, barrel_p2p_lifecycle, can_work, [])).
+
+production_is_ready_only_in_its_cluster(Config) ->
+    Hosts = [lists:concat(["127.0.0.1:", majority_nodes:port(Config, N)]) || N <- [1, 2, 3]],
+    Token = token_cluster:create([{ports, []} | Config], ["--contact", string:join(Hosts, ",")]),
+    %% released nodes read only this form
+    Stored = [list_to_binary(["dns:", Host]) || Host <- Hosts],
+    ?assertMatch({ok, #{contacts := Stored}}, barrel_p2p_token:show({text, list_to_binary(Token)})),
+    Variables = [{"BARREL_P2P_TOKEN", Token}],
+    A = start(boot(Config, a, 1, Variables, [{mode, production}])),
+    Missing = lists:sort(lists:map(fun list_to_binary/1, tl(Hosts))),
+    cluster:await_equal(A, {barrel_p2p, ready, []}, {error, [{no_majority, {contacts, Missing}}]}, ?WAIT_MS),
+    await_working([A, start(boot(Config, b, 2, Variables, [{mode, production}]))]).
+
+production_stores_nothing_without_a_lasting_directory(Config) ->
+    Single = [{mode, production}, {min_members, 1}],
+    Maps = {replicated_maps, [{prices, #{persist => true}}]},
+    assert_refuses(boot(Config, a, 1, [], [Maps | Single]), node_dir_needed),
+    B = start(boot(Config, b, 2, [], Single)),
+    cluster:run(B, fun assert_stores_nothing/0),
+    WithJobs = start(boot(Config, d, 4, [], [{node_dir, token_cluster:path(Config, "disk")} | Single])),
+    ok = cluster:call(WithJobs, barrel_p2p_queue, add, [mail, key, payload, #{}]),
+    ok = cluster:call(B, barrel_p2p, join, [WithJobs, #{await => ?WAIT_MS}]),
+    cluster:await_equal(B, {barrel_p2p_check_mode, facts, []}, [{node_dir, unset}], ?WAIT_MS),
+    cluster:run(start(boot(Config, c, 3, [], [{node_dir, "here"} | Single])), fun assert_stores_nothing/0).
+
+assert_stores_nothing() ->
+    process_flag(trap_exit, true),
+    Worker = #{queue => mail, run => {?MODULE, run_job}},
+    Carts = #{name => carts, module => compat_callbacks},
+    ?assertMatch({error, {node_dir, _}}, barrel_p2p_map:new(prices, #{persist => true})),
+    ?assertMatch({error, {node_dir, _}}, barrel_p2p_queue:add(mail, key, payload, #{})),
+    ?assertMatch({error, {node_dir, _}}, barrel_p2p_queue:start_link(Worker)),
+    ?assertMatch({error, {node_dir, _}}, barrel_p2p_raft:start_link(#{name => shop, servers => [node()]})),
+    ?assertMatch(
+        {error, {unusable_map, _, {node_dir, _}}}, barrel_p2p_entity:start_link(Carts#{store => {map, carts}})
+    ),
+    ?assertMatch({ok, _}, barrel_p2p_map:new(cache)).
+
+%%%===================================================================
+%%% Development
+%%%===================================================================
+
+development_refuses_the_token_and_the_disk_of_a_cluster(Config) ->
+    assert_refuses(boot(Config, a, 1, token(Config), [{mode, development}]), development_token),
+    Disk = {node_dir, token_cluster:path(Config, "disk")},
+    majority_nodes:stop(start(boot(Config, b, 2, token(Config), [Disk]))),
+    assert_refuses(boot(Config, b, 2, [], [{mode, development}, Disk]), development_disk).
+
+development_shells_work_together_and_alone(Config) ->
+    [A, B] = [start_shell(Config, Name) || Name <- [a, b]],
+    use_shop(A, tea),
+    ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+    await_working([A, B]),
+    use_shop(B, milk),
+    majority_nodes:stop(B),
+    cluster:kill(A),
+    B = start_shell(Config, b),
+    use_shop(B, bread),
+    assert_carts(B, [tea, milk, bread]),
+    await_working([B]).
+
+%% The settings and the options are those of a cluster of other nodes.
+start_shell(Config, Name) ->
+    Env = [{mode, development}, {min_members, 3}, {voters, "db*@*"}, contacts(Config, [5, 6, 7])],
+    Node = cluster:start(?config(cluster, Config), Name, #{start_app => true, env => Env}),
+    Group = barrel_p2p_raft:child_spec(#{name => shop, servers => [db@web1, db@web2, db@web3]}),
+    {ok, _} = cluster:call(Node, supervisor, start_child, [kernel_safe_sup, Group]),
+    ok = compat_callbacks:start_entities(Node, carts, {raft, shop}),
+    ok = compat_callbacks:start_worker(Node, mail, #{quorum => 3, run => {?MODULE, run_job}}),
+    Node.
+
+use_shop(Node, Item) ->
+    add(Node, Item),
+    cluster:run(Node, fun() ->
+        {ok, _} = barrel_p2p_map:new(prices, #{persist => true}),
+        ok = barrel_p2p_map:put(prices, Item, 1, #{copies => 3}),
+        {ok, _} = barrel_p2p:lead(Item, #{quorum => 3}),
+        ?assertMatch([#{candidates := [#{quorum := none}]}], list_elections(Item)),
+        ok = barrel_p2p_queue:add(mail, Item, self(), #{copies => 3}),
+        receive
+            {ran, Item} -> ok
+        end
+    end).
+
+list_elections(Name) ->
+    [Election || #{name := {ok, Same}} = Election <- barrel_p2p_leader:list(), Same =:= Name].
+
+run_job(Key, Caller, _Info) ->
+    Caller ! {ran, Key},
+    ok.
+
+%%%===================================================================
+%%% Nodes
+%%%===================================================================
+
+token(Config) ->
+    [{"BARREL_P2P_TOKEN", ?config(token, Config)}].
+
+%% Starts a VM without the application.
+boot(Config, Name, Machine, Variables, Env) ->
+    cluster:start(?config(cluster, Config), Name, #{
+        longnames => true,
+        start_app => false,
+        os_env => token_cluster:environment(Config, Variables),
+        env => [{listen_port, majority_nodes:port(Config, Machine)}, {contact_retry_ms, 200} | Env]
+    }).
+
+start(Node) ->
+    {ok, _} = cluster:call(Node, application, ensure_all_started, [barrel_p2p]),
+    Node.
+
+assert_refuses(Node, Id) ->
+    Result = cluster:call(Node, application, ensure_all_started, [barrel_p2p]),
+    ?assertMatch({error, {barrel_p2p, {{unsafe, #{id := Id}}, _}}}, Result).
