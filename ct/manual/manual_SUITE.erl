@@ -131,7 +131,7 @@ while_stopped(Cluster, Nodes, Prefix) ->
     lists:foreach(
         fun(Node) ->
             Name = atom_to_list(Node),
-            InCluster = string:replace(Line, "/var/lib/my_app", "data", all),
+            InCluster = string:replace(Line, "/var/lib/my_app", "disks", all),
             %% no command may leave the directory of the cluster
             nomatch = string:find(InCluster, " /"),
             OfNode = string:replace(InCluster, "node", Name),

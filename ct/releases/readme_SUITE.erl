@@ -108,8 +108,9 @@ assert_development(Config, "Erlang") ->
     Test = "-module(mode_tests).\n-export([mode_test/0]).\n"
         "mode_test() -> development = barrel_p2p_config:get(mode).\n",
     user_build:text(project(Config), "apps/my_app/test/mode_tests.erl", Test),
-    Print = "io:write({mode, barrel_p2p_config:get(mode)}), halt().",
-    Output = run(Config, laptop, ["rebar3 eunit; echo ", quote(Print), " | rebar3 shell"]),
+    Print = "#!/usr/bin/env escript\nmain(_) -> io:write({mode, barrel_p2p_config:get(mode)}), halt().\n",
+    user_build:text(project(Config), "mode.escript", Print),
+    Output = run(Config, laptop, "rebar3 eunit; rebar3 shell --script mode.escript"),
     ?assertMatch({match, _}, re:run(Output, "(?s)1 tests, 0 failures.*mode,development", [unicode]), Output);
 assert_development(Config, "Elixir") ->
     run(Config, laptop, "mix run -e ':development = :barrel_p2p_config.get(:mode); :ok = Cart.call(1, {:add, 2})'"),

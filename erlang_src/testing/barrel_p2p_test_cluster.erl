@@ -524,7 +524,7 @@ spec(Node, Profile, #state{table = Table, options = Options, dir = Dir, cookie =
 mode_defaults(production, Node, [], Dir) ->
     mode_defaults(production, Node, [Node], Dir);
 mode_defaults(production, Node, Contacts, Dir) ->
-    [{contact_nodes, Contacts}, {node_dir, filename:join([Dir, "nodes", Node])}];
+    [{contact_nodes, Contacts}, {node_dir, filename:join([Dir, "disks", Node])}];
 mode_defaults(_Mode, _Node, Contacts, _Dir) ->
     [{contact_nodes, Contacts}].
 

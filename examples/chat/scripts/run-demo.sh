@@ -60,7 +60,7 @@ create_token() (
 # Every node that has run here is a contact, so a new node can join while the seed is down.
 list_contacts() {
     for dir in "$CHAT_DATA/seed" "$CHAT_DATA"/node*; do
-        [ "$dir" = "$node_dir" ] || [ ! -d "$dir" ] || printf '%s@127.0.0.1 ' "${dir##*/}"
+        [ ! -d "$dir" ] || printf '%s@127.0.0.1 ' "${dir##*/}"
     done
 }
 
