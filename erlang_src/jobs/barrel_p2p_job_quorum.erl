@@ -48,7 +48,13 @@ confirm(Quorum) ->
 %% @doc Records the quorum of the calling worker, until it exits.
 -spec note_worker(barrel_p2p_queue:options()) -> ok.
 note_worker(#{queue := Queue} = Options) ->
-    barrel_p2p_rows:put(?MODULE, Queue, {self(), maps:get(quorum, Options, none)}).
+    Quorum = maps:get(quorum, Options, none),
+    ok = maybe_keep_voters(Quorum, barrel_p2p_coordination:uses_leases()),
+    barrel_p2p_rows:put(?MODULE, Queue, {self(), Quorum}).
+
+%% The voters are on disk only in a cluster that has used a quorum.
+maybe_keep_voters(majority, never) -> barrel_p2p_coordination:set_uses_leases(earlier);
+maybe_keep_voters(_Quorum, _UsesLeases) -> ok.
 
 %% @doc Like {@link confirm/1}, with the quorum of the local worker of a queue if there is one.
 -spec confirm_for_queue(barrel_p2p_reminder:queue()) -> ok | {error, {unconfirmed, no_quorum}}.
@@ -75,14 +81,17 @@ read_quorum({Worker, Quorum}) ->
 count_others(none) ->
     0;
 count_others(Quorum) ->
-    case {barrel_p2p_endpoint:name(undefined), barrel_p2p_remembered:is_voter(node())} of
+    case {barrel_p2p_endpoint:name(undefined), is_counted(node())} of
         {undefined, _} -> 0;
         {_, true} -> barrel_p2p_leader_candidacy:quorum_size(Quorum) - 1;
         {_, false} -> barrel_p2p_leader_candidacy:quorum_size(Quorum)
     end.
 
 voters() ->
-    lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_directory:members()).
+    lists:filter(fun is_counted/1, barrel_p2p_directory:members()).
+
+is_counted(Node) ->
+    barrel_p2p_remembered:is_voter(Node) andalso not lists:member(Node, barrel_p2p_voter_roster:refused()).
 
 collect(_Alias, {0, _Open}, _Deadline, Reachable) ->
     {ok, lists:usort(Reachable)};

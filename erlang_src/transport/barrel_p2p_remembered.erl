@@ -14,7 +14,7 @@
 %% Reading
 -export([is_voter/1, count/0, all/0, absent/0, revoked/0, absences/0, export/0, to_absence/1]).
 %% Writing
--export([put/2, delete/1, handle_removal/2, add_revoked/1, mark_absent/0, import/1, delete_witnessed/1]).
+-export([put/2, delete/1, handle_removal/2, add_revoked/1, mark_absent/0, import/1, add_unknown/1]).
 -export([delete_absent/1, unknown/0, find_witness/1]).
 %% Internal
 -export([create_table/0]).
@@ -172,12 +172,11 @@ add_absent({Node, _, _, _} = Row) ->
             ok
     end.
 
-%% @doc Removes the absent members for which one of these is a witness. This node must have synced with them.
--spec delete_witnessed(Synced :: [node()]) -> ok.
-delete_witnessed(Synced) ->
-    Oldest = lists:min([stamp() | [First || Node <- Synced, {_, _, First, present} <- ets:lookup(?TABLE, Node)]]),
-    Witnessed = [Row || {_, _, _, {lost, Lost}} = Row <- rows(), Oldest < Lost],
-    lists:foreach(fun(Row) -> notify(ets:delete_object(?TABLE, Row)) end, Witnessed).
+%% @doc Counts a voter that only another node remembers.
+-spec add_unknown(node()) -> ok.
+add_unknown(Node) ->
+    ok = add_absent({Node, 0, stamp(), {unknown, stamp()}}),
+    notify(true).
 
 %% @doc Returns the absent members whose fate is `unknown'.
 -spec unknown() -> [node()].

@@ -17,8 +17,12 @@
 -type age() :: {node(), Ms :: non_neg_integer()}.
 -type keys() :: #{node() => barrel_p2p_nif:public_key()}.
 %% Each version skips the elements that it does not know.
--type members() ::
-    [barrel_p2p_remembered:row() | age() | barrel_p2p_voter_revocation:stored() | #{keys := keys()}].
+-type members() :: [
+    barrel_p2p_remembered:row()
+    | age()
+    | barrel_p2p_voter_revocation:stored()
+    | #{keys := keys(), unadmitted => [node()]}
+].
 -type open() :: [{barrel_p2p_leader_candidates:key(), barrel_p2p_leader_grants:holder()}].
 
 -define(LEASES, "leases").

@@ -12,12 +12,12 @@
 
 %% API
 -export([participants/0, grantors/0, departing/0, draining/0, working/0]).
--export([announcements/0, since/2]).
+-export([announcements/0, refused/0, unadmitted/0, since/2]).
 %% Internal
--export([create_table/0, announce/1, own_facts/0, update/1]).
+-export([create_table/0, announce/1, restore/2, own_facts/0, update/1]).
 
 %% {participants | grantors | departing | draining | working, [node()]}, the `announcements' of the
-%% others, and the `announcement' of this node
+%% others, the `announcement' and the `admission' of this node, and what is derived from that
 -define(TABLE, ?MODULE).
 %% Not an atom, because an older node that has reached `max_remote_atoms' would refuse the entry.
 -define(FOLLOWS_HOLDERS, <<"follows_holders">>).
@@ -31,7 +31,7 @@
 participants() ->
     read(participants, []).
 
-%% @doc Returns the voters among the {@link participants/0}.
+%% @doc Returns the voters among the {@link participants/0}, without the {@link refused/0} ones.
 -spec grantors() -> [node()].
 grantors() ->
     read(grantors, []).
@@ -55,6 +55,19 @@ working() ->
 -spec announcements() -> #{node() => barrel_p2p_majority_entry:announcement()}.
 announcements() ->
     read(announcements, #{}).
+
+%% @doc Returns the reachable voters that do not count, because they have joined a minority.
+-spec refused() -> [node()].
+refused() ->
+    read(refused, []).
+
+%% @doc Returns the voters that have never been admitted, which may include this node.
+-spec unadmitted() -> [node()].
+unadmitted() ->
+    barrel_p2p_voter_admission:unadmitted(node(), read_admission()).
+
+read_admission() ->
+    read(admission, barrel_p2p_voter_admission:new()).
 
 %% @doc Returns `since' for a new candidacy or member of a ring. It is younger than all that its node sees, even if the clock is behind.
 -spec since(ClockUs :: non_neg_integer(), Others :: [#{since := integer(), _ => _}]) -> non_neg_integer().
@@ -86,11 +99,18 @@ create_table() ->
 announce(Announcement) ->
     replace(announcement, Announcement, barrel_p2p_listeners:names(?MODULE), refresh).
 
+%% @private Applies the voters that the disk has from the last run.
+-spec restore(Voters :: [node()], Unadmitted :: [node()]) -> ok.
+restore(Voters, Unadmitted) ->
+    Restored = barrel_p2p_voter_admission:restore(node(), Voters, Unadmitted),
+    replace(admission, Restored, barrel_p2p_listeners:names(?MODULE), refresh).
+
 %% @private Returns the keys that the roster adds to the entry of this node.
 -spec own_facts() -> #{draining := boolean(), binary() => term()}.
 own_facts() ->
     Announcement = barrel_p2p_majority_entry:encode(ets:lookup_element(?TABLE, announcement, 2)),
-    Announcement#{draining => barrel_p2p_lifecycle:is_draining(), ?FOLLOWS_HOLDERS => true}.
+    Facts = maps:merge(Announcement, barrel_p2p_voter_admission:encode(read_admission())),
+    Facts#{draining => barrel_p2p_lifecycle:is_draining(), ?FOLLOWS_HOLDERS => true}.
 
 %% @private Replaces the roster, given the entries of all other nodes.
 -spec update([{node(), barrel_p2p_ring_default_entries:entry()}]) -> ok.
@@ -98,15 +118,48 @@ update(Entries) ->
     Participants = [node() | [Node || {Node, _} <- Entries]],
     Versions = [{Node, version(Entry)} || {Node, Entry} <- Entries],
     ok = barrel_p2p_protocol:set_versions(maps:from_list(Versions)),
+    Refused = barrel_p2p_voter_admission:refused(update_admission(Entries)),
     true = ets:insert(?TABLE, [
+        {refused, Refused},
         {participants, Participants},
-        {grantors, lists:filter(fun barrel_p2p_remembered:is_voter/1, Participants)},
+        {grantors, lists:filter(fun barrel_p2p_remembered:is_voter/1, Participants) -- Refused},
         {departing, [Node || {Node, Entry} <- Entries, is_departing(Entry)]},
         {working, [Node || {Node, #{working := true}} <- Entries]},
         {draining, [Node || {Node, #{draining := true, working := true}} <- Entries]}
     ]),
     Announcements = [{Node, barrel_p2p_majority_entry:decode(Node, Entry)} || {Node, Entry} <- Entries],
     replace(announcements, maps:from_list(Announcements), [barrel_p2p_majority], roster_changed).
+
+update_admission(Entries) ->
+    Peers = [
+        {Node, barrel_p2p_voter_admission:decode(Entry)}
+     || {Node, Entry} <- Entries, barrel_p2p_remembered:is_voter(Node)
+    ],
+    View = #{
+        node => node(),
+        is_voter => barrel_p2p_remembered:is_voter(node()),
+        can_work => barrel_p2p_lifecycle:can_work(),
+        voters => read_voters(),
+        peers => maps:from_list(Peers)
+    },
+    Before = read_admission(),
+    After = barrel_p2p_voter_admission:update(View, Before),
+    ok = inherit(barrel_p2p_voter_admission:inherited(Before), barrel_p2p_voter_admission:inherited(After)),
+    ok = replace(admission, After, [barrel_p2p_voters], admission_changed),
+    After.
+
+inherit(Before, After) ->
+    lists:foreach(fun barrel_p2p_remembered:add_unknown/1, After -- Before),
+    lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Before -- After).
+
+read_voters() ->
+    maps:from_list([{Node, read_status(Node)} || Node <- barrel_p2p_remembered:all()]).
+
+read_status(Node) ->
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, #{status := Status}} -> Status;
+        {error, not_found} -> absent
+    end.
 
 %% Writes a row, and notifies servers if that changes it.
 replace(Key, Value, Servers, Request) ->
@@ -120,6 +173,7 @@ replace(Key, Value, Servers, Request) ->
 
 %% Each version has added a key to the entry. Version 1 has no entry.
 -spec version(barrel_p2p_ring_default_entries:entry()) -> barrel_p2p_protocol:version().
+version(#{<<"admission">> := _}) -> 6;
 version(#{<<"start">> := _}) -> 5;
 version(#{?FOLLOWS_HOLDERS := true}) -> 4;
 version(#{since := _}) -> 3;

@@ -33,17 +33,19 @@ start() ->
     Keys = maps:to_list(barrel_p2p_node_dir:former_keys()),
     schedule(1, maps:from_list(lists:sublist(Keys, ?MAX_KEYS))).
 
-%% @doc Makes the members forget the former keys. The next round repeats a step that fails.
--spec run_round(round()) -> ok.
+%% @doc Makes the members forget the former keys, and returns the names that those had in the directory.
+%% The next round repeats a step that fails.
+-spec run_round(round()) -> [node()].
 run_round({Number, Keys}) ->
     Members = [Row || {_, #{key := Key}} = Row <- barrel_p2p_directory:rows(), is_map_key(Key, Keys)],
     Unreachable = [Node || {Node, #{status := unreachable}} <- Members],
-    lists:foreach(fun barrel_p2p_join:forget/1, Unreachable),
+    Forgotten = lists:filter(fun(Node) -> barrel_p2p_join:forget(Node) =:= ok end, Unreachable),
     Up = [Key || {_, #{key := Key, status := up}} <- Members],
     _ = maybe_announce(barrel_p2p_coordination:uses_leases(), maps:keys(Keys) -- Up),
     Ended = select_ended(Number, Up, Keys),
     lists:foreach(fun barrel_p2p_node_dir:mark_ended/1, maps:values(Ended)),
-    schedule(Number + 1, maps:without(maps:keys(Ended), Keys)).
+    ok = schedule(Number + 1, maps:without(maps:keys(Ended), Keys)),
+    Forgotten.
 
 %%%===================================================================
 %%% Internal

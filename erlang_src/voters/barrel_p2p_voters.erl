@@ -10,17 +10,22 @@
 %%% unreachable. That ends at a sync with a member that has kept running, or when this node has run
 %%% for `departed_ttl_ms', added up over its restarts.
 %%%
-%%% A member with an expired token counts like an unreachable one, because a clock may be wrong. A node
-%%% that reaches no majority counts it without a time limit. A node that is shut out keeps all voters.
+%%% A minority never becomes a majority by itself. Without a majority no voter expires, and
+%%% {@link barrel_p2p_voter_admission} limits the new ones. A member with an expired token counts like an
+%%% unreachable one, because a clock may be wrong. A node that is shut out keeps all voters.
 -module(barrel_p2p_voters).
 -behaviour(gen_server).
 
 %% API
--export([count/0, majority/0, unreachable/0, has_majority_without/1, forget/1]).
+-export([count/0, majority/0, standing/0, unreachable/0, has_majority_without/1, forget/1]).
 %% Internal
 -export([start_link/0, fate_of/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
+
+-export_type([standing/0]).
+
+-type standing() :: majority | half | minority.
 
 -record(state, {
     %% the directory whose file was read, and whether it had one
@@ -65,15 +70,29 @@ majority() ->
         Least -> max(count() div 2 + 1, Least)
     end.
 
+%% @doc Returns how many of the voters this node reaches, itself included.
+-spec standing() -> standing().
+standing() ->
+    Missing = [Node || Node <- barrel_p2p_remembered:all(), not barrel_p2p_directory:is_member(Node)],
+    case count() - 2 * count_with_refused(Missing) of
+        Margin when Margin > 0 -> majority;
+        0 -> half;
+        _ -> minority
+    end.
+
 %% @doc Returns the members that cannot be reached, sorted; also those that are no voters.
 -spec unreachable() -> [node()].
 unreachable() ->
     lists:usort([Node || {Node, #{status := unreachable}} <- barrel_p2p_directory:rows()] ++ barrel_p2p_remembered:absent()).
 
-%% @doc Whether more than half of the voters are not among these members.
+%% @doc Whether more than half of the voters count, and are not among these members.
 -spec has_majority_without([node()]) -> boolean().
 has_majority_without(Nodes) ->
-    2 * length(lists:filter(fun barrel_p2p_remembered:is_voter/1, Nodes)) < count().
+    2 * count_with_refused(Nodes) < count().
+
+count_with_refused(Nodes) ->
+    All = lists:usort(Nodes ++ barrel_p2p_voter_roster:refused()),
+    length(lists:filter(fun barrel_p2p_remembered:is_voter/1, All)).
 
 %% @doc Like {@link barrel_p2p_join:forget/1}, and also for a member that nodes only remember.
 -spec forget(node()) -> ok | {error, not_found | up | not_listening | busy}.
@@ -103,8 +122,8 @@ forget_absent(Name) ->
     end.
 
 remove_name(Name) ->
-    Nodes = [Node || Node <- barrel_p2p_remembered:absent(), atom_to_binary(Node) =:= Name],
-    lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes),
+    Nodes = [Node || Node <- barrel_p2p_remembered:all(), atom_to_binary(Node) =:= Name],
+    lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes -- barrel_p2p_directory:members()),
     barrel_p2p_majority:remove(Name).
 
 %% @private Returns the fate of a member that the gossip node has removed. It may report that twice.
@@ -112,15 +131,10 @@ remove_name(Name) ->
 -spec fate_of(node(), Unseen :: [node()]) -> barrel_p2p_remembered:fate().
 fate_of(Node, Unseen) ->
     case {barrel_p2p_directory:lookup(Node), barrel_p2p_token:status()} of
-        {_, none} ->
-            gone;
-        {{ok, #{token := #{id := Id} = Grant, status := Status}}, #{revoked := Revoked}} ->
-            SeemsExpired = Status =:= unreachable andalso barrel_p2p_token:state(Grant) =:= expired,
-            case {lists:member(Id, Revoked), SeemsExpired andalso not has_majority_without(unreachable())} of
-                {true, _} -> {revoked, Id};
-                %% the clock of this node may be what cuts it off
-                {false, true} -> unknown;
-                {false, false} -> fate(Node, Status, Unseen)
+        {{ok, #{token := #{id := Id}, status := Status}}, #{revoked := Revoked}} ->
+            case lists:member(Id, Revoked) of
+                true -> {revoked, Id};
+                false -> fate(Node, Status, Unseen)
             end;
         {{ok, #{status := Status}}, _} ->
             fate(Node, Status, Unseen);
@@ -128,10 +142,14 @@ fate_of(Node, Unseen) ->
             unknown
     end.
 
-%% Outside its cluster, a node sees the records of all members expire.
-fate(Node, Status, Unseen) ->
+%% Outside its cluster or in a minority, a node sees the records of running members expire. An expiry on
+%% another node arrives as a leave, so only the broadcast of `forget/1' removes such a voter.
+fate(_Node, up, _Unseen) ->
+    gone;
+fate(Node, unreachable, Unseen) ->
     WasOutside = barrel_p2p_lifecycle:is_outside() orelse lists:member(Node, Unseen),
-    case Status =:= unreachable andalso WasOutside of
+    LacksMajority = standing() =/= majority andalso barrel_p2p_coordination:status() =/= left,
+    case WasOutside orelse LacksMajority of
         true -> unknown;
         false -> gone
     end.
@@ -168,6 +186,8 @@ handle_cast({broadcast, <<"replaced ", Bytes/binary>>}, #state{keys = Keys} = St
 handle_cast({broadcast, <<"unrenewed">>}, State) ->
     ok = barrel_p2p_lifecycle:report({renewal, reported}),
     {noreply, State};
+handle_cast(admission_changed, State) ->
+    handle_info(changed, State);
 handle_cast({have_left, Nodes}, State) ->
     Returned = Nodes -- barrel_p2p_remembered:absent(),
     lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes -- Returned),
@@ -182,6 +202,8 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(changed, #state{write = idle} = State) ->
     _ = erlang:send_after(?WRITE_MS, self(), resume),
+    %% the admission depends on the voters, also on those without an entry
+    ok = barrel_p2p_listeners:cast(barrel_p2p_voter_roster, refresh),
     Read = read_file(State#state{write = pausing}),
     Written = write_file(update_keys(Read)),
     {noreply, schedule_check(Written)};
@@ -203,7 +225,8 @@ handle_info(check, #state{check = Before} = State) when is_list(Before) ->
         end,
     {noreply, schedule_check(maybe_save_ages(Checked#state{check = undefined}))};
 handle_info({succession, Round}, State) ->
-    ok = barrel_p2p_voter_succession:run_round(Round),
+    Forgotten = barrel_p2p_voter_succession:run_round(Round),
+    lists:foreach(fun(Node) -> forget_absent(atom_to_binary(Node)) end, Forgotten),
     {noreply, State};
 handle_info({has_revoked, Node, Ids}, #state{revoked = Pending} = State) ->
     Confirmed = barrel_p2p_voter_revocation:confirm(Node, Ids, Pending),
@@ -221,16 +244,12 @@ terminate(_Reason, State) ->
 %%%===================================================================
 
 remove_absent(Synced, #state{revoked = Before} = State) ->
-    case barrel_p2p_token:is_configured() of
-        true -> ok = ask_witness(barrel_p2p_remembered:find_witness(Synced));
-        false -> ok = barrel_p2p_remembered:delete_witnessed(Synced)
-    end,
+    ok = ask_witness(barrel_p2p_remembered:find_witness(Synced -- barrel_p2p_voter_roster:unadmitted())),
     Pending = barrel_p2p_voter_revocation:advance(barrel_p2p_time:now_ms(), Before),
-    Ttl = barrel_p2p_config:get(departed_ttl_ms),
-    Expired = [Node || {Node, Age} <- ages(State), Age >= Ttl],
+    Expired = list_expired(standing(), State),
     case uses_leases(State) of
         true ->
-            Kept = barrel_p2p_voter_revocation:counted(Pending) ++ kept_by_minority(),
+            Kept = barrel_p2p_voter_revocation:counted(Pending),
             lists:foreach(fun barrel_p2p_remembered:delete/1, Expired -- Kept),
             State#state{revoked = barrel_p2p_voter_revocation:poll(Pending)};
         false ->
@@ -238,17 +257,21 @@ remove_absent(Synced, #state{revoked = Before} = State) ->
             State#state{revoked = Pending}
     end.
 
+list_expired(majority, State) ->
+    Ttl = barrel_p2p_config:get(departed_ttl_ms),
+    [Node || {Node, Age} <- ages(State), Age >= Ttl];
+list_expired(_Standing, _State) ->
+    [].
+
+%% An absent voter whose key a member has is that member under its former name.
 update_keys(#state{keys = Known} = State) ->
     Present = maps:from_list([{Node, Key} || {Node, #{key := Key}} <- barrel_p2p_directory:rows()]),
+    Absent = maps:to_list(maps:without(maps:keys(Present), Known)),
+    Renamed = [Node || {Node, Key} <- Absent, lists:member(Key, maps:values(Present))],
+    lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Renamed),
     State#state{keys = maps:with(barrel_p2p_remembered:all(), maps:merge(Known, Present))}.
 
-kept_by_minority() ->
-    case has_majority_without(unreachable()) of
-        true -> [];
-        false -> barrel_p2p_remembered:unknown()
-    end.
-
-%% A witness that was shut out counts voters that are not in its directory.
+%% A witness that was shut out, or is in a minority, counts voters that are not in its directory.
 ask_witness(none) ->
     ok;
 ask_witness({Witness, Absent}) ->
@@ -312,6 +335,8 @@ import({ok, Stored}, #state{absent_since = Known} = State) ->
     Rows = [Row || {_, _, _, _} = Row <- Stored],
     Ages = maps:from_list([Age || {_, _} = Age <- Stored]),
     ok = barrel_p2p_remembered:import(Rows),
+    Unadmitted = lists:append([Nodes || #{unadmitted := Nodes} <- Stored]),
+    ok = barrel_p2p_voter_roster:restore([Node || {Node, _, _, _} <- Rows], Unadmitted),
     Now = barrel_p2p_time:now_ms(),
     Absences = lists:map(fun barrel_p2p_remembered:to_absence/1, Rows),
     Since = [{Absence, Now - maps:get(Node, Ages, 0)} || {Node, _} = Absence <- Absences],
@@ -331,8 +356,8 @@ import({error, Reason}, #state{dir = Dir} = State) ->
 write_members(#state{dir = Dir} = State) ->
     Rows = barrel_p2p_remembered:export(),
     Revocations = barrel_p2p_voter_revocation:export(State#state.revoked),
-    Keys = [#{keys => State#state.keys}],
-    barrel_p2p_voter_files:write_members(Dir, Rows ++ ages(State) ++ Revocations ++ Keys).
+    Others = #{keys => State#state.keys, unadmitted => barrel_p2p_voter_roster:unadmitted()},
+    barrel_p2p_voter_files:write_members(Dir, Rows ++ ages(State) ++ Revocations ++ [Others]).
 
 write_file(#state{dir = Dir, logged = Logged} = State) ->
     IsWanted = Dir =/= undefined andalso uses_leases(State),

@@ -367,10 +367,11 @@ a_majority_counts_lost_members_until_a_witness_is_synced() ->
             ?assertEqual({3, [b@h, c@h, d@h, e@h]}, {barrel_p2p_voters:majority(), barrel_p2p_voters:unreachable()}),
             %% a member that has restarted too is no witness
             put_member(b@h, 2, up),
-            ok = barrel_p2p_remembered:delete_witnessed([b@h]),
+            ?assertEqual(none, barrel_p2p_remembered:find_witness([b@h])),
             ?assertEqual({3, [c@h, d@h, e@h]}, {barrel_p2p_voters:majority(), barrel_p2p_voters:unreachable()}),
             put_member(c@h, 1, up),
-            ok = barrel_p2p_remembered:delete_witnessed([b@h, c@h]),
+            {c@h, Witnessed} = barrel_p2p_remembered:find_witness([b@h, c@h]),
+            lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Witnessed),
             ?assertEqual({2, []}, {barrel_p2p_voters:majority(), barrel_p2p_voters:unreachable()})
         end
      || Lose <- [fun barrel_p2p_directory:clear/0, NextRun]

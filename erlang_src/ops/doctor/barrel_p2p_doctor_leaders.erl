@@ -162,9 +162,11 @@ describe({no_quorum, Quorum, Needed, Granting}, Names) ->
             "start or reconnect the missing nodes (see barrel_p2p members), and upgrade those of a release without leadership; ",
             "if the key voters is set, check that it matches their names; ",
             case Quorum of
-                majority -> "run barrel_p2p forget NODE or forget --unreachable for members that will not return";
-                _ -> "if the cluster has become smaller for good, lower the quorum of all candidates"
-            end
+                majority -> "";
+                _ -> "if the cluster has become smaller for good, lower the quorum of all candidates; "
+            end,
+            "new nodes do not count beside a minority, as when two killed nodes of three are replaced. ",
+            "If the missing ones have stopped for good, run barrel_p2p forget --unreachable --force"
         ]};
 describe({not_stopped, Node}, Names) ->
     {leader_not_stopped, warning,
