@@ -47,7 +47,9 @@ run("writes") ->
     with_subjects(infinity, fun(Subjects) ->
         Alone = compare_writes(Subjects, "1 caller", 1, 2),
         Together = compare_writes(Subjects, "50 callers", ?CALLERS, 10),
-        print("writes (target: no fewer a second)", Alone ++ Together)
+        print("writes (target: no fewer a second)", Alone ++ Together),
+        Single = compare_reads(Subjects, "1 caller", 1, 2),
+        print("reads", Single ++ compare_reads(Subjects, "50 callers", ?CALLERS, 30))
     end);
 run("growth") ->
     lists:foreach(fun run_growth/1, ?SIZES);
@@ -147,6 +149,13 @@ compare_writes(Subjects, Title, Callers, WritesPerKey) ->
         {p99, Title ++ ": latency, p99, ms"},
         {cpu, Title ++ ": processor time of a write, us"}
     ]).
+
+compare_reads(Subjects, Title, Callers, ReadsPerKey) ->
+    Keys = [{read, Callers, Number} || Number <- lists:seq(1, ?WRITE_KEYS)],
+    lists:foreach(fun(Subject) -> measure_calls(Subject, 0, Keys, ?CALLERS, [{add, 1}]) end, Subjects),
+    Steps = lists:duplicate(ReadsPerKey, {read, 1}),
+    Measure = fun(Subject, Round) -> measure_calls(Subject, Round, Keys, Callers, Steps) end,
+    compare(Subjects, ?WRITE_ROUNDS, Measure, [{rate, Title ++ ": reads a second"}]).
 
 compare_growth(Subjects, Size) ->
     Empty = compare(Subjects, 1, fun measure_space/2, [{memory, "memory at the start, MiB"}]),
@@ -266,7 +275,7 @@ time_call(Key, {Request, Expected}) ->
 
 %% The size of a sparse file is more than it occupies.
 read_disk_kib() ->
-    Output = os:cmd("du -sk data/" ++ atom_to_list(node()) ++ "/maps 2>/dev/null"),
+    Output = os:cmd("du -sk */" ++ atom_to_list(node()) ++ "/maps 2>/dev/null"),
     {KiB, "\t" ++ _} = string:to_integer(Output),
     KiB.
 

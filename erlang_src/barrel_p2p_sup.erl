@@ -64,7 +64,6 @@
     barrel_p2p_entity_spec,
     barrel_p2p_entity_trials,
     barrel_p2p_entity_map_claim,
-    barrel_p2p_entity_map_splits,
     barrel_p2p_raft_claim,
     barrel_p2p_raft_dependency,
     barrel_p2p_raft_local,

@@ -41,7 +41,6 @@ init_per_testcase(Case, Config) -> entities_SUITE:init_per_testcase(Case, Config
 
 end_per_testcase(Case, Config) -> entities_SUITE:end_per_testcase(Case, Config).
 
-%% A node reports its findings in order, so one real loss shows that it has checked the earlier writes.
 a_pause_reports_no_loss(Config) ->
     [A, B, C] = start_everywhere(Config),
     _ = run(Config, A, fun() -> each(add) end),
@@ -51,14 +50,7 @@ a_pause_reports_no_loss(Config) ->
     ok = ?CLUSTER:resume_node(?config(cluster, Config), A),
     heal(Config),
     await_equal(Config, A, fun() -> catch lists:usort(each(get)) end, [2]),
-    ok = run(Config, A, fun() ->
-        {value, Spec} = barrel_p2p_entity_map_survey:find_spec(name()),
-        ok = barrel_p2p_map:put(name(), {real, 1}, unread),
-        barrel_p2p_entity_map_audit:check_hidden(Spec, real, 1)
-    end),
-    await_equal(Config, A, fun list_lost/0, [real]),
-    await_equal(Config, A, fun count_lost/0, 1),
-    ?assertEqual([0, 0], [run(Config, Node, fun count_lost/0) || Node <- [B, C]]).
+    ?assertEqual([[], [], []], [run(Config, Node, fun list_lost/0) || Node <- [A, B, C]]).
 
 %% The keys are more than a handler of OTP takes in a second.
 a_netsplit_has_one_report_of_exactly_the_keys_that_both_sides_changed(Config) ->
@@ -72,10 +64,9 @@ a_netsplit_has_one_report_of_exactly_the_keys_that_both_sides_changed(Config) ->
     Set(A, Many ++ lists:flatmap(Keys, [left, right, deleted, gone]), old),
     Sync = fun() -> barrel_p2p_map_goal:fetch_from_all(barrel_p2p_map_sup:id(name())) end,
     _ = [ok = run(Config, Node, Sync) || Node <- Nodes],
-    Log = filename:join(?config(priv_dir, Config), "report.log"),
-    Handler = #{config => #{file => Log, filesync_repeat_interval => 100}},
-    ok = run(Config, A, fun() -> logger:add_handler(report, logger_std_h, Handler) end),
-    Before = run(Config, A, fun count_lost/0),
+    Logs = [add_log(Config, Node) || Node <- Nodes],
+    CountLost = fun() -> lists:sum([erpc:call(Node, fun count_lost/0) || Node <- Nodes]) end,
+    Before = run(Config, A, CountLost),
     cut_off_first(Config),
     Set(A, Many ++ lists:flatmap(Keys, [left, deleted, new]), minority),
     Set(B, Many ++ lists:flatmap(Keys, [right, new]), majority),
@@ -83,17 +74,17 @@ a_netsplit_has_one_report_of_exactly_the_keys_that_both_sides_changed(Config) ->
     heal(Config),
     Lost = Many ++ Keys(deleted) ++ Keys(new),
     _ = [await_equal(Config, Node, fun list_lost/0, Lost) || Node <- Nodes],
-    Totals = fun() -> [binary_to_integer(Count) || Count <- search_log(Log, "have lost updates.*count: (\\d+)")] end,
-    await_equal(Config, A, fun() -> lists:sum(Totals()) end, length(Lost)),
-    Named = search_log(Log, "a state of an entity is lost.*a_netsplit.*key: (.*), remedy"),
-    ?assertEqual(lists:sort(lists:map(fun barrel_p2p_entity_stats:to_text/1, Lost)), lists:sort(Named)),
-    ?assertEqual([Before + length(Lost), 0, 0], [run(Config, Node, fun count_lost/0) || Node <- Nodes]),
-    {ok, Rows} = run(Config, B, fun() -> barrel_p2p_admin_commands:run("losses", [], 1) end),
-    ?assertEqual([], Named -- [Key || #{key := Key} <- Rows]),
+    Named = fun() ->
+        Pattern = "a state of an entity is lost.*a_netsplit.*key: (.*), remedy",
+        lists:usort(lists:append([search_log(Log, Pattern) || Log <- Logs]))
+    end,
+    await_equal(Config, A, Named, lists:sort(lists:map(fun barrel_p2p_entity_stats:to_text/1, Lost))),
+    await_equal(Config, A, CountLost, Before + length(Lost)),
+    ?assertEqual([{state, minority}], run(Config, B, fun() -> list_lost_states(name()) end)),
+    ?assertEqual([majority], run(Config, A, fun() -> lists:usort([call(Key, get) || Key <- Many]) end)),
     ?assertMatch([_], [What || #{id := states_lost, what := What} <- run(Config, B, fun entities_SUITE:findings/0),
         string:find(What, "640 keys") =/= nomatch]),
-    await_equal(Config, A, fun() -> count_notes(name()) end, 0),
-    ?assertEqual([], search_log(Log, "(ran on both sides)")).
+    ?assertEqual([], lists:append([search_log(Log, "(ran on both sides)") || Log <- Logs])).
 
 of_two_names_that_meet_after_a_netsplit_the_younger_stops(Config) ->
     [A, B, _] = ?config(nodes, Config),
@@ -124,22 +115,17 @@ a_netsplit_is_reported_after_a_kill_of_all_nodes(Config) ->
     lists:foreach(Start, Nodes),
     _ = [await_equal(Config, Node, fun() -> barrel_p2p_rings:find(killed) end, {ok, 4, Nodes}) || Node <- Nodes],
     cut_off_first(Config),
-    await_equal(Config, A, fun() -> count_notes(killed) end, 2),
-    await_equal(Config, B, fun() -> count_notes(killed) end, 2),
-    ?assertEqual([], run(Config, A, fun barrel_p2p_entity_map_splits:list/0)),
-    %% Each waits for the disk, which then also has the notes.
-    _ = [ok = run(Config, Node, fun() -> barrel_p2p_map:put(killed, flush, Node) end) || Node <- [A, B]],
+    Each = fun(Request) -> lists:usort([barrel_p2p_entity:call(killed, Key, Request) || Key <- lists:seq(1, 20)]) end,
+    await_equal(Config, B, fun() -> catch Each({set, majority}) end, [ok]),
+    await_equal(Config, A, fun() -> catch Each({set, minority}) end, [ok]),
     _ = [ok = ?CLUSTER:kill_node(?config(cluster, Config), Node) || Node <- Nodes],
     ok = ?CLUSTER:heal(?config(cluster, Config)),
     ok = ?CLUSTER:restart_node(?config(cluster, Config), Nodes),
     Config = init_per_testcase(killed, Config),
     lists:foreach(Start, Nodes),
-    Ids = fun() -> [Id || #{id := Id} <- entities_SUITE:findings()] end,
-    lists:foreach(fun(Node) -> await_equal(Config, Node, Ids, [losses_unknown]) end, Nodes),
-    ?assertMatch(
-        {ok, [#{entities := <<"killed">>, key := <<"(unknown keys, see doctor)">>}]},
-        run(Config, B, fun() -> barrel_p2p_admin_commands:run("losses", [], 1) end)
-    ).
+    Listed = fun() -> lists:sort([Key || #{entities := killed, key := Key} <- barrel_p2p_entity_losses:list()]) end,
+    lists:foreach(fun(Node) -> await_equal(Config, Node, Listed, lists:seq(1, 20)) end, Nodes),
+    ?assertEqual({[majority], [{state, minority}]}, run(Config, A, fun() -> {Each(get), list_lost_states(killed)} end)).
 
 the_list_of_losses_reaches_later_nodes_and_outlasts_a_rolling_restart(Config) ->
     [A, B, C] = Nodes = ?config(nodes, Config),
@@ -163,8 +149,14 @@ the_list_of_losses_reaches_later_nodes_and_outlasts_a_rolling_restart(Config) ->
     ?assertEqual([0, 1, 0], [run(Config, Node, fun count_lost/0) || Node <- Nodes]),
     lists:foreach(Restart, Nodes).
 
-count_notes(Map) ->
-    length([Key || {<<"apart">>, _, _} = Key <- barrel_p2p_map:keys(Map)]).
+add_log(Config, Node) ->
+    Log = filename:join(?config(priv_dir, Config), atom_to_list(Node) ++ ".log"),
+    Handler = #{config => #{file => Log, filesync_repeat_interval => 100}},
+    ok = run(Config, Node, fun() -> logger:add_handler(report, logger_std_h, Handler) end),
+    Log.
+
+list_lost_states(Name) ->
+    lists:usort([Lost || #{entities := Of, lost := Lost} <- barrel_p2p_entity_losses:list(), Of =:= Name]).
 
 start_everywhere(Config) ->
     [A | _] = Nodes = ?config(nodes, Config),
@@ -180,7 +172,7 @@ search_log(File, Pattern) ->
     end.
 
 list_lost() ->
-    [Key || #{entities := Name, key := Key} <- barrel_p2p_entity_loss_list:list(), Name =:= name()].
+    lists:sort([Key || #{entities := Name, key := Key} <- barrel_p2p_entity_losses:list(), Name =:= name()]).
 
 count_lost() ->
     map_get(lost_states, barrel_p2p_coordination:counts()).

@@ -249,7 +249,7 @@ await_children(Nodes, State) ->
     lists:foreach(fun(Node) -> cluster:await_equal(Node, Read, [State], ?WAIT_MS) end, Nodes).
 
 await_losses(Nodes, Expected) ->
-    List = fun() -> [{Name, Key} || #{entities := Name, key := Key} <- barrel_p2p_entity_loss_list:list()] end,
+    List = fun() -> [{Name, Key} || #{entities := Name, key := Key} <- barrel_p2p_entity_losses:list()] end,
     lists:foreach(fun(Node) -> cluster:await_equal(Node, List, Expected, ?WAIT_MS) end, Nodes).
 
 %% The next functions run on a node.

@@ -21,6 +21,7 @@
     a_list_of_other_nodes_waits_for_a_group_that_is_down/1,
     a_wiped_group_of_one_is_not_founded_again/1,
     a_wiped_seed_reports_the_group_that_its_clients_remember/1,
+    clients_that_list_themselves_found_no_group_after_a_restart/1,
     two_groups_that_meet_are_reported_and_not_mixed/1,
     a_node_without_a_name_runs_one_server/1
 ]).
@@ -44,6 +45,7 @@ all() ->
         a_list_of_other_nodes_waits_for_a_group_that_is_down,
         a_wiped_group_of_one_is_not_founded_again,
         a_wiped_seed_reports_the_group_that_its_clients_remember,
+        clients_that_list_themselves_found_no_group_after_a_restart,
         two_groups_that_meet_are_reported_and_not_mixed,
         a_node_without_a_name_runs_one_server
     ].
@@ -213,6 +215,7 @@ a_wiped_group_of_one_is_not_founded_again(Config) ->
     ok = raft_nodes:settle([A]),
     [?assertEqual([{error, Lost}], raft_nodes:increment(Node)) || Node <- [A, Client]],
     %% the remedy that begins without states
+    ok = raft_nodes:wipe(Config, Client),
     Client = raft_nodes:restart(Config, Client, [a]),
     assert_founded([A]).
 
@@ -230,6 +233,21 @@ a_wiped_seed_reports_the_group_that_its_clients_remember(Config) ->
     ?assertEqual([{error, {two_groups, [A]}}], raft_nodes:increment(Client)),
     cluster:await_log(A, cluster:has_text(["Raft group", atom_to_list(Client)]), ?WAIT_MS).
 
+%% A blue/green deploy without `raft add'.
+clients_that_list_themselves_found_no_group_after_a_restart(Config) ->
+    [Blue, Green] = boot_joined(Config, [a, b]),
+    ok = raft_nodes:start_group(Blue, [Blue]),
+    assert_founded([Blue]),
+    ok = raft_nodes:start_group(Green, [Green]),
+    ?assertEqual([1], raft_nodes:stored(Green)),
+    ok = raft_nodes:settle([Green]),
+    ok = raft_nodes:stop_group(Blue),
+    Green = raft_nodes:restart(Config, Green, [b]),
+    ?assertEqual([{error, {no_majority, [Blue]}}], raft_nodes:increment(Green)),
+    ok = raft_nodes:start_group(Blue, [Blue]),
+    ok = raft_nodes:await_voters(Green, [Blue]),
+    ?assertEqual([2], raft_nodes:increment(Green)).
+
 two_groups_that_meet_are_reported_and_not_mixed(Config) ->
     [A] = raft_nodes:found(Config, [a]),
     [B] = raft_nodes:found(Config, [b]),
@@ -237,7 +255,8 @@ two_groups_that_meet_are_reported_and_not_mixed(Config) ->
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     ok = raft_nodes:await_info(A, rivals, [B]),
     cluster:await_log(B, cluster:has_text(["another group with the same name"]), ?WAIT_MS),
-    ?assertEqual({[1], [not_found]}, {raft_nodes:stored(A), raft_nodes:stored(B)}),
+    ?assertEqual([{error, {two_groups, [B]}}], raft_nodes:increment(A)),
+    ?assertEqual([{error, {two_groups, [A]}}], raft_nodes:increment(B)),
     ?assertMatch({error, {on_node, B, {two_groups, _}}}, raft_nodes:raft(A, add_server, [B, ?WAIT_MS])),
     File = filename:join(cluster:dir(?config(cluster, Config)), "backup"),
     [?assertEqual({ok, 20}, raft_nodes:raft(A, Function, [File])) || Function <- [backup, restore]],

@@ -71,6 +71,10 @@ entities_that_ran_together_are_no_rename(Config) ->
     ok = raft_nodes:start_entities(A, rooms, shop),
     ok = cluster:call(A, barrel_p2p_raft_claim, ensure, [rooms]),
     ok = raft_nodes:stop_entities(A, rooms),
+    ok = raft_nodes:stop_entities(A, carts),
+    File = filename:join(?config(priv_dir, Config), "together"),
+    [{ok, 1} = raft_nodes:raft(A, Step, [File]) || Step <- [backup, restore]],
+    ?assertMatch({ok, #{claims := [_, _]}}, barrel_p2p_raft_backup:read(shop, File)),
     ok = raft_nodes:start_entities(B, rooms, shop),
     ?assertEqual(1, add(B, rooms)).
 

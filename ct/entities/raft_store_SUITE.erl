@@ -10,8 +10,11 @@
 
 -export([suite/0, all/0, init_per_suite/1, end_per_suite/1]).
 -export([
-    a_client_runs_entities_without_ra_or_files/1,
+    a_client_runs_entities_without_ra_or_a_log/1,
     a_state_outlasts_a_crash_until_it_is_deleted/1,
+    no_form_of_reply_comes_from_an_old_state/1,
+    local_reads_need_no_group/1,
+    large_and_many_reads_get_their_own_answers/1,
     one_of_several_writers_wins/1,
     a_state_may_have_one_mebibyte/1,
     a_save_that_is_repeated_after_a_timeout_takes_effect_once/1,
@@ -31,8 +34,11 @@ suite() ->
 
 all() ->
     [
-        a_client_runs_entities_without_ra_or_files,
+        a_client_runs_entities_without_ra_or_a_log,
         a_state_outlasts_a_crash_until_it_is_deleted,
+        no_form_of_reply_comes_from_an_old_state,
+        local_reads_need_no_group,
+        large_and_many_reads_get_their_own_answers,
         one_of_several_writers_wins,
         a_state_may_have_one_mebibyte,
         a_save_that_is_repeated_after_a_timeout_takes_effect_once,
@@ -58,13 +64,14 @@ end_per_suite(_Config) ->
 %%% States
 %%%===================================================================
 
-a_client_runs_entities_without_ra_or_files(Config) ->
+a_client_runs_entities_without_ra_or_a_log(Config) ->
     Client = ?config(client, Config),
     ?assertEqual([1], raft_nodes:call_all(Client, add)),
     [?assertEqual([1], raft_nodes:stored(Node)) || Node <- all_nodes(Config)],
     ?assertMatch(#{name := shop, status := ok, local := client, spare := 1}, raft_nodes:info(Client)),
     ?assertEqual(?config(servers, Config), lists:filter(fun raft_nodes:runs_ra/1, all_nodes(Config))),
-    ?assertNot(filelib:is_dir(raft_nodes:directory(Config, Client))).
+    ok = raft_nodes:settle([Client]),
+    ?assertEqual({ok, ["known"]}, file:list_dir(raft_nodes:directory(Config, Client))).
 
 a_state_outlasts_a_crash_until_it_is_deleted(Config) ->
     Client = ?config(client, Config),
@@ -74,6 +81,49 @@ a_state_outlasts_a_crash_until_it_is_deleted(Config) ->
     ok = cluster:call(Client, barrel_p2p_entity, delete, [carts, Key]),
     ?assertEqual(not_found, raft_nodes:store(Client, load, [Key])),
     ?assertEqual(1, raft_nodes:call(Client, Key, add)).
+
+no_form_of_reply_comes_from_an_old_state(Config) ->
+    Client = ?config(client, Config),
+    Deferred = fun(From, State) ->
+        ok = gen_server:reply(From, State),
+        {noreply, State}
+    end,
+    Check = fun(Request) ->
+        ok = raft_nodes:call(Client, overtaken, {set, old}),
+        {ok, old, Version} = raft_nodes:store(Client, load, [overtaken]),
+        {ok, _} = raft_nodes:store(Client, save, [overtaken, new, Version]),
+        ?assertEqual({exit, {save_failed, conflict}}, raft_nodes:call(Client, overtaken, Request)),
+        ?assertEqual(new, raft_nodes:call(Client, overtaken, get))
+    end,
+    lists:foreach(Check, [get, {set, old}, Deferred, fun(_, State) -> {stop, normal, State, State} end]).
+
+local_reads_need_no_group(Config) ->
+    Options = #{name => quick, module => test_entity, store => {raft, shop}, reads => local, partitions => 1},
+    cluster:run(?config(client, Config), fun() ->
+        {ok, Host} = barrel_p2p_entity:start_link(Options),
+        1 = barrel_p2p_entity:call(quick, key, add, ?WAIT_MS),
+        Reader = barrel_p2p_raft_local:get(shop, reader),
+        ok = sys:suspend(Reader),
+        ?assertEqual(1, barrel_p2p_entity:call(quick, key, get, ?WAIT_MS)),
+        ok = sys:resume(Reader),
+        ok = barrel_p2p_entity:delete(quick, key),
+        ok = gen_server:stop(Host)
+    end).
+
+large_and_many_reads_get_their_own_answers(Config) ->
+    cluster:run(?config(client, Config), fun() ->
+        Large = [{{sized, Number}, <<Number:600000/unit:8>>} || Number <- lists:seq(1, 5)],
+        Rows = [{small, 1} | Large],
+        [{ok, _} = barrel_p2p_raft_store:save({shop, carts}, Key, State, undefined) || {Key, State} <- Rows],
+        Loads = [
+            fun() -> element(2, barrel_p2p_raft_store:load({shop, carts}, Key)) =:= State end
+         || {Key, State} <- Large ++ lists:duplicate(3000, {small, 1}) ++ Large
+        ],
+        ?assertEqual([true], lists:usort(cluster:parallel(Loads))),
+        Reads = [{load, carts, barrel_p2p_canonical:encode(Key)} || {Key, _} <- Large],
+        {ok, Answers} = barrel_p2p_raft_client:request(shop, {read, Reads}),
+        ?assertEqual(2, length(Answers))
+    end).
 
 one_of_several_writers_wins(Config) ->
     [Client | _] = Nodes = all_nodes(Config),
@@ -113,6 +163,7 @@ a_save_that_is_repeated_after_a_timeout_takes_effect_once(Config) ->
         Failures = [Save(), Save()],
         lists:foreach(fun sys:resume/1, Logs),
         ?assertEqual([{error, timeout}, {error, timeout}], Failures),
+        {ok, _} = barrel_p2p_raft_client:request(shop, barrier),
         {ok, 2, After} = Load(),
         ?assertEqual({ok, After}, Save()),
         ?assertEqual({ok, 2, After}, Load()),

@@ -289,7 +289,8 @@ await_findings(Node, Expected) ->
 
 await_findings(Node, Facts, Expected) ->
     Read = fun() ->
-        [Id || #{id := Id} <- barrel_p2p_doctor_raft:findings(barrel_p2p_doctor_raft:Facts())]
+        Findings = barrel_p2p_doctor_raft:findings(barrel_p2p_doctor_raft:Facts()),
+        [Id || #{id := Id} <- Findings, Id =/= ra_outdated]
     end,
     cluster:await_equal(Node, Read, Expected, ?WAIT_MS).
 

@@ -141,7 +141,7 @@
 %% Replicated maps
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
 -export([map_erase/4, map_await_copies/6, map_histories/2, map_load/3, map_flush/3]).
--export([map_sort/4, map_marks/2, map_pursue/5, map_stats/2]).
+-export([map_remove_exact/5, map_sort/4, map_marks/2, map_pursue/5, map_stats/2]).
 %% One distribution channel
 -export([
     dist_open/3,
@@ -953,6 +953,12 @@ map_remove(_Node, _Id, _Map, _Key) -> not_loaded().
 -spec map_erase(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Key :: binary()) ->
     ok | {error, busy | closed}.
 map_erase(_Node, _Id, _Map, _Key) -> not_loaded().
+
+%% @doc Like {@link map_remove/4}, but removes only this value, and no later write of any node.
+-spec map_remove_exact(
+    node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Key :: binary(), Value :: binary()
+) -> ok | {error, busy | closed}.
+map_remove_exact(_Node, _Id, _Map, _Key, _Value) -> not_loaded().
 
 %% @doc Waits at most `Ms' until `Others' other nodes have the key's current entry or a later one. The event
 %% `{written, Id, {ok, copied | timeout | busy | no_such_map | no_entry}}' follows.

@@ -20,6 +20,13 @@ make_dir(Dir) ->
 %% @doc Creates a file with mode 0600. Fails if the path exists.
 -spec write_file(file:filename_all(), iodata()) -> ok | {error, Cause :: unicode:chardata()}.
 write_file(File, Bytes) ->
+    %% the shell would accept a device, a pipe, or a link to one
+    case file:read_link_info(File, [raw]) of
+        {ok, _} -> {error, "file exists"};
+        {error, _} -> write_new_file(File, Bytes)
+    end.
+
+write_new_file(File, Bytes) ->
     case create("set -C; : >\"$1\"", File) of
         ok -> explain(file:write_file(File, Bytes));
         {error, _} = Error -> Error

@@ -86,6 +86,7 @@ table() ->
         {barrel_p2p_entity_map_audit, judge, 2} => 5,
         {barrel_p2p_entity_map_survey, describe, 1} => 5,
         {barrel_p2p_raft_local, status, 1} => 5,
+        {barrel_p2p_raft_query, run, 4} => 6,
         {barrel_p2p_raft_steward, change_members, 2} => 5,
         {barrel_p2p_raft_steward, offer_disk, 2} => 5,
         {barrel_p2p_raft_steward, refresh, 1} => 5,

@@ -130,8 +130,8 @@ explain(entity_killed) ->
 explain(unread_write) ->
     {<<"an entity has continued without a state that only an unreachable node had; the log names the key">>,
         <<
-            "to lose nothing in a netsplit, use the Raft store or a database; if a node has started "
-            "alone, use the mode production with contacts that name most nodes"
+            "to lose nothing in a netsplit, give entities in a map merge/3, or use the Raft store or a "
+            "database; if a node has started alone, use the mode production with contacts that name most nodes"
         >>};
 explain(crashed) ->
     {<<"the child has crashed without hand_over/1">>,

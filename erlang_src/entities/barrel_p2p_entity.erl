@@ -39,6 +39,9 @@
 %%% `handle_continue/2' and `format_status/1'. A reply that you send with `gen_server:reply/2' leaves
 %%% when the running callback has returned and its state is saved.</li>
 %%% <li>`dump(State)' is optional, and returns the `Term' to save after each change.</li>
+%%% <li>`merge(Key, TermA, TermB)' is optional. With a map as the store, it makes one `Term' of two that
+%%% were saved apart, before the next request of the key. It may run repeatedly, and in either order. It
+%%% has its own process, and a third of `start_timeout'. If it fails, only one state continues.</li>
 %%% <li>`terminate(Reason, State)' is optional, and runs when the state is already safe. `Reason' is
 %%% `{shutdown, idle}', `{shutdown, deleted}', `shutdown' in a move, or that of a crash. Reach other
 %%% entities with `cast' here, because a call to a key that moves at the same time blocks.</li>
@@ -76,8 +79,8 @@
 %%%
 %%% == A node that starts alone ==
 %%%
-%%% This concerns `memory' and maps, on nodes without `min_members'. A node that starts alone with an old
-%%% disk serves old states, and can overwrite newer ones. On a new node that cannot reach its contacts
+%%% This concerns `memory' and maps, without the mode `production'. A node that starts alone with an old
+%%% disk serves old states, and its updates conflict with newer ones. On a new node that cannot reach its contacts
 %%% every key looks new, so the states that it creates are <em>provisional</em>.
 %%%
 %%% When the new node meets members with older states, a key that both have changed keeps the older state
@@ -85,7 +88,8 @@
 %%% reported as lost. A member has worked if it has served the entities for 10 s since the new node
 %%% began, or for two minutes if the provisional states are over an hour old. Wall clocks decide the ages.
 %%%
-%%% States in a map stop being provisional when all contacts have answered, or after a week. A later
+%%% Among provisional states in a map, the node that has taken a key last wins, also in a minority.
+%%% These states stop being provisional when all contacts have answered, or after a week. A later
 %%% meeting is the end of an ordinary netsplit. So is that of a node without contacts, as with libcluster.
 -module(barrel_p2p_entity).
 
@@ -123,6 +127,7 @@
     name := name(),
     module := module(),
     store => store(),
+    reads => confirmed | local,
     idle => timeout(),
     start_timeout => pos_integer(),
     shutdown => pos_integer(),
@@ -131,6 +136,8 @@
 %% Times are in milliseconds.
 %% <ul>
 %% <li>`store' is `memory' by default.</li>
+%% <li>`reads': with the Raft store it is `confirmed', so a call that changes nothing also waits for a
+%% majority. With `local' the entity answers at once, and its state may be old. Other stores have only `local'.</li>
 %% <li>`idle' (120000): a key stops when it has had no request for this long.</li>
 %% <li>`start_timeout' (10000): the time for the load, `init' and `handle_continue' of a key. Keep it
 %% below the timeout of your calls.</li>
@@ -161,9 +168,11 @@
 -callback handle_continue(Continue :: term(), State :: term()) -> result().
 -callback terminate(Reason :: term(), State :: term()) -> term().
 -callback dump(State :: term()) -> Saved :: term().
+-callback merge(key(), SavedA :: term(), SavedB :: term()) -> Saved :: term().
 -callback format_status(Status :: map()) -> map().
 
--optional_callbacks([handle_cast/2, handle_info/2, handle_continue/2, terminate/2, dump/1, format_status/1]).
+-optional_callbacks([handle_cast/2, handle_info/2, handle_continue/2, terminate/2, format_status/1]).
+-optional_callbacks([dump/1, merge/3]).
 
 %% The timeout of the functions that take none. It covers the failover after a kill.
 -define(TIMEOUT_MS, 30000).

@@ -5,7 +5,7 @@
 %%% {@link barrel_p2p_entity_partition}.
 %%%
 %%% <pre>
-%%%   deleting --- down ---> starting ---> ready ---> busy ---> ready
+%%%   in_store --- down ---> starting ---> ready ---> busy ---> ready
 %%%                 ^                       |  |
 %%%                 |                       |  +---> pausing ---> paused ---> ready
 %%%              backoff                    v                       |
@@ -14,6 +14,7 @@
 %%%                 +-- after a failure --- ended ---> down
 %%% </pre>
 %%%
+%%% In the phase `in_store', a process loads or deletes the key without running `init'.
 %%% {@link handle/3} applies what has happened, and {@link advance/3} takes the next step that the
 %%% partition allows. The process gets one request at a time, so the others outlast its exit.
 -module(barrel_p2p_entity_key).
@@ -30,7 +31,8 @@
 -type saved() :: barrel_p2p_entity_server:saved().
 -type from() :: gen_server:from().
 -type request() ::
-    {call, from(), Caller :: pid(), depth(), term()} | {cast, term()} | {delete, from() | none} | {adopt, saved()}.
+    {call, from(), barrel_p2p_entity_server:arrival(), depth(), term()} | {cast, term()}
+    | {delete, from() | none} | {load, from()} | {adopt, saved()}.
 -type event() ::
     {request, from(), barrel_p2p_entity_partition:request()}
     | barrel_p2p_entity_server:event()
@@ -53,7 +55,7 @@
 -record(life, {
     key :: barrel_p2p_entity:key(),
     phase = down ::
-        down | backoff | starting | ready | {busy, request()} | pausing | paused | stopping | {deleting, request()}
+        down | backoff | starting | ready | {busy, request()} | pausing | paused | stopping | {in_store, request()}
         %% the process has sent its state, in a request that now fails, or after the order to stop
         | {ended, request() | ordered | none},
     pid :: pid() | undefined,
@@ -70,7 +72,7 @@
     idle = expired :: reference() | never | expired,
     %% of the last command or reply
     used_at :: integer(),
-    %% limits `starting', `deleting', `ended' and `backoff'
+    %% limits `starting', `in_store', `ended' and `backoff'
     timer :: reference() | expired | undefined,
     failure :: barrel_p2p_entity_stats:failure() | undefined
 }).
@@ -185,19 +187,20 @@ advance({serve, _}, _Spec, #life{phase = ready, length = 0, idle = expired} = Li
     command({after_messages, {stop, {shutdown, idle}}}, stopping, Life);
 advance({serve, Least}, _Spec, #life{phase = ready, length = Length} = Life) when Length > 0 ->
     case queue:get(Life#life.queue) of
-        {call, From, Caller, Depth, Message} = Request ->
-            command({call, max(Depth, Least), From, Caller, Message}, {busy, Request}, drop_first(Life));
+        {call, From, Arrival, Depth, Message} = Request ->
+            command({call, max(Depth, Least), From, Arrival, Message}, {busy, Request}, drop_first(Life));
         {cast, Message} = Request ->
             command({cast, Least, Message}, {busy, Request}, drop_first(Life));
         {delete, _} ->
             command({stop, {shutdown, deleted}}, stopping, Life);
-        {adopt, _} ->
+        {_LoadOrAdopt, _} ->
             command({stop, shutdown}, stopping, Life)
     end;
 advance({serve, _} = Order, Spec, #life{phase = down} = Before) ->
     Life = drop_abandoned(Before),
     case queue:peek(Life#life.queue) of
-        {value, {delete, _} = Request} -> start_process({deleting, Request}, Spec, drop_first(Life));
+        {value, {delete, _} = Request} -> start_process({in_store, Request}, Spec, drop_first(Life));
+        {value, {load, _} = Request} -> start_process({in_store, Request}, Spec, drop_first(Life));
         {value, {adopt, Saved}} -> advance(Order, Spec, adopt(Saved, Spec, drop_first(Life)));
         {value, _} -> start_process(starting, Spec, Life);
         empty -> advance(start, Spec, Life)
@@ -229,8 +232,8 @@ start_process(Phase, #{start_timeout := Timeout} = Spec, Life) ->
         error:system_limit -> handle_exit(Phase, system_limit, Spec, Life)
     end.
 
-spawn_process({deleting, _}, Spec, #life{key = Key}) ->
-    barrel_p2p_entity_server:start_deletion(Spec, Key);
+spawn_process({in_store, {Step, _From}}, Spec, #life{key = Key}) ->
+    barrel_p2p_entity_server:start_in_store(Step, Spec, Key);
 spawn_process(starting, Spec, #life{key = Key, saved = Saved}) ->
     case has_room_for_process() of
         true -> barrel_p2p_entity_server:start_link(Spec, Key, Saved);
@@ -246,11 +249,17 @@ has_room_for_process() ->
 
 %% @doc Applies an event. Timers and monitors of a key have the tag `{barrel_p2p_entity_key, Key, ...}'.
 -spec handle(event(), spec(), life()) -> life().
-handle({request, From, whereis}, _Spec, #life{phase = {deleting, _}} = Life) ->
+handle({request, From, whereis}, _Spec, #life{phase = {in_store, _}} = Life) ->
     ok = reply(From, {ok, undefined}),
     Life;
 handle({request, From, whereis}, _Spec, #life{pid = Pid} = Life) ->
     ok = reply(From, {ok, Pid}),
+    Life;
+%% The key is about to load, or its queue would grow with each repetition of this request.
+handle({request, From, load}, _Spec, #life{phase = Phase, length = Length} = Life) when
+    Phase =:= starting; Phase =:= stopping; Length > 0
+->
+    ok = reply(From, {ok, ok}),
     Life;
 %% The request that has started the key would start it again, for ever.
 handle({request, From, delete_next}, _Spec, #life{phase = starting} = Life) ->
@@ -362,9 +371,9 @@ find_limit(_Request, _Life) ->
     none.
 
 to_queued(From, {call, Caller, Depth, Message}) ->
-    {call, From, Caller, Depth, Message};
-to_queued(From, delete) ->
-    {delete, From};
+    {call, From, barrel_p2p_entity_server:note_arrival(Caller), Depth, Message};
+to_queued(From, Step) when Step =:= load; Step =:= delete ->
+    {Step, From};
 to_queued(From, {cast, _} = Cast) ->
     ok = reply(From, {ok, ok}),
     Cast.
@@ -405,6 +414,7 @@ current_request(#life{}) -> none.
 
 caller({call, From, _, _, _}) -> From;
 caller({delete, From}) -> From;
+caller({load, From}) -> From;
 caller(_Other) -> none.
 
 reply(none, _Result) -> ok;
@@ -430,10 +440,16 @@ report_unanswered(shutdown, Spec, #life{phase = {ended, ordered}, deferred = Def
 report_unanswered(_Reason, _Spec, Life) ->
     Life.
 
-handle_exit({deleting, {delete, From}}, normal, _Spec, Life) ->
+handle_exit({in_store, {load, From}}, Reason, _Spec, Life) when Reason =:= normal; Reason =:= interrupted ->
+    ok = reply(From, {ok, ok}),
+    Life;
+handle_exit({in_store, {load, From}}, Reason, Spec, Life) ->
+    ok = reply(From, {error, Reason}),
+    count_failure(start, Reason, Spec, Life);
+handle_exit({in_store, {delete, From}}, normal, _Spec, Life) ->
     ok = reply(From, {ok, ok}),
     stop_running(Life#life{saved = undefined, failure = undefined, skipped = []});
-handle_exit({deleting, {delete, From}}, Reason, Spec, Life) ->
+handle_exit({in_store, {delete, From}}, Reason, Spec, Life) ->
     ok = reply(From, {error, {delete_failed, Reason}}),
     Restored = lists:foldr(fun put_first/2, Life#life{skipped = []}, Life#life.skipped),
     count_failure(delete, Reason, Spec, Restored);
@@ -464,7 +480,7 @@ fail_start(Reason, Spec, #life{queue = Queue} = Life) ->
     Kept = [Request || Request <- Before, caller(Request) =:= none],
     case FromDeletion of
         [] -> back_off(set_queue(Kept, Life));
-        [Deletion | Later] -> start_process({deleting, Deletion}, Spec, set_queue(Later, Life#life{skipped = Kept}))
+        [Deletion | Later] -> start_process({in_store, Deletion}, Spec, set_queue(Later, Life#life{skipped = Kept}))
     end.
 
 plan_restart(_Reason, _Spec, #life{length = 0} = Life) ->

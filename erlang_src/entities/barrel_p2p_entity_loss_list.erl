@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The list of the keys that have lost updates in the last hour, and the process that copies it to
-%%% the other nodes of the entities.
+%%% the other nodes of the entities. It serves the store `memory', and the findings of nodes of 0.4.0.
 %%%
 %%% Each node sends the rows that are new to it to its <em>successor</em>: the next node by name that
 %%% answers. A new successor gets all rows, so the list also reaches a node that starts later.
@@ -17,14 +17,13 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
--export_type([finding/0, loss/0]).
+-export_type([finding/0]).
 
 -type spec() :: barrel_p2p_entity_spec:spec().
 -type key() :: barrel_p2p_entity:key().
 %% The version tells a further loss of a key from a repeated finding.
 -type finding() :: {key(), Version :: term()}.
 -type row() :: {key(), {Seconds :: integer(), Version :: term()}}.
--type loss() :: #{entities := barrel_p2p_entity:name(), key := key(), at := Seconds :: integer()}.
 
 -record(state, {
     name :: barrel_p2p_entity:name(),
@@ -57,9 +56,12 @@ add(Sender, Name, Findings) ->
     [Key || {Key, _} <- store_rows(Rows, Name, Sender)].
 
 %% @doc Returns the last loss of each key in the last hour.
--spec list() -> [loss()].
+-spec list() -> [barrel_p2p_entity_losses:loss()].
 list() ->
-    [#{entities => Name, key => Key, at => At} || {{Name, Key}, {At, _}} <- remove_expired()].
+    [
+        #{entities => Name, key => Key, at => At, lost => unknown}
+     || {{Name, Key}, {At, _}} <- remove_expired()
+    ].
 
 %% @private Lists the rows of another node, and returns the process that sends them on.
 -spec accept(barrel_p2p_entity:name(), [row()]) -> pid().

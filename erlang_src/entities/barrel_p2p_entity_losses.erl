@@ -3,18 +3,27 @@
 %%%
 %%% @doc The process that makes one report of the keys that have lost updates to another node.
 %%%
-%%% Any node may find such a key, and several may find the same. The first node of the entities by name
+%%% A map stores its losses, so the node that has written one only counts and logs it. With `memory', and
+%%% on a node of 0.4.0, several nodes may find the same key. The first node of the entities by name then
 %%% counts and logs it, and adds it to {@link barrel_p2p_entity_loss_list}.
 -module(barrel_p2p_entity_losses).
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, report/2]).
+-export([start_link/1, report/2, report_stored/2, list/0]).
 %% Internal: called by other nodes
 -export([accept/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
+-export_type([loss/0]).
+
+-type loss() :: #{
+    entities := barrel_p2p_entity:name(),
+    key := key(),
+    at := Seconds :: integer(),
+    lost := {state, Saved :: term()} | deleted | unknown
+}.
 -type spec() :: barrel_p2p_entity_spec:spec().
 -type key() :: barrel_p2p_entity:key().
 -type finding() :: barrel_p2p_entity_loss_list:finding().
@@ -52,6 +61,19 @@ report(_Spec, []) ->
 report(Spec, Findings) ->
     gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {report, Findings}).
 
+%% @doc Reports a key whose loss this node has written to the store. Asynchronous.
+-spec report_stored(spec(), key()) -> ok.
+report_stored(Spec, Key) ->
+    gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {stored, Key}).
+
+%% @doc Returns the losses of all local entities, sorted by name and key. Runs in the caller.
+-spec list() -> [loss()].
+list() ->
+    Stored = [Adapter:list_losses(Spec) || #{adapter := Adapter} = Spec <- barrel_p2p_entity_stats:specs()],
+    All = lists:append(Stored) ++ barrel_p2p_entity_loss_list:list(),
+    Ranked = [{Name, Key, Loss} || #{entities := Name, key := Key} = Loss <- All],
+    [Loss || {_, _, Loss} <- lists:sort(Ranked)].
+
 %% @private
 -spec accept(barrel_p2p_entity:name(), [finding()]) -> ok.
 accept(Name, Findings) ->
@@ -71,7 +93,9 @@ init(Spec) ->
 handle_call({accept, Findings}, _From, State) ->
     {reply, ok, add_findings(Findings, State)}.
 
--spec handle_cast({report, [finding()]}, #state{}) -> {noreply, #state{}}.
+-spec handle_cast({report, [finding()]} | {stored, key()}, #state{}) -> {noreply, #state{}}.
+handle_cast({stored, Key}, State) ->
+    {noreply, add_to_report([Key], State)};
 handle_cast({report, Findings}, #state{unsent = []} = State) ->
     _ = erlang:send_after(?SEND_MS, self(), send),
     {noreply, State#state{unsent = Findings}};
@@ -143,5 +167,5 @@ log_total(#state{spec = #{name := Name}, count = Count}) ->
         entities => Name,
         count => Count,
         cause => unread_write,
-        remedy => <<"barrel_p2p losses lists the keys for an hour, on each node of these entities">>
+        remedy => <<"barrel_p2p losses lists the keys, on each node of these entities">>
     }).

@@ -13,6 +13,7 @@
     name := barrel_p2p_entity:name(),
     module := module(),
     store := barrel_p2p_entity:store(),
+    reads := confirmed | local,
     idle := timeout(),
     start_timeout := pos_integer(),
     shutdown := pos_integer(),
@@ -21,6 +22,7 @@
 
 -define(DEFAULTS, #{
     store => memory,
+    reads => local,
     idle => 120000,
     start_timeout => 10000,
     shutdown => 5000,
@@ -38,23 +40,34 @@
         | {missing_dependency, ra, Remedy :: binary()}.
 parse(Given) ->
     case barrel_p2p_options:to_map(Given) of
-        #{name := _, module := _} = Options -> check_values(maps:merge(?DEFAULTS, Options));
+        #{name := _, module := _} = Options -> check_values(maps:merge(defaults(Options), Options));
         #{name := _} -> {error, {missing_option, module}};
         #{} -> {error, {missing_option, name}};
         Invalid -> {error, {invalid_option, Invalid}}
     end.
 
+defaults(#{store := {raft, _}}) -> maps:put(reads, confirmed, ?DEFAULTS);
+defaults(#{}) -> ?DEFAULTS.
+
 check_values(#{name := Name, store := Store} = Given) ->
     Options = Given#{store := barrel_p2p_entity_adapter:substitute(Name, Store)},
     Subject = {"barrel_p2p_entity:start_link", [name, module | maps:keys(?DEFAULTS)]},
-    case barrel_p2p_options:check(Subject, fun is_option/1, Options) of
-        ok -> check_callbacks(Options);
+    case barrel_p2p_options:check(Subject, fun(Option) -> is_option(Option, Store) end, Options) of
+        ok -> check_callbacks(adjust_reads(Options));
         {error, _} = Error -> Error
     end.
+
+%% In development, a map may stand for the group.
+adjust_reads(#{store := {raft, _}} = Options) -> Options;
+adjust_reads(Options) -> Options#{reads := local}.
+
+is_option({reads, confirmed}, {raft, _}) -> true;
+is_option(Option, _Store) -> is_option(Option).
 
 is_option({name, Name}) -> Name =/= default andalso barrel_p2p_rings:is_name(Name);
 is_option({module, Module}) -> is_atom(Module);
 is_option({store, Store}) -> check_store(Store) =/= invalid;
+is_option({reads, Reads}) -> Reads =:= local;
 is_option({idle, Ms}) -> Ms =:= infinity orelse is_up_to(Ms, 1 bsl 32 - 1);
 is_option({start_timeout, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);
 is_option({shutdown, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);

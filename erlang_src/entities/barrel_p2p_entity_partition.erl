@@ -32,7 +32,7 @@
 -type key() :: barrel_p2p_entity:key().
 -type request() ::
     {call, Caller :: pid(), barrel_p2p_entity_server:depth(), term()}
-    | {cast, term()} | delete | delete_next | whereis
+    | {cast, term()} | load | delete | delete_next | whereis
     | {adopt, barrel_p2p_entity_parcel:states()}.
 
 -record(state, {

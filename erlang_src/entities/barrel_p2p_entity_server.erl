@@ -12,25 +12,28 @@
 -behaviour(gen_server).
 
 %% By the partition
--export([start_link/3, start_deletion/2, send/2, interrupt/1]).
+-export([start_link/3, start_in_store/3, note_arrival/1, send/2, interrupt/1]).
 %% In the caller of the API
 -export([begin_request/2, delete_after_callback/0]).
 %% Internal
--export([run/2, delete/1]).
+-export([run/2, load/1, delete/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, handle_continue/2, terminate/2, format_status/1]).
 
--export_type([command/0, event/0, depth/0, saved/0]).
+-export_type([command/0, event/0, depth/0, arrival/0, saved/0]).
 
 %% The tag of a reply has the form of `gen'.
 -dialyzer(no_improper_lists).
 
 %% The number of entities that wait for a request, each in a call to the next.
 -type depth() :: non_neg_integer().
+%% Stamps order the events of this node.
+-type stamp() :: non_neg_integer().
+-type arrival() :: {Caller :: pid(), stamp()}.
 %% An encoded dump. `initial': no callback has changed the state since the key was new.
 -type saved() :: {initial | changed, binary()} | undefined.
 -type command() ::
-    {call, depth(), gen_server:from(), Caller :: pid(), Request :: term()}
+    {call, depth(), gen_server:from(), arrival(), Request :: term()}
     | {cast, depth(), Request :: term()}
     | pause | resume | {stop, Reason :: term()}
     %% the command waits for an empty mailbox, because an entity may send its next step to itself
@@ -54,6 +57,7 @@
     key :: barrel_p2p_entity:key(),
     module :: module(),
     backend :: memory | {module(), term()},
+    reads :: confirmed | local,
     partition :: pid(),
     %% receives the deferred replies
     alias :: reference() | undefined,
@@ -70,7 +74,10 @@
     state = none :: {ok, term()} | none,
     dump = new :: {saved | unsaved, term()} | new,
     history = initial :: initial | changed,
-    version :: barrel_p2p_entity_store:version() | undefined
+    version :: barrel_p2p_entity_store:version() | undefined,
+    %% when the last call arrived, and when the last successful request to the store began
+    called_at = 0 :: stamp(),
+    confirmed_at = 0 :: stamp()
 }).
 
 -define(HIBERNATE_MS, 5000).
@@ -90,13 +97,18 @@
 start_link(Spec, Key, Saved) ->
     proc_lib:spawn_link(?MODULE, run, [new(Spec, Key), Saved]).
 
-%% @doc Starts a linked process that removes a key from the store, and then exits with `normal'.
--spec start_deletion(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key()) -> pid().
-start_deletion(Spec, Key) ->
-    proc_lib:spawn_link(?MODULE, delete, [new(Spec, Key)]).
+%% @doc Starts a linked process that loads a key from the store or removes it, and then exits with `normal'.
+-spec start_in_store(load | delete, barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key()) -> pid().
+start_in_store(Step, Spec, Key) ->
+    proc_lib:spawn_link(?MODULE, Step, [new(Spec, Key)]).
 
-new(#{name := Name, module := Module, backend := Backend}, Key) ->
-    #entity{name = Name, key = Key, module = Module, backend = Backend, partition = self()}.
+new(#{name := Name, module := Module, backend := Backend, reads := Reads}, Key) ->
+    #entity{name = Name, key = Key, module = Module, backend = Backend, reads = Reads, partition = self()}.
+
+%% @doc Records that a call has arrived. One request to the store confirms all that were queued before it.
+-spec note_arrival(Caller :: pid()) -> arrival().
+note_arrival(Caller) ->
+    {Caller, stamp()}.
 
 %% @doc Sends a command. After `pause' the process handles only `resume' and `stop'.
 -spec send(pid(), command()) -> ok.
@@ -165,6 +177,12 @@ run(Entity, Saved) ->
     gen_server:enter_loop(?MODULE, [{hibernate_after, ?HIBERNATE_MS}], State, self(), Action).
 
 %% @private
+-spec load(#entity{}) -> ok.
+load(#entity{backend = Backend, key = Key}) ->
+    {_Stored, _Version} = barrel_p2p_entity_store:load(Backend, Key),
+    ok.
+
+%% @private
 -spec delete(#entity{}) -> ok.
 delete(#entity{backend = Backend, key = Key, partition = Partition}) ->
     {_Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
@@ -199,14 +217,16 @@ init({#entity{name = Name, key = Key, module = Module} = Entity, Saved}) ->
     {ok, State, Action}.
 
 load(undefined, #entity{backend = Backend, key = Key} = Entity) ->
+    Began = stamp(),
     {Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
-    Entity#entity{dump = Stored, version = Version};
+    Entity#entity{dump = Stored, version = Version, confirmed_at = Began};
 load({History, Bytes}, Entity) ->
     Entity#entity{dump = {saved, binary_to_term(Bytes)}, history = History}.
 
 %% For callers that have the pid.
 -spec handle_call(term(), gen_server:from(), term()) -> result().
 handle_call(Request, From, State) ->
+    ok = update((get(?MODULE))#entity{called_at = stamp()}),
     case run_call(Request, From, State) of
         {{reply, Reply}, Result} ->
             ok = gen_server:reply(From, Reply),
@@ -284,10 +304,11 @@ add_key(_Item, Value) -> Value.
 %%%===================================================================
 
 %% The process of a call exits at the caller's timeout.
-handle_command({call, Depth, {Process, _} = From, Caller, Request}, #entity{alias = Alias} = Entity, State) ->
+handle_command({call, Depth, {Process, _} = From, {Caller, Arrived}, Request}, Entity, State) ->
+    #entity{alias = Alias} = Entity,
     case is_process_alive(Process) of
         true ->
-            ok = update(Entity#entity{phase = in_request, depth = Depth}),
+            ok = update(Entity#entity{phase = in_request, depth = Depth, called_at = Arrived}),
             %% `gen_server:reply/2' sends to the alias, so a deferred reply also follows the save
             {Outcome, Result} = run_call(Request, {Caller, [[alias | Alias], ?MODULE, From]}, State),
             finish_request(Outcome, Result);
@@ -420,8 +441,8 @@ continue(State, Action) ->
         #entity{write = delete} ->
             stop({shutdown, deleted}, State);
         Entity ->
-            Saved = set_timeout(Action, save(State, Entity)),
-            ok = update(plan_shrink(Action, Saved)),
+            Saved = confirm(save(State, Entity)),
+            ok = update(plan_shrink(Action, set_timeout(Action, Saved))),
             {noreply, State, Action}
     end.
 
@@ -431,7 +452,7 @@ plan_shrink(_Action, Entity) ->
     Entity.
 
 stop(Reason, State) ->
-    Saved = save(State, get(?MODULE)),
+    Saved = confirm(save(State, get(?MODULE))),
     ok = update(Saved),
     ok = forward_replies(Saved),
     {stop, Reason, State}.
@@ -495,8 +516,20 @@ write(Dump, #entity{backend = Backend} = Entity) ->
     write_to(Backend, Dump, Entity).
 
 write_to(Backend, Dump, #entity{key = Key, version = Version, write = Attempts} = Entity) ->
+    Began = stamp(),
     Next = barrel_p2p_entity_store:save(Backend, Key, Dump, Version, Attempts),
-    Entity#entity{dump = {saved, Dump}, version = Next}.
+    Entity#entity{dump = {saved, Dump}, version = Next, confirmed_at = Began}.
+
+%% A reply is linearizable if the store has had its state at some time since the call arrived.
+confirm(#entity{reads = confirmed, called_at = Called, confirmed_at = Last} = Entity) when Called > Last ->
+    Began = stamp(),
+    ok = barrel_p2p_entity_store:confirm(Entity#entity.backend, Entity#entity.key, Entity#entity.version),
+    Entity#entity{confirmed_at = Began};
+confirm(Entity) ->
+    Entity.
+
+stamp() ->
+    erlang:unique_integer([positive, monotonic]).
 
 encode(#entity{backend = memory, dump = {saved, Dump}, history = History}) -> {History, term_to_binary(Dump)};
 encode(#entity{}) -> undefined.

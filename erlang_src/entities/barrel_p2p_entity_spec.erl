@@ -17,6 +17,7 @@
     name := name(),
     module := module(),
     store := barrel_p2p_entity:store(),
+    reads := confirmed | local,
     idle := timeout(),
     start_timeout := pos_integer(),
     shutdown := pos_integer(),

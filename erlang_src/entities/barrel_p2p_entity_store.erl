@@ -40,7 +40,7 @@
 -module(barrel_p2p_entity_store).
 
 %% Internal: run in the process of a key, and exit on a failure
--export([load/2, save/5, delete/3]).
+-export([load/2, save/5, delete/3, confirm/3]).
 %% Internal
 -export([for_initial_state/1, unwrap_exit/1]).
 
@@ -99,6 +99,16 @@ delete({Module, Arg}, Key, Version) ->
     case run(Module, delete, [Arg, Key, Version]) of
         ok -> ok;
         Other -> exit(find_cause({Module, delete}, Other))
+    end.
+
+%% @private Checks that the store still has this version, which fails like a save. Only the Raft store
+%% has `read_version/2'.
+-spec confirm({module(), term()}, barrel_p2p_entity:key(), version() | undefined) -> ok.
+confirm({Module, Arg}, Key, Version) ->
+    case run(Module, read_version, [Arg, Key]) of
+        {ok, Version} -> ok;
+        {ok, _Other} -> fail(Module, {save_failed, conflict});
+        {error, Reason} -> fail(Module, {save_failed, Reason})
     end.
 
 %% @private Returns the reason for callers, from that with which the process of a key has exited.

@@ -7,7 +7,7 @@
 %% Changing
 -export([new/1, handle_event/2, set_named/2, forget_dials/1, forget_outcomes/1]).
 %% Reading
--export([reasons/1, outcome/1, sought/1, remembered/1, failures/1, failed/1, dns/1]).
+-export([reasons/1, outcome/1, sought/1, remembered/1, unmet/1, failures/1, failed/1, dns/1]).
 -export([is_dialling/1, is_syncing/1, is_settled/1, refusals/1, refusing/1, brings_refusal/1]).
 
 -export_type([contacts/0, configured/0, event/0, reason/0, failure/0]).
@@ -160,6 +160,11 @@ sought(#contacts{configured = Configured, remembered = Nodes}) -> lists:usort(Co
 -spec remembered(contacts()) -> [node()] | unknown.
 remembered(#contacts{remembered = Nodes}) ->
     Nodes.
+
+%% @doc Returns the remembered members, unless the node has met any member since its start.
+-spec unmet(contacts()) -> [node()].
+unmet(#contacts{has_seen_member = false, remembered = Nodes}) when is_list(Nodes) -> Nodes;
+unmet(#contacts{}) -> [].
 
 %% @doc Returns why the last join of each contact failed, unless it has become a member since.
 -spec failures(contacts()) -> #{node() => Reason :: term()}.

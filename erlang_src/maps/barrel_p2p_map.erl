@@ -38,7 +38,7 @@
     unsubscribe/1, unsubscribe/2
 ]).
 %% Internal
--export([request_remove/4, await_writable/1, set_write_guard/1]).
+-export([request_remove/4, write_with_copies/3, await_writable/1, set_write_guard/1]).
 -export([forward_event/1, gossip_started/1, begin_first_syncs/0]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
@@ -388,6 +388,9 @@ read(Name, Read, Empty) ->
             Empty
     end.
 
+%% @private
+-spec write_with_copies(name(), barrel_p2p_map_server:write(), barrel_p2p:or_list(write_options())) ->
+    ok | {error, copies_error()}.
 write_with_copies(Name, {_, Key, _} = Write, Options) ->
     barrel_p2p_map_copies:write(Name, Key, fun(Deadline) -> write(Name, Write, Deadline) end, Options).
 

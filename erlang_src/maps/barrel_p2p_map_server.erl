@@ -33,6 +33,8 @@
 %% gen_server
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2]).
 
+-export_type([write/0]).
+
 -type args() :: #{
     name := barrel_p2p_map:name(),
     id := non_neg_integer(),
@@ -94,7 +96,9 @@
 }).
 
 %% With `always' a removal is written also for a key without a value.
--type write() :: {put, Key :: binary(), Value :: binary()} | {remove, Key :: binary(), if_present | always}.
+-type write() ::
+    {put, Key :: binary(), Value :: binary()}
+    | {remove, Key :: binary(), if_present | always | {exactly, Value :: binary()}}.
 
 %% After a disk error the map stays open, in memory only.
 -define(is_disk_error(Reason), (element(1, Reason) =:= disk)).
@@ -317,8 +321,12 @@ write({remove, Key, _} = Write, From, #state{epoch = Epoch} = State) ->
 request_remove({remove, Key, Mode} = Write, From, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
     request(removal(Map, Key, Mode), {written, Epoch, From, Write}, State).
 
-removal(Map, Key, if_present) -> fun(Node, Id) -> barrel_p2p_nif:map_remove(Node, Id, Map, Key) end;
-removal(Map, Key, always) -> fun(Node, Id) -> barrel_p2p_nif:map_erase(Node, Id, Map, Key) end.
+removal(Map, Key, if_present) ->
+    fun(Node, Id) -> barrel_p2p_nif:map_remove(Node, Id, Map, Key) end;
+removal(Map, Key, always) ->
+    fun(Node, Id) -> barrel_p2p_nif:map_erase(Node, Id, Map, Key) end;
+removal(Map, Key, {exactly, Value}) ->
+    fun(Node, Id) -> barrel_p2p_nif:map_remove_exact(Node, Id, Map, Key, Value) end.
 
 %% Applies a write to each of the given encodings of its key in turn, then replies to the caller.
 write_each([], From, _Write, Answer, State) ->

@@ -3,6 +3,9 @@
 %%%
 %%% @doc A quorum has one leader, whose fences grow. Without a quorum, a singleton or a partition has
 %%% two children only in a netsplit. After the repair each has exactly one.
+%%%
+%%% One risk remains, and is a finding too: if new nodes start beside both exact halves of a netsplit,
+%%% each half becomes a majority.
 -module(check_children).
 
 %% API

@@ -2,12 +2,13 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc An acknowledged update is in its list, unless its store may lose it in this history. Such a
-%%% loss is reported, and for a map with its key. A report alone allows no loss.
+%%% loss is reported, and for a map `losses' has the update itself. A report alone allows no loss.
 %%%
 %%% <ul>
 %%% <li>Raft loses nothing while most of its servers keep their disks.</li>
 %%% <li>A map may lose what was written during a netsplit, or by a minority while the other nodes were
-%%% killed. It keeps what was written before and after.</li>
+%%% killed. It keeps what was written before and after. With `merge' it loses nothing.</li>
+%%% <li>The last release does not merge, and reports only the key.</li>
 %%% <li>A state in memory outlasts only orderly events.</li>
 %%% <li>A cast may be lost in any fault before it has run.</li>
 %%% </ul>
@@ -86,8 +87,10 @@ allowance(#request{subject = {map_entities, _}} = Update, Episode, History) ->
             true -> 1;
             false -> history_plan:copies(History#history.plan)
         end,
+    Merges = lists:member(merge, map_get(features, History#history.plan)) andalso not has_released(History),
     case may_lose_copies(Copies, Update, Episode, History) of
         true -> unnoticeable;
+        false when Merges -> none;
         false when WasApart, Began >= Episode#episode.from -> with_report;
         false -> none
     end;
@@ -99,18 +102,24 @@ allowance(#request{began = Began}, #episode{from = From, read = Read}, History) 
         {false, false} -> with_report
     end.
 
-is_reported(#request{subject = {map_entities, Key}, began = Began}, #episode{to = To}, History) ->
+is_reported(#request{subject = {map_entities, Key}, id = Id, began = Began}, #episode{to = To}, History) ->
     Text = iolist_to_binary(io_lib:format("{map_entities,~b}", [Key])),
     Listed = [
         Row
      || {Ms, _, {saw, losses, _, {ok, {ok, Rows}}}} <- History#history.entries,
         Ms =< To,
-        #{key := Name, time := Time} = Row <- Rows,
-        Name =:= Text,
-        to_world_time(Time) + 1000 >= Began
+        #{key := Name} = Row <- Rows,
+        Name =:= Text
     ],
-    Pattern = ["a state of an entity is lost.*\\Q", Text, "\\E"],
-    Listed =/= [] orelse check_history:is_logged(Pattern, Began, To, History);
+    case has_released(History) of
+        true ->
+            Pattern = ["a state of an entity is lost.*\\Q", Text, "\\E"],
+            Later = [Time || #{time := Time} <- Listed, to_world_time(Time) + 1000 >= Began],
+            Later =/= [] orelse check_history:is_logged(Pattern, Began, To, History);
+        false ->
+            Words = [string:lexemes(State, "{}[], ") || #{state := <<State/binary>>} <- Listed],
+            lists:member(integer_to_binary(Id), lists:append(Words))
+    end;
 is_reported(#request{subject = {Kind, _}, began = Began}, #episode{from = From, to = To}, History) ->
     Pattern = ["states? .*(is|are) lost.*\\b", atom_to_list(Kind), "\\b"],
     %% A node that is killed behind a cut can report nothing. Its states were reported when the cut began.
@@ -120,6 +129,9 @@ is_reported(#request{subject = {Kind, _}, began = Began}, #episode{from = From, 
         had([kill], Began, End, History)
     ],
     check_history:is_logged(Pattern, max(lists:min([Began | Cuts]), From), To, History).
+
+has_released(#history{plan = Plan}) ->
+    lists:member(released, history_plan:needs(Plan)).
 
 to_world_time(Text) ->
     calendar:rfc3339_to_system_time(binary_to_list(Text), [{unit, millisecond}]) - history_world:epoch_ms().

@@ -43,7 +43,7 @@ choose_contacts(Size) when Size >= 5 -> pick([3, 3, 5]);
 choose_contacts(Size) -> min(3, Size).
 
 choose_features(Size) ->
-    Work = history_plan:features() -- [cron, sleep, partial_mesh],
+    Work = history_plan:features() -- [merge, cron, sleep, partial_mesh],
     Stores = history_events:sample(2, [map_entities, raft_entities, jobs, map]),
     Chosen = Stores ++ history_events:sample(pick([1, 3, 6]), Work),
     Cron =
@@ -51,12 +51,17 @@ choose_features(Size) ->
             true -> pick([[], [cron], [cron]]);
             false -> []
         end,
+    Merge =
+        case lists:member(map_entities, Chosen) of
+            true -> pick([[], [merge]]);
+            false -> []
+        end,
     Channels =
         case Size >= 5 of
             true -> [sleep, messages | pick([[], [], [], [partial_mesh]])];
             false -> []
         end,
-    lists:usort(Chosen ++ Cron ++ Channels).
+    lists:usort(Chosen ++ Cron ++ Merge ++ Channels).
 
 %% Some clusters begin with the last release. Their upgrade stops at any node, so faults meet both versions.
 choose_versions(Hosts) ->

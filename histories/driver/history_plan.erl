@@ -27,7 +27,7 @@
 
 -spec features() -> [shop:feature()].
 features() ->
-    shop_lists:kinds() ++ [map, jobs, cron, reminders, messages, groups, names, sleep, partial_mesh].
+    shop_lists:kinds() ++ [merge, map, jobs, cron, reminders, messages, groups, names, sleep, partial_mesh].
 
 %% @doc The steps whose arguments are one or more hosts.
 -spec host_verbs() -> [atom()].

@@ -15,7 +15,8 @@
 -export_type([feature/0, version/0, id/0]).
 
 -type feature() ::
-    shop_lists:kind() | map | jobs | cron | reminders | messages | groups | names | sleep | partial_mesh.
+    shop_lists:kind() | merge | map | jobs | cron | reminders | messages | groups | names
+    | sleep | partial_mesh.
 
 -type version() :: current | released | client | init_crashes | continue_crashes | init_hangs.
 %% `released' runs on the last release of the library. A `client' sends requests, but has no children,

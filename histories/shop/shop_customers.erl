@@ -113,5 +113,5 @@ request(reminders) -> shop_reminders:request();
 request(messages) -> shop_messages:request();
 request(groups) -> shop_groups:request();
 request(names) -> shop_names:request();
-request(Passive) when Passive =:= cron; Passive =:= sleep; Passive =:= partial_mesh -> ok;
+request(Passive) when Passive =:= merge; Passive =:= cron; Passive =:= sleep; Passive =:= partial_mesh -> ok;
 request(Kind) -> shop_lists:request(Kind).

@@ -8,6 +8,8 @@
 %% Callbacks
 -export([init/2, handle_call/3, handle_cast/2]).
 
+-export_type([state/0]).
+
 -type state() :: {shop_lists:name(), [shop:id()]}.
 
 -spec init(shop_lists:name(), new | {saved, state()}) -> {ok, state()}.

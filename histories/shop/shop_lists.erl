@@ -58,14 +58,20 @@ child_spec(ring) ->
         backoff => {100, 2000}
     });
 child_spec(map_entities) ->
-    entity_spec(#{name => map_entities, store => {map, entity_states}, idle => ?IDLE_MS});
+    Module =
+        case shop:has(merge) of
+            true -> shop_merging_entity;
+            false -> shop_entity
+        end,
+    entity_spec(#{name => map_entities, module => Module, store => {map, entity_states}, idle => ?IDLE_MS});
 child_spec(memory_entities) ->
     entity_spec(#{name => memory_entities, store => memory, idle => ?IDLE_MS});
 child_spec(raft_entities) ->
     entity_spec(#{name => raft_entities, store => {raft, shop}}).
 
 entity_spec(Options) ->
-    barrel_p2p_entity:child_spec(Options#{module => shop_entity, partitions => ?ENTITY_PARTITIONS}).
+    Defaults = #{module => shop_entity, partitions => ?ENTITY_PARTITIONS},
+    barrel_p2p_entity:child_spec(maps:merge(Defaults, Options)).
 
 %% @doc Sends a random request to a list of this kind.
 -spec request(kind()) -> ok.

@@ -21,6 +21,9 @@ an_existing_path_is_refused_and_stays_test() ->
         ok = barrel_p2p_private:write_file(File, "first"),
         ?assertMatch({error, _}, barrel_p2p_private:write_file(File, "second")),
         ?assertEqual({error, "file exists"}, barrel_p2p_private:make_dir(File)),
+        Link = filename:join(Dir, "link"),
+        ok = file:make_symlink("/dev/null", Link),
+        ?assertEqual({error, "file exists"}, barrel_p2p_private:write_file(Link, "second")),
         ?assertEqual({ok, <<"first">>}, file:read_file(File))
     end).
 

@@ -49,9 +49,7 @@ entities_test_() ->
         fun a_conflict_or_failed_save_loads_the_key_again/0,
         fun a_failed_load_does_not_look_new/0,
         fun a_failed_deletion_keeps_the_earlier_casts/0,
-        fun the_map_store_reads_the_highest_fence_and_removes_the_others/0,
         fun each_key_of_a_map_is_listed_once/0,
-        fun an_entry_from_which_its_key_has_continued_is_no_loss/0,
         fun a_map_that_hides_or_mixes_entries_is_refused/0,
         fun a_refused_start_frees_its_name_before_its_process_exits/0
     ],
@@ -84,6 +82,7 @@ each_key_has_its_own_otp_process() ->
 wrong_options_are_named() ->
     Start = fun(Options) -> barrel_p2p_entity:start_link(Options ++ [{name, name}, {module, test_entity}]) end,
     Invalid = [{idle, 0}, {store, disk}, {store, {map, "carts"}}, {name, default}, {partitions, 0}, {idel, 1}],
+    ?assertEqual({error, {invalid_option, {reads, confirmed}}}, Start([{reads, confirmed}])),
     _ = [?assertEqual({error, {invalid_option, Option}}, Start([Option])) || Option <- Invalid],
     ?assertEqual({error, {missing_option, module}}, barrel_p2p_entity:start_link(#{name => name})),
     ?assertEqual({error, {missing_callback, {typo, init, 2}}}, Start([{module, typo}])),
@@ -432,30 +431,6 @@ a_failed_deletion_keeps_the_earlier_casts() ->
     await(fun() -> map_get(casts, stats()) =:= 0 end),
     ?assertEqual(2, call(a, get)).
 
-the_map_store_reads_the_highest_fence_and_removes_the_others() ->
-    {ok, _} = barrel_p2p_map:new(states),
-    Future = 1 bsl 63,
-    _ = [ok = barrel_p2p_map:put(states, Entry, State) || {Entry, State} <- [{{a, 2}, 20}, {{a, 1}, 10}]],
-    start(#{store => {map, states}}),
-    ?assertFails({save_failed, conflict}, call(a, fun(_, 20) -> {reply, barrel_p2p_map:put(states, {a, 2}, 19), stale} end)),
-    ?assertEqual(19, call(a, get)),
-    ok = barrel_p2p_map:put(states, {a, 2}, 20),
-    await(fun() -> call(a, get) =:= 20 end),
-    ?assertEqual(21, call(a, add)),
-    ?assertMatch([{{a, Fence}, 21}] when Fence > 2, barrel_p2p_map:to_list(states)),
-    ok = barrel_p2p_map:put(states, {a, 2}, late_write),
-    ?assertFails({save_failed, too_large}, call(a, {set, <<0:500000>>})),
-    await(fun() -> barrel_p2p_child_losses:list() =/= [] end),
-    ?assertMatch({21, [#{cause := unread_write}]}, {call(a, get), barrel_p2p_child_losses:list()}),
-    Overtaken = fun(_, _) -> {reply, barrel_p2p_map:put(states, {a, Future - 1}, 25), stale} end,
-    ?assertFails({save_failed, conflict}, call(a, Overtaken)),
-    ?assertEqual(25, call(a, get)),
-    ok = barrel_p2p_map:put(states, {a, Future}, 30),
-    await(fun() -> call(a, get) =:= 30 end),
-    ?assertEqual({31, [{{a, Future}, 31}]}, {call(a, add), barrel_p2p_map:to_list(states)}),
-    ok = barrel_p2p_entity:delete(name, a),
-    ?assertEqual([], barrel_p2p_map:to_list(states)).
-
 each_key_of_a_map_is_listed_once() ->
     ?assertEqual({error, not_running}, barrel_p2p_entity:stored_keys(name)),
     start(#{}),
@@ -468,21 +443,6 @@ each_key_of_a_map_is_listed_once() ->
     ok = barrel_p2p_entity:delete(name, deleted),
     {ok, Keys} = barrel_p2p_entity:stored_keys(name),
     ?assertEqual({4, []}, {length(Keys), Keys -- [1, 1.0, idle, read]}).
-
-an_entry_from_which_its_key_has_continued_is_no_loss() ->
-    {ok, _} = barrel_p2p_map:new(states),
-    start(#{store => {map, states}}),
-    _ = [1 = call(Key, add) || Key <- [read, unread]],
-    [{{_, Fence}, 1} | _] = barrel_p2p_map:to_list(states),
-    RaiseFence = fun() ->
-        {ok, Context} = barrel_p2p_child_context:find(),
-        barrel_p2p_child_context:publish(Context#{fence := Fence + 1})
-    end,
-    ok = call(read, {run, RaiseFence}),
-    _ = [2 = call(Key, add) || Key <- [read, unread]],
-    _ = [ok = barrel_p2p_map:put(states, {Key, Fence}, State) || {Key, State} <- [{read, 1}, {unread, 7}]],
-    await(fun() -> barrel_p2p_entity_loss_list:list() =/= [] end),
-    ?assertMatch({ok, [#{key := <<"unread">>}]}, barrel_p2p_admin_commands:run("losses", [], 1)).
 
 a_map_that_hides_or_mixes_entries_is_refused() ->
     Start = fun(Map) -> barrel_p2p_entity:start_link(#{name => second, module => test_entity, store => {map, Map}}) end,

@@ -15,15 +15,16 @@
 %%%===================================================================
 
 a_report_does_not_excuse_a_loss_outside_a_netsplit_test() ->
-    Events = [cut(100, 200), stop(120, 3), add(150, ?CART, 1), report_loss(210)],
+    Events = [cut(100, 200), stop(120, 3), add(150, ?CART, 1), report_loss([1])],
     ?assertEqual([], judge(Events, #{lists => [{?CART, [1]}]})),
     ?assertEqual(["map_entities/lost_update"], judge(Events, #{lists => [{?CART, []}]})).
 
-a_loss_in_a_netsplit_needs_a_later_report_of_its_key_test() ->
+an_update_of_a_netsplit_is_merged_or_listed_test() ->
     Events = [cut(100, 200), add(150, ?CART, 1)],
     Lost = #{lists => [{?CART, []}]},
-    ?assertEqual([], judge([Events, report_loss(210)], Lost)),
-    ?assertEqual(["map_entities/loss_not_reported"], judge([Events, report_loss(140)], Lost)).
+    ?assertEqual([], judge([Events, report_loss([1])], Lost)),
+    ?assertEqual(["map_entities/loss_not_reported"], judge([Events, report_loss([11])], Lost)),
+    ?assertEqual(["map_entities/lost_update"], judge([Events, report_loss([1])], Lost#{features => [merge]})).
 
 raft_may_lose_nothing_in_a_netsplit_test() ->
     Kinds = judge([cut(100, 200), add(150, ?SAFE, 1)], #{lists => [{?SAFE, []}]}),
@@ -156,7 +157,7 @@ the_log_names_the_faults_of_the_plan_and_no_others_test() ->
     ?assertEqual([], judge([Full, Error])),
     ?assertEqual(["log_omits/full_disk"], judge(Full)),
     ?assertEqual(["log_invents/no_space_left"], judge([Error])),
-    ?assertEqual(["log_invents/a_state_of_an_entity_is"], judge([stop(100, 3), report_loss(101)])).
+    ?assertEqual(["log_invents/a_state_of_an_entity_is"], judge([stop(100, 3), log(101, <<"barrel_p2p: a state of an entity is lost">>)])).
 
 a_resource_may_grow_only_at_first_test() ->
     Flat = maps:from_keys([resident_kib, erlang_kib, processes, descriptors, files, disk_kib], 1),
@@ -214,5 +215,6 @@ session(Numbers) ->
 log(At, Text) ->
     {At, 1, {log, error, Text}}.
 
-report_loss(At) ->
-    log(At, <<"barrel_p2p: a state of an entity is lost, key: {map_entities,0}">>).
+report_loss(Ids) ->
+    State = iolist_to_binary(io_lib:write({?CART, Ids})),
+    {499, 1, {saw, losses, 499000, {ok, {ok, [#{key => <<"{map_entities,0}">>, state => State}]}}}}.

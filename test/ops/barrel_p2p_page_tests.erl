@@ -226,7 +226,7 @@ findings_link_to_tables_and_quote_no_key_or_reason(_Port) ->
     },
     Lost = #{entities => carts, key => Secret},
     Subjects = [
-        {barrel_p2p_doctor_entities, #{entities => [Carts], lost_keys => [Lost], splits => [], refused_maps => []}},
+        {barrel_p2p_doctor_entities, #{entities => [Carts], lost_keys => [Lost], refused_maps => []}},
         {barrel_p2p_doctor_reminders, #{now => 0, subscribers => 1, overdue => [{other, 0, b@h, Secret}]}},
         {barrel_p2p_doctor_queues, [
             {deaths, mail, 1, Run},

@@ -11,7 +11,7 @@
 %% Callbacks
 -export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
 -export([sync/2, handle_partition_message/3, handle_rival/1, send_when_movable/3]).
--export([is_outage/1, find_remedy/1]).
+-export([is_outage/1, find_remedy/1, list_losses/1]).
 
 -type store() :: barrel_p2p_entity:store().
 -type spec() :: barrel_p2p_entity_spec:spec().
@@ -34,17 +34,17 @@ stored_keys({map, Map}, Timeout) ->
 
 -spec open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) ->
     barrel_p2p_entity_adapter:backend().
-open(_Name, #{store := {map, Map}} = Shared) ->
+open(Name, #{store := {map, Map}} = Shared) ->
     Items = #{
         claim => waiting,
         is_granted => false,
         histories => [],
-        is_merging => false,
+        standing => barrel_p2p_entity_map_standing:initial(),
         serves => none,
         served => barrel_p2p_entity_map_stamp:read(Map)
     },
     maps:foreach(fun(Item, Value) -> barrel_p2p_entity_spec:publish(Item, Value, Shared) end, Items),
-    {barrel_p2p_entity_map_store, Shared}.
+    {barrel_p2p_entity_map_store, Shared#{name => Name}}.
 
 -spec start(spec()) -> {ok, []} | {error, term()}.
 start(#{name := Name, store := {map, Map} = Store} = Spec) ->
@@ -55,8 +55,6 @@ start(#{name := Name, store := {map, Map} = Store} = Spec) ->
     end.
 
 start_helpers(Map, Spec) ->
-    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_audit, Spec),
-    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_splits, Spec),
     ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_history, Spec),
     case barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_index, Spec) of
         ok ->
@@ -69,6 +67,7 @@ start_helpers(Map, Spec) ->
 -spec handle_host_message(term(), spec()) -> [action()].
 handle_host_message({barrel_p2p_entity_map_index, prepared}, Spec) ->
     ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_claim, Spec),
+    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_sweeper, Spec),
     [];
 handle_host_message({barrel_p2p_entity_map_claim, granted}, Spec) ->
     ok = barrel_p2p_entity_spec:publish(is_granted, true, Spec),
@@ -105,23 +104,12 @@ sync(Predecessor, #{store := {map, Map}} = Spec) ->
 -spec handle_partition_message(term(), map(), spec()) -> synced | {reload, barrel_p2p_entity:key()} | ignore.
 handle_partition_message({barrel_p2p_entity_map_index, prepared}, _Running, _Spec) ->
     synced;
-handle_partition_message({barrel_p2p_entity_map_index, {written, Key, Fence, Before}}, Running, Spec) ->
-    case is_map_key(Key, Running) andalso not is_own_write(Fence, Before, Spec) of
-        true -> {reload, Key};
-        false -> ignore
-    end;
+handle_partition_message({barrel_p2p_entity_map_index, {written, Key}}, Running, _Spec) when
+    is_map_key(Key, Running)
+->
+    {reload, Key};
 handle_partition_message(_Message, _Running, _Spec) ->
     ignore.
-
-%% An entity writes with the fence of its tenure, or with a higher one that the key already has.
-is_own_write(Fence, Before, Spec) ->
-    case barrel_p2p_child_context:find() of
-        {ok, #{fence := Own}} ->
-            Fence =:= barrel_p2p_entity_map_store:choose_fence(Spec, Own, []) orelse
-                Fence =:= barrel_p2p_entity_map_store:choose_fence(Spec, Own, [Before]);
-        error ->
-            false
-    end.
 
 %% The index reports the keys that the sync changes.
 -spec handle_rival(spec()) -> ignore.
@@ -142,3 +130,7 @@ find_remedy({save_failed, too_large}) ->
     {ok, <<"a map holds 61 KiB for a key; save less with dump/1, or use a database">>};
 find_remedy(_Reason) ->
     error.
+
+-spec list_losses(spec()) -> [barrel_p2p_entity_losses:loss()].
+list_losses(Spec) ->
+    barrel_p2p_entity_map_survey:attempt(fun() -> barrel_p2p_entity_map_losses:list(Spec) end, []).

@@ -111,23 +111,10 @@ select(Key, Spec) ->
         true ->
             ok = gen_server:call(barrel_p2p_entity_spec:fetch(?MODULE, Spec), check, infinity),
             Decided = barrel_p2p_entity_map_index:fences(Spec, Key),
-            check_if_merging(Key, select_own(Decided, Spec), Spec);
+            select_own(Decided, Spec);
         false ->
-            check_if_merging(Key, Fences, Spec)
+            Fences
     end.
-
-%% The caller may remove the hidden entries before the merge has reached the key.
-check_if_merging(Key, [_Current | [_ | _] = Hidden] = Fences, Spec) ->
-    case barrel_p2p_entity_spec:fetch(is_merging, Spec) of
-        true -> check_hidden(Key, Hidden, Spec);
-        false -> ok
-    end,
-    Fences;
-check_if_merging(_Key, Fences, _Spec) ->
-    Fences.
-
-check_hidden(Key, Hidden, Spec) ->
-    lists:foreach(fun(Fence) -> barrel_p2p_entity_map_audit:check_hidden(Spec, Key, Fence) end, Hidden).
 
 select_own(Fences, Spec) ->
     Own = [Fence || Fence <- Fences, barrel_p2p_entity_map_rules:of_fence(Fence) =:= own(Spec)],
@@ -332,12 +319,10 @@ record_fate(Begin, Fate, Map) ->
 
 start_merge([_ | _] = Ended, #state{unmerged = Unmerged} = State) ->
     start_merge([], State#state{unmerged = lists:usort(Ended ++ Unmerged)});
-start_merge([], #state{spec = Spec, merge = undefined, unmerged = []} = State) ->
-    ok = barrel_p2p_entity_spec:publish(is_merging, false, Spec),
+start_merge([], #state{merge = undefined, unmerged = []} = State) ->
     lists:foreach(fun(From) -> gen_server:reply(From, ok) end, State#state.waiting),
     State#state{waiting = []};
 start_merge([], #state{spec = Spec, merge = undefined, unmerged = Ended} = State) ->
-    ok = barrel_p2p_entity_spec:publish(is_merging, true, Spec),
     Merge = fun() -> merge(Ended, Spec) end,
     {_, Monitor} = barrel_p2p_spawn:with_options(
         barrel_p2p_entity_map_survey, attempt, [Merge, ok], [link, monitor]
@@ -362,9 +347,8 @@ merge_key(Key, [Initial], #{store := {map, Map}}) when Initial < 0 ->
         {kept, {ok, Saved}} -> barrel_p2p_map:put(Map, {Key, 0}, Saved);
         _ -> ok
     end;
-merge_key(Key, [Current | [_ | _] = Hidden], #{store := {map, Map}} = Spec) ->
-    ok = check_hidden(Key, Hidden, Spec),
-    ok = barrel_p2p_entity_map_index:announce(Spec, Key, Current, 0),
-    [barrel_p2p_map:remove(Map, {Key, Fence}) || Fence <- Hidden, Fence > Current];
+merge_key(Key, [_, _ | _], Spec) ->
+    ok = barrel_p2p_entity_map_index:announce(Spec, Key),
+    barrel_p2p_entity_map_conflict:drop_other_histories(Spec, Key);
 merge_key(_Key, _Fences, _Spec) ->
     ok.

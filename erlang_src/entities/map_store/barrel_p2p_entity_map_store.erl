@@ -3,49 +3,29 @@
 %%%
 %%% @doc Keeps the states of entities in a replicated map. Runs in the process of a key.
 %%%
-%%% A map cannot compare and write in one step. So each tenure writes its own entry `{Key, Fence}', and
-%%% the highest fence counts: a late write of a predecessor then replaces nothing. The version of a key
-%%% is that fence with its state, because the other side of a netsplit may rewrite the entry.
-%%%
-%%% A state that only `init' has made gets the fence 0. So a read on one side of a netsplit does not hide
-%%% the updates of the other. {@link barrel_p2p_entity_map_rules} has the fences of a node that began alone.
+%%% {@link barrel_p2p_entity_map_entries} keeps both sides of a conflict, and each load resolves one with
+%%% {@link barrel_p2p_entity_map_conflict}.
 -module(barrel_p2p_entity_map_store).
 -behaviour(barrel_p2p_entity_store).
 
 %% The terms of this folder:
+%% - version: a state of a key, or the marker of its deletion, under the fence of one writer.
+%% - receipt: an entry that names the versions which a new one replaces, until they are removed.
+%% - conflict: two versions of a key whose writers have not read each other's.
+%% - loss: an entry that keeps the version which has not continued.
 %% - history: the entries of a map of entities that descend from one start. It is provisional if a
 %%   contact was silent then, or may have been missing.
-%% - note: an entry in a map of entities, by which a serving node records that another became
-%%   unreachable.
 
-%% API
--export([peek/2, choose_fence/3]).
 %% barrel_p2p_entity_store
 -export([load/2, save/4, delete/3, mark_initial/1]).
 
 -type arg() :: barrel_p2p_entity_spec:shared().
--type fence() :: barrel_p2p_entity_map_rules:fence().
 -type key() :: barrel_p2p_entity:key().
+%% It has the state, because the writer of a fence may have overwritten that.
 -type version() :: {barrel_p2p_fences:fence(), Saved :: term()}.
 
-%% Long enough to notice that the only other replica has died.
--define(WRITE_MS, 30000).
-
-%% @doc Like {@link load/2}, in any process and without a wait.
--spec peek(arg(), key()) -> {ok, term(), version()} | not_found | {error, term()}.
-peek(#{store := {map, Map}} = Arg, Key) ->
-    Fences = barrel_p2p_entity_map_index:fences(Arg, Key),
-    case barrel_p2p_entity_map_history:is_disputed(Fences, Arg) of
-        true -> {error, conflict};
-        false -> read(Map, Key, Fences)
-    end.
-
-%% @doc Returns the fence with which a tenure writes a key. After a restart of the cluster with an earlier
-%% clock, that is a stored one.
--spec choose_fence(arg(), Tenure :: barrel_p2p_fences:fence(), Stored :: [fence()]) -> fence().
-choose_fence(Arg, Tenure, Stored) ->
-    Own = barrel_p2p_entity_map_rules:to_fence(barrel_p2p_entity_map_history:own(Arg), Tenure),
-    hd(barrel_p2p_entity_map_history:sort([Own | Stored], Arg)).
+%% Long enough to notice that a replica has died.
+-define(SYNC_MS, 15000).
 
 -spec mark_initial(arg()) -> arg().
 mark_initial(Arg) ->
@@ -54,72 +34,83 @@ mark_initial(Arg) ->
 -spec load(arg(), key()) -> {ok, term(), version()} | not_found | {error, term()}.
 load(#{store := {map, Map}} = Arg, Key) ->
     case {barrel_p2p_map:await(Map, infinity), barrel_p2p_map_sup:count_hidden(Map)} of
-        {ok, 0} -> read(Map, Key, barrel_p2p_entity_map_history:select(Key, Arg));
+        {ok, 0} -> to_loaded(barrel_p2p_entity_map_conflict:read_resolved(Arg, Key));
         {ok, _} -> {error, {limit, max_remote_atoms}};
         {{error, _} = Error, _} -> Error
     end.
 
-read(_Map, _Key, []) ->
-    not_found;
-read(Map, Key, [Highest | _]) ->
-    case barrel_p2p_map:get(Map, {Key, Highest}) of
-        {ok, Saved} -> {ok, Saved, {max(0, Highest), Saved}};
-        not_found -> {error, conflict};
-        {error, _} = Error -> Error
+to_loaded({ok, Versions}) ->
+    case find_current(Versions) of
+        {_Fence, Saved} = Version -> {ok, Saved, Version};
+        undefined -> not_found
+    end;
+to_loaded({error, _} = Error) ->
+    Error.
+
+find_current(#{live := [{Fence, {state, Saved}} | _]}) ->
+    {Fence, Saved};
+find_current(#{outdated := Outdated}) ->
+    case [Saved || {Fence, {state, Saved}} <- Outdated, Fence =< 0] of
+        [Initial | _] -> {0, Initial};
+        [] -> undefined
     end.
 
 -spec save(arg(), key(), term(), version() | undefined) -> {ok, version()} | {error, term()}.
-save(#{store := {map, Map}} = Arg, Key, Saved, Version) ->
-    Fences = barrel_p2p_entity_map_history:select(Key, Arg),
-    case {is_current(Version, read(Map, Key, Fences)), barrel_p2p_child_context:find()} of
-        {false, _} ->
-            {error, conflict};
-        {true, {ok, _}} when is_map_key(is_initial, Arg) ->
-            Fence = barrel_p2p_entity_map_rules:initial_fence(barrel_p2p_entity_map_history:own(Arg)),
-            write(Arg, Key, Version, {Fence, Saved}, []);
-        {true, {ok, #{fence := Tenure}}} ->
-            Fence = choose_fence(Arg, Tenure, Fences),
-            write(Arg, Key, Version, {Fence, Saved}, Fences -- [Fence]);
-        {_, error} ->
-            {error, superseded}
-    end.
-
-%% A map that has lost the entry takes the state of the running entity.
-is_current(_Version, not_found) -> true;
-is_current(Version, {ok, _Saved, Current}) -> Version =:= Current;
-is_current(_Version, {error, _}) -> false.
-
-%% The lower entries go only when the new one has its copy. The next save repeats a failed removal.
-write(#{store := {map, Map}} = Arg, Key, Before, {Fence, Saved}, Lower) ->
-    Put = fun() -> barrel_p2p_map:put(Map, {Key, Fence}, Saved, write_options(Map)) end,
-    case barrel_p2p_entity_map_audit:track(Arg, Key, Before, {Fence, Saved}, Put) of
-        ok ->
-            lists:foreach(fun(Old) -> barrel_p2p_map:remove(Map, {Key, Old}) end, Lower),
-            {ok, {max(0, Fence), Saved}};
+save(Arg, Key, Saved, Version) ->
+    case read_if_current(Arg, Key, Version) of
+        {ok, _} when is_map_key(is_initial, Arg) ->
+            to_saved(barrel_p2p_entity_map_entries:write_initial(Arg, Key, Saved), Saved);
+        {ok, Versions} ->
+            to_saved(barrel_p2p_entity_map_entries:replace(winner, Arg, Key, {state, Saved}, Versions), Saved);
         {error, _} = Error ->
             Error
     end.
 
-%% The highest entry goes last, so that an interruption uncovers no older state.
--spec delete(arg(), key(), version()) -> ok | {error, term()}.
-delete(#{store := {map, Map}} = Arg, Key, {Fence, _} = Version) ->
-    Fences = barrel_p2p_entity_map_history:select(Key, Arg),
-    case is_current(Version, read(Map, Key, Fences)) of
-        true ->
-            Remove = fun() -> remove(Map, Key, lists:reverse(Fences)) end,
-            barrel_p2p_entity_map_audit:track(Arg, Key, Version, {deleted, Fence}, Remove);
-        false ->
-            {error, conflict}
-    end.
+to_saved(ok, Initial) -> {ok, {0, Initial}};
+to_saved({ok, Fence}, Saved) -> {ok, {Fence, Saved}};
+to_saved({error, _} = Error, _Saved) -> Error.
 
-remove(_Map, _Key, []) ->
-    ok;
-remove(Map, Key, [Fence | Higher]) ->
-    case barrel_p2p_map:remove(Map, {Key, Fence}, write_options(Map)) of
-        ok -> remove(Map, Key, Higher);
+%% What only `init' or a provisional history has made hides no other state, and neither may its deletion.
+-spec delete(arg(), key(), version()) -> ok | {error, term()}.
+delete(Arg, Key, {Fence, _} = Version) ->
+    IsEstablished = barrel_p2p_entity_map_history:own(Arg) =:= established,
+    case read_if_current(Arg, Key, Version) of
+        {ok, #{outdated := Outdated}} when Fence =:= 0 -> barrel_p2p_entity_map_entries:remove(Arg, Key, Outdated);
+        {ok, Versions} when IsEstablished -> write_marker(Arg, Key, Versions);
+        {ok, Versions} -> remove_winner(Arg, Key, Versions);
         {error, _} = Error -> Error
     end.
 
-write_options(Map) ->
-    NeedsCopies = fun() -> barrel_p2p_ring_disk_health:can_copy(Map) end,
-    #{copies => 2, timeout => ?WRITE_MS, needs_copies => NeedsCopies}.
+write_marker(Arg, Key, Versions) ->
+    Marker = {deleted, os:system_time(millisecond)},
+    case barrel_p2p_entity_map_entries:replace(winner, Arg, Key, Marker, Versions) of
+        {ok, _Fence} -> ok;
+        %% a deletion is the remedy for a full map
+        {error, NoRoom} when NoRoom =:= full; NoRoom =:= too_large -> remove_winner(Arg, Key, Versions);
+        {error, _} = Error -> Error
+    end.
+
+%% The winner goes last, so that an interruption uncovers no older state.
+remove_winner(Arg, Key, #{live := Live, outdated := Outdated}) ->
+    barrel_p2p_entity_map_entries:remove(Arg, Key, Outdated ++ lists:sublist(Live, 1)).
+
+read_if_current(Arg, Key, Version) ->
+    ok = update_standing(Arg),
+    case barrel_p2p_entity_map_entries:read(Arg, Key) of
+        %% a map that has lost the entry takes the state of the running entity
+        {ok, #{live := [], outdated := []}} = Empty ->
+            Empty;
+        {ok, Versions} ->
+            case find_current(Versions) of
+                Version -> {ok, Versions};
+                _Other -> {error, conflict}
+            end;
+        {error, _} = Error ->
+            Error
+    end.
+
+update_standing(Arg) ->
+    case barrel_p2p_entity_map_standing:check(Arg) of
+        current -> ok;
+        needs_sync -> barrel_p2p_entity_map_index:await_sync(Arg, ?SYNC_MS)
+    end.

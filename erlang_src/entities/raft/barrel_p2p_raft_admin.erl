@@ -59,19 +59,19 @@ backup(Name, File) ->
         {ok, #{failure := Failure}} when Failure =/= undefined ->
             {error, Failure};
         {ok, #{disk := #{phase := member, id := Id, group := Group}}} ->
-            case read_current_tables(Name, Id, Group) of
-                {ok, Tables} -> write_backup(File, #{name => Name, group => Group, tables => Tables});
+            case read_current_content(Name, Id, Group) of
+                {ok, Content} -> write_backup(File, Content#{name => Name, group => Group});
                 {error, _} = Error -> Error
             end;
         _ ->
             {error, {not_a_server, node()}}
     end.
 
-read_current_tables(Name, Id, Group) ->
+read_current_content(Name, Id, Group) ->
     case barrel_p2p_raft_client:request(Name, barrier) of
         {ok, {ok, Index}} ->
             Read = fun
-                (#{group := Current}) when Current =:= Group -> read_tables_from(Index, Id);
+                (#{group := Current}) when Current =:= Group -> read_content_from(Index, Id);
                 (#{}) -> {error, {not_a_server, node()}}
             end,
             repeat(Name, barrel_p2p_time:deadline(?CATCH_UP_MS), Read);
@@ -79,14 +79,14 @@ read_current_tables(Name, Id, Group) ->
             Error
     end.
 
-read_tables_from(Index, Id) ->
+read_content_from(Index, Id) ->
     Result =
         case barrel_p2p_raft_ra:read_log(Id) of
-            {ok, #{applied := Applied}} when Applied >= Index -> barrel_p2p_raft_ra:read_tables(Id, applied);
+            {ok, #{applied := Applied}} when Applied >= Index -> barrel_p2p_raft_ra:read_content(Id, applied);
             _ -> error
         end,
     case Result of
-        {ok, Tables} -> {ok, Tables};
+        {ok, Content} -> {ok, Content};
         error -> {again, {catching_up, node()}}
     end.
 

@@ -120,7 +120,7 @@ claim(#{name := Name, module := Module, store := {raft, Group}, pid := Host}) ->
             Error
     end.
 
-%% A restored table has no owner until its entities have run.
+%% A table from the backup of an older release has no owner until its entities have run.
 is_same_code(unknown, _Own) -> true;
 is_same_code({Module, _}, {Module, _}) -> true;
 is_same_code({Module, Application}, {_, Application}) -> not barrel_p2p_callback:exists(Module, init, 2);

@@ -8,11 +8,13 @@
 -module(barrel_p2p_raft_client).
 
 %% API
--export([request/2]).
+-export([request/2, request/3, deadline/0]).
+
+-type command() :: barrel_p2p_raft_machine:command() | {read, [barrel_p2p_raft_query:read(), ...]}.
 
 -record(request, {
     name :: barrel_p2p_raft:name(),
-    command :: barrel_p2p_raft_machine:command(),
+    command :: command(),
     deadline :: barrel_p2p_time:deadline(),
     %% the error to return at the deadline
     reason = timeout :: barrel_p2p_raft:reason()
@@ -29,7 +31,18 @@
 -spec request(barrel_p2p_raft:name(), barrel_p2p_raft_machine:command()) ->
     {ok, Reply :: term()} | {error, barrel_p2p_raft:reason()}.
 request(Name, Command) ->
-    Request = #request{name = Name, command = Command, deadline = barrel_p2p_time:deadline(?REQUEST_MS)},
+    request(Name, Command, deadline()).
+
+%% @doc Returns the deadline of a request that begins now.
+-spec deadline() -> barrel_p2p_time:deadline().
+deadline() ->
+    barrel_p2p_time:deadline(?REQUEST_MS).
+
+%% @doc Like {@link request/2}, also for a batch of reads.
+-spec request(barrel_p2p_raft:name(), command(), barrel_p2p_time:deadline()) ->
+    {ok, Reply :: term()} | {error, barrel_p2p_raft:reason()}.
+request(Name, Command, Deadline) ->
+    Request = #request{name = Name, command = Command, deadline = Deadline},
     case barrel_p2p_raft_local:get(Name, route) of
         undefined -> find_leader(Request);
         Route -> send(Route, Request)
@@ -42,16 +55,19 @@ find_leader(Request) ->
         {error, _} = Error -> Error
     end.
 
-send({Leader, Term} = Route, #request{command = Command, deadline = Deadline} = Request) ->
+send(Route, #request{deadline = Deadline} = Request) ->
     Alias = alias(),
     Timeout = barrel_p2p_time:time_left(Deadline),
-    Sender = spawn(fun() ->
-        Alias ! {Alias, barrel_p2p_raft_ra:command(Leader, Term, Command, Timeout)}
-    end),
+    Sender = spawn(fun() -> Alias ! {Alias, call_leader(Route, Request, Timeout)} end),
     Outcome = await_reply(Alias, Route, ?CONFIRM_MS, Request#request{reason = timeout}),
     true = exit(Sender, kill),
     true = unalias(Alias),
     continue(flush(Alias, Outcome), Route).
+
+call_leader(Route, #request{name = Name, command = {read, Reads}}, Timeout) ->
+    barrel_p2p_raft_query:send(Name, Route, Reads, Timeout);
+call_leader({Leader, Term}, #request{command = Command}, Timeout) ->
+    barrel_p2p_raft_ra:command(Leader, Term, Command, Timeout).
 
 await_reply(Alias, Route, ConfirmMs, Request) ->
     receive

@@ -6,10 +6,13 @@
 -module(barrel_p2p_raft_dependency).
 
 %% API
--export([check/0, start/0, stop_if_unused/0]).
+-export([check/0, find_outdated/0, start/0, stop_if_unused/0]).
 
+%% Earlier versions have faults in commits and elections.
+-define(LEAST_VERSION, [3, 1, 10]).
+-define(RANGE, "\"~> 3.1.10 or ~> 3.2\"").
 -define(REMEDY, <<
-    "add {ra, \"~> 3.1.10\"} to the deps in rebar.config, or {:ra, \"~> 3.1.10\", runtime: false} to "
+    "add {ra, " ?RANGE "} to the deps in rebar.config, or {:ra, " ?RANGE ", runtime: false} to "
     "those in mix.exs; a release also needs {ra, load}, {aten, load} among its applications, or "
     "with Mix applications: [ra: :load]"
 >>).
@@ -22,10 +25,38 @@ check() ->
         {error, _} -> {error, {missing_dependency, ra, ?REMEDY}}
     end.
 
+%% @doc Returns the cause and the remedy, if the loaded `ra' is older than 3.1.10.
+-spec find_outdated() -> {ok, {What :: string(), Remedy :: string()}} | none.
+find_outdated() ->
+    case application:get_key(ra, vsn) of
+        {ok, Version} -> judge_version(Version);
+        undefined -> none
+    end.
+
+judge_version(Version) ->
+    case [element(1, string:to_integer(Part)) || Part <- string:lexemes(Version, ".")] of
+        Numbers when Numbers < ?LEAST_VERSION ->
+            What = "ra " ++ Version ++ " has known faults that can lose an update or stall an election",
+            {ok, {What, "require ra " ?RANGE ", and deploy the servers one at a time"}};
+        _ ->
+            none
+    end.
+
 %% @doc Starts the applications unless they run.
 -spec start() -> ok | {error, term()}.
 start() ->
-    with_lock(fun() -> start(whereis(ra_systems_sup)) end).
+    with_lock(fun() ->
+        Result = start(whereis(ra_systems_sup)),
+        ok = warn_once(find_outdated(), barrel_p2p_rows:get(?MODULE, has_warned)),
+        Result
+    end).
+
+warn_once({ok, {What, Remedy}}, undefined) ->
+    Details = #{cause => unicode:characters_to_binary(What), remedy => list_to_binary(Remedy)},
+    ok = barrel_p2p_log:report(warning, "the library ra is outdated", Details),
+    barrel_p2p_rows:put(?MODULE, has_warned, true);
+warn_once(_Outdated, _HasWarned) ->
+    ok.
 
 start(undefined) ->
     case application:ensure_all_started(ra) of

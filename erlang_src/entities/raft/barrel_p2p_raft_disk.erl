@@ -6,6 +6,7 @@
 %%%
 %%% <pre>
 %%% maps/raft/GROUP/server    a disk(), in the format of barrel_p2p_term_file
+%%% maps/raft/GROUP/known     the group that the node last saw at work, in that format; also on a client
 %%% maps/raft/GROUP/UID/      the files of ra. Those of earlier ids stay
 %%% </pre>
 %%%
@@ -15,6 +16,7 @@
 
 %% API
 -export([find_dir/1, read/1, write/2, new/1, uid/1, log_dir/2, list_files/2, check_room/1]).
+-export([read_known/1, write_known/2]).
 
 -export_type([disk/0, id/0, group/0, phase/0]).
 
@@ -70,9 +72,30 @@ read(Dir) ->
 %% @doc Replaces the record, durably.
 -spec write(Dir :: binary(), disk()) -> ok | error().
 write(Dir, Disk) ->
+    replace(Dir, "server", Disk).
+
+%% @doc Returns the group that this disk has known. It must never found an empty one in its place.
+-spec read_known(Dir :: binary() | undefined) -> {ok, barrel_p2p_raft_view:known()} | none | error().
+read_known(undefined) ->
+    none;
+read_known(Dir) ->
+    File = filename:join(Dir, "known"),
+    case barrel_p2p_term_file:read(File) of
+        {ok, #{group := _, servers := _} = Known} -> {ok, Known};
+        {ok, _Other} -> {error, {disk, File, damaged}};
+        {error, Absent} when Absent =:= enoent; Absent =:= enotdir -> none;
+        {error, Cause} -> {error, {disk, File, Cause}}
+    end.
+
+%% @doc Replaces that group, durably.
+-spec write_known(Dir :: binary(), barrel_p2p_raft_view:known()) -> ok | error().
+write_known(Dir, Known) ->
+    replace(Dir, "known", Known).
+
+replace(Dir, Name, Term) ->
     Result =
         case make_dir(Dir) of
-            ok -> barrel_p2p_term_file:replace(filename:join(Dir, "server"), Disk);
+            ok -> barrel_p2p_term_file:replace(filename:join(Dir, Name), Term);
             {error, _} = Error -> Error
         end,
     add_path(Dir, Result).

@@ -78,8 +78,9 @@ spares() ->
 
 %% @doc Keeps the result of a survey for {@link spares/0}, and for the other servers.
 -spec record(name(), barrel_p2p_raft_view:view()) -> ok.
-record(Name, View) ->
+record(Name, #{members := Members} = View) ->
     Voters = length(barrel_p2p_raft_view:voters(View)),
+    ok = barrel_p2p_raft_local:put(Name, has_only_learners, Voters =:= 1 andalso map_size(Members) > 1),
     ok = barrel_p2p_raft_local:put(Name, sees_leader, barrel_p2p_raft_view:status(View) =:= ok),
     barrel_p2p_raft_local:put(Name, spare, {Voters, barrel_p2p_raft_view:spare(View)}).
 

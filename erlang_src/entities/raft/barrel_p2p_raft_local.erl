@@ -6,7 +6,7 @@
 -module(barrel_p2p_raft_local).
 
 %% API
--export([names/0, find/1, publish/2, get/2, put/3, remove/3, reset/1, known/1, learn/2]).
+-export([names/0, find/1, publish/2, get/2, put/3, remove/3, reset/1, known/1, learn/2, rivals/1, note_rivals/2]).
 %% Called by other nodes, also of other versions
 -export([status/1]).
 
@@ -36,9 +36,11 @@
     may_stop := boolean(),
     sees_leader := boolean(),
     is_replacing := boolean(),
+    rivals => [node()],
     log => barrel_p2p_raft_ra:log()
 }.
--type item() :: known | route | locator | may_stop | spare | sees_leader | operator.
+-type item() ::
+    known | rivals | route | locator | reader | may_stop | spare | sees_leader | has_only_learners | operator.
 
 %% @doc Returns the groups whose child runs.
 -spec names() -> [name()].
@@ -81,7 +83,7 @@ remove(Name, Item, Value) ->
 %% @doc Forgets the group, for a new child or a new name of the node.
 -spec reset(name()) -> ok.
 reset(Name) ->
-    lists:foreach(fun(Item) -> put(Name, Item, undefined) end, [known, route, spare, sees_leader]).
+    lists:foreach(fun(Item) -> put(Name, Item, undefined) end, [known, rivals, route, spare, sees_leader]).
 
 %% @doc Returns the group that this node last saw at work.
 -spec known(name()) -> barrel_p2p_raft_view:known().
@@ -101,6 +103,31 @@ learn(Name, #{group := Group} = Known) ->
         undefined -> ok;
         Group -> ok;
         _Replaced -> announce_successor(Name)
+    end,
+    notify_steward(Name, store_known).
+
+%% @doc Returns the reachable nodes that know another group with this name. No request is served meanwhile.
+-spec rivals(name()) -> [node()].
+rivals(Name) ->
+    case get(Name, rivals) of
+        undefined -> [];
+        Nodes -> Nodes
+    end.
+
+%% @doc Replaces those nodes.
+-spec note_rivals(name(), [node()]) -> ok.
+note_rivals(Name, Nodes) ->
+    Before = rivals(Name),
+    ok = put(Name, rivals, Nodes),
+    case {Before, Nodes} of
+        {[], [_ | _]} -> notify_steward(Name, rivals_found);
+        _ -> ok
+    end.
+
+notify_steward(Name, Event) ->
+    case find(Name) of
+        {ok, #{steward := Pid}} -> gen_server:cast(Pid, Event);
+        error -> ok
     end.
 
 announce_successor(Name) ->
@@ -119,6 +146,7 @@ status(Name) ->
             Status = (maps:with([phase, id, group], Disk))#{
                 listed => Listed,
                 known => known(Name),
+                rivals => rivals(Name),
                 failure => Failure,
                 sees_leader => get(Name, sees_leader) =:= true,
                 is_replacing => is_pid(Operator) andalso is_process_alive(Operator),

@@ -16,18 +16,20 @@
 -module(barrel_p2p_raft_machine).
 
 %% API
--export([tables/1, count_keys/1]).
+-export([tables/1, claims/1, load/3, count_keys/1]).
 %% ra_machine
 -export([init/1, apply/3, version/0, which_module/1, overview/1, init_aux/1, handle_aux/5]).
 
 -compile({no_auto_import, [apply/3]}).
 
--export_type([state/0, tables/0, row/0, version/0, command/0]).
+-export_type([state/0, tables/0, row/0, version/0, command/0, claim/0, loaded/0]).
 
 -type table() :: barrel_p2p_entity:name().
 -type version() :: non_neg_integer().
 -type row() :: {version(), Creator :: version(), Saved :: binary()}.
 -type tables() :: #{table() => #{Key :: binary() => row()}}.
+-type loaded() :: {ok, Saved :: binary(), version()} | not_found.
+-type claim() :: {claim, table(), barrel_p2p_raft_claim:owner(), Beside :: [table()]}.
 -type command() ::
     {load, table(), Key :: binary()}
     | {save, table(), Key :: binary(), Expected :: version() | undefined, version(), binary()}
@@ -35,7 +37,7 @@
     | {import, table(), [{Key :: binary(), row()}]}
     | {drop, table()}
     %% if the table has no rows, returns the owners of those that have, and that never ran beside it
-    | {claim, table(), barrel_p2p_raft_claim:owner(), Beside :: [table()]}
+    | claim()
     %% returns its index in the log
     | barrier.
 -type state() :: #{
@@ -62,6 +64,22 @@
 -spec tables(state()) -> tables().
 tables(#{tables := Tables}) ->
     Tables.
+
+%% @doc Returns the commands that tell another group which entities have run, and which together.
+-spec claims(state()) -> [claim()].
+claims(#{owners := Owners, distinct := Distinct}) ->
+    [
+        {claim, Table, Owner, [Other || {Of, Other} <- maps:keys(Distinct), Of =:= Table]}
+     || {Table, Owner} <- maps:to_list(Owners)
+    ].
+
+%% @doc Returns the state of a key.
+-spec load(table(), Key :: binary(), state()) -> loaded().
+load(Table, Key, State) ->
+    case find_row(Table, Key, State) of
+        {Version, _Creator, Saved} -> {ok, Saved, Version};
+        undefined -> not_found
+    end.
 
 %% @doc Returns the number of rows.
 -spec count_keys(tables()) -> non_neg_integer().
@@ -118,10 +136,7 @@ handle_aux(_Role, _Kind, _EventOfRa, Aux, Server) ->
 %%%===================================================================
 
 execute({load, Table, Key}, _Index, State) ->
-    case find_row(Table, Key, State) of
-        {Version, _Creator, Saved} -> {{ok, Saved, Version}, State};
-        undefined -> {not_found, State}
-    end;
+    {load(Table, Key, State), State};
 execute({save, Table, Key, undefined, Version, Saved}, _Index, State) ->
     case {find_row(Table, Key, State), was_deleted(Version, State)} of
         {_, true} -> {ok, State};

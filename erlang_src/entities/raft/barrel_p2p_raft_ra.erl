@@ -6,7 +6,7 @@
 
 %% API
 -export([command/4, add_learner/2, remove/2, transfer/2, start_election/1]).
--export([read_log/1, await_log/1, read_tables/2, call/3]).
+-export([read_log/1, await_log/1, read_content/2, is_confirmed_leader/1, query/3, call/3]).
 
 -export_type([log/0, members/0]).
 
@@ -78,14 +78,31 @@ read_log(Id, Timeout) ->
 
 %% @doc Copies the rows of a local server. `all' includes the entries of which it does not know
 %% whether they are committed.
--spec read_tables(id(), applied | all) -> {ok, barrel_p2p_raft_machine:tables()} | error.
-read_tables(Id, Entries) ->
+-spec read_content(id(), applied | all) ->
+    {ok, #{tables := barrel_p2p_raft_machine:tables(), claims := [barrel_p2p_raft_machine:claim()]}} | error.
+read_content(Id, Entries) ->
     Read = fun(_Role, Server) ->
         Applied = call(ra_aux, machine_state, [Server]),
         {State, Next} = lists:foldl(fun replay/2, {Applied, Server}, list_further(Entries, Server)),
-        {barrel_p2p_raft_machine:tables(State), Next}
+        Tables = barrel_p2p_raft_machine:tables(State),
+        {#{tables => Tables, claims => barrel_p2p_raft_machine:claims(State)}, Next}
     end,
     inspect(Id, Read, infinity).
+
+%% @doc Whether a majority confirms that this server leads, and so has applied all acknowledged entries.
+%% `ra' may pass the query to a leader of any release, which would crash in an unknown function.
+-spec is_confirmed_leader(id()) -> boolean().
+is_confirmed_leader(Id) ->
+    call(ra, consistent_query, [Id, {erlang, is_map, []}, ?REPLY_MS]) =:= {ok, true, Id}.
+
+%% @doc Applies a function to the state of a local server.
+-spec query(id(), fun((barrel_p2p_raft_machine:state()) -> Result), timeout()) -> {ok, Result} | {error, timeout}.
+query(Id, Read, Timeout) ->
+    Inspect = fun(_Role, Server) -> {#{result => Read(call(ra_aux, machine_state, [Server]))}, Server} end,
+    case inspect(Id, Inspect, Timeout) of
+        {ok, #{result := Result}} -> {ok, Result};
+        error -> {error, timeout}
+    end.
 
 %% @doc Calls a function of `ra'. xref and dialyzer run without it, also those of users, and would
 %% report a direct call.

@@ -30,6 +30,8 @@
     disk = #{phase => client} :: barrel_p2p_raft_disk:disk() | #{phase := client | unreadable},
     server = stopped :: stopped | {starting | running, pid()} | {failed, RetryAt :: integer()},
     failure :: barrel_p2p_raft:reason() | undefined,
+    %% the content of the file `known'
+    stored :: barrel_p2p_raft_view:known() | failed | undefined,
     readiness = unaffected :: barrel_p2p_raft_rule:readiness(),
     %% `undefined' until the first survey
     watch :: barrel_p2p_raft_watch:watch() | undefined,
@@ -42,7 +44,7 @@
 -define(SERVER_PAUSES, {25, 1000}).
 -define(CLIENT_PAUSES, {100, 30000}).
 -define(JOIN_POLL_MS, 25).
-%% One survey of this many looks for another group with the same name.
+%% The first survey after a change, and then one of this many, looks for another group with the same name.
 -define(WIDE_ROUNDS, 15).
 -define(RETRY_MS, 2000).
 %% A start that crashes has read the whole log.
@@ -103,6 +105,7 @@ call(Name, Request) ->
 -spec init({barrel_p2p_raft_options:options(), pid()}) -> {ok, #state{}}.
 init({#{name := Name} = Options, Supervisor}) ->
     _ = process_flag(trap_exit, true),
+    ok = net_kernel:monitor_nodes(true),
     Dir = barrel_p2p_raft_disk:find_dir(Name),
     State = read_disk(#state{options = Options, name = Name, supervisor = Supervisor, dir = Dir}),
     case may_be_server(State) of
@@ -134,6 +137,15 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(wake, State) ->
     {noreply, note_change(State)};
+handle_cast(store_known, State) ->
+    case store_known(State) of
+        #state{stored = failed} = Failed -> {noreply, note_change(Failed)};
+        Stored -> {noreply, Stored}
+    end;
+%% The stewards of clients rest, and the other group may not have noticed.
+handle_cast(rivals_found, #state{name = Name} = State) ->
+    ok = wake_all(nodes(), Name),
+    {noreply, note_change(State)};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -146,6 +158,8 @@ handle_info({'DOWN', _, process, Pid, shutdown}, #state{server = {_, Pid}} = Sta
     {noreply, publish(State#state{server = {failed, barrel_p2p_time:deadline(?RETRY_MS)}})};
 handle_info({'DOWN', _, process, Pid, Exit}, #state{server = {_, Pid}} = State) ->
     {noreply, fail_server(barrel_p2p_raft_server:explain_exit(Exit), State)};
+handle_info({nodeup, _Node}, #state{server = {running, _}} = State) ->
+    {noreply, note_change(State)};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -167,6 +181,7 @@ format_status(Status) -> Status.
 handle_timeout(#state{node = Node, name = Name} = State) when Node =/= node() ->
     _ = stop_server(State),
     ok = barrel_p2p_raft_local:reset(Name),
+    ok = net_kernel:monitor_nodes(false),
     {ok, Renamed} = init({State#state.options, State#state.supervisor}),
     Renamed;
 %% A server that has not joined could not see that its group has a successor.
@@ -178,7 +193,7 @@ handle_timeout(#state{watch = undefined} = State) ->
 handle_timeout(#state{disk = #{phase := unreadable}} = State) ->
     survey(servers, publish(read_disk(State)));
 handle_timeout(#state{server = {running, _}, rounds = Rounds} = State) when
-    Rounds rem ?WIDE_ROUNDS =:= ?WIDE_ROUNDS - 1
+    Rounds rem ?WIDE_ROUNDS =:= 0
 ->
     survey(cluster, State);
 handle_timeout(State) ->
@@ -188,14 +203,16 @@ survey(Scope, #state{name = Name, disk = Disk, watch = Watch} = State) ->
     View = barrel_p2p_raft_survey:run(Name, Scope),
     ok = barrel_p2p_raft_health:record(Name, View),
     Watched = State#state{watch = barrel_p2p_raft_watch:observe(Name, View, Watch)},
-    Scheduled = schedule_survey(View, update_readiness(View, Watched)),
+    Scheduled = schedule_survey(View, update_readiness(View, store_known(Watched))),
     publish(take_step(barrel_p2p_raft_rule:next_step(node(), Disk, View), View, Scheduled)).
 
 schedule_survey(View, #state{rounds = Before, readiness = Readiness, disk = Disk} = State) ->
     Rounds = Before + 1,
     Counted = State#state{rounds = Rounds},
     case {barrel_p2p_raft_view:status(View), Readiness, Disk} of
-        {ok, unaffected, #{phase := client}} when State#state.failure =:= undefined ->
+        _ when map_get(rivals, View) =/= [] ->
+            schedule(barrel_p2p_backoff:delay(Rounds, ?SERVER_PAUSES), Counted);
+        {ok, unaffected, #{phase := client}} when State#state.failure =:= undefined, State#state.stored =/= failed ->
             Counted;
         {Status, unaffected, #{phase := Phase}} when Status =:= ok; Phase =:= client ->
             schedule(barrel_p2p_backoff:delay(Rounds, ?CLIENT_PAUSES), Counted);
@@ -212,6 +229,10 @@ update_readiness(#{group := [Founders | _]}, #state{readiness = unaffected} = St
     State;
 update_readiness(View, #state{disk = Disk} = State) ->
     State#state{readiness = barrel_p2p_raft_rule:readiness(node(), Disk, View)}.
+
+wake_all(Nodes, Name) ->
+    _ = barrel_p2p_spawn:unlinked(fun() -> erpc:multicast(Nodes, ?MODULE, wake, [Name]) end),
+    ok.
 
 note_change(State) ->
     publish(schedule(0, State#state{rounds = 0})).
@@ -309,18 +330,49 @@ retire(Cause, #state{name = Name, dir = Dir, disk = #{id := Id}} = State) ->
 
 read_disk(#state{dir = Dir} = State) ->
     case barrel_p2p_raft_disk:read(Dir) of
+        {ok, #{group := undefined} = Disk} -> read_known(Disk, State);
         {ok, Disk} -> adopt_disk(Disk, State);
-        none -> set_failure(undefined, State#state{disk = #{phase => client}});
+        none -> read_known(#{phase => client}, State);
         {error, Reason} -> set_failure(Reason, State#state{disk = #{phase => unreadable}})
     end.
+
+read_known(Disk, #state{name = Name, dir = Dir} = State) ->
+    case barrel_p2p_raft_disk:read_known(Dir) of
+        {ok, Known} ->
+            ok = barrel_p2p_raft_local:learn(Name, Known),
+            set_failure(undefined, State#state{disk = Disk, stored = Known});
+        none ->
+            set_failure(undefined, State#state{disk = Disk});
+        {error, Reason} ->
+            set_failure(Reason, State#state{disk = #{phase => unreadable}})
+    end.
+
+%% The record of a present or former server has the group already.
+store_known(#state{disk = #{group := [_ | _]}} = State) ->
+    State;
+store_known(#state{dir = undefined} = State) ->
+    State;
+store_known(#state{name = Name, dir = Dir, stored = Stored} = State) ->
+    case barrel_p2p_raft_local:known(Name) of
+        #{group := undefined} -> State;
+        Stored -> State;
+        Known -> note_stored(barrel_p2p_raft_disk:write_known(Dir, Known), Known, State)
+    end.
+
+note_stored(ok, Known, State) ->
+    State#state{stored = Known};
+note_stored({error, _}, _Known, #state{stored = failed} = State) ->
+    State;
+note_stored({error, Reason}, _Known, #state{name = Name} = State) ->
+    ok = barrel_p2p_raft_watch:report_unstored(Name, Reason),
+    State#state{stored = failed}.
 
 write_disk(Disk, #state{name = Name, dir = Dir} = State) ->
     case barrel_p2p_raft_disk:write(Dir, Disk) of
         ok ->
             Written = note_change(adopt_disk(Disk, State)),
             ok = barrel_p2p_raft_health:update_channels(),
-            Others = list_servers(State) -- [node()],
-            _ = barrel_p2p_spawn:unlinked(fun() -> erpc:multicast(Others, ?MODULE, wake, [Name]) end),
+            ok = wake_all(list_servers(State) -- [node()], Name),
             Written;
         {error, Reason} ->
             set_failure(Reason, State)

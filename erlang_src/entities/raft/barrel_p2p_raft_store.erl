@@ -3,14 +3,11 @@
 %%%
 %%% @doc The store behind `store => {raft, Group}'. Its argument is `{Group, Entities}'. The functions
 %%% run in the process of a key.
-%%%
-%%% A load is an entry of the log too. The consistent queries of `ra' wait for ever while a single
-%%% voter has a learner that is down.
 -module(barrel_p2p_raft_store).
 -behaviour(barrel_p2p_entity_store).
 
 %% barrel_p2p_entity_store
--export([load/2, save/4, delete/3, explains_errors/0]).
+-export([load/2, save/4, delete/3, read_version/2, explains_errors/0]).
 
 -type arg() :: {barrel_p2p_raft:name(), barrel_p2p_entity:name()}.
 -type key() :: barrel_p2p_entity:key().
@@ -32,6 +29,11 @@ load_row({Group, Entities}, Key) ->
         {ok, Bytes, Version} -> {ok, binary_to_term(Bytes), Version};
         Other -> Other
     end.
+
+%% @doc Returns the version that a key has had at some time during this call.
+-spec read_version(arg(), key()) -> {ok, version() | undefined} | error().
+read_version({Group, Entities}, Key) ->
+    request(Group, {version, Entities, barrel_p2p_canonical:encode(Key)}).
 
 %% @doc If the process repeats a save that has failed, it still takes effect once.
 -spec save(arg(), key(), Saved :: term(), version() | undefined) -> {ok, version()} | error().
@@ -63,7 +65,15 @@ request(_Group, {load, _, Key}) when byte_size(Key) > ?MAX_BYTES ->
     {error, too_large};
 request(_Group, {save, _, _, _, _, Bytes}) when byte_size(Bytes) > ?MAX_BYTES ->
     {error, too_large};
-request(Group, Command) ->
+request(Group, Request) ->
+    case barrel_p2p_raft_local:rivals(Group) of
+        [] -> send(Group, Request);
+        Rivals -> {error, {two_groups, Rivals}}
+    end.
+
+send(Group, {Part, _, _} = Read) when Part =:= load; Part =:= version ->
+    barrel_p2p_raft_reader:read(Group, Read);
+send(Group, Command) ->
     case barrel_p2p_raft_client:request(Group, Command) of
         {ok, Reply} -> Reply;
         {error, _} = Error -> Error

@@ -25,8 +25,8 @@ found(Name, Source) ->
     {ok, #{dir := Dir} = Row} = barrel_p2p_raft_local:find(Name),
     #{answers := Answers} = View = barrel_p2p_raft_survey:run(Name, cluster),
     case read_source(Source, Name, Row, View) of
-        {ok, #{group := Origin, tables := Tables}} ->
-            create(Name, Dir, new_disk(list_replaced(Source, Origin, Answers)), Tables);
+        {ok, #{group := Origin} = Content} ->
+            create(Name, Dir, new_disk(list_replaced(Source, Origin, Answers)), Content);
         {error, _} = Error ->
             Error
     end.
@@ -47,8 +47,8 @@ keep_replaced(Name, Dir, #{id := Id} = Disk, #{answers := Answers}) ->
     end.
 
 write_states(File, Name, #{id := Id, group := Group}) ->
-    case barrel_p2p_raft_ra:read_tables(Id, all) of
-        {ok, Tables} -> barrel_p2p_raft_backup:write(File, #{name => Name, group => Group, tables => Tables});
+    case barrel_p2p_raft_ra:read_content(Id, all) of
+        {ok, Content} -> barrel_p2p_raft_backup:write(File, Content#{name => Name, group => Group});
         error -> {error, server_down}
     end.
 
@@ -73,6 +73,12 @@ new_disk(Replaced) ->
     #{id := Id} = Blank = barrel_p2p_raft_disk:new(#{group => undefined, servers => [node()]}),
     Blank#{phase := entering, group := [[Id] | Replaced]}.
 
+%% The present group also knows the entities that have run since the backup.
+read_source(#{claims := Claims} = Backup, _Name, #{is_running := true, disk := #{id := Id}}, _View) ->
+    case barrel_p2p_raft_ra:query(Id, fun barrel_p2p_raft_machine:claims/1, ?IMPORT_MS) of
+        {ok, Later} -> {ok, Backup#{claims := Claims ++ Later}};
+        {error, _} -> {ok, Backup}
+    end;
 read_source(#{tables := _} = Backup, _Name, _Row, _View) ->
     {ok, Backup};
 read_source(own_log, _Name, _Row, #{leader := {_, _}}) ->
@@ -106,22 +112,22 @@ read_and_stop({error, _} = Error, _Disk, _Read) ->
     Error.
 
 read_own_log(#{id := Id, group := Group}, View) ->
-    case {barrel_p2p_raft_ra:read_log(Id), barrel_p2p_raft_ra:read_tables(Id, all)} of
-        {{ok, Log}, {ok, Tables}} ->
+    case {barrel_p2p_raft_ra:read_log(Id), barrel_p2p_raft_ra:read_content(Id, all)} of
+        {{ok, Log}, {ok, Content}} ->
             case barrel_p2p_raft_rule:check_recovery(Log, View) of
-                ok -> {ok, #{group => Group, tables => Tables}};
+                ok -> {ok, Content#{group => Group}};
                 {error, _} = Error -> Error
             end;
         _ ->
             {error, timeout}
     end.
 
-create(Name, Dir, #{id := Id} = Disk, Tables) ->
+create(Name, Dir, #{id := Id} = Disk, #{tables := Tables, claims := Claims}) ->
     case start_server(Name, Dir, Disk, serve) of
         {ok, Pid} ->
             ok = barrel_p2p_raft_ra:start_election(Id),
             Batches = barrel_p2p_raft_backup:to_batches(Tables),
-            Commands = [{import, Table, Rows} || {Table, Rows} <- Batches],
+            Commands = Claims ++ [{import, Table, Rows} || {Table, Rows} <- Batches],
             Keys = barrel_p2p_raft_machine:count_keys(Tables),
             Successor = #{disk => Disk#{phase := member}, server => Pid, keys => Keys},
             case import(Id, [barrier | Commands]) of

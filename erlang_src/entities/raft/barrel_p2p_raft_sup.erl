@@ -7,6 +7,7 @@
 %%% barrel_p2p_raft_sup
 %%%   barrel_p2p_raft_steward     starts barrel_p2p_raft_server, below the application ra
 %%%   barrel_p2p_raft_locator
+%%%   barrel_p2p_raft_reader
 %%% </pre>
 -module(barrel_p2p_raft_sup).
 -behaviour(supervisor).
@@ -47,6 +48,7 @@ init(#{name := Name} = Options) ->
     Locator = {barrel_p2p_raft_locator, start_link, [Name]},
     Children = [
         #{id => steward, start => Steward, shutdown => ?SHUTDOWN_MS},
-        #{id => locator, start => Locator}
+        #{id => locator, start => Locator},
+        #{id => reader, start => {barrel_p2p_raft_reader, start_link, [Name]}}
     ],
     {ok, {#{intensity => 5, period => 10}, Children}}.

@@ -37,12 +37,14 @@ run(Name, Scope) ->
     Listed = read_listed(Name),
     #{servers := Servers} = Known = barrel_p2p_raft_local:known(Name),
     New = #survey{name = Name, scope = Scope, listed = Listed, known = Known, alias = alias()},
-    OfServers = collect(ask([node() | Listed] ++ Servers ++ list_further(Scope), New)),
+    Rivals = barrel_p2p_raft_local:rivals(Name),
+    OfServers = collect(ask([node() | Listed] ++ Servers ++ Rivals ++ list_further(Scope), New)),
     Bystanders = lists:sublist(list_bystanders(to_view(OfServers)), ?MAX_BYSTANDERS),
     View = to_view(collect(ask(Bystanders, OfServers))),
     true = unalias(New#survey.alias),
     ok = flush(New#survey.alias),
     ok = remember(Name, Known, barrel_p2p_raft_view:known(View)),
+    ok = update_rivals(Name, Scope, Rivals, View),
     View.
 
 read_listed(Name) ->
@@ -92,7 +94,7 @@ collect(#survey{alias = Alias, answers = Answers, pending = Pending} = Survey) -
             receive
                 {Alias, Node, Answer} ->
                     Next = Survey#survey{answers = Answers#{Node := Answer}, pending = Pending -- [Node]},
-                    collect(ask(list_named(Answer), Next))
+                    collect(ask(list_named(Answer) ++ list_rivals(Answer), Next))
             after barrel_p2p_time:time_left(Survey#survey.deadline) ->
                 Survey#survey{pending = []}
             end
@@ -100,14 +102,18 @@ collect(#survey{alias = Alias, answers = Answers, pending = Pending} = Survey) -
 
 is_complete(#survey{pending = []}) ->
     true;
-is_complete(#survey{scope = leader, known = #{group := [_ | _]}} = Survey) ->
-    barrel_p2p_raft_view:status(to_view(Survey)) =:= ok;
+is_complete(#survey{scope = leader, known = #{group := [_ | _]}, answers = Answers} = Survey) ->
+    Rivals = lists:flatmap(fun list_rivals/1, maps:values(Answers)),
+    Rivals =:= [] andalso barrel_p2p_raft_view:status(to_view(Survey)) =:= ok;
 is_complete(#survey{}) ->
     false.
 
 list_named(#{log := #{members := Members}}) -> [Node || {_, Node} <- maps:keys(Members)];
 list_named(#{known := #{servers := Servers}}) -> Servers;
 list_named(_Silent) -> [].
+
+list_rivals(#{rivals := Nodes}) -> Nodes;
+list_rivals(_OlderOrSilent) -> [].
 
 to_view(#survey{answers = Answers, listed = Listed, known = Known}) ->
     barrel_p2p_raft_view:new(Answers, Listed, Known).
@@ -124,3 +130,10 @@ remember(Name, Before, After) ->
         true -> barrel_p2p_raft_local:learn(Name, After);
         false -> ok
     end.
+
+%% Only a survey that has awaited the answer of a rival may drop it.
+update_rivals(Name, leader, _Asked, View) ->
+    update_rivals(Name, servers, [], View);
+update_rivals(Name, _Scope, Asked, #{rivals := Found}) ->
+    Unasked = barrel_p2p_raft_local:rivals(Name) -- Asked,
+    barrel_p2p_raft_local:note_rivals(Name, lists:usort(Found ++ Unasked)).

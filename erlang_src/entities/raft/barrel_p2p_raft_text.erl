@@ -40,10 +40,12 @@ describe(no_leader) ->
 describe({disks_lost, Witnesses}) ->
     {["all servers have empty disks, but the group has existed according to ", names(Witnesses)],
         "start the servers with their volumes, or run barrel_p2p raft restore; to begin without "
-        "states, restart those nodes without a directory of the group"};
+        "states, stop all nodes and move the directory of the group away on each"};
 describe({two_groups, Nodes}) ->
     {["another group with the same name, and with other states, is known to ", names(Nodes)],
-        "if a server has started without its volume, give that back; otherwise make a backup of each "
+        "if a server has started without its volume, give that back; if those nodes are of a group that "
+        "you have given up, stop them and move its directory away; "
+        "otherwise make a backup of each "
         "group that runs, and restore the one to keep, which ends both; give all nodes the same servers"};
 describe(unnamed) ->
     {"this VM has no node name, so it is not in the cluster", "run the task on a node, as with rpc"};

@@ -6,7 +6,7 @@
 -module(barrel_p2p_raft_watch).
 
 %% API
--export([observe/3, is_election_due/3, report_failure/3, report_retirement/3]).
+-export([observe/3, is_election_due/3, report_failure/3, report_unstored/2, report_retirement/3]).
 
 -export_type([watch/0]).
 
@@ -66,6 +66,11 @@ report_failure(Name, _Before, undefined) ->
 report_failure(Name, _Before, Reason) ->
     report(error, "the Raft server of this node does not run", Name, Reason).
 
+%% @doc Logs that a client cannot write which group it knows.
+-spec report_unstored(name(), barrel_p2p_raft:reason()) -> ok.
+report_unstored(Name, Reason) ->
+    report(warning, "the Raft group of this node cannot be kept on disk", Name, Reason).
+
 %% @doc Logs that the disk of this node has left its group.
 -spec report_retirement(name(), removed | replaced, LogDir :: binary()) -> ok.
 report_retirement(Name, removed, LogDir) ->
@@ -101,7 +106,7 @@ log_rivals(Name, Rivals, #watch{rivals = Logged} = Watch) ->
         [] ->
             Watch;
         _ ->
-            ok = report(error, "two Raft groups have the same name", Name, {two_groups, Rivals}),
+            ok = report(error, "two Raft groups have the same name, so neither serves requests", Name, {two_groups, Rivals}),
             Watch#watch{rivals = Rivals}
     end.
 

@@ -14,18 +14,22 @@
 entities([], _Timeout) ->
     {ok, list()}.
 
-%% @doc Lists the keys that have lost updates in the last hour, and each netsplit whose keys may be missing.
+%% @doc Lists the keys that have lost updates, with the whole state that has not continued.
 -spec losses([], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 losses([], _Timeout) ->
-    Splits = lists:map(fun describe_split/1, barrel_p2p_entity_map_splits:list()),
-    Keys = lists:map(fun describe_loss/1, barrel_p2p_entity_loss_list:list()),
-    {ok, Splits ++ Keys}.
+    {ok, lists:map(fun describe_loss/1, barrel_p2p_entity_losses:list())}.
 
-describe_split({Name, AtMs}) ->
-    #{entities => to_text(Name), key => <<"(unknown keys, see doctor)">>, time => format_time(AtMs div 1000)}.
+describe_loss(#{entities := Name, key := Key, at := At, lost := Lost}) ->
+    #{
+        entities => to_text(Name),
+        key => barrel_p2p_entity_stats:to_text(Key),
+        time => format_time(At),
+        state => describe_state(Lost)
+    }.
 
-describe_loss(#{entities := Name, key := Key, at := At}) ->
-    #{entities => to_text(Name), key => barrel_p2p_entity_stats:to_text(Key), time => format_time(At)}.
+describe_state({state, Saved}) -> unicode:characters_to_binary(barrel_p2p_text:term(Saved));
+describe_state(deleted) -> <<"(deleted)">>;
+describe_state(unknown) -> undefined.
 
 format_time(Seconds) ->
     list_to_binary(calendar:system_time_to_rfc3339(Seconds, [{offset, "Z"}])).

@@ -14,29 +14,28 @@
 
 -type facts() :: #{
     entities := [barrel_p2p_entity_stats:stats()],
-    lost_keys := [barrel_p2p_entity_loss_list:loss()],
-    splits := [barrel_p2p_entity_map_splits:split()],
+    lost_keys := [barrel_p2p_entity_losses:loss()],
     refused_maps := [barrel_p2p_entity_map_claim:refusal()]
 }.
 
 -define(MAX_NAMED, 5).
+-define(REPORTED_S, 3600).
 
 %% @doc Collects the data.
 -spec facts() -> facts().
 facts() ->
+    Oldest = os:system_time(second) - ?REPORTED_S,
     #{
         entities => barrel_p2p_entity_stats:list(),
-        lost_keys => barrel_p2p_entity_loss_list:list(),
-        splits => barrel_p2p_entity_map_splits:list(),
+        lost_keys => [Loss || #{at := At} = Loss <- barrel_p2p_entity_losses:list(), At >= Oldest],
         refused_maps => barrel_p2p_entity_map_claim:refusals()
     }.
 
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
-findings(#{entities := All, lost_keys := Lost, splits := Splits, refused_maps := Refusals}) ->
+findings(#{entities := All, lost_keys := Lost, refused_maps := Refusals}) ->
     ByName = maps:groups_from_list(fun(#{entities := Name}) -> Name end, Lost),
     lists:append([store(Stats) ++ failing(Stats) ++ blocking(Stats) || Stats <- All]) ++
-        lists:map(fun barrel_p2p_entity_map_splits:finding/1, Splits) ++
         lists:map(fun lost/1, maps:to_list(ByName)) ++ lists:map(fun refused/1, Refusals).
 
 lost({Name, Losses}) ->

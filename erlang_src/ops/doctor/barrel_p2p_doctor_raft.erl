@@ -21,6 +21,7 @@
     refusals => [barrel_p2p_raft:reason()],
     %% the backups that servers of replaced groups have written
     kept => [binary()],
+    outdated => {ok, {What :: string(), Remedy :: string()}} | none,
     running := [ra | aten]
 }.
 %% A server has the counts of its last survey.
@@ -58,6 +59,7 @@ add_node_facts(Groups) ->
         unused => [Name || Name <- Stored, not barrel_p2p_admin_entities:is_in_use(Name)],
         refusals => lists:flatmap(fun barrel_p2p_raft_claim:refusals/1, barrel_p2p_raft:groups()),
         kept => lists:flatmap(fun barrel_p2p_raft_successor:list_kept/1, barrel_p2p_raft:groups()),
+        outdated => barrel_p2p_raft_dependency:find_outdated(),
         running => [App || {App, _, _} <- application:which_applications(), is_of_ra(App)]
     }.
 
@@ -70,7 +72,15 @@ findings(#{groups := Groups} = Facts) ->
     OfGroups = [Finding || Info <- Groups, Finding <- check_group(Info, Facts)],
     Refusals = [to_error(raft_entities_renamed, Reason) || Reason <- maps:get(refusals, Facts, [])],
     Kept = [to_error(raft_replaced, {replaced, File}) || File <- maps:get(kept, Facts, [])],
-    check_children(Facts) ++ Refusals ++ Kept ++ OfGroups ++ check_client(Facts).
+    check_children(Facts) ++ Refusals ++ Kept ++ OfGroups ++ check_client(Facts) ++ check_version(Facts).
+
+check_version(#{outdated := {ok, {What, Remedy}}, groups := Groups}) ->
+    case [Name || #{name := Name, local := server} <- Groups] of
+        [] -> [];
+        [_ | _] -> [barrel_p2p_finding:new(ra_outdated, notice, What, Remedy, #{})]
+    end;
+check_version(#{}) ->
+    [].
 
 to_error(Id, Reason) ->
     {Cause, Remedy} = barrel_p2p_raft_text:explain(Reason),
@@ -113,7 +123,7 @@ check_rivals(#{status := {error, {two_groups, _}}}) ->
     [];
 check_rivals(#{rivals := Rivals} = Info) ->
     {Cause, Remedy} = barrel_p2p_raft_text:explain({two_groups, Rivals}),
-    [new(raft_rivals, error, [" exists twice: ", Cause], Remedy, Info)].
+    [new(raft_rivals, error, [" serves no requests, because it exists twice: ", Cause], Remedy, Info)].
 
 check_voters(#{status := ok, servers := Servers} = Info) ->
     Voters = length([Role || #{role := Role} <- Servers, Role =/= learner]),

@@ -23,6 +23,17 @@ defmodule BarrelP2P.EntityTest do
     defdelegate handle_call(request, from, state), to: Counter
   end
 
+  defmodule Tags do
+    use BarrelP2P.Entity, store: {:map, :tags}, partitions: 1
+
+    @impl true
+    def init(_key, {:saved, tags}), do: {:ok, tags}
+    @impl true
+    def handle_call(:get, _from, tags), do: {:reply, Enum.sort(tags), tags}
+    @impl true
+    def merge(_key, ours, theirs), do: MapSet.union(ours, theirs)
+  end
+
   setup do
     :ok = :barrel_p2p_shard_children.discard_state(Counter, :all)
   end
@@ -45,6 +56,13 @@ defmodule BarrelP2P.EntityTest do
       assert Custom.call(:key, {:add, 2}) == {30_000, 2}
       assert :barrel_p2p_entity.call({:custom, 1}, :key, :get, 30_000) == 2
       assert stop_supervised(:custom) == :ok
+    end
+
+    test "merge resolves a conflict" do
+      {:ok, _} = :barrel_p2p_map.new(:tags)
+      for fence <- [1, 2], do: :ok = :barrel_p2p_map.put(:tags, {:key, fence}, MapSet.new([fence]))
+      start_supervised!(Tags)
+      assert Tags.call(:key, :get) == [1, 2]
     end
 
     test "a wrong option is named" do

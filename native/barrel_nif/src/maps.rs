@@ -181,6 +181,25 @@ fn map_erase<'a>(
     }))
 }
 
+#[rustler::nif]
+fn map_remove_exact<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    id: u64,
+    map: u64,
+    key: Binary<'a>,
+    value: Binary<'a>,
+) -> NifResult<Term<'a>> {
+    let map = topic(map)?;
+    let key = key.as_slice().to_vec();
+    let value = value.as_slice().to_vec();
+    Ok(with_gossip(env, &node, |running| {
+        let remove = move |node: &mut Node, now| node.map_remove_exact(now, map, &key, &value);
+        running.gossip.write_map(id, map, remove)?;
+        Ok(atoms::ok().encode(env))
+    }))
+}
+
 /// Reports when `others` other replicas have the current entry of a key, or after `ms`.
 #[rustler::nif]
 fn map_await_copies<'a>(

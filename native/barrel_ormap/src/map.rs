@@ -317,6 +317,32 @@ impl LwwMap {
         true
     }
 
+    /// Removes a key only if it has this value. The removal gets the stamp of that value, so every
+    /// later write of the key survives it, also one that this replica has not seen.
+    pub fn remove_exact(&mut self, now: Now, clock: &Clock, key: &[u8], value: &[u8]) {
+        let current = self.index.current(key);
+        let Some(old) = current.filter(|old| !old.is_removal() && old.pair.value() == value) else {
+            return;
+        };
+        let hlc = old.hlc;
+        let writer = Some(old.writer());
+        let birth = Birth {
+            moves: 0,
+            ..old.birth()
+        };
+        self.set_time(now, clock);
+        self.append(|log, seq, now| {
+            let add = Add {
+                seq,
+                hlc,
+                writer,
+                pair: Pair::new(key, &[]),
+            };
+            Entry::new(log, add, vec![birth], now)
+        });
+        self.finish_update();
+    }
+
     /// Writes a removal for a key that has no value here, but may have one on another replica.
     pub fn remove_unseen(&mut self, now: Now, clock: &mut Clock, key: &[u8]) {
         if key.len() < MAX_PAIR {

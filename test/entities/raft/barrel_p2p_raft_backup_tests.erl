@@ -13,7 +13,8 @@ a_backup_is_read_as_it_was_written_test() ->
     Check = fun(Content) ->
         with_backup(Content, fun(File) -> ?assert({ok, Content} =:= read(File)) end)
     end,
-    lists:foreach(Check, [content(#{}), small(), large()]).
+    Claims = [{claim, carts, {cart, undefined}, [rooms]}],
+    lists:foreach(Check, [content(#{}), small(), large(), (small())#{claims := Claims}]).
 
 a_backup_is_private_and_replaces_no_file_test() ->
     with_backup(small(), fun(File) ->
@@ -81,7 +82,7 @@ rows(Count, Bytes) ->
     maps:from_list([{<<N>>, {N + 1, N, binary:copy(<<N>>, Bytes)}} || N <- lists:seq(1, Count)]).
 
 content(Tables) ->
-    #{name => shop, group => [[{barrel_p2p_raft_1, a@host}]], tables => Tables}.
+    #{name => shop, group => [[{barrel_p2p_raft_1, a@host}]], tables => Tables, claims => []}.
 
 refusal(File, Bytes) ->
     ok = file:delete(File),

@@ -291,6 +291,24 @@ impl Node {
         Ok(had)
     }
 
+    /// Removes one value of a key, and no later write. See [`LwwMap::remove_exact`].
+    ///
+    /// # Errors
+    /// If the map is not open.
+    pub fn map_remove_exact(
+        &mut self,
+        now: Now,
+        map: Topic,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), WriteError> {
+        let store = self.stores.maps.get_mut(&map);
+        let store = store.ok_or(WriteError::NoSuchMap)?;
+        store.remove_exact(now, &self.clock, key, value);
+        self.pump(now);
+        Ok(())
+    }
+
     /// Hides a remote value that the application's validator has refused. The value is still
     /// stored and replicated.
     pub fn map_reject(&mut self, now: Now, map: Topic, key: &[u8], value: &[u8]) {

@@ -256,6 +256,35 @@ fn a_removal_wins_against_an_earlier_write_that_it_has_not_seen() {
 }
 
 #[test]
+fn an_exact_removal_spares_every_write_that_it_has_not_seen() {
+    let [mut a, mut b, mut c] = three();
+    let keys = ["unchanged", "seen", "unseen"];
+    for key in keys {
+        b.put(key, "old");
+    }
+    c.pull(&b);
+    b.put("seen", "new");
+    a.pull(&b);
+    b.put("unseen", "new");
+    a.now.wall_ms += 1000;
+    for key in keys {
+        a.map.remove_exact(a.now, &a.clock, key.as_bytes(), b"old");
+    }
+    c.pull(&a);
+    assert_eq!(keys.map(|key| c.get(key)), [None, Some("new"), None]);
+    c.pull(&b);
+    b.pull(&a);
+    a.pull(&b);
+    for node in [&a, &b, &c] {
+        assert_eq!(
+            keys.map(|key| node.get(key)),
+            [None, Some("new"), Some("new")]
+        );
+        assert_eq!(node.map.root(), a.map.root());
+    }
+}
+
+#[test]
 fn changes_are_reported_in_the_order_of_the_writer() {
     let [mut a, mut b, _] = three();
     a.put("b", "old");

@@ -1,0 +1,53 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The entries of a map that keep the losers of conflicts, for `losses' and `doctor'. The functions
+%%% run in the caller.
+-module(barrel_p2p_entity_map_losses).
+
+%% API
+-export([keep/3, list/1]).
+
+%% @doc Writes a loss for each version. The node that does so logs and counts it.
+-spec keep(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), [barrel_p2p_entity_map_entries:version()]) ->
+    ok | {error, term()}.
+keep(_Spec, _Key, []) ->
+    ok;
+keep(#{store := {map, Map}} = Spec, Key, [{Fence, Content} | Others]) ->
+    MapKey = {<<"lost">>, Key, {Fence, erlang:phash2(Content)}},
+    case barrel_p2p_map:get(Map, MapKey) =:= not_found andalso write(Map, MapKey, encode(Content)) of
+        false ->
+            keep(Spec, Key, Others);
+        ok ->
+            ok = barrel_p2p_entity_losses:report_stored(Spec, Key),
+            keep(Spec, Key, Others);
+        {error, _} = Error ->
+            Error
+    end.
+
+%% A loss is a few bytes larger than its version.
+write(Map, MapKey, Encoded) ->
+    Value = {os:system_time(millisecond), Encoded},
+    case barrel_p2p_map:put(Map, MapKey, Value, barrel_p2p_entity_map_entries:write_options(Map)) of
+        {error, too_large} when is_list(Encoded) -> write(Map, MapKey, <<"too large">>);
+        Result -> Result
+    end.
+
+encode({state, Saved}) -> [Saved];
+encode({deleted, _WallMs}) -> <<"deleted">>.
+
+decode([Saved]) -> {state, Saved};
+decode(<<"deleted">>) -> deleted;
+decode(_TooLarge) -> unknown.
+
+%% @doc Returns the losses in the map of these entities.
+-spec list(barrel_p2p_entity_spec:spec()) -> [barrel_p2p_entity_losses:loss()].
+list(#{name := Name, store := {map, Map}} = Spec) ->
+    Entries = [
+        {Key, barrel_p2p_map:get(Map, MapKey)}
+     || {_, Key, _} = MapKey <- barrel_p2p_entity_map_expiry:list(<<"lost">>, Spec)
+    ],
+    [
+        #{entities => Name, key => Key, at => WallMs div 1000, lost => decode(Encoded)}
+     || {Key, {ok, {WallMs, Encoded}}} <- Entries
+    ].

@@ -1,0 +1,151 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Conflicts in the map store, on one node. The tests write the entries of the other nodes.
+%%% This module is also an entity with `merge'.
+-module(barrel_p2p_entity_conflict_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+-export([init/2, handle_call/3, merge/3]).
+
+-import(test_groups, [await/1]).
+
+init(Key, Given) -> test_entity:init(Key, Given).
+
+handle_call(Request, From, State) -> test_entity:handle_call(Request, From, State).
+
+merge(crashes, _A, _B) -> error(on_purpose);
+merge(hangs, _A, _B) -> receive never -> ok end;
+merge(grows, _A, _B) -> <<0:800000>>;
+merge(_Key, A, B) -> lists:umerge(A, B).
+
+the_standing_of_the_writers_decides_test() ->
+    Rows = [
+        %% the later write, the earlier write, and the winner
+        {{minority, 2}, {majority, 1}, earlier},
+        {{minority, 2}, {half, 1}, earlier},
+        {{majority, 1}, {majority, 2}, earlier},
+        {{majority, 1}, {half, 2}, earlier},
+        {{minority, 1}, {minority, 2}, later},
+        {{half, 1}, {half, 2}, later}
+    ],
+    Check = fun({Later, Earlier, Winner}) ->
+        Fences = #{later => fence(Later), earlier => fence(Earlier)},
+        Chosen = barrel_p2p_entity_map_rank:choose([fence(Later), fence(Earlier)]),
+        ?assertEqual(map_get(Winner, Fences), Chosen, {Later, Earlier})
+    end,
+    lists:foreach(Check, Rows).
+
+conflicts_test_() ->
+    Cases = [
+        fun a_save_fails_if_its_entry_has_changed/0,
+        fun a_late_write_is_kept_as_a_loss_without_a_request/0,
+        fun the_winner_gets_the_highest_fence/0,
+        fun merge_gets_all_sides/0,
+        fun a_merge_that_fails_keeps_the_other_state/0,
+        fun what_was_read_or_only_initialized_is_no_conflict/0,
+        fun a_deletion_conflicts_with_a_write_that_it_has_not_read/0,
+        fun a_loss_is_a_finding_for_an_hour_and_listed_for_a_week/0
+    ],
+    Wrap = fun(Case) -> {atom_to_list(element(2, erlang:fun_info(Case, name))), fun() -> run(Case) end} end,
+    {foreach, fun test_groups:start/0, fun test_groups:stop/1, [{timeout, 120, Wrap(Case)} || Case <- Cases]}.
+
+run(Case) ->
+    {ok, _} = barrel_p2p_map:new(states),
+    try
+        Case()
+    after
+        [ok = gen_server:stop(Host) || #{pid := Host} <- barrel_p2p_entity_stats:specs()]
+    end.
+
+a_save_fails_if_its_entry_has_changed() ->
+    write(a, {majority, 1}, 20),
+    start(test_entity),
+    Overtaken = fun(_, 20) -> {reply, write(a, {majority, 1}, 19), stale} end,
+    ?assertExit({{save_failed, conflict}, _}, call(a, Overtaken)),
+    ?assertExit({{save_failed, too_large}, _}, call(a, {set, <<0:500000>>})),
+    ?assertEqual(20, call(a, add)),
+    await(fun() -> [State || {_, State} <- barrel_p2p_map:to_list(states)] =:= [20] end).
+
+a_late_write_is_kept_as_a_loss_without_a_request() ->
+    write(a, {majority, 1}, 1),
+    start(test_entity),
+    ?assertEqual(2, call(a, add)),
+    write(a, {majority, 1}, late),
+    await(fun() -> losses() =:= [{<<"a">>, <<"late">>}] end),
+    ?assertEqual(2, call(a, get)).
+
+%% An older release reads only that entry.
+the_winner_gets_the_highest_fence() ->
+    write(a, {majority, 1}, kept),
+    write(a, {minority, 1 bsl 41}, cut_off),
+    start(test_entity),
+    ?assertEqual(kept, call(a, get)),
+    [{Fence, kept}] = [{Own, State} || {{a, Own}, State} <- barrel_p2p_map:to_list(states)],
+    ?assert(Fence > fence({minority, 1 bsl 41})),
+    ?assertEqual([{<<"a">>, <<"cut_off">>}], losses()).
+
+merge_gets_all_sides() ->
+    [write(a, {minority, Ms}, [Ms]) || Ms <- [1, 2, 3]],
+    start(?MODULE),
+    ?assertEqual([1, 2, 3], call(a, get)),
+    write(a, {minority, 4}, [4]),
+    await(fun() -> call(a, get) =:= [1, 2, 3, 4] end),
+    ?assertEqual([], losses()).
+
+a_merge_that_fails_keeps_the_other_state() ->
+    Keys = [crashes, grows, hangs],
+    [write(Key, {majority, Ms}, Ms) || Key <- Keys, Ms <- [1, 2]],
+    start(?MODULE),
+    ?assertEqual([2, 2, 2], [call(Key, get) || Key <- Keys]),
+    ?assertEqual([{atom_to_binary(Key), <<"1">>} || Key <- Keys], losses()).
+
+%% The receipts are those of a node that was killed before its removals.
+what_was_read_or_only_initialized_is_no_conflict() ->
+    Receipt = {os:system_time(millisecond), [{fence({majority, 1}), erlang:phash2(old, 1 bsl 32)}]},
+    Keys = [read, rewritten, initialized],
+    [ok = barrel_p2p_map:put(states, {<<"read">>, Key, fence({majority, 2})}, Receipt) || Key <- Keys],
+    [write(Key, {majority, 2}, 2) || Key <- Keys],
+    write(read, {majority, 1}, old),
+    write(rewritten, {majority, 1}, unread),
+    ok = barrel_p2p_map:put(states, {initialized, 0}, 0),
+    start(test_entity),
+    ?assertEqual([3, 3, 3], [call(Key, add) || Key <- Keys]),
+    ?assertEqual([{<<"rewritten">>, <<"unread">>}], losses()).
+
+a_deletion_conflicts_with_a_write_that_it_has_not_read() ->
+    start(test_entity),
+    [{1, ok} = {call(Key, add), barrel_p2p_entity:delete(name, Key)} || Key <- [a, b, again]],
+    ?assertEqual(1, call(again, add)),
+    write(a, {minority, 1}, unread),
+    write(b, {majority, 1 bsl 41}, successor),
+    await(fun() -> losses() =:= [{<<"a">>, <<"unread">>}, {<<"b">>, <<"(deleted)">>}] end),
+    ?assertEqual([0, successor], [call(Key, get) || Key <- [a, b]]).
+
+a_loss_is_a_finding_for_an_hour_and_listed_for_a_week() ->
+    Write = fun(Hours) ->
+        Loss = {os:system_time(millisecond) - Hours * 3600000, [state]},
+        ok = barrel_p2p_map:put(states, {<<"lost">>, Hours, {1, 1}}, Loss)
+    end,
+    lists:foreach(Write, [0, 2, 167, 169]),
+    start(test_entity),
+    await(fun() -> [Key || {Key, _} <- losses()] =:= [<<"0">>, <<"167">>, <<"2">>] end),
+    ?assertMatch(#{lost_keys := [#{key := 0}]}, barrel_p2p_doctor_entities:facts()).
+
+start(Module) ->
+    Options = #{name => name, module => Module, store => {map, states}, partitions => 1},
+    {ok, _} = barrel_p2p_entity:start_link(Options).
+
+call(Key, Request) ->
+    barrel_p2p_entity:call(name, Key, Request, 30000).
+
+write(Key, Writer, State) ->
+    ok = barrel_p2p_map:put(states, {Key, fence(Writer)}, State).
+
+fence({Standing, Ms}) ->
+    barrel_p2p_entity_map_rank:next_fence((1700000000000 + Ms) bsl 16, Standing, 0).
+
+losses() ->
+    {ok, Rows} = barrel_p2p_admin_commands:run("losses", [], 1),
+    lists:sort([{Key, State} || #{key := Key, state := State} <- Rows]).
