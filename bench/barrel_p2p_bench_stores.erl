@@ -275,7 +275,7 @@ time_call(Key, {Request, Expected}) ->
 
 %% The size of a sparse file is more than it occupies.
 read_disk_kib() ->
-    Output = os:cmd("du -sk */" ++ atom_to_list(node()) ++ "/maps 2>/dev/null"),
+    Output = os:cmd("du -sk data/" ++ atom_to_list(node()) ++ "/maps 2>/dev/null"),
     {KiB, "\t" ++ _} = string:to_integer(Output),
     KiB.
 

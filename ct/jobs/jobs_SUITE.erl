@@ -30,6 +30,8 @@ groups() ->
         doctor_names_a_failing_node_and_its_remedy_works,
         callers_on_several_nodes_share_no_job,
         a_drain_waits_for_a_running_job,
+        the_next_owner_waits_only_with_the_key_of_a_running_job,
+        a_drain_lists_a_majority_that_it_would_end,
         other_nodes_take_over_while_a_stop_waits_for_a_job,
         a_worker_continues_after_a_restart_of_the_application,
         a_rolling_deploy_runs_each_job_once,
@@ -111,12 +113,44 @@ a_drain_waits_for_a_running_job(Config) ->
     Held = begin_held_job(Config, A),
     Drain = fun(Ms) -> run(Config, A, fun() -> barrel_p2p:drain(#{timeout => Ms}) end) end,
     ?assertMatch({ok, #{reminders := 1}}, Drain(0)),
-    await_other_partitions(Config, B, Held),
+    await_all_partitions(Config, B),
     end_held_job(Config, A),
     {ok, Open} = Drain(50000),
     ?assertEqual(#{}, maps:with([reminders, handovers], Open)),
     ?assertMatch([{Held, _, A}], await_journal(Config)),
     ok = run(Config, A, fun barrel_p2p:undrain/0).
+
+the_next_owner_waits_only_with_the_key_of_a_running_job(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    start_workers(Config, [A, B], 2),
+    Held = begin_held_job(Config, A),
+    {ok, _} = run(Config, A, fun() -> barrel_p2p:drain(#{timeout => 0}) end),
+    await_all_partitions(Config, B),
+    add(Config, B, [Held], 0),
+    add(Config, B, keys() -- [Held], 0),
+    await_stored(Config, 1),
+    ?assertEqual([A], list_nodes(Held, coordination_node:read_journal(?config(journal, Config)))),
+    end_held_job(Config, A),
+    ?assertEqual([A, B], list_nodes(Held, await_journal(Config))),
+    ok = run(Config, A, fun barrel_p2p:undrain/0).
+
+list_nodes(Wanted, Journal) ->
+    [Node || {Key, _, Node} <- Journal, Key =:= Wanted].
+
+a_drain_lists_a_majority_that_it_would_end(Config) ->
+    [A, B, C] = ?config(nodes, Config),
+    Drain = fun() ->
+        {ok, Open} = barrel_p2p:drain(#{timeout => 0}),
+        ok = barrel_p2p:undrain(),
+        maps:with([quorum], Open)
+    end,
+    ok = ?CLUSTER:kill_node(?config(cluster, Config), C),
+    await_equal(Config, B, fun barrel_p2p_voters:unreachable/0, [C]),
+    ?assertEqual(#{}, run(Config, B, Drain)),
+    start_worker(Config, A, #{quorum => majority}),
+    [await_equal(Config, Node, Drain, #{quorum => [C]}) || Node <- [A, B]],
+    ok = ?CLUSTER:restart_node(?config(cluster, Config), C),
+    await_equal(Config, B, Drain, #{}).
 
 other_nodes_take_over_while_a_stop_waits_for_a_job(Config) ->
     stop_during_a_job(Config, 0).
@@ -130,7 +164,7 @@ stop_during_a_job(Config, Ms) ->
     start_workers(Config, [A, B], 2),
     Held = begin_held_job(Config, A),
     _ = run(Config, A, fun() -> spawn(fun stop_worker/0) end),
-    await_other_partitions(Config, B, Held),
+    await_all_partitions(Config, B),
     _ = run(Config, A, fun() -> erlang:send_after(Ms, held_job, return) end),
     await_ring(Config, [B]),
     ?assertMatch([{Held, _, A}], await_journal(Config)).
@@ -178,7 +212,7 @@ a_stopping_node_gives_up_all_its_queues_and_its_kill_is_no_death(Config) ->
         ok = application:start(slow_stop),
         init:stop()
     end),
-    await_other_partitions(Config, B, Held),
+    await_all_partitions(Config, B),
     Phases = fun() -> [Phase || {#{phase := Phase}, _} <- barrel_p2p_job_starts:entries()] end,
     await_equal(Config, B, Phases, [stopping]),
     kill_and_restart(Config, A),
@@ -340,9 +374,8 @@ await_held_job(Config, Node) ->
 end_held_job(Config, Node) ->
     run(Config, Node, fun() -> held_job ! return end).
 
-await_other_partitions(Config, Node, Held) ->
-    Partition = fun(Key) -> barrel_p2p_reminder_store:partition({jobs, Key, 0}) end,
-    await_equal(Config, Node, fun owned_keys/0, [Key || Key <- keys(), Partition(Key) =/= Partition(Held)]).
+await_all_partitions(Config, Node) ->
+    await_equal(Config, Node, fun owned_keys/0, keys()).
 
 %% Returns the starts when no job is left.
 await_journal(Config) ->

@@ -32,7 +32,7 @@ groups() ->
             [
                 a_queue_runs_on_its_workers_and_a_drain_waits_for_acknowledgements,
                 a_drain_waits_until_the_mailbox_is_read,
-                a_move_waits_for_a_long_run_while_other_jobs_go_on,
+                a_move_waits_for_a_long_run,
                 a_partition_delivers_again_when_its_move_is_called_off,
                 attempts_follow_a_move_and_outlive_a_restart_of_all_nodes,
                 the_next_owner_continues_the_runs_of_a_killed_node,
@@ -88,20 +88,20 @@ a_drain_waits_until_the_mailbox_is_read(Config) ->
     await_stored(Config, 0),
     ?assertEqual(Keys, lists:usort([Key || {Key, _, _} <- journal(Config)])).
 
-a_move_waits_for_a_long_run_while_other_jobs_go_on(Config) ->
+a_move_waits_for_a_long_run(Config) ->
     [A, B, _] = ?config(nodes, Config),
     [Long, Quick, Later | _] = drain_during_a_long_run(Config, ?Q),
     remind(Config, A, [Quick], 0, ?Q),
-    await_stored(Config, 1),
-    [{Long, Fence, A}, {Quick, _, A}] = journal(Config),
+    await_stored(Config, 2),
+    [{Long, Fence, A}] = journal(Config),
     ok = run(Config, A, fun() -> barrel_p2p:ack_reminder(Long, Fence) end),
     await_equal(Config, B, fun() -> barrel_p2p_shard:is_owner({barrel_p2p_queue, jobs}, Long) end, true),
+    await_stored(Config, 0),
     remind(Config, A, [Later], 0, ?Q),
     await_stored(Config, 0),
-    ?assertMatch([{Long, _, A}, {Quick, _, A}, {Later, _, B}], journal(Config)),
+    ?assertMatch([{Long, _, A}, {Quick, _, B}, {Later, _, B}], journal(Config)),
     ok = run(Config, A, fun barrel_p2p:undrain/0).
 
-%% The window is full, so only the end of the drain can open the partition.
 a_partition_delivers_again_when_its_move_is_called_off(Config) ->
     [A | _] = ?config(nodes, Config),
     [Long, Quick | _] = drain_during_a_long_run(Config, #{queue => jobs, window => 1}),

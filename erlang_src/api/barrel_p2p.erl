@@ -292,6 +292,7 @@
     reminders => Unread :: pos_integer(),
     maps => [barrel_p2p_map:name(), ...],
     last_copies => [barrel_p2p_map:name(), ...],
+    quorum => UnreachableVoters :: [node(), ...],
     raft => [{barrel_p2p_raft:name(), barrel_p2p_raft:reason()}, ...]
 }.
 %% The work that was still open when {@link drain/1} returned. An optional key is present only if it

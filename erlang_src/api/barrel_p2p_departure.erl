@@ -100,7 +100,8 @@ hand_over_and_leave(Sup) ->
 
 %% Neither a crash nor a hanging process of the library may keep the node from going, so another process waits.
 hand_over() ->
-    Deadline = add_ms(add_ms(barrel_p2p_time:now_ms(), ?EXTRA_MS), barrel_p2p_ownership:stop_ms()),
+    #{job_ms := JobMs} = barrel_p2p_reminder_server:counts(),
+    Deadline = add_ms(barrel_p2p_time:now_ms() + ?EXTRA_MS, max(JobMs, barrel_p2p_ownership:stop_ms())),
     hand_over(barrel_p2p_directory:members(), Deadline, 0).
 
 hand_over(Members, Deadline, Extensions) ->

@@ -7,7 +7,8 @@
 %%% members of groups. It neither opens nor accepts streams, and in a partial mesh it accepts no new distribution
 %%% channels. Its services and groups stay visible locally, because the remaining work may need them. The node
 %%% stays a member, and open channels stay open. Other nodes take over its partitions and the names that it leads,
-%%% and copy its maps ({@link barrel_p2p_departure}). A server of a Raft group waits until the others have a majority.
+%%% and copy its maps ({@link barrel_p2p_departure}). A server of a Raft group, and a voter
+%%% of `quorum => majority', wait until the others have a majority.
 %%%
 %%% This module has no process: {@link drain/1} waits in the caller, and the state is {@link barrel_p2p_lifecycle}.
 -module(barrel_p2p_drain).
@@ -112,7 +113,30 @@ wait(Deadline, Pause) ->
 %% The other work may write maps, so they come after it.
 copy_maps(Open, Deadline) ->
     Copies = barrel_p2p_departure:copy_maps(Deadline, fun() -> not barrel_p2p_lifecycle:is_draining() end),
-    await_raft(maps:merge(Open, Copies), Deadline).
+    Quorum = barrel_p2p_backoff:poll(fun check_quorum/0, Deadline),
+    await_raft(maps:merge(Open, maps:merge(Copies, Quorum)), Deadline).
+
+check_quorum() ->
+    case {barrel_p2p_voters:check_stop(), barrel_p2p_lifecycle:is_draining()} of
+        {{needed_without, Missing}, true} ->
+            case is_majority_used() of
+                true -> {again, #{quorum => Missing}};
+                false -> {done, #{}}
+            end;
+        _ ->
+            {done, #{}}
+    end.
+
+%% This node also votes for the workers of other nodes.
+is_majority_used() ->
+    Elections = [Quorum || #{quorum := Quorum} <- barrel_p2p_leader:list()],
+    lists:member(majority, Elections ++ barrel_p2p_job_quorum:list_local()) orelse
+        lists:member(majority, list_remote_quorums()).
+
+list_remote_quorums() ->
+    Members = barrel_p2p_directory:members(),
+    Replies = barrel_p2p_protocol:multicall(Members, barrel_p2p_job_quorum, list_local, [], ?MAX_PAUSE_MS),
+    lists:append([Quorums || {_Node, {ok, Quorums}} <- Replies]).
 
 await_raft(Open, Deadline) ->
     Needing = barrel_p2p_raft_health:await_release(Deadline),

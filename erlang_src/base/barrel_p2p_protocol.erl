@@ -18,7 +18,9 @@
 -type version() :: pos_integer().
 %% A node without `tenures' has no gates either. One with `holders' sends a call to the holder of a
 %% tenure, and not to the computed owner. A `retired' function is called only on older nodes.
--type entry() :: mfa() | {retired, mfa()} | {name, atom()} | {name_prefix, string()} | tenures | holders.
+%% A node with `running_keys' begins no run of a key for which a reachable node has recorded a start.
+-type entry() ::
+    mfa() | {retired, mfa()} | {name, atom()} | {name_prefix, string()} | tenures | holders | running_keys.
 
 %% {node(), version()}
 -define(TABLE, ?MODULE).
@@ -77,6 +79,8 @@ table() ->
         {barrel_p2p_reminder_server, counts, 0} => 3,
         {name, barrel_p2p_reminder_claims} => 5,
         {barrel_p2p_cron_owner, accept, 4} => 5,
+        running_keys => 6,
+        {barrel_p2p_job_quorum, list_local, 0} => 6,
 
         %% entities
         {barrel_p2p_entity_stats, count, 1} => 4,

@@ -46,6 +46,8 @@
 -define(RECENT_S, 60).
 -define(REPLY_MS, 5000).
 
+-define(CRASH_REMEDY, "see the crash report; the key continues from its last finished callback").
+
 %%%===================================================================
 %%% Reading
 %%%===================================================================
@@ -154,15 +156,23 @@ record_failure(#{name := Name} = Spec, #{key := Key, step := Step, reason := Rea
     ok = barrel_p2p_telemetry:emit([entity, failure], #{failures => Failures}, Metadata),
     Remedy = find_remedy(Step, Reason, Spec),
     Fields = Facts#{entities => Name, key := to_text(Key), reason := Text, remedy => Remedy},
-    case Step of
+    ok = count_failed_cast(Step, Spec),
+    case {has_crash_report(Reason, Remedy), Step} of
+        {true, _} -> ok;
         %% no caller learns of this failure
-        cast ->
-            ok = increment(failed_casts, Spec),
-            barrel_p2p_log:report(error, "a cast to an entity has failed, and is not repeated", Fields);
-        _ ->
-            warn_each_second(failure_logged_at, "an entity has failed", Fields, Spec)
+        {false, cast} -> barrel_p2p_log:report(error, "a cast to an entity has failed, and is not repeated", Fields);
+        {false, _} -> warn_each_second(failure_logged_at, "an entity has failed", Fields, Spec)
     end,
     Facts#{reason := Text, at => barrel_p2p_time:now_ms()}.
+
+count_failed_cast(cast, Spec) -> increment(failed_casts, Spec);
+count_failed_cast(_Step, _Spec) -> ok.
+
+%% OTP reports the crash of a callback, with the key and the request.
+has_crash_report(Reason, <<?CRASH_REMEDY>>) ->
+    Reason =/= killed andalso not barrel_p2p_child_options:is_normal_exit(Reason);
+has_crash_report(_Reason, _Remedy) ->
+    false.
 
 note_store_failure({Kind, _}, #{counters := Counters}) when Kind =:= save_failed; Kind =:= load_failed ->
     atomics:put(Counters, index(store_failed_at), erlang:system_time(second));
@@ -196,7 +206,7 @@ find_remedy(start, timeout) ->
 find_remedy(start, _Reason) ->
     <<"deploy an init/2 that accepts the key and its state, or call barrel_p2p_entity:delete/2">>;
 find_remedy(_Step, _Reason) ->
-    <<"see the crash report; the key continues from its last finished callback">>.
+    <<?CRASH_REMEDY>>.
 
 find_remedy(queue) -> <<"the key is slower than its callers; use calls, or divide its work among more keys">>;
 find_remedy(processes) -> <<"raise the flag +P of the VM, lower idle, or add nodes">>.

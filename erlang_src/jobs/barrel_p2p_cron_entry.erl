@@ -5,7 +5,7 @@
 -module(barrel_p2p_cron_entry).
 
 %% API
--export([parse/2, times/2]).
+-export([parse/2, times/2, list_surprises/1]).
 
 -export_type([entry/0]).
 
@@ -28,6 +28,7 @@ parse(Queue, [Given | Rest], ByKey) ->
         {ok, #{key := Key}} when is_map_key(Key, ByKey) ->
             {error, {invalid_cron, Given, <<"another entry has this key">>}};
         {ok, #{key := Key} = Entry} ->
+            ok = report_surprises(Queue, Entry),
             parse(Queue, Rest, ByKey#{Key => Entry});
         {error, Cause} ->
             {error, {invalid_cron, Given, Cause}}
@@ -69,3 +70,33 @@ check_times(Entry) ->
 -spec times(entry(), Now :: integer()) -> {ok, {Due :: integer(), Next :: integer()}} | {error, binary()}.
 times(#{schedule := Schedule, timezone := Zone}, Now) ->
     barrel_p2p_calendar:cron_times(Schedule, Zone, Now).
+
+report_surprises(Queue, #{key := Key, schedule := Schedule}) ->
+    Fields = #{queue => Queue, key => barrel_p2p_redact:term(Key), schedule => Schedule},
+    Report = fun({What, Remedy}) -> barrel_p2p_log:report(warning, What, Fields#{remedy => Remedy}) end,
+    lists:foreach(Report, list_surprises(Schedule)).
+
+%% @doc Returns where a valid expression runs more often than it seems to.
+-spec list_surprises(Schedule :: binary()) -> [{What :: string(), Remedy :: binary()}].
+list_surprises(Schedule) ->
+    Fields = lists:reverse(string:tokens(binary_to_list(Schedule), " \t\r\n\v\f")),
+    Sizes = [{"weekday", 7}, {"month", 12}, {"day", 31}, {"hour", 24}, {"minute", 60}, {"second", 60}],
+    Steps = lists:zipwith(fun check_steps/2, Fields, lists:sublist(Sizes, length(Fields))),
+    check_days(Fields) ++ lists:append(Steps).
+
+check_days([[First | _] = Weekday, _Month, Day | _]) when First =/= $+ ->
+    case [Field || Field <- [Day, Weekday], Field =:= "*" orelse Field =:= "?"] of
+        [] ->
+            Remedy = ["if both must match, write the weekday as +", Weekday, "; else use two entries"],
+            [{"a cron schedule runs on its days, and also on its weekdays", iolist_to_binary(Remedy)}];
+        _ ->
+            []
+    end;
+check_days(_Fields) ->
+    [].
+
+check_steps(Field, {Name, Size}) ->
+    Steps = lists:map(fun string:to_integer/1, tl(string:split(Field, "/", all))),
+    What = "a step of a cron schedule exceeds the field " ++ Name ++ ", so it matches each first value",
+    Remedy = <<"list the times, or add a job with the option every">>,
+    [{What, Remedy} || {Step, _} <- Steps, is_integer(Step), Step > Size].

@@ -21,6 +21,8 @@
     due := integer(),
     next := integer(),
     since := integer(),
+    %% an older worker does not send it
+    schedule => {Expression :: binary(), Zone :: binary()},
     payload := term(),
     quorum := barrel_p2p_leader:quorum()
 }.
@@ -188,7 +190,16 @@ has_run(Due, #stored{queue = Queue, fences = Fences, times = #{early := Early}})
 %% new or changed entry begins at its next time.
 needs_run(#{due := Due, since := Since}, _Stored) when Due > Since -> true;
 needs_run(_Offer, #stored{job = #{repeat := {_, _}, at := At}, now = Now}) -> At =< Now;
-needs_run(#{since := Since}, #stored{times = #{next := Expected}}) -> Expected =< Since.
+needs_run(#{since := Since} = Offer, #stored{times = #{next := Expected}}) ->
+    Expected =< Since andalso is_scheduled(Expected, Offer).
+
+is_scheduled(Time, #{schedule := {Expression, Zone}}) ->
+    case barrel_p2p_calendar:cron_times(Expression, Zone, Time) of
+        {ok, {Last, _Next}} -> Last =:= Time;
+        {error, _} -> true
+    end;
+is_scheduled(_Time, #{}) ->
+    true.
 
 %% A fence has milliseconds above 16 further bits. An acknowledgement names no queue, so these differ.
 to_fence(Queue, Due) ->

@@ -72,9 +72,9 @@ step(Now, #state{entry = Entry, phase = {offering, _}} = State) ->
     end.
 
 offer(Due, Next, Now, #state{queue = Queue, entry = #{key := Key, payload := Payload}} = State) ->
-    #state{since = Since, quorum = Quorum} = State,
+    #state{since = Since, quorum = Quorum, entry = #{schedule := Expression, timezone := Zone}} = State,
     Offer = #{due => Due, next => Next, since => Since, payload => Payload, quorum => Quorum},
-    case barrel_p2p_cron_owner:offer(Queue, Key, Offer) of
+    case barrel_p2p_cron_owner:offer(Queue, Key, Offer#{schedule => {Expression, Zone}}) of
         ok -> sleep(0, State#state{since = Now, phase = {waiting, Next}});
         {error, Reason} -> retry(Reason, State)
     end.

@@ -31,7 +31,7 @@
 %% @doc Starts an attempt, and returns its guard.
 -spec start_link(job(), Payload :: term(), barrel_p2p_queue:options()) -> pid().
 start_link(#{id := {_, Key, _}} = Job, Payload, #{run := Run, timeout := Timeout}) ->
-    Arguments = [Key, Payload, maps:with([fence, attempt], Job)],
+    Arguments = [Key, Payload, maps:with([fence, attempt, scheduled_at], Job)],
     proc_lib:spawn_link(?MODULE, guard, [self(), Run, Arguments, Timeout]).
 
 %% @doc Returns the result for the exit reason of a guard.

@@ -18,7 +18,7 @@
 -module(barrel_p2p_job_batch).
 
 %% API
--export([new/2, next/2, handle_event/2, end_job/3, reset/1]).
+-export([new/2, next/2, handle_event/2, end_job/3, reset/1, drop_partition/2]).
 -export([scope/1, is_starting/1, ids/1, has_quorum/1]).
 
 -export_type([batch/0, context/0, action/0]).
@@ -90,7 +90,7 @@ next(_Context, #batch{state = {resting, _}} = Batch) ->
     {none, Batch};
 next(#{scopes := Scopes} = Context, #batch{state = {alone, _}} = Batch) ->
     %% the job was cancelled just before its delivery if the pool is empty
-    case lists:member(queue, Scopes) of
+    case lists:member(node, Scopes) of
         true -> next(Context, Batch#batch{state = idle});
         false -> {none, Batch}
     end;
@@ -132,7 +132,7 @@ prepare([{Id, Attempt} = First | Others], Context, Batch) ->
             {none, prepare_alone(Scope, First, Context, Batch)}
     end.
 
-%% After a kill many jobs must run alone. The jobs that are due get a turn between them.
+%% After two kills many jobs must run alone. The jobs that are due get a turn between them.
 prepare_alone(_Scope, {Id, _}, _Context, #batch{yielded = #{} = Yielded} = Batch) when
     not is_map_key(Id, Yielded)
 ->
@@ -163,7 +163,7 @@ record(Scope, Claims, #{phase := Phase}, #batch{queue = Queue, quorum = Quorum} 
     Record = fun() ->
         Result =
             try
-                ok = barrel_p2p_job_starts:record(Claims, Phase, write_options(Scope)),
+                ok = barrel_p2p_job_starts:record(Claims, Phase, write_options(Scope, Claims)),
                 barrel_p2p_job_quorum:confirm(Quorum)
             catch
                 %% a process of the library restarts
@@ -174,8 +174,9 @@ record(Scope, Claims, #{phase := Phase}, #batch{queue = Queue, quorum = Quorum} 
     _ = barrel_p2p_spawn:unlinked(Record),
     Batch#batch{state = {recording, Scope, Claims, Ref}, short = 0}.
 
-write_options(Scope) ->
-    case Scope =/= shared andalso barrel_p2p_directory:members() =/= [] of
+write_options(Scope, Claims) ->
+    IsSuspect = Scope =:= node orelse lists:any(fun barrel_p2p_job_deaths:has_death/1, Claims),
+    case IsSuspect andalso barrel_p2p_directory:members() =/= [] of
         true -> #{copies => 2, timeout => ?COPY_MS};
         false -> #{}
     end.
@@ -222,12 +223,15 @@ set_quorum(false, #batch{queue = Queue, quorum = Quorum} = Batch) ->
 
 %% @doc Handles the end of a job. Other results than a snooze end the attempt, and so its deaths.
 -spec end_job(barrel_p2p_reminder_delivery:run(), barrel_p2p_job_result:result(), batch()) -> batch().
-end_job(#{id := Id}, {snooze, _}, #batch{state = {alone, _}} = Batch) ->
+end_job(#{id := Id} = Job, {snooze, _}, Batch) ->
     _ = barrel_p2p_spawn:unlinked(barrel_p2p_job_deaths, forget, [Id]),
+    free_place(Job, Batch);
+end_job(Job, _Result, Batch) ->
+    free_place(Job, Batch).
+
+free_place(_Job, #batch{state = {alone, _}} = Batch) ->
     Batch#batch{state = idle};
-end_job(_Job, _Result, #batch{state = {alone, _}} = Batch) ->
-    Batch#batch{state = idle};
-end_job(#{started := Started}, _Result, #batch{short = Short} = Batch) ->
+free_place(#{started := Started}, #batch{short = Short} = Batch) ->
     case erlang:convert_time_unit(erlang:monotonic_time() - Started, native, millisecond) of
         Ms when Ms < ?SHORT_MS -> Batch#batch{short = Short + 1};
         _ -> Batch
@@ -237,6 +241,18 @@ end_job(#{started := Started}, _Result, #batch{short = Short} = Batch) ->
 -spec reset(batch()) -> batch().
 reset(#batch{state = {alone, _}} = Batch) -> Batch;
 reset(Batch) -> Batch#batch{state = idle}.
+
+%% @doc Drops those of one partition, whose next owner would otherwise wait for them.
+-spec drop_partition(barrel_p2p_ring_rendezvous:partition(), batch()) -> batch().
+drop_partition(Partition, #batch{state = {recording, Scope, Claims, Ref}} = Batch) ->
+    Batch#batch{state = {recording, Scope, without_partition(Partition, Claims), Ref}};
+drop_partition(Partition, #batch{state = {ready, Scope, Claims, Ref, Reachable}} = Batch) ->
+    Batch#batch{state = {ready, Scope, without_partition(Partition, Claims), Ref, Reachable}};
+drop_partition(_Partition, Batch) ->
+    Batch.
+
+without_partition(Partition, Claims) ->
+    [Claim || {Id, _} = Claim <- Claims, barrel_p2p_reminder_store:partition(Id) =/= Partition].
 
 %%%===================================================================
 %%% Reading

@@ -9,7 +9,8 @@
 -module(barrel_p2p_job_deaths).
 
 %% API
--export([fate/2, judge/2, describe/2, forget/1, withhold/4, is_waiting/1, has_lost_vm/2, report_alone/1]).
+-export([fate/2, judge/2, runs_elsewhere/2, has_death/1, describe/2, forget/1]).
+-export([withhold/4, is_waiting/1, has_lost_vm/2, report_alone/1]).
 
 -export_type([scope/0, reason/0, reachable/0]).
 
@@ -20,7 +21,7 @@
 %% The members that other nodes reach. After a netsplit, this node may not know that yet.
 -type reachable() :: [{node(), Incarnation :: integer()}].
 %% Where no other job may run beside a job.
--type scope() :: shared | queue | node.
+-type scope() :: shared | node.
 -type reason() :: {dead | unreachable, [node()]}.
 -type verdict() :: scope() | elsewhere | {withhold, reason()}.
 
@@ -53,23 +54,32 @@ member_fate(Node, Incarnation) ->
             end
     end.
 
-%% @doc Returns how an attempt may begin on this node. `elsewhere': a reachable node has begun it.
+%% @doc Returns how an attempt may begin on this node.
 -spec judge(claim(), reachable()) -> verdict().
 judge({Id, Attempt}, Reachable) ->
-    decide(fates(Id, Attempt, Reachable)).
+    case runs_elsewhere(Id, Reachable) of
+        true -> elsewhere;
+        false -> decide(fates(Id, Attempt, Reachable))
+    end.
+
+%% @doc Whether a reachable node has begun a job with this key, as the former owner of its partition may.
+-spec runs_elsewhere(id(), reachable()) -> boolean().
+runs_elsewhere(Id, Reachable) ->
+    lists:any(fun(Start) -> fate(Start, Reachable) =:= alive end, barrel_p2p_job_starts:find_by_key(Id)).
+
+%% @doc Whether a VM has died in this attempt.
+-spec has_death(claim()) -> boolean().
+has_death({Id, Attempt}) ->
+    nodes_with(dead, fates(Id, Attempt, [])) =/= [].
 
 %% A job is alone on its node before its last death, so that no other job is set aside.
 -spec decide([{fate(), barrel_p2p_job_starts:start()}]) -> verdict().
-decide([]) ->
-    shared;
 decide(Fates) ->
-    case {lists:keymember(alive, 1, Fates), nodes_with(dead, Fates), nodes_with(unreachable, Fates)} of
-        {true, _, _} -> elsewhere;
-        {_, Dead, _} when length(Dead) >= ?MAX_DEATHS -> {withhold, {dead, Dead}};
-        {_, Dead, Open} when length(Dead) + length(Open) >= ?MAX_DEATHS -> {withhold, {unreachable, Open}};
-        {_, Dead, Open} when length(Dead) + length(Open) =:= ?MAX_DEATHS - 1 -> judge_last_run(Open);
-        {_, [], _} -> shared;
-        {_, _, _} -> queue
+    case {nodes_with(dead, Fates), nodes_with(unreachable, Fates)} of
+        {Dead, _} when length(Dead) >= ?MAX_DEATHS -> {withhold, {dead, Dead}};
+        {Dead, Open} when length(Dead) + length(Open) >= ?MAX_DEATHS -> {withhold, {unreachable, Open}};
+        {Dead, Open} when length(Dead) + length(Open) =:= ?MAX_DEATHS - 1 -> judge_last_run(Open);
+        {_, _} -> shared
     end.
 
 %% The last death must end neither the cluster nor its majority. The job would stop all others, and

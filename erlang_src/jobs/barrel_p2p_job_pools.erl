@@ -6,15 +6,15 @@
 %%% `{{pool_down, Queue}, Monitor, process, Worker, Reason}' and `{timeout, Timer, sweep_starts}'.
 %%%
 %%% A worker reports the end of each job. So a job needs no timer here, and it keeps
-%%% its place and its partition also when its reminder is cancelled.
+%%% its place also when its reminder is cancelled or its partition moves.
 -module(barrel_p2p_job_pools).
 -behaviour(barrel_p2p_reminder_delivery).
 -behaviour(barrel_p2p_reminder_pools).
 
 %% barrel_p2p_reminder_delivery
--export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2, has_spare/2]).
+-export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2]).
 %% barrel_p2p_reminder_pools
--export([find_worker/2, timeout_ms/2, is_running/2, counts/1]).
+-export([find_worker/2, timeout_ms/2, is_running/2, list_announced/1, runs_elsewhere/1, counts/1]).
 -export([refresh_starts/1, withhold/4, report/3, add_starts/2, forget_deaths/1]).
 
 -export_type([pools/0, job/0]).
@@ -94,8 +94,7 @@ context(Queue, #pool{jobs = Jobs, retries = Retries, options = #{concurrency := 
 free_scopes(Jobs, Others) ->
     case {lists:any(fun needs_node/1, Others), map_size(Jobs), lists:any(fun is_busy/1, Others)} of
         {true, _, _} -> [];
-        {false, 0, false} -> [shared, queue, node];
-        {false, 0, true} -> [shared, queue];
+        {false, 0, false} -> [shared, node];
         {false, _, _} -> [shared]
     end.
 
@@ -147,6 +146,12 @@ handle_event({info, {{barrel_p2p_job_batch, Queue}, Event}}, Now, Pools) ->
         _ ->
             {[], sweep_within(0, Now, Pools)}
     end;
+handle_event({abandon, Queue, Partition, _Open}, Now, #pools{by_queue = ByQueue} = Pools) when
+    is_map_key(Queue, ByQueue)
+->
+    #pool{batch = Batch} = Pool = map_get(Queue, ByQueue),
+    Dropped = Pool#pool{batch = barrel_p2p_job_batch:drop_partition(Partition, Batch)},
+    {[], sweep_within(0, Now, store(Dropped, Pools))};
 handle_event({step, _IsLeft}, Now, #pools{by_queue = ByQueue, read_at = At} = Pools) when
     map_size(ByQueue) > 0, At =:= undefined orelse Now - At >= ?DEPARTURE_MS
 ->
@@ -216,9 +221,12 @@ update_phases(#pools{by_queue = ByQueue, departure = Departure} = Pools) ->
     Pools#pools{by_queue = maps:map(Update, ByQueue)}.
 
 is_served_elsewhere(Queue) ->
+    list_other_workers(Queue) -- barrel_p2p_voter_roster:departing() =/= [].
+
+list_other_workers(Queue) ->
     case barrel_p2p_rings:find(barrel_p2p_reminder_store:ring(Queue)) of
-        {ok, _, Nodes} -> Nodes -- [node() | barrel_p2p_voter_roster:departing()] =/= [];
-        _ -> false
+        {ok, _, Nodes} -> Nodes -- [node()];
+        _ -> []
     end.
 
 set_phase(_Phase, #pool{phase = closed} = Pool) -> Pool;
@@ -283,16 +291,6 @@ timeout_ms(Queue, #pools{by_queue = ByQueue}) ->
         _ -> 0
     end.
 
-%% @doc Whether a further job of a queue can begin.
--spec has_spare(queue(), pools()) -> boolean().
-has_spare(Queue, #pools{by_queue = ByQueue}) ->
-    case ByQueue of
-        #{Queue := #pool{phase = open, jobs = Jobs, batch = Batch, options = #{concurrency := Max}}} ->
-            map_size(Jobs) < Max andalso barrel_p2p_job_batch:scope(Batch) =:= shared;
-        _ ->
-            false
-    end.
-
 %% @doc Whether a job with the key of this reminder runs.
 -spec is_running(id(), pools()) -> boolean().
 is_running({Queue, Key, _}, #pools{by_queue = ByQueue}) ->
@@ -300,6 +298,26 @@ is_running({Queue, Key, _}, #pools{by_queue = ByQueue}) ->
         #{Queue := #pool{jobs = Jobs}} -> is_map_key(Key, Jobs);
         _ -> false
     end.
+
+%% @doc Returns the running jobs whose starts are in the map, if all other nodes of their queue heed them.
+-spec list_announced(pools()) -> [id()].
+list_announced(#pools{by_queue = ByQueue}) ->
+    [
+        Id
+     || {Queue, #pool{jobs = Jobs}} <- maps:to_list(ByQueue),
+        do_others_heed_starts(Queue),
+        Id <- maps:values(Jobs),
+        barrel_p2p_job_starts:has_own(Id)
+    ].
+
+do_others_heed_starts(Queue) ->
+    Others = list_other_workers(Queue),
+    lists:usort([barrel_p2p_protocol:supports(Node, running_keys) || Node <- Others]) =:= [yes].
+
+%% @doc Whether a reachable node runs a job with the key of this reminder.
+-spec runs_elsewhere(id()) -> boolean().
+runs_elsewhere(Id) ->
+    barrel_p2p_job_deaths:runs_elsewhere(Id, []).
 
 %% @doc Counts the running jobs of each pool, and the results since it was opened.
 -spec counts(pools()) -> #{queue() => counts()}.

@@ -36,8 +36,9 @@ call({Module, Function}, Arguments) ->
     catch
         Kind:Reason:Stacktrace ->
             Frames = lists:takewhile(fun(Frame) -> element(1, Frame) =/= ?MODULE end, Stacktrace),
-            Failure = describe(inspect({Kind, Reason}), Kind, normalize(Kind, Reason, Frames), Frames),
-            {failed, Failure#{stacktrace => inspect(Frames)}}
+            Text = format_as_elixir(format_banner, [Kind, Reason, Frames], {Kind, Reason}),
+            Failure = describe(Text, Kind, normalize(Kind, Reason, Frames), Frames),
+            {failed, Failure#{stacktrace => format_as_elixir(format_stacktrace, [Frames], Frames)}}
     end.
 
 %% @doc Returns the result of a job that an exit signal has ended. Runs no user code.
@@ -95,6 +96,20 @@ normalize(Kind, Reason, Frames) ->
         error -> Reason
     end.
 
+%% The message of an exception could show hidden fields.
+format_as_elixir(Function, Arguments, Term) ->
+    IsPlain = barrel_p2p_redact:term(Arguments) =:= Arguments,
+    case IsPlain andalso call_elixir('Elixir.Exception', Function, Arguments) of
+        {ok, Text} ->
+            Lines = [string:trim(Line) || Line <- string:lexemes(to_valid(Text), "\n")],
+            shorten(barrel_p2p_text:line(lists:join(" | ", Lines)));
+        _ ->
+            inspect(Term)
+    end.
+
+to_valid(Text) ->
+    <<<<Char/utf8>> || <<Char/utf8>> <= binary:part(Text, 0, min(byte_size(Text), 2 * ?MAX_CHARS))>>.
+
 inspect(Term) ->
     case barrel_p2p_redact:term(Term) of
         Term ->
@@ -116,7 +131,7 @@ call_elixir(Module, Function, Arguments) ->
     end.
 
 format(Term) ->
-    shorten(lists:flatten(io_lib:format("~0tp", [Term], [{chars_limit, ?MAX_CHARS}]))).
+    shorten(unicode:characters_to_list(barrel_p2p_text:term(Term, ?MAX_CHARS))).
 
 shorten(Chars) ->
     <<<<Char/utf8>> || Char <- lists:sublist(Chars, 2 * ?MAX_CHARS)>>.

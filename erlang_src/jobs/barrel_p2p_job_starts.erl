@@ -9,7 +9,7 @@
 -module(barrel_p2p_job_starts).
 
 %% Reading
--export([find/1, find/2, entries/0, vm/0]).
+-export([find/1, find/2, find_by_key/1, has_own/1, entries/0, vm/0]).
 %% Writing the map
 -export([fit/1, record/3, update/3]).
 %% Writing the index
@@ -32,7 +32,7 @@
 
 %% {MapKey, start(), [claim()]}
 -define(ENTRIES, barrel_p2p_reminder_start_entries).
-%% {id(), Attempt, MapKey}
+%% {{Queue, Key}, Fence, Attempt, MapKey}
 -define(BY_JOB, barrel_p2p_reminder_starts_by_job).
 -define(FORMAT, 2).
 %% Half of what an entry of the map can have.
@@ -46,14 +46,26 @@
 
 %% @doc Returns the starts of all attempts of a reminder.
 -spec find(id()) -> [start()].
-find(Id) ->
-    [Start || {_, _, MapKey} <- barrel_p2p_ets:lookup(?BY_JOB, Id), Start <- find_start(MapKey)].
+find({Queue, Key, Fence}) ->
+    Rows = barrel_p2p_ets:lookup(?BY_JOB, {Queue, Key}),
+    [Start || {_, Of, _, MapKey} <- Rows, Of =:= Fence, Start <- find_start(MapKey)].
 
 %% @doc Returns the starts of one attempt.
 -spec find(id(), Attempt :: {term(), non_neg_integer()}) -> [start()].
-find(Id, Attempt) ->
-    Rows = barrel_p2p_ets:lookup(?BY_JOB, Id),
-    [Start || {_, Of, MapKey} <- Rows, Of =:= Attempt, Start <- find_start(MapKey)].
+find({Queue, Key, Fence}, Attempt) ->
+    Rows = barrel_p2p_ets:lookup(?BY_JOB, {Queue, Key}),
+    [Start || {_, Job, Of, MapKey} <- Rows, {Job, Of} =:= {Fence, Attempt}, Start <- find_start(MapKey)].
+
+%% @doc Like {@link find/1}, and also for the reminders that this one has replaced.
+-spec find_by_key(id()) -> [start()].
+find_by_key({Queue, Key, _Fence}) ->
+    [Start || {_, _, _, MapKey} <- barrel_p2p_ets:lookup(?BY_JOB, {Queue, Key}), Start <- find_start(MapKey)].
+
+%% @doc Whether the map has a start of a reminder that other nodes take for one of this VM.
+-spec has_own(id()) -> boolean().
+has_own(Id) ->
+    Own = {vm(), barrel_p2p_endpoint:incarnation()},
+    lists:member(Own, [{Vm, Incarnation} || #{vm := Vm, incarnation := Incarnation} <- find(Id)]).
 
 find_start(MapKey) ->
     try
@@ -134,13 +146,16 @@ refresh(MapKey) ->
         case decode(MapKey, barrel_p2p_map:get(barrel_p2p_reminder_store:map(), MapKey)) of
             {Start, [_ | _] = After} ->
                 true = ets:insert(?ENTRIES, {MapKey, Start, After}),
-                true = ets:insert(?BY_JOB, [{Id, Attempt, MapKey} || {Id, Attempt} <- After]),
+                true = ets:insert(?BY_JOB, [to_row(Claim, MapKey) || Claim <- After]),
                 Before -- After;
             _ ->
                 true = ets:delete(?ENTRIES, MapKey),
                 Before
         end,
-    lists:foreach(fun({Id, Attempt}) -> ets:delete_object(?BY_JOB, {Id, Attempt, MapKey}) end, Dropped).
+    lists:foreach(fun(Claim) -> ets:delete_object(?BY_JOB, to_row(Claim, MapKey)) end, Dropped).
+
+to_row({{Queue, Key, Fence}, Attempt}, MapKey) ->
+    {{Queue, Key}, Fence, Attempt, MapKey}.
 
 decode({starts, Queue, Node, Vm, _} = MapKey, {ok, {?FORMAT, Incarnation, At, Phase, Jobs}}) when
     is_integer(Incarnation), is_integer(At), Phase =:= running orelse Phase =:= stopping, length(Jobs) > 0

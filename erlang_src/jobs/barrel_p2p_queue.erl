@@ -42,7 +42,7 @@
 %%% == A job that kills its node ==
 %%%
 %%% When a VM ends, other than during a stop or a drain, that is a <em>death</em> for each job that it was
-%%% running. After one death, the job runs alone in its worker. After two, it runs alone on its node.
+%%% running. After one death, the job is repeated beside others. After two, it runs alone on its node.
 %%% After three it is set aside, even if it recurs. Deaths are not attempts, and
 %%% {@link barrel_p2p_reminder:retry/2} clears them.
 %%%
@@ -91,7 +91,7 @@
 %% <li>`concurrency': the most jobs that run on this node at once. The default is 10.</li>
 %% <li>`quorum': `majority', or the number of nodes that must confirm the start of a job. The default is
 %% `none', with which both sides of a netsplit run it. Use one value for all workers of a queue. Nodes
-%% without a worker count too, `drain' does not check the quorum, and a node without a name ignores it.
+%% without a worker count too, `drain' checks only `majority', and a node without a name ignores it.
 %% A node whose clock is far ahead can still run a job twice.</li>
 %% <li>`timeout': a job is killed after this time. The default is 60000.</li>
 %% <li>`max_attempts': a job that has failed this often is set aside. The default is 20.</li>
@@ -109,9 +109,10 @@
 %% `"Europe/Paris"'. The defaults are UTC and the payload `undefined'.
 %% <ul>
 %% <li>`30 8 * * MON-FRI': at 08:30 on workdays. The fields are minute, hour, day, month and weekday.</li>
-%% <li>`*/15 * * * *': every quarter of an hour.</li>
+%% <li>`*/15 * * * *': every quarter of an hour. `5/15' begins at minute 5.</li>
 %% <li>`0 0 L * *': on the last day of each month.</li>
-%% <li>`0 0 1 * MON': on the first day of each month, and also on Mondays.</li>
+%% <li>`0 0 1 * MON': on the first day of each month, and also on Mondays. That gives a warning.</li>
+%% <li>`0 9 1-7 * +MON': on the first Monday of each month.</li>
 %% <li>`@hourly', `@daily', `@weekly', `@monthly', `@yearly': at the start of that period.</li>
 %% <li>`*/10 * * * * *': every 10 s. With six fields, the first is the second.</li>
 %% </ul>
@@ -131,7 +132,7 @@
 
 -type job_options() :: #{
     delay => Ms :: non_neg_integer(),
-    at => Ms :: integer(),
+    at => (Ms :: integer()) | (DateTime :: map()),
     if_absent => boolean(),
     copies => pos_integer(),
     timeout => timeout(),
@@ -139,8 +140,8 @@
     next => {module(), Function :: atom(), Arguments :: [term()]},
     missed => once | skip
 }.
-%% A job is due either after `delay', or `at' a time in milliseconds since 1970. The other options
-%% are those of {@link barrel_p2p_reminder:options()}.
+%% A job is due either after `delay', or `at' a time in milliseconds since 1970 or an Elixir
+%% `DateTime'. The other options are those of {@link barrel_p2p_reminder:options()}.
 %% <ul>
 %% <li>`if_absent': an existing job stays, and the result is `{error, exists}'. Of several concurrent
 %% calls only one adds the job. The call continues without a node that is silent for 3 s, so both sides
@@ -153,8 +154,9 @@
 %% its worker a low `max_attempts'.</li>
 %% </ul>
 
--type info() :: #{fence := barrel_p2p:fence(), attempt := pos_integer()}.
+-type info() :: #{fence := barrel_p2p:fence(), attempt := pos_integer(), scheduled_at := Ms :: integer()}.
 %% The third argument of a job. The first `attempt' is 1. A repetition has the same `fence'.
+%% `scheduled_at' is when its first attempt was due. A cron job that replaces a waiting one has the time of that.
 
 -type result() ::
     ok | {ok, term()} | {error, term()} | {cancel, Reason :: term()} | {snooze, Ms :: non_neg_integer()}.
@@ -290,6 +292,7 @@ add(Queue, Key, Payload, Given) ->
             {error, {invalid_option, {queue, Other}}};
         #{} = Options ->
             {At, Others} = take_time(Options),
+            ok = warn_of_seconds(At, Queue),
             barrel_p2p_reminder:remind(Key, At, Payload, Others#{queue => Queue});
         Invalid ->
             {error, {invalid_option, Invalid}}
@@ -298,10 +301,30 @@ add(Queue, Key, Payload, Given) ->
 %% An invalid or second time stays among the options, where `remind' refuses it.
 take_time(#{at := At} = Options) when is_integer(At), abs(At) < 1 bsl 63 ->
     maps:take(at, Options);
+take_time(#{at := #{'__struct__' := 'Elixir.DateTime' = Module} = DateTime} = Options) ->
+    {apply_elixir(Module, to_unix, [DateTime, millisecond]), maps:remove(at, Options)};
 take_time(#{delay := Ms} = Options) when is_integer(Ms), Ms >= 0, Ms < 1 bsl 62 ->
     {os:system_time(millisecond) + Ms, maps:remove(delay, Options)};
 take_time(Options) ->
     {os:system_time(millisecond), Options}.
+
+%% The module is an argument, because xref and dialyzer do not know it.
+apply_elixir(Module, Function, Arguments) ->
+    apply(Module, Function, Arguments).
+
+%% As milliseconds, the seconds of this century are in the spring of 1970 or before.
+warn_of_seconds(At, Queue) when At >= 1000000000, At < 10000000000 ->
+    case barrel_p2p_rows:get(?MODULE, {seconds, Queue}) of
+        undefined ->
+            What = "the time of a job seems to be in seconds, so the job is due at once",
+            Remedy = <<"give the option at in milliseconds, or as a DateTime">>,
+            ok = barrel_p2p_log:report(warning, What, #{queue => Queue, at => At, remedy => Remedy}),
+            barrel_p2p_rows:put(?MODULE, {seconds, Queue}, reported);
+        reported ->
+            ok
+    end;
+warn_of_seconds(_At, _Queue) ->
+    ok.
 
 %% @doc Removes a job, if it exists. A job that has begun runs to its end, and is not repeated.
 %% Waits like {@link barrel_p2p_reminder:cancel/1}.

@@ -17,18 +17,19 @@
 
 %% API
 -export([new/0, choose/4, send/5, handle_event/3, state/2]).
--export([is_crash/4, wanted/2, timeouts/2, has_spare/2, sent_at/2, ids/1, count_runs/1]).
+-export([is_crash/4, wanted/2, timeouts/2, sent_at/2, ids/1, count_runs/1]).
 
 -export_type([delivery/0, run/0, source/0, receiver/0, event/0, outcome/0]).
 
 -type id() :: barrel_p2p_reminder_store:id().
 -type queue() :: barrel_p2p_reminder_store:queue().
 -type lane() :: barrel_p2p_reminder_index:lane().
-%% `sent_at' is in milliseconds since 1970, and `started' in native monotonic time.
+%% `scheduled_at' and `sent_at' are in milliseconds since 1970, and `started' in native monotonic time.
 -type run() :: #{
     id := id(),
     fence := barrel_p2p_fences:fence(),
     attempt := pos_integer(),
+    scheduled_at := integer(),
     sent_at := integer(),
     started := integer()
 }.
@@ -40,7 +41,7 @@
     | {unsubscribe, pid()}
     | {crash | stop, pid(), Reason :: term()}
     | {pause, queue()}
-    | {abandon, [id()]}
+    | {abandon, queue(), barrel_p2p_ring_rendezvous:partition(), Open :: [id()]}
     | {open_pool, pid(), barrel_p2p_queue:options(), [run()]}
     | {close_pool, pid(), queue()}
     | {end_job, pid(), run(), barrel_p2p_job_result:result()}
@@ -72,7 +73,6 @@
 -callback is_crash(pid(), Reason :: term(), Now :: integer(), State :: term()) -> boolean().
 -callback wanted(Now :: integer(), State :: term()) -> [queue()].
 -callback timeouts(Now :: integer(), State :: term()) -> [non_neg_integer()].
--callback has_spare(queue(), State :: term()) -> boolean().
 
 -record(delivery, {
     states :: #{module() => term()},
@@ -166,11 +166,6 @@ wanted(Now, Delivery) ->
 -spec timeouts(Now :: integer(), delivery()) -> [non_neg_integer()].
 timeouts(Now, Delivery) ->
     [Ms || Module <- modules(), Ms <- Module:timeouts(Now, state(Module, Delivery))].
-
-%% @doc Whether a worker of a queue could begin a run at once.
--spec has_spare(queue(), delivery()) -> boolean().
-has_spare(Queue, Delivery) ->
-    lists:any(fun(Module) -> Module:has_spare(Queue, state(Module, Delivery)) end, modules()).
 
 %% @doc Returns the time at which an open run was delivered.
 -spec sent_at(id(), delivery()) -> integer() | undefined.

@@ -28,6 +28,8 @@
 
 %% About the time of a write to the disk.
 -define(COUNTING_MS, 10).
+%% How often a subscribed worker looks whether the job of a former owner has ended.
+-define(ELSEWHERE_MS, 500).
 
 %% @doc Returns the state without receivers and partitions.
 -spec new() -> firing().
@@ -103,8 +105,12 @@ take_run(_Queue, Id) -> Id.
 deliver_or_hold(Id, {Module, _} = Receiver, Now, #firing{delivery = Delivery, writes = Writes} = Firing) ->
     Pools = barrel_p2p_reminder_pools:module(),
     IsCounting = barrel_p2p_reminder_writes:is_counting(Id, Writes),
+    RunsElsewhere = Module =:= barrel_p2p_reminder_queues andalso Pools:runs_elsewhere(Id),
     case Pools:is_running(Id, barrel_p2p_reminder_delivery:state(Pools, Delivery)) of
         true ->
+            Firing;
+        false when RunsElsewhere ->
+            _ = erlang:send_after(?ELSEWHERE_MS, self(), {give_back, Id}),
             Firing;
         false when IsCounting, Module =:= Pools ->
             _ = erlang:send_after(?COUNTING_MS, self(), {give_back, Id}),
@@ -137,6 +143,7 @@ send(Id, #{at := At, run := Fence, payload := Payload}, Receiver, Now, Firing) -
         id => Id,
         fence => Fence,
         attempt => barrel_p2p_reminder_attempts:count(barrel_p2p_reminder_index:attempts(Id)) + 1,
+        scheduled_at => At,
         sent_at => os:system_time(millisecond),
         started => erlang:monotonic_time()
     },
@@ -340,7 +347,7 @@ deactivate(Queue, Partition, #firing{active = Active} = Firing) ->
 -spec abandon(queue(), partition(), Now :: integer(), firing()) -> firing().
 abandon(Queue, Partition, Now, #firing{delivery = Delivery} = Firing) ->
     Open = [Id || Id <- barrel_p2p_reminder_delivery:ids(Delivery), slot(Id) =:= {Queue, Partition}],
-    handle_event({abandon, Open}, Now, deactivate(Queue, Partition, Firing)).
+    handle_event({abandon, Queue, Partition, Open}, Now, deactivate(Queue, Partition, Firing)).
 
 %% @doc Counts the runs that were due before now as missed. For the end of a pause of the VM.
 -spec reset_ownership(firing()) -> firing().
@@ -355,10 +362,11 @@ is_active(Id, #firing{active = Active}) ->
 slot({Queue, _, _} = Id) ->
     {Queue, barrel_p2p_reminder_store:partition(Id)}.
 
-%% @doc Returns the partitions with a reminder that is unread, unacknowledged or not yet written, each
-%% with its unacknowledged runs.
--spec busy_partitions(firing()) -> #{{queue(), partition()} => [id()]}.
+%% @doc Returns the partitions that must not move, because a reminder is unread, unacknowledged or not yet
+%% written. A running job counts only if the next owner would not know of it.
+-spec busy_partitions(firing()) -> #{{queue(), partition()} => []}.
 busy_partitions(#firing{delivery = Delivery, writes = Writes}) ->
-    Unwritten = lists:map(fun slot/1, barrel_p2p_reminder_writes:ids(Writes)),
-    Runs = maps:groups_from_list(fun slot/1, barrel_p2p_reminder_delivery:ids(Delivery)),
-    maps:merge(maps:from_keys(Unwritten, []), Runs).
+    Pools = barrel_p2p_reminder_pools:module(),
+    Announced = Pools:list_announced(barrel_p2p_reminder_delivery:state(Pools, Delivery)),
+    Holding = barrel_p2p_reminder_writes:ids(Writes) ++ (barrel_p2p_reminder_delivery:ids(Delivery) -- Announced),
+    maps:from_keys(lists:map(fun slot/1, Holding), []).

@@ -13,7 +13,7 @@
 -behaviour(barrel_p2p_reminder_delivery).
 
 %% barrel_p2p_reminder_delivery
--export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2, has_spare/2]).
+-export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2]).
 %% API
 -export([is_read/2, count_subscribers/1, reminders_in/1]).
 %% Internal, exported for tests
@@ -171,11 +171,6 @@ timeouts(Now, #mailboxes{pause = Pause}) ->
         0 -> [];
         Ms -> [Ms]
     end.
-
-%% @private
--spec has_spare(queue(), mailboxes()) -> boolean().
-has_spare(_Queue, _Mailboxes) ->
-    false.
 
 %%%===================================================================
 %%% Mailboxes

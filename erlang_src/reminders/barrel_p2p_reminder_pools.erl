@@ -24,6 +24,9 @@
 -callback find_worker(queue(), State :: term()) -> {ok, pid()} | error.
 -callback timeout_ms(queue(), State :: term()) -> non_neg_integer().
 -callback is_running(id(), State :: term()) -> boolean().
+%% The running jobs that any next owner of their partitions leaves alone.
+-callback list_announced(State :: term()) -> [id()].
+-callback runs_elsewhere(id()) -> boolean().
 -callback counts(State :: term()) -> #{queue() => counts()}.
 %% Follows the entries of the map that record starts.
 -callback refresh_starts(all | {key, barrel_p2p_map:key()}) -> changed | unchanged.

@@ -9,7 +9,7 @@
 -behaviour(barrel_p2p_reminder_delivery).
 
 %% barrel_p2p_reminder_delivery
--export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2, has_spare/2]).
+-export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2]).
 %% API
 -export([has_runs/2, count_workers/1]).
 %% Internal, exported for tests
@@ -86,7 +86,7 @@ handle_event({pause, Name}, Now, Queues) when Name =/= [] ->
     {[], store(Name, barrel_p2p_reminder_workers:handle_crash([], Now, find(Name, Queues)), Queues)};
 handle_event({end_run, Id, Why}, _Now, Queues) ->
     {[{Id, closed}], end_run(Id, Why, Queues)};
-handle_event({abandon, Ids}, _Now, #queues{windows = Windows} = Queues) ->
+handle_event({abandon, _Name, _Partition, Ids}, _Now, #queues{windows = Windows} = Queues) ->
     Own = [Id || Id <- Ids, barrel_p2p_reminder_windows:has_run(Id, Windows)],
     {return_runs(Own), lists:foldl(fun(Id, Acc) -> end_run(Id, obsolete, Acc) end, Queues, Own)};
 handle_event({info, {timeout, Timer, {retry, Id}}}, Now, Queues) ->
@@ -257,11 +257,6 @@ timeouts(Now, #queues{by_name = ByName}) ->
 -spec has_runs(pid(), queues()) -> boolean().
 has_runs(Pid, #queues{windows = Windows}) ->
     barrel_p2p_reminder_windows:count(Pid, Windows) > 0.
-
-%% @doc Whether a worker of a queue has room for a run, and nothing waits in its mailbox.
--spec has_spare(queue(), queues()) -> boolean().
-has_spare(Name, #queues{windows = Windows} = Queues) ->
-    barrel_p2p_reminder_workers:has_spare(Windows, find(Name, Queues)).
 
 %% @doc Counts the workers of each queue.
 -spec count_workers(queues()) -> #{queue() => non_neg_integer()}.

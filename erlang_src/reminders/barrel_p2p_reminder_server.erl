@@ -30,6 +30,8 @@
 -type counts() :: #{
     subscribers := non_neg_integer(),
     unread := non_neg_integer(),
+    %% the longest time that a job may take
+    job_ms := non_neg_integer(),
     pools := #{queue() => barrel_p2p_reminder_pools:counts()},
     queues := #{queue() => {Workers :: non_neg_integer(), Unacknowledged :: non_neg_integer()}}
 }.
@@ -155,7 +157,7 @@ end_reservation(Node, Queue) ->
 counts() ->
     case barrel_p2p_ets:lookup(?COUNTS, counts) of
         [{counts, Counts}] -> Counts;
-        [] -> #{subscribers => 0, unread => 0, pools => #{}, queues => #{}}
+        [] -> #{subscribers => 0, unread => 0, job_ms => 0, pools => #{}, queues => #{}}
     end.
 
 call(Request) ->
@@ -464,8 +466,8 @@ await_exit({Tag, Pid}, State) ->
 step(Before) ->
     #state{firing = Firing, subscribers = Subscribers} = State = notice_pause(Before),
     Now = active_ms(State),
-    {Moves, Moved} = barrel_p2p_reminder_moves:step(Now, State#state.moves, Firing),
-    {Ms, Stepped} = barrel_p2p_reminder_firing:step(Now, may_fire(State), Moved),
+    Moves = barrel_p2p_reminder_moves:step(State#state.moves, Firing),
+    {Ms, Stepped} = barrel_p2p_reminder_firing:step(Now, may_fire(State), Firing),
     WithRings = update_rings(State#state{firing = Stepped, moves = Moves}),
     Next = publish(confirm_releases(WithRings)),
     case barrel_p2p_subscribers:count(Subscribers) + map_size(Next#state.rings) of
@@ -514,9 +516,11 @@ publish(#state{firing = Firing} = State) ->
     Pools = Module:counts(receivers(Module, State)),
     Workers = barrel_p2p_reminder_queues:count_workers(receivers(barrel_p2p_reminder_queues, State)),
     Mailboxes = receivers(barrel_p2p_reminder_mailboxes, State),
+    Timeouts = [Module:timeout_ms(Queue, receivers(Module, State)) || Queue <- maps:keys(Pools)],
     Counts = #{
         subscribers => barrel_p2p_reminder_mailboxes:count_subscribers(Mailboxes),
         unread => lists:sum(maps:values(Runs)) + barrel_p2p_reminder_firing:count_writes(Firing),
+        job_ms => lists:max([0 | Timeouts]),
         queues => count_queues(Workers, maps:keys(Pools), maps:remove([], Runs)),
         pools => Pools
     },
@@ -543,7 +547,7 @@ start_move(Child, Preparer, #state{children = Children, moves = Moves, firing = 
     case lists:keyfind(Child, 2, maps:to_list(Children)) of
         {{Queue, Partition} = Slot, _} when not IsReleased ->
             _ = erlang:monitor(process, Preparer, [{tag, {preparer_down, Slot}}]),
-            Started = barrel_p2p_reminder_moves:start(Slot, Preparer, active_ms(State), Moves),
+            Started = barrel_p2p_reminder_moves:start(Slot, Preparer, Moves),
             Closed = barrel_p2p_reminder_firing:deactivate(Queue, Partition, Firing),
             set_firing(Closed, State#state{moves = Started});
         _ ->

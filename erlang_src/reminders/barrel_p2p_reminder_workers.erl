@@ -24,7 +24,7 @@
 %% API
 -export([new/1, put/4, remove/2, handle_stop/3, handle_crash/3, handle_expiry/3]).
 -export([next/3, start_retry/3, end_run/2, drop/2]).
--export([pids/1, reserved/1, has_spare/2, was_left/3, pause_left/2, is_wanted/2, is_used/2]).
+-export([pids/1, reserved/1, was_left/3, pause_left/2, is_wanted/2, is_used/2]).
 
 -export_type([workers/0, options/0, context/0]).
 
@@ -211,12 +211,6 @@ pids(#workers{workers = Workers}) ->
 -spec reserved(workers()) -> [pid()].
 reserved(#workers{reservation = {held, Pid, _, _}}) -> [Pid];
 reserved(_Queue) -> [].
-
-%% @doc Whether a worker has room for a run, and nothing waits in its mailbox.
--spec has_spare(windows(), workers()) -> boolean().
-has_spare(Windows, Queue) ->
-    IsEmpty = fun(Pid) -> process_info(Pid, message_queue_len) =:= {message_queue_len, 0} end,
-    choose(lists:filter(IsEmpty, pids(Queue)), Windows, Queue) =/= none.
 
 %% @doc Whether another worker has just ended, without a crash, with this as its oldest run.
 -spec was_left(id(), Now :: integer(), workers()) -> boolean().

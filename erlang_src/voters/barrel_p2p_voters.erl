@@ -17,7 +17,7 @@
 -behaviour(gen_server).
 
 %% API
--export([count/0, majority/0, standing/0, unreachable/0, has_majority_without/1, forget/1]).
+-export([count/0, majority/0, standing/0, unreachable/0, has_majority_without/1, check_stop/0, forget/1]).
 %% Internal
 -export([start_link/0, fate_of/2]).
 %% gen_server
@@ -73,11 +73,25 @@ majority() ->
 %% @doc Returns how many of the voters this node reaches, itself included.
 -spec standing() -> standing().
 standing() ->
-    Missing = [Node || Node <- barrel_p2p_remembered:all(), not barrel_p2p_directory:is_member(Node)],
-    case count() - 2 * count_with_refused(Missing) of
+    case count() - 2 * count_with_refused(list_missing()) of
         Margin when Margin > 0 -> majority;
         0 -> half;
         _ -> minority
+    end.
+
+list_missing() ->
+    [Node || Node <- barrel_p2p_remembered:all(), not barrel_p2p_directory:is_member(Node)].
+
+%% @doc Returns the unreachable voters, if the majority would end when this node and the other departing
+%% ones have stopped. Those are then no voters, so a healthy cluster can shrink to nothing.
+-spec check_stop() -> ok | {needed_without, [node(), ...]}.
+check_stop() ->
+    Missing = lists:sort(list_missing()),
+    Departing = lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_voter_roster:departing() -- Missing),
+    IsAtStake = Missing =/= [] andalso barrel_p2p_remembered:is_voter(node()) andalso standing() =:= majority,
+    case IsAtStake andalso 2 * length(Missing) >= count() - 1 - length(Departing) of
+        true -> {needed_without, Missing};
+        false -> ok
     end.
 
 %% @doc Returns the members that cannot be reached, sorted; also those that are no voters.

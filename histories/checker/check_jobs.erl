@@ -4,6 +4,8 @@
 %%% @doc An acknowledged job or reminder runs, neither early nor late, and a refused or cancelled one does
 %%% not. With a quorum, a run is repeated only if a fault has interrupted it. Only a job that kills its
 %%% VM is set aside. Each time of a schedule has one job.
+%%%
+%%% Without a fault, a key never runs twice at once, and no due job waits 3 s while its node has room.
 -module(check_jobs).
 
 %% API
@@ -17,11 +19,13 @@
 %% From the confirmation of a start to the first record of the run.
 -define(BEGIN_MS, 1000).
 -define(LATE_MS, 15000).
+-define(WAIT_MS, 3000).
+-define(CONCURRENCY, 10).
 %% Three periods of the recurring reminder.
 -define(RECUR_MS, 30000).
 
 -record(run, {
-    key :: shop:id() | {cron, pos_integer()},
+    key :: shop:id() | replaced | {cron, pos_integer()},
     host :: history_world:host(),
     fence :: barrel_p2p:fence(),
     attempt :: pos_integer(),
@@ -39,7 +43,40 @@ findings(#history{requests = Requests} = History) ->
      || #request{id = Id, subject = #{work := _}} = Job <- Requests
     ],
     Scheduled = [judge_schedule(Key, maps:get(Key, Runs, []), History) || Key <- cron_keys(History)],
-    lists:flatten([Added, Scheduled]).
+    Waits = [judge_wait(Job, Runs, History) || #request{action = job, result = ok} = Job <- Requests],
+    Overlaps = [judge_overlaps(OfKey, History) || OfKey <- maps:values(Runs)],
+    lists:flatten([Added, Scheduled, Waits, Overlaps]).
+
+judge_overlaps(Runs, History) ->
+    [
+        {{jobs, key_ran_twice_at_once}, Again, #{key => Key, runs => describe_runs([Run, Next])}}
+     || {#run{key = Key} = Run, #run{began = Again} = Next} <- check_history:successive(Runs),
+        Run#run.result =/= killed,
+        Again < Run#run.ended,
+        is_calm(Run#run.began, Again, History)
+    ].
+
+judge_wait(#request{id = Id, ended = Added} = Job, Runs, #history{plan = Plan} = History) ->
+    Due = max(due(Job), Added),
+    case Runs of
+        #{Id := [#run{host = Host, began = Began} | _]} when Began > Due + ?WAIT_MS ->
+            IsExcused =
+                check_service:duty(Host, Due, Began, History) =/= calm orelse
+                    had([clock, fatal_job], Job#request.began, Began, History) orelse
+                    lists:member(released, history_plan:needs(Plan)) orelse
+                    was_full(Host, Due, Began, lists:append(maps:values(Runs))),
+            case IsExcused of
+                true -> [];
+                false -> [{{jobs, waited_beside_room}, Due, #{key => Id, host => Host, began => Began}}]
+            end;
+        _ ->
+            []
+    end.
+
+was_full(Host, From, To, All) ->
+    Spans = [{max(From, Began), Ended} || #run{host = On, began = Began, ended = Ended} <- All, On =:= Host],
+    CountAt = fun(Ms) -> length([Began || {Began, Ended} <- Spans, Began =< Ms, Ended > Ms]) end,
+    lists:any(fun({Ms, _}) -> Ms < To andalso CountAt(Ms) >= ?CONCURRENCY end, Spans).
 
 runs(#history{entries = Entries, lives = Lives}) ->
     Ends = maps:from_list([{Id, {Ms, Result}} || {Ms, _, {run_ended, Id, Result}} <- Entries]),
@@ -47,7 +84,7 @@ runs(#history{entries = Entries, lives = Lives}) ->
 
 to_run({Ms, Host, {run_began, Id, Key, Fence, Attempt}}, Ends, Lives) ->
     #life{to = Exit} = check_timeline:life_at(Host, Ms, Lives),
-    {Ended, Result} = maps:get(Id, Ends, {min(Exit, Ms + ?SPREAD_MS), killed}),
+    {Ended, Result} = maps:get(Id, Ends, {min(Exit, Ms + shop_jobs:longest_ms()), killed}),
     #run{key = Key, host = Host, fence = Fence, attempt = Attempt, began = Ms, ended = Ended, result = Result}.
 
 %%%===================================================================

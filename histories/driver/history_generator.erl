@@ -90,7 +90,8 @@ add_events(Style, [Kind | Kinds], Open, Before) ->
     {Do, Undo, Cluster} = history_events:make(Kind, Before),
     {Steps, StillOpen} = continue(Style, [Undo | Open], Cluster),
     {Later, After} = add_events(Style, Kinds, StillOpen, Cluster),
-    {[Do, Steps, Later], After}.
+    LongJobs = [{long_jobs, [pick(history_events:hosts(Before))]}, {wait, [0.5]}],
+    {[pick([[], LongJobs]), Do, Steps, Later], After}.
 
 continue(orderly, Open, _Cluster) ->
     {[Open, {wait, [pick([0.05, 2, 5])]}], []};

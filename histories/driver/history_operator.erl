@@ -178,7 +178,8 @@ required_states(Verb) ->
     Table = [
         {[down], [start, start_without_token, start_without_dir, start_without_address]},
         {[down], [wipe, backup, restore, rename, retire, no_volume]},
-        {[running], [drain, begin_stop, pause, rush, busy, bad_reminders, recurring_reminder, fatal_job]},
+        {[running], [drain, begin_stop, pause, rush, busy, long_jobs]},
+        {[running], [bad_reminders, recurring_reminder, fatal_job]},
         {[paused], [resume]},
         {[running, paused], [kill]},
         {[running, paused, down], [fill, free, clock, install, expire, revoke, renew]}
@@ -212,6 +213,7 @@ is_possible(Verb, _Host, _Machine, #{features := Features}) ->
 load(busy) -> {ring, [shop_lists, keep_busy, []]};
 load(bad_reminders) -> {reminders, [shop_reminders, set_bad, []]};
 load(recurring_reminder) -> {reminders, [shop_reminders, set_recurring, []]};
+load(long_jobs) -> {jobs, [shop_jobs, keep_busy, []]};
 load(fatal_job) -> {jobs, [shop_jobs, add, [halt, 1000]]};
 load(_Verb) -> none.
 

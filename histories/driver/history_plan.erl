@@ -36,7 +36,7 @@ host_verbs() ->
         start, start_without_token, start_without_dir, start_without_address,
         ready, drain, stop, begin_stop, kill, pause, resume, retire,
         cut, deaf, mute, fill, free, wipe, backup, restore, rename, no_volume,
-        expire, revoke, renew, rush, busy, bad_reminders, recurring_reminder, fatal_job, debug
+        expire, revoke, renew, rush, busy, long_jobs, bad_reminders, recurring_reminder, fatal_job, debug
     ].
 
 %% @doc Returns the optional software that a plan runs.

@@ -5,16 +5,17 @@
 -module(shop_jobs).
 
 %% API
--export([child_spec/0, request/0, add/2, list/0, cron_keys/0, cron_period_ms/0]).
+-export([child_spec/0, request/0, add/2, keep_busy/0, list/0, cron_keys/0, cron_period_ms/0, longest_ms/0]).
 -export([record_run/3, maybe_cancel/3]).
 %% Callbacks
 -export([run/3]).
 
--type work() :: {sleep, Ms :: non_neg_integer()} | fail_once | halt.
+-type work() :: {sleep, Ms :: non_neg_integer()} | {replace, Times :: non_neg_integer()} | fail_once | halt.
 
 -define(CRON_SECONDS, 20).
 %% In this time a job may be cancelled, and it is longer than a failover.
 -define(LONG_DELAY_MS, 25000).
+-define(LONG_JOB_MS, 12000).
 
 %% A job fails at most once. So it is set aside if a fault counts as its second attempt.
 -spec child_spec() -> supervisor:child_spec().
@@ -42,6 +43,10 @@ cron_keys() ->
 cron_period_ms() ->
     ?CRON_SECONDS * 1000.
 
+-spec longest_ms() -> pos_integer().
+longest_ms() ->
+    ?LONG_JOB_MS.
+
 -spec request() -> ok.
 request() ->
     Work = shop:pick([{sleep, 0}, {sleep, 0}, {sleep, 50}, {sleep, 50}, {sleep, 2000}, fail_once]),
@@ -53,6 +58,15 @@ add(Work, DelayMs) ->
     Options = #{delay => DelayMs, copies => shop:setting(copies)},
     Add = fun(Id) -> barrel_p2p_queue:add(jobs, Id, Work, Options) end,
     shop_journal:request({job, #{work => Work, delay => DelayMs}}, Add).
+
+%% @doc Adds long jobs, which leave room even on one node, and a short one every 200 ms beside them.
+%% One key is replaced again and again.
+-spec keep_busy() -> ok.
+keep_busy() ->
+    _ = [add({sleep, ?LONG_JOB_MS}, 0) || _ <- lists:seq(1, 4)],
+    _ = [add({sleep, 0}, DelayMs) || DelayMs <- lists:seq(0, ?LONG_JOB_MS, 200)],
+    _ = barrel_p2p_queue:add(jobs, replaced, {replace, 3}),
+    ok.
 
 %% @doc Cancels half of the jobs that have a long delay, some seconds after they were added.
 -spec maybe_cancel({shop:id(), term()}, non_neg_integer(), fun((shop:id()) -> term())) -> ok.
@@ -83,6 +97,11 @@ record_run(Key, #{fence := Fence, attempt := Attempt}, Work) ->
 
 work({sleep, Ms}, _Attempt) ->
     timer:sleep(Ms);
+work({replace, 0}, _Attempt) ->
+    ok;
+work({replace, Times}, _Attempt) ->
+    _ = barrel_p2p_queue:add(jobs, replaced, {replace, Times - 1}),
+    timer:sleep(?LONG_JOB_MS div 3);
 work(fail_once, 1) ->
     {error, planned};
 work(fail_once, _Attempt) ->

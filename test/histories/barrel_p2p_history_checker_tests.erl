@@ -90,7 +90,7 @@ the_map_has_the_last_write_of_a_key_test() ->
 a_job_runs_at_its_time_test() ->
     ?assertEqual([], judge([job(10), run(60, 1)])),
     ?assertEqual(["jobs/early"], judge([job(10), run(55, 1)])),
-    ?assertEqual(["jobs/late"], judge([job(10), run(90, 1)])),
+    ?assertEqual(["jobs/late", "jobs/waited_beside_room"], judge([job(10), run(90, 1)])),
     ?assertEqual(["jobs/cancelled_but_ran"], judge([job(10), request(52, 2, {cancel, 1}, ok), run(60, 1)])).
 
 a_job_that_has_not_run_is_still_scheduled_test() ->

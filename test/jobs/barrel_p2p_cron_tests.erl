@@ -23,6 +23,7 @@ cron_test_() ->
         fun a_new_entry_begins_at_its_next_time/0,
         fun the_tool_lists_the_schedules_of_running_workers/0,
         fun a_worker_makes_up_for_a_missed_time/0,
+        fun a_changed_entry_makes_up_for_no_time_of_the_former/0,
         fun concurrent_and_late_offers_give_one_run/0,
         fun a_change_and_its_rollback_add_no_run/0,
         fun a_restored_entry_has_one_run_for_its_missed_times/0,
@@ -69,11 +70,27 @@ the_tool_lists_the_schedules_of_running_workers() ->
     await(fun() -> List() =:= {ok, []} end).
 
 a_worker_makes_up_for_a_missed_time() ->
+    return_after_years("0 2 20 5 *"),
+    assert_one_run().
+
+a_changed_entry_makes_up_for_no_time_of_the_former() ->
+    return_after_years("0 5 20 5 *"),
+    await(fun() -> map_get(next, barrel_p2p_cron_times:read(q, key, os:system_time(millisecond))) > hour(26) end),
+    assert_no_job().
+
+%% The missed time is 02:00 on 20 May 1997.
+return_after_years(Schedule) ->
     start_worker(#{}),
     deploy(2, 12),
     ok = gen_server:stop(?MODULE),
-    start_worker(#{cron => [leap_day()]}),
-    assert_one_run().
+    start_worker(#{cron => [#{key => key, schedule => Schedule, payload => self()}]}).
+
+an_expression_that_runs_more_often_than_it_seems_gives_a_warning_test() ->
+    List = fun barrel_p2p_cron_entry:list_surprises/1,
+    ?assertMatch([{_, <<"if both must match, write the weekday as +MON", _/binary>>}], List(<<"0 9 1-7 * MON">>)),
+    [?assertMatch([{"a step" ++ _, _}], List(Text)) || Text <- [<<"*/90 * * * *">>, <<"0 0 1,2/36 * * *">>]],
+    Plain = [<<"0 9 1-7 * +MON">>, <<"*/60 * ? * 1">>, <<"0 0 1 * *\n">>, <<"@daily">>],
+    ?assertEqual([], lists:flatmap(List, Plain)).
 
 concurrent_and_late_offers_give_one_run() ->
     start_worker(#{}),

@@ -42,7 +42,8 @@ queue_test_() ->
         fun the_caller_and_a_worker_exclude_each_other/0,
         fun concurrent_callers_share_no_job/0,
         fun a_start_is_recorded_until_the_job_ends/0,
-        fun a_job_runs_alone_after_a_death/0,
+        fun jobs_run_side_by_side_after_a_death/0,
+        fun a_job_learns_its_time_and_seconds_give_a_warning/0,
         fun due_jobs_get_a_turn_between_those_that_run_alone/0,
         fun a_job_has_the_node_to_itself_after_two_deaths/0,
         fun three_deaths_set_a_job_aside_until_its_retry/0,
@@ -364,19 +365,34 @@ a_start_is_recorded_until_the_job_ends() ->
     return(Job, ok),
     await(fun() -> barrel_p2p_map:keys(barrel_p2p_reminder:map()) =:= [] end).
 
-a_job_runs_alone_after_a_death() ->
-    add_started(suspect, [{node(), running}]),
+jobs_run_side_by_side_after_a_death() ->
+    [add_started(Key, [{node(), running}]) || Key <- [first, snoozing]],
     start_worker(#{}),
-    {Suspect, #{attempt := 1}} = await_start(suspect),
     add(other),
-    await_counts(#{owned => 1, running => 1}),
-    assert_no_start(),
-    return(Suspect, ok),
-    end_next(other, ok),
+    [{Snoozing, #{attempt := 1}} | Others] = lists:map(fun await_start/1, [snoozing, first, other]),
+    return(Snoozing, {snooze, ?HOUR_MS}),
+    await(fun() -> not is_map_key(deaths, element(2, barrel_p2p_reminder:get(q, snoozing))) end),
+    ok = barrel_p2p_queue:cancel(q, snoozing),
+    [return(Pid, ok) || {Pid, _} <- Others],
     await(fun() -> barrel_p2p_map:keys(barrel_p2p_reminder:map()) =:= [] end).
 
+a_job_learns_its_time_and_seconds_give_a_warning() ->
+    ok = logger:add_handler(?MODULE, ?MODULE, #{config => self()}),
+    ok = logger:set_module_level(barrel_p2p_log, warning),
+    start_worker(#{backoff => {1, 1}}),
+    At = os:system_time(second),
+    ok = barrel_p2p_queue:add(q, key, self(), #{at => At}),
+    receive
+        {report, #{at := At, what := What}} -> ?assertNotEqual(nomatch, string:find(What, "seconds"))
+    after 0 -> error(no_warning)
+    end,
+    {First, #{scheduled_at := At}} = await_start(key),
+    return(First, {error, once}),
+    {Second, #{scheduled_at := At}} = await_start(key),
+    return(Second, ok).
+
 due_jobs_get_a_turn_between_those_that_run_alone() ->
-    [add_started(Key, [{node(), running}]) || Key <- [first, second]],
+    [add_started(Key, [{node(), running}, {node(), running}]) || Key <- [first, second]],
     start_worker(#{}),
     {Running, Suspect} =
         receive
@@ -530,7 +546,7 @@ return(Pid, Result) ->
 end_next(Key, Result) ->
     {Pid, Info} = await_start(Key),
     return(Pid, Result),
-    Info.
+    maps:with([attempt, fence], Info).
 
 %% Returns the log entry.
 fail_job(Key, Fun) ->

@@ -13,7 +13,7 @@
 
 -type key() :: barrel_p2p_entity:key().
 
-%% @doc Reads the versions of a key, of which at most one is then live. Runs in the process of the key.
+%% @doc Reads the versions of a key, and resolves a conflict. Runs in the process of the key.
 -spec read_resolved(barrel_p2p_entity_spec:shared(), key()) ->
     {ok, barrel_p2p_entity_map_entries:versions()} | {error, term()}.
 read_resolved(#{name := Name} = Shared, Key) ->
@@ -85,6 +85,8 @@ continue_with(Content, Lost, Versions, Key, Spec) ->
         end,
     case Result of
         {ok, Fence} -> {ok, #{live => [{Fence, Content}], outdated => []}};
+        %% the partition is about to stop and can save nothing, so its rival resolves the conflict
+        {error, superseded} -> {ok, Versions};
         {error, _} = Error -> Error
     end.
 

@@ -129,7 +129,7 @@ drain([Options], Timeout) ->
             LastStates = [state_row(last_state, Child) || Child <- maps:get(last_states, Open, [])],
             LostStates = [state_row(lost_state, Loss) || Loss <- maps:get(lost_states, Open, [])],
             Groups = lists:map(fun raft_row/1, maps:get(raft, Open, [])),
-            case open_rows(Open) ++ Groups ++ LostStates of
+            case open_rows(Open) ++ quorum_rows(Open) ++ Groups ++ LostStates of
                 [] -> {ok, LastCopies ++ LastStates};
                 Rows -> {failed, Rows ++ LastCopies ++ LastStates}
             end;
@@ -148,6 +148,16 @@ open_rows(#{calls := Calls, streams := Streams} = Open) ->
         ] ++
         [local_row(reminders, Unread) || #{reminders := Unread} <- [Open]] ++
         [local_row(map, Map) || Map <- maps:get(maps, Open, [])].
+
+quorum_rows(#{quorum := Missing}) ->
+    Text = [
+        "singletons and jobs would have no majority without this node; start ",
+        lists:join(", ", lists:map(fun erlang:atom_to_list/1, Missing)),
+        " first, or run barrel_p2p forget for a member that is gone for good"
+    ],
+    [local_row(quorum, unicode:characters_to_binary(Text))];
+quorum_rows(#{}) ->
+    [].
 
 raft_row({Group, Reason}) ->
     Text = [barrel_p2p_text:term(Group), ": ", barrel_p2p_raft:format_error(Reason)],

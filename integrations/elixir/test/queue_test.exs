@@ -7,6 +7,7 @@ defmodule BarrelP2P.QueueTest do
   @worker [queue: :accounts, run: {__MODULE__, :run}, max_attempts: 1]
 
   def run({:match, _}, account, _), do: {:ok, _} = Function.identity({:error, account})
+  def run(:quote, _, _), do: raise("it’s gone")
   def run({:clause, _}, account, _), do: String.trim(account)
   def run({:error, _}, account, _), do: {:error, account}
   def run({:result, _}, account, _), do: account
@@ -35,6 +36,18 @@ defmodule BarrelP2P.QueueTest do
     assert {:ok, [{_, {:failed, text}}]} = :barrel_p2p_queue.run_now(@worker)
     assert text =~ inspect(@account)
     assert_received {:crash, {%MatchError{term: {:error, @account}}, [{__MODULE__, :run, 3, _}]}}
+  end
+
+  test "an exception is logged as Elixir prints it" do
+    :ok = :barrel_p2p_queue.add(:accounts, :quote, nil)
+    log = capture_log(fn -> :barrel_p2p_queue.run_now(@worker) end)
+    assert log =~ "** (RuntimeError) it’s gone"
+    assert log =~ "QueueTest.run/3"
+  end
+
+  test "a job can be due at a DateTime" do
+    :ok = :barrel_p2p_queue.add(:accounts, :later, nil, at: ~U[2100-01-01 00:00:00.250Z])
+    assert [%{at: 4_102_444_800_250}] = :barrel_p2p_queue.list(:accounts)
   end
 
   test "no text has a field that a struct hides from Inspect" do

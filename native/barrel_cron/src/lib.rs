@@ -129,7 +129,34 @@ fn parse(text: &str) -> Result<Cron, Error> {
             )));
         }
     }
-    Ok(CronParser::new().parse(text)?)
+    let parser = CronParser::builder().sloppy_ranges(true).build();
+    parser
+        .parse(text)
+        .map_err(|error| find_bad_field(&parser, text).unwrap_or_else(|| error.into()))
+}
+
+/// Parses each field alone, because the errors of `croner` name none.
+fn find_bad_field(parser: &CronParser, text: &str) -> Option<Error> {
+    let names = ["second", "minute", "hour", "day", "month", "weekday"];
+    let fields: Vec<&str> = text.split_whitespace().collect();
+    if fields.len() == 1 {
+        return None;
+    }
+    let first = names.len() - fields.len();
+    (first..).zip(fields).find_map(|(index, field)| {
+        let mut alone = ["*"; 6];
+        alone[index] = field;
+        let error = parser.parse(&alone.join(" ")).err()?;
+        let name = names[index];
+        let hint = if field.contains('-') {
+            " A range must ascend, as in 22-23,0-6."
+        } else {
+            ""
+        };
+        Some(Error::Syntax(format!(
+            "the {name} {field} is invalid. {error}{hint}"
+        )))
+    })
 }
 
 /// Prefers the files of the system, which get updates. A slim image has none, or only some.

@@ -198,3 +198,24 @@ fn odd_fields_and_times_give_an_error_or_times_in_order() {
         check("@hourly", now);
     }
 }
+
+#[test]
+fn a_step_may_begin_at_a_number() {
+    let schedule = Schedule::new("7/20 * * * *", "UTC").expect("a valid expression");
+    assert_eq!(
+        schedule.times_around(ms("2027-01-01T10:30Z")),
+        Ok((ms("2027-01-01T10:27Z"), ms("2027-01-01T10:47Z")))
+    );
+}
+
+#[test]
+fn an_error_names_its_field() {
+    for (text, field) in [
+        ("0 22-6 * * *", "the hour 22-6"),
+        ("60 * * * * *", "the second 60"),
+        ("0 0 * * MOO", "the weekday MOO"),
+    ] {
+        let error = parse(text).expect_err(text).to_string();
+        assert!(error.starts_with(field), "{error}");
+    }
+}
