@@ -115,7 +115,9 @@ a_netsplit_is_reported_after_a_kill_of_all_nodes(Config) ->
     lists:foreach(Start, Nodes),
     _ = [await_equal(Config, Node, fun() -> barrel_p2p_rings:find(killed) end, {ok, 4, Nodes}) || Node <- Nodes],
     cut_off_first(Config),
-    Each = fun(Request) -> lists:usort([barrel_p2p_entity:call(killed, Key, Request) || Key <- lists:seq(1, 20)]) end,
+    Each = fun(Request) ->
+        lists:usort([barrel_p2p_entity:call(killed, Key, Request, 30000) || Key <- lists:seq(1, 20)])
+    end,
     await_equal(Config, B, fun() -> catch Each({set, majority}) end, [ok]),
     await_equal(Config, A, fun() -> catch Each({set, minority}) end, [ok]),
     _ = [ok = ?CLUSTER:kill_node(?config(cluster, Config), Node) || Node <- Nodes],

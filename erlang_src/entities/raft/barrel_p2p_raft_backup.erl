@@ -12,8 +12,6 @@
 %% API
 -export([write/2, read/2, to_batches/1]).
 
--include_lib("kernel/include/file.hrl").
-
 -export_type([content/0]).
 
 -type content() :: #{
@@ -49,7 +47,7 @@ write(File, Content) ->
 %% @doc Reads a file, and refuses one that is not whole or is of another group.
 -spec read(barrel_p2p_raft:name(), file:filename_all()) -> {ok, content()} | error().
 read(Name, File) ->
-    case read_file(file:read_file_info(File, [raw]), File) of
+    case read_file(File) of
         {ok, #{name := Name} = Content} -> {ok, Content};
         {ok, #{name := Other}} -> {error, {file, File, {other_group, Other}}};
         {error, Cause} -> {error, {file, File, Cause}}
@@ -80,10 +78,7 @@ to_frame(Terms) ->
     Bytes = lists:map(fun erlang:term_to_binary/1, Terms),
     [<<(iolist_size(Bytes)):32, (erlang:crc32(Bytes)):32>>, Bytes].
 
-%% To open a pipe would wait for its writer.
-read_file({ok, #file_info{type = Type}}, _File) when Type =:= device; Type =:= other ->
-    {error, not_a_backup};
-read_file(_Info, File) ->
+read_file(File) ->
     case file:open(File, [read, raw, binary]) of
         {ok, Handle} ->
             Result = read_header(Handle),
