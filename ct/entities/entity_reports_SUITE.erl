@@ -127,10 +127,13 @@ a_netsplit_is_reported_after_a_kill_of_all_nodes(Config) ->
     lists:foreach(Start, Nodes),
     Listed = fun() -> lists:sort([Key || #{entities := killed, key := Key} <- barrel_p2p_entity_losses:list()]) end,
     lists:foreach(fun(Node) -> await_equal(Config, Node, Listed, lists:seq(1, 20)) end, Nodes),
+    await_equal(Config, A, fun() -> lists:sum([erpc:call(Node, fun count_lost/0) || Node <- Nodes]) end, 20),
     ?assertEqual({[majority], [{state, minority}]}, run(Config, A, fun() -> {Each(get), list_lost_states(killed)} end)).
 
 the_list_of_losses_reaches_later_nodes_and_outlasts_a_rolling_restart(Config) ->
     [A, B, C] = Nodes = ?config(nodes, Config),
+    CountLost = fun() -> [run(Config, Node, fun count_lost/0) || Node <- Nodes] end,
+    [OfA, OfB, OfC] = CountLost(),
     start(Config, B, #{}),
     ok = run(Config, B, fun() ->
         barrel_p2p_entity_losses:report(barrel_p2p_entity_spec:find(name()), [{cart, 1}])
@@ -148,7 +151,7 @@ the_list_of_losses_reaches_later_nodes_and_outlasts_a_rolling_restart(Config) ->
         Start(Node)
     end,
     lists:foreach(Start, [A, C]),
-    ?assertEqual([0, 1, 0], [run(Config, Node, fun count_lost/0) || Node <- Nodes]),
+    ?assertEqual([OfA, OfB + 1, OfC], CountLost()),
     lists:foreach(Restart, Nodes).
 
 add_log(Config, Node) ->

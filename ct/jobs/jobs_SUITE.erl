@@ -149,6 +149,15 @@ a_drain_lists_a_majority_that_it_would_end(Config) ->
     ?assertEqual(#{}, run(Config, B, Drain)),
     start_worker(Config, A, #{quorum => majority}),
     [await_equal(Config, Node, Drain, #{quorum => [C]}) || Node <- [A, B]],
+    ok = run(Config, A, fun stop_worker/0),
+    AsCandidate = fun() ->
+        {ok, _} = barrel_p2p:lead(ledger, #{quorum => majority}),
+        Open = Drain(),
+        ok = barrel_p2p:resign(ledger),
+        Open
+    end,
+    ?assertEqual(#{quorum => [C]}, run(Config, B, AsCandidate)),
+    start_worker(Config, A, #{quorum => majority}),
     ok = ?CLUSTER:restart_node(?config(cluster, Config), C),
     await_equal(Config, B, Drain, #{}).
 

@@ -172,12 +172,13 @@ the_age_of_an_absent_member_outlives_a_restart(Config) ->
     ok = barrel_p2p_voter_files:write_members(Dir, Rows ++ [{A, Ttl}, {B, Ttl div 2}]),
     ok = ?CLUSTER:restart_node(Cluster, D),
     ok = ?CLUSTER:partition(Cluster, [[A, B, C], [D]]),
-    await_equal(Config, D, fun barrel_p2p_voters:unreachable/0, [B, C]),
     Older = fun() ->
         {ok, Stored} = barrel_p2p_voter_files:read_members(Dir),
-        [Node || {Node, Age} <- Stored, Age > Ttl div 2]
+        lists:sort([Node || {Node, Age} <- Stored, Age > Ttl div 2 + 4000])
     end,
-    await_equal(Config, D, Older, [B]),
+    await_equal(Config, D, Older, [A, B]),
+    %% the check that has saved these ages lets none expire in a minority
+    ?assertEqual([A, B, C], run(Config, D, fun barrel_p2p_voters:unreachable/0)),
     ok = ?CLUSTER:heal(Cluster),
     ok = run(Config, D, fun() -> barrel_p2p:join(A, #{await => ?WAIT_MS}) end),
     ok = ?CLUSTER:await_members(Cluster, ?WAIT_MS).

@@ -108,9 +108,12 @@ assert_development(Config, "Erlang") ->
     Test = "-module(mode_tests).\n-export([mode_test/0]).\n"
         "mode_test() -> development = barrel_p2p_config:get(mode).\n",
     user_build:text(project(Config), "apps/my_app/test/mode_tests.erl", Test),
-    Print = "#!/usr/bin/env escript\nmain(_) -> io:write({mode, barrel_p2p_config:get(mode)}), halt().\n",
+    %% the process of the script applies the configuration, and then becomes a server
+    Print = "#!/usr/bin/env escript\nmain(_) -> Agent = self(), spawn(fun() -> "
+        "sys:get_state(Agent, infinity), io:write({mode, barrel_p2p_config:get(mode)}), halt() end).\n",
     user_build:text(project(Config), "mode.escript", Print),
-    Output = run(Config, laptop, "rebar3 eunit; rebar3 shell --script mode.escript"),
+    %% a shell stops at the end of its input, which this pipe never has
+    Output = run(Config, laptop, "rebar3 eunit; mkfifo input; rebar3 shell --script mode.escript <>input"),
     ?assertMatch({match, _}, re:run(Output, "(?s)1 tests, 0 failures.*mode,development", [unicode]), Output);
 assert_development(Config, "Elixir") ->
     run(Config, laptop, "mix run -e ':development = :barrel_p2p_config.get(:mode); :ok = Cart.call(1, {:add, 2})'"),

@@ -129,7 +129,8 @@ check_quorum() ->
 
 %% This node also votes for the workers of other nodes.
 is_majority_used() ->
-    Elections = [Quorum || #{quorum := Quorum} <- barrel_p2p_leader:list()],
+    Candidates = lists:append([Own || #{candidates := Own} <- barrel_p2p_leader:list()]),
+    Elections = [Quorum || #{quorum := Quorum} <- Candidates],
     lists:member(majority, Elections ++ barrel_p2p_job_quorum:list_local()) orelse
         lists:member(majority, list_remote_quorums()).
 

@@ -158,7 +158,9 @@ refusals() ->
 %% @doc Runs a write in the gossip node and returns after the events that it caused have been handled.
 %% `Fun' gets the node handle and the write id.
 -spec write(fun((barrel_p2p_nif:node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed})) ->
-    ok | {ok, Answer :: term()} | {error, closed | not_listening | barrel_p2p_nif:write_error()}.
+    ok
+    | {ok | more | sorted, Answer :: term()}
+    | {error, closed | not_listening | barrel_p2p_nif:write_error()}.
 write(Fun) ->
     gen_server:call(?MODULE, {write, Fun}, infinity).
 

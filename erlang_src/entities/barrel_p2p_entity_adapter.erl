@@ -6,7 +6,7 @@
 -module(barrel_p2p_entity_adapter).
 
 %% API
--export([find/1, substitute/2, describe/1]).
+-export([find/1, substitute/2, default_reads/1, describe/1]).
 
 -export_type([backend/0, traits/0, action/0]).
 
@@ -67,6 +67,14 @@ substitute(Name, Store) ->
     case find(Store) of
         barrel_p2p_raft_adapter -> barrel_p2p_raft_adapter:substitute(Name, Store);
         _Other -> Store
+    end.
+
+%% @doc Returns `confirmed' for a store that can confirm replies.
+-spec default_reads(Store :: term()) -> confirmed | local.
+default_reads(Store) ->
+    case find(Store) of
+        barrel_p2p_raft_adapter -> confirmed;
+        _Other -> local
     end.
 
 %% @doc Returns the traits of a store.

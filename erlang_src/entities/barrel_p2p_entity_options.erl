@@ -46,7 +46,7 @@ parse(Given) ->
         Invalid -> {error, {invalid_option, Invalid}}
     end.
 
-defaults(#{store := {raft, _}}) -> maps:put(reads, confirmed, ?DEFAULTS);
+defaults(#{store := Store}) -> maps:put(reads, barrel_p2p_entity_adapter:default_reads(Store), ?DEFAULTS);
 defaults(#{}) -> ?DEFAULTS.
 
 check_values(#{name := Name, store := Store} = Given) ->
@@ -58,10 +58,12 @@ check_values(#{name := Name, store := Store} = Given) ->
     end.
 
 %% In development, a map may stand for the group.
-adjust_reads(#{store := {raft, _}} = Options) -> Options;
-adjust_reads(Options) -> Options#{reads := local}.
+adjust_reads(#{reads := confirmed, store := Store} = Options) ->
+    Options#{reads := barrel_p2p_entity_adapter:default_reads(Store)};
+adjust_reads(Options) ->
+    Options.
 
-is_option({reads, confirmed}, {raft, _}) -> true;
+is_option({reads, confirmed}, Store) -> barrel_p2p_entity_adapter:default_reads(Store) =:= confirmed;
 is_option(Option, _Store) -> is_option(Option).
 
 is_option({name, Name}) -> Name =/= default andalso barrel_p2p_rings:is_name(Name);

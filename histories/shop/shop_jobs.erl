@@ -87,7 +87,8 @@ list() ->
 run(Key, Work, #{attempt := Attempt} = Info) ->
     record_run(Key, Info, fun() -> work(Work, Attempt) end).
 
--spec record_run(term(), barrel_p2p_queue:info(), fun(() -> Result)) -> Result.
+-spec record_run(term(), Info, fun(() -> Result)) -> Result when
+    Info :: #{fence := barrel_p2p:fence(), attempt := pos_integer(), _ => _}.
 record_run(Key, #{fence := Fence, attempt := Attempt}, Work) ->
     Id = shop:new_id(),
     shop_journal:record({run_began, Id, Key, Fence, Attempt}),
