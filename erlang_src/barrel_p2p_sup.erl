@@ -60,6 +60,7 @@
     barrel_p2p_child_slots,
     barrel_p2p_cron_timer,
     barrel_p2p_job_quorum,
+    barrel_p2p_queue,
     barrel_p2p_entity_loss_list,
     barrel_p2p_entity_spec,
     barrel_p2p_entity_trials,

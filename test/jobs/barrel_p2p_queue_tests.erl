@@ -389,7 +389,12 @@ a_job_learns_its_time_and_seconds_give_a_warning() ->
     {First, #{scheduled_at := At}} = await_start(key),
     return(First, {error, once}),
     {Second, #{scheduled_at := At}} = await_start(key),
-    return(Second, ok).
+    return(Second, ok),
+    ok = barrel_p2p_queue:add(q, other, {return, ok}, #{at => At}),
+    receive
+        {report, #{at := At}} -> error(second_warning)
+    after 0 -> ok
+    end.
 
 due_jobs_get_a_turn_between_those_that_run_alone() ->
     [add_started(Key, [{node(), running}, {node(), running}]) || Key <- [first, second]],
