@@ -131,7 +131,7 @@ call_elixir(Module, Function, Arguments) ->
     end.
 
 format(Term) ->
-    shorten(unicode:characters_to_list(barrel_p2p_text:term(Term, ?MAX_CHARS))).
+    shorten(barrel_p2p_text:term(Term, ?MAX_CHARS)).
 
 shorten(Chars) ->
     <<<<Char/utf8>> || Char <- lists:sublist(Chars, 2 * ?MAX_CHARS)>>.

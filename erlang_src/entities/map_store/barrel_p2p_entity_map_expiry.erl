@@ -73,7 +73,8 @@ remove_expired(Tag, #{store := {map, Map}} = Spec) ->
     lists:foreach(fun({Number, MapKey}) -> remove(Number, Map, MapKey) end, lists:enumerate(Expired)).
 
 select(Tag, Spec) ->
-    barrel_p2p_ets:select(barrel_p2p_entity_spec:fetch(expiring, Spec), [{{{Tag, '_', '_'}, '_', '_'}, [], ['$_']}]).
+    Table = barrel_p2p_entity_spec:fetch(expiring, Spec),
+    barrel_p2p_ets:select(Table, [{{{Tag, '_', '_'}, '_', '_'}, [], ['$_']}]).
 
 skip_within(Entries, Room, [{_, _, Bytes} | Rows]) when Entries > 0, Bytes =< Room ->
     skip_within(Entries - 1, Room - Bytes, Rows);

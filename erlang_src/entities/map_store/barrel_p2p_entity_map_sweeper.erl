@@ -81,11 +81,16 @@ check_key(Key, Spec) ->
 
 find_conflict(Key, Spec) ->
     Fences = barrel_p2p_entity_map_index:fences(Spec, Key),
+    case barrel_p2p_entity_map_entries:count_live(Spec, Key, Fences) of
+        Count when Count < 2 -> none;
+        _ -> find_resolver(Key, Fences, Spec)
+    end.
+
+find_resolver(Key, Fences, Spec) ->
     IsDisputed = barrel_p2p_entity_map_history:is_disputed(Fences, Spec),
-    case {barrel_p2p_entity_map_entries:count_live(Spec, Key, Fences), barrel_p2p_entity_map_index:find_gate(Key, Spec)} of
-        {Count, _} when Count < 2 -> none;
-        {_, {ok, Gate}} when not IsDisputed -> find_partition(Gate);
-        {_, _} -> later
+    case barrel_p2p_entity_map_index:find_gate(Key, Spec) of
+        {ok, Gate} when not IsDisputed -> find_partition(Gate);
+        _ -> later
     end.
 
 find_partition(Gate) ->

@@ -209,10 +209,11 @@ survey(Scope, #state{name = Name, disk = Disk, watch = Watch} = State) ->
 schedule_survey(View, #state{rounds = Before, readiness = Readiness, disk = Disk} = State) ->
     Rounds = Before + 1,
     Counted = State#state{rounds = Rounds},
+    HasFailed = State#state.failure =/= undefined orelse State#state.stored =:= failed,
     case {barrel_p2p_raft_view:status(View), Readiness, Disk} of
         _ when map_get(rivals, View) =/= [] ->
             schedule(barrel_p2p_backoff:delay(Rounds, ?SERVER_PAUSES), Counted);
-        {ok, unaffected, #{phase := client}} when State#state.failure =:= undefined, State#state.stored =/= failed ->
+        {ok, unaffected, #{phase := client}} when not HasFailed ->
             Counted;
         {Status, unaffected, #{phase := Phase}} when Status =:= ok; Phase =:= client ->
             schedule(barrel_p2p_backoff:delay(Rounds, ?CLIENT_PAUSES), Counted);

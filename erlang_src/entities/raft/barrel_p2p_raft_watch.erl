@@ -106,7 +106,8 @@ log_rivals(Name, Rivals, #watch{rivals = Logged} = Watch) ->
         [] ->
             Watch;
         _ ->
-            ok = report(error, "two Raft groups have the same name, so neither serves requests", Name, {two_groups, Rivals}),
+            What = "two Raft groups have the same name, so neither serves requests",
+            ok = report(error, What, Name, {two_groups, Rivals}),
             Watch#watch{rivals = Rivals}
     end.
 
