@@ -289,7 +289,8 @@ start_distribution(N, Name) ->
 
 stop_distribution(N) ->
     ok = cluster:call(N, net_kernel, stop, []),
-    'nonode@nohost' = cluster:call(N, erlang, node, []),
+    %% ERTS drops the name only when the last connection has closed, which may be after that call
+    true = cluster:await(N, fun() -> node() =:= 'nonode@nohost' end, ?SOON),
     ok.
 
 %% `peer' detects the boot and stops the node over the distribution.

@@ -481,8 +481,11 @@ member_info(Node) when Node =:= node() ->
     end;
 member_info(Node) ->
     case barrel_p2p_directory:lookup(Node) of
-        {ok, Record} -> {ok, maps:merge(Record#{tags => tags(Node)}, connection(Node))};
-        {error, not_found} = Error -> Error
+        {ok, Member} ->
+            Record = barrel_p2p_directory:to_public(Member),
+            {ok, maps:merge(Record#{tags => tags(Node)}, connection(Node))};
+        {error, not_found} = Error ->
+            Error
     end.
 
 %% @doc Subscribes the calling process to membership events, see {@link subscribe/1}.

@@ -348,6 +348,7 @@
         key := public_key(),
         addresses := [{inet:ip_address(), inet:port_number()}],
         incarnation := non_neg_integer(),
+        endpoint_incarnation := non_neg_integer(),
         reachable := boolean(),
         hidden := boolean(),
         %% Verified only if this node has a token.

@@ -548,7 +548,7 @@ handle_event({member, Name, #{reachable := Reachable} = Known}, State) ->
             true -> up;
             false -> unreachable
         end,
-    Record = maps:with([key, addresses, incarnation, hidden, token], Known),
+    Record = maps:with([key, addresses, incarnation, endpoint_incarnation, hidden, token], Known),
     ok = put_member(node_of(Name), Record#{status => Status}),
     State;
 handle_event({reported_dead, Name, Incarnation}, State) ->

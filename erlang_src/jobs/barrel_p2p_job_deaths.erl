@@ -41,12 +41,12 @@ fate(#{vm := Vm, node := Node, incarnation := Incarnation}, Reachable) ->
 
 member_fate(Node, Incarnation) ->
     case barrel_p2p_directory:lookup(Node) of
-        {ok, #{incarnation := Later}} when Later > Incarnation ->
-            dead;
-        {ok, #{incarnation := Incarnation, status := up}} ->
-            alive;
-        {ok, _} ->
-            unreachable;
+        {ok, #{status := Status} = Member} ->
+            case barrel_p2p_directory:endpoint_incarnation(Member) of
+                Later when Later > Incarnation -> dead;
+                Incarnation when Status =:= up -> alive;
+                _ -> unreachable
+            end;
         {error, not_found} ->
             case lists:member(Node, barrel_p2p_remembered:all()) of
                 true -> unreachable;

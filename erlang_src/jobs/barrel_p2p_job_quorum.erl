@@ -27,7 +27,7 @@ is_reachable(Quorum) ->
     Needed =:= 0 orelse length(voters()) >= Needed.
 
 %% @doc Waits up to 5 s until a quorum has the writes of this node, and this node has theirs. Returns
-%% the members that these voters reach.
+%% these voters and the members that they reach.
 -spec confirm(quorum()) -> {ok, barrel_p2p_job_deaths:reachable()} | {error, no_quorum}.
 confirm(Quorum) ->
     case count_others(Quorum) of
@@ -152,6 +152,13 @@ fetch_uninterrupted(Node, Deadline) ->
     after 0 -> Result
     end.
 
-ask_reachable(Node, Deadline) ->
-    Rows = erpc:call(Node, barrel_p2p_directory, rows, [], barrel_p2p_time:time_left(Deadline)),
-    [{Member, Incarnation} || {Member, #{status := up, incarnation := Incarnation}} <- Rows].
+%% The voter has no row for itself, and this node may have given it up during the exchange.
+ask_reachable(Voter, Deadline) ->
+    Rows = erpc:call(Voter, barrel_p2p_directory, rows, [], barrel_p2p_time:time_left(Deadline)),
+    Others = [Row || {_, #{status := up}} = Row <- Rows],
+    Reachable =
+        case barrel_p2p_directory:lookup(Voter) of
+            {ok, Own} -> [{Voter, Own} | Others];
+            {error, not_found} -> Others
+        end,
+    [{Node, barrel_p2p_directory:endpoint_incarnation(Member)} || {Node, Member} <- Reachable].

@@ -13,7 +13,7 @@
 
 %% Reading
 -export([lookup/1, members/0, is_member/1, is_unreachable/1, contacts/1, rows/0, size/0]).
--export([await_change/3]).
+-export([endpoint_incarnation/1, to_public/1, await_change/3]).
 %% Writing
 -export([put/2, delete/2, clear/0]).
 %% Internal
@@ -26,6 +26,7 @@
     %% as announced by the member, the preferred one first
     addresses := [barrel_p2p_discovery:address()],
     incarnation := non_neg_integer(),
+    endpoint_incarnation => non_neg_integer(),
     %% other nodes do not connect to a hidden member automatically
     hidden := boolean(),
     %% verified only if this node has a token
@@ -93,6 +94,18 @@ rows() ->
         undefined -> [];
         Table -> ets:tab2list(Table)
     end.
+
+%% @doc Returns what {@link barrel_p2p_endpoint:incarnation/0} returns on a member. Unlike the
+%% `incarnation' of its record, this number stays when a running node rejoins its cluster.
+-spec endpoint_incarnation(member()) -> non_neg_integer().
+endpoint_incarnation(#{endpoint_incarnation := Incarnation}) -> Incarnation;
+%% a row of a node up to 0.4.0
+endpoint_incarnation(#{incarnation := Incarnation}) -> Incarnation.
+
+%% @doc Returns a record as the API shows it.
+-spec to_public(member()) -> member().
+to_public(Member) ->
+    maps:remove(endpoint_incarnation, Member).
 
 %% @doc Waits until the record of a node is written, unless {@link lookup/1} no longer returns `Seen'.
 %% It serves the set-up of a channel: one process at a time may wait for a node, and that process

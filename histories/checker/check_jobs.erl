@@ -78,13 +78,15 @@ was_full(Host, From, To, All) ->
     CountAt = fun(Ms) -> length([Began || {Began, Ended} <- Spans, Began =< Ms, Ended > Ms]) end,
     lists:any(fun({Ms, _}) -> Ms < To andalso CountAt(Ms) >= ?CONCURRENCY end, Spans).
 
-runs(#history{entries = Entries, lives = Lives}) ->
+runs(#history{entries = Entries, lives = Lives, requests = Requests}) ->
+    Works = maps:from_list([{Id, Work} || #request{id = Id, subject = #{work := Work}} <- Requests]),
     Ends = maps:from_list([{Id, {Ms, Result}} || {Ms, _, {run_ended, Id, Result}} <- Entries]),
-    [to_run(Entry, Ends, Lives) || {_, _, {run_began, _, _, _, _}} = Entry <- Entries].
+    [to_run(Entry, Ends, Works, Lives) || {_, _, {run_began, _, _, _, _}} = Entry <- Entries].
 
-to_run({Ms, Host, {run_began, Id, Key, Fence, Attempt}}, Ends, Lives) ->
+to_run({Ms, Host, {run_began, Id, Key, Fence, Attempt}}, Ends, Works, Lives) ->
     #life{to = Exit} = check_timeline:life_at(Host, Ms, Lives),
-    {Ended, Result} = maps:get(Id, Ends, {min(Exit, Ms + shop_jobs:longest_ms()), killed}),
+    Latest = Ms + shop_jobs:longest_ms(Key, maps:get(Key, Works, unknown)),
+    {Ended, Result} = maps:get(Id, Ends, {min(Exit, Latest), killed}),
     #run{key = Key, host = Host, fence = Fence, attempt = Attempt, began = Ms, ended = Ended, result = Result}.
 
 %%%===================================================================

@@ -5,7 +5,7 @@
 -module(shop_jobs).
 
 %% API
--export([child_spec/0, request/0, add/2, keep_busy/0, list/0, cron_keys/0, cron_period_ms/0, longest_ms/0]).
+-export([child_spec/0, request/0, add/2, keep_busy/0, list/0, cron_keys/0, cron_period_ms/0, longest_ms/2]).
 -export([record_run/3, maybe_cancel/3]).
 %% Callbacks
 -export([run/3]).
@@ -43,9 +43,11 @@ cron_keys() ->
 cron_period_ms() ->
     ?CRON_SECONDS * 1000.
 
--spec longest_ms() -> pos_integer().
-longest_ms() ->
-    ?LONG_JOB_MS.
+%% @doc Returns a bound for the time of one run of a job or a reminder.
+-spec longest_ms(Key :: term(), Work :: term()) -> pos_integer().
+longest_ms(replaced, _Work) -> ?LONG_JOB_MS div 3;
+longest_ms(_Key, {sleep, ?LONG_JOB_MS}) -> ?LONG_JOB_MS;
+longest_ms(_Key, _Work) -> 2000.
 
 -spec request() -> ok.
 request() ->

@@ -1,10 +1,15 @@
 //! Encodes the address list of a member record.
 //!
 //! Nodes of all versions skip entries that are not addresses, so the list also carries three
-//! markers: `hidden`, `nat ADDRESS`, and `reach` with the words `tcp:PORT`, `norelay` and `via:KEY`.
-//! `KEY` is the first 8 bytes of a relay's key, in hexadecimal. Unknown words are skipped.
+//! markers: `hidden`, `nat ADDRESS`, and `reach` with these words. Unknown words are skipped.
+//!
+//! - `tcp:PORT`, `norelay` and `via:KEY` describe tunnels. `KEY` is the first 8 bytes of a relay's
+//!   key, in hexadecimal.
+//! - `endpoint:N` is the incarnation of the endpoint, and `at:ADDRESS` an address whose place in the
+//!   list that word has taken.
 
 use std::net::SocketAddr;
+use std::str::FromStr;
 use std::sync::Weak;
 
 use barrel_node::MAX_ADDRESSES;
@@ -18,6 +23,8 @@ const REACH: &str = "reach ";
 const TCP: &str = "tcp:";
 const NO_RELAY: &str = "norelay";
 const VIA: &str = "via:";
+const ENDPOINT: &str = "endpoint:";
+const DISPLACED: &str = "at:";
 
 /// Most relays that are read from a record. A node keeps two.
 const MAX_RELAYS: usize = 4;
@@ -48,20 +55,17 @@ impl Tunnels {
             })
     }
 
-    fn encode(&self) -> Option<String> {
+    fn to_words(&self) -> Vec<String> {
         let tcp = self.tcp_port.map(|port| format!("{TCP}{port}"));
         let no_relay = self.refuses_relaying.then(|| NO_RELAY.to_owned());
         let relays = self.relays.iter().map(|key| format!("{VIA}{key:016x}"));
-        let words: Vec<String> = tcp.into_iter().chain(no_relay).chain(relays).collect();
-        (!words.is_empty()).then(|| format!("{REACH}{}", words.join(" ")))
+        tcp.into_iter().chain(no_relay).chain(relays).collect()
     }
 
     /// Finds the marker in the address list of a record.
     pub(crate) fn decode(texts: &[Bytes]) -> Self {
-        let mut texts = texts.iter().filter_map(|text| str::from_utf8(text).ok());
-        let marker = texts.find_map(|text| text.strip_prefix(REACH));
-        let words = || marker.unwrap_or_default().split(' ');
-        let port = words().find_map(|word| word.strip_prefix(TCP)?.parse().ok());
+        let words = || reach_words(texts);
+        let port = parse_word(texts, TCP);
         let relay = |word: &str| u64::from_str_radix(word.strip_prefix(VIA)?, 16).ok();
         Self {
             tcp_port: port.filter(|port| *port != 0),
@@ -69,6 +73,16 @@ impl Tunnels {
             relays: words().filter_map(relay).take(MAX_RELAYS).collect(),
         }
     }
+}
+
+fn reach_words(texts: &[Bytes]) -> impl Iterator<Item = &str> {
+    let mut texts = texts.iter().filter_map(|text| str::from_utf8(text).ok());
+    let marker = texts.find_map(|text| text.strip_prefix(REACH));
+    marker.unwrap_or_default().split(' ')
+}
+
+fn parse_word<T: FromStr>(texts: &[Bytes], prefix: &str) -> Option<T> {
+    reach_words(texts).find_map(|word| word.strip_prefix(prefix)?.parse().ok())
 }
 
 /// How a member is reached.
@@ -80,6 +94,8 @@ pub struct Announcement {
     pub outside: Option<SocketAddr>,
     /// The Erlang node is hidden: others do not connect to it by themselves.
     pub hidden: bool,
+    /// It stays when a running node rejoins with a new incarnation. Nodes up to 0.4.0 announce none.
+    pub endpoint_incarnation: Option<u64>,
 }
 
 impl Announcement {
@@ -87,10 +103,18 @@ impl Announcement {
     pub(super) fn encode(&self, tunnels: &Tunnels) -> Vec<Bytes> {
         let outside = self.outside.map(|address| format!("{OUTSIDE}{address}"));
         let hidden = self.hidden.then(|| HIDDEN.to_owned());
-        let markers: Vec<String> = [outside, hidden, tunnels.encode()]
-            .into_iter()
-            .flatten()
-            .collect();
+        let mut markers: Vec<String> = outside.into_iter().chain(hidden).collect();
+        let mut words = tunnels.to_words();
+        if let Some(incarnation) = self.endpoint_incarnation {
+            if words.is_empty() {
+                let displaced = self.addresses.get(MAX_ADDRESSES - markers.len() - 1);
+                words.extend(displaced.map(|address| format!("{DISPLACED}{address}")));
+            }
+            words.push(format!("{ENDPOINT}{incarnation}"));
+        }
+        if !words.is_empty() {
+            markers.push(format!("{REACH}{}", words.join(" ")));
+        }
         let addresses = self.addresses.iter().take(MAX_ADDRESSES - markers.len());
         let texts = addresses.map(SocketAddr::to_string).chain(markers);
         texts.map(Bytes::from).collect()
@@ -98,9 +122,13 @@ impl Announcement {
 
     /// Decodes the list and skips unknown entries.
     pub(super) fn decode(texts: &[Bytes]) -> Self {
+        let displaced = parse_word(texts, DISPLACED);
+        let endpoint_incarnation = parse_word(texts, ENDPOINT);
         let texts = || texts.iter().filter_map(|text| str::from_utf8(text).ok());
+        let listed = texts().filter_map(|text| text.parse::<SocketAddr>().ok());
         Self {
-            addresses: texts().filter_map(|text| text.parse().ok()).collect(),
+            addresses: listed.chain(displaced).collect(),
+            endpoint_incarnation,
             outside: texts().find_map(|text| text.strip_prefix(OUTSIDE)?.parse().ok()),
             hidden: texts().any(|text| text == HIDDEN),
         }
@@ -138,11 +166,27 @@ mod tests {
     }
 
     #[test]
+    fn the_incarnation_of_the_endpoint_costs_no_address() {
+        for (count, hidden) in [(0, false), (3, false), (4, false), (2, true), (3, true)] {
+            let announcement = Announcement {
+                addresses: (1..=count).map(address).collect(),
+                outside: None,
+                hidden,
+                endpoint_incarnation: Some(7),
+            };
+            let texts = announcement.encode(&Tunnels::default());
+            assert!(texts.len() <= MAX_ADDRESSES);
+            assert_eq!(Announcement::decode(&texts), announcement);
+        }
+    }
+
+    #[test]
     fn tunnels_need_one_entry_and_leave_one_address() {
         let announcement = Announcement {
             addresses: (1..=4).map(address).collect(),
             outside: Some(address(9)),
             hidden: true,
+            endpoint_incarnation: Some(u64::MAX),
         };
         let tunnels = Tunnels {
             tcp_port: Some(443),

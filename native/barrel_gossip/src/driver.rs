@@ -139,6 +139,7 @@ impl Driver {
             addresses: settings.addresses.clone(),
             outside: None,
             hidden: settings.hidden,
+            endpoint_incarnation: Some(settings.incarnation),
         };
         let identity = NodeIdentity {
             key: settings.identity.public().0,

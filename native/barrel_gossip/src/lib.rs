@@ -272,6 +272,8 @@ pub struct MemberInfo {
     pub hidden: bool,
     /// The number of its current start.
     pub incarnation: u64,
+    /// That of its endpoint, which stays when a running node rejoins.
+    pub endpoint_incarnation: u64,
     /// It is not marked as unreachable.
     pub reachable: bool,
     /// The grant in its record. Only a node with a token has verified it.

@@ -287,6 +287,7 @@ struct MemberMap<'a> {
     key: Term<'a>,
     addresses: Vec<Term<'a>>,
     incarnation: u64,
+    endpoint_incarnation: u64,
     reachable: bool,
     hidden: bool,
 }
@@ -310,6 +311,7 @@ fn member<'a>(env: Env<'a>, name: &str, info: Option<&MemberInfo>) -> Term<'a> {
         key: binary(env, &info.key.0),
         addresses,
         incarnation: info.incarnation,
+        endpoint_incarnation: info.endpoint_incarnation,
         reachable: info.reachable,
         hidden: info.hidden,
     }

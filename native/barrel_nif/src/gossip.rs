@@ -282,12 +282,13 @@ fn gossip_addresses<'a>(
     outside: Addresses,
     hidden: bool,
 ) -> Term<'a> {
-    let announcement = Announcement {
-        addresses: addresses.0,
-        outside: outside.0.first().copied(),
-        hidden,
-    };
     with_gossip(env, &node, |running| {
+        let announcement = Announcement {
+            addresses: addresses.0,
+            outside: outside.0.first().copied(),
+            hidden,
+            endpoint_incarnation: Some(node.shared().local_node.incarnation),
+        };
         running.gossip.announce(&announcement)?;
         Ok(atoms::ok().encode(env))
     })

@@ -197,6 +197,9 @@ fn member_info((claims, status): (RecordClaims, Status)) -> MemberInfo {
         outside: announcement.outside,
         hidden: announcement.hidden,
         incarnation: claims.incarnation,
+        endpoint_incarnation: announcement
+            .endpoint_incarnation
+            .unwrap_or(claims.incarnation),
         reachable: status < Status::Unreachable,
         grant: Chain::decode(&claims.vouchers).map(|chain| chain.grant().clone()),
     }

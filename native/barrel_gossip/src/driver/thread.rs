@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
+use barrel_node::Saved;
 use barrel_node::hlc;
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::seam::Code;
@@ -55,7 +56,7 @@ fn open_disk(settings: &mut Settings, shared: &Weak<Shared>) -> std::io::Result<
     }
     if settings.saved.is_none() {
         // An earlier gossip node on this endpoint may already have used the configured incarnation.
-        settings.incarnation = settings.incarnation.max(clock::wall_ms());
+        settings.saved.insert(Saved::default()).incarnation = clock::wall_ms();
     }
     let Some(shared) = shared.upgrade() else {
         return Ok(Err("the node is closing".into()));
