@@ -6,7 +6,7 @@
 -module(barrel_p2p_child_losses).
 
 %% API
--export([record/3, outlasts_stop/2, withdraw/2, list/0, was_just_lost/1, explain/1]).
+-export([record/3, report_rival/2, outlasts_stop/2, withdraw/2, list/0, was_just_lost/1, explain/1]).
 
 -export_type([cause/0, loss/0, handler/0]).
 
@@ -56,15 +56,22 @@ report_stored({ring, Name, _} = Set, node_gone) ->
 report_stored(_Set, _Cause) ->
     ok.
 
-is_log_due(Set, Subject) ->
-    Now = barrel_p2p_time:now_ms(),
-    case barrel_p2p_child_slots:get_loss_report(Subject) of
-        {Set, At} when Now - At < ?LOG_MS ->
-            false;
-        _ ->
-            ok = barrel_p2p_child_slots:set_loss_report(Subject, {Set, Now}),
-            true
+%% @doc Logs that a child was stopped for a rival, whether or not it had a state.
+-spec report_rival(barrel_p2p_child_slots:set(), Index :: non_neg_integer()) -> ok.
+report_rival(Set, Index) ->
+    case {is_log_due(Set, stopped), Set} of
+        {false, _} ->
+            ok;
+        {true, {ring, Name, _Size}} ->
+            What = "partitions were stopped, because another node has run them meanwhile",
+            barrel_p2p_log:report(notice, What, #{ring => Name});
+        {true, _} ->
+            What = "a child was stopped, because another node has run it meanwhile",
+            barrel_p2p_log:report(notice, What, #{child => barrel_p2p_child_slots:describe(Set, Index)})
     end.
+
+is_log_due(Set, Subject) ->
+    barrel_p2p_child_slots:claim_log_entry(Set, Subject, ?LOG_MS).
 
 record_loss(Set, Index, Cause) ->
     Now = barrel_p2p_time:now_ms(),

@@ -204,8 +204,7 @@ terminate(Reason, #state{args = #{set := Set, index := Index}, child = {running,
         {shutdown, lost} ->
             ok = barrel_p2p_child_admission:remove(Set, Index, self()),
             ok = barrel_p2p_child:force_stop(at_once, Child),
-            What = "a child was stopped, because another node has run it meanwhile",
-            barrel_p2p_log:report(notice, What, #{child => barrel_p2p_child_slots:describe(Set, Index)});
+            barrel_p2p_child_losses:report_rival(Set, Index);
         _ ->
             barrel_p2p_child:force_stop(await_calls, Child)
     end,

@@ -18,7 +18,7 @@
 -export([get_failure/1, list_failures/0, set_failure/2, replace_failure/3, remove_failure/1, remove_failure/2]).
 -export([get_loss/1, list_losses/0, set_loss/2, remove_loss/2]).
 -export([get_loss_handler/1, set_loss_handler/2]).
--export([get_loss_report/1, set_loss_report/2]).
+-export([claim_log_entry/3]).
 -export([get_default/1, register_default/2]).
 -export([get_drain/0, set_drain/1]).
 -export([get_first_member/0, init_first_member/1]).
@@ -239,17 +239,20 @@ get_loss_handler(Ring) ->
 set_loss_handler(Ring, LossHandler) ->
     barrel_p2p_rows:put(?TABLE, {loss_handler, Ring}, LossHandler).
 
-%%% The last log entry for each cause of a loss
+%%% The recent log entries about each set
 
--spec get_loss_report(Subject :: barrel_p2p_child_losses:cause() | stored) ->
-    {set(), Ms :: integer()} | undefined.
-get_loss_report(Subject) ->
-    barrel_p2p_rows:get(?TABLE, {loss_report, Subject}).
-
--spec set_loss_report(Subject :: barrel_p2p_child_losses:cause() | stored, {set(), Ms :: integer()}) ->
-    ok.
-set_loss_report(Subject, LossReport) ->
-    barrel_p2p_rows:put(?TABLE, {loss_report, Subject}, LossReport).
+%% @doc Returns `true' for only one caller in this time.
+-spec claim_log_entry(set(), Subject :: atom(), Ms :: pos_integer()) -> boolean().
+claim_log_entry(Set, Subject, Ms) ->
+    Key = {log_entry, {Set, Subject}},
+    Claim = make_ref(),
+    case barrel_p2p_rows:put_new(?TABLE, Key, Claim) of
+        Claim ->
+            {ok, _} = timer:apply_after(Ms, barrel_p2p_rows, remove, [?TABLE, Key, Claim]),
+            true;
+        _Other ->
+            false
+    end.
 
 %%% The parents of the children on the default ring. That of `calls' gets the calls
 

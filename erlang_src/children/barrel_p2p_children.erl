@@ -44,8 +44,9 @@
     status = running :: running | moving | stopping | timed_out,
     %% the result of the last start
     child = not_started :: pid() | undefined | not_started,
-    %% since when the child has been starting
-    start :: integer() | undefined,
+    %% How long the child has been starting when the timer fires. It counts timers, so that a pause
+    %% of the VM does not count.
+    start :: pos_integer() | undefined,
     has_worked = false :: boolean(),
     timer :: reference() | undefined
 }).
@@ -181,7 +182,8 @@ handle_event(works, Index, Runner, Children) ->
 handle_event(Event, _Index, #runner{status = stopping}, Children) when Event =:= starting; Event =:= start_ended ->
     {none, Children};
 handle_event(starting, Index, Runner, #children{spec = #{start_timeout := Timeout}} = Children) ->
-    Starting = set_timer(min(Timeout, ?CHECK_MS), Runner#runner{start = barrel_p2p_time:now_ms()}),
+    Ms = min(Timeout, ?CHECK_MS),
+    Starting = set_timer(Ms, Runner#runner{start = Ms}),
     {none, put_runner(Index, Starting, Children)};
 handle_event(start_ended, Index, Runner, Children) ->
     {none, put_runner(Index, set_timer(infinity, Runner#runner{start = undefined}), Children)};
@@ -241,9 +243,8 @@ put_runner(Index, Runner, #children{runners = Runners} = Children) ->
 check_runner(_Index, #runner{status = stopping, pid = Pid} = Runner, _Children) ->
     ok = kill_runner(Pid),
     Runner;
-check_runner(Index, #runner{pid = Pid, status = Status, start = Since} = Runner, Children) ->
+check_runner(Index, #runner{pid = Pid, status = Status, start = Elapsed} = Runner, Children) ->
     #children{set = Set, spec = #{start_timeout := Timeout}} = Children,
-    Elapsed = barrel_p2p_time:now_ms() - Since,
     MustEnd = Elapsed >= Timeout orelse Status =:= moving andalso Elapsed >= kill_ms(Children),
     case MustEnd andalso kill_if_starting(Pid, barrel_p2p_child_slots:slot(Set, Index)) of
         true when Status =:= moving ->
@@ -252,9 +253,9 @@ check_runner(Index, #runner{pid = Pid, status = Status, start = Since} = Runner,
             Runner#runner{status = timed_out};
         false when Elapsed >= ?SLOW_START_MS ->
             ok = barrel_p2p_child_failures:record_slow_start(Set, Index, Elapsed),
-            set_timer(?CHECK_MS, Runner);
+            set_timer(?CHECK_MS, Runner#runner{start = Elapsed + ?CHECK_MS});
         false ->
-            set_timer(?CHECK_MS, Runner)
+            set_timer(?CHECK_MS, Runner#runner{start = Elapsed + ?CHECK_MS})
     end.
 
 %% The state of a child that does not work yet is still kept. The runner is suspended so that this stays true.

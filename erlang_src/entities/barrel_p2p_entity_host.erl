@@ -37,10 +37,17 @@
 -spec start_link(barrel_p2p_entity_options:options()) -> gen_server:start_ret().
 start_link(Options) ->
     case barrel_p2p_child_slots:exists() andalso barrel_p2p_entity_store_file:check(Options) of
-        ok -> gen_server:start_link(?MODULE, Options, []);
+        ok -> unwrap_start(gen_server:start_link(?MODULE, Options, []));
         {error, _} = Error -> Error;
         false -> {error, not_started}
     end.
+
+%% The node may stop while the entities open their store. OTP would log that as a crash.
+wrap_failure(not_started) -> {shutdown, not_started};
+wrap_failure(Reason) -> Reason.
+
+unwrap_start({error, {shutdown, not_started}}) -> {error, not_started};
+unwrap_start(Result) -> Result.
 
 -spec init(barrel_p2p_entity_options:options()) -> {ok, #state{}} | {stop, term()}.
 init(#{name := Name, store := Store} = Options) ->
@@ -62,7 +69,7 @@ init(#{name := Name, store := Store} = Options) ->
     Former = barrel_p2p_entity_spec:find(Name),
     case barrel_p2p_entity_spec:register(Spec) of
         ok -> start_registered(Spec, Former);
-        {error, Reason} -> {stop, Reason}
+        {error, Reason} -> {stop, wrap_failure(Reason)}
     end.
 
 %% On OTP 25, a failed `start_link' returns while this process still lives. Its row would refuse
@@ -74,7 +81,7 @@ start_registered(#{name := Name} = Spec, Former) ->
         {error, Reason} ->
             ok = stop_helpers(Spec),
             ok = barrel_p2p_entity_spec:restore(Name, Former),
-            {stop, Reason}
+            {stop, wrap_failure(Reason)}
     end.
 
 start_children(#{adapter := Adapter} = Spec) ->

@@ -125,10 +125,10 @@ for_initial_state({Module, Arg}) ->
         false -> {Module, Arg}
     end.
 
-%% A store of this library exports `explains_errors/0' if its errors need no crash report.
+%% A store of this library exports `is_explained/1' for the errors that need no crash report.
 -spec fail(module(), Reason :: term()) -> no_return().
 fail(Module, Reason) ->
-    case erlang:function_exported(Module, explains_errors, 0) andalso Module:explains_errors() of
+    case erlang:function_exported(Module, is_explained, 1) andalso Module:is_explained(Reason) of
         true -> exit({shutdown, {?MODULE, Reason}});
         false -> exit(Reason)
     end.

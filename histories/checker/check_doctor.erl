@@ -42,12 +42,21 @@ outlasts_its_cause(Id) ->
 
 judge_finding(Label, {Id, Text}, Host, Ms, History) ->
     Details = #{host => Host, text => Text},
-    HasCause = is_of_shop(Id, Text) orelse has_cause(Id, Host, Ms, History),
+    HasCause = is_of_shop(Id, Text) orelse has_cause(classify(Id, Text), Host, Ms, History),
     case {HasCause, Label, outlasts_its_cause(Id)} of
         {false, _, _} -> [{{doctor_invents, Id}, Ms, Details}];
         {true, doctor_at_rest, false} -> [{{doctor_keeps, Id}, Ms, Details}];
         {true, _, _} -> []
     end.
+
+%% Entities must not start while their map lacks entries that have a time in the future.
+classify(children_failing, Text) ->
+    case binary:match(Text, <<"{limit,clock_ahead}">>) of
+        nomatch -> children_failing;
+        _ -> map_future_entries
+    end;
+classify(Id, _Text) ->
+    Id.
 
 %% The shop's own jobs, children and entities fail now and then.
 is_of_shop(Id, Text) when Id =:= children_failing; Id =:= entities_failing ->

@@ -17,7 +17,7 @@
 %%   contact was silent then, or may have been missing.
 
 %% barrel_p2p_entity_store
--export([load/2, save/4, delete/3, mark_initial/1]).
+-export([load/2, save/4, delete/3, mark_initial/1, is_explained/1]).
 
 -type arg() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
@@ -30,6 +30,12 @@
 -spec mark_initial(arg()) -> arg().
 mark_initial(Arg) ->
     Arg#{is_initial => true}.
+
+%% The map reports its own limits and its disk, once for all keys.
+-spec is_explained(Reason :: term()) -> boolean().
+is_explained({_Step, {limit, _}}) -> true;
+is_explained({_Step, {disk, _}}) -> true;
+is_explained(_Reason) -> false.
 
 -spec load(arg(), key()) -> {ok, term(), version()} | not_found | {error, term()}.
 load(#{store := {map, Map}} = Arg, Key) ->

@@ -7,7 +7,7 @@
 -behaviour(barrel_p2p_entity_store).
 
 %% barrel_p2p_entity_store
--export([load/2, save/4, delete/3, read_version/2, explains_errors/0]).
+-export([load/2, save/4, delete/3, read_version/2, is_explained/1]).
 
 -type arg() :: {barrel_p2p_raft:name(), barrel_p2p_entity:name()}.
 -type key() :: barrel_p2p_entity:key().
@@ -57,8 +57,8 @@ delete({Group, Entities}, Key, Expected) ->
 
 %% @doc The errors of a group hit all keys at once. Crash reports with their states would take the
 %% processor from its servers.
--spec explains_errors() -> true.
-explains_errors() ->
+-spec is_explained(Reason :: term()) -> true.
+is_explained(_Reason) ->
     true.
 
 request(_Group, {load, _, Key}) when byte_size(Key) > ?MAX_BYTES ->
