@@ -198,7 +198,7 @@ a_statement_revokes_and_a_refusal_names_its_remedy(Config) ->
     await_finding(C, token_revoked),
     _ = cluster:await_log(A, cluster:has_text(["c@127.0.0.1", "revoked", "barrel_p2p token create"]), ?WAIT_MS),
     _ = expect(Config, ["metrics", "--node", "a"], 0, "handshakes_total{outcome=\"token_revoked\"} [1-9].*token_revocations{state=\"kept\"} 1\n"),
-    #{rows := Shown} = cluster:run(A, fun() -> barrel_p2p_page_health:describe(barrel_p2p_doctor:local_facts()) end),
+    #{rows := Shown} = cluster:run(A, fun() -> barrel_p2p_page_health:describe(barrel_p2p_doctor:local_incidents()) end),
     ?assertMatch([#{level := notice}], [Row || #{table := tokens} = Row <- Shown]),
     ok = cluster:stop(C, halt),
     B = start(Config, b, 2, ?TOKEN(create(Config, [])), #{}),

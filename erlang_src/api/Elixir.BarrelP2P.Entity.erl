@@ -3,6 +3,20 @@
 %%%
 %%% @doc `use BarrelP2P.Entity' makes an Elixir module the callback module of {@link barrel_p2p_entity}.
 %%%
+%%% ```
+%%% defmodule Cart do
+%%%   use BarrelP2P.Entity, name: :carts, store: {:map, :carts}
+%%%
+%%%   def init(_customer, :new), do: {:ok, []}
+%%%   def init(_customer, {:saved, items}), do: {:ok, items}
+%%%
+%%%   def handle_call({:add, item}, _from, items), do: {:reply, :ok, [item | items]}
+%%% end
+%%%
+%%% {:ok, _} = Supervisor.start_link([Cart], strategy: :one_for_one)
+%%% :ok = Cart.call("ada", {:add, :tea})
+%%% '''
+%%%
 %%% It takes the options of that module, where `name' and `module' default to your module. It defines
 %%% `child_spec(options)', `call(key, request)', `call(key, request, timeout)', `cast(key, request)'
 %%% and `delete(key)'. You can override each of them.

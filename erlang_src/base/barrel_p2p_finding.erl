@@ -21,7 +21,10 @@
     fatal := boolean(),
     what := binary(),
     remedy := binary(),
-    details := map()
+    details := map(),
+    %% added by `doctor'
+    subject => atom(),
+    caused_by => Id :: atom()
 }.
 
 %% Collects the data to evaluate. May take seconds.

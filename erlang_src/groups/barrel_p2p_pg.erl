@@ -4,7 +4,7 @@
 %%% @doc Process groups over the whole cluster, with the API of OTP's `pg' and publishing.
 %%%
 %%% ```
-%%% Scope = #{id => games, start => {barrel_p2p_pg, start_link, [games]}},
+%%% Scope = barrel_p2p_pg:child_spec(games),
 %%% {ok, _} = supervisor:start_child(MySupervisor, Scope),     % once on each node
 %%% ok = barrel_p2p_pg:join(games, {table, 7}, self()),
 %%% ok = barrel_p2p_pg:publish(games, {table, 7}, your_turn),  % on any of these nodes
@@ -28,7 +28,7 @@
 -compile({no_auto_import, [monitor/2, demonitor/1, demonitor/2]}).
 
 %% API
--export([start/1, start_link/0, start_link/1]).
+-export([child_spec/1, start/1, start_link/0, start_link/1]).
 -export([join/2, join/3, leave/2, leave/3]).
 -export([get_members/1, get_members/2, get_local_members/1, get_local_members/2]).
 -export([which_groups/0, which_groups/1, which_local_groups/0, which_local_groups/1, which_nodes/2]).
@@ -55,6 +55,14 @@
 %%%===================================================================
 %%% Scopes
 %%%===================================================================
+
+%% @doc Returns the child of a scope for your supervisor. In Elixir, list `{:barrel_p2p_pg, :games}',
+%% or only the module for the default scope, which passes `[]'.
+-spec child_spec(scope() | []) -> supervisor:child_spec().
+child_spec([]) ->
+    child_spec(?DEFAULT_SCOPE);
+child_spec(Scope) when is_atom(Scope) ->
+    #{id => {?MODULE, Scope}, start => {?MODULE, start_link, [Scope]}}.
 
 %% @doc Starts a scope that is not linked to the caller.
 -spec start(scope()) -> {ok, pid()} | {error, {already_started, pid()}}.

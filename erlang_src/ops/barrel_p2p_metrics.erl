@@ -37,6 +37,8 @@
 catalogue() ->
     [
         {barrel_p2p_ready, gauge, [], "1 if the node is ready, else 0"},
+        {barrel_p2p_findings, gauge, [subject, level, id],
+            "findings of this node's own checks, without those that another finding causes"},
         {barrel_p2p_udp_sent_bytes_total, counter, [], "UDP payload sent"},
         {barrel_p2p_udp_received_bytes_total, counter, [], "UDP payload received"},
         {barrel_p2p_udp_dropped_total, counter, [],
@@ -158,7 +160,7 @@ text() ->
 samples() ->
     lists:foldl(fun maps:merge/2, #{}, [
         endpoint(), links(), trust(), tokens(barrel_p2p_node_state:tokens()), members(), tree(), stores(), groups(), leaders(), partitions(),
-        entities(), raft(), reminders(), streams(), channel_states(), channels(), readiness()
+        entities(), raft(), reminders(), streams(), channel_states(), channels(), readiness(), findings()
     ]).
 
 %%%===================================================================
@@ -170,6 +172,9 @@ readiness() ->
         ok -> #{barrel_p2p_ready => [{[], 1}]};
         {error, _} -> #{barrel_p2p_ready => [{[], 0}]}
     end.
+
+findings() ->
+    #{barrel_p2p_findings => barrel_p2p_doctor_gauge:read()}.
 
 endpoint() ->
     case barrel_p2p_endpoint:info() of

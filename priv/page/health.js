@@ -17,10 +17,16 @@ export function drawHealth({unready, findings}) {
   if (total > rows.length) summary.push(`the first ${rows.length} shown`);
 
   byId('health').className = severity(unready, findings);
-  setText(byId('readiness'), unready.length ? 'Not ready' : 'Ready');
+  setText(byId('readiness'), headline(unready, counts));
   setText(byId('summary'), findings ? summary.join(', ') || 'no findings' : 'checking…');
   byId('notices').hidden = !counts.notice;
   drawItems([...unready.map(what => item('error', 'not ready', html('bdi', '', what))), ...rows.map(findingItem)]);
+}
+
+// A node stays ready in a netsplit, because a load balancer must not take all nodes out.
+function headline(unready, counts) {
+  if (unready.length) return 'Not ready';
+  return counts.error || counts.warning ? 'Needs attention' : 'Ready';
 }
 
 function severity(unready, findings) {
@@ -33,8 +39,10 @@ function item(level, label, ...content) {
   return html('li', level, html('span', 'badge', label), html('div', '', ...content));
 }
 
-function findingItem({level, what, remedy, table}) {
+function findingItem({level, what, remedy, consequences, table}) {
   const element = item(level, level, html('bdi', '', what), html('p', 'faint', html('bdi', '', remedy)));
+  const results = consequences.map(text => html('p', 'consequence', 'As a result, ', html('bdi', '', text)));
+  element.lastChild.append(...results);
   const section = table && byId(table);
   if (section && !section.hidden) {
     const heading = section.querySelector('h2').firstChild.textContent;

@@ -39,9 +39,18 @@ function updateRates(frame) {
 }
 
 function drawTotals(frame) {
-  const {members, neighbours, channels, services, groups, maps} = frame;
-  const totals = {members: members.total - members.unreachable, neighbours, channels, services: services.total, groups: groups.total, maps: maps.total};
+  const {members, neighbours, channels} = frame;
+  const sum = ({rows}, count) => rows.reduce((total, row) => total + count(row), 0);
+  const features = {
+    entities: sum(frame.entities, kind => kind.running + kind.idle),
+    queues: sum(frame.queues, queue => queue.stored),
+    services: frame.services.total,
+    groups: frame.groups.total,
+    maps: frame.maps.total
+  };
+  const totals = {members: members.total - members.unreachable, neighbours, channels, ...features};
   for (const [name, total] of Object.entries(totals)) setText(byId(`total-${name}`), formatCount(total));
+  for (const name of Object.keys(features)) byId(`total-${name}`).parentElement.hidden = byId(name).hidden;
   setText(byId('total-unreachable'), members.unreachable ? `${formatCount(members.unreachable)} down` : '');
   setText(byId('total-asleep'), frame.channels_asleep ? `${formatCount(frame.channels_asleep)} asleep` : '');
   const traffic = rates.get(frame.node);
@@ -56,9 +65,9 @@ function draw(frame) {
   setText(byId('about'), `barrel_p2p · OTP ${frame.otp} · up ${formatUptime(frame.uptime_s)}`);
   showStatus(frame.draining ? 'draining' : 'live');
   updateRates(frame);
-  drawTotals(frame);
   drawGraph(frame, rates, shorten);
   drawTables(frame, rates, shorten);
+  drawTotals(frame);
   drawHealth(frame);
   drawEvents(frame.events, shorten);
 }

@@ -14,7 +14,7 @@ const dash = () => html('span', 'faint', '–');
 const alarm = count => count ? badge('warning', formatCount(count)) : '0';
 
 export function drawTables(frame, rates, shorten) {
-  const {members, links, tokens, services, groups, maps, rings, entities, queues, leaders} = frame;
+  const {members, links, tokens, services, groups, maps, rings, entities, raft, queues, leaders} = frame;
   const node = text => Object.assign(name(shorten(text)), {title: text});
   const rate = (link, key) => rates.has(link.name) ? formatRate(rates.get(link.name)[key]) : dash();
   const someNodes = ({nodes, count}) =>
@@ -78,9 +78,16 @@ export function drawTables(frame, rates, shorten) {
     ['Failing', 'number', kind => alarm(kind.failing)],
     ['Failures', 'number optional', kind => formatCount(kind.failures)]
   ]);
-  drawTable('queues', queues, queues.rows, 'No queue has a reminder or a worker here.', [
-    ['Name', '', queue => name(queue.name)],
-    ['Reminders', 'number', queue => formatCount(queue.stored)],
+  drawTable('raft', raft, raft.rows, 'This node uses no Raft group.', [
+    ['Name', '', group => name(group.name)],
+    ['Status', '', ({status}) => status ? badge(status === 'serving' ? 'good' : 'bad', status) : dash()],
+    ['This node', 'faint', ({role}) => role === 'failed' ? badge('bad', role) : role],
+    ['Servers', 'number optional', ({voters}) => voters === null ? dash() : formatCount(voters)],
+    ['May still fail', 'number', ({spare}) => spare === null ? dash() : formatCount(Math.max(0, spare))]
+  ]);
+  drawTable('queues', queues, queues.rows, 'No queue has a job or a worker here.', [
+    ['Queue', '', queue => name(queue.name)],
+    ['Jobs', 'number', queue => formatCount(queue.stored)],
     ['Retrying', 'number optional', queue => formatCount(queue.retrying)],
     ['Set aside', 'number optional', queue => alarm(queue.set_aside)],
     ['Nodes', 'number', queue => queue.nodes ? formatCount(queue.nodes) : badge('unreachable', 'none')],
@@ -108,6 +115,8 @@ function memberBadges(member, own) {
 // A column is [heading, class, function from a row to its content]. Only cells that differ are replaced.
 function drawTable(id, {total}, rows, emptyText, columns) {
   const section = document.getElementById(id);
+  // A feature appears with its first use. It then stays, so that the page does not jump.
+  if (total !== 0) section.hidden = false;
   if (!section.querySelector('table')) {
     const head = html('thead', '', html('tr', '', ...columns.map(([heading, className]) => html('th', className, heading))));
     section.firstElementChild.append(' ', html('small'));

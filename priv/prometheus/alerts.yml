@@ -158,3 +158,33 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} hides entries of maps or services"
           description: Use binaries in place of new atoms, or raise max_remote_atoms.
+
+      # The last two rules cover all other findings of doctor. They leave out what a rule above reports,
+      # and jobs that are only repeated.
+      - alert: BarrelP2PDoctorError
+        expr: >-
+          barrel_p2p_findings{level="error",
+            id!~"members_unreachable|leader_no_quorum|leader_not_elected|trust_store_full"}
+          unless on (job, instance) barrel_p2p_ready == 0
+          unless (barrel_p2p_findings{id="raft_unavailable"} and on (job) barrel_p2p_raft_majority_spare < 0)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "doctor finds the error {{ $labels.id }} on {{ $labels.instance }}"
+          description: Run barrel_p2p doctor on that node.
+
+      - alert: BarrelP2PDoctorWarning
+        expr: >-
+          barrel_p2p_findings{level="warning",
+            id!~"members_unreachable|contact_refused|links_lost|(member_)?token_expiring|trust_store_full",
+            id!~"leader_not_stopped|majority_at_risk|raft_no_spare|states_lost|children_failing|moves_stuck",
+            id!~"entities_failing|queue_(set_aside|job_deaths|no_worker|behind|runs_crash)|reminders_overdue",
+            id!~"map_divergent|entries_hidden"}
+          unless on (job, instance) barrel_p2p_ready == 0
+          unless (barrel_p2p_findings{id="entity_store_fails"} and on (job, instance) barrel_p2p_entities_failing > 0)
+          unless (barrel_p2p_findings{subject="reminders"} and on (job, instance) barrel_p2p_reminder_overdue_seconds > 300)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "doctor warns of {{ $labels.id }} on {{ $labels.instance }}"
+          description: Run barrel_p2p doctor on that node.

@@ -107,12 +107,28 @@ every_command_has_help_test_() ->
     [
         {Name, fun() ->
             {help, Prefix} = barrel_p2p_cli:parse(string:lexemes(Name, " ") ++ ["--help"]),
-            Text = unicode:characters_to_list(barrel_p2p_cli:help(Prefix)),
+            Text = unicode:characters_to_list(barrel_p2p_cli_help:text(Prefix)),
             ?assertNotEqual(nomatch, string:find(Text, Name)),
             ?assertNotEqual(nomatch, string:find(Text, Help))
         end}
      || {Name, _, _, _, Help} <- barrel_p2p_admin_commands:table()
     ].
+
+every_command_has_an_example_that_parses_test_() ->
+    [
+        {Name, fun() ->
+            Text = barrel_p2p_cli_help:text(Name),
+            {match, [Line]} = re:run(Text, "^example: barrel_p2p ([^<\n]*)", [multiline, {capture, [1], list}]),
+            WithKey = lists:flatten(string:replace(Line, "node.pub", lists:duplicate(64, $a))),
+            ?assertMatch({run, {Name, _, _, _, _}, _, _}, barrel_p2p_cli:parse(string:lexemes(WithKey, " '")))
+        end}
+     || {Name, _, _, _, _} <- barrel_p2p_admin_commands:table()
+    ].
+
+a_timeout_may_have_a_unit_test() ->
+    Parse = fun(Time) -> barrel_p2p_cli:parse(["drain", "--timeout", Time]) end,
+    [?assertMatch({run, _, _, #{timeout := 120000}}, Parse(Time)) || Time <- ["120", "120s", "2m"]],
+    [?assertMatch({usage_error, _}, Parse(Time)) || Time <- ["", "s", "0s", "-1", "2d", "1.5m", "90ms"]].
 
 a_command_that_is_a_prefix_of_another_has_no_arguments_test() ->
     Table = barrel_p2p_admin_commands:table(),

@@ -91,7 +91,7 @@ the_last_survey_of_a_server_is_evaluated_test() ->
     ?assertEqual([], ids(Group#{voters => 1, spare => 0})),
     ?assertEqual([], ids(Group#{voters => 3, spare => 1})),
     ?assertEqual([raft_no_spare], ids(Group#{voters => 3, spare => 0})),
-    ?assertEqual([raft_unavailable], ids(Group#{voters => 3, spare => -1})),
+    ?assertEqual([raft_unavailable], ids(Group#{last_status => {error, {no_majority, [b@h, c@h]}}})),
     ?assertEqual([raft_local_failed], ids(Group#{local := ?FULL})).
 
 group(Healths) ->

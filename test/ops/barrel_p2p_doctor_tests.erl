@@ -117,7 +117,7 @@ a_cause_precedes_its_consequences_at_any_level_test() ->
             {barrel_p2p_doctor_map_file, #{disk => Disk, persistent => [m], unread => []}}
         ]
     },
-    ?assertEqual([not_writable, map_file, key_not_kept, library_differs, contact_refused, alone, too_few_members], ids(Facts)).
+    ?assertEqual([not_writable, map_file, key_not_kept, library_differs, contact_refused, too_few_members, alone], ids(Facts)).
 
 faults_of_endpoint_files_are_found_test_() ->
     Full = {error, {disk_full, <<"cannot write d/a@h.endpoint: no space; free some space">>}},

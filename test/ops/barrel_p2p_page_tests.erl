@@ -233,7 +233,8 @@ findings_link_to_tables_and_quote_no_key_or_reason(_Port) ->
             {retrying, mail, 1, Run}, {set_aside, mail, 1, Run}, {next_failed, mail, 1, Secret, Secret}
         ]}
     ],
-    #{rows := Rows} = barrel_p2p_page_health:describe((barrel_p2p_doctor:local_facts())#{subjects := Subjects}),
+    Facts = barrel_p2p_doctor:local_facts(),
+    #{rows := Rows} = barrel_p2p_page_health:describe(barrel_p2p_doctor:incidents(Facts#{subjects := Subjects})),
     Tables = [Table || #{table := Table} <- Rows, Table =/= undefined],
     ?assertEqual([entities, entities, entities, queues, queues, queues, queues, queues], Tables),
     ?assertEqual(nomatch, binary:match(term_to_binary(Rows), Secret)).

@@ -6,13 +6,22 @@
 -module(barrel_p2p_raft_health).
 
 %% API
--export([info/1, local_part/1, unready/0, spares/0, await_release/1, update_channels/0, list_processes/0, end_drain/0]).
+-export([info/1, unready/0, spares/0, last_survey/1]).
+-export([await_release/1, update_channels/0, list_processes/0, end_drain/0]).
 %% By the steward
 -export([record/2]).
 
--export_type([wait/0]).
+-export_type([wait/0, last_survey/0]).
 
 -type name() :: barrel_p2p_raft:name().
+%% Only a server has the counts.
+-type last_survey() :: #{
+    name := name(),
+    local := client | server | {failed, barrel_p2p_raft:reason()},
+    last_status := ok | {error, barrel_p2p_raft:unavailable()} | undefined,
+    voters => non_neg_integer(),
+    spare => integer()
+}.
 %% Why a node is not ready.
 -type wait() :: starting | catching_up | barrel_p2p_raft:unavailable() | {failed, barrel_p2p_raft:reason()}.
 
@@ -47,8 +56,6 @@ find_part(#{failure := Failure}) when Failure =/= undefined -> {failed, Failure}
 find_part(#{disk := #{phase := Phase}}) when Phase =:= entering; Phase =:= member -> server;
 find_part(#{}) -> client.
 
-%% @doc Returns the key `local' of {@link info/1}, without asking other nodes.
--spec local_part(name()) -> client | server | {failed, barrel_p2p_raft:reason()}.
 local_part(Name) ->
     map_get(local, describe_local(barrel_p2p_raft_local:find(Name))).
 
@@ -76,12 +83,21 @@ spares() ->
     ],
     [{Name, Voters, Spare} || {Name, {Voters, Spare}} <- Recorded].
 
+%% @doc Returns what this node has last seen of a group. A client stops looking once the group works.
+-spec last_survey(name()) -> last_survey().
+last_survey(Name) ->
+    OfNode = #{name => Name, local => local_part(Name), last_status => barrel_p2p_raft_local:get(Name, last_status)},
+    case lists:keyfind(Name, 1, spares()) of
+        {Name, Voters, Spare} -> OfNode#{voters => Voters, spare => Spare};
+        false -> OfNode
+    end.
+
 %% @doc Keeps the result of a survey for {@link spares/0}, and for the other servers.
 -spec record(name(), barrel_p2p_raft_view:view()) -> ok.
 record(Name, #{members := Members} = View) ->
     Voters = length(barrel_p2p_raft_view:voters(View)),
     ok = barrel_p2p_raft_local:put(Name, has_only_learners, Voters =:= 1 andalso map_size(Members) > 1),
-    ok = barrel_p2p_raft_local:put(Name, sees_leader, barrel_p2p_raft_view:status(View) =:= ok),
+    ok = barrel_p2p_raft_local:put(Name, last_status, barrel_p2p_raft_view:status(View)),
     barrel_p2p_raft_local:put(Name, spare, {Voters, barrel_p2p_raft_view:spare(View)}).
 
 %% @doc Keeps a draining server reachable. Its clients must confirm the leader with it.

@@ -40,7 +40,7 @@
     log => barrel_p2p_raft_ra:log()
 }.
 -type item() ::
-    known | rivals | route | locator | reader | may_stop | spare | sees_leader | has_only_learners | operator.
+    known | rivals | route | locator | reader | may_stop | spare | last_status | has_only_learners | operator.
 
 %% @doc Returns the groups whose child runs.
 -spec names() -> [name()].
@@ -83,7 +83,7 @@ remove(Name, Item, Value) ->
 %% @doc Forgets the group, for a new child or a new name of the node.
 -spec reset(name()) -> ok.
 reset(Name) ->
-    lists:foreach(fun(Item) -> put(Name, Item, undefined) end, [known, rivals, route, spare, sees_leader]).
+    lists:foreach(fun(Item) -> put(Name, Item, undefined) end, [known, rivals, route, spare, last_status]).
 
 %% @doc Returns the group that this node last saw at work.
 -spec known(name()) -> barrel_p2p_raft_view:known().
@@ -148,7 +148,7 @@ status(Name) ->
                 known => known(Name),
                 rivals => rivals(Name),
                 failure => Failure,
-                sees_leader => get(Name, sees_leader) =:= true,
+                sees_leader => get(Name, last_status) =:= ok,
                 is_replacing => is_pid(Operator) andalso is_process_alive(Operator),
                 is_draining => IsDraining,
                 may_stop => IsDraining andalso get(Name, may_stop) =/= undefined

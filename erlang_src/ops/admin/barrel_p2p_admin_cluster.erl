@@ -81,10 +81,16 @@ forget_member(Name) ->
         {error, up} ->
             {error, [Name, " can be reached: stop it first, or run leave there"]};
         {error, not_found} ->
-            {error, [Name, " is not a member: the command members lists them"]};
+            {error, explain_unknown(Name, barrel_p2p_lifecycle:majority_wait())};
         {error, Reason} ->
             {error, io_lib:format("~ts was not forgotten: ~0tp", [Name, Reason])}
     end.
+
+explain_unknown(Name, none) ->
+    [Name, " is not a member: the command members lists them"];
+explain_unknown(Name, Wait) ->
+    {What, Remedy} = barrel_p2p_majority_text:explain(Wait),
+    [Name, " cannot be forgotten before this node has begun its work: ", What, ". Remedy: ", Remedy].
 
 -spec force_start([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 force_start([], Timeout) ->

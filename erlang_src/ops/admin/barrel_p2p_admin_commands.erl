@@ -8,7 +8,8 @@
 %%% members, links, groups, maps and leaders for it. docs/reference/cli.md describes each command. If the subject
 %%% can be in a state that needs an operator, also add a finding, as {@link barrel_p2p_doctor} describes.
 %%%
-%%% {@link barrel_p2p_cli} uses the same table for help, argument checks and column order. This module is part of
+%%% {@link barrel_p2p_cli_help} needs a group and an example for each command.
+%%% {@link barrel_p2p_cli} uses the same table for argument checks and column order. This module is part of
 %%% the escript, which calls only {@link table/0}.
 -module(barrel_p2p_admin_commands).
 
@@ -127,7 +128,7 @@ table() ->
         {"token create", [{required, {dir, authority}}, {contacts, contact}, {pattern, name},
                 {time, ttl}, {flag, client}, {text, label}, {name, cluster}],
             text, tool,
-            "print a new token, for BARREL_P2P_TOKEN; --contact web1,web2,web3, --ttl 90d"},
+            "print a new token, for BARREL_P2P_TOKEN"},
         {"token show", [],
             [id, label, name, client, created, expires, state, authority, contacts, revocations, cluster], tool,
             "the id and limits of the token on standard input"},

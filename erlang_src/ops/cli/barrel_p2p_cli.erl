@@ -11,7 +11,7 @@
 %% API
 -export([main/0, main/1]).
 %% Internal, exported for tests
--export([execute/1, parse/1, help/1, argument/2]).
+-export([execute/1, parse/1, argument/2]).
 
 -export_type([options/0]).
 
@@ -45,8 +45,6 @@
 ]).
 %% The commands whose first argument may name the node that runs them.
 -define(FOR_OWN_NODE, ["rpc", "remsh", "ping", "reachability"]).
-%% The first column of the help.
--define(USAGE_WIDTH, 47).
 
 %% @doc Entry point for `erl -run barrel_p2p_cli main -extra ARGUMENT...'.
 -spec main() -> no_return().
@@ -84,7 +82,7 @@ creates_token(_Parsed) -> false.
 execute_parsed(Parsed) ->
     case Parsed of
         {help, Prefix} ->
-            print(help(Prefix)),
+            print(barrel_p2p_cli_help:text(Prefix)),
             ?EXIT_OK;
         version ->
             _ = application:load(barrel_p2p),
@@ -343,13 +341,14 @@ parse(["--via", Via | Words], Positional, Own, Options) ->
         [{ok, Endpoint}] -> parse(Words, Positional, Own, Options#{via => {tcp, Endpoint}});
         _ -> {usage_error, "--via needs tcp:HOST:PORT"}
     end;
-parse(["--timeout", Seconds | Words], Positional, Own, Options) ->
-    case number(Seconds, 1, 86400) of
-        {ok, Number} -> parse(Words, Positional, Own, Options#{timeout := Number * 1000});
-        error -> {usage_error, "--timeout needs a number of seconds"}
+parse(["--timeout", Time | Words], Positional, Own, Options) ->
+    case parse_seconds(Time) of
+        {ok, Seconds} when Seconds =< 86400 -> parse(Words, Positional, Own, Options#{timeout := Seconds * 1000});
+        _ -> {usage_error, "--timeout needs a number of seconds, or a time such as 90s or 5m, up to a day"}
     end;
 parse(["--" ++ _ = Option | Words], Positional, Own, Options) ->
-    Known = [Spec || {_, Specs, _, _, _} <- barrel_p2p_admin_commands:table(), Spec <- options(Specs), option(Spec) =:= Option],
+    All = [Spec || {_, Specs, _, _, _} <- barrel_p2p_admin_commands:table(), Spec <- options(Specs)],
+    Known = [Spec || Spec <- All, barrel_p2p_cli_help:option(Spec) =:= Option],
     case {Known, Words, string:split(Option, "=")} of
         {_, _, [Before, Value]} ->
             parse([Before, Value | Words], Positional, Own, Options);
@@ -378,9 +377,6 @@ parse([], [], _, _) ->
 parse([], Positional, Own, Options) ->
     command(lists:reverse(Positional), Own, Options).
 
-%% The command-line spelling of an option.
-option({_Kind, Key}) -> "--" ++ [dashed(C) || C <- atom_to_list(Key)].
-
 options(Specs) ->
     [Option || {required, Option} <- Specs] ++ [Option || {Kind, _} = Option <- Specs, Kind =/= optional, Kind =/= required].
 
@@ -401,8 +397,11 @@ value(_Kind, "") ->
 value(_Kind, Text) ->
     {ok, unicode:characters_to_binary(Text)}.
 
-dashed($_) -> $-;
-dashed(C) -> C.
+parse_seconds(Text) ->
+    case string:to_integer(Text) of
+        {_, ""} -> value(time, Text ++ "s");
+        _ -> value(time, Text)
+    end.
 
 number(Text, Min, Max) ->
     case string:to_integer(Text) of
@@ -423,8 +422,8 @@ command(Words, Own, Options) ->
             Missing = [Spec || {required, {_, Key}} = Spec <- Specs, not is_map_key(Key, Own)],
             case {arguments(Specs, Rest), maps:keys(Own) -- Allowed, Missing} of
                 {{error, Why}, _, _} -> {usage_error, Why};
-                {_, [Key | _], _} -> {usage_error, [Name, " has no option ", option({flag, Key})]};
-                {_, [], [_ | _]} -> {usage_error, [Name, " needs", usage(Missing)]};
+                {_, [Key | _], _} -> {usage_error, [Name, " has no option ", barrel_p2p_cli_help:option({flag, Key})]};
+                {_, [], [_ | _]} -> {usage_error, [Name, " needs", barrel_p2p_cli_help:usage(Missing)]};
                 {{ok, Arguments}, [], []} -> check_trusted_name({run, Command, Arguments ++ [Own || Own =/= #{}], Options})
             end;
         [] ->
@@ -452,7 +451,7 @@ arguments([{optional, _} | _], []) ->
 arguments([{optional, Type} | Types], Words) ->
     arguments([Type | Types], Words);
 arguments([Type | _], []) ->
-    {error, [upper(Type), " is missing"]};
+    {error, [barrel_p2p_cli_help:placeholder(Type), " is missing"]};
 arguments([], [Word | _]) ->
     {error, ["one argument too many: ", Word]};
 %% a key may be given as pairs of hex digits separated by spaces
@@ -501,58 +500,3 @@ argument(arguments, Word) ->
     end;
 argument(_Name, Word) ->
     {ok, unicode:characters_to_binary(Word)}.
-
-%%%===================================================================
-%%% Help
-%%%===================================================================
-
-%% @private Returns the help for the commands that start with `Prefix', or for all if none does.
--spec help(Prefix :: string()) -> unicode:chardata().
-help(Prefix) ->
-    Table = barrel_p2p_admin_commands:table(),
-    Rows = [{[Name, usage(Arguments)], Help} || {Name, Arguments, _, _, Help} <- Table, lists:prefix(Prefix, Name)],
-    case Rows of
-        [] ->
-            help("");
-        _ ->
-            [
-                "usage: barrel_p2p COMMAND [OPTION...]\n\n",
-                [["  ", pad(Usage), Help, "\n"] || {Usage, Help} <- Rows],
-                "\n"
-                "  --node, -n NAME    the node to use if several run: name@host, or name\n"
-                "                     with BARREL_P2P_TOKEN also a node elsewhere: name@host[:port]\n"
-                "  --via tcp:HOST:PORT\n"
-                "                     reach the node through the tcp_port of a member, or a port forwarded to it;\n"
-                "                     needs BARREL_P2P_TOKEN, RELEASE_COOKIE or ~/.erlang.cookie\n"
-                "  --json             print the result as JSON\n"
-                "  --erlang           use Erlang syntax also on a node with Elixir\n"
-                "  --timeout SECONDS  how long to wait for other nodes (default 10)\n"
-                "  --key-dir DIR      remsh, --via: the key to authenticate with, if trust is strict\n"
-                "  --help             print this help; also works after a command\n"
-                "  --version          print the version of this tool\n\n"
-                "exit code: 0 success; 1 negative result or error; 2 wrong usage; 3 node not reachable\n"
-            ]
-    end.
-
-pad(Usage) ->
-    case string:length(Usage) < ?USAGE_WIDTH of
-        true -> string:pad(Usage, ?USAGE_WIDTH);
-        false -> [Usage, "\n  ", lists:duplicate(?USAGE_WIDTH, $\s)]
-    end.
-
-usage(Arguments) ->
-    [
-        case Argument of
-            {optional, Type} -> [" [", upper(Type), "]"];
-            {flag, _} -> [" [", option(Argument), "]"];
-            {number, _} -> [" [", option(Argument), " N]"];
-            {contacts, _} -> [" [", option(Argument), " CONTACT]..."];
-            {required, {Kind, _} = Option} -> [" ", option(Option), " ", upper(Kind)];
-            {Kind, _} -> [" [", option(Argument), " ", upper(Kind), "]"];
-            Type -> [" ", upper(Type)]
-        end
-     || Argument <- Arguments
-    ].
-
-upper(Type) ->
-    string:uppercase(atom_to_list(Type)).

@@ -29,10 +29,7 @@ text(text, Text) ->
 text(findings, []) ->
     "nothing is wrong\n";
 text(findings, Findings) ->
-    [
-        [atom_to_list(Level), ": ", barrel_p2p_text:line(What), "\n    ", barrel_p2p_text:line(Remedy), "\n"]
-     || #{level := Level, what := What, remedy := Remedy} <- Findings
-    ];
+    lists:map(fun format_finding/1, Findings);
 text({table, Key, Columns}, Map) ->
     [[[text(Columns, Rows), "\n"] || [_ | _] = Rows <- [maps:get(Key, Map)]], text([], maps:remove(Key, Map))];
 text({sections, Keys, Tables}, Maps) ->
@@ -61,6 +58,11 @@ notes([name, stored, failed | _], Queues) ->
     end;
 notes(_Shape, _Data) ->
     [].
+
+format_finding(#{caused_by := _, level := Level, what := What}) ->
+    ["    - as a result (", atom_to_list(Level), "): ", barrel_p2p_text:line(What), "\n"];
+format_finding(#{level := Level, what := What, remedy := Remedy}) ->
+    [atom_to_list(Level), ": ", barrel_p2p_text:line(What), "\n    ", barrel_p2p_text:line(Remedy), "\n"].
 
 format_section(Keys, Tables, Map) ->
     Summary = text(Keys, maps:without(proplists:get_keys(Tables), Map)),

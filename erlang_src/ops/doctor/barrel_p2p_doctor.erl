@@ -9,14 +9,15 @@
 %%% To add a finding, extend the `barrel_p2p_doctor_*' module of its subject, or list a new one in {@link subjects/0}.
 %%% Its `facts/0' reads the node, and its pure `findings/1' turns those facts into a list of
 %%% `barrel_p2p_finding:new(Id, Level, What, Remedy, Details)', as `endpoint/1' below does. An `error' or a `warning'
-%%% makes the command `doctor' fail, and a `notice' does not.
+%%% makes the command `doctor' fail, and a `notice' does not. If another finding can cause it, add that
+%%% to {@link barrel_p2p_doctor_causes}.
 %%%
-%%% The live page shows findings too. A subject that asks other nodes must also have `local_facts/0', and
+%%% The live page and the metrics have findings too. A subject that asks other nodes must also have `local_facts/0', and
 %%% a text that quotes data of the application needs a summary in {@link barrel_p2p_page_health}.
 -module(barrel_p2p_doctor).
 
 %% API
--export([facts/0, local_facts/0, findings/1, subjects/0]).
+-export([facts/0, local_facts/0, findings/1, incidents/1, local_incidents/0, subjects/0]).
 %% Internal, exported for tests
 -export([collect/2]).
 
@@ -118,18 +119,40 @@ run_readers(Readers, Ms) ->
      || {Subject, Request} <- Requests
     ].
 
-%% @doc Returns the findings: errors first, then warnings, then notices. A cause precedes its consequences, also if it is
-%% less severe.
+%% @doc Returns all findings, in the order of {@link incidents/1}.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
-findings(#{check := Check, subjects := Subjects} = Facts) ->
-    Findings = lists:append([
-        barrel_p2p_check:findings(Check),
-        carrier(Facts),
-        endpoint(Facts),
-        late([Subject || {late, Subject} <- Subjects])
-        | [Subject:findings(Found) || {Subject, Found} <- Subjects, Subject =/= late]
-    ]),
-    put_causes_first([Finding || Level <- [error, warning, notice], #{level := Actual} = Finding <- Findings, Actual =:= Level]).
+findings(Facts) ->
+    barrel_p2p_doctor_causes:to_list(incidents(Facts)).
+
+%% @doc Returns each cause with its consequences, the most severe first. Each finding has its `subject'.
+-spec incidents(facts()) -> [barrel_p2p_doctor_causes:incident()].
+incidents(#{check := Check, subjects := Subjects} = Facts) ->
+    Late = late([Subject || {late, Subject} <- Subjects]),
+    OfNode = barrel_p2p_check:findings(Check) ++ carrier(Facts) ++ endpoint(Facts) ++ Late,
+    OfSubjects = [
+        Finding#{subject => name(Subject)}
+     || {Subject, Found} <- Subjects, Subject =/= late, Finding <- Subject:findings(Found)
+    ],
+    barrel_p2p_doctor_causes:fold([Finding#{subject => node} || Finding <- OfNode] ++ OfSubjects).
+
+%% @doc Returns the incidents of {@link local_facts/0}. A check fails if a process that it calls is
+%% overloaded or restarts, and that is a finding too.
+-spec local_incidents() -> [barrel_p2p_doctor_causes:incident()].
+local_incidents() ->
+    try local_facts() of
+        Facts -> incidents(Facts)
+    catch
+        _:_ ->
+            Remedy = "run barrel_p2p doctor for the cause",
+            Failure = barrel_p2p_finding:new(checks_failed, warning, "this node could not be checked", Remedy, #{}),
+            barrel_p2p_doctor_causes:fold([Failure#{subject => node}])
+    end.
+
+name(Subject) ->
+    case atom_to_list(Subject) of
+        "barrel_p2p_doctor_" ++ Name -> list_to_atom(Name);
+        "barrel_p2p_" ++ Name -> list_to_atom(Name)
+    end.
 
 late([]) ->
     [];
@@ -144,50 +167,6 @@ late(Subjects) ->
             #{subjects => Subjects}
         )
     ].
-
-put_causes_first([]) ->
-    [];
-put_causes_first([#{id := Id} = Finding | Rest]) ->
-    Ids = all_causes(Id),
-    {Causes, Others} = lists:partition(fun(#{id := Other}) -> lists:member(Other, Ids) end, Rest),
-    put_causes_first(Causes) ++ [Finding | put_causes_first(Others)].
-
-all_causes(Id) ->
-    lists:usort([Found || Cause <- causes(Id), Found <- [Cause | all_causes(Cause)]]).
-
-%% The findings that can lead to a finding. There must be no cycle.
-causes(Id) when Id =:= leader_no_quorum; Id =:= leader_not_elected; Id =:= leader_joining; Id =:= majority_at_risk ->
-    [too_few_members, work_refused, work_awaits_renewal, work_waits,
-        quorums_differ, map_file];
-causes(Id) when Id =:= partitions_without_child; Id =:= queue_no_worker; Id =:= reminders_stalled; Id =:= reminders_overdue ->
-    [too_few_members, work_refused, work_awaits_renewal, work_waits,
-        ring_size_differs, partitions_differ, children_failing, reminders_no_subscriber];
-causes(Id) when Id =:= entity_store_fails; Id =:= entities_failing ->
-    [raft_unavailable, raft_not_started];
-causes(Id) when Id =:= raft_unavailable; Id =:= raft_no_spare -> [raft_server_unhealthy];
-causes(raft_server_unhealthy) -> [raft_local_failed, contact_refused, members_unreachable];
-causes(queue_behind) -> [queue_no_worker, queue_no_quorum];
-causes(queue_no_quorum) -> [members_unreachable];
-causes(leader_left) -> [left, name_lost, token_revoked, token_expired];
-causes(work_waits) -> [alone, members_unreachable, map_incomplete];
-causes(Id) when Id =:= too_few_members; Id =:= work_refused; Id =:= mesh_incomplete ->
-    [alone, members_unreachable];
-causes(members_unreachable) -> [contact_refused, endpoint_closed, token_revoked, token_expired];
-causes(alone) -> [contact_refused, contact_unreachable, dns_empty, dns_failed, split, left, name_lost, connected_not_joined];
-causes(contact_refused) ->
-    [token_empty, token_revoked, token_expired, token_refused, key_not_kept, cookie_generated,
-        trust_store_full, trust_store_unreadable, excluded_members];
-causes(contact_unreachable) -> [endpoint_closed, endpoint_file_unwritable];
-causes(Id) when Id =:= neighbour_silent; Id =:= links_lost -> [unreachable];
-causes(Id) when Id =:= unreachable; Id =:= address_dead -> [endpoint_closed];
-causes(no_path) -> [narrow_path];
-causes(map_divergent) -> [map_incomplete, map_clock_ahead];
-causes(map_incomplete) -> [map_nearly_full, map_future_entries];
-causes(map_future_entries) -> [own_clock_skew, clock_skew];
-causes(map_file) -> [not_writable];
-causes(name_lost) -> [name_taken];
-causes(endpoint_closed) -> [configuration_invalid, name_taken];
-causes(_) -> [].
 
 %% Configurations that the start-up check accepts as intentional.
 carrier(#{check := #{alive := true, carrier_active := false, proto_dist := {ok, _}}}) ->

@@ -54,10 +54,14 @@ refused(#{entities := Name, map := Map, used_by := User, peer := Node}) ->
 
 store(#{has_store_failed := false}) ->
     [];
-store(#{name := Name}) ->
+store(#{name := Name} = Stats) ->
     What = ["the store of the entities ", format_terms([Name]), " has failed a load or a save in the last minute"],
     Remedy = "remove the cause, which the log shows; the keys then continue by themselves",
-    [barrel_p2p_finding:new(entity_store_fails, warning, What, Remedy, #{})].
+    [barrel_p2p_finding:new(entity_store_fails, warning, What, Remedy, describe_store(Stats))].
+
+describe_store(#{store := raft}) -> #{store => raft};
+describe_store(#{store := {map, Map}}) -> #{map => Map};
+describe_store(_Stats) -> #{}.
 
 failing(#{failing_keys := []}) ->
     [];

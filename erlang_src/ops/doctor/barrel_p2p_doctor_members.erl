@@ -22,6 +22,10 @@
     %% how many other members can be reached
     others := non_neg_integer(),
     unreachable := [{node(), voter | no_voter}],
+    %% the addresses of the unreachable members
+    addresses => #{node() => [barrel_p2p_discovery:address()]},
+    %% new voters have joined a minority, as if to replace the unreachable ones
+    has_replacements => boolean(),
     %% the configured contacts that are not members, with their state
     missing := [{node(), contact_state()}],
     dns := barrel_p2p_dns_contacts:status(),
@@ -71,6 +75,8 @@ local_facts() ->
         left => Left,
         others => length(barrel_p2p_directory:members()),
         unreachable => lists:sort([{Node, role(Node)} || {Node, #{status := unreachable}} <- Rows]),
+        addresses => maps:from_list([{Node, At} || {Node, #{status := unreachable, addresses := At}} <- Rows]),
+        has_replacements => barrel_p2p_voter_roster:refused() =/= [],
         missing => [{Node, known_state(Node, Failed)} || Node <- Missing],
         dns => drop_joined(barrel_p2p_dns_contacts:status(), Rows),
         configured => Contacts -- [node()] =/= [],
@@ -135,26 +141,38 @@ findings(#{left := left}) ->
     ];
 findings(#{others := Others, missing := Missing, unreachable := Unreachable} = Facts) ->
     Contacts = lists:append([contact(Node, State, Others) || {Node, State} <- Missing]),
-    unreachable(Unreachable, Others) ++ alone(Facts) ++ Contacts ++ dns(Facts).
+    unreachable(Unreachable, Facts) ++ alone(Facts) ++ Contacts ++ dns(Facts).
 
-unreachable([], _Others) ->
+unreachable([], _Facts) ->
     [];
-unreachable(Unreachable, Others) ->
+unreachable(Unreachable, #{others := Others} = Facts) ->
     Named = [Node || {Node, _} <- lists:sublist(Unreachable, ?MAX_NAMES)],
     Count = length(Unreachable),
     What = io_lib:format("this node cannot reach ~b of the ~b members~ts: ~ts", [
         Count, Count + Others + 1, suggest_cut(Count, Others), names(Named)
     ]),
-    Remedy =
-        "start them, or repair the network; only for a node that is gone for good, "
-        "run barrel_p2p forget NODE",
+    Addresses = lists:append(maps:values(maps:with(Named, maps:get(addresses, Facts, #{})))),
+    Texts = lists:map(fun barrel_p2p_admin_text:address/1, Addresses),
+    Details = #{nodes => Named, addresses => Texts, count => Count},
     %% Devices and short-lived nodes are no voters, and are often away.
+    Voters = length([Node || {Node, voter} <- Unreachable]),
     Level =
-        case lists:keymember(voter, 2, Unreachable) of
-            true -> warning;
-            false -> level(Others)
+        case Voters of
+            0 -> level(Others);
+            _ -> warning
         end,
-    [barrel_p2p_finding:new(members_unreachable, Level, What, Remedy, #{nodes => Named, count => Count})].
+    [barrel_p2p_finding:new(members_unreachable, Level, What, advise(Voters, Facts), Details)].
+
+advise(_Unreachable, #{has_replacements := true}) ->
+    "start them, or repair the network. New nodes do not count beside a minority, as when two killed nodes "
+    "of three are replaced. If the missing ones have stopped for good, run "
+    "barrel_p2p forget --unreachable --force";
+%% The others may be working, so a minority is offered no command that gives them up.
+advise(Unreachable, #{others := Others}) when Unreachable > Others + 1 ->
+    "check the network of this node, and whether the others run: they may be working without it. "
+    "If their machines are lost for good, follow docs/how-to/failures.md";
+advise(_Unreachable, _Facts) ->
+    "start them, or repair the network; only for a node that is gone for good, run barrel_p2p forget NODE".
 
 suggest_cut(Unreachable, Others) when Unreachable > Others -> ", so it may be cut off by a netsplit";
 suggest_cut(_Unreachable, _Others) -> "".

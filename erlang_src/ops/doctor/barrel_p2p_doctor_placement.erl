@@ -104,7 +104,7 @@ lost_states(#{losses := Losses}) ->
 lost_states(Cause, Children) ->
     {Text, Remedy} = barrel_p2p_child_losses:explain(Cause),
     What = ["states were lost in the last hour: ", join(fun describe/1, Children), "; for each, ", Text],
-    barrel_p2p_finding:new(states_lost, warning, What, Remedy, #{count => length(Children)}).
+    barrel_p2p_finding:new(states_lost, warning, What, Remedy, #{count => length(Children), cause => Cause}).
 
 describe(#{set := Set, index := Index}) ->
     barrel_p2p_child_slots:describe(Set, Index).

@@ -13,7 +13,7 @@
 
 -type facts() :: #{
     node := node(),
-    groups := [barrel_p2p_raft:info() | local_group()],
+    groups := [barrel_p2p_raft:info() | barrel_p2p_raft_health:last_survey()],
     %% the entities of this node that have a Raft store
     users := [{barrel_p2p_entity:name(), barrel_p2p_raft:name()}],
     %% the entities with stored states that no member runs
@@ -24,13 +24,6 @@
     outdated => {ok, {What :: string(), Remedy :: string()}} | none,
     running := [ra | aten]
 }.
-%% A server has the counts of its last survey.
--type local_group() :: #{
-    name := barrel_p2p_raft:name(),
-    local := client | server | {failed, barrel_p2p_raft:reason()},
-    voters => non_neg_integer(),
-    spare => integer()
-}.
 
 %% @doc Collects the data. Takes seconds if a server is silent.
 -spec facts() -> facts().
@@ -40,14 +33,7 @@ facts() ->
 %% @doc Collects the data that this node has without asking the servers.
 -spec local_facts() -> facts().
 local_facts() ->
-    add_node_facts(lists:map(fun read_local_group/1, barrel_p2p_raft:groups())).
-
-read_local_group(Name) ->
-    Group = #{name => Name, local => barrel_p2p_raft_health:local_part(Name)},
-    case lists:keyfind(Name, 1, barrel_p2p_raft_health:spares()) of
-        {Name, Voters, Spare} -> Group#{voters => Voters, spare => Spare};
-        false -> Group
-    end.
+    add_node_facts(lists:map(fun barrel_p2p_raft_health:last_survey/1, barrel_p2p_raft:groups())).
 
 add_node_facts(Groups) ->
     Stored = [Name || #{entities := Entities} <- Groups, Name <- maps:keys(Entities)],
@@ -107,11 +93,14 @@ check_status(#{status := ok}) ->
     [];
 check_status(#{status := {error, Reason}} = Info) ->
     {Cause, Remedy} = barrel_p2p_raft_text:explain(Reason),
-    [new(raft_unavailable, error, [" serves no requests: ", Cause], Remedy, Info)].
+    #{details := Details} = Finding = new(raft_unavailable, error, [" serves no requests: ", Cause], Remedy, Info),
+    [Finding#{details := Details#{missing => list_missing(Reason)}}].
 
-check_last_survey(#{spare := Spare} = Group) when Spare < 0 ->
-    Remedy = "barrel_p2p doctor names the missing servers",
-    [new(raft_unavailable, error, " has no majority of healthy servers", Remedy, Group)];
+list_missing({no_majority, Nodes}) -> Nodes;
+list_missing(_Reason) -> [].
+
+check_last_survey(#{last_status := {error, _} = Error} = Group) ->
+    check_status(Group#{status => Error});
 check_last_survey(#{voters := Voters} = Group) ->
     check_spare(Voters, Group);
 check_last_survey(_OfClient) ->
@@ -250,7 +239,7 @@ report_no_child(Name, Group) ->
     barrel_p2p_finding:new(raft_not_started, error, What, Remedy, #{group => Group}).
 
 check_client(#{groups := [_ | _] = Groups, running := [_ | _] = Running}) ->
-    case lists:all(fun(#{local := Local}) -> Local =:= client end, Groups) of
+    case lists:all(fun is_settled_client/1, Groups) of
         true ->
             What = [
                 "this node is no Raft server, but runs ", join(lists:sort(Running)),
@@ -265,6 +254,11 @@ check_client(#{groups := [_ | _] = Groups, running := [_ | _] = Running}) ->
     end;
 check_client(_Facts) ->
     [].
+
+%% A founder is a client until its group works.
+is_settled_client(#{local := client, status := ok}) -> true;
+is_settled_client(#{local := client, last_status := ok}) -> true;
+is_settled_client(_Group) -> false.
 
 %%%===================================================================
 %%% Text

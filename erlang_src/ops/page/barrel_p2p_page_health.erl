@@ -17,6 +17,7 @@
     level := barrel_p2p_finding:level(),
     what := binary(),
     remedy := binary(),
+    consequences := [binary()],
     %% the id of a section of the page, or `undefined'
     table := atom()
 }.
@@ -39,44 +40,27 @@ start_link() ->
     end).
 
 repeat_check(Feed) ->
-    {Microseconds, Findings} = timer:tc(fun check/0),
-    Feed ! {findings, Findings},
+    {Microseconds, Incidents} = timer:tc(fun barrel_p2p_doctor:local_incidents/0),
+    Feed ! {findings, describe(Incidents)},
     timer:sleep(max(?MIN_PAUSE_MS, min(?MAX_PAUSE_MS, ?PAUSE_FACTOR * Microseconds div 1000))),
     repeat_check(Feed).
 
-%% A check fails if a process that it calls is overloaded or restarts. The page must stay open then.
-check() ->
-    try barrel_p2p_doctor:local_facts() of
-        Facts -> describe(Facts)
-    catch
-        _:_ ->
-            What = "this node could not be checked",
-            Remedy = "run barrel_p2p doctor for the cause; this page keeps trying",
-            list([barrel_p2p_finding:new(checks_failed, warning, What, Remedy, #{})], #{})
-    end.
-
 %% @private
--spec describe(barrel_p2p_doctor:facts()) -> findings().
-describe(#{subjects := Subjects} = Facts) ->
-    Tables = maps:from_list([
-        {Finding, table(Subject)}
-     || {Subject, Found} <- Subjects, Subject =/= late, Finding <- Subject:findings(Found)
-    ]),
-    list(barrel_p2p_doctor:findings(Facts), Tables).
-
-list(Findings, Tables) ->
-    ByLevel = maps:groups_from_list(fun(#{level := Level}) -> Level end, Findings),
+-spec describe([barrel_p2p_doctor_causes:incident()]) -> findings().
+describe(Incidents) ->
+    ByLevel = maps:groups_from_list(fun(#{level := Level}) -> Level end, Incidents),
     #{
         counts => maps:map(fun(_Level, Group) -> length(Group) end, ByLevel),
-        rows => [row(Finding, Tables) || Finding <- lists:sublist(Findings, ?MAX_ROWS)]
+        rows => lists:map(fun row/1, lists:sublist(Incidents, ?MAX_ROWS))
     }.
 
-row(#{level := Level, remedy := Remedy} = Finding, Tables) ->
+row(#{level := Level, cause := #{remedy := Remedy, subject := Subject} = Cause, consequences := Others}) ->
     #{
         level => Level,
-        what => cut(public_text(Finding)),
+        what => cut(public_text(Cause)),
         remedy => cut(Remedy),
-        table => maps:get(Finding, Tables, undefined)
+        consequences => [cut(public_text(Finding)) || Finding <- lists:sublist(Others, ?MAX_ROWS)],
+        table => table(Subject)
     }.
 
 cut(Text) ->
@@ -118,25 +102,25 @@ summarize(configuration_invalid, #{keys := Keys}) ->
 summarize(_Id, _Details) ->
     public.
 
-table(barrel_p2p_doctor_token) -> tokens;
-table(barrel_p2p_doctor_cluster) -> tokens;
-table(barrel_p2p_doctor_members) -> members;
-table(barrel_p2p_doctor_joining) -> members;
-table(barrel_p2p_doctor_allow) -> members;
-table(barrel_p2p_doctor_mesh) -> members;
-table(barrel_p2p_doctor_links) -> links;
-table(barrel_p2p_doctor_paths) -> links;
-table(barrel_p2p_doctor_path_faults) -> links;
-table(barrel_p2p_doctor_map_file) -> maps;
-table(barrel_p2p_doctor_maps) -> maps;
-table(barrel_p2p_doctor_map_limits) -> maps;
-table(barrel_p2p_doctor_names) -> services;
-table(barrel_p2p_doctor_groups) -> groups;
-table(barrel_p2p_doctor_leaders) -> leaders;
-table(barrel_p2p_doctor_placement) -> rings;
-table(barrel_p2p_doctor_entities) -> entities;
-table(barrel_p2p_doctor_raft) -> entities;
-table(barrel_p2p_doctor_reminders) -> queues;
-table(barrel_p2p_doctor_queues) -> queues;
-table(barrel_p2p_doctor_workers) -> queues;
+table(token) -> tokens;
+table(cluster) -> tokens;
+table(members) -> members;
+table(joining) -> members;
+table(allow) -> members;
+table(mesh) -> members;
+table(links) -> links;
+table(paths) -> links;
+table(path_faults) -> links;
+table(map_file) -> maps;
+table(maps) -> maps;
+table(map_limits) -> maps;
+table(names) -> services;
+table(groups) -> groups;
+table(leaders) -> leaders;
+table(placement) -> rings;
+table(entities) -> entities;
+table(raft) -> raft;
+table(reminders) -> queues;
+table(queues) -> queues;
+table(workers) -> queues;
 table(_AboutTheNode) -> undefined.

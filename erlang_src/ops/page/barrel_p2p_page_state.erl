@@ -51,6 +51,7 @@ read() ->
         maps => maps(),
         rings => rings(),
         entities => entities(),
+        raft => raft(),
         queues => queues(),
         leaders => leaders()
     }.
@@ -189,6 +190,28 @@ queues() ->
 entities() ->
     Entities = barrel_p2p_admin_entities:list(),
     #{total => length(Entities), rows => lists:sublist(Entities, ?MAX_ROWS)}.
+
+raft() ->
+    Groups = barrel_p2p_raft:groups(),
+    Rows = [raft_row(barrel_p2p_raft_health:last_survey(Name)) || Name <- lists:sublist(Groups, ?MAX_ROWS)],
+    #{total => length(Groups), rows => Rows}.
+
+raft_row(#{name := Name, local := Local} = Survey) ->
+    #{
+        name => name(Name),
+        role => raft_role(Local),
+        status => raft_status(Survey),
+        voters => maps:get(voters, Survey, undefined),
+        spare => maps:get(spare, Survey, undefined)
+    }.
+
+raft_role({failed, _Reason}) -> failed;
+raft_role(Role) -> Role.
+
+%% A client does not watch a group that has worked.
+raft_status(#{last_status := {error, _}}) -> unavailable;
+raft_status(#{last_status := ok, local := server}) -> serving;
+raft_status(_Survey) -> undefined.
 
 rings() ->
     Rings = barrel_p2p_admin_rings:list(),

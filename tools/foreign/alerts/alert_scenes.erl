@@ -53,15 +53,25 @@ faults() ->
         {"WorkOverdue", [{"reminder_overdue_seconds", "0+60x60"}]},
         {"MapDiverges", [{"map_divergent_replicas", "1x60"}]},
         {"EntriesHidden", [{"map_hidden_entries", "1x60"}]},
-        {"EntriesHidden", [{"services{state='hidden'}", "1x60"}]}
+        {"EntriesHidden", [{"services{state='hidden'}", "1x60"}]},
+        {"DoctorError", [finding("error", "raft_unavailable"), {"ready", "1x60"}]},
+        {"DoctorWarning", [finding("warning", "map_nearly_full")]},
+        %% a finding does not repeat another alert
+        {"NotReady", [finding("error", "map_file"), {"ready", "0x60"}]},
+        {"RaftMajorityAtRisk", [finding("error", "raft_unavailable") | raft_group("a", "3x60", "-1x60")]},
+        {"EntitiesFailing", [finding("warning", "entity_store_fails"), {"entities_failing", "1x60"}]}
     ].
+
+finding(Level, Id) ->
+    {["findings{level='", Level, "',id='", Id, "'}"], "1x60"}.
 
 harmless() ->
     [
         [{"ready", "1 0x4 1x60"}, {"members{status='unreachable'}", "0 1x4 0x60"}],
         [{"links_lost_total", "0 3x60"}, {"handshakes_total{outcome='accepted'}", "0+5x60"}],
         [{"states_lost_total", "2x10 0x60"}],
-        [{"queue_reminders{state='retrying'}", "1x60"}],
+        [{"queue_reminders{state='retrying'}", "1x60"}, finding("warning", "queue_runs_crash")],
+        [finding("notice", "small_buffer")],
         raft_group("a", "1x60", "0x60") ++ raft_group("b", "2x60", "0x60") ++
             raft_group("c", "3x60", "1 0x4 1x60")
     ].
@@ -102,6 +112,7 @@ record_cluster() ->
     ok = ?CLUSTER:kill_node(Cluster, Third),
     await_sample(Cluster, barrel_p2p_members, {[unreachable], 1}),
     await_sample(Cluster, barrel_p2p_leader_majority_spare, {[], 0}),
+    await_sample(Cluster, barrel_p2p_findings, {[members, warning, members_unreachable], 1}),
     record("a killed node is reported", Cluster, ["JobsSetAside", "MajorityAtRisk", "MemberUnreachable"]),
     ?CLUSTER:stop(Cluster).
 

@@ -75,6 +75,8 @@ shows_members(#{browser := Browser, nodes := Nodes}) ->
 
 shows_health(#{browser := Browser}) ->
     await(Browser, has_text(summary, "no findings")),
+    Unused = "[services, groups, maps, entities, raft, queues].every(section => section.hidden)",
+    ?assertEqual(<<"true">>, evaluate(Browser, Unused)),
     ?assertEqual(<<"good,Ready">>, evaluate(Browser, "[health.className, readiness.textContent]")).
 
 shows_finding(#{browser := Browser, nodes := [First | _]} = Context) ->
@@ -82,6 +84,7 @@ shows_finding(#{browser := Browser, nodes := [First | _]} = Context) ->
     Request = [carts, confidential, crash, 30000],
     [?assertExit(_, call(Context, First, barrel_p2p_entity, call, Request)) || _ <- [1, 2, 3]],
     await(Browser, has_text(findings, "keep failing")),
+    await(Browser, has_text(readiness, "Needs attention")),
     ?assertEqual(<<"warning,true">>, evaluate(Browser, ["[health.className, ", in_window("#findings a"), "]"])),
     ?assertEqual(<<"false">>, evaluate(Browser, "document.body.textContent.includes('confidential')")),
     evaluate(Browser, "document.querySelector('#findings a').click()"),
@@ -105,6 +108,7 @@ shows_contents(#{browser := Browser, nodes := [First, Second, _, Last]} = Contex
     await(Browser, has_row(leaders, "greeter,node04,1")),
     ok = call(Context, First, ?MODULE, start_entities, [carts]),
     await(Browser, has_row(entities, "carts,memory,1,0,0,0,0")),
+    await(Browser, ["!entities.hidden && ", in_window("#entities"), " && ", has_text('total-entities', "1")]),
     await(Browser, "/[1-9][0-9.]* (Ki)?B.s/.test(document.querySelector('#links').innerText)"),
     await(Browser, has_text(events, "greeter registered on node04")).
 

@@ -1,0 +1,117 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Puts each finding below the one that causes it. Pure.
+%%%
+%%% The tool and the live page omit the remedy of a consequence, and the alerts omit all of it. So a
+%%% rule belongs here only if the remedy of the cause also ends the consequence.
+-module(barrel_p2p_doctor_causes).
+
+%% API
+-export([fold/1, to_list/1]).
+
+-export_type([incident/0]).
+
+-type finding() :: barrel_p2p_finding:finding().
+%% Its level is the most severe one of its findings.
+-type incident() :: #{cause := finding(), consequences := [finding()], level := barrel_p2p_finding:level()}.
+
+%% @doc Groups the findings. The most severe incident comes first.
+-spec fold([finding()]) -> [incident()].
+fold(Findings) ->
+    Rooted = [{find_root(Finding, Findings), Finding} || Finding <- Findings],
+    Roots = lists:uniq([Root || {Root, Root} <- Rooted]),
+    sort_by_level([to_incident(Root, Rooted) || Root <- Roots]).
+
+%% @doc Returns all findings. A consequence follows its cause, and has the id of that as `caused_by'.
+-spec to_list([incident()]) -> [finding()].
+to_list(Incidents) ->
+    lists:append([
+        [Cause | [Finding#{caused_by => Id} || Finding <- Consequences]]
+     || #{cause := #{id := Id} = Cause, consequences := Consequences} <- Incidents
+    ]).
+
+to_incident(Root, Rooted) ->
+    Consequences = sort_by_level([Finding || {Of, Finding} <- Rooted, Of =:= Root, Finding =/= Root]),
+    [#{level := Level} | _] = sort_by_level([Root | Consequences]),
+    #{cause => Root, consequences => Consequences, level => Level}.
+
+sort_by_level(Items) ->
+    [Item || Level <- [error, warning, notice], Item <- Items, map_get(level, Item) =:= Level].
+
+find_root(#{id := Id} = Finding, Findings) ->
+    Candidates = [Other || Cause <- causes(Id), Other <- Findings, map_get(id, Other) =:= Cause],
+    case lists:search(fun(Cause) -> explains(Cause, Finding) end, Candidates) of
+        {value, Cause} -> find_root(Cause, Findings);
+        false -> Finding
+    end.
+
+%% The findings that can lead directly to a finding, the likeliest first. There must be no cycle.
+causes(Id) when Id =:= leader_no_quorum; Id =:= leader_joining; Id =:= majority_at_risk ->
+    [members_unreachable | waits()];
+causes(leader_not_elected) -> [map_file | waits()];
+causes(leader_left) -> [left, name_lost, token_revoked, token_expired];
+causes(Id) when Id =:= reminders_stalled; Id =:= reminders_overdue ->
+    [reminders_no_subscriber, ring_size_differs | waits()];
+causes(queue_no_worker) -> waits();
+causes(queue_behind) -> [queue_no_worker, queue_no_quorum];
+causes(queue_no_quorum) -> [members_unreachable];
+causes(Id) when Id =:= entities_failing; Id =:= children_failing -> [entity_store_fails];
+causes(entity_store_fails) -> [raft_unavailable, raft_not_started, map_file, map_incomplete];
+causes(Id) when Id =:= raft_unavailable; Id =:= raft_server_unhealthy -> [members_unreachable];
+causes(raft_no_spare) -> [raft_server_unhealthy, raft_local_failed, members_unreachable];
+causes(Id) when Id =:= too_few_members; Id =:= mesh_incomplete -> [members_unreachable, alone];
+causes(work_refused) -> [token_revoked, token_expired, contact_refused];
+causes(Id) when Id =:= restart_needs_absent; Id =:= states_lost -> [members_unreachable];
+causes(alone) -> [contact_refused, contact_unreachable, dns_empty, dns_failed, split];
+causes(contact_refused) -> [token_revoked, token_expired, token_refused, trust_store_unreadable];
+causes(contact_unreachable) -> [endpoint_closed, members_unreachable];
+causes(Id) when Id =:= dns_failed; Id =:= dns_empty -> [members_unreachable];
+causes(Id) when Id =:= neighbour_silent; Id =:= links_lost -> [unreachable, members_unreachable];
+causes(members_unreachable) -> [endpoint_closed, token_revoked, token_expired];
+causes(Id) when Id =:= unreachable; Id =:= address_dead -> [endpoint_closed];
+causes(map_divergent) -> [map_incomplete, map_clock_ahead];
+causes(map_future_entries) -> [own_clock_skew, clock_skew];
+causes(work_yielded) -> [map_file];
+causes(map_file) -> [not_writable];
+causes(endpoint_closed) -> [configuration_invalid, name_taken];
+causes(_Id) -> [].
+
+waits() ->
+    [too_few_members, work_refused, work_awaits_renewal, start_awaits_majority, work_waits].
+
+explains(#{id := members_unreachable} = Absence, Finding) ->
+    is_due_to_absence(Finding, Absence);
+explains(#{id := entity_store_fails}, #{what := What}) ->
+    binary:match(What, [<<"load_failed">>, <<"save_failed">>]) =/= nomatch;
+explains(#{id := map_file}, #{id := entity_store_fails, details := Store}) ->
+    is_map_key(map, Store);
+explains(#{details := #{map := Map}}, #{id := entity_store_fails, details := Store}) ->
+    Store =:= #{map => Map};
+explains(_OfRaft, #{id := entity_store_fails, details := Store}) ->
+    Store =:= #{store => raft};
+explains(#{details := OfCause}, #{details := Details}) ->
+    Common = maps:intersect(OfCause, maps:with([group, queue, map], Details)),
+    maps:with(maps:keys(Common), OfCause) =:= Common.
+
+%% The findings about contacts are warnings only on a node that reaches no member at all.
+is_due_to_absence(#{id := Id, level := warning}, _Absence) when
+    Id =:= contact_unreachable; Id =:= dns_failed; Id =:= dns_empty
+->
+    true;
+is_due_to_absence(#{id := contact_unreachable, details := #{contact := Contact}}, Absence) ->
+    #{details := #{nodes := Nodes, addresses := Addresses}} = Absence,
+    lists:member(Contact, Nodes ++ Addresses);
+is_due_to_absence(#{id := Id}, _Absence) when Id =:= dns_failed; Id =:= dns_empty ->
+    false;
+%% only nodes that are no voters are away
+is_due_to_absence(_Finding, #{level := notice}) ->
+    false;
+is_due_to_absence(#{id := raft_server_unhealthy, details := #{node := Node}}, #{details := Absent}) ->
+    lists:member(Node, map_get(nodes, Absent));
+is_due_to_absence(#{id := raft_unavailable, details := #{missing := Missing}}, #{details := Absent}) ->
+    Missing =/= [] andalso Missing -- map_get(nodes, Absent) =:= [];
+is_due_to_absence(#{id := states_lost, details := Details}, _Absence) ->
+    maps:get(cause, Details, unknown) =:= node_gone;
+is_due_to_absence(_Finding, _Absence) ->
+    true.

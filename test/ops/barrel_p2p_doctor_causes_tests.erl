@@ -1,0 +1,74 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% Which findings are consequences, and which keep their own remedy.
+-module(barrel_p2p_doctor_causes_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+a_pulled_cable_is_one_incident_without_a_dangerous_command_test() ->
+    Dns = #{empty => ["web1"], unresolved => [{"web2", timeout}], failed => [{address(), timeout}]},
+    Findings =
+        members(#{others => 0, unreachable => [{a, voter}, {b, voter}], dns => Dns}) ++
+            barrel_p2p_doctor_joining:findings([{absent_voters, [<<"a">>, <<"b">>]}]) ++
+            raft({no_majority, [a, b]}) ++
+            [finding(leader_no_quorum, #{}), finding(entity_store_fails, #{store => raft})],
+    Incidents = barrel_p2p_doctor_causes:fold(Findings),
+    ?assertMatch([#{level := error, cause := #{id := members_unreachable}}], Incidents),
+    Listed = barrel_p2p_doctor_causes:to_list(Incidents),
+    ?assertEqual(lists:sort(Findings), lists:sort([maps:remove(caused_by, One) || One <- Listed])),
+    ?assertEqual(nomatch, re:run(barrel_p2p_cli_show:text(findings, Listed), "forget|recover|force|correct")).
+
+replacements_beside_a_minority_are_told_how_to_continue_test() ->
+    Facts = #{others => 2, unreachable => [{a, voter}, {b, voter}], has_replacements => true},
+    [#{remedy := Remedy}] = members(Facts),
+    ?assertMatch({match, _}, re:run(Remedy, "forget --unreachable --force")).
+
+the_address_of_an_unreachable_member_is_not_blamed_test() ->
+    Dns = #{empty => [], unresolved => [], failed => [{address(), timeout}]},
+    ?assertEqual([members_unreachable], causes(members(#{dns => Dns, addresses => #{a => [address()]}}))),
+    ?assertEqual([members_unreachable, contact_unreachable], causes(members(#{dns => Dns}))).
+
+an_independent_problem_keeps_its_remedy_test_() ->
+    Device = members(#{unreachable => [{a, no_voter}]}),
+    [
+        ?_assertEqual(2, length(causes(First ++ Second)))
+     || {First, Second} <- [
+            {Device, [finding(leader_no_quorum, #{})]},
+            {members(#{}), raft({not_founded, [a]})},
+            {members(#{}), raft({no_majority, [a, wiped]})},
+            {members(#{}), [finding(raft_server_unhealthy, #{node => other})]},
+            {members(#{}), [finding(entities_failing, #{})]},
+            {members(#{}), [finding(start_awaits_majority, #{})]},
+            {members(#{}), [finding(states_lost, #{cause => crashed})]},
+            {raft(no_leader), [finding(entity_store_fails, #{map => carts})]},
+            {raft(no_leader), [finding(entity_store_fails, #{})]},
+            {[finding(queue_no_worker, #{queue => a})], [finding(queue_behind, #{queue => b})]}
+        ]
+    ].
+
+causes(Findings) ->
+    [Id || #{cause := #{id := Id}} <- barrel_p2p_doctor_causes:fold(Findings)].
+
+finding(Id, Details) ->
+    barrel_p2p_finding:new(Id, warning, "what", "use --force", Details).
+
+address() ->
+    {{192, 0, 2, 11}, 9100}.
+
+members(Changes) ->
+    Facts = #{
+        member => true,
+        left => false,
+        configured => true,
+        others => 1,
+        unreachable => [{a, voter}],
+        missing => [],
+        dns => #{empty => [], unresolved => [], failed => []}
+    },
+    barrel_p2p_doctor_members:findings(maps:merge(Facts, Changes)).
+
+%% A founder is still a client, and runs ra.
+raft(Reason) ->
+    Group = #{name => shop, local => client, last_status => {error, Reason}},
+    barrel_p2p_doctor_raft:findings(#{node => c, groups => [Group], users => [], running => [ra]}).
