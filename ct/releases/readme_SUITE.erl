@@ -57,7 +57,7 @@ a_rebar3_project_forms_a_cluster(Config) ->
         "barrel_p2p_entity:child_spec(#{name => carts, module => shopping_cart, store => {map, carts}})",
     replace(Config, "apps/my_app/src/my_app_sup.erl", "ChildSpecs = \\[\\K", Child),
     Nodes = follow_readme(Config),
-    call_remote_entity(Config, "carts"),
+    call_remote_entity(Config),
     ?assertEqual("my_app@web3\n", run(Config, web3, "bin/my_app rpc erlang node")),
     use_shell(Config, "bin/my_app remote_console", "{node(), 6 * 7}.", "{my_app@web3,42}"),
     stop_nodes(Config, Nodes),
@@ -72,7 +72,7 @@ a_mix_project_forms_a_cluster(Config) ->
     user_build:text(project(Config), "lib/cart.ex", Cart),
     replace(Config, "lib/my_app/application.ex", "children = \\[\\K", "Cart"),
     Nodes = follow_readme(Config),
-    call_remote_entity(Config, "'Elixir.Cart'"),
+    call_remote_entity(Config),
     revoke_another_token(Config),
     ?assertEqual("my_app@web3\n", run(Config, web3, "bin/my_app rpc 'IO.puts(node())'")),
     use_shell(Config, "bin/my_app remote", "IO.puts(\"#{node()} #{6 * 7}\")", "my_app@web3 42"),
@@ -130,16 +130,16 @@ revoke_another_token(Config) ->
     ]).
 
 %% Every call must succeed. They continue with new keys until one is not on web3 itself.
-call_remote_entity(Config, Name) ->
+call_remote_entity(Config) ->
     Rpc = "bin/barrel_p2p rpc my_app --erlang --timeout 60 ",
     Script = [
-        "ok = barrel_p2p_entity:call(", Name, ", Key = make_ref(), {add, tea}, 30000),"
-        "node(barrel_p2p_entity:whereis(", Name, ", Key))."
+        "ok = barrel_p2p_entity:call(carts, Key = make_ref(), {add, tea}, 30000),"
+        "node(barrel_p2p_entity:whereis(carts, Key))."
     ],
     user_build:text(home(Config, web3), "call.script", Script),
     Arguments = io_lib:format("~0tp", [[filename:join(home(Config, web3), "call.script")]]),
     case run(Config, web3, [Rpc, "file script ", quote(Arguments)]) of
-        "{ok,my_app@web3}\n" -> call_remote_entity(Config, Name);
+        "{ok,my_app@web3}\n" -> call_remote_entity(Config);
         Output -> ?assertMatch({match, _}, re:run(Output, "^\\{ok,my_app@web[12]\\}$"), Output)
     end.
 
@@ -246,10 +246,10 @@ blocks(Language, Text) ->
     {match, Blocks} = re:run(Text, Pattern, [global, {capture, [1], list}]),
     lists:append(Blocks).
 
-%% A comment marks each line that is for only one language.
+%% A comment marks each block that is for only one language.
 commands(Language) ->
     [Other] = ["Erlang", "Elixir"] -- [Language],
-    [re:replace(Block, [".*# ", Other, "\n"], "", [global]) || Block <- blocks("sh", install_section())].
+    [Block || Block <- blocks("sh", install_section()), not lists:prefix("# " ++ Other, Block)].
 
 project(Config) ->
     filename:join(home(Config, laptop), "my_app").

@@ -10,7 +10,7 @@ setup=docs/concepts/entities.md
 page=docs/how-to/entities-in-raft.md
 
 replace_hosts() {
-    sed -E -e 's/:(my_app@web.)/:"\1"/g' \
+    sed -E -e 's/:(my_app@web.)/:"\1"/g' -e 's/@web\*/@192.*/' \
         -e 's/web1/192.0.2.10/; s/web2/192.0.2.11/; s/web3/192.0.2.12/; s/web4/192.0.2.13/'
 }
 
@@ -45,7 +45,7 @@ build_with_rebar3() {
     sample $setup '-module(my_app_sup)' >src/my_app_sup.erl
     sample $setup '-module(shopping_cart)' >src/shopping_cart.erl
     mkdir config
-    sample $setup '[{my_app,' | replace_hosts >config/sys.config
+    sample $setup '{raft_servers,' | replace_hosts >config/sys.config
     printf '%s\n' "-name \${RELEASE_NODE}" "-setcookie $cookie" >config/vm.args
     rebar3 compile
     _build/default/lib/barrel_p2p/priv/bin/barrel_p2p install
@@ -69,7 +69,7 @@ build_with_mix() {
     mix deps.get
     mix barrel_p2p.install
     sample $setup 'config :my_app' | replace_hosts >>config/config.exs
-    mix release --path release
+    MIX_ENV=prod mix release --path release
 }
 
 create_token() {
@@ -228,7 +228,6 @@ require "one server recovers the group" recovers_from_one_server
 stop TERM 13
 
 export MIX_REBAR3=$FOREIGN_REBAR3 PATH=${FOREIGN_ELIXIR:-$debian/usr/lib/elixir/bin}:$PATH
-# One environment compiles the dependencies only once.
 export RELEASE_DISTRIBUTION=name MIX_ENV=test
 check_release mix start
 sample docs/how-to/test-your-application.md 'if config_env()' >>config/config.exs

@@ -60,7 +60,10 @@ defmodule BarrelP2P.EntityTest do
 
     test "merge resolves a conflict" do
       {:ok, _} = :barrel_p2p_map.new(:tags)
-      for fence <- [1, 2], do: :ok = :barrel_p2p_map.put(:tags, {:key, fence}, MapSet.new([fence]))
+
+      for fence <- [1, 2],
+          do: :ok = :barrel_p2p_map.put(:tags, {:key, fence}, MapSet.new([fence]))
+
       start_supervised!(Tags)
       assert Tags.call(:key, :get) == [1, 2]
     end
