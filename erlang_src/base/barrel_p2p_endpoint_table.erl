@@ -8,6 +8,7 @@
 %%% <li>`wanted': `#{spec, port}' of the member endpoint to reopen after a failure.</li>
 %%% <li>`acceptor': the process that receives incoming dist streams.</li>
 %%% <li>`via_failure': see {@link barrel_p2p_dial:via_failure/0}.</li>
+%%% <li>`{awaits_record, Node}': the process in {@link barrel_p2p_directory:await_change/3}.</li>
 %%% </ul>
 %%%
 %%% `barrel_p2p_dist_sup' owns the table, so that `wanted' and `acceptor' survive a crash of the server. Persistent terms
@@ -20,7 +21,7 @@
 
 -export_type([key/0]).
 
--type key() :: open | wanted | acceptor | via_failure.
+-type key() :: open | wanted | acceptor | via_failure | {awaits_record, node()}.
 
 -define(TABLE, ?MODULE).
 

@@ -35,8 +35,6 @@
 }.
 
 -define(TABLE, barrel_p2p_members).
-%% {Node, Pid} for the process that waits in await_change/3.
--define(WAITERS, barrel_p2p_member_waiters).
 
 %%%===================================================================
 %%% Reading
@@ -109,22 +107,17 @@ to_public(Member) ->
 
 %% @doc Waits until the record of a node is written, unless {@link lookup/1} no longer returns `Seen'.
 %% It serves the set-up of a channel: one process at a time may wait for a node, and that process
-%% must ignore a late message.
+%% must ignore a late message. It also waits in the boot, before the application has started.
 -spec await_change(node(), Seen :: {ok, member()} | {error, not_found}, timeout()) -> ok | timeout.
 await_change(Node, Seen, Timeout) ->
-    try
-        true = ets:insert(?WAITERS, {Node, self()}),
-        Result =
-            case lookup(Node) of
-                Seen -> await_write(Node, Timeout);
-                _Changed -> ok
-            end,
-        true = ets:delete(?WAITERS, Node),
-        Result
-    catch
-        %% the application does not run, so no record arrives
-        error:badarg -> timeout
-    end.
+    ok = barrel_p2p_endpoint_table:insert({awaits_record, Node}, self()),
+    Result =
+        case lookup(Node) of
+            Seen -> await_write(Node, Timeout);
+            _Changed -> ok
+        end,
+    ok = barrel_p2p_endpoint_table:delete({awaits_record, Node}),
+    Result.
 
 await_write(Node, Timeout) ->
     receive
@@ -141,7 +134,13 @@ await_write(Node, Timeout) ->
 put(Node, #{incarnation := Incarnation} = Member) ->
     ok = barrel_p2p_remembered:put(Node, Incarnation),
     true = ets:insert(?TABLE, {Node, Member}),
-    lists:foreach(fun({_, Waiter}) -> Waiter ! {?MODULE, written, Node} end, ets:take(?WAITERS, Node)).
+    notify_waiter(barrel_p2p_endpoint_table:lookup({awaits_record, Node}), Node).
+
+notify_waiter(undefined, _Node) ->
+    ok;
+notify_waiter(Waiter, Node) ->
+    Waiter ! {?MODULE, written, Node},
+    ok.
 
 %% @private
 -spec delete(node(), barrel_p2p_remembered:fate()) -> ok.
@@ -161,7 +160,6 @@ create_table() ->
     case ets:whereis(?TABLE) of
         undefined ->
             ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-            ?WAITERS = ets:new(?WAITERS, [named_table, public]),
             barrel_p2p_remembered:create_table();
         _ ->
             ok

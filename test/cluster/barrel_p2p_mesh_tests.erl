@@ -20,5 +20,5 @@ members_that_are_hidden_or_unreachable_are_not_missing_test() ->
         ok = barrel_p2p_directory:put('gone@h', Member#{status := unreachable}),
         ?assertEqual(['visible@h'], barrel_p2p_mesh:missing())
     after
-        [true = ets:delete(Table) || Table <- [barrel_p2p_members, barrel_p2p_member_waiters, barrel_p2p_remembered]]
+        [true = ets:delete(Table) || Table <- [barrel_p2p_members, barrel_p2p_remembered]]
     end.

@@ -42,13 +42,15 @@ members_lists_only_reachable_nodes() ->
     ?assertEqual({error, not_found}, barrel_p2p_directory:lookup('a@h')).
 
 a_wait_ends_with_a_new_record_of_its_node() ->
+    ok = barrel_p2p_endpoint_table:create(),
     Missing = barrel_p2p_directory:lookup('a@h'),
     spawn_link(fun() -> barrel_p2p_directory:put('b@h', member(up)) end),
     ?assertEqual(timeout, barrel_p2p_directory:await_change('a@h', Missing, 20)),
     spawn_link(fun() -> barrel_p2p_directory:put('a@h', member(up)) end),
     ?assertEqual(ok, barrel_p2p_directory:await_change('a@h', Missing, infinity)),
     ?assertEqual(ok, barrel_p2p_directory:await_change('a@h', Missing, 0)),
-    ?assertEqual([], ets:tab2list(barrel_p2p_member_waiters)).
+    ?assertEqual([], ets:tab2list(barrel_p2p_endpoint_table)),
+    true = ets:delete(barrel_p2p_endpoint_table).
 
 contacts_lists_reachable_members_first() ->
     Dead = [list_to_atom(lists:concat([N, "@dead"])) || N <- lists:seq(1, 20)],
