@@ -144,6 +144,7 @@ after_stops_in_turn_all_wait_for_the_last_node(Config) ->
     Text = "newer data: c@127.0.0.1.*barrel_p2p force-start",
     tool(Config, A, ["ready"], 1, Text),
     tool(Config, A, ["doctor"], 1, Text),
+    tool(Config, A, ["forget", "c"], 1, Text),
     cluster:await_log(A, cluster:has_text(["newer data: c@127.0.0.1", "force-start"]), ?WAIT_MS),
     %% its application has not opened the map yet
     C = boot(Config, c, 3, []),

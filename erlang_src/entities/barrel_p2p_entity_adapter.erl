@@ -30,7 +30,7 @@
 -callback check(store()) -> ok | invalid | {error, Reason :: term()}.
 -callback traits(store()) -> traits().
 -callback stored_keys(store(), timeout()) -> {ok, [key()]} | {error, Reason :: term()}.
--callback list_losses(spec()) -> [barrel_p2p_entity_losses:loss()].
+-callback list_losses(spec(), SinceMs :: integer()) -> [barrel_p2p_entity_losses:loss()].
 
 %% In the host. `stop' follows the end of a ring that was serving.
 -callback open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) -> backend().

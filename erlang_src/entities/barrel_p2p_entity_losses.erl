@@ -10,7 +10,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, report/2, report_stored/2, list/0]).
+-export([start_link/1, report/2, report_stored/2, list/0, list_recent/0]).
 %% Internal: called by other nodes
 -export([accept/2]).
 %% gen_server
@@ -69,7 +69,15 @@ report_stored(Spec, Key) ->
 %% @doc Returns the losses of all local entities, sorted by name and key. Runs in the caller.
 -spec list() -> [loss()].
 list() ->
-    Stored = [Adapter:list_losses(Spec) || #{adapter := Adapter} = Spec <- barrel_p2p_entity_stats:specs()],
+    list_since(0).
+
+%% @doc Returns those of the last hour.
+-spec list_recent() -> [loss()].
+list_recent() ->
+    list_since(os:system_time(millisecond) - timer:hours(1)).
+
+list_since(Ms) ->
+    Stored = [Adapter:list_losses(Spec, Ms) || #{adapter := Adapter} = Spec <- barrel_p2p_entity_stats:specs()],
     All = lists:append(Stored) ++ barrel_p2p_entity_loss_list:list(),
     Ranked = [{Name, Key, Loss} || #{entities := Name, key := Key} = Loss <- All],
     [Loss || {_, _, Loss} <- lists:sort(Ranked)].

@@ -8,7 +8,7 @@
 %% Callbacks
 -export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
 -export([sync/2, handle_partition_message/3, handle_rival/1, send_when_movable/3]).
--export([is_outage/1, find_remedy/1, list_losses/1]).
+-export([is_outage/1, find_remedy/1, list_losses/2]).
 
 -type store() :: barrel_p2p_entity:store().
 -type spec() :: barrel_p2p_entity_spec:spec().
@@ -73,6 +73,6 @@ send_when_movable(Pid, Message, _Spec) ->
 stored_keys(_Store, _Timeout) ->
     {error, not_a_map}.
 
--spec list_losses(spec()) -> [barrel_p2p_entity_losses:loss()].
-list_losses(_Spec) ->
+-spec list_losses(spec(), SinceMs :: integer()) -> [barrel_p2p_entity_losses:loss()].
+list_losses(_Spec, _SinceMs) ->
     [].

@@ -13,7 +13,8 @@
 
 %% A channel ends up to 85 s after its fault began, and a request that it fails is retried for 30 s.
 -define(AFTERMATH_MS, 120000).
--define(GRAVE_WARNINGS, "end with this node|panic|'global' .* failed to connect").
+-define(HUNG_CHILD, "of ring ring,.* reason: start_timeout").
+-define(GRAVE_WARNINGS, "end with this node|panic|'global' .* failed to connect|" ?HUNG_CHILD).
 -define(KIND_WORDS, 6).
 
 -spec findings(check_history:history()) -> [check_history:finding()].
@@ -42,6 +43,7 @@ causes() ->
     Disorder = check_timeline:disorder(),
     [
         {"planned_crash", planned},
+        {?HUNG_CHILD, {any, [bad_version]}},
         {"states? .*(is|are) lost|have lost updates|both sides of a netsplit", loss},
         {"the states of children end with this node", last_states},
         {"save_failed|a cast to an entity has failed", {any, [minority, outage | Disorder]}},

@@ -11,7 +11,7 @@
 %% Callbacks
 -export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
 -export([sync/2, handle_partition_message/3, handle_rival/1, send_when_movable/3]).
--export([is_outage/1, find_remedy/1, list_losses/1]).
+-export([is_outage/1, find_remedy/1, list_losses/2]).
 
 -type store() :: barrel_p2p_entity:store().
 -type spec() :: barrel_p2p_entity_spec:spec().
@@ -131,6 +131,6 @@ find_remedy({save_failed, too_large}) ->
 find_remedy(_Reason) ->
     error.
 
--spec list_losses(spec()) -> [barrel_p2p_entity_losses:loss()].
-list_losses(Spec) ->
-    barrel_p2p_entity_map_survey:attempt(fun() -> barrel_p2p_entity_map_losses:list(Spec) end, []).
+-spec list_losses(spec(), SinceMs :: integer()) -> [barrel_p2p_entity_losses:loss()].
+list_losses(Spec, SinceMs) ->
+    barrel_p2p_entity_map_survey:attempt(fun() -> barrel_p2p_entity_map_losses:list(Spec, SinceMs) end, []).

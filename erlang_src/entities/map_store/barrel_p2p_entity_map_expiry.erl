@@ -8,7 +8,7 @@
 %% In the process of the index, which owns the table
 -export([new_table/0, note_put/3, note_removal/2]).
 %% API
--export([list/2, count/1, remove_expired/1]).
+-export([list/3, count/1, remove_expired/1]).
 
 -type spec() :: barrel_p2p_entity_spec:shared().
 
@@ -47,10 +47,10 @@ note_removal(MapKey, Table) ->
     true = ets:delete(Table, MapKey),
     ok.
 
-%% @doc Returns the keys of the map that have this tag.
--spec list(Tag :: binary(), spec()) -> [barrel_p2p_map:key()].
-list(Tag, Spec) ->
-    [MapKey || {MapKey, _, _} <- select(Tag, Spec)].
+%% @doc Returns the keys of the map that have this tag, and were written since that time.
+-spec list(Tag :: binary(), SinceMs :: integer(), spec()) -> [barrel_p2p_map:key()].
+list(Tag, SinceMs, Spec) ->
+    [MapKey || {MapKey, WallMs, _} <- select(Tag, Spec), WallMs >= SinceMs].
 
 %% @doc Returns the number of entries that will expire.
 -spec count(spec()) -> non_neg_integer().

@@ -6,7 +6,7 @@
 -module(barrel_p2p_entity_map_losses).
 
 %% API
--export([keep/3, list/1]).
+-export([keep/3, list/2]).
 
 %% @doc Writes a loss for each version. The node that does so logs and counts it.
 -spec keep(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), [barrel_p2p_entity_map_entries:version()]) ->
@@ -41,11 +41,11 @@ decode(<<"deleted">>) -> deleted;
 decode(_TooLarge) -> unknown.
 
 %% @doc Returns the losses in the map of these entities.
--spec list(barrel_p2p_entity_spec:spec()) -> [barrel_p2p_entity_losses:loss()].
-list(#{name := Name, store := {map, Map}} = Spec) ->
+-spec list(barrel_p2p_entity_spec:spec(), SinceMs :: integer()) -> [barrel_p2p_entity_losses:loss()].
+list(#{name := Name, store := {map, Map}} = Spec, SinceMs) ->
     Entries = [
         {Key, barrel_p2p_map:get(Map, MapKey)}
-     || {_, Key, _} = MapKey <- barrel_p2p_entity_map_expiry:list(<<"lost">>, Spec)
+     || {_, Key, _} = MapKey <- barrel_p2p_entity_map_expiry:list(<<"lost">>, SinceMs, Spec)
     ],
     [
         #{entities => Name, key => Key, at => WallMs div 1000, lost => decode(Encoded)}

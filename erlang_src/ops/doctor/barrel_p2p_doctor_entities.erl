@@ -19,15 +19,13 @@
 }.
 
 -define(MAX_NAMED, 5).
--define(REPORTED_S, 3600).
 
 %% @doc Collects the data.
 -spec facts() -> facts().
 facts() ->
-    Oldest = os:system_time(second) - ?REPORTED_S,
     #{
         entities => barrel_p2p_entity_stats:list(),
-        lost_keys => [Loss || #{at := At} = Loss <- barrel_p2p_entity_losses:list(), At >= Oldest],
+        lost_keys => barrel_p2p_entity_losses:list_recent(),
         refused_maps => barrel_p2p_entity_map_claim:refusals()
     }.
 
