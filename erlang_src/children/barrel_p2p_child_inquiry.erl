@@ -7,7 +7,8 @@
 %%%
 %%% The node asks a few <em>referees</em>, which all nodes choose alike. An answer has the tenure of
 %%% its sender, and names the <em>leads</em>: the nodes that have lately asked or had a tenure. These
-%%% are asked too. So of two nodes that claim a slot, at least one asks the other.
+%%% are asked too. So of two nodes that claim a slot, at least one asks the other. If the record
+%%% of a lead has reached only the referee, the node waits for it as for an answer.
 %%%
 %%% <pre>
 %%%   idle ---- a claim ----> asking ---- no answer objects ----> idle (confirmed)
@@ -28,8 +29,10 @@
 -type env() :: barrel_p2p_child_slot_life:env().
 -type claim() :: create | {take, node(), barrel_p2p_fences:fence()}.
 -type round() :: {Began :: integer(), Number :: pos_integer()}.
+%% `member' marks a lead that the sender reaches. Earlier versions ignore the marks.
+-type lead() :: node() | {member, node()} | state_lost.
 -type answer() ::
-    {barrel_p2p_child_tenure:tenure() | undefined, Leads :: [node() | state_lost], DroppedMsAgo :: timeout()}
+    {barrel_p2p_child_tenure:tenure() | undefined, [lead()], DroppedMsAgo :: timeout()}
     %% the node is getting a tenure itself
     | busy
     %% the node has no channel, or runs an earlier version
@@ -39,7 +42,7 @@
     round :: round(),
     claim :: claim(),
     asked = #{} :: #{node() => At :: integer() | answered},
-    leads = [] :: [node()],
+    leads = [] :: [lead()],
     found = #{} :: barrel_p2p_child_tenure:others()
 }).
 
@@ -87,7 +90,7 @@ confirm(Claim, Known, #{now := Now, referees := Referees} = Env, #inquiry{rounds
     confirm(Claim, Known, Env, Inquiry#inquiry{phase = Asking, rounds = Rounds + 1}).
 
 ask_remaining(#{now := Now, members := Members} = Env, #inquiry{phase = Asking} = Inquiry) ->
-    #asking{round = Round, asked = Before, leads = Leads} = Asking,
+    #asking{round = {Began, _} = Round, asked = Before, leads = Leads} = Asking,
     New = [Node || Node <- lists:usort(Leads) -- maps:keys(Before), lists:member(Node, Members)],
     Asked = maps:merge(Before, maps:from_keys(New, Now)),
     Patience = choose_patience(Env, Inquiry),
@@ -95,13 +98,19 @@ ask_remaining(#{now := Now, members := Members} = Env, #inquiry{phase = Asking} 
         ({_Node, answered}) -> false;
         ({Node, At}) -> Now < At + Patience andalso lists:member(Node, Members)
     end,
-    case lists:any(IsAwaited, maps:to_list(Asked)) of
+    AwaitsRecord = Now < Began + Patience andalso list_unknown(Asking, Env, Inquiry) =/= [],
+    case AwaitsRecord orelse lists:any(IsAwaited, maps:to_list(Asked)) of
         true ->
             Questions = [{Node, Round} || Node <- New],
             {{wait, Questions}, Inquiry#inquiry{phase = Asking#asking{asked = Asked}}};
         false ->
             {confirmed, cancel(Inquiry)}
     end.
+
+%% A node that this one has known has failed or left, which the referee has not learned yet.
+list_unknown(#asking{leads = Leads, asked = Asked}, #{node := Self, members := Members}, #inquiry{leads = Own}) ->
+    Known = [Self | Members] ++ maps:keys(Own) ++ maps:keys(Asked),
+    [Node || {member, Node} <- Leads, not lists:member(Node, Known)].
 
 choose_patience(#{node := Self, members := Members}, #inquiry{leads = Leads}) ->
     case maps:keys(Leads) -- [Self | Members] of
@@ -160,10 +169,12 @@ handle_question(Asker, #{now := Now}, Inquiry) ->
 -spec answer(Own :: barrel_p2p_child_tenure:tenure() | undefined, env(), inquiry()) -> answer().
 answer(_Own, _Env, #inquiry{phase = #asking{}}) ->
     busy;
-answer(Own, #{node := Self, now := Now} = Env, #inquiry{leads = Leads} = Inquiry) ->
+answer(Own, #{node := Self, now := Now, members := Members} = Env, #inquiry{leads = Leads} = Inquiry) ->
+    Nodes = list_leads(Env, Inquiry),
+    Marked = Nodes ++ [{member, Node} || Node <- Nodes, lists:member(Node, Members)],
     case Leads of
-        #{Self := Dropped} -> {Own, list_leads(Env, Inquiry), Now - Dropped};
-        _ -> {Own, list_leads(Env, Inquiry), infinity}
+        #{Self := Dropped} -> {Own, Marked, Now - Dropped};
+        _ -> {Own, Marked, infinity}
     end.
 
 %% @doc Adds to an answer that a state has vanished with its node. The mark is among the leads, where

@@ -14,7 +14,8 @@
 %% A channel ends up to 85 s after its fault began, and a request that it fails is retried for 30 s.
 -define(AFTERMATH_MS, 120000).
 -define(HUNG_CHILD, "of ring ring,.* reason: start_timeout").
--define(GRAVE_WARNINGS, "end with this node|panic|'global' .* failed to connect|" ?HUNG_CHILD).
+-define(RIVAL, "stopped, because another node has run").
+-define(GRAVE_WARNINGS, "end with this node|panic|'global' .* failed to connect|" ?HUNG_CHILD "|" ?RIVAL).
 -define(KIND_WORDS, 6).
 
 -spec findings(check_history:history()) -> [check_history:finding()].
@@ -44,6 +45,7 @@ causes() ->
     [
         {"planned_crash", planned},
         {?HUNG_CHILD, {any, [bad_version]}},
+        {?RIVAL, loss},
         {"states? .*(is|are) lost|have lost updates|both sides of a netsplit", loss},
         {"the states of children end with this node", last_states},
         {"save_failed|a cast to an entity has failed", {any, [minority, outage | Disorder]}},

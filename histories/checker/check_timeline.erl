@@ -66,8 +66,10 @@ is_calm(From, To, History) ->
 
 %% @doc Whether a fault has spared most of the nodes that ran in it, and most of the contacts.
 -spec is_minority(#fault{}, check_history:history()) -> boolean().
-is_minority(#fault{hosts = Victims, from = From, to = To}, #history{lives = Lives, plan = Plan}) ->
-    Steady = [Host || #life{host = Host} = Life <- Lives, Life#life.from < From, Life#life.to >= To],
+is_minority(#fault{hosts = Victims, from = From, to = To}, #history{lives = Lives, plan = Plan} = History) ->
+    Running = [Host || #life{host = Host} = Life <- Lives, Life#life.from < From, Life#life.to >= To],
+    %% a node with a bad set-up runs, but has not joined
+    Steady = [Host || Host <- Running, not had([bad_set_up], Host, From, From, History)],
     All = [Host || #life{host = Host} = Life <- Lives, Life#life.from =< To, Life#life.to >= From],
     Contacts = lists:seq(1, map_get(contacts, Plan)),
     has_majority(Steady -- Victims, lists:usort(All)) andalso has_majority(Steady -- Victims, Contacts).

@@ -25,7 +25,7 @@ the_answer_of_the_referee_decides_test_() ->
 
 the_lower_name_continues_test() ->
     Answer = fun(Asker) -> ?INQUIRY:answer(undefined, env(1), ?INQUIRY:handle_question(Asker, env(1), ask())) end,
-    ?assertEqual({{undefined, [a], infinity}, busy}, {Answer(a), Answer(c)}).
+    ?assertEqual({{undefined, [a, {member, a}], infinity}, busy}, {Answer(a), Answer(c)}).
 
 an_answer_of_an_earlier_round_confirms_nothing_test() ->
     {{wait, [{c, _}]}, Second} = confirm(0, ?INQUIRY:cancel(ask())),
@@ -38,6 +38,18 @@ a_silent_referee_delays_a_failover_less_than_a_first_start_test() ->
 
 an_unreachable_referee_is_not_awaited_test() ->
     ?assertMatch({confirmed, _}, ?INQUIRY:confirm(create, #{}, (env(1))#{members := [a]}, ask())).
+
+a_lead_whose_record_is_late_is_asked_when_that_arrives_test() ->
+    Answer = {undefined, [b, late, {member, b}, {member, late}], infinity},
+    Waiting = ?INQUIRY:handle_answer(c, ?ROUND, Answer, env(1), ask()),
+    ?assertMatch([{{wait, []}, _}, {confirmed, _}], [confirm(Now, Waiting) || Now <- [9999, 10000]]),
+    Arrived = (env(2000))#{members := [a, c, late]},
+    ?assertMatch({{wait, [{late, ?ROUND}]}, _}, ?INQUIRY:confirm(create, #{}, Arrived, Waiting)).
+
+a_referee_that_still_counts_the_failed_owner_delays_no_failover_test() ->
+    Failover = ?INQUIRY:add_leads([failed], 0, ask()),
+    Answer = {undefined, [failed, {member, failed}], infinity},
+    ?assertMatch({confirmed, _}, confirm(1, ?INQUIRY:handle_answer(c, ?ROUND, Answer, env(1), Failover))).
 
 a_referee_forgets_a_question_test() ->
     {At, Asked} = ?INQUIRY:expire_leads(0, ?INQUIRY:handle_question(a, env(0), ?INQUIRY:new())),
