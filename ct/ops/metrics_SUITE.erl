@@ -69,7 +69,9 @@ every_metric_has_a_sample(Config) ->
     OfTokens = [Name || {Name, _, _, _} <- Catalogue, lists:prefix("barrel_p2p_token_", atom_to_list(Name))],
     %% The scenes of the alerts have an election with a majority, and raft_metrics_SUITE a Raft group.
     Absent = OfTokens ++ [barrel_p2p_leader_voters, barrel_p2p_raft_voters, barrel_p2p_raft_majority_spare],
-    ?assertEqual(Absent, [Name || {Name, _, _, _} <- Catalogue, maps:get(Name, Samples, []) =:= []]),
+    Empty = [Name || {Name, _, _, _} <- Catalogue, maps:get(Name, Samples, []) =:= []],
+    %% A healthy node has findings only now and then. one_cause_SUITE awaits one.
+    ?assertEqual(Absent, Empty -- [barrel_p2p_findings]),
     ?assertEqual([], maps:keys(Samples) -- [Name || {Name, _, _, _} <- Catalogue]).
 
 the_samples_match_the_state_of_the_node(Config) ->

@@ -85,7 +85,7 @@ a_read_only_node_is_healthy_until_it_needs_a_store(Config) ->
     ?assertEqual([], [Event || Node <- [A, B], #{level := error} = Event <- cluster:logs(Node)]),
     {ok, _} = cluster:call(B, barrel_p2p, new_map, [stored, #{persist => true}]),
     ?assertMatch(#{level := error}, cluster:await_log(B, cluster:has_text(["cannot be stored", "stored", "set node_dir"]), ?WAIT_MS)),
-    _ = token_cluster:expect(Config, Doctor, Env, 1, "return an error: stored.*set node_dir"),
+    _ = token_cluster:expect(Config, Doctor, Env, 1, "^error: this node may not write.*set node_dir.*return an error: stored"),
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     IsUnpublished = cluster:has_text(["cannot find this node by its name"]),
     ?assertMatch([[#{level := warning}], []], [lists:filter(IsUnpublished, cluster:logs(Node)) || Node <- [A, B]]).

@@ -8,7 +8,7 @@
 -module(barrel_p2p_finding).
 
 %% API
--export([new/5, needs_action/1]).
+-export([new/5, needs_action/1, highest_level/1]).
 
 -export_type([finding/0, level/0]).
 
@@ -53,3 +53,10 @@ new(Id, Level, What, Remedy, Details) ->
 %% @doc Whether an operator must act on a finding.
 -spec needs_action(finding()) -> boolean().
 needs_action(#{level := Level}) -> Level =/= notice.
+
+%% @doc Returns the most severe level of these findings.
+-spec highest_level([finding(), ...]) -> level().
+highest_level(Findings) ->
+    Levels = [Level || #{level := Level} <- Findings],
+    {value, Highest} = lists:search(fun(Level) -> lists:member(Level, Levels) end, [error, warning, notice]),
+    Highest.

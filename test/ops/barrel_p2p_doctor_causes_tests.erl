@@ -47,6 +47,18 @@ an_independent_problem_keeps_its_remedy_test_() ->
         ]
     ].
 
+the_tool_prints_a_cause_with_the_level_of_its_worst_consequence_test() ->
+    Findings = [
+        barrel_p2p_finding:new(alone, notice, "alone", "join", #{}),
+        barrel_p2p_finding:new(not_writable, notice, "read-only", "mount", #{}),
+        barrel_p2p_finding:new(map_file, error, "no file", "hidden", #{})
+    ],
+    Listed = barrel_p2p_doctor_causes:to_list(barrel_p2p_doctor_causes:fold(Findings)),
+    ?assertEqual(
+        <<"error: read-only\n    mount\n    - as a result (error): no file\nnotice: alone\n    join\n">>,
+        iolist_to_binary(barrel_p2p_cli_show:text(findings, Listed))
+    ).
+
 causes(Findings) ->
     [Id || #{cause := #{id := Id}} <- barrel_p2p_doctor_causes:fold(Findings)].
 

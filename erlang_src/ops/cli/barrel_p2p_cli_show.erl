@@ -29,7 +29,7 @@ text(text, Text) ->
 text(findings, []) ->
     "nothing is wrong\n";
 text(findings, Findings) ->
-    lists:map(fun format_finding/1, Findings);
+    format_incidents(Findings);
 text({table, Key, Columns}, Map) ->
     [[[text(Columns, Rows), "\n"] || [_ | _] = Rows <- [maps:get(Key, Map)]], text([], maps:remove(Key, Map))];
 text({sections, Keys, Tables}, Maps) ->
@@ -59,10 +59,21 @@ notes([name, stored, failed | _], Queues) ->
 notes(_Shape, _Data) ->
     [].
 
-format_finding(#{caused_by := _, level := Level, what := What}) ->
-    ["    - as a result (", atom_to_list(Level), "): ", barrel_p2p_text:line(What), "\n"];
-format_finding(#{level := Level, what := What, remedy := Remedy}) ->
-    [atom_to_list(Level), ": ", barrel_p2p_text:line(What), "\n    ", barrel_p2p_text:line(Remedy), "\n"].
+%% A cause has the most severe level of its consequences, as on the live page and in the alerts.
+format_incidents([]) ->
+    [];
+format_incidents([#{what := What, remedy := Remedy} = Cause | Rest]) ->
+    {Consequences, Others} = lists:splitwith(fun(Finding) -> is_map_key(caused_by, Finding) end, Rest),
+    Level = barrel_p2p_finding:highest_level([Cause | Consequences]),
+    [
+        [atom_to_list(Level), ": ", barrel_p2p_text:line(What), "\n"],
+        ["    ", barrel_p2p_text:line(Remedy), "\n"],
+        lists:map(fun format_consequence/1, Consequences)
+        | format_incidents(Others)
+    ].
+
+format_consequence(#{level := Level, what := What}) ->
+    ["    - as a result (", atom_to_list(Level), "): ", barrel_p2p_text:line(What), "\n"].
 
 format_section(Keys, Tables, Map) ->
     Summary = text(Keys, maps:without(proplists:get_keys(Tables), Map)),

@@ -33,7 +33,7 @@ to_list(Incidents) ->
 
 to_incident(Root, Rooted) ->
     Consequences = sort_by_level([Finding || {Of, Finding} <- Rooted, Of =:= Root, Finding =/= Root]),
-    [#{level := Level} | _] = sort_by_level([Root | Consequences]),
+    Level = barrel_p2p_finding:highest_level([Root | Consequences]),
     #{cause => Root, consequences => Consequences, level => Level}.
 
 sort_by_level(Items) ->
