@@ -62,13 +62,22 @@ add(Work, DelayMs) ->
     shop_journal:request({job, #{work => Work, delay => DelayMs}}, Add).
 
 %% @doc Adds long jobs, which leave room even on one node, and a short one every 200 ms beside them.
-%% One key is replaced again and again.
+%% One key is replaced again and again. It gives up at the first error, because each one takes seconds
+%% and the stop of the shop waits for this function.
 -spec keep_busy() -> ok.
 keep_busy() ->
-    _ = [add({sleep, ?LONG_JOB_MS}, 0) || _ <- lists:seq(1, 4)],
-    _ = [add({sleep, 0}, DelayMs) || DelayMs <- lists:seq(0, ?LONG_JOB_MS, 200)],
+    Long = lists:duplicate(4, {?LONG_JOB_MS, 0}),
+    Short = [{0, DelayMs} || DelayMs <- lists:seq(0, ?LONG_JOB_MS, 200)],
+    add_until_error(Long ++ Short).
+
+add_until_error([]) ->
     _ = barrel_p2p_queue:add(jobs, replaced, {replace, 3}),
-    ok.
+    ok;
+add_until_error([{WorkMs, DelayMs} | Later]) ->
+    case add({sleep, WorkMs}, DelayMs) of
+        {_Id, ok} -> add_until_error(Later);
+        {_Id, _Error} -> ok
+    end.
 
 %% @doc Cancels half of the jobs that have a long delay, some seconds after they were added.
 -spec maybe_cancel({shop:id(), term()}, non_neg_integer(), fun((shop:id()) -> term())) -> ok.
