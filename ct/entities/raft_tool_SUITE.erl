@@ -84,6 +84,11 @@ a_lost_server_is_replaced(Config) ->
     tool(Config, D, ["raft"], 0, "spare +0\n.*c@127.0.0.1 +\\w+ +unreachable"),
     tool(Config, D, ["raft", "remove", "shop", "b"], 1, "majority"),
     tool(Config, D, ["raft", "remove", "shop", "d"], 1, "d@127.0.0.1 .*server"),
+    %% Only a server that the operator has given up gets the remedy of a removal.
+    IsUnreachable = fun() -> barrel_p2p_voters:unreachable() =:= [C] end,
+    true = cluster:await(D, IsUnreachable, ?WAIT_MS),
+    tool(Config, D, ["doctor"], 1, "^(?!.*raft remove).*forget NODE\n.*as a result[^\n]*server c@"),
+    tool(Config, D, ["forget", "c@127.0.0.1"], 0, ""),
     follow_remedy(Config, D, "raft remove shop c@\\S+", "removed +c@127.0.0.1"),
     await_findings(D, [raft_no_spare, raft_even_voters, raft_servers_differ]),
     Add = ["raft", "add", "shop", "d", "--timeout", "60"],
