@@ -12,6 +12,7 @@
 -export([
     work_leaves_a_full_disk_and_returns/1,
     nodes_that_are_all_full_keep_their_work/1,
+    two_other_disks_take_the_save_that_finds_a_disk_full/1,
     a_node_restarts_without_free_blocks/1,
     a_node_restarts_without_free_inodes/1,
     a_new_key_is_written_when_there_is_room/1
@@ -26,6 +27,7 @@ all() ->
     [
         work_leaves_a_full_disk_and_returns,
         nodes_that_are_all_full_keep_their_work,
+        two_other_disks_take_the_save_that_finds_a_disk_full,
         a_node_restarts_without_free_blocks,
         a_node_restarts_without_free_inodes,
         a_new_key_is_written_when_there_is_room
@@ -71,11 +73,38 @@ nodes_that_are_all_full_keep_their_work(Config) ->
     start_entities([A, B]),
     ?assertEqual([1], call_all(A, add)),
     break_disk(Config, [A, B]),
-    CanCopy = {barrel_p2p_ring_disk_health, can_copy, [carts]},
-    [cluster:await_equal(Node, CanCopy, false, ?WAIT_MS) || Node <- [A, B]],
+    Failing = {barrel_p2p_ring_disk_health, list_failing, [carts]},
+    [cluster:await_equal(Node, Failing, [A, B] -- [Node], ?WAIT_MS) || Node <- [A, B]],
     [await_ready(Node, ok) || Node <- [A, B]],
     await_hosts(A, [A, B]),
-    ?assertEqual({[1], [map_file]}, {call_all(A, get), findings(A)}).
+    ?assertEqual({[1], [map_file]}, {call_all(A, get), findings(A)}),
+    ?assertExit({{save_failed, {disk, _}}, _}, call_in(A, 1, add)).
+
+%% No write has failed before, so the node still has its entities.
+two_other_disks_take_the_save_that_finds_a_disk_full(Config) ->
+    Full = start(Config, a, [{data_dir, ?config(disk, Config)}]),
+    [B, _] = Sound = [start(Config, Name, [{contact_nodes, [Full]}]) || Name <- [b, c]],
+    start_entities([Full | Sound]),
+    [Key | _] = [Own || Own <- lists:seq(1, 40), node(call_in(B, Own, pid)) =:= Full],
+    fill(Config, blocks),
+    Last = save_until_full(B, Key, Full),
+    ok = cluster:stop(Full, halt),
+    await_hosts(B, Sound),
+    ?assertEqual(Last, call_in(B, Key, get)).
+
+save_until_full(Caller, Key, Full) ->
+    State = rand:bytes(50000),
+    ok = call_in(Caller, Key, {set, State}),
+    case cluster:call(Full, barrel_p2p_map_sup, disk, []) of
+        ok -> save_until_full(Caller, Key, Full);
+        {error, _} -> State
+    end.
+
+call_in(Node, Key, Request) ->
+    case cluster:run(Node, fun() -> catch barrel_p2p_entity:call(carts, Key, Request, 20000) end) of
+        {'EXIT', Reason} -> exit(Reason);
+        Reply -> Reply
+    end.
 
 start_entities(Nodes) ->
     Start = fun() ->

@@ -97,11 +97,11 @@
 -type write_options() :: #{
     copies => pos_integer(),
     timeout => timeout(),
-    needs_copies => fun(() -> boolean())
+    failing_disks => fun(() -> [node()])
 }.
 %% `copies' is the number of nodes that must have the write, this one included. The default is 1.
-%% `timeout' is in milliseconds, and 5000 by default. `needs_copies' is not for applications: the wait
-%% ends when it returns `false'.
+%% `timeout' is in milliseconds, and 5000 by default. `failing_disks' is not for applications: see
+%% {@link barrel_p2p_map_copies}.
 
 -type copies_error() :: timeout | {invalid_option, term()} | error().
 %% After `timeout' the write is not undone, and may still reach the other nodes.

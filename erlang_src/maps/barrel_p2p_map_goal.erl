@@ -10,7 +10,7 @@
 
 %% API
 -export([new_ticket/0, pursue/4, await/4, await_replica/1, first_sync/3, await_keeper/1]).
--export([fetch_from_all/1, replicas/1, has_other_replica/2, repeat_ms/0]).
+-export([fetch_from_all/1, replicas/1, repeat_ms/0]).
 
 -export_type([ticket/0]).
 
@@ -133,13 +133,6 @@ is_pending(Node, Map, Ticket) ->
 
 probe(Node) ->
     {fetch, atom_to_binary(Node, utf8), ?PROBE}.
-
-%% @doc Whether another reachable member keeps a map to which this node has written.
--spec has_other_replica(Map :: non_neg_integer(), Excluded :: [node()]) -> boolean().
-has_other_replica(Map, Excluded) ->
-    Goal = {copy, [atom_to_binary(Node, utf8) || Node <- Excluded]},
-    %% the lowest ticket needs only one sync with each replica
-    barrel_p2p_directory:size() > 0 andalso pursue(Map, 1, Goal, infinity) =/= no_replica.
 
 %% `again': there are members, and none of those that have run longest is known to have the map open.
 find_replica(Map) ->

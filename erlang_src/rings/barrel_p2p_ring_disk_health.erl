@@ -18,7 +18,7 @@
 -module(barrel_p2p_ring_disk_health).
 
 %% API
--export([is_yielding/0, has_yielded/0, adjust_status/1, can_copy/1]).
+-export([is_yielding/0, has_yielded/0, adjust_status/1, list_failing/1]).
 %% Internal
 -export([update/1, own_facts/0, deadline/0]).
 %% Internal, exported for tests
@@ -71,16 +71,14 @@ adjust_status(Status) ->
         false -> Status
     end.
 
-%% @doc Whether another reachable node can confirm a copy of a write to a map. Asks the process of
-%% the map. Older versions do not announce a failing disk.
--spec can_copy(barrel_p2p_map:name()) -> boolean().
-can_copy(Map) ->
-    Excluded =
-        case barrel_p2p_map_sup:is_persistent(Map) of
-            true -> barrel_p2p_shard:read(failing_disks, []);
-            false -> []
-        end,
-    barrel_p2p_map_goal:has_other_replica(barrel_p2p_map_sup:id(Map), Excluded).
+%% @doc Returns the other nodes that cannot confirm a copy of a write to a map. Older versions do not
+%% announce a failing disk.
+-spec list_failing(barrel_p2p_map:name()) -> [node()].
+list_failing(Map) ->
+    case barrel_p2p_map_sup:is_persistent(Map) of
+        true -> barrel_p2p_shard:read(failing_disks, []);
+        false -> []
+    end.
 
 %%%===================================================================
 %%% Internal

@@ -195,11 +195,11 @@ remove_each(Map, Key, [{_Fence, {_Kind, Value}} = Version | Later], Options) ->
         {error, _} = Error -> Error
     end.
 
-%% @doc Returns the options of a write that waits for a second node, if one can take it.
+%% @doc Returns the options of a write that waits for a second disk, if one can take it.
 -spec write_options(barrel_p2p_map:name()) -> barrel_p2p_map:write_options().
 write_options(Map) ->
-    NeedsCopies = fun() -> barrel_p2p_ring_disk_health:can_copy(Map) end,
-    #{copies => 2, timeout => ?WRITE_MS, needs_copies => NeedsCopies}.
+    ListFailing = fun() -> barrel_p2p_ring_disk_health:list_failing(Map) end,
+    #{copies => 2, timeout => ?WRITE_MS, failing_disks => ListFailing}.
 
 %%%===================================================================
 %%% Keys of the map

@@ -273,6 +273,7 @@ fn event<'a>(
                 Err(CopiesError::Busy) => "busy",
                 Err(CopiesError::NoSuchMap) => "no_such_map",
                 Err(CopiesError::NoEntry) => "no_entry",
+                Err(CopiesError::TooFewReplicas) => "too_few_replicas",
             };
             (atoms::written(), id, (atoms::ok(), atom(env, answer))).encode(env)
         }

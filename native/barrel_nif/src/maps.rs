@@ -210,12 +210,17 @@ fn map_await_copies<'a>(
     key: Binary<'a>,
     others: usize,
     ms: u64,
+    excluded: Option<Vec<String>>,
 ) -> NifResult<Term<'a>> {
     let map = topic(map)?;
     let key = key.as_slice().to_vec();
+    let timeout = Duration::from_millis(ms);
     Ok(with_gossip(env, &node, |running| {
-        running.gossip.call(move |node, now| {
-            node.await_copies(now, id, (map, &key), others, Duration::from_millis(ms));
+        running.gossip.call(move |node, now| match excluded {
+            Some(excluded) => {
+                node.await_reachable_copies(now, id, (map, &key), others, timeout, &excluded);
+            }
+            None => node.await_copies(now, id, (map, &key), others, timeout),
         })?;
         Ok(atoms::ok().encode(env))
     }))

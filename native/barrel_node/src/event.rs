@@ -337,4 +337,6 @@ pub enum CopiesError {
     NoSuchMap,
     /// The key's removal has been collected.
     NoEntry,
+    /// Too few replicas are reachable, and the caller does not wait for more.
+    TooFewReplicas,
 }

@@ -12,7 +12,7 @@ use crate::links::MAX_DIALS;
 use crate::queue::Class;
 use crate::topic::Topic;
 use crate::wire::{self, CopiesMessage, Frame, VERSION_3};
-use crate::{NodeId, Now};
+use crate::{CopiesError, Event, NodeId, Now};
 
 impl Node {
     /// Waits until `others` other replicas have the current entry of a key, or a later one.
@@ -30,6 +30,35 @@ impl Node {
         self.copies
             .add_wait(&self.stores, id, (map, key), others, deadline);
         self.pump_copies(now);
+    }
+
+    /// Like [`Node::await_copies`], but ends at once if too few replicas are reachable. The members
+    /// with an `excluded` name do not count for that.
+    pub fn await_reachable_copies(
+        &mut self,
+        now: Now,
+        id: u64,
+        (map, key): (Topic, &[u8]),
+        others: usize,
+        timeout: Duration,
+        excluded: &[String],
+    ) {
+        let is_open = self.stores.maps.contains_key(&map);
+        if is_open && self.count_reachable_replicas(map, excluded) < others {
+            let result = Err(CopiesError::TooFewReplicas);
+            self.emit(Event::Copied { id, result });
+        } else {
+            self.await_copies(now, id, (map, key), others, timeout);
+        }
+    }
+
+    fn count_reachable_replicas(&self, map: Topic, excluded: &[String]) -> usize {
+        let excluded = excluded.iter().map(|name| self.members.by_name(name));
+        let excluded: Vec<NodeId> = excluded.flatten().collect();
+        let counts = |peer: &NodeId| {
+            *peer != self.id() && self.members.is_up(*peer) && !excluded.contains(peer)
+        };
+        self.replicas(map).filter(counts).count()
     }
 
     /// Confirms the writes of other nodes that this node has. Call it after the outputs of each

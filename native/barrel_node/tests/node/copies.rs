@@ -75,6 +75,35 @@ fn only_replicas_with_the_write_on_their_disk_count() {
     );
 }
 
+fn put_with_reachable_copies(
+    replicas: &mut Replicas,
+    others: usize,
+    full_disks: &[usize],
+) -> Outcome {
+    let excluded: Vec<String> = full_disks.iter().map(|&number| name(number)).collect();
+    replicas.put(0, "key", "value");
+    replicas.net.events.clear();
+    replicas.act(0, |node, now| {
+        let entry = (topic(), &b"key"[..]);
+        node.await_reachable_copies(now, now.wall_ms, entry, others, TIMEOUT, &excluded);
+    });
+    finish_wait(replicas, full_disks)
+}
+
+#[test]
+fn a_wait_for_reachable_replicas_counts_no_closed_stopped_or_excluded_one() {
+    let too_few = Err(CopiesError::TooFewReplicas);
+    let mut replicas = cluster(5);
+    assert_eq!(put_with_reachable_copies(&mut replicas, 4, &[]), Ok(()));
+    replicas.act(4, |node, now| node.close_map(now, topic()));
+    replicas.stop(3);
+    replicas.pass(Duration::from_secs(30));
+    assert_eq!(put_with_reachable_copies(&mut replicas, 3, &[]), too_few);
+    assert_eq!(put_with_reachable_copies(&mut replicas, 2, &[]), Ok(()));
+    assert_eq!(put_with_reachable_copies(&mut replicas, 2, &[2]), too_few);
+    assert_eq!(put_with_reachable_copies(&mut replicas, 1, &[2]), Ok(()));
+}
+
 #[test]
 fn replicas_without_a_link_are_dialled() {
     let mut replicas = cluster(20);
