@@ -69,7 +69,8 @@
     write = once :: once | repeated | delete,
     %% of the last callback; a command must not cancel it
     timeout = infinity :: timeout(),
-    shrink_timer :: reference() | undefined,
+    %% `postponed': a callback has run since the timer was started
+    shrink = none :: none | planned | postponed,
     %% the last state that was saved, its dump, and the store's version of that
     state = none :: {ok, term()} | none,
     dump = new :: {saved | unsaved, term()} | new,
@@ -250,12 +251,7 @@ handle_info({[_Alias, ?MODULE, From], Reply}, State) ->
     ok = notify({reply, From, Reply}),
     keep(State);
 handle_info({timeout, _Timer, {?MODULE, shrink}}, State) ->
-    Entity = get(?MODULE),
-    ok = update(Entity#entity{shrink_timer = undefined}),
-    case {Entity#entity.timeout, process_info(self(), total_heap_size)} of
-        {infinity, {_, Words}} when Words =< ?SMALL_HEAP_WORDS -> {noreply, State, hibernate};
-        _ -> keep(State)
-    end;
+    shrink(get(?MODULE), State);
 handle_info({'EXIT', _Pid, Reason} = Message, State) ->
     case get(?MODULE) of
         #entity{traps_exits = true} -> handle_message(Message, State);
@@ -446,10 +442,24 @@ continue(State, Action) ->
             {noreply, State, Action}
     end.
 
-plan_shrink(infinity, #entity{shrink_timer = undefined} = Entity) ->
-    Entity#entity{shrink_timer = erlang:start_timer(?SHRINK_MS, self(), {?MODULE, shrink})};
+plan_shrink(infinity, #entity{shrink = none} = Entity) ->
+    _ = erlang:start_timer(?SHRINK_MS, self(), {?MODULE, shrink}),
+    Entity#entity{shrink = planned};
+plan_shrink(infinity, Entity) ->
+    Entity#entity{shrink = postponed};
 plan_shrink(_Action, Entity) ->
     Entity.
+
+%% A busy entity would grow its heap again at once.
+shrink(#entity{shrink = postponed, timeout = Timeout} = Entity, State) ->
+    ok = update(plan_shrink(Timeout, Entity#entity{shrink = none})),
+    keep(State);
+shrink(#entity{timeout = Timeout} = Entity, State) ->
+    ok = update(Entity#entity{shrink = none}),
+    case {Timeout, process_info(self(), total_heap_size)} of
+        {infinity, {_, Words}} when Words =< ?SMALL_HEAP_WORDS -> {noreply, State, hibernate};
+        _ -> keep(State)
+    end.
 
 stop(Reason, State) ->
     Saved = confirm(save(State, get(?MODULE))),

@@ -87,12 +87,13 @@ handle_info(_Message, State) ->
 %%% Batches
 %%%===================================================================
 
-%% The reads in the mailbox come first, and join the batch.
+%% The reads in the mailbox come first, and join the batch. So do those of processes that are about to run.
 schedule_batch(#state{waiters = Waiters} = State) ->
     case queue:is_empty(Waiters) of
         true ->
             State;
         false ->
+            true = erlang:yield(),
             self() ! send_batch,
             State
     end.
