@@ -8,7 +8,7 @@
 -module(barrel_p2p_finding).
 
 %% API
--export([new/5, needs_action/1, highest_level/1]).
+-export([new/5, needs_action/1, highest_level/1, sort_by_level/1]).
 
 -export_type([finding/0, level/0]).
 
@@ -57,6 +57,10 @@ needs_action(#{level := Level}) -> Level =/= notice.
 %% @doc Returns the most severe level of these findings.
 -spec highest_level([finding(), ...]) -> level().
 highest_level(Findings) ->
-    Levels = [Level || #{level := Level} <- Findings],
-    {value, Highest} = lists:search(fun(Level) -> lists:member(Level, Levels) end, [error, warning, notice]),
+    [#{level := Highest} | _] = sort_by_level(Findings),
     Highest.
+
+%% @doc Puts the most severe items first. Those of one level keep their order.
+-spec sort_by_level([Item]) -> [Item] when Item :: #{level := level(), term() => term()}.
+sort_by_level(Items) ->
+    [Item || Level <- [error, warning, notice], Item <- Items, map_get(level, Item) =:= Level].

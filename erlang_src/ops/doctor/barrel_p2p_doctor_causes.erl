@@ -21,7 +21,7 @@
 fold(Findings) ->
     Rooted = [{find_root(Finding, Findings), Finding} || Finding <- Findings],
     Roots = lists:uniq([Root || {Root, Root} <- Rooted]),
-    sort_by_level([to_incident(Root, Rooted) || Root <- Roots]).
+    barrel_p2p_finding:sort_by_level([to_incident(Root, Rooted) || Root <- Roots]).
 
 %% @doc Returns all findings. A consequence follows its cause, and has the id of that as `caused_by'.
 -spec to_list([incident()]) -> [finding()].
@@ -32,12 +32,10 @@ to_list(Incidents) ->
     ]).
 
 to_incident(Root, Rooted) ->
-    Consequences = sort_by_level([Finding || {Of, Finding} <- Rooted, Of =:= Root, Finding =/= Root]),
+    Caused = [Finding || {Of, Finding} <- Rooted, Of =:= Root, Finding =/= Root],
+    Consequences = barrel_p2p_finding:sort_by_level(Caused),
     Level = barrel_p2p_finding:highest_level([Root | Consequences]),
     #{cause => Root, consequences => Consequences, level => Level}.
-
-sort_by_level(Items) ->
-    [Item || Level <- [error, warning, notice], Item <- Items, map_get(level, Item) =:= Level].
 
 find_root(#{id := Id} = Finding, Findings) ->
     Candidates = [Other || Cause <- causes(Id), Other <- Findings, map_get(id, Other) =:= Cause],
