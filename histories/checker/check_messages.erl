@@ -23,7 +23,7 @@ findings(#history{entries = Entries} = History) ->
         {element(2, Fact), Ms, Host, Fact}
      || {Ms, Host, Fact} <- Entries,
         is_tuple(Fact),
-        lists:member(element(1, Fact), [session_began, sent, received, session_ended])
+        lists:member(element(1, Fact), [session_began, sent, received, session_ended, session_closed])
     ],
     Sessions = [judge_session(OfSession, History) || {_Id, OfSession} <- check_history:group(1, Facts)],
     lists:flatten([Sessions, judge_news(History)]).
@@ -37,10 +37,11 @@ judge_session([{Id, Began, Host, {session_began, _, Peer}} | Facts], #history{li
     Covered = [N || {Ms, _, N} <- Arrivals, Ms < Ended],
     Checks = [To || #episode{to = To} <- History#history.episodes, To > Began, To < Ended],
     Owed = [N || {_, Ms, _, {sent, _, N, _}} <- Facts, Ms < lists:max([0 | Checks])],
+    Watched = lists:min([Ended | [Ms || {_, Ms, _, {session_closed, _}} <- Facts]]),
     Rules = [
         {out_of_order, Numbers =/= lists:usort(Numbers)},
         {lost, Covered =/= lists:seq(1, length(Covered)) orelse Owed -- Numbers =/= []}
-        | judge_monitor(Arrivals, Downs, Ended, Checks, Host, History)
+        | judge_monitor(Arrivals, Downs, Watched, Checks, Host, History)
     ],
     Details = #{session => Id, host => Host, peer => Peer, down => Downs},
     [{{messages, Problem}, Began, Details} || {Problem, true} <- Rules].

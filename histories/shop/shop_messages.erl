@@ -11,7 +11,7 @@
 %% API
 -export([start_link/0, request/0]).
 %% Callbacks
--export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
 -type sessions() :: #{node() => {shop:id(), Sent :: non_neg_integer()}}.
 
@@ -30,6 +30,7 @@ request() ->
 
 -spec init([]) -> {ok, sessions()}.
 init([]) ->
+    _ = process_flag(trap_exit, true),
     {ok, #{}}.
 
 -spec handle_call({send, node()}, gen_server:from(), sessions()) -> {reply, ok, sessions()}.
@@ -56,6 +57,12 @@ handle_info({'DOWN', _Monitor, process, {?MODULE, Peer}, Reason}, Sessions) ->
     {{Session, _Sent}, Others} = maps:take(Peer, Sessions),
     shop_journal:record({session_ended, Session, Reason}),
     {noreply, Others}.
+
+%% The monitors end with this process, and the VM may run for much longer.
+-spec terminate(term(), sessions()) -> ok.
+terminate(_Reason, Sessions) ->
+    Close = fun({Session, _Sent}) -> shop_journal:record({session_closed, Session}) end,
+    lists:foreach(Close, maps:values(Sessions)).
 
 open_session(Peer) ->
     Session = shop:new_id(),

@@ -132,6 +132,12 @@ a_monitor_fires_for_a_death_or_a_long_silence_test() ->
     ?assertEqual(["messages/late_down"], judge([Session, kill(100, 3), Down(160)])),
     ?assertEqual(["messages/false_down"], judge([Session, cut(100, 110), Down(108)])).
 
+a_monitor_is_owed_only_while_its_process_runs_test() ->
+    Session = session([1, 2, 3]),
+    Closed = fun(At) -> {At, 1, {session_closed, 9}} end,
+    ?assertEqual([], judge([Session, kill(100, 3), Closed(101)])),
+    ?assertEqual(["messages/late_down"], judge([Session, kill(100, 3), Closed(160)])).
+
 only_a_destroyed_disk_excuses_the_need_for_an_operator_test() ->
     Waits = {400, 1, {saw, ready_after_repair, 400000, {ok, {error, [no_majority]}}}},
     ?assertEqual(["node/needs_operator"], judge([kill(100, 3), Waits])),
