@@ -22,6 +22,7 @@
     a_file_needs_an_absolute_path_over_the_network/1,
     slow_work_outlasts_the_timeout/1,
     the_states_of_renamed_entities_are_reported/1,
+    the_states_of_an_unreachable_member_are_not_dropped/1,
     a_client_reports_its_wrong_setup/1,
     a_failed_server_names_its_cause/1,
     an_incomplete_log_is_recovered_only_when_forced/1
@@ -47,6 +48,7 @@ all() ->
         a_file_needs_an_absolute_path_over_the_network,
         slow_work_outlasts_the_timeout,
         the_states_of_renamed_entities_are_reported,
+        the_states_of_an_unreachable_member_are_not_dropped,
         a_client_reports_its_wrong_setup,
         a_failed_server_names_its_cause,
         an_incomplete_log_is_recovered_only_when_forced
@@ -257,6 +259,21 @@ the_states_of_renamed_entities_are_reported(Config) ->
     follow_remedy(Config, A, "raft drop .* --force", "dropped +{Old, \"it's\"}\nkeys +1\n"),
     await_findings(A, []),
     ?assertEqual(#{carts => 20}, map_get(entities, raft_nodes:info(A))).
+
+the_states_of_an_unreachable_member_are_not_dropped(Config) ->
+    [A] = found(Config, [a]),
+    B = start(Config, b, [a]),
+    raft_nodes:start_entities(B, rooms, shop),
+    ?assertEqual(1, cluster:call(B, barrel_p2p_entity, call, [rooms, 1, add, ?WAIT_MS])),
+    cluster:await_equal(A, {barrel_p2p_rings, list_nodes, [rooms]}, [B], ?WAIT_MS),
+    ok = cluster:stop(B, halt),
+    cluster:await_equal(A, {barrel_p2p_rings, find, [rooms]}, error, ?WAIT_MS),
+    shell(Config, A, "raft drop shop rooms --force", 1, "may run on these unreachable members: b@"),
+    ?assertEqual({error, {may_be_in_use, rooms, [B]}}, raft_nodes:raft(A, drop, [rooms])),
+    ?assertMatch(#{unused := []}, cluster:call(A, barrel_p2p_doctor_raft, facts, [])),
+    ok = cluster:call(A, barrel_p2p, forget, [B]),
+    await_findings(A, [raft_states_unused]),
+    ?assertEqual(ok, raft_nodes:raft(A, drop, [rooms])).
 
 a_client_reports_its_wrong_setup(Config) ->
     [_A] = found(Config, [a]),

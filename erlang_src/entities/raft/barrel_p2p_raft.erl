@@ -100,6 +100,7 @@
     | {needed_for_majority, Missing :: [node()]}
     | {file, file:filename_all(), Cause :: term()}
     | {in_use | no_states, barrel_p2p_entity:name()}
+    | {may_be_in_use, barrel_p2p_entity:name(), Unreachable :: [node()]}
     | {entities_renamed, From :: barrel_p2p_entity:name(), To :: barrel_p2p_entity:name()}
     | last_server
     | has_majority
@@ -165,7 +166,8 @@ restore(Name, File) ->
 recover(Name) ->
     with_group(Name, fun() -> barrel_p2p_raft_admin:recover(Name) end).
 
-%% @doc Deletes all states of entities that no member runs any more.
+%% @doc Deletes all states of entities that no member runs any more. Refuses while a member is
+%% unreachable, or this node has not begun its work.
 -spec drop(name(), barrel_p2p_entity:name()) -> ok | {error, reason()}.
 drop(Name, Entities) ->
     with_group(Name, fun() -> barrel_p2p_raft_admin:drop(Name, Entities) end).

@@ -6,7 +6,7 @@
 -module(barrel_p2p_raft_admin).
 
 %% API
--export([add/3, remove/3, backup/2, restore/2, recover/1, drop/2]).
+-export([add/3, remove/3, backup/2, restore/2, recover/1, drop/2, check_unused/1]).
 
 -type name() :: barrel_p2p_raft:name().
 -type error() :: {error, barrel_p2p_raft:reason()}.
@@ -136,13 +136,26 @@ found_and_add(Name, Source, Servers) ->
             Error
     end.
 
-%% @doc Deletes the table of entities that have no ring.
+%% @doc Deletes the table of entities that are unused.
 -spec drop(name(), barrel_p2p_entity:name()) -> ok | error().
 drop(Name, Entities) ->
     Deadline = barrel_p2p_time:deadline(?STEWARD_MS),
-    case barrel_p2p_rings:find(Entities) of
-        {ok, _Size, _Nodes} -> {error, {in_use, Entities}};
-        error -> repeat(Name, Deadline, fun(View) -> drop_table(Name, Entities, View) end)
+    case check_unused(Entities) of
+        ok -> repeat(Name, Deadline, fun(View) -> drop_table(Name, Entities, View) end);
+        {error, _} = Error -> Error
+    end.
+
+%% @doc Checks that no member has these entities. A node sees them only on members that it reaches,
+%% and only once those have begun to work. Asks no other node.
+-spec check_unused(barrel_p2p_entity:name()) -> ok | error().
+check_unused(Entities) ->
+    Local = [Name || #{name := Name} <- barrel_p2p_entity_stats:specs()],
+    IsInUse = barrel_p2p_rings:find(Entities) =/= error orelse lists:member(Entities, Local),
+    case {IsInUse, barrel_p2p_lifecycle:can_work(), barrel_p2p_voters:unreachable()} of
+        {true, _, _} -> {error, {in_use, Entities}};
+        {false, false, _} -> {error, {may_be_in_use, Entities, []}};
+        {false, true, [_ | _] = Unreachable} -> {error, {may_be_in_use, Entities, Unreachable}};
+        {false, true, []} -> ok
     end.
 
 drop_table(Name, Entities, #{log := #{entities := Stored}}) when is_map_key(Entities, Stored) ->

@@ -114,6 +114,12 @@ describe({file, File, Cause}) ->
         "name a path that the user of the node can use; a backup needs a new name and free space"};
 describe({in_use, Entities}) ->
     {["a member still runs the entities ", term(Entities)], "first remove them from all nodes"};
+describe({may_be_in_use, Entities, []}) ->
+    {["this node does not work, so it cannot tell whether a member has the entities ", term(Entities)],
+        "wait until barrel_p2p ready succeeds here"};
+describe({may_be_in_use, Entities, Unreachable}) ->
+    {["the entities ", term(Entities), " may run on these unreachable members: ", names(Unreachable)],
+        "start them, or repair the network; only for a node that is gone for good, run barrel_p2p forget"};
 describe({no_states, Entities}) ->
     {["the group has no states of ", term(Entities)], "barrel_p2p raft lists the stored entities"};
 describe({entities_renamed, From, To}) ->

@@ -7,7 +7,7 @@
 %% Commands
 -export([entities/2, losses/2]).
 %% API
--export([list/0, list_failing/0, is_in_use/1]).
+-export([list/0, list_failing/0]).
 
 %% @doc Lists each kind of entities with its counts.
 -spec entities([], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
@@ -51,14 +51,6 @@ list_failing() ->
      || #{name := Name, failing_keys := Failures} <- barrel_p2p_entity_stats:list(),
         #{key := Key, failures := Count, reason := Reason} <- Failures
     ].
-
-%% @doc Whether this node or a reachable member runs these entities.
--spec is_in_use(barrel_p2p_entity:name()) -> boolean().
-is_in_use(Name) ->
-    case barrel_p2p_rings:find(Name) of
-        {ok, _Size, [_ | _]} -> true;
-        _ -> lists:member(Name, [Local || #{name := Local} <- barrel_p2p_entity_stats:specs()])
-    end.
 
 to_text(Term) ->
     unicode:characters_to_binary(barrel_p2p_admin_text:short_term(Term)).

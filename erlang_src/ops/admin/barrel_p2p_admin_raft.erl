@@ -161,13 +161,13 @@ drop([GroupText, EntitiesText | Options], _Timeout) ->
 
 drop_states(Name, #{name := Group, entities := Entities}, Options) ->
     #{Name := Keys} = Entities,
-    case {barrel_p2p_admin_entities:is_in_use(Name), Options} of
-        {true, _} ->
-            to_error({in_use, Name});
-        {false, [#{force := true}]} ->
+    case {barrel_p2p_raft_admin:check_unused(Name), Options} of
+        {{error, Reason}, _} ->
+            to_error(Reason);
+        {ok, [#{force := true}]} ->
             Result = barrel_p2p_raft:drop(Group, Name),
             to_answer(Result, #{group => Group, dropped => to_text(Name), keys => Keys});
-        {false, []} ->
+        {ok, []} ->
             Count = barrel_p2p_admin_text:count(Keys, "key"),
             require_force(["this would delete ", Count, " of the entities ", to_text(Name)])
     end.

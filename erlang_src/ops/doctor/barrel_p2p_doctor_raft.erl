@@ -42,7 +42,7 @@ add_node_facts(Groups) ->
         node => node(),
         groups => Groups,
         users => [{Name, Group} || #{backend := {barrel_p2p_raft_store, {Group, Name}}} <- Specs],
-        unused => [Name || Name <- Stored, not barrel_p2p_admin_entities:is_in_use(Name)],
+        unused => [Name || Name <- Stored, barrel_p2p_raft_admin:check_unused(Name) =:= ok],
         refusals => lists:flatmap(fun barrel_p2p_raft_claim:refusals/1, barrel_p2p_raft:groups()),
         kept => lists:flatmap(fun barrel_p2p_raft_successor:list_kept/1, barrel_p2p_raft:groups()),
         outdated => barrel_p2p_raft_dependency:find_outdated(),

@@ -79,6 +79,7 @@ each_reason_has_its_own_cause_and_a_remedy_test() ->
             [{{Tag, a@h}, "a@h"} || Tag <- OfOne] ++
             [{{disk, <<"/data">>, Cause}, "/data"} || Cause <- [missing, damaged, incomplete, eacces]] ++
             [{{file, "/copy", Cause}, "/copy"} || Cause <- [not_a_backup, damaged, enoent]] ++
+            [{{may_be_in_use, carts, Nodes}, "carts"} || Nodes <- [[], [a@h]]] ++
             [{{on_node, a@h, {failed, {disk, <<"/data">>, enospc}}}, "no space left"}],
     [assert_names(Reason, Part) || {Reason, Part} <- Named],
     Plain = [no_leader, unnamed, starting, catching_up, last_server, has_majority, no_disk, timeout],
