@@ -1,15 +1,16 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Turns the times that workers offer for a cron key into jobs. {@link offer/3} runs in the caller,
+%%% @doc Turns the times that workers offer for a cron key into jobs. The API runs in the caller,
 %%% and the rest in a temporary process on the owner of the key.
 %%%
 %%% The job is written before its time, so a kill between the two loses no run. The fence of the job
-%%% follows from the time, so a second creation of it is the same entry of the map.
+%%% follows from the time, so a second creation of it is the same entry of the map. A job that begins
+%%% before its time is stored writes that itself, or the next offer would create it again after its run.
 -module(barrel_p2p_cron_owner).
 
 %% API
--export([offer/3]).
+-export([offer/3, note_run/3]).
 %% Internal: other nodes call this
 -export([accept/4]).
 
@@ -81,6 +82,20 @@ await_owner(Node, Request, Deadline) ->
                 true -> await_owner(Node, Request, Deadline);
                 false -> erpc:receive_response(Request, 0)
             end
+    end.
+
+%% @doc Stores the time of a job that is about to run, if a schedule has created it.
+-spec note_run(queue(), Key :: term(), barrel_p2p:fence()) -> ok.
+note_run(Queue, Key, Fence) ->
+    Due = Fence bsr 16,
+    IsOfSchedule = Fence =:= to_fence(Queue, Due),
+    case IsOfSchedule andalso barrel_p2p_cron_times:read(Queue, Key, os:system_time(millisecond)) of
+        #{last := Last, next := Next} = Times when Last < Due, is_integer(Next) ->
+            %% the map reports its limits and its disk, and the job must run anyway
+            _ = barrel_p2p_cron_times:write(Queue, Key, Times#{last := Due}),
+            ok;
+        _StoredOrOtherJob ->
+            ok
     end.
 
 %% @private

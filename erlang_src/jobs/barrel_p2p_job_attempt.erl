@@ -14,11 +14,12 @@
 %% API
 -export([start_link/3, to_result/1, report/3]).
 %% Internal
--export([guard/4, run/3]).
+-export([guard/5, run/4]).
 
 -export_type([result/0, outcome/0]).
 
 -type job() :: barrel_p2p_job_pools:job().
+-type id() :: barrel_p2p_reminder_store:id().
 -type result() :: barrel_p2p_job_result:result().
 %% `skipped': a run of a recurring job has failed its last attempt. `obsolete': the job was cancelled
 %% or replaced while it ran.
@@ -30,9 +31,9 @@
 
 %% @doc Starts an attempt, and returns its guard.
 -spec start_link(job(), Payload :: term(), barrel_p2p_queue:options()) -> pid().
-start_link(#{id := {_, Key, _}} = Job, Payload, #{run := Run, timeout := Timeout}) ->
+start_link(#{id := {_, Key, _} = Id} = Job, Payload, #{run := Run, timeout := Timeout}) ->
     Arguments = [Key, Payload, maps:with([fence, attempt, scheduled_at], Job)],
-    proc_lib:spawn_link(?MODULE, guard, [self(), Run, Arguments, Timeout]).
+    proc_lib:spawn_link(?MODULE, guard, [self(), Id, Run, Arguments, Timeout]).
 
 %% @doc Returns the result for the exit reason of a guard.
 -spec to_result(Reason :: term()) -> result().
@@ -40,10 +41,10 @@ to_result({shutdown, {?MODULE, Result}}) -> Result;
 to_result(Reason) -> barrel_p2p_job_result:from_exit(Reason).
 
 %% @private
--spec guard(Worker :: pid(), {module(), atom()}, [term()], Timeout :: pos_integer()) -> no_return().
-guard(Worker, Run, Arguments, Timeout) ->
+-spec guard(Worker :: pid(), id(), {module(), atom()}, [term()], Timeout :: pos_integer()) -> no_return().
+guard(Worker, Id, Run, Arguments, Timeout) ->
     _ = process_flag(trap_exit, true),
-    Pid = proc_lib:spawn_link(?MODULE, run, [self(), Run, Arguments]),
+    Pid = proc_lib:spawn_link(?MODULE, run, [self(), Id, Run, Arguments]),
     Monitor = erlang:monitor(process, Pid),
     Cause =
         receive
@@ -68,8 +69,9 @@ kill(Pid, Monitor, Cause) ->
     end.
 
 %% @private
--spec run(Guard :: pid(), {module(), atom()}, [term()]) -> ok.
-run(Guard, Run, Arguments) ->
+-spec run(Guard :: pid(), id(), {module(), atom()}, [term()]) -> ok.
+run(Guard, {Queue, Key, Fence}, Run, Arguments) ->
+    ok = barrel_p2p_cron_owner:note_run(Queue, Key, Fence),
     Result = barrel_p2p_job_result:call(Run, Arguments),
     Guard ! {?MODULE, self(), Result},
     case Result of

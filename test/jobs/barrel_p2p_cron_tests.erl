@@ -39,6 +39,7 @@ cron_test_() ->
         fun a_worker_with_a_wrong_clock_changes_nothing/0,
         fun a_schedule_continues_after_a_clock_was_ahead/0,
         fun a_job_without_its_time_keeps_its_fence/0,
+        fun a_job_that_has_run_without_its_time_is_not_created_again/0,
         fun a_bad_entry_fails_the_start_with_its_cause/0
     ],
     {foreach, fun test_groups:start/0, fun stop/1, [{spawn, {timeout, 90, Case}} || Case <- Cases]}.
@@ -223,6 +224,19 @@ a_job_without_its_time_keeps_its_fence() ->
     _ = barrel_p2p_map:remove(?MAP, ?TIMES),
     tick(2),
     ?assertEqual(Fence, end_run(ok)).
+
+a_job_that_has_run_without_its_time_is_not_created_again() ->
+    start_worker(#{}),
+    tick(1),
+    assert_one_run(),
+    {ok, Before} = barrel_p2p_map:get(?MAP, ?TIMES),
+    ok = sys:suspend(?MODULE),
+    tick(2),
+    _ = barrel_p2p_map:put(?MAP, ?TIMES, Before),
+    ok = sys:resume(?MODULE),
+    assert_one_run(),
+    tick(2),
+    assert_no_job().
 
 a_bad_entry_fails_the_start_with_its_cause() ->
     Good = leap_day(),
