@@ -217,6 +217,7 @@ wrong_options_are_refused_and_unknown_entries_stay() ->
 
 the_tool_the_metrics_and_the_page_show_queues() ->
     _ = [ok = barrel_p2p:remind(Key, 0, x, #{queue => q, every => ?HOUR_MS}) || Key <- [a, b]],
+    await(fun() -> map_get(stored, barrel_p2p_reminder:stats()) =:= 2 end),
     await(fun() -> findings() =:= [queue_no_worker] end),
     ?assertEqual([], barrel_p2p_doctor_reminders:findings(barrel_p2p_doctor_reminders:facts())),
     ?assertMatch({ok, #{next := [#{queue := <<"q">>, repeat := <<"every 3600000 ms">>, owner := undefined}, _]}}, barrel_p2p_admin_commands:run("reminders", [], 1000)),
