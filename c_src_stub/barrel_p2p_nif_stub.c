@@ -109,7 +109,7 @@
     F(map_remove,             4) \
     F(map_erase,              4) \
     F(map_remove_exact,       5) \
-    F(map_await_copies,       7) \
+    F(map_await_copies,       6) \
     F(map_reject,             4) \
     F(map_show,               4) \
     F(map_sort,               4) \

@@ -140,7 +140,7 @@
 -export([hlc_now/0, hlc_update/2, cron_times/3]).
 %% Replicated maps
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
--export([map_erase/4, map_await_copies/7, map_histories/2, map_load/3, map_flush/3]).
+-export([map_erase/4, map_await_copies/6, map_histories/2, map_load/3, map_flush/3]).
 -export([map_remove_exact/5, map_sort/4, map_marks/2, map_pursue/5, map_stats/2]).
 %% One distribution channel
 -export([
@@ -964,11 +964,11 @@ map_remove_exact(_Node, _Id, _Map, _Key, _Value) -> not_loaded().
 %% @doc Waits at most `Ms' until `Others' other nodes have the key's current entry or a later one. The event
 %% `{written, Id, {ok, copied | timeout | busy | no_such_map | no_entry}}' follows. With a list of names, the
 %% answer is `too_few_replicas' unless that many further replicas are reachable.
--spec map_await_copies(node_handle(), Id, Map, Key :: binary(), Others :: pos_integer(), Ms, Excluded) ->
+-spec map_await_copies(node_handle(), Id, Map, Key :: binary(), {Others :: pos_integer(), Excluded}, Ms) ->
     ok | {error, busy | closed}
 when
     Id :: non_neg_integer(), Map :: non_neg_integer(), Ms :: non_neg_integer(), Excluded :: [binary()] | nil.
-map_await_copies(_Node, _Id, _Map, _Key, _Others, _Ms, _Excluded) -> not_loaded().
+map_await_copies(_Node, _Id, _Map, _Key, _Replicas, _Ms) -> not_loaded().
 
 %% @doc Hides a value written by another node on this node. The event `{map_removed, Map, Key}' follows, unless the key
 %% has another value by then.

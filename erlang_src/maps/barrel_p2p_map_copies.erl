@@ -102,7 +102,7 @@ request_copies(Map, Key, #{others := Others}, Deadline) ->
 request_copies(Map, Key, Others, Excluded, MaxMs, Deadline) ->
     Request = fun(Node, Id) ->
         Ms = min(barrel_p2p_time:time_left(Deadline), MaxMs),
-        barrel_p2p_nif:map_await_copies(Node, Id, Map, Key, Others, Ms, Excluded)
+        barrel_p2p_nif:map_await_copies(Node, Id, Map, Key, {Others, Excluded}, Ms)
     end,
     Requests = barrel_p2p_gossip:request_write(Request, copies, gen_server:reqids_new()),
     case gen_server:receive_response(Requests, barrel_p2p_time:time_left(Deadline), true) of

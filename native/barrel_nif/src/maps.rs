@@ -208,10 +208,10 @@ fn map_await_copies<'a>(
     id: u64,
     map: u64,
     key: Binary<'a>,
-    others: usize,
+    replicas: (usize, Option<Vec<String>>),
     ms: u64,
-    excluded: Option<Vec<String>>,
 ) -> NifResult<Term<'a>> {
+    let (others, excluded) = replicas;
     let map = topic(map)?;
     let key = key.as_slice().to_vec();
     let timeout = Duration::from_millis(ms);
