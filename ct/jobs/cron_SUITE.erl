@@ -70,8 +70,8 @@ the_owner_needs_neither_the_entry_nor_schedules(Config) ->
     lists:foreach(Restart, Others),
     queue_nodes:await_ring(Config, ?config(nodes, Config)),
     await_runs(Config, Owner),
-    {ok, Module, Empty} = compile:forms([{attribute, 1, module, barrel_p2p_cron_owner}]),
-    {module, _} = run(Config, Owner, fun() -> code:load_binary(Module, "", Empty) end),
+    Beam = compile_owner_without_schedules(),
+    {module, _} = run(Config, Owner, fun() -> code:load_binary(barrel_p2p_cron_owner, "", Beam) end),
     await_runs(Config, Owner),
     Begin = await_runs(Config, Owner),
     ?assertEqual([], doubled_since(Begin, Config)).
@@ -154,6 +154,15 @@ compile_fatal_times() ->
         "-export([read/3, write/3]).",
         "read(_, _, _) -> #{last => 0, next => infinity, written_at => 0, early => [], slot => 0}.",
         "write(_, _, _) -> erlang:halt(1, [{flush, false}])."
+    ]),
+    {ok, _, Beam} = merl:compile(Forms),
+    Beam.
+
+compile_owner_without_schedules() ->
+    Forms = merl:quote([
+        "-module(barrel_p2p_cron_owner).",
+        "-export([note_run/3]).",
+        "note_run(_, _, _) -> ok."
     ]),
     {ok, _, Beam} = merl:compile(Forms),
     Beam.
