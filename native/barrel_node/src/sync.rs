@@ -292,4 +292,19 @@ impl Context<'_> {
         let is_other = |replica: &NodeId| *replica != self.me && self.members.is_up(*replica);
         self.stores.replicas.of(map).filter(is_other).collect()
     }
+
+    /// The other reachable replicas of a map, without the members that have an `excluded` name.
+    pub(crate) fn replicas_for_copies(
+        &self,
+        map: Topic,
+        excluded: &[impl AsRef<str>],
+    ) -> Vec<NodeId> {
+        let excluded: Vec<NodeId> = excluded
+            .iter()
+            .filter_map(|name| self.members.by_name(name.as_ref()))
+            .collect();
+        let mut replicas = self.other_replicas(map);
+        replicas.retain(|replica| !excluded.contains(replica));
+        replicas
+    }
 }

@@ -44,21 +44,13 @@ impl Node {
         excluded: &[String],
     ) {
         let is_open = self.stores.maps.contains_key(&map);
-        if is_open && self.count_reachable_replicas(map, excluded) < others {
+        let reachable = self.with_syncs(now, |_, cx| cx.replicas_for_copies(map, excluded));
+        if is_open && reachable.len() < others {
             let result = Err(CopiesError::TooFewReplicas);
             self.emit(Event::Copied { id, result });
         } else {
             self.await_copies(now, id, (map, key), others, timeout);
         }
-    }
-
-    fn count_reachable_replicas(&self, map: Topic, excluded: &[String]) -> usize {
-        let excluded = excluded.iter().map(|name| self.members.by_name(name));
-        let excluded: Vec<NodeId> = excluded.flatten().collect();
-        let counts = |peer: &NodeId| {
-            *peer != self.id() && self.members.is_up(*peer) && !excluded.contains(peer)
-        };
-        self.replicas(map).filter(counts).count()
     }
 
     /// Confirms the writes of other nodes that this node has. Call it after the outputs of each

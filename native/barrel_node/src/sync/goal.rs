@@ -328,10 +328,7 @@ impl Syncs {
         if cx.map(map).is_none_or(|store| store.stats().logs == 0) {
             return Progress::Reached;
         }
-        let excluded = excluded.iter().map(|name| cx.members.by_name(name));
-        let excluded: Vec<NodeId> = excluded.flatten().collect();
-        let mut peers = cx.other_replicas(map);
-        peers.retain(|peer| !excluded.contains(peer));
+        let mut peers = cx.replicas_for_copies(map, excluded);
         peers.sort_by_key(|peer| !cx.links.is_up(*peer));
         if peers.is_empty() {
             return Progress::NoReplica;
