@@ -7,6 +7,9 @@
 # which an incremental build takes longer than a whole one.
 demo test test-slow lint: export CARGO_INCREMENTAL = 0
 
+# tools/otp_root.sh gives each release of OTP its own directory.
+built = $(or $(REBAR_BASE_DIR),_build)/default
+
 help: ## this list
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-11s %s\n", $$1, $$2 }'
 
@@ -18,7 +21,7 @@ toolchain: ## find a Rust toolchain, or install one with rustup for this user
 
 build: ## compile Rust and Erlang, and make the command-line tool
 	@rebar3 compile
-	@escript tools/cli.escript _build/default/lib/barrel_p2p/ebin _build/default/bin/barrel_p2p
+	@escript tools/cli.escript '$(built)/lib/barrel_p2p/ebin' '$(built)/bin/barrel_p2p'
 
 lint: ## rustfmt, clippy, rustdoc, compiler warnings, xref, dialyzer, edoc, sh -n, tiers of suites
 	@sh tools/quick.sh bash tools/test_all.sh lint
