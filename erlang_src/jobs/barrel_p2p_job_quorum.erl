@@ -87,8 +87,9 @@ count_others(Quorum) ->
         {_, false} -> barrel_p2p_leader_candidacy:quorum_size(Quorum)
     end.
 
+%% Only the entry of a voter shows whether it has dropped this node.
 voters() ->
-    lists:filter(fun is_counted/1, barrel_p2p_directory:members()).
+    barrel_p2p_voter_roster:grantors() -- [node()].
 
 is_counted(Node) ->
     barrel_p2p_remembered:is_voter(Node) andalso not lists:member(Node, barrel_p2p_voter_roster:refused()).

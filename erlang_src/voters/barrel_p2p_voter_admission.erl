@@ -11,21 +11,34 @@
 %%%   new, returning ---- it can work, and half of the admitted voters are reachable ----> admitted
 %%%   new, returning ---- a sponsor still counts its name from an earlier run -----------> admitted
 %%%        returning ---- it can work, and no admitted voter is reachable ---------------> admitted
+%%%        any phase ---- an admitted voter has dropped it ------------------------------> new
 %%% </pre>
 %%%
 %%% A node is `returning' if its disk says that it was admitted. Until it is admitted, a node also counts
 %%% the absent voters of its sponsors, which are the reachable admitted voters.
+%%%
+%%% A voter is <em>dropped</em> if it expires or is forgotten while it is missing. It may still run, and
+%%% count the former voters, so its majority need not share a node with that of the others. Each node
+%%% therefore lists it until it sees it as new. No node counts it while a reachable admitted voter lists it.
 -module(barrel_p2p_voter_admission).
 
 %% API
--export([new/0, restore/3, update/2, refused/1, inherited/1, unadmitted/2]).
+-export([new/0, restore/4, update/2, refused/1, inherited/1, unadmitted/2, dropped/1]).
 %% The entry in the roster
 -export([encode/1, decode/1]).
 
--export_type([admission/0]).
+-export_type([admission/0, name_hash/0]).
 
 -type phase() :: new | returning | admitted.
--type announcement() :: #{phase := phase(), absent := [node()], recognized := [node()]}.
+%% Dropped voters are listed for long, and their names would be atoms on every later node.
+-type name_hash() :: 0..16#ffffffff.
+-type announcement() :: #{
+    phase := phase(),
+    absent := [node()],
+    recognized := [node()],
+    dropped := [name_hash()],
+    is_older_release := boolean()
+}.
 -type view() :: #{
     node := node(),
     is_voter := boolean(),
@@ -41,9 +54,13 @@
     known = #{} :: #{node() => new | admitted},
     inherited = [] :: [node()],
     refused = [] :: [node()],
+    %% the voters that were not reachable in the last view
+    missing = [] :: [node()],
     %% the lists of the announcement
     absent = [] :: [node()],
-    recognized = [] :: [node()]
+    recognized = [] :: [node()],
+    %% the latest first
+    dropped = [] :: [name_hash()]
 }).
 
 -opaque admission() :: #admission{}.
@@ -61,23 +78,32 @@
 new() ->
     #admission{}.
 
-%% @doc Returns the state of a node whose disk has these voters, and the result of {@link unadmitted/2}.
--spec restore(Own :: node(), Voters :: [node()], Unadmitted :: [node()]) -> admission().
-restore(Own, Voters, Unadmitted) ->
+%% @doc Returns the state of a node whose disk has these voters, and the results of {@link unadmitted/2}
+%% and {@link dropped/1}.
+-spec restore(Own :: node(), Voters :: [node()], Unadmitted :: [node()], [name_hash()]) -> admission().
+restore(Own, Voters, Unadmitted, Dropped) ->
     Known = maps:merge(maps:from_keys(Voters, admitted), maps:from_keys(Unadmitted, new)),
     case lists:member(Own, Unadmitted) of
-        true -> #admission{phase = new, known = Known};
-        false -> #admission{phase = returning, known = Known}
+        true -> #admission{phase = new, known = Known, dropped = Dropped};
+        false -> #admission{phase = returning, known = Known, dropped = Dropped}
     end.
 
 %% @doc Applies the current view.
 -spec update(view(), admission()) -> admission().
-update(#{voters := Voters} = View, Before) ->
-    Informed = inherit(View, learn(View, Before)),
-    #admission{known = Known} = Decided = Informed#admission{phase = next_phase(View, Informed)},
+update(#{node := Own, voters := Voters} = Announced, Before) ->
+    Tracked = track_dropped(Announced, Before),
+    Dropped = collect_dropped(Announced, Tracked),
+    {View, Demoted} = demote_peers(Dropped, Announced, Tracked),
+    Informed = inherit(View, learn(View, Demoted)),
+    Phase =
+        case lists:member(Own, Dropped) of
+            true -> new;
+            false -> next_phase(View, Informed)
+        end,
+    #admission{known = Known} = Decided = Informed#admission{phase = Phase},
     Starting = list_peers([new, returning], View),
     Decided#admission{
-        refused = list_refused(View, Decided),
+        refused = lists:usort(Dropped ++ list_refused(View, Decided)),
         absent = lists:sort([Node || {Node, absent} <- maps:to_list(Voters)]),
         recognized = [Node || Node <- Starting, map_get(Node, Known) =:= admitted]
     }.
@@ -98,6 +124,49 @@ unadmitted(Own, #admission{phase = new} = Admission) ->
     [Own | unadmitted(Own, Admission#admission{phase = admitted})];
 unadmitted(_Own, #admission{known = Known}) ->
     lists:sort([Node || {Node, new} <- maps:to_list(Known)]).
+
+%% @doc Returns the dropped voters, for the disk.
+-spec dropped(admission()) -> [name_hash()].
+dropped(#admission{dropped = Dropped}) ->
+    Dropped.
+
+%%%===================================================================
+%%% Dropped voters
+%%%===================================================================
+
+%% An older release never announces that it is new.
+track_dropped(#{voters := Voters, peers := Peers} = View, #admission{missing = Before} = Admission) ->
+    Removed = [hash(Node) || Node <- Before, not is_map_key(Node, Voters)],
+    All = lists:uniq(Removed ++ Admission#admission.dropped ++ inherit_dropped(View, Admission)),
+    Older = [Node || {Node, #{is_older_release := true}} <- maps:to_list(Peers)],
+    Remaining = All -- lists:map(fun hash/1, Older ++ list_peers([new], View)),
+    Admission#admission{
+        missing = [Node || {Node, Status} <- maps:to_list(Voters), Status =/= up],
+        dropped = lists:sublist(Remaining, ?MAX_NAMES)
+    }.
+
+%% The list of a sponsor may still have a voter that has returned.
+inherit_dropped(#{node := Own, voters := Voters} = View, #admission{phase = Phase}) ->
+    Counted = lists:map(fun hash/1, [Own | maps:keys(Voters)]),
+    Listed = list_dropped_by(list_sponsors(Phase, View), View),
+    [Hash || Hash <- Listed, not lists:member(Hash, Counted)].
+
+%% Returns the reachable voters that are listed, which may include this node.
+collect_dropped(#{node := Own, peers := Peers} = View, #admission{dropped = OwnList}) ->
+    Listed = lists:usort(OwnList ++ list_dropped_by(list_peers([admitted], View), View)),
+    [Node || Node <- [Own | maps:keys(Peers)], lists:member(hash(Node), Listed)].
+
+list_dropped_by(Nodes, #{peers := Peers}) ->
+    lists:append([map_get(dropped, map_get(Node, Peers)) || Node <- Nodes]).
+
+%% A dropped peer may not have read the list yet.
+demote_peers(Dropped, #{peers := Peers} = View, #admission{known = Known} = Admission) ->
+    Demote = fun(_Node, Announcement) -> Announcement#{phase := new} end,
+    Demoted = maps:map(Demote, maps:with(Dropped, Peers)),
+    {View#{peers := maps:merge(Peers, Demoted)}, Admission#admission{known = maps:without(Dropped, Known)}}.
+
+hash(Node) ->
+    erlang:phash2(atom_to_binary(Node), 1 bsl 32).
 
 %%%===================================================================
 %%% The rules
@@ -177,18 +246,25 @@ list_peers(Phases, #{peers := Peers}) ->
 %% @doc Returns the keys for the entry of this node. They have no atoms, because an older node that
 %% has reached `max_remote_atoms' would refuse the entry.
 -spec encode(admission()) -> #{binary() => [binary()]}.
-encode(#admission{phase = Phase, absent = Absent, recognized = Recognized}) ->
-    #{?KEY => [atom_to_binary(Phase), encode_names(Absent), encode_names(Recognized)]}.
+encode(#admission{phase = Phase, absent = Absent, recognized = Recognized, dropped = Dropped}) ->
+    Hashes = <<<<Hash:32>> || Hash <- Dropped>>,
+    #{?KEY => [atom_to_binary(Phase), encode_names(Absent), encode_names(Recognized), Hashes]}.
 
 encode_names(Nodes) ->
     barrel_p2p_term:encode(lists:sublist(Nodes, ?MAX_NAMES)).
 
 %% @doc Reads the entry of another node. An older release counts as admitted.
 -spec decode(barrel_p2p_ring_default_entries:entry()) -> announcement().
-decode(#{?KEY := [Phase, Absent, Recognized | _]}) ->
-    #{phase => decode_phase(Phase), absent => decode_names(Absent), recognized => decode_names(Recognized)};
+decode(#{?KEY := [Phase, Absent, Recognized, Dropped | _]}) ->
+    #{
+        phase => decode_phase(Phase),
+        absent => decode_names(Absent),
+        recognized => decode_names(Recognized),
+        dropped => decode_hashes(Dropped),
+        is_older_release => false
+    };
 decode(#{}) ->
-    #{phase => admitted, absent => [], recognized => []}.
+    #{phase => admitted, absent => [], recognized => [], dropped => [], is_older_release => true}.
 
 decode_phase(<<"admitted">>) -> admitted;
 decode_phase(<<"returning">>) -> returning;
@@ -199,3 +275,8 @@ decode_names(Bytes) ->
         {ok, Names} when length(Names) =< ?MAX_NAMES -> lists:usort([Name || Name <- Names, is_atom(Name)]);
         _Invalid -> []
     end.
+
+decode_hashes(Bytes) when is_binary(Bytes), byte_size(Bytes) =< 4 * ?MAX_NAMES ->
+    [Hash || <<Hash:32>> <= Bytes];
+decode_hashes(_Invalid) ->
+    [].

@@ -21,7 +21,7 @@
     barrel_p2p_remembered:row()
     | age()
     | barrel_p2p_voter_revocation:stored()
-    | #{keys := keys(), unadmitted => [node()]}
+    | #{keys := keys(), unadmitted => [node()], dropped => [barrel_p2p_voter_admission:name_hash()]}
 ].
 -type open() :: [{barrel_p2p_leader_candidates:key(), barrel_p2p_leader_grants:holder()}].
 

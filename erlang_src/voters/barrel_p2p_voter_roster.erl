@@ -12,9 +12,9 @@
 
 %% API
 -export([participants/0, grantors/0, departing/0, draining/0, working/0]).
--export([announcements/0, refused/0, unadmitted/0, since/2]).
+-export([announcements/0, refused/0, unadmitted/0, dropped/0, since/2]).
 %% Internal
--export([create_table/0, announce/1, restore/2, own_facts/0, update/1]).
+-export([create_table/0, announce/1, restore/3, own_facts/0, update/1]).
 
 %% {participants | grantors | departing | draining | working, [node()]}, the `announcements' of the
 %% others, the `announcement' and the `admission' of this node, and what is derived from that
@@ -66,6 +66,11 @@ refused() ->
 unadmitted() ->
     barrel_p2p_voter_admission:unadmitted(node(), read_admission()).
 
+%% @doc Returns the voters that have expired or were forgotten, and have not returned.
+-spec dropped() -> [barrel_p2p_voter_admission:name_hash()].
+dropped() ->
+    barrel_p2p_voter_admission:dropped(read_admission()).
+
 read_admission() ->
     read(admission, barrel_p2p_voter_admission:new()).
 
@@ -100,9 +105,9 @@ announce(Announcement) ->
     replace(announcement, Announcement, barrel_p2p_listeners:names(?MODULE), refresh).
 
 %% @private Applies the voters that the disk has from the last run.
--spec restore(Voters :: [node()], Unadmitted :: [node()]) -> ok.
-restore(Voters, Unadmitted) ->
-    Restored = barrel_p2p_voter_admission:restore(node(), Voters, Unadmitted),
+-spec restore(Voters :: [node()], Unadmitted :: [node()], [barrel_p2p_voter_admission:name_hash()]) -> ok.
+restore(Voters, Unadmitted, Dropped) ->
+    Restored = barrel_p2p_voter_admission:restore(node(), Voters, Unadmitted, Dropped),
     replace(admission, Restored, barrel_p2p_listeners:names(?MODULE), refresh).
 
 %% @private Returns the keys that the roster adds to the entry of this node.

@@ -350,7 +350,8 @@ import({ok, Stored}, #state{absent_since = Known} = State) ->
     Ages = maps:from_list([Age || {_, _} = Age <- Stored]),
     ok = barrel_p2p_remembered:import(Rows),
     Unadmitted = lists:append([Nodes || #{unadmitted := Nodes} <- Stored]),
-    ok = barrel_p2p_voter_roster:restore([Node || {Node, _, _, _} <- Rows], Unadmitted),
+    Dropped = lists:append([Hashes || #{dropped := Hashes} <- Stored]),
+    ok = barrel_p2p_voter_roster:restore([Node || {Node, _, _, _} <- Rows], Unadmitted, Dropped),
     Now = barrel_p2p_time:now_ms(),
     Absences = lists:map(fun barrel_p2p_remembered:to_absence/1, Rows),
     Since = [{Absence, Now - maps:get(Node, Ages, 0)} || {Node, _} = Absence <- Absences],
@@ -370,7 +371,11 @@ import({error, Reason}, #state{dir = Dir} = State) ->
 write_members(#state{dir = Dir} = State) ->
     Rows = barrel_p2p_remembered:export(),
     Revocations = barrel_p2p_voter_revocation:export(State#state.revoked),
-    Others = #{keys => State#state.keys, unadmitted => barrel_p2p_voter_roster:unadmitted()},
+    Others = #{
+        keys => State#state.keys,
+        unadmitted => barrel_p2p_voter_roster:unadmitted(),
+        dropped => barrel_p2p_voter_roster:dropped()
+    },
     barrel_p2p_voter_files:write_members(Dir, Rows ++ ages(State) ++ Revocations ++ [Others]).
 
 write_file(#state{dir = Dir, logged = Logged} = State) ->
