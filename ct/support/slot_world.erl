@@ -279,6 +279,7 @@ env(Name, #node{entries = Entries, runner = Runner} = Node, #world{now = Now, nu
         %% only one, so that the other nodes must be found as in a large cluster
         referees => fun() -> [lists:max([Name | Members])] end,
         can_start => true,
+        has_parent => fun() -> true end,
         destination => fun(_Set) -> destination(Name, owner(Name, Node)) end,
         drain => Node#node.drain,
         bytes => bytes(Node, World),

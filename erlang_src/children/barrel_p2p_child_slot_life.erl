@@ -92,6 +92,8 @@
     members := [node()],
     referees := fun(() -> [node()]),
     can_start := boolean(),
+    %% whether the singleton or the ring of the slot runs on this node, also without a child
+    has_parent := fun(() -> boolean()),
     destination := fun((barrel_p2p_child_slots:set()) -> destination()),
     %% identifies the last drain of this node, or `undefined' if it does not drain
     drain := term(),
@@ -690,6 +692,14 @@ expire_waits(#{now := Now} = Env, #life{state = vacant, vanished = {At, _}} = Li
     Now < At + ?FORGET_MS
 ->
     tick_at(At + ?FORGET_MS, Env, Life);
+%% The next start reports the lost state, and may wait for a quorum for any time.
+expire_waits(#{now := Now, has_parent := HasParent} = Env, #life{state = vacant, vanished = {_, What}} = Life) when
+    What =/= no_state
+->
+    case HasParent() of
+        true -> tick_at(Now + ?FORGET_MS, Env, Life);
+        false -> Life#life{vanished = undefined}
+    end;
 expire_waits(_Env, Life) ->
     Life#life{vanished = undefined}.
 

@@ -19,6 +19,7 @@
 -export([get_loss/1, list_losses/0, set_loss/2, remove_loss/2]).
 -export([get_loss_handler/1, set_loss_handler/2]).
 -export([claim_log_entry/3]).
+-export([has_parent/1, register_parent/1, remove_parent/1]).
 -export([get_default/1, register_default/2]).
 -export([get_drain/0, set_drain/1]).
 -export([get_first_member/0, init_first_member/1]).
@@ -253,6 +254,25 @@ claim_log_entry(Set, Subject, Ms) ->
         _Other ->
             false
     end.
+
+%%% The process of each singleton and ring
+
+-spec has_parent(slot()) -> boolean().
+has_parent({Digest, _Index}) ->
+    case barrel_p2p_rows:get(?TABLE, {parent, Digest}) of
+        #{pid := Pid} -> is_process_alive(Pid);
+        undefined -> false
+    end.
+
+-spec register_parent(set()) -> barrel_p2p_rows:registration().
+register_parent(Set) ->
+    {Digest, _} = slot(Set, 0),
+    barrel_p2p_rows:register(?TABLE, {parent, Digest}, #{}).
+
+-spec remove_parent(set()) -> ok.
+remove_parent(Set) ->
+    {Digest, _} = slot(Set, 0),
+    barrel_p2p_rows:remove(?TABLE, {parent, Digest}, #{pid => self()}).
 
 %%% The parents of the children on the default ring. That of `calls' gets the calls
 

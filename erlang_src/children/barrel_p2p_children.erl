@@ -74,9 +74,11 @@
 %%% API
 %%%===================================================================
 
-%% @doc Returns the state without wanted slots.
+%% @doc Registers the caller as the parent of a set, and returns the state without wanted slots.
 -spec new(barrel_p2p_child_slots:set(), barrel_p2p_child_options:spec()) -> children().
 new(Set, Spec) ->
+    %% the election or the ring refuses a second parent
+    _ = barrel_p2p_child_slots:register_parent(Set),
     #children{set = Set, spec = Spec}.
 
 %% @doc Wants a slot, and calls off its move. `Args' are further ones of {@link barrel_p2p_child_runner:start_link/1}.
@@ -159,7 +161,8 @@ handle_info(_Message, Children) ->
 
 %% @doc Stops all children, and returns when they have exited.
 -spec terminate(children()) -> ok.
-terminate(#children{runners = Runners} = Children) ->
+terminate(#children{set = Set, runners = Runners} = Children) ->
+    ok = barrel_p2p_child_slots:remove_parent(Set),
     await_runners(lists:foldl(fun stop/2, Children, maps:keys(Runners))).
 
 %%%===================================================================

@@ -329,6 +329,7 @@ read_env({_, Index} = Slot, Life, #state{highest = Highest, side = Side} = State
         members => State#state.members,
         referees => fun barrel_p2p_child_referees:choose/0,
         can_start => barrel_p2p_lifecycle:can_start(),
+        has_parent => fun() -> barrel_p2p_child_slots:has_parent(Slot) end,
         destination => fun(Set) -> barrel_p2p_child_assignment:destination(Set, Index) end,
         drain => barrel_p2p_child_pending:current_drain(),
         bytes => barrel_p2p_child_kept_state:bytes(barrel_p2p_child_kept_state:find(Slot)),
