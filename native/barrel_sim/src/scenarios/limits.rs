@@ -15,7 +15,8 @@ pub(super) struct Limits {
     pub(super) clustering: f64,
     /// The most hops of a broadcast with a single sender.
     pub(super) one_sender_hops: f64,
-    /// The most hops with random senders.
+    /// The most hops with random senders. Such a broadcast goes up to the root of the tree and down
+    /// again, and the tree of 10,000 nodes has a depth of 8 or 9.
     pub(super) many_senders_hops: f64,
     /// Milliseconds to the last node over wide-area links, with one sender and with many.
     pub(super) last_ms: (f64, f64),
@@ -30,7 +31,7 @@ impl Limits {
                 hops: 10.0,
                 clustering: 0.001,
                 one_sender_hops: 10.0,
-                many_senders_hops: 16.0,
+                many_senders_hops: 18.0,
                 last_ms: (500.0, 750.0),
             }
         } else {
