@@ -49,11 +49,14 @@ judge_finding(Label, {Id, Text}, Host, Ms, History) ->
         {true, _, _} -> []
     end.
 
-%% Entities must not start while their map lacks entries that have a time in the future.
+%% Entities must not start while their map lacks entries that have a time in the future, or those
+%% of a replica that is not yet known to be unreachable.
 classify(children_failing, Text) ->
-    case binary:match(Text, <<"{limit,clock_ahead}">>) of
-        nomatch -> children_failing;
-        _ -> map_future_entries
+    Has = fun(Part) -> binary:match(Text, Part) =/= nomatch end,
+    case {Has(<<"{limit,clock_ahead}">>), Has(<<"map_entities; the first with start_timeout">>)} of
+        {true, _} -> map_future_entries;
+        {false, true} -> start_awaits_replicas;
+        {false, false} -> children_failing
     end;
 classify(Id, _Text) ->
     Id.
@@ -81,7 +84,7 @@ has_cause(Id, Host, Ms, History) ->
 %% causes a finding that is not listed, such as one about a setting or an address.
 causes() ->
     [
-        {any, ?SILENCE, [members_unreachable, neighbour_silent, mesh_incomplete, split]},
+        {any, ?SILENCE, [members_unreachable, neighbour_silent, mesh_incomplete, split, start_awaits_replicas]},
         {any, ?ABSENCE, [
             alone, contact_unreachable, restart_needs_absent, majority_at_risk,
             work_waits, start_awaits_majority,
@@ -99,7 +102,7 @@ causes() ->
         {any, [clock], [clock_skew, own_clock_skew, map_clock_ahead, map_future_entries]},
         {any, [fatal_job], [queue_job_deaths]},
         {any, [bad_reminders], [queue_set_aside, queue_node_failing]},
-        {any, [bad_version, busy], [children_failing, moves_stuck]}
+        {any, [bad_version, busy], [children_failing, start_awaits_replicas, moves_stuck]}
     ].
 
 judge_omissions(Findings, Host, Ms, #history{faults = Faults} = History) ->

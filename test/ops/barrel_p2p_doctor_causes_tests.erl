@@ -29,6 +29,9 @@ the_address_of_an_unreachable_member_is_not_blamed_test() ->
     ?assertEqual([members_unreachable], causes(members(#{dns => Dns, addresses => #{a => [address()]}}))),
     ?assertEqual([members_unreachable, contact_unreachable], causes(members(#{dns => Dns}))).
 
+a_start_that_waited_in_a_netsplit_is_no_reason_to_discard_a_state_test() ->
+    ?assertEqual([members_unreachable], causes(members(#{}) ++ failing_children([<<"start_timeout">>]))).
+
 an_independent_problem_keeps_its_remedy_test_() ->
     Device = members(#{unreachable => [{a, no_voter}]}),
     [
@@ -39,6 +42,7 @@ an_independent_problem_keeps_its_remedy_test_() ->
             {members(#{}), raft({no_majority, [a, wiped]})},
             {members(#{}), [finding(raft_server_unhealthy, #{node => other})]},
             {members(#{}), [finding(entities_failing, #{})]},
+            {members(#{}), failing_children([<<"start_timeout">>, <<"badarg">>])},
             {members(#{}), [finding(start_awaits_majority, #{})]},
             {members(#{}), [finding(states_lost, #{cause => crashed})]},
             {raft(no_leader), [finding(entity_store_fails, #{map => carts})]},
@@ -64,6 +68,11 @@ causes(Findings) ->
 
 finding(Id, Details) ->
     barrel_p2p_finding:new(Id, warning, "what", "use --force", Details).
+
+failing_children(Reasons) ->
+    Failing = [#{set => {ring, carts, 8}, index => 0, reason => Reason} || Reason <- Reasons],
+    Facts = #{other_sizes => [], established_size => 64, rings => [], childless => [], stuck => [], losses => []},
+    barrel_p2p_doctor_placement:findings(Facts#{failing => Failing}).
 
 address() ->
     {{192, 0, 2, 11}, 9100}.

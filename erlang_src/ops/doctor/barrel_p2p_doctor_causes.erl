@@ -54,7 +54,8 @@ causes(Id) when Id =:= reminders_stalled; Id =:= reminders_overdue ->
 causes(queue_no_worker) -> waits();
 causes(queue_behind) -> [queue_no_worker, queue_no_quorum];
 causes(queue_no_quorum) -> [members_unreachable];
-causes(Id) when Id =:= entities_failing; Id =:= children_failing -> [entity_store_fails];
+causes(entities_failing) -> [entity_store_fails];
+causes(children_failing) -> [entity_store_fails, members_unreachable];
 causes(entity_store_fails) -> [raft_unavailable, raft_not_started, map_file, map_incomplete];
 causes(Id) when Id =:= raft_unavailable; Id =:= raft_server_unhealthy -> [members_unreachable];
 causes(raft_no_spare) -> [raft_server_unhealthy, raft_local_failed, members_unreachable];
@@ -111,5 +112,8 @@ is_due_to_absence(#{id := raft_unavailable, details := #{missing := Missing}}, #
     Missing =/= [] andalso Missing -- map_get(nodes, Absent) =:= [];
 is_due_to_absence(#{id := states_lost, details := Details}, _Absence) ->
     maps:get(cause, Details, unknown) =:= node_gone;
+%% a start can wait for other nodes, as a partition of entities does for the replicas of its map
+is_due_to_absence(#{id := children_failing, details := Details}, _Absence) ->
+    maps:get(only_timeouts, Details, false);
 is_due_to_absence(_Finding, _Absence) ->
     true.

@@ -75,7 +75,9 @@ failing([#{reason := Reason} | _] = Failing) ->
         "remove the cause, which barrel_p2p failing and the log show; the children are then started again by themselves. "
         "If the state of a child is the cause, drop it with barrel_p2p_singleton:discard_state(Name) or "
         "barrel_p2p_shard_children:discard_state(Ring, Partition)",
-    [barrel_p2p_finding:new(children_failing, warning, What, Remedy, #{count => length(Failing)})].
+    OnlyTimeouts = lists:all(fun(#{reason := Each}) -> Each =:= <<"start_timeout">> end, Failing),
+    Details = #{count => length(Failing), only_timeouts => OnlyTimeouts},
+    [barrel_p2p_finding:new(children_failing, warning, What, Remedy, Details)].
 
 stuck_moves(#{stuck := Stuck}) ->
     ByStep = maps:groups_from_list(fun({_, Step}) -> Step end, fun({Child, _}) -> Child end, Stuck),
