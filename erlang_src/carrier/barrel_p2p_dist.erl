@@ -394,11 +394,20 @@ dial(Node, Open, Time) ->
         {ok, _Stream, _Peer} = Opened ->
             Opened;
         {error, _} = Error ->
-            case barrel_p2p_dist_global:knows(Node) of
-                true -> dial_after_gossip(Node, Record, Open, Time);
+            case barrel_p2p_dist_global:may_need(Node) of
+                true -> dial_for_global(Node, Record, Open, Time);
                 false -> Error
             end
     end.
+
+%% The gossip brings no record of a node that this one has forgotten in a long netsplit, until the two meet.
+dial_for_global(Node, {error, not_found} = Record, Open, Time) ->
+    case barrel_p2p_dial:open_at(barrel_p2p_dist_global:ask_for_addresses(Node), Node, Open, Time) of
+        {ok, _Stream, _Peer} = Opened -> Opened;
+        {error, _} -> dial_after_gossip(Node, Record, Open, Time)
+    end;
+dial_for_global(Node, Record, Open, Time) ->
+    dial_after_gossip(Node, Record, Open, Time).
 
 %% The wait ends before the set-up timer. Without a new record, the peer may still have opened a link.
 dial_after_gossip(Node, Record, Open, Time) ->

@@ -12,7 +12,7 @@
 -module(barrel_p2p_dial).
 
 %% API
--export([open/3, reopen/4, via_failure/0, reply_to_gossip/4]).
+-export([open/3, open_at/4, reopen/4, via_failure/0, reply_to_gossip/4]).
 
 %% Time limit for DNS when other addresses are already known.
 -define(NAME_MS, 1000).
@@ -34,11 +34,13 @@
 -spec open(node(), open(Stream), Time :: fun(() -> pos_integer())) ->
     {ok, Stream, barrel_p2p_nif:peer()} | {error, Reason :: term()}.
 open(Node, Open, Time) ->
-    case barrel_p2p_allow:is_allowed(Node) andalso barrel_p2p_secret:find_secret(Node) of
-        false -> {error, {auth, not_allowed}};
-        {ok, Secret} -> dial(barrel_p2p_settings:value(via), #target{node = Node, open = Open, time = Time, secret = Secret});
-        {error, no_secret} -> {error, no_secret}
-    end.
+    open_by(routes(Node), Node, Open, Time).
+
+%% @doc Like {@link open/3}, with these addresses in place of the directory and discovery.
+-spec open_at([barrel_p2p_discovery:address()], node(), open(Stream), Time :: fun(() -> pos_integer())) ->
+    {ok, Stream, barrel_p2p_nif:peer()} | {error, Reason :: term()}.
+open_at(Addresses, Node, Open, Time) ->
+    open_by([{given, Addresses}], Node, Open, Time).
 
 %% @doc Starts to open the stream of a wake, at the peer's former address and those of its record. The
 %% caller receives `up' or `failed'. As for an open link, `net_kernel:allow/1' does not apply.
@@ -87,9 +89,20 @@ send_dial_info(Handle, Id, Name, FindAddresses) ->
 %%% Internal
 %%%===================================================================
 
-dial(undefined, #target{node = Node} = Target) ->
-    try_routes(routes(Node), Target, unknown);
-dial(Via, #target{node = Node} = Target) ->
+open_by(Routes, Node, Open, Time) ->
+    case barrel_p2p_allow:is_allowed(Node) andalso barrel_p2p_secret:find_secret(Node) of
+        false ->
+            {error, {auth, not_allowed}};
+        {ok, Secret} ->
+            Target = #target{node = Node, open = Open, time = Time, secret = Secret},
+            dial(barrel_p2p_settings:value(via), Routes, Target);
+        {error, no_secret} ->
+            {error, no_secret}
+    end.
+
+dial(undefined, Routes, Target) ->
+    try_routes(Routes, Target, unknown);
+dial(Via, _Routes, #target{node = Node} = Target) ->
     Result = try_routes([link], Target, unknown),
     ok = record_via(Result, Node, Via),
     Result.
@@ -174,6 +187,8 @@ open_redacted(Open, Dial) ->
 
 route_addresses(link, _Target) ->
     {ok, []};
+route_addresses({given, Addresses}, _Target) ->
+    {ok, Addresses};
 route_addresses(directory, #target{node = Node, time = Time}) ->
     %% Looked up again, because the record may have changed.
     case barrel_p2p_directory:lookup(Node) of

@@ -85,7 +85,8 @@ size() ->
         Size -> Size
     end.
 
-%% @doc Returns all records. Other nodes read `status' and `incarnation', also from {@link lookup/1}.
+%% @doc Returns all records. Other nodes read `status', `incarnation' and `addresses', also from
+%% {@link lookup/1}.
 -spec rows() -> [{node(), member()}].
 rows() ->
     case ets:whereis(?TABLE) of
