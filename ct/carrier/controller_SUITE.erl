@@ -23,6 +23,7 @@
     the_controller_is_the_configured_one_and_has_metrics/1,
     a_crash_dump_that_never_ends_is_noticed/1,
     a_killed_controller_ends_its_channel_only/1,
+    a_global_lock_in_the_last_packet_ends_with_its_channel/1,
     reloading_all_modules_and_upgrading_an_application_end_no_channel/1,
     a_message_just_before_a_halt_arrives/1,
     a_node_restarts_as_soon_as_a_peer_sees_it_down/1,
@@ -52,6 +53,7 @@ groups() ->
         the_controller_is_the_configured_one_and_has_metrics,
         a_crash_dump_that_never_ends_is_noticed,
         a_killed_controller_ends_its_channel_only,
+        a_global_lock_in_the_last_packet_ends_with_its_channel,
         reloading_all_modules_and_upgrading_an_application_end_no_channel,
         a_node_restarts_as_soon_as_a_peer_sees_it_down
     ],
@@ -90,6 +92,37 @@ the_controller_is_the_configured_one_and_has_metrics(Config) ->
     [{Received, Sent}] = Counts(),
     ok = cluster:run(A, fun() -> calls(B, 50) end),
     ?assertMatch([{R, S}] when R >= Received + 50 andalso S >= Sent + 50, Counts()).
+
+%% The requester takes the lost connection for a refusal, lives on, and never releases the lock.
+a_global_lock_in_the_last_packet_ends_with_its_channel(Config) ->
+    [A, B] = start(Config, [a, b], #{}),
+    Requester = fun() ->
+        _ = global:set_lock({resource, self()}, [B], 0),
+        timer:sleep(infinity)
+    end,
+    ?assert(cluster:run(B, fun() ->
+        Global = whereis(global_name_server),
+        _Idle = sys:get_state(Global),
+        ok = net_kernel:monitor_nodes(true),
+        true = erlang:suspend_process(Global),
+        _ = spawn(A, Requester),
+        ok = await_messages(Global, 1),
+        ok = erpc:cast(A, erlang, disconnect_node, [B]),
+        ok = await_messages(Global, 2),
+        true = erlang:resume_process(Global),
+        receive
+            {nodedown, A} -> global:set_lock({resource, self()}, [node()], 5)
+        end
+    end)).
+
+await_messages(Pid, Count) ->
+    case process_info(Pid, message_queue_len) of
+        {message_queue_len, Length} when Length >= Count ->
+            ok;
+        _ ->
+            timer:sleep(1),
+            await_messages(Pid, Count)
+    end.
 
 %% The dump goes to a FIFO without a reader. No timeout is short enough to pass this case.
 a_crash_dump_that_never_ends_is_noticed(Config) ->

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Keeps `global' from disconnecting healthy nodes because of sleeping channels.
+%%% @doc What channels do for `global', above all to keep it from disconnecting healthy nodes.
 %%%
 %%% In a full mesh, `global' reports each lost node to all others, which then disconnect it too. A
 %%% node with an outage loses healthy nodes, so it must have no channel that could carry its reports.
@@ -33,7 +33,7 @@
 -define(LOST_MS, 300).
 %% Longer than the pause between two packets of a dial, and shorter than the default `net_setuptime'.
 -define(WAKES_MS, 3000).
-%% `global' may itself be waiting for the new channel.
+%% `global' may itself be waiting for the channel.
 -define(GLOBAL_MS, 500).
 %% A dial waits this long for the addresses that a silent node may have.
 -define(ASK_MS, 500).
@@ -46,9 +46,11 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Reports why the calling channel is about to end.
+%% @doc Reports why the calling channel is about to end, and lets `global' read what came on it.
+%% `global' releases the lock of a lost node only if it had begun to monitor the holder on that channel.
 -spec handle_end(node(), Cause :: term()) -> ok.
 handle_end(Node, Cause) ->
+    ok = await_global(),
     case lists:member(Cause, [failed, timeout]) andalso lists:member(Node, nodes()) of
         true -> gen_server:cast(?MODULE, {failed, Node});
         false -> ok
@@ -114,7 +116,7 @@ is_known(Node) ->
 hash(Node) ->
     erlang:crc32(atom_to_binary(Node)).
 
-%% A handshake has a higher priority than `global', which may not have read the last `nodedown'.
+%% A channel has a higher priority than `global', which may not have read its last messages.
 await_global() ->
     try sys:statistics(global_name_server, get, ?GLOBAL_MS) of
         _ -> ok
