@@ -18,6 +18,7 @@
     a_global_lock_is_held_by_one_node/1,
     global_includes_a_node_whose_address_is_unknown/1,
     a_booting_node_keeps_the_names_of_a_node_whose_address_it_lacks/1,
+    a_booting_node_takes_the_address_of_a_node_from_its_peer/1,
     pg_shows_the_members_of_all_nodes/1,
     calls_to_all_nodes_reach_every_member/1,
     servers_discover_each_other_on_nodeup/1,
@@ -66,6 +67,7 @@ groups() ->
             a_channel_that_ends_is_opened_again,
             global_includes_a_node_whose_address_is_unknown,
             a_booting_node_keeps_the_names_of_a_node_whose_address_it_lacks,
+            a_booting_node_takes_the_address_of_a_node_from_its_peer,
             %% in the other group `global' would close channels at the same time as the case
             a_node_that_left_stays_out_until_it_joins,
             names_are_free_again_when_a_node_dies
@@ -139,26 +141,44 @@ global_includes_a_node_whose_address_is_unknown(Config) ->
         cluster:call(B, application, unset_env, [barrel_p2p, discovery_backends])
     end.
 
-%% The new node gets the name from A. Its monitor of the process would fire if the dial failed.
+%% The new node gets the name from A, which lacks the address too. Its monitor of the process would fire if
+%% the dial failed.
 a_booting_node_keeps_the_names_of_a_node_whose_address_it_lacks(Config) ->
     [A, B, _] = Nodes = ?config(nodes, Config),
-    #{kernel := Kernel} = Opts = ?config(opts, Config),
     Pid = process_on(B),
     yes = cluster:call(B, global, register_name, [before_the_boot, Pid]),
-    Booting = Opts#{start_app := false, kernel := [{net_setuptime, 120} | Kernel]},
-    New = cluster:start(?config(cluster, Config), booting, Booting),
-    [ok = cluster:call(Node, application, set_env, [barrel_p2p, discovery_backends, []]) || Node <- [B, New]],
-    try
+    {ok, Record} = cluster:call(A, barrel_p2p_directory, lookup, [B]),
+    with_booting_node(booting, B, Config, fun(New) ->
+        ok = cluster:call(A, barrel_p2p_directory, put, [B, Record#{addresses := []}]),
         true = cluster:call(A, net_kernel, connect_node, [New]),
         IsWaiting = fun() -> is_pid(barrel_p2p_endpoint_table:lookup({awaits_record, B})) end,
         true = cluster:await(New, IsWaiting, ?WAIT_MS),
+        ok = cluster:call(A, barrel_p2p_directory, put, [B, Record]),
         ?assertEqual(Pid, cluster:call(New, global, whereis_name, [before_the_boot])),
         {ok, _} = cluster:call(New, application, ensure_all_started, [barrel_p2p]),
         ok = cluster:call(A, barrel_p2p, join, [New, #{await => ?WAIT_MS}]),
         await_mesh([New | Nodes]),
         ?assertEqual(Pid, cluster:call(New, global, whereis_name, [before_the_boot]))
+    end).
+
+%% The new node has no gossip that could bring a record.
+a_booting_node_takes_the_address_of_a_node_from_its_peer(Config) ->
+    [A, B, _] = Nodes = ?config(nodes, Config),
+    with_booting_node(asking, B, Config, fun(New) ->
+        true = cluster:call(A, net_kernel, connect_node, [New]),
+        await_mesh([New | Nodes])
+    end).
+
+%% Neither the new node nor `Peer' can discover the other.
+with_booting_node(Name, Peer, Config, Test) ->
+    #{kernel := Kernel} = Opts = ?config(opts, Config),
+    Booting = Opts#{start_app := false, kernel := [{net_setuptime, 120} | Kernel]},
+    New = cluster:start(?config(cluster, Config), Name, Booting),
+    [ok = cluster:call(Node, application, set_env, [barrel_p2p, discovery_backends, []]) || Node <- [Peer, New]],
+    try
+        Test(New)
     after
-        cluster:call(B, application, unset_env, [barrel_p2p, discovery_backends]),
+        cluster:call(Peer, application, unset_env, [barrel_p2p, discovery_backends]),
         cluster:stop(New, init_stop)
     end.
 
