@@ -106,23 +106,15 @@ a_global_lock_in_the_last_packet_ends_with_its_channel(Config) ->
         ok = net_kernel:monitor_nodes(true),
         true = erlang:suspend_process(Global),
         _ = spawn(A, Requester),
-        ok = await_messages(Global, 1),
+        true = cluster:poll(fun() -> queue_length(Global) >= 1 end, ?WAIT_MS, 1),
         ok = erpc:cast(A, erlang, disconnect_node, [B]),
-        ok = await_messages(Global, 2),
+        true = cluster:poll(fun() -> queue_length(Global) >= 2 end, ?WAIT_MS, 1),
         true = erlang:resume_process(Global),
         receive
             {nodedown, A} -> global:set_lock({resource, self()}, [node()], 5)
+        after ?WAIT_MS -> error(no_nodedown)
         end
     end)).
-
-await_messages(Pid, Count) ->
-    case process_info(Pid, message_queue_len) of
-        {message_queue_len, Length} when Length >= Count ->
-            ok;
-        _ ->
-            timer:sleep(1),
-            await_messages(Pid, Count)
-    end.
 
 %% The dump goes to a FIFO without a reader. No timeout is short enough to pass this case.
 a_crash_dump_that_never_ends_is_noticed(Config) ->
@@ -439,6 +431,10 @@ start(Config, Names, Options) ->
 
 controller(Node) ->
     proplists:get_value(Node, erlang:system_info(dist_ctrl)).
+
+queue_length(Pid) ->
+    {message_queue_len, Length} = process_info(Pid, message_queue_len),
+    Length.
 
 calls(Node, Count) ->
     lists:foreach(fun(_) -> Node = erpc:call(Node, erlang, node, []) end, lists:seq(1, Count)).
