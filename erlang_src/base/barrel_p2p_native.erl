@@ -49,6 +49,7 @@
     barrel_p2p_dist,
     barrel_p2p_dist_closer,
     barrel_p2p_dist_ctrl,
+    barrel_p2p_dist_dial,
     barrel_p2p_dist_global,
     barrel_p2p_dist_idle,
     barrel_p2p_dist_output,

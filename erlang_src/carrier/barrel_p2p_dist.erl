@@ -11,7 +11,7 @@
 %%% </pre>
 %%%
 %%% The *owner* is started by {@link setup/5} or {@link accept_connection/5}. It opens an authenticated stream to the
-%%% peer ({@link barrel_p2p_dial}) or receives one, starts the output ({@link barrel_p2p_dist_output}), runs the
+%%% peer ({@link barrel_p2p_dist_dial}) or receives one, starts the output ({@link barrel_p2p_dist_output}), runs the
 %%% handshake, and then runs the tick loop of `dist_util'. The owner must not trap exits and may block only in
 %%% `receive': on a simultaneous connect `net_kernel' kills it and waits for its exit without a timeout.
 %%%
@@ -372,8 +372,9 @@ do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
         dist_util:reset_timer(Timer),
         SetupTime
     end,
+    OpenStream = fun() -> barrel_p2p_dist_dial:open(Node, Open, Time) end,
     {Stream, Peer} =
-        case barrel_p2p_dist_log:watch_dial(Node, fun() -> dial(Node, Open, Time) end) of
+        case barrel_p2p_dist_log:watch_dial(Node, OpenStream) of
             {ok, Opened, OpenedPeer} -> {Opened, OpenedPeer};
             {error, Reason} -> ?shutdown2(Node, Reason)
         end,
@@ -385,34 +386,6 @@ do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
         request_type = Type,
         f_recv = recv_fun(Stream)
     }).
-
-%% `global' can learn of a node before the gossip brings its address, and dials it only once. If that
-%% fails while the peer's dial succeeds, `global' ignores the peer for as long as they stay connected.
-dial(Node, Open, Time) ->
-    Record = barrel_p2p_directory:lookup(Node),
-    case barrel_p2p_dial:open(Node, Open, Time) of
-        {ok, _Stream, _Peer} = Opened ->
-            Opened;
-        {error, _} = Error ->
-            case barrel_p2p_dist_global:may_need(Node) of
-                true -> dial_for_global(Node, Record, Open, Time);
-                false -> Error
-            end
-    end.
-
-%% The gossip brings no record of a node that this one has forgotten in a long netsplit, until the two meet.
-dial_for_global(Node, {error, not_found} = Record, Open, Time) ->
-    case barrel_p2p_dial:open_at(barrel_p2p_dist_global:ask_for_addresses(Node), Node, Open, Time) of
-        {ok, _Stream, _Peer} = Opened -> Opened;
-        {error, _} -> dial_after_gossip(Node, Record, Open, Time)
-    end;
-dial_for_global(Node, Record, Open, Time) ->
-    dial_after_gossip(Node, Record, Open, Time).
-
-%% The wait ends before the set-up timer. Without a new record, the peer may still have opened a link.
-dial_after_gossip(Node, Record, Open, Time) ->
-    _ = barrel_p2p_directory:await_change(Node, Record, Time() div 2),
-    barrel_p2p_dial:open(Node, Open, Time).
 
 %% Same rule and same message as in OTP's carriers.
 check_name_type(Node, LongOrShortNames) ->

@@ -17,7 +17,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, handle_end/2, await_wakes/1, may_need/1, ask_for_addresses/1]).
+-export([start_link/0, handle_end/2, await_wakes/1]).
 -export([add_loss/3, loss_to_name/2, is_split/4]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -35,8 +35,6 @@
 -define(WAKES_MS, 3000).
 %% `global' may itself be waiting for the channel.
 -define(GLOBAL_MS, 500).
-%% A dial waits this long for the addresses that a silent node may have.
--define(ASK_MS, 500).
 
 %%%===================================================================
 %%% API
@@ -67,19 +65,6 @@ await_wakes(#{client := IsClient}) ->
             ok
     end.
 
-%% @doc Whether `global' may need a node that another one has just reported. While it merges two sets
-%% of names, it ends the losers of conflicts on nodes that it does not list yet.
--spec may_need(node()) -> boolean().
-may_need(Node) ->
-    barrel_p2p_flags:connect_all() andalso (is_locked() orelse is_known(Node)).
-
-%% @doc Returns the addresses at which the connected nodes reach a node.
--spec ask_for_addresses(node()) -> [barrel_p2p_discovery:address()].
-ask_for_addresses(Node) ->
-    Replies = barrel_p2p_protocol:multicall(nodes(), barrel_p2p_directory, lookup, [Node], ?ASK_MS),
-    Known = [Addresses || {_Peer, {ok, {ok, #{status := up, addresses := Addresses}}}} <- Replies],
-    lists:uniq(lists:append(Known)).
-
 -spec add_loss(node(), NowMs :: integer(), losses()) -> losses().
 add_loss(Node, NowMs, Losses) ->
     maps:merge(#{Node => NowMs}, Losses).
@@ -97,21 +82,6 @@ loss_to_name(Losses, NowMs) ->
 is_split(Lost, Losses, Nodes, NowMs) ->
     loss_to_name(Losses, NowMs) =/= none andalso
         lists:any(fun(Node) -> hash(Node) =:= Lost end, Nodes -- maps:keys(Losses)).
-
-%% The lock of a merge ends only after the new nodes are known.
-is_locked() ->
-    try
-        ets:member(global_locks, global)
-    catch
-        error:badarg -> false
-    end.
-
-is_known(Node) ->
-    try gen_server:call(global_name_server, get_known, ?GLOBAL_MS) of
-        Known -> lists:member(Node, Known)
-    catch
-        exit:_ -> false
-    end.
 
 hash(Node) ->
     erlang:crc32(atom_to_binary(Node)).

@@ -14,6 +14,8 @@
 %% API
 -export([open/3, open_at/4, reopen/4, via_failure/0, reply_to_gossip/4]).
 
+-export_type([open/1]).
+
 %% Time limit for DNS when other addresses are already known.
 -define(NAME_MS, 1000).
 

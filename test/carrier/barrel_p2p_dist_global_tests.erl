@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Which losses at the two ends of a wake show a netsplit, and which nodes `global' may need.
+%%% @doc Which losses at the two ends of a wake show a netsplit.
 -module(barrel_p2p_dist_global_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -25,11 +25,6 @@ a_report_that_is_still_spreading_shows_no_split_test() ->
 
 a_node_that_neither_end_has_shows_no_split_test() ->
     ?assertNot(is_split([{other@h, 0}], [{x@h, 0}])).
-
-any_node_may_be_needed_while_global_has_its_lock_test() ->
-    ?assertNot(barrel_p2p_dist_global:may_need(other@h)),
-    Check = fun() -> barrel_p2p_dist_global:may_need(other@h) end,
-    ?assert(global:trans({global, self()}, Check, [node()])).
 
 is_split(AtOpener, AtAcceptor) ->
     Lost =
