@@ -11,7 +11,7 @@
 -module(barrel_p2p_bench_profile).
 
 %% API
--export([unavailable/0, record/2, count/2]).
+-export([unavailable/0, record/1, count/3]).
 %% Internal, exported for tests
 -export([count_stacks/2]).
 
@@ -37,18 +37,19 @@
 %% @doc Returns the reason if this machine cannot record a profile.
 -spec unavailable() -> false | {true, string()}.
 unavailable() ->
-    try record(os:getpid(), fun() -> ok end) of
+    try record(fun() -> ok end) of
         _ -> false
     catch
         error:_ -> {true, "it needs perf, and the right to profile the kernel"}
     end.
 
-%% @doc Profiles an OS process while `Fun' runs. The next profile replaces the file.
--spec record(OsPid :: string(), fun(() -> Result)) -> {Result, file:filename()}.
-record(OsPid, Fun) ->
+%% @doc Profiles the machine while `Fun' runs. The next profile replaces the file.
+%% `perf' cannot reliably attach to a node: it fails if a thread of the node ends at that moment.
+-spec record(fun(() -> Result)) -> {Result, file:filename()}.
+record(Fun) ->
     File = os:getenv("BARREL_P2P_PROFILE", "perf.data"),
     %% perf records for as long as this command runs.
-    Args = ?RECORD ++ ["--output", File, "--pid", OsPid, "--", "sh", "-c", "echo on; read -r line"],
+    Args = ?RECORD ++ ["--output", File, "--all-cpus", "--", "sh", "-c", "echo on; read -r line"],
     Options = [{args, Args}, {line, 80}, exit_status],
     Port = open_port({spawn_executable, test_os:executable("perf")}, Options),
     {data, {eol, "on"}} = await(Port),
@@ -57,11 +58,12 @@ record(OsPid, Fun) ->
     {exit_status, 0} = await(Port),
     {Result, File}.
 
-%% @doc Counts the stacks of a profile. Raises if the library has no symbol for `Router::route',
-%% because the serial time would be too low then.
--spec count(Profile :: file:filename(), Library :: file:filename()) -> counts().
-count(Profile, Library) ->
-    Script = ["perf", "script", "--input", Profile, "--no-inline", "--fields", "comm,ip,sym,dso"],
+%% @doc Counts the stacks of one OS process in a profile. Raises if the library has no symbol for
+%% `Router::route', because the serial time would be too low then.
+-spec count(Profile :: file:filename(), OsPid :: string(), Library :: file:filename()) -> counts().
+count(Profile, OsPid, Library) ->
+    Format = ["--no-inline", "--fields", "comm,ip,sym,dso"],
+    Script = ["perf", "script", "--input", Profile, "--pid", OsPid | Format],
     Text = unicode:characters_to_binary(test_os:command(Script)),
     {ok, Code} = file:read_file(Library),
     case has(Code, [?MANGLED_ROUTE]) of

@@ -47,10 +47,10 @@ sample(Kind, #star{hub = Hub} = Star, #plan{warm_ms = WarmMs, run_ms = RunMs}) -
     Library = ?PLACE:call(Hub, barrel_p2p_native, file, [], ?TIMEOUT_MS),
     {Cost, Profile} = with_load(Kind, Star, fun(Run) ->
         _ = Run(2 * WarmMs),
-        barrel_p2p_bench_profile:record(?PLACE:os_pid(Hub), fun() -> cost(Hub, Run, 2 * RunMs) end)
+        barrel_p2p_bench_profile:record(fun() -> cost(Hub, Run, 2 * RunMs) end)
     end),
     #{all := All, serial := Serial, receiving := Receiving, receiving_serial := Both} =
-        barrel_p2p_bench_profile:count(Profile, Library),
+        barrel_p2p_bench_profile:count(Profile, ?PLACE:os_pid(Hub), Library),
     [
         {{Kind, share}, barrel_p2p_bench_figures:per(100 * Both, Receiving)},
         {{Kind, time}, barrel_p2p_bench_figures:per(in_unit(Kind, Cost) * Serial, All)},
