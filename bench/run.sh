@@ -5,7 +5,7 @@
 # BEAM, in one run, on one Erlang/OTP and one machine, and says which targets are
 # met. bench/README.md says what each figure means.
 #
-#   bash bench/run.sh                 about 45 minutes
+#   bash bench/run.sh                 about 50 minutes
 #   bash bench/run.sh --quick         about 15 minutes: does everything work?
 #   bash bench/run.sh --only calls256,pinned --rounds 2     one row in 20 s (needs root)
 #   bash bench/run.sh --only busy,serial    one node with busy peers, 8 minutes (needs root and perf)
