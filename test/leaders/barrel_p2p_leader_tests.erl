@@ -47,6 +47,7 @@ leader_test_() ->
         fun a_majority_counts_lost_members_until_a_witness_is_synced/0,
         fun a_majority_is_at_least_min_members/0,
         fun unreachable_members_are_forgotten_without_a_majority_only_by_force/0,
+        fun forgetting_no_member_needs_no_majority/0,
         fun a_singleton_stops_its_child_before_it_hands_over/0,
         fun a_resigned_singleton_is_a_candidate_until_its_child_has_stopped/0,
         fun a_singleton_may_resign_while_its_child_stops/0,
@@ -387,15 +388,29 @@ a_majority_is_at_least_min_members() ->
 
 unreachable_members_are_forgotten_without_a_majority_only_by_force() ->
     Forget = fun(Arguments) -> barrel_p2p_admin_commands:run("forget", Arguments, ?WAIT_MS) end,
-    _ = [put_member(Node, 1, up) || Node <- [b@h, c@h, d@h]],
+    lists:foreach(fun(Node) -> put_member(Node, 1, up) end, [b@h, c@h, d@h]),
     ok = barrel_p2p_directory:clear(),
     put_member(b@h, 2, up),
     {error, Why} = Forget([#{unreachable => true}]),
     ?assertMatch({match, _}, re:run(Why, "c@h, d@h.*--force")),
-    _ = [?assertMatch({error, _}, Forget(Arguments)) || Arguments <- [[], [#{force => true}], [<<"c@h">>, #{unreachable => true}]]],
+    Invalid = [[], [#{force => true}], [<<"c@h">>, #{unreachable => true}]],
+    lists:foreach(fun(Arguments) -> ?assertMatch({error, _}, Forget(Arguments)) end, Invalid),
     ?assertEqual(4, barrel_p2p_voters:count()),
     ?assertMatch({ok, [#{forgotten := c@h}, #{forgotten := d@h}]}, Forget([#{unreachable => true, force => true}])),
     ?assertEqual({2, {ok, []}}, {barrel_p2p_voters:count(), Forget([#{unreachable => true}])}).
+
+%% The member does not count until the roster has applied that the others are forgotten.
+forgetting_no_member_needs_no_majority() ->
+    Forget = fun(Options) -> barrel_p2p_admin_commands:run("forget", [Options], ?WAIT_MS) end,
+    lists:foreach(fun(Node) -> put_member(Node, 1, up) end, [b@h, c@h, d@h]),
+    ok = barrel_p2p_directory:clear(),
+    put_member(b@h, 2, up),
+    await(fun() -> lists:member(b@h, barrel_p2p_voter_roster:refused()) end),
+    ok = sys:suspend(barrel_p2p_voters),
+    {ok, [_, _]} = Forget(#{unreachable => true, force => true}),
+    Repeated = Forget(#{unreachable => true}),
+    ok = sys:resume(barrel_p2p_voters),
+    ?assertEqual({ok, []}, Repeated).
 
 members_that_are_no_voters_neither_count_nor_grant() ->
     end_silent_start(),

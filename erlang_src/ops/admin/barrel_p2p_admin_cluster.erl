@@ -46,7 +46,7 @@ forget([#{unreachable := true} = Options], _) ->
     {Need, AbsentDisks} = barrel_p2p_majority:absent(),
     Names = lists:usort(lists:map(fun erlang:atom_to_binary/1, Nodes) ++ AbsentDisks),
     HasMajority = Need =:= spare andalso barrel_p2p_voters:has_majority_without(Nodes),
-    case HasMajority orelse is_map_key(force, Options) of
+    case Names =:= [] orelse HasMajority orelse is_map_key(force, Options) of
         true ->
             forget_each(Names, []);
         false ->
