@@ -39,6 +39,7 @@ groups() ->
         a_job_that_ends_three_vms_is_set_aside,
         a_cut_off_worker_with_a_quorum_begins_no_job,
         a_voter_confirms_no_start_of_a_node_that_it_takes_for_unreachable,
+        a_voter_confirms_no_start_of_a_node_that_it_gives_up_meanwhile,
         the_job_of_a_killed_node_is_repeated
     ],
     [{three, [sequence], Cases ++ [a_stop_waits_longer_than_for_a_subscribed_worker || prove:is_full()]}].
@@ -280,19 +281,43 @@ a_cut_off_worker_with_a_quorum_begins_no_job(Config) ->
 a_voter_confirms_no_start_of_a_node_that_it_takes_for_unreachable(Config) ->
     [A, B, C] = Nodes = ?config(nodes, Config),
     start_workers(Config, Nodes, #{quorum => majority}),
-    SetStatus = fun(Node, Status) ->
-        run(Config, Node, fun() ->
-            {ok, Member} = barrel_p2p_directory:lookup(A),
-            barrel_p2p_directory:put(A, Member#{status := Status})
-        end)
+    await_equal(Config, A, fun is_confirmed/0, true),
+    set_status(Config, [B, C], A, unreachable),
+    IsConfirmed = run(Config, A, fun is_confirmed/0),
+    set_status(Config, [B, C], A, up),
+    ?assertNot(IsConfirmed),
+    await_equal(Config, A, fun is_confirmed/0, true).
+
+%% A suspended map stands for a cut. It first delays the writes to the voters, then those from them.
+a_voter_confirms_no_start_of_a_node_that_it_gives_up_meanwhile(Config) ->
+    [A, B, C] = Nodes = ?config(nodes, Config),
+    start_workers(Config, Nodes, #{quorum => majority}),
+    _Held = begin_held_job(Config, A),
+    end_held_job(Config, A),
+    await_stored(Config, 0),
+    ?assertNot(confirm_while_given_up(Config, [B, C])),
+    ?assertNot(confirm_while_given_up(Config, [A])).
+
+confirm_while_given_up(Config, Delaying) ->
+    [A | Voters] = ?config(nodes, Config),
+    await_equal(Config, A, fun is_confirmed/0, true),
+    OnDelaying = fun(Fun) -> lists:foreach(fun(Node) -> ok = run(Config, Node, Fun) end, Delaying) end,
+    OnDelaying(fun() -> sys:suspend(find_map_server()) end),
+    GiveUp = fun() ->
+        lists:foreach(fun(Node) -> await_equal(Config, Node, fun is_map_awaited/0, true) end, Delaying),
+        set_status(Config, Voters, A, unreachable),
+        OnDelaying(fun() -> sys:resume(find_map_server()) end)
     end,
-    Confirm = fun() -> element(1, barrel_p2p_job_quorum:confirm(majority)) end,
-    await_equal(Config, A, Confirm, ok),
-    _ = [ok = SetStatus(Node, unreachable) || Node <- [B, C]],
-    Result = run(Config, A, Confirm),
-    _ = [ok = SetStatus(Node, up) || Node <- [B, C]],
-    ?assertEqual(error, Result),
-    await_equal(Config, A, Confirm, ok).
+    [IsConfirmed, ok] = cluster:parallel([fun() -> run(Config, A, fun is_confirmed/0) end, GiveUp]),
+    set_status(Config, Voters, A, up),
+    IsConfirmed.
+
+set_status(Config, Voters, Node, Status) ->
+    Put = fun() ->
+        {ok, Member} = barrel_p2p_directory:lookup(Node),
+        barrel_p2p_directory:put(Node, Member#{status := Status})
+    end,
+    lists:foreach(fun(Voter) -> ok = run(Config, Voter, Put) end, Voters).
 
 the_job_of_a_killed_node_is_repeated(Config) ->
     [A, B, _] = ?config(nodes, Config),
@@ -308,6 +333,17 @@ the_job_of_a_killed_node_is_repeated(Config) ->
 %%%===================================================================
 %%% On the nodes
 %%%===================================================================
+
+is_confirmed() ->
+    barrel_p2p_job_quorum:confirm(majority) =/= {error, no_quorum}.
+
+find_map_server() ->
+    {ok, Pid} = barrel_p2p_map_sup:find_pid(barrel_p2p_map_sup:id(barrel_p2p_reminder_store:map())),
+    Pid.
+
+is_map_awaited() ->
+    {messages, Messages} = process_info(find_map_server(), messages),
+    [Goal || {'$gen_call', _From, {pursue, _Ticket, Goal, _Known}} <- Messages] =/= [].
 
 job(Key, {Journal, Work}, Info) ->
     ok = coordination_node:append(Journal, {Key, Info, node()}),

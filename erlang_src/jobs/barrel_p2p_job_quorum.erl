@@ -8,7 +8,8 @@
 %%% two nodes that want to begin a job, at least one sees the start or the result of the other.
 %%%
 %%% A node ignores the start of an unreachable one. So a voter confirms only a node that it lists as
-%%% reachable before it reports its writes. It then also tells the other node that this one is alive.
+%%% reachable both before and after it reports its writes. Before, so that the report has the starts
+%%% that have ignored this node. After, so that it tells the other nodes that this one is alive.
 %%%
 %%% The remote functions exist since 0.2.0, so older nodes count too.
 -module(barrel_p2p_job_quorum).
@@ -114,8 +115,11 @@ flush(Alias) ->
 %% A call comes last, so that a node which is cut off during the exchange gets no confirmation.
 exchange(Node, Mark, Deadline) ->
     try
-        case send_writes(Node, Mark, Deadline) andalso fetch_writes(Node, Mark, Deadline) of
-            true -> {ok, ask_reachable(Node, Deadline)};
+        IsExchanged =
+            send_writes(Node, Mark, Deadline) andalso is_listed(Node, Deadline) andalso
+                fetch_writes(Node, Mark, Deadline),
+        case IsExchanged of
+            true -> ask_reachable(Node, Deadline);
             false -> error
         end
     catch
@@ -128,10 +132,13 @@ exchange(Node, Mark, Deadline) ->
 %% Both directions accept `clock_ahead', or one write with a wrong time would stop all jobs until then.
 send_writes(Node, Mark, Deadline) ->
     Left = barrel_p2p_time:time_left(Deadline),
-    Lookup = erpc:send_request(Node, barrel_p2p_directory, lookup, [node()]),
     Result = erpc:call(Node, barrel_p2p_map_mark, await, [node(), Mark, Left], Left),
-    case erpc:receive_response(Lookup, barrel_p2p_time:time_left(Deadline)) of
-        {ok, #{status := up}} -> Result =:= ok orelse Result =:= {error, clock_ahead};
+    Result =:= ok orelse Result =:= {error, clock_ahead}.
+
+%% Not sent with the first request, which a node that hears nothing may send seconds before the others.
+is_listed(Voter, Deadline) ->
+    case erpc:call(Voter, barrel_p2p_directory, lookup, [node()], barrel_p2p_time:time_left(Deadline)) of
+        {ok, #{status := up}} -> true;
         _NotReachable -> false
     end.
 
@@ -153,10 +160,16 @@ fetch_uninterrupted(Node, Deadline) ->
     after 0 -> Result
     end.
 
-%% The voter has no row for itself, and this node may have given it up during the exchange.
 ask_reachable(Voter, Deadline) ->
     Rows = erpc:call(Voter, barrel_p2p_directory, rows, [], barrel_p2p_time:time_left(Deadline)),
     Others = [Row || {_, #{status := up}} = Row <- Rows],
+    case lists:keymember(node(), 1, Others) of
+        true -> {ok, list_reachable(Voter, Others)};
+        false -> error
+    end.
+
+%% The voter has no row for itself, and this node may have given it up during the exchange.
+list_reachable(Voter, Others) ->
     Reachable =
         case barrel_p2p_directory:lookup(Voter) of
             {ok, Own} -> [{Voter, Own} | Others];
