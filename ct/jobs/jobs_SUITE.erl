@@ -16,6 +16,7 @@
 -import(six_nodes, [run/3, await_equal/4]).
 
 -define(CLUSTER, barrel_p2p_test_cluster).
+-define(UNKNOWN_START, {starts, jobs, new@host, 1, 1}).
 -define(RING, {barrel_p2p_queue, jobs}).
 
 suite() ->
@@ -40,6 +41,7 @@ groups() ->
         a_cut_off_worker_with_a_quorum_begins_no_job,
         a_voter_confirms_no_start_of_a_node_that_it_takes_for_unreachable,
         a_voter_confirms_no_start_of_a_node_that_it_gives_up_meanwhile,
+        the_start_of_an_unknown_node_is_removed_only_with_a_quorum,
         the_job_of_a_killed_node_is_repeated
     ],
     [{three, [sequence], Cases ++ [a_stop_waits_longer_than_for_a_subscribed_worker || prove:is_full()]}].
@@ -312,6 +314,19 @@ confirm_while_given_up(Config, Delaying) ->
     set_status(Config, Voters, A, up),
     IsConfirmed.
 
+%% After a netsplit, the start of a new node can arrive before its job and its member record.
+the_start_of_an_unknown_node_is_removed_only_with_a_quorum(Config) ->
+    [A | Voters] = ?config(nodes, Config),
+    start_workers(Config, [A], #{quorum => majority}),
+    await_equal(Config, A, fun is_confirmed/0, true),
+    set_status(Config, Voters, A, unreachable),
+    ok = run(Config, A, fun put_unknown_start/0),
+    await_equal(Config, A, fun has_unknown_start/0, true),
+    IsKept = run(Config, A, fun() -> sweep_starts(), has_unknown_start() end),
+    set_status(Config, Voters, A, up),
+    ?assert(IsKept),
+    await_equal(Config, A, fun has_unknown_start/0, false).
+
 set_status(Config, Voters, Node, Status) ->
     Put = fun() ->
         {ok, Member} = barrel_p2p_directory:lookup(Node),
@@ -336,6 +351,31 @@ the_job_of_a_killed_node_is_repeated(Config) ->
 
 is_confirmed() ->
     barrel_p2p_job_quorum:confirm(majority) =/= {error, no_quorum}.
+
+put_unknown_start() ->
+    barrel_p2p_map:put(barrel_p2p_reminder:map(), ?UNKNOWN_START, {2, 1, 0, running, [{key, 1, 1, 0}]}).
+
+has_unknown_start() ->
+    lists:member(?UNKNOWN_START, barrel_p2p_map:keys(barrel_p2p_reminder:map())).
+
+%% Returns when the removal that the sweep has spawned has ended.
+sweep_starts() ->
+    true = cluster:poll(fun() -> barrel_p2p_job_starts:entries() =/= [] end, 10000, 10),
+    Sweep = fun() ->
+        receive
+            sweep -> barrel_p2p_job_sweep:run([], fun(_Queue) -> running end)
+        end
+    end,
+    Sweeper = spawn(Sweep),
+    1 = erlang:trace(Sweeper, true, [procs]),
+    Sweeper ! sweep,
+    receive
+        {trace, Sweeper, spawn, Remover, _Call} ->
+            Monitor = monitor(process, Remover),
+            receive
+                {'DOWN', Monitor, process, Remover, _Reason} -> ok
+            end
+    end.
 
 find_map_server() ->
     {ok, Pid} = barrel_p2p_map_sup:find_pid(barrel_p2p_map_sup:id(barrel_p2p_reminder_store:map())),

@@ -48,6 +48,7 @@ queue_test_() ->
         fun a_job_has_the_node_to_itself_after_two_deaths/0,
         fun three_deaths_set_a_job_aside_until_its_retry/0,
         fun a_stop_or_an_unreachable_node_is_no_death/0,
+        fun the_start_of_an_unreachable_node_stays_without_its_job/0,
         fun a_test_without_a_node_name_waits_for_no_copies/0,
         fun wrong_options_are_refused/0
     ],
@@ -452,6 +453,17 @@ a_stop_or_an_unreachable_node_is_no_death() ->
     ok = barrel_p2p_remembered:delete(cut@host),
     end_next(twice, ok),
     ?assertMatch(#{deaths := 3}, await_stored(thrice, set_aside)).
+
+the_start_of_an_unreachable_node_stays_without_its_job() ->
+    Map = barrel_p2p_reminder:map(),
+    ok = barrel_p2p_remembered:put(cut@host, 1),
+    add_started(key, [{cut@host, running}, {gone@host, running}]),
+    ok = barrel_p2p_queue:cancel(q, key),
+    start_worker(#{}),
+    await(fun() -> length(barrel_p2p_map:keys(Map)) < 2 end),
+    ?assertMatch([{starts, q, cut@host, _, _}], barrel_p2p_map:keys(Map)),
+    ok = barrel_p2p_remembered:delete(cut@host),
+    await(fun() -> barrel_p2p_map:keys(Map) =:= [] end).
 
 %% Adds a job that other VMs have begun.
 add_started(Key, Starts) ->
