@@ -1,4 +1,4 @@
-//! All `unsafe` code of the project.
+//! All `unsafe` code of this crate.
 
 #[cfg(target_os = "linux")]
 pub(crate) mod allocator;

@@ -20,7 +20,7 @@
 //! identity       keys, trust, tokens and the hello
 //! util           files, panics, threads and the limit on log entries
 //! ```
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod config;
 mod congestion;

@@ -80,24 +80,29 @@ impl Overflows {
     }
 }
 
+/// An emulator such as qemu answers with the first field only, which gives `None`.
 #[cfg(target_os = "linux")]
-#[allow(
-    unreachable_pub,
-    reason = "the macro of nix declares the option as public"
-)]
+#[allow(unsafe_code, reason = "the getsockopt of nix panics on a short answer")]
 fn count_drops(udp: &UdpIo) -> Option<u32> {
-    use nix::{getsockopt_impl, libc, sockopt_impl};
+    use std::os::fd::AsRawFd;
+
+    use nix::libc::{SO_MEMINFO, SOL_SOCKET, getsockopt, socklen_t};
 
     const SK_MEMINFO_DROPS: usize = 8;
-    sockopt_impl!(
-        MemInfo,
-        GetOnly,
-        libc::SOL_SOCKET,
-        libc::SO_MEMINFO,
-        [u32; SK_MEMINFO_DROPS + 1]
-    );
-    let info = nix::sys::socket::getsockopt(&udp.descriptor(), MemInfo).ok()?;
-    Some(info[SK_MEMINFO_DROPS])
+    let mut fields = [0_u32; SK_MEMINFO_DROPS + 1];
+    let capacity = socklen_t::try_from(size_of_val(&fields)).ok()?;
+    let mut length = capacity;
+    // SAFETY: the kernel writes at most `length` bytes, which is the size of `fields`.
+    let status = unsafe {
+        getsockopt(
+            udp.descriptor().as_raw_fd(),
+            SOL_SOCKET,
+            SO_MEMINFO,
+            fields.as_mut_ptr().cast(),
+            &raw mut length,
+        )
+    };
+    (status == 0 && length == capacity).then_some(fields[SK_MEMINFO_DROPS])
 }
 
 #[cfg(not(target_os = "linux"))]
