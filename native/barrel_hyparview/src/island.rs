@@ -21,7 +21,8 @@ pub(crate) struct Surroundings<P> {
     views: BTreeMap<P, Vec<P>>,
     /// Whether this node's view has changed since it reported that view.
     is_report_due: bool,
-    /// The peers that this node has asked for its island, in this period and with this view.
+    /// The peers that this node has asked for its island in this period. They stay when the view
+    /// changes, or a full node would evict one peer for another, and ask both in turn for ever.
     asked: BTreeSet<P>,
 }
 
@@ -38,7 +39,6 @@ impl<P: Peer> Surroundings<P> {
     pub(crate) fn handle_change(&mut self, neighbor: P) {
         self.views.remove(&neighbor);
         self.is_report_due = true;
-        self.forget_requests();
     }
 
     /// An empty list is no report, because the view of a neighbour has at least this node.

@@ -112,6 +112,39 @@ fn links_are_symmetric_when_all_is_quiet() {
     outcome.unwrap_or_else(|failure| panic!("{}", explain(failure)));
 }
 
+/// Node 0 has two slots and three peers that know no other node. Each that it asks evicts another.
+#[test]
+fn a_full_island_does_not_swap_its_neighbours_for_ever() {
+    use Step::{Close, Deliver, Fail, Forget, Join, Leave, Size, Wait};
+
+    let steps = vec![
+        Join(13, 200),
+        Wait(0),
+        Leave(79),
+        Size(0),
+        Forget(0, 0),
+        Deliver(0),
+        Join(41, 44),
+        Deliver(160),
+        Size(0),
+        Join(7, 0),
+        Size(0),
+        Fail(0),
+        Forget(1, 0),
+        Deliver(18),
+        Join(47, 29),
+        Forget(0, 0),
+        Close(0),
+        Close(0),
+        Size(95),
+        Close(0),
+        Close(0),
+        Join(25, 151),
+        Size(1),
+    ];
+    run((Kind::Shipped, 5, steps)).unwrap();
+}
+
 #[cfg(feature = "mutants")]
 mod mutants {
     use barrel_base::Mutant;
