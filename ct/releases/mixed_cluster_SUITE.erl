@@ -623,13 +623,16 @@ fail_and_retry_job(Queue, Failing, Other) ->
     ok = cluster:call(Other, barrel_p2p_reminder, retry, [Queue, bad]),
     cluster:await_equal(Failing, {barrel_p2p_reminder, get, [Queue, bad]}, not_found, ?WAIT_MS).
 
-%% `compat_SUITE' moves entities between the versions with orderly stops.
+%% `compat_SUITE' moves entities between the versions with orderly stops. The rules compare whole
+%% seconds, so a founder that has only just begun would yield.
 a_founder_keeps_its_states_when_a_stale_released_node_arrives(Config) ->
     Old = histories_SUITE:start(Config, a, [], compat_nodes:old(Config)),
     ok = histories_SUITE:write_old(Old),
     ok = cluster:stop(Old, sigkill),
     New = histories_SUITE:start(Config, c, [Old]),
     _ = histories_SUITE:write_new(New),
+    #{serves := {History, _Seconds}} = cluster:call(New, histories_SUITE, describe, []),
+    cluster:await(New, fun() -> histories_SUITE:has_served(History, 5) end, ?WAIT_MS),
     Old = histories_SUITE:start(Config, a, [New], compat_nodes:old(Config)),
     _ = cluster:call(New, barrel_p2p, drain, [#{timeout => 0}]),
     IsMoved = fun() ->
