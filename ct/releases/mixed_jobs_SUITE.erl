@@ -106,7 +106,10 @@ a_start_that_a_released_node_leaves_behind_is_removed(Config) ->
     ok = cluster:kill(Killed),
     cluster:await_equal(Old, {barrel_p2p_reminder, list, [1]}, [], ?WAIT_MS),
     lists:foreach(fun(Key) -> await_attempts(Old, Key, [1, 1]) end, Keys),
-    await_no_entries([Old, start(Config, c, current, [Old])]).
+    New = start(Config, c, current, [Old]),
+    %% the starts of a node stay while it is only unreachable
+    cluster:await_equal(New, {barrel_p2p, forget, [Killed]}, ok, ?WAIT_MS),
+    await_no_entries([Old, New]).
 
 %%%===================================================================
 %%% Steps
