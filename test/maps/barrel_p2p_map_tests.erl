@@ -443,12 +443,13 @@ slow_file(Vm) ->
     ok = test_vm:call(Vm, application, stop, [barrel_p2p]),
     {ok, _} = test_vm:call(Vm, application, ensure_all_started, [barrel_p2p]),
     Open = fun() ->
-        Gate = spawn(fun() -> register(gate, self()), receive open -> ok end end),
+        Gate = spawn(fun() -> receive open -> ok end end),
+        true = register(gate, Gate),
         spawn(fun() -> {ok, _} = barrel_p2p:new_map(slow, #{persist => true, validator => {?MODULE, waits_for_gate}}) end),
         Gate
     end,
     Gate = test_vm:call(Vm, erlang, apply, [Open, []]),
-    await(fun() -> element(1, test_vm:call(Vm, barrel_p2p_map_sup, find, [slow])) =:= ok end),
+    await(fun() -> test_vm:call(Vm, barrel_p2p_map_sup, find, [slow]) =/= error end),
     ?assertMatch({error, {disk, _}}, call(Vm, map_get, [slow, k])),
     ?assertEqual(ok, test_vm:call(Vm, barrel_p2p_map_sup, await_files, [50])),
     ?assertMatch({error, {disk, _}}, call(Vm, map_get, [slow, unknown])),
