@@ -93,7 +93,8 @@ voters() ->
     barrel_p2p_voter_roster:grantors() -- [node()].
 
 is_counted(Node) ->
-    barrel_p2p_remembered:is_voter(Node) andalso not lists:member(Node, barrel_p2p_voter_roster:refused()).
+    Uncounted = barrel_p2p_voter_roster:refused() ++ barrel_p2p_voter_roster:on_probation(),
+    barrel_p2p_remembered:is_voter(Node) andalso not lists:member(Node, Uncounted).
 
 collect(_Alias, {0, _Open}, _Deadline, Reachable) ->
     {ok, lists:usort(Reachable)};

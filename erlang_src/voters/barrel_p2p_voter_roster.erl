@@ -12,12 +12,12 @@
 
 %% API
 -export([participants/0, grantors/0, departing/0, draining/0, working/0]).
--export([announcements/0, refused/0, unadmitted/0, dropped/0, since/2]).
+-export([announcements/0, refused/0, on_probation/0, unadmitted/0, dropped/0, since/2]).
 %% Internal
 -export([create_table/0, announce/1, restore/3, own_facts/0, update/1]).
 
 %% {participants | grantors | departing | draining | working, [node()]}, the `announcements' of the
-%% others, the `announcement' and the `admission' of this node, and what is derived from that
+%% others, the `announcement', `admission' and `probation' of this node, and what is derived from that
 -define(TABLE, ?MODULE).
 %% Not an atom, because an older node that has reached `max_remote_atoms' would refuse the entry.
 -define(FOLLOWS_HOLDERS, <<"follows_holders">>).
@@ -31,10 +31,11 @@
 participants() ->
     read(participants, []).
 
-%% @doc Returns the voters among the {@link participants/0}, without the {@link refused/0} ones.
+%% @doc Returns the voters among the {@link participants/0}, without the {@link refused/0} ones and
+%% those {@link on_probation/0}.
 -spec grantors() -> [node()].
 grantors() ->
-    read(grantors, []).
+    read(grantors, []) -- on_probation().
 
 %% @doc Returns the other participants that drain or leave.
 -spec departing() -> [node()].
@@ -60,6 +61,14 @@ announcements() ->
 -spec refused() -> [node()].
 refused() ->
     read(refused, []).
+
+%% @doc Returns the new voters whose refusal has just ended, which may include this node.
+-spec on_probation() -> [node()].
+on_probation() ->
+    barrel_p2p_voter_probation:list(barrel_p2p_time:now_ms(), read_probation()).
+
+read_probation() ->
+    read(probation, barrel_p2p_voter_probation:new()).
 
 %% @doc Returns the voters that have never been admitted, which may include this node.
 -spec unadmitted() -> [node()].
@@ -126,6 +135,7 @@ update(Entries) ->
     Refused = barrel_p2p_voter_admission:refused(update_admission(Entries)),
     true = ets:insert(?TABLE, [
         {refused, Refused},
+        {probation, update_probation(Refused)},
         {participants, Participants},
         {grantors, lists:filter(fun barrel_p2p_remembered:is_voter/1, Participants) -- Refused},
         {departing, [Node || {Node, Entry} <- Entries, is_departing(Entry)]},
@@ -134,6 +144,11 @@ update(Entries) ->
     ]),
     Announcements = [{Node, barrel_p2p_majority_entry:decode(Node, Entry)} || {Node, Entry} <- Entries],
     replace(announcements, maps:from_list(Announcements), [barrel_p2p_majority], roster_changed).
+
+update_probation(Refused) ->
+    Unadmitted = unadmitted(),
+    New = [Node || Node <- Refused, lists:member(Node, Unadmitted)],
+    barrel_p2p_voter_probation:update(barrel_p2p_time:now_ms(), New, read_probation()).
 
 update_admission(Entries) ->
     Peers = [
