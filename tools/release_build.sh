@@ -17,6 +17,7 @@ releases=(
     c2d19adbfb2ba81ac0c206522e830ad378e6ae1c
     a35b11cc74a324c6edb5d121c2870d7433b555e7
     c83933ae44754691a766a44f978309ff0f6ff2af
+    eae519ad33dac048023a38c3f91a59e792ccf7d4
 )
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
 cache=$(realpath -m -- "${BARREL_P2P_RELEASE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/released}")
