@@ -50,9 +50,10 @@ compile_driver() {
     local flags=(-O2 -D_GNU_SOURCE -U_FORTIFY_SOURCE -fvisibility=hidden) vtime=$root/histories/vtime
     mkdir "$work/ebin"
     ln -s "$(erl -noinput -eval 'io:put_chars(code:root_dir()), halt().')" "$work/otp"
-    cc "${flags[@]}" -o "$work/conductor" "$vtime/conductor.c" "$vtime/world.c"
+    cc "${flags[@]}" -o "$work/conductor" "$vtime"/{conductor,lines,world}.c
+    cc "${flags[@]}" -o "$work/power_cut" "$vtime"/{power_cut,undo_log,world}.c
     flags+=(-shared -fPIC -ftls-model=initial-exec -pthread)
-    cc "${flags[@]}" -o "$work/preload.so" "$vtime"/preload_*.c "$vtime/world.c" -ldl
+    cc "${flags[@]}" -o "$work/preload.so" "$vtime"/preload_*.c "$vtime"/{undo_log,world}.c -ldl
     cc -O2 -shared -fPIC -o "$work/ordinary_buffers.so" "$root/ct/support/ordinary_buffers.c"
     cc "${flags[@]}" -I "$work/otp/usr/include" -o "$work/ebin/journal_nif.so" "$vtime/journal_nif.c" "$vtime/world.c"
     erlc +deterministic -pa "$library/ebin" -o "$work/ebin" "$root"/histories/*/*.erl

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The machines of a world. Each has a network namespace on one bridge, and a small disk in memory.
+%%% @doc The machines of a world. Each has a network namespace on one bridge, and a disk in memory.
 %%%
 %%% All of that is below a private `/run', so the paths that a VM sees are equal in every run, and
 %%% nothing outlives the world.
@@ -9,13 +9,17 @@
 
 %% API
 -export([create_site/1, create/2, address/1, path/2, code_path/1, block/3, heal/1, change_disk/3]).
--export([start_erl/4, read_output/2, resident_kib/2, max_host/0]).
+-export([start_erl/4, read_output/2, resident_kib/2, max_host/0, cut_power/2, set_name/2]).
 
 -type world() :: history_world:world().
 -type host() :: history_world:host().
 -type side() :: {only | all_but, [host()]}.
 
--define(MAX_HOST, 20).
+-define(MAX_HOST, 40).
+%% Only the contents of a disk take memory.
+-define(DISK_SIZE, "1g").
+-define(HOSTS_FILE, "/run/hosts").
+-define(SERVICE_NAME, "pods.test").
 
 -spec max_host() -> host().
 max_host() ->
@@ -24,13 +28,28 @@ max_host() ->
 -spec create_site(world()) -> ok.
 create_site(World) ->
     run(World, [
-        "mount -t tmpfs -o mode=700 site /run",
+        "mount -t tmpfs -o mode=700,noatime site /run",
         "mkdir /run/code",
         "mount --no-canonicalize --bind . /run/code",
-        "echo '{lookup, [file]}.' >/run/inetrc",
+        ["echo '{lookup, [file]}. {hosts_file, \"", ?HOSTS_FILE, "\"}.' >/run/inetrc"],
         "hostname site.test",
         "ip link add lan type bridge mcast_snooping 0",
         "ip link set lan up"
+    ]),
+    set_name(World, []).
+
+%% @doc Lets the name "pods.test" resolve to the addresses of these hosts, on all machines. A running
+%% VM sees the change after at most five seconds.
+%%
+%% `inet_db' reads the file again when any of its attributes differs, and the real clock must not decide
+%% that. So each version is a new inode, and `/run' keeps no times of access.
+-spec set_name(world(), [host()]) -> ok.
+set_name(World, Hosts) ->
+    Lines = [[address(Host), " ", ?SERVICE_NAME, "\n"] || Host <- Hosts],
+    New = [?HOSTS_FILE, ".new"],
+    run(World, [
+        ["printf '127.0.0.1 localhost\n", Lines, "' >", New],
+        ["mv ", New, " ", ?HOSTS_FILE]
     ]).
 
 %% @doc Creates a machine. It has no ARP, IPv6 or limit of ICMP, whose timers follow the real clock.
@@ -49,16 +68,17 @@ create(World, Host) ->
     ],
     Sysctls = "net.ipv6.conf.default.disable_ipv6=1 net.ipv4.icmp_ratemask=0",
     run(World, [
-        ["mkdir -p ", path(Host, "disk")],
+        ["mkdir -p ", path(Host, "disk"), " ", path(Host, "undo")],
         ["cd ", path(Host, "")],
-        "mount -t tmpfs -o size=96m,mode=700 disk disk",
+        ["mount -t tmpfs -o size=", ?DISK_SIZE, ",mode=700 disk disk"],
         "touch net output",
         ["unshare --net=net sysctl --quiet --ignore ", Sysctls],
         ["printf '", Interface, Neighbours, "' | nsenter --net=net ip -batch -"],
         ["ip link set host", Number, " master lan up"],
         await_output(["ip -details link show host", Number], "state forwarding"),
         await_output("nsenter --net=net ip link show eth0", "state UP")
-    ]).
+    ]),
+    history_world:add_host(World, Host, address(Host), path(Host, "net")).
 
 await_output(Command, Text) ->
     ["until ", Command, " | grep -q '", Text, "'; do sleep 0.01; done"].
@@ -96,13 +116,35 @@ heal(World) ->
 %% @doc `backup' and `restore' are the commands of the manual.
 -spec change_disk(world(), host(), fill | free | wipe | backup | restore) -> ok.
 change_disk(World, Host, Action) ->
-    run(World, [["cd ", path(Host, "disk")], disk_command(Action)]).
+    run(World, [["cd ", path(Host, "disk")] | disk_commands(Action)]).
 
-disk_command(fill) -> "! cat /dev/zero >>filler";
-disk_command(free) -> "rm -f filler";
-disk_command(wipe) -> "rm -rf node";
-disk_command(backup) -> "mkdir -p node; tar --exclude maps/raft -cf ../backup.tar node";
-disk_command(restore) -> "rm -rf node filler; tar -xpf ../backup.tar".
+%% A disk shrinks before it is filled, so that costs neither time nor memory.
+disk_commands(fill) -> [resize_disk(["$((", used_bytes(), " + 1))"]), "! cat /dev/zero >>filler"];
+disk_commands(free) -> ["rm -f filler", resize_disk(?DISK_SIZE)];
+disk_commands(wipe) -> ["rm -rf node"];
+disk_commands(backup) -> ["mkdir -p node", "tar --exclude maps/raft -cf ../backup.tar node"];
+disk_commands(restore) -> disk_commands(free) ++ ["rm -rf node", "tar -xpf ../backup.tar"].
+
+%% @doc Returns each file on the disk of a host to its last completed sync. Names, renames and removals
+%% stay. The host must have no VM.
+-spec cut_power(world(), host()) -> ok.
+cut_power(World, Host) ->
+    %% The old contents may need more room than a full disk has. That disk is then full again.
+    run(World, [
+        ["cd ", path(Host, "disk")],
+        "size=$(($(stat -f -c '%b * %S' .)))",
+        resize_disk(?DISK_SIZE),
+        [code_path("power_cut"), " . ../undo"],
+        "find ../undo -type f -delete",
+        ["used=", used_bytes()],
+        resize_disk("$((used > size ? used : size))")
+    ]).
+
+resize_disk(Size) ->
+    ["mount -o remount,size=", Size, " disk \"$PWD\""].
+
+used_bytes() ->
+    "$(($(stat -f -c '(%b - %f) * %S' .)))".
 
 %% @doc Starts a small VM that runs {@link shop_console}, and returns its number.
 -spec start_erl(world(), host(), Variables :: [{string(), iodata()}], Flags :: [iodata()]) ->
@@ -117,6 +159,8 @@ start_erl(World, Host, Variables, Flags) ->
         {"TZ", "UTC"},
         {"ERL_INETRC", "/run/inetrc"},
         {"ERL_CRASH_DUMP_SECONDS", "0"},
+        {"VTIME_DISK", path(Host, "disk")},
+        {"VTIME_UNDO", path(Host, "undo")},
         {"LD_PRELOAD", [code_path("preload.so"), ":", code_path("ordinary_buffers.so")]}
     ],
     Words = [

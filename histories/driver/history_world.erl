@@ -11,18 +11,21 @@
 %% API
 -export([start_link/3, stop/1, now/1, epoch_ms/0, sleep/2, skip/2, await/3, shell/3, record/3]).
 -export([start_vm/3, kill/2, set_state/3, set_clock/3, state/2, cast/3, call/4, await_exits/3]).
+-export([add_host/4, set_line/3, set_disk/3]).
 %% Callbacks
 -export([init/1, handle_call/3, handle_cast/2]).
 
--export_type([world/0, host/0, entry/0, result/0]).
+-export_type([world/0, host/0, entry/0, result/0, line/0]).
 
 -type world() :: pid().
 -type host() :: non_neg_integer().
 -type entry() :: {Ms :: non_neg_integer(), host(), Fact :: term()}.
 -type call() :: {module(), atom(), [term()]}.
 -type result() :: {ok, term()} | {error, term()}.
+-type line() :: #{loss := Percent :: number(), late := Percent :: number(), delay_ms := number()}.
 
 -define(NANOS_PER_MS, 1000000).
+-define(MILLIONTHS_PER_PERCENT, 10000).
 %% The world runs in slices, so that one limit of real time suits every wait.
 -define(SLICE_MS, 1000).
 -define(REAL_LIMIT_MS, 120000).
@@ -117,6 +120,29 @@ set_state(World, Host, VmState) ->
 set_clock(World, Host, OffsetMs) ->
     request(World, {set_clock, Host, OffsetMs}).
 
+%% @doc Registers the address and the network namespace of a host, before its first VM starts.
+-spec add_host(world(), host(), Address :: string(), Namespace :: file:filename()) -> ok.
+add_host(World, Host, Address, Namespace) ->
+    request(World, {configure_host, $h, Host, 0, [Address, " ", Namespace]}).
+
+%% @doc Sets the faults of the UDP datagrams between a host and all others, in both directions and also
+%% for its later VMs. `loss' percent are dropped, and another `late' percent are delayed by up to
+%% `delay_ms'. Zeros end the faults.
+-spec set_line(world(), host(), line()) -> ok.
+set_line(World, Host, #{loss := Loss, late := Late, delay_ms := DelayMs}) ->
+    Line = <<
+        (round(Loss * ?MILLIONTHS_PER_PERCENT)):32/native,
+        (round(Late * ?MILLIONTHS_PER_PERCENT)):32/native,
+        (round(DelayMs * ?NANOS_PER_MS)):64/native
+    >>,
+    request(World, {configure_host, $l, Host, 0, Line}).
+
+%% @doc Lets each sync of a host take 0.9 to 1.1 times `SyncMs', also in its later VMs. 0 restores the
+%% `delays' of the plan.
+-spec set_disk(world(), host(), SyncMs :: number()) -> ok.
+set_disk(World, Host, SyncMs) ->
+    request(World, {configure_host, $w, Host, round(SyncMs * ?NANOS_PER_MS), <<>>}).
+
 -spec state(world(), host()) -> running | paused | down.
 state(World, Host) ->
     request(World, {state, Host}).
@@ -184,7 +210,7 @@ handle_request({record, Host, Fact}, State) ->
 handle_request({start_vm, Host, Script}, #state{hosts = Hosts, vms = Vms} = State) ->
     Vm = map_size(Hosts) + 1,
     Added = State#state{hosts = Hosts#{Vm => Host}, vms = Vms#{Host => {Vm, running}}},
-    {_, Started} = command($s, Vm, 0, Script, apply_clock(Host, Added)),
+    {_, Started} = command($s, Vm, Host, Script, apply_clock(Host, Added)),
     {Vm, Started};
 handle_request({kill, Host}, #state{vms = Vms} = State) ->
     #{Host := {Vm, _}} = Vms,
@@ -198,6 +224,9 @@ handle_request({set_state, Host, VmState}, #state{vms = Vms} = State) ->
     end;
 handle_request({set_clock, Host, OffsetMs}, #state{clocks = Clocks} = State) ->
     {ok, apply_clock(Host, State#state{clocks = Clocks#{Host => OffsetMs}})};
+handle_request({configure_host, Kind, Host, Number, Text}, State) ->
+    {_Output, Next} = command(Kind, Host, Number, Text, State),
+    {ok, Next};
 handle_request({state, Host}, #state{vms = Vms} = State) ->
     case Vms of
         #{Host := {_, VmState}} -> {VmState, State};

@@ -14,6 +14,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/personality.h>
@@ -21,6 +22,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "lines.h"
 #include "world.h"
 
 /* Also fits into an empty pipe. */
@@ -67,6 +69,7 @@ static void create_world(void) {
     if (personality(ADDR_NO_RANDOMIZE) < 0)
         fail("random addresses cannot be turned off");
     world_map();
+    world->next_due = NEVER;
     self = world_add_thread(CONDUCTOR);
     signal(SIGCHLD, handle_child_signal);
 }
@@ -88,6 +91,7 @@ static void reap_running_vm(void) {
     if (vm != CONDUCTOR && waitpid(processes[vm].pid, &status, WNOHANG) > 0) {
         remove_vm(vm, status);
         world->running = CONDUCTOR;
+        self->continues_at = world->now;
     }
 }
 
@@ -109,10 +113,14 @@ static void await_switch(void) {
     world_await_exiting_thread();
 }
 
+/* An answer or the exit of a VM ends the run earlier. */
 static void run_until(nanos time) {
     self->continues_at = time;
-    world_switch_to(world_advance());
-    await_switch();
+    do {
+        lines_send_due_datagrams();
+        world_switch_to(world_advance());
+        await_switch();
+    } while (world->now < self->continues_at);
 }
 
 static void set_last_pid(int pid) {
@@ -121,11 +129,12 @@ static void set_last_pid(int pid) {
         fail("the next pid of the namespace cannot be set");
 }
 
-static void start_vm(int vm, const char *command) {
+static void start_vm(int vm, int host, const char *command) {
     int input[2];
     if (pipe2(input, O_CLOEXEC) != 0)
         fail("a pipe cannot be created");
     set_last_pid(FIRST_PID + vm * PIDS_PER_VM % PID_RANGE);
+    world->vms[vm].host = host;
     world->vms[vm].rng = next_random(&world->rng);
     self->continues_at = world->now;
     world_switch_to(world_add_thread(vm));
@@ -158,6 +167,19 @@ static void run_shell(const char *command) {
     world_report(pclose(shell) == 0 ? 'd' : 'f', CONDUCTOR, output, size);
 }
 
+static int check_host(int64_t host) {
+    if (host < 0 || host >= MAX_HOSTS)
+        fail("the number of a host is not below MAX_HOSTS");
+    return host;
+}
+
+static void set_line(int host, const char *bytes) {
+    struct line line;
+    memcpy(&line, bytes, sizeof line);
+    lines_set(host, line);
+}
+
+/* The commands 'h', 'l' and 'w' have a host in the place of the VM. */
 static void run_command(struct header command, const char *text, size_t size) {
     switch (command.kind) {
     case 'x':
@@ -170,7 +192,7 @@ static void run_command(struct header command, const char *text, size_t size) {
         world->now += command.number;
         break;
     case 's':
-        start_vm(command.vm, text);
+        start_vm(command.vm, check_host(command.number), text);
         break;
     case 'k':
         kill_vm(command.vm);
@@ -180,6 +202,15 @@ static void run_command(struct header command, const char *text, size_t size) {
         break;
     case 'c':
         world->vms[command.vm].wall_offset = command.number;
+        break;
+    case 'h':
+        lines_add_host(check_host(command.vm), text);
+        break;
+    case 'l':
+        set_line(check_host(command.vm), text);
+        break;
+    case 'w':
+        world->hosts[check_host(command.vm)].sync_time = command.number;
         break;
     case 'i':
         if (write(processes[command.vm].input, text, size) != (ssize_t)size)

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The library that is preloaded into each VM. It replaces the functions of glibc that wait, read a
- * clock or return random bytes. Sockets and files stay those of the kernel. In any other program,
- * such as the script `erl`, each function calls its original. */
+ * clock or return random bytes. Sockets and files stay those of the kernel, but sends and writes
+ * pass the faults of the line and the disk. In any other program, such as the script `erl`, each
+ * function acts as its original. */
 #ifndef PRELOAD_H
 #define PRELOAD_H
 
@@ -38,6 +39,24 @@ int wake_address(const void *address, int most);
 
 /* Lets a microsecond pass, so that a loop which polls the clock ends. */
 void charge_clock_reading(void);
+
+/* A write may wake a program that the VM has started, so `await_programs` follows each. */
+struct msghdr;
+void notice_program_start(const struct msghdr *message);
+void await_programs(void);
+
+/* The offset of a write that uses the position of its descriptor. */
+enum { AT_POSITION = -1 };
+
+/* Saves the length of a file and a range of its bytes, before a call changes them. Returns false,
+ * and does nothing, unless the descriptor is a regular file on the disk of the host. */
+bool log_change(int file, off_t offset, size_t size);
+/* Syncs the file if it was opened with O_SYNC or O_DSYNC. That takes time only on a slow disk. */
+void finish_logged_write(int file);
+
+static inline struct host *own_host(void) {
+    return &world->hosts[world->vms[self->vm].host];
+}
 
 nanos to_nanos(const struct timespec *time);
 /* Both return NEVER for NULL. */

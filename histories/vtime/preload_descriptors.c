@@ -98,18 +98,3 @@ EXPORT ssize_t read(int descriptor, void *buffer, size_t size) {
     }
     return to_libc_result(KERNEL(read, descriptor, buffer, size, 0));
 }
-
-/* The disks are in memory, so a sync only takes time. It also replaces the host's time of the file. */
-EXPORT int fsync(int descriptor) {
-    if (self == NULL)
-        return ORIGINAL(fsync)(descriptor);
-    struct timespec now;
-    clock_gettime(CLOCK_REALTIME, &now);
-    futimens(descriptor, (struct timespec[]){now, now});
-    wait_until(world_time_within(world->disk_delay));
-    return 0;
-}
-
-EXPORT int fdatasync(int descriptor) {
-    return fsync(descriptor);
-}

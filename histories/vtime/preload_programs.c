@@ -8,7 +8,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
-#include <sys/uio.h>
 #include <unistd.h>
 
 #include "preload.h"
@@ -55,7 +54,9 @@ static void add_process_tree(pid_t pid, struct activity *activity) {
 }
 
 /* One process may wake another during a scan, so two scans must agree. */
-static void await_programs(void) {
+void await_programs(void) {
+    if (self == NULL || !has_programs)
+        return;
     struct activity previous = {0};
     for (;;) {
         struct activity current = {0};
@@ -70,12 +71,6 @@ static void await_programs(void) {
     }
 }
 
-static ssize_t finish_write(long result) {
-    if (self != NULL && has_programs)
-        await_programs();
-    return to_libc_result(result);
-}
-
 /* A VM forks only once. */
 EXPORT pid_t fork(void) {
     child_setup = ORIGINAL(fork)();
@@ -85,17 +80,8 @@ EXPORT pid_t fork(void) {
 }
 
 /* ERTS starts a program by sending its pipes to erl_child_setup. */
-EXPORT ssize_t sendmsg(int socket, const struct msghdr *message, int flags) {
+void notice_program_start(const struct msghdr *message) {
     const struct cmsghdr *control = CMSG_FIRSTHDR(message);
     if (control != NULL && control->cmsg_level == SOL_SOCKET && control->cmsg_type == SCM_RIGHTS)
         has_programs = true;
-    return finish_write(KERNEL(sendmsg, socket, message, flags, 0));
-}
-
-EXPORT ssize_t write(int descriptor, const void *bytes, size_t size) {
-    return finish_write(KERNEL(write, descriptor, bytes, size, 0));
-}
-
-EXPORT ssize_t writev(int descriptor, const struct iovec *parts, int count) {
-    return finish_write(KERNEL(writev, descriptor, parts, count, 0));
 }

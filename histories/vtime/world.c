@@ -49,14 +49,14 @@ void world_map(void) {
         fail("the world cannot be mapped");
 }
 
-static int64_t random_up_to(int64_t most) {
+int64_t world_random_up_to(int64_t most) {
     return next_random(&world->rng) % (most + 1);
 }
 
 nanos world_time_within(nanos delay) {
-    nanos time = world->now + random_up_to(delay);
-    if (random_up_to(DELAYS_PER_STALL) == 0)
-        time += random_up_to(world->stall);
+    nanos time = world->now + world_random_up_to(delay);
+    if (world_random_up_to(DELAYS_PER_STALL) == 0)
+        time += world_random_up_to(world->stall);
     return time;
 }
 
@@ -102,8 +102,14 @@ struct thread *world_advance(void) {
         if (is_earlier && thread->exists && !world->vms[thread->vm].is_paused)
             earliest = thread;
     }
-    if (earliest->continues_at > world->now)
-        world->now = earliest->continues_at;
+    nanos time = earliest->continues_at;
+    /* The conductor sends the late datagrams. */
+    if (world->next_due < time) {
+        earliest = &world->threads[CONDUCTOR];
+        time = world->next_due;
+    }
+    if (time > world->now)
+        world->now = time;
     return earliest;
 }
 

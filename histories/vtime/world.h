@@ -29,7 +29,13 @@ typedef int64_t nanos;
 #define WAKE_DELAY (30 * MICROSECOND)
 
 /* A VM has about 15 threads. Each start of a VM takes a new number. */
-enum { MAX_THREADS = 512, MAX_VMS = 1024 };
+enum { MAX_THREADS = 1024, MAX_VMS = 1024, MAX_HOSTS = 64 };
+
+/* The payload that fits the MTU. While MAX_LATE datagrams are late, all others are on time. */
+enum { MAX_DATAGRAM = 1472, MAX_LATE = 8192 };
+
+enum { MILLION = 1000000 };
+enum { NO_HOST = -1 };
 
 /* The descriptors that each VM inherits: the shared memory, an epoll set of all descriptors for
  * which a thread has waited, and the pipe to the driver. */
@@ -52,7 +58,40 @@ struct thread {
     pthread_t handle;
 };
 
+/* The faults of the datagrams that a host sends or receives. `history_world` writes this layout. */
+struct line {
+    int32_t lost_per_million;
+    int32_t late_per_million;
+    /* The longest delay of a late datagram. */
+    nanos delay;
+};
+
+/* Addresses and ports have the byte order of the network. */
+struct host {
+    uint32_t address;
+    struct line line;
+    /* The mean time of a sync on a slow disk, or else 0. */
+    nanos sync_time;
+};
+
+struct route {
+    int from;
+    int to;
+    uint16_t from_port;
+    uint16_t to_port;
+    /* Has the bits of ECN, without which QUIC would stop using it. */
+    uint8_t tos;
+};
+
+struct late_datagram {
+    nanos due;
+    struct route route;
+    size_t size;
+    char bytes[MAX_DATAGRAM];
+};
+
 struct vm {
+    int host;
     bool is_paused;
     /* The wall clock of the VM, minus the clock of the world. */
     nanos wall_offset;
@@ -73,6 +112,14 @@ struct world {
     int thread_limit;
     struct thread threads[MAX_THREADS];
     struct vm vms[MAX_VMS];
+    struct host hosts[MAX_HOSTS];
+    /* The number of the latest change in any undo log. */
+    uint64_t file_changes;
+    bool has_faulty_line;
+    /* No late datagram is due before this time. */
+    nanos next_due;
+    int late_count;
+    struct late_datagram late[MAX_LATE];
 };
 
 /* Begins each packet to or from the driver. `size` is big-endian, and counts the bytes after it. */
@@ -93,7 +140,12 @@ long kernel_call(long number, long a, long b, long c, long d, long e, long f);
 _Noreturn void fail(const char *what);
 uint64_t next_random(uint64_t *rng);
 
+static inline bool is_faulty(const struct line *line) {
+    return line->lost_per_million > 0 || line->late_per_million > 0;
+}
+
 void world_map(void);
+int64_t world_random_up_to(int64_t most);
 /* Returns a random time within `delay` from now, to which a stall is sometimes added. */
 nanos world_time_within(nanos delay);
 struct thread *world_add_thread(int vm);
