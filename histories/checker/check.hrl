@@ -5,8 +5,22 @@
 
 %% The end of what has not ended.
 -define(FOR_EVER, (1 bsl 58)).
-%% A write, the end of a run or a cancellation has reached all nodes after this time.
+%% A write, the end of a run or a cancellation has reached all nodes of its side after this time.
 -define(SPREAD_MS, 2000).
+%% The other nodes have taken over from one that they have lost.
+-define(FAILOVER_MS, 15000).
+%% The sides of a netsplit have found each other this long after its repair.
+-define(MERGE_MS, 20000).
+
+%% The callback of a list has begun a request.
+-record(serving, {
+    %% its place among all entries of the history
+    position :: pos_integer(),
+    ms :: integer(),
+    host :: history_world:host(),
+    %% the state that it has found
+    ids :: [shop:id()]
+}).
 
 -record(request, {
     id :: shop:id(),
@@ -16,13 +30,21 @@
     began :: integer(),
     ended :: integer(),
     %% `unanswered' if the VM has ended first
-    result :: term()
+    result :: term(),
+    servings = [] :: [#serving{}]
 }).
 
+%% One VM. It is first ready, begins to drain or stop, begins to stop, and exits.
 -record(life, {
     host :: history_world:host(),
     name :: node(),
+    version :: shop:version(),
+    %% the number of times that the disk of its host was replaced before
+    disk :: non_neg_integer(),
     from :: integer(),
+    ready :: integer(),
+    leaves :: integer(),
+    stops :: integer(),
     to :: integer()
 }).
 
@@ -30,7 +52,59 @@
     kind :: check_timeline:kind(),
     hosts = [] :: [history_world:host()],
     from :: integer(),
+    to :: integer(),
+    direction = both :: both | one_way
+}).
+
+%% The VMs that reach each other. A paused one is a side of its own.
+-record(side, {
+    hosts :: [history_world:host()],
+    %% those that have been ready, and whose disks work
+    fit :: [history_world:host()],
+    %% those of them that take children and jobs
+    workers :: [history_world:host()],
+    %% whether the side has most voters, most Raft servers, and what a node needs to begin its work
+    voters :: check_voters:certainty(),
+    servers :: check_voters:certainty(),
+    start :: check_voters:certainty()
+}).
+
+%% A period in which no side changes.
+-record(phase, {
+    from :: integer(),
+    to :: integer(),
+    sides :: [#side{}]
+}).
+
+%% The time that the sides of some hosts get to recover from a change.
+-record(shock, {
+    kind :: check_duty:shock(),
+    hosts :: [history_world:host()],
+    victims = [] :: [history_world:host()],
+    from :: integer(),
     to :: integer()
+}).
+
+%% A change of replicated data.
+-record(write, {
+    host :: history_world:host(),
+    began :: integer(),
+    ended :: integer(),
+    %% the disks that have it at its end
+    copies :: 0..2
+}).
+
+%% One attempt of a job or a reminder.
+-record(run, {
+    key :: shop:id() | replaced | {cron, pos_integer()},
+    host :: history_world:host(),
+    fence :: barrel_p2p:fence(),
+    attempt :: pos_integer(),
+    scheduled :: integer() | undefined,
+    began :: integer(),
+    ended :: integer(),
+    %% `killed' is the end of its process, and `died' that of its VM
+    result :: ok | {error, planned} | killed | died
 }).
 
 %% From the end of one check, or the start, to the end of the next.
@@ -51,5 +125,9 @@
     lives :: [#life{}],
     faults :: [#fault{}],
     episodes :: [#episode{}],
-    logs :: [{integer(), history_world:host(), logger:level(), binary()}]
+    logs :: [{integer(), history_world:host(), logger:level(), binary()}],
+    phases = [] :: [#phase{}],
+    shocks = [] :: [#shock{}],
+    duties = #{} :: check_duty:duties(),
+    links = #{} :: check_spread:links()
 }).

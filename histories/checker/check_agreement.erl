@@ -6,16 +6,25 @@
 -module(check_agreement).
 
 %% API
--export([findings/1, differences/2]).
+-export([differences/2]).
+%% Rule
+-export([verdicts/1, probes/0]).
 
 -include("check.hrl").
 
--spec findings(check_history:history()) -> [check_history:finding()].
-findings(#history{episodes = Episodes}) ->
+-spec probes() -> [check_history:kind()].
+probes() ->
+    Parts = [ready, members, nodes, services, global, rooms, listeners, map, jobs, reminders, unhealthy_raft_servers],
+    [{agreement, Part} || Part <- Parts].
+
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{episodes = Episodes}) ->
     [
-        {{agreement, Part}, Read, Details}
-     || #episode{read = Read, names = Names, views = Views} <- Episodes,
-        {Part, Details} <- differences(Names, Views)
+        [
+            [{{agreement, Part}, Read, Details} || {Part, Details} <- differences(Names, Views)],
+            [{held, {agreement, Part}} || {_Host, {ok, View}} <- Views, Part <- maps:keys(View)]
+        ]
+     || #episode{read = Read, names = Names, views = Views} <- Episodes
     ].
 
 %% @doc Compares the results of {@link shop_console:view/0} in a cluster of these nodes.
@@ -32,7 +41,7 @@ differences(Names, Results) ->
 
 expected(ready, _Names, _Views) ->
     ok;
-expected(unhealthy_servers, _Names, _Views) ->
+expected(unhealthy_raft_servers, _Names, _Views) ->
     [];
 expected(rooms, _Names, Views) ->
     lists:sort(lists:append([Rooms || #{local_rooms := Rooms} <- Views]));

@@ -1,73 +1,133 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A quorum has one leader, whose fences grow. Without a quorum, a singleton or a partition has
-%%% two children only in a netsplit. After the repair each has exactly one.
+%%% @doc Each side that must serve runs each singleton and partition. Two children of one overlap only
+%%% while their nodes are apart, and one stops when these have met.
 %%%
-%%% One risk remains, and is a finding too: if new nodes start beside both exact halves of a netsplit,
-%%% each half becomes a majority.
+%%% With a quorum, a singleton has a second child only around a pause, runs on no minority beyond its
+%%% lease, and has fences that grow.
 -module(check_children).
 
-%% API
--export([findings/1]).
+%% Rule
+-export([verdicts/1, probes/0]).
 
 -include("check.hrl").
 
+-import(check_history, [verdict/4]).
+
 %% After a pause, a child runs until its node has found the successor and it has stopped.
 -define(AFTER_PAUSE_MS, 2000).
--define(AFTER_NETSPLIT_MS, 30000).
+-define(LEASE_MS, 10000).
+%% The time without a child: after a crash, and in a move.
+-define(GAP_MS, 3000).
+-define(SLOW_GAP_MS, 10000).
 
 -record(child, {
     list :: shop_lists:name(),
     host :: history_world:host(),
-    fence :: barrel_p2p:fence(),
     from :: integer(),
     to :: integer()
 }).
 
--spec findings(check_history:history()) -> [check_history:finding()].
-findings(#history{entries = Entries, episodes = Episodes} = History) ->
-    Groups = check_history:group(#child.list, children(History)),
+-spec probes() -> [check_history:kind()].
+probes() ->
+    Problems = [two_children, no_child, not_one_child_at_rest],
+    [{singleton, fence_fell}, {singleton, runs_without_quorum}, {plain_singleton, rival_stays}, {ring, rival_stays}] ++
+        [{Kind, Problem} || Kind <- [singleton, plain_singleton, ring], Problem <- Problems].
+
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{entries = Entries, episodes = Episodes} = History) ->
+    Children = children(History),
+    Groups = check_history:group(#child.list, Children),
     Leases = [{Ms, Host, Fence} || {Ms, Host, {leads, Fence}} <- Entries],
-    Falls = [
-        {{singleton, fence_fell}, Ms, #{host => Host, after_host => Previous}}
-     || {{_, Previous, Higher}, {Ms, Host, Fence}} <- check_history:successive(Leases),
-        Fence < Higher orelse (Fence =:= Higher andalso Host =/= Previous)
-    ],
-    lists:flatten([
-        Falls,
-        [judge_overlaps(Children, History) || {_List, Children} <- Groups],
+    [
+        lists:map(fun judge_fences/1, check_history:successive(Leases)),
+        [judge_overlaps(OfList, History) || {_List, OfList} <- Groups],
+        [judge_gaps(List, proplists:get_value(List, Groups, []), History) || List <- list_children(History)],
+        judge_minorities([Child || #child{list = {singleton, _}} = Child <- Children], History),
         [judge_rest(Group, Episode) || Group <- Groups, Episode <- Episodes]
-    ]).
+    ].
+
+list_children(History) ->
+    Kinds = [Kind || Kind <- [singleton, plain_singleton, ring], check_history:has(Kind, History)],
+    [{Kind, Key} || Kind <- Kinds, Key <- shop_lists:keys(Kind)].
 
 children(#history{entries = Entries, lives = Lives}) ->
     Ends = maps:from_list([{Id, Ms} || {Ms, _, {child_ended, Id}} <- Entries]),
     [
-        #child{
-            list = List, host = Host, fence = Fence, from = Ms,
-            to = maps:get(Id, Ends, (check_timeline:life_at(Host, Ms, Lives))#life.to)
-        }
-     || {Ms, Host, {child_began, Id, List, Fence}} <- Entries
+        #child{list = List, host = Host, from = Ms, to = maps:get(Id, Ends, (check_timeline:life_at(Host, Ms, Lives))#life.to)}
+     || {Ms, Host, {child_began, Id, List, _Fence}} <- Entries
     ].
+
+judge_fences({{_, Previous, Before}, {Ms, Host, Fence}}) ->
+    Grows = Fence > Before orelse {Host, Fence} =:= {Previous, Before},
+    verdict({singleton, fence_fell}, Grows, Ms, #{host => Host, after_host => Previous}).
 
 judge_overlaps([], _History) ->
     [];
-judge_overlaps([#child{list = {Kind, Key}, host = Host, to = To} = Child | Later], History) ->
-    Rivals = lists:takewhile(fun(#child{from = From}) -> From < To end, Later),
-    Findings = [
-        {{Kind, two_children}, From, #{key => Key, hosts => [Host, Other]}}
-     || #child{host = Other, from = From} = Rival <- Rivals, not may_overlap(Child, Rival, History)
-    ],
-    [Findings | judge_overlaps(Later, History)].
+judge_overlaps([#child{list = {Kind, _}, to = To} = Child | Later], History) ->
+    Verdicts =
+        case lists:takewhile(fun(#child{from = From}) -> From < To end, Later) of
+            [] -> [{held, {Kind, two_children}} || Later =/= []];
+            Rivals -> [judge_overlap(Child, Rival, History) || Rival <- Rivals]
+        end,
+    [Verdicts | judge_overlaps(Later, History)].
 
-may_overlap(#child{list = {singleton, _}, host = Host} = Child, Rival, History) ->
-    IsPaused = fun(Ms) -> check_timeline:had([pause, skip], Host, Ms - ?AFTER_PAUSE_MS, Ms, History) end,
-    IsPaused(Rival#child.from) andalso IsPaused(min(Child#child.to, Rival#child.to));
-may_overlap(_Child, #child{from = From}, History) ->
-    check_timeline:had([netsplit], From - ?AFTER_NETSPLIT_MS, From, History).
+judge_overlap(#child{list = {singleton, _}, host = Host} = Child, #child{from = From} = Rival, History) ->
+    IsPaused = fun(Ms) -> check_timeline:had([pause, skip], [Host], Ms - ?AFTER_PAUSE_MS, Ms, History) end,
+    IsExcused = IsPaused(From) andalso IsPaused(min(Child#child.to, Rival#child.to)),
+    verdict({singleton, two_children}, IsExcused, From, #{hosts => [Host, Rival#child.host]});
+judge_overlap(#child{list = {Kind, Key}, host = Host} = Child, #child{host = Other, from = From} = Rival, History) ->
+    Overlap = [{From, min(Child#child.to, Rival#child.to)}],
+    Together = check_phases:stretches(fun(#side{hosts = Hosts}) -> lists:member(Other, Hosts) end, Host, History),
+    Settled = check_duty:periods(member, Host, in_failover, History),
+    Details = #{key => Key, hosts => [Host, Other]},
+    case check_periods:intersect(check_periods:intersect(Overlap, Together), Settled) of
+        [{From, _} | _] -> verdict({Kind, two_children}, false, From, Details);
+        [{Ms, _} | _] -> verdict({Kind, rival_stays}, false, Ms, Details);
+        [] -> verdict({Kind, rival_stays}, true, From, Details)
+    end.
+
+%% The first worker of each side stands for it.
+judge_gaps({Kind, Key} = List, Children, #history{lives = Lives} = History) ->
+    [
+        verdict({Kind, no_child}, Long =:= [], lists:min([From | [Ms || {Ms, _} <- Long]]), #{key => Key, host => Host, gaps => Long})
+     || Host <- lists:usort([Life#life.host || Life <- Lives]),
+        {From, _} = Period <- list_duties(Kind, Host, History),
+        Long <- [list_long_gaps(List, Host, Period, Children, History)]
+    ].
+
+list_duties(Kind, Host, #history{entries = Entries} = History) ->
+    {End, _, _} = lists:last(Entries),
+    Standing = check_phases:stretches(fun(#side{workers = Workers}) -> lists:sublist(Workers, 1) =:= [Host] end, Host, History),
+    Duties = check_duty:periods(check_stores:need(Kind), Host, recovered, History),
+    check_periods:intersect(check_periods:intersect(Duties, Standing), [{0, End}]).
+
+list_long_gaps({Kind, _Key}, Host, {From, To} = Period, Children, History) ->
+    Peers = check_phases:peers(Host, From, To - 1, History),
+    Running = [{Start, End} || #child{host = On, from = Start, to = End} <- Children, lists:member(On, Peers)],
+    IsLong = fun({Start, End}) ->
+        MayWait = check_duty:has_moves(Host, Start, End, History) orelse check_duty:is_slowed(Host, Start, End, History),
+        MayFail = Kind =:= ring andalso check_timeline:had([bad_version], Start, End, History),
+        End - Start > ?GAP_MS andalso not MayFail andalso
+            (not MayWait orelse End - Start > check_duty:allow(?SLOW_GAP_MS, Host, Start, End, History))
+    end,
+    lists:filter(IsLong, check_periods:subtract([Period], Running)).
+
+%% A paused node cannot stop its child.
+judge_minorities(Children, #history{lives = Lives} = History) ->
+    IsMinority = fun(#side{voters = Voters, fit = Fit}) -> Voters =:= none andalso Fit =/= [] end,
+    [
+        verdict({singleton, runs_without_quorum}, not runs_on(Host, From + ?LEASE_MS, To, Children), From, #{host => Host})
+     || Host <- lists:usort([Life#life.host || Life <- Lives]),
+        check_history:has(singleton, History),
+        {From, To} <- check_phases:stretches(IsMinority, Host, History),
+        To - From > ?LEASE_MS
+    ].
+
+runs_on(Host, From, To, Children) ->
+    lists:any(fun(#child{host = On, from = Start, to = End}) -> On =:= Host andalso Start < To andalso End > From end, Children).
 
 judge_rest({{Kind, Key}, Children}, #episode{to = Ms}) ->
-    case [Host || #child{host = Host, from = From, to = To} <- Children, From =< Ms, To >= Ms] of
-        [_One] -> [];
-        Hosts -> [{{Kind, not_one_child_at_rest}, Ms, #{key => Key, hosts => Hosts}}]
-    end.
+    Hosts = [Host || #child{host = Host, from = From, to = To} <- Children, From =< Ms, To >= Ms],
+    verdict({Kind, not_one_child_at_rest}, length(Hosts) =:= 1, Ms, #{key => Key, hosts => Hosts}).

@@ -1,36 +1,43 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc `doctor' agrees with the plan. Each of its findings has a fault that can cause it, and ends
-%%% after the repair. Each fault that has lasted for a while has its finding.
+%%% @doc `doctor' agrees with the plan. Each of its findings has a cause on the side of its node, and ends
+%%% after the repair. It names each fault that has lasted for a while, and says why a node waits or refuses.
 -module(check_doctor).
 
 %% API
--export([findings/1, outlasts_its_cause/1]).
+-export([outlasts_its_cause/1]).
+%% Rule
+-export([verdicts/1, probes/0]).
 
 -include("check.hrl").
 
-%% `doctor' reports some failures for a minute, and a channel ends up to 85 s after its peer.
--define(MEMORY_MS, 150000).
-%% It reports lost states and links for an hour after it has found them.
--define(LOSS_MEMORY_MS, (3600000 + ?MEMORY_MS)).
+-import(check_history, [verdict/4]).
+-import(check_timeline, [had/4, had/5]).
+
+%% How long a finding may follow its cause. `doctor' reports some failures for a minute, a channel ends
+%% up to 85 s after its peer, and lost states and links are reported for an hour.
+-define(STATE_MS, 25000).
+-define(FAILURE_MS, 65000).
+-define(CHANNEL_MS, 150000).
+-define(LOSS_MS, (3600000 + ?CHANNEL_MS)).
 %% A token of the step `expire' ends after 15 s, and a member is unreachable after 8 s.
 -define(NOTICE_MS, 25000).
 
-%% The faults that make a member unreachable, and those that also take its work away.
--define(SILENCE, [kill, drained_kill, cut, pause, skip, token, no_token]).
--define(ABSENCE, [bad_set_up, stop, forced_stop, minority, outage, full_disk, clock | ?SILENCE]).
+-spec probes() -> [check_history:kind()].
+probes() ->
+    Named = [kill, cut, pause, token, clock, full_disk, wait, no_quorum, no_raft_majority],
+    [{doctor, invents}, {doctor, keeps} | [{doctor_omits, Fault} || Fault <- Named]].
 
--spec findings(check_history:history()) -> [check_history:finding()].
-findings(#history{entries = Entries} = History) ->
-    lists:flatten([
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{entries = Entries} = History) ->
+    [
         [
             [judge_finding(Label, Finding, Host, Began, History) || Finding <- Findings],
-            judge_omissions(Findings, Host, Began, History)
+            judge_omissions([Id || {Id, _Text} <- Findings], Host, Began, History)
         ]
-     || {_, Host, {saw, Label, Began, {ok, Findings}}} <- Entries,
-        Label =:= doctor orelse Label =:= doctor_at_rest
-    ]).
+     || {_, Host, {saw, Label, Began, {ok, Findings}}} <- Entries, Label =:= doctor orelse Label =:= doctor_at_rest
+    ] ++ [{held, {doctor, keeps}} || _Episode <- History#history.episodes].
 
 %% @doc Whether a finding may remain after the repair.
 -spec outlasts_its_cause(Id :: atom()) -> boolean().
@@ -40,13 +47,18 @@ outlasts_its_cause(Id) ->
         queue_runs_crash, queue_node_failing
     ]).
 
+%%%===================================================================
+%%% Causes
+%%%===================================================================
+
 judge_finding(Label, {Id, Text}, Host, Ms, History) ->
     Details = #{host => Host, text => Text},
-    HasCause = is_of_shop(Id, Text) orelse has_cause(classify(Id, Text), Host, Ms, History),
+    Causes = [{Cause, Ms - Memory} || {Cause, Memory, Ids} <- causes(), lists:member(classify(Id, Text), Ids)],
+    HasCause = is_of_shop(Id, Text) orelse lists:any(fun({Cause, From}) -> holds(Cause, Host, From, Ms, History) end, Causes),
     case {HasCause, Label, outlasts_its_cause(Id)} of
         {false, _, _} -> [{{doctor_invents, Id}, Ms, Details}];
         {true, doctor_at_rest, false} -> [{{doctor_keeps, Id}, Ms, Details}];
-        {true, _, _} -> []
+        {true, _, _} -> [{held, {doctor, invents}}]
     end.
 
 %% Entities must not start while their map lacks entries that have a time in the future, or those
@@ -67,100 +79,138 @@ is_of_shop(Id, Text) when Id =:= children_failing; Id =:= entities_failing ->
 is_of_shop(Id, _Text) ->
     Id =:= queue_runs_crash.
 
-has_cause(version_differs, _Host, _Ms, #history{plan = Plan}) ->
-    lists:member(released, history_plan:needs(Plan));
-has_cause(Id, _Host, Ms, History) when Id =:= states_lost; Id =:= losses_unknown ->
-    check_log:may_have_lost_states(Ms - ?LOSS_MEMORY_MS, Ms, History);
-has_cause(links_lost, _Host, Ms, History) ->
-    check_timeline:had(?SILENCE, Ms - ?LOSS_MEMORY_MS, Ms, History);
-has_cause(Id, Host, Ms, History) ->
-    Matches = fun
-        ({own, Kinds, _Ids}) -> check_timeline:had(Kinds, Host, Ms - ?MEMORY_MS, Ms, History);
-        ({any, Kinds, _Ids}) -> check_timeline:had(Kinds, Ms - ?MEMORY_MS, Ms, History)
-    end,
-    lists:any(Matches, [Row || {_, _, Ids} = Row <- causes(), lists:member(Id, Ids)]).
-
-%% Each row has the host of the fault, its kinds, and the findings that these can cause. No plan
-%% causes a finding that is not listed, such as one about a setting or an address.
+%% Each row has a cause, the time for which it may show, and its findings. No plan causes a finding
+%% that is not listed, such as one about a setting or an address.
 causes() ->
     [
-        {any, ?SILENCE, [members_unreachable, neighbour_silent, mesh_incomplete, split, start_awaits_replicas]},
-        {any, ?ABSENCE, [
-            alone, contact_unreachable, restart_needs_absent, majority_at_risk,
-            work_waits, start_awaits_majority,
-            leader_no_quorum, leader_not_elected, leader_joining, partitions_without_child, moves_stuck,
-            queue_no_quorum, queue_no_worker, queue_behind, queue_job_withheld,
-            reminders_stalled, reminders_overdue, map_divergent, map_incomplete,
-            entity_store_fails, entities_failing, entities_stuck,
-            raft_server_unhealthy, raft_no_spare, raft_unavailable
-        ]},
-        {own, [stop, forced_stop, token], [draining, left, leader_left]},
-        {own, [bad_set_up], [dns_empty]},
-        {own, [full_disk], [map_file, not_writable, work_yielded, raft_local_failed, key_not_kept]},
-        {own, [token], [token_expiring, token_expired, token_revoked, token_refused]},
-        {any, [token, no_token], [member_token_expiring, contact_refused, work_refused, work_awaits_renewal]},
-        {any, [clock], [clock_skew, own_clock_skew, map_clock_ahead, map_future_entries]},
-        {any, [fatal_job], [queue_job_deaths]},
-        {any, [bad_reminders], [queue_set_aside, queue_node_failing]},
-        {any, [bad_version, busy], [children_failing, start_awaits_replicas, moves_stuck]}
+        {silent_member, ?STATE_MS, [members_unreachable, restart_needs_absent, majority_at_risk, split]},
+        {silent_member, ?CHANNEL_MS, [neighbour_silent, mesh_incomplete, start_awaits_replicas]},
+        {silent_member, ?LOSS_MS, [links_lost]},
+        {absent_contact, ?FAILURE_MS, [contact_unreachable]},
+        {alone, ?STATE_MS, [alone]},
+        {starting, 0, [work_waits, start_awaits_majority, leader_joining, queue_no_worker]},
+        {{lacks, voters}, ?STATE_MS, [leader_no_quorum, leader_not_elected, queue_no_quorum, queue_job_withheld]},
+        {{lacks, voters}, ?FAILURE_MS, [queue_behind]},
+        {{lacks, worker}, ?STATE_MS, [partitions_without_child, moves_stuck, queue_no_worker, map_divergent, map_incomplete]},
+        {{lacks, worker}, ?FAILURE_MS, [reminders_stalled, reminders_overdue, entities_stuck]},
+        {failed_store, ?FAILURE_MS, [entity_store_fails, entities_failing]},
+        {{lacks, servers}, ?STATE_MS, [raft_unavailable]},
+        {absent_server, ?STATE_MS, [raft_server_unhealthy, raft_no_spare]},
+        {lost_states, ?LOSS_MS, [states_lost, losses_unknown]},
+        {released, 0, [version_differs]},
+        {{own, [stop, forced_stop, token]}, ?STATE_MS, [draining, left, leader_left]},
+        {{own, [bad_set_up]}, 0, [dns_empty, alone]},
+        {{own, [full_disk, disk_trial]}, ?FAILURE_MS, [map_file, not_writable, work_yielded, raft_local_failed, key_not_kept]},
+        {{own, [token]}, ?STATE_MS, [token_expiring, token_expired, token_revoked, token_refused]},
+        {{any, [token]}, ?CHANNEL_MS, [member_token_expiring, contact_refused, work_refused, work_awaits_renewal]},
+        {{any, [clock]}, ?CHANNEL_MS, [clock_skew, own_clock_skew, map_clock_ahead, map_future_entries]},
+        {{any, [raft_change]}, ?STATE_MS, [raft_servers_differ, raft_even_voters]},
+        {{any, [fatal_job]}, 0, [queue_job_deaths]},
+        {{any, [bad_reminders]}, 0, [queue_set_aside, queue_node_failing]},
+        {{any, [bad_version, busy]}, ?FAILURE_MS, [children_failing, start_awaits_replicas, moves_stuck]}
     ].
 
-judge_omissions(Findings, Host, Ms, #history{faults = Faults} = History) ->
-    Ids = [Id || {Id, _Text} <- Findings],
+holds({own, Kinds}, Host, From, To, History) ->
+    had(Kinds, [Host], From, To, History);
+holds({any, Kinds}, _Host, From, To, History) ->
+    had(Kinds, From, To, History);
+holds({lacks, Need}, Host, From, To, History) ->
+    not check_duty:is_owed(Need, Host, From, To, History);
+holds(silent_member, _Host, From, To, History) ->
+    IsSplit = fun(#phase{sides = Sides}) -> length(Sides) > 1 end,
+    lists:any(IsSplit, check_phases:within(From, To, History)) orelse
+        had([missing, token, pair_cut, blip], From, To, History);
+holds(absent_contact, Host, From, To, #history{plan = #{contacts := Count}} = History) ->
+    not has_all(lists:seq(1, Count), #side.hosts, Host, From, To, History);
+holds(absent_server, Host, From, To, #history{plan = Plan} = History) ->
+    not has_all(history_plan:raft_servers(Plan), #side.workers, Host, From, To, History) orelse
+        had([raft_change, raft_restore, slow_disk], From, To, History);
+holds(alone, Host, From, To, History) ->
+    not check_phases:holds(fun(#side{hosts = Hosts}) -> Hosts =/= [Host] end, Host, From, To, History) orelse
+        had([token, pair_cut], From, To, History);
+holds(starting, Host, _From, To, #history{lives = Lives} = History) ->
+    (check_timeline:life_at(Host, To + 1, Lives))#life.ready >= To orelse had([token], [Host], To - ?STATE_MS, To, History);
+holds(failed_store, Host, From, To, History) ->
+    Need =
+        case check_history:has(raft_entities, History) of
+            true -> servers;
+            false -> worker
+        end,
+    holds({lacks, Need}, Host, From, To, History) orelse had([full_disk], From, To, History);
+holds(lost_states, _Host, From, To, History) ->
+    check_log:may_have_lost_states(From, To, History);
+holds(released, _Host, _From, _To, #history{plan = Plan}) ->
+    lists:member(released, history_plan:needs(Plan)).
+
+has_all(Hosts, Field, Host, From, To, History) ->
+    check_phases:holds(fun(Side) -> Hosts -- element(Field, Side) =:= [] end, Host, From, To, History) andalso
+        not had([token, pair_cut], From, To, History).
+
+%%%===================================================================
+%%% Omissions
+%%%===================================================================
+
+judge_omissions(Ids, Host, Ms, #history{faults = Faults} = History) ->
+    From = Ms - ?NOTICE_MS,
+    Lasting = [Fault || #fault{from = Start, to = End} = Fault <- Faults, Start =< From, End > Ms],
+    Expected = [{Kind, expect_fault(Fault, Host, Ms, History)} || #fault{kind = Kind} = Fault <- Lasting],
+    IsAwake = not had([pause, skip, stop, forced_stop], [Host], From, Ms, History),
     [
-        {{doctor_omits, Kind}, Ms, #{host => Host, found => Ids}}
-     || #fault{kind = Kind, from = From, to = To} = Fault <- Faults,
-        From + ?NOTICE_MS =< Ms,
-        To > Ms,
-        has_witnessed(Host, Fault, Ms, History),
-        is_omitted(expected(Fault, Host, Ms, History), Ids)
+        verdict({doctor_omits, Kind}, Alternatives -- Ids =/= Alternatives, Ms, #{host => Host, found => Ids})
+     || IsAwake, {Kind, [_ | _] = Alternatives} <- Expected ++ expect_shortages(Host, From, Ms, History)
     ].
-
-is_omitted([], _Ids) -> false;
-is_omitted(Alternatives, Ids) -> Alternatives -- Ids =:= Alternatives.
-
-%% The node was part of a whole cluster when the fault began, and has run since.
-has_witnessed(Host, #fault{from = From}, Ms, History) ->
-    #life{from = Start} = check_timeline:life_at(Host, Ms + 1, History#history.lives),
-    Start + ?NOTICE_MS div 2 < From andalso
-        check_timeline:is_calm(From - 1, From - 1, History) andalso
-        not check_timeline:had([pause, skip, stop, forced_stop], Host, From, Ms, History).
 
 %% Returns the findings of which one must name this fault.
-expected(#fault{kind = Kind, hosts = Victims, from = From} = Fault, Host, Ms, History) when
+expect_fault(#fault{kind = Kind} = Fault, Host, Ms, #history{lives = Lives} = History) when
     Kind =:= kill; Kind =:= pause; Kind =:= cut
 ->
-    Absent = [
-        Other
-     || #life{host = Other} = Life <- History#history.lives,
-        Life#life.from + ?NOTICE_MS div 2 < From,
-        Life#life.to >= From,
-        lists:member(Other, Victims) =/= lists:member(Host, Victims),
-        not check_timeline:had([stop, forced_stop, token], Other, From, Ms, History)
-    ],
-    case Absent =:= [] orelse check_timeline:is_pair(Fault, History) of
-        true -> [];
-        false -> [members_unreachable]
+    case lists:any(fun(Life) -> misses(Host, Life, Fault, Ms, History) end, Lives) of
+        true -> [members_unreachable];
+        false -> []
     end;
-expected(#fault{kind = token, hosts = [Host]} = Fault, Host, Ms, History) ->
-    case is_only_fault(Fault, Ms, History) of
+expect_fault(#fault{kind = token, hosts = [Host]} = Fault, Host, Ms, History) ->
+    case has_healthy_peers(Fault, Ms, History) of
         true -> [token_expired, token_revoked];
         false -> []
     end;
-expected(#fault{kind = clock, hosts = [Host]} = Fault, Host, Ms, #history{entries = Entries} = History) ->
+expect_fault(#fault{kind = clock, hosts = [Host]} = Fault, Host, Ms, #history{entries = Entries} = History) ->
     Offset = lists:last([Seconds || {At, Of, {did, clock, [Seconds]}} <- Entries, Of =:= Host, At =< Ms]),
-    case Offset =/= 0 andalso is_only_fault(Fault, Ms, History) of
+    case Offset =/= 0 andalso has_healthy_peers(Fault, Ms, History) of
         true -> [clock_skew, own_clock_skew];
         false -> []
     end;
-expected(#fault{kind = full_disk, hosts = [Host], from = From}, Host, Ms, History) ->
-    case check_log:has_failed_write(Host, From, Ms, History) of
+expect_fault(#fault{kind = full_disk, hosts = [Host], from = From}, Host, Ms, History) ->
+    #life{from = Start} = check_timeline:life_at(Host, Ms + 1, History#history.lives),
+    case check_log:has_failed_write(Host, max(From, Start), Ms, History) of
         true -> [map_file, not_writable, work_yielded];
         false -> []
     end;
-expected(_Fault, _Host, _Ms, _History) ->
+expect_fault(_Fault, _Host, _Ms, _History) ->
     [].
 
+%% The node has known this VM when the fault began, and has not reached its host since.
+misses(Host, #life{host = Other, leaves = Leaves} = Life, #fault{from = From}, Ms, History) ->
+    IsApart = fun(#side{hosts = Hosts}) -> not lists:member(Other, Hosts) end,
+    #life{from = Start} = check_timeline:life_at(Host, Ms + 1, History#history.lives),
+    max(Start, Life#life.from) < From andalso Life#life.to >= From andalso Leaves > From andalso
+        check_spread:is_linked(Other, Host, From - ?SPREAD_MS, From - 1, History) andalso
+        check_phases:holds(IsApart, Host, From, Ms, History) andalso
+        not had([skip, token], From, Ms, History).
+
 %% A node learns of a revocation or of its wrong clock only from a healthy peer.
-is_only_fault(#fault{from = From} = Fault, Ms, #history{plan = #{contacts := Count}} = History) ->
-    Count > 1 andalso check_timeline:find(?ABSENCE, From, Ms, History) =:= [Fault].
+has_healthy_peers(#fault{hosts = [Host], from = From} = Fault, Ms, History) ->
+    Disorder = [kill, cut, pair_cut, pause, skip, stop, forced_stop, token, clock, bad_set_up],
+    check_phases:holds(fun(#side{fit = Fit}) -> Fit -- [Host] =/= [] end, Host, From - 1, Ms, History) andalso
+        check_timeline:find(Disorder, From - ?MERGE_MS, Ms, History) =:= [Fault].
+
+expect_shortages(Host, From, To, History) ->
+    Lacks = fun(Field) -> check_phases:holds(fun(Side) -> element(Field, Side) =:= none end, Host, From, To, History) end,
+    #life{ready = Ready, version = Version} = check_timeline:life_at(Host, To + 1, History#history.lives),
+    Uses = fun(Feature) -> Ready < From andalso Version =/= client andalso check_history:has(Feature, History) end,
+    Rows = [
+        {wait, Lacks(#side.start), [start_awaits_majority]},
+        {no_quorum, Uses(singleton) andalso Lacks(#side.voters), [leader_no_quorum]},
+        {no_quorum, Uses(jobs) andalso Lacks(#side.voters), [queue_no_quorum]},
+        {no_raft_majority, Uses(raft_entities) andalso Lacks(#side.servers), [raft_unavailable]}
+    ],
+    [{Kind, Alternatives} || {Kind, true, Alternatives} <- Rows, not had([token], [Host], From, To, History)].

@@ -5,54 +5,76 @@
 %%%
 %%% A rule may excuse a result only by what the plan did, and never by what the library says about
 %%% itself. No rule has an exception for a known fault of the library.
+%%%
+%%% A rule returns a <em>verdict</em> for each case in which it could have failed, and none for a case
+%%% that it excuses. Their number is its <em>probe</em>: a rule whose probe stays at zero tests nothing.
 -module(check_history).
 
 %% API
--export([findings/2, counts/1]).
+-export([judge/2, probes/0, needs_ra/1]).
 %% For the rules
--export([is_acknowledged/1, is_logged/4, describe/1, group/2, successive/1]).
+-export([verdict/4, is_acknowledged/1, is_logged/4, has/2, describe/1, group/2, successive/1]).
 
--export_type([history/0, finding/0]).
+-export_type([history/0, kind/0, finding/0, verdicts/0, counts/0]).
 
 -include("check.hrl").
 
 -type history() :: #history{}.
--type finding() :: {{Subject :: atom(), Problem :: atom()}, Ms :: integer(), Details :: map()}.
+-type kind() :: {Subject :: atom(), Problem :: atom()}.
+-type finding() :: {kind(), Ms :: integer(), Details :: map()}.
+-type verdicts() :: [{held, kind()} | finding() | verdicts()].
+-type counts() :: #{kind() => pos_integer()}.
 
+%% Each has the functions `verdicts/1' and `probes/0'.
 -define(RULES, [
-    check_nodes, check_agreement, check_service, check_lists, check_losses, check_children, check_map,
-    check_jobs, check_messages, check_doctor, check_log, check_usage
+    check_nodes, check_starts, check_agreement, check_service, check_lists, check_stores, check_memory,
+    check_children, check_map, check_runs, check_jobs, check_cron, check_messages, check_groups, check_sights,
+    check_streams, check_doctor, check_log, check_usage, check_scenes
 ]).
 
-%% @doc Returns the broken promises, the earliest first.
--spec findings(history_plan:plan(), [history_world:entry()]) -> [finding()].
-findings(Plan, Entries) ->
-    Lives = check_timeline:lives(Entries),
-    History = #history{
+%% @doc Returns the broken promises, the earliest first, and the count of each probe.
+-spec judge(history_plan:plan(), [history_world:entry()]) -> {[finding()], counts()}.
+judge(Plan, Entries) ->
+    History = derive(Plan, Entries),
+    Verdicts = lists:flatten([Rule:verdicts(History) || Rule <- ?RULES]),
+    Findings = [Finding || {_Kind, _Ms, _Details} = Finding <- Verdicts],
+    Kinds = [Kind || {held, Kind} <- Verdicts] ++ [Kind || {Kind, _, _} <- Findings],
+    Count = fun(Kind, Counts) -> Counts#{Kind => maps:get(Kind, Counts, 0) + 1} end,
+    {lists:keysort(2, Findings), lists:foldl(Count, #{}, Kinds)}.
+
+-spec probes() -> [kind()].
+probes() ->
+    lists:usort(lists:flatmap(fun(Rule) -> Rule:probes() end, ?RULES)).
+
+-spec needs_ra(kind()) -> boolean().
+needs_ra({Subject, Problem}) ->
+    lists:any(fun(Word) -> string:find(atom_to_list(Word), "raft") =/= nomatch end, [Subject, Problem]).
+
+derive(Plan, Entries) ->
+    Lives = check_timeline:lives(Plan, Entries),
+    Recorded = #history{
         plan = Plan,
         entries = Entries,
         requests = requests(Entries, Lives),
         lives = Lives,
-        faults = check_timeline:faults(Plan, Entries, Lives),
+        faults = check_timeline:faults(Entries, Lives),
         episodes = episodes(0, lists:filter(fun is_of_check/1, Entries)),
         logs = [{Ms, Host, Level, Text} || {Ms, Host, {log, Level, Text}} <- Entries]
     },
-    lists:keysort(2, lists:flatten([Rule:findings(History) || Rule <- ?RULES])).
-
-%% @doc Returns how much a history has exercised.
--spec counts([history_world:entry()]) -> #{atom() => non_neg_integer()}.
-counts(Entries) ->
-    #{
-        starts => length([Name || {_, _, {started, Name, _}} <- Entries]),
-        acknowledged => length([Id || {_, _, {reply, Id, Result}} <- Entries, is_success(Result)]),
-        wakes => length([Session || {_, _, {sent, Session, _, asleep}} <- Entries])
-    }.
+    Phased = Recorded#history{phases = check_phases:list(Recorded)},
+    Shocked = Phased#history{shocks = check_duty:shocks(Phased)},
+    Shocked#history{duties = check_duty:duties(Shocked), links = check_spread:links(Shocked)}.
 
 requests(Entries, Lives) ->
     Replies = maps:from_list([{Id, {Ms, Result}} || {Ms, _, {reply, Id, Result}} <- Entries]),
-    [to_request(Entry, Replies, Lives) || {_, _, {request, _, _}} = Entry <- Entries].
+    Served = [
+        {Id, #serving{position = Position, ms = Ms, host = Host, ids = Ids}}
+     || {Position, {Ms, Host, {served, Id, Ids}}} <- lists:enumerate(Entries)
+    ],
+    Servings = maps:groups_from_list(fun({Id, _}) -> Id end, fun({_, Serving}) -> Serving end, Served),
+    [to_request(Entry, Replies, Servings, Lives) || {_, _, {request, _, _}} = Entry <- Entries].
 
-to_request({Ms, Host, {request, Id, {Action, Subject}}}, Replies, Lives) ->
+to_request({Ms, Host, {request, Id, {Action, Subject}}}, Replies, Servings, Lives) ->
     {Ended, Result} =
         case Replies of
             #{Id := Reply} -> Reply;
@@ -60,7 +82,7 @@ to_request({Ms, Host, {request, Id, {Action, Subject}}}, Replies, Lives) ->
         end,
     #request{
         id = Id, host = Host, action = Action, subject = Subject,
-        began = Ms, ended = Ended, result = Result
+        began = Ms, ended = Ended, result = Result, servings = maps:get(Id, Servings, [])
     }.
 
 is_of_check({_, _, {views, _, _}}) -> true;
@@ -73,13 +95,18 @@ episodes(From, [{Read, _, {views, Names, Views}}, {_, _, {lists, Lists}}, {To, _
 episodes(_From, _Unfinished) ->
     [].
 
--spec is_acknowledged(#request{}) -> boolean().
-is_acknowledged(#request{result = Result}) ->
-    is_success(Result).
+%%%===================================================================
+%%% For the rules
+%%%===================================================================
 
-is_success(ok) -> true;
-is_success({ok, _}) -> true;
-is_success(_) -> false.
+-spec verdict(kind(), Holds :: boolean(), Ms :: integer(), Details :: map()) -> verdicts().
+verdict(Kind, true, _Ms, _Details) -> [{held, Kind}];
+verdict(Kind, false, Ms, Details) -> [{Kind, Ms, Details}].
+
+-spec is_acknowledged(#request{}) -> boolean().
+is_acknowledged(#request{result = ok}) -> true;
+is_acknowledged(#request{result = {ok, _}}) -> true;
+is_acknowledged(#request{}) -> false.
 
 %% @doc Whether a node has logged a warning or an error that matches this regular expression.
 -spec is_logged(iodata(), From :: integer(), To :: integer(), history()) -> boolean().
@@ -88,9 +115,13 @@ is_logged(Pattern, From, To, #history{logs = Logs}) ->
     {ok, Compiled} = re:compile(Pattern),
     lists:any(fun(Text) -> re:run(Text, Compiled) =/= nomatch end, Texts).
 
+-spec has(shop:feature(), history()) -> boolean().
+has(Feature, #history{plan = #{features := Features}}) ->
+    lists:member(Feature, Features).
+
 -spec describe(#request{}) -> map().
-describe(#request{id = Id, host = Host, action = Action, subject = Subject, result = Result}) ->
-    #{id => Id, host => Host, request => {Action, Subject}, result => Result}.
+describe(#request{id = Id, host = Host, action = Action, subject = Subject, ended = Ended, result = Result}) ->
+    #{id => Id, host => Host, request => {Action, Subject}, ended => Ended, result => Result}.
 
 %% @doc Groups tuples by the element at this position, and keeps their order.
 -spec group(pos_integer(), [Tuple]) -> [{term(), [Tuple, ...]}] when Tuple :: tuple().

@@ -1,245 +1,245 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc An acknowledged job or reminder runs, neither early nor late, and a refused or cancelled one does
-%%% not. With a quorum, a run is repeated only if a fault has interrupted it. Only a job that kills its
-%%% VM is set aside. Each time of a schedule has one job.
+%%% @doc An acknowledged job or reminder runs, and never early. A refused or cancelled one does not.
 %%%
-%%% Without a fault, a key never runs twice at once, and no due job waits 3 s while its node has room.
+%%% It runs within 15 s on each side that must serve and must have it: when it is due, and again after a
+%%% run has failed, or its node was killed or cut off. A job waits at most 3 s for a node that has room.
+%%% It is lost only with the last disk that had it, and set aside only after three of its VMs have died.
 -module(check_jobs).
 
 %% API
--export([findings/1]).
+-export([may_wait/5]).
+%% Rule
+-export([verdicts/1, probes/0]).
 
 -include("check.hrl").
 
--import(check_history, [describe/1, is_acknowledged/1]).
--import(check_timeline, [had/4, had/5, is_calm/3]).
+-import(check_history, [verdict/4, is_acknowledged/1]).
+-import(check_timeline, [had/4, had/5]).
 
-%% From the confirmation of a start to the first record of the run.
--define(BEGIN_MS, 1000).
 -define(LATE_MS, 15000).
 -define(WAIT_MS, 3000).
 -define(CONCURRENCY, 10).
 %% Three periods of the recurring reminder.
 -define(RECUR_MS, 30000).
 
--record(run, {
-    key :: shop:id() | replaced | {cron, pos_integer()},
-    host :: history_world:host(),
-    fence :: barrel_p2p:fence(),
-    attempt :: pos_integer(),
-    began :: integer(),
-    ended :: integer(),
-    result :: ok | {error, planned} | killed
+-record(job, {
+    queue :: jobs | reminders,
+    request :: #request{},
+    write :: #write{},
+    due :: integer(),
+    runs :: [#run{}],
+    cancel :: #request{} | none
 }).
 
--spec findings(check_history:history()) -> [check_history:finding()].
-findings(#history{requests = Requests} = History) ->
-    Runs = maps:from_list(check_history:group(#run.key, runs(History))),
-    Cancels = maps:from_list([{Key, R} || #request{action = cancel, subject = Key} = R <- Requests]),
-    Added = [
-        judge_job(Job, maps:get(Id, Runs, []), maps:get(Id, Cancels, none), History)
-     || #request{id = Id, subject = #{work := _}} = Job <- Requests
-    ],
-    Scheduled = [judge_schedule(Key, maps:get(Key, Runs, []), History) || Key <- cron_keys(History)],
-    Waits = [judge_wait(Job, Runs, History) || #request{action = job, result = ok} = Job <- Requests],
-    Overlaps = [judge_overlaps(OfKey, History) || OfKey <- maps:values(Runs)],
-    lists:flatten([Added, Scheduled, Waits, Overlaps]).
+-spec probes() -> [check_history:kind()].
+probes() ->
+    Both = [cancelled_but_ran, early, late, not_repeated, repeated, lost],
+    [{jobs, Problem} || Problem <- [refused_but_ran, waited_beside_room, not_taken_over, innocent_set_aside | Both]] ++
+        [{reminders, Problem} || Problem <- [late_on_minority, stopped_recurring | Both]].
 
-judge_overlaps(Runs, History) ->
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{requests = Requests} = History) ->
+    Runs = check_runs:by_key(History),
+    Cancels = maps:from_list([{R#request.subject, R} || #request{action = A} = R <- Requests, A =:= cancel_job orelse A =:= cancel_reminder]),
+    Jobs = [to_job(Request, Runs, Cancels, History) || #request{subject = #{work := _}} = Request <- Requests],
+    Reminders = [Id || #job{queue = reminders, request = #request{id = Id}} <- Jobs],
+    OfQueue = maps:without(Reminders, Runs),
+    [[judge_runs(Job, History), judge_duties(Job, OfQueue, History)] || Job <- Jobs].
+
+to_job(#request{id = Id, action = Action, subject = #{delay := DelayMs}, began = Began} = Request, Runs, Cancels, History) ->
+    {Queue, Copies} =
+        case Action of
+            job -> {jobs, history_plan:copies(History#history.plan)};
+            reminder -> {reminders, 1}
+        end,
+    #job{
+        queue = Queue,
+        request = Request,
+        write = check_spread:to_write(Request, Copies),
+        due = Began + DelayMs,
+        runs = maps:get(Id, Runs, []),
+        cancel = maps:get(Id, Cancels, none)
+    }.
+
+judge(Problem, Holds, Ms, #job{queue = Queue, request = Request, runs = Runs}) ->
+    verdict({Queue, Problem}, Holds, Ms, maps:put(runs, check_runs:describe(Runs), check_history:describe(Request))).
+
+%%%===================================================================
+%%% What must not run
+%%%===================================================================
+
+judge_runs(#job{queue = Queue, request = Request, runs = Runs} = Job, History) ->
+    #request{began = Began, subject = #{work := Work}, result = Result} = Request,
     [
-        {{jobs, key_ran_twice_at_once}, Again, #{key => Key, runs => describe_runs([Run, Next])}}
-     || {#run{key = Key} = Run, #run{began = Again} = Next} <- check_history:successive(Runs),
-        Run#run.result =/= killed,
-        Again < Run#run.ended,
-        is_calm(Run#run.began, Again, History)
+        [judge(refused_but_ran, Runs =:= [], Began, Job) || is_refusal(Result)],
+        [judge(early, Start >= Job#job.due, Start, Job) || #run{began = Start} <- Runs, not had([clock], Began, Start, History)],
+        judge_cancel(Job, History),
+        [check_runs:judge_repetitions(Queue, Runs, History) || Work =/= recur]
     ].
 
-judge_wait(#request{id = Id, ended = Added} = Job, Runs, #history{plan = Plan} = History) ->
-    Due = max(due(Job), Added),
-    case Runs of
-        #{Id := [#run{host = Host, began = Began} | _]} when Began > Due + ?WAIT_MS ->
-            IsExcused =
-                check_service:duty(Host, Due, Began, History) =/= calm orelse
-                    had([clock, fatal_job], Job#request.began, Began, History) orelse
-                    lists:member(released, history_plan:needs(Plan)) orelse
-                    was_full(Host, Due, Began, lists:append(maps:values(Runs))),
-            case IsExcused of
-                true -> [];
-                false -> [{{jobs, waited_beside_room}, Due, #{key => Id, host => Host, began => Began}}]
-            end;
-        _ ->
-            []
+is_refusal({error, {Reason, _}}) -> not lists:member(Reason, [unconfirmed, disk]);
+is_refusal({error, Reason}) -> not lists:member(Reason, [not_listening, not_started]);
+is_refusal(_Result) -> false.
+
+judge_cancel(#job{cancel = #request{result = ok, ended = Cancelled}, runs = Runs} = Job, History) ->
+    Ignoring = [Run || #run{began = Began} = Run <- Runs, Began > Cancelled + ?SPREAD_MS, must_know_cancel(Run, Job, History)],
+    judge(cancelled_but_ran, Ignoring =:= [], Cancelled, Job);
+judge_cancel(_NotCancelled, _History) ->
+    [].
+
+%% A worker with a quorum confirms a cancellation with the majority.
+must_know_cancel(#run{host = Host, began = Began}, #job{queue = Queue, cancel = Cancel} = Job, History) ->
+    #request{host = Canceller, ended = Cancelled} = Cancel,
+    #life{version = Version} = check_timeline:life_at(Canceller, Cancelled, History#history.lives),
+    IsConfirmed =
+        Queue =:= jobs andalso Version =/= client andalso
+            not had([kill, token], [Canceller], Cancelled, Cancelled + ?SPREAD_MS, History),
+    not had([clock, forced_start], (Job#job.request)#request.began, Began, History) andalso
+        (IsConfirmed orelse check_spread:has_arrived(check_spread:to_write(Cancel, 1), Host, Began, History)).
+
+%%%===================================================================
+%%% What must run
+%%%===================================================================
+
+judge_duties(#job{request = #request{result = ok, subject = #{work := Work}}, cancel = none} = Job, All, History) ->
+    Occasions =
+        case lists:member(Work, [crash, halt, recur]) of
+            true -> [];
+            false -> list_occasions(Job, History)
+        end,
+    [
+        [judge_occasion(Occasion, Job, All, History) || Occasion <- Occasions],
+        judge_outcomes(History#history.episodes, Job, History)
+    ];
+judge_duties(_Job, _All, _History) ->
+    [].
+
+%% Returns the times from which on the job needs a run, unless it has had one.
+list_occasions(#job{request = #request{ended = Added}, due = Due, runs = Runs}, History) ->
+    Ends = [{not_repeated, Ended} || #run{result = Result, ended = Ended} <- Runs, Result =/= ok],
+    Cuts = [
+        {not_taken_over, From}
+     || #run{host = Host, began = Began, ended = Ended} <- Runs,
+        #shock{kind = loss, victims = Victims, from = From} <- History#history.shocks,
+        From > Began,
+        From < Ended,
+        lists:member(Host, Victims)
+    ],
+    [{late, max(Due, Added)} | Ends ++ lists:usort(Cuts)].
+
+%% Workers of one side have the same turn, so the first one stands for it.
+judge_occasion({Problem, Since}, #job{queue = Queue, write = Write} = Job, All, #history{lives = Lives} = History) ->
+    Need =
+        case Queue of
+            jobs -> voters;
+            reminders -> worker
+        end,
+    HasJob = fun(Host) -> fun(Ms) -> check_spread:must_see(Write, Host, Ms, History) end end,
+    Turns = lists:sort([
+        {Ms, Host}
+     || Host <- lists:usort([Life#life.host || Life <- Lives]),
+        {ok, Ms} <- [check_runs:find_turn({Need, Host}, Since, ?WAIT_MS, HasJob(Host), History)]
+    ]),
+    Sides = lists:uniq(fun({Ms, Host}) -> {Ms, check_phases:peers(Host, Ms, Ms, History)} end, Turns),
+    [judge_turn({Problem, Since}, Turn, Need, Job, All, History) || Turn <- Sides].
+
+judge_turn({Problem, Since}, {Ms, Host}, Need, #job{queue = Queue, runs = Runs} = Job, All, History) ->
+    Late = Ms + check_duty:allow(?LATE_MS, Host, Ms, Ms + ?LATE_MS, History),
+    Soon = Ms + ?WAIT_MS,
+    IsDoneBy = fun(Deadline) -> lists:any(fun(Run) -> counts(Run, Since, Host, Deadline, History) end, Runs) end,
+    Lateness = name_lateness(Problem, Queue, check_phases:side_at(Host, Ms, History)),
+    case IsDoneBy(Soon) of
+        true ->
+            [{held, {Queue, Lateness}}, {held, {Queue, waited_beside_room}}];
+        false ->
+            {End, _, _} = lists:last(History#history.entries),
+            IsOwed = Late < End andalso check_duty:is_owed(Need, Host, Ms, Late, History),
+            MayWait = may_wait(Queue, Ms, Late, All, History),
+            [
+                [judge(Lateness, IsDoneBy(Late), Ms, Job) || IsOwed, not MayWait],
+                [judge(waited_beside_room, false, Ms, Job) || not MayWait, Queue =:= jobs, had_room(Host, Ms, Job, All, History)]
+            ]
     end.
 
-was_full(Host, From, To, All) ->
-    Spans = [{max(From, Began), Ended} || #run{host = On, began = Began, ended = Ended} <- All, On =:= Host],
+name_lateness(late, reminders, #side{voters = none}) -> late_on_minority;
+name_lateness(Problem, _Queue, _Side) -> Problem.
+
+%% A run counts for a side that can know of it: if it has begun since, has succeeded, or goes on there.
+counts(#run{began = Began}, _Since, _Host, Deadline, _History) when Began > Deadline ->
+    false;
+counts(#run{host = On, began = Began, ended = Ended, result = Result}, Since, Host, Deadline, History) ->
+    MayKnow = fun(Ms) -> check_spread:may_know(On, Host, Ms, Deadline, History) end,
+    (Began >= Since andalso MayKnow(Began)) orelse
+        (Result =:= ok andalso MayKnow(min(Ended, Deadline))) orelse
+        (Ended > Deadline andalso MayKnow(Deadline)).
+
+%% @doc Whether a queue may pause: a reminder has crashed its worker, or a job that has lost two VMs runs alone.
+-spec may_wait(jobs | reminders, From :: integer(), To :: integer(), Runs :: #{term() => [#run{}]}, check_history:history()) ->
+    boolean().
+may_wait(reminders, From, To, _All, History) ->
+    had([bad_reminders], From, To, History);
+may_wait(jobs, From, To, All, History) ->
+    RunsAlone = fun(Runs) ->
+        case [Ended || #run{ended = Ended} = Run <- Runs, is_interrupted(Run, History)] of
+            [_, Second | _] -> Second =< To andalso (lists:last(Runs))#run.ended + ?LATE_MS >= From;
+            _ -> false
+        end
+    end,
+    lists:any(RunsAlone, [Runs || [_, _ | _] = Runs <- maps:values(All)]).
+
+%% The other nodes cannot tell a cut or a pause from a death.
+is_interrupted(#run{host = Host, began = Began, ended = Ended}, History) ->
+    Faults = check_timeline:find([kill, cut, pause, pair_cut, token], Began, Ended + ?SPREAD_MS, History),
+    lists:any(fun(#fault{kind = Kind, hosts = Hosts}) -> Kind =:= cut orelse lists:member(Host, Hosts) end, Faults).
+
+had_room(Host, From, #job{runs = Runs}, All, History) ->
+    Others = lists:append(maps:values(All)),
+    IsFull = fun(On) -> is_full(On, From, From + ?WAIT_MS, Others) end,
+    Candidates =
+        case [On || #run{host = On, began = Began} <- Runs, Began >= From] of
+            [On | _] -> [On | check_phases:peers(Host, From, From + ?WAIT_MS, History)];
+            [] -> check_phases:peers(Host, From, From + ?WAIT_MS, History)
+        end,
+    Owners =
+        case check_duty:has_moves(Host, From, From + ?WAIT_MS, History) orelse Runs =:= [] of
+            true -> Candidates;
+            false -> lists:sublist(Candidates, 1)
+        end,
+    not check_duty:is_slowed(Host, From, From + ?WAIT_MS, History) andalso not lists:any(IsFull, Owners).
+
+is_full(Host, From, To, Runs) ->
+    Spans = [{max(From, Began), Ended} || #run{host = On, began = Began, ended = Ended} <- Runs, On =:= Host, Ended > From],
     CountAt = fun(Ms) -> length([Began || {Began, Ended} <- Spans, Began =< Ms, Ended > Ms]) end,
     lists:any(fun({Ms, _}) -> Ms < To andalso CountAt(Ms) >= ?CONCURRENCY end, Spans).
 
-runs(#history{entries = Entries, lives = Lives, requests = Requests}) ->
-    Works = maps:from_list([{Id, Work} || #request{id = Id, subject = #{work := Work}} <- Requests]),
-    Ends = maps:from_list([{Id, {Ms, Result}} || {Ms, _, {run_ended, Id, Result}} <- Entries]),
-    [to_run(Entry, Ends, Works, Lives) || {_, _, {run_began, _, _, _, _}} = Entry <- Entries].
-
-to_run({Ms, Host, {run_began, Id, Key, Fence, Attempt}}, Ends, Works, Lives) ->
-    #life{to = Exit} = check_timeline:life_at(Host, Ms, Lives),
-    Latest = Ms + shop_jobs:longest_ms(Key, maps:get(Key, Works, unknown)),
-    {Ended, Result} = maps:get(Id, Ends, {min(Exit, Latest), killed}),
-    #run{key = Key, host = Host, fence = Fence, attempt = Attempt, began = Ms, ended = Ended, result = Result}.
-
 %%%===================================================================
-%%% Added jobs
+%%% What each check finds
 %%%===================================================================
 
-judge_job(#request{action = Action, subject = #{work := Work}} = Job, Runs, Cancel, History) ->
-    Rules = [
-        {refused_but_ran, Runs =/= [] andalso is_refused(Job#request.result)},
-        {cancelled_but_ran, lists:any(fun(Run) -> ignores(Run, Cancel, Job, History) end, Runs)},
-        {early, lists:any(fun(Run) -> is_early(Run, Job, History) end, Runs)},
-        {late, Cancel =:= none andalso is_late(Job, Runs, History)},
-        {repeated, Work =/= recur andalso is_repeated(Action, Runs, History)}
-    ],
-    Outcomes =
-        case is_acknowledged(Job) andalso Cancel =:= none of
-            true -> judge_outcomes(History#history.episodes, Job, Runs, History);
-            false -> []
-        end,
-    Problems = [Problem || {Problem, true} <- Rules] ++ Outcomes,
-    Details = maps:put(runs, describe_runs(Runs), describe(Job)),
-    [{{queue(Action), Problem}, Job#request.began, Details} || Problem <- Problems].
-
-queue(job) -> jobs;
-queue(reminder) -> reminders.
-
-due(#request{began = Began, subject = #{delay := DelayMs}}) ->
-    Began + DelayMs.
-
-is_refused({error, {Reason, _}}) -> not lists:member(Reason, [unconfirmed, disk]);
-is_refused({error, Reason}) -> not lists:member(Reason, [not_listening, not_started]);
-is_refused(_Result) -> false.
-
-%% Without a quorum, a node that has not had the cancellation may still run the job.
-ignores(#run{began = Began}, #request{result = ok, ended = Cancelled} = Cancel, Job, History) ->
-    Obstacles =
-        case Job#request.action =:= job andalso not is_client(Cancel, History) of
-            true -> [clock, forced_start];
-            false -> [clock, forced_start, cut, pause, skip, no_token, outage]
-        end,
-    Began > Cancelled + ?SPREAD_MS andalso
-        not had(Obstacles, Cancelled - ?RECUR_MS, Began, History) andalso
-        not had([kill, token], Cancel#request.host, Cancelled, Cancelled + ?SPREAD_MS, History);
-ignores(_Run, _Unconfirmed, _Job, _History) ->
-    false.
-
-is_client(#request{host = Host}, #history{plan = #{steps := Steps}}) ->
-    lists:member({install, [Host, client]}, Steps).
-
-is_early(#run{began = Began}, Job, History) ->
-    Began < due(Job) andalso not had([clock], Job#request.began, Began, History).
-
-is_late(#request{host = Host, ended = Added} = Job, Runs, #history{episodes = Episodes} = History) ->
-    Due = max(due(Job), Added),
-    Limit = Due + ?LATE_MS,
-    is_acknowledged(Job) andalso
-        not lists:any(fun(#run{began = Began}) -> Began =< Limit end, Runs) andalso
-        lists:any(fun(#episode{to = To}) -> To > Limit end, Episodes) andalso
-        check_service:duty(Host, Due, Limit, History) =/= none andalso
-        not had([clock, fatal_job, bad_reminders, lost_disk], Job#request.began, Limit, History).
-
-is_repeated(Action, Runs, History) ->
-    IsUnexcused = fun({Run, Next}) -> not may_repeat(Action, Run, Next, History) end,
-    lists:any(IsUnexcused, check_history:successive(Runs)).
-
-may_repeat(reminder, #run{result = ok, began = Began}, #run{began = Again}, History) ->
-    not is_calm(Began, Again, History) orelse had([stop, bad_reminders], Began, Again, History);
-may_repeat(reminder, _Failed, _Next, _History) ->
-    true;
-may_repeat(job, #run{result = {error, _}, attempt = Failed}, #run{attempt = Next}, _) when Next > Failed ->
-    true;
-may_repeat(job, #run{host = Host, began = Began} = Run, #run{began = Again} = Next, History) ->
-    is_interrupted(Run, History) orelse
-        had([clock, forced_start], Began, Again, History) orelse
-        had([full_disk, token], Host, Began, Run#run.ended + ?SPREAD_MS, History) orelse
-        had([pause], Next#run.host, Again - ?BEGIN_MS, Again, History).
-
-%% A node that is already cut off has no excuse for a run that it begins.
-is_interrupted(#run{host = Host, began = Began, ended = Ended}, History) ->
-    From = Began - ?BEGIN_MS,
-    Faults = check_timeline:find([kill, cut, pause, skip], From, Ended + ?SPREAD_MS, History),
-    Interrupts = fun(#fault{hosts = Victims} = Fault) ->
-        lists:member(Host, Victims) orelse length(Faults) > 1 orelse
-            not check_timeline:is_minority(Fault, History)
-    end,
-    lists:any(Interrupts, [Fault || Fault <- Faults, Fault#fault.from >= From]).
-
-judge_outcomes([], _Job, _Runs, _History) ->
+judge_outcomes([], _Job, _History) ->
     [];
-judge_outcomes([#episode{read = Read} | Later], #request{ended = Added} = Job, Runs, History) when
-    Added >= Read
-->
-    judge_outcomes(Later, Job, Runs, History);
-judge_outcomes([Episode | Later], Job, Runs, History) ->
-    case outcome(Job, Runs, Episode) of
-        ok ->
-            judge_outcomes(Later, Job, Runs, History);
-        Problem ->
-            case Problem =:= lost andalso may_be_lost(Job, Episode, History) of
-                true -> [];
-                false -> [Problem]
-            end
+judge_outcomes([#episode{read = Read} | Later], #job{request = #request{ended = Added}} = Job, History) when Added >= Read ->
+    judge_outcomes(Later, Job, History);
+judge_outcomes([Episode | Later], #job{write = Write} = Job, History) ->
+    case check_spread:survives(Write, Episode, History) of
+        true -> [judge_outcome(Job, Episode, History) | judge_outcomes(Later, Job, History)];
+        false -> []
     end.
 
-outcome(#request{id = Id, action = Action, subject = #{work := Work}}, Runs, Episode) ->
-    #episode{views = Views, to = To} = Episode,
-    Stored = lists:append([map_get(queue(Action), View) || {_Host, {ok, View}} <- Views]),
+judge_outcome(#job{queue = Queue, request = Request, runs = Runs} = Job, #episode{views = Views, to = To}, History) ->
+    #request{id = Id, began = Began, subject = #{work := Work}} = Request,
+    Stored = lists:append([map_get(Queue, View) || {_Host, {ok, View}} <- lists:sublist(Views, 1)]),
     Done = [Ended || #run{result = ok, ended = Ended} <- Runs, Ended =< To],
-    Recent = [Ended || Ended <- Done, Ended > To - ?RECUR_MS],
     case {Work, proplists:get_value(Id, Stored, absent)} of
-        {crash, _} -> ok;
-        {recur, _} when Recent =:= [] -> stopped_recurring;
-        {halt, set_aside} -> ok;
-        {_, set_aside} -> innocent_set_aside;
-        {_, absent} when Done =:= [] -> lost;
-        _ -> ok
+        {crash, _} ->
+            [];
+        {recur, _} ->
+            judge(stopped_recurring, lists:any(fun(Ended) -> Ended > To - ?RECUR_MS end, Done), To, Job);
+        {_, set_aside} ->
+            Deaths = [Run || Run <- Runs, is_interrupted(Run, History)],
+            judge(innocent_set_aside, Work =:= halt orelse length(Deaths) >= 3, Began, Job);
+        {_, State} ->
+            judge(lost, State =/= absent orelse Done =/= [], Began, Job)
     end.
-
-may_be_lost(#request{action = job} = Job, Episode, #history{plan = Plan} = History) ->
-    check_losses:may_lose_copies(history_plan:copies(Plan), Job, Episode, History);
-may_be_lost(#request{action = reminder, host = Host, began = Began} = Job, Episode, History) ->
-    had([lost_disk], Host, Began, Episode#episode.read, History) andalso
-        check_losses:may_lose_copies(1, Job, Episode, History).
-
-describe_runs(Runs) ->
-    [{Began, Host, Result} || #run{began = Began, host = Host, result = Result} <- Runs].
-
-%%%===================================================================
-%%% Cron
-%%%===================================================================
-
-cron_keys(#history{plan = #{features := Features}}) ->
-    case [jobs, cron] -- Features of
-        [] -> shop_jobs:cron_keys();
-        _ -> []
-    end.
-
-judge_schedule(Key, Runs, #history{episodes = Episodes} = History) ->
-    Period = shop_jobs:cron_period_ms(),
-    %% the fence of a cron job has its time above 16 further bits
-    TimeOf = fun(#run{fence = Fence}) -> ((Fence bsr 16) - history_world:epoch_ms()) div Period * Period end,
-    ByTime = maps:groups_from_list(TimeOf, Runs),
-    End = lists:max([0 | [To - ?LATE_MS || #episode{to = To} <- Episodes]]),
-    Missed = [
-        {{cron, missed}, Time, #{key => Key}}
-     || Time <- lists:seq(0, End, Period),
-        not is_map_key(Time, ByTime),
-        check_service:duty(any, Time, Time + ?LATE_MS, History) =/= none,
-        not had([fatal_job], Time, Time + ?LATE_MS, History)
-    ],
-    Repeated = [
-        {{cron, repeated}, Time, #{key => Key, runs => describe_runs(OfTime)}}
-     || {Time, OfTime} <- lists:sort(maps:to_list(ByTime)),
-        length(lists:ukeysort(#run.fence, OfTime)) > 1 orelse is_repeated(job, OfTime, History)
-    ],
-    Missed ++ Repeated.

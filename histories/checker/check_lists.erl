@@ -1,87 +1,105 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc All nodes read the same list from an entity or a child, no request runs twice, and no refused
-%%% one runs. The replies are linearizable: always with Raft, and otherwise in orderly events.
+%%% @doc No request to an entity or a child runs twice, no refused one runs, and each reply is that of its
+%%% own callback. A cast runs unless a fault meets it. At a check, all nodes read the same lists.
 -module(check_lists).
 
 %% API
--export([findings/1, read_lists/1]).
+-export([read_lists/1, list_servings/2, result_ids/2]).
+%% Rule
+-export([verdicts/1, probes/0]).
 
 -include("check.hrl").
 
--import(check_history, [describe/1]).
+-import(check_history, [verdict/4]).
 
--spec findings(check_history:history()) -> [check_history:finding()].
-findings(#history{episodes = Episodes, requests = Requests} = History) ->
-    ByList = maps:from_list(check_history:group(#request.subject, Requests)),
-    Contents = [
-        judge_list(List, Ids, maps:get(List, ByList, []), Episode, History)
-     || Episode <- Episodes, {List, Ids} <- read_lists(Episode)
-    ],
-    lists:flatten([lists:map(fun judge_reads/1, Episodes), Contents]).
+%% The library tries a cast for this time.
+-define(CAST_MS, 30000).
+
+-spec probes() -> [check_history:kind()].
+probes() ->
+    Problems = [ran_twice, refused_but_ran, reply_of_another_state, doubled_update, unreadable, reads_differ],
+    [{lists, Problem} || Problem <- [cast_lost | Problems]].
+
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{episodes = Episodes, requests = Requests} = History) ->
+    [
+        lists:map(fun judge_reads/1, Episodes),
+        [judge_request(Request, History) || #request{subject = {_Kind, _Key}} = Request <- Requests]
+    ].
 
 %% @doc Returns the ids of each list that a node could read at the end of an episode.
 -spec read_lists(#episode{}) -> [{shop_lists:name(), [shop:id()]}].
 read_lists(#episode{lists = Results}) ->
     lists:ukeysort(1, [{List, Ids} || {_Host, {ok, Lists}} <- Results, {List, {ok, Ids}} <- Lists]).
 
+%% @doc Returns the callbacks of each list of these kinds, in the order in which they began.
+-spec list_servings([shop_lists:kind()], check_history:history()) -> [{shop_lists:name(), [{#serving{}, #request{}}]}].
+list_servings(Kinds, #history{requests = Requests}) ->
+    Served = [R || #request{subject = {Kind, _}, servings = [_ | _]} = R <- Requests, lists:member(Kind, Kinds)],
+    [
+        {List, lists:sort([{Serving, Request} || Request <- OfList, Serving <- Request#request.servings])}
+     || {List, OfList} <- check_history:group(#request.subject, Served)
+    ].
+
+%% @doc Returns the state that a callback leaves.
+-spec result_ids(#serving{}, #request{}) -> [shop:id()].
+result_ids(#serving{ids = Ids}, #request{action = Action}) when Action =:= read; Action =:= crash -> Ids;
+result_ids(_Serving, #request{action = order}) -> [];
+result_ids(#serving{ids = Ids}, #request{id = Id}) -> [Id | Ids].
+
 judge_reads(#episode{read = Ms, lists = Results} = Episode) ->
     Agreed = maps:from_list(read_lists(Episode)),
-    Reads = [{Host, List, Answer} || {Host, {ok, Lists}} <- Results, {List, Answer} <- Lists],
+    Judge = fun
+        (Host, {List, {ok, Ids}}) ->
+            Details = #{host => Host, list => List},
+            [
+                verdict({lists, unreadable}, true, Ms, Details),
+                verdict({lists, reads_differ}, Ids =:= map_get(List, Agreed), Ms, Details),
+                verdict({lists, doubled_update}, Ids -- lists:usort(Ids) =:= [], Ms, Details)
+            ];
+        (Host, {List, {error, Why}}) ->
+            verdict({lists, unreadable}, false, Ms, #{host => Host, list => List, reason => Why})
+    end,
     [
-        [{{lists, unreadable}, Ms, #{host => Host, reason => Why}} || {Host, {error, Why}} <- Results],
-        [
-            {{Kind, unreadable}, Ms, #{host => Host, key => Key, reason => Why}}
-         || {Host, {Kind, Key}, {error, Why}} <- Reads
-        ],
-        [
-            {{Kind, reads_differ}, Ms, #{host => Host, key => Key}}
-         || {Host, {Kind, Key} = List, {ok, Ids}} <- Reads, Ids =/= map_get(List, Agreed)
-        ]
+        [Judge(Host, Read) || {Host, {ok, Reads}} <- Results, Read <- Reads],
+        [Judge(Host, {all, Error}) || {Host, {error, _} = Error} <- Results]
     ].
 
-judge_list({Kind, Key}, Ids, Requests, #episode{from = From, read = Read} = Episode, History) ->
-    Unique = lists:usort(Ids),
-    Possible = [Id || #request{id = Id, result = Result} <- Requests, may_have_run(Result)],
-    Answered = [
-        Request
-     || #request{began = Began, ended = Ended} = Request <- Requests,
-        Began >= From,
-        Ended < Read,
-        check_history:is_acknowledged(Request),
-        is_ordered(Request, Episode, History)
-    ],
-    [
-        [{{Kind, doubled_update}, Read, #{key => Key, id => Id}} || Id <- Ids -- Unique],
-        [{{Kind, refused_update_ran}, Read, #{key => Key, id => Id}} || Id <- Unique -- Possible],
-        judge_order(Kind, Answered, Ids)
-    ].
+%% A cast whose save has failed runs again, on the state from before.
+judge_request(#request{action = cast, result = ok, servings = Servings} = Cast, History) ->
+    #request{id = Id, host = Host, subject = {Kind, _}, began = Began, ended = Ended} = Cast,
+    Details = check_history:describe(Cast),
+    IsDoubled = lists:any(fun(#serving{ids = Ids}) -> lists:member(Id, Ids) end, Servings),
+    Delivery =
+        case check_duty:is_owed(check_stores:need(Kind), Host, Began, Ended + ?CAST_MS, History) of
+            true -> verdict({lists, cast_lost}, Servings =/= [] orelse is_unchecked(Ended, History), Began, Details);
+            false -> []
+        end,
+    [Delivery, verdict({lists, ran_twice}, not IsDoubled, Began, Details)];
+judge_request(#request{began = Began, servings = Servings, result = Result} = Request, _History) ->
+    Details = (check_history:describe(Request))#{served => [{Ms, Host} || #serving{ms = Ms, host = Host} <- Servings]},
+    case {is_refusal(Result), Servings, Result} of
+        {true, _, _} ->
+            verdict({lists, refused_but_ran}, Servings =:= [], Began, Details);
+        {false, [], _} ->
+            [];
+        {false, [Serving], {ok, Reply}} ->
+            [
+                verdict({lists, ran_twice}, true, Began, Details),
+                verdict({lists, reply_of_another_state}, Reply =:= expected_reply(Serving, Request), Began, Details)
+            ];
+        {false, [_ | Again], _} ->
+            verdict({lists, ran_twice}, Again =:= [], Began, Details)
+    end.
 
-may_have_run({error, {start_failed, _}}) -> false;
-may_have_run({error, Reason}) -> not lists:member(Reason, [noproc, overloaded]);
-may_have_run(_Result) -> true.
+is_unchecked(Ms, #history{episodes = Episodes}) ->
+    not lists:any(fun(#episode{read = Read}) -> Read > Ms end, Episodes).
 
-is_ordered(#request{subject = {raft_entities, _}, action = Action}, Episode, History) when Action =/= cast ->
-    not check_losses:has_lost_raft_majority(Episode, History);
-is_ordered(#request{began = Began}, #episode{from = From, read = Read}, History) ->
-    %% the other side of an earlier netsplit may have stopped, and return later
-    check_timeline:is_calm(Began, Read, History) andalso
-        not check_timeline:had([netsplit], From, Read, History).
+is_refusal({error, {start_failed, _}}) -> true;
+is_refusal({error, Reason}) -> lists:member(Reason, [noproc, overloaded]);
+is_refusal(_Result) -> false.
 
-%% Each reply names a prefix of the final list, which includes what any finished request had seen.
-judge_order(Kind, Requests, Ids) ->
-    Positions = maps:from_list([{none, 0} | [{Id, N} || {N, Id} <- lists:enumerate(Ids)]]),
-    Replies = [{Request, N, Last} || #request{result = {ok, {N, Last}}} = Request <- Requests],
-    Casts = [
-        {Request, map_get(Id, Positions), Id}
-     || #request{action = cast, id = Id} = Request <- Requests, is_map_key(Id, Positions)
-    ],
-    Seen = Replies ++ Casts,
-    Wrong = [Request || {Request, N, Last} <- Replies, maps:find(Last, Positions) =/= {ok, N}],
-    Stale = [Request || {Request, N, _} <- Seen, N < longest_before(Request#request.began, Seen)],
-    [{{Kind, reply_of_another_state}, Request#request.began, describe(Request)} || Request <- Wrong] ++
-        [{{Kind, stale_reply}, Request#request.began, describe(Request)} || Request <- Stale].
-
-longest_before(Ms, Seen) ->
-    lists:max([0 | [N || {#request{ended = Ended}, N, _} <- Seen, Ended < Ms]]).
+expected_reply(#serving{ids = Ids}, #request{action = order}) -> shop_lists:summarize(Ids);
+expected_reply(Serving, Request) -> shop_lists:summarize(result_ids(Serving, Request)).

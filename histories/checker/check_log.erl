@@ -2,12 +2,14 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The log agrees with the plan. Each error has a fault that can cause it, so any other crash is a
-%%% finding. A disk that fails and a job that is set aside are logged. {@link check_losses} requires
-%%% the reports of losses.
+%%% finding. A disk that fails and a job that is set aside are logged. {@link check_memory} and
+%%% {@link check_conflicts} require the reports of losses.
 -module(check_log).
 
 %% API
--export([findings/1, may_have_lost_states/3, has_failed_write/4]).
+-export([may_have_lost_states/3, has_failed_write/4]).
+%% Rule
+-export([verdicts/1, probes/0]).
 
 -include("check.hrl").
 
@@ -16,17 +18,27 @@
 -define(HUNG_CHILD, "of ring ring,.* reason: start_timeout").
 -define(RIVAL, "stopped, because another node has run").
 -define(GRAVE_WARNINGS, "end with this node|panic|'global' .* failed to connect|" ?HUNG_CHILD "|" ?RIVAL).
+-define(REQUEST_MS, 30000).
+-define(SILENCES, [kill, cut, pair_cut, pause, skip, token]).
 -define(KIND_WORDS, 6).
 
--spec findings(check_history:history()) -> [check_history:finding()].
-findings(#history{logs = Logs} = History) ->
-    Invented = [
-        {{log_invents, name_entry(Text)}, Ms, #{host => Host, text => Text}}
-     || {Ms, Host, Level, Text} <- Logs,
-        logger:compare_levels(Level, warning) =:= gt orelse matches(Text, ?GRAVE_WARNINGS),
-        not has_cause(Text, Host, Ms, History)
-    ],
-    Invented ++ judge_disks(History) ++ judge_fatal_jobs(History).
+-spec probes() -> [check_history:kind()].
+probes() ->
+    [{log, invents}, {log_omits, full_disk}, {log_omits, set_aside}].
+
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{logs = Logs} = History) ->
+    Grave = [Log || {_, _, Level, Text} = Log <- Logs, is_grave(Level, Text)],
+    [[judge_entry(Log, History) || Log <- Grave], judge_disks(History), judge_fatal_jobs(History)].
+
+is_grave(Level, Text) ->
+    logger:compare_levels(Level, warning) =:= gt orelse matches(Text, ?GRAVE_WARNINGS).
+
+judge_entry({Ms, Host, _Level, Text}, History) ->
+    case has_cause(Text, Host, Ms, History) of
+        true -> [{held, {log, invents}}];
+        false -> [{{log_invents, name_entry(Text)}, Ms, #{host => Host, text => Text}}]
+    end.
 
 has_cause(Text, Host, Ms, History) ->
     From = Ms - ?AFTERMATH_MS,
@@ -34,39 +46,54 @@ has_cause(Text, Host, Ms, History) ->
         [planned | _] -> true;
         [loss | _] -> may_have_lost_states(From, Ms, History);
         [last_states | _] -> has_states_in_memory(History) orelse has_queued_casts(Ms, History);
-        [{own, Kinds} | _] -> check_timeline:had(Kinds, Host, From, Ms, History);
+        [failed_save | _] -> may_fail_saves(Text, Host, Ms, History);
+        [{own, Kinds} | _] -> check_timeline:had(Kinds, [Host], From, Ms, History);
         [{any, Kinds} | _] -> check_timeline:had(Kinds, From, Ms, History);
         [] -> false
     end.
 
 %% The first matching row counts.
 causes() ->
-    Disorder = check_timeline:disorder(),
     [
         {"planned_crash", planned},
         {?HUNG_CHILD, {any, [bad_version]}},
         {?RIVAL, loss},
         {"states? .*(is|are) lost|have lost updates|both sides of a netsplit", loss},
         {"the states of children end with this node", last_states},
-        {"save_failed|a cast to an entity has failed", {any, [minority, outage | Disorder]}},
-        {"Node .* not responding", {any, [cut, pause, skip]}},
-        {"a job is not repeated: three VMs", {any, [fatal_job]}},
-        {"a job is not repeated: several VMs", {any, Disorder}},
+        {"save_failed|delete_failed|a cast to an entity has failed", failed_save},
+        {"Node .* not responding", {any, [cut, pair_cut, pause, skip]}},
+        {"a job is not repeated: three VMs", {any, [fatal_job, kill]}},
+        {"a job is not repeated: several VMs", {any, ?SILENCES}},
         {"[Nn]o space left|enospc", {own, [full_disk]}},
         {"clock .* ahead|a time in the future", {any, [clock]}},
         {"start_error|application_master", {own, [stop, token, no_token, bad_set_up, full_disk]}},
         {"it has no node_dir", {own, [bad_set_up]}},
-        {"token", {any, [token, no_token]}},
-        {"'global' .* failed to connect", {any, [stop | Disorder]}},
-        {"global: Name conflict", {any, Disorder}}
+        {"this node has no token with contacts", {own, [no_token]}},
+        {"the token (of the node|[0-9a-f]+ of this node) (has ended|has expired|is revoked)", {own, [token]}},
+        {"'global' .* failed to connect", {any, [stop, no_token | ?SILENCES]}},
+        {"global: Name conflict", {any, ?SILENCES}}
     ].
+
+%% A save is repeated for as long as a request lasts.
+may_fail_saves(Text, Host, Ms, History) ->
+    Need =
+        case matches(Text, "raft_entities") of
+            true -> servers;
+            false -> worker
+        end,
+    not check_duty:is_owed(Need, Host, Ms - ?REQUEST_MS, Ms, History).
 
 %% @doc Whether a loss can have come to light in this period. That may be long after its fault, when a
 %% stopped node returns, but not after the next check.
 -spec may_have_lost_states(From :: integer(), To :: integer(), check_history:history()) -> boolean().
-may_have_lost_states(From, To, #history{episodes = Episodes, faults = [_Founding | Faults]} = History) ->
+may_have_lost_states(From, To, #history{episodes = Episodes, lives = Lives} = History) ->
     Since = lists:max([0 | [Checked || #episode{to = Checked} <- Episodes, Checked < From]]),
-    check_timeline:had([outage | check_timeline:disorder()], Since, To, History#history{faults = Faults}).
+    Stopped = [Life || #life{leaves = Leaves} = Life <- Lives, Leaves >= Since, Leaves =< To],
+    check_timeline:had([full_disk, clock, forced_stop, forced_start | ?SILENCES], Since, To, History) orelse
+        lists:any(fun(Life) -> is_last_worker(Life, History) end, Stopped).
+
+is_last_worker(#life{host = Host, leaves = Leaves, to = Exit}, History) ->
+    not check_phases:holds(fun(#side{workers = Workers}) -> Workers =/= [] end, Host, Leaves, Exit - 1, History).
 
 has_states_in_memory(#history{plan = #{features := Features}}) ->
     Features -- [memory_entities, ring, singleton, plain_singleton] =/= Features.
@@ -83,18 +110,20 @@ has_failed_write(Host, From, To, #history{requests = Requests}) ->
 
 judge_disks(#history{faults = Faults} = History) ->
     [
-        {{log_omits, full_disk}, From, #{host => Host}}
+        check_history:verdict({log_omits, full_disk}, is_disk_logged(From, To, History), From, #{host => Host})
      || #fault{kind = full_disk, hosts = [Host], from = From, to = To} <- Faults,
-        has_failed_write(Host, From, To, History),
-        not check_history:is_logged("No space left", From - ?AFTERMATH_MS, To + ?AFTERMATH_MS, History)
+        has_failed_write(Host, From, To, History)
     ].
 
+is_disk_logged(From, To, History) ->
+    check_history:is_logged("No space left", From - ?AFTERMATH_MS, To + ?AFTERMATH_MS, History).
+
 judge_fatal_jobs(#history{episodes = Episodes} = History) ->
+    IsLogged = fun(Key, To) -> check_history:is_logged(["set aside.*key: ", integer_to_list(Key)], 0, To, History) end,
     [
-        {{log_omits, set_aside}, To, #{key => Key}}
+        check_history:verdict({log_omits, set_aside}, IsLogged(Key, To), To, #{key => Key})
      || #episode{to = To, views = [{_Host, {ok, #{jobs := Jobs}}} | _]} <- Episodes,
-        {Key, set_aside} <- Jobs,
-        not check_history:is_logged(["set aside.*key: ", integer_to_list(Key)], 0, To, History)
+        {Key, set_aside} <- Jobs
     ].
 
 matches(Text, Pattern) ->

@@ -1,71 +1,102 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Each key of the map has its last acknowledged write, or one that was not finished before that
-%%% began. A removal is a write, and a failed write may have been made. Only a wrong clock changes the
-%%% order. A value that was written behind a cut may outlast its removal, if the tombstone expires first.
+%%% @doc Each read of the map, and each check, finds the last acknowledged write that has had the time to
+%%% arrive, or one that was not finished before that began. So a write with one copy returns with its disk.
+%%%
+%%% A removal is a write, and a failed write may have been made. Only a wrong clock changes the order. A
+%%% value that was written apart from its remover may outlast the removal, if the tombstone expires first.
 -module(check_map).
 
-%% API
--export([findings/1]).
+%% Rule
+-export([verdicts/1, probes/0]).
 
 -include("check.hrl").
+
+-import(check_history, [verdict/4]).
 
 %% A clock that was ahead may have pulled the stamps of other nodes along by this much.
 -define(DRIFT_MS, 500).
 %% The default of `tombstone_ttl_ms'.
 -define(TOMBSTONE_MS, 3600000).
 
--spec findings(check_history:history()) -> [check_history:finding()].
-findings(#history{episodes = Episodes, requests = Requests} = History) ->
-    Writes = [Write || #request{action = Action} = Write <- Requests, lists:member(Action, [put, remove])],
-    lists:append([
-        judge_key(proplists:get_value(Key, Entries, removed), OfKey, Episode, History)
-     || #episode{views = [{_Host, {ok, #{map := Entries}}} | _]} = Episode <- Episodes,
-        {Key, OfKey} <- check_history:group(#request.subject, Writes)
-    ]).
+-spec probes() -> [check_history:kind()].
+probes() ->
+    [{map, Problem} || Problem <- [lost_write, lost_lone_write, lost_removal, stale_read, value_never_written]].
 
-judge_key(Value, AllWrites, #episode{read = Read}, History) ->
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{episodes = Episodes, requests = Requests} = History) ->
+    Writes = [R || #request{action = Action} = R <- Requests, lists:member(Action, [put, local_put, remove])],
+    ByKey = check_history:group(#request.subject, Writes),
+    [
+        [
+            judge_key(proplists:get_value(Key, Entries, removed), OfKey, Episode, History)
+         || #episode{views = [{_Host, {ok, #{map := Entries}}} | _]} = Episode <- Episodes, {Key, OfKey} <- ByKey
+        ],
+        [
+            judge_read(Read, proplists:get_value(Key, ByKey, []), History)
+         || #request{action = get, subject = Key, result = {ok, _}} = Read <- Requests
+        ]
+    ].
+
+judge_key(Value, AllWrites, #episode{read = Read} = Episode, History) ->
     Writes = [Write || #request{began = Began} = Write <- AllWrites, Began < Read],
-    Binding = [Write || Write <- Writes, is_binding(Write, Read, History)],
-    IsCurrent = fun(Write) -> not lists:any(fun(Later) -> replaces(Later, Write, History) end, Binding) end,
-    Sources = [Write || Write <- lists:reverse(Writes), value(Write) =:= Value],
-    case {lists:any(IsCurrent, Sources), lists:reverse(Binding)} of
-        {true, _} ->
-            [];
-        {false, []} when Value =:= removed ->
-            [];
-        {false, []} ->
-            [{{map, value_never_written}, Read, #{found => Value}}];
-        {false, [#request{action = Action, began = Began} = Last | _]} ->
-            Details = check_history:describe(Last),
-            [{{map, problem(Action)}, Began, Details#{found => Value}}]
+    Binding = list_binding(fun(Write) -> check_spread:survives(Write, Episode, History) end, Writes, History),
+    case lists:reverse(Binding) of
+        [] ->
+            IsWritten = Value =:= removed orelse lists:member(Value, lists:map(fun value/1, Writes)),
+            verdict({map, value_never_written}, IsWritten, Read, #{found => Value});
+        [#request{began = Began} = Last | _] ->
+            Details = maps:put(found, Value, check_history:describe(Last)),
+            verdict({map, name_loss(Last, History)}, is_current(Value, Writes, Binding, History), Began, Details)
     end.
 
-is_binding(Write, Read, #history{plan = Plan, episodes = Episodes} = History) ->
-    Copies = history_plan:copies(Plan),
-    Passed = [Episode || #episode{read = Ms} = Episode <- Episodes, Ms > Write#request.began, Ms =< Read],
-    MayLose = fun(Episode) -> check_losses:may_lose_copies(Copies, Write, Episode, History) end,
-    check_history:is_acknowledged(Write) andalso not lists:any(MayLose, Passed).
+judge_read(#request{host = Host, began = Began, ended = Ended, result = {ok, Value}} = Read, AllWrites, History) ->
+    Writes = [Write || Write <- AllWrites, Write#request.began =< Ended],
+    case list_binding(fun(Write) -> check_spread:has_arrived(Write, Host, Began, History) end, Writes, History) of
+        [] ->
+            [];
+        Binding ->
+            Details = maps:put(last, check_history:describe(lists:last(Binding)), check_history:describe(Read)),
+            verdict({map, stale_read}, is_current(Value, Writes, Binding, History), Began, Details)
+    end.
 
-replaces(#request{began = Began, host = Host} = Later, #request{host = Writer} = Earlier, History) ->
+list_binding(IsOwed, Writes, History) ->
+    [Write || #request{result = ok} = Write <- Writes, IsOwed(to_write(Write, History))].
+
+to_write(#request{action = local_put} = Write, _History) -> check_spread:to_write(Write, 1);
+to_write(Write, #history{plan = Plan}) -> check_spread:to_write(Write, history_plan:copies(Plan)).
+
+is_current(Value, Writes, Binding, History) ->
+    Stands = fun(Write) -> not lists:any(fun(Later) -> replaces(Later, Write, Writes, History) end, Binding) end,
+    lists:any(Stands, [Write || Write <- lists:reverse(Writes), value(Write) =:= Value]).
+
+replaces(#request{began = Began, host = Host}, #request{host = Writer} = Earlier, Writes, History) ->
     Began > Earlier#request.ended andalso
-        not check_timeline:had([clock], Host, Began - ?DRIFT_MS, Began, History) andalso
-        not check_timeline:had([clock], Writer, Began - ?DRIFT_MS, Began, History) andalso
-        not is_forgotten(Later, Earlier, History).
+        not check_timeline:had([clock], [Host], Began - ?DRIFT_MS, Began, History) andalso
+        not check_timeline:had([clock], [Writer], Earlier#request.began - ?DRIFT_MS, Began, History) andalso
+        not lists:any(fun(Removal) -> is_forgotten(Removal, Earlier, History) end, list_removals(Began, Writes)).
 
-is_forgotten(#request{began = Began} = Later, #request{began = Written, ended = Ended}, History) ->
-    Absences = check_timeline:find([cut, pause, kill, stop], Began, Began + ?TOMBSTONE_MS, History),
-    is_followed_by_removal(Later, History) andalso
-        check_timeline:had([netsplit], Written, Ended + ?SPREAD_MS, History) andalso
-        lists:any(fun(#fault{to = To}) -> To >= Began + ?TOMBSTONE_MS end, Absences).
+list_removals(Since, Writes) ->
+    [Removal || #request{action = remove, began = Began} = Removal <- Writes, Began >= Since].
 
-is_followed_by_removal(#request{subject = Key, began = Began}, #history{requests = Requests}) ->
-    Removals = [Ms || #request{action = remove, subject = Of, began = Ms} <- Requests, Of =:= Key],
-    lists:any(fun(Ms) -> Ms >= Began end, Removals).
+is_forgotten(#request{host = Remover, began = Began} = Removal, #request{host = Writer} = Earlier, History) ->
+    check_timeline:had([skip], Began, Began + ?TOMBSTONE_MS, History) andalso
+        not check_spread:has_arrived(to_write(Earlier, History), Remover, Began, History) andalso
+        not check_spread:has_arrived(to_write(Removal, History), Writer, Began + ?TOMBSTONE_MS, History).
 
-value(#request{action = put, id = Id}) -> Id;
-value(#request{action = remove}) -> removed.
+value(#request{action = remove}) -> removed;
+value(#request{id = Id}) -> Id.
 
-problem(put) -> lost_write;
-problem(remove) -> lost_removal.
+name_loss(#request{action = remove}, _History) ->
+    lost_removal;
+%% The writer has ended before any other node had to have the write.
+name_loss(#request{host = Host, began = Began} = Request, #history{lives = Lives} = History) ->
+    #life{to = Exit} = check_timeline:life_at(Host, Began + 1, Lives),
+    HasIt = fun(#life{host = Other}) ->
+        Other =/= Host andalso check_spread:has_arrived(to_write(Request, History), Other, Exit, History)
+    end,
+    case Exit < ?FOR_EVER andalso Request#request.action =:= local_put andalso not lists:any(HasIt, Lives) of
+        true -> lost_lone_write;
+        false -> lost_write
+    end.

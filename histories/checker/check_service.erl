@@ -1,72 +1,150 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc No request fails in orderly events. In a single fault of a minority, the other nodes serve
-%%% again after a failover of 15 s.
+%%% @doc A request succeeds in time whenever {@link check_duty} says that its node must serve: in a deploy,
+%%% 15 s after a kill, and on each side of a netsplit that has what its feature needs. During a failover
+%%% that also holds for the keys which the lost nodes did not have.
 -module(check_service).
 
-%% API
--export([findings/1, duty/4]).
+%% Rule
+-export([verdicts/1, probes/0]).
 
 -include("check.hrl").
 
--define(FAILOVER_MS, 15000).
-%% A request that must be served takes less than this, so a later fault or repair does not excuse it.
--define(REPLY_MS, 10000).
+-import(check_history, [verdict/4]).
 
--spec findings(check_history:history()) -> [check_history:finding()].
-findings(#history{requests = Requests} = History) ->
-    Failed = [Request || Request <- Requests, has_failed(Request)],
-    lists:flatmap(fun(Request) -> judge(Request, History) end, Failed).
+-define(REPLY_MS, 3000).
+%% While children move or a line is bad, and for a key that a failover has spared.
+-define(SLOW_REPLY_MS, 10000).
+
+%% What the rule looks up for many requests.
+-record(index, {
+    homes :: check_homes:index(),
+    %% the calls that lists have made, by their callee
+    nested :: #{shop_lists:name() => [#request{}]}
+}).
+
+-spec probes() -> [check_history:kind()].
+probes() ->
+    Lists = shop_lists:kinds(),
+    [{Feature, Problem} || Feature <- [map, jobs, reminders | Lists], Problem <- [fails_without_fault, fails_on_majority, late_reply]] ++
+        [{Feature, fails_in_failover} || Feature <- [map_entities, memory_entities, ring, map]] ++
+        [{Feature, fails_on_minority} || Feature <- [map, reminders | Lists -- [raft_entities, singleton]]].
+
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{requests = Requests} = History) ->
+    Nested = check_history:group(#request.subject, [R || #request{action = nested_add} = R <- Requests]),
+    Index = #index{homes = check_homes:index(History), nested = maps:from_list(Nested)},
+    [judge(Request, Index, History) || #request{action = Action} = Request <- Requests, Action =/= upload].
+
+judge(#request{host = Host, began = Began, ended = Ended} = Request, Index, History) ->
+    Limit = limit(Request, History),
+    To = min(Ended, Began + Limit),
+    Needs = needs(Request),
+    IsOwed = fun(Scope, Until) ->
+        lists:all(fun(Need) -> check_duty:is_owed(Need, Host, Scope, Began, Until, History) end, Needs)
+    end,
+    case IsOwed(recovered, To) of
+        true ->
+            judge_reply(Request, name_problem(Host, Began, To, History), Limit, Index, History);
+        false ->
+            Longer = max(Limit, ?SLOW_REPLY_MS),
+            Until = min(Ended, Began + Longer),
+            case IsOwed(in_failover, Until) andalso is_spared(Request, Until, Index, History) of
+                true -> judge_reply(Request, fails_in_failover, Longer, Index, History);
+                false -> []
+            end
+    end.
+
+judge_reply(#request{began = Began, ended = Ended} = Request, Problem, Limit, Index, History) ->
+    Feature = feature(Request),
+    Details = check_history:describe(Request),
+    IsInTime = Ended - Began =< Limit orelse may_be_busy(Request, History),
+    case not IsInTime andalso waits_for_lost_node(Request, Index, History) of
+        true ->
+            [{{Feature, blocked_by_lost_node}, Began, Details}];
+        false ->
+            [
+                verdict({Feature, Problem}, not has_failed(Request), Began, Details),
+                verdict({Feature, late_reply}, IsInTime, Began, Details)
+            ]
+    end.
+
+name_problem(Host, From, To, History) ->
+    #side{voters = Voters} = check_phases:side_at(Host, From, History),
+    case check_timeline:had([kill, cut, pause, full_disk], From, To, History) of
+        false -> fails_without_fault;
+        true when Voters =:= certain -> fails_on_majority;
+        true -> fails_on_minority
+    end.
 
 has_failed(#request{result = unanswered}) ->
     false;
 %% The crash of a child also ends the calls that it has accepted.
 has_failed(#request{result = {error, planned_crash}, action = Action, subject = {Kind, _}}) ->
-    Action =/= crash andalso not lists:member(Kind, [ring, singleton, plain_singleton]);
+    Action =/= crash andalso shop_lists:is_entity(Kind);
 has_failed(#request{result = {error, {shutdown, bad_version}}}) ->
     false;
 has_failed(Request) ->
     not check_history:is_acknowledged(Request).
 
-judge(#request{host = Host, began = Began, ended = Ended} = Request, History) ->
-    Details = check_history:describe(Request),
-    case duty(Host, Began, min(Ended, Began + ?REPLY_MS), History) of
-        calm -> [{{feature(Request), fails_without_fault}, Began, Details}];
-        majority -> [{{feature(Request), fails_on_majority}, Began, Details}];
-        none -> []
-    end.
-
 feature(#request{subject = {Kind, _Key}}) -> Kind;
-feature(#request{action = Action}) when Action =:= put; Action =:= remove -> map;
-feature(#request{}) -> jobs.
+feature(#request{action = job}) -> jobs;
+feature(#request{action = cancel_job}) -> jobs;
+feature(#request{action = Action}) when Action =:= reminder; Action =:= cancel_reminder -> reminders;
+feature(#request{}) -> map.
 
-%% @doc Says why a host, or some host, must serve throughout a period.
--spec duty(history_world:host() | any, integer(), integer(), check_history:history()) ->
-    calm | majority | none.
-duty(Host, From, To, History) ->
-    IsShort = check_timeline:had([minority, outage], From - ?FAILOVER_MS, To, History),
-    IsCalm = check_timeline:is_calm(From, To, History),
-    if
-        IsShort -> none;
-        IsCalm -> calm;
-        true -> duty_in_fault(Host, From, To, History)
+needs(#request{subject = {raft_entities, _}}) -> [servers];
+needs(#request{subject = {singleton, _}}) -> [voters];
+needs(#request{subject = {_Kind, _}}) -> [worker];
+needs(#request{action = cancel_job}) -> [voters];
+needs(#request{action = Action}) when Action =:= put; Action =:= remove; Action =:= job -> [copies];
+needs(#request{}) -> [disk].
+
+limit(#request{host = Host, began = Began, ended = Ended}, History) ->
+    To = min(Ended, Began + ?REPLY_MS),
+    MayWait = check_duty:has_moves(Host, Began, To, History) orelse check_duty:is_slowed(Host, Began, To, History),
+    case MayWait of
+        true -> check_duty:allow(?SLOW_REPLY_MS, Host, Began, To, History);
+        false -> ?REPLY_MS
     end.
 
-%% Several faults of the same hosts, as in a power loss, count as one.
-duty_in_fault(Host, From, To, History) ->
-    Faults = check_timeline:find(check_timeline:disorder(), From, To, History),
-    Spares = fun(#fault{kind = Kind, hosts = Victims} = Fault) ->
-        lists:member(Kind, [kill, cut, pause, full_disk]) andalso
-            Fault#fault.from + ?FAILOVER_MS =< From andalso
-            Fault#fault.to >= To andalso
-            not lists:member(Host, Victims) andalso
-            check_timeline:is_minority(Fault, History)
+may_be_busy(#request{subject = {ring, _}, began = Began, ended = Ended}, History) ->
+    check_timeline:had([busy, bad_version], Began, Ended, History);
+may_be_busy(_Request, _History) ->
+    false.
+
+%%%===================================================================
+%%% The keys that a loss touches
+%%%===================================================================
+
+is_spared(#request{host = Host, began = Began} = Request, To, Index, History) ->
+    Losses = check_duty:find_shocks([loss], Host, Began, To, History),
+    not lists:any(fun(Loss) -> touches(Loss, Request, Index, History) end, Losses).
+
+touches(#shock{victims = Victims} = Loss, #request{subject = {Kind, _} = List, host = Host} = Request, Index, History) ->
+    Homes = check_homes:before(List, Host, Loss#shock.from, Index#index.homes, History),
+    Needed =
+        case Kind of
+            raft_entities -> Homes ++ history_plan:raft_servers(History#history.plan);
+            _ -> Homes
+        end,
+    Victims -- Needed =/= Victims orelse
+        check_duty:has_moves(Host, Loss#shock.from, Request#request.ended, History) orelse
+        lists:any(fun(Call) -> touches(Loss, Call, Index, History) end, list_calls(Request, Index));
+touches(_Loss, _Request, _Index, _History) ->
+    false.
+
+%% Whether the key of a request is in a call that has met a loss. That is no excuse, but one known fault.
+waits_for_lost_node(#request{subject = {_, _}} = Request, Index, History) ->
+    HasMetLoss = fun(#request{host = Host, began = Began, ended = Ended} = Call) ->
+        check_duty:find_shocks([loss], Host, Began, Ended, History) =/= [] orelse
+            waits_for_lost_node(Call, Index, History)
     end,
-    Start = lists:min([From | [Fault#fault.from || Fault <- Faults]]),
-    Others = History#history{faults = History#history.faults -- Faults},
-    IsSingle = length(lists:ukeysort(#fault.hosts, Faults)) =:= 1,
-    case IsSingle andalso lists:all(Spares, Faults) andalso check_timeline:is_calm(Start, To, Others) of
-        true -> majority;
-        false -> none
-    end.
+    lists:any(HasMetLoss, list_calls(Request, Index));
+waits_for_lost_node(_Request, _Index, _History) ->
+    false.
+
+%% Returns the calls that the list of a request has made meanwhile. It calls only the key before it.
+list_calls(#request{subject = {Kind, Key}, began = Began, ended = Ended}, #index{nested = Nested}) ->
+    [Call || Call <- maps:get({Kind, Key - 1}, Nested, []), Call#request.began =< Ended, Call#request.ended >= Began].

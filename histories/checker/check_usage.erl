@@ -5,22 +5,26 @@
 %%% third of its measurements is hardly above that in the middle third.
 -module(check_usage).
 
-%% API
--export([findings/1]).
+%% Rule
+-export([verdicts/1, probes/0]).
 
 -include("check.hrl").
 
 -define(MIN_SAMPLES, 9).
 
--spec findings(check_history:history()) -> [check_history:finding()].
-findings(#history{entries = Entries, lives = Lives}) ->
+-spec probes() -> [check_history:kind()].
+probes() ->
+    [{growth, Resource} || {Resource, _Slack} <- slacks()].
+
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{entries = Entries, lives = Lives}) ->
     Samples = [{check_timeline:life_at(Host, Ms, Lives), Ms, Usage} || {Ms, Host, {usage, Usage}} <- Entries],
-    lists:append([
+    [
         judge(Resource, Slack, OfVm)
      || {_Life, OfVm} <- check_history:group(1, Samples),
         length(OfVm) >= ?MIN_SAMPLES,
         {Resource, Slack} <- slacks()
-    ]).
+    ].
 
 %% What requests in progress and the lists of the shop can add.
 slacks() ->
@@ -39,7 +43,5 @@ judge(Resource, Slack, Samples) ->
     Third = length(Values) div 3,
     {Middle, Last} = lists:split(Third, lists:nthtail(Third, Values)),
     {#life{host = Host}, Ms, _} = lists:last(Samples),
-    case lists:max(Last) > lists:max(Middle) + Slack of
-        true -> [{{growth, Resource}, Ms, #{host => Host, values => Values}}];
-        false -> []
-    end.
+    IsLevel = lists:max(Last) =< lists:max(Middle) + Slack,
+    check_history:verdict({growth, Resource}, IsLevel, Ms, #{host => Host, values => Values}).

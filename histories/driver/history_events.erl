@@ -2,91 +2,92 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The events that {@link history_generator} combines. Each has steps that begin it, and steps
-%%% that undo it. An episode destroys at most one disk, so that two copies of a write are enough.
+%%% that undo it. Its caller puts a {@link burst/1} before it, and so does an event before a later fault.
 -module(history_events).
 
 %% API
--export([new_cluster/3, begin_episode/1, hosts/1, kinds/1, make/2, deploy/2]).
+-export([kinds/0, kinds/1, needs/1, make/2, deploy/2, burst/1, rush/1]).
 -export([choose_seconds/0, sample/2]).
 
--export_type([cluster/0]).
+-export_type([style/0, steps/0]).
 
 -import(shop, [pick/1]).
+-import(history_cluster, [hosts/1, add_hosts/2, remove_host/1]).
 
+-type style() :: orderly | single | overlapping.
 -type host() :: history_world:host().
+-type cluster() :: history_cluster:cluster().
 -type steps() :: [history_plan:step() | steps()].
 
--define(MAX_NODES, 7).
 -define(HOUR, 3600).
+%% The rule about resources needs this many measurements.
+-define(MEASUREMENTS, 9).
 
--record(cluster, {
-    hosts :: [host()],
-    contacts :: pos_integer(),
-    features :: [shop:feature()],
-    next_host :: host(),
-    has_spare_disk = false :: boolean()
-}).
+%%%===================================================================
+%%% The kinds
+%%%===================================================================
 
--opaque cluster() :: #cluster{}.
-
--spec new_cluster([host()], Contacts :: pos_integer(), [shop:feature()]) -> cluster().
-new_cluster(Hosts, Contacts, Features) ->
-    #cluster{hosts = Hosts, contacts = Contacts, features = Features, next_host = length(Hosts) + 1}.
-
--spec begin_episode(cluster()) -> cluster().
-begin_episode(#cluster{contacts = Contacts} = Cluster) ->
-    Cluster#cluster{has_spare_disk = Contacts >= 3}.
-
--spec hosts(cluster()) -> [host()].
-hosts(#cluster{hosts = Hosts}) ->
-    Hosts.
+-spec kinds() -> [atom()].
+kinds() ->
+    lists:usort(kinds(orderly) ++ kinds(single) ++ kinds(overlapping)).
 
 %% @doc A kind that is listed several times is chosen more often.
--spec kinds(orderly | single | overlapping) -> [atom()].
+-spec kinds(style()) -> [atom()].
 kinds(orderly) ->
-    [deploy, deploy_empty, replace, scale_up, scale_down, client, resign, busy, bad_version, bad_reminders];
+    [deploy, deploy, deploy_empty, replace, scale_up, scale_down, client, resign, busy] ++
+        [bad_version, bad_reminders, hanging_job, raft_move, steady_work];
 kinds(single) ->
-    [kill, power_loss, pause, cut, cut, one_way, pair, full_disk, cut_in_move, cut_in_move];
+    faults() ++ [replaced_kills, cut_off_growth, slow_failover, raft_replace, raft_restore, partial_start];
 kinds(overlapping) ->
-    kinds(single) ++
-        [stop, deploy, wipe, rename, grow, shrink, replace, all_kill, all_stop, all_in_turn] ++
+    faults() ++
+        [stop, deploy, wipe, rename, grow, shrink, replace, all_kill, all_power_off, all_stop, all_in_turn] ++
         [no_token, no_dir, no_address, restore, no_volume, clock_step, expiry, revocation, fatal_job] ++
         [days, days, failing_host, failing_host, failing_host].
 
-%% @doc Returns the steps of an event, or of a deploy if the cluster does not allow that event.
--spec make(atom(), cluster()) -> {Do :: steps(), Undo :: steps(), cluster()}.
-make(Kind, #cluster{hosts = Hosts} = Cluster) ->
-    case lists:all(fun(Need) -> has(Need, Cluster) end, needs(Kind)) of
-        true -> make(Kind, pick(Hosts), spend_disk(needs(Kind), Cluster));
-        false -> make(deploy, Cluster)
-    end.
+faults() ->
+    [kill, power_loss, pause, cut, cut, deaf, mute, pair, blip, full_disk, bad_line, slow_disk] ++
+        [fault_in_move, fault_in_stop, fault_in_heal, fault_in_sync, fault_in_start] ++
+        [growth_in_cut, raft_catch_up].
 
-needs(Kind) when Kind =:= wipe; Kind =:= restore; Kind =:= deploy_empty -> [spare_disk];
+-spec needs(atom()) -> [history_cluster:need()].
+needs(Kind) when Kind =:= wipe; Kind =:= restore; Kind =:= deploy_empty -> [spare_disk, volumes];
 needs(Kind) when Kind =:= grow; Kind =:= scale_up; Kind =:= client -> [room];
-needs(no_volume) -> [room, spare_disk];
+needs(Kind) when Kind =:= pair; Kind =:= fault_in_heal; Kind =:= fault_in_start -> [peers];
+needs(Kind) when Kind =:= fatal_job; Kind =:= hanging_job -> [jobs, volumes];
+needs(Kind) when Kind =:= raft_move; Kind =:= raft_restore; Kind =:= slow_failover -> [raft_entities, peers];
+needs(raft_replace) -> [raft_entities, spare_disk];
+needs(raft_catch_up) -> [raft_entities, large, peers];
+needs(fault_in_sync) -> [map_entities, large, peers];
+needs(growth_in_cut) -> [room, peers, jobs];
+needs(cut_off_growth) -> [room, pods];
+needs(replaced_kills) -> [peers, no_raft, singleton];
+needs(partial_start) -> [peers, volumes];
+needs(no_volume) -> [room, spare_disk, volumes];
 needs(shrink) -> [extra_host, spare_disk];
 needs(scale_down) -> [extra_host];
 needs(replace) -> [extra_host, room, spare_disk];
-needs(pair) -> [peer];
 needs(busy) -> [ring];
-needs(bad_version) -> [ring, peer];
+needs(bad_version) -> [ring, peers];
 needs(bad_reminders) -> [reminders];
-needs(fatal_job) -> [jobs];
-needs(_Kind) -> [].
-
-has(spare_disk, #cluster{has_spare_disk = HasSpareDisk}) -> HasSpareDisk;
-has(room, #cluster{hosts = Hosts}) -> length(Hosts) < ?MAX_NODES;
-has(peer, #cluster{hosts = Hosts}) -> length(Hosts) > 1;
-has(extra_host, #cluster{hosts = Hosts, contacts = Contacts}) -> length(Hosts) > Contacts;
-has(Feature, #cluster{features = Features}) -> lists:member(Feature, Features).
-
-spend_disk(Needs, Cluster) ->
-    case lists:member(spare_disk, Needs) of
-        true -> Cluster#cluster{has_spare_disk = false};
-        false -> Cluster
+needs(Kind) ->
+    WithoutVolumes = [deploy, resign, steady_work, kill, pause, cut, deaf, mute, blip, bad_line, slow_disk],
+    case lists:member(Kind, WithoutVolumes) of
+        true -> [];
+        false -> [volumes]
     end.
 
-%% These events change the hosts of the cluster.
+%%%===================================================================
+%%% Events that change the hosts
+%%%===================================================================
+
+%% @doc Returns the steps of an event, or of a deploy if the cluster does not allow that event.
+-spec make(atom(), cluster()) -> {Do :: steps(), Undo :: steps(), cluster()}.
+make(Kind, Cluster) ->
+    case lists:all(fun(Need) -> history_cluster:has(Need, Cluster) end, needs(Kind)) of
+        true -> make(Kind, pick(hosts(Cluster)), history_cluster:spend(needs(Kind), Cluster));
+        false -> make(deploy, Cluster)
+    end.
+
 make(grow, _Host, Cluster) ->
     {New, Grown} = add_hosts(pick([1, 2]), Cluster),
     {[{start, New}], [], Grown};
@@ -98,7 +99,15 @@ make(client, _Host, Cluster) ->
     {[{install, [New, client]}, bring_up(New)], [], Grown};
 make(no_volume, _Host, Cluster) ->
     {[New], Grown} = add_hosts(1, Cluster),
-    {[{no_volume, [New]}, bring_up(New), wait(), bring_down(New)], [{start, [New]}], Grown};
+    {[{no_volume, [New]}, bring_up(New), wait(), burst(Grown), bring_down(New)], [{start, [New]}], Grown};
+%% The new nodes start before or after the others have noticed the cut.
+make(growth_in_cut, Host, Cluster) ->
+    {New, Grown} = add_hosts(2, Cluster),
+    {[{cut, [Host | New]}, {wait, [pick([1, 2, 4, 6, 30])]}, {start, New}], [{heal, []}], Grown};
+%% The new nodes outnumber the old ones, and reach only each other.
+make(cut_off_growth, _Host, Cluster) ->
+    {New, Grown} = add_hosts(min(4, length(hosts(Cluster)) + 1), Cluster),
+    {[{cut, New}, {start, New}], [{heal, []}], Grown};
 make(shrink, _Host, Cluster) ->
     {Old, Shrunk} = remove_host(Cluster),
     {[bring_down(Old), {retire, [Old]}], [], Shrunk};
@@ -113,50 +122,116 @@ make(Kind, Host, Cluster) ->
     {Do, Undo} = steps(Kind, Host, Cluster),
     {Do, Undo, Cluster}.
 
+%%%===================================================================
+%%% The other events
+%%%===================================================================
+
+%% Orderly ones
 steps(deploy, Host, _Cluster) ->
     {[stop_in_order(Host), bring_up(Host)], []};
 steps(deploy_empty, Host, _Cluster) ->
     {[stop_in_order(Host), {wipe, [Host]}, bring_up(Host)], []};
 steps(resign, _Host, _Cluster) ->
     {[{resign, []}], []};
-steps(busy, Host, #cluster{hosts = Hosts}) ->
-    Busy = [{busy, [pick(Hosts)]}, {wait, [0.5]}],
+steps(busy, Host, Cluster) ->
+    Busy = [{busy, [pick(hosts(Cluster))]}, {wait, [0.5]}],
     Stop = [{drain, [Host]}, {stop, [Host]}],
     {[pick([[Busy, Stop], [Stop, Busy]]), bring_up(Host), {wait, [30]}], []};
 steps(bad_version, Host, _Cluster) ->
     Install = {install, [Host, pick([init_crashes, continue_crashes, init_hangs])]},
     {[stop_in_order(Host), Install, {start, [Host]}, {wait, [25]}], [{stop, [Host]}, bring_up(Host)]};
-steps(Kind, Host, _Cluster) when Kind =:= bad_reminders; Kind =:= fatal_job ->
+steps(Kind, Host, _Cluster) when Kind =:= bad_reminders; Kind =:= fatal_job; Kind =:= hanging_job ->
     {[{Kind, [Host]}], []};
+steps(steady_work, Host, _Cluster) ->
+    Round = [{rush, [Host]}, {wait, [15]}, {measure, []}],
+    {[{pace, [0]}, lists:duplicate(?MEASUREMENTS, Round), {pace, [history_operator:usual_pace()]}], []};
+%% A node fails
 steps(Kind, Host, _Cluster) when Kind =:= kill; Kind =:= stop ->
     {[{Kind, [Host]}], [{start, [Host]}]};
 steps(power_loss, Host, _Cluster) ->
-    {[{cut, [Host]}, {kill, [Host]}], [{heal, []}, {start, [Host]}]};
-steps(failing_host, Host, Cluster) ->
-    {Fail, Recover} = steps(pick([cut, cut, one_way, pause, full_disk]), Host, Cluster),
-    Work = [{wait, [pick([2, 12, 25])]}, {rush, [Host]}, {wait, [1]}],
-    {[Fail, Work, bring_down(Host), Recover, {wait, [pick([2, 25, 25])]}], [{start, [Host]}]};
+    {[{cut, [Host]}, {power_off, [Host]}], [{heal, []}, {start, [Host]}]};
 steps(pause, Host, _Cluster) ->
     {[{pause, [Host]}], [{resume, [Host]}]};
-%% The next new hosts may be on either side.
-steps(cut, Host, #cluster{hosts = Hosts, next_host = Next}) ->
+steps(failing_host, Host, Cluster) ->
+    {Fail, Recover} = steps(pick([cut, cut, deaf, mute, pause, full_disk]), Host, Cluster),
+    Work = [{wait, [pick([2, 12, 25])]}, {rush, [Host]}, {wait, [1]}],
+    Later = [{wait, [pick([2, 25, 25])]}, rush(Cluster), {wait, [1]}],
+    {[Fail, Work, bring_down(Host), Recover, Later], [{start, [Host]}]};
+%% Each replacement has a new name and an empty disk, and is ready before the next kill.
+steps(replaced_kills, _Host, Cluster) ->
+    Replace = fun(Host) ->
+        New = [{wait, [pick([2, 14])]}, {wipe, [Host]}, {rename, [Host]}, bring_up(Host)],
+        [{kill, [Host]}, New, {wait, [5]}, burst(Cluster)]
+    end,
+    [Last | Earlier] = sample(3, hosts(Cluster)),
+    {[lists:map(Replace, Earlier), {kill, [Last]}], [{wipe, [Last]}, {rename, [Last]}, {start, [Last]}]};
+%% The network fails. The next new hosts may be on either side of a cut.
+steps(cut, Host, Cluster) ->
+    Hosts = hosts(Cluster),
+    Next = history_cluster:next_host(Cluster),
     Others = sample(rand:uniform(max(1, length(Hosts) div 2)) - 1, Hosts -- [Host]),
     {[{cut, [Host | Others] ++ pick([[], [], [Next, Next + 1]])}], [{heal, []}]};
-steps(one_way, Host, _Cluster) ->
-    {[{pick([deaf, mute]), [Host]}], [{heal, []}]};
-steps(pair, _Host, #cluster{hosts = Hosts}) ->
-    {[{pair, sample(2, Hosts)}], [{heal, []}]};
-steps(cut_in_move, Host, Cluster) ->
-    {Fail, Recover} = steps(pick([cut, pause]), Host, Cluster),
-    Move = pick([{begin_stop, [Host]}, [{stop, [Host]}, {start, [Host]}]]),
-    {[Move, {wait, [rand:uniform(pick([100, 1000])) / 1000]}, Fail], [Recover, {start, [Host]}]};
+steps(OneWay, Host, _Cluster) when OneWay =:= deaf; OneWay =:= mute ->
+    {[{OneWay, [Host]}], [{heal, []}]};
+steps(pair, _Host, Cluster) ->
+    {[{pair, sample(2, hosts(Cluster))}], [{heal, []}]};
+steps(blip, Host, Cluster) ->
+    {Fail, Recover} = steps(pick([cut, deaf, mute, pause]), Host, Cluster),
+    {[Fail, {wait, [pick([0.3, 1, 2])]}, Recover], []};
+steps(bad_line, Host, _Cluster) ->
+    {[{bad_line, [Host]}], [{good_line, [Host]}]};
+%% A fault interrupts something
+steps(fault_in_move, Host, Cluster) ->
+    Move = [{stop, [Host]}, {start, [Host]}, {meet, [Host]}, burst(Cluster), moment(1000)],
+    interrupt(Move, pick(hosts(Cluster)), [{start, [Host]}], Cluster);
+steps(fault_in_stop, Host, Cluster) ->
+    Stop = [{begin_stop, [Host]}, moment(1000)],
+    interrupt(Stop, pick([Host | hosts(Cluster)]), [{start, [Host]}], Cluster);
+steps(fault_in_start, Host, Cluster) ->
+    Start = [bring_down(Host), {wait, [12]}, work(Cluster), {start, [Host]}, {meet, [Host]}, moment(100)],
+    interrupt(Start, pick(hosts(Cluster)), [], Cluster);
+steps(fault_in_heal, Host, Cluster) ->
+    Split = [{cut, [Host]}, {wait, [12]}, {rush, [Host]}, work(Cluster)],
+    Heal = [{heal, []}, {meet, [Host]}, burst(Cluster), moment(1000)],
+    interrupt([Split, Heal], pick([Host | hosts(Cluster)]), [], Cluster);
+steps(fault_in_sync, Host, Cluster) ->
+    Peer = pick(hosts(Cluster) -- [Host]),
+    Split = [{cut, [Host]}, {wait, [12]}, {load, [Host]}, {wait, [2]}, {load, [Host]}, {wait, [2]}],
+    Sync = [burst(Cluster), {heal, []}, {await_sync, [Peer, 20 + rand:uniform(120)]}],
+    {Do, Undo} = interrupt([Split, Sync], Host, [], Cluster),
+    {[Do, {wait, [16]}, {load, [Peer]}], Undo};
+%% Disks
 steps(full_disk, Host, _Cluster) ->
     {[{fill, [Host]}], [{free, [Host]}]};
+steps(slow_disk, Host, Cluster) ->
+    Slow = pick([[Host], hosts(Cluster)]),
+    {[{slow_disk, Slow}], [{fast_disk, Slow}]};
 steps(Kind, Host, _Cluster) when Kind =:= wipe; Kind =:= rename ->
     {[bring_down(Host), {Kind, [Host]}], [{start, [Host]}]};
 steps(restore, Host, _Cluster) ->
     Backup = [{drain, [Host]}, {stop, [Host]}, {backup, [Host]}, bring_up(Host)],
     {[Backup, wait(), {stop, [Host]}, {restore, [Host]}], [{start, [Host]}]};
+%% Raft. Any server may be the leader, so each of two is killed in turn.
+steps(slow_failover, _Host, Cluster) ->
+    Servers = history_cluster:contacts(Cluster),
+    [First, Second] = sample(2, Servers),
+    Kill = [burst(Cluster), {kill, [First]}, {wait, [45]}, bring_up(First), burst(Cluster), {kill, [Second]}],
+    {[{slow_disk, Servers}, {wait, [2]}, Kill, {wait, [10]}], [{fast_disk, Servers}, {start, [Second]}]};
+steps(raft_catch_up, _Host, Cluster) ->
+    [Server, Peer] = sample(2, history_cluster:contacts(Cluster)),
+    {Fail, Recover} = steps(pick([cut, kill, power_loss]), Server, Cluster),
+    {[Fail, {wait, [16]}, {load, [Peer]}, {wait, [1]}, {load, [Peer]}], Recover};
+steps(raft_move, _Host, Cluster) ->
+    Server = pick(history_cluster:contacts(Cluster)),
+    {[{raft_remove, [Server]}, {wait, [2]}, burst(Cluster), {raft_add, [Server]}], []};
+steps(raft_replace, _Host, Cluster) ->
+    Server = pick(history_cluster:contacts(Cluster)),
+    Replace = [{wipe, [Server]}, bring_up(Server), burst(Cluster), {raft_add, [Server]}],
+    {[{kill, [Server]}, {wait, [16]}, {raft_remove, [Server]}], Replace};
+steps(raft_restore, _Host, Cluster) ->
+    Server = pick(history_cluster:contacts(Cluster)),
+    {[{raft_backup, [Server]}, rush(Cluster), {wait, [3]}, burst(Cluster), {raft_restore, [Server]}], []};
+%% Set-up, clocks and tokens
 steps(no_token, Host, _Cluster) ->
     {[{stop, [Host]}, {start_without_token, [Host]}], [{stop, [Host]}, {start, [Host]}]};
 steps(no_dir, Host, _Cluster) ->
@@ -165,26 +240,61 @@ steps(no_address, Host, _Cluster) ->
     {[{stop, [Host]}, {start_without_address, [Host]}], [{stop, [Host]}, {start, [Host]}]};
 steps(clock_step, Host, _Cluster) ->
     {[{clock, [Host, pick([-1, 1]) * pick([2, 40, 2 * ?HOUR])]}], [{clock, [Host, 0]}]};
-steps(expiry, _Host, #cluster{hosts = Hosts}) ->
-    Victims = sample(rand:uniform(length(Hosts)), Hosts),
+steps(expiry, _Host, Cluster) ->
+    Victims = sample(rand:uniform(length(hosts(Cluster))), hosts(Cluster)),
     {[{expire, Victims}, {wait, [15]}], [[{renew, [Victim]}, {wait, [1]}] || Victim <- Victims]};
 steps(revocation, Host, _Cluster) ->
     {[{revoke, [Host]}], [{renew, [Host]}]};
 %% One expiry can start the period of the next, so the nodes run between the skips.
 steps(days, Host, Cluster) ->
-    {Fail, Recover} = steps(pick([cut, cut, kill, stop, pause, one_way]), Host, Cluster),
+    {Fail, Recover} = steps(pick([cut, cut, kill, stop, pause, deaf, mute]), Host, Cluster),
     Skips = [{skip, [2 * ?HOUR]}, {wait, [35]}, {skip, [pick([25, 72, 200]) * ?HOUR]}, {wait, [90]}],
     {[Fail, {wait, [pick([20, 100])]}, Skips], Recover};
-steps(all_kill, _Host, #cluster{hosts = Hosts}) ->
-    {[{kill, Hosts}, cold_start(Hosts)], []};
-steps(all_stop, _Host, #cluster{hosts = Hosts}) ->
-    {[{stop, Hosts}, cold_start(Hosts)], []};
-steps(all_in_turn, _Host, #cluster{hosts = Hosts}) ->
-    {[[[bring_down(Host), wait()] || Host <- shuffle(Hosts)], cold_start(Hosts)], []}.
+%% All nodes end
+steps(all_kill, _Host, Cluster) ->
+    {[{kill, hosts(Cluster)}, cold_start(Cluster)], []};
+steps(all_power_off, _Host, Cluster) ->
+    {[{power_off, hosts(Cluster)}, cold_start(Cluster)], []};
+steps(all_stop, _Host, Cluster) ->
+    {[{stop, hosts(Cluster)}, cold_start(Cluster)], []};
+steps(all_in_turn, _Host, Cluster) ->
+    Downs = [[burst(Cluster), bring_down(Host), wait()] || Host <- shuffle(hosts(Cluster))],
+    {[Downs, cold_start(Cluster)], []};
+%% Too few disks return at first, and then just enough.
+steps(partial_start, _Host, Cluster) ->
+    Hosts = hosts(Cluster),
+    {Few, [Decisive | Late]} = lists:split(length(Hosts) div 2, shuffle(Hosts)),
+    Wait = [{start, Few}, {wait, [26]}, {doctor, []}],
+    {[{power_off, Hosts}, outage(), Wait, {start, [Decisive]}, {wait, [15]}], [{start, Late}]}.
+
+%% Lets a fault of one host follow these steps.
+interrupt(Steps, Victim, Finish, Cluster) ->
+    {Fail, Recover} = steps(pick([cut, pause, kill, power_loss]), Victim, Cluster),
+    {[Steps, Fail], [Recover, Finish]}.
+
+%%%===================================================================
+%%% Common steps
+%%%===================================================================
 
 -spec deploy(host(), shop:version()) -> steps().
 deploy(Host, Version) ->
     [stop_in_order(Host), {install, [Host, Version]}, bring_up(Host)].
+
+%% @doc Returns steps after which many requests are in flight.
+-spec burst(cluster()) -> steps().
+burst(Cluster) ->
+    [{burst, sample(pick([1, 2]), hosts(Cluster))}, moment(150)].
+
+%% @doc Returns a request to every key, often from two nodes.
+-spec rush(cluster()) -> history_plan:step().
+rush(Cluster) ->
+    {rush, sample(pick([1, 2]), hosts(Cluster))}.
+
+work(Cluster) ->
+    case history_cluster:has(large, Cluster) of
+        true -> [rush(Cluster), {load, [pick(hosts(Cluster))]}, {wait, [2]}];
+        false -> [rush(Cluster), {wait, [2]}]
+    end.
 
 stop_in_order(Host) ->
     [{Verb, [Host]} || Verb <- pick([[drain, stop], [drain, kill], [stop]])].
@@ -193,27 +303,25 @@ bring_up(Host) ->
     [{start, [Host]}, {ready, [Host]}].
 
 bring_down(Host) ->
-    {pick([kill, stop]), [Host]}.
+    {pick([kill, power_off, stop, stop]), [Host]}.
 
-cold_start(Hosts) ->
-    Outage = {skip, [pick([1, 30, 900, 2 * ?HOUR, 72 * ?HOUR])]},
-    [Outage | [[{start, [Host]}, wait()] || Host <- shuffle(Hosts)]].
+cold_start(Cluster) ->
+    [outage() | [[{start, [Host]}, wait()] || Host <- shuffle(hosts(Cluster))]].
 
-add_hosts(Wanted, #cluster{hosts = Hosts, next_host = Next} = Cluster) ->
-    Count = min(Wanted, ?MAX_NODES - length(Hosts)),
-    New = lists:seq(Next, Next + Count - 1),
-    {New, Cluster#cluster{hosts = Hosts ++ New, next_host = Next + Count}}.
-
-remove_host(#cluster{hosts = Hosts} = Cluster) ->
-    {lists:last(Hosts), Cluster#cluster{hosts = lists:droplast(Hosts)}}.
+outage() ->
+    {skip, [pick([1, 30, 900, 2 * ?HOUR, 72 * ?HOUR])]}.
 
 wait() ->
     {wait, [choose_seconds()]}.
 
+%% Each order of magnitude is equally likely.
+moment(MostMs) ->
+    {wait, [round(math:pow(MostMs, rand:uniform())) / 1000]}.
+
 %% @doc Returns a time below or above those of a suspicion, a lease and the end of a channel.
 -spec choose_seconds() -> number().
 choose_seconds() ->
-    pick([0.05, 0.5, 2, 2, 5, 7, 9, 11, 14, 14, 25, 25, 80]).
+    pick([0.05, 0.5, 2, 2, 5, 7, 9, 11, 16, 16, 25, 25, 25, 95]).
 
 %% @doc Returns up to this many of the items, in a random order.
 -spec sample(non_neg_integer(), [Item]) -> [Item].

@@ -4,12 +4,15 @@
 %%% @doc Makes the plan of a seed.
 %%%
 %%% Each plan uses only some of the features and some of the events. That reaches rare combinations
-%%% more often than an even mixture does (swarm testing), and lets channels sleep. It has one or two
-%%% <em>episodes</em>, each of which ends with a check:
+%%% more often than an even mixture does (swarm testing), and lets channels sleep. One event is the
+%%% <em>focus</em> of the seed, and the cluster gets what that needs. Successive seeds take turns, so a
+%%% hundred of them have each event.
+%%%
+%%% A plan has one or two <em>episodes</em>, each of which ends with a check:
 %%%
 %%% <ul>
 %%% <li>`orderly': deploys and scaling, in which no request may fail.</li>
-%%% <li>`single': one fault at a time, in which the majority must go on serving.</li>
+%%% <li>`single': one fault at a time, which lasts until the other nodes must have recovered.</li>
 %%% <li>`overlapping': an event may begin before the earlier ones are undone.</li>
 %%% </ul>
 -module(history_generator).
@@ -18,88 +21,174 @@
 -export([generate/1]).
 
 -import(shop, [pick/1]).
+-import(history_events, [sample/2]).
+
+%% The seeds between two that have the most nodes.
+-define(LARGEST_EVERY, 33).
 
 -spec generate(Seed :: non_neg_integer()) -> history_plan:plan().
 generate(Seed) ->
     _ = rand:seed(exsss, Seed),
-    Size = pick([1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7]),
-    Contacts = choose_contacts(Size),
-    Features = choose_features(Size),
-    Hosts = lists:seq(1, Size),
-    Styles = pick([[orderly, overlapping], [orderly], [single], [overlapping], [overlapping], [overlapping]]),
-    Cluster = history_events:new_cluster(Hosts, Contacts, Features),
-    {Episodes, _} = lists:mapfoldl(fun episode/2, Cluster, Styles),
+    Kinds = history_events:kinds(),
+    Focus = lists:nth(Seed rem length(Kinds) + 1, Kinds),
+    Needs = history_events:needs(Focus),
+    Size = choose_size(Seed, Needs),
+    Founding = choose_founding(Size, Needs),
+    Features = choose_features(Size, Founding, Needs),
+    {Contacts, Hosts} = choose_hosts(Founding, Size, Needs),
+    Cluster = history_cluster:new(Hosts, Contacts, Features),
+    {Episodes, _} = lists:mapfoldl(fun episode/2, Cluster, choose_episodes(Focus, Size)),
     {Versions, Upgrade} = choose_versions(Hosts),
-    Founding = [{start, Hosts}, {ready, Hosts}, {recurring_reminder, [1]}, {wait, [15]}, {rush, [1]}],
+    Steps = [Versions, found(Founding, Hosts), fill_stores(Cluster), Upgrade, Episodes],
     #{
         seed => Seed,
         contacts => Contacts,
-        features => Features,
+        features => Features -- [large],
         delays => [pick([100, 500, 2000]), pick([1000, 5000, 20000]), pick([0, 5000, 50000])],
-        steps => lists:flatten([Versions, Founding, {wait, [2]}, Upgrade, Episodes])
+        expect => [],
+        steps => lists:flatten(Steps)
     }.
 
-choose_contacts(Size) when Size >= 5 -> pick([3, 3, 5]);
-choose_contacts(Size) -> min(3, Size).
+%%%===================================================================
+%%% The cluster
+%%%===================================================================
 
-choose_features(Size) ->
-    Work = history_plan:features() -- [merge, cron, sleep, partial_mesh],
-    Stores = history_events:sample(2, [map_entities, raft_entities, jobs, map]),
-    Chosen = Stores ++ history_events:sample(pick([1, 3, 6]), Work),
-    Cron =
-        case lists:member(jobs, Chosen) of
-            true -> pick([[], [cron], [cron]]);
+choose_size(Seed, Needs) ->
+    Usual = pick([1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 4, 5, 5, 6, 7]),
+    Wanted =
+        case Seed rem ?LARGEST_EVERY of
+            0 -> history_cluster:max_nodes();
+            _ -> Usual
+        end,
+    lists:foldl(fun fit_size/2, Wanted, Needs).
+
+fit_size(Need, Size) when Need =:= peers; Need =:= spare_disk -> max(3, Size);
+fit_size(extra_host, Size) -> max(4, Size);
+fit_size(room, Size) -> min(Size, history_cluster:max_nodes() - 2);
+fit_size(pods, _Size) -> pick([2, 3]);
+fit_size(_Need, Size) -> Size.
+
+choose_founding(Size, Needs) ->
+    Possible = [together, together, together, together, together, in_turn, absent_contact, absent_contact, pods],
+    case lists:member(pods, Needs) of
+        true -> pods;
+        false when Size < 3 -> together;
+        false -> pick([Founding || Founding <- Possible, conflicts(Founding) -- Needs =:= conflicts(Founding)])
+    end.
+
+%% A Raft group needs all its servers once.
+conflicts(absent_contact) -> [raft_entities, spare_disk];
+conflicts(pods) -> [raft_entities, volumes];
+conflicts(_Founding) -> [].
+
+%% Returns the number of contacts, and the hosts that run.
+choose_hosts(pods, Size, _Needs) ->
+    {1, lists:seq(1, Size)};
+choose_hosts(absent_contact, Size, _Needs) ->
+    {3, lists:seq(1, Size + 1) -- [3]};
+choose_hosts(_Founding, Size, Needs) ->
+    case Size > 5 orelse (Size =:= 5 andalso not lists:member(extra_host, Needs)) of
+        true -> {pick([3, 3, 5]), lists:seq(1, Size)};
+        false -> {min(3, Size), lists:seq(1, Size)}
+    end.
+
+choose_features(Size, Founding, Needs) ->
+    Work = history_plan:features() -- [merge, cron, sleep, partial_mesh, pods],
+    Stores = sample(2, [map_entities, map_entities, raft_entities, jobs, map]),
+    Needed = [Need || Need <- Needs, lists:member(Need, [large | Work])],
+    Chosen = lists:usort(Needed ++ Stores ++ sample(pick([1, 3, 6]), Work)),
+    Allowed =
+        case lists:member(no_raft, Needs) of
+            true -> Chosen -- [raft_entities];
+            false -> Chosen -- conflicts(Founding)
+        end,
+    Options = lists:flatmap(fun choose_options/1, [Founding, {size, Size} | Allowed]),
+    lists:usort(Allowed ++ Options ++ pick([[], [], [], [], [], [], [large]])).
+
+choose_options(jobs) -> pick([[], [cron], [cron]]);
+choose_options(map_entities) -> pick([[], [merge]]);
+choose_options(pods) -> [pods, map_entities];
+choose_options(absent_contact) -> [map_entities];
+choose_options({size, Size}) when Size > 8 -> [messages | pick([[], [partial_mesh]])];
+choose_options({size, Size}) when Size >= 5 -> [sleep, messages | pick([[], [], [], [partial_mesh]])];
+choose_options(_Other) -> [].
+
+found(together, Hosts) ->
+    [{start, Hosts}, {ready, Hosts}];
+found(absent_contact, Hosts) ->
+    [{retire, [3]} | found(together, Hosts)];
+%% The first contact must wait for the second, but not for the third.
+found(in_turn, [First, Second | Others]) ->
+    [{start, [First]}, {wait, [26]}, {doctor, []}, {start, [Second]}, {wait, [20]} | found(together, Others)];
+found(pods, [First | Others]) ->
+    [found(together, [First]), found(together, Others)].
+
+fill_stores(Cluster) ->
+    Large =
+        case history_cluster:has(large, Cluster) of
+            true -> [{load, [1]}];
             false -> []
         end,
-    Merge =
-        case lists:member(map_entities, Chosen) of
-            true -> pick([[], [merge]]);
-            false -> []
-        end,
-    Channels =
-        case Size >= 5 of
-            true -> [sleep, messages | pick([[], [], [], [partial_mesh]])];
-            false -> []
-        end,
-    lists:usort(Chosen ++ Cron ++ Merge ++ Channels).
+    [{recurring_reminder, [1]}, {wait, [15]}, {rush, [1]}, Large, {wait, [2]}].
 
 %% Some clusters begin with the last release. Their upgrade stops at any node, so faults meet both versions.
 choose_versions(Hosts) ->
-    case rand:uniform(6) of
-        1 ->
-            Upgraded = history_events:sample(rand:uniform(length(Hosts)), Hosts),
-            RolledBack = history_events:sample(pick([0, 0, 1, 2]), Upgraded),
+    case length(Hosts) =< 7 andalso rand:uniform(8) =:= 1 of
+        true ->
+            Upgraded = sample(rand:uniform(length(Hosts)), Hosts),
+            RolledBack = sample(pick([0, 0, 1, 2]), Upgraded),
             Upgrade = [history_events:deploy(Host, current) || Host <- Upgraded],
             Rollback = [history_events:deploy(Host, released) || Host <- RolledBack],
             {[{install, [Host, released]} || Host <- Hosts], [Upgrade, Rollback]};
-        _ ->
+        false ->
             {[], []}
     end.
 
-episode(Style, Before) ->
-    Cluster = history_events:begin_episode(Before),
-    Kinds = history_events:sample(pick([2, 4, 8]), history_events:kinds(Style)),
-    Events = [pick(Kinds) || _ <- lists:seq(1, pick([2, 3, 3, 4]))],
-    {Steps, After} = add_events(Style, Events, [], Cluster),
+%%%===================================================================
+%%% The episodes
+%%%===================================================================
+
+%% Returns the style and the events of each episode. Each second of a large cluster is expensive.
+choose_episodes(Focus, Size) ->
+    Styles = [Style || Style <- [orderly, single, overlapping], lists:member(Focus, history_events:kinds(Style))],
+    case {pick(Styles), Size > 7} of
+        {Style, true} ->
+            [{Style, [Focus | choose_events(Style, 1)]}];
+        {orderly, false} ->
+            Faults = pick([[], [{overlapping, choose_events(overlapping, 2)}]]),
+            [{orderly, [Focus | choose_events(orderly, pick([1, 2, 3]))]} | Faults];
+        {single, false} ->
+            [{single, [Focus | choose_events(single, pick([0, 1, 2]))]}];
+        {overlapping, false} ->
+            Events = [Focus | choose_events(overlapping, pick([1, 2, 2, 3]))],
+            [{overlapping, sample(length(Events), Events)}]
+    end.
+
+choose_events(Style, Count) ->
+    Kinds = sample(pick([1, 2, 4, 8]), history_events:kinds(Style)),
+    [pick(Kinds) || _ <- lists:seq(1, Count)].
+
+episode({Style, Events}, Before) ->
+    {Steps, After} = add_events(Style, Events, [], history_cluster:begin_episode(Before)),
     {[Steps, {check, []}], After}.
 
 %% `Open' has the steps that undo each unfinished event.
 add_events(_Style, [], Open, Cluster) ->
-    {undo(history_events:sample(length(Open), Open), Cluster), Cluster};
+    {undo(sample(length(Open), Open), Cluster), Cluster};
 add_events(Style, [Kind | Kinds], Open, Before) ->
     {Do, Undo, Cluster} = history_events:make(Kind, Before),
     {Steps, StillOpen} = continue(Style, [Undo | Open], Cluster),
     {Later, After} = add_events(Style, Kinds, StillOpen, Cluster),
-    LongJobs = [{long_jobs, [pick(history_events:hosts(Before))]}, {wait, [0.5]}],
-    {[pick([[], LongJobs]), Do, Steps, Later], After}.
+    LongJobs = [{long_jobs, [pick(history_cluster:hosts(Before))]}, {wait, [0.5]}],
+    {[pick([[], LongJobs]), history_events:burst(Before), Do, Steps, Later], After}.
 
 continue(orderly, Open, _Cluster) ->
     {[Open, {wait, [pick([0.05, 2, 5])]}], []};
 continue(single, Open, Cluster) ->
-    Ready = {ready, history_events:hosts(Cluster)},
-    {[gap(16, Cluster), gap(20, Cluster), {doctor, []}, Open, Ready, {wait, [30]}], []};
+    Ready = {ready, history_cluster:hosts(Cluster)},
+    {[gap(16, Cluster), gap(pick([14, 14, 14, 80]), Cluster), {doctor, []}, Open, Ready, {wait, [22]}], []};
 continue(overlapping, Open, Cluster) ->
-    Undone = history_events:sample(pick([0, 0, 0, 1, 1]), Open),
+    Undone = sample(pick([0, 0, 0, 1, 1]), Open),
     {[gap(Cluster), undo(Undone, Cluster)], Open -- Undone}.
 
 undo(Open, Cluster) ->
@@ -114,4 +203,4 @@ gap(Cluster) ->
 gap(Seconds, _Cluster) when Seconds < 9 ->
     {wait, [Seconds]};
 gap(Seconds, Cluster) ->
-    [{wait, [Seconds]}, {rush, [pick(history_events:hosts(Cluster))]}, {wait, [pick([0.02, 1])]}].
+    [{wait, [Seconds]}, history_events:rush(Cluster), {wait, [pick([0.02, 1])]}].

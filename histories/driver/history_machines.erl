@@ -9,7 +9,7 @@
 
 %% API
 -export([create_site/1, create/2, address/1, path/2, code_path/1, block/3, heal/1, change_disk/3]).
--export([start_erl/4, read_output/2, resident_kib/2, max_host/0, cut_power/2, set_name/2]).
+-export([start_erl/4, read_output/2, resident_kib/2, max_host/0, cut_power/2, service_name/0, set_name/2]).
 
 -type world() :: history_world:world().
 -type host() :: history_world:host().
@@ -38,7 +38,11 @@ create_site(World) ->
     ]),
     set_name(World, []).
 
-%% @doc Lets the name "pods.test" resolve to the addresses of these hosts, on all machines. A running
+-spec service_name() -> string().
+service_name() ->
+    ?SERVICE_NAME.
+
+%% @doc Lets the {@link service_name/0} resolve to the addresses of these hosts, on all machines. A running
 %% VM sees the change after at most five seconds.
 %%
 %% `inet_db' reads the file again when any of its attributes differs, and the real clock must not decide

@@ -64,9 +64,16 @@ run_list(Jobs) ->
 run_jobs(Next) ->
     Taken = atomics:new(1, []),
     Processors = lists:seq(1, erlang:system_info(schedulers_online)),
-    Results = shop:in_parallel(fun(Processor) -> work(Next, Taken, Processor) end, Processors),
-    history_report:print_summary(lists:append(Results)),
-    [Kind || {_Name, Kinds} <- lists:append(Results), Kind <- Kinds].
+    Results = lists:append(shop:in_parallel(fun(Processor) -> work(Next, Taken, Processor) end, Processors)),
+    Probes = history_probes:sum([Counts || {_Name, _Kinds, Counts} <- Results], is_present(ra)),
+    ok = history_report:save_probes(option("HISTORIES_DIR"), Probes),
+    Unreached =
+        case option("PLAN") of
+            "" -> history_probes:list_unreached(Probes, length(Results));
+            _ -> []
+        end,
+    history_report:print_summary([{Name, Kinds} || {Name, Kinds, _Counts} <- Results], Unreached),
+    [Kind || {_Name, Kinds, _Counts} <- Results, Kind <- Kinds] ++ history_report:format_kinds(Unreached).
 
 work(Next, Taken, Processor) ->
     case Next(atomics:add_get(Taken, 1, 1)) of
@@ -77,12 +84,13 @@ work(Next, Taken, Processor) ->
             [Result | work(Next, Taken, Processor)]
     end.
 
-run_job({Name, Plan}, Processor) ->
+run_job({Name, #{expect := Expected} = Plan}, Processor) ->
     {Us, Entries} = timer:tc(history_run, run, [Plan, ".", Processor]),
     history_report:save(output_dir(Name), Plan, Entries),
-    Findings = check_history:findings(Plan, Entries),
-    history_report:print_history(Name, Us, Entries, Findings),
-    {Name, history_report:kinds(Findings)}.
+    {Findings, Counts} = check_history:judge(Plan, Entries),
+    Known = lists:map(fun erlang:atom_to_list/1, Expected),
+    history_report:print_history(Name, Us, Entries, {Findings, Known}),
+    {Name, history_report:kinds(Findings) -- Known, Counts}.
 
 reduce_if_found(Job, Kind, Kinds) ->
     case lists:member(Kind, Kinds) of
@@ -96,8 +104,8 @@ reduce({Name, Plan}, Kind) ->
     io:format("~nreducing the plan for ~ts into ~ts~n", [Kind, Dir]),
     Fails = fun(#{steps := Steps, features := Features} = Candidate) ->
         Entries = history_run:run(Candidate, ".", 0),
-        Kinds = history_report:kinds(check_history:findings(Candidate, Entries)),
-        case lists:member(Kind, Kinds) of
+        {Findings, _Counts} = check_history:judge(Candidate, Entries),
+        case lists:member(Kind, history_report:kinds(Findings)) of
             true ->
                 io:format("  ~b steps, ~b features~n", [length(Steps), length(Features)]),
                 history_report:save(Dir, Candidate, Entries),

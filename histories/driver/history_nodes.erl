@@ -35,7 +35,7 @@ start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := P
     Library = library(Version),
     Libraries = {"ERL_LIBS", [Library, ":", history_machines:code_path("ra")]},
     Paths = [{Variable, history_machines:path(Host, File)} || {Variable, File} <- files(Lacks)],
-    Settings = [mode(Version) | port(Lacks)] ++ lists:flatmap(fun settings/1, Features),
+    Settings = [{mode, production} | port(Lacks)] ++ lists:flatmap(fun settings/1, Features),
     Flags = [
         ["-sname ", atom_to_list(Name), " -setcookie ", ?COOKIE],
         ["-args_file ", Library, "/barrel_p2p/priv/", args_file(Features)]
@@ -70,9 +70,6 @@ record_usage(World, Host) ->
 
 library(released) -> history_machines:code_path("released");
 library(_Version) -> history_machines:code_path("current").
-
-mode(released) -> {min_members, majority};
-mode(_Version) -> {mode, production}.
 
 files(nothing) -> files(token) ++ files(dir);
 files(token) -> [{"BARREL_P2P_NODE_DIR", "disk/node"}];

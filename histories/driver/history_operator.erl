@@ -8,7 +8,7 @@
 -module(history_operator).
 
 %% API
--export([open/2, run_step/2, world/1, plan/1, hosts/1, node_names/1, pace/1, repairs/1]).
+-export([open/2, run_step/2, world/1, plan/1, hosts/1, node_names/1, pace/1, usual_pace/0, repairs/1]).
 -export([ask/4, are_ready/2]).
 
 -export_type([site/0]).
@@ -19,7 +19,12 @@
 -define(AUTHORITY, "authority").
 %% The time that the manual's service manager allows for a start or a stop.
 -define(STEP_MS, 120000).
+-define(USUAL_PACE, 0.7).
 -define(SHORT_TOKEN_SECONDS, 15).
+-define(BAD_LINE, #{loss => 3, late => 10, delay_ms => 100}).
+-define(GOOD_LINE, #{loss => 0, late => 0, delay_ms => 0}).
+%% As on a throttled volume.
+-define(SLOW_SYNC_MS, 400).
 
 -record(machine, {
     name :: node(),
@@ -35,8 +40,10 @@
     world :: history_world:world(),
     plan :: history_plan:plan(),
     machines = #{} :: #{host() => #machine{}},
+    %% the hosts that the name of the pods lists
+    listed = [] :: [host()],
     %% the mean seconds between two requests on a node, or 0 for no requests
-    pace = 0.7 :: number()
+    pace = ?USUAL_PACE :: number()
 }).
 
 -opaque site() :: #site{}.
@@ -66,13 +73,18 @@ plan(#site{plan = Plan}) ->
 pace(#site{pace = Seconds}) ->
     Seconds.
 
+-spec usual_pace() -> number().
+usual_pace() ->
+    ?USUAL_PACE.
+
 %% @doc Returns the hosts that belong to the cluster, whether they run or not.
 -spec hosts(site()) -> [host()].
 hosts(#site{machines = Machines, plan = #{contacts := Contacts}}) ->
     [
         Host
      || {Host, #machine{phase = Phase}} <- lists:sort(maps:to_list(Machines)),
-        Host =< Contacts orelse Phase =:= started orelse Phase =:= stopping
+        Phase =/= retired,
+        Phase =/= new orelse Host =< Contacts
     ].
 
 -spec node_names(site()) -> [node()].
@@ -129,10 +141,17 @@ run_step({Verb, Hosts}, #site{world = World} = Site) when
 run_step({ready, Hosts}, #site{world = World} = Site) ->
     _ = history_world:await(World, ?STEP_MS, fun() -> are_ready(Hosts, Site) end),
     Site;
+run_step({meet, Hosts}, Site) ->
+    _ = ask(meeting, Hosts, {shop_watcher, await_member, []}, Site),
+    Site;
+run_step({await_sync, [Host, Count]}, Site) ->
+    _ = ask(sync, [Host], {shop_watcher, await_changes, [Count]}, Site),
+    Site;
 run_step({stop, Hosts}, Site) ->
     Resumed = run_step({resume, Hosts}, Site),
     finish_stops(Hosts, run_step({begin_stop, Hosts}, Resumed));
 run_step({resign, []}, #site{world = World} = Site) ->
+    history_world:record(World, ?OPERATOR, {did, resign, []}),
     history_world:cast(World, hosts(Site), {shop_lists, resign, []}),
     Site;
 run_step({doctor, []}, Site) ->
@@ -156,7 +175,7 @@ run_step({Verb, Hosts}, Site) ->
             [down] -> finish_stops(Hosts, Site);
             _ -> Site
         end,
-    lists:foldl(fun(Host, Acc) -> act_on_host(Verb, Host, [], Acc) end, Stopped, Hosts).
+    list_pods(lists:foldl(fun(Host, Acc) -> act_on_host(Verb, Host, [], Acc) end, Stopped, Hosts)).
 
 %%%===================================================================
 %%% Actions on one host
@@ -178,11 +197,12 @@ required_states(Verb) ->
     Table = [
         {[down], [start, start_without_token, start_without_dir, start_without_address]},
         {[down], [wipe, backup, restore, rename, retire, no_volume]},
-        {[running], [drain, begin_stop, pause, rush, busy, long_jobs]},
-        {[running], [bad_reminders, recurring_reminder, fatal_job]},
+        {[running], [drain, begin_stop, pause, rush, burst, load, busy, long_jobs, hanging_job]},
+        {[running], [bad_reminders, recurring_reminder, fatal_job, raft_add, raft_backup, raft_restore]},
         {[paused], [resume]},
         {[running, paused], [kill]},
-        {[running, paused, down], [fill, free, clock, install, expire, revoke, renew]}
+        {[running, paused, down], [power_off, fill, free, slow_disk, fast_disk, bad_line, good_line]},
+        {[running, paused, down], [clock, install, expire, revoke, renew, raft_remove]}
     ],
     {value, {States, _}} = lists:search(fun({_, Verbs}) -> lists:member(Verb, Verbs) end, Table),
     States.
@@ -191,31 +211,37 @@ is_possible(_Verb, _Host, #machine{phase = retired}, _Plan) ->
     false;
 is_possible(Verb, _Host, #machine{phase = stopping}, _Plan) when Verb =:= begin_stop; Verb =:= drain ->
     false;
-is_possible(Verb, Host, _Machine, #{contacts := Contacts}) when Verb =:= retire; Verb =:= no_volume ->
+%% A contact can only be one that has never run.
+is_possible(retire, Host, #machine{phase = Phase}, #{contacts := Contacts}) ->
+    Host > Contacts orelse Phase =:= new;
+is_possible(no_volume, Host, _Machine, #{contacts := Contacts}) ->
     Host > Contacts;
+is_possible(Verb, Host, _Machine, #{features := Features} = Plan) when
+    Verb =:= raft_remove; Verb =:= raft_add; Verb =:= raft_backup; Verb =:= raft_restore
+->
+    lists:member(raft_entities, Features) andalso lists:member(Host, history_plan:raft_servers(Plan));
 is_possible(rename, Host, _Machine, #{contacts := Contacts, features := Features}) ->
     Host > Contacts orelse not lists:member(raft_entities, Features);
-%% The last release does work alone then. A node that stores nothing needs no directory.
-is_possible(start_without_address, _Host, #machine{version = Version}, _Plan) ->
-    Version =:= current;
-is_possible(start_without_dir, _Host, #machine{version = Version}, #{features := Features}) ->
-    Version =:= current andalso Features -- [map, jobs, map_entities, raft_entities] =/= Features;
+%% A node that stores nothing needs no directory.
+is_possible(start_without_dir, _Host, _Machine, #{features := Features}) ->
+    Features -- [map, jobs, map_entities, raft_entities] =/= Features;
 is_possible(backup, _Host, #machine{volume = Volume}, _Plan) ->
     Volume =/= none;
 is_possible(restore, _Host, #machine{volume = Volume}, _Plan) ->
     Volume =:= backed_up;
 is_possible(Verb, _Host, _Machine, #{features := Features}) ->
-    case load(Verb) of
+    case special_request(Verb) of
         {Feature, _Call} -> lists:member(Feature, Features);
         none -> true
     end.
 
-load(busy) -> {ring, [shop_lists, keep_busy, []]};
-load(bad_reminders) -> {reminders, [shop_reminders, set_bad, []]};
-load(recurring_reminder) -> {reminders, [shop_reminders, set_recurring, []]};
-load(long_jobs) -> {jobs, [shop_jobs, keep_busy, []]};
-load(fatal_job) -> {jobs, [shop_jobs, add, [halt, 1000]]};
-load(_Verb) -> none.
+special_request(busy) -> {ring, [shop_lists, keep_busy, []]};
+special_request(bad_reminders) -> {reminders, [shop_reminders, set_bad, []]};
+special_request(recurring_reminder) -> {reminders, [shop_reminders, set_recurring, []]};
+special_request(long_jobs) -> {jobs, [shop_jobs, keep_busy, []]};
+special_request(hanging_job) -> {jobs, [shop_jobs, add, [hang_once, 0]]};
+special_request(fatal_job) -> {jobs, [shop_jobs, add, [halt, 1000]]};
+special_request(_Verb) -> none.
 
 act(start, [], Host, Machine, Site) ->
     set_repair(restart, [], start_node(Host, nothing, Machine, Site));
@@ -234,6 +260,37 @@ act(begin_stop, [], Host, Machine, #site{world = World}) ->
     Machine#machine{phase = stopping};
 act(kill, [], Host, Machine, #site{world = World}) ->
     history_world:kill(World, Host),
+    Machine;
+act(power_off, [], Host, Machine, #site{world = World}) ->
+    case history_world:state(World, Host) of
+        down -> ok;
+        _ -> history_world:kill(World, Host)
+    end,
+    history_machines:cut_power(World, Host),
+    Machine;
+act(bad_line, [], Host, Machine, #site{world = World}) ->
+    history_world:set_line(World, Host, ?BAD_LINE),
+    set_repair(line, [{good_line, [Host]}], Machine);
+act(good_line, [], Host, Machine, #site{world = World}) ->
+    history_world:set_line(World, Host, ?GOOD_LINE),
+    set_repair(line, [], Machine);
+act(slow_disk, [], Host, Machine, #site{world = World}) ->
+    history_world:set_disk(World, Host, ?SLOW_SYNC_MS),
+    set_repair(syncs, [{fast_disk, [Host]}], Machine);
+act(fast_disk, [], Host, Machine, #site{world = World}) ->
+    history_world:set_disk(World, Host, 0),
+    set_repair(syncs, [], Machine);
+act(raft_remove, [], Host, #machine{name = Name} = Machine, Site) ->
+    run_raft(raft_remove, first_peer(Host, Site), [atom_to_binary(Name)], Site),
+    Machine;
+act(raft_add, [], Host, #machine{name = Name} = Machine, Site) ->
+    run_raft(raft_add, [Host], [atom_to_binary(Name)], Site),
+    Machine;
+act(raft_backup, [], Host, Machine, Site) ->
+    run_raft(raft_backup, [Host], [raft_file(Host)], Site),
+    Machine;
+act(raft_restore, [], Host, Machine, Site) ->
+    run_raft(raft_restore, [Host], [raft_file(Host), #{force => true}], Site),
     Machine;
 act(pause, [], Host, Machine, #site{world = World}) ->
     history_world:set_state(World, Host, paused),
@@ -273,14 +330,13 @@ act(expire, [], Host, Machine, Site) ->
 act(revoke, [], Host, #machine{token = Token} = Machine, #site{world = World} = Site) ->
     Sign = {barrel_p2p_authority, revoke, [?AUTHORITY, Token]},
     {ok, #{statement := Statement}} = call_operator(Sign, Site),
-    Others = [Other || Other <- hosts(Site) -- [Host], history_world:state(World, Other) =:= running],
-    history_world:cast(World, lists:sublist(Others, 1), {barrel_p2p_token, revoke, [Statement]}),
+    history_world:cast(World, first_peer(Host, Site), {barrel_p2p_token, revoke, [Statement]}),
     set_repair(token, [{renew, [Host]}], Machine);
-act(rush, [], Host, Machine, #site{world = World}) ->
-    history_world:cast(World, [Host], {shop_customers, rush, []}),
+act(Verb, [], Host, Machine, #site{world = World}) when Verb =:= rush; Verb =:= burst; Verb =:= load ->
+    history_world:cast(World, [Host], {shop_customers, Verb, []}),
     Machine;
 act(Verb, [], Host, Machine, #site{world = World}) ->
-    {_Feature, Request} = load(Verb),
+    {_Feature, Request} = special_request(Verb),
     history_world:cast(World, [Host], {shop_customers, serve, Request}),
     Machine.
 
@@ -301,6 +357,31 @@ start_node(Host, Lacks, #machine{name = Name, version = Version} = Machine, Site
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+%% Returns one other host that runs, if there is any.
+first_peer(Host, #site{world = World} = Site) ->
+    Running = [Other || Other <- hosts(Site) -- [Host], history_world:state(World, Other) =:= running],
+    lists:sublist(Running, 1).
+
+run_raft(Verb, Hosts, Arguments, Site) ->
+    Command = lists:flatten(string:replace(atom_to_list(Verb), "_", " ")),
+    _ = ask(Verb, Hosts, {shop_console, command, [Command, [<<"shop">> | Arguments]]}, Site),
+    ok.
+
+raft_file(Host) ->
+    {file, history_machines:path(Host, "shop.backup")}.
+
+%% Like a headless service, the name of the pods lists each one that has a VM.
+list_pods(#site{world = World, listed = Listed} = Site) ->
+    Pods = [Host || Host <- hosts(Site), has_pods(Site), history_world:state(World, Host) =/= down],
+    case Pods of
+        Listed -> ok;
+        _ -> history_machines:set_name(World, Pods)
+    end,
+    Site#site{listed = Pods}.
+
+has_pods(#site{plan = #{features := Features}}) ->
+    lists:member(pods, Features).
 
 change_network(heal, [], World) ->
     history_machines:heal(World);
@@ -327,7 +408,12 @@ ensure_machine(Host, #site{machines = Machines} = Site) when is_map_key(Host, Ma
     Site;
 ensure_machine(Host, #site{world = World, machines = Machines} = Site) ->
     history_machines:create(World, Host),
-    Machine = #machine{name = history_nodes:name(Host), token = write_token(Host, #{}, Site)},
+    Volume =
+        case has_pods(Site) of
+            true -> none;
+            false -> kept
+        end,
+    Machine = #machine{name = history_nodes:name(Host), token = write_token(Host, #{}, Site), volume = Volume},
     Site#site{machines = Machines#{Host => Machine}}.
 
 machine(Host, #site{machines = Machines}) ->
@@ -337,7 +423,11 @@ set_repair(Fault, Steps, #machine{repairs = Repairs} = Machine) ->
     Machine#machine{repairs = Repairs#{Fault => Steps}}.
 
 write_token(Host, Options, #site{plan = #{contacts := Count}} = Site) ->
-    Contacts = lists:map(fun history_machines:address/1, lists:seq(1, Count)),
+    Contacts =
+        case has_pods(Site) of
+            true -> [history_machines:service_name()];
+            false -> lists:map(fun history_machines:address/1, lists:seq(1, Count))
+        end,
     write_token(Host, "token", Options#{contacts => Contacts}, Site).
 
 write_token(Host, Name, Options, Site) ->

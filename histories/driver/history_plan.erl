@@ -19,6 +19,8 @@
     features := [shop:feature()],
     %% microseconds, for the network, the disk and a stall
     delays := [non_neg_integer()],
+    %% the kinds of findings that a known fault of the library causes in this plan
+    expect := [atom()],
     steps := [step()]
 }.
 -type step() :: {Verb :: atom(), Arguments :: [atom() | number()]}.
@@ -27,16 +29,19 @@
 
 -spec features() -> [shop:feature()].
 features() ->
-    shop_lists:kinds() ++ [merge, map, jobs, cron, reminders, messages, groups, names, sleep, partial_mesh].
+    Work = [merge, map, jobs, cron, reminders, messages, groups, names, streams],
+    shop_lists:kinds() ++ Work ++ [sleep, partial_mesh, pods].
 
 %% @doc The steps whose arguments are one or more hosts.
 -spec host_verbs() -> [atom()].
 host_verbs() ->
     [
         start, start_without_token, start_without_dir, start_without_address,
-        ready, drain, stop, begin_stop, kill, pause, resume, retire,
-        cut, deaf, mute, fill, free, wipe, backup, restore, rename, no_volume,
-        expire, revoke, renew, rush, busy, long_jobs, bad_reminders, recurring_reminder, fatal_job, debug
+        ready, meet, drain, stop, begin_stop, kill, power_off, pause, resume, retire,
+        cut, deaf, mute, bad_line, good_line,
+        fill, free, slow_disk, fast_disk, wipe, backup, restore, rename, no_volume,
+        raft_remove, raft_add, raft_backup, raft_restore, expire, revoke, renew,
+        rush, burst, load, busy, long_jobs, hanging_job, fatal_job, bad_reminders, recurring_reminder, debug
     ].
 
 %% @doc Returns the optional software that a plan runs.
@@ -68,7 +73,7 @@ read(File) ->
 
 -spec parse(unicode:chardata()) -> {ok, plan()} | {error, unicode:chardata()}.
 parse(Text) ->
-    Defaults = #{seed => 1, contacts => 3, features => [], delays => [500, 5000, 0], steps => []},
+    Defaults = #{seed => 1, contacts => 3, features => [], delays => [500, 5000, 0], expect => [], steps => []},
     Lines = string:split(string:trim(Text, leading, [16#FEFF]), "\n", all),
     Statements = [
         {Number, Words}
@@ -104,17 +109,19 @@ parse_word(Word) ->
     end.
 
 add_statement(Key, [Value], Plan) when Key =:= seed; Key =:= contacts -> Plan#{Key := Value};
-add_statement(Key, Values, Plan) when Key =:= features; Key =:= delays -> Plan#{Key := Values};
+add_statement(Key, Values, Plan) when Key =:= features; Key =:= delays; Key =:= expect -> Plan#{Key := Values};
 add_statement(Verb, Arguments, #{steps := Steps} = Plan) -> Plan#{steps := [{Verb, Arguments} | Steps]}.
 
 is_valid(seed, [Seed]) -> is_count(Seed);
 is_valid(contacts, [Count]) -> lists:member(Count, [1, 2, 3, 5]);
 is_valid(features, Features) -> Features -- features() =:= [];
+is_valid(expect, Kinds) -> lists:all(fun is_kind/1, Kinds);
 is_valid(delays, [_, _, _] = Delays) -> lists:all(fun is_count/1, Delays);
 is_valid(Verb, [Time]) when Verb =:= wait; Verb =:= skip; Verb =:= pace -> is_number(Time) andalso Time >= 0;
 is_valid(clock, [Host, Seconds]) -> are_hosts([Host]) andalso is_integer(Seconds);
 is_valid(install, [Host, Version]) -> are_hosts([Host]) andalso lists:member(Version, ?VERSIONS);
 is_valid(show, [Host, Command]) -> are_hosts([Host]) andalso is_atom(Command);
+is_valid(await_sync, [Host, Count]) -> are_hosts([Host]) andalso is_count(Count);
 is_valid(pair, [_, _] = Hosts) -> are_hosts(Hosts);
 is_valid(Verb, []) -> lists:member(Verb, [heal, resign, doctor, measure, check]);
 is_valid(Verb, Hosts) -> lists:member(Verb, host_verbs()) andalso are_hosts(Hosts).
@@ -122,13 +129,20 @@ is_valid(Verb, Hosts) -> lists:member(Verb, host_verbs()) andalso are_hosts(Host
 is_count(Value) ->
     is_integer(Value) andalso Value >= 0.
 
+is_kind(Word) ->
+    is_atom(Word) andalso re:run(atom_to_list(Word), "^[a-z_]+/[a-z_]+$", [unicode]) =/= nomatch.
+
 are_hosts(Values) ->
     Values -- lists:seq(1, history_machines:max_host()) =:= [].
 
 -spec format(plan()) -> iolist().
-format(#{seed := Seed, contacts := Contacts, features := Features, delays := Delays, steps := Steps}) ->
-    Settings = [{seed, [Seed]}, {contacts, [Contacts]}, {features, Features}, {delays, Delays}],
-    [lists:map(fun format_line/1, Settings), "\n", lists:map(fun format_line/1, Steps)].
+format(#{steps := Steps} = Plan) ->
+    Numbers = [{Key, [map_get(Key, Plan)]} || Key <- [seed, contacts]],
+    Lists = [{Key, map_get(Key, Plan)} || Key <- [features, delays, expect], map_get(Key, Plan) =/= []],
+    [lists:map(fun format_line/1, Numbers ++ Lists), "\n", lists:map(fun format_line/1, Steps)].
 
 format_line({Verb, Arguments}) ->
-    [lists:join(" ", [io_lib:format("~w", [Word]) || Word <- [Verb | Arguments]]), "\n"].
+    [lists:join(" ", lists:map(fun format_word/1, [Verb | Arguments])), "\n"].
+
+format_word(Word) when is_atom(Word) -> atom_to_list(Word);
+format_word(Number) -> io_lib:write(Number).

@@ -103,12 +103,22 @@ observe(Ready) ->
     _ = ask(replies, Hosts, {shop_customers, await_replies, []}, Quiet),
     {_, Site} = supervise(?AGREE_MS, fun do_nodes_agree/1, Quiet),
     history_world:record(World, 0, {views, history_operator:node_names(Site), read_views(Site)}),
-    Lists = history_world:call(World, Hosts, {shop_lists, read_all, []}, ?AGREE_MS),
-    history_world:record(World, 0, {lists, Lists}),
+    history_world:record(World, 0, {lists, read_lists(Site)}),
     await_health(?DOCTOR_ROUNDS, Site),
-    _ = ask(losses, Hosts, command("losses", []), Site),
+    _ = ask(losses, lists:sublist(Hosts, 1), {shop_console, losses, []}, Site),
+    _ = ask(snapshots, lists:sublist(Hosts, 1), {shop_console, count_snapshots, []}, Site),
     history_world:record(World, 0, checked),
     run_step({pace, [history_operator:pace(Ready)]}, Site).
+
+%% One node reads the large entities, and only if the plan uses them.
+read_lists(Site) ->
+    Read = fun(Hosts, Size) -> history_world:call(world(Site), Hosts, {shop_lists, read_all, [Size]}, ?AGREE_MS) end,
+    Small = Read(hosts(Site), small),
+    #{steps := Steps} = history_operator:plan(Site),
+    case lists:keymember(load, 1, Steps) of
+        true -> Small ++ Read(lists:sublist(hosts(Site), 1), large);
+        false -> Small
+    end.
 
 %% The manual asks for this after a node has gone for good without an orderly stop.
 forget_former_nodes(Site) ->

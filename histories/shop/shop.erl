@@ -16,7 +16,7 @@
 
 -type feature() ::
     shop_lists:kind() | merge | map | jobs | cron | reminders | messages | groups | names
-    | sleep | partial_mesh.
+    | streams | sleep | partial_mesh | pods.
 
 -type version() :: current | released | client | init_crashes | continue_crashes | init_hangs.
 %% `released' runs on the last release of the library. A `client' sends requests, but has no children,
@@ -90,12 +90,14 @@ init([]) ->
             _ -> lists:flatmap(fun workers/1, setting(features))
         end,
     Customers = #{id => customers, start => {shop_customers, start_link, []}, shutdown => infinity},
-    {ok, {#{intensity => 0}, Basics ++ Workers ++ [Customers]}}.
+    {ok, {#{intensity => 0}, Basics ++ [child(shop_watcher)] ++ Workers ++ [Customers]}}.
 
 basic_children(raft_entities) ->
     [barrel_p2p_raft:child_spec(#{name => shop, servers => setting(raft_servers)})];
 basic_children(messages) ->
     [child(shop_messages)];
+basic_children(streams) ->
+    [child(shop_streams)];
 basic_children(names) ->
     [child(shop_names)];
 basic_children(groups) ->

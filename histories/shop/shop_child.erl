@@ -51,19 +51,11 @@ make_ballast({ring, 0}) ->
 make_ballast(_List) ->
     <<>>.
 
-%% A killed child cannot record its own end.
 record_life(List, Fence) ->
     Id = shop:new_id(),
-    Child = self(),
     shop_journal:record({child_began, Id, List, Fence}),
-    spawn(fun() ->
-        process_flag(priority, max),
-        true = group_leader(whereis(init), self()),
-        Monitor = monitor(process, Child),
-        receive
-            {'DOWN', Monitor, process, Child, _} -> shop_journal:record({child_ended, Id})
-        end
-    end).
+    _Recorder = shop_journal:record_exit({child_ended, Id}),
+    ok.
 
 -spec handle_continue(shop:version(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
 handle_continue(continue_crashes, State) -> {stop, {shutdown, bad_version}, State};

@@ -6,7 +6,8 @@
 -module(shop_console).
 
 %% API
--export([start/0, ready/0, command/2, doctor/0, forget_all_but/1, view/0, usage/0, write_token/3]).
+-export([start/0, ready/0, command/2, doctor/0, losses/0, forget_all_but/1, view/0, usage/0]).
+-export([count_snapshots/0, write_token/3]).
 
 -define(COMMAND_MS, 90000).
 
@@ -61,6 +62,25 @@ doctor() ->
     Serious = lists:filter(fun barrel_p2p_finding:needs_action/1, Findings),
     [{Id, unicode:characters_to_binary(What)} || #{id := Id, what := What} <- Serious].
 
+%% @doc Returns the rows of `barrel_p2p losses' about the map, with the ids of each lost state.
+-spec losses() -> [{shop_lists:name(), ListedAtMs :: integer(), [shop:id()]}].
+losses() ->
+    {ok, Rows} = command("losses", []),
+    [parse_loss(Row) || #{entities := <<"map_entities">>} = Row <- Rows].
+
+parse_loss(#{key := KeyText, time := Time, state := State}) ->
+    [Key] = parse_numbers(KeyText),
+    Ms = calendar:rfc3339_to_system_time(binary_to_list(Time), [{unit, millisecond}]),
+    {{map_entities, Key}, Ms, parse_numbers(State) -- [Key]}.
+
+parse_numbers(Text) ->
+    [binary_to_integer(Word) || Word <- re:split(Text, "[^0-9]+"), Word =/= <<>>].
+
+%% @doc Returns the number of Raft's snapshots on the disk of this node.
+-spec count_snapshots() -> non_neg_integer().
+count_snapshots() ->
+    length(filelib:wildcard("**/snapshots/*/snapshot.dat", os:getenv("BARREL_P2P_NODE_DIR"))).
+
 %% @doc Forgets the unreachable members that have none of these names, and returns them.
 -spec forget_all_but([node()]) -> [node()].
 forget_all_but(Names) ->
@@ -85,7 +105,7 @@ view(groups) -> #{listeners => shop_groups:list_nodes()};
 view(map) -> #{map => shop_prices:list()};
 view(jobs) -> #{jobs => shop_jobs:list()};
 view(reminders) -> #{reminders => shop_reminders:list()};
-view(raft_entities) -> #{unhealthy_servers => list_unhealthy_servers()};
+view(raft_entities) -> #{unhealthy_raft_servers => list_unhealthy_servers()};
 view(_Feature) -> #{}.
 
 list_unhealthy_servers() ->

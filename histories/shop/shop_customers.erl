@@ -7,12 +7,14 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, set_pace/1, serve/3, rush/0, await_replies/0]).
+-export([start_link/0, set_pace/1, serve/3, rush/0, burst/0, load/0, await_replies/0]).
 %% Callbacks
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
 -define(PROBE_MS, 1000).
 -define(RUSH_JOBS, 16).
+%% The requests of a burst to each feature that has no lists.
+-define(BURST_REQUESTS, 6).
 
 -record(state, {
     pace :: timeout(),
@@ -38,11 +40,24 @@ serve(Module, Function, Arguments) ->
 %% @doc Reads and updates every list, and adds many jobs, all at once.
 -spec rush() -> ok.
 rush() ->
-    lists:foreach(fun(List) -> serve(shop_lists, read_and_add, [List]) end, shop_lists:all()),
+    lists:foreach(fun(List) -> serve(shop_lists, read_and_update, [List]) end, shop_lists:all()),
     case shop:has(jobs) of
         true -> lists:foreach(fun(_) -> serve(shop_jobs, request, []) end, lists:seq(1, ?RUSH_JOBS));
         false -> ok
     end.
+
+%% @doc Sends requests to every feature, so that a fault in the next moments finds some in flight.
+-spec burst() -> ok.
+burst() ->
+    lists:foreach(fun(List) -> serve(shop_lists, update_twice, [List]) end, shop_lists:all()),
+    Others = shop:setting(features) -- shop_lists:kinds(),
+    Requests = [Feature || Feature <- Others, _ <- lists:seq(1, ?BURST_REQUESTS)],
+    lists:foreach(fun(Feature) -> gen_server:cast(?MODULE, {serve, request(Feature)}) end, Requests).
+
+%% @doc Updates each of the large entities.
+-spec load() -> ok.
+load() ->
+    lists:foreach(fun(List) -> serve(shop_lists, add, [List, none]) end, shop_lists:large()).
 
 -spec await_replies() -> ok.
 await_replies() ->
@@ -70,7 +85,7 @@ handle_info(probe, State) ->
     {noreply, probe(State)};
 handle_info({timeout, Timer, request}, #state{timer = Timer} = State) ->
     Feature = shop:pick(shop:setting(features)),
-    handle_cast({serve, fun() -> request(Feature) end}, schedule_request(State));
+    handle_cast({serve, request(Feature)}, schedule_request(State));
 handle_info({timeout, _Replaced, request}, State) ->
     {noreply, State};
 handle_info({request_ended, _, process, _, _}, #state{open = Open} = State) ->
@@ -107,11 +122,15 @@ start_request(Request, #state{readiness = ok, open = Open} = State) ->
 start_request(_Request, State) ->
     State.
 
-request(map) -> shop_prices:request();
-request(jobs) -> shop_jobs:request();
-request(reminders) -> shop_reminders:request();
-request(messages) -> shop_messages:request();
-request(groups) -> shop_groups:request();
-request(names) -> shop_names:request();
-request(Passive) when Passive =:= merge; Passive =:= cron; Passive =:= sleep; Passive =:= partial_mesh -> ok;
-request(Kind) -> shop_lists:request(Kind).
+request(map) -> fun shop_prices:request/0;
+request(jobs) -> fun shop_jobs:request/0;
+request(reminders) -> fun shop_reminders:request/0;
+request(messages) -> fun shop_messages:request/0;
+request(groups) -> fun shop_groups:request/0;
+request(names) -> fun shop_names:request/0;
+request(streams) -> fun shop_streams:request/0;
+request(Feature) ->
+    case lists:member(Feature, shop_lists:kinds()) of
+        true -> fun() -> shop_lists:request(Feature) end;
+        false -> fun() -> ok end
+    end.

@@ -10,18 +10,18 @@
 
 -export_type([state/0]).
 
--type state() :: {shop_lists:name(), [shop:id()]}.
+-type state() :: {shop_lists:name(), [shop:id()], Padding :: binary()}.
 
 -spec init(shop_lists:name(), new | {saved, state()}) -> {ok, state()}.
-init(List, new) -> {ok, {List, []}};
-init(List, {saved, {List, _Ids} = State}) -> {ok, State}.
+init(List, new) -> {ok, {List, [], shop_lists:padding(List)}};
+init(List, {saved, {List, _Ids, _Padding} = State}) -> {ok, State}.
 
 -spec handle_call(shop_lists:request(), gen_server:from(), state()) -> {reply, term(), state()}.
-handle_call(Request, _From, {List, Ids}) ->
+handle_call(Request, _From, {List, Ids, Padding}) ->
     {Reply, NewIds} = shop_lists:apply_request(Request, List, Ids),
-    {reply, Reply, {List, NewIds}}.
+    {reply, Reply, {List, NewIds, Padding}}.
 
 -spec handle_cast(shop_lists:request(), state()) -> {noreply, state()}.
-handle_cast(Request, {List, Ids}) ->
+handle_cast(Request, {List, Ids, Padding}) ->
     {_Reply, NewIds} = shop_lists:apply_request(Request, List, Ids),
-    {noreply, {List, NewIds}}.
+    {noreply, {List, NewIds, Padding}}.

@@ -31,6 +31,7 @@ init([]) ->
 
 -spec handle_call(publish, gen_server:from(), published()) -> {reply, ok, published()}.
 handle_call(publish, _From, Published) ->
+    shop_journal:record({published, shop:setting(vm), Published + 1}),
     ok = barrel_p2p_pg:publish(listeners, {news, shop:setting(vm), Published + 1}),
     {reply, ok, Published + 1}.
 

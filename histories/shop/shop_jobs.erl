@@ -5,25 +5,25 @@
 -module(shop_jobs).
 
 %% API
--export([child_spec/0, request/0, add/2, keep_busy/0, list/0, cron_keys/0, cron_period_ms/0, longest_ms/2]).
+-export([child_spec/0, request/0, add/2, keep_busy/0, list/0, schedules/0, timeout_ms/0]).
 -export([record_run/3, maybe_cancel/3]).
 %% Callbacks
 -export([run/3]).
 
--type work() :: {sleep, Ms :: non_neg_integer()} | {replace, Times :: non_neg_integer()} | fail_once | halt.
+-type work() ::
+    {sleep, Ms :: non_neg_integer()} | {replace, Times :: non_neg_integer()} | fail_once | hang_once | halt.
 
--define(CRON_SECONDS, 20).
 %% In this time a job may be cancelled, and it is longer than a failover.
 -define(LONG_DELAY_MS, 25000).
 -define(LONG_JOB_MS, 12000).
+-define(TIMEOUT_MS, 14000).
 
 %% A job fails at most once. So it is set aside if a fault counts as its second attempt.
 -spec child_spec() -> supervisor:child_spec().
 child_spec() ->
-    Schedule = lists:concat(["*/", ?CRON_SECONDS, " * * * * *"]),
     Cron =
         case shop:has(cron) of
-            true -> [#{key => Key, schedule => Schedule, payload => {sleep, 50}} || Key <- cron_keys()];
+            true -> lists:map(fun to_cron_entry/1, schedules());
             false -> []
         end,
     barrel_p2p_queue:child_spec(#{
@@ -31,29 +31,34 @@ child_spec() ->
         run => {?MODULE, run},
         quorum => majority,
         max_attempts => 2,
+        timeout => ?TIMEOUT_MS,
         backoff => {500, 500},
         cron => Cron
     }).
 
--spec cron_keys() -> [{cron, pos_integer()}].
-cron_keys() ->
-    [{cron, 1}, {cron, 2}].
+to_cron_entry({Key, PeriodMs}) ->
+    Schedule =
+        case PeriodMs div 1000 of
+            Seconds when Seconds < 60 -> lists:concat(["*/", Seconds, " * * * * *"]);
+            Seconds -> lists:concat(["*/", Seconds div 60, " * * * *"])
+        end,
+    #{key => Key, schedule => Schedule, payload => {sleep, 50}}.
 
--spec cron_period_ms() -> pos_integer().
-cron_period_ms() ->
-    ?CRON_SECONDS * 1000.
+%% @doc Returns the keys of cron with their periods. The next time of the rare one seldom hides
+%% that a missed time was not made up for.
+-spec schedules() -> [{{cron, pos_integer()}, PeriodMs :: pos_integer()}].
+schedules() ->
+    [{{cron, 1}, 20000}, {{cron, 2}, 20000}, {{cron, 3}, 300000}].
 
-%% @doc Returns a bound for the time of one run of a job or a reminder.
--spec longest_ms(Key :: term(), Work :: term()) -> pos_integer().
-longest_ms(replaced, _Work) -> ?LONG_JOB_MS div 3;
-longest_ms(_Key, {sleep, ?LONG_JOB_MS}) -> ?LONG_JOB_MS;
-longest_ms(_Key, _Work) -> 2000.
+-spec timeout_ms() -> pos_integer().
+timeout_ms() ->
+    ?TIMEOUT_MS.
 
 -spec request() -> ok.
 request() ->
     Work = shop:pick([{sleep, 0}, {sleep, 0}, {sleep, 50}, {sleep, 50}, {sleep, 2000}, fail_once]),
     DelayMs = shop:pick([0, 0, rand:uniform(?LONG_DELAY_MS), ?LONG_DELAY_MS, timer:hours(2)]),
-    maybe_cancel(add(Work, DelayMs), DelayMs, fun(Key) -> barrel_p2p_queue:cancel(jobs, Key) end).
+    maybe_cancel(add(Work, DelayMs), DelayMs, {cancel_job, fun(Key) -> barrel_p2p_queue:cancel(jobs, Key) end}).
 
 -spec add(work(), non_neg_integer()) -> {shop:id(), term()}.
 add(Work, DelayMs) ->
@@ -80,9 +85,9 @@ add_until_error([{WorkMs, DelayMs} | Later]) ->
     end.
 
 %% @doc Cancels half of the jobs that have a long delay, some seconds after they were added.
--spec maybe_cancel({shop:id(), term()}, non_neg_integer(), fun((shop:id()) -> term())) -> ok.
-maybe_cancel({Key, ok}, DelayMs, Cancel) when DelayMs >= ?LONG_DELAY_MS, Key rem 2 =:= 0 ->
-    Request = [shop_journal, request, [{cancel, Key}, fun(_Id) -> Cancel(Key) end]],
+-spec maybe_cancel({shop:id(), term()}, non_neg_integer(), {Action :: atom(), fun((shop:id()) -> term())}) -> ok.
+maybe_cancel({Key, ok}, DelayMs, {Action, Cancel}) when DelayMs >= ?LONG_DELAY_MS, Key rem 2 =:= 0 ->
+    Request = [shop_journal, request, [{Action, Key}, fun(_Id) -> Cancel(Key) end]],
     {ok, _} = timer:apply_after(rand:uniform(?LONG_DELAY_MS div 2), shop_customers, serve, Request),
     ok;
 maybe_cancel(_Added, _DelayMs, _Cancel) ->
@@ -100,10 +105,12 @@ run(Key, Work, #{attempt := Attempt} = Info) ->
 
 -spec record_run(term(), Info, fun(() -> Result)) -> Result when
     Info :: #{fence := barrel_p2p:fence(), attempt := pos_integer(), _ => _}.
-record_run(Key, #{fence := Fence, attempt := Attempt}, Work) ->
+record_run(Key, Info, Work) ->
     Id = shop:new_id(),
-    shop_journal:record({run_began, Id, Key, Fence, Attempt}),
+    shop_journal:record({run_began, Id, Key, Info}),
+    Recorder = shop_journal:record_exit({run_ended, Id, killed}),
     Result = Work(),
+    exit(Recorder, kill),
     shop_journal:record({run_ended, Id, Result}),
     Result.
 
@@ -116,7 +123,9 @@ work({replace, Times}, _Attempt) ->
     timer:sleep(?LONG_JOB_MS div 3);
 work(fail_once, 1) ->
     {error, planned};
-work(fail_once, _Attempt) ->
+work(hang_once, 1) ->
+    timer:sleep(infinity);
+work(Once, _Attempt) when Once =:= fail_once; Once =:= hang_once ->
     ok;
 work(halt, _Attempt) ->
     timer:sleep(100),

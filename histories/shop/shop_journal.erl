@@ -5,7 +5,7 @@
 -module(shop_journal).
 
 %% API
--export([load/0, record/1, answer/2, request/2]).
+-export([load/0, record/1, record_exit/1, answer/2, request/2]).
 %% Callbacks
 -export([log/2]).
 
@@ -19,6 +19,19 @@ load() ->
 -spec record(Fact :: term()) -> ok.
 record(_Fact) ->
     erlang:nif_error(not_loaded).
+
+%% @doc Records a fact when the caller exits, also if it is killed. Returns the process that waits for that.
+-spec record_exit(Fact :: term()) -> pid().
+record_exit(Fact) ->
+    Caller = self(),
+    spawn(fun() ->
+        process_flag(priority, max),
+        true = group_leader(whereis(init), self()),
+        Monitor = monitor(process, Caller),
+        receive
+            {'DOWN', Monitor, process, Caller, _} -> record(Fact)
+        end
+    end).
 
 %% @doc Answers a call of the driver, and stops the world so that the driver can continue.
 -spec answer(Call :: pos_integer(), Result :: term()) -> ok.

@@ -3,24 +3,32 @@
 %%%
 %%% @doc The requests to entities, singletons and the children of a ring.
 %%%
-%%% The state of each is a list to which requests append their ids. Every reply has the length of that
-%%% list and its last id, so {@link check_lists} can tell which state the request has seen.
+%%% The state of each is a list to which requests append their ids. An <em>order</em> deletes an entity.
+%%% The process that serves a request records the state that it has found, so the checker knows which
+%%% node has seen which updates. Every reply has the length of the new list and its last id.
 -module(shop_lists).
 
 %% API
--export([kinds/0, all/0, child_spec/1, request/1, read_and_add/1, keep_busy/0, resign/0, read_all/0]).
+-export([kinds/0, keys/1, all/0, large/0, is_entity/1, child_spec/1]).
+-export([request/1, add/2, read_and_update/1, update_twice/1, keep_busy/0, resign/0, read_all/1]).
 %% For the processes that have the lists
--export([apply_request/3]).
+-export([apply_request/3, padding/1, summarize/1]).
 
 -export_type([kind/0, name/0, request/0]).
 
 -type kind() :: map_entities | raft_entities | memory_entities | singleton | plain_singleton | ring.
 -type name() :: {kind(), Key :: non_neg_integer()}.
--type request() :: {add, shop:id(), work()} | read | read_all | crash.
+-type request() :: {add, shop:id(), work()} | {read | order | crash, shop:id()} | read_all.
 -type work() :: none | nested | {sleep, Ms :: pos_integer()}.
 
 -define(IS_SINGLETON(Kind), (Kind =:= singleton orelse Kind =:= plain_singleton)).
 -define(ENTITIES, 16).
+%% The keys of the large entities. In a map they fill a dozen chunks of a sync, and in Raft two updates
+%% of each make a snapshot due.
+-define(FIRST_LARGE, 100).
+-define(LAST_LARGE, 199).
+-define(MAP_PADDING_BYTES, 8000).
+-define(RAFT_PADDING_BYTES, 24000).
 -define(ENTITY_PARTITIONS, 16).
 -define(RING_PARTITIONS, 6).
 -define(CALL_MS, 30000).
@@ -29,6 +37,7 @@
 %% More than a stop without a drain waits for, which is twice the default of `shutdown'.
 -define(BUSY_MS, 12000).
 -define(BURST_CALLS, 100).
+-define(SLOW_WORK_MS, 150).
 
 -spec kinds() -> [kind()].
 kinds() ->
@@ -38,6 +47,23 @@ kinds() ->
 all() ->
     [{Kind, Key} || Kind <- kinds(), shop:has(Kind), Key <- keys(Kind)].
 
+%% @doc Returns the entities that only the step `load' updates.
+-spec large() -> [name()].
+large() ->
+    Stored = lists:filter(fun shop:has/1, [map_entities, raft_entities]),
+    [{Kind, Key} || Kind <- Stored, Key <- lists:seq(?FIRST_LARGE, ?LAST_LARGE)].
+
+%% @doc Returns the bytes that an entity saves beside its ids.
+-spec padding(name()) -> binary().
+padding({_Kind, Key}) when Key < ?FIRST_LARGE -> <<>>;
+padding({map_entities, _Key}) -> binary:copy(<<"x">>, ?MAP_PADDING_BYTES);
+padding({raft_entities, _Key}) -> binary:copy(<<"x">>, ?RAFT_PADDING_BYTES).
+
+-spec is_entity(kind()) -> boolean().
+is_entity(Kind) ->
+    lists:member(Kind, [map_entities, raft_entities, memory_entities]).
+
+-spec keys(kind()) -> [non_neg_integer()].
 keys(Kind) when ?IS_SINGLETON(Kind) -> [0];
 keys(ring) -> lists:seq(0, ?RING_PARTITIONS - 1);
 keys(_Entities) -> lists:seq(0, ?ENTITIES - 1).
@@ -77,18 +103,37 @@ entity_spec(Options) ->
 -spec request(kind()) -> ok.
 request(Kind) ->
     List = {Kind, shop:pick(keys(Kind))},
-    case rand:uniform(100) of
-        Percent when Percent =< 2 -> send(crash, List, fun(_) -> call(List, crash) end);
-        Percent when Percent =< 30 -> read(List);
-        Percent when Percent =< 40 -> add(List, nested);
-        Percent when Percent =< 50, Kind =/= ring, not ?IS_SINGLETON(Kind) -> cast(List);
-        _ -> add(List, none)
+    case {rand:uniform(100), is_entity(Kind)} of
+        {Percent, _} when Percent =< 2 -> send(crash, List, fun(Id) -> call(List, {crash, Id}) end);
+        {Percent, _} when Percent =< 30 -> read(List);
+        {Percent, true} when Percent =< 40 -> cast(List);
+        _ -> update(List)
     end.
 
--spec read_and_add(name()) -> ok.
-read_and_add(List) ->
+-spec read_and_update(name()) -> ok.
+read_and_update(List) ->
     read(List),
-    add(List, none).
+    update(List).
+
+%% @doc The first update takes some time, and the second begins when it is saved.
+-spec update_twice(name()) -> ok.
+update_twice(List) ->
+    add(List, shop:pick([none, nested, {sleep, rand:uniform(?SLOW_WORK_MS)}])),
+    update(List).
+
+%% After an order, the customer begins a new cart or does not.
+update({Kind, _Key} = List) ->
+    case {rand:uniform(100), is_entity(Kind)} of
+        {Percent, _} when Percent =< 15 ->
+            add(List, nested);
+        {Percent, true} when Percent =< 19 ->
+            order(List);
+        {Percent, true} when Percent =< 25 ->
+            order(List),
+            add(List, none);
+        _ ->
+            add(List, none)
+    end.
 
 %% @doc Gives one child of the ring a long call, and another one a burst of calls.
 -spec keep_busy() -> ok.
@@ -105,10 +150,13 @@ resign() ->
     Led = lists:filter(fun barrel_p2p:is_leader/1, [singleton, plain_singleton]),
     lists:foreach(fun barrel_p2p:resign/1, Led).
 
-%% @doc Returns the ids of each list, the oldest first.
--spec read_all() -> [{name(), {ok, [shop:id()]} | {error, term()}}].
-read_all() ->
-    shop:in_parallel(fun(List) -> {List, read_ids(List)} end, all()).
+%% @doc Returns the ids of each list, the newest first.
+-spec read_all(small | large) -> [{name(), {ok, [shop:id()]} | {error, term()}}].
+read_all(small) -> read_each(all());
+read_all(large) -> read_each(large()).
+
+read_each(Lists) ->
+    shop:in_parallel(fun(List) -> {List, read_ids(List)} end, Lists).
 
 read_ids(List) ->
     try
@@ -118,8 +166,12 @@ read_ids(List) ->
     end.
 
 read(List) ->
-    send(read, List, fun(_Id) -> call(List, read) end).
+    send(read, List, fun(Id) -> call(List, {read, Id}) end).
 
+order(List) ->
+    send(order, List, fun(Id) -> call(List, {order, Id}) end).
+
+-spec add(name(), work()) -> ok.
 add(List, Work) ->
     send(add, List, fun(Id) -> call(List, {add, Id, Work}) end).
 
@@ -146,16 +198,26 @@ find_key(Partition, Key) ->
 %% @doc Returns the reply and the new ids, the newest first.
 -spec apply_request(request(), name(), [shop:id()]) -> {{ok, term()}, [shop:id()]}.
 apply_request({add, Id, Work}, List, Ids) ->
+    shop_journal:record({served, Id, Ids}),
     work(Work, List),
-    apply_request(read, List, [Id | Ids]);
-apply_request(read, _List, []) ->
-    {{ok, {0, none}}, []};
-apply_request(read, _List, [Last | _] = Ids) ->
-    {{ok, {length(Ids), Last}}, Ids};
+    {{ok, summarize([Id | Ids])}, [Id | Ids]};
+apply_request({read, Id}, _List, Ids) ->
+    shop_journal:record({served, Id, Ids}),
+    {{ok, summarize(Ids)}, Ids};
+apply_request({order, Id}, {Kind, _Key} = List, Ids) ->
+    shop_journal:record({served, Id, Ids}),
+    ok = barrel_p2p_entity:delete(Kind, List),
+    {{ok, summarize(Ids)}, Ids};
 apply_request(read_all, _List, Ids) ->
-    {{ok, lists:reverse(Ids)}, Ids};
-apply_request(crash, _List, _Ids) ->
+    {{ok, Ids}, Ids};
+apply_request({crash, Id}, _List, Ids) ->
+    shop_journal:record({served, Id, Ids}),
     exit(planned_crash).
+
+%% @doc Returns the reply of a request that leaves these ids.
+-spec summarize([shop:id()]) -> {non_neg_integer(), Last :: shop:id() | none}.
+summarize([]) -> {0, none};
+summarize([Last | _] = Ids) -> {length(Ids), Last}.
 
 %% A list calls only the one before it, so the calls have no cycle.
 work(nested, {Kind, Key}) when Key > 0 ->

@@ -23,5 +23,5 @@ handle_cast(Request, State) ->
     shop_entity:handle_cast(Request, State).
 
 -spec merge(shop_lists:name(), state(), state()) -> state().
-merge(List, {List, Ids}, {List, Others}) ->
-    {List, (Others -- Ids) ++ Ids}.
+merge(List, {List, Ids, Padding}, {List, Others, Padding}) ->
+    {List, (Others -- Ids) ++ Ids, Padding}.

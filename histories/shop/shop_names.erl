@@ -7,7 +7,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, request/0, view/0]).
+-export([start_link/0, request/0, list_nodes/0, view/0]).
 %% Callbacks
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -26,12 +26,17 @@ start_link() ->
 request() ->
     gen_server:cast(?MODULE, {toggle, shop:pick(rooms())}).
 
+%% @doc Returns the nodes whose own name this node finds in the registry.
+-spec list_nodes() -> [node()].
+list_nodes() ->
+    lists:sort([Node || {shop, Node} <- barrel_p2p:list_services()]).
+
 -spec view() -> #{atom() => term()}.
 view() ->
     Local = gen_server:call(?MODULE, list_rooms),
     Holders = [{Room, Registry:whereis_name(Name)} || {Registry, Name} = Room <- rooms()],
     View = #{
-        services => lists:sort([Node || {shop, Node} <- barrel_p2p:list_services()]),
+        services => list_nodes(),
         rooms => lists:sort([{Room, node(Pid)} || {Room, Pid} <- Holders, is_pid(Pid)]),
         local_rooms => [{Room, node()} || Room <- lists:sort(Local)]
     },

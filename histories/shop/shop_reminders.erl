@@ -24,7 +24,7 @@ start_link() ->
 request() ->
     DelayMs = shop:pick([0, 3000, 8000, 25000]),
     Cancel = fun(Key) -> barrel_p2p_reminder:cancel(reminders, Key) end,
-    shop_jobs:maybe_cancel(set(once, DelayMs, ?OPTIONS), DelayMs, Cancel).
+    shop_jobs:maybe_cancel(set(once, DelayMs, ?OPTIONS), DelayMs, {cancel_reminder, Cancel}).
 
 -spec set_recurring() -> {shop:id(), term()}.
 set_recurring() ->

@@ -9,89 +9,196 @@
 -define(HOSTS, [1, 2, 3]).
 -define(CART, {map_entities, 0}).
 -define(SAFE, {raft_entities, 0}).
+-define(PART, {ring, 0}).
+-define(SINGLETON, {singleton, 0}).
+-define(WEEK, 604800).
 
 %%%===================================================================
-%%% Lists
+%%% Entities in a map
 %%%===================================================================
 
-a_report_does_not_excuse_a_loss_outside_a_netsplit_test() ->
-    Events = [cut(100, 200), stop(120, 3), add(150, ?CART, 1), report_loss([1])],
+a_report_does_not_excuse_a_loss_without_a_rival_test() ->
+    Events = [cut(100, 200), add(150, 3, ?CART, 1, []), listed([1])],
     ?assertEqual([], judge(Events, #{lists => [{?CART, [1]}]})),
     ?assertEqual(["map_entities/lost_update"], judge(Events, #{lists => [{?CART, []}]})).
 
-an_update_of_a_netsplit_is_merged_or_listed_test() ->
-    Events = [cut(100, 200), add(150, ?CART, 1)],
+an_update_of_a_minority_is_merged_or_listed_test() ->
+    Lost = #{lists => [{?CART, [2]}]},
+    ?assertEqual([], judge([conflict(), listed([1])], Lost)),
+    ?assertEqual(["map_entities/loss_not_reported"], judge([conflict(), listed([11])], Lost)),
+    ?assertEqual(["map_entities/update_not_merged"], judge([conflict(), listed([1])], Lost#{features => [merge]})).
+
+an_update_of_the_majority_does_not_lose_to_a_minority_test() ->
+    ?assertEqual(["map_entities/lost_update"], judge([conflict(), listed([2])], #{lists => [{?CART, [1]}]})).
+
+a_log_entry_replaces_a_listed_loss_only_after_a_week_test() ->
+    Report = log(205, <<"a state of an entity is lost, key: {map_entities,0}">>),
+    Judge = fun(Seconds) ->
+        Skip = {300, 0, {did, skip, [Seconds]}},
+        judge([conflict(), Report, Skip], #{lists => [{?CART, [2]}], at => 500 + Seconds})
+    end,
+    ?assertEqual(["map_entities/loss_not_reported"], Judge(?WEEK div 2)),
+    ?assertEqual([], Judge(?WEEK)).
+
+a_key_that_a_node_must_have_never_looks_new_test() ->
+    Events = [add(50, 1, ?CART, 1, []), cut(100, 200)],
+    End = #{lists => [{?CART, [1]}]},
+    ?assertEqual([], judge([Events, read(150, 3, ?CART, 2, [1])], End)),
+    ?assertEqual(["map_entities/looks_new"], judge([Events, read(150, 3, ?CART, 2, [])], End)).
+
+a_reply_may_be_stale_only_behind_the_cut_test() ->
+    Events = [add(50, 1, ?CART, 1, []), cut(100, 200), add(120, 1, ?CART, 2, [1])],
+    Judge = fun(At, Host) -> judge([Events, read(At, Host, ?CART, 3, [1])], #{lists => [{?CART, [2, 1]}]}) end,
+    ?assertEqual([], Judge(150, 3)),
+    ?assertEqual(["map_entities/stale_reply"], Judge(150, 2)),
+    ?assertEqual(["map_entities/stale_reply"], Judge(230, 3)).
+
+an_ordered_item_returns_only_with_a_report_test() ->
+    Order = serve(150, 3, {order, ?CART}, 2, [1], {1, 1}),
+    Events = [add(50, 1, ?CART, 1, []), cut(100, 200), Order, add(160, 1, ?CART, 3, [1])],
+    Returned = #{lists => [{?CART, [3, 1]}], features => [merge]},
+    ?assertEqual(["map_entities/deleted_state_returned"], judge(Events, Returned)),
+    ?assertEqual([], judge([Events, listed([])], Returned)).
+
+an_update_ends_only_with_the_last_disk_that_had_it_test() ->
+    Events = [cut(100, 200), add(150, 3, ?CART, 1, [])],
     Lost = #{lists => [{?CART, []}]},
-    ?assertEqual([], judge([Events, report_loss([1])], Lost)),
-    ?assertEqual(["map_entities/loss_not_reported"], judge([Events, report_loss([11])], Lost)),
-    ?assertEqual(["map_entities/lost_update"], judge([Events, report_loss([1])], Lost#{features => [merge]})).
+    ?assertEqual([], judge([Events, restart(160, 3, [wipe])], Lost)),
+    ?assertEqual(["map_entities/lost_update"], judge([Events, restart(160, 2, [wipe])], Lost)),
+    ?assertEqual(["map_entities/lost_update"], judge([Events, restart(300, 3, [wipe])], Lost)).
+
+a_save_has_a_second_copy_when_its_node_is_killed_test() ->
+    Events = [add(99, 3, ?CART, 1, []), restart(100.1, 3, [wipe])],
+    ?assertEqual(["map_entities/lost_update"], judge(Events, #{lists => [{?CART, []}]})).
+
+%%%===================================================================
+%%% Entities in Raft, and states in memory
+%%%===================================================================
 
 raft_may_lose_nothing_in_a_netsplit_test() ->
-    Kinds = judge([cut(100, 200), add(150, ?SAFE, 1)], #{lists => [{?SAFE, []}]}),
-    ?assert(lists:member("raft_entities/lost_update", Kinds)).
+    Events = [cut(100, 200), add(150, 1, ?SAFE, 1, [])],
+    ?assertEqual(["raft_entities/lost_update"], judge(Events, #{lists => [{?SAFE, []}]})).
 
-a_state_in_memory_outlasts_a_stop_and_its_loss_in_a_kill_is_reported_test() ->
-    Add = add(50, {ring, 0}, 1),
-    Lost = #{lists => [{{ring, 0}, []}]},
+a_read_from_raft_has_each_finished_update_test() ->
+    Events = [add(50, 1, ?SAFE, 1, []), add(150, 1, ?SAFE, 2, [1])],
+    Judge = fun(At) -> judge([Events, read(At, 2, ?SAFE, 3, [1])], #{lists => [{?SAFE, [2, 1]}]}) end,
+    ?assertEqual([], Judge(150.5)),
+    ?assertEqual(["raft_entities/stale_reply"], Judge(160)).
+
+only_most_raft_servers_answer_test() ->
+    ?assertEqual(["raft_entities/minority_answered"], judge([cut(100, 200), read(150, 3, ?SAFE, 1, [])])).
+
+a_state_in_memory_ends_only_with_its_own_node_test() ->
+    Add = add(50, 3, ?PART, 1, []),
+    Lost = #{lists => [{?PART, []}]},
     Report = log(105, <<"the state of a child is lost, child: partition 0 of ring ring">>),
-    ?assert(lists:member("ring/lost_update", judge([Add, stop(100, 3)], Lost))),
+    ?assertEqual(["ring/lost_update"], judge([Add, stop(100, 3)], Lost)),
+    ?assertEqual(["ring/lost_update"], judge([Add, kill(100, 2), Report], Lost)),
     ?assertEqual(["ring/loss_not_reported"], judge([Add, kill(100, 3)], Lost)),
     ?assertEqual([], judge([Add, kill(100, 3), Report], Lost)).
 
-the_report_at_a_cut_covers_later_updates_in_memory_only_if_their_node_is_killed_test() ->
-    Report = log(108, <<"the state of a child is lost, child: partition 0 of ring ring">>),
-    Events = [cut(100, 200), Report, add(150, {ring, 0}, 1)],
-    Lost = #{lists => [{{ring, 0}, []}]},
-    ?assertEqual(["ring/loss_not_reported"], judge(Events, Lost)),
-    ?assertEqual([], judge([Events, kill(160, 3)], Lost)).
+a_netsplit_loses_a_state_in_memory_only_to_a_used_one_test() ->
+    Report = log(205, <<"the state of a child is lost, child: partition 0 of ring ring">>),
+    Events = [add(50, 3, ?PART, 1, []), cut(100, 200), Report],
+    ?assertEqual(["ring/lost_update"], judge(Events, #{lists => [{?PART, []}]})),
+    ?assertEqual([], judge([Events, add(150, 1, ?PART, 2, [])], #{lists => [{?PART, [2]}]})).
 
-a_read_from_raft_has_each_finished_update_test() ->
-    Read = fun(At) -> request(At, 2, {read, ?SAFE}, {ok, {0, none}}) end,
-    Events = [cut(100, 200), add(150, ?SAFE, 1)],
-    ?assertEqual([], judge([Events, Read(150)], #{lists => [{?SAFE, [1]}]})),
-    ?assertEqual(["raft_entities/stale_reply"], judge([Events, Read(160)], #{lists => [{?SAFE, [1]}]})).
+a_request_runs_at_most_once_and_not_after_a_refusal_test() ->
+    Fail = fun(Reason) -> [cut(100, 200), request(101, 1, 1, {add, ?CART}, {error, Reason})] end,
+    Served = fun(Host) -> {101.5, Host, {served, 1, []}} end,
+    ?assertEqual([], judge([Fail(timeout), Served(3)])),
+    ?assertEqual(["lists/ran_twice"], judge([Fail(timeout), Served(3), Served(2)])),
+    ?assertEqual(["lists/refused_but_ran"], judge([Fail(noproc), Served(3)])),
+    ?assertEqual(["lists/doubled_update"], judge([], #{lists => [{?CART, [1, 1]}]})).
 
-an_update_runs_at_most_once_and_not_after_a_refusal_test() ->
-    Fail = fun(Reason) -> [cut(100, 105), request(101, 1, {add, ?CART}, {error, Reason})] end,
-    ?assertEqual([], judge(Fail(timeout), #{lists => [{?CART, [1]}]})),
-    ?assertEqual(["map_entities/doubled_update"], judge(Fail(timeout), #{lists => [{?CART, [1, 1]}]})),
-    ?assertEqual(["map_entities/refused_update_ran"], judge(Fail(noproc), #{lists => [{?CART, [1]}]})).
+%%%===================================================================
+%%% Service
+%%%===================================================================
 
 a_request_may_fail_only_during_a_failover_test() ->
-    Fail = fun(At) -> request(At, 1, {read, ?CART}, {error, timeout}) end,
-    ?assertEqual([], judge([cut(100, 200), Fail(110)])),
-    ?assertEqual(["map_entities/fails_on_majority"], judge([cut(100, 200), Fail(120)])),
-    ?assertEqual(["map_entities/fails_without_fault"], judge([stop(100, 3), Fail(101)])).
+    Fail = fun(At, Host) -> request(At, Host, 1, {read, ?CART}, {error, timeout}) end,
+    ?assertEqual([], judge([cut(100, 200), Fail(110, 1)])),
+    ?assertEqual(["map_entities/fails_on_majority"], judge([cut(100, 200), Fail(120, 1)])),
+    ?assertEqual(["map_entities/fails_on_minority"], judge([cut(100, 200), Fail(120, 3)])),
+    ?assertEqual(["map_entities/fails_without_fault"], judge([stop(100, 3), Fail(101, 1)])).
+
+a_failover_excuses_only_the_keys_of_the_lost_node_test() ->
+    Judge = fun(Home) ->
+        judge([read(90, Home, ?CART, 1, []), kill(100, 3), request(101, 1, 2, {read, ?CART}, {error, timeout})])
+    end,
+    ?assertEqual([], Judge(3)),
+    ?assertEqual(["map_entities/fails_in_failover"], Judge(2)).
+
+neither_a_restart_nor_an_earlier_fault_excuses_a_failure_test() ->
+    Fail = request(131, 1, 1, {read, ?CART}, {error, timeout}),
+    ?assertEqual(["map_entities/fails_without_fault"], judge([kill(100, 3), start(130, 3), Fail])),
+    ?assertEqual(["map_entities/fails_on_minority"], judge([cut(90, 200), kill(100, 2), Fail])).
+
+a_late_reply_is_a_finding_also_if_it_succeeds_test() ->
+    Slow = [{120, 1, {request, 1, {read, ?SINGLETON}}}, {129, 1, {reply, 1, {ok, {0, none}}}}],
+    ?assertEqual(["singleton/late_reply"], judge([kill(100, 3), Slow])),
+    ?assertEqual([], judge([kill(110, 3), Slow])).
+
+a_quorum_is_owed_after_killed_nodes_were_replaced_test() ->
+    Replaced = [restart(100, 1, [wipe]), restart(150, 2, [wipe]), kill(200, 3)],
+    Fail = request(230, 1, 1, {read, ?SINGLETON}, {error, timeout}),
+    ?assertEqual(["singleton/fails_on_majority"], judge([Replaced, Fail])),
+    ?assertEqual([], judge([kill(150, 2), kill(200, 3), Fail])).
+
+%%%===================================================================
+%%% Children
+%%%===================================================================
 
 a_second_leader_is_excused_by_a_pause_and_not_by_a_cut_test() ->
-    Children = [
-        {50, 3, {child_began, 1, {singleton, 0}, 1}},
-        {115, 1, {child_began, 2, {singleton, 0}, 2}},
-        {201, 3, {child_ended, 1}}
-    ],
-    Pause = [{100, 3, {did, pause, []}}, {200, 3, {did, resume, []}}],
+    Children = [child(1, 201, 3, ?SINGLETON), child(110, 600, 1, ?SINGLETON)],
     Leases = [{116, 1, {leads, 2}}, {200, 3, {leads, 1}}],
-    ?assertEqual([], judge([Pause, Children])),
+    ?assertEqual([], judge([pause(100, 200, 3), Children])),
     ?assertEqual(["singleton/two_children"], judge([cut(100, 200), Children])),
-    ?assertEqual(["singleton/fence_fell"], judge([Pause, Children, Leases])).
+    ?assertEqual(["singleton/fence_fell"], judge([pause(100, 200, 3), Children, Leases])).
+
+a_singleton_runs_on_the_majority_and_only_there_test() ->
+    Judge = fun(Stop, Start) ->
+        judge([cut(100, 200), child(1, Stop, 3, ?SINGLETON), child(Start, 600, 1, ?SINGLETON)], #{features => [singleton]})
+    end,
+    ?assertEqual([], Judge(109, 111)),
+    ?assertEqual(["singleton/no_child"], Judge(109, 129)),
+    ?assertEqual(["singleton/runs_without_quorum"], Judge(112, 113)).
+
+both_sides_run_a_child_and_one_stops_after_the_heal_test() ->
+    List = {plain_singleton, 0},
+    Judge = fun(Rivals) -> judge([cut(100, 200), child(1, 600, 1, List), Rivals], #{features => [plain_singleton]}) end,
+    ?assertEqual([], Judge(child(110, 205, 3, List))),
+    ?assertEqual(["plain_singleton/no_child"], Judge([])),
+    ?assertEqual(["plain_singleton/rival_stays"], Judge(child(110, 300, 3, List))),
+    ?assertEqual(["plain_singleton/two_children"], Judge([child(110, 205, 3, List), child(300, 301, 2, List)])).
 
 %%%===================================================================
 %%% The map and jobs
 %%%===================================================================
 
 the_map_has_the_last_write_of_a_key_test() ->
-    Puts = [request(50, 1, {put, 7}, ok), request(60, 2, {put, 7}, ok)],
-    Remove = request(70, 3, {remove, 7}, ok),
+    Puts = [request(50, 1, 1, {put, 7}, ok), request(60, 1, 2, {put, 7}, ok)],
+    Remove = request(70, 1, 3, {remove, 7}, ok),
     ?assertEqual([], judge(Puts, #{map => [{7, 2}]})),
     ?assertEqual(["map/lost_write"], judge(Puts, #{map => [{7, 1}]})),
     ?assertEqual(["map/lost_write"], judge(Puts, #{map => []})),
     ?assertEqual(["map/lost_removal"], judge([Puts, Remove], #{map => [{7, 2}]})).
 
+a_write_with_one_copy_returns_with_its_disk_test() ->
+    Put = [cut(100, 200), request(150, 3, 1, {local_put, 7}, ok)],
+    ?assertEqual(["map/lost_lone_write"], judge([Put, restart(160, 3, [])], #{map => []})),
+    ?assertEqual([], judge([Put, restart(160, 3, [wipe])], #{map => []})).
+
+a_write_spreads_on_its_side_test() ->
+    Judge = fun(Host) -> judge([cut(100, 200), request(150, 1, 1, {put, 7}, ok), request(170, Host, 2, {get, 7}, {ok, removed})]) end,
+    ?assertEqual([], Judge(3)),
+    ?assertEqual(["map/stale_read"], Judge(2)).
+
 a_job_runs_at_its_time_test() ->
     ?assertEqual([], judge([job(10), run(60, 1)])),
     ?assertEqual(["jobs/early"], judge([job(10), run(55, 1)])),
     ?assertEqual(["jobs/late", "jobs/waited_beside_room"], judge([job(10), run(90, 1)])),
-    ?assertEqual(["jobs/cancelled_but_ran"], judge([job(10), request(52, 2, {cancel, 1}, ok), run(60, 1)])).
+    ?assertEqual(["jobs/cancelled_but_ran"], judge([job(10), request(52, 1, 2, {cancel_job, 1}, ok), run(60, 1)])).
 
 a_job_that_has_not_run_is_still_scheduled_test() ->
     ?assertEqual([], judge(job(9000), #{jobs => [{1, scheduled}]})),
@@ -101,36 +208,66 @@ a_job_that_has_not_run_is_still_scheduled_test() ->
 only_an_interrupted_run_is_repeated_test() ->
     ?assertEqual([], judge([job(50), run(100, 3), cut(101, 200), run(115, 1)])),
     ?assertEqual(["jobs/repeated"], judge([job(50), run(100, 2), cut(101, 200), run(115, 1)])),
-    ?assertEqual(["jobs/repeated"], judge([job(50), cut(95, 200), run(100, 3), run(115, 1)])).
+    ?assertEqual(["jobs/repeated"], judge([job(50), run(100, 2), kill(100.5, 3), cut(101, 200), run(115, 1)])).
+
+a_minority_begins_no_job_test() ->
+    Events = [job(50), cut(95, 200), run(100, 3), run(111, 1)],
+    ?assertEqual(["jobs/began_without_quorum"], judge(Events, #{features => [jobs]})).
+
+the_run_of_a_lost_node_is_repeated_in_time_test() ->
+    Long = [job(50), {100, 3, {run_began, 9, 1, #{fence => 1, attempt => 1}}}],
+    ?assertEqual([], judge([Long, kill(101, 3), run(110, 1)])),
+    ?assert(lists:member("jobs/not_repeated", judge([Long, kill(101, 3), run(140, 1)]))),
+    ?assert(lists:member("jobs/not_taken_over", judge([Long, cut(101, 200), {112, 3, {run_ended, 9, ok}}]))).
+
+both_sides_run_a_reminder_test() ->
+    Events = [request(50, 1, 1, {reminder, #{work => once, delay => 80000}}, ok), cut(100, 200), run(130, 1)],
+    ?assertEqual([], judge([Events, run(130.5, 3)])),
+    ?assertEqual(["reminders/late_on_minority"], judge(Events)).
+
+a_job_is_killed_at_its_timeout_and_never_before_test() ->
+    Judge = fun(Work, Seconds) ->
+        Run = [{50.5, 1, {run_began, 9, 1, #{fence => 1, attempt => 1}}}, {50.5 + Seconds, 1, {run_ended, 9, killed}}],
+        Again = [{51 + Seconds, 1, {run_began, 10, 1, #{fence => 1, attempt => 2}}}, {52 + Seconds, 1, {run_ended, 10, ok}}],
+        judge([request(49, 1, 1, {job, #{work => Work, delay => 0}}, ok), Run, Again])
+    end,
+    Timeout = shop_jobs:timeout_ms() div 1000,
+    ?assertEqual([], Judge(hang_once, Timeout)),
+    ?assertEqual(["jobs/timeout_missed"], Judge(hang_once, 2 * Timeout)),
+    ?assertEqual(["jobs/killed"], Judge({sleep, 2000}, 1)).
 
 each_time_of_a_schedule_has_one_job_test() ->
-    Run = fun(Key, At, Count) ->
-        Fence = ((history_world:epoch_ms() + At * 1000) bsl 16) + Count,
-        {At, 1, {run_began, {Key, At, Count}, Key, Fence, 1}}
-    end,
-    Runs = [Run(Key, At, 0) || Key <- shop_jobs:cron_keys(), At <- lists:seq(20, 500, 20)],
-    Cron = #{features => [jobs, cron]},
-    ?assertEqual([], judge(Runs, Cron)),
-    ?assertEqual(["cron/missed"], judge(Runs -- [Run({cron, 1}, 100, 0)], Cron)),
-    ?assertEqual(["cron/repeated"], judge([Runs, Run({cron, 1}, 100, 1)], Cron)).
+    Runs = cron_runs(20, 500),
+    ?assertEqual([], judge_cron(Runs)),
+    ?assertEqual(["cron/missed"], judge_cron(Runs -- [cron_run({cron, 1}, 100, 100)])),
+    ?assertEqual(["cron/repeated"], judge_cron([Runs, cron_run({cron, 1}, 100, 101)])).
+
+the_times_of_an_outage_are_made_up_for_with_one_run_test() ->
+    Events = [cron_runs(20, 240), [[kill(250, Host), start(345, Host)] || Host <- ?HOSTS], cron_runs(360, 500)],
+    ?assertEqual([], judge_cron([Events, cron_run({cron, 3}, 300, 347)])),
+    ?assertEqual(["cron/not_made_up_for"], judge_cron(Events)),
+    Twice = [cron_run({cron, 3}, 300, 347), cron_run({cron, 1}, 320, 347), cron_run({cron, 1}, 340, 348)],
+    ?assert(lists:member("cron/made_up_for_twice", judge_cron([Events, Twice]))).
 
 %%%===================================================================
-%%% Messages, nodes and diagnoses
+%%% Messages, names and groups
 %%%===================================================================
 
 messages_arrive_once_and_in_order_test() ->
     ?assertEqual([], judge(session([1, 2, 3]))),
-    ?assertEqual(["messages/lost"], judge(session([1, 2]))),
-    ?assert(lists:member("messages/out_of_order", judge(session([1, 3, 2])))),
-    ?assertEqual(["groups/wrong_sequence"], judge([{50, 1, {news, 2, 1}}, {60, 1, {news, 2, 3}}])).
+    ?assertEqual(["messages/lost", "messages/late"], judge(session([1, 2]))),
+    ?assert(lists:member("messages/out_of_order", judge(session([1, 3, 2])))).
 
-a_monitor_fires_for_a_death_or_a_long_silence_test() ->
+a_monitor_fires_for_a_death_or_a_long_silence_of_its_own_peer_test() ->
     Session = session([1, 2, 3]),
     Down = fun(At) -> {At, 1, {session_ended, 9, noconnection}} end,
+    OtherCut = [{100, 0, {did, cut, [2]}}, {200, 0, {did, heal, []}}],
     ?assertEqual([], judge([Session, kill(100, 3), Down(103)])),
     ?assertEqual([], judge([Session, cut(100, 200), Down(160)])),
     ?assertEqual(["messages/late_down"], judge([Session, kill(100, 3), Down(160)])),
-    ?assertEqual(["messages/false_down"], judge([Session, cut(100, 110), Down(108)])).
+    ?assertEqual(["messages/outlasts_silence"], judge([Session, cut(100, 200)])),
+    ?assertEqual(["messages/false_down"], judge([Session, cut(100, 110), Down(108)])),
+    ?assertEqual(["messages/false_down"], judge([Session, OtherCut, Down(160)])).
 
 a_monitor_is_owed_only_while_its_process_runs_test() ->
     Session = session([1, 2, 3]),
@@ -138,10 +275,57 @@ a_monitor_is_owed_only_while_its_process_runs_test() ->
     ?assertEqual([], judge([Session, kill(100, 3), Closed(101)])),
     ?assertEqual(["messages/late_down"], judge([Session, kill(100, 3), Closed(160)])).
 
-only_a_destroyed_disk_excuses_the_need_for_an_operator_test() ->
-    Waits = {400, 1, {saw, ready_after_repair, 400000, {ok, {error, [no_majority]}}}},
-    ?assertEqual(["node/needs_operator"], judge([kill(100, 3), Waits])),
-    ?assertEqual([], judge([kill(100, 3), {101, 3, {did, wipe, []}}, Waits])).
+a_message_to_a_group_reaches_the_side_of_its_publisher_test() ->
+    Judge = fun(Hosts) -> judge([cut(100, 200), {150, 1, {published, 1, 1}}, [{150, Host, {news, 1, 1}} || Host <- Hosts]]) end,
+    ?assertEqual([], Judge([1, 2])),
+    ?assertEqual(["groups/not_delivered"], Judge([1])),
+    ?assertEqual(["groups/wrong_sequence"], Judge([1, 2, 2])).
+
+the_names_of_a_killed_node_disappear_and_no_others_test() ->
+    Sees = fun(At, Hosts) -> {At, 1, {sees, names, lists:map(fun history_nodes:name/1, Hosts)}} end,
+    Events = [Sees(1, ?HOSTS), kill(100, 3)],
+    ?assertEqual([], judge([Events, Sees(108, [1, 2])])),
+    ?assertEqual(["names/not_gone"], judge([Events, Sees(130, [1, 2])])),
+    ?assertEqual(["names/not_seen"], judge([Events, Sees(108, [1])])).
+
+a_stream_brings_its_whole_file_test() ->
+    Upload = fun(Peer) -> [cut(100, 200), request(150, 1, 1, {upload, history_nodes:name(Peer)}, {error, timeout})] end,
+    ?assertEqual([], judge(Upload(3))),
+    ?assertEqual(["streams/upload_fails"], judge(Upload(2))),
+    ?assertEqual(["streams/damaged_file"], judge({50, 1, {file_ended, damaged}})).
+
+%%%===================================================================
+%%% Nodes and diagnoses
+%%%===================================================================
+
+a_cold_start_needs_most_disks_of_the_last_voters_test() ->
+    Killed = [kill(100, Host) || Host <- ?HOSTS],
+    InTurn = [stop(100 + 10 * Host, Host) || Host <- ?HOSTS],
+    ?assertEqual(["node/cold_start_too_early"], judge([Killed, start(200, 1)])),
+    ?assertEqual([], judge([Killed, start(200, 1), start(200, 2)])),
+    ?assertEqual([], judge([InTurn, start(200, 3)])),
+    ?assertEqual(["node/cold_start_too_early"], judge([InTurn, start(200, 1), start(200, 2)])).
+
+new_nodes_behind_a_cut_found_no_second_cluster_test() ->
+    Events = [{100, 0, {did, cut, [4, 5, 6, 7]}}, [start(101, Host) || Host <- [4, 5, 6, 7]]],
+    ?assertEqual(["node/second_cluster"], judge(Events)).
+
+a_node_that_reaches_its_cluster_becomes_ready_test() ->
+    Boot = {110, 3, {started, shop@web3, current}},
+    ?assertEqual(["node/late_start"], judge([kill(100, 3), Boot])),
+    ?assertEqual([], judge([kill(100, 3), cut(105, 490), Boot])).
+
+only_too_few_disks_excuse_the_need_for_an_operator_test() ->
+    NeedsOperator = fun(Wiped) ->
+        Wipes = [{101, Host, {did, wipe, []}} || Host <- Wiped],
+        Boots = [{110, Host, {started, history_nodes:name(Host), current}} || Host <- [1, 2, 3, 4, 5]],
+        Waits = {140, 1, {saw, ready_after_repair, 140000, {ok, {error, [no_majority]}}}},
+        Kills = [kill(100, Host) || Host <- [1, 2, 3, 4, 5]],
+        lists:member("node/needs_operator", judge([start(10, 4), start(10, 5), Kills, Wipes, Boots, Waits]))
+    end,
+    ?assert(NeedsOperator([])),
+    ?assert(NeedsOperator([4, 5])),
+    ?assertNot(NeedsOperator([3, 4, 5])).
 
 a_node_does_not_exit_or_become_unready_by_itself_test() ->
     ?assertEqual(["node/died"], judge([cut(100, 200), {150, 3, {exited, 1}}])),
@@ -151,19 +335,33 @@ each_node_sees_all_members_at_the_end_test() ->
     ?assertEqual(["agreement/members"], judge([], #{members => [shop@web1]})).
 
 doctor_names_the_faults_of_the_plan_and_no_others_test() ->
-    Doctor = fun(Ids) -> {150, 1, {saw, doctor, 150000, {ok, [{Id, <<>>} || Id <- Ids]}}} end,
-    ?assertEqual([], judge([cut(100, 200), Doctor([members_unreachable])])),
-    ?assertEqual(["doctor_omits/cut"], judge([cut(100, 200), Doctor([])])),
-    ?assertEqual(["doctor_invents/members_unreachable"], judge([Doctor([members_unreachable])])),
-    ?assertEqual(["doctor_invents/map_file"], judge([cut(100, 200), Doctor([members_unreachable, map_file])])).
+    Cut = cut(100, 200),
+    ?assertEqual([], judge([Cut, doctor(1, [members_unreachable])])),
+    ?assertEqual(["doctor_omits/cut"], judge([Cut, doctor(1, [])])),
+    ?assertEqual(["doctor_invents/members_unreachable"], judge(doctor(1, [members_unreachable]))),
+    ?assertEqual(["doctor_invents/map_file"], judge([Cut, doctor(1, [members_unreachable, map_file])])).
+
+doctor_reports_a_missing_quorum_only_on_the_minority_test() ->
+    Judge = fun(Host, Ids) -> judge([cut(100, 200), doctor(Host, [members_unreachable | Ids])], #{features => [jobs]}) end,
+    ?assertEqual([], Judge(3, [queue_no_quorum])),
+    ?assertEqual(["doctor_omits/no_quorum"], Judge(3, [])),
+    ?assertEqual(["doctor_invents/queue_no_quorum"], Judge(1, [queue_no_quorum])).
+
+a_node_that_has_never_joined_cannot_name_a_paused_member_test() ->
+    Alone = [stop(50, 3), {60, 3, {did, start_without_address, []}}, {60, 3, {started, shop@web3, current}}],
+    ?assertEqual([], judge([Alone, pause(100, 200, 1), doctor(3, [])])),
+    ?assertEqual(["doctor_omits/pause"], judge([Alone, pause(100, 200, 1), doctor(2, [])])).
 
 the_log_names_the_faults_of_the_plan_and_no_others_test() ->
-    Full = [{100, 1, {did, fill, []}}, request(101, 1, {put, 7}, {error, {disk, <<>>}})],
+    Full = [{100, 1, {did, fill, []}}, request(101, 1, 1, {put, 7}, {error, {disk, <<>>}})],
     Error = log(101, <<"No space left">>),
+    Loss = log(101, <<"barrel_p2p: a state of an entity is lost">>),
+    Expired = {100, 1, {did, expire, []}},
     ?assertEqual([], judge([Full, Error])),
     ?assertEqual(["log_omits/full_disk"], judge(Full)),
-    ?assertEqual(["log_invents/no_space_left"], judge([Error])),
-    ?assertEqual(["log_invents/a_state_of_an_entity_is"], judge([stop(100, 3), log(101, <<"barrel_p2p: a state of an entity is lost">>)])).
+    ?assertEqual(["log_invents/no_space_left"], judge(Error)),
+    ?assertEqual(["log_invents/a_state_of_an_entity_is"], judge([stop(100, 3), Loss])),
+    ?assertEqual(["log_invents/the_token_server_crashed"], judge([Expired, log(101, <<"the token server crashed">>)])).
 
 a_resource_may_grow_only_at_first_test() ->
     Flat = maps:from_keys([resident_kib, erlang_kib, processes, descriptors, files, disk_kib], 1),
@@ -172,29 +370,55 @@ a_resource_may_grow_only_at_first_test() ->
     ?assertEqual(["growth/atoms"], judge(Measure(24))).
 
 %%%===================================================================
+%%% Probes
+%%%===================================================================
+
+a_probe_counts_only_what_could_have_failed_test() ->
+    Count = fun(At) ->
+        {[], Counts} = run_checker([cut(100, 200), read(At, 1, ?SINGLETON, 1, [])], #{}),
+        maps:get({singleton, fails_on_majority}, Counts, 0)
+    end,
+    ?assertEqual(0, Count(105)),
+    ?assertEqual(1, Count(120)).
+
+a_hundred_seeds_must_reach_each_probe_test() ->
+    All = maps:from_keys(check_history:probes(), 1),
+    Unreached = fun(Counts, HasRa, Seeds) -> history_probes:list_unreached(history_probes:sum([Counts], HasRa), Seeds) end,
+    ?assertEqual([], Unreached(All, true, 100)),
+    ?assertEqual([{step, kill}], Unreached(maps:remove({step, kill}, All), true, 100)),
+    ?assertEqual([], Unreached(maps:remove({step, kill}, All), true, 99)),
+    ?assertEqual([{scene, raft_snapshot}], Unreached(maps:remove({scene, raft_snapshot}, All), true, 100)),
+    ?assertEqual([], Unreached(maps:remove({scene, raft_snapshot}, All), false, 100)).
+
+%%%===================================================================
 %%% Helpers
 %%%===================================================================
 
 judge(Events) ->
     judge(Events, #{}).
 
-%% `End' has the lists, the features of the plan, and the view of each node.
 judge(Events, End) ->
+    {Findings, _Counts} = run_checker(Events, End),
+    history_report:kinds(Findings).
+
+%% `End' has the time of the check, the lists, the features of the plan, and the view of each node.
+run_checker(Events, End) ->
     Names = lists:map(fun history_nodes:name/1, ?HOSTS),
-    Starts = [[{0, Host, {started, Name, current}}, {1, Host, {ready, ok}}] || {Host, Name} <- lists:enumerate(Names)],
-    View = maps:merge(#{jobs => []}, maps:without([lists, features], End)),
+    At = maps:get(at, End, 500),
+    View = maps:merge(#{jobs => [], reminders => []}, maps:without([at, lists, features], End)),
     Lists = [{List, {ok, Ids}} || {List, Ids} <- maps:get(lists, End, [])],
     Check = [
-        {500, 0, {views, Names, [{Host, {ok, View}} || Host <- ?HOSTS]}},
-        {500, 0, {lists, [{Host, {ok, Lists}} || Host <- ?HOSTS]}},
-        {500, 0, checked}
+        {At, 0, {views, Names, [{Host, {ok, View}} || Host <- ?HOSTS]}},
+        {At, 0, {lists, [{Host, {ok, Lists}} || Host <- ?HOSTS]}},
+        {At, 0, checked}
     ],
-    Entries = [{At * 1000, Host, Fact} || {At, Host, Fact} <- lists:flatten([Starts, Events, Check])],
+    All = lists:flatten([[start(0, Host) || Host <- ?HOSTS], Events, Check]),
+    Entries = [{round(Seconds * 1000), Host, Fact} || {Seconds, Host, Fact} <- All, Seconds =< At],
     Plan = #{contacts => 3, features => maps:get(features, End, []), steps => []},
-    history_report:kinds(check_history:findings(Plan, lists:keysort(1, Entries))).
+    check_history:judge(Plan, lists:keysort(1, Entries)).
 
-cut(From, To) ->
-    [{From, 0, {did, cut, [3]}}, {To, 0, {did, heal, []}}].
+start(At, Host) ->
+    [{At, Host, {started, history_nodes:name(Host), current}}, {At + 1, Host, {ready, ok}}].
 
 kill(At, Host) ->
     [{At, Host, {did, kill, []}}, {At, Host, {exited, 137}}].
@@ -202,25 +426,68 @@ kill(At, Host) ->
 stop(At, Host) ->
     [{At, Host, {did, begin_stop, []}}, {At + 1, Host, {exited, 0}}].
 
-request(At, Id, Request, Result) ->
-    [{At, 1, {request, Id, Request}}, {At + 1, 1, {reply, Id, Result}}].
+%% Kills a node, acts on its disk, and starts it when no cut lasts any more.
+restart(At, Host, Verbs) ->
+    Start =
+        case At > 150 andalso At < 200 of
+            true -> 201;
+            false -> At + 20
+        end,
+    [kill(At, Host), [{At + 1, Host, {did, Verb, []}} || Verb <- Verbs], start(Start, Host)].
 
-add(At, List, Id) ->
-    request(At, Id, {add, List}, {ok, {1, Id}}).
+cut(From, To) ->
+    [{From, 0, {did, cut, [3]}}, {To, 0, {did, heal, []}}].
+
+pause(From, To, Host) ->
+    [{From, Host, {did, pause, []}}, {To, Host, {did, resume, []}}].
+
+request(At, Host, Id, Request, Result) ->
+    [{At, Host, {request, Id, Request}}, {At + 1, Host, {reply, Id, Result}}].
+
+%% A request that its own host serves from a state.
+serve(At, Host, Request, Id, Ids, Reply) ->
+    [request(At, Host, Id, Request, {ok, Reply}), {At, Host, {served, Id, Ids}}].
+
+add(At, Host, List, Id, Ids) ->
+    serve(At, Host, {add, List}, Id, Ids, shop_lists:summarize([Id | Ids])).
+
+read(At, Host, List, Id, Ids) ->
+    serve(At, Host, {read, List}, Id, Ids, shop_lists:summarize(Ids)).
+
+%% The minority adds the id 1 to a cart, and the majority the id 2.
+conflict() ->
+    [cut(100, 200), add(150, 3, ?CART, 1, []), add(160, 1, ?CART, 2, [])].
+
+listed(Ids) ->
+    {499, 1, {saw, losses, 499000, {ok, [{?CART, history_world:epoch_ms() + 205000, Ids}]}}}.
+
+child(From, To, Host, List) ->
+    Id = {From, Host},
+    [{From, Host, {child_began, Id, List, From}}, {To, Host, {child_ended, Id}}].
 
 job(Delay) ->
-    request(50, 1, {job, #{work => {sleep, 0}, delay => Delay * 1000}}, ok).
+    request(50, 1, 1, {job, #{work => {sleep, 0}, delay => Delay * 1000}}, ok).
 
 run(At, Host) ->
-    [{At, Host, {run_began, At, 1, 1, 1}}, {At, Host, {run_ended, At, ok}}].
+    [{At, Host, {run_began, At, 1, #{fence => 1, attempt => 1}}}, {At, Host, {run_ended, At, ok}}].
+
+judge_cron(Events) ->
+    judge(Events, #{features => [jobs, cron]}).
+
+cron_runs(From, To) ->
+    [cron_run(Key, At, At) || {Key, Ms} <- shop_jobs:schedules(), At <- lists:seq(From, To), At * 1000 rem Ms =:= 0].
+
+cron_run(Key, Time, At) ->
+    Epoch = history_world:epoch_ms(),
+    Info = #{fence => (Epoch + At * 1000) bsl 16, attempt => 1, scheduled_at => Epoch + Time * 1000},
+    [{At, 1, {run_began, {Key, At}, Key, Info}}, {At, 1, {run_ended, {Key, At}, ok}}].
 
 session(Numbers) ->
     Arrivals = [{51, 3, {received, 9, Number}} || Number <- Numbers],
     [{50, 1, {session_began, 9, shop@web3}}, {50, 1, {sent, 9, 3, asleep}} | Arrivals].
 
+doctor(Host, Ids) ->
+    {150, Host, {saw, doctor, 150000, {ok, [{Id, <<>>} || Id <- Ids]}}}.
+
 log(At, Text) ->
     {At, 1, {log, error, Text}}.
-
-report_loss(Ids) ->
-    State = iolist_to_binary(io_lib:write({?CART, Ids})),
-    {499, 1, {saw, losses, 499000, {ok, {ok, [#{key => <<"{map_entities,0}">>, state => State}]}}}}.

@@ -15,12 +15,25 @@ a_generated_plan_is_read_back_from_its_text_test() ->
 a_seed_always_gives_the_same_plan_test() ->
     ?assertEqual(plans(), plans()).
 
-the_seeds_use_each_feature_and_each_action_on_a_host_test() ->
+the_seeds_use_each_feature_test() ->
     Plans = plans(),
     Features = [Feature || #{features := Features} <- Plans, Feature <- Features],
-    Verbs = [Verb || #{steps := Steps} <- Plans, {Verb, _} <- Steps],
-    ?assertEqual([], history_plan:features() -- Features),
-    ?assertEqual([debug], history_plan:host_verbs() -- Verbs).
+    ?assertEqual([], history_plan:features() -- Features).
+
+any_hundred_successive_seeds_use_each_action_on_a_host_test() ->
+    Used = [lists:usort([Verb || {Verb, _} <- Steps]) || #{steps := Steps} <- plans()],
+    Unused = fun(First) -> history_plan:host_verbs() -- lists:umerge(lists:sublist(Used, First, 100)) end,
+    ?assertEqual([[debug]], lists:usort(lists:map(Unused, lists:seq(1, 900)))).
+
+some_seeds_have_twelve_nodes_and_none_a_host_beyond_the_last_test() ->
+    Hosts = [lists:usort([Host || {start, Started} <- Steps, Host <- Started]) || #{steps := Steps} <- plans()],
+    ?assert(lists:any(fun(OfPlan) -> length(OfPlan) >= 12 end, Hosts)),
+    ?assert(lists:max(lists:append(Hosts)) =< history_machines:max_host()).
+
+a_plan_names_the_findings_that_it_expects_test() ->
+    {ok, Plan} = history_plan:parse("features map; expect map/lost_write jobs/late; check"),
+    ?assertMatch(#{expect := ['map/lost_write', 'jobs/late']}, Plan),
+    ?assertEqual({ok, Plan}, history_plan:parse(history_plan:format(Plan))).
 
 the_manual_has_each_feature_and_each_action_on_a_host_test() ->
     {ok, Page} = file:read_file(filename:join(test_os:source_root(), "docs/contributing/histories.md")),
@@ -32,7 +45,7 @@ a_plan_may_have_comments_semicolons_and_the_line_ends_of_windows_test() ->
     ?assertMatch({ok, #{steps := [{start, [1, 2]}, {wait, [0.5]}, {check, []}]}}, history_plan:parse(Text)).
 
 a_wrong_statement_is_refused_test() ->
-    Statements = ["kill", "kill 0", "kill 1 1", "kill a", "wait -1", "pair 1", "install 1 x", "features x", "7"],
+    Statements = ["kill", "kill 0", "kill 1 1", "kill a", "wait -1", "pair 1", "install 1 x", "features x", "expect x", "7"],
     [?assertMatch({error, _}, history_plan:parse(["features map;", Text, ";check"])) || Text <- Statements].
 
 a_plan_that_would_check_nothing_is_refused_test() ->

@@ -1,0 +1,84 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Which writes to an entity in a map may lose a conflict, and what must then be reported.
+%%%
+%%% Two writes are <em>rivals</em> if the later one was made without the earlier one, on a node that need
+%%% not have had it. A write may lose only to a rival, and not if its side had the majority. With `merge'
+%%% it may lose only if the key was also deleted in a conflict. A report alone allows no loss.
+-module(check_conflicts).
+
+%% API
+-export([to_write/3, may_yield/3, is_reported/3]).
+
+-include("check.hrl").
+
+-type history() :: check_history:history().
+-type served() :: {#serving{}, #request{}}.
+
+%% `losses' lists a state for this time.
+-define(LISTED_MS, (7 * 24 * 3600000)).
+%% Its times are whole seconds.
+-define(ROUNDING_MS, 1000).
+
+%% @doc A save waits for a second disk only if it reaches one.
+-spec to_write(#serving{}, #request{}, history()) -> #write{}.
+to_write(#serving{host = Host, ms = Ms}, #request{result = {ok, _}, ended = Ended}, History) ->
+    Peers = check_phases:peers(Host, Ms, Ms, History) -- [Host],
+    Copies =
+        case lists:any(fun(Peer) -> check_spread:is_linked(Host, Peer, Ms, Ended, History) end, Peers) of
+            true -> 2;
+            false -> 1
+        end,
+    #write{host = Host, began = Ms, ended = Ended, copies = Copies};
+to_write(#serving{host = Host, ms = Ms}, _Unconfirmed, _History) ->
+    #write{host = Host, began = Ms, ended = Ms, copies = 0}.
+
+-spec may_yield(served(), OfKey :: [served()], history()) -> boolean().
+may_yield(Write, OfKey, History) ->
+    case list_rivals(Write, OfKey, History) of
+        [] -> false;
+        Rivals -> not is_merged(OfKey, History) andalso not prevails(Write, Rivals, History)
+    end.
+
+list_rivals(Write, OfKey, History) ->
+    [Other || Other <- OfKey, Other =/= Write, are_rivals(min(Write, Other), max(Write, Other), History)].
+
+are_rivals({Earlier, #request{id = Id} = Request}, {#serving{host = Host, ms = Ms, ids = Ids}, _}, History) ->
+    not lists:member(Id, Ids) andalso
+        not check_spread:must_see(to_write(Earlier, Request, History), Host, Ms, History).
+
+is_merged(OfKey, History) ->
+    IsContested = fun(Order) -> list_rivals(Order, OfKey, History) =/= [] end,
+    check_history:has(merge, History) andalso
+        not lists:any(IsContested, [Order || {_, #request{action = order}} = Order <- OfKey]).
+
+%% Of two majorities, the later one has taken the key over last.
+prevails(Write, Rivals, History) ->
+    has_majority(Write, History) andalso
+        not lists:any(fun(Rival) -> Rival > Write andalso has_majority(Rival, History) end, Rivals).
+
+has_majority({#serving{host = Host, ms = Ms}, Request}, History) ->
+    Until =
+        case Request of
+            #request{result = {ok, _}, ended = Ended} -> Ended;
+            #request{} -> Ms
+        end,
+    check_duty:is_owed(voters, Host, in_failover, Ms, Until + ?SPREAD_MS, History).
+
+%% @doc Whether `losses' has a lost update itself, or the key of an order that was undone. If more than
+%% its week has passed since a log entry has named the key, that entry is enough.
+-spec is_reported(#request{}, #episode{}, history()) -> boolean().
+is_reported(#request{subject = {Kind, Key} = List, began = Began} = Request, #episode{to = To}, History) ->
+    Rows = [
+        {Time - history_world:epoch_ms(), Ids}
+     || {Ms, _, {saw, losses, _, {ok, Listed}}} <- History#history.entries, Ms =< To, {Of, Time, Ids} <- Listed, Of =:= List
+    ],
+    Pattern = io_lib:format("a state of an entity is lost.*\\Q{~s,~b}\\E", [Kind, Key]),
+    lists:any(fun(Row) -> is_row_of(Request, Row, History) end, Rows) orelse
+        check_history:is_logged(Pattern, Began, To - ?LISTED_MS, History).
+
+is_row_of(#request{action = order, began = Began}, {Ms, _Ids}, History) ->
+    Ms + ?ROUNDING_MS >= Began orelse check_timeline:had([clock], Began, ?FOR_EVER, History);
+is_row_of(#request{id = Id}, {_Ms, Ids}, _History) ->
+    lists:member(Id, Ids).

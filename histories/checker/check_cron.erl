@@ -1,0 +1,87 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Each time of a schedule has one job. The times that pass without a quorum, or while no node runs,
+%%% are made up for with one run as soon as a side must serve again.
+-module(check_cron).
+
+%% Rule
+-export([verdicts/1, probes/0]).
+
+-include("check.hrl").
+
+-import(check_history, [verdict/4]).
+
+-define(LATE_MS, 15000).
+
+-spec probes() -> [check_history:kind()].
+probes() ->
+    [{cron, Problem} || Problem <- [missed, not_made_up_for, made_up_for_twice, repeated]].
+
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(History) ->
+    case check_history:has(jobs, History) andalso check_history:has(cron, History) of
+        true -> [judge_schedule(Schedule, check_runs:by_key(History), History) || Schedule <- shop_jobs:schedules()];
+        false -> []
+    end.
+
+judge_schedule({Key, Period}, All, #history{phases = Phases} = History) ->
+    Runs = maps:get(Key, All, []),
+    ByTime = maps:groups_from_list(fun(Run) -> added_at(Run) div Period end, Runs),
+    First =
+        case find_turn(0, History) of
+            {Founded, _Host} -> (Founded div Period + 1) * Period;
+            none -> ?FOR_EVER
+        end,
+    [
+        judge_times(First, {Key, Period}, All, History),
+        [judge_repetitions(Key, OfTime, History) || {_Number, OfTime} <- lists:sort(maps:to_list(ByTime))],
+        [judge_outage(Key, From, To, Runs) || #phase{from = From, to = To, sides = []} <- Phases, From > 0, To - From > 2 * Period]
+    ].
+
+%% The fence of a cron job is the time at which it was added.
+added_at(#run{fence = Fence}) ->
+    (Fence bsr 16) - history_world:epoch_ms().
+
+%% A later time replaces one that is still waiting.
+judge_times(Time, {Key, Period} = Schedule, All, History) ->
+    case find_turn(Time, History) of
+        none ->
+            [];
+        {Ms, _Host} when Ms >= Time + Period ->
+            judge_times(Ms div Period * Period, Schedule, All, History);
+        {Ms, Host} ->
+            Deadline = Ms + check_duty:allow(?LATE_MS, Host, Ms, Ms + ?LATE_MS, History),
+            Runs = [Run || #run{began = Began} = Run <- maps:get(Key, All, []), Began >= Time, Began =< Deadline],
+            Verdict =
+                case check_jobs:may_wait(jobs, Ms, Deadline, All, History) orelse check_timeline:had([clock], Time, Ms, History) of
+                    true -> [];
+                    false -> verdict({cron, name_problem(Time, Ms, History)}, Runs =/= [], Ms, #{key => Key, time => Time})
+                end,
+            [Verdict | judge_times(Time + Period, Schedule, All, History)]
+    end.
+
+name_problem(Time, Time, _History) -> missed;
+name_problem(_Time, _Turn, _History) -> not_made_up_for.
+
+find_turn(Since, #history{lives = Lives} = History) ->
+    Turns = [
+        {Ms, Host}
+     || Host <- lists:usort([Life#life.host || Life <- Lives]),
+        {ok, Ms} <- [check_runs:find_turn({voters, Host}, Since, ?LATE_MS, fun(_Ms) -> true end, History)]
+    ],
+    case Turns of
+        [] -> none;
+        _ -> lists:min(Turns)
+    end.
+
+judge_repetitions(Key, [#run{began = Began} | _] = OfTime, History) ->
+    case lists:ukeysort(#run.fence, OfTime) of
+        [_One] -> check_runs:judge_repetitions(cron, OfTime, History);
+        _ -> verdict({cron, repeated}, false, Began, #{key => Key, runs => check_runs:describe(OfTime)})
+    end.
+
+judge_outage(Key, From, To, Runs) ->
+    Epoch = history_world:epoch_ms(),
+    Late = [Run || #run{scheduled = At} = Run <- Runs, At - Epoch > From, At - Epoch < To],
+    verdict({cron, made_up_for_twice}, length(lists:ukeysort(#run.fence, Late)) =< 1, To, #{key => Key, runs => check_runs:describe(Late)}).

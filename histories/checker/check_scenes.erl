@@ -1,0 +1,116 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Counts what has happened in a history: each action of the operator, and each situation that the
+%%% generator aims at. It has only probes, and no findings.
+-module(check_scenes).
+
+%% Rule
+-export([verdicts/1, probes/0]).
+
+-include("check.hrl").
+
+%% A fault this soon after the first sign of a heal, a sync or a start interrupts it.
+-define(MIDDLE_MS, 1000).
+-define(FAULTS, [kill, cut, pause]).
+
+-spec probes() -> [check_history:kind()].
+probes() ->
+    Unrecorded = [ready, meet, stop, debug],
+    Verbs = [pair, heal, clock, install, skip, resign | history_plan:host_verbs() -- Unrecorded],
+    [{step, Verb} || Verb <- Verbs] ++ [{scene, Scene} || {Scene, _Count} <- scenes()].
+
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{entries = Entries} = History) ->
+    [
+        [{held, {step, Verb}} || {_, _, {did, Verb, _}} <- Entries],
+        [[{held, {scene, Scene}} || _ <- Cases(History)] || {Scene, Cases} <- scenes()]
+    ].
+
+scenes() ->
+    [
+        {requests_in_flight_at_a_kill, fun list_kills_in_requests/1},
+        {fault_in_a_heal, fun(History) -> list_faults_after(meeting, reunion, History) end},
+        {fault_in_a_sync, fun(History) -> list_faults_after(sync, reunion, History) end},
+        {fault_in_a_start, fun(History) -> list_faults_after(meeting, start, History) end},
+        {fault_in_a_move, fun list_faults_in_moves/1},
+        {fault_in_a_stop, fun list_faults_in_stops/1},
+        {founding_without_a_contact, fun list_early_foundings/1},
+        {cold_start, fun list_cold_starts/1},
+        {replacement_of_a_killed_node, fun list_replacements/1},
+        {twelve_nodes, fun(History) -> list_sides_of(12, History) end},
+        {both_releases, fun list_mixed_lives/1},
+        {deleted_entity, fun(#history{requests = All}) -> [R || #request{action = order, result = {ok, _}} = R <- All] end},
+        {listed_loss, fun(#history{entries = All}) -> [Row || {_, _, {saw, losses, _, {ok, Rows}}} <- All, Row <- Rows] end},
+        {woken_channel, fun(#history{entries = All}) -> [Id || {_, _, {sent, Id, _, asleep}} <- All] end},
+        {raft_snapshot, fun(#history{entries = All}) -> [N || {_, _, {saw, snapshots, _, {ok, N}}} <- All, N > 0] end}
+    ].
+
+list_kills_in_requests(#history{requests = Requests, faults = Faults}) ->
+    IsInFlight = fun(Host, Ms) ->
+        lists:any(
+            fun(#request{servings = Servings, host = From, ended = Ended}) ->
+                From =/= Host andalso Ended > Ms andalso lists:keymember(Host, #serving.host, [S || S <- Servings, S#serving.ms =< Ms])
+            end,
+            Requests
+        )
+    end,
+    [Fault || #fault{kind = kill, hosts = [Host], from = Ms} = Fault <- Faults, IsInFlight(Host, Ms)].
+
+list_faults_after(Label, Occasion, #history{entries = Entries} = History) ->
+    IsOccasion = fun(Host, Ms) ->
+        case Occasion of
+            reunion -> check_duty:find_shocks([reunion], Host, Ms, Ms, History) =/= [];
+            start -> (check_timeline:life_at(Host, Ms, History#history.lives))#life.ready > Ms
+        end
+    end,
+    [
+        Fault
+     || {Ms, Host, {saw, Seen, _, {ok, ok}}} <- Entries,
+        Seen =:= Label,
+        IsOccasion(Host, Ms - 1),
+        #fault{from = From} = Fault <- check_timeline:find(?FAULTS, Ms, Ms + 2 * ?MIDDLE_MS, History),
+        From >= Ms
+    ].
+
+%% A child has begun or ended in the last moments of a start or a stop.
+list_faults_in_moves(#history{entries = Entries, faults = Faults} = History) ->
+    Changes = [{Ms, Host} || {Ms, Host, Fact} <- Entries, is_tuple(Fact), element(1, Fact) =:= child_began orelse element(1, Fact) =:= child_ended],
+    IsMove = fun({Ms, Host}, From) ->
+        Ms =< From andalso Ms > From - ?MIDDLE_MS div 2 andalso check_duty:has_moves(Host, Ms, Ms, History)
+    end,
+    [F || #fault{kind = Kind, from = From} = F <- Faults, lists:member(Kind, ?FAULTS), lists:any(fun(C) -> IsMove(C, From) end, Changes)].
+
+list_faults_in_stops(#history{lives = Lives} = History) ->
+    [
+        Fault
+     || #life{stops = Stops, to = Exit} <- Lives,
+        #fault{from = From} = Fault <- check_timeline:find(?FAULTS, Stops, Exit, History),
+        From > Stops
+    ].
+
+list_early_foundings(#history{lives = Lives, plan = #{contacts := Contacts}}) ->
+    Founded = lists:min([?FOR_EVER | [Ready || #life{ready = Ready} <- Lives]]),
+    Started = [Host || #life{host = Host, from = From} <- Lives, From < Founded],
+    [Host || Founded < ?FOR_EVER, Host <- lists:seq(1, Contacts) -- Started].
+
+list_cold_starts(#history{phases = Phases, lives = Lives}) ->
+    Founded = lists:min([?FOR_EVER | [Ready || #life{ready = Ready} <- Lives]]),
+    [To || {#phase{sides = [], from = From, to = To}, #phase{sides = [_ | _]}} <- check_history:successive(Phases), From > Founded].
+
+list_replacements(#history{lives = Lives} = History) ->
+    [
+        New
+     || {_Host, OfHost} <- check_history:group(#life.host, Lives),
+        {#life{host = Host, to = Exit} = Old, New} <- check_history:successive(OfHost),
+        New#life.name =/= Old#life.name,
+        New#life.disk =/= Old#life.disk,
+        check_timeline:had([kill], [Host], Exit, Exit, History)
+    ].
+
+list_sides_of(Size, #history{phases = Phases}) ->
+    lists:sublist([Side || #phase{sides = Sides} <- Phases, #side{fit = Fit} = Side <- Sides, length(Fit) >= Size], 1).
+
+list_mixed_lives(#history{lives = Lives}) ->
+    Old = [Life || #life{version = released} = Life <- Lives],
+    [New || #life{version = current, ready = Ms} = New <- Lives, lists:any(fun(#life{from = From, to = To}) -> From < Ms andalso Ms < To end, Old)].

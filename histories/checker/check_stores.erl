@@ -1,0 +1,217 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc An entity in Raft or in a map finds each confirmed update and no item of a confirmed order, in
+%%% every request and at each check. {@link check_conflicts} has the exceptions of a map.
+%%%
+%%% An update is confirmed by its reply, or by that of any request that has seen it. With Raft, each later
+%%% request must see it, and only the side with most servers answers. With a map, each request on a node
+%%% that {@link check_spread:must_see/4} the write must.
+-module(check_stores).
+
+%% API
+-export([need/1]).
+%% Rule
+-export([verdicts/1, probes/0]).
+
+-include("check.hrl").
+
+-import(check_history, [verdict/4, is_acknowledged/1]).
+
+%% A confirmed update or order.
+-record(change, {
+    request :: #request{},
+    serving :: #serving{},
+    write :: #write{},
+    %% whether it may lose a conflict
+    may_yield = false :: boolean(),
+    %% for an update: the position of the first order that has taken it
+    ordered = ?FOR_EVER :: pos_integer()
+}).
+
+-spec probes() -> [check_history:kind()].
+probes() ->
+    Both = [stale_reply, lost_update, deleted_state_returned],
+    [{map_entities, Problem} || Problem <- [loss_not_reported, update_not_merged | Both]] ++
+        [{raft_entities, Problem} || Problem <- [minority_answered, survived_restore | Both]].
+
+-spec need(shop_lists:kind()) -> check_duty:need().
+need(raft_entities) -> servers;
+need(singleton) -> voters;
+need(_Kind) -> worker.
+
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{episodes = Episodes, requests = Requests} = History) ->
+    Ends = [{Episode, maps:from_list(check_lists:read_lists(Episode))} || Episode <- Episodes],
+    [
+        [judge_list(List, Served, Ends, History) || {List, Served} <- check_lists:list_servings([map_entities, raft_entities], History)],
+        [judge_minority(Request, History) || #request{subject = {raft_entities, _}} = Request <- Requests]
+    ].
+
+judge_list({Kind, _Key} = List, Served, Ends, History) ->
+    Changes = list_changes(Kind, Served, History),
+    States = [{Episode, Ids} || {Episode, #{List := Ids}} <- Ends],
+    [
+        [judge_reply(Serving, Request, Changes, History) || {Serving, #request{result = {ok, _}} = Request} <- Served],
+        [judge_fate(Change, States, History) || Change <- Changes]
+    ].
+
+judge_minority(#request{action = cast}, _History) ->
+    [];
+judge_minority(#request{host = Host, began = Began, ended = Ended} = Request, History) ->
+    case check_phases:holds(fun(#side{servers = Servers}) -> Servers =:= none end, Host, Began, Ended, History) of
+        true -> verdict({raft_entities, minority_answered}, not is_acknowledged(Request), Began, check_history:describe(Request));
+        false -> []
+    end.
+
+%%%===================================================================
+%%% Confirmed changes
+%%%===================================================================
+
+list_changes(Kind, Served, History) ->
+    Writes = [Pair || {_, #request{action = Action}} = Pair <- Served, Action =/= read, Action =/= crash],
+    Latest = lists:reverse(Served),
+    Witnesses = maps:from_list([{Id, Pair} || {#serving{ids = Ids}, #request{result = {ok, _}}} = Pair <- Latest, Id <- Ids]),
+    Ordered = maps:from_list([{Id, At} || {#serving{ids = Ids, position = At}, #request{action = order}} <- Latest, Id <- Ids]),
+    Confirmed = lists:flatmap(fun(Write) -> confirm(Write, Witnesses, History) end, Writes),
+    [
+        Change#change{
+            may_yield = Kind =:= map_entities andalso check_conflicts:may_yield({Serving, Request}, Writes, History),
+            ordered = maps:get(Id, Ordered, ?FOR_EVER)
+        }
+     || #change{request = #request{id = Id} = Request, serving = Serving} = Change <- Confirmed
+    ].
+
+confirm({Serving, #request{result = {ok, _}} = Request}, _Witnesses, History) ->
+    [#change{request = Request, serving = Serving, write = check_conflicts:to_write(Serving, Request, History)}];
+confirm({#serving{host = Host, ms = Ms} = Serving, #request{id = Id, servings = Servings} = Request}, Witnesses, History) ->
+    #request{action = Action, subject = {Kind, _}, began = Began} = Request,
+    Saved = Ms + ?FAILOVER_MS,
+    IsSaved = Action =:= cast andalso check_duty:is_owed(need(Kind), Host, Began, Saved, History),
+    case {Serving =:= lists:last(Servings), Witnesses} of
+        {true, #{Id := {#serving{host = On, ms = Seen} = Witness, #request{ended = Ended}}}} when not IsSaved ->
+            [#change{request = Request, serving = Serving#serving{position = Witness#serving.position}, write = #write{host = On, began = Seen, ended = Ended, copies = 0}}];
+        {true, _} when IsSaved ->
+            [#change{request = Request, serving = Serving, write = #write{host = Host, began = Ms, ended = Ms, copies = 0}}];
+        _ ->
+            []
+    end.
+
+%%%===================================================================
+%%% What each request sees
+%%%===================================================================
+
+judge_reply(#serving{position = Position, ids = Ids} = Serving, Request, Changes, History) ->
+    #request{subject = {Kind, _}, began = Began} = Request,
+    Present = maps:from_keys(Ids, true),
+    Earlier = [
+        Change
+     || #change{serving = #serving{position = At}, may_yield = false, ordered = Ordered} = Change <- Changes,
+        At < Position,
+        Ordered >= Position
+    ],
+    {Reflected, Missed} = lists:partition(fun(Change) -> is_reflected(Change, Present) end, Earlier),
+    IsOwed = fun(Change) -> must_see(Change, Serving, Request, History) end,
+    case lists:search(IsOwed, Missed) of
+        {value, #change{request = Cause} = Change} ->
+            Details = (check_history:describe(Request))#{on => Serving#serving.host, misses => check_history:describe(Cause)},
+            [{{Kind, name_miss(Change, Ids)}, Began, Details}];
+        false ->
+            [{held, {Kind, stale_reply}} || Change <- lists:sublist(lists:reverse(Reflected), 1), IsOwed(Change)]
+    end.
+
+is_reflected(#change{request = #request{action = order}, serving = #serving{ids = Ids}}, Present) ->
+    not lists:any(fun(Id) -> is_map_key(Id, Present) end, Ids);
+is_reflected(#change{request = #request{id = Id}}, Present) ->
+    is_map_key(Id, Present).
+
+name_miss(#change{request = #request{action = order}}, _Ids) -> deleted_state_returned;
+name_miss(_Update, []) -> looks_new;
+name_miss(_Update, _Ids) -> stale_reply.
+
+must_see(#change{write = Write}, #serving{host = Host, ms = Ms}, #request{subject = {map_entities, _}}, History) ->
+    check_spread:must_see(Write, Host, Ms, History);
+must_see(#change{write = Write}, _Serving, #request{began = Began, ended = Ended}, History) ->
+    Write#write.ended < Began andalso restore(Write, Ended, History) =:= keeps andalso
+        not has_lost_raft_majority(Write#write.began, Ended, History).
+
+%%%===================================================================
+%%% What each check finds
+%%%===================================================================
+
+%% A loss belongs to the first episode at whose end the change is missing.
+judge_fate(_Change, [], _History) ->
+    [];
+judge_fate(#change{write = #write{ended = Ended}} = Change, [{#episode{read = Read}, _} | Later], History) when
+    Ended >= Read
+->
+    judge_fate(Change, Later, History);
+judge_fate(Change, [{Episode, Ids} | Later], History) ->
+    IsOrdered = Change#change.ordered =/= ?FOR_EVER,
+    case is_reflected(Change, maps:from_keys(Ids, true)) of
+        true -> [judge_store(Change, kept, Episode, History), judge_fate(Change#change{may_yield = false}, Later, History)];
+        false when IsOrdered -> [];
+        false -> judge_store(Change, lost, Episode, History)
+    end.
+
+judge_store(#change{request = #request{subject = {raft_entities, _}} = Request, write = Write}, Fate, Episode, History) ->
+    #episode{read = Read} = Episode,
+    Details = check_history:describe(Request),
+    case {has_lost_raft_majority(Write#write.began, Read, History), restore(Write, Read, History), Request} of
+        {false, keeps, _} ->
+            verdict({raft_entities, name_loss(Request)}, Fate =:= kept, Request#request.began, Details);
+        {false, undoes, #request{action = add}} ->
+            verdict({raft_entities, survived_restore}, Fate =:= lost, Request#request.began, Details);
+        _ ->
+            []
+    end;
+judge_store(#change{request = Request, write = Write, may_yield = MayYield}, Fate, Episode, History) ->
+    #request{began = Began} = Request,
+    Details = (check_history:describe(Request))#{on => Write#write.host},
+    case {check_spread:survives(Write, Episode, History), MayYield, Fate} of
+        {false, _, _} ->
+            [];
+        {true, false, _} ->
+            verdict({map_entities, name_loss(Request, Write, History)}, Fate =:= kept, Began, Details);
+        {true, true, lost} ->
+            verdict({map_entities, name_silence(Request)}, check_conflicts:is_reported(Request, Episode, History), Began, Details);
+        {true, true, kept} ->
+            []
+    end.
+
+name_loss(#request{action = order}) -> deleted_state_returned;
+name_loss(_Update) -> lost_update.
+
+name_loss(#request{action = Action} = Request, #write{began = Began}, History) ->
+    IsSplit = lists:any(fun(#phase{sides = Sides}) -> length(Sides) > 1 end, check_phases:within(Began, Began, History)),
+    case Action =/= order andalso IsSplit andalso check_history:has(merge, History) of
+        true -> update_not_merged;
+        false -> name_loss(Request)
+    end.
+
+name_silence(#request{action = order}) -> deleted_state_returned;
+name_silence(_Update) -> loss_not_reported.
+
+%% What the restores up to a time do to a write. Each uses the last backup.
+restore(#write{began = Began, ended = Ended}, Ms, #history{entries = Entries} = History) ->
+    case check_timeline:find([raft_restore], Began, Ms, History) of
+        [] ->
+            keeps;
+        [#fault{from = Restore} | _] ->
+            Backups = [{Start, End} || {End, _, {saw, raft_backup, Start, {ok, {ok, _}}}} <- Entries, End =< Restore],
+            case lists:reverse(Backups) of
+                [{Start, _End} | _] when Ended < Start -> keeps;
+                [{_Start, End} | _] when Began > End, Ended < Restore -> undoes;
+                _ -> may_undo
+            end
+    end.
+
+%% Raft loses nothing while most of its servers keep their disks. A server that is ready has its data back.
+has_lost_raft_majority(From, To, #history{plan = Plan, lives = Lives} = History) ->
+    Servers = history_plan:raft_servers(Plan),
+    Empty = [
+        {Wiped, lists:min([?FOR_EVER | [Ready || #life{host = Of, ready = Ready} <- Lives, Of =:= Host, Ready > Wiped]])}
+     || #fault{hosts = [Host], from = Wiped} <- check_timeline:find([lost_disk], Servers, 0, To, History)
+    ],
+    CountAt = fun(Ms) -> length([Start || {Start, End} <- Empty, Start =< Ms, Ms < End]) end,
+    lists:any(fun({Wiped, End}) -> End >= From andalso 2 * CountAt(Wiped) >= length(Servers) end, Empty).
