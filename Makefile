@@ -73,7 +73,7 @@ demo: setup toolchain ## eight nodes on this machine, narrated
 conformance: setup toolchain build ## OTP's own distribution_SUITE, beside inet_tcp, and its pg_SUITE
 	@bash tools/conformance.sh
 
-compat: setup toolchain build ## each released version beside this one: its data, its functions, one cluster of both; RELEASES="COMMIT..." for some
+compat: setup toolchain build ## each released version beside this one: its data, its functions, one cluster with the last; RELEASES="COMMIT..." for some
 	@bash tools/compat.sh $(RELEASES)
 
 foreign: setup toolchain build ## RabbitMQ, Erlang and Elixir releases, the tutorials, and the live page in Chromium

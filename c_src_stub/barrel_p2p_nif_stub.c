@@ -116,7 +116,6 @@
     F(map_marks,              2) \
     F(map_load,               3) \
     F(map_flush,              3) \
-    F(map_histories,          2) \
     F(map_pursue,             5) \
     F(map_stats,              2) \
     /* one dist channel */       \

@@ -105,7 +105,6 @@ init([]) ->
     ok = barrel_p2p_first_join:create_table(),
     ok = barrel_p2p_lifecycle:create_table(barrel_p2p_mode:situation()),
     ok = barrel_p2p_coordination:create_table(),
-    ok = barrel_p2p_protocol:create_table(),
     ok = barrel_p2p_voter_roster:create_table(),
     ok = barrel_p2p_shard:create_table(),
     ok = barrel_p2p_rings:create_table(),

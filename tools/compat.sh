@@ -2,7 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # Runs the suites that need the released versions: their data, their public functions, one
-# cluster of both, an upgrade in place. tools/release_build.sh lists and builds the releases.
+# cluster with the previous release, the refusal of the others. tools/release_build.sh lists and
+# builds the releases.
 #
 #   bash tools/compat.sh              all releases
 #   bash tools/compat.sh COMMIT...    these releases
@@ -31,10 +32,13 @@ for commit in "$@"; do
     export "BARREL_P2P_RELEASED_$release=$libs/barrel_p2p"
     chosen+=("$release")
 done
+# An older release is upgraded through the previous one.
+libs=$(bash tools/release_build.sh "$(bash tools/release_build.sh --list | tail -n 1)")
+export BARREL_P2P_RELEASED_PREVIOUS=$libs/barrel_p2p
 
 # rebar3 takes groups for one suite only.
 code=0
-for suite in compat_SUITE mixed_cluster_SUITE mixed_maps_SUITE mixed_jobs_SUITE; do
+for suite in compat_SUITE older_releases_SUITE mixed_cluster_SUITE mixed_maps_SUITE mixed_jobs_SUITE; do
     groups=$(groups_of $suite)
     if [ -n "$groups" ]; then
         rebar3 ct --suite "ct/releases/$suite" --group "$groups" || code=$?

@@ -95,7 +95,7 @@ states_of_every_size_move_and_one_above_the_limit_stays(Config) ->
     _ = drain(Config, A, #{timeout => 0}),
     await_equal(Config, A, fun open_steps/0, [{0, too_large}]),
     ?assertEqual({Before, A}, run(Config, C, fun() -> {Sums(), node(call(0, pid))} end)),
-    %% as a node of 0.2.0 calls
+    %% as a caller that knows only the owner
     Forwarded = run(Config, B, fun() -> barrel_p2p_gate:enter({ring, ring(), ?PARTITIONS}, 0, pid, ?WAIT_MS) end),
     ?assertMatch({reply, Pid} when node(Pid) =:= A, Forwarded),
     ?assertEqual({256 bsl 20, ok}, run(Config, A, fun() -> {byte_size(call(0, count)), call(0, {set, small})} end)),

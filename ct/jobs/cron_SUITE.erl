@@ -21,7 +21,7 @@ suite() ->
 all() ->
     [
         a_rolling_deploy_runs_no_time_twice,
-        the_owner_needs_neither_the_entry_nor_schedules,
+        the_owner_does_not_need_the_entry,
         a_paused_owner_repeats_no_time,
         a_netsplit_with_a_quorum_runs_no_time_twice,
         a_kill_between_the_two_writes_loses_no_run,
@@ -61,7 +61,7 @@ a_rolling_deploy_runs_no_time_twice(Config) ->
     lists:foreach(Deploy, [Owner | Others]),
     ?assertEqual([], doubled_since(Begin, Config)).
 
-the_owner_needs_neither_the_entry_nor_schedules(Config) ->
+the_owner_does_not_need_the_entry(Config) ->
     {Owner, Others} = start_workers(Config, #{cron => []}),
     Restart = fun(Node) ->
         ok = run(Config, Node, fun stop_worker/0),
@@ -69,10 +69,6 @@ the_owner_needs_neither_the_entry_nor_schedules(Config) ->
     end,
     lists:foreach(Restart, Others),
     queue_nodes:await_ring(Config, ?config(nodes, Config)),
-    await_runs(Config, Owner),
-    Beam = compile_owner_without_schedules(),
-    {module, _} = run(Config, Owner, fun() -> code:load_binary(barrel_p2p_cron_owner, "", Beam) end),
-    await_runs(Config, Owner),
     Begin = await_runs(Config, Owner),
     ?assertEqual([], doubled_since(Begin, Config)).
 
@@ -154,15 +150,6 @@ compile_fatal_times() ->
         "-export([read/3, write/3]).",
         "read(_, _, _) -> #{last => 0, next => infinity, written_at => 0, early => [], slot => 0}.",
         "write(_, _, _) -> erlang:halt(1, [{flush, false}])."
-    ]),
-    {ok, _, Beam} = merl:compile(Forms),
-    Beam.
-
-compile_owner_without_schedules() ->
-    Forms = merl:quote([
-        "-module(barrel_p2p_cron_owner).",
-        "-export([note_run/3]).",
-        "note_run(_, _, _) -> ok."
     ]),
     {ok, _, Beam} = merl:compile(Forms),
     Beam.

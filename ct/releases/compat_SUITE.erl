@@ -1,8 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Compatibility with the earlier releases: their data opens, their API and tools work, and their nodes can be upgraded.
-%%% `mixed_cluster_SUITE' tests their nodes beside current ones, and `mixed_raft_SUITE' their Raft groups.
+%%% Compatibility with the earlier releases: their data opens, and their API and tools work. Nodes of the
+%%% previous release can be upgraded one at a time. `mixed_cluster_SUITE' tests those beside current ones,
+%%% `older_releases_SUITE' the refusal of all others, and `mixed_raft_SUITE' the Raft groups.
 %%%
 %%% Each release has a group and a data directory, both named by its commit. Most cases need a build of the release, which
 %%% `make compat' creates and passes in BARREL_P2P_RELEASED_<commit>. Without it they are skipped.
@@ -29,6 +30,7 @@
     a_released_cluster_keeps_its_entities/1,
     a_released_cluster_keeps_its_snoozed_jobs/1,
     a_released_cluster_keeps_its_cron_times/1,
+    a_released_cluster_keeps_its_conflicts_and_losses/1,
     released_functions_keys_metrics_and_commands_exist/1,
     public_functions_return_the_same_as_in_the_release/1,
     the_protocol_has_what_the_release_uses/1,
@@ -40,7 +42,6 @@
     a_downgrade_keeps_the_key_maps_and_reminders/1,
     a_node_dir_takes_in_released_data_and_allows_a_rollback/1,
     a_node_dir_takes_in_another_name_only_after_its_stop/1,
-    a_late_key_directory_is_accepted_by_a_released_node/1,
     each_tool_version_works_with_each_node_version/1
 ]).
 
@@ -59,6 +60,7 @@
     a_released_cluster_keeps_its_entities,
     a_released_cluster_keeps_its_snoozed_jobs,
     a_released_cluster_keeps_its_cron_times,
+    a_released_cluster_keeps_its_conflicts_and_losses,
     released_functions_keys_metrics_and_commands_exist
 ]).
 
@@ -73,8 +75,6 @@ groups() ->
         released_functions_keys_metrics_and_commands_exist,
         public_functions_return_the_same_as_in_the_release,
         the_protocol_has_what_the_release_uses,
-        a_node_is_upgraded_in_place,
-        majority_begins_beside_a_released_node,
         majority_waits_for_the_members_of_released_data,
         a_downgrade_keeps_the_key_maps_and_reminders,
         a_node_dir_takes_in_released_data_and_allows_a_rollback,
@@ -83,21 +83,17 @@ groups() ->
     ],
     [
         {release_3a7d25a, [], Common ++ [
-            released_data_opens_with_its_contents,
-            a_late_key_directory_is_accepted_by_a_released_node
+            released_data_opens_with_its_contents
         ]},
         {release_84335d5, [], Common ++ [
             released_data_opens_with_its_contents,
-            released_pin_records_reminders_and_fences_open,
-            a_rolling_upgrade_has_no_second_child_and_loses_no_reminder
+            released_pin_records_reminders_and_fences_open
         ]},
         {release_c2d19ad, [], Common ++ [
             released_data_opens_with_its_contents,
             released_pin_records_reminders_and_fences_open,
             released_queues_open,
-            released_tokens_and_revocations_hold,
-            a_rolling_upgrade_has_no_second_child_and_loses_no_reminder,
-            a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job
+            released_tokens_and_revocations_hold
         ]},
         {release_a35b11c, [], Common ++ [
             released_data_opens_with_its_contents,
@@ -105,15 +101,22 @@ groups() ->
             released_queues_open,
             released_entities_open,
             released_jobs_keep_their_attempts,
-            a_released_cluster_name_holds,
-            a_rolling_upgrade_has_no_second_child_and_loses_no_reminder,
-            a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job
+            a_released_cluster_name_holds
         ]},
         {release_c83933a, [], Common ++ [
             a_released_cluster_keeps_its_keys_and_voters,
             a_released_cluster_keeps_its_entities,
             a_released_cluster_keeps_its_snoozed_jobs,
+            a_released_cluster_keeps_its_cron_times
+        ]},
+        {release_eae519a, [], Common ++ [
+            a_released_cluster_keeps_its_keys_and_voters,
+            a_released_cluster_keeps_its_entities,
+            a_released_cluster_keeps_its_snoozed_jobs,
             a_released_cluster_keeps_its_cron_times,
+            a_released_cluster_keeps_its_conflicts_and_losses,
+            a_node_is_upgraded_in_place,
+            majority_begins_beside_a_released_node,
             a_rolling_upgrade_has_no_second_child_and_loses_no_reminder,
             a_rolling_upgrade_and_downgrade_lose_no_call_state_or_job
         ]}
@@ -304,7 +307,6 @@ a_released_cluster_name_holds(Config) ->
     Other = cluster:start(Cluster, other, InCluster("staging")),
     ?assertEqual([pong, pang], [cluster:ping(Node, Holder) || Node <- [Same, Other]]).
 
-%% The first two nodes are a majority of the contacts, but the third has stopped last.
 a_released_cluster_keeps_its_keys_and_voters(Config) ->
     ok = compat_sample:unpack(Config),
     ReadKey = fun(Name) ->
@@ -312,19 +314,25 @@ a_released_cluster_keeps_its_keys_and_voters(Config) ->
         Key
     end,
     [_, _, LastKey] = Keys = lists:map(ReadKey, [a, b, c]),
-    Early = [start_sample_node(Config, Name) || Name <- [a, b]],
+    {Waiting, Awaited} = order_of_start(?config(release, Config)),
+    Early = [start_sample_node(Config, Name) || Name <- Waiting],
     compat_nodes:await_members(Early),
-    Last = 'c@127.0.0.1',
     AssertWaits = fun(Node) ->
-        Wait = {voters, [atom_to_binary(Last)]},
+        Wait = {voters, [<<(atom_to_binary(Name))/binary, "@127.0.0.1">> || Name <- Awaited]},
         cluster:await_equal(Node, {barrel_p2p_lifecycle, majority_wait, []}, Wait, ?WAIT_MS),
-        ?assertEqual({pinned, LastKey}, cluster:call(Node, barrel_p2p_dist_keys, lookup_pin, [Last]))
+        Pin = cluster:call(Node, barrel_p2p_dist_keys, lookup_pin, ['c@127.0.0.1']),
+        ?assertEqual({pinned, LastKey}, Pin)
     end,
     lists:foreach(AssertWaits, Early),
-    Nodes = Early ++ [start_sample_node(Config, c)],
+    Nodes = Early ++ [start_sample_node(Config, Name) || Name <- Awaited],
     majority_nodes:await_working(Nodes),
     Loaded = [cluster:call(Node, barrel_p2p_dist_auth, get_public_key, []) || Node <- Nodes],
     ?assertEqual([{ok, Key} || Key <- Keys], Loaded).
+
+%% Two nodes are a majority of the contacts, but wait for a third that has stopped last. After a kill
+%% of all nodes, any two begin.
+order_of_start("c83933a") -> {[a, b], [c]};
+order_of_start("eae519a") -> {[a], [b, c]}.
 
 a_released_cluster_keeps_its_entities(Config) ->
     [A, B, _] = Nodes = start_sample(Config),
@@ -358,9 +366,42 @@ a_released_cluster_keeps_its_cron_times(Config) ->
         Times = barrel_p2p_cron_times:read(work, nightly, os:system_time(millisecond)),
         maps:with([last, next], Times)
     end,
-    Next = calendar:rfc3339_to_system_time("2027-01-03T02:00:00+01:00", [{unit, millisecond}]),
+    Next = calendar:rfc3339_to_system_time(next_night(?config(release, Config)), [{unit, millisecond}]),
     Stored = #{last => 0, next => Next},
     lists:foreach(fun(Node) -> cluster:await_equal(Node, Read, Stored, ?WAIT_MS) end, Nodes).
+
+next_night("c83933a") -> "2027-01-03T02:00:00+01:00";
+next_night("eae519a") -> "2027-01-05T02:00:00+01:00".
+
+%% Running entities remove the losses of more than a week ago. So the stored ones are read from the map
+%% first, and the list must have only those of the open conflicts.
+a_released_cluster_keeps_its_conflicts_and_losses(Config) ->
+    [A | _] = Nodes = start_sample(Config),
+    {Resolved, Open} = lists:split(10, lists:seq(1, 20)),
+    {ok, _} = cluster:call(A, barrel_p2p, new_map, [plain_states, #{persist => true}]),
+    Stored = fun() ->
+        Entries = barrel_p2p:map_to_list(plain_states),
+        lists:sort([{Key, Lost} || {{<<"lost">>, Key, _}, {_AtMs, [Lost]}} <- Entries])
+    end,
+    cluster:await_equal(A, Stored, [{Key, [right]} || Key <- Resolved], ?WAIT_MS),
+    Start = fun(Node) ->
+        ok = compat_merging:start_entities(Node, merging, {map, merging_states}),
+        ok = compat_callbacks:start_entities(Node, plain, {map, plain_states})
+    end,
+    lists:foreach(Start, Nodes),
+    Read = fun(Name) ->
+        Call = fun(Key) -> barrel_p2p_entity:call(Name, Key, items, ?WAIT_MS) end,
+        lists:usort([lists:sort(Call(Key)) || Key <- Resolved ++ Open])
+    end,
+    ?assertEqual([[left, right]], cluster:run(A, Read, [merging])),
+    ?assertEqual([[left]], cluster:run(A, Read, [plain])),
+    Listed = fun() ->
+        Losses = barrel_p2p_entity_losses:list(),
+        All = [{Name, Key, Lost} || #{entities := Name, key := Key, lost := Lost} <- Losses],
+        All -- [{plain, Key, {state, [right]}} || Key <- Resolved]
+    end,
+    Expected = [{plain, Key, {state, [right]}} || Key <- Open],
+    lists:foreach(fun(Node) -> cluster:await_equal(Node, Listed, Expected, ?WAIT_MS) end, Nodes).
 
 released_functions_keys_metrics_and_commands_exist(Config) ->
     #{functions := Modules, keys := Keys, metrics := Metrics, commands := Commands} = ?config(api, Config),
@@ -580,7 +621,7 @@ roll_workload(Config, Names, Options) ->
     end,
     Resign = fun(Node) ->
         ok = cluster:call(Node, barrel_p2p, resign, [singleton]),
-        await_work(Config, Nodes, {resigned, Node})
+        await_work(Nodes, {resigned, Node})
     end,
     Replace(A),
     %% the order in which they lead: the oldest candidate first
@@ -591,17 +632,16 @@ roll_workload(Config, Names, Options) ->
 
 launch_workload(Config, Node, Working) ->
     Dir = cluster:dir(?config(cluster, Config)),
-    ok = cluster:call(Node, compat_workload, launch, [?config(release, Config), Dir]),
-    await_work(Config, Working, {launched, Node}).
+    ok = cluster:call(Node, compat_workload, launch, [Dir]),
+    await_work(Working, {launched, Node}).
 
 %% Records an event, and waits until all nodes have worked after it.
-await_work(Config, Nodes, Event) ->
-    Release = ?config(release, Config),
+await_work(Nodes, Event) ->
     ok = compat_records:write({event, Event}),
     Earlier = length(compat_records:read()),
     await_records(fun(Records) ->
         Later = lists:nthtail(Earlier, Records),
-        [{Event, Work} || Work <- compat_workload:missing_work(Release, Nodes, Later)]
+        [{Event, Work} || Work <- compat_workload:missing_work(Nodes, Later)]
     end).
 
 await_records(FindMissing) ->
@@ -629,7 +669,7 @@ a_downgrade_keeps_the_key_maps_and_reminders(Config) ->
     ?assertEqual([{added, between}, {written, before}], lists:sort(cluster:call(A, barrel_p2p, map_to_list, [kept]))),
     ok = cluster:run(A, fun() -> barrel_p2p:subscribe_reminders(), receive {barrel_p2p_reminder, key, payload, _} -> ok end end).
 
-%% The peer has pinned the key of the node. It does not keep the map, so it cannot supply entries.
+%% The peer has pinned the key of the node. It has left, so it cannot supply entries.
 a_node_dir_takes_in_released_data_and_allows_a_rollback(Config) ->
     Cluster = ?config(cluster, Config),
     Peer = cluster:start(Cluster, peer, compat_nodes:old(Config)),
@@ -637,6 +677,8 @@ a_node_dir_takes_in_released_data_and_allows_a_rollback(Config) ->
     ok = cluster:call(Node, barrel_p2p, join, [Peer, #{await => ?WAIT_MS}]),
     Keys = fun() -> {barrel_p2p_dist_auth:get_public_key(), barrel_p2p_dist_keys:lookup_pin(Peer)} end,
     {{ok, _}, {pinned, _}} = ReleasedKeys = cluster:run(Node, Keys),
+    ok = cluster:call(Peer, barrel_p2p, leave, []),
+    compat_nodes:await_members([Node]),
     Restart = fun(Options, Entries) ->
         ok = cluster:stop(Node, init_stop),
         Node = cluster:start(Cluster, a, Options),
@@ -701,53 +743,17 @@ check_and_change_map(Node, Entries) ->
     ok = cluster:call(Node, barrel_p2p, map_remove, [kept, Oldest]),
     Kept.
 
-%% `config/runtime.exs' sets a new key directory, which gives the node a new identity. The released node refuses it,
-%% and the command that its log suggests works.
-a_late_key_directory_is_accepted_by_a_released_node(Config) ->
-    Cluster = ?config(cluster, Config),
-    Old = cluster:start(Cluster, old, compat_nodes:old(Config)),
-    New = cluster:start(Cluster, new, compat_nodes:new()),
-    ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
-    compat_nodes:await_members([New, Old]),
-    ok = cluster:stop(New, init_stop),
-    New = cluster:restart(Cluster, New, #{start_app => false, key_in_memory => true}),
-    ?assertEqual(pong, cluster:ping(New, Old)),
-    Keys = filename:join(cluster:dir(Cluster), "late"),
-    ok = cluster:call(New, application, set_env, [barrel_p2p, auth_key_dir, Keys]),
-    {ok, _} = cluster:call(New, application, ensure_all_started, [barrel_p2p]),
-    {ok, Key} = file:read_file(filename:join(Keys, "node.pub")),
-    ?assertEqual({ok, Key}, cluster:call(New, barrel_p2p_dist_auth, get_public_key, [])),
-    ?assertEqual(pang, cluster:ping(New, Old)),
-    Refusal = cluster:await_log(Old, cluster:has_text([atom_to_list(New), "pinned to another key", "store_key"]), ?WAIT_MS),
-    Text = unicode:characters_to_list(logger_formatter:format(Refusal, #{single_line => true})),
-    {match, [Hex]} = re:run(Text, "barrel_p2p_dist_keys:store_key\\('new@127.0.0.1', binary:decode_hex\\(<<\"([0-9a-f]+)\">>\\)\\)", [
-        {capture, all_but_first, binary}
-    ]),
-    ok = cluster:call(Old, barrel_p2p_dist_keys, store_key, [New, binary:decode_hex(Hex)]),
-    ?assertEqual(pong, cluster:ping(New, Old)),
-    compat_nodes:await_members([New, Old]).
-
 %% Programs read the tool's JSON, so no field may disappear.
 each_tool_version_works_with_each_node_version(Config) ->
     Cluster = ?config(cluster, Config),
     Runtime = string:trim(os:cmd("mktemp -d /tmp/bp2p.XXXXXX")),
     Options = #{env => [{admin_socket, true}], os_env => [{"XDG_RUNTIME_DIR", Runtime}]},
-    Released = ?config(released, Config),
-    %% each version packs its own modules; the library is in _build/default/lib of the sources
-    OldSources = filename:join(lists:sublist(filename:split(Released), length(filename:split(Released)) - 4)),
-    OldTool = tool(Config, "old", OldSources, filename:join(Released, "ebin")),
-    NewTool = tool(Config, "new", test_os:source_root(), filename:dirname(code:which(barrel_p2p))),
-    [A, B] = [
-        cluster:start(Cluster, Name, maps:merge(Base, Options))
-     || {Name, Base} <- [{a, compat_nodes:old(Config)}, {b, compat_nodes:new()}]
-    ],
-    ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
-    compat_nodes:await_members([A, B]),
-    _ = [cluster:run(Node, fun compat_nodes:squares/0) || Node <- [A, B]],
-    _ = [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [shared]) || Node <- [A, B]],
-    _ = [cluster:await(Node, fun() -> length(barrel_p2p:list_services()) =:= 2 end, ?WAIT_MS) || Node <- [A, B]],
+    OldTool = compat_nodes:pack_tool(Config, ?config(released, Config)),
+    NewTool = compat_nodes:pack_tool(Config, current),
+    [A, _] = OldNodes = start_tool_cluster(Cluster, [a, b], maps:merge(compat_nodes:old(Config), Options)),
+    [B, _] = NewNodes = start_tool_cluster(Cluster, [c, d], maps:merge(compat_nodes:new(), Options)),
     #{commands := Offered} = ?config(api, Config),
-    ok = maybe_start_entities_and_workers([A, B], lists:keyfind("entities", 1, Offered)),
+    ok = maybe_start_entities_and_workers(OldNodes ++ NewNodes, lists:keyfind("entities", 1, Offered)),
     Reading = [
         "status", "members", "views", "services", "groups", "leaders", "rings", "entities",
         "reminders", "queues", "maps", "streams", "trust list", "identity show", "losses", "jobs",
@@ -768,6 +774,15 @@ each_tool_version_works_with_each_node_version(Config) ->
      || Command <- Commands, {Name, Tool, Node} <- [{old_asks_new, OldTool, B}, {new_asks_old, NewTool, A}, {new, NewTool, B}]
     ],
     ok = file:del_dir_r(Runtime).
+
+start_tool_cluster(Cluster, Names, Options) ->
+    [First, Second] = Nodes = [cluster:start(Cluster, Name, Options) || Name <- Names],
+    ok = cluster:call(First, barrel_p2p, join, [Second, #{await => ?WAIT_MS}]),
+    compat_nodes:await_members(Nodes),
+    _ = [cluster:run(Node, fun compat_nodes:squares/0) || Node <- Nodes],
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [shared]) || Node <- Nodes],
+    _ = [cluster:await(Node, fun() -> length(barrel_p2p:list_services()) =:= 2 end, ?WAIT_MS) || Node <- Nodes],
+    Nodes.
 
 maybe_start_entities_and_workers(_Nodes, false) ->
     ok;
@@ -804,12 +819,6 @@ start_sample(Config) ->
 
 start_sample_node(Config, Name) ->
     cluster:start(?config(cluster, Config), Name, compat_sample:options(Config, Name)).
-
-tool(Config, Name, Sources, Ebin) ->
-    Tool = filename:join(?config(priv_dir, Config), Name ++ "_tool"),
-    Maker = filename:join([Sources, "tools", "cli.escript"]),
-    {0, _} = test_os:command(["escript", Maker, Ebin, Tool], []),
-    Tool.
 
 %% Runs on a node. `none' selects the reminders without a queue.
 list_reminders(Queue) ->

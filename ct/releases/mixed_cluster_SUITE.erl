@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Nodes of the earlier releases in one cluster with current ones.
+%%% Nodes of the previous release in one cluster with current ones.
 %%%
-%%% Each release has a group that is named by its commit. `make compat' builds the release and passes it in
+%%% The group is named by the commit of that release. `make compat' builds the release and passes it in
 %%% BARREL_P2P_RELEASED_<commit>. Without it the cases are skipped.
 -module(mixed_cluster_SUITE).
 -tier(slow).
@@ -18,14 +18,12 @@
 %% Cases
 -export([
     both_versions_form_one_cluster/1,
-    a_channel_to_a_released_node_closes_and_never_sleeps/1,
     a_channel_to_a_released_node_sleeps_and_loses_no_message/1,
     both_versions_wait_for_the_voter_that_stopped_last/1,
     a_rolling_deploy_changes_to_production/1,
     a_link_has_the_best_key_exchange_of_both_versions/1,
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
     both_versions_admit_a_token_and_apply_its_revocation/1,
-    a_released_node_ignores_the_name_of_a_cluster/1,
     both_versions_refuse_a_node_of_another_cluster/1,
     a_released_node_dials_through_a_relay/1,
     a_released_node_is_a_relay/1,
@@ -36,23 +34,14 @@
     a_released_reader_gets_the_data_of_a_crashed_writer_without_fin/1,
     a_released_receiver_gets_bulk_and_mixed_messages_in_order/1,
     both_versions_share_groups_leaders_partitions_and_reminders/1,
-    a_node_without_queues_stores_their_reminders/1,
     jobs_share_a_queue_with_a_released_worker/1,
-    a_released_worker_gets_a_run_that_is_set_aside/1,
     each_version_retries_a_job_that_the_other_has_set_aside/1,
     entities_of_a_killed_node_continue_on_the_other_version/1,
     a_newcomer_yields_to_a_released_node/1,
+    both_versions_share_a_ring_with_several_blocks/1,
     a_founder_keeps_its_states_when_a_stale_released_node_arrives/1,
     entities_do_not_take_the_map_of_released_ones_with_another_name/1,
-    the_roster_has_the_version_of_each_node/1,
-    the_released_limits_hold_while_a_released_node_is_a_member/1,
-    a_released_node_joins_a_node_with_more_names_than_it_holds/1,
-    a_released_node_gets_every_message_of_a_burst_of_tree_publishes/1,
-    a_released_node_loses_the_names_of_a_killed_node_early/1,
-    both_versions_see_a_key_that_they_encode_differently/1,
-    groups_work_across_released_nodes_and_are_invisible_there/1,
-    coordination_works_across_a_released_node_that_takes_no_part/1,
-    a_via_name_of_a_released_node_takes_no_part_in_a_conflict/1
+    a_released_node_loses_the_names_of_a_killed_node_early/1
 ]).
 
 -define(WAIT_MS, 30000).
@@ -68,70 +57,33 @@ all() ->
     [{group, Group} || {Group, _, _} <- groups()].
 
 groups() ->
-    Common = [
-        both_versions_form_one_cluster,
-        a_link_has_the_best_key_exchange_of_both_versions,
-        released_nodes_stay_members_while_the_cluster_moves_to_tokens,
-        a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
-        a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
-        a_blocked_receiver_loses_no_bulk_of_a_released_sender,
-        a_released_reader_gets_the_data_of_a_crashed_writer_without_fin,
-        a_released_receiver_gets_bulk_and_mixed_messages_in_order
-    ],
-    WithEntities = [
-        both_versions_share_groups_leaders_partitions_and_reminders,
-        the_roster_has_the_version_of_each_node,
-        both_versions_admit_a_token_and_apply_its_revocation,
-        both_versions_refuse_a_node_of_another_cluster,
-        a_released_node_dials_through_a_relay,
-        a_released_node_is_a_relay,
-        a_released_node_is_dialled_through_a_relay,
-        jobs_share_a_queue_with_a_released_worker,
-        each_version_retries_a_job_that_the_other_has_set_aside,
-        entities_of_a_killed_node_continue_on_the_other_version,
-        a_newcomer_yields_to_a_released_node,
-        a_founder_keeps_its_states_when_a_stale_released_node_arrives,
-        entities_do_not_take_the_map_of_released_ones_with_another_name,
-        a_released_node_loses_the_names_of_a_killed_node_early
-    ],
     [
-        {release_3a7d25a, [], Common ++ [
-            a_channel_to_a_released_node_closes_and_never_sleeps,
-            both_versions_see_a_key_that_they_encode_differently,
-            groups_work_across_released_nodes_and_are_invisible_there,
-            coordination_works_across_a_released_node_that_takes_no_part,
-            a_via_name_of_a_released_node_takes_no_part_in_a_conflict
-        ]},
-        {release_84335d5, [], Common ++ [
-            a_channel_to_a_released_node_closes_and_never_sleeps,
-            both_versions_share_groups_leaders_partitions_and_reminders,
-            a_node_without_queues_stores_their_reminders,
-            the_roster_has_the_version_of_each_node,
-            the_released_limits_hold_while_a_released_node_is_a_member,
-            a_released_node_joins_a_node_with_more_names_than_it_holds,
-            a_released_node_gets_every_message_of_a_burst_of_tree_publishes,
-            a_released_node_loses_the_names_of_a_killed_node_early
-        ]},
-        {release_c2d19ad, [], Common ++ [
-            a_channel_to_a_released_node_closes_and_never_sleeps,
-            both_versions_share_groups_leaders_partitions_and_reminders,
-            the_roster_has_the_version_of_each_node,
+        {release_eae519a, [], [
+            both_versions_form_one_cluster,
+            a_channel_to_a_released_node_sleeps_and_loses_no_message,
+            both_versions_wait_for_the_voter_that_stopped_last,
+            a_rolling_deploy_changes_to_production,
+            a_link_has_the_best_key_exchange_of_both_versions,
+            released_nodes_stay_members_while_the_cluster_moves_to_tokens,
             both_versions_admit_a_token_and_apply_its_revocation,
-            a_released_node_ignores_the_name_of_a_cluster,
+            both_versions_refuse_a_node_of_another_cluster,
             a_released_node_dials_through_a_relay,
             a_released_node_is_a_relay,
             a_released_node_is_dialled_through_a_relay,
+            a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
+            a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
+            a_blocked_receiver_loses_no_bulk_of_a_released_sender,
+            a_released_reader_gets_the_data_of_a_crashed_writer_without_fin,
+            a_released_receiver_gets_bulk_and_mixed_messages_in_order,
+            both_versions_share_groups_leaders_partitions_and_reminders,
             jobs_share_a_queue_with_a_released_worker,
-            a_released_worker_gets_a_run_that_is_set_aside,
+            each_version_retries_a_job_that_the_other_has_set_aside,
+            entities_of_a_killed_node_continue_on_the_other_version,
+            a_newcomer_yields_to_a_released_node,
+            both_versions_share_a_ring_with_several_blocks,
+            a_founder_keeps_its_states_when_a_stale_released_node_arrives,
+            entities_do_not_take_the_map_of_released_ones_with_another_name,
             a_released_node_loses_the_names_of_a_killed_node_early
-        ]},
-        {release_a35b11c, [], Common ++ WithEntities ++ [
-            a_channel_to_a_released_node_closes_and_never_sleeps
-        ]},
-        {release_c83933a, [], Common ++ WithEntities ++ [
-            a_channel_to_a_released_node_sleeps_and_loses_no_message,
-            a_rolling_deploy_changes_to_production,
-            both_versions_wait_for_the_voter_that_stopped_last
         ]}
     ].
 
@@ -181,14 +133,8 @@ a_link_has_the_best_key_exchange_of_both_versions(Config) ->
     [Initiator, Acceptor] = [cluster:start(Cluster, Name, compat_nodes:old(Config)) || Name <- [old1, old2]],
     [ok = cluster:connect(From, To) || {From, To} <- [{Initiator, Node}, {Node, Acceptor}, {Node, New}]],
     #{links := Links} = cluster:call(Node, barrel_p2p, info, []),
-    Released =
-        case ?config(release, Config) of
-            "a35b11c" -> x25519mlkem768;
-            "c83933a" -> x25519mlkem768;
-            _ -> x25519
-        end,
     ?assertEqual(
-        #{Initiator => Released, Acceptor => Released, New => x25519mlkem768},
+        maps:from_keys([Initiator, Acceptor, New], x25519mlkem768),
         maps:from_list([{binary_to_atom(Name), Group} || #{name := Name, key_exchange := Group} <- Links])
     ).
 
@@ -259,24 +205,6 @@ both_versions_admit_a_token_and_apply_its_revocation(Config) ->
     AdmitAndRevoke(Old, Start(new2, compat_nodes:new())),
     AdmitAndRevoke(New, Start(old2, compat_nodes:old(Config))).
 
-%% One node is rolled back with its named token and disk, and then connects two clusters.
-a_released_node_ignores_the_name_of_a_cluster(Config) ->
-    Start = create_authority(Config),
-    Findings = fun() ->
-        Found = barrel_p2p_doctor_cluster:findings(barrel_p2p_doctor_cluster:facts()),
-        [{Id, Nodes} || #{id := Id, details := #{nodes := Nodes}} <- Found]
-    end,
-    New = Start(new, "production", compat_nodes:new()),
-    ok = cluster:kill(Start(old, "production", compat_nodes:new())),
-    Old = Start(old, "production", compat_nodes:old(Config)),
-    ?assertEqual([], cluster:call(Old, barrel_p2p_token, contacts, [])),
-    ok = cluster:call(Old, barrel_p2p, join, [New, #{await => ?WAIT_MS}]),
-    cluster:await_equal(New, Findings, [{cluster_name_missing, [Old]}], ?WAIT_MS),
-    Other = Start(other, "staging", compat_nodes:new()),
-    ok = cluster:call(Other, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
-    cluster:await_equal(New, Findings, [{clusters_merged, [Old]}], ?WAIT_MS),
-    ?assertEqual([pong, pang], [cluster:ping(Other, Node) || Node <- [Old, New]]).
-
 both_versions_refuse_a_node_of_another_cluster(Config) ->
     Start = create_authority(Config),
     Old = Start(old, "production", compat_nodes:old(Config)),
@@ -297,26 +225,6 @@ create_authority(Config) ->
         Env = [{"BARREL_P2P_TOKEN", binary_to_list(Token)}],
         cluster:start(Cluster, Name, Options#{os_env => Env})
     end.
-
-a_channel_to_a_released_node_closes_and_never_sleeps(Config) ->
-    Cluster = ?config(cluster, Config),
-    Idle = #{env => [{dist_gc_min_age_ms, 500}, {dist_gc_sweep_period_ms, 3600000}], os_env => sleeping:forced(2)},
-    Old = cluster:start(Cluster, old, maps:merge(compat_nodes:old(Config), Idle)),
-    New = cluster:start(Cluster, new, maps:merge(compat_nodes:new(), Idle)),
-    ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
-    IsSilent = fun() -> [Ms || #{silent_ms := Ms} <- barrel_p2p_dist_ctrl:channels(), Ms > 500] =/= [] end,
-    IsClosed = fun() -> barrel_p2p_dist_gc:sweep_now() =:= ok andalso nodes() =:= [] end,
-    lists:foreach(
-        fun(Sweeper) ->
-            ok = cluster:connect(New, Old),
-            true = cluster:await(New, IsSilent, ?WAIT_MS),
-            ?assertEqual(0, cluster:call(New, sleeping, sleeps, [Old])),
-            true = cluster:await(Sweeper, IsClosed, ?WAIT_MS),
-            ?assertEqual(idle, cluster:await_nodedown(New, Old, ?WAIT_MS)),
-            ?assertEqual(idle, cluster:await_nodedown(Old, New, ?WAIT_MS))
-        end,
-        [Old, New]
-    ).
 
 a_channel_to_a_released_node_sleeps_and_loses_no_message(Config) ->
     Forced = #{os_env => sleeping:forced(2)},
@@ -475,10 +383,7 @@ a_released_reader_gets_the_data_of_a_crashed_writer_without_fin(Config) ->
         _ = spawn(New, Write),
         Read(0)
     end),
-    case ?config(release, Config) of
-        "c83933a" -> ?assertEqual({3_000_000, {reset, 16#FFFFFFFF}}, Result);
-        _WithoutReset -> ?assertMatch({3_000_000, {closed, {protocol, _}}}, Result)
-    end.
+    ?assertEqual({3_000_000, {reset, 16#FFFFFFFF}}, Result).
 
 %% Each part runs in both directions.
 both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
@@ -531,45 +436,6 @@ both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
      || {First, Second} <- [{Old, New}, {New, Old}]
     ],
     ?assertEqual([], [Event || Node <- Nodes, #{level := error} = Event <- cluster:logs(Node)]).
-
-%% The released node does not fire them, and a cancel reaches that node.
-a_node_without_queues_stores_their_reminders(Config) ->
-    [Old, New] = Nodes = start_pair(Config),
-    compat_nodes:await_placement(lists:sort(Nodes)),
-    Subscriber = cluster:call(Old, erlang, spawn, [timer, sleep, [infinity]]),
-    ok = cluster:call(Old, barrel_p2p, subscribe_reminders, [Subscriber]),
-    OldKeys = fun() -> [Key || Key <- lists:seq(1, 1000), barrel_p2p:place(Key) =:= Old] end,
-    [OldKey | _] = cluster:run(New, OldKeys),
-    ok = cluster:call(New, barrel_p2p, remind, [OldKey, 0, queued, #{queue => jobs}]),
-    ok = cluster:call(Old, barrel_p2p, remind_after, [OldKey, 3600000, cancelled]),
-    ok = cluster:call(New, barrel_p2p, cancel_reminder, [OldKey]),
-    ?assertEqual([], cluster:call(Old, barrel_p2p_reminder, list, [1])),
-    Stored = fun() -> [Value || {_, Value} <- barrel_p2p:map_to_list(barrel_p2p_reminders)] end,
-    _ = [cluster:await_equal(Node, Stored, [{2, 0, queued, none}], ?WAIT_MS) || Node <- Nodes],
-    %% a later reminder is the first one that the released node fires
-    ok = cluster:call(New, barrel_p2p, remind_after, [OldKey, 0, plain]),
-    Fired = fun() ->
-        {messages, Messages} = process_info(Subscriber, messages),
-        [Payload || {barrel_p2p_reminder, _, Payload, _} <- Messages]
-    end,
-    cluster:await_equal(Old, Fired, [plain], ?WAIT_MS),
-    ?assertEqual(ok, cluster:call(New, barrel_p2p_reminder_peers, catch_up, [])),
-    ?assertEqual([], [Event || Node <- Nodes, #{level := error} = Event <- cluster:logs(Node)]).
-
-a_released_worker_gets_a_run_that_is_set_aside(Config) ->
-    [Old, New] = start_pair(Config),
-    ok = cluster:call(New, barrel_p2p, remind, [key, 0, bad, #{queue => jobs}]),
-    Crash = fun() -> receive {barrel_p2p_reminder, key, bad, _} -> exit(bad) end end,
-    Crashing = cluster:call(New, erlang, spawn, [Crash]),
-    ok = cluster:call(New, barrel_p2p, subscribe_reminders, [Crashing, #{queue => jobs, max_attempts => 1}]),
-    cluster:await(Old, fun() -> is_tuple(barrel_p2p_reminder:get(jobs, key)) end, ?WAIT_MS),
-    cluster:await_equal(Old, fun() -> length(barrel_p2p:map_keys(barrel_p2p_reminders)) end, 2, ?WAIT_MS),
-    [#{fence := Fence}] = cluster:call(New, barrel_p2p_reminder, list_set_aside, [jobs, 9]),
-    ?assertMatch([#{key := key, fence := Fence}], cluster:call(Old, barrel_p2p_reminder, list, [9])),
-    Work = fun() -> receive {barrel_p2p_reminder, key, bad, Fence} -> barrel_p2p:ack_reminder(key, Fence) end end,
-    Worker = cluster:call(Old, erlang, spawn, [Work]),
-    ok = cluster:call(Old, barrel_p2p, subscribe_reminders, [Worker, #{queue => jobs}]),
-    cluster:await_equal(New, fun() -> barrel_p2p_reminder:list(9) end, [], ?WAIT_MS).
 
 jobs_share_a_queue_with_a_released_worker(Config) ->
     [Old, New] = Nodes = start_pair(Config),
@@ -641,6 +507,23 @@ a_founder_keeps_its_states_when_a_stale_released_node_arrives(Config) ->
     end,
     cluster:await(New, IsMoved, ?WAIT_MS).
 
+%% Each version takes its partitions only after the other one has published their release in a block.
+both_versions_share_a_ring_with_several_blocks(Config) ->
+    Size = 600,
+    Env = #{env => [{ring_size, Size}]},
+    Old = cluster:start(?config(cluster, Config), old, maps:merge(compat_nodes:old(Config), Env)),
+    New = start_member(Config, new, maps:merge(compat_nodes:new(), Env), Old),
+    Late = start_member(Config, late, maps:merge(compat_nodes:old(Config), Env), New),
+    Nodes = lists:sort([Old, New, Late]),
+    compat_nodes:await_placement(Nodes),
+    IsSettled = fun() ->
+        OwnsItsKey = fun(Key) -> barrel_p2p:is_owner(Key) =:= (barrel_p2p:place(Key) =:= node()) end,
+        lists:all(OwnsItsKey, lists:seq(1, 10 * Size))
+    end,
+    lists:foreach(fun(Node) -> cluster:await(Node, IsSettled, ?WAIT_MS) end, Nodes),
+    Forced = [cluster:call(Node, barrel_p2p_coordination, counts, []) || Node <- Nodes],
+    ?assertEqual([0, 0, 0], [map_get(forced_partitions, Counts) || Counts <- Forced]).
+
 a_newcomer_yields_to_a_released_node(Config) ->
     Old = histories_SUITE:start(Config, a, [], compat_nodes:old(Config)),
     New = histories_SUITE:meet_newcomer(Config, Old),
@@ -678,78 +561,6 @@ fill_entities_and_kill(Killed, Survivor, Keys) ->
     compat_nodes:await_members([Survivor]),
     ?assertEqual([[Survivor, Killed] || _ <- Keys], cluster:run(Survivor, CallAll, [items])).
 
-the_roster_has_the_version_of_each_node(Config) ->
-    [Old, New] = start_pair(Config),
-    Other = start_member(Config, other, compat_nodes:new(), Old),
-    compat_nodes:await_placement(lists:sort([Old, New, Other])),
-    Functions = [Entry || {_, _, _} = Entry <- maps:keys(barrel_p2p_protocol:table())],
-    Check = fun(Node, {Module, Function, Arity} = Entry) ->
-        _ = cluster:call(Node, code, ensure_loaded, [Module]),
-        IsExported = cluster:call(Node, erlang, function_exported, [Module, Function, Arity]),
-        Support = cluster:call(New, barrel_p2p_protocol, supports, [Node, Entry]),
-        ?assert(lists:member({IsExported, Support}, [{true, yes}, {false, no}]), {Node, Entry})
-    end,
-    [Check(Node, Entry) || Node <- [Old, Other], Entry <- Functions],
-    ok = cluster:stop(Old, init_stop),
-    cluster:await(New, fun() -> not lists:member(Old, barrel_p2p_voter_roster:participants()) end, ?WAIT_MS).
-
-%% The ring has one entry of the 65,536, and the tags give way.
-the_released_limits_hold_while_a_released_node_is_a_member(Config) ->
-    Old = cluster:start(?config(cluster, Config), old, compat_nodes:old(Config)),
-    New = start_member(Config, new, compat_nodes:new(), Old),
-    compat_nodes:await_placement(lists:sort([Old, New])),
-    ?assertEqual(65535, register_names(New, 1, 70000)),
-    await_names(Old, 65535),
-    ok = cluster:stop(Old, init_stop),
-    compat_nodes:await_members([New]),
-    ?assertEqual(10, register_names(New, 70001, 70010)).
-
-a_released_node_joins_a_node_with_more_names_than_it_holds(Config) ->
-    New = cluster:start(?config(cluster, Config), new, compat_nodes:new()),
-    {Leader, _} = cluster:start_candidate(New, job, #{}),
-    ?assertEqual(75000, register_names(New, 1, 75000)),
-    Old = start_member(Config, old, compat_nodes:old(Config), New),
-    _ = cluster:await_log(New, cluster:has_text(["cannot hold all services", atom_to_list(Old)]), ?WAIT_MS),
-    cluster:await_equal(Old, fun() -> barrel_p2p:leader(job) end, {ok, New, Leader}, ?WAIT_MS),
-    compat_nodes:await_placement(lists:sort([Old, New])),
-    {Successor, follower} = cluster:start_candidate(Old, job, #{}),
-    ?assertEqual({0, 1}, {register_names(New, 0, 0), register_names(Old, 0, 0)}),
-    await_names(New, 75001),
-    %% the leader resigns amid more removals of names that the released node never had than it could remember
-    Remove = fun(9001) -> ok = barrel_p2p:resign(job); (Name) -> barrel_p2p:unregister_service(Name) end,
-    cluster:run(New, fun() -> lists:foreach(Remove, lists:seq(1, 14001, 2)) end),
-    _ = [cluster:await_equal(Node, fun() -> barrel_p2p:leader(job) end, {ok, Old, Successor}, ?WAIT_MS) || Node <- [Old, New]],
-    %% a current node that joins through the released one gets all names
-    Late = start_member(Config, late, compat_nodes:new(), Old),
-    compat_nodes:await_placement(lists:sort([Old, New, Late])),
-    cluster:await_equal(Late, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 68001, 2 * ?WAIT_MS),
-    %% within the limits, the released node does too
-    cluster:run(New, fun() -> lists:foreach(Remove, lists:seq(2, 6000, 2)) end),
-    cluster:await_equal(Old, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 65001, 2 * ?WAIT_MS),
-    ?assertEqual(1, register_names(New, 1, 1)),
-    ?assertEqual([], [Event || Event <- cluster:logs(Old), (cluster:has_text(["does not keep to the protocol"]))(Event)]).
-
-%% The second burst has no released member, and takes fewer messages.
-a_released_node_gets_every_message_of_a_burst_of_tree_publishes(Config) ->
-    A = cluster:start(?config(cluster, Config), a, compat_nodes:new()),
-    [B, Old] = [start_member(Config, Name, Options, A) || {Name, Options} <- [{b, compat_nodes:new()}, {old, compat_nodes:old(Config)}]],
-    compat_nodes:await_members([A, B, Old]),
-    _ = [{ok, _} = cluster:call(Node, barrel_p2p_pg, start, [pg]) || Node <- [A, B, Old]],
-    Numbers = lists:seq(1, 2000),
-    Burst = fun(Group, Nodes) ->
-        Pids = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- Nodes],
-        _ = [ok = cluster:call(node(Pid), barrel_p2p_pg, join, [Group, Pid]) || Pid <- Pids],
-        Count = fun() -> maps:get(broadcasts, cluster:call(A, barrel_p2p_plumtree, get_stats, [])) end,
-        Before = Count(),
-        cluster:run(A, fun() -> lists:foreach(fun(N) -> ok = barrel_p2p_pg:publish(pg, Group, N, #{via => tree}) end, Numbers) end),
-        _ = [cluster:await(node(Pid), fun() -> lists:sort(element(2, process_info(Pid, messages))) =:= Numbers end, ?WAIT_MS) || Pid <- Pids],
-        Count() - Before
-    end,
-    ?assert(Burst(mixed, [B, Old]) >= length(Numbers)),
-    ok = cluster:stop(Old, init_stop),
-    compat_nodes:await_members([A, B]),
-    ?assert(Burst(current, [B]) < length(Numbers)).
-
 %% The suspect timeout is longer than the wait, so only the two witnesses can end the suspicion.
 a_released_node_loses_the_names_of_a_killed_node_early(Config) ->
     Env = #{env => [{suspect_timeout_ms, 2 * ?WAIT_MS}]},
@@ -762,156 +573,6 @@ a_released_node_loses_the_names_of_a_killed_node_early(Config) ->
     _ = [await_names(Node, 0) || Node <- [A, B, Old]],
     compat_nodes:await_members([A, B, Old]),
     ?assertEqual([], [Event || Event <- cluster:logs(Old), (cluster:has_text(["does not keep to the protocol"]))(Event)]).
-
-%% On OTP 26 and newer the release encodes some map keys in another order. This case forces that order.
-both_versions_see_a_key_that_they_encode_differently(Config) ->
-    Cluster = ?config(cluster, Config),
-    [Old, New] = [cluster:start(Cluster, Name, Options) || {Name, Options} <- [{old, compat_nodes:old(Config)}, {new, compat_nodes:new()}]],
-    ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
-    _ = [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [shared]) || Node <- [Old, New]],
-    Key = #{a => 1, b => 2},
-    %% Runs on the released version, which has this internal module.
-    PutReordered = fun(Value) ->
-        Bytes = <<131, 116, 2:32, 119, 1, "b", 97, 2, 119, 1, "a", 97, 1>>,
-        Map = barrel_p2p_nif:map_id(<<"shared">>),
-        ok = barrel_p2p_store:write(fun(Node, Id) -> barrel_p2p_nif:map_put(Node, Id, Map, Bytes, term_to_binary(Value)) end)
-    end,
-    %% a later marker shows that the change before it is fully applied
-    Sees = fun(Node, Other, Expected) ->
-        Marker = {marker, erlang:unique_integer()},
-        ok = cluster:call(Other, barrel_p2p, map_put, [shared, Marker, 1]),
-        cluster:await(Node, fun() -> barrel_p2p:map_get(shared, Marker) =:= {ok, 1} end, ?WAIT_MS),
-        cluster:await(Node, fun() -> barrel_p2p:map_get(shared, Key) =:= Expected end, ?WAIT_MS)
-    end,
-    cluster:run(Old, PutReordered, [1]),
-    Sees(New, Old, {ok, 1}),
-    ok = cluster:call(New, barrel_p2p, map_put, [shared, Key, 2]),
-    Sees(Old, New, {ok, 2}),
-    cluster:run(Old, PutReordered, [3]),
-    Sees(New, Old, {ok, 3}),
-    ok = cluster:call(New, barrel_p2p, map_remove, [shared, Key]),
-    Sees(Old, New, not_found),
-    ?assertEqual(not_found, cluster:call(New, barrel_p2p, map_get, [shared, Key])).
-
-%% The current nodes cannot reach each other, so everything between them passes the released node.
-groups_work_across_released_nodes_and_are_invisible_there(Config) ->
-    Cluster = ?config(cluster, Config),
-    Old = cluster:start(Cluster, old, compat_nodes:old(Config)),
-    [A, B] = start_apart(Cluster),
-    _ = [{ok, _} = cluster:call(Node, barrel_p2p_pg, start, [pg]) || Node <- [A, B]],
-    Mailbox = fun(Pid) -> fun() -> element(2, process_info(Pid, messages)) end end,
-    [Observer, Early, Late] = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- [Old, A, B]],
-    ok = cluster:call(Old, barrel_p2p_plumtree, subscribe, [Observer]),
-    ok = cluster:call(Old, barrel_p2p, subscribe_services, [Observer]),
-    %% one membership travels by sync, the other by broadcast
-    ok = cluster:call(A, barrel_p2p_pg, join, [group, Early]),
-    _ = [ok = cluster:call(Node, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]) || Node <- [A, B]],
-    compat_nodes:await_members([Old, A, B]),
-    ok = cluster:call(B, barrel_p2p_pg, join, [group, Late]),
-    Members = fun() -> lists:sort([node(Pid) || Pid <- barrel_p2p_pg:get_members(group)]) end,
-    _ = [cluster:await_equal(Node, Members, [A, B], ?WAIT_MS) || Node <- [A, B]],
-    ok = cluster:call(A, barrel_p2p_pg, publish, [pg, group, news, #{via => tree}]),
-    cluster:await_equal(B, Mailbox(Late), [news], ?WAIT_MS),
-    ok = cluster:call(A, barrel_p2p_pg, leave, [group, Early]),
-    cluster:await_equal(B, Members, [B], ?WAIT_MS),
-    assert_only_a_marker_arrives(A, Old, Observer),
-    ?assertEqual([], cluster:call(Old, barrel_p2p, list_services, [])),
-    ?assertEqual([[Old], [Old]], [cluster:call(Node, barrel_p2p, active_view, []) || Node <- [A, B]]).
-
-%% Until the lease, the current nodes cannot reach each other, so everything between them passes the released node.
-coordination_works_across_a_released_node_that_takes_no_part(Config) ->
-    Cluster = ?config(cluster, Config),
-    Old = cluster:start(Cluster, old, compat_nodes:old(Config)),
-    [A, B] = Current = start_apart(Cluster),
-    Observer = cluster:call(Old, erlang, spawn, [timer, sleep, [infinity]]),
-    ok = cluster:call(Old, barrel_p2p_plumtree, subscribe, [Observer]),
-    ok = cluster:call(Old, barrel_p2p, subscribe_services, [Observer]),
-    _ = [ok = cluster:call(Node, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]) || Node <- Current],
-    compat_nodes:await_members([Old, A, B]),
-    AwaitAll = fun(Read, Expected) -> [cluster:await_equal(Node, Read, Expected, ?WAIT_MS) || Node <- Current] end,
-    %% placement
-    AwaitAll(fun() -> lists:usort([barrel_p2p:place(Key) || Key <- lists:seq(1, 1000)]) end, Current),
-    AwaitAll(fun() -> lists:all(fun(Key) -> barrel_p2p:is_owner(Key) =:= (barrel_p2p:place(Key) =:= node()) end, lists:seq(1, 1000)) end, true),
-    AwaitAll(fun() -> lists:sort(maps:get(participants, barrel_p2p_shard:info())) end, Current),
-    %% leadership
-    {First, _} = cluster:start_candidate(A, job, #{}),
-    AwaitAll(fun() -> barrel_p2p:leader(job) end, {ok, A, First}),
-    {ok, Fence} = cluster:call(A, barrel_p2p, fence, [job]),
-    {Second, _} = cluster:start_candidate(B, job, #{}),
-    ok = cluster:call(A, barrel_p2p, resign, [job]),
-    AwaitAll(fun() -> barrel_p2p:leader(job) end, {ok, B, Second}),
-    ?assertMatch({ok, Next} when Next > Fence, cluster:call(B, barrel_p2p, fence, [job])),
-    %% reminders, which each node sets for the other one
-    [OnA, OnB] = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- Current],
-    _ = [ok = cluster:call(node(Pid), barrel_p2p, subscribe_reminders, [Pid]) || Pid <- [OnA, OnB]],
-    _ = [
-        begin
-            Key = cluster:run(From, fun() -> hd([K || K <- lists:seq(1, 1000), barrel_p2p:place(K) =:= node(Pid)]) end),
-            ok = cluster:call(From, barrel_p2p, remind_after, [Key, 0, From]),
-            Fired = fun() -> [{K, Payload} || {barrel_p2p_reminder, K, Payload, _} <- element(2, process_info(Pid, messages))] end,
-            cluster:await_equal(node(Pid), Fired, [{Key, From}], ?WAIT_MS)
-        end
-     || {From, Pid} <- [{A, OnB}, {B, OnA}]
-    ],
-    AwaitAll(fun() -> barrel_p2p_reminder:list(1) end, []),
-    ?assertEqual([[Old], [Old]], [cluster:call(Node, barrel_p2p, active_view, []) || Node <- Current]),
-    %% leases: two nodes grant, and the third does not
-    _ = [ok = cluster:call(Node, barrel_p2p_test_node, cut, [[]]) || Node <- Current],
-    _ = cluster:start_candidate(A, three, #{quorum => 3}),
-    {Holder, _} = cluster:start_candidate(A, two, #{quorum => 2}),
-    AwaitAll(fun() -> barrel_p2p:leader(two) end, {ok, A, Holder}),
-    ?assertEqual({error, no_leader}, cluster:call(A, barrel_p2p, leader, [three])),
-    ?assertMatch(
-        [#{id := leader_no_quorum, details := #{names := [<<"three">>]}}],
-        cluster:run(A, fun() -> barrel_p2p_doctor_leaders:findings(barrel_p2p_doctor_leaders:facts()) end)
-    ),
-    assert_only_a_marker_arrives(A, Old, Observer),
-    ?assertEqual([], cluster:call(Old, barrel_p2p, list_services, [])),
-    ?assertEqual({ok, []}, cluster:call(Old, barrel_p2p_admin_commands, run, ["maps", [], ?WAIT_MS])).
-
-%% A via name of a released node has no age, so it takes no part in a conflict. That node accepts the entries of current
-%% nodes even without any atoms left, and shows their age in the metadata.
-a_via_name_of_a_released_node_takes_no_part_in_a_conflict(Config) ->
-    Cluster = ?config(cluster, Config),
-    Old = cluster:start(Cluster, old, (compat_nodes:old(Config))#{env => [{max_remote_atoms, 0}]}),
-    [A, B] = [cluster:start(Cluster, Name, (compat_nodes:new())#{env => [{name_conflict, oldest}]}) || Name <- [a, b]],
-    _ = [ok = cluster:call(Node, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]) || Node <- [A, B]],
-    compat_nodes:await_members([Old, A, B]),
-    Observer = cluster:call(Old, erlang, spawn, [timer, sleep, [infinity]]),
-    ok = cluster:call(Old, barrel_p2p_plumtree, subscribe, [Observer]),
-    AwaitPids = fun(Pids) ->
-        Sees = fun() -> lists:sort(barrel_p2p_services:pids(<<"cart">>)) =:= lists:sort(Pids) end,
-        [cluster:await(Node, Sees, ?WAIT_MS) || Node <- [Old, A, B]]
-    end,
-    Hold = fun() ->
-        Pid = spawn(timer, sleep, [infinity]),
-        yes = barrel_p2p:register_name(<<"cart">>, Pid),
-        Pid
-    end,
-    OfOld = cluster:run(Old, Hold),
-    AwaitPids([OfOld]),
-    OfA = cluster:run(A, Hold),
-    AwaitPids([OfOld, OfA]),
-    Event = cluster:run(B, fun() ->
-        ok = barrel_p2p:subscribe_services(),
-        ok = test_names:register_beside_others(<<"cart">>, spawn(timer, sleep, [infinity])),
-        receive
-            {barrel_p2p_service_event, {service_conflict, _, _, _} = Conflict} -> Conflict
-        after ?WAIT_MS -> late
-        end
-    end),
-    ?assertMatch({service_conflict, <<"cart">>, B, #{older := OfA, winner := OfA}}, Event),
-    AwaitPids([OfOld, OfA]),
-    ?assertMatch(
-        {ok, [{service_entry, _, OfOld, Old, _}, {service_entry, _, OfA, A, #{<<"$barrel_p2p_via">> := _}}]},
-        cluster:call(Old, barrel_p2p, lookup, [<<"cart">>])
-    ),
-    ?assertEqual(
-        {ok, [{service_entry, <<"cart">>, OfA, A, #{}}, {service_entry, <<"cart">>, OfOld, Old, #{}}]},
-        cluster:call(A, barrel_p2p, lookup, [<<"cart">>])
-    ),
-    ?assertMatch(#{hidden := 0, refused := 0}, cluster:call(Old, barrel_p2p_services, stats, [])),
-    assert_only_a_marker_arrives(B, Old, Observer).
 
 %%%===================================================================
 %%% Internal
@@ -959,25 +620,6 @@ await_peak(Node, Monitor, Peak) ->
 %% In bytes. Read from outside, because the node may be blocked.
 resident(Node) ->
     1024 * list_to_integer(string:trim(test_os:command(["ps", "-o", "rss=", "-p", cluster:os_pid(Node)]))).
-
-%% Starts two current nodes that cannot reach each other.
-start_apart(Cluster) ->
-    [A, B] = [cluster:start(Cluster, Name, (compat_nodes:new())#{env => [{listen_ip, {127, 0, 0, 1}}]}) || Name <- [a, b]],
-    _ = [
-        begin
-            {ok, Port} = cluster:call(Other, barrel_p2p_endpoint, port, []),
-            ok = cluster:call(Node, barrel_p2p_test_node, cut, [[{{127, 0, 0, 1}, Port}]])
-        end
-     || {Node, Other} <- [{A, B}, {B, A}]
-    ],
-    [A, B].
-
-%% The released node has forwarded all earlier traffic, and has neither shown it to its observer nor logged an error.
-assert_only_a_marker_arrives(From, Old, Observer) ->
-    ok = cluster:call(From, barrel_p2p_plumtree, broadcast, [marker, 1]),
-    cluster:await_equal(Old, fun() -> process_info(Observer, messages) end, {messages, [{plumtree_broadcast, {marker, 1}}]}, ?WAIT_MS),
-    ?assertMatch(#{undecodable := 0}, cluster:call(Old, barrel_p2p_plumtree, get_stats, [])),
-    ?assertEqual([], [Event || #{level := error} = Event <- cluster:logs(Old)]).
 
 await_keys(Node, Keys) ->
     Expected = lists:sort(Keys),

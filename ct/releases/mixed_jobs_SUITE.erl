@@ -1,10 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Jobs through upgrades and rollbacks. A node of 0.3.0 does not know the entries that record the
-%%% start of a run, so it neither reads nor removes them.
+%%% Jobs through upgrades and rollbacks.
 %%%
-%%% The groups are those of `mixed_cluster_SUITE'. Releases before 0.3.0 have no `barrel_p2p_queue'.
+%%% The groups are those of `compat_SUITE'. Releases before 0.3.0 have no `barrel_p2p_queue'.
 -module(mixed_jobs_SUITE).
 -tier(slow).
 
@@ -17,8 +16,7 @@
 -export([
     the_stored_jobs_of_a_released_node_run/1,
     a_released_node_runs_the_stored_jobs_of_a_current_one/1,
-    a_rolling_upgrade_and_its_rollback_run_each_job_once/1,
-    a_start_that_a_released_node_leaves_behind_is_removed/1
+    a_rolling_upgrade_and_its_rollback_run_each_job_once/1
 ]).
 %% Runs on the nodes
 -export([run_job/3]).
@@ -38,18 +36,14 @@ all() ->
     [{group, Group} || {Group, _, _} <- groups()].
 
 groups() ->
+    Stored = [
+        the_stored_jobs_of_a_released_node_run,
+        a_released_node_runs_the_stored_jobs_of_a_current_one
+    ],
     [
-        {release_a35b11c, [], [
-            the_stored_jobs_of_a_released_node_run,
-            a_released_node_runs_the_stored_jobs_of_a_current_one,
-            a_rolling_upgrade_and_its_rollback_run_each_job_once,
-            a_start_that_a_released_node_leaves_behind_is_removed
-        ]},
-        {release_c83933a, [], [
-            the_stored_jobs_of_a_released_node_run,
-            a_released_node_runs_the_stored_jobs_of_a_current_one,
-            a_rolling_upgrade_and_its_rollback_run_each_job_once
-        ]}
+        {release_a35b11c, [], Stored},
+        {release_c83933a, [], Stored},
+        {release_eae519a, [], Stored ++ [a_rolling_upgrade_and_its_rollback_run_each_job_once]}
     ].
 
 init_per_group(Group, Config) ->
@@ -92,24 +86,6 @@ a_rolling_upgrade_and_its_rollback_run_each_job_once(Config) ->
     Runs = [{Key, Attempt} || {ran, Key, #{attempt := Attempt}, _} <- Journal],
     ct:log("~b attempts", [length(Runs)]),
     ?assertEqual(#{lost => [], repeated => []}, #{lost => Expected -- Runs, repeated => Runs -- Expected}).
-
-%% In the end each version owns some of the keys.
-a_start_that_a_released_node_leaves_behind_is_removed(Config) ->
-    Killed = start(Config, a, current, []),
-    Keys = lists:seq(1, 10),
-    lists:foreach(fun(Key) -> add(Killed, Key, {hang_in, cluster:os_pid(Killed)}, #{}) end, Keys),
-    lists:foreach(fun(Key) -> await_attempts(Killed, Key, [1]) end, Keys),
-    Old = start(Config, b, released, [Killed]),
-    Entries = cluster:run(Killed, fun list_entries/0),
-    ?assert(length(Entries) > length(Keys)),
-    cluster:await_equal(Old, fun list_entries/0, Entries, ?WAIT_MS),
-    ok = cluster:kill(Killed),
-    cluster:await_equal(Old, {barrel_p2p_reminder, list, [1]}, [], ?WAIT_MS),
-    lists:foreach(fun(Key) -> await_attempts(Old, Key, [1, 1]) end, Keys),
-    New = start(Config, c, current, [Old]),
-    %% the starts of a node stay while it is only unreachable
-    cluster:await_equal(New, {barrel_p2p, forget, [Killed]}, ok, ?WAIT_MS),
-    await_no_entries([Old, New]).
 
 %%%===================================================================
 %%% Steps

@@ -1,10 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Maps with a long history on released and current nodes. Nodes before 0.3.0 move values, close
-%%% logs, and accept the logs of at most 4,096 departed writers.
+%%% Maps with a long history, in the files of all releases and on nodes of the previous one. Nodes
+%%% before 0.3.0 moved values, closed logs, and accepted the logs of at most 4,096 departed writers.
 %%%
-%%% The groups are those of `mixed_cluster_SUITE'.
+%%% The groups are those of `compat_SUITE'.
 -module(mixed_maps_SUITE).
 -tier(slow).
 
@@ -15,10 +15,8 @@
 -export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2]).
 %% Cases
 -export([
-    current_nodes_follow_released_nodes_that_close_logs/1,
+    files_with_moved_values_and_closed_logs_converge/1,
     a_partial_replica_becomes_whole_after_its_upgrade/1,
-    a_long_history_causes_no_storm_of_syncs_with_a_released_node/1,
-    a_key_with_more_logs_than_a_released_node_keeps_loses_no_value/1,
     a_file_with_removals_opens_whole_on_the_released_version/1,
     a_released_file_is_loaded_and_a_released_node_is_a_source/1,
     a_long_history_passes_through_a_released_node/1,
@@ -29,11 +27,6 @@
 %% Several periodic syncs.
 -define(WAIT_MS, 120000).
 -define(FILE_POLL_MS, 500).
-%% The shortest interval between the periodic syncs of a node.
--define(SYNC_PERIOD_MS, 11250).
-%% The most traffic of a sync with a released node, and of a turn of exchange_writes/4.
--define(SYNC_BYTES, 1000000).
--define(TURN_BYTES, 2000).
 
 suite() ->
     [{timetrap, {minutes, 10}}].
@@ -42,26 +35,22 @@ all() ->
     [{group, Group} || {Group, _, _} <- groups()].
 
 groups() ->
-    Cases = [
-        a_released_file_is_loaded_and_a_released_node_is_a_source,
-        current_nodes_follow_released_nodes_that_close_logs,
-        a_partial_replica_becomes_whole_after_its_upgrade,
-        a_long_history_causes_no_storm_of_syncs_with_a_released_node,
-        a_key_with_more_logs_than_a_released_node_keeps_loses_no_value,
-        a_file_with_removals_opens_whole_on_the_released_version
-    ],
-    WithoutLimits = [
-        a_released_file_is_loaded_and_a_released_node_is_a_source,
-        a_file_with_removals_opens_whole_on_the_released_version,
-        a_long_history_passes_through_a_released_node,
-        each_version_confirms_the_copies_of_the_other
+    Files = [a_file_with_removals_opens_whole_on_the_released_version],
+    WithLimits = [
+        files_with_moved_values_and_closed_logs_converge,
+        a_partial_replica_becomes_whole_after_its_upgrade
     ],
     [
-        {release_3a7d25a, [], Cases},
-        {release_84335d5, [], Cases},
-        {release_c2d19ad, [], Cases},
-        {release_a35b11c, [], WithoutLimits},
-        {release_c83933a, [], WithoutLimits}
+        {release_3a7d25a, [], Files ++ WithLimits},
+        {release_84335d5, [], Files ++ WithLimits},
+        {release_c2d19ad, [], Files ++ WithLimits},
+        {release_a35b11c, [], Files},
+        {release_c83933a, [], Files},
+        {release_eae519a, [], Files ++ [
+            a_released_file_is_loaded_and_a_released_node_is_a_source,
+            a_long_history_passes_through_a_released_node,
+            each_version_confirms_the_copies_of_the_other
+        ]}
     ].
 
 init_per_group(Group, Config) ->
@@ -80,28 +69,28 @@ end_per_group(_Group, _Config) ->
 
 %% A released node moves values from its ninth log on, and closes empty logs from its 17th. The node
 %% that is away has values that are removed before their move, and others that are removed after it.
-current_nodes_follow_released_nodes_that_close_logs(Config) ->
-    New = start(Config, new, current, []),
-    Away = start(Config, away, current, [New]),
-    Old = [Old1, Old2] = [start(Config, Name, released, [New]) || Name <- [old1, old2]],
+files_with_moved_values_and_closed_logs_converge(Config) ->
+    Witness = start(Config, witness, released, []),
+    Away = start(Config, away, released, [Witness]),
+    Writers = [One, Two] = [start(Config, Name, released, [Witness]) || Name <- [one, two]],
     Restart = fun(From, To, Model) ->
-        Starts = [{Node, Start} || Start <- lists:seq(From, To), Node <- Old],
-        lists:foldl(fun(Start, Acc) -> write_and_restart(Config, Start, New, Acc) end, Model, Starts)
+        Starts = [{Node, Start} || Start <- lists:seq(From, To), Node <- Writers],
+        lists:foldl(fun(Start, Acc) -> write_and_restart(Config, Start, Witness, Acc) end, Model, Starts)
     end,
     Early = Restart(1, 3, #{}),
     await_content([Away], Early),
     ok = cluster:stop(Away, init_stop),
-    Moving = Restart(4, 12, remove(New, [{Old1, 1, a}, {Old2, 2, a}], Early)),
-    await_rows(Config, Old, moved_value, 20),
-    await_content(Old, Moving),
-    Removed = remove(Old1, [{Old2, 1, a}, {Old1, 3, a}], remove(New, [{Old1, 2, a}], Moving)),
-    Closing = Restart(13, 19, put(New, [{{Old2, 3, a}, replaced}], Removed)),
-    await_rows(Config, Old, floor, length(Old)),
-    Away = start(Config, away, current, [Old1]),
-    Late = start(Config, late, current, [Old2]),
-    Nodes = [New, Away, Late | Old],
+    Moving = Restart(4, 12, remove(Witness, [{One, 1, a}, {Two, 2, a}], Early)),
+    await_rows(Config, Writers, moved_value, 20),
+    await_content(Writers, Moving),
+    Removed = remove(One, [{Two, 1, a}, {One, 3, a}], remove(Witness, [{One, 2, a}], Moving)),
+    Closing = Restart(13, 19, put(Witness, [{{Two, 3, a}, replaced}], Removed)),
+    await_rows(Config, Writers, floor, length(Writers)),
+    lists:foreach(fun(Node) -> cluster:stop(Node, init_stop) end, [Witness | Writers]),
+    One = start(Config, one, current, []),
+    Nodes = [One | [start(Config, Name, current, [One]) || Name <- [two, witness, away, late]]],
     await_content(Nodes, Closing),
-    Final = remove(Late, [{Old1, 1, b}], remove(Away, [{Old2, 1, b}], Closing)),
+    Final = remove(lists:last(Nodes), [{One, 1, b}], remove(Away, [{Two, 1, b}], Closing)),
     await_content(Nodes, Final),
     await_equal_files(Config, Nodes),
     assert_content(Nodes, Final).
@@ -133,52 +122,12 @@ a_partial_replica_becomes_whole_after_its_upgrade(Config) ->
     Final = remove(Whole, [hd(Missing)], Written),
     await_content([Whole], Final),
     ok = cluster:stop(Partial, init_stop),
+    ok = cluster:stop(Whole, init_stop),
+    Whole = start(Config, whole, current, []),
     Partial = start(Config, partial, current, [Whole]),
     await_content([Partial], Final),
     await_equal_files(Config, [Whole, Partial]),
     assert_content([Whole, Partial], Final).
-
-%% The replicas never become equal, so each periodic sync lists logs.
-a_long_history_causes_no_storm_of_syncs_with_a_released_node(Config) ->
-    Past = write_past(Config, new, #{writers => 40000, starts => 2000}),
-    New = start(Config, new, current, []),
-    Early = put(New, [{before_the_join, 1}], Past),
-    Old = start(Config, old, released, [New]),
-    await_value(Old, before_the_join, {ok, 1}),
-    Before = traffic(New),
-    Until = erlang:monotonic_time(millisecond) + 3 * ?SYNC_PERIOD_MS,
-    {Us, Final} = timer:tc(fun() -> exchange_writes(Old, New, Until, Early) end),
-    Bytes = traffic(New) - Before,
-    Syncs = 2 * (1 + Us div 1000 div ?SYNC_PERIOD_MS),
-    Turns = map_size(Final) - map_size(Early),
-    ?assert(Bytes < Syncs * ?SYNC_BYTES + Turns * ?TURN_BYTES, {Bytes, Syncs, Turns}),
-    assert_content([New], Final),
-    ok = cluster:stop(Old, init_stop),
-    Old = start(Config, old, current, [New]),
-    await_content([Old], Final),
-    await_equal_files(Config, [New, Old]),
-    assert_content([New, Old], Final),
-    {comment, io_lib:format("~b kB, ~b turns, ~b s", [Bytes div 1000, Turns, Us div 1000000])}.
-
-%% Current nodes keep a log for each start. The releases keep 16, 256 and 514 of one key, which is
-%% fewer than have a value here.
-a_key_with_more_logs_than_a_released_node_keeps_loses_no_value(Config) ->
-    ByRelease = #{"3a7d25a" => 116, "84335d5" => 1000, "c2d19ad" => 2000},
-    Starts = maps:get(?config(release, Config), ByRelease),
-    Past = write_past(Config, new, #{writers => 2000, starts => Starts}),
-    New = start(Config, new, current, []),
-    Old = start(Config, old, released, [New]),
-    await_rows(Config, [Old], floor, 1),
-    Until = erlang:monotonic_time(millisecond) + 2 * ?SYNC_PERIOD_MS,
-    Final = exchange_writes(Old, New, Until, Past),
-    assert_content([New], Final),
-    Late = start(Config, late, current, [Old]),
-    await_content([New, Late], Final),
-    ok = cluster:stop(Old, init_stop),
-    Old = start(Config, old, current, [New]),
-    await_content([Old], Final),
-    await_equal_files(Config, [New, Late, Old]),
-    assert_content([New, Late, Old], Final).
 
 %% The source returns with removed values, so it shows that the released node has the removals.
 a_file_with_removals_opens_whole_on_the_released_version(Config) ->
@@ -195,7 +144,7 @@ a_file_with_removals_opens_whole_on_the_released_version(Config) ->
     Node = start(Config, node, released, []),
     assert_content([Node], Final),
     ?assertEqual(101, count_rows(Config, Node, removal)),
-    Source = start(Config, source, current, [Node]),
+    Source = start(Config, source, released, [Node]),
     await_content([Source], Final),
     Again = remove(Node, [own], Final),
     ok = cluster:stop(Source, init_stop),
@@ -247,10 +196,6 @@ open_map(Node) ->
     {ok, _} = cluster:call(Node, barrel_p2p, new_map, [?MAP, #{persist => true}]),
     Node.
 
-traffic(Node) ->
-    Info = cluster:call(Node, barrel_p2p_endpoint, info, []),
-    maps:get(sent_bytes, Info) + maps:get(received_bytes, Info).
-
 %%%===================================================================
 %%% Writes. Each function returns the model: the right content of the map.
 %%%===================================================================
@@ -276,19 +221,6 @@ write_and_restart(Config, {Node, Start}, Witness, Model) ->
     ok = cluster:call(Node, application, stop, [barrel_p2p]),
     Node = open_map(cluster:restart(?config(cluster, Config), Node)),
     Written.
-
-%% The nodes take turns: one writes two keys, and the other removes one of them.
-exchange_writes(Writer, Remover, Until, Model) ->
-    Turn = map_size(Model),
-    Written = put(Writer, [{{kept, Turn}, Turn}, {passed, Turn}], Model),
-    await_value(Remover, passed, {ok, Turn}),
-    Removed = remove(Remover, [passed], Written),
-    await_value(Writer, passed, not_found),
-    await_value(Remover, {kept, Turn}, {ok, Turn}),
-    case erlang:monotonic_time(millisecond) < Until of
-        true -> exchange_writes(Remover, Writer, Until, Removed);
-        false -> Removed
-    end.
 
 %%%===================================================================
 %%% Checks

@@ -1,10 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% The Raft store of the earlier releases: their logs and backups open, and their servers work in
-%%% one group with current ones.
+%%% The Raft store of the earlier releases: their logs and backups open, and the servers of the
+%%% previous one work in one group with current ones.
 %%%
-%%% The groups are those of `mixed_cluster_SUITE'. Releases before 0.4.0 have no Raft store.
+%%% The groups are those of `compat_SUITE'. Releases before 0.4.0 have no Raft store.
 -module(mixed_raft_SUITE).
 -tier(ra).
 
@@ -18,6 +18,7 @@
     a_released_group_opens_with_its_servers_and_states/1,
     a_released_backup_is_restored_into_a_new_group/1,
     public_functions_return_the_same_as_in_the_release/1,
+    each_version_is_a_client_of_the_other/1,
     a_rolling_upgrade_and_its_rollback_lose_no_update/1
 ]).
 
@@ -31,18 +32,24 @@ all() ->
     [{group, Group} || {Group, _, _} <- groups()].
 
 groups() ->
+    Stored = [
+        a_released_group_opens_with_its_servers_and_states,
+        a_released_backup_is_restored_into_a_new_group
+    ],
     [
-        {release_c83933a, [], [
-            a_released_group_opens_with_its_servers_and_states,
-            a_released_backup_is_restored_into_a_new_group,
-            {with_build, [], [
+        {release_c83933a, [], Stored ++ [
+            {with_build, [], [public_functions_return_the_same_as_in_the_release]}
+        ]},
+        {release_eae519a, [], Stored ++ [
+            {in_one_cluster, [], [
                 public_functions_return_the_same_as_in_the_release,
+                each_version_is_a_client_of_the_other,
                 a_rolling_upgrade_and_its_rollback_lose_no_update
             ]}
         ]}
     ].
 
-init_per_group(with_build, Config) ->
+init_per_group(Group, Config) when Group =:= with_build; Group =:= in_one_cluster ->
     case os:getenv("BARREL_P2P_RELEASED_" ++ ?config(release, Config)) of
         false -> {skip, "run by `make compat'"};
         Library -> [{released, Library} | Config]
@@ -81,6 +88,11 @@ a_released_backup_is_restored_into_a_new_group(Config) ->
     ok = compat_sample:assert_entities(Node, accounts).
 
 public_functions_return_the_same_as_in_the_release(Config) ->
+    Old = record_calls(Config, compat_nodes:old(Config), compat_nodes:old(Config)),
+    New = record_calls(Config, compat_nodes:new(), compat_nodes:new()),
+    ?assertEqual([], public_calls:differences(Old, New)).
+
+each_version_is_a_client_of_the_other(Config) ->
     Old = record_calls(Config, compat_nodes:old(Config), compat_nodes:new()),
     New = record_calls(Config, compat_nodes:new(), compat_nodes:old(Config)),
     ?assertEqual([], public_calls:differences(Old, New)).

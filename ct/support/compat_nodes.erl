@@ -6,7 +6,7 @@
 
 -include_lib("common_test/include/ct.hrl").
 
--export([old/1, new/0, await_members/1, await_placement/1]).
+-export([old/1, previous/0, new/0, pack_tool/2, await_members/1, await_placement/1]).
 %% Runs on the nodes
 -export([squares/0, square/2]).
 
@@ -17,10 +17,30 @@
 old(Config) ->
     (new())#{library => ?config(released, Config)}.
 
+%% @doc Returns the options of a node of the previous release, whose build `make compat' always passes.
+-spec previous() -> map().
+previous() ->
+    (new())#{library => os:getenv("BARREL_P2P_RELEASED_PREVIOUS")}.
+
 %% @doc Returns the options of a current node.
 -spec new() -> map().
 new() ->
     #{longnames => true, start_app => true}.
+
+%% @doc Makes the command-line tool of this checkout, or of the build of a release, and returns its file.
+-spec pack_tool(Config :: list(), current | file:filename()) -> file:filename().
+pack_tool(Config, current) ->
+    pack_tool(Config, test_os:source_root(), filename:dirname(code:which(barrel_p2p)));
+pack_tool(Config, Library) ->
+    %% the library is in _build/default/lib of its sources
+    Parts = filename:split(Library),
+    Sources = filename:join(lists:sublist(Parts, length(Parts) - 4)),
+    pack_tool(Config, Sources, filename:join(Library, "ebin")).
+
+pack_tool(Config, Sources, Ebin) ->
+    Tool = filename:join(?config(priv_dir, Config), filename:basename(Sources) ++ "_tool"),
+    {0, _} = test_os:command(["escript", filename:join([Sources, "tools", "cli.escript"]), Ebin, Tool], []),
+    Tool.
 
 %% @doc Waits until the members of each node are exactly the given nodes.
 -spec await_members([node()]) -> ok.

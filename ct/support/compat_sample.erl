@@ -3,8 +3,9 @@
 %%%
 %%% @doc The stored cluster of a release, `cluster.tgz' in its folder of `compat_SUITE_data'.
 %%%
-%%% The archive has the `node_dir' of a, b and c at 127.0.0.1, which were stopped in that order. They
-%%% ran OTP 27 and ra 2.17.2 with `{min_members, majority}'. Their keys were made for this test.
+%%% The archive has the `node_dir' of a, b and c at 127.0.0.1. They ran OTP 27 and ra 2.17.2. Their
+%%% keys were made for this test. Those of c83933a had `{min_members, majority}', and were stopped in
+%%% that order. Those of eae519a had `{mode, production}', and were killed while c was cut off.
 %%% <ul>
 %%% <li>The entities `accounts' in `{raft, shop}', whose servers are all three nodes, and `carts' in
 %%% `{map, cart_states}'. Key K has the state `[K, tea]' for 11 to 50. The keys 1 to 10 were deleted,
@@ -12,6 +13,9 @@
 %%% <li>In the queue `work', the jobs 1 to 5, which have their key as payload and are snoozed until
 %%% February 2027, and the cron key `nightly' for 02:00 in Paris.</li>
 %%% <li>`shop.backup', a backup of the Raft group.</li>
+%%% <li>From eae519a on, the entities `merging' of {@link compat_merging} in `{map, merging_states}',
+%%% and `plain' in `{map, plain_states}'. In both, a has written `[left]' and c `[right]' to the keys 1
+%%% to 20. The conflicts of 1 to 10 are resolved, and the others are open.</li>
 %%% </ul>
 -module(compat_sample).
 
@@ -42,9 +46,12 @@ options(Config, Name) ->
     Contacts = ['a@127.0.0.1', 'b@127.0.0.1', 'c@127.0.0.1'],
     (compat_nodes:new())#{
         cookie => "released_fixture_cookie",
-        env => [{min_members, majority}, {contact_nodes, Contacts}],
+        env => [start_rule(?config(release, Config)), {contact_nodes, Contacts}],
         os_env => [{"BARREL_P2P_NODE_DIR", path(Config, [Name, disk])}]
     }.
+
+start_rule("c83933a") -> {min_members, majority};
+start_rule(_Later) -> {mode, production}.
 
 %% @doc Asserts that running entities of {@link compat_callbacks} have the stored states.
 -spec assert_entities(node(), accounts | carts) -> ok.

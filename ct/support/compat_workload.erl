@@ -1,17 +1,17 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc An application that is written against the API of `c2d19ad': counters in a singleton and in a
-%%% named ring, a worker of a queue, and clients that keep calling the counters and setting jobs.
-%%% For later releases it also has entities in memory and in a map, and its worker is a `barrel_p2p_queue'.
+%%% @doc An application that is written against the API of `a35b11c': counters in a singleton and in a
+%%% named ring, entities in memory and in a map, a worker of a queue, and clients that keep calling them
+%%% and setting jobs.
 %%%
 %%% All of them append to {@link compat_records}, from which the test reads the outcome.
 -module(compat_workload).
 
 %% API: on a node
--export([launch/2, stop_clients/0]).
+-export([launch/1, stop_clients/0]).
 %% API: the records
--export([missing_work/3, failures/1, wrong_counts/1, missing_jobs/1]).
+-export([missing_work/2, failures/1, wrong_counts/1, missing_jobs/1]).
 %% Callbacks
 -export([start/2, stop/1, init/1, start_process/1, run_job/3]).
 
@@ -20,7 +20,6 @@
 -define(RECORDS, compat_records).
 -define(PARTITIONS, 16).
 -define(ENTITY_KEYS, 16).
-%% `c2d19ad' hands over at most 4 MiB.
 -define(SINGLETON_BYTES, (3 bsl 20)).
 -define(PARTITION_BYTES, (64 bsl 10)).
 -define(CALL_MS, 25000).
@@ -33,10 +32,10 @@
 %%%===================================================================
 
 %% @doc Starts the application.
--spec launch(Release :: string(), Records :: file:filename()) -> ok.
-launch(Release, Records) ->
+-spec launch(Records :: file:filename()) -> ok.
+launch(Records) ->
     ok = ?RECORDS:open(Records),
-    Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, Release}}],
+    Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, []}}],
     ok = application:load({application, ?MODULE, Keys}),
     application:start(?MODULE, permanent).
 
@@ -47,9 +46,9 @@ stop_clients() ->
     lists:foreach(fun(Id) -> ok = supervisor:terminate_child(?MODULE, Id) end, Clients).
 
 %% @doc Returns `[]' if each node has called every counter, had an answer from every node, and run a job.
--spec missing_work(Release :: string(), [node()], records()) -> [tuple()].
-missing_work(Release, Nodes, Records) ->
-    Entities = [{Name, Key} || {Name, _} <- entities(Release), Key <- lists:seq(1, ?ENTITY_KEYS)],
+-spec missing_work([node()], records()) -> [tuple()].
+missing_work(Nodes, Records) ->
+    Entities = [{Name, Key} || {Name, _} <- entities(), Key <- lists:seq(1, ?ENTITY_KEYS)],
     Calls = [{called, Id} || Id <- [singleton | lists:seq(0, ?PARTITIONS - 1)] ++ Entities],
     Answers = [{answer_from, Node} || Node <- Nodes],
     Expected = [{Node, Work} || Node <- Nodes, Work <- [ran | Calls ++ Answers]],
@@ -82,16 +81,16 @@ missing_jobs(Records) ->
 %%% Callbacks
 %%%===================================================================
 
--spec start(application:start_type(), Release :: string()) -> supervisor:startlink_ret().
-start(_Type, Release) ->
-    supervisor:start_link({local, ?MODULE}, ?MODULE, Release).
+-spec start(application:start_type(), []) -> supervisor:startlink_ret().
+start(_Type, []) ->
+    supervisor:start_link({local, ?MODULE}, ?MODULE, []).
 
 -spec stop([]) -> ok.
 stop(_State) ->
     ok.
 
--spec init(Release :: string()) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
-init(Release) ->
+-spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
+init([]) ->
     Singleton = barrel_p2p_singleton:child_spec(#{
         name => singleton,
         start => {compat_counter, start_link, [?SINGLETON_BYTES, singleton]}
@@ -104,18 +103,18 @@ init(Release) ->
     Common = #{module => compat_callbacks, partitions => ?PARTITIONS},
     Entities = [
         barrel_p2p_entity:child_spec(Common#{name => Name, store => Store})
-     || {Name, Store} <- entities(Release)
+     || {Name, Store} <- entities()
     ],
-    Targets = [singleton, ring, queue | [{entity, Name} || {Name, _} <- entities(Release)]],
+    Targets = [singleton, ring, queue | [{entity, Name} || {Name, _} <- entities()]],
     Clients = [process_spec({client, Target}) || Target <- Targets],
-    {ok, {#{intensity => 0}, [Singleton, Ring, worker_spec(Release) | Entities ++ Clients]}}.
+    {ok, {#{intensity => 0}, [Singleton, Ring, worker_spec() | Entities ++ Clients]}}.
 
 -spec run_job(Key :: term(), job, Info :: map()) -> ok.
 run_job(Key, job, _Info) ->
     timer:sleep(?JOB_MS),
     ?RECORDS:write({ran, Key}).
 
--spec start_process(worker | {client, term()}) -> {ok, pid()}.
+-spec start_process({client, term()}) -> {ok, pid()}.
 start_process(Id) ->
     proc_lib:start_link(erlang, apply, [fun init_process/1, [Id]]).
 
@@ -123,32 +122,20 @@ start_process(Id) ->
 %%% Internal
 %%%===================================================================
 
-entities("c2d19ad") -> [];
-entities(_Later) -> [{in_memory, memory}, {in_map, {map, entity_states}}].
+entities() ->
+    [{in_memory, memory}, {in_map, {map, entity_states}}].
 
-worker_spec("c2d19ad") -> process_spec(worker);
-worker_spec(_Later) -> barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, run_job}}).
+worker_spec() ->
+    barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, run_job}}).
 
 process_spec(Id) ->
     #{id => Id, start => {?MODULE, start_process, [Id]}, shutdown => infinity}.
 
-%% A stop ends the worker in the middle of a job, and a client only between two requests.
-init_process(worker) ->
-    ok = barrel_p2p:subscribe_reminders(self(), #{queue => jobs}),
-    ok = proc_lib:init_ack({ok, self()}),
-    run_jobs();
+%% A stop ends a client only between two requests.
 init_process({client, Client}) ->
     _ = process_flag(trap_exit, true),
     ok = proc_lib:init_ack({ok, self()}),
     run_client(Client, 1).
-
-run_jobs() ->
-    receive
-        {barrel_p2p_reminder, Key, job, Fence} ->
-            ok = run_job(Key, job, #{}),
-            ok = barrel_p2p:ack_reminder(Key, Fence)
-    end,
-    run_jobs().
 
 run_client(Client, Number) ->
     try send_request(Client, Number) of

@@ -32,7 +32,9 @@ added_parts("c2d19ad") ->
 added_parts("a35b11c") ->
     added_parts("c2d19ad") ++ [fun map_queries/1, fun kept_states/1, fun entities/1, fun jobs/1];
 added_parts("c83933a") ->
-    added_parts("a35b11c") ++ [fun stored_keys/1, fun inline_jobs/1, fun raft_errors/1].
+    added_parts("a35b11c") ++ [fun stored_keys/1, fun inline_jobs/1, fun raft_errors/1];
+added_parts("eae519a") ->
+    added_parts("c83933a") ++ [fun scope_spec/1].
 
 %% @doc Like {@link run/2}, for the calls that need `ra'. This node is the only server of the group
 %% of {@link raft_nodes}, which has stored states.
@@ -66,6 +68,9 @@ clock(_) ->
     _ = call(barrel_p2p_hlc, wall_time, [Now]),
     _ = call(barrel_p2p_hlc, logical, [Now]),
     {ok, _} = call(barrel_p2p_hlc, update, [Now]).
+
+scope_spec(_) ->
+    #{id := _, start := _} = call(barrel_p2p_pg, child_spec, [supervised]).
 
 members(Other) ->
     ok = call(barrel_p2p, subscribe, []),

@@ -5,6 +5,7 @@
 -module(test_os).
 
 -export([is_root/0, mount/2, add_disk/2, mount_image/2, command/1, command/2, executable/1, library/0, source_root/0, memory/2]).
+-export([converse/4]).
 
 %% What tests do as root needs Linux, so this is `false' on other systems.
 is_root() ->
@@ -60,6 +61,31 @@ command([Name | Args], Env) ->
         {args, Args}, {env, Env}, exit_status, stderr_to_stdout, binary
     ]),
     collect(Port, []).
+
+%% Runs a command on a terminal, and types the next keys when their prompt has appeared. Returns the exit
+%% code, the steps that are left and the last output.
+converse(Words, Env, Dialogue, Ms) ->
+    Command = lists:flatten(lists:join(" ", lists:map(fun quote/1, Words))),
+    Port = open_port({spawn_executable, executable("script")}, [
+        {args, ["-qec", Command, "/dev/null"]}, {env, Env}, exit_status, stderr_to_stdout
+    ]),
+    await_prompt(Port, Dialogue, "", Ms).
+
+quote(Word) ->
+    ["'", string:replace(Word, "'", "'\\''", all), "'"].
+
+await_prompt(Port, Dialogue, Output, Ms) ->
+    case [Keys || {Prompt, Keys} <- lists:sublist(Dialogue, 1), string:find(Output, Prompt) =/= nomatch] of
+        [Keys] ->
+            true = port_command(Port, Keys),
+            await_prompt(Port, tl(Dialogue), "", Ms);
+        [] ->
+            receive
+                {Port, {data, More}} -> await_prompt(Port, Dialogue, Output ++ More, Ms);
+                {Port, {exit_status, Code}} -> {Code, Dialogue, Output}
+            after Ms -> {timeout, Dialogue, Output}
+            end
+    end.
 
 executable(Name) ->
     case os:find_executable(Name) of

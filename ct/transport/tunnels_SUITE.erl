@@ -209,24 +209,8 @@ assert_output(Code, Pattern, {Actual, Output}) ->
     ?assertEqual({Code, match}, {Actual, re:run(Output, Pattern, [{capture, none}, dotall, unicode])}, Output).
 
 assert_shell(Command, Env, Node) ->
-    Arguments = ["-qec", lists:flatten(lists:join(" ", Command)), "/dev/null"],
-    Port = open_port({spawn_executable, test_os:executable("script")}, [{args, Arguments}, {env, Env}, exit_status, stderr_to_stdout]),
     Dialogue = [{"1> ", "{shell, node()}.\r"}, {"{shell,'" ++ atom_to_list(Node) ++ "'}", "\x07"}, {"--> ", "q\r"}],
-    ?assertMatch({0, [], _}, converse(Port, Dialogue, "")).
-
-%% Types the next keys when their prompt has appeared. Returns the exit code, the steps that are left and the last output.
-converse(Port, Dialogue, Output) ->
-    case [Keys || [{Prompt, Keys} | _] <- [Dialogue], string:find(Output, Prompt) =/= nomatch] of
-        [Keys] ->
-            true = port_command(Port, Keys),
-            converse(Port, tl(Dialogue), "");
-        [] ->
-            receive
-                {Port, {data, More}} -> converse(Port, Dialogue, Output ++ More);
-                {Port, {exit_status, Code}} -> {Code, Dialogue, Output}
-            after ?WAIT_MS -> {timeout, Dialogue, Output}
-            end
-    end.
+    ?assertMatch({0, [], _}, test_os:converse(Command, Env, Dialogue, ?WAIT_MS)).
 
 %% Forwards TCP as `ssh -L' does, until the caller exits. Returns its port.
 start_forwarder(Target) ->

@@ -249,7 +249,7 @@
     | {token, expired | revoked | refused}
     | {rejoining, Unrenewed :: [node()] | strangers}
     | not_started
-    | {joining | refused, [node()]}
+    | {joining | refused | older_nodes, [node()]}
     | {dns, joining | refused | unresolved}
     | {searching, [node() | string()]}
     | {no_majority, {Subject :: atom(), Names :: [binary()]}}
@@ -270,6 +270,7 @@
 %% joined.</li>
 %% <li>`dns': the same for `dns:' and `tcp:' contacts. They are `unresolved' until their lookup has
 %% succeeded once.</li>
+%% <li>`older_nodes': these nodes run a version that is too old to share a cluster with this one.</li>
 %% <li>`searching': these contacts and remembered members may have the entries of this node's
 %% maps.</li>
 %% <li>`no_majority': with `{min_members, majority}', the node waits for these nodes. The subject is
@@ -337,7 +338,7 @@
 
 -type loss_cause() ::
     node_gone | node_stops | not_handed_over | killed | crashed | no_trap_exit | not_taken
-    | second_state | rival | resized | old_version | entity_killed | unread_write.
+    | second_state | rival | resized | entity_killed | unread_write.
 %% Why a state was lost.
 
 -type log_level() :: none | error | warning | notice | info | debug.

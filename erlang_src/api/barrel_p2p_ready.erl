@@ -20,7 +20,7 @@
 %% @doc Returns `ok' if this node is ready, or all reasons why it is not.
 -spec ready() -> ok | {error, [reason(), ...]}.
 ready() ->
-    Joining = contacts() ++ barrel_p2p_lifecycle:reasons() ++ majority(),
+    Joining = contacts() ++ barrel_p2p_lifecycle:reasons() ++ older_nodes() ++ majority(),
     Starting = first_readiness(boot(init:get_status()) ++ endpoint() ++ Joining),
     case Starting ++ cookie() ++ children() ++ barrel_p2p_raft_health:unready() ++ disk() ++ drain() of
         [] -> ok;
@@ -41,6 +41,8 @@ format_reason({rejoining, Nodes}) -> names("the node waits for these members, wh
 format_reason({token, State}) -> <<"the token of the node is ", (atom_to_binary(State))/binary>>;
 format_reason({joining, Nodes}) -> names("the node is joining ", Nodes);
 format_reason({refused, Nodes}) -> refusal_text(names("the node was not joined with ", Nodes), Nodes);
+format_reason({older_nodes, Nodes}) ->
+    unicode:characters_to_binary([barrel_p2p_older:describe(Nodes), "; ", barrel_p2p_older:remedy()]);
 format_reason({dns, joining}) -> <<"the node is joining its contacts from DNS or over TCP">>;
 format_reason({dns, refused}) -> <<"the node was not joined with its contacts from DNS or over TCP">>;
 format_reason({dns, unresolved}) -> <<"the lookup of the node's contacts in DNS fails">>;
@@ -123,6 +125,12 @@ data() ->
     Waits = barrel_p2p_coordination:waits_for(),
     HasMaps = lists:keymember(syncing, 1, Waits),
     [Wait || Wait <- Waits, Wait =:= syncing orelse HasMaps andalso element(1, Wait) =/= refused_by].
+
+older_nodes() ->
+    case barrel_p2p_lifecycle:awaited_upgrades() of
+        [] -> [];
+        Nodes -> [{older_nodes, Nodes}]
+    end.
 
 contacts() ->
     Reasons = barrel_p2p_lifecycle_contacts:reasons(barrel_p2p_lifecycle:contacts()),

@@ -140,7 +140,7 @@
 -export([hlc_now/0, hlc_update/2, cron_times/3]).
 %% Replicated maps
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
--export([map_erase/4, map_await_copies/6, map_histories/2, map_load/3, map_flush/3]).
+-export([map_erase/4, map_await_copies/6, map_load/3, map_flush/3]).
 -export([map_remove_exact/5, map_sort/4, map_marks/2, map_pursue/5, map_stats/2]).
 %% One distribution channel
 -export([
@@ -176,7 +176,7 @@
     stream_list/1
 ]).
 
--export_type([map_goal/0, map_progress/0, map_history/0, tokens/0, grant/0]).
+-export_type([map_goal/0, map_progress/0, tokens/0, grant/0]).
 -export_type([path_report/0, path_failure/0]).
 -export_type([
     gossip_opts/0,
@@ -339,6 +339,8 @@
     %% Follows the events for all members and services that the contact knew at the join.
     | {contact_joined, Name :: binary()}
     | {join_failed, Name :: binary(), Reason :: term()}
+    %% A running node of a release that is too old for this cluster. `member': other members have accepted it.
+    | {older_node, Name :: binary(), member | stranger | gone}
     | {peer_up, Name :: binary()}
     | {peer_down, Name :: binary(), graceful | nodedown | dropped | blocked}
     | {node_up, Name :: binary()}
@@ -410,11 +412,6 @@
     | {collect, Preferred :: [{binary(), non_neg_integer()}], Others :: [{binary(), non_neg_integer()}]}
     | {fetch, Name :: binary(), Mark :: binary()} | {copy, Excluded :: [binary()]}.
 -type map_progress() :: reached | fetching | waiting | no_replica | source_lost | cut_off | refused.
-%% `older' has the members with a wire format before version 3 that keep the map.
--type map_history() :: #{
-    older := [{Name :: binary(), Version :: non_neg_integer()}],
-    logs | departed_logs | writer_logs := non_neg_integer()
-}.
 %% `{disk, Text}': the write is visible but not durable. It is retried, and may be lost if this node stops.
 %% `full': the store has reached its limit. `reserved': an empty value, or a key that begins with a zero byte.
 %% Only `gossip_forget/3' gives `not_found' and `up'.
@@ -991,11 +988,6 @@ map_sort(_Node, _Id, _Map, _Keys) -> not_loaded().
 %% @doc Requests the applied operations of each open map. The event `{written, Id, {ok, [{Map, Mark}]}}' follows.
 -spec map_marks(node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed}.
 map_marks(_Node, _Id) -> not_loaded().
-
-%% @doc Counts the logs of each map that an older member keeps.
-%% The event `{written, Id, {ok, [{Map, map_history()}]}}' follows.
--spec map_histories(node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed}.
-map_histories(_Node, _Id) -> not_loaded().
 
 %% @doc Starts the syncs that a goal needs. The event `{written, Id, {ok, map_progress()}}' follows. Only syncs that began
 %% after the first request with this or a higher ticket count.

@@ -3,27 +3,20 @@
 %%%
 %%% @doc The protocol between Erlang nodes: each function and registered name that another node uses.
 %%%
-%%% Nodes of all releases share a cluster, so an entry of {@link table/0} keeps its name, arguments and
-%%% results. To change one, add another entry with the next version. docs/reference/wire.md maps the
-%%% versions to releases. The functions run in the caller.
+%%% A node shares a cluster with the previous release, and the tools of all releases connect to it. So an
+%%% entry of {@link table/0} keeps its name, arguments and results. To change one, add another entry
+%%% with the next version, and use it through {@link call/5}. docs/reference/wire.md maps the versions to
+%%% releases. The functions run in the caller.
 -module(barrel_p2p_protocol).
 
 %% API
--export([table/0, supports/2, call/5, multicall/5, attempt/1]).
-%% Internal
--export([create_table/0, set_versions/1]).
+-export([table/0, call/5, multicall/5]).
 
 -export_type([version/0, entry/0]).
 
 -type version() :: pos_integer().
-%% A node without `tenures' has no gates either. One with `holders' sends a call to the holder of a
-%% tenure, and not to the computed owner. A `retired' function is called only on older nodes.
-%% A node with `running_keys' begins no run of a key for which a reachable node has recorded a start.
--type entry() ::
-    mfa() | {retired, mfa()} | {name, atom()} | {name_prefix, string()} | tenures | holders | running_keys.
-
-%% {node(), version()}
--define(TABLE, ?MODULE).
+%% A `retired' function is gone. Neither a tool nor the previous release calls it on this version.
+-type entry() :: mfa() | {retired, mfa()} | {name, atom()} | {name_prefix, string()}.
 
 %% @doc Returns each entry with the first version that has it.
 -spec table() -> #{entry() => version()}.
@@ -61,11 +54,9 @@ table() ->
         {name, barrel_p2p_grantor} => 2,
 
         %% children
-        tenures => 3,
         {name, barrel_p2p_ownership} => 3,
         {barrel_p2p_gate, enter, 4} => 3,
         {barrel_p2p_transfer, give, 2} => 3,
-        holders => 4,
         {barrel_p2p_gate, enter, 5} => 4,
         {barrel_p2p_ownership, discard, 2} => 4,
         {barrel_p2p_ownership, is_sole_holder, 2} => 4,
@@ -79,7 +70,6 @@ table() ->
         {barrel_p2p_reminder_server, counts, 0} => 3,
         {name, barrel_p2p_reminder_claims} => 5,
         {barrel_p2p_cron_owner, accept, 4} => 5,
-        running_keys => 6,
         {barrel_p2p_job_quorum, list_local, 0} => 6,
 
         %% entities
@@ -87,7 +77,7 @@ table() ->
         {barrel_p2p_entity_stats, specs, 0} => 4,
         {barrel_p2p_entity_loss_list, accept, 2} => 5,
         {barrel_p2p_entity_losses, accept, 2} => 5,
-        {barrel_p2p_entity_map_audit, judge, 2} => 5,
+        {retired, {barrel_p2p_entity_map_audit, judge, 2}} => 5,
         {barrel_p2p_entity_map_survey, describe, 1} => 5,
         {barrel_p2p_raft_local, status, 1} => 5,
         {barrel_p2p_raft_query, run, 4} => 6,
@@ -101,29 +91,11 @@ table() ->
         {name, barrel_p2p_token_watch} => 3
     }.
 
-%% @doc Returns whether the version of a node has an entry, without a message. That version is `unknown'
-%% until the node is in the roster. For a function, {@link call/5} then has the answer.
--spec supports(node() | undefined, entry()) -> yes | no | unknown.
-supports(Node, _Entry) when Node =:= node() ->
-    yes;
-supports(Node, Entry) ->
-    First = map_get(Entry, table()),
-    case barrel_p2p_ets:lookup(?TABLE, Node) of
-        [{Node, Version}] when Version >= First -> yes;
-        [_Older] -> no;
-        [] -> unknown
-    end.
-
-%% @doc Like `erpc:call/5', for a function that an older node may lack. Raises the same errors otherwise.
+%% @doc Like `erpc:call/5', for a function that the other node may lack. Raises the same errors otherwise.
 -spec call(node(), module(), atom(), [term()], timeout()) -> {ok, term()} | unsupported.
 call(Node, Module, Function, Arguments, Timeout) ->
-    attempt(fun() -> erpc:call(Node, Module, Function, Arguments, Timeout) end).
-
-%% @doc Like {@link call/5}, for a function that sends a request and awaits its response.
--spec attempt(fun(() -> Result)) -> {ok, Result} | unsupported.
-attempt(Call) ->
     try
-        {ok, Call()}
+        {ok, erpc:call(Node, Module, Function, Arguments, Timeout)}
     catch
         error:{exception, undef, _} -> unsupported
     end.
@@ -137,16 +109,3 @@ multicall(Nodes, Module, Function, Arguments, Timeout) ->
 
 to_result({error, {exception, undef, _}}) -> unsupported;
 to_result(Reply) -> Reply.
-
-%% @private The supervisor of the application owns the table.
--spec create_table() -> ok.
-create_table() ->
-    ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-    ok.
-
-%% @private Replaces the versions of all other nodes.
--spec set_versions(#{node() => version()}) -> ok.
-set_versions(Versions) ->
-    Gone = [Node || {Node, _} <- ets:tab2list(?TABLE), not is_map_key(Node, Versions)],
-    true = ets:insert(?TABLE, maps:to_list(Versions)),
-    lists:foreach(fun(Node) -> ets:delete(?TABLE, Node) end, Gone).

@@ -11,8 +11,6 @@
 
 %% The largest state that moves voluntarily. Both nodes hold it encoded and decoded at the same time.
 -define(MAX_BYTES, (256 bsl 20)).
-%% A node of 0.2.0 would drop a larger state at its own next move.
--define(MAX_BYTES_OF_0_2, (4 bsl 20)).
 
 %% @doc Returns the leader of a singleton, or the node of a partition.
 -spec owner(set(), Index :: non_neg_integer()) -> node() | undefined.
@@ -58,17 +56,10 @@ find_draining(Candidates) ->
 -spec destination(set(), Index :: non_neg_integer()) -> barrel_p2p_child_slot_life:destination().
 destination(Set, Index) ->
     Successor = successor(Set, Index),
-    case {find_abandonment(Set, Index), barrel_p2p_lifecycle:can_work()} of
-        {{abandoned, _} = Abandoned, _} -> Abandoned;
-        {none, false} -> forced;
-        {none, true} -> check_successor(Set, Successor)
-    end.
-
-find_abandonment(Set, Index) ->
-    case {is_resized(Set), barrel_p2p_protocol:supports(owner(Set, Index), tenures)} of
+    case {is_resized(Set), barrel_p2p_lifecycle:can_work()} of
         {true, _} -> {abandoned, resized};
-        {false, no} -> {abandoned, old_version};
-        {false, _} -> none
+        {false, false} -> forced;
+        {false, true} -> check_successor(Set, Successor)
     end.
 
 is_resized({singleton, _}) ->
@@ -92,17 +83,11 @@ check_successor(Set, Node) ->
     case {takes_states(Set, Node), barrel_p2p_child_connector:is_connected(Node)} of
         {false, _} -> nowhere;
         {true, false} -> {no_channel, Node};
-        {true, true} -> {node, Node, max_bytes(Node)}
+        {true, true} -> {node, Node, ?MAX_BYTES}
     end.
 
 %% The drain of a departing node may have returned, so it may be killed at any moment.
 takes_states(Set, Node) ->
     IsChildless = element(1, Set) =:= default andalso lists:member(Node, barrel_p2p_shard:childless()),
     IsDeparting = lists:member(Node, barrel_p2p_voter_roster:departing()),
-    not (IsChildless orelse IsDeparting orelse barrel_p2p_protocol:supports(Node, tenures) =:= no).
-
-max_bytes(Node) ->
-    case barrel_p2p_protocol:supports(Node, holders) of
-        yes -> ?MAX_BYTES;
-        _ -> ?MAX_BYTES_OF_0_2
-    end.
+    not (IsChildless orelse IsDeparting).

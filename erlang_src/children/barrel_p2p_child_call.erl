@@ -45,11 +45,7 @@ request(Find, Request, Deadline) ->
 forward(Set, Index, Request, Deadline) ->
     case {barrel_p2p_child_admission:find(Set, Index), find_holders(Set, Index)} of
         {error, [Holder | _]} ->
-            case barrel_p2p_protocol:supports(Holder, holders) of
-                yes -> send_remote(Holder, Set, Index, Request, Deadline, wait);
-                %% a node of 0.2.0 postpones no move
-                _ -> refused
-            end;
+            send_remote(Holder, Set, Index, Request, Deadline, wait);
         _ ->
             barrel_p2p_gate:enter_until(Set, Index, Request, Deadline, wait)
     end.
@@ -156,19 +152,13 @@ pass_gate(Gate, Target, Request, Deadline, Mode) ->
 %%% On another node
 %%%===================================================================
 
+%% A caller without children on the default ring does not know their holders.
+send_remote(Node, {default, any, _} = Set, Index, Request, Deadline, _Mode) ->
+    Enter = fun(Ms) -> erpc:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms], Ms) end,
+    call_node(Node, Enter, Deadline);
 send_remote(Node, Set, Index, Request, Deadline, Mode) ->
-    %% a caller without children on the default ring does not know their holders
-    KnowsSet = element(1, Set) =/= default orelse element(2, Set) =/= any,
-    case {barrel_p2p_protocol:supports(Node, holders), barrel_p2p_protocol:supports(Node, tenures)} of
-        {yes, _} when KnowsSet ->
-            Enter = fun(Ms) -> erpc:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms, Mode], Ms) end,
-            call_node(Node, Enter, Deadline);
-        {_, no} ->
-            refused;
-        {_, _} ->
-            Enter = fun(Ms) -> erpc:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms], Ms) end,
-            call_node(Node, Enter, Deadline)
-    end.
+    Enter = fun(Ms) -> erpc:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms, Mode], Ms) end,
+    call_node(Node, Enter, Deadline).
 
 %% Without the first step, a channel that never opened would look like one that closed with the
 %% request in it.

@@ -29,13 +29,13 @@
 -type env() :: barrel_p2p_child_slot_life:env().
 -type claim() :: create | {take, node(), barrel_p2p_fences:fence()}.
 -type round() :: {Began :: integer(), Number :: pos_integer()}.
-%% `member' marks a lead that the sender reaches. Earlier versions ignore the marks.
+%% `member' marks a lead that the sender reaches.
 -type lead() :: node() | {member, node()} | state_lost.
 -type answer() ::
     {barrel_p2p_child_tenure:tenure() | undefined, [lead()], DroppedMsAgo :: timeout()}
     %% the node is getting a tenure itself
     | busy
-    %% the node has no channel, or runs an earlier version
+    %% the node has no channel, or gives no valid answer
     | unknown.
 
 -record(asking, {
@@ -177,8 +177,7 @@ answer(Own, #{node := Self, now := Now, members := Members} = Env, #inquiry{lead
         _ -> {Own, Marked, infinity}
     end.
 
-%% @doc Adds to an answer that a state has vanished with its node. The mark is among the leads, where
-%% earlier versions ignore it, because only members are asked.
+%% @doc Adds to an answer that a state has vanished with its node. The mark is among the leads.
 -spec add_loss(answer()) -> answer().
 add_loss({Tenure, Leads, DroppedMsAgo}) -> {Tenure, [state_lost | Leads], DroppedMsAgo};
 add_loss(Answer) -> Answer.

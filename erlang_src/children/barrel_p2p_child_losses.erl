@@ -156,6 +156,4 @@ explain(rival) ->
         <<"keep the state in Raft or a database; a singleton can use a quorum, and a cold start min_members">>};
 explain(resized) ->
     {<<"the ring has another number of partitions now">>,
-        <<"give a new number of partitions a ring with a new name, and copy the data">>};
-explain(old_version) ->
-    {<<"its next node runs barrel_p2p 0.1.0, which takes no state">>, <<"upgrade that node">>}.
+        <<"give a new number of partitions a ring with a new name, and copy the data">>}.

@@ -94,10 +94,9 @@ sync(Deadline) ->
             sync(Deadline)
     end.
 
-%% Members of earlier versions cannot answer, so beside only those the wait lasts its whole time.
 is_confirmed() ->
-    CanAnswer = fun(Node) -> barrel_p2p_protocol:supports(Node, holders) =:= yes end,
-    Members = lists:filter(CanAnswer, barrel_p2p_directory:members()),
+    Participants = barrel_p2p_voter_roster:participants(),
+    Members = [Node || Node <- barrel_p2p_directory:members(), lists:member(Node, Participants)],
     Held = [Slot || {Slot, _} <- barrel_p2p_child_slots:list_runners(), barrel_p2p_child_slots:is_held(Slot)],
     Asked = lists:sublist(Members, ?MAX_ASKED),
     Results = erpc:multicall(Asked, barrel_p2p_ownership, is_sole_holder, [node(), Held], ?ASK_MS),

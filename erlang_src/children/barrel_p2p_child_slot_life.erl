@@ -70,7 +70,7 @@
     %% the slot is assigned to this node; it should leave, and no node can take a state
     | here | nowhere
     %% this node may not work; the next child cannot get a state, and does not wait
-    | forced | {abandoned, old_version | resized}.
+    | forced | {abandoned, resized}.
 -type event() ::
     {runner, report()} | runner_down
     | {others_changed, Before :: barrel_p2p_child_tenure:others()}

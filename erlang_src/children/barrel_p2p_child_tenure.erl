@@ -41,7 +41,7 @@
     origin := fence(),
     %% for each rival and its origin, the side and the fence of this tenure when the two met
     sides := #{{node(), Origin :: fence()} => {Side :: pos_integer(), fence()}},
-    %% A node of 0.2.0 publishes none of the next keys. Unless all rivals are `ranked', `sides' decides.
+    %% Unless all rivals are `ranked', `sides' decides.
     ranked => boolean(),
     %% fixed while the tenure has contenders
     rank => rank(),

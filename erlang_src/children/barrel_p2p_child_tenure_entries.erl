@@ -115,8 +115,7 @@ decode(Value) ->
             #{}
     end.
 
-%% A node of 0.2.0 that has used up `max_remote_atoms' would drop an entry with a new atom, and then
-%% start a second child. So the further facts have a number as their key.
+%% The wire format has the further facts under the key 1.
 pack(#{ranked := IsRanked, stateful := IsStateful} = Tenure) ->
     Further = {IsRanked, IsStateful, maps:get(bytes, Tenure, undefined), maps:get(rank, Tenure, undefined)},
     maps:put(1, Further, maps:with(?COMMON_KEYS, Tenure)).

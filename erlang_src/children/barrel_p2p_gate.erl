@@ -33,7 +33,7 @@ resolve({default, _, Size} = Set) ->
 resolve(Set) ->
     Set.
 
-%% @private For a caller that knows only the owner, as a node of 0.2.0 does. Forwards to the holder.
+%% @private For a caller that knows only the owner. Forwards to the holder.
 -spec enter(set(), index(), Request :: term(), timeout()) -> result().
 enter(Set, Index, Request, Timeout) ->
     barrel_p2p_child_call:forward(resolve(Set), Index, Request, barrel_p2p_time:deadline(Timeout)).

@@ -21,7 +21,7 @@
 -type slot() :: barrel_p2p_child_slots:slot().
 -type wanted() :: {slot(), barrel_p2p_fences:fence()}.
 -type parcel() :: {slot(), barrel_p2p_child_tenure:tenure(), State :: binary() | undefined}.
-%% The size is that of the predecessor's entry. A node of 0.2.0 publishes none, and has no pieces.
+%% The size is that of the predecessor's entry, if that has one.
 -type request() :: {wanted(), Bytes :: term()}.
 -type batch() :: {whole | pieces, [wanted()]}.
 

@@ -13,7 +13,7 @@
 %%% behind, which limits the memory that a slow owner can use.
 %%%
 %%% A draining node <em>withdraws</em> its memberships of groups: it publishes each under a <em>withdrawn id</em> in
-%%% place of its number. Nodes of 0.1.0 ignore such a key.
+%%% place of its number.
 %%%
 %%% This process also runs the write queue ({@link barrel_p2p_entries_writer}), which services share.
 %%%

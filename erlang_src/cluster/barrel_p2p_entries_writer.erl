@@ -255,8 +255,7 @@ handle_response({reply, {applied, Refused, ForNames, ForBroadcasts}}, {OtherItem
     Finished = finish_batch(OtherItems ++ NameItems, 1, Refused, ok, Writer),
     case ForNames of
         true -> maybe_collect(NameItems, Finished);
-        %% beside a member of 0.1.0 the gossip node removes the tags if a name needs their room
-        false -> add_unpublished({?TAGS, 0}, {write, ?TAGS, 0}, Finished)
+        false -> Finished
     end;
 %% There is no gossip node. Everything is written again when the next one starts.
 handle_response(_Error, {OtherItems, NameItems}, Writer) ->
@@ -337,7 +336,7 @@ schedule_retry(Writer) ->
 log_refusal(true, #writer{logged = false} = Writer) ->
     barrel_p2p_log:report(warning, "the registry has no room for a service, a membership of a group or a candidacy", #{
         reason => <<"the services and memberships of this node, or of the cluster, are at their limit; further refusals are counted">>,
-        remedy => <<"raise max_names, and upgrade members of 0.1.0; docs/concepts/services.md has the limits">>
+        remedy => <<"raise max_names; docs/concepts/services.md has the limits">>
     }),
     Writer#writer{logged = true};
 log_refusal(_IsRelevant, Writer) ->

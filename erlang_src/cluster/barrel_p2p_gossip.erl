@@ -607,6 +607,10 @@ handle_event({join_failed, Name, Failure}, #state{connected = Connected} = State
         end,
     ok = notify_joiners(Name, Failed, Next),
     Next;
+handle_event({older_node, Name, Standing}, State) ->
+    Node = node_of(Name),
+    ok = log_older_node(Node, Standing),
+    update_lifecycle({older_node, Node, Standing}, State);
 handle_event(name_lost, State) ->
     %% only join/1 rejoins from now on
     update_lifecycle(name_lost, State);
@@ -648,6 +652,14 @@ log_join_failure({join_failed, Node, Reason}) ->
             %% the report may read the trust store from disk
             _ = barrel_p2p_spawn:unlinked(fun() -> barrel_p2p_join:report(Node, Reason) end),
             ok
+    end.
+
+%% A stranger that turns out to be a member is logged again, because that is worse.
+log_older_node(Node, Standing) ->
+    case {maps:get(Node, barrel_p2p_lifecycle:older_nodes(), gone), Standing} of
+        {gone, stranger} -> barrel_p2p_older:report(Node, stranger);
+        {Before, member} when Before =/= member -> barrel_p2p_older:report(Node, member);
+        {_, _} -> ok
     end.
 
 %% A contact that restarts without its data does not know this cluster, so this node keeps trying to join it.

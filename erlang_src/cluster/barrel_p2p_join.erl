@@ -193,6 +193,8 @@ explain(_Node, {connect, {handshake, Text}}) ->
     {["it does not speak this protocol: ", Text], "correct its address, or run compatible versions on both nodes"};
 explain(_Node, {auth, no_secret}) ->
     {"this node has no secret for it", "configure cluster_secret, or set a cookie"};
+explain(_Node, {auth, older_release}) ->
+    {barrel_p2p_older:describe(contact), barrel_p2p_older:remedy()};
 explain(Node, {auth, {refused, Code}}) ->
     case barrel_p2p_token:is_refusal(Code) of
         true -> refused_token("it refused this node: ", Code);

@@ -4,7 +4,7 @@
 %%% @doc The tags of members. The process publishes those of this node as one internal entry.
 %%%
 %%% Reads run in the caller. They decode the entry of a member from {@link barrel_p2p_entries_table}, so this module
-%%% stores nothing per member. Unreachable members and nodes of 0.1.0 have no entry.
+%%% stores nothing per member. Unreachable members have no entry.
 -module(barrel_p2p_member_tags).
 -behaviour(gen_server).
 

@@ -73,6 +73,4 @@ confirm(Statement) ->
 
 reason({ok, {error, {Code, _Text}}}) -> Code;
 reason({error, {erpc, Reason}}) -> Reason;
-%% A node of a release without tokens.
-reason(unsupported) -> no_token;
 reason(Other) -> Other.

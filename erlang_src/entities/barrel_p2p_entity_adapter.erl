@@ -43,7 +43,6 @@
 -callback handle_partition_message(term(), Running :: #{key() => term()}, spec()) ->
     synced | {reload, key()} | ignore.
 -callback handle_rival(spec()) -> adopt_states | reload_keys | ignore.
--callback send_when_movable(pid(), Message :: term(), spec()) -> ok.
 %% Whether a load has failed for a cause that says nothing about this node or the key.
 -callback is_outage(Cause :: term()) -> boolean().
 -callback find_remedy(Reason :: term()) -> {ok, binary()} | error.

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The list of the keys that have lost updates in the last hour, and the process that copies it to
-%%% the other nodes of the entities. It serves the store `memory', and the findings of nodes of 0.4.0.
+%%% the other nodes of the entities. It serves the store `memory'.
 %%%
 %%% Each node sends the rows that are new to it to its <em>successor</em>: the next node by name that
 %%% answers. A new successor gets all rows, so the list also reaches a node that starts later.
@@ -164,5 +164,5 @@ send_to_first([Node | Others] = Nodes, Rows, #state{name = Name, successor = Suc
     case erpc:multicall([Node], ?MODULE, accept, [Name, Rows], ?REPLY_MS) of
         [{ok, Successor}] -> State;
         [{ok, New}] -> send_to_first(Nodes, list_rows(Name), State#state{successor = New});
-        [_OlderOrGone] -> send_to_first(Others, Rows, State)
+        [_Gone] -> send_to_first(Others, Rows, State)
     end.

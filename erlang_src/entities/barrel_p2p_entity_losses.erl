@@ -3,8 +3,8 @@
 %%%
 %%% @doc The process that makes one report of the keys that have lost updates to another node.
 %%%
-%%% A map stores its losses, so the node that has written one only counts and logs it. With `memory', and
-%%% on a node of 0.4.0, several nodes may find the same key. The first node of the entities by name then
+%%% A map stores its losses, so the node that has written one only counts and logs it. With `memory',
+%%% several nodes may find the same key. The first node of the entities by name then
 %%% counts and logs it, and adds it to {@link barrel_p2p_entity_loss_list}.
 -module(barrel_p2p_entity_losses).
 -behaviour(gen_server).
@@ -141,7 +141,7 @@ send([], _Name, _Findings) ->
 send([Node | Others], Name, Findings) ->
     case erpc:multicall([Node], ?MODULE, accept, [Name, Findings], ?REPLY_MS) of
         [{ok, ok}] -> ok;
-        [_OlderOrGone] -> send(Others, Name, Findings)
+        [_Gone] -> send(Others, Name, Findings)
     end.
 
 add_findings(Findings, #state{spec = #{name := Name}, list = List} = State) ->

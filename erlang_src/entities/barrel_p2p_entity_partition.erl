@@ -349,9 +349,6 @@ handle_runner({finish, _Kind, Runner}, #state{mode = stopped} = State) ->
 handle_runner({finish, Kind, Runner}, #state{spec = #{shutdown := Shutdown}} = State) ->
     tick(State#state{mode = {moving, barrel_p2p_entity_move:new(Kind, Shutdown)}, runner = Runner}).
 
-answer_runner(#state{spec = #{adapter := Adapter} = Spec, mode = stopped, runner = {Pid, Tag}} = State) ->
-    ok = Adapter:send_when_movable(Pid, {Tag, ok}, Spec),
-    State#state{runner = undefined};
 answer_runner(#state{runner = {Pid, Tag}} = State) ->
     Pid ! {Tag, ok},
     State#state{runner = undefined};

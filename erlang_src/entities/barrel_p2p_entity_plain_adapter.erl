@@ -7,7 +7,7 @@
 
 %% Callbacks
 -export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
--export([sync/2, handle_partition_message/3, handle_rival/1, send_when_movable/3]).
+-export([sync/2, handle_partition_message/3, handle_rival/1]).
 -export([is_outage/1, find_remedy/1, list_losses/2]).
 
 -type store() :: barrel_p2p_entity:store().
@@ -63,11 +63,6 @@ sync(_Predecessor, _Spec) ->
 -spec handle_partition_message(term(), map(), spec()) -> ignore.
 handle_partition_message(_Message, _Running, _Spec) ->
     ignore.
-
--spec send_when_movable(pid(), term(), spec()) -> ok.
-send_when_movable(Pid, Message, _Spec) ->
-    Pid ! Message,
-    ok.
 
 -spec stored_keys(store(), timeout()) -> {error, not_a_map}.
 stored_keys(_Store, _Timeout) ->

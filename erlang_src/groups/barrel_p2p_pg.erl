@@ -277,7 +277,7 @@ publish_tree(Scope, Group, Message) ->
 offer_to_tree(Scope, Group, Message, Deadline) ->
     case retry_while_busy(fun() -> publish_tree(Scope, Group, Message) end, Deadline) of
         {error, too_large} ->
-            case send_fragments(barrel_p2p_pg_scope:space(Scope), to_fragments(Scope, Group, Message), Deadline) of
+            case send_fragments(barrel_p2p_pg_scope:space(Scope), to_fragments(Group, Message), Deadline) of
                 ok -> barrel_p2p_pg_scope:deliver(barrel_p2p_pg_scope:name(Scope), Group, Message);
                 {error, _} = Error -> Error
             end;
@@ -285,11 +285,9 @@ offer_to_tree(Scope, Group, Message, Deadline) ->
             Result
     end.
 
-%% A node of 0.1.0 ignores fragments, and has no tags.
-to_fragments(Scope, Group, Message) ->
+to_fragments(Group, Message) ->
     Max = barrel_p2p_pg_fragments:max_bytes(),
-    AllRead = lists:all(fun allows_fragments/1, which_nodes(Scope, Group)),
-    MayFit = AllRead andalso not barrel_p2p_term:is_larger({Group, Message}, Max),
+    MayFit = not barrel_p2p_term:is_larger({Group, Message}, Max),
     case MayFit andalso iolist_to_binary(barrel_p2p_pg_scope:encode_broadcast(Group, Message)) of
         Body when byte_size(Body) =< Max -> barrel_p2p_pg_fragments:split(erlang:md5(term_to_binary(make_ref())), Body);
         _ -> too_large
@@ -313,11 +311,4 @@ retry_while_busy(Send, Deadline) ->
             retry_while_busy(Send, Deadline);
         {Result, _} ->
             Result
-    end.
-
-%% The tags of an unreachable node are hidden, and the tree does not reach it.
-allows_fragments(Node) ->
-    case barrel_p2p_directory:lookup(Node) of
-        {ok, #{status := unreachable}} -> true;
-        _ -> is_map_key(<<"otp">>, barrel_p2p_member_tags:lookup(Node))
     end.

@@ -24,7 +24,7 @@
 
 -opaque buffer() :: #buffer{}.
 
-%% In a whole message this is the size of the group, which cannot be so large. Nodes of 0.1.0 therefore ignore a fragment.
+%% In a whole message this is the size of the group, which cannot be so large.
 -define(MARK, 16#FFFFFFFF:32).
 %% Leaves room for the header and the longest name of a scope in a broadcast of 60 KiB.
 -define(FRAGMENT_BYTES, (56 * 1024)).

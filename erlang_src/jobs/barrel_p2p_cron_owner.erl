@@ -22,13 +22,11 @@
     due := integer(),
     next := integer(),
     since := integer(),
-    %% an older worker does not send it
+    %% without it, each time counts as one of the schedule
     schedule => {Expression :: binary(), Zone :: binary()},
     payload := term(),
     quorum := barrel_p2p_leader:quorum()
 }.
-%% A substitute acts for an owner whose version has no schedules.
--type role() :: owner | substitute.
 
 %% What the map has for a key at the wall clock `now'.
 -record(stored, {
@@ -52,19 +50,15 @@
 %% @doc Offers a time to the owner of a key. After an error the caller offers its latest time again.
 -spec offer(queue(), Key :: term(), offer()) -> ok | {error, Reason :: term()}.
 offer(Queue, Key, Offer) ->
-    Nodes = barrel_p2p_shard:owners(barrel_p2p_reminder_store:ring(Queue), Key, barrel_p2p_directory:size() + 1),
-    offer(Nodes, owner, Queue, Key, Offer).
+    case barrel_p2p_shard:owners(barrel_p2p_reminder_store:ring(Queue), Key, 1) of
+        [Owner] -> send_offer(Owner, Queue, Key, Offer);
+        [] -> {error, no_owner}
+    end.
 
-offer([], _Role, _Queue, _Key, _Offer) ->
-    {error, no_owner};
-offer([Node | Successors], Role, Queue, Key, Offer) ->
-    Accept = fun() ->
-        Request = erpc:send_request(Node, ?MODULE, accept, [Role, Queue, Key, Offer]),
+send_offer(Node, Queue, Key, Offer) ->
+    try
+        Request = erpc:send_request(Node, ?MODULE, accept, [owner, Queue, Key, Offer]),
         await_owner(Node, Request, barrel_p2p_time:deadline(?REPLY_MS))
-    end,
-    try barrel_p2p_protocol:attempt(Accept) of
-        {ok, Result} -> Result;
-        unsupported -> offer(Successors, substitute, Queue, Key, Offer)
     catch
         %% the stack may have the payload
         error:{exception, Reason, _Stack} -> {error, {Node, Reason}};
@@ -98,10 +92,10 @@ note_run(Queue, Key, Fence) ->
             ok
     end.
 
-%% @private
--spec accept(role(), queue(), Key :: term(), offer()) -> ok | {error, Reason :: term()}.
-accept(Role, Queue, Key, Offer) ->
-    Read = fun() -> read_confirmed(Role, Queue, Key, Offer) end,
+%% @private The previous release sends another role only after an owner has lacked this function.
+-spec accept(Role :: owner | substitute, queue(), Key :: term(), offer()) -> ok | {error, Reason :: term()}.
+accept(_Role, Queue, Key, Offer) ->
+    Read = fun() -> read_confirmed(Queue, Key, Offer) end,
     Accept = fun
         ({granted, _}) -> {unchanged, apply_offer(Offer, read_settled(Offer, Read))};
         (_Refused) -> {unchanged, {error, busy}}
@@ -145,15 +139,15 @@ is_late(Due, #stored{now = Now, times = #{next := Expected, written_at := Writte
 
 %% A job that a minority has created would run after the netsplit, as a second run of its time. The
 %% confirmation also fetches the writes of the quorum.
-read_confirmed(Role, Queue, Key, #{quorum := Quorum} = Offer) ->
+read_confirmed(Queue, Key, #{quorum := Quorum} = Offer) ->
     case barrel_p2p_job_quorum:confirm(Quorum) of
-        {ok, _} -> read_key(Role, Queue, Key, Offer);
+        {ok, _} -> read_key(Queue, Key, Offer);
         {error, _} = Error -> Error
     end.
 
-read_key(Role, Queue, Key, #{due := Due}) ->
+read_key(Queue, Key, #{due := Due}) ->
     Now = os:system_time(millisecond),
-    case may_write(Role, Queue, Key) andalso barrel_p2p_reminder_server:find(Queue, Key) of
+    case may_write(Queue, Key) andalso barrel_p2p_reminder_server:find(Queue, Key) of
         false ->
             {error, no_owner};
         {ok, _, _} when Due > Now ->
@@ -166,11 +160,9 @@ read_key(Role, Queue, Key, #{due := Due}) ->
             Error
     end.
 
-may_write(owner, Queue, Key) ->
+may_write(Queue, Key) ->
     barrel_p2p_shard:is_owner(barrel_p2p_reminder_store:ring(Queue), Key) andalso
-        may_write(substitute, Queue, Key);
-may_write(substitute, _Queue, _Key) ->
-    barrel_p2p_lifecycle:can_start() andalso
+        barrel_p2p_lifecycle:can_start() andalso
         barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map()) andalso
         not barrel_p2p_mode:is_task().
 

@@ -38,8 +38,6 @@ with_reservations([Node | Nodes], Reserved, #{queue := Queue} = Options, Selecti
             after
                 barrel_p2p_reminder_server:end_reservation(Node, Queue)
             end;
-        unsupported ->
-            with_reservations(Nodes, Reserved, Options, Selection);
         {error, _} = Error ->
             Error
     end;
@@ -57,8 +55,6 @@ reserve(Node, Queue, Round, Deadline) ->
             {error, nested};
         {{error, Reason}, Left} when Reason =:= has_worker; Reason =:= stopping, Left =:= 0 ->
             {error, {has_worker, Node}};
-        {{error, unknown_call}, _} ->
-            unsupported;
         {{error, unreachable}, _} ->
             {error, {unreachable, Node}};
         {{error, _ReservedOrStopping}, _} ->
@@ -75,7 +71,7 @@ catch_up([Node | Nodes], Queue, Reserved) ->
         [{error, _}] -> {error, {unreachable, Node}}
     end.
 
-%% A node of an earlier version has no reservation, nor has one that joined meanwhile.
+%% A node that has joined meanwhile has no reservation.
 check_queue(Queue, Reserved) ->
     case ring_nodes(Queue) -- Reserved of
         [] -> barrel_p2p_job_list:await_index(Queue);

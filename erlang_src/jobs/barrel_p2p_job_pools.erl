@@ -299,20 +299,16 @@ is_running({Queue, Key, _}, #pools{by_queue = ByQueue}) ->
         _ -> false
     end.
 
-%% @doc Returns the running jobs whose starts are in the map, if all other nodes of their queue heed them.
+%% @doc Returns the running jobs whose starts are in the map, if their queue has other nodes.
 -spec list_announced(pools()) -> [id()].
 list_announced(#pools{by_queue = ByQueue}) ->
     [
         Id
      || {Queue, #pool{jobs = Jobs}} <- maps:to_list(ByQueue),
-        do_others_heed_starts(Queue),
+        list_other_workers(Queue) =/= [],
         Id <- maps:values(Jobs),
         barrel_p2p_job_starts:has_own(Id)
     ].
-
-do_others_heed_starts(Queue) ->
-    Others = list_other_workers(Queue),
-    lists:usort([barrel_p2p_protocol:supports(Node, running_keys) || Node <- Others]) =:= [yes].
 
 %% @doc Whether a reachable node runs a job with the key of this reminder.
 -spec runs_elsewhere(id()) -> boolean().

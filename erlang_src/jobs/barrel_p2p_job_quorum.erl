@@ -10,8 +10,6 @@
 %%% A node ignores the start of an unreachable one. So a voter confirms only a node that it lists as
 %%% reachable both before and after it reports its writes. Before, so that the report has the starts
 %%% that have ignored this node. After, so that it tells the other nodes that this one is alive.
-%%%
-%%% The remote functions exist since 0.2.0, so older nodes count too.
 -module(barrel_p2p_job_quorum).
 
 %% API

@@ -54,8 +54,7 @@ request(Key, Request) ->
 release(Key, Attempt) ->
     send_all({release, Key, self(), Attempt}).
 
-%% @doc Like {@link request/2}, but all nodes that get the request answer it, and no name is leased. To a node of 0.1.0
-%% this is a request for a name that only the caller uses.
+%% @doc Like {@link request/2}, but all nodes that get the request answer it, and no name is leased.
 -spec probe(barrel_p2p_leader_lease:request()) -> ok.
 probe(Request) ->
     request(<<?PROBE, (term_to_binary(self()))/binary>>, Request).

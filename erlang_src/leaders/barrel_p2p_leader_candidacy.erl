@@ -235,7 +235,7 @@ since(Key) ->
     barrel_p2p_voter_roster:since(os:system_time(microsecond), barrel_p2p_leader_candidates:others(Key)).
 
 %% A candidate that cannot take office must rank last, or it would keep the others from it. One that rests must also rank
-%% below the draining ones, by keys that nodes of 0.1.0 know.
+%% below the draining ones.
 rank(#state{args = Args, resting = undefined}) ->
     #{draining => is_unwilling(Args) orelse barrel_p2p_ring_disk_health:is_yielding()};
 rank(#state{args = Args}) -> #{draining => true, priority => ?MIN_PRIORITY, failing => not is_unwilling(Args)}.

@@ -209,7 +209,7 @@ monitor_candidacy(Key, Pid) ->
     _ = erlang:monitor(process, Pid, [{tag, {candidacy_down, Key}}]),
     Pid.
 
-%% Nodes of 0.1.0 do not know `yielded'. They pass over a candidate that is stopping.
+%% In the wire format, a candidate that has yielded is stopping.
 to_entry(Key, #{yielded := true} = Candidate) -> {Key, Candidate#{status := stopping, stop_ms := 0}};
 to_entry(Key, Candidate) -> {Key, Candidate}.
 

@@ -79,7 +79,7 @@ decide(#{status := waiting} = Own, Others) ->
         Busy -> {await, [node(Pid) || #{pid := Pid} <- Busy], handover_ms(lists:max([Ms || #{stop_ms := Ms} <- Busy]))}
     end.
 
-%% Of two leading singletons, the one that loses its tenure resigns. A candidate of 0.1.0 has none, and needs the rank.
+%% Of two leading singletons, the one that loses its tenure resigns. A candidate of lead/2 has none, and needs the rank.
 without_contested(Own, Others) ->
     case lists:all(fun(Candidate) -> is_map_key(tenured, Candidate) end, [Own | Others]) of
         true -> [Other || #{status := Status} = Other <- Others, Status =/= leading];

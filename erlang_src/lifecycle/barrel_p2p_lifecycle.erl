@@ -17,6 +17,7 @@
 -export([state/0, can_work/0, can_start/0, epoch/0, is_draining/0, drain_cause/0, was_ready/1]).
 %% What it waits for
 -export([reasons/0, is_refused/0, is_outside/0, waits_for/0, missing_members/0, majority_wait/0]).
+-export([older_nodes/0, awaited_upgrades/0]).
 -export([start_status/0, may_await_renewals/0]).
 %% Its joins
 -export([has_joined/0, left/0, contacts/0, failures/0, dns/0, has_silent_contacts/0]).
@@ -96,6 +97,16 @@ is_refused() ->
 -spec is_outside() -> boolean().
 is_outside() ->
     reasons() =/= [].
+
+%% @doc Returns the running nodes that are refused for their release. Never raises.
+-spec older_nodes() -> #{node() => barrel_p2p_lifecycle_machine:standing()}.
+older_nodes() ->
+    query(fun barrel_p2p_lifecycle_machine:older_nodes/1, #{}).
+
+%% @doc Returns those of them that keep this node from beginning its work. Never raises.
+-spec awaited_upgrades() -> [node()].
+awaited_upgrades() ->
+    query(fun barrel_p2p_lifecycle_machine:awaited_upgrades/1, []).
 
 %% @doc Returns which part of its join this node waits for.
 -spec waits_for() -> [barrel_p2p_lifecycle_machine:wait()].

@@ -218,13 +218,15 @@ brings_refusal(_Event) -> false.
 %% With `wrong_name' the contact has not answered. `{auth, refused}' is another secret, noticed on
 %% this side.
 is_refusal({auth, {refused, Code}}) -> Code =/= wrong_name;
+is_refusal({auth, older_release}) -> true;
 is_refusal(Reason) -> Reason =:= {auth, refused}.
 
 %% Any host can send a plain refusal. One about the key of this node comes from a node that has the
 %% secret. One about its token counts too, because a wrong token would otherwise found a second cluster.
 dns_refusals(Status) ->
     Failed = maps:get(failed, Status, []),
-    [Failure || {_, {auth, {refused, Code}}} = Failure <- Failed, is_about_this_node(Code)].
+    [Failure || {_, {auth, {refused, Code}}} = Failure <- Failed, is_about_this_node(Code)] ++
+        [Failure || {_, {auth, older_release}} = Failure <- Failed].
 
 is_about_this_node(Code) ->
     lists:member(Code, [changed_key, unknown_key, distrusted, conflict]) orelse

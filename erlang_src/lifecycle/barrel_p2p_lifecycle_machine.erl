@@ -13,7 +13,8 @@
 %%%      +---------------------> applying ---> fetching &lt;---> complete
 %%%                               |    ^              has its maps
 %%%                               v    |
-%%%                              waiting       for a majority, or for renewed tokens
+%%%                              waiting       for a majority, for renewed tokens, or
+%%%                                            until the members of older releases have gone
 %%%
 %%%   any phase -- a leave ---------------> left ------ a join ----------> syncing
 %%%   any phase -- its token ends --------> shut_out -- a valid token ---> searching
@@ -29,10 +30,10 @@
 -export([new/2, handle_event/3]).
 -export([state/1, can_work/1, can_start/1, epoch/1, drain_cause/1, has_joined/1, left/1]).
 -export([reasons/1, waits_for/1, missing_members/1, start_status/1, majority_wait/1]).
--export([was_ready/2, may_await_renewals/1, contacts/1]).
+-export([was_ready/2, may_await_renewals/1, contacts/1, older_nodes/1, awaited_upgrades/1]).
 
 -export_type([machine/0, event/0, effect/0, state/0, reason/0, wait/0, start_status/0]).
--export_type([drain_cause/0, subject/0, majority_wait/0]).
+-export_type([drain_cause/0, subject/0, majority_wait/0, standing/0]).
 
 -type phase() ::
     unnamed | searching | syncing | {applying, Request :: pos_integer()} | waiting | fetching
@@ -49,6 +50,8 @@
 -type search() :: thorough | brief.
 -type majority_wait() ::
     {voters | contacts | unresolved | refusing | remembered_by | unused_data | fetching, [binary()]}.
+%% Other members have accepted an older `member'. A `stranger' has only met this node.
+-type standing() :: member | stranger.
 
 -type event() ::
     barrel_p2p_lifecycle_contacts:event()
@@ -58,7 +61,7 @@
     %% the outcome of a request to join, and an accepted request to leave
     | {join, accepted | refused} | leave
     %% events of the gossip node
-    | joined | name_lost | services_complete
+    | joined | name_lost | services_complete | {older_node, node(), standing() | gone}
     %% answers to effects
     | {applied, Request :: pos_integer()}
     | {maps, Epoch :: pos_integer(), synced | unsynced}
@@ -107,6 +110,8 @@
         | {majority, round(), reached | majority_wait()},
     contacts :: barrel_p2p_lifecycle_contacts:contacts(),
     renewal = barrel_p2p_lifecycle_renewal:new() :: barrel_p2p_lifecycle_renewal:wait(),
+    %% the running nodes that the gossip node refuses for their release
+    older = #{} :: #{node() => standing()},
     %% A request to join resets this at once, whereas the phase `left' ends with the first neighbour.
     left = false :: false | left | name_lost,
     leaving_callers = 0 :: non_neg_integer(),
@@ -286,6 +291,21 @@ may_await_renewals(#machine{epoch = Epoch, renewal = Renewal}) ->
 contacts(#machine{contacts = Contacts}) ->
     Contacts.
 
+%% @doc Returns the running nodes that are refused for their release.
+-spec older_nodes(machine()) -> #{node() => standing()}.
+older_nodes(#machine{older = Older}) ->
+    Older.
+
+%% @doc Returns those of them that keep this node from beginning its work, which they may run too. A
+%% stranger does not hold up a node that has found its cluster.
+-spec awaited_upgrades(machine()) -> [node()].
+awaited_upgrades(#machine{role = working}) ->
+    [];
+awaited_upgrades(#machine{phase = searching, older = Older}) ->
+    lists:sort(maps:keys(Older));
+awaited_upgrades(#machine{older = Older}) ->
+    lists:sort([Node || {Node, member} <- maps:to_list(Older)]).
+
 %%%===================================================================
 %%% Transitions by an event
 %%%===================================================================
@@ -349,7 +369,7 @@ transition(searching, Event, Now, #machine{search = thorough, timers = Timers} =
 transition({applying, Request}, {applied, Request}, _Now, Before) ->
     Machine = accept_members(Before),
     case must_wait(Machine) of
-        true -> enter(waiting, #{}, Machine);
+        true -> enter(waiting, #{}, yield_to_older(Machine));
         false -> fetch(Machine)
     end;
 transition(_Phase, {maps, Epoch, synced}, _Now, #machine{epoch = {current, Epoch}} = Machine) ->
@@ -372,6 +392,15 @@ sync(Now, Machine) ->
 apply_entries(#machine{requests = Last} = Machine) ->
     Request = Last + 1,
     emit({apply_entries, Request}, enter({applying, Request}, #{}, Machine#machine{requests = Request})).
+
+%% A node without contacts has led from its start.
+yield_to_older(#machine{role = leading} = Machine) ->
+    case awaited_upgrades(Machine) of
+        [] -> Machine;
+        [_ | _] -> Machine#machine{role = joining}
+    end;
+yield_to_older(Machine) ->
+    Machine.
 
 fetch(#machine{role = returning} = Machine) ->
     fetch(Machine#machine{role = joining});
@@ -414,9 +443,15 @@ end_epoch(#machine{epoch = {_, Last}} = Machine) ->
 %%%===================================================================
 
 record_event(Event, _Now, Machine) when Event =:= started; Event =:= closed ->
-    Machine#machine{left = false, known = nothing};
-record_event(Event, _Now, Machine) when Event =:= restarted; Event =:= left ->
+    Machine#machine{left = false, known = nothing, older = #{}};
+record_event(restarted, _Now, Machine) ->
+    Machine#machine{known = nothing, older = #{}};
+record_event(left, _Now, Machine) ->
     Machine#machine{known = nothing};
+record_event({older_node, Node, gone}, _Now, #machine{older = Older} = Machine) ->
+    Machine#machine{older = maps:remove(Node, Older)};
+record_event({older_node, Node, Standing}, _Now, #machine{older = Older} = Machine) ->
+    Machine#machine{older = Older#{Node => Standing}};
 record_event({join, accepted}, _Now, Machine) ->
     Machine#machine{left = false};
 record_event({join, refused}, _Now, #machine{left = name_lost} = Machine) ->
@@ -507,12 +542,14 @@ advance_phase(#machine{phase = waiting} = Machine) ->
 advance_phase(Machine) ->
     Machine.
 
-%% The first node of a cluster leads as soon as no contact can answer. One with a wrong token must not.
+%% The first node of a cluster leads as soon as no contact can answer. One with a wrong token must not,
+%% nor one whose cluster runs an older release.
 lead_alone(#machine{role = Role, contacts = Contacts} = Machine) when Role =:= joining; Role =:= leading ->
-    case barrel_p2p_lifecycle_contacts:outcome(Contacts) of
-        token_refused -> Machine#machine{role = joining};
-        all_failed -> promote(leading, Machine);
-        open -> Machine
+    case {barrel_p2p_lifecycle_contacts:outcome(Contacts), awaited_upgrades(Machine)} of
+        {_, [_ | _]} -> Machine#machine{role = joining};
+        {token_refused, []} -> Machine#machine{role = joining};
+        {all_failed, []} -> promote(leading, Machine);
+        {open, []} -> Machine
     end;
 lead_alone(Machine) ->
     Machine.
@@ -523,7 +560,8 @@ has_synced(#machine{contacts = Contacts}) ->
     not barrel_p2p_lifecycle_contacts:is_syncing(Contacts).
 
 must_wait(Machine) ->
-    majority_wait(Machine) =/= none orelse unrenewed(Machine) =/= [].
+    majority_wait(Machine) =/= none orelse unrenewed(Machine) =/= [] orelse
+        awaited_upgrades(Machine) =/= [].
 
 is_awaited(_Node, #machine{phase = Phase}) when Phase =:= searching; Phase =:= waiting ->
     true;

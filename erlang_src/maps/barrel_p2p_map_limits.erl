@@ -75,7 +75,7 @@ explain(slow_sync) ->
         "give this node a faster line, or use a longer tombstone_ttl_ms on all nodes"};
 explain(registry) ->
     {error, "is not announced to other nodes, because the registry is full",
-        "unregister names, raise max_names, or upgrade the members of 0.1.0; until then new nodes"
+        "unregister names, or raise max_names; until then new nodes"
         " do not fetch the map from this node, and it confirms no copies"};
 explain(removals) ->
     {warning, "has forgotten removals before tombstone_ttl_ms, because it had too many",

@@ -44,9 +44,9 @@ select(Name, Mark) ->
 
 %% @doc Fetches what each of these nodes has now, of one map or of all that are open here. A node has
 %% `ReplyMs' to send its mark. `empty': it has no write of the map, or does not have the map open.
-%% `unsupported': its version has no marks. The other errors are those of {@link await/3}.
+%% The errors are those of {@link await/3}.
 -spec fetch({map, barrel_p2p_map:name()} | all, [node()], ReplyMs :: timeout(), barrel_p2p_time:deadline()) ->
-    [{ok, fetched | empty} | {error, unsupported | timeout | unreachable | clock_ahead | bad_mark}].
+    [{ok, fetched | empty} | {error, timeout | unreachable | clock_ahead | bad_mark}].
 fetch(Maps, Nodes, ReplyMs, Deadline) ->
     Timeout = min(ReplyMs, barrel_p2p_time:time_left(Deadline)),
     Replies = barrel_p2p_protocol:multicall(Nodes, ?MODULE, new, [], Timeout),
@@ -61,8 +61,6 @@ fetch_marked(_Maps, Node, {ok, Mark}, Deadline) ->
         ok -> {ok, fetched};
         {error, _} = Error -> Error
     end;
-fetch_marked(_Maps, _Node, unsupported, _Deadline) ->
-    {error, unsupported};
 fetch_marked(_Maps, _Node, _NoAnswer, _Deadline) ->
     {error, unreachable}.
 
@@ -76,7 +74,7 @@ await(Node, Mark, infinity) ->
 await(Node, Mark, Timeout) ->
     await_maps(Node, Mark, barrel_p2p_map_goal:new_ticket(), erlang:monotonic_time(millisecond) + Timeout, ok).
 
-%% @doc Syncs a map with its oldest reachable replicas. Unlike {@link await/3} it needs no mark, which nodes of 0.1.0 lack.
+%% @doc Syncs a map with its oldest reachable replicas. Unlike {@link await/3} it needs no mark.
 -spec catch_up(barrel_p2p_map:name(), Timeout :: non_neg_integer()) -> ok | {error, timeout}.
 catch_up(Name, Timeout) ->
     Map = barrel_p2p_map_sup:id(Name),

@@ -5,7 +5,7 @@
 -module(barrel_p2p_map_stats).
 
 %% API
--export([all/0, histories/0]).
+-export([all/0]).
 
 -export_type([stats/0]).
 
@@ -49,17 +49,4 @@ fetch_stats(Names) ->
             maps:from_list([{Name, Stats} || Name <- Names, #{} = Stats <- [maps:get(barrel_p2p_map_sup:id(Name), ById, none)]]);
         {error, _} ->
             #{}
-    end.
-
-%% @doc Returns the history of each map that a member of an older version keeps. Scans their logs.
-%% Empty like {@link all/0}.
--spec histories() -> [{barrel_p2p_map:name(), barrel_p2p_nif:map_history()}].
-histories() ->
-    Requests = barrel_p2p_gossip:request_write(fun barrel_p2p_nif:map_histories/2, histories, gen_server:reqids_new()),
-    case gen_server:receive_response(Requests, ?REPLY_TIMEOUT_MS, true) of
-        {{reply, {ok, Histories}}, _, _} ->
-            Names = maps:from_list([{barrel_p2p_map_sup:id(Name), Name} || Name <- barrel_p2p_map_sup:names()]),
-            lists:sort([{map_get(Map, Names), History} || {Map, History} <- Histories, is_map_key(Map, Names)]);
-        _ ->
-            []
     end.

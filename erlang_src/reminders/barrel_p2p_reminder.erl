@@ -447,7 +447,7 @@ add_outcome({written, _} = Stored) -> {written, Stored};
 add_outcome({error, {disk, _}} = Stored) -> {written, Stored};
 add_outcome(Stored) -> {unchanged, Stored}.
 
-%% The owner may have a reminder that was set without a claim, as older versions do.
+%% The owner may have a reminder that was set without a claim.
 store_claimed({granted, Writers}, {Queue, Key} = Name, Write) ->
     Found = barrel_p2p_reminder_peers:find_fences(Queue, barrel_p2p_canonical:normalize(Key)),
     Reachable = lists:filter(fun barrel_p2p_directory:is_member/1, Writers),

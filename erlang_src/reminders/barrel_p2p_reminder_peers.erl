@@ -66,9 +66,6 @@ ask_fences(Nodes, Arguments) ->
 
 read_fences({Node, {ok, {ok, Fences}}}) when length(Fences) >= 0 ->
     {true, {Node, lists:filter(fun barrel_p2p_fences:is_fence/1, Fences)}};
-%% the version of that node has no such reminders
-read_fences({Node, unsupported}) ->
-    {true, {Node, []}};
 read_fences(_NoAnswer) ->
     false.
 
@@ -93,15 +90,7 @@ fetch(Nodes) ->
 
 count_fetched(Maps, Nodes, Deadline) ->
     Results = barrel_p2p_map_mark:fetch(Maps, Nodes, ?REPLY_MS, Deadline),
-    length([Result || Result <- Results, complete_fetch(Result, Deadline) =:= ok]).
-
-complete_fetch({ok, _}, _Deadline) ->
-    ok;
-%% The node answers, so an ordinary sync can reach it.
-complete_fetch({error, unsupported}, Deadline) ->
-    barrel_p2p_map_mark:catch_up(barrel_p2p_reminder_store:map(), barrel_p2p_time:time_left(Deadline));
-complete_fetch({error, _} = Error, _Deadline) ->
-    Error.
+    length([Result || {ok, _} = Result <- Results]).
 
 %% @doc Waits until `Count' members are reachable, this node included.
 -spec await_members(Count :: pos_integer(), barrel_p2p_time:deadline()) -> ok | {error, too_few_nodes}.

@@ -137,9 +137,8 @@ end_job(Server, Job, Result) ->
     gen_server:cast(Server, {end_job, self(), Job, Result}).
 
 %% @doc Keeps a node from delivering the jobs of a queue, until the caller ends that or exits.
-%% A node of an earlier version returns `unknown_call'.
 -spec reserve(node(), queue()) ->
-    ok | {error, has_worker | stopping | {reserved, pid()} | unknown_call | unreachable}.
+    ok | {error, has_worker | stopping | {reserved, pid()} | unreachable}.
 reserve(Node, Queue) ->
     try
         gen_server:call({?MODULE, Node}, {reserve, self(), Queue}, infinity)

@@ -7,8 +7,7 @@
 %%% never removes the one that has replaced it meanwhile. Of several entries for one key, the highest fence counts.
 %%%
 %%% The progress of a recurring reminder and the attempts of a run are further entries, which count only
-%%% while the first exists. Nodes of 0.1.0 replicate the entries of queues and do not read them, as nodes
-%%% of 0.2.0 do with attempts.
+%%% while the first exists.
 -module(barrel_p2p_reminder_store).
 
 %% API

@@ -119,8 +119,6 @@ handle_info({timeout, Timer, rebalance}, #state{timer = Timer} = State) ->
     {noreply, rebalance(State)};
 handle_info(publish, State) ->
     {noreply, publish(State)};
-handle_info({barrel_p2p_ring_default_entries, Message}, #state{entries = Entries} = State) ->
-    {noreply, State#state{entries = barrel_p2p_ring_default_entries:handle_info(Message, Entries)}};
 handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, State) ->
     {noreply, remove_subscriber(Pid, State)};
 handle_info(_Message, State) ->
@@ -183,7 +181,7 @@ find_childless(Entries, Nodes) ->
 taken(#{ring_size := Size, held := Held}, _Assigned, Size) -> Held;
 taken(_OtherSize, Assigned, _Size) -> Assigned.
 
-%% A node that owns nothing publishes `joining', which 0.1.0 understands. One that still waits for its data takes partitions
+%% A node that owns nothing publishes `joining'. One that still waits for its data takes partitions
 %% only while no node has it.
 own_entry(Remote, #state{size = Size, is_placed = IsPlaced, subscribers = Subscribers}) ->
     CanWork = barrel_p2p_lifecycle:can_work(),
@@ -209,7 +207,6 @@ settle(#{ring_size := Size, status := Status} = Own, Remote) ->
         {Established, Nodes, _} -> {Aged#{status := maps:get(Status, #{left => left}, joining)}, {Established, Nodes}}
     end.
 
-%% A node of 0.1.0 cannot yield, so it counts as the oldest.
 to_member(#{ring_size := Size, status := Status} = Entry) ->
     [#{size => Size, status => Status, since => maps:get(since, Entry, 0)} || Status =:= active orelse Status =:= draining].
 

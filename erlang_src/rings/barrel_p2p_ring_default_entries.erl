@@ -3,18 +3,16 @@
 %%%
 %%% @doc The internal entries of the default ring. Runs in {@link barrel_p2p_ring_default}.
 %%%
-%%% Entry 0 has the status of a node and all partitions that it holds. A large ring also has one entry for each block of
-%%% partitions, so that a handover sends only its block. Only nodes of 0.1.0 then read the full list, and it is sent
-%%% late unless one is a member.
+%%% Entry 0 has the status of a node and all partitions that it holds. A large ring has them in one entry for each
+%%% block of partitions instead, so that a handover sends only its block.
 -module(barrel_p2p_ring_default_entries).
 
 %% API
--export([subscribe/0, apply_update/2, list/1, publish/2, handle_info/2]).
+-export([subscribe/0, apply_update/2, list/1, publish/2]).
 
 -export_type([entries/0, entry/0]).
 
 -type partition() :: barrel_p2p_ring_rendezvous:partition().
-%% The entry of a node of 0.1.0 has only the first three keys.
 -type entry() :: #{
     ring_size := pos_integer(),
     status := barrel_p2p_coordination:status() | term(),
@@ -26,23 +24,19 @@
     stop_ms => non_neg_integer(),
     %% also if the status is `joining', so that no other node counts on its maps
     draining => term(),
-    %% what the version supports, from 0.3.0 on: see barrel_p2p_voter_roster
+    %% see barrel_p2p_voter_roster
     binary() => term()
 }.
 
 -record(entries, {
     subscription :: barrel_p2p_entries:subscription(),
     remote = #{} :: #{{node(), barrel_p2p_entries:id()} => entry() | [partition()]},
-    own :: entry() | undefined,
-    published = #{} :: #{barrel_p2p_entries:id() => entry() | [partition()]},
-    %% runs while entry 0 has an outdated list
-    timer :: reference() | undefined
+    published = #{} :: #{barrel_p2p_entries:id() => entry() | [partition()]}
 }).
 
 -opaque entries() :: #entries{}.
 
 -define(BLOCK, 256).
--define(LATE_MS, 1000).
 -define(MAX_SIZE, 8192).
 
 %% @doc Subscribes the caller.
@@ -82,7 +76,7 @@ is_valid(_Key, _Value) -> true.
 list(#entries{remote = Remote}) ->
     lists:sort([{Node, with_blocks(Node, Entry, Remote)} || {{Node, 0}, Entry} <- maps:to_list(Remote)]).
 
-with_blocks(Node, #{ring_size := Size, since := _} = Entry, Remote) when Size > ?BLOCK ->
+with_blocks(Node, #{ring_size := Size} = Entry, Remote) when Size > ?BLOCK ->
     Entry#{held := lists:append([maps:get({Node, Id}, Remote, []) || Id <- block_ids(Size)])};
 with_blocks(_Node, Entry, _Remote) ->
     Entry.
@@ -90,26 +84,13 @@ with_blocks(_Node, Entry, _Remote) ->
 block_ids(Size) ->
     lists:seq(1, (Size - 1) div ?BLOCK + 1).
 
-%% @doc Sends what has changed in the entry of this node. The caller passes `{barrel_p2p_ring_default_entries, Message}' to
-%% {@link handle_info/2}.
+%% @doc Sends what has changed in the entry of this node.
 -spec publish(entry(), entries()) -> entries().
 publish(#{ring_size := Size} = Own, Entries) when Size =< ?BLOCK ->
     write(#{0 => Own}, Entries);
-publish(#{ring_size := Size, held := Held} = Own, #entries{remote = Remote, published = Published, timer = Timer} = Entries) ->
+publish(#{ring_size := Size, held := Held} = Own, Entries) ->
     Blocks = maps:merge(maps:from_keys(block_ids(Size), []), maps:groups_from_list(fun(Partition) -> Partition div ?BLOCK + 1 end, Held)),
-    HasReleased = lists:any(fun(Entry) -> is_map(Entry) andalso not is_map_key(since, Entry) end, maps:values(Remote)),
-    case Published of
-        #{0 := #{held := Sent} = Before} when not HasReleased, Sent =/= Held, Before#{held := Held} =:= Own ->
-            Running = hd([Timer || Timer =/= undefined] ++ [erlang:send_after(?LATE_MS, self(), {?MODULE, late}) || Timer =:= undefined]),
-            write(Blocks, Entries#entries{own = Own, timer = Running});
-        _ ->
-            write(Blocks#{0 => Own}, Entries#entries{own = Own})
-    end.
-
-%% @doc Handles the timer.
--spec handle_info(late, entries()) -> entries().
-handle_info(late, #entries{own = Own} = Entries) ->
-    write(#{0 => Own}, Entries#entries{timer = undefined}).
+    write(Blocks#{0 => Own#{held := []}}, Entries).
 
 write(Values, #entries{subscription = Subscription, published = Published} = Entries) ->
     Changed = [Entry || {Id, Value} = Entry <- maps:to_list(Values), maps:find(Id, Published) =/= {ok, Value}],

@@ -33,7 +33,7 @@
 -define(RELAPSE_MS, 600000).
 %% No event announces the first persistent map.
 -define(CHECK_MS, 1000).
-%% Not an atom, because an older node that has reached `max_remote_atoms' would refuse the entry.
+%% Not an atom, because a node that has reached `max_remote_atoms' would refuse the entry.
 -define(KEY, <<"disk">>).
 
 %% Times are monotonic milliseconds.
@@ -71,8 +71,7 @@ adjust_status(Status) ->
         false -> Status
     end.
 
-%% @doc Returns the other nodes that cannot confirm a copy of a write to a map. Older versions do not
-%% announce a failing disk.
+%% @doc Returns the other nodes that cannot confirm a copy of a write to a map.
 -spec list_failing(barrel_p2p_map:name()) -> [node()].
 list_failing(Map) ->
     case barrel_p2p_map_sup:is_persistent(Map) of

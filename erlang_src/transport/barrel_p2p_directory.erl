@@ -97,9 +97,8 @@ rows() ->
 %% @doc Returns what {@link barrel_p2p_endpoint:incarnation/0} returns on a member. Unlike the
 %% `incarnation' of its record, this number stays when a running node rejoins its cluster.
 -spec endpoint_incarnation(member()) -> non_neg_integer().
-endpoint_incarnation(#{endpoint_incarnation := Incarnation}) -> Incarnation;
-%% a row of a node up to 0.4.0
-endpoint_incarnation(#{incarnation := Incarnation}) -> Incarnation.
+endpoint_incarnation(#{endpoint_incarnation := Incarnation}) ->
+    Incarnation.
 
 %% @doc Returns a record as the API shows it.
 -spec to_public(member()) -> member().

@@ -15,7 +15,7 @@
 -export([is_voter/1, count/0, all/0, absent/0, revoked/0, absences/0, export/0, to_absence/1]).
 %% Writing
 -export([put/2, delete/1, handle_removal/2, add_revoked/1, mark_absent/0, import/1, add_unknown/1]).
--export([delete_absent/1, unknown/0, find_witness/1]).
+-export([delete_absent/1, find_witness/1]).
 %% Internal
 -export([create_table/0]).
 
@@ -177,11 +177,6 @@ add_absent({Node, _, _, _} = Row) ->
 add_unknown(Node) ->
     ok = add_absent({Node, 0, stamp(), {unknown, stamp()}}),
     notify(true).
-
-%% @doc Returns the absent members whose fate is `unknown'.
--spec unknown() -> [node()].
-unknown() ->
-    [Node || {Node, {unknown, _}} <- absences()].
 
 %% @doc Returns the one of these members that this node has known longest, and the members that have
 %% become absent since. They have left if that member does not count them either.

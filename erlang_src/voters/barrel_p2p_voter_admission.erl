@@ -36,8 +36,7 @@
     phase := phase(),
     absent := [node()],
     recognized := [node()],
-    dropped := [name_hash()],
-    is_older_release := boolean()
+    dropped := [name_hash()]
 }.
 -type view() :: #{
     node := node(),
@@ -134,12 +133,10 @@ dropped(#admission{dropped = Dropped}) ->
 %%% Dropped voters
 %%%===================================================================
 
-%% An older release never announces that it is new.
-track_dropped(#{voters := Voters, peers := Peers} = View, #admission{missing = Before} = Admission) ->
+track_dropped(#{voters := Voters} = View, #admission{missing = Before} = Admission) ->
     Removed = [hash(Node) || Node <- Before, not is_map_key(Node, Voters)],
     All = lists:uniq(Removed ++ Admission#admission.dropped ++ inherit_dropped(View, Admission)),
-    Older = [Node || {Node, #{is_older_release := true}} <- maps:to_list(Peers)],
-    Remaining = All -- lists:map(fun hash/1, Older ++ list_peers([new], View)),
+    Remaining = All -- lists:map(fun hash/1, list_peers([new], View)),
     Admission#admission{
         missing = [Node || {Node, Status} <- maps:to_list(Voters), Status =/= up],
         dropped = lists:sublist(Remaining, ?MAX_NAMES)
@@ -243,7 +240,7 @@ list_peers(Phases, #{peers := Peers}) ->
 %%% The entry in the roster
 %%%===================================================================
 
-%% @doc Returns the keys for the entry of this node. They have no atoms, because an older node that
+%% @doc Returns the keys for the entry of this node. They have no atoms, because a node that
 %% has reached `max_remote_atoms' would refuse the entry.
 -spec encode(admission()) -> #{binary() => [binary()]}.
 encode(#admission{phase = Phase, absent = Absent, recognized = Recognized, dropped = Dropped}) ->
@@ -253,18 +250,17 @@ encode(#admission{phase = Phase, absent = Absent, recognized = Recognized, dropp
 encode_names(Nodes) ->
     barrel_p2p_term:encode(lists:sublist(Nodes, ?MAX_NAMES)).
 
-%% @doc Reads the entry of another node. An older release counts as admitted.
+%% @doc Reads the entry of another node. One with an invalid entry counts as new.
 -spec decode(barrel_p2p_ring_default_entries:entry()) -> announcement().
 decode(#{?KEY := [Phase, Absent, Recognized, Dropped | _]}) ->
     #{
         phase => decode_phase(Phase),
         absent => decode_names(Absent),
         recognized => decode_names(Recognized),
-        dropped => decode_hashes(Dropped),
-        is_older_release => false
+        dropped => decode_hashes(Dropped)
     };
 decode(#{}) ->
-    #{phase => admitted, absent => [], recognized => [], dropped => [], is_older_release => true}.
+    #{phase => new, absent => [], recognized => [], dropped => []}.
 
 decode_phase(<<"admitted">>) -> admitted;
 decode_phase(<<"returning">>) -> returning;

@@ -1,12 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The roster: which nodes take part in coordination, and which of them vote or drain. It also
-%%% passes their versions to {@link barrel_p2p_protocol}.
+%%% @doc The roster: which nodes take part in coordination, and which of them vote or drain.
 %%%
 %%% Reads are ETS lookups in the caller. The lists are empty if the application is not running.
 %%%
-%%% All released versions send these facts in their entry of the default ring, and a space of entries
+%%% Nodes send these facts in their entry of the default ring, and a space of entries
 %%% has one subscriber. So {@link update/1} runs in the process of that ring.
 -module(barrel_p2p_voter_roster).
 
@@ -19,8 +18,6 @@
 %% {participants | grantors | departing | draining | working, [node()]}, the `announcements' of the
 %% others, the `announcement', `admission' and `probation' of this node, and what is derived from that
 -define(TABLE, ?MODULE).
-%% Not an atom, because an older node that has reached `max_remote_atoms' would refuse the entry.
--define(FOLLOWS_HOLDERS, <<"follows_holders">>).
 
 %%%===================================================================
 %%% API
@@ -124,14 +121,12 @@ restore(Voters, Unadmitted, Dropped) ->
 own_facts() ->
     Announcement = barrel_p2p_majority_entry:encode(ets:lookup_element(?TABLE, announcement, 2)),
     Facts = maps:merge(Announcement, barrel_p2p_voter_admission:encode(read_admission())),
-    Facts#{draining => barrel_p2p_lifecycle:is_draining(), ?FOLLOWS_HOLDERS => true}.
+    Facts#{draining => barrel_p2p_lifecycle:is_draining()}.
 
 %% @private Replaces the roster, given the entries of all other nodes.
 -spec update([{node(), barrel_p2p_ring_default_entries:entry()}]) -> ok.
 update(Entries) ->
     Participants = [node() | [Node || {Node, _} <- Entries]],
-    Versions = [{Node, version(Entry)} || {Node, Entry} <- Entries],
-    ok = barrel_p2p_protocol:set_versions(maps:from_list(Versions)),
     Refused = barrel_p2p_voter_admission:refused(update_admission(Entries)),
     true = ets:insert(?TABLE, [
         {refused, Refused},
@@ -142,7 +137,7 @@ update(Entries) ->
         {working, [Node || {Node, #{working := true}} <- Entries]},
         {draining, [Node || {Node, #{draining := true, working := true}} <- Entries]}
     ]),
-    Announcements = [{Node, barrel_p2p_majority_entry:decode(Node, Entry)} || {Node, Entry} <- Entries],
+    Announcements = [{Node, barrel_p2p_majority_entry:decode(Entry)} || {Node, Entry} <- Entries],
     replace(announcements, maps:from_list(Announcements), [barrel_p2p_majority], roster_changed).
 
 update_probation(Refused) ->
@@ -190,14 +185,6 @@ replace(Key, Value, Servers, Request) ->
             true = ets:insert(?TABLE, {Key, Value}),
             lists:foreach(fun(Server) -> gen_server:cast(Server, Request) end, Servers)
     end.
-
-%% Each version has added a key to the entry. Version 1 has no entry.
--spec version(barrel_p2p_ring_default_entries:entry()) -> barrel_p2p_protocol:version().
-version(#{<<"admission">> := _}) -> 6;
-version(#{<<"start">> := _}) -> 5;
-version(#{?FOLLOWS_HOLDERS := true}) -> 4;
-version(#{since := _}) -> 3;
-version(#{}) -> 2.
 
 is_departing(#{draining := true}) -> true;
 is_departing(#{status := Status}) -> Status =:= draining orelse Status =:= left.

@@ -290,12 +290,10 @@ ask_witness(none) ->
     ok;
 ask_witness({Witness, Absent}) ->
     _ = barrel_p2p_spawn:unlinked(fun() ->
-        try barrel_p2p_protocol:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
+        try erpc:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
             %% its application has stopped
-            {ok, []} -> ok;
-            {ok, Counted} -> gen_server:cast(?MODULE, {have_left, Absent -- Counted});
-            %% an older version has only its directory
-            unsupported -> gen_server:cast(?MODULE, {have_left, Absent -- barrel_p2p_remembered:unknown()})
+            [] -> ok;
+            Counted -> gen_server:cast(?MODULE, {have_left, Absent -- Counted})
         catch
             _:_NoAnswer -> ok
         end

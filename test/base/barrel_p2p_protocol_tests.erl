@@ -25,8 +25,7 @@ each_entry_exists_test_() ->
 exists({Module, Function, Arity}) -> barrel_p2p_callback:exists(Module, Function, Arity);
 exists({retired, Function}) -> not exists(Function);
 exists({name, Name}) -> is_pid(whereis(Name)) orelse starts_on_demand(Name);
-exists({name_prefix, Prefix}) -> atom_to_list(barrel_p2p_pg_scope:name(scope)) =:= Prefix ++ "scope";
-exists(Behaviour) -> is_atom(Behaviour).
+exists({name_prefix, Prefix}) -> atom_to_list(barrel_p2p_pg_scope:name(scope)) =:= Prefix ++ "scope".
 
 %% This process runs only on a node with a token.
 starts_on_demand(Name) ->

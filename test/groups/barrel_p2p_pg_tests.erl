@@ -338,10 +338,6 @@ prefer_tree_sends_directly_what_the_tree_does_not_take() ->
     ?assertMatch([ok, busy | _], offer(Large, [ok, busy])),
     ?assertEqual([not_listening], offer(small, [not_listening])),
     ?assertEqual([], offer(<<0:(8 bsl 20)/unit:8>>, [ok])),
-    %% a node without tags is one of 0.1.0
-    report([up(a@h, 1, g)]),
-    await(fun() -> ?PG:which_nodes(s, g) =:= [a@h] end),
-    ?assertEqual([], offer(Large, [ok])),
     ?assertEqual({error, not_started}, ?PG:publish(other, g, news, #{via => prefer_tree})).
 
 %% Publishes while the caller stands in for the tree, whose last answer repeats. Returns the answers that were used.

@@ -76,6 +76,33 @@ a_refusal_from_dns_counts_only_if_it_is_about_this_node_test() ->
     ?assertEqual(joining, read(state)),
     apply_entries(dns_failure({auth, {refused, refused}}), 1).
 
+a_node_neither_leads_nor_works_alone_beside_an_older_node_test() ->
+    start([]),
+    event({remembered, [a@h]}),
+    event({older_node, a@h, stranger}),
+    ?assertEqual([], pass(60000)),
+    ?assertEqual({joining, [a@h]}, {read(state), read(awaited_upgrades)}),
+    apply_entries(event({older_node, a@h, gone}), 1),
+    ?assertEqual(working, sync_maps()).
+
+a_node_that_has_joined_waits_for_older_members_but_not_for_strangers_test() ->
+    start([a@h]),
+    event({older_node, stranger@h, stranger}),
+    event({older_node, member@h, member}),
+    [Request] = [Number || {apply_entries, Number} <- meet(a@h)],
+    event({applied, Request}),
+    ?assertEqual({joining, waiting}, {read(state), read(epoch)}),
+    ?assertEqual([member@h], read(awaited_upgrades)),
+    apply_entries(event({older_node, member@h, gone}), 1),
+    ?assertEqual({working, #{stranger@h => stranger}}, {sync_maps(), read(older_nodes)}).
+
+a_node_keeps_its_work_when_an_older_member_arrives_test() ->
+    start_alone(),
+    ?assertEqual([], event({older_node, a@h, member})),
+    ?assertEqual({true, []}, {read(can_start), read(awaited_upgrades)}),
+    event(restarted),
+    ?assertEqual(#{}, read(older_nodes)).
+
 the_first_contact_that_is_joined_may_be_new_too_test() ->
     start([new@h, old@h, dead@h]),
     [event({dialling, Node, stranger}) || Node <- [new@h, old@h, dead@h]],

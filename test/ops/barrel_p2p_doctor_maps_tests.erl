@@ -39,19 +39,6 @@ a_clock_that_was_ahead_is_named_on_its_node_and_on_the_others_test() ->
         barrel_p2p_doctor_maps:findings(#{m => stats(#{far_ahead => Writers})}),
     ?assertMatch({match, _}, re:run(What, "3600 s, .* a former member, c[^\e]+@host was ahead")).
 
-older_members_are_named_before_a_map_reaches_their_limits_test() ->
-    Older = [{<<"one@host">>, 1}, {<<"two@host">>, 2}],
-    Named = fun(Maps, Counts) ->
-        History = maps:merge(#{older => Older, logs => 0, departed_logs => 0, writer_logs => 0}, Counts),
-        Findings = barrel_p2p_doctor_map_history:findings(#{maps => Maps, histories => [{m, History}]}),
-        [Nodes || #{id := map_history, level := warning, details := #{nodes := Nodes}} <- Findings]
-    end,
-    Both = [[<<"one@host">>, <<"two@host">>]],
-    ?assertEqual([], Named(819, #{logs => 12799, departed_logs => 3276, writer_logs => 12})),
-    ?assertEqual([[<<"one@host">>]], Named(1, #{writer_logs => 411})),
-    ?assertEqual(Both, Named(820, #{})),
-    [?assertEqual(Both, Named(1, Counts)) || Counts <- [#{logs => 12800}, #{departed_logs => 3277}, #{writer_logs => 412}]].
-
 every_limit_that_keeps_entries_from_a_node_is_an_error_test() ->
     Facts = [{m, Limit} || Limit <- [full, logs, clock_ahead, registry]],
     ?assertEqual(

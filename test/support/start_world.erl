@@ -137,7 +137,7 @@ run(Ms, #world{now = Now, queue = Queue} = World) ->
     end.
 
 deliver({entry, From, Name, Run, Entry}, Id, #vm{peers = Peers}, World) ->
-    Peer = {Name, Run, barrel_p2p_majority_entry:decode(peer@host, Entry)},
+    Peer = {Name, Run, barrel_p2p_majority_entry:decode(Entry)},
     Known = majority(Id, check, set_vm(Id, #vm.peers, Peers#{From => Peer}, World)),
     case Peers of
         #{From := _} -> Known;

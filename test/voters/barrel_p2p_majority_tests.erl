@@ -104,7 +104,7 @@ an_invalid_announcement_counts_as_joining_test() ->
         1, [], [<<"later">>], [<<"leaving">>, <<255>>], [<<"working">>, <<"d">>, <<"last">>, #{1 => 2}],
         [<<"waiting">>, <<"d">>, <<"last">>, 1, false, false, 0, #{}, [<<"a">> | b], <<>>]
     ],
-    Decoded = [barrel_p2p_majority_entry:decode(a@h, #{<<"start">> => Value}) || Value <- Invalid],
+    Decoded = [barrel_p2p_majority_entry:decode(#{<<"start">> => Value}) || Value <- Invalid],
     ?assertEqual([#{phase => joining}], lists:usort(Decoded)).
 
 %%%===================================================================

@@ -98,12 +98,6 @@ dropped_voters_wait_until_each_reachable_voter_has_seen_them_test() ->
     Nodes = lists:foldl(Update, maps:merge(Majority, Dropped), lists:seq(1, 5)),
     ?assertEqual([[d, e]], refused(maps:remove(a, Nodes))).
 
-a_dropped_voter_of_an_older_release_counts_when_it_returns_test() ->
-    {#{a := A}, _Dropped} = drop([a], [b]),
-    View = view(a, #{}, #{b => up}),
-    Updated = update(View#{peers := #{b => decode(#{})}}, A),
-    ?assertEqual([[]], refused(#{a => Updated})).
-
 sides_that_have_dropped_each_other_count_again_test() ->
     {Majority, Dropped} = drop([a, b, c], [d, e]),
     Healed = settle(maps:merge(Majority, settle(Dropped, #{})), #{}),

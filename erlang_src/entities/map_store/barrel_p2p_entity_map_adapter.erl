@@ -10,7 +10,7 @@
 
 %% Callbacks
 -export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
--export([sync/2, handle_partition_message/3, handle_rival/1, send_when_movable/3]).
+-export([sync/2, handle_partition_message/3, handle_rival/1]).
 -export([is_outage/1, find_remedy/1, list_losses/2]).
 
 -type store() :: barrel_p2p_entity:store().
@@ -116,10 +116,6 @@ handle_partition_message(_Message, _Running, _Spec) ->
 handle_rival(Spec) ->
     ok = barrel_p2p_entity_map_index:prepare(Spec),
     ignore.
-
--spec send_when_movable(pid(), term(), spec()) -> ok.
-send_when_movable(Pid, Message, Spec) ->
-    barrel_p2p_entity_map_history:send_when_merged(Pid, Message, Spec).
 
 -spec is_outage(term()) -> false.
 is_outage(_Cause) ->

@@ -24,7 +24,7 @@ read_resolved(#{name := Name} = Shared, Key) ->
     end.
 
 %% @doc After the end of a history, makes losses of the versions that its fate has hidden. Any node may
-%% do that. The node of the key may run 0.3.0, which knows no fates.
+%% do that.
 -spec drop_other_histories(barrel_p2p_entity_spec:spec(), key()) -> ok | {error, term()}.
 drop_other_histories(Spec, Key) ->
     case {has_merge(Spec), barrel_p2p_entity_map_entries:read(Spec, Key)} of

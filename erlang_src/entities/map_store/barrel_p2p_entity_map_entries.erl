@@ -205,7 +205,7 @@ write_options(Map) ->
 %%% Keys of the map
 %%%===================================================================
 
-%% The tags are no atoms, which could exceed `max_remote_atoms' on an older node.
+%% The tags are no atoms, which could exceed `max_remote_atoms' on another node.
 map_key(Key, {Fence, {state, _}}) -> {Key, Fence};
 map_key(Key, {Fence, {deleted, _}}) -> {<<"deleted">>, Key, Fence}.
 

@@ -10,7 +10,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, begin_serving/1, notify/1, merge_again/2, send_when_merged/3, write_stamp/1]).
+-export([start_link/1, begin_serving/1, notify/1, merge_again/2, write_stamp/1]).
 %% API: in the caller
 -export([own/1, sort/2, select/2, is_disputed/2, list_fates/1, of_entry/1]).
 %% gen_server
@@ -27,10 +27,9 @@
     is_wanted = false :: boolean(),
     %% the histories whose end this process awaits
     open = [] :: [history()],
-    %% the running merge, the histories for the next one, and the callers that wait for both
+    %% the running merge, and the histories for the next one
     merge :: reference() | undefined,
     unmerged = [] :: [history()],
-    waiting = [] :: [gen_server:from()],
     %% the surveys since the last change of the map's histories, and the time of the next
     surveys = 0 :: non_neg_integer(),
     survey_at :: integer(),
@@ -40,7 +39,6 @@
 -define(TAG, <<"history">>).
 -define(CHECK_MS, 1000).
 -define(BACKOFF, {500, 30000}).
--define(MERGE_MS, 10000).
 -define(STAMP_MS, 10000).
 %% The records of members that have worked may arrive this much after their entries.
 -define(CONFIRM_MS, 500).
@@ -67,17 +65,6 @@ notify(Spec) ->
 -spec merge_again(history(), spec()) -> ok.
 merge_again(History, Spec) ->
     gen_server:cast(barrel_p2p_entity_spec:fetch(?MODULE, Spec), {merge, History}).
-
-%% @doc Sends a message when no merge is running, or after ten seconds. Until then a successor of 0.3.0
-%% would read stale entries.
--spec send_when_merged(pid(), Message :: term(), spec()) -> ok.
-send_when_merged(Pid, Message, Spec) ->
-    Await = fun() -> gen_server:call(barrel_p2p_entity_spec:fetch(?MODULE, Spec), await_merge, ?MERGE_MS) end,
-    _ = barrel_p2p_spawn:unlinked(fun() ->
-        ok = barrel_p2p_entity_map_survey:attempt(Await, ok),
-        Pid ! Message
-    end),
-    ok.
 
 %% @doc Records on disk that this node serves the map, if it does. Runs in the caller.
 -spec write_stamp(spec()) -> ok.
@@ -145,7 +132,7 @@ list_fates(#{store := {map, Map}} = Spec) ->
 of_entry({?TAG, Begin, _Fate}) when is_integer(Begin), Begin > 0 -> {ok, Begin};
 of_entry(_Other) -> error.
 
-%% An atom could exceed `max_remote_atoms' on an older node.
+%% An atom could exceed `max_remote_atoms' on another node.
 to_entry(Begin, Fate) ->
     {?TAG, Begin, atom_to_binary(Fate)}.
 
@@ -167,10 +154,7 @@ init(#{store := {map, Map}} = Spec) ->
     _ = barrel_p2p_routine:send_within(?STAMP_MS, write_stamp),
     {ok, #state{spec = Spec, map = Map, survey_at = barrel_p2p_time:now_ms()}}.
 
--spec handle_call(check | await_merge, gen_server:from(), #state{}) ->
-    {reply, ok, #state{}} | {noreply, #state{}}.
-handle_call(await_merge, From, #state{waiting = Waiting} = State) ->
-    {noreply, start_merge([], State#state{waiting = [From | Waiting]})};
+-spec handle_call(check, gen_server:from(), #state{}) -> {reply, ok, #state{}}.
 handle_call(check, _From, State) ->
     {reply, ok, check(State)}.
 
@@ -320,8 +304,7 @@ record_fate(Begin, Fate, Map) ->
 start_merge([_ | _] = Ended, #state{unmerged = Unmerged} = State) ->
     start_merge([], State#state{unmerged = lists:usort(Ended ++ Unmerged)});
 start_merge([], #state{merge = undefined, unmerged = []} = State) ->
-    lists:foreach(fun(From) -> gen_server:reply(From, ok) end, State#state.waiting),
-    State#state{waiting = []};
+    State;
 start_merge([], #state{spec = Spec, merge = undefined, unmerged = Ended} = State) ->
     Merge = fun() -> merge(Ended, Spec) end,
     {_, Monitor} = barrel_p2p_spawn:with_options(
@@ -341,7 +324,7 @@ merge(Ended, #{store := {map, Map}} = Spec) ->
     ],
     lists:foreach(fun(Key) -> merge_key(Key, select(Key, Spec), Spec) end, Keys).
 
-%% A node of 0.3.0 reads the highest fence, and no negative one. The writes give it the same state.
+%% After a downgrade, 0.3.0 reads the highest fence, and no negative one. The writes give it the same state.
 merge_key(Key, [Initial], #{store := {map, Map}}) when Initial < 0 ->
     case {find_fate(-Initial, Map), barrel_p2p_map:get(Map, {Key, Initial})} of
         {kept, {ok, Saved}} -> barrel_p2p_map:put(Map, {Key, 0}, Saved);

@@ -32,28 +32,10 @@ replicas(Map) ->
 -spec ask([node()], barrel_p2p_map:name()) -> [{node(), answer() | unknown}].
 ask(Nodes, Map) ->
     Results = barrel_p2p_protocol:multicall(Nodes, ?MODULE, describe, [Map], ?REPLY_MS),
-    [{Node, read_result(Result, Node, Map)} || {Node, Result} <- Results].
+    [{Node, read_result(Result)} || {Node, Result} <- Results].
 
-read_result({ok, Answer}, _Node, _Map) -> Answer;
-read_result(unsupported, Node, Map) -> ask_older(Node, Map);
-read_result(_Failure, _Node, _Map) -> unknown.
-
-%% A node of 0.3.0 never gives up a map, so its claim counts as the oldest. Earlier ones have no entities.
-ask_older(Node, Map) ->
-    try
-        case barrel_p2p_protocol:call(Node, barrel_p2p_entity_stats, specs, [], ?REPLY_MS) of
-            {ok, Specs} -> describe_older(select_spec(Map, Specs), Node);
-            unsupported -> ?UNUSED
-        end
-    catch
-        error:_NoAnswer -> unknown
-    end.
-
-describe_older({value, #{name := Name, started_at := StartedAt}}, Node) ->
-    Ms = erpc:call(Node, os, system_time, [millisecond], ?REPLY_MS) - StartedAt,
-    maps:merge(?UNUSED, #{user => {Name, {granted, 0}}, serves => {established, Ms div 1000}});
-describe_older(false, _Node) ->
-    ?UNUSED.
+read_result({ok, Answer}) -> Answer;
+read_result(_Failure) -> unknown.
 
 %% @private Returns the answer of this node.
 -spec describe(barrel_p2p_map:name()) -> answer().
@@ -87,9 +69,7 @@ describe_service(none, _Spec) ->
 %% @doc Returns the entities of this node that have a map as their store.
 -spec find_spec(barrel_p2p_map:name()) -> {value, barrel_p2p_entity_spec:spec()} | false.
 find_spec(Map) ->
-    select_spec(Map, barrel_p2p_entity_stats:specs()).
-
-select_spec(Map, Specs) ->
+    Specs = barrel_p2p_entity_stats:specs(),
     lists:search(fun(#{store := Store}) -> Store =:= {map, Map} end, Specs).
 
 %% @doc Returns `Default' if `Step' finds the application stopped or the map closed. Entities outlast both.

@@ -6,7 +6,7 @@
 -module(barrel_p2p_raft_query).
 
 %% API
--export([send/4, select/2]).
+-export([send/4]).
 %% Called by other nodes
 -export([run/4]).
 
@@ -20,18 +20,16 @@
 %% A reply ends with the state that reaches this size.
 -define(REPLY_BYTES, (1 bsl 20)).
 
-%% @doc Returns the answers to the first reads, at least one. `unsupported' comes from an older leader.
--spec send(name(), route(), [read(), ...], timeout()) -> {ok, [answer()] | unsupported} | {error, term()}.
+%% @doc Returns the answers to the first reads, at least one.
+-spec send(name(), route(), [read(), ...], timeout()) -> {ok, [answer()]} | {error, term()}.
 send(Name, {{_, Node}, _Term} = Route, Reads, Timeout) ->
-    try barrel_p2p_protocol:call(Node, ?MODULE, run, [Name, Route, Reads, Timeout], Timeout) of
-        {ok, Result} -> Result;
-        unsupported -> {ok, unsupported}
+    try
+        erpc:call(Node, ?MODULE, run, [Name, Route, Reads, Timeout], Timeout)
     catch
         _:Reason -> {error, Reason}
     end.
 
-%% @doc Returns what a read needs of a row.
--spec select(load | version, barrel_p2p_raft_machine:loaded()) -> answer().
+%% Returns what a read needs of a row.
 select(load, Loaded) -> Loaded;
 select(version, {ok, _Saved, Version}) -> {ok, Version};
 select(version, not_found) -> {ok, undefined}.

@@ -38,18 +38,10 @@ start_link(Name) ->
     barrel_p2p_raft_query:answer() | {error, barrel_p2p_raft:reason()}.
 read(Name, Read) ->
     Deadline = barrel_p2p_raft_client:deadline(),
-    try gen_server:call(barrel_p2p_raft_local:get(Name, reader), {read, Read, Deadline}, infinity) of
-        unsupported -> read_through_log(Name, Read, Deadline);
-        Answer -> Answer
+    try
+        gen_server:call(barrel_p2p_raft_local:get(Name, reader), {read, Read, Deadline}, infinity)
     catch
         exit:_ -> {error, {not_started, Name}}
-    end.
-
-%% An older leader has only the command.
-read_through_log(Name, {Part, Table, Key}, Deadline) ->
-    case barrel_p2p_raft_client:request(Name, {load, Table, Key}, Deadline) of
-        {ok, Loaded} -> barrel_p2p_raft_query:select(Part, Loaded);
-        {error, _} = Error -> Error
     end.
 
 %%%===================================================================
@@ -119,7 +111,6 @@ send_batch([#waiter{deadline = Earliest} | _] = Batch, #state{name = Name} = Sta
     Reads = [Read || #waiter{read = Read} <- Batch],
     Result = barrel_p2p_raft_client:request(Name, {read, Reads}, Earliest),
     case {Result, barrel_p2p_time:time_left(Earliest)} of
-        {{ok, unsupported}, _} -> reply(Batch, [unsupported || _ <- Batch], State);
         {{ok, Answers}, _} -> reply(Batch, Answers, State#state{reason = timeout});
         {{error, timeout}, 0} -> reply(Batch, [], State);
         {{error, Reason}, 0} -> reply(Batch, [], State#state{reason = Reason});

@@ -39,6 +39,7 @@ subjects() ->
     [
         barrel_p2p_doctor_token,
         barrel_p2p_doctor_cluster,
+        barrel_p2p_doctor_older,
         barrel_p2p_unused_data,
         barrel_p2p_doctor_settings,
         barrel_p2p_doctor_machine,
@@ -53,7 +54,6 @@ subjects() ->
         barrel_p2p_doctor_map_file,
         barrel_p2p_doctor_maps,
         barrel_p2p_doctor_map_limits,
-        barrel_p2p_doctor_map_history,
         barrel_p2p_doctor_terms,
         barrel_p2p_doctor_names,
         barrel_p2p_doctor_groups,
@@ -77,11 +77,10 @@ subjects() ->
 facts() ->
     add_node_facts(collect(subjects(), ?SUBJECTS_MS)).
 
-%% @doc Like {@link facts/0}, but suits polling: it sends nothing to other nodes, rewrites no file and
-%% scans no map.
+%% @doc Like {@link facts/0}, but suits polling: it sends nothing to other nodes, and rewrites no file.
 -spec local_facts() -> facts().
 local_facts() ->
-    Skipped = [barrel_p2p_doctor_neighbours, barrel_p2p_doctor_files, barrel_p2p_doctor_map_history],
+    Skipped = [barrel_p2p_doctor_neighbours, barrel_p2p_doctor_files],
     Readers = [{Subject, local_reader(Subject)} || Subject <- subjects() -- Skipped],
     add_node_facts(run_readers(Readers, ?SUBJECTS_MS)).
 

@@ -60,14 +60,16 @@ causes(entity_store_fails) -> [raft_unavailable, raft_not_started, map_file, map
 causes(Id) when Id =:= raft_unavailable; Id =:= raft_server_unhealthy -> [members_unreachable];
 causes(raft_no_spare) -> [raft_server_unhealthy, raft_local_failed, members_unreachable];
 causes(Id) when Id =:= too_few_members; Id =:= mesh_incomplete -> [members_unreachable, alone];
+causes(Id) when Id =:= start_awaits_majority; Id =:= work_waits; Id =:= connected_not_joined -> [older_nodes];
 causes(work_refused) -> [token_revoked, token_expired, contact_refused];
 causes(Id) when Id =:= restart_needs_absent; Id =:= states_lost -> [members_unreachable];
-causes(alone) -> [contact_refused, contact_unreachable, dns_empty, dns_failed, split];
-causes(contact_refused) -> [token_revoked, token_expired, token_refused, trust_store_unreadable];
+causes(alone) -> [older_nodes, contact_refused, contact_unreachable, dns_empty, dns_failed, split];
+causes(contact_refused) ->
+    [older_nodes, token_revoked, token_expired, token_refused, trust_store_unreadable];
 causes(contact_unreachable) -> [endpoint_closed, members_unreachable];
 causes(Id) when Id =:= dns_failed; Id =:= dns_empty -> [members_unreachable];
 causes(Id) when Id =:= neighbour_silent; Id =:= links_lost -> [unreachable, members_unreachable];
-causes(members_unreachable) -> [endpoint_closed, token_revoked, token_expired];
+causes(members_unreachable) -> [endpoint_closed, token_revoked, token_expired, older_nodes];
 causes(Id) when Id =:= unreachable; Id =:= address_dead -> [endpoint_closed];
 causes(map_divergent) -> [map_incomplete, map_clock_ahead];
 causes(map_future_entries) -> [own_clock_skew, clock_skew];
@@ -77,10 +79,12 @@ causes(endpoint_closed) -> [configuration_invalid, name_taken];
 causes(_Id) -> [].
 
 waits() ->
-    [too_few_members, work_refused, work_awaits_renewal, start_awaits_majority, work_waits].
+    [too_few_members, work_refused, work_awaits_renewal, start_awaits_majority, work_waits, older_nodes].
 
 explains(#{id := members_unreachable} = Absence, Finding) ->
     is_due_to_absence(Finding, Absence);
+explains(#{id := older_nodes, details := #{nodes := Older}}, Finding) ->
+    is_due_to_older(Finding, Older);
 explains(#{id := entity_store_fails}, #{what := What}) ->
     binary:match(What, [<<"load_failed">>, <<"save_failed">>]) =/= nomatch;
 explains(#{id := map_file}, #{id := entity_store_fails, details := Store}) ->
@@ -92,6 +96,15 @@ explains(_OfRaft, #{id := entity_store_fails, details := Store}) ->
 explains(#{details := OfCause}, #{details := Details}) ->
     Common = maps:intersect(OfCause, maps:with([group, queue, map], Details)),
     maps:with(maps:keys(Common), OfCause) =:= Common.
+
+is_due_to_older(#{id := contact_refused, details := Details}, _Older) ->
+    is_map_key(older_release, Details);
+is_due_to_older(#{id := Id, details := #{nodes := Nodes}}, Older) when
+    Id =:= members_unreachable; Id =:= connected_not_joined
+->
+    Nodes -- Older =:= [];
+is_due_to_older(_Finding, _Older) ->
+    true.
 
 %% The findings about contacts are warnings only on a node that reaches no member at all.
 is_due_to_absence(#{id := Id, level := warning}, _Absence) when

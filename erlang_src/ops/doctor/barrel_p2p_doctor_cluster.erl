@@ -38,7 +38,7 @@ findings(#{names := Members, disk := Disk}) ->
 
 names([Name], [_ | _] = Unnamed) ->
     What = ["these members do not have the name ", Name, " of the cluster: ", list_nodes(Unnamed)],
-    Remedy = ["give them tokens with --cluster ", Name, ", and upgrade those before version 0.3.0"],
+    Remedy = ["give them tokens with --cluster ", Name],
     [barrel_p2p_finding:new(cluster_name_missing, notice, What, Remedy, #{nodes => Unnamed})];
 names([_, _ | _] = Names, Unnamed) ->
     What = ["members of different clusters share their data: ", lists:join(", ", Names)],

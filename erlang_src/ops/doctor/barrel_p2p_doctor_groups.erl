@@ -19,15 +19,11 @@
     %% the entries of all nodes; a service that several nodes have counts once
     total := non_neg_integer(),
     max_names := pos_integer(),
-    %% the members of version 0.1.0
-    released := [node()],
     %% memberships of other nodes that exceed the atom budget
     hidden := [{barrel_p2p_pg:scope(), pos_integer()}],
     max_remote_atoms := non_neg_integer()
 }.
 
-%% The limit for the services and memberships of one node, while a node of 0.1.0 is a member.
--define(RELEASED_ENTRIES, 65536).
 -define(WARN_PERCENT, 90).
 
 -spec facts() -> facts().
@@ -39,7 +35,6 @@ facts() ->
         unpublished => Unpublished,
         total => maps:get(names, barrel_p2p_services:stats()) + barrel_p2p_entries_table:count() + Own,
         max_names => barrel_p2p_config:get(max_names),
-        released => [Node || Node <- barrel_p2p_gossip:members(), barrel_p2p_member_tags:lookup(Node) =:= #{}],
         hidden => [{Scope, Hidden} || {Scope, #{hidden := Hidden}} <- barrel_p2p_pg_scope:running(), Hidden > 0],
         max_remote_atoms => barrel_p2p_config:get(max_remote_atoms)
     }.
@@ -57,22 +52,6 @@ room(#{unpublished := Unpublished}) when Unpublished > 0 ->
             io_lib:format("other nodes do not see ~b services, memberships or candidacies of this node, because the registry is full", [Unpublished]),
             "let processes leave groups or unregister services; they appear within seconds when there is room",
             #{unpublished => Unpublished}
-        )
-    ];
-room(#{memberships := Memberships, services := Services, released := [Member | _]}) when
-    (Memberships + Services) * 100 >= ?RELEASED_ENTRIES * ?WARN_PERCENT
-->
-    [
-        barrel_p2p_finding:new(
-            memberships_near_limit,
-            warning,
-            io_lib:format(
-                "this node has ~b memberships of groups and ~b services; beyond ~b together, joins and registrations fail "
-                "and ~ts does not see all of them, because it runs version 0.1.0",
-                [Memberships, Services, ?RELEASED_ENTRIES, Member]
-            ),
-            "upgrade the members of that version, or spread the processes over more nodes",
-            #{memberships => Memberships, services => Services}
         )
     ];
 room(#{memberships := Memberships, services := Services, total := Total, max_names := Max}) when Total * 100 >= Max * ?WARN_PERCENT ->

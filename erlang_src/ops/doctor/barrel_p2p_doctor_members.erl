@@ -238,7 +238,10 @@ not_joined(Contact, Reason, {Cause, Remedy}, Others) ->
             _ -> {contact_unreachable, level(Others)}
         end,
     What = io_lib:format("the contact ~ts is not joined: ~ts", [Contact, Cause]),
-    barrel_p2p_finding:new(Id, Level, What, Remedy, #{contact => Contact}).
+    barrel_p2p_finding:new(Id, Level, What, Remedy, contact_details(Contact, Reason)).
+
+contact_details(Contact, {auth, older_release}) -> #{contact => Contact, older_release => true};
+contact_details(Contact, _Reason) -> #{contact => Contact}.
 
 %% An unreachable contact may just be restarting, which needs no action while this node has other members.
 level(0) -> warning;

@@ -47,16 +47,8 @@ local_facts() ->
 
 %% A shell without the application, and a node that is joining or has left, are no finding.
 unjoined(Nodes) ->
-    Answers = ask(Nodes, barrel_p2p_lifecycle, has_joined),
-    %% nodes before 0.4.0 have another function
-    Older = [Node || {Node, unsupported} <- Answers],
-    Joined =
-        [Node || {Node, {ok, true}} <- Answers] ++
-            [Node || {Node, {ok, joined}} <- ask(Older, barrel_p2p_join_status, status)],
-    [Node || Node <- Joined, not barrel_p2p_directory:is_member(Node)].
-
-ask(Nodes, Module, Function) ->
-    barrel_p2p_protocol:multicall(Nodes, Module, Function, [], ?CALL_TIMEOUT_MS).
+    Answers = barrel_p2p_protocol:multicall(Nodes, barrel_p2p_lifecycle, has_joined, [], ?CALL_TIMEOUT_MS),
+    [Node || {Node, {ok, true}} <- Answers, not barrel_p2p_directory:is_member(Node)].
 
 missing(false) ->
     [];
@@ -70,7 +62,7 @@ missing(true) ->
             [Node || Node <- First, lists:member(Node, Now)]
     end.
 
-%% @private Returns a neighbour's `connect_all'. An older version may lack the function.
+%% @private Returns a neighbour's `connect_all'.
 -spec query_neighbour(node()) -> {ok, boolean()} | unknown.
 query_neighbour(Node) ->
     try

@@ -91,7 +91,7 @@ stuck_moves(Step, Children) ->
 explain_step(stopping) ->
     {"they are busy or do not stop", "wait, or see what those children are doing; a stop of the node may lose their states"};
 explain_step(too_large) ->
-    {"their states exceed 256 MiB, or 4 MiB for a node of 0.2.0", "make the states smaller or upgrade that node, then drain"};
+    {"their states exceed 256 MiB", "make the states smaller, then drain"};
 explain_step(no_successor) ->
     {"no other node can take their states", "start or undrain a node that runs these children"};
 explain_step(no_channel) ->

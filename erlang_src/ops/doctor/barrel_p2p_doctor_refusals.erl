@@ -41,7 +41,7 @@ finding(own_name) ->
         services_refused,
         warning,
         "a service of this node was refused, because the registry is full",
-        "raise max_names on all nodes, use smaller metas, and upgrade members of 0.1.0",
+        "raise max_names on all nodes, or use smaller metas",
         #{}
     );
 finding(remote_names) ->

@@ -36,8 +36,7 @@
     timer :: {At :: integer(), reference()} | undefined,
     %% while the node waits: when the wait is next examined, and what was last logged
     examine_at :: integer() | undefined,
-    logged :: {wait(), At :: integer()} | undefined,
-    without_roster = [] :: barrel_p2p_majority_view:without_roster()
+    logged :: {wait(), At :: integer()} | undefined
 }).
 
 %% No event reports a round of DNS, moved data, or a member without an entry.
@@ -141,7 +140,7 @@ handle_call(force, _From, #state{machine = Machine} = State) ->
 handle_call(absent, _From, #state{machine = undefined} = State) ->
     {reply, {spare, []}, State};
 handle_call(absent, _From, #state{machine = Machine} = State) ->
-    View = read_view(State),
+    View = barrel_p2p_majority_view:read(),
     Names = barrel_p2p_majority_machine:absent(View, Machine),
     case Names =:= [] orelse barrel_p2p_majority_machine:has_majority(View, Machine) of
         true -> {reply, {spare, Names}, State};
@@ -161,8 +160,6 @@ handle_cast(roster_changed, State) ->
     {noreply, check_within(2 * barrel_p2p_directory:size(), State)};
 handle_cast({gone, _Name} = Event, State) ->
     {noreply, handle_event(Event, State)};
-handle_cast({without_roster, [_ | _] = Members}, State) ->
-    {noreply, handle_event(check, State#state{without_roster = Members})};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -188,7 +185,7 @@ handle_event(Event, #state{machine = undefined} = State) ->
         {not_yet, _Dir} -> check_within(?WAITING_MS, State)
     end;
 handle_event(Event, #state{machine = Before} = State) ->
-    {Now, View} = {barrel_p2p_time:now_ms(), read_view(State)},
+    {Now, View} = {barrel_p2p_time:now_ms(), barrel_p2p_majority_view:read()},
     {Effects, Machine} = barrel_p2p_majority_machine:handle_event(Now, Event, View, Before),
     Next = lists:foldl(fun perform/2, State#state{machine = Machine}, Effects),
     IsSettled = Next#state.unwritten =:= undefined andalso barrel_p2p_majority_machine:absent(View, Machine) =:= [],
@@ -197,9 +194,6 @@ handle_event(Event, #state{machine = Before} = State) ->
         #{} when IsSettled -> end_wait(View, Next);
         #{} -> check_within(?WORKING_MS, end_wait(View, Next))
     end.
-
-read_view(#state{without_roster = WithoutRoster}) ->
-    barrel_p2p_majority_view:read(WithoutRoster).
 
 perform({store, Memory}, State) ->
     write(Memory, State);
@@ -295,9 +289,6 @@ learn_maps(_FirstOrForced, _Nodes) -> ok.
 examine_wait(Now, #state{examine_at = undefined} = State) ->
     State#state{examine_at = Now + ?EXAMINE_MS};
 examine_wait(Now, #state{examine_at = At} = State) when Now >= At ->
-    _ = barrel_p2p_spawn:unlinked(fun() ->
-        gen_server:cast(?MODULE, {without_roster, barrel_p2p_majority_view:find_without_roster()})
-    end),
     log_wait(holds_up(), Now, State#state{examine_at = Now + ?EXAMINE_MS});
 examine_wait(_Now, State) ->
     State.

@@ -3,12 +3,12 @@
 %%%
 %%% @doc The <em>announcement</em> of a node: what other nodes need for `{min_members, majority}'. Pure.
 %%%
-%%% It travels in the node's entry of the roster. It has no atoms there, because an older node that has
+%%% It travels in the node's entry of the roster. It has no atoms there, because a node that has
 %%% reached `max_remote_atoms' would refuse the entry. docs/reference/wire.md has the format.
 -module(barrel_p2p_majority_entry).
 
 %% API
--export([encode/1, decode/2]).
+-export([encode/1, decode/1]).
 
 -export_type([announcement/0, phase/0]).
 
@@ -52,24 +52,15 @@ to_list(#{phase := waiting, disk := Disk, kind := Kind} = Announcement) ->
     [<<"waiting">>, Disk, atom_to_binary(Kind) | [map_get(Key, Announcement) || Key <- Keys]].
 
 %% @doc Reads the entry of another node. One with an invalid announcement counts as `joining'.
--spec decode(node(), barrel_p2p_ring_default_entries:entry()) -> announcement().
-decode(_Node, #{?KEY := List}) ->
+-spec decode(barrel_p2p_ring_default_entries:entry()) -> announcement().
+decode(#{?KEY := List}) ->
     try
         from_list(List)
     catch
         error:_Invalid -> #{phase => joining}
     end;
-decode(Node, Released) ->
-    case released_phase(Released) of
-        joining -> #{phase => joining};
-        Phase -> #{phase => Phase, disk => atom_to_binary(Node)}
-    end.
-
-released_phase(#{status := left}) -> leaving;
-released_phase(#{working := true}) -> working;
-released_phase(#{working := false}) -> joining;
-released_phase(#{status := Status}) when Status =:= active; Status =:= draining -> working;
-released_phase(#{}) -> joining.
+decode(#{}) ->
+    #{phase => joining}.
 
 from_list([<<"joining">> | _]) ->
     #{phase => joining};

@@ -114,7 +114,6 @@ unconfirmed(_Disk, #{is_voter := false}) ->
     [];
 unconfirmed(Disk, #{peers := Peers}) ->
     Sponsors = sponsors(Peers),
-    %% a node before 0.4.0 announces no `stored'
     [Name || {Name, #{stored := Stored}} <- maps:to_list(Sponsors), not is_map_key(Disk, Stored)].
 
 decide_first(Own, #{name := Name, peers := Peers} = View) ->

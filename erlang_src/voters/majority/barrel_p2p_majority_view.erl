@@ -5,23 +5,14 @@
 -module(barrel_p2p_majority_view).
 
 %% API
--export([read/1, find_without_roster/0]).
-
--export_type([without_roster/0]).
-
-%% Members whose version has no coordination. They work from their start, and announce nothing.
--type without_roster() :: [{node(), Incarnation :: non_neg_integer()}].
-
--define(REPLY_MS, 5000).
-%% One working voter is enough.
--define(MAX_ASKED, 3).
+-export([read/0]).
 
 %% @doc Returns the view of this node.
--spec read(without_roster()) -> barrel_p2p_majority_rule:view().
-read(WithoutRoster) ->
+-spec read() -> barrel_p2p_majority_rule:view().
+read() ->
     Status = barrel_p2p_lifecycle:start_status(),
     Announcements = barrel_p2p_voter_roster:announcements(),
-    Peers = [to_peer(Member, Announcements, WithoutRoster) || Member <- members()],
+    Peers = [to_peer(Member, Announcements) || Member <- members()],
     View = #{
         name => atom_to_binary(node()),
         is_voter => barrel_p2p_remembered:is_voter(node()),
@@ -38,28 +29,12 @@ read(WithoutRoster) ->
             View
     end.
 
-%% @doc Asks some members that have no entry in the roster whether their version has one. Blocks.
--spec find_without_roster() -> without_roster().
-find_without_roster() ->
-    Announcements = barrel_p2p_voter_roster:announcements(),
-    Silent = [
-        Member
-     || {Node, _} = Member <- members(), not is_map_key(Node, Announcements), barrel_p2p_remembered:is_voter(Node)
-    ],
-    Asked = lists:sublist(Silent, ?MAX_ASKED),
-    Replies = barrel_p2p_protocol:multicall([Node || {Node, _} <- Asked], barrel_p2p_shard, info, [], ?REPLY_MS),
-    [Member || {Member, {_Node, unsupported}} <- lists:zip(Asked, Replies)].
-
 members() ->
     [{Node, Incarnation} || {Node, #{status := up, incarnation := Incarnation}} <- barrel_p2p_directory:rows()].
 
-to_peer({Node, Incarnation} = Member, Announcements, WithoutRoster) ->
+to_peer({Node, Incarnation}, Announcements) ->
     Name = atom_to_binary(Node),
-    Announcement =
-        case lists:member(Member, WithoutRoster) of
-            true -> #{phase => working, disk => Name};
-            false -> maps:get(Node, Announcements, #{phase => joining})
-        end,
+    Announcement = maps:get(Node, Announcements, #{phase => joining}),
     {Name, Announcement#{is_voter => barrel_p2p_remembered:is_voter(Node), incarnation => Incarnation}}.
 
 %%%===================================================================

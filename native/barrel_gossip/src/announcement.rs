@@ -94,7 +94,8 @@ pub struct Announcement {
     pub outside: Option<SocketAddr>,
     /// The Erlang node is hidden: others do not connect to it by themselves.
     pub hidden: bool,
-    /// It stays when a running node rejoins with a new incarnation. Nodes up to 0.4.0 announce none.
+    /// It stays when a running node rejoins with a new incarnation. Nodes up to 0.4.0 announce none,
+    /// by which `barrel_node` recognizes them.
     pub endpoint_incarnation: Option<u64>,
 }
 

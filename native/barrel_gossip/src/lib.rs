@@ -42,8 +42,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_node::{
-    BatchOutcome, DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Goal, Link, MapConfig,
-    MapHistory, Node, NodeId, Now, Pair, Progress, Request, Saved, Topic, WriteError,
+    BatchOutcome, DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Goal, Link, MapConfig, Node,
+    NodeId, Now, Pair, Progress, Request, Saved, Topic, WriteError,
 };
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::identity::name::{NodeName, PeerName};
@@ -231,8 +231,6 @@ pub enum Notification {
 pub enum Answer {
     /// The encoded mark of each open map.
     Marks(Vec<(Topic, Vec<u8>)>),
-    /// The history of each map that a member of an older version replicates.
-    Histories(Vec<(Topic, MapHistory)>),
     /// The state of a goal.
     Progress(Progress),
     /// The names of nodes.

@@ -11,7 +11,7 @@
 //! 3. Otherwise the holder keeps it.
 //!
 //! The node that applies rule 2 broadcasts [`Status::Left`] on the holder's behalf, so that one
-//! decision reaches all members, including those that run an older version.
+//! decision reaches all members.
 //!
 //! The holder may be alive on the other side of a partition. It then receives that claim when the
 //! partition heals, and two live nodes have the same name. If keys are not checked
@@ -46,7 +46,7 @@ const REDIAL_INTERVAL: Duration = Duration::from_secs(60);
 /// first failed dial decides for all of them.
 const DIAL_SPREAD: Duration = Duration::from_millis(100);
 
-/// How often a contender is asked to leave. Nodes of an older version do not leave.
+/// How often a contender is asked to leave.
 const MAX_REPORTS: u32 = 3;
 
 /// How long a contender is remembered: the default TTL of a record.

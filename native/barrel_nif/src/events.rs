@@ -3,7 +3,7 @@
 use barrel_gossip::persist::{Denial, DiskError};
 use barrel_gossip::{Answer, MapLimit, MemberInfo, Notification, WriteFailure};
 use barrel_node::{
-    Contact, CopiesError, Event, ForgetError, Limit, MapHistory, Progress, RemovalCause, WriteError,
+    Contact, CopiesError, Event, ForgetError, Limit, Progress, RemovalCause, Standing, WriteError,
 };
 use barrel_quic::seam::OpenError;
 use rustler::{Atom, Encoder, Env, Term};
@@ -82,38 +82,11 @@ fn answer<'a>(env: Env<'a>, answer: &Answer) -> Term<'a> {
         Answer::Progress(Progress::NoReplica) => atom(env, "no_replica").encode(env),
         Answer::Progress(Progress::SourceLost) => atom(env, "source_lost").encode(env),
         Answer::Progress(Progress::CutOff) => atom(env, "cut_off").encode(env),
-        Answer::Histories(all) => {
-            let all = all.iter().map(|(map, one)| (map.0, map_history(env, one)));
-            all.collect::<Vec<_>>().encode(env)
-        }
         Answer::Names(names) => {
             let names = names.iter().map(|name| text(env, name));
             names.collect::<Vec<_>>().encode(env)
         }
     }
-}
-
-#[derive(rustler::NifMap)]
-#[rustler(encode)]
-struct HistoryMap<'a> {
-    older: Vec<(Term<'a>, u16)>,
-    logs: usize,
-    departed_logs: usize,
-    writer_logs: usize,
-}
-
-fn map_history<'a>(env: Env<'a>, history: &MapHistory) -> Term<'a> {
-    let older = history.older_replicas.iter();
-    let older: Vec<_> = older
-        .map(|(name, version)| (text(env, name), *version))
-        .collect();
-    let fields = HistoryMap {
-        older,
-        logs: history.logs,
-        departed_logs: history.departed_logs,
-        writer_logs: history.writer_logs,
-    };
-    fields.encode(env)
 }
 
 fn map_limit(env: Env<'_>, limit: MapLimit) -> Atom {
@@ -209,6 +182,19 @@ fn event<'a>(
             (atoms::join_failed(), contact, reason).encode(env)
         }
         Event::ContactLeft(_) => (atoms::join_failed(), name, atoms::left()).encode(env),
+        Event::ContactOlder(contact) => {
+            let reason = (atom(env, "auth"), atom(env, "older_release"));
+            (atoms::join_failed(), binary(env, contact), reason).encode(env)
+        }
+        Event::OlderNode { name, standing } => {
+            let standing = match standing {
+                Some(Standing::Member) => "member",
+                Some(Standing::Stranger) => "stranger",
+                None => "gone",
+            };
+            let tag = atom(env, "older_node");
+            (tag, text(env, name), atom(env, standing)).encode(env)
+        }
         Event::Questioned(_) | Event::Vacancy(_) => (atoms::questioned(), name).encode(env),
         Event::ClosedPort { incarnation, .. } => {
             (atoms::reported_dead(), name, incarnation).encode(env)

@@ -291,18 +291,6 @@ fn map_marks<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, id: u64) -> Term<'
     })
 }
 
-/// Reports the history of each map that a member of an older version replicates.
-#[rustler::nif]
-fn map_histories<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, id: u64) -> Term<'a> {
-    with_gossip(env, &node, |running| {
-        running.gossip.query(id, |node, _| {
-            let history = |(map, _)| Some((map, node.map_history(map)?));
-            Answer::Histories(node.maps().filter_map(history).collect())
-        })?;
-        Ok(atoms::ok().encode(env))
-    })
-}
-
 /// Reports the state of a goal, and starts the syncs that it needs.
 #[rustler::nif]
 fn map_pursue<'a>(

@@ -12,15 +12,12 @@ use crate::wire;
 /// The default of [`Config::max_names`].
 const DEFAULT_NAMES: usize = 1 << 20;
 
-/// The default of [`Config::version_1_entries`].
-const V1_ENTRIES: usize = 65_536;
-
 /// The wire format versions and features that a node announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dialect {
     /// Oldest and newest version.
     pub versions: (u16, u16),
-    /// One bit per feature. A feature is used only if both ends have it.
+    /// One bit per feature.
     pub features: u64,
 }
 
@@ -76,8 +73,6 @@ pub struct Config {
     pub first_incarnation: Option<u64>,
     /// The announced versions and features. Only compatibility tests change them.
     pub dialect: Dialect,
-    /// The most entries of one log on a node of version 1. Only compatibility tests change it.
-    pub version_1_entries: usize,
 }
 
 impl Default for Config {
@@ -103,7 +98,6 @@ impl Default for Config {
             busy_above: 8 << 20,
             first_incarnation: None,
             dialect: Dialect::default(),
-            version_1_entries: V1_ENTRIES,
         }
     }
 }

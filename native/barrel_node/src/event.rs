@@ -101,6 +101,9 @@ pub enum Event {
     JoinFailed(Contact),
     /// A contact refused the join because it has left the cluster.
     ContactLeft(NodeId),
+    /// A contact was refused, because it runs a release before 0.5.0. Holds the name that was passed
+    /// to `join`.
+    ContactOlder(Bytes),
     /// The active view gained a peer.
     PeerUp(NodeId),
     /// The active view lost a peer.
@@ -246,8 +249,13 @@ pub enum Event {
     },
     /// A limit has refused or dropped data. Repeated at most every ten minutes.
     Refused(Refusal),
-    /// A node of version 1 has become a member, and cannot hold the log of this node.
-    RegistryTooLarge(NodeId),
+    /// A node of a release before 0.5.0 was found, has another standing, or has gone.
+    OlderNode {
+        /// Its name.
+        name: Arc<str>,
+        /// `None` if it has stopped, has left or was upgraded.
+        standing: Option<Standing>,
+    },
     /// A peer has no wire format version in common with this node.
     Incompatible {
         /// The peer.
@@ -277,6 +285,15 @@ pub enum Event {
     },
     /// The members have dropped this incarnation. The node continues with a higher one.
     TakenForLeft,
+}
+
+/// How a node of an older release is related to the cluster of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// Other members have accepted it.
+    Member,
+    /// It has only greeted this node.
+    Stranger,
 }
 
 /// How a peer violated the protocol.

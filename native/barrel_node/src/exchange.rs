@@ -88,8 +88,10 @@ impl Exchanges {
         self.0.iter().map(|exchange| exchange.check_at).min()
     }
 
-    pub(crate) fn remove_peer(&mut self, peer: NodeId) {
-        self.0.retain(|exchange| exchange.peer != peer);
+    /// Ends the exchanges with a peer, and returns their contacts.
+    pub(crate) fn remove_peer(&mut self, peer: NodeId) -> Vec<Bytes> {
+        let removed = self.0.extract_if(.., |exchange| exchange.peer == peer);
+        removed.map(|exchange| exchange.contact).collect()
     }
 
     pub(crate) fn clear(&mut self) {

@@ -23,7 +23,7 @@
 //! |---|---|
 //! | `topic`, `registry_keys`, `wire` | names, messages and their encoding |
 //! | `keys`, `record`, `config`, `event`, `saved` | the types that the driver sees |
-//! | `group`, `record_cache`, `contacts`, `queue`, `links` | peers, and the links to them |
+//! | `group`, `record_cache`, `older`, `contacts`, `queue`, `links` | peers, and the links to them |
 //! | `refusals`, `room`, `stores` | the replicated state and its limits |
 //! | `sync`, `copies`, `exchange` | protocols that own their state, borrow the rest and return outputs |
 //! | `node`, `fuzzing` | [`Node`], which owns all parts and executes their outputs, and its fuzz targets |
@@ -71,6 +71,7 @@ mod group;
 mod keys;
 mod links;
 mod node;
+mod older;
 mod queue;
 mod record;
 mod record_cache;
@@ -89,12 +90,12 @@ pub use barrel_ormap::map::{Config as MapConfig, Limit, Mark};
 pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
 pub use config::{Config, Dialect};
 pub use event::{
-    CloseReason, Contact, CopiesError, Event, Output, Refusal, Table, Violation, Write,
+    CloseReason, Contact, CopiesError, Event, Output, Refusal, Standing, Table, Violation, Write,
 };
 pub use keys::{KeyTrust, Keys};
 pub use node::{
     BatchOutcome, BroadcastError, CorruptMap, DIAL_BACK_REPEAT, DialPurpose, ForgetError, Identity,
-    MapHistory, MapLoader, Node, Request, Usage,
+    MapLoader, Node, Request, Usage,
 };
 pub use record::{BadRecord, Record};
 pub use saved::Saved;

@@ -71,10 +71,6 @@ pub(crate) struct LinkState {
     pub(crate) queue: SendQueue,
     /// The peer's greeting has arrived.
     pub(crate) greeted: bool,
-    /// The newest version that both ends know; 0 before the greeting.
-    pub(crate) version: u16,
-    /// The peer's feature bits.
-    pub(crate) features: u64,
     /// The address of this end and of the peer's, as the driver has reported them.
     pub(crate) ends: Option<(Bytes, Bytes)>,
     /// The peer has reported the same addresses, so no NAT or relay is in between.
@@ -134,15 +130,9 @@ pub(crate) enum Sent {
 }
 
 impl Links {
-    /// Whether the link to a peer is up, and carries the frames of version 3.
-    pub(crate) fn has_version_3(&self, peer: NodeId) -> bool {
-        self.up(peer)
-            .is_some_and(|up| up.version >= crate::wire::VERSION_3)
-    }
-
-    /// Whether `peer` has greeted this node with version 1.
-    pub(crate) fn has_version_1(&self, peer: NodeId) -> bool {
-        self.up(peer).is_some_and(|up| up.version == 1)
+    /// Whether the link to a peer is up, and its greeting has been accepted.
+    pub(crate) fn is_greeted(&self, peer: NodeId) -> bool {
+        self.up(peer).is_some_and(|up| up.greeted)
     }
 
     /// Queues a frame on the peer's link, or for a dial if there is no link.
@@ -202,8 +192,6 @@ impl Links {
                 link,
                 queue: SendQueue::default(),
                 greeted: false,
-                version: 0,
-                features: 0,
                 ends: None,
                 is_direct: false,
                 neighbor: false,

@@ -17,10 +17,10 @@ mod evidence;
 mod frames;
 mod inputs;
 mod joining;
-mod map_history;
 mod map_loader;
 mod maps;
 mod pump;
+mod refusing;
 mod services;
 mod simulated;
 mod syncing;
@@ -48,6 +48,7 @@ use crate::event::{Contact, Event, Output, Refusal, Write};
 use crate::exchange::Exchanges;
 use crate::keys::Keys;
 use crate::links::Links;
+use crate::older::OlderNodes;
 use crate::queue::Class;
 use crate::record::Record;
 use crate::record_cache::{Newcomers, RecordCache};
@@ -63,7 +64,6 @@ use dial_back::DialBacks;
 
 pub use batch::{BatchOutcome, Request};
 pub use dial_back::{DIAL_BACK_REPEAT, DialPurpose};
-pub use map_history::MapHistory;
 pub use map_loader::{CorruptMap, MapLoader};
 pub use usage::Usage;
 
@@ -96,8 +96,7 @@ pub struct Node {
     links: Links,
     record_cache: RecordCache,
     newcomers: Newcomers,
-    /// The members, and some former ones, that know only version 1 of the wire format.
-    version_1: BTreeSet<NodeId>,
+    older: OlderNodes,
     refusals: Refusals,
     contacts: Contacts,
     /// The first exchanges with contacts that are in progress.
@@ -190,7 +189,7 @@ impl Node {
             dial_backs: DialBacks::default(),
             vacancy_reports: RateLimiter::default(),
             newcomers: Newcomers::default(),
-            version_1: BTreeSet::new(),
+            older: OlderNodes::default(),
             refusals: Refusals::default(),
             links: Links::default(),
             broadcast_seq: 0,
@@ -411,12 +410,15 @@ impl Node {
     }
 
     /// The record and the liveness status of a member. `None` for this node and for non-members.
+    /// A member of an older release counts as unreachable.
     #[must_use]
     pub fn member(&self, member: NodeId) -> Option<(RecordClaims, Status)> {
         let state = self.members.state(member).filter(|_| member != self.id())?;
         // The record was verified before it was stored.
         let (claims, _) = wire::decode_record(&self.stores.record_bytes(member)?)?;
-        let status = if self.members.is_up(member) {
+        let status = if self.older.is_member(member) {
+            Status::Unreachable
+        } else if self.members.is_up(member) {
             state.status.min(Status::Suspect)
         } else {
             state.status
@@ -477,11 +479,8 @@ impl Node {
 
     fn room(&self) -> Room<'_> {
         Room {
-            me: self.id(),
             config: &self.config,
             registry: &self.stores.registry,
-            members: &self.members,
-            version_1: &self.version_1,
         }
     }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use barrel_ormap::delta::{MAX_CHUNK, MAX_SEQ};
 use barrel_ormap::digest::MAX_HAVE;
-use barrel_ormap::map::{LogName, WholeBuckets};
+use barrel_ormap::map::LogName;
 use barrel_ormap::{Clock, Delta, Hlc, LwwMap, Pair, Registry, Removes, Summary, Want};
 use barrel_plumtree::IdCache;
 use bytes::Bytes;
@@ -24,7 +24,6 @@ use bytes::Bytes;
 use crate::config::Config;
 use crate::keys::Keys;
 use crate::record::Record;
-use crate::registry_keys::is_name;
 use crate::topic::{MessageId, Topic};
 use crate::wire::Piece;
 use crate::{NodeId, Now};
@@ -193,12 +192,9 @@ impl Stores {
         log.flat_map(|log| log.digest().different(theirs)).collect()
     }
 
-    pub(crate) fn summaries(&self, topic: Topic, buckets: &[u8]) -> WholeBuckets {
-        if let Some(map) = self.maps.get(&topic) {
-            return map.whole_buckets(buckets);
-        }
+    pub(crate) fn summaries(&self, topic: Topic, buckets: &[u8]) -> Vec<Summary> {
         let of = |bucket: &u8| Some(self.log(topic)?.summaries(*bucket));
-        WholeBuckets::All(buckets.iter().filter_map(of).flatten().collect())
+        buckets.iter().filter_map(of).flatten().collect()
     }
 
     pub(crate) fn wants(&mut self, topic: Topic, peer: NodeId, theirs: &[Summary]) -> Vec<Want> {
@@ -220,19 +216,10 @@ impl Stores {
 
     /// Returns the next piece that answers the `open` want. The want is advanced past the piece, or
     /// cleared if the piece is the last.
-    pub(crate) fn answer(
-        &self,
-        topic: Topic,
-        open: &mut Option<Want>,
-        omits_names: bool,
-    ) -> Option<Piece> {
+    pub(crate) fn answer(&self, topic: Topic, open: &mut Option<Want>) -> Option<Piece> {
         let want = open.as_mut()?;
         let piece = if let Some(log) = self.log(topic) {
-            let chunks = match omits_names {
-                true => log.answer_only(want, MAX_CHUNK, |key| !is_name(key)),
-                false => log.answer(want, MAX_CHUNK),
-            };
-            Piece::Log(chunks.into_iter().next()?)
+            Piece::Log(log.answer(want, MAX_CHUNK).into_iter().next()?)
         } else {
             Piece::Map(
                 self.maps

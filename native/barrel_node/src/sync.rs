@@ -49,7 +49,6 @@ mod goal;
 mod handler;
 mod keepers;
 pub(crate) mod limit;
-mod oversized;
 mod periodic;
 mod rounds;
 mod schedule;
@@ -68,9 +67,9 @@ use rand_chacha::ChaCha8Rng;
 use crate::config::Config;
 use crate::event::{Refusal, Violation};
 use crate::links::Links;
+use crate::older::OlderNodes;
 use crate::queue::Class;
 use crate::refusals::Refusals;
-use crate::room::Room;
 use crate::stores::{Sources, Stores};
 use crate::topic::Topic;
 use crate::wire::Piece;
@@ -121,7 +120,7 @@ pub(crate) struct Context<'a> {
     pub(crate) links: &'a Links,
     pub(crate) overlay: &'a HyParView<NodeId>,
     pub(crate) members: &'a Members<NodeId>,
-    pub(crate) version_1: &'a BTreeSet<NodeId>,
+    pub(crate) older: &'a OlderNodes,
     pub(crate) refusals: &'a Refusals,
 }
 
@@ -256,16 +255,6 @@ impl Syncs {
 }
 
 impl Context<'_> {
-    fn room(&self) -> Room<'_> {
-        Room {
-            me: self.me,
-            config: self.config,
-            registry: &self.stores.registry,
-            members: self.members,
-            version_1: self.version_1,
-        }
-    }
-
     fn map(&self, map: Topic) -> Option<&LwwMap> {
         self.stores.maps.get(&map)
     }
@@ -289,7 +278,9 @@ impl Context<'_> {
     }
 
     fn other_replicas(&self, map: Topic) -> Vec<NodeId> {
-        let is_other = |replica: &NodeId| *replica != self.me && self.members.is_up(*replica);
+        let is_other = |replica: &NodeId| {
+            *replica != self.me && self.members.is_up(*replica) && !self.older.is_member(*replica)
+        };
         self.stores.replicas.of(map).filter(is_other).collect()
     }
 

@@ -70,18 +70,14 @@ pub use record::{
 pub(crate) use store::{Piece, decode_piece, encode_piece};
 pub(crate) use sync_message::{MAX_CLAIMS, MAX_SUMMARIES, MAX_WANT_RANGES, MAX_WANTS, SyncMessage};
 
-/// Oldest and newest version of this format that this code speaks. A node of version 2 holds a larger
-/// registry (`room.rs`), and reads bundles of broadcasts.
-pub const VERSIONS: (u16, u16) = (1, VERSION_3);
+/// Oldest and newest version of this format that a node announces. Version 4 has the frames of version
+/// 3. Those below 3 are offered only so that their nodes send a greeting, which `older.rs` refuses.
+/// Without a common version they may close the link first, and could not be reported.
+pub const VERSIONS: (u16, u16) = (1, 4);
 
-/// The first version with pages of logs, ages, confirmed copies and [`Frame::Latest`].
-pub(crate) const VERSION_3: u16 = 3;
-
-/// The feature bit of [`Frame::Digest`].
-pub(crate) const FEATURE_DIGEST: u64 = 1;
-
-/// The features that this code knows.
-pub const FEATURES: u64 = FEATURE_DIGEST;
+/// The features that this code announces. A node of 0.5.0 sends [`Frame::Digest`] only to a peer with
+/// bit 0.
+pub const FEATURES: u64 = 1;
 
 /// The largest body of a broadcast.
 pub const MAX_BODY: usize = 1 << 20;

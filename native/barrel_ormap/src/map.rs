@@ -59,7 +59,7 @@
 //!   It then reached no informed replica for another horizon, and syncs with one that still has
 //!   the value.
 //!
-//! Nodes of 0.1.0 and 0.2.0 do forget logs. `map/older.rs` describes what follows from that.
+//! Nodes of 0.1.0 and 0.2.0 did forget logs. `map/older.rs` describes what their files need.
 //!
 //! # Terms
 //!
@@ -120,7 +120,6 @@ pub use delta::{Ages, Collected, MapDelta};
 pub use entry::{Birth, LogName};
 pub use limits::Limit;
 pub use mark::Mark;
-pub use older::WholeBuckets;
 pub use page::{MAX_PAGE_ITEMS, MAX_QUESTIONS, Page, Part, Question};
 pub use record::{Record, RecordId};
 pub use rejoin::RejoinError;
@@ -375,21 +374,6 @@ impl LwwMap {
     /// Iterates over the origins of all logs, once per log.
     pub fn writers(&self) -> impl Iterator<Item = NodeId> {
         self.logs.names().map(|log| log.origin)
-    }
-
-    /// Returns the greatest number of logs that one writer has. Scans all logs.
-    pub fn most_logs_of_one_writer(&self) -> usize {
-        let (mut most, mut count, mut previous) = (0, 0, None);
-        for writer in self.writers() {
-            count = if previous == Some(writer) {
-                count + 1
-            } else {
-                1
-            };
-            most = most.max(count);
-            previous = Some(writer);
-        }
-        most
     }
 
     /// The logs that lack an operation before an applied one.

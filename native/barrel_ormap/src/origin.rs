@@ -119,24 +119,6 @@ impl Slot {
         self.body.clone()
     }
 
-    /// Returns a copy in which the entries whose key fails `keep` are removed. It is only fit for
-    /// answers, which are live sets, because no operation made those removals.
-    pub(crate) fn select(&self, keep: impl Fn(&[u8]) -> bool) -> Self {
-        let mut body = Body {
-            log_begin: self.log_begin(),
-            extra: self.body().extra.clone(),
-            ..Body::default()
-        };
-        let entries = self.live().iter();
-        for (seq, entry) in entries.filter(|(_, entry)| keep(entry.pair.key())) {
-            body.live.insert(seq, entry.clone());
-        }
-        let body = Some(Arc::new(body));
-        let mut copy = Self { body, ..*self };
-        copy.forget_log(self.base);
-        copy
-    }
-
     pub(crate) fn live(&self) -> &Live {
         &self.body().live
     }

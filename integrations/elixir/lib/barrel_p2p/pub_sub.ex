@@ -76,7 +76,6 @@ defmodule BarrelP2P.PubSub do
     with {:ok, receiver, via} <- select_receiver(adapter_name, topic) do
       number = Process.get({__MODULE__, adapter_name, topic}, 0)
       Process.put({__MODULE__, adapter_name, topic}, number + 1)
-      # A receiver of 0.1.0 only compares the second element with its own node.
       envelope = {:broadcast, {self(), number}, topic, message, dispatcher}
       # The local receiver keeps a copy for requests. The tree delivers one by itself.
       if via == :direct, do: send({receiver, node()}, envelope)

@@ -105,12 +105,6 @@ impl Driver {
                 "a node speaks no version of the gossip that this node speaks"
             ),
             Event::Refused(refusal) => log_refusal(*refusal),
-            Event::RegistryTooLarge(member) => tracing::error!(
-                member = self.node.name(*member).as_deref().unwrap_or_default(),
-                remedy = "upgrade or stop that member; until then it does not see the names of \
-                          this node, and this node refuses new names",
-                "a member of version 0.1.0 cannot hold all services and memberships of this node"
-            ),
             Event::Misbehaved { peer, what } => tracing::warn!(
                 peer = %name(*peer),
                 what = %what,
@@ -173,8 +167,7 @@ fn log_refusal(refusal: Refusal) {
             "too many keys use the names of other members, so no new key can take over a name"
         ),
         Refusal::OwnName => tracing::warn!(
-            remedy =
-                "raise max_names on all nodes, use smaller metas, and upgrade members of 0.1.0",
+            remedy = "raise max_names on all nodes, or use smaller metas",
             "a service of this node was refused, because the registry is full"
         ),
         Refusal::RemoteNames => tracing::error!(

@@ -1,7 +1,6 @@
 //! Notices that a node has another name than at its last start, and gives each name its own key.
 //!
-//! A peer refuses a pinned key under another name. With tokens, a peer of version 0.3.0 or older
-//! would keep the services and tenures of the former name, and wait for it.
+//! A peer refuses a pinned key under another name.
 //!
 //! A peer also refuses a pinned name with another key. So the key of a former name waits in
 //! `keys/former/<name>` until the node has that name again.

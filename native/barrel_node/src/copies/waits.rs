@@ -14,7 +14,7 @@ use crate::links::Links;
 use crate::queue::Class;
 use crate::stores::Stores;
 use crate::topic::Topic;
-use crate::wire::{CopiesMessage, CopyRequest, MAX_WAITS, VERSION_3};
+use crate::wire::{CopiesMessage, CopyRequest, MAX_WAITS};
 use crate::{NodeId, Now};
 
 /// Replicas that are asked beyond those needed, so that a slow or failed one delays no write.
@@ -267,7 +267,7 @@ fn linked_replicas(stores: &Stores, links: &Links, map: Topic) -> Vec<NodeId> {
     let ranked = stores.replicas.of(map).filter_map(|peer| {
         let up = links.up(peer)?;
         let rtt = up.rtt.unwrap_or(Duration::MAX);
-        (up.version >= VERSION_3).then_some((!up.neighbor, rtt, peer))
+        up.greeted.then_some((!up.neighbor, rtt, peer))
     });
     let ranked: BTreeSet<_> = ranked.collect();
     ranked.into_iter().map(|(.., peer)| peer).collect()

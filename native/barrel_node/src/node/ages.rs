@@ -3,8 +3,8 @@
 //! Sends the ages of records to peers. [`barrel_members`] says what an age is.
 //!
 //! An age travels ahead of its record, in a sync and in the tree, so a new node never shows a dead
-//! member as up. A record from a peer of an older version has no age, and a full queue drops ages.
-//! So each node also repeats its ages to one neighbour whenever it renews its own record.
+//! member as up. A full queue drops ages, so each node also repeats its ages to one neighbour
+//! whenever it renews its own record.
 
 use barrel_members::RecordAge;
 use barrel_ormap::Want;
@@ -46,7 +46,7 @@ impl Node {
         let readers: Vec<_> = self
             .overlay
             .active()
-            .filter(|peer| self.links.has_version_3(*peer))
+            .filter(|peer| self.links.is_greeted(*peer))
             .collect();
         if let Some(peer) = readers.into_iter().choose(&mut self.rng) {
             self.send_ages(now, peer, &ages);
@@ -54,7 +54,7 @@ impl Node {
     }
 
     fn send_ages(&mut self, now: Now, peer: NodeId, ages: &[RecordAge<NodeId>]) {
-        if self.links.has_version_3(peer) {
+        if self.links.is_greeted(peer) {
             for batch in ages.chunks(MAX_AGES) {
                 self.send(now, peer, Class::Repair, &Frame::Ages(batch.to_vec()));
             }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::Node;
 use crate::queue::Class;
-use crate::registry_keys::{is_internal, is_name};
+use crate::registry_keys::is_internal;
 use crate::stores::WriteError;
 use crate::topic::Topic;
 use crate::{Now, wire};
@@ -25,9 +25,6 @@ const AMPLE_NAMES: Size = Size {
 
 /// At least the bytes of broadcasts that the queue accepts in advance.
 const AMPLE_BROADCASTS: usize = 1 << 20;
-
-/// The key of this node's tags.
-const TAGS: &[u8] = b"\0\x08\0\0\0\0\0\0\0\0\0\0";
 
 /// One request of a batch.
 #[derive(Clone, Debug)]
@@ -79,55 +76,25 @@ impl Node {
         BatchOutcome {
             refused,
             has_room_for_names: self.room().has_room_for_names(AMPLE_NAMES),
-            // Single messages at the rate of batches would exceed the rate limits of the tree.
-            has_room_for_broadcasts: self.can_bundle()
-                && self.can_broadcast(0)
-                && self.tree.eager().all(has_room),
+            has_room_for_broadcasts: self.can_broadcast(0) && self.tree.eager().all(has_room),
         }
     }
 
     fn write(&mut self, now: Now, key: &[u8], value: Option<&[u8]>) -> Result<(), WriteError> {
-        let write = |node: &mut Self| match value {
-            _ if is_internal(key) => node.write_entry(now, key, value),
-            Some(value) => node.register(now, key, value),
+        match value {
+            _ if is_internal(key) => self.write_entry(now, key, value),
+            Some(value) => self.register(now, key, value),
             None => {
-                node.unregister(now, key);
+                self.unregister(now, key);
                 Ok(())
             }
-        };
-        match write(self) {
-            // Version 1 has no tags, so they must not take the room that a name has there. The queue
-            // writes them again while room is scarce.
-            Err(WriteError::Full)
-                if is_name(key)
-                    && self.room().has_version_1_member()
-                    && !self.room().exceeds_version_1(self.id())
-                    && self.stores.registry.remove(TAGS) =>
-            {
-                self.pump(now);
-                write(self)
-            }
-            result => result,
         }
     }
 
-    /// Whether all members read bundles. A node that is joining does not know the members yet.
-    fn can_bundle(&self) -> bool {
-        let is_old = |peer| self.links.has_version_1(peer);
-        (self.syncs.is_initial_sync_done() || !self.joined)
-            && !self.room().has_version_1_member()
-            && !self.overlay.active().any(is_old)
-    }
-
-    /// Broadcasts the bodies in order, in as few messages as the members allow.
+    /// Broadcasts the bodies in order, in as few messages as possible.
     fn broadcast_all(&mut self, now: Now, mut bodies: &[Bytes]) {
-        let can_bundle = self.can_bundle();
         while let [first, ..] = bodies {
-            let count = if can_bundle {
-                wire::bundle_len(bodies)
-            } else {
-                1
-            };
+            let count = wire::bundle_len(bodies);
             let (bundle, rest) = bodies.split_at(count.max(1));
             match bundle {
                 [_] => self.start_broadcast(now, Topic::INTERNAL, first.clone()),

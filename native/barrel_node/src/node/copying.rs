@@ -11,7 +11,7 @@ use crate::copies::CopiesOutput;
 use crate::links::MAX_DIALS;
 use crate::queue::Class;
 use crate::topic::Topic;
-use crate::wire::{self, CopiesMessage, Frame, VERSION_3};
+use crate::wire::{self, CopiesMessage, Frame};
 use crate::{CopiesError, Event, NodeId, Now};
 
 impl Node {
@@ -100,17 +100,13 @@ impl Node {
         }
     }
 
-    /// Dials random replicas that can confirm. Half of the dials stay free for the membership.
+    /// Dials random replicas. Half of the dials stay free for the membership.
     fn dial_replicas(&mut self, now: Now, map: Topic, count: usize) {
         let is_unlinked = |peer: &NodeId| !self.links.is_up(*peer) && !self.links.is_dialled(*peer);
         let mut peers: Vec<NodeId> = self.replicas(map).filter(is_unlinked).collect();
         peers.shuffle(&mut self.rng);
-        let can_confirm = |peer: &NodeId| {
-            self.member(*peer)
-                .is_some_and(|(claims, _)| claims.versions.1 >= VERSION_3)
-        };
         let room = (MAX_DIALS / 2).saturating_sub(self.links.dialled().count());
-        let chosen = peers.into_iter().filter(can_confirm).take(count.min(room));
+        let chosen = peers.into_iter().take(count.min(room));
         for peer in chosen.collect::<Vec<_>>() {
             self.probe(now, peer);
         }

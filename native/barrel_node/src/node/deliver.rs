@@ -3,7 +3,6 @@
 //! Validates and applies the broadcasts and sync chunks that a node receives.
 
 use barrel_members::{Claim, ClaimOutcome, MAX_REFUTATION_SEQ, RecordSummary};
-use barrel_ormap::Removes;
 use barrel_ormap::delta::{Add, Delta, MAX_CHUNK};
 use barrel_plumtree::DeliveryOutcome;
 use bytes::Bytes;
@@ -173,7 +172,6 @@ impl Node {
         } else if !self
             .stores
             .is_known_incarnation(topic, delta.origin, delta.inc, arrival)
-            || topic == Topic::REGISTRY && self.may_lack_names(from, delta, arrival)
         {
             return Err(PieceError::NotNow);
         }
@@ -305,7 +303,6 @@ impl Node {
                 }
                 self.newcomers.add(now.mono, id);
                 self.stores.begin(now, id, incarnation);
-                self.note_version(id, claims.versions.1, is_new);
             }
             // A member has this name, so the services of this node must stay hidden.
             Err(barrel_members::RecordError::NameTaken { .. })
@@ -326,30 +323,6 @@ impl Node {
         }
         self.overlay
             .handle_cluster_size(now.mono, self.members.up());
-    }
-
-    /// Records the newest version in the record of a member.
-    fn note_version(&mut self, member: NodeId, newest: u16, is_new: bool) {
-        if newest > 1 || member == self.id() {
-            self.version_1.remove(&member);
-            return;
-        }
-        if self.version_1.insert(member) {
-            let members = &self.members;
-            self.version_1
-                .retain(|known| members.record_summary(*known).is_some());
-        }
-        if is_new && self.room().exceeds_version_1(self.id()) {
-            self.emit(Event::RegistryTooLarge(member));
-        }
-    }
-
-    /// Whether a delta may be the live set of a copy without names. The tree forwards the one with
-    /// which a node has answered a graft.
-    fn may_lack_names(&self, from: NodeId, delta: &Delta, arrival: Arrival) -> bool {
-        matches!(delta.removes, Removes::LiveSet(_))
-            && (self.links.has_version_1(from) && self.room().is_oversized(delta.origin)
-                || arrival == Arrival::Broadcast && self.room().exceeds_version_1(delta.origin))
     }
 }
 

@@ -3,7 +3,7 @@
 //! Dial-back requests, for members that cannot be dialled because of a NAT or a firewall.
 //!
 //! A request is a broadcast whose body is the member's id. It therefore arrives over the member's
-//! existing links, even without a common neighbour, and older versions forward it.
+//! existing links, even without a common neighbour.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

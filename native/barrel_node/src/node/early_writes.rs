@@ -37,7 +37,7 @@ impl Node {
             (Some(_), SyncMessage::Wants { .. }) => true,
             _ => false,
         };
-        if may_lack_entries && self.links.has_version_3(peer) {
+        if may_lack_entries {
             self.send(
                 now,
                 peer,

@@ -52,7 +52,7 @@ impl Node {
         }
     }
 
-    /// A malformed report is no violation, because older nodes forward it unread.
+    /// A malformed report is no violation, because a node may forward it unread.
     pub(super) fn deliver_evidence(
         &mut self,
         now: Now,

@@ -9,6 +9,7 @@ use super::Node;
 use crate::event::{CloseReason, Event, Violation};
 use crate::group::group_of;
 use crate::links::per_second;
+use crate::older::is_older;
 use crate::queue::Class;
 use crate::record::{BadRecord, Record};
 use crate::topic::MessageId;
@@ -104,13 +105,21 @@ impl Node {
     }
 
     fn on_greeting(&mut self, now: Now, peer: NodeId, link: Link, greeting: &Greeting) {
+        let checked = self.check_record(peer, greeting.record.clone());
+        if let Ok(record) = &checked
+            && record.id() == peer
+            && is_older(record.claims())
+        {
+            return self.refuse_greeting(now, link, record.clone());
+        }
+        self.end_refusal(peer);
         let (ours, theirs) = (self.config.dialect.versions, greeting.versions);
         if theirs.1 < ours.0 || ours.1 < theirs.0 {
             self.emit(Event::Incompatible { peer, theirs, ours });
             self.close(now, link, CloseReason::Version);
             return;
         }
-        match self.check_record(peer, greeting.record.clone()) {
+        match checked {
             Ok(record) if record.id() == peer => self.cache_record(now, record),
             Err(BadRecord::Untrusted) => {
                 // A local trust decision, not a violation by the peer.
@@ -125,8 +134,6 @@ impl Node {
         }
         if let Some(up) = self.links.up_mut(peer) {
             up.greeted = true;
-            up.version = ours.1.min(theirs.1);
-            up.features = greeting.features & self.config.dialect.features;
         }
         self.copies.handle_greeting(now.mono);
         self.with_syncs(now, |syncs, cx| syncs.handle_greeting(cx, peer));

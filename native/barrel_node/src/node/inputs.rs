@@ -85,6 +85,7 @@ impl Node {
     pub fn handle_dial_failed(&mut self, now: Now, contact: Contact) {
         match contact {
             Contact::Peer(peer) => {
+                self.end_refusal(peer);
                 // If the peer has opened a link meanwhile, no dial is pending.
                 if self.links.on_dial_failed(peer) {
                     self.on_unreachable(now, peer);
@@ -102,6 +103,7 @@ impl Node {
     /// Reports that an [`Output::Dial`] reached the peer but gave no link, because another node
     /// with the same name has one.
     pub fn handle_dial_answered(&mut self, now: Now, peer: NodeId) {
+        self.end_refusal(peer);
         if self.links.on_dial_failed(peer) {
             self.overlay.handle_dial_failed(now.mono, peer);
             self.members.handle_dial_answered(now.mono, peer);
@@ -131,7 +133,7 @@ impl Node {
         if let Some(frame) = self.links.pop(link, Class::Repair) {
             return Some(frame);
         }
-        if let Some(frame) = self.next_chunk(peer) {
+        if let Some(frame) = self.syncs.next_chunk(&self.stores, peer) {
             return Some(frame);
         }
         let frame = self.links.pop(link, Class::Payload);
@@ -197,6 +199,7 @@ impl Node {
             self.close(now, link, CloseReason::Unneeded);
         }
         self.dial_contacts(now);
+        self.check_refused_nodes(now);
         self.pump(now);
     }
 
@@ -222,6 +225,7 @@ impl Node {
             Some(self.syncs.poll_timeout(&self.links)),
             self.exchanges.poll_timeout(),
             self.copies.poll_timeout(),
+            self.older.poll_timeout(),
             self.contacts.due_at(self.is_alone()),
         ]
         .into_iter()
@@ -258,11 +262,12 @@ impl Node {
         }
     }
 
-    /// Asks the driver to dial a peer. Fails at once if the peer is banned or has no record.
+    /// Asks the driver to dial a peer. Fails at once if the peer is banned or refused, or has no
+    /// record.
     pub(super) fn dial(&mut self, now: Now, peer: NodeId) {
-        let banned = self.links.is_banned(now.mono, peer);
+        let is_shut_out = self.links.is_banned(now.mono, peer) || self.older.is_refused(peer);
         let record = self.find_record(peer);
-        if banned || (record.is_none() && self.config.carry_records) {
+        if is_shut_out || (record.is_none() && self.config.carry_records) {
             self.links.on_dial_failed(peer);
             self.on_unreachable(now, peer);
         } else {

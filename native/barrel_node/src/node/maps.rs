@@ -100,7 +100,8 @@ impl Node {
     fn start_replica(&mut self, now: Now, map: Topic, mut store: LwwMap) {
         let me = self.id();
         let members = self.members.iter().map(|(member, _)| member);
-        store.show_at_start(members.filter(|member| self.members.is_up(*member)));
+        let is_shown = |id: &NodeId| self.members.is_up(*id) && !self.older.is_member(*id);
+        store.show_at_start(members.filter(is_shown));
         self.stores.maps.insert(map, store);
         self.stores.opening.insert(map, now.mono + SYNC_WAIT);
         self.announce_map(now, map);

@@ -114,7 +114,7 @@ impl Node {
             .members
             .iter()
             .map(|(id, _)| id)
-            .filter(|id| self.members.is_up(*id));
+            .filter(|id| self.members.is_up(*id) && !self.older.is_member(*id));
         let me = self.record.id();
         if let Some(contact) = others.filter(|id| *id != me).choose(&mut self.rng) {
             self.overlay.join(now.mono, contact);
@@ -175,6 +175,9 @@ impl Node {
                 self.stores.forget(member);
                 self.emit_member_removed(member, name);
             }
+            MembersOutput::Show(member) if self.has_older_record(member) => {
+                self.hide_member(member)
+            }
             MembersOutput::Show(member) => self.show_member(now, member),
             MembersOutput::Depart {
                 member,
@@ -183,6 +186,7 @@ impl Node {
                 // The member has left, unless it is back with a new incarnation.
                 let left = self.members.record_summary(member).is_none();
                 let name = self.name(member);
+                self.end_refusal(member);
                 if left && !self.overlay.is_active(member) {
                     // A neighbour is removed later, on `NodeDown`: `PeerDown` needs its name.
                     self.overlay.handle_left(now.mono, member);
@@ -236,7 +240,11 @@ impl Node {
                     node: member,
                     name: Arc::clone(&name),
                 });
-                self.emit(Event::NodeUp { node: member, name });
+                if self.has_older_record(member) {
+                    self.add_older_member(member, name);
+                } else {
+                    self.emit(Event::NodeUp { node: member, name });
+                }
             }
             MembersEvent::NodeDown {
                 member,
@@ -254,11 +262,13 @@ impl Node {
                     node: member,
                     name: Arc::clone(&name),
                 });
-                self.emit(Event::NodeDown {
-                    node: member,
-                    name,
-                    left,
-                });
+                if !self.remove_older_member(member) {
+                    self.emit(Event::NodeDown {
+                        node: member,
+                        name,
+                        left,
+                    });
+                }
             }
             MembersEvent::Partitioned { .. } => self.emit(Event::Partitioned(true)),
             MembersEvent::Healed => self.emit(Event::Partitioned(false)),

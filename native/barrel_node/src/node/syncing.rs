@@ -5,11 +5,9 @@
 use std::time::Duration;
 
 use barrel_members::{Claim, ClaimOutcome, MAX_REFUTATION_SEQ};
-use bytes::Bytes;
 
 use super::Node;
 use crate::event::{Event, Output, Violation};
-use crate::room::Room;
 use crate::stores::Arrival;
 use crate::sync::{Context, Goal, Progress, SyncOutput, Syncs};
 use crate::topic::Topic;
@@ -55,7 +53,7 @@ impl Node {
             links: &self.links,
             overlay: &self.overlay,
             members: &self.members,
-            version_1: &self.version_1,
+            older: &self.older,
             refusals: &self.refusals,
         };
         let result = call(&mut self.syncs, &mut cx);
@@ -77,18 +75,6 @@ impl Node {
             self.send_wanted_ages(now, peer, wants);
         }
         self.with_syncs(now, |syncs, cx| syncs.handle_message(cx, peer, msg));
-    }
-
-    pub(super) fn next_chunk(&mut self, peer: NodeId) -> Option<Bytes> {
-        let room = Room {
-            me: self.id(),
-            config: &self.config,
-            registry: &self.stores.registry,
-            members: &self.members,
-            version_1: &self.version_1,
-        };
-        self.syncs
-            .next_chunk(&self.stores, &self.links, &room, peer)
     }
 
     fn on_syncs(&mut self, now: Now, output: SyncOutput) {

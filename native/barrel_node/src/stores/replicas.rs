@@ -109,7 +109,7 @@ impl Replicas {
     }
 }
 
-/// The announcement of a blank replica has one byte after its sources, which older versions ignore.
+/// The announcement of a blank replica has one byte after its sources.
 pub(crate) fn announces_blank(value: &[u8]) -> bool {
     value.len() % SOURCE_BYTES == 1
 }

@@ -10,13 +10,11 @@
 //!   | wants ------------------------------> |
 //! ```
 //!
-//! A peer before version 3 exchanges the summaries of whole buckets instead. A comparison is kept
-//! apart from its round, because a fetch in the other direction can end that.
+//! A comparison is kept apart from its round, because a fetch in the other direction can end that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use barrel_ormap::Summary;
 use barrel_ormap::map::{Comparison, Page, Part, Question};
 
 use super::rounds::{BULK_LOGS, ROUND_TIMEOUT};
@@ -104,12 +102,8 @@ impl Syncs {
         if found.is_finished() {
             // A write in transit made the roots differ.
             self.handle_message(cx, peer, SyncMessage::Equal { topic: map });
-        } else if cx.links.has_version_3(peer) {
-            self.request_page(cx, map, found);
         } else {
-            let buckets = found.pending_buckets();
-            self.rounds.comparisons.insert(cx.now, map, found);
-            self.send_summaries(cx, peer, map, false, &buckets);
+            self.request_page(cx, map, found);
         }
     }
 
@@ -183,27 +177,6 @@ impl Syncs {
         }
     }
 
-    /// Handles one message of the answer of a peer before version 3.
-    pub(super) fn on_map_answer(
-        &mut self,
-        cx: &mut Context,
-        peer: NodeId,
-        map: Topic,
-        summaries: &[Summary],
-        is_last: bool,
-    ) {
-        let found = self.rounds.comparisons.remove(peer, map);
-        let (Some(mut found), Some(store)) = (found, cx.stores.maps.get_mut(&map)) else {
-            return;
-        };
-        store.compare_buckets(&mut found, summaries, is_last);
-        if found.is_finished() {
-            self.finish_comparison(cx, map, found);
-        } else {
-            self.rounds.comparisons.insert(cx.now, map, found);
-        }
-    }
-
     /// Ends a comparison whose request could not be sent.
     pub(super) fn abort_comparison(&mut self, peer: NodeId, map: Topic) {
         self.rounds.comparisons.remove(peer, map);
@@ -222,7 +195,7 @@ impl Syncs {
             wants = store.repairs(&found);
         }
         self.rounds.store_comparison(cx.now.mono, map, found);
-        if !offers.is_empty() && cx.links.has_version_3(peer) {
+        if !offers.is_empty() {
             let offer = SyncMessage::Summaries {
                 topic: map,
                 answer: false,

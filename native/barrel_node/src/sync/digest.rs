@@ -3,14 +3,13 @@
 //! Compares all stores that two nodes keep, with one frame and one answer.
 //!
 //! Both frames carry the sender's *digest*, a hash of the roots of these stores. If the digests
-//! differ, the initiator starts a round for each store. It does so at once with a peer that lacks
-//! the feature.
+//! differ, the initiator starts a round for each store.
 
 use super::{Context, SyncOutput, Syncs};
 use crate::NodeId;
 use crate::queue::Class;
 use crate::topic::Topic;
-use crate::wire::{self, Frame, VERSION_3};
+use crate::wire::{self, Frame};
 
 /// The parameters of FNV-1a with 128 bits.
 const FNV_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
@@ -40,23 +39,17 @@ impl Context<'_> {
 impl Syncs {
     /// Syncs all stores that a peer keeps too. Dials the peer if there is no link.
     pub(super) fn compare_stores(&mut self, cx: &mut Context, peer: NodeId) {
-        let Some(up) = cx.links.up(peer).filter(|up| up.greeted) else {
-            // The greeting says which frames the peer reads.
+        if !cx.links.is_greeted(peer) {
+            // A digest would be out of date at the end of a dial.
             self.ungreeted.insert(peer);
             if !cx.links.is_up(peer) {
                 self.outputs.push(SyncOutput::Dial(peer));
             }
             return;
-        };
-        let topics = cx.shared_topics(peer);
-        if up.version >= VERSION_3 && up.features & wire::FEATURE_DIGEST != 0 {
-            let (answer, digest) = (false, cx.digest(&topics));
-            self.send_digest(peer, &Frame::Digest { answer, digest });
-        } else {
-            for topic in topics {
-                self.start_sync(cx, peer, topic);
-            }
         }
+        let topics = cx.shared_topics(peer);
+        let (answer, digest) = (false, cx.digest(&topics));
+        self.send_digest(peer, &Frame::Digest { answer, digest });
     }
 
     pub(crate) fn handle_greeting(&mut self, cx: &mut Context, peer: NodeId) {

@@ -340,8 +340,7 @@ impl Syncs {
             let Partner {
                 copied, flushed, ..
             } = *self.partner_state(cx, map, peer);
-            let lacks_confirmations = cx.links.is_up(peer) && !cx.links.has_version_3(peer);
-            let needs_flush = is_on_disk && flushed < ticket && !lacks_confirmations;
+            let needs_flush = is_on_disk && flushed < ticket;
             if copied >= ticket && !needs_flush {
                 return Progress::Reached;
             } else if copied >= ticket && cx.links.is_up(peer) {

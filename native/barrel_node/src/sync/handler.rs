@@ -2,7 +2,6 @@
 
 //! Handles the messages of a sync. [`crate::sync`] shows the protocol.
 
-use barrel_ormap::map::{Ages, WholeBuckets};
 use barrel_ormap::{Summary, Want};
 use bytes::Bytes;
 use rand::RngExt;
@@ -11,8 +10,6 @@ use super::rounds::batch_wants;
 use super::{Context, SyncOutput, Syncs};
 use crate::NodeId;
 use crate::event::Violation;
-use crate::links::Links;
-use crate::room::Room;
 use crate::stores::{PieceError, Stores};
 use crate::topic::Topic;
 use crate::wire::{self, Frame, MAX_CLAIMS, MAX_SUMMARIES, Piece, SyncMessage};
@@ -45,23 +42,20 @@ impl Syncs {
                 request,
                 page,
             } => self.on_page(cx, peer, topic, request, page),
+            // Only offers have the summaries of a map. Its comparison uses pages.
             SyncMessage::Summaries {
                 topic,
-                answer: true,
-                last,
-                summaries,
+                answer,
+                buckets,
                 ..
-            } if topic.is_map() => self.on_map_answer(cx, peer, topic, &summaries, last),
+            } if topic.is_map() && (answer || !buckets.is_empty()) => {}
             SyncMessage::Summaries {
                 topic,
                 answer,
                 last,
                 buckets,
-                mut summaries,
+                summaries,
             } => {
-                if topic == Topic::REGISTRY {
-                    self.skip_oversized_logs(cx, peer, &mut summaries);
-                }
                 self.on_summaries(cx, peer, topic, &summaries, answer && last);
                 if last && !self.rounds.is_wanting(peer, topic) {
                     if answer && topic == Topic::REGISTRY {
@@ -336,7 +330,7 @@ impl Syncs {
         }
     }
 
-    pub(super) fn send_summaries(
+    fn send_summaries(
         &mut self,
         cx: &mut Context,
         peer: NodeId,
@@ -344,10 +338,7 @@ impl Syncs {
         answer: bool,
         buckets: &[u8],
     ) {
-        let (summaries, is_complete) = match cx.stores.summaries(topic, buckets) {
-            WholeBuckets::All(summaries) => (summaries, true),
-            WholeBuckets::Selected(summaries) => (summaries, false),
-        };
+        let summaries = cx.stores.summaries(topic, buckets);
         // Keep a bucket in one message: the receiver treats logs missing from it as finished.
         let mut batches = vec![Vec::new()];
         for bucket in summaries.chunk_by(|a, b| a.origin.bucket() == b.origin.bucket()) {
@@ -366,7 +357,7 @@ impl Syncs {
             } else {
                 Vec::new()
             };
-            let last = is_complete && at + 1 == count;
+            let last = at + 1 == count;
             self.send_sync(
                 cx,
                 peer,
@@ -382,25 +373,9 @@ impl Syncs {
     }
 
     /// Builds the next chunk that a peer has requested. Called when its link can send.
-    pub(crate) fn next_chunk(
-        &mut self,
-        stores: &Stores,
-        links: &Links,
-        room: &Room,
-        peer: NodeId,
-    ) -> Option<Bytes> {
+    pub(crate) fn next_chunk(&mut self, stores: &Stores, peer: NodeId) -> Option<Bytes> {
         while let Some((topic, want)) = self.rounds.next_served(peer) {
-            let omits_names = topic == Topic::REGISTRY
-                && links.has_version_1(peer)
-                && want
-                    .as_ref()
-                    .is_some_and(|want| room.is_oversized(want.origin));
-            if let Some(mut piece) = stores.answer(topic, want, omits_names) {
-                if let Piece::Map(delta) = &mut piece
-                    && !links.has_version_3(peer)
-                {
-                    delta.ages = Ages::default();
-                }
+            if let Some(piece) = stores.answer(topic, want) {
                 return Some(wire::encode(&Frame::Sync(SyncMessage::Chunk {
                     topic,
                     piece,

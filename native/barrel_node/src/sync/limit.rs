@@ -21,12 +21,12 @@ pub(crate) fn find_limit(now: Now, store: &LwwMap, clock: &Clock, links: &Links)
     (!is_harmless).then_some(limit)
 }
 
-/// A peer shows no entry above its latest stamp. From version 3 on, it sends that stamp in each sync
-/// in which this node lacks entries.
+/// A peer shows no entry above its latest stamp. It sends that stamp in each sync in which this node
+/// lacks entries.
 fn accepts_all_peers(now: Now, clock: &Clock, links: &Links) -> bool {
     let is_accepted = |peer| match links.up(peer).and_then(|up| up.latest) {
         Some(stamp) => clock.accepts(now.wall_ms, stamp),
-        None => links.has_version_3(peer),
+        None => links.is_greeted(peer),
     };
     links.peers().next().is_some() && links.peers().all(is_accepted)
 }

@@ -31,11 +31,8 @@ impl Syncs {
                 peers.push(replica);
             }
         }
-        // Version 1 cannot be asked whether it has had its first sync, and is taken to be complete.
-        let is_complete =
-            sources.0.is_empty() || peers.iter().any(|peer| cx.version_1.contains(peer));
         let progress = self.catch_up_with(cx, map, ticket, peers);
-        if progress == Progress::Reached && is_complete {
+        if progress == Progress::Reached && sources.0.is_empty() {
             return self.forget_sources(cx, map);
         }
         self.outputs.push(SyncOutput::Sources(map, sources.clone()));

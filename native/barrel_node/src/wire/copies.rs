@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The frames that confirm copies of writes, from version 3.
+//! The frames that confirm copies of writes.
 //!
 //! ```text
 //! 80 requests        topic u64, count varint, and for each: id varint, hlc u64, writer id,

@@ -9,7 +9,7 @@
 //! 48 pass on        claim
 //! 49 probe request  member 16 bytes
 //! 50 probe answer   member 16 bytes, reachable u8
-//! 52 ages           count varint, each: claim, seq varint, seconds varint; from version 3 on
+//! 52 ages           count varint, each: claim, seq varint, seconds varint
 //! ```
 
 use barrel_members::{Claim, Message, RecordAge, Status};

@@ -19,7 +19,7 @@
 //! 71 claims     topic varint (of the claims), answer u8,
 //!               claims: count varint, then as in wire/members.rs
 //!
-//! from version 3, for maps only
+//! for maps only
 //! 72 chunk      topic varint, unsure ms varint,
 //!               removals: count varint, then seq varint + age in ms varint each; map delta
 //! 73 questions  topic varint, request varint, then as in wire/page.rs

@@ -176,23 +176,3 @@ fn a_node_that_was_away_brings_back_no_member_that_left() {
             .all(|id| cluster.net.count(*id, is_old) == 0)
     );
 }
-
-#[test]
-fn a_node_of_version_2_gets_no_ages_and_does_not_keep_an_expired_member() {
-    let mut cluster = Deploys::new();
-    let dead = cluster.add(config(), cluster.live[0]);
-    cluster.net.kill(dead);
-    cluster.net.run(GENERATION * 8);
-    let mut older = config();
-    older.dialect.versions = (1, 2);
-    let old = cluster.add(older, cluster.live[0]);
-    cluster.add(config(), old);
-    for _ in 0..7 {
-        cluster.deploy(Stop::Leave);
-    }
-    for node in cluster.net.nodes.values() {
-        assert_eq!(node.members().state(dead), None);
-    }
-    let mut frames = cluster.net.frames.iter();
-    assert!(!frames.any(|(_, to, frame)| *to == old && frame[0] == 52));
-}

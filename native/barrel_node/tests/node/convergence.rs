@@ -80,39 +80,9 @@ fn divergent(replicas: &Replicas, node: usize) -> Vec<usize> {
     divergent.filter_map(number).collect()
 }
 
-/// Whether the frame is a chunk with the live set of an unknown log.
-fn is_empty_live_set(frame: &[u8]) -> bool {
-    // Skip the kind, the topic, the origin and the incarnation.
-    let varint = |at: usize| at + frame[at..].iter().take_while(|byte| **byte > 127).count() + 1;
-    frame[0] == CHUNK && frame[varint(varint(1) + 16)..].starts_with(&[0, 0, 0, 0, 1, 0, 0, 0])
-}
-
 #[test]
 fn first_writes_on_both_sides_of_a_long_partition_converge() {
     assert_converges(&mut apart_beyond_the_horizon(), &["a", "b"]);
-}
-
-fn apart_in_version_2() -> Replicas {
-    let mut replicas = apart_beyond_the_horizon();
-    replicas.config.dialect.versions = (1, 2);
-    restart(&mut replicas, 1);
-    replicas
-}
-
-#[test]
-fn a_peer_of_version_2_gets_the_empty_live_set_of_an_unknown_log() {
-    let mut replicas = apart_in_version_2();
-    assert_converges(&mut replicas, &["a", "b"]);
-    let mut frames = replicas.net.frames.iter();
-    assert!(frames.any(|(.., frame)| is_empty_live_set(frame)));
-}
-
-/// Released versions do not send the live set of a log that they do not know.
-#[test]
-fn replicas_converge_with_a_peer_that_omits_empty_live_sets() {
-    let mut replicas = apart_in_version_2();
-    replicas.net.drops = is_empty_live_set;
-    assert_converges(&mut replicas, &["a", "b"]);
 }
 
 /// The disks of two nodes that never completed a reset: each has the other's later writes beyond a

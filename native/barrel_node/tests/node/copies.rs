@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Writes that wait for copies, writes during a first sync, and replicas of older versions.
+//! Writes that wait for copies, and writes during a first sync.
 
 use std::time::Duration;
 
-use barrel_node::{Config, CopiesError, Event, MapConfig, MapHistory, Now};
+use barrel_node::{Config, CopiesError, Event, MapConfig, Now};
 
 use crate::net::Net;
 use crate::net::replicas::{Replicas, id, name, topic};
@@ -111,50 +111,6 @@ fn replicas_without_a_link_are_dialled() {
     assert!(replicas.net.links_of(id(0)) < 19);
     assert_eq!(put_with_copies(&mut replicas, 19, &[]), Ok(()));
     assert!((1..20).all(|node| replicas.contents(node).contains_key("key")));
-}
-
-#[test]
-fn a_node_of_version_2_is_not_asked_and_does_not_count() {
-    let mut replicas = cluster(2);
-    replicas.stop(1);
-    replicas.put(0, "earlier", "value");
-    replicas.net.frames.clear();
-    replicas.config.dialect.versions = (1, 2);
-    replicas.start(1);
-    assert_eq!(
-        put_with_copies(&mut replicas, 1, &[]),
-        Err(CopiesError::Timeout)
-    );
-    assert_eq!(replicas.contents(1).len(), 2);
-    let mut frames = replicas.net.frames_between(id(0), id(1));
-    assert!(!frames.any(|frame| (80..=82).contains(&frame[0])));
-}
-
-#[test]
-fn the_history_of_a_map_is_measured_only_beside_an_older_replica() {
-    let mut replicas = cluster(3);
-    for node in [1, 1, 1, 2] {
-        replicas.stop(node);
-        replicas.start(node);
-        replicas.put(node, "key", "value");
-        replicas.pass(TIMEOUT);
-    }
-    replicas.act(2, |node, now| node.leave(now));
-    assert_eq!(replicas.act(0, |node, _| node.map_history(topic())), None);
-    replicas.stop(1);
-    replicas.config.dialect.versions = (1, 2);
-    replicas.start(1);
-    replicas.pass(TIMEOUT);
-    let history = MapHistory {
-        older_replicas: vec![(name(1).into(), 2)],
-        logs: 4,
-        departed_logs: 1,
-        writer_logs: 3,
-    };
-    assert_eq!(
-        replicas.act(0, |node, _| node.map_history(topic())),
-        Some(history)
-    );
 }
 
 #[test]

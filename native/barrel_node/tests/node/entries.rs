@@ -106,35 +106,25 @@ fn an_internal_broadcast_reaches_each_other_node_once_and_no_application() {
 }
 
 #[test]
-fn broadcasts_share_messages_and_keep_their_order_unless_a_member_has_version_1() {
+fn broadcasts_share_messages_and_keep_their_order() {
     let sizes = [10, 30_000, 30_000, 10_000, 65_536, 10, 10];
     let bodies = (0..)
         .zip(sizes)
         .map(|(at, size)| Bytes::from(vec![at; size]));
     let bodies: Vec<Bytes> = bodies.collect();
-    for (newest, messages) in [(2, 4), (1, 7)] {
-        let (mut net, ids) = cluster(3);
-        let mut config = Config::default();
-        config.dialect.versions = (1, newest);
-        let late = net.start(4, config);
-        net.join(late, ids[1]);
-        net.run(Duration::from_secs(5));
-        let now = net.now;
-        let before = net.nodes[&ids[0]].tree().stats().broadcasts;
-        let requests = bodies.iter().cloned().map(Request::Accepted).collect();
-        let outcome = net.act(ids[0], |node| node.apply_batch(now, requests));
-        assert_eq!(outcome.has_room_for_broadcasts, newest == 2);
-        assert_eq!(
-            net.nodes[&ids[0]].tree().stats().broadcasts - before,
-            messages
-        );
-        net.run(Duration::from_secs(2));
-        let received = net.events[&late].iter().filter_map(|event| match event {
-            Event::InternalBroadcast(body) => Some(body),
-            _ => None,
-        });
-        assert!(received.eq(&bodies));
-    }
+    let (mut net, ids) = cluster(3);
+    let now = net.now;
+    let before = net.nodes[&ids[0]].tree().stats().broadcasts;
+    let requests = bodies.iter().cloned().map(Request::Accepted).collect();
+    let outcome = net.act(ids[0], |node| node.apply_batch(now, requests));
+    assert!(outcome.has_room_for_broadcasts);
+    assert_eq!(net.nodes[&ids[0]].tree().stats().broadcasts - before, 4);
+    net.run(Duration::from_secs(2));
+    let received = net.events[&ids[2]].iter().filter_map(|event| match event {
+        Event::InternalBroadcast(body) => Some(body),
+        _ => None,
+    });
+    assert!(received.eq(&bodies));
 }
 
 #[test]

@@ -98,20 +98,6 @@ fn a_handover_and_a_drain_do_not_send_the_history() {
     assert!(long < 2 * short, "{short} and {long}");
 }
 
-#[test]
-fn a_peer_of_version_2_gets_the_history_without_a_new_kind_of_frame() {
-    let mut replicas = cluster(6_000, MapConfig::default());
-    assert!(replicas.remove(0, "old"));
-    replicas.config.dialect.versions = (1, 2);
-    join(&mut replicas);
-    bytes_to_reach(&mut replicas, 2, &Goal::FirstSync);
-    assert!(replicas.map(2).stats().logs > 6_000);
-    assert_eq!(replicas.map(2).stats().removals, 1);
-    for (_, to, frame) in &replicas.net.frames {
-        assert!(*to != id(2) || !(72..=74).contains(&frame[0]));
-    }
-}
-
 /// No running node has the record of the writer's earlier start.
 #[test]
 fn a_new_node_gets_the_values_of_a_member_whose_incarnation_has_gone_back() {

@@ -45,7 +45,7 @@ fn a_small_cluster_repeats_no_handshake_whatever_the_sizes_of_its_views() {
     }
 }
 
-/// The other nodes close their idle links, as older versions do in a cluster of any size.
+/// The other nodes close their idle links, because the cluster is not small for them.
 #[test]
 fn a_node_keeps_its_links_by_its_own_small_cluster_size() {
     let mut net = Net::default();

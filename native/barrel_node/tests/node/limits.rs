@@ -44,16 +44,16 @@ fn a_full_directory_is_reported_until_it_has_room() {
 fn a_node_reports_the_names_that_it_has_no_room_for() {
     let mut net = Net::default();
     let large = net.start(1, Config::default());
-    // Only version 1 has no large reserve for the entries of the library.
-    let mut config = Config {
+    let config = Config {
         max_names: 0,
-        version_1_entries: 1,
         ..Config::default()
     };
-    config.dialect.versions = (1, 1);
     let (small, now) = (net.start(2, config), net.now);
-    net.register(large, "one", "");
-    net.register(large, "two", "");
+    // Together they exceed the 32 MiB that a registry reserves for the entries of the library.
+    let value = "x".repeat(60_000);
+    for number in 0..600 {
+        net.register(large, &number.to_string(), &value);
+    }
     net.join(small, large);
     assert!(net.act(small, |node| node.register(now, b"name", b"").is_err()));
     assert_eq!(

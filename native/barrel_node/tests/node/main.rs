@@ -22,7 +22,7 @@ mod limits;
 mod maps;
 mod names;
 mod net;
-mod oversized;
+mod older;
 mod periodic;
 mod presence;
 mod relays;

@@ -21,15 +21,12 @@ const MAP: Topic = Topic(1000);
 const ROOT: u8 = 64;
 const DIGEST: u8 = 83;
 
-/// Twelve nodes with three neighbours each. The first `released` have no features.
-fn cluster(seed: u64, released: u8) -> (Net, Vec<NodeId>) {
+/// Twelve nodes with three neighbours each.
+fn cluster(seed: u64) -> (Net, Vec<NodeId>) {
     let (mut net, mut ids) = (Net::default(), Vec::new());
     for number in 1..=12 {
         let mut config = Config::default();
         config.overlay.active_size = Some(3);
-        if number <= released {
-            config.dialect.features = 0;
-        }
         let id = net.start_as(number, &format!("n{number}@host"), seed, config);
         if let Some(contact) = ids.first() {
             net.join(id, *contact);
@@ -117,7 +114,7 @@ fn time_until_equal(net: &mut Net) -> Duration {
 
 #[test]
 fn equal_stores_cost_two_digests_whatever_the_number_of_maps() {
-    let (mut net, ids) = cluster(1, 0);
+    let (mut net, ids) = cluster(1);
     for map in 0..20 {
         open(&mut net, &ids, Topic(MAP.0 + map), &MapConfig::default());
     }
@@ -149,7 +146,7 @@ fn equal_stores_cost_two_digests_whatever_the_number_of_maps() {
 
 #[test]
 fn writes_to_a_map_of_all_nodes_cause_no_dials_and_lingering_links_carry_no_syncs() {
-    let (mut net, ids) = cluster(1, 0);
+    let (mut net, ids) = cluster(1);
     open(&mut net, &ids, MAP, &MapConfig::default());
     pass_quietly(&mut net, 5 * MINUTE);
     let distant = count_distant_syncs(&mut net, 10 * MINUTE, |net| {
@@ -164,7 +161,7 @@ fn writes_to_a_map_of_all_nodes_cause_no_dials_and_lingering_links_carry_no_sync
 
 #[test]
 fn quiet_sparse_maps_cause_few_dials_and_show_no_lag() {
-    let (mut net, ids) = cluster(1, 0);
+    let (mut net, ids) = cluster(1);
     for map in 0..36 {
         let replicas = [ids[map % 12], ids[(map + 1 + map / 12) % 12]];
         open(
@@ -183,21 +180,8 @@ fn quiet_sparse_maps_cause_few_dials_and_show_no_lag() {
 }
 
 #[test]
-fn a_released_peer_gets_roots_and_no_digest() {
-    let (mut net, ids) = cluster(1, 6);
-    open(&mut net, &ids, MAP, &MapConfig::default());
-    net.run(5 * MINUTE);
-    net.missing_broadcasts.insert(ids[0]);
-    put(&mut net, ids[11], b"key");
-    assert!(time_until_equal(&mut net) <= PERIOD);
-    let received = net.frames.iter().filter(|(_, to, _)| ids[..6].contains(to));
-    let kinds: BTreeSet<_> = received.map(|(.., frame)| frame[0]).collect();
-    assert!(kinds.contains(&ROOT) && !kinds.contains(&DIGEST));
-}
-
-#[test]
 fn a_difference_from_an_unlinked_replica_is_reported_until_it_ends() {
-    let (mut net, ids) = cluster(1, 0);
+    let (mut net, ids) = cluster(1);
     let pairs = two_pairs(&net, &ids);
     let (writer, full) = (pairs[0], pairs[2]);
     open(&mut net, &[writer], MAP, &MapConfig::default());
@@ -235,7 +219,7 @@ fn a_difference_from_an_unlinked_replica_is_reported_until_it_ends() {
 
 #[test]
 fn a_sparse_map_is_merged_soon_after_a_netsplit_of_any_length() {
-    let (mut quiet, ids) = cluster(1, 0);
+    let (mut quiet, ids) = cluster(1);
     let replicas = two_pairs(&quiet, &ids);
     open(&mut quiet, &replicas, MAP, &MapConfig::default());
     pass_quietly(&mut quiet, HOUR);
@@ -297,7 +281,7 @@ fn assert_repairs(choose: fn(&Net, &[NodeId]) -> Vec<NodeId>, means: [f64; 4]) {
     let losses = [Loss::One, Loss::OneAndWriter, Loss::OneAndDials, Loss::All];
     let mut times = losses.map(|_| Vec::new());
     for seed in 1..=SEEDS {
-        let (mut net, ids) = cluster(seed.into(), 0);
+        let (mut net, ids) = cluster(seed.into());
         let replicas = choose(&net, &ids);
         open(&mut net, &replicas, MAP, &MapConfig::default());
         pass_quietly(&mut net, HOUR);

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The room for names and for the library's entries. `oversized.rs` covers members of version 1.
+//! The room for names and for the library's entries.
 
 use std::time::Duration;
 
 use crate::net::Net;
-use barrel_node::{Config, MapConfig, NodeId, Topic, WriteError};
+use barrel_node::{Config, MapConfig, Node, NodeId, Now, Topic, WriteError};
 
 const MAX_NAMES: usize = 20;
 
@@ -33,31 +33,48 @@ fn fill(net: &mut Net, id: NodeId) -> usize {
     count
 }
 
+/// Writes entries of the library until fewer than 200 bytes are free.
+fn fill_with_entries(node: &mut Node, now: Now) {
+    for len in [60_000, 2000, 100] {
+        for number in 0.. {
+            let key = format!("\0\x02filler {len} {number}");
+            if node
+                .write_entry(now, key.as_bytes(), Some(&vec![0; len]))
+                .is_err()
+            {
+                break;
+            }
+        }
+    }
+}
+
 #[test]
 fn every_replica_is_announced_as_soon_as_the_registry_has_room() {
     let mut net = Net::default();
-    let mut config = Config {
-        version_1_entries: 1100,
+    let config = Config {
+        max_names: 0,
         ..Config::default()
     };
-    config.dialect.versions = (1, 1);
     let ids = net.cluster(2, &config);
     net.run(Duration::from_secs(5));
     let (now, map) = (net.now, |number: u16| Topic::of_map(&number.to_be_bytes()));
-    net.act(ids[0], |node| {
-        for number in 0..=1100 {
-            assert_eq!(
-                node.open_map(now, map(number), MapConfig::default(), []),
-                Ok(())
-            );
-        }
-        assert!(!node.announce_map(now, map(1100)));
+    let last = net.act(ids[0], |node| {
+        let is_announced = |node: &mut Node, number| {
+            let opened = node.open_map(now, map(number), MapConfig::default(), []);
+            assert_eq!(opened, Ok(()));
+            node.announce_map(now, map(number))
+        };
+        assert!((0..1100).all(|number| is_announced(node, number)));
+        fill_with_entries(node, now);
+        let refused = (1100..).find(|number| !is_announced(node, *number));
+        let last = refused.expect("a full registry");
         node.close_map(now, map(0));
-        assert!(node.announce_map(now, map(1100)));
+        assert!(node.announce_map(now, map(last)));
         node.commit(now);
+        last
     });
-    net.run(Duration::from_secs(2));
-    assert!((1..=1100).all(|number| net.nodes[&ids[1]].replicas(map(number)).eq([ids[0]])));
+    net.run(Duration::from_secs(20));
+    assert!((1..=last).all(|number| net.nodes[&ids[1]].replicas(map(number)).eq([ids[0]])));
 }
 
 #[test]

@@ -17,8 +17,7 @@ use std::time::Duration;
 
 use crate::net::Net;
 use crate::net::replicas::{Contents, Replicas, id, name, topic};
-use barrel_node::{Config, MapConfig, VERSIONS};
-use barrel_ormap::map::WholeBuckets;
+use barrel_node::{Config, MapConfig};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -36,7 +35,7 @@ struct Setup {
     delay_ms: u64,
     /// Frames in flight on a link. With few, a node applies chunks while it still answers.
     window: usize,
-    /// Lowers the limits of the registry, and restarts every second node with wire version 2.
+    /// Lowers the limits of the registry.
     is_tight: bool,
 }
 
@@ -140,7 +139,6 @@ fn schedule() -> impl Strategy<Value = Vec<Step>> {
 /// The cluster, and what its users may expect of it.
 struct Run {
     replicas: Replicas,
-    is_tight: bool,
     writes: usize,
     services: BTreeMap<usize, Contents>,
     /// The keys of `Add` that no node has removed, with their writer.
@@ -161,7 +159,6 @@ impl Run {
         (net.delay, net.window) = (Duration::from_millis(setup.delay_ms), setup.window);
         Self {
             replicas: Replicas::new(net, setup.nodes, config, map_config),
-            is_tight: setup.is_tight,
             writes: 0,
             services: BTreeMap::new(),
             kept: BTreeMap::new(),
@@ -223,8 +220,6 @@ impl Run {
 
     fn step_on(&mut self, node: usize, step: &Step) {
         self.writes += 1;
-        let is_older = self.is_tight && node % 2 == 1;
-        self.replicas.config.dialect.versions = if is_older { (1, 2) } else { VERSIONS };
         let (replicas, new) = (&mut self.replicas, self.writes.to_string());
         match *step {
             Step::Put(_, key) => replicas.put(node, &format!("shared {key}"), &new),
@@ -296,26 +291,9 @@ impl Run {
         self.removed.retain(|_, writer| *writer != node);
     }
 
-    /// The roots must be equal too, unless a sync in wire version 2 leaves out old empty logs. Two long
-    /// crash loops of one node cause that, with far more logs than a released version keeps.
-    fn are_maps_equal(&self) -> bool {
-        let (replicas, running) = (&self.replicas, self.replicas.running());
-        let buckets: Vec<u8> = (0..=u8::MAX).collect();
-        let has_unlisted_logs = |node: &usize| {
-            let listed = replicas.map(*node).whole_buckets(&buckets);
-            matches!(listed, WholeBuckets::Selected(_))
-        };
-        if !self.is_tight || !running.iter().any(has_unlisted_logs) {
-            return replicas.are_maps_equal();
-        }
-        running
-            .windows(2)
-            .all(|two| replicas.contents(two[0]) == replicas.contents(two[1]))
-    }
-
     fn difference(&self) -> Option<String> {
         let (replicas, running) = (&self.replicas, self.replicas.running());
-        if !self.are_maps_equal() {
+        if !replicas.are_maps_equal() {
             let state = |node: &usize| (replicas.contents(*node), replicas.map(*node).stats());
             let maps: Vec<_> = running.iter().map(state).collect();
             return Some(format!("the maps differ: {maps:?}"));

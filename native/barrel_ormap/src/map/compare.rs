@@ -56,8 +56,6 @@ pub struct Comparison {
     pub(super) pending: VecDeque<Span>,
     /// How many of them the next request names.
     questions: usize,
-    /// Only with a peer that knows no pages.
-    pub(super) unfinished_bucket: Vec<Summary>,
     /// The peer may have operations that this replica lacks.
     pub(super) behind: Vec<Summary>,
     /// Only the peer lacks operations.
@@ -106,16 +104,9 @@ impl Comparison {
         &self.behind
     }
 
-    /// The buckets that have yet to be compared.
-    pub fn pending_buckets(&self) -> Vec<u8> {
-        let buckets: BTreeSet<_> = self.pending.iter().map(|span| span.bucket()).collect();
-        buckets.into_iter().collect()
-    }
-
     /// The number of summaries and spans that it holds.
     pub fn size(&self) -> usize {
-        let waiting = self.pending.len() + self.unfinished_bucket.len();
-        waiting + self.summaries().count() + self.closed.len()
+        self.pending.len() + self.summaries().count() + self.closed.len()
     }
 
     /// Whether it has every log whose operations differ.
@@ -164,7 +155,6 @@ impl LwwMap {
             root: self.root(),
             pending: different.into_iter().map(Span::of_bucket).collect(),
             questions: MAX_QUESTIONS,
-            unfinished_bucket: Vec::new(),
             behind: Vec::new(),
             ahead: Vec::new(),
             unequal: Vec::new(),

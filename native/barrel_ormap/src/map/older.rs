@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a replica needs beside nodes of 0.1.0 and 0.2.0, and for their files.
+//! What a replica needs for the files of 0.1.0 and 0.2.0, and beside a peer that has loaded one.
 //!
 //! Those versions prune logs. They *move* the values of an old log: they rewrite them into their own
 //! log, with their stamp and their [birth](super::Birth). Then they *close* the empty log, and keep
@@ -14,8 +14,6 @@
 
 mod floors;
 mod moved;
-mod summaries;
 
 pub(super) use floors::{Floors, RECENT_MS, is_floor};
 pub(super) use moved::Moved;
-pub use summaries::WholeBuckets;

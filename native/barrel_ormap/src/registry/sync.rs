@@ -78,23 +78,6 @@ impl Registry {
         slot.map_or_else(Vec::new, |slot| self.answer_from(slot, want, budget))
     }
 
-    /// Like [`Registry::answer`], as if the entries whose key fails `keep` were removed. Reads the
-    /// whole log. The requester's copy then fails the audit, until a repair brings all entries.
-    pub fn answer_only(
-        &self,
-        want: &Want,
-        budget: usize,
-        keep: impl Fn(&[u8]) -> bool,
-    ) -> Vec<Delta> {
-        match self.slots.slot(want.origin) {
-            // The last request of each answer needs no copy.
-            Some(slot) if !self.answer_from(slot, want, 1).is_empty() => {
-                self.answer_from(&slot.select(keep), want, budget)
-            }
-            _ => Vec::new(),
-        }
-    }
-
     fn answer_from(&self, slot: &Slot, want: &Want, budget: usize) -> Vec<Delta> {
         match want.repair {
             _ if want.inc > slot.inc => Vec::new(),

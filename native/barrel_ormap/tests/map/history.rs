@@ -2,9 +2,7 @@
 
 //! Maps with a long history of writers.
 
-use barrel_ormap::map::{
-    Config, Difference, Limit, LogName, Mark, Part, Record, RecordId, WholeBuckets,
-};
+use barrel_ormap::map::{Config, Difference, Limit, LogName, Mark, Part, Record, RecordId};
 use barrel_ormap::{Coverage, Hlc, LwwMap, NodeId, Pair, RangeSet};
 
 use crate::cluster::{START, key_of, shown};
@@ -173,28 +171,4 @@ fn a_reset_that_keeps_taking_too_long_is_reported_until_it_ends() {
         (slow.map.limit(), slow.map.root()),
         (None, whole.map.root())
     );
-}
-
-#[test]
-fn an_answer_of_whole_buckets_counts_only_if_no_message_is_missing() {
-    let whole = with_history(1, (0..3_000).map(new_keys), 10);
-    for (lost, is_cut) in [(None, false), (Some(1), true)] {
-        let mut new = node(2, 2, config());
-        let mut found = new.map.begin_comparison(key_of(1), whole.map.buckets());
-        let WholeBuckets::All(all) = whole.map.whole_buckets(&found.pending_buckets()) else {
-            panic!("they are few enough");
-        };
-        for (at, message) in all
-            .chunks(1_000)
-            .enumerate()
-            .filter(|(at, _)| Some(*at) != lost)
-        {
-            new.map.compare_buckets(&mut found, message, at == 2);
-        }
-        assert!(found.is_finished());
-        assert_eq!(
-            (found.is_cut(), found.behind().len() < 3_000),
-            (is_cut, is_cut)
-        );
-    }
 }

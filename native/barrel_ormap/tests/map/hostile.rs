@@ -180,7 +180,6 @@ proptest! {
             let now = Now { mono: Duration::from_millis(time), wall_ms: START + time, micros: 0 };
             map.compare_page(now, &mut clock, &mut found, &page);
             let _ = map.page(&map.questions(&found));
-            map.compare_buckets(&mut found, &[summary], true);
             let _ = (map.wants_after(&found), map.repairs(&found));
             assert_within_budgets(&map);
         }

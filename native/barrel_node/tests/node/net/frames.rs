@@ -77,6 +77,7 @@ pub struct Record {
     pub name: String,
     pub incarnation: u64,
     pub seq: u64,
+    pub versions: (u16, u16),
 }
 
 impl Record {
@@ -87,6 +88,7 @@ impl Record {
             name: name.to_owned(),
             incarnation: 1,
             seq: 1,
+            versions: (1, 4),
         }
     }
 
@@ -97,8 +99,8 @@ impl Record {
             .n(self.seq)
             .n(3600);
         let body = body
-            .u16(1)
-            .u16(1)
+            .u16(self.versions.0)
+            .u16(self.versions.1)
             .blob(self.name.as_bytes())
             .n(1)
             .blob(b"10.9.8.7:6543")
@@ -116,7 +118,7 @@ pub fn greeting(record: &[u8]) -> Vec<u8> {
     Builder::kind(1)
         .raw(b"bp2p")
         .u16(1)
-        .u16(1)
+        .u16(4)
         .u64(0)
         .blob(record)
         .done()

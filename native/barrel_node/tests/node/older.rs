@@ -1,0 +1,172 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Nodes of releases before 0.5.0 are refused and reported. `older_releases_SUITE` has real ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::net::frames::{Claim, DIRECTORY, Delta, LEFT, REGISTRY, Record, UNREACHABLE};
+use crate::net::{Net, ToyKeys, attack::Attack, key_of};
+use barrel_node::{Config, Event, NodeId, Standing, Status, VERSIONS};
+use bytes::Bytes;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// The versions that the releases from 0.1.0 to 0.4.0 offer.
+const OLDER_VERSIONS: [(u16, u16); 3] = [(1, 1), (1, 2), (1, 3)];
+
+fn start_older(net: &mut Net, number: u8, versions: (u16, u16)) -> NodeId {
+    let mut config = Config::default();
+    config.dialect.versions = versions;
+    net.start(number, config)
+}
+
+fn standings(net: &Net, id: NodeId) -> Vec<Option<Standing>> {
+    let standing = |event: &Event| match event {
+        Event::OlderNode { standing, .. } => Some(*standing),
+        _ => None,
+    };
+    net.events[&id].iter().filter_map(standing).collect()
+}
+
+#[test]
+fn an_older_node_is_refused_whichever_side_joins() {
+    for versions in OLDER_VERSIONS {
+        for older_joins in [true, false] {
+            let mut net = Net::default();
+            let current = net.start(1, Config::default());
+            let older = start_older(&mut net, 2, versions);
+            match older_joins {
+                true => net.join(older, current),
+                false => net.join(current, older),
+            }
+            let failed = Event::ContactOlder(Bytes::copy_from_slice(&older.0));
+            let failures = net.count(current, |event| *event == failed);
+            assert_eq!(failures, usize::from(!older_joins));
+            net.run(10 * MINUTE);
+            assert_eq!(standings(&net, current), [Some(Standing::Stranger)]);
+            assert_eq!(net.count(current, |event| *event == Event::Joined), 0);
+            for id in [current, older] {
+                assert_eq!(net.nodes[&id].members().len(), 1);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_refused_node_is_reported_until_it_stops_or_is_upgraded() {
+    for is_upgraded in [true, false] {
+        let mut net = Net::default();
+        let current = net.start(1, Config::default());
+        let older = start_older(&mut net, 2, (1, 3));
+        net.join(older, current);
+        net.kill(older);
+        if is_upgraded {
+            let keys = Arc::new(ToyKeys(key_of(2)));
+            net.start_with(2, "n2@host", 2, Config::default(), keys);
+            net.join(older, current);
+        }
+        net.run(Duration::from_secs(6));
+        assert_eq!(standings(&net, current), [Some(Standing::Stranger), None]);
+        assert_eq!(net.nodes[&current].members().is_up(older), is_upgraded);
+    }
+}
+
+#[test]
+fn a_node_of_the_previous_release_is_a_member() {
+    let mut net = Net::default();
+    let current = net.start(1, Config::default());
+    let previous = start_older(&mut net, 2, (1, 3));
+    let (now, marker) = (net.now, Bytes::from_static(b"reach norelay endpoint:1"));
+    net.act(previous, |node| node.set_addresses(now, vec![marker]));
+    net.join(current, previous);
+    net.run(MINUTE);
+    let (_, status) = net.nodes[&current].member(previous).expect("a member");
+    assert_eq!((status, standings(&net, current)), (Status::Alive, vec![]));
+}
+
+fn older_record() -> Record {
+    Record {
+        versions: (1, 3),
+        ..Record::of([0xee; 32], "older@host")
+    }
+}
+
+/// The peer of the test acts as a node of 0.5.0, which has accepted the older node.
+fn pass_on_record(cluster: &mut Attack, record: &Record) {
+    let delta = Delta::of(record.id(), record.incarnation, 0, 1);
+    let delta = delta.add(1, cluster.stamp(), record.name.as_bytes(), &record.bytes());
+    cluster.send(delta.gossip(DIRECTORY));
+}
+
+fn pass_on_status(cluster: &mut Attack, record: &Record, status: u8) {
+    let claim = Claim {
+        member: record.id(),
+        incarnation: record.incarnation,
+        refutation_seq: 0,
+        status,
+    };
+    cluster.send(claim.gossip());
+}
+
+/// Counts the events by which the layer above would take a node for a working member.
+fn count_member_events(net: &Net, id: NodeId, member: NodeId) -> usize {
+    net.count(id, |event| match event {
+        Event::NodeUp { node, .. } | Event::NodeDown { node, .. } => *node == member,
+        Event::ServiceUp { origin, .. } => *origin == member,
+        _ => false,
+    })
+}
+
+#[test]
+fn an_older_member_of_another_node_is_reported_and_counts_as_unreachable() {
+    for end in [UNREACHABLE, LEFT] {
+        let (mut cluster, record) = (Attack::of(2), older_record());
+        pass_on_record(&mut cluster, &record);
+        let service = Delta::of(record.id(), 1, 0, 1).add(1, cluster.stamp(), b"name", b"");
+        cluster.send(service.gossip(REGISTRY));
+        for id in &cluster.honest {
+            let (_, status) = cluster.net.nodes[id].member(record.id()).expect("a record");
+            assert_eq!(status, Status::Unreachable);
+            assert_eq!(standings(&cluster.net, *id), [Some(Standing::Member)]);
+        }
+        pass_on_status(&mut cluster, &record, end);
+        cluster.net.run(Duration::from_secs(1));
+        for id in &cluster.honest {
+            assert_eq!(standings(&cluster.net, *id), [Some(Standing::Member), None]);
+            assert_eq!(count_member_events(&cluster.net, *id, record.id()), 0);
+        }
+    }
+}
+
+#[test]
+fn an_older_member_is_up_after_its_upgrade() {
+    let (mut cluster, record) = (Attack::of(1), older_record());
+    pass_on_record(&mut cluster, &record);
+    let upgraded = Record {
+        incarnation: 2,
+        versions: VERSIONS,
+        ..record
+    };
+    pass_on_record(&mut cluster, &upgraded);
+    let (net, id) = (&cluster.net, cluster.honest[0]);
+    assert_eq!(standings(net, id), [Some(Standing::Member), None]);
+    assert_eq!(count_member_events(net, id, upgraded.id()), 1);
+    let (_, status) = net.nodes[&id].member(upgraded.id()).expect("a record");
+    assert_eq!(status, Status::Alive);
+}
+
+#[test]
+fn an_older_member_that_is_unreachable_or_has_left_is_not_reported_to_a_new_node() {
+    for end in [UNREACHABLE, LEFT] {
+        let (mut cluster, record) = (Attack::of(1), older_record());
+        pass_on_record(&mut cluster, &record);
+        pass_on_status(&mut cluster, &record, end);
+        let (mut net, contact) = (cluster.net, cluster.honest[0]);
+        let new = net.start(2, Config::default());
+        net.join(new, contact);
+        net.run(MINUTE);
+        assert!(net.nodes[&new].members().is_up(contact));
+        assert_eq!(standings(&net, new), []);
+    }
+}
