@@ -234,9 +234,8 @@ handle_ownership({outbid, _, Fence, Restart}, #state{flags = Flags} = State) ->
     end,
     MustRestart = Restart =:= restart orelse barrel_p2p_child_context:is_set(taken, Flags),
     follow_order(Raised#state{must_restart = MustRestart});
-handle_ownership({no_channel, Node}, #state{failures = Failures} = State) ->
-    Failing = State#state{failures = barrel_p2p_child_failures:as_failing(Failures + 1) - 1},
-    count_failure(start, {no_channel_to_predecessor, Node}, Failing);
+handle_ownership({no_channel, Node}, State) ->
+    count_slow_failure({no_channel_to_predecessor, Node}, State);
 handle_ownership(discard, #state{flags = Flags} = State) ->
     ok = barrel_p2p_child_context:clear(discarding, Flags),
     discard_state(State).
@@ -487,11 +486,17 @@ handle_failure(Step, Reason, #state{args = #{spec := #{on_failure := exit}}} = S
         exit -> {noreply, start_timer(start, 0, State)};
         start -> {noreply, start_timer(start, ?STABLE_MS, State)}
     end;
+handle_failure(start, {shutdown, start_timeout}, State) ->
+    count_slow_failure(start_timeout, State);
 handle_failure(Step, Reason, #state{flags = Flags} = State) ->
     case barrel_p2p_child_context:is_set(answered, Flags) of
         true -> count_failure(Step, Reason, State#state{streak = 0});
         false -> count_failure(Step, Reason, State)
     end.
+
+%% A start that takes this long is not tried three times.
+count_slow_failure(Reason, #state{failures = Failures} = State) ->
+    count_failure(start, Reason, State#state{failures = barrel_p2p_child_failures:as_failing(Failures + 1) - 1}).
 
 count_failure(Step, Reason, #state{args = #{set := Set, index := Index, spec := Spec}} = State) ->
     Failures = State#state.failures + 1,

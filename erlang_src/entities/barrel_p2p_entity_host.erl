@@ -166,7 +166,6 @@ start_ring(#state{spec = #{name := Name, partitions := Size, shutdown := Shutdow
         ring => Name,
         partitions => Size,
         start => {barrel_p2p_entity_partition, start_link, [Spec]},
-        start_timeout => map_get(start_timeout, Spec),
         shutdown => 2 * Shutdown + ?EXTRA_STOP_MS,
         cooperative => true
     },

@@ -12,6 +12,7 @@
 %%%
 %%% A partition is <em>on trial</em> until an entity of this node has started from a state of its
 %%% predecessor. It starts the keys that ran there. If all fail, so does its own start, and it goes back.
+%%% Only the trial has a time limit: the sync before it depends on other nodes, and says nothing about this one.
 %%% No request runs before `serving', because until then the predecessor may continue with its copy.
 %%%
 %%% Each reply passes this process, and it answers all begun requests before it exits. So a caller that
@@ -325,8 +326,10 @@ note_exit(Key, {load_failed, Cause} = Reason, #state{mode = on_trial, spec = #{a
 note_exit(Key, Reason, State) ->
     drop_candidate(Key, Reason, State).
 
-%% A key is killed at `start_timeout'. So is this process, which unlike a failure is not tried three times.
-drop_candidate(Key, Reason, #state{mode = on_trial, candidates = Candidates} = State) when Reason =/= killed ->
+%% A key is killed at `start_timeout'. All keys of the trial have begun together, so none has started in time.
+drop_candidate(Key, killed, #state{mode = on_trial, candidates = Candidates} = State) when is_map_key(Key, Candidates) ->
+    {stop, {shutdown, start_timeout}, State};
+drop_candidate(Key, Reason, #state{mode = on_trial, candidates = Candidates} = State) ->
     case maps:remove(Key, Candidates) of
         Left when map_size(Left) =:= 0 -> {stop, {shutdown, {entities_do_not_start, Reason}}, State};
         Left -> {noreply, State#state{candidates = Left}}
