@@ -147,8 +147,8 @@
     successors = [] :: [node()],
     %% the entry of a successor may be on its way since this time
     awaited :: {Since :: integer(), Taker :: node() | undefined} | undefined,
-    %% the last tenure has vanished, without a state or with that of a stopped or a running child
-    vanished :: {At :: integer(), no_state | parked_state | live_state} | undefined,
+    %% the last tenure has vanished, with or without the state of its child
+    vanished :: {At :: integer(), with_state | no_state} | undefined,
     inquiry = barrel_p2p_child_inquiry:new() :: barrel_p2p_child_inquiry:inquiry(),
     %% in `taking' and `giving'
     transfer :: keep | discard | {taker, term()} | undefined,
@@ -209,8 +209,8 @@ handle(Event, Env, Life) ->
 -spec answer(env(), life()) -> barrel_p2p_child_inquiry:answer().
 answer(_Env, #life{state = State}) when State =:= taking; State =:= giving ->
     busy;
-%% The asker may have started after the loss, and must report it. A node that stops reports a parked state itself.
-answer(Env, #life{vanished = {_, live_state}} = Life) ->
+%% The asker may have started after the loss, and must report it.
+answer(Env, #life{vanished = {_, with_state}} = Life) ->
     barrel_p2p_child_inquiry:add_loss(answer(Env, Life#life{vanished = undefined}));
 answer(Env, #life{tenure = Tenure, inquiry = Inquiry}) ->
     barrel_p2p_child_inquiry:answer(Tenure, Env, Inquiry).
@@ -280,7 +280,7 @@ apply_event({question, Asker}, Env, #life{inquiry = Inquiry} = Life) ->
 apply_event({answer, Node, Round, Answer}, Env, #life{inquiry = Inquiry} = Life) ->
     Answered = Life#life{inquiry = barrel_p2p_child_inquiry:handle_answer(Node, Round, Answer, Env, Inquiry)},
     case Life#life.state =:= vacant andalso barrel_p2p_child_inquiry:has_loss(Answer) of
-        true -> Answered#life{vanished = {map_get(now, Env), live_state}};
+        true -> Answered#life{vanished = {map_get(now, Env), with_state}};
         false -> Answered
     end;
 apply_event(copies_dropped, Env, #life{state = confirming} = Life) ->
@@ -457,7 +457,7 @@ confirm_claim(Claim, Env, #life{inquiry = Before} = Life) ->
 
 apply_claim({take, Node, Fence}, #{node := Self} = Env, Life) when Node =/= Self ->
     take_tenure(Node, Fence, Env, Life);
-apply_claim(create, Env, #life{vanished = {_, What}} = Life) when What =/= no_state ->
+apply_claim(create, Env, #life{vanished = {_, with_state}} = Life) ->
     hold_tenure(Env, emit({state_lost, node_gone}, Life));
 apply_claim(_CreateOrOwnCopy, Env, Life) ->
     hold_tenure(Env, Life).
@@ -645,11 +645,9 @@ handle_vanished(Gone, #{now := Now, members := Members}, #life{awaited = Awaited
     end.
 
 classify_vanished(Gone) ->
-    Phases = [Phase || {_Node, #{phase := Phase, stateful := true}} <- Gone],
-    case lists:member(held, Phases) of
-        true -> live_state;
-        false when Phases =:= [] -> no_state;
-        false -> parked_state
+    case [Node || {Node, #{stateful := true}} <- Gone] of
+        [] -> no_state;
+        [_ | _] -> with_state
     end.
 
 %% The late entry of a third node says nothing about the taker.
@@ -693,9 +691,7 @@ expire_waits(#{now := Now} = Env, #life{state = vacant, vanished = {At, _}} = Li
 ->
     tick_at(At + ?FORGET_MS, Env, Life);
 %% The next start reports the lost state, and may wait for a quorum for any time.
-expire_waits(#{now := Now, has_parent := HasParent} = Env, #life{state = vacant, vanished = {_, What}} = Life) when
-    What =/= no_state
-->
+expire_waits(#{now := Now, has_parent := HasParent} = Env, #life{state = vacant, vanished = {_, with_state}} = Life) ->
     case HasParent() of
         true -> tick_at(Now + ?FORGET_MS, Env, Life);
         false -> Life#life{vanished = undefined}
