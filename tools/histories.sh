@@ -46,19 +46,6 @@ check_machine() {
         fail 3 "virtual time needs namespaces with bridges and nftables; run it as root, in a container with --privileged. The system said: $refusal"
 }
 
-compile_driver() {
-    local flags=(-O2 -D_GNU_SOURCE -U_FORTIFY_SOURCE -fvisibility=hidden) vtime=$root/histories/vtime
-    mkdir "$work/ebin"
-    ln -s "$(erl -noinput -eval 'io:put_chars(code:root_dir()), halt().')" "$work/otp"
-    cc "${flags[@]}" -o "$work/conductor" "$vtime"/{conductor,lines,world}.c
-    cc "${flags[@]}" -o "$work/power_cut" "$vtime"/{power_cut,undo_log,world}.c
-    flags+=(-shared -fPIC -ftls-model=initial-exec -pthread)
-    cc "${flags[@]}" -o "$work/preload.so" "$vtime"/preload_*.c "$vtime"/{undo_log,world}.c -ldl
-    cc -O2 -shared -fPIC -o "$work/ordinary_buffers.so" "$root/ct/support/ordinary_buffers.c"
-    cc "${flags[@]}" -I "$work/otp/usr/include" -o "$work/ebin/journal_nif.so" "$vtime/journal_nif.c" "$vtime/world.c"
-    erlc +deterministic -pa "$library/ebin" -o "$work/ebin" "$root"/histories/*/*.erl
-}
-
 # copy_library FROM NAME: the worlds use a copy, so you can build while they run.
 copy_library() {
     mkdir -p "$work/$2/barrel_p2p"
@@ -80,7 +67,7 @@ export PLAN HISTORIES_DIR
 
 work=$(realpath -- "$(mktemp -d)")
 trap 'rm -rf "$work"' EXIT
-compile_driver
+bash "$root/tools/histories_build.sh" "$work" "$library"
 copy_library "$library" current
 if [ -z "$PLAN" ] || grep -q '^[^#]*install.*released' "${plans[@]}"; then
     released=$(bash "$root/tools/release_build.sh" "$(bash "$root/tools/release_build.sh" --list | tail -n 1)")

@@ -12,7 +12,8 @@
 -export([
     the_stored_plans_have_no_finding/1,
     a_plan_replays_exactly_and_its_seed_changes_the_timing/1,
-    a_wrong_plan_is_refused_with_its_line/1
+    a_wrong_plan_is_refused_with_its_line/1,
+    a_finding_fails_a_plan_unless_that_expects_it/1
 ]).
 
 suite() ->
@@ -22,6 +23,7 @@ all() ->
     [
         a_wrong_plan_is_refused_with_its_line,
         a_plan_replays_exactly_and_its_seed_changes_the_timing,
+        a_finding_fails_a_plan_unless_that_expects_it,
         the_stored_plans_have_no_finding
     ].
 
@@ -46,7 +48,10 @@ the_stored_plans_have_no_finding(Config) ->
     ?assertMatch({match, _}, re:run(Output, [$\n, integer_to_list(length(Files)), " passed, 0 failed"])).
 
 a_plan_replays_exactly_and_its_seed_changes_the_timing(Config) ->
-    Steps = "features map jobs names; start 1 2 3; wait 5; cut 1; kill 2; wait 3; check",
+    Steps = [
+        "features map jobs names; start 1 2 3; wait 5; bad_line 3; slow_disk 2; burst 3; wait 0.1;",
+        "cut 1; power_off 2; wait 3; check"
+    ],
     Plans = [{"first", "seed 1;"}, {"again", "seed 1;"}, {"other", "seed 2;"}],
     run([write_plan(Name, [Seed, Steps], Config) || {Name, Seed} <- Plans], 0, Config),
     [First, Again, Other] = [read_history(Name, Config) || {Name, _} <- Plans],
@@ -58,12 +63,28 @@ a_wrong_plan_is_refused_with_its_line(Config) ->
     Output = run([write_plan("wrong", "features map\nkil 1\ncheck\n", Config)], 2, Config),
     ?assertMatch({match, _}, re:run(Output, "line 2 is not valid: kil 1")).
 
-%% The worlds have a low priority, because other suites depend on real time.
+%% The library of this case lacks the module of streams, so its node cannot start the shop.
+a_finding_fails_a_plan_unless_that_expects_it(Config) ->
+    Library = filename:join(?config(priv_dir, Config), "broken"),
+    ok = file:make_dir(Library),
+    {0, _} = test_os:command(["cp", "-RL", code:lib_dir(barrel_p2p) ++ "/ebin", code:priv_dir(barrel_p2p), Library], []),
+    ok = file:delete(filename:join(Library, "ebin/barrel_p2p_streams.beam")),
+    Steps = "contacts 1; features streams; start 1; check",
+    Output = run([write_plan("unexpected", Steps, Config)], 1, Library, Config),
+    {match, Kinds} = re:run(Output, "^ +1  ([a-z_/]+) +unexpected$", [global, multiline, {capture, [1], list}]),
+    ?assert(lists:member(["node/died"], Kinds)),
+    Expected = ["expect ", lists:join(" ", Kinds), ";", Steps],
+    ?assertMatch({match, _}, re:run(run([write_plan("expected", Expected, Config)], 0, Library, Config), "expected: node/died")).
+
 run(Files, ExpectedStatus, Config) ->
+    run(Files, ExpectedStatus, filename:absname(code:lib_dir(barrel_p2p)), Config).
+
+%% The worlds have a low priority, because other suites depend on real time.
+run(Files, ExpectedStatus, Library, Config) ->
     Variables = [
         {"PLAN", lists:append(lists:join(" ", Files))},
         {"HISTORIES_DIR", ?config(priv_dir, Config)},
-        {"HISTORIES_LIBRARY", filename:absname(code:lib_dir(barrel_p2p))}
+        {"HISTORIES_LIBRARY", Library}
         | [{Name, false} || Name <- ["SEED", "MINUTES", "FINDING"]]
     ],
     case test_os:command(["nice", "bash", script()], Variables) of

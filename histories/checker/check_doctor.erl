@@ -61,14 +61,11 @@ judge_finding(Label, {Id, Text}, Host, Ms, History) ->
         {true, _, _} -> [{held, {doctor, invents}}]
     end.
 
-%% Entities must not start while their map lacks entries that have a time in the future, or those
-%% of a replica that is not yet known to be unreachable.
+%% Entities must not start while their map lacks entries that have a time in the future.
 classify(children_failing, Text) ->
-    Has = fun(Part) -> binary:match(Text, Part) =/= nomatch end,
-    case {Has(<<"{limit,clock_ahead}">>), Has(<<"map_entities; the first with start_timeout">>)} of
-        {true, _} -> map_future_entries;
-        {false, true} -> start_awaits_replicas;
-        {false, false} -> children_failing
+    case binary:match(Text, <<"{limit,clock_ahead}">>) of
+        nomatch -> children_failing;
+        _ -> map_future_entries
     end;
 classify(Id, _Text) ->
     Id.
@@ -84,7 +81,7 @@ is_of_shop(Id, _Text) ->
 causes() ->
     [
         {silent_member, ?STATE_MS, [members_unreachable, restart_needs_absent, majority_at_risk, split]},
-        {silent_member, ?CHANNEL_MS, [neighbour_silent, mesh_incomplete, start_awaits_replicas]},
+        {silent_member, ?CHANNEL_MS, [neighbour_silent, mesh_incomplete]},
         {silent_member, ?LOSS_MS, [links_lost]},
         {absent_contact, ?FAILURE_MS, [contact_unreachable]},
         {alone, ?STATE_MS, [alone]},
@@ -107,7 +104,7 @@ causes() ->
         {{any, [raft_change]}, ?STATE_MS, [raft_servers_differ, raft_even_voters]},
         {{any, [fatal_job]}, 0, [queue_job_deaths]},
         {{any, [bad_reminders]}, 0, [queue_set_aside, queue_node_failing]},
-        {{any, [bad_version, busy]}, ?FAILURE_MS, [children_failing, start_awaits_replicas, moves_stuck]}
+        {{any, [bad_version, busy]}, ?FAILURE_MS, [children_failing, moves_stuck]}
     ].
 
 holds({own, Kinds}, Host, From, To, History) ->

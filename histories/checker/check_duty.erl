@@ -14,7 +14,7 @@
 
 %% API
 -export([shocks/1, duties/1, periods/4, is_owed/5, is_owed/6, find_shocks/5]).
--export([is_slowed/4, has_moves/4, allow/5, is_large/2]).
+-export([is_slowed/4, has_slow_disk/4, has_moves/4, allow/5, is_large/2]).
 
 -export_type([need/0, shock/0, duties/0]).
 
@@ -66,8 +66,15 @@ find_shocks(Kinds, Host, From, To, #history{shocks = Shocks} = History) ->
 %% @doc Whether the side of a host has a line or a disk that may delay it.
 -spec is_slowed(host(), integer(), integer(), history()) -> boolean().
 is_slowed(Host, From, To, History) ->
-    Kinds = [blip, bridged_cut, bad_line, slow_disk, full_disk],
-    check_timeline:had(Kinds, check_phases:peers(Host, From, To, History), From - ?MOVE_MS, To, History).
+    had_on_side([blip, bridged_cut, bad_line, slow_disk, full_disk], Host, From - ?MOVE_MS, To, History).
+
+-spec has_slow_disk(host(), integer(), integer(), history()) -> boolean().
+has_slow_disk(Host, From, To, History) ->
+    had_on_side([slow_disk], Host, From, To, History).
+
+had_on_side(Kinds, Host, From, To, History) ->
+    check_timeline:had(Kinds, From, To, History) andalso
+        check_timeline:had(Kinds, check_phases:peers(Host, From, To, History), From, To, History).
 
 %% @doc Whether a node of the side of a host starts, leaves or resigns, so that children may be moving.
 -spec has_moves(host(), integer(), integer(), history()) -> boolean().
@@ -84,7 +91,7 @@ has_moves(Host, From, To, #history{lives = Lives} = History) ->
 %% @doc Returns the time that the side of a host gets for what usually may take `Ms'.
 -spec allow(Ms :: pos_integer(), host(), integer(), integer(), history()) -> pos_integer().
 allow(Ms, Host, From, To, History) ->
-    case check_timeline:had([slow_disk], check_phases:peers(Host, From, To, History), From, To, History) of
+    case has_slow_disk(Host, From, To, History) of
         true -> Ms * ?SLOW_DISK_FACTOR;
         false -> Ms
     end.

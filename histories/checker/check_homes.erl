@@ -5,7 +5,7 @@
 -module(check_homes).
 
 %% API
--export([index/1, after_serving/4, before/5]).
+-export([index/1, after_serving/4, before/5, count_servings/4]).
 
 -export_type([index/0]).
 
@@ -22,6 +22,10 @@ index(#history{requests = Requests, entries = Entries}) ->
     Began = [{List, Ms, Host} || {Ms, Host, {child_began, _Id, List, _Fence}} <- Entries],
     Latest = lists:reverse(lists:sort(Served ++ Began)),
     maps:groups_from_list(fun({List, _, _}) -> List end, fun({_, Ms, Host}) -> {Ms, Host} end, Latest).
+
+-spec count_servings(shop_lists:name(), From :: integer(), To :: integer(), index()) -> non_neg_integer().
+count_servings(List, From, To, Index) ->
+    length([Ms || {Ms, _Host} <- maps:get(List, Index, []), Ms >= From, Ms =< To]).
 
 %% @doc Returns the hosts that can have a list at `Ms', on the side of a host.
 -spec before(shop_lists:name(), host(), Ms :: integer(), index(), history()) -> [host()].

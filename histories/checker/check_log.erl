@@ -102,11 +102,12 @@ has_states_in_memory(#history{plan = #{features := Features}}) ->
 has_queued_casts(Ms, #history{plan = #{features := Features}} = History) ->
     lists:member(raft_entities, Features) orelse check_timeline:had([full_disk], Ms, Ms, History).
 
-%% @doc Whether a request on this host has failed for its disk.
+%% @doc Whether a request on this host has failed for its disk, or the node has become unready for that.
 -spec has_failed_write(history_world:host(), integer(), integer(), check_history:history()) -> boolean().
-has_failed_write(Host, From, To, #history{requests = Requests}) ->
-    Times = [Ms || #request{host = Of, ended = Ms, result = {error, {disk, _}}} <- Requests, Of =:= Host],
-    lists:any(fun(Ms) -> Ms >= From andalso Ms =< To end, Times).
+has_failed_write(Host, From, To, #history{requests = Requests, entries = Entries}) ->
+    Failed = [Ms || #request{host = Of, ended = Ms, result = {error, {disk, _}}} <- Requests, Of =:= Host],
+    Unready = [Ms || {Ms, Of, {ready, {error, Reasons}}} <- Entries, Of =:= Host, lists:member(disk, Reasons)],
+    lists:any(fun(Ms) -> Ms >= From andalso Ms =< To end, Failed ++ Unready).
 
 judge_disks(#history{faults = Faults} = History) ->
     [

@@ -139,9 +139,12 @@ is_of_split(#fault{kind = Kind, from = From, to = To}, Since, Ms, History) when 
 is_of_split(_Trouble, _Since, _Ms, _History) ->
     true.
 
-has_rival(#serving{host = Host}, [Id | _], Since, #walk{served = Served}) ->
+%% A state that has begun during the split also has a rival in the state from before.
+has_rival(#serving{host = Host, ids = Found}, [Id | _] = Lost, Since, #walk{served = Served}) ->
+    Births = [Ms || {#serving{ms = Ms}, #request{id = Own}} <- Served, lists:member(Own, Lost ++ Found)],
+    IsYoung = lists:min(Births) >= Since,
     IsRival = fun({#serving{host = On, ms = Ms, ids = Ids}, #request{id = Own}}) ->
-        On =/= Host andalso Ms >= Since andalso Own =/= Id andalso not lists:member(Id, Ids)
+        On =/= Host andalso (IsYoung orelse Ms >= Since) andalso not lists:member(Id, [Own | Ids])
     end,
     lists:any(IsRival, Served).
 

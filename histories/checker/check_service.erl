@@ -16,6 +16,9 @@
 -define(REPLY_MS, 3000).
 %% While children move or a line is bad, and for a key that a failover has spared.
 -define(SLOW_REPLY_MS, 10000).
+-define(SLOW_SAVE_MS, 2000).
+%% The timeout of the shop's calls.
+-define(CALL_MS, 30000).
 
 %% What the rule looks up for many requests.
 -record(index, {
@@ -38,7 +41,7 @@ verdicts(#history{requests = Requests} = History) ->
     [judge(Request, Index, History) || #request{action = Action} = Request <- Requests, Action =/= upload].
 
 judge(#request{host = Host, began = Began, ended = Ended} = Request, Index, History) ->
-    Limit = limit(Request, History),
+    Limit = limit(Request, History) + queue_ms(Request, Index, History),
     To = min(Ended, Began + Limit),
     Needs = needs(Request),
     IsOwed = fun(Scope, Until) ->
@@ -60,12 +63,13 @@ judge_reply(#request{began = Began, ended = Ended} = Request, Problem, Limit, In
     Feature = feature(Request),
     Details = check_history:describe(Request),
     IsInTime = Ended - Began =< Limit orelse may_be_busy(Request, History),
+    HasSucceeded = not has_failed(Request) orelse (IsInTime andalso Request#request.result =:= {error, timeout} andalso Limit > ?CALL_MS),
     case not IsInTime andalso waits_for_lost_node(Request, Index, History) of
         true ->
             [{{Feature, blocked_by_lost_node}, Began, Details}];
         false ->
             [
-                verdict({Feature, Problem}, not has_failed(Request), Began, Details),
+                verdict({Feature, Problem}, HasSucceeded, Began, Details),
                 verdict({Feature, late_reply}, IsInTime, Began, Details)
             ]
     end.
@@ -108,6 +112,19 @@ limit(#request{host = Host, began = Began, ended = Ended}, History) ->
         true -> check_duty:allow(?SLOW_REPLY_MS, Host, Began, To, History);
         false -> ?REPLY_MS
     end.
+
+%% On slow disks, a request also waits for the saves before it, and for those of the keys that they call.
+queue_ms(#request{subject = {_, _} = List, host = Host, began = Began, ended = Ended} = Request, Index, History) ->
+    case check_duty:has_slow_disk(Host, Began, Ended, History) of
+        true ->
+            Saves = check_homes:count_servings(List, Began, Ended, Index#index.homes),
+            OfCalls = [queue_ms(Call#request{began = max(Began, Call#request.began)}, Index, History) || Call <- list_calls(Request, Index)],
+            Saves * ?SLOW_SAVE_MS + lists:sum(OfCalls);
+        false ->
+            0
+    end;
+queue_ms(_Request, _Index, _History) ->
+    0.
 
 may_be_busy(#request{subject = {ring, _}, began = Began, ended = Ended}, History) ->
     check_timeline:had([busy, bad_version], Began, Ended, History);

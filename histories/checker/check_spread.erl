@@ -26,6 +26,13 @@
     to :: integer()
 }).
 
+-record(search, {
+    write :: #write{},
+    targets :: [#life{} | none],
+    mode :: at_once | in_time,
+    until :: integer()
+}).
+
 -type links() :: #{Source :: #life{} => [#link{}]}.
 
 %%%===================================================================
@@ -83,12 +90,10 @@ list_linked(A, B, #history{links = Links}) ->
 %%% Paths
 %%%===================================================================
 
-reaches(#write{host = Writer, began = Began, ended = Ended} = Write, Hosts, {_, Ms} = Query, History) ->
+reaches(#write{host = Writer, began = Began, ended = Ended} = Write, Hosts, {Mode, Ms}, History) ->
     Targets = [find_life(Host, Ms, History) || Host <- Hosts],
-    LeadsOn = fun(Source, Since) ->
-        Reached = spread([{Since, Source}], #{}, Write, Query, History),
-        lists:any(fun(Target) -> is_map_key(Target, Reached) end, Targets)
-    end,
+    Search = #search{write = Write, targets = Targets, mode = Mode, until = Ms},
+    LeadsOn = fun(Source, Since) -> lists:member(Source, Targets) orelse search([{Since, Source}], [], Search, History) end,
     Source = check_timeline:life_at(Writer, Began + 1, History#history.lives),
     case {LeadsOn(Source, Began), Ended =< Ms} of
         {true, _} ->
@@ -124,33 +129,31 @@ outlasts_outage(#write{host = Writer, began = Began, ended = Ended}, Targets, Ms
     end.
 
 %% Dijkstra's algorithm for the earliest arrival. The queue is sorted by time.
-spread([], Reached, _Write, _Query, _History) ->
-    Reached;
-spread([{_Since, Life} | Queue], Reached, Write, Query, History) when is_map_key(Life, Reached) ->
-    spread(Queue, Reached, Write, Query, History);
-spread([{Since, Life} | Queue], Reached, Write, Query, #history{links = Links} = History) ->
+search([], _Visited, _Search, _History) ->
+    false;
+search([{Since, Life} | Queue], Visited, #search{write = Write, targets = Targets} = Search, History) ->
     Peers = [
         {max(Since, opens(Life, Link)), Target}
-     || #link{target = Target} = Link <- maps:get(Life, Links, []),
-        not is_map_key(Target, Reached),
-        carries(Link, Life, Since, Query, History)
+     || #link{target = Target, to = End} = Link <- maps:get(Life, History#history.links),
+        End >= Since,
+        not lists:member(Target, Visited),
+        carries(Link, Life, Since, Search, History)
     ],
     Next = lists:sort(Peers ++ list_heirs(Life, Write, History)),
-    spread(lists:merge(Queue, Next), Reached#{Life => Since}, Write, Query, History).
+    Open = [Entry || {_, Other} = Entry <- lists:merge(Queue, Next), Other =/= Life, not lists:member(Other, Visited)],
+    lists:any(fun({_, Reached}) -> lists:member(Reached, Targets) end, Next) orelse
+        search(Open, [Life | Visited], Search, History).
 
 %% A VM that is killed keeps only what it has committed.
-list_heirs(#life{host = Host, disk = Disk, to = Exit}, #write{host = Writer, ended = Ended} = Write, History) ->
-    IsOnlyInMemory =
-        Host =:= Writer andalso
-            ((Write#write.copies =:= 0 andalso Exit < Ended + ?SPREAD_MS) orelse
-                check_timeline:had([full_disk], [Host], Write#write.began, Ended + ?SPREAD_MS, History) andalso
-                    Write#write.copies =/= 1),
-    case IsOnlyInMemory of
-        true -> [];
-        false -> [{L#life.from, L} || L <- History#history.lives, {L#life.host, L#life.disk} =:= {Host, Disk}, L#life.from >= Exit]
-    end.
+list_heirs(#life{host = Host, disk = Disk, to = Exit}, Write, History) ->
+    #write{host = Writer, began = Began, ended = Ended, copies = Copies} = Write,
+    Committed = Ended + ?SPREAD_MS,
+    IsDurable =
+        Host =/= Writer orelse Copies =:= 1 orelse
+            ((Copies =:= 2 orelse Exit >= Committed) andalso not check_timeline:had([full_disk], [Host], Began, Committed, History)),
+    [{From, Life} || IsDurable, #life{from = From} = Life <- History#history.lives, {Life#life.host, Life#life.disk} =:= {Host, Disk}, From >= Exit].
 
-carries(#link{target = Target, to = End} = Link, Source, Since, {Mode, Ms}, History) ->
+carries(#link{target = Target, to = End} = Link, Source, Since, #search{mode = Mode, until = Ms}, History) ->
     Begin = max(Since, opens(Source, Link)),
     if
         Begin > End; Begin > Ms -> false;

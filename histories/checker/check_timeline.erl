@@ -114,7 +114,9 @@ faults(All, Lives) ->
     Planned = list_planned(Entries, []),
     Faults = [refine(Fault, Planned -- [Fault], Lives) || Fault <- Planned],
     Trials = [to_disk_trial(Fault, Entries) || #fault{kind = full_disk} = Fault <- Faults],
-    Faults ++ Trials ++ [to_absence(Life, Lives, Entries) || Life <- Lives, has_vanished(Life, Faults)].
+    BadStarts = [{Hosts, To} || #fault{kind = Kind, hosts = Hosts, to = To} <- Faults, Kind =:= bad_set_up orelse Kind =:= no_token],
+    Members = [Life || #life{host = Host, to = Exit} = Life <- Lives, not lists:member({[Host], Exit}, BadStarts)],
+    Faults ++ Trials ++ [to_absence(Life, Members, Entries) || Life <- Members, has_vanished(Life, Faults)].
 
 is_of_plan({_Ms, _Host, Fact}) ->
     Tags = [did, saw, started, ready, exited, views],

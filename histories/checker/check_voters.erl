@@ -150,16 +150,23 @@ admit(Group, #view{possible = Possible, admitted = Admitted, missed = Missed} = 
     end.
 
 %% The ready nodes of a certain quorum are missed from now on. One that a quorum has missed for long is not.
-count(Ms, Group, #view{admitted = Admitted, missed = Missed} = View) ->
+count(Ms, Group, View) ->
     Ready = ready(Ms, Group),
-    Staying = ordsets:intersection(disks([Life || Life <- Ready, Life#life.stops >= Ms]), Admitted),
-    IsRemembered = fun(Disk, Last) -> Last + ?REMEMBERED_MS > Ms orelse lists:member(Disk, disks(Group)) end,
-    IsKept = fun({Host, _} = Disk, Last) -> IsRemembered(Disk, Last) andalso not lists:keymember(Host, 1, Staying) end,
     case judge_quorum(Group, Ready, View) of
-        certain -> View#view{stamp = Ms, missed = maps:merge(maps:filter(IsKept, Missed), maps:from_keys(Staying, Ms))};
-        possible -> View#view{stamp = Ms, missed = maps:filter(IsRemembered, Missed)};
+        certain -> add_staying(Ms, Ready, expire(Ms, Group, View));
+        possible -> expire(Ms, Group, View);
         none -> View
     end.
+
+expire(Ms, Group, #view{admitted = Admitted, missed = Missed} = View) ->
+    Absent = maps:to_list(maps:without(disks(Group), Missed)),
+    Expired = [Disk || {Disk, Last} <- Absent, Last + ?REMEMBERED_MS =< Ms],
+    View#view{stamp = Ms, admitted = Admitted -- Expired, missed = maps:without(Expired, Missed)}.
+
+add_staying(Ms, Ready, #view{admitted = Admitted, missed = Missed} = View) ->
+    Staying = ordsets:intersection(disks([Life || Life <- Ready, Life#life.stops >= Ms]), Admitted),
+    Others = maps:filter(fun({Host, _Number}, _Last) -> not lists:keymember(Host, 1, Staying) end, Missed),
+    View#view{missed = maps:merge(Others, maps:from_keys(Staying, Ms))}.
 
 %% A node that stops beside others may no longer count. It surely does not if a quorum has seen its end.
 remove_leavers(Ms, [_, _ | _] = Group, #view{possible = Possible, admitted = Admitted, missed = Missed} = View) ->

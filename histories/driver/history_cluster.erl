@@ -12,7 +12,7 @@
 -export_type([cluster/0, need/0]).
 
 -type host() :: history_world:host().
--type need() :: spare_disk | room | peers | extra_host | volumes | no_raft | large | shop:feature().
+-type need() :: spare_disk | room | peers | few_nodes | extra_host | volumes | no_raft | large | shop:feature().
 %% `large' stands for entities that fill many chunks of a sync.
 
 -define(MAX_NODES, 12).
@@ -58,6 +58,7 @@ max_nodes() ->
 has(spare_disk, #cluster{has_spare_disk = HasSpareDisk}) -> HasSpareDisk;
 has(room, #cluster{hosts = Hosts}) -> length(Hosts) < ?MAX_NODES;
 has(peers, #cluster{hosts = Hosts}) -> length(Hosts) >= 3;
+has(few_nodes, #cluster{hosts = Hosts}) -> length(Hosts) =< 4;
 has(extra_host, #cluster{hosts = Hosts} = Cluster) -> Hosts =/= contacts(Cluster) andalso length(Hosts) > 3;
 has(volumes, Cluster) -> not has(pods, Cluster);
 has(no_raft, Cluster) -> not has(raft_entities, Cluster);

@@ -6,7 +6,7 @@
 -module(history_events).
 
 %% API
--export([kinds/0, kinds/1, needs/1, make/2, deploy/2, burst/1, rush/1]).
+-export([rare_kinds/0, kinds/1, needs/1, make/2, deploy/2, burst/1, rush/1]).
 -export([choose_seconds/0, sample/2]).
 
 -export_type([style/0, steps/0]).
@@ -27,9 +27,11 @@
 %%% The kinds
 %%%===================================================================
 
--spec kinds() -> [atom()].
-kinds() ->
-    lists:usort(kinds(orderly) ++ kinds(single) ++ kinds(overlapping)).
+%% @doc Returns the kinds that need a seed of their own. Enough other events contain the rest.
+-spec rare_kinds() -> [atom()].
+rare_kinds() ->
+    Common = [deploy, stop, kill, power_loss, cut, grow, scale_up, replace, all_kill],
+    lists:usort(kinds(orderly) ++ kinds(single) ++ kinds(overlapping)) -- Common.
 
 %% @doc A kind that is listed several times is chosen more often.
 -spec kinds(style()) -> [atom()].
@@ -41,11 +43,12 @@ kinds(single) ->
 kinds(overlapping) ->
     faults() ++
         [stop, deploy, wipe, rename, grow, shrink, replace, all_kill, all_power_off, all_stop, all_in_turn] ++
-        [no_token, no_dir, no_address, restore, no_volume, clock_step, expiry, revocation, fatal_job] ++
+        [no_token, no_dir, no_address, restore, no_volume, expiry, fatal_job] ++
         [days, days, failing_host, failing_host, failing_host].
 
 faults() ->
-    [kill, power_loss, pause, cut, cut, deaf, mute, pair, blip, full_disk, bad_line, slow_disk] ++
+    [kill, kill, power_loss, pause, cut, cut, long_cut, deaf, mute, pair, blip, bad_line] ++
+        [full_disk, slow_disk, clock_step, revocation] ++
         [fault_in_move, fault_in_stop, fault_in_heal, fault_in_sync, fault_in_start] ++
         [growth_in_cut, raft_catch_up].
 
@@ -53,6 +56,9 @@ faults() ->
 needs(Kind) when Kind =:= wipe; Kind =:= restore; Kind =:= deploy_empty -> [spare_disk, volumes];
 needs(Kind) when Kind =:= grow; Kind =:= scale_up; Kind =:= client -> [room];
 needs(Kind) when Kind =:= pair; Kind =:= fault_in_heal; Kind =:= fault_in_start -> [peers];
+needs(Kind) when Kind =:= clock_step; Kind =:= revocation -> [peers, volumes];
+needs(long_cut) -> [peers, few_nodes, messages];
+needs(full_disk) -> [map_entities, large, volumes];
 needs(Kind) when Kind =:= fatal_job; Kind =:= hanging_job -> [jobs, volumes];
 needs(Kind) when Kind =:= raft_move; Kind =:= raft_restore; Kind =:= slow_failover -> [raft_entities, peers];
 needs(raft_replace) -> [raft_entities, spare_disk];
@@ -171,6 +177,8 @@ steps(cut, Host, Cluster) ->
     Next = history_cluster:next_host(Cluster),
     Others = sample(rand:uniform(max(1, length(Hosts) div 2)) - 1, Hosts -- [Host]),
     {[{cut, [Host | Others] ++ pick([[], [], [Next, Next + 1]])}], [{heal, []}]};
+steps(long_cut, Host, _Cluster) ->
+    {[{cut, [Host]}, {wait, [65]}], [{heal, []}]};
 steps(OneWay, Host, _Cluster) when OneWay =:= deaf; OneWay =:= mute ->
     {[{OneWay, [Host]}], [{heal, []}]};
 steps(pair, _Host, Cluster) ->
@@ -202,7 +210,7 @@ steps(fault_in_sync, Host, Cluster) ->
     {[Do, {wait, [16]}, {load, [Peer]}], Undo};
 %% Disks
 steps(full_disk, Host, _Cluster) ->
-    {[{fill, [Host]}], [{free, [Host]}]};
+    {[{fill, [Host]}, {load, [Host]}], [{free, [Host]}]};
 steps(slow_disk, Host, Cluster) ->
     Slow = pick([[Host], hosts(Cluster)]),
     {[{slow_disk, Slow}], [{fast_disk, Slow}]};

@@ -6,7 +6,7 @@
 %%% Each plan uses only some of the features and some of the events. That reaches rare combinations
 %%% more often than an even mixture does (swarm testing), and lets channels sleep. One event is the
 %%% <em>focus</em> of the seed, and the cluster gets what that needs. Successive seeds take turns, so a
-%%% hundred of them have each event.
+%%% hundred of them have each event in each of its styles.
 %%%
 %%% A plan has one or two <em>episodes</em>, each of which ends with a check:
 %%%
@@ -29,15 +29,16 @@
 -spec generate(Seed :: non_neg_integer()) -> history_plan:plan().
 generate(Seed) ->
     _ = rand:seed(exsss, Seed),
-    Kinds = history_events:kinds(),
+    Kinds = history_events:rare_kinds(),
     Focus = lists:nth(Seed rem length(Kinds) + 1, Kinds),
+    Turn = Seed div length(Kinds),
     Needs = history_events:needs(Focus),
     Size = choose_size(Seed, Needs),
     Founding = choose_founding(Size, Needs),
     Features = choose_features(Size, Founding, Needs),
     {Contacts, Hosts} = choose_hosts(Founding, Size, Needs),
     Cluster = history_cluster:new(Hosts, Contacts, Features),
-    {Episodes, _} = lists:mapfoldl(fun episode/2, Cluster, choose_episodes(Focus, Size)),
+    {Episodes, _} = lists:mapfoldl(fun episode/2, Cluster, choose_episodes(Focus, Turn, Size)),
     {Versions, Upgrade} = choose_versions(Hosts),
     Steps = [Versions, found(Founding, Hosts), fill_stores(Cluster), Upgrade, Episodes],
     #{
@@ -65,6 +66,7 @@ choose_size(Seed, Needs) ->
 fit_size(Need, Size) when Need =:= peers; Need =:= spare_disk -> max(3, Size);
 fit_size(extra_host, Size) -> max(4, Size);
 fit_size(room, Size) -> min(Size, history_cluster:max_nodes() - 2);
+fit_size(few_nodes, Size) -> min(Size, 4);
 fit_size(pods, _Size) -> pick([2, 3]);
 fit_size(_Need, Size) -> Size.
 
@@ -149,9 +151,9 @@ choose_versions(Hosts) ->
 %%%===================================================================
 
 %% Returns the style and the events of each episode. Each second of a large cluster is expensive.
-choose_episodes(Focus, Size) ->
+choose_episodes(Focus, Turn, Size) ->
     Styles = [Style || Style <- [orderly, single, overlapping], lists:member(Focus, history_events:kinds(Style))],
-    case {pick(Styles), Size > 7} of
+    case {lists:nth(Turn rem length(Styles) + 1, Styles), Size > 7} of
         {Style, true} ->
             [{Style, [Focus | choose_events(Style, 1)]}];
         {orderly, false} ->
@@ -179,14 +181,21 @@ add_events(Style, [Kind | Kinds], Open, Before) ->
     {Do, Undo, Cluster} = history_events:make(Kind, Before),
     {Steps, StillOpen} = continue(Style, [Undo | Open], Cluster),
     {Later, After} = add_events(Style, Kinds, StillOpen, Cluster),
-    LongJobs = [{long_jobs, [pick(history_cluster:hosts(Before))]}, {wait, [0.5]}],
-    {[pick([[], LongJobs]), history_events:burst(Before), Do, Steps, Later], After}.
+    {[begin_jobs(Style, Before), history_events:burst(Before), Do, Steps, Later], After}.
+
+%% Each fault finds running jobs. A drain waits for them, so only some orderly events do.
+begin_jobs(Style, Cluster) ->
+    LongJobs = [{long_jobs, [pick(history_cluster:hosts(Cluster))]}, {wait, [0.5]}],
+    case Style of
+        orderly -> pick([[], LongJobs]);
+        _ -> LongJobs
+    end.
 
 continue(orderly, Open, _Cluster) ->
     {[Open, {wait, [pick([0.05, 2, 5])]}], []};
 continue(single, Open, Cluster) ->
     Ready = {ready, history_cluster:hosts(Cluster)},
-    {[gap(16, Cluster), gap(pick([14, 14, 14, 80]), Cluster), {doctor, []}, Open, Ready, {wait, [22]}], []};
+    {[gap(16, Cluster), gap(14, Cluster), {doctor, []}, Open, Ready, {wait, [22]}], []};
 continue(overlapping, Open, Cluster) ->
     Undone = sample(pick([0, 0, 0, 1, 1]), Open),
     {[gap(Cluster), undo(Undone, Cluster)], Open -- Undone}.

@@ -46,11 +46,12 @@ ready() ->
 %% @doc Runs a command of the tool `barrel_p2p', without a VM for the tool.
 -spec command(string(), [term()]) -> barrel_p2p_admin_commands:answer().
 command(Name, Arguments) ->
-    case barrel_p2p_admin_commands:run(Name, Arguments, ?COMMAND_MS) of
-        {error, Text} -> {error, unicode:characters_to_binary(Text)};
-        {rows, Next} -> {ok, collect_rows(Next())};
-        Answer -> Answer
-    end.
+    finish_command(barrel_p2p_admin_commands:run(Name, Arguments, ?COMMAND_MS)).
+
+finish_command({error, Text}) -> {error, unicode:characters_to_binary(Text)};
+finish_command({rows, Next}) -> {ok, collect_rows(Next())};
+finish_command({slow, Work}) -> finish_command(Work());
+finish_command(Answer) -> Answer.
 
 collect_rows(done) -> [];
 collect_rows({Rows, Next}) -> Rows ++ collect_rows(Next()).
