@@ -26,7 +26,7 @@
 //!               length varint + record, and what newer versions add
 //! ```
 //!
-//! Both ends use the newest version that both know. An unknown feature bit is ignored. An unknown
+//! The ends need a common version. An unknown feature bit is ignored. An unknown
 //! kind below 128 is an error, because the sender relies on it being understood.
 //!
 //! Decoding never panics: it returns a frame or [`Malformed`], and allocates in proportion to the
@@ -75,8 +75,7 @@ pub(crate) use sync_message::{MAX_CLAIMS, MAX_SUMMARIES, MAX_WANT_RANGES, MAX_WA
 /// Without a common version they may close the link first, and could not be reported.
 pub const VERSIONS: (u16, u16) = (1, 4);
 
-/// The features that this code announces. A node of 0.5.0 sends [`Frame::Digest`] only to a peer with
-/// bit 0.
+/// The features that this code announces. A node of 0.5.0 sends a digest only to a peer with bit 0.
 pub const FEATURES: u64 = 1;
 
 /// The largest body of a broadcast.
