@@ -98,7 +98,9 @@ a_kill_keeps_unsynced_writes(Config) ->
 
 a_slow_disk_delays_each_sync(Config) ->
     World = ?config(world, Config),
-    Measure = fun() -> on(World, 1, fun() -> element(1, timer:tc(fun() -> write_synced("file") end)) div 1000 end) end,
+    Measure = fun() ->
+        on(World, 1, fun() -> element(1, timer:tc(fun() -> write_synced("file") end)) div 1000 end)
+    end,
     history_world:set_disk(World, 1, 400),
     ?assertMatch(Ms when Ms >= 360 andalso Ms =< 450, Measure()),
     history_world:set_disk(World, 1, 0),

@@ -67,14 +67,15 @@ a_wrong_plan_is_refused_with_its_line(Config) ->
 a_finding_fails_a_plan_unless_that_expects_it(Config) ->
     Library = filename:join(?config(priv_dir, Config), "broken"),
     ok = file:make_dir(Library),
-    {0, _} = test_os:command(["cp", "-RL", code:lib_dir(barrel_p2p) ++ "/ebin", code:priv_dir(barrel_p2p), Library], []),
+    Parts = [filename:join(code:lib_dir(barrel_p2p), Part) || Part <- ["ebin", "priv"]],
+    {0, _} = test_os:command(["cp", "-RL" | Parts] ++ [Library], []),
     ok = file:delete(filename:join(Library, "ebin/barrel_p2p_streams.beam")),
     Steps = "contacts 1; features streams; start 1; check",
     Output = run([write_plan("unexpected", Steps, Config)], 1, Library, Config),
     {match, Kinds} = re:run(Output, "^ +1  ([a-z_/]+) +unexpected$", [global, multiline, {capture, [1], list}]),
     ?assert(lists:member(["node/died"], Kinds)),
-    Expected = ["expect ", lists:join(" ", Kinds), ";", Steps],
-    ?assertMatch({match, _}, re:run(run([write_plan("expected", Expected, Config)], 0, Library, Config), "expected: node/died")).
+    Expected = write_plan("expected", ["expect ", lists:join(" ", Kinds), ";", Steps], Config),
+    ?assertMatch({match, _}, re:run(run([Expected], 0, Library, Config), "expected: node/died")).
 
 run(Files, ExpectedStatus, Config) ->
     run(Files, ExpectedStatus, filename:absname(code:lib_dir(barrel_p2p)), Config).

@@ -121,6 +121,9 @@
 -record(history, {
     plan :: history_plan:plan(),
     entries :: [history_world:entry()],
+    %% the time of the last entry, and each host that has had a VM
+    ended :: integer(),
+    hosts :: [history_world:host()],
     requests :: [#request{}],
     lives :: [#life{}],
     faults :: [#fault{}],

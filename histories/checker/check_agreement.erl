@@ -14,8 +14,8 @@
 
 -spec probes() -> [check_history:kind()].
 probes() ->
-    Parts = [ready, members, nodes, services, global, rooms, listeners, map, jobs, reminders, unhealthy_raft_servers],
-    [{agreement, Part} || Part <- Parts].
+    Cluster = [ready, members, nodes, unhealthy_raft_servers],
+    [{agreement, Part} || Part <- [services, global, rooms, listeners, map, jobs, reminders | Cluster]].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{episodes = Episodes}) ->

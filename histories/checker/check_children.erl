@@ -32,7 +32,12 @@
 -spec probes() -> [check_history:kind()].
 probes() ->
     Problems = [two_children, no_child, not_one_child_at_rest],
-    [{singleton, fence_fell}, {singleton, runs_without_quorum}, {plain_singleton, rival_stays}, {ring, rival_stays}] ++
+    [
+        {singleton, fence_fell},
+        {singleton, runs_without_quorum},
+        {plain_singleton, rival_stays},
+        {ring, rival_stays}
+    ] ++
         [{Kind, Problem} || Kind <- [singleton, plain_singleton, ring], Problem <- Problems].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
@@ -55,7 +60,12 @@ list_children(History) ->
 children(#history{entries = Entries, lives = Lives}) ->
     Ends = maps:from_list([{Id, Ms} || {Ms, _, {child_ended, Id}} <- Entries]),
     [
-        #child{list = List, host = Host, from = Ms, to = maps:get(Id, Ends, (check_timeline:life_at(Host, Ms, Lives))#life.to)}
+        #child{
+            list = List,
+            host = Host,
+            from = Ms,
+            to = maps:get(Id, Ends, (check_timeline:life_at(Host, Ms, Lives))#life.to)
+        }
      || {Ms, Host, {child_began, Id, List, _Fence}} <- Entries
     ].
 
@@ -77,9 +87,13 @@ judge_overlap(#child{list = {singleton, _}, host = Host} = Child, #child{from = 
     IsPaused = fun(Ms) -> check_timeline:had([pause, skip], [Host], Ms - ?AFTER_PAUSE_MS, Ms, History) end,
     IsExcused = IsPaused(From) andalso IsPaused(min(Child#child.to, Rival#child.to)),
     verdict({singleton, two_children}, IsExcused, From, #{hosts => [Host, Rival#child.host]});
-judge_overlap(#child{list = {Kind, Key}, host = Host} = Child, #child{host = Other, from = From} = Rival, History) ->
+judge_overlap(
+    #child{list = {Kind, Key}, host = Host} = Child, #child{host = Other, from = From} = Rival, History
+) ->
     Overlap = [{From, min(Child#child.to, Rival#child.to)}],
-    Together = check_phases:stretches(fun(#side{hosts = Hosts}) -> lists:member(Other, Hosts) end, Host, History),
+    Together = check_phases:stretches(
+        fun(#side{hosts = Hosts}) -> lists:member(Other, Hosts) end, Host, History
+    ),
     Settled = check_duty:periods(member, Host, in_failover, History),
     Details = #{key => Key, hosts => [Host, Other]},
     case check_periods:intersect(check_periods:intersect(Overlap, Together), Settled) of
@@ -89,25 +103,34 @@ judge_overlap(#child{list = {Kind, Key}, host = Host} = Child, #child{host = Oth
     end.
 
 %% The first worker of each side stands for it.
-judge_gaps({Kind, Key} = List, Children, #history{lives = Lives} = History) ->
+judge_gaps({Kind, _Key} = List, Children, #history{hosts = Hosts} = History) ->
     [
-        verdict({Kind, no_child}, Long =:= [], lists:min([From | [Ms || {Ms, _} <- Long]]), #{key => Key, host => Host, gaps => Long})
-     || Host <- lists:usort([Life#life.host || Life <- Lives]),
-        {From, _} = Period <- list_duties(Kind, Host, History),
-        Long <- [list_long_gaps(List, Host, Period, Children, History)]
+        judge_gaps(List, Host, Period, Children, History)
+     || Host <- Hosts, Period <- list_duties(Kind, Host, History)
     ].
 
-list_duties(Kind, Host, #history{entries = Entries} = History) ->
-    {End, _, _} = lists:last(Entries),
-    Standing = check_phases:stretches(fun(#side{workers = Workers}) -> lists:sublist(Workers, 1) =:= [Host] end, Host, History),
+judge_gaps({Kind, Key} = List, Host, Period, Children, History) ->
+    case list_long_gaps(List, Host, Period, Children, History) of
+        [] -> [{held, {Kind, no_child}}];
+        [{From, _} | _] = Gaps -> [{{Kind, no_child}, From, #{key => Key, host => Host, gaps => Gaps}}]
+    end.
+
+list_duties(Kind, Host, #history{ended = End} = History) ->
+    IsFirst = fun(#side{workers = Workers}) -> lists:sublist(Workers, 1) =:= [Host] end,
+    Standing = check_phases:stretches(IsFirst, Host, History),
     Duties = check_duty:periods(check_stores:need(Kind), Host, recovered, History),
     check_periods:intersect(check_periods:intersect(Duties, Standing), [{0, End}]).
 
 list_long_gaps({Kind, _Key}, Host, {From, To} = Period, Children, History) ->
     Peers = check_phases:peers(Host, From, To - 1, History),
-    Running = [{Start, End} || #child{host = On, from = Start, to = End} <- Children, lists:member(On, Peers)],
+    Running = [
+        {Start, End}
+     || #child{host = On, from = Start, to = End} <- Children, lists:member(On, Peers)
+    ],
     IsLong = fun({Start, End}) ->
-        MayWait = check_duty:has_moves(Host, Start, End, History) orelse check_duty:is_slowed(Host, Start, End, History),
+        MayWait =
+            check_duty:has_moves(Host, Start, End, History) orelse
+                check_duty:is_slowed(Host, Start, End, History),
         MayFail = Kind =:= ring andalso check_timeline:had([bad_version], Start, End, History),
         End - Start > ?GAP_MS andalso not MayFail andalso
             (not MayWait orelse End - Start > check_duty:allow(?SLOW_GAP_MS, Host, Start, End, History))
@@ -115,18 +138,27 @@ list_long_gaps({Kind, _Key}, Host, {From, To} = Period, Children, History) ->
     lists:filter(IsLong, check_periods:subtract([Period], Running)).
 
 %% A paused node cannot stop its child.
-judge_minorities(Children, #history{lives = Lives} = History) ->
+judge_minorities(Children, #history{hosts = Hosts} = History) ->
     IsMinority = fun(#side{voters = Voters, fit = Fit}) -> Voters =:= none andalso Fit =/= [] end,
+    Judge = fun(Host, From, To) ->
+        HasStopped = not runs_on(Host, From + ?LEASE_MS, To, Children),
+        verdict({singleton, runs_without_quorum}, HasStopped, From, #{host => Host})
+    end,
     [
-        verdict({singleton, runs_without_quorum}, not runs_on(Host, From + ?LEASE_MS, To, Children), From, #{host => Host})
-     || Host <- lists:usort([Life#life.host || Life <- Lives]),
-        check_history:has(singleton, History),
+        Judge(Host, From, To)
+     || check_history:has(singleton, History),
+        Host <- Hosts,
         {From, To} <- check_phases:stretches(IsMinority, Host, History),
         To - From > ?LEASE_MS
     ].
 
 runs_on(Host, From, To, Children) ->
-    lists:any(fun(#child{host = On, from = Start, to = End}) -> On =:= Host andalso Start < To andalso End > From end, Children).
+    lists:any(
+        fun(#child{host = On, from = Start, to = End}) ->
+            On =:= Host andalso Start < To andalso End > From
+        end,
+        Children
+    ).
 
 judge_rest({{Kind, Key}, Children}, #episode{to = Ms}) ->
     Hosts = [Host || #child{host = Host, from = From, to = To} <- Children, From =< Ms, To >= Ms],

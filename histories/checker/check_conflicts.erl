@@ -72,7 +72,10 @@ has_majority({#serving{host = Host, ms = Ms}, Request}, History) ->
 is_reported(#request{subject = {Kind, Key} = List, began = Began} = Request, #episode{to = To}, History) ->
     Rows = [
         {Time - history_world:epoch_ms(), Ids}
-     || {Ms, _, {saw, losses, _, {ok, Listed}}} <- History#history.entries, Ms =< To, {Of, Time, Ids} <- Listed, Of =:= List
+     || {Ms, _, {saw, losses, _, {ok, Listed}}} <- History#history.entries,
+        Ms =< To,
+        {Of, Time, Ids} <- Listed,
+        Of =:= List
     ],
     Pattern = io_lib:format("a state of an entity is lost.*\\Q{~s,~b}\\E", [Kind, Key]),
     lists:any(fun(Row) -> is_row_of(Request, Row, History) end, Rows) orelse

@@ -21,8 +21,13 @@ probes() ->
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(History) ->
     case check_history:has(jobs, History) andalso check_history:has(cron, History) of
-        true -> [judge_schedule(Schedule, check_runs:by_key(History), History) || Schedule <- shop_jobs:schedules()];
-        false -> []
+        true ->
+            [
+                judge_schedule(Schedule, check_runs:by_key(History), History)
+             || Schedule <- shop_jobs:schedules()
+            ];
+        false ->
+            []
     end.
 
 judge_schedule({Key, Period}, All, #history{phases = Phases} = History) ->
@@ -36,7 +41,10 @@ judge_schedule({Key, Period}, All, #history{phases = Phases} = History) ->
     [
         judge_times(First, {Key, Period}, All, History),
         [judge_repetitions(Key, OfTime, History) || {_Number, OfTime} <- lists:sort(maps:to_list(ByTime))],
-        [judge_outage(Key, From, To, Runs) || #phase{from = From, to = To, sides = []} <- Phases, From > 0, To - From > 2 * Period]
+        [
+            judge_outage(Key, From, To, Runs)
+         || #phase{from = From, to = To, sides = []} <- Phases, From > 0, To - From > 2 * Period
+        ]
     ].
 
 %% The fence of a cron job is the time at which it was added.
@@ -51,28 +59,30 @@ judge_times(Time, {Key, Period} = Schedule, All, History) ->
         {Ms, _Host} when Ms >= Time + Period ->
             judge_times(Ms div Period * Period, Schedule, All, History);
         {Ms, Host} ->
-            Deadline = Ms + check_duty:allow(?LATE_MS, Host, Ms, Ms + ?LATE_MS, History),
-            Runs = [Run || #run{began = Began} = Run <- maps:get(Key, All, []), Began >= Time, Began =< Deadline],
-            Verdict =
-                case check_jobs:may_wait(jobs, Ms, Deadline, All, History) orelse check_timeline:had([clock], Time, Ms, History) of
-                    true -> [];
-                    false -> verdict({cron, name_problem(Time, Ms, History)}, Runs =/= [], Ms, #{key => Key, time => Time})
-                end,
-            [Verdict | judge_times(Time + Period, Schedule, All, History)]
+            [
+                judge_time(Key, Time, {Ms, Host}, All, History)
+                | judge_times(Time + Period, Schedule, All, History)
+            ]
     end.
 
-name_problem(Time, Time, _History) -> missed;
-name_problem(_Time, _Turn, _History) -> not_made_up_for.
+judge_time(Key, Time, {Ms, Host}, All, History) ->
+    Deadline = Ms + check_duty:allow(?LATE_MS, Host, Ms, Ms + ?LATE_MS, History),
+    Runs = [Run || #run{began = Began} = Run <- maps:get(Key, All, []), Began >= Time, Began =< Deadline],
+    case
+        check_jobs:may_wait(jobs, Ms, Deadline, All, History) orelse
+            check_timeline:had([clock], Time, Ms, History)
+    of
+        true -> [];
+        false -> verdict({cron, name_problem(Time, Ms)}, Runs =/= [], Ms, #{key => Key, time => Time})
+    end.
 
-find_turn(Since, #history{lives = Lives} = History) ->
-    Turns = [
-        {Ms, Host}
-     || Host <- lists:usort([Life#life.host || Life <- Lives]),
-        {ok, Ms} <- [check_runs:find_turn({voters, Host}, Since, ?LATE_MS, fun(_Ms) -> true end, History)]
-    ],
-    case Turns of
-        [] -> none;
-        _ -> lists:min(Turns)
+name_problem(Time, Time) -> missed;
+name_problem(_Time, _Turn) -> not_made_up_for.
+
+find_turn(Since, History) ->
+    case check_runs:list_turns(voters, Since, ?LATE_MS, fun(_Turn) -> true end, History) of
+        [First | _] -> First;
+        [] -> none
     end.
 
 judge_repetitions(Key, [#run{began = Began} | _] = OfTime, History) ->
@@ -84,4 +94,6 @@ judge_repetitions(Key, [#run{began = Began} | _] = OfTime, History) ->
 judge_outage(Key, From, To, Runs) ->
     Epoch = history_world:epoch_ms(),
     Late = [Run || #run{scheduled = At} = Run <- Runs, At - Epoch > From, At - Epoch < To],
-    verdict({cron, made_up_for_twice}, length(lists:ukeysort(#run.fence, Late)) =< 1, To, #{key => Key, runs => check_runs:describe(Late)}).
+    verdict({cron, made_up_for_twice}, length(lists:ukeysort(#run.fence, Late)) =< 1, To, #{
+        key => Key, runs => check_runs:describe(Late)
+    }).

@@ -36,15 +36,22 @@ verdicts(#history{entries = Entries} = History) ->
             [judge_finding(Label, Finding, Host, Began, History) || Finding <- Findings],
             judge_omissions([Id || {Id, _Text} <- Findings], Host, Began, History)
         ]
-     || {_, Host, {saw, Label, Began, {ok, Findings}}} <- Entries, Label =:= doctor orelse Label =:= doctor_at_rest
+     || {_, Host, {saw, Label, Began, {ok, Findings}}} <- Entries,
+        Label =:= doctor orelse Label =:= doctor_at_rest
     ] ++ [{held, {doctor, keeps}} || _Episode <- History#history.episodes].
 
 %% @doc Whether a finding may remain after the repair.
 -spec outlasts_its_cause(Id :: atom()) -> boolean().
 outlasts_its_cause(Id) ->
     lists:member(Id, [
-        states_lost, losses_unknown, links_lost, version_differs, queue_job_deaths, queue_set_aside,
-        queue_runs_crash, queue_node_failing
+        states_lost,
+        losses_unknown,
+        links_lost,
+        version_differs,
+        queue_job_deaths,
+        queue_set_aside,
+        queue_runs_crash,
+        queue_node_failing
     ]).
 
 %%%===================================================================
@@ -53,8 +60,13 @@ outlasts_its_cause(Id) ->
 
 judge_finding(Label, {Id, Text}, Host, Ms, History) ->
     Details = #{host => Host, text => Text},
-    Causes = [{Cause, Ms - Memory} || {Cause, Memory, Ids} <- causes(), lists:member(classify(Id, Text), Ids)],
-    HasCause = is_of_shop(Id, Text) orelse lists:any(fun({Cause, From}) -> holds(Cause, Host, From, Ms, History) end, Causes),
+    Causes = [
+        {Cause, Ms - Memory}
+     || {Cause, Memory, Ids} <- causes(), lists:member(classify(Id, Text), Ids)
+    ],
+    HasCause =
+        is_of_shop(Id, Text) orelse
+            lists:any(fun({Cause, From}) -> holds(Cause, Host, From, Ms, History) end, Causes),
     case {HasCause, Label, outlasts_its_cause(Id)} of
         {false, _, _} -> [{{doctor_invents, Id}, Ms, Details}];
         {true, doctor_at_rest, false} -> [{{doctor_keeps, Id}, Ms, Details}];
@@ -86,9 +98,13 @@ causes() ->
         {absent_contact, ?FAILURE_MS, [contact_unreachable]},
         {alone, ?STATE_MS, [alone]},
         {starting, 0, [work_waits, start_awaits_majority, leader_joining, queue_no_worker]},
-        {{lacks, voters}, ?STATE_MS, [leader_no_quorum, leader_not_elected, queue_no_quorum, queue_job_withheld]},
+        {{lacks, voters}, ?STATE_MS, [
+            leader_no_quorum, leader_not_elected, queue_no_quorum, queue_job_withheld
+        ]},
         {{lacks, voters}, ?FAILURE_MS, [queue_behind]},
-        {{lacks, worker}, ?STATE_MS, [partitions_without_child, moves_stuck, queue_no_worker, map_divergent, map_incomplete]},
+        {{lacks, worker}, ?STATE_MS, [
+            partitions_without_child, moves_stuck, queue_no_worker, map_divergent, map_incomplete
+        ]},
         {{lacks, worker}, ?FAILURE_MS, [reminders_stalled, reminders_overdue, entities_stuck]},
         {failed_store, ?FAILURE_MS, [entity_store_fails, entities_failing]},
         {{lacks, servers}, ?STATE_MS, [raft_unavailable]},
@@ -97,9 +113,13 @@ causes() ->
         {released, 0, [version_differs]},
         {{own, [stop, forced_stop, token]}, ?STATE_MS, [draining, left, leader_left]},
         {{own, [bad_set_up]}, 0, [dns_empty, alone]},
-        {{own, [full_disk, disk_trial]}, ?FAILURE_MS, [map_file, not_writable, work_yielded, raft_local_failed, key_not_kept]},
+        {{own, [full_disk, disk_trial]}, ?FAILURE_MS, [
+            map_file, not_writable, work_yielded, raft_local_failed, key_not_kept
+        ]},
         {{own, [token]}, ?STATE_MS, [token_expiring, token_expired, token_revoked, token_refused]},
-        {{any, [token]}, ?CHANNEL_MS, [member_token_expiring, contact_refused, work_refused, work_awaits_renewal]},
+        {{any, [token]}, ?CHANNEL_MS, [
+            member_token_expiring, contact_refused, work_refused, work_awaits_renewal
+        ]},
         {{any, [clock]}, ?CHANNEL_MS, [clock_skew, own_clock_skew, map_clock_ahead, map_future_entries]},
         {{any, [raft_change]}, ?STATE_MS, [raft_servers_differ, raft_even_voters]},
         {{any, [fatal_job]}, 0, [queue_job_deaths]},
@@ -126,7 +146,8 @@ holds(alone, Host, From, To, History) ->
     not check_phases:holds(fun(#side{hosts = Hosts}) -> Hosts =/= [Host] end, Host, From, To, History) orelse
         had([token, pair_cut], From, To, History);
 holds(starting, Host, _From, To, #history{lives = Lives} = History) ->
-    (check_timeline:life_at(Host, To + 1, Lives))#life.ready >= To orelse had([token], [Host], To - ?STATE_MS, To, History);
+    (check_timeline:life_at(Host, To + 1, Lives))#life.ready >= To orelse
+        had([token], [Host], To - ?STATE_MS, To, History);
 holds(failed_store, Host, From, To, History) ->
     Need =
         case check_history:has(raft_entities, History) of
@@ -201,9 +222,13 @@ has_healthy_peers(#fault{hosts = [Host], from = From} = Fault, Ms, History) ->
         check_timeline:find(Disorder, From - ?MERGE_MS, Ms, History) =:= [Fault].
 
 expect_shortages(Host, From, To, History) ->
-    Lacks = fun(Field) -> check_phases:holds(fun(Side) -> element(Field, Side) =:= none end, Host, From, To, History) end,
+    Lacks = fun(Field) ->
+        check_phases:holds(fun(Side) -> element(Field, Side) =:= none end, Host, From, To, History)
+    end,
     #life{ready = Ready, version = Version} = check_timeline:life_at(Host, To + 1, History#history.lives),
-    Uses = fun(Feature) -> Ready < From andalso Version =/= client andalso check_history:has(Feature, History) end,
+    Uses = fun(Feature) ->
+        Ready < From andalso Version =/= client andalso check_history:has(Feature, History)
+    end,
     Rows = [
         {wait, Lacks(#side.start), [start_awaits_majority]},
         {no_quorum, Uses(singleton) andalso Lacks(#side.voters), [leader_no_quorum]},

@@ -127,7 +127,13 @@ list_shocks(#side{hosts = Hosts} = Side, #phase{sides = Former}, Ms, History) ->
         | [{{regained, Need}, IsRegained(Need), ?FAILOVER_MS} || Need <- ?NEEDS -- [member, disk]]
     ],
     [
-        #shock{kind = Kind, hosts = Hosts, victims = Lost, from = Ms, to = Ms + allow(Length, hd(Hosts), Ms, Ms, History)}
+        #shock{
+            kind = Kind,
+            hosts = Hosts,
+            victims = Lost,
+            from = Ms,
+            to = Ms + allow(Length, hd(Hosts), Ms, Ms, History)
+        }
      || {Kind, true, Length} <- Kinds
     ].
 
@@ -151,7 +157,9 @@ to_shocks(#fault{kind = Kind, hosts = Hosts, from = From, to = To}, _History) wh
     Kind =:= token; Kind =:= clock; Kind =:= pair_cut; Kind =:= forced_start
 ->
     [#shock{kind = trouble, hosts = lists:sort(Hosts), from = From, to = To + ?MERGE_MS}];
-to_shocks(#fault{kind = Kind, hosts = [Host], from = From}, History) when Kind =:= full_disk; Kind =:= forced_stop ->
+to_shocks(#fault{kind = Kind, hosts = [Host], from = From}, History) when
+    Kind =:= full_disk; Kind =:= forced_stop
+->
     Peers = check_phases:peers(Host, From, From, History),
     [#shock{kind = loss, hosts = Peers, victims = [Host], from = From, to = From + ?FAILOVER_MS}];
 to_shocks(#fault{kind = raft_restore, hosts = Hosts, from = From, to = To}, _History) ->
@@ -164,15 +172,17 @@ to_shocks(_Fault, _History) ->
 %%%===================================================================
 
 -spec duties(history()) -> duties().
-duties(#history{lives = Lives} = History) ->
+duties(#history{hosts = Hosts} = History) ->
     maps:from_list([
         {{Need, Host, Scope}, list_periods(Need, Host, Scope, History)}
-     || Need <- ?NEEDS, Host <- lists:usort([L#life.host || L <- Lives]), Scope <- [recovered, in_failover]
+     || Need <- ?NEEDS, Host <- Hosts, Scope <- [recovered, in_failover]
     ]).
 
 list_periods(Need, Host, Scope, #history{phases = Phases, shocks = Shocks} = History) ->
     Relevant = [Shock || #shock{kind = Kind} = Shock <- Shocks, excuses(Kind, Need, Scope)],
-    check_periods:join(lists:flatmap(fun(Phase) -> list_periods(Need, Host, Phase, Relevant, History) end, Phases)).
+    check_periods:join(
+        lists:flatmap(fun(Phase) -> list_periods(Need, Host, Phase, Relevant, History) end, Phases)
+    ).
 
 list_periods(Need, Host, #phase{from = From, to = To} = Phase, Shocks, History) ->
     Side = check_phases:side(Host, Phase),

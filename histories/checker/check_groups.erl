@@ -21,19 +21,25 @@ verdicts(#history{entries = Entries, lives = Lives} = History) ->
     Arrivals = maps:from_list([{{Life, Vm, N}, Ms} || {{Life, Vm}, Ms, N} <- News]),
     [
         [
-            verdict({groups, wrong_sequence}, N > Last, Ms, #{host => Host, publisher => Vm, numbers => [Last, N]})
+            verdict({groups, wrong_sequence}, N > Last, Ms, #{
+                host => Host, publisher => Vm, numbers => [Last, N]
+            })
          || {{#life{host = Host}, Vm}, OfPublisher} <- check_history:group(1, News),
             {{_, _, Last}, {_, Ms, N}} <- check_history:successive(OfPublisher)
         ],
-        [judge_delivery(Entry, Life, Arrivals, History) || {_, _, {published, _, _}} = Entry <- Entries, Life <- Lives]
+        [
+            judge_delivery(Entry, Life, Arrivals, History)
+         || {_, _, {published, _, _}} = Entry <- Entries, Life <- Lives
+        ]
     ].
 
-judge_delivery({Ms, Host, {published, Vm, N}}, #life{host = On} = Life, Arrivals, #history{entries = Entries} = History) when
+judge_delivery(
+    {Ms, Host, {published, Vm, N}}, #life{host = On} = Life, Arrivals, #history{ended = End} = History
+) when
     Life#life.ready < Ms, Life#life.stops > Ms, Life#life.to > Ms
 ->
     Deadline = Ms + check_messages:delivery_ms(Host, On, Ms, History),
     #life{stops = Stops, to = Exit} = check_timeline:life_at(Host, Ms, History#history.lives),
-    {End, _, _} = lists:last(Entries),
     IsOwed =
         Deadline < lists:min([End, Stops, Exit, Life#life.stops, Life#life.to]) andalso
             case On of
@@ -41,6 +47,11 @@ judge_delivery({Ms, Host, {published, Vm, N}}, #life{host = On} = Life, Arrivals
                 _ -> check_spread:is_linked(Host, On, Ms - ?SPREAD_MS, Deadline, History)
             end,
     Details = #{host => On, from => Host, number => N},
-    [verdict({groups, not_delivered}, maps:get({Life, Vm, N}, Arrivals, ?FOR_EVER) =< Deadline, Ms, Details) || IsOwed];
+    [
+        verdict(
+            {groups, not_delivered}, maps:get({Life, Vm, N}, Arrivals, ?FOR_EVER) =< Deadline, Ms, Details
+        )
+     || IsOwed
+    ];
 judge_delivery(_Published, _Life, _Arrivals, _History) ->
     [].

@@ -27,9 +27,26 @@
 
 %% Each has the functions `verdicts/1' and `probes/0'.
 -define(RULES, [
-    check_nodes, check_starts, check_agreement, check_service, check_lists, check_stores, check_memory,
-    check_children, check_map, check_runs, check_jobs, check_cron, check_messages, check_groups, check_sights,
-    check_streams, check_doctor, check_log, check_usage, check_scenes
+    check_nodes,
+    check_starts,
+    check_agreement,
+    check_service,
+    check_lists,
+    check_stores,
+    check_memory,
+    check_children,
+    check_map,
+    check_runs,
+    check_jobs,
+    check_cron,
+    check_messages,
+    check_groups,
+    check_sights,
+    check_streams,
+    check_doctor,
+    check_log,
+    check_usage,
+    check_scenes
 ]).
 
 %% @doc Returns the broken promises, the earliest first, and the count of each probe.
@@ -52,9 +69,12 @@ needs_ra({Subject, Problem}) ->
 
 derive(Plan, Entries) ->
     Lives = check_timeline:lives(Plan, Entries),
+    {Ended, _, _} = lists:last(Entries),
     Recorded = #history{
         plan = Plan,
         entries = Entries,
+        ended = Ended,
+        hosts = lists:usort([Host || #life{host = Host} <- Lives]),
         requests = requests(Entries, Lives),
         lives = Lives,
         faults = check_timeline:faults(Entries, Lives),
@@ -81,8 +101,14 @@ to_request({Ms, Host, {request, Id, {Action, Subject}}}, Replies, Servings, Live
             #{} -> {(check_timeline:life_at(Host, Ms, Lives))#life.to, unanswered}
         end,
     #request{
-        id = Id, host = Host, action = Action, subject = Subject,
-        began = Ms, ended = Ended, result = Result, servings = maps:get(Id, Servings, [])
+        id = Id,
+        host = Host,
+        action = Action,
+        subject = Subject,
+        began = Ms,
+        ended = Ended,
+        result = Result,
+        servings = maps:get(Id, Servings, [])
     }.
 
 is_of_check({_, _, {views, _, _}}) -> true;

@@ -18,7 +18,10 @@
 
 -spec index(history()) -> index().
 index(#history{requests = Requests, entries = Entries}) ->
-    Served = [{List, Ms, Host} || #request{subject = List, servings = All} <- Requests, #serving{ms = Ms, host = Host} <- All],
+    Served = [
+        {List, Ms, Host}
+     || #request{subject = List, servings = All} <- Requests, #serving{ms = Ms, host = Host} <- All
+    ],
     Began = [{List, Ms, Host} || {Ms, Host, {child_began, _Id, List, _Fence}} <- Entries],
     Latest = lists:reverse(lists:sort(Served ++ Began)),
     maps:groups_from_list(fun({List, _, _}) -> List end, fun({_, Ms, Host}) -> {Ms, Host} end, Latest).
@@ -39,7 +42,8 @@ before(List, Host, Ms, Index, History) ->
 
 %% @doc Returns the hosts that can have the state of a list at a later time. It stays on its host
 %% unless something moves children, or its child is started elsewhere.
--spec after_serving(shop_lists:name(), {Since :: integer(), host()}, {Ms :: integer(), index()}, history()) -> [host()].
+-spec after_serving(shop_lists:name(), {Since :: integer(), host()}, {Ms :: integer(), index()}, history()) ->
+    [host()].
 after_serving(List, {Since, Host}, {Ms, Index}, #history{lives = Lives} = History) ->
     Until = max(Since, Ms - 1),
     MayHaveMoved =
@@ -48,9 +52,15 @@ after_serving(List, {Since, Host}, {Ms, Index}, #history{lives = Lives} = Histor
             check_duty:find_shocks([loss, reunion, trouble], Host, Since, Until, History) =/= [],
     case MayHaveMoved of
         true ->
-            [Other || #life{host = Other} <- Lives, check_spread:may_know(Host, Other, Since, Until, History)];
+            [
+                Other
+             || #life{host = Other} <- Lives, check_spread:may_know(Host, Other, Since, Until, History)
+            ];
         false ->
             Peers = check_phases:peers(Host, Until, Until, History),
-            Later = [On || {At, On} <- maps:get(List, Index, []), At > Since, At < Ms, lists:member(On, Peers)],
+            Later = [
+                On
+             || {At, On} <- maps:get(List, Index, []), At > Since, At < Ms, lists:member(On, Peers)
+            ],
             lists:usort([Host | Later])
     end.

@@ -36,19 +36,33 @@
 -spec probes() -> [check_history:kind()].
 probes() ->
     Both = [cancelled_but_ran, early, late, not_repeated, repeated, lost],
-    [{jobs, Problem} || Problem <- [refused_but_ran, waited_beside_room, not_taken_over, innocent_set_aside | Both]] ++
+    [
+        {jobs, Problem}
+     || Problem <- [refused_but_ran, waited_beside_room, not_taken_over, innocent_set_aside | Both]
+    ] ++
         [{reminders, Problem} || Problem <- [late_on_minority, stopped_recurring | Both]].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{requests = Requests} = History) ->
     Runs = check_runs:by_key(History),
-    Cancels = maps:from_list([{R#request.subject, R} || #request{action = A} = R <- Requests, A =:= cancel_job orelse A =:= cancel_reminder]),
-    Jobs = [to_job(Request, Runs, Cancels, History) || #request{subject = #{work := _}} = Request <- Requests],
+    Cancels = maps:from_list([
+        {R#request.subject, R}
+     || #request{action = A} = R <- Requests, A =:= cancel_job orelse A =:= cancel_reminder
+    ]),
+    Jobs = [
+        to_job(Request, Runs, Cancels, History)
+     || #request{subject = #{work := _}} = Request <- Requests
+    ],
     Reminders = [Id || #job{queue = reminders, request = #request{id = Id}} <- Jobs],
     OfQueue = maps:without(Reminders, Runs),
     [[judge_runs(Job, History), judge_duties(Job, OfQueue, History)] || Job <- Jobs].
 
-to_job(#request{id = Id, action = Action, subject = #{delay := DelayMs}, began = Began} = Request, Runs, Cancels, History) ->
+to_job(
+    #request{id = Id, action = Action, subject = #{delay := DelayMs}, began = Began} = Request,
+    Runs,
+    Cancels,
+    History
+) ->
     {Queue, Copies} =
         case Action of
             job -> {jobs, history_plan:copies(History#history.plan)};
@@ -64,7 +78,12 @@ to_job(#request{id = Id, action = Action, subject = #{delay := DelayMs}, began =
     }.
 
 judge(Problem, Holds, Ms, #job{queue = Queue, request = Request, runs = Runs}) ->
-    verdict({Queue, Problem}, Holds, Ms, maps:put(runs, check_runs:describe(Runs), check_history:describe(Request))).
+    verdict(
+        {Queue, Problem},
+        Holds,
+        Ms,
+        maps:put(runs, check_runs:describe(Runs), check_history:describe(Request))
+    ).
 
 %%%===================================================================
 %%% What must not run
@@ -74,7 +93,10 @@ judge_runs(#job{queue = Queue, request = Request, runs = Runs} = Job, History) -
     #request{began = Began, subject = #{work := Work}, result = Result} = Request,
     [
         [judge(refused_but_ran, Runs =:= [], Began, Job) || is_refusal(Result)],
-        [judge(early, Start >= Job#job.due, Start, Job) || #run{began = Start} <- Runs, not had([clock], Began, Start, History)],
+        [
+            judge(early, Start >= Job#job.due, Start, Job)
+         || #run{began = Start} <- Runs, not had([clock], Began, Start, History)
+        ],
         judge_cancel(Job, History),
         [check_runs:judge_repetitions(Queue, Runs, History) || Work =/= recur]
     ].
@@ -84,7 +106,10 @@ is_refusal({error, Reason}) -> not lists:member(Reason, [not_listening, not_star
 is_refusal(_Result) -> false.
 
 judge_cancel(#job{cancel = #request{result = ok, ended = Cancelled}, runs = Runs} = Job, History) ->
-    Ignoring = [Run || #run{began = Began} = Run <- Runs, Began > Cancelled + ?SPREAD_MS, must_know_cancel(Run, Job, History)],
+    Ignoring = [
+        Run
+     || #run{began = Began} = Run <- Runs, Began > Cancelled + ?SPREAD_MS, must_know_cancel(Run, Job, History)
+    ],
     judge(cancelled_but_ran, Ignoring =:= [], Cancelled, Job);
 judge_cancel(_NotCancelled, _History) ->
     [].
@@ -103,7 +128,9 @@ must_know_cancel(#run{host = Host, began = Began}, #job{queue = Queue, cancel = 
 %%% What must run
 %%%===================================================================
 
-judge_duties(#job{request = #request{result = ok, subject = #{work := Work}}, cancel = none} = Job, All, History) ->
+judge_duties(
+    #job{request = #request{result = ok, subject = #{work := Work}}, cancel = none} = Job, All, History
+) ->
     Occasions =
         case lists:member(Work, [crash, halt, recur]) of
             true -> [];
@@ -130,36 +157,36 @@ list_occasions(#job{request = #request{ended = Added}, due = Due, runs = Runs}, 
     [{late, max(Due, Added)} | Ends ++ lists:usort(Cuts)].
 
 %% Workers of one side have the same turn, so the first one stands for it.
-judge_occasion({Problem, Since}, #job{queue = Queue, write = Write} = Job, All, #history{lives = Lives} = History) ->
+judge_occasion({Problem, Since}, #job{queue = Queue, write = Write} = Job, All, History) ->
     Need =
         case Queue of
             jobs -> voters;
             reminders -> worker
         end,
-    HasJob = fun(Host) -> fun(Ms) -> check_spread:must_see(Write, Host, Ms, History) end end,
-    Turns = lists:sort([
-        {Ms, Host}
-     || Host <- lists:usort([Life#life.host || Life <- Lives]),
-        {ok, Ms} <- [check_runs:find_turn({Need, Host}, Since, ?WAIT_MS, HasJob(Host), History)]
-    ]),
+    HasJob = fun({Ms, Host}) -> check_spread:must_see(Write, Host, Ms, History) end,
+    Turns = check_runs:list_turns(Need, Since, ?WAIT_MS, HasJob, History),
     Sides = lists:uniq(fun({Ms, Host}) -> {Ms, check_phases:peers(Host, Ms, Ms, History)} end, Turns),
     [judge_turn({Problem, Since}, Turn, Need, Job, All, History) || Turn <- Sides].
 
 judge_turn({Problem, Since}, {Ms, Host}, Need, #job{queue = Queue, runs = Runs} = Job, All, History) ->
     Late = Ms + check_duty:allow(?LATE_MS, Host, Ms, Ms + ?LATE_MS, History),
     Soon = Ms + ?WAIT_MS,
-    IsDoneBy = fun(Deadline) -> lists:any(fun(Run) -> counts(Run, Since, Host, Deadline, History) end, Runs) end,
+    IsDoneBy = fun(Deadline) ->
+        lists:any(fun(Run) -> counts(Run, Since, Host, Deadline, History) end, Runs)
+    end,
     Lateness = name_lateness(Problem, Queue, check_phases:side_at(Host, Ms, History)),
     case IsDoneBy(Soon) of
         true ->
             [{held, {Queue, Lateness}}, {held, {Queue, waited_beside_room}}];
         false ->
-            {End, _, _} = lists:last(History#history.entries),
-            IsOwed = Late < End andalso check_duty:is_owed(Need, Host, Ms, Late, History),
+            IsOwed = Late < History#history.ended andalso check_duty:is_owed(Need, Host, Ms, Late, History),
             MayWait = may_wait(Queue, Ms, Late, All, History),
             [
                 [judge(Lateness, IsDoneBy(Late), Ms, Job) || IsOwed, not MayWait],
-                [judge(waited_beside_room, false, Ms, Job) || not MayWait, Queue =:= jobs, had_room(Host, Ms, Job, All, History)]
+                [
+                    judge(waited_beside_room, false, Ms, Job)
+                 || not MayWait, Queue =:= jobs, had_room(Host, Ms, Job, All, History)
+                ]
             ]
     end.
 
@@ -176,7 +203,13 @@ counts(#run{host = On, began = Began, ended = Ended, result = Result}, Since, Ho
         (Ended > Deadline andalso MayKnow(Deadline)).
 
 %% @doc Whether a queue may pause: a reminder has crashed its worker, or a job that has lost two VMs runs alone.
--spec may_wait(jobs | reminders, From :: integer(), To :: integer(), Runs :: #{term() => [#run{}]}, check_history:history()) ->
+-spec may_wait(
+    jobs | reminders,
+    From :: integer(),
+    To :: integer(),
+    Runs :: #{term() => [#run{}]},
+    check_history:history()
+) ->
     boolean().
 may_wait(reminders, From, To, _All, History) ->
     had([bad_reminders], From, To, History);
@@ -192,7 +225,9 @@ may_wait(jobs, From, To, All, History) ->
 %% The other nodes cannot tell a cut or a pause from a death.
 is_interrupted(#run{host = Host, began = Began, ended = Ended}, History) ->
     Faults = check_timeline:find([kill, cut, pause, pair_cut, token], Began, Ended + ?SPREAD_MS, History),
-    lists:any(fun(#fault{kind = Kind, hosts = Hosts}) -> Kind =:= cut orelse lists:member(Host, Hosts) end, Faults).
+    lists:any(
+        fun(#fault{kind = Kind, hosts = Hosts}) -> Kind =:= cut orelse lists:member(Host, Hosts) end, Faults
+    ).
 
 had_room(Host, From, #job{runs = Runs}, All, History) ->
     Others = lists:append(maps:values(All)),
@@ -210,7 +245,10 @@ had_room(Host, From, #job{runs = Runs}, All, History) ->
     not check_duty:is_slowed(Host, From, From + ?WAIT_MS, History) andalso not lists:any(IsFull, Owners).
 
 is_full(Host, From, To, Runs) ->
-    Spans = [{max(From, Began), Ended} || #run{host = On, began = Began, ended = Ended} <- Runs, On =:= Host, Ended > From],
+    Spans = [
+        {max(From, Began), Ended}
+     || #run{host = On, began = Began, ended = Ended} <- Runs, On =:= Host, Ended > From
+    ],
     CountAt = fun(Ms) -> length([Began || {Began, Ended} <- Spans, Began =< Ms, Ended > Ms]) end,
     lists:any(fun({Ms, _}) -> Ms < To andalso CountAt(Ms) >= ?CONCURRENCY end, Spans).
 
@@ -220,7 +258,9 @@ is_full(Host, From, To, Runs) ->
 
 judge_outcomes([], _Job, _History) ->
     [];
-judge_outcomes([#episode{read = Read} | Later], #job{request = #request{ended = Added}} = Job, History) when Added >= Read ->
+judge_outcomes([#episode{read = Read} | Later], #job{request = #request{ended = Added}} = Job, History) when
+    Added >= Read
+->
     judge_outcomes(Later, Job, History);
 judge_outcomes([Episode | Later], #job{write = Write} = Job, History) ->
     case check_spread:survives(Write, Episode, History) of
@@ -228,7 +268,9 @@ judge_outcomes([Episode | Later], #job{write = Write} = Job, History) ->
         false -> []
     end.
 
-judge_outcome(#job{queue = Queue, request = Request, runs = Runs} = Job, #episode{views = Views, to = To}, History) ->
+judge_outcome(
+    #job{queue = Queue, request = Request, runs = Runs} = Job, #episode{views = Views, to = To}, History
+) ->
     #request{id = Id, began = Began, subject = #{work := Work}} = Request,
     Stored = lists:append([map_get(Queue, View) || {_Host, {ok, View}} <- lists:sublist(Views, 1)]),
     Done = [Ended || #run{result = ok, ended = Ended} <- Runs, Ended =< To],

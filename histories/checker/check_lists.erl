@@ -35,9 +35,13 @@ read_lists(#episode{lists = Results}) ->
     lists:ukeysort(1, [{List, Ids} || {_Host, {ok, Lists}} <- Results, {List, {ok, Ids}} <- Lists]).
 
 %% @doc Returns the callbacks of each list of these kinds, in the order in which they began.
--spec list_servings([shop_lists:kind()], check_history:history()) -> [{shop_lists:name(), [{#serving{}, #request{}}]}].
+-spec list_servings([shop_lists:kind()], check_history:history()) ->
+    [{shop_lists:name(), [{#serving{}, #request{}}]}].
 list_servings(Kinds, #history{requests = Requests}) ->
-    Served = [R || #request{subject = {Kind, _}, servings = [_ | _]} = R <- Requests, lists:member(Kind, Kinds)],
+    Served = [
+        R
+     || #request{subject = {Kind, _}, servings = [_ | _]} = R <- Requests, lists:member(Kind, Kinds)
+    ],
     [
         {List, lists:sort([{Serving, Request} || Request <- OfList, Serving <- Request#request.servings])}
      || {List, OfList} <- check_history:group(#request.subject, Served)
@@ -74,12 +78,18 @@ judge_request(#request{action = cast, result = ok, servings = Servings} = Cast, 
     IsDoubled = lists:any(fun(#serving{ids = Ids}) -> lists:member(Id, Ids) end, Servings),
     Delivery =
         case check_duty:is_owed(check_stores:need(Kind), Host, Began, Ended + ?CAST_MS, History) of
-            true -> verdict({lists, cast_lost}, Servings =/= [] orelse is_unchecked(Ended, History), Began, Details);
-            false -> []
+            true ->
+                verdict(
+                    {lists, cast_lost}, Servings =/= [] orelse is_unchecked(Ended, History), Began, Details
+                );
+            false ->
+                []
         end,
     [Delivery, verdict({lists, ran_twice}, not IsDoubled, Began, Details)];
 judge_request(#request{began = Began, servings = Servings, result = Result} = Request, _History) ->
-    Details = (check_history:describe(Request))#{served => [{Ms, Host} || #serving{ms = Ms, host = Host} <- Servings]},
+    Details = (check_history:describe(Request))#{
+        served => [{Ms, Host} || #serving{ms = Ms, host = Host} <- Servings]
+    },
     case {is_refusal(Result), Servings, Result} of
         {true, _, _} ->
             verdict({lists, refused_but_ran}, Servings =:= [], Began, Details);
@@ -88,7 +98,12 @@ judge_request(#request{began = Began, servings = Servings, result = Result} = Re
         {false, [Serving], {ok, Reply}} ->
             [
                 verdict({lists, ran_twice}, true, Began, Details),
-                verdict({lists, reply_of_another_state}, Reply =:= expected_reply(Serving, Request), Began, Details)
+                verdict(
+                    {lists, reply_of_another_state},
+                    Reply =:= expected_reply(Serving, Request),
+                    Began,
+                    Details
+                )
             ];
         {false, [_ | Again], _} ->
             verdict({lists, ran_twice}, Again =:= [], Began, Details)

@@ -93,7 +93,9 @@ may_have_lost_states(From, To, #history{episodes = Episodes, lives = Lives} = Hi
         lists:any(fun(Life) -> is_last_worker(Life, History) end, Stopped).
 
 is_last_worker(#life{host = Host, leaves = Leaves, to = Exit}, History) ->
-    not check_phases:holds(fun(#side{workers = Workers}) -> Workers =/= [] end, Host, Leaves, Exit - 1, History).
+    not check_phases:holds(
+        fun(#side{workers = Workers}) -> Workers =/= [] end, Host, Leaves, Exit - 1, History
+    ).
 
 has_states_in_memory(#history{plan = #{features := Features}}) ->
     Features -- [memory_entities, ring, singleton, plain_singleton] =/= Features.
@@ -106,7 +108,10 @@ has_queued_casts(Ms, #history{plan = #{features := Features}} = History) ->
 -spec has_failed_write(history_world:host(), integer(), integer(), check_history:history()) -> boolean().
 has_failed_write(Host, From, To, #history{requests = Requests, entries = Entries}) ->
     Failed = [Ms || #request{host = Of, ended = Ms, result = {error, {disk, _}}} <- Requests, Of =:= Host],
-    Unready = [Ms || {Ms, Of, {ready, {error, Reasons}}} <- Entries, Of =:= Host, lists:member(disk, Reasons)],
+    Unready = [
+        Ms
+     || {Ms, Of, {ready, {error, Reasons}}} <- Entries, Of =:= Host, lists:member(disk, Reasons)
+    ],
     lists:any(fun(Ms) -> Ms >= From andalso Ms =< To end, Failed ++ Unready).
 
 judge_disks(#history{faults = Faults} = History) ->
@@ -120,7 +125,9 @@ is_disk_logged(From, To, History) ->
     check_history:is_logged("No space left", From - ?AFTERMATH_MS, To + ?AFTERMATH_MS, History).
 
 judge_fatal_jobs(#history{episodes = Episodes} = History) ->
-    IsLogged = fun(Key, To) -> check_history:is_logged(["set aside.*key: ", integer_to_list(Key)], 0, To, History) end,
+    IsLogged = fun(Key, To) ->
+        check_history:is_logged(["set aside.*key: ", integer_to_list(Key)], 0, To, History)
+    end,
     [
         check_history:verdict({log_omits, set_aside}, IsLogged(Key, To), To, #{key => Key})
      || #episode{to = To, views = [{_Host, {ok, #{jobs := Jobs}}} | _]} <- Episodes,

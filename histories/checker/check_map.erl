@@ -22,7 +22,10 @@
 
 -spec probes() -> [check_history:kind()].
 probes() ->
-    [{map, Problem} || Problem <- [lost_write, lost_lone_write, lost_removal, stale_read, value_never_written]].
+    [
+        {map, Problem}
+     || Problem <- [lost_write, lost_lone_write, lost_removal, stale_read, value_never_written]
+    ].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{episodes = Episodes, requests = Requests} = History) ->
@@ -31,7 +34,8 @@ verdicts(#history{episodes = Episodes, requests = Requests} = History) ->
     [
         [
             judge_key(proplists:get_value(Key, Entries, removed), OfKey, Episode, History)
-         || #episode{views = [{_Host, {ok, #{map := Entries}}} | _]} = Episode <- Episodes, {Key, OfKey} <- ByKey
+         || #episode{views = [{_Host, {ok, #{map := Entries}}} | _]} = Episode <- Episodes,
+            {Key, OfKey} <- ByKey
         ],
         [
             judge_read(Read, proplists:get_value(Key, ByKey, []), History)
@@ -48,16 +52,24 @@ judge_key(Value, AllWrites, #episode{read = Read} = Episode, History) ->
             verdict({map, value_never_written}, IsWritten, Read, #{found => Value});
         [#request{began = Began} = Last | _] ->
             Details = maps:put(found, Value, check_history:describe(Last)),
-            verdict({map, name_loss(Last, History)}, is_current(Value, Writes, Binding, History), Began, Details)
+            verdict(
+                {map, name_loss(Last, History)}, is_current(Value, Writes, Binding, History), Began, Details
+            )
     end.
 
-judge_read(#request{host = Host, began = Began, ended = Ended, result = {ok, Value}} = Read, AllWrites, History) ->
+judge_read(
+    #request{host = Host, began = Began, ended = Ended, result = {ok, Value}} = Read, AllWrites, History
+) ->
     Writes = [Write || Write <- AllWrites, Write#request.began =< Ended],
-    case list_binding(fun(Write) -> check_spread:has_arrived(Write, Host, Began, History) end, Writes, History) of
+    case
+        list_binding(fun(Write) -> check_spread:has_arrived(Write, Host, Began, History) end, Writes, History)
+    of
         [] ->
             [];
         Binding ->
-            Details = maps:put(last, check_history:describe(lists:last(Binding)), check_history:describe(Read)),
+            Details = maps:put(
+                last, check_history:describe(lists:last(Binding)), check_history:describe(Read)
+            ),
             verdict({map, stale_read}, is_current(Value, Writes, Binding, History), Began, Details)
     end.
 
@@ -68,14 +80,18 @@ to_write(#request{action = local_put} = Write, _History) -> check_spread:to_writ
 to_write(Write, #history{plan = Plan}) -> check_spread:to_write(Write, history_plan:copies(Plan)).
 
 is_current(Value, Writes, Binding, History) ->
-    Stands = fun(Write) -> not lists:any(fun(Later) -> replaces(Later, Write, Writes, History) end, Binding) end,
+    Stands = fun(Write) ->
+        not lists:any(fun(Later) -> replaces(Later, Write, Writes, History) end, Binding)
+    end,
     lists:any(Stands, [Write || Write <- lists:reverse(Writes), value(Write) =:= Value]).
 
 replaces(#request{began = Began, host = Host}, #request{host = Writer} = Earlier, Writes, History) ->
     Began > Earlier#request.ended andalso
         not check_timeline:had([clock], [Host], Began - ?DRIFT_MS, Began, History) andalso
         not check_timeline:had([clock], [Writer], Earlier#request.began - ?DRIFT_MS, Began, History) andalso
-        not lists:any(fun(Removal) -> is_forgotten(Removal, Earlier, History) end, list_removals(Began, Writes)).
+        not lists:any(
+            fun(Removal) -> is_forgotten(Removal, Earlier, History) end, list_removals(Began, Writes)
+        ).
 
 list_removals(Since, Writes) ->
     [Removal || #request{action = remove, began = Began} = Removal <- Writes, Began >= Since].

@@ -34,7 +34,10 @@
 
 -spec probes() -> [check_history:kind()].
 probes() ->
-    [{memory_entities, deleted_state_returned} | [{Kind, Problem} || Kind <- ?KINDS, Problem <- [lost_update, loss_not_reported]]].
+    [
+        {memory_entities, deleted_state_returned}
+        | [{Kind, Problem} || Kind <- ?KINDS, Problem <- [lost_update, loss_not_reported]]
+    ].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{episodes = Episodes} = History) ->
@@ -67,10 +70,17 @@ step({_Ms, #serving{}, #request{}}, Walk, _History) ->
     {[], Walk};
 step({Ms, #episode{} = Episode, Ids}, Before, History) ->
     {Verdicts, #walk{missing = Missing} = Walk} = compare(Ids, Ms, Before, History),
-    Losses = [judge_loss(Last, Lost, Episode, Walk, History) || {Last, Lost} <- by_serving(maps:without(Ids, Missing))],
+    Losses = [
+        judge_loss(Last, Lost, Episode, Walk, History)
+     || {Last, Lost} <- by_serving(maps:without(Ids, Missing))
+    ],
     {[Verdicts, Losses], Walk#walk{missing = #{}}}.
 
-confirm(#serving{ids = Ids} = Serving, #request{action = order}, #walk{kept = Kept, missing = Missing, ordered = Ordered} = Walk) ->
+confirm(
+    #serving{ids = Ids} = Serving,
+    #request{action = order},
+    #walk{kept = Kept, missing = Missing, ordered = Ordered} = Walk
+) ->
     Walk#walk{
         kept = maps:without(Ids, Kept),
         missing = maps:without(Ids, Missing),
@@ -81,7 +91,9 @@ confirm(Serving, Request, #walk{kept = Kept, missing = Missing} = Walk) ->
     Walk#walk{kept = maps:merge(Kept, maps:from_keys(Ids, Serving)), missing = maps:without(Ids, Missing)}.
 
 %% Compares the state that a request has found with the expected one.
-compare(Ids, Ms, #walk{list = {Kind, Key}, kept = Kept, missing = Missing, ordered = Ordered} = Walk, History) ->
+compare(
+    Ids, Ms, #walk{list = {Kind, Key}, kept = Kept, missing = Missing, ordered = Ordered} = Walk, History
+) ->
     IsExcused = fun(Last) -> list_causes(Last, Ms, Walk, History) =/= [] end,
     Absent = maps:without(Ids, Kept),
     {Excused, Lost} = lists:partition(fun({Last, _}) -> IsExcused(Last) end, by_serving(Absent)),
@@ -90,21 +102,34 @@ compare(Ids, Ms, #walk{list = {Kind, Key}, kept = Kept, missing = Missing, order
         [{{Kind, lost_update}, Ms, describe(Key, Group)} || Group <- Lost],
         [{{Kind, deleted_state_returned}, Ms, describe(Key, Group)} || Group <- Returned],
         [{held, {Kind, lost_update}} || Last <- latest(Kept), map_size(Absent) =:= 0, not IsExcused(Last)],
-        [{held, {Kind, deleted_state_returned}} || Order <- latest(Ordered), Returned =:= [], not IsExcused(Order)]
+        [
+            {held, {Kind, deleted_state_returned}}
+         || Order <- latest(Ordered), Returned =:= [], not IsExcused(Order)
+        ]
     ],
     Gone = maps:from_list([{Id, Last} || {Last, OfLast} <- Excused, Id <- OfLast]),
-    {Verdicts, Walk#walk{kept = maps:with(Ids, Kept), missing = maps:merge(Missing, Gone), ordered = maps:without(Ids, Ordered)}}.
+    {Verdicts, Walk#walk{
+        kept = maps:with(Ids, Kept), missing = maps:merge(Missing, Gone), ordered = maps:without(Ids, Ordered)
+    }}.
 
-judge_loss(#serving{ms = Ms} = Last, Ids, #episode{read = Read, to = To}, #walk{list = {Kind, Key}} = Walk, History) ->
+judge_loss(
+    #serving{ms = Ms} = Last, Ids, #episode{read = Read, to = To}, #walk{list = {Kind, Key}} = Walk, History
+) ->
     Details = describe(Key, {Last, Ids}),
     Causes = list_causes(Last, Read, Walk, History),
     Since = lists:min([Ms | [From || {_Cause, From} <- Causes]]),
-    IsAllowed = Kind =:= singleton orelse lists:keymember(ended, 1, Causes) orelse has_rival(Last, Ids, Since, Walk),
+    IsAllowed =
+        Kind =:= singleton orelse lists:keymember(ended, 1, Causes) orelse has_rival(Last, Ids, Since, Walk),
     Pattern = ["states? .*(is|are) lost.*\\b", atom_to_list(Kind), "\\b"],
     case {IsAllowed, had_outage(Ms, Read, History)} of
-        {false, _} -> verdict({Kind, lost_update}, false, Ms, Details);
-        {true, true} -> [];
-        {true, false} -> verdict({Kind, loss_not_reported}, check_history:is_logged(Pattern, Since, To, History), Ms, Details)
+        {false, _} ->
+            verdict({Kind, lost_update}, false, Ms, Details);
+        {true, true} ->
+            [];
+        {true, false} ->
+            verdict(
+                {Kind, loss_not_reported}, check_history:is_logged(Pattern, Since, To, History), Ms, Details
+            )
     end.
 
 %% Returns what can have separated a request at `Ms' from the state of an earlier one, and when that began.
@@ -120,20 +145,26 @@ list_causes(#serving{host = Host, ms = Since}, Ms, #walk{list = {Kind, _} = List
     ],
     Splits = [
         {apart, From}
-     || #fault{from = From} = Fault <- check_timeline:find([cut, pair_cut, pause, skip, token, clock], Since - ?MERGE_MS, Ms, History),
+     || #fault{from = From} = Fault <- check_timeline:find(
+            [cut, pair_cut, pause, skip, token, clock], Since - ?MERGE_MS, Ms, History
+        ),
         is_of_split(Fault, Since, Ms, History)
     ],
     Ends ++ Splits.
 
 %% A stop is orderly if another node of its side could serve throughout.
 hands_over(#life{host = Host, leaves = Leaves, to = Exit}, Kind, History) ->
-    Serves = fun(Peer) -> check_duty:is_owed(check_stores:need(Kind), Peer, in_failover, Leaves, Exit, History) end,
+    Serves = fun(Peer) ->
+        check_duty:is_owed(check_stores:need(Kind), Peer, in_failover, Leaves, Exit, History)
+    end,
     Exit =:= ?FOR_EVER orelse
         (Leaves < Exit andalso
             not check_timeline:had([kill, forced_stop, full_disk], [Host], Exit, Exit, History) andalso
             lists:any(Serves, check_phases:peers(Host, Leaves, Leaves, History) -- [Host])).
 
-is_of_split(#fault{kind = Kind, from = From, to = To}, Since, Ms, History) when Kind =:= cut; Kind =:= pause; Kind =:= skip ->
+is_of_split(#fault{kind = Kind, from = From, to = To}, Since, Ms, History) when
+    Kind =:= cut; Kind =:= pause; Kind =:= skip
+->
     Phases = check_phases:within(max(From, Since - ?MERGE_MS), min(To, Ms), History),
     lists:any(fun(#phase{sides = Sides}) -> length(Sides) > 1 end, Phases);
 is_of_split(_Trouble, _Since, _Ms, _History) ->
@@ -151,12 +182,15 @@ has_rival(#serving{host = Host, ids = Found}, [Id | _] = Lost, Since, #walk{serv
 had_outage(From, To, History) ->
     HasWorker = fun(#side{workers = Workers}) -> Workers =/= [] end,
     IsOutage = fun(#phase{from = Ms, sides = Sides}) ->
-        not lists:any(HasWorker, Sides) andalso (Sides =:= [] orelse not check_timeline:had([skip], Ms, Ms, History))
+        not lists:any(HasWorker, Sides) andalso
+            (Sides =:= [] orelse not check_timeline:had([skip], Ms, Ms, History))
     end,
     lists:any(IsOutage, check_phases:within(From, To, History)).
 
 by_serving(Ids) ->
-    lists:sort(maps:to_list(maps:groups_from_list(fun(Id) -> map_get(Id, Ids) end, lists:sort(maps:keys(Ids))))).
+    lists:sort(
+        maps:to_list(maps:groups_from_list(fun(Id) -> map_get(Id, Ids) end, lists:sort(maps:keys(Ids))))
+    ).
 
 latest(Ids) when map_size(Ids) =:= 0 -> [];
 latest(Ids) -> [lists:max(maps:values(Ids))].

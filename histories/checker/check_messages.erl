@@ -55,7 +55,8 @@ verdicts(#history{entries = Entries} = History) ->
     [[judge_numbers(Session, History), judge_peer(Session, History)] || Session <- Sessions].
 
 %% @doc Returns the time that a message between two hosts may take.
--spec delivery_ms(history_world:host(), history_world:host(), Ms :: integer(), check_history:history()) -> pos_integer().
+-spec delivery_ms(history_world:host(), history_world:host(), Ms :: integer(), check_history:history()) ->
+    pos_integer().
 delivery_ms(Host, Peer, Ms, History) ->
     case had([blip, bridged_cut, bad_line], [Host, Peer], Ms - ?SLOW_DELIVERY_MS, Ms + ?SPREAD_MS, History) of
         true -> ?SLOW_DELIVERY_MS;
@@ -67,7 +68,12 @@ to_session([{Id, Began, Host, {session_began, _, Peer}} | Facts], #history{lives
     Downs = [{Ms, Reason} || {_, Ms, _, {session_ended, _, Reason}} <- Facts],
     Ended = lists:min([Exit | [Ms || {Ms, _} <- Downs]]),
     #session{
-        id = Id, host = Host, peer = Peer, began = Began, ended = Ended, downs = Downs,
+        id = Id,
+        host = Host,
+        peer = Peer,
+        began = Began,
+        ended = Ended,
+        downs = Downs,
         watched = lists:min([Ended | [Ms || {_, Ms, _, {session_closed, _}} <- Facts]]),
         sent = [{Ms, N} || {_, Ms, _, {sent, _, N, _}} <- Facts],
         arrivals = [{Ms, On, N} || {_, Ms, On, {received, _, N}} <- Facts]
@@ -87,7 +93,9 @@ judge_numbers(#session{began = Began, ended = Ended, sent = Sent, arrivals = Arr
     ].
 
 %% The first arrival shows which VM the monitor watches.
-judge_peer(#session{arrivals = [{First, On, _} | _], watched = Watched} = Session, History) when First < Watched ->
+judge_peer(#session{arrivals = [{First, On, _} | _], watched = Watched} = Session, History) when
+    First < Watched
+->
     Peer = check_timeline:life_at(On, First, History#history.lives),
     [
         [judge_delay(Message, Peer, Session, History) || Message <- Session#session.sent],
@@ -98,20 +106,40 @@ judge_peer(#session{arrivals = [{First, On, _} | _], watched = Watched} = Sessio
 judge_peer(_Session, _History) ->
     [].
 
-judge_delay({Ms, N}, #life{host = On, stops = Stops, to = Exit}, #session{host = Host, arrivals = Arrivals} = Session, History) ->
+judge_delay(
+    {Ms, N},
+    #life{host = On, stops = Stops, to = Exit},
+    #session{host = Host, arrivals = Arrivals} = Session,
+    History
+) ->
     Deadline = Ms + delivery_ms(Host, On, Ms, History),
     case Deadline < min(Stops, Exit) andalso check_spread:is_linked(Host, On, Ms, Deadline, History) of
-        true -> judge(late, lists:any(fun({At, _, Of}) -> Of =:= N andalso At =< Deadline end, Arrivals), Ms, Session);
-        false -> []
+        true ->
+            judge(
+                late,
+                lists:any(fun({At, _, Of}) -> Of =:= N andalso At =< Deadline end, Arrivals),
+                Ms,
+                Session
+            );
+        false ->
+            []
     end.
 
-judge_exit(#life{host = On, to = Exit}, #session{host = Host, watched = Watched} = Session, History) when Watched > Exit ->
+judge_exit(#life{host = On, to = Exit}, #session{host = Host, watched = Watched} = Session, History) when
+    Watched > Exit
+->
     Deadline = Exit + ?DOWN_MS,
     Cuts = check_timeline:find([cut], Exit - ?DOWN_MS, Deadline, History),
     IsSound =
-        not lists:any(fun(#fault{hosts = Hosts}) -> lists:member(Host, Hosts) =/= lists:member(On, Hosts) end, Cuts) andalso
-            not had([blip, bridged_cut, pair_cut, pause, skip], [Host, On], Exit - ?DOWN_MS, Deadline, History),
-    IsChecked = lists:any(fun(#episode{to = To}) -> To > Deadline andalso To < Watched end, History#history.episodes),
+        not lists:any(
+            fun(#fault{hosts = Hosts}) -> lists:member(Host, Hosts) =/= lists:member(On, Hosts) end, Cuts
+        ) andalso
+            not had(
+                [blip, bridged_cut, pair_cut, pause, skip], [Host, On], Exit - ?DOWN_MS, Deadline, History
+            ),
+    IsChecked = lists:any(
+        fun(#episode{to = To}) -> To > Deadline andalso To < Watched end, History#history.episodes
+    ),
     case IsSound orelse IsChecked of
         true -> judge(late_down, Watched =< Deadline, Exit, Session);
         false -> []
@@ -123,7 +151,12 @@ judge_exit(_Peer, _Session, _History) ->
 judge_silences(First, #life{host = On}, #session{host = Host, watched = Watched} = Session, History) ->
     Running = check_periods:subtract(
         check_phases:separations(Host, On, First, ?FOR_EVER, History),
-        [{From, To} || #fault{from = From, to = To} <- check_timeline:find([pause, skip], [Host], First, ?FOR_EVER, History)]
+        [
+            {From, To}
+         || #fault{from = From, to = To} <- check_timeline:find(
+                [pause, skip], [Host], First, ?FOR_EVER, History
+            )
+        ]
     ),
     [
         judge(outlasts_silence, Watched =< From + ?SILENCE_MS, From, Session)
@@ -143,7 +176,10 @@ may_disconnect(Host, Peer, Ms, History) ->
     Pairs = check_timeline:find([pair_cut], [Host], From, Ms, History),
     Silences = check_periods:join(
         check_phases:separations(Host, Peer, 0, Ms, History) ++
-            [{Start, min(Ms, End)} || #fault{hosts = Hosts, from = Start, to = End} <- Pairs, lists:member(Peer, Hosts)]
+            [
+                {Start, min(Ms, End)}
+             || #fault{hosts = Hosts, from = Start, to = End} <- Pairs, lists:member(Peer, Hosts)
+            ]
     ),
     Recent = [Period || {_Start, End} = Period <- Silences, End >= From],
     Survived =

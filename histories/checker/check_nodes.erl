@@ -18,7 +18,10 @@
 
 -spec probes() -> [check_history:kind()].
 probes() ->
-    [{node, Problem} || Problem <- [died, stop_hangs, drain_fails, command_fails, raft_command_fails, lost_readiness]].
+    [
+        {node, Problem}
+     || Problem <- [died, stop_hangs, drain_fails, command_fails, raft_command_fails, lost_readiness]
+    ].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{entries = Entries} = History) ->
@@ -47,14 +50,20 @@ judge({Ms, Host, {saw, Command, Began, {ok, {Status, Answer}}}}, History) when
     Command =:= raft_remove; Command =:= raft_add; Command =:= raft_backup; Command =:= raft_restore
 ->
     case check_duty:is_owed(servers, Host, Began - ?SPREAD_MS, Began - 1, History) of
-        true -> verdict({node, raft_command_fails}, Status =:= ok, Ms, #{host => Host, command => Command, answer => Answer});
-        false -> []
+        true ->
+            verdict({node, raft_command_fails}, Status =:= ok, Ms, #{
+                host => Host, command => Command, answer => Answer
+            });
+        false ->
+            []
     end;
 judge({Ms, Host, {saw, Command, Began, {error, Reason}}}, History) when Reason =/= down ->
     #life{from = Start} = check_timeline:life_at(Host, Began + 1, History#history.lives),
     case was_serving(Host, Start, Began, History) andalso not had([stop], [Host], Ms, Ms, History) of
-        true -> verdict({node, command_fails}, false, Ms, #{host => Host, command => Command, reason => Reason});
-        false -> []
+        true ->
+            verdict({node, command_fails}, false, Ms, #{host => Host, command => Command, reason => Reason});
+        false ->
+            []
     end;
 judge({_Ms, _Host, {saw, _Command, _Began, {ok, _Answer}}}, _History) ->
     [{held, {node, command_fails}}];
@@ -87,10 +96,13 @@ was_serving(Host, From, To, #history{entries = Entries}) ->
     [Ms || {Ms, Of, {ready, _}} <- Entries, Of =:= Host, Ms >= From, Ms =< To] =/= [].
 
 %% A netsplit does not make a ready node unready. In a cluster of two, the wrong clock of the peer may.
+%% A Raft server catches up when it is added, and after a restore.
 judge_change({{Before, Host, {ready, ok}}, {Ms, Host, {ready, {error, Reasons}}}}, History) ->
     HasCause =
         had([stop, forced_stop, kill, drained_kill, bad_version, token], [Host], Before, Ms, History) orelse
             had([full_disk], [Host], Ms - ?DISK_TRIAL_MS, Ms, History) orelse
+            had([raft_change], [Host], Ms, Ms, History) orelse
+            check_timeline:had([raft_restore], Ms - ?SPREAD_MS, Ms, History) orelse
             had([clock], check_phases:peers(Host, Ms, Ms, History), Before, Ms, History),
     verdict({node, lost_readiness}, HasCause, Ms, #{host => Host, reasons => Reasons});
 judge_change(_Change, _History) ->

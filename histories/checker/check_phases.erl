@@ -112,7 +112,9 @@ locate(#life{host = Host} = Life, Open) ->
     end.
 
 operator_at(Ms, #history{episodes = Episodes} = History) ->
-    case {check_timeline:had([forced_start], Ms, Ms, History), lists:keymember(Ms, #episode.read, Episodes)} of
+    case
+        {check_timeline:had([forced_start], Ms, Ms, History), lists:keymember(Ms, #episode.read, Episodes)}
+    of
         {true, _} -> forces;
         {false, true} -> forgets;
         {false, false} -> none
@@ -122,7 +124,9 @@ operator_at(Ms, #history{episodes = Episodes} = History) ->
 found_raft(founded, _Groups, _Servers, _Ms) ->
     founded;
 found_raft(unfounded, Groups, Servers, Ms) ->
-    HasAll = fun(Group) -> Servers -- [Host || #life{host = Host, ready = Ready} <- Group, Ready =< Ms] =:= [] end,
+    HasAll = fun(Group) ->
+        Servers -- [Host || #life{host = Host, ready = Ready} <- Group, Ready =< Ms] =:= []
+    end,
     case lists:any(HasAll, Groups) of
         true -> founded;
         false -> unfounded
@@ -151,7 +155,9 @@ count_servers(Hosts, Replicas, {Founding, Servers}) ->
     end.
 
 has(Kinds, #life{host = Host}, Faults) ->
-    Hits = fun(#fault{kind = Kind, hosts = Hosts}) -> lists:member(Kind, Kinds) andalso lists:member(Host, Hosts) end,
+    Hits = fun(#fault{kind = Kind, hosts = Hosts}) ->
+        lists:member(Kind, Kinds) andalso lists:member(Host, Hosts)
+    end,
     lists:any(Hits, Faults).
 
 hosts(Lives) ->

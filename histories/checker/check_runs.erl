@@ -12,7 +12,7 @@
 -module(check_runs).
 
 %% API
--export([by_key/1, judge_repetitions/3, find_turn/5, describe/1]).
+-export([by_key/1, judge_repetitions/3, list_turns/5, describe/1]).
 %% Rule
 -export([verdicts/1, probes/0]).
 
@@ -39,7 +39,10 @@ verdicts(#history{requests = Requests} = History) ->
     Hanging = [Id || #request{id = Id, subject = #{work := hang_once}} <- Requests],
     [
         [judge_overlap(Pair, History) || {_Key, OfKey} <- ByKey, Pair <- check_history:successive(OfKey)],
-        [judge_end(Run, Run#run.attempt =:= 1 andalso lists:member(Run#run.key, Hanging), History) || Run <- Runs],
+        [
+            judge_end(Run, Run#run.attempt =:= 1 andalso lists:member(Run#run.key, Hanging), History)
+         || Run <- Runs
+        ],
         judge_minorities(Runs, History)
     ].
 
@@ -54,27 +57,40 @@ to_run({Ms, Host, {run_began, Id, Key, #{fence := Fence, attempt := Attempt} = I
     #life{to = Exit} = check_timeline:life_at(Host, Ms, Lives),
     {Ended, Result} = maps:get(Id, Ends, {Exit, died}),
     #run{
-        key = Key, host = Host, fence = Fence, attempt = Attempt, scheduled = maps:get(scheduled_at, Info, undefined),
-        began = Ms, ended = Ended, result = Result
+        key = Key,
+        host = Host,
+        fence = Fence,
+        attempt = Attempt,
+        scheduled = maps:get(scheduled_at, Info, undefined),
+        began = Ms,
+        ended = Ended,
+        result = Result
     }.
 
 -spec describe([#run{}]) -> [tuple()].
 describe(Runs) ->
-    [{Host, Began, Ended, Result} || #run{host = Host, began = Began, ended = Ended, result = Result} <- Runs].
+    [
+        {Host, Began, Ended, Result}
+     || #run{host = Host, began = Began, ended = Ended, result = Result} <- Runs
+    ].
 
-%% @doc Returns the first time from `Since' on at which a host must work for `Ms', and passes a test.
--spec find_turn({check_duty:need(), history_world:host()}, Since :: integer(), Ms :: pos_integer(), Test, history()) ->
-    {ok, integer()} | none
-when
-    Test :: fun((integer()) -> boolean()).
-find_turn({Need, Host}, Since, Ms, Test, #history{entries = Entries} = History) ->
-    {End, _, _} = lists:last(Entries),
-    Starts = [{max(From, Since), min(To, End)} || {From, To} <- check_duty:periods(Need, Host, recovered, History)],
-    IsTurn = fun({From, To}) -> From + check_duty:allow(Ms, Host, From, From + Ms, History) < To andalso Test(From) end,
-    case lists:search(IsTurn, Starts) of
-        {value, {From, _To}} -> {ok, From};
-        false -> none
-    end.
+%% @doc Returns for each host the first time from `Since' on at which it must work for `Ms', and passes a
+%% test. The earliest comes first.
+-spec list_turns(check_duty:need(), Since :: integer(), Ms :: pos_integer(), Test, history()) -> [Turn] when
+    Turn :: {integer(), history_world:host()}, Test :: fun((Turn) -> boolean()).
+list_turns(Need, Since, Ms, Test, #history{hosts = Hosts, ended = End} = History) ->
+    IsTurn = fun({{From, Host} = Turn, To}) ->
+        From + Ms < To andalso From + check_duty:allow(Ms, Host, From, From + Ms, History) < To andalso
+            Test(Turn)
+    end,
+    FindFirst = fun(Host) ->
+        Duties = check_duty:periods(Need, Host, recovered, History),
+        case lists:search(IsTurn, [{{max(From, Since), Host}, min(To, End)} || {From, To} <- Duties]) of
+            {value, {Turn, _To}} -> [Turn];
+            false -> []
+        end
+    end,
+    lists:sort(lists:flatmap(FindFirst, Hosts)).
 
 %%%===================================================================
 %%% Repetitions
@@ -95,13 +111,17 @@ judge_repetitions(Queue, Runs, History) ->
 
 may_repeat(_Queue, #run{result = died}, _Next, _History) ->
     true;
-may_repeat(reminders, #run{result = ok, host = Host, began = Began} = Run, #run{began = Again} = Next, History) ->
+may_repeat(
+    reminders, #run{result = ok, host = Host, began = Began} = Run, #run{began = Again} = Next, History
+) ->
     had([bad_reminders], Began, Again, History) orelse
         had([stop], [Host], Run#run.ended, Run#run.ended, History) orelse
         not must_know_end(Run, Next, History);
 may_repeat(reminders, _Failed, _Next, _History) ->
     true;
-may_repeat(_Queue, #run{result = Result, attempt = Failed}, #run{attempt = Next}, _History) when Result =/= ok, Next > Failed ->
+may_repeat(_Queue, #run{result = Result, attempt = Failed}, #run{attempt = Next}, _History) when
+    Result =/= ok, Next > Failed
+->
     true;
 may_repeat(_Queue, #run{began = Began} = Run, #run{host = Host, began = Again} = Next, History) ->
     had([clock, forced_start], Began, Again, History) orelse
@@ -115,7 +135,9 @@ must_know_end(#run{host = Host, began = Began, ended = Ended}, #run{host = Other
         check_phases:separations(Host, Other, Began, Ended, History) =:= [].
 
 stays_in_quorum(#run{host = Host, began = Began, ended = Ended}, History) ->
-    HasQuorum = fun(#side{voters = Voters, fit = Fit}) -> Voters =:= certain andalso lists:member(Host, Fit) end,
+    HasQuorum = fun(#side{voters = Voters, fit = Fit}) ->
+        Voters =:= certain andalso lists:member(Host, Fit)
+    end,
     #life{to = Exit, leaves = Leaves} = check_timeline:life_at(Host, Began, History#history.lives),
     Known =
         case Leaves < Exit andalso not had([kill], [Host], Exit, Exit, History) of
@@ -133,20 +155,26 @@ judge_overlap({#run{host = Host, began = Began} = Run, #run{host = Other, began 
             check_phases:separations(Host, Other, Since, Again, History) =:= [] andalso
             not had([full_disk], [Host], Began, Again, History),
     case IsUnited of
-        true -> verdict({jobs, key_ran_twice_at_once}, Again >= Run#run.ended, Again, #{key => Run#run.key, runs => describe([Run, Next])});
-        false -> []
+        true ->
+            verdict({jobs, key_ran_twice_at_once}, Again >= Run#run.ended, Again, #{
+                key => Run#run.key, runs => describe([Run, Next])
+            });
+        false ->
+            []
     end.
 
 %%%===================================================================
 %%% Minorities and timeouts
 %%%===================================================================
 
-judge_minorities(Runs, #history{lives = Lives} = History) ->
+judge_minorities(Runs, #history{hosts = Hosts} = History) ->
     Periods = [
         {Host, From + check_duty:allow(?BEGIN_MS, Host, From, From, History), To}
      || check_history:has(jobs, History),
-        Host <- lists:usort([Life#life.host || Life <- Lives]),
-        {From, To} <- check_phases:stretches(fun(#side{voters = Voters}) -> Voters =:= none end, Host, History)
+        Host <- Hosts,
+        {From, To} <- check_phases:stretches(
+            fun(#side{voters = Voters}) -> Voters =:= none end, Host, History
+        )
     ],
     [judge_minority(Period, Runs, History) || {_Host, From, To} = Period <- Periods, From < To].
 
@@ -164,10 +192,19 @@ judge_minority({Host, From, To}, Runs, History) ->
 judge_end(#run{host = Host, began = Began, ended = Ended, result = Result} = Run, Hangs, History) ->
     Timeout = Began + shop_jobs:timeout_ms(),
     Details = #{key => Run#run.key, runs => describe([Run])},
-    {End, _, _} = lists:last(History#history.entries),
-    IsDisturbed = had([pause, skip, token, kill], [Host], Began, min(Ended, Timeout), History) orelse Timeout > End,
+    IsDisturbed =
+        had([pause, skip, token, kill], [Host], Began, min(Ended, Timeout), History) orelse
+            Timeout > History#history.ended,
     if
-        IsDisturbed -> [];
-        Hangs -> verdict({jobs, timeout_missed}, Result =:= killed andalso abs(Ended - Timeout) < ?TOLERANCE_MS, Began, Details);
-        true -> verdict({jobs, killed}, Result =/= killed andalso Result =/= died, Began, Details)
+        IsDisturbed ->
+            [];
+        Hangs ->
+            verdict(
+                {jobs, timeout_missed},
+                Result =:= killed andalso abs(Ended - Timeout) < ?TOLERANCE_MS,
+                Began,
+                Details
+            );
+        true ->
+            verdict({jobs, killed}, Result =/= killed andalso Result =/= died, Began, Details)
     end.

@@ -40,20 +40,34 @@ scenes() ->
         {replacement_of_a_killed_node, fun list_replacements/1},
         {twelve_nodes, fun(History) -> list_sides_of(12, History) end},
         {both_releases, fun list_mixed_lives/1},
-        {deleted_entity, fun(#history{requests = All}) -> [R || #request{action = order, result = {ok, _}} = R <- All] end},
-        {listed_loss, fun(#history{entries = All}) -> [Row || {_, _, {saw, losses, _, {ok, Rows}}} <- All, Row <- Rows] end},
-        {woken_channel, fun(#history{entries = All}) -> [Id || {_, _, {sent, Id, _, asleep}} <- All] end},
-        {raft_snapshot, fun(#history{entries = All}) -> [N || {_, _, {saw, snapshots, _, {ok, N}}} <- All, N > 0] end}
+        {deleted_entity, fun list_orders/1},
+        {listed_loss, fun list_losses/1},
+        {woken_channel, fun list_wakes/1},
+        {raft_snapshot, fun list_snapshots/1}
     ].
 
+list_orders(#history{requests = Requests}) ->
+    [Order || #request{action = order, result = {ok, _}} = Order <- Requests].
+
+list_losses(#history{entries = Entries}) ->
+    [Row || {_, _, {saw, losses, _, {ok, Rows}}} <- Entries, Row <- Rows].
+
+list_wakes(#history{entries = Entries}) ->
+    [Session || {_, _, {sent, Session, _, asleep}} <- Entries].
+
+list_snapshots(#history{entries = Entries}) ->
+    [Count || {_, _, {saw, snapshots, _, {ok, Count}}} <- Entries, Count > 0].
+
+%% The killed node has begun a request of another node, and has not answered it.
 list_kills_in_requests(#history{requests = Requests, faults = Faults}) ->
-    IsInFlight = fun(Host, Ms) ->
-        lists:any(
-            fun(#request{servings = Servings, host = From, ended = Ended}) ->
-                From =/= Host andalso Ended > Ms andalso lists:keymember(Host, #serving.host, [S || S <- Servings, S#serving.ms =< Ms])
-            end,
-            Requests
-        )
+    Remote = [
+        {On, Ms, Ended}
+     || #request{host = Host, ended = Ended, servings = Servings} <- Requests,
+        #serving{host = On, ms = Ms} <- Servings,
+        On =/= Host
+    ],
+    IsInFlight = fun(Host, At) ->
+        lists:any(fun({On, From, To}) -> On =:= Host andalso From =< At andalso At < To end, Remote)
     end,
     [Fault || #fault{kind = kill, hosts = [Host], from = Ms} = Fault <- Faults, IsInFlight(Host, Ms)].
 
@@ -73,13 +87,18 @@ list_faults_after(Label, Occasion, #history{entries = Entries} = History) ->
         From >= Ms
     ].
 
-%% A child has begun or ended in the last moments of a start or a stop.
+%% A child has just ended, while a node starts or leaves.
 list_faults_in_moves(#history{entries = Entries, faults = Faults} = History) ->
-    Changes = [{Ms, Host} || {Ms, Host, Fact} <- Entries, is_tuple(Fact), element(1, Fact) =:= child_began orelse element(1, Fact) =:= child_ended],
+    Changes = [{Ms, Host} || {Ms, Host, {child_ended, _}} <- Entries],
     IsMove = fun({Ms, Host}, From) ->
         Ms =< From andalso Ms > From - ?MIDDLE_MS div 2 andalso check_duty:has_moves(Host, Ms, Ms, History)
     end,
-    [F || #fault{kind = Kind, from = From} = F <- Faults, lists:member(Kind, ?FAULTS), lists:any(fun(C) -> IsMove(C, From) end, Changes)].
+    [
+        F
+     || #fault{kind = Kind, from = From} = F <- Faults,
+        lists:member(Kind, ?FAULTS),
+        lists:any(fun(C) -> IsMove(C, From) end, Changes)
+    ].
 
 list_faults_in_stops(#history{lives = Lives} = History) ->
     [
@@ -96,7 +115,13 @@ list_early_foundings(#history{lives = Lives, plan = #{contacts := Contacts}}) ->
 
 list_cold_starts(#history{phases = Phases, lives = Lives}) ->
     Founded = lists:min([?FOR_EVER | [Ready || #life{ready = Ready} <- Lives]]),
-    [To || {#phase{sides = [], from = From, to = To}, #phase{sides = [_ | _]}} <- check_history:successive(Phases), From > Founded].
+    [
+        To
+     || {#phase{sides = [], from = From, to = To}, #phase{sides = [_ | _]}} <- check_history:successive(
+            Phases
+        ),
+        From > Founded
+    ].
 
 list_replacements(#history{lives = Lives} = History) ->
     [
@@ -109,8 +134,14 @@ list_replacements(#history{lives = Lives} = History) ->
     ].
 
 list_sides_of(Size, #history{phases = Phases}) ->
-    lists:sublist([Side || #phase{sides = Sides} <- Phases, #side{fit = Fit} = Side <- Sides, length(Fit) >= Size], 1).
+    lists:sublist(
+        [Side || #phase{sides = Sides} <- Phases, #side{fit = Fit} = Side <- Sides, length(Fit) >= Size], 1
+    ).
 
 list_mixed_lives(#history{lives = Lives}) ->
     Old = [Life || #life{version = released} = Life <- Lives],
-    [New || #life{version = current, ready = Ms} = New <- Lives, lists:any(fun(#life{from = From, to = To}) -> From < Ms andalso Ms < To end, Old)].
+    [
+        New
+     || #life{version = current, ready = Ms} = New <- Lives,
+        lists:any(fun(#life{from = From, to = To}) -> From < Ms andalso Ms < To end, Old)
+    ].

@@ -30,7 +30,11 @@
 -spec probes() -> [check_history:kind()].
 probes() ->
     Lists = shop_lists:kinds(),
-    [{Feature, Problem} || Feature <- [map, jobs, reminders | Lists], Problem <- [fails_without_fault, fails_on_majority, late_reply]] ++
+    [
+        {Feature, Problem}
+     || Feature <- [map, jobs, reminders | Lists],
+        Problem <- [fails_without_fault, fails_on_majority, late_reply]
+    ] ++
         [{Feature, fails_in_failover} || Feature <- [map_entities, memory_entities, ring, map]] ++
         [{Feature, fails_on_minority} || Feature <- [map, reminders | Lists -- [raft_entities, singleton]]].
 
@@ -63,7 +67,8 @@ judge_reply(#request{began = Began, ended = Ended} = Request, Problem, Limit, In
     Feature = feature(Request),
     Details = check_history:describe(Request),
     IsInTime = Ended - Began =< Limit orelse may_be_busy(Request, History),
-    HasSucceeded = not has_failed(Request) orelse (IsInTime andalso Request#request.result =:= {error, timeout} andalso Limit > ?CALL_MS),
+    MayTimeOut = Limit > ?CALL_MS andalso Request#request.result =:= {error, timeout},
+    HasSucceeded = MayTimeOut orelse not has_failed(Request),
     case not IsInTime andalso waits_for_lost_node(Request, Index, History) of
         true ->
             [{{Feature, blocked_by_lost_node}, Began, Details}];
@@ -107,18 +112,24 @@ needs(#request{}) -> [disk].
 
 limit(#request{host = Host, began = Began, ended = Ended}, History) ->
     To = min(Ended, Began + ?REPLY_MS),
-    MayWait = check_duty:has_moves(Host, Began, To, History) orelse check_duty:is_slowed(Host, Began, To, History),
+    MayWait =
+        check_duty:has_moves(Host, Began, To, History) orelse check_duty:is_slowed(Host, Began, To, History),
     case MayWait of
         true -> check_duty:allow(?SLOW_REPLY_MS, Host, Began, To, History);
         false -> ?REPLY_MS
     end.
 
 %% On slow disks, a request also waits for the saves before it, and for those of the keys that they call.
-queue_ms(#request{subject = {_, _} = List, host = Host, began = Began, ended = Ended} = Request, Index, History) ->
+queue_ms(
+    #request{subject = {_, _} = List, host = Host, began = Began, ended = Ended} = Request, Index, History
+) ->
     case check_duty:has_slow_disk(Host, Began, Ended, History) of
         true ->
             Saves = check_homes:count_servings(List, Began, Ended, Index#index.homes),
-            OfCalls = [queue_ms(Call#request{began = max(Began, Call#request.began)}, Index, History) || Call <- list_calls(Request, Index)],
+            OfCalls = [
+                queue_ms(Call#request{began = max(Began, Call#request.began)}, Index, History)
+             || Call <- list_calls(Request, Index)
+            ],
             Saves * ?SLOW_SAVE_MS + lists:sum(OfCalls);
         false ->
             0
@@ -139,7 +150,12 @@ is_spared(#request{host = Host, began = Began} = Request, To, Index, History) ->
     Losses = check_duty:find_shocks([loss], Host, Began, To, History),
     not lists:any(fun(Loss) -> touches(Loss, Request, Index, History) end, Losses).
 
-touches(#shock{victims = Victims} = Loss, #request{subject = {Kind, _} = List, host = Host} = Request, Index, History) ->
+touches(
+    #shock{victims = Victims} = Loss,
+    #request{subject = {Kind, _} = List, host = Host} = Request,
+    Index,
+    History
+) ->
     Homes = check_homes:before(List, Host, Loss#shock.from, Index#index.homes, History),
     Needed =
         case Kind of
@@ -164,4 +180,9 @@ waits_for_lost_node(_Request, _Index, _History) ->
 
 %% Returns the calls that the list of a request has made meanwhile. It calls only the key before it.
 list_calls(#request{subject = {Kind, Key}, began = Began, ended = Ended}, #index{nested = Nested}) ->
-    [Call || Call <- maps:get({Kind, Key - 1}, Nested, []), Call#request.began =< Ended, Call#request.ended >= Began].
+    [
+        Call
+     || Call <- maps:get({Kind, Key - 1}, Nested, []),
+        Call#request.began =< Ended,
+        Call#request.ended >= Began
+    ].

@@ -17,9 +17,11 @@ probes() ->
     [{Feature, Problem} || Feature <- [names, groups], Problem <- [not_seen, not_gone]].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
-verdicts(#history{entries = Entries, lives = Lives} = History) ->
-    {End, _, _} = lists:last(Entries),
-    Sights = [{{Feature, check_timeline:life_at(Host, Ms, Lives)}, Ms, Nodes} || {Ms, Host, {sees, Feature, Nodes}} <- Entries],
+verdicts(#history{entries = Entries, lives = Lives, ended = End} = History) ->
+    Sights = [
+        {{Feature, check_timeline:life_at(Host, Ms, Lives)}, Ms, Nodes}
+     || {Ms, Host, {sees, Feature, Nodes}} <- Entries
+    ],
     [
         judge(Feature, Viewer, Other, list_seen(Name, OfViewer, End), History)
      || {{Feature, Viewer}, OfViewer} <- check_history:group(1, Sights),
@@ -33,22 +35,30 @@ list_seen(Name, Sights, End) ->
     Changes = check_history:successive(Sights ++ [{last, End, []}]),
     check_periods:join([{From, To} || {{_, From, Nodes}, {_, To, _}} <- Changes, lists:member(Name, Nodes)]).
 
-judge(Feature, #life{host = Host} = Viewer, #life{host = Of} = Other, Seen, #history{entries = Entries} = History) ->
-    {End, _, _} = lists:last(Entries),
+judge(Feature, #life{host = Host} = Viewer, #life{host = Of} = Other, Seen, #history{ended = End} = History) ->
     Watching = [{Viewer#life.ready, lists:min([End, Viewer#life.stops, Viewer#life.to])}],
-    Present = check_periods:intersect(check_periods:intersect(list_present(Host, Other, History), Watching), [{0, End}]),
+    Present = check_periods:intersect(list_present(Host, Other, History), Watching),
     Absent = check_periods:intersect(list_absent(Host, Other, History), Watching),
     Details = #{host => Host, of_host => Of},
     [
-        [judge_period({Feature, not_seen}, Period, check_periods:subtract([Period], Seen), Details) || Period <- Present],
-        [judge_period({Feature, not_gone}, Period, check_periods:intersect([Period], Seen), Details) || Period <- Absent]
+        [
+            judge_period({Feature, not_seen}, Period, check_periods:subtract([Period], Seen), Details)
+         || Period <- Present
+        ],
+        [
+            judge_period({Feature, not_gone}, Period, check_periods:intersect([Period], Seen), Details)
+         || Period <- Absent
+        ]
     ].
 
 judge_period(Kind, {From, _To}, [], Details) -> verdict(Kind, true, From, Details);
 judge_period(Kind, _Period, [{From, To} | _], Details) -> verdict(Kind, false, From, Details#{until => To}).
 
 list_present(Host, #life{host = Of, ready = Ready, leaves = Leaves, to = Exit}, History) ->
-    Linked = [{From + check_duty:allow(?SPREAD_MS, Host, From, From, History), To} || {From, To} <- check_spread:list_linked(Of, Host, History)],
+    Linked = [
+        {From + check_duty:allow(?SPREAD_MS, Host, From, From, History), To}
+     || {From, To} <- check_spread:list_linked(Of, Host, History)
+    ],
     check_periods:intersect(Linked, [{Ready, min(Leaves, Exit)}]).
 
 %% The time counts only while the viewer runs. Another VM with the same name may follow.
@@ -57,9 +67,14 @@ list_absent(Host, #life{name = Name, from = Start}, #history{lives = Lives} = Hi
         {From, min(To, max(From, Leaves))}
      || #life{host = Of, from = Began, leaves = Leaves, to = Exit} = Life <- Lives,
         Life#life.name =:= Name,
-        {From, To} <- check_periods:subtract([{Began, Exit}], check_phases:separations(Host, Of, Began, Exit, History))
+        {From, To} <- check_periods:subtract(
+            [{Began, Exit}], check_phases:separations(Host, Of, Began, Exit, History)
+        )
     ],
-    Asleep = [{From, To} || #fault{from = From, to = To} <- check_timeline:find([pause, skip], [Host], 0, ?FOR_EVER, History)],
+    Asleep = [
+        {From, To}
+     || #fault{from = From, to = To} <- check_timeline:find([pause, skip], [Host], 0, ?FOR_EVER, History)
+    ],
     Excused = [{From, end_of_failover(Host, To, History)} || {From, To} <- Visible ++ Asleep],
     check_periods:subtract([{Start, ?FOR_EVER}], Excused).
 

@@ -64,7 +64,9 @@ survives(Write, #episode{read = Read, views = Views}, History) ->
 -spec may_know(Source :: host(), host(), From :: integer(), To :: integer(), history()) -> boolean().
 may_know(Source, Host, From, To, History) ->
     Spread = fun(#phase{sides = Sides}, Reached) ->
-        lists:umerge([Reached | [Hosts || #side{hosts = Hosts} <- Sides, not ordsets:is_disjoint(Hosts, Reached)]])
+        lists:umerge([
+            Reached | [Hosts || #side{hosts = Hosts} <- Sides, not ordsets:is_disjoint(Hosts, Reached)]
+        ])
     end,
     From =< To andalso
         (lists:member(Host, lists:foldl(Spread, [Source], check_phases:within(From, To, History))) orelse
@@ -93,7 +95,9 @@ list_linked(A, B, #history{links = Links}) ->
 reaches(#write{host = Writer, began = Began, ended = Ended} = Write, Hosts, {Mode, Ms}, History) ->
     Targets = [find_life(Host, Ms, History) || Host <- Hosts],
     Search = #search{write = Write, targets = Targets, mode = Mode, until = Ms},
-    LeadsOn = fun(Source, Since) -> lists:member(Source, Targets) orelse search([{Since, Source}], [], Search, History) end,
+    LeadsOn = fun(Source, Since) ->
+        lists:member(Source, Targets) orelse search([{Since, Source}], [], Search, History)
+    end,
     Source = check_timeline:life_at(Writer, Began + 1, History#history.lives),
     case {LeadsOn(Source, Began), Ended =< Ms} of
         {true, _} ->
@@ -109,7 +113,10 @@ reaches(#write{host = Writer, began = Began, ended = Ended} = Write, Hosts, {Mod
 
 list_copy_holders(#write{copies = 2, host = Writer, began = Began, ended = Ended}, History) ->
     Peers = check_phases:peers(Writer, Began, Ended, History) -- [Writer],
-    [L || L <- History#history.lives, lists:member(L#life.host, Peers), L#life.from =< Ended, L#life.to >= Began];
+    [
+        L
+     || L <- History#history.lives, lists:member(L#life.host, Peers), L#life.from =< Ended, L#life.to >= Began
+    ];
 list_copy_holders(_OneCopy, _History) ->
     [].
 
@@ -140,7 +147,10 @@ search([{Since, Life} | Queue], Visited, #search{write = Write, targets = Target
         carries(Link, Life, Since, Search, History)
     ],
     Next = lists:sort(Peers ++ list_heirs(Life, Write, History)),
-    Open = [Entry || {_, Other} = Entry <- lists:merge(Queue, Next), Other =/= Life, not lists:member(Other, Visited)],
+    Open = [
+        Entry
+     || {_, Other} = Entry <- lists:merge(Queue, Next), Other =/= Life, not lists:member(Other, Visited)
+    ],
     lists:any(fun({_, Reached}) -> lists:member(Reached, Targets) end, Next) orelse
         search(Open, [Life | Visited], Search, History).
 
@@ -150,8 +160,15 @@ list_heirs(#life{host = Host, disk = Disk, to = Exit}, Write, History) ->
     Committed = Ended + ?SPREAD_MS,
     IsDurable =
         Host =/= Writer orelse Copies =:= 1 orelse
-            ((Copies =:= 2 orelse Exit >= Committed) andalso not check_timeline:had([full_disk], [Host], Began, Committed, History)),
-    [{From, Life} || IsDurable, #life{from = From} = Life <- History#history.lives, {Life#life.host, Life#life.disk} =:= {Host, Disk}, From >= Exit].
+            ((Copies =:= 2 orelse Exit >= Committed) andalso
+                not check_timeline:had([full_disk], [Host], Began, Committed, History)),
+    [
+        {From, Life}
+     || IsDurable,
+        #life{from = From} = Life <- History#history.lives,
+        {Life#life.host, Life#life.disk} =:= {Host, Disk},
+        From >= Exit
+    ].
 
 carries(#link{target = Target, to = End} = Link, Source, Since, #search{mode = Mode, until = Ms}, History) ->
     Begin = max(Since, opens(Source, Link)),
@@ -193,7 +210,9 @@ opens(Source, #link{kind = reunion, from = From} = Link) ->
     max(From + ?MERGE_MS, opens(Source, Link#link{kind = start})).
 
 find_life(Host, Ms, #history{lives = Lives}) ->
-    case [Life || #life{from = From, to = To} = Life <- Lives, Life#life.host =:= Host, From =< Ms, To >= Ms] of
+    case
+        [Life || #life{from = From, to = To} = Life <- Lives, Life#life.host =:= Host, From =< Ms, To >= Ms]
+    of
         [] -> none;
         Running -> lists:last(Running)
     end.
@@ -204,23 +223,36 @@ find_life(Host, Ms, #history{lives = Lives}) ->
 
 -spec links(history()) -> links().
 links(#history{lives = Lives} = History) ->
-    maps:from_list([{Life, lists:flatmap(fun(Other) -> list_links(Life, Other, History) end, Lives)} || Life <- Lives]).
+    maps:from_list([
+        {Life, lists:flatmap(fun(Other) -> list_links(Life, Other, History) end, Lives)}
+     || Life <- Lives
+    ]).
 
 list_links(#life{host = A} = Source, #life{host = B} = Target, History) when
     A =/= B, Source#life.from < Target#life.to, Target#life.from < Source#life.to
 ->
     Both = {max(Source#life.from, Target#life.from), min(Source#life.to, Target#life.to)},
     Together = check_phases:stretches(fun(#side{hosts = Hosts}) -> lists:member(B, Hosts) end, A, History),
-    Obstacles = [{From, To} || #fault{from = From, to = To} = F <- History#history.faults, obstructs(F, A, B)],
+    Obstacles = [
+        {From, To}
+     || #fault{from = From, to = To} = F <- History#history.faults, obstructs(F, A, B)
+    ],
     Periods = check_periods:subtract(check_periods:intersect([Both], Together), Obstacles),
-    [#link{target = Target, kind = link_kind(Source, Target, From), from = From, to = To} || {From, To} <- Periods];
+    [
+        #link{target = Target, kind = link_kind(Source, Target, From), from = From, to = To}
+     || {From, To} <- Periods
+    ];
 list_links(_Source, _Target, _History) ->
     [].
 
-obstructs(#fault{kind = Kind, hosts = [Host]}, A, B) when Kind =:= token; Kind =:= clock -> Host =:= A orelse Host =:= B;
-obstructs(#fault{kind = full_disk, hosts = Hosts}, _A, B) -> Hosts =:= [B];
-obstructs(#fault{kind = pair_cut, hosts = Hosts}, A, B) -> [A, B] -- Hosts =:= [];
-obstructs(_Fault, _A, _B) -> false.
+obstructs(#fault{kind = Kind, hosts = [Host]}, A, B) when Kind =:= token; Kind =:= clock ->
+    Host =:= A orelse Host =:= B;
+obstructs(#fault{kind = full_disk, hosts = Hosts}, _A, B) ->
+    Hosts =:= [B];
+obstructs(#fault{kind = pair_cut, hosts = Hosts}, A, B) ->
+    [A, B] -- Hosts =:= [];
+obstructs(_Fault, _A, _B) ->
+    false.
 
 link_kind(#life{ready = Ready}, #life{from = From}, From) when Ready =< From -> first_sync;
 link_kind(#life{from = A}, #life{from = B}, From) when From =:= A; From =:= B -> start;

@@ -19,12 +19,13 @@
 
 -spec probes() -> [check_history:kind()].
 probes() ->
-    Problems = [founds_too_early, cold_start_too_early, second_cluster, works_alone, late_start, needs_operator],
+    Problems = [
+        founds_too_early, cold_start_too_early, second_cluster, works_alone, late_start, needs_operator
+    ],
     [{node, Problem} || Problem <- Problems].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
-verdicts(#history{entries = Entries, lives = Lives, episodes = Episodes} = History) ->
-    {End, _, _} = lists:last(Entries),
+verdicts(#history{entries = Entries, lives = Lives, episodes = Episodes, ended = End} = History) ->
     [
         [[judge_wait(Life, End, History), judge_delay(Life, End, History)] || Life <- Lives],
         [judge_operator(Entry, History) || {_, _, {saw, _, _, _}} = Entry <- Entries],
@@ -38,7 +39,8 @@ judge_wait(#life{host = Host, from = From, ready = Ready, to = Exit} = Life, End
             judge_set_up(Life, History);
         Sides ->
             Waits = check_phases:stretches(fun(#side{start = Start}) -> Start =:= none end, Host, History),
-            IsEarly = Ready < ?FOR_EVER andalso lists:all(fun(#side{start = Start}) -> Start =:= none end, Sides),
+            IsEarly =
+                Ready < ?FOR_EVER andalso lists:all(fun(#side{start = Start}) -> Start =:= none end, Sides),
             IsTested = IsEarly orelse check_periods:covers(Waits, From, From + ?WAITED_MS),
             [verdict({node, name_wait(Life, History)}, not IsEarly, Until, #{host => Host}) || IsTested]
     end.
@@ -52,7 +54,9 @@ name_wait(#life{from = From}, #history{lives = Lives}) ->
     end.
 
 %% The only contact is a cluster of its own.
-judge_set_up(#life{host = Host, from = From, ready = Ready}, #history{plan = #{contacts := Contacts}} = History) ->
+judge_set_up(
+    #life{host = Host, from = From, ready = Ready}, #history{plan = #{contacts := Contacts}} = History
+) ->
     case Contacts =:= 1 andalso check_timeline:had([no_token], [Host], From, From, History) of
         true -> [];
         false -> verdict({node, works_alone}, Ready =:= ?FOR_EVER, min(From, Ready), #{host => Host})
@@ -62,15 +66,20 @@ judge_delay(#life{host = Host, from = From, ready = Ready} = Life, End, History)
     Until = lists:min([Life#life.leaves, Life#life.to, End]),
     Able = check_phases:stretches(fun(Side) -> can_start(Side, History) end, Host, History),
     Settled = check_periods:intersect(Able, check_duty:periods(member, Host, in_failover, History)),
-    Hindered = check_timeline:find([full_disk, disk_trial, bad_version, pause, skip], [Host], From, Until, History),
+    Hindered = check_timeline:find(
+        [full_disk, disk_trial, bad_version, pause, skip], [Host], From, Until, History
+    ),
     Periods = check_periods:subtract(
         check_periods:intersect(Settled, [{From, Until}]), [{F#fault.from, F#fault.to} || F <- Hindered]
     ),
-    Deadlines = [
-        Deadline
-     || {Start, Stop} <- Periods, Deadline <- [Start + check_duty:allow(?START_MS, Host, Start, Stop, History)], Deadline < Stop
+    Limits = [
+        {Start + check_duty:allow(?START_MS, Host, Start, Stop, History), Stop}
+     || {Start, Stop} <- Periods
     ],
-    [verdict({node, late_start}, Ready =< Deadline, Deadline, #{host => Host, ready => Ready}) || Deadline <- lists:sublist(Deadlines, 1)].
+    case [Deadline || {Deadline, Stop} <- Limits, Deadline < Stop] of
+        [First | _] -> verdict({node, late_start}, Ready =< First, First, #{host => Host, ready => Ready});
+        [] -> []
+    end.
 
 %% A Raft server is ready when it has caught up with its group.
 can_start(#side{start = Start, servers = Servers}, History) ->

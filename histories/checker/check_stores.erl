@@ -44,7 +44,10 @@ need(_Kind) -> worker.
 verdicts(#history{episodes = Episodes, requests = Requests} = History) ->
     Ends = [{Episode, maps:from_list(check_lists:read_lists(Episode))} || Episode <- Episodes],
     [
-        [judge_list(List, Served, Ends, History) || {List, Served} <- check_lists:list_servings([map_entities, raft_entities], History)],
+        [
+            judge_list(List, Served, Ends, History)
+         || {List, Served} <- check_lists:list_servings([map_entities, raft_entities], History)
+        ],
         [judge_minority(Request, History) || #request{subject = {raft_entities, _}} = Request <- Requests]
     ].
 
@@ -52,15 +55,20 @@ judge_list({Kind, _Key} = List, Served, Ends, History) ->
     Changes = list_changes(Kind, Served, History),
     States = [{Episode, Ids} || {Episode, #{List := Ids}} <- Ends],
     [
-        [judge_reply(Serving, Request, Changes, History) || {Serving, #request{result = {ok, _}} = Request} <- Served],
+        [
+            judge_reply(Serving, Request, Changes, History)
+         || {Serving, #request{result = {ok, _}} = Request} <- Served
+        ],
         [judge_fate(Change, States, History) || Change <- Changes]
     ].
 
 judge_minority(#request{action = cast}, _History) ->
     [];
 judge_minority(#request{host = Host, began = Began, ended = Ended} = Request, History) ->
-    case check_phases:holds(fun(#side{servers = Servers}) -> Servers =:= none end, Host, Began, Ended, History) of
-        true -> verdict({raft_entities, minority_answered}, not is_acknowledged(Request), Began, check_history:describe(Request));
+    IsMinority = fun(#side{servers = Servers}) -> Servers =:= none end,
+    Details = check_history:describe(Request),
+    case check_phases:holds(IsMinority, Host, Began, Ended, History) of
+        true -> verdict({raft_entities, minority_answered}, not is_acknowledged(Request), Began, Details);
         false -> []
     end.
 
@@ -70,32 +78,45 @@ judge_minority(#request{host = Host, began = Began, ended = Ended} = Request, Hi
 
 list_changes(Kind, Served, History) ->
     Writes = [Pair || {_, #request{action = Action}} = Pair <- Served, Action =/= read, Action =/= crash],
-    Latest = lists:reverse(Served),
-    Witnesses = maps:from_list([{Id, Pair} || {#serving{ids = Ids}, #request{result = {ok, _}}} = Pair <- Latest, Id <- Ids]),
-    Ordered = maps:from_list([{Id, At} || {#serving{ids = Ids, position = At}, #request{action = order}} <- Latest, Id <- Ids]),
-    Confirmed = lists:flatmap(fun(Write) -> confirm(Write, Witnesses, History) end, Writes),
-    [
-        Change#change{
-            may_yield = Kind =:= map_entities andalso check_conflicts:may_yield({Serving, Request}, Writes, History),
-            ordered = maps:get(Id, Ordered, ?FOR_EVER)
+    Witnesses = first_with_id([Pair || {_, #request{result = {ok, _}}} = Pair <- Served]),
+    Orders = first_with_id([Pair || {_, #request{action = order}} = Pair <- Served]),
+    ToChange = fun({_Serving, #request{id = Id} = Request} = Pair, {Confirmation, Write}) ->
+        #change{
+            request = Request,
+            serving = Confirmation,
+            write = Write,
+            may_yield = Kind =:= map_entities andalso check_conflicts:may_yield(Pair, Writes, History),
+            ordered = find_position(Id, Orders)
         }
-     || #change{request = #request{id = Id} = Request, serving = Serving} = Change <- Confirmed
-    ].
+    end,
+    [ToChange(Pair, Confirmed) || Pair <- Writes, Confirmed <- confirm(Pair, Witnesses, History)].
 
-confirm({Serving, #request{result = {ok, _}} = Request}, _Witnesses, History) ->
-    [#change{request = Request, serving = Serving, write = check_conflicts:to_write(Serving, Request, History)}];
-confirm({#serving{host = Host, ms = Ms} = Serving, #request{id = Id, servings = Servings} = Request}, Witnesses, History) ->
-    #request{action = Action, subject = {Kind, _}, began = Began} = Request,
-    Saved = Ms + ?FAILOVER_MS,
-    IsSaved = Action =:= cast andalso check_duty:is_owed(need(Kind), Host, Began, Saved, History),
-    case {Serving =:= lists:last(Servings), Witnesses} of
-        {true, #{Id := {#serving{host = On, ms = Seen} = Witness, #request{ended = Ended}}}} when not IsSaved ->
-            [#change{request = Request, serving = Serving#serving{position = Witness#serving.position}, write = #write{host = On, began = Seen, ended = Ended, copies = 0}}];
-        {true, _} when IsSaved ->
-            [#change{request = Request, serving = Serving, write = #write{host = Host, began = Ms, ended = Ms, copies = 0}}];
+%% Returns for each id the first of these requests that has found it.
+first_with_id(Served) ->
+    maps:from_list([{Id, Pair} || {#serving{ids = Ids}, _} = Pair <- lists:reverse(Served), Id <- Ids]).
+
+find_position(Id, Requests) ->
+    case Requests of
+        #{Id := {#serving{position = Position}, _}} -> Position;
+        #{} -> ?FOR_EVER
+    end.
+
+%% Returns the callback and the write that confirm a change, if any do. Only the last run of a cast counts.
+confirm({Serving, #request{id = Id, servings = Servings} = Request}, Witnesses, History) ->
+    IsSaved = is_saved(Serving, Request, History),
+    case {Serving =:= lists:last(Servings), IsSaved, Witnesses} of
+        {true, true, _} ->
+            [{Serving, check_conflicts:to_write(Serving, Request, History)}];
+        {true, false, #{Id := {#serving{host = Host, ms = Ms} = Witness, #request{ended = Ended}}}} ->
+            [{Witness, #write{host = Host, began = Ms, ended = Ended, copies = 0}}];
         _ ->
             []
     end.
+
+is_saved(#serving{host = Host, ms = Ms}, #request{action = cast, subject = {Kind, _}} = Cast, History) ->
+    check_duty:is_owed(need(Kind), Host, Cast#request.began, Ms + ?FAILOVER_MS, History);
+is_saved(_Serving, Call, _History) ->
+    is_acknowledged(Call).
 
 %%%===================================================================
 %%% What each request sees
@@ -114,10 +135,15 @@ judge_reply(#serving{position = Position, ids = Ids} = Serving, Request, Changes
     IsOwed = fun(Change) -> must_see(Change, Serving, Request, History) end,
     case lists:search(IsOwed, Missed) of
         {value, #change{request = Cause} = Change} ->
-            Details = (check_history:describe(Request))#{on => Serving#serving.host, misses => check_history:describe(Cause)},
+            Details = (check_history:describe(Request))#{
+                on => Serving#serving.host, misses => check_history:describe(Cause)
+            },
             [{{Kind, name_miss(Change, Ids)}, Began, Details}];
         false ->
-            [{held, {Kind, stale_reply}} || Change <- lists:sublist(lists:reverse(Reflected), 1), IsOwed(Change)]
+            [
+                {held, {Kind, stale_reply}}
+             || Change <- lists:sublist(lists:reverse(Reflected), 1), IsOwed(Change)
+            ]
     end.
 
 is_reflected(#change{request = #request{action = order}, serving = #serving{ids = Ids}}, Present) ->
@@ -129,7 +155,9 @@ name_miss(#change{request = #request{action = order}}, _Ids) -> deleted_state_re
 name_miss(_Update, []) -> looks_new;
 name_miss(_Update, _Ids) -> stale_reply.
 
-must_see(#change{write = Write}, #serving{host = Host, ms = Ms}, #request{subject = {map_entities, _}}, History) ->
+must_see(
+    #change{write = Write}, #serving{host = Host, ms = Ms}, #request{subject = {map_entities, _}}, History
+) ->
     check_spread:must_see(Write, Host, Ms, History);
 must_see(#change{write = Write}, _Serving, #request{began = Began, ended = Ended}, History) ->
     Write#write.ended < Began andalso restore(Write, Ended, History) =:= keeps andalso
@@ -142,19 +170,28 @@ must_see(#change{write = Write}, _Serving, #request{began = Began, ended = Ended
 %% A loss belongs to the first episode at whose end the change is missing.
 judge_fate(_Change, [], _History) ->
     [];
-judge_fate(#change{write = #write{ended = Ended}} = Change, [{#episode{read = Read}, _} | Later], History) when
+judge_fate(
+    #change{write = #write{ended = Ended}} = Change, [{#episode{read = Read}, _} | Later], History
+) when
     Ended >= Read
 ->
     judge_fate(Change, Later, History);
 judge_fate(Change, [{Episode, Ids} | Later], History) ->
     IsOrdered = Change#change.ordered =/= ?FOR_EVER,
     case is_reflected(Change, maps:from_keys(Ids, true)) of
-        true -> [judge_store(Change, kept, Episode, History), judge_fate(Change#change{may_yield = false}, Later, History)];
+        true ->
+            [
+                judge_store(Change, kept, Episode, History),
+                judge_fate(Change#change{may_yield = false}, Later, History)
+            ];
         false when IsOrdered -> [];
-        false -> judge_store(Change, lost, Episode, History)
+        false ->
+            judge_store(Change, lost, Episode, History)
     end.
 
-judge_store(#change{request = #request{subject = {raft_entities, _}} = Request, write = Write}, Fate, Episode, History) ->
+judge_store(
+    #change{request = #request{subject = {raft_entities, _}} = Request, write = Write}, Fate, Episode, History
+) ->
     #episode{read = Read} = Episode,
     Details = check_history:describe(Request),
     case {has_lost_raft_majority(Write#write.began, Read, History), restore(Write, Read, History), Request} of
@@ -174,7 +211,12 @@ judge_store(#change{request = Request, write = Write, may_yield = MayYield}, Fat
         {true, false, _} ->
             verdict({map_entities, name_loss(Request, Write, History)}, Fate =:= kept, Began, Details);
         {true, true, lost} ->
-            verdict({map_entities, name_silence(Request)}, check_conflicts:is_reported(Request, Episode, History), Began, Details);
+            verdict(
+                {map_entities, name_silence(Request)},
+                check_conflicts:is_reported(Request, Episode, History),
+                Began,
+                Details
+            );
         {true, true, kept} ->
             []
     end.
@@ -183,7 +225,9 @@ name_loss(#request{action = order}) -> deleted_state_returned;
 name_loss(_Update) -> lost_update.
 
 name_loss(#request{action = Action} = Request, #write{began = Began}, History) ->
-    IsSplit = lists:any(fun(#phase{sides = Sides}) -> length(Sides) > 1 end, check_phases:within(Began, Began, History)),
+    IsSplit = lists:any(
+        fun(#phase{sides = Sides}) -> length(Sides) > 1 end, check_phases:within(Began, Began, History)
+    ),
     case Action =/= order andalso IsSplit andalso check_history:has(merge, History) of
         true -> update_not_merged;
         false -> name_loss(Request)
@@ -198,7 +242,10 @@ restore(#write{began = Began, ended = Ended}, Ms, #history{entries = Entries} = 
         [] ->
             keeps;
         [#fault{from = Restore} | _] ->
-            Backups = [{Start, End} || {End, _, {saw, raft_backup, Start, {ok, {ok, _}}}} <- Entries, End =< Restore],
+            Backups = [
+                {Start, End}
+             || {End, _, {saw, raft_backup, Start, {ok, {ok, _}}}} <- Entries, End =< Restore
+            ],
             case lists:reverse(Backups) of
                 [{Start, _End} | _] when Ended < Start -> keeps;
                 [{_Start, End} | _] when Began > End, Ended < Restore -> undoes;
@@ -210,7 +257,10 @@ restore(#write{began = Began, ended = Ended}, Ms, #history{entries = Entries} = 
 has_lost_raft_majority(From, To, #history{plan = Plan, lives = Lives} = History) ->
     Servers = history_plan:raft_servers(Plan),
     Empty = [
-        {Wiped, lists:min([?FOR_EVER | [Ready || #life{host = Of, ready = Ready} <- Lives, Of =:= Host, Ready > Wiped]])}
+        {Wiped,
+            lists:min([
+                ?FOR_EVER | [Ready || #life{host = Of, ready = Ready} <- Lives, Of =:= Host, Ready > Wiped]
+            ])}
      || #fault{hosts = [Host], from = Wiped} <- check_timeline:find([lost_disk], Servers, 0, To, History)
     ],
     CountAt = fun(Ms) -> length([Start || {Start, End} <- Empty, Start =< Ms, Ms < End]) end,

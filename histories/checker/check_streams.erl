@@ -19,7 +19,10 @@ probes() ->
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{entries = Entries, requests = Requests, lives = Lives} = History) ->
     [
-        [verdict({streams, damaged_file}, File =:= whole, Ms, #{host => Host}) || {Ms, Host, {file_ended, File}} <- Entries],
+        [
+            verdict({streams, damaged_file}, File =:= whole, Ms, #{host => Host})
+         || {Ms, Host, {file_ended, File}} <- Entries
+        ],
         [
             judge_upload(Upload, Peer, History)
          || #request{action = upload, subject = Name} = Upload <- Requests,
@@ -30,9 +33,18 @@ verdicts(#history{entries = Entries, requests = Requests, lives = Lives} = Histo
         ]
     ].
 
-judge_upload(#request{host = Host, began = Began, ended = Ended} = Upload, #life{host = On, leaves = Leaves}, History) ->
+judge_upload(
+    #request{host = Host, began = Began, ended = Ended} = Upload, #life{host = On, leaves = Leaves}, History
+) ->
     #life{leaves = OwnLeave} = check_timeline:life_at(Host, Began, History#history.lives),
     case min(Leaves, OwnLeave) > Ended andalso check_spread:is_linked(Host, On, Began, Ended, History) of
-        true -> verdict({streams, upload_fails}, check_history:is_acknowledged(Upload), Began, check_history:describe(Upload));
-        false -> []
+        true ->
+            verdict(
+                {streams, upload_fails},
+                check_history:is_acknowledged(Upload),
+                Began,
+                check_history:describe(Upload)
+            );
+        false ->
+            []
     end.

@@ -14,13 +14,35 @@
 -type host() :: history_world:host().
 -type kind() ::
     %% orderly, and so no excuse for a failure
-    stop | drained_kill | resign | lost_disk | raft_change | bad_version | busy | bad_reminders | fatal_job
+    stop
+    | drained_kill
+    | resign
+    | lost_disk
+    | raft_change
+    | bad_version
+    | busy
+    | bad_reminders
+    | fatal_job
     | bad_set_up
     %% no excuse either, except for a delay
-    | blip | bridged_cut | bad_line | slow_disk
+    | blip
+    | bridged_cut
+    | bad_line
+    | slow_disk
     %% disorder
-    | kill | cut | pair_cut | pause | skip | full_disk | disk_trial | clock | token | no_token
-    | forced_stop | forced_start | raft_restore
+    | kill
+    | cut
+    | pair_cut
+    | pause
+    | skip
+    | full_disk
+    | disk_trial
+    | clock
+    | token
+    | no_token
+    | forced_stop
+    | forced_start
+    | raft_restore
     %% the other nodes still count a VM that has ended
     | missing.
 
@@ -114,8 +136,14 @@ faults(All, Lives) ->
     Planned = list_planned(Entries, []),
     Faults = [refine(Fault, Planned -- [Fault], Lives) || Fault <- Planned],
     Trials = [to_disk_trial(Fault, Entries) || #fault{kind = full_disk} = Fault <- Faults],
-    BadStarts = [{Hosts, To} || #fault{kind = Kind, hosts = Hosts, to = To} <- Faults, Kind =:= bad_set_up orelse Kind =:= no_token],
-    Members = [Life || #life{host = Host, to = Exit} = Life <- Lives, not lists:member({[Host], Exit}, BadStarts)],
+    BadStarts = [
+        {Hosts, To}
+     || #fault{kind = Kind, hosts = Hosts, to = To} <- Faults, Kind =:= bad_set_up orelse Kind =:= no_token
+    ],
+    Members = [
+        Life
+     || #life{host = Host, to = Exit} = Life <- Lives, not lists:member({[Host], Exit}, BadStarts)
+    ],
     Faults ++ Trials ++ [to_absence(Life, Members, Entries) || Life <- Members, has_vanished(Life, Faults)].
 
 is_of_plan({_Ms, _Host, Fact}) ->
@@ -138,7 +166,9 @@ list_planned([{Ms, Host, Fact} | Later], Drained) ->
     case classify(Fact, Stage) of
         {Kind, End} ->
             To = resolve_end(End, Ms, Host, Later),
-            Fault = #fault{kind = Kind, hosts = victims(Host, Fact), from = Ms, to = To, direction = direction(Fact)},
+            Fault = #fault{
+                kind = Kind, hosts = victims(Host, Fact), from = Ms, to = To, direction = direction(Fact)
+            },
             [Fault | list_planned(Later, Drained)];
         none ->
             list_planned(Later, Drained)
@@ -147,28 +177,45 @@ list_planned([{Ms, Host, Fact} | Later], Drained) ->
 %% Returns the kind of fault that a fact begins, and its length or the facts that end it.
 classify({did, Verb, _}, drained) when Verb =:= kill; Verb =:= power_off -> {drained_kill, [started, views]};
 classify({did, Verb, _}, working) when Verb =:= kill; Verb =:= power_off -> {kill, [started, views]};
-classify(killed_by_job, _) -> {kill, [started, views]};
-classify({did, begin_stop, _}, working) -> {forced_stop, [started, retire]};
-classify({did, drain, _}, _) -> {stop, [started, retire]};
-classify({did, resign, _}, _) -> {resign, 0};
+classify(killed_by_job, _) ->
+    {kill, [started, views]};
+classify({did, begin_stop, _}, working) ->
+    {forced_stop, [started, retire]};
+classify({did, drain, _}, _) ->
+    {stop, [started, retire]};
+classify({did, resign, _}, _) ->
+    {resign, 0};
 classify({did, Verb, _}, _) when Verb =:= cut; Verb =:= deaf; Verb =:= mute -> {cut, [heal]};
-classify({did, pair, _}, _) -> {bridged_cut, [heal]};
-classify({did, bad_line, _}, _) -> {bad_line, [good_line]};
-classify({did, pause, _}, _) -> {pause, [resume, exited]};
-classify({did, skip, [Seconds]}, _) -> {skip, round(Seconds * 1000)};
-classify({did, fill, _}, _) -> {full_disk, [free, restore]};
-classify({did, slow_disk, _}, _) -> {slow_disk, [fast_disk]};
+classify({did, pair, _}, _) ->
+    {bridged_cut, [heal]};
+classify({did, bad_line, _}, _) ->
+    {bad_line, [good_line]};
+classify({did, pause, _}, _) ->
+    {pause, [resume, exited]};
+classify({did, skip, [Seconds]}, _) ->
+    {skip, round(Seconds * 1000)};
+classify({did, fill, _}, _) ->
+    {full_disk, [free, restore]};
+classify({did, slow_disk, _}, _) ->
+    {slow_disk, [fast_disk]};
 classify({did, clock, [Seconds]}, _) when Seconds /= 0 -> {clock, {[clock], max(0, Seconds) * 1000}};
 classify({did, Verb, _}, _) when Verb =:= expire; Verb =:= revoke -> {token, [renew]};
-classify({did, start_without_token, _}, _) -> {no_token, [exited]};
-classify({did, start_without_dir, _}, _) -> {bad_set_up, [exited]};
-classify({did, start_without_address, _}, _) -> {bad_set_up, [exited]};
+classify({did, start_without_token, _}, _) ->
+    {no_token, [exited]};
+classify({did, start_without_dir, _}, _) ->
+    {bad_set_up, [exited]};
+classify({did, start_without_address, _}, _) ->
+    {bad_set_up, [exited]};
 classify({did, Verb, _}, _) when Verb =:= wipe; Verb =:= restore; Verb =:= retire -> {lost_disk, 0};
-classify({did, raft_remove, _}, _) -> {raft_change, [raft_added]};
-classify({did, raft_restore, _}, _) -> {raft_restore, [raft_restored]};
-classify({did, busy, _}, _) -> {busy, ?BUSY_MS};
+classify({did, raft_remove, _}, _) ->
+    {raft_change, [raft_added]};
+classify({did, raft_restore, _}, _) ->
+    {raft_restore, [raft_restored]};
+classify({did, busy, _}, _) ->
+    {busy, ?BUSY_MS};
 classify({did, Verb, _}, _) when Verb =:= bad_reminders; Verb =:= fatal_job -> {Verb, []};
-classify({saw, force_start, _, _}, _) -> {forced_start, 0};
+classify({saw, force_start, _, _}, _) ->
+    {forced_start, 0};
 classify({started, _Name, Version}, _) ->
     case shop:is_broken(Version) of
         true -> {bad_version, [exited]};
@@ -177,9 +224,12 @@ classify({started, _Name, Version}, _) ->
 classify(_Fact, _Stage) ->
     none.
 
-victims(_Operator, {did, Verb, _}) when Verb =:= skip; Verb =:= resign -> lists:seq(1, history_machines:max_host());
-victims(0, {did, _Cut, Hosts}) -> Hosts;
-victims(Host, _Fact) -> [Host].
+victims(_Operator, {did, Verb, _}) when Verb =:= skip; Verb =:= resign ->
+    lists:seq(1, history_machines:max_host());
+victims(0, {did, _Cut, Hosts}) ->
+    Hosts;
+victims(Host, _Fact) ->
+    [Host].
 
 direction({did, Verb, _}) when Verb =:= deaf; Verb =:= mute -> one_way;
 direction(_Fact) -> both.
@@ -211,7 +261,9 @@ refine(#fault{kind = forced_stop, from = From} = Fault, Others, _Lives) ->
 %% A relay needs a third node that stays healthy.
 refine(#fault{kind = bridged_cut, from = From, to = To} = Fault, Others, Lives) ->
     Steady = [Life || Life <- Lives, Life#life.ready < From, Life#life.leaves >= To, Life#life.to >= To],
-    case length(Steady) >= 3 andalso is_alone(Fault, [stop, drained_kill, token, no_token, bad_set_up], Others) of
+    case
+        length(Steady) >= 3 andalso is_alone(Fault, [stop, drained_kill, token, no_token, bad_set_up], Others)
+    of
         true -> Fault;
         false -> Fault#fault{kind = pair_cut}
     end;
@@ -239,7 +291,10 @@ to_disk_trial(#fault{hosts = [Host], to = Freed} = Fault, Entries) ->
 
 %% Some nodes may have missed the end of this VM.
 has_vanished(#life{host = Host, stops = Stops, to = Exit}, Faults) ->
-    Kills = [F || #fault{hosts = [Of]} = F <- overlapping([kill, drained_kill], Exit, Exit, Faults), Of =:= Host],
+    Kills = [
+        F
+     || #fault{hosts = [Of]} = F <- overlapping([kill, drained_kill], Exit, Exit, Faults), Of =:= Host
+    ],
     Silences = overlapping([cut, pair_cut, pause, token], min(Stops, Exit) - ?MERGE_MS, Exit, Faults),
     Exit < ?FOR_EVER andalso Kills ++ Silences =/= [].
 

@@ -65,7 +65,9 @@ new(#{contacts := Contacts, features := Features}) ->
 %% nodes that run count.
 -spec advance(Ms :: integer(), [group()], Operator :: forces | forgets | none, voters()) -> voters().
 advance(Ms, Groups, Operator, #voters{groups = Former, used = Used} = Before) ->
-    EndPhase = fun(Group, Acc) -> store(Group, remove_leavers(Ms, Group, count(Ms, Group, view(Group, Acc))), Acc) end,
+    EndPhase = fun(Group, Acc) ->
+        store(Group, remove_leavers(Ms, Group, count(Ms, Group, view(Group, Acc))), Acc)
+    end,
     Ended = lists:foldl(EndPhase, Before, Former),
     Ready = ready(Ms, lists:append(Groups)),
     Begun = Ended#voters{groups = Groups, used = ordsets:union(Used, disks(Ready))},
@@ -169,7 +171,9 @@ add_staying(Ms, Ready, #view{admitted = Admitted, missed = Missed} = View) ->
     View#view{missed = maps:merge(Others, maps:from_keys(Staying, Ms))}.
 
 %% A node that stops beside others may no longer count. It surely does not if a quorum has seen its end.
-remove_leavers(Ms, [_, _ | _] = Group, #view{possible = Possible, admitted = Admitted, missed = Missed} = View) ->
+remove_leavers(
+    Ms, [_, _ | _] = Group, #view{possible = Possible, admitted = Admitted, missed = Missed} = View
+) ->
     Stopping = [Life || #life{stops = Stop} = Life <- Group, Stop =< Ms],
     Ready = ready(Ms, Group),
     Stopped =
@@ -177,7 +181,11 @@ remove_leavers(Ms, [_, _ | _] = Group, #view{possible = Possible, admitted = Adm
             true -> disks([Life || #life{to = Exit} = Life <- Stopping, Exit =:= Ms]);
             false -> []
         end,
-    View#view{possible = Possible -- Stopped, admitted = Admitted -- Stopped, missed = maps:without(disks(Stopping), Missed)};
+    View#view{
+        possible = Possible -- Stopped,
+        admitted = Admitted -- Stopped,
+        missed = maps:without(disks(Stopping), Missed)
+    };
 remove_leavers(_Ms, _Alone, View) ->
     View.
 

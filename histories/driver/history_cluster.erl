@@ -12,7 +12,8 @@
 -export_type([cluster/0, need/0]).
 
 -type host() :: history_world:host().
--type need() :: spare_disk | room | peers | few_nodes | extra_host | volumes | no_raft | large | shop:feature().
+-type need() ::
+    spare_disk | room | peers | few_nodes | extra_host | volumes | no_raft | large | shop:feature().
 %% `large' stands for entities that fill many chunks of a sync.
 
 -define(MAX_NODES, 12).

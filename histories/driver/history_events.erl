@@ -57,24 +57,40 @@ needs(Kind) when Kind =:= wipe; Kind =:= restore; Kind =:= deploy_empty -> [spar
 needs(Kind) when Kind =:= grow; Kind =:= scale_up; Kind =:= client -> [room];
 needs(Kind) when Kind =:= pair; Kind =:= fault_in_heal; Kind =:= fault_in_start -> [peers];
 needs(Kind) when Kind =:= clock_step; Kind =:= revocation -> [peers, volumes];
-needs(long_cut) -> [peers, few_nodes, messages];
-needs(full_disk) -> [map_entities, large, volumes];
+needs(long_cut) ->
+    [peers, few_nodes, messages];
+needs(full_disk) ->
+    [map_entities, large, volumes];
 needs(Kind) when Kind =:= fatal_job; Kind =:= hanging_job -> [jobs, volumes];
 needs(Kind) when Kind =:= raft_move; Kind =:= raft_restore; Kind =:= slow_failover -> [raft_entities, peers];
-needs(raft_replace) -> [raft_entities, spare_disk];
-needs(raft_catch_up) -> [raft_entities, large, peers];
-needs(fault_in_sync) -> [map_entities, large, peers];
-needs(growth_in_cut) -> [room, peers, jobs];
-needs(cut_off_growth) -> [room, pods];
-needs(replaced_kills) -> [peers, no_raft, singleton];
-needs(partial_start) -> [peers, volumes];
-needs(no_volume) -> [room, spare_disk, volumes];
-needs(shrink) -> [extra_host, spare_disk];
-needs(scale_down) -> [extra_host];
-needs(replace) -> [extra_host, room, spare_disk];
-needs(busy) -> [ring];
-needs(bad_version) -> [ring, peers];
-needs(bad_reminders) -> [reminders];
+needs(raft_replace) ->
+    [raft_entities, spare_disk];
+needs(raft_catch_up) ->
+    [raft_entities, large, peers];
+needs(fault_in_sync) ->
+    [map_entities, large, peers];
+needs(growth_in_cut) ->
+    [room, peers, jobs];
+needs(cut_off_growth) ->
+    [room, pods];
+needs(replaced_kills) ->
+    [peers, no_raft, singleton];
+needs(partial_start) ->
+    [peers, volumes];
+needs(no_volume) ->
+    [room, spare_disk, volumes];
+needs(shrink) ->
+    [extra_host, spare_disk];
+needs(scale_down) ->
+    [extra_host];
+needs(replace) ->
+    [extra_host, room, spare_disk];
+needs(busy) ->
+    [ring];
+needs(bad_version) ->
+    [ring, peers];
+needs(bad_reminders) ->
+    [reminders];
 needs(Kind) ->
     WithoutVolumes = [deploy, resign, steady_work, kill, pause, cut, deaf, mute, blip, bad_line, slow_disk],
     case lists:member(Kind, WithoutVolumes) of

@@ -71,11 +71,15 @@ fit_size(pods, _Size) -> pick([2, 3]);
 fit_size(_Need, Size) -> Size.
 
 choose_founding(Size, Needs) ->
-    Possible = [together, together, together, together, together, in_turn, absent_contact, absent_contact, pods],
+    Possible = [
+        together, together, together, together, together, in_turn, absent_contact, absent_contact, pods
+    ],
     case lists:member(pods, Needs) of
-        true -> pods;
+        true ->
+            pods;
         false when Size < 3 -> together;
-        false -> pick([Founding || Founding <- Possible, conflicts(Founding) -- Needs =:= conflicts(Founding)])
+        false ->
+            pick([Founding || Founding <- Possible, conflicts(Founding) -- Needs =:= conflicts(Founding)])
     end.
 
 %% A Raft group needs all its servers once.
@@ -152,7 +156,10 @@ choose_versions(Hosts) ->
 
 %% Returns the style and the events of each episode. Each second of a large cluster is expensive.
 choose_episodes(Focus, Turn, Size) ->
-    Styles = [Style || Style <- [orderly, single, overlapping], lists:member(Focus, history_events:kinds(Style))],
+    Styles = [
+        Style
+     || Style <- [orderly, single, overlapping], lists:member(Focus, history_events:kinds(Style))
+    ],
     case {lists:nth(Turn rem length(Styles) + 1, Styles), Size > 7} of
         {Style, true} ->
             [{Style, [Focus | choose_events(Style, 1)]}];

@@ -34,8 +34,8 @@ save_probes(Dir, Probes) ->
     ok = file:write_file(filename:join(Dir, "probes.txt"), [Row("probe", count, histories) | Rows]).
 
 %% @doc Prints one line, and the first finding of each kind. Equal histories have the same digest.
--spec print_history(string(), Us :: integer(), [history_world:entry()], {Findings, Expected :: [string()]}) -> ok when
-    Findings :: [check_history:finding()].
+-spec print_history(string(), Us :: integer(), [history_world:entry()], {Findings, Expected}) -> ok when
+    Findings :: [check_history:finding()], Expected :: [string()].
 print_history(Name, Us, Entries, {Findings, Expected}) ->
     {EndMs, _, _} = lists:last(Entries),
     Skipped = lists:sum([Seconds || {_, _, {did, skip, [Seconds]}} <- Entries]),
@@ -68,7 +68,8 @@ format_findings({Kind, [{_, Ms, Details} | _] = All}, Expected) ->
             true -> "expected: ";
             false -> ""
         end,
-    io_lib:format("    ~s~s (~b), first at ~.3f: ~ts~n", [Mark, format_kind(Kind), length(All), Ms / 1000, Text]).
+    Arguments = [Mark, format_kind(Kind), length(All), Ms / 1000, Text],
+    io_lib:format("    ~s~s (~b), first at ~.3f: ~ts~n", Arguments).
 
 format_kind({Subject, Problem}) ->
     lists:concat([Subject, "/", Problem]).

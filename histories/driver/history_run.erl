@@ -112,7 +112,9 @@ observe(Ready) ->
 
 %% One node reads the large entities, and only if the plan uses them.
 read_lists(Site) ->
-    Read = fun(Hosts, Size) -> history_world:call(world(Site), Hosts, {shop_lists, read_all, [Size]}, ?AGREE_MS) end,
+    Read = fun(Hosts, Size) ->
+        history_world:call(world(Site), Hosts, {shop_lists, read_all, [Size]}, ?AGREE_MS)
+    end,
     Small = Read(hosts(Site), small),
     #{steps := Steps} = history_operator:plan(Site),
     case lists:keymember(load, 1, Steps) of

@@ -58,7 +58,8 @@ timeout_ms() ->
 request() ->
     Work = shop:pick([{sleep, 0}, {sleep, 0}, {sleep, 50}, {sleep, 50}, {sleep, 2000}, fail_once]),
     DelayMs = shop:pick([0, 0, rand:uniform(?LONG_DELAY_MS), ?LONG_DELAY_MS, timer:hours(2)]),
-    maybe_cancel(add(Work, DelayMs), DelayMs, {cancel_job, fun(Key) -> barrel_p2p_queue:cancel(jobs, Key) end}).
+    Cancel = fun(Key) -> barrel_p2p_queue:cancel(jobs, Key) end,
+    maybe_cancel(add(Work, DelayMs), DelayMs, {cancel_job, Cancel}).
 
 -spec add(work(), non_neg_integer()) -> {shop:id(), term()}.
 add(Work, DelayMs) ->

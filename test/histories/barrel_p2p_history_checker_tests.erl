@@ -26,7 +26,9 @@ an_update_of_a_minority_is_merged_or_listed_test() ->
     Lost = #{lists => [{?CART, [2]}]},
     ?assertEqual([], judge([conflict(), listed([1])], Lost)),
     ?assertEqual(["map_entities/loss_not_reported"], judge([conflict(), listed([11])], Lost)),
-    ?assertEqual(["map_entities/update_not_merged"], judge([conflict(), listed([1])], Lost#{features => [merge]})).
+    ?assertEqual(
+        ["map_entities/update_not_merged"], judge([conflict(), listed([1])], Lost#{features => [merge]})
+    ).
 
 an_update_of_the_majority_does_not_lose_to_a_minority_test() ->
     ?assertEqual(["map_entities/lost_update"], judge([conflict(), listed([2])], #{lists => [{?CART, [1]}]})).
@@ -48,7 +50,9 @@ a_key_that_a_node_must_have_never_looks_new_test() ->
 
 a_reply_may_be_stale_only_behind_the_cut_test() ->
     Events = [add(50, 1, ?CART, 1, []), cut(100, 200), add(120, 1, ?CART, 2, [1])],
-    Judge = fun(At, Host) -> judge([Events, read(At, Host, ?CART, 3, [1])], #{lists => [{?CART, [2, 1]}]}) end,
+    Judge = fun(At, Host) ->
+        judge([Events, read(At, Host, ?CART, 3, [1])], #{lists => [{?CART, [2, 1]}]})
+    end,
     ?assertEqual([], Judge(150, 3)),
     ?assertEqual(["map_entities/stale_reply"], Judge(150, 2)),
     ?assertEqual(["map_entities/stale_reply"], Judge(230, 3)).
@@ -124,7 +128,9 @@ a_request_may_fail_only_during_a_failover_test() ->
 
 a_failover_excuses_only_the_keys_of_the_lost_node_test() ->
     Judge = fun(Home) ->
-        judge([read(90, Home, ?CART, 1, []), kill(100, 3), request(101, 1, 2, {read, ?CART}, {error, timeout})])
+        judge([
+            read(90, Home, ?CART, 1, []), kill(100, 3), request(101, 1, 2, {read, ?CART}, {error, timeout})
+        ])
     end,
     ?assertEqual([], Judge(3)),
     ?assertEqual(["map_entities/fails_in_failover"], Judge(2)).
@@ -158,7 +164,9 @@ a_second_leader_is_excused_by_a_pause_and_not_by_a_cut_test() ->
 
 a_singleton_runs_on_the_majority_and_only_there_test() ->
     Judge = fun(Stop, Start) ->
-        judge([cut(100, 200), child(1, Stop, 3, ?SINGLETON), child(Start, 600, 1, ?SINGLETON)], #{features => [singleton]})
+        judge([cut(100, 200), child(1, Stop, 3, ?SINGLETON), child(Start, 600, 1, ?SINGLETON)], #{
+            features => [singleton]
+        })
     end,
     ?assertEqual([], Judge(109, 111)),
     ?assertEqual(["singleton/no_child"], Judge(109, 129)),
@@ -166,11 +174,15 @@ a_singleton_runs_on_the_majority_and_only_there_test() ->
 
 both_sides_run_a_child_and_one_stops_after_the_heal_test() ->
     List = {plain_singleton, 0},
-    Judge = fun(Rivals) -> judge([cut(100, 200), child(1, 600, 1, List), Rivals], #{features => [plain_singleton]}) end,
+    Judge = fun(Rivals) ->
+        judge([cut(100, 200), child(1, 600, 1, List), Rivals], #{features => [plain_singleton]})
+    end,
     ?assertEqual([], Judge(child(110, 205, 3, List))),
     ?assertEqual(["plain_singleton/no_child"], Judge([])),
     ?assertEqual(["plain_singleton/rival_stays"], Judge(child(110, 300, 3, List))),
-    ?assertEqual(["plain_singleton/two_children"], Judge([child(110, 205, 3, List), child(300, 301, 2, List)])).
+    ?assertEqual(
+        ["plain_singleton/two_children"], Judge([child(110, 205, 3, List), child(300, 301, 2, List)])
+    ).
 
 %%%===================================================================
 %%% The map and jobs
@@ -190,7 +202,11 @@ a_write_with_one_copy_returns_with_its_disk_test() ->
     ?assertEqual([], judge([Put, restart(160, 3, [wipe])], #{map => []})).
 
 a_write_spreads_on_its_side_test() ->
-    Judge = fun(Host) -> judge([cut(100, 200), request(150, 1, 1, {put, 7}, ok), request(170, Host, 2, {get, 7}, {ok, removed})]) end,
+    Judge = fun(Host) ->
+        judge([
+            cut(100, 200), request(150, 1, 1, {put, 7}, ok), request(170, Host, 2, {get, 7}, {ok, removed})
+        ])
+    end,
     ?assertEqual([], Judge(3)),
     ?assertEqual(["map/stale_read"], Judge(2)).
 
@@ -198,7 +214,9 @@ a_job_runs_at_its_time_test() ->
     ?assertEqual([], judge([job(10), run(60, 1)])),
     ?assertEqual(["jobs/early"], judge([job(10), run(55, 1)])),
     ?assertEqual(["jobs/late", "jobs/waited_beside_room"], judge([job(10), run(90, 1)])),
-    ?assertEqual(["jobs/cancelled_but_ran"], judge([job(10), request(52, 1, 2, {cancel_job, 1}, ok), run(60, 1)])).
+    ?assertEqual(
+        ["jobs/cancelled_but_ran"], judge([job(10), request(52, 1, 2, {cancel_job, 1}, ok), run(60, 1)])
+    ).
 
 a_job_that_has_not_run_is_still_scheduled_test() ->
     ?assertEqual([], judge(job(9000), #{jobs => [{1, scheduled}]})),
@@ -208,7 +226,9 @@ a_job_that_has_not_run_is_still_scheduled_test() ->
 only_an_interrupted_run_is_repeated_test() ->
     ?assertEqual([], judge([job(50), run(100, 3), cut(101, 200), run(115, 1)])),
     ?assertEqual(["jobs/repeated"], judge([job(50), run(100, 2), cut(101, 200), run(115, 1)])),
-    ?assertEqual(["jobs/repeated"], judge([job(50), run(100, 2), kill(100.5, 3), cut(101, 200), run(115, 1)])).
+    ?assertEqual(
+        ["jobs/repeated"], judge([job(50), run(100, 2), kill(100.5, 3), cut(101, 200), run(115, 1)])
+    ).
 
 a_minority_begins_no_job_test() ->
     Events = [job(50), cut(95, 200), run(100, 3), run(111, 1)],
@@ -227,8 +247,14 @@ both_sides_run_a_reminder_test() ->
 
 a_job_is_killed_at_its_timeout_and_never_before_test() ->
     Judge = fun(Work, Seconds) ->
-        Run = [{50.5, 1, {run_began, 9, 1, #{fence => 1, attempt => 1}}}, {50.5 + Seconds, 1, {run_ended, 9, killed}}],
-        Again = [{51 + Seconds, 1, {run_began, 10, 1, #{fence => 1, attempt => 2}}}, {52 + Seconds, 1, {run_ended, 10, ok}}],
+        Run = [
+            {50.5, 1, {run_began, 9, 1, #{fence => 1, attempt => 1}}},
+            {50.5 + Seconds, 1, {run_ended, 9, killed}}
+        ],
+        Again = [
+            {51 + Seconds, 1, {run_began, 10, 1, #{fence => 1, attempt => 2}}},
+            {52 + Seconds, 1, {run_ended, 10, ok}}
+        ],
         judge([request(49, 1, 1, {job, #{work => Work, delay => 0}}, ok), Run, Again])
     end,
     Timeout = shop_jobs:timeout_ms() div 1000,
@@ -243,7 +269,9 @@ each_time_of_a_schedule_has_one_job_test() ->
     ?assertEqual(["cron/repeated"], judge_cron([Runs, cron_run({cron, 1}, 100, 101)])).
 
 the_times_of_an_outage_are_made_up_for_with_one_run_test() ->
-    Events = [cron_runs(20, 240), [[kill(250, Host), start(345, Host)] || Host <- ?HOSTS], cron_runs(360, 500)],
+    Events = [
+        cron_runs(20, 240), [[kill(250, Host), start(345, Host)] || Host <- ?HOSTS], cron_runs(360, 500)
+    ],
     ?assertEqual([], judge_cron([Events, cron_run({cron, 3}, 300, 347)])),
     ?assertEqual(["cron/not_made_up_for"], judge_cron(Events)),
     Twice = [cron_run({cron, 3}, 300, 347), cron_run({cron, 1}, 320, 347), cron_run({cron, 1}, 340, 348)],
@@ -276,7 +304,9 @@ a_monitor_is_owed_only_while_its_process_runs_test() ->
     ?assertEqual(["messages/late_down"], judge([Session, kill(100, 3), Closed(160)])).
 
 a_message_to_a_group_reaches_the_side_of_its_publisher_test() ->
-    Judge = fun(Hosts) -> judge([cut(100, 200), {150, 1, {published, 1, 1}}, [{150, Host, {news, 1, 1}} || Host <- Hosts]]) end,
+    Judge = fun(Hosts) ->
+        judge([cut(100, 200), {150, 1, {published, 1, 1}}, [{150, Host, {news, 1, 1}} || Host <- Hosts]])
+    end,
     ?assertEqual([], Judge([1, 2])),
     ?assertEqual(["groups/not_delivered"], Judge([1])),
     ?assertEqual(["groups/wrong_sequence"], Judge([1, 2, 2])).
@@ -289,7 +319,9 @@ the_names_of_a_killed_node_disappear_and_no_others_test() ->
     ?assertEqual(["names/not_seen"], judge([Events, Sees(108, [1])])).
 
 a_stream_brings_its_whole_file_test() ->
-    Upload = fun(Peer) -> [cut(100, 200), request(150, 1, 1, {upload, history_nodes:name(Peer)}, {error, timeout})] end,
+    Upload = fun(Peer) ->
+        [cut(100, 200), request(150, 1, 1, {upload, history_nodes:name(Peer)}, {error, timeout})]
+    end,
     ?assertEqual([], judge(Upload(3))),
     ?assertEqual(["streams/upload_fails"], judge(Upload(2))),
     ?assertEqual(["streams/damaged_file"], judge({50, 1, {file_ended, damaged}})).
@@ -342,7 +374,9 @@ doctor_names_the_faults_of_the_plan_and_no_others_test() ->
     ?assertEqual(["doctor_invents/map_file"], judge([Cut, doctor(1, [members_unreachable, map_file])])).
 
 doctor_reports_a_missing_quorum_only_on_the_minority_test() ->
-    Judge = fun(Host, Ids) -> judge([cut(100, 200), doctor(Host, [members_unreachable | Ids])], #{features => [jobs]}) end,
+    Judge = fun(Host, Ids) ->
+        judge([cut(100, 200), doctor(Host, [members_unreachable | Ids])], #{features => [jobs]})
+    end,
     ?assertEqual([], Judge(3, [queue_no_quorum])),
     ?assertEqual(["doctor_omits/no_quorum"], Judge(3, [])),
     ?assertEqual(["doctor_invents/queue_no_quorum"], Judge(1, [queue_no_quorum])).
@@ -361,11 +395,15 @@ the_log_names_the_faults_of_the_plan_and_no_others_test() ->
     ?assertEqual(["log_omits/full_disk"], judge(Full)),
     ?assertEqual(["log_invents/no_space_left"], judge(Error)),
     ?assertEqual(["log_invents/a_state_of_an_entity_is"], judge([stop(100, 3), Loss])),
-    ?assertEqual(["log_invents/the_token_server_crashed"], judge([Expired, log(101, <<"the token server crashed">>)])).
+    ?assertEqual(
+        ["log_invents/the_token_server_crashed"], judge([Expired, log(101, <<"the token server crashed">>)])
+    ).
 
 a_resource_may_grow_only_at_first_test() ->
     Flat = maps:from_keys([resident_kib, erlang_kib, processes, descriptors, files, disk_kib], 1),
-    Measure = fun(Top) -> [{N * 10, 1, {usage, Flat#{atoms => min(N, Top) * 10}}} || N <- lists:seq(1, 24)] end,
+    Measure = fun(Top) ->
+        [{N * 10, 1, {usage, Flat#{atoms => min(N, Top) * 10}}} || N <- lists:seq(1, 24)]
+    end,
     ?assertEqual([], judge(Measure(12))),
     ?assertEqual(["growth/atoms"], judge(Measure(24))).
 
@@ -383,7 +421,9 @@ a_probe_counts_only_what_could_have_failed_test() ->
 
 a_hundred_seeds_must_reach_each_probe_test() ->
     All = maps:from_keys(check_history:probes(), 1),
-    Unreached = fun(Counts, HasRa, Seeds) -> history_probes:list_unreached(history_probes:sum([Counts], HasRa), Seeds) end,
+    Unreached = fun(Counts, HasRa, Seeds) ->
+        history_probes:list_unreached(history_probes:sum([Counts], HasRa), Seeds)
+    end,
     ?assertEqual([], Unreached(All, true, 100)),
     ?assertEqual([{step, kill}], Unreached(maps:remove({step, kill}, All), true, 100)),
     ?assertEqual([], Unreached(maps:remove({step, kill}, All), true, 99)),
@@ -475,7 +515,10 @@ judge_cron(Events) ->
     judge(Events, #{features => [jobs, cron]}).
 
 cron_runs(From, To) ->
-    [cron_run(Key, At, At) || {Key, Ms} <- shop_jobs:schedules(), At <- lists:seq(From, To), At * 1000 rem Ms =:= 0].
+    [
+        cron_run(Key, At, At)
+     || {Key, Ms} <- shop_jobs:schedules(), At <- lists:seq(From, To), At * 1000 rem Ms =:= 0
+    ].
 
 cron_run(Key, Time, At) ->
     Epoch = history_world:epoch_ms(),
