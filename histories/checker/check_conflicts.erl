@@ -4,8 +4,8 @@
 %%% @doc Which writes to an entity in a map may lose a conflict, and what must then be reported.
 %%%
 %%% Two writes are <em>rivals</em> if the later one was made without the earlier one, on a node that need
-%%% not have had it. A write may lose only to a rival, and not if its side had the majority. With `merge'
-%%% it may lose only if the key was also deleted in a conflict. A report alone allows no loss.
+%%% not have had it. A write may lose only to a rival, and not while its state is written by a
+%%% majority. With `merge' it may lose only if the key was also deleted in a conflict. A report alone allows no loss.
 -module(check_conflicts).
 
 %% API
@@ -38,7 +38,7 @@ to_write(#serving{host = Host, ms = Ms}, _Unconfirmed, _History) ->
 may_yield(Write, OfKey, History) ->
     case list_rivals(Write, OfKey, History) of
         [] -> false;
-        Rivals -> not is_merged(OfKey, History) andalso not prevails(Write, Rivals, History)
+        Rivals -> not is_merged(OfKey, History) andalso not prevails(Write, Rivals, OfKey, History)
     end.
 
 list_rivals(Write, OfKey, History) ->
@@ -53,10 +53,16 @@ is_merged(OfKey, History) ->
     check_history:has(merge, History) andalso
         not lists:any(IsContested, [Order || {_, #request{action = order}} = Order <- OfKey]).
 
-%% Of two majorities, the later one has taken the key over last.
-prevails(Write, Rivals, History) ->
+%% The last write of each state decides for all of it. Of two majorities, the later one has taken the key
+%% over last.
+prevails(Write, Rivals, OfKey, History) ->
+    IsOutvoted = fun({#serving{host = Host, ms = Ms}, _} = Heir) ->
+        not check_phases:holds(fun(#side{voters = Voters}) -> Voters =:= certain end, Host, Ms, Ms, History) andalso
+            list_rivals(Heir, Rivals, History) =/= []
+    end,
     has_majority(Write, History) andalso
-        not lists:any(fun(Rival) -> Rival > Write andalso has_majority(Rival, History) end, Rivals).
+        not lists:any(fun(Rival) -> Rival > Write andalso has_majority(Rival, History) end, Rivals) andalso
+        not lists:any(IsOutvoted, [Heir || Heir <- OfKey -- Rivals, Heir > Write]).
 
 has_majority({#serving{host = Host, ms = Ms}, Request}, History) ->
     Until =

@@ -33,6 +33,10 @@ an_update_of_a_minority_is_merged_or_listed_test() ->
 an_update_of_the_majority_does_not_lose_to_a_minority_test() ->
     ?assertEqual(["map_entities/lost_update"], judge([conflict(), listed([2])], #{lists => [{?CART, [1]}]})).
 
+an_update_of_the_majority_may_lose_when_a_minority_has_continued_it_test() ->
+    Events = [conflict(), {170, 0, {did, cut, [2]}}, add(190, 1, ?CART, 3, [2]), add(195, 3, ?CART, 4, [1])],
+    ?assertEqual([], judge([Events, listed([3, 2])], #{lists => [{?CART, [4, 1]}]})).
+
 a_log_entry_replaces_a_listed_loss_only_after_a_week_test() ->
     Report = log(205, <<"a state of an entity is lost, key: {map_entities,0}">>),
     Judge = fun(Seconds) ->
