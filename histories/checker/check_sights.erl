@@ -64,8 +64,8 @@ list_present(Host, #life{host = Of, ready = Ready, leaves = Leaves, to = Exit}, 
 %% The time counts only while the viewer runs. Another VM with the same name may follow.
 list_absent(Host, #life{name = Name, from = Start}, #history{lives = Lives} = History) ->
     Visible = [
-        {From, min(To, max(From, Leaves))}
-     || #life{host = Of, from = Began, leaves = Leaves, to = Exit} = Life <- Lives,
+        {From, min(To, max(From, drains_at(Life)))}
+     || #life{host = Of, from = Began, to = Exit} = Life <- Lives,
         Life#life.name =:= Name,
         {From, To} <- check_periods:subtract(
             [{Began, Exit}], check_phases:separations(Host, Of, Began, Exit, History)
@@ -77,6 +77,10 @@ list_absent(Host, #life{name = Name, from = Start}, #history{lives = Lives} = Hi
     ],
     Excused = [{From, end_of_failover(Host, To, History)} || {From, To} <- Visible ++ Asleep],
     check_periods:subtract([{Start, ?FOR_EVER}], Excused).
+
+%% Without a drain, the processes stay until the shop has finished its requests.
+drains_at(#life{leaves = Leaves, stops = Stops}) when Leaves < Stops -> Leaves;
+drains_at(#life{}) -> ?FOR_EVER.
 
 end_of_failover(Host, Ms, History) ->
     Losses = check_duty:find_shocks([loss], Host, Ms, Ms, History),

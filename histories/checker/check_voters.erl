@@ -170,22 +170,17 @@ add_staying(Ms, Ready, #view{admitted = Admitted, missed = Missed} = View) ->
     Others = maps:filter(fun({Host, _Number}, _Last) -> not lists:keymember(Host, 1, Staying) end, Missed),
     View#view{missed = maps:merge(Others, maps:from_keys(Staying, Ms))}.
 
-%% A node that stops beside others may no longer count. It surely does not if a quorum has seen its end.
-remove_leavers(
-    Ms, [_, _ | _] = Group, #view{possible = Possible, admitted = Admitted, missed = Missed} = View
-) ->
+%% A node that stops beside others may no longer count. It surely does not if those have seen its end, and
+%% are a quorum without it.
+remove_leavers(Ms, [_, _ | _] = Group, #view{missed = Missed} = Before) ->
     Stopping = [Life || #life{stops = Stop} = Life <- Group, Stop =< Ms],
-    Ready = ready(Ms, Group),
-    Stopped =
-        case judge_quorum(Group, Ready, View) =:= certain andalso Ready -- Stopping =/= [] of
-            true -> disks([Life || #life{to = Exit} = Life <- Stopping, Exit =:= Ms]);
-            false -> []
-        end,
-    View#view{
-        possible = Possible -- Stopped,
-        admitted = Admitted -- Stopped,
-        missed = maps:without(disks(Stopping), Missed)
-    };
+    Stopped = disks([Life || #life{to = Exit} = Life <- Stopping, Exit =:= Ms]),
+    View = Before#view{missed = maps:without(disks(Stopping), Missed)},
+    Smaller = View#view{possible = View#view.possible -- Stopped, admitted = View#view.admitted -- Stopped},
+    case judge_quorum(Group, ready(Ms, Group) -- Stopping, Smaller) of
+        certain -> Smaller;
+        _ -> View
+    end;
 remove_leavers(_Ms, _Alone, View) ->
     View.
 

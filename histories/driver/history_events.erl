@@ -125,7 +125,7 @@ make(no_volume, _Host, Cluster) ->
 %% The new nodes start before or after the others have noticed the cut.
 make(growth_in_cut, Host, Cluster) ->
     {New, Grown} = add_hosts(2, Cluster),
-    {[{cut, [Host | New]}, {wait, [pick([1, 2, 4, 6, 30])]}, {start, New}], [{heal, []}], Grown};
+    {[{cut, [Host | New]}, {wait, [pick([1, 2, 3, 4, 30])]}, {start, New}], [{heal, []}], Grown};
 %% The new nodes outnumber the old ones, and reach only each other.
 make(cut_off_growth, _Host, Cluster) ->
     {New, Grown} = add_hosts(min(4, length(hosts(Cluster)) + 1), Cluster),

@@ -286,7 +286,9 @@ act(raft_remove, [], Host, #machine{name = Name} = Machine, Site) ->
 act(raft_add, [], Host, #machine{name = Name} = Machine, Site) ->
     run_raft(raft_add, [Host], [atom_to_binary(Name)], Site),
     Machine;
-act(raft_backup, [], Host, Machine, Site) ->
+act(raft_backup, [], Host, Machine, #site{world = World} = Site) ->
+    {file, Former} = raft_file(Host),
+    _Output = history_world:shell(World, "rm -f ~s", [Former]),
     run_raft(raft_backup, [Host], [raft_file(Host)], Site),
     Machine;
 act(raft_restore, [], Host, Machine, Site) ->

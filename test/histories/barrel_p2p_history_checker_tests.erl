@@ -342,6 +342,11 @@ a_cold_start_needs_most_disks_of_the_last_voters_test() ->
     ?assertEqual([], judge([InTurn, start(200, 3)])),
     ?assertEqual(["node/cold_start_too_early"], judge([InTurn, start(200, 1), start(200, 2)])).
 
+a_node_that_the_majority_needs_may_count_after_its_stop_test() ->
+    Events = [cut(100, 490), stop(150, 1), stop(160, 2)],
+    ?assertEqual([], judge([Events, start(200, 1), start(200, 2)])),
+    ?assertEqual(["node/second_cluster"], judge([Events, start(200, 2)])).
+
 new_nodes_behind_a_cut_found_no_second_cluster_test() ->
     Events = [{100, 0, {did, cut, [4, 5, 6, 7]}}, [start(101, Host) || Host <- [4, 5, 6, 7]]],
     ?assertEqual(["node/second_cluster"], judge(Events)).
