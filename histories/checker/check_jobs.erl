@@ -78,12 +78,8 @@ to_job(
     }.
 
 judge(Problem, Holds, Ms, #job{queue = Queue, request = Request, runs = Runs}) ->
-    verdict(
-        {Queue, Problem},
-        Holds,
-        Ms,
-        maps:put(runs, check_runs:describe(Runs), check_history:describe(Request))
-    ).
+    Details = check_history:describe(Request),
+    verdict({Queue, Problem}, Holds, Ms, Details#{runs => check_runs:describe(Runs)}).
 
 %%%===================================================================
 %%% What must not run
@@ -222,27 +218,26 @@ may_wait(jobs, From, To, All, History) ->
     end,
     lists:any(RunsAlone, [Runs || [_, _ | _] = Runs <- maps:values(All)]).
 
-%% The other nodes cannot tell a cut or a pause from a death.
+%% The other nodes cannot tell a minority or a paused node from a dead one.
 is_interrupted(#run{host = Host, began = Began, ended = Ended}, History) ->
-    Faults = check_timeline:find([kill, cut, pause, pair_cut, token], Began, Ended + ?SPREAD_MS, History),
-    lists:any(
-        fun(#fault{kind = Kind, hosts = Hosts}) -> Kind =:= cut orelse lists:member(Host, Hosts) end, Faults
-    ).
+    Known = Ended + ?SPREAD_MS,
+    HasQuorum = fun(#side{voters = Voters}) -> Voters =:= certain end,
+    had([kill, pause, pair_cut, token], [Host], Began, Known, History) orelse
+        (had([cut], Began, Known, History) andalso
+            not check_phases:holds(HasQuorum, Host, Began, Known, History)).
 
+%% Unless the job may have moved, the node that has run it is the one that it has waited for.
 had_room(Host, From, #job{runs = Runs}, All, History) ->
-    Others = lists:append(maps:values(All)),
-    IsFull = fun(On) -> is_full(On, From, From + ?WAIT_MS, Others) end,
-    Candidates =
-        case [On || #run{host = On, began = Began} <- Runs, Began >= From] of
-            [On | _] -> [On | check_phases:peers(Host, From, From + ?WAIT_MS, History)];
-            [] -> check_phases:peers(Host, From, From + ?WAIT_MS, History)
-        end,
+    To = From + ?WAIT_MS,
+    Runners = [On || #run{host = On, began = Began} <- Runs, Began >= From],
     Owners =
-        case check_duty:has_moves(Host, From, From + ?WAIT_MS, History) orelse Runs =:= [] of
-            true -> Candidates;
-            false -> lists:sublist(Candidates, 1)
+        case {Runners, check_duty:has_moves(Host, From, To, History)} of
+            {[Runner | _], false} -> [Runner];
+            _ -> lists:sublist(Runners, 1) ++ check_phases:peers(Host, From, To, History)
         end,
-    not check_duty:is_slowed(Host, From, From + ?WAIT_MS, History) andalso not lists:any(IsFull, Owners).
+    Others = lists:append(maps:values(All)),
+    not check_duty:is_slowed(Host, From, To, History) andalso
+        not lists:any(fun(Owner) -> is_full(Owner, From, To, Others) end, Owners).
 
 is_full(Host, From, To, Runs) ->
     Spans = [

@@ -2,7 +2,8 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc No request to an entity or a child runs twice, no refused one runs, and each reply is that of its
-%%% own callback. A cast runs unless a fault meets it. At a check, all nodes read the same lists.
+%%% own callback. A cast runs unless a fault meets it. At a check, all nodes read the same lists, each
+%%% with only its own updates.
 -module(check_lists).
 
 %% API
@@ -20,12 +21,12 @@
 -spec probes() -> [check_history:kind()].
 probes() ->
     Problems = [ran_twice, refused_but_ran, reply_of_another_state, doubled_update, unreadable, reads_differ],
-    [{lists, Problem} || Problem <- [cast_lost | Problems]].
+    [{lists, Problem} || Problem <- [cast_lost, foreign_update | Problems]].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{episodes = Episodes, requests = Requests} = History) ->
     [
-        lists:map(fun judge_reads/1, Episodes),
+        [[judge_reads(Episode), judge_origins(Episode, Requests)] || Episode <- Episodes],
         [judge_request(Request, History) || #request{subject = {_Kind, _Key}} = Request <- Requests]
     ].
 
@@ -70,6 +71,17 @@ judge_reads(#episode{read = Ms, lists = Results} = Episode) ->
         [Judge(Host, Read) || {Host, {ok, Reads}} <- Results, Read <- Reads],
         [Judge(Host, {all, Error}) || {Host, {error, _} = Error} <- Results]
     ].
+
+judge_origins(#episode{read = Ms} = Episode, Requests) ->
+    Subjects = maps:from_list([
+        {Id, List}
+     || #request{id = Id, subject = List, servings = [_ | _]} <- Requests
+    ]),
+    Judge = fun(List, Ids) ->
+        Foreign = [Id || Id <- Ids, maps:find(Id, Subjects) =/= {ok, List}],
+        verdict({lists, foreign_update}, Foreign =:= [], Ms, #{list => List, ids => Foreign})
+    end,
+    [Judge(List, Ids) || {List, Ids} <- read_lists(Episode)].
 
 %% A cast whose save has failed runs again, on the state from before.
 judge_request(#request{action = cast, result = ok, servings = Servings} = Cast, History) ->

@@ -6,7 +6,7 @@
 %%% <ul>
 %%% <li>The state ends with a node that is killed, or that stops where no other can take it.</li>
 %%% <li>While its node is apart from others, they may use a second state. One of the two is then lost. A
-%%% singleton with a quorum loses its state to the majority even if that has not used it.</li>
+%%% singleton with a quorum loses its state only on a minority, and then also to an unused one.</li>
 %%% <li>Each loss is reported, unless all nodes were down.</li>
 %%% </ul>
 -module(check_memory).
@@ -143,12 +143,10 @@ list_causes(#serving{host = Host, ms = Since}, Ms, #walk{list = {Kind, _} = List
         not hands_over(Life, Kind, History),
         lists:member(Of, Homes(max(Since, min(Leaves, Exit))))
     ],
+    Faults = check_timeline:find([cut, pair_cut, pause, skip, token, clock], Since - ?MERGE_MS, Ms, History),
     Splits = [
         {apart, From}
-     || #fault{from = From} = Fault <- check_timeline:find(
-            [cut, pair_cut, pause, skip, token, clock], Since - ?MERGE_MS, Ms, History
-        ),
-        is_of_split(Fault, Since, Ms, History)
+     || #fault{from = From} = Fault <- Faults, splits(Fault, Kind, Homes, {Since - ?MERGE_MS, Ms}, History)
     ],
     Ends ++ Splits.
 
@@ -162,12 +160,21 @@ hands_over(#life{host = Host, leaves = Leaves, to = Exit}, Kind, History) ->
             not check_timeline:had([kill, forced_stop, full_disk], [Host], Exit, Exit, History) andalso
             lists:any(Serves, check_phases:peers(Host, Leaves, Leaves, History) -- [Host])).
 
-is_of_split(#fault{kind = Kind, from = From, to = To}, Since, Ms, History) when
-    Kind =:= cut; Kind =:= pause; Kind =:= skip
+%% Each side starts its own children, except that a singleton with a quorum stays on the majority.
+splits(#fault{kind = Fault} = Split, Kind, Homes, {Since, Ms}, History) when
+    Fault =:= cut; Fault =:= pause; Fault =:= skip
 ->
-    Phases = check_phases:within(max(From, Since - ?MERGE_MS), min(To, Ms), History),
-    lists:any(fun(#phase{sides = Sides}) -> length(Sides) > 1 end, Phases);
-is_of_split(_Trouble, _Since, _Ms, _History) ->
+    Phases = check_phases:within(max(Split#fault.from, Since), min(Split#fault.to, Ms), History),
+    Divided = [Phase || #phase{sides = [_, _ | _]} = Phase <- Phases],
+    LacksQuorum = fun(#phase{from = From, sides = Sides}) ->
+        Outvoted = lists:append([Hosts || #side{hosts = Hosts, voters = Voters} <- Sides, Voters =/= certain]),
+        Outvoted -- Homes(max(From, Since + ?MERGE_MS)) =/= Outvoted
+    end,
+    case Kind of
+        singleton -> lists:any(LacksQuorum, Divided);
+        _ -> Divided =/= []
+    end;
+splits(_Trouble, _Kind, _Homes, _Period, _History) ->
     true.
 
 %% A state that has begun during the split also has a rival in the state from before.

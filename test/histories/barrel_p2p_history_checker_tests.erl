@@ -111,13 +111,22 @@ a_netsplit_loses_a_state_in_memory_only_to_a_used_one_test() ->
     ?assertEqual(["ring/lost_update"], judge(Events, #{lists => [{?PART, []}]})),
     ?assertEqual([], judge([Events, add(150, 1, ?PART, 2, [])], #{lists => [{?PART, [2]}]})).
 
+a_singleton_with_a_quorum_loses_its_state_only_on_a_minority_test() ->
+    Report = log(110, <<"the state of a child is lost, child: singleton singleton">>),
+    Judge = fun(Host) ->
+        judge([add(50, Host, ?SINGLETON, 1, []), cut(100, 200), Report], #{lists => [{?SINGLETON, []}]})
+    end,
+    ?assertEqual([], Judge(3)),
+    ?assertEqual(["singleton/lost_update"], Judge(1)).
+
 a_request_runs_at_most_once_and_not_after_a_refusal_test() ->
     Fail = fun(Reason) -> [cut(100, 200), request(101, 1, 1, {add, ?CART}, {error, Reason})] end,
     Served = fun(Host) -> {101.5, Host, {served, 1, []}} end,
     ?assertEqual([], judge([Fail(timeout), Served(3)])),
     ?assertEqual(["lists/ran_twice"], judge([Fail(timeout), Served(3), Served(2)])),
     ?assertEqual(["lists/refused_but_ran"], judge([Fail(noproc), Served(3)])),
-    ?assertEqual(["lists/doubled_update"], judge([], #{lists => [{?CART, [1, 1]}]})).
+    ?assertEqual(["lists/doubled_update"], judge(add(50, 1, ?CART, 1, []), #{lists => [{?CART, [1, 1]}]})),
+    ?assertEqual(["lists/foreign_update"], judge(add(50, 1, ?SAFE, 1, []), #{lists => [{?CART, [1]}]})).
 
 %%%===================================================================
 %%% Service
