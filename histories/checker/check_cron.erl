@@ -12,6 +12,8 @@
 
 -import(check_history, [verdict/4]).
 
+%% The time until a job begins, on nodes that have room and on others.
+-define(WAIT_MS, 3000).
 -define(LATE_MS, 15000).
 
 -spec probes() -> [check_history:kind()].
@@ -66,21 +68,31 @@ judge_times(Time, {Key, Period} = Schedule, All, History) ->
     end.
 
 judge_time(Key, Time, {Ms, Host}, All, History) ->
-    Deadline = Ms + check_duty:allow(?LATE_MS, Host, Ms, Ms + ?LATE_MS, History),
+    Deadline = Ms + limit(Host, Ms, All, History),
     Runs = [Run || #run{began = Began} = Run <- maps:get(Key, All, []), Began >= Time, Began =< Deadline],
-    case
-        check_jobs:may_wait(jobs, Ms, Deadline, All, History) orelse
-            check_timeline:had([clock], Time, Ms, History)
-    of
-        true -> [];
-        false -> verdict({cron, name_problem(Time, Ms)}, Runs =/= [], Ms, #{key => Key, time => Time})
+    IsOwed =
+        Deadline < History#history.ended andalso
+            check_duty:is_owed(voters, Host, Ms, Deadline, History) andalso
+            not check_jobs:may_wait(jobs, Ms, Deadline, All, History) andalso
+            not check_timeline:had([clock], Time, Ms, History),
+    case IsOwed of
+        true -> verdict({cron, name_problem(Time, Ms)}, Runs =/= [], Ms, #{key => Key, time => Time});
+        false -> []
+    end.
+
+limit(Host, Ms, All, History) ->
+    Soon = Ms + ?WAIT_MS,
+    HasRoom = check_jobs:has_room(check_phases:peers(Host, Ms, Soon, History), Ms, Soon, All, History),
+    case HasRoom andalso not check_duty:has_moves(Host, Ms, Soon, History) of
+        true -> ?WAIT_MS;
+        false -> check_duty:allow(?LATE_MS, Host, Ms, Ms + ?LATE_MS, History)
     end.
 
 name_problem(Time, Time) -> missed;
 name_problem(_Time, _Turn) -> not_made_up_for.
 
 find_turn(Since, History) ->
-    case check_runs:list_turns(voters, Since, ?LATE_MS, fun(_Turn) -> true end, History) of
+    case check_runs:list_turns(voters, Since, ?WAIT_MS, fun(_Turn) -> true end, History) of
         [First | _] -> First;
         [] -> none
     end.

@@ -9,7 +9,7 @@
 -module(check_jobs).
 
 %% API
--export([may_wait/5]).
+-export([may_wait/5, has_room/5]).
 %% Rule
 -export([verdicts/1, probes/0]).
 
@@ -235,9 +235,17 @@ had_room(Host, From, #job{runs = Runs}, All, History) ->
             {[Runner | _], false} -> [Runner];
             _ -> lists:sublist(Runners, 1) ++ check_phases:peers(Host, From, To, History)
         end,
-    Others = lists:append(maps:values(All)),
-    not check_duty:is_slowed(Host, From, To, History) andalso
-        not lists:any(fun(Owner) -> is_full(Owner, From, To, Others) end, Owners).
+    has_room(Owners, From, To, All, History).
+
+%% @doc Whether each of these hosts can begin a job at once, throughout a period.
+-spec has_room([history_world:host()], integer(), integer(), Runs, check_history:history()) -> boolean() when
+    Runs :: #{term() => [#run{}]}.
+has_room(Hosts, From, To, All, History) ->
+    Runs = lists:append(maps:values(All)),
+    IsHindered = fun(Host) ->
+        check_duty:is_slowed(Host, From, To, History) orelse is_full(Host, From, To, Runs)
+    end,
+    not lists:any(IsHindered, Hosts).
 
 is_full(Host, From, To, Runs) ->
     Spans = [
