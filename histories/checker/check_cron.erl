@@ -67,16 +67,22 @@ judge_times(Time, {Key, Period} = Schedule, All, History) ->
             ]
     end.
 
-judge_time(Key, Time, {Ms, Host}, All, History) ->
+judge_time(Key, Time, {Ms, _Host} = Turn, All, History) ->
+    Starts = [Began || #run{began = Began} <- maps:get(Key, All, []), Began >= Time],
+    case lists:min([?FOR_EVER | Starts]) of
+        First when First =< Ms + ?WAIT_MS -> [{held, {cron, name_problem(Time, Ms)}}];
+        First -> judge_delay(Key, Time, Turn, First, All, History)
+    end.
+
+judge_delay(Key, Time, {Ms, Host}, First, All, History) ->
     Deadline = Ms + limit(Host, Ms, All, History),
-    Runs = [Run || #run{began = Began} = Run <- maps:get(Key, All, []), Began >= Time, Began =< Deadline],
     IsOwed =
         Deadline < History#history.ended andalso
             check_duty:is_owed(voters, Host, Ms, Deadline, History) andalso
             not check_jobs:may_wait(jobs, Ms, Deadline, All, History) andalso
             not check_timeline:had([clock], Time, Ms, History),
     case IsOwed of
-        true -> verdict({cron, name_problem(Time, Ms)}, Runs =/= [], Ms, #{key => Key, time => Time});
+        true -> verdict({cron, name_problem(Time, Ms)}, First =< Deadline, Ms, #{key => Key, time => Time});
         false -> []
     end.
 
