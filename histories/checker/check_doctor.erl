@@ -120,6 +120,7 @@ causes() ->
         {{any, [token]}, ?CHANNEL_MS, [
             member_token_expiring, contact_refused, work_refused, work_awaits_renewal
         ]},
+        {disputed_token, ?STATE_MS, [no_path]},
         {{any, [clock]}, ?CHANNEL_MS, [clock_skew, own_clock_skew, map_clock_ahead, map_future_entries]},
         {{any, [raft_change]}, ?STATE_MS, [raft_servers_differ, raft_even_voters]},
         {{any, [fatal_job]}, 0, [queue_job_deaths]},
@@ -155,6 +156,9 @@ holds(failed_store, Host, From, To, History) ->
             false -> worker
         end,
     holds({lacks, Need}, Host, From, To, History) orelse had([full_disk], From, To, History);
+%% A node whose clock is behind still admits a token that the others refuse.
+holds(disputed_token, _Host, From, To, History) ->
+    had([token], From, To, History) andalso had([clock], From, To, History);
 holds(lost_states, _Host, From, To, History) ->
     check_log:may_have_lost_states(From, To, History);
 holds(released, _Host, _From, _To, #history{plan = Plan}) ->

@@ -139,7 +139,8 @@ judge_duties(
 judge_duties(_Job, _All, _History) ->
     [].
 
-%% Returns the times from which on the job needs a run, unless it has had one.
+%% Returns the times from which on the job needs a run, unless it has had one. A node whose clock is ahead
+%% begins a job before its time, but the other nodes repeat it only then.
 list_occasions(#job{request = #request{ended = Added}, due = Due, runs = Runs}, History) ->
     Ends = [{not_repeated, Ended} || #run{result = Result, ended = Ended} <- Runs, Result =/= ok],
     Cuts = [
@@ -150,7 +151,7 @@ list_occasions(#job{request = #request{ended = Added}, due = Due, runs = Runs}, 
         From < Ended,
         lists:member(Host, Victims)
     ],
-    [{late, max(Due, Added)} | Ends ++ lists:usort(Cuts)].
+    [{Problem, max(Due, Ms)} || {Problem, Ms} <- [{late, Added} | Ends ++ lists:usort(Cuts)]].
 
 %% Workers of one side have the same turn, so the first one stands for it.
 judge_occasion({Problem, Since}, #job{queue = Queue, write = Write} = Job, All, History) ->
