@@ -253,6 +253,11 @@ the_run_of_a_lost_node_is_repeated_in_time_test() ->
     ?assert(lists:member("jobs/not_repeated", judge([Long, kill(101, 3), run(140, 1)]))),
     ?assert(lists:member("jobs/not_taken_over", judge([Long, cut(101, 200), {112, 3, {run_ended, 9, ok}}]))).
 
+an_early_run_of_a_lost_node_is_repeated_at_the_time_of_the_job_test() ->
+    Early = [job(80), {60, 3, {did, clock, [40]}}, {90, 3, {run_began, 9, 1, #{fence => 1, attempt => 1}}}],
+    ?assertEqual([], judge([Early, kill(91, 3), run(130, 1)])),
+    ?assert(lists:member("jobs/not_repeated", judge([Early, kill(91, 3), run(150, 1)]))).
+
 both_sides_run_a_reminder_test() ->
     Events = [request(50, 1, 1, {reminder, #{work => once, delay => 80000}}, ok), cut(100, 200), run(130, 1)],
     ?assertEqual([], judge([Events, run(130.5, 3)])),
@@ -391,6 +396,11 @@ doctor_names_the_faults_of_the_plan_and_no_others_test() ->
     ?assertEqual(["doctor_invents/members_unreachable"], judge(doctor(1, [members_unreachable]))),
     ?assertEqual(["doctor_invents/map_file"], judge([Cut, doctor(1, [members_unreachable, map_file])])).
 
+only_a_wrong_clock_leaves_a_path_to_a_node_without_a_token_test() ->
+    Events = [{130, 3, {did, expire, []}}, doctor(1, [no_path])],
+    ?assertEqual(["doctor_invents/no_path"], judge(Events)),
+    ?assertEqual([], judge([{120, 2, {did, clock, [-40]}} | Events])).
+
 doctor_reports_a_missing_quorum_only_on_the_minority_test() ->
     Judge = fun(Host, Ids) ->
         judge([cut(100, 200), doctor(Host, [members_unreachable | Ids])], #{features => [jobs]})
@@ -424,6 +434,13 @@ a_resource_may_grow_only_at_first_test() ->
     end,
     ?assertEqual([], judge(Measure(12))),
     ?assertEqual(["growth/atoms"], judge(Measure(24))).
+
+the_log_of_a_raft_server_grows_only_with_its_requests_test() ->
+    Flat = maps:from_keys([resident_kib, atoms, processes, descriptors, files, disk_kib], 1),
+    Samples = [{N * 10, 1, {usage, Flat#{erlang_kib => N * 50}}} || N <- lists:seq(1, 9)],
+    Reads = [read(70, 1, ?SAFE, Id, []) || Id <- lists:seq(1, 30)],
+    ?assertEqual(["growth/erlang_kib"], judge(Samples)),
+    ?assertEqual([], judge([Samples, Reads])).
 
 %%%===================================================================
 %%% Probes
