@@ -34,7 +34,9 @@
     %% those that surely vote while they run
     admitted = [] :: ordsets:ordset(disk()),
     %% those that surely count when they are absent, with the last time at which each was present
-    missed = #{} :: #{disk() => integer()}
+    missed = #{} :: #{disk() => integer()},
+    %% those of them that count for a quorum, but for which a cold start need not wait
+    waived = [] :: ordsets:ordset(disk())
 }).
 
 -record(voters, {
@@ -95,9 +97,10 @@ start(Group, Fit, Voters) ->
 %%%===================================================================
 
 begin_phase(Ms, Group, Operator, #voters{working = Working} = Voters) ->
-    #view{possible = Possible, missed = Missed} = View = view(Group, Voters),
+    #view{possible = Possible, missed = Missed, waived = Waived} = View = view(Group, Voters),
     Disks = disks(Group),
-    HasDisks = length(ordsets:intersection(Disks, Possible)) > map_size(maps:without(Disks, Missed)),
+    Awaited = maps:without(Disks ++ Waived, Missed),
+    HasDisks = length(ordsets:intersection(Disks, Possible)) > map_size(Awaited),
     Began = Voters#voters{working = ordsets:union(Working, lists:sort(Group))},
     Alone = #view{stamp = Ms, possible = Disks, admitted = Disks},
     case {Operator, has_working(Group, Voters) orelse HasDisks, may_found(Group, Voters)} of
@@ -165,17 +168,17 @@ expire(Ms, Group, #view{admitted = Admitted, missed = Missed} = View) ->
     Expired = [Disk || {Disk, Last} <- Absent, Last + ?REMEMBERED_MS =< Ms],
     View#view{stamp = Ms, admitted = Admitted -- Expired, missed = maps:without(Expired, Missed)}.
 
-add_staying(Ms, Ready, #view{admitted = Admitted, missed = Missed} = View) ->
+add_staying(Ms, Ready, #view{admitted = Admitted, missed = Missed, waived = Waived} = View) ->
     Staying = ordsets:intersection(disks([Life || Life <- Ready, Life#life.stops >= Ms]), Admitted),
     Others = maps:filter(fun({Host, _Number}, _Last) -> not lists:keymember(Host, 1, Staying) end, Missed),
-    View#view{missed = maps:merge(Others, maps:from_keys(Staying, Ms))}.
+    View#view{missed = maps:merge(Others, maps:from_keys(Staying, Ms)), waived = Waived -- Staying}.
 
 %% A node that stops beside others may no longer count. It surely does not if those have seen its end, and
 %% are a quorum without it.
 remove_leavers(Ms, [_, _ | _] = Group, #view{missed = Missed} = Before) ->
     Stopping = [Life || #life{stops = Stop} = Life <- Group, Stop =< Ms],
     Stopped = disks([Life || #life{to = Exit} = Life <- Stopping, Exit =:= Ms]),
-    View = Before#view{missed = maps:without(disks(Stopping), Missed)},
+    View = (waive_absent(Group, Stopping, Before))#view{missed = maps:without(disks(Stopping), Missed)},
     Smaller = View#view{possible = View#view.possible -- Stopped, admitted = View#view.admitted -- Stopped},
     case judge_quorum(Group, ready(Ms, Group) -- Stopping, Smaller) of
         certain -> Smaller;
@@ -183,6 +186,15 @@ remove_leavers(Ms, [_, _ | _] = Group, #view{missed = Missed} = Before) ->
     end;
 remove_leavers(_Ms, _Alone, View) ->
     View.
+
+%% A majority that its own stops end may drop the absent voters, so that its last node can start alone.
+waive_absent(Group, Stopping, #view{missed = Missed, waived = Waived} = View) ->
+    Staying = Group -- Stopping,
+    IsEnded = Stopping =/= [] andalso judge_quorum(Staying, Staying, View) =/= certain,
+    case IsEnded andalso judge_quorum(Group, Group, View) =/= none of
+        true -> View#view{waived = ordsets:union(Waived, lists:sort(maps:keys(Missed)) -- disks(Group))};
+        false -> View
+    end.
 
 ready(Ms, Lives) ->
     [Life || #life{ready = Since} = Life <- Lives, Since =< Ms].

@@ -356,10 +356,16 @@ a_cold_start_needs_most_disks_of_the_last_voters_test() ->
     ?assertEqual([], judge([InTurn, start(200, 3)])),
     ?assertEqual(["node/cold_start_too_early"], judge([InTurn, start(200, 1), start(200, 2)])).
 
+a_majority_that_stops_in_turn_need_not_wait_for_a_killed_node_test() ->
+    Events = [kill(100, 1), stop(120, 2), stop(130, 3)],
+    ?assertEqual([], judge([Events, start(200, 3)])),
+    ?assertEqual(["node/cold_start_too_early"], judge([Events, start(200, 2)])),
+    ?assertEqual(["node/cold_start_too_early"], judge([Events, start(200, 1)])).
+
 a_node_that_the_majority_needs_may_count_after_its_stop_test() ->
     Events = [cut(100, 490), stop(150, 1), stop(160, 2)],
     ?assertEqual([], judge([Events, start(200, 1), start(200, 2)])),
-    ?assertEqual(["node/second_cluster"], judge([Events, start(200, 2)])).
+    ?assertEqual(["node/second_cluster"], judge([Events, start(200, 1)])).
 
 new_nodes_behind_a_cut_found_no_second_cluster_test() ->
     Events = [{100, 0, {did, cut, [4, 5, 6, 7]}}, [start(101, Host) || Host <- [4, 5, 6, 7]]],
