@@ -10,7 +10,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, prepare/1, await_sync/2, fences/2, flush/1, fetch_keys/2]).
+-export([start_link/1, prepare/1, await_sync/2, await_events/2, fences/2, flush/1, fetch_keys/2]).
 -export([set_own/3, is_own/3, announce/2, find_gate/2, note_forked/2, take_forked/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -51,6 +51,13 @@ prepare(Spec) ->
 -spec await_sync(barrel_p2p_entity_spec:shared(), timeout()) -> ok.
 await_sync(Spec, Timeout) ->
     Request = gen_server:send_request(barrel_p2p_entity_spec:fetch(?MODULE, Spec), sync),
+    _ = gen_server:receive_response(Request, Timeout),
+    ok.
+
+%% @doc Waits until the tables of this process include the writes so far, or until the timeout.
+-spec await_events(barrel_p2p_entity_spec:shared(), timeout()) -> ok.
+await_events(Spec, Timeout) ->
+    Request = gen_server:send_request(barrel_p2p_entity_spec:fetch(?MODULE, Spec), events),
     _ = gen_server:receive_response(Request, Timeout),
     ok.
 
@@ -148,6 +155,8 @@ init(#{store := {map, Map}} = Spec) ->
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call(sync, From, #state{waiting = Waiting} = State) ->
     {noreply, start_sync(State#state{waiting = [From | Waiting]})};
+handle_call(events, _From, State) ->
+    {reply, ok, State};
 handle_call(take_forked, _From, #state{forked = Forked} = State) ->
     {reply, maps:keys(Forked), State#state{forked = #{}}};
 handle_call({fences, Key}, _From, #state{index = Index} = State) ->

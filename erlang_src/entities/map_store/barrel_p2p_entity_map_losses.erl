@@ -8,6 +8,9 @@
 %% API
 -export([keep/3, list/2]).
 
+%% An index that is stuck must not block `doctor'.
+-define(INDEX_MS, 5000).
+
 %% @doc Writes a loss for each version. The node that does so logs and counts it.
 -spec keep(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), [barrel_p2p_entity_map_entries:version()]) ->
     ok | {error, term()}.
@@ -40,9 +43,10 @@ decode([Saved]) -> {state, Saved};
 decode(<<"deleted">>) -> deleted;
 decode(_TooLarge) -> unknown.
 
-%% @doc Returns the losses in the map of these entities.
+%% @doc Returns the losses in the map of these entities, including one that was just written.
 -spec list(barrel_p2p_entity_spec:spec(), SinceMs :: integer()) -> [barrel_p2p_entity_losses:loss()].
 list(#{name := Name, store := {map, Map}} = Spec, SinceMs) ->
+    ok = barrel_p2p_entity_map_index:await_events(Spec, ?INDEX_MS),
     Entries = [
         {Key, barrel_p2p_map:get(Map, MapKey)}
      || {_, Key, _} = MapKey <- barrel_p2p_entity_map_expiry:list(<<"lost">>, SinceMs, Spec)

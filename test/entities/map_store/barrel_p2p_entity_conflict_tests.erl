@@ -46,6 +46,7 @@ conflicts_test_() ->
         fun a_merge_that_fails_keeps_the_other_state/0,
         fun what_was_read_or_only_initialized_is_no_conflict/0,
         fun a_deletion_conflicts_with_a_write_that_it_has_not_read/0,
+        fun a_loss_is_listed_although_the_index_lags/0,
         fun a_loss_is_a_finding_for_an_hour_and_listed_for_a_week/0
     ],
     Wrap = fun(Case) -> {atom_to_list(element(2, erlang:fun_info(Case, name))), fun() -> run(Case) end} end,
@@ -122,6 +123,22 @@ a_deletion_conflicts_with_a_write_that_it_has_not_read() ->
     write(b, {majority, 1 bsl 41}, successor),
     await(fun() -> losses() =:= [{<<"a">>, <<"unread">>}, {<<"b">>, <<"(deleted)">>}] end),
     ?assertEqual([0, successor], [call(Key, get) || Key <- [a, b]]).
+
+a_loss_is_listed_although_the_index_lags() ->
+    start(test_entity),
+    ?assertEqual(0, call(a, get)),
+    Index = barrel_p2p_entity_spec:fetch(barrel_p2p_entity_map_index, barrel_p2p_entity_spec:find(name)),
+    ok = sys:suspend(Index),
+    ok = barrel_p2p_map:put(states, {<<"lost">>, a, {1, 1}}, {os:system_time(millisecond), [state]}),
+    {Lister, Monitor} = spawn_monitor(fun() -> exit({listed, losses()}) end),
+    await(fun() ->
+        {messages, Messages} = process_info(Index, messages),
+        lists:keymember(events, 3, Messages) orelse not is_process_alive(Lister)
+    end),
+    ok = sys:resume(Index),
+    receive
+        {'DOWN', Monitor, process, Lister, Reason} -> ?assertEqual({listed, [{<<"a">>, <<"state">>}]}, Reason)
+    end.
 
 a_loss_is_a_finding_for_an_hour_and_listed_for_a_week() ->
     Write = fun(Hours) ->
