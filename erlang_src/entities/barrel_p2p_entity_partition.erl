@@ -327,7 +327,9 @@ note_exit(Key, Reason, State) ->
     drop_candidate(Key, Reason, State).
 
 %% A key is killed at `start_timeout'. All keys of the trial have begun together, so none has started in time.
-drop_candidate(Key, killed, #state{mode = on_trial, candidates = Candidates} = State) when is_map_key(Key, Candidates) ->
+drop_candidate(Key, killed, #state{mode = on_trial, candidates = Candidates} = State) when
+    is_map_key(Key, Candidates)
+->
     {stop, {shutdown, start_timeout}, State};
 drop_candidate(Key, Reason, #state{mode = on_trial, candidates = Candidates} = State) ->
     case maps:remove(Key, Candidates) of

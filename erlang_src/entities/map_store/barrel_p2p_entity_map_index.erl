@@ -50,14 +50,15 @@ prepare(Spec) ->
 %% @doc Waits for the same, or until the timeout.
 -spec await_sync(barrel_p2p_entity_spec:shared(), timeout()) -> ok.
 await_sync(Spec, Timeout) ->
-    Request = gen_server:send_request(barrel_p2p_entity_spec:fetch(?MODULE, Spec), sync),
-    _ = gen_server:receive_response(Request, Timeout),
-    ok.
+    await_reply(sync, Spec, Timeout).
 
 %% @doc Waits until the tables of this process include the writes so far, or until the timeout.
 -spec await_events(barrel_p2p_entity_spec:shared(), timeout()) -> ok.
 await_events(Spec, Timeout) ->
-    Request = gen_server:send_request(barrel_p2p_entity_spec:fetch(?MODULE, Spec), events),
+    await_reply(events, Spec, Timeout).
+
+await_reply(Message, Spec, Timeout) ->
+    Request = gen_server:send_request(barrel_p2p_entity_spec:fetch(?MODULE, Spec), Message),
     _ = gen_server:receive_response(Request, Timeout),
     ok.
 

@@ -75,8 +75,8 @@ divergence(Name, #{divergent := Divergent}) ->
                 "the map ~tw has differed from its replica on ~ts for ~b s, although the nodes sync and have compared it in full",
                 [Name, lists:join(", ", [barrel_p2p_text:line(Node) || Node <- Nodes]), lists:max(Times) div 1000]
             ),
-            "run doctor on those nodes too: remove entries if the map is full on one of them, and correct a clock that is wrong."
-            " The nodes repeat the comparison by themselves",
+            "run doctor on those nodes too: remove entries if the map is full on one of them,"
+            " and correct a clock that is wrong. The nodes repeat the comparison by themselves",
             #{map => Name, nodes => Nodes}
         )
     ].
