@@ -219,10 +219,11 @@ a_new_replica_waits_for_its_unreachable_keeper(Config) ->
     A = start(Config, a, []),
     New = [start_voter(Config, Name, [{contact_nodes, [A]}]) || Name <- [b, c]],
     [cluster:await_equal(Node, {barrel_p2p, ready, []}, ok, ?WAIT_MS) || Node <- New],
-    %% a map from before the joins would be expected, and would wait also after `forget'
-    [store(A, Map, [{k, v}]) || Map <- [returns, forgotten]],
     OpenWithoutKeeper = fun(Map) ->
-        %% the name follows the announcements of the maps in the log of the keeper
+        %% a map from before the joins would be expected, and would wait also after `forget'
+        store(A, Map, [{k, v}]),
+        %% The name is broadcast after the announcement of the map. It could overtake one that was
+        %% written before a join, which arrives only by a sync.
         yes = cluster:run(A, fun() -> barrel_p2p:register_name(Map, whereis(kernel_sup)) end),
         HasName = fun() -> is_pid(barrel_p2p:whereis_name(Map)) end,
         [cluster:await(Node, HasName, ?WAIT_MS) || Node <- New],

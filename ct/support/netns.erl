@@ -206,10 +206,11 @@ await(Node, Condition) ->
 await_members(Nodes) ->
     lists:foreach(fun(Node) -> await(Node, {barrel_p2p_test_node, knows, [Nodes]}) end, Nodes).
 
-%% @doc Runs on a node. Returns the path of its link to `Peer'.
--spec path(Peer :: node()) -> direct | tcp | {relay, node()} | no_link.
+%% @doc Runs on a node. Returns the path of its link to `Peer'. A link can outlast its circuit.
+-spec path(Peer :: node()) -> direct | tcp | {relay, node()} | closed_circuit | no_link.
 path(Peer) ->
     case [Link || #{name := Name} = Link <- barrel_p2p_endpoint:links(), Name =:= atom_to_binary(Peer)] of
+        [#{path := relay, relay := undefined} | _] -> closed_circuit;
         [#{path := relay, relay := Relay} | _] -> {relay, binary_to_atom(Relay)};
         [#{path := Path} | _] -> Path;
         [] -> no_link
