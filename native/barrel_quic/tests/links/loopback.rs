@@ -95,6 +95,25 @@ fn a_peer_with_an_unexpected_key_is_refused() {
     assert_eq!(with_key(b.key()), Ok(()), "over it");
 }
 
+/// The acceptor has a link before the initiator checks its key, and passes it to waiting requests.
+#[test]
+fn a_dial_for_a_former_key_does_not_refuse_a_request_of_its_successor() {
+    let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (request, handle) = b.request(&a.name(), &[silent.local_addr().unwrap()]);
+    let waiting = b.opening(request, handle);
+    silent.recv(&mut [0; 1500]).unwrap();
+    let dial_with = |key| {
+        let (mut request, handle) = a.request(&b.name(), &[b.address()]);
+        request.key = Some(key);
+        a.opening(request, handle).wait().map(|_| ())
+    };
+    let refused = Err(OpenError::RefusedHere(Code::ChangedKey));
+    assert_eq!(dial_with(a.key()), refused);
+    assert_eq!(dial_with(b.key()), Ok(()));
+    assert_eq!(waiting.wait().map(|_| ()), Ok(()));
+}
+
 #[test]
 fn sixty_four_mebibytes_come_back_unchanged() {
     const TOTAL: usize = 64 << 20;

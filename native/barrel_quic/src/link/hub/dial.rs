@@ -171,6 +171,13 @@ impl Hub {
                 Err(OpenError::Link(end)) if known || was_retired(&end) => {
                     self.table.lock().links.drain(link.id);
                 }
+                // The peer has dialled this link, and has sought a former node with this name.
+                // That is no answer to the dial of this request.
+                Err(OpenError::Link(LinkEnd::PeerClosed(Code::ChangedKey)))
+                    if !link.peer.dialled =>
+                {
+                    self.table.lock().links.drain(link.id);
+                }
                 Err(OpenError::Link(end)) => return Err(to_open_error(end)),
                 result => return result,
             }
