@@ -960,8 +960,9 @@ map_remove_exact(_Node, _Id, _Map, _Key, _Value) -> not_loaded().
 
 %% @doc Waits at most `Ms' until `Others' other nodes have the key's current entry or a later one. The event
 %% `{written, Id, {ok, copied | timeout | busy | no_such_map | no_entry}}' follows. With a list of names, the
-%% answer is `too_few_replicas' unless that many further replicas are reachable.
--spec map_await_copies(node_handle(), Id, Map, Key :: binary(), {Others :: pos_integer(), Excluded}, Ms) ->
+%% answer is `too_few_replicas' unless that many further replicas are reachable. With `nil' for `Others', it
+%% waits for all of those.
+-spec map_await_copies(node_handle(), Id, Map, Key :: binary(), {Others :: pos_integer() | nil, Excluded}, Ms) ->
     ok | {error, busy | closed}
 when
     Id :: non_neg_integer(), Map :: non_neg_integer(), Ms :: non_neg_integer(), Excluded :: [binary()] | nil.

@@ -38,7 +38,7 @@
     unsubscribe/1, unsubscribe/2
 ]).
 %% Internal
--export([request_remove/4, write_with_copies/3, await_writable/1, set_write_guard/1]).
+-export([request_remove/4, write_with_copies/3, put_and_request/4, await_writable/1, set_write_guard/1]).
 -export([forward_event/1, gossip_started/1, begin_first_syncs/0]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
@@ -391,8 +391,17 @@ read(Name, Read, Empty) ->
 %% @private
 -spec write_with_copies(name(), barrel_p2p_map_server:write(), barrel_p2p:or_list(write_options())) ->
     ok | {error, copies_error()}.
-write_with_copies(Name, {_, Key, _} = Write, Options) ->
-    barrel_p2p_map_copies:write(Name, Key, fun(Deadline) -> write(Name, Write, Deadline) end, Options).
+write_with_copies(Name, Write, Options) ->
+    barrel_p2p_map_copies:write(Name, Write, fun(Call, Deadline) -> write(Name, Call, Deadline) end, Options).
+
+%% @private Like {@link put/3}, and also requests the copies of a wait for this key.
+-spec put_and_request(name(), key(), value(), barrel_p2p_map_copies:wait()) ->
+    {ok | {error, invalid_value | copies_error()}, barrel_p2p_map_copies:wait()}.
+put_and_request(Name, Key, Value, Wait) ->
+    case prepare_put(Name, Key, Value) of
+        {ok, Write} -> barrel_p2p_map_copies:write_locally(Write, fun(Call) -> write(Name, Call, infinity) end, Wait);
+        {error, _} = Error -> {Error, Wait}
+    end.
 
 write(Name, Write, Deadline) ->
     Guard = persistent_term:get(?WRITE_GUARD, fun() -> ok end),

@@ -33,7 +33,7 @@
 %% gen_server
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2]).
 
--export_type([write/0]).
+-export_type([write/0, call/0]).
 
 -type args() :: #{
     name := barrel_p2p_map:name(),
@@ -99,6 +99,9 @@
 -type write() ::
     {put, Key :: binary(), Value :: binary()}
     | {remove, Key :: binary(), if_present | always | {exactly, Value :: binary()}}.
+
+%% `with_request' sends a request for copies behind the write. Its answer goes to the alias.
+-type call() :: write() | {with_request, write(), {Alias :: reference(), fun()}}.
 
 %% After a disk error the map stays open, in memory only.
 -define(is_disk_error(Reason), (element(1, Reason) =:= disk)).
@@ -188,6 +191,8 @@ handle_call({until, Time, Write}, From, State) ->
         true -> handle_call(Write, From, State);
         false -> {reply, expired, State}
     end;
+handle_call({with_request, Write, Request}, From, State) ->
+    {noreply, write_with_request(Write, Request, From, State)};
 handle_call(Write, From, State) when element(1, Write) =:= put; element(1, Write) =:= remove ->
     {noreply, write(Write, From, State)};
 handle_call(_Request, _From, State) ->
@@ -299,6 +304,17 @@ sort_undecided(#state{map = #map{id = Map}, epoch = Epoch, replay_done = ReplayD
             Sort = fun(Node, Id) -> barrel_p2p_nif:map_sort(Node, Id, Map, Entries) end,
             request(Sort, {sorted, Epoch}, State#state{keys = Asked, sorting = true})
     end.
+
+%% The request is about the entry that the key has when it reaches the gossip node. So it is sent only
+%% behind a write that takes one step, and that leaves at once.
+write_with_request(Write, {Alias, Fun}, From, #state{opened = ok, ready = true, unreported = none} = State) ->
+    Written = write(Write, From, State),
+    case barrel_p2p_map_keys:is_empty(State#state.keys) of
+        true -> request(Fun, {requested, Alias}, Written);
+        false -> handle_reply({requested, Alias}, {error, busy}, Written)
+    end;
+write_with_request(Write, {Alias, _Fun}, From, State) ->
+    handle_reply({requested, Alias}, {error, busy}, write(Write, From, State)).
 
 write(_Write, From, #state{opened = {error, Reason} = Error} = State) when not ?is_disk_error(Reason) ->
     gen_server:reply(From, Error),
@@ -447,6 +463,9 @@ handle_reply({written_each, _, From, Write, _, [_ | Encodings]}, {error, {disk, 
     write_each(Encodings, From, Write, Error, State);
 handle_reply({written_each, _, From, _, _, _}, Error, State) ->
     gen_server:reply(From, api_result(Error)),
+    State;
+handle_reply({requested, Alias}, Result, State) ->
+    Alias ! {Alias, Result},
     State;
 handle_reply({close, From}, {error, Reason} = Error, State) when
     Reason =:= busy; Reason =:= closed; Reason =:= not_listening

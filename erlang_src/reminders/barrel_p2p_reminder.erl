@@ -391,7 +391,7 @@ in_cluster(Change) ->
 
 %% A node that members only refuse may be admitted at any moment, so it accepts reminders.
 put(Name, At, Payload, Options) ->
-    Write = fun(Older) -> replace(Name, Older, At, Payload, to_repeat(Options)) end,
+    Write = fun(Older, Copies) -> replace(Name, Older, {At, Payload, to_repeat(Options)}, Copies) end,
     case lists:keyfind(token, 1, barrel_p2p_lifecycle:reasons()) of
         {token, Ended} when Ended =:= expired; Ended =:= revoked -> {error, {token, Ended}};
         _ -> in_cluster(fun() -> store_copies(Name, Write, Options) end)
@@ -404,8 +404,9 @@ store_copies(Name, Write, Options) ->
         ok ->
             %% the waits for a sync or a claim have their own limits
             Left = barrel_p2p_time:time_left(Deadline),
-            Stored = store(Name, Write, maps:get(if_absent, Options, false)),
-            confirm(Name, Stored, Copies, barrel_p2p_time:deadline(Left));
+            WriteCopies = fun(Older) -> Write(Older, {Copies, Left}) end,
+            Stored = store(Name, WriteCopies, maps:get(if_absent, Options, false)),
+            confirm(Name, Stored, {Copies, Left});
         {error, _} = Error ->
             Error
     end.
@@ -420,14 +421,18 @@ count_copies(Options) ->
     end.
 
 %% An existing reminder needs its copies too, because the call may repeat one that was unconfirmed.
-confirm({Queue, Key}, {Stored, Fence}, Copies, Deadline) when Stored =:= written; Stored =:= exists ->
-    case api_result(barrel_p2p_reminder_peers:await_copies({Queue, Key, Fence}, Copies, Deadline)) of
-        ok when Stored =:= written -> ok;
-        ok -> {error, exists};
-        {error, Reason} -> {error, {unconfirmed, Reason}}
-    end;
-confirm(_Name, {error, _} = Error, _Copies, _Deadline) ->
+confirm(_Name, {written, Wait}, _Copies) ->
+    await_copies(Wait, ok);
+confirm({Queue, Key}, {exists, Fence}, {Copies, Timeout}) ->
+    await_copies(barrel_p2p_reminder_store:new_wait({Queue, Key, Fence}, Copies, Timeout), {error, exists});
+confirm(_Name, {error, _} = Error, _Copies) ->
     Error.
+
+await_copies(Wait, Result) ->
+    case api_result(barrel_p2p_map_copies:await(Wait)) of
+        ok -> Result;
+        {error, Reason} -> {error, {unconfirmed, Reason}}
+    end.
 
 store(Name, Write, IfAbsent) ->
     case find_replaced(Name, IfAbsent) of
@@ -501,19 +506,25 @@ add_unfetched({Queue, Key} = Name, {ok, Local, IsPending}) ->
 add_unfetched(_Name, {error, _} = Error) ->
     Error.
 
-replace({Queue, Key} = Name, Older, At, Payload, Repeat) ->
-    Fence = barrel_p2p_reminder_store:new_fence(Queue, lists:max([0 | Older])),
-    case barrel_p2p_reminder_store:put({Queue, Key, Fence}, At, Payload, Repeat) of
-        {error, Reason} when is_atom(Reason) ->
-            api_result({error, Reason});
-        Written ->
-            %% If a removal fails, the owner removes that entry.
-            _ = remove_all(map_keys(Name, Older)),
-            case api_result(Written) of
-                ok -> {written, Fence};
-                {error, _} = Error -> Error
-            end
+replace({Queue, Key} = Name, Older, {At, Payload, Repeat}, {Copies, Timeout}) ->
+    Id = {Queue, Key, barrel_p2p_reminder_store:new_fence(Queue, lists:max([0 | Older]))},
+    NewWait = barrel_p2p_reminder_store:new_wait(Id, Copies, Timeout),
+    {Written, Wait} = barrel_p2p_reminder_store:put(Id, At, Payload, Repeat, NewWait),
+    ok = remove_replaced(Written, Name, Older),
+    case api_result(Written) of
+        ok ->
+            {written, Wait};
+        {error, _} = Error ->
+            ok = barrel_p2p_map_copies:cancel(Wait),
+            Error
     end.
+
+%% After a disk error the map has the write. If a removal fails, the owner removes that entry.
+remove_replaced({error, Refusal}, _Name, _Older) when is_atom(Refusal) ->
+    ok;
+remove_replaced(_Written, Name, Older) ->
+    _ = remove_all(map_keys(Name, Older)),
+    ok.
 
 lookup(Name) ->
     lookup(Name, find_synced(Name), []).

@@ -6,7 +6,7 @@
 
 %% API
 -export([await_first_sync/1, find_fences/2, find_unfetched/2, remove/2, catch_up/0]).
--export([fetch/1, await_members/2, await_copies/3]).
+-export([fetch/1, await_members/2]).
 
 -type fence() :: barrel_p2p_fences:fence().
 
@@ -104,17 +104,6 @@ await_members(Count, Deadline) ->
         end
     end,
     barrel_p2p_backoff:poll(Check, Deadline).
-
-%% @doc Waits until `Copies' nodes have a reminder of this node, or its removal, on their disks.
--spec await_copies(barrel_p2p_reminder_store:id(), Copies :: pos_integer(), barrel_p2p_time:deadline()) ->
-    ok | {error, barrel_p2p_map:copies_error()}.
-await_copies(_Id, 1, _Deadline) ->
-    ok;
-await_copies(Id, Copies, Deadline) ->
-    [MapKey | _] = barrel_p2p_reminder_store:map_keys(Id),
-    Encoded = barrel_p2p_canonical:encode(MapKey),
-    Options = #{copies => Copies, timeout => barrel_p2p_time:time_left(Deadline)},
-    barrel_p2p_map_copies:write(barrel_p2p_reminder_store:map(), Encoded, fun(_) -> ok end, Options).
 
 %% @doc Returns when this node has the writes of other members, or none of them has answered for 15 s.
 -spec catch_up() -> ok.

@@ -13,7 +13,7 @@
 %% API
 -export([map/0, is_queue/1, ring/1, partitions/0, partition/1, place/2, new_fence/2]).
 -export([to_id/1, read/1, read_with_starts/1, is_orphan/1, map_keys/1, extra_keys/1]).
--export([put/4, put_progress/3, put_attempts/4, remove_attempts/1, read_forgotten/1, put_forgotten/2]).
+-export([put/4, put/5, new_wait/3, put_progress/3, put_attempts/4, remove_attempts/1, read_forgotten/1, put_forgotten/2]).
 
 -export_type([queue/0, id/0, repeat/0, run/0, attempts/0, reminder/0]).
 
@@ -190,13 +190,26 @@ map_keys(Id) ->
 
 %% @doc Writes a reminder.
 -spec put(id(), At :: integer(), Payload :: term(), repeat()) -> ok | {error, term()}.
-put({[], _, _} = Id, At, Payload, none) ->
-    barrel_p2p_map:put(?MAP, entry_key(Id), {?PLAIN_FORMAT, At, Payload});
 put(Id, At, Payload, Repeat) ->
+    {Result, _NoCopies} = put(Id, At, Payload, Repeat, new_wait(Id, 1, infinity)),
+    Result.
+
+%% @doc Also requests the copies of a wait for this reminder.
+-spec put(id(), At :: integer(), Payload :: term(), repeat(), barrel_p2p_map_copies:wait()) ->
+    {ok | {error, term()}, barrel_p2p_map_copies:wait()}.
+put({[], _, _} = Id, At, Payload, none, Wait) ->
+    barrel_p2p_map:put_and_request(?MAP, entry_key(Id), {?PLAIN_FORMAT, At, Payload}, Wait);
+put(Id, At, Payload, Repeat, Wait) ->
     case Repeat =/= none andalso byte_size(barrel_p2p_canonical:encode(Id)) > ?MAX_RECURRING_KEY_BYTES of
-        true -> {error, too_large};
-        false -> barrel_p2p_map:put(?MAP, entry_key(Id), {?QUEUE_FORMAT, At, Payload, Repeat})
+        true -> {{error, too_large}, Wait};
+        false -> barrel_p2p_map:put_and_request(?MAP, entry_key(Id), {?QUEUE_FORMAT, At, Payload, Repeat}, Wait)
     end.
+
+%% @doc Returns the wait until `Copies' nodes have a reminder, or its removal, on their disks.
+-spec new_wait(id(), Copies :: pos_integer(), timeout()) -> barrel_p2p_map_copies:wait().
+new_wait(Id, Copies, Timeout) ->
+    Key = barrel_p2p_canonical:encode(entry_key(Id)),
+    barrel_p2p_map_copies:new_wait(?MAP, Key, #{copies => Copies}, barrel_p2p_time:deadline(Timeout)).
 
 %% @doc Writes the next run of a recurring reminder.
 -spec put_progress(id(), At :: integer(), run()) -> ok | {error, term()}.

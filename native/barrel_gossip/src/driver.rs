@@ -221,10 +221,12 @@ impl Driver {
         }
     }
 
-    /// Commits pending writes, at most once per [`COMMIT_INTERVAL`].
+    /// Commits pending writes, at most once per [`COMMIT_INTERVAL`]. The timer would double the time
+    /// of a lone write with copies, so round trips pace those instead.
     fn commit_if_due(&mut self) {
         let at = Instant::now();
-        if self.uncommitted && self.commit_at <= at {
+        let is_due = self.commit_at <= at || self.node.has_only_unsent_copy_requests();
+        if self.uncommitted && is_due {
             self.uncommitted = false;
             self.commit_at = at + COMMIT_INTERVAL;
             let now = self.now();

@@ -200,7 +200,8 @@ fn map_remove_exact<'a>(
     }))
 }
 
-/// Reports when `others` other replicas have the current entry of a key, or after `ms`.
+/// Reports when `others` other replicas have the current entry of a key, or after `ms`. `None` stands
+/// for all that are reachable.
 #[rustler::nif]
 fn map_await_copies<'a>(
     env: Env<'a>,
@@ -208,7 +209,7 @@ fn map_await_copies<'a>(
     id: u64,
     map: u64,
     key: Binary<'a>,
-    replicas: (usize, Option<Vec<String>>),
+    replicas: (Option<usize>, Option<Vec<String>>),
     ms: u64,
 ) -> NifResult<Term<'a>> {
     let (others, excluded) = replicas;
@@ -216,11 +217,17 @@ fn map_await_copies<'a>(
     let key = key.as_slice().to_vec();
     let timeout = Duration::from_millis(ms);
     Ok(with_gossip(env, &node, |running| {
-        running.gossip.call(move |node, now| match excluded {
-            Some(excluded) => {
-                node.await_reachable_copies(now, id, (map, &key), others, timeout, &excluded);
+        running.gossip.call(move |node, now| {
+            let entry = (map, key.as_slice());
+            match (others, excluded) {
+                (Some(others), Some(excluded)) => {
+                    node.await_reachable_copies(now, id, entry, others, timeout, &excluded);
+                }
+                (Some(others), None) => node.await_copies(now, id, entry, others, timeout),
+                (None, excluded) => {
+                    node.await_all_copies(now, id, entry, timeout, &excluded.unwrap_or_default());
+                }
             }
-            None => node.await_copies(now, id, (map, &key), others, timeout),
         })?;
         Ok(atoms::ok().encode(env))
     }))

@@ -95,6 +95,10 @@ impl Copies {
         self.waits.next_due()
     }
 
+    pub(crate) fn has_only_unsent(&self) -> bool {
+        !self.waits.unsent.is_empty() && self.waits.timers.is_empty()
+    }
+
     /// Makes the waits due that a new link may help.
     pub(crate) fn handle_greeting(&mut self, now: Duration) {
         for (id, wait) in self

@@ -53,6 +53,26 @@ impl Node {
         }
     }
 
+    /// Like [`Node::await_copies`], for all replicas that are reachable now. The members with an
+    /// `excluded` name do not count.
+    pub fn await_all_copies(
+        &mut self,
+        now: Now,
+        id: u64,
+        (map, key): (Topic, &[u8]),
+        timeout: Duration,
+        excluded: &[String],
+    ) {
+        let reachable = self.with_syncs(now, |_, cx| cx.replicas_for_copies(map, excluded));
+        self.await_copies(now, id, (map, key), reachable.len(), timeout);
+    }
+
+    /// Whether requests for copies wait for the next [`Node::commit`], and no earlier one is unanswered.
+    #[must_use]
+    pub fn has_only_unsent_copy_requests(&self) -> bool {
+        self.copies.has_only_unsent()
+    }
+
     /// Confirms the writes of other nodes that this node has. Call it after the outputs of each
     /// input have been executed. `is_durable` says whether the disk has a map as it was at the
     /// [`Output::Persist`](crate::Output::Persist) with this token, or need not have it.
