@@ -39,7 +39,7 @@
     entities_of_a_killed_node_continue_on_the_other_version/1,
     a_newcomer_yields_to_a_released_node/1,
     both_versions_share_a_ring_with_several_blocks/1,
-    a_founder_keeps_its_states_when_a_stale_released_node_arrives/1,
+    provisional_states_of_a_released_founder_continue/1,
     entities_do_not_take_the_map_of_released_ones_with_another_name/1,
     a_released_node_loses_the_names_of_a_killed_node_early/1
 ]).
@@ -81,7 +81,7 @@ groups() ->
             entities_of_a_killed_node_continue_on_the_other_version,
             a_newcomer_yields_to_a_released_node,
             both_versions_share_a_ring_with_several_blocks,
-            a_founder_keeps_its_states_when_a_stale_released_node_arrives,
+            provisional_states_of_a_released_founder_continue,
             entities_do_not_take_the_map_of_released_ones_with_another_name,
             a_released_node_loses_the_names_of_a_killed_node_early
         ]}
@@ -489,23 +489,23 @@ fail_and_retry_job(Queue, Failing, Other) ->
     ok = cluster:call(Other, barrel_p2p_reminder, retry, [Queue, bad]),
     cluster:await_equal(Failing, {barrel_p2p_reminder, get, [Queue, bad]}, not_found, ?WAIT_MS).
 
-%% `compat_SUITE' moves entities between the versions with orderly stops. The rules compare whole
-%% seconds, so a founder that has only just begun would yield.
-a_founder_keeps_its_states_when_a_stale_released_node_arrives(Config) ->
-    Old = histories_SUITE:start(Config, a, [], compat_nodes:old(Config)),
-    ok = histories_SUITE:write_old(Old),
-    ok = cluster:stop(Old, sigkill),
-    New = histories_SUITE:start(Config, c, [Old]),
-    _ = histories_SUITE:write_new(New),
-    #{serves := {History, _Seconds}} = cluster:call(New, histories_SUITE, describe, []),
-    cluster:await(New, fun() -> histories_SUITE:has_served(History, 5) end, ?WAIT_MS),
-    Old = histories_SUITE:start(Config, a, [New], compat_nodes:old(Config)),
-    _ = cluster:call(New, barrel_p2p, drain, [#{timeout => 0}]),
-    IsMoved = fun() ->
-        {Node, new} = histories_SUITE:call(map, both, fun(_, State) -> {reply, {node(), State}, State} end),
-        Node =:= Old
-    end,
-    cluster:await(New, IsMoved, ?WAIT_MS).
+%% The released node has provisional states, because one of its contacts never answers.
+provisional_states_of_a_released_founder_continue(Config) ->
+    Old = founders_SUITE:start(Config, a, ['absent@127.0.0.1'], compat_nodes:old(Config)),
+    ok = founders_SUITE:write_old(Old),
+    New = founders_SUITE:start(Config, c, [Old]),
+    Keys = lists:seq(1, 20),
+    Add = fun(Node) -> cluster:run(Node, fun() -> lists:usort([founders_SUITE:call(map, Key, add) || Key <- Keys]) end) end,
+    ?assertEqual([1], Add(Old)),
+    ?assertMatch({ok, _}, cluster:call(Old, barrel_p2p, drain, [#{timeout => ?WAIT_MS}])),
+    ?assertEqual([2], Add(New)),
+    ok = cluster:stop(Old, init_stop),
+    Old = founders_SUITE:start(Config, a, [New, 'absent@127.0.0.1'], compat_nodes:old(Config)),
+    ?assertEqual([3], Add(Old)),
+    ?assertMatch({ok, _}, cluster:call(New, barrel_p2p, drain, [#{timeout => ?WAIT_MS}])),
+    ?assertEqual([4], Add(Old)),
+    ?assertEqual(old, cluster:call(Old, founders_SUITE, call, [map, both, get])),
+    ?assertEqual({ok, []}, cluster:call(New, barrel_p2p_entity, losses, [map])).
 
 %% Each version takes its partitions only after the other one has published their release in a block.
 both_versions_share_a_ring_with_several_blocks(Config) ->
@@ -525,8 +525,8 @@ both_versions_share_a_ring_with_several_blocks(Config) ->
     ?assertEqual([0, 0, 0], [map_get(forced_partitions, Counts) || Counts <- Forced]).
 
 a_newcomer_yields_to_a_released_node(Config) ->
-    Old = histories_SUITE:start(Config, a, [], compat_nodes:old(Config)),
-    New = histories_SUITE:meet_newcomer(Config, Old),
+    Old = founders_SUITE:start(Config, a, [], compat_nodes:old(Config)),
+    New = founders_SUITE:meet_newcomer(Config, Old),
     cluster:await_log(New, cluster:has_text(["is lost"]), ?WAIT_MS).
 
 entities_do_not_take_the_map_of_released_ones_with_another_name(Config) ->

@@ -6,7 +6,7 @@
 -module(barrel_p2p_term_file).
 
 %% API
--export([read/1, replace/2, overwrite/2, encode/1, sync_dir/1]).
+-export([read/1, replace/2, replace_bytes/2, overwrite/2, encode/1, sync_dir/1]).
 
 -define(VERSION, 1).
 
@@ -28,9 +28,14 @@ read(File) ->
 %% @doc Writes a file, atomically and durably.
 -spec replace(File :: binary(), term()) -> ok | {error, term()}.
 replace(File, Term) ->
+    replace_bytes(File, encode(Term)).
+
+%% @doc The same for a file with another format.
+-spec replace_bytes(File :: binary(), iodata()) -> ok | {error, term()}.
+replace_bytes(File, Bytes) ->
     Temporary = <<File/binary, ".new">>,
     barrel_p2p_file:run_steps([
-        fun() -> file:write_file(Temporary, encode(Term), [raw, sync]) end,
+        fun() -> file:write_file(Temporary, Bytes, [raw, sync]) end,
         fun() -> file:rename(Temporary, File) end,
         fun() -> sync_dir(filename:dirname(File)) end
     ]).

@@ -80,17 +80,15 @@
 %%% == A node that starts alone ==
 %%%
 %%% This concerns `memory' and maps, without the mode `production'. A node that starts alone with an old
-%%% disk serves old states, and its updates conflict with newer ones. On a new node that cannot reach its contacts
-%%% every key looks new, so the states that it creates are <em>provisional</em>.
+%%% disk serves old states, and its updates conflict with newer ones. On a new node that cannot reach its
+%%% contacts, every key looks new. The state that does not continue after a meeting is reported as lost.
 %%%
-%%% When the new node meets members with older states, a key that both have changed keeps the older state
-%%% if those members have worked meanwhile, and otherwise the provisional one. The other state is
-%%% reported as lost. A member has worked if it has served the entities for 10 s since the new node
-%%% began, or for two minutes if the provisional states are over an hour old. Wall clocks decide the ages.
+%%% In a map, the states of a node that had never met another one lose each conflict. Of two such nodes,
+%%% the one that has written the key first wins.
 %%%
-%%% Among provisional states in a map, the node that has taken a key last wins, also in a minority.
-%%% These states stop being provisional when all contacts have answered, or after a week. A later
-%%% meeting is the end of an ordinary netsplit. So is that of a node without contacts, as with libcluster.
+%%% With `memory', a key that both have changed keeps the older state if those members have worked
+%%% meanwhile, and otherwise that of the new node. A node without contacts, as with libcluster, meets the
+%%% others as at the end of an ordinary netsplit.
 -module(barrel_p2p_entity).
 
 %% The terms of this folder:
@@ -100,9 +98,9 @@
 %% - depth: the number of entities that wait for a request, each in a call to the next.
 
 %% API
--export([child_spec/1, start_link/1, call/4, cast/3, delete/2, count/1, whereis/2, stored_keys/1]).
+-export([child_spec/1, start_link/1, call/4, cast/3, delete/2, count/1, whereis/2, stored_keys/1, losses/1]).
 
--export_type([name/0, key/0, options/0, store/0, action/0, result/0]).
+-export_type([name/0, key/0, options/0, store/0, action/0, result/0, loss/0]).
 
 -type name() :: term().
 %% Names one kind of entities, and their ring.
@@ -155,6 +153,10 @@
     | {noreply, State :: term(), action()}
     | {stop, Reason :: term(), State :: term()}.
 %% After `stop' the state is kept, and the next request starts the key again.
+
+-type loss() :: #{key := key(), at := Seconds :: integer(), lost := {state, Saved :: term()} | deleted | unknown}.
+%% An update that has not continued. `at' is the system time of the report. `lost' is the state as it
+%% was saved, or `deleted' if a deletion was undone. It is `unknown' with `memory', and if the map has no copy of it.
 
 -callback init(key(), new | {saved, term()}) ->
     {ok, State :: term()} | {ok, State :: term(), action()} | {stop, Reason :: term()}.
@@ -219,8 +221,8 @@ start_link(Options) ->
 %% </ul>
 %% It may have taken effect after:
 %% <ul>
-%% <li>`{save_failed, Cause}': the store has failed, or has found a `conflict'. The entity loads its
-%% state again.</li>
+%% <li>`{save_failed, Cause}': the store has failed, or Raft or a database has found a `conflict'. The
+%% entity loads its state again.</li>
 %% <li>`timeout' and `{nodedown, Node}'. A request is dropped if its timeout passes in the queue of the
 %% key, but can run later if a netsplit or a pause delays it on its way.</li>
 %% </ul>
@@ -284,6 +286,15 @@ count(Name) ->
 stored_keys(Name) ->
     case [Spec || #{name := Own} = Spec <- barrel_p2p_entity_stats:specs(), Own =:= Name] of
         [#{store := Store, adapter := Adapter}] -> Adapter:stored_keys(Store, ?TIMEOUT_MS);
+        [] -> {error, not_running}
+    end.
+
+%% @doc Returns the losses that `barrel_p2p losses' lists, with their whole states, sorted by key. A map keeps
+%% them for a week, and `memory' for an hour. Other stores have none. The entities must run on this node.
+-spec losses(name()) -> {ok, [loss()]} | {error, not_running}.
+losses(Name) ->
+    case [Spec || #{name := Own} = Spec <- barrel_p2p_entity_stats:specs(), Own =:= Name] of
+        [Spec] -> {ok, [maps:remove(entities, Loss) || Loss <- barrel_p2p_entity_losses:list(Spec)]};
         [] -> {error, not_running}
     end.
 

@@ -10,7 +10,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, report/2, report_stored/2, list/0, list_recent/0]).
+-export([start_link/1, report/2, report_stored/2, list/0, list/1, list_recent/0]).
 %% Internal: called by other nodes
 -export([accept/2]).
 %% gen_server
@@ -71,6 +71,12 @@ report_stored(Spec, Key) ->
 list() ->
     list_since(0).
 
+%% @doc Returns those of one kind.
+-spec list(spec()) -> [loss()].
+list(#{name := Name, adapter := Adapter} = Spec) ->
+    InMemory = [Loss || #{entities := Of} = Loss <- barrel_p2p_entity_loss_list:list(), Of =:= Name],
+    sort(Adapter:list_losses(Spec, 0) ++ InMemory).
+
 %% @doc Returns those of the last hour.
 -spec list_recent() -> [loss()].
 list_recent() ->
@@ -78,8 +84,10 @@ list_recent() ->
 
 list_since(Ms) ->
     Stored = [Adapter:list_losses(Spec, Ms) || #{adapter := Adapter} = Spec <- barrel_p2p_entity_stats:specs()],
-    All = lists:append(Stored) ++ barrel_p2p_entity_loss_list:list(),
-    Ranked = [{Name, Key, Loss} || #{entities := Name, key := Key} = Loss <- All],
+    sort(lists:append(Stored) ++ barrel_p2p_entity_loss_list:list()).
+
+sort(Losses) ->
+    Ranked = [{Name, Key, Loss} || #{entities := Name, key := Key} = Loss <- Losses],
     [Loss || {_, _, Loss} <- lists:sort(Ranked)].
 
 %% @private

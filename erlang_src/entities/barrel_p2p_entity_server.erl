@@ -490,9 +490,13 @@ finish_start(State, #entity{backend = memory} = Entity) ->
 finish_start(State, #entity{dump = new} = Entity) ->
     Entity#entity{state = none, dump = {unsaved, dump(State, Entity)}};
 finish_start(State, #entity{state = {ok, State}} = Entity) ->
-    Entity#entity{state = none};
+    note_conversion(dump(State, Entity), Entity#entity{state = none});
 finish_start(State, Entity) ->
-    save(State, Entity).
+    Dump = dump(State, Entity),
+    write(Dump, note_conversion(Dump, Entity#entity{state = {ok, State}})).
+
+note_conversion(Dump, #entity{dump = {saved, Dump}} = Entity) -> Entity;
+note_conversion(Dump, Entity) -> Entity#entity{dump = {unsaved, Dump}}.
 
 %% `dump' runs after each change also with `memory'. At a stop, its crash would lose the state.
 save(_State, #entity{phase = starting} = Entity) ->

@@ -116,8 +116,8 @@ confirm({Module, Arg}, Key, Version) ->
 unwrap_exit({shutdown, {?MODULE, Reason}}) -> Reason;
 unwrap_exit(Reason) -> Reason.
 
-%% @private Returns the backend that saves a state which only `init' has made. A store of this library
-%% exports `mark_initial/1' if it treats such a state differently.
+%% @private Returns the backend that saves a state which only `init' has made or converted. A store of this
+%% library exports `mark_initial/1' if it treats such a state differently.
 -spec for_initial_state({module(), term()}) -> {module(), term()}.
 for_initial_state({Module, Arg}) ->
     case erlang:function_exported(Module, mark_initial, 1) of

@@ -6,20 +6,22 @@
 -module(barrel_p2p_map_versions).
 
 %% API
--export([remove_exact/4, newest_first/2, send_put/3, send_remove/2]).
+-export([remove_exact/3, newest_first/2, send_put/3, send_remove/2]).
 
 -type name() :: barrel_p2p_map:name().
 -type key() :: barrel_p2p_map:key().
 
-%% @doc Removes a key if it has this value. A later write survives, also one that has not arrived yet.
--spec remove_exact(name(), key(), barrel_p2p_map:value(), barrel_p2p_map:write_options()) ->
+%% @doc Removes each key if it has this value, in this order. A later write survives, also one that has not
+%% arrived yet. The removals share one wait for the disk, and the copies are those of the last one.
+-spec remove_exact(name(), [{key(), barrel_p2p_map:value()}], barrel_p2p_map:write_options()) ->
     ok | {error, barrel_p2p_map:copies_error()}.
-remove_exact(Name, Key, Value, Options) ->
-    KeyBytes = barrel_p2p_canonical:encode(Key),
-    Result = remove_bytes(Name, KeyBytes, barrel_p2p_term:encode(Value), Options),
-    case {Result, barrel_p2p_map:get(Name, Key)} of
-        {ok, {ok, Value}} -> remove_as_stored(Name, KeyBytes, Value, Options);
-        _ -> Result
+remove_exact(_Name, [], _Options) ->
+    ok;
+remove_exact(Name, Entries, Options) ->
+    lists:foreach(fun(Entry) -> send(Name, to_removal(Entry)) end, lists:droplast(Entries)),
+    case barrel_p2p_map:write_with_copies(Name, to_removal(lists:last(Entries)), Options) of
+        ok -> remove_remaining(Name, Entries, Options);
+        {error, _} = Error -> Error
     end.
 
 %% @doc Sorts keys by the time of their last write. Those without a value come last.
@@ -55,10 +57,23 @@ send(Name, Write) ->
             ok
     end.
 
-remove_bytes(Name, KeyBytes, ValueBytes, Options) ->
-    barrel_p2p_map:write_with_copies(Name, {remove, KeyBytes, {exactly, ValueBytes}}, Options).
+to_removal({Key, Value}) ->
+    {remove, barrel_p2p_canonical:encode(Key), {exactly, barrel_p2p_term:encode(Value)}}.
 
-%% Another release of OTP may have encoded the value differently.
+%% The map may have been busy, or another release of OTP may have encoded a value differently.
+remove_remaining(_Name, [], _Options) ->
+    ok;
+remove_remaining(Name, [{Key, Value} | Later], Options) ->
+    Result =
+        case barrel_p2p_map:get(Name, Key) of
+            {ok, Value} -> remove_as_stored(Name, barrel_p2p_canonical:encode(Key), Value, Options);
+            _Removed -> ok
+        end,
+    case Result of
+        ok -> remove_remaining(Name, Later, Options);
+        {error, _} -> Result
+    end.
+
 remove_as_stored(Name, KeyBytes, Value, Options) ->
     Map = barrel_p2p_map_sup:id(Name),
     Prefix = binary:part(KeyBytes, 0, byte_size(KeyBytes) - 1),
@@ -68,7 +83,7 @@ remove_as_stored(Name, KeyBytes, Value, Options) ->
         {_OkOrMore, Page} ->
             Stored = proplists:get_value(KeyBytes, Page),
             case is_binary(Stored) andalso barrel_p2p_term:decode(Stored) of
-                {ok, Value} -> remove_bytes(Name, KeyBytes, Stored, Options);
+                {ok, Value} -> barrel_p2p_map:write_with_copies(Name, {remove, KeyBytes, {exactly, Stored}}, Options);
                 _Changed -> ok
             end
     end.

@@ -63,19 +63,17 @@ doctor() ->
     Serious = lists:filter(fun barrel_p2p_finding:needs_action/1, Findings),
     [{Id, unicode:characters_to_binary(What)} || #{id := Id, what := What} <- Serious].
 
-%% @doc Returns the rows of `barrel_p2p losses' about the map, with the ids of each lost state.
+%% @doc Returns the losses of the map, with the ids of each lost state. The previous release has no public
+%% function for them.
 -spec losses() -> [{shop_lists:name(), ListedAtMs :: integer(), [shop:id()]}].
 losses() ->
-    {ok, Rows} = command("losses", []),
-    [parse_loss(Row) || #{entities := <<"map_entities">>} = Row <- Rows].
+    [
+        {List, Seconds * 1000, list_ids(Lost)}
+     || #{entities := map_entities, key := List, at := Seconds, lost := Lost} <- barrel_p2p_entity_losses:list()
+    ].
 
-parse_loss(#{key := KeyText, time := Time, state := State}) ->
-    [Key] = parse_numbers(KeyText),
-    Ms = calendar:rfc3339_to_system_time(binary_to_list(Time), [{unit, millisecond}]),
-    {{map_entities, Key}, Ms, parse_numbers(State) -- [Key]}.
-
-parse_numbers(Text) ->
-    [binary_to_integer(Word) || Word <- re:split(Text, "[^0-9]+"), Word =/= <<>>].
+list_ids({state, {_List, Ids, _Padding}}) -> Ids;
+list_ids(_DeletedOrUnknown) -> [].
 
 %% @doc Returns the number of Raft's snapshots on the disk of this node.
 -spec count_snapshots() -> non_neg_integer().

@@ -4,7 +4,7 @@
 %%% @doc Connects entities with `store => {map, Map}' to the processes of their map.
 %%%
 %%% A partition that moved here before the first sync would not serve until its end. So the ring starts
-%%% only after that sync, when the map is granted to this name and has a history.
+%%% only after that sync, when the map is granted to this name.
 -module(barrel_p2p_entity_map_adapter).
 -behaviour(barrel_p2p_entity_adapter).
 
@@ -29,20 +29,35 @@ traits(Store) ->
     #{id => Store, label => Store, on_disk => noted}.
 
 -spec stored_keys(store(), timeout()) -> {ok, [barrel_p2p_entity:key()]} | {error, term()}.
-stored_keys({map, Map}, Timeout) ->
-    barrel_p2p_entity_map_index:fetch_keys(Map, Timeout).
+stored_keys({map, Map} = Store, Timeout) ->
+    case barrel_p2p_map:await(Map, Timeout) of
+        ok ->
+            ok = barrel_p2p_map_goal:fetch_from_all(barrel_p2p_map_sup:id(Map)),
+            list_keys([Spec || #{store := Same} = Spec <- barrel_p2p_entity_stats:specs(), Same =:= Store]);
+        {error, _} = Error ->
+            Error
+    end.
+
+list_keys([#{store := {map, Map}} = Spec]) ->
+    Keys = [Key || Key <- barrel_p2p_entity_map_index:list_keys(Spec), has_state(Key, Spec)],
+    case {barrel_p2p_map:await(Map, 0), barrel_p2p_map_sup:count_hidden(Map)} of
+        {ok, 0} -> {ok, Keys};
+        {ok, _} -> {error, {limit, max_remote_atoms}};
+        {{error, _} = Error, _} -> Error
+    end;
+list_keys([]) ->
+    {error, not_running}.
+
+has_state(Key, Spec) ->
+    case barrel_p2p_entity_map_entries:read(Spec, Key) of
+        {ok, #{live := Live, initial := Initial}} -> [State || #{content := {state, _}} = State <- Live ++ Initial] =/= [];
+        {incomplete, _Versions} -> true
+    end.
 
 -spec open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) ->
     barrel_p2p_entity_adapter:backend().
-open(Name, #{store := {map, Map}} = Shared) ->
-    Items = #{
-        claim => waiting,
-        is_granted => false,
-        histories => [],
-        standing => barrel_p2p_entity_map_standing:initial(),
-        serves => none,
-        served => barrel_p2p_entity_map_stamp:read(Map)
-    },
+open(Name, Shared) ->
+    Items = #{claim => waiting, standing => barrel_p2p_entity_map_standing:initial(), synced_keys => []},
     maps:foreach(fun(Item, Value) -> barrel_p2p_entity_spec:publish(Item, Value, Shared) end, Items),
     {barrel_p2p_entity_map_store, Shared#{name => Name}}.
 
@@ -55,7 +70,7 @@ start(#{name := Name, store := {map, Map} = Store} = Spec) ->
     end.
 
 start_helpers(Map, Spec) ->
-    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_history, Spec),
+    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_ledger, Spec),
     case barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_index, Spec) of
         ok ->
             ok = barrel_p2p_entity_map_index:prepare(Spec),
@@ -69,24 +84,16 @@ handle_host_message({barrel_p2p_entity_map_index, prepared}, Spec) ->
     ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_claim, Spec),
     ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_sweeper, Spec),
     [];
-handle_host_message({barrel_p2p_entity_map_claim, granted}, Spec) ->
-    ok = barrel_p2p_entity_spec:publish(is_granted, true, Spec),
-    ok = barrel_p2p_entity_map_history:begin_serving(Spec),
-    [];
-handle_host_message({barrel_p2p_entity_map_claim, revoked}, Spec) ->
-    ok = barrel_p2p_entity_spec:publish(is_granted, false, Spec),
+handle_host_message({barrel_p2p_entity_map_claim, granted}, _Spec) ->
+    [note_store, start_ring];
+handle_host_message({barrel_p2p_entity_map_claim, revoked}, _Spec) ->
     [stop_ring];
-handle_host_message({barrel_p2p_entity_map_history, serving}, Spec) ->
-    case barrel_p2p_entity_spec:fetch(is_granted, Spec) of
-        true -> [note_store, start_ring];
-        false -> []
-    end;
 handle_host_message(_Message, _Spec) ->
     [].
 
 -spec stop(spec()) -> ok.
-stop(Spec) ->
-    barrel_p2p_entity_map_history:write_stamp(Spec).
+stop(_Spec) ->
+    ok.
 
 %% A handover includes the map writes of a predecessor that lives. Otherwise any replica may have the
 %% only copy.
@@ -117,13 +124,18 @@ handle_rival(Spec) ->
     ok = barrel_p2p_entity_map_index:prepare(Spec),
     ignore.
 
--spec is_outage(term()) -> false.
-is_outage(_Cause) ->
-    false.
+-spec is_outage(term()) -> boolean().
+is_outage(Cause) ->
+    Cause =:= incomplete.
 
 -spec find_remedy(term()) -> {ok, binary()} | error.
 find_remedy({save_failed, too_large}) ->
     {ok, <<"a map holds 61 KiB for a key; save less with dump/1, or use a database">>};
+find_remedy({load_failed, incomplete}) ->
+    {ok, <<
+        "a sync was interrupted before the state of the key had arrived; let this node reach most voters, "
+        "or run barrel_p2p forget for those that are gone for good"
+    >>};
 find_remedy(_Reason) ->
     error.
 

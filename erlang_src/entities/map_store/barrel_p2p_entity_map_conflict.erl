@@ -2,91 +2,117 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Resolves the conflict of a key: by the callback `merge', or else by keeping each loser as a
-%%% loss. Runs in the caller.
+%%% loss. Runs in the process of the key.
 %%%
 %%% The result is always a new version. Otherwise two nodes with different views could each remove
 %%% the winner of the other.
 -module(barrel_p2p_entity_map_conflict).
 
 %% API
--export([read_resolved/2, drop_other_histories/2]).
+-export([read_resolved/2]).
 
 -type key() :: barrel_p2p_entity:key().
 
-%% @doc Reads the versions of a key, and resolves a conflict. Runs in the process of the key.
+%% @doc Returns the versions of a key, with the one that continues first.
 -spec read_resolved(barrel_p2p_entity_spec:shared(), key()) ->
-    {ok, barrel_p2p_entity_map_entries:versions()} | {error, term()}.
+    {ok, barrel_p2p_entity_map_lineage:versions()} | {error, term()}.
 read_resolved(#{name := Name} = Shared, Key) ->
     case barrel_p2p_entity_map_entries:read(Shared, Key) of
-        {ok, #{live := [_, _ | _]}} -> sync_and_resolve(barrel_p2p_entity_spec:find(Name), Key);
-        {error, conflict} -> sync_and_resolve(barrel_p2p_entity_spec:find(Name), Key);
-        Result -> Result
+        {ok, #{live := Live} = Versions} when length(Live) < 2 -> {ok, maybe_adopt(Versions, Key, Shared)};
+        _ConflictOrIncomplete -> sync_and_resolve(barrel_p2p_entity_spec:find(Name), Key)
     end.
 
-%% @doc After the end of a history, makes losses of the versions that its fate has hidden. Any node may
-%% do that.
--spec drop_other_histories(barrel_p2p_entity_spec:spec(), key()) -> ok | {error, term()}.
-drop_other_histories(Spec, Key) ->
-    case {has_merge(Spec), barrel_p2p_entity_map_entries:read(Spec, Key)} of
-        {false, {ok, #{live := [Winner | Losers]}}} ->
-            Hidden = [Loser || Loser <- Losers, history(Loser) =/= history(Winner)],
-            case barrel_p2p_entity_map_losses:keep(Spec, Key, Hidden) of
-                ok -> barrel_p2p_entity_map_entries:remove(Spec, Key, Hidden);
-                {error, _} = Error -> Error
+%% A quorum writes a version of a minority again, because only then may the sweeper remove the older
+%% ones. If that fails, the sweeper asks again.
+maybe_adopt(#{live := [#{fence := Fence, content := Content} = Version]} = Versions, Key, Spec) ->
+    IsOfQuorum = barrel_p2p_entity_map_rank:is_quorum(barrel_p2p_entity_map_rank:standing(Fence)),
+    case not IsOfQuorum andalso barrel_p2p_entity_map_standing:side(Spec) of
+        quorum ->
+            case barrel_p2p_entity_map_entries:write(Spec, Key, {copy, Content}, [Version], Versions) of
+                {ok, Copy} -> Versions#{live := [Copy]};
+                {error, _} -> Versions
             end;
         _ ->
-            ok
-    end.
-
-history({Fence, _Content}) ->
-    barrel_p2p_entity_map_rules:of_fence(Fence).
+            Versions
+    end;
+maybe_adopt(Versions, _Key, _Spec) ->
+    Versions.
 
 %%%===================================================================
 %%% Resolving
 %%%===================================================================
 
-%% The removal of one version, or a later write of the other side, may still be on its way.
+%% A receipt, a removal or a later write of the other side may still be on its way. If the sync takes too
+%% long for a request, the best version serves it, and the sweeper resolves the conflict after the sync.
 sync_and_resolve(Spec, Key) ->
-    ok = barrel_p2p_entity_map_index:await_sync(Spec, step_ms(Spec)),
-    _ = barrel_p2p_entity_map_standing:check(Spec),
+    Sync = barrel_p2p_entity_map_index:await_sync(Spec, step_ms(Spec)),
+    MayResolve = Sync =:= ok orelse lists:member(Key, barrel_p2p_entity_spec:fetch(synced_keys, Spec)),
     case barrel_p2p_entity_map_entries:read(Spec, Key) of
-        {ok, #{live := [_, _ | _] = Live} = Versions} -> resolve(merge(Live, Key, Spec), Versions, Key, Spec);
-        Result -> Result
+        {incomplete, _Versions} ->
+            {error, incomplete};
+        {ok, #{live := Live} = Versions} when length(Live) < 2 ->
+            {ok, Versions};
+        {ok, #{live := Live} = Versions} ->
+            case rank_rivals(Live, Key, Spec) of
+                {ok, Rivals} when MayResolve -> resolve(Rivals, Versions, Key, Spec);
+                {ok, Rivals} -> {ok, Versions#{live := Rivals}};
+                {error, _} = Error -> Error
+            end
     end.
 
 %% The sync, `merge' and `init' share the time of a start.
 step_ms(#{start_timeout := Ms}) ->
     Ms div 3.
 
-resolve({ok, Merged}, #{live := Live} = Versions, Key, Spec) ->
-    Deletions = [Version || {_, {deleted, _}} = Version <- Live],
-    case continue_with({state, Merged}, Deletions, Versions, Key, Spec) of
-        {error, too_large} = Error -> resolve(Error, Versions, Key, Spec);
+%% Returns the winner first.
+rank_rivals(Live, Key, #{store := {map, Map}} = Spec) ->
+    Rivals = barrel_p2p_entity_map_lineage:drop_overtaken_copies(Live, barrel_p2p_entity_map_standing:side(Spec)),
+    ByMapKey = maps:from_list([{barrel_p2p_entity_map_entries:map_key(Key, Rival), Rival} || Rival <- Rivals]),
+    case barrel_p2p_map_versions:newest_first(Map, maps:keys(ByMapKey)) of
+        {ok, MapKeys} ->
+            Winner = choose_winner([map_get(MapKey, ByMapKey) || MapKey <- MapKeys], Map),
+            {ok, [Winner | Rivals -- [Winner]]};
+        {error, _} = Error ->
+            Error
+    end.
+
+choose_winner(NewestFirst, Map) ->
+    Ranked = [{barrel_p2p_entity_map_lineage:ranking_fence(Rival), Rival} || Rival <- NewestFirst],
+    FindFate = fun(Fence) -> barrel_p2p_entity_map_provisional:find_fate(Map, Fence) end,
+    Chosen = barrel_p2p_entity_map_rank:choose([Fence || {Fence, _} <- Ranked], FindFate),
+    {Chosen, Winner} = lists:keyfind(Chosen, 1, Ranked),
+    Winner.
+
+resolve([#{content := Content} = Winner | _] = Rivals, Versions, Key, Spec) ->
+    OldestMs = barrel_p2p_entity_map_expiry:oldest_ms(),
+    {Mergeable, Others} = barrel_p2p_entity_map_lineage:sort_out_losers(Rivals, Versions, OldestMs),
+    case continue_merged(merge(Winner, Mergeable, Key, Spec), Others, Winner, Versions, Key, Spec) of
+        unmerged -> continue_with({copy, Content}, Mergeable ++ Others, Winner, Versions, Key, Spec);
+        Result -> Result
+    end.
+
+continue_merged({ok, Merged}, Lost, Winner, Versions, Key, Spec) ->
+    case continue_with({update, {state, Merged}}, Lost, Winner, Versions, Key, Spec) of
+        {error, too_large} = Error -> continue_merged(Error, Lost, Winner, Versions, Key, Spec);
         Result -> Result
     end;
-resolve({error, Reason}, Versions, Key, #{name := Name} = Spec) ->
-    barrel_p2p_log:report(warning, "merge/3 of an entity has failed, so only one state continues", #{
-        entities => Name,
-        key => barrel_p2p_entity_stats:to_text(Key),
-        reason => barrel_p2p_entity_stats:to_text(Reason),
-        remedy => <<"correct merge/3; barrel_p2p losses shows the other state">>
-    }),
-    resolve(unmerged, Versions, Key, Spec);
-resolve(unmerged, #{live := [{_, {deleted, _} = Marker} | Losers]} = Versions, Key, Spec) ->
-    continue_with(Marker, [Version || {_, {state, _}} = Version <- Losers], Versions, Key, Spec);
-resolve(unmerged, #{live := [{_, State} | Losers]} = Versions, Key, Spec) ->
-    continue_with(State, Losers, Versions, Key, Spec).
+continue_merged({error, Reason}, _Lost, _Winner, _Versions, Key, Spec) ->
+    ok = report_failure(Reason, Key, Spec),
+    unmerged;
+continue_merged(unmerged, _Lost, _Winner, _Versions, _Key, _Spec) ->
+    unmerged.
 
-continue_with(Content, Lost, Versions, Key, Spec) ->
+continue_with(Change, Lost, Winner, #{live := Live} = Versions, Key, Spec) ->
+    Read = [Winner | Live -- [Winner]],
     Result =
         case barrel_p2p_entity_map_losses:keep(Spec, Key, Lost) of
-            ok -> barrel_p2p_entity_map_entries:replace(all, Spec, Key, Content, Versions);
+            ok -> barrel_p2p_entity_map_entries:write(Spec, Key, Change, Read, Versions);
             {error, _} = NotKept -> NotKept
         end,
     case Result of
-        {ok, Fence} -> {ok, #{live => [{Fence, Content}], outdated => []}};
+        {ok, Version} -> {ok, Versions#{live := [Version]}};
         %% the partition is about to stop and can save nothing, so its rival resolves the conflict
-        {error, superseded} -> {ok, Versions};
+        {error, superseded} -> {ok, Versions#{live := Read}};
         {error, _} = Error -> Error
     end.
 
@@ -94,18 +120,22 @@ continue_with(Content, Lost, Versions, Key, Spec) ->
 %%% The callback
 %%%===================================================================
 
-has_merge(#{module := Module}) ->
-    barrel_p2p_callback:exists(Module, merge, 3).
-
-merge([{_, {state, First}} | Losers], Key, #{module := Module} = Spec) ->
-    Others = [Saved || {_, {state, Saved}} <- Losers],
-    Add = fun(Other, Merged) -> Module:merge(Key, Merged, Other) end,
-    case has_merge(Spec) of
-        true -> run_within(step_ms(Spec), fun() -> lists:foldl(Add, First, Others) end);
+merge(_Winner, [], _Key, _Spec) ->
+    unmerged;
+merge(#{content := {state, First}}, Losers, Key, #{module := Module} = Spec) ->
+    Add = fun(#{content := {state, Other}}, Merged) -> Module:merge(Key, Merged, Other) end,
+    case barrel_p2p_callback:exists(Module, merge, 3) of
+        true -> run_within(step_ms(Spec), fun() -> lists:foldl(Add, First, Losers) end);
         false -> unmerged
-    end;
-merge([{_, {deleted, _}} | _], _Key, _Spec) ->
-    unmerged.
+    end.
+
+report_failure(Reason, Key, #{name := Name}) ->
+    barrel_p2p_log:report(warning, "merge/3 of an entity has failed, so only one state continues", #{
+        entities => Name,
+        key => barrel_p2p_entity_stats:to_text(Key),
+        reason => barrel_p2p_entity_stats:to_text(Reason),
+        remedy => <<"correct merge/3; barrel_p2p losses shows the other state">>
+    }).
 
 %% The timer also ends a callback whose entity was killed.
 run_within(Ms, Merge) ->

@@ -1,32 +1,20 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Reads and replaces the versions of one key in the map. Runs in the caller.
+%%% @doc Reads and writes the entries of one key in the map. Runs in the caller.
 %%%
-%%% A map cannot compare and write in one step. So each writer has an entry with its own fence, and
-%%% removes only the exact values that it has read. A write that it has not read stays beside its own.
-%%%
-%%% <pre>
-%%%   write the receipt --> write the version --> remove what was read --> remove the receipt
-%%% </pre>
-%%%
-%%% The receipt covers a kill between these steps. Later saves only overwrite the version.
-%%% docs/reference/wire.md has the keys.
+%%% A map cannot compare and write in one step. So each writer has an entry with its own fence, and a
+%%% write that it has not read stays beside its own. The first write adds a receipt and a version, and
+%%% later ones overwrite that version. docs/reference/wire.md has the stored form.
 -module(barrel_p2p_entity_map_entries).
 
 %% API
--export([read/2, count_live/3, replace/5, write_initial/3, remove/3, write_options/1]).
-
--export_type([version/0, content/0, versions/0]).
+-export([read/2, write/5, write_initial/4, remove/2, remove_receipt/3, map_key/2, write_options/1]).
 
 -type spec() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
--type fence() :: barrel_p2p_entity_map_rules:fence().
--type content() :: {state, Saved :: term()} | {deleted, WallMs :: integer()}.
--type version() :: {fence(), content()}.
-%% The first `live' version is the winner, and any others conflict with it. The `outdated' ones were
-%% read by a later writer, or made by `init' alone.
--type versions() :: #{live := [version()], outdated := [version()]}.
+-type version() :: barrel_p2p_entity_map_lineage:version().
+-type versions() :: barrel_p2p_entity_map_lineage:versions().
 
 %% Long enough to notice that the only other replica has died.
 -define(WRITE_MS, 30000).
@@ -35,165 +23,168 @@
 %%% Reading
 %%%===================================================================
 
-%% @doc Returns the versions that an entity may read and replace. `conflict': one was just removed.
--spec read(spec(), key()) -> {ok, versions()} | {error, term()}.
+%% @doc Returns the versions of a key. `incomplete': this replica has lost the last state of the key, and
+%% has no deletion of it.
+-spec read(spec(), key()) -> {ok | incomplete, versions()}.
 read(#{store := {map, Map}} = Spec, Key) ->
-    {Outdated, Live} = split_versions(Map, Key, barrel_p2p_entity_map_history:select(Key, Spec)),
-    case [Error || {_, {error, _} = Error} <- Live ++ Outdated] of
-        [] -> put_winner_first(Map, Key, #{live => Live, outdated => Outdated});
-        [Error | _] -> Error
+    {Status, Rows} = barrel_p2p_entity_map_index:lookup(Spec, Key),
+    Versions = [read_version(Map, Key, Row) || Row <- Rows],
+    case lists:member(removed, Versions) of
+        %% its successor may have arrived after the lookup too
+        true -> read(Spec, Key);
+        false -> {Status, barrel_p2p_entity_map_lineage:classify(Versions)}
     end.
 
-%% @doc Returns how many of these fences have a live version.
--spec count_live(spec(), key(), [fence()]) -> non_neg_integer().
-count_live(#{store := {map, Map}}, Key, Fences) ->
-    {_Outdated, Live} = split_versions(Map, Key, Fences),
-    length([Version || {_, {Kind, _}} = Version <- Live, Kind =/= error]).
-
-%% The receipts are read first, because each is removed after the versions that it names.
-split_versions(Map, Key, Fences) ->
-    Read = read_receipts(Map, Key, Fences),
-    All = [{Fence, read_content(Map, Key, Fence)} || Fence <- Fences],
-    lists:partition(fun(Version) -> is_outdated(Version, Read, Fences) end, All).
-
-read_receipts(_Map, _Key, [_Only]) ->
-    [];
-read_receipts(Map, Key, Fences) ->
-    Receipts = [barrel_p2p_map:get(Map, receipt_key(Key, Fence)) || Fence <- Fences],
-    lists:append([Read || {ok, {_WallMs, Read}} <- Receipts, is_list(Read)]).
-
-read_content(Map, Key, Fence) ->
-    case barrel_p2p_map:get(Map, {Key, Fence}) of
-        {ok, Saved} -> {state, Saved};
-        not_found -> read_marker(barrel_p2p_map:get(Map, {<<"deleted">>, Key, Fence}));
-        {error, _} = Error -> Error
+read_version(Map, Key, {Fence, Kind}) ->
+    case barrel_p2p_map:get(Map, map_key(Key, Fence, Kind)) of
+        {ok, Value} ->
+            Version = #{fence => Fence, content => {Kind, Value}},
+            Version#{receipt => decode_receipt(barrel_p2p_map:get(Map, receipt_key(Key, Fence)), Version)};
+        _ ->
+            removed
     end.
-
-read_marker({ok, WallMs}) -> {deleted, WallMs};
-read_marker(_Removed) -> {error, conflict}.
-
-is_outdated({Initial, _}, _Read, _Fences) when Initial =< 0 ->
-    true;
-%% An older release creates a deleted key again without seeing its marker.
-is_outdated({Fence, {deleted, _}} = Version, Read, Fences) ->
-    Later = [barrel_p2p_entity_map_rank:standing(Other) || Other <- Fences, Other > Fence],
-    lists:member(unrecorded, Later) orelse lists:member(digest(Version), Read);
-is_outdated(Version, Read, _Fences) ->
-    Read =/= [] andalso lists:member(digest(Version), Read).
-
-%% The fates of the histories decide first.
-put_winner_first(Map, Key, #{live := [{First, _}, _ | _] = Live} = Versions) ->
-    History = barrel_p2p_entity_map_rules:of_fence(First),
-    Rivals = [
-        {map_key(Key, Version), Fence}
-     || {Fence, _} = Version <- Live, barrel_p2p_entity_map_rules:of_fence(Fence) =:= History
-    ],
-    case barrel_p2p_map_versions:newest_first(Map, proplists:get_keys(Rivals)) of
-        {ok, MapKeys} ->
-            Chosen = barrel_p2p_entity_map_rank:choose([proplists:get_value(Own, Rivals) || Own <- MapKeys]),
-            {value, Winner, Losers} = lists:keytake(Chosen, 1, Live),
-            {ok, Versions#{live := [Winner | Losers]}};
-        {error, _} = Error ->
-            Error
-    end;
-put_winner_first(_Map, _Key, Versions) ->
-    {ok, Versions}.
 
 %%%===================================================================
 %%% Writing
 %%%===================================================================
 
-%% @doc Writes a version in place of the winner, or of all live versions. Runs below a partition.
--spec replace(winner | all, spec(), key(), content(), versions()) -> {ok, fence()} | {error, term()}.
-replace(Scope, Spec, Key, Content, #{live := Live, outdated := Outdated}) ->
-    Replaced =
-        case Scope of
-            winner -> lists:sublist(Live, 1) ++ Outdated;
-            all -> Live ++ Outdated
-        end,
+%% @doc Adds a version that replaces those in `Read', and waits for its copy. Runs below a partition.
+-spec write(spec(), key(), {barrel_p2p_entity_map_lineage:kind(), barrel_p2p_entity_map_lineage:content()},
+    Read :: [version()], versions()) -> {ok, version()} | {error, term()}.
+write(Spec, Key, Change, Read, Versions) ->
     case barrel_p2p_child_context:find() of
-        {ok, #{fence := Tenure}} ->
-            Fence = choose_fence(Spec, Key, Tenure, Content, Live ++ Outdated),
-            write(Spec, Key, {Fence, Content}, lists:keydelete(Fence, 1, Replaced));
-        error ->
-            {error, superseded}
+        {ok, #{fence := Tenure}} -> write(Spec, Key, Change, Read, Versions, Tenure);
+        error -> {error, superseded}
     end.
 
-%% A stored fence can be above that of the tenure: after a netsplit, or with a clock that was ahead.
-choose_fence(Spec, Key, Tenure, Content, Stored) ->
-    {Standing, Since} = barrel_p2p_entity_spec:fetch(standing, Spec),
-    Least = barrel_p2p_entity_map_rules:to_fence(barrel_p2p_entity_map_history:own(Spec), max(Tenure, Since)),
-    [Floor | _] = barrel_p2p_entity_map_history:sort([Least | [Fence || {Fence, _} <- Stored]], Spec),
+write(Spec, Key, {Kind, Given}, Read, #{live := Live, outdated := Outdated} = Versions, Tenure) ->
+    {Content, Receipt, Unread} = barrel_p2p_entity_map_lineage:plan_write(Given, Kind, Read, Versions),
+    {Own, Since} = barrel_p2p_entity_map_standing:current(Spec),
+    Standing = limit_standing(Own, Read, Unread, Spec),
+    %% a stored fence can be above that of the tenure: after a netsplit, or with a clock that was ahead
+    Floor = lists:max([Tenure, Since | [Fence || #{fence := Fence} <- Read ++ Live ++ Outdated]]),
     MayOverwrite =
-        lists:member(barrel_p2p_entity_map_rank:standing(Floor), [Standing, unrecorded]) andalso
-            barrel_p2p_entity_map_index:is_own(Spec, Key, Floor),
-    case {Content, Stored} of
-        {{state, _}, [{Floor, {state, _}}]} when MayOverwrite ->
-            Floor;
-        _ ->
-            Random = erlang:phash2({node(), make_ref()}),
-            barrel_p2p_entity_map_rank:next_fence(Floor, Standing, Random)
+        is_next_state({Kind, Content}, Read, Outdated) andalso is_own_top(Read, Floor, Standing, Spec, Key),
+    Result =
+        case MayOverwrite of
+            true ->
+                overwrite(Spec, Key, hd(Read), Content, Outdated);
+            false ->
+                Fence = barrel_p2p_entity_map_rank:next_fence(Floor, Standing, erlang:phash2({node(), make_ref()})),
+                add(Spec, Key, #{fence => Fence, content => Content, receipt => Receipt})
+        end,
+    correct_standing(Result, Standing, Spec, Key, Kind).
+
+%% A write must not gain a better rank than an unread version only by its new fence.
+limit_standing(Standing, _Read, [], _Spec) ->
+    Standing;
+limit_standing(Standing, Read, Unread, #{store := {map, Map}}) ->
+    Own = lists:map(fun barrel_p2p_entity_map_lineage:ranking_fence/1, Read),
+    Others = lists:map(fun barrel_p2p_entity_map_lineage:ranking_fence/1, Unread),
+    FindFate = fun(Fence) -> barrel_p2p_entity_map_provisional:find_fate(Map, Fence) end,
+    case lists:member(barrel_p2p_entity_map_rank:choose(Own ++ Others, FindFate), Own) of
+        true -> Standing;
+        false -> barrel_p2p_entity_map_standing:lower(Standing, minority)
     end.
 
-%% The replaced versions go only when the new one has its copy. The next write repeats a failed removal.
-write(#{store := {map, Map}} = Spec, Key, {Fence, {Kind, Value}} = Version, Replaced) ->
+%% The receipt of the old state must also serve for the new one.
+is_next_state({update, {state, _}}, [#{content := {state, _}} = Old], Outdated) ->
+    barrel_p2p_entity_map_lineage:names_all(Old, Outdated);
+is_next_state(_Change, _Read, _Outdated) ->
+    false.
+
+is_own_top([#{fence := Fence}], Floor, Standing, Spec, Key) ->
+    Fence =:= Floor andalso barrel_p2p_entity_map_rank:standing(Fence) =:= Standing andalso
+        barrel_p2p_entity_map_index:is_own(Spec, Key, Fence).
+
+%% A receipt that still matters is written again. A replica that has missed the first one then gets it
+%% with the state.
+overwrite(#{store := {map, Map}}, Key, #{fence := Fence, receipt := Receipt} = Old, Content, Outdated) ->
+    ReceiptKey = receipt_key(Key, Fence),
+    case Outdated =/= [] andalso barrel_p2p_map:get(Map, ReceiptKey) of
+        {ok, Stored} -> ok = barrel_p2p_map_versions:send_put(Map, ReceiptKey, Stored);
+        _ -> ok
+    end,
+    put_version(Map, Key, Old#{content := Content, receipt := without_origin(Receipt)}).
+
+without_origin(none) -> none;
+without_origin(Receipt) -> Receipt#{origin := none}.
+
+add(#{store := {map, Map}} = Spec, Key, #{fence := Fence, receipt := #{replaces := []}} = Version) ->
     ok = barrel_p2p_entity_map_index:set_own(Spec, Key, Fence),
-    ok = write_receipt(Map, Key, Fence, [digest(Old) || {Lower, _} = Old <- Replaced, Lower > 0]),
-    case barrel_p2p_map:put(Map, map_key(Key, Version), Value, write_options(Map)) of
-        ok when Replaced =:= [] ->
-            {ok, Fence};
-        ok ->
-            Removal = remove_each(Map, Key, lists:sort(Replaced), removal_options(Kind, Map)),
-            finish_write(Removal, Map, Key, Version);
+    put_version(Map, Key, Version#{receipt := none});
+add(#{store := {map, Map}} = Spec, Key, #{fence := Fence} = Version) ->
+    ok = barrel_p2p_entity_map_index:set_own(Spec, Key, Fence),
+    ok = barrel_p2p_map_versions:send_put(Map, receipt_key(Key, Fence), encode_receipt(Version)),
+    case put_version(Map, Key, Version) of
+        {ok, _} ->
+            ensure_receipt(Spec, Key, Version);
         {error, NoRoom} when NoRoom =:= full; NoRoom =:= too_large ->
-            ok = remove_receipt(Map, Key, Fence),
+            ok = remove_receipt(Spec, Key, Version),
             {error, NoRoom};
         {error, _} = Error ->
             Error
     end.
 
-%% For an older release, a key is deleted only when its state is removed.
-removal_options(deleted, Map) -> write_options(Map);
-removal_options(state, _Map) -> #{}.
-
-finish_write(ok, Map, Key, {Fence, _Content}) ->
-    ok = remove_receipt(Map, Key, Fence),
-    {ok, Fence};
-finish_write({error, _}, _Map, _Key, {Fence, {state, _}}) ->
-    {ok, Fence};
-finish_write({error, _} = Error, _Map, _Key, _Marker) ->
-    Error.
-
-write_receipt(_Map, _Key, _Fence, []) ->
-    ok;
-write_receipt(Map, Key, Fence, Digests) ->
-    barrel_p2p_map_versions:send_put(Map, receipt_key(Key, Fence), {os:system_time(millisecond), Digests}).
-
-remove_receipt(Map, Key, Fence) ->
-    case barrel_p2p_map:get(Map, receipt_key(Key, Fence)) of
-        {ok, _} -> barrel_p2p_map_versions:send_remove(Map, receipt_key(Key, Fence));
-        _ -> ok
-    end.
-
-%% @doc Writes a state that only `init' has made. It is below all others, so a read on one side of a
-%% netsplit does not hide the updates of the other.
--spec write_initial(spec(), key(), Saved :: term()) -> ok | {error, term()}.
-write_initial(#{store := {map, Map}} = Spec, Key, Saved) ->
-    Fence = barrel_p2p_entity_map_rules:initial_fence(barrel_p2p_entity_map_history:own(Spec)),
-    barrel_p2p_map:put(Map, {Key, Fence}, Saved, write_options(Map)).
-
-%% @doc Removes versions in this order, and writes none.
--spec remove(spec(), key(), [version()]) -> ok | {error, term()}.
-remove(#{store := {map, Map}}, Key, Versions) ->
-    remove_each(Map, Key, Versions, write_options(Map)).
-
-remove_each(_Map, _Key, [], _Options) ->
-    ok;
-remove_each(Map, Key, [{_Fence, {_Kind, Value}} = Version | Later], Options) ->
-    case barrel_p2p_map_versions:remove_exact(Map, map_key(Key, Version), Value, Options) of
-        ok -> remove_each(Map, Key, Later, Options);
+put_version(Map, Key, #{content := {_Kind, Value}} = Version) ->
+    case barrel_p2p_map:put(Map, map_key(Key, Version), Value, write_options(Map)) of
+        ok -> {ok, Version};
         {error, _} = Error -> Error
     end.
+
+%% The map may have refused only the receipt. The version would then conflict with all that it replaces.
+ensure_receipt(#{store := {map, Map}} = Spec, Key, #{fence := Fence} = Version) ->
+    ReceiptKey = receipt_key(Key, Fence),
+    IsLacked = barrel_p2p_map:get(Map, ReceiptKey) =:= not_found andalso is_in_conflict(Spec, Key),
+    case IsLacked andalso barrel_p2p_map:put(Map, ReceiptKey, encode_receipt(Version), write_options(Map)) of
+        {error, NoRoom} when NoRoom =:= full; NoRoom =:= too_large ->
+            _ = remove(Spec, [{Key, Version}]),
+            {error, NoRoom};
+        {error, _} = Error ->
+            Error;
+        _Written ->
+            {ok, Version}
+    end.
+
+is_in_conflict(Spec, Key) ->
+    {_Status, #{live := Live}} = read(Spec, Key),
+    length(Live) > 1.
+
+%% A node notices a cut only while it waits for the copy. Its write must not rank as that of a majority.
+correct_standing({ok, #{content := Content} = Version}, Written, Spec, Key, Kind) ->
+    {Standing, _Since} = barrel_p2p_entity_map_standing:current(Spec),
+    case barrel_p2p_entity_map_standing:lower(Standing, Written) of
+        Written ->
+            {ok, Version};
+        _Lower ->
+            {_Status, Versions} = read(Spec, Key),
+            write(Spec, Key, {Kind, Content}, [Version], Versions)
+    end;
+correct_standing({error, _} = Error, _Written, _Spec, _Key, _Kind) ->
+    Error.
+
+%% @doc Writes a state that only `init' has made, in place of an earlier such one. It is below all others, so
+%% a read on one side of a netsplit does not hide the updates of the other.
+-spec write_initial(spec(), key(), Saved :: term(), version() | undefined) -> {ok, version()} | {error, term()}.
+write_initial(#{store := {map, Map}} = Spec, Key, Saved, Earlier) ->
+    Fence = choose_initial_fence(Earlier, barrel_p2p_entity_map_standing:current(Spec)),
+    put_version(Map, Key, #{fence => Fence, content => {state, Saved}, receipt => none}).
+
+%% A node that was always alone also hides no such state of a cluster, or of an older node.
+choose_initial_fence(#{fence := Fence}, _Standing) -> Fence;
+choose_initial_fence(undefined, {alone, _Since}) -> -os:system_time(second);
+choose_initial_fence(undefined, _Standing) -> 0.
+
+%% @doc Removes versions in this order. A later state under one of their fences survives.
+-spec remove(spec(), [{key(), version()}]) -> ok | {error, term()}.
+remove(#{store := {map, Map}}, Versions) ->
+    Entries = [{map_key(Key, Version), Value} || {Key, #{content := {_Kind, Value}} = Version} <- Versions],
+    barrel_p2p_map_versions:remove_exact(Map, Entries, write_options(Map)).
+
+%% @doc Removes the receipt of a version. Asynchronous.
+-spec remove_receipt(spec(), key(), version()) -> ok.
+remove_receipt(#{store := {map, Map}}, Key, #{fence := Fence}) ->
+    barrel_p2p_map_versions:send_remove(Map, receipt_key(Key, Fence)).
 
 %% @doc Returns the options of a write that waits for a second disk, if one can take it.
 -spec write_options(barrel_p2p_map:name()) -> barrel_p2p_map:write_options().
@@ -202,15 +193,45 @@ write_options(Map) ->
     #{copies => 2, timeout => ?WRITE_MS, failing_disks => ListFailing}.
 
 %%%===================================================================
-%%% Keys of the map
+%%% The stored form. Its tags are no atoms, which could exceed `max_remote_atoms' on another node.
 %%%===================================================================
 
-%% The tags are no atoms, which could exceed `max_remote_atoms' on another node.
-map_key(Key, {Fence, {state, _}}) -> {Key, Fence};
-map_key(Key, {Fence, {deleted, _}}) -> {<<"deleted">>, Key, Fence}.
+%% @doc Returns the key of a version in the map.
+-spec map_key(key(), version()) -> barrel_p2p_map:key().
+map_key(Key, #{fence := Fence, content := {Kind, _Value}}) ->
+    map_key(Key, Fence, Kind).
+
+map_key(Key, Fence, state) -> {Key, Fence};
+map_key(Key, Fence, deleted) -> {<<"deleted">>, Key, Fence}.
 
 receipt_key(Key, Fence) ->
     {<<"read">>, Key, Fence}.
 
-digest({Fence, {_Kind, Value}}) ->
-    {Fence, erlang:phash2(Value, 1 bsl 32)}.
+%% 0.5.0 looks only for digests in the list.
+encode_receipt(#{receipt := #{replaces := Replaces, life := Life, origin := Origin}} = Version) ->
+    {os:system_time(millisecond), Replaces ++ encode_life(Life) ++ encode_origin(Origin, Version)}.
+
+encode_life(0) -> [];
+encode_life(WallMs) -> [{<<"life">>, WallMs}].
+
+%% A copy ends with the first update, which overwrites only the version.
+encode_origin(none, _Version) -> [];
+encode_origin(Origin, Version) -> [{<<"origin">>, Origin, barrel_p2p_entity_map_lineage:digest(Version)}].
+
+decode_receipt({ok, {_WallMs, Items}}, Version) when length(Items) >= 0 ->
+    Empty = #{replaces => [], life => 0, origin => none},
+    lists:foldl(fun(Item, Receipt) -> decode_item(Item, Version, Receipt) end, Empty, Items);
+decode_receipt(_NotFound, _Version) ->
+    none.
+
+decode_item({Fence, _Hash} = Digest, _Version, #{replaces := Replaces} = Receipt) when is_integer(Fence) ->
+    Receipt#{replaces := [Digest | Replaces]};
+decode_item({<<"life">>, WallMs}, _Version, Receipt) when is_integer(WallMs) ->
+    Receipt#{life := WallMs};
+decode_item({<<"origin">>, {Fence, _} = Origin, Copy}, Version, Receipt) when is_integer(Fence) ->
+    case barrel_p2p_entity_map_lineage:digest(Version) of
+        Copy -> Receipt#{origin := Origin};
+        _Updated -> Receipt
+    end;
+decode_item(_Unknown, _Version, Receipt) ->
+    Receipt.

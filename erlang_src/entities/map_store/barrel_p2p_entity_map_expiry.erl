@@ -1,14 +1,14 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Limits the entries of a map that are no states: losses, markers, and the receipts that a kill
-%%% has left. Every node of the entities removes them. The functions run in the caller.
+%%% @doc Limits the entries of a map that are no states: losses, markers, and the receipts that the
+%%% sweeper has left. Every node of the entities removes them. The functions run in the caller.
 -module(barrel_p2p_entity_map_expiry).
 
 %% In the process of the index, which owns the table
 -export([new_table/0, note_put/3, note_removal/2]).
 %% API
--export([list/3, count/1, remove_expired/1]).
+-export([list/3, count/1, oldest_ms/0, has_deletions_since/2, remove_expired/1]).
 
 -type spec() :: barrel_p2p_entity_spec:shared().
 
@@ -57,6 +57,19 @@ list(Tag, SinceMs, Spec) ->
 count(Spec) ->
     barrel_p2p_ets:size(barrel_p2p_entity_spec:fetch(expiring, Spec)).
 
+%% @doc Returns the time before which entries expire.
+-spec oldest_ms() -> integer().
+oldest_ms() ->
+    os:system_time(millisecond) - ?WEEK_MS.
+
+%% @doc Whether no marker that was written since that time can have expired. The map must be synced.
+-spec has_deletions_since(WallMs :: integer(), spec()) -> boolean().
+has_deletions_since(WallMs, Spec) ->
+    Markers = select(<<"deleted">>, Spec),
+    IsFarFromLimits = skip_within(?MAX_ENTRIES div 2, ?MAX_BYTES div 2, Markers) =:= [],
+    HasOlder = lists:any(fun({_, Written, _}) -> Written =< WallMs end, Markers),
+    WallMs >= oldest_ms() andalso (IsFarFromLimits orelse HasOlder).
+
 %% @doc Removes what is older than a week, and the oldest entries beyond the limits.
 -spec remove_expired(barrel_p2p_entity_spec:spec()) -> ok.
 remove_expired(Spec) ->
@@ -64,7 +77,7 @@ remove_expired(Spec) ->
     lists:foreach(fun(Tag) -> remove_expired(Tag, Spec) end, Tags).
 
 remove_expired(Tag, #{store := {map, Map}} = Spec) ->
-    Oldest = os:system_time(millisecond) - ?WEEK_MS,
+    Oldest = oldest_ms(),
     NewestFirst = lists:reverse(lists:keysort(2, select(Tag, Spec))),
     {Recent, Old} = lists:splitwith(fun({_, WallMs, _}) -> WallMs >= Oldest end, NewestFirst),
     Surplus = skip_within(?MAX_ENTRIES, ?MAX_BYTES, Recent),
@@ -81,11 +94,19 @@ skip_within(Entries, Room, [{_, _, Bytes} | Rows]) when Entries > 0, Bytes =< Ro
 skip_within(_Entries, _Room, Rows) ->
     Rows.
 
-%% A marker or a receipt stays for as long as another version would count without it.
-is_needed({Tag, Key, _Fence}, Spec) when Tag =:= <<"deleted">>; Tag =:= <<"read">> ->
-    length([Fence || Fence <- barrel_p2p_entity_map_index:fences(Spec, Key), Fence > 0]) > 1;
+%% A marker stays while it hides a version or is in a conflict, and a receipt while an older version stays.
+is_needed({<<"deleted">>, Key, Fence}, Spec) ->
+    {_Status, #{live := Live, outdated := Outdated}} = barrel_p2p_entity_map_entries:read(Spec, Key),
+    length(Live) > 1 orelse has_lower(Fence, Live ++ Outdated);
+is_needed({<<"read">>, Key, Fence}, Spec) ->
+    {_Status, #{live := Live, outdated := Outdated}} = barrel_p2p_entity_map_entries:read(Spec, Key),
+    HasVersion = lists:any(fun(#{fence := Own}) -> Own =:= Fence end, Live ++ Outdated),
+    HasVersion andalso (length(Live) > 1 orelse has_lower(Fence, Outdated));
 is_needed(_MapKey, _Spec) ->
     false.
+
+has_lower(Fence, Versions) ->
+    lists:any(fun(#{fence := Other}) -> Other < Fence end, Versions).
 
 remove(Number, Map, MapKey) when Number rem ?BATCH =:= 0 -> barrel_p2p_map:remove(Map, MapKey);
 remove(_Number, Map, MapKey) -> barrel_p2p_map_versions:send_remove(Map, MapKey).

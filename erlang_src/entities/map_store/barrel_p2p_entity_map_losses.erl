@@ -6,26 +6,34 @@
 -module(barrel_p2p_entity_map_losses).
 
 %% API
--export([keep/3, list/2]).
+-export([keep/3, keep_missing/3, list/2]).
 
 %% An index that is stuck must not block `doctor'.
 -define(INDEX_MS, 5000).
 
 %% @doc Writes a loss for each version. The node that does so logs and counts it.
--spec keep(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), [barrel_p2p_entity_map_entries:version()]) ->
+-spec keep(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), [barrel_p2p_entity_map_lineage:version()]) ->
     ok | {error, term()}.
 keep(_Spec, _Key, []) ->
     ok;
-keep(#{store := {map, Map}} = Spec, Key, [{Fence, Content} | Others]) ->
+keep(Spec, Key, [#{fence := Fence, content := Content} | Others]) ->
+    case keep_once(Spec, Key, Fence, Content) of
+        ok -> keep(Spec, Key, Others);
+        {error, _} = Error -> Error
+    end.
+
+%% @doc Writes a loss for a state that no reachable replica has any more.
+-spec keep_missing(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), barrel_p2p_entity_map_rank:fence()) ->
+    ok | {error, term()}.
+keep_missing(Spec, Key, Fence) ->
+    keep_once(Spec, Key, Fence, missing).
+
+keep_once(#{store := {map, Map}} = Spec, Key, Fence, Content) ->
     MapKey = {<<"lost">>, Key, {Fence, erlang:phash2(Content)}},
     case barrel_p2p_map:get(Map, MapKey) =:= not_found andalso write(Map, MapKey, encode(Content)) of
-        false ->
-            keep(Spec, Key, Others);
-        ok ->
-            ok = barrel_p2p_entity_losses:report_stored(Spec, Key),
-            keep(Spec, Key, Others);
-        {error, _} = Error ->
-            Error
+        false -> ok;
+        ok -> barrel_p2p_entity_losses:report_stored(Spec, Key);
+        {error, _} = Error -> Error
     end.
 
 %% A loss is a few bytes larger than its version.
@@ -37,16 +45,17 @@ write(Map, MapKey, Encoded) ->
     end.
 
 encode({state, Saved}) -> [Saved];
-encode({deleted, _WallMs}) -> <<"deleted">>.
+encode({deleted, _WallMs}) -> <<"deleted">>;
+encode(missing) -> <<"missing">>.
 
 decode([Saved]) -> {state, Saved};
 decode(<<"deleted">>) -> deleted;
-decode(_TooLarge) -> unknown.
+decode(_TooLargeOrMissing) -> unknown.
 
 %% @doc Returns the losses in the map of these entities, including one that was just written.
 -spec list(barrel_p2p_entity_spec:spec(), SinceMs :: integer()) -> [barrel_p2p_entity_losses:loss()].
 list(#{name := Name, store := {map, Map}} = Spec, SinceMs) ->
-    ok = barrel_p2p_entity_map_index:await_events(Spec, ?INDEX_MS),
+    _ = barrel_p2p_entity_map_index:await_events(Spec, ?INDEX_MS),
     Entries = [
         {Key, barrel_p2p_map:get(Map, MapKey)}
      || {_, Key, _} = MapKey <- barrel_p2p_entity_map_expiry:list(<<"lost">>, SinceMs, Spec)

@@ -3,11 +3,12 @@
 %%%
 %%% @doc Decides which of the conflicting versions of a key continues. Pure.
 %%%
-%%% The fence of a version records whether its writer has reached a majority of the voters, exactly
-%%% half, or a minority. Older releases and provisional histories record nothing, and count as a majority.
+%%% The fence of a version records whether its writer has reached a majority of the voters, exactly half
+%%% or a minority, or has never met another node. Releases before 0.5.0 record nothing, and count as a majority.
 %%%
 %%% <ol>
-%%% <li>A minority loses to any other writer.</li>
+%%% <li>A writer that was always alone loses to any other. Of two such writers, the lower fence wins.</li>
+%%% <li>A minority loses to a half and to a majority.</li>
 %%% <li>Of two minorities, or of two halves, the later write wins.</li>
 %%% <li>Otherwise the higher fence wins, which is that of the successor. That includes a half beside a
 %%% majority, or the last write of one of two nodes would replace all later ones of the survivor.</li>
@@ -15,43 +16,68 @@
 -module(barrel_p2p_entity_map_rank).
 
 %% API
--export([next_fence/3, standing/1, choose/1]).
+-export([next_fence/3, standing/1, is_quorum/1, choose/2]).
 
--type fence() :: barrel_p2p_entity_map_rules:fence().
+-export_type([fence/0, standing/0]).
+
+%% The fence in an entry. That of a state which only `init' has made is not positive.
+-type fence() :: integer().
+-type standing() :: barrel_p2p_voters:standing() | alone.
 
 %% The low 16 bits of a fence are the counter of a clock, whose microseconds end below this.
 -define(FIRST_MARK, 64000).
 %% Two writers that choose the same millisecond must still get different fences.
 -define(SALTS, 512).
+%% These are the first salts of a minority, so 0.5.0 takes such a writer for one.
+-define(ALONE_SALTS, 2).
 
-%% @doc Returns a fence above `Floor' in the same history.
--spec next_fence(Floor :: fence(), barrel_p2p_voters:standing(), Random :: non_neg_integer()) -> fence().
+%% @doc Returns a fence above `Floor'.
+-spec next_fence(Floor :: barrel_p2p_fences:fence(), standing(), Random :: non_neg_integer()) -> fence().
 next_fence(Floor, Standing, Random) ->
-    case barrel_p2p_entity_map_rules:of_fence(Floor) of
-        established -> (Floor bor 16#FFFF) + 1 + first_mark(Standing) + Random rem ?SALTS;
-        _Provisional -> Floor + 1
-    end.
+    {First, Count} = find_salts(Standing),
+    (Floor bor 16#FFFF) + 1 + ?FIRST_MARK + First + Random rem Count.
 
-first_mark(minority) -> ?FIRST_MARK;
-first_mark(half) -> ?FIRST_MARK + ?SALTS;
-first_mark(majority) -> ?FIRST_MARK + 2 * ?SALTS.
+find_salts(alone) -> {0, ?ALONE_SALTS};
+find_salts(minority) -> {?ALONE_SALTS, ?SALTS - ?ALONE_SALTS};
+find_salts(half) -> {?SALTS, ?SALTS};
+find_salts(majority) -> {2 * ?SALTS, ?SALTS}.
 
-%% @doc Returns what a fence records.
--spec standing(fence()) -> barrel_p2p_voters:standing() | unrecorded.
+%% @doc Returns what a positive fence records.
+-spec standing(fence()) -> standing() | unrecorded | provisional.
 standing(Fence) ->
-    case {barrel_p2p_entity_map_rules:of_fence(Fence), Fence band 16#FFFF - ?FIRST_MARK} of
-        {established, Mark} when Mark >= 2 * ?SALTS -> majority;
-        {established, Mark} when Mark >= ?SALTS -> half;
-        {established, Mark} when Mark >= 0 -> minority;
-        _ -> unrecorded
+    case {barrel_p2p_entity_map_provisional:is_provisional(Fence), Fence band 16#FFFF - ?FIRST_MARK} of
+        {true, _} -> provisional;
+        {false, Salt} when Salt >= 2 * ?SALTS -> majority;
+        {false, Salt} when Salt >= ?SALTS -> half;
+        {false, Salt} when Salt >= ?ALONE_SALTS -> minority;
+        {false, Salt} when Salt >= 0 -> alone;
+        {false, _} -> unrecorded
     end.
 
-%% @doc Returns the winner among the fences of one history, which are sorted by their last write.
--spec choose(NewestFirst :: [fence(), ...]) -> fence().
-choose(Fences) ->
-    Halves = [Fence || Fence <- Fences, standing(Fence) =:= half],
-    Majorities = [Fence || Fence <- Fences, lists:member(standing(Fence), [majority, unrecorded])],
-    case lists:sublist(Halves, 1) ++ Majorities of
-        [] -> hd(Fences);
-        Candidates -> lists:max(Candidates)
+%% @doc Whether such a writer has reached most of the voters that it knew.
+-spec is_quorum(standing() | unrecorded | provisional) -> boolean().
+is_quorum(Standing) ->
+    Standing =/= minority andalso Standing =/= half.
+
+%% @doc Returns the winner among fences that are sorted by their last write.
+-spec choose(NewestFirst :: [fence(), ...], barrel_p2p_entity_map_provisional:find_fate()) -> fence().
+choose(Fences, FindFate) ->
+    LastHalf = lists:sublist([Fence || Fence <- Fences, standing(Fence) =:= half], 1),
+    Ranks = [{rank(Fence, Age, LastHalf, FindFate), Fence} || {Age, Fence} <- lists:enumerate(Fences)],
+    {_Rank, Winner} = lists:max(Ranks),
+    Winner.
+
+rank(Fence, Age, LastHalf, FindFate) ->
+    case standing(Fence) of
+        majority -> {5, Fence};
+        unrecorded -> {5, Fence};
+        half when LastHalf =:= [Fence] -> {5, Fence};
+        half -> {4, Fence};
+        minority -> {3, -Age};
+        alone -> {1, -Fence};
+        provisional -> rank_provisional(FindFate(Fence), Fence)
     end.
+
+rank_provisional(kept, Fence) -> {5, barrel_p2p_entity_map_provisional:to_tenure(Fence)};
+rank_provisional(open, Fence) -> {2, Fence};
+rank_provisional(yielded, Fence) -> {0, Fence}.

@@ -3,29 +3,24 @@
 %%%
 %%% @doc Keeps the states of entities in a replicated map. Runs in the process of a key.
 %%%
-%%% {@link barrel_p2p_entity_map_entries} keeps both sides of a conflict, and each load resolves one with
-%%% {@link barrel_p2p_entity_map_conflict}.
+%%% A save adds a version, also beside one that it has not read. The next load resolves that conflict with
+%%% {@link barrel_p2p_entity_map_conflict}. {@link barrel_p2p_entity_map_lineage} has the invariant.
 -module(barrel_p2p_entity_map_store).
 -behaviour(barrel_p2p_entity_store).
 
 %% The terms of this folder:
 %% - version: a state of a key, or the marker of its deletion, under the fence of one writer.
-%% - receipt: an entry that names the versions which a new one replaces, until they are removed.
+%% - receipt: an entry that names the versions which its version replaces.
 %% - conflict: two versions of a key whose writers have not read each other's.
 %% - loss: an entry that keeps the version which has not continued.
-%% - history: the entries of a map of entities that descend from one start. It is provisional if a
-%%   contact was silent then, or may have been missing.
+%% - incomplete: said of a key whose last state a replica has lost, without having a deletion.
 
 %% barrel_p2p_entity_store
 -export([load/2, save/4, delete/3, mark_initial/1, is_explained/1]).
 
 -type arg() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
-%% It has the state, because the writer of a fence may have overwritten that.
--type version() :: {barrel_p2p_fences:fence(), Saved :: term()}.
-
-%% Long enough to notice that a replica has died.
--define(SYNC_MS, 15000).
+-type version() :: barrel_p2p_entity_map_lineage:version().
 
 -spec mark_initial(arg()) -> arg().
 mark_initial(Arg) ->
@@ -35,6 +30,7 @@ mark_initial(Arg) ->
 -spec is_explained(Reason :: term()) -> boolean().
 is_explained({_Step, {limit, _}}) -> true;
 is_explained({_Step, {disk, _}}) -> true;
+is_explained({_Step, incomplete}) -> true;
 is_explained(_Reason) -> false.
 
 -spec load(arg(), key()) -> {ok, term(), version()} | not_found | {error, term()}.
@@ -45,78 +41,56 @@ load(#{store := {map, Map}} = Arg, Key) ->
         {{error, _} = Error, _} -> Error
     end.
 
-to_loaded({ok, Versions}) ->
-    case find_current(Versions) of
-        {_Fence, Saved} = Version -> {ok, Saved, Version};
-        undefined -> not_found
-    end;
-to_loaded({error, _} = Error) ->
-    Error.
+to_loaded({ok, #{live := [#{content := {state, Saved}} = Version | _]}}) -> {ok, Saved, Version};
+to_loaded({ok, #{initial := [#{content := {state, Saved}} = Version | _]}}) -> {ok, Saved, Version};
+to_loaded({ok, _NoState}) -> not_found;
+to_loaded({error, _} = Error) -> Error.
 
-find_current(#{live := [{Fence, {state, Saved}} | _]}) ->
-    {Fence, Saved};
-find_current(#{outdated := Outdated}) ->
-    case [Saved || {Fence, {state, Saved}} <- Outdated, Fence =< 0] of
-        [Initial | _] -> {0, Initial};
-        [] -> undefined
-    end.
-
+%% A state that only `init' has made from a saved one is a copy of that.
 -spec save(arg(), key(), term(), version() | undefined) -> {ok, version()} | {error, term()}.
+save(#{is_initial := true} = Arg, Key, Saved, #{fence := Fence} = Version) when Fence > 0 ->
+    write(Arg, Key, {copy, {state, Saved}}, Version);
+save(#{is_initial := true} = Arg, Key, Saved, NewOrInitial) ->
+    barrel_p2p_entity_map_entries:write_initial(Arg, Key, Saved, NewOrInitial);
 save(Arg, Key, Saved, Version) ->
-    case read_if_current(Arg, Key, Version) of
-        {ok, _} when is_map_key(is_initial, Arg) ->
-            to_saved(barrel_p2p_entity_map_entries:write_initial(Arg, Key, Saved), Saved);
-        {ok, Versions} ->
-            to_saved(barrel_p2p_entity_map_entries:replace(winner, Arg, Key, {state, Saved}, Versions), Saved);
-        {error, _} = Error ->
-            Error
-    end.
+    write(Arg, Key, {update, {state, Saved}}, Version).
 
-to_saved(ok, Initial) -> {ok, {0, Initial}};
-to_saved({ok, Fence}, Saved) -> {ok, {Fence, Saved}};
-to_saved({error, _} = Error, _Saved) -> Error.
+write(Arg, Key, Change, Version) ->
+    {_Status, Versions} = barrel_p2p_entity_map_entries:read(Arg, Key),
+    barrel_p2p_entity_map_entries:write(Arg, Key, Change, list_read(Version, Versions), Versions).
 
-%% What only `init' or a provisional history has made hides no other state, and neither may its deletion.
+list_read(#{fence := Fence} = Version, _Versions) when Fence > 0 -> [Version];
+list_read(_NewOrInitial, #{live := Live}) -> [Marker || #{content := {deleted, _}} = Marker <- Live].
+
+%% What only `init' has made hides no other state, and neither may its deletion. It goes before a marker,
+%% beside which it would be the state of the next life.
 -spec delete(arg(), key(), version()) -> ok | {error, term()}.
-delete(Arg, Key, {Fence, _} = Version) ->
-    IsEstablished = barrel_p2p_entity_map_history:own(Arg) =:= established,
-    case read_if_current(Arg, Key, Version) of
-        {ok, #{outdated := Outdated}} when Fence =:= 0 -> barrel_p2p_entity_map_entries:remove(Arg, Key, Outdated);
-        {ok, Versions} when IsEstablished -> write_marker(Arg, Key, Versions);
-        {ok, Versions} -> remove_winner(Arg, Key, Versions);
+delete(Arg, Key, #{fence := Fence} = Version) ->
+    {_Status, #{initial := Initial}} = barrel_p2p_entity_map_entries:read(Arg, Key),
+    case remove(Arg, Key, Initial) of
+        ok when Fence > 0 -> write_marker(Arg, Key, Version);
+        Result -> Result
+    end.
+
+write_marker(Arg, Key, Version) ->
+    Marker = {update, {deleted, os:system_time(millisecond)}},
+    case write(Arg, Key, Marker, Version) of
+        {ok, _Written} -> ok;
+        {error, NoRoom} when NoRoom =:= full; NoRoom =:= too_large -> make_room(Arg, Key, Marker, Version);
         {error, _} = Error -> Error
     end.
 
-write_marker(Arg, Key, Versions) ->
-    Marker = {deleted, os:system_time(millisecond)},
-    case barrel_p2p_entity_map_entries:replace(winner, Arg, Key, Marker, Versions) of
-        {ok, _Fence} -> ok;
-        %% a deletion is the remedy for a full map
-        {error, NoRoom} when NoRoom =:= full; NoRoom =:= too_large -> remove_winner(Arg, Key, Versions);
-        {error, _} = Error -> Error
-    end.
-
-%% The winner goes last, so that an interruption uncovers no older state.
-remove_winner(Arg, Key, #{live := Live, outdated := Outdated}) ->
-    barrel_p2p_entity_map_entries:remove(Arg, Key, Outdated ++ lists:sublist(Live, 1)).
-
-read_if_current(Arg, Key, Version) ->
-    ok = update_standing(Arg),
-    case barrel_p2p_entity_map_entries:read(Arg, Key) of
-        %% a map that has lost the entry takes the state of the running entity
-        {ok, #{live := [], outdated := []}} = Empty ->
-            Empty;
-        {ok, Versions} ->
-            case find_current(Versions) of
-                Version -> {ok, Versions};
-                _Other -> {error, conflict}
-            end;
+%% A deletion is the remedy for a full map. The state goes last, so that an interruption uncovers no
+%% older one.
+make_room(Arg, Key, Marker, Version) ->
+    {_Status, #{outdated := Outdated}} = barrel_p2p_entity_map_entries:read(Arg, Key),
+    case remove(Arg, Key, lists:reverse([Version | Outdated])) of
+        ok ->
+            _ = write(Arg, Key, Marker, Version),
+            ok;
         {error, _} = Error ->
             Error
     end.
 
-update_standing(Arg) ->
-    case barrel_p2p_entity_map_standing:check(Arg) of
-        current -> ok;
-        needs_sync -> barrel_p2p_entity_map_index:await_sync(Arg, ?SYNC_MS)
-    end.
+remove(Arg, Key, Versions) ->
+    barrel_p2p_entity_map_entries:remove(Arg, [{Key, Version} || Version <- Versions]).

@@ -9,12 +9,15 @@
 %% API
 -export([list/0, list_failing/0]).
 
+%% `barrel_p2p_entity:losses/1' has the whole states.
+-define(STATE_CHARS, 200).
+
 %% @doc Lists each kind of entities with its counts.
 -spec entities([], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 entities([], _Timeout) ->
     {ok, list()}.
 
-%% @doc Lists the keys that have lost updates, with the whole state that has not continued.
+%% @doc Lists the keys that have lost updates, with the start of the state that has not continued.
 -spec losses([], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 losses([], _Timeout) ->
     {ok, lists:map(fun describe_loss/1, barrel_p2p_entity_losses:list())}.
@@ -27,7 +30,7 @@ describe_loss(#{entities := Name, key := Key, at := At, lost := Lost}) ->
         state => describe_state(Lost)
     }.
 
-describe_state({state, Saved}) -> unicode:characters_to_binary(barrel_p2p_text:term(Saved));
+describe_state({state, Saved}) -> barrel_p2p_admin_text:short_term(Saved, ?STATE_CHARS);
 describe_state(deleted) -> <<"(deleted)">>;
 describe_state(unknown) -> undefined.
 

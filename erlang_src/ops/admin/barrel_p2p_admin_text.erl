@@ -6,7 +6,7 @@
 
 %% API
 -export([node_of/1, full_name/1, known_nodes/0, find_node/2, matcher/1, find_name/2]).
--export([fingerprint/1, address/1, date/1, short_term/1, redacted_term/1, shell_word/1, count/2]).
+-export([fingerprint/1, address/1, date/1, short_term/1, short_term/2, redacted_term/1, shell_word/1, count/2]).
 
 %% Enough to recognize a term, and two of them fit a wide terminal.
 -define(MAX_TERM_CHARS, 80).
@@ -121,9 +121,14 @@ date(Seconds) -> list_to_binary(calendar:system_time_to_rfc3339(min(Seconds, ?LA
 %% @doc Formats a term on one line of at most 80 characters. `...' marks what was cut.
 -spec short_term(term()) -> binary().
 short_term(Term) ->
-    Line = barrel_p2p_text:term(Term, 2 * ?MAX_TERM_CHARS),
-    case length(Line) > ?MAX_TERM_CHARS of
-        true -> unicode:characters_to_binary([lists:sublist(Line, ?MAX_TERM_CHARS - 3), "..."]);
+    short_term(Term, ?MAX_TERM_CHARS).
+
+%% @doc The same with at most this many characters.
+-spec short_term(term(), MaxChars :: pos_integer()) -> binary().
+short_term(Term, MaxChars) ->
+    Line = barrel_p2p_text:term(Term, 2 * MaxChars),
+    case length(Line) > MaxChars of
+        true -> unicode:characters_to_binary([lists:sublist(Line, MaxChars - 3), "..."]);
         false -> unicode:characters_to_binary(Line)
     end.
 

@@ -28,24 +28,42 @@ the_standing_of_the_writers_decides_test() ->
         {{majority, 1}, {majority, 2}, earlier},
         {{majority, 1}, {half, 2}, earlier},
         {{minority, 1}, {minority, 2}, later},
-        {{half, 1}, {half, 2}, later}
+        {{half, 1}, {half, 2}, later},
+        {{alone, 2}, {minority, 1}, earlier},
+        {{alone, 2}, {alone, 1}, earlier},
+        {{alone, 1}, {alone, 2}, later},
+        {{open, 2}, {minority, 1}, earlier},
+        {{alone, 2}, {open, 1}, earlier},
+        {{yielded, 2}, {alone, 1}, earlier},
+        {{kept, 9000}, {majority, 1}, later},
+        {{kept, 1}, {majority, 9000}, earlier}
     ],
     Check = fun({Later, Earlier, Winner}) ->
         Fences = #{later => fence(Later), earlier => fence(Earlier)},
-        Chosen = barrel_p2p_entity_map_rank:choose([fence(Later), fence(Earlier)]),
+        Fates = #{fence(Later) => element(1, Later), fence(Earlier) => element(1, Earlier)},
+        Chosen = barrel_p2p_entity_map_rank:choose([fence(Later), fence(Earlier)], fun(Own) -> map_get(Own, Fates) end),
         ?assertEqual(map_get(Winner, Fences), Chosen, {Later, Earlier})
     end,
     lists:foreach(Check, Rows).
 
 conflicts_test_() ->
     Cases = [
-        fun a_save_fails_if_its_entry_has_changed/0,
+        fun a_save_succeeds_beside_a_write_that_it_has_not_read/0,
+        fun such_a_save_does_not_outrank_a_better_version/0,
         fun a_late_write_is_kept_as_a_loss_without_a_request/0,
         fun the_winner_gets_the_highest_fence/0,
         fun merge_gets_all_sides/0,
         fun a_merge_that_fails_keeps_the_other_state/0,
         fun what_was_read_or_only_initialized_is_no_conflict/0,
         fun a_deletion_conflicts_with_a_write_that_it_has_not_read/0,
+        fun merge_joins_no_state_from_before_a_deletion/0,
+        fun merge_joins_the_states_of_one_life/0,
+        fun equal_states_are_no_conflict/0,
+        fun a_converted_state_is_saved_and_displaces_no_update/0,
+        fun a_node_that_was_always_alone_loses/0,
+        fun a_state_that_is_gone_without_a_deletion_is_a_loss/0,
+        fun deleted_keys_are_not_stored_keys/0,
+        fun the_function_has_whole_states_and_the_command_shortens_them/0,
         fun a_loss_is_listed_although_the_index_lags/0,
         fun a_loss_is_a_finding_for_an_hour_and_listed_for_a_week/0
     ],
@@ -57,17 +75,27 @@ run(Case) ->
     try
         Case()
     after
+        ok = test_entity:unhook(),
         [ok = gen_server:stop(Host) || #{pid := Host} <- barrel_p2p_entity_stats:specs()]
     end.
 
-a_save_fails_if_its_entry_has_changed() ->
+a_save_succeeds_beside_a_write_that_it_has_not_read() ->
     write(a, {majority, 1}, 20),
     start(test_entity),
-    Overtaken = fun(_, 20) -> {reply, write(a, {majority, 1}, 19), stale} end,
-    ?assertExit({{save_failed, conflict}, _}, call(a, Overtaken)),
+    Overtaken = fun(_, 20) -> {reply, write(a, {majority, 1}, 19), 30} end,
+    ?assertEqual(ok, call(a, Overtaken)),
     ?assertExit({{save_failed, too_large}, _}, call(a, {set, <<0:500000>>})),
-    ?assertEqual(20, call(a, add)),
-    await(fun() -> [State || {_, State} <- barrel_p2p_map:to_list(states)] =:= [20] end).
+    ?assertEqual(31, call(a, add)),
+    ?assertEqual([{<<"a">>, <<"19">>}], losses()),
+    await(fun() -> [State || {_, State} <- list_states(a)] =:= [31] end).
+
+such_a_save_does_not_outrank_a_better_version() ->
+    write(a, {majority, 1}, 1),
+    start(test_entity),
+    Overtaken = fun(_, 1) -> {reply, write(a, {majority, 2}, successor), stale} end,
+    ?assertEqual(ok, call(a, Overtaken)),
+    await(fun() -> losses() =:= [{<<"a">>, <<"stale">>}] end),
+    ?assertEqual(successor, call(a, get)).
 
 a_late_write_is_kept_as_a_loss_without_a_request() ->
     write(a, {majority, 1}, 1),
@@ -77,13 +105,13 @@ a_late_write_is_kept_as_a_loss_without_a_request() ->
     await(fun() -> losses() =:= [{<<"a">>, <<"late">>}] end),
     ?assertEqual(2, call(a, get)).
 
-%% An older release reads only that entry.
 the_winner_gets_the_highest_fence() ->
     write(a, {majority, 1}, kept),
     write(a, {minority, 1 bsl 41}, cut_off),
     start(test_entity),
     ?assertEqual(kept, call(a, get)),
-    [{Fence, kept}] = [{Own, State} || {{a, Own}, State} <- barrel_p2p_map:to_list(states)],
+    await(fun() -> length(list_states(a)) =:= 1 end),
+    [{Fence, kept}] = list_states(a),
     ?assert(Fence > fence({minority, 1 bsl 41})),
     ?assertEqual([{<<"a">>, <<"cut_off">>}], losses()).
 
@@ -102,7 +130,6 @@ a_merge_that_fails_keeps_the_other_state() ->
     ?assertEqual([2, 2, 2], [call(Key, get) || Key <- Keys]),
     ?assertEqual([{atom_to_binary(Key), <<"1">>} || Key <- Keys], losses()).
 
-%% The receipts are those of a node that was killed before its removals.
 what_was_read_or_only_initialized_is_no_conflict() ->
     Receipt = {os:system_time(millisecond), [{fence({majority, 1}), erlang:phash2(old, 1 bsl 32)}]},
     Keys = [read, rewritten, initialized],
@@ -116,6 +143,7 @@ what_was_read_or_only_initialized_is_no_conflict() ->
     ?assertEqual([{<<"rewritten">>, <<"unread">>}], losses()).
 
 a_deletion_conflicts_with_a_write_that_it_has_not_read() ->
+    write(other, {majority, 1}, 1),
     start(test_entity),
     [{1, ok} = {call(Key, add), barrel_p2p_entity:delete(name, Key)} || Key <- [a, b, again]],
     ?assertEqual(1, call(again, add)),
@@ -124,10 +152,91 @@ a_deletion_conflicts_with_a_write_that_it_has_not_read() ->
     await(fun() -> losses() =:= [{<<"a">>, <<"unread">>}, {<<"b">>, <<"(deleted)">>}] end),
     ?assertEqual([0, successor], [call(Key, get) || Key <- [a, b]]).
 
+%% The sweeper leaves the marker and the receipt that names it.
+merge_joins_no_state_from_before_a_deletion() ->
+    write(a, {majority, 1}, [tea]),
+    start(?MODULE),
+    ok = barrel_p2p_entity:delete(name, a),
+    ok = call(a, {set, [coffee]}),
+    await(fun() -> length(list_states(a)) =:= 1 end),
+    write(a, {minority, 1 bsl 41}, [milk, tea]),
+    await(fun() -> losses() =:= [{<<"a">>, <<"[milk,tea]">>}] end),
+    ?assertEqual([coffee], call(a, get)).
+
+merge_joins_the_states_of_one_life() ->
+    write(a, {majority, 1}, [tea]),
+    start(?MODULE),
+    ok = barrel_p2p_entity:delete(name, a),
+    ok = call(a, {set, [coffee]}),
+    [DeletedAt] = [WallMs || {{<<"deleted">>, a, _}, WallMs} <- barrel_p2p_map:to_list(states)],
+    write_receipt(a, {minority, 1 bsl 41}, [{<<"life">>, DeletedAt}]),
+    write(a, {minority, 1 bsl 41}, [sugar]),
+    await(fun() -> call(a, get) =:= [coffee, sugar] end),
+    ?assertEqual([], losses()).
+
+equal_states_are_no_conflict() ->
+    [write(a, Writer, 5) || Writer <- [{majority, 1}, {minority, 2}]],
+    start(test_entity),
+    ?assertEqual([6, 7], [call(a, add), call(a, add)]),
+    write(a, {minority, 3}, 7),
+    ?assertEqual([8, 9], [call(a, add), call(a, add)]),
+    await(fun() -> length(list_states(a)) =:= 1 end),
+    ?assertEqual([], losses()).
+
+%% The sweeper would remove the receipts, because no member is away.
+a_converted_state_is_saved_and_displaces_no_update() ->
+    Keys = [taken_over, overwritten],
+    [write(Key, {majority, 1}, {old, 1}) || Key <- Keys],
+    ok = test_entity:hook(init, fun(_, {saved, {old, Count}}) -> {ok, Count}; (_, _) -> default end),
+    start(test_entity),
+    suspend_sweeper(),
+    ?assertEqual([1, 1], [call(Key, get) || Key <- Keys]),
+    ?assertMatch([{_, {old, 1}}, {_, 1}], list_states(taken_over)),
+    write_receipt(taken_over, {minority, 2}, [{fence({majority, 1}), erlang:phash2({old, 1}, 1 bsl 32)}]),
+    write(taken_over, {minority, 2}, 2),
+    write(overwritten, {majority, 1}, 2),
+    await(fun() -> [call(Key, get) || Key <- Keys] =:= [2, 2] end),
+    ?assertEqual([], losses()).
+
+a_node_that_was_always_alone_loses() ->
+    start(test_entity),
+    ok = call(a, {set, founded}),
+    write(a, {minority, 1}, older),
+    await(fun() -> losses() =:= [{<<"a">>, <<"founded">>}] end),
+    ?assertEqual(older, call(a, get)).
+
+a_state_that_is_gone_without_a_deletion_is_a_loss() ->
+    [write(Key, {majority, 1}, 1) || Key <- [deleted, gone]],
+    start(test_entity),
+    suspend_sweeper(),
+    [ok = barrel_p2p_map:remove(states, {Key, fence({majority, 1})}) || Key <- [deleted, gone]],
+    ok = barrel_p2p_map:put(states, {<<"deleted">>, deleted, fence({majority, 2})}, os:system_time(millisecond)),
+    ?assertEqual([0, 0], [call(Key, get) || Key <- [deleted, gone]]),
+    ?assertMatch({ok, [#{key := gone, lost := unknown}]}, barrel_p2p_entity:losses(name)).
+
+deleted_keys_are_not_stored_keys() ->
+    start(test_entity),
+    ?assertEqual(0, call(read, get)),
+    suspend_sweeper(),
+    [{1, ok} = {call(Key, add), barrel_p2p_entity:delete(name, Key)} || Key <- [deleted, again]],
+    ?assertEqual(1, call(again, add)),
+    {ok, Keys} = barrel_p2p_entity:stored_keys(name),
+    ?assertEqual([again, read], lists:sort(Keys)).
+
+the_function_has_whole_states_and_the_command_shortens_them() ->
+    Large = lists:seq(1000, 5000),
+    write(a, {minority, 1}, Large),
+    write(a, {majority, 2}, kept),
+    ?assertEqual({error, not_running}, barrel_p2p_entity:losses(name)),
+    start(test_entity),
+    ?assertEqual(kept, call(a, get)),
+    ?assertMatch({ok, [#{key := a, at := _, lost := {state, Large}}]}, barrel_p2p_entity:losses(name)),
+    ?assertMatch([{<<"a">>, <<"[1000,1001,", _/binary>> = Text}] when byte_size(Text) =< 200, losses()).
+
 a_loss_is_listed_although_the_index_lags() ->
     start(test_entity),
     ?assertEqual(0, call(a, get)),
-    Index = barrel_p2p_entity_spec:fetch(barrel_p2p_entity_map_index, barrel_p2p_entity_spec:find(name)),
+    Index = helper(barrel_p2p_entity_map_index),
     ok = sys:suspend(Index),
     ok = barrel_p2p_map:put(states, {<<"lost">>, a, {1, 1}}, {os:system_time(millisecond), [state]}),
     {Lister, Monitor} = spawn_monitor(fun() -> exit({listed, losses()}) end),
@@ -160,6 +269,23 @@ call(Key, Request) ->
 write(Key, Writer, State) ->
     ok = barrel_p2p_map:put(states, {Key, fence(Writer)}, State).
 
+write_receipt(Key, Writer, Items) ->
+    ok = barrel_p2p_map:put(states, {<<"read">>, Key, fence(Writer)}, {os:system_time(millisecond), Items}).
+
+list_states(Key) ->
+    lists:sort([{Fence, State} || {{Of, Fence}, State} <- barrel_p2p_map:to_list(states), Of =:= Key]).
+
+%% It starts before the partitions.
+suspend_sweeper() ->
+    undefined = barrel_p2p_entity:whereis(name, any),
+    ok = sys:suspend(helper(barrel_p2p_entity_map_sweeper)).
+
+helper(Module) ->
+    barrel_p2p_entity_spec:fetch(Module, barrel_p2p_entity_spec:find(name)).
+
+%% Those of 0.5.0 count in steps of 50 ms.
+fence({Fate, Ms}) when Fate =:= open; Fate =:= kept; Fate =:= yielded ->
+    ((1 bsl 32 - 1700000000) bsl 24) + Ms div 50;
 fence({Standing, Ms}) ->
     barrel_p2p_entity_map_rank:next_fence((1700000000000 + Ms) bsl 16, Standing, 0).
 

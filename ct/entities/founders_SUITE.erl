@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What remains of the states when a node that began alone meets an older history.
+%%% @doc What remains of the states when a node that began alone meets older nodes.
 %%%
 %%% A node is kept apart by a contact that does not exist, and meets the others by a join. Each such start
 %%% takes 15 s, so the cases run in parallel.
--module(histories_SUITE).
+-module(founders_SUITE).
 -tier(slow).
 
 -include_lib("common_test/include/ct.hrl").
@@ -26,19 +26,17 @@ groups() ->
     [
         {newcomers, [parallel], [
             a_newcomer_yields_to_a_cluster_of_two,
-            two_newcomers_yield_to_a_founder_that_is_still_alone,
+            two_newcomers_yield_to_a_lone_founder_except_in_a_map,
             a_majority_of_one_yields_to_an_older_one,
             a_killed_newcomer_yields_after_it_has_worked_again,
             a_newcomer_that_restarts_into_the_cluster_yields,
-            a_newcomer_yields_to_a_node_that_has_worked_and_restarts,
-            nodes_that_have_lacked_their_contacts_yield_when_they_have_them,
-            a_loss_is_reported_although_the_winner_has_restarted
+            a_newcomer_yields_to_a_node_that_has_worked_and_restarts
         ]},
         {founders, [parallel], [
-            a_founder_keeps_its_states_when_an_empty_and_a_stale_node_arrive,
+            a_cluster_keeps_its_states_when_a_stale_founder_arrives,
             a_node_with_another_name_for_the_map_is_never_ready,
-            a_lone_founder_keeps_its_states_when_a_stale_node_arrives,
-            a_lone_founder_keeps_its_states_when_a_stale_founder_arrives
+            a_lone_founder_keeps_its_children_when_a_stale_node_arrives,
+            a_lone_founder_keeps_its_children_when_a_stale_founder_arrives
         ]}
     ].
 
@@ -50,18 +48,19 @@ a_newcomer_yields_to_a_cluster_of_two(Config) ->
     A = start(Config, a, []),
     B = start(Config, b, [A]),
     C = meet_newcomer(Config, A),
-    await_losses([A, B, C], [{map, both}, {memory, both}]).
+    await_losses([A, B, C], [{map, both}, {map, recreated}, {memory, both}]).
 
-two_newcomers_yield_to_a_founder_that_is_still_alone(Config) ->
+two_newcomers_yield_to_a_lone_founder_except_in_a_map(Config) ->
     A = start(Config, a, [?ABSENT]),
     write_old(A),
     C = start(Config, c, [?ABSENT]),
     D = start(Config, d, [C, ?ABSENT]),
     write_new(D),
     join(C, A),
-    await_merged([A, C, D], [map, memory]),
+    await_states([A, C, D], memory, old_states()),
+    await_states([A, C, D], map, [{both, new}, {only_old, old}, {only_new, new}, {recreated, 0}]),
     await_children([A, C, D], old),
-    await_losses([A], [{map, both}, {memory, both}]).
+    await_losses([A], [{map, both}, {map, recreated}, {memory, both}]).
 
 a_majority_of_one_yields_to_an_older_one(Config) ->
     Call = fun(Request) -> barrel_p2p_singleton:call(elected, Request, ?WAIT_MS) end,
@@ -84,64 +83,27 @@ a_killed_newcomer_yields_after_it_has_worked_again(Config) ->
     ?assertEqual([new, ok], cluster:run(C, fun() -> [call(map, both, get), call(map, both, {set, newer})] end)),
     join(C, A),
     await_merged([A, C], [map]),
-    await_losses([A], [{map, both}]).
+    await_losses([A], [{map, both}, {map, recreated}]).
 
 a_newcomer_that_restarts_into_the_cluster_yields(Config) ->
     {A, C} = start_apart(Config),
     ok = cluster:stop(C, sigkill),
     C = start(Config, c, [A]),
     await_merged([A, C], [map]),
-    await_losses([A], [{map, both}]).
+    await_losses([A], [{map, both}, {map, recreated}]).
 
 a_newcomer_yields_to_a_node_that_has_worked_and_restarts(Config) ->
     {A, C} = start_apart(Config),
-    Now = os:system_time(second),
-    cluster:await(A, fun() -> element(2, barrel_p2p_entity_map_stamp:read(states)) >= Now end, ?WAIT_MS),
     ok = cluster:stop(A, sigkill),
     A = start(Config, a, [C]),
     await_merged([A, C], [map]).
 
-%% Like nodes of the installer's set-up that were started without their token.
-nodes_that_have_lacked_their_contacts_yield_when_they_have_them(Config) ->
-    Options = (compat_nodes:new())#{env => [{min_members, majority}]},
-    A = start(Config, a, [node_name(a)], Options),
-    B = start(Config, b, [A], Options),
-    write_old(A),
-    cluster:await(A, fun() -> has_served(established, 10) end, ?WAIT_MS),
-    C = start(Config, c, [], Options),
-    D = start(Config, d, [], Options),
-    join(D, C),
-    cluster:await(D, fun() -> has_shared_history(C) end, ?WAIT_MS),
-    write_new(C),
-    ?assertMatch(#{has_silent_contacts := true}, cluster:run(C, fun describe/0)),
-    _ = [ok = cluster:stop(Node, sigkill) || Node <- [C, D]],
-    [C, D] = [start(Config, Name, [A, B], Options) || Name <- [c, d]],
-    await_merged([A, B, C, D], [map]),
-    await_losses([A], [{map, both}]).
-
-%% The winner no longer knows from which state it has continued, as after a restart in a netsplit.
-a_loss_is_reported_although_the_winner_has_restarted(Config) ->
-    A = start(Config, a, []),
-    write_old(A),
-    C = start(Config, c, []),
-    [ok, ok] = cluster:run(C, fun() -> [call(map, Key, {set, new}) || Key <- [both, only_old]] end),
-    Later = os:system_time(second) + 3,
-    ok = cluster:stop(C, sigkill),
-    cluster:await(A, fun() -> os:system_time(second) > Later end, ?WAIT_MS),
-    ok = cluster:run(A, fun() -> call(map, both, {set, later}) end),
-    Env = [{contact_nodes, [A]}, {replicated_maps, [{states, #{persist => true}}]}],
-    C = cluster:start(?config(cluster, Config), short_name(c), (compat_nodes:new())#{env => Env}),
-    %% This write removes the entry that has lost, so only its time shows the loss.
-    cluster:await_equal(A, fun() -> catch call(map, both, get) end, new, ?WAIT_MS),
-    ok = cluster:run(A, fun() -> call(map, both, {set, newer}) end),
-    await_losses([A], [{map, both}, {map, only_old}]).
-
-a_founder_keeps_its_states_when_an_empty_and_a_stale_node_arrive(Config) ->
+a_cluster_keeps_its_states_when_a_stale_founder_arrives(Config) ->
     C = start_after_stale(Config, [], [node_name(b)]),
     B = start(Config, b, [C]),
-    Fates = fun() -> lists:usort([Fate || {_, Fate} <- map_get(fates, describe())]) end,
-    cluster:await_equal(B, Fates, [kept], ?WAIT_MS),
-    add_stale(Config, C).
+    lists:foreach(fun await_majority/1, [B, C]),
+    ok = cluster:run(C, fun() -> call(map, both, {set, newer}) end),
+    add_stale(Config, C, newer).
 
 a_node_with_another_name_for_the_map_is_never_ready(Config) ->
     A = start(Config, a, []),
@@ -159,11 +121,11 @@ a_node_with_another_name_for_the_map_is_never_ready(Config) ->
         Poll()
     end)).
 
-a_lone_founder_keeps_its_states_when_a_stale_node_arrives(Config) ->
-    add_stale(Config, start_after_stale(Config, [], [node_name(a)])).
+a_lone_founder_keeps_its_children_when_a_stale_node_arrives(Config) ->
+    add_stale(Config, start_after_stale(Config, [], [node_name(a)]), old).
 
-a_lone_founder_keeps_its_states_when_a_stale_founder_arrives(Config) ->
-    add_stale(Config, start_after_stale(Config, [?ABSENT], [?ABSENT])).
+a_lone_founder_keeps_its_children_when_a_stale_founder_arrives(Config) ->
+    add_stale(Config, start_after_stale(Config, [?ABSENT], [?ABSENT]), old).
 
 %%%===================================================================
 %%% Scenes
@@ -196,13 +158,15 @@ start_after_stale(Config, StaleContacts, Contacts) ->
     write_new(C),
     C.
 
-add_stale(Config, Founder) ->
+add_stale(Config, Founder, Winner) ->
     A = start(Config, a, [Founder]),
-    cluster:await(A, fun() -> map_get(serves, describe()) =/= none end, ?WAIT_MS),
-    Read = fun() -> [call(map, Key, get) || Key <- [both, only_new, only_old]] end,
-    ?assertEqual([new, new, old], cluster:run(A, Read)),
+    await_majority(A),
+    Expected = [{both, Winner}, {only_new, new}, {only_old, old}],
+    await_states([A], map, Expected),
     ?assertMatch({ok, _}, cluster:call(Founder, barrel_p2p, drain, [#{timeout => ?WAIT_MS}])),
-    ?assertEqual([new, new, old], cluster:run(A, Read)),
+    ?assertEqual(Expected, cluster:run(A, fun() -> [{Key, call(map, Key, get)} || {Key, _} <- Expected] end)),
+    {ok, Losses} = cluster:call(A, barrel_p2p_entity, losses, [map]),
+    ?assertMatch([#{lost := {state, _}}], [Loss || #{key := both} = Loss <- Losses]),
     await_children([A], new).
 
 %%%===================================================================
@@ -236,10 +200,19 @@ write_new(Node) ->
         [ok = barrel_p2p_entity:delete(Kind, Key) || Kind <- [map, memory], Key <- [deleted, recreated]]
     end).
 
+old_states() ->
+    [{only_new, new} | [{Key, old} || Key <- [both, only_old, read, deleted, recreated]]].
+
+await_states(Nodes, Kind, Expected) ->
+    Read = fun() -> [{Key, catch call(Kind, Key, get)} || {Key, _} <- Expected] end,
+    lists:foreach(fun(Node) -> cluster:await_equal(Node, Read, Expected, ?WAIT_MS) end, Nodes).
+
+await_majority(Node) ->
+    Read = fun() -> element(1, barrel_p2p_entity_spec:fetch(standing, barrel_p2p_entity_spec:find(map))) end,
+    cluster:await_equal(Node, Read, majority, ?WAIT_MS).
+
 await_merged(Nodes, Kinds) ->
-    Expected = [{only_new, new} | [{Key, old} || Key <- [both, only_old, read, deleted, recreated]]],
-    Read = fun(Kind) -> [{Key, catch call(Kind, Key, get)} || {Key, _} <- Expected] end,
-    _ = [cluster:await_equal(Node, fun() -> Read(Kind) end, Expected, ?WAIT_MS) || Node <- Nodes, Kind <- Kinds],
+    lists:foreach(fun(Kind) -> await_states(Nodes, Kind, old_states()) end, Kinds),
     Old = [node_name(a), node_name(b)],
     IsOld = fun() -> lists:member(catch call(map, drawn, get), Old) end,
     lists:foreach(fun(Node) -> cluster:await(Node, IsOld, ?WAIT_MS) end, Nodes).
@@ -278,19 +251,3 @@ call(Kind, Key, Request) ->
 call_children(Request) ->
     OfRing = [barrel_p2p_shard_children:call(ring, Key, Request, ?WAIT_MS) || Key <- lists:seq(1, 8)],
     lists:usort([barrel_p2p_singleton:call(one, Request, ?WAIT_MS) | OfRing]).
-
-describe() ->
-    barrel_p2p_entity_map_survey:describe(states).
-
-has_served(History, Seconds) ->
-    case describe() of
-        #{serves := {History, Served}} -> Served >= Seconds;
-        #{} -> false
-    end.
-
-has_shared_history(Node) ->
-    IsInRing = barrel_p2p_rings:find(map) =:= {ok, 4, lists:sort([Node, node()])},
-    case {describe(), erpc:call(Node, fun describe/0)} of
-        {#{serves := {Same, _}}, #{serves := {Same, _}}} -> IsInRing;
-        _ -> false
-    end.

@@ -1,0 +1,278 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The invariant of the map store, as a property: no order and no interrupted part of a sync takes the
+%%% last state of a key from a majority, or shows a key as new that has a state.
+%%%
+%%% Three replicas save, delete and take over keys, while {@link map_network} delivers random parts of their
+%%% changes. After a final heal, each acknowledged item is in its cart, in an order or in a loss.
+%%% `SEEDS=FIRST-LAST' chooses the runs. The sweepers also run by their own timers, so a seed can vary.
+%%% This module is also the cart with `merge'.
+-module(map_orders_SUITE).
+-tier(slow).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+-export([suite/0, all/0]).
+%% Cases
+-export([no_order_loses_a_state/1, no_order_loses_a_merging_state/1]).
+%% The entity
+-export([init/2, handle_call/3, merge/3]).
+
+-define(STEPS, 400).
+-define(RUNS, 8).
+-define(WAIT_MS, 30000).
+%% The others are also deleted.
+-define(LASTING_KEYS, [1, 2]).
+-define(KEYS, [1, 2, 3, 4]).
+
+-record(run, {
+    module :: module(),
+    %% each names a map and its entities
+    maps :: [atom()],
+    %% the parents of the entities that run
+    parents = #{} :: #{atom() => pid()},
+    added = [] :: [{Key :: integer(), Item :: integer()}],
+    ordered = [] :: [{Key :: integer(), Item :: integer()}],
+    %% the replicas that have answered from a state of a key
+    served = [] :: [{atom(), Key :: integer()}]
+}).
+
+suite() ->
+    [{timetrap, {hours, 1}}].
+
+all() ->
+    [no_order_loses_a_state, no_order_loses_a_merging_state].
+
+no_order_loses_a_state(Config) ->
+    run_seeds(test_entity, Config).
+
+no_order_loses_a_merging_state(Config) ->
+    run_seeds(?MODULE, Config).
+
+run_seeds(Module, Config) ->
+    Node = cluster:start(?config(cluster, Config), a, #{start_app => false}),
+    ok = cluster:call(Node, map_network, install, []),
+    {ok, _} = cluster:call(Node, application, ensure_all_started, [barrel_p2p]),
+    ok = cluster:call(Node, test_entity, hook, [init, fun init_cart/2]),
+    Run = fun(Seed) ->
+        ct:log("seed ~b", [Seed]),
+        Result = cluster:call(Node, erlang, apply, [fun run/2, [Module, Seed]], infinity),
+        ?assertEqual(ok, Result, #{seed => Seed})
+    end,
+    lists:foreach(Run, choose_seeds(os:getenv("SEEDS"))).
+
+choose_seeds(false) ->
+    [rand:uniform(1 bsl 30) || _ <- lists:seq(1, ?RUNS)];
+choose_seeds(Range) ->
+    [First, Last] = lists:map(fun list_to_integer/1, string:split(Range, "-")),
+    lists:seq(First, Last).
+
+%%%===================================================================
+%%% The cart: its sorted items, and a number that some loads convert
+%%%===================================================================
+
+init(Key, Given) -> test_entity:init(Key, Given).
+
+init_cart(_Key, new) -> {ok, {[], 0}};
+init_cart(Key, {saved, {Items, Loads}}) when Key rem 2 =:= 0 -> {ok, {Items, Loads + 1}};
+init_cart(_Key, {saved, _Cart}) -> default.
+
+handle_call(Request, From, Cart) -> test_entity:handle_call(Request, From, Cart).
+
+merge(_Key, {ItemsA, Loads}, {ItemsB, _}) -> {lists:umerge(ItemsA, ItemsB), Loads}.
+
+%%%===================================================================
+%%% One run, on the node
+%%%===================================================================
+
+run(Module, Seed) ->
+    _ = rand:seed(exsss, Seed),
+    Maps = [list_to_atom(lists:concat([Letter, Seed])) || Letter <- [a, b, c]],
+    [{ok, _} = barrel_p2p_map:new(Map, #{persist => true}) || Map <- Maps],
+    {ok, _} = map_network:start_link(Maps),
+    Started = lists:foldl(fun start/2, #run{module = Module, maps = Maps}, Maps),
+    Created = lists:foldl(fun(Key, Run) -> create(Key, Run) end, Started, ?LASTING_KEYS),
+    try lists:foldl(fun take_step/2, Created, lists:seq(1, ?STEPS)) of
+        Ended -> check_end(heal(Ended))
+    catch
+        throw:Violation -> Violation
+    end.
+
+create(Key, #run{maps = [Map | _]} = Run) ->
+    Added = step(add, Map, Key, Run),
+    ok = map_network:protect(Key),
+    Added.
+
+take_step(Number, #run{maps = Maps} = Run) ->
+    Weights = [
+        {add, 8}, {read, 4}, {order, 2}, {unload, 3}, {deliver, 8}, {sweep, 6}, {split, 3},
+        {cut_unnoticed, 1}, {reset, 2}, {collect, 1}, {sync, 1}, {restart, 1}
+    ],
+    Step = pick([Kind || {Kind, Weight} <- Weights, _ <- lists:seq(1, Weight)]),
+    Next = step(Step, pick(Maps), pick(?KEYS), Run),
+    case map_network:unprotected() of
+        [] -> Next;
+        Keys -> throw({a_majority_has_no_state, Keys, Step, Number})
+    end.
+
+step(add, Map, Key, #run{added = Added} = Run) ->
+    Item = erlang:unique_integer([positive, monotonic]),
+    Add = fun(_From, {Items, Loads}) -> {reply, Items, {Items ++ [Item], Loads}} end,
+    case request(Map, Key, Add, Run) of
+        {ok, _Items} -> note_served(Map, Key, Run#run{added = [{Key, Item} | Added]});
+        incomplete -> Run
+    end;
+step(read, Map, Key, Run) ->
+    case request(Map, Key, fun read/2, Run) of
+        {ok, [_ | _]} -> note_served(Map, Key, Run);
+        _EmptyOrIncomplete -> Run
+    end;
+step(order, Map, _Key, #run{ordered = Ordered} = Run) ->
+    Key = pick(?KEYS -- ?LASTING_KEYS),
+    Order = fun(_From, {Items, _} = Cart) ->
+        ok = barrel_p2p_entity:delete(Map, Key),
+        {reply, Items, Cart}
+    end,
+    case request(Map, Key, Order, Run) of
+        {ok, Items} -> Run#run{ordered = [{Key, Item} || Item <- Items] ++ Ordered};
+        incomplete -> Run
+    end;
+step(unload, Map, Key, Run) ->
+    ok = unload(Map, Key),
+    Run;
+step(deliver, Map, _Key, #run{maps = Maps} = Run) ->
+    ok = map_network:deliver(pick(Maps -- [Map]), Map, rand:uniform()),
+    Run;
+step(reset, Map, _Key, #run{maps = Maps} = Run) ->
+    ok = map_network:reset(pick(Maps -- [Map]), Map, rand:uniform()),
+    Run;
+step(collect, Map, _Key, Run) ->
+    ok = map_network:collect(Map),
+    Run;
+step(sync, Map, _Key, Run) ->
+    ok = map_network:sync(Map),
+    Run;
+step(sweep, Map, _Key, Run) ->
+    ok = sweep(Map),
+    Run;
+step(split, Map, _Key, #run{maps = Maps} = Run) ->
+    Apart = [[Map], Maps -- [Map]],
+    ok = map_network:set_sides(pick([Apart, Apart, Apart, [Maps], [[One] || One <- Maps]])),
+    Run;
+step(cut_unnoticed, Map, Key, Run) ->
+    ok = map_network:cut_unnoticed(Map),
+    step(add, Map, Key, Run);
+%% The map syncs also while its entities do not run.
+step(restart, Map, Key, Run) ->
+    Stopped = stop(Map, Run),
+    start(Map, step(pick([reset, deliver]), Map, Key, Stopped)).
+
+pick(Choices) ->
+    lists:nth(rand:uniform(length(Choices)), Choices).
+
+read(_From, {Items, _} = Cart) ->
+    {reply, Items, Cart}.
+
+note_served(Map, Key, #run{served = Served} = Run) ->
+    Run#run{served = lists:usort([{Map, Key} | Served])}.
+
+request(Map, Key, Request, #run{served = Served}) ->
+    HasState = lists:member(Key, ?LASTING_KEYS) andalso lists:member({Map, Key}, Served),
+    try barrel_p2p_entity:call(Map, Key, Request, ?WAIT_MS) of
+        [] when HasState ->
+            case lists:member(unknown, list_lost(Map, Key)) of
+                true -> {ok, []};
+                false -> throw({looks_new, Key})
+            end;
+        Items ->
+            {ok, Items}
+    catch
+        exit:{{start_failed, {load_failed, incomplete}}, _} -> incomplete
+    end.
+
+list_lost(Map, Key) ->
+    [Lost || #{entities := Name, key := Of, lost := Lost} <- barrel_p2p_entity_losses:list(), {Name, Of} =:= {Map, Key}].
+
+%%%===================================================================
+%%% The entities of a replica
+%%%===================================================================
+
+start(Map, #run{module = Module, parents = Parents} = Run) ->
+    Options = #{name => Map, module => Module, store => {map, Map}, partitions => 1},
+    Parent = spawn_link(fun() ->
+        ok = map_network:enter(Map),
+        {ok, Host} = barrel_p2p_entity:start_link(Options),
+        receive
+            stop -> gen_server:stop(Host)
+        end
+    end),
+    _ = barrel_p2p_entity:whereis(Map, any),
+    Run#run{parents = Parents#{Map => Parent}}.
+
+stop(Map, #run{parents = Parents} = Run) ->
+    {Parent, Others} = maps:take(Map, Parents),
+    Monitor = monitor(process, Parent),
+    Parent ! stop,
+    receive
+        {'DOWN', Monitor, process, Parent, normal} -> Run#run{parents = Others}
+    end.
+
+%% Stops the process of a key, and loads the key.
+unload(Map, Key) ->
+    _ = barrel_p2p_entity_partition:request(Map, Key, load, barrel_p2p_time:deadline(?WAIT_MS)),
+    ok.
+
+sweep(Map) ->
+    Sweeper = barrel_p2p_entity_spec:fetch(barrel_p2p_entity_map_sweeper, barrel_p2p_entity_spec:find(Map)),
+    Sweeper ! sweep,
+    _ = sys:get_state(Sweeper, ?WAIT_MS),
+    ok.
+
+%%%===================================================================
+%%% The end
+%%%===================================================================
+
+%% One replica continues, as the owner of all keys.
+heal(#run{maps = [Owner | Others] = Maps} = Run) ->
+    ok = map_network:set_sides([Maps]),
+    Stopped = lists:foldl(fun stop/2, Run, Others),
+    ok = map_network:sync(Owner),
+    Stopped.
+
+check_end(#run{maps = [Owner | _] = Maps} = Run) ->
+    Result = cluster:poll(fun() -> is_tidy(Owner) end, ?WAIT_MS, 1),
+    Violations = [{untidy, barrel_p2p_map:to_list(Owner)} || Result =/= true] ++
+        lists:flatmap(fun(Key) -> check_key(Owner, Key, Run) end, ?KEYS),
+    _ = stop(Owner, Run),
+    ok = map_network:stop(),
+    lists:foreach(fun barrel_p2p_map:delete_map/1, Maps),
+    case Violations of
+        [] -> ok;
+        _ -> Violations
+    end.
+
+%% Each key has at most one state and one marker, and a receipt only beside its marker.
+is_tidy(Map) ->
+    ok = sweep(Map),
+    MapKeys = barrel_p2p_map:keys(Map),
+    IsTidy = fun(Key) ->
+        States = [Fence || {Of, Fence} <- MapKeys, Of =:= Key, Fence > 0],
+        Markers = [Fence || {<<"deleted">>, Of, Fence} <- MapKeys, Of =:= Key],
+        Receipts = [Fence || {<<"read">>, Of, Fence} <- MapKeys, Of =:= Key, lists:member(Fence, States ++ Markers)],
+        length(States) =< 1 andalso length(Markers) =< 1 andalso length(Receipts) =< length(Markers)
+    end,
+    lists:all(IsTidy, ?KEYS).
+
+check_key(Map, Key, #run{module = Module} = Run) ->
+    ok = unload(Map, Key),
+    {ok, Items} = request(Map, Key, fun read/2, Run),
+    Lost = list_lost(Map, Key),
+    Ordered = [Item || {Of, Item} <- Run#run.ordered, Of =:= Key],
+    Absent = [Item || {Of, Item} <- Run#run.added, Of =:= Key, not lists:member(Item, Items ++ Ordered)],
+    Listed = [Item || {state, {LostItems, _}} <- Lost, Item <- LostItems],
+    MustMerge = Module =:= ?MODULE andalso lists:member(Key, ?LASTING_KEYS),
+    [{not_merged, Key, Item} || MustMerge, Item <- Absent] ++
+        [{lost_in_silence, Key, Item} || Item <- Absent, not lists:member(Item, Listed)] ++
+        [{returned_in_silence, Key, Item} || Lost =:= [], Item <- Ordered, lists:member(Item, Items)].
