@@ -11,12 +11,13 @@
 %% API
 -export([sample/0, stop/0]).
 %% Internal: runs in the writer of a map
--export([check_write/0]).
+-export([check_write/0, with_permission/2]).
 
--export_type([awake/0]).
+-export_type([awake/0, permission/0]).
 
 %% The last sample, and the process that syncs after the last pause.
 -type awake() :: {AwakeAt :: barrel_p2p_pause:clocks(), Sync :: pid() | undefined}.
+-type permission() :: ok | {until, WallMs :: integer()}.
 
 -define(MAX_WAIT_MS, 15000).
 -define(WRITER_POLL_MS, 10).
@@ -51,8 +52,26 @@ stop() ->
 
 %% @private Waits until the caller may write. The permission of a child ends at the returned time of
 %% the wall clock, because the pause may begin while its write is queued.
--spec check_write() -> ok | {until, Ms :: integer()} | {error, superseded}.
+-spec check_write() -> permission() | {error, superseded}.
 check_write() ->
+    Now = os:system_time(millisecond),
+    case get(?MODULE) of
+        {until, WallMs} = Earlier when Now =< WallMs -> Earlier;
+        _NoneOrEnded -> request_permission()
+    end.
+
+%% @private Lets the writes of a function use an earlier result of {@link check_write/0} while that lasts,
+%% also if a rival has appeared since. That is safe only for writes that overwrite no other node's.
+-spec with_permission(permission(), fun(() -> Result)) -> Result.
+with_permission(Permission, Write) ->
+    undefined = put(?MODULE, Permission),
+    try
+        Write()
+    after
+        _ = erase(?MODULE)
+    end.
+
+request_permission() ->
     case barrel_p2p_child_context:find() of
         {ok, #{flags := Flags}} -> await_access(Flags, barrel_p2p_time:deadline(?MAX_WAIT_MS));
         error -> ok

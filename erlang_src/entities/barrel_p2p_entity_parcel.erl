@@ -20,6 +20,7 @@
     keys := #{key() => barrel_p2p_entity_key:exported()},
     sample := [key()],
     deleted := [Hash :: non_neg_integer()],
+    has_served => boolean(),
     %% after `open/2': the keys of which one must start, if there are any
     candidates => #{key() => used | running}
 }.
@@ -27,8 +28,8 @@
 -define(FORMAT, {entities, 1}).
 
 %% @doc Returns the term to hand over. No key may have a process.
--spec pack(#{key() => barrel_p2p_entity_key:life()}, Asleep :: states(), #{sample | deleted := list()}, spec()) ->
-    {Format :: term(), parcel()}.
+-spec pack(#{key() => barrel_p2p_entity_key:life()}, Asleep :: states(), Notes, spec()) -> {Format :: term(), parcel()} when
+    Notes :: #{sample | deleted := list(), has_served => boolean()}.
 pack(Keys, Asleep, Notes, Spec) ->
     {?FORMAT, Notes#{
         origin => {node(), map_get(started_at, Spec)},

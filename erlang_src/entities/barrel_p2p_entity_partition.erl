@@ -50,6 +50,8 @@
     %% the predecessor, and the keys of the trial that have not failed
     origin :: barrel_p2p_entity_trials:origin(),
     candidates = #{} :: #{key() => used | running},
+    %% until then, the predecessor may run the queued casts from its copy
+    has_served = false :: boolean(),
     %% the runner, while it waits for the start or the move
     runner :: {pid(), reference()} | undefined,
     timer :: reference() | undefined
@@ -166,7 +168,7 @@ handle_info(Message, #state{spec = #{adapter := Adapter} = Spec, mode = Mode, ke
 terminate(_Reason, #state{spec = Spec, pids = Pids} = State) ->
     lists:foreach(fun barrel_p2p_entity_server:interrupt/1, maps:keys(Pids)),
     #state{keys = Keys, asleep = Asleep} = Stopped = await_exits(State#state{mode = stopped}),
-    Notes = #{sample => Stopped#state.sample, deleted => Stopped#state.deleted},
+    Notes = #{sample => Stopped#state.sample, deleted => Stopped#state.deleted, has_served => Stopped#state.has_served},
     barrel_p2p_child_kept_state:hand_over(barrel_p2p_entity_parcel:pack(Keys, Asleep, Notes, Spec)).
 
 -spec format_status(Status) -> Status when Status :: #{state | message | reason => term(), log => list()}.
@@ -348,7 +350,7 @@ handle_runner({probe, Runner}, #state{mode = confirming} = State) ->
 handle_runner({probe, Runner}, State) ->
     State#state{runner = Runner};
 handle_runner(serve, State) ->
-    advance_all(State#state{mode = serving, runner = undefined});
+    advance_all(State#state{mode = serving, has_served = true, runner = undefined});
 handle_runner({finish, _Kind, Runner}, #state{mode = stopped} = State) ->
     answer_runner(State#state{runner = Runner});
 handle_runner({finish, Kind, Runner}, #state{spec = #{shutdown := Shutdown}} = State) ->

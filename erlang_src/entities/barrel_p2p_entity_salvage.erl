@@ -29,9 +29,14 @@ handle_loss(_Spec, Cause, _Kept) ->
 list_casts(#{keys := Keys}) ->
     [{Key, Cast} || {Key, {_Status, Requests}} <- maps:to_list(Keys), {cast, _} = Cast <- Requests].
 
+%% A node that has got a partition, and has not served it, has the same casts as its predecessor. The
+%% winner may have continued from that copy.
+list_own_casts(#{origin := {Node, _}, has_served := true} = Parcel) when Node =:= node() -> list_casts(Parcel);
+list_own_casts(#{}) -> [].
+
 send_to_winner(Name, {ok, #{sample := Sample, keys := Keys, states := States} = Parcel}) ->
     case Sample ++ maps:keys(Keys) ++ maps:keys(States) of
-        [AnyKey | _] -> send(Name, [{AnyKey, {adopt, States}} | list_casts(Parcel)]);
+        [AnyKey | _] -> send(Name, [{AnyKey, {adopt, States}} | list_own_casts(Parcel)]);
         [] -> ok
     end;
 send_to_winner(_Name, error) ->

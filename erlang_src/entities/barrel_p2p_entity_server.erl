@@ -245,6 +245,13 @@ handle_continue(Continue, State) ->
     run_and_save(handle_continue, Continue, State).
 
 -spec handle_info(term(), term()) -> result().
+handle_info({?MODULE, Request}, State) when element(1, Request) =:= call; element(1, Request) =:= cast ->
+    Entity = get(?MODULE),
+    case barrel_p2p_entity_store:admit(Entity#entity.backend) of
+        {ok, Backend} -> handle_command(Request, Entity#entity{backend = Backend}, State);
+        %% the partition still has the request
+        superseded -> handle_command({stop, shutdown}, Entity, State)
+    end;
 handle_info({?MODULE, Command}, State) ->
     handle_command(Command, get(?MODULE), State);
 handle_info({[_Alias, ?MODULE, From], Reply}, State) ->

@@ -42,7 +42,7 @@
 %% Internal: run in the process of a key, and exit on a failure
 -export([load/2, save/5, delete/3, confirm/3]).
 %% Internal
--export([for_initial_state/1, unwrap_exit/1]).
+-export([admit/1, for_initial_state/1, unwrap_exit/1]).
 
 -export_type([version/0]).
 
@@ -115,6 +115,18 @@ confirm({Module, Arg}, Key, Version) ->
 -spec unwrap_exit(term()) -> term().
 unwrap_exit({shutdown, {?MODULE, Reason}}) -> Reason;
 unwrap_exit(Reason) -> Reason.
+
+%% @private Returns the backend for the next request, when that may begin. A store of this library exports
+%% `admit_request/1' if it could then refuse the save. `superseded': the request must go to another node.
+-spec admit(memory | {module(), term()}) -> {ok, memory | {module(), term()}} | superseded.
+admit(memory) ->
+    {ok, memory};
+admit({Module, Arg} = Backend) ->
+    case erlang:function_exported(Module, admit_request, 1) andalso Module:admit_request(Arg) of
+        false -> {ok, Backend};
+        {ok, Admitted} -> {ok, {Module, Admitted}};
+        superseded -> superseded
+    end.
 
 %% @private Returns the backend that saves a state which only `init' has made or converted. A store of this
 %% library exports `mark_initial/1' if it treats such a state differently.

@@ -135,11 +135,11 @@ holds({any, Kinds}, _Host, From, To, History) ->
 holds({lacks, Need}, Host, From, To, History) ->
     not check_duty:is_owed(Need, Host, From, To, History);
 holds(silent_member, _Host, From, To, History) ->
-    IsSplit = fun(#phase{sides = Sides}) -> length(Sides) > 1 end,
-    lists:any(IsSplit, check_phases:within(From, To, History)) orelse
-        had([missing, token, pair_cut, blip], From, To, History);
+    is_split(From, To, History) orelse had([missing, token, pair_cut, blip], From, To, History);
+%% The name of the pods lists each running one as a contact.
 holds(absent_contact, Host, From, To, #history{plan = #{contacts := Count}} = History) ->
-    not has_all(lists:seq(1, Count), #side.hosts, Host, From, To, History);
+    not has_all(lists:seq(1, Count), #side.hosts, Host, From, To, History) orelse
+        (check_history:has(pods, History) andalso is_split(From, To, History));
 holds(absent_server, Host, From, To, #history{plan = Plan} = History) ->
     not has_all(history_plan:raft_servers(Plan), #side.workers, Host, From, To, History) orelse
         had([raft_change, raft_restore, slow_disk], From, To, History);
@@ -163,6 +163,9 @@ holds(lost_states, _Host, From, To, History) ->
     check_log:may_have_lost_states(From, To, History);
 holds(released, _Host, _From, _To, #history{plan = Plan}) ->
     lists:member(released, history_plan:needs(Plan)).
+
+is_split(From, To, History) ->
+    lists:any(fun(#phase{sides = Sides}) -> length(Sides) > 1 end, check_phases:within(From, To, History)).
 
 has_all(Hosts, Field, Host, From, To, History) ->
     check_phases:holds(fun(Side) -> Hosts -- element(Field, Side) =:= [] end, Host, From, To, History) andalso

@@ -402,6 +402,11 @@ doctor_names_the_faults_of_the_plan_and_no_others_test() ->
     ?assertEqual(["doctor_invents/members_unreachable"], judge(doctor(1, [members_unreachable]))),
     ?assertEqual(["doctor_invents/map_file"], judge([Cut, doctor(1, [members_unreachable, map_file])])).
 
+each_pod_is_a_contact_test() ->
+    Events = [cut(100, 200), doctor(1, [members_unreachable, contact_unreachable])],
+    ?assertEqual(["doctor_invents/contact_unreachable"], judge(Events, #{contacts => 1})),
+    ?assertEqual([], judge(Events, #{contacts => 1, features => [pods]})).
+
 only_a_wrong_clock_leaves_a_path_to_a_node_without_a_token_test() ->
     Events = [{130, 3, {did, expire, []}}, doctor(1, [no_path])],
     ?assertEqual(["doctor_invents/no_path"], judge(Events)),
@@ -482,11 +487,11 @@ judge(Events, End) ->
     {Findings, _Counts} = run_checker(Events, End),
     history_report:kinds(Findings).
 
-%% `End' has the time of the check, the lists, the features of the plan, and the view of each node.
+%% `End' has the time of the check, the lists, the features and contacts of the plan, and the view of each node.
 run_checker(Events, End) ->
     Names = lists:map(fun history_nodes:name/1, ?HOSTS),
     At = maps:get(at, End, 500),
-    View = maps:merge(#{jobs => [], reminders => []}, maps:without([at, lists, features], End)),
+    View = maps:merge(#{jobs => [], reminders => []}, maps:without([at, lists, features, contacts], End)),
     Lists = [{List, {ok, Ids}} || {List, Ids} <- maps:get(lists, End, [])],
     Check = [
         {At, 0, {views, Names, [{Host, {ok, View}} || Host <- ?HOSTS]}},
@@ -495,7 +500,7 @@ run_checker(Events, End) ->
     ],
     All = lists:flatten([[start(0, Host) || Host <- ?HOSTS], Events, Check]),
     Entries = [{round(Seconds * 1000), Host, Fact} || {Seconds, Host, Fact} <- All, Seconds =< At],
-    Plan = #{contacts => 3, features => maps:get(features, End, []), steps => []},
+    Plan = #{contacts => maps:get(contacts, End, 3), features => maps:get(features, End, []), steps => []},
     check_history:judge(Plan, lists:keysort(1, Entries)).
 
 start(At, Host) ->

@@ -28,7 +28,8 @@ maybe_adopt(#{live := [#{fence := Fence, content := Content} = Version]} = Versi
     IsOfQuorum = barrel_p2p_entity_map_rank:is_quorum(barrel_p2p_entity_map_rank:standing(Fence)),
     case not IsOfQuorum andalso barrel_p2p_entity_map_standing:side(Spec) of
         quorum ->
-            case barrel_p2p_entity_map_entries:write(Spec, Key, {copy, Content}, [Version], Versions) of
+            Change = #{kind => copy, content => Content, read => [Version]},
+            case barrel_p2p_entity_map_entries:write(Spec, Key, Change, Versions) of
                 {ok, Copy} -> Versions#{live := [Copy]};
                 {error, _} -> Versions
             end;
@@ -43,10 +44,12 @@ maybe_adopt(Versions, _Key, _Spec) ->
 %%%===================================================================
 
 %% A receipt, a removal or a later write of the other side may still be on its way. If the sync takes too
-%% long for a request, the best version serves it, and the sweeper resolves the conflict after the sync.
+%% long for a request, `merge' can run all the same. Without it the best version serves the request, and
+%% the sweeper reports the loss after its own sync.
 sync_and_resolve(Spec, Key) ->
     Sync = barrel_p2p_entity_map_index:await_sync(Spec, step_ms(Spec)),
-    MayResolve = Sync =:= ok orelse lists:member(Key, barrel_p2p_entity_spec:fetch(synced_keys, Spec)),
+    IsSynced = Sync =:= ok orelse lists:member(Key, barrel_p2p_entity_spec:fetch(synced_keys, Spec)),
+    MayResolve = IsSynced orelse has_merge(Spec),
     case barrel_p2p_entity_map_entries:read(Spec, Key) of
         {incomplete, _Versions} ->
             {error, incomplete};
@@ -102,11 +105,12 @@ continue_merged({error, Reason}, _Lost, _Winner, _Versions, Key, Spec) ->
 continue_merged(unmerged, _Lost, _Winner, _Versions, _Key, _Spec) ->
     unmerged.
 
-continue_with(Change, Lost, Winner, #{live := Live} = Versions, Key, Spec) ->
+continue_with({Kind, Content}, Lost, Winner, #{live := Live} = Versions, Key, Spec) ->
     Read = [Winner | Live -- [Winner]],
+    Change = #{kind => Kind, content => Content, read => Read},
     Result =
         case barrel_p2p_entity_map_losses:keep(Spec, Key, Lost) of
-            ok -> barrel_p2p_entity_map_entries:write(Spec, Key, Change, Read, Versions);
+            ok -> barrel_p2p_entity_map_entries:write(Spec, Key, Change, Versions);
             {error, _} = NotKept -> NotKept
         end,
     case Result of
@@ -120,11 +124,14 @@ continue_with(Change, Lost, Winner, #{live := Live} = Versions, Key, Spec) ->
 %%% The callback
 %%%===================================================================
 
+has_merge(#{module := Module}) ->
+    barrel_p2p_callback:exists(Module, merge, 3).
+
 merge(_Winner, [], _Key, _Spec) ->
     unmerged;
 merge(#{content := {state, First}}, Losers, Key, #{module := Module} = Spec) ->
     Add = fun(#{content := {state, Other}}, Merged) -> Module:merge(Key, Merged, Other) end,
-    case barrel_p2p_callback:exists(Module, merge, 3) of
+    case has_merge(Spec) of
         true -> run_within(step_ms(Spec), fun() -> lists:foldl(Add, First, Losers) end);
         false -> unmerged
     end.

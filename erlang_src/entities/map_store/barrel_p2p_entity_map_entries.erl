@@ -9,12 +9,19 @@
 -module(barrel_p2p_entity_map_entries).
 
 %% API
--export([read/2, write/5, write_initial/4, remove/2, remove_receipt/3, map_key/2, write_options/1]).
+-export([read/2, write/4, write_initial/4, remove/2, remove_receipt/3, map_key/2, write_options/1]).
 
 -type spec() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
 -type version() :: barrel_p2p_entity_map_lineage:version().
 -type versions() :: barrel_p2p_entity_map_lineage:versions().
+%% The new version replaces those in `read', and continues the first of them.
+-type change() :: #{
+    kind := barrel_p2p_entity_map_lineage:kind(),
+    content := barrel_p2p_entity_map_lineage:content(),
+    read := [version()],
+    loaded_as => barrel_p2p_entity_map_rank:standing()
+}.
 
 %% Long enough to notice that the only other replica has died.
 -define(WRITE_MS, 30000).
@@ -48,49 +55,48 @@ read_version(Map, Key, {Fence, Kind}) ->
 %%% Writing
 %%%===================================================================
 
-%% @doc Adds a version that replaces those in `Read', and waits for its copy. Runs below a partition.
--spec write(spec(), key(), {barrel_p2p_entity_map_lineage:kind(), barrel_p2p_entity_map_lineage:content()},
-    Read :: [version()], versions()) -> {ok, version()} | {error, term()}.
-write(Spec, Key, Change, Read, Versions) ->
+%% @doc Adds a version, and waits for its copy. Runs below a partition.
+-spec write(spec(), key(), change(), versions()) -> {ok, version()} | {error, term()}.
+write(Spec, Key, Change, Versions) ->
     case barrel_p2p_child_context:find() of
-        {ok, #{fence := Tenure}} -> write(Spec, Key, Change, Read, Versions, Tenure);
+        {ok, #{fence := Tenure}} -> write(Spec, Key, Change, Versions, Tenure);
         error -> {error, superseded}
     end.
 
-write(Spec, Key, {Kind, Given}, Read, #{live := Live, outdated := Outdated} = Versions, Tenure) ->
+write(Spec, Key, Change, #{live := Live, outdated := Outdated} = Versions, Tenure) ->
+    #{kind := Kind, content := Given, read := Read} = Change,
     {Content, Receipt, Unread} = barrel_p2p_entity_map_lineage:plan_write(Given, Kind, Read, Versions),
     {Own, Since} = barrel_p2p_entity_map_standing:current(Spec),
-    Standing = limit_standing(Own, Read, Unread, Spec),
+    Standing = limit_standing(Own, Change, Unread, Spec),
     %% a stored fence can be above that of the tenure: after a netsplit, or with a clock that was ahead
     Floor = lists:max([Tenure, Since | [Fence || #{fence := Fence} <- Read ++ Live ++ Outdated]]),
-    MayOverwrite =
-        is_next_state({Kind, Content}, Read, Outdated) andalso is_own_top(Read, Floor, Standing, Spec, Key),
     Result =
-        case MayOverwrite of
+        case is_next_state(Change, Outdated) andalso is_own_top(Read, Floor, Standing, Spec, Key) of
             true ->
                 overwrite(Spec, Key, hd(Read), Content, Outdated);
             false ->
                 Fence = barrel_p2p_entity_map_rank:next_fence(Floor, Standing, erlang:phash2({node(), make_ref()})),
                 add(Spec, Key, #{fence => Fence, content => Content, receipt => Receipt})
         end,
-    correct_standing(Result, Standing, Spec, Key, Kind).
+    correct_standing(Result, Standing, Spec, Key, Change).
 
-%% A write must not gain a better rank than an unread version only by its new fence.
-limit_standing(Standing, _Read, [], _Spec) ->
+%% A write must not outrank an unread version only by its new fence, or by a standing that has risen since
+%% its state was loaded.
+limit_standing(Standing, _Change, [], _Spec) ->
     Standing;
-limit_standing(Standing, Read, Unread, #{store := {map, Map}}) ->
+limit_standing(Standing, #{read := Read} = Change, Unread, #{store := {map, Map}}) ->
     Own = lists:map(fun barrel_p2p_entity_map_lineage:ranking_fence/1, Read),
     Others = lists:map(fun barrel_p2p_entity_map_lineage:ranking_fence/1, Unread),
     FindFate = fun(Fence) -> barrel_p2p_entity_map_provisional:find_fate(Map, Fence) end,
     case lists:member(barrel_p2p_entity_map_rank:choose(Own ++ Others, FindFate), Own) of
-        true -> Standing;
+        true -> barrel_p2p_entity_map_standing:lower(Standing, maps:get(loaded_as, Change, Standing));
         false -> barrel_p2p_entity_map_standing:lower(Standing, minority)
     end.
 
 %% The receipt of the old state must also serve for the new one.
-is_next_state({update, {state, _}}, [#{content := {state, _}} = Old], Outdated) ->
+is_next_state(#{kind := update, content := {state, _}, read := [#{content := {state, _}} = Old]}, Outdated) ->
     barrel_p2p_entity_map_lineage:names_all(Old, Outdated);
-is_next_state(_Change, _Read, _Outdated) ->
+is_next_state(_Change, _Outdated) ->
     false.
 
 is_own_top([#{fence := Fence}], Floor, Standing, Spec, Key) ->
@@ -151,16 +157,16 @@ is_in_conflict(Spec, Key) ->
     length(Live) > 1.
 
 %% A node notices a cut only while it waits for the copy. Its write must not rank as that of a majority.
-correct_standing({ok, #{content := Content} = Version}, Written, Spec, Key, Kind) ->
+correct_standing({ok, #{content := Content} = Version}, Written, Spec, Key, Change) ->
     {Standing, _Since} = barrel_p2p_entity_map_standing:current(Spec),
     case barrel_p2p_entity_map_standing:lower(Standing, Written) of
         Written ->
             {ok, Version};
         _Lower ->
             {_Status, Versions} = read(Spec, Key),
-            write(Spec, Key, {Kind, Content}, [Version], Versions)
+            write(Spec, Key, Change#{content := Content, read := [Version]}, Versions)
     end;
-correct_standing({error, _} = Error, _Written, _Spec, _Key, _Kind) ->
+correct_standing({error, _} = Error, _Written, _Spec, _Key, _Change) ->
     Error.
 
 %% @doc Writes a state that only `init' has made, in place of an earlier such one. It is below all others, so
@@ -168,6 +174,7 @@ correct_standing({error, _} = Error, _Written, _Spec, _Key, _Kind) ->
 -spec write_initial(spec(), key(), Saved :: term(), version() | undefined) -> {ok, version()} | {error, term()}.
 write_initial(#{store := {map, Map}} = Spec, Key, Saved, Earlier) ->
     Fence = choose_initial_fence(Earlier, barrel_p2p_entity_map_standing:current(Spec)),
+    ok = barrel_p2p_entity_map_index:set_own(Spec, Key, Fence),
     put_version(Map, Key, #{fence => Fence, content => {state, Saved}, receipt => none}).
 
 %% A node that was always alone also hides no such state of a cluster, or of an older node.

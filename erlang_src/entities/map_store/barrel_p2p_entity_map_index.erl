@@ -234,7 +234,7 @@ note_change(Key, #state{changed = Changed} = State) ->
     State#state{changed = Changed#{Key => []}}.
 
 %% Runs before the version is in the index.
-handle_write({Key, Fence, Kind}, #state{spec = Spec} = State) when Fence > 0, Kind =/= receipt ->
+handle_write({Key, Fence, Kind}, #state{spec = Spec} = State) when Kind =/= receipt ->
     ok = complete_key(Key, Fence, Kind, State),
     case is_own(Spec, Key, Fence) of
         true -> ok;
@@ -284,6 +284,8 @@ check_loss(Key, Fence, Rows, #state{incomplete = Incomplete} = State) ->
             ok
     end.
 
+complete_key(_Key, Initial, _Kind, _State) when Initial =< 0 ->
+    ok;
 complete_key(Key, Fence, state, #state{spec = Spec, index = Index, incomplete = Incomplete}) ->
     case has_state(ets:lookup(Index, Key)) of
         true ->

@@ -16,11 +16,21 @@
 %% - incomplete: said of a key whose last state a replica has lost, without having a deletion.
 
 %% barrel_p2p_entity_store
--export([load/2, save/4, delete/3, mark_initial/1, is_explained/1]).
+-export([load/2, save/4, delete/3, admit_request/1, mark_initial/1, is_explained/1]).
 
 -type arg() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
--type version() :: barrel_p2p_entity_map_lineage:version().
+%% The version that the entity has, and the standing of this node when it has loaded or saved that.
+-type handle() :: {barrel_p2p_entity_map_lineage:version(), barrel_p2p_entity_map_rank:standing()}.
+
+%% A request cannot run again. So it waits for the end of a contest before its callback, and then saves
+%% also if a rival appears meanwhile.
+-spec admit_request(arg()) -> {ok, arg()} | superseded.
+admit_request(Arg) ->
+    case barrel_p2p_child_pause:check_write() of
+        {error, superseded} -> superseded;
+        Permission -> {ok, Arg#{permission => Permission}}
+    end.
 
 -spec mark_initial(arg()) -> arg().
 mark_initial(Arg) ->
@@ -33,60 +43,84 @@ is_explained({_Step, {disk, _}}) -> true;
 is_explained({_Step, incomplete}) -> true;
 is_explained(_Reason) -> false.
 
--spec load(arg(), key()) -> {ok, term(), version()} | not_found | {error, term()}.
+-spec load(arg(), key()) -> {ok, term(), handle()} | not_found | {error, term()}.
 load(#{store := {map, Map}} = Arg, Key) ->
     case {barrel_p2p_map:await(Map, infinity), barrel_p2p_map_sup:count_hidden(Map)} of
-        {ok, 0} -> to_loaded(barrel_p2p_entity_map_conflict:read_resolved(Arg, Key));
+        {ok, 0} -> to_loaded(barrel_p2p_entity_map_conflict:read_resolved(Arg, Key), Arg);
         {ok, _} -> {error, {limit, max_remote_atoms}};
         {{error, _} = Error, _} -> Error
     end.
 
-to_loaded({ok, #{live := [#{content := {state, Saved}} = Version | _]}}) -> {ok, Saved, Version};
-to_loaded({ok, #{initial := [#{content := {state, Saved}} = Version | _]}}) -> {ok, Saved, Version};
-to_loaded({ok, _NoState}) -> not_found;
-to_loaded({error, _} = Error) -> Error.
+to_loaded({ok, #{live := Live, initial := Initial}}, Arg) ->
+    case [Version || #{content := {state, _}} = Version <- lists:sublist(Live, 1) ++ Initial] of
+        [#{content := {state, Saved}} = Version | _] -> {ok, Saved, {Version, read_standing(Arg)}};
+        [] -> not_found
+    end;
+to_loaded({error, _} = Error, _Arg) ->
+    Error.
+
+read_standing(Arg) ->
+    {Standing, _Since} = barrel_p2p_entity_spec:fetch(standing, Arg),
+    Standing.
+
+-spec save(arg(), key(), term(), handle() | undefined) -> {ok, handle()} | {error, term()}.
+save(Arg, Key, Saved, Handle) ->
+    case as_admitted(Arg, fun() -> write_state(Arg, Key, Saved, Handle) end) of
+        {ok, Version} -> {ok, {Version, read_standing(Arg)}};
+        {error, _} = Error -> Error
+    end.
+
+as_admitted(Arg, Write) ->
+    barrel_p2p_child_pause:with_permission(maps:get(permission, Arg, ok), Write).
 
 %% A state that only `init' has made from a saved one is a copy of that.
--spec save(arg(), key(), term(), version() | undefined) -> {ok, version()} | {error, term()}.
-save(#{is_initial := true} = Arg, Key, Saved, #{fence := Fence} = Version) when Fence > 0 ->
-    write(Arg, Key, {copy, {state, Saved}}, Version);
-save(#{is_initial := true} = Arg, Key, Saved, NewOrInitial) ->
-    barrel_p2p_entity_map_entries:write_initial(Arg, Key, Saved, NewOrInitial);
-save(Arg, Key, Saved, Version) ->
-    write(Arg, Key, {update, {state, Saved}}, Version).
+write_state(#{is_initial := true} = Arg, Key, Saved, {#{fence := Fence}, _} = Handle) when Fence > 0 ->
+    write(Arg, Key, copy, {state, Saved}, Handle);
+write_state(#{is_initial := true} = Arg, Key, Saved, {Initial, _}) ->
+    barrel_p2p_entity_map_entries:write_initial(Arg, Key, Saved, Initial);
+write_state(#{is_initial := true} = Arg, Key, Saved, undefined) ->
+    barrel_p2p_entity_map_entries:write_initial(Arg, Key, Saved, undefined);
+write_state(Arg, Key, Saved, Handle) ->
+    write(Arg, Key, update, {state, Saved}, Handle).
 
-write(Arg, Key, Change, Version) ->
+write(Arg, Key, Kind, Content, Handle) ->
     {_Status, Versions} = barrel_p2p_entity_map_entries:read(Arg, Key),
-    barrel_p2p_entity_map_entries:write(Arg, Key, Change, list_read(Version, Versions), Versions).
+    Change = maps:merge(#{kind => Kind, content => Content}, describe_base(Handle, Versions)),
+    barrel_p2p_entity_map_entries:write(Arg, Key, Change, Versions).
 
-list_read(#{fence := Fence} = Version, _Versions) when Fence > 0 -> [Version];
-list_read(_NewOrInitial, #{live := Live}) -> [Marker || #{content := {deleted, _}} = Marker <- Live].
+describe_base({#{fence := Fence} = Version, Standing}, _Versions) when Fence > 0 ->
+    #{read => [Version], loaded_as => Standing};
+describe_base(_NewOrInitial, #{live := Live}) ->
+    #{read => [Marker || #{content := {deleted, _}} = Marker <- Live]}.
 
 %% What only `init' has made hides no other state, and neither may its deletion. It goes before a marker,
 %% beside which it would be the state of the next life.
--spec delete(arg(), key(), version()) -> ok | {error, term()}.
-delete(Arg, Key, #{fence := Fence} = Version) ->
+-spec delete(arg(), key(), handle()) -> ok | {error, term()}.
+delete(Arg, Key, Handle) ->
+    as_admitted(Arg, fun() -> delete_versions(Arg, Key, Handle) end).
+
+delete_versions(Arg, Key, {#{fence := Fence}, _} = Handle) ->
     {_Status, #{initial := Initial}} = barrel_p2p_entity_map_entries:read(Arg, Key),
     case remove(Arg, Key, Initial) of
-        ok when Fence > 0 -> write_marker(Arg, Key, Version);
+        ok when Fence > 0 -> write_marker(Arg, Key, Handle);
         Result -> Result
     end.
 
-write_marker(Arg, Key, Version) ->
-    Marker = {update, {deleted, os:system_time(millisecond)}},
-    case write(Arg, Key, Marker, Version) of
+write_marker(Arg, Key, Handle) ->
+    Marker = {deleted, os:system_time(millisecond)},
+    case write(Arg, Key, update, Marker, Handle) of
         {ok, _Written} -> ok;
-        {error, NoRoom} when NoRoom =:= full; NoRoom =:= too_large -> make_room(Arg, Key, Marker, Version);
+        {error, NoRoom} when NoRoom =:= full; NoRoom =:= too_large -> make_room(Arg, Key, Marker, Handle);
         {error, _} = Error -> Error
     end.
 
 %% A deletion is the remedy for a full map. The state goes last, so that an interruption uncovers no
 %% older one.
-make_room(Arg, Key, Marker, Version) ->
+make_room(Arg, Key, Marker, {Version, _} = Handle) ->
     {_Status, #{outdated := Outdated}} = barrel_p2p_entity_map_entries:read(Arg, Key),
     case remove(Arg, Key, lists:reverse([Version | Outdated])) of
         ok ->
-            _ = write(Arg, Key, Marker, Version),
+            _ = write(Arg, Key, update, Marker, Handle),
             ok;
         {error, _} = Error ->
             Error
