@@ -17,6 +17,8 @@
     %% its place among all entries of the history
     position :: pos_integer(),
     ms :: integer(),
+    %% the end of its callback
+    returned :: integer(),
     host :: history_world:host(),
     %% the state that it has found
     ids :: [shop:id()]

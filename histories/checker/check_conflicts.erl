@@ -23,7 +23,7 @@
 
 %% @doc A save waits for a second disk only if it reaches one.
 -spec to_write(#serving{}, #request{}, history()) -> #write{}.
-to_write(#serving{host = Host, ms = Ms}, #request{result = {ok, _}, ended = Ended}, History) ->
+to_write(#serving{host = Host, returned = Ms}, #request{result = {ok, _}, ended = Ended}, History) ->
     Peers = check_phases:peers(Host, Ms, Ms, History) -- [Host],
     Copies =
         case lists:any(fun(Peer) -> check_spread:is_linked(Host, Peer, Ms, Ended, History) end, Peers) of
@@ -31,7 +31,7 @@ to_write(#serving{host = Host, ms = Ms}, #request{result = {ok, _}, ended = Ende
             false -> 1
         end,
     #write{host = Host, began = Ms, ended = Ended, copies = Copies};
-to_write(#serving{host = Host, ms = Ms}, _Unconfirmed, _History) ->
+to_write(#serving{host = Host, returned = Ms}, _Unconfirmed, _History) ->
     #write{host = Host, began = Ms, ended = Ms, copies = 0}.
 
 -spec may_yield(served(), OfKey :: [served()], history()) -> boolean().

@@ -87,8 +87,11 @@ derive(Plan, Entries) ->
 
 requests(Entries, Lives) ->
     Replies = maps:from_list([{Id, {Ms, Result}} || {Ms, _, {reply, Id, Result}} <- Entries]),
+    Worked = maps:from_list([{{Host, Id}, Ms} || {Ms, Host, {worked, Id}} <- Entries]),
     Served = [
-        {Id, #serving{position = Position, ms = Ms, host = Host, ids = Ids}}
+        {Id, #serving{
+            position = Position, ms = Ms, returned = maps:get({Host, Id}, Worked, Ms), host = Host, ids = Ids
+        }}
      || {Position, {Ms, Host, {served, Id, Ids}}} <- lists:enumerate(Entries)
     ],
     Servings = maps:groups_from_list(fun({Id, _}) -> Id end, fun({_, Serving}) -> Serving end, Served),

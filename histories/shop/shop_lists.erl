@@ -200,6 +200,7 @@ find_key(Partition, Key) ->
 apply_request({add, Id, Work}, List, Ids) ->
     shop_journal:record({served, Id, Ids}),
     work(Work, List),
+    record_work(Work, Id),
     {{ok, summarize([Id | Ids])}, [Id | Ids]};
 apply_request({read, Id}, _List, Ids) ->
     shop_journal:record({served, Id, Ids}),
@@ -213,6 +214,10 @@ apply_request(read_all, _List, Ids) ->
 apply_request({crash, Id}, _List, Ids) ->
     shop_journal:record({served, Id, Ids}),
     exit(planned_crash).
+
+%% The save begins only after the work.
+record_work(none, _Id) -> ok;
+record_work(_Work, Id) -> shop_journal:record({worked, Id}).
 
 %% @doc Returns the reply of a request that leaves these ids.
 -spec summarize([shop:id()]) -> {non_neg_integer(), Last :: shop:id() | none}.

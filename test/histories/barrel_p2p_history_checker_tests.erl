@@ -61,6 +61,18 @@ a_reply_may_be_stale_only_behind_the_cut_test() ->
     ?assertEqual(["map_entities/stale_reply"], Judge(150, 2)),
     ?assertEqual(["map_entities/stale_reply"], Judge(230, 3)).
 
+a_save_spreads_only_from_the_end_of_its_callback_test() ->
+    Add = [
+        {50, 3, {request, 1, {add, ?CART}}},
+        {50, 3, {served, 1, []}},
+        {120, 3, {reply, 1, {ok, {1, 1}}}}
+    ],
+    Judge = fun(Returned) ->
+        Events = [Add, {Returned, 3, {worked, 1}}, cut(100, 200), read(150, 1, ?CART, 2, [])],
+        lists:member("map_entities/looks_new", judge(Events, #{lists => [{?CART, [1]}]}))
+    end,
+    ?assertEqual([true, false], [Judge(50), Judge(110)]).
+
 an_ordered_item_returns_only_with_a_report_test() ->
     Order = serve(150, 3, {order, ?CART}, 2, [1], {1, 1}),
     Events = [add(50, 1, ?CART, 1, []), cut(100, 200), Order, add(160, 1, ?CART, 3, [1])],
