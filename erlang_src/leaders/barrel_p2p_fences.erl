@@ -13,7 +13,7 @@
 -behaviour(gen_server).
 
 %% API
--export([observe/1, issue/1, successor/1, request/3, is_fence/1]).
+-export([observe/1, issue/1, successor/1, request/3, is_fence/1, to_ms/1]).
 %% Internal
 -export([start_link/0]).
 %% gen_server
@@ -70,6 +70,11 @@ request(Fence, Label, Requests) ->
 -spec is_fence(term()) -> boolean().
 is_fence(Term) ->
     is_integer(Term) andalso Term >= 0 andalso Term < 1 bsl 64.
+
+%% @doc Returns the time of the wall clock at which a fence was made, unless a higher one was known then.
+-spec to_ms(fence()) -> WallMs :: non_neg_integer().
+to_ms(Fence) ->
+    Fence bsr 16.
 
 %% @private
 -spec start_link() -> {ok, pid()} | {error, term()}.

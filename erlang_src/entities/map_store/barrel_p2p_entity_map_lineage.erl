@@ -184,7 +184,8 @@ sort_out_losers([Winner | Losers], #{live := Live, outdated := Outdated}, Oldest
     Markers = lists:filter(fun is_marker/1, Live ++ Outdated),
     Life = find_life(Winner, Markers, OldestMs),
     IsMergeable = fun(Loser) ->
-        not is_marker(Winner) andalso not is_marker(Loser) andalso find_life(Loser, Markers, OldestMs) =:= Life
+        not is_marker(Winner) andalso not is_marker(Loser) andalso
+            is_same_life(find_life(Loser, Markers, OldestMs), Life)
     end,
     lists:partition(IsMergeable, [Loser || Loser <- Losers, not is_equivalent(Loser, Winner)]).
 
@@ -192,10 +193,11 @@ is_equivalent(#{content := Same}, #{content := Same}) -> true;
 is_equivalent(#{content := {deleted, _}}, #{content := {deleted, _}}) -> true;
 is_equivalent(A, B) -> origin(A) =/= none andalso origin(A) =:= origin(B).
 
-%% Without a receipt, a state may or may not descend from a marker below it.
+%% A writer of 0.5.0 removes its receipt, and the marker that it has read. So without both, a state counts
+%% as one of any life that began before its fence. Beside a marker, it may or may not descend from that.
 find_life(#{fence := Fence, receipt := none}, Markers, _OldestMs) ->
     case [life(Marker) || #{fence := Lower} = Marker <- Markers, Lower < Fence] of
-        [] -> 0;
+        [] -> {any_before, barrel_p2p_fences:to_ms(Fence)};
         Lives -> {perhaps, lists:max(Lives)}
     end;
 find_life(Version, Markers, OldestMs) ->
@@ -204,6 +206,11 @@ find_life(Version, Markers, OldestMs) ->
         true -> Life;
         false -> 0
     end.
+
+is_same_life({any_before, _}, {any_before, _}) -> true;
+is_same_life({any_before, WallMs}, Life) -> is_integer(Life) andalso Life < WallMs;
+is_same_life(Life, {any_before, _} = Any) -> is_same_life(Any, Life);
+is_same_life(A, B) -> A =:= B.
 
 %%%===================================================================
 %%% Removing

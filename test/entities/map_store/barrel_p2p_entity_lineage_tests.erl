@@ -39,6 +39,16 @@ a_marker_conflicts_with_a_merge_that_has_not_seen_it_test() ->
     [Merged | _] = add({state, merged}, majority, [Old, State#{receipt := none}]),
     ?assertMatch(#{live := [Merged, Marker]}, classify([Merged, State, Marker, Old])).
 
+a_state_without_a_receipt_joins_only_a_life_that_began_before_its_fence_test() ->
+    [Bare] = write_line([majority]),
+    CountMergeable = fun(DeletedAt) ->
+        [State, _Marker] = add({state, new}, minority, add({deleted, DeletedAt}, minority, [])),
+        {Mergeable, _Others} = barrel_p2p_entity_map_lineage:sort_out_losers([Bare, State], classify([Bare, State]), 0),
+        length(Mergeable)
+    end,
+    FenceMs = barrel_p2p_fences:to_ms(map_get(fence, Bare)),
+    ?assertEqual([1, 0], [CountMergeable(FenceMs - 1), CountMergeable(FenceMs + 1)]).
+
 a_write_beside_an_unread_version_names_only_its_own_ancestors_test() ->
     [Rival, _Unseen, Base] = Line = write_line([majority, majority, majority]),
     {_Content, #{replaces := Replaces}, Unread} = plan_write({state, stale}, update, [Base], classify(Line)),
