@@ -9,7 +9,7 @@
 -module(barrel_p2p_entity_map_entries).
 
 %% API
--export([read/2, write/4, write_initial/4, remove/2, remove_receipt/3, map_key/2, write_options/1]).
+-export([read/2, write/4, write_initial/4, remove/2, remove_receipts/2, map_key/2, write_options/1]).
 
 -type spec() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
@@ -126,7 +126,7 @@ add(#{store := {map, Map}} = Spec, Key, #{fence := Fence} = Version) ->
         {ok, _} ->
             ensure_receipt(Spec, Key, Version);
         {error, NoRoom} when NoRoom =:= full; NoRoom =:= too_large ->
-            ok = remove_receipt(Spec, Key, Version),
+            _ = remove_receipts(Spec, [{Key, Version}]),
             {error, NoRoom};
         {error, _} = Error ->
             Error
@@ -188,10 +188,13 @@ remove(#{store := {map, Map}}, Versions) ->
     Entries = [{map_key(Key, Version), Value} || {Key, #{content := {_Kind, Value}} = Version} <- Versions],
     barrel_p2p_map_versions:remove_exact(Map, Entries, write_options(Map)).
 
-%% @doc Removes the receipt of a version. Asynchronous.
--spec remove_receipt(spec(), key(), version()) -> ok.
-remove_receipt(#{store := {map, Map}}, Key, #{fence := Fence}) ->
-    barrel_p2p_map_versions:send_remove(Map, receipt_key(Key, Fence)).
+%% @doc Removes the receipts of versions. One that its writer has repeated on another side survives, as
+%% its state does.
+-spec remove_receipts(spec(), [{key(), version()}]) -> ok | {error, term()}.
+remove_receipts(#{store := {map, Map}}, Versions) ->
+    MapKeys = [receipt_key(Key, Fence) || {Key, #{fence := Fence}} <- Versions],
+    Found = [{MapKey, barrel_p2p_map:get(Map, MapKey)} || MapKey <- MapKeys],
+    barrel_p2p_map_versions:remove_exact(Map, [{MapKey, Value} || {MapKey, {ok, Value}} <- Found], #{}).
 
 %% @doc Returns the options of a write that waits for a second disk, if one can take it.
 -spec write_options(barrel_p2p_map:name()) -> barrel_p2p_map:write_options().

@@ -133,7 +133,7 @@ plan_write(Content, Kind, Read, #{live := Live, outdated := Outdated}) ->
     IsAncestor = fun(Old) -> Unread =:= [] orelse lists:any(fun(Known) -> names_any(Known, [Old]) end, Read) end,
     Replaces = lists:usort(lists:map(fun digest/1, Read ++ lists:filter(IsAncestor, Outdated))),
     Receipt = #{replaces => Replaces, life => choose_life(Read), origin => choose_origin(Kind, Read)},
-    {begin_life(Content, Kind, Receipt), Receipt, Unread}.
+    {begin_life(Content, Read), Receipt, Unread}.
 
 is_among(#{fence := Fence, content := Content}, Versions) ->
     lists:any(fun(#{fence := Other, content := Same}) -> {Other, Same} =:= {Fence, Content} end, Versions).
@@ -149,9 +149,9 @@ choose_origin(copy, [Base | _]) ->
         Origin -> Origin
     end.
 
-%% The lives of a key stay in order, whatever the clock says.
-begin_life({deleted, WallMs}, update, #{life := Life}) -> {deleted, max(WallMs, Life + 1)};
-begin_life(Content, _Kind, _Receipt) -> Content.
+%% The lives of a key stay in order, whatever the clock says. A marker that is written again keeps its life.
+begin_life({deleted, WallMs}, [#{content := {state, _}} = Base | _]) -> {deleted, max(WallMs, life(Base) + 1)};
+begin_life(Content, _Read) -> Content.
 
 %% @doc Returns the versions of a conflict without the copies whose origin another one continues.
 %%

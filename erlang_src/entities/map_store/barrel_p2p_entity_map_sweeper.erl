@@ -162,7 +162,7 @@ remove_all(Removals, Situation, Spec) ->
         [] ->
             ok;
         Stable ->
-            ok = remove(Stable, Spec),
+            _ = remove(Stable, Spec),
             remove_all(Later, Situation, Spec)
     end.
 
@@ -179,14 +179,13 @@ select_stable(Removals, #{side := Side, standing := Standing}, #{store := {map, 
         _Changed -> []
     end.
 
-%% A receipt goes only after the versions that it names.
+%% A receipt goes only after the versions that it names. The map reports a failure.
 remove(Removals, Spec) ->
     Versions = [{Key, Version} || {Key, {remove, _, Replaced, _}} <- Removals, Version <- Replaced],
     Receipts = [{Key, Version} || {Key, {remove, _, _, Spent}} <- Removals, Version <- Spent],
-    RemoveReceipt = fun({Key, Version}) -> barrel_p2p_entity_map_entries:remove_receipt(Spec, Key, Version) end,
     case barrel_p2p_entity_map_entries:remove(Spec, Versions) of
-        ok -> lists:foreach(RemoveReceipt, Receipts);
-        {error, _} -> ok
+        ok -> barrel_p2p_entity_map_entries:remove_receipts(Spec, Receipts);
+        {error, _} = Error -> Error
     end.
 
 load_all([], _Spec) ->

@@ -34,6 +34,10 @@ a_deletion_is_later_than_the_one_before_whatever_the_clock_says_test() ->
     Line = add({deleted, 3}, majority, add({state, new}, majority, add({deleted, 7}, majority, []))),
     ?assertMatch(#{live := [#{content := {deleted, 8}}]}, classify(Line)).
 
+a_marker_that_is_written_again_keeps_its_life_test() ->
+    Line = add({deleted, 7}, minority, add({deleted, 7}, majority, write_line([majority]))),
+    ?assertMatch(#{live := [#{content := {deleted, 7}}]}, classify(Line)).
+
 a_marker_conflicts_with_a_merge_that_has_not_seen_it_test() ->
     [State, Marker, Old] = add({state, new}, majority, add({deleted, 7}, majority, write_line([majority]))),
     [Merged | _] = add({state, merged}, majority, [Old, State#{receipt := none}]),
