@@ -90,8 +90,15 @@ write(Arg, Key, Kind, Content, Handle) ->
 
 describe_base({#{fence := Fence} = Version, Standing}, _Versions) when Fence > 0 ->
     #{read => [Version], loaded_as => Standing};
-describe_base(_NewOrInitial, #{live := Live}) ->
-    #{read => [Marker || #{content := {deleted, _}} = Marker <- Live]}.
+%% A new state begins the life of the last deletion, also if another node has begun it since the load.
+describe_base(_NewOrInitial, #{live := Live, outdated := Outdated}) ->
+    case select_markers(Live) of
+        [] -> #{read => lists:sublist(select_markers(Outdated), 1)};
+        Markers -> #{read => Markers}
+    end.
+
+select_markers(Versions) ->
+    [Marker || #{content := {deleted, _}} = Marker <- Versions].
 
 %% What only `init' has made hides no other state, and neither may its deletion. It goes before a marker,
 %% beside which it would be the state of the next life.

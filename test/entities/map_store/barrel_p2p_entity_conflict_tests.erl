@@ -58,6 +58,7 @@ conflicts_test_() ->
         fun a_deletion_conflicts_with_a_write_that_it_has_not_read/0,
         fun merge_joins_no_state_from_before_a_deletion/0,
         fun merge_joins_the_states_of_one_life/0,
+        fun a_new_state_joins_one_that_has_arrived_during_its_callback/0,
         fun equal_states_are_no_conflict/0,
         fun a_converted_state_is_saved_and_displaces_no_update/0,
         fun a_node_that_was_always_alone_loses/0,
@@ -171,6 +172,18 @@ merge_joins_the_states_of_one_life() ->
     [DeletedAt] = [WallMs || {{<<"deleted">>, a, _}, WallMs} <- barrel_p2p_map:to_list(states)],
     write_receipt(a, {minority, 1 bsl 41}, [{<<"life">>, DeletedAt}]),
     write(a, {minority, 1 bsl 41}, [sugar]),
+    await(fun() -> call(a, get) =:= [coffee, sugar] end),
+    ?assertEqual([], losses()).
+
+a_new_state_joins_one_that_has_arrived_during_its_callback() ->
+    DeletedAt = os:system_time(millisecond),
+    ok = barrel_p2p_map:put(states, {<<"deleted">>, a, fence({majority, 1})}, DeletedAt),
+    start(?MODULE),
+    Overtaken = fun(_, 0) ->
+        write_receipt(a, {minority, 2}, [{<<"life">>, DeletedAt}]),
+        {reply, write(a, {minority, 2}, [sugar]), [coffee]}
+    end,
+    ?assertEqual(ok, call(a, Overtaken)),
     await(fun() -> call(a, get) =:= [coffee, sugar] end),
     ?assertEqual([], losses()).
 
