@@ -112,7 +112,9 @@ handle_cast({change, Change}, #state{unwritten = Unwritten} = State) ->
     {noreply, State#state{unwritten = [Change | Unwritten]}}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info(write, #state{unwritten = Unwritten, room = Room} = State) when length(Unwritten) > Room ->
+handle_info(write, #state{unwritten = Unwritten, room = Room, list_keys = ListKeys} = State) when
+    length(Unwritten) > Room, ListKeys =/= undefined
+->
     {noreply, write_anew(State)};
 handle_info(write, State) ->
     {noreply, append(State)};
