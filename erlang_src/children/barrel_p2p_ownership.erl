@@ -338,9 +338,8 @@ read_env({_, Index} = Slot, Life, #state{highest = Highest, side = Side} = State
         history => fun(Fence) -> read_history(Fence, Side) end
     }.
 
-%% The upper bits of a fence are milliseconds of the wall clock.
 read_history(Fence, Side) ->
-    Time = Fence bsr 16,
+    Time = barrel_p2p_fences:to_ms(Fence),
     FirstMember = barrel_p2p_child_slots:get_first_member(),
     HadMember = is_integer(FirstMember) andalso FirstMember =< Time,
     case barrel_p2p_child_newcomer:met_by(Time) of

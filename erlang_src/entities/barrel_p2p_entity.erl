@@ -284,7 +284,7 @@ count(Name) ->
 -spec stored_keys(name()) -> {ok, [key()]} | {error, Reason} when
     Reason :: not_running | not_a_map | {limit, max_remote_atoms} | barrel_p2p_map:await_error().
 stored_keys(Name) ->
-    case [Spec || #{name := Own} = Spec <- barrel_p2p_entity_stats:specs(), Own =:= Name] of
+    case list_specs_named(Name) of
         [#{store := Store, adapter := Adapter}] -> Adapter:stored_keys(Store, ?TIMEOUT_MS);
         [] -> {error, not_running}
     end.
@@ -293,10 +293,13 @@ stored_keys(Name) ->
 %% them for a week, and `memory' for an hour. Other stores have none. The entities must run on this node.
 -spec losses(name()) -> {ok, [loss()]} | {error, not_running}.
 losses(Name) ->
-    case [Spec || #{name := Own} = Spec <- barrel_p2p_entity_stats:specs(), Own =:= Name] of
+    case list_specs_named(Name) of
         [Spec] -> {ok, [maps:remove(entities, Loss) || Loss <- barrel_p2p_entity_losses:list(Spec)]};
         [] -> {error, not_running}
     end.
+
+list_specs_named(Name) ->
+    [Spec || #{name := Own} = Spec <- barrel_p2p_entity_stats:specs(), Own =:= Name].
 
 request(Name, Key, Request, Timeout) ->
     Normal = barrel_p2p_canonical:normalize(Key),

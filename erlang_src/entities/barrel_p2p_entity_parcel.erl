@@ -28,7 +28,8 @@
 -define(FORMAT, {entities, 1}).
 
 %% @doc Returns the term to hand over. No key may have a process.
--spec pack(#{key() => barrel_p2p_entity_key:life()}, Asleep :: states(), Notes, spec()) -> {Format :: term(), parcel()} when
+-spec pack(Keys, Asleep :: states(), Notes, spec()) -> {Format :: term(), parcel()} when
+    Keys :: #{key() => barrel_p2p_entity_key:life()},
     Notes :: #{sample | deleted := list(), has_served => boolean()}.
 pack(Keys, Asleep, Notes, Spec) ->
     {?FORMAT, Notes#{

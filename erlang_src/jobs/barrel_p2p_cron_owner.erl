@@ -81,7 +81,7 @@ await_owner(Node, Request, Deadline) ->
 %% @doc Stores the time of a job that is about to run, if a schedule has created it.
 -spec note_run(queue(), Key :: term(), barrel_p2p:fence()) -> ok.
 note_run(Queue, Key, Fence) ->
-    Due = Fence bsr 16,
+    Due = barrel_p2p_fences:to_ms(Fence),
     IsOfSchedule = Fence =:= to_fence(Queue, Due),
     case IsOfSchedule andalso barrel_p2p_cron_times:read(Queue, Key, os:system_time(millisecond)) of
         #{last := Last, next := Next} = Times when Last < Due, is_integer(Next) ->

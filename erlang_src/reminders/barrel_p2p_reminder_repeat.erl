@@ -29,8 +29,7 @@
 is_missed(_Id, #{attempts := _}, _OwnedSince) ->
     false;
 is_missed({_, _, Fence}, #{repeat := {Rule, skip}, at := At}, OwnedSince) ->
-    %% a fence begins with the time at which it was issued
-    SetAt = min(Fence bsr 16, os:system_time(millisecond)),
+    SetAt = min(barrel_p2p_fences:to_ms(Fence), os:system_time(millisecond)),
     At + lists:min([?GRACE_MS | [Ms || {every, Ms} <- [Rule]]]) < max(OwnedSince, SetAt);
 is_missed(_Id, _Reminder, _OwnedSince) ->
     false.

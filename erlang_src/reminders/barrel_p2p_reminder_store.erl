@@ -13,7 +13,8 @@
 %% API
 -export([map/0, is_queue/1, ring/1, partitions/0, partition/1, place/2, new_fence/2]).
 -export([to_id/1, read/1, read_with_starts/1, is_orphan/1, map_keys/1, extra_keys/1]).
--export([put/4, put/5, new_wait/3, put_progress/3, put_attempts/4, remove_attempts/1, read_forgotten/1, put_forgotten/2]).
+-export([put/4, put/5, new_wait/3, put_progress/3, put_attempts/4, remove_attempts/1]).
+-export([read_forgotten/1, put_forgotten/2]).
 
 -export_type([queue/0, id/0, repeat/0, run/0, attempts/0, reminder/0]).
 

@@ -50,9 +50,12 @@ list_keys([]) ->
 
 has_state(Key, Spec) ->
     case barrel_p2p_entity_map_entries:read(Spec, Key) of
-        {ok, #{live := Live, initial := Initial}} -> [State || #{content := {state, _}} = State <- Live ++ Initial] =/= [];
+        {ok, #{live := Live, initial := Initial}} -> lists:any(fun is_state/1, Live ++ Initial);
         {incomplete, _Versions} -> true
     end.
+
+is_state(#{content := {state, _}}) -> true;
+is_state(_Version) -> false.
 
 -spec open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) ->
     barrel_p2p_entity_adapter:backend().

@@ -19,7 +19,11 @@
 -type spec() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
 -type fence() :: barrel_p2p_entity_map_rank:fence().
--type change() :: {add, key(), fence()} | {remove, key()} | {has_met_nodes, boolean()} | {complete_at, WallMs :: integer()}.
+-type change() ::
+    {add, key(), fence()}
+    | {remove, key()}
+    | {has_met_nodes, boolean()}
+    | {complete_at, WallMs :: integer()}.
 -type contents() :: #{keys := #{key() => fence()}, has_met_nodes := boolean(), complete_at := WallMs :: integer()}.
 -type list_keys() :: fun(() -> [{key(), fence()}]).
 
