@@ -41,6 +41,7 @@ groups() ->
         a_cut_off_worker_with_a_quorum_begins_no_job,
         a_voter_confirms_no_start_of_a_node_that_it_takes_for_unreachable,
         a_voter_confirms_no_start_of_a_node_that_it_gives_up_meanwhile,
+        a_confirmation_that_arrives_after_its_expiry_is_refused,
         the_start_of_an_unknown_node_is_removed_only_with_a_quorum,
         the_job_of_a_killed_node_is_repeated
     ],
@@ -314,6 +315,16 @@ confirm_while_given_up(Config, Delaying) ->
     set_status(Config, Voters, A, up),
     IsConfirmed.
 
+a_confirmation_that_arrives_after_its_expiry_is_refused(Config) ->
+    [A | _] = Nodes = ?config(nodes, Config),
+    start_workers(Config, Nodes, #{quorum => majority}),
+    %% a confirmation does not wait for a map without any write
+    add(Config, A, [key], 0),
+    await_stored(Config, 0),
+    await_equal(Config, A, fun is_confirmed/0, true),
+    ?assertEqual({error, no_quorum}, run(Config, A, fun request_delayed_confirmation/0)),
+    await_equal(Config, A, fun is_confirmed/0, true).
+
 %% After a netsplit, the start of a new node can arrive before its job and its member record.
 the_start_of_an_unknown_node_is_removed_only_with_a_quorum(Config) ->
     [A | Voters] = ?config(nodes, Config),
@@ -351,6 +362,18 @@ the_job_of_a_killed_node_is_repeated(Config) ->
 
 is_confirmed() ->
     barrel_p2p_job_quorum:confirm(majority) =/= {error, no_quorum}.
+
+%% The map delays the reply until a confirmation that was requested later has expired.
+request_delayed_confirmation() ->
+    ok = sys:suspend(find_map_server()),
+    Request = erpc:send_request(node(), barrel_p2p_job_confirmation, request, [majority]),
+    true = cluster:poll(fun is_map_awaited/0, 10000, 10),
+    SuspectMs = barrel_p2p_config:get(suspect_timeout_ms),
+    Later = barrel_p2p_job_confirmation:new(barrel_p2p_pause:read_clocks(), SuspectMs),
+    HasExpired = fun() -> not barrel_p2p_job_confirmation:holds(Later, barrel_p2p_pause:read_clocks()) end,
+    true = cluster:poll(HasExpired, 10000, 10),
+    ok = sys:resume(find_map_server()),
+    erpc:receive_response(Request).
 
 put_unknown_start() ->
     barrel_p2p_map:put(barrel_p2p_reminder:map(), ?UNKNOWN_START, {2, 1, 0, running, [{key, 1, 1, 0}]}).

@@ -12,28 +12,38 @@
 -module(barrel_p2p_job_attempt).
 
 %% API
--export([start_link/3, to_result/1, report/3]).
+-export([start_link/4, to_result/1, report/3]).
 %% Internal
--export([guard/5, run/4]).
+-export([guard/3, run/2]).
 
 -export_type([result/0, outcome/0]).
 
 -type job() :: barrel_p2p_job_pools:job().
 -type id() :: barrel_p2p_reminder_store:id().
--type result() :: barrel_p2p_job_result:result().
+-type confirmation() :: barrel_p2p_job_confirmation:confirmation().
+%% `not_begun': the confirmation had expired. The job is due again, and has used no attempt.
+-type result() :: barrel_p2p_job_result:result() | not_begun.
 %% `skipped': a run of a recurring job has failed its last attempt. `obsolete': the job was cancelled
 %% or replaced while it ran.
 -type outcome() :: done | cancelled | snoozed | retrying | set_aside | skipped | obsolete.
+
+-record(call, {
+    id :: id(),
+    function :: {module(), atom()},
+    arguments :: [term()],
+    confirmation :: confirmation()
+}).
 
 %%%===================================================================
 %%% Processes
 %%%===================================================================
 
 %% @doc Starts an attempt, and returns its guard.
--spec start_link(job(), Payload :: term(), barrel_p2p_queue:options()) -> pid().
-start_link(#{id := {_, Key, _} = Id} = Job, Payload, #{run := Run, timeout := Timeout}) ->
+-spec start_link(job(), Payload :: term(), confirmation(), barrel_p2p_queue:options()) -> pid().
+start_link(#{id := {_, Key, _} = Id} = Job, Payload, Confirmation, #{run := Run, timeout := Timeout}) ->
     Arguments = [Key, Payload, maps:with([fence, attempt, scheduled_at], Job)],
-    proc_lib:spawn_link(?MODULE, guard, [self(), Id, Run, Arguments, Timeout]).
+    Call = #call{id = Id, function = Run, arguments = Arguments, confirmation = Confirmation},
+    proc_lib:spawn_link(?MODULE, guard, [self(), Call, Timeout]).
 
 %% @doc Returns the result for the exit reason of a guard.
 -spec to_result(Reason :: term()) -> result().
@@ -41,10 +51,10 @@ to_result({shutdown, {?MODULE, Result}}) -> Result;
 to_result(Reason) -> barrel_p2p_job_result:from_exit(Reason).
 
 %% @private
--spec guard(Worker :: pid(), id(), {module(), atom()}, [term()], Timeout :: pos_integer()) -> no_return().
-guard(Worker, Id, Run, Arguments, Timeout) ->
+-spec guard(Worker :: pid(), #call{}, Timeout :: pos_integer()) -> no_return().
+guard(Worker, Call, Timeout) ->
     _ = process_flag(trap_exit, true),
-    Pid = proc_lib:spawn_link(?MODULE, run, [self(), Id, Run, Arguments]),
+    Pid = proc_lib:spawn_link(?MODULE, run, [self(), Call]),
     Monitor = erlang:monitor(process, Pid),
     Cause =
         receive
@@ -69,10 +79,10 @@ kill(Pid, Monitor, Cause) ->
     end.
 
 %% @private
--spec run(Guard :: pid(), id(), {module(), atom()}, [term()]) -> ok.
-run(Guard, {Queue, Key, Fence}, Run, Arguments) ->
+-spec run(Guard :: pid(), #call{}) -> ok.
+run(Guard, #call{id = {Queue, Key, Fence}} = Call) ->
     ok = barrel_p2p_cron_owner:note_run(Queue, Key, Fence),
-    Result = barrel_p2p_job_result:call(Run, Arguments),
+    Result = call_if_confirmed(Call),
     Guard ! {?MODULE, self(), Result},
     case Result of
         ok -> ok;
@@ -80,12 +90,19 @@ run(Guard, {Queue, Key, Fence}, Run, Arguments) ->
         _ -> exit(shutdown)
     end.
 
+%% Since the pool has checked the confirmation, the job may have waited for the worker or for the disk.
+call_if_confirmed(#call{function = Function, arguments = Arguments, confirmation = Confirmation}) ->
+    case barrel_p2p_job_confirmation:holds(Confirmation, barrel_p2p_pause:read_clocks()) of
+        true -> barrel_p2p_job_result:call(Function, Arguments);
+        false -> not_begun
+    end.
+
 %%%===================================================================
 %%% Reports
 %%%===================================================================
 
 %% @doc Emits the end of an attempt, and logs a failure.
--spec report(job(), result(), outcome()) -> ok.
+-spec report(job(), barrel_p2p_job_result:result(), outcome()) -> ok.
 report(Job, ok, _Outcome) ->
     emit(done, Job, #{});
 report(Job, {snooze, Ms}, _Outcome) ->

@@ -7,11 +7,16 @@
 %%% ```
 %%%          jobs are due               written, and confirmed
 %%%  idle -----------------> recording -----------------------> ready --> idle
-%%%   |                       ^    |                              |    all have begun, or jobs take long
+%%%   |                       ^    |                              |    all have begun, jobs take long,
+%%%   |                       |    |                              |    or the confirmation has expired
 %%%   +------> waiting -------+    +--> resting --> idle          +--> alone --> idle
 %%%   one must      the others      no quorum                          until it has ended
 %%%   run alone     have ended
 %%% '''
+%%%
+%%% Short jobs share a write and its confirmation. With a quorum, `ready' lasts one period of its timer,
+%%% so a node that is cut off soon begins no more jobs. A timer is late after a pause or behind a long
+%%% mailbox, so each job also needs a {@link barrel_p2p_job_confirmation} that holds by the clock.
 %%%
 %%% A job stays due in the index until it begins. So a cancellation, a move of its partition or the
 %%% result of another node needs no event here: the job is then no longer found.
@@ -26,15 +31,25 @@
 -type id() :: barrel_p2p_reminder_store:id().
 -type claim() :: barrel_p2p_job_starts:claim().
 -type scope() :: barrel_p2p_job_deaths:scope().
--type action() :: start | {withhold, barrel_p2p_job_deaths:reason()}.
+-type confirmation() :: barrel_p2p_job_confirmation:confirmation().
+-type action() :: {start, confirmation()} | {withhold, barrel_p2p_job_deaths:reason()}.
 -type context() :: #{
     %% the free places of the pool, and those for jobs that have failed
     room := pos_integer(),
     retry_room := non_neg_integer(),
     %% the scopes in which a job can be recorded now; none while another pool needs the whole node
     scopes := [scope()],
-    phase := barrel_p2p_job_starts:phase()
+    phase := barrel_p2p_job_starts:phase(),
+    now := barrel_p2p_pause:clocks()
 }.
+
+-record(ready, {
+    scope :: scope(),
+    claims :: [claim()],
+    timer :: reference(),
+    confirmation :: confirmation(),
+    reachable :: barrel_p2p_job_deaths:reachable()
+}).
 
 -record(batch, {
     queue :: barrel_p2p_reminder_store:queue(),
@@ -43,7 +58,7 @@
         idle
         | {waiting | alone, scope()}
         | {recording, scope(), [claim()], reference()}
-        | {ready, scope(), [claim()], reference(), barrel_p2p_job_deaths:reachable()}
+        | #ready{}
         | {resting, reference()},
     %% the short jobs that have ended since the last write began
     short = 0 :: non_neg_integer(),
@@ -75,14 +90,10 @@ new(Queue, Quorum) ->
 
 %% @doc Takes a job from the index, or prepares the next ones.
 -spec next(context(), batch()) -> {id(), action(), batch()} | {none, batch()}.
-next(Context, #batch{state = {ready, Scope, [Claim | Claims], Ref, Reachable}} = Batch) ->
-    Rest = Batch#batch{state = {ready, Scope, Claims, Ref, Reachable}},
-    {Id, Attempt} = Claim,
-    IsUnchanged = judge(Claim, Reachable) =:= Scope,
-    case IsUnchanged andalso barrel_p2p_reminder_index:take_due(Id, Attempt) of
-        true when Scope =:= shared -> {Id, start, Rest};
-        true -> {Id, start, Batch#batch{state = {alone, Scope}}};
-        false -> next(Context, Rest)
+next(#{now := Now} = Context, #batch{state = #ready{claims = [_ | _]} = Ready} = Batch) ->
+    case barrel_p2p_job_confirmation:holds(Ready#ready.confirmation, Now) of
+        true -> take_ready(Ready, Context, Batch);
+        false -> next(Context, Batch#batch{state = idle})
     end;
 next(_Context, #batch{state = {recording, _, _, _}} = Batch) ->
     {none, Batch};
@@ -102,15 +113,25 @@ next(Context, #batch{quorum = Quorum} = Batch) ->
         false -> {none, rest(Batch)}
     end.
 
+take_ready(#ready{scope = Scope, claims = [Claim | Claims]} = Ready, Context, Batch) ->
+    Rest = Batch#batch{state = Ready#ready{claims = Claims}},
+    Start = {start, Ready#ready.confirmation},
+    {Id, Attempt} = Claim,
+    IsUnchanged = judge(Claim, Ready#ready.reachable) =:= Scope,
+    case IsUnchanged andalso barrel_p2p_reminder_index:take_due(Id, Attempt) of
+        true when Scope =:= shared -> {Id, Start, Rest};
+        true -> {Id, Start, Batch#batch{state = {alone, Scope}}};
+        false -> next(Context, Rest)
+    end.
+
 list_due(#{room := Room, retry_room := RetryRoom}, #batch{queue = Queue} = Batch) ->
     Max = min(Room + count_ahead(Batch), ?MAX_JOBS),
     Regular = barrel_p2p_reminder_index:list_due(Queue, regular, Max),
     Retries = barrel_p2p_reminder_index:list_due(Queue, retry, min(RetryRoom, Max)),
     [Claim || {_Time, Claim} <- lists:sublist(lists:keymerge(1, Regular, Retries), Max)].
 
-%% With a quorum, a job must begin right after its confirmation.
-count_ahead(#batch{quorum = none, short = Short}) -> 4 * Short;
-count_ahead(_Batch) -> 0.
+count_ahead(#batch{short = Short}) ->
+    4 * Short.
 
 prepare([], _Context, Batch) ->
     {none, set_quorum(true, Batch#batch{short = 0})};
@@ -164,7 +185,7 @@ record(Scope, Claims, #{phase := Phase}, #batch{queue = Queue, quorum = Quorum} 
         Result =
             try
                 ok = barrel_p2p_job_starts:record(Claims, Phase, write_options(Scope, Claims)),
-                barrel_p2p_job_quorum:confirm(Quorum)
+                barrel_p2p_job_confirmation:request(Quorum)
             catch
                 %% a process of the library restarts
                 _:Reason -> {error, Reason}
@@ -183,22 +204,31 @@ write_options(Scope, Claims) ->
 
 %% @doc Handles the end of a write, or a timer.
 -spec handle_event({reference(), term()}, batch()) -> batch().
-handle_event({Ref, {ok, Reachable}}, #batch{state = {recording, Scope, Claims, Ref}} = Batch) ->
-    Timer = start_timer(?READY_MS, Batch),
-    set_quorum(true, Batch#batch{state = {ready, Scope, Claims, Timer, Reachable}});
+handle_event(
+    {Ref, {ok, Confirmation, Reachable}}, #batch{state = {recording, Scope, Claims, Ref}} = Batch
+) ->
+    Ready = #ready{
+        scope = Scope,
+        claims = Claims,
+        timer = start_timer(?READY_MS, Batch),
+        confirmation = Confirmation,
+        reachable = Reachable
+    },
+    set_quorum(true, Batch#batch{state = Ready});
 handle_event({Ref, {error, _}}, #batch{state = {recording, _, _, Ref}} = Batch) ->
     rest(Batch);
-handle_event({Ref, {timeout, Before}}, #batch{state = {ready, shared, Claims, Ref, []}} = Batch) when
-    Batch#batch.quorum =:= none, Batch#batch.short > Before
-->
-    Expected = lists:sublist(Claims, ?PERIODS * (Batch#batch.short - Before)),
-    Batch#batch{state = {ready, shared, Expected, start_timer(?READY_MS, Batch), []}};
-handle_event({Ref, {timeout, _}}, #batch{state = {ready, _, _, Ref, _}} = Batch) ->
-    Batch#batch{state = idle};
+handle_event({Ref, {timeout, Before}}, #batch{state = #ready{timer = Ref} = Ready} = Batch) ->
+    end_period(Ready, Batch#batch.short - Before, Batch);
 handle_event({Ref, {timeout, _}}, #batch{state = {resting, Ref}} = Batch) ->
     Batch#batch{state = idle};
 handle_event(_Outdated, Batch) ->
     Batch.
+
+end_period(#ready{scope = shared} = Ready, Ended, #batch{quorum = none} = Batch) when Ended > 0 ->
+    Expected = lists:sublist(Ready#ready.claims, ?PERIODS * Ended),
+    Batch#batch{state = Ready#ready{claims = Expected, timer = start_timer(?READY_MS, Batch)}};
+end_period(_Ready, _Ended, Batch) ->
+    Batch#batch{state = idle}.
 
 rest(#batch{quorum = Quorum} = Batch) ->
     set_quorum(Quorum =:= none, Batch#batch{state = {resting, start_timer(?REST_MS, Batch)}}).
@@ -221,8 +251,8 @@ set_quorum(false, #batch{queue = Queue, quorum = Quorum} = Batch) ->
     }),
     Batch#batch{has_quorum = false}.
 
-%% @doc Handles the end of a job. Other results than a snooze end the attempt, and so its deaths.
--spec end_job(barrel_p2p_reminder_delivery:run(), barrel_p2p_job_result:result(), batch()) -> batch().
+%% @doc Handles the end of a job. A snooze clears its deaths, which other results end with the attempt.
+-spec end_job(barrel_p2p_reminder_delivery:run(), barrel_p2p_job_attempt:result(), batch()) -> batch().
 end_job(#{id := Id} = Job, {snooze, _}, Batch) ->
     _ = barrel_p2p_spawn:unlinked(barrel_p2p_job_deaths, forget, [Id]),
     free_place(Job, Batch);
@@ -246,8 +276,8 @@ reset(Batch) -> Batch#batch{state = idle}.
 -spec drop_partition(barrel_p2p_ring_rendezvous:partition(), batch()) -> batch().
 drop_partition(Partition, #batch{state = {recording, Scope, Claims, Ref}} = Batch) ->
     Batch#batch{state = {recording, Scope, without_partition(Partition, Claims), Ref}};
-drop_partition(Partition, #batch{state = {ready, Scope, Claims, Ref, Reachable}} = Batch) ->
-    Batch#batch{state = {ready, Scope, without_partition(Partition, Claims), Ref, Reachable}};
+drop_partition(Partition, #batch{state = #ready{claims = Claims} = Ready} = Batch) ->
+    Batch#batch{state = Ready#ready{claims = without_partition(Partition, Claims)}};
 drop_partition(_Partition, Batch) ->
     Batch.
 
@@ -262,18 +292,21 @@ without_partition(Partition, Claims) ->
 -spec scope(batch()) -> scope().
 scope(#batch{state = idle}) -> shared;
 scope(#batch{state = {resting, _}}) -> shared;
-scope(#batch{state = State}) -> element(2, State).
+scope(#batch{state = {waiting, Scope}}) -> Scope;
+scope(#batch{state = {alone, Scope}}) -> Scope;
+scope(#batch{state = {recording, Scope, _, _}}) -> Scope;
+scope(#batch{state = #ready{scope = Scope}}) -> Scope.
 
 %% @doc Whether a job is about to begin.
 -spec is_starting(batch()) -> boolean().
 is_starting(#batch{state = {recording, _, _, _}}) -> true;
-is_starting(#batch{state = {ready, _, Claims, _, _}}) -> Claims =/= [];
+is_starting(#batch{state = #ready{claims = Claims}}) -> Claims =/= [];
 is_starting(_Batch) -> false.
 
 %% @doc Returns the jobs that are about to begin.
 -spec ids(batch()) -> [id()].
 ids(#batch{state = {recording, _, Claims, _}}) -> [Id || {Id, _} <- Claims];
-ids(#batch{state = {ready, _, Claims, _, _}}) -> [Id || {Id, _} <- Claims];
+ids(#batch{state = #ready{claims = Claims}}) -> [Id || {Id, _} <- Claims];
 ids(_Batch) -> [].
 
 %% @doc Returns `false' while jobs cannot begin for lack of a quorum.

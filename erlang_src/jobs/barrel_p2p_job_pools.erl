@@ -88,7 +88,8 @@ context(Queue, #pool{jobs = Jobs, retries = Retries, options = #{concurrency := 
         room => Max - map_size(Jobs),
         retry_room => max(0, max(1, Max div 2) - Retries),
         scopes => free_scopes(Jobs, maps:values(maps:remove(Queue, Pools#pools.by_queue))),
-        phase => start_phase(Queue, Pools)
+        phase => start_phase(Queue, Pools),
+        now => barrel_p2p_pause:read_clocks()
     }.
 
 free_scopes(Jobs, Others) ->
@@ -105,11 +106,11 @@ is_busy(#pool{jobs = Jobs, batch = Batch}) ->
     map_size(Jobs) > 0 orelse barrel_p2p_job_batch:is_starting(Batch).
 
 %% @private
--spec send(start, barrel_p2p_reminder_delivery:run(), term(), integer(), pools()) ->
+-spec send({start, barrel_p2p_job_confirmation:confirmation()}, job(), term(), integer(), pools()) ->
     {[outcome()], pools()}.
-send(start, #{id := {Queue, _, _}} = Job, Payload, _Now, #pools{by_queue = ByQueue} = Pools) ->
-    #pool{worker = Worker} = Pool = map_get(Queue, ByQueue),
-    Worker ! {?MODULE, Job, Payload},
+send({start, Confirmation}, #{id := {Queue, _, _}} = Job, Payload, _Now, Pools) ->
+    #pool{worker = Worker} = Pool = map_get(Queue, Pools#pools.by_queue),
+    Worker ! {?MODULE, Job, Payload, Confirmation},
     {[], store(add_job(Job, Pool), Pools)}.
 
 %% @private
@@ -131,7 +132,7 @@ handle_event({end_job, Worker, #{id := {Queue, _, _} = Id} = Job, Result}, Now, 
     case Pools#pools.by_queue of
         #{Queue := #pool{worker = Worker, options = Options} = Pool} ->
             Freed = store(remove_job(Job, Result, Pool), Pools),
-            {[{Id, {result, Job, Result, Options}}], sweep_within(?SWEEP_MS, Now, Freed)};
+            {[{Id, to_outcome(Job, Result, Options)}], sweep_within(?SWEEP_MS, Now, Freed)};
         _ ->
             {[], Pools}
     end;
@@ -172,6 +173,9 @@ is_crash(_Pid, _Reason, _Now, _Pools) ->
 -spec timeouts(Now :: integer(), pools()) -> [non_neg_integer()].
 timeouts(_Now, _Pools) ->
     [].
+
+to_outcome(_Job, not_begun, _Options) -> lost;
+to_outcome(Job, Result, Options) -> {result, Job, Result, Options}.
 
 add_job(#{id := {_, Key, _} = Id} = Job, #pool{jobs = Jobs, retries = Retries} = Pool) ->
     Pool#pool{jobs = Jobs#{Key => Id}, retries = Retries + count_retry(Job)}.

@@ -28,7 +28,7 @@ new() ->
     #tally{}.
 
 %% @doc Counts the result of an attempt. One that snoozes or cancels its job is neither done nor failed.
--spec add(barrel_p2p_job_pools:job(), barrel_p2p_job_result:result(), tally()) -> tally().
+-spec add(barrel_p2p_job_pools:job(), barrel_p2p_job_attempt:result(), tally()) -> tally().
 add(Job, ok, #tally{done = Done} = Tally) ->
     add_recent(Job, done, Tally#tally{done = Done + 1});
 add(Job, {failed, _}, #tally{failures = Failures} = Tally) ->

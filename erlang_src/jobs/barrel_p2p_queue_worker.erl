@@ -69,8 +69,8 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
-handle_info({barrel_p2p_job_pools, Job, Payload}, #state{running = Running} = State) ->
-    Guard = barrel_p2p_job_attempt:start_link(Job, Payload, State#state.options),
+handle_info({barrel_p2p_job_pools, Job, Payload, Confirmation}, #state{running = Running} = State) ->
+    Guard = barrel_p2p_job_attempt:start_link(Job, Payload, Confirmation, State#state.options),
     {noreply, State#state{running = Running#{Guard => Job}}};
 handle_info({'EXIT', Guard, Reason}, #state{running = Running} = State) when is_map_key(Guard, Running) ->
     {noreply, end_job(Guard, Reason, State)};

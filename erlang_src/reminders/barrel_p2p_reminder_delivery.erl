@@ -44,7 +44,7 @@
     | {abandon, queue(), barrel_p2p_ring_rendezvous:partition(), Open :: [id()]}
     | {open_pool, pid(), barrel_p2p_queue:options(), [run()]}
     | {close_pool, pid(), queue()}
-    | {end_job, pid(), run(), barrel_p2p_job_result:result()}
+    | {end_job, pid(), run(), barrel_p2p_job_attempt:result()}
     | {end_run, id(), acknowledged | obsolete}
     %% precedes the deliveries; a run that waits for its repetition is returned if `IsLeft'
     | {step, IsLeft :: fun((id()) -> boolean())}

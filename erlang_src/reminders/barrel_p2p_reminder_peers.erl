@@ -6,7 +6,7 @@
 
 %% API
 -export([await_first_sync/1, find_fences/2, find_unfetched/2, remove/2, catch_up/0]).
--export([fetch/1, await_members/2]).
+-export([fetch/1, await_members/2, reply_ms/0]).
 
 -type fence() :: barrel_p2p_fences:fence().
 
@@ -19,6 +19,11 @@
 %% One would do, but it may have been paused too.
 -define(CATCH_UP_NODES, 3).
 -define(RETRY_MS, 250).
+
+%% @doc Returns how long a call waits for another node, such as a cancellation for the owner of its key.
+-spec reply_ms() -> pos_integer().
+reply_ms() ->
+    ?REPLY_MS.
 
 %% @doc Waits for the first sync of the open map, until a monotonic time in milliseconds.
 -spec await_first_sync(Deadline :: integer()) -> ok | {error, busy}.

@@ -42,6 +42,8 @@ queue_test_() ->
         fun the_caller_and_a_worker_exclude_each_other/0,
         fun concurrent_callers_share_no_job/0,
         fun a_start_is_recorded_until_the_job_ends/0,
+        fun short_jobs_share_a_confirmation/0,
+        fun a_job_whose_confirmation_expires_at_the_worker_waits_for_a_new_one/0,
         fun jobs_run_side_by_side_after_a_death/0,
         fun a_job_learns_its_time_and_seconds_give_a_warning/0,
         fun due_jobs_get_a_turn_between_those_that_run_alone/0,
@@ -365,6 +367,45 @@ a_start_is_recorded_until_the_job_ends() ->
     ?assertMatch({ok, #{started := #{node := Node}}} when Node =:= node(), barrel_p2p_reminder:get(q, key)),
     return(Job, ok),
     await(fun() -> barrel_p2p_map:keys(barrel_p2p_reminder:map()) =:= [] end).
+
+%% With one place, each job would otherwise need its own.
+short_jobs_share_a_confirmation() ->
+    Add = fun(Key) -> ok = barrel_p2p_queue:add(q, Key, {return, ok}) end,
+    lists:foreach(Add, lists:seq(1, 200)),
+    Confirmations = count_confirmations(fun() ->
+        start_worker(#{quorum => majority, concurrency => 1}),
+        await_counts(#{stored => 0, done => 200})
+    end),
+    ?assertMatch(Count when Count > 0 andalso Count < 100, Confirmations).
+
+a_job_whose_confirmation_expires_at_the_worker_waits_for_a_new_one() ->
+    Worker = start_worker(#{quorum => majority, max_attempts => 1}),
+    {Monotonic, Wall} = barrel_p2p_pause:read_clocks(),
+    Expired = barrel_p2p_job_confirmation:new({Monotonic - ?HOUR_MS, Wall - ?HOUR_MS}, 3000),
+    Test = self(),
+    Expire = fun(State) ->
+        ok = barrel_p2p_queue:add(q, key, Test),
+        receive
+            {barrel_p2p_job_pools, Job, _Payload, _Confirmation} ->
+                Worker ! {barrel_p2p_job_pools, Job, {return, {error, began}}, Expired}
+        end,
+        State
+    end,
+    _ = sys:replace_state(Worker, Expire, infinity),
+    ?assertMatch(#{attempt := 1}, end_next(key, ok)),
+    await_counts(#{stored => 0, running => 0, done => 1, failures => 0}).
+
+count_confirmations(Fun) ->
+    Confirm = {barrel_p2p_job_quorum, confirm, 1},
+    {module, _} = code:ensure_loaded(barrel_p2p_job_quorum),
+    1 = erlang:trace_pattern(Confirm, true, [call_count]),
+    try
+        Fun(),
+        {call_count, Count} = erlang:trace_info(Confirm, call_count),
+        Count
+    after
+        erlang:trace_pattern(Confirm, false, [call_count])
+    end.
 
 jobs_run_side_by_side_after_a_death() ->
     [add_started(Key, [{node(), running}]) || Key <- [first, snoozing]],
