@@ -117,16 +117,16 @@ mtu_discovery_stops_at_a_cable_of_1500_bytes(Config) ->
 mtu_discovery_uses_a_cable_of_9000_bytes(Config) ->
     {A, B} = start_pair(Config, v4),
     connect(A, B),
+    Mtu = grow_datagrams(A, B),
     exchange(A, B, 16 bsl 20),
-    Mtu = await_mtu(A, B, 8500),
     ct:pal("datagrams of ~b bytes over a cable of 9000", [Mtu]),
     ?assert(Mtu =< 8972).
 
 a_cable_that_shrinks_does_not_end_the_connection(Config) ->
     {A, B} = start_pair(Config, v4),
     connect(A, B),
+    _ = grow_datagrams(A, B),
     exchange(A, B, 4 bsl 20),
-    _ = await_mtu(A, B, 8500),
     set_link(Config, a, ["mtu", "1500"]),
     set_link(Config, b, ["mtu", "1500"]),
     exchange(A, B, 4 bsl 20),
@@ -196,6 +196,12 @@ measured_mtu(Node) ->
     Name = atom_to_binary(Node),
     [Mtu] = [Mtu || #{name := N, mtu := Mtu, draining := false} <- barrel_p2p_endpoint:links(), N =:= Name],
     Mtu.
+
+%% Starts the MTU search with messages that fit the socket of the peer. Bulk overflows that socket, and a
+%% search that loses a probe three times keeps a smaller size for ten minutes.
+grow_datagrams(A, B) ->
+    exchange(A, B, 30000),
+    await_mtu(A, B, 8500).
 
 %% MTU discovery probes one size per round trip and needs traffic to advance.
 await_mtu(A, B, AtLeast) ->

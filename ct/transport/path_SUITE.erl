@@ -41,6 +41,8 @@
 %% Unacknowledged messages: enough to fill a path, few enough for a stream to stop quickly.
 -define(AHEAD, 400).
 -define(ANSWER_EACH, 50).
+%% A message of this size starts the MTU search.
+-define(SEARCH_BYTES, 30000).
 
 suite() ->
     [{timetrap, {minutes, 2}}].
@@ -179,7 +181,8 @@ a_stream_that_fills_the_path_delays_only_lower_priorities(Config) ->
 
 datagrams_grow_to_8900_bytes_where_the_path_carries_them(Config) ->
     with_udp_path(Config, #{}, [], fun(Path, Ends) ->
-        with_streams(Ends, fun() -> await_mtu(Ends, fun(Mtu) -> Mtu =:= 8900 end) end),
+        grow_datagrams(Ends),
+        with_streams(Ends, fun() -> await_sent(Ends, 1000) end),
         #{forward := #{largest := Largest}} = impaired:stats(Path),
         ?assert(Largest > 8900)
     end).
@@ -208,8 +211,9 @@ a_smaller_tunnel_mtu_is_detected_during_traffic(Config) ->
 
 %% Once the datagrams are large, the path starts to drop those above 1500 bytes without an ICMP error.
 black_hole(Path, [A, B] = Ends) ->
+    grow_datagrams(Ends),
     with_streams(Ends, fun() ->
-        await_mtu(Ends, fun(Mtu) -> Mtu > 8800 end),
+        await_sent(Ends, 500),
         ok = impaired:set(Path, both, mtu, 1500),
         Begin = erlang:monotonic_time(millisecond),
         await_mtu(Ends, fun(Mtu) -> Mtu =< 1472 end),
@@ -385,6 +389,13 @@ await_sent(Ends, Count) ->
 await_more(Ends, Count) ->
     Sent = [call(End, sent, []) || End <- Ends],
     [await(fun() -> reached(call(End, sent, []), Before + Count) end) || {End, Before} <- lists:zip(Ends, Sent)].
+
+%% Has both ends search their MTU, with one message each that fits the socket of the peer. The streams
+%% overflow that socket, and a search that loses a probe three times keeps a smaller size for ten minutes.
+grow_datagrams([#{node := NodeA} = A, #{node := NodeB} = B]) ->
+    Message = binary:copy(<<7>>, ?SEARCH_BYTES),
+    Message = cluster:call(NodeA, erpc, call, [NodeB, binary, copy, [Message]]),
+    [await(fun() -> reached(mtu(X, Y), 8900) end) || {X, Y} <- [{A, B}, {B, A}]].
 
 await_mtu([A, B], Condition) ->
     [

@@ -97,6 +97,8 @@ impl Period {
 pub(super) struct Line {
     pub(super) path: Path,
     pub(super) flows: Vec<Flow>,
+    /// Each entry drops the next datagram of a sender that has this size.
+    pub(super) sizes_to_drop: Vec<usize>,
     origin: Instant,
     pub(super) now: Instant,
     /// When the queue is empty.
@@ -122,6 +124,7 @@ impl Line {
         let mut line = Self {
             path: ideal,
             flows: kinds.iter().map(connect).collect(),
+            sizes_to_drop: Vec::new(),
             origin: now,
             now,
             free: now,
@@ -219,6 +222,11 @@ impl Line {
 
     /// Returns when a packet of a sender starts on its way, unless it is dropped.
     fn enqueue(&mut self, datagram: &[u8]) -> Option<Instant> {
+        let to_drop = &mut self.sizes_to_drop;
+        if let Some(index) = to_drop.iter().position(|size| *size == datagram.len()) {
+            to_drop.remove(index);
+            return None;
+        }
         let (path, size, (sums, packets)) = (self.path, datagram.len() + HEADERS, &mut self.sums);
         if size > path.mtu {
             return None;
