@@ -5,7 +5,7 @@
 %%%
 %%% <pre>
 %%% barrel_p2p_coordination_sup (rest_for_one)
-%%%   barrel_p2p_voters           keeps the members of a majority on disk
+%%%   barrel_p2p_voter_server     agrees on the voters, and keeps them on disk
 %%%   barrel_p2p_fences           keeps the highest fence on disk
 %%%   barrel_p2p_grantor          grants leases to the candidates of all nodes
 %%%   barrel_p2p_ring_default     acquires and releases partitions
@@ -31,7 +31,7 @@ start_link() ->
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init([]) ->
     Children = [
-        worker(barrel_p2p_voters),
+        worker(barrel_p2p_voter_server),
         worker(barrel_p2p_fences),
         worker(barrel_p2p_grantor),
         worker(barrel_p2p_ring_default),

@@ -278,7 +278,7 @@ handle_event(services_complete, State) ->
 handle_event(Event, State) ->
     pass_on(Event, State).
 
-maybe_remove_voter(Name, gone) -> barrel_p2p_majority:remove(Name);
+maybe_remove_voter(Name, gone) -> barrel_p2p_voters:handle_gone(Name);
 maybe_remove_voter(_Name, _MayStillRun) -> ok.
 
 pass_on(Event, #state{gossip = Gossip} = State) ->

@@ -106,6 +106,7 @@ init([]) ->
     ok = barrel_p2p_lifecycle:create_table(barrel_p2p_mode:situation()),
     ok = barrel_p2p_coordination:create_table(),
     ok = barrel_p2p_voter_roster:create_table(),
+    ok = barrel_p2p_quorum:create_table(),
     ok = barrel_p2p_shard:create_table(),
     ok = barrel_p2p_rings:create_table(),
     lists:foreach(fun barrel_p2p_rows:create/1, ?ROW_TABLES),

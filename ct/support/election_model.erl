@@ -75,10 +75,10 @@ handle_input({message, From, {request, Id, {Attempt, _, _} = Request}}, #{now :=
         {ok, Granted} -> answer(From, Request, Context, State#state{grants = Granted});
         refused -> State
     end;
-handle_input({message, _, {release, Id, _}}, #{options := #{defect := release_of_any_attempt}}, #state{grants = Grants} = State) ->
-    State#state{grants = barrel_p2p_leader_grants:release(name, {Id, 1 bsl 64}, Grants)};
-handle_input({message, _, {release, Id, Attempt}}, _Context, #state{grants = Grants} = State) ->
-    State#state{grants = barrel_p2p_leader_grants:release(name, {Id, Attempt}, Grants)};
+handle_input({message, _, {release, Id, _}}, #{now := Now, options := #{defect := release_of_any_attempt}}, #state{grants = Grants} = State) ->
+    State#state{grants = barrel_p2p_leader_grants:release(Now, name, {Id, 1 bsl 64}, Grants)};
+handle_input({message, _, {release, Id, Attempt}}, #{now := Now}, #state{grants = Grants} = State) ->
+    State#state{grants = barrel_p2p_leader_grants:release(Now, name, {Id, Attempt}, Grants)};
 handle_input({message, From, {probe, Request}}, #{node := Node}, State) ->
     output({send, From, {answer, {Node, Request, 0}}}, State);
 handle_input({message, _, {answer, _}}, _Context, #state{standing = undefined} = State) ->

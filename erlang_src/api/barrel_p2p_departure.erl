@@ -38,6 +38,7 @@ prepare_stop() ->
     try barrel_p2p_coordination:count_leaving(1) of
         ok ->
             ok = hand_over(),
+            ok = barrel_p2p_voters:retire(),
             barrel_p2p_child_pending:report_last_states()
     catch
         %% the application stops because its supervisor has exited
@@ -93,6 +94,7 @@ hand_over_and_leave(Sup) ->
     ok = barrel_p2p_coordination:count_leaving(1),
     try
         ok = hand_over(),
+        ok = barrel_p2p_voters:retire(),
         barrel_p2p_gossip:leave()
     after
         barrel_p2p_coordination:count_leaving(-1)

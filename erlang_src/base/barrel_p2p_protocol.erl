@@ -52,6 +52,7 @@ table() ->
         {barrel_p2p_remembered, all, 0} => 4,
         {barrel_p2p_shard, info, 0} => 2,
         {name, barrel_p2p_grantor} => 2,
+        {name, barrel_p2p_voter_server} => 7,
 
         %% children
         {name, barrel_p2p_ownership} => 3,
@@ -71,6 +72,7 @@ table() ->
         {name, barrel_p2p_reminder_claims} => 5,
         {barrel_p2p_cron_owner, accept, 4} => 5,
         {barrel_p2p_job_quorum, list_local, 0} => 6,
+        {barrel_p2p_job_quorum, vote, 2} => 7,
 
         %% entities
         {barrel_p2p_entity_stats, count, 1} => 4,

@@ -6,7 +6,7 @@
 -module(barrel_p2p_term_file).
 
 %% API
--export([read/1, replace/2, replace_bytes/2, overwrite/2, encode/1, sync_dir/1]).
+-export([read/1, replace/2, replace_bytes/2, temporary/1, overwrite/2, encode/1, sync_dir/1]).
 
 -define(VERSION, 1).
 
@@ -33,12 +33,17 @@ replace(File, Term) ->
 %% @doc The same for a file with another format.
 -spec replace_bytes(File :: binary(), iodata()) -> ok | {error, term()}.
 replace_bytes(File, Bytes) ->
-    Temporary = <<File/binary, ".new">>,
+    Temporary = temporary(File),
     barrel_p2p_file:run_steps([
         fun() -> file:write_file(Temporary, Bytes, [raw, sync]) end,
         fun() -> file:rename(Temporary, File) end,
         fun() -> sync_dir(filename:dirname(File)) end
     ]).
+
+%% @doc Returns the file that {@link replace/2} writes, and then renames.
+-spec temporary(File :: binary()) -> binary().
+temporary(File) ->
+    <<File/binary, ".new">>.
 
 %% @doc Writes into the blocks that a file has, which most file systems allow when they are full. A crash
 %% meanwhile can leave the file damaged.

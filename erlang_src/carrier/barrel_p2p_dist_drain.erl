@@ -12,9 +12,9 @@
 -spec refuses_channels() -> boolean().
 refuses_channels() ->
     NeedsChannels = fun(User) -> persistent_term:get({?MODULE, User}, false) end,
-    barrel_p2p_lifecycle:is_draining() andalso not lists:any(NeedsChannels, [leases, handovers, groups, raft]).
+    barrel_p2p_lifecycle:is_draining() andalso not lists:any(NeedsChannels, [leases, handovers, groups, raft, voters]).
 
 %% @doc Says whether other nodes must be able to open channels to this node while it drains.
--spec need_channels(leases | handovers | groups | raft, boolean()) -> ok.
+-spec need_channels(leases | handovers | groups | raft | voters, boolean()) -> ok.
 need_channels(User, IsNeeded) ->
     persistent_term:put({?MODULE, User}, IsNeeded).

@@ -34,7 +34,7 @@
 
 -export_type([kind/0, space/0, id/0, subscription/0, update/0, event/0, stats/0]).
 
--type kind() :: groups | leaders | placement | reminders | conflicts | tenures | rings | tags.
+-type kind() :: groups | leaders | placement | reminders | conflicts | tenures | rings | tags | voters.
 %% The common prefix of the keys and broadcasts of a space.
 -type space() :: binary().
 %% A number of 64 bits, or a withdrawn id.
@@ -107,7 +107,8 @@ kind_byte(reminders) -> 4;
 kind_byte(conflicts) -> 5;
 kind_byte(tenures) -> 6;
 kind_byte(rings) -> 7;
-kind_byte(tags) -> 8.
+kind_byte(tags) -> 8;
+kind_byte(voters) -> 9.
 
 %% @private
 -spec is_of_groups(space()) -> boolean().

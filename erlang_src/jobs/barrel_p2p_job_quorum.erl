@@ -7,6 +7,8 @@
 %%% Two majorities share a voter, which gets the writes of a node before it reports its own. So of
 %%% two nodes that want to begin a job, at least one sees the start or the result of the other.
 %%%
+%%% The voter gives its vote last. So if the voters change, it passes these writes on or refuses.
+%%%
 %%% A node ignores the start of an unreachable one. So a voter confirms only a node that it lists as
 %%% reachable both before and after it reports its writes. Before, so that the report has the starts
 %%% that have ignored this node. After, so that it tells the other nodes that this one is alive.
@@ -14,46 +16,88 @@
 
 %% API
 -export([is_reachable/1, confirm/1, note_worker/1, confirm_for_queue/1, list_local/0]).
+%% Internal, called by other nodes
+-export([vote/2]).
 
 -type quorum() :: barrel_p2p_leader:quorum().
+
+-record(tally, {
+    quorum :: barrel_p2p_quorum:quorum(),
+    votes :: [barrel_p2p_quorum:vote()],
+    reachable = [] :: barrel_p2p_job_deaths:reachable(),
+    %% a node that has refused may be about to become a voter
+    after_failure = done :: done | again
+}).
 
 -define(CONFIRM_MS, 5000).
 
 %% @doc Whether enough voters are reachable members. A netsplit shows here only after some seconds.
 -spec is_reachable(quorum()) -> boolean().
-is_reachable(Quorum) ->
-    Needed = count_others(Quorum),
-    Needed =:= 0 orelse length(voters()) >= Needed.
+is_reachable(Option) ->
+    case read_needed(Option) of
+        none -> true;
+        {majority, _Value, _Least} -> has_spare_voters();
+        unfounded -> has_spare_voters();
+        Quorum -> barrel_p2p_quorum:is_reached(barrel_p2p_voter_roster:grantors(), Quorum)
+    end.
+
+has_spare_voters() ->
+    #{spare := Spare} = barrel_p2p_voters:describe(),
+    Spare >= 0.
 
 %% @doc Waits up to 5 s until a quorum has the writes of this node, and this node has theirs. Returns
 %% these voters and the members that they reach.
 -spec confirm(quorum()) -> {ok, barrel_p2p_job_deaths:reachable()} | {error, no_quorum}.
-confirm(Quorum) ->
-    case count_others(Quorum) of
-        0 ->
-            {ok, []};
-        Needed ->
-            Deadline = barrel_p2p_time:deadline(?CONFIRM_MS),
-            Mark = barrel_p2p_map_mark:select(barrel_p2p_reminder_store:map(), barrel_p2p_map_mark:new()),
-            Alias = alias(),
-            Pids = [spawn(fun() -> Alias ! {Alias, exchange(Node, Mark, Deadline)} end) || Node <- voters()],
-            Result = collect(Alias, {Needed, length(Pids)}, Deadline, []),
-            true = unalias(Alias),
-            lists:foreach(fun(Pid) -> exit(Pid, shutdown) end, Pids),
-            ok = flush(Alias),
-            Result
+confirm(Option) ->
+    Deadline = barrel_p2p_time:deadline(?CONFIRM_MS),
+    barrel_p2p_backoff:poll(fun() -> try_confirm(read_needed(Option), Deadline) end, Deadline).
+
+%% A request is repeated while the voters are founded or change.
+try_confirm(none, _Deadline) ->
+    {done, {ok, []}};
+try_confirm(unfounded, _Deadline) ->
+    {again, {error, no_quorum}};
+try_confirm(Quorum, Deadline) ->
+    Own = list_own_votes(barrel_p2p_quorum:ticket(Quorum)),
+    case barrel_p2p_quorum:is_reached(Own, Quorum) of
+        true -> {done, {ok, []}};
+        false -> ask_voters(#tally{quorum = Quorum, votes = Own}, Deadline)
     end.
+
+list_own_votes(Ticket) ->
+    case lists:member(node(), barrel_p2p_voter_roster:grantors()) andalso barrel_p2p_quorum:vote(Ticket) of
+        {ok, Vote, _Memory} -> [Vote];
+        _ -> []
+    end.
+
+ask_voters(#tally{quorum = Quorum} = Tally, Deadline) ->
+    Ticket = barrel_p2p_quorum:ticket(Quorum),
+    Mark = barrel_p2p_map_mark:select(barrel_p2p_reminder_store:map(), barrel_p2p_map_mark:new()),
+    Alias = alias(),
+    Ask = fun(Node) -> spawn(fun() -> Alias ! {Alias, exchange(Node, Mark, Ticket, Deadline)} end) end,
+    Pids = lists:map(Ask, barrel_p2p_voter_roster:grantors() -- [node()]),
+    Result = collect(Alias, length(Pids), Deadline, Tally),
+    true = unalias(Alias),
+    lists:foreach(fun(Pid) -> exit(Pid, shutdown) end, Pids),
+    ok = flush(Alias),
+    Result.
 
 %% @doc Records the quorum of the calling worker, until it exits.
 -spec note_worker(barrel_p2p_queue:options()) -> ok.
 note_worker(#{queue := Queue} = Options) ->
     Quorum = maps:get(quorum, Options, none),
-    ok = maybe_keep_voters(Quorum, barrel_p2p_coordination:uses_leases()),
+    ok = maybe_require_voters(Quorum),
     barrel_p2p_rows:put(?MODULE, Queue, {self(), Quorum}).
 
-%% The voters are on disk only in a cluster that has used a quorum.
-maybe_keep_voters(majority, never) -> barrel_p2p_coordination:set_uses_leases(earlier);
-maybe_keep_voters(_Quorum, _UsesLeases) -> ok.
+maybe_require_voters(majority) ->
+    ok = maybe_keep_members(barrel_p2p_coordination:uses_leases()),
+    barrel_p2p_voters:require();
+maybe_require_voters(_Quorum) ->
+    ok.
+
+%% The previous release has its members on disk only in a cluster that has used leases.
+maybe_keep_members(never) -> barrel_p2p_coordination:set_uses_leases(earlier);
+maybe_keep_members(_UsesLeases) -> ok.
 
 %% @doc Like {@link confirm/1}, with the quorum of the local worker of a queue if there is one.
 -spec confirm_for_queue(barrel_p2p_reminder:queue()) -> ok | {error, {unconfirmed, no_quorum}}.
@@ -77,32 +121,29 @@ read_quorum({Worker, Quorum}) ->
     end.
 
 %% Unit tests share the options of a cluster, and run on a node without a name.
-count_others(none) ->
-    0;
-count_others(Quorum) ->
-    case {barrel_p2p_endpoint:name(undefined), is_counted(node())} of
-        {undefined, _} -> 0;
-        {_, true} -> barrel_p2p_leader_candidacy:quorum_size(Quorum) - 1;
-        {_, false} -> barrel_p2p_leader_candidacy:quorum_size(Quorum)
+read_needed(Option) ->
+    case Option =:= none orelse barrel_p2p_endpoint:name(undefined) =:= undefined of
+        true -> none;
+        false -> barrel_p2p_quorum:new(Option)
     end.
 
-%% Only the entry of a voter shows whether it has dropped this node.
-voters() ->
-    barrel_p2p_voter_roster:grantors() -- [node()].
-
-is_counted(Node) ->
-    Uncounted = barrel_p2p_voter_roster:refused() ++ barrel_p2p_voter_roster:on_probation(),
-    barrel_p2p_remembered:is_voter(Node) andalso not lists:member(Node, Uncounted).
-
-collect(_Alias, {0, _Open}, _Deadline, Reachable) ->
-    {ok, lists:usort(Reachable)};
-collect(_Alias, {Needed, Open}, _Deadline, _Reachable) when Needed > Open ->
-    {error, no_quorum};
-collect(Alias, {Needed, Open}, Deadline, Reachable) ->
+collect(_Alias, 0, _Deadline, #tally{after_failure = Next}) ->
+    {Next, {error, no_quorum}};
+collect(Alias, Open, Deadline, #tally{quorum = Quorum, votes = Votes, reachable = Known} = Tally) ->
     receive
-        {Alias, {ok, More}} -> collect(Alias, {Needed - 1, Open - 1}, Deadline, More ++ Reachable);
-        {Alias, error} -> collect(Alias, {Needed, Open - 1}, Deadline, Reachable)
-    after barrel_p2p_time:time_left(Deadline) -> {error, no_quorum}
+        {Alias, {ok, Vote, Reachable}} ->
+            Counted = Tally#tally{votes = lists:usort([Vote | Votes]), reachable = Reachable ++ Known},
+            case barrel_p2p_quorum:is_reached(Counted#tally.votes, Quorum) of
+                true -> {done, {ok, lists:usort(Counted#tally.reachable)}};
+                false -> collect(Alias, Open - 1, Deadline, Counted)
+            end;
+        {Alias, outdated} ->
+            {again, {error, no_quorum}};
+        {Alias, refused} ->
+            collect(Alias, Open - 1, Deadline, Tally#tally{after_failure = again});
+        {Alias, error} ->
+            collect(Alias, Open - 1, Deadline, Tally)
+    after barrel_p2p_time:time_left(Deadline) -> {done, {error, no_quorum}}
     end.
 
 flush(Alias) ->
@@ -112,13 +153,13 @@ flush(Alias) ->
     end.
 
 %% A call comes last, so that a node which is cut off during the exchange gets no confirmation.
-exchange(Node, Mark, Deadline) ->
+exchange(Node, Mark, Ticket, Deadline) ->
     try
         IsExchanged =
             send_writes(Node, Mark, Deadline) andalso is_listed(Node, Deadline) andalso
                 fetch_writes(Node, Mark, Deadline),
         case IsExchanged of
-            true -> ask_reachable(Node, Deadline);
+            true -> ask_for_vote(Node, Ticket, Deadline);
             false -> error
         end
     catch
@@ -159,12 +200,37 @@ fetch_uninterrupted(Node, Deadline) ->
     after 0 -> Result
     end.
 
-ask_reachable(Voter, Deadline) ->
-    Rows = erpc:call(Voter, barrel_p2p_directory, rows, [], barrel_p2p_time:time_left(Deadline)),
-    Others = [Row || {_, #{status := up}} = Row <- Rows],
-    case lists:keymember(node(), 1, Others) of
-        true -> {ok, list_reachable(Voter, Others)};
-        false -> error
+ask_for_vote(Voter, Ticket, Deadline) ->
+    case call_voter(Voter, Ticket, barrel_p2p_time:time_left(Deadline)) of
+        {ok, Vote, Rows} ->
+            Others = [Row || {_, #{status := up}} = Row <- Rows],
+            case lists:keymember(node(), 1, Others) of
+                true -> {ok, Vote, list_reachable(Voter, Others)};
+                false -> error
+            end;
+        Refusal ->
+            Refusal
+    end.
+
+%% A voter with an agreed value must refuse the ticket `previous', so only the previous release skips that.
+call_voter(Voter, Ticket, Timeout) ->
+    case lists:member(Voter, barrel_p2p_previous_roster:previous_nodes()) of
+        true -> {ok, Voter, erpc:call(Voter, barrel_p2p_directory, rows, [], Timeout)};
+        false -> erpc:call(Voter, ?MODULE, vote, [node(), Ticket], Timeout)
+    end.
+
+%% @private Returns the vote of this node, and its directory.
+-spec vote(Requester :: node(), barrel_p2p_quorum:ticket()) ->
+    {ok, barrel_p2p_quorum:vote(), [{node(), barrel_p2p_directory:member()}]} | outdated | refused.
+vote(Requester, Ticket) ->
+    case barrel_p2p_quorum:vote(Ticket) of
+        {ok, Vote, _Memory} ->
+            {ok, Vote, barrel_p2p_directory:rows()};
+        outdated ->
+            ok = barrel_p2p_voter_server:inform(Requester),
+            outdated;
+        refused ->
+            refused
     end.
 
 %% The voter has no row for itself, and this node may have given it up during the exchange.

@@ -13,7 +13,7 @@
 -behaviour(gen_server).
 
 %% API
--export([observe/1, issue/1, successor/1, request/3, is_fence/1, to_ms/1]).
+-export([observe/1, issue/1, successor/1, request/3, highest_stored/0, is_fence/1, to_ms/1]).
 %% Internal
 -export([start_link/0]).
 %% gen_server
@@ -65,6 +65,11 @@ successor(Highest) ->
 -spec request(fence(), Label :: term(), gen_server:request_id_collection()) -> gen_server:request_id_collection().
 request(Fence, Label, Requests) ->
     gen_server:send_request(?MODULE, {store, Fence}, Label, Requests).
+
+%% @doc Returns the highest fence in the map, without opening it. Reads only tables.
+-spec highest_stored() -> fence().
+highest_stored() ->
+    lists:max([0 | stored()]).
 
 %% @doc Whether a term of another node is a fence.
 -spec is_fence(term()) -> boolean().

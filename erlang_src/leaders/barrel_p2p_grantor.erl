@@ -6,19 +6,31 @@
 %%% Requests and grants are distribution messages. Any of them may be lost, because the candidate repeats its request.
 %%% A refusal has no answer. After its start this process never waits for the disk, so a slow disk ends no term.
 %%%
+%%% {@link barrel_p2p_quorum} decides whether this node votes for the ticket of a request. When the voters change,
+%%% {@link barrel_p2p_voter_duties} passes the open leases from these processes to those of the new set.
+%%%
 %%% A table has a copy of the leases, with which the next process continues. {@link barrel_p2p_voter_files} keeps them
 %%% across an orderly restart of the application.
 -module(barrel_p2p_grantor).
 -behaviour(gen_server).
 
 %% API
--export([request/2, release/2, probe/1, is_ready/0]).
+-export([request/3, release/2, probe/2, is_ready/0]).
 %% Internal
 -export([create_table/0, start_link/0, save/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 -type key() :: barrel_p2p_leader_candidates:key().
+-type ticket() :: barrel_p2p_quorum:ticket().
+
+-record(asked, {
+    holder :: pid(),
+    request :: barrel_p2p_leader_lease:request(),
+    ticket :: ticket() | term(),
+    %% until when it may be deferred
+    until :: integer()
+}).
 
 -record(state, {
     grants :: barrel_p2p_leader_grants:grants(),
@@ -26,13 +38,15 @@
     requests :: gen_server:request_id_collection(),
     storing = #{} :: #{key() => []},
     %% for each name, the last request that waits for a release or for barrel_p2p_fences
-    deferred = #{} :: #{key() => {Holder :: pid(), barrel_p2p_leader_lease:request(), Until :: integer()}},
+    deferred = #{} :: #{key() => #asked{}},
+    %% the highest fence that a candidate has asked this node to store
+    fence = 0 :: barrel_p2p_fences:fence(),
     %% runs while there are leases
     sweep :: reference() | undefined
 }).
 
-%% barrel_p2p_leader_grants:lease() for each name, and {start, SilentUntil, Resumed}. `Resumed' is the expiry of the leases of
-%% the previous run.
+%% barrel_p2p_leader_grants:lease() for each name, {inherited, Inherited} and {start, SilentUntil, Resumed}.
+%% `Resumed' is the expiry of the leases of the previous run.
 -define(TABLE, ?MODULE).
 -define(SWEEP_MS, 10000).
 %% A candidate that still wants the lease has repeated its request after this time.
@@ -45,19 +59,23 @@
 %%%===================================================================
 
 %% @doc Asks all nodes that can grant. The caller gets `{barrel_p2p_grant, barrel_p2p_leader_lease:grant()}' from each that does.
--spec request(key(), barrel_p2p_leader_lease:request()) -> ok.
-request(Key, Request) ->
-    send_all({request, Key, self(), Request}).
+-spec request(key(), barrel_p2p_leader_lease:request(), ticket()) -> ok.
+request(_Key, _Request, unfounded) ->
+    ok;
+request(Key, Request, previous) ->
+    send_all({request, Key, self(), Request});
+request(Key, Request, Ticket) ->
+    send_all({request, Key, self(), Request, Ticket}).
 
 %% @doc Returns the caller's lease. The caller must no longer lead, and must not use the attempt again.
 -spec release(key(), Attempt :: integer()) -> ok.
 release(Key, Attempt) ->
     send_all({release, Key, self(), Attempt}).
 
-%% @doc Like {@link request/2}, but all nodes that get the request answer it, and no name is leased.
--spec probe(barrel_p2p_leader_lease:request()) -> ok.
-probe(Request) ->
-    request(<<?PROBE, (term_to_binary(self()))/binary>>, Request).
+%% @doc Like {@link request/3}, but all nodes that vote for the ticket answer it, and no name is leased.
+-spec probe(barrel_p2p_leader_lease:request(), ticket()) -> ok.
+probe(Request, Ticket) ->
+    request(<<?PROBE, (term_to_binary(self()))/binary>>, Request, Ticket).
 
 %% @doc Returns `false' while the cluster has a candidate with a quorum and this voter cannot grant yet: it is silent, or
 %% keeps a lease of its previous run that the holder has not renewed. Reads only tables.
@@ -107,6 +125,7 @@ start_link() ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
+    ok = barrel_p2p_listeners:add(barrel_p2p_voter_duties, ?MODULE),
     _ = ets:member(?TABLE, start) orelse fill_table(barrel_p2p_voter_files:take_leases()),
     {ok, schedule_sweep(#state{grants = read_table(), requests = gen_server:reqids_new()})}.
 
@@ -121,10 +140,22 @@ fill_table(Record) ->
     ets:insert(?TABLE, [{start, SilentUntil, lists:max([SilentUntil | [Expiry || {_, _, Expiry} <- Leases]])} | Leases]).
 
 read_table() ->
-    {value, {start, SilentUntil, _}, Leases} = lists:keytake(start, 1, ets:tab2list(?TABLE)),
-    barrel_p2p_leader_grants:from_parts(SilentUntil, Leases).
+    {value, {start, SilentUntil, _}, Rows} = lists:keytake(start, 1, ets:tab2list(?TABLE)),
+    case lists:keytake(inherited, 1, Rows) of
+        {value, {inherited, Inherited}, Leases} ->
+            barrel_p2p_leader_grants:set_inherited(Inherited, barrel_p2p_leader_grants:from_parts(SilentUntil, Leases));
+        false ->
+            barrel_p2p_leader_grants:from_parts(SilentUntil, Rows)
+    end.
 
--spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
+handle_call(read_duties, _From, #state{grants = Grants, fence = Fence} = State) ->
+    Memory = barrel_p2p_quorum:memory(),
+    {Leases, SilentMs} = barrel_p2p_leader_grants:read_duties(barrel_p2p_time:now_ms(), Memory, Grants),
+    {reply, #{leases => Leases, silent_ms => SilentMs, fence => max(Fence, barrel_p2p_fences:highest_stored())}, State};
+handle_call({take_duties, #{leases := Leases, silent_ms := SilentMs}}, _From, #state{grants = Before} = State) ->
+    Grants = barrel_p2p_leader_grants:take_over(barrel_p2p_time:now_ms(), Leases, SilentMs, Before),
+    {reply, ok, schedule_sweep(set_inherited(Grants, State))};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -133,46 +164,82 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({request, <<?PROBE, _/binary>>, Holder, Request}, State) when is_pid(Holder) ->
-    ok = send_grant(Holder, Request, 0),
+handle_info({request, Key, Holder, Request}, State) ->
+    handle_info({request, Key, Holder, Request, previous}, State);
+handle_info({request, <<?PROBE, _/binary>>, Holder, Request, Ticket}, State) when is_pid(Holder) ->
+    case vote(Holder, Ticket) of
+        {ok, Vote, _Memory} -> ok = send_grant(Holder, {Vote, Request, 0});
+        refused -> ok
+    end,
     {noreply, State};
-handle_info({request, Key, Holder, {Attempt, Phase, _} = Request}, State) when is_binary(Key), is_pid(Holder), is_integer(Attempt) ->
+handle_info({request, Key, Holder, {Attempt, Phase, _} = Request, Ticket}, State) when
+    is_binary(Key), is_pid(Holder), is_integer(Attempt)
+->
+    Asked = #asked{holder = Holder, request = Request, ticket = Ticket, until = barrel_p2p_time:now_ms() + ?DEFER_MS},
     case is_phase(Phase) of
-        true -> {noreply, handle_request(Key, {Holder, Request, barrel_p2p_time:now_ms() + ?DEFER_MS}, State)};
+        true -> {noreply, handle_request(Key, Asked, State)};
         false -> {noreply, State}
     end;
-handle_info({release, Key, Holder, Attempt}, #state{grants = Grants, deferred = Deferred} = State) when is_binary(Key), is_integer(Attempt) ->
-    Released = set_grants(Key, barrel_p2p_leader_grants:release(Key, {Holder, Attempt}, Grants), State),
+handle_info({release, Key, Holder, Attempt}, #state{grants = Before, deferred = Deferred} = State) when
+    is_binary(Key), is_integer(Attempt)
+->
+    Grants = barrel_p2p_leader_grants:release(barrel_p2p_time:now_ms(), Key, {Holder, Attempt}, Before),
+    Released = schedule_sweep(set_grants(Key, Grants, set_inherited(Grants, State))),
     case Deferred of
-        #{Key := {Holder, {Known, _, _}, _}} when Known =< Attempt -> {noreply, Released#state{deferred = maps:remove(Key, Deferred)}};
-        _ -> {noreply, retry_deferred(Key, Released)}
+        #{Key := #asked{holder = Holder, request = {Known, _, _}}} when Known =< Attempt ->
+            {noreply, Released#state{deferred = maps:remove(Key, Deferred)}};
+        _ ->
+            {noreply, retry_deferred(Key, Released)}
     end;
 handle_info({timeout, Timer, sweep}, #state{sweep = Timer, grants = Grants, deferred = Deferred} = State) ->
     Now = barrel_p2p_time:now_ms(),
     _ = ets:select_delete(?TABLE, [{{'_', {'_', '_'}, '$1'}, [{'=<', '$1', Now}], [true]}]),
-    Waiting = maps:filter(fun(_Key, {_, _, Until}) -> Now < Until end, Deferred),
-    {noreply, schedule_sweep(State#state{sweep = undefined, grants = barrel_p2p_leader_grants:remove_expired(Now, Grants), deferred = Waiting})};
+    Waiting = maps:filter(fun(_Key, #asked{until = Until}) -> Now < Until end, Deferred),
+    Swept = set_inherited(barrel_p2p_leader_grants:remove_expired(Now, Grants), State),
+    {noreply, schedule_sweep(Swept#state{sweep = undefined, deferred = Waiting})};
 handle_info(Message, #state{requests = Requests, storing = Storing} = State) ->
     case gen_server:check_response(Message, Requests, true) of
-        {Response, {Key, Holder, Request}, Rest} ->
-            _ = [send_grant(Holder, Request, Highest) || {reply, {ok, Highest}} <- [Response]],
+        {Response, {Key, Asked, Vote}, Rest} ->
+            ok = grant_if_stored(Response, Asked, Vote),
             {noreply, retry_deferred(Key, State#state{requests = Rest, storing = maps:remove(Key, Storing)})};
         _ ->
             {noreply, State}
     end.
 
+grant_if_stored({reply, {ok, Highest}}, #asked{holder = Holder, request = Request}, Vote) ->
+    send_grant(Holder, {Vote, Request, max(Highest, barrel_p2p_quorum:inherited_fence())});
+grant_if_stored(_Failure, _Asked, _Vote) ->
+    ok.
+
 is_phase({store, Fence}) -> barrel_p2p_fences:is_fence(Fence);
 is_phase(Phase) -> Phase =:= learn orelse Phase =:= renew.
 
+handle_request(Key, #asked{holder = Holder, ticket = Ticket} = Asked, State) ->
+    case vote(Holder, Ticket) of
+        {ok, Vote, Memory} -> grant(Key, Asked, Vote, Memory, State);
+        refused -> State
+    end.
+
+vote(Holder, Ticket) ->
+    case barrel_p2p_quorum:vote(Ticket) of
+        {ok, Node, Memory} when Node =:= node(Holder) ->
+            {ok, local, Memory};
+        outdated ->
+            ok = barrel_p2p_voter_server:inform(node(Holder)),
+            refused;
+        Result ->
+            Result
+    end.
+
 %% The first request of a successor can overtake the release of its predecessor. To defer it is as safe as a slow network.
-handle_request(Key, {Holder, {Attempt, _, _}, _} = Asked, #state{grants = Grants} = State) ->
-    case barrel_p2p_leader_grants:grant(barrel_p2p_time:now_ms(), Key, {Holder, Attempt}, Grants) of
+grant(Key, #asked{holder = Holder, request = {Attempt, _, _}} = Asked, Vote, Memory, #state{grants = Grants} = State) ->
+    case barrel_p2p_leader_grants:grant(barrel_p2p_time:now_ms(), Key, {Holder, Attempt}, Memory, Grants) of
         {ok, Granted} ->
-            answer(Key, Asked, schedule_sweep(set_grants(Key, Granted, State)));
+            answer(Key, Asked, Vote, schedule_sweep(set_grants(Key, Granted, State)));
         refused ->
-            case barrel_p2p_leader_grants:find(Key, Grants) of
-                {ok, _} -> defer(Key, Asked, State);
-                error -> State
+            case barrel_p2p_leader_grants:is_held(Key, Grants) of
+                true -> defer(Key, Asked, State);
+                false -> State
             end
     end.
 
@@ -181,7 +248,7 @@ defer(Key, Asked, #state{deferred = Deferred} = State) ->
 
 retry_deferred(Key, #state{deferred = Deferred} = State) ->
     case {maps:take(Key, Deferred), barrel_p2p_time:now_ms()} of
-        {{{_, _, Until} = Asked, Rest}, Now} when Now < Until -> handle_request(Key, Asked, State#state{deferred = Rest});
+        {{#asked{until = Until} = Asked, Rest}, Now} when Now < Until -> handle_request(Key, Asked, State#state{deferred = Rest});
         _ -> State#state{deferred = maps:remove(Key, Deferred)}
     end.
 
@@ -193,26 +260,33 @@ set_grants(Key, Grants, State) ->
         end,
     State#state{grants = Grants}.
 
-answer(_Key, {Holder, {_, renew, _} = Request, _}, State) ->
-    ok = send_grant(Holder, Request, 0),
+set_inherited(Grants, #state{grants = Before} = State) ->
+    Inherited = barrel_p2p_leader_grants:inherited(Grants),
+    case barrel_p2p_leader_grants:inherited(Before) of
+        Inherited -> ok;
+        _Other -> true = ets:insert(?TABLE, {inherited, Inherited})
+    end,
+    State#state{grants = Grants}.
+
+answer(_Key, #asked{holder = Holder, request = {_, renew, _} = Request}, Vote, State) ->
+    ok = send_grant(Holder, {Vote, Request, 0}),
     State;
-answer(Key, Asked, #state{storing = Storing} = State) when is_map_key(Key, Storing) ->
+answer(Key, Asked, _Vote, #state{storing = Storing} = State) when is_map_key(Key, Storing) ->
     defer(Key, Asked, State);
-answer(Key, {Holder, {_, learn, _} = Request, _}, State) ->
-    store(0, Key, Holder, Request, State);
-answer(Key, {Holder, {_, {store, Fence}, _} = Request, _}, State) ->
-    store(Fence, Key, Holder, Request, State).
+answer(Key, #asked{request = {_, learn, _}} = Asked, Vote, State) ->
+    store(0, {Key, Asked, Vote}, State);
+answer(Key, #asked{request = {_, {store, Fence}, _}} = Asked, Vote, State) ->
+    store(Fence, {Key, Asked, Vote}, State).
 
-store(Fence, Key, Holder, Request, #state{requests = Requests, storing = Storing} = State) ->
-    State#state{requests = barrel_p2p_fences:request(Fence, {Key, Holder, Request}, Requests), storing = Storing#{Key => []}}.
+store(Fence, {Key, _Asked, _Vote} = Label, #state{requests = Requests, storing = Storing, fence = Highest} = State) ->
+    State#state{
+        requests = barrel_p2p_fences:request(Fence, Label, Requests),
+        storing = Storing#{Key => []},
+        fence = max(Fence, Highest)
+    }.
 
-send_grant(Holder, Request, Highest) ->
-    Grantor =
-        case node(Holder) =:= node() of
-            true -> local;
-            false -> node()
-        end,
-    _ = erlang:send(Holder, {barrel_p2p_grant, {Grantor, Request, Highest}}, [nosuspend]),
+send_grant(Holder, Grant) ->
+    _ = erlang:send(Holder, {barrel_p2p_grant, Grant}, [nosuspend]),
     ok.
 
 schedule_sweep(#state{sweep = undefined, grants = Grants} = State) ->

@@ -8,7 +8,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, enter/1, resign/1, rest/2, await_exit/1, confirm_stopped/1, quorum_size/1]).
+-export([start_link/1, enter/1, resign/1, rest/2, await_exit/1, confirm_stopped/1]).
 %% Internal
 -export([run/1]).
 %% gen_server
@@ -53,6 +53,8 @@
     lease :: barrel_p2p_leader_lease:lease() | undefined,
     %% from the first request for a lease until a quorum has granted one, or the candidate follows without yielding
     standing :: barrel_p2p_leader_standing:standing() | undefined,
+    %% what the last request needs
+    needed = unfounded :: barrel_p2p_quorum:quorum(),
     next_request = 0 :: integer(),
     timer :: reference() | undefined
 }).
@@ -115,11 +117,6 @@ await_exit(Pid) ->
 confirm_stopped(Candidacy) ->
     gen_server:cast(Candidacy, stopped).
 
-%% @doc Returns how many grants a quorum needs now.
--spec quorum_size(majority | pos_integer()) -> pos_integer().
-quorum_size(majority) -> barrel_p2p_voters:majority();
-quorum_size(Size) -> Size.
-
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
@@ -128,6 +125,7 @@ quorum_size(Size) -> Size.
 init(#{key := Key, pid := Pid} = Args) ->
     _ = process_flag(trap_exit, true),
     _ = erlang:monitor(process, Pid),
+    ok = maybe_require_voters(Args),
     Own = (maps:with([pid, priority, quorum, tenured], Args))#{
         since => since(Key),
         status => waiting,
@@ -136,6 +134,9 @@ init(#{key := Key, pid := Pid} = Args) ->
         draining => is_unwilling(Args)
     },
     {ok, #state{args = Args, own = Own, not_before = barrel_p2p_time:now_ms() + maps:get(delay_ms, Args, 0)}}.
+
+maybe_require_voters(#{quorum := majority}) -> barrel_p2p_voters:require();
+maybe_require_voters(_Args) -> ok.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {stop, normal, term(), #state{}}.
 handle_call(enter, _From, #state{args = #{key := Key}, own = Own} = State) ->
@@ -197,8 +198,7 @@ handle_info({timeout, Timer, rested}, #state{args = #{key := Key, priority := Pr
 handle_info({barrel_p2p_grant, Grant}, #state{own = #{status := Status, quorum := Quorum}} = State) when
     Quorum =/= none, Status =/= stopping
 ->
-    Size = quorum_size(Quorum),
-    {noreply, count_grant(Grant, Size, count_answer(Grant, Size, State))};
+    {noreply, count_grant(Grant, count_answer(Grant, State))};
 %% A candidate that was killed has not stopped its work.
 handle_info({'DOWN', _, process, Pid, _}, #state{args = #{pid := Pid, supervisor := Supervisor}, own = #{status := Status}} = State) when
     Status =/= waiting
@@ -367,25 +367,37 @@ renew_lease(#state{lease = undefined} = State) -> State;
 renew_lease(State) -> request_lease(State).
 
 %% A candidate that has yielded has no lease, and only probes.
-request_lease(#state{args = #{key := Key}, lease = Lease, next_request = Next} = State) ->
+%% The voters refuse an outdated ticket, so a new one is sent at once.
+request_lease(#state{own = #{quorum := Quorum}, needed = Before, lease = Lease, next_request = Next} = State) ->
+    Needed = barrel_p2p_quorum:new(Quorum),
+    IsOutdated = barrel_p2p_quorum:ticket(Needed) =/= barrel_p2p_quorum:ticket(Before),
+    Current = State#state{needed = Needed},
     case barrel_p2p_time:now_ms() of
         Now when Now >= Next ->
-            _ = Lease =:= undefined orelse barrel_p2p_grantor:request(Key, barrel_p2p_leader_lease:request(Now, Lease)),
-            evaluate(probe(State#state{next_request = Now + ?REQUEST_MS}));
+            ok = send_request(Now, Current),
+            evaluate(probe(Current#state{next_request = Now + ?REQUEST_MS}));
+        Now when IsOutdated ->
+            ok = send_request(Now, Current),
+            request_lease(Current);
         _ when Lease =:= undefined ->
-            evaluate_at(Next, State);
+            evaluate_at(Next, Current);
         _ ->
             %% `undefined' compares greater than any number
-            evaluate_at(min(Next, barrel_p2p_leader_lease:expiry(Lease)), State)
+            evaluate_at(min(Next, barrel_p2p_leader_lease:expiry(Lease)), Current)
     end.
+
+send_request(_Now, #state{lease = undefined}) ->
+    ok;
+send_request(Now, #state{args = #{key := Key}, needed = Needed, lease = Lease}) ->
+    barrel_p2p_grantor:request(Key, barrel_p2p_leader_lease:request(Now, Lease), barrel_p2p_quorum:ticket(Needed)).
 
 probe(#state{own = #{status := leading}} = State) ->
     State;
 probe(#state{standing = undefined} = State) ->
     probe(State#state{standing = barrel_p2p_leader_standing:new(erlang:unique_integer([monotonic]))});
-probe(#state{standing = Before} = State) ->
+probe(#state{standing = Before, needed = Needed} = State) ->
     {Probes, Standing} = barrel_p2p_leader_standing:next_round(Before),
-    lists:foreach(fun barrel_p2p_grantor:probe/1, Probes),
+    lists:foreach(fun(Probe) -> barrel_p2p_grantor:probe(Probe, barrel_p2p_quorum:ticket(Needed)) end, Probes),
     State#state{standing = Standing}.
 
 update_standing(#state{args = #{key := Key}, own = Own, standing = Standing} = State) ->
@@ -395,19 +407,19 @@ update_standing(#state{args = #{key := Key}, own = Own, standing = Standing} = S
         {false, true} -> update(#{yielded => false}, State)
     end.
 
-count_answer(_Answer, _Size, #state{standing = undefined} = State) ->
+count_answer(_Answer, #state{standing = undefined} = State) ->
     State;
-count_answer(Answer, Size, #state{own = Own, standing = Standing} = State) ->
-    Counted = State#state{standing = barrel_p2p_leader_standing:handle_answer(Answer, Size, Standing)},
+count_answer(Answer, #state{own = Own, needed = Needed, standing = Standing} = State) ->
+    Counted = State#state{standing = barrel_p2p_leader_standing:handle_answer(Answer, Needed, Standing)},
     case Own of
         #{yielded := true} -> evaluate(Counted);
         _ -> Counted
     end.
 
-count_grant(_Grant, _Size, #state{lease = undefined} = State) ->
+count_grant(_Grant, #state{lease = undefined} = State) ->
     State;
-count_grant(Grant, Size, #state{lease = Lease} = State) ->
-    {Outcome, Counted} = barrel_p2p_leader_lease:handle_grant(barrel_p2p_time:now_ms(), Grant, Size, Lease),
+count_grant(Grant, #state{lease = Lease, needed = Needed} = State) ->
+    {Outcome, Counted} = barrel_p2p_leader_lease:handle_grant(barrel_p2p_time:now_ms(), Grant, Needed, Lease),
     apply_outcome(Outcome, State#state{lease = Counted}).
 
 apply_outcome(none, State) ->
@@ -491,14 +503,14 @@ log_forced(Nodes, Ms, #state{args = #{name := Name}}) ->
     }).
 
 log_yielded(#state{args = #{name := Name, quorum := Quorum}} = State) ->
-    ok = barrel_p2p_log:report(info, "a candidate reaches too few nodes, and yields", #{name => Name, quorum => quorum_size(Quorum)}),
+    ok = barrel_p2p_log:report(info, "a candidate reaches too few nodes, and yields", #{name => Name, quorum => barrel_p2p_quorum:size(Quorum)}),
     State.
 
 log_expired(#state{args = #{name := Name, quorum := Quorum}}) ->
     ok = barrel_p2p_coordination:count(expired_leases),
     barrel_p2p_log:report(warning, "the lease of a leader has expired", #{
         name => Name,
-        quorum => quorum_size(Quorum),
+        quorum => barrel_p2p_quorum:size(Quorum),
         remedy => <<"restore the connection to that many nodes; run barrel_p2p forget for a member that will not return">>
     }).
 

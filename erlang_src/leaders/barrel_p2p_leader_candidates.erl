@@ -146,6 +146,7 @@ sync() ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     ok = barrel_p2p_coordination:add_server(?MODULE),
+    ok = barrel_p2p_listeners:add(barrel_p2p_quorum, ?MODULE),
     Rows = ets:tab2list(?TABLE),
     Entries = [{Id, to_entry(Key, Candidate)} || {{own, Key}, _, Candidate, _, Id} <- Rows],
     {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(leaders, <<>>), Entries),
@@ -271,8 +272,8 @@ apply_event({put, Node, Id, Value}, Before) ->
         error ->
             {Rows, Remote}
     end;
-apply_event({broadcast, _} = Broadcast, Unchanged) ->
-    ok = gen_server:cast(barrel_p2p_voters, Broadcast),
+apply_event({broadcast, Body}, Unchanged) ->
+    ok = barrel_p2p_voters:handle_broadcast(Body),
     Unchanged.
 
 %% The work of a leader continues while its gossip node restarts, so no other candidate may begin.

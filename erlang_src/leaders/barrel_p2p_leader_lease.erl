@@ -26,15 +26,13 @@
 -type phase() :: learn | {store, fence()} | renew.
 -type request() :: {Attempt :: integer(), phase(), Sent :: integer()}.
 %% The fence is 0 in the phase `renew'.
--type grant() :: {grantor(), request(), Highest :: fence()}.
-%% The candidate's own node is `local', so that it counts once even if its name changes.
--type grantor() :: node() | local.
+-type grant() :: {barrel_p2p_quorum:vote(), request(), Highest :: fence()}.
 
 -record(lease, {
     attempt :: integer(),
     phase = learn :: phase(),
     %% for each node, when the latest request of this phase was sent that the node has granted
-    granted = #{} :: #{grantor() => integer()},
+    granted = #{} :: #{barrel_p2p_quorum:vote() => integer()},
     highest = 0 :: fence(),
     expiry :: integer() | undefined
 }).
@@ -62,23 +60,20 @@ request(Now, #lease{attempt = Attempt, phase = Phase}) ->
 
 %% @doc Counts a grant. After `learned' the caller must call {@link propose/2}. After `acquired' the candidate leads.
 %% An outdated or malformed grant is ignored.
--spec handle_grant(Now :: integer(), grant() | term(), Quorum :: pos_integer(), lease()) ->
+-spec handle_grant(Now :: integer(), grant() | term(), barrel_p2p_quorum:quorum(), lease()) ->
     {none | {learned, Highest :: fence()} | {acquired, fence()} | renewed, lease()}.
-handle_grant(Now, {Node, {Attempt, Phase, Sent}, Highest}, Quorum, #lease{attempt = Attempt, phase = Phase} = Lease) when
-    is_atom(Node), is_integer(Sent), Sent =< Now, is_integer(Highest)
+handle_grant(Now, {Vote, {Attempt, Phase, Sent}, Highest}, Quorum, #lease{attempt = Attempt, phase = Phase} = Lease) when
+    is_integer(Sent), Sent =< Now, is_integer(Highest)
 ->
-    Granted = maps:update_with(Node, fun(Known) -> max(Known, Sent) end, Sent, Lease#lease.granted),
-    Counted = Lease#lease{granted = Granted, highest = max(Highest, Lease#lease.highest)},
-    case not is_expired(Now, Lease) andalso map_size(Granted) >= Quorum andalso quorum_expiry(Granted, Quorum) of
-        Expiry when is_integer(Expiry), Expiry > Now -> finish_phase(Expiry, Counted);
+    All = maps:update_with(Vote, fun(Known) -> max(Known, Sent) end, Sent, Lease#lease.granted),
+    Valid = maps:filter(fun(_Vote, At) -> Now < At + ?TERM_MS end, All),
+    Counted = Lease#lease{granted = Valid, highest = max(Highest, Lease#lease.highest)},
+    case not is_expired(Now, Lease) andalso barrel_p2p_quorum:find_latest(Valid, Quorum) of
+        {ok, Latest} -> finish_phase(Latest + ?TERM_MS, Counted);
         _ -> {none, Counted}
     end;
 handle_grant(_Now, _Outdated, _Quorum, Lease) ->
     {none, Lease}.
-
-%% The last moment at which a quorum of the grants is valid.
-quorum_expiry(Granted, Quorum) ->
-    lists:nth(map_size(Granted) - Quorum + 1, lists:sort(maps:values(Granted))) + ?TERM_MS.
 
 finish_phase(Expiry, #lease{phase = learn, highest = Highest} = Lease) ->
     {{learned, Highest}, Lease#lease{expiry = Expiry}};

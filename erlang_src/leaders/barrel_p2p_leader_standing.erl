@@ -19,7 +19,7 @@
     round = 0 :: non_neg_integer(),
     %% the last round whose probe a quorum has answered, and the last that each node has
     reached = 1 :: pos_integer(),
-    answered = #{} :: #{node() | local => pos_integer()}
+    answered = #{} :: #{barrel_p2p_quorum:vote() => pos_integer()}
 }).
 
 -opaque standing() :: #standing{}.
@@ -38,16 +38,15 @@ next_round(#standing{attempt = Attempt, round = Round} = Standing) ->
     {[{Attempt, renew, Round + 1} || Round > 0], Standing#standing{round = Round + 1}}.
 
 %% @doc Counts the answer to a probe. Ignores all other terms.
--spec handle_answer(barrel_p2p_leader_lease:grant() | term(), Quorum :: pos_integer(), standing()) -> standing().
-handle_answer({Node, {Attempt, renew, Round}, _}, Quorum, #standing{attempt = Attempt, round = Last, reached = Reached} = Standing) when
-    is_atom(Node), is_integer(Round), Round > Reached, Round =< Last
+-spec handle_answer(barrel_p2p_leader_lease:grant() | term(), barrel_p2p_quorum:quorum(), standing()) -> standing().
+handle_answer({Vote, {Attempt, renew, Round}, _}, Quorum, #standing{attempt = Attempt, round = Last, reached = Reached} = Standing) when
+    is_integer(Round), Round > Reached, Round =< Last
 ->
-    Answered = maps:update_with(Node, fun(Known) -> max(Known, Round) end, Round, Standing#standing.answered),
-    case map_size(Answered) >= Quorum of
-        true ->
-            Common = lists:nth(map_size(Answered) - Quorum + 1, lists:sort(maps:values(Answered))),
+    Answered = maps:update_with(Vote, fun(Known) -> max(Known, Round) end, Round, Standing#standing.answered),
+    case barrel_p2p_quorum:find_latest(Answered, Quorum) of
+        {ok, Common} ->
             Standing#standing{reached = Common, answered = maps:filter(fun(_, Known) -> Known > Common end, Answered)};
-        false ->
+        error ->
             Standing#standing{answered = Answered}
     end;
 handle_answer(_Other, _Quorum, Standing) ->

@@ -9,7 +9,7 @@
 -module(barrel_p2p_map_stored).
 
 %% API
--export([load/0, fetch/2, was_fetched/1, covers/2]).
+-export([load/0, fetch/2, was_fetched/1, covers/2, flush/1]).
 %% Internal
 -export([reload/0]).
 
@@ -126,7 +126,8 @@ pursue(Map, Ticket, Goal) ->
             Progress
     end.
 
-%% The gossip node logs an error of the disk, and repeats the write.
+%% @doc Waits until the entries of a map are on the disk. The gossip node logs an error, and repeats the write.
+-spec flush(Map :: non_neg_integer()) -> ok.
 flush(Map) ->
     _ = request(fun(Node, Id) -> barrel_p2p_nif:map_flush(Node, Id, Map) end),
     ok.

@@ -314,7 +314,7 @@ leaders() ->
         barrel_p2p_leader_names => [{[led], Led}, {[leaderless], length(Names) - Led}],
         barrel_p2p_leader_candidacies => [{[S], length([1 || #{own := Own} <- Names, Own =:= S])} || S <- [leading, waiting, stopping]],
         barrel_p2p_leader_voters => count_voters(Names),
-        barrel_p2p_leader_majority_spare => [{[], length(barrel_p2p_voter_roster:grantors()) - barrel_p2p_voters:majority()}],
+        barrel_p2p_leader_majority_spare => [{[], map_get(spare, barrel_p2p_voters:describe())}],
         barrel_p2p_leader_elections_total => [{[], Elections}],
         barrel_p2p_leader_forced_elections_total => [{[], Forced}],
         barrel_p2p_leader_expired_leases_total => [{[], Expired}]

@@ -45,10 +45,11 @@
 %%%===================================================================
 
 %% @doc Whether a name matches the key `voters', as it was when the application started.
--spec is_voter(node()) -> boolean().
+-spec is_voter(node() | binary()) -> boolean().
 is_voter(Node) ->
     case persistent_term:get(?VOTERS, all) of
         all -> true;
+        Pattern when is_binary(Node) -> re:run(Node, Pattern, [{capture, none}]) =:= match;
         Pattern -> re:run(atom_to_binary(Node), Pattern, [{capture, none}]) =:= match
     end.
 

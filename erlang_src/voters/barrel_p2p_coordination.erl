@@ -11,7 +11,7 @@
 
 %% API
 -export([status/0, is_used/0, waits_for/0, count/1, counts/0]).
--export([uses_leases/0, set_uses_leases/1]).
+-export([uses_leases/0, set_uses_leases/1, uses_majority/0, note_majority/0]).
 %% Internal
 -export([create_table/0, add_server/1, refresh/0, unsynced_maps/0, count_leaving/1, note_limit/0]).
 
@@ -23,7 +23,7 @@
     | retried_reminders | reminder_crashes | failed_children | lost_states.
 -type wait() :: barrel_p2p_lifecycle_machine:wait() | {syncing, [barrel_p2p_map:name(), ...]}.
 
-%% {counter(), Count}, `limit_reached' and `uses_leases'. All rows exist from the start.
+%% {counter(), Count}, `limit_reached' and `uses_leases' exist from the start; `uses_majority' from its first use.
 -define(TABLE, ?MODULE).
 -define(REMINDERS, barrel_p2p_reminders).
 -define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders, retried_reminders,
@@ -58,9 +58,19 @@ uses_leases() ->
 -spec set_uses_leases(now | earlier) -> ok.
 set_uses_leases(When) ->
     true = ets:insert(?TABLE, {uses_leases, When}),
-    case whereis(barrel_p2p_voters) of
-        undefined -> ok;
-        Voters -> erlang:send(Voters, changed, [])
+    barrel_p2p_listeners:send(barrel_p2p_remembered, changed).
+
+%% @doc Whether something on this node has asked for a majority since the application started.
+-spec uses_majority() -> boolean().
+uses_majority() ->
+    barrel_p2p_ets:lookup(?TABLE, uses_majority) =/= [].
+
+%% @doc Sets that fact.
+-spec note_majority() -> first | again.
+note_majority() ->
+    case ets:insert_new(?TABLE, {uses_majority, true}) of
+        true -> first;
+        false -> again
     end.
 
 %% @doc Returns why this node lacks the data for its work. Raises `badarg' if the application is not running.

@@ -7,7 +7,7 @@
 -module(barrel_p2p_voter_files).
 
 %% API
--export([write_leases/1, take_leases/0, write_members/2, read_members/1]).
+-export([write_leases/1, take_leases/0, write_members/2, read_members/1, has_members/1]).
 
 -include_lib("kernel/include/file.hrl").
 
@@ -104,3 +104,8 @@ write_members(Dir, Rows) ->
 -spec read_members(Dir :: binary()) -> {ok, members()} | {error, enoent | damaged | term()}.
 read_members(Dir) ->
     barrel_p2p_term_file:read(filename:join(Dir, ?MEMBERS)).
+
+%% @doc Whether that file exists.
+-spec has_members(Dir :: binary()) -> boolean().
+has_members(Dir) ->
+    filelib:is_regular(filename:join(Dir, ?MEMBERS)).

@@ -3,13 +3,13 @@
 %%%
 %%% @doc Ends the memberships that this node had under former names.
 %%%
-%%% A killed member stays a voter, because it might run behind a netsplit. A node that holds the
-%%% `node_dir' of that member knows that it does not. Otherwise each change of names would add
-%%% voters, until the running nodes are a minority.
+%%% A killed member stays unreachable for a day, because it might run behind a netsplit. A node that
+%%% holds the `node_dir' of that member knows that it does not. The previous release also counts such
+%%% a member as a voter.
 %%%
 %%% The former key identifies the member, since another node may have its name by now. A key stays
 %%% pending on disk until its rounds are over, so a crash loop loses none. The functions run in
-%%% the process `barrel_p2p_voters'.
+%%% the process {@link barrel_p2p_voter_server}.
 -module(barrel_p2p_voter_succession).
 
 %% API
@@ -33,23 +33,32 @@ start() ->
     Keys = maps:to_list(barrel_p2p_node_dir:former_keys()),
     schedule(1, maps:from_list(lists:sublist(Keys, ?MAX_KEYS))).
 
-%% @doc Makes the members forget the former keys, and returns the names that those had in the directory.
-%% The next round repeats a step that fails.
--spec run_round(round()) -> [node()].
+%% @doc Makes the members forget the former keys. The next round repeats a step that fails.
+-spec run_round(round()) -> ok.
 run_round({Number, Keys}) ->
     Members = [Row || {_, #{key := Key}} = Row <- barrel_p2p_directory:rows(), is_map_key(Key, Keys)],
     Unreachable = [Node || {Node, #{status := unreachable}} <- Members],
-    Forgotten = lists:filter(fun(Node) -> barrel_p2p_join:forget(Node) =:= ok end, Unreachable),
+    lists:foreach(fun forget/1, Unreachable),
     Up = [Key || {_, #{key := Key, status := up}} <- Members],
     _ = maybe_announce(barrel_p2p_coordination:uses_leases(), maps:keys(Keys) -- Up),
     Ended = select_ended(Number, Up, Keys),
     lists:foreach(fun barrel_p2p_node_dir:mark_ended/1, maps:values(Ended)),
-    ok = schedule(Number + 1, maps:without(maps:keys(Ended), Keys)),
-    Forgotten.
+    schedule(Number + 1, maps:without(maps:keys(Ended), Keys)).
 
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+%% A node without a majority keeps an unreachable member until this broadcast.
+forget(Node) ->
+    case barrel_p2p_join:forget(Node) of
+        ok ->
+            ok = barrel_p2p_remembered:delete(Node),
+            _ = barrel_p2p_entries:broadcast(barrel_p2p_entries:space(leaders, <<>>), ["forget ", atom_to_binary(Node)]),
+            ok;
+        {error, _} ->
+            ok
+    end.
 
 select_ended(Number, _Up, Keys) when Number >= ?ROUNDS -> Keys;
 select_ended(Number, Up, Keys) when Number >= ?DETECTION_ROUNDS -> maps:with(Up, Keys);

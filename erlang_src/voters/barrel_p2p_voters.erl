@@ -1,92 +1,143 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The members that `quorum => majority' counts.
+%%% @doc The voters of the cluster, for everything that needs a majority. The functions run in the caller.
 %%%
-%%% This process keeps {@link barrel_p2p_remembered} on disk once the cluster has used leases, and removes the absent members
-%%% that have left. It waits for the disk. The other functions run in the caller.
-%%%
-%%% After a restart or a key rotation, the remembered members that have not been seen again count as
-%%% unreachable. That ends at a sync with a member that has kept running, or when this node has run
-%%% for `departed_ttl_ms', added up over its restarts.
-%%%
-%%% A minority never becomes a majority by itself. Without a majority no voter expires, and
-%%% {@link barrel_p2p_voter_admission} limits the new ones. A member with an expired token counts like an
-%%% unreachable one, because a clock may be wrong. A node that is shut out keeps all voters.
+%%% The voters are a value on which they themselves agree: see {@link barrel_p2p_voter_machine}. A
+%%% cluster founds one when it first needs it, and until then counts its members by their names. Beside
+%%% a node of the previous release, the modules of the folder `previous' decide instead.
+%%% {@link barrel_p2p_quorum} counts the votes for leases and jobs.
 -module(barrel_p2p_voters).
--behaviour(gen_server).
 
-%% API
--export([count/0, majority/0, standing/0, unreachable/0, has_majority_without/1, check_stop/0, forget/1]).
+%% Reading
+-export([describe/0, count/0, standing/0, unreachable/0, absent/0, has_majority_without/1, check_stop/0]).
+%% Changing
+-export([require/0, retire/0, forget/1]).
 %% Internal
--export([start_link/0, fate_of/2]).
-%% gen_server
--export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
+-export([fate_of/2, handle_gone/1, handle_broadcast/1]).
 
--export_type([standing/0]).
+-export_type([standing/0, description/0]).
 
 -type standing() :: majority | half | minority.
+-type description() :: #{
+    %% `unfounded': nothing has needed a majority yet, or too few members have agreed on the first value
+    rules := agreed | unfounded | previous,
+    %% the oldest first
+    voters := [{Name :: binary(), reachable | missing}],
+    %% how many make a majority, and how many may still fail; negative without a majority
+    needed := pos_integer(),
+    spare := integer()
+}.
 
--record(state, {
-    %% the directory whose file was read, and whether it had one
-    dir :: binary() | undefined,
-    has_file = false :: boolean(),
-    %% `pausing' and `pending' last for ?WRITE_MS after a write; `pending' if another one must follow
-    write = idle :: idle | pausing | pending,
-    %% a failure has been logged, and no write has succeeded since
-    logged = false :: boolean(),
-    %% while members are absent: those that were up at the last check
-    check :: [node()] | undefined,
-    %% since when each absent member is absent, in monotonic milliseconds without downtime
-    absent_since = #{} :: #{barrel_p2p_remembered:absence() => integer()},
-    revoked = barrel_p2p_voter_revocation:new() :: barrel_p2p_voter_revocation:pending(),
-    %% the last known key of each voter, for barrel_p2p_voter_succession
-    keys = #{} :: barrel_p2p_voter_files:keys(),
-    %% when the ages on disk are next brought up to date
-    save_at :: integer()
-}).
-
-%% Limits the writes while many members join.
--define(WRITE_MS, 1000).
-%% This node has the records of all members from a member that has been up for so long.
--define(CHECK_MS, 5000).
-%% The most time that a kill takes from the age of an absent member.
--define(SAVE_MS, 60000).
+%% How long a stop waits for its removal, which takes five writes on each voter.
+-define(RETIRE_MS, 5000).
 
 %%%===================================================================
-%%% API
+%%% Reading
 %%%===================================================================
 
-%% @doc Returns the number of voters, with this node if it is one.
+%% @doc Returns who votes.
+-spec describe() -> description().
+describe() ->
+    Needed = barrel_p2p_quorum:size(majority),
+    Voters = barrel_p2p_quorum:read_voters(),
+    Listed = list_voters(Voters),
+    Spare = length([Name || {Name, reachable} <- Listed]) - Needed,
+    #{rules => read_rules(), voters => Listed, needed => Needed, spare => limit_spare(Spare, Voters)}.
+
+read_rules() ->
+    case barrel_p2p_quorum:new(majority) of
+        {majority, _Value, _Least} -> agreed;
+        unfounded -> unfounded;
+        _Size -> previous
+    end.
+
+list_voters(none) ->
+    Reachable =
+        case barrel_p2p_previous_roster:is_active() of
+            true -> barrel_p2p_voter_roster:grantors();
+            false -> [node() | barrel_p2p_directory:members()]
+        end,
+    Voters = lists:sort(barrel_p2p_voter_names:list()),
+    [{atom_to_binary(Node), to_state(lists:member(Node, Reachable))} || Node <- Voters];
+list_voters(#{value := #{new := Set}, reachable := Reachable}) ->
+    Selected = barrel_p2p_voter_value:select(Reachable, Set),
+    [{Name, to_state(lists:member(Voter, Selected))} || {_Disk, Name} = Voter <- Set].
+
+to_state(true) -> reachable;
+to_state(false) -> missing.
+
+%% During a change, the old set counts too.
+limit_spare(Spare, none) ->
+    Spare;
+limit_spare(Spare, #{value := #{old := Old}, reachable := Reachable}) ->
+    min(Spare, length(barrel_p2p_voter_value:select(Reachable, Old)) - length(Old) div 2 - 1).
+
+%% @doc Returns the number of voters.
 -spec count() -> non_neg_integer().
 count() ->
-    barrel_p2p_remembered:count() + length([own || barrel_p2p_remembered:is_voter(node())]).
-
-%% @doc Returns how many grants a majority needs now.
--spec majority() -> pos_integer().
-majority() ->
-    case barrel_p2p_mode:min_members() of
-        majority -> count() div 2 + 1;
-        Least -> max(count() div 2 + 1, Least)
+    case barrel_p2p_quorum:read_voters() of
+        #{value := #{new := Set}} -> length(Set);
+        none -> length(barrel_p2p_voter_names:list())
     end.
 
 %% @doc Returns how many of the voters this node reaches, itself included.
 -spec standing() -> standing().
 standing() ->
-    case count() - 2 * count_with_refused(list_missing()) of
-        Margin when Margin > 0 -> majority;
-        0 -> half;
-        _ -> minority
+    case barrel_p2p_quorum:margin() of
+        none -> barrel_p2p_voter_names:standing();
+        Margin -> barrel_p2p_quorum:to_standing(Margin)
     end.
 
-list_missing() ->
-    [Node || Node <- barrel_p2p_remembered:all(), not barrel_p2p_directory:is_member(Node)].
+%% @doc Returns the members that cannot be reached, sorted; also those that are no voters.
+-spec unreachable() -> [node()].
+unreachable() ->
+    Listed = [Node || {Node, #{status := unreachable}} <- barrel_p2p_directory:rows()],
+    lists:usort(Listed ++ barrel_p2p_remembered:absent()).
+
+%% @doc Returns the voters whose disks this working node does not reach, and whether it lacks a majority
+%% without them.
+-spec absent() -> {awaited | spare, Names :: [binary()]}.
+absent() ->
+    case {barrel_p2p_lifecycle:start_status(), barrel_p2p_quorum:read_voters()} of
+        {working, #{value := Value, reachable := Reachable}} ->
+            Voters = barrel_p2p_voter_value:voters(Value),
+            Names = [Name || {_Disk, Name} <- Voters -- barrel_p2p_voter_value:select(Reachable, Voters)],
+            case barrel_p2p_voter_value:has_majority(Reachable, Value) of
+                true -> {spare, lists:usort(Names)};
+                false -> {awaited, lists:usort(Names)}
+            end;
+        {working, none} ->
+            absent_by_previous_rules(barrel_p2p_mode:min_members());
+        _ ->
+            {spare, []}
+    end.
+
+absent_by_previous_rules(majority) -> barrel_p2p_previous_start:absent();
+absent_by_previous_rules(_Number) -> {spare, []}.
+
+%% @doc Whether more than half of the voters count, and are not among these members.
+-spec has_majority_without([node()]) -> boolean().
+has_majority_without(Nodes) ->
+    case barrel_p2p_quorum:read_voters() of
+        #{value := Value, reachable := Reachable} ->
+            Names = lists:map(fun erlang:atom_to_binary/1, Nodes),
+            Others = [Voter || {_Disk, Name} = Voter <- Reachable, not lists:member(Name, Names)],
+            barrel_p2p_voter_value:has_majority(Others, Value);
+        none ->
+            barrel_p2p_voter_names:margin_without(Nodes) > 0
+    end.
 
 %% @doc Returns the unreachable voters, if the majority would end when this node and the other departing
-%% ones have stopped. Those are then no voters, so a healthy cluster can shrink to nothing.
+%% ones have stopped. With an agreed value it would not, because a stop removes those voters too.
 -spec check_stop() -> ok | {needed_without, [node(), ...]}.
 check_stop() ->
-    Missing = lists:sort(list_missing()),
+    case barrel_p2p_previous_roster:is_active() of
+        true -> check_stop_by_names(lists:sort(barrel_p2p_voter_names:missing()));
+        false -> ok
+    end.
+
+check_stop_by_names(Missing) ->
     Departing = lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_voter_roster:departing() -- Missing),
     IsAtStake = Missing =/= [] andalso barrel_p2p_remembered:is_voter(node()) andalso standing() =:= majority,
     case IsAtStake andalso 2 * length(Missing) >= count() - 1 - length(Departing) of
@@ -94,32 +145,36 @@ check_stop() ->
         false -> ok
     end.
 
-%% @doc Returns the members that cannot be reached, sorted; also those that are no voters.
--spec unreachable() -> [node()].
-unreachable() ->
-    lists:usort([Node || {Node, #{status := unreachable}} <- barrel_p2p_directory:rows()] ++ barrel_p2p_remembered:absent()).
+%%%===================================================================
+%%% Changing
+%%%===================================================================
 
-%% @doc Whether more than half of the voters count, and are not among these members.
--spec has_majority_without([node()]) -> boolean().
-has_majority_without(Nodes) ->
-    2 * count_with_refused(Nodes) < count().
+%% @doc Reports that this node uses a majority, so that the cluster founds a value. Asynchronous.
+-spec require() -> ok.
+require() ->
+    barrel_p2p_voter_server:require_value().
 
-count_with_refused(Nodes) ->
-    All = lists:usort(Nodes ++ barrel_p2p_voter_roster:refused()),
-    length(lists:filter(fun barrel_p2p_remembered:is_voter/1, All)).
+%% @doc For a node that stops and has handed its work over: waits briefly until it is no voter. The
+%% other voters then need it neither for a quorum nor for a cold start.
+-spec retire() -> ok.
+retire() ->
+    case barrel_p2p_quorum:read_voters() of
+        none -> ok;
+        _Voters -> barrel_p2p_voter_server:retire(?RETIRE_MS)
+    end.
 
-%% @doc Like {@link barrel_p2p_join:forget/1}, and also for a member that nodes only remember.
+%% @doc Like {@link barrel_p2p_join:forget/1}, and also for a voter that is not in the directory. If the
+%% reachable voters are no majority, they give that voter up without its consent.
 -spec forget(node()) -> ok | {error, not_found | up | not_listening | busy}.
 forget(Node) ->
-    Result = barrel_p2p_join:forget(Node),
     Name = atom_to_binary(Node),
     IsAbsent = lists:member(Node, barrel_p2p_remembered:absent()),
-    {_, AbsentDisks} = barrel_p2p_majority:absent(),
-    case {Result, lists:member(Name, AbsentDisks)} of
-        {ok, _} when not IsAbsent ->
-            _ = forget_absent(Name),
-            ok;
-        {_, _} when IsAbsent, Result =:= ok orelse Result =:= {error, not_found} ->
+    {_Need, AbsentDisks} = absent(),
+    IsStarting = barrel_p2p_lifecycle:majority_wait() =/= none,
+    case {barrel_p2p_join:forget(Node), lists:member(Name, AbsentDisks)} of
+        {ok, _} ->
+            forget_absent(Name);
+        {{error, not_found}, _} when IsAbsent, not IsStarting ->
             forget_absent(Name);
         %% a node with another disk may have the name by now
         {{error, Reason}, true} when Reason =:= not_found; Reason =:= up ->
@@ -129,7 +184,15 @@ forget(Node) ->
     end.
 
 forget_absent(Name) ->
-    ok = remove_name(Name),
+    case barrel_p2p_voter_server:forget(Name) of
+        ok ->
+            ok = remove_name(Name),
+            broadcast_forget(Name);
+        {error, busy} ->
+            {error, busy}
+    end.
+
+broadcast_forget(Name) ->
     case barrel_p2p_entries:broadcast(barrel_p2p_entries:space(leaders, <<>>), ["forget ", Name]) of
         {error, busy} -> {error, busy};
         _ -> ok
@@ -138,7 +201,11 @@ forget_absent(Name) ->
 remove_name(Name) ->
     Nodes = [Node || Node <- barrel_p2p_remembered:all(), atom_to_binary(Node) =:= Name],
     lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes -- barrel_p2p_directory:members()),
-    barrel_p2p_majority:remove(Name).
+    handle_gone(Name).
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
 
 %% @private Returns the fate of a member that the gossip node has removed. It may report that twice.
 %% `Unseen' are the members that have not been up since this node was outside its cluster.
@@ -157,7 +224,7 @@ fate_of(Node, Unseen) ->
     end.
 
 %% Outside its cluster or in a minority, a node sees the records of running members expire. An expiry on
-%% another node arrives as a leave, so only the broadcast of `forget/1' removes such a voter.
+%% another node arrives as a leave, so only the broadcast of `forget/1' removes such a member.
 fate(_Node, up, _Unseen) ->
     gone;
 fate(Node, unreachable, Unseen) ->
@@ -168,238 +235,16 @@ fate(Node, unreachable, Unseen) ->
         false -> gone
     end.
 
-%% @private
--spec start_link() -> {ok, pid()} | {error, term()}.
-start_link() ->
-    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+%% @private Reports that a member has left, or is forgotten.
+-spec handle_gone(Name :: binary()) -> ok.
+handle_gone(Name) ->
+    barrel_p2p_previous_start:remove(Name).
 
-%%%===================================================================
-%%% gen_server
-%%%===================================================================
-
--spec init([]) -> {ok, #state{}}.
-init([]) ->
-    ok = barrel_p2p_listeners:add(barrel_p2p_remembered, ?MODULE),
-    _ = process_flag(trap_exit, true),
-    self() ! changed,
-    {ok, read_file(#state{save_at = barrel_p2p_time:now_ms()})}.
-
--spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
-handle_call(_Request, _From, State) ->
-    {reply, {error, unknown_call}, State}.
-
--spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast({broadcast, <<"forget ", Name/binary>>}, State) ->
-    ok = remove_name(Name),
-    {noreply, State};
-handle_cast({broadcast, <<"replaced ", Bytes/binary>>}, #state{keys = Keys} = State) ->
-    Former = sets:from_list([Key || <<Key:32/binary>> <= Bytes], [{version, 2}]),
-    Replaced = [Node || {Node, Key} <- maps:to_list(Keys), sets:is_element(Key, Former)],
-    lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Replaced),
-    {noreply, State};
-handle_cast({broadcast, <<"unrenewed">>}, State) ->
-    ok = barrel_p2p_lifecycle:report({renewal, reported}),
-    {noreply, State};
-handle_cast(admission_changed, State) ->
-    handle_info(changed, State);
-handle_cast({have_left, Nodes}, State) ->
-    Returned = Nodes -- barrel_p2p_remembered:absent(),
-    lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes -- Returned),
-    {noreply, State};
-handle_cast({revoked, Id, Node}, #state{revoked = Pending} = State) ->
-    {noreply, State#state{revoked = barrel_p2p_voter_revocation:add(Id, Node, Pending)}};
-handle_cast({revocation, Stored}, #state{revoked = Pending} = State) ->
-    handle_info(changed, State#state{revoked = barrel_p2p_voter_revocation:merge(Stored, Pending)});
-handle_cast(_Message, State) ->
-    {noreply, State}.
-
--spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info(changed, #state{write = idle} = State) ->
-    _ = erlang:send_after(?WRITE_MS, self(), resume),
-    %% the admission depends on the voters, also on those without an entry
-    ok = barrel_p2p_listeners:cast(barrel_p2p_voter_roster, refresh),
-    Read = read_file(State#state{write = pausing}),
-    Written = write_file(update_keys(Read)),
-    {noreply, schedule_check(Written)};
-handle_info(changed, State) ->
-    {noreply, read_file(State#state{write = pending})};
-handle_info(resume, #state{write = pending} = State) ->
-    handle_info(changed, State#state{write = idle});
-handle_info(resume, State) ->
-    %% `changed' can arrive before the directory has the key of the new member.
-    case update_keys(State) of
-        State -> {noreply, State#state{write = idle}};
-        Changed -> handle_info(changed, Changed#state{write = idle})
-    end;
-handle_info(check, #state{check = Before} = State) when is_list(Before) ->
-    Checked =
-        case barrel_p2p_lifecycle:is_outside() of
-            true -> State#state{absent_since = #{}};
-            false -> remove_absent(lists:filter(fun barrel_p2p_directory:is_member/1, Before), State)
-        end,
-    {noreply, schedule_check(maybe_save_ages(Checked#state{check = undefined}))};
-handle_info({succession, Round}, State) ->
-    Forgotten = barrel_p2p_voter_succession:run_round(Round),
-    lists:foreach(fun(Node) -> forget_absent(atom_to_binary(Node)) end, Forgotten),
-    {noreply, State};
-handle_info({has_revoked, Node, Ids}, #state{revoked = Pending} = State) ->
-    Confirmed = barrel_p2p_voter_revocation:confirm(Node, Ids, Pending),
-    {noreply, State#state{revoked = barrel_p2p_voter_revocation:advance(barrel_p2p_time:now_ms(), Confirmed)}};
-handle_info(_Message, State) ->
-    {noreply, State}.
-
--spec terminate(term(), #state{}) -> ok.
-terminate(_Reason, State) ->
-    _ = write_file(update_keys(State)),
-    ok.
-
-%%%===================================================================
-%%% Internal
-%%%===================================================================
-
-remove_absent(Synced, #state{revoked = Before} = State) ->
-    ok = ask_witness(barrel_p2p_remembered:find_witness(Synced -- barrel_p2p_voter_roster:unadmitted())),
-    Pending = barrel_p2p_voter_revocation:advance(barrel_p2p_time:now_ms(), Before),
-    Expired = list_expired(standing(), State),
-    case uses_leases(State) of
-        true ->
-            Kept = barrel_p2p_voter_revocation:counted(Pending),
-            lists:foreach(fun barrel_p2p_remembered:delete/1, Expired -- Kept),
-            State#state{revoked = barrel_p2p_voter_revocation:poll(Pending)};
-        false ->
-            lists:foreach(fun barrel_p2p_remembered:delete/1, Expired),
-            State#state{revoked = Pending}
-    end.
-
-list_expired(majority, State) ->
-    Ttl = barrel_p2p_config:get(departed_ttl_ms),
-    [Node || {Node, Age} <- ages(State), Age >= Ttl];
-list_expired(_Standing, _State) ->
-    [].
-
-%% An absent voter whose key a member has is that member under its former name.
-update_keys(#state{keys = Known} = State) ->
-    Present = maps:from_list([{Node, Key} || {Node, #{key := Key}} <- barrel_p2p_directory:rows()]),
-    Absent = maps:to_list(maps:without(maps:keys(Present), Known)),
-    Renamed = [Node || {Node, Key} <- Absent, lists:member(Key, maps:values(Present))],
-    lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Renamed),
-    State#state{keys = maps:with(barrel_p2p_remembered:all(), maps:merge(Known, Present))}.
-
-%% A witness that was shut out, or is in a minority, counts voters that are not in its directory.
-ask_witness(none) ->
-    ok;
-ask_witness({Witness, Absent}) ->
-    _ = barrel_p2p_spawn:unlinked(fun() ->
-        try erpc:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
-            %% its application has stopped
-            [] -> ok;
-            Counted -> gen_server:cast(?MODULE, {have_left, Absent -- Counted})
-        catch
-            _:_NoAnswer -> ok
-        end
-    end),
-    ok.
-
-uses_leases(#state{has_file = HasFile}) ->
-    HasFile orelse barrel_p2p_coordination:uses_leases() =/= never.
-
-schedule_check(#state{check = undefined, absent_since = Known} = State) ->
-    case barrel_p2p_remembered:absences() of
-        [] ->
-            State#state{absent_since = #{}, revoked = barrel_p2p_voter_revocation:new()};
-        Absences ->
-            _ = erlang:send_after(?CHECK_MS, self(), check),
-            New = maps:from_keys(Absences, barrel_p2p_time:now_ms()),
-            Since = maps:merge(New, maps:with(Absences, Known)),
-            State#state{check = barrel_p2p_directory:members(), absent_since = Since}
-    end;
-schedule_check(State) ->
-    State.
-
--spec ages(#state{}) -> [barrel_p2p_voter_files:age()].
-ages(#state{absent_since = Known}) ->
-    Now = barrel_p2p_time:now_ms(),
-    Current = maps:with(barrel_p2p_remembered:absences(), Known),
-    [{Node, Now - Since} || {{Node, _Lost}, Since} <- maps:to_list(Current)].
-
--spec maybe_save_ages(#state{}) -> #state{}.
-maybe_save_ages(#state{save_at = At} = State) ->
-    case barrel_p2p_time:now_ms() of
-        Now when Now >= At ->
-            self() ! changed,
-            State#state{save_at = Now + ?SAVE_MS};
-        _ ->
-            State
-    end.
-
-%% A VM can get its name, and with it its directory, after the application has started.
-read_file(#state{dir = Before} = State) ->
-    case barrel_p2p_map_internal:dir() of
-        Dir when Dir =:= Before; Dir =:= undefined ->
-            State;
-        Dir ->
-            ok = barrel_p2p_voter_succession:start(),
-            import(barrel_p2p_voter_files:read_members(Dir), State#state{dir = Dir})
-    end.
-
-%% A stored age applies only to its stored row: a member that this run has seen starts anew.
-import({ok, Stored}, #state{absent_since = Known} = State) ->
-    Rows = [Row || {_, _, _, _} = Row <- Stored],
-    Ages = maps:from_list([Age || {_, _} = Age <- Stored]),
-    ok = barrel_p2p_remembered:import(Rows),
-    Unadmitted = lists:append([Nodes || #{unadmitted := Nodes} <- Stored]),
-    Dropped = lists:append([Hashes || #{dropped := Hashes} <- Stored]),
-    ok = barrel_p2p_voter_roster:restore([Node || {Node, _, _, _} <- Rows], Unadmitted, Dropped),
-    Now = barrel_p2p_time:now_ms(),
-    Absences = lists:map(fun barrel_p2p_remembered:to_absence/1, Rows),
-    Since = [{Absence, Now - maps:get(Node, Ages, 0)} || {Node, _} = Absence <- Absences],
-    Revocations = [Revocation || {_, _, _} = Revocation <- Stored],
-    State#state{
-        has_file = true,
-        keys = lists:foldl(fun maps:merge/2, State#state.keys, [Keys || #{keys := Keys} <- Stored]),
-        absent_since = maps:merge(maps:from_list(Since), Known),
-        revoked = lists:foldl(fun barrel_p2p_voter_revocation:merge/2, State#state.revoked, Revocations)
-    };
-import({error, Reason}, State) when Reason =:= enoent; Reason =:= enotdir ->
-    State#state{has_file = false};
-import({error, Reason}, #state{dir = Dir} = State) ->
-    log_failure(Reason, Dir),
-    State#state{has_file = Reason =:= damaged}.
-
-write_members(#state{dir = Dir} = State) ->
-    Rows = barrel_p2p_remembered:export(),
-    Revocations = barrel_p2p_voter_revocation:export(State#state.revoked),
-    Others = #{
-        keys => State#state.keys,
-        unadmitted => barrel_p2p_voter_roster:unadmitted(),
-        dropped => barrel_p2p_voter_roster:dropped()
-    },
-    barrel_p2p_voter_files:write_members(Dir, Rows ++ ages(State) ++ Revocations ++ [Others]).
-
-write_file(#state{dir = Dir, logged = Logged} = State) ->
-    IsWanted = Dir =/= undefined andalso uses_leases(State),
-    case IsWanted andalso write_members(State) of
-        false ->
-            State;
-        ok ->
-            State#state{logged = false};
-        %% the gossip node creates the directory, and reports if it cannot
-        {error, enoent} ->
-            State#state{write = pending};
-        {error, _} when Logged ->
-            State#state{write = pending};
-        {error, Reason} ->
-            log_failure(Reason, Dir),
-            State#state{write = pending, logged = true}
-    end.
-
-log_failure(Reason, Dir) ->
-    barrel_p2p_log:report(warning, "the members of a majority cannot be kept on disk", #{
-        reason => Reason,
-        directory => Dir,
-        effect => <<"after a restart, a majority on this node counts only the members that it hears of">>,
-        remedy => <<
-            "make the directory readable and writable for this node, or set node_dir to another; "
-            "a damaged file is replaced"
-        >>
-    }).
+%% @private Handles a broadcast in the space of the leaders. Does not block.
+-spec handle_broadcast(Body :: binary()) -> ok.
+handle_broadcast(<<"forget ", Name/binary>>) ->
+    remove_name(Name);
+handle_broadcast(<<"unrenewed">>) ->
+    barrel_p2p_lifecycle:report({renewal, reported});
+handle_broadcast(Body) ->
+    barrel_p2p_previous_voters:notify(Body).

@@ -84,9 +84,16 @@ count_snapshots() ->
 -spec forget_all_but([node()]) -> [node()].
 forget_all_but(Names) ->
     Former = barrel_p2p_voters:unreachable() -- Names,
-    {_Need, Disks} = barrel_p2p_majority:absent(),
+    {_Need, Disks} = absent_disks(),
     All = lists:usort(Former ++ lists:map(fun erlang:binary_to_atom/1, Disks)) -- Names,
     [Node || Node <- All, barrel_p2p:forget(Node) =:= ok].
+
+%% The shop also runs on the previous release.
+absent_disks() ->
+    case erlang:function_exported(barrel_p2p_voters, absent, 0) of
+        true -> barrel_p2p_voters:absent();
+        false -> apply(barrel_p2p_majority, absent, [])
+    end.
 
 %% @doc Returns what this node sees of the cluster. {@link check_agreement} compares that.
 -spec view() -> #{atom() => term()}.

@@ -161,7 +161,7 @@ a_name_is_taken_for_10_s_from_the_last_request_test() ->
 only_the_latest_attempt_of_the_holder_releases_test() ->
     Grants = granted([{0, {a, 2}}, {0, {a, 1}}]),
     Holders = [{b, 2}, {a, 1}, {a, 2}, {a, 3}],
-    ?assertEqual([false, false, true, true], [is_granted(0, barrel_p2p_leader_grants:release(name, Holder, Grants)) || Holder <- Holders]).
+    ?assertEqual([false, false, true, true], [is_granted(0, barrel_p2p_leader_grants:release(0, name, Holder, Grants)) || Holder <- Holders]).
 
 an_open_lease_lasts_10_s_more_after_an_orderly_restart_test() ->
     Grants = granted([{0, {a, 1}}]),

@@ -180,7 +180,7 @@ a_blocked_logger_does_not_delay_the_revocation() ->
 
 a_late_release_does_not_end_the_next_lease() ->
     end_silent_start(),
-    ok = barrel_p2p_grantor:request(<<"name">>, {2, renew, 0}),
+    ok = barrel_p2p_grantor:request(<<"name">>, {2, renew, 0}, members),
     ?assertMatch([_], grants()),
     ok = barrel_p2p_grantor:release(<<"name">>, 1),
     ?assertEqual([], request_as_other(<<"name">>)),
@@ -189,14 +189,14 @@ a_late_release_does_not_end_the_next_lease() ->
 
 the_own_grant_does_not_depend_on_the_name_of_the_node() ->
     end_silent_start(),
-    ok = barrel_p2p_grantor:request(<<"name">>, {1, renew, 0}),
+    ok = barrel_p2p_grantor:request(<<"name">>, {1, renew, 0}, members),
     ?assertEqual([{local, {1, renew, 0}, 0}], grants()),
     {ok, follower} = barrel_p2p:lead(name, #{quorum => 1}),
     ?assertMatch({elected, _}, event()).
 
 a_malformed_request_takes_no_lease() ->
     end_silent_start(),
-    _ = [barrel_p2p_grantor:request(<<"name">>, Request) || Request <- [{1, other, 0}, {1, {store, -1}, 0}, {one, renew, 0}]],
+    _ = [barrel_p2p_grantor:request(<<"name">>, Request, members) || Request <- [{1, other, 0}, {1, {store, -1}, 0}, {one, renew, 0}]],
     ?assertEqual([], grants()),
     ?assertMatch([_], request_as_other(<<"name">>)).
 
@@ -236,7 +236,7 @@ candidacies_outlive_the_servers_of_the_library() ->
 
 a_lease_outlives_the_grantor() ->
     end_silent_start(),
-    ok = barrel_p2p_grantor:request(<<"name">>, {1, renew, 0}),
+    ok = barrel_p2p_grantor:request(<<"name">>, {1, renew, 0}, members),
     ?assertMatch([_], grants()),
     restart(barrel_p2p_grantor),
     ?assertEqual([], request_as_other(<<"name">>)),
@@ -297,7 +297,7 @@ a_silent_node_is_ready_only_without_a_quorum_in_the_cluster() ->
     ?assert(barrel_p2p_grantor:is_ready()),
     publish(#{quorum => 2}),
     ?assertNot(barrel_p2p_grantor:is_ready()),
-    ok = barrel_p2p_grantor:probe({1, renew, 2}),
+    ok = barrel_p2p_grantor:probe({1, renew, 2}, members),
     ?assertEqual([{local, {1, renew, 2}, 0}], grants()),
     end_silent_start(),
     ?assert(barrel_p2p_grantor:is_ready()).
@@ -305,7 +305,7 @@ a_silent_node_is_ready_only_without_a_quorum_in_the_cluster() ->
 a_node_is_not_ready_until_its_resumed_leases_are_renewed() ->
     publish(#{quorum => 2}),
     set_grants(0, [{Key, {self(), 1}} || Key <- [<<"a">>, <<"b">>]]),
-    ok = barrel_p2p_grantor:request(<<"a">>, {1, renew, 0}),
+    ok = barrel_p2p_grantor:request(<<"a">>, {1, renew, 0}, members),
     ?assertMatch({[_], false}, {grants(), barrel_p2p_grantor:is_ready()}),
     ok = barrel_p2p_grantor:release(<<"b">>, 1),
     await(fun barrel_p2p_grantor:is_ready/0).
@@ -365,15 +365,15 @@ a_majority_counts_lost_members_until_a_witness_is_synced() ->
     _ = [
         begin
             ok = Lose(),
-            ?assertEqual({3, [b@h, c@h, d@h, e@h]}, {barrel_p2p_voters:majority(), barrel_p2p_voters:unreachable()}),
+            ?assertEqual({3, [b@h, c@h, d@h, e@h]}, {barrel_p2p_quorum:size(majority), barrel_p2p_voters:unreachable()}),
             %% a member that has restarted too is no witness
             put_member(b@h, 2, up),
             ?assertEqual(none, barrel_p2p_remembered:find_witness([b@h])),
-            ?assertEqual({3, [c@h, d@h, e@h]}, {barrel_p2p_voters:majority(), barrel_p2p_voters:unreachable()}),
+            ?assertEqual({3, [c@h, d@h, e@h]}, {barrel_p2p_quorum:size(majority), barrel_p2p_voters:unreachable()}),
             put_member(c@h, 1, up),
             {c@h, Witnessed} = barrel_p2p_remembered:find_witness([b@h, c@h]),
             lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Witnessed),
-            ?assertEqual({2, []}, {barrel_p2p_voters:majority(), barrel_p2p_voters:unreachable()})
+            ?assertEqual({2, []}, {barrel_p2p_quorum:size(majority), barrel_p2p_voters:unreachable()})
         end
      || Lose <- [fun barrel_p2p_directory:clear/0, NextRun]
     ].
@@ -381,7 +381,7 @@ a_majority_counts_lost_members_until_a_witness_is_synced() ->
 a_majority_is_at_least_min_members() ->
     ok = application:set_env(barrel_p2p, min_members, 2),
     try
-        ?assertEqual(2, barrel_p2p_leader_candidacy:quorum_size(majority))
+        ?assertEqual(2, barrel_p2p_quorum:size(majority))
     after
         application:unset_env(barrel_p2p, min_members)
     end.
@@ -405,7 +405,7 @@ forgetting_no_member_needs_no_majority() ->
     lists:foreach(fun(Node) -> put_member(Node, 1, up) end, [b@h, c@h, d@h]),
     ok = barrel_p2p_directory:clear(),
     put_member(b@h, 2, up),
-    await(fun() -> lists:member(b@h, barrel_p2p_voter_roster:refused()) end),
+    await(fun() -> lists:member(b@h, barrel_p2p_previous_roster:refused()) end),
     ok = sys:suspend(barrel_p2p_voters),
     {ok, [_, _]} = Forget(#{unreachable => true, force => true}),
     Repeated = Forget(#{unreachable => true}),
@@ -424,12 +424,12 @@ members_that_are_no_voters_neither_count_nor_grant() ->
     _ = [barrel_p2p_directory:delete(Node, gone) || Node <- [runner@b, runner@c]],
     put_member(node@b, 1, up),
     add_participants([node@b]),
-    ?assertEqual({2, [node(), node@b]}, {barrel_p2p_voters:majority(), barrel_p2p_voter_roster:grantors()}).
+    ?assertEqual({2, [node(), node@b]}, {barrel_p2p_quorum:size(majority), barrel_p2p_voter_roster:grantors()}).
 
 a_node_that_is_no_voter_is_ready_and_needs_the_grants_of_others() ->
     Voters = ['a.b@h', 'a.b-1@h'],
     _ = [put_member(Node, 1, up) || Node <- [axb@h, 'xa.b@h', 'a.b@h2' | Voters]],
-    ?assertEqual({2, 2}, {barrel_p2p_voters:count(), barrel_p2p_voters:majority()}),
+    ?assertEqual({2, 2}, {barrel_p2p_voters:count(), barrel_p2p_quorum:size(majority)}),
     {ok, follower} = barrel_p2p:lead(name, #{quorum => 1}),
     await(fun() -> barrel_p2p_coordination:uses_leases() =:= now end),
     ?assert(barrel_p2p_grantor:is_ready()),
@@ -586,7 +586,7 @@ grants() ->
 %% The other candidate gives up if it gets no grant.
 request_as_other(Key) ->
     Request = fun() ->
-        ok = barrel_p2p_grantor:request(Key, {1, renew, 0}),
+        ok = barrel_p2p_grantor:request(Key, {1, renew, 0}, members),
         Grants = grants(),
         _ = Grants =:= [] andalso barrel_p2p_grantor:release(Key, 1),
         Grants

@@ -73,6 +73,7 @@ start(#{name := Name, store := {map, Map} = Store} = Spec) ->
     end.
 
 start_helpers(Map, Spec) ->
+    ok = barrel_p2p_voters:require(),
     ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_ledger, Spec),
     case barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_map_index, Spec) of
         ok ->

@@ -43,7 +43,7 @@ leave([], _) ->
 -spec forget([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 forget([#{unreachable := true} = Options], _) ->
     Nodes = barrel_p2p_voters:unreachable(),
-    {Need, AbsentDisks} = barrel_p2p_majority:absent(),
+    {Need, AbsentDisks} = barrel_p2p_voters:absent(),
     Names = lists:usort(lists:map(fun erlang:atom_to_binary/1, Nodes) ++ AbsentDisks),
     HasMajority = Need =:= spare andalso barrel_p2p_voters:has_majority_without(Nodes),
     case Names =:= [] orelse HasMajority orelse is_map_key(force, Options) of
@@ -105,7 +105,7 @@ accept_partial([]) ->
 accept_partial(Maps) ->
     lists:foreach(fun barrel_p2p_map_first_sync:tolerate_silence/1, Maps),
     lists:foreach(fun(Map) -> barrel_p2p_map_limits:report(Map, source_lost) end, Maps),
-    {_, Absent} = barrel_p2p_majority:absent(),
+    {_, Absent} = barrel_p2p_voters:absent(),
     {ok, #{started => node(), without => Absent, partial_maps => Maps}}.
 
 await_start(Without, Deadline) ->

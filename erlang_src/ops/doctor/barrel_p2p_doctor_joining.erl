@@ -13,7 +13,7 @@
 -type fact() ::
     barrel_p2p_coordination:wait()
     | barrel_p2p_lifecycle_machine:reason()
-    | {no_majority, barrel_p2p_majority_rule:wait(), used | unused}
+    | {no_majority, barrel_p2p_lifecycle_machine:majority_wait(), used | unused}
     | {absent_voters, [binary()]}
     | {min_members, Wanted :: pos_integer(), Missing :: pos_integer()}.
 
@@ -43,9 +43,9 @@ majority() ->
     end.
 
 absent_voters() ->
-    case barrel_p2p_majority:absent() of
-        {awaited, Names} -> [{absent_voters, Names}];
-        {spare, _} -> []
+    case {barrel_p2p_mode:min_members(), barrel_p2p_voters:absent()} of
+        {majority, {awaited, Names}} -> [{absent_voters, Names}];
+        _ -> []
     end.
 
 missing_members() ->

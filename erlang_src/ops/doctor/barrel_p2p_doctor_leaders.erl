@@ -46,12 +46,13 @@ facts(WaitMs) ->
     await_leaders(maps:from_keys(electing(Facts), []), erlang:monotonic_time(millisecond) + WaitMs, Facts).
 
 read_facts() ->
+    #{voters := Voters, needed := Needed, spare := Spare} = barrel_p2p_voters:describe(),
     #{
         node => node(),
         status => read_status(),
-        members => barrel_p2p_voters:count(),
-        granting => length(barrel_p2p_voter_roster:grantors()),
-        majority => barrel_p2p_leader_candidacy:quorum_size(majority),
+        members => length(Voters),
+        granting => Needed + Spare,
+        majority => Needed,
         names => read_names(barrel_p2p_lifecycle:reasons(), barrel_p2p_lifecycle:majority_wait())
     }.
 

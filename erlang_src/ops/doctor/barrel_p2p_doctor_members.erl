@@ -76,7 +76,7 @@ local_facts() ->
         others => length(barrel_p2p_directory:members()),
         unreachable => lists:sort([{Node, role(Node)} || {Node, #{status := unreachable}} <- Rows]),
         addresses => maps:from_list([{Node, At} || {Node, #{status := unreachable, addresses := At}} <- Rows]),
-        has_replacements => barrel_p2p_voter_roster:refused() =/= [],
+        has_replacements => barrel_p2p_previous_roster:refused() =/= [],
         missing => [{Node, known_state(Node, Failed)} || Node <- Missing],
         dns => drop_joined(barrel_p2p_dns_contacts:status(), Rows),
         configured => Contacts -- [node()] =/= [],

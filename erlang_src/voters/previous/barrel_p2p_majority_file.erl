@@ -6,7 +6,7 @@
 -module(barrel_p2p_majority_file).
 
 %% API
--export([read/0, write/1, new_disk/0, report_failure/1]).
+-export([read/0, write/1, new_disk/0]).
 
 -define(FILE_NAME, "voters").
 
@@ -28,7 +28,7 @@ to_memory({error, Reason}, Remembered) when Reason =:= enoent; Reason =:= enotdi
     Names = [atom_to_binary(Node) || Node <- Remembered, Node =/= node(), barrel_p2p_remembered:is_voter(Node)],
     barrel_p2p_majority_memory:from_names(new_disk(), atom_to_binary(node()), Names);
 to_memory({error, Reason}, Remembered) ->
-    ok = report_failure(Reason),
+    ok = barrel_p2p_voter_disk:report_failure(Reason),
     to_memory({error, enoent}, Remembered).
 
 %% @doc Replaces the memory on disk, durably.
@@ -51,21 +51,3 @@ write(File, Memory) ->
 new_disk() ->
     Unique = {node(), barrel_p2p_endpoint:key(), os:system_time(), rand:bytes(8)},
     barrel_p2p_majority_memory:to_disk(Unique).
-
-%% @doc Logs that the file cannot be used, if the next start depends on it.
--spec report_failure(Reason :: term()) -> ok.
-report_failure(Reason) ->
-    case barrel_p2p_mode:min_members() of
-        majority ->
-            barrel_p2p_log:report(warning, "the voters of this node cannot be kept on disk", #{
-                reason => Reason,
-                directory => barrel_p2p_map_internal:dir(),
-                effect => <<"a restart of all nodes may not wait for the newest data, or need force-start">>,
-                remedy => <<
-                    "make the directory writable for this node, or set node_dir to another; "
-                    "a damaged file is replaced"
-                >>
-            });
-        _ ->
-            ok
-    end.

@@ -3,9 +3,9 @@
 %%%
 %%% @doc The process that drives {@link barrel_p2p_majority_machine}. It waits for the disk.
 %%%
-%%% It runs with any value of `min_members', so that every node can sponsor others, and so that the
-%%% voters are on disk before the value `majority' is first used.
--module(barrel_p2p_majority).
+%%% It runs while this node follows the rules of the previous release, with any value of `min_members',
+%%% so that every node can sponsor others.
+-module(barrel_p2p_previous_start).
 -behaviour(gen_server).
 
 %% The terms of this folder:
@@ -18,13 +18,11 @@
 %% - founder: the first node of a new cluster.
 
 %% API
--export([holds_up/0, await/1, force/0, absent/0, remove/1]).
+-export([force/0, absent/0, remove/1]).
 %% Internal
 -export([start_link/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
-
--type wait() :: barrel_p2p_majority_rule:wait().
 
 -record(state, {
     %% `undefined' until the file is read
@@ -33,54 +31,21 @@
     unwritten :: barrel_p2p_majority_memory:memory() | undefined,
     %% loads or fetches the maps
     task :: pid() | undefined,
-    timer :: {At :: integer(), reference()} | undefined,
-    %% while the node waits: when the wait is next examined, and what was last logged
-    examine_at :: integer() | undefined,
-    logged :: {wait(), At :: integer()} | undefined
+    timer :: {At :: integer(), reference()} | undefined
 }).
 
 %% No event reports a round of DNS, moved data, or a member without an entry.
 -define(WAITING_MS, 250).
 %% While voters are absent, or the disk fails.
 -define(WORKING_MS, 5000).
-%% Nodes that start together meet within this time, and log nothing.
--define(EXAMINE_MS, 5000).
--define(REPEAT_LOG_MS, 60000).
 -define(CALL_MS, 5000).
 
 %%%===================================================================
 %%% API
 %%%===================================================================
 
-%% @doc Returns what this node waits for. Without the mode `production', that is nothing if its
-%% application uses nothing that has to wait.
--spec holds_up() -> wait() | none.
-holds_up() ->
-    Wait = barrel_p2p_lifecycle:majority_wait(),
-    case Wait =/= none andalso needs_cluster() of
-        true -> Wait;
-        false -> none
-    end.
-
-needs_cluster() ->
-    barrel_p2p_mode:is_production() orelse (is_alive() andalso barrel_p2p_coordination:is_used()).
-
-%% @doc Returns when this node does not wait for a majority, also because it stops, or at the deadline.
--spec await(barrel_p2p_time:deadline()) -> ok.
-await(Deadline) ->
-    barrel_p2p_backoff:poll(fun check_start/0, Deadline).
-
-check_start() ->
-    try barrel_p2p_lifecycle:start_status() of
-        {waiting, _, _} -> {again, ok};
-        _ -> {done, ok}
-    catch
-        %% the application has stopped
-        error:badarg -> {done, ok}
-    end.
-
-%% @doc Lets this node begin with the data that it can reach. Returns what it does not reach.
--spec force() -> {ok, Without :: [binary()]} | {error, not_waiting | busy}.
+%% @doc Lets this node begin with the data that it can reach.
+-spec force() -> ok | {error, busy}.
 force() ->
     call(force, {error, busy}).
 
@@ -88,10 +53,7 @@ force() ->
 %% would wait for them.
 -spec absent() -> {awaited | spare, [barrel_p2p_majority_memory:name()]}.
 absent() ->
-    case barrel_p2p_mode:min_members() of
-        majority -> call(absent, {spare, []});
-        _ -> {spare, []}
-    end.
+    call(absent, {spare, []}).
 
 %% @doc Reports that a member has left, or is forgotten.
 -spec remove(barrel_p2p_majority_memory:name()) -> ok.
@@ -124,19 +86,10 @@ init([]) ->
     {ok, check_within(0, #state{})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
-handle_call(force, _From, #state{machine = Machine} = State) ->
-    case {barrel_p2p_lifecycle:start_status(), barrel_p2p_lifecycle:majority_wait()} of
-        {{waiting, _, _}, _} when Machine =:= undefined ->
-            {reply, {error, busy}, State};
-        {{waiting, _, _}, {_, _} = Wait} ->
-            {What, _Remedy} = barrel_p2p_majority_text:explain(Wait),
-            Fields = #{cause => unicode:characters_to_binary(What)},
-            barrel_p2p_log:report(warning, "force-start has ended the wait for a majority", Fields),
-            lists:foreach(fun barrel_p2p_map_first_sync:tolerate_silence/1, barrel_p2p_map_sup:names()),
-            {reply, {ok, unreached(Wait)}, handle_event(force, State)};
-        _ ->
-            {reply, {error, not_waiting}, State}
-    end;
+handle_call(force, _From, #state{machine = undefined} = State) ->
+    {reply, {error, busy}, State};
+handle_call(force, _From, State) ->
+    {reply, ok, handle_event(force, State)};
 handle_call(absent, _From, #state{machine = undefined} = State) ->
     {reply, {spare, []}, State};
 handle_call(absent, _From, #state{machine = Machine} = State) ->
@@ -148,9 +101,6 @@ handle_call(absent, _From, #state{machine = Machine} = State) ->
     end;
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
-
-unreached({Subject, _Reached}) when Subject =:= fetching; Subject =:= remembered_by; Subject =:= unused_data -> [];
-unreached({_Subject, Names}) -> Names.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(Change, State) when Change =:= refresh; Change =:= disk_changed ->
@@ -190,9 +140,9 @@ handle_event(Event, #state{machine = Before} = State) ->
     Next = lists:foldl(fun perform/2, State#state{machine = Machine}, Effects),
     IsSettled = Next#state.unwritten =:= undefined andalso barrel_p2p_majority_machine:absent(View, Machine) =:= [],
     case View of
-        #{status := {waiting, _, _}} -> check_within(?WAITING_MS, examine_wait(Now, Next));
-        #{} when IsSettled -> end_wait(View, Next);
-        #{} -> check_within(?WORKING_MS, end_wait(View, Next))
+        #{status := {waiting, _, _}} -> check_within(?WAITING_MS, Next);
+        #{} when IsSettled -> cancel_task(Next);
+        #{} -> check_within(?WORKING_MS, cancel_task(Next))
     end.
 
 perform({store, Memory}, State) ->
@@ -201,7 +151,7 @@ perform({report, Round, Status}, State) ->
     ok = barrel_p2p_lifecycle:report({majority, Round, Status}),
     State;
 perform({announce, Announcement}, State) ->
-    ok = barrel_p2p_voter_roster:announce(Announcement),
+    ok = barrel_p2p_previous_roster:announce(Announcement),
     State;
 perform(load, State) ->
     start_task(fun load_maps/0, State);
@@ -217,7 +167,7 @@ write(Memory, #state{unwritten = Earlier} = State) ->
         {error, Reason} when Reason =:= enoent; Earlier =/= undefined ->
             State#state{unwritten = Memory};
         {error, Reason} ->
-            ok = barrel_p2p_majority_file:report_failure(Reason),
+            ok = barrel_p2p_voter_disk:report_failure(Reason),
             State#state{unwritten = Memory}
     end.
 
@@ -247,63 +197,12 @@ cancel_task(#state{task = Task} = State) ->
     State#state{task = undefined}.
 
 load_maps() ->
-    case barrel_p2p_map_stored:load() of
-        ok ->
-            loaded;
-        {error, Text} ->
-            barrel_p2p_log:report(error, "the disk of this node does not count towards a majority", #{
-                cause => Text,
-                remedy => <<"repair the file and restart the node, or start other nodes that have the data">>
-            }),
-            {to_fault(barrel_p2p_map_sup:disk()), barrel_p2p_majority_file:new_disk()}
+    case barrel_p2p_majority_maps:load() of
+        loaded -> loaded;
+        Fault -> {Fault, barrel_p2p_majority_file:new_disk()}
     end.
 
-%% A damaged file has been replaced by now.
-to_fault(ok) -> damaged;
-to_fault({error, _}) -> unreadable.
-
-fetch_maps({How, Sources} = Plan) ->
-    Nodes = lists:map(fun erlang:binary_to_existing_atom/1, maps:keys(Sources)),
-    Result =
-        case How of
-            sponsored -> barrel_p2p_map_stored:fetch(Nodes, barrel_p2p_voter_roster:grantors() -- [node() | Nodes]);
-            _ -> barrel_p2p_map_stored:fetch([], Nodes)
-        end,
-    case Result of
-        ok ->
-            ok = learn_maps(How, Nodes),
-            {fetched, Plan};
-        {error, _} ->
-            {fetch_failed, Plan}
-    end.
-
-%% After the first fetch, because this node may then succeed its sponsors without a second one.
-%% After the second, for the maps that were first written meanwhile.
-learn_maps(sponsored, Sponsors) -> barrel_p2p_map_expected:learn(Sponsors);
-learn_maps(_FirstOrForced, _Nodes) -> ok.
-
-%%%===================================================================
-%%% A wait that lasts
-%%%===================================================================
-
-examine_wait(Now, #state{examine_at = undefined} = State) ->
-    State#state{examine_at = Now + ?EXAMINE_MS};
-examine_wait(Now, #state{examine_at = At} = State) when Now >= At ->
-    log_wait(holds_up(), Now, State#state{examine_at = Now + ?EXAMINE_MS});
-examine_wait(_Now, State) ->
-    State.
-
-log_wait(none, _Now, State) ->
-    State;
-log_wait(Wait, Now, #state{logged = {Wait, At}} = State) when Now - At < ?REPEAT_LOG_MS ->
-    State;
-log_wait(Wait, Now, State) ->
-    #{id := Id, level := Level, what := What, remedy := Remedy} = barrel_p2p_majority_text:finding(Wait),
-    barrel_p2p_log:report(Level, What, #{finding => Id, remedy => Remedy}),
-    State#state{logged = {Wait, Now}}.
-
-end_wait(#{status := working} = View, #state{logged = {_, _}} = State) ->
-    barrel_p2p_log:report(notice, "the wait for a majority has ended", #{}),
-    end_wait(View, State#state{logged = undefined});
-end_wait(_View, State) ->
-    cancel_task(State#state{examine_at = undefined, logged = undefined}).
+fetch_maps({sponsored, Sponsors} = Plan) ->
+    {barrel_p2p_majority_maps:fetch({sponsored, Sponsors}), Plan};
+fetch_maps({_FirstOrForced, Sources} = Plan) ->
+    {barrel_p2p_majority_maps:fetch({first, Sources}), Plan}.

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Decides when revoked members no longer count for a majority. Runs in `barrel_p2p_voters'.
+%%% @doc Decides when revoked members no longer count for a majority. Runs in {@link barrel_p2p_previous_voters}.
 %%%
 %%% Behind a netsplit they may not know of the revocation, and still get leases. That has ended
 %%% when more than half of the former voters refuse them, and the last lease has run out. A node that

@@ -11,7 +11,7 @@
 -define(FORCE, "run barrel_p2p force-start on one node").
 
 %% @doc Returns what the node waits for, and what an operator can do.
--spec explain(barrel_p2p_majority_rule:wait()) -> {What :: unicode:chardata(), Remedy :: unicode:chardata()}.
+-spec explain(barrel_p2p_lifecycle_machine:majority_wait()) -> {What :: unicode:chardata(), Remedy :: unicode:chardata()}.
 explain({voters, []}) ->
     {"the node is no voter, and waits for a voter that works",
         "start the voters, and check the key voters. To work without them, run barrel_p2p force-start"};
@@ -48,7 +48,7 @@ explain({fetching, Names}) ->
         "none while they start or send. If this lasts, run barrel_p2p doctor there, or stop them"}.
 
 %% @doc Returns the same as a finding.
--spec finding(barrel_p2p_majority_rule:wait()) -> barrel_p2p_finding:finding().
+-spec finding(barrel_p2p_lifecycle_machine:majority_wait()) -> barrel_p2p_finding:finding().
 finding({Subject, Names} = Wait) ->
     {What, Remedy} = explain(Wait),
     case Subject of

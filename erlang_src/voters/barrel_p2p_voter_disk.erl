@@ -1,0 +1,151 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The file `voters' beside the maps, which holds the state of {@link barrel_p2p_voter_machine}.
+%%% The functions run in the caller, and wait for the disk.
+%%%
+%%% The file also has the lists that 0.4.0 and 0.5.0 read, so that a rollback needs no operator. Those
+%%% releases write only their lists. A file without `agreed' therefore gives a presumed value.
+%%%
+%%% The file has the number of its own inode, which a restored copy does not share. Such a disk may have
+%%% forgotten a promise, so it takes another id.
+-module(barrel_p2p_voter_disk).
+
+%% API
+-export([read/1, write/2, write_lists/2, new/0, report_failure/1]).
+
+-include_lib("kernel/include/file.hrl").
+
+-type stored() :: barrel_p2p_voter_machine:stored().
+
+-define(FILE_NAME, "voters").
+
+%% @doc Returns the state of this disk. `unwritten': the file does not have that state. `not_yet': there
+%% is no file, and the node has not read the names of its former peers.
+-spec read(Dir :: binary()) -> {written | unwritten, stored()} | not_yet.
+read(Dir) ->
+    File = filename:join(Dir, ?FILE_NAME),
+    case decode(barrel_p2p_term_file:read(File), read_inode(File)) of
+        {error, Reason} -> presume_former_peers(Reason);
+        Read -> Read
+    end.
+
+decode({ok, #{disk := Disk, agreed := Agreed}}, Inode) ->
+    #{inode := Written, original := Original, term := Term, value := Value, fence := Fence} = Agreed,
+    Stored = #{disk => Disk, original => Original, term => Term, value => decode_value(Value), fence => Fence},
+    case Inode of
+        Written -> {written, Stored};
+        _Other -> {unwritten, to_copy(Stored)}
+    end;
+decode({ok, #{disk := Disk, voters := Voters, successors := Successors, changed_at := At}}, _Inode) ->
+    {written, (new())#{disk := Disk, value := presume(choose_newest(Voters, Successors), At)}};
+decode({ok, _Other}, _Inode) ->
+    {error, damaged};
+decode({error, _} = Error, _Inode) ->
+    Error.
+
+decode_value(Encoded) ->
+    case barrel_p2p_voter_value:decode(Encoded) of
+        {ok, Value} -> Value;
+        error -> none
+    end.
+
+to_copy(#{disk := Disk, original := none} = Stored) -> to_copy(Stored#{original := Disk});
+to_copy(Stored) -> Stored#{disk := map_get(disk, new())}.
+
+%% The successors of a disk have gone on after its node.
+choose_newest(Voters, Successors) when map_size(Successors) =:= 0 -> Voters;
+choose_newest(_Voters, Successors) -> Successors.
+
+presume(Disks, _At) when map_size(Disks) =:= 0 -> none;
+presume(Disks, At) -> barrel_p2p_voter_value:presume(lists:keysort(2, maps:to_list(Disks)), At).
+
+%% Releases before 0.4.0 have stored only names.
+presume_former_peers(Reason) ->
+    case barrel_p2p_lifecycle_contacts:remembered(barrel_p2p_lifecycle:contacts()) of
+        unknown ->
+            not_yet;
+        Peers ->
+            ok = report_unless_missing(Reason),
+            Voters = [atom_to_binary(Node) || Node <- Peers, Node =/= node(), barrel_p2p_remembered:is_voter(Node)],
+            {unwritten, with_peers(Voters, new())}
+    end.
+
+with_peers([], Stored) ->
+    Stored;
+with_peers(Names, #{disk := Disk} = Stored) ->
+    Disks = maps:from_list([{Disk, atom_to_binary(node())} | [{Name, Name} || Name <- Names]]),
+    Stored#{value := presume(Disks, 0)}.
+
+report_unless_missing(Reason) when Reason =:= enoent; Reason =:= enotdir -> ok;
+report_unless_missing(Reason) -> report_failure(Reason).
+
+%% @doc Returns the state of an empty disk.
+-spec new() -> stored().
+new() ->
+    barrel_p2p_voter_machine:new_disk({node(), self(), os:system_time(), rand:bytes(8)}).
+
+%% @doc Replaces the state on disk, durably.
+-spec write(Dir :: binary(), stored()) -> ok | {error, term()}.
+write(Dir, Stored) ->
+    File = filename:join(Dir, ?FILE_NAME),
+    case replace(File, Stored) of
+        %% a voter with a full disk must still be able to consent to its removal
+        {error, Full} when Full =:= enospc; Full =:= edquot ->
+            barrel_p2p_term_file:overwrite(File, encode(Stored, read_inode(File)));
+        Result ->
+            Result
+    end.
+
+replace(File, Stored) ->
+    Temporary = barrel_p2p_term_file:temporary(File),
+    case file:write_file(Temporary, <<>>, [raw]) of
+        ok -> barrel_p2p_term_file:replace(File, encode(Stored, read_inode(Temporary)));
+        {error, _} = Error -> Error
+    end.
+
+%% @doc Like {@link write/2}, but leaves only the lists of the previous release in the file.
+-spec write_lists(Dir :: binary(), stored()) -> ok | {error, term()}.
+write_lists(Dir, Stored) ->
+    barrel_p2p_term_file:replace(filename:join(Dir, ?FILE_NAME), to_lists(Stored)).
+
+encode(#{value := Value} = Stored, Inode) ->
+    Agreed = maps:with([original, term, fence], Stored),
+    (to_lists(Stored))#{agreed => Agreed#{inode => Inode, value => encode_value(Value)}}.
+
+encode_value(none) -> none;
+encode_value(Value) -> barrel_p2p_voter_value:encode(Value).
+
+to_lists(#{disk := Disk, value := none}) ->
+    #{disk => Disk, voters => #{}, successors => #{}, changed_at => 0};
+to_lists(#{disk := Disk, value := Value}) ->
+    Voters = maps:from_list(barrel_p2p_voter_value:voters(Value)),
+    Lists = #{disk => Disk, voters => Voters, successors => #{}, changed_at => os:system_time(millisecond)},
+    case Voters of
+        #{Disk := _} -> Lists;
+        #{} -> Lists#{successors := Voters}
+    end.
+
+read_inode(File) ->
+    case file:read_file_info(File, [raw]) of
+        {ok, #file_info{inode = Inode}} -> Inode;
+        {error, _} -> unknown
+    end.
+
+%% @doc Logs that the file cannot be used, if a start or a quorum depends on it.
+-spec report_failure(Reason :: term()) -> ok.
+report_failure(Reason) ->
+    case barrel_p2p_mode:min_members() =:= majority orelse barrel_p2p_coordination:uses_leases() =/= never of
+        true ->
+            barrel_p2p_log:report(warning, "the voters of this node cannot be kept on disk", #{
+                reason => Reason,
+                directory => barrel_p2p_map_internal:dir(),
+                effect => <<"a restart of all nodes may not wait for the newest data, or need force-start">>,
+                remedy => <<
+                    "make the directory writable for this node, or set node_dir to another; "
+                    "a damaged file is replaced"
+                >>
+            });
+        false ->
+            ok
+    end.

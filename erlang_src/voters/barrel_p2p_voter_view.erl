@@ -1,0 +1,77 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Reads what {@link barrel_p2p_voter_policy} decides by. The functions run in the caller.
+-module(barrel_p2p_voter_view).
+
+%% API
+-export([read/2]).
+
+-export_type([own/0]).
+
+-type own() :: #{
+    %% the phase while the node waits for a majority
+    start := joining | waiting | fetched,
+    %% a stop has handed the work over
+    has_left := boolean(),
+    %% something on this node has asked for a majority
+    is_required := boolean(),
+    has_value := boolean()
+}.
+
+%% @doc Returns the view of this node, which {@link barrel_p2p_voter_machine:complete_view/2} completes.
+-spec read(Announcements :: #{node() => map()}, own()) -> barrel_p2p_voter_policy:view().
+read(Announcements, Own) ->
+    Name = atom_to_binary(node()),
+    Rows = barrel_p2p_directory:rows(),
+    Up = [{Node, Incarnation} || {Node, #{status := up, incarnation := Incarnation}} <- Rows],
+    {Announced, Unannounced} = lists:partition(fun({Node, _}) -> is_map_key(Node, Announcements) end, Up),
+    Others = maps:from_list([to_member(Member, Announcements) || Member <- Announced]),
+    #{
+        name => Name,
+        time => os:system_time(millisecond),
+        members => Others#{Name => read_own(Own)},
+        unannounced => [atom_to_binary(Node) || {Node, _} <- Unannounced],
+        previous => lists:map(fun erlang:atom_to_binary/1, barrel_p2p_previous_roster:previous_nodes()),
+        listed => list_names(Own, Rows)
+    }.
+
+to_member({Node, Incarnation}, Announcements) ->
+    Announcement = map_get(Node, Announcements),
+    Member = Announcement#{may_vote => barrel_p2p_remembered:is_voter(Node), incarnation => Incarnation},
+    {atom_to_binary(Node), Member}.
+
+read_own(#{is_required := IsRequired} = Own) ->
+    Phase = to_phase(barrel_p2p_lifecycle:start_status(), Own),
+    #{
+        disk => <<>>,
+        original => none,
+        phase => Phase,
+        may_vote => barrel_p2p_remembered:is_voter(node()),
+        is_current => barrel_p2p_map_sup:disk() =:= ok andalso barrel_p2p_map_unfetched:partial() =:= [],
+        incarnation => barrel_p2p_endpoint:incarnation(),
+        needs_value => IsRequired orelse stores_for_a_cold_start(),
+        has_unused_data => Phase =:= waiting andalso barrel_p2p_unused_data:facts() =/= [],
+        stuck_at => none,
+        published => none
+    }.
+
+to_phase({waiting, _Round, _Dials}, #{start := Phase}) -> Phase;
+to_phase(leaving, #{has_left := true}) -> left;
+to_phase(Status, _Own) -> Status.
+
+stores_for_a_cold_start() ->
+    barrel_p2p_mode:min_members() =:= majority andalso
+        lists:any(fun barrel_p2p_map_sup:is_persistent/1, barrel_p2p_map_sup:names()).
+
+list_names(#{has_value := true}, Rows) ->
+    Nodes = [node() | [Node || {Node, _Member} <- Rows]],
+    [atom_to_binary(Node) || Node <- Nodes, barrel_p2p_remembered:is_voter(Node)];
+list_names(#{has_value := false}, _Rows) ->
+    lists:map(fun erlang:atom_to_binary/1, barrel_p2p_voter_names:list()) ++ list_silent_contacts().
+
+list_silent_contacts() ->
+    case barrel_p2p_mode:min_members() of
+        majority -> lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_majority_contacts:list_silent());
+        _Number -> []
+    end.
