@@ -65,15 +65,21 @@ request(Now, #lease{attempt = Attempt, phase = Phase}) ->
 handle_grant(Now, {Vote, {Attempt, Phase, Sent}, Highest}, Quorum, #lease{attempt = Attempt, phase = Phase} = Lease) when
     is_integer(Sent), Sent =< Now, is_integer(Highest)
 ->
+    case barrel_p2p_quorum:is_vote(Vote) of
+        true -> count_grant(Now, {Vote, Sent, Highest}, Quorum, Lease);
+        false -> {none, Lease}
+    end;
+handle_grant(_Now, _Outdated, _Quorum, Lease) ->
+    {none, Lease}.
+
+count_grant(Now, {Vote, Sent, Highest}, Quorum, Lease) ->
     All = maps:update_with(Vote, fun(Known) -> max(Known, Sent) end, Sent, Lease#lease.granted),
     Valid = maps:filter(fun(_Vote, At) -> Now < At + ?TERM_MS end, All),
     Counted = Lease#lease{granted = Valid, highest = max(Highest, Lease#lease.highest)},
     case not is_expired(Now, Lease) andalso barrel_p2p_quorum:find_latest(Valid, Quorum) of
         {ok, Latest} -> finish_phase(Latest + ?TERM_MS, Counted);
         _ -> {none, Counted}
-    end;
-handle_grant(_Now, _Outdated, _Quorum, Lease) ->
-    {none, Lease}.
+    end.
 
 finish_phase(Expiry, #lease{phase = learn, highest = Highest} = Lease) ->
     {{learned, Highest}, Lease#lease{expiry = Expiry}};

@@ -42,15 +42,21 @@ next_round(#standing{attempt = Attempt, round = Round} = Standing) ->
 handle_answer({Vote, {Attempt, renew, Round}, _}, Quorum, #standing{attempt = Attempt, round = Last, reached = Reached} = Standing) when
     is_integer(Round), Round > Reached, Round =< Last
 ->
-    Answered = maps:update_with(Vote, fun(Known) -> max(Known, Round) end, Round, Standing#standing.answered),
+    case barrel_p2p_quorum:is_vote(Vote) of
+        true -> count_answer(Vote, Round, Quorum, Standing);
+        false -> Standing
+    end;
+handle_answer(_Other, _Quorum, Standing) ->
+    Standing.
+
+count_answer(Vote, Round, Quorum, #standing{answered = Before} = Standing) ->
+    Answered = maps:update_with(Vote, fun(Known) -> max(Known, Round) end, Round, Before),
     case barrel_p2p_quorum:find_latest(Answered, Quorum) of
         {ok, Common} ->
             Standing#standing{reached = Common, answered = maps:filter(fun(_, Known) -> Known > Common end, Answered)};
         error ->
             Standing#standing{answered = Answered}
-    end;
-handle_answer(_Other, _Quorum, Standing) ->
-    Standing.
+    end.
 
 %% @doc Whether the candidate yields: it has not reached a quorum for three rounds, and another one with a quorum stands.
 -spec yields(standing() | undefined, Others :: [barrel_p2p_leader_election:candidate()]) -> boolean().

@@ -10,9 +10,9 @@
 -module(barrel_p2p_quorum).
 
 %% The requester
--export([new/1, ticket/1, size/1, is_reached/2, find_latest/2]).
+-export([new/1, ticket/1, size/1, is_vote/1, is_reached/2, find_latest/2]).
 %% The voter
--export([vote/1, check_ticket/2, memory/0, inherited_fence/0]).
+-export([vote/1, check_ticket/2, to_own/3, memory/0, inherited_fence/0]).
 %% The reachable voters
 -export([read_voters/0, margin/0, to_standing/1]).
 %% Internal
@@ -90,8 +90,13 @@ size(majority) ->
 size(Size) ->
     Size.
 
+%% @doc Whether a term of another node has the form of a vote.
+-spec is_vote(term()) -> boolean().
+is_vote({_Ticket, {Disk, Name}}) -> is_binary(Disk) andalso is_binary(Name);
+is_vote(Node) -> is_atom(Node).
+
 %% @doc Whether these different votes are enough. Those for another ticket do not count.
--spec is_reached([vote() | term()], quorum()) -> boolean().
+-spec is_reached([vote()], quorum()) -> boolean().
 is_reached(Votes, {majority, Value, Least}) ->
     Id = barrel_p2p_voter_value:id(Value),
     Voters = [Voter || {Ticket, {_Disk, _Name} = Voter} <- Votes, Ticket =:= Id],
@@ -138,6 +143,19 @@ check_ticket(Ticket, #{id := Id, voter := Voter, memory := Memory}) ->
     end;
 check_ticket(_Ticket, none) ->
     refused.
+
+%% @doc Returns the state of a node with this value. Pure.
+-spec to_own(value() | none, barrel_p2p_voter_value:voter() | none, memory()) -> own() | none.
+to_own(none, _Voter, _Memory) ->
+    none;
+to_own(Value, Voter, Memory) ->
+    Own = #{id => barrel_p2p_voter_value:id(Value), voter => Voter},
+    case {barrel_p2p_voter_value:is_presumed(Value), Value} of
+        {true, _} -> none;
+        %% an earlier run may have granted leases by names, or in a lineage of its own
+        {false, #{stage := founding}} -> Own#{memory => restarted};
+        {false, _} -> Own#{memory => Memory}
+    end.
 
 %% @doc Returns whether this node knows all leases that it has granted for `majority'.
 -spec memory() -> memory().

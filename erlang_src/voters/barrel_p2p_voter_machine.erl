@@ -375,7 +375,14 @@ is_complete(Change, _View) ->
     has_consent(Change).
 
 has_consent(#change{answers = Answers} = Change) ->
-    barrel_p2p_voter_value:has_consent(maps:keys(Answers), count_by(Change)).
+    is_enough(maps:keys(Answers), Change).
+
+%% The view may still show voters that are cut off, so the answers must allow the change too.
+is_enough(Voters, #change{step = prepare, target = Target, value = Value} = Change) ->
+    barrel_p2p_voter_policy:may_begin(Voters, Target, Value) andalso
+        barrel_p2p_voter_value:has_consent(Voters, count_by(Change));
+is_enough(Voters, Change) ->
+    barrel_p2p_voter_value:has_consent(Voters, count_by(Change)).
 
 finish_step(#change{step = prepare, value = Value} = Change, View, Machine) ->
     case barrel_p2p_voter_value:is_settled(Value) of
@@ -452,8 +459,7 @@ repeat_step(View, #machine{proposer = Change} = Machine) ->
 %% A change that cannot go on ends. The next coordinator finds its value, and finishes that.
 check_change(View, #machine{proposer = #change{answers = Answers} = Change} = Machine) ->
     Voters = maps:keys(Answers) ++ barrel_p2p_voter_policy:present(View),
-    HasConsent = barrel_p2p_voter_value:has_consent(Voters, count_by(Change)),
-    case HasConsent andalso reaches_sources(Change, View) of
+    case is_enough(Voters, Change) andalso reaches_sources(Change, View) of
         true -> {[], Machine};
         false -> {[], Machine#machine{proposer = idle}}
     end;

@@ -11,7 +11,7 @@
 -module(barrel_p2p_voter_policy).
 
 %% API
--export([decide/2, find_coordinator/2, is_admitting/2, is_removing/2, may_fall_back/2]).
+-export([decide/2, may_begin/3, find_coordinator/2, is_admitting/2, is_removing/2, may_fall_back/2]).
 %% Reading a view
 -export([present/1, own/1, missing/2, is_stuck/2, is_working/1, is_needed/1, has_working_voter/1]).
 
@@ -71,6 +71,14 @@ decide(Value, View) ->
         true -> decide_force(Value, View);
         false -> decide_change(Value, View)
     end.
+
+%% @doc Whether these voters may begin the change to a set. Exactly half of the voters only admit
+%% newcomers, or finish a change. Otherwise a netsplit alone would give them a quorum.
+-spec may_begin([barrel_p2p_voter_value:voter()], set(), value()) -> boolean().
+may_begin(Voters, Set, #{new := Current} = Value) ->
+    barrel_p2p_voter_value:has_majority(Voters, Value) orelse
+        barrel_p2p_voter_value:select(Current, Set) =/= Set orelse
+        not barrel_p2p_voter_value:is_settled(Value).
 
 %% @doc Returns the node that proposes changes: the oldest working one that is to stay.
 -spec find_coordinator(value(), view()) -> {ok, name()} | error.
@@ -171,10 +179,8 @@ decide_set(Set, #{stage := founding}, View) ->
     change_if(is_needed(View), Set);
 decide_set(Same, #{new := Same}, _View) ->
     none;
-%% An exact half that dropped the other one would get a quorum from a netsplit alone.
-decide_set(Set, #{new := Current} = Value, View) ->
-    HasMajority = barrel_p2p_voter_value:has_majority(present(View), Value),
-    change_if(HasMajority orelse list_newcomers(Current, View) =/= [], Set).
+decide_set(Set, Value, View) ->
+    change_if(may_begin(present(View), Set, Value), Set).
 
 change_if(true, Set) -> {change, Set};
 change_if(false, _Set) -> none.

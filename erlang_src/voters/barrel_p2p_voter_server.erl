@@ -369,24 +369,14 @@ read_durable(#state{machine = Machine, written = Written}) ->
 
 to_quorum_state(View, #state{machine = Machine} = State) ->
     #{value := Value, fence := Fence} = barrel_p2p_voter_machine:stored(Machine),
-    #{voters => to_voters(Value, View), own => to_own(Value, State), fence => Fence}.
+    Own = barrel_p2p_quorum:to_own(Value, find_own_voter(read_durable(State)), State#state.memory),
+    #{voters => to_voters(Value, View), own => Own, fence => Fence}.
 
 to_voters(none, _View) ->
     none;
 to_voters(Value, View) ->
     Present = barrel_p2p_voter_policy:present(View),
     #{value => Value, reachable => Present}.
-
-to_own(none, _State) ->
-    none;
-to_own(Value, #state{memory = Memory} = State) ->
-    Own = #{id => barrel_p2p_voter_value:id(Value), voter => find_own_voter(read_durable(State))},
-    case {barrel_p2p_voter_value:is_presumed(Value), Value} of
-        {true, _} -> none;
-        %% an earlier run may have granted leases by names, or in a lineage of its own
-        {false, #{stage := founding}} -> Own#{memory => restarted};
-        {false, _} -> Own#{memory => Memory}
-    end.
 
 perform({send, Names, Message}, State) ->
     lists:foreach(fun(Name) -> send(binary_to_existing_atom(Name), Message) end, Names),

@@ -27,9 +27,14 @@ exists({retired, Function}) -> not exists(Function);
 exists({name, Name}) -> is_pid(whereis(Name)) orelse starts_on_demand(Name);
 exists({name_prefix, Prefix}) -> atom_to_list(barrel_p2p_pg_scope:name(scope)) =:= Prefix ++ "scope".
 
-%% This process runs only on a node with a token.
-starts_on_demand(Name) ->
-    Name =:= barrel_p2p_token_watch andalso barrel_p2p_callback:exists(Name, start_link, 0).
+%% These run only on a node with a token, and beside a node of the previous release.
+starts_on_demand(barrel_p2p_token_watch) ->
+    barrel_p2p_callback:exists(barrel_p2p_token_watch, start_link, 0);
+starts_on_demand(barrel_p2p_voters) ->
+    ok = test_groups:meet_previous_release(),
+    is_pid(whereis(barrel_p2p_voters));
+starts_on_demand(_Name) ->
+    false.
 
 released_entries_stay_and_new_ones_have_a_new_version_test() ->
     File = filename:join(test_os:source_root(), "ct/releases/compat_SUITE_data/protocol.eterm"),

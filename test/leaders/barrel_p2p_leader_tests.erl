@@ -218,7 +218,7 @@ candidacies_outlive_the_servers_of_the_library() ->
     Leased = receive {barrel_p2p_leader, leased, {elected, Fence}} -> Fence end,
     publish(#{status => leading}),
     {ok, follower} = barrel_p2p:lead(name),
-    Servers = [barrel_p2p_leader_candidates, barrel_p2p_ring_default, barrel_p2p_grantor, barrel_p2p_fences, barrel_p2p_voters],
+    Servers = [barrel_p2p_leader_candidates, barrel_p2p_ring_default, barrel_p2p_grantor, barrel_p2p_fences, barrel_p2p_voter_server],
     _ = [
         begin
             restart(Server),
@@ -356,6 +356,7 @@ many_names_with_a_quorum_are_elected() ->
     ?assert(Elections >= Count andalso Elections =< Count + Expired, {Elections, Expired}).
 
 a_majority_counts_lost_members_until_a_witness_is_synced() ->
+    ok = test_groups:meet_previous_release(),
     _ = [put_member(Node, 1, up) || Node <- [b@h, c@h, d@h, e@h]],
     Saved = barrel_p2p_remembered:export(),
     NextRun = fun() ->
@@ -401,6 +402,7 @@ unreachable_members_are_forgotten_without_a_majority_only_by_force() ->
 
 %% The member does not count until the roster has applied that the others are forgotten.
 forgetting_no_member_needs_no_majority() ->
+    ok = test_groups:meet_previous_release(),
     Forget = fun(Options) -> barrel_p2p_admin_commands:run("forget", [Options], ?WAIT_MS) end,
     lists:foreach(fun(Node) -> put_member(Node, 1, up) end, [b@h, c@h, d@h]),
     ok = barrel_p2p_directory:clear(),

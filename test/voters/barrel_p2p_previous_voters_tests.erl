@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The voters that a node keeps when tokens end, and in a minority.
--module(barrel_p2p_voters_tests).
+%%% @doc The voters that a node keeps beside the previous release: when tokens end, and in a minority.
+-module(barrel_p2p_previous_voters_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
@@ -11,12 +11,17 @@
 -define(ID, <<"0123456789abcdef">>).
 
 voters_test_() ->
-    {foreach, fun test_groups:start/0, fun test_groups:stop/1, [
+    {foreach, fun start/0, fun test_groups:stop/1, [
         fun revoked_voters_count_until_a_lease_after_a_majority_knows/0,
         fun a_member_that_returns_with_another_token_stays_a_voter/0,
         fun a_node_that_is_shut_out_removes_no_voter/0,
         fun without_a_majority_only_forget_removes_a_voter/0
     ]}.
+
+start() ->
+    Sup = test_groups:start(),
+    ok = test_groups:meet_previous_release(),
+    Sup.
 
 revoke_one_of_four() ->
     [ok = barrel_p2p_remembered:put(Node, 1) || Node <- [b@h, c@h, d@h]],
@@ -57,8 +62,7 @@ without_a_majority_only_forget_removes_a_voter() ->
     ok = Put(d@h, unreachable),
     ?assertEqual({unknown, gone}, {barrel_p2p_voters:fate_of(c@h, []), barrel_p2p_voters:fate_of(b@h, [])}),
     %% the broadcast may overtake the removal
-    ok = gen_server:cast(barrel_p2p_voters, {broadcast, <<"forget c@h">>}),
-    _ = sys:get_state(barrel_p2p_voters),
+    ok = barrel_p2p_voters:handle_broadcast(<<"forget c@h">>),
     ok = barrel_p2p_directory:delete(c@h, unknown),
     ?assertEqual([d@h], barrel_p2p_voters:unreachable()).
 

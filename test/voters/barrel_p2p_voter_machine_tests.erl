@@ -1,0 +1,232 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The agreement on the voters, in the virtual time of {@link voter_world}, which checks the
+%%% invariants in each of these cases.
+-module(barrel_p2p_voter_machine_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+-import(voter_world, [act/2, run/2, voters/2, has_quorum/2, phase/2, count/2]).
+
+%% For a random run by hand
+-export([check_consent/1, check_forces/1]).
+
+%% Longer than a verdict, and a change whose messages are lost several times.
+-define(SETTLE_MS, 20000).
+-define(FORCES, [younger_of_two, heirs, restarted, forget]).
+
+%%%===================================================================
+%%% Changes
+%%%===================================================================
+
+two_of_three_contacts_found_a_cluster_test() ->
+    Alone = play([{start, [1]}], new()),
+    ?assertEqual({waiting, none}, {phase(1, Alone), voter_world:value(1, Alone)}),
+    ?assertEqual([1, 2, 3], lists:sort(voters(3, play([{start, [2]}, {start, [3]}], Alone)))).
+
+repaired_kills_keep_the_quorum_test() ->
+    Replace = fun({Old, New}, World) -> play([{kill, [Old]}, {start, [New]}], World) end,
+    World = lists:foldl(Replace, cluster(3), [{1, 4}, {2, 5}, {3, 6}]),
+    ?assertEqual({[4, 5, 6], []}, {voters(6, World), list_forces(World)}).
+
+a_missing_voter_stays_only_as_the_third_of_three_test() ->
+    Four = play([{kill, [5]}], cluster(5)),
+    ?assertEqual([1, 2, 3, 4], lists:sort(voters(1, Four))),
+    Three = play([{kill, [4]}, {kill, [3]}], Four),
+    ?assertEqual([1, 2, 3], lists:sort(voters(1, Three))),
+    ?assertEqual([1], voters(1, play([{stop, [2]}], Three))).
+
+a_single_voter_hands_over_to_its_successor_test() ->
+    World = play([{stop, [2]}, {stop, [3]}, {start, [4]}, {stop, [1]}], cluster(3)),
+    ?assertEqual({[4], []}, {voters(4, World), list_forces(World)}).
+
+no_newcomer_gives_a_minority_a_quorum_test() ->
+    World = play([{cut, [3, 4, 5, 6]}, {start, [4, 5, 6]}], cluster(3)),
+    ?assertEqual([working], lists:usort([phase(Id, World) || Id <- [4, 5, 6]])),
+    ?assertEqual([1, 2], list_with_quorum(World)),
+    ?assertEqual([1, 2, 3, 4, 5, 6], lists:sort(voters(6, play([heal], World)))).
+
+of_two_halves_only_the_one_with_the_oldest_voter_grows_test() ->
+    Before = cluster(4),
+    [Oldest, Second | Younger] = voters(1, Before),
+    Split = play([{cut, [6 | Younger]}], Before),
+    ?assertEqual([], list_with_quorum(Split)),
+    ?assertEqual(lists:sort([Oldest, Second, 5]), list_with_quorum(play([{start, [5, 6]}], Split))).
+
+dropped_voters_and_one_of_the_majority_are_no_quorum_test() ->
+    World = play([{cut, [4, 5]}, {cut, [3, 4, 5]}], cluster(5)),
+    ?assertEqual([1, 2], list_with_quorum(World)).
+
+%%%===================================================================
+%%% Cold starts
+%%%===================================================================
+
+after_stops_in_turn_all_wait_for_the_last_node_test() ->
+    Waiting = play([{stop, [1]}, {stop, [2]}, {stop, [3]}, {start, [1, 2]}, {wait, 120000}], cluster(3)),
+    ?assertEqual([{voters, [<<"n3@host">>]}], lists:usort([voter_world:wait(Id, Waiting) || Id <- [1, 2]])),
+    ?assertEqual([1, 2, 3], list_with_quorum(play([{start, [3]}], Waiting))).
+
+after_a_power_cut_two_of_three_begin_at_once_test() ->
+    World = play([{kill, [1, 2, 3]}, {start, [2, 3]}], cluster(3)),
+    ?assertEqual({[2, 3], []}, {list_with_quorum(World), list_forces(World)}).
+
+three_of_five_wait_a_minute_for_a_fourth_test() ->
+    Waiting = play([{kill, [1, 2, 3, 4, 5]}, {start, [3, 4, 5]}], cluster(5)),
+    ?assertEqual([waiting], lists:usort([phase(Id, Waiting) || Id <- [3, 4, 5]])),
+    ?assertEqual(working, phase(3, play([{start, [1]}], Waiting))),
+    ?assertEqual(working, phase(3, play([{wait, 40000}], Waiting))).
+
+wiped_disks_do_not_count_until_force_start_test() ->
+    Waiting = play([{kill, [1, 2, 3]}, {wipe, [1, 2]}, {start, [3]}, {start, [1, 2]}, {wait, 120000}], cluster(3)),
+    ?assertEqual([waiting], lists:usort([phase(Id, Waiting) || Id <- [1, 2, 3]])),
+    World = play([{force_start, [3]}], Waiting),
+    ?assertEqual({[1, 2, 3], [restarted]}, {list_with_quorum(World), list_forces(World)}).
+
+restored_disks_count_for_a_cold_start_test() ->
+    All = [1, 2, 3],
+    World = play([{backup, All}, {kill, All}, {restore, All}, {start, All}], cluster(3)),
+    ?assertEqual({All, [restarted], 0}, {list_with_quorum(World), list_forces(World), count(lost_to_rival, World)}).
+
+%%%===================================================================
+%%% Forces and rivals
+%%%===================================================================
+
+a_restored_disk_and_a_stale_voter_are_no_quorum_test() ->
+    Moved = play([{backup, [2]}, {cut, [3]}, {start, [4, 5]}, {kill, [2]}], cluster(3)),
+    World = play([{restore, [2]}, {cut, [2, 3]}, {start, [2]}], Moved),
+    ?assertEqual({[1, 4, 5], []}, {list_with_quorum(World), list_forces(World)}).
+
+either_of_two_voters_is_replaced_test() ->
+    Two = play([{stop, [3]}], cluster(3)),
+    [Older, Younger] = voters(1, Two),
+    Replace = fun(Id) ->
+        World = play([{kill, [Id]}, {start, [4]}], Two),
+        {list_with_quorum(World), list_forces(World)}
+    end,
+    ?assertEqual({[Older, 4], []}, Replace(Younger)),
+    ?assertEqual({[Younger, 4], [younger_of_two]}, Replace(Older)).
+
+a_voter_goes_on_when_all_missing_ones_have_returned_empty_test() ->
+    Half = play([{kill, [1, 2]}, {wipe, [1, 2]}, {start, [1]}], cluster(3)),
+    ?assertEqual([], list_with_quorum(Half)),
+    World = play([{start, [2]}], Half),
+    ?assertEqual({[1, 2, 3], [heirs]}, {list_with_quorum(World), list_forces(World)}).
+
+a_forget_gives_the_remaining_voters_a_quorum_test() ->
+    World = play([{kill, [3, 4, 5]}, {forget_missing, [1]}], cluster(5)),
+    ?assertEqual({[1, 2], 0}, {list_with_quorum(World), count(lost_to_rival, World)}).
+
+a_majority_that_loses_to_a_force_reports_it_test() ->
+    Split = play([{cut, [3]}, {forget_missing, [3]}], cluster(3)),
+    ?assertEqual([1, 2, 3], list_with_quorum(Split)),
+    World = play([heal], Split),
+    ?assertEqual([[3, 1, 2]], lists:usort([sort_tail(voters(Id, World)) || Id <- [1, 2, 3]])),
+    ?assertEqual(2, count(lost_to_rival, World)).
+
+copies_of_one_disk_count_as_several_test() ->
+    World = play([{{copy_of, 3}, [4]}, {start, [4]}], cluster(3)),
+    ?assertEqual([1, 2, 3, 4], lists:sort(voters(1, World))).
+
+%%%===================================================================
+%%% Random runs
+%%%===================================================================
+
+without_a_force_there_is_one_lineage_and_no_operator_test_() ->
+    {timeout, 3600, fun() -> check_probes([lease, write, read, cold_start], fun check_consent/1) end}.
+
+after_forces_and_lost_disks_one_command_restores_the_quorum_test_() ->
+    Probes = [lease, lost_to_rival | [{forced, Cause} || Cause <- ?FORCES]],
+    {timeout, 3600, fun() -> check_probes(Probes, fun check_forces/1) end}.
+
+check_probes(Probes, Check) ->
+    Worlds = [with_seed(Seed, Check) || Seed <- lists:seq(1, prove:rounds(40, 5000))],
+    ?assertEqual([], [Probe || Probe <- Probes, lists:all(fun(World) -> count(Probe, World) =:= 0 end, Worlds)]).
+
+with_seed(Seed, Check) ->
+    try
+        Check(Seed)
+    catch
+        error:Reason:Stack -> erlang:raise(error, {{seed, Seed}, Reason}, Stack)
+    end.
+
+check_consent(Seed) ->
+    Actions = [start, start, start, start, kill, stop, cut, heal, power_cut],
+    World = repair(play_random(Seed, Actions)),
+    Forces = lists:sum([count({forced, Cause}, World) || Cause <- ?FORCES]),
+    ?assertEqual([], list_forces(World) -- [younger_of_two]),
+    ?assert(length(voter_world:lineages(World)) =< 1 + Forces),
+    assert_agreed(World).
+
+check_forces(Seed) ->
+    Actions = [start, start, start, start, kill, stop, cut, heal, power_cut, replace, backup, roll_back],
+    Repaired = repair(play_random(Seed, [force_start, forget_missing | Actions])),
+    assert_agreed(play([{force_start, [1]}, {forget_missing, [1]}, {wait, ?SETTLE_MS}], Repaired)).
+
+play_random(Seed, Actions) ->
+    _ = rand:seed(exsss, Seed),
+    Step = fun(_Number, World) -> run(pick([5, 50, 200, 2000, 10000]), act_random(pick(Actions), World)) end,
+    lists:foldl(Step, voter_world:new(pick([3, 4, 5, 6, 7])), lists:seq(1, 80)).
+
+act_random(heal, World) ->
+    act(heal, World);
+act_random(cut, World) ->
+    act({cut, [Id || Id <- voter_world:hosts(World), rand:uniform(2) =:= 1]}, World);
+act_random(power_cut, World) ->
+    Some = [Id || Id <- voter_world:hosts(World), rand:uniform(4) > 1],
+    act_on(start, Some, act_on(kill, Some, World));
+act_random(replace, World) ->
+    act_in_turn([kill, wipe, start], pick(voter_world:hosts(World)), World);
+act_random(roll_back, World) ->
+    act_in_turn([kill, restore, start], pick(voter_world:hosts(World)), World);
+act_random(Action, World) ->
+    act({Action, pick(voter_world:hosts(World))}, World).
+
+act_in_turn(Actions, Id, World) ->
+    lists:foldl(fun(Action, Acc) -> act({Action, Id}, Acc) end, World, Actions).
+
+repair(World) ->
+    play([heal, {start, voter_world:hosts(World)}, {wait, 60000}], World).
+
+assert_agreed(World) ->
+    Hosts = voter_world:hosts(World),
+    ?assertEqual([working], lists:usort([phase(Id, World) || Id <- Hosts])),
+    ?assertMatch([_], lists:usort([voter_world:value(Id, World) || Id <- Hosts])),
+    ?assertEqual(Hosts, lists:sort(voters(1, World))),
+    World.
+
+%%%===================================================================
+%%% Helpers
+%%%===================================================================
+
+new() ->
+    _ = rand:seed(exsss, 1),
+    voter_world:new(6).
+
+cluster(Size) ->
+    play([{start, [1, 2, 3]} | [{start, [Id]} || Id <- lists:seq(4, Size)]], new()).
+
+%% Each step is followed by the time to settle.
+play(Steps, World) ->
+    lists:foldl(fun(Step, Acc) -> run(?SETTLE_MS, play_step(Step, Acc)) end, World, Steps).
+
+play_step({wait, Ms}, World) -> run(Ms, World);
+play_step({cut, _Ids} = Cut, World) -> act(Cut, World);
+play_step(heal, World) -> act(heal, World);
+play_step({Action, Ids}, World) -> act_on(Action, Ids, World).
+
+act_on(Action, Ids, World) ->
+    lists:foldl(fun(Id, Acc) -> act({Action, Id}, Acc) end, World, Ids).
+
+list_with_quorum(World) ->
+    Running = [Id || Id <- voter_world:hosts(World), voter_world:is_running(Id, World)],
+    [Id || Id <- Running, phase(Id, World) =:= working, has_quorum(Id, World)].
+
+list_forces(World) ->
+    [Cause || Cause <- ?FORCES, count({forced, Cause}, World) > 0].
+
+sort_tail([Oldest | Others]) ->
+    [Oldest | lists:sort(Others)].
+
+pick(List) ->
+    lists:nth(rand:uniform(length(List)), List).
