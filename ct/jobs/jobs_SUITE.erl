@@ -32,7 +32,7 @@ groups() ->
         callers_on_several_nodes_share_no_job,
         a_drain_waits_for_a_running_job,
         the_next_owner_waits_only_with_the_key_of_a_running_job,
-        a_drain_lists_a_majority_that_it_would_end,
+        a_drain_lists_a_majority_only_if_a_stop_would_end_it,
         other_nodes_take_over_while_a_stop_waits_for_a_job,
         a_worker_continues_after_a_restart_of_the_application,
         a_rolling_deploy_runs_each_job_once,
@@ -141,7 +141,7 @@ the_next_owner_waits_only_with_the_key_of_a_running_job(Config) ->
 list_nodes(Wanted, Journal) ->
     [Node || {Key, _, Node} <- Journal, Key =:= Wanted].
 
-a_drain_lists_a_majority_that_it_would_end(Config) ->
+a_drain_lists_a_majority_only_if_a_stop_would_end_it(Config) ->
     [A, B, C] = ?config(nodes, Config),
     Drain = fun() ->
         {ok, Open} = barrel_p2p:drain(#{timeout => 0}),
@@ -150,10 +150,13 @@ a_drain_lists_a_majority_that_it_would_end(Config) ->
     end,
     ok = ?CLUSTER:kill_node(?config(cluster, Config), C),
     await_equal(Config, B, fun barrel_p2p_voters:unreachable/0, [C]),
-    ?assertEqual(#{}, run(Config, B, Drain)),
     start_worker(Config, A, #{quorum => majority}),
+    [await_equal(Config, Node, fun() -> map_get(rules, barrel_p2p_voters:describe()) end, agreed) || Node <- [A, B]],
+    ?assertEqual(#{}, run(Config, B, Drain)),
+    [ok = run(Config, Node, fun() -> application:set_env(barrel_p2p, min_members, 2) end) || Node <- [A, B]],
     [await_equal(Config, Node, Drain, #{quorum => [C]}) || Node <- [A, B]],
     ok = run(Config, A, fun stop_worker/0),
+    ?assertEqual(#{}, run(Config, B, Drain)),
     AsCandidate = fun() ->
         {ok, _} = barrel_p2p:lead(ledger, #{quorum => majority}),
         Open = Drain(),
@@ -163,7 +166,8 @@ a_drain_lists_a_majority_that_it_would_end(Config) ->
     ?assertEqual(#{quorum => [C]}, run(Config, B, AsCandidate)),
     start_worker(Config, A, #{quorum => majority}),
     ok = ?CLUSTER:restart_node(?config(cluster, Config), C),
-    await_equal(Config, B, Drain, #{}).
+    await_equal(Config, B, Drain, #{}),
+    [ok = run(Config, Node, fun() -> application:unset_env(barrel_p2p, min_members) end) || Node <- [A, B]].
 
 other_nodes_take_over_while_a_stop_waits_for_a_job(Config) ->
     stop_during_a_job(Config, 0).

@@ -30,9 +30,8 @@ groups() ->
             only_the_record_of_the_last_run_is_used,
             a_node_grants_at_once_after_an_orderly_restart,
             a_node_that_is_cut_off_remembers_its_members,
-            the_age_of_an_absent_member_outlives_a_restart,
             a_member_that_left_during_a_restart_stops_counting,
-            killed_members_count_until_they_are_forgotten
+            a_killed_voter_counts_only_as_the_third_of_three
         ]}
     ].
 
@@ -139,6 +138,10 @@ a_node_grants_at_once_after_an_orderly_restart(Config) ->
 a_node_that_is_cut_off_remembers_its_members(Config) ->
     [A, B, C, D] = ?config(nodes, Config),
     Cluster = ?config(cluster, Config),
+    lead(Config, A, brief, #{quorum => majority}),
+    await_leader(Config, [A], brief, A),
+    resign(Config, [A], brief),
+    await_equal(Config, D, fun() -> maps:with([rules, spare], barrel_p2p_voters:describe()) end, #{rules => agreed, spare => 1}),
     ok = ?CLUSTER:partition(Cluster, [[A, B, C], [D]]),
     Losses = [
         fun() -> run(Config, D, fun() -> restart_process(barrel_p2p_entries) end) end,
@@ -152,33 +155,11 @@ a_node_that_is_cut_off_remembers_its_members(Config) ->
             ok = Lose(),
             ok = ?CLUSTER:partition(Cluster, [[A, B, C], [D]]),
             await_equal(Config, D, fun barrel_p2p_voters:unreachable/0, [A, B, C]),
-            ?assertEqual(3, run(Config, D, fun barrel_p2p_voters:majority/0))
+            await_equal(Config, D, fun() -> maps:with([needed, spare], barrel_p2p_voters:describe()) end, #{needed => 3, spare => -2})
         end
      || Lose <- Losses
     ],
     ?assertMatch({error, _}, run(Config, D, fun forget_unreachable/0)),
-    ok = ?CLUSTER:heal(Cluster),
-    ok = run(Config, D, fun() -> barrel_p2p:join(A, #{await => ?WAIT_MS}) end),
-    ok = ?CLUSTER:await_members(Cluster, ?WAIT_MS).
-
-the_age_of_an_absent_member_outlives_a_restart(Config) ->
-    [A, B, C, D] = ?config(nodes, Config),
-    Cluster = ?config(cluster, Config),
-    Dir = run(Config, D, fun barrel_p2p_map_internal:dir/0),
-    Ttl = run(Config, D, fun() -> barrel_p2p_config:get(departed_ttl_ms) end),
-    ok = ?CLUSTER:partition(Cluster, [[A, B, C], [D]]),
-    ok = ?CLUSTER:kill_node(Cluster, D),
-    Rows = [{Node, 1, -2, -1} || Node <- [A, B, C]],
-    ok = barrel_p2p_voter_files:write_members(Dir, Rows ++ [{A, Ttl}, {B, Ttl div 2}]),
-    ok = ?CLUSTER:restart_node(Cluster, D),
-    ok = ?CLUSTER:partition(Cluster, [[A, B, C], [D]]),
-    Older = fun() ->
-        {ok, Stored} = barrel_p2p_voter_files:read_members(Dir),
-        lists:sort([Node || {Node, Age} <- Stored, Age > Ttl div 2 + 4000])
-    end,
-    await_equal(Config, D, Older, [A, B]),
-    %% the check that has saved these ages lets none expire in a minority
-    ?assertEqual([A, B, C], run(Config, D, fun barrel_p2p_voters:unreachable/0)),
     ok = ?CLUSTER:heal(Cluster),
     ok = run(Config, D, fun() -> barrel_p2p:join(A, #{await => ?WAIT_MS}) end),
     ok = ?CLUSTER:await_members(Cluster, ?WAIT_MS).
@@ -192,7 +173,7 @@ a_member_that_left_during_a_restart_stops_counting(Config) ->
     ok = ?CLUSTER:restart_node(Cluster, D),
     ok = ?CLUSTER:await_members(Cluster, ?WAIT_MS).
 
-killed_members_count_until_they_are_forgotten(Config) ->
+a_killed_voter_counts_only_as_the_third_of_three(Config) ->
     [A, B, C, D] = Nodes = ?config(nodes, Config),
     lead(Config, A, ledger, #{quorum => majority}),
     await_leader(Config, Nodes, ledger, A),
@@ -202,10 +183,14 @@ killed_members_count_until_they_are_forgotten(Config) ->
     end,
     await_equal(Config, A, Risk, {"1", []}),
     ok = ?CLUSTER:kill_node(?config(cluster, Config), D),
+    await_equal(Config, A, fun barrel_p2p_voters:count/0, 3),
+    await_equal(Config, A, Risk, {"1", []}),
+    ok = ?CLUSTER:kill_node(?config(cluster, Config), C),
     await_equal(Config, A, Risk, {"0", [majority_at_risk]}),
-    await_equal(Config, B, fun barrel_p2p_voters:unreachable/0, [D]),
-    ?assertMatch({ok, [#{forgotten := D}]}, run(Config, B, fun forget_unreachable/0)),
-    _ = [await_equal(Config, Node, Risk, {"1", []}) || Node <- [A, B, C]].
+    await_equal(Config, B, fun barrel_p2p_voters:unreachable/0, [C, D]),
+    ?assertMatch({ok, [#{forgotten := C}, #{forgotten := D}]}, run(Config, B, fun forget_unreachable/0)),
+    _ = [await_equal(Config, Node, fun barrel_p2p_voters:count/0, 2) || Node <- [A, B]],
+    await_leader(Config, [A, B], ledger, A).
 
 %%%===================================================================
 %%% Helpers

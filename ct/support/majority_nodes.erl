@@ -10,7 +10,7 @@
 
 %% Nodes
 -export([init/1, port/2, contacts/2, boot/4, start/3, start/4, start_all/2, start_all/3]).
--export([start_carts/1, stop/1, cut_power/1, wipe/2]).
+-export([start_carts/1, stop/1, cut_power/1, wipe/2, disk/2]).
 %% Data and assertions
 -export([add/2, assert_carts/2, await_working/1, assert_waits/3, tool/5]).
 

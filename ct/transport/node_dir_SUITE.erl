@@ -64,7 +64,7 @@ a_killed_cluster_returns_under_new_names_with_its_data_and_its_majority(Config) 
     Revoked = revoke_token(Config, A),
     Key = key(A),
     _ = cluster:start_candidate(A, office, #{quorum => majority}),
-    true = cluster:await(A, fun() -> has_stored_voter(B) end, ?WAIT_MS),
+    _ = [cluster:await_equal(Node, fun list_voters/0, {agreed, [A, B], 2}, ?WAIT_MS) || Node <- [A, B]],
     lists:foreach(fun cluster:kill/1, [A, B]),
 
     %% As in a crash loop, one name meets no other node.
@@ -77,12 +77,14 @@ a_killed_cluster_returns_under_new_names_with_its_data_and_its_majority(Config) 
     _ = cluster:start_candidate(C, office, #{quorum => majority}),
     ?assertEqual({ok, "./node"}, file:read_link(filename:join(Volume(1), A))),
     _ = cluster:await_equal(C, {barrel_p2p_remembered, all, []}, [D], ?WAIT_MS),
+    _ = cluster:await_equal(C, fun list_voters/0, {agreed, [C, D], 2}, ?WAIT_MS),
 
     %% A member that keeps running drops the former name too.
     ok = cluster:kill(D),
     E = Start(e, 4, [{?VARIABLE, Volume(2) ++ "/node"}]),
     ok = token_cluster:await_members([C, E]),
     _ = cluster:await_equal(C, {barrel_p2p_remembered, all, []}, [E], ?WAIT_MS),
+    _ = cluster:await_equal(C, fun list_voters/0, {agreed, [C, E], 2}, ?WAIT_MS),
     ?assertEqual(pong, cluster:call(C, net_adm, ping, [E])).
 
 a_key_of_the_operator_leaves_nothing_under_its_former_name(Config) ->
@@ -266,8 +268,6 @@ unused(Node) ->
     Found = cluster:call(Node, barrel_p2p_unused_data, facts, []),
     [binary_to_atom(filename:basename(Dir)) || {Dir, _Times} <- Found].
 
-has_stored_voter(Node) ->
-    case barrel_p2p_voter_files:read_members(barrel_p2p_map_internal:dir()) of
-        {ok, Stored} -> [Keys || #{keys := #{Node := _} = Keys} <- Stored] =/= [];
-        {error, _} = Error -> Error
-    end.
+list_voters() ->
+    #{rules := Rules, voters := Voters} = barrel_p2p_voters:describe(),
+    {Rules, lists:sort([binary_to_atom(Name) || {Name, reachable} <- Voters]), length(Voters)}.

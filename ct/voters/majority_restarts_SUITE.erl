@@ -25,7 +25,7 @@
     a_wait_outlasts_crashes/1,
     an_application_that_adds_a_job_in_its_start_waits/1,
     a_silent_name_server_is_not_an_empty_answer/1,
-    each_address_of_a_name_is_a_contact/1,
+    each_address_of_a_name_must_answer_before_a_founding/1,
     in_production_a_single_name_without_an_address_is_awaited/1,
     a_name_without_an_address_is_a_missing_contact_beside_others/1,
     no_cluster_is_founded_beside_the_data_of_another_name/1,
@@ -55,7 +55,7 @@ all() ->
         a_wait_outlasts_crashes,
         an_application_that_adds_a_job_in_its_start_waits,
         a_silent_name_server_is_not_an_empty_answer,
-        each_address_of_a_name_is_a_contact,
+        each_address_of_a_name_must_answer_before_a_founding,
         in_production_a_single_name_without_an_address_is_awaited,
         a_name_without_an_address_is_a_missing_contact_beside_others,
         no_cluster_is_founded_beside_the_data_of_another_name,
@@ -172,7 +172,7 @@ a_wait_outlasts_crashes(Config) ->
         cluster:kill_process(A, Name),
         assert_waits(A, voters, [B])
     end,
-    lists:foreach(Crash, [barrel_p2p_majority, barrel_p2p_gossip]),
+    lists:foreach(Crash, [barrel_p2p_majority, barrel_p2p_voter_server, barrel_p2p_gossip]),
     await_working([A, start(Config, b, 2)]),
     assert_carts(A, [A, B]).
 
@@ -211,12 +211,14 @@ in_production_a_single_name_without_an_address_is_awaited(Config) ->
     set_answer(Config, Dns, [1, 2]),
     await_working(Nodes).
 
-each_address_of_a_name_is_a_contact(Config) ->
+each_address_of_a_name_must_answer_before_a_founding(Config) ->
     {_Dns, Env} = start_dns(Config, [1, 2, 3]),
     A = start(Config, a, 1, Env),
     Addresses = [lists:concat(["127.0.0.1:", majority_nodes:port(Config, Machine)]) || Machine <- [2, 3]],
     assert_waits(A, contacts, Addresses),
-    await_working([A, start(Config, b, 2, Env)]),
+    B = start(Config, b, 2, Env),
+    [assert_waits(Node, contacts, tl(Addresses)) || Node <- [A, B]],
+    await_working([A, B, start(Config, c, 3, Env)]),
     assert_carts(A, []).
 
 %% As the names of the pods of a StatefulSet.
@@ -257,7 +259,7 @@ a_forgotten_disk_is_not_awaited(Config) ->
     [A, B] = start_all(Config, [a, b]),
     add(A, tea),
     cluster:kill(B),
-    cluster:await_equal(A, {barrel_p2p_majority, absent, []}, {awaited, [atom_to_binary(B)]}, ?WAIT_MS),
+    cluster:await_equal(A, {barrel_p2p_voters, absent, []}, {awaited, [atom_to_binary(B)]}, ?WAIT_MS),
     tool(Config, A, ["forget", atom_to_list(B)], 0, "b@127.0.0.1"),
     stop(A),
     [A] = start_all(Config, [a]),

@@ -14,7 +14,7 @@
 -export([
     a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal/1,
     states_and_voters_outlast_the_end_of_all_tokens/1,
-    revoked_members_count_until_a_majority_has_the_revocation/1,
+    a_revoked_voter_counts_until_a_majority_removes_it/1,
     a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none/1,
     a_corrected_clock_ends_a_shut_out_and_delays_no_write/1,
     a_node_whose_clock_ends_all_other_tokens_takes_no_work/1,
@@ -37,7 +37,7 @@ all() ->
     [
         a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal,
         states_and_voters_outlast_the_end_of_all_tokens,
-        revoked_members_count_until_a_majority_has_the_revocation,
+        a_revoked_voter_counts_until_a_majority_removes_it,
         a_node_that_is_refused_as_expired_keeps_its_work_and_starts_none,
         a_corrected_clock_ends_a_shut_out_and_delays_no_write,
         a_node_whose_clock_ends_all_other_tokens_takes_no_work,
@@ -102,19 +102,24 @@ states_and_voters_outlast_the_end_of_all_tokens(Config) ->
     end,
     lists:foreach(EndAndRenew, [{2, expired, Expire}, {3, revoked, Revoke}]).
 
-revoked_members_count_until_a_majority_has_the_revocation(Config) ->
+a_revoked_voter_counts_until_a_majority_removes_it(Config) ->
     {Fleet, [A, B, C, New]} = start(Config, 4),
     Cluster = token_fleet:cluster(Fleet),
     ok = ?CLUSTER:stop_node(Cluster, New),
     await(Fleet, [A, B, C], fun barrel_p2p_voters:count/0, 3),
     start_candidate(Fleet, A, #{quorum => majority}),
-    await(Fleet, [B], fun barrel_p2p_coordination:uses_leases/0, now),
+    Voters = fun() ->
+        #{rules := Rules, voters := Listed, spare := Spare} = barrel_p2p_voters:describe(),
+        {Rules, lists:sort([binary_to_atom(Name) || {Name, _} <- Listed]), Spare}
+    end,
+    await(Fleet, [A, B, C], Voters, {agreed, [A, B, C], 1}),
     ok = ?CLUSTER:partition(Cluster, [[A, New], [B, C]]),
     revoke(Fleet, C, A),
     await(Fleet, [A], fun() -> barrel_p2p_directory:lookup(C) end, {error, not_found}),
     ok = token_fleet:boot(Fleet, New),
-    await(Fleet, [New, A], fun barrel_p2p_remembered:revoked/0, [C]),
+    await(Fleet, [New, A], Voters, {agreed, [A, B, C], -1}),
     ok = ?CLUSTER:heal(Cluster),
+    await(Fleet, [A, B, New], Voters, {agreed, [A, B, New], 1}),
     await(Fleet, [A, B, New], fun barrel_p2p_voters:unreachable/0, []),
     await_whole(Fleet, [A, B, New]).
 

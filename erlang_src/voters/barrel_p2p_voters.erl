@@ -129,20 +129,25 @@ has_majority_without(Nodes) ->
     end.
 
 %% @doc Returns the unreachable voters, if the majority would end when this node and the other departing
-%% ones have stopped. With an agreed value it would not, because a stop removes those voters too.
+%% ones have stopped. A stop also removes the missing voters of an agreed value, so only a number for
+%% `min_members' can then be at stake.
 -spec check_stop() -> ok | {needed_without, [node(), ...]}.
 check_stop() ->
-    case barrel_p2p_previous_roster:is_active() of
-        true -> check_stop_by_names(lists:sort(barrel_p2p_voter_names:missing()));
+    Missing = lists:sort(barrel_p2p_voter_names:missing()),
+    Departing = lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_voter_roster:departing() -- Missing),
+    Staying = length(barrel_p2p_voter_names:list()) - length(Missing) - 1 - length(Departing),
+    IsAtStake = Missing =/= [] andalso barrel_p2p_remembered:is_voter(node()) andalso standing() =:= majority,
+    case IsAtStake andalso is_too_few(Staying, Missing) of
+        true -> {needed_without, Missing};
         false -> ok
     end.
 
-check_stop_by_names(Missing) ->
-    Departing = lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_voter_roster:departing() -- Missing),
-    IsAtStake = Missing =/= [] andalso barrel_p2p_remembered:is_voter(node()) andalso standing() =:= majority,
-    case IsAtStake andalso 2 * length(Missing) >= count() - 1 - length(Departing) of
-        true -> {needed_without, Missing};
-        false -> ok
+is_too_few(Staying, Missing) ->
+    case barrel_p2p_quorum:new(majority) of
+        {majority, _Value, 1} -> false;
+        {majority, _Value, Least} -> Staying < Least;
+        unfounded -> false;
+        _ByNames -> Staying =< length(Missing)
     end.
 
 %%%===================================================================

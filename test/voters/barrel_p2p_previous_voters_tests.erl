@@ -26,6 +26,7 @@ start() ->
 revoke_one_of_four() ->
     [ok = barrel_p2p_remembered:put(Node, 1) || Node <- [b@h, c@h, d@h]],
     ok = barrel_p2p_remembered:handle_removal(d@h, {revoked, ?ID}),
+    _ = sys:get_state(barrel_p2p_voters),
     barrel_p2p_voter_revocation:add(?ID, d@h, barrel_p2p_voter_revocation:new()).
 
 revoked_voters_count_until_a_lease_after_a_majority_knows() ->

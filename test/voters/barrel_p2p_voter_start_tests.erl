@@ -1,0 +1,54 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The rules of a start that the hosts of {@link voter_world} do not reach.
+-module(barrel_p2p_voter_start_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+-import(voter_samples, [name/1, settled/1, view/1]).
+
+no_cluster_is_founded_beside_a_sign_of_one_test() ->
+    Facts = facts(none, [{a, waiting}]),
+    Signs = [
+        facts(none, [{a, waiting}, {b, #{phase => waiting, has_unused_data => true}}]),
+        facts(none, [{a, waiting}, {b, #{phase => joining, may_vote => false}}]),
+        Facts#{view := (view([{a, waiting}]))#{unannounced := [name(b)]}},
+        Facts#{is_dialling := true},
+        Facts#{contacts := {refusing, [name(b)]}}
+    ],
+    Waits = [{unused_data, [name(b)]}, {fetching, [name(b)]}, {fetching, [name(b)]}, {fetching, []}, {refusing, [name(b)]}],
+    ?assertEqual([[{wait, Wait}] || Wait <- Waits], lists:map(fun check/1, Signs)),
+    ?assertEqual({fetch, {first, #{}}}, lists:last(check(Facts))).
+
+a_node_that_may_not_vote_never_begins_first_test() ->
+    ?assertEqual([{wait, {voters, []}}], check(facts(none, [{a, #{phase => waiting, may_vote => false}}]))).
+
+a_cold_start_needs_no_contacts_and_is_begun_by_the_oldest_voter_test() ->
+    Facts = fun(Nodes) -> (facts(settled([c, b, a]), Nodes))#{contacts := {contacts, [name(c)]}} end,
+    ?assertEqual([{wait, {fetching, [name(b)]}}], check(Facts([{a, waiting}, {b, waiting}]))),
+    ?assertEqual({fetch, {first, #{name(a) => 1}}}, lists:last(check(Facts([{b, waiting}, {a, waiting}])))).
+
+a_node_begins_after_its_admission_and_a_second_fetch_test() ->
+    Plan = {sponsored, #{name(a) => 1}},
+    Outside = facts(settled([a]), [{b, joining}, {a, working}]),
+    Admitted = facts(settled([a, b]), [{b, fetched}, {a, working}, {c, working}]),
+    Steps = [{check, Outside}, {{fetched, Plan}, Outside}, {check, Outside}, {check, Admitted}, {{fetched, Plan}, Admitted}],
+    ?assertMatch([[{wait, _}, {fetch, Plan}], [], [], [{fetch, Plan}], [{begin_work, sponsored}]], play(Steps)).
+
+a_node_that_loses_its_sponsor_waits_for_that_disk_test() ->
+    Plan = {sponsored, #{name(a) => 1}},
+    Alone = facts(settled([a]), [{b, joining}]),
+    Steps = [{check, facts(settled([a]), [{b, joining}, {a, working}])}, {{fetched, Plan}, Alone}],
+    ?assertEqual([{wait, {voters, [name(a)]}}], lists:last(play(Steps))).
+
+facts(Value, Nodes) ->
+    #{value => Value, view => view(Nodes), contacts => enough, is_dialling => false}.
+
+check(Facts) ->
+    hd(play([{check, Facts}])).
+
+play(Steps) ->
+    Step = fun({Event, Facts}, Start) -> barrel_p2p_voter_start:handle_event(0, Event, Facts, Start) end,
+    {Effects, _Start} = lists:mapfoldl(Step, barrel_p2p_voter_start:new(), Steps),
+    Effects.
