@@ -17,6 +17,7 @@
 -export([suite/0, all/0]).
 %% Cases
 -export([no_order_loses_a_state/1, no_order_loses_a_merging_state/1]).
+-export([sides_that_continue_one_version_keep_all_updates/1]).
 %% The entity
 -export([init/2, handle_call/3, merge/3]).
 
@@ -43,7 +44,7 @@ suite() ->
     [{timetrap, {hours, 1}}].
 
 all() ->
-    [no_order_loses_a_state, no_order_loses_a_merging_state].
+    [no_order_loses_a_state, no_order_loses_a_merging_state, sides_that_continue_one_version_keep_all_updates].
 
 no_order_loses_a_state(Config) ->
     run_seeds(test_entity, Config).
@@ -51,11 +52,19 @@ no_order_loses_a_state(Config) ->
 no_order_loses_a_merging_state(Config) ->
     run_seeds(?MODULE, Config).
 
-run_seeds(Module, Config) ->
+sides_that_continue_one_version_keep_all_updates(Config) ->
+    Node = start_node(Config),
+    ?assertEqual(ok, cluster:call(Node, erlang, apply, [fun continue_on_all_sides/0, []], infinity)).
+
+start_node(Config) ->
     Node = cluster:start(?config(cluster, Config), a, #{start_app => false}),
     ok = cluster:call(Node, map_network, install, []),
     {ok, _} = cluster:call(Node, application, ensure_all_started, [barrel_p2p]),
     ok = cluster:call(Node, test_entity, hook, [init, fun init_cart/2]),
+    Node.
+
+run_seeds(Module, Config) ->
+    Node = start_node(Config),
     Run = fun(Seed) ->
         ct:log("seed ~b", [Seed]),
         Result = cluster:call(Node, erlang, apply, [fun run/2, [Module, Seed]], infinity),
@@ -89,16 +98,28 @@ merge(_Key, {ItemsA, Loads}, {ItemsB, _}) -> {lists:umerge(ItemsA, ItemsB), Load
 
 run(Module, Seed) ->
     _ = rand:seed(exsss, Seed),
-    Maps = [list_to_atom(lists:concat([Letter, Seed])) || Letter <- [a, b, c]],
-    [{ok, _} = barrel_p2p_map:new(Map, #{persist => true}) || Map <- Maps],
-    {ok, _} = map_network:start_link(Maps),
-    Started = lists:foldl(fun start/2, #run{module = Module, maps = Maps}, Maps),
+    Started = start_replicas(Module, [list_to_atom(lists:concat([Letter, Seed])) || Letter <- [a, b, c]]),
     Created = lists:foldl(fun(Key, Run) -> create(Key, Run) end, Started, ?LASTING_KEYS),
     try lists:foldl(fun take_step/2, Created, lists:seq(1, ?STEPS)) of
         Ended -> check_end(heal(Ended))
     catch
         throw:Violation -> Violation
     end.
+
+%% The version is of a node whose clock was ahead. So its fence, and no tenure, is the floor of each writer.
+continue_on_all_sides() ->
+    #run{maps = Maps} = Started = start_replicas(test_entity, [a, b, c]),
+    Ahead = barrel_p2p_hlc:pack({hlc, os:system_time(millisecond) + timer:hours(1), 0}),
+    Fence = barrel_p2p_entity_map_rank:next_fence(Ahead, majority, {former, Maps}, 0),
+    ok = map_network:put_everywhere({1, Fence}, {[], 0}),
+    ok = map_network:set_sides([[Map] || Map <- Maps]),
+    #run{added = [_, _, _]} = Added = lists:foldl(fun(Map, Run) -> step(add, Map, 1, Run) end, Started, Maps),
+    check_end(heal(Added)).
+
+start_replicas(Module, Maps) ->
+    [{ok, _} = barrel_p2p_map:new(Map, #{persist => true}) || Map <- Maps],
+    {ok, _} = map_network:start_link(Maps),
+    lists:foldl(fun start/2, #run{module = Module, maps = Maps}, Maps).
 
 create(Key, #run{maps = [Map | _]} = Run) ->
     Added = step(add, Map, Key, Run),

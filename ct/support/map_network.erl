@@ -7,11 +7,13 @@
 %%% maps, so that it can deliver any part of the changes in any order. It follows `barrel_ormap': the last
 %%% writer wins, an exact removal has the stamp of its value, and a reset drops each value that the peer has
 %%% applied and does not hold. A process belongs to the replica of its group leader.
+%%%
+%%% The replicas have the names of their maps, and all draw the same random number for a fence.
 -module(map_network).
 -behaviour(gen_server).
 
 %% In the test
--export([install/0, start_link/1, stop/0, enter/1]).
+-export([install/0, start_link/1, stop/0, enter/1, put_everywhere/2]).
 -export([set_sides/1, cut_unnoticed/1, deliver/3, reset/3, collect/1, sync/1, protect/1, unprotected/0]).
 %% In the processes of a replica
 -export([dispatch/3]).
@@ -49,6 +51,8 @@
     {barrel_p2p_map, [{write, 3}, {write_with_copies, 3}]},
     {barrel_p2p_map_versions, [{send, 2}]},
     {barrel_p2p_map_copies, [{await_everywhere, 4}]},
+    {barrel_p2p_entity_map_survey, [{writers, 0}]},
+    {barrel_p2p_entity_map_rank, [{next_fence, 4}]},
     {barrel_p2p_map_goal, [{fetch_from_all, 1}]},
     {barrel_p2p_voters, [{standing, 0}, {unreachable, 0}, {count, 0}]}
 ]).
@@ -92,6 +96,9 @@ enter(Map) ->
     true = ets:insert(?MODULE, {self(), Map}),
     ok.
 
+%% @doc Writes an entry as a former node, whose write has reached all replicas.
+put_everywhere(MapKey, Value) -> call({put_everywhere, MapKey, Value}).
+
 set_sides(Sides) -> call({set_sides, Sides}).
 
 cut_unnoticed(Map) -> call({cut_unnoticed, Map}).
@@ -130,6 +137,8 @@ dispatch(Function, Arguments, Original) ->
         error -> apply(Original, Arguments)
     end.
 
+dispatch_in(_Map, next_fence, [Floor, Standing, Writers, _Random], Original) ->
+    Original(Floor, Standing, Writers, 0);
 dispatch_in(Map, Function, [Other | _] = Arguments, Original) when is_atom(Other), Other =/= Map ->
     true = lists:member(Function, [write, write_with_copies]),
     apply(Original, Arguments);
@@ -152,6 +161,9 @@ init(Maps) ->
     _ = ets:new(?MODULE, [named_table, public]),
     {ok, #state{replicas = maps:from_keys(Maps, #replica{}), sides = [Maps]}}.
 
+handle_call({put_everywhere, MapKey, Value}, _From, #state{sides = [[Map | _]]} = State) ->
+    Written = write(Map, {put, term_to_binary(MapKey), term_to_binary(Value)}, State),
+    {reply, ok, copy(Map, [MapKey], Written)};
 handle_call({set_sides, Sides}, _From, State) ->
     {reply, ok, State#state{sides = Sides, doomed = none}};
 handle_call({cut_unnoticed, Map}, _From, State) ->
@@ -170,6 +182,8 @@ handle_call(unprotected, _From, State) ->
     {reply, State#state.unprotected, State};
 handle_call({_Map, count, []}, _From, State) ->
     {reply, map_size(State#state.replicas), State};
+handle_call({Map, writers, []}, _From, State) ->
+    {reply, {Map, maps:keys(State#state.replicas) -- [Map]}, State};
 handle_call({Map, standing, []}, _From, State) ->
     case peers(Map, State) of
         [] -> {reply, minority, State};

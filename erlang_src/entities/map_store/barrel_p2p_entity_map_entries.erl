@@ -69,16 +69,20 @@ write(Spec, Key, Change, #{live := Live, outdated := Outdated} = Versions, Tenur
     {Own, Since} = barrel_p2p_entity_map_standing:current(Spec),
     Standing = limit_standing(Own, Change, Unread, Spec),
     %% a stored fence can be above that of the tenure: after a netsplit, or with a clock that was ahead
-    Floor = lists:max([Tenure, Since | [Fence || #{fence := Fence} <- Read ++ Live ++ Outdated]]),
+    Stored = [Fence || #{fence := Fence} <- Read ++ Live ++ Outdated],
+    Floor = lists:max([Tenure, Since, barrel_p2p_entity_map_index:find_removed_own(Spec, Key) | Stored]),
     Result =
         case is_next_state(Change, Outdated) andalso is_own_top(Read, Floor, Standing, Spec, Key) of
             true ->
                 overwrite(Spec, Key, hd(Read), Content, Outdated);
             false ->
-                Fence = barrel_p2p_entity_map_rank:next_fence(Floor, Standing, erlang:phash2({node(), make_ref()})),
-                add(Spec, Key, #{fence => Fence, content => Content, receipt => Receipt})
+                add(Spec, Key, #{fence => choose_fence(Floor, Standing), content => Content, receipt => Receipt})
         end,
     correct_standing(Result, Standing, Spec, Key, Change).
+
+choose_fence(Floor, Standing) ->
+    Random = erlang:phash2({node(), make_ref()}),
+    barrel_p2p_entity_map_rank:next_fence(Floor, Standing, barrel_p2p_entity_map_survey:writers(), Random).
 
 %% A write must not outrank an unread version only by its new fence, or by a standing that has risen since
 %% its state was loaded.

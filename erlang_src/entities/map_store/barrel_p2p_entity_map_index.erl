@@ -11,7 +11,7 @@
 
 %% API
 -export([start_link/1, prepare/1, await_sync/2, await_events/2, lookup/2, list_keys/1, take_changed/1]).
--export([set_own/3, is_own/3, list_incomplete/1, has_incomplete/1, give_up/3]).
+-export([set_own/3, is_own/3, find_removed_own/2, list_incomplete/1, has_incomplete/1, give_up/3]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -31,6 +31,8 @@
     index :: ets:table(),
     %% a set of `{Key, Fence}', with the fence of a state that the key has had
     incomplete :: ets:table(),
+    %% a set of `{Key, Fence}', for keys that still exist; see find_removed_own/2
+    removed_own :: ets:table(),
     %% see barrel_p2p_entity_map_expiry
     expiring :: ets:table(),
     %% the keys that may have got work for the sweeper since it has taken them
@@ -103,6 +105,16 @@ set_own(Spec, Key, Fence) ->
 is_own(Spec, Key, Fence) ->
     ets:lookup(barrel_p2p_entity_spec:fetch(own_fences, Spec), Key) =:= [{Key, Fence}].
 
+%% @doc Returns the fence of the last own version that another node has replaced and removed, or 0. The
+%% removal may have arrived without the successor. A new version under that fence would then count as an
+%% update of the removed one.
+-spec find_removed_own(spec(), key()) -> barrel_p2p_fences:fence().
+find_removed_own(Spec, Key) ->
+    case ets:lookup(barrel_p2p_entity_spec:fetch(removed_own, Spec), Key) of
+        [{_, Fence}] -> Fence;
+        [] -> 0
+    end.
+
 %% @doc Returns the incomplete keys, each with the fence of a state that it has had.
 -spec list_incomplete(spec()) -> [{key(), fence()}].
 list_incomplete(Spec) ->
@@ -134,9 +146,11 @@ init(#{store := {map, Map}} = Spec) ->
         options = #{persist => is_alive()},
         index = ets:new(?MODULE, [bag]),
         incomplete = ets:new(?MODULE, []),
+        removed_own = ets:new(?MODULE, []),
         expiring = barrel_p2p_entity_map_expiry:new_table()
     },
     ok = barrel_p2p_entity_spec:publish(incomplete, State#state.incomplete, Spec),
+    ok = barrel_p2p_entity_spec:publish(removed_own, State#state.removed_own, Spec),
     ok = barrel_p2p_entity_spec:publish(expiring, State#state.expiring, Spec),
     ok = barrel_p2p_entity_spec:publish(own_fences, ets:new(?MODULE, [public]), Spec),
     case open(State) of
@@ -165,8 +179,11 @@ handle_call(list_incomplete, _From, #state{incomplete = Incomplete} = State) ->
     {reply, ets:tab2list(Incomplete), State};
 handle_call({give_up, Key, Fence}, _From, #state{incomplete = Incomplete} = State) ->
     case ets:lookup(Incomplete, Key) of
-        [{_, Fence}] -> {reply, forget_key(Key, State), State};
-        _Changed -> {reply, ok, State}
+        [{_, Fence}] ->
+            ok = forget_key(Key, State),
+            {reply, maybe_forget_removed_own(Key, State), State};
+        _Changed ->
+            {reply, ok, State}
     end.
 
 -spec handle_cast({prepare, pid()}, #state{}) -> {noreply, #state{}}.
@@ -255,17 +272,35 @@ announce(Key, #{name := Name, partitions := Size}) ->
 
 remove_entry({Key, _Fence, receipt}, State) ->
     note_change(Key, State);
-remove_entry({Key, Fence, Kind} = Row, #state{spec = Spec, index = Index} = State) ->
+remove_entry({Key, Fence, Kind} = Row, #state{index = Index} = State) ->
     Others = lists:delete(Row, ets:lookup(Index, Key)),
     case Kind of
         state when Fence > 0 -> ok = check_loss(Key, Fence, Others, State);
         _ -> ok
     end,
     true = ets:delete_object(Index, Row),
-    true = ets:delete_object(barrel_p2p_entity_spec:fetch(own_fences, Spec), {Key, Fence}),
+    ok = release_own(Key, Fence, State),
+    ok = maybe_forget_removed_own(Key, State),
     note_change(Key, State);
 remove_entry(none, State) ->
     State.
+
+release_own(Key, Fence, #state{spec = Spec, removed_own = RemovedOwn}) ->
+    case Fence > 0 andalso is_own(Spec, Key, Fence) of
+        true -> true = ets:insert(RemovedOwn, {Key, Fence});
+        false -> true
+    end,
+    true = ets:delete_object(barrel_p2p_entity_spec:fetch(own_fences, Spec), {Key, Fence}),
+    ok.
+
+maybe_forget_removed_own(Key, #state{index = Index, incomplete = Incomplete, removed_own = RemovedOwn}) ->
+    case ets:member(Index, Key) orelse ets:member(Incomplete, Key) of
+        true ->
+            ok;
+        false ->
+            true = ets:delete(RemovedOwn, Key),
+            ok
+    end.
 
 %%%===================================================================
 %%% Incomplete keys

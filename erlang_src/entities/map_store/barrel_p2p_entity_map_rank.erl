@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Decides which of the conflicting versions of a key continues. Pure.
+%%% @doc Chooses the fence of a new version, and decides which of the conflicting versions of a key
+%%% continues. Pure.
 %%%
 %%% The fence of a version records whether its writer has reached a majority of the voters, exactly half
 %%% or a minority, or has never met another node. Releases before 0.5.0 record nothing, and count as a majority.
@@ -13,29 +14,49 @@
 %%% <li>Otherwise the higher fence wins, which is that of the successor. That includes a half beside a
 %%% majority, or the last write of one of two nodes would replace all later ones of the survivor.</li>
 %%% </ol>
+%%%
+%%% <b>Two nodes that know each other never choose the same fence.</b> Their versions would be one entry
+%%% of the map, and the later write would replace the other without a conflict. So each fence belongs to
+%%% one node, by rendezvous hashing. That holds whichever other nodes each of the two knows.
 -module(barrel_p2p_entity_map_rank).
 
 %% API
--export([next_fence/3, standing/1, is_quorum/1, choose/2]).
+-export([next_fence/4, standing/1, is_quorum/1, choose/2]).
 
--export_type([fence/0, standing/0]).
+-export_type([fence/0, standing/0, writers/0]).
 
 %% The fence in an entry. That of a state which only `init' has made is not positive.
 -type fence() :: integer().
 -type standing() :: barrel_p2p_voters:standing() | alone.
+%% The node that writes, and all others that may.
+-type writers() :: {Own :: node(), Others :: [node()]}.
 
 %% The low 16 bits of a fence are the counter of a clock, whose microseconds end below this.
 -define(FIRST_MARK, 64000).
-%% Two writers that choose the same millisecond must still get different fences.
+%% The fences that a millisecond has for each standing.
 -define(SALTS, 512).
 %% These are the first salts of a minority, so 0.5.0 takes such a writer for one.
 -define(ALONE_SALTS, 2).
 
-%% @doc Returns a fence above `Floor'.
--spec next_fence(Floor :: barrel_p2p_fences:fence(), standing(), Random :: non_neg_integer()) -> fence().
-next_fence(Floor, Standing, Random) ->
+%% @doc Returns a fence of the own node, in the first millisecond after `Floor' that has one. `Random'
+%% chooses among several, which is all that separates nodes that do not know each other.
+-spec next_fence(barrel_p2p_fences:fence(), standing(), writers(), Random :: non_neg_integer()) -> fence().
+next_fence(Floor, Standing, {Own, Others}, Random) ->
     {First, Count} = find_salts(Standing),
-    (Floor bor 16#FFFF) + 1 + ?FIRST_MARK + First + Random rem Count.
+    Lowest = (Floor bor 16#FFFF) + 1 + ?FIRST_MARK + First,
+    Fences = [Lowest + (Random + Offset) rem Count || Offset <- lists:seq(0, Count - 1)],
+    case lists:search(fun(Fence) -> is_owner(Own, Fence, Others) end, Fences) of
+        {value, Fence} -> Fence;
+        false -> next_fence(Lowest, Standing, {Own, Others}, Random)
+    end.
+
+is_owner(Node, Fence, Others) ->
+    Weight = weigh(Node, Fence),
+    lists:all(fun(Other) -> weigh(Other, Fence) =< Weight end, Others).
+
+%% Similar atoms can have one hash, and one of them would then own no fence at all.
+weigh(Node, Fence) ->
+    {erlang:phash2({Fence, atom_to_binary(Node)}), Node}.
 
 find_salts(alone) -> {0, ?ALONE_SALTS};
 find_salts(minority) -> {?ALONE_SALTS, ?SALTS - ?ALONE_SALTS};

@@ -5,7 +5,7 @@
 -module(barrel_p2p_entity_map_survey).
 
 %% API
--export([ask/2, replicas/1, attempt/2]).
+-export([ask/2, replicas/1, writers/0, attempt/2]).
 %% Internal: also called by other nodes
 -export([describe/1]).
 
@@ -22,6 +22,12 @@
 -spec replicas(barrel_p2p_map:name()) -> [node()].
 replicas(Map) ->
     barrel_p2p_map_goal:replicas(barrel_p2p_map_sup:id(Map)).
+
+%% @doc Returns this node and all other members that it knows. An unreachable one may write too.
+-spec writers() -> barrel_p2p_entity_map_rank:writers().
+writers() ->
+    Listed = [Node || {Node, _Member} <- barrel_p2p_directory:rows()],
+    {node(), lists:usort(Listed ++ barrel_p2p_voters:unreachable())}.
 
 %% @doc Returns the answer of each node.
 -spec ask([node()], barrel_p2p_map:name()) -> [{node(), answer() | unknown}].

@@ -46,12 +46,32 @@ the_standing_of_the_writers_decides_test() ->
     end,
     lists:foreach(Check, Rows).
 
+%% The names `a0q' and `a1a' are atoms with one hash.
+nodes_that_know_each_other_choose_different_fences_test_() ->
+    Floor = fence({majority, 1}),
+    Crowd = [list_to_atom("n" ++ integer_to_list(N)) || N <- lists:seq(1, 600)],
+    Choose = fun(Standing, Writers) ->
+        Randoms = lists:seq(0, 511, 1 + length(element(2, Writers)) div 10),
+        lists:usort([barrel_p2p_entity_map_rank:next_fence(Floor, Standing, Writers, Random) || Random <- Randoms])
+    end,
+    Check = fun(Standing, KnownToA, KnownToB) ->
+        OfA = Choose(Standing, {a0q, [a1a | KnownToA]}),
+        OfB = Choose(Standing, {a1a, [a0q | KnownToB]}),
+        ?assertEqual(OfA, OfA -- OfB),
+        ?assert(lists:min(OfA ++ OfB) > Floor),
+        ?assertEqual([Standing], lists:usort(lists:map(fun barrel_p2p_entity_map_rank:standing/1, OfA ++ OfB)))
+    end,
+    Views = [{[], []}, {[c], [c]}, {[c, d], [e]}, {Crowd, []}, {Crowd, Crowd}],
+    [?_test(Check(Standing, A, B)) || Standing <- [alone, minority, half, majority], {A, B} <- Views].
+
 conflicts_test_() ->
     Cases = [
         fun a_save_succeeds_beside_a_write_that_it_has_not_read/0,
         fun such_a_save_does_not_outrank_a_better_version/0,
         fun a_late_write_is_kept_as_a_loss_without_a_request/0,
         fun the_winner_gets_the_highest_fence/0,
+        fun the_fence_of_a_removed_version_is_not_used_again/0,
+        fun a_save_takes_no_fence_of_an_unreachable_member/0,
         fun merge_gets_all_sides/0,
         fun a_merge_that_fails_keeps_the_other_state/0,
         fun what_was_read_or_only_initialized_is_no_conflict/0,
@@ -115,6 +135,39 @@ the_winner_gets_the_highest_fence() ->
     [{Fence, kept}] = list_states(a),
     ?assert(Fence > fence({minority, 1 bsl 41})),
     ?assertEqual([{<<"a">>, <<"cut_off">>}], losses()).
+
+%% The removal of the own version arrives before its successor, and before the removal of the older one.
+the_fence_of_a_removed_version_is_not_used_again() ->
+    write(a, {majority, 1 bsl 41}, 1),
+    start(test_entity),
+    suspend_sweeper(),
+    ?assertEqual(2, call(a, add)),
+    [_, {Removed, 2}] = list_states(a),
+    ok = barrel_p2p_map:remove(states, {a, Removed}),
+    _ = barrel_p2p_entity_partition:request(name, a, load, barrel_p2p_time:deadline(30000)),
+    ?assertEqual(2, call(a, add)),
+    [_, {Next, 2}] = list_states(a),
+    ?assert(barrel_p2p_fences:to_ms(Next) > barrel_p2p_fences:to_ms(Removed)).
+
+a_save_takes_no_fence_of_an_unreachable_member() ->
+    Keys = lists:seq(1, 30),
+    [write(Key, {majority, 1 bsl 41}, 1) || Key <- Keys],
+    start(test_entity),
+    suspend_sweeper(),
+    Member = #{key => <<0:256>>, addresses => [], incarnation => 1, hidden => false, status => unreachable},
+    ok = barrel_p2p_directory:put(other@host, Member),
+    try
+        [2 = call(Key, add) || Key <- Keys]
+    after
+        ok = barrel_p2p_directory:delete(other@host, gone)
+    end,
+    Fences = [Fence || Key <- Keys, {Fence, 2} <- list_states(Key)],
+    OfOther = [
+        barrel_p2p_entity_map_rank:next_fence(fence({majority, 1 bsl 41}), Standing, {other@host, [node()]}, Random)
+     || Standing <- lists:usort(lists:map(fun barrel_p2p_entity_map_rank:standing/1, Fences)),
+        Random <- lists:seq(0, 511)
+    ],
+    ?assertEqual(length(Keys), length([Fence || Fence <- Fences, not lists:member(Fence, OfOther)])).
 
 merge_gets_all_sides() ->
     [write(a, {minority, Ms}, [Ms]) || Ms <- [1, 2, 3]],
@@ -300,7 +353,7 @@ helper(Module) ->
 fence({Fate, Ms}) when Fate =:= open; Fate =:= kept; Fate =:= yielded ->
     ((1 bsl 32 - 1700000000) bsl 24) + Ms div 50;
 fence({Standing, Ms}) ->
-    barrel_p2p_entity_map_rank:next_fence((1700000000000 + Ms) bsl 16, Standing, 0).
+    barrel_p2p_entity_map_rank:next_fence((1700000000000 + Ms) bsl 16, Standing, {node(), []}, 0).
 
 losses() ->
     {ok, Rows} = barrel_p2p_admin_commands:run("losses", [], 1),

@@ -66,7 +66,8 @@ add(Given, Standing, Line) ->
     #{live := Live} = Versions = classify(Line),
     {Content, Receipt, []} = plan_write(Given, update, lists:reverse(Live), Versions),
     Floor = lists:max([1 bsl 57 | [Fence || #{fence := Fence} <- Line]]),
-    Version = #{fence => barrel_p2p_entity_map_rank:next_fence(Floor, Standing, 0), content => Content, receipt => Receipt},
+    Fence = barrel_p2p_entity_map_rank:next_fence(Floor, Standing, {node(), []}, 0),
+    Version = #{fence => Fence, content => Content, receipt => Receipt},
     case Line of
         [] -> [Version#{receipt := none}];
         _ -> [Version | Line]
