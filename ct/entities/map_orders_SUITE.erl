@@ -263,9 +263,12 @@ heal(#run{maps = [Owner | Others] = Maps} = Run) ->
     Stopped.
 
 check_end(#run{maps = [Owner | _] = Maps} = Run) ->
-    Result = cluster:poll(fun() -> is_tidy(Owner) end, ?WAIT_MS, 1),
-    Violations = [{untidy, barrel_p2p_map:to_list(Owner)} || Result =/= true] ++
-        lists:flatmap(fun(Key) -> check_key(Owner, Key, Run) end, ?KEYS),
+    Untidy =
+        case cluster:poll(fun() -> is_tidy(Owner) end, ?WAIT_MS, 1) of
+            true -> [];
+            {late, _} -> [{untidy, barrel_p2p_map:to_list(Owner)}]
+        end,
+    Violations = Untidy ++ lists:flatmap(fun(Key) -> check_key(Owner, Key, Run) end, ?KEYS),
     _ = stop(Owner, Run),
     ok = map_network:stop(),
     lists:foreach(fun barrel_p2p_map:delete_map/1, Maps),

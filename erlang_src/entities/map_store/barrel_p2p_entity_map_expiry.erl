@@ -6,7 +6,7 @@
 -module(barrel_p2p_entity_map_expiry).
 
 %% In the process of the index, which owns the table
--export([new_table/0, note_put/3, note_removal/2]).
+-export([new_table/0, note_put/3, note_removal/2, has_receipt/3]).
 %% API
 -export([list/3, count/1, oldest_ms/0, has_deletions_since/2, remove_expired/1]).
 
@@ -46,6 +46,11 @@ find_time(_MapKey, _Value) -> none.
 note_removal(MapKey, Table) ->
     true = ets:delete(Table, MapKey),
     ok.
+
+%% @doc Whether the table has the receipt of a version.
+-spec has_receipt(barrel_p2p_entity:key(), barrel_p2p_entity_map_rank:fence(), ets:table()) -> boolean().
+has_receipt(Key, Fence, Table) ->
+    ets:member(Table, {<<"read">>, Key, Fence}).
 
 %% @doc Returns the keys of the map that have this tag, and were written since that time.
 -spec list(Tag :: binary(), SinceMs :: integer(), spec()) -> [barrel_p2p_map:key()].

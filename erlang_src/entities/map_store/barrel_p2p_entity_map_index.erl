@@ -236,9 +236,10 @@ add_entry(MapKey, Value, #state{index = Index, expiring = Expiring} = State) ->
             State
     end.
 
-%% Most writes are of a key that has one version of a quorum.
-maybe_note_change([{_, Fence, _Kind}], Key, State) when Fence > 0 ->
-    case barrel_p2p_entity_map_rank:is_quorum(barrel_p2p_entity_map_rank:standing(Fence)) of
+%% Most writes are of a key that has one version of a quorum, and no receipt.
+maybe_note_change([{_, Fence, _Kind}], Key, #state{expiring = Expiring} = State) when Fence > 0 ->
+    IsOfQuorum = barrel_p2p_entity_map_rank:is_quorum(barrel_p2p_entity_map_rank:standing(Fence)),
+    case IsOfQuorum andalso not barrel_p2p_entity_map_expiry:has_receipt(Key, Fence, Expiring) of
         true -> State;
         false -> note_change(Key, State)
     end;

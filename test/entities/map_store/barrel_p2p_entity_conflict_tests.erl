@@ -83,6 +83,7 @@ conflicts_test_() ->
         fun a_converted_state_is_saved_and_displaces_no_update/0,
         fun a_node_that_was_always_alone_loses/0,
         fun a_state_that_is_gone_without_a_deletion_is_a_loss/0,
+        fun a_receipt_goes_also_if_a_sweep_has_found_it_before_its_version/0,
         fun deleted_keys_are_not_stored_keys/0,
         fun the_function_has_whole_states_and_the_command_shortens_them/0,
         fun a_loss_is_listed_although_the_index_lags/0,
@@ -279,6 +280,17 @@ a_state_that_is_gone_without_a_deletion_is_a_loss() ->
     ok = barrel_p2p_map:put(states, {<<"deleted">>, deleted, fence({majority, 2})}, os:system_time(millisecond)),
     ?assertEqual([0, 0], [call(Key, get) || Key <- [deleted, gone]]),
     ?assertMatch({ok, [#{key := gone, lost := unknown}]}, barrel_p2p_entity:losses(name)).
+
+a_receipt_goes_also_if_a_sweep_has_found_it_before_its_version() ->
+    start(test_entity),
+    undefined = barrel_p2p_entity:whereis(name, any),
+    [write_receipt(Key, {majority, 2}, [{fence({majority, 1}), 0}]) || Key <- [state, marker]],
+    Sweeper = helper(barrel_p2p_entity_map_sweeper),
+    Sweeper ! sweep,
+    _ = sys:get_state(Sweeper),
+    write(state, {majority, 2}, 2),
+    ok = barrel_p2p_map:put(states, {<<"deleted">>, marker, fence({majority, 2})}, os:system_time(millisecond)),
+    await(fun() -> [Key || {<<"read">>, Key, _} <- barrel_p2p_map:keys(states)] =:= [] end).
 
 deleted_keys_are_not_stored_keys() ->
     start(test_entity),
