@@ -5,6 +5,7 @@
 %%%
 %%% <pre>
 %%% barrel_p2p_coordination_sup (rest_for_one)
+%%%   barrel_p2p_voter_roster     knows which nodes take part, work and drain
 %%%   barrel_p2p_voter_server     agrees on the voters, and keeps them on disk
 %%%   barrel_p2p_fences           keeps the highest fence on disk
 %%%   barrel_p2p_grantor          grants leases to the candidates of all nodes
@@ -31,6 +32,7 @@ start_link() ->
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init([]) ->
     Children = [
+        worker(barrel_p2p_voter_roster),
         worker(barrel_p2p_voter_server),
         worker(barrel_p2p_fences),
         worker(barrel_p2p_grantor),

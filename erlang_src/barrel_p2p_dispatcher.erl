@@ -166,10 +166,11 @@ perform(report_unrenewed, State) ->
     ok = barrel_p2p_voter_unrenewed:broadcast(),
     State.
 
-%% Returns when leadership has handled the internal entries that have arrived so far.
+%% Returns when the roster and leadership have handled the internal entries that have arrived so far.
 await_entries() ->
     _ = barrel_p2p_entries:stats(),
     try
+        ok = barrel_p2p_voter_roster:sync(),
         barrel_p2p_leader_candidates:sync()
     catch
         %% coordination has stopped, or restarts with a snapshot of the entries

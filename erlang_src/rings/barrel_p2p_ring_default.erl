@@ -3,7 +3,7 @@
 %%%
 %%% @doc Acquires and releases the partitions of this node, and writes the table of {@link barrel_p2p_shard}.
 %%%
-%%% This is the default ring. Each node publishes its status and the partitions that it holds ({@link barrel_p2p_ring_default_entries}).
+%%% This is the default ring. Each node publishes its status and the partitions that it holds in {@link barrel_p2p_voter_roster}.
 %%% So placement opens no channel, and a node of a release without it owns nothing.
 %%%
 %%% A subscriber that is not `plain' calls {@link confirm/1} for each `released'. Until then the partition stays in the entry.
@@ -19,11 +19,10 @@
 -type kind() :: plain | confirming | {children, StopMs :: timeout()}.
 
 -record(state, {
-    entries :: barrel_p2p_ring_default_entries:entries(),
     %% the settings `ring_size' and `placement'
     size :: pos_integer(),
     is_placed :: boolean(),
-    %% the entry of this node, without `held'
+    %% the part of this ring in the entry of this node, without `held'
     own = #{} :: map(),
     %% the established size, and the nodes of the ring
     placed :: {pos_integer(), [node()] | undefined} | undefined,
@@ -78,17 +77,13 @@ init([]) ->
     ok = barrel_p2p_listeners:add(barrel_p2p_map_sup, ?MODULE),
     Size = barrel_p2p_shard:size(),
     State = #state{
-        entries = barrel_p2p_ring_default_entries:subscribe(),
         size = Size,
         is_placed = barrel_p2p_shard:read(is_placed, true),
         ring = barrel_p2p_ring_rendezvous:new(Size),
         acquisition = barrel_p2p_ring_acquisition:new(barrel_p2p_shard:read(held, [])),
         subscribers = barrel_p2p_subscribers:restore(?MODULE)
     },
-    %% the snapshot was sent before the reply
-    receive
-        {barrel_p2p_entries, Snapshot} -> {ok, apply_update(Snapshot, State)}
-    end.
+    {ok, rebalance(State)}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
 handle_call({subscribe, Pid, Kind}, _From, #state{subscribers = Subscribers, acquisition = Acquisition} = State) ->
@@ -113,8 +108,6 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({barrel_p2p_entries, Update}, State) ->
-    {noreply, apply_update(Update, State)};
 handle_info({timeout, Timer, rebalance}, #state{timer = Timer} = State) ->
     {noreply, rebalance(State)};
 handle_info(publish, State) ->
@@ -134,17 +127,12 @@ remove_subscriber(Pid, #state{subscribers = Subscribers, unconfirmed = Unconfirm
     Others = [Release || {Subscriber, _} = Release <- Unconfirmed, Subscriber =/= Pid],
     rebalance(State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers), unconfirmed = Others}).
 
-apply_update(Update, #state{entries = Entries} = State) ->
-    rebalance(State#state{entries = barrel_p2p_ring_default_entries:apply_update(Update, Entries)}).
-
 %%%===================================================================
 %%% The partitions of this node
 %%%===================================================================
 
-rebalance(#state{size = Size, entries = Entries, acquisition = Before} = State) ->
-    Remote = barrel_p2p_ring_default_entries:list(Entries),
-    %% first, so that a caller that finds an owner also finds its version
-    ok = barrel_p2p_voter_roster:update(Remote),
+rebalance(#state{size = Size, acquisition = Before} = State) ->
+    Remote = barrel_p2p_voter_roster:read_entries(),
     ok = barrel_p2p_ring_disk_health:update(Remote),
     {Own, {Established, Nodes}} = settle(own_entry(Remote, State), Remote),
     #state{ring = Ring} = Placed = set_nodes(Established, Nodes, State#state{own = Own}),
@@ -192,9 +180,8 @@ own_entry(Remote, #state{size = Size, is_placed = IsPlaced, subscribers = Subscr
             Other -> Other
         end,
     Stops = [min(Ms, ?MAX_STOP_MS) || {_, {children, Ms}} <- barrel_p2p_subscribers:to_list(Subscribers)],
-    Entry = #{ring_size => Size, status => Status, working => CanWork, children => Stops =/= [], stop_ms => lists:max([0 | Stops])},
-    Facts = maps:merge(barrel_p2p_voter_roster:own_facts(), barrel_p2p_ring_disk_health:own_facts()),
-    maps:merge(Entry, Facts).
+    Entry = #{ring_size => Size, status => Status, children => Stops =/= [], stop_ms => lists:max([0 | Stops])},
+    maps:merge(Entry, barrel_p2p_ring_disk_health:own_facts()).
 
 %% Adds the age to the own entry. A node whose size is not the established one owns nothing.
 settle(#{ring_size := Size, status := Status} = Own, Remote) ->
@@ -256,9 +243,10 @@ restart_timer(#state{timer = Timer, acquisition = Acquisition} = State) ->
 cancel_timer(undefined) -> ok;
 cancel_timer(Timer) -> erlang:cancel_timer(Timer, [{info, false}]).
 
-publish(#state{entries = Entries, own = Own, acquisition = Acquisition, unconfirmed = Unconfirmed} = State) ->
+publish(#state{own = Own, acquisition = Acquisition, unconfirmed = Unconfirmed} = State) ->
     Held = lists:usort(barrel_p2p_ring_acquisition:held(Acquisition) ++ [Partition || {_, Partition} <- Unconfirmed]),
-    State#state{entries = barrel_p2p_ring_default_entries:publish(Own#{held => Held}, Entries), is_due = false}.
+    ok = barrel_p2p_voter_roster:set_placement(Own#{held => Held}),
+    State#state{is_due = false}.
 
 %% One write covers the confirmations that are in the mailbox.
 publish_soon(#state{is_due = IsDue} = State) ->

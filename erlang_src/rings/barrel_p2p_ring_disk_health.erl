@@ -84,7 +84,7 @@ list_failing(Map) ->
 %%%===================================================================
 
 %% @private Follows the disk, given the entries of all other nodes.
--spec update([{node(), barrel_p2p_ring_default_entries:entry()}]) -> ok.
+-spec update([{node(), barrel_p2p_roster_entries:entry()}]) -> ok.
 update(Entries) ->
     Before = read(),
     Sound = [Node || {Node, #{working := true} = Entry} <- Entries, not is_map_key(?KEY, Entry)],

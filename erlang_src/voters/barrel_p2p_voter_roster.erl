@@ -5,16 +5,31 @@
 %%%
 %%% Reads are ETS lookups in the caller. The lists are empty if the application is not running.
 %%%
-%%% Nodes send these facts in their entry of the default ring, and a space of entries
-%%% has one subscriber. So {@link update/1} runs in the process of that ring.
+%%% This process publishes the entry of its node, and reads those of the others. The default ring is its
+%%% client: it adds its partitions to that entry, so a reader never sees them with an outdated status. The
+%%% listeners of this module get the cast `refresh' when the entries of the others have changed.
 -module(barrel_p2p_voter_roster).
+-behaviour(gen_server).
 
 %% API
 -export([participants/0, grantors/0, departing/0, draining/0, working/0, since/2]).
+%% The default ring
+-export([read_entries/0, set_placement/1]).
 %% Internal
--export([create_table/0, own_facts/0, update/1]).
+-export([create_table/0, start_link/0, sync/0]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
-%% {participants | grantors | departing | draining | working, [node()]}
+-type entry() :: barrel_p2p_roster_entries:entry().
+
+-record(state, {
+    entries :: barrel_p2p_roster_entries:entries(),
+    %% the part of the default ring, without which no entry is valid
+    placement :: entry() | undefined
+}).
+
+%% {participants | grantors | departing | draining | working, [node()]}, the `entries' of the others,
+%% and `{notified}' until the listeners have read those
 -define(TABLE, ?MODULE).
 
 %%%===================================================================
@@ -63,6 +78,21 @@ read(Key, Default) ->
     end.
 
 %%%===================================================================
+%%% The default ring
+%%%===================================================================
+
+%% @doc Returns the entries of the other nodes, sorted. Only after this call do the listeners get a further cast.
+-spec read_entries() -> [{node(), entry()}].
+read_entries() ->
+    true = ets:delete(?TABLE, notified),
+    read(entries, []).
+
+%% @doc Sets the keys that the default ring adds to the entry of this node. Asynchronous.
+-spec set_placement(entry()) -> ok.
+set_placement(Placement) ->
+    gen_server:cast(?MODULE, {placement, Placement}).
+
+%%%===================================================================
 %%% Internal
 %%%===================================================================
 
@@ -72,18 +102,67 @@ create_table() ->
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
     barrel_p2p_previous_roster:create_table().
 
-%% @private Returns the keys that the roster adds to the entry of this node.
--spec own_facts() -> #{draining := boolean(), binary() => term()}.
-own_facts() ->
-    Facts = barrel_p2p_previous_roster:own_facts(),
-    Facts#{draining => barrel_p2p_lifecycle:is_draining()}.
+%% @private
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @private Replaces the roster, given the entries of all other nodes.
--spec update([{node(), barrel_p2p_ring_default_entries:entry()}]) -> ok.
-update(Entries) ->
+%% @private Returns when the updates that were sent to this process are in the table.
+-spec sync() -> ok.
+sync() ->
+    gen_server:call(?MODULE, sync, infinity).
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+%% Exits are trapped so that a stop follows the last placement of a node that leaves.
+-spec init([]) -> {ok, #state{}}.
+init([]) ->
+    _ = process_flag(trap_exit, true),
+    ok = barrel_p2p_coordination:add_server(?MODULE),
+    State = #state{entries = barrel_p2p_roster_entries:subscribe()},
+    %% the snapshot was sent before the reply
+    receive
+        {barrel_p2p_entries, Snapshot} -> {ok, apply_update(Snapshot, State)}
+    end.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, ok | {error, unknown_call}, #state{}}.
+handle_call(sync, _From, State) ->
+    {reply, ok, State};
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast({placement, Placement}, State) ->
+    {noreply, publish(State#state{placement = Placement})};
+%% The name of this node or the previous rules may have changed too.
+handle_cast(refresh, #state{entries = Entries} = State) ->
+    ok = write_table(barrel_p2p_roster_entries:list(Entries)),
+    {noreply, publish(State)};
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info({barrel_p2p_entries, Update}, State) ->
+    {noreply, apply_update(Update, State)};
+handle_info(_Message, State) ->
+    {noreply, State}.
+
+apply_update(Update, #state{entries = Before} = State) ->
+    Entries = barrel_p2p_roster_entries:apply_update(Update, Before),
+    ok = write_table(barrel_p2p_roster_entries:list(Entries)),
+    case ets:insert_new(?TABLE, {notified}) of
+        true -> ok = barrel_p2p_listeners:cast(?MODULE, refresh);
+        false -> ok
+    end,
+    publish(State#state{entries = Entries}).
+
+write_table(Entries) ->
     Participants = [node() | [Node || {Node, _} <- Entries]],
     ok = barrel_p2p_previous_roster:update(Entries),
     true = ets:insert(?TABLE, [
+        {entries, Entries},
         {participants, Participants},
         {grantors, lists:filter(fun barrel_p2p_remembered:is_voter/1, Participants)},
         {departing, [Node || {Node, Entry} <- Entries, is_departing(Entry)]},
@@ -91,6 +170,13 @@ update(Entries) ->
         {draining, [Node || {Node, #{draining := true, working := true}} <- Entries]}
     ]),
     ok.
+
+publish(#state{placement = undefined} = State) ->
+    State;
+publish(#state{entries = Entries, placement = Placement} = State) ->
+    Own = Placement#{working => barrel_p2p_lifecycle:can_work(), draining => barrel_p2p_lifecycle:is_draining()},
+    Entry = maps:merge(Own, barrel_p2p_previous_roster:own_facts()),
+    State#state{entries = barrel_p2p_roster_entries:publish(Entry, Entries)}.
 
 is_departing(#{draining := true}) -> true;
 is_departing(#{status := Status}) -> Status =:= draining orelse Status =:= left.

@@ -429,7 +429,7 @@ remove_tenure() ->
 publish(Space, Id, Value, Server) ->
     report([test_groups:entry_up(Space, b@h, Id, term_to_binary(Value))]),
     %% the second update is sent when the first one is acknowledged
-    lists:foreach(fun sync/1, [Server, barrel_p2p_entries, Server]).
+    lists:foreach(fun sync/1, [barrel_p2p_voter_roster, Server, barrel_p2p_entries, barrel_p2p_voter_roster, Server]).
 
 sync(Server) ->
     _ = sys:get_state(Server).

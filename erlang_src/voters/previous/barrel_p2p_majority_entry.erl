@@ -52,7 +52,7 @@ to_list(#{phase := waiting, disk := Disk, kind := Kind} = Announcement) ->
     [<<"waiting">>, Disk, atom_to_binary(Kind) | [map_get(Key, Announcement) || Key <- Keys]].
 
 %% @doc Reads the entry of another node. One with an invalid announcement counts as `joining'.
--spec decode(barrel_p2p_ring_default_entries:entry()) -> announcement().
+-spec decode(barrel_p2p_roster_entries:entry()) -> announcement().
 decode(#{?KEY := List}) ->
     try
         from_list(List)

@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What the previous release exchanges in the entries of the default ring: the announcements for
+%%% @doc What the previous release exchanges in the entries of the roster: the announcements for
 %%% `{min_members, majority}', and the admission of voters.
 %%%
 %%% Reads are ETS lookups in the caller. The lists are empty unless this node follows those rules.
-%%% {@link update/1} runs in the process of that ring.
+%%% {@link update/1} runs in {@link barrel_p2p_voter_roster}.
 -module(barrel_p2p_previous_roster).
 
 %% API
@@ -97,23 +97,23 @@ activate() ->
         {probation, barrel_p2p_voter_probation:new()},
         {refused, []}
     ]),
-    replace(is_active, true, barrel_p2p_listeners:names(barrel_p2p_voter_roster), refresh).
+    replace(is_active, true, [barrel_p2p_voter_roster], refresh).
 
 %% @private Ends them.
 -spec deactivate() -> ok.
 deactivate() ->
-    replace(is_active, false, barrel_p2p_listeners:names(barrel_p2p_voter_roster), refresh).
+    replace(is_active, false, [barrel_p2p_voter_roster], refresh).
 
-%% @private Sets the announcement of this node. The listeners of the roster get the cast `refresh'.
+%% @private Sets the announcement of this node.
 -spec announce(barrel_p2p_majority_entry:announcement()) -> ok.
 announce(Announcement) ->
-    replace(announcement, Announcement, barrel_p2p_listeners:names(barrel_p2p_voter_roster), refresh).
+    replace(announcement, Announcement, [barrel_p2p_voter_roster], refresh).
 
 %% @private Applies the voters that the disk has from the last run.
 -spec restore(Voters :: [node()], Unadmitted :: [node()], [barrel_p2p_voter_admission:name_hash()]) -> ok.
 restore(Voters, Unadmitted, Dropped) ->
     Restored = barrel_p2p_voter_admission:restore(node(), Voters, Unadmitted, Dropped),
-    replace(admission, Restored, barrel_p2p_listeners:names(barrel_p2p_voter_roster), refresh).
+    replace(admission, Restored, [barrel_p2p_voter_roster], refresh).
 
 %% @private Returns the keys to add to the entry of this node.
 -spec own_facts() -> #{binary() => term()}.
@@ -129,7 +129,7 @@ own_facts() ->
 
 %% @private Applies the entries of all other nodes. The listeners of this module get the cast `refresh'
 %% when the {@link previous_nodes/0} change.
--spec update([{node(), barrel_p2p_ring_default_entries:entry()}]) -> ok.
+-spec update([{node(), barrel_p2p_roster_entries:entry()}]) -> ok.
 update(Entries) ->
     Previous = [Node || {Node, Entry} <- Entries, not is_map_key(?MARK, Entry)],
     ok = replace(previous_nodes, Previous, barrel_p2p_listeners:names(?MODULE), refresh),

@@ -99,7 +99,7 @@ handle_cast(_Message, State) ->
 handle_info(changed, #state{write = idle} = State) ->
     _ = erlang:send_after(?WRITE_MS, self(), resume),
     %% the admission depends on the voters, also on those without an entry
-    ok = barrel_p2p_listeners:cast(barrel_p2p_voter_roster, refresh),
+    ok = gen_server:cast(barrel_p2p_voter_roster, refresh),
     Read = read_file(State#state{write = pausing}),
     Written = write_file(update_keys(Read)),
     {noreply, schedule_check(Written)};

@@ -251,7 +251,7 @@ encode_names(Nodes) ->
     barrel_p2p_term:encode(lists:sublist(Nodes, ?MAX_NAMES)).
 
 %% @doc Reads the entry of another node. One with an invalid entry counts as new.
--spec decode(barrel_p2p_ring_default_entries:entry()) -> announcement().
+-spec decode(barrel_p2p_roster_entries:entry()) -> announcement().
 decode(#{?KEY := [Phase, Absent, Recognized, Dropped | _]}) ->
     #{
         phase => decode_phase(Phase),

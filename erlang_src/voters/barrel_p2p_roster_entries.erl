@@ -1,18 +1,18 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The internal entries of the default ring. Runs in {@link barrel_p2p_ring_default}.
+%%% @doc The internal entries of the roster. Runs in {@link barrel_p2p_voter_roster}.
 %%%
-%%% Entry 0 has the status of a node and all partitions that it holds. A large ring has them in one entry for each
-%%% block of partitions instead, so that a handover sends only its block.
--module(barrel_p2p_ring_default_entries).
+%%% Entry 0 has the status of a node and all partitions of the default ring that it holds. A large ring has
+%%% them in one entry for each block of partitions instead, so that a handover sends only its block.
+-module(barrel_p2p_roster_entries).
 
 %% API
 -export([subscribe/0, apply_update/2, list/1, publish/2]).
 
 -export_type([entries/0, entry/0]).
 
--type partition() :: barrel_p2p_ring_rendezvous:partition().
+-type partition() :: non_neg_integer().
 -type entry() :: #{
     ring_size := pos_integer(),
     status := barrel_p2p_coordination:status() | term(),
@@ -24,7 +24,7 @@
     stop_ms => non_neg_integer(),
     %% also if the status is `joining', so that no other node counts on its maps
     draining => term(),
-    %% see barrel_p2p_voter_roster
+    %% see barrel_p2p_previous_roster
     binary() => term()
 }.
 
