@@ -165,9 +165,10 @@ advance(Event, {Round, Dials}, {Value, View}, #state{start = {loaded, Before}} =
         is_dialling => Dials =:= dialling
     },
     {Effects, Start} = barrel_p2p_voter_start:handle_event(barrel_p2p_time:now_ms(), Event, Facts, Before),
-    ok = barrel_p2p_voter_server:set_start_phase(barrel_p2p_voter_start:phase(Start)),
     Perform = fun(Effect, Acc) -> perform(Effect, Round, Acc) end,
-    lists:foldl(Perform, State#state{start = {loaded, Start}}, Effects).
+    Performed = lists:foldl(Perform, State#state{start = {loaded, Start}}, Effects),
+    ok = barrel_p2p_voter_server:set_start_phase(barrel_p2p_voter_start:phase(Start)),
+    Performed.
 
 perform({wait, Wait}, Round, State) ->
     ok = barrel_p2p_lifecycle:report({majority, Round, Wait}),

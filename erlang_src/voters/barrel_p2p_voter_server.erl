@@ -321,10 +321,15 @@ apply_event(Event, #state{machine = Before, view = View} = State) ->
     Value = barrel_p2p_voter_machine:value(Machine),
     ok = follow_value(barrel_p2p_voter_machine:value(Before), Value, Announced),
     ok = update_absent(Value, Complete),
-    case Value =/= none andalso Announced#state.has_left andalso barrel_p2p_voter_policy:is_removing(Value, Complete) of
-        true -> Announced;
-        false -> release_callers(Announced)
-    end.
+    release_if_removed(Value, Complete, Announced).
+
+release_if_removed(#{} = Value, View, #state{has_left = true} = State) ->
+    case barrel_p2p_voter_policy:is_removing(Value, View) of
+        true -> State;
+        false -> release_callers(State)
+    end;
+release_if_removed(_Value, _View, State) ->
+    release_callers(State).
 
 release_callers(#state{retiring = []} = State) ->
     State;
@@ -345,14 +350,15 @@ save(#state{dir = Dir, machine = Machine, written = Written} = State) ->
         Stored -> note_write(barrel_p2p_voter_disk:write(Dir, Stored), Stored, State)
     end.
 
+%% Each further event repeats a write that has failed.
 note_write(ok, Stored, State) ->
     State#state{written = Stored, has_logged_failure = false};
 %% the gossip node creates the directory, and reports if it cannot
 note_write({error, Reason}, _Stored, State) when Reason =:= enoent; State#state.has_logged_failure ->
-    set_timer(tick, ?TICK_MS, State);
+    State;
 note_write({error, Reason}, _Stored, State) ->
     ok = barrel_p2p_voter_disk:report_failure(Reason),
-    set_timer(tick, ?TICK_MS, State#state{has_logged_failure = true}).
+    State#state{has_logged_failure = true}.
 
 %% Returns what this node would know after a restart. An id that is on no disk ends with its run, and so
 %% cannot forget anything.

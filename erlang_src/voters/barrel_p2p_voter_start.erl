@@ -103,8 +103,8 @@ follow_plan(fetched, _Event, Plan, Facts, #start{rule = Rule} = Start) ->
         true -> {[], Start};
         false -> {[{fetch, Plan}], Start#start{step = {confirmed, Plan}}}
     end;
-follow_plan(_Step, {fetched, Plan}, {How, _Sources} = Plan, _Facts, Start) ->
-    {[{begin_work, How}], Start};
+follow_plan(_Step, {fetched, Plan}, {How, _Sources} = Plan, _Facts, _Start) ->
+    {[{begin_work, How}], new()};
 follow_plan(_Step, _Event, _Plan, _Facts, Start) ->
     {[], Start}.
 

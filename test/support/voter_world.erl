@@ -36,6 +36,8 @@
 
 -record(world, {
     hosts,
+    %% hosts of one side that do not reach each other, so that their views differ
+    pairs = [],
     now = 0,
     number = 0,
     queue = gb_trees:empty(),
@@ -92,7 +94,9 @@ act({cut, Ids}, #world{hosts = Hosts} = World) ->
     Split = maps:map(fun(Id, Host) -> Host#host{side = lists:member(Id, Ids)} end, Hosts),
     lists:foldl(fun spread/2, World#world{hosts = Split}, hosts(World));
 act(heal, World) ->
-    act({cut, []}, World);
+    act({cut, []}, World#world{pairs = []});
+act({pair, First, Second}, #world{pairs = Pairs} = World) ->
+    spread(First, spread(Second, World#world{pairs = [{First, Second}, {Second, First} | Pairs]}));
 act({Action, Id}, World) ->
     act(Action, Id, host(Id, World), World).
 
@@ -185,7 +189,7 @@ handle(use_quorum, World) ->
     Id = pick(hosts(World)),
     schedule(rand:uniform(200), use_quorum, request(pick([lease, write, read]), Id, World));
 handle({deliver, From, To, Message}, World) ->
-    case is_running(To, World) andalso is_same_side(From, To, World) of
+    case is_running(To, World) andalso is_connected(From, To, World) of
         true -> handle_message(From, To, Message, World);
         false -> World
     end;
@@ -218,7 +222,7 @@ handle_own({fetched, _Plan} = Event, Id, _Vm, World) ->
 %% A failure is noticed late.
 spread(Id, World) ->
     Notify = fun(Other, Acc) ->
-        case is_running(Id, Acc) andalso is_same_side(Id, Other, Acc) of
+        case is_running(Id, Acc) andalso is_connected(Id, Other, Acc) of
             true -> schedule(delay(), {sync, Other, Id}, Acc);
             false -> schedule(rand:uniform(?VERDICT_MS), {sync, Other, Id}, Acc)
         end
@@ -228,7 +232,7 @@ spread(Id, World) ->
 sync(Id, Other, World) ->
     #vm{members = Before, listed = Listed} = Vm = vm(Id, World),
     Updated =
-        case is_running(Other, World) andalso is_same_side(Id, Other, World) of
+        case is_running(Other, World) andalso is_connected(Id, Other, World) of
             true ->
                 Members = Before#{name(Other) => (vm(Other, World))#vm.announced},
                 Vm#vm{members = Members, listed = lists:usort([name(Other) | Listed])};
@@ -470,9 +474,13 @@ to_id(<<"n", Digit, "@host">>) -> Digit - $0.
 pick(List) -> lists:nth(rand:uniform(length(List)), List).
 host(Id, #world{hosts = Hosts}) -> map_get(Id, Hosts).
 vm(Id, World) -> (host(Id, World))#host.vm.
-is_same_side(First, Second, World) -> (host(First, World))#host.side =:= (host(Second, World))#host.side.
 set_host(Id, Host, #world{hosts = Hosts} = World) -> World#world{hosts = Hosts#{Id := Host}}.
 set_vm(Id, Vm, World) -> set_host(Id, (host(Id, World))#host{vm = Vm}, World).
+
+is_connected(Same, Same, _World) ->
+    true;
+is_connected(First, Second, #world{pairs = Pairs} = World) ->
+    (host(First, World))#host.side =:= (host(Second, World))#host.side andalso not lists:member({First, Second}, Pairs).
 
 add_count(What, #world{counts = Counts} = World) ->
     World#world{counts = Counts#{What => count(What, World) + 1}}.

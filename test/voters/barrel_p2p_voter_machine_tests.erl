@@ -58,6 +58,39 @@ dropped_voters_and_one_of_the_majority_are_no_quorum_test() ->
     World = play([{cut, [4, 5]}, {cut, [3, 4, 5]}], cluster(5)),
     ?assertEqual([1, 2], list_with_quorum(World)).
 
+a_voter_accepts_no_value_below_its_promise_test() ->
+    Value = voter_samples:settled([a, b, c]),
+    Propose = fun(Round) -> barrel_p2p_voter_value:propose(voter_samples:voters([a, b]), voter_samples:term(Round), 0, Value) end,
+    Prepare = {prepare, voter_samples:term(3), barrel_p2p_voter_value:id(Value)},
+    {_, Promised} = receive_message(Prepare, machine(c, Value)),
+    ?assertMatch({[{send, _, {refusal, {3, _, _}, Value}}], Promised}, receive_message({joint, Propose(2)}, Promised)),
+    ?assertMatch({[{answer, _, _, none, with_duties} | _], _}, receive_message({joint, Propose(3)}, Promised)).
+
+the_new_set_inherits_a_silence_only_if_the_consent_needs_that_voter_test() ->
+    ?assertEqual(0, find_inherited_silence([{a, 0}, {b, 9000}, {c, 0}])),
+    ?assertEqual(4000, find_inherited_silence([{a, 0}, {b, 9000}, {c, 4000}])).
+
+%% Lets `a' admit `d', with the old voters answering in this order.
+find_inherited_silence(Silences) ->
+    View = voter_samples:view([{a, working}, {b, working}, {c, working}, {d, fetched}]),
+    {[{send, _, {prepare, Term, _}} | _], Begun} =
+        barrel_p2p_voter_machine:handle_event(check, View, machine(a, voter_samples:settled([a, b, c]))),
+    Answer = fun({Step, {Node, Ms}}, Machine) ->
+        [{Disk, Name}] = voter_samples:voters([Node]),
+        Duties = #{leases => [], silent_ms => Ms, fence => 0, marks => []},
+        barrel_p2p_voter_machine:handle_event({message, Name, {answer, {Term, Step}, Disk, Duties}}, View, Machine)
+    end,
+    Answers = [{Step, Voter} || Step <- [prepare, confirm, joint], Voter <- [{d, 0} | Silences]],
+    {Effects, _} = lists:mapfoldl(Answer, Begun, Answers),
+    [Silence] = [Ms || {send, _, {gather, _, #{silent_ms := Ms}}} <- lists:append(Effects)],
+    Silence.
+
+machine(Node, Value) ->
+    barrel_p2p_voter_machine:new((barrel_p2p_voter_machine:new_disk(Node))#{value := Value, term := voter_samples:term(1)}, <<>>).
+
+receive_message(Message, Machine) ->
+    barrel_p2p_voter_machine:handle_event({message, voter_samples:name(a), Message}, voter_samples:view([{c, working}]), Machine).
+
 %%%===================================================================
 %%% Cold starts
 %%%===================================================================
@@ -151,7 +184,7 @@ with_seed(Seed, Check) ->
     end.
 
 check_consent(Seed) ->
-    Actions = [start, start, start, start, kill, stop, cut, heal, power_cut],
+    Actions = [start, start, start, start, kill, stop, cut, pair, pair, heal, power_cut],
     World = repair(play_random(Seed, Actions)),
     Forces = lists:sum([count({forced, Cause}, World) || Cause <- ?FORCES]),
     ?assertEqual([], list_forces(World) -- [younger_of_two]),
@@ -159,7 +192,7 @@ check_consent(Seed) ->
     assert_agreed(World).
 
 check_forces(Seed) ->
-    Actions = [start, start, start, start, kill, stop, cut, heal, power_cut, replace, backup, roll_back],
+    Actions = [start, start, start, start, kill, stop, cut, pair, pair, heal, power_cut, replace, backup, roll_back],
     Repaired = repair(play_random(Seed, [force_start, forget_missing | Actions])),
     assert_agreed(play([{force_start, [1]}, {forget_missing, [1]}, {wait, ?SETTLE_MS}], Repaired)).
 
@@ -172,6 +205,8 @@ act_random(heal, World) ->
     act(heal, World);
 act_random(cut, World) ->
     act({cut, [Id || Id <- voter_world:hosts(World), rand:uniform(2) =:= 1]}, World);
+act_random(pair, World) ->
+    act({pair, pick(voter_world:hosts(World)), pick(voter_world:hosts(World))}, World);
 act_random(power_cut, World) ->
     Some = [Id || Id <- voter_world:hosts(World), rand:uniform(4) > 1],
     act_on(start, Some, act_on(kill, Some, World));
