@@ -21,6 +21,7 @@
     a_channel_to_a_released_node_sleeps_and_loses_no_message/1,
     both_versions_wait_for_the_voter_that_stopped_last/1,
     a_rolling_deploy_changes_to_production/1,
+    a_leader_keeps_its_term_when_the_rules_of_the_voters_change/1,
     a_link_has_the_best_key_exchange_of_both_versions/1,
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
     both_versions_admit_a_token_and_apply_its_revocation/1,
@@ -63,6 +64,7 @@ groups() ->
             a_channel_to_a_released_node_sleeps_and_loses_no_message,
             both_versions_wait_for_the_voter_that_stopped_last,
             a_rolling_deploy_changes_to_production,
+            a_leader_keeps_its_term_when_the_rules_of_the_voters_change,
             a_link_has_the_best_key_exchange_of_both_versions,
             released_nodes_stay_members_while_the_cluster_moves_to_tokens,
             both_versions_admit_a_token_and_apply_its_revocation,
@@ -274,6 +276,43 @@ a_rolling_deploy_changes_to_production(Config) ->
     majority_nodes:await_working(Nodes),
     lists:foreach(Deploy, lists:zip([a, b, c], Nodes)),
     majority_nodes:assert_carts(hd(Nodes), [a, b, c]).
+
+%% The last step is a rollback with all nodes stopped, after the voters have changed under agreed rules.
+a_leader_keeps_its_term_when_the_rules_of_the_voters_change(Config) ->
+    Cluster = ?config(cluster, Config),
+    [A, B, C] = Nodes = ['a@127.0.0.1', 'b@127.0.0.1', 'c@127.0.0.1'],
+    Start = fun(Name, Options) ->
+        Dir = filename:join(cluster:dir(Cluster), lists:concat([Name, ".data"])),
+        Env = [{mode, production}, {contact_nodes, Nodes}, {node_dir, Dir}],
+        Node = cluster:start(Cluster, Name, Options#{env => Env}),
+        _ = cluster:start_candidate(Node, office, #{quorum => majority}),
+        Node
+    end,
+    Replace = fun(Name, Node, Options, Rules) ->
+        ok = cluster:stop(Node, init_stop),
+        Node = Start(Name, Options),
+        majority_nodes:await_working(Nodes),
+        cluster:await_equal(A, fun() -> maps:with([rules, spare], barrel_p2p_voters:describe()) end, #{rules => Rules, spare => 1}, ?WAIT_MS)
+    end,
+    A = Start(a, compat_nodes:new()),
+    [B, C] = [Start(Name, compat_nodes:old(Config)) || Name <- [b, c]],
+    majority_nodes:await_working(Nodes),
+    [ok = cluster:call(Node, barrel_p2p, resign, [office]) || Node <- [B, C]],
+    cluster:await(A, {barrel_p2p, is_leader, [office]}, ?WAIT_MS),
+    Fence = cluster:call(A, barrel_p2p, fence, [office]),
+    Replace(b, B, compat_nodes:new(), previous),
+    Replace(c, C, compat_nodes:new(), agreed),
+    Replace(c, C, compat_nodes:old(Config), previous),
+    Replace(c, C, compat_nodes:new(), agreed),
+    ?assertEqual(Fence, cluster:call(A, barrel_p2p, fence, [office])),
+
+    ok = cluster:stop(C, init_stop),
+    majority_nodes:cut_power([A, B]),
+    [A, C] = [Start(Name, compat_nodes:old(Config)) || Name <- [a, c]],
+    cluster:await_equal(A, {barrel_p2p_lifecycle, majority_wait, []}, {voters, [atom_to_binary(B)]}, ?WAIT_MS),
+    B = Start(b, compat_nodes:old(Config)),
+    majority_nodes:await_working(Nodes),
+    cluster:await(A, fun() -> element(1, barrel_p2p:leader(office)) =:= ok end, ?WAIT_MS).
 
 both_versions_form_one_cluster(Config) ->
     Cluster = ?config(cluster, Config),
