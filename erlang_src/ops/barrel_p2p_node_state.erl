@@ -1,16 +1,18 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Reads the members, links, tokens, groups, maps and leaders of this node for operators: commands, live page and metrics.
+%%% @doc Reads the members, links, tokens, groups, maps, leaders and voters of this node for operators:
+%%% commands, live page and metrics.
 %%%
 %%% The functions run in the caller and send nothing to other nodes. Each reads a source once, however many rows it returns.
 -module(barrel_p2p_node_state).
 
 %% API
 -export([links/0, channels/0, count_asleep/1, connections/0, members/1, count_members/0]).
--export([tokens/0, scopes/1, maps/0, maps_with_stats/0, leaders/0, leaders/1, with_name/1]).
+-export([tokens/0, scopes/1, maps/0, maps_with_stats/0, leaders/0, leaders/1, with_name/1, voters/0]).
 
 -export_type([channels/0, connections/0, member/0, tokens/0, scope/0, replicated_map/0, leader/0]).
+-export_type([voters/0, majority_usage/0]).
 
 %% `undefined' for a channel of another carrier.
 -type channels() :: #{node() => barrel_p2p_dist_sleep:state() | undefined}.
@@ -58,6 +60,20 @@
     %% the status of the candidate of this node
     own := leading | waiting | stopping | undefined
 }.
+%% `quorums': an election, or a local queue or map of entities, uses a majority. `stored': the cluster
+%% has agreed on voters for another reason, such as a cold start or the work of other nodes.
+-type majority_usage() :: quorums | stored | none.
+%% {@type barrel_p2p_voters:description()} with `usage'.
+-type voters() :: #{
+    rules := agreed | unfounded | previous,
+    voters := [{Name :: binary(), reachable | missing}],
+    needed := pos_integer(),
+    spare := integer(),
+    usage := majority_usage()
+}.
+
+%% The live page reads the voters each second, so a larger table of candidates is not searched.
+-define(MAX_CANDIDATE_ROWS, 2000).
 
 %% @doc Returns the link to each peer that is not a client.
 -spec links() -> #{Name :: binary() => map()}.
@@ -203,4 +219,20 @@ with_name(#{key := Key} = Leader) ->
     case barrel_p2p_canonical:decode(Key) of
         {ok, Name, _} -> Row#{name => Name, hidden => false};
         {error, _} -> Row#{name => undefined, hidden => true}
+    end.
+
+%% @doc Returns who votes, and what depends on a majority.
+-spec voters() -> voters().
+voters() ->
+    Description = barrel_p2p_voters:describe(),
+    case {barrel_p2p_coordination:uses_majority() orelse has_majority_election(), Description} of
+        {true, _} -> Description#{usage => quorums};
+        {false, #{rules := agreed}} -> Description#{usage => stored};
+        {false, _} -> Description#{usage => none}
+    end.
+
+has_majority_election() ->
+    case leaders(?MAX_CANDIDATE_ROWS) of
+        too_many -> false;
+        Leaders -> lists:any(fun(#{quorum := Quorum}) -> Quorum =:= majority end, Leaders)
     end.

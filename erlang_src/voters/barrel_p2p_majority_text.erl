@@ -18,7 +18,8 @@ explain({voters, []}) ->
 explain({voters, Names}) ->
     {["the node waits for these nodes, whose disks may have newer data: ", list(Names)],
         "start them with their disks, under any names. If one of them runs, its disk was replaced or is "
-        "damaged, as its log says. If those disks are lost, " ?FORCE
+        "damaged, as its log says. A majority of the voters waits only a minute for the others. "
+        "If those disks are lost, " ?FORCE
         ", which gives up what only they have. "
         "To never wait for workers without volumes, name only the other nodes in the key voters"};
 explain({contacts, []}) ->
@@ -26,7 +27,8 @@ explain({contacts, []}) ->
         "restart it with a token that has contacts. To found a new, empty cluster, " ?FORCE};
 explain({contacts, Names}) ->
     {["the node has no data, and waits for more than half of its contacts. It does not reach ", list(Names)],
-        "start them, or repair the network. If a name has no address, add its DNS record; in Kubernetes "
+        "start them, or repair the network. Each address of a DNS name must answer, so remove stale ones. "
+        "If a name has no address, add its DNS record; in Kubernetes "
         "its service needs publishNotReadyAddresses. "
         "To found a new, empty cluster without them, " ?FORCE};
 explain({unresolved, Names}) ->

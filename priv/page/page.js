@@ -42,6 +42,7 @@ function drawTotals(frame) {
   const {members, neighbours, channels} = frame;
   const sum = ({rows}, count) => rows.reduce((total, row) => total + count(row), 0);
   const features = {
+    voters: frame.voters.total,
     entities: sum(frame.entities, kind => kind.running + kind.idle),
     queues: sum(frame.queues, queue => queue.stored),
     services: frame.services.total,
@@ -52,6 +53,9 @@ function drawTotals(frame) {
   for (const [name, total] of Object.entries(totals)) setText(byId(`total-${name}`), formatCount(total));
   for (const name of Object.keys(features)) byId(`total-${name}`).parentElement.hidden = byId(name).hidden;
   setText(byId('total-unreachable'), members.unreachable ? `${formatCount(members.unreachable)} down` : '');
+  const {spare} = frame.voters;
+  setText(byId('total-spare'), spare === undefined ? '' : spare < 0 ? 'no majority' : `${formatCount(spare)} may still fail`);
+  byId('total-spare').classList.toggle('bad', spare < 0);
   setText(byId('total-asleep'), frame.channels_asleep ? `${formatCount(frame.channels_asleep)} asleep` : '');
   const traffic = rates.get(frame.node);
   setText(byId('total-traffic'), traffic ? formatRate(traffic.sent + traffic.received) : '–');

@@ -14,7 +14,7 @@ const dash = () => html('span', 'faint', '–');
 const alarm = count => count ? badge('warning', formatCount(count)) : '0';
 
 export function drawTables(frame, rates, shorten) {
-  const {members, links, tokens, services, groups, maps, rings, entities, raft, queues, leaders} = frame;
+  const {members, voters, links, tokens, services, groups, maps, rings, entities, raft, queues, leaders} = frame;
   const node = text => Object.assign(name(shorten(text)), {title: text});
   const rate = (link, key) => rates.has(link.name) ? formatRate(rates.get(link.name)[key]) : dash();
   const someNodes = ({nodes, count}) =>
@@ -27,6 +27,10 @@ export function drawTables(frame, rates, shorten) {
     ['Address', 'optional faint', member => member.address ?? '–'],
     ['Tags', 'tags optional faint', member => html('bdi', '', member.tags || '–')],
     ['Connection', '', member => html('span', 'badges', ...memberBadges(member, frame.node))]
+  ]);
+  drawTable('voters', voters, voters.rows, 'Nothing uses a majority.', [
+    ['Node', '', voter => name(voter.name)],
+    ['State', '', ({state}) => badge(state === 'reachable' ? 'good' : 'bad', state)]
   ]);
   drawTable('links', links, sortByName(links.rows), 'This node has no link.', [
     ['Peer', '', link => html('span', 'badges', node(link.name), pathBadge(link))],

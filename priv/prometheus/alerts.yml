@@ -69,7 +69,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the majority that {{ $labels.instance }} sees is lost, or ends with the next loss"
-          description: Start the missing voters. For one that will not return, run barrel_p2p forget NODE.
+          description: Start the missing voters. barrel_p2p doctor on that node says how to replace one.
 
       - alert: BarrelP2PRaftMajorityAtRisk
         expr: >-
@@ -164,7 +164,7 @@ groups:
       - alert: BarrelP2PDoctorError
         expr: >-
           barrel_p2p_findings{level="error",
-            id!~"members_unreachable|leader_no_quorum|leader_not_elected|trust_store_full"}
+            id!~"members_unreachable|no_majority|leader_no_quorum|leader_not_elected|trust_store_full"}
           unless on (job, instance) barrel_p2p_ready == 0
           unless (barrel_p2p_findings{id="raft_unavailable"} and on (job) barrel_p2p_raft_majority_spare < 0)
         for: 5m
@@ -181,6 +181,7 @@ groups:
             id!~"entities_failing|queue_(set_aside|job_deaths|no_worker|behind|runs_crash)|reminders_overdue",
             id!~"map_divergent|entries_hidden"}
           unless on (job, instance) barrel_p2p_ready == 0
+          unless (barrel_p2p_findings{id="no_majority"} and on (job, instance) barrel_p2p_leader_voters)
           unless (barrel_p2p_findings{id="entity_store_fails"} and on (job, instance) barrel_p2p_entities_failing > 0)
           unless (barrel_p2p_findings{subject="reminders"} and on (job, instance) barrel_p2p_reminder_overdue_seconds > 300)
         for: 15m

@@ -72,15 +72,17 @@ findings_about_candidates_test_() ->
         {[], #{}, [#{status => leading, quorum => 3}, #{quorum => 3}]},
         {[leader_joining], #{status => joining, node => b@h}, [#{}]},
         {[leader_not_elected], #{status => joining}, [#{}]},
-        {[leader_no_quorum], #{granting => 2}, [#{quorum => majority}]},
-        {[leader_not_elected], #{granting => 3}, [#{quorum => majority}]},
+        {[leader_no_quorum], #{voters => voters(-1)}, [#{quorum => majority}]},
+        {[leader_not_elected], #{voters => voters(0)}, [#{quorum => majority}]},
+        %% a number counts the members, whatever the voters are
+        {[leader_not_elected], #{voters => voters(-1)}, [#{quorum => 4}]},
+        {[leader_no_quorum], #{granting => 2}, [#{quorum => 3}]},
+        {[quorum_too_small], #{members => 6}, [#{status => leading, quorum => 3}]},
         {[leader_no_quorum, quorums_differ], #{}, [#{}, #{quorum => 5, priority => 1}]},
         {[leader_not_elected, quorums_differ], #{}, [#{priority => 1}, #{quorum => 5}]},
         {[], #{}, [#{priority => 1}, #{status => stopping, stop_ms => 60000}]},
         {[leader_not_stopped], #{}, [#{priority => 1}, #{status => stopping, stop_ms => infinity}]},
-        {[majority_at_risk], #{granting => 3}, [#{status => leading, quorum => majority}]},
         {[], #{}, [#{status => leading, quorum => majority}]},
-        {[], #{members => 2, granting => 2, majority => 2}, [#{status => leading, quorum => majority}]},
         {[quorum_too_small], #{}, [#{status => leading, quorum => 2}]}
     ],
     [?_assertEqual(Ids, ids(barrel_p2p_doctor_leaders, maps:merge(four_members([job], Changes), Facts))) || {Ids, Facts, Changes} <- Rows].
@@ -152,7 +154,10 @@ four_members(Names, Changes) ->
     Candidates = lists:map(fun candidate/1, Changes),
     Leader = hd([Candidate || #{status := leading} = Candidate <- Candidates] ++ [undefined]),
     Infos = [#{name => {ok, Name}, leader => Leader, candidates => Candidates} || Name <- Names],
-    #{node => a@h, status => active, members => 4, granting => 4, majority => 3, names => Infos}.
+    #{node => a@h, status => active, members => 4, granting => 4, voters => voters(1), names => Infos}.
+
+voters(Spare) ->
+    #{voters => [], needed => 3, spare => Spare, matching => 3 + Spare, min_members => 1}.
 
 put_candidate(Name, Changes) ->
     {ok, Key} = barrel_p2p_leader_candidates:key(Name),

@@ -8,9 +8,12 @@
 
 a_pulled_cable_is_one_incident_without_a_dangerous_command_test() ->
     Dns = #{empty => ["web1"], unresolved => [{"web2", timeout}], failed => [{address(), timeout}]},
+    Voters = two_missing_voters(),
+    Majority = {lost, barrel_p2p_doctor_voters:advise(Voters)},
     Findings =
-        members(#{others => 0, unreachable => [{a, voter}, {b, voter}], dns => Dns}) ++
-            barrel_p2p_doctor_joining:findings([{absent_voters, [<<"a">>, <<"b">>]}]) ++
+        members(#{others => 0, unreachable => [{a, voter}, {b, voter}], dns => Dns, majority => Majority}) ++
+            barrel_p2p_doctor_voters:findings(Voters) ++
+            barrel_p2p_doctor_joining:findings([{absent_voters, [<<"a">>, <<"b">>], Voters}]) ++
             raft({no_majority, [a, b]}) ++
             [finding(leader_no_quorum, #{}), finding(entity_store_fails, #{store => raft})],
     Incidents = barrel_p2p_doctor_causes:fold(Findings),
@@ -19,10 +22,14 @@ a_pulled_cable_is_one_incident_without_a_dangerous_command_test() ->
     ?assertEqual(lists:sort(Findings), lists:sort([maps:remove(caused_by, One) || One <- Listed])),
     ?assertEqual(nomatch, re:run(barrel_p2p_cli_show:text(findings, Listed), "forget|recover|force|correct")).
 
-replacements_beside_a_minority_are_told_how_to_continue_test() ->
-    Facts = #{others => 2, unreachable => [{a, voter}, {b, voter}], has_replacements => true},
-    [#{remedy := Remedy}] = members(Facts),
-    ?assertMatch({match, _}, re:run(Remedy, "forget --unreachable --force")).
+voters_that_the_directory_lacks_are_one_incident_test() ->
+    Others = [finding(Id, #{}) || Id <- [leader_no_quorum, queue_no_quorum, restart_needs_absent]],
+    ?assertEqual([no_majority], causes(Others ++ barrel_p2p_doctor_voters:findings(two_missing_voters()))).
+
+a_majority_is_not_called_cut_off_by_the_voters_that_it_has_replaced_test() ->
+    Replaced = [{Node, voter} || Node <- [a, b, c, d]],
+    [#{what := What, remedy := Remedy}] = members(#{others => 2, unreachable => Replaced, majority => held}),
+    ?assertEqual(nomatch, re:run([What, Remedy], "netsplit|without it")).
 
 the_address_of_an_unreachable_member_is_not_blamed_test() ->
     Dns = #{empty => [], unresolved => [], failed => [{address(), timeout}]},
@@ -73,6 +80,18 @@ failing_children(Reasons) ->
     Failing = [#{set => {ring, carts, 8}, index => 0, reason => Reason} || Reason <- Reasons],
     Facts = #{other_sizes => [], established_size => 64, rings => [], childless => [], stuck => [], losses => []},
     barrel_p2p_doctor_placement:findings(Facts#{failing => Failing}).
+
+two_missing_voters() ->
+    #{
+        rules => agreed,
+        voters => [{<<"a">>, missing}, {<<"b">>, missing}, {<<"c">>, reachable}],
+        needed => 2,
+        spare => -1,
+        usage => quorums,
+        is_working => true,
+        matching => 1,
+        min_members => majority
+    }.
 
 address() ->
     {{192, 0, 2, 11}, 9100}.

@@ -52,7 +52,8 @@ the_command_members_agrees_with_member_info() ->
         #{status := Status, active := Active, connected := Connected, distribution := Distribution, rtt_us := Rtt, key := Key} <- [Info]
     ],
     ?assertEqual(12, length(Expected)),
-    ?assertEqual({ok, Expected}, barrel_p2p_admin_commands:run("members", [], 1000)),
+    {ok, Rows} = barrel_p2p_admin_commands:run("members", [], 1000),
+    ?assertEqual(Expected, [maps:without([voter, majority], Row) || Row <- Rows]),
     ?assertEqual([{up, 8}, {unreachable, 4}], barrel_p2p_node_state:count_members()).
 
 a_member_has_its_own_connections() ->

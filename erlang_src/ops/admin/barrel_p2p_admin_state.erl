@@ -67,10 +67,36 @@ carrier() ->
         {_, false} -> other
     end.
 
+%% @doc Lists the members, and the missing voters that the directory lacks. The result is a list in all
+%% releases, so each row has the counts of the majority.
 -spec members([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 members([], _) ->
     Members = barrel_p2p_node_state:members(barrel_p2p_node_state:connections()),
-    {ok, [member(Member) || {_, Member} <- lists:ukeysort(1, [{Node, M} || #{node := Node, key := <<_/binary>>} = M <- Members])]}.
+    Listed = maps:from_list([{Node, member(Member)} || #{node := Node, key := <<_/binary>>} = Member <- Members]),
+    #{voters := Voters} = Description = barrel_p2p_node_state:voters(),
+    States = maps:from_list([{barrel_p2p_admin_text:node_of(Name), State} || {Name, State} <- Voters]),
+    Missing = maps:from_list([{Node, unlisted_voter(Node)} || {Node, missing} <- maps:to_list(States)]),
+    Majority = majority(Description),
+    Rows = lists:sort(maps:to_list(maps:merge(Missing, Listed))),
+    {ok, [Row#{voter => voter(Node, States), majority => Majority} || {Node, Row} <- Rows]}.
+
+voter(Node, States) ->
+    case States of
+        #{Node := reachable} -> yes;
+        #{Node := missing} -> missing;
+        #{} -> no
+    end.
+
+majority(#{usage := none}) ->
+    undefined;
+majority(#{voters := Voters, needed := Needed, spare := Spare}) ->
+    #{voters => length(Voters), needed => Needed, spare => Spare}.
+
+unlisted_voter(Node) ->
+    Unknown = maps:from_keys([channel_state, rtt_us, path, relay, fingerprint], undefined),
+    Unconnected = maps:from_keys([neighbour, link, channel], false),
+    Row = maps:merge(Unknown, Unconnected),
+    Row#{node => Node, status => unreachable, tags => #{}, address => []}.
 
 member(#{node := Node, key := Key, addresses := Addresses, rtt_us := Rtt, link := Link} = Member) ->
     Shown = maps:with([node, status, neighbour, channel, channel_state, rtt_us], Member),

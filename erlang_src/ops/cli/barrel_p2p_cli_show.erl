@@ -56,8 +56,14 @@ notes([name, stored, failed | _], Queues) ->
                 "FAILED counts only schedules whose next function fails"
             ]
     end;
+notes([node, status | _], [#{majority := #{voters := Voters, needed := Needed, spare := Spare}} | _]) ->
+    Note = io_lib:format("a majority is ~b of the ~b voters; ~ts", [Needed, Voters, format_spare(Spare)]),
+    [lists:flatten(Note)];
 notes(_Shape, _Data) ->
     [].
+
+format_spare(Spare) when Spare < 0 -> io_lib:format("this node lacks ~b, see barrel_p2p doctor", [-Spare]);
+format_spare(Spare) -> io_lib:format("~b may still fail", [Spare]).
 
 %% A cause has the most severe level of its consequences, as on the live page and in the alerts.
 format_incidents([]) ->

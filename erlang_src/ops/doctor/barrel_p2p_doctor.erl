@@ -44,6 +44,7 @@ subjects() ->
         barrel_p2p_doctor_settings,
         barrel_p2p_doctor_machine,
         barrel_p2p_doctor_members,
+        barrel_p2p_doctor_voters,
         barrel_p2p_doctor_joining,
         barrel_p2p_doctor_links,
         barrel_p2p_doctor_paths,

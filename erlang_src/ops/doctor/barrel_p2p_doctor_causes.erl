@@ -45,15 +45,16 @@ find_root(#{id := Id} = Finding, Findings) ->
     end.
 
 %% The findings that can lead directly to a finding, the likeliest first. There must be no cycle.
-causes(Id) when Id =:= leader_no_quorum; Id =:= leader_joining; Id =:= majority_at_risk ->
-    [members_unreachable | waits()];
+causes(no_majority) -> [no_voters, members_unreachable | waits()];
+causes(leader_no_quorum) -> [no_majority, members_unreachable | waits()];
+causes(Id) when Id =:= leader_joining; Id =:= majority_at_risk -> [members_unreachable | waits()];
 causes(leader_not_elected) -> [map_file | waits()];
 causes(leader_left) -> [left, name_lost, token_revoked, token_expired];
 causes(Id) when Id =:= reminders_stalled; Id =:= reminders_overdue ->
     [reminders_no_subscriber, ring_size_differs | waits()];
 causes(queue_no_worker) -> waits();
 causes(queue_behind) -> [queue_no_worker, queue_no_quorum];
-causes(queue_no_quorum) -> [members_unreachable];
+causes(Id) when Id =:= queue_no_quorum; Id =:= restart_needs_absent -> [no_majority, members_unreachable];
 causes(entities_failing) -> [entity_store_fails];
 causes(children_failing) -> [entity_store_fails, members_unreachable];
 causes(entity_store_fails) -> [raft_unavailable, raft_not_started, map_file, map_incomplete];
@@ -62,7 +63,7 @@ causes(raft_no_spare) -> [raft_server_unhealthy, raft_local_failed, members_unre
 causes(Id) when Id =:= too_few_members; Id =:= mesh_incomplete -> [members_unreachable, alone];
 causes(Id) when Id =:= start_awaits_majority; Id =:= work_waits; Id =:= connected_not_joined -> [older_nodes];
 causes(work_refused) -> [token_revoked, token_expired, contact_refused];
-causes(Id) when Id =:= restart_needs_absent; Id =:= states_lost -> [members_unreachable];
+causes(states_lost) -> [members_unreachable];
 causes(alone) -> [older_nodes, contact_refused, contact_unreachable, dns_empty, dns_failed, split];
 causes(contact_refused) ->
     [older_nodes, token_revoked, token_expired, token_refused, trust_store_unreadable];

@@ -14,7 +14,7 @@
     barrel_p2p_coordination:wait()
     | barrel_p2p_lifecycle_machine:reason()
     | {no_majority, barrel_p2p_lifecycle_machine:majority_wait(), used | unused}
-    | {absent_voters, [binary()]}
+    | {absent_voters, [binary()], barrel_p2p_doctor_voters:facts()}
     | {min_members, Wanted :: pos_integer(), Missing :: pos_integer()}.
 
 -define(WAITS, "singletons, shard children and reminders wait, because ").
@@ -44,7 +44,7 @@ majority() ->
 
 absent_voters() ->
     case {barrel_p2p_mode:min_members(), barrel_p2p_voters:absent()} of
-        {majority, {awaited, Names}} -> [{absent_voters, Names}];
+        {majority, {awaited, Names}} -> [{absent_voters, Names, barrel_p2p_doctor_voters:facts()}];
         _ -> []
     end.
 
@@ -86,12 +86,12 @@ finding({no_majority, Wait, unused}) ->
     {What, Remedy} = barrel_p2p_majority_text:explain(Wait),
     Text = ["maps, rings, leaders and jobs would wait, but this node has none: ", What],
     barrel_p2p_finding:new(work_waits, notice, Text, ["none, unless you use those. Then ", Remedy], #{});
-finding({absent_voters, Names}) ->
+finding({absent_voters, Names, Voters}) ->
     What = [
         "if all running nodes restart, they will wait for these absent voters: ",
         barrel_p2p_majority_text:list(Names)
     ],
-    Remedy = "start them; if they have stopped for good, run barrel_p2p forget --unreachable --force",
+    Remedy = barrel_p2p_doctor_voters:advise(Voters),
     barrel_p2p_finding:new(restart_needs_absent, warning, What, Remedy, #{count => length(Names)});
 finding({min_members, Wanted, Missing}) ->
     barrel_p2p_finding:new(

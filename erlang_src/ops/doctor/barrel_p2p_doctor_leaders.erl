@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about leadership: names without a leader, quorums that do not exclude a second leader, and a
-%%% majority that the next loss would end.
+%%% @doc Findings about leadership: names without a leader, and quorums that do not exclude a second leader.
 %%%
 %%% One look cannot tell an election in progress from one that is stuck. So {@link facts/0} waits for a leader of each
 %%% name that has no visible reason to lack one.
@@ -20,10 +19,12 @@
 -type facts() :: #{
     node := node(),
     status := barrel_p2p_coordination:status(),
-    %% the known voters, the reachable nodes that can grant a lease, and the size of a majority; all with this node
+    %% What a number for `quorum' counts: the members that match the key `voters', and the reachable
+    %% ones that can grant a lease. Both include this node.
     members := non_neg_integer(),
     granting := non_neg_integer(),
-    majority := pos_integer(),
+    %% what `majority' counts
+    voters := barrel_p2p_doctor_voters:facts(),
     names := [barrel_p2p_leader:info()]
 }.
 
@@ -46,13 +47,12 @@ facts(WaitMs) ->
     await_leaders(maps:from_keys(electing(Facts), []), erlang:monotonic_time(millisecond) + WaitMs, Facts).
 
 read_facts() ->
-    #{voters := Voters, needed := Needed, spare := Spare} = barrel_p2p_voters:describe(),
     #{
         node => node(),
         status => read_status(),
-        members => length(Voters),
-        granting => Needed + Spare,
-        majority => Needed,
+        members => length(barrel_p2p_voter_names:list()),
+        granting => length(barrel_p2p_voter_roster:grantors()),
+        voters => barrel_p2p_doctor_voters:facts(),
         names => read_names(barrel_p2p_lifecycle:reasons(), barrel_p2p_lifecycle:majority_wait())
     }.
 
@@ -98,7 +98,7 @@ findings(#{names := Infos} = Facts) ->
             Groups = maps:groups_from_list(fun({Problem, _}) -> Problem end, fun({_, Name}) -> Name end, Found),
             [finding(Problem, Names) || {Problem, Names} <- lists:sublist(lists:sort(maps:to_list(Groups)), ?MAX_FINDINGS)]
         end
-     || Check <- [fun no_leader/2, fun different_quorums/2, fun small_quorum/2, fun last_majority/2]
+     || Check <- [fun no_leader/2, fun different_quorums/2, fun small_quorum/2]
     ]).
 
 %%%===================================================================
@@ -107,16 +107,30 @@ findings(#{names := Infos} = Facts) ->
 
 no_leader(#{leader := #{}}, _Facts) ->
     [];
-no_leader(#{candidates := Candidates}, #{node := Own, status := Status, granting := Granting, majority := Majority}) ->
+no_leader(#{candidates := Candidates}, #{node := Own, status := Status} = Facts) ->
     %% only the candidate that ranks first tries to take office
-    {ok, #{pid := Pid, quorum := Quorum}} = barrel_p2p_leader_election:leader([Candidate#{status := leading} || Candidate <- Candidates]),
-    Needed = maps:get(Quorum, #{none => 0, majority => Majority}, Quorum),
-    case [{StopMs, node(Former)} || #{status := stopping, stop_ms := StopMs, pid := Former} <- Candidates] of
+    AllLeading = [Candidate#{status := leading} || Candidate <- Candidates],
+    {ok, #{pid := Pid, quorum := Quorum}} = barrel_p2p_leader_election:leader(AllLeading),
+    case check_quorum(Quorum, Facts) of
         _ when Status =:= joining orelse Status =:= left, node(Pid) =:= Own -> [Status];
-        _ when Needed > Granting -> [{no_quorum, Quorum, Needed, Granting}];
-        [] -> [{not_elected, node(Pid)}];
+        ok -> not_in_office(node(Pid), Candidates);
+        Problem -> [Problem]
+    end.
+
+check_quorum(majority, #{voters := #{spare := Spare} = Voters}) when Spare < 0 ->
+    {no_quorum, majority, Voters};
+check_quorum(Size, #{granting := Granting}) when is_integer(Size), Size > Granting ->
+    {no_quorum, Size, Granting};
+check_quorum(_Quorum, _Facts) ->
+    ok.
+
+not_in_office(First, Candidates) ->
+    Stopping = [{StopMs, node(Pid)} || #{status := stopping, stop_ms := StopMs, pid := Pid} <- Candidates],
+    case lists:reverse(lists:sort(Stopping)) of
+        [] -> [{not_elected, First}];
+        [{infinity, Node} | _] -> [{not_stopped, Node}];
         %% a handover with a time limit ends by itself
-        Stopping -> [{not_stopped, Node} || {infinity, Node} <- [lists:max(Stopping)]]
+        [_Limited | _] -> []
     end.
 
 different_quorums(#{candidates := Candidates}, _Facts) ->
@@ -125,14 +139,11 @@ different_quorums(#{candidates := Candidates}, _Facts) ->
         _ -> []
     end.
 
-small_quorum(#{candidates := Candidates}, #{members := Members, majority := Majority}) ->
-    Small = [Quorum || #{quorum := Quorum} <- Candidates, is_integer(Quorum), Quorum < Majority],
-    [{small, lists:min(Small), Members, Majority} || Small =/= []].
-
-last_majority(#{leader := #{quorum := majority}}, #{members := Members, granting := Majority, majority := Majority}) when Members > Majority ->
-    [{last_majority, Members, Majority}];
-last_majority(_Info, _Facts) ->
-    [].
+small_quorum(#{candidates := Candidates}, #{members := Members}) ->
+    case [Quorum || #{quorum := Quorum} <- Candidates, is_integer(Quorum), 2 * Quorum =< Members] of
+        [] -> [];
+        Small -> [{small, lists:min(Small), Members}]
+    end.
 
 %%%===================================================================
 %%% Texts
@@ -154,21 +165,18 @@ describe(left, Names) ->
     {leader_left, warning,
         ["there is no leader for ", Names, ", because this node has left its cluster or is shut out"],
         "if its token has ended, replace that and leave the node running; else run barrel_p2p join NODE"};
-describe({no_quorum, Quorum, Needed, Granting}, Names) ->
-    {leader_no_quorum, error,
-        io_lib:format("there is no leader for ~ts, because the quorum needs ~b nodes, and the reachable nodes that can grant are ~b", [
-            Names, Needed, Granting
-        ]),
-        [
-            "start or reconnect the missing nodes (see barrel_p2p members), and upgrade those of a release without leadership; ",
-            "if the key voters is set, check that it matches their names; ",
-            case Quorum of
-                majority -> "";
-                _ -> "if the cluster has become smaller for good, lower the quorum of all candidates; "
-            end,
-            "new nodes do not count beside a minority, as when two killed nodes of three are replaced. ",
-            "If the missing ones have stopped for good, run barrel_p2p forget --unreachable --force"
-        ]};
+describe({no_quorum, majority, Voters}, Names) ->
+    {leader_no_quorum, error, ["there is no leader for ", Names, ", which needs a majority"],
+        barrel_p2p_doctor_voters:advise(Voters)};
+describe({no_quorum, Size, Granting}, Names) ->
+    What = io_lib:format(
+        "there is no leader for ~ts, because the quorum needs ~b nodes, and the reachable nodes that can grant are ~b",
+        [Names, Size, Granting]
+    ),
+    {leader_no_quorum, error, What,
+        "start or reconnect the missing nodes (see barrel_p2p members); if the key voters is set, check "
+        "that it matches their names; if the cluster has become smaller for good, lower the quorum of "
+        "all candidates"};
 describe({not_stopped, Node}, Names) ->
     {leader_not_stopped, warning,
         ["there is no leader for ", Names, ", because the former one on ", barrel_p2p_text:value(Node), " has not stopped its child"],
@@ -186,16 +194,10 @@ describe({different, Examples}, Names) ->
     ],
     {quorums_differ, warning, What,
         "use the same quorum on all nodes: resign and lead again, or restart the singleton"};
-describe({last_majority, Members, Majority}, Names) ->
-    {majority_at_risk, warning,
-        io_lib:format("the loss of one more node ends the majority for ~ts: it needs ~b of ~b members, and only ~b can grant", [
-            Names, Majority, Members, Majority
-        ]),
-        "start or reconnect the missing nodes; run barrel_p2p forget --unreachable if they will not return"};
-describe({small, Quorum, Members, Majority}, Names) ->
+describe({small, Quorum, Members}, Names) ->
     {quorum_too_small, warning,
         io_lib:format("the quorum ~b of ~ts is not more than half of the ~b members, so two candidates can hold a lease at once", [
             Quorum, Names, Members
         ]),
         io_lib:format("use quorum => ~b on all nodes, or leave short-lived nodes out of the key voters; "
-            "run barrel_p2p forget NODE for a member that will not return", [Majority])}.
+            "run barrel_p2p forget NODE for a member that will not return", [Members div 2 + 1])}.

@@ -24,8 +24,8 @@
     unreachable := [{node(), voter | no_voter}],
     %% the addresses of the unreachable members
     addresses => #{node() => [barrel_p2p_discovery:address()]},
-    %% new voters have joined a minority, as if to replace the unreachable ones
-    has_replacements => boolean(),
+    %% `held': this node reaches a majority of agreed voters, so no other side has one
+    majority => held | {lost, Remedy :: unicode:chardata()} | unknown,
     %% the configured contacts that are not members, with their state
     missing := [{node(), contact_state()}],
     dns := barrel_p2p_dns_contacts:status(),
@@ -76,12 +76,19 @@ local_facts() ->
         others => length(barrel_p2p_directory:members()),
         unreachable => lists:sort([{Node, role(Node)} || {Node, #{status := unreachable}} <- Rows]),
         addresses => maps:from_list([{Node, At} || {Node, #{status := unreachable, addresses := At}} <- Rows]),
-        has_replacements => barrel_p2p_previous_roster:refused() =/= [],
+        majority => judge_majority(barrel_p2p_doctor_voters:facts()),
         missing => [{Node, known_state(Node, Failed)} || Node <- Missing],
         dns => drop_joined(barrel_p2p_dns_contacts:status(), Rows),
         configured => Contacts -- [node()] =/= [],
         has_contacts => barrel_p2p_contacts:all() =/= []
     }.
+
+judge_majority(Voters) ->
+    case {barrel_p2p_doctor_voters:is_lost(Voters), Voters} of
+        {true, _} -> {lost, barrel_p2p_doctor_voters:advise(Voters)};
+        {false, #{rules := agreed, spare := Spare}} when Spare >= 0 -> held;
+        {false, _} -> unknown
+    end.
 
 role(Node) ->
     case barrel_p2p_remembered:is_voter(Node) of
@@ -149,7 +156,7 @@ unreachable(Unreachable, #{others := Others} = Facts) ->
     Named = [Node || {Node, _} <- lists:sublist(Unreachable, ?MAX_NAMES)],
     Count = length(Unreachable),
     What = io_lib:format("this node cannot reach ~b of the ~b members~ts: ~ts", [
-        Count, Count + Others + 1, suggest_cut(Count, Others), names(Named)
+        Count, Count + Others + 1, suggest_cut(Count, Facts), names(Named)
     ]),
     Addresses = lists:append(maps:values(maps:with(Named, maps:get(addresses, Facts, #{})))),
     Texts = lists:map(fun barrel_p2p_admin_text:address/1, Addresses),
@@ -163,10 +170,11 @@ unreachable(Unreachable, #{others := Others} = Facts) ->
         end,
     [barrel_p2p_finding:new(members_unreachable, Level, What, advise(Voters, Facts), Details)].
 
-advise(_Unreachable, #{has_replacements := true}) ->
-    "start them, or repair the network. New nodes do not count beside a minority, as when two killed nodes "
-    "of three are replaced. If the missing ones have stopped for good, run "
-    "barrel_p2p forget --unreachable --force";
+advise(_Unreachable, #{majority := {lost, Remedy}}) ->
+    Remedy;
+advise(_Unreachable, #{majority := held}) ->
+    "start them, or repair the network; for a node that is gone for good, start a new one, and run "
+    "barrel_p2p forget NODE";
 %% The others may be working, so a minority is offered no command that gives them up.
 advise(Unreachable, #{others := Others}) when Unreachable > Others + 1 ->
     "check the network of this node, and whether the others run: they may be working without it. "
@@ -174,8 +182,9 @@ advise(Unreachable, #{others := Others}) when Unreachable > Others + 1 ->
 advise(_Unreachable, _Facts) ->
     "start them, or repair the network; only for a node that is gone for good, run barrel_p2p forget NODE".
 
-suggest_cut(Unreachable, Others) when Unreachable > Others -> ", so it may be cut off by a netsplit";
-suggest_cut(_Unreachable, _Others) -> "".
+suggest_cut(_Unreachable, #{majority := held}) -> "";
+suggest_cut(Unreachable, #{others := Others}) when Unreachable > Others -> ", so it may be cut off by a netsplit";
+suggest_cut(_Unreachable, _Facts) -> "".
 
 alone(#{unreachable := [_ | _]}) ->
     [];

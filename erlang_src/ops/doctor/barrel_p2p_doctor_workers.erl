@@ -90,6 +90,6 @@ no_quorum(Queue, Node) ->
         Name, barrel_p2p_text:value(Node)
     ]),
     Remedy =
-        "start or reconnect the missing nodes, which barrel_p2p members shows; if they are gone for good, "
-        "run barrel_p2p forget --unreachable --force, or lower a quorum that is a number",
+        "start or reconnect the missing nodes, which barrel_p2p members shows. If they are gone for good, "
+        "follow the finding no_majority on that node, or lower a quorum that is a number",
     barrel_p2p_finding:new(queue_no_quorum, warning, What, Remedy, #{queue => Name, node => Node}).

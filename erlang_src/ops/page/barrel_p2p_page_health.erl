@@ -105,6 +105,7 @@ summarize(_Id, _Details) ->
 table(token) -> tokens;
 table(cluster) -> tokens;
 table(members) -> members;
+table(voters) -> voters;
 table(joining) -> members;
 table(allow) -> members;
 table(mesh) -> members;

@@ -44,6 +44,7 @@ read() ->
         channels => map_size(Channels),
         channels_asleep => barrel_p2p_node_state:count_asleep(Channels),
         members => members(barrel_p2p_node_state:members(Connections)),
+        voters => voters(barrel_p2p_node_state:voters()),
         links => links(Links),
         tokens => tokens(barrel_p2p_node_state:tokens()),
         services => services(),
@@ -125,6 +126,14 @@ path(undefined) -> undefined.
 
 first_address([Address | _]) -> barrel_p2p_admin_text:address(Address);
 first_address([]) -> undefined.
+
+%% The missing voters come first, so that the limit does not hide them.
+voters(#{usage := none}) ->
+    #{total => 0, rows => []};
+voters(#{voters := Voters, needed := Needed, spare := Spare}) ->
+    Shown = lists:sublist(lists:keysort(2, Voters), ?MAX_ROWS),
+    Rows = [#{name => cut(barrel_p2p_text:line(Name)), state => State} || {Name, State} <- Shown],
+    #{total => length(Voters), needed => Needed, spare => Spare, rows => Rows}.
 
 %% The rows are the links that have carried most.
 links(Links) ->
