@@ -41,6 +41,7 @@ main([Program, Address, Results]) ->
         {"a failing key is on the first screen, with a link to its table", fun shows_finding/1},
         {"a channel falls asleep while the page shows it", fun shows_sleeping_channel/1},
         {"a killed node disappears without a reload", fun drops_killed_node/1},
+        {"the voters appear with the first use of a majority", fun shows_voters/1},
         {"nothing is wider than a window of 380 pixels", fun fits_narrow_window/1},
         {"the browser loads nothing else, and refuses to parse strings as HTML", fun enforces_policy/1},
         {"a client outside loopback gets the metrics, but not the page", fun refuses_other_addresses/1},
@@ -143,6 +144,14 @@ drops_killed_node(#{browser := Browser, cluster := Cluster, nodes := Nodes}) ->
     await(Browser, ["!", in_graph(Victim), " && !", has_text(services, "greeter"), " && !", has_text(links, "node04")]),
     Summary = "[window.loadedOnce, document.querySelectorAll('#graph .node').length, document.querySelector('#total-members').textContent]",
     ?assertEqual(<<"true,3,3">>, evaluate(Browser, Summary)).
+
+shows_voters(#{browser := Browser, nodes := [First, Second | _]} = Context) ->
+    await(Browser, "voters.hidden"),
+    Options = #{name => poller, start => {gen_event, start_link, []}, quorum => majority},
+    Singleton = barrel_p2p_singleton:child_spec(Options),
+    {ok, _} = call(Context, First, supervisor, start_child, [kernel_safe_sup, Singleton]),
+    await(Browser, ["!voters.hidden && ", has_row(voters, [atom_to_list(Second), ",reachable"])]),
+    await(Browser, [has_text('total-voters', "3"), " && ", has_text('total-spare', "1 may still fail")]).
 
 fits_narrow_window(#{browser := Browser, nodes := [First | _]} = Context) ->
     ok = call(Context, First, ?MODULE, start_service, [binary:copy(<<"w">>, 5000)]),
