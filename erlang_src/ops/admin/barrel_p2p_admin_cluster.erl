@@ -159,7 +159,7 @@ quorum_rows(#{quorum := Missing}) ->
     Text = [
         "singletons and jobs would have no majority without this node; start ",
         lists:join(", ", lists:map(fun erlang:atom_to_list/1, Missing)),
-        " first, or run barrel_p2p forget for a member that is gone for good"
+        " first. For a member that is gone for good, start a new node and run barrel_p2p forget"
     ],
     [local_row(quorum, unicode:characters_to_binary(Text))];
 quorum_rows(#{}) ->
