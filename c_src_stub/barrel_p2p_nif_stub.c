@@ -60,6 +60,7 @@
     F(lease_list,             1) \
     F(node_dir_open,          5) \
     F(node_dir_unused,        3) \
+    F(node_dir_birth,         1) \
     /* the endpoint */           \
     F(node_open,              1) \
     F(node_alone,             2) \

@@ -179,7 +179,7 @@ a_killed_voter_counts_only_as_the_third_of_three(Config) ->
     await_leader(Config, Nodes, ledger, A),
     Risk = fun() ->
         {match, [Spare]} = re:run(barrel_p2p_metrics:text(), "\nbarrel_p2p_leader_majority_spare (.*)", [{capture, [1], list}]),
-        {Spare, [Id || #{id := Id} <- barrel_p2p_doctor_leaders:findings(barrel_p2p_doctor_leaders:facts(0))]}
+        {Spare, [Id || #{id := Id} <- barrel_p2p_doctor_voters:findings(barrel_p2p_doctor_voters:facts())]}
     end,
     await_equal(Config, A, Risk, {"1", []}),
     ok = ?CLUSTER:kill_node(?config(cluster, Config), D),

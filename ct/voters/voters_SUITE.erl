@@ -164,11 +164,12 @@ read_disk(Node) ->
 voters_file(Config, Machine) ->
     iolist_to_binary(filename:join([majority_nodes:disk(Config, Machine), "maps", "voters"])).
 
-%% The copy exists beside its original for a moment, so it has another inode.
+%% As the manual does it. The new file often gets the inode of the deleted one.
 restore(Config, Machine) ->
     File = voters_file(Config, Machine),
     {ok, Bytes} = file:read_file(File),
-    ok = barrel_p2p_term_file:replace_bytes(File, Bytes).
+    ok = file:delete(File),
+    ok = file:write_file(File, Bytes).
 
 %% As 0.5.0 does when it writes the file.
 keep_only_lists(Config, Machine) ->

@@ -8,10 +8,27 @@
 -module(barrel_p2p_node_dir).
 
 %% API
--export([open/2, is_copying/0, former_keys/0, mark_ended/1]).
+-export([open/2, is_copying/0, former_keys/0, mark_ended/1, identify_file/1]).
+
+-include_lib("kernel/include/file.hrl").
 
 %% An empty file beside a former key: the members no longer need to learn of its end.
 -define(ENDED, "ended").
+
+%% @doc Returns a term that a file keeps through a rename or a change of its owner, and that a copy does
+%% not share. That is the time of its creation, because a restored file often gets the inode of the deleted one.
+-spec identify_file(File :: binary()) -> term().
+identify_file(File) ->
+    case barrel_p2p_nif:node_dir_birth(File) of
+        undefined -> read_inode(File);
+        Birth -> Birth
+    end.
+
+read_inode(File) ->
+    case file:read_file_info(File, [raw]) of
+        {ok, #file_info{inode = Inode}} -> Inode;
+        {error, _} -> unknown
+    end.
 
 %% @doc Opens the directory if the settings have one. Calling it again has no effect.
 -spec open(Name :: binary(), barrel_p2p_settings:settings()) ->

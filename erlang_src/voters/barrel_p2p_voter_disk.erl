@@ -7,14 +7,12 @@
 %%% The file also has the lists that 0.4.0 and 0.5.0 read, so that a rollback needs no operator. Those
 %%% releases write only their lists. A file without `agreed' therefore gives a presumed value.
 %%%
-%%% The file has the number of its own inode, which a restored copy does not share. Such a disk may have
+%%% The file has its own time of creation, which a restored copy does not share. Such a disk may have
 %%% forgotten a promise, so it takes another id.
 -module(barrel_p2p_voter_disk).
 
 %% API
 -export([read/1, write/2, write_lists/2, new/0, report_failure/1]).
-
--include_lib("kernel/include/file.hrl").
 
 -type stored() :: barrel_p2p_voter_machine:stored().
 
@@ -25,23 +23,23 @@
 -spec read(Dir :: binary()) -> {written | unwritten, stored()} | not_yet.
 read(Dir) ->
     File = filename:join(Dir, ?FILE_NAME),
-    case decode(barrel_p2p_term_file:read(File), read_inode(File)) of
+    case decode(barrel_p2p_term_file:read(File), barrel_p2p_node_dir:identify_file(File)) of
         {error, Reason} -> presume_former_peers(Reason);
         Read -> Read
     end.
 
-decode({ok, #{disk := Disk, agreed := Agreed}}, Inode) ->
-    #{inode := Written, original := Original, term := Term, value := Value, fence := Fence} = Agreed,
+decode({ok, #{disk := Disk, agreed := Agreed}}, FileId) ->
+    #{file_id := Written, original := Original, term := Term, value := Value, fence := Fence} = Agreed,
     Stored = #{disk => Disk, original => Original, term => Term, value => decode_value(Value), fence => Fence},
-    case Inode of
+    case FileId of
         Written -> {written, Stored};
         _Other -> {unwritten, to_copy(Stored)}
     end;
-decode({ok, #{disk := Disk, voters := Voters, successors := Successors, changed_at := At}}, _Inode) ->
+decode({ok, #{disk := Disk, voters := Voters, successors := Successors, changed_at := At}}, _FileId) ->
     {written, (new())#{disk := Disk, value := presume(choose_newest(Voters, Successors), At)}};
-decode({ok, _Other}, _Inode) ->
+decode({ok, _Other}, _FileId) ->
     {error, damaged};
-decode({error, _} = Error, _Inode) ->
+decode({error, _} = Error, _FileId) ->
     Error.
 
 decode_value(Encoded) ->
@@ -92,7 +90,7 @@ write(Dir, Stored) ->
     case replace(File, Stored) of
         %% a voter with a full disk must still be able to consent to its removal
         {error, Full} when Full =:= enospc; Full =:= edquot ->
-            barrel_p2p_term_file:overwrite(File, encode(Stored, read_inode(File)));
+            barrel_p2p_term_file:overwrite(File, encode(Stored, barrel_p2p_node_dir:identify_file(File)));
         Result ->
             Result
     end.
@@ -100,7 +98,7 @@ write(Dir, Stored) ->
 replace(File, Stored) ->
     Temporary = barrel_p2p_term_file:temporary(File),
     case file:write_file(Temporary, <<>>, [raw]) of
-        ok -> barrel_p2p_term_file:replace(File, encode(Stored, read_inode(Temporary)));
+        ok -> barrel_p2p_term_file:replace(File, encode(Stored, barrel_p2p_node_dir:identify_file(Temporary)));
         {error, _} = Error -> Error
     end.
 
@@ -109,9 +107,9 @@ replace(File, Stored) ->
 write_lists(Dir, Stored) ->
     barrel_p2p_term_file:replace(filename:join(Dir, ?FILE_NAME), to_lists(Stored)).
 
-encode(#{value := Value} = Stored, Inode) ->
+encode(#{value := Value} = Stored, FileId) ->
     Agreed = maps:with([original, term, fence], Stored),
-    (to_lists(Stored))#{agreed => Agreed#{inode => Inode, value => encode_value(Value)}}.
+    (to_lists(Stored))#{agreed => Agreed#{file_id => FileId, value => encode_value(Value)}}.
 
 encode_value(none) -> none;
 encode_value(Value) -> barrel_p2p_voter_value:encode(Value).
@@ -124,12 +122,6 @@ to_lists(#{disk := Disk, value := Value}) ->
     case Voters of
         #{Disk := _} -> Lists;
         #{} -> Lists#{successors := Voters}
-    end.
-
-read_inode(File) ->
-    case file:read_file_info(File, [raw]) of
-        {ok, #file_info{inode = Inode}} -> Inode;
-        {error, _} -> unknown
     end.
 
 %% @doc Logs that the file cannot be used, if a start or a quorum depends on it.

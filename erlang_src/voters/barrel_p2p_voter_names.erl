@@ -6,7 +6,7 @@
 -module(barrel_p2p_voter_names).
 
 %% API
--export([list/0, missing/0, margin_without/1, standing/0]).
+-export([list/0, missing/0, silent_contacts/0, margin_without/1, standing/0]).
 
 %% @doc Returns these members, with this node if it is one.
 -spec list() -> [node()].
@@ -17,6 +17,18 @@ list() ->
 -spec missing() -> [node()].
 missing() ->
     [Node || Node <- barrel_p2p_remembered:all(), not barrel_p2p_directory:is_member(Node)].
+
+%% @doc Returns the further names that count as missing for a first value: see
+%% {@link barrel_p2p_majority_contacts:list_silent/0}.
+-spec silent_contacts() -> [binary()].
+silent_contacts() ->
+    case barrel_p2p_mode:min_members() of
+        majority ->
+            Silent = barrel_p2p_majority_contacts:list_silent() -- lists:map(fun erlang:atom_to_binary/1, list()),
+            lists:filter(fun barrel_p2p_remembered:is_voter/1, Silent);
+        _Number ->
+            []
+    end.
 
 %% @doc Returns by how many the others outnumber these members and the ones that are not admitted.
 -spec margin_without([node()]) -> integer().

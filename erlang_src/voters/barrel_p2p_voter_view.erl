@@ -68,10 +68,4 @@ list_names(#{has_value := true}, Rows) ->
     Nodes = [node() | [Node || {Node, _Member} <- Rows]],
     [atom_to_binary(Node) || Node <- Nodes, barrel_p2p_remembered:is_voter(Node)];
 list_names(#{has_value := false}, _Rows) ->
-    lists:map(fun erlang:atom_to_binary/1, barrel_p2p_voter_names:list()) ++ list_silent_contacts().
-
-list_silent_contacts() ->
-    case barrel_p2p_mode:min_members() of
-        majority -> lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_majority_contacts:list_silent());
-        _Number -> []
-    end.
+    lists:map(fun erlang:atom_to_binary/1, barrel_p2p_voter_names:list()) ++ barrel_p2p_voter_names:silent_contacts().

@@ -39,9 +39,9 @@
 %% @doc Returns who votes.
 -spec describe() -> description().
 describe() ->
-    Needed = barrel_p2p_quorum:size(majority),
     Voters = barrel_p2p_quorum:read_voters(),
     Listed = list_voters(Voters),
+    Needed = max(barrel_p2p_quorum:size(majority), length(Listed) div 2 + 1),
     Spare = length([Name || {Name, reachable} <- Listed]) - Needed,
     #{rules => read_rules(), voters => Listed, needed => Needed, spare => limit_spare(Spare, Voters)}.
 
@@ -53,16 +53,21 @@ read_rules() ->
     end.
 
 list_voters(none) ->
-    Reachable =
-        case barrel_p2p_previous_roster:is_active() of
-            true -> barrel_p2p_voter_roster:grantors();
-            false -> [node() | barrel_p2p_directory:members()]
-        end,
-    Voters = lists:sort(barrel_p2p_voter_names:list()),
-    [{atom_to_binary(Node), to_state(lists:member(Node, Reachable))} || Node <- Voters];
+    case {barrel_p2p_previous_roster:is_active(), barrel_p2p_coordination:uses_majority()} of
+        {true, _} -> list_names(barrel_p2p_voter_roster:grantors());
+        {false, false} -> list_names([node() | barrel_p2p_directory:members()]);
+        {false, true} -> list_names([node() | barrel_p2p_directory:members()]) ++ list_silent_contacts()
+    end;
 list_voters(#{value := #{new := Set}, reachable := Reachable}) ->
     Selected = barrel_p2p_voter_value:select(Reachable, Set),
     [{Name, to_state(lists:member(Voter, Selected))} || {_Disk, Name} = Voter <- Set].
+
+list_names(Reachable) ->
+    Voters = lists:sort(barrel_p2p_voter_names:list()),
+    [{atom_to_binary(Node), to_state(lists:member(Node, Reachable))} || Node <- Voters].
+
+list_silent_contacts() ->
+    [{Label, missing} || Label <- barrel_p2p_voter_names:silent_contacts()].
 
 to_state(true) -> reachable;
 to_state(false) -> missing.

@@ -1,5 +1,7 @@
 //! The directory of a node: the functions `node_dir_*`.
 
+use std::time::UNIX_EPOCH;
+
 use barrel_gossip::node_dir::{self, Settings, Unused};
 use barrel_node::Topic;
 use barrel_quic::identity::name::NodeName;
@@ -49,4 +51,17 @@ fn node_dir_unused<'a>(
         (dir, unused.is_node_dir, unused.has_entries)
     };
     Ok(found.iter().map(describe).collect())
+}
+
+/// Returns when a file was created, which Erlang cannot read and no copy keeps.
+#[rustler::nif(schedule = "DirtyIo")]
+fn node_dir_birth<'a>(env: Env<'a>, file: Term<'a>) -> NifResult<Term<'a>> {
+    let created = std::fs::metadata(path(file)?).and_then(|metadata| metadata.created());
+    let since_epoch = created
+        .ok()
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    Ok(match since_epoch {
+        Some(time) => (time.as_secs(), time.subsec_nanos()).encode(env),
+        None => atoms::undefined().encode(env),
+    })
 }
