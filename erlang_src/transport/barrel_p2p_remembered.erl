@@ -46,11 +46,12 @@
 
 %% @doc Whether a name matches the key `voters', as it was when the application started.
 -spec is_voter(node() | binary()) -> boolean().
-is_voter(Node) ->
+is_voter(Node) when is_atom(Node) ->
+    is_voter(atom_to_binary(Node));
+is_voter(Name) ->
     case persistent_term:get(?VOTERS, all) of
         all -> true;
-        Pattern when is_binary(Node) -> re:run(Node, Pattern, [{capture, none}]) =:= match;
-        Pattern -> re:run(atom_to_binary(Node), Pattern, [{capture, none}]) =:= match
+        Pattern -> re:run(Name, Pattern, [{capture, none}]) =:= match
     end.
 
 %% @doc Returns the number of members, without this node.

@@ -45,7 +45,8 @@
 -type effect() :: {wait, wait()} | {fetch, plan()} | {begin_work, sponsored | first}.
 
 -record(start, {
-    step = waiting :: waiting | {fetching | fetched | confirmed, plan()},
+    %% a fetch that has `failed' is repeated at the next check
+    step = waiting :: waiting | failed | {fetching | fetched | confirmed, plan()},
     rule = applies :: applies | overridden,
     %% since when this node has reached a quorum in a cold start
     quorum_since :: integer() | undefined
@@ -73,7 +74,7 @@ new() ->
 handle_event(Now, force, Facts, Start) ->
     handle_event(Now, check, Facts, Start#start{rule = overridden});
 handle_event(_Now, {fetch_failed, Plan}, _Facts, #start{step = {_Step, Plan}} = Start) ->
-    {[], Start#start{step = waiting}};
+    {[], Start#start{step = failed}};
 handle_event(Now, Event, Facts, Before) ->
     Start = note_quorum(Now, Facts, Before),
     case {decide(Now, Facts, Start), Start#start.step} of
@@ -88,6 +89,7 @@ handle_event(Now, Event, Facts, Before) ->
 %% @doc Returns the phase that the node announces.
 -spec phase(start()) -> joining | waiting | fetched.
 phase(#start{step = waiting}) -> waiting;
+phase(#start{step = failed}) -> joining;
 phase(#start{step = {fetching, {first, _Sources}}}) -> waiting;
 phase(#start{step = {fetching, {sponsored, _Sources}}}) -> joining;
 phase(#start{step = {_FetchedOrConfirmed, _Plan}}) -> fetched.

@@ -42,6 +42,14 @@ a_node_that_loses_its_sponsor_waits_for_that_disk_test() ->
     Steps = [{check, facts(settled([a]), [{b, joining}, {a, working}])}, {{fetched, Plan}, Alone}],
     ?assertEqual([{wait, {voters, [name(a)]}}], lists:last(play(Steps))).
 
+%% Each change of the phase is a broadcast, and causes the next check.
+a_failed_fetch_is_repeated_in_the_same_phase_test() ->
+    Facts = facts(settled([a]), [{b, joining}, {a, working}]),
+    {[_, {fetch, Plan}], Fetching} = barrel_p2p_voter_start:handle_event(0, check, Facts, barrel_p2p_voter_start:new()),
+    {[], Failed} = barrel_p2p_voter_start:handle_event(0, {fetch_failed, Plan}, Facts, Fetching),
+    ?assertEqual(barrel_p2p_voter_start:phase(Fetching), barrel_p2p_voter_start:phase(Failed)),
+    ?assertMatch({[_, {fetch, Plan}], Fetching}, barrel_p2p_voter_start:handle_event(0, check, Facts, Failed)).
+
 facts(Value, Nodes) ->
     #{value => Value, view => view(Nodes), contacts => enough, is_dialling => false}.
 
