@@ -11,6 +11,10 @@
 -define(FAILOVER_MS, 15000).
 %% The sides of a netsplit have found each other this long after its repair.
 -define(MERGE_MS, 20000).
+%% A silence of this length moves no work, and drops no voter.
+-define(BLIP_MS, 2500).
+%% Each limit is this many times as long on disks that need 400 ms for a sync.
+-define(SLOW_DISK_FACTOR, 2).
 
 %% The callback of a list has begun a request.
 -record(serving, {
@@ -43,6 +47,8 @@
     version :: shop:version(),
     %% the number of times that the disk of its host was replaced before
     disk :: non_neg_integer(),
+    %% if that disk is a restored one: the number of its original, and the time of the backup
+    backup :: {non_neg_integer(), integer()} | none,
     from :: integer(),
     ready :: integer(),
     leaves :: integer(),
@@ -66,9 +72,11 @@
     %% those of them that take children and jobs
     workers :: [history_world:host()],
     %% whether the side has most voters, most Raft servers, and what a node needs to begin its work
-    voters :: check_voters:certainty(),
-    servers :: check_voters:certainty(),
-    start :: check_voters:certainty()
+    voters :: check_bounds:certainty(),
+    servers :: check_bounds:certainty(),
+    start :: check_bounds:certainty(),
+    %% whether its voters may go on without the consent of a majority, and without an operator
+    may_force :: boolean()
 }).
 
 %% A period in which no side changes.

@@ -5,7 +5,7 @@
 %%% while their nodes are apart, and one stops when these have met.
 %%%
 %%% With a quorum, a singleton has a second child only around a pause, runs on no minority beyond its
-%%% lease, and has fences that grow.
+%%% lease, and has fences that grow. After a force, each of two sides may have such a child and its fences.
 -module(check_children).
 
 %% Rule
@@ -46,7 +46,7 @@ verdicts(#history{entries = Entries, episodes = Episodes} = History) ->
     Groups = check_history:group(#child.list, Children),
     Leases = [{Ms, Host, Fence} || {Ms, Host, {leads, Fence}} <- Entries],
     [
-        lists:map(fun judge_fences/1, check_history:successive(Leases)),
+        [judge_fences(Pair, History) || Pair <- check_history:successive(Leases)],
         [judge_overlaps(OfList, History) || {_List, OfList} <- Groups],
         [judge_gaps(List, proplists:get_value(List, Groups, []), History) || List <- list_children(History)],
         judge_minorities([Child || #child{list = {singleton, _}} = Child <- Children], History),
@@ -69,9 +69,13 @@ children(#history{entries = Entries, lives = Lives}) ->
      || {Ms, Host, {child_began, Id, List, _Fence}} <- Entries
     ].
 
-judge_fences({{_, Previous, Before}, {Ms, Host, Fence}}) ->
+judge_fences({{_, Previous, Before}, {Ms, Host, Fence}}, History) ->
     Grows = Fence > Before orelse {Host, Fence} =:= {Previous, Before},
-    verdict({singleton, fence_fell}, Grows, Ms, #{host => Host, after_host => Previous}).
+    IsRight = Grows orelse has_rivals(Ms, History),
+    verdict({singleton, fence_fell}, IsRight, Ms, #{host => Host, after_host => Previous}).
+
+has_rivals(Ms, History) ->
+    check_timeline:had([rivals], Ms, Ms, History).
 
 judge_overlaps([], _History) ->
     [];
@@ -85,7 +89,8 @@ judge_overlaps([#child{list = {Kind, _}, to = To} = Child | Later], History) ->
 
 judge_overlap(#child{list = {singleton, _}, host = Host} = Child, #child{from = From} = Rival, History) ->
     IsPaused = fun(Ms) -> check_timeline:had([pause, skip], [Host], Ms - ?AFTER_PAUSE_MS, Ms, History) end,
-    IsExcused = IsPaused(From) andalso IsPaused(min(Child#child.to, Rival#child.to)),
+    To = min(Child#child.to, Rival#child.to),
+    IsExcused = (IsPaused(From) andalso IsPaused(To)) orelse (has_rivals(From, History) andalso has_rivals(To, History)),
     verdict({singleton, two_children}, IsExcused, From, #{hosts => [Host, Rival#child.host]});
 judge_overlap(
     #child{list = {Kind, Key}, host = Host} = Child, #child{host = Other, from = From} = Rival, History

@@ -14,7 +14,7 @@
 
 %% API
 -export([shocks/1, duties/1, periods/4, is_owed/5, is_owed/6, find_shocks/5]).
--export([is_slowed/4, has_slow_disk/4, has_moves/4, allow/5, is_large/2]).
+-export([is_slowed/4, has_slow_disk/4, has_moves/4, allow/5, is_large/2, failover_ms/3]).
 
 -export_type([need/0, shock/0, duties/0]).
 
@@ -31,8 +31,6 @@
 -define(NEEDS, [member, disk, copies, worker, voters, servers]).
 %% The children have moved this long after a change of the workers.
 -define(MOVE_MS, 10000).
-%% Each limit is this many times as long on disks that need 400 ms for a sync.
--define(SLOW_DISK_FACTOR, 2).
 -define(SMALL_CLUSTER, 8).
 
 %%%===================================================================
@@ -137,7 +135,8 @@ list_shocks(#side{hosts = Hosts} = Side, #phase{sides = Former}, Ms, History) ->
      || {Kind, true, Length} <- Kinds
     ].
 
-%% In a large cluster, a node can be lost together with all its neighbours. It is then found later.
+%% @doc In a large cluster, a node can be lost together with all its neighbours. It is then found later.
+-spec failover_ms(Lost :: list(), Remaining :: list(), history()) -> pos_integer().
 failover_ms([_, _ | _] = Lost, Hosts, History) ->
     case is_large(length(Lost ++ Hosts), History) of
         true -> 2 * ?FAILOVER_MS;

@@ -29,6 +29,7 @@
 -define(RULES, [
     check_nodes,
     check_starts,
+    check_forces,
     check_agreement,
     check_service,
     check_lists,
@@ -82,7 +83,8 @@ derive(Plan, Entries) ->
         logs = [{Ms, Host, Level, Text} || {Ms, Host, {log, Level, Text}} <- Entries]
     },
     Phased = Recorded#history{phases = check_phases:list(Recorded)},
-    Shocked = Phased#history{shocks = check_duty:shocks(Phased)},
+    Forced = Phased#history{faults = Phased#history.faults ++ check_forces:list_rivalries(Phased)},
+    Shocked = Forced#history{shocks = check_duty:shocks(Forced)},
     Shocked#history{duties = check_duty:duties(Shocked), links = check_spread:links(Shocked)}.
 
 requests(Entries, Lives) ->

@@ -117,7 +117,7 @@ must_know_cancel(#run{host = Host, began = Began}, #job{queue = Queue, cancel = 
     IsConfirmed =
         Queue =:= jobs andalso Version =/= client andalso
             not had([kill, token], [Canceller], Cancelled, Cancelled + ?SPREAD_MS, History),
-    not had([clock, forced_start], (Job#job.request)#request.began, Began, History) andalso
+    not had([clock, forced_start, rivals], (Job#job.request)#request.began, Began, History) andalso
         (IsConfirmed orelse check_spread:has_arrived(check_spread:to_write(Cancel, 1), Host, Began, History)).
 
 %%%===================================================================

@@ -44,6 +44,7 @@ has_cause(Text, Host, Ms, History) ->
     From = Ms - ?AFTERMATH_MS,
     case [Cause || {Pattern, Cause} <- causes(), matches(Text, Pattern)] of
         [planned | _] -> true;
+        [force | _] -> check_forces:has_forced(Ms, History);
         [loss | _] -> may_have_lost_states(From, Ms, History);
         [last_states | _] -> has_states_in_memory(History) orelse has_queued_casts(Ms, History);
         [failed_save | _] -> may_fail_saves(Text, Host, Ms, History);
@@ -58,6 +59,7 @@ causes() ->
         {"planned_crash", planned},
         {?HUNG_CHILD, {any, [bad_version]}},
         {?RIVAL, loss},
+        {"has met a second set of voters", force},
         {"states? .*(is|are) lost|have lost updates|both sides of a netsplit", loss},
         {"the states of children end with this node", last_states},
         {"save_failed|delete_failed|a cast to an entity has failed", failed_save},

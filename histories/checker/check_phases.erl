@@ -80,10 +80,10 @@ are_apart(_A, _B) -> false.
 %%%===================================================================
 
 -spec list(history()) -> [#phase{}].
-list(#history{plan = Plan} = History) ->
+list(History) ->
     Periods = check_history:successive(list_changes(History)),
     ToPhase = fun(Period, State) -> to_phase(Period, State, History) end,
-    {Phases, _} = lists:mapfoldl(ToPhase, {check_voters:new(Plan), unfounded}, Periods),
+    {Phases, _} = lists:mapfoldl(ToPhase, {check_voters:new(), unfounded}, Periods),
     Phases.
 
 list_changes(#history{lives = Lives, faults = Faults, episodes = Episodes}) ->
@@ -91,17 +91,22 @@ list_changes(#history{lives = Lives, faults = Faults, episodes = Episodes}) ->
     OfFaults = [[From, To] || #fault{from = From, to = To} <- Faults],
     Checks = [Read || #episode{read = Read} <- Episodes],
     Times = [Ms || Ms <- lists:flatten([OfLives, OfFaults, Checks]), Ms < ?FOR_EVER],
-    lists:usort([-?FOR_EVER, 2 * ?FOR_EVER | Times]).
+    Wait = check_voters:stragglers_ms(),
+    Waited = [Ms + Wait || Ms <- Times, L <- Lives, L#life.from =< Ms, min(L#life.ready, L#life.to) > Ms + Wait],
+    lists:usort([-?FOR_EVER, 2 * ?FOR_EVER | Times ++ Waited]).
 
 to_phase({From, To}, {Before, Founding}, #history{faults = Faults, lives = Lives, plan = Plan} = History) ->
     Open = [Fault || #fault{from = Start, to = End} = Fault <- Faults, Start =< From, End > From],
     Running = [Life || #life{from = Start, to = End} = Life <- Lives, Start =< From, End > From],
     Members = [Life || Life <- Running, not has([no_token, bad_set_up], Life, Open)],
     Groups = maps:values(maps:groups_from_list(fun(Life) -> locate(Life, Open) end, Members)),
-    Voters = check_voters:advance(From, Groups, operator_at(From, History), Before),
+    Voters = check_voters:advance(From, Groups, History, Before),
     Servers = history_plan:raft_servers(Plan),
     Raft = found_raft(Founding, Groups, Servers, From),
-    Sides = [to_side(Group, From, Open, Voters, {Raft, Servers}) || Group <- Groups],
+    Sides = [
+        to_side(Group, From, Open, check_voters:judge(Group, History, Voters), {Raft, Servers})
+     || Group <- Groups
+    ],
     {#phase{from = From, to = To, sides = Sides}, {Voters, Raft}}.
 
 %% The VMs of a side are on the same side of every cut.
@@ -109,15 +114,6 @@ locate(#life{host = Host} = Life, Open) ->
     case has([pause, skip], Life, Open) of
         true -> {paused, Host};
         false -> [lists:member(Host, Hosts) || #fault{kind = cut, hosts = Hosts} <- Open]
-    end.
-
-operator_at(Ms, #history{episodes = Episodes} = History) ->
-    case
-        {check_timeline:had([forced_start], Ms, Ms, History), lists:keymember(Ms, #episode.read, Episodes)}
-    of
-        {true, _} -> forces;
-        {false, true} -> forgets;
-        {false, false} -> none
     end.
 
 %% A Raft group is founded when all its servers run.
@@ -133,7 +129,7 @@ found_raft(unfounded, Groups, Servers, Ms) ->
     end.
 
 %% A node is fit from its first readiness until the plan ends it. Losing its readiness is no excuse.
-to_side(Group, Ms, Open, Voters, Raft) ->
+to_side(Group, Ms, Open, #{quorum := Quorum, start := Start, may_force := MayForce}, Raft) ->
     Fit = [L || L <- Group, L#life.ready =< Ms, not has([pause, skip, full_disk, disk_trial], L, Open)],
     Workers = [L || L <- Fit, L#life.leaves > Ms, L#life.version =/= client, not has([bad_version], L, Open)],
     Replicas = [L || L <- Fit, L#life.stops > Ms, not has([raft_change], L, Open)],
@@ -141,9 +137,10 @@ to_side(Group, Ms, Open, Voters, Raft) ->
         hosts = hosts(Group),
         fit = hosts(Fit),
         workers = hosts(Workers),
-        voters = check_voters:quorum(Group, Fit, Voters),
+        voters = Quorum,
         servers = count_servers(hosts(Group), hosts(Replicas), Raft),
-        start = check_voters:start(Group, Fit, Voters)
+        start = Start,
+        may_force = MayForce
     }.
 
 count_servers(Hosts, Replicas, {Founding, Servers}) ->

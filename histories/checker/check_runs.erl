@@ -124,7 +124,7 @@ may_repeat(_Queue, #run{result = Result, attempt = Failed}, #run{attempt = Next}
 ->
     true;
 may_repeat(_Queue, #run{began = Began} = Run, #run{host = Host, began = Again} = Next, History) ->
-    had([clock, forced_start], Began, Again, History) orelse
+    had([clock, forced_start, rivals], Began, Again, History) orelse
         had([pause, skip], [Host], Again - ?BEGIN_MS, Again, History) orelse
         not (stays_in_quorum(Run, History) orelse must_know_end(Run, Next, History)).
 

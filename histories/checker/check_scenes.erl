@@ -37,6 +37,8 @@ scenes() ->
         {fault_in_a_stop, fun list_faults_in_stops/1},
         {founding_without_a_contact, fun list_early_foundings/1},
         {cold_start, fun list_cold_starts/1},
+        {half_that_gains_a_quorum, fun list_grown_halves/1},
+        {quorum_of_fewer_than_half, fun list_shrunk_quorums/1},
         {replacement_of_a_killed_node, fun list_replacements/1},
         {twelve_nodes, fun(History) -> list_sides_of(12, History) end},
         {both_releases, fun list_mixed_lives/1},
@@ -122,6 +124,25 @@ list_cold_starts(#history{phases = Phases, lives = Lives}) ->
         ),
         From > Founded
     ].
+
+%% A node has started beside a side without a quorum, while another side has none either.
+list_grown_halves(#history{phases = Phases}) ->
+    [
+        Side
+     || {#phase{sides = [#side{voters = none} = A, #side{voters = none} = B]}, #phase{sides = [_, _] = Sides}} <-
+            check_history:successive(Phases),
+        #side{voters = Voters, hosts = Hosts} = Side <- Sides,
+        Voters =/= none,
+        Hosts -- (A#side.hosts ++ B#side.hosts) =/= []
+    ].
+
+%% A quorum has at most half of the nodes that have once worked together.
+list_shrunk_quorums(#history{phases = Phases}) ->
+    Sides = [{From, Side} || #phase{from = From, sides = OfPhase} <- Phases, Side <- OfPhase],
+    HadTwice = fun(Count, Ms) ->
+        lists:any(fun({From, #side{fit = Fit}}) -> From < Ms andalso length(Fit) >= 2 * Count end, Sides)
+    end,
+    [Side || {Ms, #side{voters = certain, fit = [_ | _] = Fit} = Side} <- Sides, HadTwice(length(Fit), Ms)].
 
 list_replacements(#history{lives = Lives} = History) ->
     [

@@ -129,10 +129,23 @@ outlasts_outage(#write{host = Writer, began = Began, ended = Ended}, Targets, Ms
             Split =:= [] andalso
                 check_duty:is_owed(voters, Writer, Began, Ended, History) andalso
                 lists:any(fun(Target) -> Target =/= none andalso Target#life.from >= Outage end, Targets) andalso
+                length(list_stragglers(Writer, Began, Outage, History)) =< 1 andalso
                 not check_timeline:had([lost_disk, forced_start], Began, Ms, History) andalso
                 not lists:member(pods, map_get(features, History#history.plan));
         false ->
             false
+    end.
+
+%% A cold start goes on without these hosts after a minute. Two of them may have both copies of a write.
+list_stragglers(Writer, Began, Outage, #history{lives = Lives} = History) ->
+    Peers = check_phases:peers(Writer, Began, Began, History),
+    Starts = [{L#life.ready, L#life.host} || L <- Lives, L#life.from >= Outage, L#life.ready < ?FOR_EVER],
+    Deadline = Outage + check_voters:stragglers_ms(),
+    case lists:sort(Starts) of
+        [{Ready, First} | _] when Ready >= Deadline ->
+            Peers -- check_phases:peers(First, Ready - ?SPREAD_MS, Ready - ?SPREAD_MS, History);
+        _ ->
+            []
     end.
 
 %% Dijkstra's algorithm for the earliest arrival. The queue is sorted by time.

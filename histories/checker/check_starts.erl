@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A node waits until it reaches a working node, most contacts of a new cluster, or most disks of the
-%%% voters that were the last to run. It never works without its token, its directory or an address for
-%%% its contacts. When its side has what it needs, it becomes ready in time and without an operator.
+%%% @doc A node waits until it reaches a working node, most contacts of a new cluster, or a quorum of the
+%%% newest voters, as {@link check_voters} describes. It never works without its token, its directory or an
+%%% address for its contacts. When its side has what it needs, it becomes ready in time and without an operator.
 -module(check_starts).
 
 %% Rule

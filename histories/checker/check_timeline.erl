@@ -42,15 +42,23 @@
     | no_token
     | forced_stop
     | forced_start
+    %% after a force, two sides may each have a quorum
+    | rivals
     | raft_restore
     %% the other nodes still count a VM that has ended
     | missing.
 
 -define(BUSY_MS, 25000).
-%% A silence of this length moves no work.
--define(BLIP_MS, 2500).
 %% A node takes work again when its disk has worked for this time.
 -define(DISK_TRIAL_MS, 10000).
+
+-record(disk, {
+    number = 0 :: non_neg_integer(),
+    is_kept = true :: boolean(),
+    %% the backup from which it was restored, and the last one that was taken on its host
+    restored = none :: {non_neg_integer(), integer()} | none,
+    backup = none :: {non_neg_integer(), integer()} | none
+}).
 
 %%%===================================================================
 %%% Questions
@@ -85,40 +93,43 @@ life_at(Host, Ms, Lives) ->
 
 -spec lives(history_plan:plan(), [history_world:entry()]) -> [#life{}].
 lives(#{features := Features}, Entries) ->
-    HasPods = lists:member(pods, Features),
-    list_lives(lists:filter(fun is_of_plan/1, Entries), HasPods, #{}, []).
+    First = #disk{is_kept = not lists:member(pods, Features)},
+    list_lives(lists:filter(fun is_of_plan/1, Entries), First, #{}).
 
-%% `Disks' counts the replaced disks of each host, and `Pods' are the hosts that never keep theirs.
-list_lives([], _HasPods, _Disks, _Pods) ->
+list_lives([], _First, _Disks) ->
     [];
-list_lives([{_, Host, {did, no_volume, _}} | Later], HasPods, Disks, Pods) ->
-    list_lives(Later, HasPods, Disks, [Host | Pods]);
-list_lives([{_, Host, {did, Verb, _}} | Later], HasPods, Disks, Pods) when Verb =:= wipe; Verb =:= restore ->
-    list_lives(Later, HasPods, replace_disk(Host, Disks), Pods);
-list_lives([{Ms, Host, {started, Name, Version}} | Later], HasPods, Before, Pods) ->
-    Disks =
-        case HasPods orelse lists:member(Host, Pods) of
-            true -> replace_disk(Host, Before);
-            false -> Before
-        end,
+list_lives([{Ms, Host, Fact} | Later], First, Disks) ->
+    Disk = change_disk(Fact, Ms, maps:get(Host, Disks, First)),
+    Others = list_lives(Later, First, Disks#{Host => Disk}),
+    case Fact of
+        {started, _Name, _Version} -> [to_life({Ms, Host, Fact}, Disk, Later) | Others];
+        _ -> Others
+    end.
+
+change_disk({did, no_volume, _}, _Ms, Disk) -> Disk#disk{is_kept = false};
+change_disk({did, backup, _}, Ms, Disk) -> Disk#disk{backup = {Disk#disk.number, Ms}};
+change_disk({did, restore, _}, _Ms, Disk) -> replace_disk(Disk#disk.backup, Disk);
+change_disk({did, wipe, _}, _Ms, Disk) -> replace_disk(none, Disk);
+change_disk({started, _, _}, _Ms, #disk{is_kept = false} = Disk) -> replace_disk(none, Disk);
+change_disk(_Fact, _Ms, Disk) -> Disk.
+
+replace_disk(Backup, #disk{number = Number} = Disk) ->
+    Disk#disk{number = Number + 1, restored = Backup}.
+
+to_life({Ms, Host, {started, Name, Version}}, #disk{number = Number, restored = Backup}, Later) ->
     To = find_end(Host, [exited], Later),
-    Life = #life{
+    #life{
         host = Host,
         name = Name,
         version = Version,
-        disk = maps:get(Host, Disks, 0),
+        disk = Number,
+        backup = Backup,
         from = Ms,
         ready = find_until(To, Host, [became_ready], Later),
         leaves = find_until(To, Host, [drain, begin_stop], Later),
         stops = find_until(To, Host, [begin_stop], Later),
         to = To
-    },
-    [Life | list_lives(Later, HasPods, Disks, Pods)];
-list_lives([_Entry | Later], HasPods, Disks, Pods) ->
-    list_lives(Later, HasPods, Disks, Pods).
-
-replace_disk(Host, Disks) ->
-    Disks#{Host => maps:get(Host, Disks, 0) + 1}.
+    }.
 
 find_until(Limit, Host, Tags, Entries) ->
     case find_end(Host, Tags, Entries) of

@@ -1,53 +1,78 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Which nodes count for a quorum and for a start, by the manual.
+%%% @doc Which side has a quorum, and which may begin its work, by the promises of the manual.
 %%%
-%%% Each disk has a <em>view</em> of the voters, and the nodes of a side share the newest of theirs. The
-%%% plan does not decide the exact moment at which a node becomes a voter, or stops being one. So a view
-%%% has bounds for the true set, and a majority is `certain', `possible' or `none'. Rules about what must
-%%% happen need a certain one, and rules about what must not happen need none.
+%%% <ul>
+%%% <li>A quorum is more than half of the voters. A side that has one replaces them by its working nodes,
+%%% except that a missing member stays as the third of three.</li>
+%%% <li>Exactly half changes nothing, unless it has the oldest voter and admits a newcomer.</li>
+%%% <li>A working voter <em>forces</em> if it is one of two and has a newcomer, or if each missing voter
+%%% has an <em>heir</em>: its name with another disk, or a restored copy of its disk.</li>
+%%% <li>A cold start needs a quorum of disks, and waits for a minute if it lacks several.</li>
+%%% <li>Beside a node of the previous release, any half admits newcomers, an heir counts for its
+%%% predecessor, and a missing voter stays for at least ten minutes.</li>
+%%% </ul>
 %%%
-%%% For a quorum, the replacement of a node takes the place of its predecessor on that host.
+%%% The plan does not decide the moment of a change. So each disk has a <em>view</em> with bounds for the
+%%% true set. They widen when a change may begin, and narrow when it must have ended. Rules about what must
+%%% happen need a `certain' answer, and rules about what must not happen need `none'.
 -module(check_voters).
 
 %% API
--export([new/1, advance/4, quorum/3, start/3]).
+-export([new/0, advance/4, judge/3, stragglers_ms/0]).
 
--export_type([voters/0, certainty/0]).
+-export_type([voters/0]).
 
 -include("check.hrl").
 
--type certainty() :: certain | possible | none.
--type disk() :: {history_world:host(), non_neg_integer()}.
--type group() :: [#life{}].
-%% The VMs of one side.
+-type history() :: check_history:history().
+-type disk() :: check_bounds:disk().
+-type certainty() :: check_bounds:certainty().
 
-%% A node that was killed or cut off counts for a cold start for this time.
+%% A cold start waits so long for voters if it lacks several.
+-define(STRAGGLERS_MS, 60000).
+%% The default of `departed_ttl_ms'.
+-define(LISTED_MS, (24 * 3600000)).
+%% The previous release counts a missing voter for at least this time.
 -define(REMEMBERED_MS, 600000).
+%% A cluster without these features agrees on no voters.
+-define(NEEDS_VOTERS, [singleton, jobs, reminders, map, map_entities]).
+%% The faults for which the other nodes of a side may drop a running voter at any time.
+-define(TROUBLES, [full_disk, disk_trial, token, pair_cut, clock]).
 
 -record(view, {
-    %% when its side has last had a possible quorum
-    stamp = -1 :: integer(),
-    %% the disks that may count
-    possible = [] :: ordsets:ordset(disk()),
-    %% those that surely vote while they run
-    admitted = [] :: ordsets:ordset(disk()),
-    %% those that surely count when they are absent, with the last time at which each was present
-    missed = #{} :: #{disk() => integer()},
-    %% those of them that count for a quorum, but for which a cold start need not wait
-    waived = [] :: ordsets:ordset(disk())
+    bounds :: check_bounds:bounds(),
+    %% the last time at which a side with this view has surely had a quorum
+    confirmed = -?FOR_EVER :: integer(),
+    %% the last time at which it may have changed the set
+    changed :: integer(),
+    %% the last VM of each disk, and until when the nodes with this view have reached it
+    seen = #{} :: #{disk() => {integer(), #life{}}}
+}).
+
+%% The VMs of one side in one phase.
+-record(group, {
+    lives :: [#life{}],
+    %% the start of the phase
+    from :: integer(),
+    %% since when the side has had exactly these VMs
+    formed :: integer(),
+    %% from this time on, it has finished the changes that a loss or a reunion has caused
+    calm = -?FOR_EVER :: integer(),
+    view = none :: #view{} | none,
+    start = none :: certainty(),
+    may_force = false :: boolean()
 }).
 
 -record(voters, {
-    %% how a new cluster is founded: by most of this many contacts, or by all that a name lists
-    contacts :: pos_integer() | name,
-    views = #{} :: #{disk() => #view{}},
-    %% the disks on which a node has been ready
-    used = [] :: ordsets:ordset(disk()),
+    groups = [] :: [#group{}],
+    %% the views that each disk has had, with their times, the last one first
+    views = #{} :: #{disk() => [{integer(), #view{}}]},
     %% the VMs that may have begun their work
     working = [] :: ordsets:ordset(#life{}),
-    groups = [] :: [group()]
+    %% when each VM may first have reached a quorum of disks
+    quorate = #{} :: #{#life{} => integer()}
 }).
 
 -opaque voters() :: #voters{}.
@@ -56,151 +81,438 @@
 %%% API
 %%%===================================================================
 
--spec new(history_plan:plan()) -> voters().
-new(#{contacts := Contacts, features := Features}) ->
-    case lists:member(pods, Features) of
-        true -> #voters{contacts = name};
-        false -> #voters{contacts = Contacts}
-    end.
+-spec new() -> voters().
+new() ->
+    #voters{}.
 
-%% @doc Continues to a time from which on these sides exist. After `force-start' or `forget', only the
-%% nodes that run count.
--spec advance(Ms :: integer(), [group()], Operator :: forces | forgets | none, voters()) -> voters().
-advance(Ms, Groups, Operator, #voters{groups = Former, used = Used} = Before) ->
-    EndPhase = fun(Group, Acc) ->
-        store(Group, remove_leavers(Ms, Group, count(Ms, Group, view(Group, Acc))), Acc)
-    end,
-    Ended = lists:foldl(EndPhase, Before, Former),
-    Ready = ready(Ms, lists:append(Groups)),
-    Begun = Ended#voters{groups = Groups, used = ordsets:union(Used, disks(Ready))},
-    lists:foldl(fun(Group, Acc) -> begin_phase(Ms, Group, Operator, Acc) end, Begun, Groups).
+%% @doc Continues to a time from which on the sides have these VMs.
+-spec advance(Ms :: integer(), Sides :: [[#life{}]], history(), voters()) -> voters().
+advance(Ms, Sides, History, #voters{groups = Former} = Before) ->
+    Ended = [end_phase(Ms, Group, History) || Group <- Former],
+    Stored = lists:foldl(fun(Group, Acc) -> store(Ms, Group, Acc) end, Before, Ended),
+    Formed = [form(Ms, Lives, Ended, History, Stored) || Lives <- Sides],
+    Begin = fun(Group, Acc) -> begin_phase(Group, Sides, History, Acc) end,
+    {Groups, After} = lists:mapfoldl(Begin, Stored, Formed),
+    After#voters{groups = Groups}.
 
-%% @doc Whether a side has most voters. `Fit' are those of its VMs that can vote.
--spec quorum(group(), Fit :: group(), voters()) -> certainty().
-quorum(Group, Fit, Voters) ->
-    judge_quorum(Group, Fit, view(Group, Voters)).
+%% @doc Returns what holds for one of the sides of the last {@link advance/4}.
+-spec judge([#life{}], history(), voters()) -> #{quorum | start := certainty(), may_force := boolean()}.
+judge(Lives, History, #voters{groups = Groups}) ->
+    #group{start = Start, may_force = MayForce} = Group = lists:keyfind(Lives, #group.lives, Groups),
+    #{quorum => judge_quorum(Group, History), start => Start, may_force => MayForce}.
 
-%% @doc Whether a node of this side can begin its work.
--spec start(group(), Fit :: group(), voters()) -> certainty().
-start(Group, Fit, Voters) ->
-    #view{possible = Possible, missed = Missed} = View = view(Group, Voters),
-    Absent = Possible -- disks(Group),
-    HasDisks = Absent =:= [] orelse map_size(maps:with(disks(Group), Missed)) > length(Absent),
-    case {has_working(Group, Voters), HasDisks orelse judge_quorum(Group, Fit, View) =:= certain} of
-        {false, _} -> none;
-        {true, true} -> certain;
-        {true, false} -> possible
-    end.
+%% @doc An answer can change so long after a side has formed, without another event.
+-spec stragglers_ms() -> pos_integer().
+stragglers_ms() ->
+    ?STRAGGLERS_MS.
 
 %%%===================================================================
-%%% Sides
+%%% Quorums
 %%%===================================================================
 
-begin_phase(Ms, Group, Operator, #voters{working = Working} = Voters) ->
-    #view{possible = Possible, missed = Missed, waived = Waived} = View = view(Group, Voters),
-    Disks = disks(Group),
-    Awaited = maps:without(Disks ++ Waived, Missed),
-    HasDisks = length(ordsets:intersection(Disks, Possible)) > map_size(Awaited),
-    Began = Voters#voters{working = ordsets:union(Working, lists:sort(Group))},
-    Alone = #view{stamp = Ms, possible = Disks, admitted = Disks},
-    case {Operator, has_working(Group, Voters) orelse HasDisks, may_found(Group, Voters)} of
-        {none, true, _} -> store(Group, count(Ms, Group, admit(Group, View)), Began);
-        {none, false, false} -> store(Group, View, Voters);
-        _FoundsOrForgets -> store(Group, count(Ms, Group, Alone), Began)
+judge_quorum(#group{view = none}, _History) ->
+    none;
+judge_quorum(Group, History) ->
+    case must_grow(Group, History) of
+        true -> certain;
+        false -> judge_majority(Group, History)
     end.
 
-has_working(Group, #voters{working = Working}) ->
-    lists:any(fun(Life) -> lists:member(Life, Working) end, Group).
+judge_majority(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
+    Present =
+        case has_previous_release(Group) of
+            true -> disks(Lives) ++ list_inherited(Lives, Group);
+            false -> disks(Lives)
+        end,
+    check_bounds:has_majority(Present, disks(list_able(Group, History)), Bounds).
 
-may_found(Group, #voters{contacts = name, groups = Groups, used = Used}) ->
-    Groups =:= [Group] andalso ordsets:is_disjoint(disks(Group), Used);
-may_found(Group, #voters{contacts = Count, used = Used}) ->
-    Empty = [Host || {Host, _} <- disks(Group) -- Used, Host =< Count],
-    2 * length(Empty) > Count.
+%% A side that lacks a majority gets one by a newcomer or by heirs.
+must_grow(#group{view = #view{bounds = Bounds}} = Group, History) ->
+    Steady = list_steady(Group, History),
+    Newcomers = disks(Steady) -- check_bounds:sure(Bounds),
+    Voting = disks(Steady) -- Newcomers,
+    Others = check_bounds:possible(Bounds) -- disks(Steady),
+    IsHalf = Newcomers =/= [] andalso Voting =/= [] andalso length(Voting) >= length(Others),
+    case has_previous_release(Group) of
+        true ->
+            IsHalf;
+        false ->
+            Prevails = length(Others) =:= 1 orelse check_bounds:has_oldest(disks(Steady), Bounds) =:= certain,
+            HasHeirs = Voting =/= [] andalso Others -- list_inherited(Steady, Group) =:= [],
+            (IsHalf andalso Prevails) orelse HasHeirs
+    end.
 
-view(Group, #voters{views = Views}) ->
-    lists:max([#view{} | maps:values(maps:with(disks(Group), Views))]).
+may_consent(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
+    Disks = disks(Lives),
+    HasNewcomer = length(Disks) > 1 andalso Disks -- check_bounds:sure(Bounds) =/= [],
+    Prevails = has_previous_release(Group) orelse check_bounds:has_oldest(Disks, Bounds) =/= none,
+    judge_majority(Group, History) =/= none orelse
+        (HasNewcomer andalso Prevails andalso check_bounds:has_half(Disks, [], Bounds) =/= none).
 
-store(Group, View, #voters{views = Views} = Voters) ->
-    Voters#voters{views = maps:merge(Views, maps:from_keys(disks(Group), View))}.
+may_force(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
+    Disks = disks(Lives),
+    Inherited = list_inherited(Lives, Group),
+    IsOneOfTwo = length(Disks) > 1 andalso check_bounds:may_be_one_of_two(Disks, Bounds),
+    HasHeirs = Inherited =/= [] andalso check_bounds:sure(Bounds) -- (Disks ++ Inherited) =:= [],
+    HasCopy = list_originals(Lives) -- Inherited =/= list_originals(Lives),
+    HasColdCopy = HasCopy andalso list_ready(Group) =:= [],
+    judge_majority(Group, History) =/= certain andalso (IsOneOfTwo orelse HasHeirs orelse HasColdCopy).
+
+%% Returns the missing voters that have one of these VMs as their heir.
+list_inherited(Heirs, #group{view = #view{seen = Seen}} = Group) ->
+    Names = [Name || #life{name = Name} <- Heirs],
+    Namesakes = [Disk || {Disk, {_Ms, #life{name = Name}}} <- maps:to_list(Seen), lists:member(Name, Names)],
+    [Disk || Disk <- list_missing(Group), lists:member(Disk, Namesakes ++ list_originals(Heirs))].
 
 %%%===================================================================
-%%% Views
+%%% The start of a phase
 %%%===================================================================
 
-judge_quorum(Group, Fit, #view{possible = Possible, admitted = Admitted, missed = Missed}) ->
-    Hosts = hosts(disks(Group)),
-    All = hosts(Possible),
-    Voting = ordsets:intersection(disks(Fit), Admitted),
-    Present = ordsets:intersection(Hosts, All),
-    Absent = hosts(maps:keys(Missed)) -- Hosts,
-    if
-        2 * length(Voting) > length(All) -> certain;
-        length(Present) > length(Absent) -> possible;
-        true -> none
+form(Ms, Lives, Ended, History, Voters) ->
+    Origins = [Origin || #group{lives = Former} = Origin <- Ended, Former -- Lives =/= Former],
+    Formed =
+        case Origins of
+            [#group{lives = Lives, formed = Since}] -> Since;
+            _ -> Ms
+        end,
+    Views = lists:usort([View || Life <- Lives, #view{} = View <- [read_view(Life, Voters)]]),
+    Group = #group{lives = Lives, from = Ms, formed = Formed, view = merge_views(Views)},
+    reunite(Origins, History, Group#group{calm = find_calm(Origins, Group, History)}).
+
+read_view(#life{backup = Backup} = Life, #voters{views = Views}) ->
+    case {maps:get(disk(Life), Views, []), Backup} of
+        {[{_Ms, View} | _], _} -> View;
+        {[], none} -> none;
+        {[], {Number, Taken}} -> find_view(Taken, maps:get({Life#life.host, Number}, Views, []))
     end.
 
-%% A side with half of the voters admits new ones.
-admit(Group, #view{possible = Possible, admitted = Admitted, missed = Missed} = View) ->
-    Disks = disks(Group),
-    Voting = length(ordsets:intersection(Disks, Admitted)),
-    Others = length(hosts(Possible -- (Disks -- Admitted))),
-    Present = length(ordsets:intersection(Disks, Possible)),
-    Absent = map_size(maps:without(Disks, Missed)),
-    Grown = View#view{possible = ordsets:union(Possible, Disks)},
-    if
-        2 * Voting >= Others -> Grown#view{admitted = ordsets:union(Admitted, Disks)};
-        Present >= Absent -> Grown;
-        true -> View
-    end.
+find_view(_Ms, []) -> none;
+find_view(Ms, [{Stored, View} | _]) when Stored =< Ms -> View;
+find_view(Ms, [_Later | Earlier]) -> find_view(Ms, Earlier).
 
-%% The ready nodes of a certain quorum are missed from now on. One that a quorum has missed for long is not.
-count(Ms, Group, View) ->
-    Ready = ready(Ms, Group),
-    case judge_quorum(Group, Ready, View) of
-        certain -> add_staying(Ms, Ready, expire(Ms, Group, View));
-        possible -> expire(Ms, Group, View);
-        none -> View
-    end.
+%% A quorum knows each change that was made before it.
+merge_views([]) ->
+    none;
+merge_views(Views) ->
+    Confirmed = lists:max([Ms || #view{confirmed = Ms} <- Views]),
+    [First | Others] = [View || #view{changed = Changed} = View <- Views, Changed >= Confirmed],
+    lists:foldl(fun merge_view/2, First, Others).
 
-expire(Ms, Group, #view{admitted = Admitted, missed = Missed} = View) ->
-    Absent = maps:to_list(maps:without(disks(Group), Missed)),
-    Expired = [Disk || {Disk, Last} <- Absent, Last + ?REMEMBERED_MS =< Ms],
-    View#view{stamp = Ms, admitted = Admitted -- Expired, missed = maps:without(Expired, Missed)}.
+merge_view(First, Second) ->
+    #view{
+        bounds = check_bounds:merge(First#view.bounds, Second#view.bounds),
+        confirmed = max(First#view.confirmed, Second#view.confirmed),
+        changed = max(First#view.changed, Second#view.changed),
+        seen = maps:merge_with(fun(_Disk, A, B) -> min(A, B) end, First#view.seen, Second#view.seen)
+    }.
 
-add_staying(Ms, Ready, #view{admitted = Admitted, missed = Missed, waived = Waived} = View) ->
-    Staying = ordsets:intersection(disks([Life || Life <- Ready, Life#life.stops >= Ms]), Admitted),
-    Others = maps:filter(fun({Host, _Number}, _Last) -> not lists:keymember(Host, 1, Staying) end, Missed),
-    View#view{missed = maps:merge(Others, maps:from_keys(Staying, Ms)), waived = Waived -- Staying}.
+find_calm(_Origins, #group{view = none}, _History) ->
+    -?FOR_EVER;
+find_calm(Origins, #group{lives = Lives, from = Ms} = Group, History) ->
+    Former = lists:append([Origin#group.lives || Origin <- Origins]),
+    Missing = list_missing(Group),
+    Lost = [Disk || Disk <- disks(Former -- Lives), lists:member(Disk, Missing)],
+    Length =
+        case {Origins, Lost} of
+            {[_, _ | _], _} -> ?MERGE_MS;
+            {_, []} -> 0;
+            {_, [_]} -> ?FAILOVER_MS;
+            {_, _} -> check_duty:failover_ms(Lost, Lives, History)
+        end,
+    Calms = [Calm || #group{calm = Calm} <- Origins],
+    lists:max([Ms + allow(Length, Group, History) | Calms]).
 
-%% A node that stops beside others may no longer count. It surely does not if those have seen its end, and
-%% are a quorum without it.
-remove_leavers(Ms, [_, _ | _] = Group, #view{missed = Missed} = Before) ->
-    Stopping = [Life || #life{stops = Stop} = Life <- Group, Stop =< Ms],
-    Stopped = disks([Life || #life{to = Exit} = Life <- Stopping, Exit =:= Ms]),
-    View = (waive_absent(Group, Stopping, Before))#view{missed = maps:without(disks(Stopping), Missed)},
-    Smaller = View#view{possible = View#view.possible -- Stopped, admitted = View#view.admitted -- Stopped},
-    case judge_quorum(Group, ready(Ms, Group) -- Stopping, Smaller) of
-        certain -> Smaller;
-        _ -> View
+%% Sides without a quorum meet node by node. The first majority may drop those that it has yet to meet.
+reunite([_, _ | _] = Origins, History, #group{view = #view{bounds = Bounds}} = Group) ->
+    HasQuorum = fun(Origin) -> judge_quorum(Origin, History) =:= certain end,
+    HasWorked = lists:any(fun(Origin) -> list_ready(Origin) =/= [] end, Origins),
+    case HasWorked andalso not lists:any(HasQuorum, Origins) andalso may_consent(Group, History) of
+        true -> update(check_bounds:may_drop(disks(Group#group.lives), 3, Bounds), Group);
+        false -> Group
     end;
-remove_leavers(_Ms, _Alone, View) ->
-    View.
+reunite(_Origins, _History, Group) ->
+    Group.
 
-%% A majority that its own stops end may drop the absent voters, so that its last node can start alone.
-waive_absent(Group, Stopping, #view{missed = Missed, waived = Waived} = View) ->
-    Staying = Group -- Stopping,
-    IsEnded = Stopping =/= [] andalso judge_quorum(Staying, Staying, View) =/= certain,
-    case IsEnded andalso judge_quorum(Group, Group, View) =/= none of
-        true -> View#view{waived = ordsets:union(Waived, lists:sort(maps:keys(Missed)) -- disks(Group))};
-        false -> View
+begin_phase(Formed, Sides, History, Before) ->
+    Voters = note_quorum(Formed, Before),
+    Group = obey_operator(Formed, History),
+    Founding = judge_founding(Group, Sides, History),
+    case judge_start(Group, Founding, History, Voters) of
+        none ->
+            {Group, Voters};
+        Start ->
+            Working = ordsets:union(Voters#voters.working, lists:sort(Group#group.lives)),
+            Founded = maybe_found(Founding, Group#group{start = Start}),
+            {admit(Founded, History), Voters#voters{working = Working}}
     end.
 
-ready(Ms, Lives) ->
-    [Life || #life{ready = Since} = Life <- Lives, Since =< Ms].
+%% After `force-start', or the `forget' of a check, only the nodes that run count.
+obey_operator(#group{lives = Lives, from = Ms, view = View} = Group, #history{episodes = Episodes} = History) ->
+    Bounds = check_bounds:new(disks(Lives), Ms),
+    Fresh = #view{bounds = Bounds, confirmed = Ms, changed = Ms},
+    IsForced = check_timeline:had([forced_start], Ms, Ms, History),
+    case {IsForced, lists:keymember(Ms, #episode.read, Episodes), View} of
+        {true, _, _} -> Group#group{view = Fresh, start = certain};
+        {false, true, #view{}} -> forget_missing(Fresh, Group, History);
+        {false, _, _} -> Group
+    end.
+
+forget_missing(Fresh, #group{view = #view{bounds = Bounds}} = Group, History) ->
+    Missing = list_missing(Group),
+    case judge_majority(Group, History) of
+        certain -> update(check_bounds:drop(Missing, check_bounds:may_drop(Missing, 1, Bounds)), Group);
+        _ -> Group#group{view = Fresh}
+    end.
+
+maybe_found(none, Group) ->
+    Group;
+maybe_found(_Founding, #group{lives = Lives, from = Ms, view = Known} = Group) ->
+    Founded = #view{bounds = check_bounds:new(disks(Lives), Ms), changed = Ms},
+    case Known of
+        none -> Group#group{view = Founded};
+        #view{} -> Group#group{view = merge_view(Founded, Known)}
+    end.
+
+admit(#group{view = none} = Group, _History) ->
+    Group;
+admit(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}} = Group, History) ->
+    Grown = check_bounds:may_add(disks(Lives), Ms, Bounds),
+    case {may_propose(Group, History), may_force(Group, History), may_consent(Group, History)} of
+        {true, true, _} -> update(check_bounds:may_drop(list_missing(Group), 1, Grown), Group#group{may_force = true});
+        {true, false, true} -> update(Grown, Group);
+        _ -> Group
+    end.
+
+may_propose(#group{lives = Lives, from = Ms, start = Start} = Group, History) ->
+    IsAwake = fun(Life) -> Life#life.leaves > Ms andalso not has([pause, skip], Life, Group, History) end,
+    Start =/= none andalso lists:any(IsAwake, Lives).
+
+%%%===================================================================
+%%% Starts
+%%%===================================================================
+
+judge_start(#group{start = certain}, _Founding, _History, _Voters) ->
+    certain;
+%% A node that has begun too early justifies neither its own start nor another one.
+judge_start(#group{lives = Lives} = Group, Founding, History, #voters{working = Working} = Voters) ->
+    Begun = Group#group{lives = [Life || Life <- Lives, lists:member(Life, Working)]},
+    First = judge_first_start(Group, Founding, History, Voters),
+    case {list_steady(Begun, History), list_ready(Begun), First} of
+        {[_ | _], _, _} -> certain;
+        {[], [_ | _], _} -> possible;
+        {[], [], none} when Begun#group.lives =/= [] -> possible;
+        {[], [], _} -> First
+    end.
+
+%% The previous release stores its voters also if nothing needs them.
+judge_first_start(#group{view = none}, Founding, _History, _Voters) ->
+    Founding;
+judge_first_start(Group, Founding, #history{lives = Lives} = History, Voters) ->
+    Restart = judge_restart(Group, History, Voters),
+    case {needs_voters(History), lists:keymember(released, #life.version, Lives), Restart} of
+        {false, false, _} -> Founding;
+        {_, _, Founding} -> Founding;
+        {true, _, certain} -> certain;
+        _ -> possible
+    end.
+
+judge_restart(#group{lives = Lives, from = Ms, formed = Formed} = Group, History, #voters{quorate = Quorate}) ->
+    #view{bounds = Bounds} = Group#group.view,
+    Present = disks(Lives) ++ list_originals(Lives),
+    Healthy = [Life || Life <- Lives, not has([pause, skip | ?TROUBLES], Life, Group, History)],
+    Able = disks(Healthy) ++ list_originals(Healthy),
+    Earliest = lists:min([Ms | maps:values(maps:with(Lives, Quorate))]),
+    MustWait = check_bounds:lacks_several(Present, Bounds) =:= certain andalso Ms < Earliest + ?STRAGGLERS_MS,
+    MayWait = check_bounds:lacks_several(Able, Bounds) =/= none andalso Ms < Formed + ?STRAGGLERS_MS,
+    case {check_bounds:has_majority(Present, Able, Bounds), MustWait andalso not has_previous_release(Group)} of
+        {_, true} -> none;
+        {certain, false} when MayWait -> possible;
+        {Majority, false} -> Majority
+    end.
+
+note_quorum(#group{view = none}, Voters) ->
+    Voters;
+note_quorum(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}}, #voters{quorate = Quorate} = Voters) ->
+    case check_bounds:has_majority(disks(Lives) ++ list_originals(Lives), [], Bounds) of
+        none -> Voters;
+        _ -> Voters#voters{quorate = maps:merge(maps:from_keys(Lives, Ms), Quorate)}
+    end.
+
+%% Empty contacts may found before a node with a value has reached them.
+judge_founding(#group{lives = Lives, from = Ms} = Group, Sides, #history{plan = Plan} = History) ->
+    Used =
+        case needs_voters(History) of
+            true -> disks([Life || #life{ready = Ready} = Life <- History#history.lives, Ready =< Ms]);
+            false -> disks(list_ready(Group))
+        end,
+    Empty = disks([Life || #life{backup = none} = Life <- Lives]) -- Used,
+    #{contacts := Contacts} = Plan,
+    HasContacts =
+        case check_history:has(pods, History) of
+            true -> Sides =:= [Lives] andalso Empty =:= disks(Lives);
+            false -> 2 * length([Host || {Host, _Number} <- Empty, Host =< Contacts]) > Contacts
+        end,
+    case HasContacts andalso list_ready(Group) =:= [] of
+        true -> certain;
+        false -> none
+    end.
+
+needs_voters(History) ->
+    lists:any(fun(Feature) -> check_history:has(Feature, History) end, ?NEEDS_VOTERS).
+
+%%%===================================================================
+%%% The end of a phase
+%%%===================================================================
+
+end_phase(_Ms, #group{view = none} = Group, _History) ->
+    Group;
+end_phase(Ms, #group{lives = Lives, view = #view{seen = Seen} = View, calm = Calm} = Before, History) ->
+    Present = maps:from_list([{disk(Life), {Ms, Life}} || Life <- Lives]),
+    Group = Before#group{view = View#view{seen = maps:merge(Seen, Present)}},
+    MayChange = may_propose(Group, History) andalso may_consent(Group, History),
+    case {MayChange, judge_quorum(Group, History)} of
+        {true, certain} -> settle(Ms, may_shrink(Ms, Group, History), History);
+        {true, _} -> (may_shrink(Ms, Group, History))#group{calm = max(Calm, Ms + ?FAILOVER_MS)};
+        {false, _} -> Group#group{calm = max(Calm, Ms + ?FAILOVER_MS)}
+    end.
+
+may_shrink(Ms, #group{lives = Lives, view = #view{bounds = Bounds} = View} = Group, History) ->
+    Unsteady = (Lives -- list_steady(Group, History)) -- list_newcomers(Group),
+    Missing = [Disk || Disk <- list_missing(Group), may_be_given_up(Disk, Ms, Group)],
+    Droppable = [Disk || Disk <- disks(Unsteady) ++ Missing, lists:member(Disk, check_bounds:possible(Bounds))],
+    Floor =
+        case lists:all(fun(Disk) -> can_be_third(Disk, Ms, Group, History) end, Droppable) of
+            true -> 3;
+            false -> 1
+        end,
+    Group#group{view = View#view{bounds = check_bounds:may_drop(Droppable, Floor, Bounds), changed = Ms}}.
+
+%% The previous release also gives a missing voter up when the others stop in turn.
+may_be_given_up({Host, _Number} = Disk, Ms, #group{lives = Lives, view = #view{seen = Seen}} = Group) ->
+    {Last, _Life} = maps:get(Disk, Seen, {-?FOR_EVER, none}),
+    IsReplaced = lists:keymember(Host, #life.host, Lives),
+    HasLeaver = lists:any(fun(#life{leaves = Leaves}) -> Leaves < Ms end, Lives),
+    case has_previous_release(Group) of
+        true -> IsReplaced orelse HasLeaver orelse Ms - Last >= ?REMEMBERED_MS;
+        false -> IsReplaced orelse Ms - Last > ?BLIP_MS
+    end.
+
+%% Whether the directory surely lists the node of this disk, which has not asked to be removed.
+can_be_third(Disk, Ms, #group{lives = Lives, view = #view{seen = Seen}} = Group, History) ->
+    case Seen of
+        #{Disk := {Last, #life{host = Host, leaves = Leaves}}} ->
+            Leaves >= Last andalso Ms - Last < ?LISTED_MS andalso
+                lists:any(fun(#life{from = From}) -> From < Last end, list_ready(Group) ++ list_own(Disk, Lives)) andalso
+                not lists:member(Disk, list_inherited(Lives, Group)) andalso
+                not check_timeline:had(?TROUBLES, [Host], min(Last, Group#group.from), Ms, History);
+        #{} ->
+            false
+    end.
+
+list_own(Disk, Lives) ->
+    [Life || Life <- Lives, disk(Life) =:= Disk].
+
+settle(Ms, #group{lives = Lives, calm = Calm, view = #view{bounds = Bounds} = View} = Group, History) ->
+    Steady = list_steady(Group, History),
+    IsTroubled = lists:any(fun(Life) -> has(?TROUBLES, Life, Group, History) end, Lives),
+    Confirmed = Group#group{view = View#view{confirmed = Ms}},
+    if
+        Steady =:= [] ->
+            Group;
+        IsTroubled ->
+            Confirmed#group{calm = max(Calm, Ms + ?MERGE_MS)};
+        Ms < Calm ->
+            Confirmed;
+        true ->
+            Admitted = [Life || #life{ready = Ready} = Life <- Steady, Ready + ?SPREAD_MS =< Ms],
+            Grown = lists:foldl(fun(Life, Acc) -> add(Life, Calm, Acc) end, Bounds, Admitted),
+            finish_changes(Ms, Admitted, update(Grown, Confirmed), History)
+    end.
+
+add(#life{ready = Ready} = Life, Calm, Bounds) ->
+    check_bounds:add([disk(Life)], max(Ready + ?SPREAD_MS, Calm), Bounds).
+
+%% The previous release removes only a voter that stops beside a majority of the others. The first value
+%% after it orders the voters by name.
+finish_changes(Ms, Admitted, #group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
+    Stopped = disks([Life || Life <- Lives, has_stopped_in_order(Life, Ms, Group, History)]),
+    Smaller = check_bounds:drop(Stopped, Bounds),
+    Staying = disks(list_steady(Group, History)),
+    MayBeTwo = length(Admitted) =< 2 andalso length(disks(Lives) -- Stopped) >= 2,
+    case {has_previous_release(Group), check_bounds:has_majority(Staying, Staying, Smaller)} of
+        {true, certain} -> update(check_bounds:forget_ages(Smaller), Group);
+        {true, _} -> update(check_bounds:forget_ages(Bounds), Group);
+        {false, _} when MayBeTwo -> update(check_bounds:drop(list_replaced(Admitted, Group), Smaller), Group);
+        {false, _} -> update(check_bounds:drop(list_missing(Group), Smaller), Group)
+    end.
+
+list_replaced(Admitted, Group) ->
+    list_inherited([Life || #life{backup = none} = Life <- Admitted], Group).
+
+%% A stop waits only briefly for its removal.
+has_stopped_in_order(#life{host = Host, stops = Stops, to = Exit}, Ms, #group{lives = Lives}, History) ->
+    Hosts = [Peer || #life{host = Peer} <- Lives],
+    Exit =:= Ms andalso Stops < Ms andalso
+        not check_timeline:had([kill, drained_kill], [Host], Ms, Ms, History) andalso
+        not check_timeline:had([slow_disk, bad_line, blip], Hosts, Stops, Ms, History).
+
+store(_Ms, #group{view = none}, Voters) ->
+    Voters;
+store(Ms, #group{lives = Lives, view = View}, #voters{views = Before} = Voters) ->
+    Views = [{Disk, [{Ms, View} | maps:get(Disk, Before, [])]} || Disk <- disks(Lives)],
+    Voters#voters{views = maps:merge(Before, maps:from_list(Views))}.
+
+%%%===================================================================
+%%% The VMs of a side
+%%%===================================================================
+
+list_ready(#group{lives = Lives, from = Ms}) ->
+    [Life || #life{ready = Ready} = Life <- Lives, Ready =< Ms].
+
+%% These surely vote if they are in the set.
+list_able(Group, History) ->
+    Lives = lists:usort(list_ready(Group) ++ list_newcomers(Group)),
+    [Life || Life <- Lives, not has([pause, skip | ?TROUBLES], Life, Group, History)].
+
+%% These work, and do not begin to leave.
+list_steady(#group{from = Ms} = Group, History) ->
+    [Life || #life{ready = Ready, leaves = Leaves} = Life <- list_able(Group, History), Ready =< Ms, Leaves > Ms].
+
+%% These start, and were no voters before. Each is admitted only when it can vote.
+list_newcomers(#group{view = none}) ->
+    [];
+list_newcomers(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}}) ->
+    [
+        Life
+     || #life{from = From, ready = Ready, leaves = Leaves} = Life <- Lives,
+        Ready > Ms,
+        Leaves > Ms,
+        check_bounds:may_count_since(disk(Life), Bounds) >= From
+    ].
+
+list_missing(#group{lives = Lives, view = #view{bounds = Bounds}}) ->
+    check_bounds:possible(Bounds) -- disks(Lives).
+
+list_originals(Lives) ->
+    [{Host, Number} || #life{host = Host, backup = {Number, _Taken}} <- Lives].
+
+has_previous_release(#group{lives = Lives}) ->
+    lists:keymember(released, #life.version, Lives).
+
+has(Kinds, #life{host = Host}, #group{from = Ms}, History) ->
+    lists:any(fun(#fault{to = To}) -> To > Ms end, check_timeline:find(Kinds, [Host], Ms, Ms, History)).
+
+allow(Length, #group{lives = Lives, from = Ms}, History) ->
+    case check_timeline:had([slow_disk], [Host || #life{host = Host} <- Lives], Ms, Ms + Length, History) of
+        true -> ?SLOW_DISK_FACTOR * Length;
+        false -> Length
+    end.
+
+update(Bounds, #group{view = View} = Group) ->
+    Group#group{view = View#view{bounds = Bounds}}.
 
 disks(Lives) ->
-    lists:usort([{Host, Disk} || #life{host = Host, disk = Disk} <- Lives]).
+    lists:usort(lists:map(fun disk/1, Lives)).
 
-hosts(Disks) ->
-    lists:usort([Host || {Host, _Number} <- Disks]).
+disk(#life{host = Host, disk = Number}) ->
+    {Host, Number}.

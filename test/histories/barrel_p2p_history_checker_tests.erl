@@ -177,6 +177,53 @@ a_quorum_is_owed_after_killed_nodes_were_replaced_test() ->
     ?assertEqual([], judge([kill(150, 2), kill(200, 3), Fail])).
 
 %%%===================================================================
+%%% Voters
+%%%===================================================================
+
+a_quorum_drops_its_dead_voters_except_the_third_of_three_test() ->
+    Five = [start(10, 4), start(10, 5), kill(100, 5)],
+    ?assertEqual(certain, quorum(1, [Five, kill(120, 4), kill(140, 3)])),
+    ?assertEqual(possible, quorum(1, [Five, kill(105, 4), kill(110, 3)])),
+    ?assertEqual(none, quorum(1, [Five, kill(101, 4), kill(102, 3)])),
+    ?assertEqual(none, quorum(1, [kill(100, 3), kill(150, 2)])),
+    ?assertEqual(certain, quorum(1, [cut(100, 170), kill(170, 2)])).
+
+a_voter_that_stops_beside_a_quorum_is_dropped_test() ->
+    ?assertEqual(certain, quorum(1, [kill(100, 3), stop(120, 2)])),
+    ?assertEqual(none, quorum(3, [cut(100, 490), stop(120, 2), stop(130, 1)])).
+
+only_the_half_with_the_oldest_voter_gets_a_quorum_by_a_newcomer_test() ->
+    Halves = [stop(20, 3), start(30, 3), start(30, 4), {100, 0, {did, cut, [3, 4, 6, 7]}}],
+    Grown = [Halves, start(120, 5), start(120, 6), start(120, 7)],
+    ?assertEqual([none, none], [quorum(Host, Halves) || Host <- [1, 3]]),
+    ?assertEqual([certain, none], [quorum(Host, Grown) || Host <- [1, 3]]).
+
+newcomers_give_a_minority_no_quorum_test() ->
+    ?assertEqual(none, quorum(3, [{100, 0, {did, cut, [3, 4, 5]}}, start(101, 4), start(101, 5)])).
+
+a_voter_gets_a_quorum_when_each_missing_one_has_an_heir_test() ->
+    ?assertEqual(none, quorum(1, [kill(100, 2), restart(100, 3, [wipe])])),
+    ?assertEqual(certain, quorum(1, [restart(100, 2, [wipe]), restart(100, 3, [wipe])])).
+
+the_previous_release_keeps_a_dead_voter_test() ->
+    Old = [{10, 4, {started, shop@web4, released}}, {11, 4, {ready, ok}}, start(10, 5)],
+    ?assertEqual(certain, quorum(4, [Old, kill(100, 1), kill(120, 2)])),
+    ?assertEqual(none, quorum(4, [Old, kill(100, 1), kill(120, 2), kill(140, 3)])).
+
+only_a_force_with_a_cause_excuses_a_second_leader_test() ->
+    Two = [stop(50, 3), {100, 0, {did, cut, [1, 4]}}, start(120, 4), {200, 0, {did, heal, []}}],
+    Force = {121, 1, {log, warning, <<"the voters go on without the consent of a majority">>}},
+    Rival = log(205, <<"this node has met a second set of voters, and joins it">>),
+    Children = fun(Until) -> [child(130, Until, 2, ?SINGLETON), child(131, 600, 1, ?SINGLETON)] end,
+    ?assertEqual([], judge([Two, Force, Rival, Children(205)])),
+    ?assertEqual(["singleton/two_children"], judge([Two, Force, Children(300)])),
+    ?assertEqual(["singleton/two_children"], judge([Two, Children(205)])),
+    ?assertEqual(["log_invents/this_node_has_met_a_second"], judge([Two, Rival])),
+    ?assertEqual(
+        ["voters/forced_without_cause", "singleton/two_children"], judge([cut(100, 200), Force, Children(205)])
+    ).
+
+%%%===================================================================
 %%% Children
 %%%===================================================================
 
@@ -368,16 +415,35 @@ a_cold_start_needs_most_disks_of_the_last_voters_test() ->
     ?assertEqual([], judge([InTurn, start(200, 3)])),
     ?assertEqual(["node/cold_start_too_early"], judge([InTurn, start(200, 1), start(200, 2)])).
 
-a_majority_that_stops_in_turn_need_not_wait_for_a_killed_node_test() ->
+the_last_node_of_a_majority_that_stops_in_turn_starts_alone_test() ->
     Events = [kill(100, 1), stop(120, 2), stop(130, 3)],
     ?assertEqual([], judge([Events, start(200, 3)])),
     ?assertEqual(["node/cold_start_too_early"], judge([Events, start(200, 2)])),
     ?assertEqual(["node/cold_start_too_early"], judge([Events, start(200, 1)])).
 
-a_node_that_the_majority_needs_may_count_after_its_stop_test() ->
-    Events = [cut(100, 490), stop(150, 1), stop(160, 2)],
-    ?assertEqual([], judge([Events, start(200, 1), start(200, 2)])),
-    ?assertEqual(["node/second_cluster"], judge([Events, start(200, 1)])).
+a_cold_start_that_lacks_several_voters_waits_for_a_minute_test() ->
+    Judge = fun(Hosts, Ready) ->
+        Boots = [[boot(200, Host), {Ready, Host, {ready, ok}}] || Host <- Hosts],
+        judge([start(10, 4), start(10, 5), [kill(100, Host) || Host <- [1, 2, 3, 4, 5]], Boots])
+    end,
+    ?assertEqual([], Judge([1, 2, 3, 4], 201)),
+    ?assertEqual(["node/late_start"], Judge([1, 2, 3, 4], 261)),
+    ?assertEqual(["node/cold_start_too_early"], Judge([1, 2, 3], 250)),
+    ?assertEqual([], Judge([1, 2, 3], 261)),
+    ?assertEqual(["node/late_start"], Judge([1, 2, 3], 320)).
+
+a_restored_disk_counts_for_a_cold_start_and_an_empty_one_does_not_test() ->
+    Judge = fun(Verb) ->
+        Disk = [{101, 2, {did, backup, []}}, {102, 2, {did, Verb, []}}],
+        judge([[kill(100, Host) || Host <- ?HOSTS], Disk, start(200, 1), start(200, 2)])
+    end,
+    ?assertEqual([], Judge(restore)),
+    ?assertEqual(["node/cold_start_too_early"], Judge(wipe)).
+
+a_cluster_that_needs_no_voters_starts_by_its_contacts_test() ->
+    InTurn = [stop(100 + 10 * Host, Host) || Host <- ?HOSTS],
+    ?assertEqual([], judge([InTurn, start(200, 1), start(200, 2)], #{features => []})),
+    ?assertEqual(["node/cold_start_too_early"], judge([InTurn, start(200, 3)], #{features => []})).
 
 new_nodes_behind_a_cut_found_no_second_cluster_test() ->
     Events = [{100, 0, {did, cut, [4, 5, 6, 7]}}, [start(101, Host) || Host <- [4, 5, 6, 7]]],
@@ -392,7 +458,7 @@ only_too_few_disks_excuse_the_need_for_an_operator_test() ->
     NeedsOperator = fun(Wiped) ->
         Wipes = [{101, Host, {did, wipe, []}} || Host <- Wiped],
         Boots = [{110, Host, {started, history_nodes:name(Host), current}} || Host <- [1, 2, 3, 4, 5]],
-        Waits = {140, 1, {saw, ready_after_repair, 140000, {ok, {error, [no_majority]}}}},
+        Waits = {190, 1, {saw, ready_after_repair, 190000, {ok, {error, [no_majority]}}}},
         Kills = [kill(100, Host) || Host <- [1, 2, 3, 4, 5]],
         lists:member("node/needs_operator", judge([start(10, 4), start(10, 5), Kills, Wipes, Boots, Waits]))
     end,
@@ -512,11 +578,26 @@ run_checker(Events, End) ->
     ],
     All = lists:flatten([[start(0, Host) || Host <- ?HOSTS], Events, Check]),
     Entries = [{round(Seconds * 1000), Host, Fact} || {Seconds, Host, Fact} <- All, Seconds =< At],
-    Plan = #{contacts => maps:get(contacts, End, 3), features => maps:get(features, End, []), steps => []},
+    Plan = #{contacts => maps:get(contacts, End, 3), features => maps:get(features, End, [map]), steps => []},
     check_history:judge(Plan, lists:keysort(1, Entries)).
 
+%% Returns whether the side of a host has a quorum after 300 s.
+quorum(Host, Events) ->
+    Judge = fun(More) -> judge([Events, More], #{features => [jobs]}) end,
+    Doctor = fun(Ids) -> {300, Host, {saw, doctor, 300000, {ok, [{Id, <<>>} || Id <- Ids]}}} end,
+    IsOwed = lists:member("doctor_invents/queue_no_quorum", Judge(Doctor([queue_no_quorum]))),
+    IsLacking = lists:member("doctor_omits/no_quorum", Judge(Doctor([]))),
+    case {IsOwed, IsLacking} of
+        {true, false} -> certain;
+        {false, false} -> possible;
+        {false, true} -> none
+    end.
+
+boot(At, Host) ->
+    {At, Host, {started, history_nodes:name(Host), current}}.
+
 start(At, Host) ->
-    [{At, Host, {started, history_nodes:name(Host), current}}, {At + 1, Host, {ready, ok}}].
+    [boot(At, Host), {At + 1, Host, {ready, ok}}].
 
 kill(At, Host) ->
     [{At, Host, {did, kill, []}}, {At, Host, {exited, 137}}].
