@@ -13,7 +13,7 @@
 
 -type host() :: history_world:host().
 -type need() ::
-    spare_disk | room | peers | few_nodes | extra_host | volumes | no_raft | large | shop:feature().
+    spare_disk | room | peers | few_nodes | five_nodes | extra_host | volumes | no_raft | large | shop:feature().
 %% `large' stands for entities that fill many chunks of a sync.
 
 -define(MAX_NODES, 12).
@@ -60,6 +60,7 @@ has(spare_disk, #cluster{has_spare_disk = HasSpareDisk}) -> HasSpareDisk;
 has(room, #cluster{hosts = Hosts}) -> length(Hosts) < ?MAX_NODES;
 has(peers, #cluster{hosts = Hosts}) -> length(Hosts) >= 3;
 has(few_nodes, #cluster{hosts = Hosts}) -> length(Hosts) =< 4;
+has(five_nodes, #cluster{hosts = Hosts}) -> length(Hosts) >= 5;
 has(extra_host, #cluster{hosts = Hosts} = Cluster) -> Hosts =/= contacts(Cluster) andalso length(Hosts) > 3;
 has(volumes, Cluster) -> not has(pods, Cluster);
 has(no_raft, Cluster) -> not has(raft_entities, Cluster);
@@ -73,7 +74,7 @@ spend(Needs, Cluster) ->
     end.
 
 %% @doc Adds up to this many hosts, and returns them.
--spec add_hosts(pos_integer(), cluster()) -> {[host()], cluster()}.
+-spec add_hosts(non_neg_integer(), cluster()) -> {[host()], cluster()}.
 add_hosts(Wanted, #cluster{hosts = Hosts, next_host = Next} = Cluster) ->
     Count = min(Wanted, ?MAX_NODES - length(Hosts)),
     New = lists:seq(Next, Next + Count - 1),

@@ -37,13 +37,16 @@ rare_kinds() ->
 -spec kinds(style()) -> [atom()].
 kinds(orderly) ->
     [deploy, deploy, deploy_empty, replace, scale_up, scale_down, client, resign, busy] ++
-        [bad_version, bad_reminders, hanging_job, raft_move, steady_work];
+        [bad_version, bad_reminders, hanging_job, raft_move, steady_work, surge, autoscale];
 kinds(single) ->
-    faults() ++ [replaced_kills, cut_off_growth, slow_failover, raft_replace, raft_restore, partial_start];
+    faults() ++
+        [replaced_kills, cut_off_growth, slow_failover, raft_replace, raft_restore, partial_start] ++
+        [growing_halves, killed_surplus, staggered_power_off];
 kinds(overlapping) ->
     faults() ++
         [stop, deploy, wipe, rename, grow, shrink, replace, all_kill, all_power_off, all_stop, all_in_turn] ++
         [no_token, no_dir, no_address, restore, no_volume, expiry, fatal_job] ++
+        [surge, growing_halves, killed_surplus] ++
         [days, days, failing_host, failing_host, failing_host].
 
 faults() ->
@@ -71,6 +74,13 @@ needs(fault_in_sync) ->
     [map_entities, large, peers];
 needs(growth_in_cut) ->
     [room, peers, jobs];
+needs(Kind) when Kind =:= surge; Kind =:= autoscale -> [few_nodes];
+needs(growing_halves) ->
+    [few_nodes, singleton];
+needs(killed_surplus) ->
+    [few_nodes, singleton, spare_disk];
+needs(staggered_power_off) ->
+    [five_nodes, map_entities, volumes];
 needs(cut_off_growth) ->
     [room, pods];
 needs(replaced_kills) ->
@@ -130,6 +140,30 @@ make(growth_in_cut, Host, Cluster) ->
 make(cut_off_growth, _Host, Cluster) ->
     {New, Grown} = add_hosts(min(4, length(hosts(Cluster)) + 1), Cluster),
     {[{cut, New}, {start, New}], [{heal, []}], Grown};
+%% A further node runs while each other one is deployed.
+make(surge, _Host, Cluster) ->
+    {[Extra], Grown} = add_hosts(1, Cluster),
+    Deploys = [[stop_in_order(Host), bring_up(Host)] || Host <- sample(3, hosts(Cluster))],
+    {[bring_up(Extra), Deploys], [{stop, [Extra]}, {retire, [Extra]}], without([Extra], Grown)};
+%% The new nodes may outnumber the old ones, and stop together or in turn.
+make(autoscale, _Host, Cluster) ->
+    {New, Grown} = add_hosts(pick([2, 3, 4]), Cluster),
+    Stops = pick([[{stop, New}], [{stop, [Host]} || Host <- shuffle(New)]]),
+    {[{start, New}, {ready, New}, wait(), burst(Grown), Stops, {retire, New}], [], without(New, Grown)};
+%% More nodes are lost in turn than remain.
+make(killed_surplus, _Host, Cluster) ->
+    {New, Grown} = add_hosts(3, Cluster),
+    Kills = [[{wait, [pick([5, 16, 16])]}, {kill, [Host]}, {retire, [Host]}] || Host <- shuffle(New)],
+    Last = pick(hosts(Cluster)),
+    Steps = [{start, New}, {ready, New}, Kills, {wait, [16]}, burst(Cluster), bring_down(Last)],
+    {Steps, [{start, [Last]}], without(New, Grown)};
+%% A surge node makes the number even. A node then starts beside one half, or beside each.
+make(growing_halves, _Host, Cluster) ->
+    {Extra, Even} = add_hosts(length(hosts(Cluster)) rem 2, Cluster),
+    Half = sample(length(hosts(Even)) div 2, hosts(Even)),
+    {[Inside | _] = New, Grown} = add_hosts(pick([1, 2, 2]), Even),
+    Split = [{cut, [Inside | Half]}, {wait, [pick([1, 5, 16, 16])]}, {start, New}],
+    {[lists:map(fun bring_up/1, Extra), {wait, [3]}, Split, {wait, [10]}], [{heal, []}], Grown};
 make(shrink, _Host, Cluster) ->
     {Old, Shrunk} = remove_host(Cluster),
     {[bring_down(Old), {retire, [Old]}], [], Shrunk};
@@ -143,6 +177,10 @@ make(replace, Host, Cluster) ->
 make(Kind, Host, Cluster) ->
     {Do, Undo} = steps(Kind, Host, Cluster),
     {Do, Undo, Cluster}.
+
+%% These hosts are the last ones of the cluster.
+without(Hosts, Cluster) ->
+    lists:foldl(fun(_Host, Acc) -> element(2, remove_host(Acc)) end, Cluster, Hosts).
 
 %%%===================================================================
 %%% The other events
@@ -182,7 +220,7 @@ steps(failing_host, Host, Cluster) ->
 %% Each replacement has a new name and an empty disk, and is ready before the next kill.
 steps(replaced_kills, _Host, Cluster) ->
     Replace = fun(Host) ->
-        New = [{wait, [pick([2, 14])]}, {wipe, [Host]}, {rename, [Host]}, bring_up(Host)],
+        New = [{wait, [pick([2, 14, 14])]}, {wipe, [Host]}, {rename, [Host]}, bring_up(Host)],
         [{kill, [Host]}, New, {wait, [5]}, burst(Cluster)]
     end,
     [Last | Earlier] = sample(3, hosts(Cluster)),
@@ -284,6 +322,11 @@ steps(all_stop, _Host, Cluster) ->
 steps(all_in_turn, _Host, Cluster) ->
     Downs = [[burst(Cluster), bring_down(Host), wait()] || Host <- shuffle(hosts(Cluster))],
     {[Downs, cold_start(Cluster)], []};
+%% The nodes that lose their power last have the last writes, and return before or after the others give up.
+steps(staggered_power_off, _Host, Cluster) ->
+    {Late, Early} = lists:split(2, shuffle(hosts(Cluster))),
+    Outage = [{power_off, Early}, {burst, Late}, {wait, [0.3]}, {power_off, Late}, outage()],
+    {[Outage, {start, Early}, {wait, [pick([5, 20, 80])]}], [{start, Late}]};
 %% Too few disks return at first, and then just enough.
 steps(partial_start, _Host, Cluster) ->
     Hosts = hosts(Cluster),
