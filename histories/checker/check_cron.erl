@@ -105,8 +105,11 @@ find_turn(Since, History) ->
 
 judge_repetitions(Key, [#run{began = Began} | _] = OfTime, History) ->
     case lists:ukeysort(#run.fence, OfTime) of
-        [_One] -> check_runs:judge_repetitions(cron, OfTime, History);
-        _ -> verdict({cron, repeated}, false, Began, #{key => Key, runs => check_runs:describe(OfTime)})
+        [_One] ->
+            check_runs:judge_repetitions(cron, OfTime, History);
+        _ ->
+            HasRivals = check_timeline:had([rivals], Began, (lists:last(OfTime))#run.began, History),
+            verdict({cron, repeated}, HasRivals, Began, #{key => Key, runs => check_runs:describe(OfTime)})
     end.
 
 judge_outage(Key, From, To, Runs) ->

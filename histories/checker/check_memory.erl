@@ -160,7 +160,7 @@ hands_over(#life{host = Host, leaves = Leaves, to = Exit}, Kind, History) ->
             not check_timeline:had([kill, forced_stop, full_disk], [Host], Exit, Exit, History) andalso
             lists:any(Serves, check_phases:peers(Host, Leaves, Leaves, History) -- [Host])).
 
-%% Each side starts its own children, except that a singleton with a quorum stays on the majority.
+%% Each side starts its own children, except that a singleton with a quorum stays on the only majority.
 splits(#fault{kind = Fault} = Split, Kind, Homes, {Since, Ms}, History) when
     Fault =:= cut; Fault =:= pause; Fault =:= skip
 ->
@@ -170,8 +170,9 @@ splits(#fault{kind = Fault} = Split, Kind, Homes, {Since, Ms}, History) when
         Outvoted = lists:append([Hosts || #side{hosts = Hosts, voters = Voters} <- Sides, Voters =/= certain]),
         Outvoted -- Homes(max(From, Since + ?MERGE_MS)) =/= Outvoted
     end,
+    HasRivals = check_timeline:had([rivals], max(Split#fault.from, Since), min(Split#fault.to, Ms), History),
     case Kind of
-        singleton -> lists:any(LacksQuorum, Divided);
+        singleton -> lists:any(LacksQuorum, Divided) orelse (Divided =/= [] andalso HasRivals);
         _ -> Divided =/= []
     end;
 splits(_Trouble, _Kind, _Homes, _Period, _History) ->

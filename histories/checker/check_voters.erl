@@ -60,6 +60,8 @@
     formed :: integer(),
     %% from this time on, it has finished the changes that a loss or a reunion has caused
     calm = -?FOR_EVER :: integer(),
+    %% it had a quorum, and has lost no voter since. Its own changes never end that
+    keeps_quorum = false :: boolean(),
     view = none :: #view{} | none,
     start = none :: certainty(),
     may_force = false :: boolean()
@@ -118,6 +120,8 @@ judge_quorum(Group, History) ->
         false -> judge_majority(Group, History)
     end.
 
+judge_majority(#group{keeps_quorum = true}, _History) ->
+    certain;
 judge_majority(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
     Present =
         case has_previous_release(Group) of
@@ -138,7 +142,7 @@ must_grow(#group{view = #view{bounds = Bounds}} = Group, History) ->
             IsHalf;
         false ->
             Prevails = length(Others) =:= 1 orelse check_bounds:has_oldest(disks(Steady), Bounds) =:= certain,
-            HasHeirs = Voting =/= [] andalso Others -- list_inherited(Steady, Group) =:= [],
+            HasHeirs = Voting ++ list_originals(Steady) =/= [] andalso Others -- list_inherited(Steady, Group) =:= [],
             (IsHalf andalso Prevails) orelse HasHeirs
     end.
 
@@ -177,7 +181,15 @@ form(Ms, Lives, Ended, History, Voters) ->
         end,
     Views = lists:usort([View || Life <- Lives, #view{} = View <- [read_view(Life, Voters)]]),
     Group = #group{lives = Lives, from = Ms, formed = Formed, view = merge_views(Views)},
-    reunite(Origins, History, Group#group{calm = find_calm(Origins, Group, History)}).
+    Calm = find_calm(Origins, Group, History),
+    KeepsQuorum = Calm =< Ms andalso keeps_quorum(Origins, Group, History),
+    reunite(Origins, History, Group#group{calm = Calm, keeps_quorum = KeepsQuorum}).
+
+keeps_quorum([#group{view = #view{confirmed = Ms}}], #group{lives = Lives, from = Ms} = Group, History) ->
+    IsHindered = fun(Life) -> has([pause, skip | ?TROUBLES], Life, Group, History) end,
+    not has_previous_release(Group) andalso not lists:any(IsHindered, Lives);
+keeps_quorum(_Origins, _Group, _History) ->
+    false.
 
 read_view(#life{backup = Backup} = Life, #voters{views = Views}) ->
     case {maps:get(disk(Life), Views, []), Backup} of
@@ -208,10 +220,9 @@ merge_view(First, Second) ->
 
 find_calm(_Origins, #group{view = none}, _History) ->
     -?FOR_EVER;
-find_calm(Origins, #group{lives = Lives, from = Ms} = Group, History) ->
+find_calm(Origins, #group{lives = Lives, from = Ms, view = #view{bounds = Bounds}} = Group, History) ->
     Former = lists:append([Origin#group.lives || Origin <- Origins]),
-    Missing = list_missing(Group),
-    Lost = [Disk || Disk <- disks(Former -- Lives), lists:member(Disk, Missing)],
+    Lost = [Disk || Disk <- disks(Former -- Lives), lists:member(Disk, check_bounds:possible(Bounds))],
     Length =
         case {Origins, Lost} of
             {[_, _ | _], _} -> ?MERGE_MS;
