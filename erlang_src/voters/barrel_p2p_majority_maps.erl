@@ -8,6 +8,8 @@
 %% API
 -export([load/0, fetch/1]).
 
+-define(REPLY_MS, 5000).
+
 %% @doc Offers the maps of the disk to the cluster. A `damaged' file has been replaced by an empty one,
 %% whereas the next start may be able to read an `unreadable' one.
 -spec load() -> loaded | damaged | unreadable.
@@ -26,7 +28,8 @@ load() ->
 to_fault(ok) -> damaged;
 to_fault({error, _}) -> unreadable.
 
-%% @doc Waits until this node has the data of one sponsor, or of all other sources.
+%% @doc Waits until this node has the data of one sponsor, or of all other sources. It fails while a
+%% sponsor lists the predecessor of this node, because the cluster then ignores what this node publishes.
 -spec fetch(barrel_p2p_voter_start:plan()) -> fetched | fetch_failed.
 fetch({How, Sources}) ->
     Nodes = lists:map(fun erlang:binary_to_existing_atom/1, maps:keys(Sources)),
@@ -41,6 +44,17 @@ fetch_from(first, Nodes) ->
 %% without a second one. It does so again after the second, for the maps that were first written meanwhile.
 fetch_from(sponsored, Sponsors) ->
     case barrel_p2p_map_stored:fetch(Sponsors, barrel_p2p_voter_roster:grantors() -- [node() | Sponsors]) of
-        ok -> barrel_p2p_map_expected:learn(Sponsors);
-        {error, _} = Error -> Error
+        ok ->
+            ok = barrel_p2p_map_expected:learn(Sponsors),
+            check_listed(Sponsors);
+        {error, _} = Error ->
+            Error
+    end.
+
+check_listed(Sponsors) ->
+    Own = barrel_p2p_endpoint:incarnation(),
+    Replies = erpc:multicall(Sponsors, barrel_p2p_directory, lookup, [node()], ?REPLY_MS),
+    case [Listed || {ok, {ok, #{incarnation := Listed}}} <- Replies, Listed =/= Own] of
+        [] -> ok;
+        [_ | _] -> {error, predecessor_listed}
     end.
