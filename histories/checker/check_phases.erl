@@ -86,11 +86,10 @@ list(History) ->
     {Phases, _} = lists:mapfoldl(ToPhase, {check_voters:new(), unfounded}, Periods),
     Phases.
 
-list_changes(#history{lives = Lives, faults = Faults, episodes = Episodes}) ->
+list_changes(#history{lives = Lives, faults = Faults}) ->
     OfLives = [[L#life.from, L#life.ready, L#life.leaves, L#life.stops, L#life.to] || L <- Lives],
     OfFaults = [[From, To] || #fault{from = From, to = To} <- Faults],
-    Checks = [Read || #episode{read = Read} <- Episodes],
-    Times = [Ms || Ms <- lists:flatten([OfLives, OfFaults, Checks]), Ms < ?FOR_EVER],
+    Times = [Ms || Ms <- lists:flatten([OfLives, OfFaults]), Ms < ?FOR_EVER],
     Wait = check_voters:stragglers_ms(),
     Waited = [Ms + Wait || Ms <- Times, L <- Lives, L#life.from =< Ms, min(L#life.ready, L#life.to) > Ms + Wait],
     lists:usort([-?FOR_EVER, 2 * ?FOR_EVER | Times ++ Waited]).

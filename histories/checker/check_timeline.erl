@@ -24,6 +24,7 @@
     | bad_reminders
     | fatal_job
     | bad_set_up
+    | forget
     %% no excuse either, except for a delay
     | blip
     | bridged_cut
@@ -155,7 +156,14 @@ faults(All, Lives) ->
         Life
      || #life{host = Host, to = Exit} = Life <- Lives, not lists:member({[Host], Exit}, BadStarts)
     ],
-    Faults ++ Trials ++ [to_absence(Life, Members, Entries) || Life <- Members, has_vanished(Life, Faults)].
+    Faults ++ Trials ++ list_forgets(Entries) ++
+        [to_absence(Life, Members, Entries) || Life <- Members, has_vanished(Life, Faults)].
+
+list_forgets(Entries) ->
+    [
+        #fault{kind = forget, hosts = [Host], from = Began, to = Began}
+     || {_, Host, {saw, forget, Began, {ok, [_ | _]}}} <- Entries
+    ].
 
 is_of_plan({_Ms, _Host, Fact}) ->
     Tags = [did, saw, started, ready, exited, views],

@@ -258,11 +258,11 @@ begin_phase(Formed, Sides, History, Before) ->
     end.
 
 %% After `force-start', or the `forget' of a check, only the nodes that run count.
-obey_operator(#group{lives = Lives, from = Ms, view = View} = Group, #history{episodes = Episodes} = History) ->
+obey_operator(#group{lives = Lives, from = Ms, view = View} = Group, History) ->
     Bounds = check_bounds:new(disks(Lives), Ms),
     Fresh = #view{bounds = Bounds, confirmed = Ms, changed = Ms},
     IsForced = check_timeline:had([forced_start], Ms, Ms, History),
-    case {IsForced, lists:keymember(Ms, #episode.read, Episodes), View} of
+    case {IsForced, check_timeline:had([forget], Ms, Ms, History), View} of
         {true, _, _} -> Group#group{view = Fresh, start = certain};
         {false, true, #view{}} -> forget_missing(Fresh, Group, History);
         {false, _, _} -> Group
@@ -294,9 +294,9 @@ admit(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}} = Group, H
         _ -> Group
     end.
 
-may_propose(#group{lives = Lives, from = Ms, start = Start} = Group, History) ->
-    IsAwake = fun(Life) -> Life#life.leaves > Ms andalso not has([pause, skip], Life, Group, History) end,
-    Start =/= none andalso lists:any(IsAwake, Lives).
+%% A node that stops works until its application has ended.
+may_propose(#group{lives = Lives, start = Start} = Group, History) ->
+    Start =/= none andalso not lists:all(fun(Life) -> has([pause, skip], Life, Group, History) end, Lives).
 
 %%%===================================================================
 %%% Starts
@@ -309,10 +309,19 @@ judge_start(#group{lives = Lives} = Group, Founding, History, #voters{working = 
     Begun = Group#group{lives = [Life || Life <- Lives, lists:member(Life, Working)]},
     First = judge_first_start(Group, Founding, History, Voters),
     case {list_steady(Begun, History), list_ready(Begun), First} of
-        {[_ | _], _, _} -> certain;
+        {[_ | _], _, _} -> judge_discovery(Group, History);
         {[], [_ | _], _} -> possible;
         {[], [], none} when Begun#group.lives =/= [] -> possible;
         {[], [], _} -> First
+    end.
+
+%% An empty node finds the others only through a contact.
+judge_discovery(#group{lives = Lives, from = Ms}, #history{plan = #{contacts := Contacts}} = History) ->
+    HasContact = lists:any(fun(#life{host = Host}) -> Host =< Contacts end, Lives),
+    Empty = disks(Lives) -- list_used(Ms, History),
+    case HasContact orelse check_history:has(pods, History) orelse Empty =:= [] of
+        true -> certain;
+        false -> possible
     end.
 
 %% The previous release stores its voters also if nothing needs them.
@@ -353,7 +362,7 @@ note_quorum(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}}, #vo
 judge_founding(#group{lives = Lives, from = Ms} = Group, Sides, #history{plan = Plan} = History) ->
     Used =
         case needs_voters(History) of
-            true -> disks([Life || #life{ready = Ready} = Life <- History#history.lives, Ready =< Ms]);
+            true -> list_used(Ms, History);
             false -> disks(list_ready(Group))
         end,
     Empty = disks([Life || #life{backup = none} = Life <- Lives]) -- Used,
@@ -367,6 +376,9 @@ judge_founding(#group{lives = Lives, from = Ms} = Group, Sides, #history{plan = 
         true -> certain;
         false -> none
     end.
+
+list_used(Ms, #history{lives = Lives}) ->
+    disks([Life || #life{ready = Ready} = Life <- Lives, Ready =< Ms]).
 
 needs_voters(History) ->
     lists:any(fun(Feature) -> check_history:has(Feature, History) end, ?NEEDS_VOTERS).
