@@ -845,7 +845,7 @@ gossip_addresses(_Node, _Addresses, _Outside, _IsHidden) -> not_loaded().
 -spec gossip_forget(node_handle(), Id :: non_neg_integer(), Name :: binary()) -> ok | {error, busy | closed}.
 gossip_forget(_Node, _Id, _Name) -> not_loaded().
 
-%% @doc Requests the peers that are saved across a restart. The event `{written, Id, {ok, Names}}' follows.
+%% @doc Requests the peers that the disk had at the start. The event `{written, Id, {ok, Names}}' follows.
 -spec gossip_remembered(node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed}.
 gossip_remembered(_Node, _Id) -> not_loaded().
 

@@ -257,19 +257,13 @@ fn gossip_forget<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, id: u64, name:
     })
 }
 
-/// Reports the names of the peers that this node would look for after a restart. Right after its
-/// start, these are the peers from the disk.
+/// Reports the names of the peers that the disk had when the gossip node started.
 #[rustler::nif]
 fn gossip_remembered<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, id: u64) -> Term<'a> {
     with_gossip(env, &node, |running| {
-        running.gossip.query(id, |node, now| {
-            let records = node.saved(now).records.into_iter();
-            Answer::Names(
-                records
-                    .map(|record| Arc::clone(&record.claims().name))
-                    .collect(),
-            )
-        })?;
+        running
+            .gossip
+            .query(id, |node, _now| Answer::Names(node.former_peers().to_vec()))?;
         Ok(atoms::ok().encode(env))
     })
 }

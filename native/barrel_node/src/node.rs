@@ -95,6 +95,8 @@ pub struct Node {
     clock: Clock,
     links: Links,
     record_cache: RecordCache,
+    /// The names of the peers that the previous incarnation has saved.
+    former_peers: Vec<Arc<str>>,
     newcomers: Newcomers,
     older: OlderNodes,
     refusals: Refusals,
@@ -180,6 +182,11 @@ impl Node {
             .iter()
             .cloned()
             .for_each(|record| record_cache.insert(record));
+        let former_peers = saved
+            .records
+            .iter()
+            .map(|record| Arc::clone(&record.claims().name))
+            .collect();
         let mut node = Self {
             stores: Stores::new(me, identity.incarnation, &config),
             syncs: Syncs::new(now, &config, &mut rng),
@@ -208,6 +215,7 @@ impl Node {
             members,
             clock,
             record_cache,
+            former_peers,
             rng,
         };
         node.stores.publish(&node.record, stamp);
@@ -376,6 +384,13 @@ impl Node {
     #[must_use]
     pub fn clock(&self) -> &Clock {
         &self.clock
+    }
+
+    /// The names of the peers that the previous incarnation has saved. A node with an empty disk
+    /// has none, whichever peers it has met since.
+    #[must_use]
+    pub fn former_peers(&self) -> &[Arc<str>] {
+        &self.former_peers
     }
 
     /// The state to save for the next incarnation, apart from the maps.

@@ -542,6 +542,15 @@ fn a_node_saves_its_neighbours_for_its_next_start() {
     }
 }
 
+/// Former peers count as voters, so a new node must not take its first neighbours for them.
+#[test]
+fn a_node_with_an_empty_disk_has_no_former_peers() {
+    let mut net = Net::default();
+    let ids = net.cluster(3, &Config::default());
+    net.run(seconds(5));
+    assert!(net.nodes[&ids[0]].former_peers().is_empty());
+}
+
 /// The nodes have long stopped exchanging the leave claim.
 #[test]
 fn a_late_joiner_does_not_keep_a_member_that_left_long_ago() {
