@@ -143,7 +143,8 @@ lacks_several(Disks, Bounds) ->
 -spec may_be_one_of_two([disk()], bounds()) -> boolean().
 may_be_one_of_two(Disks, #bounds{least = Least} = Bounds) ->
     MayBeOne = fun({Fewest, Most}) -> Fewest =< 1 andalso Most >= 1 end,
-    Least =< 2 andalso MayBeOne(count(Disks, Bounds)) andalso MayBeOne(count(possible(Bounds) -- Disks, Bounds)).
+    Others = possible(Bounds) -- Disks,
+    Least =< 2 andalso MayBeOne(count(Disks, Bounds)) andalso MayBeOne(count(Others, Bounds)).
 
 %% Returns the fewest and the most voters among these disks.
 count(Disks, #bounds{possible = Possible, sure = Sure, least = Least}) ->

@@ -90,7 +90,8 @@ judge_overlaps([#child{list = {Kind, _}, to = To} = Child | Later], History) ->
 judge_overlap(#child{list = {singleton, _}, host = Host} = Child, #child{from = From} = Rival, History) ->
     IsPaused = fun(Ms) -> check_timeline:had([pause, skip], [Host], Ms - ?AFTER_PAUSE_MS, Ms, History) end,
     To = min(Child#child.to, Rival#child.to),
-    IsExcused = (IsPaused(From) andalso IsPaused(To)) orelse (has_rivals(From, History) andalso has_rivals(To, History)),
+    IsForced = has_rivals(From, History) andalso has_rivals(To, History),
+    IsExcused = IsForced orelse (IsPaused(From) andalso IsPaused(To)),
     verdict({singleton, two_children}, IsExcused, From, #{hosts => [Host, Rival#child.host]});
 judge_overlap(
     #child{list = {Kind, Key}, host = Host} = Child, #child{host = Other, from = From} = Rival, History

@@ -17,6 +17,8 @@
 
 -type history() :: check_history:history().
 
+-define(WARNING, <<"the voters go on without the consent of a majority">>).
+
 -spec probes() -> [check_history:kind()].
 probes() ->
     [{voters, forced_without_cause}].
@@ -54,10 +56,7 @@ has_forced(Ms, History) ->
     lists:any(IsOpen, list_forces(History)).
 
 list_forces(#history{logs = Logs}) ->
-    [
-        {Ms, Host, Text}
-     || {Ms, Host, warning, Text} <- Logs, binary:match(Text, <<"voters go on without the consent">>) =/= nomatch
-    ].
+    [{Ms, Host, Text} || {Ms, Host, warning, Text} <- Logs, binary:match(Text, ?WARNING) =/= nomatch].
 
 %% A node notices a heal only after a while.
 has_cause({Ms, Host, _Text}, #history{entries = Entries} = History) ->

@@ -91,7 +91,8 @@ list_changes(#history{lives = Lives, faults = Faults}) ->
     OfFaults = [[From, To] || #fault{from = From, to = To} <- Faults],
     Times = [Ms || Ms <- lists:flatten([OfLives, OfFaults]), Ms < ?FOR_EVER],
     Wait = check_voters:stragglers_ms(),
-    Waited = [Ms + Wait || Ms <- Times, L <- Lives, L#life.from =< Ms, min(L#life.ready, L#life.to) > Ms + Wait],
+    Starts = [{L#life.from, min(L#life.ready, L#life.to)} || L <- Lives],
+    Waited = [Ms + Wait || Ms <- Times, check_periods:covers(Starts, Ms, Ms + Wait)],
     lists:usort([-?FOR_EVER, 2 * ?FOR_EVER | Times ++ Waited]).
 
 to_phase({From, To}, {Before, Founding}, #history{faults = Faults, lives = Lives, plan = Plan} = History) ->

@@ -129,8 +129,8 @@ list_cold_starts(#history{phases = Phases, lives = Lives}) ->
 list_grown_halves(#history{phases = Phases}) ->
     [
         Side
-     || {#phase{sides = [#side{voters = none} = A, #side{voters = none} = B]}, #phase{sides = [_, _] = Sides}} <-
-            check_history:successive(Phases),
+     || {#phase{sides = [A, B]}, #phase{sides = [_, _] = Sides}} <- check_history:successive(Phases),
+        {A#side.voters, B#side.voters} =:= {none, none},
         #side{voters = Voters, hosts = Hosts} = Side <- Sides,
         Voters =/= none,
         Hosts -- (A#side.hosts ++ B#side.hosts) =/= []

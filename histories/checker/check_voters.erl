@@ -40,6 +40,8 @@
 -define(NEEDS_VOTERS, [singleton, jobs, reminders, map, map_entities]).
 %% The faults for which the other nodes of a side may drop a running voter at any time.
 -define(TROUBLES, [full_disk, disk_trial, token, pair_cut, clock]).
+%% A set shrinks below this size only if a node leaves it, or is no member any more.
+-define(SAFE_SIZE, 3).
 
 -record(view, {
     bounds :: check_bounds:bounds(),
@@ -142,7 +144,8 @@ must_grow(#group{view = #view{bounds = Bounds}} = Group, History) ->
             IsHalf;
         false ->
             Prevails = length(Others) =:= 1 orelse check_bounds:has_oldest(disks(Steady), Bounds) =:= certain,
-            HasHeirs = Voting ++ list_originals(Steady) =/= [] andalso Others -- list_inherited(Steady, Group) =:= [],
+            HasVoter = Voting =/= [] orelse list_originals(Steady) =/= [],
+            HasHeirs = HasVoter andalso Others -- list_inherited(Steady, Group) =:= [],
             (IsHalf andalso Prevails) orelse HasHeirs
     end.
 
@@ -238,7 +241,7 @@ reunite([_, _ | _] = Origins, History, #group{view = #view{bounds = Bounds}} = G
     HasQuorum = fun(Origin) -> judge_quorum(Origin, History) =:= certain end,
     HasWorked = lists:any(fun(Origin) -> list_ready(Origin) =/= [] end, Origins),
     case HasWorked andalso not lists:any(HasQuorum, Origins) andalso may_consent(Group, History) of
-        true -> update(check_bounds:may_drop(disks(Group#group.lives), 3, Bounds), Group);
+        true -> update(check_bounds:may_drop(disks(Group#group.lives), ?SAFE_SIZE, Bounds), Group);
         false -> Group
     end;
 reunite(_Origins, _History, Group) ->
@@ -288,8 +291,9 @@ admit(#group{view = none} = Group, _History) ->
     Group;
 admit(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}} = Group, History) ->
     Grown = check_bounds:may_add(disks(Lives), Ms, Bounds),
+    Forced = check_bounds:may_drop(list_missing(Group), 1, Grown),
     case {may_propose(Group, History), may_force(Group, History), may_consent(Group, History)} of
-        {true, true, _} -> update(check_bounds:may_drop(list_missing(Group), 1, Grown), Group#group{may_force = true});
+        {true, true, _} -> update(Forced, Group#group{may_force = true});
         {true, false, true} -> update(Grown, Group);
         _ -> Group
     end.
@@ -352,10 +356,10 @@ judge_restart(#group{lives = Lives, from = Ms, formed = Formed} = Group, History
 
 note_quorum(#group{view = none}, Voters) ->
     Voters;
-note_quorum(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}}, #voters{quorate = Quorate} = Voters) ->
+note_quorum(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}}, Voters) ->
     case check_bounds:has_majority(disks(Lives) ++ list_originals(Lives), [], Bounds) of
         none -> Voters;
-        _ -> Voters#voters{quorate = maps:merge(maps:from_keys(Lives, Ms), Quorate)}
+        _ -> Voters#voters{quorate = maps:merge(maps:from_keys(Lives, Ms), Voters#voters.quorate)}
     end.
 
 %% Empty contacts may found before a node with a value has reached them.
@@ -405,7 +409,7 @@ may_shrink(Ms, #group{lives = Lives, view = #view{bounds = Bounds} = View} = Gro
     Droppable = [Disk || Disk <- disks(Unsteady) ++ Missing, lists:member(Disk, check_bounds:possible(Bounds))],
     Floor =
         case lists:all(fun(Disk) -> can_be_third(Disk, Ms, Group, History) end, Droppable) of
-            true -> 3;
+            true -> ?SAFE_SIZE;
             false -> 1
         end,
     Group#group{view = View#view{bounds = check_bounds:may_drop(Droppable, Floor, Bounds), changed = Ms}}.
@@ -424,16 +428,14 @@ may_be_given_up({Host, _Number} = Disk, Ms, #group{lives = Lives, view = #view{s
 can_be_third(Disk, Ms, #group{lives = Lives, view = #view{seen = Seen}} = Group, History) ->
     case Seen of
         #{Disk := {Last, #life{host = Host, leaves = Leaves}}} ->
+            Witnesses = list_ready(Group) ++ [Life || Life <- Lives, disk(Life) =:= Disk],
             Leaves >= Last andalso Ms - Last < ?LISTED_MS andalso
-                lists:any(fun(#life{from = From}) -> From < Last end, list_ready(Group) ++ list_own(Disk, Lives)) andalso
+                lists:any(fun(#life{from = From}) -> From < Last end, Witnesses) andalso
                 not lists:member(Disk, list_inherited(Lives, Group)) andalso
                 not check_timeline:had(?TROUBLES, [Host], min(Last, Group#group.from), Ms, History);
         #{} ->
             false
     end.
-
-list_own(Disk, Lives) ->
-    [Life || Life <- Lives, disk(Life) =:= Disk].
 
 settle(Ms, #group{lives = Lives, calm = Calm, view = #view{bounds = Bounds} = View} = Group, History) ->
     Steady = list_steady(Group, History),
@@ -499,7 +501,7 @@ list_able(Group, History) ->
 
 %% These work, and do not begin to leave.
 list_steady(#group{from = Ms} = Group, History) ->
-    [Life || #life{ready = Ready, leaves = Leaves} = Life <- list_able(Group, History), Ready =< Ms, Leaves > Ms].
+    [Life || Life <- list_able(Group, History), Life#life.ready =< Ms, Life#life.leaves > Ms].
 
 %% These start, and were no voters before. Each is admitted only when it can vote.
 list_newcomers(#group{view = none}) ->

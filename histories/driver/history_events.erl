@@ -41,7 +41,7 @@ kinds(orderly) ->
 kinds(single) ->
     faults() ++
         [replaced_kills, cut_off_growth, slow_failover, raft_replace, raft_restore, partial_start] ++
-        [growing_halves, killed_surplus, staggered_power_off];
+        [growing_halves, growing_pair, killed_surplus, staggered_power_off];
 kinds(overlapping) ->
     faults() ++
         [stop, deploy, wipe, rename, grow, shrink, replace, all_kill, all_power_off, all_stop, all_in_turn] ++
@@ -77,6 +77,8 @@ needs(growth_in_cut) ->
 needs(Kind) when Kind =:= surge; Kind =:= autoscale -> [few_nodes];
 needs(growing_halves) ->
     [few_nodes, singleton];
+needs(growing_pair) ->
+    [two_nodes, singleton, volumes];
 needs(killed_surplus) ->
     [few_nodes, singleton, spare_disk];
 needs(staggered_power_off) ->
@@ -164,6 +166,10 @@ make(growing_halves, _Host, Cluster) ->
     {[Inside | _] = New, Grown} = add_hosts(pick([1, 2, 2]), Even),
     Split = [{cut, [Inside | Half]}, {wait, [pick([1, 5, 16, 16])]}, {start, New}],
     {[lists:map(fun bring_up/1, Extra), {wait, [3]}, Split, {wait, [10]}], [{heal, []}], Grown};
+%% Both of two voters go on, one of them by a force.
+make(growing_pair, Host, Cluster) ->
+    {[Inside, _Outside] = New, Grown} = add_hosts(2, Cluster),
+    {[{cut, [Host, Inside]}, {wait, [pick([1, 16])]}, {start, New}, {wait, [10]}], [{heal, []}], Grown};
 make(shrink, _Host, Cluster) ->
     {Old, Shrunk} = remove_host(Cluster),
     {[bring_down(Old), {retire, [Old]}], [], Shrunk};

@@ -66,6 +66,7 @@ choose_size(Seed, Needs) ->
 fit_size(Need, Size) when Need =:= peers; Need =:= spare_disk -> max(3, Size);
 fit_size(extra_host, Size) -> max(4, Size);
 fit_size(room, Size) -> min(Size, history_cluster:max_nodes() - 2);
+fit_size(two_nodes, _Size) -> 2;
 fit_size(few_nodes, Size) -> min(Size, 4);
 fit_size(five_nodes, Size) -> max(5, Size);
 fit_size(pods, _Size) -> pick([2, 3]);
