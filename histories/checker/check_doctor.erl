@@ -26,7 +26,7 @@
 
 -spec probes() -> [check_history:kind()].
 probes() ->
-    Named = [kill, cut, pause, token, clock, full_disk, wait, no_quorum, no_raft_majority],
+    Named = [kill, cut, pause, token, clock, full_disk, wait, no_quorum, no_majority, no_raft_majority],
     [{doctor, invents}, {doctor, keeps} | [{doctor_omits, Fault} || Fault <- Named]].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
@@ -99,7 +99,7 @@ causes() ->
         {alone, ?STATE_MS, [alone]},
         {starting, 0, [work_waits, start_awaits_majority, leader_joining, queue_no_worker]},
         {{lacks, voters}, ?STATE_MS, [
-            leader_no_quorum, leader_not_elected, queue_no_quorum, queue_job_withheld
+            no_majority, leader_no_quorum, leader_not_elected, queue_no_quorum, queue_job_withheld
         ]},
         {{lacks, voters}, ?FAILURE_MS, [queue_behind]},
         {{lacks, worker}, ?STATE_MS, [
@@ -236,10 +236,12 @@ expect_shortages(Host, From, To, History) ->
     Uses = fun(Feature) ->
         Ready < From andalso Version =/= client andalso check_history:has(Feature, History)
     end,
+    NamesMajority = Version =/= released andalso (Uses(singleton) orelse Uses(jobs)),
     Rows = [
         {wait, Lacks(#side.start), [start_awaits_majority]},
         {no_quorum, Uses(singleton) andalso Lacks(#side.voters), [leader_no_quorum]},
         {no_quorum, Uses(jobs) andalso Lacks(#side.voters), [queue_no_quorum]},
+        {no_majority, NamesMajority andalso Lacks(#side.voters), [no_majority]},
         {no_raft_majority, Uses(raft_entities) andalso Lacks(#side.servers), [raft_unavailable]}
     ],
     [{Kind, Alternatives} || {Kind, true, Alternatives} <- Rows, not had([token], [Host], From, To, History)].

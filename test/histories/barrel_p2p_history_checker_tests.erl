@@ -494,8 +494,10 @@ doctor_reports_a_missing_quorum_only_on_the_minority_test() ->
     Judge = fun(Host, Ids) ->
         judge([cut(100, 200), doctor(Host, [members_unreachable | Ids])], #{features => [jobs]})
     end,
-    ?assertEqual([], Judge(3, [queue_no_quorum])),
-    ?assertEqual(["doctor_omits/no_quorum"], Judge(3, [])),
+    ?assertEqual([], Judge(3, [no_majority, queue_no_quorum])),
+    ?assertEqual(["doctor_omits/no_quorum"], Judge(3, [no_majority])),
+    ?assertEqual(["doctor_omits/no_majority"], Judge(3, [queue_no_quorum])),
+    ?assertEqual(["doctor_invents/no_majority"], Judge(1, [no_majority])),
     ?assertEqual(["doctor_invents/queue_no_quorum"], Judge(1, [queue_no_quorum])).
 
 a_node_that_has_never_joined_cannot_name_a_paused_member_test() ->
