@@ -113,7 +113,8 @@ shocks(#history{phases = Phases, faults = Faults} = History) ->
 
 list_shocks(#side{hosts = Hosts} = Side, #phase{sides = Former}, Ms, History) ->
     Origins = [Origin || Origin <- Former, not ordsets:is_disjoint(Origin#side.hosts, Hosts)],
-    Gone = lists:umerge([Origin#side.hosts || Origin <- Origins]) -- Hosts,
+    Restarted = [Host || #life{host = Host, to = Exit} <- History#history.lives, Exit =:= Ms],
+    Gone = lists:umerge([Origin#side.hosts || Origin <- Origins]) -- (Hosts -- Restarted),
     Lost = [Host || Host <- Gone, not has_left_in_order(Host, Ms, History)],
     Working = [Origin || #side{start = Start} = Origin <- Origins, Start =/= none],
     IsRegained = fun(Need) ->

@@ -160,6 +160,10 @@ a_failover_excuses_only_the_keys_of_the_lost_node_test() ->
     ?assertEqual([], Judge(3)),
     ?assertEqual(["map_entities/fails_in_failover"], Judge(2)).
 
+a_kill_is_a_loss_also_if_its_node_restarts_at_once_test() ->
+    Fail = request(101, 1, 2, {read, ?CART}, {error, timeout}),
+    ?assertEqual([], judge([read(90, 3, ?CART, 1, []), kill(100, 3), start(100, 3), Fail])).
+
 neither_a_restart_nor_an_earlier_fault_excuses_a_failure_test() ->
     Fail = request(131, 1, 1, {read, ?CART}, {error, timeout}),
     ?assertEqual(["map_entities/fails_without_fault"], judge([kill(100, 3), start(130, 3), Fail])),
