@@ -54,13 +54,15 @@ is_merged(OfKey, History) ->
         not lists:any(IsContested, [Order || {_, #request{action = order}} = Order <- OfKey]).
 
 %% The last write of each state decides for all of it. Of two majorities, the later one has taken the key
-%% over last.
+%% over last. After a force, two exist at once, and either may lose.
 prevails(Write, Rivals, OfKey, History) ->
     IsOutvoted = fun({#serving{host = Host, ms = Ms}, _} = Heir) ->
         not check_phases:holds(fun(#side{voters = Voters}) -> Voters =:= certain end, Host, Ms, Ms, History) andalso
             list_rivals(Heir, Rivals, History) =/= []
     end,
+    {#serving{ms = Served}, _} = Write,
     has_majority(Write, History) andalso
+        not check_timeline:had([rivals], Served, Served, History) andalso
         not lists:any(fun(Rival) -> Rival > Write andalso has_majority(Rival, History) end, Rivals) andalso
         not lists:any(IsOutvoted, [Heir || Heir <- OfKey -- Rivals, Heir > Write]).
 
