@@ -532,9 +532,14 @@ force_without_quorum(Cause, Set, #{time := Time} = Partial, #machine{stored = #{
             {[], Machine};
         false ->
             Forced = barrel_p2p_voter_value:force(Set, next_term(Machine), Time, Value),
-            Without = [Name || {_Disk, Name} <- barrel_p2p_voter_policy:missing(Value, View) -- Set],
-            {[{forced, Cause, Without}], (adopt(Forced, Machine))#machine{published = Forced}}
+            Effect = {forced, Cause, list_given_up(Value, Set, View)},
+            {[Effect], (adopt(Forced, Machine))#machine{published = Forced}}
     end.
+
+list_given_up(Value, Set, #{members := Members} = View) ->
+    Restored = [Original || #{original := Original} <- maps:values(Members)],
+    Missing = barrel_p2p_voter_policy:missing(Value, View) -- Set,
+    [Name || {Disk, Name} <- Missing, not lists:member(Disk, Restored)].
 
 has_quorum(none, _View) ->
     false;
@@ -608,10 +613,12 @@ rank({Value, _Name, Member}) ->
         false -> barrel_p2p_voter_value:rank(Value, starting)
     end.
 
-%% The followers of a force had no quorum, so they have done nothing that the winner does not know.
+%% The followers of a force had no quorum, and the quorums of one set share a voter in any lineage. In
+%% both cases nothing has run twice.
 adopt_from(Winner, Value, #machine{stored = #{value := #{stage := shared} = Own}, had_quorum = true} = Machine) ->
+    HasSameVoters = barrel_p2p_voter_value:voters(Value) =:= barrel_p2p_voter_value:voters(Own),
     case compare(Value, Own) of
-        rival -> {[{lost_to_rival, Winner}], adopt(Value, Machine)};
+        rival when not HasSameVoters -> {[{lost_to_rival, Winner}], adopt(Value, Machine)};
         _ -> {[], adopt(Value, Machine)}
     end;
 adopt_from(_Winner, Value, Machine) ->

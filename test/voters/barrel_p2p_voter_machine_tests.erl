@@ -150,6 +150,10 @@ a_forget_gives_the_remaining_voters_a_quorum_test() ->
     World = play([{kill, [3, 4, 5]}, {forget_missing, [1]}], cluster(5)),
     ?assertEqual({[1, 2], 0}, {list_with_quorum(World), count(lost_to_rival, World)}).
 
+the_same_forget_on_two_nodes_reports_no_rival_test() ->
+    World = play([{kill, [3, 4]}, {forget_missing, [1, 2]}], cluster(4)),
+    ?assertEqual({[1, 2], 2, 0}, {list_with_quorum(World), count({forced, forget}, World), count(lost_to_rival, World)}).
+
 a_majority_that_loses_to_a_force_reports_it_test() ->
     Split = play([{cut, [3]}, {forget_missing, [3]}], cluster(3)),
     ?assertEqual([1, 2, 3], list_with_quorum(Split)),
