@@ -248,8 +248,10 @@ defer(Key, Asked, #state{deferred = Deferred} = State) ->
 
 retry_deferred(Key, #state{deferred = Deferred} = State) ->
     case {maps:take(Key, Deferred), barrel_p2p_time:now_ms()} of
-        {{#asked{until = Until} = Asked, Rest}, Now} when Now < Until -> handle_request(Key, Asked, State#state{deferred = Rest});
-        _ -> State#state{deferred = maps:remove(Key, Deferred)}
+        {{#asked{until = Until} = Asked, Rest}, Now} when Now < Until ->
+            handle_request(Key, Asked, State#state{deferred = Rest});
+        _ ->
+            State#state{deferred = maps:remove(Key, Deferred)}
     end.
 
 set_grants(Key, Grants, State) ->

@@ -503,7 +503,8 @@ log_forced(Nodes, Ms, #state{args = #{name := Name}}) ->
     }).
 
 log_yielded(#state{args = #{name := Name, quorum := Quorum}} = State) ->
-    ok = barrel_p2p_log:report(info, "a candidate reaches too few nodes, and yields", #{name => Name, quorum => barrel_p2p_quorum:size(Quorum)}),
+    Fields = #{name => Name, quorum => barrel_p2p_quorum:size(Quorum)},
+    ok = barrel_p2p_log:report(info, "a candidate reaches too few nodes, and yields", Fields),
     State.
 
 log_expired(#state{args = #{name := Name, quorum := Quorum}}) ->

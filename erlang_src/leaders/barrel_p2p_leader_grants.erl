@@ -47,7 +47,8 @@ grant(Now, Name, Holder, Grants) ->
     grant(Now, Name, Holder, restarted, Grants).
 
 %% @doc Like {@link grant/4}, but an `informed' voter need not be silent after its start.
--spec grant(Now :: integer(), Name :: term(), holder(), barrel_p2p_quorum:memory(), grants()) -> {ok, grants()} | refused.
+-spec grant(Now :: integer(), Name :: term(), holder(), barrel_p2p_quorum:memory(), grants()) ->
+    {ok, grants()} | refused.
 grant(Now, Name, {Candidate, _Attempt} = Holder, Memory, #grants{inherited = {_, Inherited}} = Grants) ->
     Holders = maps:to_list(maps:get(Name, Inherited, #{})),
     Rivals = [Other || {{Other, _}, Expiry} <- Holders, Other =/= Candidate, Now < Expiry],
@@ -160,8 +161,9 @@ set_inherited(Inherited, Grants) ->
 %% @doc Returns the open leases of a node that will grant no more. `unknown': those of its previous run may be open too.
 -spec close(Now :: integer(), grants()) -> {ok, [{Name :: term(), holder()}]} | unknown.
 close(Now, Grants) ->
+    Sorted = lists:sort(list_open(Now, Grants)),
     %% of equal keys, the latest attempt stays
-    Attempts = maps:from_list([{{Name, Candidate}, Attempt} || {Name, {Candidate, Attempt}, _} <- lists:sort(list_open(Now, Grants))]),
+    Attempts = maps:from_list([{{Name, Candidate}, Attempt} || {Name, {Candidate, Attempt}, _} <- Sorted]),
     Open = [{Name, {Candidate, Attempt}} || {{Name, Candidate}, Attempt} <- maps:to_list(Attempts)],
     HasOneHolderEach = length(lists:ukeysort(1, Open)) =:= length(Open),
     case HasOneHolderEach andalso silence_left(Now, restarted, Grants) =:= 0 of

@@ -39,8 +39,8 @@ next_round(#standing{attempt = Attempt, round = Round} = Standing) ->
 
 %% @doc Counts the answer to a probe. Ignores all other terms.
 -spec handle_answer(barrel_p2p_leader_lease:grant() | term(), barrel_p2p_quorum:quorum(), standing()) -> standing().
-handle_answer({Vote, {Attempt, renew, Round}, _}, Quorum, #standing{attempt = Attempt, round = Last, reached = Reached} = Standing) when
-    is_integer(Round), Round > Reached, Round =< Last
+handle_answer({Vote, {Attempt, renew, Round}, _}, Quorum, #standing{attempt = Attempt} = Standing) when
+    is_integer(Round), Round > Standing#standing.reached, Round =< Standing#standing.round
 ->
     case barrel_p2p_quorum:is_vote(Vote) of
         true -> count_answer(Vote, Round, Quorum, Standing);

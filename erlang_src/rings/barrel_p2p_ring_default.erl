@@ -3,8 +3,8 @@
 %%%
 %%% @doc Acquires and releases the partitions of this node, and writes the table of {@link barrel_p2p_shard}.
 %%%
-%%% This is the default ring. Each node publishes its status and the partitions that it holds in {@link barrel_p2p_voter_roster}.
-%%% So placement opens no channel, and a node of a release without it owns nothing.
+%%% This is the default ring. Each node publishes its status and the partitions that it holds in
+%%% {@link barrel_p2p_voter_roster}. So placement opens no channel, and a node of a release without it owns nothing.
 %%%
 %%% A subscriber that is not `plain' calls {@link confirm/1} for each `released'. Until then the partition stays in the entry.
 -module(barrel_p2p_ring_default).

@@ -11,7 +11,8 @@
 -define(FORCE, "run barrel_p2p force-start on one node").
 
 %% @doc Returns what the node waits for, and what an operator can do.
--spec explain(barrel_p2p_lifecycle_machine:majority_wait()) -> {What :: unicode:chardata(), Remedy :: unicode:chardata()}.
+-spec explain(barrel_p2p_lifecycle_machine:majority_wait()) ->
+    {What :: unicode:chardata(), Remedy :: unicode:chardata()}.
 explain({voters, []}) ->
     {"the node is no voter, and waits for a voter that works",
         "start the voters, and check the key voters. To work without them, run barrel_p2p force-start"};

@@ -28,5 +28,7 @@ report_rival(Winner) ->
         node => Winner,
         cause => <<"the nodes were founded apart, or one side has gone on without the consent of the other">>,
         effect => <<"until now, both sides may have run the singletons and jobs that have a quorum">>,
-        remedy => <<"check their results, and barrel_p2p losses; run at least three voters, and give each node contacts">>
+        remedy => <<
+            "check their results, and barrel_p2p losses; run at least three voters, and give each node contacts"
+        >>
     }).

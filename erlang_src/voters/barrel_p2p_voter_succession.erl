@@ -54,7 +54,8 @@ forget(Node) ->
     case barrel_p2p_join:forget(Node) of
         ok ->
             ok = barrel_p2p_remembered:delete(Node),
-            _ = barrel_p2p_entries:broadcast(barrel_p2p_entries:space(leaders, <<>>), ["forget ", atom_to_binary(Node)]),
+            Space = barrel_p2p_entries:space(leaders, <<>>),
+            _ = barrel_p2p_entries:broadcast(Space, ["forget ", atom_to_binary(Node)]),
             ok;
         {error, _} ->
             ok

@@ -29,7 +29,7 @@
     spare := integer()
 }.
 
-%% How long a stop waits for its removal, which takes five writes on each voter.
+%% How long a stop waits for its removal, which takes four writes on each voter.
 -define(RETIRE_MS, 5000).
 
 %%%===================================================================

@@ -3,8 +3,8 @@
 %%%
 %%% @doc The members that `quorum => majority' counts beside a node of the previous release.
 %%%
-%%% This process keeps {@link barrel_p2p_remembered} on disk once the cluster has used leases, and removes the absent members
-%%% that have left. It waits for the disk, and has the name that the previous release sends to.
+%%% This process keeps {@link barrel_p2p_remembered} on disk once the cluster has used leases, and removes
+%%% the absent members that have left. It waits for the disk, and has the name that the previous release sends to.
 %%%
 %%% After a restart or a key rotation, the remembered members that have not been seen again count as
 %%% unreachable. That ends at a sync with a member that has kept running, or when this node has run
