@@ -54,7 +54,8 @@ fetch_from(sponsored, Sponsors) ->
 check_listed(Sponsors) ->
     Own = barrel_p2p_endpoint:incarnation(),
     Replies = erpc:multicall(Sponsors, barrel_p2p_directory, lookup, [node()], ?REPLY_MS),
-    case [Listed || {ok, {ok, #{incarnation := Listed}}} <- Replies, Listed =/= Own] of
+    Listed = [barrel_p2p_directory:endpoint_incarnation(Member) || {ok, {ok, Member}} <- Replies],
+    case [Other || Other <- Listed, Other =/= Own] of
         [] -> ok;
         [_ | _] -> {error, predecessor_listed}
     end.
