@@ -416,13 +416,17 @@ may_shrink(Ms, #group{lives = Lives, view = #view{bounds = Bounds} = View} = Gro
 
 %% The previous release also gives a missing voter up when the others stop in turn.
 may_be_given_up({Host, _Number} = Disk, Ms, #group{lives = Lives, view = #view{seen = Seen}} = Group) ->
-    {Last, _Life} = maps:get(Disk, Seen, {-?FOR_EVER, none}),
+    {Last, Life} = maps:get(Disk, Seen, {-?FOR_EVER, none}),
     IsReplaced = lists:keymember(Host, #life.host, Lives),
     HasLeaver = lists:any(fun(#life{leaves = Leaves}) -> Leaves < Ms end, Lives),
     case has_previous_release(Group) of
         true -> IsReplaced orelse HasLeaver orelse Ms - Last >= ?REMEMBERED_MS;
-        false -> IsReplaced orelse Ms - Last > ?BLIP_MS
+        false -> IsReplaced orelse Ms - Last > earliest_verdict_ms(Life, Last)
     end.
+
+%% The closed port of a VM that has exited shortens the suspicion to a tenth.
+earliest_verdict_ms(#life{to = Exit}, Last) when Exit =< Last -> ?BLIP_MS div 10;
+earliest_verdict_ms(_Life, _Last) -> ?BLIP_MS.
 
 %% Whether the directory surely lists the node of this disk, which has not asked to be removed.
 can_be_third(Disk, Ms, #group{lives = Lives, view = #view{seen = Seen}} = Group, History) ->
