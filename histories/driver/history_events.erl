@@ -72,6 +72,8 @@ needs(raft_catch_up) ->
     [raft_entities, large, peers];
 needs(fault_in_sync) ->
     [map_entities, large, peers];
+needs(fault_in_move) ->
+    [ring, volumes];
 needs(growth_in_cut) ->
     [room, peers, jobs];
 needs(Kind) when Kind =:= surge; Kind =:= autoscale -> [few_nodes];
@@ -250,7 +252,7 @@ steps(bad_line, Host, _Cluster) ->
     {[{bad_line, [Host]}], [{good_line, [Host]}]};
 %% A fault interrupts something
 steps(fault_in_move, Host, Cluster) ->
-    Move = [{stop, [Host]}, {start, [Host]}, {meet, [Host]}, burst(Cluster), moment(1000)],
+    Move = [{stop, [Host]}, {start, [Host]}, {ready, [Host]}, burst(Cluster), moment(1000)],
     interrupt(Move, pick(hosts(Cluster)), [{start, [Host]}], Cluster);
 steps(fault_in_stop, Host, Cluster) ->
     Stop = [{begin_stop, [Host]}, moment(1000)],
