@@ -188,7 +188,8 @@ a_quorum_drops_its_dead_voters_except_the_third_of_three_test() ->
     Five = [start(10, 4), start(10, 5), kill(100, 5)],
     ?assertEqual(certain, quorum(1, [Five, kill(120, 4), kill(140, 3)])),
     ?assertEqual(possible, quorum(1, [Five, kill(105, 4), kill(110, 3)])),
-    ?assertEqual(none, quorum(1, [Five, kill(101, 4), kill(102, 3)])),
+    ?assertEqual(possible, quorum(1, [Five, kill(101, 4), kill(102, 3)])),
+    ?assertEqual(none, quorum(1, [Five, kill(100, 4), kill(100, 3)])),
     ?assertEqual(none, quorum(1, [kill(100, 3), kill(150, 2)])),
     ?assertEqual(certain, quorum(1, [cut(100, 170), kill(170, 2)])).
 
