@@ -41,6 +41,7 @@
     memory = informed :: barrel_p2p_quorum:memory(),
     %% while this node follows the rules of the previous release
     previous :: barrel_p2p_previous:processes() | undefined,
+    previous_members = [] :: [node()],
 
     %% prepares the answer to a step
     task :: {barrel_p2p_voter_machine:answer_id(), pid()} | undefined,
@@ -486,7 +487,8 @@ apply_or_fall_back(Event, #state{machine = Machine, view = View} = State) ->
         true ->
             ok = barrel_p2p_quorum:clear(),
             Processes = barrel_p2p_previous:start(State#state.dir, barrel_p2p_voter_machine:stored(Machine)),
-            announce_previous(cancel_task(State#state{previous = Processes}));
+            Members = lists:map(fun erlang:binary_to_existing_atom/1, map_get(previous, View)),
+            announce_previous(cancel_task(State#state{previous = Processes, previous_members = Members}));
         false ->
             apply_event(Event, State)
     end.
@@ -495,14 +497,21 @@ announce_previous(#state{machine = Machine, view = View} = State) ->
     Own = barrel_p2p_voter_policy:own(barrel_p2p_voter_machine:complete_view(View, Machine)),
     release_callers(announce(Own#{phase := previous, stuck_at := none, published := none}, State)).
 
-%% The next value is founded from the lists that those rules have kept.
+%% The next value is founded from the lists that those rules have kept. A node that stops removes its entry
+%% before it leaves, and only its leave takes it from those lists. No event reports that it is unreachable instead.
 end_previous(#state{previous = undefined} = State) ->
     State;
-end_previous(#state{previous = Processes} = State) ->
-    case barrel_p2p_previous_roster:previous_nodes() of
-        [] ->
+end_previous(#state{previous = Processes, previous_members = Before, announcements = Announcements} = State) ->
+    Announcing = barrel_p2p_previous_roster:previous_nodes(),
+    Silent = [Node || Node <- Before -- Announcing, not is_map_key(Node, Announcements)],
+    {Stopping, Ended} = lists:partition(fun barrel_p2p_directory:is_member/1, Silent),
+    ok = barrel_p2p_previous:remove_left(Ended),
+    case {Announcing, Stopping} of
+        {[], []} ->
             ok = barrel_p2p_previous:stop(Processes),
-            State#state{previous = undefined, machine = undefined, view = undefined};
-        [_ | _] ->
-            State
+            State#state{previous = undefined, previous_members = [], machine = undefined, view = undefined};
+        {_, []} ->
+            State#state{previous_members = Announcing};
+        {_, _} ->
+            set_timer(tick, ?TICK_MS, State#state{previous_members = Announcing ++ Stopping})
     end.

@@ -9,7 +9,7 @@
 -module(barrel_p2p_previous).
 
 %% API
--export([start/2, stop/1, write_members/2]).
+-export([start/2, remove_left/1, stop/1, write_members/2]).
 
 -export_type([processes/0]).
 
@@ -44,6 +44,13 @@ restore_voters(Value) ->
 
 is_agreed(Value) ->
     Value =/= none andalso not barrel_p2p_voter_value:is_presumed(Value).
+
+%% @doc Takes those of these nodes from the lists that have left in good order. The report of a leave may
+%% come too late for {@link stop/1}.
+-spec remove_left([node()]) -> ok.
+remove_left(Nodes) ->
+    Left = Nodes -- barrel_p2p_remembered:all(),
+    lists:foreach(fun(Node) -> barrel_p2p_previous_start:remove(atom_to_binary(Node)) end, Left).
 
 %% @doc Stops the processes, which have then written their files.
 -spec stop(processes()) -> ok.
