@@ -7,7 +7,7 @@
 -module(barrel_p2p_child_side).
 
 %% API
--export([new/0, sample/3, smallest/2, pause_ms/0]).
+-export([new/0, weigh/2, sample/3, smallest/2, pause_ms/0]).
 
 -export_type([history/0]).
 
@@ -20,6 +20,8 @@
 -define(MIN_MS, 3000).
 %% Longer than a healed partition needs until its members see each other's entries.
 -define(MAX_MS, 60000).
+%% More than the members of any cluster.
+-define(MAJORITY, (1 bsl 20)).
 
 %% @doc Returns an empty history.
 -spec new() -> history().
@@ -30,6 +32,12 @@ new() ->
 -spec pause_ms() -> pos_integer().
 pause_ms() ->
     ?PAUSE_MS.
+
+%% @doc Returns the count to record. The majority outweighs any other side, because it may have fewer
+%% members than the voters that it has dropped, and only it runs the singletons with a quorum.
+-spec weigh(Members :: pos_integer(), majority | other) -> pos_integer().
+weigh(Members, majority) -> Members + ?MAJORITY;
+weigh(Members, other) -> Members.
 
 %% @doc Records the number of reachable members.
 -spec sample(Now :: integer(), Members :: pos_integer(), history()) -> history().

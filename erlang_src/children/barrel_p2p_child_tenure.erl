@@ -12,7 +12,7 @@
 %%% The first of these rules that tells two ranks apart decides:
 %%% <ol>
 %%% <li>A used child wins, and then one that has inherited a state.</li>
-%%% <li>The side with more members wins.</li>
+%%% <li>The side with the majority of the voters wins, and then the one with more members.</li>
 %%% <li>A node that had met a member wins against one that was always alone.</li>
 %%% <li>The higher fence wins. If both nodes were always alone, the older tenure wins instead.</li>
 %%% </ol>

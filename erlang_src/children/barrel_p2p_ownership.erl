@@ -64,7 +64,7 @@ read_report(Slot) ->
 %% samples, and the children of a lone node would then win against the larger side. Asynchronous.
 -spec sample_side() -> ok.
 sample_side() ->
-    gen_server:cast(?MODULE, {side, length(barrel_p2p_directory:members()) + 1}).
+    gen_server:cast(?MODULE, {side, weigh_side(barrel_p2p_directory:members())}).
 
 %% @doc Returns those of the partitions whose child has started on another node.
 -spec run_elsewhere(barrel_p2p_child_slots:set(), [Index]) -> [Index] when Index :: non_neg_integer().
@@ -427,9 +427,12 @@ begin_batch(#state{changed = undefined, side = Side} = State) ->
     ok = maybe_record_first_member(Members, Now),
     ok = barrel_p2p_child_newcomer:sample(Now, Members),
     ok = barrel_p2p_child_pause:sample(),
-    State#state{changed = [], members = Members, side = barrel_p2p_child_side:sample(Now, length(Members) + 1, Side)};
+    State#state{changed = [], members = Members, side = barrel_p2p_child_side:sample(Now, weigh_side(Members), Side)};
 begin_batch(State) ->
     State.
+
+weigh_side(Members) ->
+    barrel_p2p_child_side:weigh(length(Members) + 1, barrel_p2p_quorum:side()).
 
 maybe_record_first_member([], _Now) ->
     ok;

@@ -14,7 +14,7 @@
 %% The voter
 -export([vote/1, check_ticket/2, to_own/3, memory/0, inherited_fence/0]).
 %% The reachable voters
--export([read_voters/0, margin/0, to_standing/1]).
+-export([read_voters/0, margin/0, side/0, to_standing/1]).
 %% Internal
 -export([create_table/0, set/1, clear/0]).
 
@@ -183,6 +183,14 @@ read_voters() ->
 -spec margin() -> integer() | none.
 margin() ->
     read(margin, none).
+
+%% @doc Returns whether this node reaches the majority of a cluster. One that was always alone has none.
+-spec side() -> majority | other.
+side() ->
+    case {read(own, none), margin()} of
+        {#{id := {_Lineage, shared, _Number}}, Margin} when is_integer(Margin), Margin > 0 -> majority;
+        _ -> other
+    end.
 
 %% @doc Names a margin.
 -spec to_standing(integer()) -> barrel_p2p_voters:standing().

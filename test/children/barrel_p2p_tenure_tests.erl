@@ -153,3 +153,7 @@ meet({A, SideA}, {B, SideB}) ->
     end,
     {#{phase := PhaseA}, #{phase := PhaseB}} = Exchange(Exchange({A, B})),
     {PhaseA, PhaseB}.
+
+the_majority_outweighs_a_side_with_more_members_test() ->
+    Weights = [barrel_p2p_child_side:weigh(Count, Side) || {Count, Side} <- [{2, other}, {900, other}, {1, majority}, {2, majority}]],
+    ?assertEqual(lists:usort(Weights), Weights).
