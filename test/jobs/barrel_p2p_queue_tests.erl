@@ -413,6 +413,8 @@ jobs_run_side_by_side_after_a_death() ->
     add(other),
     [{Snoozing, #{attempt := 1}} | Others] = lists:map(fun await_start/1, [snoozing, first, other]),
     return(Snoozing, {snooze, ?HOUR_MS}),
+    %% a result that is written after the cancellation stays for a minute
+    _ = await_stored(snoozing, retry_at),
     await(fun() -> not is_map_key(deaths, element(2, barrel_p2p_reminder:get(q, snoozing))) end),
     ok = barrel_p2p_queue:cancel(q, snoozing),
     [return(Pid, ok) || {Pid, _} <- Others],
