@@ -7,7 +7,7 @@
 -module(barrel_p2p_ets).
 
 %% API
--export([lookup/2, select/2, select/3, size/1]).
+-export([lookup/2, get/3, select/2, select/3, size/1]).
 
 %% @doc Like `ets:lookup/2'.
 -spec lookup(ets:table(), Key :: term()) -> [tuple()].
@@ -16,6 +16,14 @@ lookup(Table, Key) ->
         ets:lookup(Table, Key)
     catch
         error:badarg -> []
+    end.
+
+%% @doc Returns the value of the row `{Key, Value}', or the default.
+-spec get(ets:table(), Key :: term(), Default :: term()) -> term().
+get(Table, Key, Default) ->
+    case lookup(Table, Key) of
+        [{_, Value}] -> Value;
+        [] -> Default
     end.
 
 %% @doc Like `ets:select/2'.

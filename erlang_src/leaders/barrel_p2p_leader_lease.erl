@@ -62,8 +62,8 @@ request(Now, #lease{attempt = Attempt, phase = Phase}) ->
 %% An outdated or malformed grant is ignored.
 -spec handle_grant(Now :: integer(), grant() | term(), barrel_p2p_quorum:quorum(), lease()) ->
     {none | {learned, Highest :: fence()} | {acquired, fence()} | renewed, lease()}.
-handle_grant(Now, {Vote, {Attempt, Phase, Sent}, Highest}, Quorum, #lease{attempt = Attempt, phase = Phase} = Lease) when
-    is_integer(Sent), Sent =< Now, is_integer(Highest)
+handle_grant(Now, {Vote, {Attempt, Phase, Sent}, Highest}, Quorum, #lease{attempt = Attempt} = Lease) when
+    Phase =:= Lease#lease.phase, is_integer(Sent), Sent =< Now, is_integer(Highest)
 ->
     case barrel_p2p_quorum:is_vote(Vote) of
         true -> count_grant(Now, {Vote, Sent, Highest}, Quorum, Lease);

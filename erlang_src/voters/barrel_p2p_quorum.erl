@@ -199,10 +199,7 @@ to_standing(0) -> half;
 to_standing(_Margin) -> minority.
 
 read(Key, Default) ->
-    case barrel_p2p_ets:lookup(?TABLE, Key) of
-        [{_, Value}] -> Value;
-        [] -> Default
-    end.
+    barrel_p2p_ets:get(?TABLE, Key, Default).
 
 %%%===================================================================
 %%% Internal

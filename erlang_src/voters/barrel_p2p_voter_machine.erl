@@ -184,7 +184,7 @@ complete_view(#{name := Name, members := Members} = View, #machine{stored = Stor
     Known = (map_get(Name, Members))#{disk => Disk, original => Original},
     StuckAt = find_stuck_id(Value, View#{members := Members#{Name := Known}}),
     Own = Known#{
-        needs_value := map_get(needs_value, Known) andalso not is_agreed(Value),
+        needs_value := map_get(needs_value, Known) andalso not barrel_p2p_voter_value:is_agreed(Value),
         stuck_at => StuckAt,
         published => Machine#machine.published
     },
@@ -197,9 +197,6 @@ find_stuck_id(Value, View) ->
         true -> barrel_p2p_voter_value:id(Value);
         false -> none
     end.
-
-is_agreed(Value) ->
-    Value =/= none andalso not barrel_p2p_voter_value:is_presumed(Value).
 
 is_changing(#machine{proposer = Proposer}) ->
     is_record(Proposer, change).
@@ -580,7 +577,7 @@ adopt_best(#{name := Name, members := Members} = View, Machine) ->
         {Value, Other, Member}
      || {Other, #{published := #{} = Value} = Member} <- maps:to_list(Members),
         Other =/= Name,
-        is_agreed(Value) orelse needs_presumed(View)
+        barrel_p2p_voter_value:is_agreed(Value) orelse needs_presumed(View)
     ],
     Own =
         case value(Machine) of
@@ -626,7 +623,8 @@ adopt_from(_Winner, Value, Machine) ->
 
 %% The list of an earlier release would grow stale in a cluster that agrees on no value.
 drop_unneeded(View, #machine{stored = #{value := #{} = Value} = Stored} = Machine) ->
-    case is_agreed(Value) orelse needs_presumed(View) orelse not has_quorum(Value, View) of
+    IsAgreed = barrel_p2p_voter_value:is_agreed(Value),
+    case IsAgreed orelse needs_presumed(View) orelse not has_quorum(Value, View) of
         true -> Machine;
         false -> Machine#machine{stored = Stored#{value := none}}
     end;

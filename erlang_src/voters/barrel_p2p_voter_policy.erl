@@ -134,8 +134,7 @@ own(#{name := Name, members := Members}) ->
 %% @doc Returns the voters that are not reachable.
 -spec missing(value(), view()) -> set().
 missing(Value, View) ->
-    Voters = barrel_p2p_voter_value:voters(Value),
-    Voters -- barrel_p2p_voter_value:select(present(View), Voters).
+    barrel_p2p_voter_value:missing(present(View), Value).
 
 %% @doc Whether the reachable members cannot change a value.
 -spec is_stuck(value(), view()) -> boolean().

@@ -69,13 +69,7 @@ since(ClockUs, Others) ->
     lists:max([ClockUs | [Since + 1 || #{since := Since} <- Others]]).
 
 read(Key, Default) ->
-    try ets:lookup(?TABLE, Key) of
-        [{_, Value}] -> Value;
-        [] -> Default
-    catch
-        %% the application is not running
-        error:badarg -> Default
-    end.
+    barrel_p2p_ets:get(?TABLE, Key, Default).
 
 %%%===================================================================
 %%% The default ring

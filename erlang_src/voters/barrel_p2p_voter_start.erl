@@ -208,8 +208,7 @@ has_quorum(#{value := Value, view := View}) ->
     barrel_p2p_voter_value:has_majority(list_disks(View), Value).
 
 list_missing(#{value := Value, view := View}) ->
-    Voters = barrel_p2p_voter_value:voters(Value),
-    Voters -- barrel_p2p_voter_value:select(list_disks(View), Voters).
+    barrel_p2p_voter_value:missing(list_disks(View), Value).
 
 find_first(#{value := Value, view := View}) ->
     Disks = list_disks(View),

@@ -13,9 +13,9 @@
 %% Making values
 -export([presume/2, force/4, propose/4, settle/2, first_term/0]).
 %% Reading them
--export([id/1, is_id/1, compare/2, rank/2, is_presumed/1, is_settled/1, voters/1, has_voter/2]).
+-export([id/1, is_id/1, compare/2, rank/2, is_presumed/1, is_agreed/1, is_settled/1, voters/1, has_voter/2]).
 %% Counting
--export([has_majority/2, has_consent/2, margin/2, select/2]).
+-export([has_majority/2, has_consent/2, margin/2, select/2, missing/2]).
 %% Values of other nodes
 -export([encode/1, decode/1, is_term/1, is_voter/1]).
 
@@ -116,6 +116,11 @@ rank(#{lineage := Lineage, stage := Stage}, Holder) ->
 is_presumed(#{stage := Stage, number := {Term, _Version}}) ->
     Stage =:= founding andalso Term =:= first_term().
 
+%% @doc Whether there is a value that a proposer or a force has made.
+-spec is_agreed(value() | none) -> boolean().
+is_agreed(none) -> false;
+is_agreed(Value) -> not is_presumed(Value).
+
 %% @doc Whether a value is the last one of its change.
 -spec is_settled(value()) -> boolean().
 is_settled(#{stage := Stage, old := Old, new := New}) ->
@@ -168,6 +173,12 @@ select(Voters, Set) ->
     {Disks, Names} = lists:unzip(Voters),
     Keys = maps:from_keys(Disks ++ Names, []),
     [Voter || {Key, _Name} = Voter <- Set, is_map_key(Key, Keys)].
+
+%% @doc Returns the voters of both sets that are not among these.
+-spec missing([voter()], value()) -> set().
+missing(Reached, Value) ->
+    Voters = voters(Value),
+    Voters -- select(Reached, Voters).
 
 %%%===================================================================
 %%% Values of other nodes

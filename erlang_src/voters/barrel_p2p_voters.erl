@@ -106,8 +106,7 @@ unreachable() ->
 absent() ->
     case {barrel_p2p_lifecycle:start_status(), barrel_p2p_quorum:read_voters()} of
         {working, #{value := Value, reachable := Reachable}} ->
-            Voters = barrel_p2p_voter_value:voters(Value),
-            Names = [Name || {_Disk, Name} <- Voters -- barrel_p2p_voter_value:select(Reachable, Voters)],
+            Names = [Name || {_Disk, Name} <- barrel_p2p_voter_value:missing(Reachable, Value)],
             case barrel_p2p_voter_value:has_majority(Reachable, Value) of
                 true -> {spare, lists:usort(Names)};
                 false -> {awaited, lists:usort(Names)}

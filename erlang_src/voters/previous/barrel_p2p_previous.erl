@@ -28,7 +28,7 @@ start(Dir, #{value := Value} = Stored) ->
 
 %% A presumed value is from those lists. The processes report a disk that fails.
 maybe_write_lists(Dir, #{value := Value} = Stored) ->
-    case Dir =/= undefined andalso is_agreed(Value) of
+    case Dir =/= undefined andalso barrel_p2p_voter_value:is_agreed(Value) of
         true ->
             _ = barrel_p2p_voter_disk:write_lists(Dir, Stored),
             write_members(Dir, Value);
@@ -37,13 +37,10 @@ maybe_write_lists(Dir, #{value := Value} = Stored) ->
     end.
 
 restore_voters(Value) ->
-    case is_agreed(Value) of
+    case barrel_p2p_voter_value:is_agreed(Value) of
         true -> barrel_p2p_previous_roster:restore(list_others(Value), [], []);
         false -> ok
     end.
-
-is_agreed(Value) ->
-    Value =/= none andalso not barrel_p2p_voter_value:is_presumed(Value).
 
 %% @doc Takes those of these nodes from the lists that have left in good order. The report of a leave may
 %% come too late for {@link stop/1}.

@@ -72,10 +72,7 @@ read_if_active(Key, Default) ->
     end.
 
 read(Key, Default) ->
-    case barrel_p2p_ets:lookup(?TABLE, Key) of
-        [{_, Value}] -> Value;
-        [] -> Default
-    end.
+    barrel_p2p_ets:get(?TABLE, Key, Default).
 
 %%%===================================================================
 %%% Internal
