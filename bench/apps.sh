@@ -16,7 +16,10 @@
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
 #   bash bench/apps.sh jobs [N]       backlogs of 10000 and 100000 jobs; about 2 minutes
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
-#   bash bench/apps.sh cluster N      N small nodes: joining, registering and memory
+#   bash bench/apps.sh cluster N [OPTION...]  N small nodes: joining, memory, names, calls and a kill
+#       --millicores N   the processor share of each node; needs root
+#       --full-mesh      with the flags of the installer
+#       --join-only      nothing after the join
 #   bash bench/apps.sh mesh N         an idle full mesh of N nodes: links, global, pg, Mnesia, a kill; about 5 minutes
 #   bash bench/apps.sh deploy [N]     a full mesh of N (50) nodes beside inet_tcp: a stall, a rolling restart; needs root
 #   bash bench/apps.sh quiet [OPTION...]  the cost of an idle node, then repair; about 11 minutes, needs root
@@ -59,7 +62,7 @@ build_past() {
 part=${1:-}
 cache=${BARREL_P2P_RELEASE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/released}
 arguments=()
-sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,steady,figures,leaders,moves,children,entities,stores,counter,reminders,jobs,streams,cluster,mesh,table,usage}.erl)
+sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,steady,figures,leaders,moves,children,entities,stores,counter,reminders,jobs,streams,cluster,witness,starve,mesh,table,usage}.erl)
 case "$part" in
     services | groups | leaders | moves | children | streams) ;;
     history)
@@ -139,6 +142,16 @@ case "$part" in
                 ;;
         esac
         arguments=(-nodes "${2:-8}")
+        shift $(($# < 2 ? $# : 2))
+        while [ $# -gt 0 ]; do
+            case "$part $1 ${2:-}" in
+                'cluster --full-mesh '*) arguments+=(-full_mesh) ;;
+                'cluster --join-only '*) arguments+=(-join_only) ;;
+                'cluster --millicores '[1-9]*) arguments+=(-millicores "$2") && shift ;;
+                *) usage ;;
+            esac
+            shift
+        done
         ;;
     *) usage ;;
 esac

@@ -3,26 +3,40 @@
 %%%
 %%% @doc `make cluster': measures a cluster of many small nodes on one machine.
 %%%
-%%% Prints the time until all nodes have joined, the time until all see a registration, and for
-%%% each node its memory and its number of channels. All nodes share the
-%%% processors of this machine, so the times show processor load and not network delay.
+%%% All nodes join at once, register names and call each other. Then a tenth of them is killed. The nodes
+%%% share the processors of this machine, so the times show processor load and not network delay.
 -module(barrel_p2p_bench_cluster).
 
 %% API
 -export([main/0, run/2, percentile/2, at_once/1, print/2]).
 %% On the nodes
--export([watch/0, seen/2, bytes/0, work/0]).
+-export([bytes/0, count_handshakes/0, time_calls/1]).
 
--define(WAIT_MS, 300000).
-%% The number of registrations. They are made in sequence, each by another node.
+-define(WITNESS, barrel_p2p_bench_witness).
+-define(WAIT_MS, 900000).
+%% The number of registrations that are made in sequence, each by another node.
 -define(SERVICES, 40).
-%% The time for the nodes to return the memory of joining.
+%% The time for the nodes to fill their views, and to return the memory of joining.
 -define(IDLE_MS, 40000).
 
-%% @doc The number of nodes is the value of `-nodes'.
+%% @doc Reads the flags `-nodes N', `-millicores N', `-full_mesh' and `-join_only'.
 -spec main() -> no_return().
 main() ->
-    run([], fun report/1).
+    case has_flag(full_mesh) of
+        true ->
+            Installed = filename:join(code:priv_dir(barrel_p2p), "barrel_p2p_drop_in.args"),
+            run(kernel_flags(Installed), fun report/1);
+        false ->
+            run([], fun report/1)
+    end.
+
+has_flag(Flag) ->
+    init:get_argument(Flag) =/= error.
+
+kernel_flags(File) ->
+    {ok, Text} = file:read_file(File),
+    Lines = string:lexemes(binary_to_list(Text), "\n"),
+    lists:append([string:lexemes(Line, " ") || "-kernel " ++ _ = Line <- Lines]).
 
 %% @doc Starts the nodes with these further arguments and without joining them, runs `Report', and halts.
 -spec run(Args :: [string()], Report :: fun((barrel_p2p_test_cluster:cluster()) -> term())) -> no_return().
@@ -56,50 +70,111 @@ options(MoreArgs) ->
 %%%===================================================================
 
 report(Cluster) ->
-    Nodes = barrel_p2p_test_cluster:nodes(Cluster),
-    measure_join(Cluster, Nodes),
-    measure_registration(Cluster, Nodes),
+    _ = on_all(Cluster, ?WITNESS, start, []),
+    ok = maybe_starve(Cluster),
+    measure_join(Cluster),
+    case has_flag(join_only) of
+        true -> report_losses(Cluster, []);
+        false -> report_use(Cluster)
+    end.
+
+report_use(Cluster) ->
     timer:sleep(?IDLE_MS),
-    Memory = [memory(barrel_p2p_test_cluster:os_pid(Cluster, Node)) || Node <- Nodes],
-    print("memory per node                 p50 ~.1f MiB, max ~.1f MiB, of which its own p50 ~.1f MiB", [
-        percentile(50, [Rss || {Rss, _} <- Memory]) / 1024,
-        percentile(100, [Rss || {Rss, _} <- Memory]) / 1024,
-        percentile(50, [Anon || {_, Anon} <- Memory]) / 1024
-    ]),
-    Connected = [length(call(Cluster, Node, erlang, nodes, [])) || Node <- Nodes],
-    print("nodes() per node                p50 ~b, max ~b", [percentile(50, Connected), percentile(100, Connected)]).
+    report_memory(Cluster),
+    measure_names_at_once(Cluster),
+    measure_names_in_sequence(Cluster),
+    measure_calls(Cluster),
+    Victims = measure_kill(Cluster),
+    report_losses(Cluster, Victims).
+
+maybe_starve(Cluster) ->
+    case init:get_argument(millicores) of
+        {ok, [[Text]]} ->
+            print("each node has ~s millicores", [Text]),
+            barrel_p2p_bench_starve:limit(os_pids(Cluster), list_to_integer(Text));
+        error ->
+            ok
+    end.
 
 %% All nodes join at the same time through the first node.
-measure_join(Cluster, [Seed | Others] = Nodes) ->
-    Before = [call(Cluster, Node, ?MODULE, work, []) || Node <- Nodes],
-    Began = erlang:monotonic_time(microsecond),
-    [ok = call(Cluster, Node, barrel_p2p, join, [Seed]) || Node <- Others],
-    Times = at_once([fun() -> await_members(Cluster, Node, Nodes, Began) end || Node <- Nodes]),
-    print("joined, each knows all          p50 ~.2f s, p99 ~.2f s, max ~.2f s", seconds(Times)),
-    After = [call(Cluster, Node, ?MODULE, work, []) || Node <- Nodes],
-    {Accepted, Busy} = lists:unzip([{B - A, T - S} || {{A, S}, {B, T}} <- lists:zip(Before, After)]),
+measure_join(Cluster) ->
+    [Contact | Others] = barrel_p2p_test_cluster:nodes(Cluster),
+    Before = processor_ms(Cluster),
+    Began = now_us(),
+    _ = at_once([fun() -> ok = call(Cluster, Node, barrel_p2p, join, [Contact]) end || Node <- Others]),
+    print_seconds("joined, each knows all", await_count(Cluster, members, length(Others), Began)),
+    case has_flag(full_mesh) of
+        true -> print_seconds("connected to all", await_count(Cluster, channels, length(Others), Began));
+        false -> ok
+    end,
+    Busy = lists:zipwith(fun erlang:'-'/2, processor_ms(Cluster), Before),
+    Handshakes = on_all(Cluster, ?MODULE, count_handshakes, []),
     print("until then, of a node           ~.1f handshakes accepted, max ~b; ~b ms of a processor, max ~b", [
-        lists:sum(Accepted) / length(Nodes), lists:max(Accepted), lists:sum(Busy) div length(Nodes), lists:max(Busy)
+        mean(Handshakes), lists:max(Handshakes), round(mean(Busy)), round(lists:max(Busy))
     ]).
 
-await_members(Cluster, Node, Nodes, Began) ->
-    ok = barrel_p2p_test_cluster:await(Cluster, Node, {barrel_p2p_test_node, knows, [Nodes]}, ?WAIT_MS),
-    erlang:monotonic_time(microsecond) - Began.
+report_memory(Cluster) ->
+    {Resident, Private} = lists:unzip(lists:map(fun memory/1, os_pids(Cluster))),
+    print("memory per node                 p50 ~.1f MiB, max ~.1f MiB, of which its own p50 ~.1f MiB", [
+        percentile(50, Resident) / 1024, percentile(100, Resident) / 1024, percentile(50, Private) / 1024
+    ]),
+    Connected = lists:map(fun length/1, on_all(Cluster, erlang, nodes, [])),
+    print("nodes() per node                p50 ~b, max ~b", [percentile(50, Connected), percentile(100, Connected)]).
 
-%% Timestamps of different nodes are comparable, because all run on one machine.
-measure_registration(Cluster, Nodes) ->
-    Watchers = [{Node, call(Cluster, Node, ?MODULE, watch, [])} || Node <- Nodes],
-    Names = [{bench, Number} || Number <- lists:seq(1, ?SERVICES)],
-    Times = lists:append([measure_registration(Cluster, Name, nth(Number, Watchers), Watchers) || {bench, Number} = Name <- Names]),
-    print("register_service, seen by all   p50 ~.2f ms, p99 ~.2f ms, max ~.2f ms", milliseconds(Times)).
+measure_names_at_once(Cluster) ->
+    Nodes = barrel_p2p_test_cluster:nodes(Cluster),
+    Began = now_us(),
+    _ = at_once([fun() -> register_name(Cluster, Node, {each, Node}) end || Node <- Nodes]),
+    print_seconds("a name of each, seen by all", await_count(Cluster, services, length(Nodes), Began)).
 
-measure_registration(Cluster, Name, {By, Service}, Watchers) ->
-    Began = erlang:system_time(microsecond),
-    ok = call(Cluster, By, barrel_p2p, register_service, [Name, Service, #{}]),
-    at_once([fun() -> call(Cluster, Node, ?MODULE, seen, [Watcher, Name]) - Began end || {Node, Watcher} <- Watchers]).
+measure_names_in_sequence(Cluster) ->
+    Nodes = barrel_p2p_test_cluster:nodes(Cluster),
+    Measure = fun(Number) ->
+        Began = now_us(),
+        ok = register_name(Cluster, lists:nth(Number rem length(Nodes) + 1, Nodes), {bench, Number}),
+        [At - Began || At <- on_all(Cluster, ?WITNESS, await_service, [{bench, Number}])]
+    end,
+    print_milliseconds("register_service, seen by all", lists:flatmap(Measure, lists:seq(1, ?SERVICES))).
 
-nth(Number, List) ->
-    lists:nth((Number - 1) rem length(List) + 1, List).
+register_name(Cluster, Node, Name) ->
+    Owner = call(Cluster, Node, erlang, whereis, [?WITNESS]),
+    ok = call(Cluster, Node, barrel_p2p, register_service, [Name, Owner, #{}]).
+
+%% Each node calls a random one, and all do so at the same time.
+measure_calls(Cluster) ->
+    Nodes = barrel_p2p_test_cluster:nodes(Cluster),
+    Call = fun(Node) ->
+        [Peer] = pick(1, lists:delete(Node, Nodes)),
+        call(Cluster, Node, ?MODULE, time_calls, [Peer])
+    end,
+    {First, Second} = lists:unzip(at_once([fun() -> Call(Node) end || Node <- Nodes])),
+    print_milliseconds("a first call, all at once", First),
+    print_milliseconds("the next call", Second).
+
+measure_kill(Cluster) ->
+    Nodes = barrel_p2p_test_cluster:nodes(Cluster),
+    Victims = pick(max(1, length(Nodes) div 10), Nodes),
+    Began = now_us(),
+    ok = barrel_p2p_test_cluster:kill_node(Cluster, Victims),
+    Left = length(Nodes) - length(Victims) - 1,
+    print_seconds("a tenth killed, seen by all", await_count(Cluster, members, Left, Began)),
+    Victims.
+
+report_losses(Cluster, Victims) ->
+    Losses = lists:append(on_all(Cluster, ?WITNESS, losses, [])),
+    False = [What || {What, Node, _Time} <- Losses, not lists:member(Node, Victims)],
+    {Verdicts, Nodedowns} = lists:partition(fun(What) -> What =:= verdict end, False),
+    print("for living nodes                ~b verdicts, ~b nodedowns", [length(Verdicts), length(Nodedowns)]).
+
+%% Returns the time that each running node has needed.
+await_count(Cluster, Kind, Count, Began) ->
+    [At - Began || At <- on_all(Cluster, ?WITNESS, await_count, [Kind, Count])].
+
+processor_ms(Cluster) ->
+    [barrel_p2p_bench_usage:cpu_nanos([OsPid]) / 1.0e6 || OsPid <- os_pids(Cluster)].
+
+os_pids(Cluster) ->
+    [barrel_p2p_test_cluster:os_pid(Cluster, Node) || Node <- barrel_p2p_test_cluster:running(Cluster)].
 
 %% Resident memory and its private part, in KiB.
 memory(OsPid) ->
@@ -114,44 +189,18 @@ kib(Text, Key) ->
 %%% On the nodes
 %%%===================================================================
 
-%% @doc Starts a process that records when each service appears.
--spec watch() -> pid().
-watch() ->
-    Pid = spawn(fun() -> record_arrivals(#{}, []) end),
-    ok = barrel_p2p:subscribe_services(Pid),
-    Pid.
-
-record_arrivals(Seen, Waiting) ->
-    receive
-        {barrel_p2p_service_event, {service_registered, Name, _Node}} ->
-            At = erlang:system_time(microsecond),
-            {Met, Others} = lists:partition(fun({Wanted, _}) -> Wanted =:= Name end, Waiting),
-            _ = [From ! {self(), At} || {_, From} <- Met],
-            record_arrivals(Seen#{Name => At}, Others);
-        {barrel_p2p_service_event, _} ->
-            record_arrivals(Seen, Waiting);
-        {seen, Name, From} when is_map_key(Name, Seen) ->
-            From ! {self(), maps:get(Name, Seen)},
-            record_arrivals(Seen, Waiting);
-        {seen, Name, From} ->
-            record_arrivals(Seen, [{Name, From} | Waiting])
-    end.
-
-%% @doc Waits for a service, and returns the system time at which it appeared, in microseconds.
--spec seen(Watcher :: pid(), Name :: term()) -> integer().
-seen(Watcher, Name) ->
-    Watcher ! {seen, Name, self()},
-    receive
-        {Watcher, At} -> At
-    after ?WAIT_MS -> error({not_seen, Name})
-    end.
-
-%% @doc How many handshakes this node has accepted, and the processor time that it has used, in ms.
--spec work() -> {non_neg_integer(), non_neg_integer()}.
-work() ->
+%% @doc How many handshakes have given this node a link, at either end.
+-spec count_handshakes() -> non_neg_integer().
+count_handshakes() ->
     #{handshakes := Handshakes} = barrel_p2p_endpoint:info(),
-    {Busy, _} = erlang:statistics(runtime),
-    {proplists:get_value(accepted, Handshakes, 0), Busy}.
+    proplists:get_value(accepted, Handshakes, 0).
+
+%% @doc Calls a node twice, and returns the microseconds of each call.
+-spec time_calls(node()) -> {First :: non_neg_integer(), Second :: non_neg_integer()}.
+time_calls(Peer) ->
+    {First, Peer} = timer:tc(erpc, call, [Peer, erlang, node, []]),
+    {Second, Peer} = timer:tc(erpc, call, [Peer, erlang, node, []]),
+    {First, Second}.
 
 %% @doc Returns the time in ms, and the bytes that the socket has sent and received.
 -spec bytes() -> {integer(), non_neg_integer(), non_neg_integer()}.
@@ -169,9 +218,34 @@ percentile(Percent, Values) ->
     Sorted = lists:sort(Values),
     lists:nth(max(1, ceil(length(Sorted) * Percent / 100)), Sorted).
 
-seconds(Micros) -> [percentile(P, Micros) / 1.0e6 || P <- [50, 99, 100]].
+mean(Values) ->
+    lists:sum(Values) / length(Values).
 
-milliseconds(Micros) -> [percentile(P, Micros) / 1.0e3 || P <- [50, 99, 100]].
+print_seconds(Title, Micros) ->
+    Seconds = [percentile(Percent, Micros) / 1.0e6 || Percent <- [50, 99, 100]],
+    print("~-32sp50 ~.2f s, p99 ~.2f s, max ~.2f s", [Title | Seconds]).
+
+print_milliseconds(Title, Micros) ->
+    Milliseconds = [percentile(Percent, Micros) / 1.0e3 || Percent <- [50, 99, 100]],
+    print("~-32sp50 ~.2f ms, p99 ~.2f ms, max ~.2f ms", [Title | Milliseconds]).
+
+pick(Count, Nodes) ->
+    Shuffled = lists:sort([{rand:uniform(), Node} || Node <- Nodes]),
+    [Node || {_, Node} <- lists:sublist(Shuffled, Count)].
+
+%% The clock of `barrel_p2p_bench_witness'.
+now_us() ->
+    os:system_time(microsecond).
+
+%% Fails after the time limit, because a node that lacks a member would wait for ever.
+on_all(Cluster, Module, Function, Arguments) ->
+    Call = fun(Node) ->
+        {ok, Limit} = timer:exit_after(?WAIT_MS, {timeout, Node, Function, Arguments}),
+        Result = call(Cluster, Node, Module, Function, Arguments),
+        {ok, cancel} = timer:cancel(Limit),
+        Result
+    end,
+    at_once([fun() -> Call(Node) end || Node <- barrel_p2p_test_cluster:running(Cluster)]).
 
 call(Cluster, Node, Module, Function, Arguments) ->
     barrel_p2p_test_cluster:call(Cluster, Node, Module, Function, Arguments).
