@@ -125,6 +125,7 @@
     F(dist_backlog,           3) \
     F(dist_move,              2) \
     F(node_port_closed,       2) \
+    F(node_is_answering,      2) \
     F(dist_owner,             3) \
     F(dist_peer,              1) \
     F(dist_port_token,        1) \

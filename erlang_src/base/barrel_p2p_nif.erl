@@ -149,6 +149,7 @@
     dist_backlog/3,
     dist_move/2,
     node_port_closed/2,
+    node_is_answering/2,
     dist_owner/3,
     dist_peer/1,
     dist_port_token/1,
@@ -270,6 +271,7 @@
     owner := pid(),
     secrets := pid(),
     handshake_timeout_ms := pos_integer(),
+    longest_dial_ms := pos_integer(),
     keep_alive_ms := pos_integer(),
     keep_alive_fixed := boolean(),
     idle_timeout_ms := pos_integer(),
@@ -317,7 +319,7 @@
     contact_retry_ms := pos_integer(),
     %% Contacts that are retried until they reply, even if this node has neighbours.
     contacts := [Name :: binary()],
-    handshake_timeout_ms := pos_integer(),
+    longest_dial_ms := pos_integer(),
     drain_timeout_ms := pos_integer(),
     %% The directory of the store file. `undefined' disables persistence.
     data_dir := binary() | undefined
@@ -1034,6 +1036,10 @@ dist_move(_From, _To) -> not_loaded().
 %% times a second: once a dial was refused, each call also probes the port.
 -spec node_port_closed(node_handle(), {inet:ip_address(), inet:port_number()}) -> boolean().
 node_port_closed(_Node, _Address) -> not_loaded().
+
+%% @doc Whether this member has answered the dial under way, or acknowledges the packets of a link.
+-spec node_is_answering(node_handle(), Name :: binary()) -> boolean().
+node_is_answering(_Node, _Name) -> not_loaded().
 
 %% @doc Transfers a direction to another process. The stream closes when that process exits.
 -spec dist_owner(stream(), input | output | both, pid()) -> ok | {error, closed}.

@@ -22,7 +22,7 @@
 %% Ample time for a leave, which the gossip node handles in its next turn.
 -define(LEAVE_MS, 5000).
 -define(LOOKUP_MS, 5000).
-%% Extra time to wait for the result of a dial, which times out after `auth_handshake_timeout'.
+%% Extra time to wait for the result of a dial, which has a time limit of its own.
 -define(REPLY_MARGIN_MS, 5000).
 
 %% @doc Starts a join. The outcome is reported by events. Raises `badarg' for an invalid contact.
@@ -235,7 +235,7 @@ identify(Address) ->
             {error, no_secret} -> {error, {auth, no_secret}}
         end
     end,
-    case barrel_p2p_endpoint:request(Dial, barrel_p2p_config:get(auth_handshake_timeout) + ?REPLY_MARGIN_MS) of
+    case barrel_p2p_endpoint:request(Dial, barrel_p2p_settings:longest_dial_ms() + ?REPLY_MARGIN_MS) of
         %% the peer has proven the secret, so its name may become an atom
         {ok, {identified, _, {ok, Name}}} -> {ok, binary_to_atom(Name, utf8)};
         {ok, {identified, _, {error, {connect, {own_address, _}}}}} -> {ok, node()};

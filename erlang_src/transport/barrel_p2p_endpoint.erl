@@ -37,6 +37,7 @@
     info/0,
     links/0,
     links_with_sleepers/0,
+    is_answering/1,
     path_report/0,
     socket_drops/0,
     request/2
@@ -256,6 +257,15 @@ index_links(Links) ->
     {Draining, Preferred} = lists:partition(fun(#{draining := Drains}) -> Drains end, Links),
     BestLast = lists:reverse(Preferred ++ Draining),
     maps:from_list([{Name, Link} || #{name := Name, client := false} = Link <- BestLast]).
+
+%% @doc Whether this member has answered the dial under way, or acknowledges the packets of a link. A
+%% wait for it is then slow, and not in vain.
+-spec is_answering(Name :: binary()) -> boolean().
+is_answering(Name) ->
+    case handle() of
+        {ok, Handle} -> barrel_p2p_nif:node_is_answering(Handle, Name);
+        {error, closed} -> false
+    end.
 
 %% @doc Returns the paths that do not work.
 -spec path_report() -> barrel_p2p_nif:path_report().

@@ -15,7 +15,7 @@
 -module(barrel_p2p_settings).
 
 %% API
--export([apply/0, record_start_values/0, pending/0, value/1]).
+-export([apply/0, record_start_values/0, pending/0, value/1, longest_dial_ms/0]).
 %% Internal
 -export([read/1, in_effect/1, options/1, changed/3, is_stricter/2, must_close_links/3, security_keys/0, in_place_keys/0]).
 -export([open_trust/1, set_trust_mode/2, apply_trust/3, is_connected/1, gossip_options/1, record_gossip_values/0, trust_mode/0, bind_ip/0]).
@@ -43,6 +43,8 @@
 -define(MIN_ACTIVE_SIZE, 3).
 -define(STARTED, {?MODULE, started}).
 %% The mode that was last given to Rust, which reports `strict_vouched' as `strict'.
+%% The largest `net_setuptime' that OTP accepts.
+-define(LONGEST_DIAL_MS, 120000).
 -define(TRUST_MODE, {?MODULE, trust_mode}).
 
 %%%===================================================================
@@ -79,6 +81,17 @@ value(Key) ->
     case barrel_p2p_endpoint:opened_with() of
         {ok, #{settings := #{Key := Value}}} -> Value;
         {error, closed} -> barrel_p2p_config:get(Key)
+    end.
+
+%% @doc The time limit of a dial whose peer keeps answering. A timeout that the user has set is final.
+-spec longest_dial_ms() -> pos_integer().
+longest_dial_ms() ->
+    longest_dial_ms(#{auth_handshake_timeout => value(auth_handshake_timeout)}).
+
+longest_dial_ms(#{auth_handshake_timeout := Ms}) ->
+    case barrel_p2p_config:configured(auth_handshake_timeout) of
+        true -> Ms;
+        false -> ?LONGEST_DIAL_MS
     end.
 
 %% @doc Settings whose configured value is not in effect.
@@ -240,7 +253,11 @@ set_trust_mode(Trust, Mode) ->
 -spec options(settings()) -> map().
 options(#{bind_to_device := Device} = Settings) ->
     Options = with_rust_names(maps:map(fun endpoint_value/2, Settings)),
-    Options#{device => Device, keep_alive_fixed => barrel_p2p_config:configured(keep_alive_ms)}.
+    Options#{
+        device => Device,
+        keep_alive_fixed => barrel_p2p_config:configured(keep_alive_ms),
+        longest_dial_ms => longest_dial_ms(Settings)
+    }.
 
 endpoint_value(relay_rate, infinity) -> undefined;
 endpoint_value(via, {tcp, {Host, Port}}) -> {unicode:characters_to_binary(barrel_p2p_host:text(Host)), Port};

@@ -333,6 +333,15 @@ fn node_port_closed(node: ResourceArc<NodeHandle>, address: Term<'_>) -> NifResu
     Ok(endpoint.is_some_and(|endpoint| endpoint.check_closed_port(address)))
 }
 
+/// Dirty, because it waits for the lock of a link.
+#[rustler::nif(schedule = "DirtyIo")]
+fn node_is_answering(node: ResourceArc<NodeHandle>, name: Binary<'_>) -> bool {
+    match (node.endpoint(), NodeName::parse(name.as_slice())) {
+        (Some(endpoint), Ok(name)) => endpoint.is_answering(&name),
+        _ => false,
+    }
+}
+
 /// A public key, or `undefined`.
 fn public_key(term: Term<'_>) -> NifResult<Option<PublicKey>> {
     if term.is_atom() {

@@ -153,7 +153,7 @@ fn gossip_start<'a>(
         saved: None,
         disk: open_store_file(dir),
         seed: random_seed(),
-        dial_timeout: millis(opts, atoms::handshake_timeout_ms())?,
+        dial_timeout: millis(opts, atoms::longest_dial_ms())?,
         unread_timeout: millis(opts, atoms::drain_timeout_ms())?,
     };
     match Gossip::start(settings, endpoint, bridge) {

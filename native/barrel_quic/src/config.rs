@@ -47,8 +47,11 @@ pub struct Config {
     pub ports: Vec<u16>,
     /// Accept connections.
     pub listen: bool,
-    /// Time limit for the TLS handshake, and again for the exchange of hellos.
+    /// An acceptor's time limit for the TLS handshake, and again for the hello. An initiator allows a
+    /// silence of this length.
     pub handshake_timeout: Duration,
+    /// Time limit of a dial whose peer keeps answering.
+    pub longest_dial: Duration,
     /// Interval of keep-alive packets on a silent link.
     pub keep_alive: Duration,
     /// That interval also holds for the links whose peer other members watch.

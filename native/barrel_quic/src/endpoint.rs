@@ -232,6 +232,13 @@ impl Endpoint {
         });
     }
 
+    /// Whether this member has answered the dial under way, or acknowledges the packets of a link. A wait
+    /// for it is then slow, and not in vain.
+    pub fn is_answering(&self, name: &NodeName) -> bool {
+        let hub = self.hub.lock().clone();
+        hub.is_some_and(|hub| hub.is_answering(name))
+    }
+
     /// Makes a link to whichever member is at an address. `done` is called with its name, on a thread
     /// of this endpoint.
     pub fn identify(

@@ -76,7 +76,7 @@ pub use self::handle::{OWN_TAGS, Stream};
 use self::readers::Readers;
 use self::router::Router;
 use self::settings::Settings;
-pub(crate) use self::settings::Start;
+pub(crate) use self::settings::{RESTART_AFTER, Start};
 pub use self::silence::SILENT_AFTER;
 use self::silence::Silence;
 use self::sizes::{Search, Sizes};

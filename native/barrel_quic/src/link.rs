@@ -14,6 +14,7 @@
 //! - *vacancy*: a sign that a member has left its address.
 //! - *relaxed*: a link with rare keep-alives.
 
+pub(crate) mod backlog;
 pub(crate) mod circuit;
 pub(crate) mod control;
 mod directory;

@@ -1,68 +1,121 @@
-//! The accept loop: passes each incoming connection through the gate, and spawns its handshake.
+//! The accept loop: passes each incoming connection through the gate and the backlog, and spawns its
+//! handshake.
 
+use std::future::ready;
 use std::sync::Arc;
 
+use quinn_proto::Incoming;
 use tokio::sync::mpsc;
+use tokio::task::yield_now;
 
 use crate::engine::Start;
+use crate::link::backlog::{Backlog, Turn};
 use crate::link::gate::{Gate, GateDecision, Pressure};
 use crate::link::hub::Hub;
 use crate::socket::routes::is_tunnel;
 use crate::util::panics::catch_panic_async;
 
+struct Acceptor {
+    hub: Arc<Hub>,
+    gate: Gate,
+    backlog: Backlog<Incoming>,
+    /// Receives the tickets of the handshakes that have ended.
+    finished: mpsc::UnboundedSender<u64>,
+}
+
 /// Accepts connections until the socket fails.
 pub(super) async fn accept_loop(hub: Arc<Hub>) {
-    let mut gate = Gate::default();
-    let (ended, mut finished) = mpsc::unbounded_channel();
+    let (finished, mut tickets) = mpsc::unbounded_channel();
+    let mut acceptor = Acceptor {
+        hub: Arc::clone(&hub),
+        gate: Gate::default(),
+        backlog: Backlog::new(),
+        finished,
+    };
     loop {
-        let incoming = tokio::select! {
-            Some(ticket) = finished.recv() => {
-                gate.release(ticket);
-                continue;
-            }
-            incoming = hub.engine.next_attempt() => incoming,
-        };
-        let Some(incoming) = incoming else {
-            return;
-        };
-        // The address of a tunnel cannot be forged, and a Retry token cannot hold it.
-        let is_validated =
-            incoming.remote_address_validated() || is_tunnel(incoming.remote_address());
-        match gate.decide(hub.now(), is_validated) {
-            GateDecision::Admit => {}
-            GateDecision::Retry => {
-                hub.report_pressure(Pressure::Retry, &gate);
-                hub.engine.retry(incoming);
-                continue;
-            }
-            GateDecision::Ignore => {
-                hub.report_pressure(Pressure::Ignore, &gate);
-                hub.engine.ignore(incoming);
-                continue;
+        tokio::select! {
+            biased;
+            Some(ticket) = tickets.recv() => acceptor.gate.release(ticket),
+            incoming = hub.engine.next_attempt() => match incoming {
+                Some(incoming) => acceptor.handle_attempt(incoming),
+                None => return,
+            },
+            () = ready(()), if !acceptor.backlog.is_empty() => {
+                acceptor.serve_backlog();
+                // The links, and the handshakes that have begun, go before the next one.
+                yield_now().await;
             }
         }
+    }
+}
+
+impl Acceptor {
+    fn handle_attempt(&mut self, incoming: Incoming) {
+        let now = self.hub.now();
+        let from = incoming.remote_address();
+        // The address of a tunnel cannot be forged, and a Retry token cannot hold it.
+        let is_validated = incoming.remote_address_validated() || is_tunnel(from);
+        if !is_validated && self.backlog.is_slow(now) {
+            return self.hub.engine.retry(incoming);
+        }
+        match self.gate.decide(now, is_validated, self.backlog.len()) {
+            GateDecision::Admit => {
+                if let Some(former) = self.backlog.push(now, incoming, from, is_validated) {
+                    self.hub.engine.ignore(former);
+                }
+            }
+            GateDecision::Retry => {
+                self.hub.report_pressure(Pressure::Retry, &self.gate);
+                self.hub.engine.retry(incoming);
+            }
+            GateDecision::Ignore => {
+                self.hub.report_pressure(Pressure::Ignore, &self.gate);
+                self.hub.engine.ignore(incoming);
+            }
+        }
+    }
+
+    /// Begins at most one handshake.
+    fn serve_backlog(&mut self) {
+        while let Some(turn) = self.backlog.pop(self.hub.now()) {
+            match turn {
+                Turn::Accept(incoming) => return self.start_handshake(incoming),
+                Turn::Retry(incoming) => self.hub.engine.retry(incoming),
+                Turn::Ignore(incoming) => self.hub.engine.ignore(incoming),
+            }
+        }
+    }
+
+    fn start_handshake(&mut self, incoming: Incoming) {
+        let hub = Arc::clone(&self.hub);
         let start = hub
             .wake_start(incoming.remote_address())
             .unwrap_or(Start::Accept);
         let Some(connecting) = hub.engine.accept(incoming, start) else {
-            continue; // The first packet was invalid.
+            return; // The first packet was invalid.
         };
-        let ticket = gate.ticket();
-        let (acceptor, guard) = (
-            Arc::clone(&hub),
-            TicketGuard {
-                ticket,
-                finished: ended.clone(),
-            },
-        );
+        let ticket = self.gate.ticket();
+        let guard = TicketGuard {
+            ticket,
+            finished: self.finished.clone(),
+        };
         let from = connecting.remote_address().ip().to_canonical();
         let task = tokio::spawn(async move {
             let _guard = guard;
             // A panic is logged, and the connection closes with the future.
-            let _ = catch_panic_async("handshake", acceptor.accept_connection(connecting)).await;
+            let _ = catch_panic_async("handshake", hub.accept_connection(connecting)).await;
         });
-        if gate.register(ticket, task.abort_handle(), from) {
-            hub.report_pressure(Pressure::GiveUp, &gate);
+        if self.gate.register(ticket, task.abort_handle(), from) {
+            self.hub.report_pressure(Pressure::GiveUp, &self.gate);
+        }
+    }
+}
+
+impl Drop for Acceptor {
+    fn drop(&mut self) {
+        // quinn logs a warning for an attempt that is dropped undecided.
+        for incoming in self.backlog.drain() {
+            self.hub.engine.ignore(incoming);
         }
     }
 }

@@ -12,7 +12,7 @@ use ring::hmac;
 use super::ids::ConnectionIds;
 use super::silence::Timeouts;
 use super::sizes::PRECISION;
-use crate::config::{Config, MAX_HANDSHAKES, attempt_time};
+use crate::config::{Config, MAX_HANDSHAKES};
 use crate::congestion::{self, Congestion, Meter};
 use crate::identity::certs::TlsMaterial;
 use crate::identity::tls::{self, TlsSetupError};
@@ -40,11 +40,15 @@ const SEARCH_AFTER_LOSS: Duration = Duration::from_secs(3);
 /// What the key exchange and the signatures add to the round trip of a handshake on a busy node.
 const HANDSHAKE_WORK: Duration = Duration::from_millis(10);
 
+/// An initiator starts a new connection if the peer has not begun its handshake after this time. QUIC
+/// repeats its first packet ever more rarely, and the token of a Retry expires after 15 s.
+pub(crate) const RESTART_AFTER: Duration = Duration::from_secs(10);
+
 /// How a connection begins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Start {
     Dial,
-    /// The previous dial to this address had no answer.
+    /// The previous connection to this address had no answer, or only a Retry.
     Redial,
     Accept,
     /// Either end, if a former link to this address had that round trip.
@@ -73,8 +77,8 @@ pub(super) struct Settings {
     send_window: u64,
     /// Guards the timeouts, which also apply to existing connections.
     pub(super) timeouts: Mutex<Timeouts>,
-    /// The least idle timeout before a peer is admitted.
-    pub(super) attempt_time: Duration,
+    /// The idle timeout before a peer is admitted.
+    pub(super) handshake_timeout: Duration,
     max_datagram: u16,
     congestion: Congestion,
     protocols: &'static [&'static [u8]],
@@ -102,7 +106,7 @@ impl Settings {
                 keep_alive: config.keep_alive,
                 idle: config.idle_timeout,
             }),
-            attempt_time: attempt_time(config.handshake_timeout),
+            handshake_timeout: config.handshake_timeout,
             max_datagram: config.max_datagram,
             congestion: config.congestion,
             protocols,
@@ -181,7 +185,7 @@ impl Settings {
                 keep_alive: Duration::from_secs(1),
                 idle: Duration::from_secs(5),
             }),
-            attempt_time: Duration::from_secs(4),
+            handshake_timeout: Duration::from_secs(10),
             max_datagram: 8900,
             congestion,
             tls: Mutex::new((server, client)),

@@ -235,8 +235,7 @@ fn handle_silence(engine: &Engine, core: &Core, state: &mut State, now: Instant)
     state.silence.timeouts = *engine.settings.timeouts.lock();
     let is_admitted = state.window.is_some();
     if !is_admitted {
-        let timeouts = &mut state.silence.timeouts;
-        timeouts.idle = timeouts.idle.max(engine.settings.attempt_time);
+        state.silence.timeouts.idle = engine.settings.handshake_timeout;
     }
     if is_admitted && let Some(at) = engine.tunnel_progress(state) {
         state.silence.note_progress(at);

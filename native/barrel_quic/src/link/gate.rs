@@ -30,7 +30,7 @@ pub const PER_SECOND: u32 = 500;
 /// What to do with an incoming connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GateDecision {
-    /// Begin the handshake.
+    /// Queue it for its handshake.
     Admit,
     /// Demand a proof of the address first.
     Retry,
@@ -81,13 +81,14 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Decides on an incoming connection. `validated`: its address was validated by a Retry.
-    pub fn decide(&mut self, now: Duration, validated: bool) -> GateDecision {
+    /// Decides on an incoming connection. `validated`: its address was validated by a Retry. `waiting`:
+    /// the admitted connections whose handshake has not begun.
+    pub fn decide(&mut self, now: Duration, validated: bool, waiting: usize) -> GateDecision {
         if now.saturating_sub(self.second) >= Duration::from_secs(1) {
             self.second = now;
             self.begun = 0;
         }
-        if !validated && self.under_way.len() >= RETRY_AT {
+        if !validated && self.under_way.len() + waiting >= RETRY_AT {
             return GateDecision::Retry;
         }
         if self.begun >= PER_SECOND {
@@ -181,12 +182,13 @@ mod tests {
     #[tokio::test]
     async fn under_pressure_an_address_must_be_proven() {
         let mut gate = Gate::default();
-        assert_eq!(gate.decide(Duration::ZERO, false), GateDecision::Admit);
+        assert_eq!(gate.decide(Duration::ZERO, false, 0), GateDecision::Admit);
         let _tasks = fill(&mut gate, RETRY_AT).await;
-        assert_eq!(gate.decide(Duration::ZERO, false), GateDecision::Retry);
-        assert_eq!(gate.decide(Duration::ZERO, true), GateDecision::Admit);
+        assert_eq!(gate.decide(Duration::ZERO, false, 0), GateDecision::Retry);
+        assert_eq!(gate.decide(Duration::ZERO, true, 0), GateDecision::Admit);
         gate.release(1);
-        assert_eq!(gate.decide(Duration::ZERO, false), GateDecision::Admit);
+        assert_eq!(gate.decide(Duration::ZERO, false, 1), GateDecision::Retry);
+        assert_eq!(gate.decide(Duration::ZERO, false, 0), GateDecision::Admit);
     }
 
     #[tokio::test]
@@ -223,16 +225,16 @@ mod tests {
         let mut gate = Gate::default();
         for _ in 0..PER_SECOND {
             assert_eq!(
-                gate.decide(Duration::from_millis(10), true),
+                gate.decide(Duration::from_millis(10), true, 0),
                 GateDecision::Admit
             );
         }
         assert_eq!(
-            gate.decide(Duration::from_millis(900), true),
+            gate.decide(Duration::from_millis(900), true, 0),
             GateDecision::Ignore
         );
         assert_eq!(
-            gate.decide(Duration::from_millis(1001), true),
+            gate.decide(Duration::from_millis(1001), true, 0),
             GateDecision::Admit
         );
     }

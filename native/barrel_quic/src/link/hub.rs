@@ -20,6 +20,7 @@ mod offers;
 mod own_dials;
 mod path_log;
 mod pins;
+mod progress;
 mod race;
 mod relay;
 mod reports;
@@ -102,6 +103,7 @@ pub(crate) struct Hub {
     pub(crate) trust: Arc<TrustStore>,
     tokens: Option<Arc<TokenTrust>>,
     pub(crate) handshake_timeout: Duration,
+    longest_dial: Duration,
     pub(crate) engine: Arc<Engine>,
     pub(crate) paths: Arc<Paths>,
     /// Links may migrate to other paths.
@@ -160,6 +162,7 @@ impl Hub {
             trust: Arc::clone(&config.trust),
             tokens: config.tokens.clone(),
             handshake_timeout: config.handshake_timeout,
+            longest_dial: config.longest_dial,
             engine,
             paths,
             migration: config.migration,

@@ -381,6 +381,8 @@ pub(crate) struct Plan {
     pub(crate) ip: Option<IpAddr>,
     pub(crate) port: u16,
     pub(crate) handshake_timeout: Duration,
+    /// `None`: the same as `handshake_timeout`, as when the user has set that.
+    pub(crate) longest_dial: Option<Duration>,
     pub(crate) keep_alive: Duration,
     pub(crate) idle_timeout: Duration,
     pub(crate) icmp_hints: bool,
@@ -411,6 +413,7 @@ impl Plan {
             ip: Some(Ipv4Addr::LOCALHOST.into()),
             port: 0,
             handshake_timeout: Duration::from_secs(10),
+            longest_dial: None,
             keep_alive: Duration::from_secs(1),
             // Longer than any pause of a busy machine.
             idle_timeout: Duration::from_secs(30),
@@ -472,6 +475,7 @@ impl Plan {
             ports: vec![self.port],
             listen: self.name.member().is_some(),
             handshake_timeout: self.handshake_timeout,
+            longest_dial: self.longest_dial.unwrap_or(self.handshake_timeout),
             keep_alive: self.keep_alive,
             is_keep_alive_fixed: true,
             idle_timeout: self.idle_timeout,

@@ -20,6 +20,7 @@ mod outages;
 #[cfg(target_os = "linux")]
 mod own_sockets;
 mod rotation;
+mod slow;
 mod stalls;
 mod ties;
 mod tokens;

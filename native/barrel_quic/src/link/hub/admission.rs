@@ -33,32 +33,47 @@ impl Hub {
         let Ok(Ok(())) = timeout(self.handshake_timeout, conn.established()).await else {
             return; // A scanner, or a peer that gave up. Not worth a log entry.
         };
-        match timeout(self.handshake_timeout, self.accept_hello(&conn)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(HandshakeFailure::Ended(end))) => {
+        match self.accept_hello(&conn).await {
+            Ok(()) => {}
+            Err(HandshakeFailure::Ended(end)) => {
                 // The peer closed before the checks were done. It has also dialled another
                 // address, or it is not a node.
                 let address = canonical(conn.remote_address());
                 tracing::debug!(%address, reason = %end, "a handshake was given up by the peer");
             }
-            Ok(Err(failure)) => self.refuse(&conn, &failure, None),
-            Err(_) => self.refuse(&conn, &HandshakeFailure::Late, None),
+            Err(failure) => self.refuse(&conn, &failure, None),
         }
     }
 
-    /// The acceptor's part of the exchange of hellos.
+    /// The acceptor's part of the exchange of hellos. A stranger has a fixed time for its hello. The
+    /// checks are the work of this node, and may take as long as the initiator waits.
     async fn accept_hello(self: &Arc<Self>, conn: &Connection) -> Result<(), HandshakeFailure> {
+        let receiving = async {
+            let halves = conn.accept_bi().await.map_err(HandshakeFailure::Ended)?;
+            let (send, mut recv) = into_control(halves);
+            let bytes = handshake::read_hello(&mut recv).await?;
+            Ok((bytes, (send, recv)))
+        };
+        let received = timeout(self.handshake_timeout, receiving).await;
+        let (bytes, control) = received.unwrap_or(Err(HandshakeFailure::Late))?;
+        let answering = timeout(self.longest_dial, self.answer_hello(conn, &bytes, control));
+        answering.await.unwrap_or(Err(HandshakeFailure::Late))
+    }
+
+    async fn answer_hello(
+        self: &Arc<Self>,
+        conn: &Connection,
+        bytes: &[u8],
+        (mut send, recv): (SendStream, RecvStream),
+    ) -> Result<(), HandshakeFailure> {
         let exporter = handshake::exporter(conn)?;
-        let halves = conn.accept_bi().await.map_err(HandshakeFailure::Ended)?;
-        let (mut send, mut recv) = into_control(halves);
-        let bytes = handshake::read_hello(&mut recv).await?;
         if self.own_dials.note_arrival(&exporter) {
             conn.close(Code::Refused);
             return Ok(());
         }
         let tokens = self.tokens_for(conn);
         let local = self.local_node(conn);
-        let verified = local.verify(&bytes, Role::Initiator, &exporter)?;
+        let verified = local.verify(bytes, Role::Initiator, &exporter)?;
         if tokens.is_none() && self.requires_token() {
             let claimed = (verified.name().clone(), *verified.key());
             let reject = Reject::Token(TokenRefusal::NoToken);

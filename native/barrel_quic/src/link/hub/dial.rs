@@ -7,11 +7,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
 use super::Hub;
 use super::admission::{Proof, predecessors};
 use super::candidates::Scope;
+use super::progress::{Progress, Stall};
 use super::race::NEXT_ADDRESS;
 use super::tunnels::NewPath;
 use crate::engine::{Connection, Start, into_control};
@@ -41,10 +42,6 @@ const DIAL_BACK_DELAY: Duration = Duration::from_secs(2);
 /// hold 20 kB of the buffer that all links share. Further dials make that check first.
 pub(super) const MAX_UNCHECKED_DIALS: usize = 2;
 
-/// A long attempt starts a new connection after this time without an answer. QUIC repeats its first
-/// packet ever more rarely, and the token of a Retry expires after 15 s.
-const RESTART_AFTER: Duration = Duration::from_secs(10);
-
 /// A peer with this many links is not dialled while its latest one may recover. Each outage can leave
 /// a link that streams keep open, and at [`MAX_PER_PEER`] the oldest one is closed with its channel.
 const CROWDED: usize = MAX_PER_PEER / 2;
@@ -56,6 +53,7 @@ pub(super) struct Dial {
     /// The widest scope of the requests.
     scope: watch::Sender<Scope>,
     is_unanswered: bool,
+    pub(super) progress: Progress,
     pub(super) waiting: Vec<Waiting>,
 }
 
@@ -85,6 +83,7 @@ pub(super) struct Target {
     /// At least one. If the peer refuses a secret, the next one is tried.
     pub(super) secrets: Vec<Secret>,
     pub(super) scope: watch::Receiver<Scope>,
+    pub(super) progress: Progress,
 }
 
 impl Target {
@@ -99,6 +98,7 @@ impl Target {
             key: None,
             secrets,
             scope: watch::channel(Scope::OneHop).1,
+            progress: Progress::default(),
         }
     }
 }
@@ -273,12 +273,14 @@ impl Hub {
                     key: request.key,
                     secrets: request.secrets.clone(),
                     scope: scope.subscribe(),
+                    progress: Progress::default(),
                 };
                 let dial = Dial {
                     addresses: request.addresses.to_vec(),
                     key: request.key,
                     scope,
                     is_unanswered: false,
+                    progress: target.progress.clone(),
                     waiting: vec![waiter],
                 };
                 table.dials.insert(request.name.clone(), dial);
@@ -314,7 +316,7 @@ impl Hub {
         }
     }
 
-    /// Asks the member to dial back when its first address has had time to answer. Never ends.
+    /// Asks the member to dial back if it has not answered in time. Never ends.
     ///
     /// # Cancel safety
     /// Holds no state.
@@ -323,10 +325,17 @@ impl Hub {
         if self.upper.outside_address(request.name).is_none() {
             sleep(DIAL_BACK_DELAY - NEXT_ADDRESS).await;
         }
-        while let Some(delay) = self.upper.request_dial_back(request.name, request.tag) {
-            sleep(delay).await;
+        loop {
+            let delay = if self.is_answering(request.name) {
+                Some(DIAL_BACK_DELAY)
+            } else {
+                self.upper.request_dial_back(request.name, request.tag)
+            };
+            match delay {
+                Some(delay) => sleep(delay).await,
+                None => return std::future::pending().await,
+            }
         }
-        std::future::pending().await
     }
 
     // Dialling
@@ -349,15 +358,15 @@ impl Hub {
         target: &Target,
         addresses: Vec<SocketAddr>,
     ) -> Result<Arc<Link>, OpenError> {
-        let dialling = timeout(self.handshake_timeout, async {
+        let dialling = self.limit_dial(&target.progress, async {
             match (&self.tunnels.via, &target.name) {
                 (Some(via), Some(name)) => self.dial_via(via, name, target).await,
                 _ => self.race(target, &addresses).await,
             }
         });
         match catch_panic_async("dial", dialling).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(OpenError::Unreachable(addresses)),
+            Ok(Some(result)) => result,
+            Ok(None) => Err(OpenError::Unreachable(addresses)),
             Err(_) => Err(OpenError::Link(LinkEnd::Panicked)),
         }
     }
@@ -407,11 +416,15 @@ impl Hub {
     }
 
     /// `None`: no node answers through the tunnel.
-    pub(super) async fn connect_through(&self, tunnel: NewPath) -> Option<Connected> {
+    pub(super) async fn connect_through(
+        &self,
+        tunnel: NewPath,
+        progress: &Progress,
+    ) -> Option<Connected> {
         let path = tunnel.path;
         tokio::select! {
             biased;
-            conn = self.establish(unrouted_address(path)) => Some((conn.ok()?, tunnel.keep())),
+            conn = self.establish(unrouted_address(path), progress) => Some((conn.ok()?, tunnel.keep())),
             () = self.paths.tunnel_ended(path) => None,
         }
     }
@@ -424,12 +437,13 @@ impl Hub {
         self: Arc<Self>,
         address: SocketAddr,
         is_outside: bool,
+        progress: Progress,
     ) -> Result<Connected, OpenError> {
         if self.is_own(address) {
             return Err(OpenError::OwnAddress(address));
         }
         if is_outside {
-            return self.connect_from(false, address).await;
+            return self.connect_from(false, address, &progress).await;
         }
         let unchecked = self.unchecked_dials.try_acquire();
         if unchecked.is_err() && !self.is_host_reporting(address) {
@@ -444,7 +458,7 @@ impl Hub {
         let own_port = self.unanswered.lock().needs_port(address);
         let connected = tokio::select! {
             biased;
-            connected = self.connect_from(own_port, address) => connected,
+            connected = self.connect_from(own_port, address, &progress) => connected,
             error = self.await_refusal(address) => Err(error),
             error = self.await_presumed_refusal(address) => Err(error),
         };
@@ -492,58 +506,55 @@ impl Hub {
         &self,
         own_port: bool,
         address: SocketAddr,
+        progress: &Progress,
     ) -> Result<Connected, OpenError> {
         let dialled = self.paths.dial(address, own_port);
         let (known, socket) =
             dialled.map_err(|error| OpenError::Handshake(format!("{address}: {error}")))?;
-        Ok((self.establish(known).await?, socket))
+        Ok((self.establish(known, progress).await?, socket))
     }
 
-    /// Runs the TLS handshake with a quinn address. The peer must begin its part within the time of an
-    /// attempt. The rest may take longer, as it does on a slow line.
-    pub(super) async fn establish(&self, known: SocketAddr) -> Result<Connection, OpenError> {
-        let address = canonical(known);
-        let start = Instant::now();
-        let conn = self
-            .await_answer(known, start + self.attempt_time())
-            .await?;
-        let connected = timeout_at(start + self.handshake_timeout, conn.established()).await;
-        match connected.unwrap_or(Err(LinkEnd::Timeout)) {
-            Ok(()) => Ok(conn),
-            Err(LinkEnd::Timeout | LinkEnd::PeerShutdown) => {
-                Err(OpenError::Unreachable(vec![address]))
-            }
-            Err(LinkEnd::PeerClosed(code)) => Err(OpenError::RefusedByPeer(code)),
-            Err(LinkEnd::Transport(cause)) => Err(OpenError::Handshake(cause)),
-            Err(other) => Err(OpenError::Handshake(other.to_string())),
-        }
-    }
-
-    /// Returns a connection whose handshake has ended, or has received data of the peer by the `deadline`.
-    async fn await_answer(
+    /// Runs the TLS handshake with a quinn address, for as long as the peer [answers](super::progress).
+    pub(super) async fn establish(
         &self,
         known: SocketAddr,
-        deadline: Instant,
+        progress: &Progress,
     ) -> Result<Connection, OpenError> {
         let address = canonical(known);
         let was_silent = !is_tunnel(known) && self.unanswered.lock().contains(address);
-        let start = if was_silent {
+        let mut start = if was_silent {
             Start::Redial
         } else {
             self.wake_start(known).unwrap_or(Start::Dial)
         };
+        let mut time_left = self.attempt_time();
+        let mut was_queued = false;
         loop {
             let conn = self
                 .engine
                 .connect(known, start)
                 .map_err(|error| OpenError::Handshake(error.to_string()))?;
-            let until = deadline.min(Instant::now() + RESTART_AFTER);
-            let has_ended = timeout_at(until, conn.established()).await.is_ok();
-            if has_ended || conn.stats().frame_rx.crypto > 0 {
-                return Ok(conn);
+            let outcome = tokio::select! {
+                biased;
+                connected = conn.established() => Ok(connected),
+                stall = self.await_stall(&conn, progress, time_left, &mut was_queued) => Err(stall),
+            };
+            match outcome {
+                Ok(Ok(())) => {
+                    progress.note_answer();
+                    if was_queued {
+                        // The wait in the queue is no round trip. It would delay each repetition of a packet.
+                        conn.reset_path();
+                    }
+                    return Ok(conn);
+                }
+                Ok(Err(end)) => return Err(handshake_error(end, address)),
+                Err(Stall::Silent) => return Err(OpenError::Unreachable(vec![address])),
+                Err(Stall::Restart(left)) => time_left = left,
             }
-            if until == deadline {
-                return Err(OpenError::Unreachable(vec![address]));
+            if was_queued {
+                // Each copy of the first flight costs the busy peer time.
+                start = Start::Redial;
             }
         }
     }
@@ -586,19 +597,19 @@ impl Hub {
             if refused && secrets.peek().is_some() {
                 let known = conn.remote_address();
                 if is_tunnel(known) {
-                    conn = self.establish(known).await?;
+                    conn = self.establish(known, &target.progress).await?;
                 } else {
                     (conn, socket) = self
-                        .connect_from(socket.is_some(), canonical(known))
+                        .connect_from(socket.is_some(), canonical(known), &target.progress)
                         .await?;
                 }
                 continue;
             }
             self.refuse(&conn, &failure, target.name.as_ref());
             return Err(match failure {
-                HandshakeFailure::Ended(LinkEnd::PeerClosed(Code::IdleTimeout)) => {
-                    OpenError::Unreachable(vec![canonical(conn.remote_address())])
-                }
+                HandshakeFailure::Ended(
+                    LinkEnd::Timeout | LinkEnd::PeerClosed(Code::IdleTimeout),
+                ) => OpenError::Unreachable(vec![canonical(conn.remote_address())]),
                 HandshakeFailure::Ended(LinkEnd::PeerClosed(code)) => {
                     OpenError::RefusedByPeer(code)
                 }
@@ -669,6 +680,15 @@ impl Hub {
         };
         let admitted = self.admit(conn, local.claim, hello, proof, true).await?;
         Ok(self.start_link(admitted, (send, recv)))
+    }
+}
+
+fn handshake_error(end: LinkEnd, address: SocketAddr) -> OpenError {
+    match end {
+        LinkEnd::Timeout | LinkEnd::PeerShutdown => OpenError::Unreachable(vec![address]),
+        LinkEnd::PeerClosed(code) => OpenError::RefusedByPeer(code),
+        LinkEnd::Transport(cause) => OpenError::Handshake(cause),
+        other => OpenError::Handshake(other.to_string()),
     }
 }
 

@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::dial::Target;
+use super::progress::Progress;
 use super::tunnels::NewPath;
 use super::{Hub, first_answer};
 use crate::engine::Connection;
@@ -44,9 +45,22 @@ impl Hub {
             self.note_entrance((protocol, remote), &link);
             return Ok(link.peer.name.clone());
         }
-        let dialling = self.dial_entrance((protocol, address), secrets);
-        let result = timeout(self.handshake_timeout, dialling).await;
-        Ok(result.map_err(|_| OpenError::Timeout)??.peer.name.clone())
+        let link = self
+            .dial_entrance_in_time((protocol, address), secrets)
+            .await?;
+        Ok(link.peer.name.clone())
+    }
+
+    /// Like [`dial_entrance`](Self::dial_entrance), as a dial of its own.
+    pub(super) async fn dial_entrance_in_time(
+        self: &Arc<Self>,
+        address: Address,
+        secrets: Vec<Secret>,
+    ) -> Result<Arc<Link>, OpenError> {
+        let target = Target::any(secrets);
+        let dialling = self.dial_entrance(address, &target);
+        let result = self.limit_dial(&target.progress, dialling).await;
+        result.unwrap_or(Err(OpenError::Timeout))
     }
 
     /// Returns a link to the member that answers. If that member has a link without a path of its
@@ -54,16 +68,18 @@ impl Hub {
     ///
     /// # Cancel safety
     /// Dropping the future abandons the handshake.
-    pub(super) async fn dial_entrance(
+    async fn dial_entrance(
         self: &Arc<Self>,
         address: Address,
-        secrets: Vec<Secret>,
+        target: &Target,
     ) -> Result<Arc<Link>, OpenError> {
         let new = self.open_entrance(address).await?;
         let (path, began) = (new.path, Instant::now());
         let known = self.links_to_challenge();
         let connecting = async {
-            let conn = self.establish_at_entrance(address, path).await?;
+            let conn = self
+                .establish_at_entrance(address, path, &target.progress)
+                .await?;
             // The handshake has taken a round trip, so the answer to a challenge is due.
             sleep((began.elapsed() + ANSWER_TIME) / 4).await;
             Ok((
@@ -82,9 +98,7 @@ impl Hub {
         if let Ok(Some(link)) = found {
             return Ok(self.reuse_link(link, address.0, new));
         }
-        let link = self
-            .authenticate((conn, new.keep()), &Target::any(secrets))
-            .await?;
+        let link = self.authenticate((conn, new.keep()), target).await?;
         self.note_entrance((address.0, path.remote), &link);
         Ok(link)
     }
@@ -109,10 +123,11 @@ impl Hub {
         &self,
         (protocol, address): Address,
         path: Path,
+        progress: &Progress,
     ) -> Result<Connection, OpenError> {
         let result = tokio::select! {
             biased;
-            result = self.establish(unrouted_address(path)) => result,
+            result = self.establish(unrouted_address(path), progress) => result,
             error = self.await_refusal(address), if protocol == Protocol::Udp => Err(error),
             () = self.paths.tunnel_ended(path) => Err(OpenError::ClosedPort(address)),
         };
@@ -163,7 +178,11 @@ impl Hub {
         name: &NodeName,
         target: &Target,
     ) -> Result<Arc<Link>, OpenError> {
-        let entry = self.link_to_entry(via, &target.secrets).await?;
+        let any = Target {
+            progress: target.progress.clone(),
+            ..Target::any(target.secrets.clone())
+        };
+        let entry = self.link_to_entry(via, &any).await?;
         let relay = match entry.peer.name.member() {
             Some(relay) if relay != name => relay,
             _ => return Ok(entry),
@@ -171,7 +190,7 @@ impl Hub {
         let connecting = async {
             let requesting = self.request_circuit(relay, name, true);
             let circuit = timeout(self.attempt_time(), requesting).await.ok()?.ok()?;
-            self.connect_through(circuit).await
+            self.connect_through(circuit, &target.progress).await
         };
         match connecting.await {
             Some(connected) => self.authenticate(connected, target).await,
@@ -185,7 +204,7 @@ impl Hub {
     async fn link_to_entry(
         self: &Arc<Self>,
         (host, port): &(String, u16),
-        secrets: &[Secret],
+        target: &Target,
     ) -> Result<Arc<Link>, OpenError> {
         let _dialling = self.entrances.dialling_via.acquire().await;
         let entry = self.members_at_entrances().pop();
@@ -196,7 +215,7 @@ impl Hub {
         let addresses = addresses.map_err(|cause| OpenError::Tcp(format!("{host}: {cause}")))?;
         let mut result = Err(OpenError::Tcp(format!("{host} has no address")));
         for address in addresses {
-            let dial = || self.dial_entrance((Protocol::Tcp, address), secrets.to_vec());
+            let dial = || self.dial_entrance((Protocol::Tcp, address), target);
             // A balancer may have chosen a backend that hangs.
             let again = async {
                 sleep(self.attempt_time() / 4).await;

@@ -307,14 +307,13 @@ impl Hub {
     }
 
     async fn dial_again(self: Arc<Self>, entrance: Entrance) -> Option<Arc<Link>> {
-        let dialling = async {
-            let former = PeerName::Member(entrance.latest().clone());
-            let secrets = self.request_secrets(&former).await.ok()?;
-            self.dial_entrance(entrance.address, secrets).await.ok()
-        };
         if self.is_closing() {
             return None;
         }
-        timeout(self.handshake_timeout, dialling).await.ok()?
+        let former = PeerName::Member(entrance.latest().clone());
+        let requesting = timeout(self.handshake_timeout, self.request_secrets(&former));
+        let secrets = requesting.await.ok()?.ok()?;
+        let link = self.dial_entrance_in_time(entrance.address, secrets).await;
+        link.ok()
     }
 }

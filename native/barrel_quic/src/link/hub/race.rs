@@ -29,13 +29,14 @@ impl Hub {
     ) -> Result<Arc<Link>, OpenError> {
         let name = target.name.as_ref();
         let outside = name.and_then(|name| self.upper.outside_address(name));
-        let mut tunnels =
-            name.map(|name| TunnelDial::new(self, name, addresses, target.scope.clone()));
+        let mut tunnels = name.map(|name| TunnelDial::new(self, name, addresses, target));
         let (mut attempts, mut left) = (JoinSet::new(), addresses.iter().copied());
         let (mut errors, mut failures) = (Vec::new(), Failures::new());
         loop {
             if let Some(address) = left.next() {
-                let connecting = Arc::clone(self).connect(address, outside == Some(address));
+                let is_outside = outside == Some(address);
+                let connecting =
+                    Arc::clone(self).connect(address, is_outside, target.progress.clone());
                 attempts.spawn(async move {
                     let result = catch_panic_async("connect", connecting).await;
                     (

@@ -11,7 +11,8 @@ use tokio::time::timeout;
 
 use super::Hub;
 use super::candidates::{CandidateFinder, Scope};
-use super::dial::Connected;
+use super::dial::{Connected, Target};
+use super::progress::Progress;
 use super::tunnels::NewPath;
 use crate::identity::name::NodeName;
 use crate::link::policy::{ANSWER_TIME, Action, Attempt, PathPolicy};
@@ -26,6 +27,7 @@ pub(super) struct TunnelDial<'a> {
     name: &'a NodeName,
     addresses: &'a [SocketAddr],
     scope: watch::Receiver<Scope>,
+    progress: &'a Progress,
     policy: PathPolicy,
     finder: CandidateFinder,
     starts_at: Duration,
@@ -44,7 +46,7 @@ impl<'a> TunnelDial<'a> {
         hub: &'a Arc<Hub>,
         name: &'a NodeName,
         addresses: &'a [SocketAddr],
-        scope: watch::Receiver<Scope>,
+        target: &'a Target,
     ) -> Self {
         let delay = match hub.entrances.has_led_to(name) {
             true => ANSWER_TIME,
@@ -54,7 +56,8 @@ impl<'a> TunnelDial<'a> {
             hub,
             name,
             addresses,
-            scope,
+            scope: target.scope.clone(),
+            progress: &target.progress,
             policy: PathPolicy::for_dial(hub.now()),
             finder: CandidateFinder::new(name.clone()),
             starts_at: hub.now() + delay,
@@ -163,10 +166,12 @@ impl<'a> TunnelDial<'a> {
 
     fn start_handshake(&mut self, attempt: Attempt, tunnel: NewPath) {
         let (hub, turn) = (Arc::clone(self.hub), Arc::clone(&self.turn));
+        let progress = self.progress.clone();
         self.handshakes.spawn(async move {
             // The tunnel of the running handshake may be broken.
             let _turn = timeout(2 * ANSWER_TIME, turn.acquire()).await;
-            let connected = catch_panic_async("tunnel", hub.connect_through(tunnel)).await;
+            let connected =
+                catch_panic_async("tunnel", hub.connect_through(tunnel, &progress)).await;
             (attempt, connected.unwrap_or(None))
         });
     }

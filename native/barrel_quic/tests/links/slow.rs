@@ -1,0 +1,57 @@
+//! Peers that answer a dial, and then take longer than its timeouts.
+
+use std::time::{Duration, Instant};
+
+use crate::common::{Node, Plan, SECRET, poll_until, secrets};
+use barrel_quic::seam::OpenError;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+fn start(name: &str, longest_dial: Duration) -> Node {
+    let plan = Plan {
+        handshake_timeout: TIMEOUT,
+        longest_dial: Some(longest_dial),
+        ..Plan::member(name)
+    };
+    plan.start()
+}
+
+fn hold_requests(node: &Node) {
+    *node.recorder.held_requests.lock() = Some(Vec::new());
+}
+
+#[test]
+fn a_dial_waits_for_an_acceptor_that_answers() {
+    let longest = Duration::from_secs(60);
+    let (a, b) = (start("a@127.0.0.1", longest), start("b@127.0.0.1", longest));
+    hold_requests(&b);
+    assert!(!a.endpoint.is_answering(&b.name()));
+    let (began, opening) = (Instant::now(), a.start_open(&b));
+    poll_until("both timeouts have passed", || {
+        (began.elapsed() > 2 * TIMEOUT).then_some(())
+    });
+    assert!(a.endpoint.is_answering(&b.name()));
+    for request in b.recorder.held_requests.lock().take().unwrap() {
+        assert!(request.answer.send(secrets(&[SECRET])).is_ok());
+    }
+    assert!(opening.wait().is_ok());
+}
+
+#[test]
+fn a_dial_whose_peer_answers_and_never_finishes_has_a_limit() {
+    let a = start("a@127.0.0.1", 2 * TIMEOUT);
+    let b = start("b@127.0.0.1", Duration::from_secs(600));
+    hold_requests(&b);
+    let error = a.open(&b).err();
+    assert_eq!(error, Some(OpenError::Unreachable(vec![b.address()])));
+}
+
+#[test]
+fn a_silent_address_does_not_get_the_time_of_a_slow_peer() {
+    let a = start("a@127.0.0.1", Duration::from_secs(600));
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap();
+    let (request, handle) = a.request(&crate::common::node("b@127.0.0.1"), &[address]);
+    let error = a.opening(request, handle).wait().err();
+    assert_eq!(error, Some(OpenError::Unreachable(vec![address])));
+}
