@@ -24,6 +24,12 @@ use super::{Announcement, DialInfo, DialInfoRequest, GossipHooks, Shared, TAG, n
 /// An estimate: a little more than two round trips on a slow path.
 const INCOMING_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The code that resets a stream which is no longer needed. The transport uses it when a close times out.
+pub(super) const UNUSED: u64 = 0;
+
+/// An open that takes this long is checked for an answer of its peer, and then again at this interval.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The pending opens, by peer.
 pub(super) struct Dials {
     timeout: Duration,
@@ -40,6 +46,16 @@ struct PendingOpen {
     incoming_deadline: Option<Instant>,
     /// The peer's stream did not arrive, and the open was retried. There is only one retry.
     retried: bool,
+    /// The next check for an answer.
+    check_at: Option<Instant>,
+    /// The first check that has found an answer.
+    answered_at: Option<Instant>,
+}
+
+/// An open whose peer answers.
+pub(super) struct Progress {
+    pub(super) contacts: Vec<Contact>,
+    pub(super) answered_for: Duration,
 }
 
 impl Dials {
@@ -82,6 +98,7 @@ impl Dials {
             timeout: self.timeout,
         });
         pending.dial = Some(Arc::clone(&dial));
+        pending.check_at = Some(Instant::now() + PROGRESS_INTERVAL);
         dial.open_stream();
         Some(())
     }
@@ -134,11 +151,34 @@ impl Dials {
         pending.map(|(name, _)| name.clone()).collect()
     }
 
-    /// The next deadline for [`Self::overdue`].
+    /// Checks the opens that are due for it, and returns those whose peer answers.
+    pub(super) fn check_progress(
+        &mut self,
+        now: Instant,
+        is_answering: impl Fn(&NodeName) -> bool,
+    ) -> Vec<Progress> {
+        let mut found = Vec::new();
+        for (name, pending) in &mut self.pending {
+            if pending.check_at.is_none_or(|at| at > now) {
+                continue;
+            }
+            pending.check_at = Some(now + PROGRESS_INTERVAL);
+            if is_answering(name) {
+                found.push(Progress {
+                    contacts: pending.contacts.clone(),
+                    answered_for: now - *pending.answered_at.get_or_insert(now),
+                });
+            }
+        }
+        found
+    }
+
+    /// The next deadline for [`Self::overdue`] or [`Self::check_progress`].
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.pending
             .values()
-            .filter_map(|pending| pending.incoming_deadline)
+            .flat_map(|pending| [pending.incoming_deadline, pending.check_at])
+            .flatten()
             .min()
     }
 }
@@ -209,7 +249,7 @@ impl Dial {
             move |stream: Stream, peer: &Peer| {
                 stream.set_transient();
                 let Some(shared) = dial.shared.upgrade() else {
-                    return stream.reset(0);
+                    return stream.reset(UNUSED);
                 };
                 let link = shared
                     .peers
@@ -218,7 +258,7 @@ impl Dial {
                 match link {
                     Some(link) => shared.attach_link(&channel, link, peer, &dial.name, stream),
                     None => {
-                        stream.reset(0);
+                        stream.reset(UNUSED);
                         dial.send_input(Input::Superseded(dial.name.clone()));
                     }
                 }

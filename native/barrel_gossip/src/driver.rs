@@ -273,6 +273,7 @@ impl Driver {
             self.node.handle_pause(now, late + HOUSEKEEPING_PERIOD);
             shared.inbox.discount_pause(late, Instant::now());
         }
+        self.report_dial_progress(now);
         if self.node.poll_timeout().is_some_and(|due| due <= now.mono) {
             self.node.handle_timeout(now);
         }

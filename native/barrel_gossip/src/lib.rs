@@ -107,7 +107,7 @@ pub struct Settings {
     pub disk: Result<StoreFile, Arc<str>>,
     /// Seed of all random numbers of the gossip node.
     pub seed: u64,
-    /// Time limit of a dial.
+    /// Time limit for opening a gossip stream. The transport gives a silent peer up earlier.
     pub dial_timeout: Duration,
     /// If queued events are not read for this long, the node closes its gossip links, so that
     /// other nodes see it as down. It joins again as soon as events are read.

@@ -66,6 +66,8 @@ pub struct HyParView<P> {
     pub(crate) backoff: Backoff,
     /// Set while this node takes part in a mass join.
     pub(crate) mass_join: Option<MassJoin>,
+    /// Set while dials are slow: the end of the pause of routine work.
+    pub(crate) paused_until: Option<Duration>,
     /// Peers with a free slot, as named in the last refusal that this node received.
     pub(crate) hints: Vec<P>,
     /// Peers that this node recently refused.
@@ -147,6 +149,7 @@ impl<P: Peer> HyParView<P> {
             under_filled_since: None,
             backoff: Backoff::default(),
             mass_join: None,
+            paused_until: None,
             hints: Vec::new(),
             seekers: Seekers::new(seekers.min(MAX_PEERS)),
             ended: EndedLinks::new(),
@@ -362,12 +365,20 @@ impl<P: Peer> HyParView<P> {
         self.finish_input(now);
     }
 
+    /// Gives the peers that answer more time for the requests that are due. Call it before
+    /// [`Self::handle_timeout`]. The driver must report it if such a peer falls silent.
+    pub fn extend_waits(&mut self, now: Duration, is_answering: impl Fn(P) -> bool) {
+        self.requests
+            .extend(now, self.config.neighbor_timeout, is_answering);
+    }
+
     /// Handles expired deadlines.
     pub fn handle_timeout(&mut self, now: Duration) {
         self.start_timers(now);
         self.expire(now);
         self.backoff.expire(now);
         self.mass_join = self.mass_join.filter(|mass_join| mass_join.until() > now);
+        self.paused_until = self.paused_until.filter(|until| *until > now);
         if self.shuffle_at.is_some_and(|at| at <= now) {
             self.schedule_shuffle(now);
             if !self.left {
@@ -390,6 +401,7 @@ impl<P: Peer> HyParView<P> {
             role,
             self.backoff.until(),
             self.mass_join.map(MassJoin::until),
+            self.paused_until,
             Some(shuffle),
         ]
         .into_iter()

@@ -28,10 +28,7 @@ impl<P: Peer> HyParView<P> {
         }
         let occupied = self.active.len() + self.reserved_slots();
         let free = self.target().saturating_sub(occupied);
-        let at_once = free.min(match self.mass_join {
-            Some(_) => MassJoin::max_requests(self.active.len()),
-            None => self.config.dials_at_once.max(1),
-        });
+        let at_once = free.min(self.max_repairs());
         while self.pending_repairs() < at_once {
             let mut candidate = self.next_hint();
             if candidate.is_none() {
@@ -46,6 +43,14 @@ impl<P: Peer> HyParView<P> {
             if !self.request(now, peer, Purpose::Repair) {
                 return;
             }
+        }
+    }
+
+    fn max_repairs(&self) -> usize {
+        if self.mass_join.is_some() || self.is_routine_paused() {
+            MassJoin::max_requests(self.active.len())
+        } else {
+            self.config.dials_at_once.max(1)
         }
     }
 
@@ -167,6 +172,7 @@ impl<P: Peer> HyParView<P> {
             until: now.saturating_add(timeout),
             urgent,
             retried: false,
+            extensions: 0,
         });
         true
     }
@@ -220,8 +226,8 @@ impl<P: Peer> HyParView<P> {
         self.stats.failed_requests += 1;
         // If candidates have failed, one request at a time would isolate this node for too long.
         self.mass_join = None;
-        let in_switch = matches!(request.purpose, Purpose::SwitchAsk | Purpose::SwitchLink);
-        if !in_switch {
+        self.paused_until = None;
+        if !request.purpose.is_switch() {
             self.passive.remove(peer);
             self.sampler.forget(&mut self.rng, peer);
             self.lost.insert(now, peer, Duration::ZERO);

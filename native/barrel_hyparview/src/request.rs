@@ -26,6 +26,10 @@ impl Purpose {
     pub(crate) fn is_forced(self) -> bool {
         matches!(self, Self::Join | Self::Walk | Self::Merge)
     }
+
+    pub(crate) fn is_switch(self) -> bool {
+        matches!(self, Self::SwitchAsk | Self::SwitchLink)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -37,11 +41,16 @@ pub(crate) struct Request<P> {
     pub(crate) urgent: bool,
     /// Whether it was already repeated after its link was closed.
     pub(crate) retried: bool,
+    /// How often `until` was moved because the peer answers.
+    pub(crate) extensions: u32,
 }
 
 /// Maximum number of pending requests. The walks of this many joiners may end here at once. A
 /// further joiner finds its neighbours elsewhere.
 pub(crate) const MAX_REQUESTS: usize = 64;
+
+/// Ends the wait for a peer that keeps its link and never replies: after two minutes by default.
+const MAX_EXTENSIONS: u32 = 39;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Requests<P> {
@@ -88,6 +97,17 @@ impl<P: Copy + Ord> Requests<P> {
 
     pub(crate) fn next_timeout(&self) -> Option<Duration> {
         self.iter().map(|request| request.until).min()
+    }
+
+    /// Extends the overdue requests to peers that answer. A switch has a deadline on all its four nodes.
+    pub(crate) fn extend(&mut self, now: Duration, by: Duration, is_answering: impl Fn(P) -> bool) {
+        for request in &mut self.requests {
+            let may_wait = request.extensions < MAX_EXTENSIONS && !request.purpose.is_switch();
+            if request.until <= now && may_wait && is_answering(request.peer) {
+                request.until = now.saturating_add(by);
+                request.extensions += 1;
+            }
+        }
     }
 
     pub(crate) fn overdue(&self, now: Duration) -> Option<Request<P>> {

@@ -22,6 +22,18 @@ pub(crate) enum Period {
 }
 
 impl<P: Peer> HyParView<P> {
+    /// Makes only the dials that keep this node connected, until this time. The driver calls it when
+    /// dials are slow. A request that fails ends the pause, because a dead peer is not slow.
+    pub fn pause_routine(&mut self, until: Duration) {
+        self.paused_until = self.paused_until.max(Some(until));
+    }
+
+    /// Whether [`Self::pause_routine`] is in effect.
+    #[must_use]
+    pub fn is_routine_paused(&self) -> bool {
+        self.paused_until.is_some()
+    }
+
     /// Begins the next period.
     pub(crate) fn tick(&mut self, now: Duration) {
         if let Some(lost_config) = &self.config.lost_peers {
@@ -34,6 +46,11 @@ impl<P: Peer> HyParView<P> {
             self.restore_pace(now);
         }
         self.period = self.choose_period(now);
+        if self.is_routine_paused() && !self.active.is_empty() {
+            self.extend_or_restart_pass();
+            self.shrink(now);
+            return self.send_component();
+        }
         if !self.defers_repair() {
             self.extend_or_restart_pass();
         }

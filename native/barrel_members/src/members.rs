@@ -52,6 +52,8 @@ pub struct Members<P> {
     pub(crate) senders: Senders<P>,
     /// The peers with a working link. The driver bounds them.
     pub(crate) linked: BTreeSet<P>,
+    /// The peers that have answered a dial which has no result yet. The driver bounds them.
+    pub(crate) answering: BTreeSet<P>,
     pub(crate) probes: Probes<P>,
     pub(crate) closed_ports: BTreeMap<P, Evidence<P>>,
     /// See [`poll_questioned`](Self::poll_questioned).
@@ -113,6 +115,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             early: EarlyClaims::new(),
             senders: Senders::new(),
             linked: BTreeSet::new(),
+            answering: BTreeSet::new(),
             probes: Probes::default(),
             closed_ports: BTreeMap::new(),
             questioned: BTreeSet::new(),

@@ -36,6 +36,12 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
     }
 
+    /// Reports that dials are slow. Until this time, no periodic probe dials a member that is up, and
+    /// suspects get longer to refute.
+    pub fn handle_slow_dials(&mut self, until: Duration) {
+        self.probes.slow_until = self.probes.slow_until.max(until);
+    }
+
     /// Runs the next slot if it is due.
     pub(crate) fn run_probe_slot(&mut self, now: Duration) {
         if self.own.left || self.probes.probe_at().is_none_or(|at| now < at) {
@@ -65,6 +71,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             if self.is_up(member) && !self.linked.contains(&member) {
                 return Some(member);
             }
+        }
+        if now < self.probes.slow_until {
+            return None;
         }
         // Slots are skipped at random, so that nodes that saw the same change do not dial together.
         let (period, interval) = (self.config.probe_period, self.probe_interval(now));

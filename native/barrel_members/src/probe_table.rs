@@ -63,6 +63,8 @@ pub(crate) struct Probes<P> {
     /// Members that are probed before all others, whatever the pace.
     pub(crate) first: BTreeSet<P>,
     pub(crate) pace: Pace,
+    /// See [`Members::handle_slow_dials`](crate::Members::handle_slow_dials).
+    pub(crate) slow_until: Duration,
     probe_at: Option<Duration>,
     expire_at: Option<Duration>,
 }
@@ -77,6 +79,7 @@ impl<P> Default for Probes<P> {
             fast_slots: 0,
             first: BTreeSet::new(),
             pace: Pace::default(),
+            slow_until: Duration::ZERO,
             probe_at: None,
             expire_at: None,
         }

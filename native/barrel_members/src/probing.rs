@@ -25,6 +25,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     pub fn handle_link_up(&mut self, now: Duration, peer: P) {
         self.start_timers(now);
         self.linked.insert(peer);
+        self.answering.remove(&peer);
         self.closed_ports.remove(&peer);
         self.probes.remove(peer);
         self.answer_requesters(peer, true);
@@ -72,6 +73,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// helper. Helpers that asked further helpers would make every node dial the member.
     pub fn handle_dial_failed(&mut self, now: Duration, peer: P) {
         self.start_timers(now);
+        self.answering.remove(&peer);
         if !self.linked.contains(&peer) {
             let was_helper = self.probes.is_only_requested(peer);
             self.answer_requesters(peer, false);
@@ -89,10 +91,16 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// has one. The peer is alive and keeps its name.
     pub fn handle_dial_answered(&mut self, now: Duration, peer: P) {
         self.start_timers(now);
+        self.answering.remove(&peer);
         self.answer_requesters(peer, true);
         self.probes.remove(peer);
         self.handle_holder_answered(now, peer);
         self.debug_check();
+    }
+
+    /// Reports that `peer` has answered a dial, whose result must follow.
+    pub fn handle_dial_progress(&mut self, peer: P) {
+        self.answering.insert(peer);
     }
 
     /// Reports that a member has asked this node to dial it. The member is alive, so a failure of
@@ -142,8 +150,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
         match self.process_claim(now, from, claim) {
             ClaimOutcome::New => self.push(Output::Broadcast(claim)),
-            ClaimOutcome::Known if claim.member == self.me && !self.own.left => {
-                // The sender has not received this node's refutation yet.
+            ClaimOutcome::Known | ClaimOutcome::Unwanted
+                if claim.member == self.me && !self.own.left =>
+            {
+                // The broadcast of the refutation may be slow, or this node may have no neighbour yet.
                 let mine = self.own_claim();
                 if mine.supersedes(&claim) && self.admit(now, from) {
                     let msg = Message::DirectClaim(mine);
@@ -237,11 +247,15 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.rng.random_range(0..end) as usize
     }
 
-    /// Suspects the members whose redial or indirect probe has expired.
+    /// Suspects the members whose redial or indirect probe has expired. While dials are slow, a further
+    /// one shows whether the member is only slow too.
     pub(crate) fn expire_probes(&mut self, now: Duration) {
         for member in self.probes.expire(now) {
             if !self.linked.contains(&member) {
                 self.suspect(now, member);
+                if now < self.probes.slow_until {
+                    self.push(Output::Probe(member));
+                }
             }
         }
     }

@@ -17,6 +17,10 @@ pub(crate) const ROUNDING: Duration = Duration::from_millis(100);
 /// so that each hop to the member and back can take a second.
 const HEALING_WAIT: Duration = Duration::from_secs(8);
 
+/// Suspect timeouts that are added while the dials of this node are slow, as with the local health of
+/// Lifeguard (Dadgar et al., 2018). Its messages are then slow too, and it may lose some.
+const SLOW_WAITS: u32 = 3;
+
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Broadcasts a suspicion of a member that is alive, so at most once per refutation number.
     pub(crate) fn suspect(&mut self, now: Duration, member: P) {
@@ -45,7 +49,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         for suspicion in self.exceptions.suspicions() {
             let delay = self.confirmation_delay(now, &suspicion.claim, suspicion.source);
             let end = suspicion.since + ROUNDING + delay;
-            if now >= end && !self.own.left {
+            let is_slow = self.is_answering(&suspicion.claim)
+                && now < suspicion.since + self.config.suspect_max;
+            if now >= end && !self.own.left && !is_slow {
                 due.push(suspicion.claim);
             } else {
                 next = Some(next.map_or(end, |next| next.min(end)));
@@ -67,6 +73,12 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
                 },
             );
         }
+    }
+
+    /// Whether a suspect answers this node, so that its refutation is only late.
+    fn is_answering(&self, claim: &Claim<P>) -> bool {
+        claim.status == Status::Suspect
+            && (self.linked.contains(&claim.member) || self.answering.contains(&claim.member))
     }
 
     /// Whether an `Unreachable` claim is about a member that is not suspected here.
@@ -97,6 +109,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let extra = match source {
             ClaimSource::Remote => self.config.remote_suspicion_wait,
             ClaimSource::Deferred if self.is_healing(now) => HEALING_WAIT,
+            ClaimSource::Local | ClaimSource::Deferred if now < self.probes.slow_until => {
+                self.suspect_timeout() * SLOW_WAITS
+            }
             ClaimSource::Local | ClaimSource::Deferred => Duration::ZERO,
         };
         self.suspect_timeout() + extra

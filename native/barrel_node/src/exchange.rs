@@ -27,6 +27,9 @@ const CHECK: Duration = Duration::from_secs(1);
 /// Consecutive syncs without a result before the join fails. Each waits 10 s for an answer.
 const MAX_RESTARTS: u8 = 3;
 
+/// The same for a contact that has sent its greeting. It runs, and may serve hundreds of joiners at once.
+const MAX_RESTARTS_IF_GREETED: u8 = 12;
+
 /// Lost links before the join fails. A healthy contact replaces its link when dials cross, and with
 /// each dial to a former key of this node. A dead contact fails the next dial.
 const MAX_LOSSES: u8 = 8;
@@ -143,7 +146,12 @@ impl Exchanges {
             {
                 continue;
             }
-            if exchange.restarts < MAX_RESTARTS {
+            let max_restarts = if links.is_greeted(peer) {
+                MAX_RESTARTS_IF_GREETED
+            } else {
+                MAX_RESTARTS
+            };
+            if exchange.restarts < max_restarts {
                 exchange.restarts += 1;
                 outputs.push(restart);
             } else {

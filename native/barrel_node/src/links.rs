@@ -59,9 +59,16 @@ const MAX_BANNED: usize = 256;
 pub(crate) struct Links {
     up: BTreeMap<NodeId, LinkState>,
     peers: BTreeMap<Link, NodeId>,
-    dials: BTreeMap<NodeId, Vec<(Class, Bytes)>>,
+    dials: BTreeMap<NodeId, PendingDial>,
     /// Banned peers, and when each ban ends.
     banned: BTreeMap<NodeId, Duration>,
+}
+
+/// A dial without a result.
+#[derive(Clone, Debug, Default)]
+struct PendingDial {
+    frames: Vec<(Class, Bytes)>,
+    is_answered: bool,
 }
 
 /// One link.
@@ -148,7 +155,8 @@ impl Links {
                 Err(Full) => Sent::Dropped(Some(up.link)),
             };
         }
-        if let Some(waiting) = self.dials.get_mut(&to) {
+        if let Some(dial) = self.dials.get_mut(&to) {
+            let waiting = &mut dial.frames;
             let bytes: usize = waiting.iter().map(|(_, frame)| frame.len()).sum();
             let fits = waiting.is_empty() || bytes + frame.len() <= MAX_WAITING_BYTES;
             if waiting.len() >= MAX_WAITING || !fits {
@@ -160,7 +168,11 @@ impl Links {
         if self.dials.len() >= MAX_DIALS {
             return Sent::Dropped(None);
         }
-        self.dials.insert(to, vec![(class, frame)]);
+        self.dials
+            .entry(to)
+            .or_default()
+            .frames
+            .push((class, frame));
         Sent::Dial
     }
 
@@ -210,7 +222,7 @@ impl Links {
                 introduced: RateLimiter::default(),
             },
         );
-        self.dials.remove(&peer).unwrap_or_default()
+        self.dials.remove(&peer).unwrap_or_default().frames
     }
 
     /// Removes a link. Returns its peer.
@@ -261,6 +273,20 @@ impl Links {
 
     pub(crate) fn is_dialled(&self, peer: NodeId) -> bool {
         self.dials.contains_key(&peer)
+    }
+
+    /// Records that a peer has answered its dial. Returns whether one is pending.
+    pub(crate) fn mark_answered(&mut self, peer: NodeId) -> bool {
+        let Some(dial) = self.dials.get_mut(&peer) else {
+            return false;
+        };
+        dial.is_answered = true;
+        true
+    }
+
+    /// Whether the peer has a link, or has answered its dial. The driver reports a later silence.
+    pub(crate) fn is_answering(&self, peer: NodeId) -> bool {
+        self.is_up(peer) || self.dials.get(&peer).is_some_and(|dial| dial.is_answered)
     }
 
     pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
@@ -350,7 +376,7 @@ impl Links {
     pub(crate) fn waiting(&self) -> usize {
         self.dials
             .values()
-            .flatten()
+            .flat_map(|dial| &dial.frames)
             .map(|(_, frame)| frame.len())
             .sum()
     }

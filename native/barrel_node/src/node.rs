@@ -23,6 +23,7 @@ mod pump;
 mod refusing;
 mod services;
 mod simulated;
+mod slow_dials;
 mod syncing;
 mod trust;
 mod unread;

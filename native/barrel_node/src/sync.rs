@@ -238,6 +238,11 @@ impl Syncs {
         self.rounds.runs_until(peer, topic) > Some(now.mono)
     }
 
+    /// When the last round with this peer times out, if any is running.
+    pub(crate) fn runs_until(&self, peer: NodeId) -> Option<Duration> {
+        self.rounds.last_deadline(peer)
+    }
+
     /// When each store was last found equal to a peer's.
     pub(crate) fn synced_at(&self) -> &BTreeMap<Topic, Duration> {
         &self.synced_at

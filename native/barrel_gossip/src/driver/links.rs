@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use barrel_node::{CloseReason, Contact, Link, LinkDown, NodeId, Record};
+use barrel_node::{CloseReason, Contact, Link, LinkDown, NodeId, Now, Record};
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
 use barrel_quic::stream::channel::Sent;
 use bytes::Bytes;
 
 use super::{Driver, PeerLink};
+use crate::dials::UNUSED;
 use crate::{GossipChannel, Notification, Shared};
 
 /// Bytes and frames read from one link before the next link is served.
@@ -39,6 +40,19 @@ impl Driver {
         });
         if dialling.is_none() {
             self.node.handle_dial_failed(now, contact);
+        }
+    }
+
+    /// Tells the gossip node which of its dials are slow, and not in vain.
+    pub(super) fn report_dial_progress(&mut self, now: Now) {
+        let is_answering = |name: &NodeName| {
+            (self.endpoint.upgrade()).is_some_and(|endpoint| endpoint.is_answering(name))
+        };
+        for progress in self.dials.check_progress(Instant::now(), is_answering) {
+            for contact in &progress.contacts {
+                self.node
+                    .handle_dial_progress(now, contact, progress.answered_for);
+            }
         }
     }
 
@@ -297,6 +311,8 @@ fn format_end(address: SocketAddr) -> Bytes {
 fn link_down_reason(end: &StreamEnd) -> LinkDown {
     match end {
         StreamEnd::Finished | StreamEnd::Unread | StreamEnd::Local => LinkDown::Closed,
+        // The peer has kept another stream, or this node was too slow to answer its close.
+        StreamEnd::Reset(UNUSED) => LinkDown::Closed,
         // The peer did not answer a liveness probe, or is refused from now on.
         StreamEnd::Link(LinkEnd::Local(
             Code::Unanswered | Code::ReportedDead | Code::TokenExpired,

@@ -849,3 +849,56 @@ fn a_node_does_not_repeat_a_circle_of_requests() {
     let outputs = harness.receive(6, disconnect(DisconnectReason::Unwanted));
     assert_eq!(sent(&outputs, 5), []);
 }
+
+/// Advances by one second at a time, while these peers answer. Returns the outputs.
+fn wait_for_slow_peers(harness: &mut Harness, seconds: u32, slow: &[u8]) -> Vec<Output<u8>> {
+    let mut outputs = Vec::new();
+    for _ in 0..seconds {
+        harness.now += Duration::from_secs(1);
+        (harness.node).extend_waits(harness.now, |peer| slow.contains(&peer));
+        harness.node.handle_timeout(harness.now);
+        outputs.extend(harness.outputs());
+    }
+    outputs
+}
+
+#[test]
+fn a_request_to_a_peer_that_answers_outlasts_its_timeout() {
+    let (mut harness, first) = refused_joiner();
+    let outputs = wait_for_slow_peers(&mut harness, 60, &first);
+    assert!(!outputs.contains(&Output::Release { peer: first[0] }));
+    harness.receive(first[0], reply(true));
+    assert!(harness.node.is_active(first[0]));
+}
+
+#[test]
+fn a_peer_that_answers_and_never_replies_is_given_up() {
+    let (mut harness, first) = refused_joiner();
+    wait_for_slow_peers(&mut harness, 119, &first);
+    assert!(!harness.node.lost().any(|peer| peer == first[0]));
+    let outputs = wait_for_slow_peers(&mut harness, 1, &first);
+    assert!(outputs.contains(&Output::Release { peer: first[0] }));
+    assert!(harness.node.lost().any(|peer| peer == first[0]));
+}
+
+#[test]
+fn a_node_with_two_neighbours_dials_nobody_while_its_routine_is_paused() {
+    let mut harness = joiner_with_two_neighbours();
+    (harness.node).pause_routine(harness.now + Duration::from_secs(40));
+    let outputs = wait_for_slow_peers(&mut harness, 39, &[]);
+    let is_dial = |output: &Output<u8>| match output {
+        Output::Send { to, .. } => !harness.node.is_active(*to),
+        _ => false,
+    };
+    assert!(!outputs.iter().any(is_dial));
+    assert_eq!(harness.node.stats().shuffles, 0);
+    assert_eq!(asked(&wait_for_slow_peers(&mut harness, 1, &[])).len(), 3);
+}
+
+#[test]
+fn a_silent_candidate_ends_the_pause_of_the_routine() {
+    let (mut harness, _) = refused_joiner();
+    (harness.node).pause_routine(harness.now + Duration::from_secs(40));
+    assert_eq!(asked(&wait_for_slow_peers(&mut harness, 2, &[])), []);
+    assert_eq!(asked(&wait_for_slow_peers(&mut harness, 1, &[])).len(), 4);
+}

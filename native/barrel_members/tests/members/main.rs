@@ -12,3 +12,4 @@ mod net;
 mod node;
 mod quiet;
 mod schedules;
+mod slow;

@@ -174,6 +174,8 @@ impl Node {
         self.stores.free_presence(now, &self.clock, &self.members);
         self.commit(now);
         if is_due(self.overlay.poll_timeout()) {
+            self.overlay
+                .extend_waits(now.mono, |peer| self.links.is_answering(peer));
             self.overlay.handle_timeout(now.mono);
             self.pump(now);
         }
@@ -210,7 +212,13 @@ impl Node {
         self.links
             .temporary()
             .filter(move |(peer, ..)| !(keeps_members && self.members.is_up(*peer)))
-            .map(|(_, link, last_use)| (link, last_use + self.config.linger))
+            .filter(|(peer, ..)| !self.overlay.needs(*peer))
+            .map(|(peer, link, last_use)| {
+                let idle_at = last_use + self.config.linger;
+                // The peer may be slow to answer a sync.
+                let sync_ends_at = self.syncs.runs_until(peer).unwrap_or_default();
+                (link, idle_at.max(sync_ends_at))
+            })
     }
 
     /// The time at which to call [`Node::handle_timeout`] next.

@@ -45,7 +45,7 @@ impl RandomMembers {
             self.counts = counts;
             self.restart();
         }
-        if cx.rng.random_range(0..MEMBER_ODDS) != 0 {
+        if cx.overlay.is_routine_paused() || cx.rng.random_range(0..MEMBER_ODDS) != 0 {
             return None;
         }
         let members = cx.members.iter().map(|(id, _)| id);

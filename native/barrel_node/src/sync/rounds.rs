@@ -199,6 +199,12 @@ impl Rounds {
         until.max(self.comparisons.runs_until(peer, topic))
     }
 
+    /// The latest deadline of the rounds with this peer.
+    pub(super) fn last_deadline(&self, peer: NodeId) -> Option<Duration> {
+        let with_peer = self.running.iter().filter(|((other, _), _)| *other == peer);
+        with_peer.map(|(_, round)| round.until).max()
+    }
+
     /// The latest deadline of a fetch of this map from a node other than `peer`. That fetch may
     /// bring everything that `peer` has.
     pub(super) fn fetched_until(&self, peer: NodeId, topic: Topic) -> Option<Duration> {

@@ -30,4 +30,5 @@ mod room;
 mod schedules;
 mod service_order;
 mod signatures;
+mod slow;
 mod unread;
