@@ -278,7 +278,7 @@ do_accept(Kernel, AcceptPid, {Stream, Peer}, MyNode, Allowed, SetupTime) ->
     receive
         {AcceptPid, controller} -> ok
     end,
-    Timer = dist_util:start_timer(SetupTime),
+    Timer = barrel_p2p_dist_timer:start(maps:get(name, Peer), SetupTime),
     HSData = handshake_data(Kernel, MyNode, Stream, Peer, Timer),
     dist_util:handshake_other_started(HSData#hs_data{
         allowed = allowed(Peer, Allowed),
@@ -364,10 +364,13 @@ refuse_client(Name, Key) ->
 %% @private
 -spec do_setup(pid(), node(), normal | hidden, node(), longnames | shortnames, pos_integer()) -> no_return().
 do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
-    Timer = dist_util:start_timer(SetupTime),
+    Name = atom_to_binary(Node),
+    Timer = barrel_p2p_dist_timer:start(Name, SetupTime),
     ok = check_name_type(Node, LongOrShortNames),
     Endpoint = endpoint(Node, MyNode),
-    Open = fun(Dial) -> barrel_p2p_nif:dist_open(Endpoint, atom_to_binary(Node), Dial) end,
+    %% The timer decides how long the peer may take.
+    LongestMs = max(SetupTime, barrel_p2p_settings:longest_dial_ms()),
+    Open = fun(Dial) -> barrel_p2p_nif:dist_open(Endpoint, Name, Dial#{timeout_ms := LongestMs}) end,
     Time = fun() ->
         dist_util:reset_timer(Timer),
         SetupTime
@@ -417,6 +420,7 @@ endpoint(Node, MyNode) ->
 %%%===================================================================
 
 handshake_data(Kernel, MyNode, Stream, Peer, Timer) ->
+    ok = barrel_p2p_dist_timer:watch_stream(Timer, Stream),
     ok = barrel_p2p_dist_global:await_wakes(Peer),
     ok = barrel_p2p_ticktime:follow(),
     ok = barrel_p2p_token:restore_cookie(),

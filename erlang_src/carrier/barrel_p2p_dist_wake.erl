@@ -3,7 +3,7 @@
 %%%
 %%% @doc Opens and accepts the streams that continue sleeping channels.
 %%%
-%%% A dial gives its peer the time that a link would give it. It fails earlier only on proof that the
+%%% A dial allows its peer the silence that a link would allow. It fails earlier only on proof that the
 %%% channel is gone. It never calls `net_kernel', which may itself wait for room in the channel.
 -module(barrel_p2p_dist_wake).
 
@@ -83,7 +83,8 @@ dial(Sleeper) ->
     attempt(Sleeper, barrel_p2p_ticktime:applied_timeout_ms() + AttemptMs).
 
 attempt(#{endpoint := Endpoint, node := Node, address := Address} = Sleeper, LeftMs) ->
-    case barrel_p2p_dial:reopen(Endpoint, Node, Address, LeftMs) of
+    LongestMs = max(LeftMs, barrel_p2p_settings:longest_dial_ms()),
+    case barrel_p2p_dial:reopen(Endpoint, Node, Address, LongestMs) of
         {error, closed} -> {error, endpoint_closed};
         Stream -> await_up(Stream, Sleeper, LeftMs)
     end.
@@ -97,10 +98,18 @@ await_up(Stream, Sleeper, LeftMs) ->
             WaitedMs = min(barrel_p2p_time:now_ms() - Start, ?STEP_MS),
             handle_failure(Reason, Sleeper, LeftMs - WaitedMs)
     after ?STEP_MS ->
-        case find_failure(Sleeper, LeftMs - ?STEP_MS) of
-            none -> await_up(Stream, Sleeper, LeftMs - ?STEP_MS);
+        NowLeftMs = LeftMs - silent_ms(Sleeper),
+        case find_failure(Sleeper, NowLeftMs) of
+            none -> await_up(Stream, Sleeper, NowLeftMs);
             Failure -> abandon(Stream, Failure)
         end
+    end.
+
+%% How much of the last step counts against the peer.
+silent_ms(#{node := Node}) ->
+    case barrel_p2p_endpoint:is_answering(atom_to_binary(Node)) of
+        true -> 0;
+        false -> ?STEP_MS
     end.
 
 %% A conflict passes when the other link has ended.
