@@ -17,7 +17,7 @@
 %%% A node that is connected over another carrier has no link, so it is asked for its port. Such
 %%% nodes may belong to different clusters on purpose, so `auto' does not join them.
 %%%
-%%% The server never blocks, because each attempt runs in its own process.
+%%% Each attempt runs in its own process. {@link barrel_p2p_mesh_window} limits their number.
 -module(barrel_p2p_mesh).
 -behaviour(gen_server).
 
@@ -35,6 +35,9 @@
     %% running attempts, and due attempts waiting for a free slot
     running = #{} :: #{Monitor :: reference() => task()},
     queue = queue:new() :: queue:queue(task()),
+    window = barrel_p2p_mesh_window:new() :: barrel_p2p_mesh_window:window(),
+    %% the message `check_window' is due
+    has_check = false :: boolean(),
     %% connection attempts per member since it came up or last had a stable channel
     attempts = #{} :: #{node() => pos_integer()},
     %% when each channel opened, in monotonic milliseconds
@@ -50,8 +53,6 @@
 -define(WARN_MS, 5000).
 %% How long a node on another carrier may take to report its port.
 -define(PORT_MS, 15000).
-%% Keeps a node that joins a large mesh from dialling all members at once.
--define(MAX_RUNNING, 16).
 
 %%%===================================================================
 %%% API
@@ -135,7 +136,12 @@ handle_info({timeout, Timer, Task}, #state{timers = Timers, queue = Queue} = Sta
     end;
 handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{running = Running} = State) ->
     {Task, Others} = maps:take(Monitor, Running),
-    {noreply, run(handle_attempt_end(Task, State#state{running = Others}))};
+    Window = barrel_p2p_mesh_window:remove(Monitor, barrel_p2p_time:now_ms(), State#state.window),
+    {noreply, run(handle_attempt_end(Task, State#state{running = Others, window = Window}))};
+handle_info(check_window, #state{window = Before} = State) ->
+    IsAnswering = fun(Node) -> barrel_p2p_endpoint:is_answering(atom_to_binary(Node)) end,
+    Window = barrel_p2p_mesh_window:check(IsAnswering, barrel_p2p_time:now_ms(), Before),
+    {noreply, run(State#state{window = Window, has_check = false})};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -192,12 +198,18 @@ backoff(Attempts) ->
     barrel_p2p_backoff:exact_delay(Attempts, {?BASE_DELAY_MS, ?MAX_BACKOFF_MS}).
 
 is_needed({connect, Node}) ->
-    is_full() andalso lists:member(Node, missing());
+    is_full() andalso is_missing(Node);
 is_needed({join, Node}) ->
     can_join(Node) andalso joins_connected(Node);
 %% In a cluster that has formed, a connected node that is no member is usually a shell or a tool.
 is_needed({warn, Node}) ->
     barrel_p2p_directory:members() =:= [] andalso not joins_connected(Node).
+
+is_missing(Node) ->
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, #{status := up, hidden := false}} -> not lists:member(Node, nodes([this, connected]));
+        _ -> false
+    end.
 
 can_join(Node) ->
     not barrel_p2p_flags:is_hidden() andalso lists:member(Node, nodes()) andalso
@@ -237,21 +249,28 @@ is_visible_member() ->
 %%% Attempts
 %%%===================================================================
 
-run(#state{running = Running} = State) when map_size(Running) >= ?MAX_RUNNING ->
-    State;
-run(#state{running = Running, queue = Queue} = State) ->
-    case queue:out(Queue) of
-        {empty, _} ->
-            State;
-        {{value, Task}, Rest} ->
-            case is_needed(Task) of
-                true ->
-                    {_Pid, Monitor} = barrel_p2p_spawn:monitored(fun() -> attempt(Task) end),
-                    run(count_attempt(Task, State#state{running = Running#{Monitor => Task}, queue = Rest}));
-                false ->
-                    run(State#state{queue = Rest})
-            end
+run(#state{queue = Queue, window = Window} = State) ->
+    case {queue:out(Queue), barrel_p2p_mesh_window:has_room(Window)} of
+        {{empty, _}, _} -> State;
+        {{{value, Task}, Rest}, true} -> run(maybe_start(Task, State#state{queue = Rest}));
+        {_, false} -> check_window_later(State)
     end.
+
+maybe_start({_Kind, Node} = Task, #state{running = Running, window = Before} = State) ->
+    case is_needed(Task) of
+        true ->
+            {_Pid, Monitor} = barrel_p2p_spawn:monitored(fun() -> attempt(Task) end),
+            Window = barrel_p2p_mesh_window:add(Monitor, Node, barrel_p2p_time:now_ms(), Before),
+            count_attempt(Task, State#state{running = Running#{Monitor => Task}, window = Window});
+        false ->
+            State
+    end.
+
+check_window_later(#state{has_check = true} = State) ->
+    State;
+check_window_later(State) ->
+    _ = erlang:send_after(barrel_p2p_mesh_window:check_ms(), self(), check_window),
+    State#state{has_check = true}.
 
 attempt({connect, Node}) ->
     net_kernel:connect_node(Node);
