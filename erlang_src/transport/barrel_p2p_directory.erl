@@ -12,7 +12,7 @@
 -module(barrel_p2p_directory).
 
 %% Reading
--export([lookup/1, members/0, is_member/1, is_unreachable/1, contacts/1, rows/0, size/0]).
+-export([lookup/1, members/0, is_member/1, is_unreachable/1, contacts/1, rows/0, size/0, batch_ms/0]).
 -export([endpoint_incarnation/1, to_public/1, await_change/3]).
 %% Writing
 -export([put/2, delete/2, clear/0]).
@@ -84,6 +84,13 @@ size() ->
         undefined -> 0;
         Size -> Size
     end.
+
+%% @doc How long a process that reads all members for each change should collect changes. Both the cost
+%% of a reading and the rate of changes grow with the cluster: 0 ms for up to 6 nodes, 2 s from 250.
+-spec batch_ms() -> non_neg_integer().
+batch_ms() ->
+    Size = size(),
+    min(Size * Size div 32, 2000).
 
 %% @doc Returns all records. Other nodes read `status', `incarnation' and `addresses', also from
 %% {@link lookup/1}.

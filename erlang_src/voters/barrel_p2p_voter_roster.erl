@@ -25,7 +25,10 @@
 -record(state, {
     entries :: barrel_p2p_roster_entries:entries(),
     %% the part of the default ring, without which no entry is valid
-    placement :: entry() | undefined
+    placement :: entry() | undefined,
+    %% Each writing of the table reads all entries, and may make the ring broadcast. So the updates
+    %% that follow one are collected for a while.
+    batch = none :: none | empty | collected
 }).
 
 %% {participants | grantors | departing | draining | working, [node()]}, the `entries' of the others,
@@ -118,10 +121,12 @@ init([]) ->
     State = #state{entries = barrel_p2p_roster_entries:subscribe()},
     %% the snapshot was sent before the reply
     receive
-        {barrel_p2p_entries, Snapshot} -> {ok, apply_update(Snapshot, State)}
+        {barrel_p2p_entries, Snapshot} -> {ok, flush(apply_update(Snapshot, State))}
     end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, ok | {error, unknown_call}, #state{}}.
+handle_call(sync, _From, #state{batch = collected} = State) ->
+    {reply, ok, flush(State#state{batch = empty})};
 handle_call(sync, _From, State) ->
     {reply, ok, State};
 handle_call(_Request, _From, State) ->
@@ -138,19 +143,36 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info({barrel_p2p_entries, Update}, #state{batch = none} = State) ->
+    {noreply, begin_batch(flush(apply_update(Update, State)))};
 handle_info({barrel_p2p_entries, Update}, State) ->
-    {noreply, apply_update(Update, State)};
+    {noreply, apply_update(Update, State#state{batch = collected})};
+handle_info(end_of_batch, #state{batch = collected} = State) ->
+    {noreply, begin_batch(flush(State))};
+handle_info(end_of_batch, State) ->
+    {noreply, State#state{batch = none}};
 handle_info(_Message, State) ->
     {noreply, State}.
 
 apply_update(Update, #state{entries = Before} = State) ->
-    Entries = barrel_p2p_roster_entries:apply_update(Update, Before),
+    State#state{entries = barrel_p2p_roster_entries:apply_update(Update, Before)}.
+
+begin_batch(State) ->
+    case barrel_p2p_directory:batch_ms() of
+        0 ->
+            State#state{batch = none};
+        Ms ->
+            _ = erlang:send_after(Ms, self(), end_of_batch),
+            State#state{batch = empty}
+    end.
+
+flush(#state{entries = Entries} = State) ->
     ok = write_table(barrel_p2p_roster_entries:list(Entries)),
     case ets:insert_new(?TABLE, {notified}) of
         true -> ok = barrel_p2p_listeners:cast(?MODULE, refresh);
         false -> ok
     end,
-    publish(State#state{entries = Entries}).
+    publish(State).
 
 write_table(Entries) ->
     Participants = [node() | [Node || {Node, _} <- Entries]],

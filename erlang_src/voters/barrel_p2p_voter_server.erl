@@ -232,7 +232,8 @@ decode_entry(Bytes) ->
 
 %% A check reads all members, so a large cluster collects its changes.
 check_soon(State) ->
-    set_timer(check, 2 * barrel_p2p_directory:size(), State).
+    Ms = max(2 * barrel_p2p_directory:size(), barrel_p2p_directory:batch_ms()),
+    set_timer(check, Ms, State).
 
 set_timer(Event, Ms, #state{timers = Timers} = State) ->
     case lists:member(Event, Timers) of
