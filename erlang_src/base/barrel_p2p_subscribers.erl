@@ -4,7 +4,7 @@
 %%% @doc The subscribers of a server, each with a monitor and a value such as its filter.
 %%%
 %%% The functions run in the server. It receives `{subscriber_down, Monitor, process, Pid, Reason}' when a subscriber
-%%% exits, and then calls {@link remove/2}.
+%%% exits, and then calls {@link remove/2}. A subscriber on another node has a {@link barrel_p2p_forwarder}.
 -module(barrel_p2p_subscribers).
 
 %% API
@@ -15,7 +15,7 @@
 
 -export_type([subscribers/1]).
 
--opaque subscribers(Value) :: {Name :: term(), #{pid() => {Monitor :: reference(), Value}}}.
+-opaque subscribers(Value) :: {Name :: term(), #{pid() => {Monitor :: reference() | forwarder, Value}}}.
 
 %% {{Name, pid()}, Value}
 -define(TABLE, ?MODULE).
@@ -49,8 +49,14 @@ put(Pid, Value, {Name, Subscribers}) ->
     _ = Name =:= undefined orelse ets:insert(?TABLE, {{Name, Pid}, Value}),
     case Subscribers of
         #{Pid := {Monitor, _}} -> {Name, Subscribers#{Pid := {Monitor, Value}}};
-        _ -> {Name, Subscribers#{Pid => {erlang:monitor(process, Pid, [{tag, subscriber_down}]), Value}}}
+        _ -> {Name, Subscribers#{Pid => {start_monitor(Pid), Value}}}
     end.
+
+start_monitor(Pid) when node(Pid) =:= node() ->
+    erlang:monitor(process, Pid, [{tag, subscriber_down}]);
+start_monitor(Pid) ->
+    ok = barrel_p2p_forwarder:start(Pid, subscriber_down),
+    forwarder.
 
 %% @doc Returns the value of a subscriber, or `Default' for another process.
 -spec get(pid(), subscribers(Value), Default) -> Value | Default.
@@ -61,9 +67,17 @@ get(Pid, {_, Subscribers}, Default) ->
 -spec remove(pid(), subscribers(Value)) -> subscribers(Value).
 remove(Pid, {Name, Subscribers}) ->
     _ = Name =:= undefined orelse ets:delete(?TABLE, {Name, Pid}),
-    %% Without `flush', which would search the whole mailbox after each exit.
-    _ = [erlang:demonitor(Monitor) || #{Pid := {Monitor, _}} <- [Subscribers]],
+    ok = end_monitor(Pid, maps:get(Pid, Subscribers, none)),
     {Name, maps:remove(Pid, Subscribers)}.
+
+end_monitor(_Pid, none) ->
+    ok;
+end_monitor(Pid, {forwarder, _Value}) ->
+    barrel_p2p_forwarder:stop(Pid);
+end_monitor(_Pid, {Monitor, _Value}) ->
+    %% Without `flush', which would search the whole mailbox after each exit.
+    true = erlang:demonitor(Monitor),
+    ok.
 
 %% @doc Returns the number of subscribers.
 -spec count(subscribers(_)) -> non_neg_integer().
@@ -78,9 +92,15 @@ to_list({_, Subscribers}) ->
 %% @doc Sends a message to all subscribers.
 -spec send(Message :: term(), subscribers(_)) -> ok.
 send(Message, {_, Subscribers}) ->
-    lists:foreach(fun(Pid) -> Pid ! Message end, maps:keys(Subscribers)).
+    lists:foreach(fun(Pid) -> barrel_p2p_forwarder:send(Pid, Message) end, maps:keys(Subscribers)).
 
 %% @doc Sends a message to the subscribers for whose value `Wants' returns `true'.
 -spec send(Message :: term(), Wants :: fun((Value) -> boolean()), subscribers(Value)) -> ok.
 send(Message, Wants, {_, Subscribers}) ->
-    maps:foreach(fun(Pid, {_, Value}) -> Wants(Value) andalso (Pid ! Message) end, Subscribers).
+    Send = fun(Pid, {_, Value}) ->
+        case Wants(Value) of
+            true -> barrel_p2p_forwarder:send(Pid, Message);
+            false -> ok
+        end
+    end,
+    maps:foreach(Send, Subscribers).

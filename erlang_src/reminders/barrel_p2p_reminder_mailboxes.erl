@@ -184,7 +184,7 @@ deliver({_, Key, Fence} = Id, Payload, Subscribers, Now, #mailboxes{readers = Re
         Follows = is_map_key(Pid, SentAt) andalso Now - map_get(Pid, SentAt) < ?DYING_MS,
         Unread = #unread{id = Id, sent_at = Now, follows_another = Follows},
         Added = add_unread(Pid, Unread, Acc#mailboxes{sent_at = SentAt#{Pid => Now}}),
-        Pid ! {barrel_p2p_reminder, Key, Payload, Fence},
+        ok = barrel_p2p_forwarder:send(Pid, {barrel_p2p_reminder, Key, Payload, Fence}),
         Added
     end,
     lists:foldl(Send, Mailboxes#mailboxes{readers = Readers#{Id => Before}, look_at = Now, look_ms = 0}, Subscribers -- Before).

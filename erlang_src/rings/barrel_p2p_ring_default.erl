@@ -89,8 +89,12 @@ init([]) ->
 handle_call({subscribe, Pid, Kind}, _From, #state{subscribers = Subscribers, acquisition = Acquisition} = State) ->
     case barrel_p2p_subscribers:get(Pid, Subscribers, none) of
         none ->
-            _ = [Pid ! {barrel_p2p_shard, {acquired, Partition}} || Partition <- barrel_p2p_ring_acquisition:held(Acquisition)],
-            {reply, ok, rebalance(State#state{subscribers = barrel_p2p_subscribers:put(Pid, Kind, Subscribers)})};
+            Added = barrel_p2p_subscribers:put(Pid, Kind, Subscribers),
+            Send = fun(Partition) ->
+                barrel_p2p_forwarder:send(Pid, {barrel_p2p_shard, {acquired, Partition}})
+            end,
+            lists:foreach(Send, barrel_p2p_ring_acquisition:held(Acquisition)),
+            {reply, ok, rebalance(State#state{subscribers = Added})};
         _ ->
             {reply, ok, State}
     end;

@@ -74,7 +74,8 @@ notify(Event, #watchers{by_filter = ByFilter, patterns = Patterns}) ->
     ],
     Collect = fun(Filter, Pids) -> maps:merge(Pids, maps:get(Filter, ByFilter, #{})) end,
     Receivers = lists:foldl(Collect, #{}, [all, {name, Name} | Matching]),
-    lists:foreach(fun(Pid) -> Pid ! {barrel_p2p_service_event, Event} end, maps:keys(Receivers)).
+    Send = fun(Pid) -> barrel_p2p_forwarder:send(Pid, {barrel_p2p_service_event, Event}) end,
+    lists:foreach(Send, maps:keys(Receivers)).
 
 index(Pid, Filter, #watchers{by_filter = ByFilter, patterns = Patterns} = Watchers) ->
     Pids = maps:get(Filter, ByFilter, #{}),
