@@ -69,7 +69,8 @@
     barrel_p2p_raft_claim,
     barrel_p2p_raft_dependency,
     barrel_p2p_raft_local,
-    barrel_p2p_raft_temporary
+    barrel_p2p_raft_temporary,
+    barrel_p2p_verdict
 ]).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.

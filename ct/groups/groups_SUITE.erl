@@ -155,11 +155,23 @@ a_publisher_waits_for_a_scope_that_is_behind(Config) ->
     await_members(Config, [A], Group, Members),
     Stall = fun(Message) ->
         ok = run(Config, B, fun() -> sys:suspend(Scope) end),
-        Publisher = run(Config, A, fun() -> spawn(fun() -> [ok = ?PG:publish(Group, Message) || _ <- lists:seq(1, 100)] end) end),
-        await_equal(Config, B, fun() -> lists:member(Publisher, [Pid || {'$gen_call', {Pid, _}, _} <- mailbox(whereis(Scope))]) end, true),
+        Tracer = run(Config, A, fun() -> spawn(timer, sleep, [infinity]) end),
+        Publish = fun() ->
+            1 = erlang:trace(self(), true, [procs, {tracer, Tracer}]),
+            [ok = ?PG:publish(Group, Message) || _ <- lists:seq(1, 100)]
+        end,
+        Publisher = run(Config, A, fun() -> spawn(Publish) end),
         %% Later messages are allowed if the machine is so busy that the node seems silent.
-        IsBefore = fun(Queued) -> element(1, Queued) =/= '$gen_call' orelse element(1, element(2, Queued)) =/= Publisher end,
-        {Publisher, run(Config, B, fun() -> length([1 || {publish, _, _} <- lists:takewhile(IsBefore, mailbox(whereis(Scope)))]) end)}
+        Split = fun() ->
+            Proxies = [Pid || {trace, _, spawn, Pid, _} <- erpc:call(A, fun() -> mailbox(Tracer) end)],
+            IsBefore = fun
+                ({'$gen_call', {Pid, _}, _}) -> not lists:member(Pid, Proxies);
+                (_Other) -> true
+            end,
+            lists:splitwith(IsBefore, mailbox(whereis(Scope)))
+        end,
+        await_equal(Config, B, fun() -> element(2, Split()) =/= [] end, true),
+        {Publisher, run(Config, B, fun() -> length([1 || {publish, _, _} <- element(1, Split())]) end)}
     end,
     {First, Small} = Stall(small),
     ?assert(Small =< 66, Small),
@@ -390,7 +402,7 @@ publish_reaches_an_unreachable_node_while_its_channel_lives(Config) ->
             lists:usort([?PG:publish(second, Large) || _ <- lists:seq(1, 200)])
         end,
         ?assertEqual([ok], cluster:run(A, Fill)),
-        IsDrop = cluster:has_text(["members of a group are dropped", atom_to_list(B)]),
+        IsDrop = cluster:has_text(["published messages are dropped", atom_to_list(B)]),
         #{level := warning} = cluster:await_log(A, IsDrop, ?WAIT_MS),
         ?assertMatch([_], lists:filter(IsDrop, cluster:logs(A))),
         true = cluster:call(A, erlang, disconnect_node, [B]),

@@ -111,7 +111,7 @@ add_during_claim(Config, Key, End) ->
         Holder = spawn(B, barrel_p2p_reminder_claims, hold, [{jobs, Key}, Nodes, Hold]),
         receive held -> ok end,
         Caller = spawn_link(fun() -> Test ! {added, add(Key, ?UNIQUE)} end),
-        1 = erlang:trace(Caller, true, ['receive']),
-        receive {trace, Caller, 'receive', {_, {taken, _}}} -> End(Holder) end,
+        1 = erlang:trace(Caller, true, ['receive', set_on_spawn]),
+        receive {trace, _CallerOrProxy, 'receive', {_, {taken, _}}} -> End(Holder) end,
         receive {added, Result} -> Result end
     end).

@@ -7,7 +7,7 @@
 %%% `{computed, Module}'.
 -module(remote_uses).
 
--export([in_directory/1, in_forms/2, undeclared/1]).
+-export([in_directory/1, in_forms/2, undeclared/1, find_waits/1]).
 
 %% Returns the uses of the beams in a directory.
 in_directory(Dir) ->
@@ -27,6 +27,25 @@ in_forms(Module, Forms) ->
         not is_own_node(Node),
         Resolved <- resolve(Parts, Clause, Clauses)
     ]).
+
+%% Returns the lines in which code can wait for another node without `barrel_p2p_remote'. The form
+%% does not show on which node a pid is, so this finds only names and nodes.
+find_waits(Forms) ->
+    [
+        erl_anno:line(element(2, Expression))
+     || {function, _, _, _, Clauses} <- Forms,
+        Expression <- subterms(Clauses),
+        {Node, _Parts} <- find_target(Expression),
+        not is_own_node(Node),
+        may_wait(Expression)
+    ].
+
+may_wait({call, _, {remote, _, {atom, _, erlang}, {atom, _, send}}, [_To, _Message, Options]}) ->
+    not lists:keymember(nosuspend, 3, [Atom || {atom, _, _} = Atom <- subterms(Options)]);
+may_wait({call, _, {remote, _, {atom, _, Module}, _Function}, _Arguments}) ->
+    Module =/= barrel_p2p_remote andalso Module =/= barrel_p2p_protocol;
+may_wait(_Other) ->
+    true.
 
 %% Returns the uses of this library that its protocol lacks.
 undeclared(Uses) ->
@@ -52,8 +71,12 @@ find_target({op, _, '!', To, Message}) ->
 find_target(_Other) ->
     [].
 
+find_target(barrel_p2p_remote, Function, [{tuple, _, [Name, Node]} | _]) ->
+    [{Node, [Name]} || lists:member(Function, [call_server, cast, send, send_to_member])];
+find_target(barrel_p2p_remote, cast, [_Server, _Request]) ->
+    [];
 find_target(Module, Function, [Node | Rest]) when
-    Module =:= erpc; Module =:= rpc; Module =:= barrel_p2p_protocol
+    Module =:= erpc; Module =:= rpc; Module =:= barrel_p2p_protocol; Module =:= barrel_p2p_remote
 ->
     Calls = [call, cast, multicall, multicast, send_request, async_call, block_call, eval_everywhere],
     case {lists:member(Function, Calls), Rest} of

@@ -167,7 +167,7 @@ is_among(Name, Pids) -> lists:member(whereis(Name), Pids).
 -spec calls_from(node()) -> [call()].
 calls_from(Node) ->
     try
-        Pids = erpc:call(Node, erlang, processes, [], ?REPLY_TIMEOUT_MS),
+        Pids = barrel_p2p_remote:call(Node, erlang, processes, [], ?REPLY_TIMEOUT_MS),
         Waiting = [Pid || {Pid, {current_function, {Module, _, _}}} <- infos(Node, Pids, current_function), is_call_module(Module)],
         [
             #{caller => Pid, process => Process}
@@ -182,7 +182,9 @@ calls_from(Node) ->
 
 infos(Node, Pids, Item) ->
     Items = lists:duplicate(length(Pids), Item),
-    lists:zip(Pids, erpc:call(Node, lists, zipwith, [fun erlang:process_info/2, Pids, Items], ?REPLY_TIMEOUT_MS)).
+    Read = fun erlang:process_info/2,
+    Infos = barrel_p2p_remote:call(Node, lists, zipwith, [Read, Pids, Items], ?REPLY_TIMEOUT_MS),
+    lists:zip(Pids, Infos).
 
 %% The modules in which a process waits during a gen_server, gen_statem, rpc or erpc call.
 is_call_module(gen) -> true;

@@ -32,7 +32,7 @@ migrate_peer(Node, Options) ->
 
 %% A sleeping channel has no link to move.
 await_awake({ok, #{node := Node, state := State}}, Timeout) when State =/= awake ->
-    try erpc:call(Node, erlang, node, [], Timeout) of
+    try barrel_p2p_remote:call(Node, erlang, node, [], Timeout) of
         _ -> ok
     catch
         error:{erpc, timeout} -> {error, timeout};

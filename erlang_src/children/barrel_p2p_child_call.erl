@@ -5,6 +5,7 @@
 %%% slot is assigned. Runs in the caller.
 %%%
 %%% Only a call that {@link barrel_p2p_gate} has not admitted is repeated, so a request runs at most once.
+%%% A call that is under way when its node becomes unreachable fails with `{nodedown, Node}'.
 -module(barrel_p2p_child_call).
 
 %% API
@@ -154,10 +155,14 @@ pass_gate(Gate, Target, Request, Deadline, Mode) ->
 
 %% A caller without children on the default ring does not know their holders.
 send_remote(Node, {default, any, _} = Set, Index, Request, Deadline, _Mode) ->
-    Enter = fun(Ms) -> erpc:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms], Ms) end,
+    Enter = fun(Ms) ->
+        barrel_p2p_remote:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms], Ms)
+    end,
     call_node(Node, Enter, Deadline);
 send_remote(Node, Set, Index, Request, Deadline, Mode) ->
-    Enter = fun(Ms) -> erpc:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms, Mode], Ms) end,
+    Enter = fun(Ms) ->
+        barrel_p2p_remote:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms, Mode], Ms)
+    end,
     call_node(Node, Enter, Deadline).
 
 %% Without the first step, a channel that never opened would look like one that closed with the

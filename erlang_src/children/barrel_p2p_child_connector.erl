@@ -33,11 +33,8 @@ await(Node, Timeout) ->
     is_connected(Node) orelse await_attempt(Node, Timeout).
 
 await_attempt(Node, Timeout) ->
-    Monitor = erlang:monitor(process, start(Node)),
-    receive
-        {'DOWN', Monitor, process, _, _} -> true
-    after Timeout -> erlang:demonitor(Monitor, [flush])
-    end,
+    Attempt = start(Node),
+    _ = barrel_p2p_remote:run(Node, fun() -> barrel_p2p_leader_candidacy:await_exit(Attempt) end, Timeout),
     is_connected(Node).
 
 connect(Node) ->

@@ -135,7 +135,8 @@ discard(Name, Index) ->
     try barrel_p2p_ownership:nodes_with_tenures() of
         Others ->
             Nodes = [node() | Others],
-            Results = erpc:multicall(Nodes, barrel_p2p_ownership, discard, [Name, Index], ?DISCARD_MS),
+            Results =
+                barrel_p2p_remote:multicall(Nodes, barrel_p2p_ownership, discard, [Name, Index], ?DISCARD_MS),
             case [Node || {Node, Result} <- lists:zip(Nodes, Results), Result =/= {ok, ok}] of
                 [] -> ok;
                 Failed -> {error, {not_discarded, Failed}}

@@ -118,5 +118,6 @@ is_confirmed() ->
     Members = [Node || Node <- barrel_p2p_directory:members(), lists:member(Node, Participants)],
     Held = [Slot || {Slot, _} <- barrel_p2p_child_slots:list_runners(), barrel_p2p_child_slots:is_held(Slot)],
     Asked = lists:sublist(Members, ?MAX_ASKED),
-    Results = erpc:multicall(Asked, barrel_p2p_ownership, is_sole_holder, [node(), Held], ?ASK_MS),
+    Results =
+        barrel_p2p_remote:multicall(Asked, barrel_p2p_ownership, is_sole_holder, [node(), Held], ?ASK_MS),
     barrel_p2p_directory:size() =:= 0 orelse lists:usort([Answer || {ok, Answer} <- Results]) =:= [true].

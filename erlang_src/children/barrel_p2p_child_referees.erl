@@ -35,7 +35,7 @@ ask(Node, Slots) ->
 request_answers(Node, Slots, Ms) ->
     try
         case barrel_p2p_child_connector:await(Node, Ms) of
-            true -> gen_server:call({barrel_p2p_ownership, Node}, {inquire, Slots}, Ms);
+            true -> barrel_p2p_remote:call_server({barrel_p2p_ownership, Node}, {inquire, Slots}, Ms);
             false -> {error, no_channel}
         end
     catch

@@ -116,20 +116,22 @@ init([]) ->
             {ok, lists:foldl(fun apply_report/2, Resumed, Runners)}
     end.
 
--spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
-handle_call({give, Wanted, Taker}, _From, State) ->
+-spec handle_call(term(), gen_server:from(), #state{}) ->
+    {reply, term(), #state{}} | {noreply, #state{}}.
+handle_call({give, Wanted, {Taker, StandIn}}, _From, State) ->
     Free = [Request || {Slot, _} = Request <- Wanted, lists:member(find_state(Slot), [parked, given])],
     Next = apply_events([{Slot, {give, Fence, Taker}} || {Slot, Fence} <- Free], State),
     Slots = [Slot || {Slot, _} <- Free, find_state(Slot) =:= giving],
-    Monitor = erlang:monitor(process, Taker, [{tag, given}]),
+    Monitor = erlang:monitor(process, StandIn, [{tag, given}]),
     Parcels = [{Slot, find_tenure(Slot), barrel_p2p_child_kept_state:find(Slot)} || Slot <- Slots],
     {reply, Parcels, Next#state{gives = maps:put(Monitor, {Taker, Slots}, Next#state.gives)}};
 handle_call({release, {_, _} = Slot, Fence, Taker}, _From, State) ->
     {reply, ok, apply_event(Slot, {successor_works, Taker, Fence}, State)};
-handle_call({inquire, Slots}, {Asker, _}, State) when length(Slots) >= 0 ->
+handle_call({inquire, Slots}, {Asker, _} = From, State) when length(Slots) >= 0 ->
     Answer = fun(Slot, Acc) -> answer_question(Slot, node(Asker), Acc) end,
     {Answers, Next} = lists:mapfoldl(Answer, State, [Slot || {_, _} = Slot <- Slots]),
-    {reply, Answers, Next};
+    ok = barrel_p2p_remote:reply(From, Answers),
+    {noreply, Next};
 handle_call({taken, Parcels}, _From, State) ->
     Events = [{Slot, {taken, Tenure, Bytes}} || {{_, _} = Slot, Tenure, Bytes} <- Parcels],
     {reply, ok, apply_events(Events, State)};
@@ -173,9 +175,10 @@ handle_info({barrel_p2p_entries, Update}, State) ->
     {noreply, apply_events([{Slot, {others_changed, Before}} || {Slot, Before} <- Changes], Applied)};
 handle_info({{runner_down, Slot}, _Monitor, process, Pid, _Reason}, State) ->
     {noreply, remove_runner(Slot, Pid, State)};
-handle_info({given, Monitor, process, Taker, {shutdown, taken}}, State) ->
+handle_info({given, Monitor, process, _StandIn, {shutdown, taken}}, #state{gives = Gives} = State) ->
+    {Taker, _Slots} = map_get(Monitor, Gives),
     {noreply, end_give(Monitor, {ok, node(Taker)}, State)};
-handle_info({given, Monitor, process, _Taker, _Reason}, State) ->
+handle_info({given, Monitor, process, _StandIn, _Reason}, State) ->
     {noreply, end_give(Monitor, error, State)};
 handle_info({{took, Node, Wanted}, _Monitor, process, _Taker, Reason}, #state{takes = Takes} = State) ->
     Result =
@@ -203,7 +206,7 @@ handle_info({timeout, _, sample} = Timeout, #state{has_garbage = true} = State) 
 handle_info({timeout, Timer, sample}, #state{sample_timer = Timer} = State) ->
     {noreply, begin_batch(State#state{sample_timer = undefined})};
 handle_info(flush, State) ->
-    {noreply, end_batch(end_unreachable_gives(State))};
+    {noreply, end_batch(State)};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -279,15 +282,6 @@ discard_state(Slot, State) ->
         true -> apply_event(Slot, discard, State);
         false -> apply_event(Slot, discard, remove_runner(Slot, map_get(pid, Runner), State))
     end.
-
-%% The monitor of a taker fires only when its channel ends.
-end_unreachable_gives(#state{gives = Gives} = State) ->
-    IsLost = fun(_Monitor, {Taker, _Slots}) -> barrel_p2p_directory:is_unreachable(node(Taker)) end,
-    End = fun(Monitor, _Give, Acc) ->
-        true = erlang:demonitor(Monitor, [flush]),
-        end_give(Monitor, error, Acc)
-    end,
-    maps:fold(End, State, maps:filter(IsLost, Gives)).
 
 end_give(Monitor, Result, #state{gives = Before} = State) ->
     {{Taker, Slots}, Gives} = maps:take(Monitor, Before),
@@ -372,7 +366,9 @@ run_effect({drop_copies, Nodes, Fence}, Slot, _Life) ->
     Members = lists:filter(fun barrel_p2p_directory:is_member/1, Nodes),
     Request = {release, Slot, Fence, node()},
     Monitor = {monitor, [{tag, {copies_dropped, Slot}}]},
-    Release = fun() -> erpc:multicall(Members, gen_server, call, [?MODULE, Request, infinity], ?DROP_COPIES_MS) end,
+    Release = fun() ->
+        barrel_p2p_remote:multicall(Members, gen_server, call, [?MODULE, Request, infinity], ?DROP_COPIES_MS)
+    end,
     spawn_opt(Release, [Monitor]);
 run_effect({connect, Node}, _Slot, _Life) ->
     barrel_p2p_child_connector:start(Node);

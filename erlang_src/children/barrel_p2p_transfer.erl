@@ -35,7 +35,7 @@
 -define(BATCH_BYTES, (64 bsl 10)).
 -define(SLOT_BYTES, 1024).
 -define(STALLED_MS, 10000).
-%% A successor that waits checks at this interval whether its predecessor is still reachable.
+%% A successor that waits checks at this interval whether it was paused.
 -define(CHECK_MS, 250).
 
 %%%===================================================================
@@ -103,28 +103,25 @@ fetch_pieces(Read, Offset, Total, Size, TargetMs) ->
     [Piece | fetch_pieces(Read, Offset + Length, Total, Next, TargetMs)].
 
 call_predecessor(Node, Function, Arguments) ->
-    ok = ensure_reachable(Node),
-    await_response(Node, erpc:send_request(Node, ?MODULE, Function, Arguments)).
+    Call = fun() -> erpc:call(Node, ?MODULE, Function, Arguments) end,
+    await_response(Node, barrel_p2p_remote:start(Node, Call)).
 
 await_response(Node, Request) ->
     Before = barrel_p2p_pause:read_clocks(),
-    Response = erpc:wait_response(Request, ?CHECK_MS),
+    Outcome = barrel_p2p_remote:await(Request, ?CHECK_MS),
     Gap = barrel_p2p_pause:detect(Before, barrel_p2p_pause:read_clocks(), barrel_p2p_child_side:pause_ms()),
-    case Response of
+    case Outcome of
         %% the predecessor may have given this node up, and have changed the state since its response
         _ when Gap =/= running ->
+            ok = barrel_p2p_remote:abandon(Request),
             error(paused);
-        {response, Result} ->
+        {ok, Result} ->
             Result;
-        no_response ->
-            ok = ensure_reachable(Node),
-            await_response(Node, Request)
-    end.
-
-ensure_reachable(Node) ->
-    case barrel_p2p_directory:is_unreachable(Node) of
-        true -> error({unreachable, Node});
-        false -> ok
+        timeout ->
+            await_response(Node, Request);
+        unreachable ->
+            ok = barrel_p2p_remote:abandon(Request),
+            error({unreachable, Node})
     end.
 
 await_maps(Node, Mark) ->
@@ -174,7 +171,8 @@ give(Wanted, Taker, Pack) when length(Wanted) >= 0, is_pid(Taker) ->
             ok = record_progress(),
             {Slot, Tenure, Pack(Kept)}
     end,
-    Given = gen_server:call(barrel_p2p_ownership, {give, Wanted, Taker}, infinity),
+    Request = {give, Wanted, {Taker, barrel_p2p_remote:stand_in(Taker)}},
+    Given = gen_server:call(barrel_p2p_ownership, Request, infinity),
     {lists:map(MakeParcel, Given), barrel_p2p_map_mark:new()}.
 
 %% @private Raises an error if the state was dropped since the offer.

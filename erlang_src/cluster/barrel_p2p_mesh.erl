@@ -228,7 +228,7 @@ is_left_out(Node) ->
 %% Leaves out the nodes that have no endpoint, or lack the library.
 find_contacts(Nodes) ->
     {Linked, Others} = lists:partition(fun has_link/1, Nodes),
-    Answers = erpc:multicall(Others, barrel_p2p_dist, listen_port, [], ?PORT_MS),
+    Answers = barrel_p2p_remote:multicall(Others, barrel_p2p_dist, listen_port, [], ?PORT_MS),
     Contacts = [
         {Node, {barrel_p2p_host:host_of(Node), Port}}
      || {Node, {ok, {ok, Port}}} <- lists:zip(Others, Answers)

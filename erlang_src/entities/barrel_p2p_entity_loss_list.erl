@@ -161,7 +161,7 @@ send_rows(Rows, #state{name = Name} = State) ->
 send_to_first([], _Rows, State) ->
     State#state{successor = undefined};
 send_to_first([Node | Others] = Nodes, Rows, #state{name = Name, successor = Successor} = State) ->
-    case erpc:multicall([Node], ?MODULE, accept, [Name, Rows], ?REPLY_MS) of
+    case barrel_p2p_remote:multicall([Node], ?MODULE, accept, [Name, Rows], ?REPLY_MS) of
         [{ok, Successor}] -> State;
         [{ok, New}] -> send_to_first(Nodes, list_rows(Name), State#state{successor = New});
         [_Gone] -> send_to_first(Others, Rows, State)

@@ -147,7 +147,7 @@ list_nodes(Name) ->
 send([], _Name, _Findings) ->
     ok;
 send([Node | Others], Name, Findings) ->
-    case erpc:multicall([Node], ?MODULE, accept, [Name, Findings], ?REPLY_MS) of
+    case barrel_p2p_remote:multicall([Node], ?MODULE, accept, [Name, Findings], ?REPLY_MS) of
         [{ok, ok}] -> ok;
         [_Gone] -> send(Others, Name, Findings)
     end.

@@ -105,7 +105,8 @@ count_in_cluster(Name) ->
     case barrel_p2p_rings:find(Name) of
         {ok, _Size, Owners} ->
             Nodes = lists:usort([node() | Owners] ++ barrel_p2p_voter_roster:departing()),
-            lists:sum([Count || {ok, Count} <- erpc:multicall(Nodes, ?MODULE, count, [Name], ?REPLY_MS)]);
+            Replies = barrel_p2p_remote:multicall(Nodes, ?MODULE, count, [Name], ?REPLY_MS),
+            lists:sum([Count || {ok, Count} <- Replies]);
         error ->
             0
     end.

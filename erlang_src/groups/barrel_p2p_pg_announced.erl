@@ -46,7 +46,8 @@ new() ->
     #announced{}.
 
 %% @doc Applies an announcement to the order, and returns the changes that are due.
-%% When `Scope' is gone, the caller receives a message like `DOWN' with the tag `announcer_down'.
+%% When `Scope' is gone, the caller receives a message like `DOWN' with the tag
+%% `{announcer_down, Scope}'.
 -spec accept(Now :: integer(), Scope :: pid(), [change()], order(), announced()) ->
     {update(), order(), announced()}.
 accept(Now, Scope, Changes, Order, Announced) ->
@@ -115,7 +116,7 @@ is_empty(#announced{unconfirmed = Unconfirmed}) ->
 monitor_scope(Scope, #announced{scopes = Scopes} = Announced) when is_map_key(Scope, Scopes) ->
     Announced;
 monitor_scope(Scope, #announced{scopes = Scopes} = Announced) ->
-    _ = erlang:monitor(process, Scope, [{tag, announcer_down}]),
+    _ = barrel_p2p_remote:monitor(Scope, {announcer_down, Scope}),
     Announced#announced{scopes = Scopes#{Scope => []}}.
 
 accept_change(Now, Node, {Number, Id, Member, Value}, {Due, Order, Announced}) ->

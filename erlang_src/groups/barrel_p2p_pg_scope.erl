@@ -184,8 +184,9 @@ handle_call({monitor, Target}, {Pid, _}, #state{table = Table, monitors = Monito
 handle_call({demonitor, Ref}, _From, #state{monitors = Monitors} = State) ->
     {Reply, Rest} = barrel_p2p_pg_monitors:remove(Ref, Monitors),
     {reply, Reply, State#state{monitors = Rest}};
-handle_call(confirm, _From, State) ->
-    {reply, ok, State};
+handle_call(confirm, From, State) ->
+    ok = barrel_p2p_remote:reply(From, ok),
+    {noreply, State};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -204,8 +205,9 @@ handle_info({announce, Scope, Changes}, #state{subscription = {_, _}} = State) w
         true -> {noreply, accept_announcement(Scope, Changes, State)};
         false -> {noreply, State}
     end;
-handle_info({announcer_down, _Monitor, process, Scope, Reason}, #state{announced = Announced} = State) ->
-    {noreply, undo_announced(barrel_p2p_pg_announced:handle_down(Scope, Reason, Announced), State)};
+handle_info({{announcer_down, Scope}, _Monitor, process, _, Reason}, State) ->
+    Undone = barrel_p2p_pg_announced:handle_down(Scope, Reason, State#state.announced),
+    {noreply, undo_announced(Undone, State)};
 handle_info({timeout, Timer, announced}, #state{announced_timer = Timer} = State) ->
     {noreply, check_announced(State#state{announced_timer = undefined})};
 handle_info({which_ended, Scope, Question}, #state{local = Local} = State) when is_pid(Scope) ->

@@ -30,9 +30,7 @@
     bytes = 0,
     confirmed_deliveries = 0,
     confirmed_bytes = 0,
-    late_probes = 0,
-    %% messages since the last confirmation
-    dropped = 0
+    late_probes = 0
 }).
 
 %% @doc Creates the table, which the caller owns.
@@ -49,38 +47,10 @@ send(_Scope, _Group, _Message, Nodes) when map_size(Nodes) =:= 0 ->
 send(Scope, Group, Message, Nodes) ->
     Publish = {publish, Group, Message},
     Size = erlang:external_size(Publish),
-    maps:foreach(fun(Node, _) -> send_to({Scope, Node}, Publish) end, Nodes),
+    maps:foreach(fun(Node, _) -> barrel_p2p_remote:send_to_member({Scope, Node}, Publish) end, Nodes),
     %% not by name: a late answer must not reach the table of a restarted application
     Table = ets:whereis(?MODULE),
     maps:foreach(fun(Node, Members) -> count(Table, {Scope, Node}, Members, Size) end, Nodes).
-
-%% The channel to an unreachable node may stay full until it closes, so no publisher waits for it.
-send_to({_, Node} = To, Publish) ->
-    case erlang:send(To, Publish, [nosuspend]) of
-        ok -> ok;
-        nosuspend -> send_if_member(Node, To, Publish)
-    end.
-
-send_if_member(Node, To, Publish) ->
-    case barrel_p2p_directory:is_member(Node) of
-        true -> erlang:send(To, Publish, []);
-        false -> report_first_drop(To)
-    end.
-
-report_first_drop({_, Node} = To) ->
-    try ets:update_counter(?MODULE, To, {#row.dropped, 1}, #row{}) of
-        1 ->
-            barrel_p2p_log:report(warning, "messages for the members of a group are dropped", #{
-                node => Node,
-                cause => <<"the node is unreachable, and its channel is full">>,
-                remedy => <<"check that node; raise +zdbbl to keep more messages for a paused one">>
-            });
-        _ ->
-            ok
-    catch
-        %% the application has stopped
-        error:badarg -> ok
-    end.
 
 count(Table, To, Members, Size) ->
     Operations = [{#row.deliveries, Members}, {#row.bytes, Size}, {#row.confirmed_deliveries, 0}, {#row.confirmed_bytes, 0}],
@@ -109,12 +79,12 @@ is_full(Table, {_, Node} = To, {Deliveries, Bytes}) ->
         error:badarg -> false
     end.
 
-confirm(Table, To, {Deliveries, Bytes}, KeepsWaiting) ->
-    case await(gen_server:send_request(To, confirm), KeepsWaiting) of
+confirm(Table, {_, Node} = To, {Deliveries, Bytes}, KeepsWaiting) ->
+    Ask = fun() -> gen_server:receive_response(gen_server:send_request(To, confirm), infinity) end,
+    case await(barrel_p2p_remote:start(Node, Ask), KeepsWaiting) of
         true ->
             Confirm = raise(#row.confirmed_deliveries, Deliveries) ++ raise(#row.confirmed_bytes, Bytes),
-            ResetDropped = {#row.dropped, 0, 0, 0},
-            update(Table, To, [ResetDropped | Confirm]);
+            update(Table, To, Confirm);
         false ->
             false
     end.
@@ -125,27 +95,28 @@ raise(Position, Value) ->
 
 %% Returns whether the scope has answered or is gone.
 await(Request, KeepsWaiting) ->
-    case gen_server:wait_response(Request, ?CHECK_MS) of
-        timeout ->
-            case KeepsWaiting() of
-                true -> await(Request, KeepsWaiting);
-                false -> gen_server:receive_response(Request, 0) =/= timeout
-            end;
-        _ ->
-            true
+    Outcome = barrel_p2p_remote:await(Request, ?CHECK_MS),
+    case Outcome =:= timeout andalso KeepsWaiting() of
+        true -> await(Request, KeepsWaiting);
+        false -> end_request(Request, Outcome)
     end.
+
+end_request(_Request, {ok, _}) ->
+    true;
+end_request(Request, _SilentOrUnreachable) ->
+    ok = barrel_p2p_remote:abandon(Request),
+    false.
 
 %% Distinguishes a slow scope from a silent node: the table counts the probe while its answer is late.
 probe(Table, {_, Node} = To) ->
-    Probe = erpc:send_request(Node, erlang, node, []),
-    has_ended(Probe, ?PROBE_MS) orelse
-        (update(Table, To, {#row.late_probes, 1}) andalso has_ended(Probe, infinity) andalso update(Table, To, {#row.late_probes, -1})).
-
-has_ended(Probe, Timeout) ->
-    try
-        erpc:wait_response(Probe, Timeout) =/= no_response
-    catch
-        error:{erpc, _} -> true
+    Probe = barrel_p2p_remote:start(Node, fun() -> rpc:call(Node, erlang, node, []) end),
+    case barrel_p2p_remote:await(Probe, ?PROBE_MS) of
+        timeout ->
+            _ = update(Table, To, {#row.late_probes, 1}),
+            HasEnded = end_request(Probe, barrel_p2p_remote:await(Probe, infinity)),
+            update(Table, To, {#row.late_probes, -1}) andalso HasEnded;
+        Outcome ->
+            end_request(Probe, Outcome)
     end.
 
 %% Returns `false' if the application has stopped.

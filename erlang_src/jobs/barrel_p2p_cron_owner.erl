@@ -40,7 +40,6 @@
 
 %% Covers the wait for a claim and a catch-up.
 -define(REPLY_MS, 45000).
--define(CHECK_MS, 250).
 %% After this time another node may have created the job, while this one was paused.
 -define(LATE_MS, 2500).
 %% A due job for which a worker has room is recorded as started within this time.
@@ -57,25 +56,11 @@ offer(Queue, Key, Offer) ->
 
 send_offer(Node, Queue, Key, Offer) ->
     try
-        Request = erpc:send_request(Node, ?MODULE, accept, [owner, Queue, Key, Offer]),
-        await_owner(Node, Request, barrel_p2p_time:deadline(?REPLY_MS))
+        barrel_p2p_remote:call(Node, ?MODULE, accept, [owner, Queue, Key, Offer], ?REPLY_MS)
     catch
         %% the stack may have the payload
         error:{exception, Reason, _Stack} -> {error, {Node, Reason}};
         _:Reason -> {error, {Node, Reason}}
-    end.
-
-%% The key of an unreachable owner moves long before the channel ends.
-await_owner(Node, Request, Deadline) ->
-    case erpc:wait_response(Request, ?CHECK_MS) of
-        {response, Result} ->
-            Result;
-        no_response ->
-            IsReachable = lists:member(Node, [node() | barrel_p2p_directory:members()]),
-            case IsReachable andalso barrel_p2p_time:time_left(Deadline) > 0 of
-                true -> await_owner(Node, Request, Deadline);
-                false -> erpc:receive_response(Request, 0)
-            end
     end.
 
 %% @doc Stores the time of a job that is about to run, if a schedule has created it.

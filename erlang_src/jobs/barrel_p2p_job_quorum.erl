@@ -172,12 +172,13 @@ exchange(Node, Mark, Ticket, Deadline) ->
 %% Both directions accept `clock_ahead', or one write with a wrong time would stop all jobs until then.
 send_writes(Node, Mark, Deadline) ->
     Left = barrel_p2p_time:time_left(Deadline),
-    Result = erpc:call(Node, barrel_p2p_map_mark, await, [node(), Mark, Left], Left),
+    Result = barrel_p2p_remote:call(Node, barrel_p2p_map_mark, await, [node(), Mark, Left], Left),
     Result =:= ok orelse Result =:= {error, clock_ahead}.
 
 %% Not sent with the first request, which a node that hears nothing may send seconds before the others.
 is_listed(Voter, Deadline) ->
-    case erpc:call(Voter, barrel_p2p_directory, lookup, [node()], barrel_p2p_time:time_left(Deadline)) of
+    Left = barrel_p2p_time:time_left(Deadline),
+    case barrel_p2p_remote:call(Voter, barrel_p2p_directory, lookup, [node()], Left) of
         {ok, #{status := up}} -> true;
         _NotReachable -> false
     end.
@@ -215,8 +216,8 @@ ask_for_vote(Voter, Ticket, Deadline) ->
 %% A voter with an agreed value must refuse the ticket `previous', so only the previous release skips that.
 call_voter(Voter, Ticket, Timeout) ->
     case lists:member(Voter, barrel_p2p_previous_roster:previous_nodes()) of
-        true -> {ok, Voter, erpc:call(Voter, barrel_p2p_directory, rows, [], Timeout)};
-        false -> erpc:call(Voter, ?MODULE, vote, [node(), Ticket], Timeout)
+        true -> {ok, Voter, barrel_p2p_remote:call(Voter, barrel_p2p_directory, rows, [], Timeout)};
+        false -> barrel_p2p_remote:call(Voter, ?MODULE, vote, [node(), Ticket], Timeout)
     end.
 
 %% @private Returns the vote of this node, and its directory.

@@ -31,7 +31,7 @@ learn(Nodes) ->
     lists:foreach(fun remove/1, lists:filter(fun has_arrived/1, Fetched)).
 
 ask_marks(Nodes, Module, Function) ->
-    Replies = erpc:multicall(Nodes, Module, Function, [], ?REPLY_MS),
+    Replies = barrel_p2p_remote:multicall(Nodes, Module, Function, [], ?REPLY_MS),
     Pairs = lists:append([Mark || {ok, Mark} <- Replies, is_list(Mark)]),
     maps:from_list([Pair || {Map, Ranges} = Pair <- Pairs, is_integer(Map), is_binary(Ranges)]).
 

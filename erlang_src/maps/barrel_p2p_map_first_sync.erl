@@ -154,7 +154,7 @@ synced_members(Name) ->
     Others = barrel_p2p_directory:members() -- Neighbours,
     Shuffled = lists:sort([{rand:uniform(), Node} || Node <- Others]),
     Nodes = Neighbours ++ [Node || {_, Node} <- lists:sublist(Shuffled, ?MAX_OTHERS)],
-    Replies = erpc:multicall(Nodes, barrel_p2p_map_mark, is_synced, [Name], ?REPLY_MS),
+    Replies = barrel_p2p_remote:multicall(Nodes, barrel_p2p_map_mark, is_synced, [Name], ?REPLY_MS),
     [Node || {Node, {ok, true}} <- lists:zip(Nodes, Replies)].
 
 fetch_from(Node, Name) ->

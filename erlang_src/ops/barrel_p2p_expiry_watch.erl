@@ -78,12 +78,12 @@ tokens(Nodes) ->
 
 compare_clocks(Node) ->
     barrel_p2p_spawn:unlinked(fun() ->
-        ok = gen_server:cast({?SERVER, Node}, {?MODULE, {read_clock, node()}}),
+        ok = barrel_p2p_remote:cast({?SERVER, Node}, {?MODULE, {read_clock, node()}}),
         read_clock(Node)
     end).
 
 read_clock(Node) ->
-    try barrel_p2p_time:clock_offset(Node, ?CALL_MS) of
+    try barrel_p2p_clock_offset:measure(Node, ?CALL_MS) of
         Ms -> gen_server:cast(?SERVER, {?MODULE, {clock, Node, Ms div 1000}})
     catch
         error:{erpc, _} -> ok

@@ -4,8 +4,8 @@
 %%% @doc Lets one process at a time check a key and then write it. Each node has this process, which
 %%% grants the claims; {@link hold/3} runs in the caller.
 %%%
-%%% A claim ends with its holder. The process remembers the node of the last write, so that the next
-%%% holder can fetch that write before its check.
+%%% A claim ends with its holder, or when the node of its holder is unreachable. The process remembers
+%%% the node of the last write, so that the next holder can fetch that write before its check.
 -module(barrel_p2p_reminder_claims).
 -behaviour(gen_server).
 
@@ -23,7 +23,7 @@
 -type write() :: {written | unknown, node(), Timer :: reference()}.
 
 -record(state, {
-    holders = #{} :: #{Hash :: binary() => {pid(), Monitor :: reference()}},
+    holders = #{} :: #{Hash :: binary() => {pid(), barrel_p2p_remote:monitor()}},
     writes = #{} :: #{Hash :: binary() => write()}
 }).
 
@@ -98,13 +98,13 @@ release(Asked, Hash, Outcome) ->
     Request = {release, Hash, self(), Outcome},
     Release = fun
         ({answered, Node}) -> call(Node, Request);
-        ({silent, Node}) -> gen_server:cast({?MODULE, Node}, Request)
+        ({silent, Node}) -> barrel_p2p_remote:cast({?MODULE, Node}, Request)
     end,
     lists:foreach(Release, Asked).
 
 call(Node, Request) ->
     try
-        gen_server:call({?MODULE, Node}, Request, ?REPLY_MS)
+        barrel_p2p_remote:call_server({?MODULE, Node}, Request, ?REPLY_MS)
     catch
         exit:{noproc, _} -> absent;
         exit:_ -> silent
@@ -118,20 +118,11 @@ call(Node, Request) ->
 init([]) ->
     {ok, #state{}}.
 
--spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
-handle_call({claim, Hash, Pid}, _From, #state{holders = Holders} = State) when is_pid(Pid) ->
-    Write = maps:get(Hash, State#state.writes, none),
-    case Holders of
-        #{Hash := _} ->
-            {reply, {taken, Write}, State};
-        _ ->
-            Monitor = erlang:monitor(process, Pid, [{tag, {holder_down, Hash}}]),
-            {reply, {granted, Write}, State#state{holders = Holders#{Hash => {Pid, Monitor}}}}
-    end;
-handle_call({release, Hash, Pid, Outcome}, _From, State) ->
-    {reply, ok, end_claim(Hash, Pid, Outcome, State)};
-handle_call(_Request, _From, State) ->
-    {reply, {error, unknown_call}, State}.
+-spec handle_call(term(), gen_server:from(), #state{}) -> {noreply, #state{}}.
+handle_call(Request, From, State) ->
+    {Reply, Next} = handle_request(Request, State),
+    ok = barrel_p2p_remote:reply(From, Reply),
+    {noreply, Next}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({release, Hash, Pid, Outcome}, State) ->
@@ -140,7 +131,7 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({{holder_down, Hash}, _Monitor, process, Pid, _Reason}, State) ->
+handle_info({{holder_down, Hash, Pid}, _Monitor, process, _, _Reason}, State) ->
     {noreply, end_claim(Hash, Pid, unknown, State)};
 handle_info({timeout, Timer, {forget, Hash}}, #state{writes = Writes} = State) ->
     case Writes of
@@ -150,10 +141,24 @@ handle_info({timeout, Timer, {forget, Hash}}, #state{writes = Writes} = State) -
 handle_info(_Message, State) ->
     {noreply, State}.
 
+handle_request({claim, Hash, Pid}, #state{holders = Holders} = State) when is_pid(Pid) ->
+    Write = maps:get(Hash, State#state.writes, none),
+    case Holders of
+        #{Hash := _} ->
+            {{taken, Write}, State};
+        _ ->
+            Monitor = barrel_p2p_remote:monitor(Pid, {holder_down, Hash, Pid}),
+            {{granted, Write}, State#state{holders = Holders#{Hash => {Pid, Monitor}}}}
+    end;
+handle_request({release, Hash, Pid, Outcome}, State) ->
+    {ok, end_claim(Hash, Pid, Outcome, State)};
+handle_request(_Request, State) ->
+    {{error, unknown_call}, State}.
+
 end_claim(Hash, Pid, Outcome, #state{holders = Holders, writes = Writes} = State) ->
     case maps:take(Hash, Holders) of
         {{Pid, Monitor}, Rest} ->
-            true = erlang:demonitor(Monitor, [flush]),
+            ok = barrel_p2p_remote:demonitor(Monitor),
             #state{holders = Rest, writes = record_write(Hash, node(Pid), Outcome, Writes)};
         _ ->
             State

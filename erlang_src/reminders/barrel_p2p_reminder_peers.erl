@@ -80,8 +80,9 @@ has_parked_entries() ->
 %% @doc Removes entries on other nodes. The keys contain fences, so a request that arrives late removes no newer reminder.
 -spec remove([node()], [barrel_p2p_map:key()]) -> ok.
 remove(Nodes, MapKeys) ->
-    _ = [erpc:multicall(Nodes, barrel_p2p_map, remove, [barrel_p2p_reminder_store:map(), MapKey], ?REPLY_MS) || MapKey <- MapKeys],
-    ok.
+    Map = barrel_p2p_reminder_store:map(),
+    Remove = fun(Key) -> barrel_p2p_remote:multicall(Nodes, barrel_p2p_map, remove, [Map, Key], ?REPLY_MS) end,
+    lists:foreach(Remove, MapKeys).
 
 %% @doc Returns when this node has the reminders that `Nodes' have, or after 3 s.
 -spec fetch(Nodes :: [node()]) -> ok | incomplete.

@@ -51,7 +51,7 @@
     %% a ring that has failed is started again by a timer
     rings = #{} :: #{queue() => {running | stopping, pid()} | failed},
     %% the queues whose jobs a process runs itself; they get no ring meanwhile
-    reserved = #{} :: #{queue() => {pid(), Monitor :: reference()}},
+    reserved = #{} :: #{queue() => {pid(), barrel_p2p_remote:monitor()}},
     children = #{} :: #{{queue(), partition()} => pid()},
     moves = barrel_p2p_reminder_moves:new() :: barrel_p2p_reminder_moves:moves(),
     %% the released partitions that are not confirmed yet
@@ -136,20 +136,24 @@ close_pool(Queue) ->
 end_job(Server, Job, Result) ->
     gen_server:cast(Server, {end_job, self(), Job, Result}).
 
-%% @doc Keeps a node from delivering the jobs of a queue, until the caller ends that or exits.
+%% @doc Keeps a node from delivering the jobs of a queue, until the caller ends that, exits or
+%% is unreachable.
 -spec reserve(node(), queue()) ->
     ok | {error, has_worker | stopping | {reserved, pid()} | unreachable}.
 reserve(Node, Queue) ->
     try
-        gen_server:call({?MODULE, Node}, {reserve, self(), Queue}, infinity)
+        barrel_p2p_remote:call_server({?MODULE, Node}, {reserve, self(), Queue}, infinity)
     catch
-        exit:{_, {gen_server, call, _}} -> {error, unreachable}
+        exit:{_, {gen_server, call, _}} ->
+            %% a node that returns still gets the request
+            ok = end_reservation(Node, Queue),
+            {error, unreachable}
     end.
 
 %% @doc Undoes {@link reserve/2}.
 -spec end_reservation(node(), queue()) -> ok.
 end_reservation(Node, Queue) ->
-    gen_server:cast({?MODULE, Node}, {end_reservation, self(), Queue}).
+    barrel_p2p_remote:cast({?MODULE, Node}, {end_reservation, self(), Queue}).
 
 %% @doc Returns the counts of the last step.
 -spec counts() -> counts().
@@ -242,13 +246,15 @@ handle_call({open_pool, Worker, #{queue := Queue} = Options, Jobs}, From, Before
     end;
 handle_call({close_pool, _Worker, _Queue} = Event, _From, State) ->
     {reply, ok, handle_event(Event, State)};
-handle_call({reserve, Pid, Queue}, _From, #state{reserved = Reserved} = State) ->
-    case check_unserved(Queue, State) of
+handle_call({reserve, Pid, Queue}, From, #state{reserved = Reserved} = State) ->
+    Result = check_unserved(Queue, State),
+    ok = barrel_p2p_remote:reply(From, Result),
+    case Result of
         ok ->
-            Monitor = erlang:monitor(process, Pid, [{tag, {reserver_down, Queue}}]),
-            {reply, ok, State#state{reserved = Reserved#{Queue => {Pid, Monitor}}}};
-        {error, _} = Error ->
-            {reply, Error, State}
+            Monitor = barrel_p2p_remote:monitor(Pid, {reserver_down, Queue, Pid}),
+            {noreply, State#state{reserved = Reserved#{Queue => {Pid, Monitor}}}};
+        {error, _} ->
+            {noreply, State}
     end;
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
@@ -322,7 +328,7 @@ handle_info({forget_former, Monitor}, #state{former = Former} = State) ->
     {noreply, State#state{former = maps:remove(Monitor, Former)}};
 handle_info({map_down, _Monitor, process, Map, _Reason}, #state{map = {open, Map}} = State) ->
     {noreply, open_map(State#state{map = closed})};
-handle_info({{reserver_down, Queue}, _Monitor, process, Pid, _Reason}, State) ->
+handle_info({{reserver_down, Queue, Pid}, _Monitor, process, _, _Reason}, State) ->
     {noreply, remove_reservation(Pid, Queue, State)};
 handle_info(use_map, State) ->
     {noreply, open_map(announce(State))};
@@ -441,6 +447,8 @@ wake(#state{wake = Wake} = State) ->
     self() ! step,
     State#state{wake = sent}.
 
+watch_former(Pid, State) when node(Pid) =/= node() ->
+    State;
 watch_former(Pid, #state{subscribers = Subscribers, former = Former} = State) ->
     Queues = maps:keys(barrel_p2p_subscribers:get(Pid, Subscribers, #{})),
     Monitor = erlang:monitor(process, Pid, [{tag, former_down}]),
@@ -616,7 +624,7 @@ check_unserved(Queue, #state{reserved = Reserved, rings = Rings} = State) ->
 remove_reservation(Pid, Queue, #state{reserved = Reserved} = State) ->
     case maps:take(Queue, Reserved) of
         {{Pid, Monitor}, Rest} ->
-            true = erlang:demonitor(Monitor, [flush]),
+            ok = barrel_p2p_remote:demonitor(Monitor),
             wake(State#state{reserved = Rest});
         _ ->
             State

@@ -129,7 +129,7 @@ confirm(Name, [{_, Pid} = Holder | Holders]) ->
 
 call(Node, Function, Arguments, Ms) ->
     try
-        erpc:call(Node, ?MODULE, Function, Arguments, Ms)
+        barrel_p2p_remote:call(Node, ?MODULE, Function, Arguments, Ms)
     catch
         _:Reason -> {no_answer, Node, Reason}
     end.
@@ -206,7 +206,7 @@ apply_callback(Module, Function, Arguments) ->
 notify(Name, Older, Younger, Winner) ->
     Events = [event(Name, Older, Younger, Winner)],
     ok = barrel_p2p_registry:notify_changes(Events),
-    ok = erpc:cast(node(Older), barrel_p2p_registry, notify_changes, [Events]),
+    ok = barrel_p2p_remote:cast(node(Older), barrel_p2p_registry, notify_changes, [Events]),
     %% A failure must not lead to another attempt, which would repeat the event on the holders' nodes.
     _ = barrel_p2p_entries:broadcast(space(), barrel_p2p_term:encode({Name, Older, Younger, Winner})),
     ok.

@@ -170,8 +170,7 @@ handle_call({pull, Known}, From, State) ->
             Known -> same;
             _ -> Snapshot
         end,
-    %% sending a large snapshot can block, so another process replies
-    _ = barrel_p2p_spawn:unlinked(fun() -> gen_server:reply(From, Answer) end),
+    ok = barrel_p2p_remote:reply(From, Answer),
     {noreply, State};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
@@ -271,7 +270,8 @@ pull(Pids, #state{new_nodes = NewNodes} = State) ->
     Known = digest(snapshot(State)),
     Replica = self(),
     Pull = barrel_p2p_spawn:monitored(fun() ->
-        Replica ! {pulled, self(), gen_server:call(Pid, {pull, Known}, ?PULL_TIMEOUT_MS)}
+        Answer = barrel_p2p_remote:call_server(Pid, {pull, Known}, ?PULL_TIMEOUT_MS),
+        Replica ! {pulled, self(), Answer}
     end),
     State#state{pull = Pull, new_nodes = lists:delete(node(Pid), NewNodes)}.
 

@@ -141,7 +141,11 @@ await_write(Node, Timeout) ->
 put(Node, #{incarnation := Incarnation} = Member) ->
     ok = barrel_p2p_remembered:put(Node, Incarnation),
     true = ets:insert(?TABLE, {Node, Member}),
+    ok = maybe_notify_verdict(Node, Member),
     notify_waiter(barrel_p2p_endpoint_table:lookup({awaits_record, Node}), Node).
+
+maybe_notify_verdict(Node, #{status := unreachable}) -> barrel_p2p_verdict:notify(Node);
+maybe_notify_verdict(_Node, _Member) -> ok.
 
 notify_waiter(undefined, _Node) ->
     ok;
@@ -153,12 +157,14 @@ notify_waiter(Waiter, Node) ->
 -spec delete(node(), barrel_p2p_remembered:fate()) -> ok.
 delete(Node, Fate) ->
     true = ets:delete(?TABLE, Node),
+    ok = barrel_p2p_verdict:notify(Node),
     barrel_p2p_remembered:handle_removal(Node, Fate).
 
 %% @private
 -spec clear() -> ok.
 clear() ->
     true = ets:delete_all_objects(?TABLE),
+    ok = barrel_p2p_verdict:notify_all(),
     barrel_p2p_remembered:mark_absent().
 
 %% @private The supervisor calls this and owns the table, so reads keep working while the writer restarts.

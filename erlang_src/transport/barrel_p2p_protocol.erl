@@ -93,20 +93,21 @@ table() ->
         {name, barrel_p2p_token_watch} => 3
     }.
 
-%% @doc Like `erpc:call/5', for a function that the other node may lack. Raises the same errors otherwise.
+%% @doc Like {@link barrel_p2p_remote:call/5}, for a function that the other node may lack.
 -spec call(node(), module(), atom(), [term()], timeout()) -> {ok, term()} | unsupported.
 call(Node, Module, Function, Arguments, Timeout) ->
     try
-        {ok, erpc:call(Node, Module, Function, Arguments, Timeout)}
+        {ok, barrel_p2p_remote:call(Node, Module, Function, Arguments, Timeout)}
     catch
         error:{exception, undef, _} -> unsupported
     end.
 
-%% @doc Like `erpc:multicall/5', for such a function. Returns each node with its result.
+%% @doc Like {@link barrel_p2p_remote:multicall/5}, for such a function. Returns each node with its
+%% result.
 -spec multicall([node()], module(), atom(), [term()], timeout()) -> [{node(), Result}] when
     Result :: {ok, term()} | unsupported | {error | exit | throw, term()}.
 multicall(Nodes, Module, Function, Arguments, Timeout) ->
-    Replies = erpc:multicall(Nodes, Module, Function, Arguments, Timeout),
+    Replies = barrel_p2p_remote:multicall(Nodes, Module, Function, Arguments, Timeout),
     lists:zip(Nodes, lists:map(fun to_result/1, Replies)).
 
 to_result({error, {exception, undef, _}}) -> unsupported;

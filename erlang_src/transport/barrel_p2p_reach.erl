@@ -29,7 +29,7 @@ ask(Addresses) ->
 %% @doc Probes the addresses from each of `Nodes' in parallel. Nodes that do not reply are omitted.
 -spec ask_from([node()], [barrel_p2p_discovery:address()]) -> [{node(), [answer()]}].
 ask_from(Nodes, Addresses) ->
-    Answers = erpc:multicall(Nodes, ?MODULE, ask, [Addresses], ?REMOTE_TIMEOUT_MS),
+    Answers = barrel_p2p_remote:multicall(Nodes, ?MODULE, ask, [Addresses], ?REMOTE_TIMEOUT_MS),
     [{Node, Answer} || {Node, {ok, Answer}} <- lists:zip(Nodes, Answers)].
 
 %%%===================================================================

@@ -53,7 +53,7 @@ fetch_from(sponsored, Sponsors) ->
 
 check_listed(Sponsors) ->
     Own = barrel_p2p_endpoint:incarnation(),
-    Replies = erpc:multicall(Sponsors, barrel_p2p_directory, lookup, [node()], ?REPLY_MS),
+    Replies = barrel_p2p_remote:multicall(Sponsors, barrel_p2p_directory, lookup, [node()], ?REPLY_MS),
     Listed = [barrel_p2p_directory:endpoint_incarnation(Member) || {ok, {ok, Member}} <- Replies],
     case [Other || Other <- Listed, Other =/= Own] of
         [] -> ok;

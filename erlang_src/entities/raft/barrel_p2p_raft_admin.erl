@@ -27,7 +27,7 @@ advance_addition(Name, Node, #{group := Group} = View) ->
         [ok] ->
             ok;
         [Health] when Health =:= behind; Health =:= starting ->
-            ok = erpc:cast(Node, barrel_p2p_raft_steward, wake, [Name]),
+            ok = barrel_p2p_remote:cast(Node, barrel_p2p_raft_steward, wake, [Name]),
             {again, {catching_up, Node}};
         _ ->
             case call_steward(Node, offer_disk, [Name, Group]) of
@@ -202,7 +202,7 @@ list_healths(Node, View) ->
 %% A node that is down learns of the change at its start.
 refresh(Name, Nodes) ->
     Connected = [Node || Node <- Nodes, lists:member(Node, [node() | nodes()])],
-    _ = erpc:multicall(Connected, barrel_p2p_raft_steward, refresh, [Name], ?STEWARD_MS),
+    _ = barrel_p2p_remote:multicall(Connected, barrel_p2p_raft_steward, refresh, [Name], ?STEWARD_MS),
     ok.
 
 call_steward(Node, Function, [Name | _] = Arguments) ->

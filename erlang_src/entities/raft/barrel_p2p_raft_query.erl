@@ -24,7 +24,7 @@
 -spec send(name(), route(), [read(), ...], timeout()) -> {ok, [answer()]} | {error, term()}.
 send(Name, {{_, Node}, _Term} = Route, Reads, Timeout) ->
     try
-        erpc:call(Node, ?MODULE, run, [Name, Route, Reads, Timeout], Timeout)
+        barrel_p2p_remote:call(Node, ?MODULE, run, [Name, Route, Reads, Timeout], Timeout)
     catch
         _:Reason -> {error, Reason}
     end.

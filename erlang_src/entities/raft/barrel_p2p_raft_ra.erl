@@ -34,7 +34,7 @@
 -spec command(id(), Term :: pos_integer(), barrel_p2p_raft_machine:command(), timeout()) ->
     {ok, Reply :: term()} | {error, term()}.
 command(Leader, Term, Command, Timeout) ->
-    case call(ra, process_command, [Leader, {Term, Command}, Timeout]) of
+    case process_command(Leader, {Term, Command}, Timeout) of
         {ok, other_term, _Leader} -> {error, other_term};
         {ok, Reply, _Leader} -> {ok, Reply};
         {timeout, _Server} -> {error, timeout};
@@ -113,6 +113,16 @@ call(Module, Function, Arguments) ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+process_command({_, Node} = Leader, Command, Timeout) when Node =:= node() ->
+    call(ra, process_command, [Leader, Command, Timeout]);
+process_command({_, Node} = Leader, Command, Timeout) ->
+    Send = fun() -> call(ra, process_command, [Leader, Command, Timeout]) end,
+    case barrel_p2p_remote:run(Node, Send, Timeout) of
+        {ok, Result} -> Result;
+        timeout -> {timeout, Leader};
+        unreachable -> {error, nodedown}
+    end.
 
 propose(Function, Arguments) ->
     try call(ra, Function, Arguments) of

@@ -232,8 +232,7 @@ update_readiness(View, #state{disk = Disk} = State) ->
     State#state{readiness = barrel_p2p_raft_rule:readiness(node(), Disk, View)}.
 
 wake_all(Nodes, Name) ->
-    _ = barrel_p2p_spawn:unlinked(fun() -> erpc:multicast(Nodes, ?MODULE, wake, [Name]) end),
-    ok.
+    lists:foreach(fun(Node) -> barrel_p2p_remote:cast(Node, ?MODULE, wake, [Name]) end, Nodes).
 
 note_change(State) ->
     publish(schedule(0, State#state{rounds = 0})).

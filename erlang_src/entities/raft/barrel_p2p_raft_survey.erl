@@ -70,7 +70,6 @@ ask(Nodes, Survey) ->
 ask_node(Node, #survey{answers = Answers} = Survey) when is_map_key(Node, Answers) ->
     Survey;
 ask_node(Node, #survey{name = Name, alias = Alias, answers = Answers, pending = Pending} = Survey) ->
-    %% a send blocks while its channel is full
     _ = barrel_p2p_spawn:unlinked(fun() -> Alias ! {Alias, Node, fetch_status(Node, Name)} end),
     Survey#survey{
         answers = Answers#{Node => unreachable},

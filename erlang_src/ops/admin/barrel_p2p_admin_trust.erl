@@ -61,7 +61,9 @@ trust_accept([Name, Value, #{all := true} = Options], Timeout) ->
     case resolve_key(Name, Value, Options) of
         {ok, Key} ->
             Others = [Node || {Node, _} <- barrel_p2p_directory:rows(), atom_to_binary(Node) =/= Name],
-            Store = fun(Node, Ms) -> erpc:call(Node, barrel_p2p_dist_keys, store_key, [Name, Key], Ms) end,
+            Store = fun(Node, Ms) ->
+                barrel_p2p_remote:call(Node, barrel_p2p_dist_keys, store_key, [Name, Key], Ms)
+            end,
             Answers = call_each([node() | lists:sort(Others)], Store, Timeout),
             Answer = #{
                 node => Name,

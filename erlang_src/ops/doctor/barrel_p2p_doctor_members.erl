@@ -112,7 +112,7 @@ known_state(Node, Failed) ->
 query_contact(_Node, {failed, Reason}) ->
     {failed, Reason};
 query_contact(Node, not_asked) ->
-    try erpc:call(Node, barrel_p2p, members, [], ?CALL_TIMEOUT_MS) of
+    try barrel_p2p_remote:call(Node, barrel_p2p, members, [], ?CALL_TIMEOUT_MS) of
         Members ->
             case lists:member(node(), Members) of
                 true -> joined;

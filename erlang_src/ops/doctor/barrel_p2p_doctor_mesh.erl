@@ -66,7 +66,7 @@ missing(true) ->
 -spec query_neighbour(node()) -> {ok, boolean()} | unknown.
 query_neighbour(Node) ->
     try
-        {ok, erpc:call(Node, barrel_p2p_flags, connect_all, [], ?CALL_TIMEOUT_MS)}
+        {ok, barrel_p2p_remote:call(Node, barrel_p2p_flags, connect_all, [], ?CALL_TIMEOUT_MS)}
     catch
         _:_ -> unknown
     end.

@@ -235,8 +235,9 @@ query_neighbour(Node) ->
 
 ask_neighbour(Node) ->
     try
-        {ok, Version} = erpc:call(Node, application, get_key, [barrel_p2p, vsn], ?CALL_TIMEOUT_MS),
-        {barrel_p2p_time:clock_offset(Node, ?CALL_TIMEOUT_MS), Version}
+        {ok, Version} =
+            barrel_p2p_remote:call(Node, application, get_key, [barrel_p2p, vsn], ?CALL_TIMEOUT_MS),
+        {barrel_p2p_clock_offset:measure(Node, ?CALL_TIMEOUT_MS), Version}
     catch
         error:{erpc, noconnection} -> refusing;
         %% also a node that is still starting and has no version yet

@@ -55,9 +55,10 @@ local_facts() ->
 
 dial_again(Node) ->
     Start = erlang:monotonic_time(millisecond),
-    case rpc:call(Node, erlang, node, [], ?DIAL_MS) of
-        Node -> [];
-        {badrpc, _} -> find_witness(Node, barrel_p2p_path_failures:since(Node, Start))
+    try barrel_p2p_remote:call(Node, erlang, node, [], ?DIAL_MS) of
+        _ -> []
+    catch
+        _:_ -> find_witness(Node, barrel_p2p_path_failures:since(Node, Start))
     end.
 
 %% A member that has just died is still up in the directory, but answers no neighbour.
@@ -65,7 +66,7 @@ find_witness(_Node, []) ->
     [];
 find_witness(Node, Failures) ->
     Neighbours = lists:sublist(barrel_p2p:active_view() -- [Node], ?MAX_WITNESSES),
-    Answers = erpc:multicall(Neighbours, net_adm, ping, [Node], ?WITNESS_MS),
+    Answers = barrel_p2p_remote:multicall(Neighbours, net_adm, ping, [Node], ?WITNESS_MS),
     case lists:keyfind({ok, pong}, 2, lists:zip(Neighbours, Answers)) of
         {Witness, _} -> [{Node, Witness, Failures}];
         false -> []

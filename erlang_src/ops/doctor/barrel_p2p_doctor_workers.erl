@@ -30,7 +30,7 @@ facts() ->
     Queues = barrel_p2p_reminder:queues(?MAX_QUEUES),
     Serving = lists:usort(lists:append([Nodes || #{nodes := Nodes} = Queue <- Queues, has_failures(Queue)])),
     Asked = lists:sublist(Serving -- [node()], ?MAX_NODES),
-    Replies = erpc:multicall(Asked, barrel_p2p_reminder_server, counts, [], ?REPLY_MS),
+    Replies = barrel_p2p_remote:multicall(Asked, barrel_p2p_reminder_server, counts, [], ?REPLY_MS),
     Remote = [{Node, Pools} || {Node, {ok, #{pools := Pools}}} <- lists:zip(Asked, Replies)],
     [collect(Queue, Remote) || Queue <- Queues].
 

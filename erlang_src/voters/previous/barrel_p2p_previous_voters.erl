@@ -168,7 +168,7 @@ ask_witness(none) ->
     ok;
 ask_witness({Witness, Absent}) ->
     _ = barrel_p2p_spawn:unlinked(fun() ->
-        try erpc:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
+        try barrel_p2p_remote:call(Witness, barrel_p2p_remembered, all, [], ?CHECK_MS) of
             %% its application has stopped
             [] -> ok;
             Counted -> gen_server:cast(?NAME, {have_left, Absent -- Counted})

@@ -102,9 +102,8 @@ poll_one(Id, #revocation{since = undefined, informed = Informed} = Revocation) -
     Unconfirmed = Revocation#revocation.former -- Revocation#revocation.confirmed,
     Asked = choose(lists:filter(fun barrel_p2p_directory:is_member/1, Unconfirmed)),
     {Server, Message} = {self(), {revocation, to_stored(Id, Revocation)}},
-    _ = barrel_p2p_spawn:unlinked(fun() ->
-        gen_server:abcast([Node || {Node, _} <- New], barrel_p2p_voters, Message)
-    end),
+    Inform = fun({Node, _Start}) -> barrel_p2p_remote:cast({barrel_p2p_voters, Node}, Message) end,
+    lists:foreach(Inform, New),
     Ask = fun(Node) -> barrel_p2p_spawn:unlinked(fun() -> ask_voter(Node, Server) end) end,
     lists:foreach(Ask, Asked),
     Revocation#revocation{informed = New ++ intersection(Informed, Starts)};
@@ -112,7 +111,7 @@ poll_one(_Id, Revocation) ->
     Revocation.
 
 ask_voter(Node, Server) ->
-    try erpc:call(Node, barrel_p2p_token, status, [], ?REPLY_MS) of
+    try barrel_p2p_remote:call(Node, barrel_p2p_token, status, [], ?REPLY_MS) of
         #{revoked := Ids} when length(Ids) > 0 -> Server ! {has_revoked, Node, Ids};
         _ -> ok
     catch

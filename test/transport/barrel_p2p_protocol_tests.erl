@@ -7,7 +7,24 @@
 -include_lib("eunit/include/eunit.hrl").
 
 %% The command `rpc', the wrappers of `erpc', and the scopes of groups, whose names have a prefix.
--define(COMPUTED, [barrel_p2p_admin_nodes, barrel_p2p_pg_announcer, barrel_p2p_pg_scope, barrel_p2p_protocol]).
+-define(COMPUTED, [
+    barrel_p2p_admin_nodes,
+    barrel_p2p_pg_announcer,
+    barrel_p2p_pg_scope,
+    barrel_p2p_pg_window,
+    barrel_p2p_protocol,
+    barrel_p2p_remote
+]).
+-define(DIRECT_WAITS, [
+    %% `ping' and `rpc' are the user's own calls, which also try an unreachable node
+    barrel_p2p_admin_nodes,
+    barrel_p2p_admin_nodes,
+    %% a tool has no members
+    barrel_p2p_cli_client,
+    %% these calls run in a proxy of `barrel_p2p_remote'
+    barrel_p2p_pg_window,
+    barrel_p2p_transfer
+]).
 
 each_use_on_another_node_is_declared_test_() ->
     {timeout, 300, fun() ->
@@ -16,6 +33,37 @@ each_use_on_another_node_is_declared_test_() ->
         ?assertEqual([], remote_uses:undeclared(Uses)),
         ?assertEqual(?COMPUTED, [Module || {computed, Module} <- Uses])
     end}.
+
+no_wait_for_another_node_bypasses_the_verdict_test_() ->
+    {timeout, 300, fun() ->
+        Beams = filelib:wildcard(filename:join(filename:dirname(code:which(barrel_p2p_remote)), "*.beam")),
+        Waits = lists:flatmap(fun list_waits/1, lists:sort(Beams)),
+        ?assertEqual(?DIRECT_WAITS, [Module || {Module, _Line} <- Waits, Module =/= barrel_p2p_remote])
+    end}.
+
+list_waits(Beam) ->
+    {ok, {Module, [{abstract_code, {_, Forms}}]}} = beam_lib:chunks(Beam, [abstract_code]),
+    [{Module, Line} || Line <- remote_uses:find_waits(Forms)].
+
+each_form_of_a_direct_wait_is_found_test_() ->
+    Waits = [
+        "erpc:call(N, m, f, [], 1)",
+        "erpc:cast(N, m, f, [])",
+        "gen_server:cast({s, N}, a)",
+        "{s, N} ! a",
+        "erlang:send({s, N}, a, [noconnect])",
+        "monitor(process, {s, N})"
+    ],
+    Others = [
+        "barrel_p2p_remote:call(N, m, f, [], 1)",
+        "erlang:send({s, N}, a, [nosuspend])",
+        "erpc:call(node(), m, f, [])"
+    ],
+    Find = fun(Body) -> remote_uses:find_waits([parse("f(N) -> " ++ Body ++ ".")]) end,
+    [
+        [{Body, ?_assertEqual([1], Find(Body))} || Body <- Waits],
+        [{Body, ?_assertEqual([], Find(Body))} || Body <- Others]
+    ].
 
 each_entry_exists_test_() ->
     {setup, fun test_groups:start/0, fun test_groups:stop/1, fun() ->
@@ -53,6 +101,8 @@ each_form_of_a_remote_use_is_found_test_() ->
         {"gen_server:call({s, N}, a)", [{name, s}]},
         {"gen_server:abcast(N, s, a)", [{name, s}]},
         {"{s, N} ! a", [{name, s}]},
+        {"barrel_p2p_remote:call(N, m, f, [1], 1)", [{m, f, 1}]},
+        {"barrel_p2p_remote:call_server({s, N}, a, 1)", [{name, s}]},
         {"erpc:call(N, m, F, [])", [{m, given, 0}]},
         {"erpc:call(N, m, f, lists:seq(1, 2))", [{computed, caller}]},
         {"erpc:call(N, fun() -> ok end)", [{computed, caller}]},
