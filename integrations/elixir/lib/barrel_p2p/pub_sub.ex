@@ -106,7 +106,7 @@ defmodule BarrelP2P.PubSub do
       if node_name in Bridge.default_nodes(adapter_name, receiver) do
         Bridge.forward(adapter_name, node_name, topic, message, dispatcher)
       else
-        send({receiver, node_name}, {:direct, topic, message, dispatcher})
+        :barrel_p2p_remote.send({receiver, node_name}, {:direct, topic, message, dispatcher})
         :ok
       end
     end
@@ -150,7 +150,10 @@ defmodule BarrelP2P.PubSub do
   # A group has one member on each node. `:barrel_p2p_pg.publish/3` would save no copy, and
   # would pass the messages of all receivers through the process of the scope.
   defp publish(:direct, scope, group, envelope) do
-    for node <- :barrel_p2p_pg.which_nodes(scope, group), do: send({group, node}, envelope)
+    for node <- :barrel_p2p_pg.which_nodes(scope, group) do
+      :barrel_p2p_remote.send_to_member({group, node}, envelope)
+    end
+
     :ok
   end
 

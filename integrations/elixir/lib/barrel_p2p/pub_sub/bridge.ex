@@ -48,7 +48,8 @@ defmodule BarrelP2P.PubSub.Bridge do
   @doc "Sends a message to the first worker of a node, which a pool of any size has."
   @spec forward(adapter_name :: atom(), node(), binary(), term(), module()) :: :ok
   def forward(adapter_name, node, topic, message, dispatcher) do
-    send({adapter_name, node}, {:forward_to_local, topic, message, dispatcher})
+    envelope = {:forward_to_local, topic, message, dispatcher}
+    :barrel_p2p_remote.send({adapter_name, node}, envelope)
     :ok
   end
 

@@ -124,7 +124,9 @@ defmodule BarrelP2P.PubSub.Receiver do
   end
 
   # A full channel suspends its senders, and the receiver also serves other nodes.
-  defp send_apart(target, messages), do: spawn(fn -> Enum.each(messages, &send(target, &1)) end)
+  defp send_apart(target, messages) do
+    spawn(fn -> Enum.each(messages, &:barrel_p2p_remote.send(target, &1)) end)
+  end
 
   defp now, do: System.monotonic_time(:millisecond)
 
