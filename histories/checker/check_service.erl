@@ -53,31 +53,26 @@ judge(#request{host = Host, began = Began, ended = Ended} = Request, Index, Hist
     end,
     case IsOwed(recovered, To) of
         true ->
-            judge_reply(Request, name_problem(Host, Began, To, History), Limit, Index, History);
+            judge_reply(Request, name_problem(Host, Began, To, History), Limit, History);
         false ->
             Longer = max(Limit, ?SLOW_REPLY_MS),
             Until = min(Ended, Began + Longer),
             case IsOwed(in_failover, Until) andalso is_spared(Request, Until, Index, History) of
-                true -> judge_reply(Request, fails_in_failover, Longer, Index, History);
+                true -> judge_reply(Request, fails_in_failover, Longer, History);
                 false -> []
             end
     end.
 
-judge_reply(#request{began = Began, ended = Ended} = Request, Problem, Limit, Index, History) ->
+judge_reply(#request{began = Began, ended = Ended} = Request, Problem, Limit, History) ->
     Feature = feature(Request),
     Details = check_history:describe(Request),
     IsInTime = Ended - Began =< Limit orelse may_be_busy(Request, History),
     MayTimeOut = Limit > ?CALL_MS andalso Request#request.result =:= {error, timeout},
     HasSucceeded = MayTimeOut orelse not has_failed(Request),
-    case not IsInTime andalso waits_for_lost_node(Request, Index, History) of
-        true ->
-            [{{Feature, blocked_by_lost_node}, Began, Details}];
-        false ->
-            [
-                verdict({Feature, Problem}, HasSucceeded, Began, Details),
-                verdict({Feature, late_reply}, IsInTime, Began, Details)
-            ]
-    end.
+    [
+        verdict({Feature, Problem}, HasSucceeded, Began, Details),
+        verdict({Feature, late_reply}, IsInTime, Began, Details)
+    ].
 
 name_problem(Host, From, To, History) ->
     #side{voters = Voters} = check_phases:side_at(Host, From, History),
@@ -166,16 +161,6 @@ touches(
         check_duty:has_moves(Host, Loss#shock.from, Request#request.ended, History) orelse
         lists:any(fun(Call) -> touches(Loss, Call, Index, History) end, list_calls(Request, Index));
 touches(_Loss, _Request, _Index, _History) ->
-    false.
-
-%% Whether the key of a request is in a call that has met a loss. That is no excuse, but one known fault.
-waits_for_lost_node(#request{subject = {_, _}} = Request, Index, History) ->
-    HasMetLoss = fun(#request{host = Host, began = Began, ended = Ended} = Call) ->
-        check_duty:find_shocks([loss], Host, Began, Ended, History) =/= [] orelse
-            waits_for_lost_node(Call, Index, History)
-    end,
-    lists:any(HasMetLoss, list_calls(Request, Index));
-waits_for_lost_node(_Request, _Index, _History) ->
     false.
 
 %% Returns the calls that the list of a request has made meanwhile. It calls only the key before it.
