@@ -39,7 +39,7 @@ open(Node, Open, Time) ->
 %% of names, it ends the losers of conflicts on nodes that it does not list yet.
 -spec is_needed_by_global(node()) -> boolean().
 is_needed_by_global(Node) ->
-    barrel_p2p_flags:connect_all() andalso (is_global_locked() orelse is_known_to_global(Node)).
+    barrel_p2p_flags:connect_all() andalso (is_global_merging() orelse is_known_to_global(Node)).
 
 %%%===================================================================
 %%% Internal
@@ -64,10 +64,12 @@ ask_for_addresses(Node) ->
     Known = [Addresses || {_Peer, {ok, {ok, #{status := up, addresses := Addresses}}}} <- Replies],
     lists:uniq(lists:append(Known)).
 
-%% The lock of a merge ends only after the new nodes are known.
-is_global_locked() ->
-    try
-        ets:member(global_locks, global)
+%% The lock of a merge ends only after the new nodes are known. Its requester is the list of the two
+%% lockers. A registration takes the same lock with a single pid.
+is_global_merging() ->
+    try ets:lookup(global_locks, global) of
+        [{global, Requester, _Holders}] -> is_list(Requester);
+        [] -> false
     catch
         error:badarg -> false
     end.

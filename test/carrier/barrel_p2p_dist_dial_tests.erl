@@ -6,7 +6,13 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
-any_node_may_be_needed_while_global_has_its_lock_test() ->
-    IsNeeded = fun() -> barrel_p2p_dist_dial:is_needed_by_global(other@h) end,
-    ?assertNot(IsNeeded()),
-    ?assert(global:trans({global, self()}, IsNeeded, [node()])).
+any_node_may_be_needed_while_global_merges_test() ->
+    ?assertNot(is_needed()),
+    Lockers = lists:sort([self(), whereis(global_name_server)]),
+    ?assert(global:trans({global, Lockers}, fun is_needed/0, [node()])).
+
+no_unknown_node_is_needed_while_global_registers_a_name_test() ->
+    ?assertNot(global:trans({global, self()}, fun is_needed/0, [node()])).
+
+is_needed() ->
+    barrel_p2p_dist_dial:is_needed_by_global(other@h).
