@@ -24,6 +24,7 @@
     a_stream_ends_with_its_owner/1,
     a_crash_of_the_owner_is_a_reset_after_the_data/1,
     an_orderly_end_is_fin_after_the_data/1,
+    a_shutdown_during_a_send_is_a_reset/1,
     only_the_exit_of_the_current_owner_counts/1,
     a_watcher_ends_with_its_stream/1,
     the_exit_reason_counts_without_the_application/1,
@@ -64,6 +65,7 @@ groups() ->
             a_stream_ends_with_its_owner,
             a_crash_of_the_owner_is_a_reset_after_the_data,
             an_orderly_end_is_fin_after_the_data,
+            a_shutdown_during_a_send_is_a_reset,
             only_the_exit_of_the_current_owner_counts,
             a_watcher_ends_with_its_stream,
             the_exit_reason_counts_without_the_application,
@@ -288,6 +290,24 @@ an_orderly_end_is_fin_after_the_data(Config) ->
     [
         ?assertEqual({100_000, fin}, write_and_exit(connect(Config, Side), 100_000, Exit))
      || Side <- [opener, acceptor], Exit <- Exits
+    ].
+
+a_shutdown_during_a_send_is_a_reset(Config) ->
+    Blocks = fun(Stream) ->
+        Owner = self(),
+        IsBlocked = fun() ->
+            process_info(Owner, current_function) =:= {current_function, {barrel_p2p_streams, await, 3}}
+        end,
+        _ = spawn(fun() -> await(IsBlocked, ?SOON), exit(Owner, shutdown) end),
+        barrel_p2p_streams:send(Stream, <<"more">>)
+    end,
+    GivesUp = fun(Stream) ->
+        {error, timeout} = barrel_p2p_streams:send(Stream, <<"more">>, 0),
+        exit(shutdown)
+    end,
+    [
+        ?assertEqual({10_000_000, End}, write_and_exit(connect(Config, opener), 10_000_000, Exit))
+     || {Exit, End} <- [{Blocks, ?CRASHED}, {GivesUp, fin}]
     ].
 
 only_the_exit_of_the_current_owner_counts(Config) ->

@@ -406,7 +406,8 @@ disconnect_node(Node) ->
     barrel_p2p_join:disconnect_node(Node).
 
 %% @doc Leaves the cluster. Neighbours are notified, the services of this node disappear from all other nodes, and
-%% automatic joins stop. First the node hands over its work and its maps, for at most 10 s beyond its children's `shutdown'.
+%% automatic joins stop. First the node hands over its work and its maps, and delivers its closed streams,
+%% for at most 10 s beyond its children's `shutdown'.
 %%
 %% This node is then the only member of its own cluster and keeps its own services and its maps. Subscribers get
 %% `{node_down, Node, unreachable}' for every other node. Distribution channels stay open. Returns `ok' also if

@@ -1,8 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What must be finished before this node goes: handovers, delivered reminders, and a copy of its maps on a node
-%%% that stays. A drain, an orderly stop and `leave/0' wait for these. The module has no process.
+%%% @doc What must be finished before this node goes: handovers, delivered reminders, a copy of its
+%%% maps on a node that stays, and the delivery of closed streams. A drain, an orderly stop and
+%%% `leave/0' wait for these. The module has no process.
 -module(barrel_p2p_departure).
 
 %% API
@@ -37,8 +38,7 @@
 prepare_stop() ->
     try barrel_p2p_coordination:count_leaving(1) of
         ok ->
-            ok = hand_over(),
-            ok = barrel_p2p_voters:retire(),
+            ok = finish_work(),
             barrel_p2p_child_pending:report_last_states()
     catch
         %% the application stops because its supervisor has exited
@@ -93,19 +93,22 @@ hand_over_and_leave(Sup) ->
     true = group_leader(Leader, self()),
     ok = barrel_p2p_coordination:count_leaving(1),
     try
-        ok = hand_over(),
-        ok = barrel_p2p_voters:retire(),
+        ok = finish_work(),
         barrel_p2p_gossip:leave()
     after
         barrel_p2p_coordination:count_leaving(-1)
     end.
 
-%% Neither a crash nor a hanging process of the library may keep the node from going, so another process waits.
-hand_over() ->
+%% Children close streams while they stop, so the streams come last. A reader that never reads must
+%% not use up the time of a long job.
+finish_work() ->
     #{job_ms := JobMs} = barrel_p2p_reminder_server:counts(),
     Deadline = add_ms(barrel_p2p_time:now_ms() + ?EXTRA_MS, max(JobMs, barrel_p2p_ownership:stop_ms())),
-    hand_over(barrel_p2p_directory:members(), Deadline, 0).
+    ok = hand_over(barrel_p2p_directory:members(), Deadline, 0),
+    ok = barrel_p2p_voters:retire(),
+    barrel_p2p_stream_delivery:finish(min(Deadline, barrel_p2p_time:deadline(?EXTRA_MS))).
 
+%% Neither a crash nor a hanging process of the library may keep the node from going, so another process waits.
 hand_over(Members, Deadline, Extensions) ->
     Request = erpc:send_request(node(), fun() -> await_all(Members, Deadline) end),
     try erpc:receive_response(Request, to_timeout(barrel_p2p_time:time_left(add_ms(Deadline, ?OVERDUE_MS)))) of

@@ -99,7 +99,7 @@ wait(Deadline, Pause) ->
             after min(?FIRST_PAUSE_MS, Left) -> wait(Deadline, Pause)
             end;
         {true, _} ->
-            Open = Work#{calls => calls(), streams => barrel_p2p_streams:list()},
+            Open = Work#{calls => calls(), streams => list_streams()},
             case Open =:= #{calls => [], streams => []} orelse barrel_p2p_time:time_left(Deadline) of
                 Done when Done =:= true; Done =:= 0 ->
                     copy_maps(maps:merge(All, Open), Deadline);
@@ -109,6 +109,10 @@ wait(Deadline, Pause) ->
                     end
             end
     end.
+
+list_streams() ->
+    IsAwaited = fun(#{node := Peer}) -> not barrel_p2p_directory:is_unreachable(Peer) end,
+    lists:filter(IsAwaited, barrel_p2p_streams:list()).
 
 %% The other work may write maps, so they come after it.
 copy_maps(Open, Deadline) ->

@@ -48,8 +48,10 @@ handle_message(Stream, Owner) ->
         _Other -> erlang:hibernate(?MODULE, handle_message, [Stream, Owner])
     end.
 
+%% A supervisor may end the owner in the middle of a send. The reader then lacks that data.
 close_if_owned(Stream, Owner) ->
     case barrel_p2p_nif:stream_info(Stream) of
+        #{delivery := sending} -> ok;
         #{owner := Owner} -> barrel_p2p_nif:stream_close(Stream);
         #{} -> ok
     end.

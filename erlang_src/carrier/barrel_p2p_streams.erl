@@ -45,6 +45,7 @@
 %%% directions, and data already sent is still delivered. The side that closes receives no further messages.
 %%% If the owner exits before its direction has ended, with a reason other than `normal', `shutdown' or
 %%% `{shutdown, _}', the other side gets the data and then `{reset, 16#ffffffff}' in place of `fin'.
+%%% That also holds for any reason if the owner exits while it waits in a send.
 %%%
 %%% The server of this module tracks the acceptors and hands incoming streams to them. No data passes through it.
 -module(barrel_p2p_streams).
@@ -304,6 +305,7 @@ flush_events(Stream) ->
     end.
 
 %% @doc Ends both directions. Data already sent is still delivered, unless the reader stalls for 15 minutes.
+%% An orderly stop of the node waits for that for at most 10 s, and logs what it cuts.
 -spec close(stream()) -> ok.
 close(Stream) ->
     barrel_p2p_nif:stream_close(Stream).
@@ -463,7 +465,7 @@ to_info(#{name := Name} = Info) ->
             undefined -> undefined;
             _ -> binary_to_atom(Name)
         end,
-    (maps:remove(name, Info))#{node => Node}.
+    (maps:without([name, delivery], Info))#{node => Node}.
 
 %% Waits for the signal that the NIF may be called again.
 await(Stream, Signal, Deadline) ->

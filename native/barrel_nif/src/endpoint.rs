@@ -216,7 +216,7 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
             "the system gives small socket buffers; bulk transfers are slower"
         );
     }
-    crate::halt::register(&endpoint);
+    crate::halt::register(&endpoint, &shared.streams);
     shared.streams.set_endpoint(&endpoint);
     *shared.endpoint.lock() = Some(endpoint);
     if handle.monitor(Some(env), &shared.owner).is_none() {

@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::identity::name::PeerName;
 use barrel_quic::stream::channel::Channel;
+use barrel_quic::stream::pipe::{Delivery, Pipe};
 use parking_lot::Mutex;
 
 use crate::dist::ChannelNotifier;
 use crate::raw;
+use crate::stream::{StreamContext, StreamTable};
 
 /// How long peers may take to receive what a VM has sent before it halted. The disk gets as long.
 const HALT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -21,8 +23,8 @@ const HALT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a crash dump may wait for locks.
 const CRASH_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Guards the endpoints of this process.
-static OPEN: Mutex<Vec<Weak<Endpoint>>> = Mutex::new(Vec::new());
+/// Guards the endpoints of this process, each with its application streams.
+static OPEN: Mutex<Vec<(Weak<Endpoint>, Weak<StreamTable>)>> = Mutex::new(Vec::new());
 
 type Backlog = Channel<ChannelNotifier>;
 
@@ -35,37 +37,55 @@ pub(crate) fn register_backlog(peer: PeerName, backlog: &Arc<Backlog>) {
     backlogs.push((peer, Arc::downgrade(backlog)));
 }
 
-pub(crate) fn register(endpoint: &Arc<Endpoint>) {
+pub(crate) fn register(endpoint: &Arc<Endpoint>, streams: &Arc<StreamTable>) {
     let mut open = OPEN.lock();
-    open.retain(|endpoint| endpoint.strong_count() > 0);
-    open.push(Arc::downgrade(endpoint));
+    open.retain(|(endpoint, _)| endpoint.strong_count() > 0);
+    open.push((Arc::downgrade(endpoint), Arc::downgrade(streams)));
 }
 
 /// Sends what is queued, closes the links, and stores what has arrived. Runs while the VM halts.
 pub(crate) fn shut_down_endpoints() {
     let open = std::mem::take(&mut *OPEN.lock());
-    for endpoint in open.iter().filter_map(Weak::upgrade) {
+    let tables = open.iter().filter_map(|(_, streams)| streams.upgrade());
+    let streams: Vec<_> = tables.flat_map(|table| table.list()).collect();
+    for endpoint in open.iter().filter_map(|(endpoint, _)| endpoint.upgrade()) {
         endpoint.halt(HALT_TIMEOUT);
     }
     barrel_gossip::persist::commit_all(HALT_TIMEOUT);
     report_backlogs();
+    report_streams(&streams);
 }
 
-/// A wake needs the VM, and so does the logger.
+/// A wake needs the VM.
 fn report_backlogs() {
     let backlogs = std::mem::take(&mut *BACKLOGS.lock());
     for (peer, backlog) in backlogs {
         let bytes = backlog.upgrade().map_or(0, |backlog| backlog.stat().queued);
         if bytes > 0 {
-            let line = format!(
-                "barrel_p2p: messages were dropped, because the VM halted before their channel was \
-                 awake, bytes: {bytes}, peer: {peer}, remedy: wait for a reply, or stop with \
-                 init:stop/0\n"
-            );
-            // There is no other place to report a failure.
-            let _ = std::io::stderr().write_all(line.as_bytes());
+            report(&format!(
+                "messages were dropped, because the VM halted before their channel was awake, \
+                 bytes: {bytes}, peer: {peer}"
+            ));
         }
     }
+}
+
+fn report_streams(streams: &[Arc<Pipe<StreamContext>>]) {
+    for stream in streams {
+        if let Delivery::Lost(bytes) | Delivery::Pending(bytes) = stream.delivery() {
+            report(&format!(
+                "a closed stream was cut, because the VM halted, bytes: {bytes}, {}",
+                stream.notifier().describe()
+            ));
+        }
+    }
+}
+
+/// The logger needs the VM.
+fn report(loss: &str) {
+    let line = format!("barrel_p2p: {loss}, remedy: wait for a reply, or stop with init:stop/0\n");
+    // There is no other place to report a failure.
+    let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
 /// Closes the links and sockets at once. ERTS calls it for each port before it writes a crash dump,
@@ -86,7 +106,8 @@ pub(crate) fn abort_endpoints() {
     let open = OPEN
         .try_lock_until(deadline)
         .map(|mut open| std::mem::take(&mut *open));
-    for endpoint in open.iter().flatten().filter_map(Weak::upgrade) {
+    let endpoints = open.iter().flatten().map(|(endpoint, _)| endpoint);
+    for endpoint in endpoints.filter_map(Weak::upgrade) {
         endpoint.abort(deadline, |socket| close(socket.as_raw_fd()));
     }
     raw::driver::for_each_selected(deadline, close);

@@ -33,6 +33,7 @@ pub(crate) mod atoms {
         input, output, both, forced, tofu, strict, strict_vouched, off, new, replace,
         // application streams
         barrel_p2p_stream, data, fin, passive, normal, wait, full, once, held, einval, not_owner, opened,
+        open, sending, pending, done,
         // gossip
         dial_info, events, restarted, views, tree, sync_lags, members, services, maps, written, joined, left, contact_joined, join_failed, peer_up, peer_down, node_up, node_down,
         member, member_gone, questioned, reported_dead, hidden,

@@ -7,11 +7,11 @@ mod active;
 mod handle;
 mod table;
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use barrel_quic::seam::{APPLICATION_CODE_BASE, StreamEnd, StreamEvents};
 use barrel_quic::stream::OWN_TAGS;
-use barrel_quic::stream::pipe::{Pipe, SendResult, TakeResult};
+use barrel_quic::stream::pipe::{Delivery, Pipe, SendResult, TakeResult};
 use rustler::{
     Atom, Binary, Encoder, Env, Error, LocalPid, NifResult, OwnedEnv, ResourceArc, Term,
 };
@@ -20,7 +20,8 @@ use crate::dist::{OpenTarget, queue_binary};
 use crate::node_handle::NodeHandle;
 use crate::signal::{self, atoms, build};
 use active::Active;
-use handle::{MAX_MESSAGE_BYTES, StreamContext, StreamHandle, binary, closed_error};
+pub(crate) use handle::StreamContext;
+use handle::{MAX_MESSAGE_BYTES, StreamHandle, binary, closed_error};
 pub(crate) use table::StreamTable;
 
 /// Checks that an application may use this tag.
@@ -168,6 +169,9 @@ fn stream_send<'a>(
             queue_binary(out, part.to_term(env));
         }
     });
+    if state.owner == env.pid() {
+        state.is_owner_sending = sent == SendResult::Full;
+    }
     match sent {
         SendResult::Queued => atoms::ok().encode(env),
         SendResult::Full => {
@@ -225,6 +229,9 @@ fn stream_give_up(env: Env<'_>, stream: ResourceArc<StreamHandle>) -> Atom {
     let mut state = stream.context().state.lock();
     state.readers.retain(|waiting| *waiting != pid);
     state.writers.retain(|waiting| *waiting != pid);
+    if state.owner == pid {
+        state.is_owner_sending = false;
+    }
     atoms::ok()
 }
 
@@ -254,10 +261,7 @@ fn stream_info<'a>(env: Env<'a>, stream: ResourceArc<StreamHandle>) -> Term<'a> 
 /// Dirty, because thousands of streams may be open.
 #[rustler::nif(schedule = "DirtyCpu")]
 fn stream_list<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Vec<Term<'a>> {
-    let open: Vec<Arc<Pipe<StreamContext>>> = {
-        let open = node.shared().streams.open.lock();
-        open.values().filter_map(Weak::upgrade).collect()
-    };
+    let open = node.shared().streams.list();
     open.iter()
         .map(|app_stream| info(env, app_stream))
         .collect()
@@ -277,12 +281,21 @@ struct StreamMap<'a> {
     received_bytes: u64,
     queued: usize,
     waiting: usize,
+    delivery: Term<'a>,
 }
 
 fn info<'a>(env: Env<'a>, app_stream: &Pipe<StreamContext>) -> Term<'a> {
     let context = app_stream.notifier();
     let stats = app_stream.stats();
+    let delivery = app_stream.delivery();
     let state = context.state.lock();
+    let delivery = match delivery {
+        Delivery::Open if state.is_owner_sending => atoms::sending().encode(env),
+        Delivery::Open => atoms::open().encode(env),
+        Delivery::Pending(bytes) => (atoms::pending(), bytes).encode(env),
+        Delivery::Lost(bytes) => (atoms::lost(), bytes).encode(env),
+        Delivery::Done => atoms::done().encode(env),
+    };
     let peer = match &state.peer {
         Some(peer) => signal::text(env, &peer.name.to_string()),
         None => atoms::undefined().encode(env),
@@ -303,6 +316,7 @@ fn info<'a>(env: Env<'a>, app_stream: &Pipe<StreamContext>) -> Term<'a> {
         received_bytes: stats.received,
         queued: stats.queued,
         waiting: stats.waiting,
+        delivery,
     }
     .encode(env)
 }

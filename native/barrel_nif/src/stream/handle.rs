@@ -53,6 +53,8 @@ pub(super) struct OwnerState {
     /// Processes that wait for data (`readers`) and for queue space (`writers`).
     pub(super) readers: Vec<LocalPid>,
     pub(super) writers: Vec<LocalPid>,
+    /// The owner is in a send whose data is not queued yet.
+    pub(super) is_owner_sending: bool,
     /// Keeps the handle alive while the stream is open. The exit of the owner closes the stream and
     /// breaks this reference cycle.
     pub(super) handle: Option<ResourceArc<StreamHandle>>,
@@ -159,6 +161,16 @@ fn reset_by_peer(end: &StreamEnd) -> Option<u64> {
     match end {
         StreamEnd::Reset(code) => code.checked_sub(APPLICATION_CODE_BASE),
         _ => None,
+    }
+}
+
+impl StreamContext {
+    /// The peer and the tag, as the fields of a log line.
+    pub(crate) fn describe(&self) -> String {
+        let state = self.state.lock();
+        let peer = state.peer.as_ref().map(|peer| peer.name.to_string());
+        let tag = self.tag.escape_ascii();
+        format!("peer: {}, tag: {tag}", peer.unwrap_or_default())
     }
 }
 

@@ -33,6 +33,12 @@ impl StreamTable {
         let _ = self.endpoint.set(Arc::downgrade(endpoint));
     }
 
+    /// The open streams, oldest first.
+    pub(crate) fn list(&self) -> Vec<Arc<Pipe<StreamContext>>> {
+        let open = self.open.lock();
+        open.values().filter_map(Weak::upgrade).collect()
+    }
+
     /// Creates a stream that has no QUIC stream yet. Returns `None` if `owner` is dead.
     pub(super) fn create(
         self: &Arc<Self>,
@@ -55,6 +61,7 @@ impl StreamTable {
                 end_delivered: false,
                 readers: Vec::new(),
                 writers: Vec::new(),
+                is_owner_sending: false,
                 handle: None,
                 peer: None,
                 priority: 0,

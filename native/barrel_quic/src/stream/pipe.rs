@@ -102,6 +102,20 @@ pub struct PipeStats {
     pub waiting: usize,
 }
 
+/// What has become of the bytes of a sending direction that has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// The sending direction has not ended.
+    Open,
+    /// This many bytes wait to be sent. With 0, only acknowledgements are missing.
+    Pending(usize),
+    /// The pipe ended before this many bytes were sent, or before the others were acknowledged.
+    Lost(usize),
+    /// Nothing is left to do: the bytes were delivered, or one of the two sides has refused them.
+    /// A half-closed pipe sees no acknowledgements, so it is done when the transport has its END.
+    Done,
+}
+
 /// One pipe. It notifies `readable` when data or END has arrived, `writable` when there is room
 /// again after [`SendResult::Full`], and `closed` at the end.
 pub struct Pipe<B> {
@@ -151,6 +165,8 @@ struct State {
     end: Option<StreamEnd>,
     sent: u64,
     received: u64,
+    /// Bytes that were still queued when the stream ended.
+    dropped: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -190,6 +206,7 @@ impl<B: StreamNotifier> Pipe<B> {
                 end: None,
                 sent: 0,
                 received: 0,
+                dropped: 0,
             }),
             stream: OnceLock::new(),
         }
@@ -303,6 +320,11 @@ impl<B: StreamNotifier> Pipe<B> {
             queued: state.out.queued(),
             waiting: state.inbox.queued(),
         }
+    }
+
+    /// Whether the bytes of this side have reached the other one.
+    pub fn delivery(&self) -> Delivery {
+        self.state.lock().delivery()
     }
 
     fn request_write(&self) {
@@ -459,6 +481,10 @@ impl State {
     }
 
     fn write(&mut self, offer: &mut Offer) {
+        // A reset has dropped the queue. END would overtake it, and declare the data complete.
+        if self.end == Some(StreamEnd::Local) {
+            return;
+        }
         loop {
             let len = self
                 .out
@@ -490,6 +516,24 @@ impl State {
         } else if self.credit == 0 && !self.sent_blocked {
             self.sent_blocked = true;
             offer.put(header(BLOCKED, 0));
+        }
+    }
+
+    fn delivery(&self) -> Delivery {
+        let unsent = self.out.queued() + self.dropped;
+        let is_unconfirmed = match self.own_end {
+            OwnEnd::Open if self.end.is_none() => return Delivery::Open,
+            OwnEnd::Open => false,
+            _ if self.sent == 0 && unsent == 0 => false,
+            OwnEnd::Queued(_) => true,
+            OwnEnd::Sent => self.closed || self.peer_end,
+        };
+        match self.end {
+            _ if !is_unconfirmed => Delivery::Done,
+            None => Delivery::Pending(unsent),
+            Some(StreamEnd::Finished | StreamEnd::Unread | StreamEnd::Reset(_)) => Delivery::Done,
+            Some(StreamEnd::Local) if unsent == 0 => Delivery::Done,
+            Some(_) => Delivery::Lost(unsent),
         }
     }
 
@@ -576,6 +620,7 @@ impl<B: StreamNotifier> StreamEvents for Pipe<B> {
             // The peer finished before all queued bytes were sent.
             let is_truncated =
                 end == StreamEnd::Finished && !state.closed && state.out.queued() > 0;
+            state.dropped = state.out.queued();
             state.out.clear();
             let end = if is_truncated { StreamEnd::Unread } else { end };
             state.end.get_or_insert(end).clone()

@@ -1,4 +1,5 @@
 use super::*;
+use crate::seam::LinkEnd;
 use proptest::prelude::*;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -103,6 +104,80 @@ fn an_abort_is_a_reset_after_all_data() {
         assert_eq!(reader.end(), Some(StreamEnd::Reset(ABORTED)));
         assert!(!is_over(&reader));
     }
+}
+
+/// A writer that has closed, with 1000 bytes more than its reader has room for.
+fn closed_writer() -> (Pipe<Counter>, Pipe<Counter>) {
+    let (writer, reader) = (pipe(), pipe());
+    put(&writer, &vec![7; FIRST_WINDOW + 1000]);
+    transfer_all(&writer, &reader);
+    assert_eq!(writer.delivery(), Delivery::Open);
+    writer.close();
+    (writer, reader)
+}
+
+#[test]
+fn a_closed_pipe_is_pending_until_its_stream_has_ended() {
+    let timeout = StreamEnd::Link(LinkEnd::Timeout);
+    for (end, delivery) in [
+        (StreamEnd::Local, Delivery::Done),
+        (timeout, Delivery::Lost(0)),
+    ] {
+        let (writer, reader) = closed_writer();
+        assert_eq!(writer.delivery(), Delivery::Pending(1000));
+        taken(&reader, 1, usize::MAX).unwrap();
+        transfer_all(&writer, &reader);
+        assert_eq!(writer.delivery(), Delivery::Pending(0));
+        writer.closed(end);
+        assert_eq!(writer.delivery(), delivery);
+    }
+}
+
+#[test]
+fn unsent_bytes_are_lost_unless_a_side_has_refused_them() {
+    for (end, delivery) in [
+        (StreamEnd::Link(LinkEnd::Timeout), Delivery::Lost(1000)),
+        (StreamEnd::Local, Delivery::Lost(1000)),
+        (StreamEnd::Finished, Delivery::Done),
+        (StreamEnd::Reset(ABORTED), Delivery::Done),
+    ] {
+        let (writer, _reader) = closed_writer();
+        writer.closed(end);
+        assert_eq!(writer.delivery(), delivery);
+    }
+    let (writer, _reader) = closed_writer();
+    writer.reset(ABORTED);
+    writer.closed(StreamEnd::Local);
+    assert_eq!(writer.delivery(), Delivery::Done);
+}
+
+#[test]
+fn no_end_follows_a_reset() {
+    for is_closed_first in [true, false] {
+        let (writer, reader) = (pipe(), pipe());
+        put(&writer, &vec![7; FIRST_WINDOW + 1000]);
+        transfer_all(&writer, &reader);
+        if is_closed_first {
+            writer.close();
+        }
+        writer.reset(ABORTED);
+        writer.close();
+        transfer_all(&writer, &reader);
+        taken(&reader, 1, usize::MAX).unwrap();
+        assert!(!is_over(&reader));
+    }
+}
+
+#[test]
+fn a_half_closed_pipe_is_pending_until_it_has_sent_its_end() {
+    let (writer, reader) = (pipe(), pipe());
+    writer.send(true, |out| out.copy(b"question"));
+    assert_eq!(writer.delivery(), Delivery::Pending(8));
+    transfer_all(&writer, &reader);
+    assert_eq!(writer.delivery(), Delivery::Done);
+    // The reader has written nothing.
+    reader.close();
+    assert_eq!(reader.delivery(), Delivery::Done);
 }
 
 #[test]
