@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% The files of a Raft server: their size, damage, and a full volume, which needs root.
+%%% The files of a Raft server: their size, damage, slow syncs, and a full volume, which needs root.
 -module(raft_disk_SUITE).
 -tier(ra).
 
@@ -13,6 +13,7 @@
     snapshots_bound_the_disk/1,
     a_server_with_damaged_files_does_not_vote/1,
     a_single_server_with_a_cut_log_waits_for_a_recovery/1,
+    slow_disks_elect_a_leader_and_are_reported/1,
     the_files_move_to_a_node_dir_on_another_volume/1,
     requests_use_another_server_while_the_leader_is_full/1,
     a_full_disk_does_not_end_a_permanent_ra/1,
@@ -35,6 +36,7 @@ all() ->
         snapshots_bound_the_disk,
         a_server_with_damaged_files_does_not_vote,
         a_single_server_with_a_cut_log_waits_for_a_recovery,
+        slow_disks_elect_a_leader_and_are_reported,
         the_files_move_to_a_node_dir_on_another_volume,
         requests_use_another_server_while_the_leader_is_full,
         a_full_disk_does_not_end_a_permanent_ra,
@@ -48,6 +50,11 @@ all() ->
 init_per_testcase(snapshots_bound_the_disk, Config) -> Config;
 init_per_testcase(a_server_with_damaged_files_does_not_vote, Config) -> Config;
 init_per_testcase(a_single_server_with_a_cut_log_waits_for_a_recovery, Config) -> Config;
+init_per_testcase(slow_disks_elect_a_leader_and_are_reported, Config) ->
+    case os:type() of
+        {unix, linux} -> Config;
+        _ -> {skip, "needs LD_PRELOAD"}
+    end;
 init_per_testcase(_NeedsVolume, Config) -> test_os:add_disk(Config, "200m").
 
 %%%===================================================================
@@ -69,6 +76,38 @@ snapshots_bound_the_disk(Config) ->
     [raft_nodes:restart(Config, Node, ?THREE) || Node <- [B, Absent]],
     [ok = raft_nodes:await_ready(Node, ok) || Node <- [B, Absent]],
     ?assertEqual([2], raft_nodes:increment(B)).
+
+slow_disks_elect_a_leader_and_are_reported(Config) ->
+    Switch = filename:join(?config(priv_dir, Config), "slow"),
+    Library = filename:join(?config(priv_dir, Config), "slow_syncs.so"),
+    Source = filename:join(test_os:source_root(), "ct/support/slow_syncs.c"),
+    _ = test_os:command(["cc", "-shared", "-fPIC", "-o", Library, Source]),
+    Nodes = raft_nodes:found(Config, ?THREE, #{
+        args => ["-aten", "poll_interval", "900"],
+        os_env => [{"LD_PRELOAD", Library}, {"SLOW_SYNCS_FILE", Switch}]
+    }),
+    Leader = raft_nodes:leader(hd(Nodes)),
+    [Asked | _] = Survivors = lists:sort(Nodes -- [Leader]),
+    ?assertEqual([1], raft_nodes:increment(Asked)),
+    ok = file:write_file(Switch, <<>>),
+    ok = cluster:kill(Leader),
+    true = cluster:await_equal(Asked, fun list_slow_disks/0, Survivors, ?WAIT_MS),
+    ?assert(lists:member(raft_nodes:leader(Asked), Survivors)),
+    ?assertEqual({ok, 900}, cluster:call(Asked, application, get_env, [aten, poll_interval])),
+    {Server, _} = raft_nodes:local_id(Asked),
+    HasConfiguredTimeout = fun() ->
+        {_Role, State} = sys:get_state(Server, ?WAIT_MS),
+        lists:member(900, tuple_to_list(element(2, State)))
+    end,
+    ?assertNot(cluster:run(Asked, HasConfiguredTimeout)),
+    ok = file:delete(Switch),
+    true = cluster:await_equal(Asked, fun list_slow_disks/0, [], ?WAIT_MS),
+    true = cluster:await(Asked, HasConfiguredTimeout, ?WAIT_MS),
+    ?assertEqual([2], raft_nodes:increment(Asked)).
+
+list_slow_disks() ->
+    Findings = barrel_p2p_doctor_raft:findings(barrel_p2p_doctor_raft:facts()),
+    [Node || #{id := raft_slow_disk, details := #{node := Node}} <- Findings].
 
 await_size_below(Dir, Limit) ->
     ?assert(cluster:poll(fun() -> measure(Dir) < Limit end, ?WAIT_MS, 100), measure(Dir)).

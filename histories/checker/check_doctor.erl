@@ -23,6 +23,7 @@
 -define(LOSS_MS, (3600000 + ?CHANNEL_MS)).
 %% A token of the step `expire' ends after 15 s, and a member is unreachable after 8 s.
 -define(NOTICE_MS, 25000).
+-define(SLOW_SYNC_US, 200000).
 
 -spec probes() -> [check_history:kind()].
 probes() ->
@@ -48,6 +49,7 @@ outlasts_its_cause(Id) ->
         losses_unknown,
         links_lost,
         version_differs,
+        raft_slow_disk,
         queue_job_deaths,
         queue_set_aside,
         queue_runs_crash,
@@ -109,6 +111,7 @@ causes() ->
         {failed_store, ?FAILURE_MS, [entity_store_fails, entities_failing]},
         {{lacks, servers}, ?STATE_MS, [raft_unavailable]},
         {absent_server, ?STATE_MS, [raft_server_unhealthy, raft_no_spare]},
+        {slow_syncs, ?STATE_MS, [raft_slow_disk]},
         {lost_states, ?LOSS_MS, [states_lost, losses_unknown]},
         {released, 0, [version_differs]},
         {{own, [stop, forced_stop, token]}, ?STATE_MS, [draining, left, leader_left]},
@@ -159,6 +162,8 @@ holds(failed_store, Host, From, To, History) ->
 %% A node whose clock is behind still admits a token that the others refuse.
 holds(disputed_token, _Host, From, To, History) ->
     had([token], From, To, History) andalso had([clock], From, To, History);
+holds(slow_syncs, _Host, From, To, #history{plan = #{delays := [_, SyncUs, _]}} = History) ->
+    SyncUs >= ?SLOW_SYNC_US orelse had([slow_disk], From, To, History);
 holds(lost_states, _Host, From, To, History) ->
     check_log:may_have_lost_states(From, To, History);
 holds(released, _Host, _From, _To, #history{plan = Plan}) ->

@@ -26,6 +26,15 @@ each_unhealthy_server_is_reported_test_() ->
         ]
     ].
 
+a_slow_disk_is_reported_with_its_server_test() ->
+    #{servers := [A, B, C]} = Group = group([ok, ok, ok]),
+    [Finding] = findings(Group#{servers := [A#{sync_ms => 30}, B#{sync_ms => 400}, C]}),
+    ?assertMatch(#{id := raft_slow_disk, level := warning}, Finding),
+    assert_text("server b@h of the Raft group shop has a slow disk.*400 ms.*volume", Finding),
+    Last = #{name => shop, local => server},
+    ?assertEqual([raft_slow_disk], ids(Last#{sync_ms => 400})),
+    ?assertEqual([], ids(Last#{sync_ms => undefined})).
+
 the_loss_of_the_last_spare_voter_is_reported_test() ->
     ?assertEqual([raft_server_unhealthy, raft_no_spare], ids(group([ok, ok, unreachable]))).
 

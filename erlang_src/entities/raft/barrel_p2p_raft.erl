@@ -67,9 +67,11 @@
     disk := binary() | undefined,
     role := leader | follower | learner | founder,
     health := health(),
-    is_draining := boolean()
+    is_draining := boolean(),
+    sync_ms => non_neg_integer()
 }.
-%% A `learner' does not vote until it has caught up. A `founder' waits for the founding.
+%% A `learner' does not vote until it has caught up. A `founder' waits for the founding. `sync_ms' is
+%% the time of a sync of its disk, as the server last measured it.
 
 -type health() :: ok | behind | starting | unreachable | not_started | wiped | {failed, reason()}.
 %% `not_started': the node runs without the child of this group. `wiped': it has another disk now.

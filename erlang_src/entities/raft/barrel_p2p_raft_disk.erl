@@ -16,7 +16,7 @@
 
 %% API
 -export([find_dir/1, read/1, write/2, new/1, uid/1, log_dir/2, list_files/2, check_room/1]).
--export([read_known/1, write_known/2]).
+-export([read_known/1, write_known/2, time_sync/1]).
 
 -export_type([disk/0, id/0, group/0, phase/0]).
 
@@ -138,6 +138,28 @@ check_room(LogDir) ->
         end,
     _ = file:delete(Probe),
     add_path(LogDir, Result).
+
+%% @doc Measures how long the disk takes to sync a write.
+-spec time_sync(LogDir :: binary()) -> {ok, Ms :: non_neg_integer()} | {error, term()}.
+time_sync(LogDir) ->
+    Probe = filename:join(LogDir, "sync_probe"),
+    case file:open(Probe, [write, raw]) of
+        {ok, File} ->
+            Result = time_write(File),
+            _ = file:close(File),
+            _ = file:delete(Probe, [raw]),
+            Result;
+        {error, _} = Error ->
+            Error
+    end.
+
+time_write(File) ->
+    Written = file:write(File, <<0>>),
+    case {Written, timer:tc(file, datasync, [File])} of
+        {ok, {Us, ok}} -> {ok, Us div 1000};
+        {ok, {_Us, Error}} -> Error;
+        {Error, _} -> Error
+    end.
 
 make_dir(Dir) ->
     case filelib:is_dir(Dir) of

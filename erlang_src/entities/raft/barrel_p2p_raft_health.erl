@@ -20,7 +20,8 @@
     local := client | server | {failed, barrel_p2p_raft:reason()},
     last_status := ok | {error, barrel_p2p_raft:unavailable()} | undefined,
     voters => non_neg_integer(),
-    spare => integer()
+    spare => integer(),
+    sync_ms => non_neg_integer() | undefined
 }.
 %% Why a node is not ready.
 -type wait() :: starting | catching_up | barrel_p2p_raft:unavailable() | {failed, barrel_p2p_raft:reason()}.
@@ -88,8 +89,11 @@ spares() ->
 last_survey(Name) ->
     OfNode = #{name => Name, local => local_part(Name), last_status => barrel_p2p_raft_local:get(Name, last_status)},
     case lists:keyfind(Name, 1, spares()) of
-        {Name, Voters, Spare} -> OfNode#{voters => Voters, spare => Spare};
-        false -> OfNode
+        {Name, Voters, Spare} ->
+            SyncMs = barrel_p2p_raft_local:get(Name, sync_ms),
+            OfNode#{voters => Voters, spare => Spare, sync_ms => SyncMs};
+        false ->
+            OfNode
     end.
 
 %% @doc Keeps the result of a survey for {@link spares/0}, and for the other servers.

@@ -37,10 +37,12 @@
     sees_leader := boolean(),
     is_replacing := boolean(),
     rivals => [node()],
+    sync_ms => non_neg_integer() | undefined,
     log => barrel_p2p_raft_ra:log()
 }.
 -type item() ::
-    known | rivals | route | locator | reader | may_stop | spare | last_status | has_only_learners | operator.
+    known | rivals | route | locator | reader | may_stop | spare | last_status | has_only_learners | operator
+    | sync_ms.
 
 %% @doc Returns the groups whose child runs.
 -spec names() -> [name()].
@@ -83,7 +85,8 @@ remove(Name, Item, Value) ->
 %% @doc Forgets the group, for a new child or a new name of the node.
 -spec reset(name()) -> ok.
 reset(Name) ->
-    lists:foreach(fun(Item) -> put(Name, Item, undefined) end, [known, rivals, route, spare, last_status]).
+    Items = [known, rivals, route, spare, last_status, sync_ms],
+    lists:foreach(fun(Item) -> put(Name, Item, undefined) end, Items).
 
 %% @doc Returns the group that this node last saw at work.
 -spec known(name()) -> barrel_p2p_raft_view:known().
@@ -147,6 +150,7 @@ status(Name) ->
                 listed => Listed,
                 known => known(Name),
                 rivals => rivals(Name),
+                sync_ms => get(Name, sync_ms),
                 failure => Failure,
                 sees_leader => get(Name, last_status) =:= ok,
                 is_replacing => is_pid(Operator) andalso is_process_alive(Operator),

@@ -6,6 +6,7 @@
 
 %% API
 -export([command/4, add_learner/2, remove/2, transfer/2, start_election/1]).
+-export([replace_election_timeout/3]).
 -export([read_log/1, await_log/1, read_content/2, is_confirmed_leader/1, query/3, call/3]).
 
 -export_type([log/0, members/0]).
@@ -29,6 +30,9 @@
 
 %% Less than a survey waits, so that a busy server differs from a silent node.
 -define(REPLY_MS, 1500).
+%% The positions of `conf' in the state of `ra_server_proc', and of `aten_poll_interval' in that.
+-define(CONF, 2).
+-define(POLL_INTERVAL, 13).
 
 %% @doc Has a command applied in this term. After an error it may still take effect.
 -spec command(id(), Term :: pos_integer(), barrel_p2p_raft_machine:command(), timeout()) ->
@@ -62,6 +66,23 @@ transfer(Leader, Successor) ->
 -spec start_election(id()) -> ok.
 start_election(Id) ->
     propose(trigger_election, [Id, ?REPLY_MS]).
+
+%% @doc Changes the time from which a local server derives its election timeouts, without waiting.
+%% `ra' has no call for that. A version whose state lacks `Before' at the known place stays as it is.
+-spec replace_election_timeout(id(), Before :: pos_integer(), Ms :: pos_integer()) -> ok.
+replace_election_timeout({Process, _Node}, Before, Ms) ->
+    Replace = fun
+        ({Role, State}) when element(?POLL_INTERVAL, element(?CONF, State)) =:= Before ->
+            Conf = setelement(?POLL_INTERVAL, element(?CONF, State), Ms),
+            {Role, setelement(?CONF, State, Conf)};
+        (Unknown) ->
+            Unknown
+    end,
+    try sys:replace_state(Process, Replace, 0) of
+        _State -> ok
+    catch
+        exit:_ServerIsDownOrHasNotReplied -> ok
+    end.
 
 %% @doc Reads the state of a local server.
 -spec read_log(id()) -> {ok, log()} | error.

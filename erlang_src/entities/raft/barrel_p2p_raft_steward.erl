@@ -35,6 +35,8 @@
     readiness = unaffected :: barrel_p2p_raft_rule:readiness(),
     %% `undefined' until the first survey
     watch :: barrel_p2p_raft_watch:watch() | undefined,
+    %% `undefined' until the server has started
+    timing :: barrel_p2p_raft_timing:timing() | undefined,
     %% the surveys since the last change
     rounds = 0 :: non_neg_integer(),
     timer :: reference() | undefined
@@ -153,7 +155,7 @@ handle_cast(_Message, State) ->
 handle_info({timeout, Timer, survey}, #state{timer = Timer} = State) ->
     {noreply, handle_timeout(State#state{timer = undefined})};
 handle_info({barrel_p2p_raft_server, Pid, started}, #state{server = {starting, Pid}} = State) ->
-    {noreply, note_change(finish_start(State#state{server = {running, Pid}}))};
+    {noreply, note_change(finish_start(mark_running(Pid, State)))};
 handle_info({'DOWN', _, process, Pid, shutdown}, #state{server = {_, Pid}} = State) ->
     {noreply, publish(State#state{server = {failed, barrel_p2p_time:deadline(?RETRY_MS)}})};
 handle_info({'DOWN', _, process, Pid, Exit}, #state{server = {_, Pid}} = State) ->
@@ -406,13 +408,29 @@ run_server(_View, #state{server = stopped, name = Name, dir = Dir, disk = Disk} 
     end;
 run_server(_View, #state{server = {starting, _}} = State) ->
     State;
-run_server(View, #state{server = {running, _}, disk = #{id := Id}, watch = Watch} = State) ->
-    Duty = barrel_p2p_raft_rule:next_duty(Id, View),
-    case Duty =/= elect orelse barrel_p2p_raft_watch:is_election_due(Id, View, Watch) of
-        true -> ok = perform(Duty, Id, View);
-        false -> ok
-    end,
-    State.
+run_server(View, #state{server = {running, _}, disk = #{id := Id}, timing = Timing} = State) ->
+    Timed = State#state{timing = barrel_p2p_raft_timing:observe(View, Timing)},
+    case barrel_p2p_raft_rule:next_duty(Id, View) of
+        elect ->
+            maybe_elect(View, Timed);
+        Duty ->
+            ok = perform(Duty, Id, View),
+            Timed
+    end.
+
+maybe_elect(View, #state{disk = #{id := Id}, timing = Timing, watch = Watch} = State) ->
+    ExtraMs = barrel_p2p_raft_timing:extra_ms(Timing),
+    case barrel_p2p_raft_watch:is_election_due(Id, View, ExtraMs, Watch) of
+        true ->
+            ok = barrel_p2p_raft_ra:start_election(Id),
+            State#state{watch = barrel_p2p_raft_watch:note_election(Watch)};
+        false ->
+            State
+    end.
+
+mark_running(Pid, #state{name = Name, dir = Dir, disk = #{id := Id}} = State) ->
+    Timing = barrel_p2p_raft_timing:new(Name, Id, barrel_p2p_raft_disk:log_dir(Dir, Id)),
+    State#state{server = {running, Pid}, timing = Timing}.
 
 finish_start(#state{disk = #{phase := entering} = Disk} = State) ->
     case write_disk(Disk#{phase := member}, State) of
@@ -437,8 +455,6 @@ stop_server(State) ->
 
 perform(none, _Id, _View) ->
     ok;
-perform(elect, Id, _View) ->
-    barrel_p2p_raft_ra:start_election(Id);
 perform({transfer, Successor}, Id, _View) ->
     barrel_p2p_raft_ra:transfer(Id, Successor);
 perform(write, Id, #{log := #{term := Term}}) ->
@@ -485,7 +501,7 @@ perform_change(_Change, _View, _State) ->
 
 found_successor(Source, #state{server = {starting, Pid}} = State) ->
     case barrel_p2p_raft_server:await(Pid) of
-        ok -> found_successor(Source, publish(finish_start(State#state{server = {running, Pid}})));
+        ok -> found_successor(Source, publish(finish_start(mark_running(Pid, State))));
         {error, Reason} -> found_successor(Source, fail_server(Reason, State))
     end;
 found_successor(own_log, #state{disk = #{phase := client}} = State) ->
@@ -495,7 +511,7 @@ found_successor(Source, #state{name = Name} = State) ->
     case barrel_p2p_raft_successor:found(Name, Source) of
         {ok, #{disk := Disk, server := Pid, keys := Keys}} ->
             Adopted = adopt_disk(Disk, stop_server(Prepared)),
-            {{ok, Keys}, Adopted#state{server = {running, Pid}}};
+            {{ok, Keys}, mark_running(Pid, Adopted)};
         {error, _} = Error ->
             {Error, Prepared}
     end.

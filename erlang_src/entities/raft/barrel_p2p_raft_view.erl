@@ -311,7 +311,11 @@ describe_expected(Node, #{answers := Answers} = View) ->
 
 describe(Node, Role, Health, View) ->
     IsDraining = has_flag(is_draining, Node, View),
-    #{node => Node, disk => undefined, role => Role, health => Health, is_draining => IsDraining}.
+    Server = #{node => Node, disk => undefined, role => Role, health => Health, is_draining => IsDraining},
+    case find_answer(Node, View) of
+        #{sync_ms := Ms} when is_integer(Ms) -> Server#{sync_ms => Ms};
+        _OlderOrSilent -> Server
+    end.
 
 has_flag(Flag, Node, View) ->
     case find_answer(Node, View) of

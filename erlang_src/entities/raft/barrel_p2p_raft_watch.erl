@@ -6,7 +6,8 @@
 -module(barrel_p2p_raft_watch).
 
 %% API
--export([observe/3, is_election_due/3, report_failure/3, report_unstored/2, report_retirement/3]).
+-export([observe/3, is_election_due/4, note_election/1]).
+-export([report_failure/3, report_unstored/2, report_retirement/3]).
 
 -export_type([watch/0]).
 
@@ -16,6 +17,8 @@
 -record(watch, {
     status = ok :: status(),
     since :: integer(),
+    %% when the steward last began an election
+    election_at :: integer(),
     logged = ok :: status(),
     rivals = [] :: [node()]
 }).
@@ -32,7 +35,8 @@
 %% @doc Records the result of a survey.
 -spec observe(name(), barrel_p2p_raft_view:view(), watch() | undefined) -> watch().
 observe(Name, View, undefined) ->
-    observe(Name, View, #watch{since = barrel_p2p_time:now_ms()});
+    Now = barrel_p2p_time:now_ms(),
+    observe(Name, View, #watch{since = Now, election_at = Now});
 observe(Name, #{rivals := Rivals} = View, #watch{status = Before} = Watch) ->
     Updated =
         case barrel_p2p_raft_view:status(View) of
@@ -42,17 +46,26 @@ observe(Name, #{rivals := Rivals} = View, #watch{status = Before} = Watch) ->
     log_status(Name, log_rivals(Name, Rivals, Updated)).
 
 %% @doc Whether a server without a leader begins an election now. `ra' begins none in a new group. The
-%% servers take turns at random, so that they do not split the votes each time.
--spec is_election_due(barrel_p2p_raft_disk:id(), barrel_p2p_raft_view:view(), watch()) -> boolean().
-is_election_due(Id, #{group := [[Id | _] | _], log := #{term := 0}}, _Watch) ->
+%% servers take turns at random, so that they do not split the votes each time. On slow disks an
+%% election takes `ExtraMs' longer, and a new one would depose its winner.
+-spec is_election_due(
+    barrel_p2p_raft_disk:id(), barrel_p2p_raft_view:view(), ExtraMs :: non_neg_integer(), watch()
+) -> boolean().
+is_election_due(Id, #{group := [[Id | _] | _], log := #{term := 0}}, _ExtraMs, _Watch) ->
     true;
-is_election_due(_Id, View, #watch{since = Since}) ->
+is_election_due(_Id, View, ExtraMs, #watch{since = Since, election_at = ElectionAt}) ->
     WaitMs =
         case [Node || #{node := Node, health := starting} <- barrel_p2p_raft_view:servers(View)] of
             [] -> ?ELECTION_MS;
             [_ | _] -> ?BUSY_MS
         end,
-    barrel_p2p_time:now_ms() - Since > WaitMs andalso rand:uniform(2) =:= 1.
+    DueAt = max(Since + WaitMs, ElectionAt) + ExtraMs,
+    barrel_p2p_time:now_ms() > DueAt andalso rand:uniform(2) =:= 1.
+
+%% @doc Records that the steward has begun an election.
+-spec note_election(watch()) -> watch().
+note_election(Watch) ->
+    Watch#watch{election_at = barrel_p2p_time:now_ms()}.
 
 %% @doc Logs a change of the failure of the local server.
 -spec report_failure(name(), Before :: Failure, After :: Failure) -> ok when

@@ -25,6 +25,9 @@
     running := [ra | aten]
 }.
 
+%% A save waits for a sync, so a key then takes at most five updates a second.
+-define(SLOW_SYNC_MS, 200).
+
 %% @doc Collects the data. Takes seconds if a server is silent.
 -spec facts() -> facts().
 facts() ->
@@ -78,12 +81,14 @@ check_group(#{status := _} = Info, #{node := Node, unused := Unused}) ->
         check_status(Info),
         check_rivals(Info),
         check_servers(Info, Node),
+        check_disks(map_get(servers, Info), Info),
         check_voters(Info),
         check_listed(Info),
         check_states(Info, Unused)
     ]);
-check_group(LocalGroup, _Facts) ->
-    check_local(LocalGroup) ++ check_last_survey(LocalGroup).
+check_group(LocalGroup, #{node := Node}) ->
+    OfDisk = check_disks([LocalGroup#{node => Node}], LocalGroup),
+    check_local(LocalGroup) ++ check_last_survey(LocalGroup) ++ OfDisk.
 
 %%%===================================================================
 %%% The group
@@ -202,6 +207,21 @@ explain_health(wiped, _Node, _Info) ->
 explain_health({failed, Reason}, _Node, _Info) ->
     {Cause, Remedy} = barrel_p2p_raft_text:explain(Reason),
     {warning, ["has failed: ", Cause], Remedy}.
+
+check_disks(Servers, #{name := Group}) ->
+    Times = lists:usort([{Node, Ms} || #{node := Node, sync_ms := Ms} <- Servers, is_integer(Ms)]),
+    [report_slow_disk(Node, Ms, Group) || {Node, Ms} <- Times, Ms >= ?SLOW_SYNC_MS].
+
+report_slow_disk(Node, Ms, Group) ->
+    What = [
+        "the server ", join([Node]), " of ", describe_group(Group), " has a slow disk: a sync takes ",
+        integer_to_list(Ms), " ms, and saves and elections wait for the syncs of a majority"
+    ],
+    Remedy =
+        "raise the I/O limit of its volume, stop other writers on that disk, or move the data of "
+        "the node to a faster one",
+    Details = #{group => Group, node => Node, sync_ms => Ms},
+    barrel_p2p_finding:new(raft_slow_disk, warning, What, Remedy, Details).
 
 %% A removal needs a majority.
 suggest_removal(Node, #{status := ok} = Info) ->

@@ -56,6 +56,26 @@ only_a_group_with_a_leader_is_remembered_test() ->
     ?assertEqual(#{group => ?GROUP, servers => ?NODES}, barrel_p2p_raft_view:known(view(#{}))),
     ?assertEqual(?UNKNOWN, barrel_p2p_raft_view:known(view(#{a => unreachable}))).
 
+the_election_timeout_follows_the_fastest_majority_test() ->
+    Check = fun({Times, Configured, Expected}) ->
+        ToAnswer = fun
+            (_Node, unreachable) -> unreachable;
+            (Node, Ms) -> (member(Node))#{sync_ms => Ms}
+        end,
+        View = view(maps:map(ToAnswer, Times)),
+        ?assertEqual(Expected, barrel_p2p_raft_timing:choose_timeout(View, Configured), Times)
+    end,
+    lists:foreach(Check, [
+        {#{a => undefined}, 1000, 1000},
+        {#{a => 1, b => 20, c => 60}, 1000, 1000},
+        {#{a => 1, b => 1, c => 400}, 1000, 1000},
+        {#{a => unreachable, b => 1, c => 400}, 1000, 6400},
+        {#{a => 100, b => 400, c => 1000}, 1000, 6400},
+        {#{c => 400}, 1000, 6400},
+        {#{a => 400, b => 400, c => 400}, 10000, 10000},
+        {#{a => 1, b => 1, c => 1}, 500, 500}
+    ]).
+
 %%%===================================================================
 %%% Steps
 %%%===================================================================
