@@ -26,7 +26,7 @@
     a_killed_busy_peer_is_detected_beside_bulk/1,
     distribution_restarts_on_its_port_under_bulk/1,
     the_busy_hops_of_a_relay_get_own_sockets/1,
-    the_metrics_count_own_sockets_and_keep_their_drops/1,
+    the_metrics_and_doctor_keep_the_drops_of_own_sockets/1,
     the_rule_always_gives_an_idle_link_a_socket/1
 ]).
 
@@ -55,7 +55,7 @@ all() ->
         a_killed_busy_peer_is_detected_beside_bulk,
         distribution_restarts_on_its_port_under_bulk,
         the_busy_hops_of_a_relay_get_own_sockets,
-        the_metrics_count_own_sockets_and_keep_their_drops,
+        the_metrics_and_doctor_keep_the_drops_of_own_sockets,
         the_rule_always_gives_an_idle_link_a_socket
     ].
 
@@ -171,7 +171,7 @@ the_busy_hops_of_a_relay_get_own_sockets(Config) ->
     [await_own_sockets(Node, Count) || {Node, Count} <- [{Hub, 2}, {From, 1}, {To, 1}]],
     await_progress([To]).
 
-the_metrics_count_own_sockets_and_keep_their_drops(Config) ->
+the_metrics_and_doctor_keep_the_drops_of_own_sockets(Config) ->
     Options = #{start_app => true, env => [{idle_timeout_ms, 4 * ?WAIT_MS}]},
     [Hub, Peer, Other] = start_connected(Config, [hub, b, c], Options),
     ?assertEqual({0, 0}, cluster:run(Hub, fun socket_metrics/0)),
@@ -186,7 +186,11 @@ the_metrics_count_own_sockets_and_keep_their_drops(Config) ->
     ok = cluster:run(Sender, fun() -> send_datagrams({10, 91, 0, 1}, 20000) end),
     ok = cluster:signal(Hub, "CONT"),
     await_own_sockets(Hub, 1),
-    ?assertMatch({1, Drops} when Drops > 5000, cluster:run(Hub, fun socket_metrics/0)).
+    ?assertMatch({1, Drops} when Drops > 5000, cluster:run(Hub, fun socket_metrics/0)),
+    Facts = cluster:call(Hub, barrel_p2p_doctor_machine, facts, []),
+    Findings = barrel_p2p_doctor_machine:findings(Facts),
+    [#{what := What, remedy := Remedy}] = [Found || #{id := small_buffer} = Found <- Findings],
+    ?assertMatch({match, _}, re:run([What, Remedy], "have overflowed.*net.core.rmem_max=4194304")).
 
 the_rule_always_gives_an_idle_link_a_socket(Config) ->
     Hub = start(Config, hub, host(hub), rule("always")),

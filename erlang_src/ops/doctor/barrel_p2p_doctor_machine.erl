@@ -73,21 +73,26 @@ small_buffer(#{small_buffer := undefined}) ->
 %% The default buffers of Linux are small, and are enough for most nodes.
 small_buffer(#{drops := 0}) ->
     [];
-small_buffer(#{small_buffer := Bytes, architecture := Architecture}) ->
-    Limits =
-        case string:find(Architecture, "linux") of
-            nomatch -> "kern.ipc.maxsockbuf=8388608";
-            _ -> "net.core.rmem_max=4194304 net.core.wmem_max=4194304"
-        end,
-    [
-        barrel_p2p_finding:new(
-            small_buffer,
-            notice,
-            io_lib:format("the system gives sockets ~b bytes of buffer, so bulk transfers can be slower", [Bytes]),
-            ["sysctl -w ", Limits, ", and start the node again"],
-            #{bytes => Bytes}
-        )
-    ].
+small_buffer(#{small_buffer := Bytes, architecture := Architecture} = Facts) ->
+    What = [
+        "the system gives sockets ", integer_to_list(Bytes), " bytes of buffer",
+        describe_drops(maps:get(drops, Facts, undefined)), ", so bulk transfers can be slower"
+    ],
+    Remedy = [explain_limits(Architecture), ", and start the node again"],
+    [barrel_p2p_finding:new(small_buffer, notice, What, Remedy, #{bytes => Bytes})].
+
+describe_drops(undefined) -> "";
+describe_drops(Drops) -> [", which have overflowed (drops: ", integer_to_list(Drops), ")"].
+
+%% A container cannot raise these limits of Linux.
+explain_limits(Architecture) ->
+    case string:find(Architecture, "linux") of
+        nomatch ->
+            "sysctl -w kern.ipc.maxsockbuf=8388608";
+        _ ->
+            "sysctl -w net.core.rmem_max=4194304 net.core.wmem_max=4194304 on the host, also for a "
+            "container; keep both in /etc/sysctl.d"
+    end.
 
 library(#{version := Version, library := Version, other_sources := true}) ->
     [library_differs(warning, "the native library was built from other sources than the rest of this version", Version)];
