@@ -62,10 +62,11 @@ else
 fi
 
 if [ "$(id -u)" -eq 0 ]; then
+    measure bench/run.sh --long-path
     measure bench/run.sh --paths
     measure bench/apps.sh quiet --clusters drop_in,heartbeats,dead,partial,large,inet_tcp,inet_tls --faults none --metered
     measure bench/apps.sh deploy
 else
-    record "Left out: difficult paths, idle nodes and the deploy. They need root."
+    record "Left out: large buffers, difficult paths, idle nodes and the deploy. They need root."
 fi
 exit $failed

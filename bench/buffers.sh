@@ -16,6 +16,13 @@ select_buffers() {
             environment+=("LD_PRELOAD=${LD_PRELOAD:+$LD_PRELOAD:}$tmp/ordinary_buffers.so")
             shown="ordinary, 208 KiB"
             ;;
+        large,Linux)
+            # A network namespace may not show the limit.
+            local limit
+            if limit=$(cat /proc/sys/net/core/rmem_max 2>/dev/null); then
+                shown="$shown, net.core.rmem_max is $limit"
+            fi
+            ;;
         ordinary,* | large,*) ;;
         *)
             echo "bench: the socket buffers must be ordinary or large, not $1" >&2

@@ -11,6 +11,7 @@
 #   bash bench/run.sh --only busy,serial    one node with busy peers, 8 minutes (needs root and perf)
 #   bash bench/run.sh --join          instead, 3 minutes: a node joins over a slow line (needs root)
 #   bash bench/run.sh --paths         instead, 5 minutes: difficult paths beside inet_tcp (needs root)
+#   bash bench/run.sh --long-path     instead, 4 minutes: bulk over 20 ms with ordinary and large buffers (needs root)
 #
 # Options, each with its environment variable:
 #   --quick            QUICK=1        fewer and shorter measurements
@@ -62,12 +63,13 @@ usage() {
 
 quick=${QUICK:-} rounds=${ROUNDS:-} erl=${ERL:-erl} only=${ONLY:-} out=${OUT:-$here/out} name=${NAME:-} flags=${VM_FLAGS:-}
 carriers=${CARRIERS:-barrel_p2p,inet_tcp,inet_tls,barrel_p2p_1452,barrel_p2p_cubic,barrel_p2p_bbr,barrel_p2p_process,barrel_p2p_nopoll,barrel_p2p_token,barrel_p2p_relay,barrel_p2p_tcp} otp=""
-main=barrel_p2p_bench buffers=${BUFFERS:-ordinary}
+main=barrel_p2p_bench buffers=${BUFFERS:-ordinary} long_path=""
 while [ $# -gt 0 ]; do
     case "$1" in
         --quick) quick=1 ;;
         --join) main=barrel_p2p_bench_join BARREL_P2P_BARE=none ;;
         --paths) main=barrel_p2p_bench_paths BARREL_P2P_BARE=none ;;
+        --long-path) long_path=1 only=clean carriers=barrel_p2p,inet_tcp,inet_tls BARREL_P2P_BARE=none ;;
         --rounds | --otp | --otp-erl | --carriers | --only | --buffers | --flags | --out | --name)
             [ $# -ge 2 ] || usage
             case "$1" in
@@ -119,7 +121,16 @@ fi
 if [ -n "$otp" ]; then
     exec bash "$root/tools/otp_root.sh" "$otp" env QUICK="$quick" ROUNDS="$rounds" ONLY="$only" VM_FLAGS="$flags" BUFFERS="$buffers" \
         CARRIERS="$carriers" NAME="$name" OUT="$out" BARREL_P2P_BARE="${bare:-none}" BARREL_P2P_IMPAIR="${impair:-none}" \
-        sh -c 'rebar3 compile && bash bench/run.sh'
+        sh -c "rebar3 compile && bash bench/run.sh ${long_path:+--long-path}"
+fi
+
+# The buffers are those of a whole run, so each size has its own, with its own result files.
+if [ -n "$long_path" ]; then
+    for buffers in ordinary large; do
+        QUICK=$quick ROUNDS=$rounds ERL=$erl ONLY=$only VM_FLAGS=$flags BUFFERS=$buffers CARRIERS=$carriers OUT=$out \
+            NAME=${name:+$name-}long-path-$buffers BARREL_P2P_BARE=none BARREL_P2P_IMPAIR=${impair:-none} bash "$here/run.sh"
+    done
+    exit
 fi
 
 begin_erlang bench "$erl"
