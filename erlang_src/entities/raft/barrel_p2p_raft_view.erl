@@ -311,7 +311,9 @@ describe_expected(Node, #{answers := Answers} = View) ->
 
 describe(Node, Role, Health, View) ->
     IsDraining = has_flag(is_draining, Node, View),
-    Server = #{node => Node, disk => undefined, role => Role, health => Health, is_draining => IsDraining},
+    Server = #{
+        node => Node, disk => undefined, role => Role, health => Health, is_draining => IsDraining
+    },
     case find_answer(Node, View) of
         #{sync_ms := Ms} when is_integer(Ms) -> Server#{sync_ms => Ms};
         _OlderOrSilent -> Server
