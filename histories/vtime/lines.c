@@ -47,7 +47,6 @@ static void send_datagram(struct late_datagram *datagram) {
     struct iphdr ip = {
         .version = IPVERSION,
         .ihl = sizeof ip / sizeof(uint32_t),
-        .tos = route->tos,
         .frag_off = htons(IP_DF),
         .ttl = IPDEFTTL,
         .protocol = IPPROTO_UDP,

@@ -76,13 +76,10 @@ static bool read_batch(int socket, struct msghdr message, struct batch *batch) {
         batch->size += part->iov_len;
     }
     batch->segment_size = read_option(socket, SOL_UDP, UDP_SEGMENT);
-    batch->route.tos = read_option(socket, SOL_IP, IP_TOS);
     struct cmsghdr *control = CMSG_FIRSTHDR(&message);
     for (; control != NULL; control = CMSG_NXTHDR(&message, control)) {
         if (control->cmsg_level == SOL_UDP && control->cmsg_type == UDP_SEGMENT)
             batch->segment_size = *(const uint16_t *)CMSG_DATA(control);
-        if (control->cmsg_level == SOL_IP && control->cmsg_type == IP_TOS)
-            batch->route.tos = *CMSG_DATA(control);
     }
     if (batch->segment_size == 0)
         batch->segment_size = batch->size;

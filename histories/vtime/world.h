@@ -79,8 +79,6 @@ struct route {
     int to;
     uint16_t from_port;
     uint16_t to_port;
-    /* Has the bits of ECN, without which QUIC would stop using it. */
-    uint8_t tos;
 };
 
 struct late_datagram {

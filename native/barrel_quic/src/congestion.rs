@@ -409,10 +409,6 @@ impl Controller for MeteredController {
                 inner.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
             }
             Inner::Patient(patient, _) if is_persistent_congestion => patient.handle_outage(now),
-            // An event without lost bytes is an ECN mark.
-            Inner::Patient(patient, _) if lost_bytes == 0 => {
-                patient.handle_mark((now, sent), delay);
-            }
             Inner::Patient(patient, _) => patient.handle_loss((now, sent), lost_bytes, delay),
         }
     }
@@ -490,11 +486,8 @@ mod tests {
         let first = patient.window();
         patient.on_congestion_event(now, now, false, 1200);
         assert_eq!(patient.window(), first);
-        patient.on_congestion_event(now, now, false, 0);
-        let second = patient.window();
-        assert!(second < first, "an ECN mark");
         patient.on_congestion_event(now + LATER, now + LATER, true, 1200);
-        assert!(patient.window() < second, "persistent congestion");
+        assert!(patient.window() < first, "persistent congestion");
         let mut cubic = controller(Congestion::Cubic, &Arc::default());
         cubic.on_congestion_event(now, now, false, 1200);
         assert!(cubic.window() < first, "each loss");

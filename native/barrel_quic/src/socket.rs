@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
+use quinn::udp::{RecvMeta, Transmit};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 pub use self::interfaces::InterfaceChanges;
@@ -375,12 +375,11 @@ impl EndpointSocket {
     }
 }
 
+/// Leaves out quinn's ECN mark. Some paths drop marked packets, and quinn never notices that.
 fn to_datagrams<'a>(transmit: &quinn_proto::Transmit, buffer: &'a [u8]) -> Transmit<'a> {
     Transmit {
         destination: transmit.destination,
-        ecn: transmit
-            .ecn
-            .and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
+        ecn: None,
         contents: &buffer[..transmit.size],
         segment_size: transmit.segment_size,
         src_ip: transmit.src_ip,

@@ -314,13 +314,6 @@ impl Patient {
         }
     }
 
-    /// Handles an ECN mark, which always means congestion.
-    pub(crate) fn handle_mark(&mut self, (now, sent): (Instant, Instant), delay: &Delay) {
-        if !self.has_reduced_since(sent) {
-            self.reduce(now, delay);
-        }
-    }
-
     /// Handles the loss of all packets for several round trips (RFC 9002, section 7.6).
     pub(crate) fn handle_outage(&mut self, now: Instant) {
         self.loss.handle_congestion(true);

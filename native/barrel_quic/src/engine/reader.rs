@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 use quinn::udp::RecvMeta;
-use quinn_proto::EcnCodepoint;
 
 use super::Engine;
 use super::router::{Batch, Datagram, MIN_COST};
@@ -232,7 +231,6 @@ fn split(
             None => datagrams.push(Datagram {
                 from: meta.addr,
                 to: meta.dst_ip,
-                ecn: meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
                 contents,
             }),
         }

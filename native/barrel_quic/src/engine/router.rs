@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use parking_lot::MutexGuard;
-use quinn_proto::{ConnectionHandle, DatagramEvent, EcnCodepoint, Incoming, Transmit};
+use quinn_proto::{ConnectionHandle, DatagramEvent, Incoming, Transmit};
 use smallvec::SmallVec;
 
 use super::Engine;
@@ -34,7 +34,6 @@ pub(super) struct Datagram {
     /// The quinn address of its path.
     pub(super) from: SocketAddr,
     pub(super) to: Option<IpAddr>,
-    pub(super) ecn: Option<EcnCodepoint>,
     pub(super) contents: BytesMut,
 }
 
@@ -81,15 +80,12 @@ impl Router {
         let now = Instant::now();
         let mut answers = Vec::new();
         for datagram in datagrams.drain(..) {
-            let Datagram {
-                from,
-                to,
-                ecn,
-                contents,
-            } = datagram;
+            let Datagram { from, to, contents } = datagram;
             let cost = contents.len().max(MIN_COST);
             batch.cost += cost;
             let mut answer = Vec::new();
+            // A peer stops its ECN marks when an acknowledgement does not count them.
+            let ecn = None;
             match (self.endpoint).handle(now, from, to, ecn, contents, &mut answer) {
                 Some(DatagramEvent::ConnectionEvent(handle, event)) => {
                     if let Some(core) = self.connections.get(&handle) {

@@ -23,7 +23,6 @@ fn tunnelled_datagram(from: SocketAddr, contents: BytesMut) -> Datagram {
         // A local address marks the transmits of accepted connections. If such a link moves to UDP,
         // the system chooses the real one.
         to: Some(Ipv6Addr::UNSPECIFIED.into()),
-        ecn: None,
         contents,
     }
 }

@@ -9,7 +9,7 @@ use nix::libc::{in_addr, in_pktinfo};
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg};
 use quinn::udp::Transmit;
 
-/// Sends one datagram, without an ECN mark.
+/// Sends one datagram.
 ///
 /// # Errors
 /// The system has not taken the datagram.

@@ -8,6 +8,7 @@ mod common;
 mod admission;
 mod balancers;
 mod cluster_names;
+mod ecn;
 mod engine;
 mod first_flight;
 #[cfg(target_os = "linux")]
