@@ -18,7 +18,6 @@
     a_configured_interval_holds_for_all_links/1
 ]).
 
--define(HOUR_MS, 3600000).
 -define(BEFORE_KEEP_ALIVE_MS, 12000).
 
 suite() ->
@@ -33,10 +32,7 @@ all() ->
     ].
 
 init_per_testcase(Case, Config) ->
-    Env = [{dist_sleep_ms, infinity} | lists:keydelete(dist_sleep_ms, 1, sleeping:sparse_env())],
-    %% No routine gossip uses the links between other members than neighbours.
-    Quiet = [{probe_period_ms, ?HOUR_MS}, {shuffle_period, ?HOUR_MS}],
-    Options = #{env => env(Case) ++ Quiet ++ Env, kernel => [{net_ticktime, 600}]},
+    Options = #{env => env(Case) ++ relaxed:env(), kernel => [{net_ticktime, 600}]},
     Nodes = sleeping:start_members(cluster:new(Config), [a, b, c, d, e], Options),
     [ok = sleeping:watch(A, B) || A <- Nodes, B <- Nodes -- [A]],
     [{nodes, Nodes} | Config].
@@ -52,54 +48,29 @@ env(_Case) -> [].
 %%%===================================================================
 
 a_cut_that_only_the_acceptor_notices_is_bridged(Config) ->
-    {Acceptor, Initiator} = await_relaxed(Config),
+    {Acceptor, Initiator} = relaxed:await_pair(?config(nodes, Config)),
     ok = cut_direct(Acceptor, Initiator),
     Call = [Initiator, erlang, node, [], ?BEFORE_KEEP_ALIVE_MS],
     ?assertEqual(Initiator, cluster:call(Acceptor, erpc, call, Call)),
     ?assertMatch({relay, _}, cluster:call(Acceptor, netns, path, [Initiator])).
 
 a_kill_is_noticed_before_the_next_keep_alive(Config) ->
-    {A, B} = await_relaxed(Config),
+    {A, B} = relaxed:await_pair(?config(nodes, Config)),
     ok = cluster:kill(B),
     ?assertEqual(connection_closed, sleeping:await_down(A, B, ?BEFORE_KEEP_ALIVE_MS)).
 
 a_node_that_has_left_watches_its_peers_itself(Config) ->
-    {A, B} = await_relaxed(Config),
+    {A, B} = relaxed:await_pair(?config(nodes, Config)),
     ok = cluster:call(A, barrel_p2p, leave, []),
-    Before = count_packets(A, B),
-    true = cluster:poll(fun() -> count_packets(A, B) >= Before + 8 end, 20000, 250).
+    Before = relaxed:count_packets(A, B),
+    true = cluster:poll(fun() -> relaxed:count_packets(A, B) >= Before + 8 end, 20000, 250).
 
 a_configured_interval_holds_for_all_links(Config) ->
-    [?assertEqual([], find_silent(?config(nodes, Config))) || _Round <- lists:seq(1, 5)].
+    [?assertEqual([], relaxed:find_silent(?config(nodes, Config))) || _Round <- lists:seq(1, 5)].
 
 %%%===================================================================
 %%% Helpers
 %%%===================================================================
-
-%% Returns the acceptor and the initiator of a link without frequent keep-alives.
-await_relaxed(Config) ->
-    Find = fun() ->
-        case find_silent(?config(nodes, Config)) of
-            [Pair | _] -> {ok, Pair};
-            [] -> none
-        end
-    end,
-    {ok, {A, B}} = cluster:poll(Find, 60000, 1),
-    ?assertNot(lists:member(B, cluster:call(A, barrel_p2p, active_view, []))),
-    case cluster:call(A, barrel_p2p_dist_ctrl, find, [B]) of
-        {ok, #{peer := #{dialled := true}}} -> {B, A};
-        {ok, #{peer := #{dialled := false}}} -> {A, B}
-    end.
-
-%% The pairs that exchange no packet for several of the usual intervals.
-find_silent(Nodes) ->
-    Before = [{A, B, count_packets(A, B)} || A <- Nodes, B <- Nodes, A < B],
-    timer:sleep(4000),
-    [{A, B} || {A, B, Count} <- Before, count_packets(A, B) =:= Count].
-
-count_packets(Node, Peer) ->
-    Links = cluster:call(Node, barrel_p2p_endpoint, links, []),
-    lists:sum([Sent || #{name := Name, sent_packets := Sent} <- Links, Name =:= atom_to_binary(Peer)]).
 
 cut_direct(Node, Peer) ->
     {ok, #{peer := #{address := Address}}} = cluster:call(Node, barrel_p2p_dist_ctrl, find, [Peer]),

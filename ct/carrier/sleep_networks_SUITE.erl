@@ -14,7 +14,7 @@
 %% Cases
 -export([
     a_short_outage_is_survived_in_each_state/1,
-    a_rejection_for_a_second_is_survived/1,
+    a_rejection_for_seconds_is_survived/1,
     a_wake_takes_a_relay_and_stays_awake/1,
     a_netsplit_ends_the_channels_on_both_sides/1,
     channels_through_a_nat_stay_awake/1,
@@ -48,7 +48,7 @@ groups() ->
     [
         {defaults, [], [
             a_short_outage_is_survived_in_each_state,
-            a_rejection_for_a_second_is_survived,
+            a_rejection_for_seconds_is_survived,
             a_wake_takes_a_relay_and_stays_awake,
             a_netsplit_ends_the_channels_on_both_sides,
             channels_through_a_nat_stay_awake,
@@ -127,14 +127,10 @@ survive_outage(Config, waking, Ms) ->
     ok = with_outage(Config, B, Ms, fun() -> sleeping:send(A, B) end),
     sleeping:assert_delivered(A, B).
 
-a_rejection_for_a_second_is_survived(Config) ->
+a_rejection_for_seconds_is_survived(Config) ->
     {A, B} = await_pair(Config),
     ok = netns:sysctl(?config(machines, Config), machine(B), "icmp_ratelimit", "0"),
-    %% the kernel ends the rejection on time, and a slightly longer one would show a death
-    Rules =
-        "table inet wall { set rejected { type inet_proto; timeout 1s; elements = { 6, 17 }; }; "
-        "chain on_input { type filter hook input priority 0; meta l4proto @rejected counter reject; }; }",
-    ok = netns:rules(?config(machines, Config), machine(B), Rules),
+    ok = netns:reject_input(?config(machines, Config), machine(B), 2500),
     ok = sleeping:assert_survived(A, B),
     ?assert(netns:count_packets(?config(machines, Config), machine(B)) > 0).
 

@@ -18,6 +18,8 @@
     a_stranger_at_the_address_ends_all_channels/1,
     a_member_that_gets_the_address_much_later_ends_the_channel/1,
     a_sign_of_life_voids_a_closed_port/1,
+    a_forgotten_flow_ends_no_relaxed_link/1,
+    a_rejection_for_seconds_ends_no_relaxed_link/1,
     a_firewall_that_rejects_other_ports_is_no_evidence/1,
     another_node_at_an_unused_address_is_no_evidence/1,
     another_backend_of_a_balancer_is_no_evidence/1
@@ -25,6 +27,7 @@
 
 -define(SOON, 30000).
 -define(BEYOND_LAST_CHECK_MS, 3000).
+-define(BEFORE_KEEP_ALIVE_MS, 10000).
 -define(MACHINES, [a, b, c, d, e]).
 -define(ONCE, "limit rate 1/hour burst 1 packets").
 
@@ -38,6 +41,8 @@ all() ->
         a_stranger_at_the_address_ends_all_channels,
         a_member_that_gets_the_address_much_later_ends_the_channel,
         a_sign_of_life_voids_a_closed_port,
+        a_forgotten_flow_ends_no_relaxed_link,
+        a_rejection_for_seconds_ends_no_relaxed_link,
         a_firewall_that_rejects_other_ports_is_no_evidence,
         another_node_at_an_unused_address_is_no_evidence,
         another_backend_of_a_balancer_is_no_evidence
@@ -102,6 +107,27 @@ a_sign_of_life_voids_a_closed_port(Config) ->
     true = cluster:await(Asleep, fun() -> sleeping:sleeps(Paused) > Sleeps end, ?SOON),
     survive_pause(Nodes -- [Paused], Paused, fun() -> ok end).
 
+%% The firewall admits the hosts to which its own has sent. The next keep-alive would come too late.
+a_forgotten_flow_ends_no_relaxed_link(Config) ->
+    {Walled, Initiator} = start_relaxed_pair(Config),
+    Rules =
+        "table ip wall { set flows { type ipv4_addr; flags dynamic; }; "
+        "chain on_output { type filter hook output priority 0; "
+        "meta l4proto udp update @flows { ip daddr }; }; "
+        "chain on_input { type filter hook input priority 0; "
+        "meta l4proto udp ip saddr != @flows counter reject; }; }",
+    ok = netns:rules(?config(machines, Config), netns:machine(Walled), Rules),
+    Call = [Walled, erlang, node, [], ?BEFORE_KEEP_ALIVE_MS],
+    ?assertEqual(Walled, cluster:call(Initiator, erpc, call, Call)),
+    ok = sleeping:assert_survived(Initiator, Walled),
+    ?assert(netns:count_packets(?config(machines, Config), netns:machine(Walled)) > 0).
+
+a_rejection_for_seconds_ends_no_relaxed_link(Config) ->
+    {Walled, Initiator} = start_relaxed_pair(Config),
+    ok = netns:reject_input(?config(machines, Config), netns:machine(Walled), 3000),
+    ok = sleeping:assert_survived(Initiator, Walled),
+    ?assert(netns:count_packets(?config(machines, Config), netns:machine(Walled)) > 0).
+
 a_firewall_that_rejects_other_ports_is_no_evidence(Config) ->
     [A, B] = connect([start(Config, Name, Name, []) || Name <- [a, b]]),
     ok = filter(Config, b, input, "udp sport != 9100 counter reject"),
@@ -138,13 +164,21 @@ another_backend_of_a_balancer_is_no_evidence(Config) ->
 %%%===================================================================
 
 start_members(Config) ->
-    Nodes = cluster:parallel([fun() -> start(Config, Name, Name, []) end || Name <- ?MACHINES]),
+    Nodes = start_all(Config, []),
     ok = sleeping:join(Nodes),
     Nodes.
 
+%% A relay would hide a rejected path.
+start_relaxed_pair(Config) ->
+    Nodes = start_all(Config, [{relay, false} | relaxed:env()]),
+    relaxed:await_pair(connect(Nodes)).
+
+start_all(Config, Env) ->
+    cluster:parallel([fun() -> start(Config, Name, Name, Env) end || Name <- ?MACHINES]).
+
 start(Config, Name, Machine, Env) ->
     Options = #{
-        env => Env ++ [{listen_ip, "0.0.0.0"} | sleeping:sparse_env()],
+        env => lists:ukeysort(1, Env ++ [{listen_ip, "0.0.0.0"} | sleeping:sparse_env()]),
         kernel => [{net_ticktime, 600}],
         start_app => true
     },

@@ -17,7 +17,7 @@
 -include_lib("common_test/include/ct.hrl").
 
 -export([machine/1, host/1]).
--export([create/2, create_lan/2, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, filter_input/3, filter/4, start_node/5]).
+-export([create/2, create_lan/2, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, filter_input/3, reject_input/3, filter/4, start_node/5]).
 -export([masquerade/4, count_packets/2, start/4, start_member/5, join/2, await/2, await_members/1, path/1]).
 
 -export_type([machines/0]).
@@ -142,6 +142,14 @@ filter_input(Machines, Machine, Rule) ->
 filter(Machines, Machine, Hook, Rule) ->
     Format = "table inet wall { chain on_~s { type filter hook ~s priority 0; ~s; }; }",
     rules(Machines, Machine, lists:flatten(io_lib:format(Format, [Hook, Hook, Rule]))).
+
+%% @doc Lets a machine reject and count all UDP and TCP that arrives. The kernel ends that on time.
+-spec reject_input(machines(), Machine :: atom(), Ms :: pos_integer()) -> ok.
+reject_input(Machines, Machine, Ms) ->
+    Format =
+        "table inet wall { set rejected { type inet_proto; timeout ~bms; elements = { 6, 17 }; }; "
+        "chain on_input { type filter hook input priority 0; meta l4proto @rejected counter reject; }; }",
+    rules(Machines, Machine, lists:flatten(io_lib:format(Format, [Ms]))).
 
 %% @doc The machine of a node that is named after it.
 -spec machine(node()) -> atom().

@@ -8,7 +8,6 @@ mod thread;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -355,8 +354,7 @@ impl Driver {
     }
 
     fn housekeeping(&mut self, shared: &Arc<Shared>) {
-        let has_neighbour = self.node.overlay().active().next().is_some();
-        shared.has_neighbour.store(has_neighbour, Ordering::Relaxed);
+        *shared.neighbours.lock() = self.node.overlay().active().collect();
         if let Some(endpoint) = self.endpoint.upgrade() {
             for stats in endpoint.links() {
                 self.node

@@ -37,7 +37,6 @@ mod reach;
 mod tests;
 
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -295,7 +294,8 @@ struct Shared {
     peers: Mutex<PeerStreams>,
     /// Guards what the transport needs to know of the members.
     members: Mutex<Members>,
-    has_neighbour: AtomicBool,
+    /// Guards a copy of the active view, which is at most a second old.
+    neighbours: Mutex<Vec<NodeId>>,
     /// Guards the latest announcement of this node.
     announced: Mutex<Announcement>,
     /// Guards the deadline of [`Gossip::set_watchdog`].
@@ -354,7 +354,7 @@ impl Gossip {
             inbox: Inbox::new(),
             peers: Mutex::new(PeerStreams::new(settings.identity.public())),
             members: Mutex::default(),
-            has_neighbour: AtomicBool::new(false),
+            neighbours: Mutex::default(),
             announced: Mutex::default(),
             watchdog: Mutex::default(),
             endpoint: Weak::clone(&endpoint),

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use barrel_node::{DialPurpose, RecordClaims, Status};
@@ -13,7 +12,7 @@ use barrel_quic::identity::name::NodeName;
 use barrel_quic::link::{Directory, Member};
 
 use crate::announcement::{Announcement, Tunnels, short_key};
-use crate::{Gossip, Shared, TAG};
+use crate::{Gossip, Shared, TAG, keys};
 
 /// Candidates that are chosen for their addresses. The others are random, because a gateway may have
 /// only one address.
@@ -206,7 +205,11 @@ impl Directory for Shared {
     }
 
     fn has_neighbour(&self) -> bool {
-        self.has_neighbour.load(Ordering::Relaxed)
+        !self.neighbours.lock().is_empty()
+    }
+
+    fn is_neighbour(&self, key: &PublicKey) -> bool {
+        self.neighbours.lock().contains(&keys::id(key))
     }
 
     fn is_shared(&self, name: &NodeName, address: SocketAddr, heard_at: Instant) -> bool {

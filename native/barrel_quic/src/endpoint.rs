@@ -320,11 +320,12 @@ impl Endpoint {
         }
     }
 
-    /// Handles the report of another member that this start of a member has died. A tunnelled link to
-    /// that member ends unless the member answers.
+    /// Handles the report of another member that this start of a member has died. A link to that
+    /// member ends if its port is closed, and a tunnelled one unless the member answers.
     pub fn handle_death_report(&self, name: &NodeName, incarnation: u64) {
         let hub = self.hub.lock().clone();
         if let Some(hub) = hub {
+            hub.record_death(name);
             // The incarnation of a gossip node starts at or above that of its endpoint.
             hub.handle_death_report(|link| {
                 link.peer.name.member() == Some(name) && link.peer.incarnation <= incarnation

@@ -12,6 +12,7 @@
 //! - *path trial*: a burst of challenges that measures a path.
 //! - *entrance*: the address of a contact, at which any member may answer.
 //! - *vacancy*: a sign that a member has left its address.
+//! - *witness*: a node that has found the port of a member closed, and has missed its keep-alive.
 //! - *relaxed*: a link with rare keep-alives.
 
 pub(crate) mod backlog;
@@ -109,6 +110,8 @@ pub(crate) struct Link {
     /// The link has started or ended, or its last stream has ended.
     phase_changed: Notify,
     liveness: LivenessCheck,
+    /// Guards the end of the latest check that got closed-port reports and no answer.
+    rejected_at: Mutex<Option<std::time::Instant>>,
     /// A member has reported the peer as dead. Awaited only by `watch_death_reports`.
     reported_dead: Notify,
     /// A PING must be sent. Awaited only by `write_control`.
@@ -222,6 +225,7 @@ impl Link {
             changed: Notify::new(),
             phase_changed: Notify::new(),
             liveness: LivenessCheck::default(),
+            rejected_at: Mutex::default(),
             reported_dead: Notify::new(),
             ping: Notify::new(),
             report_address: Notify::new(),
@@ -317,22 +321,6 @@ impl Link {
             }
             phase_changed.await;
         }
-    }
-
-    /// Counts a closed-port report, and starts a liveness check unless one is running.
-    pub(crate) fn handle_closed_port(self: &Arc<Self>) {
-        if !self.liveness.note_port_closed() {
-            return;
-        }
-        self.doubt_path(policy::Trouble::Silence);
-        let link = Arc::clone(self);
-        // A panic is logged and does not affect the link.
-        tokio::spawn(catch_panic_async("liveness", async move {
-            let ping = || link.elicit_answer();
-            if link.check_liveness(&link.liveness, ping).await == Liveness::Dead {
-                link.close(Code::Unanswered);
-            }
-        }));
     }
 
     /// Records at both ends that the link passes a UDP load balancer.

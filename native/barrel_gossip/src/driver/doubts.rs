@@ -40,7 +40,7 @@ impl Driver {
         }
     }
 
-    /// A tunnel passes no ICMP, so its link needs the report of another member.
+    /// A tunnelled or relaxed link cannot tell a death by itself, and needs the report of a witness.
     fn report_death(&self, member: NodeId, incarnation: u64) {
         if let (Some(endpoint), Some(name)) = (self.endpoint.upgrade(), self.transport_name(member))
         {

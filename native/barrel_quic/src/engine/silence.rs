@@ -164,6 +164,10 @@ impl Silence {
         }
     }
 
+    pub(super) fn peer_keep_alive(&self) -> Duration {
+        self.peer_keep_alive
+    }
+
     /// Takes the frame counts after a turn.
     pub(super) fn observe(&mut self, now: Instant, frames: Frames) {
         let old = std::mem::replace(&mut self.frames, frames);

@@ -41,6 +41,8 @@ pub trait Directory: Send + Sync {
     fn handle_relays_changed(&self);
     /// Whether this node has a neighbour, and so learns of the doubts about other members.
     fn has_neighbour(&self) -> bool;
+    /// Whether the member with this key is a neighbour of this node.
+    fn is_neighbour(&self, key: &PublicKey) -> bool;
     /// Whether another member has announced this address while the named one was alive, which it
     /// was at `heard_at`.
     fn is_shared(&self, name: &NodeName, address: SocketAddr, heard_at: Instant) -> bool;

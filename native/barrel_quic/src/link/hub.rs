@@ -1,8 +1,8 @@
 //! The hub: the state that all tasks of an endpoint share, above all the table of its links.
 //!
 //! Each file in `hub/` adds one job to [`Hub`]: dialling, admission, key pinning, tokens,
-//! migration, tunnels, entrances, relaying, deaths behind tunnels, vacancies, keep-alives, sleepers,
-//! reports and shutdown.
+//! migration, tunnels, entrances, relaying, deaths behind tunnels, vacancies, witnesses, keep-alives,
+//! sleepers, reports and shutdown.
 //! The choice of a path is not among them: `steering` and `tunnel_dial` only drive the [policy](super::policy).
 
 mod admission;
@@ -31,6 +31,7 @@ mod tokens;
 mod tunnel_dial;
 mod tunnels;
 mod vacancies;
+mod witnesses;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -136,6 +137,7 @@ pub(crate) struct Hub {
     own_dials: own_dials::OwnDials,
     sleepers: sleepers::Sleepers,
     vacancies: vacancies::Vacancies,
+    deaths: witnesses::Deaths,
     tcp_refused: AtomicU64,
 }
 
@@ -191,6 +193,7 @@ impl Hub {
             own_dials: own_dials::OwnDials::default(),
             sleepers: sleepers::Sleepers::default(),
             vacancies: vacancies::Vacancies::default(),
+            deaths: witnesses::Deaths::default(),
             tcp_refused: AtomicU64::new(0),
         })
     }
@@ -201,7 +204,7 @@ impl Hub {
     }
 
     /// Starts a liveness check on each link to an address whose port ICMP reported as closed.
-    pub(crate) fn port_closed(&self, report: ClosedPort) {
+    pub(crate) fn port_closed(self: &Arc<Self>, report: ClosedPort) {
         let address = canonical(report.remote);
         let links: Vec<Arc<Link>> = {
             let table = self.table.lock();
@@ -213,7 +216,7 @@ impl Hub {
         for link in links {
             match self.ends_at_balancer(&link) {
                 true => link.doubt_path(Trouble::Silence),
-                false => link.handle_closed_port(),
+                false => self.handle_closed_port(&link),
             }
             // A firewall may reject the dials from other ports, and pass the link.
             if self.paths.local(link.path()).port() == report.local_port {

@@ -1,10 +1,11 @@
 //! Checks whether a peer is alive after its port was reported as closed, usually by ICMP.
 //!
 //! The host of a killed process answers with *port unreachable*. So does a host whose firewall is
-//! being reloaded, and an on-path attacker can forge the report. Therefore the link sends PINGs. It
-//! is closed only if a series of them stays unanswered *and* the reports continue until the end of
-//! the series. Otherwise a silent peer is left to `hub/vacancies.rs` and the idle timeout. An
-//! unanswered PING does not count if the local timer fired late.
+//! being reloaded, and an on-path attacker can forge the report. Therefore the link sends PINGs. The
+//! check fails only if a series of them stays unanswered *and* the reports continue until the end of
+//! the series. `hub/witnesses.rs` then decides whether the link closes. Otherwise a silent peer is
+//! left to `hub/vacancies.rs` and the idle timeout. An unanswered PING does not count if the local
+//! timer fired late.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use barrel_quic::identity::PublicKey;
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::link::{Directory, Member};
 use parking_lot::Mutex;
@@ -12,7 +13,11 @@ use parking_lot::Mutex;
 use super::{Node, Plan, TRANSIENT};
 
 #[derive(Default)]
-pub(crate) struct Cluster(Mutex<BTreeMap<NodeName, Member>>);
+pub(crate) struct Cluster {
+    members: Mutex<BTreeMap<NodeName, Member>>,
+    /// The keys that every node takes for those of its neighbours.
+    pub(crate) neighbours: Mutex<Vec<PublicKey>>,
+}
 
 /// The directory as one node sees it.
 struct View(Arc<Cluster>, Option<NodeName>);
@@ -34,22 +39,22 @@ impl Cluster {
             relays: Vec::new(),
             is_open_relay: true,
         };
-        self.0.lock().insert(node.name(), member);
+        self.members.lock().insert(node.name(), member);
         node
     }
 
     pub(crate) fn change(&self, node: &Node, change: impl FnOnce(&mut Member)) {
-        change(self.0.lock().get_mut(&node.name()).unwrap());
+        change(self.members.lock().get_mut(&node.name()).unwrap());
     }
 }
 
 impl Directory for View {
     fn member(&self, name: &NodeName) -> Option<Member> {
-        self.0.0.lock().get(name).cloned()
+        self.0.members.lock().get(name).cloned()
     }
 
     fn relay_candidates(&self, target: Option<&NodeName>, most: usize) -> Vec<NodeName> {
-        let members = self.0.0.lock();
+        let members = self.0.members.lock();
         let is_other = |name: &&NodeName| ![target, self.1.as_ref()].contains(&Some(name));
         members
             .keys()
@@ -70,7 +75,11 @@ impl Directory for View {
     fn handle_relays_changed(&self) {}
 
     fn has_neighbour(&self) -> bool {
-        false
+        !self.0.neighbours.lock().is_empty()
+    }
+
+    fn is_neighbour(&self, key: &PublicKey) -> bool {
+        self.0.neighbours.lock().contains(key)
     }
 
     fn is_shared(&self, _name: &NodeName, _address: SocketAddr, _heard_at: Instant) -> bool {

@@ -28,3 +28,5 @@ mod tokens;
 mod tunnel_deaths;
 mod tunnel_strangers;
 mod tunnels;
+#[cfg(target_os = "linux")]
+mod witnesses;

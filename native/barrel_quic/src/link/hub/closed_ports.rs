@@ -57,6 +57,7 @@ impl Hub {
         if has_vanished {
             self.witness_on_sleeper(address, |_| true);
         }
-        icmp.ports.lock().shows_death(Instant::now(), address)
+        let stays_closed = icmp.ports.lock().shows_death(Instant::now(), address);
+        stays_closed && !self.awaits_witness(address)
     }
 }

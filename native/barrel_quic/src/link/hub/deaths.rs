@@ -30,7 +30,7 @@ impl Hub {
     ///
     /// # Cancel safety
     /// Holds no state. The caller drops the future when the link leaves the path.
-    pub(super) async fn watch_tcp_port(&self, link: &Arc<Link>, path: Path) {
+    pub(super) async fn watch_tcp_port(self: &Arc<Self>, link: &Arc<Link>, path: Path) {
         if path.kind() != PathKind::Tcp || self.paths.icmp().is_none() {
             return;
         }
@@ -46,7 +46,7 @@ impl Hub {
         loop {
             sleep(CONNECT_PAUSE).await;
             if self.is_refused(address).await {
-                link.handle_closed_port();
+                self.handle_closed_port(link);
             } else {
                 sleep(OPEN_PORT_PAUSE).await;
             }

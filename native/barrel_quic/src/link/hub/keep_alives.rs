@@ -7,7 +7,6 @@
 use std::convert::Infallible;
 
 use super::Hub;
-use super::sleepers::is_own_address;
 use crate::identity::name::NodeName;
 use crate::link::Link;
 use crate::link::policy::traffic::next_sample_at;
@@ -39,21 +38,19 @@ impl Hub {
         if link.has_transient_streams() || link.has_relay_streams() || !link.is_direct() {
             return false;
         }
-        let (Some(name), Some(directory)) = (link.peer.name.member(), self.upper.directory())
-        else {
-            return false;
-        };
-        // Any other address is that of a NAT, whose binding needs the keep-alives.
-        directory.has_neighbour()
-            && directory.member(name).is_some_and(|member| {
-                member.is_up
-                    && member.key == link.peer.key
-                    && is_own_address(&member, link.remote())
-            })
+        // An address that the peer has not announced is that of a NAT, which needs the keep-alives.
+        self.is_watched_by_others(&link.peer, link.remote())
     }
 
     pub(super) fn ping_links(&self, name: &NodeName) {
         for link in self.links_to(name) {
+            link.conn.ping();
+        }
+    }
+
+    /// A firewall that has forgotten a flow admits the packets of the peer after one of this node.
+    pub(super) fn reopen_flows(&self) {
+        for link in self.links() {
             link.conn.ping();
         }
     }

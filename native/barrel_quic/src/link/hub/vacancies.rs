@@ -68,6 +68,7 @@ impl Hub {
     pub(crate) fn handle_member_news(&self, name: &NodeName, news: MemberNews) {
         match news {
             MemberNews::Alive => self.vacancies.void(name),
+            MemberNews::Vacancy if self.name.member() == Some(name) => self.reopen_flows(),
             MemberNews::Vacancy if self.paths.icmp().is_some() => {
                 self.record_vacancy(name);
             }
