@@ -15,6 +15,7 @@
 -export([
     one_closed_port_at_a_neighbour_ends_all_channels/1,
     one_closed_port_in_a_wake_ends_all_channels/1,
+    global_works_soon_after_an_address_has_vanished/1,
     a_stranger_at_the_address_ends_all_channels/1,
     a_member_that_gets_the_address_much_later_ends_the_channel/1,
     a_sign_of_life_voids_a_closed_port/1,
@@ -28,6 +29,7 @@
 -define(SOON, 30000).
 -define(BEYOND_LAST_CHECK_MS, 3000).
 -define(BEFORE_KEEP_ALIVE_MS, 10000).
+-define(GLOBAL_MS, 17000).
 -define(MACHINES, [a, b, c, d, e]).
 -define(ONCE, "limit rate 1/hour burst 1 packets").
 
@@ -38,6 +40,7 @@ all() ->
     [
         one_closed_port_at_a_neighbour_ends_all_channels,
         one_closed_port_in_a_wake_ends_all_channels,
+        global_works_soon_after_an_address_has_vanished,
         a_stranger_at_the_address_ends_all_channels,
         a_member_that_gets_the_address_much_later_ends_the_channel,
         a_sign_of_life_voids_a_closed_port,
@@ -78,6 +81,15 @@ one_closed_port_in_a_wake_ends_all_channels(Config) ->
     ok = kill(Config, Victim, [Asleep]),
     ok = sleeping:send(Asleep, Victim),
     await_down(Nodes, Victim).
+
+global_works_soon_after_an_address_has_vanished(Config) ->
+    FullMesh = [{kernel, [{connect_all, true}]} | Config],
+    [A, B, Victim] = connect([start(FullMesh, Name, Name, []) || Name <- [a, b, c]]),
+    [ok = cluster:call(Node, global, sync, []) || Node <- [A, B, Victim]],
+    ok = kill(Config, Victim, [B]),
+    Register = fun() -> global:register_name(name, whereis(init)) end,
+    %% The call waits for `nodedown', and each of its later steps dials the dead node again.
+    ?assertEqual(yes, cluster:call(A, erlang, apply, [Register, []], ?GLOBAL_MS)).
 
 a_stranger_at_the_address_ends_all_channels(Config) ->
     Nodes = start_members(Config),
@@ -179,7 +191,7 @@ start_all(Config, Env) ->
 start(Config, Name, Machine, Env) ->
     Options = #{
         env => lists:ukeysort(1, Env ++ [{listen_ip, "0.0.0.0"} | sleeping:sparse_env()]),
-        kernel => [{net_ticktime, 600}],
+        kernel => [{net_ticktime, 600} | proplists:get_value(kernel, Config, [])],
         start_app => true
     },
     Namespace = maps:get(Machine, ?config(machines, Config)),
