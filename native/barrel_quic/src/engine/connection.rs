@@ -189,9 +189,9 @@ impl Connection {
         self.update(|state| state.silence.set_peer_keep_alive(interval));
     }
 
-    /// The long interval that the peer has announced, or zero.
-    pub(crate) fn peer_keep_alive(&self) -> Duration {
-        self.inspect(|state| state.silence.peer_keep_alive())
+    /// See [`Silence::announced_keep_alive`].
+    pub(crate) fn announced_keep_alive(&self) -> Duration {
+        self.inspect(|state| state.silence.announced_keep_alive())
     }
 
     /// See [`Silence::is_relaxed`]. Also applies a changed idle timeout, on which the interval depends.

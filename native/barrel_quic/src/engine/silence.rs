@@ -164,8 +164,10 @@ impl Silence {
         }
     }
 
-    pub(super) fn peer_keep_alive(&self) -> Duration {
-        self.peer_keep_alive
+    /// The long interval that either end has announced, and that the peer may follow, or zero.
+    pub(super) fn announced_keep_alive(&self) -> Duration {
+        let own = self.keep_alive_to_announce().unwrap_or_default();
+        own.min(MAX_KEEP_ALIVE).max(self.peer_keep_alive)
     }
 
     /// Takes the frame counts after a turn.

@@ -96,17 +96,22 @@ fn a_node_that_loses_its_neighbours_needs_no_report() {
 }
 
 #[test]
-fn a_link_waits_for_the_rare_keep_alive_that_its_peer_has_announced() {
-    let rare = Plan {
-        keep_alive: Duration::from_secs(5),
-        ..Plan::member("b@127.0.0.1")
-    };
-    let (a, b) = (Node::start("a@127.0.0.1"), rare.start());
-    let (near, far) = a.pair(&b);
-    far.send(b"follows the announcement");
-    near.recv().unwrap();
-    outlast_check(&a, &near, b);
-    assert_unanswered(&near);
+fn a_link_waits_for_the_rare_keep_alive_that_either_end_has_announced() {
+    for intervals in [[1, 5], [5, 1]] {
+        let [a, b] = [("a", intervals[0]), ("b", intervals[1])].map(|(name, seconds)| {
+            let keep_alive = Duration::from_secs(seconds);
+            Plan {
+                keep_alive,
+                ..plan(name)
+            }
+            .start()
+        });
+        let (near, far) = a.pair(&b);
+        far.send(b"follows the announcement");
+        near.recv().unwrap();
+        outlast_check(&a, &near, b);
+        assert_unanswered(&near);
+    }
 }
 
 #[test]

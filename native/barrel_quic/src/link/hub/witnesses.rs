@@ -136,10 +136,10 @@ impl Link {
         rejected_at.is_some() && self.conn.received_at() < rejected_at
     }
 
-    /// Whether the peer has announced a long interval, and its next keep-alive is not overdue. The
-    /// margin lets a check that the keep-alive of this end has started end after that time.
+    /// Whether an end has announced a long interval, and the peer's keep-alive is not overdue. The
+    /// margin is shorter than a check, so it delays no verdict on an idle link.
     fn awaits_rare_keep_alive(&self) -> bool {
-        let interval = self.conn.peer_keep_alive() + SERIES_TIME / 2;
+        let interval = self.conn.announced_keep_alive() + SERIES_TIME / 2;
         let heard_at = self.conn.received_at();
         heard_at.is_some_and(|at| at.elapsed() < interval)
     }
