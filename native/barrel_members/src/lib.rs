@@ -55,7 +55,8 @@
 //!    with a working link to the suspect forwards the claim to it, but never refutes for it.
 //! 2. A live suspect broadcasts `alive(i, r + 1)`. No store changes.
 //! 3. Without a refutation within [`Members::suspect_timeout`], the node that raised the
-//!    suspicion broadcasts `unreachable(i, r)`. Each node hides the member's entries, without
+//!    suspicion, or another whose own link has failed, broadcasts `unreachable(i, r)`.
+//!    Each node hides the member's entries, without
 //!    deleting them, and emits one node-down event. The timeout grows with the logarithm of the
 //!    cluster size and with the observed delay of refutations.
 //! 4. Probing finds a member that failed together with all its neighbours. Once per

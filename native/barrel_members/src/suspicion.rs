@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::Duration;
 
-use crate::exceptions::ClaimSource;
+use crate::exceptions::{ClaimSource, Suspicion};
 use crate::members::Members;
 use crate::status::{Claim, Status};
 
@@ -27,8 +27,11 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let Some(state) = self.state(member) else {
             return;
         };
-        if state.status != Status::Alive || member == self.me || self.own.left {
+        if state.status > Status::Suspect || member == self.me || self.own.left {
             return;
+        }
+        if state.status == Status::Suspect {
+            return self.adopt_suspicion(now, state);
         }
         self.stats.suspicions += 1;
         self.apply_and_broadcast(
@@ -38,6 +41,17 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
                 ..state
             },
         );
+    }
+
+    /// Makes this node confirm the suspicion of another, as if it had raised it now. The other node
+    /// may be lost before it confirms.
+    fn adopt_suspicion(&mut self, now: Duration, claim: Claim<P>) {
+        let is_remote = |one: Suspicion<P>| one.claim == claim && one.source == ClaimSource::Remote;
+        if self.exceptions.suspicions().any(is_remote) {
+            self.exceptions.set(now, claim, ClaimSource::Local);
+            let end = now + ROUNDING + self.confirmation_delay(now, &claim, ClaimSource::Local);
+            self.confirm_at = Some(self.confirm_at.map_or(end, |at| at.min(end)));
+        }
     }
 
     /// Confirms the suspicions that were not refuted in time: their members become unreachable.

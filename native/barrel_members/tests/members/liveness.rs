@@ -174,6 +174,18 @@ fn a_node_waits_longer_to_confirm_a_suspicion_it_did_not_raise() {
 }
 
 #[test]
+fn a_node_whose_own_link_fails_confirms_the_suspicion_of_another_in_time() {
+    let mut node = TestNode::with_members(3);
+    node.up(2);
+    assert!(node.receive_claim(1, claim(2, 0, Status::Suspect)).is_new());
+    node.wait(secs(10));
+    node.fail_link(2);
+    let time = node.members.suspect_timeout();
+    assert!(!node.wait(time).contains(&Output::Hide(2)));
+    assert!(node.wait(millis(200)).contains(&Output::Hide(2)));
+}
+
+#[test]
 fn a_suspect_that_refutes_in_time_is_not_reported() {
     let mut node = TestNode::with_members(3);
     node.up(1);
