@@ -54,6 +54,8 @@ for part in services growth steady leaders moves entities reminders jobs streams
 done
 measure bench/apps.sh cluster 10
 measure bench/apps.sh cluster 100
+measure bench/apps.sh cluster 50 --full-mesh --join-only
+measure bench/apps.sh cluster 40 --millicores 6 --join-only
 
 if ra=${RA_LIBS:-$(find_ra)}; then
     RA_LIBS=$ra measure bench/apps.sh stores
