@@ -477,7 +477,6 @@ gossip_options(Kind) ->
             end,
         hidden => barrel_p2p_flags:is_hidden(),
         owner => self(),
-        longest_dial_ms => barrel_p2p_settings:longest_dial_ms(),
         contacts => [atom_to_binary(Node, utf8) || Node <- barrel_p2p_contacts:names()]
     }.
 

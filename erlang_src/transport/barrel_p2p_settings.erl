@@ -165,7 +165,10 @@ with_rust_names(Values) ->
 -spec gossip_options(member | standalone) -> map().
 gossip_options(Kind) ->
     ok = record_gossip_values(),
-    with_rust_names(maps:map(fun(Key, Value) -> gossip_value(Key, Value, Kind) end, values(barrel_p2p_config:keys(gossip)))).
+    Configured = values(barrel_p2p_config:keys(gossip)),
+    Values = maps:map(fun(Key, Value) -> gossip_value(Key, Value, Kind) end, Configured),
+    Options = with_rust_names(maps:remove(auth_handshake_timeout, Values)),
+    Options#{longest_dial_ms => longest_dial_ms(Values)}.
 
 gossip_value(active_size, Size, _Kind) -> if_configured(active_size, max(?MIN_ACTIVE_SIZE, Size));
 gossip_value(shuffle_period, Ms, _Kind) -> if_configured(shuffle_period, Ms);
