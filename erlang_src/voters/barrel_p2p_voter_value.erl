@@ -67,8 +67,23 @@ force(Set, {_Round, _Proposer, Nonce} = Term, Time, #{lineage := {FoundedAt, _}}
 propose(Set, {_Round, _Proposer, Nonce} = Term, Time, Value) ->
     Next = advance(Term, Value#{new := Set}),
     case is_presumed(Value) of
-        true -> Next#{lineage := {Time, Nonce}};
+        true -> Next#{lineage := {Time, Nonce}, old := name_disks(map_get(old, Value), Set)};
         false -> Next
+    end.
+
+%% Replaces the placeholders whose disks are known now. Otherwise a founding that a stop has interrupted
+%% could not be finished under new node names.
+name_disks(Presumed, Known) ->
+    NameDisk = fun
+        ({Name, Name} = Placeholder) -> find_by_name(Name, Known, Placeholder);
+        (Voter) -> Voter
+    end,
+    lists:map(NameDisk, Presumed).
+
+find_by_name(Name, Set, Default) ->
+    case lists:keyfind(Name, 2, Set) of
+        false -> Default;
+        Voter -> Voter
     end.
 
 %% @doc Returns the next value, in which the new set has replaced the old one.

@@ -19,6 +19,13 @@ exactly_half_consents_only_with_the_oldest_voter_test() ->
     ?assertEqual([true, false], [has_consent(voters(Names), Value) || Names <- [[c, d], [a, b]]]),
     ?assertNot(has_majority(voters([c, d]), Value)).
 
+an_interrupted_founding_can_be_finished_under_new_names_test() ->
+    Known = voters([a, b]),
+    Presumed = barrel_p2p_voter_value:presume([{Name, Name} || {_Disk, Name} <- voters([a, b, c])], 1),
+    Joint = barrel_p2p_voter_value:propose(Known, term(1), 2, Presumed),
+    Renamed = [{Disk, <<"new_", Name/binary>>} || {Disk, Name} <- Known],
+    ?assertEqual([true, false], [has_consent(Some, Joint) || Some <- [Renamed, tl(Renamed)]]).
+
 half_of_a_presumed_set_founds_nothing_test() ->
     Value = barrel_p2p_voter_value:presume([{Name, Name} || {_Disk, Name} <- voters([a, b])], 0),
     ?assertEqual([false, true], [has_consent(voters(Names), Value) || Names <- [[a], [a, b]]]).
