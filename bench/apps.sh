@@ -62,7 +62,8 @@ build_past() {
 part=${1:-}
 cache=${BARREL_P2P_RELEASE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/released}
 arguments=()
-sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,steady,figures,leaders,moves,children,entities,stores,counter,reminders,jobs,streams,cluster,witness,starve,mesh,table,usage}.erl)
+sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,steady,figures,leaders,moves,children,entities,stores,counter,reminders,jobs,streams,cluster,mesh,table,usage}.erl)
+sources+=("$here"/barrel_p2p_bench_{witness,starve}.erl)
 case "$part" in
     services | groups | leaders | moves | children | streams) ;;
     history)

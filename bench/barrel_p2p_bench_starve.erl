@@ -13,7 +13,10 @@
 %% Kubernetes' period. A share under 10 millicores needs a longer one.
 -define(PERIOD_US, 100000).
 %% A group can be removed only when its node has ended.
--define(REMOVE, "cat >/dev/null; for group; do for _ in $(seq 40); do rmdir $group 2>/dev/null && break; sleep 0.1; done; done").
+-define(REMOVE,
+    "cat >/dev/null; "
+    "for group; do for _ in $(seq 40); do rmdir $group 2>/dev/null && break; sleep 0.1; done; done"
+).
 
 %% @doc Gives each of these processes its own group with this share of a processor.
 -spec limit([OsPid :: string()], Millicores :: pos_integer()) -> ok.

@@ -17,7 +17,8 @@
 -include_lib("common_test/include/ct.hrl").
 
 -export([machine/1, host/1]).
--export([create/2, create_lan/2, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, filter_input/3, reject_input/3, filter/4, start_node/5]).
+-export([create/2, create_lan/2, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4]).
+-export([has_rules/0, rules/3, filter_input/3, reject_input/3, filter/4, start_node/5]).
 -export([masquerade/4, count_packets/2, start/4, start_member/5, join/2, await/2, await_members/1, path/1]).
 
 -export_type([machines/0]).
