@@ -13,6 +13,7 @@
 -export([suite/0, all/0]).
 %% Cases
 -export([
+    a_dial_outlasts_the_default_limits/1,
     a_set_up_outlasts_the_default_of_net_setuptime/1,
     a_configured_net_setuptime_stays/1,
     a_set_up_ends_when_its_peer_falls_silent/1
@@ -28,38 +29,58 @@ suite() ->
 
 all() ->
     [
+        a_dial_outlasts_the_default_limits,
         a_set_up_outlasts_the_default_of_net_setuptime,
         a_configured_net_setuptime_stays,
         a_set_up_ends_when_its_peer_falls_silent
     ].
 
+%% The acceptor needs `net_kernel' to check the hello.
+a_dial_outlasts_the_default_limits(Config) ->
+    assert_waits(start_pair(Config, [])).
+
 a_set_up_outlasts_the_default_of_net_setuptime(Config) ->
-    {_A, B, Connecting} = connect_to_slow_peer(Config, []),
-    ?assertEqual(waiting, await_result(Connecting, ?SLOW_MS)),
-    ok = cluster:call(B, sys, resume, [net_kernel]),
-    ?assertEqual(true, await_result(Connecting, ?WAIT_MS)).
+    assert_waits(open_link(start_pair(Config, []))).
 
 a_configured_net_setuptime_stays(Config) ->
-    {_A, B, Connecting} = connect_to_slow_peer(Config, [{net_setuptime, 2}]),
-    ?assertEqual(false, await_result(Connecting, ?WAIT_MS)),
+    {_A, B} = Pair = open_link(start_pair(Config, [{net_setuptime, 5}])),
+    ?assertEqual(false, await_result(connect_to_slow_peer(Pair), ?WAIT_MS)),
     ok = cluster:call(B, sys, resume, [net_kernel]).
 
 a_set_up_ends_when_its_peer_falls_silent(Config) ->
-    {A, B, Connecting} = connect_to_slow_peer(Config, []),
-    true = cluster:await(A, fun() -> barrel_p2p_endpoint:links() =/= [] end, ?WAIT_MS),
+    {_A, B} = Pair = open_link(start_pair(Config, [])),
+    Connecting = connect_to_slow_peer(Pair),
+    HasRequest = fun() -> process_info(whereis(net_kernel), messages) =/= {messages, []} end,
+    true = cluster:await(B, HasRequest, ?WAIT_MS),
     ok = cluster:signal(B, "STOP"),
     ?assertEqual(false, await_result(Connecting, ?WAIT_MS)),
     cluster:kill(B).
 
-connect_to_slow_peer(Config, Kernel) ->
+start_pair(Config, Kernel) ->
     Cluster = ?config(cluster, Config),
     Env = [{idle_timeout_ms, 100000}],
     A = cluster:start(Cluster, a, #{env => Env, kernel => Kernel}),
-    B = cluster:start(Cluster, b, #{env => Env}),
+    {A, cluster:start(Cluster, b, #{env => Env})}.
+
+%% A link outlives its channel by some seconds.
+open_link({A, B}) ->
+    true = cluster:call(A, net_kernel, connect_node, [B]),
+    _ = [cluster:await_rpc_hello(Node, Peer) || {Node, Peer} <- [{A, B}, {B, A}]],
+    true = cluster:call(A, erlang, disconnect_node, [B]),
+    _ = [cluster:await_nodedown(Node, Peer, ?WAIT_MS) || {Node, Peer} <- [{A, B}, {B, A}]],
+    {A, B}.
+
+assert_waits({_A, B} = Pair) ->
+    Connecting = connect_to_slow_peer(Pair),
+    ?assertEqual(waiting, await_result(Connecting, ?SLOW_MS)),
+    ok = cluster:call(B, sys, resume, [net_kernel]),
+    ?assertEqual(true, await_result(Connecting, ?WAIT_MS)).
+
+connect_to_slow_peer({A, B}) ->
     ok = cluster:call(B, sys, suspend, [net_kernel]),
     Case = self(),
-    Connect = fun() -> Case ! {self(), cluster:call(A, net_kernel, connect_node, [B], 2 * ?WAIT_MS)} end,
-    {A, B, spawn_link(Connect)}.
+    Connect = fun() -> cluster:call(A, net_kernel, connect_node, [B], 2 * ?WAIT_MS) end,
+    spawn_link(fun() -> Case ! {self(), Connect()} end).
 
 await_result(Connecting, Ms) ->
     receive
