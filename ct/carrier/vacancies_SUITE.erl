@@ -114,7 +114,10 @@ a_sign_of_life_voids_a_closed_port(Config) ->
     Nodes = start_members(Config),
     {Asleep, Paused} = sleeping:await_pair(Nodes),
     Sleeps = cluster:call(Asleep, sleeping, sleeps, [Paused]),
-    ok = filter(Config, netns:machine(Paused), input, ["udp dport 9100 ", ?ONCE, " reject"]),
+    %% The rejection of a dial, or of the close of a link, would be no report.
+    [Neighbour | _] = cluster:call(Paused, barrel_p2p, active_view, []),
+    FromLink = ["ip saddr ", barrel_p2p_host:host_of(Neighbour), " udp sport 9100 udp dport 9100 "],
+    ok = filter(Config, netns:machine(Paused), input, [FromLink, ?ONCE, " reject"]),
     %% The report wakes the channel.
     true = cluster:await(Asleep, fun() -> sleeping:sleeps(Paused) > Sleeps end, ?SOON),
     survive_pause(Nodes -- [Paused], Paused, fun() -> ok end).
