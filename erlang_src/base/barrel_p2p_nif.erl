@@ -1037,7 +1037,7 @@ dist_move(_From, _To) -> not_loaded().
 -spec node_port_closed(node_handle(), {inet:ip_address(), inet:port_number()}) -> boolean().
 node_port_closed(_Node, _Address) -> not_loaded().
 
-%% @doc Whether this member has answered the dial under way, or acknowledges the packets of a link.
+%% @doc Whether this member has answered the dial under way, or keeps sending on a link.
 -spec node_is_answering(node_handle(), Name :: binary()) -> boolean().
 node_is_answering(_Node, _Name) -> not_loaded().
 

@@ -59,7 +59,16 @@ count_down(LeftMs, #timer{owner = Owner, setup_ms = SetupMs} = Timer) ->
 
 is_slow(#timer{peer = Peer, stream = Stream, deadline = Deadline}) ->
     ok = maybe_tick(Stream),
-    barrel_p2p_time:time_left(Deadline) > 0 andalso barrel_p2p_endpoint:is_answering(Peer).
+    barrel_p2p_time:time_left(Deadline) > 0 andalso not is_unreachable(Peer) andalso
+        barrel_p2p_endpoint:is_answering(Peer).
+
+%% A deaf peer keeps sending, so only its verdict ends the wait.
+is_unreachable(Peer) ->
+    try
+        barrel_p2p_directory:is_unreachable(binary_to_existing_atom(Peer))
+    catch
+        error:badarg -> false
+    end.
 
 maybe_tick(undefined) -> ok;
 maybe_tick(Stream) -> barrel_p2p_nif:dist_tick(Stream).

@@ -258,7 +258,7 @@ index_links(Links) ->
     BestLast = lists:reverse(Preferred ++ Draining),
     maps:from_list([{Name, Link} || #{name := Name, client := false} = Link <- BestLast]).
 
-%% @doc Whether this member has answered the dial under way, or acknowledges the packets of a link. A
+%% @doc Whether this member has answered the dial under way, or keeps sending on a link. A
 %% wait for it is then slow, and not in vain.
 -spec is_answering(Name :: binary()) -> boolean().
 is_answering(Name) ->

@@ -155,7 +155,7 @@ impl Dials {
     pub(super) fn check_progress(
         &mut self,
         now: Instant,
-        is_answering: impl Fn(&NodeName) -> bool,
+        endpoint: &Weak<Endpoint>,
     ) -> Vec<Progress> {
         let mut found = Vec::new();
         for (name, pending) in &mut self.pending {
@@ -163,7 +163,15 @@ impl Dials {
                 continue;
             }
             pending.check_at = Some(now + PROGRESS_INTERVAL);
-            if is_answering(name) {
+            // An older link is no evidence: a deaf peer keeps sending on it.
+            let is_answering =
+                endpoint
+                    .upgrade()
+                    .is_some_and(|endpoint| match pending.answered_at {
+                        None => endpoint.is_dial_answered(name),
+                        Some(_) => endpoint.is_answering(name),
+                    });
+            if is_answering {
                 found.push(Progress {
                     contacts: pending.contacts.clone(),
                     answered_for: now - *pending.answered_at.get_or_insert(now),

@@ -232,8 +232,14 @@ impl Endpoint {
         });
     }
 
-    /// Whether this member has answered the dial under way, or acknowledges the packets of a link. A wait
-    /// for it is then slow, and not in vain.
+    /// Whether this member has answered the dial under way.
+    pub fn is_dial_answered(&self, name: &NodeName) -> bool {
+        let hub = self.hub.lock().clone();
+        hub.is_some_and(|hub| hub.is_dial_answered(name))
+    }
+
+    /// Whether this member has answered the dial under way, or keeps sending on a link. A wait for it is
+    /// then slow, and not in vain, unless the member is deaf.
     pub fn is_answering(&self, name: &NodeName) -> bool {
         let hub = self.hub.lock().clone();
         hub.is_some_and(|hub| hub.is_answering(name))

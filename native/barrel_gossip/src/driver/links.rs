@@ -45,10 +45,7 @@ impl Driver {
 
     /// Tells the gossip node which of its dials are slow, and not in vain.
     pub(super) fn report_dial_progress(&mut self, now: Now) {
-        let is_answering = |name: &NodeName| {
-            (self.endpoint.upgrade()).is_some_and(|endpoint| endpoint.is_answering(name))
-        };
-        for progress in self.dials.check_progress(Instant::now(), is_answering) {
+        for progress in self.dials.check_progress(Instant::now(), &self.endpoint) {
             for contact in &progress.contacts {
                 self.node
                     .handle_dial_progress(now, contact, progress.answered_for);

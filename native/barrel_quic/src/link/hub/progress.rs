@@ -41,13 +41,15 @@ impl Progress {
 }
 
 impl Hub {
-    /// Whether this member has answered the dial under way, or acknowledges the packets of a link.
+    /// Whether this member has answered the dial under way.
+    pub(crate) fn is_dial_answered(&self, name: &NodeName) -> bool {
+        let table = self.table.lock();
+        (table.dials.get(name)).is_some_and(|dial| dial.progress.is_answered())
+    }
+
+    /// Whether this member has answered the dial under way, or keeps sending on a link.
     pub(crate) fn is_answering(&self, name: &NodeName) -> bool {
-        let is_dial_answered = {
-            let table = self.table.lock();
-            (table.dials.get(name)).is_some_and(|dial| dial.progress.is_answered())
-        };
-        is_dial_answered || self.links_to(name).iter().any(|link| link.is_answering())
+        self.is_dial_answered(name) || self.links_to(name).iter().any(|link| link.is_answering())
     }
 
     /// Runs a dial. `None`: its time is over.
