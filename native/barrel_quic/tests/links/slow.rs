@@ -55,3 +55,29 @@ fn a_silent_address_does_not_get_the_time_of_a_slow_peer() {
     let error = a.opening(request, handle).wait().err();
     assert_eq!(error, Some(OpenError::Unreachable(vec![address])));
 }
+
+#[test]
+fn a_refusal_at_one_address_is_no_answer_from_the_others() {
+    // The attempt at the silent address outlasts the test.
+    let patient = |name| Plan {
+        handshake_timeout: Duration::from_secs(3600),
+        ..Plan::member(name)
+    };
+    let a = patient("a@127.0.0.1").start();
+    let stranger = patient("b@127.0.0.1").start();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let addresses = [silent.local_addr().unwrap(), stranger.address()];
+    hold_requests(&stranger);
+    let (request, handle) = a.request(&stranger.name(), &addresses);
+    let _opening = a.opening(request, handle);
+    let held = poll_until("the stranger has the hello", || {
+        stranger.recorder.held_requests.lock().as_mut()?.pop()
+    });
+    poll_until("the dial has an answer", || {
+        a.endpoint.is_dial_answered(&stranger.name()).then_some(())
+    });
+    assert!(held.answer.send(secrets(&["another secret"])).is_ok());
+    poll_until("the dial has no answer", || {
+        (!a.endpoint.is_dial_answered(&stranger.name())).then_some(())
+    });
+}

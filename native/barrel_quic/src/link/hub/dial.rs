@@ -326,7 +326,7 @@ impl Hub {
             sleep(DIAL_BACK_DELAY - NEXT_ADDRESS).await;
         }
         loop {
-            let delay = if self.is_answering(request.name) {
+            let delay = if self.is_dial_answered(request.name) {
                 Some(DIAL_BACK_DELAY)
             } else {
                 self.upper.request_dial_back(request.name, request.tag)
@@ -541,7 +541,7 @@ impl Hub {
             };
             match outcome {
                 Ok(Ok(())) => {
-                    progress.note_answer();
+                    progress.note_answer(&conn);
                     if was_queued {
                         // The wait in the queue is no round trip. It would delay each repetition of a packet.
                         conn.reset_path();

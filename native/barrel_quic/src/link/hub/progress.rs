@@ -5,22 +5,25 @@
 //! [`longest_dial`](crate::config::Config::longest_dial), because the answers of a handshake are not
 //! authenticated.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Hub;
 use crate::engine::{Connection, RESTART_AFTER};
 use crate::identity::name::NodeName;
+use crate::socket::routes::canonical;
 
 /// The interval at which an attempt looks for datagrams. No event reports a Retry.
 const STEP: Duration = Duration::from_millis(500);
 
-/// Shared by all attempts of one dial.
+/// Shared by all attempts of one dial. The lock guards the addresses that have answered.
 #[derive(Clone, Default)]
-pub(super) struct Progress(Arc<AtomicBool>);
+pub(super) struct Progress(Arc<Mutex<BTreeSet<SocketAddr>>>);
 
 /// Why an attempt ends before its TLS handshake does.
 pub(super) enum Stall {
@@ -31,12 +34,17 @@ pub(super) enum Stall {
 }
 
 impl Progress {
-    pub(super) fn note_answer(&self) {
-        self.0.store(true, Ordering::Relaxed);
+    pub(super) fn note_answer(&self, conn: &Connection) {
+        self.0.lock().insert(canonical(conn.remote_address()));
+    }
+
+    /// Call it when the attempt at this address has failed. The answer may have been another node's.
+    pub(super) fn forget_answer(&self, address: SocketAddr) {
+        self.0.lock().remove(&canonical(address));
     }
 
     pub(super) fn is_answered(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        !self.0.lock().is_empty()
     }
 }
 
@@ -97,11 +105,11 @@ impl Hub {
             sleep(step).await;
             let stats = conn.stats();
             if stats.frame_rx.crypto > 0 {
-                progress.note_answer();
+                progress.note_answer(conn);
                 return std::future::pending().await;
             }
             if stats.udp_rx.datagrams > 0 {
-                progress.note_answer();
+                progress.note_answer(conn);
                 *was_queued = true;
                 time_left = self.attempt_time();
             } else if began.elapsed() < step + STEP / 2 {

@@ -71,6 +71,9 @@ impl Hub {
                     return Ok(link);
                 }
                 Err(error) => {
+                    if let Candidate::Direct(address) = candidate {
+                        target.progress.forget_answer(address);
+                    }
                     let failure = to_failure(&error);
                     // Only the member itself is at the end of a circuit.
                     let is_relayed = matches!(candidate, Candidate::Relay(_));
