@@ -13,14 +13,17 @@ use barrel_node::{Contact, Event, Link, LinkDown, Node, NodeId, Now};
 use barrel_quic::endpoint::{CutPaths, Endpoint};
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::link::Upper;
-use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents};
+use barrel_quic::seam::{LinkEnd, LinkId, OpenRequest, Peer, SecretRequest, StreamEvents};
 use barrel_quic::stream::Stream;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::common::{DEADLINE, Plan, SECRET, Watched, poll_until, secrets};
+use crate::dials::UNUSED;
 use crate::driver::MAX_INPUTS;
-use crate::{DialInfo, DialInfoRequest, Gossip, GossipHooks, Notification, Settings, TAG};
+use crate::{
+    DialInfo, DialInfoRequest, Gossip, GossipHooks, Notification, Settings, TAG, new_channel,
+};
 
 /// The addresses of all nodes, in place of discovery.
 type Addresses = Arc<Mutex<BTreeMap<NodeName, SocketAddr>>>;
@@ -433,6 +436,36 @@ fn a_stream_that_another_one_replaces_is_closed() {
     poll_until("one stream is left", || {
         let links = busy.endpoint.links();
         matches!(&links[..], [link] if link.streams == 1).then_some(())
+    });
+}
+
+#[test]
+fn a_stream_in_use_is_closed_when_an_abandoned_open_has_replaced_it() {
+    let [mut contact, joiner] = ordered_pair();
+    joiner.join(&contact);
+    contact.until_knows(1);
+    let used_here = stream(&joiner, &contact).unwrap();
+    let used_there = stream(&contact, &joiner).unwrap();
+    // An earlier open of the joiner reaches the contact late.
+    let request = OpenRequest {
+        name: contact.name.clone(),
+        addresses: Vec::new(),
+        key: None,
+        secret: Default::default(),
+        tag: TAG.to_vec(),
+        timeout: Duration::from_secs(60),
+        events: new_channel(&joiner.gossip().0.inputs),
+    };
+    let (opened, late) = sync_channel(1);
+    let started = move |stream, _: &Peer| opened.send(stream).unwrap();
+    (joiner.endpoint).open(request, started, |error| panic!("{error}"));
+    let late = late.recv().unwrap();
+    poll_until("the late stream has replaced the other", || {
+        stream(&contact, &joiner).filter(|link| *link != used_there)
+    });
+    late.reset(UNUSED);
+    poll_until("the joiner has lost its stream", || {
+        (stream(&joiner, &contact) != Some(used_here)).then_some(())
     });
 }
 

@@ -104,8 +104,16 @@ impl Driver {
         }
     }
 
-    /// Closes the earlier streams of a peer, which would keep their link open. The opener of the
-    /// new stream does that, because only it knows that both ends have the new one.
+    /// Closes the streams of a peer that the gossip node no longer reads. Their successor has ended,
+    /// but it may have been an open that the peer had given up. The peer then still uses one of these.
+    fn close_unread(&mut self, peer: NodeId) {
+        if !self.node.has_link(peer) {
+            self.close_replaced(peer);
+        }
+    }
+
+    /// Closes the earlier streams of a peer, which would keep their link open. While their successor
+    /// lasts, its opener does that, because only it knows that both ends have the new one.
     fn close_replaced(&mut self, peer: NodeId) {
         let of_peer = self.links.iter().filter(|(_, entry)| entry.peer == peer);
         let replaced: Vec<Link> = of_peer.map(|(link, _)| *link).collect();
@@ -194,9 +202,11 @@ impl Driver {
         if matches!(end, StreamEnd::Link(LinkEnd::Local(Code::Unanswered)))
             && shared.members.lock().outside_address(&entry.name).is_none()
         {
-            return self.node.handle_closed_port(now, link);
+            self.node.handle_closed_port(now, link);
+        } else {
+            self.node.handle_link_down(now, link, link_down_reason(end));
         }
-        self.node.handle_link_down(now, link, link_down_reason(end));
+        self.close_unread(entry.peer);
     }
 
     /// Reads a batch of frames from the next readable link.
@@ -270,6 +280,7 @@ impl Driver {
                 entry.channel.close();
             }
         }
+        self.close_unread(entry.peer);
     }
 
     /// Saves the state and closes all links after their queued frames are sent.
