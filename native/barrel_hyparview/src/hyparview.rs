@@ -66,8 +66,10 @@ pub struct HyParView<P> {
     pub(crate) backoff: Backoff,
     /// Set while this node takes part in a mass join.
     pub(crate) mass_join: Option<MassJoin>,
-    /// Set while dials are slow: the end of the pause of routine work.
+    /// Set while dials are slow or many nodes join: the end of the pause of routine work.
     pub(crate) paused_until: Option<Duration>,
+    /// The cluster size at the start of this period, if this node had a neighbour then.
+    pub(crate) members_at_tick: Option<usize>,
     /// Peers with a free slot, as named in the last refusal that this node received.
     pub(crate) hints: Vec<P>,
     /// Peers that this node recently refused.
@@ -150,6 +152,7 @@ impl<P: Peer> HyParView<P> {
             backoff: Backoff::default(),
             mass_join: None,
             paused_until: None,
+            members_at_tick: None,
             hints: Vec::new(),
             seekers: Seekers::new(seekers.min(MAX_PEERS)),
             ended: EndedLinks::new(),
@@ -438,6 +441,11 @@ impl<P: Peer> HyParView<P> {
     /// Peers lost to failures and not found again.
     pub fn lost(&self) -> impl Iterator<Item = P> {
         self.lost.peers()
+    }
+
+    /// The peers that this node has asked to become neighbours, and that have not replied.
+    pub fn requested(&self) -> impl Iterator<Item = P> {
+        self.requests.iter().map(|request| request.peer)
     }
 
     /// Whether `peer` is a neighbour.

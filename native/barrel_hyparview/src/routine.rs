@@ -5,11 +5,15 @@
 //! A shuffle, a switch, a probe of a seed and a request for a last free slot each cost a dial.
 //! While nothing changes they gain little, so ever more periods are quiet and omit them. Several
 //! lost peers are probed in all periods, because nothing else reports the end of a partition.
+//!
+//! The work also pauses while many nodes join. It would compete with their handshakes, and their
+//! random walks refresh the passive views.
 
 use std::time::Duration;
 
 use rand::RngExt;
 
+use crate::config::ACTIVE_SIZE;
 use crate::{HyParView, Peer};
 
 /// The kind of a shuffle period.
@@ -46,6 +50,7 @@ impl<P: Peer> HyParView<P> {
             self.restore_pace(now);
         }
         self.period = self.choose_period(now);
+        self.pause_for_growth();
         if self.is_routine_paused() && !self.active.is_empty() {
             self.extend_or_restart_pass();
             self.shrink(now);
@@ -63,6 +68,18 @@ impl<P: Peer> HyParView<P> {
         self.search_other_components(now);
         if self.period == Period::Full {
             self.maybe_switch(now);
+        }
+    }
+
+    /// Pauses routine work for this period if the previous one has brought more members than a
+    /// contact takes as neighbours. Members that only replace others do not count.
+    fn pause_for_growth(&mut self) {
+        let before = self.members_at_tick.take();
+        if before.is_some_and(|before| self.members > before + ACTIVE_SIZE) {
+            self.paused_until = self.paused_until.max(self.shuffle_at);
+        }
+        if !self.active.is_empty() {
+            self.members_at_tick = Some(self.members);
         }
     }
 

@@ -902,3 +902,29 @@ fn a_silent_candidate_ends_the_pause_of_the_routine() {
     assert_eq!(asked(&wait_for_slow_peers(&mut harness, 2, &[])), []);
     assert_eq!(asked(&wait_for_slow_peers(&mut harness, 1, &[])).len(), 4);
 }
+
+/// Sets the cluster size before each of these periods. Returns how many shuffles each has begun.
+fn shuffles_with_sizes(sizes: &[usize]) -> Vec<u64> {
+    let mut harness = Harness::new(Config::default());
+    harness.fill(1..=5);
+    let mut shuffles = Vec::new();
+    for &members in sizes {
+        let before = harness.node.stats().shuffles;
+        harness.node.handle_cluster_size(harness.now, members);
+        harness.now += Config::default().shuffle_period;
+        harness.node.handle_timeout(harness.now);
+        shuffles.push(harness.node.stats().shuffles - before);
+    }
+    shuffles
+}
+
+#[test]
+fn the_routine_pauses_for_as_long_as_many_nodes_join() {
+    let sizes = [20, 26, 50, 100, 101, 107, 107];
+    assert_eq!(shuffles_with_sizes(&sizes), [1, 0, 0, 0, 1, 0, 1]);
+}
+
+#[test]
+fn neither_the_first_members_nor_a_few_joins_pause_the_routine() {
+    assert_eq!(shuffles_with_sizes(&[1000, 1005, 1010, 1000]), [1; 4]);
+}

@@ -234,7 +234,7 @@ impl Node {
             self.exchanges.poll_timeout(),
             self.copies.poll_timeout(),
             self.older.poll_timeout(),
-            self.contacts.due_at(self.is_alone()),
+            self.contacts.due_at(self.needs_contact()),
         ]
         .into_iter()
         .flatten()

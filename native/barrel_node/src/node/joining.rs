@@ -20,7 +20,7 @@ impl Node {
     }
 
     pub(super) fn dial_contacts(&mut self, now: Now) {
-        let (alone, members) = (self.is_alone(), &self.members);
+        let (alone, members) = (self.needs_contact(), &self.members);
         let is_member = |name: &Bytes| {
             let holder = std::str::from_utf8(name).map(|name| members.by_name(name));
             holder.is_ok_and(|holder| holder.is_some_and(|holder| members.is_up(holder)))
@@ -33,8 +33,12 @@ impl Node {
             }));
     }
 
-    pub(super) fn is_alone(&self) -> bool {
+    /// Whether this node has no neighbour, and waits for no peer that answers. Each further JOIN would
+    /// cost a busy contact a random walk and a sync.
+    pub(super) fn needs_contact(&self) -> bool {
+        let mut requested = self.overlay.requested();
         self.overlay.active().next().is_none()
+            && !requested.any(|peer| self.links.is_answering(peer))
     }
 
     /// Starts an exchange with a contact that has answered the dial.

@@ -2,9 +2,11 @@
 
 //! Nodes whose replies take longer than the timeouts of requests and of idle links.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::net::Net;
+use barrel_hyparview::Event as OverlayEvent;
 use barrel_node::{Config, Event};
 
 #[test]
@@ -23,4 +25,26 @@ fn a_join_with_slow_replies_keeps_its_link_and_succeeds() {
     assert_eq!(net.nodes[&late].members().up(), 21);
     let is_failure = |event: &Event| matches!(event, Event::JoinFailed(_) | Event::NodeDown { .. });
     assert!(!net.events.values().flatten().any(is_failure));
+}
+
+#[test]
+fn a_refused_joiner_does_not_return_to_its_contact_while_another_peer_answers() {
+    let mut net = Net::default();
+    let contact = net.cluster(20, &Config::default())[0];
+    net.run(Duration::from_secs(20));
+    net.events.clear();
+    net.delay = Duration::from_secs(4);
+    for number in 100..110 {
+        let late = net.start(number, Config::default());
+        net.join(late, contact);
+    }
+    net.run(Duration::from_secs(20));
+
+    let declined = |event: &Event| match event {
+        Event::Overlay(OverlayEvent::HubDeclined { joiner }) => Some(*joiner),
+        _ => None,
+    };
+    let joiners: Vec<_> = net.events[&contact].iter().filter_map(declined).collect();
+    assert!(!joiners.is_empty());
+    assert_eq!(BTreeSet::from_iter(&joiners).len(), joiners.len());
 }
