@@ -13,7 +13,7 @@ use barrel_node::{Contact, Event, Link, LinkDown, Node, NodeId, Now};
 use barrel_quic::endpoint::{CutPaths, Endpoint};
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::link::Upper;
-use barrel_quic::seam::{LinkEnd, LinkId, OpenRequest, Peer, SecretRequest, StreamEvents};
+use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEnd, StreamEvents};
 use barrel_quic::stream::Stream;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,9 +21,7 @@ use parking_lot::Mutex;
 use self::common::{DEADLINE, Plan, SECRET, Watched, poll_until, secrets};
 use crate::dials::UNUSED;
 use crate::driver::MAX_INPUTS;
-use crate::{
-    DialInfo, DialInfoRequest, Gossip, GossipHooks, Notification, Settings, TAG, new_channel,
-};
+use crate::{DialInfo, DialInfoRequest, Gossip, GossipHooks, Notification, Settings, TAG};
 
 /// The addresses of all nodes, in place of discovery.
 type Addresses = Arc<Mutex<BTreeMap<NodeName, SocketAddr>>>;
@@ -441,32 +439,20 @@ fn a_stream_that_another_one_replaces_is_closed() {
 
 #[test]
 fn a_stream_in_use_is_closed_when_an_abandoned_open_has_replaced_it() {
-    let [mut contact, joiner] = ordered_pair();
-    joiner.join(&contact);
-    contact.until_knows(1);
-    let used_here = stream(&joiner, &contact).unwrap();
-    let used_there = stream(&contact, &joiner).unwrap();
-    // An earlier open of the joiner reaches the contact late.
-    let request = OpenRequest {
-        name: contact.name.clone(),
-        addresses: Vec::new(),
-        key: None,
-        secret: Default::default(),
-        tag: TAG.to_vec(),
-        timeout: Duration::from_secs(60),
-        events: new_channel(&joiner.gossip().0.inputs),
+    // No timer closes the stream. The joiner has no gossip node, so the contact opens no new one.
+    let patient = |settings: &mut Settings| settings.node.linger = 10 * DEADLINE;
+    let contact = Member::start(1, &Addresses::default(), patient);
+    let joiner = common::Node::start("joiner@127.0.0.1");
+    let open = || {
+        let (mut request, handle) = joiner.request(&contact.name, &[contact.endpoint.address()]);
+        request.tag = TAG.to_vec();
+        joiner.opening(request, handle).wait().unwrap().0
     };
-    let (opened, late) = sync_channel(1);
-    let started = move |stream, _: &Peer| opened.send(stream).unwrap();
-    (joiner.endpoint).open(request, started, |error| panic!("{error}"));
-    let late = late.recv().unwrap();
-    poll_until("the late stream has replaced the other", || {
-        stream(&contact, &joiner).filter(|link| *link != used_there)
-    });
-    late.reset(UNUSED);
-    poll_until("the joiner has lost its stream", || {
-        (stream(&joiner, &contact) != Some(used_here)).then_some(())
-    });
+    let used = open();
+    let abandoned = open();
+    abandoned.channel().reset(UNUSED);
+    let end = std::iter::repeat_with(|| used.recv()).find_map(Result::err);
+    assert_eq!(end, Some(StreamEnd::Finished));
 }
 
 #[test]
