@@ -37,9 +37,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// Reports that dials are slow. Until this time, no periodic probe dials a member that is up, and
-    /// suspects get longer to refute.
+    /// suspects get longer to refute. The time replaces that of an earlier report.
     pub fn handle_slow_dials(&mut self, until: Duration) {
-        self.probes.slow_until = self.probes.slow_until.max(until);
+        self.probes.slow_until = until;
     }
 
     /// Runs the next slot if it is due.

@@ -100,6 +100,7 @@ pub struct Node {
     former_peers: Vec<Arc<str>>,
     newcomers: Newcomers,
     older: OlderNodes,
+    slow_dials: slow_dials::SlowDials,
     refusals: Refusals,
     contacts: Contacts,
     /// The first exchanges with contacts that are in progress.
@@ -198,6 +199,7 @@ impl Node {
             vacancy_reports: RateLimiter::default(),
             newcomers: Newcomers::default(),
             older: OlderNodes::default(),
+            slow_dials: slow_dials::SlowDials::default(),
             refusals: Refusals::default(),
             links: Links::default(),
             broadcast_seq: 0,

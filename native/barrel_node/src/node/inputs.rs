@@ -83,6 +83,7 @@ impl Node {
 
     /// Reports that an [`Output::Dial`] has failed.
     pub fn handle_dial_failed(&mut self, now: Now, contact: Contact) {
+        self.forget_slow_dial(&contact);
         match contact {
             Contact::Peer(peer) => {
                 self.end_refusal(peer);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::net::Net;
 use barrel_hyparview::Event as OverlayEvent;
-use barrel_node::{Config, Event};
+use barrel_node::{Config, Contact, Event};
 
 #[test]
 fn a_join_with_slow_replies_keeps_its_link_and_succeeds() {
@@ -47,4 +47,23 @@ fn a_refused_joiner_does_not_return_to_its_contact_while_another_peer_answers() 
     let joiners: Vec<_> = net.events[&contact].iter().filter_map(declined).collect();
     assert!(!joiners.is_empty());
     assert_eq!(BTreeSet::from_iter(&joiners).len(), joiners.len());
+}
+
+#[test]
+fn a_member_that_dies_during_a_handshake_does_not_delay_its_own_verdict() {
+    for is_other_slow in [false, true] {
+        let mut net = Net::default();
+        let ids = net.cluster(2, &Config::default());
+        net.run(Duration::from_secs(20));
+        let (now, answered_for) = (net.now, Duration::from_secs(9));
+        net.act(ids[0], |node| {
+            node.handle_dial_progress(now, &Contact::Peer(ids[1]), answered_for);
+            if is_other_slow {
+                node.handle_dial_progress(now, &Contact::Seed("other".into()), answered_for);
+            }
+        });
+        net.kill(ids[1]);
+        net.run(Duration::from_secs(8));
+        assert_eq!(net.nodes[&ids[0]].members().is_up(ids[1]), is_other_slow);
+    }
 }
