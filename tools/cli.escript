@@ -11,7 +11,7 @@
 main([Ebin, File]) ->
     Modules = [
         "config_dirs", "cli", "cli_client", "cli_key", "cli_show", "cli_shell", "cli_token", "admin_commands", "admin_socket", "tags",
-        "cli_help", "cli_revoke", "cli_stdio", "finding", "private", "text", "text_elixir"
+        "cli_dir", "cli_help", "cli_revoke", "cli_stdio", "finding", "private", "text", "text_elixir"
     ],
     Beams = [
         {Name, Bytes}
@@ -22,14 +22,18 @@ main([Ebin, File]) ->
     true = length(Beams) =:= length(Modules),
     {ok, Application} = file:read_file(filename:join(Ebin, "barrel_p2p.app")),
     ok = filelib:ensure_dir(File),
-    %% The flags of a node, where its environment has them, are not for the tool. BusyBox cannot drop them.
-    Bare = "/usr/bin/env -S -u ERL_FLAGS -u ERL_AFLAGS -u ERL_ZFLAGS",
-    Shebang =
-        case os:cmd(Bare ++ " echo can") of
-            "can\n" -> Bare ++ " escript";
-            _ -> "/usr/bin/env escript"
-        end,
     %% stdin belongs to the remote shell; arguments are UTF-8 in any locale; with a token the tool may become a client
     Flags = "-noinput +fnu +Q 1024 -nocookie -proto_dist barrel_p2p -epmd_module barrel_p2p_epmd -start_epmd false -escript main barrel_p2p_cli",
-    ok = escript:create(File, [{shebang, Shebang}, {emu_args, Flags}, {archive, [{"barrel_p2p.app", Application} | Beams], []}]),
+    Archive = {archive, [{"barrel_p2p.app", Application} | Beams], []},
+    ok = escript:create(File, [{shebang, "/bin/sh"}, {comment, launcher()}, {emu_args, Flags}, Archive]),
     ok = file:change_mode(File, 8#755).
+
+%% The second line of the file is a comment for escript, and a program for the shell. That program drops
+%% the flags of a node, and boots the VM outside the caller's directory, as priv/bin/barrel_p2p_erl does.
+%% Outside a pipeline, bash would take the comment sign for a job and complain.
+launcher() ->
+    "2>/dev/null | :; unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS; "
+    "export BARREL_P2P_CALLER_DIR=\"${PWD:-/removed-directory}\"; "
+    "case $0 in /*) self=$0 ;; *) self=$PWD/$0 ;; esac; "
+    "escript=$(command -v escript) || { echo 'barrel_p2p: there is no escript in PATH' >&2; exit 2; }; "
+    "cd -- \"${escript%/*}/\" && exec \"$PWD/escript\" \"$self\" \"$@\"".

@@ -33,7 +33,8 @@
     a_command_beyond_the_limit_is_refused/1,
     remsh_to_a_node_of_another_carrier_suggests_erl_remsh/1,
     a_node_uses_a_provisioned_identity/1,
-    the_tool_runs_where_only_a_release_is_installed/1
+    the_tool_runs_where_only_a_release_is_installed/1,
+    the_tool_loads_no_code_from_the_directory_of_its_caller/1
 ]).
 
 -define(WAIT_MS, 30000).
@@ -67,7 +68,8 @@ all() ->
         a_command_beyond_the_limit_is_refused,
         remsh_to_a_node_of_another_carrier_suggests_erl_remsh,
         a_node_uses_a_provisioned_identity,
-        the_tool_runs_where_only_a_release_is_installed
+        the_tool_runs_where_only_a_release_is_installed,
+        the_tool_loads_no_code_from_the_directory_of_its_caller
     ].
 
 init_per_suite(Config) ->
@@ -505,6 +507,32 @@ the_tool_runs_where_only_a_release_is_installed(Config) ->
         end
      || Program <- [Tool, filename:join(Bin, "barrel_p2p")]
     ].
+
+the_tool_loads_no_code_from_the_directory_of_its_caller(Config) ->
+    _ = start(Config, a, #{}),
+    Dir = filename:join(?config(runtime, Config), "a directory"),
+    ok = file:make_dir(Dir),
+    Modules = lists:append([element(2, application:get_key(App, modules)) || App <- [kernel, stdlib]]),
+    [ok = file:write_file(filename:join(Dir, lists:concat([Module, ".beam"])), <<>>) || Module <- Modules],
+    Key = lists:duplicate(64, $a),
+    ok = file:write_file(filename:join(Dir, "peer.pub"), Key),
+    Run = fun(Prelude, Tool, Words) ->
+        Script = "cd \"$0\" && " ++ Prelude ++ "exec \"$@\"",
+        collect(open(Config, "/bin/sh", ["-c", Script, Dir, Tool | Words]), <<>>)
+    end,
+    Script = filename:join(code:priv_dir(barrel_p2p), "bin/barrel_p2p"),
+    [
+        begin
+            ?assertEqual(run(Config, Tool, ["ready", "--json"]), Run("", Tool, ["ready", "--json"])),
+            ?assertMatch({?DONE, _}, Run("", Tool, ["trust", "add", "peer@host", "peer.pub"]))
+        end
+     || Tool <- [?config(tool, Config), Script]
+    ],
+    %% a relative path must not lead into the directory in which the VM has booted
+    Remove = "mkdir gone && cd gone && rmdir ../gone && ",
+    ?assertMatch({?DONE, _}, Run(Remove, Script, ["ready"])),
+    {?USAGE, Output} = Run(Remove, Script, ["trust", "add", "peer@host", "barrel_p2p.app"]),
+    ?assertMatch({match, _}, re:run(Output, "there is no such file")).
 
 %%%===================================================================
 %%% On nodes

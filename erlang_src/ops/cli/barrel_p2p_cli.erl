@@ -53,6 +53,7 @@ main() ->
 
 -spec main([string()]) -> no_return().
 main(Words) ->
+    ok = barrel_p2p_cli_dir:enter(),
     ok = barrel_p2p_cli_stdio:open(),
     halt(execute(Words)).
 
@@ -335,7 +336,7 @@ parse(["--erlang" | Words], Positional, Own, Options) ->
 parse(["--node", Name | Words], Positional, Own, Options) ->
     parse(Words, Positional, Own, Options#{node := Name});
 parse(["--key-dir", Dir | Words], Positional, Own, Options) ->
-    parse(Words, Positional, Own, Options#{key_dir := filename:absname(Dir)});
+    parse(Words, Positional, Own, Options#{key_dir := filename:absname(barrel_p2p_cli_dir:resolve(Dir))});
 parse(["--via", Via | Words], Positional, Own, Options) ->
     case [argument(endpoint, Address) || "tcp:" ++ Address <- [Via]] of
         [{ok, Endpoint}] -> parse(Words, Positional, Own, Options#{via => {tcp, Endpoint}});
@@ -394,6 +395,8 @@ value(time, Text) ->
 %% An unset variable of the shell must not lift a limit.
 value(_Kind, "") ->
     {error, "a value that is not empty"};
+value(Kind, Path) when Kind =:= dir; Kind =:= file ->
+    {ok, unicode:characters_to_binary(barrel_p2p_cli_dir:resolve(Path))};
 value(_Kind, Text) ->
     {ok, unicode:characters_to_binary(Text)}.
 
@@ -485,7 +488,9 @@ argument(endpoint, Word) ->
 argument(file, Word) when Word =:= ""; Word =:= "-" ->
     {error, "FILE must be the name of a file"};
 argument(file, Word) ->
-    {ok, {file, unicode:characters_to_binary(Word)}};
+    {ok, {file, unicode:characters_to_binary(barrel_p2p_cli_dir:resolve(Word))}};
+argument(dir, [_ | _] = Word) ->
+    {ok, unicode:characters_to_binary(barrel_p2p_cli_dir:resolve(Word))};
 argument(key, Word) ->
     barrel_p2p_cli_key:read(Word);
 argument(arguments, Word) ->

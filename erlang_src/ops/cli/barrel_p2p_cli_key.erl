@@ -18,7 +18,7 @@
 %% @doc Reads the key from the file `Word', or else from `Word' itself.
 -spec read(string()) -> {ok, <<_:256>>} | {error, unicode:chardata()}.
 read(Word) ->
-    case read_file(Word) of
+    case read_file(barrel_p2p_cli_dir:resolve(Word)) of
         {ok, Content} ->
             case from_bytes(Content) of
                 {ok, _} = Ok -> Ok;

@@ -29,18 +29,25 @@
 run(Target, #{via := Via} = Options) ->
     Through = with_own_ebin(Target#{flags => ["-barrel_p2p", "via", lists:flatten(io_lib:format("~0tp", [Via]))]}),
     case barrel_p2p_cli_client:has_token() andalso is_map_key(token, Target) of
-        true -> run_with_token(Through, []);
+        true -> run_with_token(Through, own_token_file());
         false -> run_with_cookie(Through, Options)
     end;
 run(#{token := Token} = Target, Options) ->
     case {barrel_p2p_cli_client:has_token(), Token} of
-        {true, _} -> run_with_token(Target, []);
+        {true, _} -> run_with_token(Target, own_token_file());
         {false, #{source := {file, File}}} -> run_with_token(Target, [{"BARREL_P2P_TOKEN_FILE", unicode:characters_to_list(File)}]);
         {false, #{accept_without_token := true}} -> run_with_cookie(Target, Options);
         {false, _} -> run_with_token(Target, [{"RELEASE_NODE", maps:get(node, Options)}])
     end;
 run(Target, Options) ->
     run_with_cookie(Target, Options).
+
+%% The shell has another working directory.
+own_token_file() ->
+    case os:getenv("BARREL_P2P_TOKEN_FILE", "") of
+        "" -> [];
+        File -> [{"BARREL_P2P_TOKEN_FILE", filename:absname(File)}]
+    end.
 
 run_with_token(#{node := Node, environment := Environment} = Target, Variables) ->
     {discovery_backends, [{Static, #{nodes := Announced}}]} = lists:keyfind(discovery_backends, 1, Environment),
@@ -83,6 +90,8 @@ start(Target, Flags, Variables) ->
             %% a second -proto_dist from these variables would make OTP fall back to clear text
             | [{Name, false} || Name <- ["ERL_FLAGS", "ERL_AFLAGS", "ERL_ZFLAGS"]] ++ Variables
         ]},
+        %% OTP loads code from the working directory
+        {cd, os:getenv("BINDIR")},
         %% the shell inherits the terminal
         nouse_stdio,
         exit_status

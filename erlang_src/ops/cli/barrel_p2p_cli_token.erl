@@ -39,10 +39,10 @@ run(Name, Arguments, Options) ->
             Error
     end.
 
-command("install", [], _) ->
-    barrel_p2p_install:run(".", #{});
+command("install", [], Options) ->
+    command("install", [#{}], Options);
 command("install", [Given], _) ->
-    barrel_p2p_install:run(".", Given);
+    barrel_p2p_install:run(barrel_p2p_cli_dir:resolve("."), Given);
 command("authority init", [Dir], Options) ->
     command("authority init", [Dir, #{}], Options);
 command("authority init", [Dir, Given], _) ->
