@@ -96,7 +96,8 @@ finding(no_contacts) ->
     Remedy =
         "set BARREL_P2P_TOKEN_FILE to a token that was created with --contact, or set contact_nodes. "
         "With libcluster, set min_members to more than half of your nodes. Only if there is no other "
-        "node, as in a first try, start with ERL_FLAGS='-barrel_p2p min_members 1'",
+        "node, as in a first try, start with "
+        "BARREL_P2P_NODE_DIR=$(mktemp -d) ERL_FLAGS='-barrel_p2p min_members 1'",
     barrel_p2p_finding:new(no_contacts, fatal, What, Remedy, #{});
 finding({node_dir, Fault}) ->
     {What, Remedy} = barrel_p2p_lasting_dir:explain(Fault),
