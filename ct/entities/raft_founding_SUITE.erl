@@ -20,6 +20,8 @@
     a_list_of_other_nodes_finds_the_existing_group/1,
     a_list_of_other_nodes_waits_for_a_group_that_is_down/1,
     a_wiped_group_of_one_is_not_founded_again/1,
+    servers_that_return_from_a_backup_found_no_empty_group/1,
+    a_client_moves_the_note_of_the_previous_release/1,
     a_wiped_seed_reports_the_group_that_its_clients_remember/1,
     clients_that_list_themselves_found_no_group_after_a_restart/1,
     two_groups_that_meet_are_reported_and_not_mixed/1,
@@ -44,6 +46,8 @@ all() ->
         a_list_of_other_nodes_finds_the_existing_group,
         a_list_of_other_nodes_waits_for_a_group_that_is_down,
         a_wiped_group_of_one_is_not_founded_again,
+        servers_that_return_from_a_backup_found_no_empty_group,
+        a_client_moves_the_note_of_the_previous_release,
         a_wiped_seed_reports_the_group_that_its_clients_remember,
         clients_that_list_themselves_found_no_group_after_a_restart,
         two_groups_that_meet_are_reported_and_not_mixed,
@@ -219,6 +223,41 @@ a_wiped_group_of_one_is_not_founded_again(Config) ->
     Client = raft_nodes:restart(Config, Client, [a]),
     assert_founded([A]).
 
+servers_that_return_from_a_backup_found_no_empty_group(Config) ->
+    [A | _] = Nodes = raft_nodes:found(Config, ?THREE),
+    ?assertEqual([1], raft_nodes:increment(A)),
+    File = filename:join(cluster:dir(?config(cluster, Config)), "backup"),
+    {ok, Keys} = raft_nodes:raft(A, backup, [File]),
+    Restore = fun() ->
+        [ok = raft_nodes:stop_group(Node) || Node <- Nodes],
+        [ok = file:del_dir_r(filename:dirname(directory(Config, Node))) || Node <- Nodes],
+        [ok = raft_nodes:start_group(Node, Nodes) || Node <- Nodes],
+        [ok = raft_nodes:await_info(Node, status, {error, {disks_lost, Nodes}}) || Node <- Nodes],
+        ?assertEqual([{error, {disks_lost, Nodes}}], raft_nodes:increment(A))
+    end,
+    Restore(),
+    ?assertEqual({ok, Keys}, raft_nodes:raft(A, restore, [File])),
+    [ok = raft_nodes:await_voters(Node, Nodes) || Node <- Nodes],
+    ?assertEqual([1], raft_nodes:stored(A)),
+    %% the other remedy of that refusal
+    Restore(),
+    erase_group(Config, Nodes),
+    [ok = raft_nodes:start_group(Node, Nodes) || Node <- Nodes],
+    assert_founded(Nodes).
+
+a_client_moves_the_note_of_the_previous_release(Config) ->
+    [A] = raft_nodes:found(Config, [a]),
+    Client = raft_nodes:start(Config, d, [a]),
+    ?assertEqual([1], raft_nodes:increment(Client)),
+    ok = raft_nodes:settle([Client]),
+    [ok = raft_nodes:stop_group(Node) || Node <- [Client, A]],
+    Former = filename:join(raft_nodes:directory(Config, Client), "known"),
+    ok = filelib:ensure_dir(Former),
+    ok = file:rename(raft_nodes:group_file(Config, Client), Former),
+    ok = raft_nodes:start_group(Client, [Client]),
+    ?assertEqual([{error, {no_majority, [A]}}], raft_nodes:increment(Client)),
+    ?assertEqual([false, true], [filelib:is_regular(File) || File <- [Former, raft_nodes:group_file(Config, Client)]]).
+
 %% A seed has no contacts, so it founds a group before its clients return.
 a_wiped_seed_reports_the_group_that_its_clients_remember(Config) ->
     [A] = raft_nodes:found(Config, [a]),
@@ -298,7 +337,8 @@ assert_founded([First | _] = Nodes) ->
 
 erase_group(Config, Nodes) ->
     [ok = raft_nodes:stop_group(Node) || Node <- Nodes],
-    [ok = file:del_dir_r(directory(Config, Node)) || Node <- Nodes].
+    [ok = file:del_dir_r(directory(Config, Node)) || Node <- Nodes],
+    [ok = file:delete(raft_nodes:group_file(Config, Node)) || Node <- Nodes].
 
 read_founders(Config, Node) ->
     {ok, Disk} = cluster:call(Node, barrel_p2p_raft_disk, read, [directory(Config, Node)]),

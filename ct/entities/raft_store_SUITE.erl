@@ -71,7 +71,8 @@ a_client_runs_entities_without_ra_or_a_log(Config) ->
     ?assertMatch(#{name := shop, status := ok, local := client, spare := 1}, raft_nodes:info(Client)),
     ?assertEqual(?config(servers, Config), lists:filter(fun raft_nodes:runs_ra/1, all_nodes(Config))),
     ok = raft_nodes:settle([Client]),
-    ?assertEqual({ok, ["known"]}, file:list_dir(raft_nodes:directory(Config, Client))).
+    ?assertNot(filelib:is_dir(raft_nodes:directory(Config, Client))),
+    ?assert(filelib:is_regular(raft_nodes:group_file(Config, Client))).
 
 a_state_outlasts_a_crash_until_it_is_deleted(Config) ->
     Client = ?config(client, Config),

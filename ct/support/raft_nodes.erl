@@ -23,7 +23,7 @@
 
 %% Nodes
 -export([name/1, found/2, found/3, start/3, start/4, boot/3, restart/3, restart/4, wipe/2]).
--export([directory/2, path_arguments/0]).
+-export([directory/2, group_file/2, path_arguments/0]).
 %% Children
 -export([start_group/2, start_group/3, stop_group/1, start_entities/3, stop_entities/2]).
 %% Requests and the state of the group
@@ -97,6 +97,11 @@ wipe(Config, Node) ->
 -spec directory(Config :: list(), node()) -> file:filename().
 directory(Config, Node) ->
     filename:join([maps_directory(Config, Node), "raft", "shop"]).
+
+%% @doc Returns the file in which such a node notes `shop'.
+-spec group_file(Config :: list(), node()) -> file:filename().
+group_file(Config, Node) ->
+    filename:join(maps_directory(Config, Node), "group-shop").
 
 maps_directory(Config, Node) ->
     filename:join([cluster:dir(?config(cluster, Config)), "data", Node, "maps"]).

@@ -6,9 +6,11 @@
 %%%
 %%% <pre>
 %%% maps/raft/GROUP/server    a disk(), in the format of barrel_p2p_term_file
-%%% maps/raft/GROUP/known     the group that the node last saw at work, in that format; also on a client
 %%% maps/raft/GROUP/UID/      the files of ra. Those of earlier ids stay
+%%% maps/group-GROUP          the group that the node last saw at work, in that format; also on a client
 %%% </pre>
+%%%
+%%% A backup leaves out `maps/raft', so the last file is outside it. 0.5.0 has it as `maps/raft/GROUP/known'.
 %%%
 %%% A member of a group is a disk with a random id, and not a node. So a node that has lost its log
 %%% cannot vote as the member that it was.
@@ -16,7 +18,7 @@
 
 %% API
 -export([find_dir/1, read/1, write/2, new/1, uid/1, log_dir/2, list_files/2, check_room/1]).
--export([read_known/1, write_known/2, time_sync/1]).
+-export([read_known/1, has_known/2, write_known/2, time_sync/1]).
 
 -export_type([disk/0, id/0, group/0, phase/0]).
 
@@ -72,14 +74,34 @@ read(Dir) ->
 %% @doc Replaces the record, durably.
 -spec write(Dir :: binary(), disk()) -> ok | error().
 write(Dir, Disk) ->
-    replace(Dir, "server", Disk).
+    replace(filename:join(Dir, "server"), Disk).
 
 %% @doc Returns the group that this disk has known. It must never found an empty one in its place.
 -spec read_known(Dir :: binary() | undefined) -> {ok, barrel_p2p_raft_view:known()} | none | error().
 read_known(undefined) ->
     none;
 read_known(Dir) ->
-    File = filename:join(Dir, "known"),
+    %% After a downgrade, the file of 0.5.0 is the newer one.
+    case read_known_file(former_known_file(Dir)) of
+        none -> read_known_file(known_file(Dir));
+        Former -> Former
+    end.
+
+%% @doc Whether a backup of this disk would show this group.
+-spec has_known(Dir :: binary(), barrel_p2p_raft_view:known()) -> boolean().
+has_known(Dir, Known) ->
+    read_known_file(known_file(Dir)) =:= {ok, Known} andalso
+        read_known_file(former_known_file(Dir)) =:= none.
+
+%% @doc Replaces that group, durably.
+-spec write_known(Dir :: binary(), barrel_p2p_raft_view:known()) -> ok | error().
+write_known(Dir, Known) ->
+    case replace(known_file(Dir), Known) of
+        ok -> remove(former_known_file(Dir));
+        {error, _} = Error -> Error
+    end.
+
+read_known_file(File) ->
     case barrel_p2p_term_file:read(File) of
         {ok, #{group := _, servers := _} = Known} -> {ok, Known};
         {ok, _Other} -> {error, {disk, File, damaged}};
@@ -87,18 +109,28 @@ read_known(Dir) ->
         {error, Cause} -> {error, {disk, File, Cause}}
     end.
 
-%% @doc Replaces that group, durably.
--spec write_known(Dir :: binary(), barrel_p2p_raft_view:known()) -> ok | error().
-write_known(Dir, Known) ->
-    replace(Dir, "known", Known).
+known_file(Dir) ->
+    Maps = filename:dirname(filename:dirname(Dir)),
+    filename:join(Maps, <<"group-", (filename:basename(Dir))/binary>>).
 
-replace(Dir, Name, Term) ->
+former_known_file(Dir) ->
+    filename:join(Dir, "known").
+
+replace(File, Term) ->
+    Dir = filename:dirname(File),
     Result =
         case make_dir(Dir) of
-            ok -> barrel_p2p_term_file:replace(filename:join(Dir, Name), Term);
+            ok -> barrel_p2p_term_file:replace(File, Term);
             {error, _} = Error -> Error
         end,
     add_path(Dir, Result).
+
+remove(File) ->
+    case file:delete(File, [raw]) of
+        ok -> add_path(File, barrel_p2p_term_file:sync_dir(filename:dirname(File)));
+        {error, Absent} when Absent =:= enoent; Absent =:= enotdir -> ok;
+        {error, Cause} -> {error, {disk, File, Cause}}
+    end.
 
 %% @doc Returns a blank disk with a new id.
 -spec new(barrel_p2p_raft_view:known()) -> disk().

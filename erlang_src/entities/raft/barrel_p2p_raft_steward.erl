@@ -30,7 +30,7 @@
     disk = #{phase => client} :: barrel_p2p_raft_disk:disk() | #{phase := client | unreadable},
     server = stopped :: stopped | {starting | running, pid()} | {failed, RetryAt :: integer()},
     failure :: barrel_p2p_raft:reason() | undefined,
-    %% the content of the file `known'
+    %% the group that a backup of this disk would show
     stored :: barrel_p2p_raft_view:known() | failed | undefined,
     readiness = unaffected :: barrel_p2p_raft_rule:readiness(),
     %% `undefined' until the first survey
@@ -342,23 +342,28 @@ read_known(Disk, #state{name = Name, dir = Dir} = State) ->
     case barrel_p2p_raft_disk:read_known(Dir) of
         {ok, Known} ->
             ok = barrel_p2p_raft_local:learn(Name, Known),
-            set_failure(undefined, State#state{disk = Disk, stored = Known});
+            set_failure(undefined, State#state{disk = Disk});
         none ->
             set_failure(undefined, State#state{disk = Disk});
         {error, Reason} ->
             set_failure(Reason, State#state{disk = #{phase => unreadable}})
     end.
 
-%% The record of a present or former server has the group already.
-store_known(#state{disk = #{group := [_ | _]}} = State) ->
-    State;
+%% The record of a server has the group too, but no backup has that record.
 store_known(#state{dir = undefined} = State) ->
     State;
 store_known(#state{name = Name, dir = Dir, stored = Stored} = State) ->
     case barrel_p2p_raft_local:known(Name) of
         #{group := undefined} -> State;
         Stored -> State;
-        Known -> note_stored(barrel_p2p_raft_disk:write_known(Dir, Known), Known, State)
+        Known -> note_stored(maybe_write_known(Dir, Known), Known, State)
+    end.
+
+%% A node may start on a full disk.
+maybe_write_known(Dir, Known) ->
+    case barrel_p2p_raft_disk:has_known(Dir, Known) of
+        true -> ok;
+        false -> barrel_p2p_raft_disk:write_known(Dir, Known)
     end.
 
 note_stored(ok, Known, State) ->

@@ -8,6 +8,7 @@
 -export([explain/1]).
 
 -define(WIPE, "stop the node, move the directory of its group away, and start it").
+-define(GROUP_FILES, "maps/raft/GROUP and maps/group-GROUP").
 
 %% @doc Returns two texts of one line each.
 -spec explain(barrel_p2p_raft:reason() | barrel_p2p_raft_health:wait() | term()) ->
@@ -40,11 +41,11 @@ describe(no_leader) ->
 describe({disks_lost, Witnesses}) ->
     {["all servers have empty disks, but the group has existed according to ", names(Witnesses)],
         "start the servers with their volumes, or run barrel_p2p raft restore; to begin without "
-        "states, stop all nodes and move the directory of the group away on each"};
+        "states, stop all nodes and move " ?GROUP_FILES " out of the directory of each"};
 describe({two_groups, Nodes}) ->
     {["another group with the same name, and with other states, is known to ", names(Nodes)],
         "if a server has started without its volume, give that back; if those nodes are of a group that "
-        "you have given up, stop them and move its directory away; "
+        "you have given up, stop them and move " ?GROUP_FILES " out of their directories; "
         "otherwise make a backup of each "
         "group that runs, and restore the one to keep, which ends both; give all nodes the same servers"};
 describe(unnamed) ->
@@ -71,7 +72,8 @@ describe({missing_option, Option}) ->
     {["the option ", term(Option), " is missing"], describe_options()};
 describe({disk, Path, Cause}) when Cause =:= missing; Cause =:= damaged ->
     {[Path, " is ", atom_to_list(Cause)],
-        "if the other servers have a majority, " ?WIPE "; otherwise restore a backup"};
+        "if the other servers have a majority, stop the node, move " ?GROUP_FILES " out of its "
+        "directory, and start it; otherwise restore a backup"};
 describe({disk, Path, incomplete}) ->
     {["the log in ", Path, " has lost entries"],
         "if the other servers have a majority, " ?WIPE "; otherwise restore a backup, or accept the "
