@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Which UDP port and which address a node binds.
+%%% @doc Which UDP port and which address a node binds, and where a client dials it.
 -module(ports_SUITE).
 -tier(slow).
 
@@ -17,6 +17,7 @@
 -export([
     auto_takes_the_well_known_port_when_it_is_free/1,
     a_configured_port_is_used/1,
+    a_client_takes_its_host_for_this_machine_only_beside_a_node_of_that_host/1,
     a_taken_port_stops_the_boot_and_is_named/1,
     ports_stay_in_the_range_of_the_kernel_parameters/1,
     the_port_of_erl_epmd_is_reported_as_ignored/1,
@@ -33,6 +34,7 @@ all() ->
     [
         auto_takes_the_well_known_port_when_it_is_free,
         a_configured_port_is_used,
+        a_client_takes_its_host_for_this_machine_only_beside_a_node_of_that_host,
         a_taken_port_stops_the_boot_and_is_named,
         ports_stay_in_the_range_of_the_kernel_parameters,
         the_port_of_erl_epmd_is_reported_as_ignored,
@@ -121,6 +123,20 @@ a_taken_port_stops_the_boot_and_is_named(Config) ->
     %% the node boots once the port is free
     A = cluster:start(C, a, #{env => [{listen_port, Port}]}),
     ?assertEqual(Port, port_of(A)).
+
+%% The start script of a Mix release gives its client the host of the target.
+a_client_takes_its_host_for_this_machine_only_beside_a_node_of_that_host(Config) ->
+    C = ?config(cluster, Config),
+    Host = #{longnames => true, host => "web1.invalid"},
+    Client = cluster:start(C, remote, Host#{listen => false, hidden => true}),
+    %% the first dial opens the endpoint of a client
+    pang = cluster:call(Client, net_adm, ping, ['absent@127.0.0.1']),
+    Resolve = fun() -> barrel_p2p_discovery:resolve('a@web1.invalid', 2000) end,
+    Static = [{barrel_p2p_discovery_static, #{nodes => [{'a@web1.invalid', {"web1.invalid", 9100}}]}}],
+    ok = cluster:call(Client, application, set_env, [barrel_p2p, discovery_backends, Static]),
+    ?assertMatch({error, {no_address, _}}, cluster:run(Client, Resolve)),
+    ok = cluster:call(Client, application, unset_env, [barrel_p2p, discovery_backends]),
+    ?assertEqual(pong, cluster:call(Client, net_adm, ping, [cluster:start(C, a, Host)])).
 
 ports_stay_in_the_range_of_the_kernel_parameters(Config) ->
     C = ?config(cluster, Config),

@@ -92,8 +92,15 @@ own_names() ->
             [_ | _] = Domain -> [Bare ++ "." ++ string:lowercase(Domain)];
             _ -> []
         end,
-    OfNode = [string:lowercase(host_of(Node)) || Node <- [barrel_p2p_endpoint_table:name(node())], Node =/= 'nonode@nohost'],
-    ["localhost", "localhost.localdomain", Bare | WithDomain ++ OfNode].
+    ["localhost", "localhost.localdomain", Bare | WithDomain ++ hosts_of_member()].
+
+%% The start script of a release names a client after its target, on any machine.
+hosts_of_member() ->
+    case {barrel_p2p_endpoint_table:lookup(open), barrel_p2p_endpoint_table:name(node())} of
+        {#{mode := client}, _} -> [];
+        {_, 'nonode@nohost'} -> [];
+        {_, Node} -> [string:lowercase(host_of(Node))]
+    end.
 
 %%%===================================================================
 %%% Name resolution

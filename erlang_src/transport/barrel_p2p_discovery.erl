@@ -89,7 +89,20 @@ resolve(Node, TimeoutMs) ->
     Host = barrel_p2p_host:host_of(Node),
     Deadline = barrel_p2p_time:now_ms() + TimeoutMs,
     Epmd = [{barrel_p2p_discovery_epmd, #{}} || barrel_p2p_epmd_client:is_used()],
-    resolve(backends() ++ Epmd, Node, Host, barrel_p2p_host:is_local(Host), Deadline, []).
+    resolve(backends() ++ Epmd, Node, Host, is_local(Host), Deadline, []).
+
+%% A client learns the other names of its machine from the nodes that run there.
+is_local(Host) ->
+    case {barrel_p2p_host:is_local(Host), barrel_p2p_endpoint_table:lookup(open)} of
+        {false, #{mode := client}} -> Host =:= barrel_p2p_host:host_of(node()) andalso has_local_node(Host);
+        {IsLocal, _} -> IsLocal
+    end.
+
+has_local_node(Host) ->
+    case barrel_p2p_discovery_file:list_nodes(Host) of
+        {ok, Nodes} -> lists:any(fun({Node, _Port}) -> barrel_p2p_host:host_of(Node) =:= Host end, Nodes);
+        {error, _} -> false
+    end.
 
 resolve([], Node, Host, _Local, _Deadline, Tried) ->
     Details = #{node => to_binary(Node), host => Host, tried => lists:reverse(Tried)},
@@ -337,7 +350,7 @@ resolve_host(Host, Port, Deadline) ->
             [{Ip, Port}];
         error ->
             Text = barrel_p2p_host:text(Host),
-            case barrel_p2p_host:is_local(Text) of
+            case is_local(Text) of
                 true ->
                     [{{127, 0, 0, 1}, Port}, {{0, 0, 0, 0, 0, 0, 0, 1}, Port}];
                 false ->
