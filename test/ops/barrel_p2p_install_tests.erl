@@ -34,6 +34,34 @@ a_mix_project_gets_the_profile_and_the_tool_test() ->
     ),
     assert_contains(Report, "token create --authority ~/").
 
+the_directories_of_development_nodes_are_ignored_once_test_() ->
+    [
+        ?_assertEqual(New, maps:get(".gitignore", element(3, mix(#{".gitignore" => Old})), Old))
+     || {Old, New} <- [
+            {"/_build/\n", "/_build/\n/data/*@*\n"},
+            {"/data/seeds.csv", "/data/seeds.csv\n/data/*@*\n"},
+            {"data/\r\n", "data/\r\n"}
+        ]
+    ].
+
+a_release_of_an_umbrella_that_lacks_the_library_is_named_test() ->
+    Umbrella = #{
+        "mix.exs" =>
+            "apps_path: \"apps\", releases: [\n"
+            "  front: [applications: [web: :permanent]],\n"
+            "  edge: [include_executables_for: [:unix], applications: [proxy: :permanent]]]",
+        "apps/core/mix.exs" => "app: :core, deps: [{:barrel_p2p, path: \"..\"}]",
+        "apps/web/mix.exs" => "app: :web, deps: [{:core, in_umbrella: true}]",
+        "apps/proxy/mix.exs" => "app: :proxy, deps: [] # {:barrel_p2p, path: \"..\"}"
+    },
+    {failed, Report, Changed} = mix(Umbrella),
+    assert_contains(Report, "would not boot with its flags: edge;"),
+    Wrap = fun(_File, Flags) ->
+        "<%= if Map.has_key?(@release.applications, :barrel_p2p) do %>\n" ++ Flags ++ "<% end %>\n"
+    end,
+    Wrapped = maps:map(Wrap, maps:with([?VM_ARGS, "rel/remote.vm.args.eex"], Changed)),
+    ?assertMatch({ok, _, _}, mix(maps:merge(Umbrella, Wrapped))).
+
 another_carrier_is_removed_and_the_rest_is_kept_test_() ->
     [
         ?_assertEqual(Kept ++ ?PROFILE, changed(?VM_ARGS, mix(#{?VM_ARGS => Old})))

@@ -51,7 +51,8 @@ run(Dir, Options) ->
 run(BuildTool, Dir, Options) ->
     case plan(BuildTool, Dir) of
         {ok, Steps} ->
-            Results = [run_step(Step, Dir, Options) || Step <- environment_steps(Dir) ++ Steps],
+            AllSteps = environment_steps(Dir) ++ Steps ++ git_steps(Dir),
+            Results = [run_step(Step, Dir, Options) || Step <- AllSteps],
             Edited = maps:from_list([{File, New} || #change{file = File, new = New} <- Results]),
             Files = barrel_p2p_install_files:read(Dir, Edited),
             Outcomes = lists:uniq(Results ++ barrel_p2p_install_review:steps(Files)),
@@ -97,6 +98,21 @@ environment_steps(Dir) ->
         File <- filelib:wildcard(Pattern, Dir),
         filelib:is_regular(filename:join(Dir, File))
     ].
+
+git_steps(Dir) ->
+    case filelib:is_regular(filename:join(Dir, ".gitignore")) of
+        true -> [{edit, ".gitignore", fun ignore_node_dirs/1}];
+        false -> []
+    end.
+
+%% A development node writes its secret key there. The rest of `data' may belong to the project.
+ignore_node_dirs(Text) ->
+    IsIgnored = re:run(Text, "^/?data(/|/\\*|/\\*@\\*/?)?\\s*$", [multiline, {capture, none}]) =:= match,
+    case {IsIgnored, re:run(Text, "[^\\n]\\z", [{capture, none}])} of
+        {true, _} -> {ok, Text};
+        {false, match} -> {ok, [Text, "\n/data/*@*\n"]};
+        {false, nomatch} -> {ok, [Text, "/data/*@*\n"]}
+    end.
 
 %%%===================================================================
 %%% Steps

@@ -34,7 +34,7 @@ plan(Dir) ->
                 flags_step("rel/vm.args.eex", Node),
                 flags_step("rel/remote.vm.args.eex", Client),
                 {script, "rel/overlays/bin/barrel_p2p", fun add_tool/1}
-                | mode_steps(Dir)
+                | mode_steps(Dir) ++ barrel_p2p_install_umbrella:steps(Dir)
             ]}
     end.
 
