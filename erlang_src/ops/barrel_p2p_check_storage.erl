@@ -20,6 +20,7 @@
     %% The directories that this node may not write.
     denied => #{keys => binary(), maps => binary()},
     key_file => {binary(), Mode :: non_neg_integer()} | undefined,
+    token_file => {binary(), Mode :: non_neg_integer()} | undefined,
     %% Stored state in the default directories, where `node_dir' or `data_dir' has taken their place.
     unused => [{Old :: binary(), InUse :: binary()}]
 }.
@@ -42,6 +43,7 @@ member_facts() ->
         has_key => KeyFile =/= undefined orelse identify(KeyDir, "node.key") =/= none,
         denied => maps:filter(fun(_, Dir) -> is_denied(Dir) end, #{keys => KeyDir, maps => MapDir}),
         key_file => with_mode(KeyFile),
+        token_file => with_mode(find_token_file()),
         unused => find_unused(barrel_p2p_config:node_dir(node()), KeyFile, KeyDir, MapDir)
     }.
 
@@ -51,6 +53,12 @@ is_denied(Dir) ->
         {{ok, #file_info{type = directory, access = Access}}, _} -> Access =/= read_write andalso Access =/= write;
         {{error, Reason}, Parent} when Reason =:= enoent orelse Reason =:= eacces, Parent =/= Dir -> is_denied(Parent);
         _ -> false
+    end.
+
+find_token_file() ->
+    case barrel_p2p_token:status() of
+        #{source := {file, File}} -> File;
+        _NoneOrText -> undefined
     end.
 
 with_mode(File) ->
@@ -98,7 +106,8 @@ identify(Dir, Name) ->
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(Facts) ->
     Checks = [
-        fun empty_variable/1, fun key_not_kept/1, fun not_writable/1, fun unused_data/1, fun key_file/1
+        fun empty_variable/1, fun key_not_kept/1, fun not_writable/1, fun unused_data/1, fun key_file/1,
+        fun token_file/1
     ],
     lists:append([Check(Facts) || Check <- Checks]).
 
@@ -173,4 +182,11 @@ key_file(#{key_file := {File, Mode}}) when Mode band 8#004 =/= 0 ->
         )
     ];
 key_file(_) ->
+    [].
+
+token_file(#{token_file := {File, Mode}}) when Mode band 8#004 =/= 0 ->
+    What = ["the mode of ", File, " lets every user read the token, and so run code on all nodes"],
+    Remedy = "give it mode 0400 or 0440; for a Secret of Kubernetes set defaultMode: 0440 and an fsGroup",
+    [barrel_p2p_finding:new(token_file_readable, warning, What, Remedy, #{file => File})];
+token_file(_) ->
     [].

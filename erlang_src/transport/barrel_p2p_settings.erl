@@ -15,7 +15,7 @@
 -module(barrel_p2p_settings).
 
 %% API
--export([apply/0, record_start_values/0, pending/0, value/1, longest_dial_ms/0]).
+-export([apply/0, record_start_values/0, pending/0, value/1, longest_dial_ms/0, ports/0]).
 %% Internal
 -export([read/1, in_effect/1, options/1, changed/3, is_stricter/2, must_close_links/3, security_keys/0, in_place_keys/0]).
 -export([open_trust/1, set_trust_mode/2, apply_trust/3, is_connected/1, gossip_options/1, record_gossip_values/0, trust_mode/0, bind_ip/0]).
@@ -225,9 +225,15 @@ by_mode(#{mode := member} = Spec) ->
         quic_cert_dir => barrel_p2p_config:get(quic_cert_dir, Node),
         listen_ip => bind_ip(member),
         bind_to_device => barrel_p2p_listen_options:device(),
-        listen_port =>
-            ports(barrel_p2p_config:get(listen_port), kernel_env(inet_dist_listen_min), kernel_env(inet_dist_listen_max))
+        listen_port => ports()
     }.
+
+%% @doc Returns the ports that a member tries in turn. 0 is any free one.
+-spec ports() -> [inet:port_number(), ...].
+ports() ->
+    Min = kernel_env(inet_dist_listen_min),
+    Max = kernel_env(inet_dist_listen_max),
+    ports(barrel_p2p_config:get(listen_port), Min, Max).
 
 %% @doc Returns the settings of an open endpoint with its current trust mode, which an operator may have changed.
 -spec in_effect(barrel_p2p_endpoint:open()) -> settings().

@@ -17,6 +17,9 @@
 -export_type([id/0, grant/0, status/0, disk/0, refusal/0, error/0, clock/0]).
 
 %% 16 hexadecimal digits.
+%% Tokens that admit each other would merge two applications.
+-define(OTHER_APPLICATION, "check the addresses and ports of the contacts. Only if both nodes belong to one application, ").
+
 -type id() :: binary().
 -type grant() :: barrel_p2p_nif:grant().
 -type status() :: #{
@@ -144,14 +147,15 @@ members_without_token() ->
 -spec explain(refusal()) -> {Cause :: string(), Remedy :: string()}.
 explain(no_token) ->
     {"one node requires a token, and the other has none",
-        "start both with tokens of one authority, or set accept_without_token while the cluster moves to tokens"};
+        ?OTHER_APPLICATION "start both with its tokens, or set accept_without_token while it moves to tokens"};
 explain(bad_token) ->
     {"the token is not signed by the authority", "make one with barrel_p2p token create"};
 explain(other_authority) ->
-    {"the tokens of the two nodes are of different authorities", "give both tokens of one authority"};
+    {"the tokens of the two nodes are of different authorities",
+        ?OTHER_APPLICATION "create both tokens with the authority of that application"};
 explain(other_cluster) ->
     {"the two nodes are in clusters with different names",
-        "correct the contacts, or give both tokens with the same --cluster"};
+        ?OTHER_APPLICATION "give both tokens with the same --cluster"};
 explain(token_expired) ->
     {"the token has expired", "make a new one with barrel_p2p token create, or correct the clocks"};
 explain(token_revoked) ->

@@ -150,5 +150,6 @@ load_modules({Application, _Description, _Version}) ->
 write_token(Authority, Request, File) ->
     {ok, Token, #{id := Id}} = barrel_p2p_authority:create(Authority, Request),
     ok = file:write_file(File ++ ".new", Token),
+    ok = file:change_mode(File ++ ".new", 8#600),
     ok = file:rename(File ++ ".new", File),
     Id.

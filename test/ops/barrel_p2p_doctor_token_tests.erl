@@ -39,6 +39,15 @@ every_refusal_has_a_notice_test() ->
     Findings = findings(#{}, #{refusals => [{Code, 1} || Code <- Codes]}),
     ?assertEqual(Codes, [Code || #{level := notice, details := #{code := Code}} <- Findings]).
 
+a_taken_port_is_the_cause_only_if_another_application_has_answered_test() ->
+    Port = barrel_p2p_doctor_port:findings({taken, 9100, 40123}),
+    Causes = fun(Code) ->
+        Incidents = barrel_p2p_doctor_causes:fold(Port ++ findings(#{refused_as => Code}, #{})),
+        [Id || #{cause := #{id := Id}} <- Incidents]
+    end,
+    ?assertEqual([port_taken], Causes(other_authority)),
+    ?assertEqual([token_refused, port_taken], Causes(token_name)).
+
 findings(Own, Facts) ->
     Good = #{
         grant => #{id => <<"own">>, expires => 1800000000},

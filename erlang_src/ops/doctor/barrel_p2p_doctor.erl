@@ -37,6 +37,7 @@
 -spec subjects() -> [module()].
 subjects() ->
     [
+        barrel_p2p_doctor_port,
         barrel_p2p_doctor_token,
         barrel_p2p_doctor_cluster,
         barrel_p2p_doctor_older,

@@ -61,13 +61,15 @@ causes(entity_store_fails) -> [raft_unavailable, raft_not_started, map_file, map
 causes(Id) when Id =:= raft_unavailable; Id =:= raft_server_unhealthy -> [members_unreachable];
 causes(raft_no_spare) -> [raft_server_unhealthy, raft_local_failed, members_unreachable];
 causes(Id) when Id =:= too_few_members; Id =:= mesh_incomplete -> [members_unreachable, alone];
-causes(Id) when Id =:= start_awaits_majority; Id =:= work_waits; Id =:= connected_not_joined -> [older_nodes];
+causes(start_awaits_majority) -> [older_nodes, port_taken];
+causes(Id) when Id =:= work_waits; Id =:= connected_not_joined -> [older_nodes];
 causes(work_refused) -> [token_revoked, token_expired, contact_refused];
 causes(states_lost) -> [members_unreachable];
 causes(alone) -> [older_nodes, contact_refused, contact_unreachable, dns_empty, dns_failed, split];
 causes(contact_refused) ->
-    [older_nodes, token_revoked, token_expired, token_refused, trust_store_unreadable];
-causes(contact_unreachable) -> [endpoint_closed, members_unreachable];
+    [older_nodes, token_revoked, token_expired, token_refused, trust_store_unreadable, port_taken];
+causes(token_refused) -> [port_taken];
+causes(contact_unreachable) -> [endpoint_closed, members_unreachable, port_taken];
 causes(Id) when Id =:= dns_failed; Id =:= dns_empty -> [members_unreachable];
 causes(Id) when Id =:= neighbour_silent; Id =:= links_lost -> [unreachable, members_unreachable];
 causes(members_unreachable) -> [endpoint_closed, token_revoked, token_expired, older_nodes];
@@ -86,6 +88,9 @@ explains(#{id := members_unreachable} = Absence, Finding) ->
     is_due_to_absence(Finding, Absence);
 explains(#{id := older_nodes, details := #{nodes := Older}}, Finding) ->
     is_due_to_older(Finding, Older);
+%% With any other code, a node of this application has answered.
+explains(#{id := port_taken}, #{id := token_refused, details := #{code := Code}}) ->
+    lists:member(Code, [no_token, other_authority, other_cluster]);
 explains(#{id := entity_store_fails}, #{what := What}) ->
     binary:match(What, [<<"load_failed">>, <<"save_failed">>]) =/= nomatch;
 explains(#{id := map_file}, #{id := entity_store_fails, details := Store}) ->

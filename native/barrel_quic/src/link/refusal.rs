@@ -221,14 +221,16 @@ pub(super) fn remedy(code: Code) -> &'static str {
         Code::WrongName => "this is not the node that the peer dialled: check its discovery entry",
         Code::TrustStore => "the peer cannot write its trust store, or it is full",
         Code::NoToken => {
-            "one of the two nodes requires a token, and the other has none: give both a token of one authority"
+            "one of the two nodes requires a token, and the other has none: check the contacts and their \
+             ports. Only if both belong to one application, give both its tokens"
         }
         Code::BadToken | Code::OtherAuthority => {
-            "the token of this node is not of the peer's authority: make one there with barrel_p2p token create"
+            "the token of this node is not of the peer's authority: check the contacts and their ports. \
+             Only if both belong to one application, make one there with barrel_p2p token create"
         }
         Code::OtherCluster => {
-            "the peer is in another cluster, which its log names: correct the contacts, or give both \
-             nodes tokens with the same --cluster"
+            "the peer is in another cluster, which its log names: correct the contacts. Only if both \
+             belong to one application, give them tokens with the same --cluster"
         }
         Code::TokenExpired => {
             "the token of this node has expired by the peer's clock: make a new one with barrel_p2p token create"

@@ -26,7 +26,8 @@ pub enum TokenRefusal {
     Forged,
     /// The node names another authority.
     #[error(
-        "the token is of the authority {0}, which is not that of this node; give both nodes tokens of one authority"
+        "the token is of the authority {0}, which is not that of this node; check the contacts and their ports. \
+         Only if both nodes belong to one application, create both tokens with its authority"
     )]
     OtherAuthority(KeyId),
     /// The token has expired by the clock of this node.
