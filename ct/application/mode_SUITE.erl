@@ -22,6 +22,9 @@ all() ->
         production_needs_contacts_or_a_number,
         production_is_ready_only_in_its_cluster,
         production_stores_nothing_without_a_lasting_directory,
+        production_without_a_name_fails_calls_at_once,
+        production_names_a_taken_port_and_a_readable_token,
+        development_without_a_name_keeps_persistent_maps_in_memory,
         development_refuses_the_token_and_the_disk_of_a_cluster,
         development_shells_work_together_and_alone
     ].
@@ -79,9 +82,41 @@ assert_stores_nothing() ->
     ),
     ?assertMatch({ok, _}, barrel_p2p_map:new(cache)).
 
+production_without_a_name_fails_calls_at_once(Config) ->
+    Node = start_nameless(Config, [{mode, production}]),
+    ok = compat_callbacks:start_entities(Node, carts, memory),
+    cluster:run(Node, fun() ->
+        ?assertExit({not_distributed, _}, barrel_p2p_entity:call(carts, ada, items)),
+        ?assertExit({not_distributed, _}, barrel_p2p_singleton:call(billing, ping, infinity))
+    end).
+
+production_names_a_taken_port_and_a_readable_token(Config) ->
+    Host = "127.0.0.91",
+    {ok, Ip} = inet:parse_address(Host),
+    %% another program may have the port already
+    _ = gen_udp:open(9100, [{ip, Ip}]),
+    File = token_cluster:path(Config, "token"),
+    ok = file:write_file(File, token_cluster:create([{ports, []} | Config], ["--contact", Host])),
+    ok = file:change_mode(File, 8#644),
+    Env = [{mode, production}, {listen_ip, Ip}, {listen_port, auto}],
+    Variables = token_cluster:environment(Config, [{"BARREL_P2P_TOKEN_FILE", File}]),
+    Node = cluster:start(?config(cluster, Config), a, #{longnames => true, start_app => true, os_env => Variables, env => Env}),
+    ListFindings = fun() -> [Id || #{id := Id} <- barrel_p2p_doctor:findings(barrel_p2p_doctor:local_facts())] end,
+    ?assertEqual([], [port_taken, token_file_readable] -- cluster:run(Node, ListFindings)),
+    ok = file:change_mode(File, 8#440),
+    ?assertNot(lists:member(token_file_readable, cluster:run(Node, ListFindings))).
+
 %%%===================================================================
 %%% Development
 %%%===================================================================
+
+development_without_a_name_keeps_persistent_maps_in_memory(Config) ->
+    Node = start_nameless(Config, [{mode, development}, {replicated_maps, [{prices, #{persist => true}}]}]),
+    cluster:run(Node, fun() ->
+        {ok, _} = barrel_p2p_map:new(stock, #{persist => true}),
+        [ok = barrel_p2p_map:put(Map, tea, 450) || Map <- [prices, stock]],
+        ?assertEqual({{ok, 450}, not_found}, {barrel_p2p_map:get(prices, tea), barrel_p2p_map:get(stock, milk)})
+    end).
 
 development_refuses_the_token_and_the_disk_of_a_cluster(Config) ->
     assert_refuses(boot(Config, a, 1, token(Config), [{mode, development}]), development_token),
@@ -147,6 +182,9 @@ boot(Config, Name, Machine, Variables, Env) ->
         os_env => token_cluster:environment(Config, Variables),
         env => [{listen_port, majority_nodes:port(Config, Machine)}, {contact_retry_ms, 200} | Env]
     }).
+
+start_nameless(Config, Env) ->
+    cluster:start(?config(cluster, Config), a, #{nameless => true, start_app => true, env => Env}).
 
 start(Node) ->
     {ok, _} = cluster:call(Node, application, ensure_all_started, [barrel_p2p]),

@@ -54,8 +54,15 @@ forward(Set, Index, Request, Deadline) ->
 attempt(Find, Request, Deadline, Mode, Number) ->
     case send(Find(), Request, Deadline, Mode) of
         closing -> attempt(Find, Request, Deadline, choose_mode(), Number);
-        refused -> repeat(Find, Request, Deadline, Number);
+        refused -> repeat_if_named(Find, Request, Deadline, Number);
         Result -> Result
+    end.
+
+%% A VM that is set up for a cluster and has no node name runs no child, and reaches none.
+repeat_if_named(Find, Request, Deadline, Number) ->
+    case barrel_p2p_mode:situation() of
+        task -> {failed, not_distributed};
+        _ -> repeat(Find, Request, Deadline, Number)
     end.
 
 repeat(Find, Request, Deadline, Number) ->

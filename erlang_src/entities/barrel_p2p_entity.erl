@@ -98,7 +98,7 @@
 %% - depth: the number of entities that wait for a request, each in a call to the next.
 
 %% API
--export([child_spec/1, start_link/1, call/4, cast/3, delete/2, count/1, whereis/2, stored_keys/1, losses/1]).
+-export([child_spec/1, start_link/1, call/3, call/4, cast/3, delete/2, count/1, whereis/2, stored_keys/1, losses/1]).
 
 -export_type([name/0, key/0, options/0, store/0, action/0, result/0, loss/0]).
 
@@ -207,6 +207,11 @@ start_link(Options) ->
         {error, _} = Error -> Error
     end.
 
+%% @doc Like {@link call/4}, with the 5 s of `gen_server:call/2'.
+-spec call(name(), key(), Request :: term()) -> Reply :: term().
+call(Name, Key, Request) ->
+    call(Name, Key, Request, 5000).
+
 %% @doc Calls `handle_call' of a key. The call waits while the key starts or moves, and the request
 %% runs at most once.
 %%
@@ -215,6 +220,7 @@ start_link(Options) ->
 %% <li>`noproc': no member has run entities of this name until the timeout.</li>
 %% <li>`overloaded': the key has 10,000 queued requests, or its node uses 90 % of the processes that
 %% the flag `+P' allows.</li>
+%% <li>`not_distributed': this VM is set up for a cluster, but has no node name.</li>
 %% <li>`calling_self': an entity has called its own key.</li>
 %% <li>`{start_failed, Cause}': `init' has failed or timed out, or `Cause' is `{load_failed, Why}'. The
 %% saved state and the queued casts are kept.</li>

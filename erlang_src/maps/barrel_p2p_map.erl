@@ -212,7 +212,6 @@ remove(Name, Key) ->
     ok | {error, copies_error()}.
 remove(Name, Key, Options) ->
     case encode_removed_key(Name, Key) of
-        {ok, Bytes} when byte_size(Bytes) >= ?MAX_BYTES -> {error, too_large};
         {ok, Bytes} -> write_with_copies(Name, {remove, Bytes, always}, Options);
         {error, _} = Error -> Error
     end.
@@ -221,8 +220,11 @@ remove(Name, Key, Options) ->
 encode_removed_key(Name, Key) ->
     case barrel_p2p_canonical:is_too_deep(Key) andalso get(Name, Key) =:= not_found of
         true -> {error, too_deep};
-        false -> {ok, barrel_p2p_canonical:encode(Key)}
+        false -> check_key_size(barrel_p2p_canonical:encode(Key))
     end.
+
+check_key_size(Bytes) when byte_size(Bytes) >= ?MAX_BYTES -> {error, too_large};
+check_key_size(Bytes) -> {ok, Bytes}.
 
 %% @doc Reads a value. Returns `not_found' also if the map is not open. While the file of a map with
 %% `persist' is being read or is unreadable, a missing key gives `{error, {disk, Text}}', because the

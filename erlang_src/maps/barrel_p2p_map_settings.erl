@@ -22,7 +22,17 @@ with_defaults(Given) ->
         #{} ->
             ok
     end,
-    maps:merge(Defaults, maps:remove(scan_ms, Options)).
+    maybe_drop_persist(maps:merge(Defaults, maps:remove(scan_ms, Options))).
+
+%% A development shell without a node name has no directory, so its maps last as long as the VM.
+maybe_drop_persist(#{internal := true} = Options) ->
+    Options;
+maybe_drop_persist(Options) ->
+    HasDirectory = is_alive() orelse barrel_p2p_config:standalone_map_dir() =/= undefined,
+    case barrel_p2p_mode:is_development() andalso not HasDirectory of
+        true -> Options#{persist := false};
+        false -> Options
+    end.
 
 %% @doc Whether the validator accepts a value. One that raises an exception refuses it.
 -spec is_valid(barrel_p2p_map:options(), barrel_p2p_map:value()) -> boolean().

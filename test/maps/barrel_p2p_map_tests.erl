@@ -128,6 +128,7 @@ one_copy() ->
      || Option <- [{copies, 0}, {copies, all}, {timeout, -1}, {timeout, 1 bsl 64}, {colour, red}]
     ],
     ?assertEqual({error, too_large}, barrel_p2p_map:remove(lone, <<0:800000>>, #{})),
+    ?assertEqual({error, too_large}, barrel_p2p_map:remove(lone, <<0:800000>>)),
     ?assertEqual(ok, barrel_p2p_map:remove(lone, absent, #{timeout => infinity})),
     ?assertEqual([{k, 2}], barrel_p2p_map:to_list(lone)).
 
