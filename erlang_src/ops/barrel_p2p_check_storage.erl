@@ -25,6 +25,10 @@
     unused => [{Old :: binary(), InUse :: binary()}]
 }.
 
+-define(RESTRICT_MODE,
+    "give it mode 0400 or 0440; for a Secret of Kubernetes set defaultMode: 0440 and an fsGroup"
+).
+
 %% @doc Looks at the directories of this node. A client or a VM without a name has none.
 -spec facts() -> facts().
 facts() ->
@@ -177,7 +181,7 @@ key_file(#{key_file := {File, Mode}}) when Mode band 8#004 =/= 0 ->
             key_file_readable,
             warning,
             "the mode of auth_key_file lets every user read the secret key",
-            "give it mode 0400 or 0440; for a Secret of Kubernetes set defaultMode: 0440 and an fsGroup",
+            ?RESTRICT_MODE,
             #{file => File}
         )
     ];
@@ -186,7 +190,6 @@ key_file(_) ->
 
 token_file(#{token_file := {File, Mode}}) when Mode band 8#004 =/= 0 ->
     What = ["the mode of ", File, " lets every user read the token, and so run code on all nodes"],
-    Remedy = "give it mode 0400 or 0440; for a Secret of Kubernetes set defaultMode: 0440 and an fsGroup",
-    [barrel_p2p_finding:new(token_file_readable, warning, What, Remedy, #{file => File})];
+    [barrel_p2p_finding:new(token_file_readable, warning, What, ?RESTRICT_MODE, #{file => File})];
 token_file(_) ->
     [].

@@ -16,10 +16,13 @@
 
 -export_type([id/0, grant/0, status/0, disk/0, refusal/0, error/0, clock/0]).
 
-%% 16 hexadecimal digits.
 %% Tokens that admit each other would merge two applications.
--define(OTHER_APPLICATION, "check the addresses and ports of the contacts. Only if both nodes belong to one application, ").
+-define(OTHER_APPLICATION,
+    "check the addresses and ports of the contacts. "
+    "Only if both nodes belong to one application, "
+).
 
+%% 16 hexadecimal digits.
 -type id() :: binary().
 -type grant() :: barrel_p2p_nif:grant().
 -type status() :: #{

@@ -10,6 +10,7 @@
 
 %% A key whose list has `applications', after other keys with flat values.
 -define(RELEASE, "(\\w+):\\s*\\[(?:[^\\[\\]]|\\[[^\\[\\]]*\\])*?\\bapplications:\\s*\\[([^\\]]*)\\]").
+-define(TEMPLATES, ["rel/vm.args.eex", "rel/remote.vm.args.eex"]).
 -define(CONDITION, "<%= if Map.has_key?(@release.applications, :barrel_p2p) do %>").
 
 %% @doc Returns the changes that are left to the user of the project in `Dir'.
@@ -17,13 +18,16 @@
 steps(Dir) ->
     Users = find_users([<<"barrel_p2p">>], read_dependencies(Dir)),
     Releases = capture(read_code(Dir, "mix.exs"), ?RELEASE),
-    Lacking = [Name || [Name, Listed] <- Releases, not has_any(list_keys(Listed), Users)],
-    [
-        {manual, File, explain(Lacking), [?CONDITION, "<% end %>"]}
-     || Lacking =/= [],
-        File <- ["rel/vm.args.eex", "rel/remote.vm.args.eex"],
-        capture(read_code(Dir, File), "(@release\\b)") =:= []
-    ].
+    case [Name || [Name, Listed] <- Releases, not has_any(list_keys(Listed), Users)] of
+        [] ->
+            [];
+        Lacking ->
+            Files = [File || File <- ?TEMPLATES, not depends_on_release(Dir, File)],
+            [{manual, File, explain(Lacking), [?CONDITION, "<% end %>"]} || File <- Files]
+    end.
+
+depends_on_release(Dir, Template) ->
+    capture(read_code(Dir, Template), "(@release\\b)") =/= [].
 
 explain(Releases) ->
     [
@@ -40,13 +44,13 @@ find_users(Users, Applications) ->
     end.
 
 read_dependencies(Dir) ->
-    [
-        {Name, lists:append(capture(Code, "\\{\\s*:(\\w+)\\s*,"))}
-     || File <- filelib:wildcard("*/*/mix.exs", Dir),
-        not lists:prefix("deps/", File),
-        Code <- [read_code(Dir, File)],
-        [Name] <- capture(Code, "\\bapp:\\s*:(\\w+)")
-    ].
+    Files = [File || File <- filelib:wildcard("*/*/mix.exs", Dir), not lists:prefix("deps/", File)],
+    lists:flatmap(fun(File) -> read_application(Dir, File) end, Files).
+
+read_application(Dir, File) ->
+    Code = read_code(Dir, File),
+    Needed = lists:append(capture(Code, "\\{\\s*:(\\w+)\\s*,")),
+    [{Name, Needed} || [Name] <- capture(Code, "\\bapp:\\s*:(\\w+)")].
 
 list_keys(Keywords) ->
     lists:append(capture(Keywords, "(\\w+):")).
@@ -56,8 +60,8 @@ has_any(Names, Wanted) ->
 
 read_code(Dir, File) ->
     case file:read_file(filename:join(Dir, File)) of
-        {ok, Text} -> re:replace(Text, "(^|\\s)#(?!{).*", "", [global, multiline, {return, binary}]);
-        {error, _} -> <<>>
+        {ok, Text} -> lists:join("\n", barrel_p2p_install_files:code_lines(Text));
+        {error, _} -> []
     end.
 
 capture(Text, Pattern) ->
