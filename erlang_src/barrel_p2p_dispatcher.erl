@@ -254,7 +254,7 @@ handle_event(Event, State) when
     barrel_p2p_map:forward_event(Event),
     State;
 handle_event(Change, #state{behind = Behind} = State) when
-    element(1, Change) =:= map_put; element(1, Change) =:= map_removed
+    element(1, Change) =:= map_put; element(1, Change) =:= map_removed; element(1, Change) =:= map_damage
 ->
     _ = is_map_key(element(2, Change), Behind) orelse barrel_p2p_map:forward_event(Change),
     State;

@@ -477,7 +477,7 @@ a_corrupted_file_is_kept_aside_and_entries_come_from_peers(Config) ->
     Damaged = binary:part(Bytes, 0, byte_size(Bytes) div 2),
     ok = file:write_file(File, Damaged),
     A = cluster:restart(?config(cluster, Config), A),
-    await_error(A, <<"a file of stores was corrupted and is kept aside; it begins anew">>),
+    await_error(A, <<"a file of stores was corrupted and is kept aside; only its intact rows are used">>),
     await_all(A, m, All),
     [Kept] = filelib:wildcard(binary_to_list(filename:join(Dir, "stores.redb.corrupt-*"))),
     ?assertEqual(byte_size(Damaged), filelib:file_size(Kept)),

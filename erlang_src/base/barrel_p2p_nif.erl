@@ -381,6 +381,7 @@
     | {map_progress, Map :: non_neg_integer()}
     | {map_ready, Map :: non_neg_integer()}
     %% The map was opened without its entries on disk. Sent again if the cause changes.
+    | {map_damage, Map :: non_neg_integer(), Keys :: [binary()] | unknown}
     | {map_unread, Map :: non_neg_integer(), Cause :: binary()}
     %% The entries on disk have now been read and reported.
     | {map_read, Map :: non_neg_integer()}

@@ -673,6 +673,9 @@ handle_event({map_unread, _, Cause}, #state{map = #map{name = Name}} = State) ->
 handle_event({map_limits, _, Limits}, #state{map = #map{name = Name}} = State) ->
     ok = barrel_p2p_map_limits:update(Name, Limits),
     State;
+handle_event({map_damage, _, Keys}, #state{map = #map{name = Name}} = State) ->
+    ok = barrel_p2p_map_damage:set(Name, Keys),
+    State;
 handle_event({map_progress, _}, State) ->
     State;
 handle_event({map_read, _}, State) ->

@@ -239,7 +239,7 @@ set_synced(Name, Epoch) ->
 find_synced(Name) ->
     lookup({synced, Name}).
 
-%% @doc Stores a fact about the limits of a map, until the map is deleted.
+%% @doc Stores a fact about a map, until the map is deleted.
 -spec set_note(label(), Subject :: atom(), term()) -> ok.
 set_note(Name, Subject, Note) ->
     true = ets:insert(?MAPS, {{note, Name, Subject}, Note}),

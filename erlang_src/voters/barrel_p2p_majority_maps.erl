@@ -10,7 +10,7 @@
 
 -define(REPLY_MS, 5000).
 
-%% @doc Offers the maps of the disk to the cluster. A `damaged' file has been replaced by an empty one,
+%% @doc Offers the maps of the disk to the cluster. A `damaged' file has lost whole tables,
 %% whereas the next start may be able to read an `unreadable' one.
 -spec load() -> loaded | damaged | unreadable.
 load() ->

@@ -39,9 +39,11 @@ stored_keys({map, Map} = Store, Timeout) ->
     end.
 
 list_keys([#{store := {map, Map}} = Spec]) ->
+    Damaged = barrel_p2p_entity_map_damage:list_all(Spec),
     Keys = [Key || Key <- barrel_p2p_entity_map_index:list_keys(Spec), has_state(Key, Spec)],
     case {barrel_p2p_map:await(Map, 0), barrel_p2p_map_sup:count_hidden(Map)} of
-        {ok, 0} -> {ok, Keys};
+        {ok, 0} when Damaged =:= unknown -> {error, damaged};
+        {ok, 0} -> {ok, lists:uniq(Keys ++ Damaged)};
         {ok, _} -> {error, {limit, max_remote_atoms}};
         {{error, _} = Error, _} -> Error
     end;
@@ -60,7 +62,12 @@ is_state(_Version) -> false.
 -spec open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) ->
     barrel_p2p_entity_adapter:backend().
 open(Name, Shared) ->
-    Items = #{claim => waiting, standing => barrel_p2p_entity_map_standing:initial(), synced_keys => []},
+    Items = #{
+        claim => waiting,
+        standing => barrel_p2p_entity_map_standing:initial(),
+        synced_keys => [],
+        remote_damage => #{}
+    },
     maps:foreach(fun(Item, Value) -> barrel_p2p_entity_spec:publish(Item, Value, Shared) end, Items),
     {barrel_p2p_entity_map_store, Shared#{name => Name}}.
 
@@ -130,7 +137,7 @@ handle_rival(Spec) ->
 
 -spec is_outage(term()) -> boolean().
 is_outage(Cause) ->
-    Cause =:= incomplete.
+    Cause =:= incomplete orelse Cause =:= damaged.
 
 -spec find_remedy(term()) -> {ok, binary()} | error.
 find_remedy({save_failed, too_large}) ->
@@ -140,6 +147,8 @@ find_remedy({load_failed, incomplete}) ->
         "a sync was interrupted before the state of the key had arrived; let this node reach most voters, "
         "or run barrel_p2p forget for those that are gone for good"
     >>};
+find_remedy({load_failed, damaged}) ->
+    {ok, barrel_p2p_map_damage:remedy()};
 find_remedy(_Reason) ->
     error.
 

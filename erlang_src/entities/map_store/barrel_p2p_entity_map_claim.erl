@@ -100,7 +100,8 @@ handle_info(_Message, State) ->
 choose_pause(waiting) -> rand:uniform(?RETRY_MS);
 choose_pause(_Claim) -> ?CHECK_MS.
 
-check(#state{claim = {granted, _}, cleared = Cleared} = State) ->
+check(#state{spec = Spec, claim = {granted, _}, cleared = Cleared} = State) ->
+    ok = barrel_p2p_entity_map_damage:follow_others(Spec),
     Foreign = list_foreign_members(),
     case lists:usort([Node || {_, Node} <- Foreign -- Cleared]) of
         [] -> State#state{cleared = Foreign};
@@ -115,6 +116,7 @@ check(#state{map = Map} = State) ->
 request_claim(#state{spec = #{name := Name} = Spec, map = Map} = State) ->
     ok = barrel_p2p_entity_spec:publish(claim, asking, Spec),
     Answers = barrel_p2p_entity_map_survey:ask(barrel_p2p_entity_map_survey:replicas(Map), Map),
+    ok = barrel_p2p_entity_map_damage:note_answers(Answers, Spec),
     {Same, Rivals} = lists:partition(fun({_, User, _}) -> User =:= Name end, list_holders(Answers)),
     case {Rivals, lists:any(fun(Answer) -> may_be_rival(Answer, Name) end, Answers)} of
         {[Rival | _], _} -> refuse(Rival, State);

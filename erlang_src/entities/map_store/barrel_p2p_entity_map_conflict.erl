@@ -17,9 +17,9 @@
 -spec read_resolved(barrel_p2p_entity_spec:shared(), key()) ->
     {ok, barrel_p2p_entity_map_lineage:versions()} | {error, term()}.
 read_resolved(#{name := Name} = Shared, Key) ->
-    case barrel_p2p_entity_map_entries:read(Shared, Key) of
+    case barrel_p2p_entity_map_entries:read_checked(Shared, Key) of
         {ok, #{live := Live} = Versions} when length(Live) < 2 -> {ok, maybe_adopt(Versions, Key, Shared)};
-        _ConflictOrIncomplete -> sync_and_resolve(barrel_p2p_entity_spec:find(Name), Key)
+        _ConflictOrGap -> sync_and_resolve(barrel_p2p_entity_spec:find(Name), Key)
     end.
 
 %% A quorum writes a version of a minority again, because only then may the sweeper remove the older
@@ -50,9 +50,9 @@ sync_and_resolve(Spec, Key) ->
     Sync = barrel_p2p_entity_map_index:await_sync(Spec, step_ms(Spec)),
     IsSynced = Sync =:= ok orelse lists:member(Key, barrel_p2p_entity_spec:fetch(synced_keys, Spec)),
     MayResolve = IsSynced orelse has_merge(Spec),
-    case barrel_p2p_entity_map_entries:read(Spec, Key) of
-        {incomplete, _Versions} ->
-            {error, incomplete};
+    case barrel_p2p_entity_map_entries:read_checked(Spec, Key) of
+        {error, _} = Error ->
+            Error;
         {ok, #{live := Live} = Versions} when length(Live) < 2 ->
             {ok, Versions};
         {ok, #{live := Live} = Versions} ->

@@ -9,7 +9,7 @@
 -module(barrel_p2p_entity_map_entries).
 
 %% API
--export([read/2, write/4, write_initial/4, remove/2, remove_receipts/2, map_key/2, write_options/1]).
+-export([read/2, read_checked/2, write/4, write_initial/4, remove/2, remove_receipts/2, map_key/2, write_options/1]).
 
 -type spec() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
@@ -40,6 +40,23 @@ read(#{store := {map, Map}} = Spec, Key) ->
         %% its successor may have arrived after the lookup too
         true -> read(Spec, Key);
         false -> {Status, barrel_p2p_entity_map_lineage:classify(Versions)}
+    end.
+
+%% @doc Returns the versions of a key, unless the latest one may be missing.
+-spec read_checked(spec(), key()) -> {ok, versions()} | {error, incomplete | damaged}.
+read_checked(Spec, Key) ->
+    case barrel_p2p_entity_map_damage:is_damaged(Spec, Key) of
+        true -> {error, damaged};
+        false -> check_read(read(Spec, Key), Spec)
+    end.
+
+check_read({ok, #{live := [_ | _]} = Versions}, _Spec) ->
+    {ok, Versions};
+check_read({Status, Versions}, Spec) ->
+    case {barrel_p2p_entity_map_damage:is_hidden(Spec, Status), Status} of
+        {true, _} -> {error, damaged};
+        {false, incomplete} -> {error, incomplete};
+        {false, ok} -> {ok, Versions}
     end.
 
 read_version(Map, Key, {Fence, Kind}) ->

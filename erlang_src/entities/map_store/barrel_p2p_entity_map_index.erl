@@ -11,7 +11,8 @@
 
 %% API
 -export([start_link/1, prepare/1, await_sync/2, await_events/2, lookup/2, list_keys/1, take_changed/1]).
--export([set_own/3, is_own/3, find_removed_own/2, list_incomplete/1, has_incomplete/1, give_up/3]).
+-export([set_own/3, is_own/3, find_removed_own/2, list_incomplete/1, has_incomplete/1, peek_incomplete/2, give_up/3]).
+-export([parse/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -125,6 +126,15 @@ list_incomplete(Spec) ->
 has_incomplete(Spec) ->
     barrel_p2p_ets:size(barrel_p2p_entity_spec:fetch(incomplete, Spec)) > 0.
 
+%% @doc Returns the incomplete keys, or `unknown' if there are more than `Max'. Reads only a table.
+-spec peek_incomplete(spec(), Max :: pos_integer()) -> [key()] | unknown.
+peek_incomplete(Spec, Max) ->
+    Table = barrel_p2p_entity_spec:fetch(incomplete, Spec),
+    case barrel_p2p_ets:size(Table) =< Max of
+        true -> barrel_p2p_ets:select(Table, [{{'$1', '_'}, [], ['$1']}]);
+        false -> unknown
+    end.
+
 %% @doc Lets an incomplete key begin anew.
 -spec give_up(spec(), key(), fence()) -> ok.
 give_up(Spec, Key, Fence) ->
@@ -213,6 +223,8 @@ handle_info(_Message, State) ->
 %%% Entries
 %%%===================================================================
 
+%% @doc Returns the key of the entity to which an entry of the map belongs.
+-spec parse(barrel_p2p_map:key()) -> {key(), fence(), kind() | receipt} | none.
 parse({<<"deleted">>, Key, Fence}) -> parse(Key, Fence, deleted);
 parse({<<"read">>, Key, Fence}) -> parse(Key, Fence, receipt);
 parse({Key, Fence}) -> parse(Key, Fence, state);

@@ -141,15 +141,20 @@ find_file(Map) ->
         _ -> none
     end.
 
-%% A map that has never had a write was deleted, and begins anew. One without this file is of a
-%% cluster, or of an earlier release.
+%% A map without this file is of a cluster, or of an earlier release.
 -spec read_contents(binary() | none, barrel_p2p_map:name()) -> contents().
 read_contents(File, Map) ->
     Empty = #{keys => #{}, has_met_nodes => true, complete_at => os:system_time(millisecond)},
-    case barrel_p2p_map_mark:select(Map, barrel_p2p_map_mark:new()) of
-        [] -> Empty#{has_met_nodes := false};
-        _Written -> lists:foldl(fun apply_change/2, Empty, read_changes(File))
+    case begins_anew(Map) of
+        true -> Empty#{has_met_nodes := false};
+        false -> lists:foldl(fun apply_change/2, Empty, read_changes(File))
     end.
+
+%% A map that has never had a write was deleted, unless its file is unreadable or was damaged.
+begins_anew(Map) ->
+    barrel_p2p_map_mark:select(Map, barrel_p2p_map_mark:new()) =:= [] andalso
+        barrel_p2p_map_sup:find_unreadable(Map) =:= error andalso
+        barrel_p2p_map_damage:list_files() =:= [].
 
 read_changes(none) ->
     [];

@@ -14,6 +14,7 @@
 %% - conflict: two versions of a key whose writers have not read each other's.
 %% - loss: an entry that keeps the version which has not continued.
 %% - incomplete: said of a key whose last state a replica has lost, without having a deletion.
+%% - damaged: said of a key that lacks an entry, because a disk has changed its stored row.
 
 %% barrel_p2p_entity_store
 -export([load/2, save/4, delete/3, admit_request/1, mark_initial/1, is_explained/1]).
@@ -41,6 +42,7 @@ mark_initial(Arg) ->
 is_explained({_Step, {limit, _}}) -> true;
 is_explained({_Step, {disk, _}}) -> true;
 is_explained({_Step, incomplete}) -> true;
+is_explained({_Step, damaged}) -> true;
 is_explained(_Reason) -> false.
 
 -spec load(arg(), key()) -> {ok, term(), handle()} | not_found | {error, term()}.

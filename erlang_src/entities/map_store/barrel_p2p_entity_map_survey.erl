@@ -11,7 +11,11 @@
 
 -export_type([answer/0]).
 
--type answer() :: #{user := {barrel_p2p_entity:name(), barrel_p2p_entity_map_claim:claim()} | none, _ => _}.
+-type answer() :: #{
+    user := {barrel_p2p_entity:name(), barrel_p2p_entity_map_claim:claim()} | none,
+    damaged => barrel_p2p_entity_map_damage:keys(),
+    _ => _
+}.
 
 -define(REPLY_MS, 5000).
 %% A node of 0.5.0 needs these fields. Its provisional states yield to a node that has served this long.
@@ -45,7 +49,8 @@ describe(Map) ->
     case lists:search(fun(#{store := Store}) -> Store =:= {map, Map} end, Specs) of
         {value, #{name := Name} = Spec} ->
             User = {Name, barrel_p2p_entity_spec:fetch(claim, Spec)},
-            maps:merge(?FOR_PREVIOUS, #{user => User, serves => {established, ?SERVED_S}});
+            Damaged = attempt(fun() -> barrel_p2p_entity_map_damage:local_keys(Spec) end, []),
+            maps:merge(?FOR_PREVIOUS, #{user => User, serves => {established, ?SERVED_S}, damaged => Damaged});
         false ->
             maps:put(user, none, ?FOR_PREVIOUS)
     end.

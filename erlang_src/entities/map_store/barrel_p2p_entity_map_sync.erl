@@ -5,7 +5,8 @@
 %%% {@link barrel_p2p_entity_map_index}.
 %%%
 %%% A majority always has a state of each key that exists. So a key that stays incomplete through a sync
-%%% with a quorum was deleted long ago, or has lost its state with the disks that had it.
+%%% with a quorum was deleted long ago, or has lost its state with the disks that had it. After
+%%% the damage of a file, only an operator gives it up.
 -module(barrel_p2p_entity_map_sync).
 
 %% API
@@ -41,6 +42,12 @@ list_missing(Incomplete, Spec) ->
 give_up([], _Spec) ->
     ok;
 give_up(Missing, Spec) ->
+    case barrel_p2p_entity_map_damage:is_hidden(Spec, incomplete) of
+        true -> ok;
+        false -> give_up_undamaged(Missing, Spec)
+    end.
+
+give_up_undamaged(Missing, Spec) ->
     CompleteAt = barrel_p2p_entity_spec:fetch(complete_at, Spec),
     case barrel_p2p_entity_map_expiry:has_deletions_since(CompleteAt, Spec) of
         true -> lists:foreach(fun({Key, Fence}) -> report_loss(Key, Fence, Spec) end, Missing);

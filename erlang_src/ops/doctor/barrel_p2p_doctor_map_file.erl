@@ -17,6 +17,8 @@
     is_yielding => boolean(),
     %% damaged files that the node has set aside, oldest first
     damaged => [file:filename_all()],
+    %% the maps with damaged entries that no other node has sent again
+    missing => [{barrel_p2p_map:name(), barrel_p2p_map_damage:keys()}],
     %% maps with `persist'
     persistent := [barrel_p2p_map:name()],
     %% those of the library, which a node also opens when only other nodes use them
@@ -25,6 +27,8 @@
     unread := [{barrel_p2p_map:name(), Cause :: binary()}]
 }.
 
+-define(MAX_SHOWN, 10).
+
 %% @doc Collects the state of the file and of the maps.
 -spec facts() -> facts().
 facts() ->
@@ -32,7 +36,8 @@ facts() ->
     #{
         disk => barrel_p2p_map_sup:disk(),
         is_yielding => barrel_p2p_ring_disk_health:is_yielding(),
-        damaged => find_damaged(barrel_p2p_map_internal:dir()),
+        damaged => barrel_p2p_map_damage:list_files(),
+        missing => list_missing(Persistent),
         persistent => Persistent,
         internal => [Name || Name <- Persistent, {ok, #{options := #{internal := true}}} <- [barrel_p2p_map_sup:find(Name)]],
         unread => [{Name, Cause} || Name <- Persistent, {ok, Cause} <- [barrel_p2p_map_sup:find_unreadable(Name)]]
@@ -40,6 +45,8 @@ facts() ->
 
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
+findings(#{missing := [_ | _] = Missing} = Facts) ->
+    lists:map(fun missing/1, Missing) ++ findings(Facts#{missing := []});
 findings(#{damaged := [_ | _] = Files} = Facts) ->
     [damaged(Files) | findings(Facts#{damaged := []})];
 findings(#{is_yielding := true, disk := Disk} = Facts) ->
@@ -81,19 +88,27 @@ findings(#{disk := {error, #{text := Text, file := File, remedy := Remedy}}, per
 %%% Internal
 %%%===================================================================
 
-find_damaged(undefined) ->
-    [];
-find_damaged(Dir) ->
-    case prim_file:list_dir(Dir) of
-        {ok, Names} ->
-            [filename:join(Dir, Name) || "stores.redb.corrupt-" ++ _ = Name <- lists:sort(Names)];
-        {error, _} ->
-            []
-    end.
+list_missing(Maps) ->
+    All = [{Map, barrel_p2p_map_damage:keys(Map)} || Map <- Maps],
+    [Missing || {_Map, Keys} = Missing <- All, Keys =/= []].
+
+missing({Map, Keys}) ->
+    What = io_lib:format(
+        "the disk has damaged entries of the map ~ts, and no other node has sent them again: ~ts",
+        [barrel_p2p_text:term(Map), describe_keys(Keys)]
+    ),
+    barrel_p2p_finding:new(map_entries_damaged, error, What, barrel_p2p_map_damage:remedy(), #{map => Map}).
+
+describe_keys(unknown) ->
+    "their keys are unknown, so no entity of this map starts here";
+describe_keys(Keys) when length(Keys) =< ?MAX_SHOWN ->
+    names(Keys);
+describe_keys(Keys) ->
+    io_lib:format("~ts and ~b more", [names(lists:sublist(Keys, ?MAX_SHOWN)), length(Keys) - ?MAX_SHOWN]).
 
 damaged(Files) ->
     What = io_lib:format(
-        "the file of the maps was damaged, so this node has lost stored entries; it is kept as ~ts",
+        "the file of the maps was damaged, so this node may have lost stored entries; it is kept as ~ts",
         [lists:last(Files)]
     ),
     Remedy =

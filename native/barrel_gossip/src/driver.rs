@@ -326,6 +326,7 @@ impl Driver {
             Input::Disk(Report::Written(number, result)) => self.on_persisted(number, &result),
             Input::Disk(Report::State(state)) => self.on_disk_state(shared, state),
             Input::Disk(Report::Unknown) => self.on_disk_unknown(shared),
+            Input::Disk(Report::NothingAside) => self.give_up_damaged(),
             Input::EventsTaken => self.resume(shared),
         }
     }

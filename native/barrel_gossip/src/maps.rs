@@ -122,7 +122,8 @@ pub(super) struct Persistence {
     /// (sequence number, map, request id) of requests that wait for the disk, oldest first.
     /// Bounded by the number of callers, because each caller waits for its reply.
     waiting: VecDeque<(u64, Topic, u64)>,
-    /// (sequence number, reply) of the goals that wait for the disk. Bounded like `waiting`.
+    /// (sequence number, reply) of goals and openings that wait for the disk, whatever its result.
+    /// Bounded like `waiting`.
     goals: VecDeque<(u64, Notification)>,
     /// Writes that wait until their map has been read from disk.
     awaiting_read: Vec<(Topic, u64)>,
@@ -343,16 +344,24 @@ impl Driver {
         }
         match loader.map(|loader| self.node.open_loaded_map(now, map, loader)) {
             Some(Ok(())) => {}
-            Some(Err(_)) => {
-                if let Ok(disk) = &self.persistence.disk {
-                    disk.set_aside(map);
-                }
-                self.node.open_empty_map(now, map, opening.config);
-            }
+            Some(Err(_)) => return self.open_instead_of_invalid(opening),
             None => self.node.open_empty_map(now, map, opening.config),
         }
         self.process_outputs();
         self.reply(opening.id, Ok(()));
+    }
+
+    /// Replies when the copy of the file is there, by which the caller knows that entries are missing.
+    fn open_instead_of_invalid(&mut self, opening: Opening) {
+        let Opening { id, map, config } = opening;
+        let persistence = &mut self.persistence;
+        if let Ok(disk) = &persistence.disk {
+            persistence.submitted = disk.set_aside(map);
+        }
+        let reply = Notification::Written { id, result: Ok(()) };
+        persistence.goals.push_back((persistence.submitted, reply));
+        self.node.open_empty_map(self.now(), map, config);
+        self.process_outputs();
     }
 
     /// Opens a map without its persisted entries.
@@ -478,6 +487,18 @@ impl Driver {
         self.events.push(Notification::Disk(state));
     }
 
+    pub(super) fn give_up_damaged(&mut self) {
+        let entries = self.node.give_up_damaged(self.now());
+        if entries > 0 {
+            tracing::warn!(
+                entries,
+                cause = "the damaged file that was kept aside has been removed",
+                remedy = "none; a node that has these entries can still send them",
+                "damaged entries of maps are given up, and their keys count as missing"
+            );
+        }
+    }
+
     fn close_map(&mut self, id: u64, map: Topic) {
         let now = self.now();
         self.node.close_map(now, map);
@@ -581,11 +602,19 @@ impl Driver {
             pairs.push(pair.clone());
         }
         let has_more = entries.next().is_some();
+        let keys = kept.damaged_keys();
         self.events.push(Notification::Page {
             id,
             pairs,
             has_more,
         });
+        if !has_more {
+            self.events.push(Notification::Event {
+                event: Event::MapDamage { map, keys },
+                name: None,
+                error: None,
+            });
+        }
     }
 
     fn sort_keys(&mut self, id: u64, map: Topic, keys: &[Box<[u8]>]) {

@@ -13,15 +13,24 @@
 //! The file may be unusable when the node starts, and other programs may remove or change it
 //! while it is open. Whenever its content may differ from what was written, the thread sends
 //! `Report::Unknown`. The node then reads each map again and writes the missing rows.
+//!
+//! Each row is verified when it is read. A file with a damaged row is kept aside, and its intact rows
+//! are copied into a new one.
 
+mod adoption;
+mod checksums;
 mod error;
 mod file;
 pub(crate) mod inspect;
 mod pages;
 mod peers;
 mod queue;
+mod salvage;
+mod scan;
 mod storage;
 mod stored;
+mod tables;
+mod verify;
 mod worker;
 
 use std::ops::ControlFlow;
@@ -56,6 +65,8 @@ pub(crate) enum Report {
     /// The file is usable, but its content is unknown. Writes to a map are dropped until the map
     /// has been [read](Disk::load) again.
     Unknown,
+    /// No damaged file is kept aside. An operator removes it to give up the entries that are missing.
+    NothingAside,
 }
 
 /// Receives reports on the disk thread. Must not block.
@@ -94,7 +105,7 @@ enum Job {
     Forget(u64, Topic),
     Load(Topic, PageSink, Loaded),
     LoadAll(Skipped, PageSink, Box<dyn FnOnce(StoredMaps) + Send>),
-    SetAside(Topic),
+    SetAside(u64, Topic),
 }
 
 impl Disk {
@@ -161,8 +172,8 @@ impl Disk {
     }
 
     /// Handles a map with invalid rows: saves a copy of the file and deletes the map's table.
-    pub(crate) fn set_aside(&self, map: Topic) {
-        self.submit(|_| Job::SetAside(map));
+    pub(crate) fn set_aside(&self, map: Topic) -> u64 {
+        self.submit(|number| Job::SetAside(number, map))
     }
 
     /// Whether more than [`queue::MAX_QUEUED_BYTES`] bytes are queued.

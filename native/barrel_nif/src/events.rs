@@ -3,7 +3,8 @@
 use barrel_gossip::persist::{Denial, DiskError};
 use barrel_gossip::{Answer, MapLimit, MemberInfo, Notification, WriteFailure};
 use barrel_node::{
-    Contact, CopiesError, Event, ForgetError, Limit, Progress, RemovalCause, Standing, WriteError,
+    Contact, CopiesError, DamagedKeys, Event, ForgetError, Limit, Progress, RemovalCause, Standing,
+    WriteError,
 };
 use barrel_quic::seam::OpenError;
 use rustler::{Atom, Encoder, Env, Term};
@@ -251,6 +252,16 @@ fn event<'a>(
             (atoms::map_removed(), map.0, binary(env, key)).encode(env)
         }
         Event::GoalProgress(map) => (atoms::map_progress(), map.0).encode(env),
+        Event::MapDamage { map, keys } => {
+            let keys = match keys {
+                DamagedKeys::Listed(keys) => {
+                    let keys: Vec<_> = keys.iter().map(|key| binary(env, key)).collect();
+                    keys.encode(env)
+                }
+                DamagedKeys::Unknown => atom(env, "unknown").encode(env),
+            };
+            (atom(env, "map_damage"), map.0, keys).encode(env)
+        }
         Event::MapReady(map) => (atoms::map_ready(), map.0).encode(env),
         Event::Copied { id, result } => {
             let answer = match result {

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use barrel_ormap::map::DamagedKeys;
 use barrel_ormap::{Pair, RemovalCause};
 use bytes::Bytes;
 
@@ -208,6 +209,14 @@ pub enum Event {
     },
     /// The first sync of an opened map is over, so writes may be acknowledged.
     MapReady(Topic),
+    /// The keys of a map whose stored entries are damaged have changed. The events for the entries
+    /// that have arrived again precede this one.
+    MapDamage {
+        /// The map.
+        map: Topic,
+        /// All such keys.
+        keys: DamagedKeys,
+    },
     /// A sync has brought a goal of this map forward, so its caller should pursue it again.
     GoalProgress(Topic),
     /// The result of [`Node::await_copies`](crate::Node::await_copies).

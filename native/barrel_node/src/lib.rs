@@ -86,7 +86,7 @@ mod wire;
 
 pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved as SavedPeers};
 pub use barrel_members::Status;
-pub use barrel_ormap::map::{Config as MapConfig, Limit, Mark};
+pub use barrel_ormap::map::{Config as MapConfig, DamagedKeys, Limit, Mark};
 pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
 pub use config::{Config, Dialect};
 pub use event::{
@@ -104,5 +104,6 @@ pub use sync::{Goal, Progress};
 pub use topic::{MessageId, Topic};
 pub use wire::{
     FEATURES, MAX_ADDRESS, MAX_ADDRESSES, MAX_BODY, MAX_FRAME, MAX_NAME, MAX_VOUCHERS, PublicKey,
-    RecordClaims, Signature, VERSIONS, is_age_key, is_entry_key,
+    RecordClaims, Signature, VERSIONS, as_parked, damaged_row, is_age_key, is_damaged_key,
+    is_entry_key, key_of_entry,
 };

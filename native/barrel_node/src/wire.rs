@@ -62,8 +62,10 @@ pub(crate) use copies::{CopiesMessage, CopyRequest, MAX_WAITS};
 pub(crate) use ids::{claim_id, claim_of, piece_id};
 pub(crate) use members::{MAX_AGES, decode_claim, encode_claim};
 pub(crate) use overlay::MAX_RECORDS;
+pub use persisted::{
+    as_parked, damaged_row, is_age_key, is_damaged_key, is_entry_key, key_of_entry,
+};
 pub(crate) use persisted::{decode_persisted, encode_persisted};
-pub use persisted::{is_age_key, is_entry_key};
 pub use record::{
     MAX_ADDRESS, MAX_ADDRESSES, MAX_NAME, MAX_VOUCHERS, PublicKey, RecordClaims, Signature,
 };

@@ -76,6 +76,7 @@ mod apply;
 mod check;
 mod compare;
 mod config;
+mod damage;
 mod delta;
 mod entry;
 mod epoch;
@@ -116,6 +117,7 @@ use entry::Entry;
 pub use apply::{Applied, ApplyError};
 pub use compare::{Comparison, Difference};
 pub use config::Config;
+pub use damage::{DamagedEntry, DamagedKeys};
 pub use delta::{Ages, Collected, MapDelta};
 pub use entry::{Birth, LogName};
 pub use limits::Limit;
@@ -196,6 +198,7 @@ pub struct LwwMap {
     resets: reset::Resets,
     repairs: sync::Repairs,
     refusal: Option<limits::Refusal>,
+    damage: damage::Damage,
 
     // What older versions have pruned.
     floors: older::Floors,
@@ -232,6 +235,7 @@ impl LwwMap {
             resets: reset::Resets::default(),
             repairs: sync::Repairs::default(),
             refusal: None,
+            damage: damage::Damage::default(),
             floors: older::Floors::default(),
             moved: older::Moved::default(),
             view: view::View::new(me, &config),

@@ -161,6 +161,18 @@ impl Coverage {
         self.cloud.missing(first, to)
     }
 
+    /// Marks one operation as not applied.
+    pub fn remove(&mut self, seq: u64) {
+        if seq > self.base {
+            self.cloud.remove(seq, seq);
+        } else if seq > 0 {
+            if seq < self.base {
+                self.cloud.insert(seq + 1, self.base);
+            }
+            self.base = seq - 1;
+        }
+    }
+
     /// Whether [`Coverage::extend`] with the same arguments would succeed.
     pub fn admits(&self, from: u64, to: u64, limit: usize) -> bool {
         from <= self.base || self.cloud.len_with(from + 1, to) <= limit.max(self.cloud.len())

@@ -16,7 +16,10 @@ impl Driver {
         match event {
             // The writer gets `Notification::Written` instead.
             Event::Durable(_) => return,
-            Event::MapPut { map, .. } | Event::MapRemoved { map, .. } | Event::MapReady(map)
+            Event::MapPut { map, .. }
+            | Event::MapRemoved { map, .. }
+            | Event::MapReady(map)
+            | Event::MapDamage { map, .. }
                 if self.is_provisional(map) =>
             {
                 return;

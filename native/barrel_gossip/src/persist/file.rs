@@ -6,24 +6,34 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use barrel_node::{Keys, Record, Saved, Table, Topic, is_age_key};
+use barrel_node::{Keys, Record, Saved, Table, Topic};
 use barrel_quic::util::fsutil;
 use barrel_quic::util::panics::catch_panic;
-use bytes::Bytes;
-use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
+use redb::{
+    Builder, Database, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,
+    TableHandle,
+};
 
 use super::error::{DiskError, FORMAT};
+use super::pages::{self, Condition};
 use super::storage::{
     FileMonitor, FileStamp, FileStatus, file_stamp, foreign_format, is_mount_point,
 };
-use super::{Backlog, Rows, pages, peers};
+use super::tables::{self, Change, Part, definition};
+use super::{Backlog, Rows, adoption, peers, salvage};
 
 /// The name of the file.
 pub const FILE: &str = "stores.redb";
 
+/// What the name of a damaged file begins with.
+const ASIDE: &str = "stores.redb.corrupt-";
+
+/// The cause of damage that only the checksums of the rows show.
+pub(super) const WRONG_CHECKSUM: &str = "rows do not match their checksums";
+
 /// Size of redb's cache. Rows are read only once, so this is an estimate for the inner pages of a
 /// map with a million entries.
-const CACHE: usize = 4 << 20;
+pub(super) const CACHE: usize = 4 << 20;
 
 /// Smaller files are not worth a compaction.
 const MIN_COMPACTED: u64 = 2 << 20;
@@ -54,8 +64,10 @@ pub struct StoreFile {
     /// Why it could not be opened at first.
     failure: Option<DiskError>,
     kept_aside: usize,
-    /// Why entries were last set aside.
+    /// Why maps last lost entries that no row names.
     damage: Option<DiskError>,
+    /// Why the file must be salvaged before it is opened again. redb would not notice.
+    unsalvaged: Option<DiskError>,
 }
 
 #[derive(Debug)]
@@ -75,7 +87,7 @@ pub(super) enum Content {
 
 impl StoreFile {
     /// Opens and verifies the file in `dir`, creating both if needed. A corrupt file is logged,
-    /// kept aside and replaced by an empty one; other nodes have the entries.
+    /// kept aside and replaced by one with its intact rows.
     ///
     /// # Errors
     /// The file cannot be used now. Nothing has changed.
@@ -142,6 +154,7 @@ impl StoreFile {
             failure: None,
             kept_aside: 0,
             damage: None,
+            unsalvaged: None,
         }
     }
 
@@ -218,17 +231,48 @@ impl StoreFile {
             rows.extend(page);
             ControlFlow::Continue(())
         };
-        self.read(|database| pages::read_table(database, table, collect))?;
+        if self.read(|reading| pages::read_table(reading, table, collect))? != Condition::Intact {
+            self.reopen()?;
+        }
         Ok(rows)
     }
 
-    /// Runs a reader on the open file.
-    pub(super) fn read<T>(
+    /// Runs a reader on the open file. If that finds damage, the file is closed, and its next use
+    /// salvages it.
+    pub(super) fn read(
         &mut self,
-        reader: impl FnOnce(&Database) -> Result<T, redb::Error>,
-    ) -> Result<T, DiskError> {
-        let read = reader(&self.opened()?.database);
-        read.map_err(|error| self.cause_of(DiskError::from_redb(&self.path, &error)))
+        reader: impl FnOnce(&ReadTransaction) -> Result<Condition, redb::Error>,
+    ) -> Result<Condition, DiskError> {
+        let path = self.path.clone();
+        let open = self.opened()?;
+        let read = open.database.begin_read().map_err(redb::Error::from);
+        let read = read.and_then(|reading| reader(&reading));
+        let read = match open.monitor.system_error() {
+            Some(cause) => Err(DiskError::io(&path, &cause)),
+            None => read.map_err(|error| DiskError::from_redb(&path, &error)),
+        };
+        let damage = match &read {
+            Ok(Condition::Damaged | Condition::Incomplete) => {
+                DiskError::Corrupt(path, WRONG_CHECKSUM.into())
+            }
+            Err(error @ DiskError::Corrupt(..)) => error.clone(),
+            _ => return read,
+        };
+        if read != Ok(Condition::Damaged) {
+            self.damage = Some(damage.clone());
+        }
+        self.unsalvaged = Some(damage);
+        self.close();
+        read
+    }
+
+    /// Whether a damaged file lies beside this one, or that cannot be told.
+    pub(super) fn has_file_aside(&self) -> bool {
+        let dir = self.path.parent().unwrap_or(&self.path);
+        let is_aside = |entry: fs::DirEntry| entry.file_name().to_string_lossy().starts_with(ASIDE);
+        fs::read_dir(dir).map_or(true, |mut entries| {
+            entries.any(|entry| entry.map_or(true, is_aside))
+        })
     }
 
     pub(super) fn damage(&self) -> Option<&DiskError> {
@@ -287,16 +331,15 @@ impl StoreFile {
         self.check_volume()?;
         make_dir(&self.path)?;
         let same = self.closed.is_some() && self.closed == file_stamp(&self.path);
-        let open = match open(&self.path) {
+        let opened = match &self.unsalvaged {
+            Some(damage) if self.path.exists() => Err(damage.clone()),
+            _ => open(&self.path),
+        };
+        let open = match opened {
             Ok(Some(open)) => open,
             Ok(None) => create(&self.path, |_| Ok(()))?,
-            Err(DiskError::Corrupt(path, why)) if self.kept_aside < MAX_ASIDE => {
-                self.kept_aside += 1;
-                self.damage = Some(DiskError::Corrupt(path.clone(), why.clone()));
-                set_aside(&path, &why, |from, to| fs::rename(from, to))
-                    .map_err(|error| DiskError::io(&path, &error))?;
-                self.closed = None;
-                return self.open_or_create();
+            Err(DiskError::Corrupt(_, why)) if self.kept_aside < MAX_ASIDE => {
+                return self.salvage(&why).map(|()| Content::Unknown);
             }
             Err(error) => {
                 if same {
@@ -314,7 +357,22 @@ impl StoreFile {
         })
     }
 
+    /// Replaces the closed file by one with its intact rows. After an error it is still in its place.
+    fn salvage(&mut self, why: &str) -> Result<(), DiskError> {
+        let path = self.path.clone();
+        let open = create(&path, |new| {
+            if salvage::copy_verified(&path, new)? == Condition::Incomplete {
+                self.damage = Some(DiskError::Corrupt(path.clone(), why.into()));
+            }
+            Ok(set_aside(&path, why, |from, to| fs::rename(from, to))?)
+        })?;
+        self.kept_aside += 1;
+        self.set_open(open);
+        Ok(())
+    }
+
     fn set_open(&mut self, open: Open) {
+        self.unsalvaged = None;
         self.volume = Some(open.monitor.volume().into());
         self.open = Some(open);
         self.closed = None;
@@ -332,7 +390,7 @@ impl StoreFile {
                 let unknown = |table: &str| {
                     !known
                         .iter()
-                        .any(|map| table.starts_with(&name(Table::Map(*map))))
+                        .any(|map| table.starts_with(&Part::Main.name(Table::Map(*map))))
                 };
                 let mut there = there;
                 copy(ours, &there.database, unknown)
@@ -389,7 +447,14 @@ impl Open {
 const STOP_FIRST: &str = "none for this node; stop a node before its data is moved, removed or \
                           restored from a backup";
 
-pub(super) fn builder() -> Builder {
+/// Verifies the pages of a file, and makes sure that all its rows have checksums.
+pub(super) fn open_database(storage: impl StorageBackend) -> Result<Database, redb::Error> {
+    let database = builder().create_with_backend(storage)?;
+    adoption::adopt_rows(&database)?;
+    Ok(database)
+}
+
+fn builder() -> Builder {
     let mut builder = Builder::new();
     builder.set_cache_size(CACHE);
     builder.set_check_integrity_on_open(true);
@@ -419,9 +484,9 @@ fn open(path: &Path) -> Result<Option<Open>, DiskError> {
         return Err(DiskError::Format(path.into(), version));
     }
     let (monitor, storage) = FileMonitor::open(path).map_err(|error| io(&error))?;
-    let error = match catch_panic("disk", || builder().create_with_backend(storage)) {
+    let error = match catch_panic("disk", || open_database(storage)) {
         Ok(Ok(database)) => return Open::new(database, monitor, path).map(Some),
-        Ok(Err(error)) => DiskError::from_redb(path, &redb::Error::from(error)),
+        Ok(Err(error)) => DiskError::from_redb(path, &error),
         Err(_) => DiskError::Corrupt(path.into(), "it made redb panic".into()),
     };
     Err(cause_of(error, &monitor))
@@ -513,8 +578,7 @@ fn sync_dir(dir: &Path) -> std::io::Result<()> {
 /// Copies the wanted tables, replacing tables of the same name.
 fn copy(from: &Database, to: &Database, wanted: impl Fn(&str) -> bool) -> Result<(), redb::Error> {
     let reading = from.begin_read()?;
-    let mut writing = to.begin_write()?;
-    writing.set_durability(redb::Durability::Immediate)?;
+    let writing = tables::begin_write(to)?;
     for table in reading.list_tables()?.filter(|table| wanted(table.name())) {
         let rows = reading.open_table(definition(table.name()))?;
         writing.delete_table(definition(table.name()))?;
@@ -528,51 +592,21 @@ fn copy(from: &Database, to: &Database, wanted: impl Fn(&str) -> bool) -> Result
     Ok(())
 }
 
-fn write(database: &Database, backlog: &mut Backlog) -> Result<(), redb::Error> {
-    let mut writing = database.begin_write()?;
-    writing.set_durability(redb::Durability::Immediate)?;
+fn write(database: &Database, backlog: &Backlog) -> Result<(), redb::Error> {
+    let writing = tables::begin_write(database)?;
     for map in &backlog.forgotten {
-        writing.delete_table(definition(&name(Table::Map(*map))))?;
-        writing.delete_table(definition(&ages_name(Table::Map(*map))))?;
+        tables::delete(&writing, Table::Map(*map))?;
     }
     let mut rows = backlog.rows.iter().peekable();
-    let place =
-        |(table, key): &(Table, Bytes)| (*table, matches!(table, Table::Map(_)) && is_age_key(key));
-    while let Some((first, _)) = rows.peek() {
-        let (table, is_age) = place(first);
-        let name = if is_age {
-            ages_name(table)
-        } else {
-            name(table)
-        };
-        let mut open = writing.open_table(definition(&name))?;
-        while let Some(((_, key), value)) = rows.next_if(|(row, _)| place(row) == (table, is_age)) {
-            match value {
-                Some(value) => open.insert(key.as_ref(), value.as_ref())?,
-                None => open.remove(key.as_ref())?,
-            };
-        }
+    while let Some(&(&(table, _), _)) = rows.peek() {
+        let of_table = std::iter::from_fn(|| rows.next_if(|((other, _), _)| *other == table));
+        let changes: Vec<Change> = of_table
+            .map(|((_, key), value)| (key, value.as_ref()))
+            .collect();
+        tables::write(&writing, table, &changes)?;
     }
-    drop(rows);
     writing.commit()?;
     Ok(())
-}
-
-pub(super) fn definition(name: &str) -> TableDefinition<'_, &'static [u8], &'static [u8]> {
-    TableDefinition::new(name)
-}
-
-pub(super) fn name(table: Table) -> String {
-    match table {
-        Table::Node => "node".into(),
-        Table::Peers => "peers".into(),
-        Table::Map(map) => format!("map {:016x}", map.0),
-    }
-}
-
-/// The ages of a map have a table of their own, which older versions ignore.
-pub(super) fn ages_name(table: Table) -> String {
-    format!("{} ages", name(table))
 }
 
 const RESTORE_REMEDY: &str =
@@ -587,7 +621,7 @@ fn set_aside(
     let now = time::OffsetDateTime::now_utc();
     let (date, time) = (now.date(), now.time());
     let name = format!(
-        "{FILE}.corrupt-{:04}{:02}{:02}T{:02}{:02}{:02}Z",
+        "{ASIDE}{:04}{:02}{:02}T{:02}{:02}{:02}Z",
         date.year(),
         u8::from(date.month()),
         date.day(),
@@ -608,7 +642,7 @@ fn set_aside(
         cause = why,
         kept_as = %kept.display(),
         remedy = RESTORE_REMEDY,
-        "a file of stores was corrupted and is kept aside; it begins anew"
+        "a file of stores was corrupted and is kept aside; only its intact rows are used"
     );
     Ok(())
 }

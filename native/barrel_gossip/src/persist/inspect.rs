@@ -6,9 +6,9 @@ use std::path::Path;
 use barrel_node::{Table, Topic, is_entry_key};
 use barrel_quic::util::panics::catch_panic;
 use redb::backends::InMemoryBackend;
-use redb::{Builder, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableHandle};
+use redb::{Builder, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableError};
 
-use super::file::{definition, name};
+use super::tables::{self, Part, definition};
 
 /// The file of a killed node needs a repair, which is made on a copy in memory. A file without
 /// entries is far smaller than this.
@@ -42,13 +42,15 @@ fn search_file(path: &Path, ignored: Topic) -> Result<bool, redb::Error> {
 }
 
 fn search_tables(database: &impl ReadableDatabase, ignored: Topic) -> Result<bool, redb::Error> {
-    let skipped = [Table::Node, Table::Peers, Table::Map(ignored)].map(name);
     let reading = database.begin_read()?;
-    for table in reading.list_tables()? {
-        if skipped.iter().any(|skipped| skipped == table.name()) {
+    for table in tables::list(&reading)? {
+        if !matches!(table, Table::Map(map) if map != ignored) {
             continue;
         }
-        let rows = reading.open_table(definition(table.name()))?;
+        let rows = match reading.open_table(definition(&Part::Main.name(table))) {
+            Err(TableError::TableDoesNotExist(_)) => continue,
+            rows => rows?,
+        };
         let first = rows.first()?;
         if first.is_some_and(|(key, _)| is_entry_key(key.value())) {
             return Ok(true);

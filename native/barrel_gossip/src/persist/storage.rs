@@ -24,6 +24,9 @@ const HEADER: usize = 320;
 /// Header offsets of the file format version, one for each of the two latest transactions.
 const VERSIONS: [usize; 2] = [64, 192];
 
+/// The header offset and the bit that say that the file was not closed.
+const RECOVERY_REQUIRED: (usize, u8) = (9, 2);
+
 /// What every file of redb begins with.
 const MAGIC: &[u8] = b"redb\x1a\x0a\xa9\x0d\x0a";
 
@@ -67,6 +70,7 @@ impl FileMonitor {
         let storage = Storage {
             file: FileBackend::new(file).map_err(|error| io::Error::other(error.to_string()))?,
             shared: Arc::clone(&shared),
+            hides_recovery: false,
         };
         let monitor = Self {
             path: path.into(),
@@ -199,9 +203,19 @@ pub(super) fn is_mount_point(dir: &Path) -> bool {
 pub(super) struct Storage {
     file: FileBackend,
     shared: Arc<Shared>,
+    hides_recovery: bool,
 }
 
 impl Storage {
+    /// Shows the file of a killed node as closed. redb would otherwise refuse to read it without a
+    /// repair, which fails on damaged pages.
+    pub(super) fn without_recovery(self) -> Self {
+        Self {
+            hides_recovery: true,
+            ..self
+        }
+    }
+
     fn check(&self) -> io::Result<()> {
         if self.shared.abandoned.load(Ordering::Relaxed) {
             return Err(io::Error::other(
@@ -232,7 +246,12 @@ impl StorageBackend for Storage {
         if offset.saturating_add(out.len() as u64) > i64::MAX as u64 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.record_error(|| self.file.read(offset, out))
+        self.record_error(|| self.file.read(offset, out))?;
+        let (at, bit) = RECOVERY_REQUIRED;
+        if self.hides_recovery && offset == 0 && out.len() > at {
+            out[at] &= !bit;
+        }
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

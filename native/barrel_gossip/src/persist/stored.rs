@@ -8,10 +8,11 @@ use std::path::Path;
 use barrel_node::{Table, Topic};
 use barrel_quic::util::panics::catch_panic;
 use redb::backends::InMemoryBackend;
-use redb::{Database, ReadableDatabase, StorageBackend, TableHandle};
+use redb::{ReadTransaction, ReadableDatabase, StorageBackend};
 
-use super::file::builder;
-use super::{DiskError, PageSink, pages};
+use super::file::{WRONG_CHECKSUM, open_database};
+use super::pages::{Condition, read_table};
+use super::{DiskError, PageSink, tables};
 
 /// A file is copied into memory in blocks of this size.
 const READ_BLOCK: usize = 1 << 20;
@@ -33,25 +34,24 @@ pub(crate) struct StoredMaps {
     pub(crate) error: Option<DiskError>,
 }
 
+/// Adds each map to `maps` when all its pages are read.
 pub(super) fn read_maps(
-    database: &Database,
+    reading: &ReadTransaction,
     skipped: &BTreeSet<Topic>,
     sink: &mut PageSink,
-) -> Result<Vec<Topic>, redb::Error> {
-    let reading = database.begin_read()?;
-    let maps = reading
-        .list_tables()?
-        .filter_map(|table| map_of(table.name()));
-    let maps: Vec<Topic> = maps.filter(|map| !skipped.contains(map)).collect();
-    for map in &maps {
-        pages::read_table(database, Table::Map(*map), |rows| sink(*map, rows))?;
+    maps: &mut Vec<Topic>,
+) -> Result<Condition, redb::Error> {
+    let mut worst = Condition::Intact;
+    for table in tables::list(reading)? {
+        if let Table::Map(map) = table
+            && map.is_map()
+            && !skipped.contains(&map)
+        {
+            worst = worst.max(read_table(reading, table, |rows| sink(map, rows))?);
+            maps.push(map);
+        }
     }
-    Ok(maps)
-}
-
-fn map_of(table: &str) -> Option<Topic> {
-    let topic = Topic(u64::from_str_radix(table.strip_prefix("map ")?, 16).ok()?);
-    topic.is_map().then_some(topic)
+    Ok(worst)
 }
 
 /// Reads the maps from a copy in memory, because redb writes when it verifies or repairs a file.
@@ -59,17 +59,26 @@ pub(super) fn read_copy(
     path: &Path,
     skipped: &BTreeSet<Topic>,
     sink: &mut PageSink,
-) -> Result<Vec<Topic>, DiskError> {
+    maps: &mut Vec<Topic>,
+) -> Result<(), DiskError> {
     let copy = match copy_into_memory(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            return Ok(Vec::new());
+            return Ok(());
         }
         copy => copy.map_err(|error| DiskError::io(path, &error))?,
     };
-    let read = || read_maps(&builder().create_with_backend(copy)?, skipped, sink);
-    catch_panic("disk", read)
-        .map_err(|_| DiskError::Corrupt(path.into(), "it made redb panic".into()))?
-        .map_err(|error| DiskError::from_redb(path, &error))
+    let read = || {
+        let database = open_database(copy)?;
+        read_maps(&database.begin_read()?, skipped, sink, maps)
+    };
+    match catch_panic("disk", read) {
+        Ok(Ok(Condition::Intact | Condition::Damaged)) => Ok(()),
+        Ok(Ok(Condition::Incomplete)) => {
+            Err(DiskError::Corrupt(path.into(), WRONG_CHECKSUM.into()))
+        }
+        Ok(Err(error)) => Err(DiskError::from_redb(path, &error)),
+        Err(_) => Err(DiskError::Corrupt(path.into(), "it made redb panic".into())),
+    }
 }
 
 fn copy_into_memory(path: &Path) -> std::io::Result<InMemoryBackend> {

@@ -1,3 +1,5 @@
+mod damage;
+
 use std::cell::Cell;
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write as _};
@@ -52,7 +54,7 @@ fn start_reporting(file: StoreFile) -> (Disk, Receiver<Report>) {
     let report = Box::new(move |report| drop(sender.send(report)));
     let disk = Disk::start(file, report).unwrap();
     for map in [MAP, OTHER] {
-        let _ = rows(&disk, map);
+        let _ = pages(&disk, map, ControlFlow::Continue(()));
     }
     (disk, reports)
 }
@@ -224,7 +226,11 @@ fn a_damaged_file_is_kept_aside_and_the_start_goes_on() {
         let damaged = fs::read(&path).unwrap();
         drop(file);
         let (disk, outcomes) = open(dir.path());
-        assert_eq!(rows(&disk, MAP), Ok(vec![]), "{name}");
+        let intact = rows(&disk, MAP).unwrap();
+        assert!(
+            intact.iter().all(|(_, value)| *value == "value".repeat(20)),
+            "{name}"
+        );
         let kept = kept_aside(dir.path());
         assert_eq!(kept.len(), 1, "{name}");
         assert!(
@@ -233,34 +239,6 @@ fn a_damaged_file_is_kept_aside_and_the_start_goes_on() {
         );
         let number = disk.write(vec![put(MAP, "a", "1")]);
         assert_eq!(outcome(&outcomes, number), Ok(()), "{name}");
-    }
-}
-
-/// After a flip at any offset, either all rows are intact, or the file is kept aside.
-#[test]
-fn a_flipped_byte_never_gives_a_wrong_row() {
-    let dir = tempfile::tempdir().unwrap();
-    fill(dir.path());
-    let path = dir.path().join(FILE);
-    let whole = fs::read(&path).unwrap();
-    let (disk, outcomes) = open(dir.path());
-    let right = rows(&disk, MAP).unwrap();
-    close((disk, outcomes));
-    let step = whole.len() / 60;
-    for at in (0..whole.len()).step_by(step) {
-        let dir = tempfile::tempdir().unwrap();
-        let mut bytes = whole.clone();
-        bytes[at] ^= 0x5a;
-        fs::write(dir.path().join(FILE), &bytes).unwrap();
-        let (disk, outcomes) = open(dir.path());
-        let found = rows(&disk, MAP).unwrap();
-        let kept = kept_aside(dir.path()).len();
-        assert!(
-            (found == right && kept == 0) || (found.is_empty() && kept == 1),
-            "byte {at}: {} rows, {kept} kept aside",
-            found.len()
-        );
-        close((disk, outcomes));
     }
 }
 

@@ -85,6 +85,8 @@ pub(super) struct Worker {
     known: BTreeSet<Topic>,
     /// Changes of maps were dropped since the node read them.
     dropped: bool,
+    /// Maps were read since the last [`Report::NothingAside`].
+    may_have_damaged_entries: bool,
     /// The last sequence number that was added to the backlog.
     received: u64,
     /// The last sequence number that was reported.
@@ -103,6 +105,7 @@ impl Worker {
             backlog: Backlog::default(),
             known: BTreeSet::new(),
             dropped: false,
+            may_have_damaged_entries: false,
             received: 0,
             reported: 0,
             failure: failure.map(|error| (Instant::now(), error)),
@@ -156,11 +159,12 @@ impl Worker {
                 self.flush();
                 loaded(self.read_all(skipped, sink));
             }
-            Job::SetAside(map) => {
+            Job::SetAside(number, map) => {
                 self.flush();
                 // The map cannot use these rows, so it is reset even without a copy.
                 self.file.copy_aside("invalid records");
                 self.backlog.forget(map);
+                self.received = number;
             }
         }
     }
@@ -170,9 +174,10 @@ impl Worker {
             // The file lacks the rows in the backlog.
             return Err(error.clone());
         }
-        let reader = |database: &_| read_table(database, Table::Map(map), |rows| sink(map, rows));
-        let result = self.guard(|worker| worker.file.read(reader));
+        let reader = |reading: &_| read_table(reading, Table::Map(map), |rows| sink(map, rows));
+        let result = self.guard(|worker| worker.file.read(reader).map(drop));
         if result.is_ok() {
+            self.may_have_damaged_entries = true;
             self.known.insert(map);
         } else {
             // Reopening verifies the whole file.
@@ -188,18 +193,25 @@ impl Worker {
             loading,
         } = skipped;
         always.extend(&self.backlog.forgotten);
+        let mut maps = Vec::new();
         let read = match &self.failure {
             None => {
-                let reader = |database: &_| read_maps(database, &(&always | &loading), &mut sink);
-                self.guard(|worker| worker.file.read(reader))
+                let skipped = &always | &loading;
+                let reader = |reading: &_| read_maps(reading, &skipped, &mut sink, &mut maps);
+                self.guard(|worker| worker.file.read(reader).map(drop))
             }
             Some((_, DiskError::Io { .. } | DiskError::Denied { .. })) => {
-                read_copy(self.file.path(), &always, &mut sink)
+                read_copy(self.file.path(), &always, &mut sink, &mut maps)
             }
             Some((_, error)) => Err(error.clone()),
         };
+        if matches!(read, Err(DiskError::Io { .. })) {
+            // The rows that could not be read were passed as damaged.
+            maps.clear();
+        }
+        self.may_have_damaged_entries |= !maps.is_empty();
         let error = read.as_ref().err().or(self.file.damage()).cloned();
-        let (maps, is_writable) = (read.unwrap_or_default(), self.failure.is_none());
+        let is_writable = self.failure.is_none();
         if is_writable {
             self.known.extend(&maps);
         }
@@ -221,6 +233,10 @@ impl Worker {
         if result.is_err() && self.backlog.bytes > MAX_BACKLOG {
             self.drop_maps();
             self.dropped = true;
+        }
+        if result.is_ok() && self.may_have_damaged_entries && !self.file.has_file_aside() {
+            self.may_have_damaged_entries = false;
+            (self.report)(Report::NothingAside);
         }
         if self.reported < self.received || failed && result.is_ok() {
             self.reported = self.received;

@@ -319,6 +319,14 @@ impl Node {
         self.pump(now);
     }
 
+    /// Stops reporting the damaged entries of all maps, and returns their number.
+    pub fn give_up_damaged(&mut self, now: Now) -> usize {
+        let stores = self.stores.maps.values_mut();
+        let count = stores.map(LwwMap::give_up_damaged).sum();
+        self.pump(now);
+        count
+    }
+
     /// Returns an open map.
     #[must_use]
     pub fn map(&self, map: Topic) -> Option<&LwwMap> {

@@ -106,9 +106,13 @@ impl Stores {
             return Some(StoreOutput::Clash(theirs));
         }
         self.maps.iter_mut().find_map(|(&map, store)| {
-            Some(StoreOutput::Event(match store.poll_change()? {
-                barrel_ormap::map::Change::Put(pair) => Event::MapPut { map, pair },
-                barrel_ormap::map::Change::Removed { key } => Event::MapRemoved { map, key },
+            Some(StoreOutput::Event(match store.poll_change() {
+                Some(barrel_ormap::map::Change::Put(pair)) => Event::MapPut { map, pair },
+                Some(barrel_ormap::map::Change::Removed { key }) => Event::MapRemoved { map, key },
+                None => Event::MapDamage {
+                    map,
+                    keys: store.poll_damage()?,
+                },
             }))
         })
     }

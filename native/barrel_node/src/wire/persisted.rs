@@ -10,6 +10,7 @@
 //!   3 map
 //!   4 steps  origin 16 bytes, inc u64
 //!   5 uptime
+//!   6 damaged  origin 16 bytes, inc u64, seq u64
 //! values, after the version byte 1
 //!   entry  hlc u64, parked u8, 0 or 1 + writer 16 bytes,
 //!          births: count varint, then origin 16 bytes, inc varint, seq varint,
@@ -21,18 +22,23 @@
 //!   map    epoch varint
 //!   steps  count varint, then seq varint + uptime in ms varint each
 //!   uptime ms varint, unsure ms varint
+//!   damaged  reopened u8, 0 or 1 + the key of the entry to the end
 //! ```
 
 use barrel_ormap::delta::MAX_CHUNK;
-use barrel_ormap::map::{Birth, LogName, MAX_STEPS, Record, RecordId, Step, Uptime};
+use barrel_ormap::map::{Birth, DamagedEntry, LogName, MAX_STEPS, Record, RecordId, Step, Uptime};
 use barrel_ormap::{Coverage, Hlc, Pair, RangeSet};
 use bytes::Bytes;
 
 use super::id;
 use super::reader::{Malformed, Read, Reader};
 use super::writer::Writer;
+use crate::NodeId;
 
 const VERSION: u8 = 1;
+
+/// The offset of `parked` in the value of an entry.
+const PARKED_AT: usize = 9;
 
 /// More than the births of any entry.
 const MAX_BIRTHS: usize = 64;
@@ -53,6 +59,46 @@ pub fn is_entry_key(key: &[u8]) -> bool {
     matches!(key, [0, ..])
 }
 
+/// Whether a row of a map stands for a damaged entry. No released version reads such a row.
+#[must_use]
+pub fn is_damaged_key(key: &[u8]) -> bool {
+    matches!(key, [6, ..])
+}
+
+/// Returns the row that replaces the damaged row of an entry, or `None` if `row_key` is malformed.
+/// `key` is the key of the entry in the map, if that is known.
+#[must_use]
+pub fn damaged_row(row_key: Bytes, key: Option<&[u8]>) -> Option<(Bytes, Bytes)> {
+    let RecordId::Entry(log, seq) = read_key(Reader::new(row_key)).ok()? else {
+        return None;
+    };
+    let record = Record::Damaged(DamagedEntry {
+        key: key.map(Box::from),
+        is_reopened: false,
+    });
+    let (row_key, value) = encode_persisted(&RecordId::Damaged(log, seq), Some(&record));
+    Some((row_key, value?))
+}
+
+/// Returns the key of an entry in the map, given the value of its row.
+#[must_use]
+pub fn key_of_entry(value: Bytes) -> Option<Bytes> {
+    let mut from = Reader::new(value);
+    from.u8().ok()?;
+    read_entry_head(&mut from).ok().map(|head| head.key)
+}
+
+/// Returns the value that the row of an entry had while it was parked. Nothing else in such a row
+/// ever changes.
+#[must_use]
+pub fn as_parked(value: &[u8]) -> Vec<u8> {
+    let mut parked = value.to_vec();
+    if let Some(flag) = parked.get_mut(PARKED_AT) {
+        *flag = 1;
+    }
+    parked
+}
+
 /// Encodes the key of a record, and its value unless the record is deleted.
 pub(crate) fn encode_persisted(id: &RecordId, record: Option<&Record>) -> (Bytes, Option<Bytes>) {
     let mut key = Writer::default();
@@ -63,6 +109,7 @@ pub(crate) fn encode_persisted(id: &RecordId, record: Option<&Record>) -> (Bytes
         RecordId::Map => key.u8(3),
         RecordId::Steps(log) => key.u8(4).raw(&log.origin.0).u64(log.inc),
         RecordId::Uptime => key.u8(5),
+        RecordId::Damaged(log, seq) => key.u8(6).raw(&log.origin.0).u64(log.inc).u64(*seq),
     };
     (key.finish(), record.map(encode_record))
 }
@@ -115,6 +162,10 @@ fn encode_record(record: &Record) -> Bytes {
         Record::Uptime(uptime) => {
             out.varint(uptime.ms).varint(uptime.unsure_ms);
         }
+        Record::Damaged(entry) => {
+            out.bool(entry.is_reopened).bool(entry.key.is_some());
+            out.raw(entry.key.as_deref().unwrap_or_default());
+        }
     }
     out.finish()
 }
@@ -127,6 +178,7 @@ fn read_key(mut from: Reader) -> Read<RecordId> {
         3 => RecordId::Map,
         4 => RecordId::Steps(read_log(&mut from)?),
         5 => RecordId::Uptime,
+        6 => RecordId::Damaged(read_log(&mut from)?, from.u64()?),
         _ => return Err(Malformed),
     };
     from.end()?;
@@ -169,24 +221,42 @@ fn read_value(of: &RecordId, mut from: Reader) -> Read<Record> {
             ms: from.varint()?,
             unsure_ms: from.varint()?,
         }),
+        RecordId::Damaged(..) => Record::Damaged(DamagedEntry {
+            is_reopened: from.bool()?,
+            key: from.bool()?.then(|| Box::from(&from.rest()[..])),
+        }),
     };
     from.end()?;
     Ok(record)
 }
 
+/// The fields of an entry before its value.
+struct EntryHead {
+    hlc: Hlc,
+    parked: bool,
+    writer: Option<NodeId>,
+    births: Vec<Birth>,
+    key: Bytes,
+}
+
+fn read_entry_head(from: &mut Reader) -> Read<EntryHead> {
+    Ok(EntryHead {
+        hlc: Hlc::from_u64(from.u64()?),
+        parked: from.bool()?,
+        writer: if from.bool()? { Some(id(from)?) } else { None },
+        births: from.list(MAX_BIRTHS, read_birth)?,
+        key: from.blob(MAX_CHUNK)?,
+    })
+}
+
 fn read_entry(from: &mut Reader) -> Read<Record> {
-    let hlc = Hlc::from_u64(from.u64()?);
-    let parked = from.bool()?;
-    let writer = if from.bool()? { Some(id(from)?) } else { None };
-    let births = from.list(MAX_BIRTHS, read_birth)?;
-    let key = from.blob(MAX_CHUNK)?;
-    let value = from.rest();
+    let head = read_entry_head(from)?;
     Ok(Record::Entry {
-        pair: Pair::new(&key, &value),
-        hlc,
-        writer,
-        births,
-        parked,
+        pair: Pair::new(&head.key, &from.rest()),
+        hlc: head.hlc,
+        writer: head.writer,
+        births: head.births,
+        parked: head.parked,
     })
 }
 
@@ -312,6 +382,29 @@ mod tests {
         assert_eq!((&key[..], value), (&[3][..], None));
     }
 
+    proptest! {
+        #[test]
+        fn the_row_of_an_entry_gives_its_key_and_its_parked_form((id, record) in entry()) {
+            let (row_key, value) = encode_persisted(&id, Some(&record));
+            let value = value.expect("there is a record");
+            let mut expected = record;
+            let (Record::Entry { pair, parked, .. }, RecordId::Entry(log, seq)) = (&mut expected, id) else {
+                unreachable!();
+            };
+            *parked = true;
+            let key = key_of_entry(value.clone()).expect("a key");
+            prop_assert_eq!(&key[..], pair.key());
+            let parked = decode_persisted(row_key.clone(), as_parked(&value).into());
+            prop_assert_eq!(parked, Some((id, expected)));
+            for key in [None, Some(&key[..])] {
+                let (row_key, value) = damaged_row(row_key.clone(), key).expect("a row");
+                let entry = DamagedEntry { key: key.map(Box::from), is_reopened: false };
+                let damaged = (RecordId::Damaged(log, seq), Record::Damaged(entry));
+                prop_assert_eq!(decode_persisted(row_key, value), Some(damaged));
+            }
+        }
+    }
+
     #[test]
     fn another_version_of_the_layout_is_not_read() {
         let read = |version| decode_persisted(Bytes::from_static(&[3]), vec![version, 0].into());
@@ -355,7 +448,7 @@ mod tests {
 
         #[test]
         fn any_bytes_are_a_canonical_record_or_refused(
-            kind in 0..7u8,
+            kind in 0..8u8,
             name in vec(any::<u8>(), 0..40),
             value in vec(any::<u8>(), 0..200),
         ) {

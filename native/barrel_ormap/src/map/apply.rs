@@ -304,6 +304,7 @@ impl LwwMap {
         let before = log.applied.clone();
         let dead = log.dead.clone();
         log.cover(from, until);
+        self.end_damage(name, from, until);
         let forgotten = until.min(delta.collected.upto);
         if from < forgotten && !before.contains_all(from, forgotten) {
             self.raise_collected(name, forgotten);

@@ -16,6 +16,7 @@ use crate::ranges::{Coverage, RangeSet};
 
 use super::LwwMap;
 use super::config::Config;
+use super::damage::DamagedEntry;
 use super::entry::{Birth, LogName};
 use super::stored_ages::{Step, Uptime};
 
@@ -34,6 +35,8 @@ pub enum RecordId {
     Steps(LogName),
     /// The time to which the steps refer.
     Uptime,
+    /// An entry whose record was damaged, by its dot.
+    Damaged(LogName, u64),
 }
 
 /// The contents of a record.
@@ -72,6 +75,8 @@ pub enum Record {
     Steps(Vec<Step>),
     /// The uptime.
     Uptime(Uptime),
+    /// An entry whose record was damaged.
+    Damaged(DamagedEntry),
 }
 
 /// The records that have changed, if the map is persistent.
@@ -116,13 +121,15 @@ impl LwwMap {
     /// All records.
     pub fn snapshot(&self) -> impl Iterator<Item = (RecordId, Record)> {
         let entries = self.logs.open_logs().flat_map(|log| log.live.values());
+        let damaged = self.damage.dots();
         let ids = entries
             .map(|entry| RecordId::Entry(*entry.log, entry.seq))
             .chain(self.logs.names().map(RecordId::Log))
             .chain(self.floors.writers().map(RecordId::Floor))
             .chain([RecordId::Map])
             .chain(self.ages.steps().keys().copied().map(RecordId::Steps))
-            .chain([RecordId::Uptime]);
+            .chain([RecordId::Uptime])
+            .chain(damaged.map(|(name, seq)| RecordId::Damaged(name, seq)));
         ids.filter_map(|id| Some((id, self.record(id)?)))
     }
 
@@ -153,6 +160,7 @@ impl LwwMap {
             },
             RecordId::Steps(name) => Record::Steps(self.ages.steps().get(&name)?.clone()),
             RecordId::Uptime => Record::Uptime(self.ages.uptime()?),
+            RecordId::Damaged(name, seq) => Record::Damaged(self.damage.get(name, seq)?.clone()),
         })
     }
 }

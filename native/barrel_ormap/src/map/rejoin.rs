@@ -98,6 +98,7 @@ impl LwwMap {
             }
         }
         self.config = limits;
+        self.adopt_damage(&stored);
         if unsure {
             self.epoch.mark_unsure(self.now, me);
         }

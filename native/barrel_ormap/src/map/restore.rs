@@ -10,6 +10,7 @@ use crate::node_id::NodeId;
 
 use super::LwwMap;
 use super::config::Config;
+use super::damage::DamagedEntry;
 use super::entry::{Entry, LogName};
 use super::epoch::Epoch;
 use super::log::{Log, is_sound};
@@ -35,6 +36,7 @@ pub enum Corrupt {
 pub struct Restorer {
     map: LwwMap,
     steps: BTreeMap<LogName, Vec<Step>>,
+    damaged: BTreeMap<(LogName, u64), DamagedEntry>,
 }
 
 impl Restorer {
@@ -47,10 +49,11 @@ impl Restorer {
         Self {
             map,
             steps: BTreeMap::new(),
+            damaged: BTreeMap::new(),
         }
     }
 
-    /// Adds a record. The entries must come after all other records.
+    /// Adds a record. The entries must come after the records of the logs and of the ages.
     ///
     /// # Errors
     /// The record does not fit the earlier ones.
@@ -59,6 +62,10 @@ impl Restorer {
             (RecordId::Entry(..), record) => self.map.restore_entry(id, record, &self.steps),
             (RecordId::Steps(log), Record::Steps(steps)) => {
                 self.steps.insert(log, steps);
+                Ok(())
+            }
+            (RecordId::Damaged(log, seq), Record::Damaged(entry)) => {
+                self.damaged.insert((log, seq), entry);
                 Ok(())
             }
             (_, record) => self.map.restore_metadata(id, record),
@@ -75,9 +82,13 @@ impl Restorer {
     /// Returns the replica, which writes under the incarnation `inc`.
     ///
     /// # Errors
-    /// The incarnation is not new.
+    /// The incarnation is not new, or a log has too many damaged entries.
     pub fn finish(self, inc: u64) -> Result<LwwMap, Corrupt> {
-        let Self { mut map, steps } = self;
+        let Self {
+            mut map,
+            steps,
+            damaged,
+        } = self;
         let me = map.me().origin;
         let latest_inc = map.logs.latest_incarnation(me).max(map.floors.get(me));
         if let Some(latest_inc) = latest_inc.filter(|latest_inc| *latest_inc >= inc) {
@@ -92,6 +103,9 @@ impl Restorer {
         }
         map.view.is_tracking = true;
         map.unsaved = Unsaved::new(&map.config);
+        for ((name, seq), entry) in damaged {
+            map.restore_damaged(name, seq, entry)?;
+        }
         // An older version may have added or collected removals without changing the steps.
         for log in steps.keys().chain(map.ages.steps().keys()) {
             if steps.get(log) != map.ages.steps().get(log) {

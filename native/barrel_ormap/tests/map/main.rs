@@ -6,6 +6,7 @@
 
 mod ages;
 mod cluster;
+mod damage;
 mod examples;
 mod history;
 mod hostile;
