@@ -7,7 +7,7 @@
 #   bash bench/apps.sh history        a map with 1, 10,000 and 100,000 past writers; about 2 minutes
 #   bash bench/apps.sh groups         process groups beside pg, global and services; about half a minute
 #   bash bench/apps.sh growth [PART]  the targets of names and groups: rates, group, publish, kill, million; about 3 minutes
-#   bash bench/apps.sh steady [N [PART...]]  starts with N (100000) entries, and steady use: map, jobs, entities, disk, names
+#   bash bench/apps.sh steady [N [PART...]]  starts with N (100000) entries, and steady use: map, jobs, entities, disk, names, checksums
 #   bash bench/apps.sh leaders        the time to a successor, beside global and a via name; about 80 s
 #   bash bench/apps.sh moves          the wait of a call while its child moves, and the handover of a ring; about 100 s
 #   bash bench/apps.sh children       the processor time of a call to a ring, beside gen_server:call
@@ -79,8 +79,8 @@ case "$part" in
         ;;
     steady)
         parts=("${@:3}")
-        [ $# -gt 2 ] || parts=(map jobs entities disk names)
-        [[ "${2:-100000} ${parts[*]}" =~ ^[1-9][0-9]{3,}(\ (map|jobs|entities|disk|names))+$ ]] || usage
+        [ $# -gt 2 ] || parts=(map jobs entities disk names checksums)
+        [[ "${2:-100000} ${parts[*]}" =~ ^[1-9][0-9]{3,}(\ (map|jobs|entities|disk|names|checksums))+$ ]] || usage
         released=$(bash "$root/tools/release_build.sh" c83933a)
         # Each version loads its own native library.
         unset BARREL_P2P_NIF

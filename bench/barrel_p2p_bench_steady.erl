@@ -2,17 +2,20 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Measures what bursts hide: a start with all data, the disk writes of a few jobs a second,
-%%% and the cost of a `via' name on its owner. It needs Linux.
+%%% the cost of the checksums of rows, and the cost of a `via' name on its owner. It needs Linux.
 -module(barrel_p2p_bench_steady).
 
 -export([main/0]).
 %% On the nodes
--export([open/1, fill/2, check/2, start_worker/0, run_job/3, add_paced/0, hold_names/2]).
+-export([open/1, fill/2, check/2, start_worker/0, run_job/3, add_paced/0, hold_names/2, overwrite/2]).
 
 -type data() :: map | jobs | entities.
 
 -define(CLUSTER, barrel_p2p_test_cluster).
 -define(ROUNDS, 3).
+%% The differences are a few percent.
+-define(CHECKSUM_ROUNDS, 15).
+-define(SINGLE_WRITES, 1000).
 -define(FILLERS, 200).
 -define(CALLERS, 20).
 -define(PACED_JOBS, 200).
@@ -39,6 +42,20 @@ print(Part, Size) ->
 measure(disk, _Size) ->
     Title = "kB written for a job on a node without a worker / the release",
     [row(Title, measure_disk(current), measure_disk(released), "<= 30 kB")];
+%% Each version keeps its own file, because the first start after an older one adds the checksums.
+measure(checksums, Size) ->
+    with_filled_map(current, Size, fun(Current) ->
+        with_filled_map(released, Size, fun(Released) ->
+            Rounds = [{Current(), Released()} || _ <- lists:seq(1, ?CHECKSUM_ROUNDS)],
+            {Ours, Theirs} = lists:unzip(Rounds),
+            Titles = [
+                {start, "a start / without checksums, ms"},
+                {single, "a write of one caller / the same, us"},
+                {parallel, "a write of 200 callers / the same, us"}
+            ],
+            [row(Title, median(Figure, Ours), median(Figure, Theirs), "<= 1.05") || {Figure, Title} <- Titles]
+        end)
+    end);
 measure(names, Size) ->
     {Ours, Theirs} = alternate(fun(Registry) -> measure_names(Registry, Size) end, via, pg),
     [
@@ -58,6 +75,27 @@ measure(Data, Size) ->
             row("its processor time / the release, s", median(time, Ours), median(time, Theirs), "<= 0.5")
         ]
     end).
+
+%% `Fun' gets a function that measures one round.
+with_filled_map(Version, Size, Fun) ->
+    with_cluster(1, options(Version), fun(Cluster, [Node]) ->
+        ok = assert_version(Cluster, Node, Version),
+        ok = call(Cluster, Node, open, [map]),
+        ok = call(Cluster, Node, fill, [map, Size]),
+        ok = ?CLUSTER:stop_node(Cluster, Node),
+        Fun(fun() -> measure_round(Cluster, Node, Version, Size) end)
+    end).
+
+measure_round(Cluster, Node, Version, Size) ->
+    {StartMicros, ok} = timer:tc(fun() ->
+        ok = ?CLUSTER:restart_node(Cluster, Node, options(Version)),
+        ok = call(Cluster, Node, open, [map]),
+        call(Cluster, Node, check, [map, Size])
+    end),
+    Single = call(Cluster, Node, overwrite, [1, ?SINGLE_WRITES]),
+    Parallel = call(Cluster, Node, overwrite, [?FILLERS, 20 * ?SINGLE_WRITES]),
+    ok = ?CLUSTER:stop_node(Cluster, Node),
+    #{start => StartMicros / 1000, single => Single, parallel => Parallel}.
 
 measure_start(Cluster, Node, Version, {Data, Size}) ->
     ok = ?CLUSTER:stop_node(Cluster, Node),
@@ -168,6 +206,13 @@ check(jobs, Size) ->
     barrel_p2p_test_node:await(HasAll, ?WAIT_MS);
 check(entities, _Size) ->
     for_each(fun(Key) -> 1 = barrel_p2p_entity:call(counters, Key, read, ?WAIT_MS) end, ?CALLERS, 500).
+
+%% @doc Writes random entries of the map again. Returns the microseconds for one.
+-spec overwrite(Callers :: pos_integer(), Writes :: pos_integer()) -> float().
+overwrite(Callers, Writes) ->
+    Size = barrel_p2p_map:size(numbers),
+    {Micros, ok} = timer:tc(fun() -> for_each(fun(_) -> store(map, rand:uniform(Size)) end, Callers, Writes) end),
+    Micros / Writes.
 
 %% @doc Starts a worker whose jobs do nothing.
 -spec start_worker() -> ok.

@@ -22,6 +22,7 @@ mod checksums;
 mod error;
 mod file;
 pub(crate) mod inspect;
+mod journal;
 mod pages;
 mod peers;
 mod queue;

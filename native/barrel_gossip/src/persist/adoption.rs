@@ -10,15 +10,12 @@ use barrel_node::{Table, as_parked};
 use bytes::Bytes;
 use redb::{Database, ReadTransaction, ReadableDatabase, TableHandle, WriteTransaction};
 
-use super::checksums::{self, EntrySums, row_crc};
+use super::checksums::{Checksums, EntrySums, locate, row_crc};
+use super::journal;
 use super::pages::read_others;
 use super::peers::INCARNATION;
 use super::scan::Scan;
-use super::tables::{self, Change, Part, definition};
-use super::verify::Verifier;
-
-/// The rows that are in memory at once.
-const BATCH: usize = 1024;
+use super::tables::{self, Part};
 
 /// Writes all checksums anew if the file needs that. redb must have verified its pages.
 pub(super) fn adopt_rows(database: &Database) -> Result<(), redb::Error> {
@@ -36,14 +33,14 @@ pub(super) fn adopt_rows(database: &Database) -> Result<(), redb::Error> {
 
 fn lacks_checksums(reading: &ReadTransaction) -> Result<bool, redb::Error> {
     let names: Vec<_> = reading.list_tables()?.collect();
-    let suffix = Part::Checksums.suffix();
+    let suffix = Part::Tail.suffix();
     if !names.iter().any(|table| table.name().ends_with(suffix)) {
         return Ok(!names.is_empty());
     }
     let rows = read_others(reading, Table::Node);
-    let verifier = Verifier::new(reading, Table::Node);
+    let (checksums, _) = journal::read(reading, Table::Node);
     let incarnation = rows.iter().find(|(key, _)| key == INCARNATION);
-    Ok(incarnation.is_some_and(|(key, value)| verifier.copy_of(key) != Some(value)))
+    Ok(incarnation.is_some_and(|(key, value)| checksums.copies.get(key) != Some(value)))
 }
 
 fn adopt_table(
@@ -56,17 +53,16 @@ fn adopt_table(
         // The other version has deleted the parts that it knows.
         return tables::delete(writing, table);
     }
-    let earlier = Verifier::new(reading, table);
-    writing.delete_table(definition(&Part::Checksums.name(table)))?;
+    let (mut earlier, _) = journal::read(reading, table);
+    let mut checksums = Checksums::new(table);
     for part in Part::WITH_ROWS {
         let mut scan = Scan::new(reading, &part.name(table), Bound::Unbounded);
-        loop {
-            let rows: Vec<_> = (&mut scan).take(BATCH).collect();
-            let changes: Vec<Change> = rows.iter().map(|(key, value)| (key, Some(value))).collect();
-            let sums_of = |key: &[u8], value: &Bytes| choose_sums(earlier.sums_of(key), key, value);
-            checksums::write_with(writing, table, &changes, sums_of)?;
-            if rows.len() < BATCH {
-                break;
+        for (key, value) in &mut scan {
+            if let Some((block, last)) = locate(table, &key) {
+                let sums = choose_sums(earlier.take_if(&key, |_| true), &key, &value);
+                checksums.insert(block, [(last, sums)]);
+            } else {
+                checksums.copies.insert(key, value);
             }
         }
         if scan.is_broken() {
@@ -75,7 +71,7 @@ fn adopt_table(
             )));
         }
     }
-    Ok(())
+    journal::rewrite(writing, table, &checksums)
 }
 
 /// No version changes the row of an entry, except when it ends its parking. So one that differs from

@@ -1,34 +1,32 @@
-//! The stored form of the checksums of a table.
+//! The checksums of a table, and the records that change them.
 //!
 //! redb verifies its pages only when it opens a file, and gives a damaged page a new checksum when it
-//! changes another row in it. So each row has a CRC-32 of its own, from its write until its read.
+//! changes another row in it. So each entry has a CRC-32 of its own, from its write until its read. A second
+//! one tells whether a damaged entry still has its key. The other rows describe this replica alone and
+//! cannot be fetched again, so each has a copy.
 //!
 //! ```text
-//! key                                  value
-//! 0x00, an entry's row key but its     for each entry of this block: the last byte of its row key,
-//!       last byte                      the CRC of its row, the CRC of its key in the map
-//! 0xff, the key of any other row       the CRC of that row, and a copy of its value
+//! 0 entries   block, items        block: their row keys without the last byte
+//!                                 item: that byte, CRC of the row, CRC of the key in the map
+//! 1 copy      row key, value
+//! 2 removal   row key             each field has its length first, in 4 bytes
 //! ```
-//!
-//! An entry can be fetched again, and the second CRC tells whether its key is still known. The other
-//! rows describe this replica alone, and are few, so each has a copy.
+
+use std::collections::{BTreeMap, VecDeque};
 
 use barrel_node::{Table, is_entry_key, key_of_entry};
-use bytes::Bytes;
-use redb::{ReadableTable, WriteTransaction};
+use bytes::{Buf, BufMut, Bytes};
 
-use super::tables::{Change, Part, definition};
+use super::tables::Change;
 
-const BLOCK: u8 = 0x00;
-const COPY: u8 = 0xff;
+const ENTRIES: u8 = 0;
+const COPY: u8 = 1;
+const REMOVAL: u8 = 2;
 
-const CRC_BYTES: usize = 4;
-const ITEM_BYTES: usize = 1 + 2 * CRC_BYTES;
-
-type Checksums<'a> = redb::Table<'a, &'static [u8], &'static [u8]>;
+const ITEM_BYTES: usize = 9;
 
 /// The checksums of an entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntrySums {
     pub(super) row: u32,
     pub(super) key: u32,
@@ -43,31 +41,111 @@ impl EntrySums {
     }
 }
 
-/// A row of the table of checksums.
-pub(super) enum Stored {
-    /// The common part of the row keys, and the last byte and the checksums of each entry.
-    Block(Bytes, Vec<(u8, EntrySums)>),
-    /// A row that is no entry, and its CRC.
-    Copy {
-        key: Bytes,
-        value: Bytes,
-        crc: u32,
-    },
-    Malformed,
+/// The last byte of a row key, and the checksums of that entry.
+type Item = (u8, EntrySums);
+
+/// The checksums of one table. They take about twelve bytes for each entry.
+#[derive(Debug)]
+pub(super) struct Checksums {
+    table: Table,
+    /// The items of each block, sorted.
+    blocks: BTreeMap<Vec<u8>, VecDeque<Item>>,
+    pub(super) copies: BTreeMap<Bytes, Bytes>,
 }
 
-impl Stored {
-    pub(super) fn decode(key: &Bytes, value: &Bytes) -> Self {
-        match (key.first(), value.first_chunk()) {
-            (Some(&BLOCK), _) => Self::Block(key.slice(1..), decode_block(value)),
-            (Some(_), Some(crc)) => Self::Copy {
-                key: key.slice(1..),
-                value: value.slice(CRC_BYTES..),
-                crc: u32::from_be_bytes(*crc),
-            },
-            _ => Self::Malformed,
+impl Checksums {
+    pub(super) fn new(table: Table) -> Self {
+        Self {
+            table,
+            blocks: BTreeMap::new(),
+            copies: BTreeMap::new(),
         }
     }
+
+    /// Adds or replaces the checksums of an entry.
+    pub(super) fn insert(&mut self, block: &[u8], added: impl IntoIterator<Item = Item>) {
+        let items = self.blocks.entry(block.into()).or_default();
+        for item in added {
+            match items.binary_search_by_key(&item.0, |(last, _)| *last) {
+                Ok(at) => items[at] = item,
+                Err(at) => items.insert(at, item),
+            }
+        }
+    }
+
+    /// Removes and returns the checksums of an entry, if `condition` accepts them.
+    pub(super) fn take_if(
+        &mut self,
+        row_key: &[u8],
+        condition: impl FnOnce(EntrySums) -> bool,
+    ) -> Option<EntrySums> {
+        let (block, last) = locate(self.table, row_key)?;
+        let items = self.blocks.get_mut(block)?;
+        let at = items.binary_search_by_key(&last, |(last, _)| *last).ok()?;
+        let (_, sums) = condition(items[at].1).then(|| items.remove(at))??;
+        if items.is_empty() {
+            self.blocks.remove(block);
+        }
+        Some(sums)
+    }
+
+    /// Iterates over the row keys of the entries, with their checksums.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (Bytes, EntrySums)> {
+        self.blocks.iter().flat_map(|(block, items)| {
+            let with_key = |(last, sums): &Item| ([&block[..], &[*last]].concat().into(), *sums);
+            items.iter().map(with_key)
+        })
+    }
+
+    /// Applies records. Returns `None` at the first malformed one.
+    pub(super) fn apply(&mut self, mut records: Bytes) -> Option<()> {
+        while let Ok(kind) = records.try_get_u8() {
+            let key = take_field(&mut records)?;
+            match kind {
+                ENTRIES => {
+                    let items = take_field(&mut records)?;
+                    self.insert(&key, items.as_chunks().0.iter().map(decode_item));
+                }
+                COPY => {
+                    self.copies.insert(key, take_field(&mut records)?);
+                }
+                REMOVAL => {
+                    self.take_if(&key, |_| true);
+                    self.copies.remove(&key);
+                }
+                _ => return None,
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the records that build these checksums.
+    pub(super) fn to_records(&self) -> impl Iterator<Item = Vec<u8>> {
+        let blocks = self.blocks.iter();
+        let entries = blocks.map(|(block, items)| encode_entries(block, items.iter().copied()));
+        let copies = self.copies.iter();
+        entries.chain(copies.map(|(key, value)| encode(COPY, &[key, value])))
+    }
+}
+
+/// Returns the records for changed rows.
+pub(super) fn to_records<'a>(
+    table: Table,
+    changes: &'a [Change<'a>],
+) -> impl Iterator<Item = Vec<u8>> {
+    let block_of =
+        move |(key, value): &Change<'a>| value.and(locate(table, key)).map(|(block, _)| block);
+    let runs = changes
+        .chunk_by(move |one, other| block_of(one).is_some() && block_of(one) == block_of(other));
+    runs.map(move |run| match (block_of(&run[0]), run[0]) {
+        (Some(block), _) => {
+            let to_item =
+                |(key, value): &Change| Some((key[block.len()], EntrySums::of(key, (*value)?)));
+            encode_entries(block, run.iter().filter_map(to_item))
+        }
+        (None, (key, Some(value))) => encode(COPY, &[key, value]),
+        (None, (key, None)) => encode(REMOVAL, &[key]),
+    })
 }
 
 pub(super) fn row_crc(key: &[u8], value: &[u8]) -> u32 {
@@ -83,90 +161,45 @@ pub(super) fn locate(table: Table, key: &[u8]) -> Option<(&[u8], u8)> {
     (matches!(table, Table::Map(_)) && is_entry_key(key)).then_some((block, *last))
 }
 
-/// Writes the checksums of changed rows.
-pub(super) fn write(
-    writing: &WriteTransaction,
-    table: Table,
-    changes: &[Change],
-) -> Result<(), redb::Error> {
-    write_with(writing, table, changes, EntrySums::of)
+/// Iterates over the variants of `bytes` that differ in one bit.
+pub(super) fn flip_each_bit(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
+    (0..8 * bytes.len()).map(|bit| {
+        let mut variant = bytes.to_vec();
+        variant[bit / 8] ^= 1 << (bit % 8);
+        variant.into()
+    })
 }
 
-/// Like [`write`], with a function that gives the checksums of an entry.
-pub(super) fn write_with(
-    writing: &WriteTransaction,
-    table: Table,
-    changes: &[Change],
-    mut sums_of: impl FnMut(&[u8], &Bytes) -> EntrySums,
-) -> Result<(), redb::Error> {
-    let mut checksums = writing.open_table(definition(&Part::Checksums.name(table)))?;
-    let block_of =
-        |(key, _): &Change<'_>| locate(table, key).map(|(block, _)| key.slice_ref(block));
-    for run in changes.chunk_by(|one, other| block_of(one) == block_of(other)) {
-        match block_of(&run[0]) {
-            Some(block) => write_block(&mut checksums, &block, run, &mut sums_of)?,
-            None => write_copies(&mut checksums, run)?,
-        }
+fn encode(kind: u8, fields: &[&[u8]]) -> Vec<u8> {
+    let mut record = vec![kind];
+    for field in fields {
+        // redb has no row above 3 GiB.
+        record.put_u32(field.len() as u32);
+        record.put_slice(field);
     }
-    Ok(())
+    record
 }
 
-fn write_block(
-    checksums: &mut Checksums,
-    block: &[u8],
-    changes: &[Change],
-    sums_of: &mut impl FnMut(&[u8], &Bytes) -> EntrySums,
-) -> Result<(), redb::Error> {
-    let block_key = [&[BLOCK], block].concat();
-    let stored = checksums.get(&*block_key)?;
-    let mut items = stored.map_or_else(Vec::new, |stored| decode_block(stored.value()));
-    for (key, value) in changes {
-        let last = key[block.len()];
-        let at = items.partition_point(|(other, _)| *other < last);
-        let is_there = items.get(at).is_some_and(|(other, _)| *other == last);
-        let replaced = at..at + usize::from(is_there);
-        items.splice(replaced, value.map(|value| (last, sums_of(key, value))));
-    }
-    if items.is_empty() {
-        checksums.remove(&*block_key)?;
-    } else {
-        checksums.insert(&*block_key, &*encode_block(&items))?;
-    }
-    Ok(())
-}
-
-fn write_copies(checksums: &mut Checksums, changes: &[Change]) -> Result<(), redb::Error> {
-    for (key, value) in changes {
-        let copy_key = [&[COPY], &key[..]].concat();
-        match value {
-            Some(value) => {
-                let copy = [&row_crc(key, value).to_be_bytes(), &value[..]].concat();
-                checksums.insert(&*copy_key, &*copy)?
-            }
-            None => checksums.remove(&*copy_key)?,
-        };
-    }
-    Ok(())
-}
-
-fn encode_block(items: &[(u8, EntrySums)]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(items.len() * ITEM_BYTES);
+fn encode_entries(block: &[u8], items: impl Iterator<Item = Item>) -> Vec<u8> {
+    let mut bytes = Vec::new();
     for (last, sums) in items {
-        bytes.push(*last);
-        bytes.extend_from_slice(&sums.row.to_be_bytes());
-        bytes.extend_from_slice(&sums.key.to_be_bytes());
+        bytes.put_u8(last);
+        bytes.put_u32(sums.row);
+        bytes.put_u32(sums.key);
     }
-    bytes
+    encode(ENTRIES, &[block, &bytes])
 }
 
-fn decode_block(bytes: &[u8]) -> Vec<(u8, EntrySums)> {
-    let decode = |item: &[u8; ITEM_BYTES]| {
-        let crc = |at: usize| u32::from_be_bytes(std::array::from_fn(|byte| item[at + byte]));
-        let sums = EntrySums {
-            row: crc(1),
-            key: crc(1 + CRC_BYTES),
-        };
-        (item[0], sums)
+fn decode_item(item: &[u8; ITEM_BYTES]) -> Item {
+    let mut crcs = &item[1..];
+    let sums = EntrySums {
+        row: crcs.get_u32(),
+        key: crcs.get_u32(),
     };
-    bytes.as_chunks().0.iter().map(decode).collect()
+    (item[0], sums)
+}
+
+fn take_field(records: &mut Bytes) -> Option<Bytes> {
+    let length = usize::try_from(records.try_get_u32().ok()?).ok()?;
+    (length <= records.len()).then(|| records.split_to(length))
 }

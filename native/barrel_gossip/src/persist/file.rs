@@ -198,6 +198,14 @@ impl StoreFile {
         }
     }
 
+    /// Closes the file. If the error is about its content, its next use salvages it.
+    pub(super) fn close_after(&mut self, error: &DiskError) {
+        if matches!(error, DiskError::Corrupt(..)) {
+            self.unsalvaged = Some(error.clone());
+        }
+        self.close();
+    }
+
     /// Makes sure that the file is open and that a restart would find it. `known` lists the maps
     /// that the node has in memory. If the file was replaced, all other tables are copied from
     /// the old file.
@@ -261,8 +269,7 @@ impl StoreFile {
         if read != Ok(Condition::Damaged) {
             self.damage = Some(damage.clone());
         }
-        self.unsalvaged = Some(damage);
-        self.close();
+        self.close_after(&damage);
         read
     }
 
@@ -296,7 +303,7 @@ impl StoreFile {
         let written = written.and_then(|()| open.record_own_write(&path));
         match &written {
             Ok(()) => *backlog = Backlog::default(),
-            Err(_) => self.close(),
+            Err(error) => self.close_after(error),
         }
         written
     }

@@ -46,22 +46,20 @@ pub(super) fn read_table(
     if pages.add(others.into_iter().chain(entries)).is_break() {
         return Ok(Condition::Intact);
     }
-    if scan.is_broken() && verifier.is_broken() {
+    if scan.is_broken() && verifier.condition() == Condition::Incomplete {
         let name = Part::Main.name(table);
         return Err(redb::Error::Corrupted(format!(
             "the table {name} is incomplete"
         )));
     }
-    if pages.add(verifier.finish_entries()).is_continue() {
+    if pages.add(verifier.list_lost()).is_continue() {
         let _ = pages.flush();
     }
-    if verifier.has_lost_others() && matches!(table, Table::Map(_)) {
-        return Ok(Condition::Incomplete);
-    }
-    if verifier.has_damage() || scan.is_broken() {
-        return Ok(Condition::Damaged);
-    }
-    Ok(Condition::Intact)
+    Ok(match (verifier.condition(), table) {
+        (Condition::Intact, _) if scan.is_broken() => Condition::Damaged,
+        (Condition::Incomplete, Table::Node | Table::Peers) => Condition::Damaged,
+        (condition, _) => condition,
+    })
 }
 
 /// Returns the unverified rows that are no entries.

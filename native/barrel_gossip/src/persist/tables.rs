@@ -7,7 +7,8 @@
 //! map <id>             entries, logs, floors     all versions
 //! map <id> ages        the ages of removals
 //! map <id> damaged     entries that are missing
-//! map <id> checksums   of the three above        also for `node` and `peers`
+//! map <id> checksums   the journal of checksums  also for `node` and `peers`
+//! map <id> tail        its latest records
 //! ```
 
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use barrel_node::{Table, Topic, is_age_key, is_damaged_key};
 use bytes::Bytes;
 use redb::{Database, ReadTransaction, TableDefinition, TableHandle, WriteTransaction};
 
-use super::checksums;
+use super::{checksums, journal};
 
 /// A row to write. Without a value it is deleted.
 pub(super) type Change<'a> = (&'a Bytes, Option<&'a Bytes>);
@@ -27,7 +28,8 @@ pub(super) enum Part {
     Main,
     Ages,
     Damaged,
-    Checksums,
+    Chunks,
+    Tail,
 }
 
 impl Part {
@@ -55,7 +57,8 @@ impl Part {
             Self::Main => "",
             Self::Ages => " ages",
             Self::Damaged => " damaged",
-            Self::Checksums => " checksums",
+            Self::Chunks => " checksums",
+            Self::Tail => " tail",
         }
     }
 }
@@ -71,7 +74,7 @@ pub(super) fn list(reading: &ReadTransaction) -> Result<BTreeSet<Table>, redb::E
 }
 
 fn parse(name: &str) -> Option<Table> {
-    match name.strip_suffix(Part::Checksums.suffix()).unwrap_or(name) {
+    match name.strip_suffix(Part::Tail.suffix()).unwrap_or(name) {
         "node" => Some(Table::Node),
         "peers" => Some(Table::Peers),
         other => {
@@ -104,11 +107,14 @@ pub(super) fn write(
             };
         }
     }
-    checksums::write(writing, table, changes)
+    journal::append(writing, table, checksums::to_records(table, changes))
 }
 
 pub(super) fn delete(writing: &WriteTransaction, table: Table) -> Result<(), redb::Error> {
-    for part in [Part::Main, Part::Ages, Part::Damaged, Part::Checksums] {
+    for part in Part::WITH_ROWS
+        .into_iter()
+        .chain([Part::Chunks, Part::Tail])
+    {
         writing.delete_table(definition(&part.name(table)))?;
     }
     Ok(())

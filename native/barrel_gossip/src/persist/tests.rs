@@ -704,7 +704,7 @@ fn a_file_that_is_mostly_free_shrinks_when_it_is_opened() {
     let dir = tempfile::tempdir().unwrap();
     let size = || fs::metadata(dir.path().join(FILE)).unwrap().len();
     let (disk, outcomes) = open(dir.path());
-    let keys = || (0..4000).map(|n| n.to_string());
+    let keys = || (0..4000).map(|n| format!("\0{n}"));
     let value = "x".repeat(1500);
     let mut batch: Vec<_> = keys().map(|key| put(MAP, &key, &value)).collect();
     batch.extend(keys().take(100).map(|key| put(OTHER, &key, &value)));

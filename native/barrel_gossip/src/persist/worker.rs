@@ -316,7 +316,7 @@ impl Worker {
         result.unwrap_or_else(|_| {
             let panic = DiskError::Corrupt(self.file.path().into(), "a panic".into());
             let error = self.file.cause_of(panic);
-            self.file.close();
+            self.file.close_after(&error);
             Err(error)
         })
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use barrel_node::damaged_row;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use redb::{ReadableDatabase, ReadableTableMetadata};
 
-use super::super::checksums::row_crc;
 use super::super::scan::attempt;
 use super::super::tables::{self, Change, Part, definition};
 use super::*;
@@ -127,15 +127,7 @@ fn a_flipped_bit_costs_only_its_entry_whose_key_stays_known() {
         flip_in(&mut bytes, b"balance 0100", 9);
         flip_in(&mut bytes, account(200).as_bytes(), 9);
         flip_in(&mut bytes, &entry(300, false).1, 12);
-        flip_in(
-            &mut bytes,
-            &[
-                &row_crc(&log("").0, b"the first log").to_be_bytes()[..],
-                b"the first",
-            ]
-            .concat(),
-            6,
-        );
+        flip_in(&mut bytes, b"the first log", 2);
         let dir = place(&bytes);
         if has_later_writes {
             write_neighbours(dir.path(), &model);
@@ -310,4 +302,33 @@ fn the_removal_of_the_file_that_was_kept_aside_is_reported() {
     assert!(!before.any(|report| report == Report::NothingAside));
     fs::remove_file(&kept_aside(dir.path())[0]).unwrap();
     assert_eq!(reports.recv_timeout(DEADLINE), Ok(Report::NothingAside));
+}
+
+#[test]
+fn the_checksums_follow_their_rows_through_many_rewrites_of_the_journal() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut file = StoreFile::open(dir.path()).unwrap();
+    let mut model = Model::new();
+    let mut backlog = Backlog::default();
+    for round in 0..200 {
+        let added = (0..100).map(|index| entry(100 * round + index, false));
+        let added: Model = added
+            .chain([(log("").0, round.to_string().into())])
+            .collect();
+        let replaced = model.extract_if(..log("").0, |key, _| key[32] % 16 != 0);
+        backlog.add(to_writes(replaced).map(|write| Write {
+            value: None,
+            ..write
+        }));
+        backlog.add(to_writes(added.clone()));
+        model.extend(added);
+        file.commit(&mut backlog).unwrap();
+    }
+    drop(file);
+    assert!(load(dir.path()) == model);
+    assert!(kept_aside(dir.path()).is_empty());
+    let database = redb::Database::open(dir.path().join(FILE)).unwrap();
+    let reading = database.begin_read().unwrap();
+    let chunks = reading.open_table(definition(&Part::Chunks.name(Table::Map(MAP))));
+    assert!(chunks.unwrap().len().unwrap() < 40);
 }
