@@ -61,6 +61,7 @@
     F(node_dir_open,          5) \
     F(node_dir_unused,        3) \
     F(node_dir_birth,         1) \
+    F(node_dir_record_origin, 1) \
     /* the endpoint */           \
     F(node_open,              1) \
     F(node_alone,             2) \

@@ -103,6 +103,7 @@ start_processes() ->
                 {ok, Pid} ->
                     barrel_p2p_endpoint_report:opened(notice),
                     ok = await_started(barrel_p2p_time:deadline(?START_MS)),
+                    ok = barrel_p2p_node_dir:record_origin(),
                     ok = barrel_p2p_unused_data:report(),
                     {ok, Pid, State};
                 Error -> undo(State, Error)

@@ -61,6 +61,7 @@
     barrel_p2p_child_slots,
     barrel_p2p_cron_timer,
     barrel_p2p_job_quorum,
+    barrel_p2p_lost_holders,
     barrel_p2p_queue,
     barrel_p2p_entity_loss_list,
     barrel_p2p_entity_spec,

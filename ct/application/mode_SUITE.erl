@@ -24,6 +24,9 @@ all() ->
         production_stores_nothing_without_a_lasting_directory,
         production_without_a_name_fails_calls_at_once,
         production_names_a_taken_port_and_a_readable_token,
+        production_takes_no_member_in_development,
+        production_waits_for_its_contacts_after_a_first_try,
+        production_names_a_name_that_exists_twice,
         development_without_a_name_keeps_persistent_maps_in_memory,
         development_refuses_the_token_and_the_disk_of_a_cluster,
         development_shells_work_together_and_alone
@@ -56,6 +59,49 @@ production_is_ready_only_in_its_cluster(Config) ->
     Missing = lists:sort(lists:map(fun list_to_binary/1, tl(Hosts))),
     cluster:await_equal(A, {barrel_p2p, ready, []}, {error, [{no_majority, {contacts, Missing}}]}, ?WAIT_MS),
     await_working([A, start(boot(Config, b, 2, Variables, [{mode, production}]))]).
+
+production_waits_for_its_contacts_after_a_first_try(Config) ->
+    Tried = majority_nodes:start(Config, a, 1, [{mode, production}, {min_members, 1}, {contact_nodes, []}]),
+    await_working([Tried]),
+    add(Tried, first_try),
+    majority_nodes:stop(Tried),
+    A = majority_nodes:start(Config, a, 1, [{mode, production}]),
+    Missing = [lists:concat(["127.0.0.1:", majority_nodes:port(Config, Machine)]) || Machine <- [2, 3]],
+    majority_nodes:assert_waits(A, began_alone, Missing),
+    B = majority_nodes:start(Config, b, 2, [{mode, production}]),
+    await_working([A, B]),
+    assert_carts(B, [first_try]).
+
+production_names_a_name_that_exists_twice(Config) ->
+    Env = [{mode, production}, contacts(Config, [1, 2])],
+    Boot = fun(Machine) -> boot([{cluster, cluster:new(Config)} | Config], a, Machine, token(Config), Env) end,
+    First = cluster:peer(start(Boot(1))),
+    _Second = start(Boot(2)),
+    ListCauses = fun() ->
+        Incidents = barrel_p2p_doctor_causes:fold(barrel_p2p_doctor:findings(barrel_p2p_doctor:facts())),
+        [Id || #{cause := #{id := Id}, level := warning} <- Incidents]
+    end,
+    cluster:await_equal(First, ListCauses, [name_exists_twice], ?WAIT_MS).
+
+production_takes_no_member_in_development(Config) ->
+    A = start(boot(Config, a, 1, [], [{mode, production}, {min_members, 1}])),
+    Shell = start(boot(Config, shell, 2, [], [{mode, development}, {contact_nodes, [A]}])),
+    _ = cluster:await_log(Shell, cluster:has_text(["it is in the mode production"]), ?WAIT_MS),
+    _ = cluster:await_log(A, cluster:has_text(["it is in the mode development"]), ?WAIT_MS),
+    Join = fun(Node, Contact) -> cluster:call(Node, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]) end,
+    ?assertEqual({error, {mode, production}}, Join(Shell, A)),
+    ?assertEqual({error, {mode, development}}, Join(A, Shell)),
+    Findings = cluster:run(Shell, fun() -> barrel_p2p_doctor:findings(barrel_p2p_doctor:facts()) end),
+    [Cause] = [What || #{id := contact_refused, what := What} <- Findings],
+    ?assertNotEqual(nomatch, string:find(Cause, "mode production")),
+    ?assertEqual([A], cluster:call(Shell, erpc, call, [A, barrel_p2p, members, []])),
+    ?assertEqual([Shell], cluster:call(Shell, barrel_p2p, members, [])),
+    ?assertEqual(ok, cluster:call(A, barrel_p2p, ready, [])),
+    WithoutMode = start(boot(Config, b, 3, [], [])),
+    ?assertEqual(ok, Join(WithoutMode, A)),
+    _ = Join(Shell, WithoutMode),
+    _ = cluster:await_log(Shell, cluster:has_text(["this node has left that cluster"]), ?WAIT_MS),
+    ?assertEqual([A, WithoutMode], cluster:call(A, barrel_p2p, members, [])).
 
 production_stores_nothing_without_a_lasting_directory(Config) ->
     Single = [{mode, production}, {min_members, 1}],

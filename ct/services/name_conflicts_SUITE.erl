@@ -27,6 +27,8 @@
     a_loser_that_traps_exits_loses_only_the_name/1,
     services_do_not_conflict/1,
     a_name_of_another_node_is_refused/1,
+    a_name_is_free_at_the_down_of_its_killed_node/1,
+    a_broken_channel_frees_no_name_of_a_living_node/1,
     a_name_that_moves_quickly_is_no_conflict/1,
     an_outdated_entry_ends_no_process/1,
     a_draining_holder_conflicts_only_after_undrain/1
@@ -51,6 +53,8 @@ all() ->
         a_loser_that_traps_exits_loses_only_the_name,
         services_do_not_conflict,
         a_name_of_another_node_is_refused,
+        a_name_is_free_at_the_down_of_its_killed_node,
+        a_broken_channel_frees_no_name_of_a_living_node,
         a_name_that_moves_quickly_is_no_conflict,
         an_outdated_entry_ends_no_process,
         a_draining_holder_conflicts_only_after_undrain,
@@ -275,6 +279,37 @@ a_name_of_another_node_is_refused(Config) ->
     Register = fun() -> barrel_p2p:register_name(taken, self()) end,
     ?assertEqual([no], lists:usort([run(Config, Node, Register) || Node <- Nodes])),
     assert_events(Config, Nodes, taken, []).
+
+%% The cluster is new, because the others lose a node.
+a_name_is_free_at_the_down_of_its_killed_node(Config) ->
+    {A, B, Holder} = start_pair_with_holder(Config),
+    TakeOver = fun() ->
+        Monitor = monitor(process, Holder),
+        _ = os:cmd("kill -9 " ++ erpc:call(B, os, getpid, [])),
+        receive
+            {'DOWN', Monitor, process, _, noconnection} -> gen_event:start({via, barrel_p2p, held})
+        end
+    end,
+    ?assertMatch({ok, _}, cluster:run(A, TakeOver)).
+
+a_broken_channel_frees_no_name_of_a_living_node(Config) ->
+    {A, B, Holder} = start_pair_with_holder(Config),
+    TakeOver = fun() ->
+        Monitor = monitor(process, Holder),
+        erpc:cast(B, erlang, disconnect_node, [A]),
+        receive
+            {'DOWN', Monitor, process, _, noconnection} -> gen_event:start({via, barrel_p2p, held})
+        end
+    end,
+    ?assertEqual({error, {already_started, Holder}}, cluster:run(A, TakeOver)).
+
+start_pair_with_holder(Config) ->
+    Cluster = cluster:new(Config),
+    [A, B] = [cluster:start(Cluster, Name, #{start_app => true}) || Name <- [standby, holder]],
+    ok = cluster:call(A, barrel_p2p, join, [B, #{await => 60000}]),
+    {ok, Holder} = cluster:call(B, gen_event, start, [{via, barrel_p2p, held}]),
+    cluster:await_equal(A, {barrel_p2p, whereis_name, [held]}, Holder, 60000),
+    {A, B, Holder}.
 
 %% The next node registers as soon as the previous one has given up the name, so it often sees the old entry still.
 a_name_that_moves_quickly_is_no_conflict(Config) ->

@@ -274,7 +274,8 @@
 %% <li>`searching': these contacts and remembered members may have the entries of this node's
 %% maps.</li>
 %% <li>`no_majority': with `{min_members, majority}', the node waits for these nodes. The subject is
-%% `voters', `contacts', `unresolved', `refusing', `remembered_by', `unused_data' or `fetching'.</li>
+%% `voters', `contacts', `began_alone', `unresolved', `refusing',
+%% `remembered_by', `unused_data' or `fetching'.</li>
 %% <li>`syncing': the node fetches the members and services, or the entries of the listed maps.</li>
 %% <li>`disk': this node cannot save, or could not a moment ago, and other nodes take its work.</li>
 %% <li>`no_leases': the cluster has a candidate with a quorum, and this node cannot grant a lease

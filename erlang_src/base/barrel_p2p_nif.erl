@@ -94,7 +94,7 @@
 -export([token_show/1, token_open/1, token_cookie/1, token_status/1, token_revoke/2]).
 -export([token_check_disk/2, token_use_disk/2]).
 %% Endpoint files
--export([node_dir_open/5, node_dir_unused/3, node_dir_birth/1]).
+-export([node_dir_open/5, node_dir_unused/3, node_dir_birth/1, node_dir_record_origin/1]).
 -export([lease_publish/4, lease_renew/1, lease_release/1, lease_lookup/2, lease_list/1]).
 %% The endpoint
 -export([
@@ -300,6 +300,7 @@
     addresses := [{inet:ip_address(), inet:port_number()}],
     %% Other nodes do not connect to a hidden node automatically.
     hidden := boolean(),
+    mode => production | development | undefined,
     owner := pid(),
     %% `undefined' means five, or all members in a small cluster.
     active_size := pos_integer() | undefined,
@@ -343,6 +344,8 @@
     | {join_failed, Name :: binary(), Reason :: term()}
     %% A running node of a release that is too old for this cluster. `member': other members have accepted it.
     | {older_node, Name :: binary(), member | stranger | gone}
+    %% A node that is no contact was refused as a member.
+    | {other_mode, Name :: binary(), production | development}
     | {peer_up, Name :: binary()}
     | {peer_down, Name :: binary(), graceful | nodedown | dropped | blocked}
     | {node_up, Name :: binary()}
@@ -667,6 +670,10 @@ node_dir_unused(_Parents, _Own, _IgnoredMap) -> not_loaded().
 -spec node_dir_birth(File :: binary()) -> {Seconds :: non_neg_integer(), Nanoseconds :: non_neg_integer()} | undefined.
 node_dir_birth(_File) -> not_loaded().
 
+%% @doc Records in the directory of a node that it is no copy.
+-spec node_dir_record_origin(Dir :: binary()) -> ok | {error, {Code :: atom(), Text :: binary()}}.
+node_dir_record_origin(_Dir) -> not_loaded().
+
 %%%===================================================================
 %%% Endpoint files: <Dir>/<node>.endpoint, locked while their node runs
 %%%===================================================================
@@ -736,6 +743,7 @@ node_secret(_Node, _Id, _Secrets) -> not_loaded().
 %%
 %% `tcp_port' is the bound port or `undefined', `relays' names the relays that this node keeps, and `circuits' counts those
 %% that it forwards. `relayed_bytes', `relay_drops' and `tcp_refused' are counters.
+%% `namesake' is the address of the last peer that has claimed the name of this node, or `undefined'.
 -spec node_info(node_handle()) -> map() | {error, closed}.
 node_info(_Node) -> not_loaded().
 

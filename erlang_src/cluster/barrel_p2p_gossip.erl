@@ -62,6 +62,8 @@
     last_seen :: integer() | undefined,
     %% the last members that have left the directory and may still run
     former = [] :: [contact()],
+    %% the last nodes that were logged as refused for their mode; they keep trying
+    in_other_mode = [] :: [Name :: binary()],
     %% newest first
     outputs = [] :: [output()]
 }).
@@ -70,6 +72,8 @@
 
 %% Events taken at a time. Other messages are handled between batches.
 -define(MAX_BATCH, 500).
+%% More than the shells that a team starts by mistake.
+-define(MAX_IN_OTHER_MODE, 100).
 %% How many previous members a restarted gossip node tries to join. One success is enough.
 -define(MAX_REJOINS, 8).
 %% Time between two attempts to start the gossip node while the system refuses its threads.
@@ -476,6 +480,7 @@ gossip_options(Kind) ->
                 standalone -> []
             end,
         hidden => barrel_p2p_flags:is_hidden(),
+        mode => barrel_p2p_config:get(mode),
         owner => self(),
         contacts => [atom_to_binary(Node, utf8) || Node <- barrel_p2p_contacts:names()]
     }.
@@ -611,6 +616,14 @@ handle_event({older_node, Name, Standing}, State) ->
     Node = node_of(Name),
     ok = log_older_node(Node, Standing),
     update_lifecycle({older_node, Node, Standing}, State);
+handle_event({other_mode, Name, Mode}, #state{in_other_mode = Logged} = State) ->
+    case lists:member(Name, Logged) of
+        true ->
+            State;
+        false ->
+            ok = barrel_p2p_join:report_refused(node_of(Name), {mode, Mode}),
+            State#state{in_other_mode = lists:sublist([Name | Logged], ?MAX_IN_OTHER_MODE)}
+    end;
 handle_event(name_lost, State) ->
     %% only join/1 rejoins from now on
     update_lifecycle(name_lost, State);

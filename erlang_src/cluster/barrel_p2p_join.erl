@@ -9,7 +9,7 @@
 
 %% API
 -export([join/1, parse_contact/1, await/2, await_found/1, connect_node/1, disconnect_node/1, leave/0, forget/1]).
--export([join_connected/1, is_contact/1, identify/1, report/2, explain/2]).
+-export([join_connected/1, is_contact/1, identify/1, report/2, report_refused/2, explain/2]).
 
 -type refusal() :: cannot_join_self | not_distributed | not_listening | busy.
 -type tcp_contact() :: barrel_p2p:tcp_contact().
@@ -160,6 +160,16 @@ report(Node, Reason) ->
         remedy => unicode:characters_to_binary(Remedy)
     }).
 
+%% @doc Logs that a node which is no contact cannot become a member.
+-spec report_refused(node(), Reason :: term()) -> ok.
+report_refused(Node, Reason) ->
+    {Cause, Remedy} = explain(Node, Reason),
+    barrel_p2p_contact_log:report(Node, Reason, "a node is refused as a member", #{
+        peer => Node,
+        cause => unicode:characters_to_binary(Cause),
+        remedy => unicode:characters_to_binary(Remedy)
+    }).
+
 format_contact({tcp, _} = Contact) -> address(Contact);
 format_contact(Node) -> Node.
 
@@ -195,6 +205,14 @@ explain(_Node, {auth, no_secret}) ->
     {"this node has no secret for it", "configure cluster_secret, or set a cookie"};
 explain(_Node, {auth, older_release}) ->
     {barrel_p2p_older:describe(contact), barrel_p2p_older:remedy()};
+explain(_Node, {mode, production}) ->
+    {"it is in the mode production, and takes no node in development, which would ignore its quorums",
+        "for a shell or a test, remove the contacts of production from this node; to inspect production, "
+        "use a remote shell. For a release, set mode to production"};
+explain(_Node, {mode, development}) ->
+    {"it is in the mode development, so it would ignore the quorums of this cluster",
+        "if it is a shell or a test, remove the contacts of this cluster there; "
+        "if it belongs here, start it with the mode production"};
 explain(Node, {auth, {refused, Code}}) ->
     case barrel_p2p_token:is_refusal(Code) of
         true -> refused_token("it refused this node: ", Code);
@@ -296,8 +314,9 @@ refused_token(Who, Code) ->
 refused_by_peer(_Node, refused) ->
     case barrel_p2p_token:is_required() of
         true ->
-            {"it refused this node, most likely because the node at that address has another name",
-                "check the name, and net_kernel:allow/1 there"};
+            {"it refused this node, most likely because the node at that address has another name, "
+                "or the same name as this one",
+                "check both names, and net_kernel:allow/1 there"};
         false ->
             {"it refused this node, most likely for another secret, "
                 "or because the node at that address has another name",

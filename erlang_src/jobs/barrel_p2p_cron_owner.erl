@@ -10,7 +10,7 @@
 -module(barrel_p2p_cron_owner).
 
 %% API
--export([offer/3, note_run/3]).
+-export([offer/3, note_run/3, scheduled_at/2, note_obsolete/2]).
 %% Internal: other nodes call this
 -export([accept/4]).
 
@@ -75,6 +75,33 @@ note_run(Queue, Key, Fence) ->
             ok;
         _StoredOrOtherJob ->
             ok
+    end.
+
+%% @doc Returns the time that a job stands for. A job of a schedule may be due earlier, because it takes the
+%% place of the one that it has replaced.
+-spec scheduled_at(barrel_p2p_reminder_store:id(), At :: integer()) -> Ms :: integer().
+scheduled_at({_Queue, _Key, Fence} = Id, At) ->
+    Due = barrel_p2p_fences:to_ms(Fence),
+    case At < Due andalso find_last_time(Id) of
+        {ok, _Last} -> Due;
+        _OtherJob -> At
+    end.
+
+%% @doc Reports a job that has ended without success, if a later time has replaced it during its run.
+-spec note_obsolete(barrel_p2p_reminder_store:id(), barrel_p2p_cron_replaced:cause()) -> ok.
+note_obsolete({Queue, Key, Fence} = Id, Cause) ->
+    Due = barrel_p2p_fences:to_ms(Fence),
+    case find_last_time(Id) of
+        {ok, Last} when Last > Due -> barrel_p2p_cron_replaced:report({Queue, Key}, Due, Cause);
+        _CancelledOrOtherJob -> ok
+    end.
+
+%% Returns `error' unless a schedule has created the job.
+find_last_time({Queue, Key, Fence}) ->
+    IsOfSchedule = Fence =:= to_fence(Queue, barrel_p2p_fences:to_ms(Fence)),
+    case IsOfSchedule andalso barrel_p2p_cron_times:read(Queue, Key, os:system_time(millisecond)) of
+        #{last := Last, next := Next} when is_integer(Next) -> {ok, Last};
+        _ -> error
     end.
 
 %% @private The previous release sends another role only after an owner has lacked this function.
@@ -235,12 +262,25 @@ create_job(#{due := Due, next := Next, payload := Payload}, #stored{queue = Queu
     Fence = max(to_fence(Queue, Due), lists:max([0 | Fences]) + 1),
     case to_result(barrel_p2p_reminder_store:put({Queue, Key, Fence}, job_time(Due, Replaced), Payload, none)) of
         ok ->
+            ok = report_replaced(Stored),
             %% the delivery of the job also removes those that it has replaced
             _ = remove_jobs(Stored),
             await_times_written(Times#{last := Due, next := Next}, Stored);
         {error, _} = Error ->
             Error
     end.
+
+%% A running job reports itself if it does not succeed. A recurring one has become the schedule.
+report_replaced(#stored{job = #{repeat := none, at := At} = Job} = Stored) when not is_map_key(started, Job) ->
+    #stored{queue = Queue, key = Key, fences = Fences} = Stored,
+    ScheduledAt = scheduled_at({Queue, Key, lists:max(Fences)}, At),
+    barrel_p2p_cron_replaced:report({Queue, Key}, ScheduledAt, find_cause(Job));
+report_replaced(#stored{}) ->
+    ok.
+
+find_cause(#{attempts := {0, RetryAt}}) when is_integer(RetryAt) -> snoozed;
+find_cause(#{attempts := _}) -> failed;
+find_cause(#{}) -> waiting.
 
 %% A job that waits keeps its place. Otherwise a backlog longer than the interval would starve it.
 job_time(Due, #{at := At} = Job) when not is_map_key(started, Job), not is_map_key(attempts, Job) ->

@@ -41,7 +41,8 @@
 %% @doc Starts an attempt, and returns its guard.
 -spec start_link(job(), Payload :: term(), confirmation(), barrel_p2p_queue:options()) -> pid().
 start_link(#{id := {_, Key, _} = Id} = Job, Payload, Confirmation, #{run := Run, timeout := Timeout}) ->
-    Arguments = [Key, Payload, maps:with([fence, attempt, scheduled_at], Job)],
+    ScheduledAt = barrel_p2p_cron_owner:scheduled_at(Id, map_get(scheduled_at, Job)),
+    Arguments = [Key, Payload, maps:put(scheduled_at, ScheduledAt, maps:with([fence, attempt], Job))],
     Call = #call{id = Id, function = Run, arguments = Arguments, confirmation = Confirmation},
     proc_lib:spawn_link(?MODULE, guard, [self(), Call, Timeout]).
 
@@ -105,18 +106,27 @@ call_if_confirmed(#call{function = Function, arguments = Arguments, confirmation
 -spec report(job(), barrel_p2p_job_result:result(), outcome()) -> ok.
 report(Job, ok, _Outcome) ->
     emit(done, Job, #{});
-report(Job, {snooze, Ms}, _Outcome) ->
+report(Job, {snooze, Ms}, Outcome) ->
+    ok = maybe_report_replaced(Job, snoozed, Outcome),
     emit(snoozed, Job, #{delay => Ms});
 report(Job, {cancel, Reason}, _Outcome) ->
     ok = emit(cancelled, Job, #{reason => Reason}),
     barrel_p2p_log:report(notice, "a job has cancelled itself", add_job(Job, #{reason => Reason}));
 report(Job, {failed, #{reason := Reason} = Failure}, Outcome) ->
+    ok = maybe_report_replaced(Job, failed, Outcome),
     {Exception, Texts} = maps:take(exception, Failure),
     Metadata = Exception#{reason => Reason, set_aside => Outcome =:= set_aside, outcome => Outcome},
     ok = emit(failed, Job, Metadata),
     {Level, What} = describe_outcome(Outcome),
     Fields = add_job(Job, extend_remedy(Outcome, Texts)),
     barrel_p2p_log:report(Level, What, Fields, #{crash_reason => to_crash_reason(Exception)}).
+
+%% The report writes to the map, for which the caller must not wait.
+maybe_report_replaced(#{id := Id}, Cause, obsolete) ->
+    _ = barrel_p2p_spawn:unlinked(fun() -> barrel_p2p_cron_owner:note_obsolete(Id, Cause) end),
+    ok;
+maybe_report_replaced(_Job, _Cause, _Outcome) ->
+    ok.
 
 emit(Event, #{id := {Queue, Key, _}, fence := Fence, attempt := Attempt, started := Started}, Details) ->
     Metadata = Details#{queue => Queue, key => Key, attempt => Attempt, fence => Fence},

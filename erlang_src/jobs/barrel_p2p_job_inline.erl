@@ -116,7 +116,8 @@ run_each([{Queue, Key, _} = Id | Ids], Reserved, Options, Outcomes) ->
 
 run_job({_, Key, _} = Id, #{run := Run, payload := Payload} = Reminder, #{run := Function} = Options) ->
     Attempt = barrel_p2p_reminder_attempts:count(maps:get(attempts, Reminder, none)) + 1,
-    Info = #{fence => Run, attempt => Attempt, scheduled_at => map_get(at, Reminder)},
+    ScheduledAt = barrel_p2p_cron_owner:scheduled_at(Id, map_get(at, Reminder)),
+    Info = #{fence => Run, attempt => Attempt, scheduled_at => ScheduledAt},
     Job = Info#{id => Id, sent_at => os:system_time(millisecond), started => erlang:monotonic_time()},
     Result = barrel_p2p_job_result:call(Function, [Key, Payload, Info]),
     case store_result(Job, Result, Options) of

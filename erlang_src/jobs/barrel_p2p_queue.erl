@@ -156,7 +156,7 @@
 
 -type info() :: #{fence := barrel_p2p:fence(), attempt := pos_integer(), scheduled_at := Ms :: integer()}.
 %% The third argument of a job. The first `attempt' is 1. A repetition has the same `fence'.
-%% `scheduled_at' is when its first attempt was due. A cron job that replaces a waiting one has the time of that.
+%% `scheduled_at' is when its first attempt was due. For a cron job it is the latest time of the schedule that it stands for.
 
 -type result() ::
     ok | {ok, term()} | {error, term()} | {cancel, Reason :: term()} | {snooze, Ms :: non_neg_integer()}.

@@ -49,7 +49,7 @@
 %% A `brief' search finds only the nodes that answer at once, and no refusal prolongs it.
 -type search() :: thorough | brief.
 -type majority_wait() ::
-    {voters | contacts | unresolved | refusing | remembered_by | unused_data | fetching, [binary()]}.
+    {voters | contacts | began_alone | unresolved | refusing | remembered_by | unused_data | fetching, [binary()]}.
 %% Other members have accepted an older `member'. A `stranger' has only met this node.
 -type standing() :: member | stranger.
 

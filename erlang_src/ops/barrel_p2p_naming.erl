@@ -89,5 +89,6 @@ handle_info(_Message, Name) ->
 %% The writer logs a failure, and tries again.
 finish_opening() ->
     _ = barrel_p2p_key_writer:write_key(),
+    ok = barrel_p2p_node_dir:record_origin(),
     ok = barrel_p2p_unused_data:report(),
     barrel_p2p_endpoint_report:opened(notice).

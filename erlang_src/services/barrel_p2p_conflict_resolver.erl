@@ -52,7 +52,9 @@ start(Name, Older, Younger) ->
 -spec is_taken(name()) -> boolean().
 is_taken(Name) ->
     Counts = fun({_Time, Pid} = Holder) ->
-        node(Pid) =/= node() andalso call(node(Pid), is_current, [Name, Holder], ?TAKEN_MS) =/= false
+        node(Pid) =/= node() andalso
+            not barrel_p2p_lost_holders:is_lost(node(Pid)) andalso
+            call(node(Pid), is_current, [Name, Holder], ?TAKEN_MS) =/= false
     end,
     lists:any(Counts, barrel_p2p_services:holders(Name)).
 

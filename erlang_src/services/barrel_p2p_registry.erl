@@ -225,12 +225,19 @@ retry_timeout(Retries) when is_integer(Retries), Retries >= 0 ->
     min(Retries * ?LOOKUP_RETRY_MS, ?MAX_WAIT_MS).
 
 %% @doc Like `global:whereis_name/1'. Skips a local process that is dead: a supervisor often restarts a
-%% child before the registry has handled the exit, and would otherwise get `already_started'.
+%% child before the registry has handled the exit, and would otherwise get `already_started'. For the same
+%% reason it skips the processes of a {@link barrel_p2p_lost_holders. lost} node.
 -spec whereis_name(name()) -> pid() | undefined.
 whereis_name(Name) ->
-    case skip_dead_local(barrel_p2p_services:pids(Name)) of
-        [] -> undefined;
-        Pids -> choose(local_first, Pids)
+    choose_reachable(skip_dead_local(barrel_p2p_services:pids(Name))).
+
+choose_reachable([]) ->
+    undefined;
+choose_reachable(Pids) ->
+    Pid = choose(local_first, Pids),
+    case node(Pid) =/= node() andalso barrel_p2p_lost_holders:is_lost(node(Pid)) of
+        true -> choose_reachable(lists:delete(Pid, Pids));
+        false -> Pid
     end.
 
 skip_dead_local([Pid | Others] = Pids) when node(Pid) =:= node() ->
@@ -337,6 +344,7 @@ init([]) ->
     },
     _ = barrel_p2p_routine:send_within(?HIDDEN_RETRY_MS, retry_hidden),
     ok = barrel_p2p_conflict_resolver:create_counters(),
+    ok = barrel_p2p_lost_holders:follow_channels(),
     {ok, lists:foldl(fun({Name, Pid}, S) -> check_conflict(Name, add_name(Name, Pid, S)) end, State, Own)}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
@@ -414,8 +422,12 @@ handle_other_info(first_join_changed, #state{first_lookups = Lookups} = State) -
     end;
 handle_other_info({timeout, Timer, {expire_exit_note, Name}}, State) ->
     change({expire, Name, Timer}, State);
+handle_other_info({Change, Node, Info}, State) when Change =:= nodeup; Change =:= nodedown ->
+    ok = barrel_p2p_lost_holders:handle_change(Change, Node, Info),
+    State;
 handle_other_info(retry_hidden, State) ->
     retry_hidden(),
+    ok = barrel_p2p_lost_holders:forget_departed(),
     _ = barrel_p2p_routine:send_within(?HIDDEN_RETRY_MS, retry_hidden),
     State;
 handle_other_info({barrel_p2p_entries, Update}, #state{conflict_broadcasts = Subscription} = State) ->

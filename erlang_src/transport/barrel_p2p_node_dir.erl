@@ -8,7 +8,7 @@
 -module(barrel_p2p_node_dir).
 
 %% API
--export([open/2, is_copying/0, former_keys/0, mark_ended/1, identify_file/1]).
+-export([open/2, record_origin/0, is_copying/0, former_keys/0, mark_ended/1, identify_file/1]).
 
 -include_lib("kernel/include/file.hrl").
 
@@ -43,6 +43,27 @@ open(Name, #{node_dir := Dir, data_dir := DataDir} = Settings) ->
             note_former_name(FormerName, Name, Dir);
         {error, _} = Error ->
             Error
+    end.
+
+%% @doc Marks a directory `data/<node>' inside the release, so that no node on another machine takes a copy
+%% of it for its own. The gossip node must have started, because it creates the directory.
+-spec record_origin() -> ok.
+record_origin() ->
+    case barrel_p2p_endpoint_table:lookup(open) of
+        #{settings := #{node_dir := undefined, data_dir := DataDir}} when DataDir =/= undefined ->
+            record_origin(filename:join(DataDir, atom_to_binary(node())));
+        _ ->
+            ok
+    end.
+
+%% The maps report a disk that fails.
+record_origin(Dir) ->
+    case barrel_p2p_config_dirs:is_inside(Dir, barrel_p2p_config_dirs:release_root()) of
+        true ->
+            _ = barrel_p2p_nif:node_dir_record_origin(Dir),
+            ok;
+        false ->
+            ok
     end.
 
 %% @doc Returns the keys of former names with their directories, apart from those that have ended.

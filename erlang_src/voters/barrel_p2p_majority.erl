@@ -162,6 +162,7 @@ advance(Event, {Round, Dials}, {Value, View}, #state{start = {loaded, Before}} =
         value => Value,
         view => View,
         contacts => barrel_p2p_majority_contacts:check(),
+        has_begun_alone => barrel_p2p_majority_trial:has_begun_alone(),
         is_dialling => Dials =:= dialling
     },
     {Effects, Start} = barrel_p2p_voter_start:handle_event(barrel_p2p_time:now_ms(), Event, Facts, Before),
@@ -177,8 +178,12 @@ perform({fetch, Plan}, _Round, State) ->
     start_task(fun() -> {barrel_p2p_majority_maps:fetch(Plan), Plan} end, State);
 perform({begin_work, first}, Round, State) ->
     ok = barrel_p2p_voter_server:report_restart(),
-    perform({wait, reached}, Round, State);
+    begin_work(Round, State);
 perform({begin_work, sponsored}, Round, State) ->
+    begin_work(Round, State).
+
+begin_work(Round, State) ->
+    ok = barrel_p2p_majority_trial:finish(),
     perform({wait, reached}, Round, State).
 
 reset(#state{start = idle} = State) ->

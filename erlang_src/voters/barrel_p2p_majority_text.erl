@@ -32,12 +32,17 @@ explain({contacts, Names}) ->
         "If a name has no address, add its DNS record; in Kubernetes "
         "its service needs publishNotReadyAddresses. "
         "To found a new, empty cluster without them, " ?FORCE};
+explain({began_alone, Names}) ->
+    {["the node has only worked alone, and waits for more than half of its contacts. It does not reach ", list(Names)],
+        "start them, or repair the network. If its data is that of a first try, stop it and empty its "
+        "node_dir. To make its data the cluster without them, " ?FORCE};
 explain({unresolved, Names}) ->
     {["the node has no data, and waits for an answer of the name server about ", list(Names)],
         "repair the name server. To found a new, empty cluster without it, " ?FORCE};
 explain({refusing, Names}) ->
     {["the node waits for these contacts, which run and do not admit it: ", list(Names)],
-        "the log has the cause of each refusal. To work without them, " ?FORCE};
+        "remove the cause of each refusal, which barrel_p2p doctor and the log name. "
+        "Only if those nodes belong to another cluster, " ?FORCE};
 explain({remembered_by, Names}) ->
     {["the node has no data, and waits for the voters of the cluster that these nodes remember: ", list(Names)],
         "start those voters with their disks. To found a new cluster without them, " ?FORCE};
@@ -55,8 +60,11 @@ explain({fetching, Names}) ->
 finding({Subject, Names} = Wait) ->
     {What, Remedy} = explain(Wait),
     case Subject of
-        fetching -> barrel_p2p_finding:new(work_waits, notice, What, Remedy, #{});
-        _ -> barrel_p2p_finding:new(start_awaits_majority, warning, What, Remedy, #{count => length(Names)})
+        fetching ->
+            barrel_p2p_finding:new(work_waits, notice, What, Remedy, #{});
+        _ ->
+            Details = #{subject => Subject, count => length(Names)},
+            barrel_p2p_finding:new(start_awaits_majority, warning, What, Remedy, Details)
     end.
 
 %% @doc Lists some of these names, which may come from other nodes.

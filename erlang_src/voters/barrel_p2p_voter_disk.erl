@@ -85,7 +85,8 @@ new() ->
 
 %% @doc Replaces the state on disk, durably.
 -spec write(Dir :: binary(), stored()) -> ok | {error, term()}.
-write(Dir, Stored) ->
+write(Dir, #{value := Value} = Stored) ->
+    ok = barrel_p2p_majority_trial:note_value(Dir, Value),
     File = filename:join(Dir, ?FILE_NAME),
     case replace(File, Stored) of
         %% a voter with a full disk must still be able to consent to its removal

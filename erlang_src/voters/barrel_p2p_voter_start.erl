@@ -31,6 +31,8 @@
     view := barrel_p2p_voter_policy:view(),
     %% why the contacts allow no new cluster
     contacts := enough | wait(),
+    %% see barrel_p2p_majority_trial
+    has_begun_alone := boolean(),
     is_dialling := boolean()
 }.
 %% The node fetches from one of its sponsors, or else from all sources.
@@ -188,6 +190,10 @@ list_contact_waits(#{contacts := {_, _} = Wait}) -> [Wait];
 list_contact_waits(#{is_dialling := true}) -> [{fetching, []}];
 list_contact_waits(#{}) -> [].
 
+list_restart_contact_waits(#{has_begun_alone := true, contacts := {contacts, [_ | _] = Missing}}) ->
+    [{began_alone, Missing}];
+list_restart_contact_waits(#{has_begun_alone := true, contacts := {unresolved, _}} = Facts) ->
+    list_contact_waits(Facts);
 list_restart_contact_waits(#{contacts := {refusing, _} = Wait, view := #{members := Members}}) when
     map_size(Members) =:= 1
 ->

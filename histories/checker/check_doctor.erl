@@ -52,6 +52,7 @@ outlasts_its_cause(Id) ->
         raft_slow_disk,
         queue_job_deaths,
         queue_set_aside,
+        queue_cron_replaced,
         queue_runs_crash,
         queue_node_failing
     ]).

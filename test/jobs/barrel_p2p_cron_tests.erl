@@ -32,6 +32,8 @@ cron_test_() ->
         fun a_waiting_job_keeps_its_place/0,
         fun a_retrying_job_is_replaced/0,
         fun a_job_that_is_set_aside_is_replaced/0,
+        fun a_snoozing_job_is_replaced/0,
+        fun a_job_that_fails_after_its_next_time_is_reported/0,
         fun a_stored_recurring_job_is_replaced/0,
         fun a_due_run_of_a_recurring_job_is_kept/0,
         fun a_running_recurring_job_counts_for_the_time/0,
@@ -140,21 +142,50 @@ a_waiting_job_keeps_its_place() ->
     {ok, #{at := At}} = barrel_p2p_reminder:get(q, key),
     ?assertEqual(hour(2), At),
     Blocker ! ok,
-    assert_one_run().
+    assert_has_replaced(26, 2).
 
 a_retrying_job_is_replaced() ->
-    replace_failed(#{backoff => {?DAY_MS, ?DAY_MS}}, retry_at).
+    replace_unfinished(#{backoff => {?DAY_MS, ?DAY_MS}}, {error, failed}, retry_at).
 
 a_job_that_is_set_aside_is_replaced() ->
-    replace_failed(#{max_attempts => 1}, set_aside).
+    replace_unfinished(#{max_attempts => 1}, {error, failed}, set_aside).
 
-replace_failed(Options, Field) ->
+a_snoozing_job_is_replaced() ->
+    replace_unfinished(#{}, {snooze, ?DAY_MS}, retry_at).
+
+replace_unfinished(Options, Result, Field) ->
     start_worker(Options),
     tick(2),
-    end_run({error, failed}),
-    await(fun() -> is_map_key(Field, element(2, barrel_p2p_reminder:get(q, key))) end),
+    end_run(Result),
+    await(fun() ->
+        {ok, Job} = barrel_p2p_reminder:get(q, key),
+        is_map_key(Field, Job) andalso not is_map_key(started, Job)
+    end),
     tick(26),
-    assert_one_run().
+    assert_has_replaced(26, 2).
+
+a_job_that_fails_after_its_next_time_is_reported() ->
+    start_worker(#{}),
+    tick(2),
+    {Job, _} = await_run(),
+    tick(26),
+    ?assertEqual(error, barrel_p2p_cron_replaced:find(q)),
+    Job ! {error, failed},
+    await(fun() -> barrel_p2p_cron_replaced:find(q) =/= error end),
+    assert_has_replaced(26, 2).
+
+assert_has_replaced(Hour, ReplacedHour) ->
+    Replaced = #{key => key, scheduled_at => hour(ReplacedHour), count => 1},
+    ?assertEqual({ok, Replaced}, barrel_p2p_cron_replaced:find(q)),
+    Findings = barrel_p2p_doctor_queues:findings(barrel_p2p_doctor_queues:facts()),
+    ?assertMatch([_], [Finding || #{id := queue_cron_replaced} = Finding <- Findings]),
+    receive
+        {started, Job, #{scheduled_at := ScheduledAt}} ->
+            ?assertEqual(hour(Hour), ScheduledAt),
+            Job ! ok
+    after 30000 -> error(not_started)
+    end,
+    await_end().
 
 %% The second round is a deploy after a long rollback, in which the recurring job did the work.
 a_stored_recurring_job_is_replaced() ->

@@ -24,6 +24,13 @@ no_cluster_is_founded_beside_a_sign_of_one_test() ->
 a_node_that_may_not_vote_never_begins_first_test() ->
     ?assertEqual([{wait, {voters, []}}], check(facts(none, [{a, #{phase => waiting, may_vote => false}}]))).
 
+a_disk_of_a_first_try_waits_for_its_contacts_test() ->
+    Alone = facts(settled([a]), [{a, waiting}]),
+    Silent = Alone#{contacts := {contacts, [name(b), name(c)]}},
+    ?assertEqual([{wait, {began_alone, [name(b), name(c)]}}], check(Silent#{has_begun_alone := true})),
+    ?assertMatch([_, {fetch, {first, _}}], check(Alone#{has_begun_alone := true})),
+    ?assertMatch([_, {fetch, {first, _}}], check(Silent)).
+
 a_cold_start_needs_no_contacts_and_is_begun_by_the_oldest_voter_test() ->
     Facts = fun(Nodes) -> (facts(settled([c, b, a]), Nodes))#{contacts := {contacts, [name(c)]}} end,
     ?assertEqual([{wait, {fetching, [name(b)]}}], check(Facts([{a, waiting}, {b, waiting}]))),
@@ -51,7 +58,7 @@ a_failed_fetch_is_repeated_in_the_same_phase_test() ->
     ?assertMatch({[_, {fetch, Plan}], Fetching}, barrel_p2p_voter_start:handle_event(0, check, Facts, Failed)).
 
 facts(Value, Nodes) ->
-    #{value => Value, view => view(Nodes), contacts => enough, is_dialling => false}.
+    #{value => Value, view => view(Nodes), contacts => enough, has_begun_alone => false, is_dialling => false}.
 
 check(Facts) ->
     hd(play([{check, Facts}])).

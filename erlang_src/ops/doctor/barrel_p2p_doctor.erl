@@ -38,6 +38,7 @@
 subjects() ->
     [
         barrel_p2p_doctor_port,
+        barrel_p2p_doctor_namesake,
         barrel_p2p_doctor_token,
         barrel_p2p_doctor_cluster,
         barrel_p2p_doctor_older,

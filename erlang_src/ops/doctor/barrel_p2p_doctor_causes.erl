@@ -61,13 +61,13 @@ causes(entity_store_fails) -> [raft_unavailable, raft_not_started, map_file, map
 causes(Id) when Id =:= raft_unavailable; Id =:= raft_server_unhealthy -> [members_unreachable];
 causes(raft_no_spare) -> [raft_server_unhealthy, raft_local_failed, members_unreachable];
 causes(Id) when Id =:= too_few_members; Id =:= mesh_incomplete -> [members_unreachable, alone];
-causes(start_awaits_majority) -> [older_nodes, port_taken];
+causes(start_awaits_majority) -> [older_nodes, port_taken, name_exists_twice, contact_refused];
 causes(Id) when Id =:= work_waits; Id =:= connected_not_joined -> [older_nodes];
 causes(work_refused) -> [token_revoked, token_expired, contact_refused];
 causes(states_lost) -> [members_unreachable];
 causes(alone) -> [older_nodes, contact_refused, contact_unreachable, dns_empty, dns_failed, split];
 causes(contact_refused) ->
-    [older_nodes, token_revoked, token_expired, token_refused, trust_store_unreadable, port_taken];
+    [older_nodes, token_revoked, token_expired, token_refused, trust_store_unreadable, port_taken, name_exists_twice];
 causes(token_refused) -> [port_taken];
 causes(contact_unreachable) -> [endpoint_closed, members_unreachable, port_taken];
 causes(Id) when Id =:= dns_failed; Id =:= dns_empty -> [members_unreachable];
@@ -91,6 +91,8 @@ explains(#{id := older_nodes, details := #{nodes := Older}}, Finding) ->
 %% With any other code, a node of this application has answered.
 explains(#{id := port_taken}, #{id := token_refused, details := #{code := Code}}) ->
     lists:member(Code, [no_token, other_authority, other_cluster]);
+explains(#{id := contact_refused}, #{id := start_awaits_majority, details := Details}) ->
+    maps:get(subject, Details, other) =:= refusing;
 explains(#{id := entity_store_fails}, #{what := What}) ->
     binary:match(What, [<<"load_failed">>, <<"save_failed">>]) =/= nomatch;
 explains(#{id := map_file}, #{id := entity_store_fails, details := Store}) ->

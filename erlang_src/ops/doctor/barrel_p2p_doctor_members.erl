@@ -244,6 +244,7 @@ not_joined(Contact, Reason, {Cause, Remedy}, Others) ->
     {Id, Level} =
         case Reason of
             {auth, _} -> {contact_refused, warning};
+            {mode, _} -> {contact_refused, warning};
             _ -> {contact_unreachable, level(Others)}
         end,
     What = io_lib:format("the contact ~ts is not joined: ~ts", [Contact, Cause]),

@@ -16,6 +16,7 @@
 -type facts() :: [
     {no_worker | behind, queue(), OverdueMs :: integer()}
     | {withheld, queue(), Key :: term()}
+    | {replaced, queue(), barrel_p2p_cron_replaced:replaced()}
     | {next_failed, queue(), Count :: pos_integer(), Key :: term(), Reason :: binary()}
     | {retrying | set_aside | deaths, queue(), Count :: pos_integer(), Example :: barrel_p2p_reminder:reminder()}
 ].
@@ -42,7 +43,7 @@ facts() ->
 local_facts() ->
     Now = os:system_time(millisecond),
     Collect = fun(Queue) ->
-        overdue(Queue, Now) ++ failed(Queue) ++ retrying(Queue) ++ set_aside(Queue)
+        overdue(Queue, Now) ++ failed(Queue) ++ retrying(Queue) ++ set_aside(Queue) ++ replaced(Queue)
     end,
     lists:flatmap(Collect, barrel_p2p_reminder:queues(?MAX_QUEUES)).
 
@@ -68,6 +69,12 @@ set_aside(#{name := Name, set_aside := Count}) ->
     {Died, Failed} = lists:partition(fun has_died/1, Examined),
     with_example(deaths, Name, length(Died), Died) ++
         with_example(set_aside, Name, Count - length(Died), Failed).
+
+replaced(#{name := Name}) ->
+    case barrel_p2p_cron_replaced:find(Name) of
+        {ok, Replaced} -> [{replaced, Name, Replaced}];
+        error -> []
+    end.
 
 %% Only deaths set a job aside that has no failed attempt.
 has_died(#{attempts := Attempts} = Job) ->
@@ -149,6 +156,19 @@ finding({withheld, Name, Key}, Queue) ->
             ["barrel_p2p jobs retry ", barrel_p2p_admin_text:shell_word(Name), " KEY, or jobs cancel"]
         ],
         #{queue => Queue}
+    );
+finding({replaced, _, #{key := Key, scheduled_at := At, count := Count}}, Queue) ->
+    barrel_p2p_finding:new(
+        queue_cron_replaced,
+        warning,
+        io_lib:format(
+            "~b cron jobs of the queue ~ts were not done when their next time replaced them; "
+            "the last has the key ~ts and scheduled_at ~b",
+            [Count, Queue, barrel_p2p_admin_text:redacted_term(Key), At]
+        ),
+        "the log has each time and its cause; if each needs a run, add a job for it with "
+        "barrel_p2p_queue:add. This finding ends a day after the last one",
+        #{queue => Queue, reminders => Count}
     );
 finding({set_aside, _, Count, #{attempts := Attempts} = Example}, Queue) ->
     barrel_p2p_finding:new(

@@ -93,6 +93,10 @@ summarize(queue_runs_crash, #{queue := Queue, reminders := Count}) ->
     {"~b runs of the queue ~ts have failed, and are repeated", [Count, Queue]};
 summarize(queue_set_aside, #{queue := Queue, reminders := Count}) ->
     {"~b runs of the queue ~ts have reached max_attempts, and are set aside", [Count, Queue]};
+summarize(queue_cron_replaced, #{queue := Queue, reminders := Count}) ->
+    {"~b cron jobs of the queue ~ts were replaced by their next time", [Count, Queue]};
+summarize(map_entries_damaged, #{map := Map}) ->
+    {"the disk has damaged entries of the map ~0tp", [Map]};
 summarize(queue_job_deaths, #{queue := Queue, reminders := Count}) ->
     {"~b jobs of the queue ~ts are set aside, because VMs died while they ran", [Count, Queue]};
 summarize(reminders_overdue, #{owner := Owner, overdue_s := Seconds}) ->

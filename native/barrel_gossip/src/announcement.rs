@@ -7,12 +7,13 @@
 //!   key, in hexadecimal.
 //! - `endpoint:N` is the incarnation of the endpoint, and `at:ADDRESS` an address whose place in the
 //!   list that word has taken.
+//! - `mode:production` and `mode:development` are the mode of the node.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::Weak;
 
-use barrel_node::MAX_ADDRESSES;
+use barrel_node::{MAX_ADDRESSES, Mode};
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::identity::PublicKey;
 use bytes::Bytes;
@@ -97,6 +98,8 @@ pub struct Announcement {
     /// It stays when a running node rejoins with a new incarnation. Nodes up to 0.4.0 announce none,
     /// by which `barrel_node` recognizes them.
     pub endpoint_incarnation: Option<u64>,
+    /// Nodes up to 0.5.0 announce none.
+    pub mode: Option<Mode>,
 }
 
 impl Announcement {
@@ -113,6 +116,7 @@ impl Announcement {
             }
             words.push(format!("{ENDPOINT}{incarnation}"));
         }
+        words.extend(self.mode.map(|mode| mode.word().to_owned()));
         if !words.is_empty() {
             markers.push(format!("{REACH}{}", words.join(" ")));
         }
@@ -125,11 +129,13 @@ impl Announcement {
     pub(super) fn decode(texts: &[Bytes]) -> Self {
         let displaced = parse_word(texts, DISPLACED);
         let endpoint_incarnation = parse_word(texts, ENDPOINT);
+        let mode = Mode::of(texts);
         let texts = || texts.iter().filter_map(|text| str::from_utf8(text).ok());
         let listed = texts().filter_map(|text| text.parse::<SocketAddr>().ok());
         Self {
             addresses: listed.chain(displaced).collect(),
             endpoint_incarnation,
+            mode,
             outside: texts().find_map(|text| text.strip_prefix(OUTSIDE)?.parse().ok()),
             hidden: texts().any(|text| text == HIDDEN),
         }
@@ -174,6 +180,7 @@ mod tests {
                 outside: None,
                 hidden,
                 endpoint_incarnation: Some(7),
+                mode: Some(Mode::Production),
             };
             let texts = announcement.encode(&Tunnels::default());
             assert!(texts.len() <= MAX_ADDRESSES);
@@ -188,6 +195,7 @@ mod tests {
             outside: Some(address(9)),
             hidden: true,
             endpoint_incarnation: Some(u64::MAX),
+            mode: Some(Mode::Development),
         };
         let tunnels = Tunnels {
             tcp_port: Some(443),

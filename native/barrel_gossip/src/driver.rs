@@ -138,6 +138,7 @@ impl Driver {
             addresses: settings.addresses.clone(),
             outside: None,
             hidden: settings.hidden,
+            mode: settings.mode,
             endpoint_incarnation: Some(settings.incarnation),
         };
         let identity = NodeIdentity {

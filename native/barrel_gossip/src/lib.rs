@@ -96,6 +96,8 @@ pub struct Settings {
     pub addresses: Vec<SocketAddr>,
     /// The Erlang node is hidden: others do not connect to it by themselves.
     pub hidden: bool,
+    /// Nodes in different modes do not become members of one cluster.
+    pub mode: Option<barrel_node::Mode>,
     /// The trust store, against which member records are checked.
     pub trust: Arc<TrustStore>,
     /// The token of this node and the revocations, if it has a token.

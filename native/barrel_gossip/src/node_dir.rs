@@ -7,12 +7,13 @@
 //! <dir>/node.reserve-<n>   room for a change of the name on a full disk
 //! ```
 //!
-//! `survey` finds the directories of other names, `intake` moves one of them here, and `naming`
-//! handles a change of the name. All functions block on the disk.
+//! `survey` finds the directories of other names, `origin` rules out those that came with a release,
+//! `intake` moves one of them here, and `naming` handles a change of the name. All functions block on the disk.
 
 mod error;
 mod intake;
 mod naming;
+mod origin;
 mod reserve;
 mod survey;
 #[cfg(test)]
@@ -28,6 +29,7 @@ use barrel_quic::util::fsutil::{DirLock, FileFault};
 use parking_lot::Mutex;
 
 pub use self::error::NodeDirError;
+pub use self::origin::record_origin;
 pub use self::survey::{Unused, find_unused};
 
 const KEYS: &str = "keys";

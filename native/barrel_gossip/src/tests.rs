@@ -105,6 +105,7 @@ impl Member {
             incarnation: 1,
             addresses: vec![endpoint.address()],
             hidden: false,
+            mode: None,
             tokens: None,
             trust: Arc::clone(&plan.trust),
             saved: None,

@@ -3,8 +3,8 @@
 use barrel_gossip::persist::{Denial, DiskError};
 use barrel_gossip::{Answer, MapLimit, MemberInfo, Notification, WriteFailure};
 use barrel_node::{
-    Contact, CopiesError, DamagedKeys, Event, ForgetError, Limit, Progress, RemovalCause, Standing,
-    WriteError,
+    Contact, CopiesError, DamagedKeys, Event, ForgetError, Limit, Mode, Progress, RemovalCause,
+    Standing, WriteError,
 };
 use barrel_quic::seam::OpenError;
 use rustler::{Atom, Encoder, Env, Term};
@@ -67,6 +67,13 @@ pub(crate) fn encode<'a>(env: Env<'a>, item: &Notification) -> Term<'a> {
             let result = (atom(env, "applied"), &outcome.refused, names, broadcasts);
             (atoms::written(), id, result).encode(env)
         }
+    }
+}
+
+fn mode(env: Env, mode: Mode) -> Atom {
+    match mode {
+        Mode::Production => atom(env, "production"),
+        Mode::Development => atom(env, "development"),
     }
 }
 
@@ -187,6 +194,16 @@ fn event<'a>(
             let reason = (atom(env, "auth"), atom(env, "older_release"));
             (atoms::join_failed(), binary(env, contact), reason).encode(env)
         }
+        Event::ContactInOtherMode(contact, mode) => {
+            let reason = (atom(env, "mode"), self::mode(env, *mode));
+            (atoms::join_failed(), binary(env, contact), reason).encode(env)
+        }
+        Event::OtherMode { name, mode } => (
+            atom(env, "other_mode"),
+            text(env, name),
+            self::mode(env, *mode),
+        )
+            .encode(env),
         Event::OlderNode { name, standing } => {
             let standing = match standing {
                 Some(Standing::Member) => "member",

@@ -35,6 +35,7 @@ struct GossipBridge {
 
 /// The gossip state of a node handle.
 pub(crate) struct RunningGossip {
+    mode: Option<barrel_node::Mode>,
     pub(crate) gossip: Gossip,
     /// Guards the pending lookups; shared with [`GossipBridge`].
     lookups: Arc<Mutex<PendingLookups>>,
@@ -141,6 +142,7 @@ fn gossip_start<'a>(
     let dir = directory(opts.map_get(atoms::data_dir())?)?;
     // Stop the previous gossip node first: it has the store file open.
     drop(shared.gossip.lock().take());
+    let mode = decode_mode(opts);
     let settings = Settings {
         node: decode_config(opts)?,
         identity: Arc::clone(&shared.local_node.identity),
@@ -148,6 +150,7 @@ fn gossip_start<'a>(
         incarnation: shared.local_node.incarnation,
         addresses,
         hidden: field(opts, atoms::hidden())?,
+        mode,
         trust: Arc::clone(&shared.local_node.trust),
         tokens: shared.local_node.tokens.clone(),
         saved: None,
@@ -158,7 +161,11 @@ fn gossip_start<'a>(
     };
     match Gossip::start(settings, endpoint, bridge) {
         Ok(gossip) => {
-            let running = RunningGossip { gossip, lookups };
+            let running = RunningGossip {
+                gossip,
+                lookups,
+                mode,
+            };
             *shared.gossip.lock() = Some(running);
             // The endpoint may have closed meanwhile. Nothing would then release the store file.
             if node.endpoint().is_none() && !shared.local_node.alone {
@@ -168,6 +175,17 @@ fn gossip_start<'a>(
             Ok(atoms::ok().encode(env))
         }
         Err(error) => Ok(failure(env, "system", &error.to_string())),
+    }
+}
+
+fn decode_mode(opts: Term) -> Option<barrel_node::Mode> {
+    let mode = opts
+        .map_get(crate::signal::atom(opts.get_env(), "mode"))
+        .ok()?;
+    match mode.atom_to_string().ok()?.as_str() {
+        "production" => Some(barrel_node::Mode::Production),
+        "development" => Some(barrel_node::Mode::Development),
+        _ => None,
     }
 }
 
@@ -282,6 +300,7 @@ fn gossip_addresses<'a>(
             outside: outside.0.first().copied(),
             hidden,
             endpoint_incarnation: Some(node.shared().local_node.incarnation),
+            mode: running.mode,
         };
         running.gossip.announce(&announcement)?;
         Ok(atoms::ok().encode(env))

@@ -53,6 +53,14 @@ fn node_dir_unused<'a>(
     Ok(found.iter().map(describe).collect())
 }
 
+#[rustler::nif(schedule = "DirtyIo")]
+fn node_dir_record_origin<'a>(env: Env<'a>, dir: Term<'a>) -> NifResult<Term<'a>> {
+    Ok(match node_dir::record_origin(&path(dir)?) {
+        Ok(()) => atoms::ok().encode(env),
+        Err(fault) => failure(env, fault.code(), &fault.to_string()),
+    })
+}
+
 /// Returns when a file was created, which Erlang cannot read and no copy keeps.
 #[rustler::nif(schedule = "DirtyIo")]
 fn node_dir_birth<'a>(env: Env<'a>, file: Term<'a>) -> NifResult<Term<'a>> {

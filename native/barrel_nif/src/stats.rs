@@ -28,6 +28,7 @@ struct EndpointMap<'a> {
     relayed_bytes: u64,
     relay_drops: u64,
     tcp_refused: u64,
+    namesake: Term<'a>,
     handshakes: Vec<(Atom, u64)>,
     losses: Vec<(Atom, u64)>,
     recent_losses: Vec<(Term<'a>, Atom, u64, Term<'a>)>,
@@ -59,6 +60,7 @@ fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
         (peer, signal::atom(env, cause.name), count, remedy)
     });
     let recent: Vec<_> = recent.collect();
+    let namesake = endpoint.namesake().map(|address| signal::socket_address(env, address));
     let small_buffer = or_undefined(env, endpoint.small_buffer());
     let (tunnels, relays) = (endpoint.tunnel_stats(), endpoint.kept_relays());
     let relays = relays
@@ -75,6 +77,7 @@ fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
         relayed_bytes: tunnels.relayed_bytes,
         relay_drops: tunnels.relay_drops,
         tcp_refused: tunnels.tcp_refused,
+        namesake: or_undefined(env, namesake),
         handshakes,
         losses: lost,
         recent_losses: recent,

@@ -8,6 +8,7 @@ use barrel_ormap::map::DamagedKeys;
 use barrel_ormap::{Pair, RemovalCause};
 use bytes::Bytes;
 
+use crate::mode::Mode;
 use crate::record::Record;
 use crate::topic::{MessageId, Topic};
 use crate::{Link, NodeId};
@@ -105,6 +106,8 @@ pub enum Event {
     /// A contact was refused, because it runs a release before 0.5.0. Holds the name that was passed
     /// to `join`.
     ContactOlder(Bytes),
+    /// A contact was refused, because it is in this mode. Holds the name that was passed to `join`.
+    ContactInOtherMode(Bytes, Mode),
     /// The active view gained a peer.
     PeerUp(NodeId),
     /// The active view lost a peer.
@@ -265,6 +268,15 @@ pub enum Event {
         /// `None` if it has stopped, has left or was upgraded.
         standing: Option<Standing>,
     },
+    /// A node that is no contact was refused as a member, because of its mode.
+    OtherMode {
+        /// Its name.
+        name: Arc<str>,
+        /// Its mode.
+        mode: Mode,
+    },
+    /// This node is in development, and has left its cluster because a member is in production.
+    LeftProduction,
     /// A peer has no wire format version in common with this node.
     Incompatible {
         /// The peer.

@@ -70,6 +70,7 @@ pub mod fuzzing;
 mod group;
 mod keys;
 mod links;
+mod mode;
 mod node;
 mod older;
 mod queue;
@@ -93,6 +94,7 @@ pub use event::{
     CloseReason, Contact, CopiesError, Event, Output, Refusal, Standing, Table, Violation, Write,
 };
 pub use keys::{KeyTrust, Keys};
+pub use mode::Mode;
 pub use node::{
     BatchOutcome, BroadcastError, CorruptMap, DIAL_BACK_REPEAT, DialPurpose, ForgetError, Identity,
     MapLoader, Node, Request, Usage,

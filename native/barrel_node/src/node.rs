@@ -116,8 +116,8 @@ pub struct Node {
     early_commits: RateLimiter,
     /// [`Event::Joined`] has been emitted.
     joined: bool,
-    /// The node that has won this node's name. This node leaves at the end of `pump`.
-    yields_to: Option<NodeId>,
+    /// This node leaves at the end of `pump`, and then emits this cause.
+    must_leave: Option<Event>,
     /// Writes for the next [`Output::Persist`].
     unsaved: Vec<Write>,
     /// The token of the last [`Output::Persist`].
@@ -205,7 +205,7 @@ impl Node {
             broadcast_seq: 0,
             early_commits: RateLimiter::default(),
             joined: false,
-            yields_to: None,
+            must_leave: None,
             unsaved: Vec::new(),
             persist_token: 0,
             outputs: VecDeque::new(),

@@ -16,10 +16,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::NodeId;
 use crate::event::Standing;
+use crate::mode::{Mode, reach_words};
 use crate::record::Record;
 use crate::wire::RecordClaims;
 
@@ -38,19 +37,16 @@ const MAX_REFUSED: usize = 16;
 /// Of the releases up to 0.5.0, only that one announces the incarnation of its endpoint, in the text
 /// that `barrel_gossip`'s `announcement.rs` defines.
 pub(crate) fn is_older(claims: &RecordClaims) -> bool {
-    claims.versions.1 <= PREVIOUS_VERSION && !claims.addresses.iter().any(names_endpoint)
-}
-
-fn names_endpoint(text: &Bytes) -> bool {
-    let mut words = text.split(|byte| *byte == b' ');
-    words.next() == Some(b"reach") && words.any(|word| word.starts_with(b"endpoint:"))
+    let names_endpoint = |word: &[u8]| word.starts_with(b"endpoint:");
+    claims.versions.1 <= PREVIOUS_VERSION && !reach_words(&claims.addresses).any(names_endpoint)
 }
 
 /// The older nodes that run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OlderNodes {
-    /// Those that are up in the directory, with their names.
-    members: BTreeMap<NodeId, Arc<str>>,
+    /// Those that are up in the directory, with their names. A member in the [other mode](crate::mode)
+    /// is hidden in the same way, and has that mode here.
+    members: BTreeMap<NodeId, (Arc<str>, Option<Mode>)>,
     /// Those whose greeting was refused, and to which no dial has failed since.
     refused: BTreeMap<NodeId, Refused>,
 }
@@ -73,7 +69,11 @@ impl OlderNodes {
     /// Returns `None` if no older node has this name.
     pub(crate) fn standing(&self, name: &str) -> Option<Standing> {
         let has_name = |refused: &Refused| *refused.record.claims().name == *name;
-        if self.members.values().any(|member| **member == *name) {
+        if self
+            .members
+            .values()
+            .any(|(member, mode)| **member == *name && mode.is_none())
+        {
             Some(Standing::Member)
         } else if self.refused.values().any(has_name) {
             Some(Standing::Stranger)
@@ -82,13 +82,13 @@ impl OlderNodes {
         }
     }
 
-    pub(crate) fn add_member(&mut self, node: NodeId, name: Arc<str>) {
-        self.members.insert(node, name);
+    pub(crate) fn add_member(&mut self, node: NodeId, name: Arc<str>, mode: Option<Mode>) {
+        self.members.insert(node, (name, mode));
     }
 
     /// Returns the name of the member, if it was listed.
     pub(crate) fn remove_member(&mut self, node: NodeId) -> Option<Arc<str>> {
-        self.members.remove(&node)
+        self.members.remove(&node).map(|(name, _)| name)
     }
 
     /// Lists a node, unless it is listed or the list is full. Returns whether it was added.

@@ -452,6 +452,11 @@ impl Endpoint {
         hub.map(|hub| hub.handshakes()).unwrap_or_default()
     }
 
+    /// The address of the last peer that was refused because it has the name of this node.
+    pub fn namesake(&self) -> Option<SocketAddr> {
+        self.hub.lock().clone()?.namesake()
+    }
+
     /// The links and channels that ended without an orderly close.
     pub fn losses(&self) -> LossCounts {
         let hub = self.hub.lock().clone();

@@ -139,6 +139,10 @@ impl Driver {
                 "another node with the name of this one was started later and keeps it; this node has \
                  left its cluster"
             ),
+            Event::LeftProduction => tracing::error!(
+                remedy = "remove the contacts of this node, or start it with the mode production",
+                "mode is development, and a member is in production; this node has left that cluster"
+            ),
             Event::Clash { incarnation } => tracing::error!(
                 incarnation,
                 remedy = "give each node a key directory of its own",

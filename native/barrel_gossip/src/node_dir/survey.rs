@@ -11,7 +11,7 @@ use barrel_quic::identity::keydir::{self, INCARNATION_FILE, KeyDirError, SECRET_
 use barrel_quic::util::fsutil::FileFault;
 use time::OffsetDateTime;
 
-use super::{KEYS, MAPS, NAME_FILE, NodeDirError, Settings, list, name_in_path};
+use super::{KEYS, MAPS, NAME_FILE, NodeDirError, Settings, list, name_in_path, origin};
 use crate::persist::{self, inspect};
 
 /// A volume gains a directory with each deploy, and an error must stay readable.
@@ -59,7 +59,7 @@ pub(super) fn choose_source(settings: Settings<'_>) -> Result<Option<PathBuf>, N
     let own = named.iter().filter(is_own).filter(|dir| has_files(dir));
     let own = own.max_by_key(|dir| last_write(&stores(dir))).cloned();
 
-    named.retain(|dir| !dir.is_symlink() && !is_node_dir(dir));
+    named.retain(|dir| !dir.is_symlink() && !is_node_dir(dir) && !origin::is_copy(dir));
     let mut unused = select_unused(named);
     // A remote shell leaves a directory that has only keys. So does this node, if it gets its
     // `node_dir` after the boot. Such a key matters only if peers may have pinned it.

@@ -276,3 +276,17 @@ fn fences_are_no_entries_also_in_the_file_of_a_killed_node() {
         assert!(content(&killed) == before);
     }
 }
+
+#[test]
+fn a_directory_that_came_with_a_release_is_taken_in_only_under_its_own_name() {
+    let tried = Volume::new("node");
+    let original = tried.add("app@laptop", CARTS);
+    record_origin(&original).unwrap();
+    for (name, is_taken_in) in [("app@web1", false), ("app@laptop", true)] {
+        let machine = Volume::new("node");
+        let copy = machine.add("app@laptop", CARTS);
+        fs::copy(original.join("node.origin"), copy.join("node.origin")).unwrap();
+        assert_eq!(machine.moved_from(name), is_taken_in.then_some(copy));
+    }
+    assert_eq!(tried.moved_from("app@renamed"), Some(original));
+}

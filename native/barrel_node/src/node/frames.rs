@@ -120,7 +120,10 @@ impl Node {
             return;
         }
         match checked {
-            Ok(record) if record.id() == peer => self.cache_record(now, record),
+            Ok(record) if record.id() == peer => match self.conflicting_mode(record.claims()) {
+                Some(mode) => return self.refuse_mode(now, link, &record, mode),
+                None => self.cache_record(now, record),
+            },
             Err(BadRecord::Untrusted) => {
                 // A local trust decision, not a violation by the peer.
                 self.close(now, link, CloseReason::Unneeded);

@@ -54,9 +54,9 @@ impl Node {
             }
         }
         self.emit_persist_batch();
-        if let Some(to) = self.yields_to.take().filter(|_| !self.members.has_left()) {
+        if let Some(cause) = self.must_leave.take().filter(|_| !self.members.has_left()) {
             self.leave(now);
-            self.emit(Event::NameLost { to });
+            self.emit(cause);
         }
     }
 
@@ -175,7 +175,7 @@ impl Node {
                 self.stores.forget(member);
                 self.emit_member_removed(member, name);
             }
-            MembersOutput::Show(member) if self.has_older_record(member) => {
+            MembersOutput::Show(member) if self.has_refused_record(member) => {
                 self.hide_member(member)
             }
             MembersOutput::Show(member) => self.show_member(now, member),
@@ -200,7 +200,7 @@ impl Node {
                     self.on_record(now, record.bytes());
                 }
             }
-            MembersOutput::Yield { to } => self.yields_to = Some(to),
+            MembersOutput::Yield { to } => self.must_leave = Some(Event::NameLost { to }),
             MembersOutput::Refresh => {
                 self.renew_record(now);
                 self.repeat_ages(now);
@@ -240,8 +240,8 @@ impl Node {
                     node: member,
                     name: Arc::clone(&name),
                 });
-                if self.has_older_record(member) {
-                    self.add_older_member(member, name);
+                if self.has_refused_record(member) {
+                    self.add_refused_member(member, name);
                 } else {
                     self.emit(Event::NodeUp { node: member, name });
                 }
@@ -262,7 +262,7 @@ impl Node {
                     node: member,
                     name: Arc::clone(&name),
                 });
-                if !self.remove_older_member(member) {
+                if !self.remove_refused_member(member) {
                     self.emit(Event::NodeDown {
                         node: member,
                         name,

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Refuses and reports the nodes of older releases. [`crate::older`] has the rules.
+//! Refuses and reports the nodes that cannot be members. [`crate::older`] and [`crate::mode`] have the
+//! rules.
 
 use std::sync::Arc;
 
@@ -8,8 +9,10 @@ use barrel_members::Status;
 
 use super::Node;
 use crate::event::{CloseReason, Contact, Event, Output};
+use crate::mode::{Mode, find_conflict};
 use crate::older::is_older;
 use crate::record::Record;
+use crate::wire::RecordClaims;
 use crate::{Link, NodeId, Now, wire};
 
 impl Node {
@@ -24,6 +27,24 @@ impl Node {
             self.emit(Event::ContactOlder(contact));
         }
         self.close(now, link, CloseReason::Unneeded);
+    }
+
+    /// Closes the link on which a node in the other mode has greeted, and fails the joins through it.
+    pub(super) fn refuse_mode(&mut self, now: Now, link: Link, record: &Record, mode: Mode) {
+        let contacts = self.exchanges.remove_peer(record.id());
+        if contacts.is_empty() {
+            let name = Arc::clone(&record.claims().name);
+            self.emit(Event::OtherMode { name, mode });
+        }
+        for contact in contacts {
+            self.emit(Event::ContactInOtherMode(contact, mode));
+        }
+        self.close(now, link, CloseReason::Unneeded);
+    }
+
+    /// Returns the mode in a record, if it conflicts with that of this node.
+    pub(super) fn conflicting_mode(&self, claims: &RecordClaims) -> Option<Mode> {
+        find_conflict(&self.identity.addresses, &claims.addresses)
     }
 
     fn has_departed(&self, record: &Record) -> bool {
@@ -55,21 +76,33 @@ impl Node {
         }
     }
 
-    /// Whether the directory has the record of an older release for this member.
-    pub(super) fn has_older_record(&self, member: NodeId) -> bool {
-        let bytes = self.stores.record_bytes(member);
-        let record = bytes.and_then(|bytes| wire::decode_record(&bytes));
-        record.is_some_and(|(claims, _)| is_older(&claims))
+    /// Whether the directory has a record for this member whose greeting would be refused.
+    pub(super) fn has_refused_record(&self, member: NodeId) -> bool {
+        let claims = self.stored_claims(member);
+        claims.is_some_and(|claims| is_older(&claims) || self.conflicting_mode(&claims).is_some())
     }
 
-    /// Handles an older member that is up, in place of [`Event::NodeUp`].
-    pub(super) fn add_older_member(&mut self, member: NodeId, name: Arc<str>) {
-        self.older.add_member(member, Arc::clone(&name));
-        self.report_older_node(name);
+    fn stored_claims(&self, member: NodeId) -> Option<RecordClaims> {
+        let (claims, _) = wire::decode_record(&self.stores.record_bytes(member)?)?;
+        Some(claims)
     }
 
-    /// Handles a member that is no longer up. Returns whether it was an older one.
-    pub(super) fn remove_older_member(&mut self, member: NodeId) -> bool {
+    /// Handles such a member that is up, in place of [`Event::NodeUp`].
+    pub(super) fn add_refused_member(&mut self, member: NodeId, name: Arc<str>) {
+        let claims = self.stored_claims(member);
+        let mode = claims.and_then(|claims| self.conflicting_mode(&claims));
+        self.older.add_member(member, Arc::clone(&name), mode);
+        match mode {
+            None => self.report_older_node(name),
+            Some(mode) => self.emit(Event::OtherMode { name, mode }),
+        }
+        if mode == Some(Mode::Production) {
+            self.must_leave = Some(Event::LeftProduction);
+        }
+    }
+
+    /// Handles a member that is no longer up. Returns whether it was a refused one.
+    pub(super) fn remove_refused_member(&mut self, member: NodeId) -> bool {
         let Some(name) = self.older.remove_member(member) else {
             return false;
         };

@@ -20,6 +20,7 @@ mod keepers;
 mod layers;
 mod limits;
 mod maps;
+mod modes;
 mod names;
 mod net;
 mod older;

@@ -139,6 +139,8 @@ pub(crate) struct Hub {
     vacancies: vacancies::Vacancies,
     deaths: witnesses::Deaths,
     tcp_refused: AtomicU64,
+    /// Guards the address of the last peer that has claimed the name of this node.
+    namesake: Mutex<Option<std::net::SocketAddr>>,
 }
 
 struct Table {
@@ -195,6 +197,7 @@ impl Hub {
             vacancies: vacancies::Vacancies::default(),
             deaths: witnesses::Deaths::default(),
             tcp_refused: AtomicU64::new(0),
+            namesake: Mutex::new(None),
         })
     }
 

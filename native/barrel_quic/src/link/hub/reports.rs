@@ -140,6 +140,9 @@ impl Hub {
         if let HandshakeFailure::Ended(end) = failure {
             self.note_token_verdict(conn, end);
         }
+        if let HandshakeFailure::Rejected(Reject::OwnName, _) = failure {
+            *self.namesake.lock() = Some(canonical(conn.remote_address()));
+        }
         self.count_handshake(describe_refusal(failure).0.as_str());
         self.report_refusal(canonical(conn.remote_address()), failure, dialled);
         match (failure, &self.tokens) {
@@ -148,6 +151,10 @@ impl Hub {
             }
             _ => conn.close(failure.code()),
         }
+    }
+
+    pub(crate) fn namesake(&self) -> Option<SocketAddr> {
+        *self.namesake.lock()
     }
 
     fn report_refusal(
