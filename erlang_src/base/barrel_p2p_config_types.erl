@@ -7,7 +7,7 @@
 -module(barrel_p2p_config_types).
 
 %% API
--export([check/2, is_contact/1, is_tcp_contact/1, is_endpoint/1, secret_bytes/1]).
+-export([check/2, is_contact/1, is_tcp_contact/1, is_endpoint/1, secret_bytes/1, split_contacts/1]).
 
 -export_type([type/0]).
 
@@ -206,11 +206,16 @@ contact({Node, Address} = Contact) ->
     end;
 contact(Value) when is_binary(Value); is_list(Value) ->
     case text(Value) of
-        {ok, Text} -> [parse_contact(Name) || Name <- string:lexemes(unicode:characters_to_list(Text), ", \t\r\n")];
+        {ok, Text} -> [parse_contact(unicode:characters_to_list(Word)) || Word <- split_contacts(Text)];
         error -> [Value]
     end;
 contact(Value) ->
     [Value].
+
+%% @doc Returns the contacts of a text that has several.
+-spec split_contacts(binary()) -> [binary()].
+split_contacts(Text) ->
+    binary:split(Text, [<<",">>, <<" ">>, <<"\t">>, <<"\r">>, <<"\n">>], [global, trim_all]).
 
 parse_contact("dns:" ++ Address) ->
     {dns, parse_address(Address)};
@@ -239,13 +244,24 @@ is_dns_contact(_) -> false.
 is_dns_name(Host) when is_atom(Host) ->
     is_dns_name(atom_to_binary(Host));
 is_dns_name(Host) ->
-    parse_ip(Host) =/= error orelse
-        case text(Host) of
-            {ok, Text} when byte_size(Text) =< 253 ->
-                re:run(Text, "\\A([A-Za-z0-9_-]{1,63}(\\.|\\z))+\\z", [{capture, none}]) =:= match;
-            _ ->
-                false
-        end.
+    case {parse_ip(Host), text(Host)} of
+        {error, {ok, Text}} when byte_size(Text) =< 253 ->
+            matches(Text, "\\A([A-Za-z0-9_-]{1,63}(\\.|\\z))+\\z") andalso not is_mistyped_address(Text);
+        {error, _} ->
+            false;
+        {_Address, _} ->
+            true
+    end.
+
+%% No top-level domain is a number. A port may follow.
+is_mistyped_address(Host) ->
+    case re:run(Host, "\\A(\\d+(?:\\.\\d+){3,})(?::\\d+)?\\z", [unicode, {capture, [1], list}]) of
+        {match, [Numbers]} -> parse_ip(Numbers) =:= error;
+        nomatch -> false
+    end.
+
+matches(Text, Pattern) ->
+    re:run(Text, Pattern, [{capture, none}]) =:= match.
 
 %% @doc Returns whether `Contact' has the form `Node' or `{Node, {Host, Port}}'.
 -spec is_contact(term()) -> boolean().
@@ -266,7 +282,7 @@ is_endpoint(_) -> false.
 
 is_node_name(Node) when is_atom(Node) ->
     case string:split(atom_to_list(Node), "@", all) of
-        [[_ | _], [_ | _]] -> true;
+        [[_ | _], [_ | _] = Host] -> not is_mistyped_address(Host);
         _ -> false
     end;
 is_node_name(_) ->

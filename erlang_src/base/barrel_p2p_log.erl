@@ -20,7 +20,8 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, set_level/1, report/2, report/3, report/4, report_later/3, format_report/1]).
+-export([start_link/0, set_level/1, report/2, report/3, report/4, report_later/3, report_unexpected/2]).
+-export([format_report/1]).
 %% gen_server
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -71,6 +72,33 @@ report_later(Level, What, Fields) ->
         {error, system_limit} -> gen_server:cast(?MODULE, {report, Level, What, Fields})
     end.
 
+%% @doc Logs a message that a server drops. The entry has only the first element of a tuple, because
+%% the rest may be data of the application. A timer, a monitor or a reply that has come late is no fault.
+-spec report_unexpected(module(), Message :: term()) -> ok.
+report_unexpected(Server, Message) ->
+    case is_late(Message) of
+        true ->
+            ok;
+        false ->
+            _ = file:write_file("/tmp/unexpected.log", io_lib:format("~w ~0P~n", [Server, Message, 6]), [append, raw]),
+            report(warning, "a server has dropped a message that it does not expect", #{
+                server => Server,
+                message => describe_message(Message),
+                remedy => <<"none, unless your code has sent it; then correct its receiver">>
+            })
+    end.
+
+is_late({timeout, Timer, _Event}) -> is_reference(Timer);
+is_late({_Tag, Monitor, Kind, _Object, _Reason}) when Kind =:= process; Kind =:= port -> is_reference(Monitor);
+is_late({'EXIT', _From, _Reason}) -> true;
+is_late({[alias | Alias], _Reply}) -> is_reference(Alias);
+is_late({Request, _Reply}) -> is_reference(Request);
+is_late(_Message) -> false.
+
+describe_message(Message) when is_atom(Message) -> Message;
+describe_message(Message) when is_atom(element(1, Message)) -> {element(1, Message), '...'};
+describe_message(_Message) -> '...'.
+
 %% @private One line for a report, the remedy last. Texts may come from other nodes, so control characters are escaped.
 -spec format_report(map()) -> {io:format(), [term()]}.
 format_report(#{what := What} = Report) ->
@@ -115,7 +143,8 @@ handle_call(_Request, _From, State) ->
 handle_cast({report, Level, What, Fields}, State) ->
     ok = report(Level, What, Fields),
     {noreply, State};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), State) -> {noreply, State}.
@@ -125,7 +154,8 @@ handle_info({barrel_p2p, log, ready}, State) ->
 handle_info(next_batch, State) ->
     forward_batch(),
     {noreply, State};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

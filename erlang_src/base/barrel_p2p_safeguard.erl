@@ -96,7 +96,8 @@ handle_cast({upgraded, Removed}, State) ->
     ok = check(),
     _ = lists:member(cluster_secret, Removed) andalso refuse_if_secret_unknown(),
     {noreply, State};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %% @private
@@ -105,7 +106,8 @@ handle_info(check, State) ->
     ok = check(),
     _ = barrel_p2p_routine:send_within(?PERIOD_MS, check),
     {noreply, State};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -97,7 +97,8 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({asked, Output, Node, N}, #state{requests = Requests} = State) ->
     {noreply, maybe_start_worker(State#state{requests = Requests#{Output => {Node, N}}})};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -110,7 +111,8 @@ handle_info(sweep, State) ->
 handle_info({'DOWN', Monitor, process, Pid, _Reason}, #state{worker = {Pid, Monitor}, current_callers = Current} = State) ->
     lists:foreach(fun(From) -> gen_server:reply(From, ok) end, Current),
     {noreply, maybe_start_worker(State#state{worker = undefined, current_callers = []})};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

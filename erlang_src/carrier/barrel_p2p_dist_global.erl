@@ -111,7 +111,8 @@ handle_call(_Request, _From, State) ->
 handle_cast({failed, Node}, State) ->
     ok = announce_loss(Node),
     {noreply, State};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), State) -> {noreply, State}.
@@ -122,7 +123,10 @@ handle_info({lost, Node}, State) when is_atom(Node) ->
     lists:foreach(fun({_Peer, Output}) -> Output ! {lost, Node} end, barrel_p2p_dist_ctrl:outputs()),
     ok = barrel_p2p_dist_ctrl:wake_within(Node, ?LOST_MS, reported_lost),
     {noreply, State};
-handle_info(_Message, State) ->
+handle_info({Change, _Node, _Info}, State) when Change =:= nodeup; Change =:= nodedown ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 announce_loss(Node) ->

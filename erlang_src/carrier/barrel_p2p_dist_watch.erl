@@ -86,7 +86,8 @@ handle_cast({watch, Node}, State) ->
 handle_cast(alert_members, _State) ->
     _ = set_watchdog(1),
     {noreply, {watching, erlang:start_timer(?ALERT_MS, self(), postpone)}};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
@@ -98,7 +99,8 @@ handle_info({timeout, Timer, postpone}, {watching, Timer}) ->
         false ->
             {noreply, postpone()}
     end;
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 postpone() ->

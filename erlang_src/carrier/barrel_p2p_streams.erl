@@ -392,7 +392,10 @@ handle_call(_Request, _From, State) ->
 handle_cast({endpoint, opened}, State) ->
     publish_all_tags(),
     {noreply, State};
-handle_cast(_Message, State) ->
+handle_cast({endpoint, _ClosedOrFailed}, State) ->
+    {noreply, State};
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %% @private
@@ -416,7 +419,8 @@ handle_info({'DOWN', Monitor, process, _Pid, _Reason}, State) ->
         error ->
             {noreply, State}
     end;
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 demonitor_tag(Tag, State) ->

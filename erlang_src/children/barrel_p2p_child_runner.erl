@@ -193,7 +193,8 @@ handle_info(Message, #state{child = {running, Child}} = State) ->
         {'EXIT', Pid, Reason} -> handle_exit(Reason, Child, State);
         _ -> follow_order(update_child(barrel_p2p_child:handle_info(Message, Child), State))
     end;
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %% The waiting calls are refused by the exit.

@@ -166,7 +166,10 @@ handle_cast(refresh, State) ->
     {noreply, apply_events([{Slot, tick} || {Slot, _} <- barrel_p2p_child_slots:list_lives()], begin_batch(State))};
 handle_cast(connected, State) ->
     {noreply, apply_events([{Slot, tick} || {Slot, #{wish := leave}} <- barrel_p2p_child_slots:list_runners()], State)};
-handle_cast(_Message, State) ->
+handle_cast({side, _Count}, State) ->
+    {noreply, State};
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -207,7 +210,8 @@ handle_info({timeout, Timer, sample}, #state{sample_timer = Timer} = State) ->
     {noreply, begin_batch(State#state{sample_timer = undefined})};
 handle_info(flush, State) ->
     {noreply, end_batch(State)};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -118,13 +118,17 @@ handle_call(_Request, _From, State) ->
 handle_cast(refresh, #state{soon = false, timer = Timer} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
     {noreply, State#state{timer = erlang:start_timer(?SOON_MS, self(), refresh), soon = true}};
-handle_cast(_Message, State) ->
+handle_cast(refresh, State) ->
+    {noreply, State};
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({timeout, Timer, refresh}, #state{timer = Timer} = State) ->
     {noreply, refresh(State#state{timer = undefined})};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -50,7 +50,8 @@ handle_call(_Request, _From, Subscription) ->
     {reply, {error, unknown_call}, Subscription}.
 
 -spec handle_cast(term(), state()) -> {noreply, state()}.
-handle_cast(_Message, Subscription) ->
+handle_cast(Message, Subscription) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, Subscription}.
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
@@ -60,7 +61,8 @@ handle_info(publish, Subscription) ->
 handle_info({barrel_p2p_entries, _Update}, Subscription) ->
     ok = barrel_p2p_entries:ack(Subscription),
     {noreply, Subscription};
-handle_info(_Message, Subscription) ->
+handle_info(Message, Subscription) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, Subscription}.
 
 %% A running node never changes a name that it has.

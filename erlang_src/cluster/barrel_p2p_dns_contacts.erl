@@ -115,7 +115,10 @@ handle_cast({round_ended, State}, _Before) ->
 %% A new endpoint has no links, and does not know where the contacts over TCP are.
 handle_cast({endpoint, opened}, State) ->
     start_round_early(State#state{attempts = #{}});
-handle_cast(_Message, State) ->
+handle_cast({endpoint, _ClosedOrFailed}, State) ->
+    {noreply, State};
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -139,7 +142,10 @@ handle_info({check_balancer, Timer}, #state{timer = Timer} = State) ->
             ok = check_balancer_later(Timer),
             {noreply, State}
     end;
-handle_info(_Message, State) ->
+handle_info({check_balancer, _FormerTimer}, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 finish_round(#state{status = Status} = State) ->

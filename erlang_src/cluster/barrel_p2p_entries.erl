@@ -352,7 +352,8 @@ handle_cast({gossip_events, Events}, State) ->
     {noreply, Applied#state{owners = maps:map(fun send_update/2, Owners)}};
 handle_cast(gossip_started, #state{writer = Writer} = State) ->
     {noreply, apply_event(services_reset, State#state{writer = barrel_p2p_entries_writer:write_all(Writer)})};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.

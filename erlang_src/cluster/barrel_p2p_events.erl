@@ -91,11 +91,13 @@ handle_call(_Request, _From, State) ->
 handle_cast({notify, Event}, State) ->
     ok = barrel_p2p_subscribers:send({barrel_p2p_event, Event}, State),
     {noreply, State};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
 handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, State) ->
     {noreply, barrel_p2p_subscribers:remove(Pid, State)};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.

@@ -327,7 +327,10 @@ handle_cast({announce, #{announced := Addresses, outside := Outside}}, #state{st
         barrel_p2p_nif:gossip_addresses(Handle, Addresses, Outside, barrel_p2p_flags:is_hidden())
     end),
     State;
-handle_cast(_Message, State) ->
+handle_cast({announce, _WithoutEndpoint}, State) ->
+    State;
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     State.
 
 %% @private Returns `events' if the message says that the gossip node has new events.
@@ -348,7 +351,10 @@ handle_info({barrel_p2p, Handle, {dial_info, Id, Name}}, #state{handle = Handle,
 handle_info({barrel_p2p, Handle, addresses}, #state{handle = Handle} = State) ->
     ok = barrel_p2p_addresses:request_refresh(),
     {ok, State};
-handle_info(_Message, State) ->
+handle_info({barrel_p2p, _FormerHandle, _Event}, State) ->
+    {ok, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {ok, State}.
 
 %%%===================================================================

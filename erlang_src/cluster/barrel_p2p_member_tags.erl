@@ -99,14 +99,16 @@ handle_call(_Request, _From, Subscription) ->
 handle_cast(publish, Subscription) ->
     ok = barrel_p2p_entries:set(Subscription, own_entries()),
     {noreply, Subscription};
-handle_cast(_Message, Subscription) ->
+handle_cast(Message, Subscription) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, Subscription}.
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
 handle_info({barrel_p2p_entries, _Update}, Subscription) ->
     ok = barrel_p2p_entries:ack(Subscription),
     {noreply, Subscription};
-handle_info(_Message, Subscription) ->
+handle_info(Message, Subscription) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, Subscription}.
 
 own_entries() ->

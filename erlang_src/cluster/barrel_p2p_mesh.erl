@@ -111,7 +111,10 @@ handle_cast({unjoined, [_ | _] = Nodes}, #state{warned = false} = State) ->
     #{id := Id, what := What, remedy := Remedy} = unjoined_finding(Nodes),
     ok = barrel_p2p_log:report(warning, What, #{finding => Id, remedy => Remedy}),
     {noreply, State#state{warned = true}};
-handle_cast(_Message, State) ->
+handle_cast({unjoined, _Nodes}, State) ->
+    {noreply, State};
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -142,7 +145,10 @@ handle_info(check_window, #state{window = Before} = State) ->
     IsAnswering = fun(Node) -> barrel_p2p_endpoint:is_answering(atom_to_binary(Node)) end,
     Window = barrel_p2p_mesh_window:check(IsAnswering, barrel_p2p_time:now_ms(), Before),
     {noreply, run(State#state{window = Window, has_check = false})};
-handle_info(_Message, State) ->
+handle_info({barrel_p2p_event, _OtherEvent}, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -188,14 +188,16 @@ handle_cast({received, Body}, #state{undecodable = Undecodable} = State) ->
         _ ->
             {noreply, State#state{undecodable = Undecodable + 1}}
     end;
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %% @private
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, #state{subscribers = Subscribers} = State) ->
     {noreply, State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)}};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

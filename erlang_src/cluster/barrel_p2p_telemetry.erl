@@ -70,7 +70,8 @@ handle_cast({emit, _Event}, #state{dropped = Dropped} = State) ->
             remedy => <<"move slow work out of the handlers of [barrel_p2p | _]">>
         }),
     {noreply, State#state{dropped = Dropped + 1}};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.

@@ -105,7 +105,8 @@ handle_info(expire, State) ->
     _ = barrel_p2p_routine:send_within(?LISTED_S * 1000, expire),
     _ = remove_expired(),
     {noreply, State};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -129,7 +129,8 @@ handle_info({timeout, Timer, log}, #state{timer = Timer, spec = Spec, unlogged =
     {Keys, Later} = split_keys(Unlogged),
     lists:foreach(fun(Key) -> barrel_p2p_entity_stats:log_loss(Spec, Key, unread_write) end, Keys),
     {noreply, schedule_log(State#state{unlogged = Later})};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec terminate(term(), #state{}) -> ok.

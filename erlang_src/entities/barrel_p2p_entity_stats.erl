@@ -175,6 +175,9 @@ has_crash_report(Reason, <<?CRASH_REMEDY>>) ->
 has_crash_report(_Reason, _Remedy) ->
     false.
 
+%% The size of a state is a fault of its key.
+note_store_failure({save_failed, too_large}, _Spec) ->
+    ok;
 note_store_failure({Kind, _}, #{counters := Counters}) when Kind =:= save_failed; Kind =:= load_failed ->
     atomics:put(Counters, index(store_failed_at), erlang:system_time(second));
 note_store_failure(_Reason, _Spec) ->

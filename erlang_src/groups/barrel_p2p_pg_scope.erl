@@ -191,7 +191,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -256,7 +257,16 @@ handle_info({timeout, Timer, fragments}, #state{fragments_timer = Timer, fragmen
 handle_info({timeout, Timer, Step}, #state{hidden = Hidden, hidden_timer = Timer, remote = Remote} = State) ->
     {Entries, Next} = barrel_p2p_hidden:next(Hidden, Step),
     {noreply, apply_remote(barrel_p2p_pg_remote:show(Entries, Remote), State#state{hidden_timer = Next})};
-handle_info(_Message, State) ->
+handle_info({barrel_p2p_entries, _OfFormerSubscription}, State) ->
+    {noreply, State};
+handle_info({announce, _Scope, _Changes}, State) ->
+    {noreply, State};
+handle_info({barrel_p2p_entries_written, _FormerTag, _Result}, State) ->
+    {noreply, State};
+handle_info(subscribe, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -47,7 +47,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -55,7 +56,8 @@ handle_info(step, #state{queue = Queue, entry = #{key := Key} = Entry} = State) 
     %% At each step, because a restart of the application empties the table.
     ok = barrel_p2p_rows:put(?MODULE, {Queue, Key}, {self(), Entry}),
     {noreply, step(os:system_time(millisecond), State)};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %% The clock was set back.

@@ -65,7 +65,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
@@ -86,7 +87,10 @@ handle_info(attach, #state{server = {detached, _}} = State) ->
         {ok, Next} -> {noreply, Next};
         {stop, Reason} -> {stop, Reason, State}
     end;
-handle_info(_Message, State) ->
+handle_info(attach, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %% The jobs in the mailbox have not begun. They are due again when this process has exited.

@@ -110,7 +110,8 @@ handle_cast({observe, Fence}, #state{observed = Observed} = State) ->
         true -> {noreply, element(2, store(Fence, Opened))};
         false -> {noreply, Opened}
     end;
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -123,7 +124,8 @@ handle_info(write, #state{waiting = Waiting} = State) ->
     {noreply, Stored};
 handle_info({'DOWN', _Monitor, process, Map, _Reason}, #state{map = Map} = State) ->
     {noreply, State#state{map = undefined}};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 choose_fence({From, {issue, Seen}}, Highest) ->

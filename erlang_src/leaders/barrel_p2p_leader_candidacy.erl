@@ -184,7 +184,10 @@ handle_cast(stopped, #state{own = #{status := stopping}} = State) ->
     {noreply, evaluate(release_lease(Waiting))};
 handle_cast({rest, Ms}, State) ->
     {noreply, evaluate(State#state{resting = erlang:start_timer(Ms, self(), rested)})};
-handle_cast(_Message, State) ->
+handle_cast(stopped, State) ->
+    {noreply, State};
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
@@ -207,7 +210,10 @@ handle_info({'DOWN', _, process, Pid, _}, #state{args = #{pid := Pid, supervisor
     {noreply, update(#{status => stopping}, State)};
 handle_info({'DOWN', _Monitor, process, _CandidateOrSupervisor, _Reason}, State) ->
     {stop, normal, State};
-handle_info(_Message, State) ->
+handle_info({barrel_p2p_grant, _Unneeded}, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %% The lease of a candidate that was not asked to stop is left to expire, because its work may still be running.

@@ -174,7 +174,8 @@ handle_cast({publish, Key, Pid, Candidate}, #state{subscription = Subscription, 
 handle_cast(refresh, #state{own = Own} = State) ->
     ok = notify(maps:keys(Own), State),
     {noreply, State};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -193,7 +194,12 @@ handle_info({{candidacy_down, Key}, _Monitor, process, Pid, _Reason}, #state{own
         #{Key := {Pid, _}} -> {noreply, remove_own(Key, State)};
         _ -> {noreply, State}
     end;
-handle_info(_Message, State) ->
+handle_info({not_rewritten, _Entry, _Replaced}, State) ->
+    {noreply, State};
+handle_info({barrel_p2p_entries_written, _FormerId, _Result}, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

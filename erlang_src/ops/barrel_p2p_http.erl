@@ -100,7 +100,8 @@ handle_info({'EXIT', Acceptor, Reason}, #state{acceptor = Acceptor} = State) ->
     {stop, {acceptor, Reason}, State};
 handle_info({'EXIT', Pid, _Reason}, State) ->
     {noreply, remove_connection(Pid, State)};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %% @private Frees the port before the supervisor can start a successor.

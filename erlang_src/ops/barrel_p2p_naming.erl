@@ -71,7 +71,8 @@ handle_call(_Request, _From, Name) ->
     {reply, {error, unknown_call}, Name}.
 
 -spec handle_cast(term(), node()) -> {noreply, node()}.
-handle_cast(_Message, Name) ->
+handle_cast(Message, Name) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, Name}.
 
 -spec handle_info(term(), node()) -> {noreply, node()}.
@@ -83,7 +84,10 @@ handle_info({nodeup, Node, _Info}, _Name) when Node =:= node(), Node =/= 'nonode
 handle_info({nodedown, Name, _Info}, Name) ->
     ok = close_endpoint(),
     {noreply, 'nonode@nohost'};
-handle_info(_Message, Name) ->
+handle_info({Change, _Node, _Info}, Name) when Change =:= nodeup; Change =:= nodedown ->
+    {noreply, Name};
+handle_info(Message, Name) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, Name}.
 
 %% The writer logs a failure, and tries again.

@@ -51,7 +51,8 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), state()) -> {noreply, state()}.
 handle_cast({barrel_p2p_expiry_watch, Message}, #state{clocks = Clocks} = State) ->
     {noreply, State#state{clocks = barrel_p2p_expiry_watch:handle_message(Message, Clocks)}};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
@@ -69,7 +70,8 @@ handle_info(report, #state{logged = Before} = State) ->
             barrel_p2p_doctor_cluster:findings(barrel_p2p_doctor_cluster:facts()),
     Logged = [report(Finding, Before) || #{id := Id} = Finding <- Findings, lists:member(Id, ?LOGGED)],
     {noreply, State#state{logged = maps:from_list(Logged)}};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 maybe_end_refusal() ->

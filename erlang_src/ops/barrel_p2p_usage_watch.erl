@@ -32,7 +32,8 @@ handle_call(_Request, _From, Logged) ->
     {reply, {error, unknown_call}, Logged}.
 
 -spec handle_cast(term(), logged()) -> {noreply, logged()}.
-handle_cast(_Message, Logged) ->
+handle_cast(Message, Logged) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, Logged}.
 
 -spec handle_info(term(), logged()) -> {noreply, logged()} | {noreply, logged(), hibernate}.
@@ -40,7 +41,8 @@ handle_info({check, Ms}, Logged) ->
     ok = schedule_check(barrel_p2p_backoff:double(Ms, ?MAX_MS)),
     Findings = barrel_p2p_doctor_usage:findings(barrel_p2p_doctor_usage:facts()),
     {noreply, lists:foldl(fun log_once/2, Logged, Findings), hibernate};
-handle_info(_Message, Logged) ->
+handle_info(Message, Logged) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, Logged}.
 
 schedule_check(Ms) ->

@@ -127,7 +127,8 @@ handle_call(Request, From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({release, Hash, Pid, Outcome}, State) ->
     {noreply, end_claim(Hash, Pid, Outcome, State)};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -138,7 +139,8 @@ handle_info({timeout, Timer, {forget, Hash}}, #state{writes = Writes} = State) -
         #{Hash := {_, _, Timer}} -> {noreply, State#state{writes = maps:remove(Hash, Writes)}};
         _ -> {noreply, State}
     end;
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 handle_request({claim, Hash, Pid}, #state{holders = Holders} = State) when is_pid(Pid) ->

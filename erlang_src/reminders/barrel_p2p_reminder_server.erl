@@ -270,7 +270,10 @@ handle_cast({end_job, _Worker, _Job, _Result} = Event, State) ->
     {noreply, handle_event(Event, State)};
 handle_cast({end_reservation, Pid, Queue}, State) ->
     {noreply, remove_reservation(Pid, Queue, State)};
-handle_cast(_Message, State) ->
+handle_cast(disk_changed, State) ->
+    {noreply, State};
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.

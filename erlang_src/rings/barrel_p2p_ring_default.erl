@@ -108,7 +108,8 @@ handle_cast(Event, State) when Event =:= refresh; Event =:= disk_changed ->
     {noreply, rebalance(State)};
 handle_cast({confirm, Pid, Partition}, #state{unconfirmed = Unconfirmed} = State) ->
     {noreply, publish_soon(State#state{unconfirmed = lists:delete({Pid, Partition}, Unconfirmed)})};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -118,7 +119,8 @@ handle_info(publish, State) ->
     {noreply, publish(State)};
 handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, State) ->
     {noreply, remove_subscriber(Pid, State)};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %% Unless the node leaves, this is a restart, and the next process continues with the held partitions.

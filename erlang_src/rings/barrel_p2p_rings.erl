@@ -181,7 +181,8 @@ handle_cast({member, Key}, State) ->
     {noreply, update_ring(Key, State)};
 handle_cast(refresh, #state{own = Own} = State) ->
     {noreply, lists:foldl(fun update_ring/2, State, maps:keys(Own))};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -193,7 +194,8 @@ handle_info({{member_down, Key}, _Monitor, process, Pid, _Reason}, State) ->
         _ -> ok
     end,
     {noreply, update_ring(Key, State)};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -385,7 +385,8 @@ handle_cast({changed, Changes}, State) ->
     {noreply, lists:foldl(fun notify_change/2, State, Changes)};
 handle_cast(gossip_started, State) ->
     {noreply, change(republish, State)};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.

@@ -177,7 +177,8 @@ handle_call(_Request, _From, State) ->
 
 %% @private
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %% @private
@@ -219,7 +220,14 @@ handle_info({'DOWN', Monitor, process, Pid, _Gone}, #state{pull = {Pid, Monitor}
     {noreply, schedule_pull(?PULL_RETRY_MS, State#state{pull = undefined, new_nodes = Others})};
 handle_info({'DOWN', _Monitor, process, {Dependency, _}, _Reason}, State) ->
     {stop, {shutdown, {ended, Dependency}}, State};
-handle_info(_Message, State) ->
+handle_info({Source, _OtherEvent}, State) when Source =:= barrel_p2p_event; Source =:= barrel_p2p_service_event ->
+    {noreply, State};
+handle_info({plumtree_broadcast, _Own}, State) ->
+    {noreply, State};
+handle_info({pulled, _FormerPid, _Answer}, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -79,7 +79,8 @@ handle_call(_Request, _From, Logged) ->
 
 %% @private
 -spec handle_cast(term(), state()) -> {noreply, state()}.
-handle_cast(_Message, Logged) ->
+handle_cast(Message, Logged) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, Logged}.
 
 %% @private
@@ -89,7 +90,8 @@ handle_info(check, Logged) ->
     ok = log_members(Members -- Logged),
     _ = barrel_p2p_routine:send_within(?PERIOD_MS, check),
     {noreply, Members};
-handle_info(_Message, Logged) ->
+handle_info(Message, Logged) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, Logged}.
 
 %%%===================================================================

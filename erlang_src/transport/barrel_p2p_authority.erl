@@ -112,15 +112,24 @@ check_option(_Key, Value) ->
 
 %% One text may hold several contacts.
 check_contacts(Given) ->
-    Text = text(Given, bad_contact),
-    case barrel_p2p_config_types:check(contacts, Text) of
-        {ok, [_ | _]} ->
-            Separators = [<<",">>, <<" ">>, <<"\t">>, <<"\r">>, <<"\n">>],
-            lists:map(fun add_kind/1, binary:split(Text, Separators, [global, trim_all]));
-        _ ->
-            Forms = <<"HOST, HOST:PORT, NAME@HOST, NAME@HOST:PORT or tcp:HOST:PORT">>,
-            throw({invalid, bad_contact, <<"a contact is invalid; write ", Forms/binary>>})
+    case barrel_p2p_config_types:split_contacts(text(Given, bad_contact)) of
+        [] -> refuse_contact(<<>>);
+        Contacts -> lists:map(fun check_contact/1, Contacts)
     end.
+
+check_contact(Contact) ->
+    case barrel_p2p_config_types:check(contacts, Contact) of
+        {ok, [_]} -> add_kind(Contact);
+        _ -> refuse_contact(Contact)
+    end.
+
+-spec refuse_contact(binary()) -> no_return().
+refuse_contact(Contact) ->
+    Text = [
+        ["the contact \"", barrel_p2p_text:line(Contact), "\" is invalid; "],
+        "write HOST, HOST:PORT, NAME@HOST, NAME@HOST:PORT or tcp:HOST:PORT"
+    ],
+    throw({invalid, bad_contact, unicode:characters_to_binary(Text)}).
 
 %% Older nodes skip a host without this prefix.
 add_kind(Contact) ->

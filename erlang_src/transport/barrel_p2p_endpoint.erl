@@ -407,7 +407,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -429,7 +430,12 @@ handle_info({barrel_p2p, _Handle, {incoming, Stream, #{name := Name}}}, #state{r
             peer => Name, remedy => "start both with the same -proto_dist"
         }),
     {noreply, State#state{refused = lists:sublist(lists:usort([Name | Refused]), ?MAX_REFUSED)}};
-handle_info(_Message, State) ->
+handle_info({barrel_p2p, _FormerHandle, _Event}, State) ->
+    {noreply, State};
+handle_info(reopen, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec terminate(term(), #state{}) -> ok.

@@ -102,7 +102,8 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(renew, State) ->
     {noreply, renew(State)};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -111,7 +112,10 @@ handle_info(look, State) ->
 %% The daemon has stopped. The next periodic check tries again.
 handle_info({tcp_closed, Socket}, #state{socket = Socket} = State) ->
     {noreply, State#state{socket = undefined, registered = undefined, status = {failed, closed}}};
-handle_info(_Message, State) ->
+handle_info({tcp_closed, _FormerSocket}, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 schedule_check(State) ->

@@ -63,7 +63,8 @@ handle_call({run, Fun}, _From, State) ->
     {reply, Answer, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -74,7 +75,8 @@ handle_info(look, #state{errors = Known, timer = Timer} = State) ->
     lists:foreach(fun(Renewal) -> report(Renewal, IsPublished) end, Renewals -- Known),
     ok = barrel_p2p_listeners:send(?MODULE, look),
     {noreply, State#state{errors = [Renewal || {_, {error, _}} = Renewal <- Renewals], timer = schedule_check()}};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 schedule_check() ->

@@ -89,7 +89,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), State) -> {noreply, State}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), State) -> {noreply, State}.
@@ -100,7 +101,8 @@ handle_info({barrel_p2p, Endpoint, {secret, Id, Name}}, State) ->
         Secrets -> ok = call_redacted(fun() -> barrel_p2p_nif:node_secret(Endpoint, Id, Secrets) end)
     end,
     {noreply, State};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -81,7 +81,8 @@ handle_call(_Request, _From, State) ->
 handle_cast(follow, State) ->
     _ = update_endpoint(),
     {noreply, State};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 update_endpoint() ->

@@ -122,7 +122,8 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(refresh, State) ->
     {noreply, handle_event(check, State)};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -134,7 +135,10 @@ handle_info({task_ended, Task, Outcome}, #state{start = loading, task = Task} = 
     {noreply, handle_event(check, Loaded)};
 handle_info({task_ended, Task, Event}, #state{task = Task} = State) ->
     {noreply, handle_event(Event, State#state{task = undefined})};
-handle_info(_Message, State) ->
+handle_info({task_ended, _CancelledTask, _Event}, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -139,7 +139,8 @@ handle_cast({placement, Placement}, State) ->
 handle_cast(refresh, #state{entries = Entries} = State) ->
     ok = write_table(barrel_p2p_roster_entries:list(Entries)),
     {noreply, publish(State)};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -151,7 +152,8 @@ handle_info(end_of_batch, #state{batch = collected} = State) ->
     {noreply, begin_batch(flush(State))};
 handle_info(end_of_batch, State) ->
     {noreply, State#state{batch = none}};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 apply_update(Update, #state{entries = Before} = State) ->

@@ -167,7 +167,12 @@ handle_cast({load, damaged}, State) ->
     {noreply, handle_event(lost_data, State)};
 handle_cast({load, unreadable}, State) ->
     {noreply, handle_event(lost_data, State#state{written = kept})};
-handle_cast(_Message, State) ->
+handle_cast({load, loaded}, State) ->
+    {noreply, State};
+handle_cast({revoked, _TokenId, _Node}, State) ->
+    {noreply, State};
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
@@ -192,7 +197,10 @@ handle_info({'DOWN', _Monitor, process, Task, _Reason}, #state{task = {_Id, Task
 %% a process of the previous rules
 handle_info({'EXIT', _Pid, Reason}, State) ->
     {stop, Reason, State};
-handle_info(_Message, State) ->
+handle_info({message, _From, _BeforeTheFirstView}, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec terminate(term(), #state{}) -> ok.

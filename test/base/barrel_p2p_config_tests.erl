@@ -72,6 +72,7 @@ good_values_test_() ->
             {contact_nodes, [{a@b, {{1, 2, 3, 4}, 1}}], [{a@b, {{1, 2, 3, 4}, 1}}]},
             %% The forms that come from environment variables.
             {contact_nodes, a@b, [a@b]},
+            {contact_nodes, "web1\r\nweb2\r\n", [{dns, "web1"}, {dns, "web2"}]},
             {contact_nodes, "a@b", [a@b]},
             {contact_nodes, <<"a@b">>, [a@b]},
             {contact_nodes, "a@b,c@10.0.0.1 d@e.f, \n", [a@b, 'c@10.0.0.1', 'd@e.f']},
@@ -145,6 +146,8 @@ bad_values_name_key_value_and_what_is_allowed_test_() ->
             {max_datagram, 8901},
             {contact_nodes, [a]},
             {contact_nodes, "a..b"},
+            {contact_nodes, "192.0.2.256"},
+            {contact_nodes, "a@192.0.2.256:9100"},
             {contact_nodes, "a@b c/d"},
             {contact_nodes, 5},
             {contact_nodes, "dns:"},

@@ -28,6 +28,16 @@ a_report_is_a_map_in_our_domain_test() ->
         ?assertEqual(#{}, maps:with([mfa, file, line], Meta))
     end).
 
+an_unexpected_message_is_logged_without_its_data_test() ->
+    ok = logger:unset_module_level(barrel_p2p_log),
+    with_handler(fun() ->
+        Late = [{timeout, make_ref(), tick}, {'DOWN', make_ref(), process, self(), normal}, {make_ref(), reply}],
+        lists:foreach(fun(Message) -> barrel_p2p_log:report_unexpected(?MODULE, Message) end, Late),
+        {noreply, state} = barrel_p2p_log:handle_info({order, <<"secret">>}, state),
+        #{level := warning, msg := {report, Report}} = event(),
+        ?assertMatch(#{server := barrel_p2p_log, message := {order, '...'}}, Report)
+    end).
+
 a_report_is_one_line_with_the_remedy_last_test() ->
     ?assertEqual(
         "barrel_p2p: it broke, target: quic, a: 1, b: two, key: value, remedy: fix it",

@@ -47,6 +47,7 @@ entities_test_() ->
         fun a_stop_finishes_the_queued_casts/0,
         fun a_reply_follows_the_save_and_only_changes_are_saved/0,
         fun a_conflict_or_failed_save_loads_the_key_again/0,
+        fun a_state_that_is_too_large_is_no_fault_of_the_store/0,
         fun a_failed_load_does_not_look_new/0,
         fun a_failed_deletion_keeps_the_earlier_casts/0,
         fun each_key_of_a_map_is_listed_once/0,
@@ -412,6 +413,13 @@ a_conflict_or_failed_save_loads_the_key_again() ->
     ok = cast(a, add),
     ?assertMatch({11, #{failed_casts := 1}}, {call(a, get), stats()}),
     ?assertEqual([entity_store_fails], findings()).
+
+a_state_that_is_too_large_is_no_fault_of_the_store() ->
+    _ = start_with_table(),
+    1 = call(a, add),
+    hook(save, fun(_, _) -> {error, too_large} end),
+    ?assertFails({save_failed, too_large}, call(a, add)),
+    ?assertNot(lists:member(entity_store_fails, findings())).
 
 a_failed_load_does_not_look_new() ->
     _ = start_with_table(),

@@ -84,7 +84,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -94,7 +95,8 @@ handle_info(check, #state{spec = Spec} = State) ->
     ok = barrel_p2p_entity_spec:publish(claim, Next#state.claim, Spec),
     _ = barrel_p2p_routine:send_within(choose_pause(Next#state.claim), check),
     {noreply, Next};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 choose_pause(waiting) -> rand:uniform(?RETRY_MS);

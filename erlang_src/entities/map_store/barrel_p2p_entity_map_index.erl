@@ -216,7 +216,8 @@ handle_info({'EXIT', Sync, _Reason}, #state{sync = {Sync, Served}, waiting = Wai
     {noreply, State#state{sync = undefined, waiting = Served ++ Waiting}};
 handle_info(retry, State) ->
     {noreply, start_sync(State)};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

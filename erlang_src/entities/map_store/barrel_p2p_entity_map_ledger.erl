@@ -122,7 +122,8 @@ handle_info(write, #state{unwritten = Unwritten, room = Room, list_keys = ListKe
     {noreply, write_anew(State)};
 handle_info(write, State) ->
     {noreply, append(State)};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec terminate(term(), #state{}) -> ok.

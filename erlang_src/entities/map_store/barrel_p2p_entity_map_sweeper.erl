@@ -58,7 +58,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -66,7 +67,8 @@ handle_info(sweep, State) ->
     Swept = barrel_p2p_entity_map_survey:attempt(fun() -> sweep(State) end, State),
     _ = barrel_p2p_routine:send_within(?SWEEP_MS, sweep),
     {noreply, Swept};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 sweep(#state{spec = Spec, waiting = Waiting, tried = Tried} = State) ->

@@ -67,7 +67,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), state()) -> {noreply, state()}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
@@ -77,7 +78,8 @@ handle_info(claim, {#{store := {raft, Group}} = Spec, _} = State) ->
         true -> {noreply, handle_result(claim(Spec), State)};
         false -> {noreply, repeat_after(?POLL_MS, State)}
     end;
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 handle_result(ok, {#{pid := Host} = Spec, _}) ->

@@ -61,7 +61,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -77,7 +78,8 @@ handle_info({surveyed, {error, Reason}}, #state{name = Name} = State) ->
     Now = barrel_p2p_time:now_ms(),
     Since = find_start_of_outage(Now, State),
     {noreply, reply({error, Reason, Now - Since}, State#state{failing_since = Since})};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 find_route(Name) ->

@@ -65,14 +65,16 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(send_batch, State) ->
     {Batch, Rest} = take_batch(?BATCH_BYTES, [], State),
     {noreply, schedule_batch(send_batch(Batch, Rest))};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

@@ -144,7 +144,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) ->
@@ -164,7 +165,8 @@ handle_info({barrel_p2p_raft_wal_guard, Reason}, State) ->
     fail(Reason, State);
 handle_info({'EXIT', System, Cause}, #state{system = System} = State) ->
     fail_with_exit(Cause, State);
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec terminate(term(), #state{}) -> ok.

@@ -148,7 +148,8 @@ handle_cast(store_known, State) ->
 handle_cast(rivals_found, #state{name = Name} = State) ->
     ok = wake_all(nodes(), Name),
     {noreply, note_change(State)};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -162,7 +163,12 @@ handle_info({'DOWN', _, process, Pid, Exit}, #state{server = {_, Pid}} = State) 
     {noreply, fail_server(barrel_p2p_raft_server:explain_exit(Exit), State)};
 handle_info({nodeup, _Node}, #state{server = {running, _}} = State) ->
     {noreply, note_change(State)};
-handle_info(_Message, State) ->
+handle_info({Change, _Node}, State) when Change =:= nodeup; Change =:= nodedown ->
+    {noreply, State};
+handle_info({barrel_p2p_raft_server, _FormerPid, started}, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec terminate(term(), #state{}) -> ok.

@@ -90,7 +90,8 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), state()) -> {noreply, state()}.
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), state()) -> {noreply, state()} | {noreply, state(), {continue, open}}.
@@ -107,7 +108,8 @@ handle_info(look, State) ->
                 _ -> reopen(State)
             end
     end;
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec terminate(term(), state()) -> ok.

@@ -65,7 +65,8 @@ handle_cast({samples, Samples}, State) ->
 handle_info({'EXIT', Pid, _Reason}, #state{check = {running, Pid, From}} = State) ->
     ok = gen_server:reply(From, ok),
     {noreply, State#state{check = {due, barrel_p2p_time:deadline(?CACHE_MS)}}};
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 start_check(From, State) ->

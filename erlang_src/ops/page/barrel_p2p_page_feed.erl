@@ -123,7 +123,8 @@ handle_info({'DOWN', _, process, Viewer, _}, #state{viewers = Viewers} = State) 
         Others when map_size(Others) =:= 0 -> {stop, shutdown, State};
         Others -> {noreply, State#state{viewers = Others}}
     end;
-handle_info(_Message, State) ->
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

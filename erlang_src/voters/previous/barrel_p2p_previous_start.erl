@@ -110,7 +110,8 @@ handle_cast(roster_changed, State) ->
     {noreply, check_within(2 * barrel_p2p_directory:size(), State)};
 handle_cast({gone, _Name} = Event, State) ->
     {noreply, handle_event(Event, State)};
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
@@ -120,7 +121,10 @@ handle_info({task_ended, Task, Event}, #state{task = Task} = State) ->
     {noreply, handle_event(Event, State#state{task = undefined})};
 handle_info({'EXIT', Task, Reason}, #state{task = Task} = State) ->
     {stop, Reason, State};
-handle_info(_Message, State) ->
+handle_info({task_ended, _CancelledTask, _Event}, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 %%%===================================================================

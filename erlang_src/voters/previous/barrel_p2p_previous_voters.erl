@@ -92,7 +92,8 @@ handle_cast({revoked, Id, Node}, #state{revoked = Pending} = State) ->
     {noreply, State#state{revoked = barrel_p2p_voter_revocation:add(Id, Node, Pending)}};
 handle_cast({revocation, Stored}, #state{revoked = Pending} = State) ->
     handle_info(changed, State#state{revoked = barrel_p2p_voter_revocation:merge(Stored, Pending)});
-handle_cast(_Message, State) ->
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
@@ -123,7 +124,10 @@ handle_info(check, #state{check = Before} = State) when is_list(Before) ->
 handle_info({has_revoked, Node, Ids}, #state{revoked = Pending} = State) ->
     Confirmed = barrel_p2p_voter_revocation:confirm(Node, Ids, Pending),
     {noreply, State#state{revoked = barrel_p2p_voter_revocation:advance(barrel_p2p_time:now_ms(), Confirmed)}};
-handle_info(_Message, State) ->
+handle_info(check, State) ->
+    {noreply, State};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
 -spec terminate(term(), #state{}) -> ok.

@@ -60,7 +60,9 @@ fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
         (peer, signal::atom(env, cause.name), count, remedy)
     });
     let recent: Vec<_> = recent.collect();
-    let namesake = endpoint.namesake().map(|address| signal::socket_address(env, address));
+    let namesake = endpoint
+        .namesake()
+        .map(|address| signal::socket_address(env, address));
     let small_buffer = or_undefined(env, endpoint.small_buffer());
     let (tunnels, relays) = (endpoint.tunnel_stats(), endpoint.kept_relays());
     let relays = relays

@@ -66,6 +66,11 @@ impl Checksums {
     pub(super) fn insert(&mut self, block: &[u8], added: impl IntoIterator<Item = Item>) {
         let items = self.blocks.entry(block.into()).or_default();
         for item in added {
+            // Most items come in their order.
+            if items.back().is_none_or(|(last, _)| *last < item.0) {
+                items.push_back(item);
+                continue;
+            }
             match items.binary_search_by_key(&item.0, |(last, _)| *last) {
                 Ok(at) => items[at] = item,
                 Err(at) => items.insert(at, item),
@@ -87,6 +92,22 @@ impl Checksums {
             self.blocks.remove(block);
         }
         Some(sums)
+    }
+
+    /// Like [`Checksums::take_if`], but faster if this is the first entry, as when a table is read.
+    pub(super) fn take_matching(&mut self, row_key: &[u8], crc: u32) -> bool {
+        if let Some(mut first) = self.blocks.first_entry()
+            && let Some((last, sums)) = first.get().front()
+            && row_key.split_last() == Some((last, first.key()))
+            && sums.row == crc
+        {
+            first.get_mut().pop_front();
+            if first.get().is_empty() {
+                first.remove();
+            }
+            return true;
+        }
+        self.take_if(row_key, |sums| sums.row == crc).is_some()
     }
 
     /// Iterates over the row keys of the entries, with their checksums.

@@ -58,11 +58,7 @@ impl Verifier {
     pub(super) fn verify_entry(&mut self, key: Bytes, value: Bytes) -> Option<(Bytes, Bytes)> {
         locate(self.table, &key)?;
         let crc = row_crc(&key, &value);
-        if self
-            .checksums
-            .take_if(&key, |sums| sums.row == crc)
-            .is_some()
-        {
+        if self.checksums.take_matching(&key, crc) {
             return Some((key, value));
         }
         self.damaged.insert(key, value);

@@ -29,7 +29,8 @@ fn restart_damaged(node: &mut Node, key: &str) {
     let me = node.map.me();
     let config = node.map.config().clone();
     let records = records_without(&node.map, key);
-    node.map = LwwMap::restore(me.origin, me.inc + 1, config, node.now, records).unwrap();
+    node.map =
+        LwwMap::restore(me.origin, me.inc + 1, config, node.now, records).expect("valid records");
 }
 
 fn listed(keys: &[&str]) -> DamagedKeys {
