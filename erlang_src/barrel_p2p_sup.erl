@@ -29,6 +29,7 @@
 %%%   barrel_p2p_token_watch   reacts when a token ends or needs an operator
 %%%   barrel_p2p_usage_watch   warns of features that the settings defeat
 %%%   barrel_p2p_doctor_gauge  caches the findings for the metrics
+%%%   barrel_p2p_page_events   keeps the latest events for the live page
 %%%   barrel_p2p_admin         serves the command-line tool
 %%%   barrel_p2p_metrics_http  serves metrics and readiness over HTTP
 %%% </pre>
@@ -138,6 +139,7 @@ init([]) ->
         worker(barrel_p2p_token_watch),
         worker(barrel_p2p_usage_watch),
         worker(barrel_p2p_doctor_gauge),
+        worker(barrel_p2p_page_events),
         worker(barrel_p2p_admin),
         worker(barrel_p2p_metrics_http)
     ],

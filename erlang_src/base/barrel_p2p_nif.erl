@@ -750,7 +750,8 @@ node_info(_Node) -> not_loaded().
 %% @doc Returns one map per link: the keys of {@type peer()}, `local' (the address of this end), `streams', `rtt_us',
 %% `latest_rtt_us', `min_rtt_us', `rtt_var_us', `mtu', `key_exchange', `cwnd', `in_flight',
 %% `sent_bytes', `received_bytes', `sent_packets', `lost_packets', `doubts' (ICMP reports that
-%% the peer's port is closed) and `draining'.
+%% the peer's port is closed) and `draining'. `silent_us' is the time since the peer's latest packet if the
+%% link counts as silent, and otherwise `undefined'.
 %% `path' is `direct', `tcp' or `relay'. With the last, `relay' is the relay's name, and `address' is as the relay sees it.
 -spec node_links(node_handle()) -> [map()].
 node_links(_Node) -> not_loaded().

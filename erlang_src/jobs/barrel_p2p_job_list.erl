@@ -5,7 +5,7 @@
 -module(barrel_p2p_job_list).
 
 %% API
--export([states/0, await_index/1, list/3, select/2, read/1]).
+-export([states/0, await_index/1, list/3, select/2, read/1, to_id/1]).
 
 -type id() :: barrel_p2p_reminder_store:id().
 -type queue() :: barrel_p2p_reminder:queue().
@@ -48,6 +48,12 @@ read(Id) ->
         true -> lists:map(fun to_job/1, barrel_p2p_reminder:read(Id));
         false -> []
     end.
+
+%% @doc Returns the id by which an operator names a job. A key can be too long to show, or impossible to type.
+-spec to_id(Key :: term()) -> binary().
+to_id(Key) ->
+    <<Hash:6/binary, _/binary>> = erlang:md5(barrel_p2p_canonical:encode(Key)),
+    string:lowercase(binary:encode_hex(Hash)).
 
 is_current({[], _, _}) ->
     false;

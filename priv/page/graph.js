@@ -2,10 +2,8 @@
 //
 // Draws the members around this node: neighbours on the inner ring, all others on the outer ring.
 
-import {formatCount, formatRtt, setAttributes, setText, sortByName, svg} from './text.js';
+import {formatCount, formatRtt, formatSilence, setAttributes, setText, sortByName, svg} from './text.js';
 
-// A member that was lost stays in the graph for this long, marked as unreachable.
-const LOST_MS = 6000;
 const MOVE_MS = 600;
 // A link with fewer bytes per second carries only gossip, and is not animated.
 const BUSY_RATE = 4096;
@@ -40,29 +38,26 @@ export function drawGraph(frame, rates, shorten) {
     drawNode(figure, figure.name === frame.node, layout, shorten);
     drawEdge(figure, rates.get(figure.name), layout);
   }
-  const hidden = frame.members.total - frame.members.unreachable - frame.members.rows.filter(row => row.status === 'up').length;
-  setText(caption, hidden > 0 ? `and ${formatCount(hidden)} more members` : others.length ? '' : 'No other member is reachable.');
+  const hidden = frame.members.total - frame.members.rows.length;
+  setText(caption, hidden > 0 ? `and ${formatCount(hidden)} more members` : others.length ? '' : 'This node knows no other member.');
   setAttributes(caption, {y: layout.height / 2 - 6});
   moveFigures();
 }
 
+// An unreachable member stays for as long as the node lists it.
 function updateFigures(frame) {
   const members = new Map(frame.members.rows.map(member => [member.name, member]));
   for (const member of members.values()) {
-    if (member.status !== 'up') continue;
     if (!figures.has(member.name)) figures.set(member.name, createFigure(member.name));
-    Object.assign(figures.get(member.name), {member, lostAt: null});
+    figures.get(member.name).member = member.status === 'up' ? member : {...member, neighbour: false, channel: false};
   }
   for (const figure of figures.values()) {
-    const status = members.get(figure.name)?.status;
-    if (status === 'up') continue;
-    figure.lostAt ??= performance.now();
-    figure.member = {neighbour: false, channel: false, rtt_us: null};
-    if (!status || performance.now() - figure.lostAt > LOST_MS) {
-      for (const element of [figure.node, figure.edge, figure.rtt]) element.remove();
-      figures.delete(figure.name);
-    }
+    if (members.has(figure.name)) continue;
+    for (const element of [figure.node, figure.edge, figure.rtt]) element.remove();
+    figures.delete(figure.name);
   }
+  // Behind a load balancer, the next response can come from another node.
+  figures.get(frame.node).target = {x: 0, y: 0};
 }
 
 function createFigure(name) {
@@ -115,7 +110,7 @@ function placeOnRings(others, layout) {
 function drawNode(figure, isOwn, layout, shorten) {
   const {member, node} = figure;
   const [title, halo, disc, cross, label] = node.children;
-  const kind = isOwn ? 'own' : figure.lostAt ? 'unreachable' : member.neighbour ? 'neighbour' : 'member';
+  const kind = isOwn ? 'own' : member.status !== 'up' ? 'unreachable' : member.neighbour ? 'neighbour' : 'member';
   const size = {own: 16, neighbour: layout.narrow ? 11 : 14, unreachable: Math.max(layout.radius, 7), member: layout.radius}[kind];
   const style = isOwn ? (layout.narrow ? 'none' : 'inside') : member.neighbour ? 'level' : layout.labels;
   const name = shorten(figure.name);
@@ -127,9 +122,15 @@ function drawNode(figure, isOwn, layout, shorten) {
   setAttributes(disc, box(0));
   setAttributes(halo, box(6));
   setAttributes(cross, {d: `M${-arm} ${-arm}L${arm} ${arm}M${-arm} ${arm}L${arm} ${-arm}`});
-  setText(title, member.rtt_us === null ? figure.name : `${figure.name}, round trip ${formatRtt(member.rtt_us)}`);
+  setText(title, describe(member));
   setText(label, style === 'none' ? '' : fitted);
   placeLabel(label, style, figure.angle, size, layout);
+}
+
+function describe({name, status, rtt_us: rtt, silent_us: silence}) {
+  if (silence !== null) return `${name}, ${formatSilence(silence)}`;
+  if (status !== 'up') return `${name}, unreachable`;
+  return rtt === null ? name : `${name}, round trip ${formatRtt(rtt)}`;
 }
 
 function placeLabel(label, style, angle, size, layout) {
@@ -145,14 +146,15 @@ function placeLabel(label, style, angle, size, layout) {
 }
 
 function drawEdge(figure, rate, layout) {
-  const {neighbour, channel, channel_state: state, path, rtt_us: rtt} = figure.member;
+  const {neighbour, channel, channel_state: state, path, status, rtt_us: rtt, silent_us: silence} = figure.member;
+  const silent = silence !== null || status !== 'up';
   const bytes = rate ? rate.sent + rate.received : 0;
-  const classes = {edge: true, neighbour, open: channel, linked: rtt !== null, tunnelled: path === 'relay' || path === 'tcp',
-    asleep: state === 'asleep' || state === 'waking', busy: bytes > BUSY_RATE, inbound: rate?.received > rate?.sent};
+  const classes = {edge: true, neighbour, silent, open: channel && !silent, linked: rtt !== null, tunnelled: path === 'relay' || path === 'tcp',
+    asleep: state === 'asleep' || state === 'waking', busy: bytes > BUSY_RATE && !silent, inbound: rate?.received > rate?.sent};
   setAttributes(figure.edge, {class: Object.keys(classes).filter(name => classes[name]).join(' ')});
   const hasRoom = neighbour || (layout.labels === 'level' && (channel || !layout.narrow));
-  setAttributes(figure.rtt, {visibility: rtt !== null && hasRoom ? 'visible' : 'hidden'});
-  setText(figure.rtt.lastChild, rtt === null ? '' : formatRtt(rtt));
+  setAttributes(figure.rtt, {class: silent ? 'rtt silent' : 'rtt', visibility: rtt !== null && hasRoom ? 'visible' : 'hidden'});
+  setText(figure.rtt.lastChild, rtt === null ? '' : silent ? 'silent' : formatRtt(rtt));
 }
 
 function moveFigures() {

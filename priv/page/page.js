@@ -4,10 +4,11 @@
 
 import {drawGraph} from './graph.js';
 import {drawHealth} from './health.js';
-import {HISTORY, drawEvents, drawTables} from './tables.js';
+import {HISTORY, clearTables, drawEvents, drawTables} from './tables.js';
 import {formatCount, formatRate, formatUptime, nameShortener, setText, sparkline} from './text.js';
 
 const RETRY_MS = 2000;
+const NO_ANSWER = 'The node does not answer.';
 // The node sends a frame at least every few seconds.
 const SILENCE_MS = 20000;
 // A tab that is hidden for this long disconnects, which frees its place among the viewers.
@@ -20,6 +21,8 @@ const byId = id => document.getElementById(id);
 // Rates in bytes per second, by the name of the peer. The node's own name has those of the endpoint.
 let rates = new Map();
 let sample = null;
+// The node and the access of the latest frame. Behind a load balancer, they can change with each response.
+let source = null;
 let hiddenAt = performance.now();
 
 function updateRates(frame) {
@@ -63,6 +66,11 @@ function drawTotals(frame) {
 }
 
 function draw(frame) {
+  if (source !== `${frame.access} ${frame.node}`) {
+    source = `${frame.access} ${frame.node}`;
+    rates = new Map();
+    clearTables();
+  }
   const shorten = nameShortener(frame.members.rows.map(member => member.name));
   document.title = `${frame.node} · barrel_p2p`;
   setText(byId('node'), frame.node);
@@ -86,36 +94,52 @@ function showStatus(status, problem = '') {
 
 const isPaused = () => document.hidden && performance.now() - hiddenAt > HIDDEN_MS;
 
-// Returns when the response ends or the tab is paused. The result is the text of a refusal, if there was one.
+// A response can also come from the application's login, or from a proxy.
+async function explainRefusal(response) {
+  if (response.type === 'opaqueredirect' || response.ok || response.status === 401) return 'Your login has ended. Reload the page.';
+  const isText = response.headers.get('content-type')?.startsWith('text/plain');
+  return isText ? await response.text() : `The server answers with the status ${response.status}.`;
+}
+
+// Returns when the response ends or the tab is paused. The result is a problem, or null if frames have arrived until then.
 async function readFrames() {
   const abort = new AbortController();
   let watchdog = setTimeout(() => abort.abort(), SILENCE_MS);
+  let problem = NO_ANSWER;
   try {
-    const response = await fetch('live', {signal: abort.signal, cache: 'no-store'});
-    if (!response.ok) return await response.text();
+    const response = await fetch('live', {signal: abort.signal, cache: 'no-store', redirect: 'manual'});
+    if (response.headers.get('content-type') !== 'application/x-ndjson') return await explainRefusal(response);
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let pending = '';
+    let parts = 0;
     for (let part = await reader.read(); !part.done && !isPaused(); part = await reader.read()) {
       clearTimeout(watchdog);
       watchdog = setTimeout(() => abort.abort(), SILENCE_MS);
       const lines = (pending + part.value).split('\n');
       pending = lines.pop();
-      if (lines.length) draw(JSON.parse(lines.at(-1)));
+      if (lines.length) {
+        draw(JSON.parse(lines.at(-1)));
+        parts++;
+      }
     }
+    // A node that stops sends a single frame, and must not be asked again at once.
+    if (parts > 1) problem = null;
   } catch (error) {
     console.warn(error);
   } finally {
     clearTimeout(watchdog);
     abort.abort();
   }
+  return problem;
 }
 
 document.addEventListener('visibilitychange', () => { hiddenAt = performance.now(); });
 
 for (;;) {
-  const refusal = isPaused() ? undefined : await readFrames();
+  const problem = isPaused() ? null : await readFrames();
   sample = null;
   if (isPaused()) showStatus('paused');
-  else showStatus('offline', `${refusal ?? 'The node does not answer.'} This page keeps trying.`);
+  else if (problem === null) continue;
+  else showStatus('offline', `${problem} This page keeps trying.`);
   await new Promise(resolve => setTimeout(resolve, RETRY_MS));
 }

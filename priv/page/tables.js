@@ -2,7 +2,7 @@
 //
 // Draws the tables and the list of events.
 
-import {compareNames, formatCount, formatRate, formatRtt, html, setText, sortByName, sparkline} from './text.js';
+import {compareNames, formatCount, formatRate, formatRtt, formatSilence, formatTime, html, setText, sortByName, sparkline} from './text.js';
 
 // The number of rates in a chart, about one per second.
 export const HISTORY = 30;
@@ -12,9 +12,12 @@ const name = text => html('bdi', 'name', text);
 const badge = (kind, text = kind) => html('span', `badge ${kind}`, text);
 const dash = () => html('span', 'faint', '–');
 const alarm = count => count ? badge('warning', formatCount(count)) : '0';
+// QUIC measures the round trip and the loss from answers, so both are out of date on a silent link.
+const isSilent = link => link.silent_us !== null;
+const formatLoss = link => `${(100 * link.lost_packets / Math.max(link.sent_packets, 1)).toFixed(1)} %`;
 
 export function drawTables(frame, rates, shorten) {
-  const {members, voters, links, tokens, services, groups, maps, rings, entities, raft, queues, leaders} = frame;
+  const {members, voters, links, tokens, services, groups, maps, rings, entities, raft, queues, failing, leaders} = frame;
   const node = text => Object.assign(name(shorten(text)), {title: text});
   const rate = (link, key) => rates.has(link.name) ? formatRate(rates.get(link.name)[key]) : dash();
   const someNodes = ({nodes, count}) =>
@@ -34,10 +37,10 @@ export function drawTables(frame, rates, shorten) {
   ]);
   drawTable('links', links, sortByName(links.rows), 'This node has no link.', [
     ['Peer', '', link => html('span', 'badges', node(link.name), pathBadge(link))],
-    ['Round trip', 'number', link => formatRtt(link.rtt_us)],
+    ['Round trip', 'number', link => isSilent(link) ? badge('bad', formatSilence(link.silent_us)) : formatRtt(link.rtt_us)],
     ['Out', 'number', link => rate(link, 'sent')],
     ['In', 'number', link => rate(link, 'received')],
-    ['Lost', 'number optional', link => `${(100 * link.lost_packets / Math.max(link.sent_packets, 1)).toFixed(1)} %`],
+    ['Lost', 'number optional', link => isSilent(link) ? dash() : formatLoss(link)],
     ['Throughput', 'chart optional', link => sparkline(rates.get(link.name)?.history ?? [], HISTORY)]
   ]);
   document.getElementById('tokens').hidden = !tokens;
@@ -100,6 +103,17 @@ export function drawTables(frame, rates, shorten) {
     ['Done here', 'number optional', queue => queue.done === null ? '' : formatCount(queue.done)],
     ['Failed here', 'number optional', queue => queue.failures === null ? '' : formatCount(queue.failures)]
   ]);
+  const details = [
+    ['Key', '', job => name(job.key)],
+    ['Last error', 'optional faint', job => html('bdi', '', job.error ?? '–')]
+  ];
+  drawTable('failing', failing, failing.rows, 'No job is failing.', [
+    ['Queue', '', job => name(job.queue)],
+    ...frame.access === 'details' ? details : [],
+    ['Attempts', 'number', job => formatCount(job.attempts)],
+    ['Next attempt', 'number', job => job.next_ms === null ? badge('warning', 'set aside') : formatTime(job.next_ms)],
+    ['To retry it now', '', job => html('code', '', job.retry)]
+  ]);
   const noLeaders = leaders.total === null ? 'There are too many to show. Call barrel_p2p_leader:list().' : 'No election has a candidate.';
   drawTable('leaders', leaders, sortByName(leaders.rows), noLeaders, [
     ['Name', '', leader => name(leader.name)],
@@ -113,6 +127,7 @@ function memberBadges(member, own) {
   if (member.status !== 'up') return [badge('unreachable')];
   const channel = ['asleep', 'waking'].includes(member.channel_state) ? member.channel_state : 'channel';
   const kinds = [member.neighbour ? 'neighbour' : member.rtt_us !== null && 'link', member.channel && channel].filter(Boolean);
+  if (isSilent(member)) return [badge('bad', formatSilence(member.silent_us))];
   return kinds.length ? kinds.map(kind => badge(kind)) : [dash()];
 }
 
@@ -160,6 +175,16 @@ const EVENTS = {
 
 let seenEvents = new Set();
 
+// Removes the tables and the events, which are those of one node.
+export function clearTables() {
+  for (const table of document.querySelectorAll('section table')) {
+    table.closest('section').querySelector('h2 small').remove();
+    table.parentElement.remove();
+  }
+  document.querySelector('#events ol').replaceChildren();
+  seenEvents = new Set();
+}
+
 // Each frame repeats the latest events, the newest first.
 export function drawEvents(events, shorten) {
   const list = document.querySelector('#events ol');
@@ -174,5 +199,5 @@ function eventItem(event, shorten) {
   const [colour, sentence] = EVENTS[event.kind] ?? ['member', event.kind];
   const words = sentence.split(/(NODE|NAME)/).map(word => word === 'NODE' ? name(shorten(event.node)) : word === 'NAME' ? name(event.name) : word);
   const reason = event.reason ? [' ', html('bdi', 'faint', `(${event.reason})`)] : [];
-  return html('li', colour, html('time', '', new Date(event.time).toLocaleTimeString('en-GB')), html('span', '', ...words, ...reason));
+  return html('li', colour, html('time', '', formatTime(event.time)), html('span', '', ...words, ...reason));
 }

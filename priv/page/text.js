@@ -46,6 +46,16 @@ export function formatUptime(seconds) {
   return `${Math.floor(seconds / size)} ${unit}`;
 }
 
+export const formatSilence = microseconds => `silent for ${formatUptime(Math.floor(microseconds / 1e6))}`;
+
+// A time of another day has its date.
+export function formatTime(milliseconds) {
+  const time = new Date(milliseconds);
+  const isToday = time.toDateString() === new Date().toDateString();
+  const date = isToday ? '' : `${time.toLocaleDateString('en-GB', {day: 'numeric', month: 'short'})} `;
+  return date + time.toLocaleTimeString('en-GB');
+}
+
 // Returns a function that keeps one side of the @ in a node name, if that side alone identifies each of these nodes.
 export function nameShortener(names) {
   const keep = [0, 1].find(side => new Set(names.map(name => name.split('@')[side])).size === names.length);

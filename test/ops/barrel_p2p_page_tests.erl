@@ -8,6 +8,8 @@
 
 %% logger handler
 -export([log/2]).
+%% A job
+-export([refuse_job/3]).
 
 -define(WAIT_MS, 30000).
 -define(LOOPBACK, {127, 0, 0, 1}).
@@ -92,6 +94,10 @@ server_test_() ->
         fun readiness_and_findings_are_shown/1,
         fun viewers_share_one_check/1,
         fun findings_link_to_tables_and_quote_no_key_or_reason/1,
+        fun a_new_viewer_sees_earlier_events/1,
+        fun only_a_viewer_with_access_sees_the_key_and_error_of_a_job/1,
+        fun a_mounted_page_checks_requests_but_not_their_address/1,
+        fun a_mounted_viewer_frees_its_place_and_keeps_no_message/1,
         fun groups_maps_and_leaders_are_shown/1,
         fun large_tables_give_totals_and_the_first_rows/1,
         fun a_flood_of_events_is_skipped_and_later_events_are_shown/1,
@@ -234,10 +240,71 @@ findings_link_to_tables_and_quote_no_key_or_reason(_Port) ->
         ]}
     ],
     Facts = barrel_p2p_doctor:local_facts(),
-    #{rows := Rows} = barrel_p2p_page_health:describe(barrel_p2p_doctor:incidents(Facts#{subjects := Subjects})),
+    Incidents = barrel_p2p_doctor:incidents(Facts#{subjects := Subjects}),
+    #{rows := Rows} = barrel_p2p_page_health:describe(Incidents, summary),
     Tables = [Table || #{table := Table} <- Rows, Table =/= undefined],
     ?assertEqual([entities, entities, entities, queues, queues, queues, queues, queues], Tables),
-    ?assertEqual(nomatch, binary:match(term_to_binary(Rows), Secret)).
+    ?assertEqual(nomatch, binary:match(term_to_binary(Rows), Secret)),
+    Detailed = barrel_p2p_page_health:describe(Incidents, details),
+    ?assertNotEqual(nomatch, binary:match(term_to_binary(Detailed), Secret)).
+
+%% Neither later channels nor a flood of members make the frame grow.
+a_new_viewer_sees_earlier_events(Port) ->
+    [ok = barrel_p2p_events:notify({node_up, flood@host}) || _ <- lists:seq(1, 10000)],
+    ok = barrel_p2p_events:notify({node_down, lost@host, unreachable}),
+    [barrel_p2p_page_events ! {nodeup, tool@host, []} || _ <- lists:seq(1, 1000)],
+    _ = sys:get_state(barrel_p2p_events),
+    ?assertEqual(100, length(barrel_p2p_page_events:list())),
+    await_frame(view(Port), [<<"\"kind\":\"node_down\",\"node\":\"lost@host\",\"reason\":\"unreachable\"">>]).
+
+only_a_viewer_with_access_sees_the_key_and_error_of_a_job(Port) ->
+    Queue = <<"it's $(mail)">>,
+    Options = #{queue => Queue, run => {?MODULE, refuse_job}, backoff => {600000, 600000}},
+    {ok, Worker} = barrel_p2p_queue:start_link(Options),
+    ok = barrel_p2p_queue:add(Queue, private_key, private_payload),
+    Id = barrel_p2p_job_list:to_id(private_key),
+    Command = <<"barrel_p2p jobs retry '<<\\\"it'\\\\''s $(mail)\\\">>' ", Id/binary>>,
+    Viewer = view(Port),
+    Detailed = await_mounted_frame(details, [Command, <<"\"attempts\":1,">>, <<"private_key">>, <<"private_error">>]),
+    ?assertEqual(nomatch, re:run(Detailed, "private_payload")),
+    ?assertMatch({match, _}, re:run(Detailed, "\"next_ms\":\\d{13}")),
+    ?assertEqual(nomatch, re:run(await_frame(Viewer, [Command, <<"\"remedy\"">>]), "private")),
+    ?assertEqual(nomatch, re:run(await_mounted_frame(summary, [Command]), "private")),
+    ok = gen_server:stop(Worker).
+
+a_mounted_page_checks_requests_but_not_their_address(_Port) ->
+    ?assertMatch({200, _, <<"<!doctype", _/binary>>}, request_mounted(<<"GET">>, <<"/">>, [{<<"host">>, <<"shop.example">>}])),
+    ?assertMatch({405, _, _}, request_mounted(<<"POST">>, <<"/">>, [])),
+    ?assertMatch({403, _, _}, request_mounted(<<"GET">>, <<"/live">>, [{<<"sec-fetch-site">>, <<"cross-site">>}])),
+    [?assertMatch({404, _, _}, request_mounted(<<"GET">>, Path, [])) || Path <- [<<"/metrics">>, <<"/../barrel_p2p.args">>]],
+    ?assertMatch({200, _, {frames, none}}, request_mounted(<<"HEAD">>, <<"/live">>, [])),
+    ok = supervisor:terminate_child(barrel_p2p_sup, barrel_p2p_page_events),
+    ?assertMatch({503, _, _}, request_mounted(<<"GET">>, <<"/live">>, [])).
+
+%% The process of a connection may serve further requests.
+a_mounted_viewer_frees_its_place_and_keeps_no_message(Port) ->
+    Viewer = view(Port),
+    [await_mounted_frame(summary, [<<"nonode@nohost">>]) || _ <- lists:seq(1, 20)],
+    await_frame(Viewer, [<<"\"remedy\"">>]),
+    test_groups:await(fun() -> length(viewers()) =:= 1 end),
+    ?assertEqual({messages, []}, process_info(self(), messages)).
+
+refuse_job(_Key, _Payload, _Job) ->
+    {error, private_error}.
+
+request_mounted(Method, Path, Headers) ->
+    barrel_p2p_page:respond_mounted(#{method => Method, path => Path, headers => Headers}, summary).
+
+await_mounted_frame(Access, Texts) ->
+    Request = #{method => <<"GET">>, path => <<"/live">>, headers => []},
+    {200, _, {frames, Feed}} = barrel_p2p_page:respond_mounted(Request, Access),
+    Check = fun(Frame, _) ->
+        case [Text || Text <- Texts, binary:match(Frame, Text) =:= nomatch] of
+            [] -> {halt, Frame};
+            _ -> {cont, none}
+        end
+    end,
+    <<"{", _/binary>> = barrel_p2p_page:fold_frames(Check, none, Feed).
 
 groups_maps_and_leaders_are_shown(_Port) ->
     {ok, _} = barrel_p2p_pg:start(chat),
@@ -269,19 +336,18 @@ large_tables_give_totals_and_the_first_rows(Port) ->
 
 a_flood_of_events_is_skipped_and_later_events_are_shown(Port) ->
     Viewer = view_events(Port),
-    [Listener] = member_listeners(),
+    [Listener] = listeners(),
     %% while the feed is suspended, it starts no other listener
     ok = sys:suspend(barrel_p2p_page_feed),
-    [ok = barrel_p2p_events:notify({node_up, flood@host}) || _ <- lists:seq(1, 10000)],
-    test_groups:await(fun() -> member_listeners() =:= [] end),
-    ?assertNot(is_process_alive(Listener)),
+    [ok = barrel_p2p:register_service({flood, N}) || N <- lists:seq(1, 2000)],
+    test_groups:await(fun() -> not is_process_alive(Listener) end),
     {message_queue_len, Queued} = process_info(whereis(barrel_p2p_page_feed), message_queue_len),
     ?assert(Queued < 1000),
     ok = sys:resume(barrel_p2p_page_feed),
-    await_frame(Viewer, [<<"\"kind\":\"skipped\",\"name\":\"members\"">>]),
-    test_groups:await(fun() -> member_listeners() =/= [] end),
-    ok = barrel_p2p_events:notify({node_down, later@host, unreachable}),
-    await_frame(Viewer, [<<"\"kind\":\"node_down\",\"node\":\"later@host\",\"reason\":\"unreachable\"">>]).
+    await_frame(Viewer, [<<"\"kind\":\"skipped\",\"name\":\"services\"">>]),
+    test_groups:await(fun() -> listeners() =/= [] end),
+    ok = barrel_p2p:register_service(later),
+    await_frame(Viewer, [<<"\"kind\":\"service_registered\",\"name\":\"later\"">>]).
 
 a_viewer_that_does_not_read_holds_no_frames_and_is_disconnected(Port) ->
     [barrel_p2p_services:insert_own(<<N, (binary:copy(<<16#1F600/utf8>>, 250))/binary>>, self(), #{}) || N <- lists:seq($!, $~)],
@@ -371,13 +437,14 @@ log(#{msg := Message}, #{config := Pid}) ->
 
 viewers() ->
     {monitors, Monitors} = process_info(whereis(barrel_p2p_page_feed), monitors),
-    [Pid || {process, Pid} <- Monitors].
+    [Pid || {process, Pid} <- Monitors] -- [whereis(barrel_p2p_page_events)].
 
-member_listeners() ->
-    [Pid || {Pid, _} <- barrel_p2p_subscribers:to_list(sys:get_state(barrel_p2p_events)), is_listener(Pid)].
+listeners() ->
+    {links, Linked} = process_info(whereis(barrel_p2p_page_feed), links),
+    lists:filter(fun is_listener/1, Linked).
 
 is_listener(Pid) ->
-    process_info(Pid, current_function) =:= {current_function, {barrel_p2p_page_events, forward, 3}}.
+    process_info(Pid, current_function) =:= {current_function, {barrel_p2p_page_services, forward, 2}}.
 
 request(Port, Method, Path, Headers) ->
     {Socket, Code, Fields} = send_request(Port, [Method, " ", Path], [Headers, "Connection: close\r\n"], []),
@@ -410,13 +477,10 @@ view(Port, Options) ->
     ok = inet:setopts(Socket, [{packet, line}]),
     Socket.
 
-%% Also waits until all listeners have subscribed.
+%% Also waits until the listener has subscribed.
 view_events(Port) ->
     Socket = view(Port),
-    test_groups:await(fun() ->
-        {links, Linked} = process_info(whereis(barrel_p2p_page_feed), links),
-        length(lists:filter(fun is_listener/1, Linked)) =:= length(barrel_p2p_page_events:sources())
-    end),
+    test_groups:await(fun() -> listeners() =/= [] end),
     Socket.
 
 %% Returns the first frame that has all these texts.

@@ -4,21 +4,7 @@
 # The live page in headless Chromium: what it shows, hostile names, a killed node, a narrow window, a foreign client.
 # The checks share one cluster and one browser, so they are in page/page_checks.erl.
 . "$(dirname -- "$0")/common.sh"
+. "$root/tools/foreign/page/browser.sh"
 
-# Libraries and fonts that the system lacks were unpacked with the browser.
-write_browser_script() {
-    local libraries=("$debian"/{usr/,}lib/*-linux-gnu* "$debian"/usr/lib/*-linux-gnu*/pulseaudio)
-    echo "<fontconfig><dir>$debian/usr/share/fonts</dir><cachedir>$work/fonts</cachedir></fontconfig>" >fonts.conf
-    # Chromium's sandbox does not run as root. The DevTools pipe is on the descriptors 3 and 4.
-    cat >browser <<END
-#!/bin/sh
-export LD_LIBRARY_PATH='$(IFS=: && echo "${libraries[*]}")' FONTCONFIG_FILE='$work/fonts.conf'
-exec '$debian/usr/lib/chromium/chromium-headless-shell' --no-sandbox --disable-gpu --user-data-dir='$work/profile' \\
-    --remote-debugging-pipe 3<&0 4>&1 </dev/null >'$work/browser.output' 2>&1
-END
-    chmod +x browser
-}
-
-write_browser_script
 require "page: the checks compile" erlc -Werror -o "$work" "$root"/tools/foreign/page/*.erl
 ERL_LIBS=$library erl -noinput -pa "$work" -run page_checks main "$work/browser" "$address" "$FOREIGN_WORK/results"

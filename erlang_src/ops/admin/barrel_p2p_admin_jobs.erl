@@ -2,8 +2,6 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The admin commands that list, retry and cancel jobs. They run in the command's process.
-%%%
-%%% A key can be too long to show, or impossible to type. So each job has an id, a hash of its key.
 -module(barrel_p2p_admin_jobs).
 
 %% Commands
@@ -71,7 +69,7 @@ parse_state(_Options) ->
 to_row(#{queue := Queue, key := Key, at := At} = Job) ->
     (maps:with([state, node, attempts], Job))#{
         queue => barrel_p2p_admin_text:short_term(Queue),
-        id => to_id(Key),
+        id => barrel_p2p_job_list:to_id(Key),
         key => barrel_p2p_admin_text:redacted_term(Key),
         time => barrel_p2p_admin_reminders:format_time(At),
         at_ms => At,
@@ -95,10 +93,6 @@ format_last(Time) -> barrel_p2p_admin_reminders:format_time(Time).
 format_next({ok, {_Due, Next}}) -> barrel_p2p_admin_reminders:format_time(Next);
 format_next({error, _}) -> undefined.
 
-to_id(Key) ->
-    <<Hash:6/binary, _/binary>> = erlang:md5(barrel_p2p_canonical:encode(Key)),
-    string:lowercase(binary:encode_hex(Hash)).
-
 %%%===================================================================
 %%% Changes
 %%%===================================================================
@@ -113,14 +107,17 @@ change(Change, Queue, [Text]) when is_binary(Text) ->
         [] ->
             {error, ["the queue has no job ", Text, "; barrel_p2p jobs lists the ids and keys"]};
         Several ->
-            Choices = [[to_id(Key), " for ", barrel_p2p_admin_text:redacted_term(Key)] || {_, Key, _} <- Several],
+            Choices = [
+                [barrel_p2p_job_list:to_id(Key), " for ", barrel_p2p_admin_text:redacted_term(Key)]
+             || {_, Key, _} <- Several
+            ],
             {error, ["several keys are written ", Text, "; give ", lists:join(", or ", Choices)]}
     end;
 change(_Change, _Queue, _Selection) ->
     {error, "give either the id or key of one job, or --set-aside"}.
 
 find_jobs(Queue, Text) ->
-    case barrel_p2p_job_list:select(Queue, fun(Key) -> to_id(Key) =:= Text end) of
+    case barrel_p2p_job_list:select(Queue, fun(Key) -> barrel_p2p_job_list:to_id(Key) =:= Text end) of
         [] -> barrel_p2p_job_list:select(Queue, barrel_p2p_admin_text:matcher(Text));
         Ids -> Ids
     end.

@@ -3,7 +3,8 @@
 %%%
 %%% @doc The requests of the live page: checks each one, and serves the files in `priv/page'.
 %%%
-%%% The path `/live' is the data of the page, see {@link barrel_p2p_page_viewer}. Runs in the process of the connection.
+%%% The path `/live' is the data of the page, see {@link barrel_p2p_page_viewer}. Runs in the process of the
+%%% connection, in this library's HTTP server or, with `BarrelP2P.Plug', in that of the application.
 -module(barrel_p2p_page).
 
 %% The terms of this folder:
@@ -11,10 +12,14 @@
 %% - frame: one update that is sent to a viewer.
 
 %% API
--export([is_enabled/0, has_path/1, respond/1, check/1]).
+-export([is_enabled/0, has_path/1, respond/1, respond_mounted/2, fold_frames/3, check/1]).
 
--export_type([refusal/0]).
+-export_type([access/0, refusal/0]).
 
+%% `details' also shows the keys and errors of the application.
+-type access() :: summary | details.
+-type mounted_request() :: #{method := binary(), path := binary(), headers := [{binary(), binary()}]}.
+-type mounted_response() :: {100..599, [{string(), iodata()}], iodata() | {frames, Feed :: pid() | none}}.
 -type refusal() :: not_loopback | foreign_host | method | foreign_site.
 
 -define(DATA_PATH, <<"/live">>).
@@ -37,8 +42,10 @@
     {"x-content-type-options", "nosniff"},
     {"cross-origin-resource-policy", "same-origin"},
     {"referrer-policy", "no-referrer"},
-    {"cache-control", "no-store"}
+    {"cache-control", "no-store, no-transform"}
 ]).
+%% nginx would otherwise collect the frames.
+-define(DATA_HEADERS, [{"content-type", "application/x-ndjson"}, {"x-accel-buffering", "no"} | ?HEADERS]).
 
 %%%===================================================================
 %%% API
@@ -60,9 +67,27 @@ has_path(Path) ->
 -spec respond(barrel_p2p_http:request()) -> barrel_p2p_http:response().
 respond(#{method := Method, path := Path} = Request) ->
     case check(Request) of
-        ok -> serve(Method, Path);
+        %% Every local user can read this page, and only the user of the node can run `doctor'.
+        ok -> bind_to_socket(serve(Method, Path, summary));
         {error, Refusal} -> refuse(Refusal)
     end.
+
+%% @doc Answers a request that the application has authenticated. The path is relative to the page.
+%%
+%% With the body `{frames, Feed}', the caller has become a viewer, and must run {@link fold_frames/3}.
+%% `{frames, none}' is the empty body of a HEAD request.
+-spec respond_mounted(mounted_request(), access()) -> mounted_response().
+respond_mounted(#{method := Method, path := Path} = Request, Access) ->
+    case {has_path(Path), find_refusal(list_common_checks(Request))} of
+        {false, _} -> respond_text(404, "The live page has no such file.");
+        {true, ok} -> serve(Method, Path, Access);
+        {true, {error, Refusal}} -> refuse(Refusal)
+    end.
+
+%% @doc Passes each chunk of the body `{frames, Feed}' to a function, until that halts or the application stops.
+-spec fold_frames(fun((Frame :: binary(), Acc) -> {cont | halt, Acc}), Acc, Feed :: pid()) -> Acc.
+fold_frames(Fun, Initial, Feed) ->
+    barrel_p2p_page_viewer:fold(Fun, Initial, Feed).
 
 %% @doc Decides whether a request for the page or its data is served.
 %%
@@ -70,22 +95,29 @@ respond(#{method := Method, path := Path} = Request) ->
 %% `Host' must name loopback, because a web site can point its own DNS name at 127.0.0.1. Its port is free, for tunnels.
 %% Another site may link to the page, but may not request the data, which would use up the viewers.
 -spec check(barrel_p2p_http:request()) -> ok | {error, refusal()}.
-check(#{method := Method, path := Path, headers := Headers, ends := Ends}) ->
-    Sites = proplists:get_all_values(<<"sec-fetch-site">>, Headers),
-    Checks = [
+check(#{headers := Headers, ends := Ends} = Request) ->
+    Local = [
         {not_loopback, lists:all(fun is_loopback/1, Ends)},
-        {foreign_host, names_loopback(proplists:get_all_values(<<"host">>, Headers))},
-        {method, Method =:= <<"GET">> orelse Method =:= <<"HEAD">>},
-        {foreign_site, Path =/= ?DATA_PATH orelse Sites -- [<<"same-origin">>, <<"none">>] =:= []}
+        {foreign_host, names_loopback(proplists:get_all_values(<<"host">>, Headers))}
     ],
-    case lists:keyfind(false, 2, Checks) of
-        false -> ok;
-        {Refusal, false} -> {error, Refusal}
-    end.
+    find_refusal(Local ++ list_common_checks(Request)).
 
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+list_common_checks(#{method := Method, path := Path, headers := Headers}) ->
+    Sites = proplists:get_all_values(<<"sec-fetch-site">>, Headers),
+    [
+        {method, Method =:= <<"GET">> orelse Method =:= <<"HEAD">>},
+        {foreign_site, Path =/= ?DATA_PATH orelse Sites -- [<<"same-origin">>, <<"none">>] =:= []}
+    ].
+
+find_refusal(Checks) ->
+    case lists:keyfind(false, 2, Checks) of
+        false -> ok;
+        {Refusal, false} -> {error, Refusal}
+    end.
 
 warn_if_unreachable(undefined, _Ip) ->
     warn(#{reason => <<"metrics_port is not set">>, remedy => <<"set metrics_port, for example to 9101">>});
@@ -109,15 +141,26 @@ names_loopback([Host]) ->
 names_loopback(_) ->
     false.
 
-serve(Method, ?DATA_PATH) ->
-    Headers = [{"content-type", "application/x-ndjson"} | ?HEADERS],
-    case Method =:= <<"GET">> andalso barrel_p2p_page_feed:join() of
-        %% HEAD takes no viewer's place.
-        false -> {200, Headers, {stream, fun(_Socket) -> ok end}};
-        {ok, Feed} -> {200, Headers, {stream, fun(Socket) -> barrel_p2p_page_viewer:run(Socket, Feed) end}};
-        {error, {full, Max}} -> respond_text(503, io_lib:format("The page has ~b viewers already. Close one of them.", [Max]))
+bind_to_socket({Code, Headers, {frames, none}}) ->
+    {Code, Headers, {stream, fun(_Socket) -> ok end}};
+bind_to_socket({Code, Headers, {frames, Feed}}) ->
+    {Code, Headers, {stream, fun(Socket) -> barrel_p2p_page_viewer:run(Socket, Feed) end}};
+bind_to_socket(Response) ->
+    Response.
+
+%% HEAD takes no viewer's place.
+serve(<<"HEAD">>, ?DATA_PATH, _Access) ->
+    {200, ?DATA_HEADERS, {frames, none}};
+serve(<<"GET">>, ?DATA_PATH, Access) ->
+    case barrel_p2p_page_feed:join(Access) of
+        {ok, Feed} ->
+            {200, ?DATA_HEADERS, {frames, Feed}};
+        {error, {full, Max}} ->
+            respond_text(503, io_lib:format("The page has ~b viewers already. Close one of them.", [Max]));
+        {error, not_started} ->
+            respond_text(503, "The application barrel_p2p does not run on this node.")
     end;
-serve(_Method, Path) ->
+serve(_Method, Path, _Access) ->
     {Name, Type} = maps:get(Path, ?FILES),
     case file:read_file(filename:join([barrel_p2p_native:priv_dir(), "page", Name])) of
         {ok, Bytes} ->

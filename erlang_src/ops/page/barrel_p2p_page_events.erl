@@ -1,18 +1,20 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Listeners that pass the events of this node to {@link barrel_p2p_page_feed}, one process per source.
+%%% @doc Keeps the latest events of members and channels for the live page. It also runs without viewers,
+%%% because an operator opens the page after the trouble has begun.
 %%%
-%%% Subscriptions have no flow control. So a listener that gets too many events reports that it skips some, and exits.
-%%% That drops its mailbox and ends its subscription. The feed starts another listener with the next frame.
+%%% An event is stored as it has arrived, and is formatted only for a viewer.
 -module(barrel_p2p_page_events).
+-behaviour(gen_server).
 
 %% API
--export([sources/0, start_link/1]).
+-export([start_link/0, list/0, describe/1]).
+%% Callbacks
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
--export_type([source/0, event/0]).
+-export_type([event/0]).
 
--type source() :: members | services | channels.
 -type event() :: #{
     id := pos_integer(),
     %% system time in milliseconds
@@ -22,67 +24,106 @@
     name => binary(),
     reason => binary()
 }.
+-type stamped() :: {Id :: pos_integer(), TimeMs :: integer(), Message :: term()}.
 
-%% The events that one listener passes on per window. A reader cannot follow more.
--define(MAX_PER_WINDOW, 50).
--define(WINDOW_MS, 1000).
+%% The newest first. The lists are separate, so that the channels of tools do not displace a lost member.
+-record(state, {members = [] :: [stamped()], channels = [] :: [stamped()]}).
 
-%% @doc Returns all sources.
--spec sources() -> [source(), ...].
-sources() ->
-    [members, services, channels].
+%% Per list. Each frame repeats them.
+-define(MAX_EVENTS, 50).
 
-%% @doc Starts a listener that sends `{event, event()}' to the caller.
--spec start_link(source()) -> pid().
-start_link(Source) ->
-    Feed = self(),
-    barrel_p2p_spawn:linked(fun() ->
-        ok = barrel_p2p_text:set_syntax(barrel_p2p_text:node_syntax()),
-        try subscribe(Source) of
-            _ -> start_window(Source, Feed)
-        catch
-            %% the source is overloaded or restarts
-            exit:{_, {gen_server, call, _}} -> ok
-        end
-    end).
+%%%===================================================================
+%%% API
+%%%===================================================================
 
-subscribe(members) -> barrel_p2p:subscribe();
-subscribe(services) -> barrel_p2p:subscribe_services();
-%% a node monitor does not keep a channel open
-subscribe(channels) -> net_kernel:monitor_nodes(true, [{node_type, all}]).
+-spec start_link() -> gen_server:start_ret().
+start_link() ->
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-start_window(Source, Feed) ->
-    _ = erlang:send_after(?WINDOW_MS, self(), window_ended),
-    forward(Source, Feed, ?MAX_PER_WINDOW).
+%% @doc Returns the latest events, in no order.
+-spec list() -> [event()].
+list() ->
+    lists:map(fun to_event/1, gen_server:call(?MODULE, list, infinity)).
 
-forward(Source, Feed, Left) ->
-    receive
-        window_ended ->
-            start_window(Source, Feed);
-        _ when Left =:= 0 ->
-            send(Feed, #{kind => skipped, name => atom_to_binary(Source)});
-        Message ->
-            send(Feed, describe(Message)),
-            forward(Source, Feed, Left - 1)
-    end.
+%% @doc Converts a message about a service that has just arrived, or `{skipped, services}'.
+-spec describe(Message :: term()) -> event().
+describe(Message) ->
+    to_event(stamp(Message)).
 
-send(Feed, Event) ->
-    Feed ! {event, Event#{id => erlang:unique_integer([positive, monotonic]), time => erlang:system_time(millisecond)}},
-    ok.
+%%%===================================================================
+%%% Callbacks
+%%%===================================================================
 
-describe({nodeup, Node, _}) -> about(channel_up, Node);
-describe({nodedown, Node, _}) -> about(channel_down, Node);
-describe({barrel_p2p_event, {partitioned, true}}) -> #{kind => partitioned};
-describe({barrel_p2p_event, {partitioned, false}}) -> #{kind => healed};
-describe({barrel_p2p_event, {Kind, Node, Reason}}) -> with_reason(about(Kind, Node), Reason);
-describe({barrel_p2p_event, {Kind, Node}}) -> about(Kind, Node);
-describe({barrel_p2p_event, Kind}) -> #{kind => Kind};
-describe({barrel_p2p_service_event, {Kind, Name, Node}}) -> (about(Kind, Node))#{name => barrel_p2p_page_state:name(Name)};
-describe({barrel_p2p_service_event, {Kind, Name, Node, Reason}}) ->
-    with_reason(describe({barrel_p2p_service_event, {Kind, Name, Node}}), Reason).
+%% @private
+-spec init([]) -> {ok, #state{}}.
+init([]) ->
+    ok = barrel_p2p_events:subscribe(self()),
+    %% a node monitor does not keep a channel open
+    ok = net_kernel:monitor_nodes(true, [{node_type, all}]),
+    {ok, #state{}}.
+
+%% @private
+-spec handle_call(list, gen_server:from(), #state{}) -> {reply, [stamped()], #state{}}.
+handle_call(list, _From, #state{members = Members, channels = Channels} = State) ->
+    {reply, Members ++ Channels, State}.
+
+%% @private
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
+    {noreply, State}.
+
+%% @private
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info({barrel_p2p_event, _} = Message, #state{members = Members} = State) ->
+    {noreply, State#state{members = add(Message, Members)}};
+handle_info({Kind, _Node, _Info} = Message, State) when Kind =:= nodeup; Kind =:= nodedown ->
+    {noreply, State#state{channels = add(Message, State#state.channels)}};
+handle_info(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
+    {noreply, State}.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+add(Message, Events) ->
+    lists:sublist([stamp(Message) | Events], ?MAX_EVENTS).
+
+stamp(Message) ->
+    {erlang:unique_integer([positive, monotonic]), erlang:system_time(millisecond), Message}.
+
+to_event({Id, Time, Message}) ->
+    Fields = to_fields(Message),
+    Fields#{id => Id, time => Time}.
+
+to_fields({nodeup, Node, _}) ->
+    about(channel_up, Node);
+to_fields({nodedown, Node, _}) ->
+    about(channel_down, Node);
+to_fields({barrel_p2p_event, {partitioned, true}}) ->
+    #{kind => partitioned};
+to_fields({barrel_p2p_event, {partitioned, false}}) ->
+    #{kind => healed};
+to_fields({barrel_p2p_event, {Kind, Node, Reason}}) ->
+    with_reason(about(Kind, Node), Reason);
+to_fields({barrel_p2p_event, {Kind, Node}}) ->
+    about(Kind, Node);
+to_fields({barrel_p2p_event, Kind}) ->
+    #{kind => Kind};
+to_fields({barrel_p2p_service_event, {Kind, Name, Node}}) ->
+    about_service(Kind, Name, Node);
+to_fields({barrel_p2p_service_event, {Kind, Name, Node, Reason}}) ->
+    with_reason(about_service(Kind, Name, Node), Reason);
+to_fields({skipped, Source}) ->
+    #{kind => skipped, name => atom_to_binary(Source)}.
 
 about(Kind, Node) ->
     #{kind => Kind, node => barrel_p2p_page_state:label(Node)}.
+
+about_service(Kind, Name, Node) ->
+    Fields = about(Kind, Node),
+    Fields#{name => barrel_p2p_page_state:name(Name)}.
 
 %% The exit reason of a local service can contain its state, so only a leading atom is shown.
 with_reason(Event, Reason) when is_atom(Reason) -> Event#{reason => barrel_p2p_page_state:label(Reason)};

@@ -8,7 +8,7 @@
 %% API
 -export([start_link/0]).
 %% Internal, exported for tests
--export([describe/1]).
+-export([describe/2]).
 
 -export_type([findings/0]).
 
@@ -30,7 +30,7 @@
 -define(MAX_ROWS, 50).
 -define(MAX_CHARS, 1000).
 
-%% @doc Starts a process that sends `{findings, findings()}' to the caller after each check.
+%% @doc Starts a process that sends `{findings, #{Access => findings()}}' to the caller after each check.
 -spec start_link() -> pid().
 start_link() ->
     Feed = self(),
@@ -41,25 +41,25 @@ start_link() ->
 
 repeat_check(Feed) ->
     {Microseconds, Incidents} = timer:tc(fun barrel_p2p_doctor:local_incidents/0),
-    Feed ! {findings, describe(Incidents)},
+    Feed ! {findings, #{summary => describe(Incidents, summary), details => describe(Incidents, details)}},
     timer:sleep(max(?MIN_PAUSE_MS, min(?MAX_PAUSE_MS, ?PAUSE_FACTOR * Microseconds div 1000))),
     repeat_check(Feed).
 
 %% @private
--spec describe([barrel_p2p_doctor_causes:incident()]) -> findings().
-describe(Incidents) ->
+-spec describe([barrel_p2p_doctor_causes:incident()], barrel_p2p_page:access()) -> findings().
+describe(Incidents, Access) ->
     ByLevel = maps:groups_from_list(fun(#{level := Level}) -> Level end, Incidents),
     #{
         counts => maps:map(fun(_Level, Group) -> length(Group) end, ByLevel),
-        rows => lists:map(fun row/1, lists:sublist(Incidents, ?MAX_ROWS))
+        rows => [row(Incident, Access) || Incident <- lists:sublist(Incidents, ?MAX_ROWS)]
     }.
 
-row(#{level := Level, cause := #{remedy := Remedy, subject := Subject} = Cause, consequences := Others}) ->
+row(#{level := Level, cause := #{remedy := Remedy, subject := Subject} = Cause, consequences := Others}, Access) ->
     #{
         level => Level,
-        what => cut(public_text(Cause)),
+        what => cut(to_text(Cause, Access)),
         remedy => cut(Remedy),
-        consequences => [cut(public_text(Finding)) || Finding <- lists:sublist(Others, ?MAX_ROWS)],
+        consequences => [cut(to_text(Finding, Access)) || Finding <- lists:sublist(Others, ?MAX_ROWS)],
         table => table(Subject)
     }.
 
@@ -69,8 +69,9 @@ cut(Text) ->
         false -> unicode:characters_to_binary(Text)
     end.
 
-%% Every local user can read the page, and only the user of the node can run `doctor'.
-public_text(#{id := Id, what := What, details := Details}) ->
+to_text(#{what := What}, details) ->
+    What;
+to_text(#{id := Id, what := What, details := Details}, summary) ->
     case summarize(Id, Details) of
         public -> What;
         {Format, Values} -> [io_lib:format(Format, Values), "; barrel_p2p doctor has the details"]
@@ -88,7 +89,7 @@ summarize(states_lost, #{count := Count}) ->
 summarize(children_failing, #{count := Count}) ->
     {"~b children keep failing on this node", [Count]};
 summarize(queue_next_failed, #{queue := Queue, reminders := Count}) ->
-    {"the next function fails for ~b recurring reminders of the queue ~ts", [Count, Queue]};
+    {"the next function fails for ~b recurring jobs of the queue ~ts", [Count, Queue]};
 summarize(queue_runs_crash, #{queue := Queue, reminders := Count}) ->
     {"~b runs of the queue ~ts have failed, and are repeated", [Count, Queue]};
 summarize(queue_set_aside, #{queue := Queue, reminders := Count}) ->

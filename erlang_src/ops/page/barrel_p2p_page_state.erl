@@ -4,7 +4,7 @@
 %%% @doc Reads what the live page shows. Runs in the caller.
 %%%
 %%% All sources are local, so reading sends nothing to other nodes. Each list has a `total' and a limited number of `rows'.
-%%% The result has no metadata of services, and no keys or values of maps.
+%%% The result has no metadata of services, and no keys or values of maps. Only `failing' has data of the application.
 -module(barrel_p2p_page_state).
 
 %% API
@@ -32,6 +32,7 @@
 -spec read() -> map().
 read() ->
     #{neighbours := Neighbours, channels := Channels, links := Links} = Connections = barrel_p2p_node_state:connections(),
+    Queues = list_queues(),
     #{
         node => label(node()),
         clock_ms => erlang:monotonic_time(millisecond),
@@ -53,7 +54,8 @@ read() ->
         rings => rings(),
         entities => entities(),
         raft => raft(),
-        queues => queues(),
+        queues => #{total => length(Queues), rows => lists:sublist(Queues, ?MAX_ROWS)},
+        failing => barrel_p2p_page_jobs:read(Queues),
         leaders => leaders()
     }.
 
@@ -114,12 +116,16 @@ member_row(#{node := Node, addresses := Addresses, link := Link} = Member) ->
         name => label(Node),
         address => first_address(Addresses),
         rtt_us => rtt(Link),
+        silent_us => silence(Link),
         path => path(Link),
         tags => label(iolist_to_binary(lists:join(", ", barrel_p2p_tags:format(barrel_p2p_member_tags:lookup(Node)))))
     }.
 
 rtt(#{rtt_us := Rtt}) -> Rtt;
 rtt(undefined) -> undefined.
+
+silence(#{silent_us := Silence}) -> Silence;
+silence(undefined) -> undefined.
 
 path(#{path := Path}) -> Path;
 path(undefined) -> undefined.
@@ -141,7 +147,7 @@ links(Links) ->
     #{total => map_size(Links), rows => [link_row(Link) || {_, Link} <- lists:sublist(Ranked, ?MAX_ROWS)]}.
 
 link_row(#{name := Name, relay := Relay, sent_bytes := Sent, received_bytes := Received} = Link) ->
-    (maps:with([path, rtt_us, sent_packets, lost_packets], Link))#{
+    (maps:with([path, rtt_us, silent_us, sent_packets, lost_packets], Link))#{
         name => label(Name), relay => relay_label(Relay), sent => Sent, received => Received
     }.
 
@@ -190,11 +196,9 @@ maps() ->
     Rows = [(maps:with([entries, persist], Map))#{name => name(Name)} || #{name := Name} = Map <- lists:sublist(Maps, ?MAX_ROWS)],
     #{total => length(Maps), rows => Rows}.
 
-%% The total is `undefined' if there are too many candidates to list.
 %% Queues beyond ten times the rows are not counted.
-queues() ->
-    Queues = barrel_p2p_admin_reminders:list_queues(10 * ?MAX_ROWS),
-    #{total => length(Queues), rows => lists:sublist(Queues, ?MAX_ROWS)}.
+list_queues() ->
+    barrel_p2p_admin_reminders:list_queues(10 * ?MAX_ROWS).
 
 entities() ->
     Entities = barrel_p2p_admin_entities:list(),
@@ -226,6 +230,7 @@ rings() ->
     Rings = barrel_p2p_admin_rings:list(),
     #{total => length(Rings), rows => lists:sublist(Rings, ?MAX_ROWS)}.
 
+%% The total is `undefined' if there are too many candidates to list.
 leaders() ->
     case barrel_p2p_node_state:leaders(?MAX_CANDIDATE_ROWS) of
         too_many ->

@@ -22,7 +22,7 @@ pub(crate) mod atoms {
         finished, unread, reset, local, protocol, panicked, peer_shutdown, idle_timeout, peer_restarted, transport,
         // map keys
         name, client, key, address, native,
-        streams, draining, moved, latest_rtt_us, min_rtt_us, rtt_var_us, in_flight, rtt_us, mtu, key_exchange, cwnd, sent_bytes, received_bytes, sent_packets, lost_packets, doubts,
+        streams, draining, moved, silent_us, latest_rtt_us, min_rtt_us, rtt_var_us, in_flight, rtt_us, mtu, key_exchange, cwnd, sent_bytes, received_bytes, sent_packets, lost_packets, doubts,
         key_file, key_dir, cert_dir, trust, ip, ports, listen, owner, secrets, handshake_timeout_ms, keep_alive_ms,
         idle_timeout_ms, icmp_hints, migration, path_watchdog_ms, threads, send_window, receive_window, pull_budget, max_datagram,
         congestion, patient, cubic, bbr,

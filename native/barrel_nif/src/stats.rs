@@ -152,6 +152,10 @@ fn encode_links<'a>(env: Env<'a>, links: Vec<LinkStats>) -> Vec<Term<'a>> {
             (atoms::sent_packets(), link.sent_packets.encode(env)),
             (atoms::lost_packets(), link.lost_packets.encode(env)),
             (atoms::doubts(), link.doubts.encode(env)),
+            (
+                atoms::silent_us(),
+                or_undefined(env, link.silent_for.map(micros)),
+            ),
         ]
         .into_iter()
         .fold(signal::peer(env, &link.peer), |map, (key, value)| {

@@ -418,6 +418,7 @@ impl Link {
         let (stats, rtt_stats) = (self.conn.stats(), self.conn.rtt_stats());
         let path = self.link_path();
         let key_exchange = self.conn.key_exchange();
+        let silent_since = self.conn.received_at().filter(|_| self.conn.is_silent());
         let counts = self.counts.lock();
         LinkStats {
             peer: self.peer.clone(),
@@ -436,6 +437,7 @@ impl Link {
             sent_packets: stats.path.sent_packets,
             lost_packets: stats.path.lost_packets,
             doubts: self.liveness.check_count(),
+            silent_for: silent_since.map(|since| since.elapsed()),
         }
     }
 

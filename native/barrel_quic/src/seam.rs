@@ -565,6 +565,8 @@ pub struct LinkStats {
     pub lost_packets: u64,
     /// Liveness checks started because ICMP reported the peer's port as closed.
     pub doubts: u64,
+    /// The time since the peer's latest frame, if the link counts as silent.
+    pub silent_for: Option<Duration>,
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 -module(page_browser).
 
 %% API
--export([open/1, close/1, command/3, evaluate/2, await/2]).
+-export([open/1, close/1, command/3, navigate/2, evaluate/2, await/2, save_screenshot/2]).
 
 -type browser() :: {port(), Session :: binary() | undefined}.
 
@@ -32,6 +32,17 @@ command({Port, Session}, Method, Parameters) ->
     Command = maps:from_list([{id, Id}, {method, Method}, {params, Parameters} | [{sessionId, Session} || Session =/= undefined]]),
     true = port_command(Port, unicode:characters_to_binary([barrel_p2p_cli_show:json(Command), 0])),
     await_reply(Port, ["^\\{\"id\":", integer_to_list(Id), ","]).
+
+%% @doc Loads a page. Returns when the tab has its document.
+-spec navigate(browser(), Url :: unicode:chardata()) -> binary().
+navigate(Browser, Url) ->
+    command(Browser, 'Page.navigate', #{url => unicode:characters_to_binary(Url)}).
+
+%% @doc Writes the visible part of the page to a PNG file.
+-spec save_screenshot(browser(), file:filename()) -> ok.
+save_screenshot(Browser, File) ->
+    Image = field("data", command(Browser, 'Page.captureScreenshot', #{})),
+    ok = file:write_file(File, base64:decode(Image)).
 
 %% @doc Evaluates an expression in the page. Returns its value or that of its promise as a string, which must need no
 %% escapes in JSON.

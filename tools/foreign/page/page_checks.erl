@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The checks of tools/foreign/page.sh. They run in order, on four nodes and one browser tab that is loaded once.
+%%% @doc The checks of tools/foreign/page.sh. They run in order, on four nodes and one browser tab.
 -module(page_checks).
 
 -include_lib("stdlib/include/assert.hrl").
@@ -9,7 +9,7 @@
 %% API
 -export([main/1]).
 %% Internal, runs on the nodes
--export([start_service/1, join_group/1, start_entities/1, init/2, handle_call/3]).
+-export([start_service/1, join_group/1, start_entities/1, refuse_job/3, init/2, handle_call/3]).
 
 -import(page_browser, [await/2, command/3, evaluate/2]).
 
@@ -40,7 +40,9 @@ main([Program, Address, Results]) ->
         {"names that look like HTML stay text", fun keeps_text/1},
         {"a failing key is on the first screen, with a link to its table", fun shows_finding/1},
         {"a channel falls asleep while the page shows it", fun shows_sleeping_channel/1},
-        {"a killed node disappears without a reload", fun drops_killed_node/1},
+        {"a failing job has its attempts and a command, but no key or error", fun shows_failing_job/1},
+        {"the link of a paused node shows its silence", fun shows_silence/1},
+        {"a killed node stays in the graph, also for a new viewer", fun keeps_killed_node/1},
         {"the voters appear with the first use of a majority", fun shows_voters/1},
         {"nothing is wider than a window of 380 pixels", fun fits_narrow_window/1},
         {"the browser loads nothing else, and refuses to parse strings as HTML", fun enforces_policy/1},
@@ -68,11 +70,10 @@ run_check(Name, Check, Context, Results) ->
 %%%===================================================================
 
 shows_members(#{browser := Browser, nodes := Nodes}) ->
-    command(Browser, 'Page.navigate', #{url => iolist_to_binary(["http://127.0.0.1:", integer_to_list(?PORT), "/"])}),
+    open_page(Browser, ?PORT),
     [await(Browser, in_graph(Node)) || Node <- Nodes],
     await(Browser, "document.querySelectorAll('#graph .node.neighbour').length === 3"),
-    await(Browser, "[...document.querySelectorAll('#graph .rtt')].filter(e => /^[0-9.]+ .?s$/.test(e.textContent)).length === 3"),
-    evaluate(Browser, "window.loadedOnce = true").
+    await(Browser, "[...document.querySelectorAll('#graph .rtt')].filter(e => /^[0-9.]+ .?s$/.test(e.textContent)).length === 3").
 
 shows_health(#{browser := Browser}) ->
     await(Browser, has_text(summary, "no findings")),
@@ -137,13 +138,51 @@ shows_sleeping_channel(#{browser := Browser, nodes := [First, _, Third, _]} = Co
     await(Browser, "document.querySelectorAll('#graph .edge.asleep, #members .badge.asleep').length === 2"),
     await(Browser, has_text('total-asleep', "1 asleep")).
 
-drops_killed_node(#{browser := Browser, cluster := Cluster, nodes := Nodes}) ->
+shows_failing_job(#{browser := Browser, nodes := [First | _]} = Context) ->
+    Options = #{queue => mail, run => {?MODULE, refuse_job}, max_attempts => 1},
+    {ok, _} = call(Context, First, supervisor, start_child, [kernel_safe_sup, barrel_p2p_queue:child_spec(Options)]),
+    ok = call(Context, First, barrel_p2p_queue, add, [mail, confidential, []]),
+    await(Browser, has_row(failing, ["mail,1,set aside,barrel_p2p jobs retry mail ", barrel_p2p_job_list:to_id(confidential)])),
+    ?assertEqual(<<"false">>, evaluate(Browser, "document.body.textContent.includes('confidential')")),
+    ok = call(Context, First, barrel_p2p_queue, cancel, [mail, confidential]),
+    await(Browser, has_text(failing, "No job is failing")).
+
+%% With this idle timeout, the link outlasts the verdict.
+shows_silence(#{browser := Browser}) ->
+    Env = [{idle_timeout_ms, 120000}, {metrics_port, ?PORT + 1}, {live_page, true}],
+    {ok, Pair} = barrel_p2p_test_cluster:start(2, #{name => pair, env => Env}),
+    Context = #{cluster => Pair},
+    [{Viewed, _}, {Paused, _}] = lists:reverse(lists:keysort(2, [
+        {Node, is_pid(call(Context, Node, erlang, apply, [fun find_http_server/0, []]))}
+     || Node <- barrel_p2p_test_cluster:nodes(Pair)
+    ])),
+    try
+        open_page(Browser, ?PORT + 1),
+        await(Browser, [in_graph(Viewed), " && document.querySelector('#graph .edge.linked')"]),
+        ok = barrel_p2p_test_cluster:suspend_node(Pair, Paused),
+        await(Browser, [has_text(links, "silent for"), " && ", is_unreachable(Paused)]),
+        ?assertEqual(<<"false">>, evaluate(Browser, "/%|[mµ]s/.test(links.querySelector('tbody').textContent)")),
+        ok = barrel_p2p_test_cluster:resume_node(Pair, Paused),
+        await(Browser, ["!", has_text(links, "silent for"), " && !", is_unreachable(Paused)])
+    after
+        barrel_p2p_test_cluster:stop(Pair),
+        open_page(Browser, ?PORT)
+    end.
+
+%% Both nodes have the same port, so only one of them has a server.
+find_http_server() ->
+    {_, Server, _, _} = lists:keyfind(barrel_p2p_metrics_http, 1, supervisor:which_children(barrel_p2p_sup)),
+    Server.
+
+keeps_killed_node(#{browser := Browser, cluster := Cluster, nodes := Nodes}) ->
     Victim = lists:last(Nodes),
     ok = barrel_p2p_test_cluster:kill_node(Cluster, Victim),
-    await(Browser, has_text(events, "node04 is down")),
-    await(Browser, ["!", in_graph(Victim), " && !", has_text(services, "greeter"), " && !", has_text(links, "node04")]),
+    await(Browser, [has_text(events, "node04 is down"), " && ", is_unreachable(Victim)]),
+    await(Browser, ["!", has_text(services, "greeter"), " && !", has_text(links, "node04")]),
     Summary = "[window.loadedOnce, document.querySelectorAll('#graph .node').length, document.querySelector('#total-members').textContent]",
-    ?assertEqual(<<"true,3,3">>, evaluate(Browser, Summary)).
+    ?assertEqual(<<"true,4,3">>, evaluate(Browser, Summary)),
+    open_page(Browser, ?PORT),
+    await(Browser, [has_text(events, "node04 is down"), " && ", is_unreachable(Victim)]).
 
 shows_voters(#{browser := Browser, nodes := [First, Second | _]} = Context) ->
     await(Browser, "voters.hidden"),
@@ -191,6 +230,14 @@ call(#{cluster := Cluster}, Node, Module, Function, Arguments) ->
 start_application(Context, Node) ->
     {ok, _} = call(Context, Node, application, ensure_all_started, [barrel_p2p]).
 
+%% A later check sees by `loadedOnce' that the page has not been loaded again.
+open_page(Browser, Port) ->
+    page_browser:navigate(Browser, ["http://127.0.0.1:", integer_to_list(Port), "/"]),
+    evaluate(Browser, "window.loadedOnce = true").
+
+is_unreachable(Node) ->
+    [in_graph(Node), "?.classList.contains('unreachable')"].
+
 in_graph(Node) ->
     ["document.querySelector('#graph [data-node=\"", atom_to_list(Node), "\"]')"].
 
@@ -229,6 +276,8 @@ start_entities(Name) ->
     {ok, Host} = barrel_p2p_entity:start_link(#{name => Name, module => ?MODULE, partitions => 1}),
     true = unlink(Host),
     barrel_p2p_entity:call(Name, key, ping, 30000).
+
+refuse_job(_Key, _Payload, _Job) -> {error, confidential}.
 
 init(_Key, _Saved) -> {ok, []}.
 
