@@ -39,7 +39,7 @@ test: setup toolchain ## the fast tier: deterministic Rust tests, EUnit, and eac
 	@sh tools/quick.sh bash tools/test_all.sh fast
 
 test-slow: setup toolchain ## the slow tier: network faults, timing, packaging, Rust tests with sockets, the simulator
-	@sh tools/setup.sh elixir
+	@sh tools/setup.sh elixir postgresql erlang-p1-pgsql
 	@sh tools/quick.sh bash tools/test_all.sh slow
 
 histories: setup toolchain ## whole clusters under faults in virtual time; MINUTES=N, SEED=N, SEED=N-M or PLAN=FILE

@@ -65,7 +65,8 @@ find(_Other) ->
 substitute(Name, Store) ->
     case find(Store) of
         barrel_p2p_raft_adapter -> barrel_p2p_raft_adapter:substitute(Name, Store);
-        _Other -> Store
+        barrel_p2p_entity_plain_adapter -> barrel_p2p_entity_plain_adapter:substitute(Name, Store);
+        barrel_p2p_entity_map_adapter -> Store
     end.
 
 %% @doc Returns `confirmed' for a store that can confirm replies.

@@ -5,6 +5,8 @@
 -module(barrel_p2p_entity_plain_adapter).
 -behaviour(barrel_p2p_entity_adapter).
 
+%% API
+-export([substitute/2]).
 %% Callbacks
 -export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
 -export([sync/2, handle_partition_message/3, handle_rival/1]).
@@ -13,6 +15,16 @@
 -type store() :: barrel_p2p_entity:store().
 -type spec() :: barrel_p2p_entity_spec:spec().
 -type action() :: barrel_p2p_entity_adapter:action().
+
+%% @doc See {@link barrel_p2p_entity_adapter:substitute/2}. Gives a module the name of its entities, if it asks for that.
+-spec substitute(Name :: term(), Store :: term()) -> Store :: term().
+substitute(Name, {Module, Arg}) when is_atom(Module) ->
+    case barrel_p2p_callback:exists(Module, for_entities, 2) of
+        true -> {Module, Module:for_entities(Arg, Name)};
+        false -> {Module, Arg}
+    end;
+substitute(_Name, Store) ->
+    Store.
 
 -spec check(term()) -> ok | invalid | {error, term()}.
 check(memory) ->

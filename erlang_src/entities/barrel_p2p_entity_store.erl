@@ -34,6 +34,9 @@
 %%% With `store => {Module, Arg}', each callback gets `Arg' first. The callbacks of different keys run
 %%% at the same time, in the processes of those keys.
 %%%
+%%% A store that serves several kinds of entities exports `for_entities(Arg, Name)'. It runs once, in the process
+%%% that starts the entities, and the other callbacks get its result in place of `Arg'.
+%%%
 %%% `save' and `delete' must compare the version and write in one atomic step. That keeps a key correct
 %%% while two nodes run it. `save' gets `undefined' if `load' has returned `not_found'. Return
 %%% `not_found' only if the database has said so, and never for a failure.
@@ -55,6 +58,9 @@
     {ok, version()} | {error, conflict | term()}.
 -callback delete(Arg :: term(), barrel_p2p_entity:key(), version()) ->
     ok | {error, conflict | term()}.
+-callback for_entities(Arg :: term(), barrel_p2p_entity:name()) -> NewArg :: term().
+
+-optional_callbacks([for_entities/2]).
 
 %% Covers the failover of a database. A state that it never accepts blocks its key for as long.
 -define(REPEAT_MS, 30000).

@@ -69,7 +69,7 @@ defmodule BarrelP2P.PubSubClusterTest do
     %{cluster: cluster, nodes: [sender, target | _] = nodes} = context
     start_pubsub(cluster, nodes, name: Skipped, topic: @heartbeats)
 
-    # The second heartbeat alone exceeds the history.
+    # The second heartbeat alone exceeds the buffer.
     send_heartbeats(context, Skipped, [1, :binary.copy("x", 17_000_000), 3], [1, 3])
     control_receiver(cluster, target, Skipped, :resume)
     assert take(cluster, target, Skipped, 2) == [1, 3]

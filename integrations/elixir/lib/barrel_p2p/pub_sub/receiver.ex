@@ -9,7 +9,7 @@ defmodule BarrelP2P.PubSub.Receiver do
 
   use GenServer
   require Logger
-  alias BarrelP2P.PubSub.{History, Sequence}
+  alias BarrelP2P.PubSub.{ReplayBuffer, Sequence}
 
   @compile {:no_warn_undefined, Phoenix.PubSub}
 
@@ -30,7 +30,7 @@ defmodule BarrelP2P.PubSub.Receiver do
     case :barrel_p2p_pg.join(scope, name, self()) do
       :ok ->
         Process.send_after(self(), :expire, @keep_ms)
-        {:ok, %{pubsub: pubsub, name: name, sequences: %{}, history: History.new()}}
+        {:ok, %{pubsub: pubsub, name: name, sequences: %{}, buffer: ReplayBuffer.new()}}
 
       {:error, reason} ->
         {:stop, {:join_failed, reason}}
@@ -40,8 +40,8 @@ defmodule BarrelP2P.PubSub.Receiver do
   @impl true
   def handle_info({:broadcast, {sender, number}, topic, _, _} = envelope, state)
       when node(sender) == node() do
-    history = History.add(state.history, now(), {sender, topic}, number, envelope)
-    {:noreply, %{state | history: history}}
+    buffer = ReplayBuffer.add(state.buffer, now(), {sender, topic}, number, envelope)
+    {:noreply, %{state | buffer: buffer}}
   end
 
   def handle_info({:broadcast, {sender, number}, topic, _, _} = envelope, state) do
@@ -77,7 +77,7 @@ defmodule BarrelP2P.PubSub.Receiver do
   end
 
   def handle_info({:resend, receiver, sender, topic, first, last}, state) do
-    envelopes = History.select(state.history, {sender, topic}, first..last//1)
+    envelopes = ReplayBuffer.select(state.buffer, {sender, topic}, first..last//1)
     send_apart(receiver, envelopes ++ [{:skip, sender, topic, last}])
     {:noreply, state}
   end
@@ -96,7 +96,7 @@ defmodule BarrelP2P.PubSub.Receiver do
     Process.send_after(self(), :expire, @keep_ms)
     oldest = now() - @keep_ms
     sequences = Map.filter(state.sequences, fn {_, {_, _, used}} -> used >= oldest end)
-    {:noreply, %{state | sequences: sequences, history: History.expire(state.history, oldest)}}
+    {:noreply, %{state | sequences: sequences, buffer: ReplayBuffer.expire(state.buffer, oldest)}}
   end
 
   def handle_info(_other, state), do: {:noreply, state}

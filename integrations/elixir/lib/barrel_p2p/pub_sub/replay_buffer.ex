@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-defmodule BarrelP2P.PubSub.History do
+defmodule BarrelP2P.PubSub.ReplayBuffer do
   @moduledoc false
   # The latest numbered messages of this node, which other nodes may request again. Pure.
 
@@ -10,16 +10,16 @@ defmodule BarrelP2P.PubSub.History do
   # Twice the largest message of the tree, or the changes of about 50,000 presences.
   @max_bytes 16 * 1024 * 1024
 
-  @doc "Returns an empty history."
+  @doc "Returns an empty buffer."
   @spec new() :: t()
   def new, do: %__MODULE__{}
 
   @doc "Adds a message, and drops the oldest ones beyond the limit."
   @spec add(t(), time :: integer(), stream :: term(), number :: integer(), term()) :: t()
-  def add(%{entries: entries, bytes: bytes} = history, time, stream, number, message) do
+  def add(%{entries: entries, bytes: bytes} = buffer, time, stream, number, message) do
     size = :erlang.external_size(message)
     entries = :queue.in({time, size, stream, number, message}, entries)
-    expire(%{history | entries: entries, bytes: bytes + size}, nil)
+    expire(%{buffer | entries: entries, bytes: bytes + size}, nil)
   end
 
   @doc "Returns the messages of a stream that have one of these numbers, oldest first."
@@ -32,14 +32,14 @@ defmodule BarrelP2P.PubSub.History do
 
   @doc "Drops the messages beyond the limit, and those that were added before `oldest`."
   @spec expire(t(), oldest :: integer() | nil) :: t()
-  def expire(%{entries: entries, bytes: bytes} = history, oldest) do
+  def expire(%{entries: entries, bytes: bytes} = buffer, oldest) do
     case :queue.out(entries) do
       {{:value, {time, size, _, _, _}}, rest}
       when bytes > @max_bytes or (is_integer(oldest) and time < oldest) ->
-        expire(%{history | entries: rest, bytes: bytes - size}, oldest)
+        expire(%{buffer | entries: rest, bytes: bytes - size}, oldest)
 
       _ ->
-        history
+        buffer
     end
   end
 end
