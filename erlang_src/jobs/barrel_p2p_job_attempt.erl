@@ -141,7 +141,7 @@ describe_outcome(skipped) -> {error, "a job has failed its last attempt, and its
 describe_outcome(obsolete) -> {warning, "a job has failed"}.
 
 extend_remedy(set_aside, #{remedy := Remedy} = Texts) ->
-    Texts#{remedy := <<Remedy/binary, "; barrel_p2p_reminder:retry/2 runs it again">>};
+    Texts#{remedy := <<Remedy/binary, "; barrel_p2p jobs retry runs it again">>};
 extend_remedy(_Outcome, Texts) ->
     Texts.
 

@@ -168,13 +168,13 @@ is_waiting(Id) ->
 explain(dead) ->
     {set_aside, <<"three VMs have died while they ran it, so it is set aside">>, <<
         "check whether the job exhausts the memory or crashes a NIF; "
-        "then call barrel_p2p_reminder:retry/2, or cancel it"
+        "then run barrel_p2p jobs retry, or jobs cancel"
     >>};
 explain(unreachable) ->
     {os:system_time(millisecond) + ?JUDGE_MS,
         <<"several VMs have died or become unreachable while they ran it, so it waits for them">>, <<
             "if these nodes have died, check whether the job exhausts the memory or crashes a NIF; "
-            "then call barrel_p2p_reminder:retry/2, or cancel it"
+            "then run barrel_p2p jobs retry, or jobs cancel"
         >>}.
 
 %% @doc Logs that an attempt is about to run alone.

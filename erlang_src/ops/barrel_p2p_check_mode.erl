@@ -22,7 +22,7 @@
 facts() ->
     case barrel_p2p_mode:situation() of
         production -> production_facts();
-        development -> [development_fact()];
+        development -> development_facts();
         task -> [task];
         _Guessed -> []
     end.
@@ -71,11 +71,18 @@ lacks_jobs() ->
         error:badarg -> false
     end.
 
-development_fact() ->
-    case {barrel_p2p_token:is_configured(), is_alive() andalso barrel_p2p_token_disk:has_had_token()} of
-        {true, _} -> development_token;
-        {false, true} -> development_disk;
-        {false, false} -> development
+%% A VM without a name, as in a test, joins no cluster and so cannot work apart from one.
+development_facts() ->
+    case {barrel_p2p_token:is_configured(), is_alive()} of
+        {true, _} -> [development_token];
+        {false, true} -> [named_development_fact()];
+        {false, false} -> []
+    end.
+
+named_development_fact() ->
+    case barrel_p2p_token_disk:has_had_token() of
+        true -> development_disk;
+        false -> development
     end.
 
 %% @doc Evaluates the facts.
@@ -86,7 +93,7 @@ findings(Facts) ->
 finding(task) ->
     What =
         "this VM is set up for a cluster but has no node name, so it is not in the cluster: it runs no "
-        "singletons, shard children or reminders, it refuses jobs, and its writes to maps stay local",
+        "singletons, entities, rings or jobs, it refuses new jobs, and its writes to maps stay local",
     Remedy =
         "run tasks that need the cluster on a running node, for example with rpc instead of eval; "
         "or give this VM a node name. For a shell or a test, set mode to development",
@@ -104,8 +111,8 @@ finding({node_dir, Fault}) ->
     barrel_p2p_finding:new(node_dir_needed, fatal, What, Remedy, #{});
 finding(development) ->
     What =
-        "mode is development: this node waits for no other and ignores quorum and copies, and with a "
-        "node name it keeps Raft entities in a map. Nodes that work apart can lose updates and repeat jobs",
+        "mode is development: this node waits for no other and ignores quorum and copies, and "
+        "keeps Raft entities in a map. Nodes that work apart can lose updates and repeat jobs",
     Remedy = "none in a shell or a test; a release needs the mode production",
     barrel_p2p_finding:new(development, notice, What, Remedy, #{});
 finding(development_token) ->

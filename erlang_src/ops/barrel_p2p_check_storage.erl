@@ -131,7 +131,7 @@ key_not_kept(_) ->
 not_writable(#{denied := Denied, trust := Trust}) ->
     Pins = [{Dir, "the keys of its peers, so after a restart each of them is a first contact"} || Trust =:= tofu, #{keys := Dir} <- [Denied]],
     Stores = [
-        {Dir, "persistent maps, reminders and fences, so their writes return an error and it grants no lease for a quorum"}
+        {Dir, "persistent maps, jobs and fences, so their writes return an error and it grants no lease for a quorum"}
      || #{maps := Dir} <- [Denied]
     ],
     {Dirs, Losses} = lists:unzip(Pins ++ Stores),

@@ -360,8 +360,8 @@ the_idle_stops_of_fly_are_reported_test_() ->
 a_library_that_joins_nodes_is_reported_at_the_first_run_test_() ->
     [
         ?_test(begin
-            {failed, ok, Report, _} = install_twice(#{"mix.exs" => Dependency}, "."),
-            assert_contains(Report, "TO DO mix.exs: .*min_members to a number")
+            {ok, ok, Report, _} = install_twice(#{"mix.exs" => Dependency}, "."),
+            assert_contains(Report, "NOTE mix.exs: .*min_members to a number")
         end)
      || Dependency <- ["{:libcluster, \"~> 3.0\"}", "{:dns_cluster, \"~> 0.2\"}"]
     ].

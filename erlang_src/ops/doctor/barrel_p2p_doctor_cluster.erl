@@ -59,7 +59,7 @@ other_authority(#{other_authority := Id, dir := Dir}) ->
     Remedy = [
         ["if you have replaced the authority, remove the file ", Dir, "/authority. "],
         "If the data is of another cluster, stop this node, remove that directory, "
-        "and check the maps and reminders of this cluster"
+        "and check the maps and jobs of this cluster"
     ],
     [barrel_p2p_finding:new(data_of_other_authority, warning, What, Remedy, #{authority => Id})];
 other_authority(_Disk) ->

@@ -17,7 +17,7 @@
     | {absent_voters, [binary()], barrel_p2p_doctor_voters:facts()}
     | {min_members, Wanted :: pos_integer(), Missing :: pos_integer()}.
 
--define(WAITS, "singletons, shard children and reminders wait, because ").
+-define(WAITS, "singletons, entities, rings and jobs wait, because ").
 
 %% @doc What this node waits for. A node that has left waits for nothing.
 -spec facts() -> [fact()].

@@ -195,7 +195,7 @@ own_clock(Direction, Clocks) ->
         own_clock_skew,
         warning,
         io_lib:format("the clock of this node is ~ts those of ~b other nodes by ~b ms or more", [Direction, length(Clocks), Ms]),
-        "run NTP on this machine: clocks decide the newest value of a map, and when reminders fire",
+        "run NTP on this machine: clocks decide the newest value of a map, and when jobs run",
         #{ahead_ms => -Theirs}
     ).
 
@@ -204,7 +204,7 @@ other_clock(Node, Ahead) ->
         clock_skew,
         warning,
         io_lib:format("the clock of ~ts differs by ~b ms or more", [Node, abs(Ahead)]),
-        "run NTP on both machines: clocks decide the newest value of a map, and when reminders fire",
+        "run NTP on both machines: clocks decide the newest value of a map, and when jobs run",
         #{neighbour => Node, ahead_ms => Ahead}
     ).
 

@@ -95,16 +95,16 @@ finding({no_worker, _, Ms}, Queue) ->
     barrel_p2p_finding:new(
         queue_no_worker,
         warning,
-        io_lib:format("reminders of the queue ~ts have been due for up to ~b s, because no node has a worker for it", [Queue, Ms div 1000]),
+        io_lib:format("jobs of the queue ~ts have been due for up to ~b s, because no node has a worker for it", [Queue, Ms div 1000]),
         "start barrel_p2p_queue for this queue on any node, or call barrel_p2p:subscribe_reminders/2; "
-        "otherwise cancel its reminders",
+        "otherwise cancel its jobs",
         #{queue => Queue, overdue_s => Ms div 1000}
     );
 finding({behind, _, Ms}, Queue) ->
     barrel_p2p_finding:new(
         queue_behind,
         warning,
-        io_lib:format("reminders of the queue ~ts have waited for a worker of this node for up to ~b s", [Queue, Ms div 1000]),
+        io_lib:format("jobs of the queue ~ts have waited for a worker of this node for up to ~b s", [Queue, Ms div 1000]),
         "unless the worker lacks its quorum or repeats interrupted jobs one by one, "
         "raise the concurrency of barrel_p2p_queue, or start more workers; check that subscribed workers "
         "call barrel_p2p:ack_reminder/2 for each reminder, and do not crash",
@@ -114,10 +114,10 @@ finding({next_failed, _, Count, Key, Reason}, Queue) ->
     barrel_p2p_finding:new(
         queue_next_failed,
         warning,
-        io_lib:format("~b recurring reminders of the queue ~ts have no further run, because their next function fails; for ~ts with ~ts", [
+        io_lib:format("~b recurring jobs of the queue ~ts have no further run, because their next function fails; for ~ts with ~ts", [
             Count, Queue, barrel_p2p_admin_text:redacted_term(Key), barrel_p2p_text:line(Reason)
         ]),
-        "correct the function on the nodes of the queue's workers, or set the reminders again",
+        "correct the function on the nodes of the queue's workers, or add the jobs again",
         #{queue => Queue, reminders => Count}
     );
 finding({retrying, _, Count, #{attempts := Attempts} = Example}, Queue) ->

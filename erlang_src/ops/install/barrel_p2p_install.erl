@@ -219,7 +219,8 @@ token_commands(Tool, Dir, Port) ->
             [Tool, " token create --authority ", Prefix, ".authority \\"],
             ["    --cluster production --contact ", Contacts, " >", Prefix, ".token"]
         ]),
-        "\nOpen ", Opened, ", and start each node with its token and a directory for its data:\n\n",
+        "\nOpen ", Opened, ", and start each node with its token. Only a node that stores maps,\n"
+        "jobs or entities on its disk needs the directory:\n\n",
         indent([
             ["export BARREL_P2P_TOKEN_FILE=", Prefix, ".token BARREL_P2P_NODE_DIR=", Prefix, ".data"]
         ]),

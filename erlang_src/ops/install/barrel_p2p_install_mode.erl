@@ -74,14 +74,15 @@ advised_lines(rebar3) ->
 advised_lines(other) ->
     ["-barrel_p2p mode production"].
 
-%% The token is outside the project, so only the user knows whether it has contacts.
+%% The token is outside the project, so only the user knows whether it has contacts. A node
+%% without them does not start, so the installation need not fail.
 discovery_steps(Files) ->
     Instruction =
-        "this library joins a node after its start, but a node in production must know what to wait "
+        "this dependency joins a node after its start, but a node in production must know what to wait "
         "for. Give the token contacts, or else set min_members to a number: more than half of your nodes",
     Builds = [File || {Name, _} = File <- Files, is_build_file(filename:basename(Name))],
     [
-        {manual, Name, Instruction, [Line]}
+        {advice, [Name, ": ", Instruction], [Line]}
      || {Name, Line} <- lists:sublist(grep("\\b(libcluster\\w*|dns_cluster)\\b", Builds), 1)
     ].
 
