@@ -155,7 +155,7 @@ front_pages = ["README.md", "docs/README.md"]
 
 # A page belongs to the first section that lists it.
 for_users = [
-  "Start here": Manual.numbered("docs/README.md"),
+  "Start here": ["docs/how-to/first-cluster.md" | Manual.numbered("docs/README.md")],
   Overview: Manual.section("docs/overview") ++ ["docs/features.md"],
   Tutorials: Manual.section("docs/tutorials"),
   Concepts: Manual.section("docs/concepts"),

@@ -82,6 +82,8 @@ examples() {
     mkdir -p "$build/examples/src" "$build/examples/test"
     erlc -Werror +debug_info +warn_missing_spec -I "$build/default/lib" -o "$build/examples/src" \
         examples/chat/src/*.erl examples/quickstart/src/*.erl &&
+        # Not for dialyzer, which lacks epgsql.
+        erlc -Werror +warn_missing_spec -pa "$build/default/lib/barrel_p2p/ebin" -o "$build/examples/test" examples/postgres/*.erl &&
         erlc -Werror -o "$build/examples/test" examples/chat/test/*.erl examples/quickstart/test/*.erl
 }
 

@@ -1,8 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Types the section Install of README.md into new rebar3 and mix projects, and runs their releases
-%%% on three hosts. Each host has its own network namespace, host name, home and run directory.
+%%% Types docs/how-to/first-cluster.md, where README.md leads, into new rebar3 and mix projects, and runs
+%%% their releases on three hosts. Each host has its own network namespace, host name, home and run directory.
+%%% The nodes also get a directory, and carts in a map. tools/foreign/phoenix.sh runs them without.
 %%% The same releases then start without a token, and by the unit of docs/how-to/production.md.
 %%%
 %%% Only two things differ from a user's machine: git finds the URL of the library in a local
@@ -23,7 +24,7 @@
 -define(WAIT_MS, 120000).
 -define(URL, "https://github.com/barrel-p2p/barrel_p2p").
 -define(HOSTS, [web1, web2, web3]).
-%% The hosts have no DNS, so these replace the contacts of the README.
+%% The hosts have no DNS, so these replace the contacts of the page.
 -define(ADDRESSES, ["192.0.2.10", "192.0.2.11", "192.0.2.12"]).
 
 suite() ->
@@ -68,9 +69,9 @@ a_mix_project_forms_a_cluster(Config) ->
     run(Config, laptop, "mix new . --sup"),
     [Dependency] = blocks("elixir", install_section()),
     replace(Config, "mix.exs", "# \\{:dep_from_hexpm.*", Dependency),
-    {match, [Cart]} = re:run(readme(), "(?ms)^defmodule Cart.*?^end$", [{capture, first, list}]),
+    {match, [Cart]} = re:run(read_page("README.md"), "(?ms)^defmodule MyApp.Cart.*?^end$", [{capture, first, list}]),
     user_build:text(project(Config), "lib/cart.ex", Cart),
-    replace(Config, "lib/my_app/application.ex", "children = \\[\\K", "Cart"),
+    replace(Config, "lib/my_app/application.ex", "children = \\[\\K", "{MyApp.Cart, store: {:map, :carts}}"),
     Nodes = follow_readme(Config),
     call_remote_entity(Config),
     revoke_another_token(Config),
@@ -84,7 +85,7 @@ a_mix_project_forms_a_cluster(Config) ->
 %%% Steps
 %%%===================================================================
 
-%% Returns each host with the port of its node. Only the nodes get the variables of the README.
+%% Returns each host with the port of its node. Only the nodes get the variables of the page.
 follow_readme(Config) ->
     [Install, Build, Token, Start, Members] = commands(?config(language, Config)),
     create_repository(Config),
@@ -95,7 +96,7 @@ follow_readme(Config) ->
     assert_development(Config, ?config(language, Config)),
     %% No link may lead from a release back into the project.
     ok = file:del_dir_r(project(Config)),
-    Nodes = [{Host, start(Config, Host, Start)} || Host <- ?HOSTS],
+    Nodes = [{Host, start(Config, Host, ["export BARREL_P2P_NODE_DIR=~/my_app.data\n", Start])} || Host <- ?HOSTS],
     [await_output(Config, Host, Members, "(?s)(my_app@web\\d +up.*){3}") || Host <- ?HOSTS],
     [await_output(Config, Host, "bin/barrel_p2p ready", "ready +true") || Host <- ?HOSTS],
     [await_output(Config, Host, "bin/barrel_p2p doctor", "^nothing is wrong") || Host <- ?HOSTS],
@@ -116,7 +117,7 @@ assert_development(Config, "Erlang") ->
     Output = run(Config, laptop, "rebar3 eunit; mkfifo input; rebar3 shell --script mode.escript <>input"),
     ?assertMatch({match, _}, re:run(Output, "(?s)1 tests, 0 failures.*mode,development", [unicode]), Output);
 assert_development(Config, "Elixir") ->
-    run(Config, laptop, "mix run -e ':development = :barrel_p2p_config.get(:mode); :ok = Cart.call(1, {:add, 2})'"),
+    run(Config, laptop, "mix run -e ':development = :barrel_p2p_config.get(:mode); :ok = MyApp.Cart.call(1, {:add, 2})'"),
     Task = "{:ok, _} = Application.ensure_all_started(:my_app); :task = :barrel_p2p_mode.situation()",
     run(Config, web1, ["bin/my_app eval ", quote(Task)]).
 
@@ -231,14 +232,15 @@ ping_web1(Config, Cookie) ->
     ]).
 
 %%%===================================================================
-%%% The README and the project
+%%% The pages and the project
 %%%===================================================================
 
-readme() ->
-    user_build:read(filename:join(test_os:source_root(), "README.md")).
+read_page(Page) ->
+    user_build:read(filename:join(test_os:source_root(), Page)).
 
 install_section() ->
-    {match, [Section]} = re:run(readme(), "(?ms)^## Install$(.*?)^## ", [{capture, [1], binary}]),
+    Page = read_page("docs/how-to/first-cluster.md"),
+    {match, [Section]} = re:run(Page, "(?ms)^## 1\\. (.*?)^## Platforms", [{capture, [1], binary}]),
     Section.
 
 blocks(Language, Text) ->

@@ -213,13 +213,17 @@ links_between_documents_lead_to_a_file_and_a_heading_test_() ->
 
 each_of_the_first_pages_shows_both_languages_and_leads_to_the_next_test() ->
     Item = "^\\d\\. \\[[^]]+\\]\\(([^)]+)\\)",
-    Pages = matches("README.md", Item),
-    ?assertEqual(8, length(Pages)),
-    ?assertEqual(Pages, ["docs/" ++ Page || Page <- matches("docs/README.md", Item)]),
+    Pages = ["docs/" ++ Page || Page <- matches("docs/README.md", Item)],
+    ?assertEqual(5, length(Pages)),
     Next = [matches(Page, "^Next: .*?([a-z-]+\\.md)") || Page <- lists:droplast(Pages)],
     ?assertEqual([[filename:basename(Page)] || Page <- tl(Pages)], Next),
     WithErlang = [Page || Page <- Pages, matches(Page, "^```(erlang)") =/= []],
     ?assertEqual([], [Page || Page <- WithErlang, matches(Page, "^```(elixir)") =:= []]).
+
+the_first_page_is_short_and_needs_no_stored_data_test() ->
+    Text = read("docs/how-to/first-cluster.md"),
+    ?assert(length(string:lexemes(Text, " \n")) =< 1200),
+    ?assertEqual(nomatch, re:run(Text, "\\b(entit(y|ies)|jobs?|raft|quorum)\\b", [caseless])).
 
 %% A version in quotes is that of a sample application.
 only_the_pages_about_versions_name_a_released_one_test() ->

@@ -11,7 +11,7 @@ my_app=$release/bin/my_app
 export MIX_REBAR3=$FOREIGN_REBAR3 PATH=${FOREIGN_ELIXIR:-$debian/usr/lib/elixir/bin}:$PATH
 export RELEASE_DISTRIBUTION=name RELEASE_NODE=$node
 origin=https://github.com/barrel-p2p/barrel_p2p
-guide=docs/how-to/pubsub.md
+guide=docs/how-to/elixir.md
 tutorial=docs/tutorials/elixir-application.md
 
 # copy_project DIRECTORY NAME: leaves out what a build in the checkout has made.

@@ -14,7 +14,7 @@ build_release() {
     make_repository
     mkdir src config
     echo "{application, my_app, [{description, \"A user\"}, {vsn, \"0.1.0\"}, $(sample docs/how-to/releases.md '{applications,')]}." >src/my_app.app.src
-    sample docs/how-to/install.md '{deps,' >rebar.config
+    sample README.md '{deps,' >rebar.config
     sample docs/how-to/releases.md '{relx,' >>rebar.config
     sample docs/how-to/releases.md '-name my_app@' >config/vm.args
     sample docs/how-to/install.md '-start_epmd false' >>config/vm.args

@@ -13,7 +13,7 @@ new_mix_project() {
     echo 'export ERL_AFLAGS="-proto_dist inet6_tcp"' >>rel/env.sh.eex
     echo '+P 65536' >>rel/vm.args.eex
     case $1 in
-        git) dependency=$(sample docs/how-to/install.md '{:barrel_p2p,') ;;
+        git) dependency=$(sample README.md '{:barrel_p2p,') ;;
         package) unpack_package vendor/barrel_p2p ;;
     esac
     sed -i "s|# {:dep_from_hexpm.*|$dependency|" mix.exs
