@@ -105,6 +105,7 @@ causes() ->
             no_majority, leader_no_quorum, leader_not_elected, queue_no_quorum, queue_job_withheld
         ]},
         {{lacks, voters}, ?FAILURE_MS, [queue_behind]},
+        {{lacks, voters}, timer:hours(24), [queue_cron_replaced]},
         {{lacks, worker}, ?STATE_MS, [
             partitions_without_child, moves_stuck, queue_no_worker, map_divergent, map_incomplete
         ]},
