@@ -114,6 +114,9 @@ handle_info({tcp_closed, Socket}, #state{socket = Socket} = State) ->
     {noreply, State#state{socket = undefined, registered = undefined, status = {failed, closed}}};
 handle_info({tcp_closed, _FormerSocket}, State) ->
     {noreply, State};
+%% The rest of the daemon's reply is a creation, which this node does not use.
+handle_info({tcp, _Socket, _Creation}, State) ->
+    {noreply, State};
 handle_info(Message, State) ->
     ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
