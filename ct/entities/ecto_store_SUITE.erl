@@ -12,7 +12,7 @@
 -export([all/0, suite/0]).
 -export([the_tests_of_the_store_and_the_plug_pass/1]).
 
--define(TESTS, "test/ecto_store_test.exs test/ecto_store_key_test.exs test/plug_test.exs").
+-define(TESTS, "test/ecto_store*_test.exs test/plug_test.exs").
 
 suite() ->
     [{timetrap, {minutes, 5}}].

@@ -32,16 +32,21 @@ as_user() {
     LD_LIBRARY_PATH=$(IFS=: && echo "${libraries[*]}") unshare --map-user=65534 --map-group=65534 "$@"
 }
 
+start_postgres() {
+    as_user "$postgres/postgres" -D "$work/database" -h "$network.1" -k '' >>"$work/postgres.output" 2>&1 &
+}
+
 start_database() {
     ip link add switch type bridge
     ip address add "$network.1/24" dev switch
     ip link set switch up
     as_user "$postgres/initdb" --no-sync --auth=trust --username=shop database
     echo "host all shop $network.0/24 trust" >>database/pg_hba.conf
-    as_user "$postgres/postgres" -D database -h "$network.1" -k '' >postgres.output 2>&1 &
+    start_postgres
     echo '"shop" ""' >users
     printf '%s\n' '[databases]' "postgres = host=$network.1" '[pgbouncer]' "listen_addr = $network.1" 'unix_socket_dir =' \
-        'auth_type = trust' 'auth_file = users' 'pool_mode = transaction' 'default_pool_size = 3' >pgbouncer.ini
+        'auth_type = trust' 'auth_file = users' 'pool_mode = transaction' 'default_pool_size = 3' 'query_wait_timeout = 1' \
+        >pgbouncer.ini
     as_user "$debian/usr/sbin/pgbouncer" pgbouncer.ini >pgbouncer.output 2>&1 &
     await as_user "$postgres/psql" -h "$network.1" -p 6432 -U shop postgres -c 'SELECT 1'
 }
@@ -231,6 +236,13 @@ forms_a_cluster() {
         receive do: (message -> IO.inspect(message))'
 }
 
+# By itself, Ecto would drop most of these requests.
+serves_a_burst() {
+    exits 0 on 11 bin/my_app rpc 'add = fn key -> MyApp.Cart.call({:burst, key}, {:add, :tea}) end
+        stream = Task.async_stream(1..5000, add, max_concurrency: 5000, timeout: :infinity)
+        5000 = Enum.count(stream, &(&1 == {:ok, :ok}))'
+}
+
 # write WRITER: adds new items to random carts through random machines, and notes each answer.
 write() {
     local count=0 machines machine answer
@@ -319,6 +331,23 @@ survives_a_kill() {
     await_writes 20 31
 }
 
+# has_failures COUNT: those of the database.
+has_failures() {
+    [ "$(grep -c :database "$work/answers")" -ge "$1" ]
+}
+
+# A node that became unready would also lose the requests that need no database.
+survives_a_crash_of_the_database() {
+    local pid machine
+    pid=$(head -n 1 "$work/database/postmaster.pid")
+    kill -QUIT "$pid"
+    await_exit "$pid"
+    await has_failures 40
+    for machine in 22 23 31; do on $machine bin/barrel_p2p ready; done
+    start_postgres
+    for machine in 22 23 31; do await_writes 20 $machine; done
+}
+
 # A container that restarts in place still has its files, which know voters that will never return.
 survives_the_loss_of_all_nodes() {
     signal 22 KILL
@@ -362,6 +391,7 @@ check "phoenix: the carts work in Ecto's sandbox" passes_in_the_sandbox
 require "phoenix: the release is built, and has a token" build_and_create_token
 unset ERL_LIBS
 require "phoenix: three machines with one DNS name form a cluster" forms_a_cluster
+check "phoenix: 5,000 carts start at once" serves_a_burst
 
 touch "$work/answers"
 writers=()
@@ -378,6 +408,7 @@ check "phoenix: the page shows the lost node, and its event" shows lost 21 \
     "document.querySelector('#graph .unreachable') && events.textContent.includes('web23 is down')"
 require "phoenix: the netsplit heals" heals
 require "phoenix: a killed machine is replaced" survives_a_kill
+require "phoenix: the nodes stay ready while the database is down" survives_a_crash_of_the_database
 touch "$work/finished"
 wait "${writers[@]}"
 require "phoenix: all machines are killed, and only one keeps its files" survives_the_loss_of_all_nodes

@@ -20,12 +20,17 @@ defmodule BarrelP2P.EctoStore do
   @behaviour :barrel_p2p_entity_store
   @compile {:no_warn_undefined, Ecto.Adapters.SQL}
 
-  alias BarrelP2P.EctoStore.Key
+  alias BarrelP2P.EctoStore.{Key, Limiter}
 
-  @enforce_keys [:repo, :name, :options]
+  @enforce_keys [:repo, :name, :pool_size, :options]
   defstruct @enforce_keys
 
-  @opaque t :: %__MODULE__{repo: module(), name: String.t(), options: keyword()}
+  @opaque t :: %__MODULE__{
+            repo: module(),
+            name: String.t(),
+            pool_size: pos_integer(),
+            options: keyword()
+          }
 
   # Together they fit an entry of PostgreSQL's index, which has 2704 bytes.
   @max_name_bytes 500
@@ -53,15 +58,17 @@ defmodule BarrelP2P.EctoStore do
   @impl true
   @spec for_entities(module(), term()) :: t()
   def for_entities(repo, name) do
-    if not (is_atom(repo) and Code.ensure_loaded?(repo)) do
+    if not (is_atom(repo) and Code.ensure_loaded?(repo) and function_exported?(repo, :config, 0)) do
       raise ArgumentError,
             "expected the module of a Repo, as in store: {BarrelP2P.EctoStore, MyApp.Repo}"
     end
 
     case Key.encode(name, @max_name_bytes) do
       {:ok, encoded} ->
+        pool_size = Keyword.get(repo.config(), :pool_size, 10)
         # Ecto would log each state.
-        %__MODULE__{repo: repo, name: encoded, options: [log: false] ++ sandbox_options()}
+        options = [log: false] ++ sandbox_options()
+        %__MODULE__{repo: repo, name: encoded, pool_size: pool_size, options: options}
 
       {:error, {_reason, text}} ->
         raise ArgumentError, "cannot store entities with the name #{inspect(name)}: #{text}"
@@ -112,7 +119,8 @@ defmodule BarrelP2P.EctoStore do
 
   defp query(store, statement, key, parameters) do
     with {:ok, encoded} <- Key.encode(key, @max_key_bytes) do
-      run(store, statement, [store.name, encoded | parameters])
+      parameters = [store.name, encoded | parameters]
+      Limiter.run(store.repo, store.pool_size, fn -> run(store, statement, parameters) end)
     end
   end
 

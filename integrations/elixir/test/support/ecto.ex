@@ -8,6 +8,8 @@ defmodule Repo do
 
   @codes %{"40001" => :serialization_failure, "42P01" => :undefined_table}
 
+  def config, do: []
+
   def query(statement, parameters \\ []) do
     port = String.to_integer(System.fetch_env!("PGPORT"))
     address = [host: ~c"127.0.0.1", port: port, user: ~c"shop", database: ~c"postgres"]
