@@ -18,7 +18,7 @@
 -module(barrel_p2p_raft_rule).
 
 %% API
--export([next_step/3, next_duty/2, check_removal/2, check_stop/2, check_recovery/2, readiness/3]).
+-export([next_step/3, next_duty/2, check_removal/2, check_stop/2, check_recovery/3, readiness/3]).
 
 -export_type([step/0, duty/0, readiness/0]).
 
@@ -162,18 +162,21 @@ check_stop(Id, #{leader := Leader} = View) ->
         _ -> ok
     end.
 
-%% @doc Checks that a recovery from this log is needed, and loses no more than it must.
--spec check_recovery(barrel_p2p_raft_ra:log(), view()) -> ok | {error, barrel_p2p_raft:reason()}.
-check_recovery(#{last := Own}, #{answers := Answers} = View) ->
+%% @doc Checks that a recovery from the log of this server is needed, and loses no more than it must.
+%% Another server that is busy or starts has not shown its log, which may be newer.
+-spec check_recovery(id(), barrel_p2p_raft_ra:log(), view()) -> ok | {error, barrel_p2p_raft:reason()}.
+check_recovery(OwnId, #{last := Own}, #{answers := Answers} = View) ->
     Voters = barrel_p2p_raft_view:voters(View),
     Healths = [barrel_p2p_raft_view:health(Id, View) || Id <- Voters -- barrel_p2p_raft_view:list_unaware(View)],
     Present = [Health || Health <- Healths, lists:member(Health, [ok, behind, starting])],
     Holders = maps:with(barrel_p2p_raft_view:holders(View), Answers),
     Newer = [{Last, Node} || {Node, #{log := #{last := Last}}} <- maps:to_list(Holders), Last > Own],
+    Unread = [Id || Id <- Voters -- [OwnId], barrel_p2p_raft_view:health(Id, View) =:= starting],
     case length(Present) >= barrel_p2p_raft_view:majority(Voters) of
         true -> {error, has_majority};
-        false when Newer =:= [] -> ok;
-        false -> {error, {newer_log, element(2, lists:max(Newer))}}
+        false when Newer =/= [] -> {error, {newer_log, element(2, lists:max(Newer))}};
+        false when Unread =/= [] -> {error, timeout};
+        false -> ok
     end.
 
 %% @doc Returns whether the group keeps a node from being ready, which has not caught up yet.

@@ -23,7 +23,7 @@
     | {error, barrel_p2p_raft:reason()}.
 found(Name, Source) ->
     {ok, #{dir := Dir} = Row} = barrel_p2p_raft_local:find(Name),
-    #{answers := Answers} = View = barrel_p2p_raft_survey:run(Name, cluster),
+    #{answers := Answers} = View = barrel_p2p_raft_survey:run(Name, choose_scope(Source)),
     case read_source(Source, Name, Row, View) of
         {ok, #{group := Origin} = Content} ->
             create(Name, Dir, new_disk(list_replaced(Source, Origin, Answers)), Content);
@@ -94,6 +94,9 @@ read_source(own_log, _Name, #{failure := undefined}, _View) ->
 read_source(own_log, _Name, #{failure := Failure}, _View) ->
     {error, Failure}.
 
+choose_scope(own_log) -> recovery;
+choose_scope(_Backup) -> cluster.
+
 read_stopped_log(Name, #{dir := Dir, disk := Disk}, View) ->
     with_server(Name, Dir, Disk, fun() -> read_own_log(Disk, View) end).
 
@@ -114,7 +117,7 @@ read_and_stop({error, _} = Error, _Disk, _Read) ->
 read_own_log(#{id := Id, group := Group}, View) ->
     case {barrel_p2p_raft_ra:read_log(Id), barrel_p2p_raft_ra:read_content(Id, all)} of
         {{ok, Log}, {ok, Content}} ->
-            case barrel_p2p_raft_rule:check_recovery(Log, View) of
+            case barrel_p2p_raft_rule:check_recovery(Id, Log, View) of
                 ok -> {ok, Content#{group => Group}};
                 {error, _} = Error -> Error
             end;

@@ -13,7 +13,8 @@
 -export_type([scope/0]).
 
 %% `leader' ends as soon as the known group has one. `cluster' also asks the connected nodes.
--type scope() :: leader | servers | cluster.
+%% `recovery' also waits for a slow member, because it would give up the updates of a silent one.
+-type scope() :: leader | servers | cluster | recovery.
 
 -record(survey, {
     name :: barrel_p2p_raft:name(),
@@ -28,6 +29,8 @@
 }).
 
 -define(ANSWER_MS, 2000).
+%% A call also ends when its node becomes unreachable.
+-define(SLOW_ANSWER_MS, 30000).
 %% All nodes of a full mesh, and a sample of a larger cluster.
 -define(MAX_BYSTANDERS, 64).
 
@@ -53,7 +56,7 @@ read_listed(Name) ->
         error -> []
     end.
 
-list_further(cluster) -> lists:sublist(nodes(), ?MAX_BYSTANDERS);
+list_further(Scope) when Scope =:= cluster; Scope =:= recovery -> lists:sublist(nodes(), ?MAX_BYSTANDERS);
 list_further(_Scope) -> [].
 
 %% The list may name none of the present servers. A group that was founded then would look empty.
@@ -70,15 +73,28 @@ ask(Nodes, Survey) ->
 ask_node(Node, #survey{answers = Answers} = Survey) when is_map_key(Node, Answers) ->
     Survey;
 ask_node(Node, #survey{name = Name, alias = Alias, answers = Answers, pending = Pending} = Survey) ->
-    _ = barrel_p2p_spawn:unlinked(fun() -> Alias ! {Alias, Node, fetch_status(Node, Name)} end),
+    #survey{scope = Scope} = Survey,
+    Timeout = choose_timeout(Scope, Node),
+    _ = barrel_p2p_spawn:unlinked(fun() -> Alias ! {Alias, Node, fetch_status(Node, Name, Timeout)} end),
     Survey#survey{
         answers = Answers#{Node => unreachable},
         pending = [Node | Pending],
-        deadline = barrel_p2p_time:deadline(?ANSWER_MS)
+        deadline = barrel_p2p_time:deadline(longest_timeout(Scope))
     }.
 
-fetch_status(Node, Name) ->
-    try barrel_p2p_protocol:call(Node, barrel_p2p_raft_local, status, [Name], ?ANSWER_MS) of
+choose_timeout(recovery, Node) ->
+    case lists:member(Node, barrel_p2p_directory:members()) of
+        true -> ?SLOW_ANSWER_MS;
+        false -> ?ANSWER_MS
+    end;
+choose_timeout(_Scope, _Node) ->
+    ?ANSWER_MS.
+
+longest_timeout(recovery) -> ?SLOW_ANSWER_MS;
+longest_timeout(_Scope) -> ?ANSWER_MS.
+
+fetch_status(Node, Name, Timeout) ->
+    try barrel_p2p_protocol:call(Node, barrel_p2p_raft_local, status, [Name], Timeout) of
         {ok, Status} -> Status;
         unsupported -> not_started
     catch

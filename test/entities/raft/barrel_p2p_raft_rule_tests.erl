@@ -195,7 +195,7 @@ an_interrupted_promotion_can_be_recovered_test() ->
     Unaware = member(b, #{members => Two#{id(b) := learner()}, last => {2, 19999}}),
     Changes = #{a => Former, b => Unaware, c => client()},
     ?assertEqual({error, {not_voting, [b]}}, status(Changes)),
-    ?assertEqual(ok, barrel_p2p_raft_rule:check_recovery(Log, view(Changes))).
+    ?assertEqual(ok, barrel_p2p_raft_rule:check_recovery(id(a), Log, view(Changes))).
 
 a_leader_does_not_remove_itself_test() ->
     ?assertEqual({ok, {transfer, id(b)}}, barrel_p2p_raft_rule:check_removal(a, view(#{}))),
@@ -205,12 +205,14 @@ a_leader_does_not_remove_itself_test() ->
 
 a_recovery_needs_a_lost_majority_and_the_newest_log_test() ->
     #{log := Log} = member(c),
-    Check = fun(Changes) -> barrel_p2p_raft_rule:check_recovery(Log, view(Changes)) end,
+    Check = fun(Changes) -> barrel_p2p_raft_rule:check_recovery(id(c), Log, view(Changes)) end,
     ?assertEqual(ok, Check(#{a => unreachable, b => blank(b)})),
     ?assertEqual({error, has_majority}, Check(#{a => unreachable, b => maps:remove(log, member(b))})),
     Five = (members())#{id(d) => voter(), id(e) => voter()},
     LaterTerm = member(b, #{members => Five, last => {3, 1}}),
-    ?assertEqual({error, {newer_log, b}}, Check(#{a => unreachable, b => LaterTerm})).
+    ?assertEqual({error, {newer_log, b}}, Check(#{a => unreachable, b => LaterTerm})),
+    Own = member(c, #{members => Five}),
+    ?assertEqual({error, timeout}, Check(#{a => unreachable, b => maps:remove(log, LaterTerm), c => Own})).
 
 only_the_servers_of_a_founded_group_wait_to_be_ready_test() ->
     ?assertEqual(ready, readiness(c, #{b => unreachable})),
