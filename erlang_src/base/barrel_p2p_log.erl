@@ -80,7 +80,6 @@ report_unexpected(Server, Message) ->
         true ->
             ok;
         false ->
-            _ = file:write_file("/tmp/unexpected.log", io_lib:format("~w ~0P~n", [Server, Message, 6]), [append, raw]),
             report(warning, "a server has dropped a message that it does not expect", #{
                 server => Server,
                 message => describe_message(Message),
