@@ -222,7 +222,7 @@ a_node_with_elixir_reads_and_writes_its_syntax(Config) ->
     assert_command(Config, ["leaders", ":sales"], ?NO, "leaders :sales: none found"),
     assert_command(Config, ["--version"], ?DONE, "^barrel_p2p [0-9.]+\n$"),
     Frame = fun() ->
-        {ok, Feed} = barrel_p2p_page_feed:join(),
+        {ok, Feed} = barrel_p2p_page_feed:join(details),
         ok = barrel_p2p_page_feed:request_frame(Feed),
         receive {frame, Feed, Line} -> Line end
     end,
