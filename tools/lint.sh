@@ -64,6 +64,10 @@ warnings() {
     root=$root bash -c '. tools/erlang_tests.sh && build_beams && ! grep -h . "$lib/ebin/.warnings" "$lib/ct/.warnings"'
 }
 
+test_calls() {
+    root=$root bash -c '. tools/erlang_tests.sh && escript tools/test_calls.escript "$lib"'
+}
+
 # edoc reports a bad comment as text and goes on. `rebar3 edoc' would first compile the library again.
 edoc() {
     output=$(erl -noinput -eval '
@@ -152,6 +156,7 @@ if [ "$part" != rust ]; then
     otp=$(erl -noinput -eval 'io:put_chars(erlang:system_info(otp_release)), halt().')
     otp_step "erlang warnings" warnings
     otp_step "xref" rebar3 xref
+    otp_step "calls of tests" test_calls
     otp_step "examples" examples
     otp_step "histories" histories
     otp_step "dialyzer" types
