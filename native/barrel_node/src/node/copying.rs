@@ -122,7 +122,9 @@ impl Node {
 
     /// Dials random replicas. Half of the dials stay free for the membership.
     fn dial_replicas(&mut self, now: Now, map: Topic, count: usize) {
-        let is_unlinked = |peer: &NodeId| !self.links.is_up(*peer) && !self.links.is_dialled(*peer);
+        let is_unlinked = |peer: &NodeId| {
+            *peer != self.id() && !self.links.is_up(*peer) && !self.links.is_dialled(*peer)
+        };
         let mut peers: Vec<NodeId> = self.replicas(map).filter(is_unlinked).collect();
         peers.shuffle(&mut self.rng);
         let room = (MAX_DIALS / 2).saturating_sub(self.links.dialled().count());

@@ -405,6 +405,7 @@ impl Net {
     }
 
     pub fn dial(&mut self, from: NodeId, contact: Contact, by_record: Option<NodeId>) {
+        assert_ne!(contact, Contact::Peer(from), "no node dials itself");
         let to = match &contact {
             Contact::Peer(peer) => {
                 assert_eq!(
