@@ -3,6 +3,8 @@
 %%%
 %%% @doc Limits the entries of a map that are no states: losses, markers, and the receipts that the
 %%% sweeper has left. Every node of the entities removes them. The functions run in the caller.
+%%%
+%%% A marker has no limit of age, because a node that was away for any time may have the deleted state.
 -module(barrel_p2p_entity_map_expiry).
 
 %% In the process of the index, which owns the table
@@ -62,7 +64,7 @@ list(Tag, SinceMs, Spec) ->
 count(Spec) ->
     barrel_p2p_ets:size(barrel_p2p_entity_spec:fetch(expiring, Spec)).
 
-%% @doc Returns the time before which entries expire.
+%% @doc Returns the time before which losses and receipts expire.
 -spec oldest_ms() -> integer().
 oldest_ms() ->
     os:system_time(millisecond) - ?WEEK_MS.
@@ -73,22 +75,25 @@ has_deletions_since(WallMs, Spec) ->
     Markers = select(<<"deleted">>, Spec),
     IsFarFromLimits = skip_within(?MAX_ENTRIES div 2, ?MAX_BYTES div 2, Markers) =:= [],
     HasOlder = lists:any(fun({_, Written, _}) -> Written =< WallMs end, Markers),
-    WallMs >= oldest_ms() andalso (IsFarFromLimits orelse HasOlder).
+    IsFarFromLimits orelse HasOlder.
 
-%% @doc Removes what is older than a week, and the oldest entries beyond the limits.
+%% @doc Removes the entries that are too old, and the oldest ones beyond the limits.
 -spec remove_expired(barrel_p2p_entity_spec:spec()) -> ok.
 remove_expired(Spec) ->
     Tags = [<<"lost">>, <<"deleted">>, <<"read">>, <<"apart">>],
     lists:foreach(fun(Tag) -> remove_expired(Tag, Spec) end, Tags).
 
 remove_expired(Tag, #{store := {map, Map}} = Spec) ->
-    Oldest = oldest_ms(),
+    Oldest = oldest_ms(Tag),
     NewestFirst = lists:reverse(lists:keysort(2, select(Tag, Spec))),
     {Recent, Old} = lists:splitwith(fun({_, WallMs, _}) -> WallMs >= Oldest end, NewestFirst),
     Surplus = skip_within(?MAX_ENTRIES, ?MAX_BYTES, Recent),
     ok = report_surplus(Tag, length(Surplus), Spec),
     Expired = [MapKey || {MapKey, _, _} <- Surplus ++ Old, not is_needed(MapKey, Spec)],
     lists:foreach(fun({Number, MapKey}) -> remove(Number, Map, MapKey) end, lists:enumerate(Expired)).
+
+oldest_ms(<<"deleted">>) -> 0;
+oldest_ms(_Tag) -> oldest_ms().
 
 select(Tag, Spec) ->
     Table = barrel_p2p_entity_spec:fetch(expiring, Spec),

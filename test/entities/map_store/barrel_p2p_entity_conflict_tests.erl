@@ -87,6 +87,7 @@ conflicts_test_() ->
         fun deleted_keys_are_not_stored_keys/0,
         fun the_function_has_whole_states_and_the_command_shortens_them/0,
         fun a_loss_is_listed_although_the_index_lags/0,
+        fun a_deletion_outlasts_the_week_of_a_loss/0,
         fun a_loss_is_a_finding_for_an_hour_and_listed_for_a_week/0
     ],
     Wrap = fun(Case) -> {atom_to_list(element(2, erlang:fun_info(Case, name))), fun() -> run(Case) end} end,
@@ -326,6 +327,20 @@ a_loss_is_listed_although_the_index_lags() ->
     receive
         {'DOWN', Monitor, process, Lister, Reason} -> ?assertEqual({listed, [{<<"a">>, <<"state">>}]}, Reason)
     end.
+
+a_deletion_outlasts_the_week_of_a_loss() ->
+    LastYear = os:system_time(millisecond) - 365 * 86400000,
+    Marker = {<<"deleted">>, a, fence({majority, 1})},
+    Loss = {<<"lost">>, a, {1, 1}},
+    ok = barrel_p2p_map:put(states, Marker, LastYear),
+    ok = barrel_p2p_map:put(states, Loss, {LastYear, [state]}),
+    start(test_entity),
+    suspend_sweeper(),
+    ok = barrel_p2p_entity_map_expiry:remove_expired(barrel_p2p_entity_spec:find(name)),
+    %% this write follows the removals
+    ok = barrel_p2p_map:put(states, other, value),
+    ?assertEqual(not_found, barrel_p2p_map:get(states, Loss)),
+    ?assertEqual({ok, LastYear}, barrel_p2p_map:get(states, Marker)).
 
 a_loss_is_a_finding_for_an_hour_and_listed_for_a_week() ->
     Write = fun(Hours) ->
