@@ -155,6 +155,7 @@ touches(
     Needed =
         case Kind of
             raft_entities -> Homes ++ history_plan:raft_servers(History#history.plan);
+            map_entities -> Homes ++ list_awaited_disks(Loss, History);
             _ -> Homes
         end,
     Victims -- Needed =/= Victims orelse
@@ -162,6 +163,15 @@ touches(
         lists:any(fun(Call) -> touches(Loss, Call, Index, History) end, list_calls(Request, Index));
 touches(_Loss, _Request, _Index, _History) ->
     false.
+
+%% A save waits for a second disk until the verdict about the last one, which can be late in a large cluster.
+list_awaited_disks(#shock{hosts = [_Alone] = Hosts, victims = Victims}, History) ->
+    case check_duty:failover_ms(Victims, Hosts, History) > ?FAILOVER_MS of
+        true -> Victims;
+        false -> []
+    end;
+list_awaited_disks(_Loss, _History) ->
+    [].
 
 %% Returns the calls that the list of a request has made meanwhile. It calls only the key before it.
 list_calls(#request{subject = {Kind, Key}, began = Began, ended = Ended}, #index{nested = Nested}) ->
