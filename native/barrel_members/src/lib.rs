@@ -55,15 +55,16 @@
 //!    with a working link to the suspect forwards the claim to it, but never refutes for it.
 //! 2. A live suspect broadcasts `alive(i, r + 1)`. No store changes.
 //! 3. Without a refutation within [`Members::suspect_timeout`], the node that raised the
-//!    suspicion, or another whose own link has failed, broadcasts `unreachable(i, r)`.
-//!    Each node hides the member's entries, without
-//!    deleting them, and emits one node-down event. The timeout grows with the logarithm of the
-//!    cluster size and with the observed delay of refutations.
+//!    suspicion, or another whose own link or probe has failed,
+//!    broadcasts `unreachable(i, r)`. Each node hides the member's entries, without deleting them,
+//!    and emits one node-down event. The timeout grows with the logarithm of the cluster size and
+//!    with the observed delay of refutations.
 //! 4. Probing finds a member that failed together with all its neighbours. Once per
-//!    `probe_period`, a node dials the next member to which it has no link. If the dial fails,
-//!    two helpers repeat it before the member is suspected. Probing speeds up after each failure,
-//!    because failures are correlated. While no member changes it slows down: any group of members
-//!    has a link to the others, whose failure restores the pace on all nodes.
+//!    `probe_period`, a node dials the next member to which it has no link. If the dial fails or
+//!    has no answer within the link timeout, two helpers repeat it before the member is suspected.
+//!    Probing speeds up after each failure, because failures are correlated. While no member
+//!    changes it slows down: any group of members has a link to the others, whose failure restores
+//!    the pace on all nodes.
 //! 5. A member that returns from a partition receives `unreachable(i, r)` about itself,
 //!    broadcasts `alive(i, r + 1)`, and is shown again everywhere.
 //!

@@ -60,7 +60,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     fn start_probe(&mut self, now: Duration, member: P) {
-        if self.probes.start_dial(now, member) {
+        let until = now + self.config.link_timeout;
+        if self.probes.start_dial(now, member, until) {
             self.stats.probes += 1;
             self.push(Output::Probe(member));
         }

@@ -23,7 +23,7 @@ const MAX_REQUESTS: usize = 16;
 /// Maximum number of peers that wait for the result of one requested probe.
 const MAX_REQUESTERS: usize = 4;
 
-/// If the driver reports no result of a dial in this time, the probe is dropped without effect.
+/// If the driver reports no result of a requested dial in this time, the request gets no answer.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The stage of a probe.
@@ -35,6 +35,15 @@ enum Stage<P> {
     Redialling,
     /// An indirect probe, with the helpers that have not answered yet.
     Indirect(Vec<P>),
+}
+
+/// What the end of the time of a probe means.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Expiry {
+    /// The direct probe has neither succeeded nor failed.
+    NoResult,
+    /// The redial or the indirect probe has not reached the member.
+    Failed,
 }
 
 #[derive(Clone, Debug)]
@@ -122,11 +131,11 @@ impl<P: Copy + Ord + Debug> Probes<P> {
     }
 
     /// Starts a direct probe. Returns `false` if the table is full or has a probe of this member.
-    pub(crate) fn start_dial(&mut self, now: Duration, member: P) -> bool {
+    pub(crate) fn start_dial(&mut self, now: Duration, member: P, until: Duration) -> bool {
         if self.table.contains_key(&member) || self.table.len() >= MAX_PROBES {
             return false;
         }
-        self.insert(member, Stage::Dialling, now, now + DIAL_TIMEOUT);
+        self.insert(member, Stage::Dialling, now, until);
         true
     }
 
@@ -222,24 +231,23 @@ impl<P: Copy + Ord + Debug> Probes<P> {
         request.map(|request| request.waiting).unwrap_or_default()
     }
 
-    /// Removes expired probes and returns the members whose redial or indirect probe failed.
-    pub(crate) fn expire(&mut self, now: Duration) -> Vec<P> {
+    /// Removes the expired probes, and returns their members.
+    pub(crate) fn expire(&mut self, now: Duration) -> Vec<(P, Expiry)> {
         if self.expire_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
         self.requests.retain(|_, request| request.until > now);
-        let mut lost = Vec::new();
-        self.table.retain(|&member, probe| {
-            let over = probe.until <= now;
-            if over && !matches!(probe.stage, Stage::Dialling) {
-                lost.push(member);
-            }
-            !over
-        });
+        let expired = self.table.extract_if(.., |_, probe| probe.until <= now);
+        let expired = expired
+            .map(|(member, probe)| match probe.stage {
+                Stage::Dialling => (member, Expiry::NoResult),
+                Stage::Redialling | Stage::Indirect(_) => (member, Expiry::Failed),
+            })
+            .collect();
         let probes = self.table.values().map(|probe| probe.until);
         let requests = self.requests.values().map(|request| request.until);
         self.expire_at = probes.chain(requests).min();
-        lost
+        expired
     }
 
     pub(crate) fn clear(&mut self) {

@@ -11,6 +11,7 @@ use rand::RngExt;
 
 use crate::members::Members;
 use crate::message::{ClaimOutcome, Message, Misbehaved, Output, Violation};
+use crate::probe_table::Expiry;
 use crate::status::{Claim, Status};
 
 /// Number of helpers in an indirect probe (SWIM's k).
@@ -195,8 +196,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
     }
 
+    /// Also probes a member that another node suspects, because that node may be lost before it confirms.
     pub(crate) fn start_indirect_probe(&mut self, now: Duration, member: P) {
-        if !self.can_suspect(member) {
+        if self.next_suspicion(member).is_none() {
             self.probes.remove(member);
             return;
         }
@@ -247,14 +249,23 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.rng.random_range(0..end) as usize
     }
 
-    /// Suspects the members whose redial or indirect probe has expired. While dials are slow, a further
-    /// one shows whether the member is only slow too.
+    /// Takes each probe whose time is over to its next step.
     pub(crate) fn expire_probes(&mut self, now: Duration) {
-        for member in self.probes.expire(now) {
-            if !self.linked.contains(&member) {
-                self.suspect(now, member);
-                if now < self.probes.slow_until {
-                    self.push(Output::Probe(member));
+        for (member, expiry) in self.probes.expire(now) {
+            if self.linked.contains(&member) {
+                continue;
+            }
+            match expiry {
+                // The result of the dial follows.
+                Expiry::NoResult if self.answering.contains(&member) => {}
+                // The dial of a member that sends but cannot hear this node fails only much later.
+                Expiry::NoResult => self.start_indirect_probe(now, member),
+                Expiry::Failed => {
+                    self.suspect(now, member);
+                    // While dials are slow, a further one shows whether the member is only slow too.
+                    if now < self.probes.slow_until {
+                        self.push(Output::Probe(member));
+                    }
                 }
             }
         }

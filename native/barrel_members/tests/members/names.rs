@@ -104,14 +104,14 @@ fn a_holder_that_answers_without_a_link_keeps_its_name_until_it_does_not_answer(
     );
     node.wait(secs(1));
     node.members.handle_dial_answered(node.now, 1);
-    node.wait(secs(50));
+    node.advance(secs(50));
     node.members.handle_dial_failed(node.now, 1);
     assert_eq!(
         node.members.by_name("n1"),
         Some(1),
         "an older dial is ignored"
     );
-    node.wait(secs(20));
+    node.advance(secs(20));
     node.members.handle_dial_failed(node.now, 1);
     assert_eq!(node.members.by_name("n1"), None);
 }

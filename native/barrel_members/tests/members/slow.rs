@@ -2,8 +2,10 @@
 
 //! Members that are slow, and not dead.
 
+use std::time::Duration;
+
 use crate::node::{TestNode, claim, millis, secs};
-use barrel_members::{Message, Output, Status};
+use barrel_members::{ClaimOutcome, Config, Message, Output, Status};
 
 const PEER: u32 = 1;
 
@@ -46,6 +48,44 @@ fn a_suspect_with_a_link_that_never_refutes_is_unreachable_after_the_longest_tim
     node.wait(secs(29));
     assert_eq!(node.status(PEER), Some(Status::Suspect));
     node.wait(secs(2));
+    assert_eq!(node.status(PEER), Some(Status::Unreachable));
+}
+
+/// A node that has begun a probe of its only other member.
+fn probing() -> TestNode {
+    let mut node = TestNode::with_members(2);
+    while !node.advance(millis(100)).contains(&Output::Probe(PEER)) {}
+    node
+}
+
+/// The time from the start of a probe to the verdict, if its dial has no answer.
+fn time_of_a_probe() -> Duration {
+    let config = Config::default();
+    2 * config.link_timeout + config.suspect_base + millis(200)
+}
+
+#[test]
+fn a_member_whose_dial_never_ends_becomes_unreachable() {
+    let mut node = probing();
+    node.advance(time_of_a_probe());
+    assert_eq!(node.status(PEER), Some(Status::Unreachable));
+}
+
+#[test]
+fn a_member_that_answers_a_slow_probe_is_not_suspected() {
+    let mut node = probing();
+    node.members.handle_dial_progress(PEER);
+    node.advance(time_of_a_probe() * 3);
+    assert_eq!(node.status(PEER), Some(Status::Alive));
+}
+
+#[test]
+fn a_failed_probe_confirms_the_suspicion_of_a_node_that_is_lost() {
+    let mut node = probing();
+    let outcome = node.receive_claim(2, claim(PEER, 0, Status::Suspect));
+    assert_eq!(outcome, ClaimOutcome::New);
+    node.members.handle_dial_failed(node.now, PEER);
+    node.advance(time_of_a_probe());
     assert_eq!(node.status(PEER), Some(Status::Unreachable));
 }
 

@@ -80,21 +80,34 @@ impl TestNode {
         events(self.outputs())
     }
 
-    /// Like [`Self::advance`], without the probes.
+    /// Like [`Self::advance`], but each probe that begins meanwhile reaches its member. Returns the
+    /// other outputs.
     pub(crate) fn wait(&mut self, time: Duration) -> Vec<Output<u32>> {
-        let mut emitted = self.advance(time);
+        let mut emitted = self.advance_with(time, |node, member| {
+            node.members.handle_dial_answered(node.now, member);
+        });
         emitted.retain(|output| !matches!(output, Output::Probe(_)));
         emitted
     }
 
-    /// Advances by `time`, handling each timeout. Returns the outputs.
+    /// Advances by `time`, handling each timeout. No probe gets a result. Returns the outputs.
     pub(crate) fn advance(&mut self, time: Duration) -> Vec<Output<u32>> {
+        self.advance_with(time, |_, _| {})
+    }
+
+    fn advance_with(&mut self, time: Duration, on_probe: fn(&mut Self, u32)) -> Vec<Output<u32>> {
         let end = self.now + time;
         let mut emitted = self.outputs();
         while let Some(at) = self.members.poll_timeout().filter(|&at| at <= end) {
             assert!(at > self.now || self.now.is_zero(), "time goes on");
             self.now = self.now.max(at);
             self.members.handle_timeout(self.now);
+            for output in self.outputs() {
+                if let Output::Probe(member) = output {
+                    on_probe(self, member);
+                }
+                emitted.push(output);
+            }
             emitted.extend(self.outputs());
         }
         self.now = end;
