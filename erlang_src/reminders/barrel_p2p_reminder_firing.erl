@@ -8,7 +8,7 @@
 
 %% API
 -export([new/0, step/3, handle_event/3, handle_exit/4, handle_info/3, ack/4, find/4, refresh/3]).
--export([activate/3, deactivate/3, abandon/4, reset_ownership/1, is_active/2, busy_partitions/1]).
+-export([activate/3, deactivate/3, abandon/4, reset_ownership/1, busy_partitions/1]).
 -export([delivery/1, count_writes/1]).
 
 -export_type([firing/0]).
