@@ -263,7 +263,7 @@ log_forced([], _Entries) ->
     ok;
 log_forced(Partitions, Entries) ->
     barrel_p2p_log:report(warning, "the former owner has not released partitions in time, and this node takes them", #{
-        partitions => Partitions,
+        partitions => iolist_to_binary(io_lib:write(Partitions)),
         nodes => [Node || {Node, #{held := Held}} <- Entries, Held -- Partitions =/= Held],
         remedy => <<"check whether those nodes are overloaded, or their subscribers take more than 5 s to stop">>
     }).
