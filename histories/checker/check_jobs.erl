@@ -72,10 +72,15 @@ to_job(
         queue = Queue,
         request = Request,
         write = check_spread:to_write(Request, Copies),
-        due = Began + DelayMs,
+        due = Began + DelayMs + clock_lead_ms(Request, History),
         runs = maps:get(Id, Runs, []),
         cancel = maps:get(Id, Cancels, none)
     }.
+
+%% A delay counts from the clock of the node that adds the job.
+clock_lead_ms(#request{host = Host, began = Began}, #history{entries = Entries}) ->
+    Errors = [Seconds || {Ms, Of, {did, clock, [Seconds]}} <- Entries, Of =:= Host, Ms =< Began],
+    max(0, round(1000 * lists:last([0 | Errors]))).
 
 judge(Problem, Holds, Ms, #job{queue = Queue, request = Request, runs = Runs}) ->
     Details = check_history:describe(Request),

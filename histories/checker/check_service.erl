@@ -159,19 +159,28 @@ touches(
             _ -> Homes
         end,
     Victims -- Needed =/= Victims orelse
+        may_hear_successors(Loss, History) orelse
         check_duty:has_moves(Host, Loss#shock.from, Request#request.ended, History) orelse
         lists:any(fun(Call) -> touches(Loss, Call, Index, History) end, list_calls(Request, Index));
 touches(_Loss, _Request, _Index, _History) ->
     false.
 
 %% A save waits for a second disk until the verdict about the last one, which can be late in a large cluster.
-list_awaited_disks(#shock{hosts = [_Alone] = Hosts, victims = Victims}, History) ->
-    case check_duty:failover_ms(Victims, Hosts, History) > ?FAILOVER_MS of
+list_awaited_disks(#shock{hosts = [_Alone], victims = Victims} = Loss, History) ->
+    case has_late_verdicts(Loss, History) of
         true -> Victims;
         false -> []
     end;
 list_awaited_disks(_Loss, _History) ->
     [].
+
+%% Behind a one-way cut, a side can learn that the others have taken its keys before it has given them up.
+may_hear_successors(#shock{hosts = Hosts, from = From} = Loss, History) ->
+    Cuts = check_timeline:find([cut], Hosts, From, From, History),
+    has_late_verdicts(Loss, History) andalso lists:keymember(one_way, #fault.direction, Cuts).
+
+has_late_verdicts(#shock{hosts = Hosts, victims = Victims}, History) ->
+    check_duty:failover_ms(Victims, Hosts, History) > ?FAILOVER_MS.
 
 %% Returns the calls that the list of a request has made meanwhile. It calls only the key before it.
 list_calls(#request{subject = {Kind, Key}, began = Began, ended = Ended}, #index{nested = Nested}) ->
