@@ -27,6 +27,10 @@ const UNREACHABLE_PROBE_INTERVAL: u64 = 4;
 /// probed for three periods.
 const FAST_SLOTS: u32 = 8;
 
+/// The probes in such a slot on a node that has lost all its links. No other node shares the search
+/// with it. A probe lasts four such slots, so these fill the table of probes.
+const LONE_PROBES: usize = 8;
+
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Uses the next slot for a neighbour that has closed its link without a reason. If it has
     /// stopped without leaving, no link will fail.
@@ -48,8 +52,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             return;
         }
         self.probes.slots += 1;
-        if let Some(member) = self.slot_target(now) {
-            self.start_probe(now, member);
+        for _ in 0..self.probes_per_slot() {
+            if let Some(member) = self.slot_target(now) {
+                self.start_probe(now, member);
+            }
         }
         if self.dials_unreachable(now)
             && let Some(member) = self.random_unreachable()
@@ -57,6 +63,14 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             self.push(Output::Probe(member));
         }
         self.schedule_next_slot(now);
+    }
+
+    fn probes_per_slot(&self) -> usize {
+        if self.probes.fast_slots > 0 && self.linked.is_empty() {
+            LONE_PROBES
+        } else {
+            1
+        }
     }
 
     fn start_probe(&mut self, now: Duration, member: P) {

@@ -72,6 +72,15 @@ fn a_member_whose_dial_never_ends_becomes_unreachable() {
 }
 
 #[test]
+fn a_node_that_has_lost_all_links_probes_the_other_members_together() {
+    let mut node = TestNode::with_members(10);
+    node.up(PEER);
+    node.fail_link(PEER);
+    node.advance(Config::default().probe_period + time_of_a_probe());
+    assert_eq!(node.members.up(), 1);
+}
+
+#[test]
 fn a_member_that_answers_a_slow_probe_is_not_suspected() {
     let mut node = probing();
     node.members.handle_dial_progress(PEER);
