@@ -324,8 +324,14 @@ apply_decision(take_office, #state{not_before = NotBefore} = State) ->
 
 campaign(Decision, #state{own = #{quorum := none}} = State) ->
     take_office_alone(Decision, State);
-campaign(_Decision, #state{lease = undefined} = State) ->
-    request_lease(State#state{lease = barrel_p2p_leader_lease:new(erlang:unique_integer([monotonic])), next_request = barrel_p2p_time:now_ms()});
+campaign(_Decision, #state{lease = undefined, standing = Standing} = State) ->
+    case barrel_p2p_leader_standing:may_ask(Standing) of
+        true ->
+            Lease = barrel_p2p_leader_lease:new(erlang:unique_integer([monotonic])),
+            request_lease(State#state{lease = Lease, next_request = barrel_p2p_time:now_ms()});
+        false ->
+            request_lease(State)
+    end;
 campaign(_Decision, State) ->
     request_lease(State).
 
@@ -372,7 +378,7 @@ step_down(#state{args = Args} = State) ->
 renew_lease(#state{lease = undefined} = State) -> State;
 renew_lease(State) -> request_lease(State).
 
-%% A candidate that has yielded has no lease, and only probes.
+%% A candidate that has yielded or may not ask has no lease, and only probes.
 %% The voters refuse an outdated ticket, so a new one is sent at once.
 request_lease(#state{own = #{quorum := Quorum}, needed = Before, lease = Lease, next_request = Next} = State) ->
     Needed = barrel_p2p_quorum:new(Quorum),
@@ -415,10 +421,10 @@ update_standing(#state{args = #{key := Key}, own = Own, standing = Standing} = S
 
 count_answer(_Answer, #state{standing = undefined} = State) ->
     State;
-count_answer(Answer, #state{own = Own, needed = Needed, standing = Standing} = State) ->
+count_answer(Answer, #state{lease = Lease, needed = Needed, standing = Standing} = State) ->
     Counted = State#state{standing = barrel_p2p_leader_standing:handle_answer(Answer, Needed, Standing)},
-    case Own of
-        #{yielded := true} -> evaluate(Counted);
+    case Lease of
+        undefined -> evaluate(Counted);
         _ -> Counted
     end.
 
@@ -446,7 +452,7 @@ end_expired_lease(#state{lease = Lease, own = #{status := Status}} = State) ->
         true when Status =:= leading ->
             Revoked = step_down(State),
             ok = log_expired(Revoked),
-            Revoked;
+            Revoked#state{standing = barrel_p2p_leader_standing:after_expiry(erlang:unique_integer([monotonic]))};
         true when Status =:= waiting ->
             State#state{lease = undefined};
         _ ->

@@ -7,10 +7,13 @@
 %%% Missing grants do not show that, because a node that is silent or has leased the name does not answer. So each round
 %%% of requests has a probe, which all nodes answer. Rounds are counted, and not time, so that a pause makes no
 %%% candidate yield.
+%%%
+%%% A leader whose lease has expired may be unable to hear the voters, and its requests would keep their grants from
+%%% a successor. So it asks again only after a quorum has answered a probe, as with the pre-vote of Raft.
 -module(barrel_p2p_leader_standing).
 
 %% API
--export([new/1, next_round/1, handle_answer/3, yields/2]).
+-export([new/1, after_expiry/1, next_round/1, handle_answer/3, yields/2, may_ask/1]).
 
 -export_type([standing/0]).
 
@@ -19,7 +22,8 @@
     round = 0 :: non_neg_integer(),
     %% the last round whose probe a quorum has answered, and the last that each node has
     reached = 1 :: pos_integer(),
-    answered = #{} :: #{barrel_p2p_quorum:vote() => pos_integer()}
+    answered = #{} :: #{barrel_p2p_quorum:vote() => pos_integer()},
+    phase = asking :: pre_vote | asking
 }).
 
 -opaque standing() :: #standing{}.
@@ -31,6 +35,16 @@
 -spec new(Attempt :: integer()) -> standing().
 new(Attempt) ->
     #standing{attempt = Attempt}.
+
+%% @doc Like {@link new/1}, for a leader whose lease has expired. Its next round has a probe.
+-spec after_expiry(Attempt :: integer()) -> standing().
+after_expiry(Attempt) ->
+    #standing{attempt = Attempt, round = 1, phase = pre_vote}.
+
+%% @doc Whether the candidate may request a lease.
+-spec may_ask(standing() | undefined) -> boolean().
+may_ask(#standing{phase = pre_vote}) -> false;
+may_ask(_Standing) -> true.
 
 %% @doc Begins a round, and returns its probes. The first has none, because most elections end in it.
 -spec next_round(standing()) -> {[barrel_p2p_leader_lease:request()], standing()}.
@@ -53,7 +67,8 @@ count_answer(Vote, Round, Quorum, #standing{answered = Before} = Standing) ->
     Answered = maps:update_with(Vote, fun(Known) -> max(Known, Round) end, Round, Before),
     case barrel_p2p_quorum:find_latest(Answered, Quorum) of
         {ok, Common} ->
-            Standing#standing{reached = Common, answered = maps:filter(fun(_, Known) -> Known > Common end, Answered)};
+            Later = maps:filter(fun(_Vote, Known) -> Known > Common end, Answered),
+            Standing#standing{reached = Common, answered = Later, phase = asking};
         error ->
             Standing#standing{answered = Answered}
     end.
