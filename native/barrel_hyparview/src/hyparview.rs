@@ -333,6 +333,15 @@ impl<P: Peer> HyParView<P> {
         self.finish_input(now);
     }
 
+    /// Reports that a member is reachable, after [`Self::handle_cluster_size`] has counted it.
+    pub fn handle_member_up(&mut self, now: Duration, peer: P) {
+        self.start_timers(now);
+        if self.lost.contains(peer) {
+            self.offer_free_slot(now, peer);
+        }
+        self.finish_input(now);
+    }
+
     /// Assigns a peer to a group, such as a network prefix. The peers of a group share one
     /// eviction budget. An unassigned peer is a group of its own.
     pub fn handle_group(&mut self, now: Duration, peer: P, group: u64) {

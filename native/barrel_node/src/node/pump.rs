@@ -236,6 +236,7 @@ impl Node {
             MembersEvent::NodeUp { member, name, .. } => {
                 self.overlay
                     .handle_cluster_size(now.mono, self.members.up());
+                self.overlay.handle_member_up(now.mono, member);
                 self.emit(Event::Member {
                     node: member,
                     name: Arc::clone(&name),

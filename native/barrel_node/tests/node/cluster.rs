@@ -367,6 +367,29 @@ fn halves_of_a_partition_agree_again_when_it_heals() {
     }
 }
 
+#[test]
+fn two_pairs_become_one_overlay_as_soon_as_their_members_return() {
+    for cut_seconds in 20..50 {
+        let mut net = Net::default();
+        let ids = net.cluster(4, &Config::default());
+        net.run(seconds(5));
+        net.partition(&ids[..2]);
+        net.run(seconds(cut_seconds));
+        net.heal();
+        let is_whole = |net: &Net| ids.iter().all(|id| net.nodes[id].members().up() == 4);
+        let deadline = net.now.mono + seconds(300);
+        while !is_whole(&net) {
+            assert!(net.now.mono < deadline, "{cut_seconds} s");
+            net.run(seconds(1));
+        }
+        net.run(seconds(1));
+        let neighbours = ids
+            .iter()
+            .map(|id| net.nodes[id].overlay().active().count());
+        assert!(neighbours.max() > Some(1), "{cut_seconds} s");
+    }
+}
+
 /// Only the configured contacts can reconnect the halves.
 #[test]
 fn halves_merge_after_they_have_forgotten_each_other() {
