@@ -146,7 +146,7 @@ judge_duties(_Job, _All, _History) ->
 
 %% Returns the times from which on the job needs a run, unless it has had one. A node whose clock is ahead
 %% begins a job before its time, but the other nodes repeat it only then.
-list_occasions(#job{request = #request{ended = Added}, due = Due, runs = Runs}, History) ->
+list_occasions(#job{request = #request{ended = Added}, due = Due, runs = Runs} = Job, History) ->
     Ends = [{not_repeated, Ended} || #run{result = Result, ended = Ended} <- Runs, Result =/= ok],
     Cuts = [
         {not_taken_over, From}
@@ -156,7 +156,19 @@ list_occasions(#job{request = #request{ended = Added}, due = Due, runs = Runs}, 
         From < Ended,
         lists:member(Host, Victims)
     ],
-    [{Problem, max(Due, Ms)} || {Problem, Ms} <- [{late, Added} | Ends ++ lists:usort(Cuts)]].
+    Occasions = [{late, Added} | Ends ++ lists:usort(Cuts)],
+    SetAside = find_set_aside(Job, History),
+    [{Problem, max(Due, Ms)} || {Problem, Ms} <- Occasions, Ms < SetAside].
+
+%% Returns the end of the last run of a job that is set aside. judge_outcome/3 checks the reason for that.
+find_set_aside(#job{runs = []}, _History) ->
+    ?FOR_EVER;
+find_set_aside(#job{queue = Queue, request = #request{id = Id}, runs = Runs}, #history{episodes = Episodes}) ->
+    Stored = [map_get(Queue, View) || #episode{views = Views} <- Episodes, {_Host, {ok, View}} <- Views],
+    case lists:member({Id, set_aside}, lists:append(Stored)) of
+        true -> (lists:last(Runs))#run.ended;
+        false -> ?FOR_EVER
+    end.
 
 %% Workers of one side have the same turn, so the first one stands for it.
 judge_occasion({Problem, Since}, #job{queue = Queue, write = Write} = Job, All, History) ->
