@@ -69,8 +69,8 @@ pub struct Config {
     /// Minimum time between two refutations by this node, which bounds the traffic that false
     /// claims can cause. The default of 250 ms is short compared with `suspect_base`.
     pub refutation_interval: Duration,
-    /// Minimum time between two signatures that peers can trigger: record renewals and new
-    /// incarnations. The default of 10 s is an estimate.
+    /// Minimum time between two record renewals, and between two new incarnations, that peers can
+    /// trigger. The default of 10 s is an estimate.
     pub signature_interval: Duration,
 }
 

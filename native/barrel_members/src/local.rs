@@ -29,6 +29,8 @@ pub(crate) struct LocalState {
     next_refutation_at: Duration,
     /// The highest incarnation that peers know, if this node has yet to exceed it.
     clash: Option<u64>,
+    /// A renewal does not delay a new incarnation, without which the other members have lost this node.
+    next_incarnation_at: Duration,
     next_signature_at: Duration,
     renew_at: Duration,
     /// The TTL of this node's records. It changes only together with `renew_at`.
@@ -44,6 +46,7 @@ impl LocalState {
             to_refute: None,
             next_refutation_at: Duration::ZERO,
             clash: None,
+            next_incarnation_at: Duration::ZERO,
             next_signature_at: Duration::ZERO,
             renew_at: Duration::MAX,
             ttl,
@@ -55,7 +58,7 @@ impl LocalState {
             return None;
         }
         let refute = self.to_refute.map(|_| self.next_refutation_at);
-        let bump = self.clash.map(|_| self.next_signature_at);
+        let bump = self.clash.map(|_| self.next_incarnation_at);
         let all = [refute, bump, Some(self.renew_at)];
         all.into_iter().flatten().min()
     }
@@ -163,7 +166,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             self.refute(now);
         }
         if let Some(theirs) = self.own.clash
-            && now >= self.own.next_signature_at
+            && now >= self.own.next_incarnation_at
         {
             self.stats.forced_incarnations += 1;
             self.start_incarnation(now, theirs);
@@ -209,7 +212,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Starts an incarnation above both the current one and `theirs`.
     pub(crate) fn start_incarnation(&mut self, now: Duration, theirs: u64) {
         self.own.clash = None;
-        self.own.next_signature_at = now + self.config.signature_interval;
+        self.own.next_incarnation_at = now + self.config.signature_interval;
+        self.own.next_signature_at = self.own.next_incarnation_at;
         let highest = self.own.incarnation.max(theirs);
         // Only a signature by this node's key can lead to overflow. Peers then ignore the node
         // until it gets a new key.

@@ -301,6 +301,16 @@ fn unreachable_claims_about_this_node_cause_rate_limited_renewals() {
 }
 
 #[test]
+fn a_node_that_was_taken_for_left_returns_at_once_also_after_a_renewal() {
+    let mut node = TestNode::with_members(2);
+    let _outcome = node.receive_claim(1, claim(0, 0, Status::Unreachable));
+    assert!(node.wait(secs(1)).contains(&Output::Refresh));
+    let _outcome = node.receive_claim(1, claim(0, 1, Status::Left));
+    let returned = Output::NewIncarnation { incarnation: 2 };
+    assert!(node.outputs().contains(&returned));
+}
+
+#[test]
 fn an_identity_clash_starts_a_higher_incarnation() {
     let mut node = TestNode::with_members(2);
     let result = node
