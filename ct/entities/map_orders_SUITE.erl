@@ -246,10 +246,13 @@ unload(Map, Key) ->
     ok.
 
 sweep(Map) ->
-    Sweeper = barrel_p2p_entity_spec:fetch(barrel_p2p_entity_map_sweeper, barrel_p2p_entity_spec:find(Map)),
+    Sweeper = find_sweeper(Map),
     Sweeper ! sweep,
     _ = sys:get_state(Sweeper, ?WAIT_MS),
     ok.
+
+find_sweeper(Map) ->
+    barrel_p2p_entity_spec:fetch(barrel_p2p_entity_map_sweeper, barrel_p2p_entity_spec:find(Map)).
 
 %%%===================================================================
 %%% The end
@@ -266,7 +269,7 @@ check_end(#run{maps = [Owner | _] = Maps} = Run) ->
     Untidy =
         case cluster:poll(fun() -> is_tidy(Owner) end, ?WAIT_MS, 1) of
             true -> [];
-            {late, _} -> [{untidy, barrel_p2p_map:to_list(Owner)}]
+            {late, _} -> [{untidy, sys:get_state(find_sweeper(Owner)), barrel_p2p_map:to_list(Owner)}]
         end,
     Violations = Untidy ++ lists:flatmap(fun(Key) -> check_key(Owner, Key, Run) end, ?KEYS),
     _ = stop(Owner, Run),
