@@ -54,7 +54,8 @@ outlasts_its_cause(Id) ->
         queue_set_aside,
         queue_cron_replaced,
         queue_runs_crash,
-        queue_node_failing
+        queue_node_failing,
+        unused_data
     ]).
 
 %%%===================================================================
@@ -118,6 +119,8 @@ causes() ->
         {released, 0, [version_differs]},
         {{own, [stop, forced_stop, token]}, ?STATE_MS, [draining, left, leader_left]},
         {{own, [bad_set_up]}, 0, [dns_empty, alone]},
+        %% such a start leaves a directory behind
+        {{own, [bad_set_up]}, ?FOR_EVER, [unused_data]},
         {{own, [full_disk, disk_trial]}, ?FAILURE_MS, [
             map_file, not_writable, work_yielded, raft_local_failed, key_not_kept
         ]},
