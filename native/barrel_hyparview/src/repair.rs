@@ -26,7 +26,7 @@ impl<P: Peer> HyParView<P> {
         if self.left || self.defers_repair() {
             return;
         }
-        let at_once = self.free_slots().min(self.max_repairs());
+        let at_once = self.repairs_at_once();
         while self.pending_repairs() < at_once {
             let mut candidate = self.next_hint();
             if candidate.is_none() {
@@ -47,15 +47,16 @@ impl<P: Peer> HyParView<P> {
     /// Asks a lost peer that has returned. Each side of a netsplit may have no other candidate, and
     /// would stay an overlay of its own until a periodic probe.
     pub(crate) fn offer_free_slot(&mut self, now: Duration, peer: P) {
-        let at_once = self.free_slots().min(self.max_repairs());
+        let at_once = self.repairs_at_once();
         if !self.left && self.pending_repairs() < at_once && self.may_ask(peer) {
             self.request(now, peer, Purpose::Repair);
         }
     }
 
-    fn free_slots(&self) -> usize {
+    fn repairs_at_once(&self) -> usize {
         let occupied = self.active.len() + self.reserved_slots();
-        self.target().saturating_sub(occupied)
+        let free = self.target().saturating_sub(occupied);
+        free.min(self.max_repairs())
     }
 
     fn max_repairs(&self) -> usize {
