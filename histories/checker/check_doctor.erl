@@ -208,8 +208,8 @@ expect_fault(#fault{kind = token, hosts = [Host]} = Fault, Host, Ms, History) ->
         true -> [token_expired, token_revoked];
         false -> []
     end;
-expect_fault(#fault{kind = clock, hosts = [Host]} = Fault, Host, Ms, #history{entries = Entries} = History) ->
-    Offset = lists:last([Seconds || {At, Of, {did, clock, [Seconds]}} <- Entries, Of =:= Host, At =< Ms]),
+expect_fault(#fault{kind = clock, hosts = [Host]} = Fault, Host, Ms, History) ->
+    Offset = check_timeline:clock_error(Host, Ms, History),
     case Offset =/= 0 andalso has_healthy_peers(Fault, Ms, History) of
         true -> [clock_skew, own_clock_skew];
         false -> []

@@ -78,9 +78,8 @@ to_job(
     }.
 
 %% A delay counts from the clock of the node that adds the job.
-clock_lead_ms(#request{host = Host, began = Began}, #history{entries = Entries}) ->
-    Errors = [Seconds || {Ms, Of, {did, clock, [Seconds]}} <- Entries, Of =:= Host, Ms =< Began],
-    max(0, round(1000 * lists:last([0 | Errors]))).
+clock_lead_ms(#request{host = Host, began = Began}, History) ->
+    max(0, round(1000 * check_timeline:clock_error(Host, Began, History))).
 
 judge(Problem, Holds, Ms, #job{queue = Queue, request = Request, runs = Runs}) ->
     Details = check_history:describe(Request),

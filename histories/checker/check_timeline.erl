@@ -5,7 +5,7 @@
 -module(check_timeline).
 
 %% API
--export([lives/2, life_at/3, faults/2, find/4, find/5, had/4, had/5]).
+-export([lives/2, life_at/3, faults/2, find/4, find/5, had/4, had/5, clock_error/3]).
 
 -export_type([kind/0]).
 
@@ -74,6 +74,11 @@ find(Kinds, From, To, #history{faults = Faults}) ->
 -spec find([kind()], [host()], integer(), integer(), check_history:history()) -> [#fault{}].
 find(Kinds, Hosts, From, To, History) ->
     [Fault || Fault <- find(Kinds, From, To, History), Fault#fault.hosts -- Hosts =/= Fault#fault.hosts].
+
+%% @doc Returns the error of the wall clock of a host at a time.
+-spec clock_error(host(), Ms :: integer(), check_history:history()) -> Seconds :: number().
+clock_error(Host, Ms, #history{entries = Entries}) ->
+    lists:last([0 | [Seconds || {At, Of, {did, clock, [Seconds]}} <- Entries, Of =:= Host, At =< Ms]]).
 
 -spec had([kind()], From :: integer(), To :: integer(), check_history:history()) -> boolean().
 had(Kinds, From, To, History) ->
