@@ -81,7 +81,7 @@ case "$part" in
         parts=("${@:3}")
         [ $# -gt 2 ] || parts=(map jobs entities disk names checksums)
         [[ "${2:-100000} ${parts[*]}" =~ ^[1-9][0-9]{3,}(\ (map|jobs|entities|disk|names|checksums))+$ ]] || usage
-        released=$(bash "$root/tools/release_build.sh" c83933a)
+        released=$(bash "$root/tools/release_build.sh")
         # Each version loads its own native library.
         unset BARREL_P2P_NIF
         arguments=(-entries "${2:-100000}" -parts "${parts[@]}" -released "$released")

@@ -475,7 +475,7 @@ the_tool_runs_where_only_a_release_is_installed(Config) ->
     Link = fun(Program, Dir) -> ok = file:make_symlink(Program, filename:join(Dir, filename:basename(Program))) end,
     [Link(code:lib_dir(Application), filename:join(Release, "lib")) || Application <- [kernel, stdlib]],
     %% a copy, so that no symlink leads back to the build
-    Library = filename:join([Release, "lib", "barrel_p2p-0.6.0"]),
+    Library = filename:join([Release, "lib", "barrel_p2p-0.7.0"]),
     ok = filelib:ensure_path(Library),
     [
         {0, _} = test_os:command(["cp", "-RL", filename:join(code:lib_dir(barrel_p2p), Part), Library], [])

@@ -5,7 +5,7 @@ defmodule MyApp.MixProject do
   def project do
     [
       app: :my_app,
-      version: "0.6.0",
+      version: "0.7.0",
       elixir: "~> 1.14",
       start_permanent: Mix.env() == :prod,
       deps: deps()

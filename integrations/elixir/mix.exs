@@ -5,7 +5,7 @@ defmodule BarrelP2P.MixProject do
   def project do
     [
       app: :barrel_p2p_elixir,
-      version: "0.6.0",
+      version: "0.7.0",
       elixir: "~> 1.14",
       elixirc_paths: elixirc_paths(Mix.env()),
       deps: [{:barrel_p2p, git: "https://github.com/barrel-p2p/barrel_p2p", branch: "main"}]

@@ -242,10 +242,10 @@ only_the_pages_about_versions_name_a_released_one_test() ->
 
 the_upgrade_page_has_a_row_for_each_released_commit_test() ->
     Rows = matches("docs/how-to/upgrade.md", "\\| ([0-9a-f]{7}) \\|"),
-    ?assertEqual(released_commits(), lists:reverse(Rows)).
+    ?assertEqual(released_commits(), lists:sort(Rows)).
 
 released_commits() ->
-    [_ | _] = matches("tools/release_build.sh", "^ +([0-9a-f]{7})[0-9a-f]{33}$").
+    [_ | _] = filelib:wildcard("???????", filename:join(root(), "ct/releases/compat_SUITE_data")).
 
 %% The hub also gives a page its position in the sidebar of ExDoc.
 every_page_is_linked_from_the_hub_of_its_folder_test() ->
