@@ -13,6 +13,7 @@
     snapshots_bound_the_disk/1,
     a_server_with_damaged_files_does_not_vote/1,
     a_single_server_with_a_cut_log_waits_for_a_recovery/1,
+    a_log_that_is_left_as_a_link_is_read/1,
     slow_disks_elect_a_leader_and_are_reported/1,
     the_files_move_to_a_node_dir_on_another_volume/1,
     requests_use_another_server_while_the_leader_is_full/1,
@@ -36,6 +37,7 @@ all() ->
         snapshots_bound_the_disk,
         a_server_with_damaged_files_does_not_vote,
         a_single_server_with_a_cut_log_waits_for_a_recovery,
+        a_log_that_is_left_as_a_link_is_read,
         slow_disks_elect_a_leader_and_are_reported,
         the_files_move_to_a_node_dir_on_another_volume,
         requests_use_another_server_while_the_leader_is_full,
@@ -50,6 +52,7 @@ all() ->
 init_per_testcase(snapshots_bound_the_disk, Config) -> Config;
 init_per_testcase(a_server_with_damaged_files_does_not_vote, Config) -> Config;
 init_per_testcase(a_single_server_with_a_cut_log_waits_for_a_recovery, Config) -> Config;
+init_per_testcase(a_log_that_is_left_as_a_link_is_read, Config) -> Config;
 init_per_testcase(slow_disks_elect_a_leader_and_are_reported, Config) ->
     case os:type() of
         {unix, linux} -> Config;
@@ -143,7 +146,7 @@ a_server_with_damaged_files_does_not_vote(Config) ->
         {"*/meta.dets", Garble},
         {"*/*/config", Garble},
         {"*/names.dets", fun cut/1},
-        {"*/*.{wal,kept}", fun file:delete/1},
+        {"*/*.wal", fun file:delete/1},
         {"*/*.wal", fun cut/1}
     ]).
 
@@ -160,6 +163,20 @@ a_single_server_with_a_cut_log_waits_for_a_recovery(Config) ->
     ?assertEqual({ok, 20}, raft_nodes:raft(A, recover, [])),
     ok = raft_nodes:await_ready(A, ok),
     ?assertEqual([2], raft_nodes:increment(A)).
+
+%% A disk that ran ra 2 has such a link beside its log, and after a failed copy in place of it.
+a_log_that_is_left_as_a_link_is_read(Config) ->
+    [A] = raft_nodes:found(Config, [a]),
+    Find = fun(Pattern) -> filelib:wildcard(filename:join(raft_nodes:directory(Config, A), Pattern)) end,
+    Restart = fun({Count, Leave}) ->
+        ?assertEqual([Count], raft_nodes:increment(A)),
+        ok = cluster:kill(A),
+        [Log] = Find("*/*.wal"),
+        ok = Leave(Log, Log ++ ".kept"),
+        ok = raft_nodes:await_ready(raft_nodes:restart(Config, A, [a]), ok),
+        ?assertEqual({[Count], []}, {raft_nodes:stored(A), Find("*/*.kept")})
+    end,
+    lists:foreach(Restart, [{1, fun file:make_link/2}, {2, fun file:rename/2}]).
 
 cut(File) ->
     {ok, Bytes} = file:read_file(File),

@@ -197,6 +197,7 @@ child_spec(Options) ->
         | {missing_option, name | module}
         | {missing_callback, mfa()}
         | {missing_dependency, ra, Remedy :: binary()}
+        | {unsafe_dependency, ra, Cause :: binary(), Remedy :: binary()}
         | {store_changed, From :: store(), Remedy :: binary()}
         | {unusable_map, barrel_p2p_map:name(), Cause :: term()}
         | {already_started, pid()}

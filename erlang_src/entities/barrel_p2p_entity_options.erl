@@ -37,7 +37,7 @@
         {invalid_option, term()}
         | {missing_option, name | module}
         | {missing_callback, mfa()}
-        | {missing_dependency, ra, Remedy :: binary()}.
+        | barrel_p2p_raft_dependency:reason().
 parse(Given) ->
     case barrel_p2p_options:to_map(Given) of
         #{name := _, module := _} = Options -> check_values(maps:merge(defaults(Options), Options));

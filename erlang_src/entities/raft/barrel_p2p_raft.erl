@@ -91,6 +91,7 @@
     unavailable()
     | {not_started, name()}
     | {missing_dependency, ra, Remedy :: binary()}
+    | {unsafe_dependency, ra, Cause :: binary(), Remedy :: binary()}
     | {invalid_option, term()}
     | {missing_option, name | servers}
     | {disk, Path :: binary(), Cause :: term()}
@@ -120,6 +121,7 @@ child_spec(Options) ->
     #{id => Id, start => {?MODULE, start_link, [Options]}, type => supervisor, shutdown => infinity}.
 
 %% @doc Makes this node a server or a client of a group. It does not wait for the group.
+%% Outside the mode `development', a `ra' before 3.1.10 is refused with `unsafe_dependency'.
 -spec start_link(barrel_p2p:or_list(options())) ->
     {ok, pid()} | {error, reason() | {already_started, pid()} | not_started | {node_dir, binary()}}.
 start_link(Options) ->

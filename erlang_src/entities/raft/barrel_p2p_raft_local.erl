@@ -36,8 +36,8 @@
     may_stop := boolean(),
     sees_leader := boolean(),
     is_replacing := boolean(),
-    rivals => [node()],
-    sync_ms => non_neg_integer() | undefined,
+    rivals := [node()],
+    sync_ms := non_neg_integer() | undefined,
     log => barrel_p2p_raft_ra:log()
 }.
 -type item() ::

@@ -85,7 +85,7 @@ filter_own(_OfOtp, _Parent) ->
 %% `logger:set_application_level(ra, debug)' shows them.
 is_wanted(#{level := Level}) when Level =:= debug; Level =:= info ->
     logger:get_module_level(ra) =/= [];
-%% ra 3 warns of this at each orderly stop.
+%% `ra' warns of this at each orderly stop.
 is_wanted(#{msg := {"~ts: worker exited with ~w", [_Server, shutdown]}}) ->
     false;
 is_wanted(_Event) ->

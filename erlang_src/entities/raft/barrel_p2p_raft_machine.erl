@@ -31,6 +31,7 @@
 -type loaded() :: {ok, Saved :: binary(), version()} | not_found.
 -type claim() :: {claim, table(), barrel_p2p_raft_claim:owner(), Beside :: [table()]}.
 -type command() ::
+    %% only in stored logs: reads use a query
     {load, table(), Key :: binary()}
     | {save, table(), Key :: binary(), Expected :: version() | undefined, version(), binary()}
     | {delete, table(), Key :: binary(), Expected :: version(), version()}

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The requests to a server of `ra' 2.17 or 3. The functions run in the caller.
+%%% @doc The requests to a server of `ra'. The functions run in the caller.
 -module(barrel_p2p_raft_ra).
 
 %% API

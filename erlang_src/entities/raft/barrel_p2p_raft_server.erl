@@ -107,22 +107,14 @@ init(#state{steward = Steward, disk = #{id := {System, _}}} = State) ->
     _ = monitor(process, Steward),
     {ok, State}.
 
--spec handle_continue(start_system | {attach, barrel_p2p_raft_wal_guard:guard()} | start_server, #state{}) ->
-    {noreply, #state{}} | {noreply, #state{}, {continue, term()}} | {stop, term(), #state{}}.
-handle_continue(start_system, #state{dir = Dir, disk = #{id := Id}} = State) ->
-    #{names := #{segment_writer := Writer}} = Config = configure_system(State),
-    Guard = barrel_p2p_raft_wal_guard:new(Writer, Dir, Id),
+-spec handle_continue(start_system | start_server, #state{}) ->
+    {noreply, #state{}} | {noreply, #state{}, {continue, start_server}} | {stop, term(), #state{}}.
+handle_continue(start_system, State) ->
+    Config = configure_system(State),
     ok = barrel_p2p_raft_ra:call(ra_system, store, [Config]),
     case barrel_p2p_raft_ra:call(ra_system_sup, start_link, [Config]) of
-        {ok, System} -> {noreply, State#state{system = System}, {continue, {attach, Guard}}};
+        {ok, System} -> {noreply, State#state{system = System}, {continue, start_server}};
         {error, Cause} -> fail_with_exit(Cause, State)
-    end;
-handle_continue({attach, Guard}, State) ->
-    try barrel_p2p_raft_wal_guard:attach(Guard) of
-        ok -> {noreply, State, {continue, start_server}};
-        {error, Reason} -> fail(Reason, State)
-    catch
-        exit:Cause -> fail_with_exit(Cause, State)
     end;
 handle_continue(start_server, #state{dir = Dir, steward = Steward} = State) ->
     Noted = read_noted_index(State),
@@ -161,8 +153,6 @@ handle_info({'DOWN', _, process, _Part, Cause}, State) ->
     fail_with_exit(Cause, State);
 handle_info({barrel_p2p_raft_log_filter, Cause}, State) ->
     fail_with_cause(Cause, State);
-handle_info({barrel_p2p_raft_wal_guard, Reason}, State) ->
-    fail(Reason, State);
 handle_info({'EXIT', System, Cause}, #state{system = System} = State) ->
     fail_with_exit(Cause, State);
 handle_info(Message, State) ->
@@ -201,7 +191,7 @@ fail_with_cause(Cause, #state{dir = Dir} = State) ->
 configure_system(#state{dir = Dir, disk = #{id := {System, _}}}) ->
     Path = unicode:characters_to_list(Dir, file:native_name_encoding()),
     Defaults = barrel_p2p_raft_ra:call(ra_system, default_config, []),
-    (maps:remove(wal_write_strategy, Defaults))#{
+    Defaults#{
         name => System,
         names => barrel_p2p_raft_ra:call(ra_system, derive_names, [System]),
         data_dir => Path,
@@ -251,11 +241,7 @@ finish_start(#state{dir = Dir, disk = #{id := {System, _} = Id}}) ->
     Names = barrel_p2p_raft_ra:call(ra_system, derive_names, [System]),
     Parts = maps:values(maps:with([wal, segment_writer, log_meta, log_ets], Names)),
     lists:foreach(fun(Part) -> monitor(process, Part) end, [System | Parts]),
-    Results = [
-        dets:sync(map_get(directory_rev, Names)),
-        barrel_p2p_term_file:sync_dir(filename:join(Dir, barrel_p2p_raft_disk:uid(Id))),
-        barrel_p2p_term_file:sync_dir(Dir)
-    ],
+    Results = [dets:sync(map_get(directory_rev, Names)), barrel_p2p_term_file:sync_dir(Dir)],
     case {lists:keyfind(error, 1, Results), barrel_p2p_raft_ra:await_log(Id)} of
         {false, {ok, #{last := {_Term, Index}}}} -> {ok, Index};
         {false, error} -> {error, noproc};
@@ -282,7 +268,7 @@ pass_leadership(Id, #{leader := Id} = View) ->
 pass_leadership(_Id, _View) ->
     ok.
 
-%% `ra' 3 refuses the transfer while the successor lacks an entry.
+%% `ra' refuses the transfer while the successor lacks an entry.
 await_successor(Id, Successor, Deadline) ->
     case {barrel_p2p_raft_ra:read_log(Id), barrel_p2p_time:time_left(Deadline)} of
         {_, 0} ->

@@ -128,7 +128,7 @@ list_named(#{known := #{servers := Servers}}) -> Servers;
 list_named(_Silent) -> [].
 
 list_rivals(#{rivals := Nodes}) -> Nodes;
-list_rivals(_OlderOrSilent) -> [].
+list_rivals(_Silent) -> [].
 
 to_view(#survey{answers = Answers, listed = Listed, known = Known}) ->
     barrel_p2p_raft_view:new(Answers, Listed, Known).

@@ -66,6 +66,8 @@ describe({not_started, Name}) ->
         "supervise barrel_p2p_raft:child_spec/1 on every node, before the entities"};
 describe({missing_dependency, ra, Remedy}) ->
     {"the Raft store needs the library ra", Remedy};
+describe({unsafe_dependency, ra, Cause, Remedy}) ->
+    {Cause, Remedy};
 describe({invalid_option, Option}) ->
     {["the option ", term(Option), " is invalid"], describe_options()};
 describe({missing_option, Option}) ->

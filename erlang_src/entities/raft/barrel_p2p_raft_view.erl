@@ -316,7 +316,7 @@ describe(Node, Role, Health, View) ->
     },
     case find_answer(Node, View) of
         #{sync_ms := Ms} when is_integer(Ms) -> Server#{sync_ms => Ms};
-        _OlderOrSilent -> Server
+        _UnmeasuredOrSilent -> Server
     end.
 
 has_flag(Flag, Node, View) ->
