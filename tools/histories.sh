@@ -11,7 +11,8 @@
 #   FINDING=KIND     reduces one seed or plan for this kind of finding
 #
 # HISTORIES_DIR gets the plans and histories, by default _build/histories. HISTORIES_LIBRARY names
-# another build of the library: a directory with ebin and priv. tools/with_ra.sh sets RA_LIBS.
+# another build of the library: a directory with ebin and priv. HISTORIES_RELEASED names such a build
+# in place of the previous release. tools/with_ra.sh sets RA_LIBS.
 #
 # Exits with 1 after a finding, with 2 for a wrong argument, and with 3 if this machine cannot run it.
 # The option --check-machine tests only the latter.
@@ -69,9 +70,10 @@ work=$(realpath -- "$(mktemp -d)")
 trap 'rm -rf "$work"' EXIT
 bash "$root/tools/histories_build.sh" "$work" "$library"
 copy_library "$library" current
-if [ -z "$PLAN" ] || grep -q '^[^#]*install.*released' "${plans[@]}"; then
-    released=$(bash "$root/tools/release_build.sh" "$(bash "$root/tools/release_build.sh" --list | tail -n 1)")
-    copy_library "$released/barrel_p2p" released
+if [ -z "$PLAN" ] || grep -Eq '^[^#]*(install|build).*released' "${plans[@]}"; then
+    released=${HISTORIES_RELEASED:-$(bash "$root/tools/release_build.sh")/barrel_p2p}
+    [ -f "$released/ebin/barrel_p2p.app" ] || fail 2 "barrel_p2p is not built in $released"
+    copy_library "$released" released
 fi
 if [ -n "${RA_LIBS:-}" ]; then
     cp -RL "$RA_LIBS" "$work/ra"

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Runs tools/histories.sh: the stored plans, a replay, and wrong arguments.
+%%% @doc Runs tools/histories.sh: the stored plans, a replay, a baseline, and wrong arguments.
 -module(virtual_time_SUITE).
 -tier(slow).
 
@@ -13,7 +13,8 @@
     the_stored_plans_have_no_finding/1,
     a_plan_replays_exactly_and_its_seed_changes_the_timing/1,
     a_wrong_plan_is_refused_with_its_line/1,
-    a_finding_fails_a_plan_unless_that_expects_it/1
+    a_finding_fails_a_plan_unless_that_expects_it/1,
+    a_finding_beside_a_released_node_fails_unless_the_baseline_has_it/1
 ]).
 
 suite() ->
@@ -24,6 +25,7 @@ all() ->
         a_wrong_plan_is_refused_with_its_line,
         a_plan_replays_exactly_and_its_seed_changes_the_timing,
         a_finding_fails_a_plan_unless_that_expects_it,
+        a_finding_beside_a_released_node_fails_unless_the_baseline_has_it,
         the_stored_plans_have_no_finding
     ].
 
@@ -63,32 +65,54 @@ a_wrong_plan_is_refused_with_its_line(Config) ->
     Output = run([write_plan("wrong", "features map\nkil 1\ncheck\n", Config)], 2, Config),
     ?assertMatch({match, _}, re:run(Output, "line 2 is not valid: kil 1")).
 
-%% The library of this case lacks the module of streams, so its node cannot start the shop.
 a_finding_fails_a_plan_unless_that_expects_it(Config) ->
-    Library = filename:join(?config(priv_dir, Config), "broken"),
-    ok = file:make_dir(Library),
-    Parts = [filename:join(code:lib_dir(barrel_p2p), Part) || Part <- ["ebin", "priv"]],
-    {0, _} = test_os:command(["cp", "-RL" | Parts] ++ [Library], []),
-    ok = file:delete(filename:join(Library, "ebin/barrel_p2p_streams.beam")),
+    Broken = #{"HISTORIES_LIBRARY" => break_library(Config)},
     Steps = "contacts 1; features streams; start 1; check",
-    Output = run([write_plan("unexpected", Steps, Config)], 1, Library, Config),
+    Output = run([write_plan("unexpected", Steps, Config)], 1, Broken, Config),
     {match, Kinds} = re:run(Output, "^ +1  ([a-z_/]+) +unexpected$", [global, multiline, {capture, [1], list}]),
     ?assert(lists:member(["node/died"], Kinds)),
     Expected = write_plan("expected", ["expect ", lists:join(" ", Kinds), ";", Steps], Config),
-    ?assertMatch({match, _}, re:run(run([Expected], 0, Library, Config), "expected: node/died")).
+    ?assertMatch({match, _}, re:run(run([Expected], 0, Broken, Config), "expected: node/died")).
+
+%% Host 1 is a client, so the baseline must also replace the build of a version other than `current'.
+a_finding_beside_a_released_node_fails_unless_the_baseline_has_it(Config) ->
+    Broken = break_library(Config),
+    Steps = "contacts 1; features streams; install 1 client; install 2 released; start 1 2; check",
+    Plan = write_plan("mixed", Steps, Config),
+    Excused = "also on the previous release alone: node/died",
+    OnlyNow = run([Plan], 1, #{"HISTORIES_LIBRARY" => Broken, "HISTORIES_RELEASED" => library()}, Config),
+    ?assertMatch({match, _}, re:run(OnlyNow, "^    node/died", [multiline])),
+    ?assertEqual([], [Exit || {_, _, {exited, _}} = Exit <- read_history("mixed-released", Config)]),
+    OnlyBefore = #{"HISTORIES_RELEASED" => Broken},
+    ?assertMatch({match, _}, re:run(run([Plan], 0, OnlyBefore, Config), Excused)),
+    Baseline = filename:join([?config(priv_dir, Config), "mixed-released", "steps.plan"]),
+    ?assertEqual(nomatch, re:run(run([Baseline], 1, OnlyBefore, Config), Excused)).
+
+%% This copy lacks the module of streams, so its nodes cannot start the shop.
+break_library(Config) ->
+    Name = "broken" ++ integer_to_list(erlang:unique_integer([positive])),
+    Library = filename:join(?config(priv_dir, Config), Name),
+    ok = file:make_dir(Library),
+    Parts = [filename:join(library(), Part) || Part <- ["ebin", "priv"]],
+    {0, _} = test_os:command(["cp", "-RL" | Parts] ++ [Library], []),
+    ok = file:delete(filename:join(Library, "ebin/barrel_p2p_streams.beam")),
+    Library.
+
+library() ->
+    filename:absname(code:lib_dir(barrel_p2p)).
 
 run(Files, ExpectedStatus, Config) ->
-    run(Files, ExpectedStatus, filename:absname(code:lib_dir(barrel_p2p)), Config).
+    run(Files, ExpectedStatus, #{}, Config).
 
 %% The worlds have a low priority, because other suites depend on real time.
-run(Files, ExpectedStatus, Library, Config) ->
-    Variables = [
-        {"PLAN", lists:append(lists:join(" ", Files))},
-        {"HISTORIES_DIR", ?config(priv_dir, Config)},
-        {"HISTORIES_LIBRARY", Library}
-        | [{Name, false} || Name <- ["SEED", "MINUTES", "FINDING"]]
-    ],
-    case test_os:command(["nice", "bash", script()], Variables) of
+run(Files, ExpectedStatus, Overrides, Config) ->
+    Unset = maps:from_keys(["SEED", "MINUTES", "FINDING", "HISTORIES_RELEASED"], false),
+    Defaults = Unset#{
+        "PLAN" => lists:append(lists:join(" ", Files)),
+        "HISTORIES_DIR" => ?config(priv_dir, Config),
+        "HISTORIES_LIBRARY" => library()
+    },
+    case test_os:command(["nice", "bash", script()], maps:to_list(maps:merge(Defaults, Overrides))) of
         {ExpectedStatus, Output} -> Output;
         {Status, Output} -> ct:fail("status ~b:~n~ts", [Status, Output])
     end.

@@ -8,7 +8,7 @@
 -module(check_bounds).
 
 %% Changing them
--export([new/2, merge/2, may_add/3, add/3, may_drop/3, drop/2, forget_ages/1]).
+-export([new/2, merge/2, may_add/3, add/3, may_drop/3, drop/2]).
 %% Reading them
 -export([possible/1, sure/1, may_count_since/2]).
 -export([has_majority/3, has_half/3, has_oldest/2, lacks_several/2, may_be_one_of_two/2]).
@@ -76,11 +76,6 @@ may_drop(Disks, Floor, #bounds{sure = Before, least = Least} = Bounds) ->
 drop(Disks, #bounds{possible = Before, sure = Sure, least = Least}) ->
     Possible = maps:without(Disks, Before),
     #bounds{possible = Possible, sure = maps:without(Disks, Sure), least = min(Least, map_size(Possible))}.
-
-%% @doc Any voter may be the oldest one.
--spec forget_ages(bounds()) -> bounds().
-forget_ages(#bounds{sure = Sure} = Bounds) ->
-    Bounds#bounds{sure = maps:from_keys(maps:keys(Sure), ?FOR_EVER)}.
 
 %%%===================================================================
 %%% Questions

@@ -116,7 +116,7 @@ causes() ->
         {absent_server, ?STATE_MS, [raft_server_unhealthy, raft_no_spare]},
         {slow_syncs, ?STATE_MS, [raft_slow_disk]},
         {lost_states, ?LOSS_MS, [states_lost, losses_unknown]},
-        {released, 0, [version_differs]},
+        {both_releases, ?CHANNEL_MS, [version_differs]},
         {{own, [stop, forced_stop, token]}, ?STATE_MS, [draining, left, leader_left]},
         {{own, [bad_set_up]}, 0, [dns_empty, alone]},
         %% such a start leaves a directory behind
@@ -171,8 +171,12 @@ holds(slow_syncs, _Host, From, To, #history{plan = #{delays := [_, SyncUs, _]}} 
     SyncUs >= ?SLOW_SYNC_US orelse had([slow_disk], From, To, History);
 holds(lost_states, _Host, From, To, History) ->
     check_log:may_have_lost_states(From, To, History);
-holds(released, _Host, _From, _To, #history{plan = Plan}) ->
-    lists:member(released, history_plan:needs(Plan)).
+holds(both_releases, _Host, From, To, #history{lives = Lives}) ->
+    AreReleased = [
+        Version =:= released
+     || #life{version = Version, from = Start, to = Exit} <- Lives, Start =< To, Exit >= From
+    ],
+    lists:usort(AreReleased) =:= [false, true].
 
 is_split(From, To, History) ->
     lists:any(fun(#phase{sides = Sides}) -> length(Sides) > 1 end, check_phases:within(From, To, History)).
@@ -246,7 +250,7 @@ expect_shortages(Host, From, To, History) ->
     Uses = fun(Feature) ->
         Ready < From andalso Version =/= client andalso check_history:has(Feature, History)
     end,
-    NamesMajority = Version =/= released andalso (Uses(singleton) orelse Uses(jobs)),
+    NamesMajority = Uses(singleton) orelse Uses(jobs),
     Rows = [
         {wait, Lacks(#side.start), [start_awaits_majority]},
         {no_quorum, Uses(singleton) andalso Lacks(#side.voters), [leader_no_quorum]},

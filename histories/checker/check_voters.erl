@@ -10,8 +10,6 @@
 %%% <li>A working voter <em>forces</em> if it is one of two and has a newcomer, or if each missing voter
 %%% has an <em>heir</em>: its name with another disk, or a restored copy of its disk.</li>
 %%% <li>A cold start needs a quorum of disks, and waits for a minute if it lacks several.</li>
-%%% <li>Beside a node of the previous release, any half admits newcomers, an heir counts for its
-%%% predecessor, and a missing voter stays for at least ten minutes.</li>
 %%% </ul>
 %%%
 %%% The plan does not decide the moment of a change. So each disk has a <em>view</em> with bounds for the
@@ -34,8 +32,6 @@
 -define(STRAGGLERS_MS, 60000).
 %% The default of `departed_ttl_ms'.
 -define(LISTED_MS, (24 * 3600000)).
-%% The previous release counts a missing voter for at least this time.
--define(REMEMBERED_MS, 600000).
 %% A cluster without these features agrees on no voters.
 -define(NEEDS_VOTERS, [singleton, jobs, reminders, map, map_entities]).
 %% The faults for which the other nodes of a side may drop a running voter at any time.
@@ -125,12 +121,7 @@ judge_quorum(Group, History) ->
 judge_majority(#group{keeps_quorum = true}, _History) ->
     certain;
 judge_majority(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
-    Present =
-        case has_previous_release(Group) of
-            true -> disks(Lives) ++ list_inherited(Lives, Group);
-            false -> disks(Lives)
-        end,
-    check_bounds:has_majority(Present, disks(list_able(Group, History)), Bounds).
+    check_bounds:has_majority(disks(Lives), disks(list_able(Group, History)), Bounds).
 
 %% A side that lacks a majority gets one by a newcomer or by heirs.
 must_grow(#group{view = #view{bounds = Bounds}} = Group, History) ->
@@ -139,20 +130,15 @@ must_grow(#group{view = #view{bounds = Bounds}} = Group, History) ->
     Voting = disks(Steady) -- Newcomers,
     Others = check_bounds:possible(Bounds) -- disks(Steady),
     IsHalf = Newcomers =/= [] andalso Voting =/= [] andalso length(Voting) >= length(Others),
-    case has_previous_release(Group) of
-        true ->
-            IsHalf;
-        false ->
-            Prevails = length(Others) =:= 1 orelse check_bounds:has_oldest(disks(Steady), Bounds) =:= certain,
-            HasVoter = Voting =/= [] orelse list_originals(Steady) =/= [],
-            HasHeirs = HasVoter andalso Others -- list_inherited(Steady, Group) =:= [],
-            (IsHalf andalso Prevails) orelse HasHeirs
-    end.
+    Prevails = length(Others) =:= 1 orelse check_bounds:has_oldest(disks(Steady), Bounds) =:= certain,
+    HasVoter = Voting =/= [] orelse list_originals(Steady) =/= [],
+    HasHeirs = HasVoter andalso Others -- list_inherited(Steady, Group) =:= [],
+    (IsHalf andalso Prevails) orelse HasHeirs.
 
 may_consent(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
     Disks = disks(Lives),
     HasNewcomer = length(Disks) > 1 andalso Disks -- check_bounds:sure(Bounds) =/= [],
-    Prevails = has_previous_release(Group) orelse check_bounds:has_oldest(Disks, Bounds) =/= none,
+    Prevails = check_bounds:has_oldest(Disks, Bounds) =/= none,
     judge_majority(Group, History) =/= none orelse
         (HasNewcomer andalso Prevails andalso check_bounds:has_half(Disks, [], Bounds) =/= none).
 
@@ -190,7 +176,7 @@ form(Ms, Lives, Ended, History, Voters) ->
 
 keeps_quorum([#group{view = #view{confirmed = Ms}}], #group{lives = Lives, from = Ms} = Group, History) ->
     IsHindered = fun(Life) -> has([pause, skip | ?TROUBLES], Life, Group, History) end,
-    not has_previous_release(Group) andalso not lists:any(IsHindered, Lives);
+    not lists:any(IsHindered, Lives);
 keeps_quorum(_Origins, _Group, _History) ->
     false.
 
@@ -328,15 +314,14 @@ judge_discovery(#group{lives = Lives, from = Ms}, #history{plan = #{contacts := 
         false -> possible
     end.
 
-%% The previous release stores its voters also if nothing needs them.
 judge_first_start(#group{view = none}, Founding, _History, _Voters) ->
     Founding;
-judge_first_start(Group, Founding, #history{lives = Lives} = History, Voters) ->
+judge_first_start(Group, Founding, History, Voters) ->
     Restart = judge_restart(Group, History, Voters),
-    case {needs_voters(History), lists:keymember(released, #life.version, Lives), Restart} of
-        {false, false, _} -> Founding;
-        {_, _, Founding} -> Founding;
-        {true, _, certain} -> certain;
+    case {needs_voters(History), Restart} of
+        {false, _} -> Founding;
+        {true, Founding} -> Founding;
+        {true, certain} -> certain;
         _ -> possible
     end.
 
@@ -348,7 +333,7 @@ judge_restart(#group{lives = Lives, from = Ms, formed = Formed} = Group, History
     Earliest = lists:min([Ms | maps:values(maps:with(Lives, Quorate))]),
     MustWait = check_bounds:lacks_several(Present, Bounds) =:= certain andalso Ms < Earliest + ?STRAGGLERS_MS,
     MayWait = check_bounds:lacks_several(Able, Bounds) =/= none andalso Ms < Formed + ?STRAGGLERS_MS,
-    case {check_bounds:has_majority(Present, Able, Bounds), MustWait andalso not has_previous_release(Group)} of
+    case {check_bounds:has_majority(Present, Able, Bounds), MustWait} of
         {_, true} -> none;
         {certain, false} when MayWait -> possible;
         {Majority, false} -> Majority
@@ -414,15 +399,10 @@ may_shrink(Ms, #group{lives = Lives, view = #view{bounds = Bounds} = View} = Gro
         end,
     Group#group{view = View#view{bounds = check_bounds:may_drop(Droppable, Floor, Bounds), changed = Ms}}.
 
-%% The previous release also gives a missing voter up when the others stop in turn.
-may_be_given_up({Host, _Number} = Disk, Ms, #group{lives = Lives, view = #view{seen = Seen}} = Group) ->
+may_be_given_up({Host, _Number} = Disk, Ms, #group{lives = Lives, view = #view{seen = Seen}}) ->
     {Last, Life} = maps:get(Disk, Seen, {-?FOR_EVER, none}),
     IsReplaced = lists:keymember(Host, #life.host, Lives),
-    HasLeaver = lists:any(fun(#life{leaves = Leaves}) -> Leaves < Ms end, Lives),
-    case has_previous_release(Group) of
-        true -> IsReplaced orelse HasLeaver orelse Ms - Last >= ?REMEMBERED_MS;
-        false -> IsReplaced orelse Ms - Last > earliest_verdict_ms(Life, Last)
-    end.
+    IsReplaced orelse Ms - Last > earliest_verdict_ms(Life, Last).
 
 %% The closed port of a VM that has exited shortens the suspicion to a tenth.
 earliest_verdict_ms(#life{to = Exit}, Last) when Exit =< Last -> ?BLIP_MS div 10;
@@ -461,18 +441,13 @@ settle(Ms, #group{lives = Lives, calm = Calm, view = #view{bounds = Bounds} = Vi
 add(#life{ready = Ready} = Life, Calm, Bounds) ->
     check_bounds:add([disk(Life)], max(Ready + ?SPREAD_MS, Calm), Bounds).
 
-%% The previous release removes only a voter that stops beside a majority of the others. The first value
-%% after it orders the voters by name.
 finish_changes(Ms, Admitted, #group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
     Stopped = disks([Life || Life <- Lives, has_stopped_in_order(Life, Ms, Group, History)]),
     Smaller = check_bounds:drop(Stopped, Bounds),
-    Staying = disks(list_steady(Group, History)),
     MayBeTwo = length(Admitted) =< 2 andalso length(disks(Lives) -- Stopped) >= 2,
-    case {has_previous_release(Group), check_bounds:has_majority(Staying, Staying, Smaller)} of
-        {true, certain} -> update(check_bounds:forget_ages(Smaller), Group);
-        {true, _} -> update(check_bounds:forget_ages(Bounds), Group);
-        {false, _} when MayBeTwo -> update(check_bounds:drop(list_replaced(Admitted, Group), Smaller), Group);
-        {false, _} -> update(check_bounds:drop(list_missing(Group), Smaller), Group)
+    case MayBeTwo of
+        true -> update(check_bounds:drop(list_replaced(Admitted, Group), Smaller), Group);
+        false -> update(check_bounds:drop(list_missing(Group), Smaller), Group)
     end.
 
 list_replaced(Admitted, Group) ->
@@ -524,9 +499,6 @@ list_missing(#group{lives = Lives, view = #view{bounds = Bounds}}) ->
 
 list_originals(Lives) ->
     [{Host, Number} || #life{host = Host, backup = {Number, _Taken}} <- Lives].
-
-has_previous_release(#group{lives = Lives}) ->
-    lists:keymember(released, #life.version, Lives).
 
 has(Kinds, #life{host = Host}, #group{from = Ms}, History) ->
     lists:any(fun(#fault{to = To}) -> To > Ms end, check_timeline:find(Kinds, [Host], Ms, Ms, History)).

@@ -44,6 +44,7 @@ generate(Seed) ->
     #{
         seed => Seed,
         contacts => Contacts,
+        build => current,
         features => Features -- [large],
         delays => [pick([100, 500, 2000]), pick([1000, 5000, 20000]), pick([0, 5000, 50000])],
         expect => [],

@@ -26,7 +26,7 @@ main() ->
             halt(2)
     end.
 
-%% Returns the kinds of all findings.
+%% Returns the kinds of all findings that fail the run.
 run("", "", "") ->
     run("", ?DEFAULT_MINUTES, "");
 run("", "", Files) ->
@@ -65,15 +65,16 @@ run_jobs(Next) ->
     Taken = atomics:new(1, []),
     Processors = lists:seq(1, erlang:system_info(schedulers_online)),
     Results = lists:append(shop:in_parallel(fun(Processor) -> work(Next, Taken, Processor) end, Processors)),
-    Probes = history_probes:sum([Counts || {_Name, _Kinds, Counts} <- Results], is_present(ra)),
+    Probes = history_probes:sum([Counts || {_Outcome, Counts} <- Results], is_present(ra)),
     ok = history_report:save_probes(option("HISTORIES_DIR"), Probes),
     Unreached =
         case option("PLAN") of
             "" -> history_probes:list_unreached(Probes, length(Results));
             _ -> []
         end,
-    history_report:print_summary([{Name, Kinds} || {Name, Kinds, _Counts} <- Results], Unreached),
-    [Kind || {_Name, Kinds, _Counts} <- Results, Kind <- Kinds] ++ history_report:format_kinds(Unreached).
+    Outcomes = [Outcome || {Outcome, _Counts} <- Results],
+    history_report:print_summary(Outcomes, Unreached),
+    [Kind || #{failed := Kinds} <- Outcomes, Kind <- Kinds] ++ history_report:format_kinds(Unreached).
 
 work(Next, Taken, Processor) ->
     case Next(atomics:add_get(Taken, 1, 1)) of
@@ -89,23 +90,40 @@ run_job({Name, #{expect := Expected} = Plan}, Processor) ->
     history_report:save(output_dir(Name), Plan, Entries),
     {Findings, Counts} = check_history:judge(Plan, Entries),
     Known = lists:map(fun erlang:atom_to_list/1, Expected),
-    history_report:print_history(Name, Us, Entries, {Findings, Known}),
-    {Name, history_report:kinds(Findings) -- Known, Counts}.
+    Kinds = history_report:kinds(Findings) -- Known,
+    RunBaseline = fun(Baseline) ->
+        {OfBaseline, Found} = run_plan(Baseline, Processor),
+        history_report:save(output_dir(Name ++ "-released"), Baseline, OfBaseline),
+        Found
+    end,
+    Excused = history_baseline:list_excused(Kinds, Plan, Entries, RunBaseline),
+    Outcome = #{name => Name, expected => Known, excused => Excused, failed => Kinds -- Excused},
+    history_report:print_history(Outcome, Us, Entries, Findings),
+    {Outcome, Counts}.
+
+%% Returns the history, and the kinds of its findings.
+run_plan(Plan, Processor) ->
+    Entries = history_run:run(Plan, ".", Processor),
+    {Findings, _Counts} = check_history:judge(Plan, Entries),
+    {Entries, history_report:kinds(Findings)}.
 
 reduce_if_found(Job, Kind, Kinds) ->
     case lists:member(Kind, Kinds) of
         true -> reduce(Job, Kind);
-        false -> throw({usage, ["this history has no finding ", Kind]})
+        false -> throw({usage, ["this history does not fail with ", Kind]})
     end.
 
 %% Each shorter plan is saved at once, so Ctrl-C keeps the best so far.
 reduce({Name, Plan}, Kind) ->
     Dir = output_dir(Name ++ "-reduced"),
     io:format("~nreducing the plan for ~ts into ~ts~n", [Kind, Dir]),
+    RunBaseline = fun(Baseline) -> element(2, run_plan(Baseline, 0)) end,
     Fails = fun(#{steps := Steps, features := Features} = Candidate) ->
-        Entries = history_run:run(Candidate, ".", 0),
-        {Findings, _Counts} = check_history:judge(Candidate, Entries),
-        case lists:member(Kind, history_report:kinds(Findings)) of
+        {Entries, Kinds} = run_plan(Candidate, 0),
+        IsFailure =
+            lists:member(Kind, Kinds) andalso
+                history_baseline:list_excused([Kind], Candidate, Entries, RunBaseline) =:= [],
+        case IsFailure of
             true ->
                 io:format("  ~b steps, ~b features~n", [length(Steps), length(Features)]),
                 history_report:save(Dir, Candidate, Entries),

@@ -6,7 +6,7 @@
 -module(history_nodes).
 
 %% API
--export([name/1, new_name/2, start/4, start_unnamed/2, record_usage/2]).
+-export([name/1, new_name/2, start/4, start_unnamed/3, record_usage/2]).
 
 -type world() :: history_world:world().
 -type host() :: history_world:host().
@@ -32,7 +32,7 @@ new_name(World, Host) ->
 -spec start(world(), host(), options(), history_plan:plan()) -> ok.
 start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := Pace}, Plan) ->
     #{features := Features} = Plan,
-    Library = library(Version),
+    Library = library(Version, Plan),
     Libraries = {"ERL_LIBS", [Library, ":", history_machines:code_path("ra")]},
     Paths = [{Variable, history_machines:path(Host, File)} || {Variable, File} <- files(Lacks)],
     Settings = [{mode, production} | port(Lacks)] ++ lists:flatmap(fun settings/1, Features),
@@ -53,9 +53,9 @@ start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := P
     },
     history_world:cast(World, [Host], {shop, launch, [Shop]}).
 
--spec start_unnamed(world(), host()) -> ok.
-start_unnamed(World, Host) ->
-    _Vm = history_machines:start_erl(World, Host, [{"ERL_LIBS", library(current)}], []),
+-spec start_unnamed(world(), host(), history_plan:plan()) -> ok.
+start_unnamed(World, Host, Plan) ->
+    _Vm = history_machines:start_erl(World, Host, [{"ERL_LIBS", library(current, Plan)}], []),
     ok.
 
 -spec record_usage(world(), host()) -> ok.
@@ -68,8 +68,8 @@ record_usage(World, Host) ->
             ok
     end.
 
-library(released) -> history_machines:code_path("released");
-library(_Version) -> history_machines:code_path("current").
+library(released, _Plan) -> history_machines:code_path("released");
+library(_Version, #{build := Build}) -> history_machines:code_path(atom_to_list(Build)).
 
 files(nothing) -> files(token) ++ files(dir);
 files(token) -> [{"BARREL_P2P_NODE_DIR", "disk/node"}];

@@ -56,7 +56,7 @@
 open(World, #{contacts := Contacts} = Plan) ->
     ok = history_machines:create_site(World),
     ok = history_machines:create(World, ?OPERATOR),
-    ok = history_nodes:start_unnamed(World, ?OPERATOR),
+    ok = history_nodes:start_unnamed(World, ?OPERATOR, Plan),
     Site = #site{world = World, plan = Plan},
     {ok, _} = call_operator({barrel_p2p_authority, init, [?AUTHORITY, #{}]}, Site),
     lists:foldl(fun ensure_machine/2, Site, lists:seq(1, Contacts)).

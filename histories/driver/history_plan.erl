@@ -17,6 +17,8 @@
     %% the hosts up to this number are the contacts in each token
     contacts := pos_integer(),
     features := [shop:feature()],
+    %% with `released', all VMs run the previous release, whatever the plan installs
+    build := current | released,
     %% microseconds, for the network, the disk and a stall
     delays := [non_neg_integer()],
     %% the kinds of findings that a known fault of the library causes in this plan
@@ -46,8 +48,9 @@ host_verbs() ->
 
 %% @doc Returns the optional software that a plan runs.
 -spec needs(plan()) -> [ra | released].
-needs(#{features := Features, steps := Steps}) ->
-    lists:usort([ra || raft_entities <- Features] ++ [released || {install, [_, released]} <- Steps]).
+needs(#{features := Features, build := Build, steps := Steps}) ->
+    Versions = [Build | [Version || {install, [_Host, Version]} <- Steps]],
+    lists:usort([ra || raft_entities <- Features] ++ [released || released <- Versions]).
 
 %% @doc The option `copies' of each write to the map, and of each job.
 -spec copies(plan()) -> pos_integer().
@@ -73,7 +76,15 @@ read(File) ->
 
 -spec parse(unicode:chardata()) -> {ok, plan()} | {error, unicode:chardata()}.
 parse(Text) ->
-    Defaults = #{seed => 1, contacts => 3, features => [], delays => [500, 5000, 0], expect => [], steps => []},
+    Defaults = #{
+        seed => 1,
+        contacts => 3,
+        build => current,
+        features => [],
+        delays => [500, 5000, 0],
+        expect => [],
+        steps => []
+    },
     Lines = string:split(string:trim(Text, leading, [16#FEFF]), "\n", all),
     Statements = [
         {Number, Words}
@@ -108,12 +119,13 @@ parse_word(Word) ->
         _ -> list_to_atom(lists:sublist(Word, 255))
     end.
 
-add_statement(Key, [Value], Plan) when Key =:= seed; Key =:= contacts -> Plan#{Key := Value};
+add_statement(Key, [Value], Plan) when Key =:= seed; Key =:= contacts; Key =:= build -> Plan#{Key := Value};
 add_statement(Key, Values, Plan) when Key =:= features; Key =:= delays; Key =:= expect -> Plan#{Key := Values};
 add_statement(Verb, Arguments, #{steps := Steps} = Plan) -> Plan#{steps := [{Verb, Arguments} | Steps]}.
 
 is_valid(seed, [Seed]) -> is_count(Seed);
 is_valid(contacts, [Count]) -> lists:member(Count, [1, 2, 3, 5]);
+is_valid(build, [Build]) -> Build =:= current orelse Build =:= released;
 is_valid(features, Features) -> Features -- features() =:= [];
 is_valid(expect, Kinds) -> lists:all(fun is_kind/1, Kinds);
 is_valid(delays, [_, _, _] = Delays) -> lists:all(fun is_count/1, Delays);
@@ -137,9 +149,9 @@ are_hosts(Values) ->
 
 -spec format(plan()) -> iolist().
 format(#{steps := Steps} = Plan) ->
-    Numbers = [{Key, [map_get(Key, Plan)]} || Key <- [seed, contacts]],
+    Values = [{Key, [map_get(Key, Plan)]} || Key <- [seed, contacts, build]],
     Lists = [{Key, map_get(Key, Plan)} || Key <- [features, delays, expect], map_get(Key, Plan) =/= []],
-    [lists:map(fun format_line/1, Numbers ++ Lists), "\n", lists:map(fun format_line/1, Steps)].
+    [lists:map(fun format_line/1, Values ++ Lists), "\n", lists:map(fun format_line/1, Steps)].
 
 format_line({Verb, Arguments}) ->
     [lists:join(" ", lists:map(fun format_word/1, [Verb | Arguments])), "\n"].

@@ -7,6 +7,12 @@
 %% API
 -export([kinds/1, format_kinds/1, save/3, save_probes/2, print_history/4, print_summary/2]).
 
+-export_type([outcome/0]).
+
+%% The kinds of findings of one history. The `excused' ones also occur on the previous release alone.
+-type outcome() :: #{name := string(), expected := [string()], excused := [string()], failed := [string()]}.
+
+-define(EXCUSED, "also on the previous release alone").
 -define(DETAIL_CHARS, 600).
 -define(NAMES_PER_KIND, 8).
 
@@ -34,9 +40,8 @@ save_probes(Dir, Probes) ->
     ok = file:write_file(filename:join(Dir, "probes.txt"), [Row("probe", count, histories) | Rows]).
 
 %% @doc Prints one line, and the first finding of each kind. Equal histories have the same digest.
--spec print_history(string(), Us :: integer(), [history_world:entry()], {Findings, Expected}) -> ok when
-    Findings :: [check_history:finding()], Expected :: [string()].
-print_history(Name, Us, Entries, {Findings, Expected}) ->
+-spec print_history(outcome(), Us :: integer(), [history_world:entry()], [check_history:finding()]) -> ok.
+print_history(#{name := Name} = Outcome, Us, Entries, Findings) ->
     {EndMs, _, _} = lists:last(Entries),
     Skipped = lists:sum([Seconds || {_, _, {did, skip, [Seconds]}} <- Entries]),
     Starts = length([Node || {_, _, {started, Node, _}} <- Entries]),
@@ -46,27 +51,36 @@ print_history(Name, Us, Entries, {Findings, Expected}) ->
         "~ts: digest ~8.16.0b, ~b s in ~.1f s, ~b starts, ~b requests~n",
         [Name, Digest, round(EndMs / 1000 - Skipped), Us / 1000000, Starts, Requests]
     ),
-    io:put_chars([Line | [format_findings(Group, Expected) || Group <- check_history:group(1, Findings)]]).
+    io:put_chars([Line | [format_findings(Group, Outcome) || Group <- check_history:group(1, Findings)]]).
 
 %% @doc Each probe that no seed has reached counts as a failure.
--spec print_summary([{Name :: string(), Kinds :: [string()]}], Unreached :: [check_history:kind()]) -> ok.
-print_summary(Results, Unreached) ->
-    Groups = check_history:group(1, lists:sort([{Kind, Name} || {Name, Kinds} <- Results, Kind <- Kinds])),
-    Failed = length([Name || {Name, [_ | _]} <- Results]),
+-spec print_summary([outcome()], Unreached :: [check_history:kind()]) -> ok.
+print_summary(Outcomes, Unreached) ->
+    Excused =
+        case format_table(excused, Outcomes) of
+            [] -> [];
+            Rows -> ["\n" ?EXCUSED ":\n", Rows]
+        end,
+    Failed = length([Name || #{name := Name, failed := [_ | _]} <- Outcomes]),
     Probes = [["no seed has reached the probe ", Kind, "\n"] || Kind <- format_kinds(Unreached)],
-    io:put_chars(["\n", lists:map(fun format_group/1, Groups), Probes]),
-    io:format("~b passed, ~b failed~n", [length(Results) - Failed, Failed + length(Unreached)]).
+    io:put_chars([Excused, "\n", format_table(failed, Outcomes), Probes]),
+    io:format("~b passed, ~b failed~n", [length(Outcomes) - Failed, Failed + length(Unreached)]).
+
+format_table(Key, Outcomes) ->
+    Pairs = [{Kind, Name} || #{name := Name, Key := Kinds} <- Outcomes, Kind <- Kinds],
+    lists:map(fun format_group/1, check_history:group(1, lists:sort(Pairs))).
 
 format_group({Kind, Pairs}) ->
     Names = lists:sublist([Name || {_Kind, Name} <- Pairs], ?NAMES_PER_KIND),
     io_lib:format("~4b  ~ts  ~ts~n", [length(Pairs), string:pad(Kind, 40), lists:join(" ", Names)]).
 
-format_findings({Kind, [{_, Ms, Details} | _] = All}, Expected) ->
+format_findings({Kind, [{_, Ms, Details} | _] = All}, #{expected := Expected, excused := Excused}) ->
     Text = io_lib:format("~0tp", [Details], [{chars_limit, ?DETAIL_CHARS}]),
     Mark =
-        case lists:member(format_kind(Kind), Expected) of
-            true -> "expected: ";
-            false -> ""
+        case {lists:member(format_kind(Kind), Expected), lists:member(format_kind(Kind), Excused)} of
+            {true, _} -> "expected: ";
+            {false, true} -> ?EXCUSED ": ";
+            {false, false} -> ""
         end,
     Arguments = [Mark, format_kind(Kind), length(All), Ms / 1000, Text],
     io_lib:format("    ~s~s (~b), first at ~.3f: ~ts~n", Arguments).

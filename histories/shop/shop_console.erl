@@ -63,14 +63,15 @@ doctor() ->
     Serious = lists:filter(fun barrel_p2p_finding:needs_action/1, Findings),
     [{Id, unicode:characters_to_binary(What)} || #{id := Id, what := What} <- Serious].
 
-%% @doc Returns the losses of the map, with the ids of each lost state. The previous release has no public
-%% function for them.
+%% @doc Returns the losses of the map, with the ids of each lost state.
 -spec losses() -> [{shop_lists:name(), ListedAtMs :: integer(), [shop:id()]}].
 losses() ->
-    [
-        {List, Seconds * 1000, list_ids(Lost)}
-     || #{entities := map_entities, key := List, at := Seconds, lost := Lost} <- barrel_p2p_entity_losses:list()
-    ].
+    case barrel_p2p_entity:losses(map_entities) of
+        {ok, Losses} ->
+            [{List, Seconds * 1000, list_ids(Lost)} || #{key := List, at := Seconds, lost := Lost} <- Losses];
+        {error, not_running} ->
+            []
+    end.
 
 list_ids({state, {_List, Ids, _Padding}}) -> Ids;
 list_ids(_DeletedOrUnknown) -> [].
@@ -84,16 +85,9 @@ count_snapshots() ->
 -spec forget_all_but([node()]) -> [node()].
 forget_all_but(Names) ->
     Former = barrel_p2p_voters:unreachable() -- Names,
-    {_Need, Disks} = absent_disks(),
+    {_Need, Disks} = barrel_p2p_voters:absent(),
     All = lists:usort(Former ++ lists:map(fun erlang:binary_to_atom/1, Disks)) -- Names,
     [Node || Node <- All, barrel_p2p:forget(Node) =:= ok].
-
-%% The shop also runs on the previous release.
-absent_disks() ->
-    case erlang:function_exported(barrel_p2p_voters, absent, 0) of
-        true -> barrel_p2p_voters:absent();
-        false -> apply(barrel_p2p_majority, absent, [])
-    end.
 
 %% @doc Returns what this node sees of the cluster. {@link check_agreement} compares that.
 -spec view() -> #{atom() => term()}.

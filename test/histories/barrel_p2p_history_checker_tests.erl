@@ -234,10 +234,16 @@ a_voter_gets_a_quorum_when_each_missing_one_has_an_heir_test() ->
     ?assertEqual(none, quorum(1, [kill(100, 2), restart(100, 3, [wipe])])),
     ?assertEqual(certain, quorum(1, [restart(100, 2, [wipe]), restart(100, 3, [wipe])])).
 
-the_previous_release_keeps_a_dead_voter_test() ->
+a_node_of_the_previous_release_changes_no_rule_of_the_voters_test() ->
     Old = [{10, 4, {started, shop@web4, released}}, {11, 4, {ready, ok}}, start(10, 5)],
-    ?assertEqual(certain, quorum(4, [Old, kill(100, 1), kill(120, 2)])),
-    ?assertEqual(none, quorum(4, [Old, kill(100, 1), kill(120, 2), kill(140, 3)])).
+    ?assertEqual(certain, quorum(4, [Old, kill(100, 1), kill(120, 2), kill(140, 3)])),
+    ?assertEqual(none, quorum(4, [Old, kill(100, 1), kill(100, 2), kill(100, 3)])).
+
+only_two_running_releases_are_a_cause_for_differing_versions_test() ->
+    Old = [{10, 4, {started, shop@web4, released}}, {11, 4, {ready, ok}}],
+    Doctor = {300, 1, {saw, doctor, 300000, {ok, [{version_differs, <<>>}]}}},
+    IsInvented = fun(Events) -> lists:member("doctor_invents/version_differs", judge([Events, Doctor])) end,
+    ?assertEqual([false, true, true], lists:map(IsInvented, [Old, [Old, stop(20, 4), start(30, 4)], []])).
 
 only_a_force_with_a_cause_excuses_a_second_leader_test() ->
     Two = [stop(50, 3), {100, 0, {did, cut, [1, 4]}}, start(120, 4), {200, 0, {did, heal, []}}],

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The text of plans, their generator and their reduction.
+%%% @doc The text of plans, their generator, their baseline and their reduction.
 -module(barrel_p2p_history_plan_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -45,12 +45,33 @@ a_plan_may_have_comments_semicolons_and_the_line_ends_of_windows_test() ->
     ?assertMatch({ok, #{steps := [{start, [1, 2]}, {wait, [0.5]}, {check, []}]}}, history_plan:parse(Text)).
 
 a_wrong_statement_is_refused_test() ->
-    Statements = ["kill", "kill 0", "kill 1 1", "kill a", "wait -1", "pair 1", "install 1 x", "features x", "expect x", "7"],
+    Statements = ["kill", "kill 0", "kill 1 1", "kill a", "wait -1", "pair 1", "install 1 x", "features x", "expect x", "7", "build x"],
     [?assertMatch({error, _}, history_plan:parse(["features map;", Text, ";check"])) || Text <- Statements].
 
 a_plan_that_would_check_nothing_is_refused_test() ->
     ?assertMatch({error, _}, history_plan:parse("start 1; check")),
     ?assertMatch({error, _}, history_plan:parse("features map; check; start 1")).
+
+a_baseline_excuses_only_the_kinds_that_it_has_too_test() ->
+    {ok, Plan} = history_plan:parse("features map; install 1 released; start 1 2; check"),
+    Run = fun(Baseline) ->
+        ?assertEqual(Plan#{build := released}, Baseline),
+        ?assertEqual({ok, Baseline}, history_plan:parse(history_plan:format(Baseline))),
+        ["map/stale_read", "node/died"]
+    end,
+    Entries = [{0, 1, {started, shop@web1, released}}, {0, 2, {started, shop@web2, current}}],
+    Kinds = ["map/lost_write", "map/stale_read"],
+    ?assertEqual(["map/stale_read"], history_baseline:list_excused(Kinds, Plan, Entries, Run)).
+
+a_baseline_runs_only_for_a_finding_beside_a_released_node_test() ->
+    {ok, Plan} = history_plan:parse("features map; install 1 released; check"),
+    Excuse = fun(Kinds, Build, Version) ->
+        Entries = [{0, 1, {started, shop@web1, Version}}],
+        history_baseline:list_excused(Kinds, Plan#{build := Build}, Entries, fun erlang:error/1)
+    end,
+    ?assertEqual([], Excuse([], current, released)),
+    ?assertEqual([], Excuse(["node/died"], current, current)),
+    ?assertEqual([], Excuse(["node/died"], released, released)).
 
 a_reduction_keeps_only_what_the_failure_needs_test() ->
     Text = "features map jobs ring; start 1; cut 1; wait 5; check; pause 2; kill 3; heal; check; stop 1; check",
