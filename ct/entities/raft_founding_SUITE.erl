@@ -21,7 +21,6 @@
     a_list_of_other_nodes_waits_for_a_group_that_is_down/1,
     a_wiped_group_of_one_is_not_founded_again/1,
     servers_that_return_from_a_backup_found_no_empty_group/1,
-    a_client_moves_the_note_of_the_previous_release/1,
     a_wiped_seed_reports_the_group_that_its_clients_remember/1,
     clients_that_list_themselves_found_no_group_after_a_restart/1,
     two_groups_that_meet_are_reported_and_not_mixed/1,
@@ -47,7 +46,6 @@ all() ->
         a_list_of_other_nodes_waits_for_a_group_that_is_down,
         a_wiped_group_of_one_is_not_founded_again,
         servers_that_return_from_a_backup_found_no_empty_group,
-        a_client_moves_the_note_of_the_previous_release,
         a_wiped_seed_reports_the_group_that_its_clients_remember,
         clients_that_list_themselves_found_no_group_after_a_restart,
         two_groups_that_meet_are_reported_and_not_mixed,
@@ -244,19 +242,6 @@ servers_that_return_from_a_backup_found_no_empty_group(Config) ->
     erase_group(Config, Nodes),
     [ok = raft_nodes:start_group(Node, Nodes) || Node <- Nodes],
     assert_founded(Nodes).
-
-a_client_moves_the_note_of_the_previous_release(Config) ->
-    [A] = raft_nodes:found(Config, [a]),
-    Client = raft_nodes:start(Config, d, [a]),
-    ?assertEqual([1], raft_nodes:increment(Client)),
-    ok = raft_nodes:settle([Client]),
-    [ok = raft_nodes:stop_group(Node) || Node <- [Client, A]],
-    Former = filename:join(raft_nodes:directory(Config, Client), "known"),
-    ok = filelib:ensure_dir(Former),
-    ok = file:rename(raft_nodes:group_file(Config, Client), Former),
-    ok = raft_nodes:start_group(Client, [Client]),
-    ?assertEqual([{error, {no_majority, [A]}}], raft_nodes:increment(Client)),
-    ?assertEqual([false, true], [filelib:is_regular(File) || File <- [Former, raft_nodes:group_file(Config, Client)]]).
 
 %% A seed has no contacts, so it founds a group before its clients return.
 a_wiped_seed_reports_the_group_that_its_clients_remember(Config) ->

@@ -5,6 +5,7 @@
 -module(raft_versions_SUITE).
 -tier(ra).
 
+-include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 
 -export([suite/0, all/0]).
@@ -34,7 +35,8 @@ all() ->
 %%%===================================================================
 
 an_unsafe_version_is_refused_in_production_and_without_a_mode(Config) ->
-    Production = #{env => [{mode, production}, {node_dir, filename:join(priv_dir(Config), "node")}]},
+    Dir = filename:join(?config(priv_dir, Config), "node"),
+    Production = #{env => [{mode, production}, {min_members, 1}, {node_dir, Dir}]},
     Nodes = [
         raft_nodes:boot(Config, a, Production),
         raft_nodes:boot(Config, b, #{}),
@@ -108,6 +110,3 @@ read_files(Config, Node) ->
     Files = filelib:fold_files(raft_nodes:directory(Config, Node), "", true, Read, #{}),
     ?assertNotEqual(#{}, Files),
     Read(raft_nodes:group_file(Config, Node), Files).
-
-priv_dir(Config) ->
-    proplists:get_value(priv_dir, Config).

@@ -205,10 +205,9 @@ refresh(Name, Nodes) ->
     _ = barrel_p2p_remote:multicall(Connected, barrel_p2p_raft_steward, refresh, [Name], ?STEWARD_MS),
     ok.
 
-call_steward(Node, Function, [Name | _] = Arguments) ->
-    try barrel_p2p_protocol:call(Node, barrel_p2p_raft_steward, Function, Arguments, ?STEWARD_MS) of
-        {ok, Result} -> Result;
-        unsupported -> {error, {not_started, Name}}
+call_steward(Node, Function, Arguments) ->
+    try
+        barrel_p2p_remote:call(Node, barrel_p2p_raft_steward, Function, Arguments, ?STEWARD_MS)
     catch
         error:{erpc, _} -> {error, {unreachable, Node}}
     end.

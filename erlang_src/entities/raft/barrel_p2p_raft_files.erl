@@ -25,7 +25,6 @@
 prepare(Dir, Disk, Purpose) ->
     barrel_p2p_file:run_steps([
         fun() -> check_presence(Dir, Disk, Purpose) end,
-        fun() -> restore_logs(barrel_p2p_raft_disk:list_files(Dir, <<".kept">>)) end,
         fun() -> barrel_p2p_raft_disk:check_room(Dir) end,
         fun() -> check_name(filename:join(Dir, "names.dets"), Disk) end
     ]).
@@ -58,19 +57,6 @@ remove_unfinished(_Dir, []) ->
 remove_unfinished(Dir, [_ | _]) ->
     _ = file:del_dir_r(Dir),
     ok.
-
-%% A disk that ran ra 2 has a hard link `*.wal.kept' to each write-ahead log. If the log itself is gone,
-%% its copy to the segments may have failed, so `ra' must read it again.
-restore_logs([]) ->
-    ok;
-restore_logs([Link | Links]) ->
-    Log = filename:rootname(Link),
-    %% a rename does nothing if both names are one file
-    _ = prim_file:delete(Log),
-    case prim_file:rename(Link, Log) of
-        ok -> restore_logs(Links);
-        {error, Cause} -> {error, {disk, Link, Cause}}
-    end.
 
 %% `ra' deletes the write-ahead log of a server that this file lacks.
 check_name(_File, #{phase := entering}) ->

@@ -94,9 +94,8 @@ longest_timeout(recovery) -> ?SLOW_ANSWER_MS;
 longest_timeout(_Scope) -> ?ANSWER_MS.
 
 fetch_status(Node, Name, Timeout) ->
-    try barrel_p2p_protocol:call(Node, barrel_p2p_raft_local, status, [Name], Timeout) of
-        {ok, Status} -> Status;
-        unsupported -> not_started
+    try
+        barrel_p2p_remote:call(Node, barrel_p2p_raft_local, status, [Name], Timeout)
     catch
         _:_ -> unreachable
     end.
