@@ -51,8 +51,7 @@ production_needs_contacts_or_a_number(Config) ->
 production_is_ready_only_in_its_cluster(Config) ->
     Hosts = [lists:concat(["127.0.0.1:", majority_nodes:port(Config, N)]) || N <- [1, 2, 3]],
     Token = token_cluster:create([{ports, []} | Config], ["--contact", string:join(Hosts, ",")]),
-    %% released nodes read only this form
-    Stored = [list_to_binary(["dns:", Host]) || Host <- Hosts],
+    Stored = lists:map(fun list_to_binary/1, Hosts),
     ?assertMatch({ok, #{contacts := Stored}}, barrel_p2p_token:show({text, list_to_binary(Token)})),
     Variables = [{"BARREL_P2P_TOKEN", Token}],
     A = start(boot(Config, a, 1, Variables, [{mode, production}])),

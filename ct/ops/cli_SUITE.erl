@@ -274,7 +274,7 @@ a_long_answer_is_written_part_by_part(Config) ->
     %% the tool's first connection only lists the nodes
     _ = AcceptTool(),
     Socket = AcceptTool(),
-    {ok, {"services", [], {_, parts}}} = barrel_p2p_admin_socket:recv(Socket, ?WAIT_MS),
+    {ok, {"services", [], _Timeout}} = barrel_p2p_admin_socket:recv(Socket, ?WAIT_MS),
     ok = barrel_p2p_admin_socket:send(Socket, {part, [#{name => one}, #{name => two}]}),
     First = await_output(Port, "one.*two"),
     ok = barrel_p2p_admin_socket:send(Socket, {part, [#{name => three}]}),

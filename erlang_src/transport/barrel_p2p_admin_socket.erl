@@ -9,12 +9,12 @@
 %%%
 %%% <pre>
 %%% node   {barrel_p2p_admin, Version, Node}            greeting
-%%% tool   syntax                                       optional; an older node then closes
+%%% tool   syntax                                       optional
 %%% node   {syntax, erlang | elixir}                    in which it writes the terms in its texts from now on
 %%% tool   {Command, Arguments, Milliseconds}
-%%%        {Command, Arguments, {Milliseconds, parts}}  only for a command that ignores the timeout
+%%%        {Command, Arguments, {Milliseconds, parts}}  the same, from the tool of the previous release
 %%% node   {ok | failed, Data} | {error, Text}          then closes
-%%%        {part, Rows}                                 if parts were requested; {ok, []} ends them
+%%%        {part, Rows}                                 for a long list; {ok, []} ends them
 %%%        {event, Data}                                until the tool disconnects
 %%% </pre>
 %%%

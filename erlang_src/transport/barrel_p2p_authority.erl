@@ -119,7 +119,7 @@ check_contacts(Given) ->
 
 check_contact(Contact) ->
     case barrel_p2p_config_types:check(contacts, Contact) of
-        {ok, [_]} -> add_kind(Contact);
+        {ok, [_]} -> Contact;
         _ -> refuse_contact(Contact)
     end.
 
@@ -130,13 +130,6 @@ refuse_contact(Contact) ->
         "write HOST, HOST:PORT, NAME@HOST, NAME@HOST:PORT or tcp:HOST:PORT"
     ],
     throw({invalid, bad_contact, unicode:characters_to_binary(Text)}).
-
-%% Older nodes skip a host without this prefix.
-add_kind(Contact) ->
-    case re:run(Contact, "^dns:|^tcp:|@") of
-        nomatch -> <<"dns:", Contact/binary>>;
-        {match, _} -> Contact
-    end.
 
 path(Name, Code) ->
     case barrel_p2p_token:path(Name) of

@@ -20,7 +20,7 @@
 -define(ATTEMPT_MS, 500).
 -define(REMOTE_TIMEOUT_MS, ?ATTEMPTS * ?ATTEMPT_MS + 2000).
 
-%% @doc Probes the addresses in parallel. Other nodes call this remotely, also those of older versions.
+%% @doc Probes the addresses in parallel. Other nodes call this remotely.
 -spec ask([barrel_p2p_discovery:address()]) -> [answer()].
 ask(Addresses) ->
     Requests = [{Address, erpc:send_request(node(), fun() -> probe(Address) end)} || Address <- Addresses],

@@ -13,11 +13,7 @@ members_has_a_note_only_if_the_node_reports_a_majority_test() ->
     Spare = fun(Count) -> #{majority => #{voters => 3, needed => 2, spare => Count}} end,
     ?assertEqual(["a majority is 2 of the 3 voters; 1 may still fail"], Notes(Spare(1))),
     ?assertEqual(["a majority is 2 of the 3 voters; this node lacks 1, see barrel_p2p doctor"], Notes(Spare(-1))),
-    ?assertEqual([], Notes(#{majority => undefined})),
-    %% a row of the previous release
-    Older = #{node => a@h, status => up},
-    ?assertEqual([], Notes(Older)),
-    ?assertEqual("NODE  STATUS  VOTER\na@h   up      -\n", text([node, status, voter], [Older])).
+    ?assertEqual([], Notes(#{majority => undefined})).
 
 a_table_without_rows_has_no_header_test() ->
     ?assertEqual("", text([node], [])),

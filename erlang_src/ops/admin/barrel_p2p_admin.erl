@@ -171,28 +171,29 @@ serve_request(Socket, Run) ->
             ok = barrel_p2p_text:set_syntax(barrel_p2p_text:node_syntax()),
             _ = barrel_p2p_admin_socket:send(Socket, {syntax, barrel_p2p_text:syntax()}),
             serve_request(Socket, Run);
+        %% the tool of the previous release marks the commands whose answer has parts
         {ok, {Command, Arguments, {Timeout, parts}}} ->
-            Answer = Run(Command, Arguments, Timeout),
-            %% the tool reads only as fast as its output is consumed
-            ok = setopts(Socket, [{send_timeout, infinity}]),
-            _ = send_parts(Socket, Answer),
-            close(Socket);
+            send_answer(Socket, Run(Command, Arguments, Timeout));
         {ok, {Command, Arguments, Timeout}} ->
-            case collect_parts(Run(Command, Arguments, Timeout)) of
-                events ->
-                    ok = setopts(Socket, [{active, true}]),
-                    forward_events(Socket);
-                {slow, Work} ->
-                    _ = barrel_p2p_admin_socket:send(Socket, run_slow(Socket, Work)),
-                    close(Socket);
-                Answer ->
-                    _ = barrel_p2p_admin_socket:send(Socket, Answer),
-                    close(Socket)
-            end;
+            send_answer(Socket, Run(Command, Arguments, Timeout));
         %% the client only checked that this node is alive
         _ ->
             close(Socket)
     end.
+
+send_answer(Socket, events) ->
+    ok = setopts(Socket, [{active, true}]),
+    forward_events(Socket);
+send_answer(Socket, {slow, Work}) ->
+    send_answer(Socket, run_slow(Socket, Work));
+send_answer(Socket, {rows, Next}) ->
+    %% the tool reads only as fast as its output is consumed
+    ok = setopts(Socket, [{send_timeout, infinity}]),
+    _ = send_parts(Socket, Next),
+    close(Socket);
+send_answer(Socket, Answer) ->
+    _ = barrel_p2p_admin_socket:send(Socket, Answer),
+    close(Socket).
 
 setopts({process, _}, _Options) -> ok;
 setopts(Socket, Options) -> inet:setopts(Socket, Options).
@@ -200,27 +201,15 @@ setopts(Socket, Options) -> inet:setopts(Socket, Options).
 close({process, _}) -> ok;
 close(Socket) -> gen_tcp:close(Socket).
 
-send_parts(Socket, {rows, Next}) ->
+send_parts(Socket, Next) ->
     case Next() of
         done ->
             barrel_p2p_admin_socket:send(Socket, {ok, []});
         {Rows, Others} ->
             case barrel_p2p_admin_socket:send(Socket, {part, Rows}) of
-                ok -> send_parts(Socket, {rows, Others});
+                ok -> send_parts(Socket, Others);
                 {error, _} = Error -> Error
             end
-    end;
-send_parts(Socket, Answer) ->
-    barrel_p2p_admin_socket:send(Socket, Answer).
-
-%% Older versions of the tool do not support parts.
-collect_parts({rows, Next}) -> {ok, collect(Next)};
-collect_parts(Answer) -> Answer.
-
-collect(Next) ->
-    case Next() of
-        done -> [];
-        {Rows, Others} -> Rows ++ collect(Others)
     end.
 
 refuse_command(_Command, _Arguments, _Timeout) ->

@@ -176,6 +176,6 @@ migrate([Name], Timeout) ->
 format_migration_error(not_connected) -> "there is none";
 format_migration_error(timeout) -> "no answer at another port; a firewall may drop UDP to any but the usual one";
 format_migration_error(migration_disabled) -> "migration_enabled is false here";
-format_migration_error(peer_migration_disabled) -> "migration_enabled is false there, or its version is older";
+format_migration_error(peer_migration_disabled) -> "migration_enabled is false there";
 format_migration_error(tunnelled) -> "it uses a relay or TCP, and moves to the direct path when UDP passes";
 format_migration_error({bind, Cause}) -> Cause.

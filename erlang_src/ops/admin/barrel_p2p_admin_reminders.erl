@@ -28,8 +28,7 @@ reminders([Options], _) ->
             Reminders = barrel_p2p_reminder:list(all, Filter, maps:get(limit, Options, ?DEFAULT_LIMIT)),
             {ok, #{next => lists:map(fun row/1, Reminders), total => Total}};
         error ->
-            Note = <<"no reachable node uses reminders; any that 0.1.0 stored appear when a process subscribes or sets one">>,
-            {ok, #{next => [], total => undefined, note => Note}}
+            {ok, #{next => [], total => undefined, note => <<"no reachable node uses reminders">>}}
     end.
 
 select(#{set_aside := true}) ->

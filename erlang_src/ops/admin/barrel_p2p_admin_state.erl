@@ -67,8 +67,8 @@ carrier() ->
         {_, false} -> other
     end.
 
-%% @doc Lists the members, and the missing voters that the directory lacks. The result is a list in all
-%% releases, so each row has the counts of the majority.
+%% @doc Lists the members, and the missing voters that the directory lacks. Scripts expect a list,
+%% so each row has the counts of the majority.
 -spec members([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 members([], _) ->
     Members = barrel_p2p_node_state:members(barrel_p2p_node_state:connections()),

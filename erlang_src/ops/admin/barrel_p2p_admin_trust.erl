@@ -54,8 +54,7 @@ trust_add([Name, Value, Options], _) ->
             Error
     end.
 
-%% @doc Like `trust_add/2'. With `all' it stores the key on every member, through a function that older
-%% releases also have.
+%% @doc Like `trust_add/2'. With `all' it stores the key on every member.
 -spec trust_accept([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 trust_accept([Name, Value, #{all := true} = Options], Timeout) ->
     case resolve_key(Name, Value, Options) of

@@ -176,7 +176,7 @@ resolve_file(Arguments, Socket) ->
     end.
 
 send_request(Socket, Name, Arguments, Shape, #{timeout := Timeout} = Options) ->
-    _ = barrel_p2p_admin_socket:send(Socket, {Name, Arguments, request_time(Name, Timeout)}),
+    _ = barrel_p2p_admin_socket:send(Socket, {Name, Arguments, Timeout}),
     Reply = barrel_p2p_admin_socket:recv(Socket, Timeout + ?REPLY_MARGIN_MS),
     Code = handle_reply(Reply, Socket, Timeout + ?REPLY_MARGIN_MS, Shape, Options),
     case is_empty_table(Reply, Shape, Options) of
@@ -187,16 +187,14 @@ send_request(Socket, Name, Arguments, Shape, #{timeout := Timeout} = Options) ->
 
 connect(Name, Options, AsksSyntax) ->
     case barrel_p2p_cli_client:connect(Name, Options) of
-        {ok, Socket, Node} = Found when AsksSyntax ->
+        {ok, Socket, _Node} = Found when AsksSyntax ->
             _ = barrel_p2p_admin_socket:send(Socket, syntax),
             case barrel_p2p_admin_socket:recv(Socket, ?REPLY_MARGIN_MS) of
                 {ok, {syntax, Syntax}} ->
                     ok = barrel_p2p_text:set_syntax(Syntax),
                     Found;
-                {error, Reason} when element(1, Socket) =:= process ->
-                    {error, ["the node did not answer: ", format_error(Reason)]};
-                _ ->
-                    connect(atom_to_list(Node), Options, false)
+                {error, Reason} ->
+                    {error, ["the node did not answer: ", format_error(Reason)]}
             end;
         Found ->
             Found
@@ -208,11 +206,6 @@ is_empty_table(_Reply, _Shape, _Options) -> false.
 
 explain_empty("drain", _) -> "no work is open";
 explain_empty(Command, Arguments) -> [lists:join(" ", [Command | [Text || <<Text/binary>> <- Arguments]]), ": none found"].
-
-%% The lists of services, groups and leaders can be very long, so they are requested in parts. An older node ignores
-%% the timeout of `services' and sends a single reply.
-request_time(Name, Timeout) when Name =:= "services"; Name =:= "groups"; Name =:= "leaders" -> {Timeout, parts};
-request_time(_Name, Timeout) -> Timeout.
 
 handle_reply(Reply, Socket, Wait, Shape, Options) ->
     case Reply of

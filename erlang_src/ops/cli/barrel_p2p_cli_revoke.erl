@@ -30,8 +30,7 @@ revoke_token(Id, #{authority := Dir} = Given, Options) ->
         InFile = read_token_file(Given, Id, Authority),
         ok = maybe_use_own_token(Dir, Options),
         Member = find_member(Options),
-        %% A member of 0.2.0 does not name its authority.
-        Rows = [Row || Row <- tokens(Member), maps:get(authority, Row, Authority) =:= Authority],
+        Rows = [Row || #{authority := Of} = Row <- tokens(Member), Of =:= Authority],
         Known = #{
             ids => InFile ++ [Listed || #{id := <<Listed/binary>>} <- Rows],
             statements => [Statement || #{statement := Statement} <- Rows]
@@ -153,9 +152,8 @@ deliver_signed(#{id := Id, statement := Statement, revoked := All}, Member, Opti
     Signed = #{id => Id, statement => Statement, 'BARREL_P2P_REVOKED' => All},
     IsNamed = maps:get(node, Options) =/= undefined orelse is_map_key(via, Options),
     case deliver(All, Member, Options) of
-        {Outcome, #{ids := Ids} = Report} ->
-            Lacking = [Other || #{id := Other, state := revoked} <- tokens(Member)] -- Ids,
-            {Outcome, note_lacking(Lacking, maps:merge(maps:remove(ids, Report), Signed))};
+        {Outcome, #{} = Report} ->
+            {Outcome, maps:merge(maps:remove(ids, Report), Signed)};
         {Failure, Why} when Failure =:= error; is_record(Member, member) ->
             {failed, note_undelivered(Why, Signed)};
         {unreachable, Why} when IsNamed ->
@@ -211,17 +209,6 @@ note_if_all_removed(Member, #{ids := Ids} = Report) ->
         _ ->
             Report
     end.
-
-%% A member of 0.2.0 lists its revocations without signatures. Signing those ids would let a member
-%% revoke any token.
-note_lacking([], Report) ->
-    Report;
-note_lacking(Ids, Report) ->
-    Note = [
-        "BARREL_P2P_REVOKED lacks revocations that the member knows: run token revoke also for ",
-        lists:join(", ", Ids)
-    ],
-    add_note(Note, Report).
 
 note_undelivered(Why, #{id := Id, statement := Statement} = Signed) ->
     case is_map_key(Id, barrel_p2p_token:statements()) of
