@@ -113,7 +113,7 @@
     {to_runner, message()}
     | {access, barrel_p2p_child_context:access()}
     | {ask, node(), barrel_p2p_child_inquiry:round()}
-    | {take, node(), fence(), Bytes :: term()}
+    | {take, node(), fence(), Bytes :: non_neg_integer()}
     | {drop_copies, [node()], fence()}
     | {connect, node()}
     | {keep_state, Bytes :: term()} | drop_state
@@ -478,8 +478,8 @@ take_tenure(Node, Fence, #{now := Now} = Env, #life{retry = {_, Since}} = Life) 
             take_tenure(Node, Fence, Env, Reported)
     end;
 take_tenure(Node, Fence, #{others := Others} = Env, Life) ->
-    #{Node := #{phase := Phase} = Tenure} = Others,
-    Take = {take, Node, Fence, maps:get(bytes, Tenure, unknown)},
+    #{Node := #{phase := Phase, bytes := Bytes}} = Others,
+    Take = {take, Node, Fence, Bytes},
     enter(taking, Env, emit(Take, Life#life{transfer = keep, expected = Phase})).
 
 %% The tenure is parked here first, because the runner that wanted it may have exited.

@@ -41,14 +41,14 @@
     origin := fence(),
     %% for each rival and its origin, the side and the fence of this tenure when the two met
     sides := #{{node(), Origin :: fence()} => {Side :: pos_integer(), fence()}},
-    %% Unless all rivals are `ranked', `sides' decides.
-    ranked => boolean(),
+    %% `false' for a singleton with a quorum. Unless all rivals are `ranked', `sides' decides.
+    ranked := boolean(),
     %% fixed while the tenure has contenders
     rank => rank(),
     %% `used': this child, or one whose state it got, was called or wrote a map. `inherited': it only got a state.
     use => unused | inherited | used,
-    %% the child may have a state; the size of a parked one
-    stateful => boolean(),
+    %% the child may have a state; the size of that state, in a parked tenure and a copy
+    stateful := boolean(),
     bytes => non_neg_integer(),
     _ => _
 }.
@@ -73,19 +73,13 @@ new(Fence) ->
 -spec succeed(fence(), Previous :: tenure()) -> tenure().
 succeed(Fence, #{phase := given} = Copy) ->
     succeed(Fence, Copy#{phase := parked, origin := Fence});
-succeed(Fence, #{origin := Origin, started := Started} = Previous) ->
-    (new(Fence))#{
-        origin := Origin,
-        started := Started,
-        ranked := maps:get(ranked, Previous, true) =:= true,
-        use := inherit_use(Previous),
-        stateful := maps:get(stateful, Previous, false)
-    }.
+succeed(Fence, Previous) ->
+    Inherited = maps:with([origin, started, ranked, stateful], Previous),
+    maps:merge(new(Fence), Inherited#{use => inherit_use(Previous)}).
 
 %% An empty child hands over an empty state, which must not rank with one that has data.
 inherit_use(#{use := used}) -> used;
-inherit_use(#{stateful := true, use := _}) -> inherited;
-inherit_use(#{stateful := true}) -> used;
+inherit_use(#{stateful := true}) -> inherited;
 inherit_use(#{}) -> unused.
 
 %% @doc Returns what a node must do to get a tenure. The newest copy is taken only if there is nothing else.
@@ -192,8 +186,8 @@ state_side(Side, Fence) -> {Side, Fence}.
 end_contest(Tenure) ->
     maps:remove(rank, Tenure#{sides := #{}}).
 
-is_ranked({_Node, Tenure}) ->
-    maps:get(ranked, Tenure, false) =:= true.
+is_ranked({_Node, #{ranked := IsRanked}}) ->
+    IsRanked.
 
 %% Of two nodes that have always been alone, neither has replaced the other, and the older has more to lose.
 rank(#{rank := Fixed}, _Past) -> Fixed;
@@ -226,7 +220,15 @@ is_succeeded(_Tenure, _Tenures) ->
 
 %% @doc Whether a term of another node is a tenure. Unknown keys are allowed.
 -spec is_tenure(term()) -> boolean().
-is_tenure(#{phase := Phase, fence := Fence, started := Started, origin := Origin, sides := #{}}) ->
-    lists:member(Phase, [held, parked, given, lost]) andalso lists:all(fun barrel_p2p_fences:is_fence/1, [Fence, Started, Origin]);
+is_tenure(#{fence := Fence, started := Started, origin := Origin, sides := #{}} = Term) ->
+    lists:all(fun barrel_p2p_fences:is_fence/1, [Fence, Started, Origin]) andalso
+        has_flags(Term) andalso has_phase(Term);
 is_tenure(_) ->
     false.
+
+has_flags(#{ranked := IsRanked, stateful := IsStateful}) -> is_boolean(IsRanked) andalso is_boolean(IsStateful);
+has_flags(#{}) -> false.
+
+has_phase(#{phase := Phase}) when Phase =:= held; Phase =:= lost -> true;
+has_phase(#{phase := Phase, bytes := Bytes}) when Phase =:= parked; Phase =:= given -> is_integer(Bytes);
+has_phase(#{}) -> false.

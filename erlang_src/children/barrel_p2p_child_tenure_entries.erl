@@ -27,7 +27,7 @@
 -opaque entries() :: #entries{}.
 
 -define(BLOCK, 32).
-%% The keys of a tenure that every version publishes.
+%% The keys of a tenure that an entry has by their names.
 -define(COMMON_KEYS, [phase, fence, started, origin, sides]).
 
 %% @doc Subscribes the caller, with its own tenures.
@@ -108,8 +108,11 @@ decode(Value) ->
     case barrel_p2p_term:decode(Value) of
         {ok, {<<_:128>> = Digest, Tenures}} when length(Tenures) =< ?BLOCK ->
             maps:from_list([
-                {{Digest, Index}, unpack(Tenure)}
-             || {Index, Tenure} <- Tenures, is_integer(Index), barrel_p2p_child_tenure:is_tenure(Tenure)
+                {{Digest, Index}, Tenure}
+             || {Index, #{1 := {_, _, _, _}} = Packed} <- Tenures,
+                is_integer(Index),
+                Tenure <- [unpack(Packed)],
+                barrel_p2p_child_tenure:is_tenure(Tenure)
             ]);
         _ ->
             #{}
@@ -122,9 +125,7 @@ pack(#{ranked := IsRanked, stateful := IsStateful} = Tenure) ->
 
 unpack(#{1 := {IsRanked, IsStateful, Bytes, Rank}} = Tenure) ->
     Further = #{ranked => IsRanked, stateful => IsStateful, bytes => Bytes, rank => Rank},
-    maps:merge(maps:with(?COMMON_KEYS, Tenure), maps:filter(fun is_valid/2, Further));
-unpack(Tenure) ->
-    maps:with(?COMMON_KEYS, Tenure).
+    maps:merge(maps:with(?COMMON_KEYS, Tenure), maps:filter(fun is_valid/2, Further)).
 
 is_valid(bytes, Bytes) -> is_integer(Bytes) andalso Bytes >= 0;
 is_valid(rank, Rank) -> is_tuple(Rank) andalso tuple_size(Rank) =:= 4;

@@ -21,8 +21,8 @@
 -type slot() :: barrel_p2p_child_slots:slot().
 -type wanted() :: {slot(), barrel_p2p_fences:fence()}.
 -type parcel() :: {slot(), barrel_p2p_child_tenure:tenure(), State :: binary() | undefined}.
-%% The size is that of the predecessor's entry, if that has one.
--type request() :: {wanted(), Bytes :: term()}.
+%% The size is that of the predecessor's entry.
+-type request() :: {wanted(), Bytes :: non_neg_integer()}.
 -type batch() :: {whole | pieces, [wanted()]}.
 
 %% Enough for the largest map on a line of 4 Mbit/s.
@@ -31,7 +31,7 @@
 -define(MAX_PIECE, (2 bsl 20)).
 %% A piece should occupy the channel for about this long beyond two round trips.
 -define(PIECE_MS, 100).
-%% A batch has at most 64 slots, and 4 of unknown size, which may have 4 MiB each.
+%% A batch has at most 64 slots.
 -define(BATCH_BYTES, (64 bsl 10)).
 -define(SLOT_BYTES, 1024).
 -define(STALLED_MS, 10000).
@@ -46,14 +46,12 @@
 -spec next_batch(queue:queue(request())) -> {batch(), queue:queue(request())}.
 next_batch(Queue) ->
     case queue:get(Queue) of
-        {Wanted, Bytes} when is_integer(Bytes), Bytes > ?MIN_PIECE -> {{pieces, [Wanted]}, queue:drop(Queue)};
+        {Wanted, Bytes} when Bytes > ?MIN_PIECE -> {{pieces, [Wanted]}, queue:drop(Queue)};
         _ -> fill_batch(Queue, ?BATCH_BYTES, [])
     end.
 
 fill_batch(Queue, Room, Batch) ->
     case queue:out(Queue) of
-        {{value, {Wanted, Bytes}}, Rest} when Room > 0, not is_integer(Bytes) ->
-            fill_batch(Rest, Room - ?MIN_PIECE, [Wanted | Batch]);
         {{value, {Wanted, Bytes}}, Rest} when Room > 0, Bytes =< ?MIN_PIECE ->
             fill_batch(Rest, Room - max(Bytes, ?SLOT_BYTES), [Wanted | Batch]);
         _ ->

@@ -267,7 +267,7 @@ a_node_that_has_given_a_tenure_away_waits_for_the_entry_of_the_taker() ->
     HasMessage = fun(Matches) -> fun() -> lists:any(Matches, element(2, process_info(Server, messages))) end end,
     true = exit(Taker, {shutdown, taken}),
     await(HasMessage(fun({given, _, _, _, _}) -> true; (_) -> false end)),
-    Entry = term_to_binary({element(1, slot()), [{0, barrel_p2p_child_tenure:new(1)}]}),
+    Entry = term_to_binary({element(1, slot()), [{0, pack_tenure(barrel_p2p_child_tenure:new(1))}]}),
     report([test_groups:entry_up(barrel_p2p_entries:space(tenures, <<>>), b@h, 1, Entry)]),
     ok = sys:resume(Server),
     sync(Server),
@@ -307,10 +307,10 @@ a_stale_child_stops_and_its_state_is_discarded() ->
     {1, Child} = {call(0, add), call(0, pid)},
     Fence = call(0, fence),
     Rival = barrel_p2p_child_tenure:new(Fence + 1),
-    %% until the rival states its side, it may be a newcomer
+    %% until the rival states its rank, it may be a newcomer
     publish_tenure(Rival),
     ?assertEqual(held, phase()),
-    publish_tenure(Rival#{sides := #{{node(), Fence} => {1, Fence + 1}}}),
+    publish_tenure(Rival#{sides := #{{node(), Fence} => {1, Fence + 1}}, rank => {2, 1, true, Fence + 1}}),
     await(fun() -> not is_process_alive(Child) end),
     remove_tenure(),
     ?assertEqual(1, call(0, add)).
@@ -360,10 +360,11 @@ malformed_entries_and_options_are_refused() ->
     Ring = start_ring(fun ignore/2, #{}),
     Servers = lists:map(fun whereis/1, [barrel_p2p_rings, barrel_p2p_ownership]),
     {Digest, _} = slot(),
+    Sizeless = pack_tenure((barrel_p2p_child_tenure:new(1))#{phase := parked}),
     _ = [
         publish(barrel_p2p_entries:space(Kind, <<>>), 1, Value, Server)
      || {Kind, Server} <- [{rings, barrel_p2p_rings}, {tenures, barrel_p2p_ownership}],
-        Value <- [1, {Digest, [1 | 2]}, {Digest, [{0, #{phase => held}}]}, {barrel_p2p_canonical:encode(r), #{size => 1 bsl 40, status => active, since => 0}}]
+        Value <- [1, {Digest, [1 | 2]}, {Digest, [{0, #{phase => held}}]}, {Digest, [{0, Sizeless}]}, {barrel_p2p_canonical:encode(r), #{size => 1 bsl 40, status => active, since => 0}}]
     ],
     ?assertEqual({Servers, 1}, {lists:map(fun whereis/1, [barrel_p2p_rings, barrel_p2p_ownership]), call(0, add)}),
     Valid = #{ring => r, start => {m, f, []}},
@@ -421,7 +422,11 @@ give_away(Exit) ->
 
 %% Sets the tenure of partition 0 on the node b@h.
 publish_tenure(Tenure) ->
-    publish(barrel_p2p_entries:space(tenures, <<>>), 1, {element(1, slot()), [{0, Tenure}]}, barrel_p2p_ownership).
+    publish(barrel_p2p_entries:space(tenures, <<>>), 1, {element(1, slot()), [{0, pack_tenure(Tenure)}]}, barrel_p2p_ownership).
+
+pack_tenure(#{ranked := IsRanked, stateful := IsStateful} = Tenure) ->
+    Named = maps:with([phase, fence, started, origin, sides], Tenure),
+    Named#{1 => {IsRanked, IsStateful, undefined, maps:get(rank, Tenure, undefined)}}.
 
 remove_tenure() ->
     report([test_groups:entry_down(barrel_p2p_entries:space(tenures, <<>>), b@h, 1)]).

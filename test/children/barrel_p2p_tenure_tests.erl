@@ -112,10 +112,15 @@ a_declined_partition_goes_to_an_active_node_then_to_a_draining_one_then_home_tes
     _ = [?assertEqual([a], barrel_p2p_ring_rendezvous:divert(1, [a], #{a => #{size => 1, status => active, since => 0, declined => Malformed}})) || Malformed <- [<<>>, 1]].
 
 a_tenure_needs_all_known_keys_test() ->
-    Valid = maps:with([phase, fence, started, origin, sides], tenure(held, 1, 1)),
+    Valid = maps:with([phase, fence, started, origin, sides, ranked, stateful], tenure(held, 1, 1)),
     ?assert(barrel_p2p_child_tenure:is_tenure(Valid#{later => key})),
     Invalid = [[] | [maps:remove(Key, Valid) || Key <- maps:keys(Valid)]] ++ [Valid#{Key := -1} || Key <- maps:keys(Valid)],
     ?assertEqual([], lists:filter(fun barrel_p2p_child_tenure:is_tenure/1, Invalid)).
+
+a_parked_tenure_and_a_copy_need_the_size_of_their_state_test() ->
+    Tenures = [tenure(parked, 1, 1), tenure(given, 1, 1)],
+    ?assertEqual([], lists:filter(fun barrel_p2p_child_tenure:is_tenure/1, Tenures)),
+    ?assert(lists:all(fun(Tenure) -> barrel_p2p_child_tenure:is_tenure(Tenure#{bytes => 0}) end, Tenures)).
 
 the_side_is_the_smallest_count_and_a_pause_counts_as_one_test() ->
     Sample = fun(Samples) -> lists:foldl(fun({S, Count}, History) -> barrel_p2p_child_side:sample(S * 1000, Count, History) end, barrel_p2p_child_side:new(), Samples) end,
