@@ -97,7 +97,10 @@ a_netsplit_with_a_quorum_runs_no_time_twice(Config) ->
 
 a_kill_between_the_two_writes_loses_no_run(Config) ->
     {Owner, [Other, _]} = start_workers(Config, #{cron => []}),
-    Offer = #{due => 2000, next => 3000, since => 1000, quorum => none, payload => ?config(journal, Config)},
+    Offer = #{
+        due => 2000, next => 3000, since => 1000, schedule => {<<"* * * * * *">>, <<"UTC">>},
+        quorum => none, payload => ?config(journal, Config)
+    },
     Send = fun() -> barrel_p2p_cron_owner:offer(jobs, tick, Offer) end,
     Beam = compile_fatal_times(),
     {module, _} = run(Config, Owner, fun() -> code:load_binary(barrel_p2p_cron_times, "", Beam) end),

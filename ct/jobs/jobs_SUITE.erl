@@ -252,7 +252,10 @@ a_job_that_ends_three_vms_is_set_aside(Config) ->
     Fields = fun() -> read_fields(killer, [deaths, set_aside]) end,
     await_equal(Config, A, Fields, #{deaths => 3, set_aside => true}),
     %% a time of a cron schedule does not replace it with a job without deaths
-    Time = #{due => 2, next => 3, since => 1, payload => held, quorum => none},
+    Time = #{
+        due => 2000, next => 3000, since => 1000, schedule => {<<"* * * * * *">>, <<"UTC">>},
+        payload => held, quorum => none
+    },
     Offer = fun() -> barrel_p2p_cron_owner:offer(jobs, killer, Time) end,
     await_equal(Config, B, Offer, {error, last_job_has_lost_its_vm}),
     ok = run(Config, A, fun() -> barrel_p2p_reminder:retry(jobs, killer) end),

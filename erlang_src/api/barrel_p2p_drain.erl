@@ -140,8 +140,8 @@ is_majority_used() ->
 
 list_remote_quorums() ->
     Members = barrel_p2p_directory:members(),
-    Replies = barrel_p2p_protocol:multicall(Members, barrel_p2p_job_quorum, list_local, [], ?MAX_PAUSE_MS),
-    lists:append([Quorums || {_Node, {ok, Quorums}} <- Replies]).
+    Replies = barrel_p2p_remote:multicall(Members, barrel_p2p_job_quorum, list_local, [], ?MAX_PAUSE_MS),
+    lists:append([Quorums || {ok, Quorums} <- Replies]).
 
 await_raft(Open, Deadline) ->
     Needing = barrel_p2p_raft_health:await_release(Deadline),
@@ -166,8 +166,8 @@ calls() ->
 is_among(Pid, Pids) when is_pid(Pid) -> lists:member(Pid, Pids);
 is_among(Name, Pids) -> lists:member(whereis(Name), Pids).
 
-%% @private Returns the pending calls from one node. Calls only OTP functions there, so it works with any
-%% version of this library.
+%% @private Returns the pending calls from one node. Calls only OTP functions there, because that node
+%% may lack this library.
 -spec calls_from(node()) -> [call()].
 calls_from(Node) ->
     try

@@ -36,7 +36,8 @@ revoke(Statement, TimeoutMs) ->
         {ok, #{ids := Ids} = Own} ->
             Removed = lists:sort([Node || {Node, #{id := Id}} <- maps:to_list(Members), lists:member(Id, Ids)]),
             Others = maps:keys(maps:without([node() | Removed], Members)),
-            Replies = barrel_p2p_protocol:multicall(Others, ?MODULE, confirm, [Statement], TimeoutMs),
+            Results = barrel_p2p_remote:multicall(Others, ?MODULE, confirm, [Statement], TimeoutMs),
+            Replies = lists:zip(Others, Results),
             Confirmed = lists:sort([{node(), Own} | [{Node, Theirs} || {Node, {ok, {ok, Theirs}}} <- Replies]]),
             {ok, #{
                 ids => Ids,

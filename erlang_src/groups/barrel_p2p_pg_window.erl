@@ -5,7 +5,7 @@
 %%%
 %%% One message becomes a delivery to each member, so a channel carries messages much faster than a scope handles them.
 %%% The table counts the deliveries and bytes that were sent to each scope, and those that the scope has confirmed. A
-%%% confirmation is the answer to any call.
+%%% confirmation is the answer to the call `confirm'.
 %%%
 %%% A silent node may be behind by more deliveries. Publishers that waited until its failure is detected would starve the
 %%% members on all other nodes.

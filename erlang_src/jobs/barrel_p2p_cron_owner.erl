@@ -22,8 +22,7 @@
     due := integer(),
     next := integer(),
     since := integer(),
-    %% without it, each time counts as one of the schedule
-    schedule => {Expression :: binary(), Zone :: binary()},
+    schedule := {Expression :: binary(), Zone :: binary()},
     payload := term(),
     quorum := barrel_p2p_leader:quorum()
 }.
@@ -104,9 +103,9 @@ find_last_time({Queue, Key, Fence}) ->
         _ -> error
     end.
 
-%% @private The previous release sends another role only after an owner has lacked this function.
--spec accept(Role :: owner | substitute, queue(), Key :: term(), offer()) -> ok | {error, Reason :: term()}.
-accept(_Role, Queue, Key, Offer) ->
+%% @private The first argument is constant. The previous release has no form without it.
+-spec accept(owner, queue(), Key :: term(), offer()) -> ok | {error, Reason :: term()}.
+accept(owner, Queue, Key, Offer) ->
     Read = fun() -> read_confirmed(Queue, Key, Offer) end,
     Accept = fun
         ({granted, _}) -> {unchanged, apply_offer(Offer, read_settled(Offer, Read))};
@@ -216,9 +215,7 @@ is_scheduled(Time, #{schedule := {Expression, Zone}}) ->
     case barrel_p2p_calendar:cron_times(Expression, Zone, Time) of
         {ok, {Last, _Next}} -> Last =:= Time;
         {error, _} -> true
-    end;
-is_scheduled(_Time, #{}) ->
-    true.
+    end.
 
 %% A fence has milliseconds above 16 further bits. An acknowledgement names no queue, so these differ.
 to_fence(Queue, Due) ->

@@ -216,7 +216,7 @@ remove(Name, Key, Options) ->
         {error, _} = Error -> Error
     end.
 
-%% A removal is a write, but a deep key from an older node must stay removable.
+%% A removal is a write, but a deep key that an earlier release has stored must stay removable.
 encode_removed_key(Name, Key) ->
     case barrel_p2p_canonical:is_too_deep(Key) andalso get(Name, Key) =:= not_found of
         true -> {error, too_deep};

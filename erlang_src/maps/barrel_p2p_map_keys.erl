@@ -3,8 +3,8 @@
 %%%
 %%% @doc Tracks the keys of a replicated map that have entries in a non-canonical encoding.
 %%%
-%%% The gossip node identifies an entry by the bytes of its key. If a key contains an Erlang map, some older
-%%% nodes encode it in a different order than {@link barrel_p2p_canonical}, so one key can have several entries.
+%%% The gossip node identifies an entry by the bytes of its key. If a key contains an Erlang map, stored data
+%%% may have it in a different order than {@link barrel_p2p_canonical}, so one key can have several entries.
 %%% Readers must see the value that was written last, but the gossip node reports changes in order of
 %%% arrival. A key whose entries differ is therefore <em>undecided</em> until the gossip node has sorted them
 %%% ({@link take_undecided/2}, {@link sort/2}). Until then readers see the previous value.

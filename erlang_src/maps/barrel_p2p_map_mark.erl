@@ -49,8 +49,8 @@ select(Name, Mark) ->
     [{ok, fetched | empty} | {error, timeout | unreachable | clock_ahead | bad_mark}].
 fetch(Maps, Nodes, ReplyMs, Deadline) ->
     Timeout = min(ReplyMs, barrel_p2p_time:time_left(Deadline)),
-    Replies = barrel_p2p_protocol:multicall(Nodes, ?MODULE, new, [], Timeout),
-    [fetch_marked(Maps, Node, Reply, Deadline) || {Node, Reply} <- Replies].
+    Replies = barrel_p2p_remote:multicall(Nodes, ?MODULE, new, [], Timeout),
+    [fetch_marked(Maps, Node, Reply, Deadline) || {Node, Reply} <- lists:zip(Nodes, Replies)].
 
 fetch_marked({map, Name}, Node, {ok, Mark}, Deadline) when length(Mark) >= 0 ->
     fetch_marked(all, Node, {ok, select(Name, Mark)}, Deadline);

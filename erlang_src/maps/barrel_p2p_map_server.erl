@@ -362,8 +362,8 @@ write_each([Encoding | _] = Encodings, From, Write, Answer, #state{map = #map{id
         end,
     request(Fun, {written_each, Epoch, From, Write, Answer, Encodings}, State).
 
-%% After the canonical entry of a key was written, writes the same value to its other encodings. They
-%% are not removed, because older nodes would then hide the key.
+%% After the canonical entry of a key was written, writes the same value to its other encodings. One of
+%% them would otherwise stay the newest if the canonical entry had that value already.
 finish_put(From, {put, Key, _} = Write, Answer, #state{keys = Keys} = State) ->
     Others =
         case barrel_p2p_map_keys:is_empty(Keys) of

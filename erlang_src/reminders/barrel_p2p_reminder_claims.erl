@@ -29,8 +29,6 @@
 
 %% Two callers whose members differ by one node still share a grantor.
 -define(GRANTORS, 2).
-%% Limits the search among nodes that do not have this process.
--define(MAX_CANDIDATES, 16).
 -define(REPLY_MS, 3000).
 -define(WAIT_MS, 15000).
 -define(POLL_MS, 20).
@@ -52,7 +50,7 @@ hold(Name, Nodes, Fun) ->
     Hash = erlang:md5(barrel_p2p_canonical:encode(Name)),
     %% All callers claim in this order, so they cannot deadlock.
     Ranked = barrel_p2p_ring_rendezvous:rank(erlang:phash2(Hash, 1024), Nodes),
-    Candidates = lists:uniq(lists:sublist(Ranked, ?MAX_CANDIDATES) ++ [node()]),
+    Candidates = lists:uniq(Ranked ++ [node()]),
     {Claim, Asked} = claim_all(Candidates, Hash, barrel_p2p_time:deadline(?WAIT_MS), [], []),
     try Fun(Claim) of
         {Outcome, Result} ->

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Removes the entries that ended runs, concurrent calls and older nodes leave in the map. Runs
+%%% @doc Removes the entries that ended runs and concurrent calls leave in the map. Runs
 %%% in {@link barrel_p2p_reminder_server}, which receives `{barrel_p2p_reminder_leftovers, leftover()}'.
 -module(barrel_p2p_reminder_leftovers).
 

@@ -60,14 +60,8 @@ find_unfetched(Queue, Key) ->
 
 request_fences(Nodes, Queue, Key) ->
     Replies =
-        case Queue of
-            [] -> ask_fences(Nodes, [Key]);
-            _ -> ask_fences(Nodes, [Queue, Key])
-        end,
-    lists:filtermap(fun read_fences/1, Replies).
-
-ask_fences(Nodes, Arguments) ->
-    barrel_p2p_protocol:multicall(Nodes, barrel_p2p_reminder_server, find_fences, Arguments, ?REPLY_MS).
+        barrel_p2p_remote:multicall(Nodes, barrel_p2p_reminder_server, find_fences, [Queue, Key], ?REPLY_MS),
+    lists:filtermap(fun read_fences/1, lists:zip(Nodes, Replies)).
 
 read_fences({Node, {ok, {ok, Fences}}}) when length(Fences) >= 0 ->
     {true, {Node, lists:filter(fun barrel_p2p_fences:is_fence/1, Fences)}};

@@ -90,7 +90,7 @@ start_link(Pools) ->
 find(Queue, Key) ->
     call({find, Queue, Key}).
 
-%% @private
+%% @private Only the previous release calls this form.
 -spec find_fences(Key :: term()) -> {ok, [fence()]} | {error, not_started | not_listening}.
 find_fences(Key) ->
     find_fences([], Key).

@@ -20,8 +20,8 @@
 %%% When a registered process exits, its node replaces the entry with an <em>exit note</em> for a while, so
 %%% that other nodes can distinguish an exit from an unregistration.
 %%%
-%%% The entry of a `via' name has its registration time in the metadata, under a reserved key. Nodes of earlier
-%%% versions refuse any other form of a value than `{Pid, Meta}'. The rows keep the key, and {@link entries/1} omits it.
+%%% The entry of a `via' name has its registration time in the metadata, under a reserved key. The rows
+%%% keep the key, and {@link entries/1} omits it.
 -module(barrel_p2p_services).
 
 %% Reading

@@ -131,8 +131,7 @@
     cookie :: string(),
     owner :: reference(),
     groups = [] :: [[node()]],
-    %% `undefined' until the first cut_direct/2, which the nodes of older versions lack.
-    direct_groups :: [[node()]] | undefined
+    direct_groups = [] :: [[node()]]
 }).
 
 -define(TIMEOUT_MS, 60000).
@@ -374,8 +373,6 @@ handle_call({partition, Groups}, _From, State) ->
 handle_call({cut_direct, Groups}, _From, State) ->
     Cut = State#state{direct_groups = Groups},
     {reply, apply_partition(Cut), Cut};
-handle_call(heal, From, #state{direct_groups = undefined} = State) ->
-    handle_call({partition, []}, From, State);
 handle_call(heal, From, State) ->
     handle_call({partition, []}, From, State#state{direct_groups = []});
 handle_call(_Request, _From, State) ->
@@ -592,7 +589,7 @@ apply_partition(#state{table = Table, groups = Groups, direct_groups = DirectGro
     Nodes = [Node || #node{up = Up, address = Address} = Node <- ets:tab2list(Table), Up =/= undefined, Address =/= undefined],
     Cut = fun(#node{name = Name}) ->
         Blocked = fun(By) -> [Address || #node{name = Other, address = Address} <- Nodes, are_separated(Name, Other, By)] end,
-        Cuts = [Blocked(Groups) | [{direct, Blocked(DirectGroups)} || DirectGroups =/= undefined]],
+        Cuts = [Blocked(Groups), {direct, Blocked(DirectGroups)}],
         try
             [call_node(Name, barrel_p2p_test_node, cut, [Addresses], State) || Addresses <- Cuts]
         catch

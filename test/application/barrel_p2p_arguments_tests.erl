@@ -15,7 +15,7 @@ arguments_test_() ->
         fun a_list_that_is_no_keyword_list_is_refused/0,
         fun a_contact_may_be_a_text/0,
         fun keys_and_names_may_nest_128_maps/0,
-        fun a_deeper_key_of_an_older_node_is_read_and_removed/0,
+        fun a_stored_deeper_key_is_read_and_removed/0,
         fun similar_names_have_distinct_series/0
     ],
     {foreach, fun test_groups:start/0, fun test_groups:stop/1, [{timeout, 60, {spawn, Test}} || Test <- Tests]}.
@@ -92,7 +92,7 @@ keys_and_names_may_nest_128_maps() ->
     ?assertEqual({error, too_deep}, barrel_p2p:map_put(m, nest(129, fun(Inner) -> fun() -> Inner end end), 1)),
     ?assertEqual(ok, barrel_p2p:map_put(m, nest(2000, fun(Inner) -> {1, [Inner]} end), nest(2000, hd(Wraps)))).
 
-a_deeper_key_of_an_older_node_is_read_and_removed() ->
+a_stored_deeper_key_is_read_and_removed() ->
     {ok, Server} = barrel_p2p:new_map(m),
     Key = nest(200, fun(Inner) -> #{Inner => 1} end),
     ok = gen_server:call(Server, {put, barrel_p2p_canonical:encode(Key), barrel_p2p_term:encode(old)}),

@@ -324,7 +324,12 @@ hour(Hour) ->
     10000 * ?DAY_MS + timer:hours(Hour).
 
 offer(Due, Since) ->
-    #{due => hour(Due), next => hour(Due + 24), since => hour(Since), payload => self(), quorum => none}.
+    #{
+        due => hour(Due), next => hour(Due + 24), since => hour(Since),
+        %% it has each time that a test offers
+        schedule => {<<"0 * * * *">>, <<"UTC">>},
+        payload => self(), quorum => none
+    }.
 
 %% A worker starts at `Now' with a daily entry.
 deploy(Due, Now) ->

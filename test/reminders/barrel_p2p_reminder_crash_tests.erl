@@ -129,7 +129,7 @@ attempts_that_are_malformed_or_orphaned_have_no_effect() ->
     start_worker(?Q),
     ?assertEqual(Malformed, lists:sort([await_done() || _ <- Malformed])),
     await(fun() -> barrel_p2p:map_keys(?MAP) =:= [] end),
-    %% a node of 0.2.0 removes a reminder without its attempts
+    %% the attempts of a run arrive after another node has cancelled its reminder
     _ = barrel_p2p_reminder_store:put_attempts(Id, Fence, {1, set_aside}, <<>>),
     ?assertEqual([], barrel_p2p_reminder:list_set_aside(q, 1)),
     barrel_p2p_reminder_server ! {barrel_p2p_reminder_leftovers, {orphan, Id}},

@@ -248,7 +248,6 @@ map_key(Key, Fence, deleted) -> {<<"deleted">>, Key, Fence}.
 receipt_key(Key, Fence) ->
     {<<"read">>, Key, Fence}.
 
-%% 0.5.0 looks only for digests in the list.
 encode_receipt(#{receipt := #{replaces := Replaces, life := Life, origin := Origin}} = Version) ->
     {os:system_time(millisecond), Replaces ++ encode_life(Life) ++ encode_origin(Origin, Version)}.
 

@@ -193,8 +193,8 @@ is_equivalent(#{content := Same}, #{content := Same}) -> true;
 is_equivalent(#{content := {deleted, _}}, #{content := {deleted, _}}) -> true;
 is_equivalent(A, B) -> origin(A) =/= none andalso origin(A) =:= origin(B).
 
-%% A writer of 0.5.0 removes its receipt, and the marker that it has read. So without both, a state counts
-%% as one of any life that began before its fence. Beside a marker, it may or may not descend from that.
+%% A state that 0.5.0 has stored lacks its receipt, and the marker that its writer has read. Without both, it
+%% counts as one of any life that began before its fence. Beside a marker, it may or may not descend from that.
 find_life(#{fence := Fence, receipt := none}, Markers, _OldestMs) ->
     case [life(Marker) || #{fence := Lower} = Marker <- Markers, Lower < Fence] of
         [] -> {any_before, barrel_p2p_fences:to_ms(Fence)};

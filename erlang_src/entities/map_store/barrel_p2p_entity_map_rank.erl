@@ -5,7 +5,8 @@
 %%% continues. Pure.
 %%%
 %%% The fence of a version records whether its writer has reached a majority of the voters, exactly half
-%%% or a minority, or has never met another node. Releases before 0.5.0 record nothing, and count as a majority.
+%%% or a minority, or has never met another node. A stored fence from before 0.5.0 records nothing, and
+%%% counts as that of a majority.
 %%%
 %%% <ol>
 %%% <li>A writer that was always alone loses to any other. Of two such writers, the lower fence wins.</li>
@@ -35,7 +36,7 @@
 -define(FIRST_MARK, 64000).
 %% The fences that a millisecond has for each standing.
 -define(SALTS, 512).
-%% These are the first salts of a minority, so 0.5.0 takes such a writer for one.
+%% A writer that was always alone has the first salts of a minority.
 -define(ALONE_SALTS, 2).
 
 %% @doc Returns a fence of the own node, in the first millisecond after `Floor' that has one. `Random'

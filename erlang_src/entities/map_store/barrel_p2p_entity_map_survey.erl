@@ -13,14 +13,10 @@
 
 -type answer() :: #{
     user := {barrel_p2p_entity:name(), barrel_p2p_entity_map_claim:claim()} | none,
-    damaged => barrel_p2p_entity_map_damage:keys(),
-    _ => _
+    damaged => barrel_p2p_entity_map_damage:keys()
 }.
 
 -define(REPLY_MS, 5000).
-%% A node of 0.5.0 needs these fields. Its provisional states yield to a node that has served this long.
--define(SERVED_S, 3600).
--define(FOR_PREVIOUS, #{serves => none, served => none, has_silent_contacts => false, fates => []}).
 
 %% @doc Returns the other reachable members that have a map open.
 -spec replicas(barrel_p2p_map:name()) -> [node()].
@@ -36,8 +32,8 @@ writers() ->
 %% @doc Returns the answer of each node.
 -spec ask([node()], barrel_p2p_map:name()) -> [{node(), answer() | unknown}].
 ask(Nodes, Map) ->
-    Results = barrel_p2p_protocol:multicall(Nodes, ?MODULE, describe, [Map], ?REPLY_MS),
-    [{Node, read_result(Result)} || {Node, Result} <- Results].
+    Results = barrel_p2p_remote:multicall(Nodes, ?MODULE, describe, [Map], ?REPLY_MS),
+    lists:zip(Nodes, lists:map(fun read_result/1, Results)).
 
 read_result({ok, Answer}) -> Answer;
 read_result(_Failure) -> unknown.
@@ -50,9 +46,9 @@ describe(Map) ->
         {value, #{name := Name} = Spec} ->
             User = {Name, barrel_p2p_entity_spec:fetch(claim, Spec)},
             Damaged = attempt(fun() -> barrel_p2p_entity_map_damage:local_keys(Spec) end, []),
-            maps:merge(?FOR_PREVIOUS, #{user => User, serves => {established, ?SERVED_S}, damaged => Damaged});
+            #{user => User, damaged => Damaged};
         false ->
-            maps:put(user, none, ?FOR_PREVIOUS)
+            #{user => none}
     end.
 
 %% @doc Returns `Default' if `Step' finds the application stopped or the map closed. Entities outlast both.

@@ -47,8 +47,8 @@ local_facts() ->
 
 %% A shell without the application, and a node that is joining or has left, are no finding.
 unjoined(Nodes) ->
-    Answers = barrel_p2p_protocol:multicall(Nodes, barrel_p2p_lifecycle, has_joined, [], ?CALL_TIMEOUT_MS),
-    [Node || {Node, {ok, true}} <- Answers, not barrel_p2p_directory:is_member(Node)].
+    Answers = barrel_p2p_remote:multicall(Nodes, barrel_p2p_lifecycle, has_joined, [], ?CALL_TIMEOUT_MS),
+    [Node || {Node, {ok, true}} <- lists:zip(Nodes, Answers), not barrel_p2p_directory:is_member(Node)].
 
 missing(false) ->
     [];
