@@ -267,9 +267,7 @@ handle_event({member, Name, #{reachable := false}} = Event, State) ->
 handle_event({member_gone, Name}, #state{gossip = Gossip} = State) ->
     Node = binary_to_atom(Name, utf8),
     Fate = barrel_p2p_voters:fate_of(Node, barrel_p2p_voter_token_events:unseen(State#state.token)),
-    Removed = barrel_p2p_gossip:remove_member(Node, Fate, Gossip),
-    ok = maybe_remove_voter(Name, Fate),
-    set_gossip(Removed, State);
+    set_gossip(barrel_p2p_gossip:remove_member(Node, Fate, Gossip), State);
 handle_event(limit_reached, State) ->
     ok = barrel_p2p_coordination:note_limit(),
     State;
@@ -278,9 +276,6 @@ handle_event(services_complete, State) ->
     pass_on(services_complete, State);
 handle_event(Event, State) ->
     pass_on(Event, State).
-
-maybe_remove_voter(Name, gone) -> barrel_p2p_voters:handle_gone(Name);
-maybe_remove_voter(_Name, _MayStillRun) -> ok.
 
 pass_on(Event, #state{gossip = Gossip} = State) ->
     set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State).

@@ -100,11 +100,11 @@ only_the_record_of_the_last_run_is_used(Config) ->
         File = filename:join(barrel_p2p_map_internal:dir(), "leases"),
         Open = [{<<"name">>, {self(), 1}}],
         Take = fun(Change) ->
-            ok = barrel_p2p_voter_files:write_leases(Open),
+            ok = barrel_p2p_lease_file:write(Open),
             {ok, Bytes} = file:read_file(File),
             ok = Change(Bytes),
-            Taken = barrel_p2p_voter_files:take_leases(),
-            ?assertEqual(error, barrel_p2p_voter_files:take_leases()),
+            Taken = barrel_p2p_lease_file:take(),
+            ?assertEqual(error, barrel_p2p_lease_file:take()),
             Taken
         end,
         ?assertEqual({ok, Open}, Take(fun(_) -> ok end)),

@@ -246,11 +246,11 @@ with_a_majority_a_part_of_a_map_needs_force_start(Config) ->
     {ok, _} = call(B, new, [m, #{persist => true}]),
     cluster:await(B, fun() -> barrel_p2p_map:size(m) > 0 end, ?WAIT_MS),
     %% a restart would wait for these
-    Successors = fun() ->
-        {ok, #{successors := Disks}} = barrel_p2p_majority_file:read(),
-        maps:values(Disks)
+    StoredVoters = fun() ->
+        {written, #{value := Value}} = barrel_p2p_voter_disk:read(barrel_p2p_map_internal:dir()),
+        [binary_to_atom(Name) || {_Disk, Name} <- barrel_p2p_voter_value:voters(Value)]
     end,
-    cluster:await_equal(B, Successors, [atom_to_binary(A)], ?WAIT_MS),
+    cluster:await_equal(B, StoredVoters, [A], ?WAIT_MS),
     cluster:kill(A),
     cluster:await_equal(B, {barrel_p2p, members, []}, [B], ?WAIT_MS),
     ok = cluster:call(B, barrel_p2p, forget, [A]),
@@ -259,7 +259,7 @@ with_a_majority_a_part_of_a_map_needs_force_start(Config) ->
     ?assertEqual({error, [{syncing, [m]}]}, cluster:call(B, barrel_p2p, ready, [])),
     {ok, #{partial_maps := [m]}} = cluster:call(B, barrel_p2p_admin_cluster, force_start, [[], ?WAIT_MS]),
     ?assertEqual(ok, call(B, await, [m, ?WAIT_MS])),
-    cluster:await_equal(B, Successors, [], ?WAIT_MS).
+    cluster:await_equal(B, StoredVoters, [B], ?WAIT_MS).
 
 findings() ->
     barrel_p2p_doctor_map_limits:findings(barrel_p2p_doctor_map_limits:facts()).

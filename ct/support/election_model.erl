@@ -84,7 +84,7 @@ handle_input({message, From, {probe, Request}}, #{node := Node}, State) ->
 handle_input({message, _, {answer, _}}, _Context, #state{standing = undefined} = State) ->
     State;
 handle_input({message, _, {answer, Answer}}, Context, #state{own = #{quorum := Quorum} = Own, standing = Standing} = State) ->
-    Counted = State#state{standing = barrel_p2p_leader_standing:handle_answer(Answer, Quorum, Standing)},
+    Counted = State#state{standing = barrel_p2p_leader_standing:handle_answer(Answer, {members, Quorum}, Standing)},
     case Own of
         #{yielded := true} -> evaluate(Context, Counted);
         _ -> Counted
@@ -92,7 +92,7 @@ handle_input({message, _, {answer, Answer}}, Context, #state{own = #{quorum := Q
 handle_input({message, _, {grant, _}}, _Context, #state{lease = undefined} = State) ->
     State;
 handle_input({message, _, {grant, Grant}}, #{now := Now} = Context, #state{own = #{quorum := Quorum}, lease = Lease} = State) ->
-    {Outcome, Counted} = barrel_p2p_leader_lease:handle_grant(Now, Grant, Quorum, Lease),
+    {Outcome, Counted} = barrel_p2p_leader_lease:handle_grant(Now, Grant, {members, Quorum}, Lease),
     apply_outcome(Outcome, Context, State#state{lease = Counted}).
 
 %%%===================================================================

@@ -127,14 +127,14 @@ all_state_follows_a_data_dir_that_is_set_after_the_boot(Config) ->
     Own = filename:join(Disk, atom_to_list(A)),
     ?assertEqual({["keys", "maps", "quic"], false, []}, {filelib:wildcard("*", Own), filelib:is_file(Default), findings(A)}),
     #{key := Key} = info(A),
-    ok = cluster:call(A, barrel_p2p_voter_files, write_leases, [[]]),
+    ok = cluster:call(A, barrel_p2p_lease_file, write, [[]]),
     ok = cluster:kill(A),
     ok = file:make_dir(Default),
     "" = test_os:command(["cp", "-a", Own, Default]),
     %% The copy is reported, and the record of leases that cannot be deleted delays the first grant.
     remount(Disk, "ro"),
     A = cluster:restart(Cluster, A, #{env => [{data_dir, Disk}]}),
-    ?assertMatch({undeleted, Ms} when Ms > 0, cluster:call(A, barrel_p2p_voter_files, take_leases, [])),
+    ?assertMatch({undeleted, Ms} when Ms > 0, cluster:call(A, barrel_p2p_lease_file, take, [])),
     ?assertMatch({#{key := Key}, [not_writable, unused_data, unused_data]}, {info(A), findings(A)}),
     %% The default directory has the same layout.
     A = cluster:restart(Cluster, A, #{env => [{data_dir, nil}], start_app => true}),

@@ -20,7 +20,7 @@
     a_cold_start_needs_a_value_only_for_stored_data/1,
     nodes_that_were_alone_agree_without_a_report/1,
     a_restored_disk_is_a_newcomer_and_counts_for_a_cold_start/1,
-    the_lists_of_the_previous_release_start_a_cluster/1
+    migrated_lists_of_voters_start_a_cluster/1
 ]).
 
 -define(WAIT_MS, 60000).
@@ -36,7 +36,7 @@ all() ->
         a_cold_start_needs_a_value_only_for_stored_data,
         nodes_that_were_alone_agree_without_a_report,
         a_restored_disk_is_a_newcomer_and_counts_for_a_cold_start,
-        the_lists_of_the_previous_release_start_a_cluster
+        migrated_lists_of_voters_start_a_cluster
     ].
 
 init_per_testcase(_Case, Config) ->
@@ -120,7 +120,7 @@ a_restored_disk_is_a_newcomer_and_counts_for_a_cold_start(Config) ->
     await_voters(Restored),
     assert_carts(hd(Restored), [tea]).
 
-the_lists_of_the_previous_release_start_a_cluster(Config) ->
+migrated_lists_of_voters_start_a_cluster(Config) ->
     [A, B, C] = Nodes = start_all(Config, [a, b, c]),
     add(A, tea),
     await_voters(Nodes),
@@ -171,8 +171,17 @@ restore(Config, Machine) ->
     ok = file:delete(File),
     ok = file:write_file(File, Bytes).
 
-%% As 0.5.0 does when it writes the file.
+%% Writes the file as releases up to 0.5.0 do. A disk that is no voter has the voters as its successors.
 keep_only_lists(Config, Machine) ->
     File = voters_file(Config, Machine),
-    {ok, Stored} = barrel_p2p_term_file:read(File),
-    ok = barrel_p2p_term_file:replace(File, maps:remove(agreed, Stored)).
+    {ok, #{disk := Disk, agreed := #{value := Encoded}}} = barrel_p2p_term_file:read(File),
+    {ok, Value} = barrel_p2p_voter_value:decode(Encoded),
+    Voters = maps:from_list(barrel_p2p_voter_value:voters(Value)),
+    Successors =
+        case is_map_key(Disk, Voters) of
+            true -> #{};
+            false -> Voters
+        end,
+    ChangedAt = os:system_time(millisecond),
+    Lists = #{disk => Disk, voters => Voters, successors => Successors, changed_at => ChangedAt},
+    ok = barrel_p2p_term_file:replace(File, Lists).

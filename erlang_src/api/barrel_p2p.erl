@@ -235,8 +235,7 @@
 %% <ul>
 %% <li>`timeout': the new path did not work in both directions.</li>
 %% <li>`migration_disabled': `migration_enabled' is false on this node.</li>
-%% <li>`peer_migration_disabled': `migration_enabled' is false on the peer, or the peer is too
-%% old.</li>
+%% <li>`peer_migration_disabled': `migration_enabled' is false on the peer.</li>
 %% <li>`tunnelled': the link uses a relay or TCP, and finds the direct path by itself.</li>
 %% <li>`bind': the address is not local, or the port is in use.</li>
 %% </ul>
@@ -274,8 +273,7 @@
 %% <li>`searching': these contacts and remembered members may have the entries of this node's
 %% maps.</li>
 %% <li>`no_majority': with `{min_members, majority}', the node waits for these nodes. The subject is
-%% `voters', `contacts', `began_alone', `unresolved', `refusing',
-%% `remembered_by', `unused_data' or `fetching'.</li>
+%% `voters', `contacts', `began_alone', `unresolved', `refusing', `unused_data' or `fetching'.</li>
 %% <li>`syncing': the node fetches the members and services, or the entries of the listed maps.</li>
 %% <li>`disk': this node cannot save, or could not a moment ago, and other nodes take its work.</li>
 %% <li>`no_leases': the cluster has a candidate with a quorum, and this node cannot grant a lease

@@ -38,7 +38,7 @@ is_reachable(Option) ->
         none -> true;
         {majority, _Value, _Least} -> has_spare_voters();
         unfounded -> has_spare_voters();
-        Quorum -> barrel_p2p_quorum:is_reached(barrel_p2p_voter_roster:grantors(), Quorum)
+        {members, _Size} = Quorum -> barrel_p2p_quorum:is_reached(barrel_p2p_voter_roster:grantors(), Quorum)
     end.
 
 has_spare_voters() ->
@@ -89,15 +89,8 @@ note_worker(#{queue := Queue} = Options) ->
     ok = maybe_require_voters(Quorum),
     barrel_p2p_rows:put(?MODULE, Queue, {self(), Quorum}).
 
-maybe_require_voters(majority) ->
-    ok = maybe_keep_members(barrel_p2p_coordination:uses_leases()),
-    barrel_p2p_voters:require();
-maybe_require_voters(_Quorum) ->
-    ok.
-
-%% The previous release has its members on disk only in a cluster that has used leases.
-maybe_keep_members(never) -> barrel_p2p_coordination:set_uses_leases(earlier);
-maybe_keep_members(_UsesLeases) -> ok.
+maybe_require_voters(majority) -> barrel_p2p_voters:require();
+maybe_require_voters(_Quorum) -> ok.
 
 %% @doc Like {@link confirm/1}, with the quorum of the local worker of a queue if there is one.
 -spec confirm_for_queue(barrel_p2p_reminder:queue()) -> ok | {error, {unconfirmed, no_quorum}}.
@@ -202,7 +195,8 @@ fetch_uninterrupted(Node, Deadline) ->
     end.
 
 ask_for_vote(Voter, Ticket, Deadline) ->
-    case call_voter(Voter, Ticket, barrel_p2p_time:time_left(Deadline)) of
+    Left = barrel_p2p_time:time_left(Deadline),
+    case barrel_p2p_remote:call(Voter, ?MODULE, vote, [node(), Ticket], Left) of
         {ok, Vote, Rows} ->
             Others = [Row || {_, #{status := up}} = Row <- Rows],
             case lists:keymember(node(), 1, Others) of
@@ -211,13 +205,6 @@ ask_for_vote(Voter, Ticket, Deadline) ->
             end;
         Refusal ->
             Refusal
-    end.
-
-%% A voter with an agreed value must refuse the ticket `previous', so only the previous release skips that.
-call_voter(Voter, Ticket, Timeout) ->
-    case lists:member(Voter, barrel_p2p_previous_roster:previous_nodes()) of
-        true -> {ok, Voter, barrel_p2p_remote:call(Voter, barrel_p2p_directory, rows, [], Timeout)};
-        false -> barrel_p2p_remote:call(Voter, ?MODULE, vote, [node(), Ticket], Timeout)
     end.
 
 %% @private Returns the vote of this node, and its directory.

@@ -9,7 +9,7 @@
 %%% {@link barrel_p2p_quorum} decides whether this node votes for the ticket of a request. When the voters change,
 %%% {@link barrel_p2p_voter_duties} passes the open leases from these processes to those of the new set.
 %%%
-%%% A table has a copy of the leases, with which the next process continues. {@link barrel_p2p_voter_files} keeps them
+%%% A table has a copy of the leases, with which the next process continues. {@link barrel_p2p_lease_file} keeps them
 %%% across an orderly restart of the application.
 -module(barrel_p2p_grantor).
 -behaviour(gen_server).
@@ -62,8 +62,6 @@
 -spec request(key(), barrel_p2p_leader_lease:request(), ticket()) -> ok.
 request(_Key, _Request, unfounded) ->
     ok;
-request(Key, Request, previous) ->
-    send_all({request, Key, self(), Request});
 request(Key, Request, Ticket) ->
     send_all({request, Key, self(), Request, Ticket}).
 
@@ -110,7 +108,7 @@ save() ->
     Grants = read_table(),
     true = ets:insert(?TABLE, {start, 1 bsl 62, 1 bsl 62}),
     case {barrel_p2p_leader_grants:close(barrel_p2p_time:now_ms(), Grants), barrel_p2p_coordination:uses_leases()} of
-        {{ok, Open}, When} when When =/= never -> barrel_p2p_voter_files:write_leases(Open);
+        {{ok, Open}, When} when When =/= never -> barrel_p2p_lease_file:write(Open);
         _ -> ok
     end.
 
@@ -126,7 +124,7 @@ start_link() ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     ok = barrel_p2p_listeners:add(barrel_p2p_voter_duties, ?MODULE),
-    _ = ets:member(?TABLE, start) orelse fill_table(barrel_p2p_voter_files:take_leases()),
+    _ = ets:member(?TABLE, start) orelse fill_table(barrel_p2p_lease_file:take()),
     {ok, schedule_sweep(#state{grants = read_table(), requests = gen_server:reqids_new()})}.
 
 fill_table(Record) ->
@@ -165,8 +163,6 @@ handle_cast(Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({request, Key, Holder, Request}, State) ->
-    handle_info({request, Key, Holder, Request, previous}, State);
 handle_info({request, <<?PROBE, _/binary>>, Holder, Request, Ticket}, State) when is_pid(Holder) ->
     case vote(Holder, Ticket) of
         {ok, Vote, _Memory} -> ok = send_grant(Holder, {Vote, Request, 0});

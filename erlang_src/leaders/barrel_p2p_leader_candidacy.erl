@@ -354,7 +354,7 @@ take_office(Fence, #state{args = #{name := Name}} = State) ->
     ok = notify({elected, Fence}, Leading),
     Leading.
 
-%% With `infinity' the winner of any version waits without a limit.
+%% With `infinity' the winner waits without a limit.
 begin_move(Wish, State) ->
     ok = notify({move, Wish}, State),
     update(#{stop_ms => infinity}, State#state{moving = true}).

@@ -148,7 +148,7 @@ init([]) ->
     ok = barrel_p2p_coordination:add_server(?MODULE),
     ok = barrel_p2p_listeners:add(barrel_p2p_quorum, ?MODULE),
     Rows = ets:tab2list(?TABLE),
-    Entries = [{Id, to_entry(Key, Candidate)} || {{own, Key}, _, Candidate, _, Id} <- Rows],
+    Entries = [{Id, {Key, Candidate}} || {{own, Key}, _, Candidate, _, Id} <- Rows],
     {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(leaders, <<>>), Entries),
     Own = maps:from_list([{Key, {monitor_candidacy(Key, Pid), Id}} || {{own, Key}, Pid, _, _, Id} <- Rows]),
     Remote = maps:from_list([{Entry, {Key, incarnation(Node)}} || {{remote, Key}, Row} <- Rows, {Node, _} = Entry <- maps:keys(Row)]),
@@ -169,7 +169,7 @@ handle_call(_Request, _From, State) ->
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({publish, Key, Pid, Candidate}, #state{subscription = Subscription, own = Own} = State) ->
-    _ = [barrel_p2p_entries:set(Subscription, [{Id, to_entry(Key, Candidate)}]) || #{Key := {Owner, Id}} <- [Own], Owner =:= Pid],
+    _ = [barrel_p2p_entries:set(Subscription, [{Id, {Key, Candidate}}]) || #{Key := {Owner, Id}} <- [Own], Owner =:= Pid],
     {noreply, State};
 handle_cast(refresh, #state{own = Own} = State) ->
     ok = notify(maps:keys(Own), State),
@@ -209,17 +209,14 @@ handle_info(Message, State) ->
 add_own(Key, Pid, Candidate, From, #state{subscription = Subscription, own = Own, adding = Adding} = State) ->
     Id = erlang:unique_integer([positive, monotonic]),
     true = ets:insert(?TABLE, {{own, Key}, Pid, Candidate, infinity, Id}),
-    ok = barrel_p2p_entries:put(Subscription, Id, [{Id, to_entry(Key, Candidate)}]),
+    ok = barrel_p2p_entries:put(Subscription, Id, [{Id, {Key, Candidate}}]),
     track_quorums([Key], State#state{own = Own#{Key => {monitor_candidacy(Key, Pid), Id}}, adding = Adding#{Id => From}}).
 
 monitor_candidacy(Key, Pid) ->
     _ = erlang:monitor(process, Pid, [{tag, {candidacy_down, Key}}]),
     Pid.
 
-%% In the wire format, a candidate that has yielded is stopping.
-to_entry(Key, #{yielded := true} = Candidate) -> {Key, Candidate#{status := stopping, stop_ms := 0}};
-to_entry(Key, Candidate) -> {Key, Candidate}.
-
+%% No winner waits for a candidate that has yielded, whatever its status.
 from_entry(#{yielded := true} = Candidate) -> Candidate#{status := waiting};
 from_entry(Candidate) -> Candidate.
 

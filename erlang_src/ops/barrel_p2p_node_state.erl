@@ -65,7 +65,7 @@
 -type majority_usage() :: quorums | stored | none.
 %% {@type barrel_p2p_voters:description()} with `usage'.
 -type voters() :: #{
-    rules := agreed | unfounded | previous,
+    rules := agreed | unfounded,
     voters := [{Name :: binary(), reachable | missing}],
     needed := pos_integer(),
     spare := integer(),

@@ -4,7 +4,7 @@
 %%% @doc Acquires and releases the partitions of this node, and writes the table of {@link barrel_p2p_shard}.
 %%%
 %%% This is the default ring. Each node publishes its status and the partitions that it holds in
-%%% {@link barrel_p2p_voter_roster}. So placement opens no channel, and a node of a release without it owns nothing.
+%%% {@link barrel_p2p_voter_roster}. So placement opens no channel.
 %%%
 %%% A subscriber that is not `plain' calls {@link confirm/1} for each `released'. Until then the partition stays in the entry.
 -module(barrel_p2p_ring_default).
@@ -179,7 +179,7 @@ taken(_OtherSize, Assigned, _Size) -> Assigned.
 %% only while no node has it.
 own_entry(Remote, #state{size = Size, is_placed = IsPlaced, subscribers = Subscribers}) ->
     CanWork = barrel_p2p_lifecycle:can_work(),
-    IsNeeded = CanWork orelse [Node || {Node, #{status := active} = Entry} <- Remote, maps:get(working, Entry, true) =:= true] =:= [],
+    IsNeeded = CanWork orelse [Node || {Node, #{status := active, working := true}} <- Remote] =:= [],
     Status =
         case barrel_p2p_ring_disk_health:adjust_status(barrel_p2p_coordination:status()) of
             Acting when Acting =:= active orelse Acting =:= draining, not (IsPlaced andalso IsNeeded) -> joining;

@@ -29,7 +29,7 @@
 -define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders, retried_reminders,
     reminder_crashes, failed_children, lost_states]).
 
-%% @doc Returns the state of this node in the terms that all versions exchange.
+%% @doc Returns the state of this node in the terms that the nodes exchange.
 %% Raises `badarg' if the application is not running.
 -spec status() -> status().
 status() ->
@@ -58,7 +58,7 @@ uses_leases() ->
 -spec set_uses_leases(now | earlier) -> ok.
 set_uses_leases(When) ->
     true = ets:insert(?TABLE, {uses_leases, When}),
-    barrel_p2p_listeners:send(barrel_p2p_remembered, changed).
+    ok.
 
 %% @doc Whether something on this node has asked for a majority since the application started.
 -spec uses_majority() -> boolean().

@@ -66,14 +66,8 @@ check_start() ->
 -spec force() -> {ok, Without :: [binary()]} | {error, not_waiting | busy}.
 force() ->
     case {barrel_p2p_lifecycle:start_status(), barrel_p2p_lifecycle:majority_wait()} of
-        {{waiting, _, _}, {_, _} = Wait} -> report_force(override_rule(), Wait);
+        {{waiting, _, _}, {_, _} = Wait} -> report_force(request_force(), Wait);
         _ -> {error, not_waiting}
-    end.
-
-override_rule() ->
-    case barrel_p2p_previous_roster:is_active() of
-        true -> barrel_p2p_previous_start:force();
-        false -> request_force()
     end.
 
 request_force() ->
@@ -92,7 +86,7 @@ report_force(ok, Wait) ->
 report_force({error, busy}, _Wait) ->
     {error, busy}.
 
-unreached({Subject, _Reached}) when Subject =:= fetching; Subject =:= remembered_by; Subject =:= unused_data -> [];
+unreached({Subject, _Reached}) when Subject =:= fetching; Subject =:= unused_data -> [];
 unreached({_Subject, Names}) -> Names.
 
 %% @private
@@ -154,7 +148,7 @@ handle_event(Event, State) ->
             end_wait(Status, State)
     end.
 
-%% The node has yet to read its disk, or follows the rules of the previous release.
+%% The node has yet to read its disk.
 advance(_Event, _Status, none, State) ->
     reset(State);
 advance(_Event, _Status, _Known, #state{start = idle} = State) ->

@@ -43,9 +43,6 @@ explain({refusing, Names}) ->
     {["the node waits for these contacts, which run and do not admit it: ", list(Names)],
         "remove the cause of each refusal, which barrel_p2p doctor and the log name. "
         "Only if those nodes belong to another cluster, " ?FORCE};
-explain({remembered_by, Names}) ->
-    {["the node has no data, and waits for the voters of the cluster that these nodes remember: ", list(Names)],
-        "start those voters with their disks. To found a new cluster without them, " ?FORCE};
 explain({unused_data, Names}) ->
     {["the node founds no cluster, because these nodes began empty beside unused data: ", list(Names)],
         "barrel_p2p doctor there says how to use that data. To found a new, empty cluster, " ?FORCE};

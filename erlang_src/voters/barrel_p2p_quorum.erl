@@ -23,10 +23,9 @@
 -export_type([quorum/0, ticket/0, vote/0, memory/0, voters/0, state/0]).
 
 -type value() :: barrel_p2p_voter_value:value().
-%% `unfounded': the first value is not agreed yet. A number alone counts names for the previous release.
--type quorum() ::
-    {majority, value(), Least :: pos_integer()} | {members, pos_integer()} | pos_integer() | unfounded.
--type ticket() :: barrel_p2p_voter_value:id() | members | previous | unfounded.
+%% `unfounded': the first value is not agreed yet.
+-type quorum() :: {majority, value(), Least :: pos_integer()} | {members, pos_integer()} | unfounded.
+-type ticket() :: barrel_p2p_voter_value:id() | members | unfounded.
 %% A requester counts each vote once. Its own node is `local', whose name may change.
 -type vote() :: {barrel_p2p_voter_value:id(), barrel_p2p_voter_value:voter()} | node() | local.
 %% An `informed' voter knows all that it has granted, because it was no voter before its start.
@@ -51,13 +50,8 @@
 %% @doc Returns what the option `quorum' needs now. The listeners of this module get the cast `refresh'
 %% when the result for `majority' changes.
 -spec new(majority | pos_integer()) -> quorum().
-new(Option) ->
-    case {Option, barrel_p2p_previous_roster:is_active()} of
-        {majority, true} -> max(length(barrel_p2p_voter_names:list()) div 2 + 1, least());
-        {majority, false} -> new_majority(read_voters());
-        {Size, true} -> Size;
-        {Size, false} -> {members, Size}
-    end.
+new(majority) -> new_majority(read_voters());
+new(Size) -> {members, Size}.
 
 new_majority(none) ->
     unfounded;
@@ -77,8 +71,7 @@ least() ->
 -spec ticket(quorum()) -> ticket().
 ticket({majority, Value, _Least}) -> barrel_p2p_voter_value:id(Value);
 ticket({members, _Size}) -> members;
-ticket(unfounded) -> unfounded;
-ticket(_Size) -> previous.
+ticket(unfounded) -> unfounded.
 
 %% @doc Returns how many votes the option `quorum' needs at least.
 -spec size(majority | pos_integer()) -> pos_integer().
@@ -102,11 +95,9 @@ is_reached(Votes, {majority, Value, Least}) ->
     Voters = [Voter || {Ticket, {_Disk, _Name} = Voter} <- Votes, Ticket =:= Id],
     length(Voters) >= Least andalso barrel_p2p_voter_value:has_majority(Voters, Value);
 is_reached(Votes, {members, Size}) ->
-    is_reached(Votes, Size);
+    length(lists:filter(fun erlang:is_atom/1, Votes)) >= Size;
 is_reached(_Votes, unfounded) ->
-    false;
-is_reached(Votes, Size) ->
-    length(lists:filter(fun erlang:is_atom/1, Votes)) >= Size.
+    false.
 
 %% @doc Takes the last round in which each vote was given, and returns the last one that a quorum has reached.
 -spec find_latest(#{vote() => Round}, quorum()) -> {ok, Round} | error when Round :: integer().
@@ -132,8 +123,6 @@ vote(Ticket) ->
 %% @doc Like {@link vote/1}, for a node in this state. Pure.
 -spec check_ticket(ticket() | term(), own() | none) -> {ok, vote(), memory()} | outdated | refused.
 check_ticket(members, _Own) ->
-    {ok, node(), restarted};
-check_ticket(previous, none) ->
     {ok, node(), restarted};
 check_ticket(Ticket, #{id := Id, voter := Voter, memory := Memory}) ->
     case barrel_p2p_voter_value:is_id(Ticket) andalso barrel_p2p_voter_value:compare(Ticket, Id) of

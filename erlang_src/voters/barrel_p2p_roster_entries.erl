@@ -24,7 +24,7 @@
     stop_ms => non_neg_integer(),
     %% also if the status is `joining', so that no other node counts on its maps
     draining => term(),
-    %% see barrel_p2p_previous_roster
+    %% docs/reference/wire.md has these keys
     binary() => term()
 }.
 

@@ -30,11 +30,10 @@ silent_contacts() ->
             []
     end.
 
-%% @doc Returns by how many the others outnumber these members and the ones that are not admitted.
+%% @doc Returns by how many the others outnumber these members.
 -spec margin_without([node()]) -> integer().
 margin_without(Nodes) ->
-    Uncounted = lists:usort(Nodes ++ barrel_p2p_previous_roster:refused()),
-    length(list()) - 2 * length(lists:filter(fun barrel_p2p_remembered:is_voter/1, Uncounted)).
+    length(list()) - 2 * length(lists:filter(fun barrel_p2p_remembered:is_voter/1, lists:usort(Nodes))).
 
 %% @doc Returns how many of them this node reaches.
 -spec standing() -> barrel_p2p_voters:standing().

@@ -11,7 +11,7 @@
 -module(barrel_p2p_voter_policy).
 
 %% API
--export([decide/2, may_begin/3, find_coordinator/2, is_admitting/2, is_removing/2, may_fall_back/2]).
+-export([decide/2, may_begin/3, find_coordinator/2, is_admitting/2, is_removing/2]).
 %% Reading a view
 -export([present/1, own/1, missing/2, is_stuck/2, is_working/1, is_needed/1, has_working_voter/1]).
 
@@ -23,8 +23,7 @@
 %% `joining': the node loads its maps, fetches them, or starts without `{min_members, majority}'.
 %% `waiting': it has its maps, and reaches no working voter. `fetched': it has the data of such a voter.
 %% `leaving': it hands its work over. `left': it has done that, and asks to be removed.
-%% `previous': it follows the rules of the previous release.
--type phase() :: joining | waiting | fetched | working | leaving | left | previous.
+-type phase() :: joining | waiting | fetched | working | leaving | left.
 -type member() :: #{
     disk := barrel_p2p_voter_value:disk(),
     %% the disk of which this one is a restored copy
@@ -48,9 +47,8 @@
     time := WallMs :: integer(),
     %% the reachable members that have announced themselves, with this node
     members := #{name() => member()},
-    %% the other reachable members, and those of them that run the previous release
+    %% the other reachable members
     unannounced := [name()],
-    previous := [name()],
     %% the names that may vote and have not left or been forgotten, reachable or not
     listed := [name()]
 }.
@@ -107,15 +105,6 @@ is_removing(Value, View) ->
         {change, _Set} -> has_own(barrel_p2p_voter_value:voters(Value), View);
         _ -> false
     end.
-
-%% @doc Whether this node, which reaches a member of the previous release, may drop its value. It must
-%% reach the consent of the voters, or start beside no working one. Old nodes count by their names.
--spec may_fall_back(value(), view()) -> boolean().
-may_fall_back(Value, #{previous := Previous} = View) ->
-    ByName = [Voter || {_Disk, Name} = Voter <- missing(Value, View), lists:member(Name, Previous)],
-    barrel_p2p_voter_value:is_presumed(Value) orelse
-        not has_working_voter(View) orelse
-        barrel_p2p_voter_value:has_consent(ByName ++ present(View), Value).
 
 %%%===================================================================
 %%% Reading a view

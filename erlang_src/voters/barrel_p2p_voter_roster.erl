@@ -39,17 +39,15 @@
 %%% API
 %%%===================================================================
 
-%% @doc Returns the reachable nodes that support placement, leases and reminders, this one first.
+%% @doc Returns the reachable nodes that take part in placement, leases and reminders, this one first.
 -spec participants() -> [node()].
 participants() ->
     read(participants, []).
 
-%% @doc Returns the {@link participants/0} that a quorum asks: those that match the key `voters'. Beside
-%% the previous release, new ones are left out until they are admitted.
+%% @doc Returns the {@link participants/0} that a quorum asks: those that match the key `voters'.
 -spec grantors() -> [node()].
 grantors() ->
-    Uncounted = barrel_p2p_previous_roster:refused() ++ barrel_p2p_previous_roster:on_probation(),
-    read(grantors, []) -- Uncounted.
+    read(grantors, []).
 
 %% @doc Returns the other participants that drain or leave.
 -spec departing() -> [node()].
@@ -97,7 +95,7 @@ set_placement(Placement) ->
 -spec create_table() -> ok.
 create_table() ->
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-    barrel_p2p_previous_roster:create_table().
+    ok.
 
 %% @private
 -spec start_link() -> {ok, pid()} | {error, term()}.
@@ -135,7 +133,7 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({placement, Placement}, State) ->
     {noreply, publish(State#state{placement = Placement})};
-%% The name of this node or the previous rules may have changed too.
+%% The name of this node may have changed too.
 handle_cast(refresh, #state{entries = Entries} = State) ->
     ok = write_table(barrel_p2p_roster_entries:list(Entries)),
     {noreply, publish(State)};
@@ -178,7 +176,6 @@ flush(#state{entries = Entries} = State) ->
 
 write_table(Entries) ->
     Participants = [node() | [Node || {Node, _} <- Entries]],
-    ok = barrel_p2p_previous_roster:update(Entries),
     true = ets:insert(?TABLE, [
         {entries, Entries},
         {participants, Participants},
@@ -192,8 +189,12 @@ write_table(Entries) ->
 publish(#state{placement = undefined} = State) ->
     State;
 publish(#state{entries = Entries, placement = Placement} = State) ->
-    Own = Placement#{working => barrel_p2p_lifecycle:can_work(), draining => barrel_p2p_lifecycle:is_draining()},
-    Entry = maps:merge(Own, barrel_p2p_previous_roster:own_facts()),
+    Entry = Placement#{
+        working => barrel_p2p_lifecycle:can_work(),
+        draining => barrel_p2p_lifecycle:is_draining(),
+        %% the previous release drops its agreed voters beside an entry without this key
+        <<"agrees">> => true
+    },
     State#state{entries = barrel_p2p_roster_entries:publish(Entry, Entries)}.
 
 is_departing(#{draining := true}) -> true;

@@ -39,9 +39,6 @@
     written = none :: stored() | none | kept,
     has_logged_failure = false :: boolean(),
     memory = informed :: barrel_p2p_quorum:memory(),
-    %% while this node follows the rules of the previous release
-    previous :: barrel_p2p_previous:processes() | undefined,
-    previous_members = [] :: [node()],
 
     %% prepares the answer to a step
     task :: {barrel_p2p_voter_machine:answer_id(), pid()} | undefined,
@@ -91,8 +88,7 @@ call(Request, Timeout, Default) ->
         exit:{_, {gen_server, call, _}} -> Default
     end.
 
-%% @doc Returns the value and the view of this node. `none': it has yet to read its disk, or follows the
-%% rules of the previous release.
+%% @doc Returns the value and the view of this node. `none': it has yet to read its disk.
 -spec read_view() -> {barrel_p2p_voter_value:value() | none, view()} | none.
 read_view() ->
     call(read_view, infinity, none).
@@ -125,9 +121,8 @@ start_link() ->
 init([]) ->
     _ = process_flag(trap_exit, true),
     ok = barrel_p2p_coordination:add_server(?MODULE),
-    Topics = [barrel_p2p_map_sup, barrel_p2p_map_unfetched, barrel_p2p_remembered, barrel_p2p_previous_roster],
+    Topics = [barrel_p2p_map_sup, barrel_p2p_map_unfetched, barrel_p2p_remembered],
     lists:foreach(fun(Topic) -> barrel_p2p_listeners:add(Topic, ?MODULE) end, Topics),
-    ok = barrel_p2p_previous_roster:deactivate(),
     {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(voters, <<>>), []),
     %% the snapshot was sent before the reply
     receive
@@ -137,11 +132,11 @@ init([]) ->
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call(read_view, _From, Before) ->
     case handle_event(check, Before) of
-        #state{machine = Machine, view = View, previous = undefined} = State when Machine =/= undefined ->
+        #state{machine = undefined} = State ->
+            {reply, none, State};
+        #state{machine = Machine, view = View} = State ->
             Value = barrel_p2p_voter_machine:value(Machine),
-            {reply, {Value, barrel_p2p_voter_machine:complete_view(View, Machine)}, State};
-        State ->
-            {reply, none, State}
+            {reply, {Value, barrel_p2p_voter_machine:complete_view(View, Machine)}, State}
     end;
 handle_call(restarted, _From, State) ->
     {reply, ok, handle_event(restarted, State)};
@@ -169,13 +164,11 @@ handle_cast({load, unreadable}, State) ->
     {noreply, handle_event(lost_data, State#state{written = kept})};
 handle_cast({load, loaded}, State) ->
     {noreply, State};
-handle_cast({revoked, _TokenId, _Node}, State) ->
-    {noreply, State};
 handle_cast(Message, State) ->
     ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
 
--spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({barrel_p2p_entries, Update}, State) ->
     {noreply, apply_update(Update, State)};
 handle_info(changed, State) ->
@@ -184,7 +177,7 @@ handle_info({timer, Event}, #state{timers = Timers} = State) ->
     Checked = handle_event(Event, State#state{timers = lists:delete(Event, Timers)}),
     ok = notify_start(),
     {noreply, Checked};
-handle_info({message, From, Message}, #state{previous = undefined, view = #{}} = State) when is_atom(From) ->
+handle_info({message, From, Message}, #state{view = #{}} = State) when is_atom(From) ->
     case barrel_p2p_voter_wire:is_message(Message) of
         true -> {noreply, apply_event({message, atom_to_binary(From), Message}, State)};
         false -> {noreply, State}
@@ -194,9 +187,6 @@ handle_info({succession, Round}, State) ->
     {noreply, State};
 handle_info({'DOWN', _Monitor, process, Task, _Reason}, #state{task = {_Id, Task}} = State) ->
     {noreply, State#state{task = undefined}};
-%% a process of the previous rules
-handle_info({'EXIT', _Pid, Reason}, State) ->
-    {stop, Reason, State};
 handle_info({message, _From, _BeforeTheFirstView}, State) ->
     {noreply, State};
 handle_info(Message, State) ->
@@ -204,12 +194,9 @@ handle_info(Message, State) ->
     {noreply, State}.
 
 -spec terminate(term(), #state{}) -> ok.
-terminate(_Reason, #state{previous = undefined} = State) ->
+terminate(_Reason, State) ->
     _ = cancel_task(State),
-    barrel_p2p_dist_drain:need_channels(voters, false);
-terminate(Reason, #state{previous = Processes} = State) ->
-    ok = barrel_p2p_previous:stop(Processes),
-    terminate(Reason, State#state{previous = undefined}).
+    barrel_p2p_dist_drain:need_channels(voters, false).
 
 %%%===================================================================
 %%% Inputs
@@ -263,10 +250,9 @@ notify_start() ->
 %%%===================================================================
 
 handle_event(Event, Before) ->
-    case read_view(read_disk(end_previous(Before))) of
+    case read_view(read_disk(Before)) of
         #state{machine = undefined} = State -> release_callers(set_timer(tick, ?TICK_MS, State));
-        #state{previous = undefined} = State -> apply_or_fall_back(Event, State);
-        State -> announce_previous(State)
+        State -> apply_event(Event, State)
     end.
 
 %% A VM can get its name, and with it its directory, after the application has started.
@@ -329,7 +315,7 @@ apply_event(Event, #state{machine = Before, view = View} = State) ->
     Performed = lists:foldl(fun perform/2, Saved, Effects),
     Announced = announce(barrel_p2p_voter_policy:own(Complete), Performed),
     Value = barrel_p2p_voter_machine:value(Machine),
-    ok = follow_value(barrel_p2p_voter_machine:value(Before), Value, Announced),
+    ok = maybe_notify_start(barrel_p2p_voter_machine:value(Before), Value),
     ok = update_absent(Value, Complete),
     release_if_removed(Value, Complete, Announced).
 
@@ -456,23 +442,14 @@ announce(Member, #state{subscription = Subscription, announced = Before} = State
             State#state{announced = Entry}
     end.
 
-follow_value(Same, Same, _State) ->
-    ok;
-follow_value(_Before, none, _State) ->
-    ok;
-follow_value(_Before, Value, #state{dir = Dir}) ->
-    ok = notify_start(),
-    case Dir =/= undefined andalso barrel_p2p_voter_value:is_settled(Value) of
-        true -> barrel_p2p_previous:write_members(Dir, Value);
-        false -> ok
-    end.
+maybe_notify_start(Before, Value) when Value =:= Before; Value =:= none -> ok;
+maybe_notify_start(_Before, _Value) -> notify_start().
 
 %% A missing voter may run although the directory lacks it. Any other absent member has left, which a
 %% node knows when it has the directory of its cluster.
 update_absent(Value, #{members := Members} = View) ->
-    Missing = list_missing(Value, View) -- [node()],
-    Unknown = lists:filter(fun barrel_p2p_remembered:is_voter/1, Missing -- barrel_p2p_remembered:all()),
-    lists:foreach(fun barrel_p2p_remembered:add_unknown/1, Unknown),
+    Missing = list_missing(Value, View),
+    lists:foreach(fun barrel_p2p_remembered:add_absent/1, Missing),
     HasDirectory = map_size(Members) > 1 orelse Value =/= none,
     case HasDirectory andalso barrel_p2p_lifecycle:can_start() andalso not barrel_p2p_lifecycle:is_outside() of
         true -> lists:foreach(fun barrel_p2p_remembered:delete_absent/1, barrel_p2p_remembered:absent() -- Missing);
@@ -483,44 +460,3 @@ list_missing(none, _View) ->
     [];
 list_missing(Value, View) ->
     [binary_to_atom(Name) || {_Disk, Name} <- barrel_p2p_voter_policy:missing(Value, View)].
-
-%%%===================================================================
-%%% The previous release
-%%%===================================================================
-
-apply_or_fall_back(Event, #state{view = #{previous := []}} = State) ->
-    apply_event(Event, State);
-apply_or_fall_back(Event, #state{machine = Machine, view = View} = State) ->
-    Value = barrel_p2p_voter_machine:current(View, Machine),
-    case barrel_p2p_voter_policy:may_fall_back(Value, barrel_p2p_voter_machine:complete_view(View, Machine)) of
-        true ->
-            ok = barrel_p2p_quorum:clear(),
-            Processes = barrel_p2p_previous:start(State#state.dir, barrel_p2p_voter_machine:stored(Machine)),
-            Members = lists:map(fun erlang:binary_to_existing_atom/1, map_get(previous, View)),
-            announce_previous(cancel_task(State#state{previous = Processes, previous_members = Members}));
-        false ->
-            apply_event(Event, State)
-    end.
-
-announce_previous(#state{machine = Machine, view = View} = State) ->
-    Own = barrel_p2p_voter_policy:own(barrel_p2p_voter_machine:complete_view(View, Machine)),
-    release_callers(announce(Own#{phase := previous, stuck_at := none, published := none}, State)).
-
-%% The next value is founded from the lists that those rules have kept. A node that stops removes its entry
-%% before it leaves, and only its leave takes it from those lists. No event reports that it is unreachable instead.
-end_previous(#state{previous = undefined} = State) ->
-    State;
-end_previous(#state{previous = Processes, previous_members = Before, announcements = Announcements} = State) ->
-    Announcing = barrel_p2p_previous_roster:previous_nodes(),
-    Silent = [Node || Node <- Before -- Announcing, not is_map_key(Node, Announcements)],
-    {Stopping, Ended} = lists:partition(fun barrel_p2p_directory:is_member/1, Silent),
-    ok = barrel_p2p_previous:remove_left(Ended),
-    case {Announcing, Stopping} of
-        {[], []} ->
-            ok = barrel_p2p_previous:stop(Processes),
-            State#state{previous = undefined, previous_members = [], machine = undefined, view = undefined};
-        {_, []} ->
-            State#state{previous_members = Announcing};
-        {_, _} ->
-            set_timer(tick, ?TICK_MS, State#state{previous_members = Announcing ++ Stopping})
-    end.

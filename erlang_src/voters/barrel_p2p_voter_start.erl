@@ -163,7 +163,7 @@ list_waits(Now, #{view := View} = Facts, Start) ->
 %% Members that are no voters count here too.
 list_founding_waits(#{view := #{members := Members} = View} = Facts) ->
     Unused = [Name || {Name, #{has_unused_data := true}} <- maps:to_list(Members)],
-    Undecided = list_undecided(View) ++ maps:keys(select_members([joining, previous], View)),
+    Undecided = list_undecided(View) ++ maps:keys(select_members([joining], View)),
     lists:append([
         wait_for(unused_data, Unused),
         list_contact_waits(Facts),
@@ -182,7 +182,7 @@ list_restart_waits(Now, #{view := #{name := Name} = View} = Facts, #start{quorum
 
 %% These may yet show a newer value, or have data that they have not offered.
 list_undecided(#{unannounced := Unannounced} = View) ->
-    Unannounced ++ maps:keys(select_voters([joining, fetched, leaving, left, previous], View)).
+    Unannounced ++ maps:keys(select_voters([joining, fetched, leaving, left], View)).
 
 %% A contact that has yet to answer, or that refuses this node, may belong to a working cluster.
 list_contact_waits(#{contacts := {unresolved, _}, is_dialling := true}) -> [{fetching, []}];

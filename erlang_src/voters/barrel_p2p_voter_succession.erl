@@ -4,8 +4,7 @@
 %%% @doc Ends the memberships that this node had under former names.
 %%%
 %%% A killed member stays unreachable for a day, because it might run behind a netsplit. A node that
-%%% holds the `node_dir' of that member knows that it does not. The previous release also counts such
-%%% a member as a voter.
+%%% holds the `node_dir' of that member knows that it does not.
 %%%
 %%% The former key identifies the member, since another node may have its name by now. A key stays
 %%% pending on disk until its rounds are over, so a crash loop loses none. The functions run in
@@ -40,7 +39,6 @@ run_round({Number, Keys}) ->
     Unreachable = [Node || {Node, #{status := unreachable}} <- Members],
     lists:foreach(fun forget/1, Unreachable),
     Up = [Key || {_, #{key := Key, status := up}} <- Members],
-    _ = maybe_announce(barrel_p2p_coordination:uses_leases(), maps:keys(Keys) -- Up),
     Ended = select_ended(Number, Up, Keys),
     lists:foreach(fun barrel_p2p_node_dir:mark_ended/1, maps:values(Ended)),
     schedule(Number + 1, maps:without(maps:keys(Ended), Keys)).
@@ -64,12 +62,6 @@ forget(Node) ->
 select_ended(Number, _Up, Keys) when Number >= ?ROUNDS -> Keys;
 select_ended(Number, Up, Keys) when Number >= ?DETECTION_ROUNDS -> maps:with(Up, Keys);
 select_ended(_Number, _Up, _Keys) -> #{}.
-
-%% After a restart of all nodes, a member is only in their files of voters.
-maybe_announce(UsesLeases, Keys) when UsesLeases =:= never; Keys =:= [] ->
-    ok;
-maybe_announce(_UsesLeases, Keys) ->
-    barrel_p2p_entries:broadcast(barrel_p2p_entries:space(leaders, <<>>), ["replaced " | Keys]).
 
 schedule(_Number, Keys) when Keys =:= #{} ->
     ok;

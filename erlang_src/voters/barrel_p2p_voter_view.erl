@@ -32,7 +32,6 @@ read(Announcements, Own) ->
         time => os:system_time(millisecond),
         members => Others#{Name => read_own(Own)},
         unannounced => [atom_to_binary(Node) || {Node, _} <- Unannounced],
-        previous => lists:map(fun erlang:atom_to_binary/1, barrel_p2p_previous_roster:previous_nodes()),
         listed => list_names(Own, Rows)
     }.
 

@@ -8,7 +8,7 @@
 %% API
 -export([encode_member/1, decode_member/1, is_message/1]).
 
--define(PHASES, [joining, waiting, fetched, working, leaving, left, previous]).
+-define(PHASES, [joining, waiting, fetched, working, leaving, left]).
 
 %% @doc Returns the entry of a node. Its directory record has the other keys.
 -spec encode_member(barrel_p2p_voter_policy:member()) -> map().
@@ -22,6 +22,9 @@ encode_member(#{published := Value} = Member) ->
 
 %% @doc The inverse of {@link encode_member/1}, for any term.
 -spec decode_member(term()) -> {ok, map()} | error.
+%% A node of the previous release announces this phase while it takes no part in the agreement.
+decode_member(#{phase := previous} = Entry) ->
+    decode_member(Entry#{phase := joining});
 decode_member(#{
     disk := Disk,
     original := Original,

@@ -4,8 +4,7 @@
 %%% @doc The voters of the cluster, for everything that needs a majority. The functions run in the caller.
 %%%
 %%% The voters are a value on which they themselves agree: see {@link barrel_p2p_voter_machine}. A
-%%% cluster founds one when it first needs it, and until then counts its members by their names. Beside
-%%% a node of the previous release, the modules of the folder `previous' decide instead.
+%%% cluster founds one when it first needs it, and until then counts its members by their names.
 %%% {@link barrel_p2p_quorum} counts the votes for leases and jobs.
 -module(barrel_p2p_voters).
 
@@ -14,14 +13,14 @@
 %% Changing
 -export([require/0, retire/0, forget/1]).
 %% Internal
--export([fate_of/2, handle_gone/1, handle_broadcast/1]).
+-export([fate_of/2, handle_broadcast/1]).
 
 -export_type([standing/0, description/0]).
 
 -type standing() :: majority | half | minority.
 -type description() :: #{
     %% `unfounded': nothing has needed a majority yet, or too few members have agreed on the first value
-    rules := agreed | unfounded | previous,
+    rules := agreed | unfounded,
     %% the oldest first
     voters := [{Name :: binary(), reachable | missing}],
     %% how many make a majority, and how many may still fail; negative without a majority
@@ -48,21 +47,20 @@ describe() ->
 read_rules() ->
     case barrel_p2p_quorum:new(majority) of
         {majority, _Value, _Least} -> agreed;
-        unfounded -> unfounded;
-        _Size -> previous
+        unfounded -> unfounded
     end.
 
 list_voters(none) ->
-    case {barrel_p2p_previous_roster:is_active(), barrel_p2p_coordination:uses_majority()} of
-        {true, _} -> list_names(barrel_p2p_voter_roster:grantors());
-        {false, false} -> list_names([node() | barrel_p2p_directory:members()]);
-        {false, true} -> list_names([node() | barrel_p2p_directory:members()]) ++ list_silent_contacts()
+    case barrel_p2p_coordination:uses_majority() of
+        false -> list_names();
+        true -> list_names() ++ list_silent_contacts()
     end;
 list_voters(#{value := #{new := Set}, reachable := Reachable}) ->
     Selected = barrel_p2p_voter_value:select(Reachable, Set),
     [{Name, to_state(lists:member(Voter, Selected))} || {_Disk, Name} = Voter <- Set].
 
-list_names(Reachable) ->
+list_names() ->
+    Reachable = [node() | barrel_p2p_directory:members()],
     Voters = lists:sort(barrel_p2p_voter_names:list()),
     [{atom_to_binary(Node), to_state(lists:member(Node, Reachable))} || Node <- Voters].
 
@@ -111,16 +109,11 @@ absent() ->
                 true -> {spare, lists:usort(Names)};
                 false -> {awaited, lists:usort(Names)}
             end;
-        {working, none} ->
-            absent_by_previous_rules(barrel_p2p_mode:min_members());
         _ ->
             {spare, []}
     end.
 
-absent_by_previous_rules(majority) -> barrel_p2p_previous_start:absent();
-absent_by_previous_rules(_Number) -> {spare, []}.
-
-%% @doc Whether more than half of the voters count, and are not among these members.
+%% @doc Whether more than half of the voters are not among these members.
 -spec has_majority_without([node()]) -> boolean().
 has_majority_without(Nodes) ->
     case barrel_p2p_quorum:read_voters() of
@@ -141,17 +134,16 @@ check_stop() ->
     Departing = lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_voter_roster:departing() -- Missing),
     Staying = length(barrel_p2p_voter_names:list()) - length(Missing) - 1 - length(Departing),
     IsAtStake = Missing =/= [] andalso barrel_p2p_remembered:is_voter(node()) andalso standing() =:= majority,
-    case IsAtStake andalso is_too_few(Staying, Missing) of
+    case IsAtStake andalso is_too_few(Staying) of
         true -> {needed_without, Missing};
         false -> ok
     end.
 
-is_too_few(Staying, Missing) ->
+is_too_few(Staying) ->
     case barrel_p2p_quorum:new(majority) of
         {majority, _Value, 1} -> false;
         {majority, _Value, Least} -> Staying < Least;
-        unfounded -> false;
-        _ByNames -> Staying =< length(Missing)
+        unfounded -> false
     end.
 
 %%%===================================================================
@@ -209,21 +201,21 @@ broadcast_forget(Name) ->
 
 remove_name(Name) ->
     Nodes = [Node || Node <- barrel_p2p_remembered:all(), atom_to_binary(Node) =:= Name],
-    lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes -- barrel_p2p_directory:members()),
-    handle_gone(Name).
+    lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes -- barrel_p2p_directory:members()).
 
 %%%===================================================================
 %%% Internal
 %%%===================================================================
 
 %% @private Returns the fate of a member that the gossip node has removed. It may report that twice.
-%% `Unseen' are the members that have not been up since this node was outside its cluster.
+%% `Unseen' are the members that have not been up since this node was outside its cluster. A member with
+%% a revoked token may run behind a netsplit without knowing that.
 -spec fate_of(node(), Unseen :: [node()]) -> barrel_p2p_remembered:fate().
 fate_of(Node, Unseen) ->
     case {barrel_p2p_directory:lookup(Node), barrel_p2p_token:status()} of
         {{ok, #{token := #{id := Id}, status := Status}}, #{revoked := Revoked}} ->
             case lists:member(Id, Revoked) of
-                true -> {revoked, Id};
+                true -> unknown;
                 false -> fate(Node, Status, Unseen)
             end;
         {{ok, #{status := Status}}, _} ->
@@ -244,16 +236,11 @@ fate(Node, unreachable, Unseen) ->
         false -> gone
     end.
 
-%% @private Reports that a member has left, or is forgotten.
--spec handle_gone(Name :: binary()) -> ok.
-handle_gone(Name) ->
-    barrel_p2p_previous_start:remove(Name).
-
 %% @private Handles a broadcast in the space of the leaders. Does not block.
 -spec handle_broadcast(Body :: binary()) -> ok.
 handle_broadcast(<<"forget ", Name/binary>>) ->
     remove_name(Name);
 handle_broadcast(<<"unrenewed">>) ->
     barrel_p2p_lifecycle:report({renewal, reported});
-handle_broadcast(Body) ->
-    barrel_p2p_previous_voters:notify(Body).
+handle_broadcast(_Unknown) ->
+    ok.

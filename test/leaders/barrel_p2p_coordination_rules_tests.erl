@@ -104,7 +104,7 @@ grants_that_are_too_old_make_no_quorum_test() ->
 outdated_and_malformed_grants_are_ignored_test() ->
     Lease = barrel_p2p_leader_lease:new(1),
     Grants = [{a, {0, learn, 0}, 0}, {a, {1, learn, 1}, 0}, {a, {1, learn, now}, 0}, {a, {1, learn, 0}, high}, {1, {1, learn, 0}, 0}, other],
-    _ = [?assertEqual({none, Lease}, barrel_p2p_leader_lease:handle_grant(0, Grant, 1, Lease)) || Grant <- Grants].
+    _ = [?assertEqual({none, Lease}, barrel_p2p_leader_lease:handle_grant(0, Grant, {members, 1}, Lease)) || Grant <- Grants].
 
 proposed() ->
     {_, Lease} = count(0, [{Node, {1, learn, 0}, 0} || Node <- [a, b]], barrel_p2p_leader_lease:new(1)),
@@ -114,7 +114,7 @@ acquired() ->
     element(2, count(0, [{Node, {1, {store, 1}, 0}, 1} || Node <- [a, b]], proposed())).
 
 count(Now, Grants, Lease) ->
-    lists:mapfoldl(fun(Grant, Acc) -> barrel_p2p_leader_lease:handle_grant(Now, Grant, 2, Acc) end, Lease, Grants).
+    lists:mapfoldl(fun(Grant, Acc) -> barrel_p2p_leader_lease:handle_grant(Now, Grant, {members, 2}, Acc) end, Lease, Grants).
 
 %%%===================================================================
 %%% barrel_p2p_leader_standing, with a quorum of two
@@ -134,14 +134,14 @@ a_candidate_yields_only_to_one_that_stands_with_a_quorum_test() ->
 only_answers_to_its_own_probes_count_for_a_candidate_test() ->
     Standing = standing([[], [], [], []]),
     Answers = [{a, {2, renew, 4}, 0}, {a, {1, learn, 4}, 0}, {a, {1, renew, 5}, 0}, {"a", {1, renew, 4}, 0}, other],
-    _ = [?assertEqual(Standing, barrel_p2p_leader_standing:handle_answer(Answer, 1, Standing)) || Answer <- Answers].
+    _ = [?assertEqual(Standing, barrel_p2p_leader_standing:handle_answer(Answer, {members, 1}, Standing)) || Answer <- Answers].
 
 %% Takes the nodes that answer in each round.
 standing(Rounds) ->
     Round = fun(Nodes, Before) ->
         {Probes, Standing} = barrel_p2p_leader_standing:next_round(Before),
         Answers = [{Node, Probe, 0} || Probe <- Probes, Node <- Nodes],
-        lists:foldl(fun(Answer, Acc) -> barrel_p2p_leader_standing:handle_answer(Answer, 2, Acc) end, Standing, Answers)
+        lists:foldl(fun(Answer, Acc) -> barrel_p2p_leader_standing:handle_answer(Answer, {members, 2}, Acc) end, Standing, Answers)
     end,
     lists:foldl(Round, barrel_p2p_leader_standing:new(1), Rounds).
 

@@ -30,6 +30,7 @@ leader_test_() ->
         fun a_late_release_does_not_end_the_next_lease/0,
         fun the_own_grant_does_not_depend_on_the_name_of_the_node/0,
         fun a_malformed_request_takes_no_lease/0,
+        fun a_request_without_a_known_ticket_takes_no_lease/0,
         fun malformed_entries_and_requests_are_ignored/0,
         fun candidacies_outlive_the_servers_of_the_library/0,
         fun a_lease_outlives_the_grantor/0,
@@ -44,10 +45,9 @@ leader_test_() ->
         fun a_candidate_that_has_yielded_is_not_awaited/0,
         fun one_write_covers_all_waiting_fences/0,
         fun many_names_with_a_quorum_are_elected/0,
-        fun a_majority_counts_lost_members_until_a_witness_is_synced/0,
+        fun a_majority_counts_lost_members_until_the_directory_is_known/0,
         fun a_majority_is_at_least_min_members/0,
         fun unreachable_members_are_forgotten_without_a_majority_only_by_force/0,
-        fun forgetting_no_member_needs_no_majority/0,
         fun a_singleton_stops_its_child_before_it_hands_over/0,
         fun a_resigned_singleton_is_a_candidate_until_its_child_has_stopped/0,
         fun a_singleton_may_resign_while_its_child_stops/0,
@@ -69,7 +69,8 @@ voters_test_() ->
     end,
     Cases = [
         {"*o*de@*", fun members_that_are_no_voters_neither_count_nor_grant/0},
-        {<<"a.b*@h">>, fun a_node_that_is_no_voter_is_ready_and_needs_the_grants_of_others/0}
+        {<<"a.b*@h">>, fun a_node_that_is_no_voter_is_ready_and_needs_the_grants_of_others/0},
+        {"other@*", fun forgetting_no_member_needs_no_majority/0}
     ],
     [{setup, fun() -> Start(Pattern) end, fun test_groups:stop/1, {spawn, {timeout, 60, Case}}} || {Pattern, Case} <- Cases].
 
@@ -200,6 +201,15 @@ a_malformed_request_takes_no_lease() ->
     ?assertEqual([], grants()),
     ?assertMatch([_], request_as_other(<<"name">>)).
 
+%% The previous release sends these while it counts voters by their names.
+a_request_without_a_known_ticket_takes_no_lease() ->
+    end_silent_start(),
+    barrel_p2p_grantor ! {request, <<"name">>, self(), {1, renew, 0}},
+    barrel_p2p_grantor ! {request, <<"name">>, self(), {1, renew, 0}, previous},
+    ?assertEqual([], grants()),
+    ?assertEqual(refused, barrel_p2p_job_quorum:vote(b@h, previous)),
+    ?assertMatch([_], request_as_other(<<"name">>)).
+
 malformed_entries_and_requests_are_ignored() ->
     {ok, {leader, _}} = barrel_p2p:lead(name),
     Before = barrel_p2p_leader:list(),
@@ -207,7 +217,7 @@ malformed_entries_and_requests_are_ignored() ->
     _ = [publish(#{priority => 9, Key => Value}) || {Key, Value} <- Invalid],
     report([test_groups:entry_up(?SPACE, b@h, Id, Value) || {Id, Value} <- [{2, <<"text">>}, {3, term_to_binary({1, 2})}]]),
     Grantor = whereis(barrel_p2p_grantor),
-    _ = [Grantor ! Message || Message <- [{request, 1, 2, 3}, {request, <<>>, self(), {1, {store, x}, 3}}, {release, 1, 2, x}, other]],
+    _ = [Grantor ! Message || Message <- [{request, 1, 2, 3, members}, {request, <<>>, self(), {1, {store, x}, 3}, members}, {release, 1, 2, x}, other]],
     _ = [sys:get_state(Server) || Server <- [barrel_p2p_leader_candidates, Grantor]],
     ?assertEqual(Before, barrel_p2p_leader:list()).
 
@@ -285,7 +295,7 @@ a_request_that_overtakes_a_release_is_granted() ->
     Grantor = whereis(barrel_p2p_grantor),
     Predecessor = spawn(fun() -> ok end),
     Send = fun(Messages) -> _ = [Grantor ! Message || Message <- Messages], grants() end,
-    Overtaking = fun(Key) -> [{request, Key, Predecessor, {1, renew, 0}}, {request, Key, self(), {1, renew, 0}}] end,
+    Overtaking = fun(Key) -> [{request, Key, Holder, {1, renew, 0}, members} || Holder <- [Predecessor, self()]] end,
     ?assertEqual([{local, {1, renew, 0}, 0}], Send(Overtaking(<<"a">>) ++ [{release, <<"a">>, Predecessor, 1}])),
     %% unless the successor has given up meanwhile
     ?assertEqual([], Send(Overtaking(<<"b">>) ++ [{release, <<"b">>, Holder, 1} || Holder <- [self(), Predecessor]])),
@@ -355,29 +365,18 @@ many_names_with_a_quorum_are_elected() ->
     #{expired_leases := Expired} = barrel_p2p_coordination:counts(),
     ?assert(Elections >= Count andalso Elections =< Count + Expired, {Elections, Expired}).
 
-a_majority_counts_lost_members_until_a_witness_is_synced() ->
-    ok = test_groups:meet_previous_release(),
-    _ = [put_member(Node, 1, up) || Node <- [b@h, c@h, d@h, e@h]],
-    Saved = barrel_p2p_remembered:export(),
-    NextRun = fun() ->
-        _ = [barrel_p2p_directory:delete(Node, gone) || Node <- [b@h, c@h, d@h, e@h]],
-        barrel_p2p_remembered:import(Saved)
-    end,
-    _ = [
-        begin
-            ok = Lose(),
-            ?assertEqual({3, [b@h, c@h, d@h, e@h]}, {barrel_p2p_quorum:size(majority), barrel_p2p_voters:unreachable()}),
-            %% a member that has restarted too is no witness
-            put_member(b@h, 2, up),
-            ?assertEqual(none, barrel_p2p_remembered:find_witness([b@h])),
-            ?assertEqual({3, [c@h, d@h, e@h]}, {barrel_p2p_quorum:size(majority), barrel_p2p_voters:unreachable()}),
-            put_member(c@h, 1, up),
-            {c@h, Witnessed} = barrel_p2p_remembered:find_witness([b@h, c@h]),
-            lists:foreach(fun barrel_p2p_remembered:delete_absent/1, Witnessed),
-            ?assertEqual({2, []}, {barrel_p2p_quorum:size(majority), barrel_p2p_voters:unreachable()})
-        end
-     || Lose <- [fun barrel_p2p_directory:clear/0, NextRun]
-    ].
+a_majority_counts_lost_members_until_the_directory_is_known() ->
+    Read = fun() -> {barrel_p2p_quorum:size(majority), barrel_p2p_voters:unreachable()} end,
+    lists:foreach(fun(Node) -> put_member(Node, 1, up) end, [b@h, c@h, d@h, e@h]),
+    ok = barrel_p2p_directory:clear(),
+    ?assertEqual({3, [b@h, c@h, d@h, e@h]}, Read()),
+    put_member(b@h, 2, up),
+    put_member(c@h, 1, up),
+    ?assertEqual({3, [d@h, e@h]}, Read()),
+    %% a member that announces itself shows that this node has the directory of its cluster
+    Announcement = barrel_p2p_voter_wire:encode_member(voter_samples:member(c, working)),
+    report([test_groups:entry_up(barrel_p2p_entries:space(voters, <<>>), c@h, 0, term_to_binary(Announcement))]),
+    await(fun() -> Read() =:= {2, []} end).
 
 a_majority_is_at_least_min_members() ->
     ok = application:set_env(barrel_p2p, min_members, 2),
@@ -400,24 +399,14 @@ unreachable_members_are_forgotten_without_a_majority_only_by_force() ->
     ?assertMatch({ok, [#{forgotten := c@h}, #{forgotten := d@h}]}, Forget([#{unreachable => true, force => true}])),
     ?assertEqual({2, {ok, []}}, {barrel_p2p_voters:count(), Forget([#{unreachable => true}])}).
 
-%% The member does not count until the roster has applied that the others are forgotten.
 forgetting_no_member_needs_no_majority() ->
-    ok = test_groups:meet_previous_release(),
-    Forget = fun(Options) -> barrel_p2p_admin_commands:run("forget", [Options], ?WAIT_MS) end,
-    lists:foreach(fun(Node) -> put_member(Node, 1, up) end, [b@h, c@h, d@h]),
-    ok = barrel_p2p_directory:clear(),
-    put_member(b@h, 2, up),
-    await(fun() -> lists:member(b@h, barrel_p2p_previous_roster:refused()) end),
-    ok = sys:suspend(barrel_p2p_voters),
-    {ok, [_, _]} = Forget(#{unreachable => true, force => true}),
-    Repeated = Forget(#{unreachable => true}),
-    ok = sys:resume(barrel_p2p_voters),
-    ?assertEqual({ok, []}, Repeated).
+    ?assertNot(barrel_p2p_voters:has_majority_without([])),
+    ?assertEqual({ok, []}, barrel_p2p_admin_commands:run("forget", [#{unreachable => true}], ?WAIT_MS)).
 
 members_that_are_no_voters_neither_count_nor_grant() ->
     end_silent_start(),
     _ = [put_member(Node, 1, Status) || {Node, Status} <- [{runner@a, up}, {runner@b, unreachable}, {runner@c, unreachable}]],
-    ok = barrel_p2p_remembered:import([{runner@d, 1, -2, -1}]),
+    ok = barrel_p2p_remembered:add_absent(runner@d),
     add_participants([runner@a]),
     ?assertEqual({1, [node()]}, {barrel_p2p_voters:count(), barrel_p2p_voter_roster:grantors()}),
     {ok, follower} = barrel_p2p:lead(name, #{quorum => majority}),
@@ -426,7 +415,7 @@ members_that_are_no_voters_neither_count_nor_grant() ->
     _ = [barrel_p2p_directory:delete(Node, gone) || Node <- [runner@b, runner@c]],
     put_member(node@b, 1, up),
     add_participants([node@b]),
-    ?assertEqual({2, [node(), node@b]}, {barrel_p2p_quorum:size(majority), barrel_p2p_voter_roster:grantors()}).
+    ?assertEqual({[node(), node@b], [node(), node@b]}, {barrel_p2p_voter_names:list(), barrel_p2p_voter_roster:grantors()}).
 
 a_node_that_is_no_voter_is_ready_and_needs_the_grants_of_others() ->
     Voters = ['a.b@h', 'a.b-1@h'],

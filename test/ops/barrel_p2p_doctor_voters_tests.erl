@@ -16,7 +16,6 @@ each_state_has_at_most_one_finding_test_() ->
         {[{no_majority, warning}], 1, 1, #{}},
         {[{no_majority, warning}], 1, 2, #{usage => stored}},
         {[{no_majority, warning}], 1, 2, #{rules => unfounded}},
-        {[{no_majority, warning}], 1, 2, #{rules => previous}},
         {[{no_majority, warning}], 2, 0, #{min_members => 3, needed => 3, spare => -1}},
         {[], 1, 2, #{usage => none}},
         {[], 1, 2, #{is_working => false}}
@@ -35,7 +34,7 @@ the_remedy_fits_the_cause_test_() ->
         {"lower min_members", 1, 1, #{min_members => 2}},
         {"correct that key", 0, 0, #{}},
         {"a new node, which takes its place", 2, 1, #{}},
-        {"forget --unreachable if", 2, 1, #{rules => previous}}
+        {"forget --unreachable if", 2, 1, #{rules => unfounded}}
     ],
     [
         ?_assertMatch([{match, _}], [re:run(Remedy, Text) || #{remedy := Remedy} <- find(Reachable, Missing, Changes)])

@@ -4,7 +4,7 @@
 %%% @doc Helpers for the tests of internal entries and groups on a single node.
 -module(test_groups).
 
--export([start/0, stop/1, room/0, meet_previous_release/0, revoke_credit/0, kill/1, remote_pid/2, entry_up/4, entry_down/3, report/1, await/1, await_children/2]).
+-export([start/0, stop/1, room/0, revoke_credit/0, kill/1, remote_pid/2, entry_up/4, entry_down/3, report/1, await/1, await_children/2]).
 
 -define(WAIT_MS, 30000).
 
@@ -30,13 +30,6 @@ stop(Sup) ->
 -spec room() -> pos_integer().
 room() ->
     65536 - 3.
-
-%% @doc Makes the node follow the rules of the previous release, by an entry of a node that runs it.
--spec meet_previous_release() -> ok.
-meet_previous_release() ->
-    Entry = term_to_binary(#{ring_size => 64, status => joining, held => []}),
-    report([entry_up(barrel_p2p_entries:space(placement, <<>>), previous@h, 0, Entry)]),
-    await(fun() -> whereis(barrel_p2p_previous_start) =/= undefined end).
 
 %% @doc Makes writes wait for their results until the gossip node has answered the next batch.
 -spec revoke_credit() -> ok.

@@ -40,7 +40,7 @@ member(Node, Phase) ->
 %% @doc Returns the view of the first node. Each has a phase, or the keys that differ from a working member.
 view([{Own, _} | _] = Nodes) ->
     Members = maps:from_list([{name(Node), to_member(Node, State)} || {Node, State} <- Nodes]),
-    #{name => name(Own), time => 2000, members => Members, unannounced => [], previous => [], listed => maps:keys(Members)}.
+    #{name => name(Own), time => 2000, members => Members, unannounced => [], listed => maps:keys(Members)}.
 
 to_member(Node, Phase) when is_atom(Phase) -> member(Node, Phase);
 to_member(Node, Changes) -> maps:merge(member(Node, working), Changes).

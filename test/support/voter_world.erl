@@ -1,24 +1,29 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Hosts that agree on their voters, in virtual time: the machine and the start of each, its disk,
-%%% and a network that cuts, loses, delays and repeats messages. The hosts 1 to 3 are the contacts.
+%%% @doc Hosts that agree on their voters, in virtual time: the machine, the start and the lifecycle of
+%%% each, its disk, and a network that cuts, loses, delays and repeats messages.
 %%%
 %%% Beside the changes, the hosts take leases, and write and read records, each with a quorum. A record
 %%% moves only with the duties of a change. The world raises an error when, within one lineage,
 %%% two values have one number, two leases overlap, or a read or a cold start misses a record.
-%%% Delays come from the caller's `rand' state.
+%%%
+%%% The <em>data</em> of a host is a set of writes without a quorum. It moves by a fetch, with the duties, and
+%%% among connected hosts that work. Delays come from the caller's `rand' state.
 -module(voter_world).
 
--export([new/1, act/2, run/2]).
+-export([new/1, new/2, act/2, run/2]).
 -export([hosts/1, is_running/2, phase/2, value/2, voters/2, has_quorum/2, wait/2, count/2, lineages/1]).
+-export([voter/2, working/1, is_connected/3, data/2, stored_value/2, take_begun/1]).
 
 -record(vm, {
     run,
     machine,
-    start,
-    phase = joining,
-    wait,
+    %% `loading' until the node has read its maps
+    start = loading,
+    was_forced = false,
+    lifecycle,
+    data,
     memory,
     grants,
     has_timer = false,
@@ -30,12 +35,13 @@
     requests = #{}
 }).
 
--record(host, {side = 1, stored, records = [], backup, vm}).
+-record(host, {name, side = 1, stored, records = [], saved = [], can_save = true, backup, vm}).
 
 -record(request, {kind, quorum, lineage, sent, expected, votes = #{}}).
 
 -record(world, {
     hosts,
+    contacts,
     %% hosts of one side that do not reach each other, so that their views differ
     pairs = [],
     now = 0,
@@ -46,23 +52,52 @@
     confirmed = #{},
     %% by id
     values = #{},
-    counts = #{}
+    counts = #{},
+    %% the hosts that have begun to work, with their data then
+    begun = []
 }).
 
--define(CONTACTS, [1, 2, 3]).
 -define(TERM_MS, 8000).
 -define(VERDICT_MS, 8000).
+%% Only the end of a wait for stragglers needs the poll, because each change of a view causes a check.
+-define(POLL_MS, 10000).
+-define(NO_DNS, #{pending => false, failed => [], incomplete => false}).
 
-%% @doc Returns stopped hosts with empty disks.
+%% @doc Returns stopped hosts with empty disks, which use quorums. The hosts 1 to 3 are the contacts.
 new(Count) ->
-    Hosts = maps:from_list([{Id, #host{}} || Id <- lists:seq(1, Count)]),
-    schedule(0, use_quorum, #world{hosts = Hosts}).
+    schedule(0, use_quorum, new(Count, [1, 2, 3])).
+
+%% @doc Returns such hosts with these contacts. They use no quorums, so long pauses are cheap.
+new(Count, Contacts) ->
+    Hosts = [{Id, #host{name = to_name(Id, "")}} || Id <- lists:seq(1, Count)],
+    #world{hosts = maps:from_list(Hosts), contacts = Contacts}.
 
 hosts(#world{hosts = Hosts}) -> lists:sort(maps:keys(Hosts)).
+voter(Id, World) -> {map_get(disk, (host(Id, World))#host.stored), name(Id, World)}.
 is_running(Id, World) -> vm(Id, World) =/= undefined.
-phase(Id, World) -> (vm(Id, World))#vm.phase.
-wait(Id, World) -> (vm(Id, World))#vm.wait.
+wait(Id, World) -> read_lifecycle(majority_wait, Id, World).
 value(Id, World) -> barrel_p2p_voter_machine:value((vm(Id, World))#vm.machine).
+data(Id, World) -> (vm(Id, World))#vm.data.
+take_begun(#world{begun = Begun} = World) -> {Begun, World#world{begun = []}}.
+
+working(World) ->
+    [Id || Id <- hosts(World), is_running(Id, World), read_lifecycle(can_work, Id, World)].
+
+%% @doc Returns the phase that a host announces. One that stops has no work to hand over.
+phase(Id, World) ->
+    case {read_lifecycle(start_status, Id, World), (vm(Id, World))#vm.start} of
+        {{waiting, _Round, _Dials}, loading} -> joining;
+        {{waiting, _Round, _Dials}, Start} -> barrel_p2p_voter_start:phase(Start);
+        {leaving, _Start} -> left;
+        {Status, _Start} -> Status
+    end.
+
+%% @doc Returns the value on the disk of a host, which need not run.
+stored_value(Id, World) ->
+    case host(Id, World) of
+        #host{stored = #{value := Value}} -> Value;
+        #host{stored = undefined} -> none
+    end.
 
 %% @doc Returns how often something has happened: `lease', `write', `read', `cold_start', `change',
 %% `lost_to_rival', or `{forced, Cause}'.
@@ -91,7 +126,7 @@ has_quorum(Id, World) ->
 
 %% @doc Performs an action. One that does not apply does nothing.
 act({cut, Ids}, #world{hosts = Hosts} = World) ->
-    Split = maps:map(fun(Id, Host) -> Host#host{side = lists:member(Id, Ids)} end, Hosts),
+    Split = maps:map(fun(Id, Host) -> Host#host{side = to_side(lists:member(Id, Ids))} end, Hosts),
     lists:foldl(fun spread/2, World#world{hosts = Split}, hosts(World));
 act(heal, World) ->
     act({cut, []}, World#world{pairs = []});
@@ -102,40 +137,71 @@ act({Action, Id}, World) ->
 
 act(start, Id, #host{vm = undefined, stored = Before} = Host, #world{now = Now, number = Run} = World) ->
     Stored = read_disk(Before, {Id, Run}),
+    Settings = #{min_members => majority, contacts => ["hosts"], contact_retry_ms => 5000},
     Vm = #vm{
         run = Run,
         machine = barrel_p2p_voter_machine:new(Stored, <<Run:64>>),
-        start = barrel_p2p_voter_start:new(),
-        memory = to_memory(find_own(Id, Stored)),
+        lifecycle = barrel_p2p_lifecycle_machine:new(named, Settings),
+        data = Host#host.saved,
+        memory = to_memory(find_own(Host#host.name, Stored)),
         grants = barrel_p2p_leader_grants:new(Now)
     },
-    Started = set_host(Id, Host#host{stored = Stored, vm = Vm}, World),
-    Dialling = lists:foldl(fun(Other, Acc) -> schedule(delay(), {sync, Id, Other}, Acc) end, Started, hosts(World)),
-    apply_event(Id, check, schedule(500, {Id, Run, poll}, Dialling));
+    Booted = set_host(Id, Host#host{stored = Stored, vm = Vm}, World),
+    Started = update_lifecycle(Id, {remembered, []}, update_lifecycle(Id, started, Booted)),
+    Resolving = schedule_own(delay(), Id, {lifecycle, {dns, ?NO_DNS}}, Started),
+    Dialling = lists:foldl(fun(Other, Acc) -> schedule(delay(), {sync, Id, Other}, Acc) end, Resolving, hosts(World)),
+    apply_event(Id, check, schedule_own(500, Id, loaded, Dialling));
 act(kill, Id, #host{vm = #vm{}} = Host, World) ->
     spread(Id, set_host(Id, Host#host{vm = undefined}, World));
-act(stop, Id, #host{vm = #vm{run = Run, phase = working} = Vm}, World) ->
-    apply_event(Id, check, schedule(5000, {Id, Run, exit}, set_vm(Id, Vm#vm{phase = left}, World)));
+act(stop, Id, #host{vm = #vm{}}, World) ->
+    Leaving = update_lifecycle(Id, {leaving, 1}, share_data([], Id, World)),
+    apply_event(Id, check, schedule_own(5000, Id, exit, Leaving));
+act(crash_server, Id, #host{name = Name, stored = Stored, vm = #vm{} = Vm}, #world{number = Number} = World) ->
+    Machine = barrel_p2p_voter_machine:new(Stored, <<Number:64>>),
+    apply_event(Id, check, set_vm(Id, Vm#vm{machine = Machine, memory = to_memory(find_own(Name, Stored))}, World));
+act({side, Side}, Id, Host, World) ->
+    lists:foldl(fun spread/2, set_host(Id, Host#host{side = Side}, World), hosts(World));
+act(rename, Id, #host{vm = undefined} = Host, #world{number = Number} = World) ->
+    set_host(Id, Host#host{name = to_name(Id, integer_to_list(Number))}, World);
+act({write, Write}, Id, #host{vm = #vm{}}, World) ->
+    share_data([Write], Id, World);
+%% The file `voters' is overwritten in place, so a full disk loses only data.
+act({can_save, CanSave}, Id, #host{vm = undefined} = Host, World) ->
+    set_host(Id, Host#host{can_save = CanSave}, World);
+act({can_save, CanSave}, Id, Host, World) ->
+    apply_event(Id, check, add_data([], Id, set_host(Id, Host#host{can_save = CanSave}, World)));
 act(wipe, Id, #host{vm = undefined} = Host, World) ->
-    set_host(Id, Host#host{stored = undefined, records = []}, World);
-act(backup, Id, #host{stored = #{} = Stored, records = Records} = Host, World) ->
-    set_host(Id, Host#host{backup = {Stored, Records}}, World);
-act(restore, Id, #host{vm = undefined, backup = {Stored, Records}} = Host, World) ->
-    set_host(Id, Host#host{stored = {restored, Stored}, records = Records}, World);
+    set_host(Id, Host#host{stored = undefined, records = [], saved = []}, World);
+act(backup, Id, #host{stored = #{} = Stored, records = Records, saved = Saved} = Host, World) ->
+    set_host(Id, Host#host{backup = {Stored, Records, Saved}}, World);
+act(restore, Id, #host{vm = undefined, backup = {Stored, Records, Saved}} = Host, World) ->
+    set_host(Id, Host#host{stored = {restored, Stored}, records = Records, saved = Saved}, World);
 act({copy_of, Other}, Id, #host{vm = undefined} = Host, World) ->
-    #host{stored = Stored, records = Records} = host(Other, World),
-    set_host(Id, Host#host{stored = Stored, records = Records}, World);
-act(force_start, Id, #host{vm = #vm{phase = waiting}}, World) ->
-    advance_start(Id, force, World);
-act(forget_missing, Id, #host{vm = #vm{phase = working}}, World) ->
+    #host{stored = Stored, records = Records, saved = Saved} = host(Other, World),
+    set_host(Id, Host#host{stored = Stored, records = Records, saved = Saved}, World);
+act(force_start, Id, #host{vm = #vm{} = Vm}, World) ->
+    case phase(Id, World) of
+        waiting -> advance_start(Id, force, set_vm(Id, Vm#vm{was_forced = true}, World));
+        _ -> World
+    end;
+act(forget_missing, Id, #host{vm = #vm{}}, World) ->
+    case phase(Id, World) of
+        working -> forget_missing(Id, World);
+        _ -> World
+    end;
+act(_Action, _Id, _Host, World) ->
+    World.
+
+to_side(false) -> 1;
+to_side(true) -> 2.
+
+forget_missing(Id, World) ->
     View = complete_view(Id, World),
     Value = barrel_p2p_voter_machine:current(View, (vm(Id, World))#vm.machine),
     Names = [Name || {_Disk, Name} <- barrel_p2p_voter_policy:missing(Value, View)],
     Vm = vm(Id, World),
     Unlisted = set_vm(Id, Vm#vm{listed = Vm#vm.listed -- Names}, World),
-    lists:foldl(fun(Name, Acc) -> apply_event(Id, {forget, Name}, Acc) end, Unlisted, Names);
-act(_Action, _Id, _Host, World) ->
-    World.
+    lists:foldl(fun(Name, Acc) -> apply_event(Id, {forget, Name}, Acc) end, Unlisted, Names).
 
 %% As `barrel_p2p_voter_disk' does.
 read_disk(undefined, Unique) ->
@@ -145,9 +211,9 @@ read_disk({restored, #{disk := Original} = Stored}, Unique) ->
 read_disk(Stored, _Unique) ->
     Stored.
 
-find_own(Id, #{disk := Disk, value := Value}) ->
-    case Value =/= none andalso barrel_p2p_voter_value:has_voter({Disk, name(Id)}, Value) of
-        true -> {Disk, name(Id)};
+find_own(Name, #{disk := Disk, value := Value}) ->
+    case Value =/= none andalso barrel_p2p_voter_value:has_voter({Disk, Name}, Value) of
+        true -> {Disk, Name};
         false -> none
     end.
 
@@ -163,13 +229,16 @@ run(Ms, #world{now = Now} = World) ->
     run_until(Now + Ms, World).
 
 run_until(Until, #world{queue = Queue} = World) ->
-    case gb_trees:take_smallest(Queue) of
+    case gb_trees:is_empty(Queue) orelse gb_trees:take_smallest(Queue) of
         {{At, _}, Event, Rest} when At =< Until -> run_until(Until, handle(Event, World#world{now = At, queue = Rest}));
-        _Later -> World#world{now = Until}
+        _NoneOrLater -> World#world{now = Until}
     end.
 
 schedule(Ms, Event, #world{now = Now, number = Number, queue = Queue} = World) ->
     World#world{number = Number + 1, queue = gb_trees:insert({Now + Ms, Number}, Event, Queue)}.
+
+schedule_own(Ms, Id, Event, World) ->
+    schedule(Ms, {Id, (vm(Id, World))#vm.run, Event}, World).
 
 delay() ->
     case rand:uniform(50) of
@@ -205,15 +274,22 @@ handle({Id, Run, Event}, World) ->
     end.
 
 handle_own(tick, Id, Vm, World) ->
-    apply_event(Id, tick, set_vm(Id, Vm#vm{has_timer = false}, World));
+    advance_start(Id, check, apply_event(Id, tick, set_vm(Id, Vm#vm{has_timer = false}, World)));
 handle_own(exit, Id, _Vm, World) ->
     act({kill, Id}, World);
-handle_own(_Event, _Id, #vm{phase = Phase}, World) when Phase =:= working; Phase =:= left ->
-    World;
-handle_own(poll, Id, #vm{run = Run}, World) ->
-    advance_start(Id, check, schedule(250, {Id, Run, poll}, World));
-handle_own({fetched, _Plan} = Event, Id, _Vm, World) ->
-    advance_start(Id, Event, World).
+handle_own({lifecycle, Event}, Id, _Vm, World) ->
+    update_lifecycle(Id, Event, World);
+handle_own(check, Id, _Vm, World) ->
+    advance_start(Id, check, apply_event(Id, check, World));
+handle_own(loaded, Id, Vm, World) ->
+    schedule_own(0, Id, poll, set_vm(Id, Vm#vm{start = barrel_p2p_voter_start:new()}, World));
+handle_own(poll, Id, _Vm, World) ->
+    case wait(Id, World) of
+        none -> World;
+        _ -> advance_start(Id, check, schedule_own(?POLL_MS, Id, poll, World))
+    end;
+handle_own({fetch, Plan}, Id, _Vm, World) ->
+    fetch(Plan, Id, World).
 
 %%%===================================================================
 %%% Views
@@ -231,37 +307,60 @@ spread(Id, World) ->
 
 sync(Id, Other, World) ->
     #vm{members = Before, listed = Listed} = Vm = vm(Id, World),
+    Others = maps:filter(fun(Name, _Member) -> to_id(Name) =/= Other end, Before),
     Updated =
         case is_running(Other, World) andalso is_connected(Id, Other, World) of
             true ->
-                Members = Before#{name(Other) => (vm(Other, World))#vm.announced},
-                Vm#vm{members = Members, listed = lists:usort([name(Other) | Listed])};
+                Name = name(Other, World),
+                Members = Others#{Name => (vm(Other, World))#vm.announced},
+                Vm#vm{members = Members, listed = lists:usort([Name | Listed])};
             false ->
-                Vm#vm{members = maps:remove(name(Other), Before)}
+                Vm#vm{members = Others}
         end,
     case Updated of
-        Vm -> World;
-        _ -> apply_event(Id, check, set_vm(Id, Updated, World))
+        Vm ->
+            World;
+        #vm{members = After} ->
+            Reported = report_members(maps:keys(After) -- maps:keys(Before), Id, set_vm(Id, Updated, World)),
+            advance_start(Id, check, apply_event(Id, check, Reported))
     end.
 
+report_members([], _Id, World) ->
+    World;
+report_members([_Name], Id, World) ->
+    update_lifecycle(Id, services_complete, update_lifecycle(Id, {node_up, peer@host}, World)).
+
 view(Id, #world{now = Now} = World) ->
-    #vm{run = Run, phase = Phase, members = Members, listed = Listed} = vm(Id, World),
+    #host{name = Name, can_save = CanSave, vm = #vm{run = Run, members = Members} = Vm} = host(Id, World),
     Own = #{
-        phase => Phase,
+        phase => phase(Id, World),
         may_vote => true,
-        is_current => true,
+        is_current => CanSave,
         incarnation => Run,
         needs_value => true,
         has_unused_data => false
     },
     #{
-        name => name(Id),
+        name => Name,
         time => Now,
-        members => Members#{name(Id) => Own},
+        members => Members#{Name => Own},
         unannounced => [],
-        previous => [],
-        listed => lists:usort([name(Id) | Listed] ++ lists:map(fun name/1, ?CONTACTS))
+        listed => lists:usort([Name | Vm#vm.listed] ++ list_contacts(Id, World))
     }.
+
+%% A node that was forced to begin does not count its silent contacts.
+list_contacts(Id, #world{contacts = Contacts} = World) ->
+    case vm(Id, World) of
+        #vm{was_forced = true} -> [];
+        #vm{was_forced = false} -> [name(Contact, World) || Contact <- Contacts]
+    end.
+
+check_contacts(Id, #world{contacts = Contacts} = World) ->
+    Reached = [Id | lists:map(fun to_id/1, maps:keys((vm(Id, World))#vm.members))],
+    case Contacts -- Reached of
+        Missing when 2 * length(Missing) < length(Contacts) -> enough;
+        Missing -> {contacts, [name(Contact, World) || Contact <- Missing]}
+    end.
 
 complete_view(Id, World) ->
     barrel_p2p_voter_machine:complete_view(view(Id, World), (vm(Id, World))#vm.machine).
@@ -296,16 +395,17 @@ announce(Id, Member, World) ->
     end.
 
 exit_if_removed(Id, View, World) ->
-    #vm{run = Run, phase = Phase} = vm(Id, World),
+    Phase = phase(Id, World),
     Value = value(Id, World),
     case Phase =:= left andalso (Value =:= none orelse not barrel_p2p_voter_policy:is_removing(Value, View)) of
-        true -> schedule(delay(), {Id, Run, exit}, World);
+        true -> schedule_own(delay(), Id, exit, World);
         false -> World
     end.
 
 perform({send, Names, Message}, Id, World) ->
     true = barrel_p2p_voter_wire:is_message(Message),
-    lists:foldl(fun(Name, Acc) -> send(Id, to_id(Name), {step, Message}, Acc) end, World, Names);
+    Send = fun(Name, Acc) -> send(Id, to_id(Name), {step, name(Id, World), Name, Message}, Acc) end,
+    lists:foldl(Send, World, Names);
 perform({answer, To, Step, TakeOver, Reply}, Id, Before) ->
     World = take_over(TakeOver, Id, Before),
     #{disk := Disk} = (host(Id, World))#host.stored,
@@ -325,67 +425,134 @@ take_over(none, _Id, World) ->
 take_over(#{leases := Leases, silent_ms := SilentMs, marks := Marks}, Id, #world{now = Now} = World) ->
     #host{records = Own, vm = Vm} = Host = host(Id, World),
     Grants = barrel_p2p_leader_grants:take_over(Now, Leases, SilentMs, Vm#vm.grants),
-    Records = ordsets:union([Own | [Marked || {_Name, Marked} <- Marks]]),
-    set_host(Id, Host#host{records = Records, vm = Vm#vm{grants = Grants}}, World).
+    Records = ordsets:union([Own | [Marked || {_Name, {Marked, _Data}} <- Marks]]),
+    Data = ordsets:union([Marked || {_Name, {_Records, Marked}} <- Marks]),
+    add_data(Data, Id, set_host(Id, Host#host{records = Records, vm = Vm#vm{grants = Grants}}, World)).
 
 read_duties(without_duties, _Id, _World) ->
     none;
 read_duties(with_duties, Id, #world{now = Now} = World) ->
-    #host{records = Records, vm = #vm{grants = Grants}} = host(Id, World),
+    #host{name = Name, records = Records, vm = #vm{grants = Grants, data = Data}} = host(Id, World),
     #{memory := Memory} = read_own(Id, World),
     {Leases, SilentMs} = barrel_p2p_leader_grants:read_duties(Now, Memory, Grants),
-    #{leases => Leases, silent_ms => SilentMs, fence => 0, marks => [{name(Id), Records}]}.
+    #{leases => Leases, silent_ms => SilentMs, fence => 0, marks => [{Name, {Records, Data}}]}.
 
 read_own(Id, World) ->
     #host{stored = #{value := Value} = Stored, vm = #vm{memory = Memory}} = host(Id, World),
-    barrel_p2p_quorum:to_own(Value, find_own(Id, Stored), Memory).
+    barrel_p2p_quorum:to_own(Value, find_own(name(Id, World), Stored), Memory).
 
 %%%===================================================================
 %%% The start
 %%%===================================================================
 
-advance_start(Id, Event, #world{now = Now} = World) ->
-    #vm{start = Before} = Vm = vm(Id, World),
-    View = complete_view(Id, World),
-    Facts = #{value => value(Id, World), view => View, contacts => check_contacts(View), is_dialling => false},
-    {Effects, Start} = barrel_p2p_voter_start:handle_event(Now, Event, Facts, Before),
-    Advanced = set_vm(Id, Vm#vm{start = Start, phase = barrel_p2p_voter_start:phase(Start)}, World),
-    apply_event(Id, check, lists:foldl(fun(Effect, Acc) -> perform_start(Effect, Id, Acc) end, Advanced, Effects)).
-
-check_contacts(#{members := Members}) ->
-    case lists:map(fun name/1, ?CONTACTS) -- maps:keys(Members) of
-        [_, _ | _] = Missing -> {contacts, Missing};
-        _Fewer -> enough
+advance_start(Id, Event, World) ->
+    case {read_lifecycle(start_status, Id, World), vm(Id, World)} of
+        {{waiting, Round, Dials}, #vm{start = Before} = Vm} when Before =/= loading ->
+            Facts = #{
+                value => value(Id, World),
+                view => complete_view(Id, World),
+                contacts => check_contacts(Id, World),
+                has_begun_alone => false,
+                is_dialling => Dials =:= dialling
+            },
+            {Effects, Start} = barrel_p2p_voter_start:handle_event(World#world.now, Event, Facts, Before),
+            Perform = fun(Effect, Acc) -> perform_start(Effect, Round, Id, Acc) end,
+            apply_event(Id, check, lists:foldl(Perform, set_vm(Id, Vm#vm{start = Start}, World), Effects));
+        _ ->
+            World
     end.
 
-perform_start({wait, Wait}, Id, World) ->
-    set_vm(Id, (vm(Id, World))#vm{wait = Wait}, World);
-perform_start({fetch, Plan}, Id, World) ->
-    schedule(delay(), {Id, (vm(Id, World))#vm.run, {fetched, Plan}}, World);
-perform_start({begin_work, sponsored}, Id, World) ->
-    set_vm(Id, (vm(Id, World))#vm{phase = working, wait = none}, World);
-perform_start({begin_work, first}, Id, Before) ->
+perform_start({wait, Wait}, Round, Id, World) ->
+    update_lifecycle(Id, {majority, Round, Wait}, World);
+perform_start({fetch, Plan}, _Round, Id, World) ->
+    schedule_own(delay(), Id, {fetch, Plan}, World);
+perform_start({begin_work, sponsored}, Round, Id, World) ->
+    update_lifecycle(Id, {majority, Round, reached}, World);
+perform_start({begin_work, first}, Round, Id, Before) ->
     World = apply_event(Id, restarted, Before),
     ok = check_cold_start(value(Id, World), Id, World),
-    perform_start({begin_work, sponsored}, Id, add_count(cold_start, World)).
+    update_lifecycle(Id, {majority, Round, reached}, add_count(cold_start, World)).
+
+fetch({How, Sources} = Plan, Id, World) ->
+    Reached = [to_id(Name) || {Name, Run} <- maps:to_list(Sources), reaches_run(Id, to_id(Name), Run, World)],
+    case {How, Reached} of
+        {sponsored, [Sponsor | _]} -> copy_data([Sponsor], Plan, Id, World);
+        {first, _} when length(Reached) =:= map_size(Sources) -> copy_data(Reached, Plan, Id, World);
+        _ -> schedule_own(250, Id, check, advance_start(Id, {fetch_failed, Plan}, World))
+    end.
+
+reaches_run(Id, Source, Run, World) ->
+    is_running(Source, World) andalso (vm(Source, World))#vm.run =:= Run andalso is_connected(Id, Source, World).
+
+copy_data(Sources, Plan, Id, World) ->
+    Data = ordsets:union([data(Source, World) || Source <- Sources]),
+    advance_start(Id, {fetched, Plan}, add_data(Data, Id, World)).
 
 %% Records that were confirmed since the announcements of the sources were sent may be missing.
 check_cold_start(none, _Id, _World) ->
     ok;
 check_cold_start(#{lineage := Lineage}, Id, #world{now = Now, confirmed = Confirmed} = World) ->
-    Sources = [to_id(Name) || Name <- maps:keys(map_get(members, view(Id, World)))],
+    Members = maps:to_list((vm(Id, World))#vm.members),
+    Sources = [Id | [to_id(Name) || {Name, _Member} <- Members]],
     Records = ordsets:union([(host(Source, World))#host.records || Source <- Sources]),
     Earlier = [Record || {At, _} = Record <- maps:get(Lineage, Confirmed, []), At < Now - 2 * ?VERDICT_MS],
-    IsIntact = lists:all(fun(Source) -> is_announced(Source, Id, World) end, Sources -- [Id]),
+    IsIntact = lists:all(fun(Member) -> is_announced(Member, World) end, Members),
     case ordsets:subtract(Earlier, Records) of
         [_ | _] = Missed when IsIntact -> error({cold_start_misses_records, Id, Missed});
         _ -> ok
     end.
 
 %% A fetch from a source that has restarted would fail.
-is_announced(Source, Id, World) ->
-    #{incarnation := Run} = map_get(name(Source), (vm(Id, World))#vm.members),
-    is_running(Source, World) andalso (vm(Source, World))#vm.run =:= Run.
+is_announced({Name, #{incarnation := Run}}, World) ->
+    is_running(to_id(Name), World) andalso (vm(to_id(Name), World))#vm.run =:= Run.
+
+%%%===================================================================
+%%% The lifecycle and the data
+%%%===================================================================
+
+update_lifecycle(Id, Event, #world{now = Now} = Before) ->
+    Vm = vm(Id, Before),
+    {Effects, Lifecycle} = barrel_p2p_lifecycle_machine:handle_event(Now, Event, Vm#vm.lifecycle),
+    After = set_vm(Id, Vm#vm{lifecycle = Lifecycle}, Before),
+    World =
+        case {read_lifecycle(can_work, Id, Before), read_lifecycle(can_work, Id, After)} of
+            {false, true} -> note_begin(Id, share_data([], Id, After));
+            _ -> After
+        end,
+    lists:foldl(fun(Effect, Acc) -> perform_lifecycle(Effect, Id, Acc) end, World, Effects).
+
+note_begin(Id, #world{begun = Begun} = World) ->
+    World#world{begun = [{Id, data(Id, World)} | Begun]}.
+
+perform_lifecycle(changed, Id, Before) ->
+    World = schedule_own(0, Id, check, Before),
+    case read_lifecycle(epoch, Id, World) of
+        {ok, Epoch} -> update_lifecycle(Id, {maps, Epoch, synced}, World);
+        waiting -> World
+    end;
+perform_lifecycle({set_timer, At}, Id, World) ->
+    schedule_own(At - World#world.now, Id, {lifecycle, timeout}, World);
+perform_lifecycle({apply_entries, Request}, Id, World) ->
+    schedule_own(0, Id, {lifecycle, {applied, Request}}, World);
+perform_lifecycle(interrupted, _Id, World) ->
+    World.
+
+read_lifecycle(Function, Id, World) ->
+    barrel_p2p_lifecycle_machine:Function((vm(Id, World))#vm.lifecycle).
+
+%% Adds these writes, and syncs a host with the working ones that it reaches.
+share_data(Writes, Id, World) ->
+    Ids = [Id | [Other || Other <- working(World), is_connected(Id, Other, World)]],
+    All = ordsets:union([Writes | [data(Other, World) || Other <- Ids]]),
+    lists:foldl(fun(Other, Acc) -> add_data(All, Other, Acc) end, World, Ids).
+
+add_data(Added, Id, World) ->
+    #host{vm = Vm} = Host = host(Id, World),
+    Data = ordsets:union(Added, Vm#vm.data),
+    case Host#host.can_save of
+        true -> set_host(Id, Host#host{saved = Data, vm = Vm#vm{data = Data}}, World);
+        false -> set_vm(Id, Vm#vm{data = Data}, World)
+    end.
 
 %%%===================================================================
 %%% Leases and records
@@ -412,8 +579,11 @@ request(Kind, Id, #{lineage := Lineage} = Value, #world{now = Now, number = Numb
     Asking = set_vm(Id, Vm#vm{requests = Open#{{Now, Number} => Request}}, World),
     lists:foldl(fun(To, Acc) -> send(Id, To, Message, Acc) end, Asking, hosts(World)).
 
-handle_message(From, To, {step, Message}, World) ->
-    apply_event(To, {message, name(From), Message}, World);
+handle_message(_From, To, {step, Sender, Receiver, Message}, World) ->
+    case name(To, World) of
+        Receiver -> advance_start(To, check, apply_event(To, {message, Sender, Message}, World));
+        _Renamed -> World
+    end;
 handle_message(From, To, {ask, Kind, Key, Run, Ticket}, World) ->
     case barrel_p2p_quorum:check_ticket(Ticket, read_own(To, World)) of
         {ok, Vote, Memory} -> vote(Kind, Key, {{From, Run}, Memory}, To, Vote, World);
@@ -469,10 +639,11 @@ keep_if_held(_Holder, _OtherOrNone) -> none.
 %%% Helpers
 %%%===================================================================
 
-name(Id) -> <<"n", (integer_to_binary(Id))/binary, "@host">>.
-to_id(<<"n", Digit, "@host">>) -> Digit - $0.
+to_name(Id, Suffix) -> iolist_to_binary(["n", integer_to_list(Id), "@host", Suffix]).
+to_id(<<"n", Digit, "@host", _Suffix/binary>>) -> Digit - $0.
 pick(List) -> lists:nth(rand:uniform(length(List)), List).
 host(Id, #world{hosts = Hosts}) -> map_get(Id, Hosts).
+name(Id, World) -> (host(Id, World))#host.name.
 vm(Id, World) -> (host(Id, World))#host.vm.
 set_host(Id, Host, #world{hosts = Hosts} = World) -> World#world{hosts = Hosts#{Id := Host}}.
 set_vm(Id, Vm, World) -> set_host(Id, (host(Id, World))#host{vm = Vm}, World).

@@ -55,13 +55,3 @@ no_voter_forces_beside_a_member_that_may_know_more_test() ->
     ?assertEqual(none, decide(Value, View#{unannounced := [name(a)]})),
     ?assertEqual(none, decide(Value, view([{b, working}, {c, working}]))),
     ?assertEqual(none, decide(Value, view([{b, waiting}, {c, Stuck}]))).
-
-a_working_minority_does_not_fall_back_test() ->
-    MayFallBack = fun(Nodes, Previous) ->
-        View = (view(Nodes))#{previous := [name(Previous)]},
-        barrel_p2p_voter_policy:may_fall_back(settled([a, b, c]), View)
-    end,
-    ?assertNot(MayFallBack([{a, working}], x)),
-    ?assert(MayFallBack([{a, working}], b)),
-    ?assert(MayFallBack([{a, working}, {b, previous}], x)),
-    ?assert(MayFallBack([{a, waiting}], x)).

@@ -44,7 +44,7 @@ values_are_ordered_only_within_a_lineage_test() ->
     ?assertEqual([older, same, rival, older], Orders),
     ?assert(barrel_p2p_voter_value:rank(Forced, working) > barrel_p2p_voter_value:rank(Next, working)).
 
-a_voter_refuses_older_tickets_and_those_of_the_previous_release_test() ->
+a_voter_refuses_older_and_unknown_tickets_test() ->
     [Voter] = voters([a]),
     Older = settled([a]),
     Value = barrel_p2p_voter_value:propose(voters([a]), term(2), 0, Older),

@@ -17,7 +17,7 @@
 -export_type([facts/0]).
 
 -type facts() :: #{
-    rules := agreed | unfounded | previous,
+    rules := agreed | unfounded,
     voters := [{Name :: binary(), reachable | missing}],
     needed := pos_integer(),
     spare := integer(),
@@ -122,7 +122,7 @@ no_spare(Missing, #{voters := Voters, needed := Needed} = Facts) ->
 
 advise_spare(#{rules := agreed}) ->
     "start or reconnect the missing voter, or start a new node, which takes its place";
-advise_spare(_Facts) ->
+advise_spare(#{rules := unfounded}) ->
     "start or reconnect the missing voters; run barrel_p2p forget --unreachable if they will not return".
 
 list_missing(#{voters := Voters}) ->
