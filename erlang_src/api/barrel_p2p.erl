@@ -931,8 +931,7 @@ migrate_peer(Node, Options) ->
 
 %% @doc Returns information about the endpoint of this node and its links.
 %%
-%% The `key_exchange' of a link is the post-quantum `x25519mlkem768', or `x25519' if the peer does not
-%% offer that.
+%% The `key_exchange' of a link is the post-quantum `x25519mlkem768'.
 -spec info() -> #{endpoint := map() | closed, links := [map()]}.
 info() ->
     Endpoint =

@@ -200,8 +200,10 @@ settle(#{ring_size := Size, status := Status} = Own, Remote) ->
         {Established, Nodes, _} -> {Aged#{status := maps:get(Status, #{left => left}, joining)}, {Established, Nodes}}
     end.
 
-to_member(#{ring_size := Size, status := Status} = Entry) ->
-    [#{size => Size, status => Status, since => maps:get(since, Entry, 0)} || Status =:= active orelse Status =:= draining].
+to_member(#{ring_size := Size, status := Status, since := Since}) when Status =:= active; Status =:= draining ->
+    [#{size => Size, status => Status, since => Since}];
+to_member(_Entry) ->
+    [].
 
 %% The age counts from when the node first wanted partitions, and is kept in the table.
 since(Status, Others) ->

@@ -41,7 +41,7 @@
 %% The default ring as this node sees it.
 %% <ul>
 %% <li>`nodes': the nodes among which the partitions are divided.</li>
-%% <li>`participants': the reachable nodes that support placement, leases and reminders.</li>
+%% <li>`participants': the reachable nodes that take part in placement, leases and reminders.</li>
 %% <li>`other_sizes': the nodes whose `ring_size' differs from that of this node.</li>
 %% <li>`held': the partitions that this node has acquired.</li>
 %% </ul>

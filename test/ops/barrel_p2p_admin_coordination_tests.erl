@@ -166,7 +166,7 @@ put_candidate(Name, Changes) ->
     await(fun() -> barrel_p2p_leader_candidates:others(Key) =:= [Candidate] end).
 
 put_owner(Size) ->
-    put_entry(placement, 0, #{ring_size => Size, status => active, held => []}),
+    put_entry(placement, 0, #{ring_size => Size, status => active, held => [], since => 0}),
     Expected =
         case Size of
             64 -> #{nodes => lists:sort([node(), b@h]), other_sizes => []};

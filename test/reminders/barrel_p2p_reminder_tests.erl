@@ -89,7 +89,7 @@ a_dead_subscriber_gets_nothing() ->
 
 only_the_owner_fires() ->
     Space = barrel_p2p_entries:space(placement, <<>>),
-    test_groups:report([test_groups:entry_up(Space, b@h, 0, term_to_binary(#{ring_size => 64, status => active, held => []}))]),
+    test_groups:report([test_groups:entry_up(Space, b@h, 0, term_to_binary(#{ring_size => 64, status => active, held => [], since => 0}))]),
     await(fun() -> length(map_get(held, barrel_p2p_shard:info())) < 64 end),
     %% the server publishes that list before it releases the partitions
     _ = sys:get_state(barrel_p2p_ring_default),
@@ -147,7 +147,7 @@ a_partition_is_held_until_its_reminders_are_read() ->
     1 = erlang:trace_pattern({barrel_p2p_ring_default, confirm, 1}, true, []),
     1 = erlang:trace(whereis(barrel_p2p_reminder_server), true, [call]),
     Space = barrel_p2p_entries:space(placement, <<>>),
-    test_groups:report([test_groups:entry_up(Space, b@h, 0, term_to_binary(#{ring_size => 64, status => active, held => []}))]),
+    test_groups:report([test_groups:entry_up(Space, b@h, 0, term_to_binary(#{ring_size => 64, status => active, held => [], since => 0}))]),
     Confirmed = fun() -> receive {trace, _, call, {_, confirm, [Partition]}} -> Partition end end,
     Free = [P || P <- lists:seq(0, 63), hd(barrel_p2p_ring_rendezvous:rank(P, [node(), b@h])) =:= b@h] -- [barrel_p2p:partition(Key)],
     ?assertEqual(Free, lists:sort([Confirmed() || _ <- Free])),

@@ -94,7 +94,7 @@ subscribe() ->
     expect(acquired, ?ALL).
 
 publish(Changes) ->
-    report([test_groups:entry_up(?SPACE, b@h, 0, term_to_binary(maps:merge(#{ring_size => 64, status => active, held => []}, Changes)))]).
+    report([test_groups:entry_up(?SPACE, b@h, 0, term_to_binary(maps:merge(#{ring_size => 64, status => active, held => [], since => 0}, Changes)))]).
 
 %% The partitions of b@h beside this node.
 share() ->
