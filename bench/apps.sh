@@ -7,7 +7,7 @@
 #   bash bench/apps.sh history        a map with 1, 10,000 and 100,000 past writers; about 2 minutes
 #   bash bench/apps.sh groups         process groups beside pg, global and services; about half a minute
 #   bash bench/apps.sh growth [PART]  the targets of names and groups: rates, group, publish, kill, million; about 3 minutes
-#   bash bench/apps.sh steady [N [PART...]]  starts with N (100000) entries, and steady use: map, jobs, entities, disk, names, checksums
+#   bash bench/apps.sh steady [N [PART...]]  starts with N (100000) entries, and steady use: map, jobs, entities, disk, names, writes
 #   bash bench/apps.sh leaders        the time to a successor, beside global and a via name; about 80 s
 #   bash bench/apps.sh moves          the wait of a call while its child moves, and the handover of a ring; about 100 s
 #   bash bench/apps.sh children       the processor time of a call to a ring, beside gen_server:call
@@ -30,7 +30,6 @@
 #       --nodes N        the size of a cluster (12); `large' has 2.5 times as many
 #       --settle S       seconds from the last join to the window (300)
 #       --window S       seconds of the window (180)
-#       --released HASH  the release to compare with (a35b11c), as tools/release_build.sh has built it
 #
 # The library must be built (rebar3 compile). ERL names another erl. docs/performance.md
 # explains the figures. Nothing is left behind, even after Ctrl-C. For `history' cargo builds
@@ -60,7 +59,6 @@ build_past() {
 }
 
 part=${1:-}
-cache=${BARREL_P2P_RELEASE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/released}
 arguments=()
 sources=("$here"/barrel_p2p_bench_{services,names,maps,history,past,groups,growth,steady,figures,leaders,moves,children,entities,stores,counter,reminders,jobs,streams,cluster,mesh,table,usage}.erl)
 sources+=("$here"/barrel_p2p_bench_{witness,starve}.erl)
@@ -79,8 +77,8 @@ case "$part" in
         ;;
     steady)
         parts=("${@:3}")
-        [ $# -gt 2 ] || parts=(map jobs entities disk names checksums)
-        [[ "${2:-100000} ${parts[*]}" =~ ^[1-9][0-9]{3,}(\ (map|jobs|entities|disk|names|checksums))+$ ]] || usage
+        [ $# -gt 2 ] || parts=(map jobs entities disk names writes)
+        [[ "${2:-100000} ${parts[*]}" =~ ^[1-9][0-9]{3,}(\ (map|jobs|entities|disk|names|writes))+$ ]] || usage
         released=$(bash "$root/tools/release_build.sh")
         # Each version loads its own native library.
         unset BARREL_P2P_NIF
@@ -122,10 +120,7 @@ case "$part" in
         esac
         ;;
     quiet | deploy)
-        environment=(
-            "BARREL_P2P_RELEASE_CACHE=$(realpath -m -- "$cache")"
-            "BARREL_P2P_BENCH_COOKIE=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')"
-        )
+        environment=("BARREL_P2P_BENCH_COOKIE=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')")
         # Each version loads its own native library.
         unset BARREL_P2P_NIF
         sources=(

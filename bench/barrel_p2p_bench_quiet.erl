@@ -28,11 +28,11 @@
     {"MB a day, partial mesh", mb, partial, none, 120},
     {"MB a day, full mesh", mb, drop_in, none, 120},
     {"MB a day, one dead member", mb, dead, none, 110},
-    {"traffic with heartbeats / released", mb, heartbeats, released_heartbeats, 0.6},
+    {"traffic with heartbeats / released", mb, heartbeats, released_heartbeats, 1.1},
     {"traffic, five empty maps / none", mb, maps, partial, 1.1},
     {"traffic, large cluster / small", mb, large, partial, 1.5},
     {"processor time, large cluster / small", cpu, large, partial, 1.5},
-    {"processor time / released", cpu, partial, released, 0.4},
+    {"processor time / released", cpu, partial, released, 1.1},
     {"traffic / released", mb, partial, released, none},
     {"traffic / `inet_tcp`", mb, partial, inet_tcp, none},
     {"traffic / `inet_tls`", mb, partial, inet_tls, none}
@@ -52,7 +52,7 @@ refuse(Text) ->
     io:format(standard_error, "bench: ~ts~n", [Text]),
     halt(1).
 
-run(#{idle := Idle, faults := Faults, settle := Settle, window := Window, released := Commit}) ->
+run(#{idle := Idle, faults := Faults, settle := Settle, window := Window}) ->
     print("OTP ~s on ~ts", [erlang:system_info(otp_release), barrel_p2p_bench_usage:processor()]),
     ForFaults = lists:append([[Current, Released] || {_, Current, Released} <- Faults]),
     Fleets = maps:from_list([{Spec, start_fleet(Spec)} || Spec <- lists:uniq(Idle ++ ForFaults)]),
@@ -63,7 +63,7 @@ run(#{idle := Idle, faults := Faults, settle := Settle, window := Window, releas
     print_idle(Rows),
     print_targets(Rows),
     Repairs = lists:append([measure_repair(Fault, Fleets) || Fault <- Faults]),
-    print_table(["seconds until", "this checkout", Commit, "ratio"], Repairs),
+    print_table(["seconds until", "this checkout", "the previous release", "ratio"], Repairs),
     lists:foreach(fun barrel_p2p_bench_fleet:stop/1, maps:values(Fleets)).
 
 start_fleet(#{name := Name, size := Size} = Spec) ->

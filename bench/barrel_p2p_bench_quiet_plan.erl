@@ -16,8 +16,7 @@
     %% A fault ends the quiet, so no fleet has two. A fleet may also be in `idle'.
     faults := [{barrel_p2p_bench_repair:fault(), Current :: spec(), Released :: spec()}],
     settle := Seconds :: non_neg_integer(),
-    window := Seconds :: pos_integer(),
-    released := Commit :: string()
+    window := Seconds :: pos_integer()
 }.
 
 -define(CLUSTERS, [partial, maps, drop_in, large, inet_tcp, inet_tls, released]).
@@ -25,7 +24,7 @@
 -define(FAULTS, [kill, vanish, split]).
 -define(DEFAULTS, #{
     clusters => ?CLUSTERS, faults => ?FAULTS, metered => false,
-    nodes => 12, settle => 300, window => 180, released => "a35b11c"
+    nodes => 12, settle => 300, window => 180
 }).
 -define(DAY_S, 86400).
 
@@ -33,7 +32,7 @@
 parse(Arguments) ->
     try
         #{clusters := Clusters, faults := Faults} = Options = parse(Arguments, ?DEFAULTS),
-        Plan = maps:with([settle, window, released], Options),
+        Plan = maps:with([settle, window], Options),
         {ok, Plan#{
             idle => [cluster(Name, Options) || Name <- Clusters] ++ devices(Options),
             faults => [fault(Fault, Options) || Fault <- Faults]
@@ -60,8 +59,6 @@ parse(["--settle", Text | Rest], Options) ->
     parse(Rest, Options#{settle := parse_number(Text, 0, ?DAY_S)});
 parse(["--window", Text | Rest], Options) ->
     parse(Rest, Options#{window := parse_number(Text, 1, ?DAY_S)});
-parse(["--released", Commit | Rest], Options) ->
-    parse(Rest, Options#{released := Commit});
 parse([Word | _], _Options) ->
     throw({"'~ts' is no option, or lacks its value; see: bash bench/apps.sh", [Word]}).
 
@@ -100,19 +97,21 @@ properties(work, _) -> #{title => "partial mesh, idle work", work => true};
 properties(drop_in_work, _) -> #{title => "full mesh, idle work", profile => drop_in, work => true};
 properties(dead, _) -> #{title => "full mesh, one dead member", profile => drop_in, dead => true};
 properties(heartbeats, _) -> #{title => "full mesh, heartbeats", profile => drop_in, heartbeats => true};
-properties(released_heartbeats, #{released := Commit} = Options) ->
-    #{title := Title} = Current = properties(heartbeats, Options),
-    Current#{title := Title ++ ", " ++ Commit, library => find_release(Commit)};
-properties(released, #{released := Commit}) ->
-    #{title => "partial mesh, " ++ Commit, library => find_release(Commit)}.
+properties(released_heartbeats, Options) ->
+    as_released(properties(heartbeats, Options));
+properties(released, Options) ->
+    as_released(properties(partial, Options)).
 
-%% Returns the library directory of a built release. Throws `{Format, Arguments}' without one.
--spec find_release(Commit :: string()) -> file:filename().
-find_release(Commit) ->
-    Cache = os:getenv("BARREL_P2P_RELEASE_CACHE"),
-    case filelib:wildcard(Commit ++ "*/complete", Cache) of
-        [Mark] -> filename:join([Cache, filename:dirname(Mark), "_build/default/lib/barrel_p2p"]);
-        _ -> throw({"~ts has no build of ~ts; run: bash tools/release_build.sh ~ts", [Cache, Commit, Commit]})
+%% The script builds the previous release if its cache has none, and prints the directory last.
+as_released(#{title := Title} = Properties) ->
+    Script = filename:join(test_os:source_root(), "tools/release_build.sh"),
+    case test_os:command(["bash", Script], []) of
+        {0, Output} ->
+            Libraries = lists:last(string:lexemes(Output, "\n")),
+            Library = filename:join(Libraries, "barrel_p2p"),
+            Properties#{title := Title ++ ", the previous release", library => Library};
+        {_, Output} ->
+            throw({"the previous release cannot be built:~n~ts", [Output]})
     end.
 
 %% The settings of "A device on a metered line" in docs/how-to/sizing.md.

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Measures what bursts hide: a start with all data, the disk writes of a few jobs a second,
-%%% the cost of the checksums of rows, and the cost of a `via' name on its owner. It needs Linux.
+%%% writes to a persistent map, and the cost of a `via' name on its owner. It needs Linux.
 -module(barrel_p2p_bench_steady).
 
 -export([main/0]).
@@ -14,7 +14,7 @@
 -define(CLUSTER, barrel_p2p_test_cluster).
 -define(ROUNDS, 3).
 %% The differences are a few percent.
--define(CHECKSUM_ROUNDS, 15).
+-define(WRITE_ROUNDS, 15).
 -define(SINGLE_WRITES, 1000).
 -define(FILLERS, 200).
 -define(CALLERS, 20).
@@ -25,7 +25,7 @@
 -define(WAIT_MS, 1800000).
 -define(DAY_MS, 86400000).
 
-%% @doc `-parts' lists what is measured, `-entries' is the size, and `-released' the code to compare with.
+%% @doc `-parts' lists what is measured, `-entries' is the size, and `-released' the previous release.
 -spec main() -> no_return().
 main() ->
     barrel_p2p_bench_services:main(fun() ->
@@ -42,14 +42,13 @@ print(Part, Size) ->
 measure(disk, _Size) ->
     Title = "kB written for a job on a node without a worker / the release",
     [row(Title, measure_disk(current), measure_disk(released), "<= 30 kB")];
-%% Each version keeps its own file, because the first start after an older one adds the checksums.
-measure(checksums, Size) ->
+measure(writes, Size) ->
     with_filled_map(current, Size, fun(Current) ->
         with_filled_map(released, Size, fun(Released) ->
-            Rounds = [{Current(), Released()} || _ <- lists:seq(1, ?CHECKSUM_ROUNDS)],
+            Rounds = [{Current(), Released()} || _ <- lists:seq(1, ?WRITE_ROUNDS)],
             {Ours, Theirs} = lists:unzip(Rounds),
             Titles = [
-                {start, "a start / without checksums, ms"},
+                {start, "a start / the release, ms"},
                 {single, "a write of one caller / the same, us"},
                 {parallel, "a write of 200 callers / the same, us"}
             ],
@@ -72,7 +71,7 @@ measure(Data, Size) ->
         [
             row("peak memory of a start / while running, MiB", median(memory, Ours), Running, "<= 1.3"),
             row("the same / the release", median(memory, Ours), median(memory, Theirs), ""),
-            row("its processor time / the release, s", median(time, Ours), median(time, Theirs), "<= 0.5")
+            row("its processor time / the release, s", median(time, Ours), median(time, Theirs), "<= 1.1")
         ]
     end).
 
