@@ -73,8 +73,8 @@ demo: setup toolchain ## eight nodes on this machine, narrated
 conformance: setup toolchain build ## OTP's own distribution_SUITE, beside inet_tcp, and its pg_SUITE
 	@bash tools/conformance.sh
 
-compat: setup toolchain build ## each released version beside this one: its data, its functions, one cluster with the last; RELEASES="COMMIT..." for some
-	@bash tools/compat.sh $(RELEASES)
+compat: setup toolchain ## the previous release beside this one: a rolling upgrade, its rollback, its API and its tools
+	@sh tools/quick.sh bash tools/compat.sh
 
 foreign: setup toolchain build ## RabbitMQ, Erlang and Elixir releases, the tutorials, and the live page in Chromium
 	@bash tools/foreign.sh

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 #
-# The suites that a plain runner skips, because they need root, ra, Elixir or the released versions.
+# The suites that a plain runner skips, because they need root, ra, Elixir or the previous release.
 name: integration
 
 on:

@@ -1,10 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Nodes of the previous release in one cluster with current ones.
-%%%
-%%% The group is named by the commit of that release. `make compat' builds the release and passes it in
-%%% BARREL_P2P_RELEASED_<commit>. Without it the cases are skipped.
+%%% Nodes of the previous release in one cluster with current ones. `make compat' runs the suite.
 -module(mixed_cluster_SUITE).
 -tier(slow).
 
@@ -12,16 +9,14 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, init_per_testcase/2]).
-%% On the nodes
--export([journal_job/3]).
+-export([suite/0, all/0, init_per_suite/1, end_per_suite/1]).
 %% Cases
 -export([
     both_versions_form_one_cluster/1,
     a_channel_to_a_released_node_sleeps_and_loses_no_message/1,
     both_versions_wait_for_the_voter_that_stopped_last/1,
     a_rolling_deploy_changes_to_production/1,
-    a_leader_keeps_its_term_when_the_rules_of_the_voters_change/1,
+    a_leader_keeps_its_term_while_the_voters_change_their_version/1,
     a_link_has_the_best_key_exchange_of_both_versions/1,
     released_nodes_stay_members_while_the_cluster_moves_to_tokens/1,
     both_versions_admit_a_token_and_apply_its_revocation/1,
@@ -44,6 +39,8 @@
     entities_do_not_take_the_map_of_released_ones_with_another_name/1,
     a_released_node_loses_the_names_of_a_killed_node_early/1
 ]).
+%% On the nodes
+-export([journal_job/3]).
 
 -define(WAIT_MS, 30000).
 %% Long enough for a sender to fill all windows.
@@ -55,52 +52,40 @@ suite() ->
     [{timetrap, {minutes, 10}}].
 
 all() ->
-    [{group, Group} || {Group, _, _} <- groups()].
-
-groups() ->
     [
-        {release_eae519a, [], [
-            both_versions_form_one_cluster,
-            a_channel_to_a_released_node_sleeps_and_loses_no_message,
-            both_versions_wait_for_the_voter_that_stopped_last,
-            a_rolling_deploy_changes_to_production,
-            a_leader_keeps_its_term_when_the_rules_of_the_voters_change,
-            a_link_has_the_best_key_exchange_of_both_versions,
-            released_nodes_stay_members_while_the_cluster_moves_to_tokens,
-            both_versions_admit_a_token_and_apply_its_revocation,
-            both_versions_refuse_a_node_of_another_cluster,
-            a_released_node_dials_through_a_relay,
-            a_released_node_is_a_relay,
-            a_released_node_is_dialled_through_a_relay,
-            a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
-            a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
-            a_blocked_receiver_loses_no_bulk_of_a_released_sender,
-            a_released_reader_gets_the_data_of_a_crashed_writer_without_fin,
-            a_released_receiver_gets_bulk_and_mixed_messages_in_order,
-            both_versions_share_groups_leaders_partitions_and_reminders,
-            jobs_share_a_queue_with_a_released_worker,
-            each_version_retries_a_job_that_the_other_has_set_aside,
-            entities_of_a_killed_node_continue_on_the_other_version,
-            a_newcomer_yields_to_a_released_node,
-            both_versions_share_a_ring_with_several_blocks,
-            provisional_states_of_a_released_founder_continue,
-            entities_do_not_take_the_map_of_released_ones_with_another_name,
-            a_released_node_loses_the_names_of_a_killed_node_early
-        ]}
+        both_versions_form_one_cluster,
+        a_channel_to_a_released_node_sleeps_and_loses_no_message,
+        both_versions_wait_for_the_voter_that_stopped_last,
+        a_rolling_deploy_changes_to_production,
+        a_leader_keeps_its_term_while_the_voters_change_their_version,
+        a_link_has_the_best_key_exchange_of_both_versions,
+        released_nodes_stay_members_while_the_cluster_moves_to_tokens,
+        both_versions_admit_a_token_and_apply_its_revocation,
+        both_versions_refuse_a_node_of_another_cluster,
+        a_released_node_dials_through_a_relay,
+        a_released_node_is_a_relay,
+        a_released_node_is_dialled_through_a_relay,
+        a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
+        a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
+        a_blocked_receiver_loses_no_bulk_of_a_released_sender,
+        a_released_reader_gets_the_data_of_a_crashed_writer_without_fin,
+        a_released_receiver_gets_bulk_and_mixed_messages_in_order,
+        both_versions_share_groups_leaders_partitions_and_reminders,
+        jobs_share_a_queue_with_a_released_worker,
+        each_version_retries_a_job_that_the_other_has_set_aside,
+        entities_of_a_killed_node_continue_on_the_other_version,
+        a_newcomer_yields_to_a_released_node,
+        both_versions_share_a_ring_with_several_blocks,
+        provisional_states_of_a_released_founder_continue,
+        entities_do_not_take_the_map_of_released_ones_with_another_name,
+        a_released_node_loses_the_names_of_a_killed_node_early
     ].
 
-init_per_group(Group, Config) ->
-    "release_" ++ Release = atom_to_list(Group),
-    [{release, Release}, {released, os:getenv("BARREL_P2P_RELEASED_" ++ Release)} | Config].
+init_per_suite(Config) ->
+    compat_nodes:skip_without_previous(Config).
 
-end_per_group(_Group, _Config) ->
+end_per_suite(_Config) ->
     ok.
-
-init_per_testcase(_Case, Config) ->
-    case ?config(released, Config) of
-        false -> {skip, "run by `make compat'"};
-        _ -> Config
-    end.
 
 %%%===================================================================
 %%% Cases
@@ -114,7 +99,7 @@ released_nodes_stay_members_while_the_cluster_moves_to_tokens(Config) ->
     {ok, _} = barrel_p2p_authority:init(Authority, #{cookie_file => CookieFile}),
     {ok, Token, Grant} = barrel_p2p_authority:create(Authority, #{}),
     Final = (compat_nodes:new())#{os_env => [{"BARREL_P2P_TOKEN", binary_to_list(Token)}]},
-    Old = cluster:start(Cluster, old, compat_nodes:old(Config)),
+    Old = cluster:start(Cluster, old, compat_nodes:previous()),
     New = [First, Second] = [cluster:start(Cluster, Name, Final#{env => [{accept_without_token, true}]}) || Name <- [new1, new2]],
     _ = [ok = cluster:call(Node, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]) || Node <- New],
     compat_nodes:await_members([Old | New]),
@@ -132,7 +117,7 @@ released_nodes_stay_members_while_the_cluster_moves_to_tokens(Config) ->
 a_link_has_the_best_key_exchange_of_both_versions(Config) ->
     Cluster = ?config(cluster, Config),
     [Node, New] = [cluster:start(Cluster, Name, compat_nodes:new()) || Name <- [new1, new2]],
-    [Initiator, Acceptor] = [cluster:start(Cluster, Name, compat_nodes:old(Config)) || Name <- [old1, old2]],
+    [Initiator, Acceptor] = [cluster:start(Cluster, Name, compat_nodes:previous()) || Name <- [old1, old2]],
     [ok = cluster:connect(From, To) || {From, To} <- [{Initiator, Node}, {Node, Acceptor}, {Node, New}]],
     #{links := Links} = cluster:call(Node, barrel_p2p, info, []),
     ?assertEqual(
@@ -152,7 +137,7 @@ a_released_node_is_dialled_through_a_relay(Config) ->
 %% The link begins at the relay, becomes direct, and returns to the relay, all under traffic.
 check_relayed_link(Config, Released) ->
     Options = fun
-        (Position) when Position =:= Released -> compat_nodes:old(Config);
+        (Position) when Position =:= Released -> compat_nodes:previous();
         (_) -> compat_nodes:new()
     end,
     Start = fun(Position) ->
@@ -192,7 +177,7 @@ both_versions_admit_a_token_and_apply_its_revocation(Config) ->
         Env = [{"BARREL_P2P_TOKEN", binary_to_list(Token)}],
         {cluster:start(Cluster, Name, Options#{os_env => Env}), Id}
     end,
-    {Old, _} = Start(old, compat_nodes:old(Config)),
+    {Old, _} = Start(old, compat_nodes:previous()),
     {New, _} = Start(new, compat_nodes:new()),
     ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
     AdmitAndRevoke = fun(Member, {Node, Id}) ->
@@ -205,11 +190,11 @@ both_versions_admit_a_token_and_apply_its_revocation(Config) ->
         ?assertEqual([pang, pang], [cluster:ping(Node, Other) || Other <- [Old, New]])
     end,
     AdmitAndRevoke(Old, Start(new2, compat_nodes:new())),
-    AdmitAndRevoke(New, Start(old2, compat_nodes:old(Config))).
+    AdmitAndRevoke(New, Start(old2, compat_nodes:previous())).
 
 both_versions_refuse_a_node_of_another_cluster(Config) ->
     Start = create_authority(Config),
-    Old = Start(old, "production", compat_nodes:old(Config)),
+    Old = Start(old, "production", compat_nodes:previous()),
     New = Start(new, "production", compat_nodes:new()),
     Other = Start(other, "staging", compat_nodes:new()),
     ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
@@ -230,7 +215,7 @@ create_authority(Config) ->
 
 a_channel_to_a_released_node_sleeps_and_loses_no_message(Config) ->
     Forced = #{os_env => sleeping:forced(2)},
-    Old = cluster:start(?config(cluster, Config), old, maps:merge(compat_nodes:old(Config), Forced)),
+    Old = cluster:start(?config(cluster, Config), old, maps:merge(compat_nodes:previous(), Forced)),
     New = start_member(Config, new, maps:merge(compat_nodes:new(), Forced), Old),
     ok = cluster:connect(New, Old),
     [_, _] = sleeping:exchange(Old, New, #{sleeps => 50, span_ms => 6, seed => 1}).
@@ -252,11 +237,11 @@ both_versions_wait_for_the_voter_that_stopped_last(Config) ->
         majority_nodes:await_working(Nodes),
         ?assertEqual({ok, Value}, cluster:call(A, barrel_p2p, map_get, [shared, key]))
     end,
-    A = Start(a, compat_nodes:old(Config)),
+    A = Start(a, compat_nodes:previous()),
     B = Start(b, compat_nodes:new()),
     majority_nodes:await_working(Nodes),
-    Restart(first, compat_nodes:new(), compat_nodes:old(Config)),
-    Restart(second, compat_nodes:old(Config), compat_nodes:new()).
+    Restart(first, compat_nodes:new(), compat_nodes:previous()),
+    Restart(second, compat_nodes:previous(), compat_nodes:new()).
 
 a_rolling_deploy_changes_to_production(Config) ->
     Cluster = ?config(cluster, Config),
@@ -272,13 +257,14 @@ a_rolling_deploy_changes_to_production(Config) ->
         Start(Name, compat_nodes:new(), {mode, production}),
         majority_nodes:await_working(Nodes)
     end,
-    [Start(Name, compat_nodes:old(Config), {min_members, majority}) || Name <- [a, b, c]],
+    [Start(Name, compat_nodes:previous(), {min_members, majority}) || Name <- [a, b, c]],
     majority_nodes:await_working(Nodes),
     lists:foreach(Deploy, lists:zip([a, b, c], Nodes)),
     majority_nodes:assert_carts(hd(Nodes), [a, b, c]).
 
-%% The last step is a rollback with all nodes stopped, after the voters have changed under agreed rules.
-a_leader_keeps_its_term_when_the_rules_of_the_voters_change(Config) ->
+%% A released node must not take a current one for a node without agreed voters. The last step is a
+%% rollback with all nodes stopped.
+a_leader_keeps_its_term_while_the_voters_change_their_version(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B, C] = Nodes = ['a@127.0.0.1', 'b@127.0.0.1', 'c@127.0.0.1'],
     Start = fun(Name, Options) ->
@@ -288,35 +274,40 @@ a_leader_keeps_its_term_when_the_rules_of_the_voters_change(Config) ->
         _ = cluster:start_candidate(Node, office, #{quorum => majority}),
         Node
     end,
-    Replace = fun(Name, Node, Options, Rules) ->
+    Replace = fun(Name, Node, Options) ->
         ok = cluster:stop(Node, init_stop),
         Node = Start(Name, Options),
-        majority_nodes:await_working(Nodes),
-        cluster:await_equal(A, fun() -> maps:with([rules, spare], barrel_p2p_voters:describe()) end, #{rules => Rules, spare => 1}, ?WAIT_MS)
+        await_agreed_voters(Nodes)
     end,
     A = Start(a, compat_nodes:new()),
-    [B, C] = [Start(Name, compat_nodes:old(Config)) || Name <- [b, c]],
-    majority_nodes:await_working(Nodes),
+    [B, C] = [Start(Name, compat_nodes:previous()) || Name <- [b, c]],
+    await_agreed_voters(Nodes),
     [ok = cluster:call(Node, barrel_p2p, resign, [office]) || Node <- [B, C]],
     cluster:await(A, {barrel_p2p, is_leader, [office]}, ?WAIT_MS),
     Fence = cluster:call(A, barrel_p2p, fence, [office]),
-    Replace(b, B, compat_nodes:new(), previous),
-    Replace(c, C, compat_nodes:new(), agreed),
-    Replace(c, C, compat_nodes:old(Config), previous),
-    Replace(c, C, compat_nodes:new(), agreed),
+    Replace(b, B, compat_nodes:new()),
+    Replace(c, C, compat_nodes:new()),
+    Replace(c, C, compat_nodes:previous()),
+    Replace(c, C, compat_nodes:new()),
     ?assertEqual(Fence, cluster:call(A, barrel_p2p, fence, [office])),
 
     ok = cluster:stop(C, init_stop),
     majority_nodes:cut_power([A, B]),
-    [A, C] = [Start(Name, compat_nodes:old(Config)) || Name <- [a, c]],
+    [A, C] = [Start(Name, compat_nodes:previous()) || Name <- [a, c]],
     cluster:await_equal(A, {barrel_p2p_lifecycle, majority_wait, []}, {voters, [atom_to_binary(B)]}, ?WAIT_MS),
-    B = Start(b, compat_nodes:old(Config)),
-    majority_nodes:await_working(Nodes),
+    B = Start(b, compat_nodes:previous()),
+    await_agreed_voters(Nodes),
     cluster:await(A, fun() -> element(1, barrel_p2p:leader(office)) =:= ok end, ?WAIT_MS).
+
+await_agreed_voters(Nodes) ->
+    majority_nodes:await_working(Nodes),
+    Describe = fun() -> maps:with([rules, spare], barrel_p2p_voters:describe()) end,
+    Expected = #{rules => agreed, spare => 1},
+    lists:foreach(fun(Node) -> cluster:await_equal(Node, Describe, Expected, ?WAIT_MS) end, Nodes).
 
 both_versions_form_one_cluster(Config) ->
     Cluster = ?config(cluster, Config),
-    Old = [First | _] = [cluster:start(Cluster, Name, compat_nodes:old(Config)) || Name <- [old1, old2]],
+    Old = [First | _] = [cluster:start(Cluster, Name, compat_nodes:previous()) || Name <- [old1, old2]],
     New = [cluster:start(Cluster, Name, compat_nodes:new()) || Name <- [new1, new2]],
     Nodes = Old ++ New,
     _ = [ok = cluster:call(Node, barrel_p2p, join, [First, #{await => ?WAIT_MS}]) || Node <- Nodes, Node =/= First],
@@ -478,7 +469,7 @@ both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
 
 jobs_share_a_queue_with_a_released_worker(Config) ->
     [Old, New] = Nodes = start_pair(Config),
-    Journal = filename:join(?config(priv_dir, Config), "jobs" ++ ?config(release, Config)),
+    Journal = filename:join(?config(priv_dir, Config), "jobs"),
     Work = fun Work() ->
         receive
             {barrel_p2p_reminder, Key, Payload, Fence} ->
@@ -530,7 +521,7 @@ fail_and_retry_job(Queue, Failing, Other) ->
 
 %% The released node has provisional states, because one of its contacts never answers.
 provisional_states_of_a_released_founder_continue(Config) ->
-    Old = founders_SUITE:start(Config, a, ['absent@127.0.0.1'], compat_nodes:old(Config)),
+    Old = founders_SUITE:start(Config, a, ['absent@127.0.0.1'], compat_nodes:previous()),
     ok = founders_SUITE:write_old(Old),
     New = founders_SUITE:start(Config, c, [Old]),
     Keys = lists:seq(1, 20),
@@ -539,7 +530,7 @@ provisional_states_of_a_released_founder_continue(Config) ->
     ?assertMatch({ok, _}, cluster:call(Old, barrel_p2p, drain, [#{timeout => ?WAIT_MS}])),
     ?assertEqual([2], Add(New)),
     ok = cluster:stop(Old, init_stop),
-    Old = founders_SUITE:start(Config, a, [New, 'absent@127.0.0.1'], compat_nodes:old(Config)),
+    Old = founders_SUITE:start(Config, a, [New, 'absent@127.0.0.1'], compat_nodes:previous()),
     ?assertEqual([3], Add(Old)),
     ?assertMatch({ok, _}, cluster:call(New, barrel_p2p, drain, [#{timeout => ?WAIT_MS}])),
     ?assertEqual([4], Add(Old)),
@@ -550,9 +541,9 @@ provisional_states_of_a_released_founder_continue(Config) ->
 both_versions_share_a_ring_with_several_blocks(Config) ->
     Size = 600,
     Env = #{env => [{ring_size, Size}]},
-    Old = cluster:start(?config(cluster, Config), old, maps:merge(compat_nodes:old(Config), Env)),
+    Old = cluster:start(?config(cluster, Config), old, maps:merge(compat_nodes:previous(), Env)),
     New = start_member(Config, new, maps:merge(compat_nodes:new(), Env), Old),
-    Late = start_member(Config, late, maps:merge(compat_nodes:old(Config), Env), New),
+    Late = start_member(Config, late, maps:merge(compat_nodes:previous(), Env), New),
     Nodes = lists:sort([Old, New, Late]),
     compat_nodes:await_placement(Nodes),
     IsSettled = fun() ->
@@ -564,7 +555,7 @@ both_versions_share_a_ring_with_several_blocks(Config) ->
     ?assertEqual([0, 0, 0], [map_get(forced_partitions, Counts) || Counts <- Forced]).
 
 a_newcomer_yields_to_a_released_node(Config) ->
-    Old = founders_SUITE:start(Config, a, [], compat_nodes:old(Config)),
+    Old = founders_SUITE:start(Config, a, [], compat_nodes:previous()),
     New = founders_SUITE:meet_newcomer(Config, Old),
     cluster:await_log(New, cluster:has_text(["is lost"]), ?WAIT_MS).
 
@@ -582,7 +573,7 @@ entities_of_a_killed_node_continue_on_the_other_version(Config) ->
     Start = fun(Node) -> compat_callbacks:start_entities(Node, carts, {map, cart_states}) end,
     lists:foreach(Start, [Old, New]),
     fill_entities_and_kill(Old, New, lists:seq(1, 30)),
-    SecondOld = start_member(Config, second, compat_nodes:old(Config), New),
+    SecondOld = start_member(Config, second, compat_nodes:previous(), New),
     ok = Start(SecondOld),
     fill_entities_and_kill(New, SecondOld, lists:seq(31, 60)).
 
@@ -603,7 +594,7 @@ fill_entities_and_kill(Killed, Survivor, Keys) ->
 %% The suspect timeout is longer than the wait, so only the two witnesses can end the suspicion.
 a_released_node_loses_the_names_of_a_killed_node_early(Config) ->
     Env = #{env => [{suspect_timeout_ms, 2 * ?WAIT_MS}]},
-    Old = cluster:start(?config(cluster, Config), old, maps:merge(compat_nodes:old(Config), Env)),
+    Old = cluster:start(?config(cluster, Config), old, maps:merge(compat_nodes:previous(), Env)),
     [A, B, Killed] = [start_member(Config, Name, maps:merge(compat_nodes:new(), Env), Old) || Name <- [a, b, killed]],
     cluster:await_equal(Killed, fun() -> lists:sort(barrel_p2p:active_view()) end, [A, B, Old], ?WAIT_MS),
     ?assertEqual(1, register_names(Killed, 1, 1)),
@@ -631,7 +622,7 @@ await_names(Node, Count) ->
 
 %% Starts a released and a current member that have a channel and the map `shared'.
 start_pair(Config) ->
-    [Old, New] = Nodes = [cluster:start(?config(cluster, Config), Name, Options) || {Name, Options} <- [{old, compat_nodes:old(Config)}, {new, compat_nodes:new()}]],
+    [Old, New] = Nodes = [cluster:start(?config(cluster, Config), Name, Options) || {Name, Options} <- [{old, compat_nodes:previous()}, {new, compat_nodes:new()}]],
     ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
     compat_nodes:await_members(Nodes),
     ok = cluster:connect(Old, New),

@@ -1,9 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Jobs through upgrades and rollbacks.
-%%%
-%%% The groups are those of `compat_SUITE'. Releases before 0.3.0 have no `barrel_p2p_queue'.
+%%% Jobs through upgrades from the previous release, and rollbacks. `make compat' runs the suite.
 -module(mixed_jobs_SUITE).
 -tier(slow).
 
@@ -11,7 +9,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2]).
+-export([suite/0, all/0, init_per_suite/1, end_per_suite/1]).
 %% Cases
 -export([
     the_stored_jobs_of_a_released_node_run/1,
@@ -33,27 +31,16 @@ suite() ->
     [{timetrap, {minutes, 10}}].
 
 all() ->
-    [{group, Group} || {Group, _, _} <- groups()].
-
-groups() ->
-    Stored = [
-        the_stored_jobs_of_a_released_node_run,
-        a_released_node_runs_the_stored_jobs_of_a_current_one
-    ],
     [
-        {release_a35b11c, [], Stored},
-        {release_c83933a, [], Stored},
-        {release_eae519a, [], Stored ++ [a_rolling_upgrade_and_its_rollback_run_each_job_once]}
+        the_stored_jobs_of_a_released_node_run,
+        a_released_node_runs_the_stored_jobs_of_a_current_one,
+        a_rolling_upgrade_and_its_rollback_run_each_job_once
     ].
 
-init_per_group(Group, Config) ->
-    "release_" ++ Release = atom_to_list(Group),
-    case os:getenv("BARREL_P2P_RELEASED_" ++ Release) of
-        false -> {skip, "run by `make compat'"};
-        Library -> [{released, Library} | Config]
-    end.
+init_per_suite(Config) ->
+    compat_nodes:skip_without_previous(Config).
 
-end_per_group(_Group, _Config) ->
+end_per_suite(_Config) ->
     ok.
 
 %%%===================================================================
@@ -64,13 +51,10 @@ the_stored_jobs_of_a_released_node_run(Config) ->
     Node = run_stored_jobs(Config, released, current),
     await_no_entries([Node]).
 
-%% The entry of the killed run stays until the next upgrade.
 a_released_node_runs_the_stored_jobs_of_a_current_one(Config) ->
     Node = run_stored_jobs(Config, current, released),
-    ok = cluster:stop(Node, sigterm),
-    await_no_entries([start(Config, a, current, [])]).
+    await_no_entries([Node]).
 
-%% The last nodes are released ones, so an entry that a current node has left would stay.
 a_rolling_upgrade_and_its_rollback_run_each_job_once(Config) ->
     A = start(Config, a, released, []),
     Nodes = [A | [start(Config, Name, released, [A]) || Name <- [b, c]]],
@@ -149,7 +133,7 @@ start(Config, Name, Version, Contacts, Worker) ->
     Options =
         case Version of
             current -> compat_nodes:new();
-            released -> compat_nodes:old(Config)
+            released -> compat_nodes:previous()
         end,
     Env = [map_history:env(Config, Name), {contact_nodes, Contacts}],
     Node = cluster:start(?config(cluster, Config), Name, Options#{env => Env}),

@@ -60,7 +60,7 @@
 %% The command line, for programs that a test starts itself
 -export([erl/1, arguments/3, in_directory/2]).
 %% Internal: run on the nodes
--export([poll/3, write_key/0]).
+-export([poll/3]).
 
 -export_type([cluster/0, node_ref/0, options/0]).
 
@@ -250,17 +250,9 @@ start(#{data := Data, ordinary_buffers := Buffers} = Cluster, Name, Opts) ->
         #{key_in_memory := true} ->
             Ref;
         _ ->
-            _ = call(Ref, ?MODULE, write_key, []),
+            %% now instead of a minute after boot
+            _ = call(Ref, barrel_p2p_key_writer, write_key, []),
             Ref
-    end.
-
-%% @private Runs on a node. Writes its key now instead of a minute after boot.
--spec write_key() -> ok | {error, term()}.
-write_key() ->
-    %% older releases lack this module and write the key at boot
-    case code:ensure_loaded(barrel_p2p_key_writer) of
-        {module, Keeper} -> Keeper:write_key();
-        {error, _} -> ok
     end.
 
 %% @doc Stops a node and waits for the end of its operating system process.

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc An application that is written against the API of `84335d5': a singleton, shard children, and a subscriber of
+%%% @doc An application for both versions: a singleton, children on the default ring, and a subscriber of
 %%% reminders. It writes to {@link compat_records}.
 -module(compat_application).
 
@@ -11,10 +11,10 @@
 -export([start/2, stop/1, init/1, start_child/1]).
 
 -define(RECORDS, compat_records).
-%% A released node stops its children one after the other, and a successor waits 5 s for all of them.
+%% A successor that does not wait for the stop of a child would start within this time.
 -define(STOP_MS, 100).
 
-%% @doc Starts the application. The subscriber outlives the library, because a released node removes a reminder unread.
+%% @doc Starts the application. The subscriber outlives the library, because a node removes a reminder without a queue unread.
 -spec launch(Records :: file:filename()) -> ok.
 launch(Records) ->
     ok = ?RECORDS:open(Records),

@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc An entity and a job that are written against the API of `a35b11c'. The state of the entity
-%%% is a list of items, as in the data of that release.
+%%% @doc An entity and a job for both versions. The state of the entity is a list of items, as in the
+%%% stored samples.
 -module(compat_callbacks).
 -behaviour(barrel_p2p_entity).
 

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The entity of {@link compat_callbacks} with the callback `merge/3' of `eae519a', which keeps
+%%% @doc The entity of {@link compat_callbacks} with the callback `merge/3', which keeps
 %%% the items of both sides.
 -module(compat_merging).
 -behaviour(barrel_p2p_entity).

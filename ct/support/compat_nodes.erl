@@ -1,41 +1,50 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Released and current nodes, for the suites of `make compat'.
+%%% @doc Nodes of the previous release and current ones, for the suites of `make compat'.
 -module(compat_nodes).
 
 -include_lib("common_test/include/ct.hrl").
 
--export([old/1, previous/0, new/0, pack_tool/2, await_members/1, await_placement/1]).
+-export([skip_without_previous/1, previous/0, new/0, library/1, pack_tool/2]).
+-export([await_members/1, await_placement/1]).
 %% Runs on the nodes
 -export([squares/0, square/2]).
 
 -define(WAIT_MS, 30000).
 
-%% @doc Returns the options of a node of the group's release.
--spec old(Config :: list()) -> map().
-old(Config) ->
-    (new())#{library => ?config(released, Config)}.
+%% @doc For an `init_per_*' function. `make compat' builds the previous release, and passes its directory.
+-spec skip_without_previous(Config :: list()) -> list() | {skip, string()}.
+skip_without_previous(Config) ->
+    case library(previous) of
+        false -> {skip, "run by `make compat'"};
+        _ -> Config
+    end.
 
-%% @doc Returns the options of a node of the previous release, whose build `make compat' always passes.
+%% @doc Returns the options of a node of the previous release.
 -spec previous() -> map().
 previous() ->
-    (new())#{library => os:getenv("BARREL_P2P_RELEASED_PREVIOUS")}.
+    (new())#{library => library(previous)}.
 
 %% @doc Returns the options of a current node.
 -spec new() -> map().
 new() ->
     #{longnames => true, start_app => true}.
 
-%% @doc Makes the command-line tool of this checkout, or of the build of a release, and returns its file.
--spec pack_tool(Config :: list(), current | file:filename()) -> file:filename().
+%% @doc Returns the `code:lib_dir(barrel_p2p)' of a version.
+-spec library(current | previous) -> file:filename() | false.
+library(current) -> filename:absname(code:lib_dir(barrel_p2p));
+library(previous) -> os:getenv("BARREL_P2P_PREVIOUS").
+
+%% @doc Makes the command-line tool of a version, and returns its file.
+-spec pack_tool(Config :: list(), current | previous) -> file:filename().
 pack_tool(Config, current) ->
     pack_tool(Config, test_os:source_root(), filename:dirname(code:which(barrel_p2p)));
-pack_tool(Config, Library) ->
+pack_tool(Config, previous) ->
     %% the library is in _build/default/lib of its sources
-    Parts = filename:split(Library),
+    Parts = filename:split(library(previous)),
     Sources = filename:join(lists:sublist(Parts, length(Parts) - 4)),
-    pack_tool(Config, Sources, filename:join(Library, "ebin")).
+    pack_tool(Config, Sources, filename:join(library(previous), "ebin")).
 
 pack_tool(Config, Sources, Ebin) ->
     Tool = filename:join(?config(priv_dir, Config), filename:basename(Sources) ++ "_tool"),

@@ -1,21 +1,21 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc An application that is written against the API of `a35b11c': counters in a singleton and in a
-%%% named ring, entities in memory and in a map, a worker of a queue, and clients that keep calling them
-%%% and setting jobs.
+%%% @doc An application for both versions: counters in a singleton and in a named ring, entities in
+%%% several stores, a worker of a queue, and clients that keep calling them and setting jobs.
 %%%
 %%% All of them append to {@link compat_records}, from which the test reads the outcome.
 -module(compat_workload).
 
 %% API: on a node
--export([launch/1, stop_clients/0]).
+-export([launch/3, stop_clients/0]).
 %% API: the records
--export([missing_work/2, failures/1, wrong_counts/1, missing_jobs/1]).
+-export([missing_work/3, failures/1, wrong_counts/1, missing_jobs/1]).
 %% Callbacks
 -export([start/2, stop/1, init/1, start_process/1, run_job/3]).
 
 -type records() :: [{Ms :: integer(), node(), Fact :: tuple()}].
+-type arguments() :: {[barrel_p2p_entity:store()], Servers :: [node()]}.
 
 -define(RECORDS, compat_records).
 -define(PARTITIONS, 16).
@@ -31,11 +31,11 @@
 %%% API
 %%%===================================================================
 
-%% @doc Starts the application.
--spec launch(Records :: file:filename()) -> ok.
-launch(Records) ->
+%% @doc Starts the application, with entities in each store. A Raft group has these servers.
+-spec launch(Records :: file:filename(), [barrel_p2p_entity:store()], Servers :: [node()]) -> ok.
+launch(Records, Stores, Servers) ->
     ok = ?RECORDS:open(Records),
-    Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, []}}],
+    Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, {Stores, Servers}}}],
     ok = application:load({application, ?MODULE, Keys}),
     application:start(?MODULE, permanent).
 
@@ -46,9 +46,9 @@ stop_clients() ->
     lists:foreach(fun(Id) -> ok = supervisor:terminate_child(?MODULE, Id) end, Clients).
 
 %% @doc Returns `[]' if each node has called every counter, had an answer from every node, and run a job.
--spec missing_work([node()], records()) -> [tuple()].
-missing_work(Nodes, Records) ->
-    Entities = [{Name, Key} || {Name, _} <- entities(), Key <- lists:seq(1, ?ENTITY_KEYS)],
+-spec missing_work([node()], [barrel_p2p_entity:store()], records()) -> [tuple()].
+missing_work(Nodes, Stores, Records) ->
+    Entities = [{name(Store), Key} || Store <- Stores, Key <- lists:seq(1, ?ENTITY_KEYS)],
     Calls = [{called, Id} || Id <- [singleton | lists:seq(0, ?PARTITIONS - 1)] ++ Entities],
     Answers = [{answer_from, Node} || Node <- Nodes],
     Expected = [{Node, Work} || Node <- Nodes, Work <- [ran | Calls ++ Answers]],
@@ -81,16 +81,16 @@ missing_jobs(Records) ->
 %%% Callbacks
 %%%===================================================================
 
--spec start(application:start_type(), []) -> supervisor:startlink_ret().
-start(_Type, []) ->
-    supervisor:start_link({local, ?MODULE}, ?MODULE, []).
+-spec start(application:start_type(), arguments()) -> supervisor:startlink_ret().
+start(_Type, Arguments) ->
+    supervisor:start_link({local, ?MODULE}, ?MODULE, Arguments).
 
 -spec stop([]) -> ok.
 stop(_State) ->
     ok.
 
--spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
-init([]) ->
+-spec init(arguments()) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
+init({Stores, Servers}) ->
     Singleton = barrel_p2p_singleton:child_spec(#{
         name => singleton,
         start => {compat_counter, start_link, [?SINGLETON_BYTES, singleton]}
@@ -101,13 +101,11 @@ init([]) ->
         start => {compat_counter, start_link, [?PARTITION_BYTES]}
     }),
     Common = #{module => compat_callbacks, partitions => ?PARTITIONS},
-    Entities = [
-        barrel_p2p_entity:child_spec(Common#{name => Name, store => Store})
-     || {Name, Store} <- entities()
-    ],
-    Targets = [singleton, ring, queue | [{entity, Name} || {Name, _} <- entities()]],
+    Groups = [barrel_p2p_raft:child_spec(#{name => Group, servers => Servers}) || {raft, Group} <- Stores],
+    Entities = [barrel_p2p_entity:child_spec(Common#{name => name(Store), store => Store}) || Store <- Stores],
+    Targets = [singleton, ring, queue | [{entity, name(Store)} || Store <- Stores]],
     Clients = [process_spec({client, Target}) || Target <- Targets],
-    {ok, {#{intensity => 0}, [Singleton, Ring, worker_spec() | Entities ++ Clients]}}.
+    {ok, {#{intensity => 0}, Groups ++ [Singleton, Ring, worker_spec()] ++ Entities ++ Clients}}.
 
 -spec run_job(Key :: term(), job, Info :: map()) -> ok.
 run_job(Key, job, _Info) ->
@@ -122,8 +120,9 @@ start_process(Id) ->
 %%% Internal
 %%%===================================================================
 
-entities() ->
-    [{in_memory, memory}, {in_map, {map, entity_states}}].
+name(memory) -> in_memory;
+name({map, _}) -> in_map;
+name({raft, _}) -> in_raft.
 
 worker_spec() ->
     barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, run_job}}).

@@ -5,7 +5,7 @@
 %%% compared.
 -module(public_calls).
 
--export([run/2, run_raft/1, differences/2]).
+-export([run/1, run_raft/1, differences/2]).
 %% The start function of a child
 -export([start_child/1]).
 %% Callbacks of barrel_p2p_replica
@@ -14,29 +14,22 @@
 -define(WAIT_MS, 30000).
 -define(CALLS, {?MODULE, calls}).
 
-%% @doc Makes the calls that `Release' offers on this node and returns them in order. `Other' is an otherwise idle node,
-%% which this one joins.
-run(Other, Release) ->
+%% @doc Makes the calls that the previous release offers on this node, and returns them in order. `Other' is an
+%% otherwise idle node, which this one joins.
+-spec run(Other :: node()) -> [{mfa() | {message, atom()}, Shape :: term()}].
+run(Other) ->
     _ = put(?CALLS, []),
-    First = [fun clock/1, fun members/1, fun services/1, fun maps/1, fun replica/1, fun broadcasts/1, fun streams/1, fun metrics/1, fun keys/1],
-    Last = [fun identity/1, fun leave/1, fun(_) -> test_cluster(Release) end],
-    lists:foreach(fun(Part) -> Part(Other) end, First ++ added_parts(Release) ++ Last),
+    Parts = [
+        fun clock/1, fun members/1, fun services/1, fun maps/1, fun replica/1, fun broadcasts/1, fun streams/1,
+        fun metrics/1, fun keys/1, fun groups/1, fun leaders/1, fun placement/1, fun reminders/1, fun discovery/1,
+        fun operation/1, fun directory/1, fun children/1, fun queues/1, fun text/1, fun map_queries/1,
+        fun kept_states/1, fun entities/1, fun jobs/1, fun stored_keys/1, fun inline_jobs/1, fun raft_errors/1,
+        fun scope_spec/1, fun page/1, fun identity/1, fun leave/1, fun test_cluster/1
+    ],
+    lists:foreach(fun(Part) -> Part(Other) end, Parts),
     lists:reverse(erase(?CALLS)).
 
-added_parts("3a7d25a") ->
-    [];
-added_parts("84335d5") ->
-    [fun groups/1, fun leaders/1, fun placement/1, fun reminders/1, fun discovery/1, fun operation/1];
-added_parts("c2d19ad") ->
-    added_parts("84335d5") ++ [fun directory/1, fun children/1, fun queues/1, fun text/1];
-added_parts("a35b11c") ->
-    added_parts("c2d19ad") ++ [fun map_queries/1, fun kept_states/1, fun entities/1, fun jobs/1];
-added_parts("c83933a") ->
-    added_parts("a35b11c") ++ [fun stored_keys/1, fun inline_jobs/1, fun raft_errors/1];
-added_parts("eae519a") ->
-    added_parts("c83933a") ++ [fun scope_spec/1].
-
-%% @doc Like {@link run/2}, for the calls that need `ra'. This node is the only server of the group
+%% @doc Like {@link run/1}, for the calls that need `ra'. This node is the only server of the group
 %% of {@link raft_nodes}, which has stored states.
 -spec run_raft(Client :: node()) -> [{mfa(), Shape :: term()}].
 run_raft(Client) ->
@@ -472,6 +465,8 @@ entities(_) ->
     undefined = call(barrel_p2p_entity, whereis, [carts, key]),
     ok = call(barrel_p2p_entity, cast, [carts, key, {add, tea}]),
     [tea] = call(barrel_p2p_entity, call, [carts, key, items, ?WAIT_MS]),
+    [tea] = call(barrel_p2p_entity, call, [carts, key, items]),
+    {ok, []} = call(barrel_p2p_entity, losses, [carts]),
     {raised, exit, _} = call(barrel_p2p_entity, call, [none, key, items, 1]),
     true = is_pid(call(barrel_p2p_entity, whereis, [carts, key])),
     1 = call(barrel_p2p_entity, count, [carts]),
@@ -528,6 +523,12 @@ raft_errors(Other) ->
     {error, Reason} = call(barrel_p2p_raft, drop, [shop, carts]),
     true = is_binary(call(barrel_p2p_raft, format_error, [Reason])).
 
+page(_) ->
+    Request = #{method => <<"GET">>, path => <<"/live">>, headers => []},
+    {404, _, _} = call(barrel_p2p_page, respond_mounted, [Request#{path := <<"/none">>}, summary]),
+    {200, _, {frames, Feed}} = call(barrel_p2p_page, respond_mounted, [Request, summary]),
+    <<"{", _/binary>> = call(barrel_p2p_page, fold_frames, [fun(Frame, none) -> {halt, Frame} end, none, Feed]).
+
 identity(_) ->
     Dir = filename:absname("spare_keys"),
     {Public, Secret} = barrel_p2p_dist_auth:generate_keypair(),
@@ -544,7 +545,7 @@ identity(_) ->
 leave(_) ->
     ok = call(barrel_p2p, leave, []).
 
-test_cluster(Release) ->
+test_cluster(_) ->
     {ok, Single} = call(barrel_p2p_test_cluster, start, [1]),
     ok = call(barrel_p2p_test_cluster, stop, [Single]),
     {ok, Cluster} = call(barrel_p2p_test_cluster, start, [2, #{name => inner}]),
@@ -557,7 +558,7 @@ test_cluster(Release) ->
     First = call(barrel_p2p_test_cluster, call, [Cluster, First, fun erlang:node/0, []]),
     First = call(barrel_p2p_test_cluster, call, [Cluster, First, erlang, node, []]),
     ok = call(barrel_p2p_test_cluster, await, [Cluster, First, {erlang, is_atom, [ok]}, ?WAIT_MS]),
-    ok = maybe_cut_direct(Release, Cluster, [[First], [Second]]),
+    ok = call(barrel_p2p_test_cluster, cut_direct, [Cluster, [[First], [Second]]]),
     ok = call(barrel_p2p_test_cluster, partition, [Cluster, [[First], [Second]]]),
     ok = call(barrel_p2p_test_cluster, heal, [Cluster]),
     ok = call(barrel_p2p_test_cluster, suspend_node, [Cluster, Second]),
@@ -568,11 +569,6 @@ test_cluster(Release) ->
     ok = call(barrel_p2p_test_cluster, stop_node, [Cluster, Third]),
     ok = call(barrel_p2p_test_cluster, restart_node, [Cluster, Third, #{applications => []}]),
     ok = call(barrel_p2p_test_cluster, stop, [Cluster]).
-
-maybe_cut_direct(Release, _Cluster, _Groups) when Release =:= "3a7d25a"; Release =:= "84335d5" ->
-    ok;
-maybe_cut_direct(_Release, Cluster, Groups) ->
-    call(barrel_p2p_test_cluster, cut_direct, [Cluster, Groups]).
 
 %%%===================================================================
 %%% barrel_p2p_replica

@@ -67,11 +67,10 @@ quoted_log_entries_exist_in_the_sources_test() ->
     ?assertNotEqual([], Parts),
     ?assertEqual([], [Part || Part <- Parts, binary:match(Sources, list_to_binary(Part)) =:= nomatch]).
 
-the_upgrade_page_names_every_new_key_test() ->
-    {ok, Api} = file:consult(filename:join(root(), "ct/releases/compat_SUITE_data/3a7d25a/api.eterm")),
-    Released = proplists:get_keys(proplists:get_value(keys, Api)),
-    New = [atom_to_list(Key) || {Key, _, _, _} <- barrel_p2p_config:schema(), not lists:member(Key, Released)],
-    ?assertEqual([], New -- matches("docs/how-to/upgrade.md", "`(\\w+)`")).
+the_changelog_names_every_new_key_test() ->
+    #{keys := Released} = compat_sample:read_api(),
+    New = [atom_to_list(Key) || {Key, _, _, _} <- barrel_p2p_config:schema(), not lists:keymember(Key, 1, Released)],
+    ?assertEqual([], New -- matches("CHANGELOG.md", "`(\\w+)`")).
 
 %% Returns the arguments of each call of the tool in a document.
 tool_commands(Text) ->
@@ -245,7 +244,7 @@ the_upgrade_page_has_a_row_for_each_released_commit_test() ->
     ?assertEqual(released_commits(), lists:sort(Rows)).
 
 released_commits() ->
-    [_ | _] = filelib:wildcard("???????", filename:join(root(), "ct/releases/compat_SUITE_data")).
+    lists:usort([Commit || {Commit, _Kind} <- compat_sample:all()]).
 
 %% The hub also gives a page its position in the sidebar of ExDoc.
 every_page_is_linked_from_the_hub_of_its_folder_test() ->

@@ -8,6 +8,9 @@ defmodule BarrelP2P.EctoStoreTest do
   @moduletag :postgres
   @moduletag :capture_log
 
+  # `ecto_store_SUITE` runs a copy of these tests, and names the file in `RELEASED_TABLE`.
+  @released_table "../../ct/releases/compat_SUITE_data/509d085/entities.sql"
+
   setup_all do
     dir = Postgres.create()
 
@@ -33,6 +36,28 @@ defmodule BarrelP2P.EctoStoreTest do
     for {store, key} <- rows, do: {:ok, _} = EctoStore.save(store, key, {store, key}, :undefined)
     :ok = EctoStore.Migration.up()
     for {store, key} <- rows, do: assert({:ok, {^store, ^key}, _} = EctoStore.load(store, key))
+  end
+
+  test "each row of the table that 509d085 has written opens" do
+    :ok = EctoStore.Migration.down()
+    statements = "RELEASED_TABLE" |> System.get_env(@released_table) |> File.read!()
+
+    for statement <- String.split(statements, ";\n", trim: true) do
+      {:ok, _} = Repo.query(statement)
+    end
+
+    :ok = EctoStore.Migration.up()
+    keys = [42, -7, "ada", "é \"%", :"a b", {:shop, 42}, [1, 2], %{id: 7}]
+
+    for name <- [:carts, MyApp.Board], key <- keys do
+      store = EctoStore.for_entities(Repo, name)
+      assert {:ok, {^name, ^key}, version} = EctoStore.load(store, key)
+      assert {:ok, next} = EctoStore.save(store, key, :updated, version)
+      assert EctoStore.load(store, key) == {:ok, :updated, next}
+    end
+
+    others = "SELECT name FROM barrel_p2p_entities WHERE state <> $1"
+    assert Repo.query(others, [:erlang.term_to_binary(:updated)]) == {:ok, %{rows: []}}
   end
 
   test "the longest name and key fit the index, and a large state its row" do
