@@ -60,8 +60,8 @@ open_after_gossip(Node, Record, Open, Time) ->
     barrel_p2p_dial:open(Node, Open, Time).
 
 ask_for_addresses(Node) ->
-    Replies = barrel_p2p_protocol:multicall(nodes(), barrel_p2p_directory, lookup, [Node], ?ASK_MS),
-    Known = [Addresses || {_Peer, {ok, {ok, #{status := up, addresses := Addresses}}}} <- Replies],
+    Replies = barrel_p2p_remote:multicall(nodes(), barrel_p2p_directory, lookup, [Node], ?ASK_MS),
+    Known = [Addresses || {ok, {ok, #{status := up, addresses := Addresses}}} <- Replies],
     lists:uniq(lists:append(Known)).
 
 %% The lock of a merge ends only after the new nodes are known. Its requester is the list of the two
