@@ -7,7 +7,7 @@
 %%% `{computed, Module}'.
 -module(remote_uses).
 
--export([in_directory/1, in_forms/2, undeclared/1, find_waits/1]).
+-export([in_directory/1, in_forms/2, undeclared/1, released/0, find_waits/1]).
 
 %% Returns the uses of the beams in a directory.
 in_directory(Dir) ->
@@ -50,7 +50,14 @@ may_wait(_Other) ->
 %% Returns the uses of this library that its protocol lacks.
 undeclared(Uses) ->
     Table = barrel_p2p_protocol:table(),
-    [Use || Use <- Uses, is_own(Use), not is_map_key(Use, Table), not is_map_key({retired, Use}, Table)].
+    [Use || Use <- Uses, is_own(Use), not lists:member(Use, Table)].
+
+%% Returns the protocol of the previous release: the entries that it needs from this version, and the others.
+released() ->
+    File = filename:join(test_os:source_root(), "ct/releases/compat_SUITE_data/protocol.eterm"),
+    {ok, Entries} = file:consult(File),
+    {Retired, Needed} = lists:partition(fun(Entry) -> element(1, Entry) =:= retired end, Entries),
+    #{needed => Needed, retired => lists:sort([Entry || {retired, Entry} <- Retired])}.
 
 %% Whether a use needs this library on the other node, and not only OTP.
 is_own({name, _Name}) -> true;

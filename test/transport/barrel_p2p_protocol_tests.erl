@@ -12,7 +12,6 @@
     barrel_p2p_pg_announcer,
     barrel_p2p_pg_scope,
     barrel_p2p_pg_window,
-    barrel_p2p_protocol,
     barrel_p2p_remote
 ]).
 -define(DIRECT_WAITS, [
@@ -67,30 +66,22 @@ each_form_of_a_direct_wait_is_found_test_() ->
 
 each_entry_exists_test_() ->
     {setup, fun test_groups:start/0, fun test_groups:stop/1, fun() ->
-        ?assertEqual([], [Entry || Entry <- maps:keys(barrel_p2p_protocol:table()), not exists(Entry)])
+        ?assertEqual([], [Entry || Entry <- barrel_p2p_protocol:table(), not exists(Entry)])
     end}.
 
 exists({Module, Function, Arity}) -> barrel_p2p_callback:exists(Module, Function, Arity);
-exists({retired, Function}) -> not exists(Function);
 exists({name, Name}) -> is_pid(whereis(Name)) orelse starts_on_demand(Name);
 exists({name_prefix, Prefix}) -> atom_to_list(barrel_p2p_pg_scope:name(scope)) =:= Prefix ++ "scope".
 
-%% These run only on a node with a token, and beside a node of the previous release.
+%% This process runs only on a node with a token.
 starts_on_demand(barrel_p2p_token_watch) ->
     barrel_p2p_callback:exists(barrel_p2p_token_watch, start_link, 0);
-starts_on_demand(barrel_p2p_voters) ->
-    ok = test_groups:meet_previous_release(),
-    is_pid(whereis(barrel_p2p_voters));
 starts_on_demand(_Name) ->
     false.
 
-released_entries_stay_and_new_ones_have_a_new_version_test() ->
-    File = filename:join(test_os:source_root(), "ct/releases/compat_SUITE_data/protocol.eterm"),
-    {ok, Released} = file:consult(File),
-    Last = lists:max([Version || {_, Version} <- Released]),
-    Table = maps:to_list(barrel_p2p_protocol:table()),
-    ?assertEqual([], Released -- Table),
-    ?assertEqual([], [Entry || {Entry, Version} <- Table -- Released, Version =< Last]).
+the_entries_that_the_previous_release_needs_stay_test() ->
+    #{needed := [_ | _] = Needed} = remote_uses:released(),
+    ?assertEqual([], Needed -- barrel_p2p_protocol:table()).
 
 each_form_of_a_remote_use_is_found_test_() ->
     Expected = [
@@ -117,9 +108,3 @@ parse(Text) ->
     {ok, Tokens, _} = erl_scan:string(Text),
     {ok, Form} = erl_parse:parse_form(Tokens),
     Form.
-
-only_a_missing_function_is_unsupported_test() ->
-    ?assertEqual({ok, 1}, barrel_p2p_protocol:call(node(), erlang, abs, [-1], infinity)),
-    ?assertEqual(unsupported, barrel_p2p_protocol:call(node(), erlang, none, [], infinity)),
-    ?assertError({exception, badarg, _}, barrel_p2p_protocol:call(node(), erlang, abs, [a], infinity)),
-    ?assertEqual([{node(), unsupported}], barrel_p2p_protocol:multicall([node()], erlang, none, [], 60000)).
