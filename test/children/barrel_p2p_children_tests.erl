@@ -334,7 +334,7 @@ a_member_with_other_partitions_owns_nothing() ->
 
 a_node_with_another_ring_size_owns_nothing() ->
     Space = barrel_p2p_entries:space(placement, <<>>),
-    publish(Space, 0, #{ring_size => 8, status => active, held => [1]}, barrel_p2p_ring_default),
+    publish(Space, 0, #{ring_size => 8, status => active, held => [1], since => 0}, barrel_p2p_ring_default),
     ?assertMatch({#{held := [], nodes := [b@h]}, b@h}, {barrel_p2p_shard:info(), barrel_p2p:place(key)}),
     ?assertEqual([ring_size_differs], findings()),
     publish(Space, 0, #{ring_size => 8, status => left, held => [1], since => 0, stop_ms => 600000}, barrel_p2p_ring_default),
