@@ -43,7 +43,7 @@ no_folder_names_a_process_of_a_higher_one_test_() ->
         Folders = folders(),
         Code = maps:map(fun(Module, _Folder) -> read_code(Module) end, Folders),
         Owners = owners(Code),
-        ?assertMatch(#{barrel_p2p_sup := _, barrel_p2p_voters := _, barrel_p2p_gossip := _}, Owners),
+        ?assertMatch(#{barrel_p2p_sup := _, barrel_p2p_voter_server := _, barrel_p2p_gossip := _}, Owners),
         %% the protocol lists names, and sends nothing to them
         ?assertEqual([], wrong_names(Folders, Owners, maps:remove(barrel_p2p_protocol, Code)))
     end}.
