@@ -119,7 +119,8 @@ public_functions_return_the_same_as_in_the_release(Config) ->
 the_protocol_has_what_the_release_uses(_Config) ->
     Uses = remote_uses:in_directory(filename:join(compat_nodes:library(previous), "ebin")),
     ?assert(lists:member({barrel_p2p_reach, ask, 1}, Uses)),
-    ?assertEqual([], remote_uses:undeclared(Uses)).
+    #{retired := Retired} = remote_uses:released(),
+    ?assertEqual(Retired, lists:sort(remote_uses:undeclared(Uses))).
 
 %%%===================================================================
 %%% The files
