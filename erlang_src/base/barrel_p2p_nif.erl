@@ -54,7 +54,7 @@
 %%%
 %%% <pre>
 %%% Reason of failed   no_address, no_acceptor, timeout, closed,
-%%%                    {auth, no_secret | {refused, PeersCode} | OwnCode},
+%%%                    {auth, no_secret | older_release | {refused, PeersCode} | OwnCode},
 %%%                    {connect, {unreachable, Addresses} | {econnrefused | no_route | own_address, Address}},
 %%%                    {connect, {handshake | tcp, Text} | End}
 %%% Reason of closed   finished, {reset, Code}, local, {protocol, Text}, panicked, {link, End}; also of dist_recv/2
@@ -219,9 +219,7 @@
     %% The source address of the peer's datagrams.
     address := {inet:ip_address(), inet:port_number()},
     %% Whether this node is the initiator of the link.
-    dialled := boolean(),
-    %% The feature bits that both sides set in their hello.
-    features := non_neg_integer()
+    dialled := boolean()
 }.
 -type path_report() :: #{
     %% The nodes whose latest dial has failed, and to which no link has come up since.

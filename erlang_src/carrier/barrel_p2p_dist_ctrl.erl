@@ -52,13 +52,13 @@
 outputs() ->
     [{Node, Output} || #{node := Node, output := Output} <- rows()].
 
-%% @doc Returns the channels whose peer supports the idle close protocol.
+%% @doc Returns the channels that can be closed as idle: all but those of clients.
 -spec channels() -> [channel()].
 channels() ->
     lists:filtermap(fun to_channel/1, rows()).
 
-to_channel(#{output := Output, node := Node, peer := Peer, stats := {Module, Source}}) ->
-    case barrel_p2p_dist_idle:is_supported(Peer) andalso Module:stats(Source) of
+to_channel(#{output := Output, node := Node, peer := #{client := IsClient}, stats := {Module, Source}}) ->
+    case not IsClient andalso Module:stats(Source) of
         #{} = Stats -> {true, Stats#{output => Output, node => Node}};
         _ -> false
     end.

@@ -4,8 +4,8 @@
 %%% @doc Closes idle distribution channels.
 %%%
 %%% A close can lose a message, so idle channels normally sleep instead ({@link barrel_p2p_dist_sleep}).
-%%% They close only if `dist_gc_min_age_ms' is set, in a sweep of {@link sweep_now/0}, or if the peer's
-%%% version cannot sleep. A channel closes in these steps:
+%%% They close only if `dist_gc_min_age_ms' is set, or in a sweep of {@link sweep_now/0}.
+%%% A channel closes in these steps:
 %%%
 %%% <ol>
 %%% <li>Every `dist_gc_sweep_period_ms' this server sweeps. It selects the channels that have carried no message in
@@ -131,7 +131,7 @@ maybe_start_worker(#state{sweep = Sweep, requests = Requests, next_callers = Cal
 
 check_channels(Sweep, Requests) ->
     Idle = idle_channels(),
-    Swept = [Channel || Channel <- Idle, is_swept(Sweep, Channel)],
+    Swept = select_swept(Sweep, Idle),
     Nodes = [Node || #{node := Node} <- Swept] ++ [Node || {Node, _N} <- maps:values(Requests)],
     InUse = barrel_p2p_dist_usage:nodes_in_use(lists:usort(Nodes)),
     IsUnused = fun(#{node := Node}) -> not lists:member(Node, InUse) end,
@@ -146,17 +146,14 @@ check_channels(Sweep, Requests) ->
         lists:filter(IsUnused, Swept)
     ).
 
-is_swept(none, _Channel) ->
-    false;
-is_swept(requested, _Channel) ->
-    true;
-is_swept(periodic, #{node := Node}) ->
-    barrel_p2p_config:configured(dist_gc_min_age_ms) orelse has_older_peer(Node).
-
-has_older_peer(Node) ->
-    case barrel_p2p_dist_ctrl:find(Node) of
-        {ok, #{peer := Peer}} -> not barrel_p2p_dist_sleep_rule:is_supported(Peer);
-        error -> false
+select_swept(none, _Idle) ->
+    [];
+select_swept(requested, Idle) ->
+    Idle;
+select_swept(periodic, Idle) ->
+    case barrel_p2p_config:configured(dist_gc_min_age_ms) of
+        true -> Idle;
+        false -> []
     end.
 
 usage(true) -> unused;

@@ -27,12 +27,10 @@
 -module(barrel_p2p_dist_idle).
 
 %% API
--export([is_supported/1, new/3, set_stream/2, handle_event/3, is_committed/1, report_loss/1]).
+-export([new/3, set_stream/2, handle_event/3, is_committed/1, report_loss/1]).
 
 -export_type([state/0, event/0]).
 
-%% The feature bit of peers that support this protocol.
--define(FEATURE, 1).
 %% How long to wait for the reply to `commit'. A slower peer is stuck, and the tick timeout will end the channel.
 -define(COMMIT_TIMEOUT_MS, 5000).
 
@@ -54,11 +52,6 @@
     | {collect, barrel_p2p_dist_ctrl:counts()}
     | {checked, N :: non_neg_integer(), unused | in_use}
     | {commit_timeout, N :: non_neg_integer()}.
-
-%% @doc Returns whether a peer supports this protocol.
--spec is_supported(barrel_p2p_nif:peer()) -> boolean().
-is_supported(#{features := Features, client := IsClient}) ->
-    Features band ?FEATURE =/= 0 andalso not IsClient.
 
 -spec new(node(), barrel_p2p_nif:stream(), erlang:dist_handle()) -> state().
 new(Node, Stream, DHandle) ->

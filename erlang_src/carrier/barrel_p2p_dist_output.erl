@@ -136,9 +136,10 @@ init(Owner, Module, Stream) ->
         attached_at = barrel_p2p_time:now_ms()
     },
     Owner ! {self(), started},
-    case barrel_p2p_dist_sleep_rule:is_supported(maps:get(peer, Row)) of
-        true -> loop(schedule_check(0, State));
-        false -> loop(State)
+    %% The channel of a client never sleeps.
+    case Row of
+        #{peer := #{client := true}} -> loop(State);
+        #{peer := #{client := false}} -> loop(schedule_check(0, State))
     end.
 
 side(Node) when node() < Node -> smaller;

@@ -8,17 +8,10 @@
 -module(barrel_p2p_dist_sleep_rule).
 
 %% API
--export([is_supported/1, check/3, retry_ms/1]).
+-export([check/3, retry_ms/1]).
 
-%% The feature bit of nodes whose channels can sleep.
--define(FEATURE, 512).
 %% The longest time between two checks. No event reports a changed setting or a link's other streams.
 -define(MAX_WAIT_MS, 10000).
-
-%% @doc Whether the channel to this peer can ever sleep.
--spec is_supported(barrel_p2p_nif:peer()) -> boolean().
-is_supported(#{features := Features, client := IsClient}) ->
-    Features band ?FEATURE =/= 0 andalso not IsClient.
 
 %% @doc Returns what a wake will need, or the milliseconds until the next check.
 -spec check(node(), barrel_p2p_nif:stream(), SilentMs :: non_neg_integer()) ->
