@@ -66,7 +66,7 @@ errors() ->
     [
         {[{listen_prt, 1}], ["listen_prt", "listen_port"]},
         {[{listen_port, 70000}], ["listen_port", "70000", "65535"]},
-        {[{keep_alive_ms, 60000}], ["keep_alive_ms", "idle_timeout_ms"]},
+        {[{path_watchdog_ms, 60000}], ["path_watchdog_ms", "idle_timeout_ms"]},
         {[{auth_trust_mod, tofu}], ["auth_trust_mod:", "auth_trust_mode"]},
         {[{listen_ip, "nowhere"}], ["listen_ip", "nowhere"]},
         {[{auth_trust_mode, maybe_later}], ["auth_trust_mode", "tofu, strict"]},

@@ -440,20 +440,13 @@ validate_unlisted(Key, _Value, {Config, Warnings, Problems}) ->
 conflicts(Config) ->
     [
         #{key => Key, problem => conflict, value => maps:get(Key, Config), reason => Reason}
-     || Check <- [fun strict_without_pins/1, fun keep_alive/1, fun path_watchdog/1],
+     || Check <- [fun strict_without_pins/1, fun path_watchdog/1],
         {Key, Reason} <- Check(Config)
     ].
 
 strict_without_pins(#{auth_enabled := false, auth_trust_mode := strict}) ->
     [{auth_enabled, "auth_trust_mode is strict, which consults the placed keys that auth_enabled false ignores"}];
 strict_without_pins(_) ->
-    [].
-
-%% Older peers close a link after idle_timeout_ms less one keep-alive period, but at least half of idle_timeout_ms.
-%% A keep-alive must arrive within that time.
-keep_alive(#{keep_alive_ms := KeepAlive, idle_timeout_ms := Idle}) when 2 * KeepAlive >= Idle ->
-    [{keep_alive_ms, lists:flatten(io_lib:format("it must be less than half of idle_timeout_ms (~w), or a silent link dies", [Idle]))}];
-keep_alive(_) ->
     [].
 
 path_watchdog(#{path_watchdog_ms := 0}) ->

@@ -42,11 +42,12 @@
     %% Seconds, or 0 if the node is not distributed.
     net_ticktime := non_neg_integer(),
     idle_timeout_ms := pos_integer(),
-    keep_alive_ms := pos_integer(),
     congestion_control := patient | cubic | bbr,
     cookie := atom(),
     %% Whether `cluster_secret' is set and the cookie is not an accepted secret.
     cluster_secret := boolean(),
+    %% The keys that have a secret with a byte order mark.
+    marked_secrets := [cluster_secret | accepted_secrets],
     %% Secret key files and their permission bits.
     key_files := [{file:name_all(), Mode :: non_neg_integer()}],
     auth_enabled := boolean(),
@@ -96,12 +97,12 @@ facts() ->
         listens => barrel_p2p_endpoint:name(undefined) =/= undefined,
         net_ticktime => net_ticktime(),
         idle_timeout_ms => barrel_p2p_settings:value(idle_timeout_ms),
-        keep_alive_ms => barrel_p2p_settings:value(keep_alive_ms),
         congestion_control => barrel_p2p_settings:value(congestion_control),
         cookie => erlang:get_cookie(),
         cluster_secret =>
             barrel_p2p_config:get(cluster_secret) =/= undefined andalso
                 not lists:member(cookie, barrel_p2p_config:get(accepted_secrets)),
+        marked_secrets => barrel_p2p_secret:find_marked(),
         key_files => key_files(),
         auth_enabled => barrel_p2p_config:get(auth_enabled),
         tokens_only => barrel_p2p_token:is_required(),
@@ -121,6 +122,7 @@ findings(Facts) ->
         fun auth_enabled/1,
         fun empty_token/1,
         fun cookie/1,
+        fun marked_secrets/1,
         fun storage/1,
         fun mode/1,
         fun socket_options/1,
@@ -130,8 +132,7 @@ findings(Facts) ->
         fun ignored_port/1,
         fun hidden/1,
         fun congestion_control/1,
-        fun net_ticktime/1,
-        fun keep_alive/1
+        fun net_ticktime/1
     ],
     lists:append([Check(Facts) || Check <- Checks]).
 
@@ -293,6 +294,30 @@ cookie(#{cookie := Cookie}) ->
             end
     end.
 
+marked_secrets(#{marked_secrets := Keys}) ->
+    [
+        barrel_p2p_finding:new(
+            secret_has_bom,
+            warning,
+            [
+                atom_to_list(Key),
+                " contains a byte order mark, which some editors put at the start of a file. "
+                "The mark is part of the secret, so the same text without it is another secret"
+            ],
+            marked_secret_remedy(Key),
+            #{key => Key}
+        )
+     || Key <- Keys
+    ].
+
+marked_secret_remedy(cluster_secret) ->
+    "do not just remove the mark on one node. Finish each step on all nodes before the next: "
+    "add the secret in UTF-8 without the mark to accepted_secrets; "
+    "make it the cluster_secret, with the marked one in accepted_secrets; remove the marked one";
+marked_secret_remedy(accepted_secrets) ->
+    "add the secret in UTF-8 without the mark to accepted_secrets, "
+    "and remove the marked one when no node has it as its cluster_secret".
+
 %% The form of the cookie that OTP writes to ~/.erlang.cookie: 20 capital letters from a weak generator.
 is_generated(Text) ->
     length(Text) =:= 20 andalso lists:all(fun(C) -> C >= $A andalso C =< $Z end, Text).
@@ -421,19 +446,6 @@ net_ticktime(#{alive := true, carrier_active := true, net_ticktime := Seconds, i
         )
     ];
 net_ticktime(_) ->
-    [].
-
-keep_alive(#{keep_alive_ms := KeepAlive, idle_timeout_ms := Idle}) when 3 * KeepAlive >= Idle ->
-    [
-        barrel_p2p_finding:new(
-            keep_alive,
-            warning,
-            "keep_alive_ms is a third of idle_timeout_ms or more: a silent link to an older version ends when one keep-alive is lost",
-            io_lib:format("configure keep_alive_ms below ~b, or a longer idle_timeout_ms", [Idle div 3]),
-            #{keep_alive_ms => KeepAlive, idle_timeout_ms => Idle}
-        )
-    ];
-keep_alive(_) ->
     [].
 
 %%%===================================================================

@@ -19,9 +19,12 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, find_secret/1, accepted/1, call_redacted/1]).
+-export([start_link/0, find_secret/1, accepted/1, find_marked/0, call_redacted/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+%% The byte order mark of UTF-8, and the same in a string that was read as Latin-1.
+-define(UTF8_MARKS, [<<16#FEFF/utf8>>, <<16#EF/utf8, 16#BB/utf8, 16#BF/utf8>>]).
 
 %%%===================================================================
 %%% API
@@ -31,22 +34,14 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Returns the secret shared with a peer, given its node name or, for a client, its host. `cluster_secret' is
-%% returned untrimmed: Rust proves it without leading and trailing white space, but with it to an older node.
+%% @doc Returns the secret shared with a peer, given its node name or, for a client, its host.
 -spec find_secret(node() | binary()) -> {ok, binary()} | {error, no_secret}.
 find_secret(Peer) ->
     case {barrel_p2p_config:get(cluster_secret), barrel_p2p_config:is_valid(cluster_secret)} of
         {undefined, true} -> cookie_secret(cookie(Peer));
         %% An invalid `cluster_secret' must not fall back to the cookie.
         {undefined, false} -> {error, no_secret};
-        {Secret, true} -> {ok, untrimmed(Secret)}
-    end.
-
-untrimmed(Secret) ->
-    case [barrel_p2p_config_types:secret_bytes(Given) || {ok, Given} <- [barrel_p2p_safeguard:get_env(barrel_p2p, cluster_secret)]] of
-        [{ok, Bytes}] -> Bytes;
-        %% The key was changed concurrently.
-        _ -> Secret
+        {Secret, true} -> {ok, Secret}
     end.
 
 %% @doc Returns the secrets that a peer may prove: that of {@link find_secret/1} and `accepted_secrets'. Returns `[]' if
@@ -55,16 +50,59 @@ untrimmed(Secret) ->
 accepted(Peer) ->
     case find_secret(Peer) of
         {ok, Secret} ->
-            %% Both forms are accepted, because an older node proves the untrimmed secret.
-            Trimmed = [Bytes || Bytes <- [barrel_p2p_config:get(cluster_secret)], Bytes =/= undefined],
             Others = lists:append([accepted_one(Given, Peer) || Given <- barrel_p2p_config:get(accepted_secrets)]),
-            lists:usort([Secret | Trimmed ++ Others]);
+            Spaced = with_unicode_spaces(barrel_p2p_config:get(cluster_secret)),
+            lists:usort([Secret | Spaced ++ Others]);
         {error, no_secret} ->
             []
     end.
 
+%% A node of 0.6.0 trims only ASCII white space before it dials, and then tries the secret as it is given.
+%% So it never proves the trimmed form of a `cluster_secret' with other white space at an end.
+with_unicode_spaces(undefined) ->
+    [];
+with_unicode_spaces(Secret) ->
+    case barrel_p2p_safeguard:get_env(barrel_p2p, cluster_secret) of
+        {ok, Given} -> with_unicode_spaces(barrel_p2p_config_types:secret_bytes(Given), Secret);
+        undefined -> []
+    end.
+
+with_unicode_spaces({ok, Given}, Secret) ->
+    %% There is no match if the key has changed meanwhile.
+    case binary:split(Given, Secret) of
+        [Before, After] -> [Given || not is_ascii_space(<<Before/binary, After/binary>>)];
+        [_] -> []
+    end;
+with_unicode_spaces(error, _Secret) ->
+    [].
+
+is_ascii_space(Bytes) ->
+    lists:all(fun(Byte) -> lists:member(Byte, " \t\n\f\r") end, binary_to_list(Bytes)).
+
 accepted_one(cookie, Peer) -> [Secret || {ok, Secret} <- [cookie_secret(cookie(Peer))]];
 accepted_one(Secret, _Peer) -> [Secret].
+
+%% @doc Returns the keys that have a secret with a byte order mark. The mark stays a part of the secret,
+%% because a node that removed it could not reach the running nodes that keep it.
+-spec find_marked() -> [cluster_secret | accepted_secrets].
+find_marked() ->
+    Secrets = [
+        {cluster_secret, [barrel_p2p_config:get(cluster_secret)]},
+        {accepted_secrets, barrel_p2p_config:get(accepted_secrets)}
+    ],
+    [Key || {Key, Values} <- Secrets, lists:any(fun has_mark/1, Values)].
+
+has_mark(Atom) when is_atom(Atom) ->
+    false;
+has_mark(Secret) ->
+    case unicode:bom_to_encoding(Secret) of
+        {{utf16, _} = Encoding, Size} ->
+            %% Random bytes can begin with these two bytes.
+            Text = unicode:characters_to_list(binary:part(Secret, Size, byte_size(Secret) - Size), Encoding),
+            io_lib:printable_latin1_list(Text);
+        _ ->
+            binary:match(Secret, ?UTF8_MARKS) =/= nomatch
+    end.
 
 %% @doc Calls `Fun', which passes a secret to a NIF. `badarg' is raised again without the original stack trace, which
 %% contains the arguments and would put the secret into crash reports.

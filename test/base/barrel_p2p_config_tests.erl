@@ -261,18 +261,14 @@ strict_without_authentication_is_refused_test() ->
     ?assertMatch({ok, _, []}, barrel_p2p_config:validate([{auth_enabled, false}])),
     ?assertMatch({ok, _, []}, barrel_p2p_config:validate([{auth_trust_mode, strict}])).
 
-keep_alive_must_be_below_half_of_the_idle_timeout_test() ->
-    [
-        ?assertMatch({error, [#{key := keep_alive_ms, problem := conflict}]}, barrel_p2p_config:validate(Env))
-     || Env <- [[{keep_alive_ms, 5000}], [{keep_alive_ms, 2500}], [{idle_timeout_ms, 2000}]]
-    ],
-    ?assertMatch({ok, _, []}, barrel_p2p_config:validate([{keep_alive_ms, 2499}])).
+keep_alive_may_be_longer_than_the_idle_timeout_test() ->
+    ?assertMatch({ok, _, []}, barrel_p2p_config:validate([{keep_alive_ms, 20000}])).
 
 each_conflict_is_reported_test() ->
     {error, Report} = barrel_p2p_config:validate([
-        {auth_enabled, false}, {auth_trust_mode, strict}, {keep_alive_ms, 5000}, {path_watchdog_ms, 1}
+        {auth_enabled, false}, {auth_trust_mode, strict}, {path_watchdog_ms, 1}
     ]),
-    ?assertEqual([auth_enabled, keep_alive_ms, path_watchdog_ms], [Key || #{key := Key} <- Report]).
+    ?assertEqual([auth_enabled, path_watchdog_ms], [Key || #{key := Key} <- Report]).
 
 settings_of_the_published_api_are_accepted_test() ->
     Quic = [{dist, [{nodes, [{a@b, {"192.0.2.1", 4433}}]}, {verify, verify_none}]}],

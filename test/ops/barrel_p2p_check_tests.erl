@@ -23,6 +23,19 @@ an_empty_token_is_fatal_for_a_member_that_must_wait_for_a_majority_test() ->
     ?assertEqual([true], IsFatal(Empty#{min_members := majority})),
     ?assertEqual([false], IsFatal(Empty#{min_members := majority, listens := false})).
 
+a_mark_in_a_secret_is_a_warning_with_a_remedy_for_a_running_cluster_test() ->
+    Keys = [cluster_secret, accepted_secrets],
+    Findings = barrel_p2p_check:findings((good())#{marked_secrets := Keys}),
+    ?assertEqual([#{key => Key} || Key <- Keys], [Details || #{details := Details} <- Findings]),
+    lists:foreach(
+        fun(#{what := What, remedy := Remedy} = Finding) ->
+            ?assertMatch(#{id := secret_has_bom, level := warning, fatal := false}, Finding),
+            ?assertNotEqual(nomatch, string:find(What, "byte order mark")),
+            ?assertNotEqual(nomatch, string:find(Remedy, "without the mark to accepted_secrets"))
+        end,
+        Findings
+    ).
+
 a_carrier_that_the_user_chose_has_no_finding_test() ->
     ?assertEqual([], ids((good())#{proto_dist := {ok, [["inet_tcp"]]}, carrier_active := false})),
     ?assertEqual([], ids((good())#{proto_dist := {ok, [["inet_tls"]]}, carrier_active := false})).
@@ -89,8 +102,7 @@ settings_that_hinder_connections_have_findings_test_() ->
             {port_ignored, #{ports => {9000, 9100}}},
             {hidden, #{hidden => true}},
             {bbr, #{congestion_control => bbr}},
-            {net_ticktime, #{net_ticktime => 5}},
-            {keep_alive, #{keep_alive_ms => 1667}}
+            {net_ticktime, #{net_ticktime => 5}}
         ]
     ].
 
@@ -200,13 +212,13 @@ good() ->
         listens => true,
         net_ticktime => 60,
         idle_timeout_ms => 5000,
-        keep_alive_ms => 1000,
         congestion_control => patient,
         cookie => 'a cookie that the user chose',
         storage => #{},
         start_command => "erl -args_file x",
         socket_options => #{wanted => [], ip => any, device => undefined},
         cluster_secret => false,
+        marked_secrets => [],
         mode => [],
         key_files => [{<<"/k/node.key">>, 8#100600}],
         auth_enabled => true,

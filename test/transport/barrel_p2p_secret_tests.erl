@@ -34,8 +34,7 @@ the_cookie_for_a_node_overrides_the_own_cookie_test_() ->
 a_peer_may_prove_any_accepted_secret_test_() ->
     with_vm(["-barrel_p2p", "cluster_secret", "\" " ?SECRET "\\n\""], fun(Vm) ->
         Accepted = fun(Peer) -> test_vm:call(Vm, barrel_p2p_secret, accepted, [Peer]) end,
-        %% An older node proves the untrimmed secret.
-        Own = [<<" ", ?SECRET, "\n">>, <<?SECRET>>],
+        Own = [<<?SECRET>>],
         ?assertEqual(Own, Accepted('a@b')),
         ?assertEqual({ok, hd(Own)}, find(Vm, 'a@b')),
         true = test_vm:call(Vm, erlang, set_cookie, ['a@b', for_a]),
@@ -45,6 +44,44 @@ a_peer_may_prove_any_accepted_secret_test_() ->
         ?assertEqual(lists:sort([<<"our_own">>, list_to_binary(Other) | Own]), Accepted(<<"c@d">>)),
         ok = test_vm:call(Vm, application, set_env, [barrel_p2p, cluster_secret, "short"]),
         ?assertEqual([], Accepted('a@b'))
+    end).
+
+the_secret_that_the_previous_release_proves_with_unicode_white_space_is_accepted_test_() ->
+    with_vm([], fun(Vm) ->
+        Given = <<?SECRET, 16#200E/utf8, "\n">>,
+        ok = test_vm:call(Vm, application, set_env, [barrel_p2p, cluster_secret, Given]),
+        ?assertEqual({ok, <<?SECRET>>}, find(Vm, 'a@b')),
+        ?assertEqual([<<?SECRET>>, Given], test_vm:call(Vm, barrel_p2p_secret, accepted, ['a@b']))
+    end).
+
+a_byte_order_mark_stays_in_the_secret_and_is_reported_without_it_test_() ->
+    Utf8 = <<16#FEFF/utf8, ?SECRET>>,
+    [Little, Big] = [
+        unicode:characters_to_binary([16#FEFF, ?SECRET, "\r\n"], unicode, {utf16, Order})
+     || Order <- [little, big]
+    ],
+    Marked = [
+        {<<Utf8/binary, "\r\n">>, Utf8},
+        {[16#FEFF | ?SECRET], Utf8},
+        {binary_to_list(Utf8), unicode:characters_to_binary(Utf8, latin1)},
+        {Little, Little},
+        {Big, Big}
+    ],
+    with_vm([], fun(Vm) ->
+        lists:foreach(
+            fun({Given, Proven}) ->
+                ?assertEqual([cluster_secret], marked_keys(Vm, Given, [cookie])),
+                ?assertEqual({ok, Proven}, find(Vm, 'a@b')),
+                ?assertEqual([accepted_secrets], marked_keys(Vm, undefined, [?SECRET, Given]))
+            end,
+            Marked
+        )
+    end).
+
+a_secret_without_a_mark_is_not_reported_test_() ->
+    with_vm([], fun(Vm) ->
+        Random = <<16#FF, 16#FE, (erlang:md5("random bytes"))/binary>>,
+        [?assertEqual([], marked_keys(Vm, Secret, [Secret])) || Secret <- [?SECRET, Random]]
     end).
 
 a_changed_cookie_is_seen_test_() ->
@@ -96,6 +133,14 @@ the_server_survives_unknown_messages_test() ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+%% Configures the secrets, and returns the keys that the check of the start and of `doctor' reports.
+marked_keys(Vm, Secret, Accepted) ->
+    Env = [{cluster_secret, Secret}, {accepted_secrets, Accepted}],
+    ok = test_vm:call(Vm, application, set_env, [[{barrel_p2p, Env}]]),
+    Findings = barrel_p2p_check:findings(test_vm:call(Vm, barrel_p2p_check, facts, [])),
+    ?assertEqual(nomatch, binary:match(term_to_binary(Findings), <<?SECRET>>)),
+    [Key || #{id := secret_has_bom, details := #{key := Key}} <- Findings].
 
 find(Vm, Peer) ->
     test_vm:call(Vm, barrel_p2p_secret, find_secret, [Peer]).
