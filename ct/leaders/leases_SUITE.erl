@@ -127,7 +127,7 @@ a_node_grants_at_once_after_an_orderly_restart(Config) ->
     ok = ?CLUSTER:restart_node(?config(cluster, Config), B),
     ok = run(Config, B, fun() ->
         {ok, Key} = barrel_p2p_leader_candidates:key(most),
-        _ = [barrel_p2p_grantor ! {request, Name, self(), {Attempt, renew, 0}} || {Name, Attempt} <- [{Key, 1}, {<<"other">>, 2}]],
+        _ = [barrel_p2p_grantor ! {request, Name, self(), {Attempt, renew, 0}, members} || {Name, Attempt} <- [{Key, 1}, {<<"other">>, 2}]],
         ?assertEqual({local, {2, renew, 0}, 0}, receive {barrel_p2p_grant, Grant} -> Grant after ?WAIT_MS -> none end),
         ?assertNot(filelib:is_file(filename:join(barrel_p2p_map_internal:dir(), "leases")))
     end),
