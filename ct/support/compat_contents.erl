@@ -156,11 +156,11 @@ assert_tokens(#{release := "c2d19ad", config := Config} = Sample) ->
         Node = cluster:start(?config(cluster, Config), Name, More#{longnames => true, os_env => Env}),
         Answer = cluster:ping(Node, Holder),
         ok = cluster:stop(Node, halt),
-        %% a node that has stored its own revocation does not start again
-        ok = file:del_dir_r(compat_sample:node_dir(Sample, Name)),
         Answer
     end,
     ?assertEqual(pang, Ping(revoked, #{})),
+    %% a node that has stored its own revocation does not start again
+    ok = file:del_dir_r(compat_sample:node_dir(Sample, revoked)),
     ?assertEqual(pong, Ping(client, #{listen => false}));
 assert_tokens(#{release := "a35b11c"} = Sample) ->
     [Holder] = compat_sample:node_names(Sample),
