@@ -18,7 +18,7 @@
     the_protocol_has_what_the_release_uses/1,
     a_node_is_upgraded_in_place/1,
     majority_begins_beside_a_released_node/1,
-    majority_waits_for_the_members_of_released_data/1,
+    majority_waits_for_the_contacts_of_released_data/1,
     a_downgrade_keeps_the_key_maps_and_reminders/1,
     a_node_dir_takes_in_released_data_and_allows_a_rollback/1,
     a_node_dir_takes_in_another_name_only_after_its_stop/1
@@ -36,7 +36,7 @@ all() ->
         the_protocol_has_what_the_release_uses,
         a_node_is_upgraded_in_place,
         majority_begins_beside_a_released_node,
-        majority_waits_for_the_members_of_released_data,
+        majority_waits_for_the_contacts_of_released_data,
         a_downgrade_keeps_the_key_maps_and_reminders,
         a_node_dir_takes_in_released_data_and_allows_a_rollback,
         a_node_dir_takes_in_another_name_only_after_its_stop
@@ -166,7 +166,8 @@ majority_begins_beside_a_released_node(Config) ->
     ok = cluster:stop(New, init_stop),
     majority_nodes:await_working([cluster:restart(Cluster, New)]).
 
-majority_waits_for_the_members_of_released_data(Config) ->
+%% The released nodes have used no majority, so their disks have no voters.
+majority_waits_for_the_contacts_of_released_data(Config) ->
     Cluster = ?config(cluster, Config),
     Maps = {replicated_maps, [{prices, #{persist => true}}]},
     A = cluster:start(Cluster, a, (compat_nodes:previous())#{env => [Maps]}),
@@ -178,7 +179,7 @@ majority_waits_for_the_members_of_released_data(Config) ->
     ok = cluster:stop(B, init_stop),
     Env = [Maps, {min_members, majority}, {contact_nodes, [A, B]}],
     A = cluster:start(Cluster, a, (compat_nodes:new())#{env => Env}),
-    Wait = {voters, [atom_to_binary(B)]},
+    Wait = {contacts, [atom_to_binary(B)]},
     cluster:await_equal(A, {barrel_p2p_lifecycle, majority_wait, []}, Wait, ?WAIT_MS),
     B = cluster:start(Cluster, b, (compat_nodes:new())#{env => Env}),
     majority_nodes:await_working([A, B]),

@@ -2,8 +2,8 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% The stored samples of all releases open whole, and their nodes go on working. Each sample of
-%%% {@link compat_sample} has a group. `sample_maps_SUITE' has those of maps with a long history, and
-%%% `sample_raft_SUITE' opens the Raft groups.
+%%% {@link compat_sample} has a group. `sample_maps_SUITE' opens the maps with a long history, and
+%%% `sample_raft_SUITE' the Raft groups.
 -module(stored_samples_SUITE).
 -tier(slow).
 
@@ -24,7 +24,8 @@
     the_authority_keeps_its_grants_and_makes_new_ones/1,
     the_name_of_the_cluster_holds/1,
     the_stored_voters_are_awaited/1,
-    a_cluster_updates_its_entities_and_runs_its_jobs/1
+    a_cluster_updates_its_entities_and_runs_its_jobs/1,
+    a_majority_waits_for_the_stored_peers/1
 ]).
 
 -define(WAIT_MS, 30000).
@@ -58,7 +59,9 @@ list_cases({_Release, cluster}) ->
         the_stored_voters_are_awaited,
         a_cluster_updates_its_entities_and_runs_its_jobs
     ];
-list_cases({_Release, Kind}) when Kind =:= moved_values; Kind =:= partial_replica ->
+list_cases({_Release, moved_values}) ->
+    [a_majority_waits_for_the_stored_peers];
+list_cases({_Release, partial_replica}) ->
     [].
 
 the_sample_is_whole_also_after_a_restart(Config) ->
@@ -225,3 +228,20 @@ a_cluster_updates_its_entities_and_runs_its_jobs(Config) ->
     {ok, Outcomes} = cluster:call(A, barrel_p2p_queue, run_now, [Worker, #{scheduled => true}]),
     ?assertEqual([{Key, done} || Key <- lists:seq(1, 5)], lists:sort(Outcomes)),
     AwaitJobs(0).
+
+%%%===================================================================
+%%% moved_values.tgz
+%%%===================================================================
+
+%% These releases have stored no voters, but the names of their neighbours. `away' has stopped first.
+a_majority_waits_for_the_stored_peers(Config) ->
+    Sample = compat_sample:from_group(Config),
+    Nodes = compat_sample:node_names(Sample),
+    Options = #{env => [{min_members, majority}, {contact_nodes, Nodes}]},
+    Start = fun(Name) -> compat_sample:start_node(Sample, Name, Options) end,
+    Away = Start(away),
+    Wait = {voters, [<<"one@127.0.0.1">>, <<"witness@127.0.0.1">>]},
+    cluster:await_equal(Away, {barrel_p2p_lifecycle, majority_wait, []}, Wait, ?WAIT_MS),
+    lists:foreach(Start, [one, two, witness]),
+    majority_nodes:await_working(Nodes),
+    ok = compat_contents:assert_whole(Sample).
