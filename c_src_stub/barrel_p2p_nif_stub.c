@@ -60,6 +60,7 @@
     F(lease_list,             1) \
     F(node_dir_open,          5) \
     F(node_dir_unused,        3) \
+    F(node_dir_has_entries,   2) \
     F(node_dir_birth,         1) \
     F(node_dir_record_origin, 1) \
     /* the endpoint */           \

@@ -11,7 +11,8 @@
 %%% </ul>
 %%%
 %%% The start fails if the native library is missing or is the C stub, the configuration is invalid, a security setting
-%%% cannot be applied, the data is of another cluster, or this carrier was requested but is not in use.
+%%% cannot be applied, the data is of another cluster or of a later format, or this carrier was requested but is
+%%% not in use.
 -module(barrel_p2p_app).
 -behaviour(application).
 
@@ -129,8 +130,15 @@ await_reply(Server, Deadline) ->
 
 open_endpoint() ->
     case barrel_p2p_naming:open_endpoint() of
-        ok -> use_disk();
+        ok -> check_format();
         {error, _} = Error -> Error
+    end.
+
+%% The directory may have been configured after the endpoint has opened.
+check_format() ->
+    case barrel_p2p_data_format:check(barrel_p2p_map_internal:store_dir()) of
+        ok -> use_disk();
+        {error, {_Code, Text} = Reason} -> refuse({data_format, Reason}, Text)
     end.
 
 use_disk() ->

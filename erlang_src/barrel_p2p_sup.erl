@@ -9,6 +9,7 @@
 %%%     barrel_p2p_leader_sup  one barrel_p2p_leader_candidacy for each local candidate
 %%%   barrel_p2p_map_sup       supervises one server per map
 %%%   barrel_p2p_entries       writes internal entries, and passes those of other nodes to their owners
+%%%   barrel_p2p_data_migration  brings the files of earlier releases to the current format
 %%%   coordination             a restarter
 %%%     barrel_p2p_coordination_sup  leadership, placement and reminders
 %%%   barrel_p2p_events        sends neighbour and member events to subscribers
@@ -61,6 +62,7 @@
     barrel_p2p_child_context,
     barrel_p2p_child_slots,
     barrel_p2p_cron_timer,
+    barrel_p2p_data_migration,
     barrel_p2p_job_quorum,
     barrel_p2p_lost_holders,
     barrel_p2p_queue,
@@ -120,6 +122,7 @@ init([]) ->
         restarter(candidacies, supervisor(barrel_p2p_leader_sup)),
         supervisor(barrel_p2p_map_sup),
         worker(barrel_p2p_entries),
+        worker(barrel_p2p_data_migration),
         restarter(coordination, supervisor(barrel_p2p_coordination_sup)),
         worker(barrel_p2p_events),
         worker(barrel_p2p_plumtree),

@@ -94,7 +94,7 @@
 -export([token_show/1, token_open/1, token_cookie/1, token_status/1, token_revoke/2]).
 -export([token_check_disk/2, token_use_disk/2]).
 %% Endpoint files
--export([node_dir_open/5, node_dir_unused/3, node_dir_birth/1, node_dir_record_origin/1]).
+-export([node_dir_open/5, node_dir_unused/3, node_dir_has_entries/2, node_dir_birth/1, node_dir_record_origin/1]).
 -export([lease_publish/4, lease_renew/1, lease_release/1, lease_lookup/2, lease_list/1]).
 %% The endpoint
 -export([
@@ -663,6 +663,10 @@ node_dir_open(_Dir, _DataDir, _Name, _OwnsKey, _IsPinned) -> not_loaded().
 -spec node_dir_unused(Parents :: [binary()], Own :: binary(), IgnoredMap :: non_neg_integer()) ->
     [{Dir :: binary(), IsNodeDir :: boolean(), HasEntries :: boolean()}].
 node_dir_unused(_Parents, _Own, _IgnoredMap) -> not_loaded().
+
+%% @doc Whether a map has entries in `stores.redb' of a directory. `false' if that file is in use or cannot be read.
+-spec node_dir_has_entries(MapDir :: binary(), Map :: non_neg_integer()) -> boolean().
+node_dir_has_entries(_MapDir, _Map) -> not_loaded().
 
 %% @doc Returns when a file was created, unless it is missing or its file system does not record that.
 -spec node_dir_birth(File :: binary()) -> {Seconds :: non_neg_integer(), Nanoseconds :: non_neg_integer()} | undefined.

@@ -7,7 +7,7 @@
 -module(barrel_p2p_map_internal).
 
 %% API
--export([open/1, to_result/1, mark_used/1, was_used/1, dir/0]).
+-export([open/1, to_result/1, mark_used/1, was_used/1, dir/0, store_dir/0]).
 
 %% @doc Opens a map, and waits until it has the entries of its file and of a first sync. If this node has no file, the
 %% map works in memory, so that the node still serves the entries of the others.
@@ -56,4 +56,12 @@ dir() ->
     case barrel_p2p_endpoint:name(undefined) of
         undefined -> undefined;
         Node -> barrel_p2p_config:get(barrel_p2p_map_data_dir, Node)
+    end.
+
+%% @doc Like {@link dir/0}, but returns the configured directory of a VM that is no member.
+-spec store_dir() -> binary() | undefined.
+store_dir() ->
+    case dir() of
+        undefined -> barrel_p2p_config:standalone_map_dir();
+        Dir -> Dir
     end.

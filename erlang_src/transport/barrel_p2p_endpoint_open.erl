@@ -130,6 +130,7 @@ prefer_published_port(#{mode := client}, Settings) ->
     Settings.
 
 open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
+    ok = check(data_format, check_format(Spec)),
     ok = check(node_dir, barrel_p2p_node_dir:open(node_name(Spec), Settings)),
     {ok, Tokens} = check(token, barrel_p2p_token:open(Spec, node_name(Spec), Settings)),
     ok = check(token, barrel_p2p_token_disk:check(Spec, node_name(Spec), Tokens)),
@@ -161,6 +162,11 @@ open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
         {error, {identity_in_use, _} = Reason} -> throw({failed, refine_in_use(node_name(Spec), Reason)});
         {error, Reason} -> throw({failed, Reason})
     end.
+
+check_format(#{mode := member} = Spec) ->
+    barrel_p2p_data_format:check(barrel_p2p_config:get(barrel_p2p_map_data_dir, node_name(Spec)));
+check_format(#{mode := client}) ->
+    ok.
 
 maybe_search_unused_data(#{mode := member} = Spec, Settings, Tokens) ->
     barrel_p2p_unused_data:search(node_name(Spec), Settings, Tokens);

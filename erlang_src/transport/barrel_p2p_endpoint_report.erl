@@ -81,7 +81,7 @@ explain(_Spec, {native, Reason}) ->
     {barrel_p2p_text:joined(barrel_p2p_native:format_error(Reason)), <<"see above">>};
 explain(_Spec, {invalid_configuration, Report}) ->
     {barrel_p2p_text:joined(barrel_p2p_config:format_error(Report)), <<"correct these keys">>};
-explain(_Spec, {Part, {_Code, Text}}) when Part =:= token; Part =:= node_dir ->
+explain(_Spec, {Part, {_Code, Text}}) when Part =:= token; Part =:= node_dir; Part =:= data_format ->
     case string:split(Text, "; ", trailing) of
         [Cause, Remedy] -> {Cause, Remedy};
         [Cause] -> {Cause, <<"see the reason">>}

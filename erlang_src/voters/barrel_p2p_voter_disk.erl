@@ -4,24 +4,27 @@
 %%% @doc The file `voters' beside the maps, which holds the state of {@link barrel_p2p_voter_machine}.
 %%% The functions run in the caller, and wait for the disk.
 %%%
-%%% The file also has the lists that 0.4.0 and 0.5.0 read, so that a rollback needs no operator. Those
-%%% releases write only their lists. A file without `agreed' therefore gives a presumed value.
-%%%
 %%% The file has its own time of creation, which a restored copy does not share. Such a disk may have
 %%% forgotten a promise, so it takes another id.
 -module(barrel_p2p_voter_disk).
 
 %% API
--export([read/1, write/2, write_lists/2, new/0, report_failure/1]).
+-export([read/1, write/2, new/0, report_failure/1]).
 
 -type stored() :: barrel_p2p_voter_machine:stored().
 
 -define(FILE_NAME, "voters").
 
-%% @doc Returns the state of this disk. `unwritten': the file does not have that state. `not_yet': there
-%% is no file, and the node has not read the names of its former peers.
+%% @doc Returns the state of this disk. `unwritten': the file does not have that state. `not_yet': the file
+%% is not migrated, or there is none and the node has not read the names of its former peers.
 -spec read(Dir :: binary()) -> {written | unwritten, stored()} | not_yet.
 read(Dir) ->
+    case barrel_p2p_data_migration:run(Dir) of
+        ok -> read_migrated(Dir);
+        {error, _} -> not_yet
+    end.
+
+read_migrated(Dir) ->
     File = filename:join(Dir, ?FILE_NAME),
     case decode(barrel_p2p_term_file:read(File), barrel_p2p_node_dir:identify_file(File)) of
         {error, Reason} -> presume_former_peers(Reason);
@@ -35,8 +38,6 @@ decode({ok, #{disk := Disk, agreed := Agreed}}, FileId) ->
         Written -> {written, Stored};
         _Other -> {unwritten, to_copy(Stored)}
     end;
-decode({ok, #{disk := Disk, voters := Voters, successors := Successors, changed_at := At}}, _FileId) ->
-    {written, (new())#{disk := Disk, value := presume(choose_newest(Voters, Successors), At)}};
 decode({ok, _Other}, _FileId) ->
     {error, damaged};
 decode({error, _} = Error, _FileId) ->
@@ -51,14 +52,7 @@ decode_value(Encoded) ->
 to_copy(#{disk := Disk, original := none} = Stored) -> to_copy(Stored#{original := Disk});
 to_copy(Stored) -> Stored#{disk := map_get(disk, new())}.
 
-%% The successors of a disk have gone on after its node.
-choose_newest(Voters, Successors) when map_size(Successors) =:= 0 -> Voters;
-choose_newest(_Voters, Successors) -> Successors.
-
-presume(Disks, _At) when map_size(Disks) =:= 0 -> none;
-presume(Disks, At) -> barrel_p2p_voter_value:presume(lists:keysort(2, maps:to_list(Disks)), At).
-
-%% Releases before 0.4.0 have stored only names.
+%% Without the file, the names in `stores.redb' are all that the disk knows of its cluster.
 presume_former_peers(Reason) ->
     case barrel_p2p_lifecycle_contacts:remembered(barrel_p2p_lifecycle:contacts()) of
         unknown ->
@@ -72,8 +66,8 @@ presume_former_peers(Reason) ->
 with_peers([], Stored) ->
     Stored;
 with_peers(Names, #{disk := Disk} = Stored) ->
-    Disks = maps:from_list([{Disk, atom_to_binary(node())} | [{Name, Name} || Name <- Names]]),
-    Stored#{value := presume(Disks, 0)}.
+    Voters = [{Disk, atom_to_binary(node())} | [{Name, Name} || Name <- Names]],
+    Stored#{value := barrel_p2p_voter_value:presume(lists:ukeysort(2, Voters), 0)}.
 
 report_unless_missing(Reason) when Reason =:= enoent; Reason =:= enotdir -> ok;
 report_unless_missing(Reason) -> report_failure(Reason).
@@ -103,32 +97,18 @@ replace(File, Stored) ->
         {error, _} = Error -> Error
     end.
 
-%% @doc Like {@link write/2}, but leaves only the lists of the previous release in the file.
--spec write_lists(Dir :: binary(), stored()) -> ok | {error, term()}.
-write_lists(Dir, Stored) ->
-    barrel_p2p_term_file:replace(filename:join(Dir, ?FILE_NAME), to_lists(Stored)).
-
-encode(#{value := Value} = Stored, FileId) ->
+encode(#{disk := Disk, value := Value} = Stored, FileId) ->
     Agreed = maps:with([original, term, fence], Stored),
-    (to_lists(Stored))#{agreed => Agreed#{file_id => FileId, value => encode_value(Value)}}.
+    #{disk => Disk, agreed => Agreed#{file_id => FileId, value => encode_value(Value)}}.
 
 encode_value(none) -> none;
 encode_value(Value) -> barrel_p2p_voter_value:encode(Value).
 
-to_lists(#{disk := Disk, value := none}) ->
-    #{disk => Disk, voters => #{}, successors => #{}, changed_at => 0};
-to_lists(#{disk := Disk, value := Value}) ->
-    Voters = maps:from_list(barrel_p2p_voter_value:voters(Value)),
-    Lists = #{disk => Disk, voters => Voters, successors => #{}, changed_at => os:system_time(millisecond)},
-    case Voters of
-        #{Disk := _} -> Lists;
-        #{} -> Lists#{successors := Voters}
-    end.
-
 %% @doc Logs that the file cannot be used, if a start or a quorum depends on it.
 -spec report_failure(Reason :: term()) -> ok.
 report_failure(Reason) ->
-    case barrel_p2p_mode:min_members() =:= majority orelse barrel_p2p_coordination:uses_leases() =/= never of
+    HasQuorum = barrel_p2p_coordination:uses_leases() =/= never orelse barrel_p2p_coordination:uses_majority(),
+    case barrel_p2p_mode:min_members() =:= majority orelse HasQuorum of
         true ->
             barrel_p2p_log:report(warning, "the voters of this node cannot be kept on disk", #{
                 reason => Reason,

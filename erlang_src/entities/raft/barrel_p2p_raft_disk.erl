@@ -10,7 +10,7 @@
 %%% maps/group-GROUP          the group that the node last saw at work, in that format; also on a client
 %%% </pre>
 %%%
-%%% A backup leaves out `maps/raft', so the last file is outside it. 0.5.0 has it as `maps/raft/GROUP/known'.
+%%% A backup leaves out `maps/raft', so the last file is outside it.
 %%%
 %%% A member of a group is a disk with a random id, and not a node. So a node that has lost its log
 %%% cannot vote as the member that it was.
@@ -18,7 +18,7 @@
 
 %% API
 -export([find_dir/1, read/1, write/2, new/1, uid/1, log_dir/2, list_files/2, check_room/1]).
--export([read_known/1, has_known/2, write_known/2, time_sync/1]).
+-export([read_known/1, write_known/2, time_sync/1]).
 
 -export_type([disk/0, id/0, group/0, phase/0]).
 
@@ -56,6 +56,12 @@ find_parent() ->
 read(undefined) ->
     none;
 read(Dir) ->
+    case migrate(Dir) of
+        ok -> read_record(Dir);
+        {error, _} = Error -> Error
+    end.
+
+read_record(Dir) ->
     File = filename:join(Dir, "server"),
     case barrel_p2p_term_file:read(File) of
         {ok, #{id := _, phase := _, group := _, servers := _} = Disk} ->
@@ -81,24 +87,17 @@ write(Dir, Disk) ->
 read_known(undefined) ->
     none;
 read_known(Dir) ->
-    %% After a downgrade, the file of 0.5.0 is the newer one.
-    case read_known_file(former_known_file(Dir)) of
-        none -> read_known_file(known_file(Dir));
-        Former -> Former
+    case migrate(Dir) of
+        ok -> read_known_file(known_file(Dir));
+        {error, _} = Error -> Error
     end.
 
-%% @doc Whether a backup of this disk would show this group.
--spec has_known(Dir :: binary(), barrel_p2p_raft_view:known()) -> boolean().
-has_known(Dir, Known) ->
-    read_known_file(known_file(Dir)) =:= {ok, Known} andalso
-        read_known_file(former_known_file(Dir)) =:= none.
-
-%% @doc Replaces that group, durably.
+%% @doc Replaces that group, durably. The same group needs no room, so a node may start on a full disk.
 -spec write_known(Dir :: binary(), barrel_p2p_raft_view:known()) -> ok | error().
 write_known(Dir, Known) ->
-    case replace(known_file(Dir), Known) of
-        ok -> remove(former_known_file(Dir));
-        {error, _} = Error -> Error
+    case read_known(Dir) of
+        {ok, Known} -> ok;
+        _Other -> replace(known_file(Dir), Known)
     end.
 
 read_known_file(File) ->
@@ -110,11 +109,16 @@ read_known_file(File) ->
     end.
 
 known_file(Dir) ->
-    Maps = filename:dirname(filename:dirname(Dir)),
-    filename:join(Maps, <<"group-", (filename:basename(Dir))/binary>>).
+    filename:join(find_maps_dir(Dir), <<"group-", (filename:basename(Dir))/binary>>).
 
-former_known_file(Dir) ->
-    filename:join(Dir, "known").
+migrate(Dir) ->
+    case barrel_p2p_data_migration:run(find_maps_dir(Dir)) of
+        ok -> ok;
+        {error, {Path, Cause}} -> {error, {disk, Path, Cause}}
+    end.
+
+find_maps_dir(Dir) ->
+    filename:dirname(filename:dirname(Dir)).
 
 replace(File, Term) ->
     Dir = filename:dirname(File),
@@ -124,13 +128,6 @@ replace(File, Term) ->
             {error, _} = Error -> Error
         end,
     add_path(Dir, Result).
-
-remove(File) ->
-    case file:delete(File, [raw]) of
-        ok -> add_path(File, barrel_p2p_term_file:sync_dir(filename:dirname(File)));
-        {error, Absent} when Absent =:= enoent; Absent =:= enotdir -> ok;
-        {error, Cause} -> {error, {disk, File, Cause}}
-    end.
 
 %% @doc Returns a blank disk with a new id.
 -spec new(barrel_p2p_raft_view:known()) -> disk().

@@ -362,14 +362,7 @@ store_known(#state{name = Name, dir = Dir, stored = Stored} = State) ->
     case barrel_p2p_raft_local:known(Name) of
         #{group := undefined} -> State;
         Stored -> State;
-        Known -> note_stored(maybe_write_known(Dir, Known), Known, State)
-    end.
-
-%% A node may start on a full disk.
-maybe_write_known(Dir, Known) ->
-    case barrel_p2p_raft_disk:has_known(Dir, Known) of
-        true -> ok;
-        false -> barrel_p2p_raft_disk:write_known(Dir, Known)
+        Known -> note_stored(barrel_p2p_raft_disk:write_known(Dir, Known), Known, State)
     end.
 
 note_stored(ok, Known, State) ->

@@ -54,6 +54,7 @@ subjects() ->
         barrel_p2p_doctor_allow,
         barrel_p2p_doctor_files,
         barrel_p2p_doctor_drain,
+        barrel_p2p_doctor_migration,
         barrel_p2p_doctor_map_file,
         barrel_p2p_doctor_maps,
         barrel_p2p_doctor_map_limits,

@@ -61,7 +61,7 @@ causes(entity_store_fails) -> [raft_unavailable, raft_not_started, map_file, map
 causes(Id) when Id =:= raft_unavailable; Id =:= raft_server_unhealthy -> [members_unreachable];
 causes(raft_no_spare) -> [raft_server_unhealthy, raft_local_failed, members_unreachable];
 causes(Id) when Id =:= too_few_members; Id =:= mesh_incomplete -> [members_unreachable, alone];
-causes(start_awaits_majority) -> [older_nodes, port_taken, name_exists_twice, contact_refused];
+causes(start_awaits_majority) -> [data_not_migrated, older_nodes, port_taken, name_exists_twice, contact_refused];
 causes(Id) when Id =:= work_waits; Id =:= connected_not_joined -> [older_nodes];
 causes(work_refused) -> [token_revoked, token_expired, contact_refused];
 causes(states_lost) -> [members_unreachable];

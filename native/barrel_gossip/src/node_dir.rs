@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 pub use self::error::NodeDirError;
 pub use self::origin::record_origin;
 pub use self::survey::{Unused, find_unused};
+pub use crate::persist::inspect::has_entries;
 
 const KEYS: &str = "keys";
 const MAPS: &str = "maps";

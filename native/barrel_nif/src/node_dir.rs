@@ -54,6 +54,11 @@ fn node_dir_unused<'a>(
 }
 
 #[rustler::nif(schedule = "DirtyIo")]
+fn node_dir_has_entries(dir: Term<'_>, map: u64) -> NifResult<bool> {
+    Ok(node_dir::has_entries(&path(dir)?, Topic(map)))
+}
+
+#[rustler::nif(schedule = "DirtyIo")]
 fn node_dir_record_origin<'a>(env: Env<'a>, dir: Term<'a>) -> NifResult<Term<'a>> {
     Ok(match node_dir::record_origin(&path(dir)?) {
         Ok(()) => atoms::ok().encode(env),

@@ -1,5 +1,5 @@
-//! Gives checksums to the rows that a version without checksums has written, before an upgrade or
-//! during a rollback.
+//! Gives checksums to the rows that a version without checksums has written. This is the step of the
+//! migration that runs when the file is opened, because a backup can replace it at any time.
 //!
 //! Every version writes its incarnation before anything else. So if that row differs from its copy, such
 //! a version has had the file last.

@@ -1,4 +1,4 @@
-//! Looks into the store file of another node, without changing it.
+//! Looks into a store file that this node does not have open, without changing it.
 
 use std::fs;
 use std::path::Path;
@@ -8,6 +8,7 @@ use barrel_quic::util::panics::catch_panic;
 use redb::backends::InMemoryBackend;
 use redb::{Builder, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableError};
 
+use super::FILE;
 use super::tables::{self, Part, definition};
 
 /// The file of a killed node needs a repair, which is made on a copy in memory. A file without
@@ -25,26 +26,37 @@ pub(crate) fn may_have_entries(path: &Path, ignored: Topic) -> bool {
     if !path.exists() {
         return false;
     }
-    let found = catch_panic("disk", || search_file(path, ignored));
+    let found = catch_panic("disk", || search_file(path, |map| map != ignored));
     !matches!(found, Ok(Ok(false)))
 }
 
-fn search_file(path: &Path, ignored: Topic) -> Result<bool, redb::Error> {
+/// Whether a map is known to have entries in the store file of `dir`.
+#[must_use]
+pub fn has_entries(dir: &Path, map: Topic) -> bool {
+    let path = dir.join(FILE);
+    let found = catch_panic("disk", || search_file(&path, |other| other == map));
+    matches!(found, Ok(Ok(true)))
+}
+
+fn search_file(path: &Path, is_wanted: impl Fn(Topic) -> bool) -> Result<bool, redb::Error> {
     match Builder::new().open_read_only(path) {
         Err(DatabaseError::RepairAborted) if fs::metadata(path)?.len() <= MAX_REPAIRED => {
             let (bytes, copy) = (fs::read(path)?, InMemoryBackend::new());
             copy.set_len(bytes.len() as u64)?;
             copy.write(0, &bytes)?;
-            search_tables(&Builder::new().create_with_backend(copy)?, ignored)
+            search_tables(&Builder::new().create_with_backend(copy)?, is_wanted)
         }
-        opened => search_tables(&opened?, ignored),
+        opened => search_tables(&opened?, is_wanted),
     }
 }
 
-fn search_tables(database: &impl ReadableDatabase, ignored: Topic) -> Result<bool, redb::Error> {
+fn search_tables(
+    database: &impl ReadableDatabase,
+    is_wanted: impl Fn(Topic) -> bool,
+) -> Result<bool, redb::Error> {
     let reading = database.begin_read()?;
     for table in tables::list(&reading)? {
-        if !matches!(table, Table::Map(map) if map != ignored) {
+        if !matches!(table, Table::Map(map) if is_wanted(map)) {
             continue;
         }
         let rows = match reading.open_table(definition(&Part::Main.name(table))) {
