@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The code that runs inside the nodes of a fleet. It also runs on released versions.
+%%% @doc The code that runs inside the nodes of a fleet. It also runs on the previous release.
 -module(barrel_p2p_bench_member).
 
 %% API
