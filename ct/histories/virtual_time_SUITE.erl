@@ -65,8 +65,11 @@ a_wrong_plan_is_refused_with_its_line(Config) ->
     Output = run([write_plan("wrong", "features map\nkil 1\ncheck\n", Config)], 2, Config),
     ?assertMatch({match, _}, re:run(Output, "line 2 is not valid: kil 1")).
 
+%% The library of this case lacks the module of streams, so its node cannot start the shop.
 a_finding_fails_a_plan_unless_that_expects_it(Config) ->
-    Broken = #{"HISTORIES_LIBRARY" => break_library(Config)},
+    Library = copy_library("broken", Config),
+    ok = file:delete(filename:join(Library, "ebin/barrel_p2p_streams.beam")),
+    Broken = #{"HISTORIES_LIBRARY" => Library},
     Steps = "contacts 1; features streams; start 1; check",
     Output = run([write_plan("unexpected", Steps, Config)], 1, Broken, Config),
     {match, Kinds} = re:run(Output, "^ +1  ([a-z_/]+) +unexpected$", [global, multiline, {capture, [1], list}]),
@@ -74,28 +77,30 @@ a_finding_fails_a_plan_unless_that_expects_it(Config) ->
     Expected = write_plan("expected", ["expect ", lists:join(" ", Kinds), ";", Steps], Config),
     ?assertMatch({match, _}, re:run(run([Expected], 0, Broken, Config), "expected: node/died")).
 
-%% Host 1 is a client, so the baseline must also replace the build of a version other than `current'.
+%% The faulty library has another version than its native part, which `doctor' reports without a cause in
+%% the plan. Host 1 is a client, so the baseline must also replace the build of that version.
 a_finding_beside_a_released_node_fails_unless_the_baseline_has_it(Config) ->
-    Broken = break_library(Config),
+    Faulty = copy_library("faulty", Config),
+    App = filename:join(Faulty, "ebin/barrel_p2p.app"),
+    {ok, [{application, Name, Keys}]} = file:consult(App),
+    Changed = {application, Name, lists:keyreplace(vsn, 1, Keys, {vsn, "99.0.0"})},
+    ok = file:write_file(App, io_lib:format("~p.", [Changed])),
     Steps = "contacts 1; features streams; install 1 client; install 2 released; start 1 2; check",
     Plan = write_plan("mixed", Steps, Config),
-    Excused = "also on the previous release alone: node/died",
-    OnlyNow = run([Plan], 1, #{"HISTORIES_LIBRARY" => Broken, "HISTORIES_RELEASED" => library()}, Config),
-    ?assertMatch({match, _}, re:run(OnlyNow, "^    node/died", [multiline])),
-    ?assertEqual([], [Exit || {_, _, {exited, _}} = Exit <- read_history("mixed-released", Config)]),
-    OnlyBefore = #{"HISTORIES_RELEASED" => Broken},
-    ?assertMatch({match, _}, re:run(run([Plan], 0, OnlyBefore, Config), Excused)),
+    Failed = "\n    doctor_invents/library_differs",
+    Excused = "\n    also on the previous release alone: doctor_invents/library_differs",
+    InCurrent = #{"HISTORIES_LIBRARY" => Faulty, "HISTORIES_RELEASED" => library()},
+    ?assertMatch({match, _}, re:run(run([Plan], 1, InCurrent, Config), Failed)),
+    InReleased = #{"HISTORIES_RELEASED" => Faulty},
+    ?assertMatch({match, _}, re:run(run([Plan], 0, InReleased, Config), Excused)),
     Baseline = filename:join([?config(priv_dir, Config), "mixed-released", "steps.plan"]),
-    ?assertEqual(nomatch, re:run(run([Baseline], 1, OnlyBefore, Config), Excused)).
+    ?assertMatch({match, _}, re:run(run([Baseline], 1, InReleased, Config), Failed)).
 
-%% This copy lacks the module of streams, so its nodes cannot start the shop.
-break_library(Config) ->
-    Name = "broken" ++ integer_to_list(erlang:unique_integer([positive])),
+copy_library(Name, Config) ->
     Library = filename:join(?config(priv_dir, Config), Name),
     ok = file:make_dir(Library),
     Parts = [filename:join(library(), Part) || Part <- ["ebin", "priv"]],
     {0, _} = test_os:command(["cp", "-RL" | Parts] ++ [Library], []),
-    ok = file:delete(filename:join(Library, "ebin/barrel_p2p_streams.beam")),
     Library.
 
 library() ->
