@@ -154,7 +154,7 @@ is_printable(Char) when Char >= 16#E0000, Char =< 16#E0FFF -> false;
 is_printable(_) -> true.
 
 %% The escape sequence for Erlang strings and quoted atoms.
--spec escape(char()) -> string().
+-spec escape(integer()) -> string().
 escape($\n) -> "\\n";
 escape($\r) -> "\\r";
 escape($\t) -> "\\t";
@@ -166,30 +166,15 @@ escape(Char) -> lists:flatten(io_lib:format("\\x{~.16B}", [Char])).
 %%%===================================================================
 
 escape_all(Text, Keep) ->
-    case unicode:characters_to_list(Text) of
-        Chars when is_list(Chars) ->
-            escape_chars(Chars, Keep);
-        {_, Good, Rest} ->
-            {Byte, Others} = first_byte(Rest),
-            escape_chars(Good, Keep) ++ escape(Byte) ++ escape_all(Others, Keep)
+    lists:flatten(escape_data(Text, Keep)).
+
+escape_data([], _Keep) -> [];
+escape_data([Head | Tail], Keep) -> [escape_data(Head, Keep) | escape_data(Tail, Keep)];
+escape_data(<<>>, _Keep) -> [];
+escape_data(<<Char/utf8, Rest/binary>>, Keep) -> [escape_data(Char, Keep) | escape_data(Rest, Keep)];
+escape_data(<<Byte, Rest/binary>>, Keep) -> [escape(Byte) | escape_data(Rest, Keep)];
+escape_data(Char, Keep) when is_integer(Char) ->
+    case Char =< 16#10FFFF andalso Keep(Char) of
+        true -> Char;
+        false -> escape(Char)
     end.
-
-escape_chars(Chars, Keep) ->
-    case lists:all(Keep, Chars) of
-        true -> Chars;
-        false -> lists:flatmap(fun(Char) -> escape_char(Char, Keep(Char)) end, Chars)
-    end.
-
-escape_char(Char, true) -> [Char];
-escape_char(Char, false) -> escape(Char).
-
-%% Splits the first byte or invalid code point off the remainder that unicode:characters_to_list/1 could not convert.
-first_byte(<<Byte, Rest/binary>>) ->
-    {Byte, Rest};
-first_byte([Number | Rest]) when is_integer(Number) ->
-    {Number, Rest};
-first_byte([Part | Rest]) when Part =:= []; Part =:= <<>> ->
-    first_byte(Rest);
-first_byte([Part | Rest]) ->
-    {Byte, More} = first_byte(Part),
-    {Byte, [More | Rest]}.

@@ -101,14 +101,16 @@ format_as_elixir(Function, Arguments, Term) ->
     IsPlain = barrel_p2p_redact:term(Arguments) =:= Arguments,
     case IsPlain andalso call_elixir('Elixir.Exception', Function, Arguments) of
         {ok, Text} ->
-            Lines = [string:trim(Line) || Line <- string:lexemes(to_valid(Text), "\n")],
-            shorten(barrel_p2p_text:line(lists:join(" | ", Lines)));
+            join_lines(Text);
         _ ->
             inspect(Term)
     end.
 
-to_valid(Text) ->
-    <<<<Char/utf8>> || <<Char/utf8>> <= binary:part(Text, 0, min(byte_size(Text), 2 * ?MAX_CHARS))>>.
+%% A character has up to four bytes, so `shorten/1' removes one that the first cut has split.
+join_lines(Text) ->
+    Start = binary:part(Text, 0, min(byte_size(Text), 4 * 2 * ?MAX_CHARS)),
+    Lines = binary:split(Start, [<<"\r\n">>, <<"\n">>], [global, trim_all]),
+    shorten(lists:append(lists:join(" | ", [string:trim(barrel_p2p_text:line(Line)) || Line <- Lines]))).
 
 inspect(Term) ->
     case barrel_p2p_redact:term(Term) of

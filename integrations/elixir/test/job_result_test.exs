@@ -1,0 +1,24 @@
+# SPDX-License-Identifier: Apache-2.0
+defmodule BarrelP2P.JobResultTest do
+  use ExUnit.Case, async: true
+
+  def fail(message), do: raise(message)
+
+  defp reason(message) do
+    {:failed, %{reason: reason}} = :barrel_p2p_job_result.call({__MODULE__, :fail}, [message])
+    reason
+  end
+
+  test "the message of an exception becomes one line of safe text" do
+    assert reason("a\r\n  \e[31mb\n\ngrün " <> <<255>> <> " c\n") ==
+             ~S"** (RuntimeError) a | \e[31mb | grün \x{FF} c"
+  end
+
+  test "a long message is cut between two characters" do
+    for start <- ["", "a", "ab", "abc"] do
+      reason = reason(start <> String.duplicate("😀", 100_000))
+      assert String.length(reason) == 3000
+      assert String.ends_with?(reason, "😀")
+    end
+  end
+end
