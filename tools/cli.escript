@@ -11,7 +11,7 @@
 main([Ebin, File]) ->
     Modules = [
         "config_dirs", "cli", "cli_client", "cli_key", "cli_show", "cli_shell", "cli_token", "admin_commands", "admin_socket", "tags",
-        "cli_dir", "cli_help", "cli_revoke", "cli_stdio", "finding", "private", "text", "text_elixir"
+        "cli_dir", "cli_help", "cli_revoke", "cli_stdio", "encoding", "finding", "private", "text", "text_elixir"
     ],
     Beams = [
         {Name, Bytes}

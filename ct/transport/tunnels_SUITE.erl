@@ -157,7 +157,8 @@ the_tool_and_a_shell_pass_a_forwarded_port(Config) ->
     {Gate, Inner} = ?config(nodes, Config),
     Home = filename:join(?config(priv_dir, Config), "home"),
     ok = filelib:ensure_path(Home),
-    ok = file:write_file(filename:join(Home, ".erlang.cookie"), maps:get(cookie, ?config(cluster, Config))),
+    {CookieFile, Cookie} = {filename:join(Home, ".erlang.cookie"), maps:get(cookie, ?config(cluster, Config))},
+    ok = file:write_file(CookieFile, Cookie),
     Env = [{Name, Home} || Name <- ["HOME", "XDG_RUNTIME_DIR", "TMPDIR"]] ++ [{"RELEASE_COOKIE", false}],
     Via = ["--via", contact(start_forwarder(?config(port, Config)))],
     [assert_shell([token_cluster:tool(), "remsh", atom_to_list(Node) | Via], Env, Node) || Node <- [Gate, Inner]],
@@ -165,7 +166,11 @@ the_tool_and_a_shell_pass_a_forwarded_port(Config) ->
     assert_output(0, "PATH +RELAY.*gate@\\S+ +up .* direct +- ", test_os:command(Members ++ Via, Env)),
     assert_output(3, "not reached over TCP.*tcp_port", test_os:command(Members ++ ["--via", contact(cluster:free_port())], Env)),
     assert_output(3, "correct its name", test_os:command([token_cluster:tool(), "members", "--node", "typo@nodes.invalid" | Via], Env)),
-    assert_output(3, "secret", test_os:command(Members ++ Via, lists:keystore("RELEASE_COOKIE", 1, Env, {"RELEASE_COOKIE", "wrong"}))).
+    assert_output(3, "secret", test_os:command(Members ++ Via, lists:keystore("RELEASE_COOKIE", 1, Env, {"RELEASE_COOKIE", "wrong"}))),
+    ok = file:write_file(CookieFile, encodings:encode([Cookie, "\r\n"], {marked, {utf16, little}})),
+    assert_output(0, "gate@\\S+ +up", test_os:command(Members ++ Via, Env)),
+    ok = file:write_file(CookieFile, encodings:encode(Cookie, {utf16, little})),
+    assert_output(3, "erlang.cookie has zero bytes", test_os:command(Members ++ Via, Env)).
 
 a_node_without_udp_joins_through_a_tcp_contact(Config) ->
     {Gate, Inner} = ?config(nodes, Config),

@@ -112,9 +112,10 @@ check(optional_secret, Value) ->
 check(optional_token, undefined) ->
     {ok, undefined};
 check(optional_token, Value) ->
-    case text(Value) of
+    Allowed = "undefined, or the line that barrel_p2p token create printed, a string or a binary",
+    case decode(Value) of
         {ok, <<_, _/binary>>} = Ok -> Ok;
-        _ -> {error, "undefined, or the line that barrel_p2p token create printed, a string or a binary"}
+        _ -> {error, [Allowed, explain_encoding(Value)]}
     end;
 check(name_pattern, Value) ->
     case [Text || {ok, Text} <- [text(Value)], [<<_, _/binary>>, <<_, _/binary>>] <- [binary:split(Text, <<"@">>, [global])]] of
@@ -137,7 +138,7 @@ check(contacts, Value) ->
         "{dns, Host}, {dns, {Host, Port}}, "
         "\"tcp:host:port\" and {tcp, {Host, Port}}, one or a list",
     IsValid = fun(Contact) -> is_contact(Contact) orelse is_dns_contact(Contact) orelse is_tcp_contact(Contact) end,
-    check_list(IsValid, contacts(Value), Allowed);
+    check_list(IsValid, contacts(Value), [Allowed, explain_encoding(Value)]);
 check(endpoints, {_, Port} = Endpoint) when is_integer(Port) ->
     check(endpoints, [Endpoint]);
 check(endpoints, Value) ->
@@ -205,9 +206,9 @@ contact({Node, Address} = Contact) ->
         _ -> [Contact]
     end;
 contact(Value) when is_binary(Value); is_list(Value) ->
-    case text(Value) of
+    case decode(Value) of
         {ok, Text} -> [parse_contact(unicode:characters_to_list(Word)) || Word <- split_contacts(Text)];
-        error -> [Value]
+        _ -> [Value]
     end;
 contact(Value) ->
     [Value].
@@ -339,6 +340,22 @@ text(Value) when is_binary(Value); is_list(Value) ->
     end;
 text(_) ->
     error.
+
+%% For a value that a configuration script may have read from a file. A path or a secret keeps a
+%% byte order mark, because it would be another one without it.
+decode(Value) when is_binary(Value) ->
+    barrel_p2p_encoding:decode(Value);
+decode(Value) ->
+    case text(Value) of
+        {ok, Text} -> barrel_p2p_encoding:decode(Text);
+        error -> error
+    end.
+
+explain_encoding(Value) ->
+    case decode(Value) of
+        {error, Cause} -> [" in UTF-8; this value ", barrel_p2p_encoding:format_error(Cause)];
+        _ -> ""
+    end.
 
 allowed_secrets_text() ->
     io_lib:format("a list of at most ~w secrets of at least 16 bytes each, or the atom cookie", [?MAX_SECRETS]).

@@ -118,8 +118,8 @@ check_contacts(Given) ->
     end.
 
 check_contact(Contact) ->
-    case barrel_p2p_config_types:check(contacts, Contact) of
-        {ok, [_]} -> Contact;
+    case {barrel_p2p_encoding:decode(Contact), barrel_p2p_config_types:check(contacts, Contact)} of
+        {{ok, Text}, {ok, [_]}} -> Text;
         _ -> refuse_contact(Contact)
     end.
 

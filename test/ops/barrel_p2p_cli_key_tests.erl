@@ -11,14 +11,22 @@ each_form_of_a_key_is_read_test_() ->
     [{Form, ?_assertEqual({ok, ?KEY}, barrel_p2p_cli_key:read(Form))} || Form <- texts()].
 
 each_form_is_read_from_a_file_test_() ->
-    Text = hd(texts()),
-    Contents =
-        [?KEY | [list_to_binary(T ++ End) || T <- texts(), End <- ["", "\n", "\r\n"]]] ++
-        [<<16#EF, 16#BB, 16#BF, (list_to_binary(Text))/binary, "\r\n">>] ++
-        [<<(unicode:encoding_to_bom(E))/binary, (unicode:characters_to_binary(Text ++ "\r\n", utf8, E))/binary>>
-         || E <- [{utf16, little}, {utf16, big}]],
-    [{binary_to_list(binary:encode_hex(C)), fun() -> with_file(C, fun(F) -> ?assertEqual({ok, ?KEY}, barrel_p2p_cli_key:read(F)) end) end}
-     || C <- Contents].
+    Texts = [Text ++ End || Text <- texts(), End <- ["", "\n"]],
+    Contents = [?KEY | lists:flatmap(fun encodings:accepted/1, Texts)],
+    [?_assertEqual({ok, ?KEY}, with_file(Content, fun barrel_p2p_cli_key:read/1)) || Content <- Contents].
+
+a_raw_key_that_looks_like_a_text_stays_the_same_key_test_() ->
+    [?_assertEqual({ok, Key}, with_file(Key, fun barrel_p2p_cli_key:read/1)) || Key <- encodings:raw_keys()].
+
+another_encoding_is_refused_with_the_file_and_the_cause_test_() ->
+    [
+        ?_test(with_file(Content, fun(File) ->
+            {error, Why} = barrel_p2p_cli_key:read(File),
+            ?assertNotEqual(nomatch, string:prefix(Why, File)),
+            ?assertNotEqual(nomatch, string:find(Why, barrel_p2p_encoding:format_error(Cause)))
+        end))
+     || {Content, Cause} <- encodings:refused(hd(texts()))
+    ].
 
 invalid_keys_give_specific_errors_test_() ->
     AssertError = fun(Word, Expected) ->

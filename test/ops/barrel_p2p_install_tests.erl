@@ -72,8 +72,8 @@ another_carrier_is_removed_and_the_rest_is_kept_test_() ->
      || {Old, Kept} <- [
             {"+Q 1024", "+Q 1024\n\n"},
             {"-proto_dist inet6_tcp\n", ""},
-            {"+Q 1024\r\n-proto_dist inet_tls\r\n", "+Q 1024\r\n\n"},
-            {"+Q 1024 -proto_dist a b -heart # caf\351\n", "+Q 1024 -heart # caf\351\n\n"},
+            {"+Q 1024\r\n-proto_dist inet_tls\n", "+Q 1024\r\n\n"},
+            {"+Q 1024 -proto_dist a b -heart # caf\303\251\n", "+Q 1024 -heart # caf\303\251\n\n"},
             {"-start_epmd true -epmd_module Elixir.My.Epmd\n", ""},
             {?CARRIER "-proto_dist barrel_p2p\n", ""},
             {"##-proto_dist a -kernel net_ticktime 5\n", "##-proto_dist a -kernel net_ticktime 5\n\n"}
@@ -466,6 +466,97 @@ a_runner_that_ignores_vm_args_is_reported_test_() ->
     ].
 
 %%%===================================================================
+%%% Encodings and line ends
+%%%===================================================================
+
+%% The installer edits each file of these projects. None needs a random cookie.
+edited_projects() ->
+    Cookie = "-setcookie 4be1c0a97d3f52e86b01d9c7a3f4e528\n",
+    Mix = #{
+        ?VM_ARGS => "# grün\n+Q 1024\n-proto_dist inet_tls\n",
+        "rel/env.sh.eex" => "export ERL_AFLAGS=\"-proto_dist inet6_tcp\"\n",
+        "config/config.exs" => "import Config\nconfig :kernel, net_ticktime: 20\n",
+        ".gitignore" => "/_build/\n"
+    },
+    Rebar = #{
+        "rebar.config" => "%% grün\n{relx, [\n    " ?RELEASE "\n]}.\n",
+        "src/shop.app.src" => "{application, shop, [\n    {applications, [kernel]}\n]}.\n",
+        "config/vm.args" => "-sname shop\n" ++ Cookie,
+        "config/sys.config" => "[\n    {shop, [{name, \"名前\"}]}\n].\n"
+    },
+    [{Mix, #{"mix.exs" => ""}}, {Rebar, #{}}].
+
+each_encoding_gives_the_clean_result_with_its_own_line_ends_test_() ->
+    [
+        {timeout, 60, ?_test(begin
+            {ok, _, Clean} = install(save(Project, Others, utf8, "\n"), "."),
+            ?assertEqual([], maps:keys(Project) -- maps:keys(Clean)),
+            {ok, Report, Changed} = install(save(Project, Others, Encoding, End), "."),
+            WithEnds = fun(_File, Text) -> lists:append(string:replace(Text, "\n", End, all)) end,
+            ?assertEqual(maps:merge(Clean, maps:map(WithEnds, maps:with(maps:keys(Project), Clean))), Changed),
+            ?assertEqual(Encoding =:= utf8, string:find(Report, "byte order mark") =:= nomatch)
+        end)}
+     || {Project, Others} <- edited_projects(),
+        Encoding <- [utf8, {marked, utf8}, {marked, {utf16, little}}, {marked, {utf16, big}}],
+        End <- ["\n", "\r\n"]
+    ].
+
+a_file_in_another_encoding_is_named_before_any_file_changes_test_() ->
+    [
+        ?_test(begin
+            Files = (save(Project, Others, utf8, "\n"))#{File := binary_to_list(Bytes)},
+            with_project(Files, fun(Root) ->
+                {error, Why} = barrel_p2p_install:run(Root, #{}),
+                ?assertNotEqual(nomatch, string:prefix(Why, [File, " ", barrel_p2p_encoding:format_error(Cause)])),
+                ?assertEqual(Files, read_all(Root))
+            end)
+        end)
+     || {Project, Others} <- edited_projects(),
+        {File, Text} <- maps:to_list(Project),
+        {Bytes, Cause} <- encodings:refused(Text)
+    ].
+
+a_mark_is_removed_from_flags_that_need_no_other_change_test() ->
+    ?assertEqual(?PROFILE, changed(?VM_ARGS, mix(#{?VM_ARGS => "\357\273\277" ?PROFILE}))).
+
+a_file_that_is_only_reviewed_is_read_in_each_encoding_and_not_changed_test_() ->
+    [
+        ?_test(begin
+            {failed, Report, Changed} = mix(#{"run.sh" => binary_to_list(Bytes)}),
+            assert_contains(Report, "TO DO run.sh: remove -proto_dist.*\n    erl -proto_dist inet_tls\n"),
+            ?assertNot(is_map_key("run.sh", Changed))
+        end)
+     || Bytes <- encodings:accepted("erl -proto_dist inet_tls\n")
+    ].
+
+a_reviewed_file_in_another_encoding_is_named_and_escaped_test() ->
+    {failed, Report, _} = mix(#{"run.sh" => "caf\351\e -proto_dist a\n", "tool" => [0, 255]}),
+    assert_contains(Report, "NOTE checked only as ASCII: run.sh is not UTF-8"),
+    assert_contains(Report, "\\Qcaf\\x{E9}\\e -proto_dist a\\E"),
+    ?assertEqual(nomatch, string:find(Report, "ASCII: tool")).
+
+an_existing_tool_may_be_binary_test() ->
+    {ok, Report, _} = mix(#{"rel/overlays/bin/barrel_p2p" => "#!/bin/sh\n" ++ [0, 255]}),
+    assert_contains(Report, "keep rel/overlays/bin/barrel_p2p").
+
+crlf_in_the_flags_of_relx_is_reported_test() ->
+    {ok, Report, _} = rebar("", #{"config/vm.args" => "-sname shop\r\n"}),
+    assert_contains(Report, "NOTE config/vm.args: .* CRLF").
+
+a_syntax_error_in_rebar_config_is_named_with_its_line_test_() ->
+    [
+        ?_test(with_project(#{"rebar.config" => "{deps, []}.\n" ++ Text}, fun(Root) ->
+            {error, Why} = barrel_p2p_install:run(Root, #{}),
+            assert_contains(Why, "^rebar.config: 2: ")
+        end))
+     || Text <- ["{a, b}", "{a, b.", "{a, \"b}.", "{a, f()}."]
+    ].
+
+save(Project, Others, Encoding, End) ->
+    Save = fun(_File, Text) -> binary_to_list(encodings:encode(string:replace(Text, "\n", End, all), Encoding)) end,
+    maps:merge(Others, maps:map(Save, Project)).
+
+%%%===================================================================
 %%% Helpers
 %%%===================================================================
 
@@ -482,11 +573,8 @@ install(Files, Subdir) ->
     {Status, Report, Changed}.
 
 install_twice(Files, Subdir) ->
-    Name = lists:concat([?MODULE, "_", os:getpid(), "_", erlang:unique_integer([positive])]),
-    Root = filename:join(os:getenv("TMPDIR", "/tmp"), Name),
-    Dir = filename:join(Root, Subdir),
-    maps:foreach(fun(File, Text) -> write(filename:join(Root, File), Text) end, Files),
-    try
+    with_project(Files, fun(Root) ->
+        Dir = filename:join(Root, Subdir),
         {Status, _} = barrel_p2p_install:run(Dir, #{dry_run => true}),
         ?assertEqual(Files, read_all(Root)),
         {Status, Report} = barrel_p2p_install:run(Dir, #{}),
@@ -494,6 +582,14 @@ install_twice(Files, Subdir) ->
         {Second, _} = barrel_p2p_install:run(Dir, #{}),
         ?assertEqual(Installed, read_all(Root)),
         {Status, Second, Report, maps:from_list(maps:to_list(Installed) -- maps:to_list(Files))}
+    end).
+
+with_project(Files, Fun) ->
+    Name = lists:concat([?MODULE, "_", os:getpid(), "_", erlang:unique_integer([positive])]),
+    Root = filename:join(os:getenv("TMPDIR", "/tmp"), Name),
+    maps:foreach(fun(File, Text) -> write(filename:join(Root, File), Text) end, Files),
+    try
+        Fun(Root)
     after
         ok = file:del_dir_r(Root)
     end.

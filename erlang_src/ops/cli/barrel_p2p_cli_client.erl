@@ -12,6 +12,7 @@
 
 %% How long silent contacts delay the dial to a node whose name is given.
 -define(CONTACT_MS, 2000).
+-define(NO_COOKIE, "--via needs BARREL_P2P_TOKEN, or the cookie of the cluster in RELEASE_COOKIE or ~/.erlang.cookie").
 
 %% @doc Connects to the node `Name', which has the forms of {@link barrel_p2p_admin_socket:find/1} or is `name@host:port'.
 %% With the option `any_member' and without a name, a contact of a client token will do.
@@ -149,11 +150,27 @@ check_token() ->
     end.
 
 find_cookie() ->
-    InHome = [Text || {ok, [[Home]]} <- [init:get_argument(home)], {ok, Text} <- [file:read_file(filename:join(Home, ".erlang.cookie"))]],
-    Texts = [os:getenv("RELEASE_COOKIE", "") | lists:map(fun binary_to_list/1, InHome)],
-    case [Cookie || Text <- Texts, Cookie <- [string:trim(Text)], Cookie =/= "", length(Cookie) < 256] of
-        [Cookie | _] -> {ok, list_to_atom(Cookie)};
-        [] -> {error, "--via needs BARREL_P2P_TOKEN, or the cookie of the cluster in RELEASE_COOKIE or ~/.erlang.cookie"}
+    case {to_cookie(os:getenv("RELEASE_COOKIE", "")), init:get_argument(home)} of
+        {{ok, _} = Ok, _} -> Ok;
+        {_, {ok, [[Home]]}} -> read_cookie(filename:join(Home, ".erlang.cookie"));
+        {Error, _} -> Error
+    end.
+
+read_cookie(File) ->
+    case file:read_file(File) of
+        {ok, Bytes} ->
+            case barrel_p2p_encoding:decode(Bytes) of
+                {ok, Text} -> to_cookie(unicode:characters_to_list(Text));
+                {error, Cause} -> {error, [File, " ", barrel_p2p_encoding:format_error(Cause), "; save the cookie as ASCII"]}
+            end;
+        {error, _} ->
+            {error, ?NO_COOKIE}
+    end.
+
+to_cookie(Text) ->
+    case string:trim(Text) of
+        [_ | _] = Cookie when length(Cookie) < 256 -> {ok, list_to_atom(Cookie)};
+        _ -> {error, ?NO_COOKIE}
     end.
 
 %% As `-sname' completes a name.

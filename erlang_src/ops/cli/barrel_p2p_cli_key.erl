@@ -4,8 +4,8 @@
 %%% @doc Reads a 32-byte key or fingerprint from a command-line argument. Part of the escript.
 %%%
 %%% The argument is a file name or the key as text. Text is hexadecimal, optionally with colons or spaces, or
-%%% base64 in either alphabet. A file contains the raw bytes or such text, with any line ending and an optional
-%%% byte order mark. The forms differ in length, so they are unambiguous.
+%%% base64 in either alphabet. A file of 32 bytes is the key itself, whatever they are. Any other file has
+%%% such a text. The forms differ in length, so they are unambiguous.
 -module(barrel_p2p_cli_key).
 
 %% API
@@ -14,15 +14,18 @@
 -define(SIZE, 32).
 %% Enough for a key with many separators.
 -define(MAX_FILE, 4096).
+-define(REMEDY, "; copy node.pub again, or save the key in hex or in base64 as UTF-8").
 
 %% @doc Reads the key from the file `Word', or else from `Word' itself.
 -spec read(string()) -> {ok, <<_:256>>} | {error, unicode:chardata()}.
 read(Word) ->
     case read_file(barrel_p2p_cli_dir:resolve(Word)) of
+        {ok, <<Key:?SIZE/binary>>} ->
+            {ok, Key};
         {ok, Content} ->
-            case from_bytes(Content) of
+            case from_text_file(Content) of
                 {ok, _} = Ok -> Ok;
-                error -> {error, [Word, " holds no key: 32 bytes, or their text in hex or in base64"]}
+                {error, Why} -> {error, [Word, " holds no key: it does not have 32 bytes, and ", Why, ?REMEDY]}
             end;
         {error, Reason} ->
             case {from_text(Word), Reason} of
@@ -35,7 +38,7 @@ read(Word) ->
 read_file(Name) ->
     case file:open(Name, [read, binary, raw]) of
         {ok, File} ->
-            Read = file:read(File, ?MAX_FILE + 1),
+            Read = file:read(File, ?MAX_FILE),
             ok = file:close(File),
             case Read of
                 eof -> {ok, <<>>};
@@ -48,14 +51,15 @@ read_file(Name) ->
             Error
     end.
 
-from_bytes(<<Key:?SIZE/binary>>) ->
-    {ok, Key};
-from_bytes(Bytes) ->
-    {Encoding, BomSize} = unicode:bom_to_encoding(Bytes),
-    <<_:BomSize/binary, Text/binary>> = Bytes,
-    case unicode:characters_to_list(Text, Encoding) of
-        Characters when is_list(Characters) -> from_text(Characters);
-        _ -> error
+from_text_file(Bytes) ->
+    case barrel_p2p_encoding:decode(Bytes) of
+        {ok, Text} ->
+            case from_text(unicode:characters_to_list(Text)) of
+                {ok, _} = Ok -> Ok;
+                error -> {error, "its text is not 32 bytes in hex or in base64"}
+            end;
+        {error, Cause} ->
+            {error, barrel_p2p_encoding:format_error(Cause)}
     end.
 
 from_text(Text) ->

@@ -13,8 +13,9 @@
 
 -export_type([step/0, edit/0]).
 
-%% An `edit' gets the contents of the file, which are empty if it does not exist. A `script' is an
-%% executable file. Paths are relative to the project. The installation is complete without `advice'.
+%% An `edit' gets the text of the file in UTF-8, which is empty if it does not exist. A `script' gets
+%% the bytes of an executable file. Paths are relative to the project. The installation is complete
+%% without `advice'.
 -type step() ::
     {edit | script, file:filename(), fun((binary()) -> edit())}
     | {manual, file:filename(), Instruction :: unicode:chardata(), Lines :: [iodata()]}
@@ -28,7 +29,8 @@
     action :: create | update,
     file :: file:filename(),
     old :: binary(),
-    new :: binary()
+    new :: binary(),
+    had_mark :: boolean()
 }).
 
 %% Files that commonly set ERL_AFLAGS for a release.
@@ -46,13 +48,12 @@ run(Dir, Options) ->
     end.
 
 %% @doc Edits the project in `Dir'. Returns `failed' if the report has changes that the user must
-%% make, and `error' if no file was considered.
+%% make, and `error' if it could not begin. No file has changed then.
 -spec run(mix | rebar3, Dir :: file:filename(), options()) -> result().
 run(BuildTool, Dir, Options) ->
-    case plan(BuildTool, Dir) of
+    case prepare(BuildTool, Dir) of
         {ok, Steps} ->
-            AllSteps = environment_steps(Dir) ++ Steps ++ git_steps(Dir),
-            Results = [run_step(Step, Dir, Options) || Step <- AllSteps],
+            Results = [run_step(Step, Dir, Options) || Step <- Steps],
             Edited = maps:from_list([{File, New} || #change{file = File, new = New} <- Results]),
             Files = barrel_p2p_install_files:read(Dir, Edited),
             Outcomes = lists:uniq(Results ++ barrel_p2p_install_review:steps(Files)),
@@ -67,6 +68,35 @@ run(BuildTool, Dir, Options) ->
         {error, _} = Error ->
             Error
     end.
+
+%% Each file is decoded before the first is written. After half of the edits, a second run would
+%% take the project for one with a running cluster, and give it no mode.
+prepare(BuildTool, Dir) ->
+    try
+        case plan(BuildTool, Dir) of
+            {ok, Planned} ->
+                Steps = environment_steps(Dir) ++ Planned ++ git_steps(Dir),
+                Read = fun(File) -> barrel_p2p_install_files:read_text(Dir, File) end,
+                lists:foreach(Read, [File || {edit, File, _} <- Steps]),
+                {ok, Steps ++ encoding_advice(Dir)};
+            {error, _} = Error ->
+                Error
+        end
+    catch
+        throw:{not_text, Refused, Cause} ->
+            {error, [explain_encoding(Refused, Cause), ". No file has changed"]}
+    end.
+
+encoding_advice(Dir) ->
+    [
+        {advice, ["checked only as ASCII: ", explain_encoding(File, Cause)], []}
+     || {File, Cause} <- barrel_p2p_install_files:find_undecoded(Dir)
+    ].
+
+%% Erlang would go on to read a converted file as its comment says.
+explain_encoding(File, Cause) ->
+    Remedy = "; save it as UTF-8, without a comment \"coding: latin-1\", and run this again",
+    [File, " ", barrel_p2p_encoding:format_error(Cause), Remedy].
 
 plan(mix, Dir) -> barrel_p2p_install_mix:plan(Dir);
 plan(rebar3, Dir) -> barrel_p2p_install_rebar:plan(Dir).
@@ -121,22 +151,28 @@ ignore_node_dirs(Text) ->
 run_step({Kind, File, _Edit} = Step, Dir, Options) when Kind =:= edit; Kind =:= script ->
     Path = filename:join(Dir, File),
     case file:read_file(Path) of
-        {ok, Old} -> edit_file(Step, Path, {update, Old}, Options);
+        {ok, Bytes} -> edit_file(Step, Path, {update, Bytes}, Options);
         {error, enoent} -> edit_file(Step, Path, {create, <<>>}, Options);
         {error, Reason} -> {manual, File, [file:format_error(Reason), "; make it readable"], []}
     end;
 run_step(Manual, _Dir, _Options) ->
     Manual.
 
-edit_file({Kind, File, Edit}, Path, {Action, Old}, Options) ->
-    case Edit(Old) of
+%% The result has no byte order mark. Neither rebar3 nor Mix reads a file with one, and `erl'
+%% silently ignores the first flag after it, or all flags of a file in UTF-16.
+edit_file({Kind, File, Edit}, Path, {Action, Bytes}, Options) ->
+    {ok, Old} = decode(Kind, Bytes),
+    case keep_line_ends(Edit, Old) of
         {ok, Contents} ->
             New = iolist_to_binary(Contents),
-            case write_file(Kind, Path, Old, New, Options) of
+            case write_file(Kind, Path, Bytes, New, Options) of
                 unchanged ->
                     {keep, File};
                 ok ->
-                    #change{kind = Kind, action = Action, file = File, old = Old, new = New};
+                    #change{
+                        kind = Kind, action = Action, file = File, old = Old, new = New,
+                        had_mark = Old =/= Bytes
+                    };
                 {error, Reason} ->
                     Instruction = [file:format_error(Reason), "; make these changes"],
                     {manual, File, Instruction, difference(Old, New)}
@@ -144,6 +180,25 @@ edit_file({Kind, File, Edit}, Path, {Action, Old}, Options) ->
         {manual, Instruction, Lines} ->
             {manual, File, Instruction, Lines}
     end.
+
+decode(edit, Bytes) -> barrel_p2p_encoding:decode(Bytes);
+decode(script, Bytes) -> {ok, Bytes}.
+
+%% An edit ends its new lines with LF. They get CRLF if all lines of the file have it.
+keep_line_ends(Edit, Text) ->
+    WithLf = binary:replace(Text, <<"\r\n">>, <<"\n">>, [global]),
+    case WithLf =/= Text andalso to_crlf(WithLf) =:= Text of
+        true ->
+            case Edit(WithLf) of
+                {ok, Edited} -> {ok, to_crlf(iolist_to_binary(Edited))};
+                {manual, _, _} = Manual -> Manual
+            end;
+        false ->
+            Edit(Text)
+    end.
+
+to_crlf(Text) ->
+    binary:replace(Text, <<"\n">>, <<"\r\n">>, [global]).
 
 %% Writing in place keeps the mode and the owner of a file, and a symbolic link.
 write_file(_Kind, _Path, Same, Same, _Options) ->
@@ -174,8 +229,12 @@ format({keep, File}) ->
     ["keep ", File, "\n"];
 format(#change{kind = script, action = Action, file = File}) ->
     [atom_to_list(Action), " ", File, "\n"];
-format(#change{action = Action, file = File, old = Old, new = New}) ->
-    [atom_to_list(Action), " ", File, "\n", indent(difference(Old, New) ++ cookie_note(Old, New))].
+format(#change{action = Action, file = File, old = Old, new = New} = Change) ->
+    Lines = difference(Old, New) ++ cookie_note(Old, New) ++ mark_note(Change),
+    [atom_to_list(Action), " ", File, "\n", indent(Lines)].
+
+mark_note(#change{had_mark = true}) -> ["The file is now UTF-8 without a byte order mark."];
+mark_note(#change{had_mark = false}) -> [].
 
 cookie_note(Old, New) ->
     case lists:map(fun barrel_p2p_install_cookie:has_guessable_flag/1, [Old, New]) of
@@ -189,13 +248,7 @@ cookie_note(Old, New) ->
     end.
 
 indent(Lines) ->
-    [["    ", decode(iolist_to_binary(Line)), "\n"] || Line <- Lines].
-
-decode(Bytes) ->
-    case unicode:characters_to_binary(Bytes) of
-        Bytes -> Bytes;
-        _NotUtf8 -> binary_to_list(Bytes)
-    end.
+    [["    ", barrel_p2p_text:line(iolist_to_binary(Line)), "\n"] || Line <- Lines].
 
 summary(_Status, #{dry_run := true}, _Commands) ->
     "\nThis was a dry run. No file has changed.\n";

@@ -8,7 +8,7 @@
 -include_lib("kernel/include/file.hrl").
 
 %% API
--export([read/2, code_lines/1]).
+-export([read/2, read_text/2, find_undecoded/1, code_lines/1]).
 
 -export_type([files/0]).
 
@@ -30,8 +30,37 @@
 %% @doc Reads the project in `Dir'. `Edited' replaces what is on the disk, as a dry run needs it.
 -spec read(Dir :: file:filename(), Edited :: #{file:filename() => binary()}) -> files().
 read(Dir, Edited) ->
-    Texts = maps:merge(maps:from_list(read_dir(Dir, [])), Edited),
+    Stored = maps:from_list([{File, to_searchable(Bytes)} || {File, Bytes} <- read_dir(Dir, [])]),
+    Texts = maps:merge(Stored, Edited),
     [{File, code_lines(Text)} || {File, Text} <- lists:sort(maps:to_list(Texts))].
+
+%% A shell runs a script in any encoding, so its flags must be found. The patterns are ASCII, and
+%% match bytes.
+to_searchable(Bytes) ->
+    case barrel_p2p_encoding:decode(Bytes) of
+        {ok, Text} -> Text;
+        {error, _} -> Bytes
+    end.
+
+%% @doc Returns the files of {@link read/2} that hold no text.
+-spec find_undecoded(Dir :: file:filename()) -> [{file:filename(), barrel_p2p_encoding:cause()}].
+find_undecoded(Dir) ->
+    Decoded = [{File, barrel_p2p_encoding:decode(Bytes)} || {File, Bytes} <- read_dir(Dir, [])],
+    lists:sort([{File, Cause} || {File, {error, Cause}} <- Decoded]).
+
+%% @doc Reads a file on which the steps depend, as UTF-8. Throws `{not_text, File, Cause}', which
+%% ends the installation.
+-spec read_text(Dir :: file:filename(), File :: file:filename()) -> {ok, binary()} | {error, atom()}.
+read_text(Dir, File) ->
+    case file:read_file(filename:join(Dir, File)) of
+        {ok, Bytes} ->
+            case barrel_p2p_encoding:decode(Bytes) of
+                {ok, _} = Ok -> Ok;
+                {error, Cause} -> throw({not_text, File, Cause})
+            end;
+        {error, _} = Error ->
+            Error
+    end.
 
 read_dir(Dir, Parents) ->
     case file:list_dir_all(filename:join([Dir | Parents])) of
@@ -68,8 +97,8 @@ read_file(Path, File) ->
         matches(filename:basename(File), ?NAMES) orelse
             matches(File, "^config/(?!dev\\.|test\\.).*\\.exs$"),
     case (IsKnown orelse filename:extension(File) =:= "") andalso file:read_file(Path) of
-        {ok, Text} when IsKnown -> [{File, Text}];
-        {ok, <<"#!", _/binary>> = Text} -> [{File, Text}];
+        {ok, Bytes} when IsKnown -> [{File, Bytes}];
+        {ok, <<"#!", _/binary>> = Bytes} -> [{File, Bytes}];
         _ -> []
     end.
 

@@ -17,7 +17,7 @@
 %% settings that the project in `Dir' has in one of these files are left out.
 -spec node_flags(Dir :: file:filename(), Files :: [file:filename()]) -> [binary()].
 node_flags(Dir, Files) ->
-    Config = [read_config(filename:join(Dir, File)) || File <- Files],
+    Config = [read_config(Dir, File) || File <- Files],
     [Flag || Flag <- profile(), is_carrier(Flag) orelse not is_set(Flag, Config)].
 
 %% @doc Returns the lines for a VM that only controls a node.
@@ -31,8 +31,8 @@ profile() ->
     {ok, Text} = file:read_file(File),
     [string:trim(Line) || <<"-", _/binary>> = Line <- lines(Text)].
 
-read_config(File) ->
-    case file:read_file(File) of
+read_config(Dir, File) ->
+    case barrel_p2p_install_files:read_text(Dir, File) of
         {ok, Text} -> re:replace(Text, "(^|\\s)[%#](?!{).*", "", [global, multiline]);
         {error, _} -> []
     end.

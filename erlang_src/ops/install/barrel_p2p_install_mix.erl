@@ -15,7 +15,7 @@
 plan(Dir) ->
     Node = barrel_p2p_install_flags:node_flags(Dir, ?CONFIG_FILES),
     Client = barrel_p2p_install_flags:client_flags(),
-    IsInUmbrella = has_key(Dir, "build_path") andalso has_key(Dir ++ "/../..", "apps_path"),
+    IsInUmbrella = has_key(Dir, "build_path") andalso has_key(Dir, "../../mix.exs", "apps_path"),
     case {IsInUmbrella, has_key(Dir, "rel_templates_path")} of
         {true, _} ->
             {error, "this application is part of an umbrella; run this in the umbrella's root"};
@@ -63,7 +63,10 @@ tool() ->
     filename:join(barrel_p2p_native:priv_dir(), "relx/barrel_p2p").
 
 has_key(Dir, Key) ->
-    case file:read_file(filename:join(Dir, "mix.exs")) of
+    has_key(Dir, "mix.exs", Key).
+
+has_key(Dir, File, Key) ->
+    case barrel_p2p_install_files:read_text(Dir, File) of
         {ok, Text} -> re:run(Text, ["^[^#\\n]*\\b", Key, ":"], [multiline]) =/= nomatch;
         {error, _} -> false
     end.

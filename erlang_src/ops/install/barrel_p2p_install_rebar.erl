@@ -201,10 +201,21 @@ vm_args_steps(Dir, Sections) ->
         {vm_args_file(Dir, Section), sys_config_files(Section)}
      || Section <- Sections, releases([Section]) =/= []
     ],
-    [
-        vm_args_step(Dir, Name, File, proplists:append_values(File, Files))
-     || File <- lists:sort(proplists:get_keys(Files))
-    ].
+    Names = lists:sort(proplists:get_keys(Files)),
+    [vm_args_step(Dir, Name, File, proplists:append_values(File, Files)) || File <- Names] ++
+        [line_end_advice(File) || File <- Names, has_crlf(Dir, File)].
+
+has_crlf(Dir, File) ->
+    case barrel_p2p_install_files:read_text(Dir, File) of
+        {ok, Text} -> binary:match(Text, <<"\r\n">>) =/= nomatch;
+        {error, _} -> false
+    end.
+
+line_end_advice(File) ->
+    Text =
+        ": the start script of relx takes the CR of a CRLF for a part of the flag. Convert the line "
+        "ends to LF before you build the release",
+    {advice, [File, Text], []}.
 
 vm_args_step(Dir, Name, File, ConfigFiles) ->
     Flags = barrel_p2p_install_flags:node_flags(Dir, ConfigFiles),
@@ -332,10 +343,13 @@ read_app(Dir, File) ->
     end.
 
 consult(Dir, File) ->
-    file:consult(filename:join(Dir, File)).
+    case barrel_p2p_install_files:read_text(Dir, File) of
+        {ok, Text} -> barrel_p2p_install_terms:consult(Text);
+        {error, _} = Error -> Error
+    end.
 
 mentions(Dir, Pattern, Word) ->
-    Read = [file:read_file(filename:join(Dir, File)) || File <- filelib:wildcard(Pattern, Dir)],
+    Read = [barrel_p2p_install_files:read_text(Dir, File) || File <- filelib:wildcard(Pattern, Dir)],
     re:run([Text || {ok, Text} <- Read], ["^[^%\\n]*", Word], [multiline]) =/= nomatch.
 
 %% Dependencies and the goals of a release are names, or tuples that begin with a name.

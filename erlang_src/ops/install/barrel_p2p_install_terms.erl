@@ -1,11 +1,35 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Adds elements to lists in a file of Erlang terms, and keeps its comments and its layout.
+%%% @doc Reads a file of Erlang terms, and adds elements to its lists. Comments and layout are kept.
 -module(barrel_p2p_install_terms).
 
 %% API
--export([step/2, append/3]).
+-export([consult/1, step/2, append/3]).
+
+%% @doc Like `file:consult/1', for a text in UTF-8.
+-spec consult(binary()) -> {ok, [term()]} | {error, erl_scan:error_info()}.
+consult(Text) ->
+    case erl_scan:string(unicode:characters_to_list(Text)) of
+        {ok, Tokens, _} -> parse_terms(Tokens, []);
+        {error, Reason, _} -> {error, Reason}
+    end.
+
+parse_terms([], Terms) ->
+    {ok, lists:reverse(Terms)};
+parse_terms(Tokens, Terms) ->
+    {First, Rest} = split_term(Tokens),
+    case erl_parse:parse_term(First) of
+        {ok, Term} -> parse_terms(Rest, [Term | Terms]);
+        {error, _} = Error -> Error
+    end.
+
+%% The first part ends with its dot, if it has one.
+split_term(Tokens) ->
+    case lists:splitwith(fun(Token) -> element(1, Token) =/= dot end, Tokens) of
+        {Term, [Dot | Rest]} -> {Term ++ [Dot], Rest};
+        {Term, []} -> {Term, []}
+    end.
 
 %% @doc Returns the step that applies {@link append/3} to a file, for each addition.
 -spec step(file:filename(), [{Path :: [atom(), ...], Element :: iodata()}]) -> barrel_p2p_install:step().
@@ -25,7 +49,7 @@ append_all(Additions, Text) ->
             {manual, "the installer cannot edit its syntax; add these terms", Lines}
     end.
 
-%% @doc Appends `Element' to a list in `Text', which `file:consult/1' must accept. Each key of
+%% @doc Appends `Element' to a list in `Text', which {@link consult/1} must accept. Each key of
 %% `Path' selects the list at the end of the first tuple with that key. Missing tuples are created.
 %% Returns `error' for syntax that it cannot edit, such as a list with a `|'.
 -spec append(Path :: [atom(), ...], Element :: iodata(), Text :: binary()) -> {ok, binary()} | error.
@@ -111,8 +135,8 @@ offset(TokenOrForm) ->
 parse([]) ->
     [];
 parse(Tokens) ->
-    {Term, [Dot | Rest]} = lists:splitwith(fun(Token) -> element(1, Token) =/= dot end, Tokens),
-    case erl_parse:parse_exprs(Term ++ [Dot]) of
+    {Term, Rest} = split_term(Tokens),
+    case erl_parse:parse_exprs(Term) of
         {ok, [Form]} -> [Form | parse(Rest)];
         _ -> throw(unsupported)
     end.

@@ -59,7 +59,7 @@ has_any(Names, Wanted) ->
     lists:any(fun(Name) -> lists:member(Name, Wanted) end, Names).
 
 read_code(Dir, File) ->
-    case file:read_file(filename:join(Dir, File)) of
+    case barrel_p2p_install_files:read_text(Dir, File) of
         {ok, Text} -> lists:join("\n", barrel_p2p_install_files:code_lines(Text));
         {error, _} -> []
     end.
