@@ -23,6 +23,7 @@
     an_outdated_authority_revokes_and_keeps_what_a_member_knows/1,
     a_command_fails_if_its_output_is_lost/1,
     a_large_token_causes_a_warning/1,
+    files_from_windows_start_a_node_and_other_encodings_are_named/1,
     a_client_uses_its_contacts_and_is_recorded/1,
     a_client_logs_no_notice_of_its_peer/1,
     a_local_client_gets_the_token_of_its_node/1,
@@ -49,6 +50,7 @@ all() ->
         an_outdated_authority_revokes_and_keeps_what_a_member_knows,
         a_command_fails_if_its_output_is_lost,
         a_large_token_causes_a_warning,
+        files_from_windows_start_a_node_and_other_encodings_are_named,
         a_client_uses_its_contacts_and_is_recorded,
         a_client_logs_no_notice_of_its_peer,
         a_local_client_gets_the_token_of_its_node,
@@ -267,6 +269,32 @@ a_large_token_causes_a_warning(Config) ->
     Ids = [list_to_binary(id(create(Config, []))) || _ <- lists:seq(1, 40)],
     lists:foreach(fun(Id) -> {ok, _} = barrel_p2p_authority:revoke(Authority, Id) end, Ids),
     _ = expect(Config, ["token", "create", "--authority", Authority], 0, "warning: [^\n]*4 KiB").
+
+files_from_windows_start_a_node_and_other_encodings_are_named(Config) ->
+    Save = fun(Name, Bytes) ->
+        ok = barrel_p2p_private:write_file(path(Config, Name), Bytes),
+        path(Config, Name)
+    end,
+    FromWindows = fun(Text) -> encodings:encode([Text, "\r\n"], {marked, {utf16, little}}) end,
+    Token = create(Config, ["--contact", [16#FEFF | "a@127.0.0.1\r\n"]]),
+    {Public, Seed} = barrel_p2p_dist_auth:generate_keypair(),
+    Variables = [{"BARREL_P2P_TOKEN_FILE", Save("token", FromWindows(Token))}],
+    Env = [{auth_key_file, Save("key", FromWindows(binary:encode_hex(Seed)))}],
+    A = start(Config, a, 1, Variables, #{env => Env, key_in_memory => false}),
+    ?assertMatch(#{key := Public}, cluster:call(A, barrel_p2p_endpoint, info, [])),
+    _ = expect(Config, ["status", "--node", token_cluster:address(Config, A)], Variables, 0, ["token +", id(Token)]),
+    {0, Shown} = show(Config, FromWindows(Token)),
+    ?assertEqual({0, Shown}, show(Config, Token)),
+    ?assert(lists:suffix(", a@127.0.0.1", field("contacts", Shown))),
+    %% The native library has the causes and the words of the Erlang decoder.
+    lists:foreach(
+        fun({Bytes, Cause}) ->
+            {error, {token_file, Text}} = barrel_p2p_token:show({file, Save("refused", Bytes)}),
+            ok = file:delete(path(Config, "refused")),
+            ?assertNotEqual(nomatch, string:find(Text, ["/refused ", barrel_p2p_encoding:format_error(Cause)]))
+        end,
+        encodings:refused(Token)
+    ).
 
 a_client_uses_its_contacts_and_is_recorded(Config) ->
     WithTcp = #{env => [{tcp_port, lists:last(token_cluster:ports(Config))}]},

@@ -186,13 +186,7 @@ impl PublicKey {
 }
 
 fn hex(bytes: &[u8; 32]) -> String {
-    use fmt::Write;
-    let digits = |mut text: String, byte: &u8| {
-        // Writing into a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    };
-    bytes.iter().fold(String::with_capacity(64), digits)
+    base16ct::lower::encode_string(bytes)
 }
 
 impl fmt::Display for PublicKey {

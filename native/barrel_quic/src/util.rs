@@ -2,6 +2,7 @@
 //! reporting, pools of threads, and faults for tests.
 
 pub(crate) mod descriptors;
+pub mod encoding;
 #[cfg(feature = "faults")]
 pub mod faults;
 pub mod fsutil;

@@ -35,6 +35,7 @@ pub use self::error::{CertError, CertWarning};
 use self::fields::Fields;
 use crate::identity::KEY_SIZE;
 use crate::identity::tls;
+use crate::util::encoding;
 use crate::util::fsutil::{self, DirLock, Links};
 
 /// File name of the certificate.
@@ -269,12 +270,17 @@ fn read_key(path: &Path) -> Result<Option<PrivateKeyDer<'static>>, CertError> {
     if bytes.len() == KEY_SIZE {
         return Err(CertError::IdentityKey { path: path.into() });
     }
-    PrivateKeyDer::from_pem_slice(&bytes)
-        .map(Some)
-        .map_err(|e| CertError::BadKey {
-            path: path.into(),
-            why: e.to_string(),
-        })
+    let bad = |why: String| CertError::BadKey {
+        path: path.into(),
+        why,
+    };
+    let pem = decode_pem(&bytes).map_err(bad)?;
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|e| bad(e.to_string()))?;
+    Ok(Some(key))
+}
+
+fn decode_pem(bytes: &[u8]) -> Result<Zeroizing<String>, String> {
+    encoding::decode(bytes).map_err(|cause| format!("it must be saved as UTF-8, and {cause}"))
 }
 
 /// The content of a certificate file.
@@ -290,7 +296,8 @@ impl Certificates {
             path: path.into(),
             why,
         };
-        let chain = CertificateDer::pem_slice_iter(pem)
+        let pem = decode_pem(pem).map_err(bad)?;
+        let chain = CertificateDer::pem_slice_iter(pem.as_bytes())
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| bad(e.to_string()))?;
         let first = chain

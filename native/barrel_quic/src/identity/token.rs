@@ -49,13 +49,13 @@ pub use self::revocation::{MAX_REVOCATIONS, REVOCATION_SIZE, Revocation, Stateme
 pub use self::text::Kind;
 pub use self::trust::{DIGEST_SIZE, Disk, TokenSettings, TokenStatus, TokenTrust};
 use crate::identity::{Identity, KEY_SIZE, PublicKey};
+use crate::util::encoding;
 use crate::util::fsutil::{self, FileFault, Links};
 
 /// The most contacts in a token. A DNS name stands for any number of nodes.
 pub const MAX_CONTACTS: usize = 16;
 
-/// The name of the cluster is encoded as a last contact with this prefix. Version 0.2.0 skips a
-/// contact of an unknown form, so a node keeps its token in a rollback.
+/// The name of the cluster is encoded as a last contact with this prefix.
 const CLUSTER_PREFIX: &str = "cluster:";
 
 /// The longest token file: a token with all contacts and revocations has about 105 kB.
@@ -103,7 +103,7 @@ impl Token {
     /// Reads a token from a file. Container engines choose the owner and mode of a secret and
     /// often make it a symbolic link, so only a world-writable file is refused.
     pub fn read(path: &Path) -> Result<Self, TokenError> {
-        Self::parse(&read_file(path)?)
+        Self::parse(read_file(path)?.as_bytes())
     }
 
     /// Decodes and verifies the bytes inside the text.
@@ -201,7 +201,7 @@ impl fmt::Debug for Token {
     }
 }
 
-fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, TokenError> {
+fn read_file(path: &Path) -> Result<Zeroizing<String>, TokenError> {
     // A token that was put in place of the path must not reach the text of an error.
     if text::has_prefix(Kind::Token, path.as_os_str().as_encoded_bytes()) {
         return Err(TokenError::TokenAsPath);
@@ -213,7 +213,7 @@ fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, TokenError> {
         let path = path.into();
         return Err(TokenError::File(FileFault::WritableByOthers { path, mode }));
     }
-    Ok(bytes)
+    encoding::decode(&bytes).map_err(|cause| TokenError::FileNotText(path.into(), cause))
 }
 
 /// The rule of OTP's cookie file, and the length of an atom.

@@ -1,6 +1,7 @@
 //! Tests of loading, generating and renewing certificates.
 
 use super::*;
+use crate::util::encoding::samples;
 use rcgen::PKCS_ED25519;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -43,6 +44,34 @@ fn refusal(dir: &Path, word: &str) -> &'static str {
         .into();
     assert_eq!(before, after);
     error.code()
+}
+
+#[test]
+fn an_operators_pair_is_read_in_each_encoding_or_refused_with_the_cause() {
+    let (dir, (cert, key)) = (tempfile::tempdir().unwrap(), operator_pair(now() + DAY));
+    let write = |cert: &[u8], key: &[u8]| {
+        fs::write(dir.path().join(CERT_FILE), cert).unwrap();
+        write_key(dir.path(), key);
+    };
+    let expected = CertificateDer::from_pem_slice(cert.as_bytes()).unwrap();
+    for (cert, key) in std::iter::zip(samples::accepted(&cert), samples::accepted(&key)) {
+        write(&cert, &key);
+        assert_eq!(
+            load_or_generate(dir.path(), now()).unwrap().chain[0],
+            expected
+        );
+    }
+    for (bytes, cause) in samples::refused(&cert) {
+        write(&bytes, key.as_bytes());
+        assert_eq!(refusal(dir.path(), &cause.to_string()), "bad_certificate");
+    }
+    for (bytes, cause) in samples::refused(&key) {
+        write(cert.as_bytes(), &bytes);
+        assert_eq!(
+            refusal(dir.path(), &cause.to_string()),
+            "bad_certificate_key"
+        );
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::{PUBLIC_FILE, SECRET_FILE};
 use crate::identity::{NoRandom, voucher};
+use crate::util::encoding::NotText;
 use crate::util::fsutil::{self, FileFault};
 
 /// Why a key directory is refused. Nothing was changed on disk, except that a
@@ -80,6 +81,17 @@ pub enum KeyDirError {
         /// The file.
         path: PathBuf,
     },
+    /// The configured key file has neither the size of a key nor a text.
+    #[error(
+        "the auth_key_file {path} is not a key: it does not have 32 bytes, and {cause}; copy the \
+         {SECRET_FILE} again, or save its 64 hexadecimal digits as UTF-8"
+    )]
+    KeyFileNotText {
+        /// The file.
+        path: PathBuf,
+        /// Why it is no text.
+        cause: NotText,
+    },
     /// A key in the directory is a symbolic link.
     #[error(
         "{path} is a symbolic link; replace it by what it points to, or set auth_key_file for a key from a mounted secret"
@@ -126,7 +138,7 @@ impl KeyDirError {
             Self::HalfPresent { .. } => "key_pair_incomplete",
             Self::NotFound { .. } => "not_found",
             Self::NoKeyFile { .. } => "no_key_file",
-            Self::BadKeyFile { .. } => "bad_key_file",
+            Self::BadKeyFile { .. } | Self::KeyFileNotText { .. } => "bad_key_file",
             Self::LinkedKey { .. } => "symlink",
             Self::BadIncarnation { .. } => "bad_incarnation",
             Self::TooManyChanges => "too_many_changes",

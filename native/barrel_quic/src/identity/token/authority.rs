@@ -17,6 +17,7 @@ use super::{
     Statement, Token, TokenError, are_contacts, is_cookie,
 };
 use crate::identity::{Identity, KEY_SIZE, hex};
+use crate::util::encoding;
 use crate::util::fsutil::{self, DirLock, FileFault, Links};
 
 const KEY_FILE: &str = "authority.key";
@@ -246,6 +247,7 @@ impl Authority {
         };
         match Statement::parse(&content.bytes) {
             Ok(all) if all.verify(&self.key.public()).is_ok() => Ok(all.revocations),
+            Err(TokenError::NotText(_, cause)) => Err(TokenError::AuthorityNotText(path, cause)),
             _ => Err(TokenError::BadAuthority(path)),
         }
     }
@@ -274,8 +276,10 @@ fn is_grant_file(path: &Path) -> bool {
 fn read_cookie(path: &Path) -> Result<Zeroizing<String>, TokenError> {
     let content = fsutil::read(path, MAX_FILE, Links::Follow)?;
     let bytes = Zeroizing::new(content.map(|content| content.bytes).unwrap_or_default());
-    match str::from_utf8(bytes.trim_ascii()) {
-        Ok(cookie) if is_cookie(cookie) => Ok(Zeroizing::new(cookie.to_owned())),
+    let text =
+        encoding::decode(&bytes).map_err(|cause| TokenError::CookieNotText(path.into(), cause))?;
+    match text.trim_ascii() {
+        cookie if is_cookie(cookie) => Ok(Zeroizing::new(cookie.to_owned())),
         _ => Err(TokenError::BadCookie(path.into())),
     }
 }

@@ -8,6 +8,7 @@ use super::grant::{MAX_LABEL, MAX_PATTERN};
 use super::text::Kind;
 use super::{KeyId, MAX_CONTACTS, MAX_REVOCATIONS};
 use crate::identity::NoRandom;
+use crate::util::encoding::NotText;
 use crate::util::fsutil::FileFault;
 
 /// Why a node is not admitted by a token.
@@ -74,6 +75,9 @@ pub enum TokenError {
     /// The text is something else.
     #[error("the text is no {0}, which begins with {prefix}; use the line that barrel_p2p printed", prefix = .0.prefix())]
     NoPrefix(Kind),
+    /// The bytes are no text.
+    #[error("the {0} {1}; give it as UTF-8")]
+    NotText(Kind, NotText),
     /// The text has no value.
     #[error(
         "the text is empty or only a comment, and holds no {0}; check the command that wrote it"
@@ -105,6 +109,9 @@ pub enum TokenError {
     /// The token file cannot be read.
     #[error("the token file is not usable: {0}")]
     File(FileFault),
+    /// The token file is no text.
+    #[error("the token file {0} {1}; save it as UTF-8")]
+    FileNotText(PathBuf, NotText),
     /// A statement, or a new token file, is of another authority.
     #[error(
         "it is of the authority {theirs}, and the token of this node of {ours}; use one of that authority, or restart \
@@ -143,7 +150,7 @@ pub enum TokenError {
     },
     /// The stored name is invalid.
     #[error(
-        "{0} is unreadable or holds no name of a cluster; remove it if the data beside it belongs \
+        "{0} is unreadable or holds no name of a cluster in UTF-8; remove it if the data beside it belongs \
          to the cluster of the token"
     )]
     BadClusterFile(PathBuf),
@@ -170,6 +177,12 @@ pub enum TokenError {
          BARREL_P2P_REVOKED into the file"
     )]
     BadStore(PathBuf),
+    /// The stored revocations are no text. That may also be the damage of a disk.
+    #[error(
+        "the file of revocations {0} {1}; save the value that barrel_p2p token revoke prints for \
+         BARREL_P2P_REVOKED in it, as UTF-8"
+    )]
+    StoreNotText(PathBuf, NotText),
     /// The set of revocations is full.
     #[error("an authority can revoke at most {MAX_REVOCATIONS} tokens; make a new authority")]
     TooManyRevocations,
@@ -182,12 +195,18 @@ pub enum TokenError {
     /// A file of the authority is invalid.
     #[error("{0} is damaged, or of another authority; restore it from a backup")]
     BadAuthority(PathBuf),
+    /// The revocations of the authority are no text.
+    #[error("{0} {1}; save it as UTF-8, or restore it from a backup")]
+    AuthorityNotText(PathBuf, NotText),
     /// Other users can access the key of the authority.
     #[error("other users have access to {0}; run chmod 600 on it")]
     ExposedAuthority(PathBuf),
     /// The cookie file is missing or invalid.
     #[error("{0} is missing or holds no cookie; it must have 1 to 255 printable ASCII characters")]
     BadCookie(PathBuf),
+    /// The cookie file is no text.
+    #[error("the cookie file {0} {1}; save the cookie as 1 to 255 printable ASCII characters")]
+    CookieNotText(PathBuf, NotText),
     /// The contacts are invalid.
     #[error(
         "a token holds at most {MAX_CONTACTS} contacts of at most 255 characters, and one fewer \
@@ -224,10 +243,11 @@ impl TokenError {
     /// The error code for Erlang.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::NoPrefix(Kind::Token) | Self::Empty(Kind::Token) | Self::PathAsToken => {
-                "not_a_token"
-            }
-            Self::NoPrefix(Kind::Statement) | Self::Empty(Kind::Statement) => "not_a_statement",
+            Self::NoPrefix(kind) | Self::Empty(kind) | Self::NotText(kind, _) => match kind {
+                Kind::Token => "not_a_token",
+                Kind::Statement => "not_a_statement",
+            },
+            Self::PathAsToken => "not_a_token",
             Self::Cut(Kind::Token) => "token_cut",
             Self::Cut(Kind::Statement) => "statement_cut",
             Self::Damaged(Kind::Token) | Self::Several(Kind::Token) => "token_damaged",
@@ -235,17 +255,24 @@ impl TokenError {
             Self::Damaged(Kind::Statement)
             | Self::Version(Kind::Statement)
             | Self::Several(Kind::Statement) => "statement_damaged",
-            Self::NoFile(_) | Self::TokenAsPath | Self::File(_) => "token_file",
+            Self::NoFile(_) | Self::TokenAsPath | Self::File(_) | Self::FileNotText(..) => {
+                "token_file"
+            }
             Self::OtherAuthority { .. } => "other_authority",
             Self::OtherCluster { .. } | Self::DataOfOtherCluster { .. } => "other_cluster",
             Self::BadCluster | Self::BadClusterFile(_) => "bad_cluster",
             Self::Refused(refusal) => refusal.code(),
-            Self::BadVariable(_) | Self::StaleVariable(_) | Self::BadStore(_) => "bad_revocations",
+            Self::BadVariable(_)
+            | Self::StaleVariable(_)
+            | Self::BadStore(_)
+            | Self::StoreNotText(..) => "bad_revocations",
             Self::TooManyRevocations => "too_many_revocations",
             Self::AuthorityExists(_) => "authority_exists",
             Self::NoAuthority(_) => "no_authority",
-            Self::BadAuthority(_) | Self::ExposedAuthority(_) => "bad_authority",
-            Self::BadCookie(_) => "bad_cookie",
+            Self::BadAuthority(_) | Self::AuthorityNotText(..) | Self::ExposedAuthority(_) => {
+                "bad_authority"
+            }
+            Self::BadCookie(_) | Self::CookieNotText(..) => "bad_cookie",
             Self::BadContact => "bad_contact",
             Self::BadPattern => "bad_pattern",
             Self::BadLabel => "bad_label",

@@ -13,6 +13,7 @@ use super::grant::{MAX_LABEL, MAX_PATTERN, matches_pattern};
 use super::*;
 use crate::identity::name::PeerName;
 use crate::identity::voucher::Vouchers;
+use crate::util::encoding::samples;
 
 const NOW: u64 = 1_800_000_000;
 
@@ -95,13 +96,154 @@ fn a_token_is_found_among_comments_and_variables_in_each_encoding() {
         format!("A=1\nexport BARREL_P2P_TOKEN='{token}'\nB=2\n"),
         format!("{token}\n{token}\n"),
     ] {
-        for text in [format!("\u{feff}{text}"), text] {
-            let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-            for bytes in [little, big, text.into_bytes()] {
-                assert_eq!(*Token::parse(&bytes).unwrap().to_text(), *token);
-            }
+        for bytes in samples::accepted(&text) {
+            assert_eq!(*Token::parse(&bytes).unwrap().to_text(), *token);
         }
+    }
+}
+
+/// Writes each form of `text` to `file`. `read` must return `expected`, or an error with the code
+/// `refusal` that names the file and the cause, and does not repeat the text.
+fn assert_forms<T: PartialEq + fmt::Debug>(
+    (file, text): (&Path, &str),
+    read: impl Fn() -> Result<T, TokenError>,
+    expected: T,
+    refusal: &str,
+) {
+    for bytes in samples::accepted(&format!("{text}\n")) {
+        fs::write(file, bytes).unwrap();
+        assert_eq!(read().unwrap(), expected);
+    }
+    for (bytes, cause) in samples::refused(text) {
+        fs::write(file, bytes).unwrap();
+        let error = read().unwrap_err();
+        let message = error.to_string();
+        assert_eq!(error.code(), refusal);
+        assert!(
+            message.contains(&format!("{} {cause}; ", file.display())),
+            "{message}"
+        );
+        assert!(!format!("{message} {error:?}").contains(&text[text.len() - 10..]));
+    }
+}
+
+#[test]
+fn a_token_file_is_read_in_each_encoding_or_refused_with_the_cause() {
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("token");
+    let read = || Ok(Token::read(&file)?.to_text().to_string());
+    assert_forms((&file, &TEXT), read, TEXT.clone(), "token_file");
+}
+
+#[test]
+fn a_running_node_keeps_its_token_while_the_file_is_no_text() {
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("token");
+    let with_file = TokenSettings {
+        file: Some(file.clone()),
+        ..settings(token(2, terms()), None)
+    };
+    let trust = TokenTrust::open(with_file, None).unwrap();
+    for (bytes, cause) in samples::refused(&token(3, terms()).to_text()) {
+        fs::write(&file, bytes).unwrap();
+        trust.reload_token();
+        assert!(
+            trust
+                .status()
+                .file_error
+                .unwrap()
+                .contains(&cause.to_string())
+        );
+        assert_eq!(*trust.token().to_text(), *TEXT);
+    }
+    for form in 0..samples::accepted("").len() {
+        let text = token(3 + form as u8, terms()).to_text();
+        fs::write(&file, &samples::accepted(&text)[form]).unwrap();
+        trust.reload_token();
+        assert_eq!(trust.status().file_error, None);
+        assert_eq!(trust.token().to_text(), text);
+    }
+}
+
+#[test]
+fn a_value_in_another_encoding_is_refused_with_the_cause() {
+    for (bytes, cause) in samples::refused(&TEXT) {
+        let error = Token::parse_setting(&bytes).unwrap_err();
+        assert_eq!(error.code(), "not_a_token");
+        assert!(error.to_string().contains(&cause.to_string()), "{error}");
+        let in_variable = TokenSettings {
+            revoked: Some(bytes),
+            ..settings(token(2, terms()), None)
+        };
+        let message = TokenTrust::open(in_variable, None).unwrap_err().to_string();
+        assert!(message.contains("BARREL_P2P_REVOKED") && message.contains(&cause.to_string()));
+    }
+}
+
+#[test]
+fn a_token_in_place_of_a_path_is_not_repeated() {
+    for text in [TEXT.clone(), format!("\u{feff}{}\r\n", *TEXT)] {
+        let error = Token::read(Path::new(&text)).unwrap_err();
+        assert!(matches!(error, TokenError::TokenAsPath));
+    }
+}
+
+#[test]
+fn the_revocations_of_a_node_are_read_in_each_encoding_or_refused_with_the_cause() {
+    let (dir, ids) = (TempDir::new().unwrap(), [KeyId([1; 8]), KeyId([9; 8])]);
+    let file = dir
+        .path()
+        .join(format!("revoked-{}", KeyId::of(&key(1).public())));
+    let read = || {
+        let trust = TokenTrust::open(settings(token(2, terms()), Some(dir.path())), None)?;
+        Ok(trust.status().revoked)
+    };
+    assert_forms(
+        (&file, &statement(ids).to_text()),
+        read,
+        ids.into(),
+        "bad_revocations",
+    );
+}
+
+#[test]
+fn the_revocations_of_an_authority_are_read_in_each_encoding_or_refused_with_the_cause() {
+    let dir = TempDir::new().unwrap();
+    let authority = Authority::init(dir.path(), None).unwrap();
+    let (_, all) = authority.revoke_known(KeyId([1; 8]), &[]).unwrap();
+    let (file, read) = (dir.path().join("revoked"), || authority.revocations());
+    assert_forms(
+        (&file, &all.to_text()),
+        read,
+        all.revocations,
+        "bad_authority",
+    );
+}
+
+#[test]
+fn a_cookie_file_is_read_in_each_encoding_or_refused_with_the_cause() {
+    let (dir, cookie) = (TempDir::new().unwrap(), "ABCDEFGHIJKLMNOPQRST");
+    let file = dir.path().join("erlang");
+    let read = || {
+        let empty = TempDir::new().unwrap();
+        let authority = Authority::init(empty.path(), Some(&file))?;
+        Ok(authority
+            .create(TokenRequest::default(), NOW)?
+            .cookie()
+            .to_owned())
+    };
+    assert_forms((&file, cookie), read, cookie.to_owned(), "bad_cookie");
+}
+
+#[test]
+fn the_stored_name_of_the_cluster_is_read_in_each_encoding() {
+    let dir = TempDir::new().unwrap();
+    for bytes in samples::accepted("production\n") {
+        fs::write(dir.path().join("cluster"), bytes).unwrap();
+        let trust = trust(None);
+        trust.check_disk(dir.path()).unwrap();
+        let name = ClusterName::parse(b"production").unwrap();
+        assert_eq!(trust.affiliation(), Affiliation::Named(name));
     }
 }
 

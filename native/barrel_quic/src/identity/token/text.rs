@@ -19,6 +19,7 @@ use ring::digest;
 use zeroize::Zeroizing;
 
 use super::{TokenError, values};
+use crate::util::encoding;
 
 const VERSION: u8 = 1;
 const HEAD: usize = 5;
@@ -69,11 +70,12 @@ pub(super) fn encode(kind: Kind, content: &[u8]) -> Zeroizing<String> {
 
 /// Returns the content of the one value of this kind in a text.
 pub(super) fn decode(kind: Kind, text: &[u8]) -> Result<Zeroizing<Vec<u8>>, TokenError> {
-    let values = values::extract(text);
+    let text = encoding::decode(text).map_err(|cause| TokenError::NotText(kind, cause))?;
+    let values = values::extract(&text);
     let mut found = after_prefix(kind, &values);
     let Some(chars) = found.next() else {
         return Err(match values.trim_ascii() {
-            [] if !text.contains(&b'=') => TokenError::Empty(kind),
+            [] if !text.contains('=') => TokenError::Empty(kind),
             start @ [_, ..] if kind.prefix().as_bytes().starts_with(start) => TokenError::Cut(kind),
             _ => TokenError::NoPrefix(kind),
         });
@@ -104,7 +106,8 @@ pub(super) fn decode(kind: Kind, text: &[u8]) -> Result<Zeroizing<Vec<u8>>, Toke
 
 /// Whether a value in the text begins like one of this kind.
 pub(super) fn has_prefix(kind: Kind, text: &[u8]) -> bool {
-    after_prefix(kind, &values::extract(text)).next().is_some()
+    let has_value = |text: &str| after_prefix(kind, &values::extract(text)).next().is_some();
+    encoding::decode(text).is_ok_and(|text| has_value(&text))
 }
 
 /// The values of this kind, without their prefix.

@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::storage::Pin;
+use crate::identity::PublicKey;
 use crate::identity::name::NodeName;
-use crate::identity::{KEY_SIZE, PublicKey};
 use crate::util::fsutil::{self, FileFault, Links};
 
 const FILE: &str = ".records";
@@ -221,14 +221,7 @@ fn record(origin: &str, key: &str, added: &str, seen: &str) -> Option<Record> {
         "placed" => Origin::Placed,
         _ => return None,
     };
-    let mut bytes = [0; KEY_SIZE];
-    let (digits, rest) = key.as_bytes().as_chunks::<2>();
-    if digits.len() != KEY_SIZE || !rest.is_empty() {
-        return None;
-    }
-    for (byte, digits) in bytes.iter_mut().zip(digits) {
-        *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-    }
+    let bytes = base16ct::mixed::decode_vec(key).ok()?.try_into().ok()?;
     Some(Record {
         origin,
         key: PublicKey(bytes),

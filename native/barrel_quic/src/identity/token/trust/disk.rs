@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::TokenTrust;
 use crate::identity::token::{Affiliation, ClusterName, KeyId, TokenError};
+use crate::util::encoding;
 use crate::util::fsutil::{self, FileFault, Links};
 
 const CLUSTER_FILE: &str = "cluster";
@@ -96,7 +97,8 @@ impl TokenTrust {
 
 fn read_line(path: &Path) -> Option<Vec<u8>> {
     let content = fsutil::read(path, MAX_LINE, Links::Follow).ok()??;
-    Some(content.bytes.trim_ascii().to_vec())
+    let text = encoding::decode(&content.bytes).ok()?;
+    Some(text.trim_ascii().into())
 }
 
 fn write_missing(dir: &Path, file: &str, line: &str) -> Result<(), FileFault> {

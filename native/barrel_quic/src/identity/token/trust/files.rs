@@ -58,6 +58,7 @@ impl Files {
             return Ok(Vec::new());
         };
         match Statement::parse(&content.bytes) {
+            Err(TokenError::NotText(_, cause)) => Err(TokenError::StoreNotText(path, cause)),
             Ok(stored) if stored.verify(key).is_ok() => {
                 let mut ids: Vec<KeyId> = stored.revocations.iter().map(Revocation::id).collect();
                 ids.sort_unstable();
@@ -123,9 +124,9 @@ impl TokenTrust {
             return;
         };
         let reloaded = read_file(path).and_then(|text| {
-            let digest = sha256_prefix(&text);
+            let digest = sha256_prefix(text.as_bytes());
             if digest != *self.files.accepted.lock() {
-                self.replace_token(Token::parse(&text)?)?;
+                self.replace_token(Token::parse(text.as_bytes())?)?;
                 *self.files.accepted.lock() = digest;
             }
             Ok(())
