@@ -1,6 +1,6 @@
 //! Encodes the address list of a member record.
 //!
-//! Nodes of all versions skip entries that are not addresses, so the list also carries three
+//! Nodes skip entries that are not addresses, so the list also carries three
 //! markers: `hidden`, `nat ADDRESS`, and `reach` with these words. Unknown words are skipped.
 //!
 //! - `tcp:PORT`, `norelay` and `via:KEY` describe tunnels. `KEY` is the first 8 bytes of a relay's
@@ -95,10 +95,10 @@ pub struct Announcement {
     pub outside: Option<SocketAddr>,
     /// The Erlang node is hidden: others do not connect to it by themselves.
     pub hidden: bool,
-    /// It stays when a running node rejoins with a new incarnation. Nodes up to 0.4.0 announce none,
-    /// by which `barrel_node` recognizes them.
+    /// It stays when a running node rejoins with a new incarnation. Only a stored record of a node
+    /// before 0.5.0 has none.
     pub endpoint_incarnation: Option<u64>,
-    /// Nodes up to 0.5.0 announce none.
+    /// `None` if the node has no mode.
     pub mode: Option<Mode>,
 }
 

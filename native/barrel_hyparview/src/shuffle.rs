@@ -62,7 +62,7 @@ impl<P: Peer> HyParView<P> {
         }
     }
 
-    /// A walk that ends at its origin, which nodes of all versions read and do not answer.
+    /// A walk that ends at its origin, which reads it and does not answer.
     pub(crate) fn one_hop_shuffle(&self, neighbor: P, view: Vec<P>) -> Message<P> {
         Message::Shuffle {
             origin: neighbor,

@@ -220,8 +220,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// Handles a `Left` claim about a node that is not in the directory. If that node used this
-    /// node's name, renews the local record, because members of an older version accept it only
-    /// after a renewal.
+    /// node's name, renews the local record, because a member that has evicted this node from its
+    /// contenders accepts it only with its next record.
     pub(crate) fn handle_contender_left(&mut self, now: Duration, member: P) {
         let name = self.name(self.me);
         let contender = self.contenders.table.remove(&member);

@@ -29,8 +29,7 @@ pub struct Collected {
     pub epoch: u64,
 }
 
-/// The ages that an answer carries. A broadcast has none, and neither has the answer of an older
-/// version, so they start at 0 then.
+/// The ages that an answer carries. A broadcast has none, so they start at 0 then.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Ages {
     /// The operations that are removals, in ascending order, each with its age in milliseconds.

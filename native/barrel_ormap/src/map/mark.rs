@@ -15,8 +15,7 @@ use super::log::has_more;
 use super::logs::MAX_RECENT;
 use super::{Comparison, LwwMap};
 
-/// The origin of a range with this incarnation is the hash of the logs that are not listed. An older
-/// version takes it for a log that it lacks, and syncs.
+/// The origin of a range with this incarnation is the hash of the logs that are not listed.
 const UNLISTED: u64 = u64::MAX;
 
 /// The encoded size of one range: origin, incarnation, and the two bounds.

@@ -33,7 +33,6 @@ const MARK: [u8; 2] = [0, 5];
 pub(crate) const HEADER: usize = 10;
 
 /// The datagram with which a relay reports that the other hop of a circuit is a slow TCP connection.
-/// A node of 0.2.0 drops it, because it is no QUIC packet.
 pub(crate) const SLOW_HOP: &[u8] = &[0];
 
 /// Most datagrams of one send call. Linux before 6.9 refuses more.

@@ -76,7 +76,7 @@ fn no_datagram_of_a_node_has_a_mark() {
     }
 }
 
-/// Plain quinn marks its packets as the previous release does.
+/// Plain quinn marks its packets until an acknowledgement fails to count the marks.
 #[test]
 fn a_peer_stops_its_marks_after_the_handshake() {
     let (node, raw) = (Node::start("a@127.0.0.1"), Raw::new());
