@@ -3,11 +3,17 @@
 //! Decoding primitives for untrusted input. They never panic, and allocate in proportion to the
 //! input.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes, TryGetError};
 
 /// The bytes do not follow the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
+
+impl From<TryGetError> for Malformed {
+    fn from(_: TryGetError) -> Self {
+        Self
+    }
+}
 
 pub(crate) type Read<T> = Result<T, Malformed>;
 
@@ -31,25 +37,24 @@ impl Reader {
 
     pub(crate) fn array<const N: usize>(&mut self) -> Read<[u8; N]> {
         let mut out = [0; N];
-        out.copy_from_slice(self.rest.get(..N).ok_or(Malformed)?);
-        self.rest = self.rest.slice(N..);
+        self.rest.try_copy_to_slice(&mut out)?;
         Ok(out)
     }
 
     pub(crate) fn u8(&mut self) -> Read<u8> {
-        Ok(u8::from_be_bytes(self.array()?))
+        Ok(self.rest.try_get_u8()?)
     }
 
     pub(crate) fn u16(&mut self) -> Read<u16> {
-        Ok(u16::from_be_bytes(self.array()?))
+        Ok(self.rest.try_get_u16()?)
     }
 
     pub(crate) fn u64(&mut self) -> Read<u64> {
-        Ok(u64::from_be_bytes(self.array()?))
+        Ok(self.rest.try_get_u64()?)
     }
 
     pub(crate) fn u128(&mut self) -> Read<u128> {
-        Ok(u128::from_be_bytes(self.array()?))
+        Ok(self.rest.try_get_u128()?)
     }
 
     pub(crate) fn bool(&mut self) -> Read<bool> {
