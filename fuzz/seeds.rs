@@ -13,7 +13,7 @@ use barrel_quic::stream::frame::Outbox;
 use barrel_quic::identity::hello::{Hello, Role, Secret, TokenClaim};
 use barrel_quic::identity::Identity;
 use barrel_quic::identity::name::{HostName, NodeName, PeerName};
-use barrel_quic::identity::token::Chain;
+use barrel_quic::identity::token::{Affiliation, Chain};
 use barrel_quic::identity::voucher::Vouchers;
 use bytes::Bytes;
 // The library is instrumented for fuzzing, so every binary must link libFuzzer's counters.
@@ -127,7 +127,7 @@ fn tokens() -> Vec<Vec<u8>> {
     let claim = TokenClaim {
         authority: statement.authority,
         revocations: [0; 16],
-        affiliation: None,
+        affiliation: Affiliation::Unnamed,
         chain: chain.clone(),
     };
     vec![

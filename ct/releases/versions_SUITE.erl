@@ -60,7 +60,7 @@ another_gossip_version_is_refused_and_both_are_logged(Config) ->
         [{Own, Other}, {Other, Own}]
     ),
     {Range, "7-8"} = await_logged_ranges(Own),
-    ?assertMatch("1-" ++ _, Range),
+    ?assertMatch("3-" ++ _, Range),
     ?assertEqual({"7-8", Range}, await_logged_ranges(Other)),
     ?assertEqual([Own], cluster:call(Own, barrel_p2p, members, [])),
     ?assertEqual([Other], cluster:call(Other, barrel_p2p, members, [])),

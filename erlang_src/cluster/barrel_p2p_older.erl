@@ -9,7 +9,7 @@
 -export([describe/1, remedy/0, report/2]).
 
 %% The previous release. Only it shares a cluster with this version.
--define(PREVIOUS, "0.5.0").
+-define(PREVIOUS, "0.6.0").
 %% A whole cluster can be older.
 -define(MAX_NAMES, 10).
 
@@ -24,11 +24,12 @@ describe(Nodes) ->
         lists:join(", ", Names)
     ].
 
-%% @doc Returns the two ways to upgrade.
+%% @doc Returns the two ways to upgrade. `link/refusal.rs' has the same text for the log of the transport.
 -spec remedy() -> string().
 remedy() ->
     "stop all nodes, and then start them all with this version; or pass through " ?PREVIOUS ": "
-    "restart each older node with " ?PREVIOUS ", one at a time. See docs/how-to/upgrade.md".
+    "restart each older node with " ?PREVIOUS ", one at a time. "
+    "Nodes before 0.5.0 must first pass through 0.5.0. See docs/how-to/upgrade.md".
 
 %% @doc Logs that an older node was found.
 -spec report(node(), barrel_p2p_lifecycle_machine:standing()) -> ok.

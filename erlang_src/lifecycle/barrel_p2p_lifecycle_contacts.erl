@@ -8,7 +8,7 @@
 -export([new/1, handle_event/2, set_named/2, forget_dials/1, forget_outcomes/1]).
 %% Reading
 -export([reasons/1, outcome/1, sought/1, remembered/1, unmet/1, failures/1, failed/1, dns/1]).
--export([is_dialling/1, is_syncing/1, is_settled/1, refusals/1, refusing/1, brings_refusal/1]).
+-export([is_dialling/1, is_syncing/1, is_settled/1, refusals/1, refusing/1, brings_refusal/1, has_older/1]).
 
 -export_type([contacts/0, configured/0, event/0, reason/0, failure/0]).
 
@@ -208,6 +208,12 @@ refusals(#contacts{failures = Failures} = Contacts) ->
 -spec refusing(contacts()) -> [node()].
 refusing(Contacts) ->
     [Node || {Node, _Reason} <- refusals(Contacts), is_atom(Node)].
+
+%% @doc Whether a contact was refused for its release. The gossip node does not list a contact whose
+%% handshake has failed for that reason.
+-spec has_older(contacts()) -> boolean().
+has_older(Contacts) ->
+    lists:keymember({auth, older_release}, 2, refusals(Contacts)).
 
 %% @doc Whether an event reports such a refusal.
 -spec brings_refusal(barrel_p2p_lifecycle_machine:event()) -> boolean().

@@ -49,7 +49,7 @@
 %% A `brief' search finds only the nodes that answer at once, and no refusal prolongs it.
 -type search() :: thorough | brief.
 -type majority_wait() ::
-    {voters | contacts | began_alone | unresolved | refusing | remembered_by | unused_data | fetching, [binary()]}.
+    {voters | contacts | began_alone | unresolved | refusing | unused_data | fetching, [binary()]}.
 %% Other members have accepted an older `member'. A `stranger' has only met this node.
 -type standing() :: member | stranger.
 
@@ -525,7 +525,7 @@ advance(Now, Before) ->
 
 advance_phase(#machine{phase = searching, timers = Timers, contacts = Contacts} = Machine) ->
     IsRefused = Machine#machine.search =:= thorough andalso barrel_p2p_lifecycle_contacts:refusals(Contacts) =/= [],
-    case is_map_key(search, Timers) orelse IsRefused orelse must_wait(Machine) of
+    case is_map_key(search, Timers) orelse IsRefused orelse must_wait(Machine) orelse is_beside_older(Machine) of
         true -> lead_alone(Machine);
         false -> apply_entries(Machine)
     end;
@@ -545,14 +545,17 @@ advance_phase(Machine) ->
 %% The first node of a cluster leads as soon as no contact can answer. One with a wrong token must not,
 %% nor one whose cluster runs an older release.
 lead_alone(#machine{role = Role, contacts = Contacts} = Machine) when Role =:= joining; Role =:= leading ->
-    case {barrel_p2p_lifecycle_contacts:outcome(Contacts), awaited_upgrades(Machine)} of
-        {_, [_ | _]} -> Machine#machine{role = joining};
-        {token_refused, []} -> Machine#machine{role = joining};
-        {all_failed, []} -> promote(leading, Machine);
-        {open, []} -> Machine
+    case {barrel_p2p_lifecycle_contacts:outcome(Contacts), is_beside_older(Machine)} of
+        {_, true} -> Machine#machine{role = joining};
+        {token_refused, false} -> Machine#machine{role = joining};
+        {all_failed, false} -> promote(leading, Machine);
+        {open, false} -> Machine
     end;
 lead_alone(Machine) ->
     Machine.
+
+is_beside_older(#machine{contacts = Contacts} = Machine) ->
+    awaited_upgrades(Machine) =/= [] orelse barrel_p2p_lifecycle_contacts:has_older(Contacts).
 
 has_synced(#machine{timers = #{other_contacts := _}, known = Known, contacts = Contacts}) ->
     Known =:= entries andalso not barrel_p2p_lifecycle_contacts:is_dialling(Contacts);

@@ -231,11 +231,12 @@ await_up(Stream, Addresses, Routes, #target{node = Node} = Target, Failed) ->
     end.
 
 %% The address has no node, or a different node. A different node replies only with `refused' or
-%% `other_cluster', or has no token.
+%% `other_cluster', has no token, or is too old for a hello.
 is_address_failure({connect, _}) -> true;
 is_address_failure({auth, changed_key}) -> true;
 is_address_failure({auth, {refused, refused}}) -> true;
 is_address_failure({auth, no_token}) -> true;
+is_address_failure({auth, older_release}) -> true;
 is_address_failure({auth, {refused, other_cluster}}) -> true;
 is_address_failure(_) -> false.
 

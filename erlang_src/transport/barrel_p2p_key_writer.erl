@@ -4,8 +4,7 @@
 %%% @doc Saves what a node needs after a restart: its own key and the last-seen times of its peers.
 %%%
 %%% A new node keeps its key in memory, so that a short-lived tool leaves no files. The key is written when the
-%%% application starts ({@link write_key/0}), or by this server one minute after the boot. Peers of an older release pin
-%%% a key at first contact, so a link to such a peer also makes Rust write it.
+%%% application starts ({@link write_key/0}), or by this server one minute after the boot.
 %%%
 %%% Disk errors never crash the server. A failure to write the key is logged once per cause and retried.
 -module(barrel_p2p_key_writer).

@@ -85,6 +85,21 @@ a_node_neither_leads_nor_works_alone_beside_an_older_node_test() ->
     apply_entries(event({older_node, a@h, gone}), 1),
     ?assertEqual(working, sync_maps()).
 
+a_node_neither_leads_nor_works_alone_while_a_contact_is_too_old_for_a_handshake_test() ->
+    start([a@h]),
+    event({join_failed, a@h, {auth, older_release}}),
+    ?assertEqual(lists:duplicate(12, {dial, [a@h]}), pass(60000)),
+    ?assertEqual(joining, read(state)),
+    apply_entries(event({join_failed, a@h, timeout}), 1),
+    ?assertEqual(working, sync_maps()).
+
+a_node_neither_leads_nor_works_alone_while_such_a_contact_is_in_dns_test() ->
+    start(["cluster.test"]),
+    dns_failure({auth, older_release}),
+    ?assertEqual([], pass(60000)),
+    ?assertEqual(joining, read(state)),
+    apply_entries(dns_failure(timeout), 1).
+
 a_node_that_has_joined_waits_for_older_members_but_not_for_strangers_test() ->
     start([a@h]),
     event({older_node, stranger@h, stranger}),

@@ -52,14 +52,15 @@ handshake() {
 require "openssl: the peer compiles" build_peer
 require "openssl: the node starts" start_node
 for role in initiator acceptor; do
-    for group in X25519MLKEM768 x25519 secp256r1; do
-        handshake "it is admitted with $group" "accepted: $group" $role $group
-    done
+    handshake "it is admitted" "accepted: X25519MLKEM768" $role X25519MLKEM768
     for field in exporter signature; do
         handshake "a wrong $field is refused" "application 3 refused" $role X25519MLKEM768 $field
     done
 done
 handshake "it is asked for another key share" "accepted: X25519MLKEM768" initiator '*x448:X25519MLKEM768'
+for group in x25519 secp256r1; do
+    handshake "it is refused as an older release with $group" "application 4 version" initiator $group
+done
 # 296 is the TLS alert handshake_failure.
 handshake "it is refused without a common group" "transport 296" initiator x448
 handshake "an unknown version is refused" "application 4 version" initiator X25519MLKEM768 version

@@ -191,7 +191,7 @@ fn event<'a>(
         }
         Event::ContactLeft(_) => (atoms::join_failed(), name, atoms::left()).encode(env),
         Event::ContactOlder(contact) => {
-            let reason = (atom(env, "auth"), atom(env, "older_release"));
+            let reason = signal::open_error(env, &OpenError::OlderRelease);
             (atoms::join_failed(), binary(env, contact), reason).encode(env)
         }
         Event::ContactInOtherMode(contact, mode) => {

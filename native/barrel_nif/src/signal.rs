@@ -28,7 +28,7 @@ pub(crate) mod atoms {
         congestion, patient, cubic, bbr,
         device, token, tokens,
         tcp, tcp_port, relay, relay_rate, via, path, direct,
-        udp, keep_alive_fixed, longest_dial_ms,
+        udp, keep_alive_fixed, longest_dial_ms, older_release,
         addresses, timeout_ms,
         input, output, both, forced, tofu, strict, strict_vouched, off, new, replace,
         // application streams
@@ -168,7 +168,6 @@ struct PeerMap<'a> {
     incarnation: u64,
     address: Term<'a>,
     dialled: bool,
-    features: u64,
 }
 
 /// A peer as `barrel_p2p_nif:peer()`.
@@ -185,7 +184,6 @@ pub(crate) fn peer<'a>(env: Env<'a>, peer: &Peer) -> Term<'a> {
         incarnation: peer.incarnation,
         address: socket_address(env, peer.address),
         dialled: peer.dialled,
-        features: peer.features,
     }
     .encode(env)
 }
@@ -252,6 +250,7 @@ pub(crate) fn open_error<'a>(env: Env<'a>, error: &OpenError) -> Term<'a> {
             (atoms::auth(), (atoms::refused(), self::code(env, *code))).encode(env)
         }
         OpenError::RefusedHere(code) => (atoms::auth(), self::code(env, *code)).encode(env),
+        OpenError::OlderRelease => (atoms::auth(), atoms::older_release()).encode(env),
         OpenError::Link(end) => (atoms::connect(), link_end(env, end)).encode(env),
         OpenError::NoAcceptor => atoms::no_acceptor().encode(env),
         OpenError::Timeout => atoms::timeout().encode(env),

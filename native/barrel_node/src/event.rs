@@ -103,7 +103,7 @@ pub enum Event {
     JoinFailed(Contact),
     /// A contact refused the join because it has left the cluster.
     ContactLeft(NodeId),
-    /// A contact was refused, because it runs a release before 0.5.0. Holds the name that was passed
+    /// A contact was refused, because it runs a release before 0.6.0. Holds the name that was passed
     /// to `join`.
     ContactOlder(Bytes),
     /// A contact was refused, because it is in this mode. Holds the name that was passed to `join`.
@@ -261,7 +261,7 @@ pub enum Event {
     },
     /// A limit has refused or dropped data. Repeated at most every ten minutes.
     Refused(Refusal),
-    /// A node of a release before 0.5.0 was found, has another standing, or has gone.
+    /// A node of a release before 0.6.0 was found, has another standing, or has gone.
     OlderNode {
         /// Its name.
         name: Arc<str>,

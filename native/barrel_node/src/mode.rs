@@ -3,7 +3,7 @@
 //! The mode of a node, which keeps development out of production.
 //!
 //! A node in development ignores quorums, so it would repeat the work of a cluster in production. The
-//! two refuse each other's greeting. They can still meet through a node without a mode, or one of 0.5.0.
+//! two refuse each other's greeting. They can still meet through a node without a mode.
 //! The node in production then hides the other one like an [older](crate::older) member, and the node in
 //! development leaves.
 
@@ -45,7 +45,7 @@ pub(crate) fn find_conflict(ours: &[Bytes], theirs: &[Bytes]) -> Option<Mode> {
 }
 
 /// The words of the marker `reach` in the address list of a record.
-pub(crate) fn reach_words(addresses: &[Bytes]) -> impl Iterator<Item = &[u8]> {
+fn reach_words(addresses: &[Bytes]) -> impl Iterator<Item = &[u8]> {
     let markers = addresses
         .iter()
         .filter_map(|text| text.strip_prefix(b"reach "));

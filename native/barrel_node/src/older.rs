@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The running nodes of releases before 0.5.0, which this node does not accept as members.
+//! The running nodes of releases before 0.6.0, which this node does not accept as members.
 //!
 //! This node learns of an *older* node in two ways:
 //!
-//! - The older node greets it. The link is closed, and the older node is dialled again at intervals,
-//!   because only a failed dial shows that it has stopped.
-//! - A node of 0.5.0, which accepts it, passes on its record. That record is stored and its liveness
+//! - The older node greets it, or the transport refuses a dial to it. That node gets no link, and is
+//!   dialled again at intervals, because only a failed dial shows that it has stopped.
+//! - A node of 0.6.0, which accepts it, passes on its record. That record is stored and its liveness
 //!   is tracked, or the two directories would never be equal. But the layer above sees an unreachable
 //!   member, so its entries are hidden and a quorum still counts it.
 //!
@@ -18,12 +18,12 @@ use std::time::Duration;
 
 use crate::NodeId;
 use crate::event::Standing;
-use crate::mode::{Mode, reach_words};
+use crate::mode::Mode;
 use crate::record::Record;
 use crate::wire::RecordClaims;
 
-/// The newest version of the wire format that 0.5.0 announces, as do 0.3.0 and 0.4.0.
-const PREVIOUS_VERSION: u16 = 3;
+/// The newest version of the wire format that 0.6.0 announces. No earlier release has it.
+const PREVIOUS_VERSION: u16 = 4;
 
 /// The time between two dials of a refused node. It is below the 10 s for which the transport keeps
 /// an unused connection, so that a dial needs no handshake.
@@ -32,13 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The most refused nodes that are listed and dialled: a quarter of the concurrent dials.
 const MAX_REFUSED: usize = 16;
 
-/// Whether a record is that of a release before 0.5.0.
-///
-/// Of the releases up to 0.5.0, only that one announces the incarnation of its endpoint, in the text
-/// that `barrel_gossip`'s `announcement.rs` defines.
+/// Whether a record is that of a release before 0.6.0.
 pub(crate) fn is_older(claims: &RecordClaims) -> bool {
-    let names_endpoint = |word: &[u8]| word.starts_with(b"endpoint:");
-    claims.versions.1 <= PREVIOUS_VERSION && !reach_words(&claims.addresses).any(names_endpoint)
+    claims.versions.1 < PREVIOUS_VERSION
 }
 
 /// The older nodes that run.
@@ -47,7 +43,7 @@ pub(crate) struct OlderNodes {
     /// Those that are up in the directory, with their names. A member in the [other mode](crate::mode)
     /// is hidden in the same way, and has that mode here.
     members: BTreeMap<NodeId, (Arc<str>, Option<Mode>)>,
-    /// Those whose greeting was refused, and to which no dial has failed since.
+    /// Those that were refused, and to which no dial has failed since.
     refused: BTreeMap<NodeId, Refused>,
 }
 

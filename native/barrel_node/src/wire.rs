@@ -15,7 +15,7 @@
 //! kind 64..=74  sync           wire/sync.rs
 //! kind 80..=81  copies         wire/copies.rs
 //! kind 82       latest: the greatest timestamp of the sender's clock, hlc u64
-//! kind 83       digest of all shared stores, with FEATURE_DIGEST: answer u8, digest u128
+//! kind 83       digest of all shared stores: answer u8, digest u128
 //! kind 128..    optional: ignored if unknown
 //!
 //! 128 clock     the receiver's clock is ahead of the sender's, by ms varint
@@ -72,13 +72,14 @@ pub use record::{
 pub(crate) use store::{Piece, decode_piece, encode_piece};
 pub(crate) use sync_message::{MAX_CLAIMS, MAX_SUMMARIES, MAX_WANT_RANGES, MAX_WANTS, SyncMessage};
 
-/// Oldest and newest version of this format that a node announces. Version 4 has the frames of version
-/// 3. Those below 3 are offered only so that their nodes send a greeting, which `older.rs` refuses.
-/// Without a common version they may close the link first, and could not be reported.
-pub const VERSIONS: (u16, u16) = (1, 4);
+/// Oldest and newest version of this format that a node announces. All have the same frames, and the
+/// newest tells a record of this release from one of the previous. Version 3 is offered only so that its
+/// nodes send a greeting, which `older.rs` refuses. Without a common version they may close the link
+/// first, and could not be reported.
+pub const VERSIONS: (u16, u16) = (3, 5);
 
-/// The features that this code announces. A node of 0.5.0 sends a digest only to a peer with bit 0.
-pub const FEATURES: u64 = 1;
+/// The features that this code announces. None is defined; 0.6.0 sets bit 0, and does not read it.
+pub const FEATURES: u64 = 0;
 
 /// The largest body of a broadcast.
 pub const MAX_BODY: usize = 1 << 20;

@@ -253,7 +253,8 @@ impl Endpoint {
         secret: &[u8],
         done: impl FnOnce(Result<PeerName, OpenError>) + Send + 'static,
     ) {
-        let (hub, secrets) = (self.hub.lock().clone(), Secret::candidates(secret));
+        let hub = self.hub.lock().clone();
+        let secrets = Vec::from_iter(Secret::new(secret));
         let mut done = Callback::new(done, || Err(OpenError::Closed));
         self.runtime
             .spawn(catch_panic_async("identify", async move {

@@ -49,7 +49,7 @@ use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
 use crate::identity::hello::Secret;
 pub use crate::link::circuit::RELAY_TAG;
-use crate::link::control::{Control, FEATURE_BALANCED, FEATURE_KEEP_ALIVE, FEATURE_OVERFLOW};
+use crate::link::control::Control;
 pub use crate::link::directory::{Directory, Member};
 use crate::link::hub::Hub;
 use crate::link::liveness::{Liveness, LivenessCheck};
@@ -81,9 +81,6 @@ const MAX_STREAMS: u32 = 16_384;
 
 /// Feature bit: links may migrate to another path.
 pub(crate) const FEATURE_MIGRATION: u64 = 2;
-
-/// Feature bit: the node's keep-alive is one packet, and it alternates with its peer in sending it.
-const FEATURE_ALTERNATING: u64 = 1024;
 
 /// What the hello of a peer has proven besides its key. [`Link`] describes the fields.
 struct Credentials {
@@ -265,8 +262,6 @@ impl Link {
     /// unauthenticated peer to the configured ones.
     pub(crate) fn start(&self) {
         self.conn.admit();
-        let is_alternating = self.peer.features & FEATURE_ALTERNATING != 0;
-        self.conn.set_alternating(is_alternating);
         self.allow_streams(FIRST_STREAMS);
         self.counts.lock().started = true;
         self.phase_changed.notify_waiters();
@@ -326,9 +321,7 @@ impl Link {
     /// Records at both ends that the link passes a UDP load balancer.
     pub(crate) fn mark_balanced(&self) {
         self.is_balanced.store(true, Ordering::Relaxed);
-        if self.peer.features & FEATURE_BALANCED != 0 {
-            self.report_balancer.notify_one();
-        }
+        self.report_balancer.notify_one();
     }
 
     /// Whether ICMP has just reported the peer's port as closed.
@@ -549,15 +542,12 @@ impl Link {
 
     /// Sends control messages. Starts to drain an idle link, and on the initiator closes a drained one.
     async fn write_control(&self, mut send: SendStream) {
-        let reports_overflows = self.peer.features & FEATURE_OVERFLOW != 0;
         let mut drain_sent = false;
         let mut updates = self.token.as_ref().map(LinkToken::updates);
         if updates.is_some() {
             send.send_first();
         }
-        if self.peer.features & FEATURE_KEEP_ALIVE != 0
-            && let Some(interval) = self.conn.keep_alive_to_announce()
-        {
+        if let Some(interval) = self.conn.keep_alive_to_announce() {
             let message = Control::KeepAlive(interval).encode();
             if send.write_all(message).await.is_err() {
                 return self.close(Code::Protocol);
@@ -599,7 +589,7 @@ impl Link {
                 () = self.ping.notified() => Control::Ping.encode(),
                 () = self.report_address.notified() => Control::Seen(self.remote()).encode(),
                 () = self.report_balancer.notified() => Control::Balanced.encode(),
-                () = self.conn.overflowed(), if reports_overflows => Control::Overflow.encode(),
+                () = self.conn.overflowed() => Control::Overflow.encode(),
                 bytes = TokenUpdates::next(updates.as_mut()) => bytes,
                 () = sleep(linger), if idle => {
                     let mut counts = self.counts.lock();

@@ -303,6 +303,9 @@ pub enum OpenError {
     /// This node refused the peer with this code.
     #[error("the peer was refused here: {0}")]
     RefusedHere(Code),
+    /// This node refused the peer before the hellos, because its release is too old.
+    #[error("the peer runs an older release")]
+    OlderRelease,
     /// The link ended before the peer accepted the stream.
     #[error("the link ended: {0}")]
     Link(LinkEnd),
@@ -339,7 +342,7 @@ pub enum MigrateError {
     /// Migration is disabled on this node.
     #[error("migration is disabled here")]
     Disabled,
-    /// The peer has disabled migration, or its version does not support it.
+    /// The peer has disabled migration.
     #[error("the peer does not let links move")]
     Unsupported,
     /// The link uses TCP or a relay, and moves by itself.

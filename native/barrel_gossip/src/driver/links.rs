@@ -173,6 +173,9 @@ impl Driver {
                 Contact::Peer(peer) if *error == OpenError::RefusedHere(Code::Conflict) => {
                     self.node.handle_dial_answered(now, peer);
                 }
+                Contact::Peer(peer) if *error == OpenError::OlderRelease => {
+                    self.node.handle_older_transport(now, peer);
+                }
                 contact => self.node.handle_dial_failed(now, contact),
             }
         }

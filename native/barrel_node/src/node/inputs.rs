@@ -296,7 +296,7 @@ impl Node {
         self.send(now, peer, Class::Control, &Frame::Greeting(greeting));
     }
 
-    fn on_unreachable(&mut self, now: Now, peer: NodeId) {
+    pub(super) fn on_unreachable(&mut self, now: Now, peer: NodeId) {
         self.overlay.handle_dial_failed(now.mono, peer);
         self.members.handle_dial_failed(now.mono, peer);
     }

@@ -18,15 +18,36 @@ use crate::{Link, NodeId, Now, wire};
 impl Node {
     /// Closes the link on which an older node has greeted, and fails the joins through that node.
     pub(super) fn refuse_greeting(&mut self, now: Now, link: Link, record: Record) {
-        let name = Arc::clone(&record.claims().name);
         let contacts = self.exchanges.remove_peer(record.id());
-        if !self.has_departed(&record) && self.older.add_refused(now.mono, record) {
-            self.report_older_node(name);
-        }
+        self.begin_refusal(now, record);
         for contact in contacts {
             self.emit(Event::ContactOlder(contact));
         }
         self.close(now, link, CloseReason::Unneeded);
+    }
+
+    /// Reports that an [`Output::Dial`] has failed, because the transport has found an older release
+    /// at the address. That is not authenticated, so it counts only if the peer's record agrees.
+    pub fn handle_older_transport(&mut self, now: Now, peer: NodeId) {
+        let record = self.find_record(peer);
+        let is_listed = self.older.is_refused(peer);
+        match record.filter(|record| is_older(record.claims())) {
+            Some(record) => self.begin_refusal(now, record),
+            None if is_listed => {}
+            None => return self.handle_dial_failed(now, Contact::Peer(peer)),
+        }
+        self.forget_slow_dial(&Contact::Peer(peer));
+        if self.links.on_dial_failed(peer) {
+            self.on_unreachable(now, peer);
+        }
+        self.pump(now);
+    }
+
+    fn begin_refusal(&mut self, now: Now, record: Record) {
+        let name = Arc::clone(&record.claims().name);
+        if !self.has_departed(&record) && self.older.add_refused(now.mono, record) {
+            self.report_older_node(name);
+        }
     }
 
     /// Closes the link on which a node in the other mode has greeted, and fails the joins through it.

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Nodes of releases before 0.5.0 are refused and reported. `older_releases_SUITE` has real ones.
+//! Nodes of releases before 0.6.0 are refused and reported.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The versions that the releases from 0.1.0 to 0.4.0 offer.
-const OLDER_VERSIONS: [(u16, u16); 3] = [(1, 1), (1, 2), (1, 3)];
+/// The versions that the releases from 0.3.0 to 0.5.0 offer. The transport refuses earlier ones.
+const OLDER_VERSIONS: (u16, u16) = (1, 3);
 
 fn start_older(net: &mut Net, number: u8, versions: (u16, u16)) -> NodeId {
     let mut config = Config::default();
@@ -31,24 +31,22 @@ fn standings(net: &Net, id: NodeId) -> Vec<Option<Standing>> {
 
 #[test]
 fn an_older_node_is_refused_whichever_side_joins() {
-    for versions in OLDER_VERSIONS {
-        for older_joins in [true, false] {
-            let mut net = Net::default();
-            let current = net.start(1, Config::default());
-            let older = start_older(&mut net, 2, versions);
-            match older_joins {
-                true => net.join(older, current),
-                false => net.join(current, older),
-            }
-            let failed = Event::ContactOlder(Bytes::copy_from_slice(&older.0));
-            let failures = net.count(current, |event| *event == failed);
-            assert_eq!(failures, usize::from(!older_joins));
-            net.run(10 * MINUTE);
-            assert_eq!(standings(&net, current), [Some(Standing::Stranger)]);
-            assert_eq!(net.count(current, |event| *event == Event::Joined), 0);
-            for id in [current, older] {
-                assert_eq!(net.nodes[&id].members().len(), 1);
-            }
+    for older_joins in [true, false] {
+        let mut net = Net::default();
+        let current = net.start(1, Config::default());
+        let older = start_older(&mut net, 2, OLDER_VERSIONS);
+        match older_joins {
+            true => net.join(older, current),
+            false => net.join(current, older),
+        }
+        let failed = Event::ContactOlder(Bytes::copy_from_slice(&older.0));
+        let failures = net.count(current, |event| *event == failed);
+        assert_eq!(failures, usize::from(!older_joins));
+        net.run(10 * MINUTE);
+        assert_eq!(standings(&net, current), [Some(Standing::Stranger)]);
+        assert_eq!(net.count(current, |event| *event == Event::Joined), 0);
+        for id in [current, older] {
+            assert_eq!(net.nodes[&id].members().len(), 1);
         }
     }
 }
@@ -58,7 +56,7 @@ fn a_refused_node_is_reported_until_it_stops_or_is_upgraded() {
     for is_upgraded in [true, false] {
         let mut net = Net::default();
         let current = net.start(1, Config::default());
-        let older = start_older(&mut net, 2, (1, 3));
+        let older = start_older(&mut net, 2, OLDER_VERSIONS);
         net.join(older, current);
         net.kill(older);
         if is_upgraded {
@@ -76,23 +74,53 @@ fn a_refused_node_is_reported_until_it_stops_or_is_upgraded() {
 fn a_node_of_the_previous_release_is_a_member() {
     let mut net = Net::default();
     let current = net.start(1, Config::default());
-    let previous = start_older(&mut net, 2, (1, 3));
-    let (now, marker) = (net.now, Bytes::from_static(b"reach norelay endpoint:1"));
-    net.act(previous, |node| node.set_addresses(now, vec![marker]));
+    let previous = start_older(&mut net, 2, (1, 4));
     net.join(current, previous);
     net.run(MINUTE);
     let (_, status) = net.nodes[&current].member(previous).expect("a member");
     assert_eq!((status, standings(&net, current)), (Status::Alive, vec![]));
 }
 
+/// Starts a node without contacts, whose disk remembers a peer with these versions. The transport
+/// refuses the node at that peer's address.
+fn start_beside_older_transport(versions: (u16, u16)) -> (Net, NodeId, NodeId) {
+    let mut net = Net::default();
+    let current = net.start(1, Config::default());
+    let mut saved = net.nodes[&current].saved(net.now);
+    net.kill(current);
+    let peer = start_older(&mut net, 2, versions);
+    saved.peers.seeds.push(peer);
+    saved.records.push(net.nodes[&peer].record().clone());
+    net.saved.insert(current, saved);
+    net.older_transports.insert(peer);
+    net.start_as(1, "n1@host", 2, Config::default());
+    net.run(10 * MINUTE);
+    (net, current, peer)
+}
+
+#[test]
+fn a_remembered_node_that_the_transport_refuses_is_reported_until_it_stops() {
+    let (mut net, current, older) = start_beside_older_transport((1, 2));
+    assert_eq!(standings(&net, current), [Some(Standing::Stranger)]);
+    net.kill(older);
+    net.run(Duration::from_secs(6));
+    assert_eq!(standings(&net, current), [Some(Standing::Stranger), None]);
+}
+
+#[test]
+fn a_current_node_is_not_reported_for_an_older_one_at_its_address() {
+    let (net, current, _) = start_beside_older_transport(VERSIONS);
+    assert_eq!(standings(&net, current), []);
+}
+
 fn older_record() -> Record {
     Record {
-        versions: (1, 3),
+        versions: OLDER_VERSIONS,
         ..Record::of([0xee; 32], "older@host")
     }
 }
 
-/// The peer of the test acts as a node of 0.5.0, which has accepted the older node.
+/// The peer of the test acts as a node of 0.6.0, which has accepted the older node.
 fn pass_on_record(cluster: &mut Attack, record: &Record) {
     let delta = Delta::of(record.id(), record.incarnation, 0, 1);
     let delta = delta.add(1, cluster.stamp(), record.name.as_bytes(), &record.bytes());

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use quinn::crypto::rustls::HandshakeData;
 use quinn_proto::{ConnectionStats, Dir, Side, VarInt};
+use rustls::NamedGroup;
 
 use super::halves::{self, RecvStream, SendStream};
 use super::receive_window::ReceiveWindow;
@@ -155,28 +156,21 @@ impl Connection {
         self.inspect(|state| state.peer_reason.clone())
     }
 
-    /// Gives an authenticated peer the configured receive window, and a stream for its credits.
+    /// Gives an authenticated peer the configured receive window, and a stream for its credits. The
+    /// two ends then alternate in sending keep-alives.
     pub(crate) fn admit(&self) {
         if let Some(engine) = self.core().engine() {
             let window = ReceiveWindow::new(Instant::now(), engine.settings.receive_window);
             self.update(|state| {
                 state.window = Some(window);
                 (state.quic).set_max_concurrent_streams(Dir::Uni, VarInt::from_u32(1));
+                state.quic.answers_pings_at_once = true;
+                state.silence.role = match state.quic.side() {
+                    Side::Client => Role::Initiator,
+                    Side::Server => Role::Acceptor,
+                };
             });
         }
-    }
-
-    /// Sets whether the peer alternates with this end in sending keep-alives of one packet.
-    pub(crate) fn set_alternating(&self, is_alternating: bool) {
-        self.update(|state| {
-            // Otherwise both packets of the peer's keep-alive would be acknowledged.
-            state.quic.answers_pings_at_once = is_alternating;
-            state.silence.role = match state.quic.side() {
-                _ if !is_alternating => Role::Sole,
-                Side::Client => Role::Initiator,
-                Side::Server => Role::Acceptor,
-            };
-        });
     }
 
     /// See [`Silence::keep_alive_to_announce`].
@@ -258,6 +252,10 @@ impl Connection {
     /// The name of the key exchange that the TLS handshake has chosen.
     pub(crate) fn key_exchange(&self) -> Option<&'static str> {
         chosen_group::name(self.inspect(|state| state.key_exchange)?)
+    }
+
+    pub(crate) fn is_post_quantum(&self) -> bool {
+        self.inspect(|state| state.key_exchange) == Some(NamedGroup::X25519MLKEM768)
     }
 
     pub(crate) fn rtt(&self) -> Duration {

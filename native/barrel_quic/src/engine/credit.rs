@@ -12,8 +12,8 @@
 //! limit, by at most one slice of 64 KiB. A credit for an unknown stream is ignored, and the first one
 //! follows a sixteenth of the window.
 //!
-//! A stream has only QUIC's limit until its first credit. Version 0.1.0 allows no unidirectional
-//! stream, so it gets no credits, and only the [window of the link](super::receive_window) stops it.
+//! A stream has only QUIC's limit until its first credit. A peer that ignores credits is stopped only
+//! by the [window of the link](super::receive_window).
 
 use std::collections::BTreeMap;
 
@@ -46,18 +46,14 @@ impl Credits {
         self.due.remove(&id);
     }
 
-    /// Whether the peer takes credits, as all versions but 0.1.0 do.
-    pub(super) fn are_known(&mut self, quic: &mut Quic) -> bool {
-        self.outgoing = self.outgoing.or_else(|| quic.streams().open(Dir::Uni));
-        self.outgoing.is_some()
-    }
-
     /// Passes the granted credits to quinn. Returns whether it has accepted any bytes.
     pub(super) fn send(&mut self, quic: &mut Quic) -> bool {
         if self.due.is_empty() && self.unsent.is_empty() {
             return false;
         }
-        let (true, Some(outgoing)) = (self.are_known(quic), self.outgoing) else {
+        // The peer allows the stream when it has accepted the hello.
+        self.outgoing = self.outgoing.or_else(|| quic.streams().open(Dir::Uni));
+        let Some(outgoing) = self.outgoing else {
             return false;
         };
         let (mut stream, mut has_written) = (quic.send_stream(outgoing), false);

@@ -25,8 +25,9 @@ const STREAM_WINDOWS: u64 = 4;
 /// A stream that is not read for this time gets extra window, so that it does not block the others.
 pub(super) const STALL: Duration = Duration::from_millis(50);
 
-/// A peer that gets no [credits](super::credit) fills any window with a stalled stream. Its streams
-/// take turns, so gossip gets through if the window opens by `TRICKLE` bytes at this interval.
+/// Several stalled streams fill any window, and so does one whose sender ignores its
+/// [credits](super::credit). The streams of a peer take turns, so gossip gets through if the window
+/// opens by `TRICKLE` bytes at this interval.
 const TRICKLE_INTERVAL: Duration = Duration::from_millis(100);
 const TRICKLE: u64 = 8 << 10;
 
@@ -168,7 +169,7 @@ mod tests {
         window.size
     }
 
-    /// A window, quinn's accounting of it, and a peer that gets no credits.
+    /// A window, quinn's accounting of it, and a peer that ignores credits.
     struct Link {
         window: ReceiveWindow,
         now: Instant,
@@ -240,7 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_without_credits_can_send_in_every_interval_of_a_stall_until_the_reserve_is_used() {
+    fn a_peer_that_ignores_credits_can_send_in_every_interval_of_a_stall_until_the_reserve_is_used()
+    {
         let (mut link, mut open_intervals) = (Link::new(), 0);
         loop {
             let before = link.held;

@@ -74,8 +74,6 @@ pub(super) enum Role {
     /// The ends alternate. After two keep-alives have crossed, this end sends the next.
     Initiator,
     Acceptor,
-    /// The peer does not alternate, and its keep-alive has two packets. This end sends all of them.
-    Sole,
 }
 
 /// Frame counts of a connection. Only authenticated packets change them.
@@ -203,8 +201,9 @@ impl Silence {
             return None;
         }
         let Some(mut wait) = self.wait.take() else {
+            // This reads the deadline, which depends on the lead.
             self.start_wait(now);
-            self.leads_since = (self.role == Role::Sole).then_some(now);
+            self.leads_since = None;
             return Some(Action::KeepAlive);
         };
         self.leads_since = None;

@@ -14,8 +14,8 @@ const SHORT_TIMERS: Duration = Duration::from_millis(50);
 /// Runs quinn's probe timeout early. The next turn sends its two packets, whatever the window.
 pub(super) fn send_small_probes(state: &mut State, now: Instant) {
     let quic = &mut state.quic;
-    // Version 0.1.0 announces an idle timeout, whose timer may be the next one.
-    if quic.is_closed() || !state.pump.credits.are_known(quic) {
+    // The next timer of a peer that is not admitted may be an idle timeout that it has announced.
+    if quic.is_closed() || state.window.is_none() {
         return;
     }
     // quinn names only the time of its next timer.

@@ -20,7 +20,7 @@
 //! Verified::prove(secret)           cluster secret      -> Proven
 //! ```
 //!
-//! Between two nodes with tokens the hello has version 2 or 3. It carries a chain of signatures in place
+//! Between two nodes with tokens the hello has version 3. It carries a chain of signatures in place
 //! of the MAC, and [`Verified::prove_token`] is the last step.
 //!
 //! The secret may depend on the peer's name, so [`Verified`] exposes the name. The next check is
@@ -41,7 +41,7 @@ use crate::identity::token::{
     Affiliation, DIGEST_SIZE, Grant, KeyId, MAX_AFFILIATION, MAX_CHAIN, TokenRefusal, TokenTrust,
 };
 use crate::identity::voucher::{self, Vouchers};
-use crate::identity::{self, BadSignature, KEY_SIZE, PublicKey, SIGNATURE_SIZE, tls};
+use crate::identity::{self, BadSignature, KEY_SIZE, PublicKey, SIGNATURE_SIZE};
 
 /// First bytes of every hello. Separates its signature from any other use of the key.
 const LABEL: &[u8; 16] = b"barrel_p2p hello";
@@ -53,10 +53,7 @@ const PROOF_LABEL: &[u8; 16] = b"barrel_p2p proof";
 pub const VERSION: u8 = 1;
 
 /// The version of a hello with a token.
-pub const TOKEN_VERSION: u8 = 2;
-
-/// The version of a hello with a token and an affiliation.
-const CLUSTER_VERSION: u8 = 3;
+const TOKEN_VERSION: u8 = 3;
 
 /// The version in use: [`VERSION`], unless a test overrides it.
 fn version() -> u8 {
@@ -119,19 +116,19 @@ pub struct TokenClaim {
     pub authority: KeyId,
     /// The digest of the revocations that the sender knows.
     pub revocations: [u8; DIGEST_SIZE],
-    /// The sender's cluster; `None` in a hello of version 2.
-    pub affiliation: Option<Affiliation>,
+    /// The sender's cluster.
+    pub affiliation: Affiliation,
     /// The encoded chain for the sender's key and name.
     pub chain: Vec<u8>,
 }
 
 impl TokenClaim {
-    /// The claim of the node with this trust and key, for a connection with this ALPN.
-    pub fn of(tokens: &TokenTrust, key: &PublicKey, protocol: &[u8]) -> Self {
+    /// The claim of the node with this trust and key.
+    pub fn of(tokens: &TokenTrust, key: &PublicKey) -> Self {
         Self {
             authority: tokens.authority(),
             revocations: tokens.digest().1,
-            affiliation: (protocol == tls::ALPN_CLUSTER).then(|| tokens.affiliation()),
+            affiliation: tokens.affiliation(),
             chain: tokens.own_chain(key),
         }
     }

@@ -30,17 +30,14 @@ use crate::identity::key_exchange::X25519MlKem768;
 pub const ALPN: &[u8] = b"barrel-p2p/1";
 
 /// The application protocol with the hello that shows a token.
-pub const ALPN_TOKEN: &[u8] = b"barrel-p2p/2";
-
-/// The application protocol with the hello that shows a token and a cluster.
-pub const ALPN_CLUSTER: &[u8] = b"barrel-p2p/3";
+pub const ALPN_TOKEN: &[u8] = b"barrel-p2p/3";
 
 /// The protocols of a node without a token.
 pub const WITHOUT_TOKEN: &[&[u8]] = &[ALPN];
 
-/// The protocols of a node with a token, the preferred one first. It names the oldest one even if it
+/// The protocols of a node with a token, the preferred one first. It names [`ALPN`] even if it
 /// exchanges no such hello, so that both ends learn why they get no link.
-pub const WITH_TOKEN: &[&[u8]] = &[ALPN_CLUSTER, ALPN_TOKEN, ALPN];
+pub const WITH_TOKEN: &[&[u8]] = &[ALPN_TOKEN, ALPN];
 
 /// The server name that every initiator sends. It is the same for all nodes, so that it reveals
 /// nothing to an eavesdropper.
@@ -142,6 +139,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     static X25519: Reported = Reported(kx_group::X25519);
     static P256: Reported = Reported(kx_group::SECP256R1);
     Arc::new(CryptoProvider {
+        // A classical group gives no link. It lets TLS succeed, so that both ends learn why.
         // Without P-384: rustls prefers it to X25519 in any position, and it costs more than all other
         // cryptography of a handshake together.
         kx_groups: vec![&HYBRID, &X25519, &P256],

@@ -30,9 +30,6 @@ use crate::socket::tunnels::Ticket;
 /// The tag of these streams.
 pub const RELAY_TAG: &[u8] = b"barrel_p2p:relay";
 
-/// Feature bit: the node understands these streams, and the challenges that concern tunnels.
-pub(crate) const FEATURE_TUNNELS: u64 = 64;
-
 const KEEP: u8 = 1;
 const OPEN: u8 = 2;
 const OFFER: u8 = 3;
@@ -56,8 +53,7 @@ pub(crate) enum CircuitMessage {
     Offer(Ticket, SocketAddr, Option<NodeName>),
     Accept,
     Grant(Ticket, SocketAddr),
-    /// The relay ends the circuit, because the node at its other end has died. A node of 0.2.0 takes
-    /// this for the end of the stream.
+    /// The relay ends the circuit, because the node at its other end has died.
     Dead,
 }
 

@@ -21,18 +21,6 @@ use crate::identity::token::{
 };
 use crate::seam::StreamEnd;
 
-/// Feature bit: the node understands [`Control::Seen`].
-pub(crate) const FEATURE_SEEN: u64 = 16;
-
-/// Feature bit: the node understands [`Control::KeepAlive`].
-pub(crate) const FEATURE_KEEP_ALIVE: u64 = 128;
-
-/// Feature bit: the node understands [`Control::Balanced`].
-pub(crate) const FEATURE_BALANCED: u64 = 256;
-
-/// Feature bit: the node understands [`Control::Overflow`].
-pub(crate) const FEATURE_OVERFLOW: u64 = 4096;
-
 const DRAIN: u8 = 1;
 const PING: u8 = 2;
 const SEEN: u8 = 3;

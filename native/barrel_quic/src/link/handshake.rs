@@ -103,6 +103,18 @@ pub(crate) fn prove_token(
         .map_err(|reject| HandshakeFailure::Rejected(reject, Some(claimed)))
 }
 
+/// Refuses a peer without the post-quantum key exchange, which the releases before 0.3.0 lack.
+///
+/// Their hellos could fail as if they had a wrong secret or no token, and they close a link at a
+/// control message that they do not know. Later releases get a link, and the gossip node refuses them.
+pub(crate) fn check_key_exchange(conn: &Connection) -> Result<(), HandshakeFailure> {
+    if conn.is_post_quantum() {
+        Ok(())
+    } else {
+        Err(HandshakeFailure::OlderRelease)
+    }
+}
+
 /// The keying material that binds a hello to this connection.
 pub(crate) fn exporter(conn: &Connection) -> Result<[u8; EXPORTER_SIZE], HandshakeFailure> {
     tls::exporter(conn).map_err(|_| HandshakeFailure::Internal("TLS gave no keying material"))

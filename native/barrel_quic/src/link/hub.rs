@@ -56,14 +56,12 @@ use crate::identity::token::TokenTrust;
 use crate::identity::trust::TrustStore;
 use crate::identity::{Identity, PublicKey};
 use crate::link::Upper;
-use crate::link::circuit::FEATURE_TUNNELS;
-use crate::link::control::{FEATURE_BALANCED, FEATURE_KEEP_ALIVE, FEATURE_OVERFLOW, FEATURE_SEEN};
 use crate::link::handshake::LocalNode;
 use crate::link::losses::Losses;
 use crate::link::policy::Trouble;
 use crate::link::policy::budget::Budget;
 use crate::link::table::LinkTable;
-use crate::link::{FEATURE_ALTERNATING, FEATURE_MIGRATION, Link};
+use crate::link::{FEATURE_MIGRATION, Link};
 use crate::seam::{Code, LinkId, Peer};
 use crate::socket::icmp::ClosedPort;
 use crate::socket::paths::Paths;
@@ -71,21 +69,9 @@ use crate::socket::routes::{PathKind, canonical};
 use crate::socket::unanswered::UnansweredDials;
 use crate::util::log_limit::LogLimiter;
 
-/// Feature bits that are always set. Bit 0: both ends of a channel agree before one closes it as
-/// idle.
-const FEATURES: u64 = 1
-    | FEATURE_DEFERRED_PIN
-    | FEATURE_SEEN
-    | FEATURE_TUNNELS
-    | FEATURE_KEEP_ALIVE
-    | FEATURE_BALANCED
-    | FEATURE_OVERFLOW
-    | FEATURE_ALTERNATING
-    | keep_alives::FEATURE_RELAXED
-    | sleepers::FEATURE_SLEEP;
-
-/// Feature bit: the node does not write the key of a new peer at once. See [`TrustStore::admit_peer`].
-const FEATURE_DEFERRED_PIN: u64 = 4;
+/// The feature bits 0, 2, 4 and 6 to 12, which are always set and never read. A node of 0.6.0 uses
+/// a part of the protocol only with a peer that has its bit; `docs/reference/wire.md` lists them.
+const FEATURES: u64 = 0b1_1111_1101_0101;
 
 /// Feature bit: the sender's key exists only in memory, and is lost when its process ends.
 const FEATURE_EPHEMERAL_KEY: u64 = 8;
@@ -268,7 +254,6 @@ impl Hub {
     }
 
     fn local_node(&self, conn: &Connection) -> LocalNode<'_> {
-        let (key, protocol) = (self.identity.public(), conn.protocol().unwrap_or_default());
         LocalNode {
             identity: &self.identity,
             name: &self.name,
@@ -276,7 +261,7 @@ impl Hub {
             features: self.features(),
             claim: self
                 .tokens_for(conn)
-                .map(|tokens| TokenClaim::of(tokens, &key, &protocol)),
+                .map(|tokens| TokenClaim::of(tokens, &self.identity.public())),
         }
     }
 

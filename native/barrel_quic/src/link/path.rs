@@ -7,10 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Link;
-use crate::link::circuit::FEATURE_TUNNELS;
-use crate::link::control::FEATURE_SEEN;
 use crate::link::hub::Hub;
-use crate::link::migration::Migrator;
 use crate::link::policy::traffic::SAMPLE_INTERVAL;
 use crate::seam::{Candidate, LinkPath, MigrateError};
 use crate::socket::interfaces;
@@ -78,14 +75,8 @@ impl Link {
     /// The current path, if a circuit can use it.
     pub(super) fn hop(&self) -> Option<Hop> {
         let (path, local_ip) = (self.path(), self.conn.local_ip());
-        let is_usable =
-            self.peer.features & FEATURE_TUNNELS != 0 && path.kind() != PathKind::Circuit;
-        (is_usable && !self.has_lost_tunnel()).then_some(Hop { path, local_ip })
-    }
-
-    /// The migration state, if the link can move to a tunnel.
-    pub(super) fn tunnel_migrator(&self) -> Option<&Migrator> {
-        (self.migrator.as_deref()).filter(|_| self.peer.features & FEATURE_TUNNELS != 0)
+        let is_usable = path.kind() != PathKind::Circuit && !self.has_lost_tunnel();
+        is_usable.then_some(Hop { path, local_ip })
     }
 
     /// The peer's current address. That of a relayed link is the one that the relay sees.
@@ -125,10 +116,7 @@ impl Link {
 
     /// On the acceptor, reports each new address of a non-loopback initiator to it. Never ends.
     pub(super) async fn watch_address(&self, hub: &Hub) {
-        if self.peer.dialled
-            || self.peer.features & FEATURE_SEEN == 0
-            || self.remote().ip().is_loopback()
-        {
+        if self.peer.dialled || self.remote().ip().is_loopback() {
             return std::future::pending().await;
         }
         loop {

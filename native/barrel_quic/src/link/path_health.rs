@@ -21,7 +21,7 @@ impl Link {
     /// # Errors
     /// The link cannot move, so its peer answers no challenge.
     pub(super) fn challenge_series(&self, path: Path) -> Result<Series<'_>, PathFailure> {
-        let migrator = self.tunnel_migrator().ok_or(PathFailure::NoAnswer)?;
+        let migrator = self.migrator.as_deref().ok_or(PathFailure::NoAnswer)?;
         let size = match path.kind() {
             PathKind::Direct if self.counts.lock().has_held => challenge::HOP_SIZE,
             _ => challenge::SIZE,

@@ -8,6 +8,7 @@
 //!
 //! | # | check | code | made in |
 //! |---|---|---|---|
+//! | 0 | the key exchange is post-quantum | `version` | `link/handshake.rs` |
 //! | 1 | the hello arrives whole and within the size limit | `refused` | `link/handshake.rs` |
 //! | 2 | it starts with the hello label | `refused` | `identity/hello.rs` |
 //! | 3 | its version is supported | `version` | `identity/hello.rs` |
@@ -47,9 +48,16 @@ use crate::identity::trust::Distrust;
 use crate::link::table::TableConflict;
 use crate::seam::{Code, LinkEnd};
 
+/// Cause and remedy, in the words of `barrel_p2p_older`.
+const OLDER_RELEASE: &str = "it runs a version of barrel_p2p before 0.6.0, which this node refuses as a member; \
+    stop all nodes, and then start them all with this version; or pass through 0.6.0: restart each older node \
+    with 0.6.0, one at a time. Nodes before 0.5.0 must first pass through 0.5.0. See docs/how-to/upgrade.md";
+
 /// Why a handshake failed.
 #[derive(Debug)]
 pub(crate) enum HandshakeFailure {
+    /// The peer lacks the post-quantum key exchange, so its release is too old.
+    OlderRelease,
     /// The hello is not acceptable. Name and key are as claimed.
     Rejected(Reject, Option<(PeerName, PublicKey)>),
     /// The dialled name is known by another key.
@@ -114,7 +122,7 @@ impl HandshakeFailure {
     /// The close code that is sent to the peer.
     pub(crate) fn code(&self) -> Code {
         match self {
-            Self::Rejected(Reject::Version { .. }, _) => Code::Version,
+            Self::OlderRelease | Self::Rejected(Reject::Version { .. }, _) => Code::Version,
             Self::Rejected(Reject::Token(refusal), _) => (*refusal).into(),
             // The only rejection that comes after the proof of the secret.
             Self::Rejected(Reject::NotDialled, _) => Code::WrongName,
@@ -144,6 +152,7 @@ impl fmt::Display for HandshakeFailure {
     /// The cause, then the remedy.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::OlderRelease => f.write_str(OLDER_RELEASE),
             Self::Rejected(reject, ..) => write!(f, "{reject}"),
             Self::OtherCluster(other, ..) => write!(f, "{other}"),
             Self::UnexpectedKey { known, .. } => write!(

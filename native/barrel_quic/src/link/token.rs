@@ -50,8 +50,7 @@ pub(super) struct TokenUpdates<'a> {
     token: &'a LinkToken,
     changes: watch::Receiver<()>,
     chain: Vec<u8>,
-    /// `None` if the peer knows no names of clusters.
-    affiliation: Option<Affiliation>,
+    affiliation: Affiliation,
     revocations: usize,
 }
 
@@ -166,12 +165,8 @@ impl TokenUpdates<'_> {
                 bytes = Control::Chain(chain).encode();
             }
             let affiliation = trust.affiliation();
-            if let Some(sent) = self
-                .affiliation
-                .as_mut()
-                .filter(|sent| **sent != affiliation)
-            {
-                sent.clone_from(&affiliation);
+            if affiliation != self.affiliation {
+                self.affiliation.clone_from(&affiliation);
                 bytes.extend(Control::Cluster(affiliation).encode());
             }
             self.revocations += revocations.len();

@@ -27,8 +27,8 @@ impl Raw {
             let material = certs::ephemeral(SystemTime::now()).unwrap();
             let mut endpoint = quinn::Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
             let crypto = tls::client_crypto(&material, tls::WITHOUT_TOKEN).unwrap();
-            // No node that accepts unidirectional streams announces an idle timeout. The probes of
-            // its peer rely on that, and would run such a timer early.
+            // No node announces an idle timeout. The probes of its peer rely on that, and would run
+            // such a timer early.
             let mut transport = quinn::TransportConfig::default();
             transport.max_idle_timeout(None);
             let mut config = quinn::ClientConfig::new(crypto);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Event, Node, Plan, Raw, SECRET, node, poll_until, trust};
+use crate::common::{Event, Node, Plan, SECRET, node, poll_until, trust};
 use barrel_quic::identity::Identity;
 use barrel_quic::identity::keydir;
 use barrel_quic::identity::name::PeerName;
@@ -76,25 +76,6 @@ fn a_peer_may_prove_any_accepted_secret_and_is_answered_with_it() {
         let b = plan("b@127.0.0.1", secret, accepted).start();
         a.open(&b).unwrap();
         assert_eq!(b.recorder.secret_requests.inspect(Vec::len), 1);
-    }
-}
-
-/// An older node knows a secret with the newline of the file that it was read from.
-#[test]
-fn a_secret_with_white_space_is_proven_without_it_and_then_as_it_is() {
-    let spaced: &[u8] = b"a secret that was read from a file\n";
-    for known in [spaced, spaced.trim_ascii()] {
-        let a = Plan {
-            secret: spaced.into(),
-            ..Plan::member("a@127.0.0.1")
-        }
-        .start();
-        let b = Plan {
-            secret: known.into(),
-            ..Plan::member("b@127.0.0.1")
-        }
-        .start();
-        a.open(&b).unwrap();
     }
 }
 
@@ -661,16 +642,6 @@ fn new_nodes_write_nothing_until_one_of_them_stays() {
             .then_some(())
     });
     assert!(!dir_b.exists());
-}
-
-/// A peer of an older release lacks the feature bit for pending pins, and pins immediately.
-#[test]
-fn a_new_key_is_written_before_a_peer_that_pins_immediately_sees_it() {
-    let root = tempfile::tempdir().unwrap();
-    let (plan, dir) = newcomer("new@127.0.0.1", root.path());
-    let node = plan.start();
-    let _link = Raw::new().link(&node, "old@127.0.0.1", &Identity::generate().unwrap());
-    assert_eq!(keydir::load(&dir).unwrap().public(), node.key());
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod hostile;
 mod loopback;
 #[cfg(target_os = "linux")]
 mod migration;
+mod older;
 mod outages;
 #[cfg(target_os = "linux")]
 mod own_sockets;

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use barrel_quic::identity::hello::{Hello, Role, TokenClaim};
 use barrel_quic::identity::name::PeerName;
-use barrel_quic::identity::token::{Chain, KeyId, Revocation, Token};
+use barrel_quic::identity::token::{Affiliation, Chain, KeyId, Revocation, Token};
 use barrel_quic::identity::trust::Mode;
 use barrel_quic::identity::{Identity, certs, tls};
 use barrel_quic::seam::{Code, LinkEnd, OpenError};
@@ -41,7 +41,7 @@ impl Holder {
         TokenClaim {
             authority: KeyId::of(token.authority()),
             revocations: [0; 16],
-            affiliation: None,
+            affiliation: Affiliation::Unnamed,
             chain: Chain::sign(token, &node(PEER).into(), &self.identity.public()).encode(),
         }
     }

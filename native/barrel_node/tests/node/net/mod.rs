@@ -109,6 +109,8 @@ pub struct Net {
     pub drops: fn(&[u8]) -> bool,
     /// Nodes that receive no frames of the tree.
     pub missing_broadcasts: BTreeSet<NodeId>,
+    /// Nodes that the transport refuses for their release, if they are dialled by their record.
+    pub older_transports: BTreeSet<NodeId>,
     /// Frames in flight, ordered by arrival time.
     in_flight: VecDeque<(Duration, NodeId, Link, Bytes)>,
 }
@@ -137,6 +139,7 @@ impl Default for Net {
             saved: BTreeMap::new(),
             drops: |_| false,
             missing_broadcasts: BTreeSet::new(),
+            older_transports: BTreeSet::new(),
             in_flight: VecDeque::new(),
         }
     }
@@ -422,6 +425,11 @@ impl Net {
         if apart || !self.exists(to) || from == to {
             let node = self.nodes.get_mut(&from).expect("the dialling node");
             node.handle_dial_failed(now, contact);
+            return;
+        }
+        if self.older_transports.contains(&to) && contact == Contact::Peer(to) {
+            let node = self.nodes.get_mut(&from).expect("the dialling node");
+            node.handle_older_transport(now, to);
             return;
         }
         let known = self

@@ -9,8 +9,6 @@ const IDLE: u64 = 5000;
 
 #[derive(Clone, Copy, Debug)]
 struct Pair {
-    /// `None` is an end that does not alternate, and delays its acknowledgements.
-    roles: [Option<Role>; 2],
     intervals: [u64; 2],
     delay: u64,
 }
@@ -35,7 +33,7 @@ impl Pair {
         let mut ends = [0, 1].map(|index| {
             let (keep_alive, idle) = (ms(self.intervals[index]), ms(IDLE));
             let mut silence = Silence::new(start, Timeouts { keep_alive, idle });
-            silence.role = self.roles[index].unwrap_or(Role::Acceptor);
+            silence.role = [Role::Initiator, Role::Acceptor][index];
             End {
                 silence,
                 frames: Frames::default(),
@@ -57,13 +55,9 @@ impl Pair {
             }
             while end.inbox.front().is_some_and(|(at, _)| *at <= time) {
                 end.frames.received += 1;
-                match (end.inbox.pop_front(), self.roles[index]) {
-                    (Some((_, Packet::Ping)), Some(_)) => {
-                        end.frames.received_pings += 1;
-                        sent.push((arrival, Packet::Ack));
-                    }
-                    (Some((_, Packet::Ping)), None) => sent.push((arrival + 25, Packet::Ack)),
-                    _ => {}
+                if let Some((_, Packet::Ping)) = end.inbox.pop_front() {
+                    end.frames.received_pings += 1;
+                    sent.push((arrival, Packet::Ack));
                 }
                 end.silence.observe(now, end.frames);
             }
@@ -76,16 +70,9 @@ impl Pair {
 }
 
 fn pairs() -> Vec<Pair> {
-    let alternating = [Some(Role::Initiator), Some(Role::Acceptor)];
     let mut pairs = Vec::new();
-    for roles in [alternating, [Some(Role::Sole), None]] {
-        for intervals in [[1000, 1000], [500, 1000], [1000, 500], [2400, 2400]] {
-            pairs.extend([1, 15, 150].map(|delay| Pair {
-                roles,
-                intervals,
-                delay,
-            }));
-        }
+    for intervals in [[1000, 1000], [500, 1000], [1000, 500], [2400, 2400]] {
+        pairs.extend([1, 15, 150].map(|delay| Pair { intervals, delay }));
     }
     pairs
 }
@@ -100,10 +87,8 @@ fn an_interval_has_one_keep_alive_also_after_an_outage() {
         let ends = pair.run(outage, 10_000 + 20 * interval);
         let [a, b] = ends.map(|end| end.pings.iter().filter(|at| **at >= 10_000).count());
         assert!((12..=21).contains(&(a + b)), "{a} and {b} of {pair:?}");
-        match pair.roles[1] {
-            None if pair.intervals[0] == interval => assert_eq!(b, 0, "{pair:?}"),
-            Some(_) if pair.intervals == [interval; 2] => assert!(a.abs_diff(b) <= 1, "{pair:?}"),
-            _ => {}
+        if pair.intervals == [interval; 2] {
+            assert!(a.abs_diff(b) <= 1, "{pair:?}");
         }
     }
 }

@@ -23,21 +23,23 @@
 //!                 ++ exporter ++ all of the above)
 //! ```
 //!
-//! Versions 2 and 3 have the same fields up to the expected name, and then these:
+//! Version 3 has the same fields up to the expected name, and then these:
 //!
 //! ```text
 //!              8  id of the authority
 //!             16  digest of the sender's revocations
-//!           1, A  only in version 3: the sender's affiliation
+//!           1, A  the sender's affiliation
 //!              .  chain, see the module `token`
 //!             64  Ed25519 signature by the own key over all of the above
 //! ```
 //!
 //! All versions must begin with the label and the version.
 
+use bytes::{Buf, TryGetError};
+
 use super::{
-    CLUSTER_VERSION, Credential, Hello, LABEL, MAX_HELLO, PROOF_SIZE, Reject, Role, Secret,
-    SignedHello, TOKEN_VERSION, TokenClaim, UnverifiedHello, proof, version,
+    Credential, Hello, LABEL, MAX_HELLO, PROOF_SIZE, Reject, Role, Secret, SignedHello,
+    TOKEN_VERSION, TokenClaim, UnverifiedHello, proof, version,
 };
 use crate::identity::name::{NodeName, PeerName};
 use crate::identity::token::{Affiliation, KeyId, MAX_CHAIN, TokenRefusal};
@@ -58,17 +60,12 @@ impl Hello {
 
     /// Encodes the hello with a token, and signs it with `identity`.
     pub fn seal_with_token(&self, identity: &Identity, claim: &TokenClaim) -> Vec<u8> {
-        let version = match claim.affiliation {
-            Some(_) => CLUSTER_VERSION,
-            None => TOKEN_VERSION,
-        };
-        let mut bytes = self.encode_head(version, identity);
+        let mut bytes = self.encode_head(TOKEN_VERSION, identity);
         bytes.extend_from_slice(&claim.authority.0);
         bytes.extend_from_slice(&claim.revocations);
-        if let Some(affiliation) = claim.affiliation.as_ref().map(Affiliation::encode) {
-            bytes.push(affiliation.len() as u8);
-            bytes.extend(affiliation);
-        }
+        let affiliation = claim.affiliation.encode();
+        bytes.push(affiliation.len() as u8);
+        bytes.extend(affiliation);
         bytes.extend_from_slice(&claim.chain);
         let signature = identity.sign(&bytes);
         bytes.extend_from_slice(&signature);
@@ -106,44 +103,45 @@ impl SignedHello {
     }
 
     fn decode_as(bytes: &[u8], has_token: bool) -> Result<UnverifiedHello, Reject> {
-        let mut reader = Reader(bytes);
-        if reader.array()? != *LABEL {
+        let mut rest = bytes;
+        let input = &mut rest;
+        if get_array(input)? != *LABEL {
             return Err(Reject::NotAHello);
         }
-        let theirs = reader.byte()?;
-        if has_token && !matches!(theirs, TOKEN_VERSION | CLUSTER_VERSION) {
+        let theirs = input.try_get_u8()?;
+        if has_token && theirs != TOKEN_VERSION {
             return Err(Reject::Token(TokenRefusal::NoToken));
         }
         if !has_token && theirs != version() {
             return Err(Reject::Version { theirs });
         }
-        let features = u64::from_be_bytes(reader.array()?);
-        let role = Role::from_byte(reader.byte()?).ok_or(Reject::Field("role"))?;
-        let exporter = reader.array()?;
-        let key = PublicKey(reader.array()?);
-        let incarnation = u64::from_be_bytes(reader.array()?);
-        let client = match reader.byte()? {
+        let features = input.try_get_u64()?;
+        let role = Role::from_byte(input.try_get_u8()?).ok_or(Reject::Field("role"))?;
+        let exporter = get_array(input)?;
+        let key = PublicKey(get_array(input)?);
+        let incarnation = input.try_get_u64()?;
+        let client = match input.try_get_u8()? {
             0 => false,
             1 => true,
             _ => return Err(Reject::Field("client")),
         };
-        let name = PeerName::parse(client, reader.name()?).map_err(Reject::Name)?;
-        let expected = match reader.name()? {
+        let name = PeerName::parse(client, get_prefixed(input)?).map_err(Reject::Name)?;
+        let expected = match get_prefixed(input)? {
             [] => None,
             _ if role == Role::Acceptor => return Err(Reject::Field("expected")),
             expected => Some(NodeName::parse(expected).map_err(Reject::Expected)?),
         };
         let (vouchers, claim) = if has_token {
-            (Vouchers::default(), Some(reader.claim(theirs)?))
+            (Vouchers::default(), Some(get_claim(input)?))
         } else {
-            let vouchers = Vouchers::decode(reader.all_but_last(SIGNATURE_SIZE + PROOF_SIZE)?);
+            let vouchers = Vouchers::decode(get_all_but(input, SIGNATURE_SIZE + PROOF_SIZE)?);
             (vouchers.ok_or(Reject::Trailing)?, None)
         };
-        let signature = reader.array()?;
-        let signed = bytes[..bytes.len() - reader.0.len()].to_vec();
+        let signature = get_array(input)?;
+        let signed = bytes[..bytes.len() - input.remaining()].to_vec();
         let credential = match claim {
             Some(claim) => Credential::Token(claim),
-            None => Credential::Proof(reader.array()?),
+            None => Credential::Proof(get_array(input)?),
         };
         let hello = Hello {
             features,
@@ -194,54 +192,42 @@ fn push_name(bytes: &mut Vec<u8>, name: &str) {
     bytes.extend_from_slice(name.as_bytes());
 }
 
-/// The remaining input. Every read checks the length.
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Reject> {
-        let (head, tail) = self.0.split_first_chunk().ok_or(Reject::Truncated)?;
-        self.0 = tail;
-        Ok(*head)
+impl From<TryGetError> for Reject {
+    fn from(_: TryGetError) -> Self {
+        Self::Truncated
     }
+}
 
-    fn byte(&mut self) -> Result<u8, Reject> {
-        self.array::<1>().map(|[byte]| byte)
-    }
+fn get_array<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], Reject> {
+    let mut array = [0; N];
+    input.try_copy_to_slice(&mut array)?;
+    Ok(array)
+}
 
-    fn name(&mut self) -> Result<&'a [u8], Reject> {
-        let length = usize::from(self.byte()?);
-        self.bytes(length)
-    }
+/// Reads one byte of length, and that many bytes.
+fn get_prefixed<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Reject> {
+    let length = usize::from(input.try_get_u8()?);
+    input.split_off(..length).ok_or(Reject::Truncated)
+}
 
-    fn claim(&mut self, version: u8) -> Result<TokenClaim, Reject> {
-        let (authority, revocations) = (KeyId(self.array()?), self.array()?);
-        let affiliation = match version {
-            CLUSTER_VERSION => {
-                Some(Affiliation::decode(self.name()?).ok_or(Reject::Field("cluster"))?)
-            }
-            _ => None,
-        };
-        let chain = self.all_but_last(SIGNATURE_SIZE)?;
-        if chain.len() > MAX_CHAIN {
-            return Err(Reject::Trailing);
-        }
-        Ok(TokenClaim {
-            authority,
-            revocations,
-            affiliation,
-            chain: chain.to_vec(),
-        })
-    }
+/// Reads all but the last `last` bytes.
+fn get_all_but<'a>(input: &mut &'a [u8], last: usize) -> Result<&'a [u8], Reject> {
+    let length = input.len().checked_sub(last).ok_or(Reject::Truncated)?;
+    input.split_off(..length).ok_or(Reject::Truncated)
+}
 
-    /// Reads all but the last `last` bytes.
-    fn all_but_last(&mut self, last: usize) -> Result<&'a [u8], Reject> {
-        let length = self.0.len().checked_sub(last).ok_or(Reject::Truncated)?;
-        self.bytes(length)
+fn get_claim(input: &mut &[u8]) -> Result<TokenClaim, Reject> {
+    let authority = KeyId(get_array(input)?);
+    let revocations = get_array(input)?;
+    let affiliation = Affiliation::decode(get_prefixed(input)?).ok_or(Reject::Field("cluster"))?;
+    let chain = get_all_but(input, SIGNATURE_SIZE)?;
+    if chain.len() > MAX_CHAIN {
+        return Err(Reject::Trailing);
     }
-
-    fn bytes(&mut self, length: usize) -> Result<&'a [u8], Reject> {
-        let (head, tail) = self.0.split_at_checked(length).ok_or(Reject::Truncated)?;
-        self.0 = tail;
-        Ok(head)
-    }
+    Ok(TokenClaim {
+        authority,
+        revocations,
+        affiliation,
+        chain: chain.to_vec(),
+    })
 }

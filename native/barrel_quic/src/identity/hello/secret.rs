@@ -21,17 +21,6 @@ impl Secret {
         }
     }
 
-    /// Returns the forms of a secret in the order to try them. A text is first tried without
-    /// leading and trailing white space, then unchanged, because older nodes do not trim it.
-    pub fn candidates(secret: &[u8]) -> Vec<Self> {
-        let text = std::str::from_utf8(secret).ok();
-        let trimmed = text
-            .map(|text| text.trim_ascii().as_bytes())
-            .filter(|trimmed| *trimmed != secret);
-        let candidates = trimmed.into_iter().chain([secret]);
-        candidates.filter_map(Self::new).collect()
-    }
-
     /// Compares two secrets of this node. It is not for a peer's input, because its time varies.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.0 == other.0

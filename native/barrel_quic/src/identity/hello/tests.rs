@@ -435,25 +435,6 @@ fn the_matching_one_of_several_secrets_is_returned() {
 }
 
 #[test]
-fn a_text_is_proven_without_white_space_first() {
-    let candidates = |secret: &[u8]| {
-        let candidates = Secret::candidates(secret);
-        candidates
-            .iter()
-            .map(|secret| secret.0.to_vec())
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(candidates(b"text"), [b"text".to_vec()]);
-    assert_eq!(
-        candidates(b" text\r\n"),
-        [b"text".to_vec(), b" text\r\n".to_vec()]
-    );
-    assert_eq!(candidates(b"\xff\n"), [b"\xff\n".to_vec()]);
-    assert_eq!(candidates(b"\n"), [b"\n".to_vec()]);
-    assert!(candidates(b"").is_empty());
-}
-
-#[test]
 fn an_unverified_hello_exposes_its_name_for_the_log() {
     let unverified = SignedHello::decode(&sealed(&dialling())).unwrap();
     assert_eq!(

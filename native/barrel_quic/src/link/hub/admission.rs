@@ -48,6 +48,7 @@ impl Hub {
     /// The acceptor's part of the exchange of hellos. A stranger has a fixed time for its hello. The
     /// checks are the work of this node, and may take as long as the initiator waits.
     async fn accept_hello(self: &Arc<Self>, conn: &Connection) -> Result<(), HandshakeFailure> {
+        handshake::check_key_exchange(conn)?;
         let receiving = async {
             let halves = conn.accept_bi().await.map_err(HandshakeFailure::Ended)?;
             let (send, mut recv) = into_control(halves);
@@ -89,7 +90,6 @@ impl Hub {
             Some(tokens) => (handshake::prove_token(verified, tokens)?, &secrets[0]),
             None => handshake::prove(verified, &secrets)?,
         };
-        self.write_key_before_pin(&hello).await;
         let proof = sleeper
             .as_deref()
             .map_or(Proof::Current(secret), Proof::Former);

@@ -132,7 +132,7 @@ impl Hub {
             name: &request.name,
             key: request.key,
             addresses: &request.addresses,
-            secrets: Secret::candidates(&request.secret),
+            secrets: Vec::from_iter(Secret::new(request.secret.as_slice())),
             tag: &request.tag,
             scope: if may_search {
                 Scope::Search
@@ -613,6 +613,7 @@ impl Hub {
                     OpenError::RefusedByPeer(code)
                 }
                 HandshakeFailure::Ended(end) => to_open_error(end),
+                HandshakeFailure::OlderRelease => OpenError::OlderRelease,
                 _ => OpenError::RefusedHere(failure.code()),
             });
         }
@@ -627,9 +628,10 @@ impl Hub {
         target: &Target,
         secret: &Secret,
     ) -> Result<Arc<Link>, HandshakeFailure> {
+        handshake::check_key_exchange(conn)?;
         let tokens = self.tokens_for(conn);
         if tokens.is_none() && self.requires_token() {
-            // The older hello would let the peer test guesses of the cookie.
+            // The hello with a proof would let the peer test guesses of the cookie.
             let reject = Reject::Token(TokenRefusal::NoToken);
             return Err(HandshakeFailure::Rejected(reject, None));
         }
@@ -672,7 +674,6 @@ impl Hub {
                 key: *hello.key(),
             });
         }
-        self.write_key_before_pin(&hello).await;
         let proof = match &sleeper {
             Some(sleeper) if !target.has_secret(secret) => Proof::Former(sleeper),
             _ => Proof::Current(secret),

@@ -152,7 +152,7 @@ impl Hub {
 
     fn reuse_link(&self, link: Arc<Link>, protocol: Protocol, new: NewPath) -> Arc<Link> {
         let has_own_path = link.hop().is_some() && link.is_answering();
-        if let Some(migrator) = link.tunnel_migrator().filter(|_| !has_own_path) {
+        if let Some(migrator) = link.migrator.as_deref().filter(|_| !has_own_path) {
             migrator.move_to(&self.paths, new.path);
         }
         self.note_entrance((protocol, new.path.remote), &link);

@@ -9,14 +9,10 @@ use crate::identity::name::NodeName;
 use crate::link::Link;
 use crate::link::policy::traffic::next_sample_at;
 
-/// Feature bit: the node relaxes its links, and spreads [vacancies](super::vacancies).
-pub(super) const FEATURE_RELAXED: u64 = 2048;
-
 impl Hub {
     /// Never ends.
     pub(crate) async fn adapt_keep_alives(&self, link: &Link) -> ! {
-        let is_fixed = self.is_keep_alive_fixed || self.path_watchdog.is_some();
-        if is_fixed || link.peer.features & FEATURE_RELAXED == 0 {
+        if self.is_keep_alive_fixed || self.path_watchdog.is_some() {
             std::future::pending::<!>().await;
         }
         let mut frames = 0;
@@ -56,8 +52,7 @@ impl Hub {
     /// For an acceptor whose packets get no answer. Only the initiator can move the link, and a relaxed
     /// one would not notice the silence before its next keep-alive.
     pub(super) fn alert_initiator(&self, link: &Link, name: &NodeName) {
-        if link.peer.features & FEATURE_RELAXED != 0
-            && link.is_direct()
+        if link.is_direct()
             && link.has_lasting_streams()
             && !link.has_transient_streams()
             && !link.is_silent()

@@ -121,7 +121,7 @@ impl Hub {
     }
 
     async fn offer_connection(&self, link: &Link, address: SocketAddr) -> Option<()> {
-        let migrator = link.tunnel_migrator()?;
+        let migrator = link.migrator.as_deref()?;
         let connecting = timeout(4 * ANSWER_TIME + link.answer_time(), self.open_tcp(address));
         let new = connecting.await.ok()?.ok()?;
         let (before, offered) = (link.path(), new.path);

@@ -2,35 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{FEATURE_DEFERRED_PIN, Hub};
-use crate::identity::hello::Proven;
+use super::Hub;
 use crate::identity::keydir::KeyDirError;
-use crate::identity::newkey::NewKey;
 use crate::identity::trust::{PendingPinGuard, TrustStore};
 use crate::link::Link;
-use crate::util::panics::catch_panic;
 
 impl Hub {
-    /// Writes this node's new key before a peer that pins keys at once can pin it. Otherwise that
-    /// peer would refuse this node after a restart with another key.
-    pub(super) async fn write_key_before_pin(self: &Arc<Self>, hello: &Proven) {
-        let is_new = |key: &Arc<NewKey>| !key.is_written();
-        if hello.features() & FEATURE_DEFERRED_PIN != 0
-            || !self.new_key.as_ref().is_some_and(is_new)
-        {
-            return;
-        }
-        let hub = Arc::clone(self);
-        let write = move || catch_panic("key", || hub.write_key());
-        if let Ok(Ok(Err(error))) = tokio::task::spawn_blocking(write).await {
-            tracing::warn!(
-                peer = %hello.name(),
-                cause = %error,
-                "the key of this node is not on the disk, and a peer has pinned it"
-            );
-        }
-    }
-
     /// Writes the key of this node if it exists only in memory, and then the pending pins.
     pub(crate) fn write_key(&self) -> Result<(), KeyDirError> {
         let Some(key) = self.new_key.as_ref().filter(|key| !key.is_written()) else {

@@ -142,7 +142,7 @@ fn is_verdict(error: &OpenError) -> bool {
 /// Whether a node has answered that may not be the dialled one.
 fn is_from_stranger(error: &OpenError) -> bool {
     match error {
-        OpenError::RefusedHere(Code::ChangedKey) => true,
+        OpenError::RefusedHere(Code::ChangedKey) | OpenError::OlderRelease => true,
         OpenError::RefusedByPeer(_) | OpenError::RefusedHere(_) => !is_verdict(error),
         _ => false,
     }

@@ -174,7 +174,8 @@ impl Hub {
             HandshakeFailure::NoSecret(name) | HandshakeFailure::NotAllowed(name) => {
                 (Some(name.clone()), None)
             }
-            HandshakeFailure::Ended(_)
+            HandshakeFailure::OlderRelease
+            | HandshakeFailure::Ended(_)
             | HandshakeFailure::Late
             | HandshakeFailure::Malformed(_)
             | HandshakeFailure::Internal(_) => (None, None),

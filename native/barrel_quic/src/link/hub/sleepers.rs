@@ -25,9 +25,6 @@ use crate::seam::{Code, LinkEnd, LinkStats, Peer};
 use crate::socket::routes::{canonical, is_tunnel};
 use crate::stream::Stream;
 
-/// Feature bit: the node's channels can sleep.
-pub(super) const FEATURE_SLEEP: u64 = 512;
-
 /// Ends the channel of a withdrawn sleeper. Any thread may call it, and it must not block.
 pub type OnWithdrawal = Box<dyn FnOnce(Code) + Send>;
 

@@ -56,7 +56,8 @@ struct Steering<'a> {
 impl Hub {
     /// Watches the path of a link. Never ends.
     pub(crate) async fn steer(self: &Arc<Self>, link: &Arc<Link>) -> ! {
-        let (Some(migrator), Some(name)) = (link.tunnel_migrator(), link.peer.name.member()) else {
+        let (Some(migrator), Some(name)) = (link.migrator.as_deref(), link.peer.name.member())
+        else {
             self.watch_tcp_port(link, link.path()).await;
             std::future::pending().await
         };

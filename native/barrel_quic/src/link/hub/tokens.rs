@@ -31,12 +31,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(100);
 impl Hub {
     /// The tokens of this node, if both ends of the connection have one.
     pub(super) fn tokens_for(&self, conn: &Connection) -> Option<&Arc<TokenTrust>> {
-        let has_token = |_: &_| {
-            matches!(
-                conn.protocol().as_deref(),
-                Some(tls::ALPN_TOKEN | tls::ALPN_CLUSTER)
-            )
-        };
+        let has_token = |_: &_| conn.protocol().as_deref() == Some(tls::ALPN_TOKEN);
         self.tokens.as_ref().filter(has_token)
     }
 
@@ -48,13 +43,10 @@ impl Hub {
 
     /// Refuses a peer of another cluster.
     pub(super) fn check_cluster(&self, hello: &Proven) -> Result<(), HandshakeFailure> {
-        let theirs = hello
-            .token()
-            .and_then(|(claim, _)| claim.affiliation.as_ref());
-        let (Some(tokens), Some(theirs)) = (&self.tokens, theirs) else {
+        let (Some(tokens), Some((claim, _))) = (&self.tokens, hello.token()) else {
             return Ok(());
         };
-        let admitted = tokens.admit_affiliation(hello.name(), theirs);
+        let admitted = tokens.admit_affiliation(hello.name(), &claim.affiliation);
         admitted.map_err(|other| {
             HandshakeFailure::OtherCluster(other, hello.name().clone(), *hello.key())
         })
