@@ -20,7 +20,7 @@ impl Syncs {
         match msg {
             SyncMessage::Root { topic, root } => {
                 self.on_root(cx, peer, topic, root);
-                // A peer without `backlog.rs` does not sync the maps after its queue has overflowed.
+                // A peer that joins or repairs begins no sync of the maps with `sync_all`.
                 if topic == Topic::REGISTRY {
                     self.sync_shared_maps(cx, peer);
                 }

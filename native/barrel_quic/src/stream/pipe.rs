@@ -21,8 +21,7 @@
 //! A pipe ends normally when both sides have sent END, or when one side closes it after its END.
 //! A stream that ends without END was truncated.
 //!
-//! END with value 1 is a reset that follows the data, whereas QUIC's reset drops data in flight. A
-//! node that does not know the value also keeps the data, and then reports an invalid frame.
+//! END with value 1 is a reset that follows the data, whereas QUIC's reset drops data in flight.
 
 use std::sync::OnceLock;
 
