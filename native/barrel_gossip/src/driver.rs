@@ -152,10 +152,8 @@ impl Driver {
         // A gossip stream ends when its link falls silent.
         config.members.link_timeout = config.members.link_timeout.min(SILENT_AFTER);
         #[cfg(feature = "faults")]
-        {
-            let (pose, own) = (*barrel_quic::util::faults::POSE, &mut config.dialect);
-            own.versions = pose.gossip.unwrap_or(own.versions);
-            own.features = pose.features.unwrap_or(own.features);
+        if let Some(versions) = barrel_quic::util::faults::POSE.gossip {
+            config.versions = versions;
         }
         let node = Node::new(
             config,

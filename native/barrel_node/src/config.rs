@@ -12,24 +12,6 @@ use crate::wire;
 /// The default of [`Config::max_names`].
 const DEFAULT_NAMES: usize = 1 << 20;
 
-/// The wire format versions and features that a node announces.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Dialect {
-    /// Oldest and newest version.
-    pub versions: (u16, u16),
-    /// One bit per feature.
-    pub features: u64,
-}
-
-impl Default for Dialect {
-    fn default() -> Self {
-        Self {
-            versions: wire::VERSIONS,
-            features: wire::FEATURES,
-        }
-    }
-}
-
 /// The settings of a node and of its parts.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -71,8 +53,8 @@ pub struct Config {
     pub busy_above: usize,
     /// The first incarnation of this node in its VM, if this gossip node replaces an earlier one.
     pub first_incarnation: Option<u64>,
-    /// The announced versions and features. Only compatibility tests change them.
-    pub dialect: Dialect,
+    /// The oldest and newest version of the wire format. Only compatibility tests change them.
+    pub versions: (u16, u16),
 }
 
 impl Default for Config {
@@ -97,7 +79,7 @@ impl Default for Config {
             max_drift_ms: 500,
             busy_above: 8 << 20,
             first_incarnation: None,
-            dialect: Dialect::default(),
+            versions: wire::VERSIONS,
         }
     }
 }

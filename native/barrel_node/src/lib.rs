@@ -89,7 +89,7 @@ pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved a
 pub use barrel_members::Status;
 pub use barrel_ormap::map::{Config as MapConfig, DamagedKeys, Limit, Mark};
 pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
-pub use config::{Config, Dialect};
+pub use config::Config;
 pub use event::{
     CloseReason, Contact, CopiesError, Event, Output, Refusal, Standing, Table, Violation, Write,
 };
@@ -105,7 +105,7 @@ pub use stores::{Pool, WriteError};
 pub use sync::{Goal, Progress};
 pub use topic::{MessageId, Topic};
 pub use wire::{
-    FEATURES, MAX_ADDRESS, MAX_ADDRESSES, MAX_BODY, MAX_FRAME, MAX_NAME, MAX_VOUCHERS, PublicKey,
+    MAX_ADDRESS, MAX_ADDRESSES, MAX_BODY, MAX_FRAME, MAX_NAME, MAX_VOUCHERS, PublicKey,
     RecordClaims, Signature, VERSIONS, as_parked, damaged_row, is_age_key, is_damaged_key,
     is_entry_key, key_of_entry,
 };

@@ -521,7 +521,7 @@ fn sign(identity: &Identity, seq: u64, ttl: Duration, config: &Config, keys: &dy
         incarnation: identity.incarnation,
         seq,
         ttl,
-        versions: config.dialect.versions,
+        versions: config.versions,
         vouchers: keys.vouchers(),
     };
     Record::sign(claims, keys)

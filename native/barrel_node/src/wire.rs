@@ -26,7 +26,7 @@
 //!               length varint + record, and what newer versions add
 //! ```
 //!
-//! The ends need a common version. An unknown feature bit is ignored. An unknown
+//! The ends need a common version. The feature bits are sent as 0 and ignored. An unknown
 //! kind below 128 is an error, because the sender relies on it being understood.
 //!
 //! Decoding never panics: it returns a frame or [`Malformed`], and allocates in proportion to the
@@ -78,9 +78,6 @@ pub(crate) use sync_message::{MAX_CLAIMS, MAX_SUMMARIES, MAX_WANT_RANGES, MAX_WA
 /// first, and could not be reported.
 pub const VERSIONS: (u16, u16) = (3, 5);
 
-/// The features that this code announces. None is defined; 0.6.0 sets bit 0, and does not read it.
-pub const FEATURES: u64 = 0;
-
 /// The largest body of a broadcast.
 pub const MAX_BODY: usize = 1 << 20;
 
@@ -101,7 +98,6 @@ const MAGIC: [u8; 4] = *b"bp2p";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Greeting {
     pub(crate) versions: (u16, u16),
-    pub(crate) features: u64,
     pub(crate) record: Bytes,
 }
 
@@ -145,7 +141,7 @@ pub(crate) fn encode(frame: &Frame) -> Bytes {
                 .raw(&MAGIC)
                 .u16(greeting.versions.0)
                 .u16(greeting.versions.1);
-            out.u64(greeting.features).blob(&greeting.record);
+            out.u64(0).blob(&greeting.record);
         }
         Frame::Overlay { msg, records } => overlay::write(&mut out, msg, records),
         Frame::Tree(msg) => tree::write(&mut out, msg),
@@ -213,18 +209,14 @@ fn read_greeting(from: &mut Reader) -> Read<Greeting> {
         return Err(Malformed);
     }
     let versions = (from.u16()?, from.u16()?);
-    let features = from.u64()?;
+    let _features = from.u64()?;
     let record = from.blob(MAX_RECORD)?;
     // A newer version may append fields.
     from.rest();
     if versions.0 > versions.1 {
         return Err(Malformed);
     }
-    Ok(Greeting {
-        versions,
-        features,
-        record,
-    })
+    Ok(Greeting { versions, record })
 }
 
 /// Encodes the content of a record, without label and signature.
@@ -262,12 +254,9 @@ mod tests {
     use super::*;
 
     fn greeting() -> impl Strategy<Value = Greeting> {
-        (any::<(u16, u16)>(), any::<u64>(), body()).prop_map(|((one, other), features, record)| {
-            Greeting {
-                versions: (one.min(other), one.max(other)),
-                features,
-                record,
-            }
+        (any::<(u16, u16)>(), body()).prop_map(|((one, other), record)| Greeting {
+            versions: (one.min(other), one.max(other)),
+            record,
         })
     }
 
@@ -308,7 +297,6 @@ mod tests {
         let record = Bytes::from_static(b"record");
         let frame = Frame::Greeting(Greeting {
             versions: VERSIONS,
-            features: 0,
             record,
         });
         let mut bytes = encode(&frame).to_vec();
@@ -317,11 +305,22 @@ mod tests {
     }
 
     #[test]
+    fn the_feature_bits_of_a_greeting_are_sent_as_zero_and_ignored() {
+        let frame = Frame::Greeting(Greeting {
+            versions: VERSIONS,
+            record: Bytes::from_static(b"record"),
+        });
+        let mut bytes = encode(&frame).to_vec();
+        assert_eq!(bytes[9..17], [0; 8]);
+        bytes[9..17].fill(0xff);
+        assert_eq!(decode(bytes.into()), Ok(frame));
+    }
+
+    #[test]
     fn a_reversed_version_range_is_refused() {
         let record = Bytes::from_static(b"record");
         let frame = Frame::Greeting(Greeting {
             versions: (3, 2),
-            features: 0,
             record,
         });
         assert_eq!(decode(encode(&frame)), Err(Malformed));

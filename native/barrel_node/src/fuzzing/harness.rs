@@ -212,7 +212,6 @@ impl Harness {
         let record = record_of(peer).bytes().clone();
         let greeting = Frame::Greeting(Greeting {
             versions: wire::VERSIONS,
-            features: 0,
             record,
         });
         self.node

@@ -68,7 +68,6 @@ pub fn samples() -> Samples {
 fn frames() -> Vec<Frame> {
     let greeting = Greeting {
         versions: (1, 2),
-        features: 3,
         record: record_of(Peer::A).bytes().clone(),
     };
     let clock = Frame::Clock {

@@ -113,7 +113,7 @@ impl Node {
             return self.refuse_greeting(now, link, record.clone());
         }
         self.end_refusal(peer);
-        let (ours, theirs) = (self.config.dialect.versions, greeting.versions);
+        let (ours, theirs) = (self.config.versions, greeting.versions);
         if theirs.1 < ours.0 || ours.1 < theirs.0 {
             self.emit(Event::Incompatible { peer, theirs, ours });
             self.close(now, link, CloseReason::Version);

@@ -289,8 +289,7 @@ impl Node {
 
     fn send_greeting(&mut self, now: Now, peer: NodeId) {
         let greeting = Greeting {
-            versions: self.config.dialect.versions,
-            features: self.config.dialect.features,
+            versions: self.config.versions,
             record: self.record.bytes().clone(),
         };
         self.send(now, peer, Class::Control, &Frame::Greeting(greeting));

@@ -16,8 +16,10 @@ const MINUTE: Duration = Duration::from_secs(60);
 const OLDER_VERSIONS: (u16, u16) = (1, 3);
 
 fn start_older(net: &mut Net, number: u8, versions: (u16, u16)) -> NodeId {
-    let mut config = Config::default();
-    config.dialect.versions = versions;
+    let config = Config {
+        versions,
+        ..Config::default()
+    };
     net.start(number, config)
 }
 

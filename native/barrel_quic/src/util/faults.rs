@@ -21,7 +21,7 @@
 //! ```text
 //! hello:V         the version of the hello
 //! gossip:V-W      the oldest and the newest version of the gossip
-//! features:HEX    the feature bits of both
+//! features:HEX    the feature bits of the hello
 //! clock:MS        offset of the gossip node's clock in milliseconds; may be negative
 //! record:forged   the node's own record has an invalid signature
 //! ```
@@ -43,7 +43,7 @@ pub struct Pose {
     pub(crate) hello: Option<u8>,
     /// The oldest and the newest version of the gossip.
     pub gossip: Option<(u16, u16)>,
-    /// The feature bits of the hello and of the gossip.
+    /// The feature bits of the hello.
     pub features: Option<u64>,
     /// The offset of the gossip node's clock.
     pub clock_ms: i64,
