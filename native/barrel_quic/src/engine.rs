@@ -64,7 +64,6 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quinn_proto::{ConnectError, ConnectionHandle, Incoming};
-use rustls::NamedGroup;
 use tokio::sync::Notify;
 
 use self::bulk_links::BulkLinks;
@@ -89,7 +88,7 @@ pub(crate) use self::workers::configure_runtime;
 use crate::config::{Config, StartError};
 use crate::congestion::Meter;
 use crate::identity::certs::TlsMaterial;
-use crate::identity::chosen_group;
+use crate::identity::key_exchange;
 use crate::identity::tls::{self, TlsSetupError};
 use crate::seam::Code;
 use crate::socket::EndpointSocket;
@@ -184,7 +183,7 @@ impl Engine {
             return Err(ConnectError::EndpointStopping);
         }
         let created = (router.endpoint).connect(now, config, remote, tls::SERVER_NAME)?;
-        Ok(self.register(&mut router, created, None, meter, search))
+        Ok(self.register(&mut router, created, false, meter, search))
     }
 
     /// Waits for a connection attempt, which the caller must accept, retry or ignore. `None`: the
@@ -220,12 +219,14 @@ impl Engine {
             return None;
         }
         let config = Some(Arc::new(config));
-        let (accepted, group) = chosen_group::observe(|| {
+        let (accepted, is_post_quantum) = key_exchange::observe(|| {
             let accepted = router.endpoint.accept(attempt, now, &mut buffer, config);
             accepted.map_err(|error| error.response)
         });
         match accepted {
-            Ok(created) => Some(self.register(&mut router, created, group, meter, search)),
+            Ok(created) => {
+                Some(self.register(&mut router, created, is_post_quantum, meter, search))
+            }
             Err(response) => {
                 self.socket.send_or_drop(&response?, &buffer);
                 None
@@ -251,12 +252,15 @@ impl Engine {
         self: &Arc<Self>,
         router: &mut Router,
         (handle, quic): (ConnectionHandle, quinn_proto::Connection),
-        key_exchange: Option<NamedGroup>,
+        is_post_quantum: bool,
         meter: Arc<Meter>,
         search: Search,
     ) -> Connection {
         let silence = Silence::new(Instant::now(), *self.settings.timeouts.lock());
-        let core = Core::new(self, State::new(quic, key_exchange, meter, search, silence));
+        let core = Core::new(
+            self,
+            State::new(quic, is_post_quantum, meter, search, silence),
+        );
         router.connections.insert(handle, Arc::clone(&core));
         let task = task::run(Arc::clone(self), handle, Arc::clone(&core));
         let engine = Arc::clone(self);

@@ -11,9 +11,8 @@
 //!   peer.
 
 pub mod certs;
-pub(crate) mod chosen_group;
 pub mod hello;
-mod key_exchange;
+pub(crate) mod key_exchange;
 pub mod keydir;
 pub mod keyfile;
 pub mod name;

@@ -48,6 +48,7 @@ use tokio::time::{Instant, sleep};
 use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
 use crate::identity::hello::Secret;
+use crate::identity::key_exchange;
 pub use crate::link::circuit::RELAY_TAG;
 use crate::link::control::Control;
 pub use crate::link::directory::{Directory, Member};
@@ -410,7 +411,7 @@ impl Link {
     pub(crate) fn stats(&self) -> LinkStats {
         let (stats, rtt_stats) = (self.conn.stats(), self.conn.rtt_stats());
         let path = self.link_path();
-        let key_exchange = self.conn.key_exchange();
+        let key_exchange = self.conn.is_post_quantum().then_some(key_exchange::NAME);
         let silent_since = self.conn.received_at().filter(|_| self.conn.is_silent());
         let counts = self.counts.lock();
         LinkStats {

@@ -554,7 +554,7 @@ pub struct LinkStats {
     pub rtt_stats: RttStats,
     /// Datagram size in use, bytes.
     pub mtu: u16,
-    /// The key exchange of the TLS handshake, such as `x25519mlkem768`. `None` after a panic.
+    /// The key exchange of the TLS handshake, `x25519mlkem768`. `None` after a panic.
     pub key_exchange: Option<&'static str>,
     /// Congestion window, bytes.
     pub cwnd: u64,

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use quinn::crypto::rustls::HandshakeData;
 use quinn_proto::{ConnectionStats, Dir, Side, VarInt};
-use rustls::NamedGroup;
 
 use super::halves::{self, RecvStream, SendStream};
 use super::receive_window::ReceiveWindow;
@@ -18,7 +17,6 @@ use super::silence::{Role, Silence};
 use super::state::State;
 use super::turn::Core;
 use crate::congestion;
-use crate::identity::chosen_group;
 use crate::identity::tls::{KeyingMaterial, NoExporter};
 use crate::seam::{Code, LinkEnd, RttStats};
 
@@ -249,13 +247,8 @@ impl Connection {
         data.downcast::<HandshakeData>().ok()?.protocol
     }
 
-    /// The name of the key exchange that the TLS handshake has chosen.
-    pub(crate) fn key_exchange(&self) -> Option<&'static str> {
-        chosen_group::name(self.inspect(|state| state.key_exchange)?)
-    }
-
     pub(crate) fn is_post_quantum(&self) -> bool {
-        self.inspect(|state| state.key_exchange) == Some(NamedGroup::X25519MLKEM768)
+        self.inspect(|state| state.is_post_quantum)
     }
 
     pub(crate) fn rtt(&self) -> Duration {

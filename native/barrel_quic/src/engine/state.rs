@@ -7,7 +7,6 @@ use bytes::Bytes;
 use quinn_proto::{
     ConnectionError, ConnectionStats, Dir, EndpointEvent, Event, StreamEvent, VarInt,
 };
-use rustls::NamedGroup;
 
 use super::Engine;
 use super::close_repeat::CloseRepeater;
@@ -22,7 +21,7 @@ use super::sizes::Search;
 use super::timer::Timer;
 use super::turn::{Mail, Runner};
 use crate::congestion::Meter;
-use crate::identity::chosen_group;
+use crate::identity::key_exchange;
 use crate::seam::{Code, LinkEnd};
 
 /// After this many bytes of datagrams their stream data is taken from quinn, which allows a stream
@@ -39,8 +38,8 @@ pub(super) struct State {
     pub(super) on_worker_until: Option<Instant>,
     /// `None` until the peer is admitted.
     pub(super) window: Option<ReceiveWindow>,
-    /// `None` until the handshake has completed it.
-    pub(super) key_exchange: Option<NamedGroup>,
+    /// The handshake has completed the post-quantum [`key_exchange`].
+    pub(super) is_post_quantum: bool,
     pub(super) is_connected: bool,
     pub(super) end: Option<LinkEnd>,
     /// The reason phrase with which the peer has closed.
@@ -64,7 +63,7 @@ pub(super) struct State {
 impl State {
     pub(super) fn new(
         quic: quinn_proto::Connection,
-        key_exchange: Option<NamedGroup>,
+        is_post_quantum: bool,
         meter: Arc<Meter>,
         search: Search,
         silence: Silence,
@@ -77,7 +76,7 @@ impl State {
             search,
             on_worker_until: None,
             window: None,
-            key_exchange,
+            is_post_quantum,
             is_connected: false,
             end: None,
             peer_reason: Bytes::new(),
@@ -168,10 +167,11 @@ impl State {
                 has_written |= self.dispatch_events() | self.pump.collect(&mut self.quic);
                 uncollected = 0;
             }
-            if self.key_exchange.is_some() {
+            if self.is_post_quantum {
                 self.quic.handle_event(event);
             } else {
-                ((), self.key_exchange) = chosen_group::observe(|| self.quic.handle_event(event));
+                ((), self.is_post_quantum) =
+                    key_exchange::observe(|| self.quic.handle_event(event));
             }
             uncollected += cost;
         }

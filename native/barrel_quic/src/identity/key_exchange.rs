@@ -9,6 +9,8 @@
 //! | share of the acceptor | ciphertext, 1088 bytes | public key, 32 bytes |
 //! | secret | 32 bytes | 32 bytes |
 
+use std::cell::Cell;
+
 // The portable code is the same on every platform.
 use libcrux_ml_kem::mlkem768::portable as ml_kem;
 use libcrux_ml_kem::mlkem768::{MlKem768Ciphertext, MlKem768PrivateKey, MlKem768PublicKey};
@@ -18,7 +20,25 @@ use rustls::crypto::{ActiveKeyExchange, CompletedKeyExchange, SharedSecret, Supp
 use rustls::{Error, NamedGroup, PeerMisbehaved};
 use zeroize::Zeroizing;
 
+/// The name of the group for Erlang, as OTP's `ssl` writes it.
+pub(crate) const NAME: &str = "x25519mlkem768";
+
 const INVALID_SHARE: Error = Error::PeerMisbehaved(PeerMisbehaved::InvalidKeyShare);
+
+thread_local! {
+    /// Whether this thread has completed an exchange since [`observe`] began.
+    static HAS_COMPLETED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs a step of one connection. Also returns whether that step has completed this key exchange.
+///
+/// quinn has no public way to ask for the chosen group, and rustls does not tell a key exchange which
+/// connection it serves. But rustls completes the exchange on the thread that passes it the peer's share.
+pub(crate) fn observe<T>(step: impl FnOnce() -> T) -> (T, bool) {
+    HAS_COMPLETED.set(false);
+    let result = step();
+    (result, HAS_COMPLETED.take())
+}
 
 #[derive(Debug)]
 pub(super) struct X25519MlKem768;
@@ -50,6 +70,7 @@ impl SupportedKxGroup for X25519MlKem768 {
         }
         let x25519 = X25519.start_and_complete(x25519_share)?;
         let (ciphertext, secret) = ml_kem::encapsulate(&key, *random()?);
+        HAS_COMPLETED.set(true);
         Ok(CompletedKeyExchange {
             group: self.name(),
             pub_key: [ciphertext.as_ref(), &x25519.pub_key].concat(),
@@ -67,6 +88,7 @@ impl ActiveKeyExchange for Offer {
         let (ciphertext, x25519_share) = share.split_first_chunk().ok_or(INVALID_SHARE)?;
         let x25519 = self.x25519.complete(x25519_share)?;
         let secret = ml_kem::decapsulate(&self.ml_kem, &MlKem768Ciphertext::from(ciphertext));
+        HAS_COMPLETED.set(true);
         Ok(join_secrets(&Zeroizing::new(secret), &x25519))
     }
 
@@ -103,6 +125,7 @@ fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identity::tls::provider;
 
     fn start() -> (Box<dyn ActiveKeyExchange>, CompletedKeyExchange) {
         let offer = X25519MlKem768.start().unwrap();
@@ -132,6 +155,30 @@ mod tests {
     }
 
     #[test]
+    fn only_this_group_is_observed_and_in_both_roles() {
+        let mut observed = Vec::new();
+        for group in &provider().kx_groups {
+            let (offer, offered) = observe(|| group.start().unwrap());
+            let (answer, accepted) = observe(|| group.start_and_complete(offer.pub_key()).unwrap());
+            let (_, completed) = observe(|| offer.complete(&answer.pub_key).unwrap());
+            assert_eq!((offered, accepted), (false, completed));
+            observed.push((group.name(), completed));
+        }
+        let expected = [
+            (NamedGroup::X25519MLKEM768, true),
+            (NamedGroup::X25519, false),
+            (NamedGroup::secp256r1, false),
+        ];
+        assert_eq!(observed, expected);
+    }
+
+    #[test]
+    fn a_failed_exchange_does_not_report_that_of_another_connection() {
+        let (offer, _) = start();
+        assert_eq!(observe(|| offer.complete(&[]).is_err()), (true, false));
+    }
+
+    #[test]
     fn each_handshake_has_a_new_key_and_a_new_ciphertext() {
         let ((offer, answer), (other, _)) = (start(), start());
         let again = X25519MlKem768.start_and_complete(offer.pub_key()).unwrap();
@@ -140,13 +187,15 @@ mod tests {
     }
 
     #[test]
-    fn the_x25519_half_alone_gives_the_secret_of_a_classical_peer() {
+    fn the_x25519_half_alone_gives_the_secret_of_a_classical_peer_and_is_not_observed() {
         let (offer, _) = start();
         let answer = X25519
             .start_and_complete(offer.hybrid_component().unwrap().1)
             .unwrap();
-        let secret = offer.complete_hybrid_component(&answer.pub_key).unwrap();
+        let (secret, is_observed) =
+            observe(|| offer.complete_hybrid_component(&answer.pub_key).unwrap());
         assert_eq!(secret.secret_bytes(), answer.secret.secret_bytes());
+        assert!(!is_observed);
     }
 
     #[test]

@@ -22,7 +22,6 @@ use rustls::{
 };
 
 use crate::identity::certs::TlsMaterial;
-use crate::identity::chosen_group::Reported;
 use crate::identity::hello::EXPORTER_SIZE;
 use crate::identity::key_exchange::X25519MlKem768;
 
@@ -135,14 +134,11 @@ pub(crate) fn export<const N: usize>(
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     use rustls::crypto::ring::{default_provider, kx_group};
-    static HYBRID: Reported = Reported(&X25519MlKem768);
-    static X25519: Reported = Reported(kx_group::X25519);
-    static P256: Reported = Reported(kx_group::SECP256R1);
     Arc::new(CryptoProvider {
         // A classical group gives no link. It lets TLS succeed, so that both ends learn why.
         // Without P-384: rustls prefers it to X25519 in any position, and it costs more than all other
         // cryptography of a handshake together.
-        kx_groups: vec![&HYBRID, &X25519, &P256],
+        kx_groups: vec![&X25519MlKem768, kx_group::X25519, kx_group::SECP256R1],
         ..default_provider()
     })
 }
