@@ -284,7 +284,7 @@ start_distribution(N, Name) ->
     {ok, Port} = cluster:call(N, barrel_p2p_dist, listen_port, []),
     ?assert(Port > 0),
     %% write the key, as a long-running node does, so that the name keeps it
-    ok = cluster:call(N, cluster, write_key, []),
+    ok = cluster:call(N, barrel_p2p_key_writer, write_key, []),
     cluster:call(N, erlang, node, []).
 
 stop_distribution(N) ->

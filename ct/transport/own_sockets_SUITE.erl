@@ -244,7 +244,7 @@ start_distribution(Hub, Threads) ->
     cluster:run(Hub, fun() ->
         ok = application:set_env(barrel_p2p, native_threads, Threads, [{persistent, true}]),
         {ok, _} = net_kernel:start([list_to_atom("hub@" ++ host(hub)), longnames]),
-        ok = cluster:write_key(),
+        ok = barrel_p2p_key_writer:write_key(),
         {ok, ?PORT} = barrel_p2p_endpoint:port(),
         node()
     end).

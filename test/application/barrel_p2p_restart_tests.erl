@@ -144,7 +144,7 @@ check_kill(Path) ->
 may_restart([Id, _ | _], [Other | _]) -> Other =:= Id;
 may_restart([Id], [candidacies | _]) -> Id =:= candidacies;
 may_restart([Id], [coordination | _]) ->
-    lists:member(Id, [candidacies, barrel_p2p_map_sup, barrel_p2p_entries, coordination]);
+    lists:member(Id, [candidacies, barrel_p2p_map_sup, barrel_p2p_entries, barrel_p2p_data_migration, coordination]);
 may_restart([_], _) -> true.
 
 check_leader([candidacies | _], _Fence) ->

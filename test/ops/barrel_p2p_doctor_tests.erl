@@ -188,6 +188,7 @@ healthy() ->
             idle_timeout_ms => 5000,
             cookie => nocookie,
             cluster_secret => true,
+            marked_secrets => [],
             key_files => [],
             auth_enabled => true,
             start_command => "erl"
