@@ -219,7 +219,9 @@
     %% The source address of the peer's datagrams.
     address := {inet:ip_address(), inet:port_number()},
     %% Whether this node is the initiator of the link.
-    dialled := boolean()
+    dialled := boolean(),
+    %% The feature bits that both sides set in their hello.
+    features := non_neg_integer()
 }.
 -type path_report() :: #{
     %% The nodes whose latest dial has failed, and to which no link has come up since.

@@ -168,6 +168,7 @@ struct PeerMap<'a> {
     incarnation: u64,
     address: Term<'a>,
     dialled: bool,
+    features: u64,
 }
 
 /// A peer as `barrel_p2p_nif:peer()`.
@@ -184,6 +185,7 @@ pub(crate) fn peer<'a>(env: Env<'a>, peer: &Peer) -> Term<'a> {
         incarnation: peer.incarnation,
         address: socket_address(env, peer.address),
         dialled: peer.dialled,
+        features: peer.features,
     }
     .encode(env)
 }
