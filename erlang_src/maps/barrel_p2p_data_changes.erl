@@ -72,7 +72,8 @@ apply_all(Changes) ->
         ok ->
             ok;
         {error, _} = Error ->
-            lists:foreach(fun({File, _Encode}) -> file:delete(barrel_p2p_term_file:temporary(File), [raw]) end, Writes),
+            Temporaries = [barrel_p2p_term_file:temporary(File) || {File, _Encode} <- Writes],
+            lists:foreach(fun prim_file:delete/1, Temporaries),
             Error
     end.
 

@@ -24,7 +24,7 @@
 %% The timer of the next attempt. The last failure is a row of the table with the name of this module.
 -type state() :: reference() | undefined.
 
-%% The disk thread tries `stores.redb' again at about this interval.
+%% An operator who has made room waits for the node.
 -define(RETRY_MS, 2000).
 
 %%%===================================================================
@@ -51,7 +51,9 @@ describe(#{path := Path, cause := Posix, blocks := Blocks}) ->
     #{
         cause => ["cannot use ", Path, ": ", file:format_error(Posix)],
         effect => describe_effect(Blocks),
-        remedy => "make room on the disk, or let the user of this node write the directory; the node tries again by itself"
+        remedy =>
+            "make room on the disk, or let the user of this node write the directory; "
+            "the node tries again by itself"
     }.
 
 describe_effect(true) -> "until then this node does not vote, and runs no Raft server";

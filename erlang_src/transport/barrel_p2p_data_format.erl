@@ -60,14 +60,16 @@ decode(Bytes, File) ->
             refuse(later_format, [
                 File, " says that the data has format ", integer_to_binary(Format),
                 ", and this version of barrel_p2p reads the formats up to ", integer_to_binary(Current),
-                "; start the later version that has written the data, or restore a backup from before that upgrade"
+                "; start the later version that has written the data, "
+                "or restore a backup from before that upgrade"
             ]);
         {Format, _Rest} when is_integer(Format), Format > 0 ->
             {ok, Format};
         _NoNumber ->
             refuse(damaged_format, [
                 File, " is damaged, and has no format number",
-                "; remove that file if no later version of barrel_p2p has used the directory, or else start that version"
+                "; remove that file if no later version of barrel_p2p has used the directory, "
+                "or else start that version"
             ])
     end.
 
