@@ -17,6 +17,7 @@
     earlier_files_are_migrated_beside_the_current_number/1,
     a_node_that_gets_its_name_late_migrates_then/1,
     reminders_without_a_mark_are_loaded_at_the_start/1,
+    other_maps_get_no_mark_of_reminders/1,
     a_new_directory_gets_the_number/1,
     a_full_disk_is_migrated_when_it_has_room/1,
     a_read_only_disk_is_migrated_when_it_is_writable/1,
@@ -40,6 +41,7 @@ all() ->
         earlier_files_are_migrated_beside_the_current_number,
         a_node_that_gets_its_name_late_migrates_then,
         reminders_without_a_mark_are_loaded_at_the_start,
+        other_maps_get_no_mark_of_reminders,
         a_new_directory_gets_the_number,
         a_full_disk_is_migrated_when_it_has_room,
         a_read_only_disk_is_migrated_when_it_is_writable,
@@ -157,11 +159,12 @@ a_node_that_gets_its_name_late_migrates_then(Config) ->
 
 reminders_without_a_mark_are_loaded_at_the_start(Config) ->
     Sample = compat_sample:unpack(Config, {"84335d5", data}),
-    Other = compat_sample:start_node(Sample, other, #{}),
-    ?assertNot(cluster:call(Other, barrel_p2p_map_internal, was_used, [barrel_p2p_reminder:map()])),
-    ok = cluster:stop(Other, halt),
     Keeper = compat_sample:start_node(Sample, keeper, #{}),
     cluster:await(Keeper, fun() -> map_get(stored, barrel_p2p_reminder:stats()) > 0 end, ?WAIT_MS).
+
+other_maps_get_no_mark_of_reminders(Config) ->
+    Keeper = compat_sample:start_node(compat_sample:unpack(Config, {"3a7d25a", data}), keeper, #{}),
+    ?assertNot(cluster:call(Keeper, barrel_p2p_map_internal, was_used, [barrel_p2p_reminder:map()])).
 
 a_new_directory_gets_the_number(Config) ->
     Node = cluster:start(?config(cluster, Config), new, #{start_app => true}),
