@@ -83,18 +83,23 @@ write(Dir, Disk) ->
     replace(filename:join(Dir, "server"), Disk).
 
 %% @doc Returns the group that this disk has known. It must never found an empty one in its place.
+%% Call {@link read/1} first, which waits for the migration.
 -spec read_known(Dir :: binary() | undefined) -> {ok, barrel_p2p_raft_view:known()} | none | error().
 read_known(undefined) ->
     none;
 read_known(Dir) ->
-    case migrate(Dir) of
-        ok -> read_known_file(known_file(Dir));
-        {error, _} = Error -> Error
-    end.
+    read_known_file(known_file(Dir)).
 
 %% @doc Replaces that group, durably. The same group needs no room, so a node may start on a full disk.
 -spec write_known(Dir :: binary(), barrel_p2p_raft_view:known()) -> ok | error().
 write_known(Dir, Known) ->
+    %% A later migration would replace the file by its earlier form.
+    case migrate(Dir) of
+        ok -> replace_known(Dir, Known);
+        {error, _} = Error -> Error
+    end.
+
+replace_known(Dir, Known) ->
     case read_known(Dir) of
         {ok, Known} -> ok;
         _Other -> replace(known_file(Dir), Known)
