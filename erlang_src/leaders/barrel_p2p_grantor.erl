@@ -124,7 +124,11 @@ start_link() ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     ok = barrel_p2p_listeners:add(barrel_p2p_voter_duties, ?MODULE),
-    _ = ets:member(?TABLE, start) orelse fill_table(barrel_p2p_lease_file:take()),
+    _ =
+        case ets:member(?TABLE, start) of
+            true -> ok;
+            false -> fill_table(barrel_p2p_lease_file:take())
+        end,
     {ok, schedule_sweep(#state{grants = read_table(), requests = gen_server:reqids_new()})}.
 
 fill_table(Record) ->

@@ -169,7 +169,10 @@ handle_call(_Request, _From, State) ->
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({publish, Key, Pid, Candidate}, #state{subscription = Subscription, own = Own} = State) ->
-    _ = [barrel_p2p_entries:set(Subscription, [{Id, {Key, Candidate}}]) || #{Key := {Owner, Id}} <- [Own], Owner =:= Pid],
+    case Own of
+        #{Key := {Pid, Id}} -> barrel_p2p_entries:set(Subscription, [{Id, {Key, Candidate}}]);
+        #{} -> ok
+    end,
     {noreply, State};
 handle_cast(refresh, #state{own = Own} = State) ->
     ok = notify(maps:keys(Own), State),

@@ -160,8 +160,10 @@ read_cookie(File) ->
     case file:read_file(File) of
         {ok, Bytes} ->
             case barrel_p2p_encoding:decode(Bytes) of
-                {ok, Text} -> to_cookie(unicode:characters_to_list(Text));
-                {error, Cause} -> {error, [File, " ", barrel_p2p_encoding:format_error(Cause), "; save the cookie as ASCII"]}
+                {ok, Text} ->
+                    to_cookie(unicode:characters_to_list(Text));
+                {error, Cause} ->
+                    {error, [File, " ", barrel_p2p_encoding:format_error(Cause), "; save the cookie as ASCII"]}
             end;
         {error, _} ->
             {error, ?NO_COOKIE}
