@@ -82,9 +82,7 @@ snapshots_bound_the_disk(Config) ->
 
 slow_disks_elect_a_leader_and_are_reported(Config) ->
     Switch = filename:join(?config(priv_dir, Config), "slow"),
-    Library = filename:join(?config(priv_dir, Config), "slow_syncs.so"),
-    Source = filename:join(test_os:source_root(), "ct/support/slow_syncs.c"),
-    _ = test_os:command(["cc", "-shared", "-fPIC", "-o", Library, Source]),
+    Library = test_os:build_preload("slow_syncs", ?config(priv_dir, Config)),
     Nodes = raft_nodes:found(Config, ?THREE, #{
         args => ["-aten", "poll_interval", "900"],
         os_env => [{"LD_PRELOAD", Library}, {"SLOW_SYNCS_FILE", Switch}]

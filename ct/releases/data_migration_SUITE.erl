@@ -62,9 +62,7 @@ list_cases(_OfOneMap) ->
 init_per_suite(Config) ->
     case os:type() of
         {unix, linux} ->
-            Library = filename:join(?config(priv_dir, Config), "kill_at_step.so"),
-            Source = filename:join(test_os:source_root(), "ct/support/kill_at_step.c"),
-            _ = test_os:command(["cc", "-shared", "-fPIC", "-o", Library, Source]),
+            Library = test_os:build_preload("kill_at_step", ?config(priv_dir, Config)),
             ok = barrel_p2p_native:ensure_loaded(),
             [{killer, Library} | Config];
         _ ->

@@ -18,10 +18,7 @@ build(Suite, Dir) ->
     IsWanted = lists:member(filename:basename(filename:dirname(SuiteFile)), ?FOLDERS),
     case {IsWanted, os:type(), os:find_executable("cc")} of
         {true, {unix, linux}, [_ | _]} ->
-            Source = filename:join(test_os:source_root(), "ct/support/ordinary_buffers.c"),
-            Library = filename:absname(filename:join(Dir, "ordinary_buffers.so")),
-            _ = test_os:command(["cc", "-shared", "-fPIC", "-o", Library, Source]),
-            Library;
+            test_os:build_preload("ordinary_buffers", Dir);
         _ ->
             none
     end.

@@ -5,7 +5,7 @@
 -module(test_os).
 
 -export([is_root/0, mount/2, add_disk/2, mount_image/2, command/1, command/2, executable/1, library/0, source_root/0, memory/2]).
--export([converse/4]).
+-export([converse/4, build_preload/2]).
 
 %% What tests do as root needs Linux, so this is `false' on other systems.
 is_root() ->
@@ -61,6 +61,13 @@ command([Name | Args], Env) ->
         {args, Args}, {env, Env}, exit_status, stderr_to_stdout, binary
     ]),
     collect(Port, []).
+
+%% Compiles `ct/support/Name.c' into a library for `LD_PRELOAD' in `Dir', and returns its path.
+build_preload(Name, Dir) ->
+    Source = filename:join([source_root(), "ct/support", Name ++ ".c"]),
+    Library = filename:absname(filename:join(Dir, Name ++ ".so")),
+    _ = command(["cc", "-shared", "-fPIC", "-o", Library, Source]),
+    Library.
 
 %% Runs a command on a terminal, and types the next keys when their prompt has appeared. Returns the exit
 %% code, the steps that are left and the last output.
