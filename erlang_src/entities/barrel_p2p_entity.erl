@@ -134,8 +134,9 @@
 %% Times are in milliseconds.
 %% <ul>
 %% <li>`store' is `memory' by default.</li>
-%% <li>`reads': with the Raft store it is `confirmed', so a call that changes nothing also waits for a
-%% majority. With `local' the entity answers at once, and its state may be old. Other stores have only `local'.</li>
+%% <li>`reads': with Raft or a module as the store it is `confirmed'. A call that changes nothing then waits
+%% until the store has confirmed the state, and a cast waits for that before it runs. With `local' the entity
+%% does not wait, and its state may be old. `memory' and maps have only `local'.</li>
 %% <li>`idle' (120000): a key stops when it has had no request for this long.</li>
 %% <li>`start_timeout' (10000): the time for the load, `init' and `handle_continue' of a key. Keep it
 %% below the timeout of your calls.</li>
@@ -228,8 +229,9 @@ call(Name, Key, Request) ->
 %% </ul>
 %% It may have taken effect after:
 %% <ul>
-%% <li>`{save_failed, Cause}': the store has failed, or Raft or a database has found a `conflict'. The
-%% entity loads its state again.</li>
+%% <li>`{save_failed, Cause}': the store has failed to save or to confirm the state, and the entity loads it
+%% again. `conflict' means that another node has written the key. A database has then saved nothing. After
+%% `unknown' it cannot tell.</li>
 %% <li>`timeout' and `{nodedown, Node}'. A request is dropped if its timeout passes in the queue of the
 %% key, but can run later if a netsplit or a pause delays it on its way.</li>
 %% </ul>
@@ -248,7 +250,8 @@ call(Name, Key, Request, Timeout) when
 
 %% @doc Queues a request for `handle_cast' on the node of the key. Exits like {@link call/4} if that
 %% is not possible within 30 s. A queued cast follows a move, and is lost if its node is killed.
-%% One that crashes, or cannot be saved for 30 s, is logged as an error and is not repeated.
+%% With confirmed reads, it stays queued until the store has confirmed the state. One that then crashes,
+%% meets a conflict, or cannot be saved for 30 s, is logged as an error and is not repeated.
 -spec cast(name(), key(), Request :: term()) -> ok.
 cast(Name, Key, Request) ->
     _ = barrel_p2p_entity_server:begin_request(Name, Key),

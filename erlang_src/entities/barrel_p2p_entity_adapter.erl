@@ -69,13 +69,12 @@ substitute(Name, Store) ->
         barrel_p2p_entity_map_adapter -> Store
     end.
 
-%% @doc Returns `confirmed' for a store that can confirm replies.
+%% @doc Returns `confirmed' for a store that can confirm replies. With `memory' and maps, each side of
+%% a netsplit has states of its own.
 -spec default_reads(Store :: term()) -> confirmed | local.
-default_reads(Store) ->
-    case find(Store) of
-        barrel_p2p_raft_adapter -> confirmed;
-        _Other -> local
-    end.
+default_reads(memory) -> local;
+default_reads({map, _Map}) -> local;
+default_reads(_GroupOrDatabase) -> confirmed.
 
 %% @doc Returns the traits of a store.
 -spec describe(store()) -> traits().

@@ -31,7 +31,8 @@
 -type saved() :: barrel_p2p_entity_server:saved().
 -type from() :: gen_server:from().
 -type request() ::
-    {call, from(), barrel_p2p_entity_server:arrival(), depth(), term()} | {cast, term()}
+    {call, from(), barrel_p2p_entity_server:arrival(), depth(), term()}
+    | {cast, barrel_p2p_entity_server:stamp(), term()}
     | {delete, from() | none} | {load, from()} | {adopt, saved()}.
 -type event() ::
     {request, from(), barrel_p2p_entity_partition:request()}
@@ -46,7 +47,7 @@
 -type order() :: {serve, depth()} | start | pause | stop | wait.
 %% What a successor needs besides the state: whether to start the key, and its requests without a caller.
 %% A `used' key is running, and its store must have it.
--type exported() :: {used | running | failing | stopped, [request()]}.
+-type exported() :: {used | running | failing | stopped, [{cast, term()} | {delete, none} | {adopt, saved()}]}.
 -type info() :: #{
     running | queued | casts := non_neg_integer(),
     failure := barrel_p2p_entity_stats:failure() | undefined
@@ -102,14 +103,21 @@ new(Key, Saved) ->
 
 %% @doc Continues a key of the predecessor.
 -spec restore(exported(), spec(), life()) -> life().
-restore({stopped, Requests}, _Spec, Life) -> set_queue(Requests, Life);
+restore({stopped, Requests}, _Spec, Life) -> set_queue(lists:map(fun add_stamp/1, Requests), Life);
 restore({used, Requests}, Spec, Life) -> restore({running, Requests}, Spec, Life#life{storage = saved});
-restore({_Running, Requests}, Spec, Life) -> keep_running(Spec, set_queue(Requests, Life)).
+restore({_Running, Requests}, Spec, Life) -> keep_running(Spec, restore({stopped, Requests}, Spec, Life)).
+
+add_stamp({cast, Message}) -> {cast, barrel_p2p_entity_server:stamp(), Message};
+add_stamp(Request) -> Request.
+
+%% A stamp has no meaning on another node.
+remove_stamp({cast, _Arrived, Message}) -> {cast, Message};
+remove_stamp(Request) -> Request.
 
 %% @doc Returns what moves with a key. The callers of the other requests send them again.
 -spec export(life()) -> exported().
 export(#life{queue = Queue} = Life) ->
-    Requests = [Request || Request <- queue:to_list(Queue), caller(Request) =:= none],
+    Requests = [remove_stamp(Request) || Request <- queue:to_list(Queue), caller(Request) =:= none],
     case Life of
         #life{idle = expired} -> {stopped, Requests};
         #life{failure = #{step := start}} -> {failing, Requests};
@@ -172,7 +180,7 @@ info(#life{pid = Pid, length = Length} = Life) ->
             undefined -> 0;
             _ -> 1
         end,
-    Casts = length([Cast || {cast, _} = Cast <- Requests]),
+    Casts = length([Cast || {cast, _, _} = Cast <- Requests]),
     #{running => Running, queued => Length, casts => Casts, failure => recent_failure(Life)}.
 
 %%%===================================================================
@@ -189,8 +197,8 @@ advance({serve, Least}, _Spec, #life{phase = ready, length = Length} = Life) whe
     case queue:get(Life#life.queue) of
         {call, From, Arrival, Depth, Message} = Request ->
             command({call, max(Depth, Least), From, Arrival, Message}, {busy, Request}, drop_first(Life));
-        {cast, Message} = Request ->
-            command({cast, Least, Message}, {busy, Request}, drop_first(Life));
+        {cast, Arrived, Message} = Request ->
+            command({cast, Least, Arrived, Message}, {busy, Request}, drop_first(Life));
         {delete, _} ->
             command({stop, {shutdown, deleted}}, stopping, Life);
         {_LoadOrAdopt, _} ->
@@ -307,7 +315,7 @@ handle({exit, killed}, Spec, #life{timer = expired} = Life) ->
     handle({exit, timeout}, Spec, Life);
 handle({exit, Reason}, Spec, #life{phase = Phase, deferred = Deferred} = Life) ->
     Callers = maps:keys(Deferred),
-    lists:foreach(fun(From) -> reply(From, {error, Reason}) end, Callers),
+    lists:foreach(fun(From) -> reply(From, {error, to_deferred_reason(Reason)}) end, Callers),
     Answered = lists:foldl(fun forget_deferred/2, report_unanswered(Reason, Spec, Life), Callers),
     handle_exit(Phase, Reason, Spec, cancel_timer(Answered#life{phase = down, pid = undefined}));
 handle({timeout, Timer}, _Spec, #life{timer = Timer, phase = backoff} = Life) ->
@@ -371,12 +379,12 @@ find_limit(_Request, _Life) ->
     none.
 
 to_queued(From, {call, Caller, Depth, Message}) ->
-    {call, From, barrel_p2p_entity_server:note_arrival(Caller), Depth, Message};
+    {call, From, {Caller, barrel_p2p_entity_server:stamp()}, Depth, Message};
 to_queued(From, Step) when Step =:= load; Step =:= delete ->
     {Step, From};
 to_queued(From, {cast, _} = Cast) ->
     ok = reply(From, {ok, ok}),
-    Cast.
+    add_stamp(Cast).
 
 %% Only casts behind other casts wait for the end of a backoff.
 enqueue(Request, Spec, #life{phase = backoff, length = Length} = Life) when
@@ -434,6 +442,10 @@ handle_end({ended, _}, _Where, Life) ->
     Life;
 handle_end(_Phase, _Where, Life) ->
     Life#life{phase = {ended, none}}.
+
+%% A conflict says that nothing was saved, but the callback that has deferred a reply was.
+to_deferred_reason({Kind, conflict}) when Kind =:= save_failed; Kind =:= delete_failed -> {Kind, unknown};
+to_deferred_reason(Reason) -> Reason.
 
 report_unanswered(shutdown, Spec, #life{phase = {ended, ordered}, deferred = Deferred} = Life) when Deferred =/= #{} ->
     count_failure(call, unanswered_in_move, Spec, Life);

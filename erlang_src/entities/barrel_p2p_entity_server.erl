@@ -12,7 +12,7 @@
 -behaviour(gen_server).
 
 %% By the partition
--export([start_link/3, start_in_store/3, note_arrival/1, send/2, interrupt/1]).
+-export([start_link/3, start_in_store/3, stamp/0, send/2, interrupt/1]).
 %% In the caller of the API
 -export([begin_request/2, delete_after_callback/0]).
 %% Internal
@@ -20,7 +20,7 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, handle_continue/2, terminate/2, format_status/1]).
 
--export_type([command/0, event/0, depth/0, arrival/0, saved/0]).
+-export_type([command/0, event/0, depth/0, stamp/0, arrival/0, saved/0]).
 
 %% The tag of a reply has the form of `gen'.
 -dialyzer(no_improper_lists).
@@ -34,7 +34,7 @@
 -type saved() :: {initial | changed, binary()} | undefined.
 -type command() ::
     {call, depth(), gen_server:from(), arrival(), Request :: term()}
-    | {cast, depth(), Request :: term()}
+    | {cast, depth(), Arrived :: stamp(), Request :: term()}
     | pause | resume | {stop, Reason :: term()}
     %% the command waits for an empty mailbox, because an entity may send its next step to itself
     | {after_messages, command()}.
@@ -76,8 +76,8 @@
     dump = new :: {saved | unsaved, term()} | new,
     history = initial :: initial | changed,
     version :: barrel_p2p_entity_store:version() | undefined,
-    %% when the last call arrived, and when the last successful request to the store began
-    called_at = 0 :: stamp(),
+    %% when the last request arrived, and when the last successful request to the store began
+    requested_at = 0 :: stamp(),
     confirmed_at = 0 :: stamp()
 }).
 
@@ -106,10 +106,11 @@ start_in_store(Step, Spec, Key) ->
 new(#{name := Name, module := Module, backend := Backend, reads := Reads}, Key) ->
     #entity{name = Name, key = Key, module = Module, backend = Backend, reads = Reads, partition = self()}.
 
-%% @doc Records that a call has arrived. One request to the store confirms all that were queued before it.
--spec note_arrival(Caller :: pid()) -> arrival().
-note_arrival(Caller) ->
-    {Caller, stamp()}.
+%% @doc Returns the stamp for a request that has arrived. One request to the store confirms all that were
+%% queued before it.
+-spec stamp() -> stamp().
+stamp() ->
+    erlang:unique_integer([positive, monotonic]).
 
 %% @doc Sends a command. After `pause' the process handles only `resume' and `stop'.
 -spec send(pid(), command()) -> ok.
@@ -186,8 +187,7 @@ load(#entity{backend = Backend, key = Key}) ->
 %% @private
 -spec delete(#entity{}) -> ok.
 delete(#entity{backend = Backend, key = Key, partition = Partition}) ->
-    {_Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
-    ok = barrel_p2p_entity_store:delete(Backend, Key, Version),
+    ok = barrel_p2p_entity_store:delete(Backend, Key),
     Partition ! {?MODULE, self(), {deleted, changed}},
     ok.
 
@@ -227,7 +227,7 @@ load({History, Bytes}, Entity) ->
 %% For callers that have the pid.
 -spec handle_call(term(), gen_server:from(), term()) -> result().
 handle_call(Request, From, State) ->
-    ok = update((get(?MODULE))#entity{called_at = stamp()}),
+    ok = update((get(?MODULE))#entity{requested_at = stamp()}),
     case run_call(Request, From, State) of
         {{reply, Reply}, Result} ->
             ok = gen_server:reply(From, Reply),
@@ -295,7 +295,7 @@ format_status(Status) ->
     end.
 
 unwrap_message(message, {?MODULE, {call, _Depth, _From, _Caller, Request}}) -> Request;
-unwrap_message(message, {?MODULE, {cast, _Depth, Request}}) -> Request;
+unwrap_message(message, {?MODULE, {cast, _Depth, _Arrived, Request}}) -> Request;
 unwrap_message(_Item, Value) -> Value.
 
 %% Reports show the label of a process only from OTP 27 on.
@@ -311,15 +311,18 @@ handle_command({call, Depth, {Process, _} = From, {Caller, Arrived}, Request}, E
     #entity{alias = Alias} = Entity,
     case is_process_alive(Process) of
         true ->
-            ok = update(Entity#entity{phase = in_request, depth = Depth, called_at = Arrived}),
+            ok = update(Entity#entity{phase = in_request, depth = Depth, requested_at = Arrived}),
             %% `gen_server:reply/2' sends to the alias, so a deferred reply also follows the save
             {Outcome, Result} = run_call(Request, {Caller, [[alias | Alias], ?MODULE, From]}, State),
             finish_request(Outcome, Result);
         false ->
             finish_request(noreply, keep(State))
     end;
-handle_command({cast, Depth, Request}, Entity, State) ->
-    ok = update(Entity#entity{phase = in_request, depth = Depth, write = repeated}),
+%% No caller would repeat a cast that has run on an old state. If the confirmation fails, the partition still
+%% has the cast, and runs it after the next load.
+handle_command({cast, Depth, Arrived, Request}, Entity, State) ->
+    Confirmed = confirm(Entity#entity{requested_at = Arrived}),
+    ok = update(Confirmed#entity{phase = in_request, depth = Depth, write = repeated}),
     finish_request(noreply, handle_cast(Request, State));
 %% `handle_continue' has run, and may also have sent a message to this process.
 handle_command(initialized, _Entity, State) ->
@@ -508,18 +511,25 @@ note_conversion(Dump, Entity) -> Entity#entity{dump = {unsaved, Dump}}.
 %% `dump' runs after each change also with `memory'. At a stop, its crash would lose the state.
 save(_State, #entity{phase = starting} = Entity) ->
     Entity;
-save(_State, #entity{write = delete, backend = Backend, key = Key, version = Version} = Entity) ->
-    try barrel_p2p_entity_store:delete(Backend, Key, Version) of
-        ok ->
-            ok = notify({deleted, Entity#entity.history}),
-            Entity#entity{state = none, dump = new, version = undefined}
-    catch
-        exit:Cause -> exit({delete_failed, Cause})
-    end;
+save(_State, #entity{write = delete, history = History} = Entity) ->
+    Deleted = delete_version(Entity),
+    ok = notify({deleted, History}),
+    Deleted#entity{state = none, dump = new, version = undefined};
 save(State, #entity{state = {ok, State}} = Entity) ->
     Entity;
 save(State, Entity) ->
     write(dump(State, Entity), Entity#entity{state = {ok, State}}).
+
+%% Another node may have created the key.
+delete_version(#entity{version = undefined} = Entity) ->
+    confirm(Entity);
+delete_version(#entity{backend = Backend, key = Key, version = Version} = Entity) ->
+    Began = stamp(),
+    try barrel_p2p_entity_store:delete(Backend, Key, Version) of
+        ok -> Entity#entity{confirmed_at = Began}
+    catch
+        exit:Cause -> exit({delete_failed, Cause})
+    end.
 
 dump(State, #entity{module = Module}) ->
     case barrel_p2p_callback:exists(Module, dump, 1) of
@@ -541,16 +551,14 @@ write_to(Backend, Dump, #entity{key = Key, version = Version, write = Attempts} 
     Next = barrel_p2p_entity_store:save(Backend, Key, Dump, Version, Attempts),
     Entity#entity{dump = {saved, Dump}, version = Next, confirmed_at = Began}.
 
-%% A reply is linearizable if the store has had its state at some time since the call arrived.
-confirm(#entity{reads = confirmed, called_at = Called, confirmed_at = Last} = Entity) when Called > Last ->
+%% A reply is linearizable if the store has had its state at some time since the request arrived.
+confirm(#entity{reads = confirmed, requested_at = Arrived, confirmed_at = Last} = Entity) when Arrived > Last ->
+    #entity{backend = Backend, key = Key, dump = Dump, version = Version} = Entity,
     Began = stamp(),
-    ok = barrel_p2p_entity_store:confirm(Entity#entity.backend, Entity#entity.key, Entity#entity.version),
+    ok = barrel_p2p_entity_store:confirm(Backend, Key, Dump, Version),
     Entity#entity{confirmed_at = Began};
 confirm(Entity) ->
     Entity.
-
-stamp() ->
-    erlang:unique_integer([positive, monotonic]).
 
 encode(#entity{backend = memory, dump = {saved, Dump}, history = History}) -> {History, term_to_binary(Dump)};
 encode(#entity{}) -> undefined.

@@ -175,8 +175,10 @@ has_crash_report(Reason, <<?CRASH_REMEDY>>) ->
 has_crash_report(_Reason, _Remedy) ->
     false.
 
-%% The size of a state is a fault of its key.
-note_store_failure({save_failed, too_large}, _Spec) ->
+%% The size of a state and the form of a key are faults of that key.
+note_store_failure({_Kind, too_large}, _Spec) ->
+    ok;
+note_store_failure({_Kind, {unsupported_key, _Why}}, _Spec) ->
     ok;
 note_store_failure({Kind, _}, #{counters := Counters}) when Kind =:= save_failed; Kind =:= load_failed ->
     atomics:put(Counters, index(store_failed_at), erlang:system_time(second));
@@ -191,6 +193,10 @@ find_remedy(Step, Reason, #{adapter := Adapter}) ->
 
 find_remedy(_Step, {save_failed, conflict}) ->
     <<"another node has written the key, as in a netsplit; the entity loads it again">>;
+find_remedy(_Step, {save_failed, unknown}) ->
+    <<"a reply of the store was lost, and the key has changed; read its state before you repeat the request">>;
+find_remedy(_Step, {_Kind, {unsupported_key, _Why}}) ->
+    <<"use keys that the store accepts; barrel_p2p_entity:delete/2 drops the casts that wait for this one">>;
 find_remedy(_Step, {save_failed, too_large}) ->
     <<"the store refuses a state of this size; save less with dump/1">>;
 find_remedy(Step, {Kind, _}) when Kind =:= save_failed; Kind =:= load_failed; Step =:= delete ->

@@ -40,10 +40,18 @@
 %%% `save' and `delete' must compare the version and write in one atomic step. That keeps a key correct
 %%% while two nodes run it. `save' gets `undefined' if `load' has returned `not_found'. Return
 %%% `not_found' only if the database has said so, and never for a failure.
+%%%
+%%% `conflict' tells the caller that nothing was saved. If your driver has sent a write twice, and the first
+%%% may have taken effect, return `{error, unknown}'. Return `{error, {unsupported_key, Why}}' from `load'
+%%% for a key that the store can never hold.
+%%%
+%%% Before an entity answers from a state that it has not just saved, it confirms that state with the store.
+%%% The optional `read_version(Arg, Key)' returns the version that the key has at some time during that call, or
+%%% `undefined' if it has none. It must not read a cache or a replica. Without it, `load' reads the whole state.
 -module(barrel_p2p_entity_store).
 
 %% Internal: run in the process of a key, and exit on a failure
--export([load/2, save/5, delete/3, confirm/3]).
+-export([load/2, save/5, delete/2, delete/3, confirm/4]).
 %% Internal
 -export([admit/1, for_initial_state/1, unwrap_exit/1]).
 
@@ -58,14 +66,18 @@
     {ok, version()} | {error, conflict | term()}.
 -callback delete(Arg :: term(), barrel_p2p_entity:key(), version()) ->
     ok | {error, conflict | term()}.
+-callback read_version(Arg :: term(), barrel_p2p_entity:key()) ->
+    {ok, version() | undefined} | {error, Reason :: term()}.
 -callback for_entities(Arg :: term(), barrel_p2p_entity:name()) -> NewArg :: term().
 
--optional_callbacks([for_entities/2]).
+-optional_callbacks([read_version/2, for_entities/2]).
 
 %% Covers the failover of a database. A state that it never accepts blocks its key for as long.
 -define(REPEAT_MS, 30000).
 -define(BACKOFF, {50, 2000}).
--define(IS_FINAL(Reason), (Reason =:= conflict orelse Reason =:= too_large orelse Reason =:= superseded)).
+-define(IS_FINAL(Reason),
+    (Reason =:= conflict orelse Reason =:= unknown orelse Reason =:= too_large orelse Reason =:= superseded)
+).
 
 %% @private
 -spec load(memory | {module(), term()}, barrel_p2p_entity:key()) -> {new | {saved, term()}, version() | undefined}.
@@ -93,8 +105,24 @@ attempt_save(Module, Arguments, Deadline, Number) ->
         {{error, Reason}, Left} when Left > 0, not ?IS_FINAL(Reason) ->
             timer:sleep(barrel_p2p_backoff:delay(Number, ?BACKOFF)),
             attempt_save(Module, Arguments, Deadline, Number + 1);
+        %% the other version may be that of an earlier attempt
+        {{error, conflict}, _} when Number > 1 ->
+            fail(Module, {save_failed, unknown});
         {Other, _} ->
             fail(Module, {save_failed, find_cause({Module, save}, Other)})
+    end.
+
+%% @private Removes the version that the store has now. An unsupported key has none.
+-spec delete(memory | {module(), term()}, barrel_p2p_entity:key()) -> ok.
+delete(Backend, Key) ->
+    try load(Backend, Key) of
+        {_Stored, Version} -> delete(Backend, Key, Version)
+    catch
+        exit:Exit:Stack ->
+            case unwrap_exit(Exit) of
+                {load_failed, {unsupported_key, _Why}} -> ok;
+                _ -> erlang:raise(exit, Exit, Stack)
+            end
     end.
 
 %% @private
@@ -107,15 +135,30 @@ delete({Module, Arg}, Key, Version) ->
         Other -> exit(find_cause({Module, delete}, Other))
     end.
 
-%% @private Checks that the store still has this version, which fails like a save. Only the Raft store
-%% has `read_version/2'.
--spec confirm({module(), term()}, barrel_p2p_entity:key(), version() | undefined) -> ok.
-confirm({Module, Arg}, Key, Version) ->
-    case run(Module, read_version, [Arg, Key]) of
-        {ok, Version} -> ok;
-        {ok, _Other} -> fail(Module, {save_failed, conflict});
-        {error, Reason} -> fail(Module, {save_failed, Reason})
+%% @private Checks that the store still has this state, which fails like a save.
+-spec confirm({module(), term()}, barrel_p2p_entity:key(), new | {saved | unsaved, term()}, version() | undefined) ->
+    ok.
+confirm({Module, Arg}, Key, Dump, Version) ->
+    Result =
+        case erlang:function_exported(Module, read_version, 2) of
+            true -> compare_version(Module, run(Module, read_version, [Arg, Key]), Version);
+            false -> compare_loaded(Module, run(Module, load, [Arg, Key]), Dump, Version)
+        end,
+    case Result of
+        ok -> ok;
+        {error, Cause} -> fail(Module, {save_failed, Cause})
     end.
+
+compare_version(_Module, {ok, Version}, Version) -> ok;
+compare_version(_Module, {ok, _Other}, _Version) -> {error, conflict};
+compare_version(Module, Other, _Version) -> {error, find_cause({Module, read_version}, Other)}.
+
+%% An equal state is enough, because a store may return a version in another form than `save' has. So is
+%% an equal version, because it may return a state in another form, as after JSON.
+compare_loaded(_Module, {ok, Saved, _Loaded}, {saved, Saved}, _Version) -> ok;
+compare_loaded(Module, {ok, _Saved, Loaded}, _Dump, Version) -> compare_version(Module, {ok, Loaded}, Version);
+compare_loaded(Module, not_found, _Dump, Version) -> compare_version(Module, {ok, undefined}, Version);
+compare_loaded(Module, Other, _Dump, _Version) -> {error, find_cause({Module, load}, Other)}.
 
 %% @private Returns the reason for callers, from that with which the process of a key has exited.
 -spec unwrap_exit(term()) -> term().

@@ -47,6 +47,16 @@ entities_test_() ->
         fun a_stop_finishes_the_queued_casts/0,
         fun a_reply_follows_the_save_and_only_changes_are_saved/0,
         fun a_conflict_or_failed_save_loads_the_key_again/0,
+        fun a_call_that_changes_nothing_fails_on_an_old_state/0,
+        fun a_cast_runs_once_on_the_current_state/0,
+        fun a_key_without_a_row_is_confirmed_before_it_deletes_itself/0,
+        fun a_deletion_needs_no_confirmation/0,
+        fun requests_that_wait_together_share_one_confirmation/0,
+        fun an_outage_fails_reads_and_keeps_casts/0,
+        fun local_reads_do_not_ask_the_store/0,
+        fun a_store_may_load_a_state_or_a_version_in_another_form/0,
+        fun a_conflict_is_not_reported_for_an_update_that_may_be_saved/0,
+        fun an_unsupported_key_is_no_fault_of_the_store/0,
         fun a_state_that_is_too_large_is_no_fault_of_the_store/0,
         fun a_failed_load_does_not_look_new/0,
         fun a_failed_deletion_keeps_the_earlier_casts/0,
@@ -414,6 +424,125 @@ a_conflict_or_failed_save_loads_the_key_again() ->
     ?assertMatch({11, #{failed_casts := 1}}, {call(a, get), stats()}),
     ?assertEqual([entity_store_fails], findings()).
 
+a_call_that_changes_nothing_fails_on_an_old_state() ->
+    Table = start_with_table(),
+    Deferred = fun(From, State) -> gen_server:reply(From, State), {noreply, State} end,
+    Stopping = fun(_From, State) -> {stop, normal, State, State} end,
+    Try = fun(Request) ->
+        ok = call(a, {set, old}),
+        true = ets:insert(Table, {a, make_ref(), new}),
+        ?assertFails({save_failed, conflict}, call(a, Request)),
+        ?assertEqual(new, call(a, get)),
+        ok = call(a, {set, old}),
+        true = ets:delete(Table, a),
+        ?assertFails({save_failed, conflict}, call(a, Request)),
+        ?assertEqual(0, call(a, get))
+    end,
+    lists:foreach(Try, [get, {set, old}, Deferred, Stopping]).
+
+a_cast_runs_once_on_the_current_state() ->
+    Table = start_with_table(),
+    Report = reporter(cast_on),
+    ok = call(a, {set, [milk]}),
+    Try = fun(Change, Expected) ->
+        true = ets:insert(Table, {a, make_ref(), [milk, tea]}),
+        ok = cast(a, fun(Items) -> Report(Items), {noreply, Change(Items)} end),
+        ?assertEqual({[milk, tea], Expected}, {next(cast_on), call(a, get)})
+    end,
+    Try(fun(Items) -> Items -- [tea] end, [milk]),
+    Try(fun(Items) -> [rum | Items] end, [rum, milk, tea]),
+    ?assertMatch({[], #{failed_casts := 0}}, {received(cast_on), stats()}).
+
+%% The process has loaded the key for a call whose caller has given up.
+a_key_without_a_row_is_confirmed_before_it_deletes_itself() ->
+    Table = start_with_table(),
+    Block = blocker(),
+    hook(init, fun(_, _) -> Block() end),
+    ?assertFails(timeout, barrel_p2p_entity:call(name, a, get, 50)),
+    Starting = next(blocked),
+    test_entity:unhook(),
+    true = ets:insert(Table, {a, other_writer, 10}),
+    Take = fun(_From, State) -> barrel_p2p_entity:delete(name, a), {reply, State, State} end,
+    Call = request(a, Take),
+    await(fun() -> map_get(queued, stats()) =:= 2 end),
+    Starting ! continue,
+    ?assertExit({exception, {{save_failed, conflict}, _}}, erpc:receive_response(Call)),
+    ?assertEqual({10, []}, {call(a, Take), ets:tab2list(Table)}).
+
+%% A confirmation could meet the next life of the key, and report a conflict for a deletion that has happened.
+a_deletion_needs_no_confirmation() ->
+    Table = start_with_table(),
+    1 = call(a, add),
+    hook(load, fun(_) -> {ok, 10, other_writer} end),
+    ?assertEqual(ok, call(a, {run, fun() -> barrel_p2p_entity:delete(name, a) end})),
+    ?assertEqual([], ets:tab2list(Table)).
+
+requests_that_wait_together_share_one_confirmation() ->
+    _ = start_with_table(),
+    1 = call(a, add),
+    Pid = block(a),
+    _ = [ok = cast(a, fun(State) -> {noreply, State} end) || _ <- lists:seq(1, 10)],
+    Calls = [request(a, get) || _ <- lists:seq(1, 10)],
+    await(fun() -> map_get(queued, stats()) =:= 20 end),
+    hook(load, reporter(loaded)),
+    Pid ! continue,
+    ?assertEqual([1], lists:usort(lists:map(fun erpc:receive_response/1, Calls))),
+    ?assertEqual([a], received(loaded)),
+    ?assertEqual({1, [a]}, {call(a, get), received(loaded)}).
+
+an_outage_fails_reads_and_keeps_casts() ->
+    _ = start_with_table(),
+    [1, 1] = [call(Key, add) || Key <- [a, b]],
+    hook(load, fun(_) -> {error, down} end),
+    ?assertFails({save_failed, down}, call(a, get)),
+    ok = cast(b, add),
+    ?assertFails({start_failed, {load_failed, down}}, call(b, get)),
+    test_entity:unhook(),
+    ?assertMatch({1, 2, #{failed_casts := 0}}, {call(a, get), call(b, get), stats()}).
+
+local_reads_do_not_ask_the_store() ->
+    start(#{store => {test_entity, ets:new(store, [public])}, reads => local}),
+    1 = call(a, add),
+    hook(load, fun(_) -> {error, down} end),
+    ok = cast(a, add),
+    ?assertEqual(2, call(a, get)).
+
+a_store_may_load_a_state_or_a_version_in_another_form() ->
+    Table = start_with_table(),
+    ok = call(a, {set, tea}),
+    [{a, Version, tea}] = ets:lookup(Table, a),
+    Try = fun(Loaded) ->
+        hook(load, fun(_) -> Loaded end),
+        ?assertEqual(tea, call(a, get))
+    end,
+    lists:foreach(Try, [{ok, <<"tea">>, Version}, {ok, tea, ref_to_list(Version)}]).
+
+a_conflict_is_not_reported_for_an_update_that_may_be_saved() ->
+    Table = start_with_table(),
+    Poll = request(a, fun(_From, _State) -> {noreply, polled} end),
+    await(fun() -> call(a, get) =:= polled end),
+    true = ets:insert(Table, {a, other_writer, 10}),
+    ?assertFails({save_failed, conflict}, call(a, get)),
+    ?assertExit({exception, {{save_failed, unknown}, _}}, erpc:receive_response(Poll)),
+    10 = call(a, get),
+    hook(terminate, fun(Reason, _State) -> ets:insert(Table, {reason, Reason}) end),
+    hook(save, fun(a, Count) ->
+        hook(save, fun(_, _) -> default end),
+        true = ets:insert(Table, {a, make_ref(), Count}),
+        {error, reply_lost}
+    end),
+    ok = cast(a, add),
+    ?assertEqual({11, {save_failed, unknown}}, {call(a, get), ets:lookup_element(Table, reason, 2)}).
+
+an_unsupported_key_is_no_fault_of_the_store() ->
+    _ = start_with_table(),
+    hook(load, fun(1.5) -> {error, {unsupported_key, float}} end),
+    ok = cast(1.5, add),
+    ?assertFails({start_failed, {load_failed, {unsupported_key, float}}}, call(1.5, get)),
+    ?assertNot(lists:member(entity_store_fails, findings())),
+    ok = barrel_p2p_entity:delete(name, 1.5),
+    ?assertMatch({[], #{casts := 0}}, {findings(), stats()}).
+
 a_state_that_is_too_large_is_no_fault_of_the_store() ->
     _ = start_with_table(),
     1 = call(a, add),
@@ -515,6 +644,12 @@ blocker() ->
 reporter(Tag) ->
     Test = self(),
     fun(Value) -> Test ! {Tag, Value}, default end.
+
+received(Tag) ->
+    receive
+        {Tag, Value} -> [Value | received(Tag)]
+    after 0 -> []
+    end.
 
 next(Tag) ->
     receive

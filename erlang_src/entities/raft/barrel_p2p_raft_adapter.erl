@@ -67,7 +67,9 @@ is_outage(Cause) ->
 -spec find_remedy(term()) -> {ok, binary()} | error.
 find_remedy({_, too_large}) ->
     {ok, <<"a Raft group holds 1 MiB for a key; save less with dump/1, or use a database">>};
-find_remedy({Kind, Cause}) when Kind =:= save_failed orelse Kind =:= load_failed, Cause =/= conflict ->
+find_remedy({_, Cause}) when Cause =:= conflict; Cause =:= unknown ->
+    error;
+find_remedy({Kind, Cause}) when Kind =:= save_failed; Kind =:= load_failed ->
     {ok, barrel_p2p_raft:format_error(Cause)};
 find_remedy(_Reason) ->
     error.
